@@ -169,7 +169,7 @@ func (a *Client) namesakes(ctx context.Context, name events.DirectoryName, addre
 		})
 	}
 	wg.Wait()
-	return slices.DeleteFunc(found, func(n Namesake) bool { return fault.CodeOf(n.err) == fault.NotFound })
+	return slices.DeleteFunc(found, func(n Namesake) bool { return fault.CodeOf(n.Err) == fault.NotFound })
 }
 
 func (a *Client) identify(ctx context.Context, peer events.PeerAdded, name events.DirectoryName) (history string, err error) {

@@ -13,7 +13,7 @@ import (
 // What is to be looked at in a while does not wait for as long again as the clock is set back.
 func TestWakesAfterTheClockWasSetBack(t *testing.T) {
 	const hour = events.Instant(time.Hour)
-	s := &controller{stateLog: newLedger(nil, bus.FoldConfig{}, Timeouts{}), stale: map[events.DirectoryID]bool{}, wakes: map[events.DirectoryID]events.Instant{"d": 100*hour + 30}}
+	s := &controller{stateLog: NewLedger(nil, bus.FoldConfig{}, Timeouts{}), stale: map[events.DirectoryID]bool{}, wakes: map[events.DirectoryID]events.Instant{"d": 100*hour + 30}}
 	if due, next := s.due(100 * hour); len(due) != 0 || next != 100*hour+30 {
 		t.Fatalf("due before its time: %v, next %d", due, next)
 	}
@@ -39,7 +39,7 @@ func TestProposalsAndClocks(t *testing.T) {
 		{"found, and the clock was set back", false, -48 * time.Hour, false, false},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			l := newLedger(nil, bus.FoldConfig{}, Timeouts{})
+			l := NewLedger(nil, bus.FoldConfig{}, Timeouts{})
 			s := &Service{stateLog: l, controller: newController(l, nil, nil, nil, "", Timeouts{}), ready: make(chan struct{})}
 			if c.serving {
 				close(s.ready)
@@ -48,7 +48,7 @@ func TestProposalsAndClocks(t *testing.T) {
 			s.apply(1, &events.DirectoryTracked{Directory: "d", Pool: "p", Path: "/"})
 			s.apply(2, &events.PromotionProposed{Directory: "d", Pool: "p", At: Now() - events.Instant(c.age)})
 			proposes := func() bool {
-				return Get(l, func(state *State) bool { return state.HasProposal("d", Now()) })
+				return Get(l, func(st *State) bool { return st.HasProposal("d", Now()) })
 			}
 			if got := proposes(); got != c.at {
 				t.Errorf("%s: in force: %v", c.name, got)

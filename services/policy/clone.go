@@ -43,8 +43,8 @@ func (s *State) isUnbuiltClone(d *Directory) bool {
 	return d.ClonedFrom != nil && (a == nil || !a.EverAcquired)
 }
 
-// isDrill reports whether a directory is the clone of a replica.
-func (d *Directory) isDrill() bool { return d.ClonedFrom != nil && d.ClonedFrom.Drill }
+// IsDrill reports whether a directory is the clone of a replica.
+func (d *Directory) IsDrill() bool { return d.ClonedFrom != nil && d.ClonedFrom.Drill }
 
 // CheckNoPendingClones returns an error while a clone has yet to be built from the directory.
 func (s *State) CheckNoPendingClones(source *Directory) error {

@@ -15,7 +15,7 @@ func TestACloneIsBuiltOnlyAtTheNodeOfItsSource(t *testing.T) {
 	s.fold(up("a", "1")...)
 	s.fold(&events.DirectoryCreated{Directory: "d", Pool: "p", Path: "/d", ClonedFrom: source})
 	s.step("no node")
-	if d := s.state.describe("d", s.now); !strings.Contains(d.Reason, "p/s at node b") {
+	if d := s.state.Describe("d", s.now); !strings.Contains(d.Reason, "p/s at node b") {
 		t.Errorf("stalled for %q", d.Reason)
 	}
 	acquireAt := func(node string) events.Fact {

@@ -76,7 +76,7 @@ func TestNoEmptyCopyTakesOver(t *testing.T) {
 	s.say("z", events.CopyFaulty)
 	s.kill("x")
 	s.settle()
-	if d := s.state.describe("d", s.now); d.State != "stalled" || d.MappedTo != "x" || !strings.Contains(d.Reason, "no other master") {
+	if d := s.state.Describe("d", s.now); d.State != "stalled" || d.MappedTo != "x" || !strings.Contains(d.Reason, "no other master") {
 		t.Errorf("%+v", d)
 	}
 }
@@ -120,7 +120,7 @@ func TestALostCopyIsReplaced(t *testing.T) {
 	s.settle()
 	s.demand("w:master:sound *x:master:sound z:master:sound ")
 	s.start("y")
-	if rules := s.settle(); rules["delete"] != 1 || s.state.Assignments["d"].Removed || len(s.state.describe("d", s.now).OldCopies) > 0 {
+	if rules := s.settle(); rules["delete"] != 1 || s.state.Assignments["d"].Removed || len(s.state.Describe("d", s.now).OldCopies) > 0 {
 		t.Errorf("when it is back: %v", rules)
 	}
 }
@@ -147,7 +147,7 @@ func TestTheSoftMasterNeitherVotesNorTakesOver(t *testing.T) {
 	s.start("x")
 	s.set(Cluster{Masters: 1})
 	s.demand("*x:master:sound ")
-	if logs := s.state.softLogsAt("y"); len(logs) != 1 {
+	if logs := s.state.SoftLogsAt("y"); len(logs) != 1 {
 		t.Errorf("a former soft master is asked about %v", logs)
 	}
 }

@@ -15,7 +15,7 @@ import (
 )
 
 func (c *Commands) clusterSet(ctx context.Context, r api.ClusterSettings) (api.ClusterSetReply, error) {
-	name, err := checkName(r.DirectoryName)
+	name, err := CheckName(r.DirectoryName)
 	if err != nil {
 		return api.ClusterSetReply{}, err
 	}
@@ -23,14 +23,14 @@ func (c *Commands) clusterSet(ctx context.Context, r api.ClusterSettings) (api.C
 		return api.ClusterSetReply{}, err
 	}
 	var before Cluster
-	_, err = c.stateLog.Change(ctx, "configure the copies of "+name.String(), events.StreamDirectories, func(state *State) (events.Fact, error) {
-		d, err := state.FindActive(name)
+	_, err = c.stateLog.Change(ctx, "configure the copies of "+name.String(), events.StreamDirectories, func(st *State) (events.Fact, error) {
+		d, err := st.FindActive(name)
 		if err != nil {
 			return nil, err
 		}
 		before = d.Cluster
-		next := before.with(r)
-		if err := state.CheckCluster(next); err != nil || next == d.Cluster.orSingle() {
+		next := before.With(r)
+		if err := st.CheckCluster(next); err != nil || next == d.Cluster.OrSingle() {
 			return nil, err
 		}
 		return next.Fact(d, Now()), nil
@@ -39,10 +39,10 @@ func (c *Commands) clusterSet(ctx context.Context, r api.ClusterSettings) (api.C
 		return api.ClusterSetReply{}, err
 	}
 	var reply api.ClusterSetReply
-	c.stateLog.View(func(state *State) {
+	c.stateLog.View(func(st *State) {
 		var d *Directory
-		if d, err = state.find(name); err == nil {
-			reply = api.ClusterSetReply{Cluster: *state.DescribeCluster(d.ID, Now()), Warnings: d.Cluster.warnings(c.bus.Replicas())}
+		if d, err = st.Find(name); err == nil {
+			reply = api.ClusterSetReply{Cluster: *st.DescribeCluster(d.ID, Now()), Warnings: d.Cluster.Warnings(c.bus.Replicas())}
 			if was := before.SoftMaster; was != "" && was != d.Cluster.SoftMaster {
 				reply.Warnings = append(reply.Warnings, "node "+was+" goes on delivering what was written there, and takes writes until it hears of this: "+
 					"keep its data folder until it runs and `"+hints.Command("cluster", "status", name.String())+"` shows nothing undelivered")
@@ -58,20 +58,20 @@ func (c *Commands) syncNodes(ctx context.Context) error {
 
 // clusterStatus describes a directory's copies, with the current status from each host.
 func (c *Commands) clusterStatus(ctx context.Context, r events.DirectoryName) (api.Cluster, error) {
-	name, err := checkName(r)
+	name, err := CheckName(r)
 	if err != nil {
 		return api.Cluster{}, err
 	}
 	var id events.DirectoryID
 	var logSilent bool
 	var logs []SoftLog
-	out, err := QueryOrStale(ctx, c.stateLog, func(state *State, noQuorum bool) (*api.Cluster, error) {
-		d, err := state.find(name)
+	out, err := QueryOrStale(ctx, c.stateLog, func(st *State, noQuorum bool) (*api.Cluster, error) {
+		d, err := st.Find(name)
 		if err != nil {
 			return nil, err
 		}
-		id, logSilent, logs = d.ID, noQuorum, state.softLogs(d)
-		return state.DescribeCluster(id, Now()), nil
+		id, logSilent, logs = d.ID, noQuorum, st.SoftLogs(d)
+		return st.DescribeCluster(id, Now()), nil
 	})
 	if err != nil {
 		return api.Cluster{}, err
@@ -92,7 +92,7 @@ func (c *Commands) clusterStatus(ctx context.Context, r events.DirectoryName) (a
 		}
 	}
 	for _, l := range querySoftLogs(requestCtx, c.bus.Conn(), logs, c.timeouts.ClusterStatus) {
-		if l.Replied && (l.Node == out.SoftMaster || l.mayHoldWrites()) {
+		if l.Replied && (l.Node == out.SoftMaster || l.MayHoldWrites()) {
 			out.SoftLogs = append(out.SoftLogs, l.SoftLog)
 		}
 	}
@@ -126,9 +126,9 @@ func withHostStatus(m api.Member, owner bool, status api.Status, err error, logS
 
 // checkNodeDelivered returns an error if a node may have undelivered writes from its time as a soft master.
 func (c *Commands) checkNodeDelivered(ctx context.Context, node string) error {
-	logs := Get(c.stateLog, func(state *State) []SoftLog { return state.softLogsAt(node) })
+	logs := Get(c.stateLog, func(st *State) []SoftLog { return st.SoftLogsAt(node) })
 	for _, l := range querySoftLogs(ctx, c.bus.Conn(), logs, c.timeouts.ClusterStatus) {
-		if l.mayHoldWrites() || l.Running && !l.Replied {
+		if l.MayHoldWrites() || l.Running && !l.Replied {
 			return fault.New(fault.Busy, "node %s may have writes to %s that it has not delivered: wait until `%s` shows none, or give them up with --force",
 				node, l.DirectoryName, hints.Command("cluster", "status", l.DirectoryName.String()))
 		}
@@ -149,17 +149,17 @@ func (c *Commands) nodeRetire(ctx context.Context, r api.Retirement) (api.Retiri
 			return api.Retiring{}, err
 		}
 	}
-	_, err := c.stateLog.Change(ctx, "retire node "+r.Node, events.StreamPools, func(state *State) (events.Fact, error) {
+	_, err := c.stateLog.Change(ctx, "retire node "+r.Node, events.StreamPools, func(st *State) (events.Fact, error) {
 		var refused error
 		switch {
-		case state.Retired[r.Node]:
+		case st.Retired[r.Node]:
 			return nil, nil
-		case !slices.Contains(state.ActiveNodes(), r.Node):
-			refused = state.UnknownNodeError(r.Node)
+		case !slices.Contains(st.ActiveNodes(), r.Node):
+			refused = st.UnknownNodeError(r.Node)
 		case r.Force:
-			refused = state.CheckSeatSupport()
+			refused = st.CheckSeatSupport()
 		default:
-			refused = cmp.Or(state.CheckSeatSupport(), state.CheckRetirable(r.Node, Now()))
+			refused = cmp.Or(st.CheckSeatSupport(), st.CheckRetirable(r.Node, Now()))
 		}
 		if refused != nil {
 			return nil, refused
@@ -169,5 +169,5 @@ func (c *Commands) nodeRetire(ctx context.Context, r api.Retirement) (api.Retiri
 	if err != nil {
 		return api.Retiring{}, err
 	}
-	return Get(c.stateLog, func(state *State) api.Retiring { return state.RetirementStatus(r, Now()) }), nil
+	return Get(c.stateLog, func(st *State) api.Retiring { return st.RetirementStatus(r, Now()) }), nil
 }

@@ -304,12 +304,12 @@ func (s *calm) say(node string, c events.Condition) {
 func (s *calm) settle() map[string]int {
 	s.rules = map[string]int{}
 	for {
-		plan := s.state.plan()
+		plan := s.state.Plan()
 		var facts []events.Fact
 		for _, d := range s.state.activeDirectories() {
 			s.ops++
 			if step := Decide(plan, d.ID, s.now, fmt.Sprint("op", s.ops)); step.Fact != nil {
-				plan.anticipate(step.Fact)
+				plan.Anticipate(step.Fact)
 				facts = append(facts, step.Fact)
 				s.rules[step.Rule]++
 			}

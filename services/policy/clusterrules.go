@@ -14,8 +14,8 @@ import (
 )
 
 // With returns the configuration with the requested changes.
-func (c Cluster) with(r api.ClusterSettings) Cluster {
-	c = c.orSingle()
+func (c Cluster) With(r api.ClusterSettings) Cluster {
+	c = c.OrSingle()
 	override(&c.Masters, r.Masters)
 	override(&c.Slaves, r.Slaves)
 	override(&c.SoftSlave, r.SoftSlave)
@@ -31,7 +31,7 @@ func (c Cluster) Fact(d *Directory, at events.Instant) events.Fact {
 
 // Warnings lists properties of the configuration that may surprise an operator. replicas is the number of servers that
 // store the log.
-func (c Cluster) warnings(replicas int) (all []string) {
+func (c Cluster) Warnings(replicas int) (all []string) {
 	if c.Masters == 2 {
 		all = append(all, "with 2 masters both must vote: the death of either stops writes; 3 masters survive one")
 	}
@@ -69,9 +69,9 @@ func (s *State) CheckCluster(c Cluster) error {
 
 // String describes the configuration for messages.
 func (c Cluster) String() string {
-	parts := []string{plural(c.Masters, "master", "masters")}
+	parts := []string{Plural(c.Masters, "master", "masters")}
 	if c.Slaves > 0 {
-		parts = append(parts, plural(c.Slaves, "slave", "slaves"))
+		parts = append(parts, Plural(c.Slaves, "slave", "slaves"))
 	}
 	for _, node := range c.softNodes() {
 		parts = append(parts, "a "+roleText(c.softRole(node)))
@@ -107,7 +107,7 @@ func (s *State) activeDirectories() []*Directory {
 func (s *State) CheckRetirable(node string, at events.Instant) error {
 	left := len(slices.DeleteFunc(s.ActiveNodes(), func(other string) bool { return other == node }))
 	for _, d := range s.activeDirectories() {
-		want, c := d.Cluster.orSingle(), s.clusterOf(d.ID, at)
+		want, c := d.Cluster.OrSingle(), s.clusterOf(d.ID, at)
 		set := hints.Command("cluster", "set", d.Name.String())
 		elsewhere := filter(c.members, func(m *member) bool {
 			return m.node != node && (m.isHealthy() || m.seat.Copy && m.state == api.MemberPending)
@@ -117,7 +117,7 @@ func (s *State) CheckRetirable(node string, at events.Instant) error {
 			return fault.New(fault.Busy, "node %s has the %s of %s: name another with `%s`, or use --force", node, roleText(want.softRole(node)), d.Name, set)
 		case want.nodes() > left:
 			return fault.New(fault.Busy, "%s is to have %s, and %s would be left: add a node first, ask for fewer with `%s`, or use --force",
-				d.Name, want, plural(left, "node", "nodes"), set)
+				d.Name, want, Plural(left, "node", "nodes"), set)
 		case !s.nodeAlive(node) && c.v.a.Copies[node] > 0 && len(elsewhere) == 0:
 			return fault.New(fault.Busy, "node %s is gone, and no other has a sound copy of %s: start it, or give that copy up with --force", node, d.Name)
 		}

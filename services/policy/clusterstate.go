@@ -17,7 +17,7 @@ type Cluster struct {
 func (c Cluster) isSet() bool { return c.Masters > 0 }
 
 // OrSingle returns the effective configuration, which has at least one master.
-func (c Cluster) orSingle() Cluster {
+func (c Cluster) OrSingle() Cluster {
 	c.Masters = max(c.Masters, 1)
 	return c
 }

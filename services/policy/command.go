@@ -42,7 +42,7 @@ func (c *Commands) Handlers() []rpc.Handler {
 		rpc.On(api.PoolList, c.poolList),
 		rpc.On(api.PeerList, c.peerList),
 		rpc.On(api.DirectoryList, c.directoryList),
-		rpc.On(api.DirectoryResolve, c.directoryResolve),
+		rpc.On(api.DirectoryResolve, c.DirectoryResolve),
 		rpc.On(api.DirectorySummary, c.directorySummary),
 		rpc.OnShared(api.SharedResolves, func(r events.DirectoryName) string { return r.Pool }, c.sharedResolve),
 		rpc.OnShared(api.SharedLists, func(r api.SharedFilter) string { return r.Pool }, c.SharedList),

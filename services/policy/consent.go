@@ -13,16 +13,16 @@ import (
 // propose records that the site intends to own a directory, and returns the sequence of that fact. If two sites propose
 // concurrently, at least one sees the other's proposal when it requests consent.
 func (c *Commands) propose(ctx context.Context, name events.DirectoryName) (id events.DirectoryID, seq uint64, err error) {
-	seq, err = c.stateLog.Change(ctx, "promote "+name.String(), events.StreamDirectories, func(state *State) (events.Fact, error) {
-		d, err := state.FindActive(name)
+	seq, err = c.stateLog.Change(ctx, "promote "+name.String(), events.StreamDirectories, func(st *State) (events.Fact, error) {
+		d, err := st.FindActive(name)
 		if err != nil {
 			return nil, err
 		}
 		at := Now()
-		if proposed := state.HasProposal(d.ID, at); d.Intent.Role == events.Master || proposed {
-			return nil, alreadyIs(name, "primary", proposed || state.IsPromoting(d.ID))
+		if proposed := st.HasProposal(d.ID, at); d.Intent.Role == events.Master || proposed {
+			return nil, alreadyIs(name, "primary", proposed || st.IsPromoting(d.ID))
 		}
-		if err := state.CheckRole(d.ID, events.Master, at); err != nil {
+		if err := st.CheckRole(d.ID, events.Master, at); err != nil {
 			return nil, err
 		}
 		id = d.ID
@@ -35,8 +35,8 @@ func (c *Commands) propose(ctx context.Context, name events.DirectoryName) (id e
 func (c *Commands) withdraw(ctx context.Context, id events.DirectoryID, seq uint64) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), c.timeouts.Request)
 	defer cancel()
-	_, err := c.stateLog.Commit(ctx, events.StreamDirectories, func(state *State) (events.Fact, error) {
-		d := state.Directories[id]
+	_, err := c.stateLog.Commit(ctx, events.StreamDirectories, func(st *State) (events.Fact, error) {
+		d := st.Directories[id]
 		if d == nil || d.Proposal.Sequence != seq {
 			return nil, nil
 		}
@@ -109,11 +109,11 @@ func (c *Commands) awaitArrival(ctx context.Context, id events.DirectoryID, name
 
 // mirrorPeers reports the copies of a directory at the pool's other sites.
 func (c *Commands) mirrorPeers(ctx context.Context, r events.DirectoryName) ([]api.PeerCopy, error) {
-	name, err := checkName(r)
+	name, err := CheckName(r)
 	if err != nil {
 		return nil, err
 	}
-	d, err := Query(ctx, c.stateLog, func(state *State) (*Directory, error) { return state.find(name) })
+	d, err := Query(ctx, c.stateLog, func(st *State) (*Directory, error) { return st.Find(name) })
 	if err != nil {
 		return nil, err
 	}

@@ -67,7 +67,7 @@ func Decide(s *State, id events.DirectoryID, now events.Instant, operation strin
 
 // orElse adopts the step of another decision, if it has one, and the earlier wake time.
 func (d *Decision) orElse(next Decision) {
-	if d.Wake = earlier(d.Wake, next.Wake); next.Fact != nil {
+	if d.Wake = Earlier(d.Wake, next.Wake); next.Fact != nil {
 		d.Rule, d.Fact, d.Stream = next.Rule, next.Fact, next.Stream
 	}
 }
@@ -104,7 +104,7 @@ func walk[V any](table []rule[V], v V, seat *seatView) Decision {
 }
 
 // Earlier returns the earlier of two times, where zero means never.
-func earlier(a, b events.Instant) events.Instant {
+func Earlier(a, b events.Instant) events.Instant {
 	if a == 0 || b != 0 && b < a {
 		return b
 	}
@@ -164,7 +164,7 @@ func table() []rule[*view] {
 		{Unassociated, "map", func(v *view) bool { return !v.owner.targetAlive() }, (*view).place, false},
 		{Shuffling, "rebalance", (*view).mustMove, (*view).rebalance, false},
 		{Shuffling, "return to a complete copy", (*view).isStranded, (*view).placeAtComplete, false},
-		{Shuffling, "prepare to leave", (*view).mustLeave, func(v *view) events.Fact { return v.d.Cluster.orSingle().Fact(v.d, v.now) }, false},
+		{Shuffling, "prepare to leave", (*view).mustLeave, func(v *view) events.Fact { return v.d.Cluster.OrSingle().Fact(v.d, v.now) }, false},
 		{Associated, "held", func(v *view) bool { return v.owner.settled() }, nil, false},
 		{Associating, "return to the copy", (*view).hasBetterCopy, (*view).placeAtCopy, false},
 		{Associating, "move elsewhere", (*view).failsHere, (*view).placeElsewhere, false},

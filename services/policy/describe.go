@@ -65,7 +65,7 @@ func (s *State) DirectoryList(pool string, now events.Instant) ([]api.Directory,
 	out := []api.Directory{}
 	for id, d := range s.Directories {
 		if pool == "" || d.Name.Pool == pool {
-			out = append(out, s.describe(id, now))
+			out = append(out, s.Describe(id, now))
 		}
 	}
 	slices.SortFunc(out, func(a, b api.Directory) int {
@@ -91,7 +91,7 @@ func (s *State) PeerList(pool string) ([]api.Peer, error) {
 }
 
 // Describe describes a directory, which must exist.
-func (s *State) describe(id events.DirectoryID, now events.Instant) api.Directory {
+func (s *State) Describe(id events.DirectoryID, now events.Instant) api.Directory {
 	v := newView(s, id, now, "")
 	decision := v.decide()
 	out := api.Directory{
@@ -103,7 +103,7 @@ func (s *State) describe(id events.DirectoryID, now events.Instant) api.Director
 		},
 	}
 	out.WhenAway = v.d.Journal.Synchronous
-	if out.ClonedFrom = v.d.ClonedFrom; v.d.isDrill() {
+	if out.ClonedFrom = v.d.ClonedFrom; v.d.IsDrill() {
 		out.DrillSince = v.d.Created
 	}
 	if v.d.Mapping.Owner.Epoch > 0 {

@@ -18,14 +18,14 @@ func (c *Commands) directoryCreate(ctx context.Context, r events.DirectoryName) 
 
 // createPrimary adds a directory that is primary here, and waits briefly for a node to acquire it.
 func (c *Commands) createPrimary(ctx context.Context, r events.DirectoryName, from func(*State) (*events.Source, error)) (api.Directory, error) {
-	d, err := c.addDirectory(ctx, r, func(state *State, id events.DirectoryID, n events.DirectoryName) (events.Fact, error) {
-		if of := state.Pools[n.Pool].CopyOf; of != "" {
+	d, err := c.addDirectory(ctx, r, func(st *State, id events.DirectoryID, n events.DirectoryName) (events.Fact, error) {
+		if of := st.Pools[n.Pool].CopyOf; of != "" {
 			return nil, fault.New(fault.Busy, "the pool %q holds only copies of the pool %q: create the directory there", n.Pool, of)
 		}
-		if err := confusable.CheckPath(n.Path, state.pathsIn(n.Pool)); err != nil {
+		if err := confusable.CheckPath(n.Path, st.PathsIn(n.Pool)); err != nil {
 			return nil, err
 		}
-		source, err := from(state)
+		source, err := from(st)
 		if err != nil {
 			return nil, err
 		}
@@ -34,20 +34,20 @@ func (c *Commands) createPrimary(ctx context.Context, r events.DirectoryName, fr
 	if err != nil {
 		return api.Directory{}, err
 	}
-	c.stateLog.Settle(ctx, func(state *State) bool {
-		decision := Decide(state, d.ID, Now(), "")
+	c.stateLog.Settle(ctx, func(st *State) bool {
+		decision := Decide(st, d.ID, Now(), "")
 		return decision.Status == Associated || decision.Stalled || decision.Wake > 0
 	})
-	c.stateLog.View(func(state *State) {
-		if state.Directories[d.ID] != nil { // unless it was removed meanwhile
-			d = state.describe(d.ID, Now())
+	c.stateLog.View(func(st *State) {
+		if st.Directories[d.ID] != nil { // unless it was removed meanwhile
+			d = st.Describe(d.ID, Now())
 		}
 	})
 	return d, nil
 }
 
 func (c *Commands) mirrorAdd(ctx context.Context, r api.Track) (api.Directory, error) {
-	name, err := checkName(r.DirectoryName)
+	name, err := CheckName(r.DirectoryName)
 	if err != nil {
 		return api.Directory{}, err
 	}
@@ -60,8 +60,8 @@ func (c *Commands) mirrorAdd(ctx context.Context, r api.Track) (api.Directory, e
 			return api.Directory{}, err
 		}
 	}
-	return c.addDirectory(ctx, name, func(state *State, id events.DirectoryID, n events.DirectoryName) (events.Fact, error) {
-		if err := state.Pools[n.Pool].CheckCanFollow(n.Pool); err != nil {
+	return c.addDirectory(ctx, name, func(st *State, id events.DirectoryID, n events.DirectoryName) (events.Fact, error) {
+		if err := st.Pools[n.Pool].CheckCanFollow(n.Pool); err != nil {
 			return nil, err
 		}
 		return &events.DirectoryTracked{Directory: id, Pool: n.Pool, Path: n.Path, History: history, At: Now()}, nil
@@ -70,9 +70,9 @@ func (c *Commands) mirrorAdd(ctx context.Context, r api.Track) (api.Directory, e
 
 // trackable reports whether a peer's directory could be followed under a name.
 func (c *Commands) trackable(name events.DirectoryName) bool {
-	return Get(c.stateLog, func(state *State) bool {
-		p := state.Pools[name.Pool]
-		return p != nil && p.CheckCanFollow(name.Pool) == nil && state.CheckNameFree(name) == nil
+	return Get(c.stateLog, func(st *State) bool {
+		p := st.Pools[name.Pool]
+		return p != nil && p.CheckCanFollow(name.Pool) == nil && st.CheckNameFree(name) == nil
 	})
 }
 
@@ -80,7 +80,7 @@ func (c *Commands) trackable(name events.DirectoryName) bool {
 func (c *Commands) addDirectory(ctx context.Context, r events.DirectoryName,
 	fact func(*State, events.DirectoryID, events.DirectoryName) (events.Fact, error),
 ) (api.Directory, error) {
-	name, err := checkName(r)
+	name, err := CheckName(r)
 	if err != nil {
 		return api.Directory{}, err
 	}
@@ -89,14 +89,14 @@ func (c *Commands) addDirectory(ctx context.Context, r events.DirectoryName,
 		return api.Directory{}, err
 	}
 	directory := events.DirectoryID(id)
-	_, err = c.stateLog.Change(ctx, "add directory "+name.String(), events.StreamDirectories, func(state *State) (events.Fact, error) {
-		if state.Pools[name.Pool] == nil {
+	_, err = c.stateLog.Change(ctx, "add directory "+name.String(), events.StreamDirectories, func(st *State) (events.Fact, error) {
+		if st.Pools[name.Pool] == nil {
 			return nil, NoPoolError(name.Pool)
 		}
-		if err := state.CheckNameFree(name); err != nil {
+		if err := st.CheckNameFree(name); err != nil {
 			return nil, err
 		}
-		return fact(state, directory, name)
+		return fact(st, directory, name)
 	})
 	if fault.CodeOf(err) == fault.Exists {
 		err = c.explainExists(ctx, name, err)
@@ -111,8 +111,8 @@ func (c *Commands) addDirectory(ctx context.Context, r events.DirectoryName,
 // Otherwise it returns err.
 func (c *Commands) explainExists(ctx context.Context, name events.DirectoryName, err error) error {
 	var replica events.DirectoryID
-	c.stateLog.View(func(state *State) {
-		if d, gone := state.find(name); gone == nil && d.Intent.Role == events.Slave {
+	c.stateLog.View(func(st *State) {
+		if d, gone := st.Find(name); gone == nil && d.Intent.Role == events.Slave {
 			replica = d.ID
 		}
 	})
@@ -127,7 +127,7 @@ func (c *Commands) explainExists(ctx context.Context, name events.DirectoryName,
 
 // directoryRemove removes a directory that is primary here and has no images, or a disposable clone.
 func (c *Commands) directoryRemove(ctx context.Context, r api.Removal) (api.Nothing, error) {
-	name, err := checkName(r.DirectoryName)
+	name, err := CheckName(r.DirectoryName)
 	if err != nil {
 		return api.Nothing{}, err
 	}
@@ -135,13 +135,13 @@ func (c *Commands) directoryRemove(ctx context.Context, r api.Removal) (api.Noth
 		return api.Nothing{}, err
 	}
 	var found Directory
-	held, err := Query(ctx, c.stateLog, func(state *State) (bool, error) {
-		d, err := findPrimary(state, name)
+	held, err := Query(ctx, c.stateLog, func(st *State) (bool, error) {
+		d, err := findPrimary(st, name)
 		if err != nil {
 			return false, err
 		}
 		found = *d
-		a := state.Assignments[d.ID]
+		a := st.Assignments[d.ID]
 		return a != nil && a.EverAcquired, nil
 	})
 	if err != nil {
@@ -154,11 +154,11 @@ func (c *Commands) directoryRemove(ctx context.Context, r api.Removal) (api.Noth
 	if err != nil {
 		return api.Nothing{}, err
 	}
-	return api.Nothing{}, c.removeDirectory(ctx, name, func(state *State, name events.DirectoryName) (*Directory, error) {
-		if id := state.Names[name]; whole && id != found.ID { // another directory may have the name by now
+	return api.Nothing{}, c.removeDirectory(ctx, name, func(st *State, name events.DirectoryName) (*Directory, error) {
+		if id := st.Names[name]; whole && id != found.ID { // another directory may have the name by now
 			return nil, fault.New(fault.NotFound, "the directory %s was removed meanwhile", name)
 		}
-		return findPrimary(state, name)
+		return findPrimary(st, name)
 	}, !whole)
 }
 
@@ -166,8 +166,8 @@ func (c *Commands) directoryRemove(ctx context.Context, r api.Removal) (api.Noth
 type lookupFunc func(*State, events.DirectoryName) (*Directory, error)
 
 // findPrimary finds a directory that is primary here.
-func findPrimary(state *State, name events.DirectoryName) (*Directory, error) {
-	d, err := state.FindActive(name)
+func findPrimary(st *State, name events.DirectoryName) (*Directory, error) {
+	d, err := st.FindActive(name)
 	if err == nil && d.Intent.Role == events.Slave {
 		return nil, fault.New(fault.Busy, "the directory %s follows a peer: `%s` ends that", name, hints.Command("mirror", "remove", name.String()))
 	}
@@ -175,8 +175,8 @@ func findPrimary(state *State, name events.DirectoryName) (*Directory, error) {
 }
 
 // findReplica finds a directory that follows a peer.
-func findReplica(state *State, name events.DirectoryName) (*Directory, error) {
-	d, err := state.FindActive(name)
+func findReplica(st *State, name events.DirectoryName) (*Directory, error) {
+	d, err := st.FindActive(name)
 	if err == nil && d.Intent.Role == events.Master {
 		return nil, fault.New(fault.Busy, "the directory %s is not tracked: it is primary here (tidemark dir remove, or demote it first)", name)
 	}
@@ -196,9 +196,9 @@ func (c *Commands) checkEmpty(ctx context.Context, d Directory) error {
 		return fault.New(fault.CodeOf(err), "list the images of %s: %w", name, err)
 	case len(images) > 0 && d.ClonedFrom != nil:
 		return fault.New(fault.Busy, "the directory %s holds %s: `%s` throws the clone away with all that it holds",
-			name, plural(len(images), "image", "images"), hints.Command("dir", "remove", name.String(), "--force"))
+			name, Plural(len(images), "image", "images"), hints.Command("dir", "remove", name.String(), "--force"))
 	case len(images) > 0:
-		return fault.New(fault.Busy, "the directory %s holds %s: remove them first", name, plural(len(images), "image", "images"))
+		return fault.New(fault.Busy, "the directory %s holds %s: remove them first", name, Plural(len(images), "image", "images"))
 	}
 	return nil
 }
@@ -209,22 +209,22 @@ func (c *Commands) checkDelivered(ctx context.Context, r api.Removal, name event
 		return nil
 	}
 	first := "wait until `" + hints.Command("cluster", "status", name.String()) + "` shows nothing undelivered"
-	logs, err := Query(ctx, c.stateLog, func(state *State) ([]SoftLog, error) {
-		d, err := find(state, name)
+	logs, err := Query(ctx, c.stateLog, func(st *State) ([]SoftLog, error) {
+		d, err := find(st, name)
 		if err != nil {
 			return nil, err
 		}
 		if d.Intent.Role == events.Slave {
 			first = "promote the directory, which alone has them delivered"
 		}
-		return state.softLogs(d), nil
+		return st.SoftLogs(d), nil
 	})
 	for _, l := range querySoftLogs(ctx, c.bus.Conn(), logs, c.timeouts.ClusterStatus) {
 		const anyway = "give them up with --abandon-undelivered"
 		switch {
 		case !l.Replied:
 			return fault.New(fault.Busy, "node %s may have undelivered writes to %s, as its soft master, and does not answer: start it, or %s", l.Node, name, anyway)
-		case l.mayHoldWrites():
+		case l.MayHoldWrites():
 			return fault.New(fault.Busy, "node %s has a log of writes to %s that it has not delivered: %s, or %s", l.Node, name, first, anyway)
 		}
 	}
@@ -233,7 +233,7 @@ func (c *Commands) checkDelivered(ctx context.Context, r api.Removal, name event
 
 // mirrorRemove removes a replica.
 func (c *Commands) mirrorRemove(ctx context.Context, r api.Removal) (api.Nothing, error) {
-	name, err := checkName(r.DirectoryName)
+	name, err := CheckName(r.DirectoryName)
 	if err == nil {
 		err = c.checkDelivered(ctx, r, name, findReplica)
 	}
@@ -245,10 +245,10 @@ func (c *Commands) mirrorRemove(ctx context.Context, r api.Removal) (api.Nothing
 
 func (c *Commands) removeDirectory(ctx context.Context, name events.DirectoryName, find lookupFunc, ifEmpty bool) error {
 	var id events.DirectoryID
-	seq, err := c.stateLog.Change(ctx, "remove directory "+name.String(), events.StreamDirectories, func(state *State) (events.Fact, error) {
-		d, err := find(state, name)
+	seq, err := c.stateLog.Change(ctx, "remove directory "+name.String(), events.StreamDirectories, func(st *State) (events.Fact, error) {
+		d, err := find(st, name)
 		if err == nil {
-			err = state.CheckNoPendingClones(d)
+			err = st.CheckNoPendingClones(d)
 		}
 		if err != nil {
 			return nil, err
@@ -260,8 +260,8 @@ func (c *Commands) removeDirectory(ctx context.Context, name events.DirectoryNam
 		return err
 	}
 	var refused error
-	c.stateLog.Settle(ctx, func(state *State) bool {
-		d := state.Directories[id]
+	c.stateLog.Settle(ctx, func(st *State) bool {
+		d := st.Directories[id]
 		if d != nil && d.Refusal.Sequence > seq {
 			refused = fault.New(fault.Code(d.Refusal.Code), "the directory %s is not removed: %s", name, d.Refusal.Message)
 		}

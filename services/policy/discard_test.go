@@ -37,7 +37,7 @@ func TestOldCopies(t *testing.T) {
 			}
 		}
 	}
-	d := s.state.describe("d", s.now)
+	d := s.state.Describe("d", s.now)
 	if len(d.OldCopies) != 1 || d.OldCopies[0].Node != "a" || !d.OldCopies[0].Lives || d.OldCopies[0].Bytes != 3<<20 {
 		t.Errorf("old copies: %+v", d.OldCopies)
 	}
@@ -50,7 +50,7 @@ func TestOldCopies(t *testing.T) {
 	check("a node that never had one", "c", fault.NotFound)
 	s.fold(down("a", "3")...)
 	check("its node is gone", "a", fault.NotReady)
-	if d := s.state.describe("d", s.now); len(d.OldCopies) != 1 || d.OldCopies[0].Lives {
+	if d := s.state.Describe("d", s.now); len(d.OldCopies) != 1 || d.OldCopies[0].Lives {
 		t.Errorf("of a node that is gone: %+v", d.OldCopies)
 	}
 	s.fold(up("a", "4")...)
@@ -80,7 +80,7 @@ func TestDiscardChangesNoAssignment(t *testing.T) {
 		s.step("held")
 		s.acknowledge(f, code)
 		s.step("held")
-		a, d := s.state.Assignments["d"], s.state.describe("d", s.now)
+		a, d := s.state.Assignments["d"], s.state.Describe("d", s.now)
 		if _, kept := a.Copies["a"]; kept != (code != "") || len(a.Owner.Pending) != 0 || a.Copies["b"] == 0 || a.Removed || a.Owner.Failure != nil {
 			t.Errorf("answered %q: %+v", code, a)
 		}

@@ -107,7 +107,7 @@ func (s *controller) round(ctx context.Context, due []events.DirectoryID) {
 		return
 	}
 	var later []events.DirectoryID
-	s.stateLog.View(func(state *State) { due, later = ownersFirst(state, due) })
+	s.stateLog.View(func(st *State) { due, later = ownersFirst(st, due) })
 	for batch := range slices.Chunk(due, batchMax) {
 		if s.yieldDelay() > 0 {
 			later = append(later, batch...)
@@ -120,24 +120,24 @@ func (s *controller) round(ctx context.Context, due []events.DirectoryID) {
 
 // yieldDelay returns how much longer this policy leaves the work to another one.
 func (s *controller) yieldDelay() time.Duration {
-	return Get(s.stateLog, func(state *State) time.Duration { return s.contention.delay(state, time.Now()) })
+	return Get(s.stateLog, func(st *State) time.Duration { return s.contention.delay(st, time.Now()) })
 }
 
 // step decides on directories and publishes the resulting facts. Each fact marks its directory stale again, which
 // triggers the next step.
 func (s *controller) step(ctx context.Context, ids []events.DirectoryID) {
 	ids, fenced := s.fenceAll(ctx, ids)
-	err := s.stateLog.CommitAll(ctx, func(state *State) ([]bus.Batch, error) { return s.plan(state, ids, fenced) })
+	err := s.stateLog.CommitAll(ctx, func(st *State) ([]bus.Batch, error) { return s.plan(st, ids, fenced) })
 	if err != nil && ctx.Err() == nil {
 		s.retry(ids, err)
 	}
 }
 
 // plan decides on directories in order, on the latest state. fenced has the epochs up to which seats are fenced.
-func (s *controller) plan(state *State, ids []events.DirectoryID, fenced map[events.SeatID]uint64) ([]bus.Batch, error) {
+func (s *controller) plan(st *State, ids []events.DirectoryID, fenced map[events.SeatID]uint64) ([]bus.Batch, error) {
 	var batches []bus.Batch
 	about := map[string][]events.DirectoryID{} // the directory of each fact, by stream
-	planned, at := state.plan(), Now()
+	planned, at := st.Plan(), Now()
 	s.contention.own = at
 	for _, id := range ids {
 		if s.stale[id] {
@@ -148,11 +148,11 @@ func (s *controller) plan(state *State, ids []events.DirectoryID, fenced map[eve
 			return nil, err
 		}
 		d := Decide(planned, id, at, operation)
-		if f := fenceOf(d.Fact); f != nil && f.Epoch > fenced[f.Seat()] {
+		if f := FenceOf(d.Fact); f != nil && f.Epoch > fenced[f.Seat()] {
 			s.stale[id] = true // another host has gone since, and needs its own fence
 			continue
 		}
-		s.emitStalled(state, id, d.Stalled)
+		s.emitStalled(st, id, d.Stalled)
 		delete(s.wakes, id)
 		if d.Wake > 0 {
 			s.wakes[id] = d.Wake
@@ -160,7 +160,7 @@ func (s *controller) plan(state *State, ids []events.DirectoryID, fenced map[eve
 		if d.Fact == nil {
 			continue
 		}
-		planned.anticipate(d.Fact)
+		planned.Anticipate(d.Fact)
 		s.log.Debug("decided", "directory", id, "rule", d.Rule, "fact", d.Fact.Kind())
 		i := slices.IndexFunc(batches, func(b bus.Batch) bool { return b.Stream == d.Stream })
 		if i < 0 {
@@ -206,7 +206,7 @@ func (s *controller) retry(ids []events.DirectoryID, err error) {
 
 // emitStalled emits one event when no live node can host a directory. The notifier emits the event for the next
 // assignment.
-func (s *controller) emitStalled(state *State, id events.DirectoryID, stalled bool) {
+func (s *controller) emitStalled(st *State, id events.DirectoryID, stalled bool) {
 	if s.unassigned[id] == stalled {
 		return
 	}
@@ -214,21 +214,21 @@ func (s *controller) emitStalled(state *State, id events.DirectoryID, stalled bo
 		delete(s.unassigned, id)
 		return
 	}
-	d := state.Directories[id]
+	d := st.Directories[id]
 	if d == nil {
 		return
 	}
 	s.unassigned[id] = true
 	s.outbox.NoteWhile(events.LifecycleNoted{
 		Directory: id, Pool: d.Name.Pool, Path: d.Name.Path, What: events.Unassigned, At: Now(),
-		Detail: state.StallReason(id, Now()),
+		Detail: st.StallReason(id, Now()),
 	}, func() bool {
 		return Get(s.stateLog, func(*State) bool { return s.unassigned[id] })
 	})
 }
 
 // emitCondition emits an event when a copy becomes faulty or recovers. The caller must hold the lock.
-func (s *controller) emitCondition(state *State, f *events.CopyReported) {
+func (s *controller) emitCondition(st *State, f *events.CopyReported) {
 	seat, faulty := events.SeatID{Directory: f.Directory, Node: f.Node}, f.Condition == events.CopyFaulty
 	if f.Condition == events.CopyAbsent || s.faulty[seat] == faulty {
 		return
@@ -238,9 +238,13 @@ func (s *controller) emitCondition(state *State, f *events.CopyReported) {
 		what = events.CopyMended
 		delete(s.faulty, seat)
 	}
-	if d := state.Directories[f.Directory]; d != nil {
+	if d := st.Directories[f.Directory]; d != nil {
 		s.outbox.NoteOnce(events.LifecycleNoted{
 			Directory: d.ID, Pool: d.Name.Pool, Path: d.Name.Path, Node: f.Node, What: what, With: f.Node, Detail: f.Error, At: f.At,
 		})
 	}
 }
+
+// batchMax is how many directories are decided in one batch. A batch's facts are published together, and a command
+// waits for at most one batch.
+const batchMax = 128

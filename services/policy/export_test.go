@@ -19,5 +19,5 @@ func (s *Service) EndedBy(ctx context.Context, site string, e api.Ending, since 
 
 // HasMoved looks whether a site is to be reached at another address, of which it has always spoken.
 func (s *Service) HasMoved(ctx context.Context, site, url string) (bool, error) {
-	return s.monitor.HasMoved(ctx, Get(s.stateLog, func(state *State) relation { return state.relation(site, Now()) }), api.Address{Node: "n", URL: url}, false)
+	return s.monitor.HasMoved(ctx, Get(s.stateLog, func(st *State) Relation { return st.Relation(site, Now()) }), api.Address{Node: "n", URL: url}, false)
 }

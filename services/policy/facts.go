@@ -133,7 +133,7 @@ func requestOf(fact events.Fact) (Request, bool) {
 	return Request{}, false
 }
 
-func directoryOf(fact events.Fact) (id events.DirectoryID, about bool) {
+func DirectoryOf(fact events.Fact) (id events.DirectoryID, about bool) {
 	switch f := fact.(type) {
 	case *events.DirectoryCreated:
 		return f.Directory, true

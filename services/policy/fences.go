@@ -17,27 +17,13 @@ import (
 // fencesMax limits how many fences are stored concurrently.
 const fencesMax = 64
 
-// DueFences returns the fences that must be stored before the next step of the given directories.
-func (s *State) dueFences(ids []events.DirectoryID, at events.Instant) (due []*events.PositionsFenced) {
-	for _, id := range ids {
-		v := newView(s, id, at, "")
-		if v == nil || !v.owner.mustFence() && !slices.ContainsFunc(v.copySeats(), (*seatView).mustFence) {
-			continue
-		}
-		if f := fenceOf(Decide(s, id, at, "").Fact); f != nil {
-			due = append(due, f)
-		}
-	}
-	return due
-}
-
 // fenceAll stores the fences that the next steps of the directories need. It returns the directories that can proceed,
 // and the epochs up to which their seats are fenced.
 //
 // It first catches up with the streams. A host that has released its seat meanwhile must not be fenced, because the
 // fence would also hit its successor in the same epoch.
 func (s *controller) fenceAll(ctx context.Context, ids []events.DirectoryID) ([]events.DirectoryID, map[events.SeatID]uint64) {
-	due := Get(s.stateLog, func(state *State) []*events.PositionsFenced { return state.dueFences(ids, Now()) })
+	due := Get(s.stateLog, func(st *State) []*events.PositionsFenced { return st.DueFences(ids, Now()) })
 	if len(due) == 0 {
 		return ids, nil
 	}
@@ -72,7 +58,7 @@ func (s *controller) fenceAll(ctx context.Context, ids []events.DirectoryID) ([]
 // fence makes the log reject further updates from an instance that is gone. This must precede the fact that records the
 // fence. It does nothing if the instance has released the seat meanwhile.
 func (s *controller) fence(ctx context.Context, f *events.PositionsFenced) (stored bool, err error) {
-	if !Get(s.stateLog, func(state *State) bool { return state.NeedsFence(f) }) {
+	if !Get(s.stateLog, func(st *State) bool { return st.NeedsFence(f) }) {
 		return false, nil
 	}
 	for {

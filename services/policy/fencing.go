@@ -1,6 +1,10 @@
 package policy
 
-import "tidemark/events"
+import (
+	"slices"
+
+	"tidemark/events"
+)
 
 // lacksFence reports whether a host is gone but the log would still accept its updates. A forgotten directory gets no
 // new host, and so needs no fence.
@@ -43,7 +47,7 @@ func (v *seatView) fence() events.Fact {
 }
 
 // FenceOf returns the fence that must be in POSITIONS before a fact is published, or nil.
-func fenceOf(fact events.Fact) *events.PositionsFenced {
+func FenceOf(fact events.Fact) *events.PositionsFenced {
 	switch f := fact.(type) {
 	case *events.DirectoryFenced:
 		return &events.PositionsFenced{Directory: f.Directory, Epoch: f.Epoch, At: f.At}
@@ -67,4 +71,18 @@ func (s *State) NeedsFence(f *events.PositionsFenced) bool {
 	}
 	h := v.seat(f.Seat()).unfenced()
 	return h != nil && h.Assignment.Epoch == f.Epoch
+}
+
+// DueFences returns the fences that must be stored before the next step of the given directories.
+func (s *State) DueFences(ids []events.DirectoryID, at events.Instant) (due []*events.PositionsFenced) {
+	for _, id := range ids {
+		v := newView(s, id, at, "")
+		if v == nil || !v.owner.mustFence() && !slices.ContainsFunc(v.copySeats(), (*seatView).mustFence) {
+			continue
+		}
+		if f := FenceOf(Decide(s, id, at, "").Fact); f != nil {
+			due = append(due, f)
+		}
+	}
+	return due
 }

@@ -23,7 +23,7 @@ func TestFencing(t *testing.T) {
 		if f.Node != "a" || f.Service != events.ServiceReplayer || f.Incarnation != "1" || f.Epoch != 1 {
 			t.Errorf("fence %+v", f)
 		}
-		if shown := s.state.describe("d", s.now); shown.State != "fencing" || shown.Node != "a" || shown.Epoch != 1 {
+		if shown := s.state.Describe("d", s.now); shown.State != "fencing" || shown.Node != "a" || shown.Epoch != 1 {
 			t.Errorf("shown as %+v", shown)
 		}
 	}

@@ -13,7 +13,7 @@ import (
 // mirrorResync records that this site's copy must discard whatever the primary does not have. If the host is down, it
 // receives the request when it returns.
 func (c *Commands) mirrorResync(ctx context.Context, r api.Resync) (api.Directory, error) {
-	name, err := checkName(r.DirectoryName)
+	name, err := CheckName(r.DirectoryName)
 	if err != nil {
 		return api.Directory{}, err
 	}
@@ -25,8 +25,8 @@ func (c *Commands) mirrorResync(ctx context.Context, r api.Resync) (api.Director
 	}
 	var id events.DirectoryID
 	var number uint64
-	_, err = c.stateLog.Change(ctx, "resync "+name.String(), events.StreamDirectories, func(state *State) (events.Fact, error) {
-		d, err := findResyncable(state, name)
+	_, err = c.stateLog.Change(ctx, "resync "+name.String(), events.StreamDirectories, func(st *State) (events.Fact, error) {
+		d, err := findResyncable(st, name)
 		if err != nil {
 			return nil, err
 		}
@@ -36,17 +36,17 @@ func (c *Commands) mirrorResync(ctx context.Context, r api.Resync) (api.Director
 	if err != nil {
 		return api.Directory{}, err
 	}
-	c.stateLog.Settle(ctx, func(state *State) bool { return state.ResyncSettled(id, number, Now()) })
+	c.stateLog.Settle(ctx, func(st *State) bool { return st.ResyncSettled(id, number, Now()) })
 	return c.describeIfKnown(id, name)
 }
 
 // findResyncable finds a directory that can be resynced.
-func findResyncable(state *State, name events.DirectoryName) (*Directory, error) {
-	d, err := state.FindActive(name)
+func findResyncable(st *State, name events.DirectoryName) (*Directory, error) {
+	d, err := st.FindActive(name)
 	if err != nil {
 		return nil, err
 	}
-	p := state.Pools[name.Pool]
+	p := st.Pools[name.Pool]
 	switch {
 	case !p.Mirroring:
 		return nil, fault.New(fault.NotReady, "the directory %s is not mirrored: mirroring of the pool %q is off", name, name.Pool)
@@ -59,35 +59,21 @@ func findResyncable(state *State, name events.DirectoryName) (*Directory, error)
 	return d, nil
 }
 
-// ResyncSettled reports whether a resync command can stop waiting: the host has received the request, or no host can
-// receive it now.
-func (s *State) ResyncSettled(id events.DirectoryID, number uint64, now events.Instant) bool {
-	v := newView(s, id, now, "")
-	if v == nil || v.owner.forgotten {
-		return true
-	}
-	if h := v.owner.host(); v.owner.settled() && h.Resync >= number {
-		return true
-	}
-	d := v.decide()
-	return d.Stalled || d.Wake > 0
-}
-
 // describeIfKnown describes a directory, or returns an error if it was removed meanwhile.
 func (c *Commands) describeIfKnown(id events.DirectoryID, name events.DirectoryName) (d api.Directory, err error) {
-	c.stateLog.View(func(state *State) {
-		if state.Directories[id] == nil {
+	c.stateLog.View(func(st *State) {
+		if st.Directories[id] == nil {
 			err = fault.New(fault.Busy, "the directory %s was removed meanwhile", name)
 			return
 		}
-		d = state.describe(id, Now())
+		d = st.Describe(id, Now())
 	})
 	return d, err
 }
 
 // mirrorSet changes the replication settings of a directory. A primary retains them for when it becomes a replica.
 func (c *Commands) mirrorSet(ctx context.Context, r api.MirrorSettings) (api.Directory, error) {
-	name, err := checkName(r.DirectoryName)
+	name, err := CheckName(r.DirectoryName)
 	if err != nil {
 		return api.Directory{}, err
 	}
@@ -95,8 +81,8 @@ func (c *Commands) mirrorSet(ctx context.Context, r api.MirrorSettings) (api.Dir
 		return api.Directory{}, err
 	}
 	var id events.DirectoryID
-	_, err = c.stateLog.Change(ctx, "configure "+name.String(), events.StreamDirectories, func(state *State) (events.Fact, error) {
-		d, err := state.FindActive(name)
+	_, err = c.stateLog.Change(ctx, "configure "+name.String(), events.StreamDirectories, func(st *State) (events.Fact, error) {
+		d, err := st.FindActive(name)
 		if err != nil {
 			return nil, err
 		}
@@ -104,7 +90,7 @@ func (c *Commands) mirrorSet(ctx context.Context, r api.MirrorSettings) (api.Dir
 			return nil, fault.New(fault.Busy, "the directory %s is primary here: there is no copy that follows, and could be paused", name)
 		}
 		id = d.ID
-		settings := d.Settings.with(r)
+		settings := d.Settings.With(r)
 		if settings == d.Settings {
 			return nil, nil
 		}

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strings"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -17,7 +16,6 @@ import (
 	"tidemark/internal/cluster/site"
 	"tidemark/internal/mirror/peers"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/hints"
 )
 
@@ -38,7 +36,7 @@ func (c *Pairing) peerImport(ctx context.Context, r api.PeerImportRequest) (api.
 	if r.Direction != events.ReceiveAndSend && r.Direction != events.ReceiveOnly {
 		return api.Peer{}, badDirection(r.Direction)
 	}
-	token, err := Query(ctx, c.stateLog, func(state *State) (bootstrap, error) { return c.checkImport(state, r) })
+	token, err := Query(ctx, c.stateLog, func(st *State) (bootstrap, error) { return c.checkImport(st, r) })
 	if err != nil {
 		return api.Peer{}, err
 	}
@@ -67,8 +65,8 @@ func (c *Pairing) peerImport(ctx context.Context, r api.PeerImportRequest) (api.
 		return api.Peer{}, err
 	}
 	var added *events.PeerAdded
-	err = c.stateLog.ChangePool(ctx, "add a peer of", r.Pool, func(state *State, p *Pool) (events.Fact, error) {
-		if err := c.checkNewPeer(state, r.Pool, p, token, reply.Site); err != nil {
+	err = c.stateLog.ChangePool(ctx, "add a peer of", r.Pool, func(st *State, p *Pool) (events.Fact, error) {
+		if err := c.checkNewPeer(st, r.Pool, p, token, reply.Site); err != nil {
 			return nil, err
 		}
 		added = &events.PeerAdded{
@@ -84,8 +82,8 @@ func (c *Pairing) peerImport(ctx context.Context, r api.PeerImportRequest) (api.
 }
 
 // checkImport makes the checks that need no contact with the other site.
-func (c *Pairing) checkImport(state *State, r api.PeerImportRequest) (bootstrap, error) {
-	p := state.Pools[r.Pool]
+func (c *Pairing) checkImport(st *State, r api.PeerImportRequest) (bootstrap, error) {
+	p := st.Pools[r.Pool]
 	if p == nil {
 		return bootstrap{}, fault.New(fault.NotFound, "there is no pool %q: create it first (%s)", r.Pool, hints.Command("pool", "create", r.Pool))
 	}
@@ -103,22 +101,22 @@ func (c *Pairing) checkImport(state *State, r api.PeerImportRequest) (bootstrap,
 		return token, fault.New(fault.Denied, "the token expired at %s: create a new one at site %s",
 			token.Expires.Time().Format(time.RFC3339), token.Site)
 	case token.UUID == c.node.Site.UUID:
-		return token, state.CheckLocalCopy(r.Pool, token.Pool)
+		return token, st.CheckLocalCopy(r.Pool, token.Pool)
 	}
-	return token, c.checkNewPeer(state, r.Pool, p, token, token.Site)
+	return token, c.checkNewPeer(st, r.Pool, p, token, token.Site)
 }
 
 // isReceiveOnly reports whether a site is a peer that only receives from this one.
 func (c *Pairing) isReceiveOnly(pool, uuid string) bool {
-	return Get(c.stateLog, func(state *State) bool {
-		p := state.Pools[pool]
+	return Get(c.stateLog, func(st *State) bool {
+		p := st.Pools[pool]
 		return p != nil && p.Peers[uuid].Direction == events.SendOnly
 	})
 }
 
 // checkNewPeer returns an error if a pool cannot follow a site, because it already does or the site is
 // indistinguishable from another.
-func (c *Pairing) checkNewPeer(state *State, pool string, p *Pool, token bootstrap, name string) error {
+func (c *Pairing) checkNewPeer(st *State, pool string, p *Pool, token bootstrap, name string) error {
 	uuid := token.UUID
 	// A peer without an address only receives from this site. Importing its token adds the other direction.
 	if known, ok := p.Peers[uuid]; ok && known.URL != "" {
@@ -126,14 +124,14 @@ func (c *Pairing) checkNewPeer(state *State, pool string, p *Pool, token bootstr
 			"site %s is a peer of the pool %q already: to change its address or direction, remove it first (%s)",
 			known.Site, pool, hints.Command("mirror", "peer", "remove", pool, uuid))
 	}
-	return cmp.Or(c.checkPeerName(state, pool, p, uuid, name), state.CheckPairable(pool, uuid, token.Pool))
+	return cmp.Or(c.checkPeerName(st, pool, p, uuid, name), st.CheckPairable(pool, uuid, token.Pool))
 }
 
 // checkPeerName refuses a site with the same name as this site or another peer of the pool. Journals identify remote
 // nodes as SITE.NODE, and would confuse the followers of the two sites.
-func (c *Pairing) checkPeerName(state *State, pool string, p *Pool, uuid, name string) error {
+func (c *Pairing) checkPeerName(st *State, pool string, p *Pool, uuid, name string) error {
 	const hint = "a site keeps the name that it was founded with, so found one of them anew under another"
-	if self := state.identity(c.node.Site); self.UUID != uuid && self.Name == name {
+	if self := st.Identity(c.node.Site); self.UUID != uuid && self.Name == name {
 		return fault.New(fault.Exists, "two sites are both called %q, and sites that share a pool are told apart by name: %s", name, hint)
 	}
 	for _, known := range p.Peers {
@@ -155,7 +153,7 @@ func (c *Pairing) join(ctx context.Context, token bootstrap, r api.JoinRequest) 
 	ctx, cancel := context.WithTimeout(ctx, c.timeouts.Join)
 	defer cancel()
 	for range joinTries {
-		self := Get(c.stateLog, func(state *State) SiteIdentity { return state.identity(c.node.Site) })
+		self := Get(c.stateLog, func(st *State) SiteIdentity { return st.Identity(c.node.Site) })
 		r.Site, r.Number = self.Name, self.Number
 		reply, err := requestJoin(ctx, nc, r)
 		if err != nil {
@@ -206,9 +204,9 @@ func checkReply(token bootstrap, r api.JoinReply) error {
 
 // renumber gives the site a number that no site known here or at the peer uses.
 func (c *Pairing) renumber(ctx context.Context, taken []uint16) error {
-	_, err := c.stateLog.Change(ctx, "number the site", events.StreamPools, func(state *State) (events.Fact, error) {
-		self := state.identity(c.node.Site)
-		number, err := site.RandomNumber(append(c.takenNumbers(state, ""), taken...))
+	_, err := c.stateLog.Change(ctx, "number the site", events.StreamPools, func(st *State) (events.Fact, error) {
+		self := st.Identity(c.node.Site)
+		number, err := site.RandomNumber(append(c.takenNumbers(st, ""), taken...))
 		if err != nil {
 			return nil, err
 		}
@@ -218,29 +216,14 @@ func (c *Pairing) renumber(ctx context.Context, taken []uint16) error {
 	return err
 }
 
-// requestJoin sends a join request. Release 0.1.0 rejects the field for another pool name. It does not need that name
-// for a receive-only peer, to which it sends no requests, so the request is then repeated without it.
-func requestJoin(ctx context.Context, nc *nats.Conn, r api.JoinRequest) (api.JoinReply, error) {
-	reply, err := rpc.Call[api.JoinReply](ctx, nc, api.PeerJoin, r)
-	switch {
-	case fault.CodeOf(err) != fault.Usage || !strings.Contains(err.Error(), `unknown field "remote_pool"`):
-		return reply, err
-	case r.Direction != events.ReceiveOnly:
-		return reply, fault.New(fault.NotReady,
-			"its version of Tidemark cannot follow a pool of another name: update it, or only follow it (--direction %s)", events.ReceiveOnly)
-	}
-	r.RemotePool = ""
-	return rpc.Call[api.JoinReply](ctx, nc, api.PeerJoin, r)
-}
-
 // joinLocalPool makes a pool follow another pool of this site, for which the token was created. As in every import, the
 // following pool records its peer last.
 func (c *Pairing) joinLocalPool(ctx context.Context, pool string, token bootstrap) (api.Peer, error) {
 	self := c.node.Site
 	uuid, name := events.CopyPeer(self.UUID, self.Name, pool)
-	err := c.stateLog.ChangePool(ctx, "add a peer of", token.Pool, func(state *State, p *Pool) (events.Fact, error) {
+	err := c.stateLog.ChangePool(ctx, "add a peer of", token.Pool, func(st *State, p *Pool) (events.Fact, error) {
 		bearer := api.JoinRequest{Pool: token.Pool, Token: token.Token, Secret: string(token.Secret), UUID: uuid}
-		if err := cmp.Or(c.checkToken(state, bearer), p.CheckShareable(token.Pool), c.checkPeerName(state, token.Pool, p, uuid, name)); err != nil {
+		if err := cmp.Or(c.checkToken(st, bearer), p.CheckShareable(token.Pool), c.checkPeerName(st, token.Pool, p, uuid, name)); err != nil {
 			return nil, err
 		}
 		return &events.PeerAdded{
@@ -257,8 +240,8 @@ func (c *Pairing) joinLocalPool(ctx context.Context, pool string, token bootstra
 		Pool: pool, Peer: self.UUID, Site: self.Name, URL: token.URL, Direction: events.ReceiveOnly, Token: token.Token, At: Now(),
 		RemotePool: token.Pool, SameSite: true,
 	}
-	return APIPeer(added), c.stateLog.ChangePool(ctx, "add a peer of", pool, func(state *State, _ *Pool) (events.Fact, error) {
-		if err := state.CheckLocalCopy(pool, token.Pool); err != nil {
+	return APIPeer(added), c.stateLog.ChangePool(ctx, "add a peer of", pool, func(st *State, _ *Pool) (events.Fact, error) {
+		if err := st.CheckLocalCopy(pool, token.Pool); err != nil {
 			return nil, err
 		}
 		return &added, nil

@@ -40,15 +40,15 @@ func TestPromotionIsShownByALaggingPolicy(t *testing.T) {
 	requested := len(s.facts)
 	s.changeRole(promote(false), "let go of the old role")
 	for read := range s.facts {
-		state := NewState()
+		st := NewState()
 		for i, f := range s.facts {
 			if i < read || streamOf(f) != events.StreamNotifications {
-				state.Evolve(uint64(i+1), f)
+				st.Evolve(uint64(i+1), f)
 			}
 			if i < requested {
 				continue
 			}
-			if d := state.describe("d", s.now); d.Role != events.Master && !d.Promoting {
+			if d := st.Describe("d", s.now); d.Role != events.Master && !d.Promoting {
 				t.Fatalf("at fact %d, with NOTIFICATIONS read up to fact %d: %+v", i, read, d)
 			}
 		}
@@ -57,12 +57,12 @@ func TestPromotionIsShownByALaggingPolicy(t *testing.T) {
 
 // apply takes a fact as if a stream had brought it.
 func (s *Service) apply(seq uint64, fact events.Fact) {
-	s.stateLog.View(func(state *State) { s.applyLocked(state, seq, fact) })
+	s.stateLog.View(func(st *State) { s.applyLocked(st, seq, fact) })
 }
 
-func (s *Service) applyLocked(state *State, seq uint64, fact events.Fact) {
-	state.Evolve(seq, fact)
-	s.observe(state, seq, fact)
+func (s *Service) applyLocked(st *State, seq uint64, fact events.Fact) {
+	st.Evolve(seq, fact)
+	s.observe(st, seq, fact)
 }
 
 // laggingPolicy stores facts and returns a policy that has folded them, but for those of one
@@ -81,10 +81,10 @@ func laggingPolicy(t *testing.T, facts []events.Fact, lagging string, from int) 
 			folded[streamOf(f)] = seq
 		}
 	}
-	state := Get(p.stateLog, func(state *State) *State { return state })
-	evolve := func(seq uint64, fact events.Fact) { p.applyLocked(state, seq, fact) } // the fold holds the lock
+	st := Get(p.stateLog, func(st *State) *State { return st })
+	evolve := func(seq uint64, fact events.Fact) { p.applyLocked(st, seq, fact) } // the fold holds the lock
 	asked := overhear(t, site.Bus, "$JS.API.STREAM.INFO."+lagging)
-	for _, stream := range streams() {
+	for _, stream := range Streams() {
 		sitetest.Run(t, func(ctx context.Context) error {
 			if stream == lagging {
 				_, _ = asked.NextMsgWithContext(ctx) // or the test has ended
@@ -149,7 +149,7 @@ func TestLaggingPolicyAnswersWithWhatWasAcknowledged(t *testing.T) {
 	if _, err := p.bus.Publish(t.Context(), events.StreamPools, &events.PoolCreated{Pool: "p"}); err != nil {
 		t.Fatal(err)
 	}
-	d, err := p.commands.directoryResolve(t.Context(), events.DirectoryName{Pool: "p", Path: "/d"})
+	d, err := p.commands.DirectoryResolve(t.Context(), events.DirectoryName{Pool: "p", Path: "/d"})
 	if err != nil || d.State != "mapped" {
 		t.Errorf("resolved: %+v, %v", d, err)
 	}
@@ -159,9 +159,9 @@ func TestLaggingPolicyAnswersWithWhatWasAcknowledged(t *testing.T) {
 func TestLaggingPolicyLeavesNewFactsToTheNextRound(t *testing.T) {
 	p := laggingPolicy(t, held(t, created()).facts, events.StreamNotifications, 0)
 	due, _ := p.controller.due(Now())
-	p.stateLog.View(func(state *State) {
-		p.applyLocked(state, 3, demote())
-		if plans, err := p.controller.plan(state, due, nil); err != nil || len(plans) > 0 {
+	p.stateLog.View(func(st *State) {
+		p.applyLocked(st, 3, demote())
+		if plans, err := p.controller.plan(st, due, nil); err != nil || len(plans) > 0 {
 			t.Errorf("%d plans, %v", len(plans), err)
 		}
 	})

@@ -13,10 +13,6 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// batchMax is how many directories are decided in one batch. A batch's facts are published together, and a command
-// waits for at most one batch.
-const batchMax = 128
-
 // Log is the site's state as folded from its streams, and the only way to append to them. It passes the state to
 // callbacks that run under its lock, so any function that receives the state holds the lock.
 type Log struct {
@@ -31,20 +27,20 @@ type Log struct {
 }
 
 // New returns a log with an empty state, which [Log.Follow] fills.
-func newLedger(b *bus.Bus, c bus.FoldConfig, t Timeouts) *Log {
+func NewLedger(b *bus.Bus, c bus.FoldConfig, t Timeouts) *Log {
 	l := &Log{state: NewState(), probe: quorumProbe{bus: b, election: t.Election}, timeouts: t}
 	l.Fold = bus.NewFold(b, &l.mu, c)
 	return l
 }
 
-// streams returns the streams that the state is folded from.
-func streams() []string {
+// Streams returns the streams that the state is folded from.
+func Streams() []string {
 	return []string{events.StreamPools, events.StreamDirectories, events.StreamInstances, events.StreamNotifications}
 }
 
 // Follow folds the streams, and the latest measure and condition of each copy, until ctx ends. observe runs under the
 // lock after each fact has been applied.
-func (l *Log) Follow(ctx context.Context, observe func(state *State, seq uint64, fact events.Fact)) error {
+func (l *Log) Follow(ctx context.Context, observe func(st *State, seq uint64, fact events.Fact)) error {
 	evolve := func(seq uint64, fact events.Fact) {
 		l.state.Evolve(seq, fact)
 		observe(l.state, seq, fact)
@@ -59,7 +55,7 @@ func (l *Log) Follow(ctx context.Context, observe func(state *State, seq uint64,
 		{Stream: events.StreamPositions, Newest: events.MeasuresSubject, Evolve: measure},
 		{Stream: events.StreamPositions, Newest: events.ConditionsSubject, Evolve: measure},
 	}
-	for _, stream := range streams() {
+	for _, stream := range Streams() {
 		sources = append(sources, bus.Source{Stream: stream, Evolve: evolve})
 	}
 	return l.Fold.Follow(ctx, sources...)
@@ -68,7 +64,7 @@ func (l *Log) Follow(ctx context.Context, observe func(state *State, seq uint64,
 // FollowCommits folds commit positions until ctx ends. It starts only once a directory is configured with copies, so
 // other sites pay nothing. It uses a separate fold, so that a commit wakes neither the controller nor callers of Await.
 func (l *Log) FollowCommits(ctx context.Context, b *bus.Bus) error {
-	if err := l.AwaitIn(ctx, events.StreamDirectories, func(state *State) bool { return state.Clustered }); err != nil {
+	if err := l.AwaitIn(ctx, events.StreamDirectories, func(st *State) bool { return st.Clustered }); err != nil {
 		return err
 	}
 	return bus.NewFold(b, &l.mu, bus.FoldConfig{}).Follow(ctx, bus.Source{
@@ -90,27 +86,27 @@ func (l *Log) View(f func(*State)) {
 
 // Get returns the result of f on the state as folded so far.
 func Get[T any](l *Log, f func(*State) T) (out T) {
-	l.View(func(state *State) { out = f(state) })
+	l.View(func(st *State) { out = f(st) })
 	return out
 }
 
 // Query returns the result of f after [Log.Sync].
 func Query[T any](ctx context.Context, l *Log, f func(*State) (T, error)) (out T, err error) {
 	if err = l.Sync(ctx); err == nil {
-		l.View(func(state *State) { out, err = f(state) })
+		l.View(func(st *State) { out, err = f(st) })
 	}
 	return out, err
 }
 
 // QueryOrStale is like [Query], for results that are only displayed. While the log has no quorum, it calls f with the
 // last folded state and noQuorum set.
-func QueryOrStale[T any](ctx context.Context, l *Log, f func(state *State, noQuorum bool) (T, error)) (out T, err error) {
+func QueryOrStale[T any](ctx context.Context, l *Log, f func(st *State, noQuorum bool) (T, error)) (out T, err error) {
 	err = l.CatchUp(ctx, staleQueryTimeout, commandStreams()...)
 	noQuorum := errors.Is(err, bus.ErrNoQuorum)
 	if err != nil && !noQuorum {
 		return out, err
 	}
-	l.View(func(state *State) { out, err = f(state, noQuorum) })
+	l.View(func(st *State) { out, err = f(st, noQuorum) })
 	if err != nil && noQuorum {
 		err = fault.New(fault.CodeOf(err), "%w (as far as this node knows: the site has no quorum)", err)
 	}
@@ -182,12 +178,12 @@ func (l *Log) Change(ctx context.Context, what, stream string, check func(*State
 
 // ChangePool is like Change, for a pool that must exist.
 func (l *Log) ChangePool(ctx context.Context, what, pool string, check func(*State, *Pool) (events.Fact, error)) error {
-	_, err := l.Change(ctx, what+" "+pool, events.StreamPools, func(state *State) (events.Fact, error) {
-		p := state.Pools[pool]
+	_, err := l.Change(ctx, what+" "+pool, events.StreamPools, func(st *State) (events.Fact, error) {
+		p := st.Pools[pool]
 		if p == nil {
 			return nil, NoPoolError(pool)
 		}
-		return check(state, p)
+		return check(st, p)
 	})
 	return err
 }
@@ -202,8 +198,8 @@ func (l *Log) Settle(ctx context.Context, condition func(*State) bool) {
 // PeersOf returns the peers of a pool, including those without an address.
 func (l *Log) PeersOf(pool string) []events.PeerAdded {
 	var all []events.PeerAdded
-	l.View(func(state *State) {
-		if p := state.Pools[pool]; p != nil {
+	l.View(func(st *State) {
+		if p := st.Pools[pool]; p != nil {
 			all = slices.Collect(maps.Values(p.Peers))
 		}
 	})
@@ -219,4 +215,9 @@ func CodeOf(err error) fault.Code {
 		return fault.Timeout
 	}
 	return fault.CodeOf(err)
+}
+
+// SiteAddress is [state.State.SiteAddress] at the current time.
+func (l *Log) SiteAddress(own string) string {
+	return Get(l, func(st *State) string { return st.SiteAddress(own, Now()) })
 }

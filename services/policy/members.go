@@ -51,7 +51,7 @@ type clusterView struct {
 }
 
 func newClusterView(v *view) *clusterView {
-	c := &clusterView{v: v, want: v.d.Cluster.orSingle()}
+	c := &clusterView{v: v, want: v.d.Cluster.OrSingle()}
 	if len(v.s.Retired) > 0 {
 		c.fitToNodes()
 	}
@@ -109,7 +109,7 @@ func (c *clusterView) memberAt(seat *seatView) *member {
 // isDue reports whether time t has come. If not, it schedules a new decision for t.
 func (c *clusterView) isDue(t events.Instant) bool {
 	if t > c.v.now {
-		c.wake = earlier(c.wake, t)
+		c.wake = Earlier(c.wake, t)
 	}
 	return t <= c.v.now
 }

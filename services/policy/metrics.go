@@ -28,10 +28,10 @@ type stateCollector struct {
 	mirrored, directories, peers *prometheus.Desc
 	copies, bytes                *prometheus.Desc
 	quorums, seats               *prometheus.Desc
-	count                        func() counts
+	count                        func() Counts
 }
 
-func newStateCollector(count func() counts) stateCollector {
+func newStateCollector(count func() Counts) stateCollector {
 	desc := func(name, help string, labels ...string) *prometheus.Desc {
 		return prometheus.NewDesc(prometheus.BuildFQName("tidemark", "policy", name), help, labels, nil)
 	}
@@ -61,20 +61,20 @@ func (c stateCollector) Collect(out chan<- prometheus.Metric) {
 	gauge := func(d *prometheus.Desc, n int, label string) {
 		out <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, float64(n), label)
 	}
-	for state, n := range now.states {
-		gauge(c.states, n, state)
+	for st, n := range now.States {
+		gauge(c.states, n, st)
 	}
-	for outcome, n := range now.outcomes {
+	for outcome, n := range now.Outcomes {
 		gauge(c.quorums, n, outcome)
 	}
-	for state, n := range now.seats {
-		gauge(c.seats, n, state)
+	for st, n := range now.Seats {
+		gauge(c.seats, n, st)
 	}
-	for node, old := range now.old {
-		gauge(c.copies, old.copies, node)
-		gauge(c.bytes, int(old.bytes), node)
+	for node, old := range now.Old {
+		gauge(c.copies, old.Copies, node)
+		gauge(c.bytes, int(old.Bytes), node)
 	}
-	for _, p := range now.pools {
+	for _, p := range now.Pools {
 		mirrored := 0
 		if p.Mirroring {
 			mirrored = 1

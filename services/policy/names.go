@@ -10,7 +10,7 @@ import (
 )
 
 // CheckName validates and normalises the name of a directory.
-func checkName(n events.DirectoryName) (events.DirectoryName, error) {
+func CheckName(n events.DirectoryName) (events.DirectoryName, error) {
 	if err := events.CheckName(n.Pool); err != nil {
 		return n, fault.New(fault.Usage, "pool: %w", err)
 	}
@@ -31,8 +31,8 @@ func IsID(s string) bool {
 
 func NoPoolError(pool string) error { return fault.New(fault.NotFound, "there is no pool %q", pool) }
 
-// find returns a directory by name.
-func (s *State) find(name events.DirectoryName) (*Directory, error) {
+// Find returns a directory by name.
+func (s *State) Find(name events.DirectoryName) (*Directory, error) {
 	if s.Pools[name.Pool] == nil {
 		return nil, NoPoolError(name.Pool)
 	}
@@ -45,7 +45,7 @@ func (s *State) find(name events.DirectoryName) (*Directory, error) {
 
 // FindActive is like Find, but fails for a directory that is being removed.
 func (s *State) FindActive(name events.DirectoryName) (*Directory, error) {
-	d, err := s.find(name)
+	d, err := s.Find(name)
 	if err == nil && d.Removing {
 		return nil, fault.New(fault.Busy, "the directory %s is being removed", name)
 	}
@@ -68,8 +68,8 @@ func (s *State) CheckNameFree(name events.DirectoryName) error {
 	return fault.New(fault.Exists, "the directory %s exists already: it is primary here", name)
 }
 
-// pathsIn returns the paths of a pool's directories.
-func (s *State) pathsIn(pool string) iter.Seq[string] {
+// PathsIn returns the paths of a pool's directories.
+func (s *State) PathsIn(pool string) iter.Seq[string] {
 	return func(yield func(string) bool) {
 		for name := range s.Names {
 			if name.Pool == pool && !yield(name.Path) {
@@ -79,7 +79,7 @@ func (s *State) pathsIn(pool string) iter.Seq[string] {
 	}
 }
 
-func plural(n int, one, many string) string {
+func Plural(n int, one, many string) string {
 	if n == 1 {
 		return "1 " + one
 	}

@@ -15,9 +15,9 @@ import (
 
 // Namesake is another site's directory with a given name.
 type Namesake struct {
-	site    string
-	history string // empty if the site does not report one, or has none yet
-	err     error
+	Site    string
+	History string // empty if the site does not report one, or has none yet
+	Err     error
 }
 
 // history returns the history that a replica must follow, or "" while that is unknown.
@@ -31,14 +31,14 @@ func ChooseHistory(name events.DirectoryName, from string, have []Namesake) (his
 	if from != "" {
 		return historyAtSite(name, from, have)
 	}
-	known := slices.DeleteFunc(slices.Clone(have), func(n Namesake) bool { return n.history == "" })
+	known := slices.DeleteFunc(slices.Clone(have), func(n Namesake) bool { return n.History == "" })
 	if len(known) == 0 {
 		return "", nil
 	}
 	var sites []string
 	for _, n := range known {
-		if n.history != known[0].history || len(sites) == 0 {
-			sites = append(sites, n.site)
+		if n.History != known[0].History || len(sites) == 0 {
+			sites = append(sites, n.Site)
 		}
 	}
 	if len(sites) > 1 {
@@ -48,16 +48,16 @@ func ChooseHistory(name events.DirectoryName, from string, have []Namesake) (his
 	if len(known) < len(have) { // a site that did not reply may have a different directory
 		return "", nil
 	}
-	return known[0].history, nil
+	return known[0].History, nil
 }
 
 func historyAtSite(name events.DirectoryName, site string, have []Namesake) (history string, err error) {
-	i := slices.IndexFunc(have, func(n Namesake) bool { return n.site == site })
+	i := slices.IndexFunc(have, func(n Namesake) bool { return n.Site == site })
 	switch {
 	case i < 0:
 		return "", fault.New(fault.NotFound, "no site %q that can be followed has a directory %s", site, name)
-	case have[i].err != nil:
-		return "", fault.New(fault.NotReady, "which directory %s site %s has is not known: %w", name, site, have[i].err)
+	case have[i].Err != nil:
+		return "", fault.New(fault.NotReady, "which directory %s site %s has is not known: %w", name, site, have[i].Err)
 	}
-	return have[i].history, nil
+	return have[i].History, nil
 }

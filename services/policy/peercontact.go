@@ -24,9 +24,6 @@ const (
 	// reverseCheckDelay is the delay before the next hello to a peer that has not yet determined whether it reaches this
 	// site.
 	reverseCheckDelay = 5 * time.Second
-	// helloDeniedBackoff is how long no hello goes to a site that denies hellos, as release 0.1.0 does. Its NATS server
-	// logs every attempt.
-	helloDeniedBackoff = time.Hour
 )
 
 // contact is the known reachability of a peer, in both directions.
@@ -81,16 +78,16 @@ func retryDelay(tries int, most time.Duration) time.Duration {
 	return wait.Delay(time.Second, most, tries-1)
 }
 
-func (c *contact) setState(state api.ContactState, at time.Time) {
-	if c.State != state {
-		c.State, c.StateSince = state, events.InstantOf(at)
+func (c *contact) setState(st api.ContactState, at time.Time) {
+	if c.State != st {
+		c.State, c.StateSince = st, events.InstantOf(at)
 	}
 }
 
 // recordReverse records whether the peer reports that it reaches this site.
-func (c *contact) recordReverse(state api.ContactState, url, why string) {
-	c.reverse, c.BackURL, c.BackError = state, "", ""
-	if state == api.Unreachable {
+func (c *contact) recordReverse(st api.ContactState, url, why string) {
+	c.reverse, c.BackURL, c.BackError = st, "", ""
+	if st == api.Unreachable {
 		c.BackURL, c.BackError = url, printable(why)
 	}
 }
@@ -179,11 +176,11 @@ func (c *contacts) Collect(out chan<- prometheus.Metric) {
 // peerContacts reports how this site and its peers reach each other.
 func (g *Monitor) peerContacts(ctx context.Context, _ api.Nothing) (api.Contacts, error) {
 	out := api.Contacts{Peers: []api.Contact{}}
-	relations, err := QueryOrStale(ctx, g.stateLog, func(state *State, _ bool) (relations []relation, _ error) {
+	relations, err := QueryOrStale(ctx, g.stateLog, func(st *State, _ bool) (relations []Relation, _ error) {
 		at := Now()
-		out.Ended = state.endedPeers()
-		for _, site := range state.PeerSites() {
-			if r := state.relation(site, at); len(r.shared) > 0 {
+		out.Ended = st.EndedPeers()
+		for _, site := range st.PeerSites() {
+			if r := st.Relation(site, at); len(r.Shared) > 0 {
 				relations = append(relations, r)
 			}
 		}
@@ -193,8 +190,8 @@ func (g *Monitor) peerContacts(ctx context.Context, _ api.Nothing) (api.Contacts
 		return api.Contacts{}, err
 	}
 	for _, r := range relations {
-		p := r.peer
-		c := api.Contact{Peer: p.Peer, Site: p.Site, URL: redact.URL(p.URL), Pools: r.shared, Reach: api.Reach{State: api.ReceivesOnly}}
+		p := r.Peer
+		c := api.Contact{Peer: p.Peer, Site: p.Site, URL: redact.URL(p.URL), Pools: r.Shared, Reach: api.Reach{State: api.ReceivesOnly}}
 		if p.URL != "" {
 			known := g.contacts.get(p)
 			c.Reach = known.Reach

@@ -18,7 +18,7 @@ import (
 // peerConn is a short-lived connection to another site.
 type peerConn struct {
 	nc       *nats.Conn
-	relation relation
+	relation Relation
 }
 
 // notPeerError is the error of a site that replies but does not recognise this one as a peer.
@@ -27,11 +27,11 @@ type notPeerError struct{ error }
 // sendHello announces this site, with its address if the other site may follow it. It returns an error unless the
 // expected site replies.
 func (g *Monitor) sendHello(ctx context.Context, conn peerConn, answering bool) (reply api.GreetingReply, err error) {
-	hello := api.Greeting{Correspondents: api.Correspondents{From: g.node.Site.UUID, To: conn.relation.site}, Answering: answering}
-	for _, pool := range conn.relation.shared {
+	hello := api.Greeting{Correspondents: api.Correspondents{From: g.node.Site.UUID, To: conn.relation.Site}, Answering: answering}
+	for _, pool := range conn.relation.Shared {
 		hello.Pools = append(hello.Pools, conn.relation.RemoteNames[pool])
 	}
-	if Get(g.stateLog, func(state *State) bool { return state.IsFollowedBy(conn.relation.site) }) {
+	if Get(g.stateLog, func(st *State) bool { return st.IsFollowedBy(conn.relation.Site) }) {
 		hello.Address = g.ownAddress()
 	}
 	pool := conn.relation.RemoteNames[conn.relation.HelloPool]
@@ -43,7 +43,7 @@ func (g *Monitor) sendHello(ctx context.Context, conn peerConn, answering bool) 
 	switch {
 	case fault.CodeOf(err) == fault.Denied:
 		return reply, notPeerError{err}
-	case err == nil && reply.Site != conn.relation.site:
+	case err == nil && reply.Site != conn.relation.Site:
 		return reply, fault.New(fault.Denied, "another site (%.64q) answers at this address", reply.Site)
 	}
 	return reply, err
@@ -77,12 +77,12 @@ func (g *Monitor) handleHello(ctx context.Context, signed api.Signed) (reply api
 	g.contacts.update(known, func(c *contact) { c.helloDenied, c.leaveDenied = time.Time{}, time.Time{} }) // it supports hellos
 	reply.Address = g.ownAddress()
 	r := g.relationTo(hello.From)
-	for _, f := range r.former {
+	for _, f := range r.Former {
 		if slices.Contains(hello.Pools, f.Pool) {
 			reply.Ended = append(reply.Ended, api.Ending{Pool: f.Pool, Token: f.Token})
 		}
 	}
-	if len(r.shared) > 0 && r.peer.URL != "" && hello.URL != "" {
+	if len(r.Shared) > 0 && r.Peer.URL != "" && hello.URL != "" {
 		reply.Back, reply.BackURL, reply.BackError = g.checkReverse(ctx, r, hello)
 	}
 	return reply, nil
@@ -92,8 +92,8 @@ func (g *Monitor) handleHello(ctx context.Context, signed api.Signed) (reply api
 // there is none. If the site's NATS requires authentication, the request must be signed with the peer's key. Otherwise
 // any client could write the log directly, so a signature adds nothing.
 func (g *Monitor) authenticate(ctx context.Context, r api.Signed, subject, from string) (events.PeerAdded, error) {
-	return Query(ctx, g.stateLog, func(state *State) (known events.PeerAdded, err error) {
-		if p := state.poolOrFormer(r.Pool); p != nil {
+	return Query(ctx, g.stateLog, func(st *State) (known events.PeerAdded, err error) {
+		if p := st.PoolOrFormer(r.Pool); p != nil {
 			known = p.Departed[from]
 			if peer, ok := p.Peers[from]; ok {
 				known = peer
@@ -108,10 +108,10 @@ func (g *Monitor) authenticate(ctx context.Context, r api.Signed, subject, from 
 
 // checkReverse reports whether this site reaches the sender of a hello at its announced address. Unless the sender is
 // known to be reachable, it tries first, with at most one attempt at a time.
-func (g *Monitor) checkReverse(ctx context.Context, r relation, hello api.Greeting) (state api.ContactState, url, why string) {
+func (g *Monitor) checkReverse(ctx context.Context, r Relation, hello api.Greeting) (st api.ContactState, url, why string) {
 	known := g.contacts
 	if hello.Answering {
-		return known.get(r.peer).State, r.peer.URL, known.get(r.peer).Error
+		return known.get(r.Peer).State, r.Peer.URL, known.get(r.Peer).Error
 	}
 	ctx, cancel := context.WithTimeout(ctx, g.timeouts.ReturnVisit)
 	defer cancel()
@@ -123,13 +123,13 @@ func (g *Monitor) checkReverse(ctx context.Context, r relation, hello api.Greeti
 		return api.Reachable, hello.URL, ""
 	}
 	first := false
-	c := known.update(r.peer, func(c *contact) {
+	c := known.update(r.Peer, func(c *contact) {
 		first = !c.answering && c.State != api.Reachable
 		c.answering = c.answering || first
 	})
 	if first {
 		err := g.visit(ctx, r, true)
-		c = known.update(r.peer, func(c *contact) { _, c.answering = c.recordAttempt(err, Now().Time(), g.timeouts.ContactLost), false })
+		c = known.update(r.Peer, func(c *contact) { _, c.answering = c.recordAttempt(err, Now().Time(), g.timeouts.ContactLost), false })
 	}
-	return c.State, r.peer.URL, c.Error
+	return c.State, r.Peer.URL, c.Error
 }

@@ -17,14 +17,14 @@ import (
 // sendLeaves notifies a site of the pools in which it is no longer a peer. Failed requests are repeated on a later
 // visit.
 func (g *Monitor) sendLeaves(ctx context.Context, conn peerConn) {
-	if ctx.Err() != nil || time.Since(g.contacts.get(conn.relation.peer).leaveDenied) < leaveBackoffMax {
+	if ctx.Err() != nil || time.Since(g.contacts.get(conn.relation.Peer).leaveDenied) < leaveBackoffMax {
 		return
 	}
-	for _, f := range conn.relation.former {
+	for _, f := range conn.relation.Former {
 		if err := g.sendLeave(ctx, conn, f); err != nil {
 			g.log.Debug("former peer not told", "pool", f.Pool, "site", f.Site, "error", err)
 			if peers.Denied(ctx) {
-				g.contacts.update(conn.relation.peer, func(c *contact) { c.leaveDenied = time.Now() })
+				g.contacts.update(conn.relation.Peer, func(c *contact) { c.leaveDenied = time.Now() })
 				return
 			}
 			continue
@@ -36,7 +36,7 @@ func (g *Monitor) sendLeaves(ctx context.Context, conn peerConn) {
 func (g *Monitor) sendLeave(ctx context.Context, conn peerConn, f events.PeerAdded) error {
 	pool := f.PoolThere()
 	request, err := g.dialer.Sign(api.SharedLeave(pool), pool, api.Leave{
-		Correspondents: api.Correspondents{From: g.node.Site.UUID, To: conn.relation.site}, Ending: api.Ending{Pool: pool, Token: f.Token},
+		Correspondents: api.Correspondents{From: g.node.Site.UUID, To: conn.relation.Site}, Ending: api.Ending{Pool: pool, Token: f.Token},
 	})
 	if err != nil {
 		return err
@@ -47,8 +47,8 @@ func (g *Monitor) sendLeave(ctx context.Context, conn peerConn, f events.PeerAdd
 
 // recordLeaveDelivered records that a former peer has received its removal, unless it has rejoined since.
 func (g *Monitor) recordLeaveDelivered(ctx context.Context, f events.PeerAdded) {
-	_, err := g.stateLog.Change(ctx, "part from a peer of "+f.Pool, events.StreamPools, func(state *State) (events.Fact, error) {
-		if p := state.poolOrFormer(f.Pool); p == nil || p.Departed[f.Peer].At != f.At {
+	_, err := g.stateLog.Change(ctx, "part from a peer of "+f.Pool, events.StreamPools, func(st *State) (events.Fact, error) {
+		if p := st.PoolOrFormer(f.Pool); p == nil || p.Departed[f.Peer].At != f.At {
 			return nil, nil
 		}
 		g.log.Info("a former peer knows that it is none any more", "pool", f.Pool, "site", f.Site)
@@ -66,12 +66,12 @@ func (g *Monitor) applyEndings(ctx context.Context, conn peerConn, ended []api.E
 		if e.Pool, shared = conn.relation.LocalPool(e.Pool); !shared {
 			continue
 		}
-		known, err := g.RemoveEndedPeer(ctx, conn.relation.site, e, 0)
+		known, err := g.RemoveEndedPeer(ctx, conn.relation.Site, e, 0)
 		if err == nil && known.Peer != "" {
 			err = g.sendLeave(ctx, conn, known)
 		}
 		if err != nil {
-			g.log.Warn("a pool that a site has ended", "pool", e.Pool, "site", conn.relation.peer.Site, "error", err)
+			g.log.Warn("a pool that a site has ended", "pool", e.Pool, "site", conn.relation.Peer.Site, "error", err)
 		}
 	}
 }
@@ -80,9 +80,9 @@ func (g *Monitor) applyEndings(ctx context.Context, conn peerConn, ended []api.E
 // site is not a peer or has rejoined. since is the join time for which the caller verified the ending, or zero if
 // unknown.
 func (g *Monitor) RemoveEndedPeer(ctx context.Context, site string, e api.Ending, since events.Instant) (was events.PeerAdded, err error) {
-	_, err = g.stateLog.Change(ctx, "part from a peer of "+e.Pool, events.StreamPools, func(state *State) (events.Fact, error) {
+	_, err = g.stateLog.Change(ctx, "part from a peer of "+e.Pool, events.StreamPools, func(st *State) (events.Fact, error) {
 		was = events.PeerAdded{}
-		p := state.poolOrFormer(e.Pool)
+		p := st.PoolOrFormer(e.Pool)
 		if p == nil || p.Peers[site].Peer == "" || !endingMatches(e, p.Peers[site]) || since != 0 && since != p.Peers[site].At {
 			return nil, nil
 		}
@@ -114,7 +114,7 @@ func (g *Monitor) handleLeave(ctx context.Context, signed api.Signed) (api.Nothi
 	if was, err := g.RemoveEndedPeer(ctx, l.From, l.Ending, known.At); err != nil || was.Peer != "" {
 		return api.Nothing{}, err
 	}
-	for _, f := range g.relationTo(l.From).former {
+	for _, f := range g.relationTo(l.From).Former {
 		if f.Pool == l.Pool {
 			g.recordLeaveDelivered(ctx, f)
 		}
@@ -126,10 +126,10 @@ func (g *Monitor) handleLeave(ctx context.Context, signed api.Signed) (api.Nothi
 // comes from a copy of that site: an operator who copies a site for a test removes the copy's peers.
 func (g *Monitor) isStillPeer(ctx context.Context, l api.Leave) (stays bool) {
 	r := g.relationTo(l.From)
-	if !slices.Contains(r.shared, l.Pool) || r.peer.URL == "" {
+	if !slices.Contains(r.Shared, l.Pool) || r.Peer.URL == "" {
 		return false
 	}
-	r.shared, r.HelloPool = []string{l.Pool}, l.Pool
+	r.Shared, r.HelloPool = []string{l.Pool}, l.Pool
 	ctx, cancel := context.WithTimeout(ctx, g.timeouts.Dial)
 	defer cancel()
 	err := g.withConn(ctx, r, func(ctx context.Context, conn peerConn) error {
@@ -138,4 +138,10 @@ func (g *Monitor) isStillPeer(ctx context.Context, l api.Leave) (stays bool) {
 		return err
 	})
 	return stays && err == nil
+}
+
+// endingMatches reports whether an ending refers to the current peering. An old ending must not end a peering that a
+// new token began. Release 0.1.0 does not store the token of an import, so an empty token matches any.
+func endingMatches(e api.Ending, known events.PeerAdded) bool {
+	return e.Token == known.Token || e.Token == "" || known.Token == ""
 }

@@ -14,16 +14,16 @@ import (
 // recordAddress handles the address that a site announces. The address is adopted only if the site has moved and
 // replies there, so that a wrong address cannot replace a working one. Each node of a site may have its own address, so
 // a node's unchanged address is ignored while the known one works.
-func (g *Monitor) recordAddress(ctx context.Context, r relation, a api.Address) (moved bool, err error) {
-	if a.URL == "" || r.peer.URL == "" {
+func (g *Monitor) recordAddress(ctx context.Context, r Relation, a api.Address) (moved bool, err error) {
+	if a.URL == "" || r.Peer.URL == "" {
 		return false, nil
 	}
-	c := g.contacts.get(r.peer)
+	c := g.contacts.get(r.Peer)
 	before, known := c.announced[a.Node]
 	switch {
-	case a.URL == r.peer.URL && a.Auth == r.peer.Auth:
+	case a.URL == r.Peer.URL && a.Auth == r.Peer.Auth:
 	case known && before == a && c.State == api.Reachable:
-	case a.URL != r.peer.URL && peers.Overlap(a.URL, r.peer.URL): // a node has joined or left
+	case a.URL != r.Peer.URL && peers.Overlap(a.URL, r.Peer.URL): // a node has joined or left
 		if _, err = g.probeAddress(ctx, r, a); err == nil {
 			moved, err = true, g.updateAddress(ctx, r, a)
 		}
@@ -32,7 +32,7 @@ func (g *Monitor) recordAddress(ctx context.Context, r relation, a api.Address) 
 			err = g.updateAddress(ctx, r, a)
 		}
 	}
-	g.contacts.update(r.peer, func(c *contact) {
+	g.contacts.update(r.Peer, func(c *contact) {
 		c.addressError = ""
 		if err != nil {
 			c.addressError = fmt.Sprintf("it says that it is reached at %s now, and is not taken to be: %s", redact.URL(a.URL), err)
@@ -46,7 +46,7 @@ func (g *Monitor) recordAddress(ctx context.Context, r relation, a api.Address) 
 // HasMoved reports whether a site must be reached at a new address from now on. changed is set if the announcing node
 // previously announced another address. Both addresses are tried concurrently, because the old machine may be gone and
 // the attempt may only time out.
-func (g *Monitor) HasMoved(ctx context.Context, r relation, a api.Address, changed bool) (bool, error) {
+func (g *Monitor) HasMoved(ctx context.Context, r Relation, a api.Address, changed bool) (bool, error) {
 	type answer struct {
 		api.Address
 		err error
@@ -55,19 +55,19 @@ func (g *Monitor) HasMoved(ctx context.Context, r relation, a api.Address, chang
 	before, cancel := context.WithTimeout(ctx, g.timeouts.Dial)
 	defer cancel()
 	go func() {
-		there, err := g.probeAddress(before, r, api.Address{URL: r.peer.URL, Auth: r.peer.Auth})
+		there, err := g.probeAddress(before, r, api.Address{URL: r.Peer.URL, Auth: r.Peer.Auth})
 		old <- answer{there, err}
 	}()
 	_, err := g.probeAddress(ctx, r, a)
 	known := <-old
 	if known.err != nil && err == nil && before.Err() == nil { // it may have been starting, and be up by now
-		known.Address, known.err = g.probeAddress(before, r, api.Address{URL: r.peer.URL, Auth: r.peer.Auth})
+		known.Address, known.err = g.probeAddress(before, r, api.Address{URL: r.Peer.URL, Auth: r.Peer.Auth})
 	}
 	switch {
 	case known.err != nil:
 		return err == nil, err
 	case known.Node == a.Node && known.URL != a.URL:
-		return false, fault.New(fault.Busy, "the same node of that site runs at %s, too: one of the two is a copy of its data folder; stop that", redact.URL(r.peer.URL))
+		return false, fault.New(fault.Busy, "the same node of that site runs at %s, too: one of the two is a copy of its data folder; stop that", redact.URL(r.Peer.URL))
 	case !changed:
 		return false, nil
 	}
@@ -75,11 +75,11 @@ func (g *Monitor) HasMoved(ctx context.Context, r relation, a api.Address, chang
 }
 
 // probeAddress sends a hello to an address, and returns the address that the site announces in its reply.
-func (g *Monitor) probeAddress(ctx context.Context, r relation, a api.Address) (announced api.Address, err error) {
+func (g *Monitor) probeAddress(ctx context.Context, r Relation, a api.Address) (announced api.Address, err error) {
 	if err := CheckURL(a.URL); err != nil {
 		return announced, err
 	}
-	r.peer.URL, r.peer.Auth = a.URL, a.Auth
+	r.Peer.URL, r.Peer.Auth = a.URL, a.Auth
 	err = g.withConn(ctx, r, func(ctx context.Context, conn peerConn) error {
 		reply, err := g.sendHello(ctx, conn, true)
 		announced = reply.Address
@@ -89,10 +89,10 @@ func (g *Monitor) probeAddress(ctx context.Context, r relation, a api.Address) (
 }
 
 // updateAddress records a peer's new address in every pool in which it has one.
-func (g *Monitor) updateAddress(ctx context.Context, r relation, a api.Address) error {
-	for _, pool := range r.shared {
+func (g *Monitor) updateAddress(ctx context.Context, r Relation, a api.Address) error {
+	for _, pool := range r.Shared {
 		err := g.stateLog.ChangePool(ctx, "note the address of a peer of", pool, func(_ *State, p *Pool) (events.Fact, error) {
-			peer, ok := p.Peers[r.site]
+			peer, ok := p.Peers[r.Site]
 			if !ok || peer.URL == "" || peer.URL == a.URL && peer.Auth == a.Auth {
 				return nil, nil
 			}

@@ -97,11 +97,11 @@ func (c *Pairing) peerToken(ctx context.Context, r api.PeerTokenRequest) (api.Pe
 		return api.PeerTokenReply{}, err
 	}
 	var self SiteIdentity
-	err = c.stateLog.ChangePool(ctx, "create a token for", r.Pool, func(state *State, p *Pool) (events.Fact, error) {
+	err = c.stateLog.ChangePool(ctx, "create a token for", r.Pool, func(st *State, p *Pool) (events.Fact, error) {
 		if err := p.CheckShareable(r.Pool); err != nil {
 			return nil, err
 		}
-		self = state.identity(c.node.Site)
+		self = st.Identity(c.node.Site)
 		return &events.TokenCreated{Pool: r.Pool, Token: id, SecretHash: hash, Expires: expires, At: Now(), Key: public}, nil
 	})
 	if err != nil {
@@ -120,21 +120,21 @@ func (c *Pairing) peerJoin(ctx context.Context, r api.JoinRequest) (api.JoinRepl
 		return api.JoinReply{}, err
 	}
 	var reply api.JoinReply
-	_, err := c.stateLog.Change(ctx, "let site "+r.Site+" in", events.StreamPools, func(state *State) (events.Fact, error) {
-		if err := c.checkToken(state, r); err != nil {
+	_, err := c.stateLog.Change(ctx, "let site "+r.Site+" in", events.StreamPools, func(st *State) (events.Fact, error) {
+		if err := c.checkToken(st, r); err != nil {
 			return nil, err
 		}
 		if r.Key == "" && c.node.Auth {
 			return nil, fault.New(fault.Denied, "this site's NATS lets only users in, and the joining site has no key: start it with --site-key")
 		}
-		self := state.identity(c.node.Site)
+		self := st.Identity(c.node.Site)
 		if r.UUID == self.UUID {
 			return nil, fault.New(fault.Busy, "a site cannot be its own peer")
 		}
-		if err := cmp.Or(c.checkPeerName(state, r.Pool, state.Pools[r.Pool], r.UUID, r.Site), state.CheckPairable(r.Pool, r.UUID, cmp.Or(r.RemotePool, r.Pool))); err != nil {
+		if err := cmp.Or(c.checkPeerName(st, r.Pool, st.Pools[r.Pool], r.UUID, r.Site), st.CheckPairable(r.Pool, r.UUID, cmp.Or(r.RemotePool, r.Pool))); err != nil {
 			return nil, err
 		}
-		numbers := c.takenNumbers(state, r.UUID)
+		numbers := c.takenNumbers(st, r.UUID)
 		reply = api.JoinReply{
 			Site: self.Name, UUID: self.UUID, Number: self.Number, Numbers: numbers,
 			Taken: r.Number != 0 && slices.Contains(numbers, r.Number), Key: c.dialer.Public(),
@@ -146,7 +146,7 @@ func (c *Pairing) peerJoin(ctx context.Context, r api.JoinRequest) (api.JoinRepl
 			Pool: r.Pool, Peer: r.UUID, Site: r.Site, URL: r.URL, Direction: opposite(r.Direction),
 			Number: r.Number, Token: r.Token, At: Now(), Key: r.Key, Auth: r.Auth, RemotePool: otherName(r.RemotePool, r.Pool),
 		}
-		if known, ok := state.Pools[r.Pool].Peers[r.UUID]; ok {
+		if known, ok := st.Pools[r.Pool].Peers[r.UUID]; ok {
 			known.At = added.At
 			if known == *added {
 				return nil, nil // a repeated request, whose reply was lost
@@ -185,9 +185,9 @@ func badDirection(d events.Direction) error {
 
 // checkToken validates a token. It returns the same error for an unknown token and a wrong secret, so as not to help
 // guessing. Only a caller with the right secret gets to see that the token is expired or used.
-func (c *Pairing) checkToken(state *State, r api.JoinRequest) error {
+func (c *Pairing) checkToken(st *State, r api.JoinRequest) error {
 	var token Token
-	if p := state.Pools[r.Pool]; p != nil {
+	if p := st.Pools[r.Pool]; p != nil {
 		token = p.Tokens[r.Token]
 	}
 	if !token.Matches(r.Secret) {
@@ -210,9 +210,9 @@ func (c *Pairing) checkToken(state *State, r api.JoinRequest) error {
 }
 
 // takenNumbers returns the site numbers of this site and its peers, except that of one peer.
-func (c *Pairing) takenNumbers(state *State, except string) []uint16 {
-	taken := []uint16{state.identity(c.node.Site).Number}
-	for _, p := range state.Pools {
+func (c *Pairing) takenNumbers(st *State, except string) []uint16 {
+	taken := []uint16{st.Identity(c.node.Site).Number}
+	for _, p := range st.Pools {
 		for _, peer := range p.Peers {
 			if peer.Peer != except && peer.Number != 0 {
 				taken = append(taken, peer.Number)
@@ -273,4 +273,15 @@ func opposite(d events.Direction) events.Direction {
 		return events.SendOnly
 	}
 	return d
+}
+
+// otherName returns a pool's name in the form of [events.PeerAdded.RemotePool]: empty if it equals the known name.
+//
+// A pool may have another name at a peer. A request always uses the names of the site that receives it, so grants and
+// replies need no translation.
+func otherName(name, known string) string {
+	if name == known {
+		return ""
+	}
+	return name
 }

@@ -2,6 +2,8 @@ package policy
 
 import (
 	"cmp"
+	"crypto/sha256"
+	"crypto/subtle"
 	"maps"
 	"slices"
 	"strings"
@@ -74,25 +76,25 @@ func (s *State) poolRemoved(f *events.PoolRemoved) {
 }
 
 // PoolOrFormer returns a pool or the remains of a removed one, or nil if the name was never used.
-func (s *State) poolOrFormer(name string) *Pool { return cmp.Or(s.Pools[name], s.Removed[name]) }
+func (s *State) PoolOrFormer(name string) *Pool { return cmp.Or(s.Pools[name], s.Removed[name]) }
 
 // EndedByPeer is the direction of a former peer that ended the peering itself. The local operator needs to be informed,
 // not that site.
 const EndedByPeer events.Direction = ""
 
 // Relation describes the peerings with one other site, across all pools.
-type relation struct {
-	site      string           // its UUID
-	peer      events.PeerAdded // its latest record, with address and authentication
-	shared    []string         // the pools that it shares
+type Relation struct {
+	Site      string           // its UUID
+	Peer      events.PeerAdded // its latest record, with address and authentication
+	Shared    []string         // the pools that it shares
 	HelloPool string           // the shared pool that a hello is addressed to
 	// Former are the removed peerings that the other site may still consider valid.
-	former      []events.PeerAdded
+	Former      []events.PeerAdded
 	RemoteNames map[string]string // the other site's name for each shared pool
 }
 
 // LocalPool returns the shared pool that has the given name at the other site.
-func (r relation) LocalPool(there string) (pool string, ok bool) {
+func (r Relation) LocalPool(there string) (pool string, ok bool) {
 	for pool, name := range r.RemoteNames {
 		if name == there {
 			return pool, true
@@ -102,31 +104,31 @@ func (r relation) LocalPool(there string) (pool string, ok bool) {
 }
 
 // Relation returns the relation to a site. A site without an address is never contacted; it connects to this one.
-func (s *State) relation(site string, now events.Instant) (r relation) {
-	r.site, r.RemoteNames = site, map[string]string{}
+func (s *State) Relation(site string, now events.Instant) (r Relation) {
+	r.Site, r.RemoteNames = site, map[string]string{}
 	newest := func(f events.PeerAdded) {
-		if r.peer.URL == "" || f.URL != "" && f.At > r.peer.At {
-			r.peer = f
+		if r.Peer.URL == "" || f.URL != "" && f.At > r.Peer.At {
+			r.Peer = f
 		}
 	}
 	for name, p := range s.Pools {
 		if f, ok := p.Peers[site]; ok {
-			r.shared, r.RemoteNames[name] = append(r.shared, name), f.PoolThere()
+			r.Shared, r.RemoteNames[name] = append(r.Shared, name), f.PoolThere()
 			newest(f)
 		}
 	}
 	for _, p := range s.allPools() {
 		if f, ok := p.Departed[site]; ok && f.Direction != EndedByPeer && now.Sub(f.At) < departedRetention {
-			r.former = append(r.former, f)
-			if len(r.shared) == 0 {
+			r.Former = append(r.Former, f)
+			if len(r.Shared) == 0 {
 				newest(f)
 			}
 		}
 	}
-	if slices.Sort(r.shared); len(r.shared) > 0 {
-		r.HelloPool = r.shared[0]
+	if slices.Sort(r.Shared); len(r.Shared) > 0 {
+		r.HelloPool = r.Shared[0]
 	}
-	slices.SortFunc(r.former, func(a, b events.PeerAdded) int { return strings.Compare(a.Pool, b.Pool) })
+	slices.SortFunc(r.Former, func(a, b events.PeerAdded) int { return strings.Compare(a.Pool, b.Pool) })
 	return r
 }
 
@@ -163,7 +165,7 @@ func (s *State) PeerSites() []string {
 }
 
 // EndedPeers lists the peers that ended the peering themselves, latest first.
-func (s *State) endedPeers() []api.EndedPeer {
+func (s *State) EndedPeers() []api.EndedPeer {
 	all := []api.EndedPeer{}
 	for name, p := range s.Pools {
 		for _, f := range p.Departed {
@@ -178,14 +180,8 @@ func (s *State) endedPeers() []api.EndedPeer {
 	return all
 }
 
-// endingMatches reports whether an ending refers to the current peering. An old ending must not end a peering that a
-// new token began. Release 0.1.0 does not store the token of an import, so an empty token matches any.
-func endingMatches(e api.Ending, known events.PeerAdded) bool {
-	return e.Token == known.Token || e.Token == "" || known.Token == ""
-}
-
 // Identity returns the site's identity from the log. The process may have an outdated name or number.
-func (s *State) identity(known site.Site) SiteIdentity {
+func (s *State) Identity(known site.Site) SiteIdentity {
 	if s.Site.UUID == known.UUID {
 		return s.Site
 	}
@@ -214,11 +210,42 @@ func (p *Pool) HasAddressablePeer() bool {
 	return false
 }
 
-// recordAddress records the address at which other sites reach a node of a cluster.
-func (s *State) recordAddress(f *events.InstanceAdded) {
-	if f.URL == "" {
-		delete(s.Addresses, f.Node)
-		return
+// peerNamed returns the peer with the given site name.
+func (p *Pool) peerNamed(pool, site string) (events.PeerAdded, error) {
+	var names []string
+	for _, uuid := range slices.Sorted(maps.Keys(p.Peers)) {
+		peer := p.Peers[uuid]
+		if peer.Site == site {
+			return peer, nil
+		}
+		names = append(names, peer.Site)
 	}
-	s.Addresses[f.Node] = f.URL
+	if names == nil {
+		return events.PeerAdded{}, fault.New(fault.NotFound, "the pool %q has no peer %q, nor any other", pool, site)
+	}
+	slices.Sort(names)
+	return events.PeerAdded{}, fault.New(fault.NotFound, "the pool %q has no peer %q: it has %s", pool, site, strings.Join(names, ", "))
+}
+
+// SourcePeer returns the UUID of the addressable peer with a site name. An empty name means any peer.
+func (p *Pool) SourcePeer(pool, site string) (peer string, err error) {
+	if site == "" {
+		return "", nil
+	}
+	for uuid, peer := range p.Peers {
+		if peer.Site == site && peer.URL != "" {
+			return uuid, nil
+		}
+	}
+	return "", fault.New(fault.NotFound, "the pool %q has no peer %q that can be followed", pool, site)
+}
+
+// Matches reports whether a secret is the token's, in constant time.
+func (t Token) Matches(text string) bool {
+	return len(t.SecretHash) == sha256.Size && subtle.ConstantTimeCompare(t.SecretHash, HashSecret(text)) == 1
+}
+
+func HashSecret(text string) []byte {
+	sum := sha256.Sum256([]byte(text))
+	return sum[:]
 }

@@ -80,9 +80,9 @@ func (g *Monitor) monitorPeer(ctx context.Context, site string) {
 		r := g.relationTo(site)
 		delay := never
 		switch {
-		case r.peer.URL == "": // it connects to this site
+		case r.Peer.URL == "": // it connects to this site
 			g.contacts.forget(site)
-		case len(r.shared) == 0:
+		case len(r.Shared) == 0:
 			if leaveAttempts++; leaveAttempts == 1 {
 				g.contacts.forget(site)
 			}
@@ -92,36 +92,36 @@ func (g *Monitor) monitorPeer(ctx context.Context, site string) {
 			leaveAttempts = 0
 			err := g.visit(ctx, r, false)
 			g.logVisit(r, err)
-			g.contacts.update(r.peer, func(c *contact) { delay = c.recordAttempt(err, time.Now(), g.timeouts.ContactLost) })
+			g.contacts.update(r.Peer, func(c *contact) { delay = c.recordAttempt(err, time.Now(), g.timeouts.ContactLost) })
 		}
 		g.awaitChange(ctx, r, jittered(delay))
 	}
 }
 
-func (g *Monitor) logVisit(r relation, err error) {
+func (g *Monitor) logVisit(r Relation, err error) {
 	if err != nil {
-		g.log.Debug("peer not greeted", "site", r.peer.Site, "error", err)
+		g.log.Debug("peer not greeted", "site", r.Peer.Site, "error", err)
 	}
 }
 
-func (g *Monitor) relationTo(site string) relation {
-	return Get(g.stateLog, func(state *State) relation { return state.relation(site, Now()) })
+func (g *Monitor) relationTo(site string) Relation {
+	return Get(g.stateLog, func(st *State) Relation { return st.Relation(site, Now()) })
 }
 
 // awaitChange returns when a relation has changed, or after timeout.
-func (g *Monitor) awaitChange(ctx context.Context, was relation, timeout time.Duration) {
+func (g *Monitor) awaitChange(ctx context.Context, was Relation, timeout time.Duration) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	_ = g.stateLog.AwaitIn(ctx, events.StreamPools, func(state *State) bool { // a timeout also leads to a visit
-		return !reflect.DeepEqual(state.relation(was.site, Now()), was)
+	_ = g.stateLog.AwaitIn(ctx, events.StreamPools, func(st *State) bool { // a timeout also leads to a visit
+		return !reflect.DeepEqual(st.Relation(was.Site, Now()), was)
 	})
 }
 
 // visit sends a site a hello and any pending leave requests, and returns an error if the site is unreachable. answering
 // is set if the visit answers that site's hello, so that it does not send another one back.
-func (g *Monitor) visit(ctx context.Context, r relation, answering bool) error {
-	sendsHello := time.Since(g.contacts.get(r.peer).helloDenied) >= helloDeniedBackoff
-	for _, pool := range r.shared {
+func (g *Monitor) visit(ctx context.Context, r Relation, answering bool) error {
+	sendsHello := time.Since(g.contacts.get(r.Peer).helloDenied) >= helloDeniedBackoff
+	for _, pool := range r.Shared {
 		if !sendsHello {
 			break
 		}
@@ -136,8 +136,8 @@ func (g *Monitor) visit(ctx context.Context, r relation, answering bool) error {
 			return err
 		}
 	}
-	if sendsHello && len(r.shared) > 0 {
-		g.contacts.update(r.peer, func(c *contact) { c.helloDenied = time.Now() })
+	if sendsHello && len(r.Shared) > 0 {
+		g.contacts.update(r.Peer, func(c *contact) { c.helloDenied = time.Now() })
 	}
 	return g.withConn(ctx, r, func(ctx context.Context, conn peerConn) error {
 		g.sendLeaves(ctx, conn)
@@ -153,7 +153,7 @@ var errHelloDenied = errors.New("it does not let a greeting about this pool thro
 // hellos.
 func (g *Monitor) exchangeHello(ctx context.Context, conn peerConn, answering bool) error {
 	reply, err := g.sendHello(ctx, conn, answering)
-	update := func(f func(*contact)) { g.contacts.update(conn.relation.peer, f) }
+	update := func(f func(*contact)) { g.contacts.update(conn.relation.Peer, f) }
 	if rpc.Nobody(err) {
 		update(func(c *contact) { c.unanswered++ })
 		return nil
@@ -163,7 +163,7 @@ func (g *Monitor) exchangeHello(ctx context.Context, conn peerConn, answering bo
 	case peers.Denied(ctx):
 		return errHelloDenied
 	case errors.As(err, new(notPeerError)):
-		if Now().Sub(conn.relation.peer.At) > g.timeouts.Join { // during a join, one site records the peering before the other
+		if Now().Sub(conn.relation.Peer.At) > g.timeouts.Join { // during a join, one site records the peering before the other
 			update(func(c *contact) { c.recordReverse(api.Unreachable, "", err.Error()) })
 		}
 		return nil
@@ -179,10 +179,10 @@ func (g *Monitor) exchangeHello(ctx context.Context, conn peerConn, answering bo
 }
 
 // withConn connects to a site for the duration of f.
-func (g *Monitor) withConn(ctx context.Context, r relation, f func(context.Context, peerConn) error) error {
+func (g *Monitor) withConn(ctx context.Context, r Relation, f func(context.Context, peerConn) error) error {
 	ctx, cancel := context.WithTimeout(ctx, g.timeouts.Visit)
 	defer cancel()
-	nc, connCtx, closeConn, err := g.dialer.Visit(ctx, r.peer, g.node.Site.Name)
+	nc, connCtx, closeConn, err := g.dialer.Visit(ctx, r.Peer, g.node.Site.Name)
 	if err != nil {
 		return err
 	}

@@ -18,7 +18,7 @@ func (s *State) Rebalance(now events.Instant) (move []events.DirectoryID, wake e
 	if len(candidates) == 0 {
 		return nil, 0
 	}
-	plan := s.plan()
+	plan := s.Plan()
 	for _, d := range candidates {
 		v := newView(plan, d.ID, now, "")
 		if !v.mayMove() || !v.isBetterElsewhere() {
@@ -31,7 +31,7 @@ func (s *State) Rebalance(now events.Instant) (move []events.DirectoryID, wake e
 			continue
 		}
 		move = append(move, d.ID)
-		plan.anticipate(v.rebalance())
+		plan.Anticipate(v.rebalance())
 	}
 	return move, wake
 }
@@ -84,7 +84,7 @@ func (v *view) leastLoadedNode(role events.Role, except string) string {
 // Plan returns a state for deciding on several directories before any of the facts is in the log. With
 // [State.Anticipate], later decisions see the load of earlier mappings. All other data is shared with s and must not be
 // modified.
-func (s *State) plan() *State {
+func (s *State) Plan() *State {
 	plan := *s
 	plan.Pooled, plan.Replaced = maps.Clone(s.Pooled), maps.Clone(s.Replaced)
 	plan.Spreads = make(map[string]Spread, len(s.Spreads))
@@ -95,8 +95,8 @@ func (s *State) plan() *State {
 }
 
 // Anticipate applies a decision's load to a plan. A plan takes at most one decision for each directory.
-func (s *State) anticipate(fact events.Fact) {
-	id, _ := directoryOf(fact)
+func (s *State) Anticipate(fact events.Fact) {
+	id, _ := DirectoryOf(fact)
 	d := s.Directories[id]
 	if d == nil {
 		return

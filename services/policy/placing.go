@@ -17,9 +17,9 @@ func (c *Commands) mirrorPlacement(ctx context.Context, r api.PlacementSettings)
 	if err := checkPlacement(r); err != nil {
 		return api.Placement{}, err
 	}
-	_, err := c.stateLog.Change(ctx, "configure the placement of replicas", events.StreamPools, func(state *State) (events.Fact, error) {
-		next := state.Placement.with(r)
-		if next == state.Placement {
+	_, err := c.stateLog.Change(ctx, "configure the placement of replicas", events.StreamPools, func(st *State) (events.Fact, error) {
+		next := st.Placement.With(r)
+		if next == st.Placement {
 			return nil, nil
 		}
 		return &events.PlacementConfigured{Throttle: next.Throttle, By: next.By, At: Now()}, nil
@@ -31,7 +31,7 @@ func (c *Commands) mirrorPlacement(ctx context.Context, r api.PlacementSettings)
 	if err != nil {
 		return api.Placement{}, err
 	}
-	p := Get(c.stateLog, func(state *State) Placement { return state.Placement })
+	p := Get(c.stateLog, func(st *State) Placement { return st.Placement })
 	return api.Placement{Throttle: max(p.Throttle, 0).Seconds(), By: p.By, FirstSyncs: syncs}, nil
 }
 
@@ -77,7 +77,7 @@ func checkPlacement(r api.PlacementSettings) error {
 // mirrorDiscard requests that a node delete the copy that it retained when a replica moved away. The request is durable
 // before the node gets it, and is not repeated if the node dies or refuses.
 func (c *Commands) mirrorDiscard(ctx context.Context, r api.Discard) (api.Directory, error) {
-	name, err := checkName(r.DirectoryName)
+	name, err := CheckName(r.DirectoryName)
 	if err != nil {
 		return api.Directory{}, err
 	}
@@ -89,13 +89,13 @@ func (c *Commands) mirrorDiscard(ctx context.Context, r api.Discard) (api.Direct
 		return api.Directory{}, err
 	}
 	var id events.DirectoryID
-	_, err = c.stateLog.Change(ctx, "discard the copy of "+name.String()+" at node "+r.Node, events.StreamNotifications, func(state *State) (events.Fact, error) {
-		d, err := state.FindActive(name)
+	_, err = c.stateLog.Change(ctx, "discard the copy of "+name.String()+" at node "+r.Node, events.StreamNotifications, func(st *State) (events.Fact, error) {
+		d, err := st.FindActive(name)
 		if err != nil {
 			return nil, err
 		}
 		id = d.ID
-		return state.DiscardRequest(id, r.Node, Now(), operation)
+		return st.DiscardRequest(id, r.Node, Now(), operation)
 	})
 	if err != nil {
 		return api.Directory{}, err
@@ -108,8 +108,8 @@ func (c *Commands) awaitDiscarded(ctx context.Context, id events.DirectoryID, na
 	ctx, cancel := context.WithTimeout(ctx, c.timeouts.Role)
 	defer cancel()
 	var refused error
-	err := c.stateLog.Await(ctx, func(state *State) bool {
-		a := state.Assignments[id]
+	err := c.stateLog.Await(ctx, func(st *State) bool {
+		a := st.Assignments[id]
 		if a == nil {
 			return true
 		}

@@ -49,8 +49,8 @@ type Service struct {
 func New(d Deps) *Service {
 	d.Dialer.Home = d.Bus
 	log, m, outbox := d.Log.With("service", "policy"), newMetrics(), eventlog.NewOutbox(d.Bus, d.Log)
-	t := cmp.Or(d.Timeouts, DefaultTimeouts()).scaled(d.Node.FailureTimeout)
-	l := newLedger(d.Bus, bus.FoldConfig{
+	t := cmp.Or(d.Timeouts, DefaultTimeouts()).Scaled(d.Node.FailureTimeout)
+	l := NewLedger(d.Bus, bus.FoldConfig{
 		Log: log, OnUnreadable: m.unreadable.Inc, OnOvertaken: m.overtaken.Inc,
 		OnPublished: func(_ uint64, fact events.Fact) { m.published.WithLabelValues(fact.Kind()).Inc() },
 	}, t)
@@ -67,7 +67,7 @@ func New(d Deps) *Service {
 	s.handlers = slices.Concat(s.trees.handlers(), s.monitor.Handlers(), s.commands.Handlers(), pairing.Handlers())
 	if d.Metrics != nil {
 		// Counting does not catch up with the log, so that metrics are available while the log is unreachable.
-		count := func() counts { return Get(l, func(state *State) counts { return state.count(Now()) }) }
+		count := func() Counts { return Get(l, func(st *State) Counts { return st.Count(Now()) }) }
 		d.Metrics.MustRegister(m.published, m.overtaken, m.unreadable, m.refused, s.monitor.Collector(), newStateCollector(count))
 	}
 	return s
@@ -130,7 +130,7 @@ func (s *Service) whenReady(ctx context.Context, run func(context.Context)) erro
 }
 
 // observe is called under the lock for each fact that has been applied to the state.
-func (s *Service) observe(state *State, seq uint64, fact events.Fact) {
+func (s *Service) observe(st *State, seq uint64, fact events.Fact) {
 	select {
 	case <-s.ready:
 		if f, ok := fact.(*events.PromotionProposed); ok {
@@ -139,24 +139,24 @@ func (s *Service) observe(state *State, seq uint64, fact events.Fact) {
 		s.controller.contention.observe(fact, time.Now())
 	default: // the fact was already in the log at startup
 	}
-	s.controller.markStale(state, fact)
+	s.controller.markStale(st, fact)
 	if f, ok := fact.(*events.CopyReported); ok {
-		s.controller.emitCondition(state, f)
+		s.controller.emitCondition(st, f)
 	}
 }
 
 // Read folds a site's state from the current contents of its streams, for callers that cannot reach the service. It
 // changes nothing.
 func Read(ctx context.Context, b *bus.Bus) (*State, error) {
-	state := NewState()
-	for _, stream := range streams() {
+	st := NewState()
+	for _, stream := range Streams() {
 		end, err := b.State(ctx, stream)
 		if err != nil {
 			return nil, fmt.Errorf("read the state of the site: %w", err)
 		}
 		err = b.ReadTo(ctx, stream, end.First, end.Last, func(m bus.Message) error {
 			if fact, err := events.Unmarshal(m.Data); err == nil { // as the service does
-				state.Evolve(m.Sequence, fact)
+				st.Evolve(m.Sequence, fact)
 			}
 			return nil
 		})
@@ -164,5 +164,5 @@ func Read(ctx context.Context, b *bus.Bus) (*State, error) {
 			return nil, fmt.Errorf("read the state of the site: %w", err)
 		}
 	}
-	return state, nil
+	return st, nil
 }

@@ -8,17 +8,6 @@ import (
 	"tidemark/internal/base/fault"
 )
 
-// otherName returns a pool's name in the form of [events.PeerAdded.RemotePool]: empty if it equals the known name.
-//
-// A pool may have another name at a peer. A request always uses the names of the site that receives it, so grants and
-// replies need no translation.
-func otherName(name, known string) string {
-	if name == known {
-		return ""
-	}
-	return name
-}
-
 // CheckPairable returns an error if a pool cannot be paired with a pool of another site. Two sites pair their pools one
 // to one, because journals identify a follower by site and node.
 func (s *State) CheckPairable(pool, site, there string) error {

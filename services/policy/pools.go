@@ -11,18 +11,18 @@ import (
 )
 
 func (c *Commands) describePool(name string) api.Pool {
-	return Get(c.stateLog, func(state *State) api.Pool { return state.DescribePool(name) })
+	return Get(c.stateLog, func(st *State) api.Pool { return st.DescribePool(name) })
 }
 
 func (c *Commands) poolCreate(ctx context.Context, r api.Pool) (api.Pool, error) {
 	if err := events.CheckName(r.Pool); err != nil {
 		return api.Pool{}, fault.New(fault.Usage, "pool: %w", err)
 	}
-	_, err := c.stateLog.Change(ctx, "create pool "+r.Pool, events.StreamPools, func(state *State) (events.Fact, error) {
-		if state.Pools[r.Pool] != nil {
+	_, err := c.stateLog.Change(ctx, "create pool "+r.Pool, events.StreamPools, func(st *State) (events.Fact, error) {
+		if st.Pools[r.Pool] != nil {
 			return nil, fault.New(fault.Exists, "the pool %q exists already", r.Pool)
 		}
-		if err := confusable.Check(r.Pool, maps.Keys(state.Pools)); err != nil {
+		if err := confusable.Check(r.Pool, maps.Keys(st.Pools)); err != nil {
 			return nil, err
 		}
 		return &events.PoolCreated{Pool: r.Pool, At: Now()}, nil
@@ -34,15 +34,15 @@ func (c *Commands) poolCreate(ctx context.Context, r api.Pool) (api.Pool, error)
 }
 
 func (c *Commands) poolRemove(ctx context.Context, r api.Pool) (api.Nothing, error) {
-	empty := func(state *State, _ events.PeerAdded) bool { return state.directoriesIn(r.Pool) == 0 }
+	empty := func(st *State, _ events.PeerAdded) bool { return st.DirectoriesIn(r.Pool) == 0 }
 	if err := c.UnpairLocalPools(ctx, r.Pool, empty); err != nil {
 		return api.Nothing{}, err
 	}
-	return api.Nothing{}, c.stateLog.ChangePool(ctx, "remove pool", r.Pool, func(state *State, _ *Pool) (events.Fact, error) {
-		if n := state.directoriesIn(r.Pool); n > 0 {
-			return nil, fault.New(fault.Busy, "the pool %q holds %s: remove them first", r.Pool, plural(n, "directory", "directories"))
+	return api.Nothing{}, c.stateLog.ChangePool(ctx, "remove pool", r.Pool, func(st *State, _ *Pool) (events.Fact, error) {
+		if n := st.DirectoriesIn(r.Pool); n > 0 {
+			return nil, fault.New(fault.Busy, "the pool %q holds %s: remove them first", r.Pool, Plural(n, "directory", "directories"))
 		}
-		return &events.PoolRemoved{Pool: r.Pool, At: state.Trees.RemovalStamp(r.Pool, Now())}, nil
+		return &events.PoolRemoved{Pool: r.Pool, At: st.Trees.RemovalStamp(r.Pool, Now())}, nil
 	})
 }
 
@@ -84,9 +84,9 @@ func (c *Commands) mirrorDisable(ctx context.Context, r api.Pool) (api.Pool, err
 // change the pool itself, so that an interrupted removal can be repeated.
 func (c *Commands) UnpairLocalPools(ctx context.Context, pool string, selected func(*State, events.PeerAdded) bool) error {
 	for found := true; found; {
-		err := c.stateLog.ChangePool(ctx, "remove a peer of", pool, func(state *State, p *Pool) (events.Fact, error) {
+		err := c.stateLog.ChangePool(ctx, "remove a peer of", pool, func(st *State, p *Pool) (events.Fact, error) {
 			for _, peer := range p.Peers {
-				if back, ok := state.counterpart(peer); ok && selected(state, peer) {
+				if back, ok := st.Counterpart(peer); ok && selected(st, peer) {
 					return &events.PeerRemoved{Pool: back.Pool, Peer: back.Peer, At: Now()}, nil
 				}
 			}

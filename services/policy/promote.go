@@ -14,7 +14,7 @@ import (
 // mirrorPromote makes a directory primary here. Unless forced, it first gets the consent of the pool's other sites,
 // because this site may not have received the latest role change.
 func (c *Commands) mirrorPromote(ctx context.Context, r api.Promote) (api.Directory, error) {
-	name, err := checkName(r.DirectoryName)
+	name, err := CheckName(r.DirectoryName)
 	if err != nil {
 		return api.Directory{}, err
 	}
@@ -30,9 +30,9 @@ func (c *Commands) mirrorPromote(ctx context.Context, r api.Promote) (api.Direct
 	if err := c.checkConsent(ctx, id, name); err != nil {
 		return api.Directory{}, err
 	}
-	return c.changeRole(ctx, name, events.Master, func(state *State, d *Directory) (events.Fact, error) {
+	return c.changeRole(ctx, name, events.Master, func(st *State, d *Directory) (events.Fact, error) {
 		if d.Intent.Role == events.Master {
-			return nil, alreadyIs(d.Name, "primary", state.IsPromoting(d.ID))
+			return nil, alreadyIs(d.Name, "primary", st.IsPromoting(d.ID))
 		}
 		if d.Proposal.Sequence != proposal || time.Since(proposed) > c.timeouts.Consent {
 			return nil, fault.New(fault.Busy, "promote %s: the consent of the other sites is too old: try again", name)
@@ -43,9 +43,9 @@ func (c *Commands) mirrorPromote(ctx context.Context, r api.Promote) (api.Direct
 
 // promoteForced promotes without consent. It turns an orderly promotion in progress into a forced one.
 func (c *Commands) promoteForced(ctx context.Context, name events.DirectoryName) (api.Directory, error) {
-	return c.changeRole(ctx, name, events.Master, func(state *State, d *Directory) (events.Fact, error) {
+	return c.changeRole(ctx, name, events.Master, func(st *State, d *Directory) (events.Fact, error) {
 		if d.Intent.Role == events.Master {
-			underWay := state.IsPromoting(d.ID)
+			underWay := st.IsPromoting(d.ID)
 			if !underWay || d.Intent.Force {
 				return nil, alreadyIs(d.Name, "primary", underWay)
 			}
@@ -74,21 +74,21 @@ func (c *Commands) mirrorDemote(ctx context.Context, r events.DirectoryName) (ap
 func (c *Commands) changeRole(ctx context.Context, r events.DirectoryName, role events.Role,
 	fact func(*State, *Directory) (events.Fact, error),
 ) (api.Directory, error) {
-	name, err := checkName(r)
+	name, err := CheckName(r)
 	if err != nil {
 		return api.Directory{}, err
 	}
 	var id events.DirectoryID
-	seq, err := c.stateLog.Change(ctx, "make "+name.String()+" a "+overview.RoleName(role), events.StreamDirectories, func(state *State) (events.Fact, error) {
-		d, err := state.FindActive(name)
+	seq, err := c.stateLog.Change(ctx, "make "+name.String()+" a "+overview.RoleName(role), events.StreamDirectories, func(st *State) (events.Fact, error) {
+		d, err := st.FindActive(name)
 		if err != nil {
 			return nil, err
 		}
-		f, err := fact(state, d)
+		f, err := fact(st, d)
 		if err != nil {
 			return nil, err
 		}
-		if err := state.CheckRole(d.ID, role, Now()); err != nil {
+		if err := st.CheckRole(d.ID, role, Now()); err != nil {
 			return nil, err
 		}
 		id = d.ID
@@ -105,8 +105,8 @@ func (c *Commands) awaitRole(ctx context.Context, id events.DirectoryID, name ev
 	defer cancel()
 	var out api.Directory
 	var outcome error
-	err := c.stateLog.Await(ctx, func(state *State) bool {
-		d := state.Directories[id]
+	err := c.stateLog.Await(ctx, func(st *State) bool {
+		d := st.Directories[id]
 		switch {
 		case d == nil || d.Removing:
 			outcome = fault.New(fault.Busy, "the directory %s was removed meanwhile", name)
@@ -115,8 +115,8 @@ func (c *Commands) awaitRole(ctx context.Context, id events.DirectoryID, name ev
 		case d.Intent.Role != role || d.Intent.Sequence > seq:
 			outcome = fault.New(fault.Busy, "another change of role of %s took the place of this one", name)
 		default:
-			out = state.describe(id, Now())
-			return out.Role == role && (out.State == "mapped" || role == events.Slave && state.OwnerIsCorrupt(id))
+			out = st.Describe(id, Now())
+			return out.Role == role && (out.State == "mapped" || role == events.Slave && st.OwnerIsCorrupt(id))
 		}
 		return true
 	})

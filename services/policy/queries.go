@@ -11,23 +11,23 @@ import (
 
 // siteInfo describes the site and its instances.
 func (c *Commands) siteInfo(ctx context.Context, _ api.Nothing) (api.Site, error) {
-	return QueryOrStale(ctx, c.stateLog, func(state *State, noQuorum bool) (api.Site, error) {
-		out := state.SiteInfo()
-		id := state.identity(c.node.Site)
+	return QueryOrStale(ctx, c.stateLog, func(st *State, noQuorum bool) (api.Site, error) {
+		out := st.SiteInfo()
+		id := st.Identity(c.node.Site)
 		out.Name, out.UUID, out.Number, out.NoQuorum = id.Name, id.UUID, id.Number, noQuorum
 		return out, nil
 	})
 }
 
 func (c *Commands) poolList(ctx context.Context, _ api.Nothing) ([]api.Pool, error) {
-	return QueryOrStale(ctx, c.stateLog, func(state *State, _ bool) ([]api.Pool, error) {
-		return state.PoolList(), nil
+	return QueryOrStale(ctx, c.stateLog, func(st *State, _ bool) ([]api.Pool, error) {
+		return st.PoolList(), nil
 	})
 }
 
 func (c *Commands) directoryList(ctx context.Context, r api.PoolFilter) ([]api.Directory, error) {
-	return QueryOrStale(ctx, c.stateLog, func(state *State, noQuorum bool) ([]api.Directory, error) {
-		all, err := state.DirectoryList(r.Pool, Now())
+	return QueryOrStale(ctx, c.stateLog, func(st *State, noQuorum bool) ([]api.Directory, error) {
+		all, err := st.DirectoryList(r.Pool, Now())
 		for i := range all {
 			all[i] = withQuorumState(all[i], noQuorum)
 		}
@@ -35,13 +35,13 @@ func (c *Commands) directoryList(ctx context.Context, r api.PoolFilter) ([]api.D
 	})
 }
 
-func (c *Commands) directoryResolve(ctx context.Context, r events.DirectoryName) (api.Directory, error) {
-	name, err := checkName(r)
+func (c *Commands) DirectoryResolve(ctx context.Context, r events.DirectoryName) (api.Directory, error) {
+	name, err := CheckName(r)
 	if err != nil {
 		return api.Directory{}, err
 	}
-	return QueryOrStale(ctx, c.stateLog, func(state *State, noQuorum bool) (api.Directory, error) {
-		d, err := describeByName(state, name)
+	return QueryOrStale(ctx, c.stateLog, func(st *State, noQuorum bool) (api.Directory, error) {
+		d, err := describeByName(st, name)
 		return withQuorumState(d, noQuorum), err
 	})
 }
@@ -54,33 +54,33 @@ func withQuorumState(d api.Directory, noQuorum bool) api.Directory {
 	return d
 }
 
-func describeByName(state *State, name events.DirectoryName) (api.Directory, error) {
-	d, err := state.find(name)
+func describeByName(st *State, name events.DirectoryName) (api.Directory, error) {
+	d, err := st.Find(name)
 	if err != nil {
 		return api.Directory{}, err
 	}
-	return state.describe(d.ID, Now()), nil
+	return st.Describe(d.ID, Now()), nil
 }
 
 func (c *Commands) peerList(ctx context.Context, r api.Pool) ([]api.Peer, error) {
-	return QueryOrStale(ctx, c.stateLog, func(state *State, _ bool) ([]api.Peer, error) {
-		return state.PeerList(r.Pool)
+	return QueryOrStale(ctx, c.stateLog, func(st *State, _ bool) ([]api.Peer, error) {
+		return st.PeerList(r.Pool)
 	})
 }
 
 func (c *Commands) directorySummary(ctx context.Context, _ api.Nothing) (api.Summary, error) {
-	return QueryOrStale(ctx, c.stateLog, func(state *State, _ bool) (api.Summary, error) {
-		return state.Summary(Now()), nil
+	return QueryOrStale(ctx, c.stateLog, func(st *State, _ bool) (api.Summary, error) {
+		return st.Summary(Now()), nil
 	})
 }
 
 // sharedResolve describes a directory to a peer. It omits the clone source, which may be in another pool.
 func (c *Commands) sharedResolve(ctx context.Context, r events.DirectoryName) (api.Directory, error) {
-	name, err := checkName(r)
+	name, err := CheckName(r)
 	if err != nil {
 		return api.Directory{}, err
 	}
-	d, err := Query(ctx, c.stateLog, func(state *State) (api.Directory, error) { return describeByName(state, name) })
+	d, err := Query(ctx, c.stateLog, func(st *State) (api.Directory, error) { return describeByName(st, name) })
 	d.ClonedFrom, d.Cluster = nil, nil
 	return d, err
 }
@@ -88,7 +88,7 @@ func (c *Commands) sharedResolve(ctx context.Context, r events.DirectoryName) (a
 // SharedList lists a pool's directories for a peer, with their histories, so that the peer needs no request for each.
 // It omits drills, which a peer of any version that follows a whole tree would otherwise copy.
 func (c *Commands) SharedList(ctx context.Context, r api.SharedFilter) ([]api.SharedDirectory, error) {
-	all, err := Query(ctx, c.stateLog, func(state *State) ([]api.Directory, error) { return state.DirectoryList(r.Pool, Now()) })
+	all, err := Query(ctx, c.stateLog, func(st *State) ([]api.Directory, error) { return st.DirectoryList(r.Pool, Now()) })
 	if err != nil {
 		return nil, err
 	}
@@ -100,10 +100,10 @@ func (c *Commands) SharedList(ctx context.Context, r api.SharedFilter) ([]api.Sh
 		}
 	}
 	out := make([]api.SharedDirectory, len(all))
-	c.stateLog.View(func(state *State) {
+	c.stateLog.View(func(st *State) {
 		for i, d := range all {
 			d.ClonedFrom, d.Cluster = nil, nil // see sharedResolve
-			out[i] = api.SharedDirectory{Directory: d, History: state.historyOf(d.ID), Followers: followers[d.ID]}
+			out[i] = api.SharedDirectory{Directory: d, History: st.HistoryOf(d.ID), Followers: followers[d.ID]}
 		}
 	})
 	return out, nil

@@ -49,3 +49,17 @@ func (s *State) HasProposal(id events.DirectoryID, now events.Instant) bool {
 func (s *State) OwnerIsSettled(id events.DirectoryID) bool {
 	return newView(s, id, 0, "").owner.settled()
 }
+
+// ResyncSettled reports whether a resync command can stop waiting: the host has received the request, or no host can
+// receive it now.
+func (s *State) ResyncSettled(id events.DirectoryID, number uint64, now events.Instant) bool {
+	v := newView(s, id, now, "")
+	if v == nil || v.owner.forgotten {
+		return true
+	}
+	if h := v.owner.host(); v.owner.settled() && h.Resync >= number {
+		return true
+	}
+	d := v.decide()
+	return d.Stalled || d.Wake > 0
+}

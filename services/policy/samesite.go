@@ -9,7 +9,7 @@ import (
 // and removals need no special case. They exchange no hellos, and data flows one way.
 
 // Counterpart returns the other pool's record of a peering within this site.
-func (s *State) counterpart(peer events.PeerAdded) (events.PeerAdded, bool) {
+func (s *State) Counterpart(peer events.PeerAdded) (events.PeerAdded, bool) {
 	if other := s.Pools[peer.RemotePool]; peer.SameSite && other != nil {
 		for _, back := range other.Peers {
 			if back.SameSite && back.RemotePool == peer.Pool {
@@ -35,9 +35,9 @@ func (s *State) CheckLocalCopy(pool, of string) error {
 // hasOnlyCopies reports whether every directory of a pool is a replica of one in another pool. That is true of a new
 // pool, and after the site has lost its pool records.
 func (s *State) hasOnlyCopies(pool, of string) bool {
-	for path := range s.pathsIn(pool) {
+	for path := range s.PathsIn(pool) {
 		id, original := s.Names[events.DirectoryName{Pool: pool, Path: path}], s.Names[events.DirectoryName{Pool: of, Path: path}]
-		if history := s.historyOf(id); s.Directories[id].Owned || history == "" || history != s.historyOf(original) {
+		if history := s.HistoryOf(id); s.Directories[id].Owned || history == "" || history != s.HistoryOf(original) {
 			return false
 		}
 	}
@@ -81,10 +81,10 @@ func (v *view) sharesNodeWithOriginal() bool {
 // histories.
 func (v *view) checkPromotable() error {
 	other, second := v.original()
-	history := v.s.historyOf(v.d.ID)
+	history := v.s.HistoryOf(v.d.ID)
 	for pool := range v.s.Pools {
 		d := v.s.Directories[v.s.Names[events.DirectoryName{Pool: pool, Path: v.d.Name.Path}]]
-		if d != nil && d != v.d && (d.Owned || d.Intent.Role == events.Master) && history != "" && v.s.historyOf(d.ID) == history {
+		if d != nil && d != v.d && (d.Owned || d.Intent.Role == events.Master) && history != "" && v.s.HistoryOf(d.ID) == history {
 			other, second = d.Name, true
 		}
 	}

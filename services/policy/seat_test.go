@@ -4,6 +4,7 @@ import (
 	"reflect"
 	"strings"
 	"testing"
+	"time"
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
@@ -28,7 +29,7 @@ func TestCopyBesideTheOwner(t *testing.T) {
 	s := withCopy(t, created())
 	owned := func() {
 		t.Helper()
-		if d := s.state.describe("d", s.now); d.State != "mapped" || d.Node != "a" || d.Epoch != 1 || d.Error != "" || !s.state.Assignments["d"].Owned {
+		if d := s.state.Describe("d", s.now); d.State != "mapped" || d.Node != "a" || d.Epoch != 1 || d.Error != "" || !s.state.Assignments["d"].Owned {
 			t.Errorf("shown as %+v", d)
 		}
 	}
@@ -53,7 +54,7 @@ func TestCopyBesideTheOwner(t *testing.T) {
 	s.acknowledge(s.step("let go"), "")
 	s.step("held")
 	owned()
-	if old := s.state.describe("d", s.now).OldCopies; len(old) != 1 || s.state.Spreads[events.ServiceReplayer].share("b").Directories != 0 {
+	if old := s.state.Describe("d", s.now).OldCopies; len(old) != 1 || s.state.Spreads[events.ServiceReplayer].share("b").Directories != 0 {
 		t.Errorf("old copies %+v, spread %+v", old, s.state.Spreads)
 	}
 }
@@ -120,7 +121,7 @@ func TestMasterReturnsFromACopy(t *testing.T) {
 	s.step("map")
 	s.acknowledge(s.step("let go"), "")
 	s.acknowledge(s.step("acquire"), fault.NotReady)
-	if d := s.state.describe("d", s.now); !strings.Contains(d.Error, "the newest copy is at node a") {
+	if d := s.state.Describe("d", s.now); !strings.Contains(d.Error, "the newest copy is at node a") {
 		t.Errorf("shown as %+v", d)
 	}
 	s.fold(up("a", "2")...)
@@ -134,9 +135,9 @@ func TestResyncWaitsForTheOwnerAlone(t *testing.T) {
 	s := withCopy(t, tracked())
 	s.fold(&events.CopyMapped{Directory: "d", Pool: "p", Node: "b", Role: events.Slave, Epoch: 3})
 	for range refuseAfter {
-		s.now = Now() + events.Instant(retryMax)
+		s.now = events.InstantOf(time.Now()) + events.Instant(retryMax)
 		acquire := s.step("acquire").(*events.AcquireRequested)
-		s.fold(&events.AcquireAcknowledged{Assignment: acquire.Assignment, Code: string(fault.NoSpace), At: Now()})
+		s.fold(&events.AcquireAcknowledged{Assignment: acquire.Assignment, Code: string(fault.NoSpace), At: events.InstantOf(time.Now())})
 	}
 	s.fold(&events.ResyncRequested{Directory: "d", Pool: "p", Number: 1})
 	s.step("let go to resync")
@@ -150,8 +151,8 @@ func TestPlanSeesACopyGiveWay(t *testing.T) {
 	s := withCopy(t, tracked())
 	s.fold(down("a", "1")...)
 	s.step("fence")
-	plan := s.state.plan()
-	plan.anticipate(Decide(plan, "d", s.now, "").Fact)
+	plan := s.state.Plan()
+	plan.Anticipate(Decide(plan, "d", s.now, "").Fact)
 	s.step("map")
 	if !reflect.DeepEqual(plan.Spreads, s.state.Spreads) || !reflect.DeepEqual(plan.Pooled, s.state.Pooled) {
 		t.Errorf("planned %+v, and it is %+v", plan.Spreads, s.state.Spreads)

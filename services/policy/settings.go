@@ -24,7 +24,7 @@ func settingsOf(f *events.DirectoryConfigured) Settings {
 }
 
 // With returns the settings with the requested changes.
-func (s Settings) with(r api.MirrorSettings) Settings {
+func (s Settings) With(r api.MirrorSettings) Settings {
 	override(&s.Delay, r.Delay)
 	override(&s.TargetRPO, r.TargetRPO)
 	override(&s.SyncRate, r.Limit)
@@ -38,7 +38,7 @@ func (s Settings) with(r api.MirrorSettings) Settings {
 type JournalSettings events.JournalConfigured
 
 // With returns the placement with the requested changes.
-func (p Placement) with(r api.PlacementSettings) Placement {
+func (p Placement) With(r api.PlacementSettings) Placement {
 	override(&p.Throttle, r.Throttle)
 	override(&p.By, r.By)
 	return p
@@ -49,4 +49,30 @@ func override[T any](setting, requested *T) {
 	if requested != nil {
 		*setting = *requested
 	}
+}
+
+// JournalWith returns the settings of a journal in the pool with the requested changes.
+func (p *Pool) JournalWith(s events.JournalSettings, r api.JournalSetRequest) (events.JournalSettings, error) {
+	override(&s.LimitBytes, r.LimitBytes)
+	override(&s.LagBytes, r.LagBytes)
+	override(&s.LagAge, r.LagAge)
+	override(&s.FlushBytes, r.FlushBytes)
+	override(&s.FlushEntries, r.FlushEntries)
+	override(&s.FlushAge, r.FlushAge)
+	override(&s.WritethroughUntilFlush, r.WritethroughUntilFlush)
+	if r.NeverDisconnect == nil {
+		return s, nil
+	}
+	s.NeverDisconnect = nil
+	for _, site := range *r.NeverDisconnect {
+		peer, err := p.peerNamed(r.Pool, site)
+		if err != nil {
+			return s, err
+		}
+		if s.NeverDisconnect == nil {
+			s.NeverDisconnect = map[string]string{}
+		}
+		s.NeverDisconnect[peer.Peer] = peer.Site
+	}
+	return s, nil
 }

@@ -30,7 +30,7 @@ func (l *Log) ProbeQuorum(ctx context.Context) {
 	for s.bus.Replicas() > 1 && wait.Sleep(ctx, probeInterval) {
 		began := time.Now()
 		s.since.Store(&began)
-		for _, stream := range streams() {
+		for _, stream := range Streams() {
 			for err := bus.ErrNoQuorum; errors.Is(err, bus.ErrNoQuorum) && ctx.Err() == nil; {
 				_, err = s.bus.State(ctx, stream)
 			}

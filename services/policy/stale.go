@@ -7,8 +7,8 @@ import (
 )
 
 // markStale marks the directories whose decision a fact may have changed.
-func (s *controller) markStale(state *State, fact events.Fact) {
-	id, about := directoryOf(fact)
+func (s *controller) markStale(st *State, fact events.Fact) {
+	id, about := DirectoryOf(fact)
 	switch fact.(type) {
 	case *events.InstanceAdded, *events.InstanceRemoved, *events.DirectoryMapped, *events.DirectoryForgotten,
 		*events.CopyMapped, *events.CopyUnmapped,
@@ -17,10 +17,10 @@ func (s *controller) markStale(state *State, fact events.Fact) {
 	}
 	switch fact.(type) {
 	case *events.InstanceAdded, *events.InstanceRemoved, *events.NodeRetired, *events.PlacementConfigured:
-		for d := range state.Directories {
+		for d := range st.Directories {
 			s.stale[d] = true
 		}
-		for d := range state.Forgotten {
+		for d := range st.Forgotten {
 			s.stale[d] = true
 		}
 	default:
@@ -41,11 +41,11 @@ func (s *controller) wake() {
 // due removes and returns the directories that need a decision, in a fixed order, and the time at which the next one
 // does. It checks the balance only when nothing else is due.
 func (s *controller) due(at events.Instant) (due []events.DirectoryID, next events.Instant) {
-	s.stateLog.View(func(state *State) { due, next = s.takeDue(state, at) })
+	s.stateLog.View(func(st *State) { due, next = s.takeDue(st, at) })
 	return due, next
 }
 
-func (s *controller) takeDue(state *State, at events.Instant) (due []events.DirectoryID, next events.Instant) {
+func (s *controller) takeDue(st *State, at events.Instant) (due []events.DirectoryID, next events.Instant) {
 	for id := range s.stale {
 		due = append(due, id)
 	}
@@ -58,7 +58,7 @@ func (s *controller) takeDue(state *State, at events.Instant) (due []events.Dire
 			due = append(due, id)
 			delete(s.wakes, id)
 		default:
-			next = earlier(next, wake)
+			next = Earlier(next, wake)
 		}
 	}
 	if len(due) > 0 {
@@ -67,13 +67,13 @@ func (s *controller) takeDue(state *State, at events.Instant) (due []events.Dire
 	}
 	if s.uneven {
 		s.uneven = false
-		s.rebalance = earlier(s.rebalance, max(at, min(at, s.balanced)+events.Instant(balanceInterval)))
+		s.rebalance = Earlier(s.rebalance, max(at, min(at, s.balanced)+events.Instant(balanceInterval)))
 	}
 	if s.rebalance > 0 && s.rebalance <= at {
 		s.balanced = at
-		due, s.rebalance = state.Rebalance(at)
+		due, s.rebalance = st.Rebalance(at)
 	}
-	return due, earlier(next, s.rebalance)
+	return due, Earlier(next, s.rebalance)
 }
 
 // wasSetBack reports whether the clock has been set back since the last call. All timed decisions are then due at once,

@@ -276,7 +276,7 @@ func (s *State) evolvePool(fact events.Fact) {
 	case *events.PeerRemoved:
 		s.changePool(f.Pool, func(p *Pool) { p.removePeer(f) })
 	case *events.PeerRemovalTold:
-		if p := s.poolOrFormer(f.Pool); p != nil {
+		if p := s.PoolOrFormer(f.Pool); p != nil {
 			delete(p.Departed, f.Peer)
 		}
 	}
@@ -379,8 +379,8 @@ func (s *State) forget(id events.DirectoryID) {
 	})
 }
 
-// directoriesIn counts the directories of a pool.
-func (s *State) directoriesIn(pool string) int {
+// DirectoriesIn counts the directories of a pool.
+func (s *State) DirectoriesIn(pool string) int {
 	n := 0
 	for d := range maps.Values(s.Directories) {
 		if d.Name.Pool == pool {

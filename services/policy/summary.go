@@ -14,7 +14,7 @@ func (s *State) Summary(now events.Instant) api.Summary {
 	out := api.Summary{Unusual: []api.Directory{}, Held: []api.Held{}}
 	held := map[Key]int{}
 	for id := range s.Directories {
-		d := s.describe(id, now)
+		d := s.Describe(id, now)
 		if d.State != "mapped" || d.Error != "" || d.Cluster != nil && !d.Cluster.Whole() {
 			out.Unusual = append(out.Unusual, d)
 			continue
@@ -32,47 +32,47 @@ func (s *State) Summary(now events.Instant) api.Summary {
 }
 
 // Counts are the figures of the map for metrics.
-type counts struct {
-	states map[string]int // directories in each state of the API
-	pools  []api.Pool
-	old    map[string]OldCopies // by node
+type Counts struct {
+	States map[string]int // directories in each state of the API
+	Pools  []api.Pool
+	Old    map[string]OldCopies // by node
 	// For directories with a cluster: how many have each outcome, and how many seats are in each state.
-	outcomes, seats map[string]int
+	Outcomes, Seats map[string]int
 }
 
 // OldCopies is the number and approximate size of the copies that a node retains without a seat.
 type OldCopies struct {
-	copies int
-	bytes  uint64
+	Copies int
+	Bytes  uint64
 }
 
 // Count computes the figures for metrics. States without any directory are included as zero.
-func (s *State) count(at events.Instant) counts {
-	out := counts{
-		states:   map[string]int{"mapped": 0, "mapping": 0, "shuffling": 0, "unmapping": 0, "fencing": 0, "stalled": 0},
-		old:      map[string]OldCopies{},
-		outcomes: map[string]int{"agreed": 0, "absent": 0, "wait": 0, "no_quorum": 0, "error": 0},
-		seats:    map[string]int{"sound": 0, "absent": 0, "faulty": 0, "pending": 0, "gone": 0},
+func (s *State) Count(at events.Instant) Counts {
+	out := Counts{
+		States:   map[string]int{"mapped": 0, "mapping": 0, "shuffling": 0, "unmapping": 0, "fencing": 0, "stalled": 0},
+		Old:      map[string]OldCopies{},
+		Outcomes: map[string]int{"agreed": 0, "absent": 0, "wait": 0, "no_quorum": 0, "error": 0},
+		Seats:    map[string]int{"sound": 0, "absent": 0, "faulty": 0, "pending": 0, "gone": 0},
 	}
 	for k := range s.Instances {
 		if k.Service == events.ServiceReplayer {
-			out.old[k.Node] = OldCopies{} // report zero too
+			out.Old[k.Node] = OldCopies{} // report zero too
 		}
 	}
 	for id := range s.Directories {
 		v := newView(s, id, at, "")
-		out.states[apiState(v.decide())]++
+		out.States[apiState(v.decide())]++
 		if v.cluster != nil {
-			out.outcomes[string(v.cluster.quorumResult().Outcome)]++
+			out.Outcomes[string(v.cluster.quorumResult().Outcome)]++
 			for _, m := range v.cluster.members {
-				out.seats[string(m.state)]++
+				out.Seats[string(m.state)]++
 			}
 		}
 		for _, c := range v.oldCopies() {
-			of := out.old[c.Node]
-			out.old[c.Node] = OldCopies{of.copies + 1, of.bytes + c.Bytes}
+			of := out.Old[c.Node]
+			out.Old[c.Node] = OldCopies{of.Copies + 1, of.Bytes + c.Bytes}
 		}
 	}
-	out.pools = s.PoolList()
+	out.Pools = s.PoolList()
 	return out
 }

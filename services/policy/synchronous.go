@@ -10,7 +10,7 @@ import (
 )
 
 // SynchronousWith returns the synchronous mode of a directory of the pool after the requested change.
-func (p *Pool) synchronousWith(d *Directory, r api.JournalSetRequest) (events.WhenAway, error) {
+func (p *Pool) SynchronousWith(d *Directory, r api.JournalSetRequest) (events.WhenAway, error) {
 	was := d.Journal.Synchronous
 	switch {
 	case r.Synchronous != nil && !*r.Synchronous:
@@ -28,7 +28,7 @@ func (p *Pool) synchronousWith(d *Directory, r api.JournalSetRequest) (events.Wh
 // checkCanConfirm returns an error if no other site could confirm the flushes of a directory of the pool.
 func (p *Pool) checkCanConfirm(d *Directory) error {
 	pool := d.Name.Pool
-	if d.isDrill() {
+	if d.IsDrill() {
 		return fault.New(fault.Usage, "the directory %s is a drill, which is never mirrored: it cannot be synchronous", d.Name)
 	}
 	for _, peer := range p.Peers {

@@ -29,7 +29,7 @@ func TestSynchronousNeedsAnotherSite(t *testing.T) {
 	} {
 		p, d := &Pool{Mirroring: !c.disabled, Peers: map[string]events.PeerAdded{"beef": c.peer}}, &Directory{}
 		d.Journal.Synchronous = c.was
-		if got, err := p.synchronousWith(d, c.request); (err != nil) != c.refused || err == nil && got != c.want {
+		if got, err := p.SynchronousWith(d, c.request); (err != nil) != c.refused || err == nil && got != c.want {
 			t.Errorf("%s: %q, %v", name, got, err)
 		}
 	}

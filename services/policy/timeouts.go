@@ -77,8 +77,8 @@ func DefaultTimeouts() Timeouts {
 	}
 }
 
-// scaled lengthens the timeouts that must outlast an election.
-func (t Timeouts) scaled(f events.FailureTimeout) Timeouts {
+// Scaled lengthens the timeouts that must outlast an election.
+func (t Timeouts) Scaled(f events.FailureTimeout) Timeouts {
 	t.Quorum = f.Scale(t.Quorum)
 	t.Election = f.Scale(t.Election)
 	return t

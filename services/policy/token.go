@@ -3,20 +3,16 @@ package policy
 import (
 	"bytes"
 	"crypto/rand"
-	"crypto/sha256"
-	"crypto/subtle"
 	"encoding/base64"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
-	"net/url"
 	"strings"
 
 	"tidemark/events"
 	"tidemark/internal/auth/keys"
 	"tidemark/internal/base/fault"
-	"tidemark/internal/mirror/peers"
 )
 
 // A bootstrap token is one line of text:
@@ -29,7 +25,6 @@ const (
 	tokenPrefix   = "tidemark1."
 	tokenVersion  = 1
 	tokenBytesMax = 4096
-	urlBytesMax   = 1024
 	secretBytes   = 32
 )
 
@@ -63,17 +58,7 @@ func newSecret() (secret, []byte, error) {
 		return "", nil, fmt.Errorf("draw a secret: %w", err)
 	}
 	text := secret(base64.RawURLEncoding.EncodeToString(b[:]))
-	return text, hashSecret(string(text)), nil
-}
-
-func hashSecret(text string) []byte {
-	sum := sha256.Sum256([]byte(text))
-	return sum[:]
-}
-
-// Matches reports whether a secret is the token's, in constant time.
-func (t Token) Matches(text string) bool {
-	return len(t.SecretHash) == sha256.Size && subtle.ConstantTimeCompare(t.SecretHash, hashSecret(text)) == 1
+	return text, HashSecret(string(text)), nil
 }
 
 func (b bootstrap) encode() (string, error) {
@@ -151,32 +136,3 @@ func (c *Pairing) newTokenKey() (public string, seed secret, err error) {
 
 // isKey reports whether s is a public key or empty.
 func isKey(s string) bool { return s == "" || keys.IsPublic(s) }
-
-// CheckURL validates a site's NATS address, or list of addresses. It rejects credentials, because the address is stored
-// in the log and displayed.
-func CheckURL(text string) error {
-	if text == "" || len(text) > urlBytesMax {
-		return errors.New("its address is missing or too long")
-	}
-	for _, one := range peers.Addresses(text) {
-		if err := checkOneURL(one); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-func checkOneURL(text string) error {
-	u, err := url.Parse(text)
-	switch {
-	case err != nil || u.Host == "":
-		return errors.New("its address is not a URL")
-	case u.User != nil:
-		return errors.New("its address carries credentials")
-	}
-	switch u.Scheme {
-	case "nats", "tls", "ws", "wss":
-		return nil
-	}
-	return errors.New("its address is not one of a NATS server")
-}

@@ -73,15 +73,15 @@ func (t *Trees) addLocal(id events.DirectoryID, o Origin) {
 // track follows a tree, including any parts that were excluded. A subtree that follows a specific site continues to do
 // so.
 func (t *Trees) track(at events.DirectoryName, tree Tree) {
-	maps.DeleteFunc(t.Marks, func(n events.DirectoryName, below Tree) bool { return !below.Followed && within(n, at) })
-	maps.DeleteFunc(t.Excluded, func(n events.DirectoryName, _ bool) bool { return within(n, at) })
+	maps.DeleteFunc(t.Marks, func(n events.DirectoryName, below Tree) bool { return !below.Followed && Within(n, at) })
+	maps.DeleteFunc(t.Excluded, func(n events.DirectoryName, _ bool) bool { return Within(n, at) })
 	t.Marks[at] = tree
 }
 
 // drop stops following a tree and its subtrees. If it lies within a followed tree, it is marked as excluded.
 func (t *Trees) drop(at events.DirectoryName, when events.Instant) {
-	maps.DeleteFunc(t.Marks, func(n events.DirectoryName, _ Tree) bool { return within(n, at) })
-	maps.DeleteFunc(t.Excluded, func(n events.DirectoryName, _ bool) bool { return within(n, at) })
+	maps.DeleteFunc(t.Marks, func(n events.DirectoryName, _ Tree) bool { return Within(n, at) })
+	maps.DeleteFunc(t.Excluded, func(n events.DirectoryName, _ bool) bool { return Within(n, at) })
 	if _, around := t.nearest(at, 0); around.Followed {
 		t.Marks[at] = Tree{At: when}
 	}
@@ -107,13 +107,13 @@ func (t *Trees) nearest(name events.DirectoryName, after events.Instant) (at eve
 
 // Stamp returns the timestamp for a fact about a pool's trees. It is after the removal of any former pool of that name,
 // even if the clock was set back.
-func (t *Trees) stamp(pool string, now events.Instant) events.Instant {
+func (t *Trees) Stamp(pool string, now events.Instant) events.Instant {
 	return max(now, t.Ended[pool]+1)
 }
 
 // RemovalStamp returns the timestamp for a pool's removal, which is not before any mark of its trees.
 func (t *Trees) RemovalStamp(pool string, now events.Instant) events.Instant {
-	last := t.stamp(pool, now)
+	last := t.Stamp(pool, now)
 	for at, tree := range t.Marks {
 		if at.Pool == pool {
 			last = max(last, tree.At)
@@ -138,12 +138,12 @@ func (t *Trees) FollowedRoots(pool string) []events.DirectoryName {
 }
 
 // Within reports whether a directory is at or below a path.
-func within(name, at events.DirectoryName) bool {
+func Within(name, at events.DirectoryName) bool {
 	return name.Pool == at.Pool && (name.Path == at.Path || strings.HasPrefix(name.Path, strings.TrimSuffix(at.Path, "/")+"/"))
 }
 
 // WantedTrees returns the followed trees whose pool can currently follow a peer.
-func (s *State) wantedTrees() map[events.DirectoryName]Tree {
+func (s *State) WantedTrees() map[events.DirectoryName]Tree {
 	wanted := map[events.DirectoryName]Tree{}
 	for _, at := range s.Trees.FollowedRoots("") {
 		if p := s.Pools[at.Pool]; p != nil && p.CheckCanFollow(at.Pool) == nil {
@@ -161,7 +161,7 @@ func (s *State) DescribeTree(at events.DirectoryName) api.Tree {
 		out.From = p.nameOf(mark.Peer)
 	}
 	for _, d := range s.Directories {
-		if d.Intent.Role == events.Slave && !d.Removing && within(d.Name, at) {
+		if d.Intent.Role == events.Slave && !d.Removing && Within(d.Name, at) {
 			out.Copies++
 		}
 	}

@@ -35,14 +35,14 @@ func (s *script) judges(path string, have ...OfferedCopy) OfferDecision {
 	if have == nil {
 		have = []OfferedCopy{has("east", events.Master, "h")}
 	}
-	return s.state.ClassifyOffer(offer{events.DirectoryName{Pool: "p", Path: path}, have})
+	return s.state.ClassifyOffer(Offer{events.DirectoryName{Pool: "p", Path: path}, have})
 }
 
 // adds asserts which paths are followed by themselves.
 func (s *script) adds(when string, want map[string]bool) {
 	s.t.Helper()
 	for path, add := range want {
-		if v := s.judges(path); v.add != add {
+		if v := s.judges(path); v.Add != add {
 			s.t.Errorf("%s: %s: %+v", when, path, v)
 		}
 	}
@@ -106,13 +106,13 @@ func TestTreesEndWithTheirPool(t *testing.T) {
 // A clock that was ahead when a tree was followed does not carry it into the next pool of the name.
 func TestTreesEndThoughTheClockWasSetBack(t *testing.T) {
 	w := newScript(t)
-	w.fold(&events.TreeTracked{Pool: "p", Path: "/", At: Now() + events.Instant(time.Hour)})
+	w.fold(&events.TreeTracked{Pool: "p", Path: "/", At: events.InstantOf(time.Now()) + events.Instant(time.Hour)})
 	for range 2 {
-		w.fold(&events.PoolRemoved{Pool: "p", At: w.state.Trees.RemovalStamp("p", Now())})
+		w.fold(&events.PoolRemoved{Pool: "p", At: w.state.Trees.RemovalStamp("p", events.InstantOf(time.Now()))})
 		if all := w.state.Trees.FollowedRoots("p"); len(all) != 0 {
 			t.Errorf("followed: %v", all)
 		}
-		w.fold(&events.TreeTracked{Pool: "p", Path: "/", At: w.state.Trees.stamp("p", Now())})
+		w.fold(&events.TreeTracked{Pool: "p", Path: "/", At: w.state.Trees.Stamp("p", events.InstantOf(time.Now()))})
 		if all := w.state.Trees.FollowedRoots("p"); len(all) != 1 {
 			t.Errorf("followed: %v", all)
 		}
@@ -121,25 +121,25 @@ func TestTreesEndThoughTheClockWasSetBack(t *testing.T) {
 
 // Which of several directories of a name is followed, as far as it is told.
 func TestWhichDirectoryOfATree(t *testing.T) {
-	failed := func(o OfferedCopy) OfferedCopy { o.err = errors.New("nobody answers"); return o }
+	failed := func(o OfferedCopy) OfferedCopy { o.Err = errors.New("nobody answers"); return o }
 	east, north := has("east", events.Master, "e"), has("north", events.Master, "n")
 	for what, c := range map[string]struct {
 		peer string
 		have []OfferedCopy
 		want OfferDecision // why is a part of the reason
 	}{
-		"one":                            {"", []OfferedCopy{has("east", events.Master, "")}, OfferDecision{add: true}},
-		"one, and its replica":           {"", []OfferedCopy{east, has("north", events.Slave, "e")}, OfferDecision{add: true, history: "e"}},
+		"one":                            {"", []OfferedCopy{has("east", events.Master, "")}, OfferDecision{Add: true}},
+		"one, and its replica":           {"", []OfferedCopy{east, has("north", events.Slave, "e")}, OfferDecision{Add: true, History: "e"}},
 		"two":                            {"", []OfferedCopy{east, north}, OfferDecision{NeedsAction: true, Reason: "different directories p/d"}},
-		"two, one is asked for":          {"n", []OfferedCopy{east, north}, OfferDecision{add: true, history: "n"}},
+		"two, one is asked for":          {"n", []OfferedCopy{east, north}, OfferDecision{Add: true, History: "n"}},
 		"another site's is asked for":    {"n", []OfferedCopy{east}, OfferDecision{Reason: "site north has none"}},
 		"not told yet":                   {"", []OfferedCopy{east, has("north", events.Master, "")}, OfferDecision{NeedsHistory: true, Reason: "next"}},
 		"not told yet, and asked for":    {"n", []OfferedCopy{has("north", events.Master, "")}, OfferDecision{NeedsHistory: true, Reason: "next"}},
 		"a primary does not say":         {"", []OfferedCopy{east, failed(has("north", events.Master, ""))}, OfferDecision{NeedsAction: true, Reason: "site north"}},
-		"a replica does not say":         {"", []OfferedCopy{east, failed(has("north", events.Slave, ""))}, OfferDecision{add: true, history: "e"}},
-		"replicas that do not say":       {"", []OfferedCopy{failed(has("east", events.Slave, "")), failed(has("north", events.Slave, ""))}, OfferDecision{add: true}},
+		"a replica does not say":         {"", []OfferedCopy{east, failed(has("north", events.Slave, ""))}, OfferDecision{Add: true, History: "e"}},
+		"replicas that do not say":       {"", []OfferedCopy{failed(has("east", events.Slave, "")), failed(has("north", events.Slave, ""))}, OfferDecision{Add: true}},
 		"a replica of what is gone here": {"", []OfferedCopy{has("north", events.Slave, "gone")}, OfferDecision{Reason: "removed here"}},
-		"the same, and it is primary":    {"", []OfferedCopy{has("north", events.Master, "gone")}, OfferDecision{add: true, history: "gone"}},
+		"the same, and it is primary":    {"", []OfferedCopy{has("north", events.Master, "gone")}, OfferDecision{Add: true, History: "gone"}},
 	} {
 		s := treeScript(t)
 		s.fold(&events.DirectoryCreated{Directory: "gone", Pool: "p", Path: "/gone"}, &events.DirectoryForgotten{Directory: "gone", Pool: "p"})
@@ -159,17 +159,17 @@ func TestWhichDirectoryOfATree(t *testing.T) {
 func TestTakenNamesOfATree(t *testing.T) {
 	s := treeScript(t)
 	s.fold(treeAt("/", ""), &events.DirectoryCreated{Directory: "own", Pool: "p", Path: "/own"}, &events.DirectoryTracked{Directory: "copy", Pool: "p", Path: "/copy"})
-	if v := s.judges("/own", has("east", events.Slave, "own")); v != (OfferDecision{own: true}) {
+	if v := s.judges("/own", has("east", events.Slave, "own")); v != (OfferDecision{Own: true}) {
 		t.Errorf("their replica of ours: %+v", v)
 	}
-	if v := s.judges("/own", has("east", events.Master, "other")); v.add || !v.NeedsAction {
+	if v := s.judges("/own", has("east", events.Master, "other")); v.Add || !v.NeedsAction {
 		t.Errorf("theirs beside ours: %+v", v)
 	}
-	if v := s.judges("/copy"); v != (OfferDecision{followed: true}) {
+	if v := s.judges("/copy"); v != (OfferDecision{Followed: true}) {
 		t.Errorf("what is followed: %+v", v)
 	}
 	s.fold(&events.MirrorDisabled{Pool: "p"})
-	if v := s.judges("/new"); v.add || !strings.Contains(v.Reason, "mirroring") {
+	if v := s.judges("/new"); v.Add || !strings.Contains(v.Reason, "mirroring") {
 		t.Errorf("while mirroring is off: %+v", v)
 	}
 }
@@ -180,7 +180,7 @@ func TestAvailableDirectories(t *testing.T) {
 	s.fold(&events.DirectoryTracked{Directory: "x", Pool: "p", Path: "/x", History: "n"}, &events.DirectoryCreated{Directory: "own", Pool: "p", Path: "/own"})
 	line := func(path string, have ...OfferedCopy) string {
 		var lines []string
-		for _, d := range s.state.describeOffer(offer{events.DirectoryName{Pool: "p", Path: path}, have}) {
+		for _, d := range s.state.describeOffer(Offer{events.DirectoryName{Pool: "p", Path: path}, have}) {
 			followed := "-"
 			if d.Followed {
 				followed = "here"
@@ -205,7 +205,7 @@ func TestAvailableDirectories(t *testing.T) {
 
 // A peer can say anything. What cannot be a directory of the pool is left out.
 func TestOffersAreChecked(t *testing.T) {
-	a := &Listing{peer: events.PeerAdded{Peer: "e", Site: "east"}}
+	a := &Listing{Peer: events.PeerAdded{Peer: "e", Site: "east"}}
 	for _, d := range []api.Directory{
 		{ID: "1", Pool: "p", Path: "/b"},
 		{ID: "2", Pool: "p", Path: "/a"},
@@ -219,8 +219,8 @@ func TestOffersAreChecked(t *testing.T) {
 	} {
 		a.Directories = append(a.Directories, api.SharedDirectory{Directory: d, History: "not an id", Followers: []string{"north", "a\nb"}})
 	}
-	offers := offersOf("p", []*Listing{a})
-	if len(offers) != 2 || offers[0].name.Path != "/a" || offers[1].name.Path != "/b" {
+	offers := OffersOf("p", []*Listing{a})
+	if len(offers) != 2 || offers[0].Name.Path != "/a" || offers[1].Name.Path != "/b" {
 		t.Fatalf("offers: %+v", offers)
 	}
 	if d := offers[0].Copies[0]; d.History != "" || len(d.Followers) != 1 {

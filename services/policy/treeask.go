@@ -23,12 +23,12 @@ func (a *Client) ListPool(ctx context.Context, pool string, followers bool) []*L
 	var listings []*Listing
 	var wg sync.WaitGroup
 	for _, peer := range a.addressablePeers(pool) {
-		got := &Listing{peer: peer}
+		got := &Listing{Peer: peer}
 		listings = append(listings, got)
 		wg.Go(func() {
 			began := time.Now()
-			got.Directories, got.err = a.listPeer(ctx, peer, pool, followers)
-			got.took = time.Since(began)
+			got.Directories, got.Err = a.listPeer(ctx, peer, pool, followers)
+			got.Took = time.Since(began)
 		})
 	}
 	wg.Wait()
@@ -65,18 +65,18 @@ func (a *Client) listShared(ctx context.Context, nc *nats.Conn, pool string, fol
 }
 
 // IdentifyOffers requests the histories that the offers lack from their peers.
-func (a *Client) IdentifyOffers(ctx context.Context, offers []offer) {
+func (a *Client) IdentifyOffers(ctx context.Context, offers []Offer) {
 	unknown := map[string][]*OfferedCopy{} // by peer
 	for _, o := range offers {
 		for i := range o.Copies {
 			if d := &o.Copies[i]; d.History == "" {
-				unknown[d.peer.Peer] = append(unknown[d.peer.Peer], d)
+				unknown[d.Peer.Peer] = append(unknown[d.Peer.Peer], d)
 			}
 		}
 	}
 	var wg sync.WaitGroup
 	for _, all := range unknown {
-		wg.Go(func() { a.identifyAt(ctx, all[0].peer, all) })
+		wg.Go(func() { a.identifyAt(ctx, all[0].Peer, all) })
 	}
 	wg.Wait()
 }
@@ -86,7 +86,7 @@ func (a *Client) identifyAt(ctx context.Context, peer events.PeerAdded, all []*O
 	nc, err := a.connect(peer, "tidemark question")
 	if err != nil {
 		for _, d := range all {
-			d.err = err
+			d.Err = err
 		}
 		return
 	}
@@ -97,7 +97,7 @@ func (a *Client) identifyAt(ctx context.Context, peer events.PeerAdded, all []*O
 		g.Go(func() error {
 			ctx, cancel := context.WithTimeout(ctx, a.timeouts.Request)
 			defer cancel()
-			d.History, d.err = a.historyAt(ctx, nc, peer, d.ID)
+			d.History, d.Err = a.historyAt(ctx, nc, peer, d.ID)
 			return nil
 		})
 	}

@@ -43,7 +43,7 @@ func (t *treeFollower) run(ctx context.Context) {
 	logged := treeProblems{}
 	delay := treePollMin
 	for ctx.Err() == nil {
-		wanted := Get(t.stateLog, (*State).wantedTrees)
+		wanted := Get(t.stateLog, (*State).WantedTrees)
 		all := t.followPools(ctx, poolsOf(wanted))
 		if ctx.Err() == nil {
 			logged.logNew(t.log, all.problems)
@@ -62,7 +62,7 @@ func (t *treeFollower) awaitNextPoll(ctx context.Context, delay time.Duration, w
 		ctx, cancel = context.WithTimeout(ctx, delay)
 		defer cancel()
 	}
-	return t.stateLog.Await(ctx, func(state *State) bool { return !maps.Equal(state.wantedTrees(), wanted) }) == nil
+	return t.stateLog.Await(ctx, func(st *State) bool { return !maps.Equal(st.WantedTrees(), wanted) }) == nil
 }
 
 func poolsOf(trees map[events.DirectoryName]Tree) []string {
@@ -152,13 +152,13 @@ func (t *treeFollower) followPool(ctx context.Context, pool string) pollResult {
 	r := pollResult{problems: treeProblems{}}
 	listings := t.remote.ListPool(ctx, pool, false)
 	for _, a := range listings {
-		if a.err != nil {
-			r.problems[problemKey{events.DirectoryName{Pool: pool}, a.peer.Site}] = a.err.Error()
+		if a.Err != nil {
+			r.problems[problemKey{events.DirectoryName{Pool: pool}, a.Peer.Site}] = a.Err.Error()
 			continue
 		}
-		r.took = max(r.took, a.took)
+		r.took = max(r.took, a.Took)
 	}
-	offers := offersOf(pool, listings)
+	offers := OffersOf(pool, listings)
 	// Requesting histories one by one is slow and may time out. The shuffle lets other directories go first next time.
 	identifyCtx, cancel := context.WithTimeout(ctx, t.timeouts.Survey)
 	defer cancel()
@@ -175,10 +175,10 @@ func (t *treeFollower) followPool(ctx context.Context, pool string) pollResult {
 			break
 		}
 	}
-	t.stateLog.View(func(state *State) {
+	t.stateLog.View(func(st *State) {
 		for _, o := range offers {
-			if v := state.ClassifyOffer(o); v.NeedsAction {
-				r.problems[problemKey{o.name, ""}] = v.Reason
+			if v := st.ClassifyOffer(o); v.NeedsAction {
+				r.problems[problemKey{o.Name, ""}] = v.Reason
 			}
 		}
 	})
@@ -187,24 +187,24 @@ func (t *treeFollower) followPool(ctx context.Context, pool string) pollResult {
 
 // isMissing reports whether an offer may have to be followed. needsHistory reports whether its peers must first report
 // their histories.
-func isMissing(_ offer, v OfferDecision) bool    { return v.add || v.NeedsHistory }
-func needsHistory(_ offer, v OfferDecision) bool { return v.NeedsHistory }
+func isMissing(_ Offer, v OfferDecision) bool    { return v.Add || v.NeedsHistory }
+func needsHistory(_ Offer, v OfferDecision) bool { return v.NeedsHistory }
 
 // filter returns the offers that match in the current state.
-func (t *treeFollower) filter(offers []offer, match func(offer, OfferDecision) bool) []offer {
-	return Get(t.stateLog, func(state *State) []offer {
-		return slices.DeleteFunc(slices.Clone(offers), func(o offer) bool { return !match(o, state.ClassifyOffer(o)) })
+func (t *treeFollower) filter(offers []Offer, match func(Offer, OfferDecision) bool) []Offer {
+	return Get(t.stateLog, func(st *State) []Offer {
+		return slices.DeleteFunc(slices.Clone(offers), func(o Offer) bool { return !match(o, st.ClassifyOffer(o)) })
 	})
 }
 
 // addOffers adds directories in one batch, each as `mirror add` would. It decides again if another writer was faster.
-func (t *treeFollower) addOffers(ctx context.Context, offers []offer) (added int, err error) {
+func (t *treeFollower) addOffers(ctx context.Context, offers []Offer) (added int, err error) {
 	for {
 		var facts []events.Fact
 		var refused error
 		done := func(stored int, err error) { added, refused = added+stored, err }
-		err := t.stateLog.CommitAll(ctx, func(state *State) (_ []bus.Batch, err error) {
-			facts, err = trackingFacts(state, offers)
+		err := t.stateLog.CommitAll(ctx, func(st *State) (_ []bus.Batch, err error) {
+			facts, err = trackingFacts(st, offers)
 			return []bus.Batch{{Stream: events.StreamDirectories, Facts: facts, Done: done}}, err
 		})
 		if len(facts) == 0 || err != nil {
@@ -217,10 +217,10 @@ func (t *treeFollower) addOffers(ctx context.Context, offers []offer) (added int
 }
 
 // trackingFacts returns the facts that add the offers which should be followed.
-func trackingFacts(state *State, offers []offer) (facts []events.Fact, err error) {
+func trackingFacts(st *State, offers []Offer) (facts []events.Fact, err error) {
 	for _, o := range offers {
-		v := state.ClassifyOffer(o)
-		if !v.add {
+		v := st.ClassifyOffer(o)
+		if !v.Add {
 			continue
 		}
 		id, err := site.NewID()
@@ -228,7 +228,7 @@ func trackingFacts(state *State, offers []offer) (facts []events.Fact, err error
 			return nil, err
 		}
 		facts = append(facts, &events.DirectoryTracked{
-			Directory: events.DirectoryID(id), Pool: o.name.Pool, Path: o.name.Path, History: v.history, At: Now(),
+			Directory: events.DirectoryID(id), Pool: o.Name.Pool, Path: o.Name.Path, History: v.History, At: Now(),
 		})
 	}
 	return facts, nil

@@ -8,6 +8,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
+	"tidemark/internal/status/hints"
 )
 
 func (t *treeFollower) handlers() []rpc.Handler {
@@ -20,12 +21,12 @@ func (t *treeFollower) handlers() []rpc.Handler {
 
 // mirrorFollow follows a tree, and immediately adds the directories that already exist in it.
 func (t *treeFollower) mirrorFollow(ctx context.Context, r api.Track) (api.Tree, error) {
-	at, err := checkName(r.DirectoryName)
+	at, err := CheckName(r.DirectoryName)
 	if err != nil {
 		return api.Tree{}, err
 	}
-	_, err = t.stateLog.Change(ctx, "follow "+api.TreeName(at), events.StreamDirectories, func(state *State) (events.Fact, error) {
-		p := state.Pools[at.Pool]
+	_, err = t.stateLog.Change(ctx, "follow "+api.TreeName(at), events.StreamDirectories, func(st *State) (events.Fact, error) {
+		p := st.Pools[at.Pool]
 		if p == nil {
 			return nil, NoPoolError(at.Pool)
 		}
@@ -36,7 +37,7 @@ func (t *treeFollower) mirrorFollow(ctx context.Context, r api.Track) (api.Tree,
 		if err != nil {
 			return nil, err
 		}
-		return &events.TreeTracked{Pool: at.Pool, Path: at.Path, Peer: peer, At: state.Trees.stamp(at.Pool, Now())}, nil
+		return &events.TreeTracked{Pool: at.Pool, Path: at.Path, Peer: peer, At: st.Trees.Stamp(at.Pool, Now())}, nil
 	})
 	if err != nil {
 		return api.Tree{}, err
@@ -49,7 +50,7 @@ func (t *treeFollower) mirrorFollow(ctx context.Context, r api.Track) (api.Tree,
 		switch {
 		case of.site != "":
 			tree.Silent = append(tree.Silent, of.site)
-		case within(of.DirectoryName, at):
+		case Within(of.DirectoryName, at):
 			tree.Troubled++
 		}
 	}
@@ -57,34 +58,21 @@ func (t *treeFollower) mirrorFollow(ctx context.Context, r api.Track) (api.Tree,
 	return tree, nil
 }
 
-// SourcePeer returns the UUID of the addressable peer with a site name. An empty name means any peer.
-func (p *Pool) SourcePeer(pool, site string) (peer string, err error) {
-	if site == "" {
-		return "", nil
-	}
-	for uuid, peer := range p.Peers {
-		if peer.Site == site && peer.URL != "" {
-			return uuid, nil
-		}
-	}
-	return "", fault.New(fault.NotFound, "the pool %q has no peer %q that can be followed", pool, site)
-}
-
 // mirrorUnfollow stops following a tree. Its existing replicas stay and keep replicating.
 func (t *treeFollower) mirrorUnfollow(ctx context.Context, r events.DirectoryName) (api.Tree, error) {
-	at, err := checkName(r)
+	at, err := CheckName(r)
 	if err != nil {
 		return api.Tree{}, err
 	}
-	_, err = t.stateLog.Change(ctx, "no longer follow "+api.TreeName(at), events.StreamDirectories, func(state *State) (events.Fact, error) {
-		if state.Pools[at.Pool] == nil {
+	_, err = t.stateLog.Change(ctx, "no longer follow "+api.TreeName(at), events.StreamDirectories, func(st *State) (events.Fact, error) {
+		if st.Pools[at.Pool] == nil {
 			return nil, NoPoolError(at.Pool)
 		}
-		_, around := state.Trees.Containing(at)
-		if !around.Followed && !slices.ContainsFunc(state.Trees.FollowedRoots(at.Pool), func(n events.DirectoryName) bool { return within(n, at) }) {
+		_, around := st.Trees.Containing(at)
+		if !around.Followed && !slices.ContainsFunc(st.Trees.FollowedRoots(at.Pool), func(n events.DirectoryName) bool { return Within(n, at) }) {
 			return nil, notFollowedError(at)
 		}
-		return &events.TreeDropped{Pool: at.Pool, Path: at.Path, At: state.Trees.stamp(at.Pool, Now())}, nil
+		return &events.TreeDropped{Pool: at.Pool, Path: at.Path, At: st.Trees.Stamp(at.Pool, Now())}, nil
 	})
 	if err != nil {
 		return api.Tree{}, err
@@ -93,7 +81,7 @@ func (t *treeFollower) mirrorUnfollow(ctx context.Context, r events.DirectoryNam
 }
 
 func (t *treeFollower) describeTree(at events.DirectoryName) api.Tree {
-	return Get(t.stateLog, func(state *State) api.Tree { return state.DescribeTree(at) })
+	return Get(t.stateLog, func(st *State) api.Tree { return st.DescribeTree(at) })
 }
 
 // mirrorAvailable lists the directories of a pool at its other sites.
@@ -104,30 +92,18 @@ func (t *treeFollower) mirrorAvailable(ctx context.Context, r api.PoolFilter) (a
 	if err := t.stateLog.Sync(ctx); err != nil {
 		return api.Available{}, err
 	}
-	if Get(t.stateLog, func(state *State) bool { return state.Pools[r.Pool] == nil }) {
+	if Get(t.stateLog, func(st *State) bool { return st.Pools[r.Pool] == nil }) {
 		return api.Available{}, NoPoolError(r.Pool)
 	}
 	surveyCtx, cancel := context.WithTimeout(ctx, t.timeouts.Survey)
 	defer cancel()
 	listings := t.remote.ListPool(surveyCtx, r.Pool, true)
-	offers := offersOf(r.Pool, listings)
-	t.remote.IdentifyOffers(surveyCtx, t.filter(offers, func(o offer, v OfferDecision) bool { return v.NeedsHistory || o.disputed() }))
-	return Get(t.stateLog, func(state *State) api.Available { return state.Available(r.Pool, offers, listings) }), nil
+	offers := OffersOf(r.Pool, listings)
+	t.remote.IdentifyOffers(surveyCtx, t.filter(offers, func(o Offer, v OfferDecision) bool { return v.NeedsHistory || o.Disputed() }))
+	return Get(t.stateLog, func(st *State) api.Available { return st.Available(r.Pool, offers, listings) }), nil
 }
 
-// Available describes the offers of a pool's peers, the peers that did not reply, and the followed trees.
-func (s *State) Available(pool string, offers []offer, listings []*Listing) api.Available {
-	out := api.Available{Directories: []api.AvailableDirectory{}, Trees: []api.Tree{}}
-	for _, o := range offers {
-		out.Directories = append(out.Directories, s.describeOffer(o)...)
-	}
-	for _, a := range listings {
-		if a.err != nil {
-			out.Directories = append(out.Directories, api.AvailableDirectory{Site: a.peer.Site, Followers: []string{}, Error: a.err.Error()})
-		}
-	}
-	for _, at := range s.Trees.FollowedRoots(pool) {
-		out.Trees = append(out.Trees, s.DescribeTree(at))
-	}
-	return out
+// notFollowedError returns the error for a path at or below which no tree is followed.
+func notFollowedError(at events.DirectoryName) error {
+	return fault.New(fault.NotFound, "%s is not followed as a whole: `%s` lists what is", api.TreeName(at), hints.Command("mirror", "available", at.Pool))
 }

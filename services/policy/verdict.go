@@ -24,7 +24,7 @@ func (c *clusterView) apiMembers() []api.Member {
 
 // describe describes the copies as recorded in the log.
 func (c *clusterView) describe() *api.Cluster {
-	configured := c.v.d.Cluster.orSingle()
+	configured := c.v.d.Cluster.OrSingle()
 	out := &api.Cluster{
 		Directory: c.v.d.Name.String(), Masters: configured.Masters, Slaves: configured.Slaves, SoftSlave: configured.SoftSlave, SoftMaster: configured.SoftMaster,
 		Owner: c.v.owner.Node, Nodes: c.apiMembers(), Pending: c.pending(),
@@ -85,7 +85,7 @@ func MarkNoQuorum(c *api.Cluster) {
 }
 
 func (c *clusterView) quorumResult() QuorumResult {
-	now := api.Cluster{Masters: c.v.d.Cluster.orSingle().Masters, SoftSlave: c.want.SoftSlave, Nodes: c.apiMembers()}
+	now := api.Cluster{Masters: c.v.d.Cluster.OrSingle().Masters, SoftSlave: c.want.SoftSlave, Nodes: c.apiMembers()}
 	ResolveQuorum(&now)
 	return QuorumResult{now.Outcome, now.Reason}
 }
@@ -108,7 +108,7 @@ func (c *clusterView) quorumChange() events.Fact {
 
 // pending describes how the seats differ from the configuration.
 func (c *clusterView) pending() string {
-	configured := c.v.d.Cluster.orSingle()
+	configured := c.v.d.Cluster.OrSingle()
 	has := func(role events.Role) int {
 		return len(filter(c.members, func(m *member) bool { return m.role == role }))
 	}
@@ -119,7 +119,7 @@ func (c *clusterView) pending() string {
 	switch leaving := filter(c.members, func(m *member) bool { return m.leaving && !m.isBroken() }); {
 	case has(events.Master) != configured.Masters || has(events.Slave) != configured.Slaves:
 		return fmt.Sprintf("it has %s and %s, and is to have %d and %d",
-			plural(has(events.Master), "master", "masters"), plural(has(events.Slave), "slave", "slaves"), configured.Masters, configured.Slaves)
+			Plural(has(events.Master), "master", "masters"), Plural(has(events.Slave), "slave", "slaves"), configured.Masters, configured.Slaves)
 	case len(lacking) > 0:
 		return "node " + lacking[0] + " is to have a " + roleText(configured.softRole(lacking[0]))
 	case has(events.SoftSlave)+has(events.SoftMaster) > len(soft):
