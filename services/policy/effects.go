@@ -13,6 +13,8 @@ import (
 	"tidemark/internal/cluster/eventlog"
 	"tidemark/internal/cluster/site"
 	"tidemark/internal/stream/bus"
+	"tidemark/services/policy/internal/state"
+	"tidemark/services/policy/internal/statelog"
 )
 
 // balanceInterval is the minimum time between two checks of the balance between nodes.
@@ -24,7 +26,7 @@ const publishRetryDelay = time.Second
 // controller drives each directory to the state that the log prescribes, by publishing the decisions of [state.Decide]
 // step by step.
 type controller struct {
-	stateLog *Log
+	stateLog *statelog.Log
 	bus      *bus.Bus
 	log      *slog.Logger
 	timeouts Timeouts
@@ -51,7 +53,7 @@ type controller struct {
 	contention contention
 }
 
-func newController(l *Log, b *bus.Bus, log *slog.Logger, outbox *eventlog.Outbox, node string, t Timeouts) *controller {
+func newController(l *statelog.Log, b *bus.Bus, log *slog.Logger, outbox *eventlog.Outbox, node string, t Timeouts) *controller {
 	return &controller{
 		stateLog: l, bus: b, log: log, outbox: outbox, timeouts: t,
 		work:       make(chan struct{}, 1),
@@ -74,7 +76,7 @@ func (s *controller) run(ctx context.Context) {
 			}
 			continue
 		}
-		due, next := s.due(Now())
+		due, next := s.due(statelog.Now())
 		if len(due) > 0 {
 			s.round(ctx, due)
 			continue
@@ -107,7 +109,7 @@ func (s *controller) round(ctx context.Context, due []events.DirectoryID) {
 		return
 	}
 	var later []events.DirectoryID
-	s.stateLog.View(func(st *State) { due, later = ownersFirst(st, due) })
+	s.stateLog.View(func(st *state.State) { due, later = ownersFirst(st, due) })
 	for batch := range slices.Chunk(due, batchMax) {
 		if s.yieldDelay() > 0 {
 			later = append(later, batch...)
@@ -120,24 +122,24 @@ func (s *controller) round(ctx context.Context, due []events.DirectoryID) {
 
 // yieldDelay returns how much longer this policy leaves the work to another one.
 func (s *controller) yieldDelay() time.Duration {
-	return Get(s.stateLog, func(st *State) time.Duration { return s.contention.delay(st, time.Now()) })
+	return statelog.Get(s.stateLog, func(st *state.State) time.Duration { return s.contention.delay(st, time.Now()) })
 }
 
 // step decides on directories and publishes the resulting facts. Each fact marks its directory stale again, which
 // triggers the next step.
 func (s *controller) step(ctx context.Context, ids []events.DirectoryID) {
 	ids, fenced := s.fenceAll(ctx, ids)
-	err := s.stateLog.CommitAll(ctx, func(st *State) ([]bus.Batch, error) { return s.plan(st, ids, fenced) })
+	err := s.stateLog.CommitAll(ctx, func(st *state.State) ([]bus.Batch, error) { return s.plan(st, ids, fenced) })
 	if err != nil && ctx.Err() == nil {
 		s.retry(ids, err)
 	}
 }
 
 // plan decides on directories in order, on the latest state. fenced has the epochs up to which seats are fenced.
-func (s *controller) plan(st *State, ids []events.DirectoryID, fenced map[events.SeatID]uint64) ([]bus.Batch, error) {
+func (s *controller) plan(st *state.State, ids []events.DirectoryID, fenced map[events.SeatID]uint64) ([]bus.Batch, error) {
 	var batches []bus.Batch
 	about := map[string][]events.DirectoryID{} // the directory of each fact, by stream
-	planned, at := st.Plan(), Now()
+	planned, at := st.Plan(), statelog.Now()
 	s.contention.own = at
 	for _, id := range ids {
 		if s.stale[id] {
@@ -147,8 +149,8 @@ func (s *controller) plan(st *State, ids []events.DirectoryID, fenced map[events
 		if err != nil {
 			return nil, err
 		}
-		d := Decide(planned, id, at, operation)
-		if f := FenceOf(d.Fact); f != nil && f.Epoch > fenced[f.Seat()] {
+		d := state.Decide(planned, id, at, operation)
+		if f := state.FenceOf(d.Fact); f != nil && f.Epoch > fenced[f.Seat()] {
 			s.stale[id] = true // another host has gone since, and needs its own fence
 			continue
 		}
@@ -186,7 +188,7 @@ func (s *controller) requeueUnpublished(ids []events.DirectoryID, err error) {
 
 // requeue schedules directories for an immediate new decision.
 func (s *controller) requeue(ids []events.DirectoryID) {
-	s.stateLog.View(func(*State) {
+	s.stateLog.View(func(*state.State) {
 		for _, id := range ids {
 			s.stale[id] = true
 		}
@@ -197,16 +199,16 @@ func (s *controller) requeue(ids []events.DirectoryID) {
 // reply was lost; the next decision uses whatever the log then contains.
 func (s *controller) retry(ids []events.DirectoryID, err error) {
 	s.log.Warn("decisions not published", "directories", len(ids), "error", err)
-	s.stateLog.View(func(*State) {
+	s.stateLog.View(func(*state.State) {
 		for _, id := range ids {
-			s.wakes[id] = Now() + events.Instant(publishRetryDelay)
+			s.wakes[id] = statelog.Now() + events.Instant(publishRetryDelay)
 		}
 	})
 }
 
 // emitStalled emits one event when no live node can host a directory. The notifier emits the event for the next
 // assignment.
-func (s *controller) emitStalled(st *State, id events.DirectoryID, stalled bool) {
+func (s *controller) emitStalled(st *state.State, id events.DirectoryID, stalled bool) {
 	if s.unassigned[id] == stalled {
 		return
 	}
@@ -220,15 +222,15 @@ func (s *controller) emitStalled(st *State, id events.DirectoryID, stalled bool)
 	}
 	s.unassigned[id] = true
 	s.outbox.NoteWhile(events.LifecycleNoted{
-		Directory: id, Pool: d.Name.Pool, Path: d.Name.Path, What: events.Unassigned, At: Now(),
-		Detail: st.StallReason(id, Now()),
+		Directory: id, Pool: d.Name.Pool, Path: d.Name.Path, What: events.Unassigned, At: statelog.Now(),
+		Detail: st.StallReason(id, statelog.Now()),
 	}, func() bool {
-		return Get(s.stateLog, func(*State) bool { return s.unassigned[id] })
+		return statelog.Get(s.stateLog, func(*state.State) bool { return s.unassigned[id] })
 	})
 }
 
 // emitCondition emits an event when a copy becomes faulty or recovers. The caller must hold the lock.
-func (s *controller) emitCondition(st *State, f *events.CopyReported) {
+func (s *controller) emitCondition(st *state.State, f *events.CopyReported) {
 	seat, faulty := events.SeatID{Directory: f.Directory, Node: f.Node}, f.Condition == events.CopyFaulty
 	if f.Condition == events.CopyAbsent || s.faulty[seat] == faulty {
 		return

@@ -5,6 +5,8 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/proto/api"
+	"tidemark/services/policy/internal/state"
+	"tidemark/services/policy/internal/statelog"
 )
 
 // SharedList is what a peer is answered.
@@ -19,5 +21,5 @@ func (s *Service) EndedBy(ctx context.Context, site string, e api.Ending, since 
 
 // HasMoved looks whether a site is to be reached at another address, of which it has always spoken.
 func (s *Service) HasMoved(ctx context.Context, site, url string) (bool, error) {
-	return s.monitor.HasMoved(ctx, Get(s.stateLog, func(st *State) Relation { return st.Relation(site, Now()) }), api.Address{Node: "n", URL: url}, false)
+	return s.monitor.HasMoved(ctx, statelog.Get(s.stateLog, func(st *state.State) state.Relation { return st.Relation(site, statelog.Now()) }), api.Address{Node: "n", URL: url}, false)
 }

@@ -12,6 +12,8 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/stream/bus"
+	"tidemark/services/policy/internal/state"
+	"tidemark/services/policy/internal/statelog"
 )
 
 // fencesMax limits how many fences are stored concurrently.
@@ -23,7 +25,7 @@ const fencesMax = 64
 // It first catches up with the streams. A host that has released its seat meanwhile must not be fenced, because the
 // fence would also hit its successor in the same epoch.
 func (s *controller) fenceAll(ctx context.Context, ids []events.DirectoryID) ([]events.DirectoryID, map[events.SeatID]uint64) {
-	due := Get(s.stateLog, func(st *State) []*events.PositionsFenced { return st.DueFences(ids, Now()) })
+	due := statelog.Get(s.stateLog, func(st *state.State) []*events.PositionsFenced { return st.DueFences(ids, statelog.Now()) })
 	if len(due) == 0 {
 		return ids, nil
 	}
@@ -58,7 +60,7 @@ func (s *controller) fenceAll(ctx context.Context, ids []events.DirectoryID) ([]
 // fence makes the log reject further updates from an instance that is gone. This must precede the fact that records the
 // fence. It does nothing if the instance has released the seat meanwhile.
 func (s *controller) fence(ctx context.Context, f *events.PositionsFenced) (stored bool, err error) {
-	if !Get(s.stateLog, func(st *State) bool { return st.NeedsFence(f) }) {
+	if !statelog.Get(s.stateLog, func(st *state.State) bool { return st.NeedsFence(f) }) {
 		return false, nil
 	}
 	for {

@@ -10,6 +10,8 @@ import (
 	"tidemark/events"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/stream/bus"
+	"tidemark/services/policy/internal/state"
+	"tidemark/services/policy/internal/statelog"
 )
 
 // Each stream has its own reader, so a policy can know an effect before its cause when another
@@ -40,7 +42,7 @@ func TestPromotionIsShownByALaggingPolicy(t *testing.T) {
 	requested := len(s.facts)
 	s.changeRole(promote(false), "let go of the old role")
 	for read := range s.facts {
-		st := NewState()
+		st := state.NewState()
 		for i, f := range s.facts {
 			if i < read || streamOf(f) != events.StreamNotifications {
 				st.Evolve(uint64(i+1), f)
@@ -57,10 +59,10 @@ func TestPromotionIsShownByALaggingPolicy(t *testing.T) {
 
 // apply takes a fact as if a stream had brought it.
 func (s *Service) apply(seq uint64, fact events.Fact) {
-	s.stateLog.View(func(st *State) { s.applyLocked(st, seq, fact) })
+	s.stateLog.View(func(st *state.State) { s.applyLocked(st, seq, fact) })
 }
 
-func (s *Service) applyLocked(st *State, seq uint64, fact events.Fact) {
+func (s *Service) applyLocked(st *state.State, seq uint64, fact events.Fact) {
 	st.Evolve(seq, fact)
 	s.observe(st, seq, fact)
 }
@@ -81,10 +83,10 @@ func laggingPolicy(t *testing.T, facts []events.Fact, lagging string, from int) 
 			folded[streamOf(f)] = seq
 		}
 	}
-	st := Get(p.stateLog, func(st *State) *State { return st })
+	st := statelog.Get(p.stateLog, func(st *state.State) *state.State { return st })
 	evolve := func(seq uint64, fact events.Fact) { p.applyLocked(st, seq, fact) } // the fold holds the lock
 	asked := overhear(t, site.Bus, "$JS.API.STREAM.INFO."+lagging)
-	for _, stream := range Streams() {
+	for _, stream := range statelog.Streams() {
 		sitetest.Run(t, func(ctx context.Context) error {
 			if stream == lagging {
 				_, _ = asked.NextMsgWithContext(ctx) // or the test has ended
@@ -158,14 +160,14 @@ func TestLaggingPolicyAnswersWithWhatWasAcknowledged(t *testing.T) {
 // A fact that arrives within a round may be ahead of its cause too.
 func TestLaggingPolicyLeavesNewFactsToTheNextRound(t *testing.T) {
 	p := laggingPolicy(t, held(t, created()).facts, events.StreamNotifications, 0)
-	due, _ := p.controller.due(Now())
-	p.stateLog.View(func(st *State) {
+	due, _ := p.controller.due(statelog.Now())
+	p.stateLog.View(func(st *state.State) {
 		p.applyLocked(st, 3, demote())
 		if plans, err := p.controller.plan(st, due, nil); err != nil || len(plans) > 0 {
 			t.Errorf("%d plans, %v", len(plans), err)
 		}
 	})
-	if due, _ = p.controller.due(Now()); len(due) != 1 {
+	if due, _ = p.controller.due(statelog.Now()); len(due) != 1 {
 		t.Errorf("due next: %v", due)
 	}
 }
@@ -191,7 +193,7 @@ func TestRoundIsRepeatedWhenTheLogIsUnreachable(t *testing.T) {
 	p := New(Deps{Bus: site.Bus, Node: site.Node, Log: slog.New(slog.DiscardHandler), Timeouts: sitetest.Timeouts(t, DefaultTimeouts())})
 	site.Bus.Conn().Close()
 	p.controller.round(t.Context(), []events.DirectoryID{"d"})
-	if due, _ := p.controller.due(Now() + events.Instant(publishRetryDelay)); len(due) != 1 {
+	if due, _ := p.controller.due(statelog.Now() + events.Instant(publishRetryDelay)); len(due) != 1 {
 		t.Errorf("due later: %v", due)
 	}
 }

@@ -1,6 +1,10 @@
 package policy
 
-import "github.com/prometheus/client_golang/prometheus"
+import (
+	"github.com/prometheus/client_golang/prometheus"
+
+	"tidemark/services/policy/internal/state"
+)
 
 type metrics struct {
 	published  *prometheus.CounterVec
@@ -28,10 +32,10 @@ type stateCollector struct {
 	mirrored, directories, peers *prometheus.Desc
 	copies, bytes                *prometheus.Desc
 	quorums, seats               *prometheus.Desc
-	count                        func() Counts
+	count                        func() state.Counts
 }
 
-func newStateCollector(count func() Counts) stateCollector {
+func newStateCollector(count func() state.Counts) stateCollector {
 	desc := func(name, help string, labels ...string) *prometheus.Desc {
 		return prometheus.NewDesc(prometheus.BuildFQName("tidemark", "policy", name), help, labels, nil)
 	}

@@ -17,7 +17,22 @@ import (
 	"tidemark/internal/mirror/peers"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/stream/bus"
+	"tidemark/services/policy/internal/command"
+	"tidemark/services/policy/internal/peering"
+	"tidemark/services/policy/internal/remote"
+	"tidemark/services/policy/internal/state"
+	"tidemark/services/policy/internal/statelog"
+	"tidemark/services/policy/internal/timeouts"
 )
+
+// State is the state of a site, as folded from its streams.
+type State = state.State
+
+// Timeouts are the time limits of the service.
+type Timeouts = timeouts.Timeouts
+
+// DefaultTimeouts returns the production timeouts.
+func DefaultTimeouts() Timeouts { return timeouts.Default() }
 
 // Deps are the dependencies of the service.
 type Deps struct {
@@ -36,12 +51,12 @@ type Service struct {
 	log   *slog.Logger
 	ready chan struct{}
 
-	stateLog   *Log
+	stateLog   *statelog.Log
 	outbox     *eventlog.Outbox
 	controller *controller
-	monitor    *Monitor
+	monitor    *peering.Monitor
 	trees      *treeFollower
-	commands   *Commands
+	commands   *command.Commands
 	handlers   []rpc.Handler
 }
 
@@ -50,24 +65,26 @@ func New(d Deps) *Service {
 	d.Dialer.Home = d.Bus
 	log, m, outbox := d.Log.With("service", "policy"), newMetrics(), eventlog.NewOutbox(d.Bus, d.Log)
 	t := cmp.Or(d.Timeouts, DefaultTimeouts()).Scaled(d.Node.FailureTimeout)
-	l := NewLedger(d.Bus, bus.FoldConfig{
+	l := statelog.New(d.Bus, bus.FoldConfig{
 		Log: log, OnUnreadable: m.unreadable.Inc, OnOvertaken: m.overtaken.Inc,
 		OnPublished: func(_ uint64, fact events.Fact) { m.published.WithLabelValues(fact.Kind()).Inc() },
 	}, t)
-	client := NewClient(l, d.Bus, d.Dialer, d.Node.Site.UUID, t)
-	peerConfig := PeeringConfig{StateLog: l, Node: d.Node, Dialer: d.Dialer, Log: log, Timeouts: t}
+	client := remote.New(l, d.Bus, d.Dialer, d.Node.Site.UUID, t)
+	peerConfig := peering.Config{StateLog: l, Node: d.Node, Dialer: d.Dialer, Log: log, Timeouts: t}
 	s := &Service{
 		bus: d.Bus, log: log, ready: make(chan struct{}), stateLog: l, outbox: outbox,
 		controller: newController(l, d.Bus, log, outbox, d.Node.Name, t),
-		monitor:    NewMonitor(peerConfig),
+		monitor:    peering.NewMonitor(peerConfig),
 		trees:      &treeFollower{stateLog: l, remote: client, log: log, timeouts: t},
-		commands:   NewCommands(CommandConfig{StateLog: l, Bus: d.Bus, Remote: client, Node: d.Node, Log: log, Timeouts: t}),
+		commands:   command.New(command.Config{StateLog: l, Bus: d.Bus, Remote: client, Node: d.Node, Log: log, Timeouts: t}),
 	}
-	pairing := NewPairing(peerConfig, s.commands, m.refused)
+	pairing := peering.NewPairing(peerConfig, s.commands, m.refused)
 	s.handlers = slices.Concat(s.trees.handlers(), s.monitor.Handlers(), s.commands.Handlers(), pairing.Handlers())
 	if d.Metrics != nil {
 		// Counting does not catch up with the log, so that metrics are available while the log is unreachable.
-		count := func() Counts { return Get(l, func(st *State) Counts { return st.Count(Now()) }) }
+		count := func() state.Counts {
+			return statelog.Get(l, func(st *state.State) state.Counts { return st.Count(statelog.Now()) })
+		}
 		d.Metrics.MustRegister(m.published, m.overtaken, m.unreadable, m.refused, s.monitor.Collector(), newStateCollector(count))
 	}
 	return s
@@ -130,7 +147,7 @@ func (s *Service) whenReady(ctx context.Context, run func(context.Context)) erro
 }
 
 // observe is called under the lock for each fact that has been applied to the state.
-func (s *Service) observe(st *State, seq uint64, fact events.Fact) {
+func (s *Service) observe(st *state.State, seq uint64, fact events.Fact) {
 	select {
 	case <-s.ready:
 		if f, ok := fact.(*events.PromotionProposed); ok {
@@ -147,9 +164,9 @@ func (s *Service) observe(st *State, seq uint64, fact events.Fact) {
 
 // Read folds a site's state from the current contents of its streams, for callers that cannot reach the service. It
 // changes nothing.
-func Read(ctx context.Context, b *bus.Bus) (*State, error) {
-	st := NewState()
-	for _, stream := range Streams() {
+func Read(ctx context.Context, b *bus.Bus) (*state.State, error) {
+	st := state.NewState()
+	for _, stream := range statelog.Streams() {
 		end, err := b.State(ctx, stream)
 		if err != nil {
 			return nil, fmt.Errorf("read the state of the site: %w", err)

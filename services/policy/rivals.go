@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"tidemark/events"
+	"tidemark/services/policy/internal/state"
 )
 
 const (
@@ -48,7 +49,7 @@ func (r *contention) observe(fact events.Fact, at time.Time) {
 }
 
 // delay returns how much longer to leave the work to another policy. Zero or less means not at all.
-func (r *contention) delay(s *State, at time.Time) time.Duration {
+func (r *contention) delay(s *state.State, at time.Time) time.Duration {
 	before := 0
 	for _, h := range s.Spreads[events.ServiceReplayer] {
 		if h.Alive && h.Node < r.node {
@@ -63,7 +64,7 @@ func (r *contention) delay(s *State, at time.Time) time.Duration {
 
 // ownersFirst splits directories into those to decide now and later. A directory with copies whose owner is settled
 // already serves its clients, so at most one batch of these runs between two steps of the others.
-func ownersFirst(s *State, due []events.DirectoryID) (now, later []events.DirectoryID) {
+func ownersFirst(s *state.State, due []events.DirectoryID) (now, later []events.DirectoryID) {
 	for _, id := range due {
 		if d := s.Directories[id]; d != nil && len(d.Mapping.Copies) > 0 && s.OwnerIsSettled(id) {
 			later = append(later, id)

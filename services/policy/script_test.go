@@ -5,12 +5,13 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/services/policy/internal/state"
 )
 
-// script folds facts and decisions about one directory, "d" in pool "p".
+// script records the facts of a history of one directory, "d" in pool "p", for a policy to read.
 type script struct {
 	t     *testing.T
-	state *State
+	state *state.State
 	facts []events.Fact // all that were folded
 	seq   uint64
 	ops   int
@@ -18,7 +19,7 @@ type script struct {
 }
 
 func newScript(t *testing.T) *script {
-	return &script{t: t, state: NewState(), now: 1}
+	return &script{t: t, state: state.NewState(), now: 1}
 }
 
 func (s *script) fold(facts ...events.Fact) {
@@ -33,7 +34,7 @@ func (s *script) fold(facts ...events.Fact) {
 func (s *script) step(row string) events.Fact {
 	s.t.Helper()
 	s.ops++
-	d := Decide(s.state, "d", s.now, "op-"+string(rune('a'+s.ops)))
+	d := state.Decide(s.state, "d", s.now, "op-"+string(rune('a'+s.ops)))
 	if d.Rule != row {
 		s.t.Fatalf("the table says %q, want %q", d.Rule, row)
 	}
@@ -61,13 +62,6 @@ func up(node, incarnation string) []events.Fact {
 	}
 }
 
-func down(node, incarnation string) []events.Fact {
-	return []events.Fact{
-		&events.InstanceRemoved{Node: node, Service: events.ServiceJournal, Incarnation: incarnation},
-		&events.InstanceRemoved{Node: node, Service: events.ServiceReplayer, Incarnation: incarnation},
-	}
-}
-
 func created() events.Fact {
 	return &events.DirectoryCreated{Directory: "d", Pool: "p", Path: "/d"}
 }
@@ -76,8 +70,7 @@ func tracked() events.Fact {
 	return &events.DirectoryTracked{Directory: "d", Pool: "p", Path: "/d"}
 }
 
-func removed() events.Fact { return &events.DirectoryRemoved{Directory: "d", Pool: "p"} }
-func demote() events.Fact  { return &events.DemotionRequested{Directory: "d", Pool: "p"} }
+func demote() events.Fact { return &events.DemotionRequested{Directory: "d", Pool: "p"} }
 
 func promote(force bool) events.Fact {
 	return &events.PromotionRequested{Directory: "d", Pool: "p", Force: force}

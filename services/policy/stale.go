@@ -4,11 +4,12 @@ import (
 	"slices"
 
 	"tidemark/events"
+	"tidemark/services/policy/internal/state"
 )
 
 // markStale marks the directories whose decision a fact may have changed.
-func (s *controller) markStale(st *State, fact events.Fact) {
-	id, about := DirectoryOf(fact)
+func (s *controller) markStale(st *state.State, fact events.Fact) {
+	id, about := state.DirectoryOf(fact)
 	switch fact.(type) {
 	case *events.InstanceAdded, *events.InstanceRemoved, *events.DirectoryMapped, *events.DirectoryForgotten,
 		*events.CopyMapped, *events.CopyUnmapped,
@@ -41,11 +42,11 @@ func (s *controller) wake() {
 // due removes and returns the directories that need a decision, in a fixed order, and the time at which the next one
 // does. It checks the balance only when nothing else is due.
 func (s *controller) due(at events.Instant) (due []events.DirectoryID, next events.Instant) {
-	s.stateLog.View(func(st *State) { due, next = s.takeDue(st, at) })
+	s.stateLog.View(func(st *state.State) { due, next = s.takeDue(st, at) })
 	return due, next
 }
 
-func (s *controller) takeDue(st *State, at events.Instant) (due []events.DirectoryID, next events.Instant) {
+func (s *controller) takeDue(st *state.State, at events.Instant) (due []events.DirectoryID, next events.Instant) {
 	for id := range s.stale {
 		due = append(due, id)
 	}
@@ -58,7 +59,7 @@ func (s *controller) takeDue(st *State, at events.Instant) (due []events.Directo
 			due = append(due, id)
 			delete(s.wakes, id)
 		default:
-			next = Earlier(next, wake)
+			next = state.Earlier(next, wake)
 		}
 	}
 	if len(due) > 0 {
@@ -67,13 +68,13 @@ func (s *controller) takeDue(st *State, at events.Instant) (due []events.Directo
 	}
 	if s.uneven {
 		s.uneven = false
-		s.rebalance = Earlier(s.rebalance, max(at, min(at, s.balanced)+events.Instant(balanceInterval)))
+		s.rebalance = state.Earlier(s.rebalance, max(at, min(at, s.balanced)+events.Instant(balanceInterval)))
 	}
 	if s.rebalance > 0 && s.rebalance <= at {
 		s.balanced = at
 		due, s.rebalance = st.Rebalance(at)
 	}
-	return due, Earlier(next, s.rebalance)
+	return due, state.Earlier(next, s.rebalance)
 }
 
 // wasSetBack reports whether the clock has been set back since the last call. All timed decisions are then due at once,

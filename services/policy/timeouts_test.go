@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"tidemark/internal/harness/sitetest"
+	"tidemark/services/policy/internal/state"
 )
 
 // Other tests run with other timeouts, and would not notice a change of those that users rely on.
@@ -18,7 +19,7 @@ func TestDefaultTimeouts(t *testing.T) {
 	if got := fmt.Sprintf("%+v", to); got != want {
 		t.Errorf("the service runs with\n%s, want\n%s", got, want)
 	}
-	if to.Consent >= ProposalTimeout {
+	if to.Consent >= state.ProposalTimeout {
 		t.Error("a proposal must block other sites for as long as it can be carried out")
 	}
 	if to.Dial >= to.ReturnVisit || to.Dial+to.ReturnVisit >= to.Visit {

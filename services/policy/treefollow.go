@@ -15,6 +15,9 @@ import (
 	"tidemark/internal/base/wait"
 	"tidemark/internal/cluster/site"
 	"tidemark/internal/stream/bus"
+	"tidemark/services/policy/internal/remote"
+	"tidemark/services/policy/internal/state"
+	"tidemark/services/policy/internal/statelog"
 )
 
 const (
@@ -32,8 +35,8 @@ const (
 // treeFollower follows whole trees. It records which trees are wanted, and adds the directories that peers have in
 // them.
 type treeFollower struct {
-	stateLog *Log
-	remote   *Client
+	stateLog *statelog.Log
+	remote   *remote.Client
 	log      *slog.Logger
 	timeouts Timeouts
 }
@@ -43,7 +46,7 @@ func (t *treeFollower) run(ctx context.Context) {
 	logged := treeProblems{}
 	delay := treePollMin
 	for ctx.Err() == nil {
-		wanted := Get(t.stateLog, (*State).WantedTrees)
+		wanted := statelog.Get(t.stateLog, (*state.State).WantedTrees)
 		all := t.followPools(ctx, poolsOf(wanted))
 		if ctx.Err() == nil {
 			logged.logNew(t.log, all.problems)
@@ -56,16 +59,16 @@ func (t *treeFollower) run(ctx context.Context) {
 }
 
 // awaitNextPoll waits for the delay or a change of the wanted trees, and reports whether they changed.
-func (t *treeFollower) awaitNextPoll(ctx context.Context, delay time.Duration, wanted map[events.DirectoryName]Tree) (changed bool) {
+func (t *treeFollower) awaitNextPoll(ctx context.Context, delay time.Duration, wanted map[events.DirectoryName]state.Tree) (changed bool) {
 	if len(wanted) > 0 {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, delay)
 		defer cancel()
 	}
-	return t.stateLog.Await(ctx, func(st *State) bool { return !maps.Equal(st.WantedTrees(), wanted) }) == nil
+	return t.stateLog.Await(ctx, func(st *state.State) bool { return !maps.Equal(st.WantedTrees(), wanted) }) == nil
 }
 
-func poolsOf(trees map[events.DirectoryName]Tree) []string {
+func poolsOf(trees map[events.DirectoryName]state.Tree) []string {
 	var pools []string
 	for at := range trees {
 		pools = append(pools, at.Pool)
@@ -158,7 +161,7 @@ func (t *treeFollower) followPool(ctx context.Context, pool string) pollResult {
 		}
 		r.took = max(r.took, a.Took)
 	}
-	offers := OffersOf(pool, listings)
+	offers := state.OffersOf(pool, listings)
 	// Requesting histories one by one is slow and may time out. The shuffle lets other directories go first next time.
 	identifyCtx, cancel := context.WithTimeout(ctx, t.timeouts.Survey)
 	defer cancel()
@@ -175,7 +178,7 @@ func (t *treeFollower) followPool(ctx context.Context, pool string) pollResult {
 			break
 		}
 	}
-	t.stateLog.View(func(st *State) {
+	t.stateLog.View(func(st *state.State) {
 		for _, o := range offers {
 			if v := st.ClassifyOffer(o); v.NeedsAction {
 				r.problems[problemKey{o.Name, ""}] = v.Reason
@@ -187,23 +190,23 @@ func (t *treeFollower) followPool(ctx context.Context, pool string) pollResult {
 
 // isMissing reports whether an offer may have to be followed. needsHistory reports whether its peers must first report
 // their histories.
-func isMissing(_ Offer, v OfferDecision) bool    { return v.Add || v.NeedsHistory }
-func needsHistory(_ Offer, v OfferDecision) bool { return v.NeedsHistory }
+func isMissing(_ state.Offer, v state.OfferDecision) bool    { return v.Add || v.NeedsHistory }
+func needsHistory(_ state.Offer, v state.OfferDecision) bool { return v.NeedsHistory }
 
 // filter returns the offers that match in the current state.
-func (t *treeFollower) filter(offers []Offer, match func(Offer, OfferDecision) bool) []Offer {
-	return Get(t.stateLog, func(st *State) []Offer {
-		return slices.DeleteFunc(slices.Clone(offers), func(o Offer) bool { return !match(o, st.ClassifyOffer(o)) })
+func (t *treeFollower) filter(offers []state.Offer, match func(state.Offer, state.OfferDecision) bool) []state.Offer {
+	return statelog.Get(t.stateLog, func(st *state.State) []state.Offer {
+		return slices.DeleteFunc(slices.Clone(offers), func(o state.Offer) bool { return !match(o, st.ClassifyOffer(o)) })
 	})
 }
 
 // addOffers adds directories in one batch, each as `mirror add` would. It decides again if another writer was faster.
-func (t *treeFollower) addOffers(ctx context.Context, offers []Offer) (added int, err error) {
+func (t *treeFollower) addOffers(ctx context.Context, offers []state.Offer) (added int, err error) {
 	for {
 		var facts []events.Fact
 		var refused error
 		done := func(stored int, err error) { added, refused = added+stored, err }
-		err := t.stateLog.CommitAll(ctx, func(st *State) (_ []bus.Batch, err error) {
+		err := t.stateLog.CommitAll(ctx, func(st *state.State) (_ []bus.Batch, err error) {
 			facts, err = trackingFacts(st, offers)
 			return []bus.Batch{{Stream: events.StreamDirectories, Facts: facts, Done: done}}, err
 		})
@@ -217,7 +220,7 @@ func (t *treeFollower) addOffers(ctx context.Context, offers []Offer) (added int
 }
 
 // trackingFacts returns the facts that add the offers which should be followed.
-func trackingFacts(st *State, offers []Offer) (facts []events.Fact, err error) {
+func trackingFacts(st *state.State, offers []state.Offer) (facts []events.Fact, err error) {
 	for _, o := range offers {
 		v := st.ClassifyOffer(o)
 		if !v.Add {
@@ -228,7 +231,7 @@ func trackingFacts(st *State, offers []Offer) (facts []events.Fact, err error) {
 			return nil, err
 		}
 		facts = append(facts, &events.DirectoryTracked{
-			Directory: events.DirectoryID(id), Pool: o.Name.Pool, Path: o.Name.Path, History: v.History, At: Now(),
+			Directory: events.DirectoryID(id), Pool: o.Name.Pool, Path: o.Name.Path, History: v.History, At: statelog.Now(),
 		})
 	}
 	return facts, nil

@@ -9,6 +9,8 @@ import (
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/hints"
+	"tidemark/services/policy/internal/state"
+	"tidemark/services/policy/internal/statelog"
 )
 
 func (t *treeFollower) handlers() []rpc.Handler {
@@ -21,14 +23,14 @@ func (t *treeFollower) handlers() []rpc.Handler {
 
 // mirrorFollow follows a tree, and immediately adds the directories that already exist in it.
 func (t *treeFollower) mirrorFollow(ctx context.Context, r api.Track) (api.Tree, error) {
-	at, err := CheckName(r.DirectoryName)
+	at, err := state.CheckName(r.DirectoryName)
 	if err != nil {
 		return api.Tree{}, err
 	}
-	_, err = t.stateLog.Change(ctx, "follow "+api.TreeName(at), events.StreamDirectories, func(st *State) (events.Fact, error) {
+	_, err = t.stateLog.Change(ctx, "follow "+api.TreeName(at), events.StreamDirectories, func(st *state.State) (events.Fact, error) {
 		p := st.Pools[at.Pool]
 		if p == nil {
-			return nil, NoPoolError(at.Pool)
+			return nil, state.NoPoolError(at.Pool)
 		}
 		if err := p.CheckCanFollow(at.Pool); err != nil {
 			return nil, err
@@ -37,7 +39,7 @@ func (t *treeFollower) mirrorFollow(ctx context.Context, r api.Track) (api.Tree,
 		if err != nil {
 			return nil, err
 		}
-		return &events.TreeTracked{Pool: at.Pool, Path: at.Path, Peer: peer, At: st.Trees.Stamp(at.Pool, Now())}, nil
+		return &events.TreeTracked{Pool: at.Pool, Path: at.Path, Peer: peer, At: st.Trees.Stamp(at.Pool, statelog.Now())}, nil
 	})
 	if err != nil {
 		return api.Tree{}, err
@@ -50,7 +52,7 @@ func (t *treeFollower) mirrorFollow(ctx context.Context, r api.Track) (api.Tree,
 		switch {
 		case of.site != "":
 			tree.Silent = append(tree.Silent, of.site)
-		case Within(of.DirectoryName, at):
+		case state.Within(of.DirectoryName, at):
 			tree.Troubled++
 		}
 	}
@@ -60,19 +62,19 @@ func (t *treeFollower) mirrorFollow(ctx context.Context, r api.Track) (api.Tree,
 
 // mirrorUnfollow stops following a tree. Its existing replicas stay and keep replicating.
 func (t *treeFollower) mirrorUnfollow(ctx context.Context, r events.DirectoryName) (api.Tree, error) {
-	at, err := CheckName(r)
+	at, err := state.CheckName(r)
 	if err != nil {
 		return api.Tree{}, err
 	}
-	_, err = t.stateLog.Change(ctx, "no longer follow "+api.TreeName(at), events.StreamDirectories, func(st *State) (events.Fact, error) {
+	_, err = t.stateLog.Change(ctx, "no longer follow "+api.TreeName(at), events.StreamDirectories, func(st *state.State) (events.Fact, error) {
 		if st.Pools[at.Pool] == nil {
-			return nil, NoPoolError(at.Pool)
+			return nil, state.NoPoolError(at.Pool)
 		}
 		_, around := st.Trees.Containing(at)
-		if !around.Followed && !slices.ContainsFunc(st.Trees.FollowedRoots(at.Pool), func(n events.DirectoryName) bool { return Within(n, at) }) {
+		if !around.Followed && !slices.ContainsFunc(st.Trees.FollowedRoots(at.Pool), func(n events.DirectoryName) bool { return state.Within(n, at) }) {
 			return nil, notFollowedError(at)
 		}
-		return &events.TreeDropped{Pool: at.Pool, Path: at.Path, At: st.Trees.Stamp(at.Pool, Now())}, nil
+		return &events.TreeDropped{Pool: at.Pool, Path: at.Path, At: st.Trees.Stamp(at.Pool, statelog.Now())}, nil
 	})
 	if err != nil {
 		return api.Tree{}, err
@@ -81,7 +83,7 @@ func (t *treeFollower) mirrorUnfollow(ctx context.Context, r events.DirectoryNam
 }
 
 func (t *treeFollower) describeTree(at events.DirectoryName) api.Tree {
-	return Get(t.stateLog, func(st *State) api.Tree { return st.DescribeTree(at) })
+	return statelog.Get(t.stateLog, func(st *state.State) api.Tree { return st.DescribeTree(at) })
 }
 
 // mirrorAvailable lists the directories of a pool at its other sites.
@@ -92,15 +94,15 @@ func (t *treeFollower) mirrorAvailable(ctx context.Context, r api.PoolFilter) (a
 	if err := t.stateLog.Sync(ctx); err != nil {
 		return api.Available{}, err
 	}
-	if Get(t.stateLog, func(st *State) bool { return st.Pools[r.Pool] == nil }) {
-		return api.Available{}, NoPoolError(r.Pool)
+	if statelog.Get(t.stateLog, func(st *state.State) bool { return st.Pools[r.Pool] == nil }) {
+		return api.Available{}, state.NoPoolError(r.Pool)
 	}
 	surveyCtx, cancel := context.WithTimeout(ctx, t.timeouts.Survey)
 	defer cancel()
 	listings := t.remote.ListPool(surveyCtx, r.Pool, true)
-	offers := OffersOf(r.Pool, listings)
-	t.remote.IdentifyOffers(surveyCtx, t.filter(offers, func(o Offer, v OfferDecision) bool { return v.NeedsHistory || o.Disputed() }))
-	return Get(t.stateLog, func(st *State) api.Available { return st.Available(r.Pool, offers, listings) }), nil
+	offers := state.OffersOf(r.Pool, listings)
+	t.remote.IdentifyOffers(surveyCtx, t.filter(offers, func(o state.Offer, v state.OfferDecision) bool { return v.NeedsHistory || o.Disputed() }))
+	return statelog.Get(t.stateLog, func(st *state.State) api.Available { return st.Available(r.Pool, offers, listings) }), nil
 }
 
 // notFollowedError returns the error for a path at or below which no tree is followed.

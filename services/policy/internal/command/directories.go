@@ -1,0 +1,273 @@
+package command
+
+import (
+	"context"
+
+	"tidemark/events"
+	"tidemark/internal/base/confusable"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/cluster/site"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
+	"tidemark/internal/status/hints"
+	"tidemark/services/policy/internal/state"
+	"tidemark/services/policy/internal/statelog"
+)
+
+func (c *Commands) directoryCreate(ctx context.Context, r events.DirectoryName) (api.Directory, error) {
+	return c.createPrimary(ctx, r, func(*state.State) (none *events.Source, _ error) { return none, nil })
+}
+
+// createPrimary adds a directory that is primary here, and waits briefly for a node to acquire it.
+func (c *Commands) createPrimary(ctx context.Context, r events.DirectoryName, from func(*state.State) (*events.Source, error)) (api.Directory, error) {
+	d, err := c.addDirectory(ctx, r, func(st *state.State, id events.DirectoryID, n events.DirectoryName) (events.Fact, error) {
+		if of := st.Pools[n.Pool].CopyOf; of != "" {
+			return nil, fault.New(fault.Busy, "the pool %q holds only copies of the pool %q: create the directory there", n.Pool, of)
+		}
+		if err := confusable.CheckPath(n.Path, st.PathsIn(n.Pool)); err != nil {
+			return nil, err
+		}
+		source, err := from(st)
+		if err != nil {
+			return nil, err
+		}
+		return &events.DirectoryCreated{Directory: id, Pool: n.Pool, Path: n.Path, At: statelog.Now(), ClonedFrom: source}, nil
+	})
+	if err != nil {
+		return api.Directory{}, err
+	}
+	c.stateLog.Settle(ctx, func(st *state.State) bool {
+		decision := state.Decide(st, d.ID, statelog.Now(), "")
+		return decision.Status == state.Associated || decision.Stalled || decision.Wake > 0
+	})
+	c.stateLog.View(func(st *state.State) {
+		if st.Directories[d.ID] != nil { // unless it was removed meanwhile
+			d = st.Describe(d.ID, statelog.Now())
+		}
+	})
+	return d, nil
+}
+
+func (c *Commands) mirrorAdd(ctx context.Context, r api.Track) (api.Directory, error) {
+	name, err := state.CheckName(r.DirectoryName)
+	if err != nil {
+		return api.Directory{}, err
+	}
+	if err := c.stateLog.Sync(ctx); err != nil {
+		return api.Directory{}, err
+	}
+	var history string
+	if c.trackable(name) { // otherwise the command fails, and the peers need not be queried
+		if history, err = c.remote.ResolveHistory(ctx, name, r.From); err != nil {
+			return api.Directory{}, err
+		}
+	}
+	return c.addDirectory(ctx, name, func(st *state.State, id events.DirectoryID, n events.DirectoryName) (events.Fact, error) {
+		if err := st.Pools[n.Pool].CheckCanFollow(n.Pool); err != nil {
+			return nil, err
+		}
+		return &events.DirectoryTracked{Directory: id, Pool: n.Pool, Path: n.Path, History: history, At: statelog.Now()}, nil
+	})
+}
+
+// trackable reports whether a peer's directory could be followed under a name.
+func (c *Commands) trackable(name events.DirectoryName) bool {
+	return statelog.Get(c.stateLog, func(st *state.State) bool {
+		p := st.Pools[name.Pool]
+		return p != nil && p.CheckCanFollow(name.Pool) == nil && st.CheckNameFree(name) == nil
+	})
+}
+
+// addDirectory records a new directory under an unused name.
+func (c *Commands) addDirectory(ctx context.Context, r events.DirectoryName,
+	fact func(*state.State, events.DirectoryID, events.DirectoryName) (events.Fact, error),
+) (api.Directory, error) {
+	name, err := state.CheckName(r)
+	if err != nil {
+		return api.Directory{}, err
+	}
+	id, err := site.NewID()
+	if err != nil {
+		return api.Directory{}, err
+	}
+	directory := events.DirectoryID(id)
+	_, err = c.stateLog.Change(ctx, "add directory "+name.String(), events.StreamDirectories, func(st *state.State) (events.Fact, error) {
+		if st.Pools[name.Pool] == nil {
+			return nil, state.NoPoolError(name.Pool)
+		}
+		if err := st.CheckNameFree(name); err != nil {
+			return nil, err
+		}
+		return fact(st, directory, name)
+	})
+	if fault.CodeOf(err) == fault.Exists {
+		err = c.explainExists(ctx, name, err)
+	}
+	if err != nil {
+		return api.Directory{}, err
+	}
+	return c.describeIfKnown(directory, name)
+}
+
+// explainExists returns an error that names the primary site of an existing directory, if its host reports one.
+// Otherwise it returns err.
+func (c *Commands) explainExists(ctx context.Context, name events.DirectoryName, err error) error {
+	var replica events.DirectoryID
+	c.stateLog.View(func(st *state.State) {
+		if d, gone := st.Find(name); gone == nil && d.Intent.Role == events.Slave {
+			replica = d.ID
+		}
+	})
+	if replica == "" {
+		return err
+	}
+	if status, asked := c.remote.HostStatus(ctx, c.bus.Conn(), replica, 0); asked == nil && status.Primary != "" {
+		return fault.New(fault.Exists, "the directory %s exists already: it follows site %s, its primary", name, status.Primary)
+	}
+	return err
+}
+
+// directoryRemove removes a directory that is primary here and has no images, or a disposable clone.
+func (c *Commands) directoryRemove(ctx context.Context, r api.Removal) (api.Nothing, error) {
+	name, err := state.CheckName(r.DirectoryName)
+	if err != nil {
+		return api.Nothing{}, err
+	}
+	if err := c.checkDelivered(ctx, r, name, findPrimary); err != nil { // first, because delivered writes may create an image
+		return api.Nothing{}, err
+	}
+	var found state.Directory
+	held, err := statelog.Query(ctx, c.stateLog, func(st *state.State) (bool, error) {
+		d, err := findPrimary(st, name)
+		if err != nil {
+			return false, err
+		}
+		found = *d
+		a := st.Assignments[d.ID]
+		return a != nil && a.EverAcquired, nil
+	})
+	if err != nil {
+		return api.Nothing{}, err
+	}
+	whole, err := c.isDisposableClone(ctx, found, held, r.Force)
+	if err == nil && held && !whole {
+		err = c.checkEmpty(ctx, found)
+	}
+	if err != nil {
+		return api.Nothing{}, err
+	}
+	return api.Nothing{}, c.removeDirectory(ctx, name, func(st *state.State, name events.DirectoryName) (*state.Directory, error) {
+		if id := st.Names[name]; whole && id != found.ID { // another directory may have the name by now
+			return nil, fault.New(fault.NotFound, "the directory %s was removed meanwhile", name)
+		}
+		return findPrimary(st, name)
+	}, !whole)
+}
+
+// lookupFunc finds the directory that a command applies to.
+type lookupFunc func(*state.State, events.DirectoryName) (*state.Directory, error)
+
+// findPrimary finds a directory that is primary here.
+func findPrimary(st *state.State, name events.DirectoryName) (*state.Directory, error) {
+	d, err := st.FindActive(name)
+	if err == nil && d.Intent.Role == events.Slave {
+		return nil, fault.New(fault.Busy, "the directory %s follows a peer: `%s` ends that", name, hints.Command("mirror", "remove", name.String()))
+	}
+	return d, err
+}
+
+// findReplica finds a directory that follows a peer.
+func findReplica(st *state.State, name events.DirectoryName) (*state.Directory, error) {
+	d, err := st.FindActive(name)
+	if err == nil && d.Intent.Role == events.Master {
+		return nil, fault.New(fault.Busy, "the directory %s is not tracked: it is primary here (tidemark dir remove, or demote it first)", name)
+	}
+	return d, err
+}
+
+// checkEmpty returns an error unless the directory's host reports that it has no images.
+func (c *Commands) checkEmpty(ctx context.Context, d state.Directory) error {
+	id, name := d.ID, d.Name
+	ctx, cancel := context.WithTimeout(ctx, c.timeouts.Holder)
+	defer cancel()
+	images, err := rpc.Call[[]api.Image](ctx, c.bus.Conn(), api.HostSubject(id, api.ImageList), api.Nothing{})
+	switch {
+	case fault.CodeOf(err) == fault.Timeout:
+		return fault.New(fault.NotReady, "whether the directory %s holds images is unknown: nobody who holds it answers", name)
+	case err != nil:
+		return fault.New(fault.CodeOf(err), "list the images of %s: %w", name, err)
+	case len(images) > 0 && d.ClonedFrom != nil:
+		return fault.New(fault.Busy, "the directory %s holds %s: `%s` throws the clone away with all that it holds",
+			name, state.Plural(len(images), "image", "images"), hints.Command("dir", "remove", name.String(), "--force"))
+	case len(images) > 0:
+		return fault.New(fault.Busy, "the directory %s holds %s: remove them first", name, state.Plural(len(images), "image", "images"))
+	}
+	return nil
+}
+
+// checkDelivered refuses to remove a directory while a soft master may have undelivered writes, which would be lost.
+func (c *Commands) checkDelivered(ctx context.Context, r api.Removal, name events.DirectoryName, find lookupFunc) error {
+	if r.AbandonUndelivered {
+		return nil
+	}
+	first := "wait until `" + hints.Command("cluster", "status", name.String()) + "` shows nothing undelivered"
+	logs, err := statelog.Query(ctx, c.stateLog, func(st *state.State) ([]state.SoftLog, error) {
+		d, err := find(st, name)
+		if err != nil {
+			return nil, err
+		}
+		if d.Intent.Role == events.Slave {
+			first = "promote the directory, which alone has them delivered"
+		}
+		return st.SoftLogs(d), nil
+	})
+	for _, l := range querySoftLogs(ctx, c.bus.Conn(), logs, c.timeouts.ClusterStatus) {
+		const anyway = "give them up with --abandon-undelivered"
+		switch {
+		case !l.Replied:
+			return fault.New(fault.Busy, "node %s may have undelivered writes to %s, as its soft master, and does not answer: start it, or %s", l.Node, name, anyway)
+		case l.MayHoldWrites():
+			return fault.New(fault.Busy, "node %s has a log of writes to %s that it has not delivered: %s, or %s", l.Node, name, first, anyway)
+		}
+	}
+	return err
+}
+
+// mirrorRemove removes a replica.
+func (c *Commands) mirrorRemove(ctx context.Context, r api.Removal) (api.Nothing, error) {
+	name, err := state.CheckName(r.DirectoryName)
+	if err == nil {
+		err = c.checkDelivered(ctx, r, name, findReplica)
+	}
+	if err != nil {
+		return api.Nothing{}, err
+	}
+	return api.Nothing{}, c.removeDirectory(ctx, name, findReplica, false)
+}
+
+func (c *Commands) removeDirectory(ctx context.Context, name events.DirectoryName, find lookupFunc, ifEmpty bool) error {
+	var id events.DirectoryID
+	seq, err := c.stateLog.Change(ctx, "remove directory "+name.String(), events.StreamDirectories, func(st *state.State) (events.Fact, error) {
+		d, err := find(st, name)
+		if err == nil {
+			err = st.CheckNoPendingClones(d)
+		}
+		if err != nil {
+			return nil, err
+		}
+		id = d.ID
+		return &events.DirectoryRemoved{Directory: d.ID, Pool: name.Pool, IfEmpty: ifEmpty, At: statelog.Now()}, nil
+	})
+	if err != nil {
+		return err
+	}
+	var refused error
+	c.stateLog.Settle(ctx, func(st *state.State) bool {
+		d := st.Directories[id]
+		if d != nil && d.Refusal.Sequence > seq {
+			refused = fault.New(fault.Code(d.Refusal.Code), "the directory %s is not removed: %s", name, d.Refusal.Message)
+		}
+		return d == nil || refused != nil
+	})
+	return refused
+}

@@ -1,0 +1,131 @@
+package command
+
+import (
+	"context"
+	"slices"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+	"tidemark/services/policy/internal/state"
+	"tidemark/services/policy/internal/statelog"
+)
+
+// siteInfo describes the site and its instances.
+func (c *Commands) siteInfo(ctx context.Context, _ api.Nothing) (api.Site, error) {
+	return statelog.QueryOrStale(ctx, c.stateLog, func(st *state.State, noQuorum bool) (api.Site, error) {
+		out := st.SiteInfo()
+		id := st.Identity(c.node.Site)
+		out.Name, out.UUID, out.Number, out.NoQuorum = id.Name, id.UUID, id.Number, noQuorum
+		return out, nil
+	})
+}
+
+func (c *Commands) poolList(ctx context.Context, _ api.Nothing) ([]api.Pool, error) {
+	return statelog.QueryOrStale(ctx, c.stateLog, func(st *state.State, _ bool) ([]api.Pool, error) {
+		return st.PoolList(), nil
+	})
+}
+
+func (c *Commands) directoryList(ctx context.Context, r api.PoolFilter) ([]api.Directory, error) {
+	return statelog.QueryOrStale(ctx, c.stateLog, func(st *state.State, noQuorum bool) ([]api.Directory, error) {
+		all, err := st.DirectoryList(r.Pool, statelog.Now())
+		for i := range all {
+			all[i] = withQuorumState(all[i], noQuorum)
+		}
+		return all, err
+	})
+}
+
+func (c *Commands) DirectoryResolve(ctx context.Context, r events.DirectoryName) (api.Directory, error) {
+	name, err := state.CheckName(r)
+	if err != nil {
+		return api.Directory{}, err
+	}
+	return statelog.QueryOrStale(ctx, c.stateLog, func(st *state.State, noQuorum bool) (api.Directory, error) {
+		d, err := describeByName(st, name)
+		return withQuorumState(d, noQuorum), err
+	})
+}
+
+// withQuorumState marks a directory's description if the log has no quorum.
+func withQuorumState(d api.Directory, noQuorum bool) api.Directory {
+	if d.NoQuorum = noQuorum; noQuorum && d.Cluster != nil {
+		state.MarkNoQuorum(d.Cluster)
+	}
+	return d
+}
+
+func describeByName(st *state.State, name events.DirectoryName) (api.Directory, error) {
+	d, err := st.Find(name)
+	if err != nil {
+		return api.Directory{}, err
+	}
+	return st.Describe(d.ID, statelog.Now()), nil
+}
+
+func (c *Commands) peerList(ctx context.Context, r api.Pool) ([]api.Peer, error) {
+	return statelog.QueryOrStale(ctx, c.stateLog, func(st *state.State, _ bool) ([]api.Peer, error) {
+		return st.PeerList(r.Pool)
+	})
+}
+
+func (c *Commands) directorySummary(ctx context.Context, _ api.Nothing) (api.Summary, error) {
+	return statelog.QueryOrStale(ctx, c.stateLog, func(st *state.State, _ bool) (api.Summary, error) {
+		return st.Summary(statelog.Now()), nil
+	})
+}
+
+// sharedResolve describes a directory to a peer. It omits the clone source, which may be in another pool.
+func (c *Commands) sharedResolve(ctx context.Context, r events.DirectoryName) (api.Directory, error) {
+	name, err := state.CheckName(r)
+	if err != nil {
+		return api.Directory{}, err
+	}
+	d, err := statelog.Query(ctx, c.stateLog, func(st *state.State) (api.Directory, error) { return describeByName(st, name) })
+	d.ClonedFrom, d.Cluster = nil, nil
+	return d, err
+}
+
+// SharedList lists a pool's directories for a peer, with their histories, so that the peer needs no request for each.
+// It omits drills, which a peer of any version that follows a whole tree would otherwise copy.
+func (c *Commands) SharedList(ctx context.Context, r api.SharedFilter) ([]api.SharedDirectory, error) {
+	all, err := statelog.Query(ctx, c.stateLog, func(st *state.State) ([]api.Directory, error) { return st.DirectoryList(r.Pool, statelog.Now()) })
+	if err != nil {
+		return nil, err
+	}
+	all = slices.DeleteFunc(all, func(d api.Directory) bool { return d.ClonedFrom != nil && d.ClonedFrom.Drill })
+	var followers map[events.DirectoryID][]string
+	if r.Followers {
+		if followers, err = c.followers(ctx, r.Pool); err != nil {
+			return nil, fault.New(statelog.CodeOf(err), "read who follows the directories of the pool %q: %w", r.Pool, err)
+		}
+	}
+	out := make([]api.SharedDirectory, len(all))
+	c.stateLog.View(func(st *state.State) {
+		for i, d := range all {
+			d.ClonedFrom, d.Cluster = nil, nil // see sharedResolve
+			out[i] = api.SharedDirectory{Directory: d, History: st.HistoryOf(d.ID), Followers: followers[d.ID]}
+		}
+	})
+	return out, nil
+}
+
+// followers returns, for each directory, the names of the peers that are clients of its journal.
+func (c *Commands) followers(ctx context.Context, pool string) (map[events.DirectoryID][]string, error) {
+	names := map[string]string{}
+	for _, peer := range c.stateLog.PeersOf(pool) {
+		names[peer.Peer] = peer.Site
+	}
+	followers := map[events.DirectoryID][]string{}
+	err := c.bus.Newest(ctx, events.StreamPositions, events.ClientsSubject("*"), func(fact events.Fact) {
+		f, ok := fact.(*events.PositionCommitted)
+		if !ok || f.Role == events.Master || f.State == events.ClientRemoved || f.State == events.ClientDisconnected {
+			return
+		}
+		if site := names[f.Site]; site != "" && !slices.Contains(followers[f.Directory], site) {
+			followers[f.Directory] = append(followers[f.Directory], site)
+		}
+	})
+	return followers, err
+}

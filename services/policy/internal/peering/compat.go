@@ -1,0 +1,33 @@
+package peering
+
+import (
+	"context"
+	"strings"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
+)
+
+// requestJoin sends a join request. Release 0.1.0 rejects the field for another pool name. It does not need that name
+// for a receive-only peer, to which it sends no requests, so the request is then repeated without it.
+func requestJoin(ctx context.Context, nc *nats.Conn, r api.JoinRequest) (api.JoinReply, error) {
+	reply, err := rpc.Call[api.JoinReply](ctx, nc, api.PeerJoin, r)
+	switch {
+	case fault.CodeOf(err) != fault.Usage || !strings.Contains(err.Error(), `unknown field "remote_pool"`):
+		return reply, err
+	case r.Direction != events.ReceiveOnly:
+		return reply, fault.New(fault.NotReady,
+			"its version of Tidemark cannot follow a pool of another name: update it, or only follow it (--direction %s)", events.ReceiveOnly)
+	}
+	r.RemotePool = ""
+	return rpc.Call[api.JoinReply](ctx, nc, api.PeerJoin, r)
+}
+
+// helloDeniedBackoff is how long no hello goes to a site that denies hellos, as release 0.1.0 does. Its NATS server
+// logs every attempt.
+const helloDeniedBackoff = time.Hour

@@ -1,0 +1,149 @@
+package peering
+
+import (
+	"context"
+	"encoding/json"
+	"slices"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/redact"
+	"tidemark/internal/mirror/peers"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
+	"tidemark/services/policy/internal/state"
+	"tidemark/services/policy/internal/statelog"
+)
+
+// sendLeaves notifies a site of the pools in which it is no longer a peer. Failed requests are repeated on a later
+// visit.
+func (g *Monitor) sendLeaves(ctx context.Context, conn peerConn) {
+	if ctx.Err() != nil || time.Since(g.contacts.get(conn.relation.Peer).leaveDenied) < leaveBackoffMax {
+		return
+	}
+	for _, f := range conn.relation.Former {
+		if err := g.sendLeave(ctx, conn, f); err != nil {
+			g.log.Debug("former peer not told", "pool", f.Pool, "site", f.Site, "error", err)
+			if peers.Denied(ctx) {
+				g.contacts.update(conn.relation.Peer, func(c *contact) { c.leaveDenied = time.Now() })
+				return
+			}
+			continue
+		}
+		g.recordLeaveDelivered(ctx, f)
+	}
+}
+
+func (g *Monitor) sendLeave(ctx context.Context, conn peerConn, f events.PeerAdded) error {
+	pool := f.PoolThere()
+	request, err := g.dialer.Sign(api.SharedLeave(pool), pool, api.Leave{
+		Correspondents: api.Correspondents{From: g.node.Site.UUID, To: conn.relation.Site}, Ending: api.Ending{Pool: pool, Token: f.Token},
+	})
+	if err != nil {
+		return err
+	}
+	_, err = rpc.Call[api.Nothing](ctx, conn.nc, api.SharedLeave(pool), request)
+	return err
+}
+
+// recordLeaveDelivered records that a former peer has received its removal, unless it has rejoined since.
+func (g *Monitor) recordLeaveDelivered(ctx context.Context, f events.PeerAdded) {
+	_, err := g.stateLog.Change(ctx, "part from a peer of "+f.Pool, events.StreamPools, func(st *state.State) (events.Fact, error) {
+		if p := st.PoolOrFormer(f.Pool); p == nil || p.Departed[f.Peer].At != f.At {
+			return nil, nil
+		}
+		g.log.Info("a former peer knows that it is none any more", "pool", f.Pool, "site", f.Site)
+		return &events.PeerRemovalTold{Pool: f.Pool, Peer: f.Peer, At: statelog.Now()}, nil
+	})
+	if err != nil {
+		g.log.Warn("a former peer is told again that it is none any more", "pool", f.Pool, "site", f.Site, "error", err)
+	}
+}
+
+// applyEndings removes the peerings that the other site reports as ended, and confirms each to it.
+func (g *Monitor) applyEndings(ctx context.Context, conn peerConn, ended []api.Ending) {
+	for _, e := range ended {
+		var shared bool
+		if e.Pool, shared = conn.relation.LocalPool(e.Pool); !shared {
+			continue
+		}
+		known, err := g.RemoveEndedPeer(ctx, conn.relation.Site, e, 0)
+		if err == nil && known.Peer != "" {
+			err = g.sendLeave(ctx, conn, known)
+		}
+		if err != nil {
+			g.log.Warn("a pool that a site has ended", "pool", e.Pool, "site", conn.relation.Peer.Site, "error", err)
+		}
+	}
+}
+
+// RemoveEndedPeer removes a peer that has ended the peering, and returns its record. It returns the zero value if the
+// site is not a peer or has rejoined. since is the join time for which the caller verified the ending, or zero if
+// unknown.
+func (g *Monitor) RemoveEndedPeer(ctx context.Context, site string, e api.Ending, since events.Instant) (was events.PeerAdded, err error) {
+	_, err = g.stateLog.Change(ctx, "part from a peer of "+e.Pool, events.StreamPools, func(st *state.State) (events.Fact, error) {
+		was = events.PeerAdded{}
+		p := st.PoolOrFormer(e.Pool)
+		if p == nil || p.Peers[site].Peer == "" || !endingMatches(e, p.Peers[site]) || since != 0 && since != p.Peers[site].At {
+			return nil, nil
+		}
+		was = p.Peers[site]
+		g.log.Info("a peer ended it", "pool", e.Pool, "site", was.Site)
+		return &events.PeerRemoved{Pool: e.Pool, Peer: site, At: statelog.Now(), ByPeer: true}, nil
+	})
+	return was, err
+}
+
+// handleLeave answers a site that announces that it has left a pool.
+func (g *Monitor) handleLeave(ctx context.Context, signed api.Signed) (api.Nothing, error) {
+	var l api.Leave
+	if err := json.Unmarshal(signed.Body, &l); err != nil {
+		return api.Nothing{}, fault.New(fault.Usage, "farewell: %w", err)
+	}
+	if l.To != g.node.Site.UUID || l.Pool != signed.Pool {
+		return api.Nothing{}, fault.New(fault.Usage, "this farewell is for another site or pool")
+	}
+	known, err := g.authenticate(ctx, signed, api.SharedLeave(signed.Pool), l.From)
+	if err != nil || known.Peer == "" { // already not a peer
+		return api.Nothing{}, err
+	}
+	if endingMatches(l.Ending, known) && g.isStillPeer(ctx, l) {
+		return api.Nothing{}, fault.New(fault.Denied,
+			"site %s is reached at %s, and there it still is a peer of the pool %q: who says that it is none runs from a copy of its data folder",
+			known.Site, redact.URL(known.URL), l.Pool)
+	}
+	if was, err := g.RemoveEndedPeer(ctx, l.From, l.Ending, known.At); err != nil || was.Peer != "" {
+		return api.Nothing{}, err
+	}
+	for _, f := range g.relationTo(l.From).Former {
+		if f.Pool == l.Pool {
+			g.recordLeaveDelivered(ctx, f)
+		}
+	}
+	return api.Nothing{}, nil
+}
+
+// isStillPeer reports whether the site at the peer's known address is unaware of a leave request. The request then
+// comes from a copy of that site: an operator who copies a site for a test removes the copy's peers.
+func (g *Monitor) isStillPeer(ctx context.Context, l api.Leave) (stays bool) {
+	r := g.relationTo(l.From)
+	if !slices.Contains(r.Shared, l.Pool) || r.Peer.URL == "" {
+		return false
+	}
+	r.Shared, r.HelloPool = []string{l.Pool}, l.Pool
+	ctx, cancel := context.WithTimeout(ctx, g.timeouts.Dial)
+	defer cancel()
+	err := g.withConn(ctx, r, func(ctx context.Context, conn peerConn) error {
+		reply, err := g.sendHello(ctx, conn, true)
+		stays = err == nil && !slices.ContainsFunc(reply.Ended, func(e api.Ending) bool { return e.Pool == r.RemoteNames[l.Pool] })
+		return err
+	})
+	return stays && err == nil
+}
+
+// endingMatches reports whether an ending refers to the current peering. An old ending must not end a peering that a
+// new token began. Release 0.1.0 does not store the token of an import, so an empty token matches any.
+func endingMatches(e api.Ending, known events.PeerAdded) bool {
+	return e.Token == known.Token || e.Token == "" || known.Token == ""
+}

@@ -1,0 +1,139 @@
+package peering
+
+import (
+	"bytes"
+	"crypto/rand"
+	"encoding/base64"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"strings"
+
+	"tidemark/events"
+	"tidemark/internal/auth/keys"
+	"tidemark/internal/base/fault"
+	"tidemark/services/policy/internal/state"
+)
+
+// A bootstrap token is one line of text:
+//
+//	tidemark1.BASE64URL(JSON of bootstrap)
+//
+// Until it expires, its bearer may make one site a peer of one pool. It carries a secret, of which the issuing site
+// stores only the SHA-256.
+const (
+	tokenPrefix   = "tidemark1."
+	tokenVersion  = 1
+	tokenBytesMax = 4096
+	secretBytes   = 32
+)
+
+// bootstrap is the content of a token.
+type bootstrap struct {
+	Version int            `json:"version"`
+	Pool    string         `json:"pool"`
+	Site    string         `json:"site"`
+	UUID    string         `json:"uuid"`
+	URL     string         `json:"url"`
+	Token   string         `json:"token"`
+	Secret  secret         `json:"secret"`
+	Expires events.Instant `json:"expires"`
+	// Seed is the seed of the key with which the bearer connects, if the site's NATS requires authentication. It is
+	// separate from Secret, because Secret is sent over the wire.
+	Seed secret `json:"seed,omitempty"`
+}
+
+// secret is text that logs and errors must not show.
+type secret string
+
+// String hides the secret.
+func (secret) String() string { return "(hidden)" }
+
+// GoString hides the secret from %#v.
+func (secret) GoString() string { return "(hidden)" }
+
+func newSecret() (secret, []byte, error) {
+	var b [secretBytes]byte
+	if _, err := rand.Read(b[:]); err != nil {
+		return "", nil, fmt.Errorf("draw a secret: %w", err)
+	}
+	text := secret(base64.RawURLEncoding.EncodeToString(b[:]))
+	return text, state.HashSecret(string(text)), nil
+}
+
+func (b bootstrap) encode() (string, error) {
+	text, err := json.Marshal(b)
+	if err != nil {
+		return "", fmt.Errorf("encode token: %w", err)
+	}
+	return tokenPrefix + base64.RawURLEncoding.EncodeToString(text), nil
+}
+
+// decodeToken parses a token. Its errors never include the token.
+func decodeToken(text string) (bootstrap, error) {
+	text = strings.TrimSpace(text)
+	bad := func(what string) (bootstrap, error) {
+		return bootstrap{}, fault.New(fault.Usage, "this is not a bootstrap token: %s", what)
+	}
+	if len(text) > tokenBytesMax {
+		return bad("it is too long")
+	}
+	body, ok := strings.CutPrefix(text, tokenPrefix)
+	if !ok {
+		return bad("it does not begin with " + tokenPrefix)
+	}
+	raw, err := base64.RawURLEncoding.Strict().DecodeString(body)
+	if err != nil {
+		return bad("it is damaged")
+	}
+	var b bootstrap
+	dec := json.NewDecoder(bytes.NewReader(raw))
+	dec.DisallowUnknownFields()
+	if err := dec.Decode(&b); err != nil {
+		return bad("its content cannot be read")
+	}
+	if _, err := dec.Token(); !errors.Is(err, io.EOF) {
+		return bad("something follows its content")
+	}
+	switch {
+	case b.Version != tokenVersion:
+		return bad(fmt.Sprintf("its version is %d, where this program knows %d", b.Version, tokenVersion))
+	case events.CheckName(b.Pool) != nil, events.CheckName(b.Site) != nil, !state.IsID(b.UUID), !state.IsID(b.Token), b.Secret == "", b.Expires <= 0:
+		return bad("a field is missing or wrong")
+	}
+	if err := state.CheckURL(b.URL); err != nil {
+		return bad(err.Error())
+	}
+	if _, err := b.key(); err != nil {
+		return bad("its key cannot be read")
+	}
+	return b, nil
+}
+
+// key returns the key with which the bearer connects, or nil if the site needs no authentication.
+func (b bootstrap) key() (*keys.Key, error) {
+	if b.Seed == "" {
+		return nil, nil //nolint:nilnil // no key is a key for everybody
+	}
+	return keys.Parse([]byte(b.Seed))
+}
+
+// newTokenKey generates a token's key, if the site's NATS requires authentication.
+func (c *Pairing) newTokenKey() (public string, seed secret, err error) {
+	if !c.node.Auth {
+		return "", "", nil
+	}
+	key, err := keys.New()
+	if err != nil {
+		return "", "", err
+	}
+	text, err := key.Seed()
+	if err != nil {
+		return "", "", fmt.Errorf("draw a key: %w", err)
+	}
+	return key.Public(), secret(text), nil
+}
+
+// isKey reports whether s is a public key or empty.
+func isKey(s string) bool { return s == "" || keys.IsPublic(s) }

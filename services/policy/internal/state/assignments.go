@@ -1,0 +1,244 @@
+package state
+
+import (
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+)
+
+// Assignments is the state of one directory as folded from NOTIFICATIONS.
+type Assignments struct {
+	// Tag is the highest tag in any acknowledgement of a master.
+	Tag events.Tag
+	// Owner describes the owner's seat, and Others the seats of copies, by node. Except for Copies, the fields below
+	// depend only on the owner's seat.
+	Owner  Occupancy
+	Others map[string]*Occupancy
+	// Owned is set while the site owns the directory: from the first acquire as master until a demoting release or an
+	// acquire as slave.
+	Owned bool
+	// EverAcquired is set once an acquire has succeeded, so that a copy exists. Copies maps the nodes that have acquired
+	// the directory, and not deleted their copy since, to a rank; see [copyRank].
+	EverAcquired bool
+	Copies       map[string]uint64
+	// Removed is set once a release has deleted the owner's copy and the journal.
+	Removed bool
+	// DiscardFailure is the latest refusal to delete an old copy. It does not count as a failure of the seat.
+	DiscardFailure *Failure
+}
+
+// copyRank is the rank in Copies of a node that has never been the owner. Its copy may be in its first sync, so it
+// ranks below any former owner's copy, whose rank is copyRank plus the epoch of its last acquire.
+const copyRank = 1
+
+// Occupancy is the state of one seat as folded from NOTIFICATIONS. The zero value is a seat without any requests.
+type Occupancy struct {
+	// Hosts are the incarnations that may have the seat's copy open: they received an acquire, and have neither refused it
+	// nor released the seat quiesced. An incarnation that is gone stays listed, because it may only have been silent and
+	// may return.
+	Hosts   map[Occupant]Host
+	Pending map[string]Request // not acknowledged, by operation
+	// Failure is the latest failed operation, or nil if an operation has succeeded since.
+	Failure *Failure
+	// Retrying is the owner whose acquire failed, until it gets another request. It may keep trying to open the directory,
+	// so that an operator can reset the journal there.
+	Retrying events.Assignment
+}
+
+// Occupant is one incarnation of a service of a node.
+type Occupant struct{ Node, Service, Incarnation string }
+
+// Host is an incarnation that may have a seat's copy open.
+type Host struct {
+	Assignment events.Assignment
+	// Acquired is set once the host has acknowledged the acquire. ReleaseRequested is set if a release was requested
+	// since, whatever its result.
+	Acquired, ReleaseRequested bool
+	// Replaced is set if another incarnation has received an acquire for the seat since. This host's earlier
+	// acknowledgement then proves nothing.
+	Replaced bool
+	// Resync is the resync number that the acquire carried.
+	Resync uint64
+}
+
+// Request is an acquire or release.
+type Request struct {
+	Assignment              events.Assignment
+	Release, Demote, Remove bool
+	Discard                 bool   // the release goes to a node without the seat, and only deletes its old copy
+	Promote                 bool   // of an acquire
+	Resync                  uint64 // of an acquire: the number of the requested resync
+	At                      events.Instant
+}
+
+// Failure is a failed acquire or release.
+type Failure struct {
+	Request
+	Code    fault.Code
+	Message string
+	At      events.Instant
+	Count   int // consecutive failures of the same request at the same instance
+}
+
+func occupantOf(a events.Assignment) Occupant { return Occupant{a.Node, a.Service(), a.Incarnation} }
+
+// occupancy returns the occupancy of an assignment's seat, and creates it if necessary.
+func (a *Assignments) occupancy(of events.Assignment) *Occupancy {
+	if !of.Copy {
+		return &a.Owner
+	}
+	if a.Others == nil {
+		a.Others = map[string]*Occupancy{}
+	}
+	if a.Others[of.Node] == nil {
+		a.Others[of.Node] = &Occupancy{}
+	}
+	return a.Others[of.Node]
+}
+
+func (o *Occupancy) requested(r Request) {
+	if o.Pending == nil {
+		o.Pending, o.Hosts = map[string]Request{}, map[Occupant]Host{}
+	}
+	o.Pending[r.Assignment.Operation] = r
+	occupant := occupantOf(r.Assignment)
+	if occupant == occupantOf(o.Retrying) {
+		o.Retrying = events.Assignment{}
+	}
+	h, known := o.Hosts[occupant]
+	switch {
+	case !r.Release:
+		for other, h := range o.Hosts {
+			h.Replaced = true
+			o.Hosts[other] = h
+		}
+		o.Hosts[occupant] = Host{Assignment: r.Assignment, Resync: r.Resync}
+		o.forgetOldest(occupant)
+	case known && !r.Discard:
+		h.ReleaseRequested = true
+		o.Hosts[occupant] = h
+	}
+}
+
+// incarnationsMax is how many incarnations of one instance are remembered as hosts.
+const incarnationsMax = 16
+
+// forgetOldest drops the oldest incarnation of an instance if there are too many, since each restart leaves one. This
+// is safe because the fence of a later incarnation also covers it.
+func (o *Occupancy) forgetOldest(of Occupant) {
+	count, oldest := 0, of
+	for occupant, h := range o.Hosts {
+		if occupant.Node != of.Node || occupant.Service != of.Service {
+			continue
+		}
+		count++
+		if h.before(o.Hosts[oldest]) {
+			oldest = occupant
+		}
+	}
+	if count > incarnationsMax && oldest != of {
+		delete(o.Hosts, oldest)
+	}
+}
+
+// takeRequest removes and returns the pending request that an acknowledgement answers. An acknowledgement that does not
+// repeat a pending request exactly changes nothing.
+func (a *Assignments) takeRequest(ack events.Assignment, release bool, mark events.Mark) (Request, bool) {
+	o := a.occupancy(ack)
+	r, ok := o.Pending[ack.Operation]
+	if !ok || r.Assignment != ack || r.Release != release {
+		return Request{}, false
+	}
+	delete(o.Pending, ack.Operation)
+	if ack.Role == events.Master && !ack.Copy {
+		a.Tag = max(a.Tag, mark.Position.Tag())
+	}
+	return r, true
+}
+
+func (a *Assignments) acquired(f *events.AcquireAcknowledged) {
+	r, ok := a.takeRequest(f.Assignment, false, f.Mark)
+	if !ok {
+		return
+	}
+	o, occupant := a.occupancy(f.Assignment), occupantOf(f.Assignment)
+	current := o.Hosts[occupant].Assignment == f.Assignment
+	if f.Code != "" {
+		o.fail(r, fault.Code(f.Code), f.Message, f.At)
+		// The notifier answers Fenced on behalf of an instance that is gone. That instance may have acquired the directory,
+		// and may return.
+		if current && f.Code != string(fault.Fenced) {
+			delete(o.Hosts, occupant)
+			if f.Role == events.Master && !f.Copy && !r.Promote {
+				o.Retrying = f.Assignment
+			}
+		}
+		return
+	}
+	o.Failure = nil
+	if current {
+		o.Hosts[occupant] = Host{Assignment: f.Assignment, Acquired: true, Resync: r.Resync}
+	}
+	if f.Copy {
+		a.Copies[f.Node] = max(a.Copies[f.Node], copyRank)
+		return
+	}
+	a.EverAcquired, a.Removed = true, false
+	a.Copies[f.Node] = copyRank + f.Epoch
+	a.Owned = f.Role == events.Master
+}
+
+func (a *Assignments) released(f *events.ReleaseAcknowledged) {
+	r, ok := a.takeRequest(f.Assignment, true, f.Mark)
+	if !ok {
+		return
+	}
+	o, code, message := a.occupancy(f.Assignment), fault.Code(f.Code), f.Message
+	_, held := o.Hosts[occupantOf(f.Assignment)]
+	switch {
+	case r.Discard && code == "":
+		delete(a.Copies, f.Node)
+		return
+	case r.Discard:
+		a.DiscardFailure = &Failure{Request: r, Code: code, Message: message, At: f.At, Count: 1}
+		return
+	case code == fault.NotFound:
+		// The directory was not open. This is not a demotion, which is retried after an acquire.
+		delete(o.Hosts, occupantOf(f.Assignment))
+		a.recordRemoval(r)
+		return
+	case !held && !r.Demote && !r.Remove: // a failed owner has stopped: its errors no longer concern the directory
+		return
+	case code == "" && !f.Quiesced:
+		code, message = fault.Timeout, "the directory was let go, but is still in motion"
+	}
+	if code != "" {
+		o.fail(r, code, message, f.At)
+		return
+	}
+	delete(o.Hosts, occupantOf(f.Assignment))
+	o.Failure = nil
+	a.Owned = a.Owned && !r.Demote
+	a.recordRemoval(r)
+}
+
+// recordRemoval records that a release has deleted the copy, if the request included that.
+func (a *Assignments) recordRemoval(r Request) {
+	if r.Remove {
+		a.Removed = a.Removed || !r.Assignment.Copy
+		delete(a.Copies, r.Assignment.Node)
+	}
+}
+
+func (o *Occupancy) fail(r Request, code fault.Code, message string, at events.Instant) {
+	count := 1
+	if o.Failure != nil && sameTask(o.Failure.Request, r) {
+		count += o.Failure.Count
+	}
+	o.Failure = &Failure{r, code, message, at, count}
+}
+
+// sameTask reports whether two requests differ only in operation ID and time.
+func sameTask(a, b Request) bool {
+	a.Assignment.Operation, b.Assignment.Operation, a.At, b.At = "", "", 0, 0
+	return a == b
+}

@@ -1,0 +1,299 @@
+package state
+
+import (
+	"strings"
+	"testing"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+)
+
+// A replica that is being filled is not moved: it would begin again.
+func TestIncompleteCopiesStay(t *testing.T) {
+	f := newFleet(t, "a")
+	f.track("p", 0, 4)
+	f.settle()
+	measure := func(complete bool) {
+		for id := range f.state.Directories {
+			f.publish(events.StreamPositions, &events.DirectoryMeasured{Directory: id, Node: "a", Complete: complete, At: f.now})
+		}
+	}
+	measure(false)
+	f.join("b")
+	f.pass(2 * DefaultThrottle)
+	if f.moves != 0 {
+		t.Errorf("%d moved", f.moves)
+	}
+	measure(true)
+	f.settle()
+	if f.moves != 2 {
+		t.Errorf("%d moved when they were complete", f.moves)
+	}
+}
+
+// A node that a replica has left keeps its copy, and deletes it when the directory is removed:
+// at once if it lives, else when it is back.
+func TestCopiesLeftBehind(t *testing.T) {
+	for _, dead := range []bool{false, true} {
+		s := held(t, tracked())
+		s.fold(up("b", "1")...)
+		s.fold(&events.DirectoryMapped{Directory: "d", Pool: "p", Node: "b", Role: events.Slave, Epoch: 2})
+		s.acknowledge(s.step("superseded holder"), "")
+		acquire := s.step("acquire").(*events.AcquireRequested)
+		if acquire.Node != "b" || !acquire.Elsewhere {
+			t.Errorf("acquire %+v", acquire)
+		}
+		s.acknowledge(acquire, "")
+		s.step("held")
+		if dead {
+			s.fold(down("a", "1")...)
+		}
+		s.fold(removed())
+		s.acknowledge(s.step("remove from holder"), "")
+		if dead {
+			s.step("forget")
+			s.step("forgotten")
+			s.fold(up("a", "2")...)
+		}
+		release := s.step("remove other copy").(*events.ReleaseRequested)
+		if release.Node != "a" || !release.Remove || release.Demote {
+			t.Errorf("release %+v", release)
+		}
+		s.acknowledge(release, "")
+		if !dead {
+			s.step("forget")
+		}
+		s.step("forgotten")
+	}
+	// Who alone has had it is told that nobody else has.
+	s := held(t, tracked())
+	s.fold(up("a", "2")...)
+	for {
+		f := Decide(s.state, "d", s.now, "op").Fact
+		if a, ok := f.(*events.AcquireRequested); ok {
+			if a.Elsewhere {
+				t.Errorf("acquire %+v", a)
+			}
+			return
+		}
+		s.fold(f)
+	}
+}
+
+// A master whose node dies goes where a copy is, if one is anywhere; where it went to a node
+// without one, and cannot be opened there, it goes back as soon as its node does.
+func TestMasterGoesToACopy(t *testing.T) {
+	s := held(t, created())
+	s.fold(down("a", "1")...)
+	s.fold(up("c", "1")...)
+	s.step("fence")
+	if f := s.step("map").(*events.DirectoryMapped); f.Node != "c" {
+		t.Fatalf("mapped %+v", f)
+	}
+	s.fold(&events.AcquireAcknowledged{ // its journal begins too late
+		Assignment: s.step("acquire").(*events.AcquireRequested).Assignment, Code: string(fault.Corrupt), At: s.now,
+		Message: "too late; or `tidemark mirror promote --force p/d` goes on with the replica of site west",
+	})
+	if said := s.state.Describe("d", s.now).Error; !strings.HasPrefix(said, "too late; the newest copy is at node a,") {
+		t.Errorf("what fails at c says %q", said)
+	}
+	s.fold(up("a", "2")...)
+	if f := s.step("return to the copy").(*events.DirectoryMapped); f.Node != "a" || f.Role != events.Master {
+		t.Fatalf("mapped %+v", f)
+	}
+	release := s.step("stop a failed owner").(*events.ReleaseRequested) // c still tries to open it
+	if release.Node != "c" || release.Role != events.Master || release.Remove || release.Demote {
+		t.Fatalf("release %+v", release)
+	}
+	s.acknowledge(release, "")
+	s.acknowledge(s.step("acquire"), "")
+	s.step("held")
+	// A replica was at b, and is promoted at a: when a dies, b has the next best copy.
+	s = held(t, tracked())
+	s.fold(up("b", "1")...)
+	s.fold(&events.DirectoryMapped{Directory: "d", Pool: "p", Node: "b", Role: events.Slave, Epoch: 2})
+	s.acknowledge(s.step("superseded holder"), "")
+	s.acknowledge(s.step("acquire"), "")
+	s.fold(promote(false))
+	s.acknowledge(s.step("let go of the old role"), "")
+	s.step("map in the new role")
+	s.acknowledge(s.step("acquire"), "")
+	s.fold(up("A", "1")...) // has nothing, and would be first
+	s.fold(down("b", "1")...)
+	s.step("fence")
+	if f := s.step("map").(*events.DirectoryMapped); f.Node != "a" {
+		t.Fatalf("mapped %+v", f)
+	}
+}
+
+func TestFailedOwnerIsStoppedBeforeARemoval(t *testing.T) {
+	s := held(t, created())
+	s.fold(down("a", "1")...)
+	s.fold(up("c", "1")...)
+	s.step("fence")
+	s.step("map")
+	s.acknowledge(s.step("acquire"), fault.Corrupt)
+	s.fold(up("a", "2")...)
+	s.step("return to the copy")
+	s.fold(&events.DirectoryRemoved{Directory: "d"})
+	s.acknowledge(s.step("stop a failed owner"), "")
+	s.step("remove copy")
+}
+
+// A master whose node dies goes to a node that had it before; where the copy there turns out to
+// be too old, it goes back as soon as the node with the newest one lives.
+func TestMasterReturnsToTheNewestCopy(t *testing.T) {
+	s := held(t, tracked()) // at a
+	s.fold(up("b", "1")...)
+	s.fold(&events.DirectoryMapped{Directory: "d", Pool: "p", Node: "b", Role: events.Slave, Epoch: 2})
+	s.acknowledge(s.step("superseded holder"), "")
+	s.acknowledge(s.step("acquire"), "")
+	s.fold(promote(false))
+	s.acknowledge(s.step("let go of the old role"), "")
+	s.step("map in the new role")
+	s.acknowledge(s.step("acquire"), "")
+	s.fold(down("b", "1")...)
+	s.step("fence")
+	if f := s.step("map").(*events.DirectoryMapped); f.Node != "a" {
+		t.Fatalf("mapped %+v", f)
+	}
+	s.acknowledge(s.step("acquire"), fault.Corrupt) // the journal begins too late for it
+	s.now += events.Instant(retryMax)
+	s.acknowledge(s.step("acquire"), fault.Corrupt)
+	s.fold(up("b", "2")...)
+	if f := s.step("return to the copy").(*events.DirectoryMapped); f.Node != "b" || f.Role != events.Master {
+		t.Fatalf("mapped %+v", f)
+	}
+	stop := s.step("stop a failed owner").(*events.ReleaseRequested)
+	s.fold(&events.ReleaseAcknowledged{Assignment: stop.Assignment, Code: string(fault.Corrupt), Message: "its last try failed", At: s.now})
+	if said := s.state.Describe("d", s.now).Error; said != "" {
+		t.Errorf("a's error is shown for the directory: %q", said)
+	}
+	s.acknowledge(s.step("acquire"), fault.Corrupt)
+	s.now += events.Instant(retryMax)
+	s.acknowledge(s.step("acquire"), "") // it does not bounce
+	s.step("held")
+}
+
+// movedToB is a replica that was complete at node a, and has just gone to node b.
+func movedToB(t *testing.T) *script {
+	s := held(t, tracked())
+	s.fold(told("a", Measure{Complete: true}))
+	s.fold(up("b", "1")...)
+	s.fold(&events.DirectoryMapped{Directory: "d", Pool: "p", Node: "b", Role: events.Slave, Epoch: 2})
+	s.acknowledge(s.step("superseded holder"), "")
+	s.acknowledge(s.step("acquire"), "")
+	s.step("held")
+	return s
+}
+
+// A site that loses its primary while a replica is on its way to another node still has a
+// complete copy, at the node that it left: a forced promotion goes there. One that waits for
+// consent does not: what it needs can still come.
+func TestForcedPromotionGoesToACompleteCopy(t *testing.T) {
+	for _, c := range []struct {
+		name     string
+		measured []events.Fact
+		force    bool
+		node     string
+	}{
+		{"in its first sync", []events.Fact{&events.DirectoryMeasured{Directory: "d", Node: "b"}}, true, "a"},
+		{"not measured yet", nil, true, "a"},
+		{"complete", []events.Fact{&events.DirectoryMeasured{Directory: "d", Node: "b", Complete: true}}, true, "b"},
+		{"in order", []events.Fact{&events.DirectoryMeasured{Directory: "d", Node: "b"}}, false, "b"},
+		{"the other is dead", append(down("a", "1"), &events.DirectoryMeasured{Directory: "d", Node: "b"}), true, "b"},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			s := movedToB(t)
+			s.fold(c.measured...)
+			s.fold(promote(c.force))
+			release := s.step("let go of the old role").(*events.ReleaseRequested)
+			if release.Node != "b" {
+				t.Errorf("release %+v", release)
+			}
+			s.acknowledge(release, "")
+			if f := s.step("map in the new role").(*events.DirectoryMapped); f.Node != c.node || f.Role != events.Master {
+				t.Errorf("mapped %+v", f)
+			}
+			if f := s.step("acquire").(*events.AcquireRequested); f.Node != c.node || f.Promote == "" {
+				t.Errorf("acquire %+v", f)
+			}
+		})
+	}
+}
+
+// Where it turns out only at the node that its copy is not complete, a forced promotion goes on to
+// one that is; and where no node that lives has one it is refused at once, and names the one that
+// has.
+func TestForcedPromotionMeetsAnIncompleteCopy(t *testing.T) {
+	for _, dead := range []bool{false, true} {
+		s := held(t, tracked())
+		s.fold(up("b", "1")...)
+		s.fold(&events.DirectoryMapped{Directory: "d", Pool: "p", Node: "b", Role: events.Slave, Epoch: 2})
+		s.acknowledge(s.step("superseded holder"), "")
+		s.acknowledge(s.step("acquire"), "")
+		if dead {
+			s.fold(down("a", "1")...)
+		}
+		s.fold(promote(true))
+		s.acknowledge(s.step("let go of the old role"), "")
+		if f := s.step("map in the new role").(*events.DirectoryMapped); f.Node != "b" {
+			t.Fatalf("mapped %+v", f)
+		}
+		acquire := s.step("acquire")
+		s.fold(&events.DirectoryMeasured{Directory: "d", Node: "a", Complete: true}, &events.DirectoryMeasured{Directory: "d", Node: "b"})
+		s.acknowledge(acquire, fault.NotReady)
+		if dead {
+			if f := s.step("change of role refused").(*events.RoleChangeRefused); f.Role != events.Slave || !strings.Contains(f.Message, "at node a") {
+				t.Errorf("refused %+v", f)
+			}
+			continue
+		}
+		if f := s.step("return to the copy").(*events.DirectoryMapped); f.Node != "a" || f.Role != events.Master {
+			t.Fatalf("mapped %+v", f)
+		}
+		if f := s.step("acquire").(*events.AcquireRequested); f.Node != "a" || f.Promote != events.TagForced {
+			t.Errorf("acquire %+v", f)
+		}
+	}
+}
+
+// Of copies that hold as much, a forced promotion takes one of which no image was set aside; if that
+// cannot be opened, the one that was held last.
+func TestForcedPromotionPrefersWholeImages(t *testing.T) {
+	at := func(node string, applied events.Position, aside int) events.Fact {
+		return &events.DirectoryMeasured{Directory: "d", Node: node, Complete: true, Applied: applied, Aside: aside}
+	}
+	for _, c := range []struct {
+		name  string
+		told  []events.Fact
+		force bool
+		node  string
+	}{
+		{"as much", []events.Fact{at("a", 7, 0), at("b", 7, 1)}, true, "a"},
+		{"less", []events.Fact{at("a", 6, 0), at("b", 7, 1)}, true, "b"},
+		{"neither is whole", []events.Fact{at("a", 7, 1), at("b", 7, 1)}, true, "b"},
+		{"both are whole", []events.Fact{at("a", 7, 0), at("b", 7, 0)}, true, "b"},
+		{"in order", []events.Fact{at("a", 7, 0), at("b", 7, 1)}, false, "b"},
+		{"the other is dead", append(down("a", "1"), at("a", 7, 0), at("b", 7, 1)), true, "b"},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			s := movedToB(t)
+			s.fold(c.told...)
+			s.fold(promote(c.force))
+			s.acknowledge(s.step("let go of the old role"), "")
+			if f := s.step("map in the new role").(*events.DirectoryMapped); f.Node != c.node {
+				t.Errorf("mapped %+v", f)
+			}
+			if c.node == "b" {
+				return
+			}
+			s.acknowledge(s.step("acquire"), fault.Corrupt)
+			if f := s.step("return to the copy").(*events.DirectoryMapped); f.Node != "b" || f.Role != events.Master {
+				t.Errorf("mapped %+v", f)
+			}
+			s.acknowledge(s.step("acquire"), "")
+			s.step("held")
+		})
+	}
+}

@@ -1,0 +1,203 @@
+package state
+
+import (
+	"time"
+
+	"tidemark/events"
+)
+
+// Status is the state of a directory in the map.
+type Status string
+
+// The states; see the diagram in the package comment.
+const (
+	Unassociated   Status = "unassociated"
+	Associating    Status = "associating"
+	Associated     Status = "associated"
+	Shuffling      Status = "shuffling"
+	Disassociating Status = "disassociating"
+	Fencing        Status = "fencing"
+)
+
+const (
+	retryFirst = time.Second
+	retryMax   = 30 * time.Second
+	// refuseAfter is the number of consecutive transient failures that ends a role change, after about 15 s.
+	refuseAfter = 5
+	// moveAfter is the number of consecutive failed acquires that moves a replica to another node.
+	moveAfter = 8
+	// ProposalTimeout is how long a proposed promotion blocks promotions at other sites. Unless the proposer dies, it
+	// requests or withdraws the promotion within Timeouts.Consent.
+	ProposalTimeout = 30 * time.Second
+)
+
+// Decision is the next step for a directory. Status and Stalled describe the owner's seat.
+type Decision struct {
+	Rule    string // the row of the table
+	Status  Status
+	Stalled bool        // no live node can host the directory
+	Fact    events.Fact // to publish, or nil
+	Stream  string      // to publish it in
+	Wake    events.Instant
+}
+
+// Decide returns the next step for a directory. In order of priority, that is a change of its quorum, a step of the
+// owner's seat, a step of a copy's seat, or a change of the set of seats. operation is the ID for a resulting request.
+//
+// Decide is deterministic. A decision with neither Fact nor Wake is valid until a fact changes the state.
+func Decide(s *State, id events.DirectoryID, now events.Instant, operation string) Decision {
+	v := newView(s, id, now, operation)
+	if v == nil {
+		return Decision{Rule: "unknown", Status: Unassociated}
+	}
+	d := v.decide()
+	if f := v.cluster.quorumChange(); f != nil { // first, so that a new owner finds it
+		d.Rule, d.Fact, d.Stream = "quorum", f, events.StreamDirectories
+	}
+	for _, seat := range v.copySeats() {
+		if d.Fact == nil {
+			d.orElse(walk(copyTransitions, copySeat{seat, &v.owner, v.cluster}, seat))
+		}
+	}
+	if d.Fact == nil && v.cluster != nil {
+		d.orElse(v.cluster.arrange())
+	}
+	return d
+}
+
+// orElse adopts the step of another decision, if it has one, and the earlier wake time.
+func (d *Decision) orElse(next Decision) {
+	if d.Wake = Earlier(d.Wake, next.Wake); next.Fact != nil {
+		d.Rule, d.Fact, d.Stream = next.Rule, next.Fact, next.Stream
+	}
+}
+
+// decide returns the decision for the owner's seat.
+func (v *view) decide() Decision {
+	d := walk(transitions, v, &v.owner)
+	if d.Stream == "" { // the row waits
+		d.Wake = v.awaitedUntil()
+	}
+	return d
+}
+
+// walk returns the decision of the first row whose condition is true.
+func walk[V any](table []rule[V], v V, seat *seatView) Decision {
+	for _, r := range table {
+		if !r.when(v) {
+			continue
+		}
+		d := Decision{Rule: r.name, Status: r.status, Stalled: r.stalled}
+		if r.then == nil {
+			return d
+		}
+		d.Fact, d.Stream = r.then(v), events.StreamDirectories
+		if request, ok := requestOf(d.Fact); ok {
+			d.Stream = events.StreamNotifications
+			if at := seat.notBefore(request); at > seat.now {
+				d.Fact, d.Wake = nil, at
+			}
+		}
+		return d
+	}
+	return Decision{Rule: "none", Status: Unassociated}
+}
+
+// Earlier returns the earlier of two times, where zero means never.
+func Earlier(a, b events.Instant) events.Instant {
+	if a == 0 || b != 0 && b < a {
+		return b
+	}
+	return a
+}
+
+// rule is one row of a transition table.
+type rule[V any] struct {
+	status  Status
+	name    string
+	when    func(V) bool
+	then    func(V) events.Fact // nil: wait for a fact
+	stalled bool
+}
+
+// The tables are built once, because every decision walks them.
+var transitions, copyTransitions = table(), copyTable()
+
+// table returns the transition table of the owner's seat, the first table of the package comment.
+func table() []rule[*view] {
+	return []rule[*view]{
+		{Fencing, "fence", func(v *view) bool { return v.owner.mustFence() }, func(v *view) events.Fact { return v.owner.fence() }, false},
+		{Disassociating, "removal asked", func(v *view) bool { return v.d.Removing && v.owner.hasPending() }, nil, false},
+		{Associating, "acquire asked", func(v *view) bool { return v.owner.hasPendingOf(false) }, nil, false},
+		{Shuffling, "release asked", func(v *view) bool { return v.owner.hasPendingOf(true) }, nil, false},
+		{Shuffling, "stop a failed owner", func(v *view) bool { return v.owner.retriesElsewhere() }, func(v *view) events.Fact { return v.owner.releaseRetrying() }, false},
+
+		{Unassociated, "forgotten", func(v *view) bool {
+			return v.owner.forgotten && (v.removalFailed() || v.owner.anyHost() == nil && !v.copyIsReachable() && !v.hasOtherCopy())
+		}, nil, false},
+		{Disassociating, "removal refused", func(v *view) bool { return v.d.Removing && v.removalFailed() }, (*view).refuseRemoval, false},
+		{Disassociating, "copies let go first", func(v *view) bool { return v.d.Removing && v.copiesOccupied() }, nil, false},
+		{Disassociating, "remove from holder", func(v *view) bool { return v.d.Removing && v.owner.anyHost() != nil }, (*view).removeFromHost, false},
+		{Disassociating, "remove copy", func(v *view) bool { return v.d.Removing && v.copyIsReachable() }, (*view).removeCopy, false},
+		{Disassociating, "remove other copy", func(v *view) bool { return v.d.Removing && v.hasOtherCopy() }, (*view).removeOtherCopy, false},
+		{Disassociating, "forget", func(v *view) bool { return v.d.Removing }, (*view).forget, false},
+
+		{Shuffling, "superseded holder", func(v *view) bool { return v.owner.strayHost() != nil }, func(v *view) events.Fact { return v.owner.releaseStray() }, false},
+		{Shuffling, "change of role refused", (*view).roleChangeFailed, (*view).refuseRoleChange, false},
+
+		{Associating, "map again", (*view).mustMapAgain, func(v *view) events.Fact { return v.owner.mapAgain() }, false},
+		{Shuffling, "await the copy's seat", (*view).awaitsCopySeat, nil, false},
+
+		{Shuffling, "demote", func(v *view) bool { return v.mustDemote() && v.owner.hostAcquired() }, (*view).demote, false},
+		{Shuffling, "demote unheld", func(v *view) bool { return v.mustDemote() && v.owner.targetAlive() }, (*view).demoteTarget, false},
+		{Shuffling, "place to demote", func(v *view) bool { return v.mustDemote() && v.canPlace(events.Master) }, (*view).placeMaster, false},
+		{Shuffling, "no node to demote", (*view).mustDemote, nil, true},
+
+		{Shuffling, "no node for the new role", func(v *view) bool { return v.changesRole() && !v.canPlace(v.d.Intent.Role) }, nil, true},
+		{Shuffling, "let go of the old role", func(v *view) bool { return v.changesRole() && v.owner.host() != nil }, (*view).releaseHost, false},
+		{Shuffling, "map in the new role", (*view).changesRole, (*view).place, false},
+		{Shuffling, "let go to resync", (*view).mustResync, (*view).releaseHost, false},
+
+		{Shuffling, "hand over", func(v *view) bool { return v.cluster.successor() != "" }, func(v *view) events.Fact { return v.cluster.handOver() }, false},
+		{Unassociated, "await its node", func(v *view) bool { return v.awaitedUntil() > 0 }, nil, true},
+		{Unassociated, "no node", func(v *view) bool { return !v.owner.targetAlive() && !v.canPlace(v.d.Intent.Role) }, nil, true},
+		{Unassociated, "map", func(v *view) bool { return !v.owner.targetAlive() }, (*view).place, false},
+		{Shuffling, "rebalance", (*view).mustMove, (*view).rebalance, false},
+		{Shuffling, "return to a complete copy", (*view).isStranded, (*view).placeAtComplete, false},
+		{Shuffling, "prepare to leave", (*view).mustLeave, func(v *view) events.Fact { return v.d.Cluster.OrSingle().Fact(v.d, v.now) }, false},
+		{Associated, "held", func(v *view) bool { return v.owner.settled() }, nil, false},
+		{Associating, "return to the copy", (*view).hasBetterCopy, (*view).placeAtCopy, false},
+		{Associating, "move elsewhere", (*view).failsHere, (*view).placeElsewhere, false},
+		{Associating, "acquire", func(*view) bool { return true }, (*view).acquire, false},
+	}
+}
+
+// copySeat is the seat of a copy, with the context that its rules need.
+type copySeat struct {
+	*seatView
+	owner   *seatView
+	cluster *clusterView
+}
+
+// copyTable returns the transition table of a copy's seat, the second table of the package comment.
+func copyTable() []rule[copySeat] {
+	return []rule[copySeat]{
+		{Fencing, "fence", copySeat.mustFence, copySeat.fence, false},
+		{Associating, "acquire asked", func(v copySeat) bool { return v.hasPendingOf(false) }, nil, false},
+		{Shuffling, "release asked", func(v copySeat) bool { return v.hasPendingOf(true) }, nil, false},
+		{Disassociating, "let go", func(v copySeat) bool { return v.isEnding() && v.anyHost() != nil }, copySeat.releaseHost, false},
+		{Disassociating, "delete", copySeat.hasObsoleteFiles, copySeat.deleteFiles, false},
+		{Unassociated, "vacant", copySeat.isEnding, nil, false},
+		{Shuffling, "superseded holder", func(v copySeat) bool { return v.strayHost() != nil }, copySeat.releaseStray, false},
+		{Unassociated, "await its node", func(v copySeat) bool { return !v.targetAlive() }, nil, true},
+		{Associating, "map again", copySeat.mustMapAgain, copySeat.mapAgain, false},
+		{Associated, "held", copySeat.settled, nil, false},
+		{Shuffling, "await the owner's seat", func(v copySeat) bool { return v.owner.occupies(v.Node) }, nil, false},
+		{Associating, "acquire", func(copySeat) bool { return true }, func(v copySeat) events.Fact { return v.acquire() }, false},
+	}
+}
+
+// isEnding reports whether the seat is vacated or its directory is being removed.
+func (v copySeat) isEnding() bool { return v.Vacated || v.d.Removing }
+
+func (v copySeat) releaseHost() events.Fact { return v.releaseOf(v.anyHost()) }

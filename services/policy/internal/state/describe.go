@@ -1,0 +1,246 @@
+package state
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/redact"
+	"tidemark/internal/proto/api"
+)
+
+// SiteInfo describes the site and its instances as recorded in the log.
+func (s *State) SiteInfo() api.Site {
+	return api.Site{
+		Name: s.Site.Name, UUID: s.Site.UUID, Number: s.Site.Number,
+		Instances: instanceList(s.Instances),
+		Silent:    slices.DeleteFunc(instanceList(s.Silent), func(i api.Instance) bool { return s.Retired[i.Node] }),
+	}
+}
+
+// instanceList lists instances by node and service.
+func instanceList(instances map[Key]Instance) []api.Instance {
+	out := make([]api.Instance, 0, len(instances))
+	for k, i := range instances {
+		out = append(out, api.Instance{Node: k.Node, Service: k.Service, Incarnation: i.Incarnation, Since: i.Since, FailureTimeout: i.FailureTimeout})
+	}
+	slices.SortFunc(out, func(a, b api.Instance) int {
+		return cmp.Or(strings.Compare(a.Node, b.Node), strings.Compare(a.Service, b.Service))
+	})
+	return out
+}
+
+// PoolList describes the pools, by name.
+func (s *State) PoolList() []api.Pool {
+	counts := map[string]int{}
+	for _, d := range s.Directories {
+		counts[d.Name.Pool]++
+	}
+	out := []api.Pool{}
+	for name, p := range s.Pools {
+		out = append(out, api.Pool{Pool: name, Mirroring: p.Mirroring, Directories: counts[name], Peers: len(p.Peers)})
+	}
+	slices.SortFunc(out, func(a, b api.Pool) int { return strings.Compare(a.Pool, b.Pool) })
+	return out
+}
+
+// DescribePool describes one pool. An unknown pool appears empty.
+func (s *State) DescribePool(name string) api.Pool {
+	for _, p := range s.PoolList() {
+		if p.Pool == name {
+			return p
+		}
+	}
+	return api.Pool{Pool: name}
+}
+
+// DirectoryList describes the directories of a pool, or of all pools if pool is empty, sorted by name. It returns
+// [fault.NotFound] if the pool does not exist.
+func (s *State) DirectoryList(pool string, now events.Instant) ([]api.Directory, error) {
+	if pool != "" && s.Pools[pool] == nil {
+		return nil, NoPoolError(pool)
+	}
+	out := []api.Directory{}
+	for id, d := range s.Directories {
+		if pool == "" || d.Name.Pool == pool {
+			out = append(out, s.Describe(id, now))
+		}
+	}
+	slices.SortFunc(out, func(a, b api.Directory) int {
+		return cmp.Or(strings.Compare(a.Pool, b.Pool), strings.Compare(a.Path, b.Path))
+	})
+	return out, nil
+}
+
+// PeerList describes the peers of a pool, sorted by name. It returns [fault.NotFound] if the pool does not exist.
+func (s *State) PeerList(pool string) ([]api.Peer, error) {
+	p := s.Pools[pool]
+	if p == nil {
+		return nil, NoPoolError(pool)
+	}
+	out := []api.Peer{}
+	for _, f := range p.Peers {
+		out = append(out, APIPeer(f))
+	}
+	slices.SortFunc(out, func(a, b api.Peer) int {
+		return cmp.Or(strings.Compare(a.Site, b.Site), strings.Compare(a.Peer, b.Peer))
+	})
+	return out, nil
+}
+
+// Describe describes a directory, which must exist.
+func (s *State) Describe(id events.DirectoryID, now events.Instant) api.Directory {
+	v := newView(s, id, now, "")
+	decision := v.decide()
+	out := api.Directory{
+		ID: id, Pool: v.d.Name.Pool, Path: v.d.Name.Path, Name: v.d.Name.String(),
+		Role: v.d.Intent.Role, Epoch: v.d.Mapping.Owner.Epoch, State: v.shownState(decision), MappedTo: v.d.Mapping.Owner.Node,
+		Following: api.Following{
+			Delay: v.d.Settings.Delay.Seconds(), TargetRPO: v.d.Settings.TargetRPO.Seconds(), Limit: v.d.Settings.SyncRate,
+			Paused: v.d.Settings.Paused, AutoResync: v.d.Settings.AutoResync, KeepRemoved: v.d.Settings.KeepRemoved.Seconds(),
+		},
+	}
+	out.WhenAway = v.d.Journal.Synchronous
+	if out.ClonedFrom = v.d.ClonedFrom; v.d.IsDrill() {
+		out.DrillSince = v.d.Created
+	}
+	if v.d.Mapping.Owner.Epoch > 0 {
+		out.Role, out.OldCopies = v.d.Mapping.Owner.Role, v.oldCopies()
+	}
+	if v.cluster != nil {
+		out.Cluster = v.cluster.describe()
+	}
+	switch out.State {
+	case "stalled":
+		out.Reason = v.whyStalled()
+	case "mapping":
+	default:
+		out.InstanceID, out.LastShuffled = v.owner.incarnation(), api.UnixTime(float64(v.d.Mapping.Owner.At)/float64(time.Second))
+	}
+	// Other sites promote based on this field. Proposal, intent and mapping are facts of one stream, so there is no gap
+	// between them, however far the acknowledgements lag.
+	out.Promoting = v.proposes() || v.d.Intent.Role == events.Master && (v.changesRole() || v.promotes())
+	if v.owner.hostAcquired() || decision.Status == Fencing {
+		out.Node = v.d.Mapping.Owner.Node
+	}
+	if f := v.a.Owner.Failure; f != nil && (decision.Status != Associated || v.owner.failure() != nil) {
+		out.Error = f.Message
+		if node := v.deadNodeWithNewestCopy(); node != "" {
+			// Drop the hint of the failed node. It is unaware of this copy, and the replica that it suggests may have less data.
+			why, _, _ := strings.Cut(f.Message, "; or `")
+			out.Error = why + "; the newest copy is at node " + node + ", which does not run its journal service: start it"
+		}
+	}
+	return out
+}
+
+// deadNodeWithNewestCopy returns the node with a master's newest copy, if that node is down and the master is mapped
+// elsewhere. The failure then concerns an older or missing copy, and no data need be given up.
+func (v *view) deadNodeWithNewestCopy() string {
+	newest := v.d.Mapping.Owner.Node
+	for node, epoch := range v.a.Copies {
+		if epoch > v.a.Copies[newest] {
+			newest = node
+		}
+	}
+	_, alive := v.s.Instances[Key{newest, events.ServiceJournal}]
+	if v.d.Mapping.Owner.Role != events.Master || newest == v.d.Mapping.Owner.Node || alive {
+		return ""
+	}
+	return newest
+}
+
+// shownState returns the state for the API. It distinguishes a directory that resumes at a restarted node ("resolving")
+// from one that is new to its node ("mapping").
+func (v *view) shownState(d Decision) string {
+	if state := apiState(d); state != "mapping" || !v.owner.targetAlive() || !v.owner.wasAcquired() {
+		return state
+	}
+	return "resolving"
+}
+
+// wasAcquired reports whether any incarnation of the mapped instance has acquired the seat before.
+func (v *seatView) wasAcquired() bool {
+	for o, h := range v.occupancy.Hosts {
+		if h.Acquired && (Key{o.Node, o.Service}) == v.key() {
+			return true
+		}
+	}
+	return false
+}
+
+// incarnation returns the incarnation that the seat is mapped to or, if its node is gone, the last one that received a
+// request for it.
+func (v *seatView) incarnation() string {
+	if target, alive := v.target(); alive {
+		return target.Incarnation
+	}
+	for _, r := range v.occupancy.Pending {
+		if r.Assignment.Epoch == v.Epoch {
+			return r.Assignment.Incarnation
+		}
+	}
+	for _, h := range v.occupancy.Hosts {
+		if h.Assignment.Epoch == v.Epoch {
+			return h.Assignment.Incarnation
+		}
+	}
+	return ""
+}
+
+// whyStalled explains why no live node can host the directory.
+func (v *view) whyStalled() string {
+	if v.s.isUnbuiltClone(v.d) {
+		return noBuilderReason(v.d.ClonedFrom)
+	}
+	if v.cluster.governs() {
+		return "its owner at node " + v.owner.Node + " is gone, and no other master has a sound copy yet: start one of their nodes"
+	}
+	if v.pausedUntil() > 0 {
+		return "its only master is at node " + v.owner.Node + ", which fell silent: start it"
+	}
+	if v.awaitedUntil() > 0 {
+		return "its primary is not heard, and its copy is at node " + v.owner.Node + ", which is gone: start it"
+	}
+	if _, alive := v.s.Instances[Key{v.originalNode(), events.ServiceReplayer}]; alive {
+		return "its copy is at node " + v.owner.Node + ", which is gone, and the only other one has its original: start it, or remove this copy and add it again"
+	}
+	role := v.d.Intent.Role
+	if v.mustDemote() {
+		role = events.Master
+	}
+	return "no node runs the " + events.ServiceOf(role) + " service"
+}
+
+// apiState returns the API's name for a decision's status.
+func apiState(d Decision) string {
+	switch {
+	case d.Stalled:
+		return "stalled"
+	case d.Status == Associated:
+		return "mapped"
+	case d.Status == Fencing:
+		return "fencing"
+	case d.Status == Shuffling:
+		return "shuffling"
+	case d.Status == Disassociating:
+		return "unmapping"
+	}
+	return "mapping"
+}
+
+func APIPeer(f events.PeerAdded) api.Peer {
+	return api.Peer{Peer: f.Peer, Site: f.Site, URL: redact.URL(f.URL), Direction: f.Direction, Since: f.At, RemotePool: f.RemotePool, SameSite: f.SameSite}
+}
+
+// StallReason explains why no live node can host a directory.
+func (s *State) StallReason(id events.DirectoryID, now events.Instant) string {
+	return newView(s, id, now, "").whyStalled()
+}
+
+// DescribeCluster describes the copies of a directory, which need not have a cluster configuration.
+func (s *State) DescribeCluster(id events.DirectoryID, now events.Instant) *api.Cluster {
+	return s.clusterOf(id, now).describe()
+}

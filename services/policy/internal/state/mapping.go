@@ -1,0 +1,238 @@
+package state
+
+import (
+	"iter"
+
+	"tidemark/events"
+)
+
+// Mapping is the set of seats of a directory, at most one for each node.
+type Mapping struct {
+	// Owner is the seat whose host writes the site's journal. Its epoch is zero before the first mapping.
+	Owner Seat
+	// Copies are the other seats, by node. A vacated seat stays, to preserve its epoch and fence.
+	Copies map[string]Seat
+	// Faults counts consecutive owners that were replaced as faulty soon after they took over.
+	Faults int
+}
+
+// Seat is the place of one host in a mapping.
+type Seat struct {
+	Node  string
+	Role  events.Role
+	Epoch uint64
+	At    events.Instant // when the node got the seat; remapping to the same node preserves it
+	// Since is the first epoch whose copy reports count. It excludes those of earlier incarnations.
+	Since uint64
+	// Replaces is the node whose copy is dropped once this one is healthy.
+	Replaces string
+	// Failed is set if the node was the owner and was replaced as faulty.
+	Failed bool
+	// Fenced is the highest epoch whose hosts are fenced off this seat; see "Fencing" in the package comment.
+	Fenced uint64
+	// Copy is set on all seats but the owner's. Vacated is set when a copy is no longer wanted.
+	Copy, Vacated bool
+}
+
+// key returns the instance that should host the seat.
+func (s Seat) key() Key {
+	return Key{s.Node, events.Assignment{Role: s.Role, Copy: s.Copy}.Service()}
+}
+
+// wanted reports whether the seat should have a host.
+func (s Seat) wanted() bool { return s.Epoch > 0 && !s.Vacated }
+
+// all returns the seats, in no order.
+func (m Mapping) all() iter.Seq[Seat] {
+	return func(yield func(Seat) bool) {
+		for _, seat := range m.Copies {
+			if !yield(seat) {
+				return
+			}
+		}
+		yield(m.Owner)
+	}
+}
+
+// epoch returns the highest epoch of any seat.
+func (m Mapping) epoch() (newest uint64) {
+	for seat := range m.all() {
+		newest = max(newest, seat.Epoch)
+	}
+	return newest
+}
+
+// copyAt returns the seat of the copy at a node, or a vacated seat if the node never had one.
+func (m Mapping) copyAt(node string) Seat {
+	if seat, ok := m.Copies[node]; ok {
+		return seat
+	}
+	return Seat{Node: node, Copy: true, Vacated: true}
+}
+
+func (m *Mapping) setCopy(seat Seat) {
+	if m.Copies == nil {
+		m.Copies = map[string]Seat{}
+	}
+	m.Copies[seat.Node] = seat
+}
+
+// hasSeat reports whether a node has a seat.
+func (m Mapping) hasSeat(node string) bool {
+	return m.Owner.wanted() && m.Owner.Node == node || m.copyAt(node).wanted()
+}
+
+// hasCopies reports whether any node but the owner's has a seat.
+func (m Mapping) hasCopies() bool {
+	for _, seat := range m.Copies {
+		if seat.wanted() {
+			return true
+		}
+	}
+	return false
+}
+
+// isBeingReplaced reports whether another copy is mapped to replace the one at a node.
+func (m Mapping) isBeingReplaced(node string) bool {
+	for _, seat := range m.Copies {
+		if seat.wanted() && seat.Replaces == node {
+			return true
+		}
+	}
+	return false
+}
+
+// onlyFences returns the mapping for a new directory that reuses this one's ID: no seats, but all fences.
+func (m Mapping) onlyFences() Mapping {
+	left := Mapping{Owner: Seat{Fenced: m.Owner.Fenced}}
+	for _, seat := range m.Copies {
+		seat.Vacated = true
+		left.setCopy(seat)
+	}
+	return left
+}
+
+// evolveMapping applies a fact about a seat.
+func (s *State) evolveMapping(fact events.Fact) {
+	switch f := fact.(type) {
+	case *events.DirectoryMapped:
+		s.changeDirectory(f.Directory, func(d *Directory) { s.mapOwner(d, f) })
+	case *events.DirectoryFenced:
+		s.changeDirectory(f.Directory, func(d *Directory) { d.Mapping.Owner.Fenced = max(d.Mapping.Owner.Fenced, f.Epoch) })
+	case *events.CopyMapped:
+		s.changeDirectory(f.Directory, func(d *Directory) { s.mapCopy(d, f) })
+	case *events.CopyUnmapped:
+		s.changeDirectory(f.Directory, func(d *Directory) { s.vacate(d, f.Node) })
+	case *events.CopyFenced:
+		s.changeDirectory(f.Directory, func(d *Directory) {
+			seat := d.Mapping.copyAt(f.Node)
+			seat.Fenced = max(seat.Fenced, f.Epoch)
+			d.Mapping.setCopy(seat)
+		})
+	}
+}
+
+// remapped returns the seat after a mapping.
+func (s Seat) remapped(f *events.DirectoryMapped) Seat {
+	next := Seat{Node: f.Node, Role: f.Role, Epoch: f.Epoch, At: f.At, Since: f.Epoch, Replaces: f.Replaces, Fenced: s.Fenced, Copy: s.Copy}
+	if s.wanted() && s.Node == f.Node {
+		next.Replaces, next.Failed = s.Replaces, s.Failed
+		if s.Epoch > s.Fenced {
+			next.Since = s.Since
+		}
+	}
+	if !s.Vacated && s.key() == next.key() {
+		next.At = s.At
+	}
+	return next
+}
+
+// mapOwner applies a mapping if its epoch is newer. It vacates a copy's seat at the owner's new node.
+func (s *State) mapOwner(d *Directory, f *events.DirectoryMapped) {
+	if f.Epoch <= d.Mapping.epoch() {
+		return
+	}
+	next := d.Mapping.Owner.remapped(f)
+	if before := d.Mapping.copyAt(f.Node); before.wanted() {
+		next.Since = before.Since
+	}
+	s.vacate(d, f.Node)
+	if left, ok := d.Mapping.formerOwnerSeat(f); ok {
+		s.addLoad(d, left, 1)
+		d.Mapping.setCopy(left)
+		d.Mapping.countFault(f)
+	}
+	s.moveLoad(d, d.Mapping.Owner, next)
+	s.unmap(d)
+	d.Mapping.Owner, d.Owned = next, d.Owned || next.Role == events.Master
+	if s.Mapped[next.key()] == nil {
+		s.Mapped[next.key()] = map[events.DirectoryID]bool{}
+	}
+	s.Mapped[next.key()][d.ID] = true
+}
+
+// formerOwnerSeat returns the copy's seat that the previous owner's node gets in a take-over.
+func (m Mapping) formerOwnerSeat(f *events.DirectoryMapped) (Seat, bool) {
+	from := m.Owner
+	if f.TakeOver == nil || !from.wanted() || from.Node == "" || from.Node == f.Node {
+		return Seat{}, false
+	}
+	return Seat{
+		Node: from.Node, Role: events.Master, Epoch: f.Epoch - 1, At: f.At, Since: f.Epoch - 1,
+		Failed: f.TakeOver.Why == events.OwnerFaulty, Fenced: m.copyAt(from.Node).Fenced, Copy: true,
+	}, true
+}
+
+func (m *Mapping) countFault(f *events.DirectoryMapped) {
+	switch {
+	case f.TakeOver.Why != events.OwnerFaulty:
+		m.Faults = 0
+	case f.At.Sub(m.Owner.At) > 2*replaceDelay:
+		m.Faults = 1
+	default:
+		m.Faults++
+	}
+}
+
+func (s *State) unmap(d *Directory) {
+	k := d.Mapping.Owner.key()
+	if delete(s.Mapped[k], d.ID); len(s.Mapped[k]) == 0 {
+		delete(s.Mapped, k)
+	}
+}
+
+// mapCopy applies a mapping if its epoch is newer and its node is not the owner's.
+func (s *State) mapCopy(d *Directory, f *events.CopyMapped) {
+	if f.Epoch <= d.Mapping.epoch() || f.Node == "" || f.Node == d.Mapping.Owner.Node {
+		return
+	}
+	before := d.Mapping.copyAt(f.Node)
+	next := before.remapped((*events.DirectoryMapped)(f))
+	s.moveLoad(d, before, next)
+	d.Mapping.setCopy(next)
+	if next.Role.Soft() { // a soft copy is additional: it neither replaces nor is replaced
+		s.clearReplacement(d, next.Node)
+		s.clearReplacement(d, next.Replaces)
+	}
+}
+
+func (s *State) vacate(d *Directory, node string) {
+	if seat := d.Mapping.copyAt(node); seat.wanted() {
+		s.addLoad(d, seat, -1)
+		seat.Vacated = true
+		d.Mapping.setCopy(seat)
+	}
+	s.clearReplacement(d, node)
+}
+
+// clearReplacement records that a node no longer has a copy to be replaced.
+func (s *State) clearReplacement(d *Directory, node string) {
+	for _, seat := range d.Mapping.Copies {
+		if seat.Replaces == node && node != "" {
+			s.addLoad(d, seat, -1)
+			seat.Replaces = ""
+			s.addLoad(d, seat, 1)
+			d.Mapping.setCopy(seat)
+		}
+	}
+}

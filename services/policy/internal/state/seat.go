@@ -1,0 +1,186 @@
+package state
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+
+	"tidemark/events"
+	"tidemark/internal/base/wait"
+)
+
+// seatView is one seat of a directory with its context. It has the logic that the owner's and the copies' seats share.
+type seatView struct {
+	Seat
+	s         *State
+	d         *Directory
+	occupancy *Occupancy
+	now       events.Instant
+	operation string
+	forgotten bool // the directory's removal is complete
+}
+
+func (v *seatView) alive(o Occupant) bool {
+	i, ok := v.s.Instances[Key{o.Node, o.Service}]
+	return ok && i.Incarnation == o.Incarnation
+}
+
+// hasPending reports whether a live instance has an unacknowledged request.
+func (v *seatView) hasPending() bool { return v.hasPendingOf(true) || v.hasPendingOf(false) }
+
+// hasPendingOf is hasPending for only releases or only acquires. A discard does not count, because its recipient does
+// not have the directory open.
+func (v *seatView) hasPendingOf(release bool) bool {
+	for _, r := range v.occupancy.Pending {
+		if r.Release == release && !r.Discard && v.alive(occupantOf(r.Assignment)) {
+			return true
+		}
+	}
+	return false
+}
+
+// target returns the live incarnation that the seat is mapped to.
+func (v *seatView) target() (Occupant, bool) {
+	k := v.key()
+	i, ok := v.s.Instances[k]
+	return Occupant{k.Node, k.Service, i.Incarnation}, ok && v.wanted()
+}
+
+func (v *seatView) targetAlive() bool { _, ok := v.target(); return ok }
+
+// host returns the target's entry among the hosts, or nil.
+func (v *seatView) host() *Host {
+	target, alive := v.target()
+	if h, ok := v.occupancy.Hosts[target]; ok && alive {
+		return &h
+	}
+	return nil
+}
+
+func (v *seatView) hostAcquired() bool { h := v.host(); return h != nil && h.Acquired }
+
+// settled reports whether the target has acquired the seat in its current epoch, and no release has been requested
+// since.
+func (v *seatView) settled() bool {
+	h := v.host()
+	return h != nil && h.Acquired && !h.ReleaseRequested && h.Assignment.Epoch == v.Epoch
+}
+
+// firstHost returns the first live host, in a fixed order, for which counts is true, or nil.
+func (v *seatView) firstHost(counts func(Occupant) bool) *Host {
+	var live []Host
+	for o, h := range v.occupancy.Hosts {
+		if v.alive(o) && counts(o) {
+			live = append(live, h)
+		}
+	}
+	if len(live) == 0 {
+		return nil
+	}
+	first := slices.MinFunc(live, func(a, b Host) int {
+		return cmp.Or(strings.Compare(a.Assignment.Node, b.Assignment.Node), strings.Compare(string(a.Assignment.Role), string(b.Assignment.Role)))
+	})
+	return &first
+}
+
+func (v *seatView) anyHost() *Host { return v.firstHost(func(Occupant) bool { return true }) }
+
+// strayHost returns a live host other than the target: one that was silent while the seat moved. It also returns the
+// target itself if another incarnation or node has received an acquire since, because the target may then be fenced
+// without having noticed.
+func (v *seatView) strayHost() *Host {
+	target, alive := v.target()
+	return v.firstHost(func(o Occupant) bool { return !alive || o != target || v.occupancy.Hosts[o].Replaced })
+}
+
+// retriesElsewhere reports whether a former target whose acquire failed may still be trying to open the directory.
+func (v *seatView) retriesElsewhere() bool {
+	target, _ := v.target()
+	occupant := occupantOf(v.occupancy.Retrying)
+	return v.alive(occupant) && occupant != target
+}
+
+func (v *seatView) releaseRetrying() events.Fact {
+	return v.release(occupantOf(v.occupancy.Retrying), events.Master)
+}
+
+// occupies reports whether this seat may be using a node's files. A node has one folder for a directory, so its other
+// seat must wait.
+func (v *seatView) occupies(node string) bool {
+	for _, r := range v.occupancy.Pending {
+		if r.Assignment.Node == node && v.alive(occupantOf(r.Assignment)) {
+			return true
+		}
+	}
+	for o, h := range v.occupancy.Hosts {
+		if o.Node == node && (v.alive(o) || v.lacksFence(h)) {
+			return true
+		}
+	}
+	return false
+}
+
+// failure returns the latest failure in the seat's epoch, unless a refusal has already handled it.
+func (v *seatView) failure() *Failure {
+	f := v.occupancy.Failure
+	if f == nil || f.Assignment.Operation == v.d.Refusal.Operation || f.Assignment.Epoch != v.Epoch {
+		return nil
+	}
+	return f
+}
+
+// notBefore returns when a failed request may be repeated. If the failure's timestamp is in the future because of clock
+// skew, the delay counts from the request instead: a wrong clock must not stall a directory for hours.
+func (v *seatView) notBefore(r Request) events.Instant {
+	f := v.failure()
+	if f == nil || !sameTask(f.Request, r) {
+		return 0
+	}
+	since := f.At
+	if since > v.now {
+		since = f.Request.At
+	}
+	if since > v.now {
+		return 0
+	}
+	return since + events.Instant(wait.Delay(retryFirst, retryMax, f.Count-1))
+}
+
+// mapping returns a mapping to a node in the directory's next epoch.
+func (v *seatView) mapping(node string, role events.Role) *events.DirectoryMapped {
+	epoch := max(v.d.Mapping.epoch(), v.s.Epochs[v.d.Name]) + 1
+	return &events.DirectoryMapped{Directory: v.d.ID, Pool: v.d.Name.Pool, Node: node, Role: role, Epoch: epoch, At: v.now}
+}
+
+// mapTo gives the seat to a node.
+func (v *seatView) mapTo(node string, role events.Role) events.Fact {
+	f := v.mapping(node, role)
+	if v.Copy {
+		return (*events.CopyMapped)(f)
+	}
+	return f
+}
+
+// assign addresses a request to an incarnation, in the seat's current epoch.
+func (v *seatView) assign(o Occupant, role events.Role) events.Assignment {
+	return events.Assignment{
+		Operation: v.operation, Directory: v.d.ID, Node: o.Node, Incarnation: o.Incarnation, Role: role, Epoch: v.Epoch, Copy: v.Copy,
+	}
+}
+
+func (v *seatView) acquire() *events.AcquireRequested {
+	target, _ := v.target()
+	return &events.AcquireRequested{
+		Assignment: v.assign(target, v.Role), Pool: v.d.Name.Pool, Path: v.d.Name.Path, At: v.now, ClonedFrom: v.d.ClonedFrom,
+	}
+}
+
+func (v *seatView) release(o Occupant, role events.Role) *events.ReleaseRequested {
+	return &events.ReleaseRequested{Assignment: v.assign(o, role), Pool: v.d.Name.Pool, Path: v.d.Name.Path, At: v.now, ClonedFrom: v.d.ClonedFrom}
+}
+
+func (v *seatView) releaseOf(h *Host) *events.ReleaseRequested {
+	return v.release(occupantOf(h.Assignment), h.Assignment.Role)
+}
+
+func (v *seatView) releaseStray() events.Fact { return v.releaseOf(v.strayHost()) }

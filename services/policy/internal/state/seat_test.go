@@ -1,0 +1,160 @@
+package state
+
+import (
+	"reflect"
+	"strings"
+	"testing"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+)
+
+// withCopy brings a directory to node a, and a copy of it to node b.
+func withCopy(t *testing.T, f events.Fact) *script {
+	s := held(t, f)
+	s.fold(up("b", "1")...)
+	s.fold(&events.CopyMapped{Directory: "d", Pool: "p", Node: "b", Role: events.Slave, Epoch: 2})
+	acquire := s.step("acquire").(*events.AcquireRequested)
+	if !acquire.Copy || acquire.Node != "b" || acquire.Epoch != 2 {
+		t.Fatalf("acquire %+v", acquire)
+	}
+	s.acknowledge(acquire, "")
+	s.step("held")
+	return s
+}
+
+// A copy is no stray and no old copy, and what becomes of it says nothing about the owner.
+func TestCopyBesideTheOwner(t *testing.T) {
+	s := withCopy(t, created())
+	owned := func() {
+		t.Helper()
+		if d := s.state.Describe("d", s.now); d.State != "mapped" || d.Node != "a" || d.Epoch != 1 || d.Error != "" || !s.state.Assignments["d"].Owned {
+			t.Errorf("shown as %+v", d)
+		}
+	}
+	s.fold(up("b", "2")...)
+	owned()
+	if f := s.step("fence").(*events.CopyFenced); f.Node != "b" || f.Incarnation != "1" || f.Epoch != 2 {
+		t.Errorf("fence %+v", f)
+	}
+	if f := s.step("map again").(*events.CopyMapped); f.Node != "b" || f.Epoch != 3 {
+		t.Errorf("mapped %+v", f)
+	}
+	s.acknowledge(s.step("acquire"), fault.NoSpace)
+	owned()
+	if s.now = Decide(s.state, "d", s.now, "").Wake; s.now == 0 {
+		t.Fatal("the copy is not asked again")
+	}
+	s.acknowledge(s.step("acquire"), "")
+	if v := newView(s.state, "d", s.now, ""); len(v.oldCopies()) > 0 || fault.CodeOf(v.checkDiscard("b")) != fault.Busy {
+		t.Errorf("old copies: %+v; discard: %v", v.oldCopies(), v.checkDiscard("b"))
+	}
+	s.fold(&events.CopyUnmapped{Directory: "d", Pool: "p", Node: "b"})
+	s.acknowledge(s.step("let go"), "")
+	s.step("held")
+	owned()
+	if old := s.state.Describe("d", s.now).OldCopies; len(old) != 1 || s.state.Spreads[events.ServiceReplayer].share("b").Directories != 0 {
+		t.Errorf("old copies %+v, spread %+v", old, s.state.Spreads)
+	}
+}
+
+// The owner's fence leaves a copy of a lower epoch alone.
+func TestCopyOutlivesOwners(t *testing.T) {
+	s := withCopy(t, created())
+	for _, incarnation := range []string{"2", "3"} {
+		s.fold(up("a", incarnation)...)
+		s.step("fence")
+		s.step("map again")
+		s.acknowledge(s.step("acquire"), "")
+		if s.step("held"); !newView(s.state, "d", s.now, "").copySeat("b").settled() {
+			t.Fatal("the copy is not held")
+		}
+	}
+}
+
+func TestOwnerTakesThePlaceOfACopy(t *testing.T) {
+	s := withCopy(t, created())
+	s.fold(down("a", "1")...)
+	s.step("fence")
+	s.step("map")
+	release := s.step("let go")
+	s.step("await the copy's seat")
+	s.acknowledge(release, "")
+	if f := s.step("acquire").(*events.AcquireRequested); f.Copy || f.Node != "b" || f.Role != events.Master || f.Epoch != 3 {
+		t.Errorf("acquire %+v", f)
+	}
+}
+
+func TestCopiesLetGoBeforeARemoval(t *testing.T) {
+	s := withCopy(t, tracked())
+	s.fold(removed())
+	release := s.step("let go")
+	s.step("copies let go first")
+	s.acknowledge(release, "")
+	s.acknowledge(s.step("remove from holder"), "")
+	s.acknowledge(s.step("remove other copy"), "")
+	s.step("forget")
+	s.step("forgotten")
+}
+
+// The owner's former node may still be closing the files that the copy would open.
+func TestCopyWaitsForTheFormerOwner(t *testing.T) {
+	s := held(t, tracked())
+	s.fold(up("b", "1")...)
+	s.fold(&events.DirectoryMapped{Directory: "d", Pool: "p", Node: "b", Role: events.Slave, Epoch: 2},
+		&events.CopyMapped{Directory: "d", Pool: "p", Node: "a", Role: events.Slave, Epoch: 3})
+	release := s.step("superseded holder")
+	s.step("release asked")
+	s.acknowledge(release, "")
+	s.step("acquire")
+	if f := s.step("acquire").(*events.AcquireRequested); !f.Copy || f.Node != "a" {
+		t.Errorf("acquire %+v", f)
+	}
+}
+
+// What the first owner left is newer than a copy, which may be in its first sync.
+func TestMasterReturnsFromACopy(t *testing.T) {
+	s := withCopy(t, created())
+	s.fold(down("a", "1")...)
+	s.step("fence")
+	s.step("map")
+	s.acknowledge(s.step("let go"), "")
+	s.acknowledge(s.step("acquire"), fault.NotReady)
+	if d := s.state.Describe("d", s.now); !strings.Contains(d.Error, "the newest copy is at node a") {
+		t.Errorf("shown as %+v", d)
+	}
+	s.fold(up("a", "2")...)
+	if f := s.step("return to the copy").(*events.DirectoryMapped); f.Node != "a" {
+		t.Errorf("mapped %+v", f)
+	}
+}
+
+// That a copy is to be asked again later does not end the wait for the owner.
+func TestResyncWaitsForTheOwnerAlone(t *testing.T) {
+	s := withCopy(t, tracked())
+	s.fold(&events.CopyMapped{Directory: "d", Pool: "p", Node: "b", Role: events.Slave, Epoch: 3})
+	for range refuseAfter {
+		s.now = events.InstantOf(time.Now()) + events.Instant(retryMax)
+		acquire := s.step("acquire").(*events.AcquireRequested)
+		s.fold(&events.AcquireAcknowledged{Assignment: acquire.Assignment, Code: string(fault.NoSpace), At: events.InstantOf(time.Now())})
+	}
+	s.fold(&events.ResyncRequested{Directory: "d", Pool: "p", Number: 1})
+	s.step("let go to resync")
+	if s.state.ResyncSettled("d", 1, s.now) {
+		t.Error("the owner counts as told before it has let go")
+	}
+}
+
+// A plan counts what the log will: an owner that takes the place of a copy adds nothing to its node.
+func TestPlanSeesACopyGiveWay(t *testing.T) {
+	s := withCopy(t, tracked())
+	s.fold(down("a", "1")...)
+	s.step("fence")
+	plan := s.state.Plan()
+	plan.Anticipate(Decide(plan, "d", s.now, "").Fact)
+	s.step("map")
+	if !reflect.DeepEqual(plan.Spreads, s.state.Spreads) || !reflect.DeepEqual(plan.Pooled, s.state.Pooled) {
+		t.Errorf("planned %+v, and it is %+v", plan.Spreads, s.state.Spreads)
+	}
+}

@@ -1,0 +1,78 @@
+package state
+
+import (
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/proto/api"
+)
+
+// Settings are the replication settings of a directory; see [events.DirectoryConfigured].
+type Settings struct {
+	Delay, TargetRPO time.Duration
+	SyncRate         uint64 // bytes per second
+
+	Paused, AutoResync bool
+	KeepRemoved        time.Duration
+}
+
+func settingsOf(f *events.DirectoryConfigured) Settings {
+	return Settings{
+		Delay: f.Delay, TargetRPO: f.TargetRPO, SyncRate: f.SyncRate,
+		Paused: f.Paused, AutoResync: f.AutoResync, KeepRemoved: f.KeepRemoved,
+	}
+}
+
+// With returns the settings with the requested changes.
+func (s Settings) With(r api.MirrorSettings) Settings {
+	override(&s.Delay, r.Delay)
+	override(&s.TargetRPO, r.TargetRPO)
+	override(&s.SyncRate, r.Limit)
+	override(&s.Paused, r.Paused)
+	override(&s.AutoResync, r.AutoResync)
+	override(&s.KeepRemoved, r.KeepRemoved)
+	return s
+}
+
+// JournalSettings are the latest journal settings of a directory.
+type JournalSettings events.JournalConfigured
+
+// With returns the placement with the requested changes.
+func (p Placement) With(r api.PlacementSettings) Placement {
+	override(&p.Throttle, r.Throttle)
+	override(&p.By, r.By)
+	return p
+}
+
+// override changes a setting if the request has a value for it.
+func override[T any](setting, requested *T) {
+	if requested != nil {
+		*setting = *requested
+	}
+}
+
+// JournalWith returns the settings of a journal in the pool with the requested changes.
+func (p *Pool) JournalWith(s events.JournalSettings, r api.JournalSetRequest) (events.JournalSettings, error) {
+	override(&s.LimitBytes, r.LimitBytes)
+	override(&s.LagBytes, r.LagBytes)
+	override(&s.LagAge, r.LagAge)
+	override(&s.FlushBytes, r.FlushBytes)
+	override(&s.FlushEntries, r.FlushEntries)
+	override(&s.FlushAge, r.FlushAge)
+	override(&s.WritethroughUntilFlush, r.WritethroughUntilFlush)
+	if r.NeverDisconnect == nil {
+		return s, nil
+	}
+	s.NeverDisconnect = nil
+	for _, site := range *r.NeverDisconnect {
+		peer, err := p.peerNamed(r.Pool, site)
+		if err != nil {
+			return s, err
+		}
+		if s.NeverDisconnect == nil {
+			s.NeverDisconnect = map[string]string{}
+		}
+		s.NeverDisconnect[peer.Peer] = peer.Site
+	}
+	return s, nil
+}

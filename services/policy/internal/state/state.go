@@ -1,0 +1,391 @@
+package state
+
+import (
+	"cmp"
+	"maps"
+	"time"
+
+	"tidemark/events"
+)
+
+// State is the fold of the streams POOLS, DIRECTORIES, INSTANCES and NOTIFICATIONS. Each fact changes only the part
+// that belongs to its stream, so the interleaving of streams does not matter, and a restart folds to the same state.
+type State struct {
+	// POOLS
+	Site  SiteIdentity
+	Pools map[string]*Pool
+	// Removed are former pools, with the peers that have yet to be notified.
+	Removed map[string]*Pool
+	// DIRECTORIES
+	Directories map[events.DirectoryID]*Directory
+	Names       map[events.DirectoryName]events.DirectoryID
+	// Mapped are the directories whose owner's seat is at each instance.
+	Mapped map[Key]map[events.DirectoryID]bool
+	// Spreads are the loads of the nodes, by service. Pooled counts their seats by pool.
+	Spreads map[string]Spread
+	Pooled  map[poolShare]int
+	// Replaced counts each node's seats that are being replaced.
+	Replaced map[string]int
+	// Forgotten are the directories whose removal is complete. A host that was presumed dead during the removal releases
+	// and deletes its copy when it returns.
+	Forgotten map[events.DirectoryID]*Directory
+	// Epochs are the last epochs of forgotten directories, by name. A new directory of that name continues from there.
+	Epochs map[events.DirectoryName]uint64
+	// Clustered is set once any directory has been configured with copies.
+	Clustered bool
+	// Trees are the paths that are followed as a whole.
+	Trees Trees
+	// POOLS
+	Placement Placement
+	// POSITIONS: the latest measurement of each directory by its owner
+	Measures map[events.DirectoryID]Measure
+	// NodeMeasures are the latest measurements of each node's copy.
+	NodeMeasures map[events.DirectoryID]map[string]Measure
+	// Reports are the conditions of copies, by node, and Commits the commit positions of the journals' clients.
+	Reports map[events.DirectoryID]map[string]Report
+	Commits map[events.DirectoryID]map[string]events.Position
+	// POOLS: the nodes that leave the site for good
+	Retired map[string]bool
+	// INSTANCES
+	Traits    map[Key]events.Traits  // the latest of each instance, alive or not
+	Instances map[Key]Instance       // the live instances
+	Silent    map[Key]Instance       // those that went silent and have not returned; Since is when
+	Gone      map[Key]events.Instant // since when each absent instance is gone, for any reason
+	Addresses map[string]string      // by node; see SiteAddress
+	// NOTIFICATIONS
+	Assignments map[events.DirectoryID]*Assignments
+}
+
+// Key identifies an instance: one service of one node.
+type Key struct{ Node, Service string }
+
+// SiteIdentity is the site's identity as recorded in its log.
+type SiteIdentity struct {
+	UUID, Name string
+	Number     uint16
+}
+
+// Pool is a named set of directories.
+type Pool struct {
+	Mirroring bool
+	Tokens    map[string]Token            // by public id
+	Peers     map[string]events.PeerAdded // by UUID
+	// Departed are former peers whose removal has not been confirmed yet, by UUID.
+	Departed map[string]events.PeerAdded
+	// CopyOf is the pool of this site that this one follows or has followed. Its replicas can never be promoted; see
+	// [State.CheckLocalCopy].
+	CopyOf string
+}
+
+// Token is a bootstrap token that this site has issued.
+type Token struct {
+	SecretHash []byte
+	Expires    events.Instant
+	// Bearer is the UUID of the first site that joined with the token, which admits no other site afterwards.
+	Bearer string
+	// Void is set when that site is removed, so that it cannot rejoin with the same token.
+	Void bool
+}
+
+// Instance is a live service of a node.
+type Instance struct {
+	Incarnation    string
+	Since          events.Instant
+	FailureTimeout events.FailureTimeout // set only for a live instance
+}
+
+// Directory is the desired state of a directory.
+type Directory struct {
+	ID       events.DirectoryID
+	Name     events.DirectoryName
+	Intent   Intent
+	Removing bool
+	// IfEmpty makes the removal conditional on the directory having no images.
+	IfEmpty bool
+	Mapping Mapping
+	// Refusal is the latest refused role change or removal.
+	Refusal Refusal
+	Resync  Resync
+	// Proposal is the orderly promotion that awaits the consent of other sites, or zero.
+	Proposal Proposal
+	Settings Settings
+	Journal  JournalSettings
+	// Cluster is the configured set of copies, and Quorum the last published result for its masters.
+	Cluster Cluster
+	Quorum  QuorumResult
+	// Rescue is the site's last rescue, or zero.
+	Rescue Rescue
+	// SoftMasters are its current and former soft masters. Any of them may have writes to deliver.
+	SoftMasters []string
+	// History identifies the directory that the name refers to. Empty means that of the copies here.
+	History string
+	// Owned is set once the directory has been mapped as a master, and so may have issued tags.
+	Owned bool
+	// ClonedFrom is the point in time that a clone starts from. Created is when the directory was created here.
+	ClonedFrom *events.Source
+	Created    events.Instant
+}
+
+// Proposal is an orderly promotion that waits for the consent of the other sites.
+type Proposal struct {
+	Sequence uint64
+	At       events.Instant
+	HasTimer bool // a timer ends the proposal, so At is ignored
+}
+
+// Resync is an operator's request to discard a replica's own changes.
+type Resync struct {
+	Last uint64 // number of the latest request
+	// Wanted equals Last while the request is in force. A later promotion cancels the request, because the copy's content
+	// must then be preserved.
+	Wanted      uint64
+	KeepRefused bool
+	// Rebinds is set if the request switches to another directory of the same name.
+	Rebinds bool
+}
+
+// Intent is the role that the site wants a directory to have.
+type Intent struct {
+	Role events.Role
+	// Promoted is set when an operator has requested the master role, so that the first acquire in that role is a
+	// promotion. Force is set when that needs no consent.
+	Promoted, Force bool
+	Sequence        uint64 // of the fact in DIRECTORIES
+}
+
+// Placement is how replicas are spread over nodes; see [events.PlacementConfigured].
+type Placement struct {
+	Throttle time.Duration
+	By       events.Balance
+}
+
+// Measure is the size and progress of a copy; see [events.DirectoryMeasured].
+type Measure struct {
+	Node               string
+	Bytes, Rate        uint64
+	Complete           bool
+	PrimaryUnreachable bool
+	Applied            events.Position
+	Quarantined        int
+	History            string
+}
+
+// Refusal identifies a refused role change or removal.
+type Refusal struct {
+	Sequence      uint64
+	Operation     string
+	Code, Message string
+}
+
+// NewState returns the state of empty streams.
+func NewState() *State {
+	return &State{
+		Pools:        map[string]*Pool{},
+		Removed:      map[string]*Pool{},
+		Directories:  map[events.DirectoryID]*Directory{},
+		Names:        map[events.DirectoryName]events.DirectoryID{},
+		Mapped:       map[Key]map[events.DirectoryID]bool{},
+		Spreads:      map[string]Spread{},
+		Pooled:       map[poolShare]int{},
+		Placement:    Placement{DefaultThrottle, events.BalanceCount},
+		Measures:     map[events.DirectoryID]Measure{},
+		NodeMeasures: map[events.DirectoryID]map[string]Measure{},
+		Reports:      map[events.DirectoryID]map[string]Report{},
+		Commits:      map[events.DirectoryID]map[string]events.Position{},
+		Retired:      map[string]bool{},
+		Replaced:     map[string]int{},
+		Traits:       map[Key]events.Traits{},
+		Forgotten:    map[events.DirectoryID]*Directory{},
+		Epochs:       map[events.DirectoryName]uint64{},
+		Instances:    map[Key]Instance{},
+		Silent:       map[Key]Instance{},
+		Gone:         map[Key]events.Instant{},
+		Addresses:    map[string]string{},
+		Assignments:  map[events.DirectoryID]*Assignments{},
+	}
+}
+
+// Evolve applies one fact, whose sequence in its stream is seq. Facts that are invalid in the current state change
+// nothing.
+func (s *State) Evolve(seq uint64, fact events.Fact) {
+	switch f := fact.(type) {
+	case *events.InstanceAdded:
+		k := Key{f.Node, f.Service}
+		s.Instances[k] = Instance{f.Incarnation, f.At, f.FailureTimeout}
+		delete(s.Silent, k)
+		delete(s.Gone, k)
+		s.recordAddress(f)
+		s.Traits[k] = f.Traits
+		s.changeShare(k, func(h *Share) { h.Alive = !s.Retired[f.Node] })
+	case *events.InstanceRemoved:
+		if k := (Key{f.Node, f.Service}); s.Instances[k].Incarnation == f.Incarnation {
+			delete(s.Instances, k)
+			s.Gone[k] = f.At
+			if f.Reason == events.ReasonSilent {
+				s.Silent[k] = Instance{Incarnation: f.Incarnation, Since: f.At}
+			}
+			s.changeShare(k, func(h *Share) { h.Alive = false })
+		}
+	case *events.AcquireRequested, *events.ReleaseRequested:
+		r, _ := requestOf(fact)
+		s.assignments(r.Assignment.Directory).occupancy(r.Assignment).requested(r)
+	case *events.AcquireAcknowledged:
+		s.assignments(f.Directory).acquired(f)
+	case *events.ReleaseAcknowledged:
+		s.assignments(f.Directory).released(f)
+	case *events.DirectoryMeasured:
+		s.applyMeasure(f)
+	default:
+		s.evolvePool(fact)
+		s.evolveDirectory(seq, fact)
+		s.evolveMapping(fact)
+		s.Trees.evolve(fact)
+		s.evolveCluster(fact)
+	}
+}
+
+func (s *State) assignments(d events.DirectoryID) *Assignments {
+	a := s.Assignments[d]
+	if a == nil {
+		a = &Assignments{Copies: map[string]uint64{}}
+		s.Assignments[d] = a
+	}
+	return a
+}
+
+func (s *State) evolvePool(fact events.Fact) {
+	switch f := fact.(type) {
+	case *events.SiteNumbered:
+		s.Site = SiteIdentity{f.Site, f.Name, f.Number}
+	case *events.PlacementConfigured:
+		s.reweigh(func() { s.Placement = placementOf(f) })
+	case *events.PoolCreated:
+		if s.Pools[f.Pool] == nil && events.CheckName(f.Pool) == nil {
+			s.poolCreated(f.Pool)
+		}
+	case *events.PoolRemoved:
+		s.poolRemoved(f)
+	case *events.MirrorEnabled:
+		s.changePool(f.Pool, func(p *Pool) { p.Mirroring = true })
+	case *events.MirrorDisabled:
+		s.changePool(f.Pool, func(p *Pool) { p.Mirroring = false })
+	case *events.TokenCreated:
+		s.changePool(f.Pool, func(p *Pool) { p.Tokens[f.Token] = Token{SecretHash: f.SecretHash, Expires: f.Expires} })
+	case *events.PeerAdded:
+		s.changePool(f.Pool, func(p *Pool) { p.addPeer(f) })
+	case *events.PeerRemoved:
+		s.changePool(f.Pool, func(p *Pool) { p.removePeer(f) })
+	case *events.PeerRemovalTold:
+		if p := s.PoolOrFormer(f.Pool); p != nil {
+			delete(p.Departed, f.Peer)
+		}
+	}
+}
+
+func (s *State) changePool(name string, change func(*Pool)) {
+	if p := s.Pools[name]; p != nil {
+		change(p)
+	}
+}
+
+func (s *State) evolveDirectory(seq uint64, fact events.Fact) {
+	switch f := fact.(type) {
+	case *events.DirectoryCreated:
+		s.addDirectory(&Directory{
+			ID: f.Directory, Name: events.DirectoryName{Pool: f.Pool, Path: f.Path}, Intent: Intent{Role: events.Master, Sequence: seq},
+			ClonedFrom: f.ClonedFrom, Created: f.At,
+		})
+	case *events.DirectoryTracked:
+		s.addDirectory(&Directory{
+			ID: f.Directory, Name: events.DirectoryName{Pool: f.Pool, Path: f.Path}, Intent: Intent{Role: events.Slave, Sequence: seq}, History: f.History,
+		})
+	case *events.DirectoryRemoved:
+		s.changeDirectory(f.Directory, func(d *Directory) { d.Removing, d.IfEmpty = true, f.IfEmpty })
+	case *events.RemovalRefused:
+		s.changeDirectory(f.Directory, func(d *Directory) {
+			d.Removing, d.IfEmpty = false, false
+			d.Refusal = Refusal{seq, f.Operation, f.Code, f.Message}
+		})
+	case *events.DirectoryForgotten:
+		s.forget(f.Directory)
+	case *events.PromotionRequested:
+		s.changeDirectory(f.Directory, func(d *Directory) {
+			d.Intent = Intent{Role: events.Master, Promoted: true, Force: f.Force, Sequence: seq}
+			if d.Resync.Wanted > 0 && d.Resync.Rebinds { // it may not have been carried out
+				d.History = ""
+			}
+			d.Resync.Wanted, d.Proposal = 0, Proposal{}
+		})
+	case *events.DemotionRequested:
+		s.changeDirectory(f.Directory, func(d *Directory) {
+			d.Intent = Intent{Role: events.Slave, Sequence: seq}
+			d.Settings.Paused = false // so that it follows its next primary
+		})
+	case *events.RoleChangeRefused:
+		s.changeDirectory(f.Directory, func(d *Directory) {
+			d.Intent = Intent{Role: f.Role, Sequence: d.Intent.Sequence}
+			d.Refusal = Refusal{seq, f.Operation, f.Code, f.Message}
+		})
+	case *events.PromotionProposed:
+		s.changeDirectory(f.Directory, func(d *Directory) { d.Proposal = Proposal{Sequence: seq, At: f.At} })
+	case *events.PromotionWithdrawn:
+		s.changeDirectory(f.Directory, func(d *Directory) { d.Proposal = Proposal{} })
+	case *events.ResyncRequested:
+		s.changeDirectory(f.Directory, func(d *Directory) {
+			if f.Number <= d.Resync.Last {
+				return
+			}
+			d.Resync = Resync{f.Number, f.Number, f.KeepRefused, f.History != "" || d.Resync.Wanted > 0 && d.Resync.Rebinds}
+			d.History = cmp.Or(f.History, d.History)
+		})
+	case *events.DirectoryConfigured:
+		s.changeDirectory(f.Directory, func(d *Directory) { d.Settings = settingsOf(f) })
+	case *events.JournalConfigured:
+		s.changeDirectory(f.Directory, func(d *Directory) { d.Journal = JournalSettings(*f) })
+	}
+}
+
+func (s *State) addDirectory(d *Directory) {
+	id, name := d.ID, d.Name
+	clean, err := events.CleanPath(name.Path)
+	_, taken := s.Names[name]
+	if err != nil || clean != name.Path || events.CheckName(name.Pool) != nil || taken ||
+		id == "" || events.Token(string(id)) != string(id) || s.Directories[id] != nil {
+		return
+	}
+	if former := s.Forgotten[id]; former != nil {
+		d.Mapping = former.Mapping.onlyFences()
+	}
+	delete(s.Forgotten, id)
+	s.Directories[id] = d
+	s.Names[name] = id
+}
+
+func (s *State) changeDirectory(id events.DirectoryID, change func(*Directory)) {
+	if d := s.Directories[id]; d != nil {
+		change(d)
+	}
+}
+
+func (s *State) forget(id events.DirectoryID) {
+	s.changeDirectory(id, func(d *Directory) {
+		s.addAllLoads(d, -1)
+		s.unmap(d)
+		delete(s.Directories, id)
+		delete(s.Names, d.Name)
+		d.Removing = true
+		s.Forgotten[id] = d
+		s.Epochs[d.Name] = max(s.Epochs[d.Name], d.Mapping.epoch())
+	})
+}
+
+// DirectoriesIn counts the directories of a pool.
+func (s *State) DirectoriesIn(pool string) int {
+	n := 0
+	for d := range maps.Values(s.Directories) {
+		if d.Name.Pool == pool {
+			n++
+		}
+	}
+	return n
+}

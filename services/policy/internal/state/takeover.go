@@ -1,0 +1,145 @@
+package state
+
+import (
+	"cmp"
+	"crypto/sha256"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/proto/api"
+)
+
+const (
+	// startupGrace is how long a newly started node waits for an owner that was already gone. When a whole site starts,
+	// that owner is about to return.
+	startupGrace = 5 * time.Second
+	// faultBackoff is how long a faulty owner stays after two consecutive owners were replaced as faulty. It doubles with
+	// each further one, because a fault that follows the owner is not the node's. The limit is low because writes may be
+	// blocked meanwhile.
+	faultBackoff    = 15 * time.Second
+	faultBackoffMax = 30 * time.Second
+)
+
+// governs reports whether the cluster rules place the owner, instead of the rules for a single copy.
+func (c *clusterView) governs() bool {
+	return c != nil && c.owner != nil && len(c.members) > 1
+}
+
+// candidates returns the voters that could become the owner in a role.
+func (c *clusterView) candidates(role events.Role) []*member {
+	return filter(c.members, (*member).isVoter, func(m *member) bool { return !m.isOwner() && c.v.s.serviceAlive(m.node, events.ServiceOf(role)) })
+}
+
+// takeOverOrder sorts candidates by least to replay, then by least load. Leaving members sort last.
+func (c *clusterView) takeOverOrder(role events.Role) func(a, b *member) int {
+	spread := c.v.s.Spreads[events.ServiceOf(role)]
+	owns := func(m *member) int { return spread.share(m.node).Directories }
+	if role == events.Slave { // a copy that becomes the owner adds no load to its replayer, so break ties by hash
+		owns = func(m *member) int { return tieBreak(c.v.d.ID, m.node) }
+	}
+	return func(a, b *member) int {
+		return cmp.Or(trueFirst(a.stays(), b.stays()), cmp.Compare(b.position, a.position), cmp.Compare(owns(a), owns(b)))
+	}
+}
+
+// tieBreak returns a stable pseudo-random number for a directory and a node.
+func tieBreak(id events.DirectoryID, node string) int {
+	sum := sha256.Sum256([]byte(string(id) + "@" + node))
+	return int(sum[0])<<8 | int(sum[1])
+}
+
+// choose returns the node for the owner in a role, or "" if the owner must wait. It defers to the rules for a single
+// copy (decided is false) only if the owner's node is lost and no copy is usable.
+func (c *clusterView) choose(role events.Role) (node string, decided bool) {
+	if !c.governs() {
+		return "", false
+	}
+	candidates := c.candidates(role)
+	// A promotion moves away from an incomplete copy.
+	unfit := role == events.Master && c.v.promotes() && c.v.isIncompleteAt(c.owner.node) && len(candidates) > 0
+	if c.v.s.serviceAlive(c.owner.node, events.ServiceOf(role)) && !unfit {
+		return c.owner.node, true
+	}
+	if best := least(candidates, c.takeOverOrder(role)); best != nil {
+		if len(filter(candidates, c.hasWaited)) == 0 {
+			return "", true
+		}
+		return best.node, true
+	}
+	usable := filter(c.members, func(m *member) bool {
+		return (m.isHealthy() || m.state == api.MemberPending) && !m.role.Soft() && c.v.s.serviceAlive(m.node, events.ServiceOf(role))
+	})
+	return "", c.owner.stays() || len(usable) > 0
+}
+
+// hasWaited reports whether a node was running when the owner went, or has run for startupGrace since.
+func (c *clusterView) hasWaited(m *member) bool {
+	started := c.v.s.Instances[m.seat.key()].Since
+	gone, known := c.v.s.Gone[c.owner.seat.key()]
+	return !known || started <= gone || started > c.v.now+events.Instant(startupGrace) || c.isDue(started+events.Instant(startupGrace))
+}
+
+// successor returns the node that should replace a live owner, or "". The quorum's focus plays no part in this.
+func (c *clusterView) successor() string {
+	if !c.governs() || c.owner.state == api.MemberGone || c.v.promotes() {
+		return ""
+	}
+	role := c.owner.seat.Role
+	candidates, order := c.candidates(role), c.takeOverOrder(role)
+	switch {
+	case c.ownerFails():
+		if len(candidates) == 0 || !c.faultBackoffIsOver() {
+			return ""
+		}
+		return least(candidates, func(a, b *member) int { return cmp.Or(cmp.Compare(a.failedAt(), b.failedAt()), order(a, b)) }).node
+	case c.owner.leaving && c.owner.state != api.MemberPending:
+		if best := least(candidates, order); best != nil && best.stays() {
+			return best.node
+		}
+	}
+	return ""
+}
+
+// ownerFails reports whether another copy would serve better. An owner with an empty copy is replaced only once: its
+// successor may be empty because of the same resync, which must finish somewhere.
+func (c *clusterView) ownerFails() bool {
+	return c.owner.state == api.MemberFaulty || c.owner.state == api.MemberAbsent && c.v.d.Mapping.Faults == 0
+}
+
+func (c *clusterView) faultBackoffIsOver() bool {
+	faults, came := c.v.d.Mapping.Faults, c.owner.seat.At
+	if faults < 2 {
+		return true
+	}
+	pause := events.Instant(wait.Delay(faultBackoff, faultBackoffMax, faults-2))
+	return came > c.v.now+pause || c.isDue(came+pause)
+}
+
+// failedAt returns when the node was replaced as a faulty owner, or zero.
+func (m *member) failedAt() events.Instant {
+	if m.seat.Failed {
+		return m.seat.At
+	}
+	return 0
+}
+
+func (c *clusterView) handOver() events.Fact { return c.passTo(c.successor(), c.owner.seat.Role) }
+
+// passTo gives the owner's seat to another node, and a master copy's seat to the owner's node.
+func (c *clusterView) passTo(node string, role events.Role) events.Fact {
+	f := c.v.owner.mapping(node, role)
+	f.Epoch++ // the skipped epoch is for that copy
+	f.TakeOver = &events.TakeOver{From: c.owner.node, Why: events.OwnerGone}
+	switch {
+	case c.ownerFails():
+		f.TakeOver.Why = events.OwnerFaulty
+	case c.owner.leaving && c.owner.state != api.MemberGone:
+		f.TakeOver.Why = events.OwnerLeaving
+	}
+	return f
+}
+
+// mustLeave reports whether the only copy of a directory is at a retired node. Once the directory has a cluster
+// configuration, it leaves like any other, by way of a second copy.
+func (v *view) mustLeave() bool { return v.cluster == nil && v.s.Retired[v.owner.Node] }
