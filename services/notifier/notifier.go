@@ -5,6 +5,8 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -12,8 +14,8 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"tidemark/events"
-	"tidemark/internal/base/wait"
 	"tidemark/internal/cluster/site"
+	"tidemark/internal/proto/api"
 	"tidemark/internal/stream/bus"
 	"tidemark/services/notifier/webhook"
 )
@@ -172,52 +174,80 @@ func (s *Service) serve(ctx context.Context) error {
 	return g.Wait()
 }
 
-// watch publishes what the log lacks about instances.
-func (s *Service) watch(ctx context.Context) error {
-	for {
-		if err := s.publishLiveness(ctx); err != nil && ctx.Err() == nil {
-			s.log.Warn("liveness not published", "error", err)
-			if s.replicated() && wait.Sleep(ctx, leaseTick) {
-				continue // a take-over may wait for it
-			}
-		}
-		select {
-		case <-wait.Tick(min(s.timeouts.Silence/ticksPerSilence, tickMax)):
-		case <-s.beat:
-		case <-ctx.Done():
-			return nil
-		}
+// wake has the goroutine look again that waits at a channel with room for one.
+func wake(sleeper chan<- struct{}) {
+	select {
+	case sleeper <- struct{}{}:
+	default: // it is awake
 	}
 }
 
-// dispatch starts a courier for each seat that needs one, and waits for all of them
-// at the end.
-func (s *Service) dispatch(ctx context.Context) error {
-	var running sync.WaitGroup
-	defer running.Wait()
-	for {
-		for _, seat := range s.needCourier() {
-			running.Go(func() { s.courier(ctx, seat) })
-		}
-		select {
-		case <-s.work:
-		case <-ctx.Done():
-			return nil
-		}
+// Timeouts are the time limits of the service. Only tests set other values than [DefaultTimeouts].
+//
+// The tag marks those that expire in normal operation: they pace work, or end the wait for a reply that was lost.
+type Timeouts struct {
+	// Silence is how long an instance may send no heartbeat before it is presumed dead: ten heartbeats.
+	Silence time.Duration
+
+	// Delivery is how long one delivery waits: a node that works longer answers a later one.
+	Delivery time.Duration `expires:"normally"`
+	// LogRequest bounds a request to a replicated log, whose leader may have died with it.
+	LogRequest time.Duration `expires:"normally"`
+
+	Webhook webhook.Timeouts
+}
+
+// DefaultTimeouts returns the timeouts of production.
+func DefaultTimeouts() Timeouts {
+	return Timeouts{
+		Silence:    10 * time.Second,
+		Delivery:   10 * time.Second,
+		LogRequest: time.Second,
+		Webhook:    webhook.DefaultTimeouts(),
 	}
 }
 
-// courier delivers what waits for a seat, oldest first, until nothing does.
-func (s *Service) courier(ctx context.Context, seat events.SeatID) {
-	for {
-		r, ok := s.nextFor(seat)
-		if !ok || ctx.Err() != nil {
-			return
+// Report is a snapshot of the service.
+type Report struct {
+	Instances []api.Instance      `json:"instances"` // those alive, by node and service
+	Waiting   []events.Assignment `json:"waiting"`   // not acknowledged, by seat, oldest first
+}
+
+// Report returns what the service knows now.
+func (s *Service) Report() Report {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	r := Report{Instances: []api.Instance{}, Waiting: []events.Assignment{}}
+	for k, i := range s.state.Instances {
+		if i.Alive {
+			r.Instances = append(r.Instances, api.Instance{Node: k.Node, Service: k.Service, Incarnation: i.Incarnation, Since: i.Since})
 		}
-		ack := s.deliver(ctx, r)
-		if ack == nil {
-			continue // ctx ended
-		}
-		s.acknowledge(ctx, r, ack)
 	}
+	slices.SortFunc(r.Instances, func(a, b api.Instance) int {
+		return cmp.Or(strings.Compare(a.Node, b.Node), strings.Compare(a.Service, b.Service))
+	})
+	for _, waiting := range s.state.Waiting {
+		for _, w := range waiting {
+			r.Waiting = append(r.Waiting, w.Assignment)
+		}
+	}
+	slices.SortStableFunc(r.Waiting, func(a, b events.Assignment) int { return compareSeats(a.Seat(), b.Seat()) })
+	return r
+}
+
+func compareSeats(a, b events.SeatID) int {
+	return cmp.Or(cmp.Compare(a.Directory, b.Directory), cmp.Compare(a.Node, b.Node))
+}
+
+// waitingDirectories counts those of which any seat has a request that is not acknowledged.
+func (s *State) waitingDirectories() int {
+	n, copies := 0, map[events.DirectoryID]bool{}
+	for seat := range s.Waiting {
+		if seat.Node == "" {
+			n++
+		} else if s.Waiting[events.SeatID{Directory: seat.Directory}] == nil {
+			copies[seat.Directory] = true
+		}
+	}
+	return n + len(copies)
 }

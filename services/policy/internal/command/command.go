@@ -1,14 +1,19 @@
 package command
 
 import (
+	"context"
 	"log/slog"
+	"maps"
 
 	"tidemark/events"
+	"tidemark/internal/base/confusable"
+	"tidemark/internal/base/fault"
 	"tidemark/internal/cluster/site"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/stream/bus"
 	"tidemark/services/policy/internal/remote"
+	"tidemark/services/policy/internal/state"
 	"tidemark/services/policy/internal/statelog"
 	"tidemark/services/policy/internal/timeouts"
 )
@@ -74,4 +79,94 @@ func (c *Commands) Handlers() []rpc.Handler {
 		rpc.On(api.ClusterStatus, c.clusterStatus),
 		rpc.On(api.NodeRetire, c.nodeRetire),
 	}
+}
+
+func (c *Commands) describePool(name string) api.Pool {
+	return statelog.Get(c.stateLog, func(st *state.State) api.Pool { return st.DescribePool(name) })
+}
+
+func (c *Commands) poolCreate(ctx context.Context, r api.Pool) (api.Pool, error) {
+	if err := events.CheckName(r.Pool); err != nil {
+		return api.Pool{}, fault.New(fault.Usage, "pool: %w", err)
+	}
+	_, err := c.stateLog.Change(ctx, "create pool "+r.Pool, events.StreamPools, func(st *state.State) (events.Fact, error) {
+		if st.Pools[r.Pool] != nil {
+			return nil, fault.New(fault.Exists, "the pool %q exists already", r.Pool)
+		}
+		if err := confusable.Check(r.Pool, maps.Keys(st.Pools)); err != nil {
+			return nil, err
+		}
+		return &events.PoolCreated{Pool: r.Pool, At: statelog.Now()}, nil
+	})
+	if err != nil {
+		return api.Pool{}, err
+	}
+	return c.describePool(r.Pool), nil
+}
+
+func (c *Commands) poolRemove(ctx context.Context, r api.Pool) (api.Nothing, error) {
+	empty := func(st *state.State, _ events.PeerAdded) bool { return st.DirectoriesIn(r.Pool) == 0 }
+	if err := c.UnpairLocalPools(ctx, r.Pool, empty); err != nil {
+		return api.Nothing{}, err
+	}
+	return api.Nothing{}, c.stateLog.ChangePool(ctx, "remove pool", r.Pool, func(st *state.State, _ *state.Pool) (events.Fact, error) {
+		if n := st.DirectoriesIn(r.Pool); n > 0 {
+			return nil, fault.New(fault.Busy, "the pool %q holds %s: remove them first", r.Pool, state.Plural(n, "directory", "directories"))
+		}
+		return &events.PoolRemoved{Pool: r.Pool, At: st.Trees.RemovalStamp(r.Pool, statelog.Now())}, nil
+	})
+}
+
+func (c *Commands) mirrorEnable(ctx context.Context, r api.Pool) (api.Pool, error) {
+	if _, err := c.EnableMirroring(ctx, r.Pool); err != nil {
+		return api.Pool{}, err
+	}
+	return c.describePool(r.Pool), nil
+}
+
+// EnableMirroring enables mirroring of a pool, and reports whether it was off.
+func (c *Commands) EnableMirroring(ctx context.Context, pool string) (enabled bool, err error) {
+	err = c.stateLog.ChangePool(ctx, "enable mirroring of", pool, func(_ *state.State, p *state.Pool) (events.Fact, error) {
+		enabled = !p.Mirroring
+		if p.Mirroring {
+			return nil, nil
+		}
+		return &events.MirrorEnabled{Pool: pool, At: statelog.Now()}, nil
+	})
+	return enabled, err
+}
+
+// mirrorDisable stops mirroring in both directions: peers stop following the pool's directories, and its replicas
+// pause. Peers, map and copies stay, and resume when mirroring is enabled again.
+func (c *Commands) mirrorDisable(ctx context.Context, r api.Pool) (api.Pool, error) {
+	err := c.stateLog.ChangePool(ctx, "disable mirroring of", r.Pool, func(_ *state.State, p *state.Pool) (events.Fact, error) {
+		if !p.Mirroring {
+			return nil, nil
+		}
+		return &events.MirrorDisabled{Pool: r.Pool, At: statelog.Now()}, nil
+	})
+	if err != nil {
+		return api.Pool{}, err
+	}
+	return c.describePool(r.Pool), nil
+}
+
+// UnpairLocalPools removes a pool from the peers of the selected other pools of this site. Callers do this before they
+// change the pool itself, so that an interrupted removal can be repeated.
+func (c *Commands) UnpairLocalPools(ctx context.Context, pool string, selected func(*state.State, events.PeerAdded) bool) error {
+	for found := true; found; {
+		err := c.stateLog.ChangePool(ctx, "remove a peer of", pool, func(st *state.State, p *state.Pool) (events.Fact, error) {
+			for _, peer := range p.Peers {
+				if back, ok := st.Counterpart(peer); ok && selected(st, peer) {
+					return &events.PeerRemoved{Pool: back.Pool, Peer: back.Peer, At: statelog.Now()}, nil
+				}
+			}
+			found = false
+			return nil, nil
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
 }

@@ -3,9 +3,11 @@ package state
 import (
 	"maps"
 	"slices"
+	"time"
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
 )
 
 // copyIsReachable reports whether the mapped node is alive and may still have a copy.
@@ -136,4 +138,123 @@ func (v *view) hasBetterCopy() bool {
 	f := v.owner.failure()
 	return v.owner.Role == events.Master && f != nil && !f.Release && !v.cluster.governs() &&
 		(v.a.Copies[v.bestCopyNode(events.Master)] > v.a.Copies[v.owner.Node] || v.promotesElsewhere())
+}
+
+// OldCopies describes the copies at nodes that no longer have a seat, sorted by node.
+func (v *view) oldCopies() (all []api.OldCopy) {
+	if len(v.a.Copies) == 1 && v.a.Copies[v.owner.Node] > 0 {
+		return nil // the common case
+	}
+	for _, node := range slices.Sorted(maps.Keys(v.a.Copies)) {
+		if v.d.Mapping.hasSeat(node) {
+			continue
+		}
+		_, alive := v.s.Instances[Key{node, events.ServiceReplayer}]
+		old := api.OldCopy{
+			Node: node, Lives: alive, Bytes: v.s.NodeMeasures[v.d.ID][node].Bytes,
+			Since: api.UnixTime(float64(v.owner.At) / float64(time.Second)),
+		}
+		if err := v.checkDiscard(node); err != nil {
+			old.Needed = err.Error()
+		}
+		all = append(all, old)
+	}
+	return all
+}
+
+// checkDiscard returns an error if the state shows that a node's copy must stay. Otherwise the node makes the final
+// decision, after it has queried the current host.
+func (v *view) checkDiscard(node string) error {
+	name := v.d.Name
+	_, alive := v.s.Instances[Key{node, events.ServiceReplayer}]
+	holds := v.owner.firstHost(func(o Occupant) bool { return o.Node == node }) != nil || v.copySeat(node).occupies(node)
+	switch {
+	case v.d.Mapping.hasSeat(node), holds:
+		return fault.New(fault.Busy, "the copy of %s at node %s is the one in use", name, node)
+	case v.a.Copies[node] == 0:
+		return fault.New(fault.NotFound, "no copy of %s is known at node %q", name, node)
+	case v.owner.Role != events.Slave:
+		return fault.New(fault.Busy, "%s is primary here: its other copies stay", name)
+	case !v.owner.settled():
+		return fault.New(fault.NotReady, "%s is held by nobody, or on its way: the copy at node %s may be needed", name, node)
+	case v.isIncompleteAt(v.owner.Node):
+		return fault.New(fault.NotReady, "the copy of %s at node %s is not complete yet: the one at node %s may be needed", name, v.owner.Node, node)
+	case !alive:
+		return fault.New(fault.NotReady, "node %s does not run the replayer service: start it", node)
+	}
+	return nil
+}
+
+// DiscardRequest returns the release that deletes a node's old copy, or an error if the copy must stay.
+func (s *State) DiscardRequest(id events.DirectoryID, node string, now events.Instant, operation string) (events.Fact, error) {
+	v := newView(s, id, now, operation)
+	if err := v.checkDiscard(node); err != nil {
+		return nil, err
+	}
+	k := Key{node, events.ServiceReplayer}
+	f := v.owner.release(Occupant{k.Node, k.Service, s.Instances[k].Incarnation}, events.Slave)
+	f.Discard = true
+	return f, nil
+}
+
+// A replica that moves to another node starts a new first sync there, which cannot finish while the primary is
+// unreachable. It therefore stays with its copy.
+
+// replicaNodeGrace is how long such a replica waits for a node that is gone. A restarted node is back by then.
+// Afterwards another node takes the replica and waits for the primary.
+const replicaNodeGrace = 15 * time.Minute
+
+// primaryUnreachable reports whether the replica's latest host reported that it cannot reach the primary. A node that
+// gets the replica back therefore keeps it until it has made its own report.
+func (v *view) primaryUnreachable() bool {
+	return v.owner.Role == events.Slave && v.s.Measures[v.d.ID].PrimaryUnreachable
+}
+
+// completeCopyNode returns the live node with the newest complete copy that can host the directory in a role, or "".
+func (v *view) completeCopyNode(role events.Role) string {
+	if node := v.bestCopyNode(role); v.s.NodeMeasures[v.d.ID][node].Complete {
+		return node
+	}
+	return ""
+}
+
+// awaitedUntil returns until when a replica waits for its node, which is gone with the only complete copy, or zero if
+// it does not wait. A departure far in the future is ignored, because the clock must have been set back.
+func (v *view) awaitedUntil() events.Instant {
+	if v.owner.Role == events.Master {
+		return v.pausedUntil()
+	}
+	node := v.owner.key()
+	gone, known := v.s.Gone[node]
+	until := gone + events.Instant(replicaNodeGrace)
+	if !known || v.cluster.governs() || v.d.Intent.Role != events.Slave || !v.primaryUnreachable() || !v.s.NodeMeasures[v.d.ID][node.Node].Complete ||
+		v.completeCopyNode(events.Slave) != "" || until <= v.now || gone > v.now+events.Instant(replicaNodeGrace) {
+		return 0
+	}
+	return until
+}
+
+// primaryNodeGrace is how long a primary with one master waits for a silent node of a cluster. If the node was only
+// paused, its sessions continue. Another node would end them, and could open the directory only if the journal is
+// complete.
+const primaryNodeGrace = 30 * time.Second
+
+// pausedUntil is awaitedUntil for a primary.
+func (v *view) pausedUntil() events.Instant {
+	node := v.owner.key()
+	silent, known := v.s.Silent[node]
+	resumes := v.s.Traits[node].FailureTimeout != 0 // the node is in a cluster, and its release can resume sessions
+	if !known || !resumes || v.cluster.governs() || v.d.Intent.Role != events.Master || !v.a.Owned || v.s.Retired[node.Node] ||
+		v.a.Copies[node.Node] == 0 || v.now.Sub(silent.Since).Abs() >= primaryNodeGrace {
+		return 0
+	}
+	return silent.Since + events.Instant(primaryNodeGrace)
+}
+
+// isStranded reports whether a replica's host has no data and cannot reach the primary, while a live node has a
+// complete copy.
+func (v *view) isStranded() bool {
+	m := v.s.Measures[v.d.ID]
+	return v.primaryUnreachable() && m.Node == v.owner.Node && !m.Complete && m.Bytes == 0 && v.owner.settled() &&
+		!v.cluster.governs() && v.completeCopyNode(events.Slave) != ""
 }

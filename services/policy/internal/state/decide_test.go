@@ -6,6 +6,7 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+	"time"
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
@@ -168,4 +169,184 @@ func TestPlacement(t *testing.T) {
 	if nodes != "ababa" {
 		t.Errorf("mapped to %s", nodes)
 	}
+}
+
+// The pause between tries starts at 1 s and doubles up to 30 s. A new incarnation is asked at
+// once.
+func TestBackOff(t *testing.T) {
+	s := newScript(t)
+	s.fold(up("a", "1")...)
+	s.fold(created())
+	s.step("map")
+	var waits []int
+	for range 7 {
+		s.acknowledge(s.step("acquire"), fault.Internal)
+		d := Decide(s.state, "d", s.now, "op")
+		if d.Fact != nil {
+			t.Fatalf("asked again at once: %+v", d.Fact)
+		}
+		waits = append(waits, int((d.Wake-s.now)/1e9))
+		s.now = d.Wake
+	}
+	if want := []int{1, 2, 4, 8, 16, 30, 30}; !reflect.DeepEqual(waits, want) {
+		t.Errorf("waited %v, want %v", waits, want)
+	}
+	s.acknowledge(s.step("acquire"), fault.Internal)
+	s.fold(up("a", "2")...)
+	if f := s.step("acquire"); f == nil {
+		t.Error("the new incarnation waits for the old one's failures")
+	}
+}
+
+// A clock that is ahead where the answer comes from, or one here that is put back, puts no
+// directory off.
+func TestBackOffWithWrongClocks(t *testing.T) {
+	s := newScript(t)
+	s.now = events.Instant(time.Hour)
+	s.fold(up("a", "1")...)
+	s.fold(created())
+	s.step("map")
+	fail := func(at events.Instant) {
+		f := s.step("acquire").(*events.AcquireRequested)
+		s.fold(&events.AcquireAcknowledged{Assignment: f.Assignment, Code: string(fault.Internal), At: at})
+	}
+	for _, want := range []time.Duration{time.Second, 2 * time.Second} {
+		fail(s.now + events.Instant(time.Hour))
+		d := Decide(s.state, "d", s.now, "op")
+		if d.Fact != nil || d.Wake.Sub(s.now) != want {
+			t.Fatalf("asked again %+v in %s, want %s", d.Fact, d.Wake.Sub(s.now), want)
+		}
+		s.now = d.Wake
+	}
+	fail(s.now)
+	s.now -= events.Instant(30 * time.Minute)
+	s.step("acquire")
+}
+
+// A replica that one node cannot take goes to another; a master stays where its data is.
+func TestMoveElsewhere(t *testing.T) {
+	for _, c := range []struct {
+		fact events.Fact
+		row  string
+	}{{tracked(), "move elsewhere"}, {created(), "acquire"}} {
+		s := newScript(t)
+		s.fold(up("a", "1")...)
+		s.fold(c.fact)
+		s.step("map")
+		s.fold(up("b", "1")...)
+		for range moveAfter {
+			s.acknowledge(s.step("acquire"), fault.NoSpace)
+			s.now += events.Instant(retryMax)
+		}
+		s.step(c.row)
+	}
+}
+
+// An acquire under way is answered before the removal begins; a dead node is not waited for.
+func TestRemovals(t *testing.T) {
+	s := newScript(t)
+	s.fold(created())
+	s.step("no node")
+	s.fold(removed())
+	s.step("forget")
+
+	s = newScript(t)
+	s.fold(up("a", "1")...)
+	s.fold(created())
+	s.step("map")
+	acquire := s.step("acquire")
+	s.fold(removed())
+	s.step("removal asked")
+	s.acknowledge(acquire, fault.Internal)
+	s.step("remove copy")
+
+	s = held(t, created())
+	s.fold(down("a", "1")...)
+	s.fold(removed())
+	s.step("fence")
+	s.step("forget")
+
+	s = held(t, created())
+	s.fold(removed())
+	release := s.step("remove from holder")
+	s.fold(down("a", "1")...)
+	s.acknowledge(release, fault.Fenced)
+	s.step("fence")
+	s.fold(up("a", "2")...)
+	s.acknowledge(s.step("remove copy"), fault.NotFound)
+	s.step("forget")
+}
+
+// What was removed while its node was down is deleted when that starts, and by a node that was
+// only silent at once.
+func TestForgottenCopiesAreRemoved(t *testing.T) {
+	s := held(t, tracked())
+	s.fold(down("a", "1")...)
+	s.fold(removed())
+	s.step("fence")
+	s.step("forget")
+	s.step("forgotten")
+	s.fold(up("a", "1")...)
+	if f := s.step("remove from holder").(*events.ReleaseRequested); !f.Remove || f.Incarnation != "1" {
+		t.Errorf("release %+v", f)
+	} else {
+		s.acknowledge(f, "")
+	}
+	s.step("forgotten")
+
+	s = held(t, tracked())
+	s.fold(down("a", "1")...)
+	s.fold(removed())
+	s.step("fence")
+	s.step("forget")
+	s.fold(up("a", "2")...)
+	s.acknowledge(s.step("remove copy"), fault.Internal)
+	s.now += events.Instant(retryMax)
+	s.acknowledge(s.step("remove copy"), "")
+	s.step("forgotten")
+	s.fold(up("a", "3")...)
+	s.step("forgotten")
+
+	// The name was given away meanwhile: the new directory is another one.
+	s = held(t, tracked())
+	s.fold(down("a", "1")...)
+	s.fold(removed())
+	s.step("fence")
+	s.step("forget")
+	s.fold(&events.DirectoryTracked{Directory: "e", Pool: "p", Path: "/d"})
+	s.fold(up("a", "2")...)
+	s.acknowledge(s.step("remove copy"), "")
+	if s.state.Names[events.DirectoryName{Pool: "p", Path: "/d"}] != "e" {
+		t.Error("the new directory lost its name")
+	}
+}
+
+// A directory that turns out to hold images when it was let go of stays, and is acquired
+// again; what it cannot answer, too.
+func TestRemovalRefused(t *testing.T) {
+	for _, code := range []fault.Code{fault.Busy, fault.Corrupt} {
+		s := held(t, created())
+		s.fold(&events.DirectoryRemoved{Directory: "d", Pool: "p", IfEmpty: true})
+		release := s.step("remove from holder").(*events.ReleaseRequested)
+		if !release.Remove || !release.IfEmpty {
+			t.Errorf("release %+v", release)
+		}
+		s.acknowledge(release, code)
+		if f := s.step("removal refused").(*events.RemovalRefused); f.Code != string(code) || f.Operation != release.Operation {
+			t.Errorf("refused %+v", f)
+		}
+		s.acknowledge(s.step("acquire"), "")
+		s.step("held")
+		s.fold(&events.DirectoryRemoved{Directory: "d", Pool: "p", IfEmpty: true}) // once more
+		s.acknowledge(s.step("remove from holder"), "")
+		s.step("forget")
+	}
+	// What may pass by itself is tried again.
+	s := held(t, created())
+	s.fold(&events.DirectoryRemoved{Directory: "d", Pool: "p", IfEmpty: true})
+	for range refuseAfter {
+		s.acknowledge(s.step("remove from holder"), fault.Timeout)
+		s.now += events.Instant(retryMax)
+	}
+	s.step("removal refused")
 }

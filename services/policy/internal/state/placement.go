@@ -1,8 +1,10 @@
 package state
 
 import (
+	"cmp"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"tidemark/events"
@@ -125,4 +127,244 @@ func placementOf(f *events.PlacementConfigured) Placement {
 		p.By = events.BalanceCount
 	}
 	return p
+}
+
+// Share is the load of one instance.
+type Share struct {
+	Node        string
+	Alive       bool // and not retired, so it may get more
+	Directories int
+	Weight      uint64 // of its directories; their number when balancing by count
+}
+
+// Spread is the load of one service on each node that is alive or has seats, sorted by node. It is derived from the
+// mappings, instances and weights.
+type Spread []Share
+
+// changeShare changes an instance's share, and drops it if the instance is dead and has no load.
+func (s *State) changeShare(k Key, change func(*Share)) {
+	p := s.Spreads[k.Service]
+	i, found := slices.BinarySearchFunc(p, k.Node, func(h Share, node string) int { return strings.Compare(h.Node, node) })
+	if !found {
+		p = slices.Insert(p, i, Share{Node: k.Node})
+	}
+	change(&p[i])
+	if p[i] == (Share{Node: k.Node}) {
+		p = slices.Delete(p, i, i+1)
+	}
+	if s.Spreads[k.Service] = p; len(p) == 0 {
+		delete(s.Spreads, k.Service)
+	}
+}
+
+func (p Spread) share(node string) Share {
+	i, found := slices.BinarySearchFunc(p, node, func(h Share, node string) int { return strings.Compare(h.Node, node) })
+	if !found {
+		return Share{}
+	}
+	return p[i]
+}
+
+// least returns the share of the least loaded live node, or the zero value. Ties go to the node with fewer directories,
+// then fewer of the same pool, then the first name.
+func (p Spread) least(ofPool func(node string) int, except ...string) Share {
+	var best Share
+	for _, h := range p {
+		if !h.Alive || slices.Contains(except, h.Node) {
+			continue
+		}
+		order := cmp.Or(cmp.Compare(h.Weight, best.Weight), cmp.Compare(h.Directories, best.Directories))
+		if best.Node == "" || order < 0 || order == 0 && ofPool(h.Node) < ofPool(best.Node) {
+			best = h
+		}
+	}
+	return best
+}
+
+// poolShare identifies the directories of one pool at one instance.
+type poolShare struct {
+	Key
+	Pool string
+}
+
+// leastLoaded returns the share of the best live node for the directory, other than except. A same-site replica goes to
+// its original's node only if there is no other node and it was never mapped elsewhere: restarting the other node must
+// not fill the original's disk.
+func (v *view) leastLoaded(service, except string) Share {
+	ofPool := func(node string) int { return v.s.Pooled[poolShare{Key{node, service}, v.d.Name.Pool}] }
+	best := v.s.Spreads[service].least(ofPool, except, v.originalNode())
+	if best.Node == "" && (v.d.Mapping.Owner.Node == "" || v.sharesNodeWithOriginal()) {
+		return v.s.Spreads[service].least(ofPool, except)
+	}
+	return best
+}
+
+// live returns the number of live nodes and their total weight.
+func (p Spread) live() (nodes int, weight uint64) {
+	for _, h := range p {
+		if h.Alive {
+			nodes++
+			weight += h.Weight
+		}
+	}
+	return nodes, weight
+}
+
+// uneven reports whether the loads of two live nodes differ enough for a move to be considered.
+func (p Spread) uneven() bool {
+	var least, most uint64
+	nodes := 0
+	for _, h := range p {
+		if !h.Alive {
+			continue
+		}
+		if nodes++; nodes == 1 {
+			least, most = h.Weight, h.Weight
+		}
+		least, most = min(least, h.Weight), max(most, h.Weight)
+	}
+	return most > least+1
+}
+
+// shouldMove reports whether a directory of the given weight should move to the least loaded node. When balancing by
+// count, the source must have a surplus. When balancing by weight, the source must stay heavier than the destination by
+// more than weights can drift without a new measurement. Each move then lowers the sum of the squared loads, so nothing
+// moves back.
+func (p Spread) shouldMove(from, to Share, weight uint64, by events.Balance) bool {
+	if by == events.BalanceCount {
+		return from.Directories >= to.Directories+2 && p.overfull(from.Directories)
+	}
+	nodes, total := p.live()
+	return from.Weight*uint64(nodes) > total && from.Weight > to.Weight+2*weight+2*(total/uint64(nodes)/marginDivisor)
+}
+
+// overfull reports whether a node with this many directories has a surplus. With m directories on n nodes, m mod n
+// nodes have one more than the others, and nodes that already have it keep it.
+func (p Spread) overfull(directories int) bool {
+	nodes, total, full := 0, 0, 0
+	for _, h := range p {
+		if !h.Alive {
+			continue
+		}
+		nodes++
+		total += h.Directories
+		if h.Directories >= directories {
+			full++
+		}
+	}
+	part := total / nodes
+	return directories > part+1 || directories == part+1 && full > total%nodes
+}
+
+// marginDivisor sets the minimum gain of a move, as a fraction of the mean weight of a node.
+const marginDivisor = 10
+
+// moveCandidates returns the directories of nodes with more than the mean load, and the replicas that share a node with
+// their original.
+func (s *State) moveCandidates(p Spread) []*Directory {
+	nodes, weight := p.live()
+	var of []*Directory
+	uneven, copies := p.uneven(), nodes > 1 && slices.ContainsFunc(s.allPools(), func(p *Pool) bool { return p.CopyOf != "" })
+	for _, h := range p {
+		surplus := uneven && h.Weight*uint64(nodes) > weight
+		if !h.Alive || !surplus && !copies {
+			continue
+		}
+		for id := range s.Mapped[Key{h.Node, events.ServiceReplayer}] {
+			if surplus || newView(s, id, 0, "").sharesNodeWithOriginal() {
+				of = append(of, s.Directories[id])
+			}
+		}
+	}
+	slices.SortFunc(of, func(a, b *Directory) int {
+		return cmp.Or(cmp.Compare(a.Mapping.Owner.At, b.Mapping.Owner.At), strings.Compare(string(a.ID), string(b.ID)))
+	})
+	return of
+}
+
+// moveLoad transfers a directory's weight from one seat to another.
+func (s *State) moveLoad(d *Directory, from, to Seat) {
+	s.addLoad(d, from, -1)
+	s.addLoad(d, to, 1)
+}
+
+func (s *State) addAllLoads(d *Directory, sign int) {
+	for seat := range d.Mapping.all() {
+		s.addLoad(d, seat, sign)
+	}
+}
+
+func (s *State) addLoad(d *Directory, seat Seat, sign int) {
+	if !seat.wanted() || seat.Node == "" {
+		return
+	}
+	pooled := poolShare{seat.key(), d.Name.Pool}
+	if s.Pooled[pooled] += sign; s.Pooled[pooled] == 0 {
+		delete(s.Pooled, pooled)
+	}
+	if seat.Replaces != "" {
+		if s.Replaced[seat.Replaces] += sign; s.Replaced[seat.Replaces] == 0 {
+			delete(s.Replaced, seat.Replaces)
+		}
+	}
+	weight := s.weight(d.ID)
+	s.changeShare(seat.key(), func(h *Share) {
+		h.Directories += sign
+		if sign < 0 {
+			h.Weight -= weight
+		} else {
+			h.Weight += weight
+		}
+	})
+}
+
+// The base weights of a directory, so that many new, unmeasured directories still count as load.
+const (
+	sizeBase = 64 << 20 // bytes
+	rateBase = 64 << 10 // bytes per second
+)
+
+// weight returns the load that a directory adds to its node.
+func (s *State) weight(id events.DirectoryID) uint64 {
+	m := s.Measures[id]
+	switch s.Placement.By {
+	case events.BalanceSize:
+		return sizeBase + min(m.Bytes, weightMax)
+	case events.BalanceWrites:
+		return rateBase + min(m.Rate, weightMax)
+	case events.BalanceCount:
+	}
+	return 1
+}
+
+// weightMax keeps sums of weights far from overflow.
+const weightMax = 1 << 50
+
+// reweigh recomputes all loads around a change of the balancing criterion.
+func (s *State) reweigh(change func()) {
+	for _, d := range s.Directories {
+		s.addAllLoads(d, -1)
+	}
+	change()
+	for _, d := range s.Directories {
+		s.addAllLoads(d, 1)
+	}
+}
+
+// applyMeasure records a copy's measurement, and updates the loads.
+func (s *State) applyMeasure(f *events.DirectoryMeasured) {
+	d := s.Directories[f.Directory]
+	if d != nil {
+		s.addAllLoads(d, -1)
+	}
+	if s.NodeMeasures[f.Directory] == nil {
+		s.NodeMeasures[f.Directory] = map[string]Measure{}
+	}
+	m := Measure{f.Node, f.Bytes, f.Rate, f.Complete, f.Unheard, f.Applied, f.Aside, f.History}
+	if s.NodeMeasures[f.Directory][f.Node] = m; !f.Copy {
+		s.Measures[f.Directory] = m
+	}
+	if d != nil {
+		s.addAllLoads(d, 1)
+	}
 }

@@ -6,6 +6,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
 )
 
 func TestDemotion(t *testing.T) {
@@ -152,5 +153,158 @@ func TestPromotionStaysAboveTheTagsOfARescue(t *testing.T) {
 		if f := v.acquire().(*events.AcquireRequested); f.Above != claimed || f.Rescued || f.Reset {
 			t.Errorf("a promotion: %+v", f)
 		}
+	}
+}
+
+func resync(number uint64, keep bool) events.Fact {
+	return &events.ResyncRequested{Directory: "d", Pool: "p", Number: number, KeepRefused: keep}
+}
+
+// A resync of a following replica makes its node release it and acquire it again with the resync's
+// number, once.
+func TestResync(t *testing.T) {
+	s := held(t, tracked())
+	s.fold(resync(1, true))
+	release := s.step("let go to resync").(*events.ReleaseRequested)
+	if release.Demote || release.Remove || release.KeepAll || release.Role != events.Slave {
+		t.Errorf("release %+v", release)
+	}
+	s.step("release asked")
+	s.acknowledge(release, fault.Internal)
+	s.now += events.Instant(retryMax)
+	s.acknowledge(s.step("let go to resync"), "")
+	acquire := s.step("acquire").(*events.AcquireRequested)
+	if acquire.Resync != 1 || !acquire.KeepRefused || acquire.Epoch != 1 {
+		t.Errorf("acquire %+v", acquire)
+	}
+	s.acknowledge(acquire, "")
+	s.step("held")
+
+	// An old request that is read again changes nothing; a newer one does.
+	s.fold(resync(1, false))
+	s.step("held")
+	s.fold(resync(2, false))
+	s.acknowledge(s.step("let go to resync"), "")
+	if f := s.step("acquire").(*events.AcquireRequested); f.Resync != 2 || f.KeepRefused {
+		t.Errorf("acquire %+v", f)
+	}
+}
+
+// A resync that is requested while the replayer is down or acquiring reaches it as soon as
+// possible, and each later incarnation too.
+func TestResyncWhileNobodyHolds(t *testing.T) {
+	s := held(t, tracked())
+	s.fold(down("a", "1")...)
+	s.fold(resync(1, false))
+	s.step("fence")
+	s.step("no node")
+	s.fold(up("a", "2")...)
+	s.step("map again")
+	acquire := s.step("acquire").(*events.AcquireRequested)
+	if acquire.Resync != 1 {
+		t.Errorf("acquire %+v", acquire)
+	}
+	s.fold(resync(2, false)) // before it has answered
+	s.step("acquire asked")
+	s.acknowledge(acquire, "")
+	s.acknowledge(s.step("let go to resync"), "")
+	if f := s.step("acquire").(*events.AcquireRequested); f.Resync != 2 {
+		t.Errorf("acquire %+v", f)
+	}
+	s.fold(up("a", "3")...)
+	s.step("fence")
+	s.step("map again")
+	if f := s.step("acquire").(*events.AcquireRequested); f.Resync != 2 || f.Incarnation != "3" {
+		t.Errorf("acquire %+v", f)
+	}
+}
+
+// What is promoted after a resync was asked for is kept, also when it follows again.
+func TestPromotionEndsAResync(t *testing.T) {
+	s := held(t, tracked())
+	s.fold(down("a", "1")...)
+	s.fold(resync(1, false), promote(true))
+	s.fold(up("a", "2")...)
+	s.step("fence")
+	s.step("map in the new role")
+	if f := s.step("acquire").(*events.AcquireRequested); f.Resync != 0 || f.Role != events.Master {
+		t.Errorf("acquire %+v", f)
+	} else {
+		s.acknowledge(f, "")
+	}
+	s.fold(demote())
+	s.acknowledge(s.step("demote"), "")
+	s.step("map in the new role")
+	if f := s.step("acquire").(*events.AcquireRequested); f.Resync != 0 {
+		t.Errorf("acquire %+v", f)
+	} else {
+		s.acknowledge(f, "")
+	}
+	s.fold(resync(2, false))
+	s.acknowledge(s.step("let go to resync"), "")
+	if f := s.step("acquire").(*events.AcquireRequested); f.Resync != 2 {
+		t.Errorf("acquire %+v", f)
+	}
+}
+
+// Two incarnations of a node in turn: the older, which was told of no resync, comes back.
+func TestResyncOfAReplacedHolder(t *testing.T) {
+	s := held(t, tracked())
+	s.fold(up("a", "2")...)
+	s.step("fence")
+	s.step("map again")
+	s.acknowledge(s.step("acquire"), fault.Fenced) // it may hold it, and may come back
+	s.fold(resync(1, false))
+	s.step("let go to resync")
+}
+
+func TestACloneIsBuiltOnlyAtTheNodeOfItsSource(t *testing.T) {
+	source := &events.Source{Directory: "s", Name: "p/s", Position: events.At(1, 7), Node: "b"}
+	s := newScript(t)
+	s.fold(up("a", "1")...)
+	s.fold(&events.DirectoryCreated{Directory: "d", Pool: "p", Path: "/d", ClonedFrom: source})
+	s.step("no node")
+	if d := s.state.Describe("d", s.now); !strings.Contains(d.Reason, "p/s at node b") {
+		t.Errorf("stalled for %q", d.Reason)
+	}
+	acquireAt := func(node string) events.Fact {
+		t.Helper()
+		f := s.step("acquire").(*events.AcquireRequested)
+		if f.Node != node || f.ClonedFrom != source {
+			t.Fatalf("acquire %+v", f)
+		}
+		return f
+	}
+	s.fold(up("b", "1")...)
+	s.step("map")
+	for range moveAfter + 1 {
+		s.acknowledge(acquireAt("b"), fault.NotReady)
+		s.now += events.Instant(retryMax)
+	}
+	s.fold(down("b", "1")...)
+	s.step("no node")
+	s.fold(up("b", "2")...)
+	s.acknowledge(acquireAt("b"), "")
+
+	s.fold(down("b", "2")...) // now it is a directory like any other
+	s.step("fence")
+	s.step("map")
+	s.acknowledge(acquireAt("a"), fault.Corrupt)
+	if f := newView(s.state, "d", s.now, "").owner.release(Occupant{}, events.Master); f.ClonedFrom != source {
+		t.Errorf("release %+v", f)
+	}
+}
+
+func TestADrillNeedsAJournalServiceBesideTheReplica(t *testing.T) {
+	s := held(t, tracked())
+	s.fold(up("b", "1")...)
+	at := api.Reached{Position: events.At(1, 7), Time: 5}
+	want := events.Source{Directory: "d", Name: "p/d", Position: at.Position, Time: 5, Node: "a", Drill: true}
+	if got, err := s.state.CloneSource("d", at); err != nil || *got != want {
+		t.Errorf("%+v, %v", got, err)
+	}
+	s.fold(&events.InstanceRemoved{Node: "a", Service: events.ServiceJournal, Incarnation: "1"})
+	if _, err := s.state.CloneSource("d", at); fault.CodeOf(err) != fault.NotReady || !strings.Contains(err.Error(), "node a, where no journal service runs") {
+		t.Error(err)
 	}
 }

@@ -7,6 +7,8 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
 )
 
 // view is one directory with its context, at one point in time. Its methods decide the role and node of the owner's
@@ -168,3 +170,110 @@ func (v *view) choose(role events.Role) string {
 }
 
 func (v *view) canPlace(role events.Role) bool { return v.choose(role) != "" }
+
+// CheckRole returns an error if a directory cannot take a role.
+func (s *State) CheckRole(id events.DirectoryID, role events.Role, now events.Instant) error {
+	v := newView(s, id, now, "")
+	if role == events.Slave && v.s.isUnbuiltClone(v.d) {
+		return fault.New(fault.NotReady, "the clone %s is not built yet", v.d.Name)
+	}
+	if role == events.Master {
+		return cmp.Or(v.checkPromotable(), v.checkPlaceable(role))
+	}
+	return v.checkPlaceable(role)
+}
+
+// checkPlaceable returns an error if no node can host the directory in a role, or the node with its newest copy cannot.
+func (v *view) checkPlaceable(role events.Role) error {
+	if role == events.Master && v.copyLacksJournal() {
+		return fault.New(fault.NotReady, "the newest copy of %s is at node %s, where no journal service runs: start one there", v.d.Name, v.owner.Node)
+	}
+	if v.canPlace(role) {
+		return nil
+	}
+	return fault.New(fault.NotReady, "no node runs the %s service, which would hold %s then", events.ServiceOf(role), v.d.Name)
+}
+
+// OwnerIsCorrupt reports whether a directory's copy cannot be opened at the owner's node. The directory has its role
+// nevertheless, and its status shows the needed repair.
+func (s *State) OwnerIsCorrupt(id events.DirectoryID) bool {
+	f := newView(s, id, 0, "").owner.failure()
+	return f != nil && f.Code == fault.Corrupt
+}
+
+// IsPromoting reports whether a directory's promotion is requested and not complete yet.
+func (s *State) IsPromoting(id events.DirectoryID) bool { return newView(s, id, 0, "").promotes() }
+
+// HasProposal reports whether a proposed promotion of a directory is in force.
+func (s *State) HasProposal(id events.DirectoryID, now events.Instant) bool {
+	return newView(s, id, now, "").proposes()
+}
+
+// OwnerIsSettled reports whether a directory's owner has acquired it where and as it is mapped.
+func (s *State) OwnerIsSettled(id events.DirectoryID) bool {
+	return newView(s, id, 0, "").owner.settled()
+}
+
+// ResyncSettled reports whether a resync command can stop waiting: the host has received the request, or no host can
+// receive it now.
+func (s *State) ResyncSettled(id events.DirectoryID, number uint64, now events.Instant) bool {
+	v := newView(s, id, now, "")
+	if v == nil || v.owner.forgotten {
+		return true
+	}
+	if h := v.owner.host(); v.owner.settled() && h.Resync >= number {
+		return true
+	}
+	d := v.decide()
+	return d.Stalled || d.Wake > 0
+}
+
+// CloneSource returns the source of a point-in-time clone, or an error if the clone cannot be built now.
+func (s *State) CloneSource(id events.DirectoryID, at api.Reached) (*events.Source, error) {
+	v := newView(s, id, 0, "")
+	if v == nil || v.d.Removing {
+		return nil, fault.New(fault.NotFound, "the directory to be cloned is not there any more")
+	}
+	if !v.owner.hostAcquired() {
+		return nil, fault.New(fault.NotReady, "nobody holds the directory %s now", v.d.Name)
+	}
+	source := &events.Source{
+		Directory: id, Name: v.d.Name.String(), Position: at.Position, Time: at.Time, Node: v.owner.Node, Drill: v.owner.Role == events.Slave,
+	}
+	if s.cloneBuilder(source) == "" {
+		return nil, fault.New(fault.NotReady, "%s", noBuilderReason(source))
+	}
+	return source, nil
+}
+
+// cloneBuilder returns the only node that can build a clone, or "" while it runs no journal service.
+func (s *State) cloneBuilder(source *events.Source) string {
+	if _, alive := s.Instances[Key{source.Node, events.ServiceJournal}]; alive {
+		return source.Node
+	}
+	return ""
+}
+
+func noBuilderReason(source *events.Source) string {
+	return "a clone shares the files of " + source.Name + " at node " + source.Node + ", where no journal service runs: start one there"
+}
+
+// isUnbuiltClone reports whether a directory is a clone that no node has acquired yet.
+func (s *State) isUnbuiltClone(d *Directory) bool {
+	a := s.Assignments[d.ID]
+	return d.ClonedFrom != nil && (a == nil || !a.EverAcquired)
+}
+
+// IsDrill reports whether a directory is the clone of a replica.
+func (d *Directory) IsDrill() bool { return d.ClonedFrom != nil && d.ClonedFrom.Drill }
+
+// CheckNoPendingClones returns an error while a clone has yet to be built from the directory.
+func (s *State) CheckNoPendingClones(source *Directory) error {
+	for _, d := range s.Directories {
+		if s.isUnbuiltClone(d) && !d.Removing && d.ClonedFrom.Directory == source.ID {
+			return fault.New(fault.Busy, "the directory %s is being cloned to %s: wait for that, or give it up with `%s`",
+				source.Name, d.Name, hints.Command("dir", "remove", d.Name.String()))
+		}
+	}
+	return nil
+}

@@ -1,0 +1,478 @@
+package policy
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"tidemark/events"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/cluster/eventlog"
+	"tidemark/internal/cluster/site"
+	"tidemark/internal/stream/bus"
+	"tidemark/services/policy/internal/state"
+	"tidemark/services/policy/internal/statelog"
+)
+
+// balanceInterval is the minimum time between two checks of the balance between nodes.
+const balanceInterval = time.Second
+
+// publishRetryDelay is the delay before a new decision after the log has rejected a fact.
+const publishRetryDelay = time.Second
+
+// controller drives each directory to the state that the log prescribes, by publishing the decisions of [state.Decide]
+// step by step.
+type controller struct {
+	stateLog *statelog.Log
+	bus      *bus.Bus
+	log      *slog.Logger
+	timeouts Timeouts
+	outbox   *eventlog.Outbox
+	// work signals that a directory needs a decision.
+	work chan struct{}
+
+	// The state log's lock protects the fields below, so that a fact changes the state and marks its directory stale
+	// atomically. See round.
+
+	// stale contains the directories whose decision may have changed. wakes contains those that need a new decision at a
+	// given time.
+	stale map[events.DirectoryID]bool
+	wakes map[events.DirectoryID]events.Instant
+	// uneven is set when directories may have to move for balance. rebalance is the time of the next balance check (zero
+	// means never), and balanced that of the last one.
+	uneven              bool
+	rebalance, balanced events.Instant
+	lastPoll            events.Instant // the time of the last call to takeDue
+	// unassigned contains the directories for which an Unassigned event has been emitted.
+	unassigned map[events.DirectoryID]bool
+	// faulty contains the copies that were reported faulty and have not recovered since.
+	faulty     map[events.SeatID]bool
+	contention contention
+}
+
+func newController(l *statelog.Log, b *bus.Bus, log *slog.Logger, outbox *eventlog.Outbox, node string, t Timeouts) *controller {
+	return &controller{
+		stateLog: l, bus: b, log: log, outbox: outbox, timeouts: t,
+		work:       make(chan struct{}, 1),
+		stale:      map[events.DirectoryID]bool{},
+		wakes:      map[events.DirectoryID]events.Instant{},
+		unassigned: map[events.DirectoryID]bool{},
+		faulty:     map[events.SeatID]bool{},
+		contention: contention{node: node},
+	}
+}
+
+// run carries out decisions until ctx ends.
+func (s *controller) run(ctx context.Context) {
+	timer := time.NewTimer(0)
+	defer timer.Stop()
+	for {
+		if delay := s.yieldDelay(); delay > 0 {
+			if !wait.Sleep(ctx, min(delay, yieldPollInterval)) {
+				return
+			}
+			continue
+		}
+		due, next := s.due(statelog.Now())
+		if len(due) > 0 {
+			s.round(ctx, due)
+			continue
+		}
+		if next > 0 {
+			timer.Reset(time.Until(next.Time()))
+		}
+		select {
+		case <-s.work:
+		case <-timer.C:
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// round takes the next step for the directories that are due.
+//
+// Each stream has its own reader, so the state may contain an effect without its cause, such as a release without the
+// demotion for which another policy requested it. Therefore round first catches up with the streams, and defers any
+// directory that became stale again to the next round. For the others, the state contained everything that was in the
+// log when they were taken.
+func (s *controller) round(ctx context.Context, due []events.DirectoryID) {
+	reading, cancel := context.WithTimeout(ctx, s.timeouts.CatchUp)
+	defer cancel()
+	if err := s.stateLog.Fold.CatchUp(reading, events.StreamInstances, events.StreamDirectories, events.StreamNotifications); err != nil {
+		if ctx.Err() == nil {
+			s.retry(due, fmt.Errorf("read the state of the site: %w", err))
+		}
+		return
+	}
+	var later []events.DirectoryID
+	s.stateLog.View(func(st *state.State) { due, later = ownersFirst(st, due) })
+	for batch := range slices.Chunk(due, batchMax) {
+		if s.yieldDelay() > 0 {
+			later = append(later, batch...)
+			continue
+		}
+		s.step(ctx, batch)
+	}
+	s.requeue(later)
+}
+
+// yieldDelay returns how much longer this policy leaves the work to another one.
+func (s *controller) yieldDelay() time.Duration {
+	return statelog.Get(s.stateLog, func(st *state.State) time.Duration { return s.contention.delay(st, time.Now()) })
+}
+
+// step decides on directories and publishes the resulting facts. Each fact marks its directory stale again, which
+// triggers the next step.
+func (s *controller) step(ctx context.Context, ids []events.DirectoryID) {
+	ids, fenced := s.fenceAll(ctx, ids)
+	err := s.stateLog.CommitAll(ctx, func(st *state.State) ([]bus.Batch, error) { return s.plan(st, ids, fenced) })
+	if err != nil && ctx.Err() == nil {
+		s.retry(ids, err)
+	}
+}
+
+// plan decides on directories in order, on the latest state. fenced has the epochs up to which seats are fenced.
+func (s *controller) plan(st *state.State, ids []events.DirectoryID, fenced map[events.SeatID]uint64) ([]bus.Batch, error) {
+	var batches []bus.Batch
+	about := map[string][]events.DirectoryID{} // the directory of each fact, by stream
+	planned, at := st.Plan(), statelog.Now()
+	s.contention.own = at
+	for _, id := range ids {
+		if s.stale[id] {
+			continue // see round
+		}
+		operation, err := site.NewID()
+		if err != nil {
+			return nil, err
+		}
+		d := state.Decide(planned, id, at, operation)
+		if f := state.FenceOf(d.Fact); f != nil && f.Epoch > fenced[f.Seat()] {
+			s.stale[id] = true // another host has gone since, and needs its own fence
+			continue
+		}
+		s.emitStalled(st, id, d.Stalled)
+		delete(s.wakes, id)
+		if d.Wake > 0 {
+			s.wakes[id] = d.Wake
+		}
+		if d.Fact == nil {
+			continue
+		}
+		planned.Anticipate(d.Fact)
+		s.log.Debug("decided", "directory", id, "rule", d.Rule, "fact", d.Fact.Kind())
+		i := slices.IndexFunc(batches, func(b bus.Batch) bool { return b.Stream == d.Stream })
+		if i < 0 {
+			i = len(batches)
+			stream := d.Stream
+			batches = append(batches, bus.Batch{Stream: stream, Done: func(stored int, err error) { s.requeueUnpublished(about[stream][stored:], err) }})
+		}
+		about[d.Stream] = append(about[d.Stream], id)
+		batches[i].Facts = append(batches[i].Facts, d.Fact)
+	}
+	return batches, nil
+}
+
+// requeueUnpublished schedules the directories whose facts were not stored because of err.
+func (s *controller) requeueUnpublished(ids []events.DirectoryID, err error) {
+	switch {
+	case errors.Is(err, bus.ErrOvertaken):
+		s.requeue(ids)
+	case err != nil:
+		s.retry(ids, err)
+	}
+}
+
+// requeue schedules directories for an immediate new decision.
+func (s *controller) requeue(ids []events.DirectoryID) {
+	s.stateLog.View(func(*state.State) {
+		for _, id := range ids {
+			s.stale[id] = true
+		}
+	})
+}
+
+// retry schedules directories for a new decision after a delay. The log rejected their facts, or stored them and the
+// reply was lost; the next decision uses whatever the log then contains.
+func (s *controller) retry(ids []events.DirectoryID, err error) {
+	s.log.Warn("decisions not published", "directories", len(ids), "error", err)
+	s.stateLog.View(func(*state.State) {
+		for _, id := range ids {
+			s.wakes[id] = statelog.Now() + events.Instant(publishRetryDelay)
+		}
+	})
+}
+
+// emitStalled emits one event when no live node can host a directory. The notifier emits the event for the next
+// assignment.
+func (s *controller) emitStalled(st *state.State, id events.DirectoryID, stalled bool) {
+	if s.unassigned[id] == stalled {
+		return
+	}
+	if !stalled {
+		delete(s.unassigned, id)
+		return
+	}
+	d := st.Directories[id]
+	if d == nil {
+		return
+	}
+	s.unassigned[id] = true
+	s.outbox.NoteWhile(events.LifecycleNoted{
+		Directory: id, Pool: d.Name.Pool, Path: d.Name.Path, What: events.Unassigned, At: statelog.Now(),
+		Detail: st.StallReason(id, statelog.Now()),
+	}, func() bool {
+		return statelog.Get(s.stateLog, func(*state.State) bool { return s.unassigned[id] })
+	})
+}
+
+// emitCondition emits an event when a copy becomes faulty or recovers. The caller must hold the lock.
+func (s *controller) emitCondition(st *state.State, f *events.CopyReported) {
+	seat, faulty := events.SeatID{Directory: f.Directory, Node: f.Node}, f.Condition == events.CopyFaulty
+	if f.Condition == events.CopyAbsent || s.faulty[seat] == faulty {
+		return
+	}
+	what := events.CopyFailed
+	if s.faulty[seat] = true; !faulty {
+		what = events.CopyMended
+		delete(s.faulty, seat)
+	}
+	if d := st.Directories[f.Directory]; d != nil {
+		s.outbox.NoteOnce(events.LifecycleNoted{
+			Directory: d.ID, Pool: d.Name.Pool, Path: d.Name.Path, Node: f.Node, What: what, With: f.Node, Detail: f.Error, At: f.At,
+		})
+	}
+}
+
+// batchMax is how many directories are decided in one batch. A batch's facts are published together, and a command
+// waits for at most one batch.
+const batchMax = 128
+
+// markStale marks the directories whose decision a fact may have changed.
+func (s *controller) markStale(st *state.State, fact events.Fact) {
+	id, about := state.DirectoryOf(fact)
+	switch fact.(type) {
+	case *events.InstanceAdded, *events.InstanceRemoved, *events.DirectoryMapped, *events.DirectoryForgotten,
+		*events.CopyMapped, *events.CopyUnmapped,
+		*events.AcquireAcknowledged, *events.DirectoryMeasured, *events.PlacementConfigured:
+		s.uneven = true
+	}
+	switch fact.(type) {
+	case *events.InstanceAdded, *events.InstanceRemoved, *events.NodeRetired, *events.PlacementConfigured:
+		for d := range st.Directories {
+			s.stale[d] = true
+		}
+		for d := range st.Forgotten {
+			s.stale[d] = true
+		}
+	default:
+		if about {
+			s.stale[id] = true
+		}
+	}
+	s.wake()
+}
+
+func (s *controller) wake() {
+	select {
+	case s.work <- struct{}{}:
+	default: // already signalled
+	}
+}
+
+// due removes and returns the directories that need a decision, in a fixed order, and the time at which the next one
+// does. It checks the balance only when nothing else is due.
+func (s *controller) due(at events.Instant) (due []events.DirectoryID, next events.Instant) {
+	s.stateLog.View(func(st *state.State) { due, next = s.takeDue(st, at) })
+	return due, next
+}
+
+func (s *controller) takeDue(st *state.State, at events.Instant) (due []events.DirectoryID, next events.Instant) {
+	for id := range s.stale {
+		due = append(due, id)
+	}
+	clear(s.stale)
+	setBack := s.wasSetBack(at)
+	s.uneven = s.uneven || setBack
+	for id, wake := range s.wakes {
+		switch {
+		case wake <= at || setBack:
+			due = append(due, id)
+			delete(s.wakes, id)
+		default:
+			next = state.Earlier(next, wake)
+		}
+	}
+	if len(due) > 0 {
+		slices.Sort(due)
+		return slices.Compact(due), next
+	}
+	if s.uneven {
+		s.uneven = false
+		s.rebalance = state.Earlier(s.rebalance, max(at, min(at, s.balanced)+events.Instant(balanceInterval)))
+	}
+	if s.rebalance > 0 && s.rebalance <= at {
+		s.balanced = at
+		due, s.rebalance = st.Rebalance(at)
+	}
+	return due, state.Earlier(next, s.rebalance)
+}
+
+// wasSetBack reports whether the clock has been set back since the last call. All timed decisions are then due at once,
+// or they would be late by the size of the step. The caller must hold the lock.
+func (s *controller) wasSetBack(at events.Instant) bool {
+	before := s.lastPoll
+	s.lastPoll = at
+	return at < before
+}
+
+// fencesMax limits how many fences are stored concurrently.
+const fencesMax = 64
+
+// fenceAll stores the fences that the next steps of the directories need. It returns the directories that can proceed,
+// and the epochs up to which their seats are fenced.
+//
+// It first catches up with the streams. A host that has released its seat meanwhile must not be fenced, because the
+// fence would also hit its successor in the same epoch.
+func (s *controller) fenceAll(ctx context.Context, ids []events.DirectoryID) ([]events.DirectoryID, map[events.SeatID]uint64) {
+	due := statelog.Get(s.stateLog, func(st *state.State) []*events.PositionsFenced { return st.DueFences(ids, statelog.Now()) })
+	if len(due) == 0 {
+		return ids, nil
+	}
+	catchUpErr := s.stateLog.Fold.CatchUp(ctx, events.StreamInstances, events.StreamNotifications)
+	var mu sync.Mutex // protects fenced and failed
+	fenced, failed := map[events.SeatID]uint64{}, map[events.DirectoryID]error{}
+	var g errgroup.Group
+	g.SetLimit(fencesMax)
+	for _, f := range due {
+		g.Go(func() error {
+			stored, err := false, catchUpErr
+			if err == nil {
+				stored, err = s.fence(ctx, f)
+			}
+			mu.Lock()
+			defer mu.Unlock()
+			if err != nil {
+				failed[f.Directory] = fmt.Errorf("fence epoch %d of %s: %w", f.Epoch, f.Directory, err)
+			} else if stored {
+				fenced[f.Seat()] = f.Epoch
+			}
+			return nil
+		})
+	}
+	_ = g.Wait() // failures are retried below
+	if again := slices.Sorted(maps.Keys(failed)); len(again) > 0 && ctx.Err() == nil {
+		s.retry(again, failed[again[0]])
+	}
+	return slices.DeleteFunc(slices.Clone(ids), func(id events.DirectoryID) bool { return failed[id] != nil }), fenced
+}
+
+// fence makes the log reject further updates from an instance that is gone. This must precede the fact that records the
+// fence. It does nothing if the instance has released the seat meanwhile.
+func (s *controller) fence(ctx context.Context, f *events.PositionsFenced) (stored bool, err error) {
+	if !statelog.Get(s.stateLog, func(st *state.State) bool { return st.NeedsFence(f) }) {
+		return false, nil
+	}
+	for {
+		if err := fenceOnce(ctx, s.bus, f); !errors.Is(err, bus.ErrOvertaken) {
+			return err == nil, err
+		}
+	}
+}
+
+// fenceOnce replaces the latest fence with f, unless that already covers f's epoch. It returns [bus.ErrOvertaken] if
+// another policy stored a fence meanwhile.
+func fenceOnce(ctx context.Context, b *bus.Bus, f *events.PositionsFenced) error {
+	newest, err := b.Last(ctx, events.StreamPositions, f.Subject())
+	if err != nil && !errors.Is(err, bus.ErrNotFound) {
+		return err
+	}
+	if err == nil {
+		if fact, err := events.Unmarshal(newest.Data); err == nil {
+			if before, ok := fact.(*events.PositionsFenced); ok && before.Epoch >= f.Epoch {
+				return nil
+			}
+		}
+	}
+	_, err = b.PublishOver(ctx, events.StreamPositions, newest.Sequence, f)
+	return err
+}
+
+const (
+	// yieldPerNode is how long a policy stays idle after another policy's last step, for each live node whose name sorts
+	// before its own.
+	yieldPerNode = 500 * time.Millisecond
+	// yieldPollInterval is how often an idle policy checks whether those nodes are still alive.
+	yieldPollInterval = 50 * time.Millisecond
+)
+
+// contention keeps the policies of several nodes from doing the same work at once. They would all decide the same, and
+// all but one would lose the conditional append. It is only an optimisation, and there is no election: a policy works
+// unless it sees another one working.
+type contention struct {
+	node string
+	own  events.Instant // the timestamp of this policy's latest decisions
+	seen time.Time      // when another policy's step was last folded
+}
+
+// observe records whether a fact is another policy's step.
+func (r *contention) observe(fact events.Fact, at time.Time) {
+	decided := r.own
+	switch f := fact.(type) {
+	case *events.DirectoryMapped:
+		decided = f.At
+	case *events.CopyMapped:
+		decided = f.At
+	case *events.DirectoryFenced:
+		decided = f.At
+	case *events.CopyFenced:
+		decided = f.At
+	case *events.QuorumChanged:
+		decided = f.At
+	case *events.AcquireRequested:
+		decided = f.At
+	case *events.ReleaseRequested:
+		decided = f.At
+	}
+	if decided != r.own {
+		r.seen = at
+	}
+}
+
+// delay returns how much longer to leave the work to another policy. Zero or less means not at all.
+func (r *contention) delay(s *state.State, at time.Time) time.Duration {
+	before := 0
+	for _, h := range s.Spreads[events.ServiceReplayer] {
+		if h.Alive && h.Node < r.node {
+			before++
+		}
+	}
+	if before == 0 || r.seen.IsZero() {
+		return 0
+	}
+	return time.Duration(before)*yieldPerNode - at.Sub(r.seen)
+}
+
+// ownersFirst splits directories into those to decide now and later. A directory with copies whose owner is settled
+// already serves its clients, so at most one batch of these runs between two steps of the others.
+func ownersFirst(s *state.State, due []events.DirectoryID) (now, later []events.DirectoryID) {
+	for _, id := range due {
+		if d := s.Directories[id]; d != nil && len(d.Mapping.Copies) > 0 && s.OwnerIsSettled(id) {
+			later = append(later, id)
+		} else {
+			now = append(now, id)
+		}
+	}
+	some := min(len(later), batchMax)
+	if len(now) > 0 {
+		some = min(some, batchMax/8)
+	}
+	return append(now, later[:some]...), later[some:]
+}

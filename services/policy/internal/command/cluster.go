@@ -1,0 +1,204 @@
+package command
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
+	"tidemark/internal/status/hints"
+	"tidemark/services/policy/internal/state"
+	"tidemark/services/policy/internal/statelog"
+)
+
+func (c *Commands) clusterSet(ctx context.Context, r api.ClusterSettings) (api.ClusterSetReply, error) {
+	name, err := state.CheckName(r.DirectoryName)
+	if err != nil {
+		return api.ClusterSetReply{}, err
+	}
+	if err := c.syncNodes(ctx); err != nil {
+		return api.ClusterSetReply{}, err
+	}
+	var before state.Cluster
+	_, err = c.stateLog.Change(ctx, "configure the copies of "+name.String(), events.StreamDirectories, func(st *state.State) (events.Fact, error) {
+		d, err := st.FindActive(name)
+		if err != nil {
+			return nil, err
+		}
+		before = d.Cluster
+		next := before.With(r)
+		if err := st.CheckCluster(next); err != nil || next == d.Cluster.OrSingle() {
+			return nil, err
+		}
+		return next.Fact(d, statelog.Now()), nil
+	})
+	if err != nil {
+		return api.ClusterSetReply{}, err
+	}
+	var reply api.ClusterSetReply
+	c.stateLog.View(func(st *state.State) {
+		var d *state.Directory
+		if d, err = st.Find(name); err == nil {
+			reply = api.ClusterSetReply{Cluster: *st.DescribeCluster(d.ID, statelog.Now()), Warnings: d.Cluster.Warnings(c.bus.Replicas())}
+			if was := before.SoftMaster; was != "" && was != d.Cluster.SoftMaster {
+				reply.Warnings = append(reply.Warnings, "node "+was+" goes on delivering what was written there, and takes writes until it hears of this: "+
+					"keep its data folder until it runs and `"+hints.Command("cluster", "status", name.String())+"` shows nothing undelivered")
+			}
+		}
+	})
+	return reply, err
+}
+
+func (c *Commands) syncNodes(ctx context.Context) error {
+	return c.stateLog.CatchUp(ctx, c.timeouts.Quorum, events.StreamInstances)
+}
+
+// clusterStatus describes a directory's copies, with the current status from each host.
+func (c *Commands) clusterStatus(ctx context.Context, r events.DirectoryName) (api.Cluster, error) {
+	name, err := state.CheckName(r)
+	if err != nil {
+		return api.Cluster{}, err
+	}
+	var id events.DirectoryID
+	var logSilent bool
+	var logs []state.SoftLog
+	out, err := statelog.QueryOrStale(ctx, c.stateLog, func(st *state.State, noQuorum bool) (*api.Cluster, error) {
+		d, err := st.Find(name)
+		if err != nil {
+			return nil, err
+		}
+		id, logSilent, logs = d.ID, noQuorum, st.SoftLogs(d)
+		return st.DescribeCluster(id, statelog.Now()), nil
+	})
+	if err != nil {
+		return api.Cluster{}, err
+	}
+	requestCtx, cancel := context.WithTimeout(ctx, c.timeouts.ClusterStatus)
+	defer cancel()
+	var wg sync.WaitGroup
+	for i, m := range out.Nodes {
+		seat := events.SeatID{Directory: id}
+		if m.Node != out.Owner {
+			seat.Node = m.Node
+		}
+		if m.State != api.MemberGone {
+			wg.Go(func() {
+				status, err := rpc.Call[api.Status](requestCtx, c.bus.Conn(), api.SeatSubject(seat, api.DirectoryStatus), api.Nothing{})
+				out.Nodes[i] = withHostStatus(m, seat.Node == "", status, err, logSilent)
+			})
+		}
+	}
+	for _, l := range querySoftLogs(requestCtx, c.bus.Conn(), logs, c.timeouts.ClusterStatus) {
+		if l.Replied && (l.Node == out.SoftMaster || l.MayHoldWrites()) {
+			out.SoftLogs = append(out.SoftLogs, l.SoftLog)
+		}
+	}
+	wg.Wait()
+	if state.ResolveQuorum(out); logSilent {
+		state.MarkNoQuorum(out)
+		out.Reason = strings.TrimSuffix("a majority of the site's NATS servers does not answer; "+out.Reason, "; ")
+	}
+	return *out, nil
+}
+
+// withHostStatus updates a member from its host's reply. While the log is silent no node is recorded as gone, so a
+// missing reply counts as gone.
+func withHostStatus(m api.Member, owner bool, status api.Status, err error, logSilent bool) api.Member {
+	switch {
+	case err != nil && logSilent:
+		m.State, m.Error = api.MemberGone, "it does not answer"
+	case err != nil && m.State == api.MemberSound:
+		m.State, m.Error = api.MemberPending, "it does not answer"
+	case err == nil:
+		m.Position, m.Error = max(m.Position, status.Applied.Position), cmp.Or(m.Error, status.Error)
+		if owner && status.Role == events.Master {
+			m.Position = max(m.Position, status.Position.Position)
+		}
+		if m.Role.Soft() {
+			m.Age = &status.Lag.Seconds
+		}
+	}
+	return m
+}
+
+// checkNodeDelivered returns an error if a node may have undelivered writes from its time as a soft master.
+func (c *Commands) checkNodeDelivered(ctx context.Context, node string) error {
+	logs := statelog.Get(c.stateLog, func(st *state.State) []state.SoftLog { return st.SoftLogsAt(node) })
+	for _, l := range querySoftLogs(ctx, c.bus.Conn(), logs, c.timeouts.ClusterStatus) {
+		if l.MayHoldWrites() || l.Running && !l.Replied {
+			return fault.New(fault.Busy, "node %s may have writes to %s that it has not delivered: wait until `%s` shows none, or give them up with --force",
+				node, l.DirectoryName, hints.Command("cluster", "status", l.DirectoryName.String()))
+		}
+	}
+	return nil
+}
+
+// nodeRetire records that a node leaves the site, and reports the directories that it still has.
+func (c *Commands) nodeRetire(ctx context.Context, r api.Retirement) (api.Retiring, error) {
+	if err := events.CheckName(r.Node); err != nil {
+		return api.Retiring{}, fault.New(fault.Usage, "node: %w", err)
+	}
+	if err := c.syncNodes(ctx); err != nil {
+		return api.Retiring{}, err
+	}
+	if !r.Force {
+		if err := c.checkNodeDelivered(ctx, r.Node); err != nil {
+			return api.Retiring{}, err
+		}
+	}
+	_, err := c.stateLog.Change(ctx, "retire node "+r.Node, events.StreamPools, func(st *state.State) (events.Fact, error) {
+		var refused error
+		switch {
+		case st.Retired[r.Node]:
+			return nil, nil
+		case !slices.Contains(st.ActiveNodes(), r.Node):
+			refused = st.UnknownNodeError(r.Node)
+		case r.Force:
+			refused = st.CheckSeatSupport()
+		default:
+			refused = cmp.Or(st.CheckSeatSupport(), st.CheckRetirable(r.Node, statelog.Now()))
+		}
+		if refused != nil {
+			return nil, refused
+		}
+		return &events.NodeRetired{Node: r.Node, At: statelog.Now()}, nil
+	})
+	if err != nil {
+		return api.Retiring{}, err
+	}
+	return statelog.Get(c.stateLog, func(st *state.State) api.Retiring { return st.RetirementStatus(r, statelog.Now()) }), nil
+}
+
+// querySoftLogs fills in the nodes' reports.
+func querySoftLogs(ctx context.Context, nc *nats.Conn, logs []state.SoftLog, timeout time.Duration) []state.SoftLog {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	byNode := map[string][]*state.SoftLog{}
+	for i, l := range logs {
+		if l.Running {
+			byNode[l.Node] = append(byNode[l.Node], &logs[i])
+		}
+	}
+	var wg sync.WaitGroup
+	for node, at := range byNode {
+		wg.Go(func() {
+			report, err := rpc.CallParts[api.Report](ctx, nc, api.ReportSubject(node, events.ServiceReplayer), api.ReportRequest{Unusual: true})
+			for _, l := range at {
+				l.Replied = err == nil
+				if i := slices.IndexFunc(report.SoftLogs, func(s api.SoftLog) bool { return s.Directory == l.Directory || s.Directory == "" }); i >= 0 {
+					l.SoftLog = report.SoftLogs[i]
+				}
+			}
+		})
+	}
+	wg.Wait()
+	return logs
+}

@@ -1,0 +1,254 @@
+package command
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
+	"tidemark/internal/status/overview"
+	"tidemark/services/policy/internal/remote"
+	"tidemark/services/policy/internal/state"
+	"tidemark/services/policy/internal/statelog"
+)
+
+// mirrorPromote makes a directory primary here. Unless forced, it first gets the consent of the pool's other sites,
+// because this site may not have received the latest role change.
+func (c *Commands) mirrorPromote(ctx context.Context, r api.Promote) (api.Directory, error) {
+	name, err := state.CheckName(r.DirectoryName)
+	if err != nil {
+		return api.Directory{}, err
+	}
+	if r.Force {
+		return c.promoteForced(ctx, name)
+	}
+	proposed := time.Now()
+	id, proposal, err := c.propose(ctx, name)
+	if err != nil {
+		return api.Directory{}, err
+	}
+	defer c.withdraw(ctx, id, proposal) // does nothing once the promotion is requested
+	if err := c.checkConsent(ctx, id, name); err != nil {
+		return api.Directory{}, err
+	}
+	return c.changeRole(ctx, name, events.Master, func(st *state.State, d *state.Directory) (events.Fact, error) {
+		if d.Intent.Role == events.Master {
+			return nil, alreadyIs(d.Name, "primary", st.IsPromoting(d.ID))
+		}
+		if d.Proposal.Sequence != proposal || time.Since(proposed) > c.timeouts.Consent {
+			return nil, fault.New(fault.Busy, "promote %s: the consent of the other sites is too old: try again", name)
+		}
+		return &events.PromotionRequested{Directory: d.ID, Pool: d.Name.Pool, At: statelog.Now()}, nil
+	})
+}
+
+// promoteForced promotes without consent. It turns an orderly promotion in progress into a forced one.
+func (c *Commands) promoteForced(ctx context.Context, name events.DirectoryName) (api.Directory, error) {
+	return c.changeRole(ctx, name, events.Master, func(st *state.State, d *state.Directory) (events.Fact, error) {
+		if d.Intent.Role == events.Master {
+			underWay := st.IsPromoting(d.ID)
+			if !underWay || d.Intent.Force {
+				return nil, alreadyIs(d.Name, "primary", underWay)
+			}
+		}
+		return &events.PromotionRequested{Directory: d.ID, Pool: d.Name.Pool, Force: true, At: statelog.Now()}, nil
+	})
+}
+
+func alreadyIs(name events.DirectoryName, what string, underWay bool) error {
+	if underWay {
+		return fault.New(fault.Busy, "the directory %s is being made %s already", name, what)
+	}
+	return fault.New(fault.Busy, "the directory %s is already %s", name, what)
+}
+
+func (c *Commands) mirrorDemote(ctx context.Context, r events.DirectoryName) (api.Directory, error) {
+	return c.changeRole(ctx, r, events.Slave, func(_ *state.State, d *state.Directory) (events.Fact, error) {
+		if d.Intent.Role == events.Slave {
+			return nil, fault.New(fault.NotPrimary, "the directory %s is not primary here", d.Name)
+		}
+		return &events.DemotionRequested{Directory: d.ID, Pool: d.Name.Pool, At: statelog.Now()}, nil
+	})
+}
+
+// changeRole records the intended role, and waits until the change is complete or refused.
+func (c *Commands) changeRole(ctx context.Context, r events.DirectoryName, role events.Role,
+	fact func(*state.State, *state.Directory) (events.Fact, error),
+) (api.Directory, error) {
+	name, err := state.CheckName(r)
+	if err != nil {
+		return api.Directory{}, err
+	}
+	var id events.DirectoryID
+	seq, err := c.stateLog.Change(ctx, "make "+name.String()+" a "+overview.RoleName(role), events.StreamDirectories, func(st *state.State) (events.Fact, error) {
+		d, err := st.FindActive(name)
+		if err != nil {
+			return nil, err
+		}
+		f, err := fact(st, d)
+		if err != nil {
+			return nil, err
+		}
+		if err := st.CheckRole(d.ID, role, statelog.Now()); err != nil {
+			return nil, err
+		}
+		id = d.ID
+		return f, nil
+	})
+	if err != nil {
+		return api.Directory{}, err
+	}
+	return c.awaitRole(ctx, id, name, role, seq)
+}
+
+func (c *Commands) awaitRole(ctx context.Context, id events.DirectoryID, name events.DirectoryName, role events.Role, seq uint64) (api.Directory, error) {
+	ctx, cancel := context.WithTimeout(ctx, c.timeouts.Role)
+	defer cancel()
+	var out api.Directory
+	var outcome error
+	err := c.stateLog.Await(ctx, func(st *state.State) bool {
+		d := st.Directories[id]
+		switch {
+		case d == nil || d.Removing:
+			outcome = fault.New(fault.Busy, "the directory %s was removed meanwhile", name)
+		case d.Refusal.Sequence > seq:
+			outcome = fault.New(fault.Code(d.Refusal.Code), "the directory %s cannot be made %s: %s", name, roleName(role), d.Refusal.Message)
+		case d.Intent.Role != role || d.Intent.Sequence > seq:
+			outcome = fault.New(fault.Busy, "another change of role of %s took the place of this one", name)
+		default:
+			out = st.Describe(id, statelog.Now())
+			return out.Role == role && (out.State == "mapped" || role == events.Slave && st.OwnerIsCorrupt(id))
+		}
+		return true
+	})
+	if errors.Is(err, context.DeadlineExceeded) {
+		if out.Error != "" {
+			return out, fault.New(fault.Timeout, "the directory %s is not %s yet, and still tries to be: %s", name, roleName(role), out.Error)
+		}
+		return out, fault.New(fault.Timeout, "the directory %s is not %s yet, and still tries to be: it is %s", name, roleName(role), out.State)
+	}
+	if err != nil {
+		return out, err
+	}
+	return out, outcome
+}
+
+func roleName(r events.Role) string {
+	if r == events.Master {
+		return "primary"
+	}
+	return "a replica"
+}
+
+// propose records that the site intends to own a directory, and returns the sequence of that fact. If two sites propose
+// concurrently, at least one sees the other's proposal when it requests consent.
+func (c *Commands) propose(ctx context.Context, name events.DirectoryName) (id events.DirectoryID, seq uint64, err error) {
+	seq, err = c.stateLog.Change(ctx, "promote "+name.String(), events.StreamDirectories, func(st *state.State) (events.Fact, error) {
+		d, err := st.FindActive(name)
+		if err != nil {
+			return nil, err
+		}
+		at := statelog.Now()
+		if proposed := st.HasProposal(d.ID, at); d.Intent.Role == events.Master || proposed {
+			return nil, alreadyIs(name, "primary", proposed || st.IsPromoting(d.ID))
+		}
+		if err := st.CheckRole(d.ID, events.Master, at); err != nil {
+			return nil, err
+		}
+		id = d.ID
+		return &events.PromotionProposed{Directory: id, Pool: name.Pool, At: at}, nil
+	})
+	return id, seq, err
+}
+
+// withdraw ends a proposal, so that another site need not wait for it to expire.
+func (c *Commands) withdraw(ctx context.Context, id events.DirectoryID, seq uint64) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), c.timeouts.Request)
+	defer cancel()
+	_, err := c.stateLog.Commit(ctx, events.StreamDirectories, func(st *state.State) (events.Fact, error) {
+		d := st.Directories[id]
+		if d == nil || d.Proposal.Sequence != seq {
+			return nil, nil
+		}
+		return &events.PromotionWithdrawn{Directory: id, Pool: d.Name.Pool, At: statelog.Now()}, nil
+	})
+	if err != nil {
+		c.log.Warn("proposed promotion not withdrawn: it ends by itself", "directory", id, "error", err)
+	}
+}
+
+// checkConsent returns nil if no other site of the pool is primary of a directory or being promoted, and this site has
+// every entry that another site has. An unreachable site may be primary, and only an operator can rule that out. No
+// lock is held during the requests.
+func (c *Commands) checkConsent(ctx context.Context, id events.DirectoryID, name events.DirectoryName) error {
+	var newest api.PeerCopy
+	for _, there := range c.remote.PeerCopies(ctx, id, name, c.timeouts.Request) {
+		switch {
+		case there.Other:
+		case there.Role == events.Master:
+			return fault.New(fault.Busy,
+				"promote %s: site %s is primary of it; demote it there first, or promote with --force and lose what has not arrived",
+				name, there.Site)
+		case there.Promoting:
+			return fault.New(fault.Busy, "promote %s: site %s is being promoted at this moment; promote only one of them", name, there.Site)
+		case there.Error != "":
+			return fault.New(fault.Busy,
+				"promote %s: site %s may be primary and cannot be asked: %s; if it is gone for good, promote with --force",
+				name, there.Site, there.Error)
+		case there.Position.Position > newest.Position.Position:
+			newest = there
+		}
+	}
+	if newest.Site == "" {
+		return nil
+	}
+	return c.awaitArrival(ctx, id, name, newest)
+}
+
+// awaitArrival returns nil once this site's journal of a directory has caught up with another site's. Only then is the
+// demotion in this journal known to be the last one.
+func (c *Commands) awaitArrival(ctx context.Context, id events.DirectoryID, name events.DirectoryName, there api.PeerCopy) error {
+	deadline := time.Now().Add(c.timeouts.Arrival)
+	tick := time.NewTicker(remote.PollInterval)
+	defer tick.Stop()
+	for {
+		here, err := c.remote.HostStatus(ctx, c.bus.Conn(), id, c.timeouts.Request)
+		switch {
+		case err != nil:
+			return fault.New(fault.NotReady, "promote %s: how far its copy here has come is unknown: %w", name, err)
+		case here.Position.Position > there.Position.Position:
+			return nil
+		case here.Position.Position == there.Position.Position:
+			if !here.Position.Same(there.Position) {
+				return fault.New(fault.SplitBrain, "promote %s: its histories here and at site %s have parted before position %s",
+					name, there.Site, there.Position.Position)
+			}
+			return nil
+		case time.Now().After(deadline):
+			return fault.New(fault.Busy,
+				"promote %s: site %s has more of its history, up to %s, and this site has it up to %s; wait until it has arrived (%s), resync that site if it is in a split brain, or promote with --force and lose it",
+				name, there.Site, there.Position.Position, here.Position.Position, hints.Command("mirror", "status", name.String()))
+		}
+		select {
+		case <-tick.C:
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+}
+
+// mirrorPeers reports the copies of a directory at the pool's other sites.
+func (c *Commands) mirrorPeers(ctx context.Context, r events.DirectoryName) ([]api.PeerCopy, error) {
+	name, err := state.CheckName(r)
+	if err != nil {
+		return nil, err
+	}
+	d, err := statelog.Query(ctx, c.stateLog, func(st *state.State) (*state.Directory, error) { return st.Find(name) })
+	if err != nil {
+		return nil, err
+	}
+	return c.remote.PeerCopies(ctx, d.ID, name, 0), nil
+}

@@ -1,0 +1,237 @@
+package peering
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/redact"
+	"tidemark/internal/mirror/peers"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
+	"tidemark/services/policy/internal/state"
+	"tidemark/services/policy/internal/statelog"
+)
+
+// peerConn is a short-lived connection to another site.
+type peerConn struct {
+	nc       *nats.Conn
+	relation state.Relation
+}
+
+// notPeerError is the error of a site that replies but does not recognise this one as a peer.
+type notPeerError struct{ error }
+
+// sendHello announces this site, with its address if the other site may follow it. It returns an error unless the
+// expected site replies.
+func (g *Monitor) sendHello(ctx context.Context, conn peerConn, answering bool) (reply api.GreetingReply, err error) {
+	hello := api.Greeting{Correspondents: api.Correspondents{From: g.node.Site.UUID, To: conn.relation.Site}, Answering: answering}
+	for _, pool := range conn.relation.Shared {
+		hello.Pools = append(hello.Pools, conn.relation.RemoteNames[pool])
+	}
+	if statelog.Get(g.stateLog, func(st *state.State) bool { return st.IsFollowedBy(conn.relation.Site) }) {
+		hello.Address = g.ownAddress()
+	}
+	pool := conn.relation.RemoteNames[conn.relation.HelloPool]
+	request, err := g.dialer.Sign(api.SharedGreet(pool), pool, hello)
+	if err != nil {
+		return reply, err
+	}
+	reply, err = rpc.Call[api.GreetingReply](ctx, conn.nc, api.SharedGreet(pool), request)
+	switch {
+	case fault.CodeOf(err) == fault.Denied:
+		return reply, notPeerError{err}
+	case err == nil && reply.Site != conn.relation.Site:
+		return reply, fault.New(fault.Denied, "another site (%.64q) answers at this address", reply.Site)
+	}
+	return reply, err
+}
+
+// ownAddress returns the address at which other sites reach this one.
+func (g *Monitor) ownAddress() api.Address {
+	if state.CheckURL(g.node.URL) != nil {
+		return api.Address{Node: g.node.Name}
+	}
+	return api.Address{Node: g.node.Name, URL: g.stateLog.SiteAddress(g.node.URL), Auth: g.node.Auth}
+}
+
+// handleHello answers another site's hello.
+func (g *Monitor) handleHello(ctx context.Context, signed api.Signed) (reply api.GreetingReply, err error) {
+	var hello api.Greeting
+	if err := json.Unmarshal(signed.Body, &hello); err != nil {
+		return reply, fault.New(fault.Usage, "greeting: %w", err)
+	}
+	reply = api.GreetingReply{Site: g.node.Site.UUID}
+	if hello.To != reply.Site {
+		return reply, nil // the sender reached the wrong site, which the reply shows
+	}
+	known, err := g.authenticate(ctx, signed, api.SharedGreet(signed.Pool), hello.From)
+	if err == nil && known.Peer == "" {
+		err = fault.New(fault.Denied, "this site is no peer of pool %.64q there", signed.Pool)
+	}
+	if err != nil {
+		return reply, err
+	}
+	g.contacts.update(known, func(c *contact) { c.helloDenied, c.leaveDenied = time.Time{}, time.Time{} }) // it supports hellos
+	reply.Address = g.ownAddress()
+	r := g.relationTo(hello.From)
+	for _, f := range r.Former {
+		if slices.Contains(hello.Pools, f.Pool) {
+			reply.Ended = append(reply.Ended, api.Ending{Pool: f.Pool, Token: f.Token})
+		}
+	}
+	if len(r.Shared) > 0 && r.Peer.URL != "" && hello.URL != "" {
+		reply.Back, reply.BackURL, reply.BackError = g.checkReverse(ctx, r, hello)
+	}
+	return reply, nil
+}
+
+// authenticate returns the record of the current or former peer that a request claims to be from, or the zero value if
+// there is none. If the site's NATS requires authentication, the request must be signed with the peer's key. Otherwise
+// any client could write the log directly, so a signature adds nothing.
+func (g *Monitor) authenticate(ctx context.Context, r api.Signed, subject, from string) (events.PeerAdded, error) {
+	return statelog.Query(ctx, g.stateLog, func(st *state.State) (known events.PeerAdded, err error) {
+		if p := st.PoolOrFormer(r.Pool); p != nil {
+			known = p.Departed[from]
+			if peer, ok := p.Peers[from]; ok {
+				known = peer
+			}
+		}
+		if known.Peer != "" && g.node.Auth && !peers.Proves(r, subject, known.Key) {
+			return known, fault.New(fault.Denied, "the key of this site is another one there: remove the peer, and import a new token")
+		}
+		return known, nil
+	})
+}
+
+// checkReverse reports whether this site reaches the sender of a hello at its announced address. Unless the sender is
+// known to be reachable, it tries first, with at most one attempt at a time.
+func (g *Monitor) checkReverse(ctx context.Context, r state.Relation, hello api.Greeting) (st api.ContactState, url, why string) {
+	known := g.contacts
+	if hello.Answering {
+		return known.get(r.Peer).State, r.Peer.URL, known.get(r.Peer).Error
+	}
+	ctx, cancel := context.WithTimeout(ctx, g.timeouts.ReturnVisit)
+	defer cancel()
+	moved, err := g.recordAddress(ctx, r, hello.Address)
+	switch {
+	case err != nil:
+		return api.Unreachable, hello.URL, err.Error()
+	case moved:
+		return api.Reachable, hello.URL, ""
+	}
+	first := false
+	c := known.update(r.Peer, func(c *contact) {
+		first = !c.answering && c.State != api.Reachable
+		c.answering = c.answering || first
+	})
+	if first {
+		err := g.visit(ctx, r, true)
+		c = known.update(r.Peer, func(c *contact) {
+			_, c.answering = c.recordAttempt(err, statelog.Now().Time(), g.timeouts.ContactLost), false
+		})
+	}
+	return c.State, r.Peer.URL, c.Error
+}
+
+// recordAddress handles the address that a site announces. The address is adopted only if the site has moved and
+// replies there, so that a wrong address cannot replace a working one. Each node of a site may have its own address, so
+// a node's unchanged address is ignored while the known one works.
+func (g *Monitor) recordAddress(ctx context.Context, r state.Relation, a api.Address) (moved bool, err error) {
+	if a.URL == "" || r.Peer.URL == "" {
+		return false, nil
+	}
+	c := g.contacts.get(r.Peer)
+	before, known := c.announced[a.Node]
+	switch {
+	case a.URL == r.Peer.URL && a.Auth == r.Peer.Auth:
+	case known && before == a && c.State == api.Reachable:
+	case a.URL != r.Peer.URL && peers.Overlap(a.URL, r.Peer.URL): // a node has joined or left
+		if _, err = g.probeAddress(ctx, r, a); err == nil {
+			moved, err = true, g.updateAddress(ctx, r, a)
+		}
+	default:
+		if moved, err = g.HasMoved(ctx, r, a, known && before != a); moved {
+			err = g.updateAddress(ctx, r, a)
+		}
+	}
+	g.contacts.update(r.Peer, func(c *contact) {
+		c.addressError = ""
+		if err != nil {
+			c.addressError = fmt.Sprintf("it says that it is reached at %s now, and is not taken to be: %s", redact.URL(a.URL), err)
+			return
+		}
+		c.announced[a.Node] = a
+	})
+	return moved && err == nil, err
+}
+
+// HasMoved reports whether a site must be reached at a new address from now on. changed is set if the announcing node
+// previously announced another address. Both addresses are tried concurrently, because the old machine may be gone and
+// the attempt may only time out.
+func (g *Monitor) HasMoved(ctx context.Context, r state.Relation, a api.Address, changed bool) (bool, error) {
+	type answer struct {
+		api.Address
+		err error
+	}
+	old := make(chan answer, 1)
+	before, cancel := context.WithTimeout(ctx, g.timeouts.Dial)
+	defer cancel()
+	go func() {
+		there, err := g.probeAddress(before, r, api.Address{URL: r.Peer.URL, Auth: r.Peer.Auth})
+		old <- answer{there, err}
+	}()
+	_, err := g.probeAddress(ctx, r, a)
+	known := <-old
+	if known.err != nil && err == nil && before.Err() == nil { // it may have been starting, and be up by now
+		known.Address, known.err = g.probeAddress(before, r, api.Address{URL: r.Peer.URL, Auth: r.Peer.Auth})
+	}
+	switch {
+	case known.err != nil:
+		return err == nil, err
+	case known.Node == a.Node && known.URL != a.URL:
+		return false, fault.New(fault.Busy, "the same node of that site runs at %s, too: one of the two is a copy of its data folder; stop that", redact.URL(r.Peer.URL))
+	case !changed:
+		return false, nil
+	}
+	return err == nil, err
+}
+
+// probeAddress sends a hello to an address, and returns the address that the site announces in its reply.
+func (g *Monitor) probeAddress(ctx context.Context, r state.Relation, a api.Address) (announced api.Address, err error) {
+	if err := state.CheckURL(a.URL); err != nil {
+		return announced, err
+	}
+	r.Peer.URL, r.Peer.Auth = a.URL, a.Auth
+	err = g.withConn(ctx, r, func(ctx context.Context, conn peerConn) error {
+		reply, err := g.sendHello(ctx, conn, true)
+		announced = reply.Address
+		return err
+	})
+	return announced, err
+}
+
+// updateAddress records a peer's new address in every pool in which it has one.
+func (g *Monitor) updateAddress(ctx context.Context, r state.Relation, a api.Address) error {
+	for _, pool := range r.Shared {
+		err := g.stateLog.ChangePool(ctx, "note the address of a peer of", pool, func(_ *state.State, p *state.Pool) (events.Fact, error) {
+			peer, ok := p.Peers[r.Site]
+			if !ok || peer.URL == "" || peer.URL == a.URL && peer.Auth == a.Auth {
+				return nil, nil
+			}
+			g.log.Info("a peer has moved", "pool", pool, "site", peer.Site, "from", redact.URL(peer.URL), "to", redact.URL(a.URL))
+			peer.URL, peer.Auth = a.URL, a.Auth
+			return &peer, nil
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}

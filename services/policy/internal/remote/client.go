@@ -1,0 +1,289 @@
+package remote
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/nats-io/nats.go"
+	"golang.org/x/sync/errgroup"
+
+	"tidemark/events"
+	"tidemark/internal/auth/grants"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/redact"
+	"tidemark/internal/host"
+	"tidemark/internal/mirror/peers"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
+	"tidemark/internal/stream/bus"
+	"tidemark/services/policy/internal/state"
+	"tidemark/services/policy/internal/statelog"
+	"tidemark/services/policy/internal/timeouts"
+)
+
+// PollInterval is how often a host is polled while its status is expected to change.
+const PollInterval = 10 * time.Millisecond
+
+// Client queries peers and hosts about their directories. It changes nothing at either site.
+type Client struct {
+	stateLog *statelog.Log
+	bus      *bus.Bus
+	dialer   peers.Dialer
+	self     string // the UUID of this site
+	timeouts timeouts.Timeouts
+}
+
+// New returns a client for the site with the UUID self.
+func New(l *statelog.Log, b *bus.Bus, dialer peers.Dialer, self string, t timeouts.Timeouts) *Client {
+	return &Client{l, b, dialer, self, t}
+}
+
+// addressablePeers returns the peers of a pool that have an address, sorted by name.
+func (a *Client) addressablePeers(pool string) []events.PeerAdded {
+	addressable := slices.DeleteFunc(a.stateLog.PeersOf(pool), func(peer events.PeerAdded) bool { return peer.URL == "" })
+	slices.SortFunc(addressable, func(a, b events.PeerAdded) int { return strings.Compare(a.Site, b.Site) })
+	return addressable
+}
+
+// connect opens a short-lived connection to a peer.
+func (a *Client) connect(peer events.PeerAdded, name string) (*nats.Conn, error) {
+	url, options, err := a.dialer.Route(peer)
+	if err != nil {
+		return nil, err
+	}
+	nc, err := peers.Reach(url, append(options, nats.Name(name), nats.Timeout(a.timeouts.Request), nats.NoReconnect())...)
+	if err != nil {
+		refused := peers.Refused(err, "the key of this site")
+		return nil, fault.New(refused.Code, "%s: %s", redact.URL(peer.URL), peers.Cause(refused))
+	}
+	return nc, nil
+}
+
+// PeerCopies queries all addressable peers concurrently for their copies of a directory. openTimeout is how long to
+// wait for a copy that has no host or is not open.
+func (a *Client) PeerCopies(ctx context.Context, id events.DirectoryID, name events.DirectoryName, openTimeout time.Duration) []api.PeerCopy {
+	addressable := a.addressablePeers(name.Pool)
+	copies := make([]api.PeerCopy, len(addressable))
+	here, _ := a.HostStatus(ctx, a.bus.Conn(), id, 0) // without a history, every copy of this name counts
+	ctx, cancel := context.WithTimeout(ctx, a.timeouts.Request)
+	defer cancel()
+	var wg sync.WaitGroup
+	for i, peer := range addressable {
+		wg.Go(func() {
+			copies[i] = a.copyAt(ctx, peer, name, here.History, openTimeout)
+		})
+	}
+	wg.Wait()
+	return copies
+}
+
+// copyAt queries a peer for its copy of the directory with the given history. An empty history matches any.
+func (a *Client) copyAt(ctx context.Context, peer events.PeerAdded, name events.DirectoryName, history string, openTimeout time.Duration) api.PeerCopy {
+	c := api.PeerCopy{Site: peer.Site, URL: redact.URL(peer.URL), RemotePool: peer.RemotePool}
+	err := func() error {
+		nc, err := a.connect(peer, "tidemark promote")
+		if err != nil {
+			return err
+		}
+		defer nc.Close()
+		d, err := api.ResolveAt(ctx, nc, peer, name)
+		if fault.CodeOf(err) == fault.NotFound {
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+		c.Role, c.Promoting = d.Role, d.Promoting
+		if history != "" {
+			at := host.Holding{Conn: nc, Directory: d.ID, Peer: peer, Self: a.self}
+			theirs, err := at.Identity(ctx)
+			if c.Other = err == nil && theirs != "" && theirs != history; c.Other {
+				return nil
+			}
+		}
+		if d.Role == events.Master || d.Promoting {
+			return nil
+		}
+		status, err := a.HostStatus(ctx, nc, d.ID, openTimeout)
+		c.Position = status.Position
+		return err
+	}()
+	if err != nil {
+		c.Error = err.Error()
+	}
+	return c
+}
+
+// HostStatus requests the status of a directory from its host, at this site or another. A host whose copy is not open
+// has no position. It may be opening the copy or handing it over, so the request is repeated for openTimeout.
+func (a *Client) HostStatus(ctx context.Context, nc *nats.Conn, id events.DirectoryID, openTimeout time.Duration) (api.Status, error) {
+	ctx, cancel := context.WithTimeout(ctx, a.timeouts.Request)
+	defer cancel()
+	tick := time.NewTicker(PollInterval)
+	defer tick.Stop()
+	deadline := time.Now().Add(openTimeout)
+	var before error
+	for {
+		status, err := rpc.Call[api.Status](ctx, nc, api.HostSubject(id, api.DirectoryStatus), api.Nothing{})
+		switch {
+		case err == nil && status.Stream != "":
+			return status, nil
+		case err == nil:
+			err = fault.New(fault.NotReady, "the copy is not open (%s): %s", status.State, cmp.Or(status.Error, "try again"))
+		case ctx.Err() != nil && before != nil:
+			return status, before // more informative than the timeout
+		case !rpc.Nobody(err) && fault.CodeOf(err) != fault.NotReady: // otherwise the host is starting or stopping
+			return status, err
+		}
+		if time.Now().After(deadline) {
+			return status, err
+		}
+		before = err
+		select {
+		case <-tick.C:
+		case <-ctx.Done():
+			return status, err
+		}
+	}
+}
+
+// ResolveHistory returns the history of the directory that a name refers to; see [state.ChooseHistory]. With a single
+// peer the name is unambiguous, so it sends no request.
+func (a *Client) ResolveHistory(ctx context.Context, name events.DirectoryName, from string) (history string, err error) {
+	addressable := a.addressablePeers(name.Pool)
+	if from == "" && len(addressable) < 2 {
+		return "", nil
+	}
+	return state.ChooseHistory(name, from, a.namesakes(ctx, name, addressable))
+}
+
+// namesakes queries peers concurrently for the history of their directory with the given name.
+func (a *Client) namesakes(ctx context.Context, name events.DirectoryName, addressable []events.PeerAdded) []state.Namesake {
+	found := make([]state.Namesake, len(addressable))
+	ctx, cancel := context.WithTimeout(ctx, a.timeouts.Request)
+	defer cancel()
+	var wg sync.WaitGroup
+	for i, peer := range addressable {
+		wg.Go(func() {
+			history, err := a.identify(ctx, peer, name)
+			found[i] = state.Namesake{peer.Site, history, err}
+		})
+	}
+	wg.Wait()
+	return slices.DeleteFunc(found, func(n state.Namesake) bool { return fault.CodeOf(n.Err) == fault.NotFound })
+}
+
+func (a *Client) identify(ctx context.Context, peer events.PeerAdded, name events.DirectoryName) (history string, err error) {
+	nc, err := a.connect(peer, "tidemark question")
+	if err != nil {
+		return "", err
+	}
+	defer nc.Close()
+	d, err := api.ResolveAt(ctx, nc, peer, name)
+	if err != nil {
+		return "", err
+	}
+	return a.historyAt(ctx, nc, peer, d.ID)
+}
+
+// historyAt returns the history of a directory at a peer.
+func (a *Client) historyAt(ctx context.Context, nc *nats.Conn, peer events.PeerAdded, id events.DirectoryID) (history string, err error) {
+	history, err = host.Holding{Conn: nc, Directory: id, Peer: peer, Self: a.self}.Identity(ctx)
+	if err == nil && history == "" {
+		err = fault.New(fault.NotReady, "its copy is empty")
+	}
+	return history, err
+}
+
+// identifyMax limits the concurrent history requests to one peer.
+const identifyMax = 16
+
+// ListPool lists a pool at all its addressable peers concurrently.
+func (a *Client) ListPool(ctx context.Context, pool string, followers bool) []*state.Listing {
+	var listings []*state.Listing
+	var wg sync.WaitGroup
+	for _, peer := range a.addressablePeers(pool) {
+		got := &state.Listing{Peer: peer}
+		listings = append(listings, got)
+		wg.Go(func() {
+			began := time.Now()
+			got.Directories, got.Err = a.listPeer(ctx, peer, pool, followers)
+			got.Took = time.Since(began)
+		})
+	}
+	wg.Wait()
+	return listings
+}
+
+func (a *Client) listPeer(ctx context.Context, peer events.PeerAdded, pool string, followers bool) ([]api.SharedDirectory, error) {
+	// The connection's name restricts it to a single, nonexistent directory. It thus gets only the grant for listing, not
+	// the grants of thousands of directories each time.
+	nc, err := a.connect(peer, grants.ConnectionFor("tidemark trees", pool))
+	if err != nil {
+		return nil, err
+	}
+	defer nc.Close()
+	return a.listShared(ctx, nc, peer.PoolThere(), followers)
+}
+
+// listShared requests a peer's directories of a pool. Release 0.1.0 rejects a request for followers, which is then
+// repeated without them.
+func (a *Client) listShared(ctx context.Context, nc *nats.Conn, pool string, followers bool) ([]api.SharedDirectory, error) {
+	ctx, cancel := context.WithTimeout(ctx, a.timeouts.List)
+	defer cancel()
+	filter := api.SharedFilter{Pool: pool, Followers: followers}
+	has, err := rpc.Call[[]api.SharedDirectory](ctx, nc, api.SharedList(pool), filter)
+	if followers && fault.CodeOf(err) == fault.Usage {
+		filter.Followers = false
+		has, err = rpc.Call[[]api.SharedDirectory](ctx, nc, api.SharedList(pool), filter)
+	}
+	// A reply in parts requires permission to follow a directory there, so it is only the fallback.
+	if fault.CodeOf(err) == fault.Internal {
+		return rpc.CallParts[[]api.SharedDirectory](ctx, nc, api.SharedList(pool), filter)
+	}
+	return has, err
+}
+
+// IdentifyOffers requests the histories that the offers lack from their peers.
+func (a *Client) IdentifyOffers(ctx context.Context, offers []state.Offer) {
+	unknown := map[string][]*state.OfferedCopy{} // by peer
+	for _, o := range offers {
+		for i := range o.Copies {
+			if d := &o.Copies[i]; d.History == "" {
+				unknown[d.Peer.Peer] = append(unknown[d.Peer.Peer], d)
+			}
+		}
+	}
+	var wg sync.WaitGroup
+	for _, all := range unknown {
+		wg.Go(func() { a.identifyAt(ctx, all[0].Peer, all) })
+	}
+	wg.Wait()
+}
+
+// identifyAt requests the histories of directories from one peer.
+func (a *Client) identifyAt(ctx context.Context, peer events.PeerAdded, all []*state.OfferedCopy) {
+	nc, err := a.connect(peer, "tidemark question")
+	if err != nil {
+		for _, d := range all {
+			d.Err = err
+		}
+		return
+	}
+	defer nc.Close()
+	var g errgroup.Group
+	g.SetLimit(identifyMax)
+	for _, d := range all {
+		g.Go(func() error {
+			ctx, cancel := context.WithTimeout(ctx, a.timeouts.Request)
+			defer cancel()
+			d.History, d.Err = a.historyAt(ctx, nc, peer, d.ID)
+			return nil
+		})
+	}
+	_ = g.Wait() // each directory records its own error
+}

@@ -1,0 +1,343 @@
+package state
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
+)
+
+// Cluster is the configured set of copies of a directory. The zero value means unconfigured: there is only the owner.
+type Cluster struct {
+	Masters, Slaves       int
+	SoftSlave, SoftMaster string
+}
+
+func (c Cluster) isSet() bool { return c.Masters > 0 }
+
+// OrSingle returns the effective configuration, which has at least one master.
+func (c Cluster) OrSingle() Cluster {
+	c.Masters = max(c.Masters, 1)
+	return c
+}
+
+// nodes returns the number of nodes that the configuration needs.
+func (c Cluster) nodes() int {
+	return c.Masters + c.Slaves + len(c.softNodes())
+}
+
+// softNodes returns the nodes that are configured to have a soft copy.
+func (c Cluster) softNodes() []string {
+	return slices.DeleteFunc([]string{c.SoftMaster, c.SoftSlave}, func(node string) bool { return node == "" })
+}
+
+// softRole returns the soft role that is configured for a node, or "".
+func (c Cluster) softRole(node string) events.Role {
+	switch node {
+	case "":
+	case c.SoftMaster:
+		return events.SoftMaster
+	case c.SoftSlave:
+		return events.SoftSlave
+	}
+	return ""
+}
+
+// roleText formats a role for messages.
+func roleText(role events.Role) string { return strings.ReplaceAll(string(role), "_", " ") }
+
+// QuorumResult is the outcome of the quorum rule for a directory's masters; see [events.QuorumChanged].
+type QuorumResult struct {
+	Outcome events.Outcome
+	Reason  string
+}
+
+// Rescue is the effect of a site rescue on a directory; see [events.DirectoryRescued].
+type Rescue struct {
+	Above events.Tag
+	Reset bool
+}
+
+// Report is a node's latest report on the condition of its copy; see [events.CopyReported].
+type Report struct {
+	Condition events.Condition
+	Error     string
+	At        events.Instant
+	Epoch     uint64
+}
+
+// evolveCluster applies a fact about copies or their nodes.
+func (s *State) evolveCluster(fact events.Fact) {
+	switch f := fact.(type) {
+	case *events.ClusterConfigured:
+		s.Clustered = true
+		s.changeDirectory(f.Directory, func(d *Directory) {
+			d.Cluster = Cluster{max(f.Masters, 1), max(f.Slaves, 0), f.SoftSlave, f.SoftMaster}
+			if f.SoftMaster != "" && !slices.Contains(d.SoftMasters, f.SoftMaster) {
+				d.SoftMasters = append(slices.Clip(d.SoftMasters), f.SoftMaster)
+			}
+		})
+	case *events.QuorumChanged:
+		s.changeDirectory(f.Directory, func(d *Directory) { d.Quorum = QuorumResult{f.Outcome, f.Reason} })
+	case *events.DirectoryRescued:
+		s.changeDirectory(f.Directory, func(d *Directory) { d.Rescue = Rescue{f.Above, f.Reset} })
+	case *events.CopyReported:
+		setNested(s.Reports, f.Directory, f.Node, Report{f.Condition, f.Error, f.At, f.Epoch})
+	case *events.PositionCommitted:
+		setNested(s.Commits, f.Directory, f.Client, f.Mark.Position)
+	case *events.NodeRetired:
+		s.Retired[f.Node] = true
+		for _, service := range hostServices() {
+			s.changeShare(Key{f.Node, service}, func(h *Share) { h.Alive = false })
+		}
+	}
+}
+
+func setNested[T any](all map[events.DirectoryID]map[string]T, id events.DirectoryID, name string, value T) {
+	if all[id] == nil {
+		all[id] = map[string]T{}
+	}
+	all[id][name] = value
+}
+
+func hostServices() []string { return []string{events.ServiceJournal, events.ServiceReplayer} }
+
+// ActiveNodes returns the sorted names of all nodes, alive or not, that have ever joined and are not retired.
+func (s *State) ActiveNodes() []string {
+	nodes := map[string]bool{}
+	for k := range s.Traits {
+		if !s.Retired[k.Node] {
+			nodes[k.Node] = true
+		}
+	}
+	return slices.Sorted(maps.Keys(nodes))
+}
+
+func (s *State) serviceAlive(node, service string) bool {
+	_, alive := s.Instances[Key{node, service}]
+	return alive
+}
+
+func (s *State) nodeAlive(node string) bool {
+	return s.serviceAlive(node, events.ServiceJournal) || s.serviceAlive(node, events.ServiceReplayer)
+}
+
+// acceptsCopies reports whether a copy can be mapped to a node now.
+func (s *State) acceptsCopies(node string) bool {
+	return s.serviceAlive(node, events.ServiceReplayer) && s.Traits[Key{node, events.ServiceReplayer}].Seats && !s.Retired[node]
+}
+
+// nodeLacking returns the first live node whose version lacks a trait, or "".
+func (s *State) nodeLacking(has func(events.Traits) bool) (node string) {
+	for k := range s.Instances {
+		if !has(s.Traits[k]) && (node == "" || k.Node < node) {
+			node = k.Node
+		}
+	}
+	return node
+}
+
+func (s *State) zone(node string) string {
+	if t, known := s.Traits[Key{node, events.ServiceReplayer}]; known {
+		return t.Zone
+	}
+	return s.Traits[Key{node, events.ServiceJournal}].Zone
+}
+
+// seatCount returns the number of a node's seats that are not being replaced.
+func (s *State) seatCount(node string) int {
+	return s.Spreads[events.ServiceJournal].share(node).Directories + s.Spreads[events.ServiceReplayer].share(node).Directories - s.Replaced[node]
+}
+
+// clientName returns a node's name as a client of a journal.
+func (s *State) clientName(node string) string { return s.Site.Name + "." + node }
+
+// With returns the configuration with the requested changes.
+func (c Cluster) With(r api.ClusterSettings) Cluster {
+	c = c.OrSingle()
+	override(&c.Masters, r.Masters)
+	override(&c.Slaves, r.Slaves)
+	override(&c.SoftSlave, r.SoftSlave)
+	override(&c.SoftMaster, r.SoftMaster)
+	return c
+}
+
+func (c Cluster) Fact(d *Directory, at events.Instant) events.Fact {
+	return &events.ClusterConfigured{
+		Directory: d.ID, Pool: d.Name.Pool, Masters: c.Masters, Slaves: c.Slaves, SoftSlave: c.SoftSlave, SoftMaster: c.SoftMaster, At: at,
+	}
+}
+
+// Warnings lists properties of the configuration that may surprise an operator. replicas is the number of servers that
+// store the log.
+func (c Cluster) Warnings(replicas int) (all []string) {
+	if c.Masters == 2 {
+		all = append(all, "with 2 masters both must vote: the death of either stops writes; 3 masters survive one")
+	}
+	if c.Masters > 1 && replicas < 2 {
+		all = append(all, "the site's log is not replicated: its NATS server is still a single point of failure; see serve --durability quorum")
+	}
+	return all
+}
+
+// CheckCluster returns an error if the site cannot provide the configured copies.
+func (s *State) CheckCluster(c Cluster) error {
+	nodes := s.ActiveNodes()
+	switch {
+	case c.Masters < 1:
+		return fault.New(fault.Usage, "%d masters: a directory has at least 1", c.Masters)
+	case c.Slaves < 0:
+		return fault.New(fault.Usage, "%d slaves: it is 0 or more", c.Slaves)
+	case c.SoftSlave != "" && !slices.Contains(nodes, c.SoftSlave):
+		return s.UnknownNodeError(c.SoftSlave)
+	case c.SoftMaster != "" && !slices.Contains(nodes, c.SoftMaster):
+		return s.UnknownNodeError(c.SoftMaster)
+	case c.SoftMaster != "" && c.SoftMaster == c.SoftSlave:
+		return fault.New(fault.Usage, "node %s cannot have both the soft master and the soft slave: drop one, with --soft-slave '' or --soft-master ''", c.SoftMaster)
+	case c.nodes() == 1:
+		return nil
+	case max(c.Masters, c.Slaves, c.nodes()) > len(nodes): // also check each count, because the sum can overflow
+		return fault.New(fault.Usage, "%s need a node each, and the site has %d (%s): ask for fewer, or add nodes", c, len(nodes), strings.Join(nodes, ", "))
+	}
+	// An older policy would unmap the soft master again, and an older replayer would refuse it.
+	if node := s.nodeLacking(func(t events.Traits) bool { return t.Soft }); node != "" && c.SoftMaster != "" {
+		return fault.New(fault.NotReady, "node %s runs a version that knows no soft master: upgrade all nodes first", node)
+	}
+	return s.CheckSeatSupport()
+}
+
+// String describes the configuration for messages.
+func (c Cluster) String() string {
+	parts := []string{Plural(c.Masters, "master", "masters")}
+	if c.Slaves > 0 {
+		parts = append(parts, Plural(c.Slaves, "slave", "slaves"))
+	}
+	for _, node := range c.softNodes() {
+		parts = append(parts, "a "+roleText(c.softRole(node)))
+	}
+	last := len(parts) - 1
+	return strings.TrimPrefix(strings.Join(parts[:last], ", ")+" and "+parts[last], " and ")
+}
+
+func (s *State) UnknownNodeError(node string) error {
+	return fault.New(fault.NotFound, "the site has no node %q: it has %s", node, cmp.Or(strings.Join(s.ActiveNodes(), ", "), "none"))
+}
+
+func (s *State) CheckSeatSupport() error {
+	if node := s.nodeLacking(func(t events.Traits) bool { return t.Seats }); node != "" {
+		return fault.New(fault.NotReady, "node %s runs a version that cannot keep copies: upgrade all nodes first", node)
+	}
+	return nil
+}
+
+// clusterOf returns the cluster view of any directory, even one without a configured cluster.
+func (s *State) clusterOf(id events.DirectoryID, at events.Instant) *clusterView {
+	return newClusterView(newView(s, id, at, ""))
+}
+
+// activeDirectories returns the directories that are not being removed, sorted by name.
+func (s *State) activeDirectories() []*Directory {
+	all := slices.DeleteFunc(slices.Collect(maps.Values(s.Directories)), func(d *Directory) bool { return d.Removing })
+	slices.SortFunc(all, func(a, b *Directory) int { return strings.Compare(a.Name.String(), b.Name.String()) })
+	return all
+}
+
+// CheckRetirable returns an error if retiring a node requires force.
+func (s *State) CheckRetirable(node string, at events.Instant) error {
+	left := len(slices.DeleteFunc(s.ActiveNodes(), func(other string) bool { return other == node }))
+	for _, d := range s.activeDirectories() {
+		want, c := d.Cluster.OrSingle(), s.clusterOf(d.ID, at)
+		set := hints.Command("cluster", "set", d.Name.String())
+		elsewhere := filter(c.members, func(m *member) bool {
+			return m.node != node && (m.isHealthy() || m.seat.Copy && m.state == api.MemberPending)
+		})
+		switch {
+		case want.softRole(node) != "":
+			return fault.New(fault.Busy, "node %s has the %s of %s: name another with `%s`, or use --force", node, roleText(want.softRole(node)), d.Name, set)
+		case want.nodes() > left:
+			return fault.New(fault.Busy, "%s is to have %s, and %s would be left: add a node first, ask for fewer with `%s`, or use --force",
+				d.Name, want, Plural(left, "node", "nodes"), set)
+		case !s.nodeAlive(node) && c.v.a.Copies[node] > 0 && len(elsewhere) == 0:
+			return fault.New(fault.Busy, "node %s is gone, and no other has a sound copy of %s: start it, or give that copy up with --force", node, d.Name)
+		}
+	}
+	return nil
+}
+
+// RetirementStatus reports the directories that a retired node still has. With force, it reports none for a node that
+// is gone.
+func (s *State) RetirementStatus(request api.Retirement, at events.Instant) api.Retiring {
+	out := api.Retiring{Node: request.Node}
+	if request.Force && !s.nodeAlive(request.Node) {
+		return out
+	}
+	for _, d := range s.activeDirectories() {
+		c := s.clusterOf(d.ID, at)
+		left := !d.Mapping.hasSeat(request.Node)
+		if left && !c.v.copySeat(request.Node).occupies(request.Node) && !c.v.owner.occupies(request.Node) {
+			continue
+		}
+		why := c.whyNeeded(request.Node)
+		if why != "" && request.Force && len(s.ActiveNodes()) == 0 {
+			continue // no node is left to move to
+		}
+		if out.Directories++; out.Waiting == "" && why != "" && !left {
+			out.Waiting = fmt.Sprintf("%s: %s", d.Name, why)
+		}
+	}
+	return out
+}
+
+// whyNeeded returns what blocks the removal of a retired node's copy, or "" if it is only queued.
+func (c *clusterView) whyNeeded(node string) string {
+	others := filter(c.members, func(m *member) bool { return m.node != node })
+	if c.owner != nil && !c.owner.isHealthy() && c.owner.state != api.MemberPending {
+		others = []*member{c.owner}
+	}
+	for _, m := range others {
+		switch {
+		case m.isBroken():
+			return fmt.Sprintf("the copy at node %s is %s: %s", m.node, m.state, m.err)
+		case m.state == api.MemberAbsent:
+			return "the first sync at node " + m.node
+		}
+	}
+	if staying := c.regular((*member).stays); len(staying) < c.copiesWanted() && c.bestFreeNode(staying) == "" {
+		return "a live node that has no copy of it"
+	}
+	return ""
+}
+
+// SoftLog is a log that a node may have as a directory's soft master, with the node's report on it.
+type SoftLog struct {
+	api.SoftLog // empty if the node has none
+
+	DirectoryName    events.DirectoryName
+	Running, Replied bool // whether the node runs, and has replied
+}
+
+func (l SoftLog) MayHoldWrites() bool { return l.Writes > 0 || l.Unknown }
+
+// SoftLogs returns the possible soft logs of a directory. A retired node's log is abandoned once the node has stopped.
+func (s *State) SoftLogs(d *Directory) (all []SoftLog) {
+	for _, node := range d.SoftMasters {
+		if runs := s.serviceAlive(node, events.ServiceReplayer); runs || !s.Retired[node] {
+			all = append(all, SoftLog{SoftLog: api.SoftLog{Directory: d.ID, Node: node}, DirectoryName: d.Name, Running: runs})
+		}
+	}
+	return all
+}
+
+// SoftLogsAt returns the possible soft logs of a node.
+func (s *State) SoftLogsAt(node string) (all []SoftLog) {
+	for _, d := range s.activeDirectories() {
+		all = append(all, s.SoftLogs(d)...)
+	}
+	return slices.DeleteFunc(all, func(l SoftLog) bool { return l.Node != node })
+}

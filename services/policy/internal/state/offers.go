@@ -1,0 +1,311 @@
+package state
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
+)
+
+// Listing is one peer's reply to a request for the directories of a pool.
+type Listing struct {
+	Peer        events.PeerAdded
+	Directories []api.SharedDirectory
+	Err         error
+	Took        time.Duration
+}
+
+// Offer is a directory name, with the directories that peers have under it.
+type Offer struct {
+	Name   events.DirectoryName
+	Copies []OfferedCopy
+}
+
+// OfferedCopy is one peer's directory in an offer.
+type OfferedCopy struct {
+	api.SharedDirectory
+	Peer events.PeerAdded
+	Err  error // why its history is unknown
+}
+
+// OfferDecision is what this site does about an offer.
+type OfferDecision struct {
+	Followed bool // already followed here
+	Own      bool // the peers have replicas of a directory that is primary here
+	// Add is set if the directory should be followed now, with History; see [events.DirectoryTracked].
+	Add     bool
+	History string
+	// NeedsHistory is set if the decision must wait for the peers to report their histories.
+	NeedsHistory bool
+	// Reason explains why it is not followed. NeedsAction is set if it is wanted and an operator must intervene.
+	Reason      string
+	NeedsAction bool
+}
+
+// ClassifyOffer decides on an offer. It accepts only what `mirror add` would accept.
+func (s *State) ClassifyOffer(o Offer) OfferDecision {
+	if id, taken := s.Names[o.Name]; taken {
+		return s.classifyTaken(s.Directories[id], o)
+	}
+	_, tree := s.Trees.Containing(o.Name)
+	pool := s.Pools[o.Name.Pool]
+	switch {
+	case !tree.Followed:
+		return OfferDecision{Reason: "nobody asked for it"}
+	case s.Trees.Excluded[o.Name]:
+		return OfferDecision{Reason: "it was removed here: `" + hints.Command("mirror", "add", o.Name.String()) + "` follows it again"}
+	case s.isOrphaned(o):
+		return OfferDecision{Reason: "it was removed here, where it came from, and is primary nowhere"}
+	case pool == nil:
+		return OfferDecision{Reason: NoPoolError(o.Name.Pool).Error()}
+	case pool.CheckCanFollow(o.Name.Pool) != nil:
+		return OfferDecision{Reason: pool.CheckCanFollow(o.Name.Pool).Error()}
+	}
+	have := o.Copies
+	if tree.Peer != "" {
+		have = slices.DeleteFunc(slices.Clone(have), func(d OfferedCopy) bool { return d.Peer.Peer != tree.Peer })
+		if len(have) == 0 {
+			return OfferDecision{Reason: "site " + pool.nameOf(tree.Peer) + " has none of this name, and the tree is followed from there"}
+		}
+	}
+	return chooseAmong(o.Name, have, tree.Peer != "" && len(pool.Peers) > 1)
+}
+
+// isOrphaned reports whether the peers have only replicas of a directory that this site created and removed. Such
+// replicas stay until an operator removes them, and must not be followed.
+func (s *State) isOrphaned(o Offer) bool {
+	return !slices.ContainsFunc(o.Copies, func(d OfferedCopy) bool {
+		return d.Role != events.Slave || s.Forgotten[events.DirectoryID(d.History)] == nil
+	})
+}
+
+// nameOf returns a peer's name, or its UUID if it is no longer a peer.
+func (p *Pool) nameOf(peer string) string { return cmp.Or(p.Peers[peer].Site, peer) }
+
+// chooseAmong decides, without an operator, which of the directories with a name to follow. If several sites have one,
+// each primary must report its history; a replica whose history is not known yet is ignored. With exactly, even a
+// single site must report it.
+func chooseAmong(name events.DirectoryName, have []OfferedCopy, exactly bool) OfferDecision {
+	if len(have) == 1 && !exactly {
+		return OfferDecision{Add: true, History: have[0].History}
+	}
+	var known []Namesake
+	for _, d := range have {
+		switch {
+		case d.History != "":
+			known = append(known, Namesake{Site: d.Peer.Site, History: d.History})
+		case d.Err == nil:
+			return OfferDecision{NeedsHistory: true, Reason: "it is looked at next"}
+		case d.Role == events.Master || exactly:
+			return OfferDecision{Reason: "which directory site " + d.Peer.Site + " means is not known yet: " + d.Err.Error(), NeedsAction: true}
+		}
+	}
+	history, err := ChooseHistory(name, "", known)
+	if err != nil {
+		return OfferDecision{Reason: err.Error(), NeedsAction: true}
+	}
+	return OfferDecision{Add: true, History: history}
+}
+
+// classifyTaken is ClassifyOffer for a name that a local directory has.
+func (s *State) classifyTaken(d *Directory, o Offer) OfferDecision {
+	switch {
+	case d.Removing:
+		return OfferDecision{Reason: "the directory here is being removed"}
+	case d.Intent.Role == events.Slave:
+		return OfferDecision{Followed: true}
+	}
+	owned := slices.IndexFunc(o.Copies, func(d OfferedCopy) bool { return d.Role == events.Master })
+	if owned < 0 {
+		return OfferDecision{Own: true}
+	}
+	_, tree := s.Trees.Containing(o.Name)
+	return OfferDecision{Reason: "a directory of this name is primary here", NeedsAction: tree.Followed}
+}
+
+// HistoryOf returns the history of a local directory, or "" if only its host has that information.
+func (s *State) HistoryOf(id events.DirectoryID) string {
+	v := newView(s, id, 0, "")
+	if v == nil || v.owner.forgotten {
+		return ""
+	}
+	if h := v.history(); h != "" || !s.Trees.Local[id].Created {
+		return h
+	}
+	return string(id) // the journal service names a new directory's history after its ID
+}
+
+// Available describes an offer, with one row for each site that is primary under the name, or a single row if none is.
+// It returns nothing for replicas of this site's own directories.
+func (s *State) describeOffer(o Offer) []api.AvailableDirectory {
+	v := s.ClassifyOffer(o)
+	if v.Own {
+		return nil
+	}
+	row := api.AvailableDirectory{Directory: o.Name.String(), Followed: v.Followed, Reason: v.Reason}
+	if v.Add {
+		row.Reason = "it is followed in a moment"
+	}
+	if at, tree := s.Trees.Containing(o.Name); tree.Followed {
+		row.Tree = api.TreeName(at)
+	}
+	self := s.Site.Name
+	if p := s.Pools[o.Name.Pool]; p != nil && p.CopyOf != "" {
+		_, self = events.CopyPeer(s.Site.UUID, self, o.Name.Pool)
+	}
+	ours := s.HistoryOf(s.Names[o.Name])
+	var rows []api.AvailableDirectory
+	for _, d := range o.Copies {
+		if d.Role != events.Master {
+			continue
+		}
+		of := row
+		of.Site = d.Peer.Site
+		if v.Followed && differ(ours, d.History) {
+			of.Followed, of.Reason = false, "another directory of this name is followed here"
+		}
+		of.Followers = o.followers(d.History, of.Followed, self)
+		rows = append(rows, of)
+	}
+	if rows == nil {
+		row.Followers = o.followers("", row.Followed, self)
+		rows = append(rows, row)
+	}
+	return rows
+}
+
+// differ reports whether two histories are both known and different.
+func differ(a, b string) bool { return a != "" && b != "" && a != b }
+
+// followers returns the sites that, according to the peers, have replicas with the given history. It includes this site
+// if here is set.
+func (o Offer) followers(history string, here bool, self string) []string {
+	sites := []string{}
+	if here {
+		sites = append(sites, self)
+	}
+	for _, d := range o.Copies {
+		if differ(history, d.History) {
+			continue
+		}
+		if d.Role == events.Slave {
+			sites = append(sites, d.Peer.Site)
+		}
+		sites = append(sites, d.Followers...)
+	}
+	slices.Sort(sites)
+	return slices.Compact(sites)
+}
+
+// Disputed reports whether several sites are primary under the name.
+func (o Offer) Disputed() bool {
+	primaries := 0
+	for _, d := range o.Copies {
+		if d.Role == events.Master {
+			primaries++
+		}
+	}
+	return primaries > 1
+}
+
+// OffersOf groups the peers' listings by name. Peers are not trusted, so it drops entries that are invalid for the
+// pool.
+func OffersOf(pool string, listings []*Listing) []Offer {
+	found := map[string]int{}
+	var offers []Offer
+	for _, a := range listings {
+		for _, d := range a.Directories {
+			name, err := CheckName(events.DirectoryName{Pool: pool, Path: d.Path})
+			if err != nil || d.Pool != a.Peer.There(name).Pool || name.Path != d.Path || !IsID(string(d.ID)) {
+				continue
+			}
+			if !IsID(d.History) {
+				d.History = ""
+			}
+			d.Followers = slices.DeleteFunc(d.Followers, func(site string) bool { return events.CheckName(site) != nil })
+			i, known := found[d.Path]
+			if !known {
+				i = len(offers)
+				found[d.Path] = i
+				offers = append(offers, Offer{Name: name})
+			}
+			offers[i].Copies = append(offers[i].Copies, OfferedCopy{SharedDirectory: d, Peer: a.Peer})
+		}
+	}
+	slices.SortFunc(offers, func(a, b Offer) int { return strings.Compare(a.Name.Path, b.Name.Path) })
+	return offers
+}
+
+// Available describes the offers of a pool's peers, the peers that did not reply, and the followed trees.
+func (s *State) Available(pool string, offers []Offer, listings []*Listing) api.Available {
+	out := api.Available{Directories: []api.AvailableDirectory{}, Trees: []api.Tree{}}
+	for _, o := range offers {
+		out.Directories = append(out.Directories, s.describeOffer(o)...)
+	}
+	for _, a := range listings {
+		if a.Err != nil {
+			out.Directories = append(out.Directories, api.AvailableDirectory{Site: a.Peer.Site, Followers: []string{}, Error: a.Err.Error()})
+		}
+	}
+	for _, at := range s.Trees.FollowedRoots(pool) {
+		out.Trees = append(out.Trees, s.DescribeTree(at))
+	}
+	return out
+}
+
+// A name does not identify a directory, because each site may create its own under that name. The history does, at
+// every site that has a copy.
+
+// Namesake is another site's directory with a given name.
+type Namesake struct {
+	Site    string
+	History string // empty if the site does not report one, or has none yet
+	Err     error
+}
+
+// history returns the history that a replica must follow, or "" while that is unknown.
+func (v *view) history() string {
+	return cmp.Or(v.d.History, v.s.Measures[v.d.ID].History)
+}
+
+// ChooseHistory picks one of the other sites' directories with a name: that of the site from or, if from is empty, the
+// only one. An empty result means the first directory that the replica finds.
+func ChooseHistory(name events.DirectoryName, from string, have []Namesake) (history string, err error) {
+	if from != "" {
+		return historyAtSite(name, from, have)
+	}
+	known := slices.DeleteFunc(slices.Clone(have), func(n Namesake) bool { return n.History == "" })
+	if len(known) == 0 {
+		return "", nil
+	}
+	var sites []string
+	for _, n := range known {
+		if n.History != known[0].History || len(sites) == 0 {
+			sites = append(sites, n.Site)
+		}
+	}
+	if len(sites) > 1 {
+		return "", fault.New(fault.Busy, "sites %s have different directories %s: say which one is meant (`%s`)",
+			strings.Join(sites, " and "), name, hints.Command("mirror", "add", "--from", sites[0], name.String()))
+	}
+	if len(known) < len(have) { // a site that did not reply may have a different directory
+		return "", nil
+	}
+	return known[0].History, nil
+}
+
+func historyAtSite(name events.DirectoryName, site string, have []Namesake) (history string, err error) {
+	i := slices.IndexFunc(have, func(n Namesake) bool { return n.Site == site })
+	switch {
+	case i < 0:
+		return "", fault.New(fault.NotFound, "no site %q that can be followed has a directory %s", site, name)
+	case have[i].Err != nil:
+		return "", fault.New(fault.NotReady, "which directory %s site %s has is not known: %w", name, site, have[i].Err)
+	}
+	return have[i].History, nil
+}

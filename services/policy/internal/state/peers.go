@@ -1,0 +1,436 @@
+package state
+
+import (
+	"cmp"
+	"crypto/sha256"
+	"crypto/subtle"
+	"errors"
+	"maps"
+	"net/url"
+	"slices"
+	"strings"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/cluster/site"
+	"tidemark/internal/mirror/peers"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
+)
+
+// departedRetention is how long a site keeps trying to notify a former peer of its removal.
+const departedRetention = 30 * 24 * time.Hour
+
+func (p *Pool) addPeer(f *events.PeerAdded) {
+	p.Peers[f.Peer] = *f
+	if f.FollowsOwnSite() {
+		p.CopyOf = f.RemotePool
+	}
+	delete(p.Departed, f.Peer)
+	if t, ok := p.Tokens[f.Token]; ok && t.Bearer == "" {
+		t.Bearer = f.Peer
+		p.Tokens[f.Token] = t
+	}
+}
+
+// removePeer moves a peer to Departed, with the time of its removal. It stays there until both sites have recorded the
+// removal.
+func (p *Pool) removePeer(f *events.PeerRemoved) {
+	if was, known := p.Peers[f.Peer]; known && !was.SameSite {
+		was.At = f.At
+		if f.ByPeer {
+			was.Direction = EndedByPeer
+		}
+		p.Departed[f.Peer] = was
+	}
+	delete(p.Peers, f.Peer)
+	for id, t := range p.Tokens {
+		if t.Bearer == f.Peer {
+			t.Void = true
+			p.Tokens[id] = t
+		}
+	}
+}
+
+// poolCreated adds a pool. It inherits the departed peers of a removed pool of the same name, which must still be
+// notified.
+func (s *State) poolCreated(name string) {
+	p := &Pool{Tokens: map[string]Token{}, Peers: map[string]events.PeerAdded{}, Departed: map[string]events.PeerAdded{}}
+	if former := s.Removed[name]; former != nil {
+		p.Departed = former.Departed
+	}
+	delete(s.Removed, name)
+	s.Pools[name] = p
+}
+
+// poolRemoved removes a pool and all its peers.
+func (s *State) poolRemoved(f *events.PoolRemoved) {
+	p := s.Pools[f.Pool]
+	if p == nil {
+		return
+	}
+	for peer := range p.Peers {
+		p.removePeer(&events.PeerRemoved{Pool: f.Pool, Peer: peer, At: f.At})
+	}
+	maps.DeleteFunc(p.Departed, func(_ string, was events.PeerAdded) bool { return was.Direction == EndedByPeer })
+	delete(s.Pools, f.Pool)
+	s.Removed[f.Pool] = &Pool{Departed: p.Departed}
+}
+
+// PoolOrFormer returns a pool or the remains of a removed one, or nil if the name was never used.
+func (s *State) PoolOrFormer(name string) *Pool { return cmp.Or(s.Pools[name], s.Removed[name]) }
+
+// EndedByPeer is the direction of a former peer that ended the peering itself. The local operator needs to be informed,
+// not that site.
+const EndedByPeer events.Direction = ""
+
+// Relation describes the peerings with one other site, across all pools.
+type Relation struct {
+	Site      string           // its UUID
+	Peer      events.PeerAdded // its latest record, with address and authentication
+	Shared    []string         // the pools that it shares
+	HelloPool string           // the shared pool that a hello is addressed to
+	// Former are the removed peerings that the other site may still consider valid.
+	Former      []events.PeerAdded
+	RemoteNames map[string]string // the other site's name for each shared pool
+}
+
+// LocalPool returns the shared pool that has the given name at the other site.
+func (r Relation) LocalPool(there string) (pool string, ok bool) {
+	for pool, name := range r.RemoteNames {
+		if name == there {
+			return pool, true
+		}
+	}
+	return "", false
+}
+
+// Relation returns the relation to a site. A site without an address is never contacted; it connects to this one.
+func (s *State) Relation(site string, now events.Instant) (r Relation) {
+	r.Site, r.RemoteNames = site, map[string]string{}
+	newest := func(f events.PeerAdded) {
+		if r.Peer.URL == "" || f.URL != "" && f.At > r.Peer.At {
+			r.Peer = f
+		}
+	}
+	for name, p := range s.Pools {
+		if f, ok := p.Peers[site]; ok {
+			r.Shared, r.RemoteNames[name] = append(r.Shared, name), f.PoolThere()
+			newest(f)
+		}
+	}
+	for _, p := range s.allPools() {
+		if f, ok := p.Departed[site]; ok && f.Direction != EndedByPeer && now.Sub(f.At) < departedRetention {
+			r.Former = append(r.Former, f)
+			if len(r.Shared) == 0 {
+				newest(f)
+			}
+		}
+	}
+	if slices.Sort(r.Shared); len(r.Shared) > 0 {
+		r.HelloPool = r.Shared[0]
+	}
+	slices.SortFunc(r.Former, func(a, b events.PeerAdded) int { return strings.Compare(a.Pool, b.Pool) })
+	return r
+}
+
+// allPools returns the pools and the remains of removed ones.
+func (s *State) allPools() []*Pool {
+	return slices.AppendSeq(slices.Collect(maps.Values(s.Pools)), maps.Values(s.Removed))
+}
+
+// IsFollowedBy reports whether a site is a two-way peer in any pool, and so needs this site's address.
+func (s *State) IsFollowedBy(site string) bool {
+	for _, p := range s.Pools {
+		if p.Peers[site].Direction == events.ReceiveAndSend {
+			return true
+		}
+	}
+	return false
+}
+
+// PeerSites returns the UUIDs of all other sites that are current or departed peers.
+func (s *State) PeerSites() []string {
+	var all []string
+	for _, p := range s.allPools() {
+		for site, peer := range p.Peers {
+			if !peer.SameSite {
+				all = append(all, site)
+			}
+		}
+		for site := range p.Departed {
+			all = append(all, site)
+		}
+	}
+	slices.Sort(all)
+	return slices.Compact(all)
+}
+
+// EndedPeers lists the peers that ended the peering themselves, latest first.
+func (s *State) EndedPeers() []api.EndedPeer {
+	all := []api.EndedPeer{}
+	for name, p := range s.Pools {
+		for _, f := range p.Departed {
+			if f.Direction == EndedByPeer {
+				all = append(all, api.EndedPeer{Pool: name, Peer: f.Peer, Site: f.Site, At: f.At})
+			}
+		}
+	}
+	slices.SortFunc(all, func(a, b api.EndedPeer) int {
+		return cmp.Or(cmp.Compare(b.At, a.At), strings.Compare(a.Pool, b.Pool), strings.Compare(a.Peer, b.Peer))
+	})
+	return all
+}
+
+// Identity returns the site's identity from the log. The process may have an outdated name or number.
+func (s *State) Identity(known site.Site) SiteIdentity {
+	if s.Site.UUID == known.UUID {
+		return s.Site
+	}
+	return SiteIdentity{known.UUID, known.Name, known.Number}
+}
+
+// CheckCanFollow returns an error if the pool cannot follow any peer's directory.
+func (p *Pool) CheckCanFollow(name string) error {
+	switch {
+	case !p.Mirroring:
+		return fault.New(fault.NotReady, "mirroring of the pool %q is off: %s", name, hints.Command("mirror", "enable", name))
+	case !p.HasAddressablePeer():
+		return fault.New(fault.NotReady,
+			"the pool %q has no peer to follow: import a token that the other site created (%s)", name, hints.Command("mirror", "peer", "import-token", name))
+	}
+	return nil
+}
+
+// HasAddressablePeer reports whether any peer of the pool has an address.
+func (p *Pool) HasAddressablePeer() bool {
+	for _, peer := range p.Peers {
+		if peer.URL != "" {
+			return true
+		}
+	}
+	return false
+}
+
+// peerNamed returns the peer with the given site name.
+func (p *Pool) peerNamed(pool, site string) (events.PeerAdded, error) {
+	var names []string
+	for _, uuid := range slices.Sorted(maps.Keys(p.Peers)) {
+		peer := p.Peers[uuid]
+		if peer.Site == site {
+			return peer, nil
+		}
+		names = append(names, peer.Site)
+	}
+	if names == nil {
+		return events.PeerAdded{}, fault.New(fault.NotFound, "the pool %q has no peer %q, nor any other", pool, site)
+	}
+	slices.Sort(names)
+	return events.PeerAdded{}, fault.New(fault.NotFound, "the pool %q has no peer %q: it has %s", pool, site, strings.Join(names, ", "))
+}
+
+// SourcePeer returns the UUID of the addressable peer with a site name. An empty name means any peer.
+func (p *Pool) SourcePeer(pool, site string) (peer string, err error) {
+	if site == "" {
+		return "", nil
+	}
+	for uuid, peer := range p.Peers {
+		if peer.Site == site && peer.URL != "" {
+			return uuid, nil
+		}
+	}
+	return "", fault.New(fault.NotFound, "the pool %q has no peer %q that can be followed", pool, site)
+}
+
+// Matches reports whether a secret is the token's, in constant time.
+func (t Token) Matches(text string) bool {
+	return len(t.SecretHash) == sha256.Size && subtle.ConstantTimeCompare(t.SecretHash, HashSecret(text)) == 1
+}
+
+func HashSecret(text string) []byte {
+	sum := sha256.Sum256([]byte(text))
+	return sum[:]
+}
+
+// CheckPairable returns an error if a pool cannot be paired with a pool of another site. Two sites pair their pools one
+// to one, because journals identify a follower by site and node.
+func (s *State) CheckPairable(pool, site, there string) error {
+	for _, name := range slices.Sorted(maps.Keys(s.Pools)) {
+		peer, ok := s.Pools[name].Peers[site]
+		nameOmitted := peer.Direction == events.SendOnly && peer.RemotePool == "" // a peer may have omitted the name for release 0.1.0; it checks too
+		if ok && !nameOmitted && (name == pool) != (peer.PoolThere() == there) {
+			return fault.New(fault.Exists,
+				"the pool %q of site %s is shared with the pool %q of site %s already, and two sites pair their pools one to one: remove that peer first",
+				name, s.Site.Name, peer.PoolThere(), peer.Site)
+		}
+	}
+	return s.Pools[pool].CheckShareable(pool)
+}
+
+// addressRetention is how long peers still receive the address of a node that is gone. Otherwise each restart would
+// change the list, and every peer would record it again.
+const addressRetention = 24 * time.Hour
+
+// SiteAddress returns the address at which other sites reach this one, given this node's own. In a cluster it lists all
+// nodes, and is the same on each of them.
+func (s *State) SiteAddress(own string, at events.Instant) string {
+	if len(s.Addresses) == 0 || CheckURL(own) != nil {
+		return own
+	}
+	all := peers.Addresses(own)
+	for node, list := range s.Addresses {
+		recent := func(service string) bool {
+			_, alive := s.Instances[Key{node, service}]
+			gone, known := s.Gone[Key{node, service}]
+			return alive || known && at.Sub(gone) < addressRetention
+		}
+		if CheckURL(list) == nil && slices.ContainsFunc([]string{events.ServiceJournal, events.ServiceReplayer}, recent) {
+			all = append(all, peers.Addresses(list)...)
+		}
+	}
+	return peers.List(all, urlBytesMax)
+}
+
+// recordAddress records the address at which other sites reach a node of a cluster.
+func (s *State) recordAddress(f *events.InstanceAdded) {
+	if f.URL == "" {
+		delete(s.Addresses, f.Node)
+		return
+	}
+	s.Addresses[f.Node] = f.URL
+}
+
+// CheckURL validates a site's NATS address, or list of addresses. It rejects credentials, because the address is stored
+// in the log and displayed.
+func CheckURL(text string) error {
+	if text == "" || len(text) > urlBytesMax {
+		return errors.New("its address is missing or too long")
+	}
+	for _, one := range peers.Addresses(text) {
+		if err := checkOneURL(one); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func checkOneURL(text string) error {
+	u, err := url.Parse(text)
+	switch {
+	case err != nil || u.Host == "":
+		return errors.New("its address is not a URL")
+	case u.User != nil:
+		return errors.New("its address carries credentials")
+	}
+	switch u.Scheme {
+	case "nats", "tls", "ws", "wss":
+		return nil
+	}
+	return errors.New("its address is not one of a NATS server")
+}
+
+// urlBytesMax limits the length of a site's list of addresses.
+const urlBytesMax = 1024
+
+// A pool may follow another pool of its own site. The two are ordinary peers, with one fact each, so that limits, lists
+// and removals need no special case. They exchange no hellos, and data flows one way.
+
+// Counterpart returns the other pool's record of a peering within this site.
+func (s *State) Counterpart(peer events.PeerAdded) (events.PeerAdded, bool) {
+	if other := s.Pools[peer.RemotePool]; peer.SameSite && other != nil {
+		for _, back := range other.Peers {
+			if back.SameSite && back.RemotePool == peer.Pool {
+				return back, true
+			}
+		}
+	}
+	return events.PeerAdded{}, false
+}
+
+// CheckLocalCopy returns an error if a pool cannot follow another pool of this site. Such a pool does nothing else for
+// as long as it exists, so the pool alone marks each of its replicas as not promotable.
+func (s *State) CheckLocalCopy(pool, of string) error {
+	switch p := s.Pools[pool]; {
+	case p.CopyOf != "" && len(p.Peers) > 0:
+		return fault.New(fault.Exists, "the pool %q follows the pool %q of this site already", pool, p.CopyOf)
+	case len(p.Peers) > 0, p.CopyOf != of && !s.hasOnlyCopies(pool, of):
+		return fault.New(fault.Busy, "the pool %q has peers or directories: only a new pool can follow another of its own site", pool)
+	}
+	return nil
+}
+
+// hasOnlyCopies reports whether every directory of a pool is a replica of one in another pool. That is true of a new
+// pool, and after the site has lost its pool records.
+func (s *State) hasOnlyCopies(pool, of string) bool {
+	for path := range s.PathsIn(pool) {
+		id, original := s.Names[events.DirectoryName{Pool: pool, Path: path}], s.Names[events.DirectoryName{Pool: of, Path: path}]
+		if history := s.HistoryOf(id); s.Directories[id].Owned || history == "" || history != s.HistoryOf(original) {
+			return false
+		}
+	}
+	return true
+}
+
+// CheckShareable refuses further peers for a pool that follows another pool of this site.
+func (p *Pool) CheckShareable(name string) error {
+	if p.CopyOf == "" {
+		return nil
+	}
+	return fault.New(fault.Busy, "the pool %q is a copy of the pool %q at the same site, and has no other peers: share that one", name, p.CopyOf)
+}
+
+// original returns the name of the local directory that a same-site replica copies.
+func (v *view) original() (name events.DirectoryName, ok bool) {
+	p := v.s.Pools[v.d.Name.Pool]
+	if p == nil || p.CopyOf == "" {
+		return name, false
+	}
+	return events.DirectoryName{Pool: p.CopyOf, Path: v.d.Name.Path}, true
+}
+
+// originalNode returns the node of a same-site replica's original, or "" if there is none.
+func (v *view) originalNode() string {
+	if name, ok := v.original(); ok {
+		if d := v.s.Directories[v.s.Names[name]]; d != nil {
+			return d.Mapping.Owner.Node
+		}
+	}
+	return ""
+}
+
+// sharesNodeWithOriginal reports whether a replica is on the same node as its original, where it protects least.
+func (v *view) sharesNodeWithOriginal() bool {
+	return v.d.Mapping.Owner.Node != "" && v.d.Mapping.Owner.Node == v.originalNode()
+}
+
+// checkPromotable refuses to promote a second copy of a directory at this site, even one that arrived through other
+// sites. A tag carries the site number but not the pool, so the two copies would give the same tag to different
+// histories.
+func (v *view) checkPromotable() error {
+	other, second := v.original()
+	history := v.s.HistoryOf(v.d.ID)
+	for pool := range v.s.Pools {
+		d := v.s.Directories[v.s.Names[events.DirectoryName{Pool: pool, Path: v.d.Name.Path}]]
+		if d != nil && d != v.d && (d.Owned || d.Intent.Role == events.Master) && history != "" && v.s.HistoryOf(d.ID) == history {
+			other, second = d.Name, true
+		}
+	}
+	if !second {
+		return nil
+	}
+	return fault.New(fault.Busy,
+		"%s is a second copy of %s at this site, and cannot be promoted: the two would give out the same tags. Its images can be read, and copied into new ones with nbdcopy",
+		v.d.Name, other)
+}
+
+// forgottenTag returns the highest tag of the removed directories that may share this one's history. Any with the same
+// path counts, because an unnecessarily high tag is harmless.
+func (v *view) forgottenTag() (tag events.Tag) {
+	for id, d := range v.s.Forgotten {
+		if a := v.s.Assignments[id]; a != nil && d.Name.Path == v.d.Name.Path {
+			tag = max(tag, a.Tag)
+		}
+	}
+	return tag
+}

@@ -1,0 +1,339 @@
+package policy
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/cluster/site"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
+	"tidemark/internal/status/hints"
+	"tidemark/internal/stream/bus"
+	"tidemark/services/policy/internal/remote"
+	"tidemark/services/policy/internal/state"
+	"tidemark/services/policy/internal/statelog"
+)
+
+const (
+	// treePollMin is the delay before peers are listed again after a change. While nothing changes, the delay doubles up
+	// to treePollIdle.
+	treePollMin  = time.Second
+	treePollIdle = 5 * time.Second
+	// The delay is at least treePollFactor times as long as the listing took, up to treePollMax.
+	treePollFactor = 20
+	treePollMax    = 10 * time.Minute
+	// treePoolsMax is how many pools are listed concurrently. An unreachable peer delays each of them.
+	treePoolsMax = 8
+)
+
+// treeFollower follows whole trees. It records which trees are wanted, and adds the directories that peers have in
+// them.
+type treeFollower struct {
+	stateLog *statelog.Log
+	remote   *remote.Client
+	log      *slog.Logger
+	timeouts Timeouts
+}
+
+// run adds the peers' directories in followed trees until ctx ends. It reacts at once when the set of trees changes.
+func (t *treeFollower) run(ctx context.Context) {
+	logged := treeProblems{}
+	delay := treePollMin
+	for ctx.Err() == nil {
+		wanted := statelog.Get(t.stateLog, (*state.State).WantedTrees)
+		all := t.followPools(ctx, poolsOf(wanted))
+		if ctx.Err() == nil {
+			logged.logNew(t.log, all.problems)
+		}
+		delay = all.nextDelay(delay)
+		if t.awaitNextPoll(ctx, delay, wanted) {
+			delay = treePollMin
+		}
+	}
+}
+
+// awaitNextPoll waits for the delay or a change of the wanted trees, and reports whether they changed.
+func (t *treeFollower) awaitNextPoll(ctx context.Context, delay time.Duration, wanted map[events.DirectoryName]state.Tree) (changed bool) {
+	if len(wanted) > 0 {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, delay)
+		defer cancel()
+	}
+	return t.stateLog.Await(ctx, func(st *state.State) bool { return !maps.Equal(st.WantedTrees(), wanted) }) == nil
+}
+
+func poolsOf(trees map[events.DirectoryName]state.Tree) []string {
+	var pools []string
+	for at := range trees {
+		pools = append(pools, at.Pool)
+	}
+	slices.Sort(pools)
+	return slices.Compact(pools)
+}
+
+// pollResult is the result of listing the peers of one or more pools.
+type pollResult struct {
+	added    int
+	took     time.Duration // the time of the slowest peer that replied, summed over the pools
+	problems treeProblems
+}
+
+func (t *treeFollower) followPools(ctx context.Context, pools []string) pollResult {
+	rounds := make([]pollResult, len(pools))
+	var g errgroup.Group
+	g.SetLimit(treePoolsMax)
+	for i, pool := range pools {
+		g.Go(func() error {
+			rounds[i] = t.followPool(ctx, pool)
+			return nil
+		})
+	}
+	_ = g.Wait() // none fails
+	all := pollResult{problems: treeProblems{}}
+	for _, r := range rounds {
+		all.added += r.added
+		all.took += r.took
+		maps.Copy(all.problems, r.problems)
+	}
+	return all
+}
+
+// nextDelay returns the delay before the next poll.
+func (r *pollResult) nextDelay(before time.Duration) time.Duration {
+	delay := wait.Delay(before, treePollIdle, 1)
+	if r.added > 0 {
+		delay = treePollMin
+	}
+	return max(delay, min(treePollFactor*r.took, treePollMax))
+}
+
+// problemKey identifies the subject of a problem: a directory, a peer's listing of a pool, or (without a path) the
+// pool.
+type problemKey struct {
+	events.DirectoryName
+	site string
+}
+
+// treeProblems are the reasons why wanted directories are not followed.
+type treeProblems map[problemKey]string
+
+// problemsLoggedMax is how many new problems of one poll are logged individually.
+const problemsLoggedMax = 20
+
+// logNew logs the problems that are not in c yet, and then replaces c's contents with the current ones.
+func (c treeProblems) logNew(log *slog.Logger, now treeProblems) {
+	fresh := 0
+	for of, why := range now {
+		if _, logged := c[of]; logged {
+			continue
+		}
+		switch fresh++; {
+		case fresh > problemsLoggedMax:
+		case of.site != "":
+			log.Warn("what a site has is not known: new directories of it are not followed", "site", of.site, "pool", of.Pool, "error", why)
+		case of.Path == "":
+			log.Warn("directories of peers are not followed yet, and tried again", "pool", of.Pool, "error", why)
+		default:
+			log.Warn("directory not followed, though it lies in a followed tree", "directory", of.String(), "reason", why)
+		}
+	}
+	if fresh > problemsLoggedMax {
+		log.Warn("more directories are not followed, though they lie in followed trees: `tidemark mirror available` says why", "count", fresh-problemsLoggedMax)
+	}
+	clear(c)
+	maps.Copy(c, now)
+}
+
+// followPool adds the directories in followed trees that the pool's peers have and this site lacks.
+func (t *treeFollower) followPool(ctx context.Context, pool string) pollResult {
+	r := pollResult{problems: treeProblems{}}
+	listings := t.remote.ListPool(ctx, pool, false)
+	for _, a := range listings {
+		if a.Err != nil {
+			r.problems[problemKey{events.DirectoryName{Pool: pool}, a.Peer.Site}] = a.Err.Error()
+			continue
+		}
+		r.took = max(r.took, a.Took)
+	}
+	offers := state.OffersOf(pool, listings)
+	// Requesting histories one by one is slow and may time out. The shuffle lets other directories go first next time.
+	identifyCtx, cancel := context.WithTimeout(ctx, t.timeouts.Survey)
+	defer cancel()
+	wanted := t.filter(offers, isMissing)
+	rand.Shuffle(len(wanted), func(i, j int) { wanted[i], wanted[j] = wanted[j], wanted[i] })
+	for batch := range slices.Chunk(wanted, batchMax) {
+		t.remote.IdentifyOffers(identifyCtx, t.filter(batch, needsHistory))
+		added, err := t.addOffers(ctx, batch)
+		r.added += added
+		if err != nil {
+			if ctx.Err() == nil {
+				r.problems[problemKey{events.DirectoryName{Pool: pool}, ""}] = err.Error()
+			}
+			break
+		}
+	}
+	t.stateLog.View(func(st *state.State) {
+		for _, o := range offers {
+			if v := st.ClassifyOffer(o); v.NeedsAction {
+				r.problems[problemKey{o.Name, ""}] = v.Reason
+			}
+		}
+	})
+	return r
+}
+
+// isMissing reports whether an offer may have to be followed. needsHistory reports whether its peers must first report
+// their histories.
+func isMissing(_ state.Offer, v state.OfferDecision) bool    { return v.Add || v.NeedsHistory }
+func needsHistory(_ state.Offer, v state.OfferDecision) bool { return v.NeedsHistory }
+
+// filter returns the offers that match in the current state.
+func (t *treeFollower) filter(offers []state.Offer, match func(state.Offer, state.OfferDecision) bool) []state.Offer {
+	return statelog.Get(t.stateLog, func(st *state.State) []state.Offer {
+		return slices.DeleteFunc(slices.Clone(offers), func(o state.Offer) bool { return !match(o, st.ClassifyOffer(o)) })
+	})
+}
+
+// addOffers adds directories in one batch, each as `mirror add` would. It decides again if another writer was faster.
+func (t *treeFollower) addOffers(ctx context.Context, offers []state.Offer) (added int, err error) {
+	for {
+		var facts []events.Fact
+		var refused error
+		done := func(stored int, err error) { added, refused = added+stored, err }
+		err := t.stateLog.CommitAll(ctx, func(st *state.State) (_ []bus.Batch, err error) {
+			facts, err = trackingFacts(st, offers)
+			return []bus.Batch{{Stream: events.StreamDirectories, Facts: facts, Done: done}}, err
+		})
+		if len(facts) == 0 || err != nil {
+			return added, err
+		}
+		if refused != nil && !errors.Is(refused, bus.ErrOvertaken) {
+			return added, refused
+		}
+	}
+}
+
+// trackingFacts returns the facts that add the offers which should be followed.
+func trackingFacts(st *state.State, offers []state.Offer) (facts []events.Fact, err error) {
+	for _, o := range offers {
+		v := st.ClassifyOffer(o)
+		if !v.Add {
+			continue
+		}
+		id, err := site.NewID()
+		if err != nil {
+			return nil, err
+		}
+		facts = append(facts, &events.DirectoryTracked{
+			Directory: events.DirectoryID(id), Pool: o.Name.Pool, Path: o.Name.Path, History: v.History, At: statelog.Now(),
+		})
+	}
+	return facts, nil
+}
+
+func (t *treeFollower) handlers() []rpc.Handler {
+	return []rpc.Handler{
+		rpc.On(api.MirrorFollow, t.mirrorFollow),
+		rpc.On(api.MirrorUnfollow, t.mirrorUnfollow),
+		rpc.On(api.MirrorAvailable, t.mirrorAvailable),
+	}
+}
+
+// mirrorFollow follows a tree, and immediately adds the directories that already exist in it.
+func (t *treeFollower) mirrorFollow(ctx context.Context, r api.Track) (api.Tree, error) {
+	at, err := state.CheckName(r.DirectoryName)
+	if err != nil {
+		return api.Tree{}, err
+	}
+	_, err = t.stateLog.Change(ctx, "follow "+api.TreeName(at), events.StreamDirectories, func(st *state.State) (events.Fact, error) {
+		p := st.Pools[at.Pool]
+		if p == nil {
+			return nil, state.NoPoolError(at.Pool)
+		}
+		if err := p.CheckCanFollow(at.Pool); err != nil {
+			return nil, err
+		}
+		peer, err := p.SourcePeer(at.Pool, r.From)
+		if err != nil {
+			return nil, err
+		}
+		return &events.TreeTracked{Pool: at.Pool, Path: at.Path, Peer: peer, At: st.Trees.Stamp(at.Pool, statelog.Now())}, nil
+	})
+	if err != nil {
+		return api.Tree{}, err
+	}
+	first, cancel := context.WithTimeout(ctx, t.timeouts.FirstRound)
+	defer cancel()
+	problems := t.followPool(first, at.Pool).problems
+	tree := t.describeTree(at)
+	for of := range problems {
+		switch {
+		case of.site != "":
+			tree.Silent = append(tree.Silent, of.site)
+		case state.Within(of.DirectoryName, at):
+			tree.Troubled++
+		}
+	}
+	slices.Sort(tree.Silent)
+	return tree, nil
+}
+
+// mirrorUnfollow stops following a tree. Its existing replicas stay and keep replicating.
+func (t *treeFollower) mirrorUnfollow(ctx context.Context, r events.DirectoryName) (api.Tree, error) {
+	at, err := state.CheckName(r)
+	if err != nil {
+		return api.Tree{}, err
+	}
+	_, err = t.stateLog.Change(ctx, "no longer follow "+api.TreeName(at), events.StreamDirectories, func(st *state.State) (events.Fact, error) {
+		if st.Pools[at.Pool] == nil {
+			return nil, state.NoPoolError(at.Pool)
+		}
+		_, around := st.Trees.Containing(at)
+		if !around.Followed && !slices.ContainsFunc(st.Trees.FollowedRoots(at.Pool), func(n events.DirectoryName) bool { return state.Within(n, at) }) {
+			return nil, notFollowedError(at)
+		}
+		return &events.TreeDropped{Pool: at.Pool, Path: at.Path, At: st.Trees.Stamp(at.Pool, statelog.Now())}, nil
+	})
+	if err != nil {
+		return api.Tree{}, err
+	}
+	return t.describeTree(at), nil
+}
+
+func (t *treeFollower) describeTree(at events.DirectoryName) api.Tree {
+	return statelog.Get(t.stateLog, func(st *state.State) api.Tree { return st.DescribeTree(at) })
+}
+
+// mirrorAvailable lists the directories of a pool at its other sites.
+func (t *treeFollower) mirrorAvailable(ctx context.Context, r api.PoolFilter) (api.Available, error) {
+	if err := events.CheckName(r.Pool); err != nil {
+		return api.Available{}, fault.New(fault.Usage, "pool: %w", err)
+	}
+	if err := t.stateLog.Sync(ctx); err != nil {
+		return api.Available{}, err
+	}
+	if statelog.Get(t.stateLog, func(st *state.State) bool { return st.Pools[r.Pool] == nil }) {
+		return api.Available{}, state.NoPoolError(r.Pool)
+	}
+	surveyCtx, cancel := context.WithTimeout(ctx, t.timeouts.Survey)
+	defer cancel()
+	listings := t.remote.ListPool(surveyCtx, r.Pool, true)
+	offers := state.OffersOf(r.Pool, listings)
+	t.remote.IdentifyOffers(surveyCtx, t.filter(offers, func(o state.Offer, v state.OfferDecision) bool { return v.NeedsHistory || o.Disputed() }))
+	return statelog.Get(t.stateLog, func(st *state.State) api.Available { return st.Available(r.Pool, offers, listings) }), nil
+}
+
+// notFollowedError returns the error for a path at or below which no tree is followed.
+func notFollowedError(at events.DirectoryName) error {
+	return fault.New(fault.NotFound, "%s is not followed as a whole: `%s` lists what is", api.TreeName(at), hints.Command("mirror", "available", at.Pool))
+}
