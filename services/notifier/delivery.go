@@ -16,34 +16,34 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// errAnswer is an answer of a node that is none to what it was asked.
-var errAnswer = errors.New("the answer is not one to this request")
+// errBadReply marks a node's reply that does not match the request.
+var errBadReply = errors.New("the answer is not one to this request")
 
-// noteRejected tells listeners of an answer that was passed over: of the first one to a
-// request, the second, the fourth and so on. Nothing depends on it.
-func (s *Service) noteRejected(ctx context.Context, r Request, n uint, why error) {
+// emitRejected emits an event for the first, second, fourth, eighth, … rejected reply to a request. The event is only
+// informational.
+func (s *Service) emitRejected(ctx context.Context, r Request, n uint, why error) {
 	if bits.OnesCount(n) > 1 {
 		return
 	}
-	asked, name := askedOf(r.Fact)
+	requested, name := requestOf(r.Fact)
 	_, err := s.bus.Publish(ctx, events.StreamLifecycle, &events.LifecycleNoted{
-		Directory: asked.Directory, Pool: name.Pool, Path: name.Path, Node: asked.Node, What: events.AcknowledgementRejected,
-		Detail: shorten(fmt.Sprintf("operation %q, answer %d: %v", asked.Operation, n, why)), At: events.InstantOf(time.Now()),
+		Directory: requested.Directory, Pool: name.Pool, Path: name.Path, Node: requested.Node, What: events.AcknowledgementRejected,
+		Detail: shorten(fmt.Sprintf("operation %q, answer %d: %v", requested.Operation, n, why)), At: events.InstantOf(time.Now()),
 	})
 	if err != nil && ctx.Err() == nil {
-		s.log.Warn("rejected answer not noted", "operation", asked.Operation, "error", err)
+		s.log.Warn("rejected answer not noted", "operation", requested.Operation, "error", err)
 	}
 }
 
-// needCourier returns the seats that have something to deliver and nobody who does.
-func (s *Service) needCourier() []events.SeatID {
+// claimSeats returns the seats that have a request and no delivering goroutine, and marks them as being delivered.
+func (s *Service) claimSeats() []events.SeatID {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	var need []events.SeatID
 	for seat := range s.fresh {
-		_, busy := s.couriers[seat]
+		_, busy := s.delivering[seat]
 		if _, waits := s.state.Next(seat); waits && !busy {
-			s.couriers[seat] = courier{}
+			s.delivering[seat] = true
 			need = append(need, seat)
 		}
 	}
@@ -52,21 +52,21 @@ func (s *Service) needCourier() []events.SeatID {
 	return need
 }
 
-// nextFor returns what a courier delivers next. The courier ends with false: under the
-// same lock it is struck off, so that no request falls between two couriers.
+// nextFor returns the next request to deliver for a seat. If there is none, it clears the seat's mark under the same
+// lock, so that a new request always finds or starts a goroutine.
 func (s *Service) nextFor(seat events.SeatID) (Request, bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.metrics.waiting.Set(float64(s.state.waitingDirectories()))
 	r, ok := s.state.Next(seat)
 	if !ok {
-		delete(s.couriers, seat)
+		delete(s.delivering, seat)
 	}
 	return r, ok
 }
 
-// deliver sends a request until the node answers or its incarnation is gone, and returns
-// the acknowledgement to publish; nil when ctx ended.
+// deliver sends a request until the node replies or its incarnation is gone, and returns the acknowledgement to
+// publish. It returns nil if ctx ends.
 func (s *Service) deliver(ctx context.Context, r Request) events.Fact {
 	a := r.Assignment
 	log := s.log.With("directory", a.Directory, "operation", a.Operation, "node", a.Node)
@@ -76,7 +76,7 @@ func (s *Service) deliver(ctx context.Context, r Request) events.Fact {
 	}
 	var rejected uint
 	for attempt := 1; ctx.Err() == nil; attempt++ {
-		gone, err := s.gone(ctx, a)
+		gone, err := s.isGone(ctx, a)
 		if gone {
 			log.Warn("request given up", "reason", "its instance is gone")
 			return refusal(r, fault.New(fault.Fenced, "%s of node %s (incarnation %s) is gone",
@@ -91,44 +91,44 @@ func (s *Service) deliver(ctx context.Context, r Request) events.Fact {
 		if ctx.Err() != nil {
 			break
 		}
-		if errors.Is(err, errAnswer) {
+		if errors.Is(err, errBadReply) {
 			rejected++
-			s.noteRejected(ctx, r, rejected, err)
+			s.emitRejected(ctx, r, rejected, err)
 		}
 		s.metrics.retries.Inc()
 		log.Debug("request not answered", "attempt", attempt, "error", err)
-		s.pauseWhileAlive(ctx, a, s.retryAfter(attempt))
+		s.pauseWhileAlive(ctx, a, s.retryDelay(attempt))
 	}
 	return nil
 }
 
-// gone asks the log whether an incarnation lives no more. The state may lag behind the
-// log, so one that it has not seen yet is looked for by catching up.
-func (s *Service) gone(ctx context.Context, a events.Assignment) (bool, error) {
-	standing := func() (alive, former bool) {
+// isGone reports whether the log shows an incarnation as not alive. The state may lag, so it catches up before it
+// reports an unknown incarnation as gone.
+func (s *Service) isGone(ctx context.Context, a events.Assignment) (bool, error) {
+	lookup := func() (alive, former bool) {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		return s.state.Alive(a), s.state.Instances[Key{a.Node, a.Service()}].gone(a.Incarnation)
 	}
-	if alive, former := standing(); alive || former {
+	if alive, former := lookup(); alive || former {
 		return !alive, nil
 	}
-	ctx, cancel := s.asking(ctx)
+	ctx, cancel := s.logRequestContext(ctx)
 	defer cancel()
 	if err := s.fold.CatchUp(ctx, events.StreamInstances); err != nil {
 		return false, err
 	}
-	alive, _ := standing()
+	alive, _ := lookup()
 	return !alive, nil
 }
 
-// awaitGone returns when an incarnation lives no more, or ctx has ended. Thousands may wait for that, so
-// only INSTANCES wakes them.
+// awaitGone returns when an incarnation is no longer alive, or ctx ends. Thousands of goroutines may wait here, so only
+// INSTANCES wakes them.
 func (s *Service) awaitGone(ctx context.Context, a events.Assignment) {
 	_ = s.fold.Await(ctx, events.StreamInstances, func() bool { return !s.state.Alive(a) })
 }
 
-// request makes one attempt, which ends early when the instance is found gone.
+// request makes one delivery attempt, which ends early if the instance is removed.
 func (s *Service) request(ctx context.Context, r Request, body []byte) (events.Fact, error) {
 	ctx, cancel := context.WithTimeout(ctx, s.timeouts.Delivery)
 	watched := make(chan struct{})
@@ -145,33 +145,32 @@ func (s *Service) request(ctx context.Context, r Request, body []byte) (events.F
 	if err != nil {
 		return nil, fmt.Errorf("ask %s: %w", subject, err)
 	}
-	return s.answer(r, m.Data)
+	return s.parseReply(r, m.Data)
 }
 
-// answer checks a node's answer. One that does not repeat the request's assignment is as
-// good as none: the agent of another incarnation, which may still listen under the same
-// name, answers with its own.
-func (s *Service) answer(r Request, body []byte) (events.Fact, error) {
+// parseReply validates a node's reply, and rejects one that does not repeat the request's assignment. The agent of
+// another incarnation may still be subscribed under the same name, and replies with its own.
+func (s *Service) parseReply(r Request, body []byte) (events.Fact, error) {
 	fact, err := events.Unmarshal(body)
 	if err != nil {
 		s.metrics.malformed.Inc()
-		return nil, fmt.Errorf("%w: %w", errAnswer, err)
+		return nil, fmt.Errorf("%w: %w", errBadReply, err)
 	}
 	now := events.InstantOf(time.Now())
 	var matches bool
 	switch f := fact.(type) {
 	case *events.AcquireAcknowledged:
-		_, asked := r.Fact.(*events.AcquireRequested)
-		matches = asked && f.Assignment == r.Assignment
+		_, requested := r.Fact.(*events.AcquireRequested)
+		matches = requested && f.Assignment == r.Assignment
 		f.At, f.Message = now, shorten(f.Message)
 	case *events.ReleaseAcknowledged:
-		_, asked := r.Fact.(*events.ReleaseRequested)
-		matches = asked && f.Assignment == r.Assignment
+		_, requested := r.Fact.(*events.ReleaseRequested)
+		matches = requested && f.Assignment == r.Assignment
 		f.At, f.Message = now, shorten(f.Message)
 	}
 	if !matches {
 		s.metrics.malformed.Inc()
-		return nil, fmt.Errorf("%w: a %s that is not for this request", errAnswer, fact.Kind())
+		return nil, fmt.Errorf("%w: a %s that is not for this request", errBadReply, fact.Kind())
 	}
 	return fact, nil
 }
@@ -185,7 +184,7 @@ func shorten(s string) string {
 
 const messageBytesMax = 1 << 10
 
-// refusal is the acknowledgement that the notifier gives in a node's place.
+// refusal returns a failed acknowledgement that the notifier gives on a node's behalf.
 func refusal(r Request, err *fault.Error) events.Fact {
 	now := events.InstantOf(time.Now())
 	if _, release := r.Fact.(*events.ReleaseRequested); release {
@@ -200,14 +199,13 @@ func (s *Service) pauseWhileAlive(ctx context.Context, a events.Assignment, d ti
 	s.awaitGone(ctx, a)
 }
 
-// dispatch starts a courier for each seat that needs one, and waits for all of them
-// at the end.
+// dispatch starts a goroutine for each seat with requests, and waits for all of them when ctx ends.
 func (s *Service) dispatch(ctx context.Context) error {
 	var running sync.WaitGroup
 	defer running.Wait()
 	for {
-		for _, seat := range s.needCourier() {
-			running.Go(func() { s.courier(ctx, seat) })
+		for _, seat := range s.claimSeats() {
+			running.Go(func() { s.deliverSeat(ctx, seat) })
 		}
 		select {
 		case <-s.work:
@@ -217,8 +215,8 @@ func (s *Service) dispatch(ctx context.Context) error {
 	}
 }
 
-// courier delivers what waits for a seat, oldest first, until nothing does.
-func (s *Service) courier(ctx context.Context, seat events.SeatID) {
+// deliverSeat delivers a seat's requests, oldest first, until none is left.
+func (s *Service) deliverSeat(ctx context.Context, seat events.SeatID) {
 	for {
 		r, ok := s.nextFor(seat)
 		if !ok || ctx.Err() != nil {
@@ -232,46 +230,46 @@ func (s *Service) courier(ctx context.Context, seat events.SeatID) {
 	}
 }
 
-// retryAfter is the pause after the n-th attempt (from 1) to deliver a request.
-func retryAfter(n int) time.Duration {
-	return min(retryFirst<<min(n-1, 10), retryMax)
+// retryDelay returns the delay after the n-th attempt, counted from 1.
+func retryDelay(n int) time.Duration {
+	return wait.Delay(retryFirst, retryMax, n-1)
 }
 
 const retryFirst = 250 * time.Millisecond
 
 const (
-	// acknowledgementsMax are stored together.
+	// acknowledgementsMax limits how many acknowledgements are stored in one batch.
 	acknowledgementsMax = 128
-	// On a replicated log each node has a notifier, and all of them get each answer. The one at the node that answered
-	// has a headStart, so that they do not overtake each other; and it rests between batches, so that policy, which
-	// writes to the same stream, gets its turn.
-	headStart = 300 * time.Millisecond
-	batchRest = 20 * time.Millisecond
+	// With a replicated log, each node has a notifier and all of them receive each reply. The one at the replying node
+	// gets a headStart, so that they do not race for the conditional append. It waits batchDelay between batches, so that
+	// policy can write to the same stream.
+	headStart  = 300 * time.Millisecond
+	batchDelay = 20 * time.Millisecond
 )
 
-// answered is an acknowledgement that the log lacks.
-type answered struct {
+// pendingAck is an acknowledgement that is not in the log yet.
+type pendingAck struct {
 	ack    events.Fact
-	due    bool          // this notifier is to store it
-	stored chan struct{} // closed when the state has one, whoever stored it
+	due    bool          // this notifier should store it now
+	stored chan struct{} // closed when the state includes it, from any notifier
 }
 
-// acknowledge has an acknowledgement published unless the log has one; it returns when the
-// state knows it, or ctx ended.
+// acknowledge queues an acknowledgement unless the log already has one. It returns when the state includes it, or ctx
+// ends.
 func (s *Service) acknowledge(ctx context.Context, r Request, ack events.Fact) {
-	a := &answered{ack: ack, stored: make(chan struct{})}
+	a := &pendingAck{ack: ack, stored: make(chan struct{})}
 	s.mu.Lock()
 	if !s.state.Waits(r.Assignment) {
 		s.mu.Unlock()
 		return
 	}
-	s.answers[r.Assignment] = a
-	var wait time.Duration
+	s.pendingAcks[r.Assignment] = a
+	var delay time.Duration
 	if s.replicated() && r.Assignment.Node != s.node.Name && s.state.Alive(r.Assignment) {
-		wait = headStart
+		delay = headStart
 	}
 	s.mu.Unlock()
-	defer time.AfterFunc(wait, func() {
+	defer time.AfterFunc(delay, func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		a.due = true
@@ -283,23 +281,23 @@ func (s *Service) acknowledge(ctx context.Context, r Request, ack events.Fact) {
 	}
 }
 
-// acknowledged lets the courier of an assignment go on. It runs under the lock.
+// acknowledged unblocks the goroutine that delivered an assignment. It runs under the lock.
 func (s *Service) acknowledged(assignment events.Assignment) {
-	if a := s.answers[assignment]; a != nil {
+	if a := s.pendingAcks[assignment]; a != nil {
 		close(a.stored)
-		delete(s.answers, assignment)
+		delete(s.pendingAcks, assignment)
 	}
 }
 
-// storeAnswers publishes the acknowledgements that are due, many at a time, until ctx ends.
-func (s *Service) storeAnswers(ctx context.Context) {
+// storeAcks publishes the due acknowledgements in batches until ctx ends.
+func (s *Service) storeAcks(ctx context.Context) {
 	for failures := 0; ctx.Err() == nil; {
 		count, err := s.storeBatch(ctx)
 		switch {
 		case err != nil && ctx.Err() == nil:
 			failures++
 			s.log.Warn("acknowledgements not published", "count", count, "error", err)
-			wait.Sleep(ctx, s.retryAfter(failures))
+			wait.Sleep(ctx, s.retryDelay(failures))
 			continue
 		case count == 0:
 			select {
@@ -307,20 +305,20 @@ func (s *Service) storeAnswers(ctx context.Context) {
 			case <-ctx.Done():
 			}
 		case s.replicated():
-			wait.Sleep(ctx, batchRest)
+			wait.Sleep(ctx, batchDelay)
 		}
 		failures = 0
 	}
 }
 
-// storeBatch makes one attempt, and returns with how many acknowledgements. To be overtaken is no error.
+// storeBatch makes one attempt, and returns the size of its batch. Losing the conditional append is not an error.
 func (s *Service) storeBatch(ctx context.Context) (count int, err error) {
-	ctx, cancel := s.asking(ctx)
+	ctx, cancel := s.logRequestContext(ctx)
 	defer cancel()
 	var refused error
 	err = s.fold.CommitAll(ctx, func() ([]bus.Batch, error) {
 		var acks []events.Fact // a seat has one at most, so their order is free
-		for _, a := range s.answers {
+		for _, a := range s.pendingAcks {
 			if a.due && len(acks) < acknowledgementsMax {
 				acks = append(acks, a.ack)
 			}
@@ -338,18 +336,19 @@ func (s *Service) storeBatch(ctx context.Context) (count int, err error) {
 
 func (s *Service) replicated() bool { return s.bus.Replicas() > 1 }
 
-// asking returns the context of one attempt at the log.
-func (s *Service) asking(ctx context.Context) (context.Context, context.CancelFunc) {
+// logRequestContext returns the context for one request to the log.
+func (s *Service) logRequestContext(ctx context.Context) (context.Context, context.CancelFunc) {
 	if s.replicated() {
 		return context.WithTimeout(ctx, s.timeouts.LogRequest)
 	}
 	return context.WithCancel(ctx)
 }
 
-// retryAfter is the pause after the n-th attempt. It stays short where a take-over may wait behind it.
-func (s *Service) retryAfter(n int) time.Duration {
+// retryDelay returns the delay after the n-th attempt. With a replicated log it stays short, because a take-over may
+// depend on the retry.
+func (s *Service) retryDelay(n int) time.Duration {
 	if s.replicated() {
 		n = min(n, 2)
 	}
-	return retryAfter(n)
+	return retryDelay(n)
 }

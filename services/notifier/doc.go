@@ -55,7 +55,7 @@
 // # Listeners
 //
 // The herald derives turns from the facts of DIRECTORIES, INSTANCES and NOTIFICATIONS and
-// notes them in LIFECYCLE ([Turns]): what is a fact in another log need not be noted by who
+// notes them in LIFECYCLE ([EventDeriver]): what is a fact in another log need not be noted by who
 // brought it about, and is not lost while nobody can note it. Each note names its cause.
 // Which causes are noted is a fold of LIFECYCLE; because that drops its oldest notes, the
 // last cause of each stream stands in DELIVERIES too. A note is published on the condition

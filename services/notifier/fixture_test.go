@@ -32,7 +32,7 @@ type fixture struct {
 	syncer   bus.Syncer
 	stopping func()
 
-	mu    sync.Mutex // protects what follows
+	mu    sync.Mutex // protects the fields below
 	read  map[string]uint64
 	known map[string][]events.Fact
 }

@@ -12,167 +12,169 @@ import (
 )
 
 const (
-	// overdue is when two renewals in a row have failed to come.
-	overdue = 1250 * time.Millisecond
-	// outage is a pause of the log that no election explains: there was no quorum.
-	outage = 6 * time.Second
+	// overdueTimeout is the time after which two consecutive renewals are missing.
+	overdueTimeout = 1250 * time.Millisecond
+	// outageTimeout is the length of a log outage that no election explains, so that the quorum must have been lost.
+	outageTimeout = 6 * time.Second
 )
 
-// tenant is what a notifier knows of the lease of an incarnation that lives by the log. All times are when this
-// notifier learned something, by its own clock.
-type tenant struct {
+// leaseStatus is this notifier's view of the lease of an incarnation that the log shows as alive. All times are arrival
+// times by this notifier's clock.
+type leaseStatus struct {
 	incarnation string
 	taken       uint64
-	said        events.LeaseState // by its newest heartbeat; zero if none was heard
-	heard       time.Time
-	renewed     time.Time // when it told of a renewal that was stored
-	// unsure is when a term may have begun of which the log knows nothing.
+	reported    events.LeaseState // in its latest heartbeat; zero if none has arrived
+	lastSeen    time.Time
+	renewed     time.Time // when a heartbeat last reported a stored renewal
+	// unsure is the latest time at which a term may have begun without a record in the log.
 	unsure time.Time
 	record lease.Record
 	since  time.Time // when record was first read; zero if none was
-	over   bool      // for good
+	ended  bool      // permanently
 }
 
 // Leases decides which leases are revoked. It does no I/O, and reads no clock.
 type Leases struct {
-	// FailureTimeout is set before the first call.
+	// FailureTimeout must be set before the first call.
 	FailureTimeout events.FailureTimeout
 
-	silence time.Duration // allowed where nothing better is known
-	tenants map[Key]*tenant
-	last    time.Time // of the last tick
-	// The log was heard to take renewals, none of them overdue, from steady to took.
-	steady, took time.Time
+	silence  time.Duration // the long silence, which applies without better evidence
+	statuses map[Key]*leaseStatus
+	last     time.Time // time of the last tick
+	// Heartbeats show that the log stored renewals without an overdue gap from steadySince to lastStored.
+	steadySince, lastStored time.Time
 }
 
-// NewLeases starts listening at a time.
+// NewLeases returns a Leases that starts observing at now.
 func NewLeases(silence time.Duration, now time.Time) *Leases {
-	return &Leases{silence: silence, tenants: map[Key]*tenant{}, last: now, steady: now, took: now}
+	return &Leases{silence: silence, statuses: map[Key]*leaseStatus{}, last: now, steadySince: now, lastStored: now}
 }
 
-// wait is how long a lease must go without a renewal: never less than it can be good.
-func (l *Leases) wait() time.Duration { return l.FailureTimeout.Scale(events.LeaseWait) }
+// expiryTimeout is how long a lease must go without a renewal. It is never shorter than the lease can be valid.
+func (l *Leases) expiryTimeout() time.Duration { return l.FailureTimeout.Scale(events.LeaseWait) }
 
-// tenant returns nil for an instance that does not live, or has no lease.
-func (l *Leases) tenant(s *State, k Key, now time.Time) *tenant {
+// statusOf returns nil for an instance that is not alive or has no lease.
+func (l *Leases) statusOf(s *State, k Key, now time.Time) *leaseStatus {
 	i := s.Instances[k]
 	if !i.Alive || i.Lease == 0 {
-		delete(l.tenants, k)
+		delete(l.statuses, k)
 		return nil
 	}
-	if t := l.tenants[k]; t == nil || t.incarnation != i.Incarnation {
-		l.tenants[k] = &tenant{incarnation: i.Incarnation, taken: i.Lease, heard: now, renewed: now, unsure: now}
+	if t := l.statuses[k]; t == nil || t.incarnation != i.Incarnation {
+		l.statuses[k] = &leaseStatus{incarnation: i.Incarnation, taken: i.Lease, lastSeen: now, renewed: now, unsure: now}
 	}
-	return l.tenants[k]
+	return l.statuses[k]
 }
 
-// Heard notes a heartbeat.
-func (l *Leases) Heard(s *State, h *events.Heartbeat, now time.Time) {
-	t := l.tenant(s, Key{h.Node, h.Service}, now)
+// RecordHeartbeat records the lease state in a heartbeat.
+func (l *Leases) RecordHeartbeat(s *State, h *events.Heartbeat, now time.Time) {
+	t := l.statusOf(s, Key{h.Node, h.Service}, now)
 	if t == nil || t.incarnation != h.Incarnation || h.Lease == nil {
 		return
 	}
 	if h.Lease.Alone {
 		t.unsure = now
 	}
-	if t.said.Stored != 0 && h.Lease.Stored > t.said.Stored {
+	if t.reported.Stored != 0 && h.Lease.Stored > t.reported.Stored {
 		t.renewed = now
-		l.logTook(now)
+		l.recordRenewal(now)
 	}
-	t.heard = now
-	t.said.Stored, t.said.Attempt = max(t.said.Stored, h.Lease.Stored), max(t.said.Attempt, h.Lease.Attempt)
+	t.lastSeen = now
+	t.reported.Stored, t.reported.Attempt = max(t.reported.Stored, h.Lease.Stored), max(t.reported.Attempt, h.Lease.Attempt)
 }
 
-func (l *Leases) logTook(now time.Time) {
-	if now.Sub(l.took) > l.FailureTimeout.Scale(outage) {
-		l.Refresh(now) // those who were cut off from each other do not all find back at once
+func (l *Leases) recordRenewal(now time.Time) {
+	if now.Sub(l.lastStored) > l.FailureTimeout.Scale(outageTimeout) {
+		l.RestartGrace(now) // after a partition, the nodes do not all reconnect at once
 	}
-	if now.Sub(l.took) > overdue {
-		l.steady = now
+	if now.Sub(l.lastStored) > overdueTimeout {
+		l.steadySince = now
 	}
-	l.took = now
+	l.lastStored = now
 }
 
-// Refresh gives everybody a fresh grace: this process could not have heard them.
-func (l *Leases) Refresh(now time.Time) {
-	for _, t := range l.tenants {
+// RestartGrace restarts the grace period of all instances, because this process may have missed their heartbeats.
+func (l *Leases) RestartGrace(now time.Time) {
+	for _, t := range l.statuses {
 		t.unsure = now
 	}
 }
 
-// Suspects returns the instances whose leases are to be looked at. It is called many times a second: a longer pause
-// means that this process was stopped.
+// Suspects returns the instances whose lease records must be checked. The caller runs it many times a second, so a
+// longer gap means that this process was paused.
 func (l *Leases) Suspects(s *State, now time.Time) []Key {
-	if now.Sub(l.last) > overdue {
-		l.Refresh(now)
+	if now.Sub(l.last) > overdueTimeout {
+		l.RestartGrace(now)
 	}
 	l.last = now
 	var suspects []Key
 	for k := range s.Instances {
-		if t := l.tenant(s, k, now); t != nil && !t.over && now.Sub(t.renewed) > overdue {
+		if t := l.statusOf(s, k, now); t != nil && !t.ended && now.Sub(t.renewed) > overdueTimeout {
 			suspects = append(suspects, k)
 		}
 	}
 	return suspects
 }
 
-// Saw notes what the subject of a lease held, and returns the revocation that is to replace just that, or nil.
-func (l *Leases) Saw(k Key, record lease.Record, now time.Time) *events.LeaseEnded {
-	t := l.tenants[k]
+// ObserveRecord takes the stored record of a lease, and returns the revocation that should replace exactly that record,
+// or nil.
+func (l *Leases) ObserveRecord(k Key, record lease.Record, now time.Time) *events.LeaseEnded {
+	t := l.statuses[k]
 	if t == nil {
 		return nil
 	}
-	// A POSITIONS that was made anew counts from one again. No answer is as old as a long silence.
+	// A recreated POSITIONS restarts its sequences at one, so they prove nothing. A read is never as stale as the long
+	// silence.
 	succeeded := record.Incarnation != t.incarnation && record.Incarnation == t.record.Incarnation && record.Attempt > t.record.Attempt
-	t.over = t.over || succeeded && now.Sub(t.heard) > l.silence
+	t.ended = t.ended || succeeded && now.Sub(t.lastSeen) > l.silence
 	if t.since.IsZero() || record != t.record {
 		t.record, t.since = record, now
 	}
-	t.over = t.over || record.Supersedes(t.incarnation, t.taken)
-	if t.over || !l.forfeit(t, now) {
+	t.ended = t.ended || record.Supersedes(t.incarnation, t.taken)
+	if t.ended || !l.isRevocable(t, now) {
 		return nil
 	}
 	return &events.LeaseEnded{Node: k.Node, Service: k.Service, Incarnation: t.incarnation, At: events.InstantOf(now)}
 }
 
-// forfeit reports whether the term of the record has run out, and its holder is to blame and not the log.
-func (l *Leases) forfeit(t *tenant, now time.Time) bool {
-	silence := now.Sub(t.heard)
+// isRevocable reports whether the record's term has expired through the fault of the lease's holder, not of the log.
+func (l *Leases) isRevocable(t *leaseStatus, now time.Time) bool {
+	silence := now.Sub(t.lastSeen)
 	switch {
-	case min(now.Sub(t.unsure), now.Sub(t.renewed)) < l.wait(), now.Sub(l.last) > overdue:
+	case min(now.Sub(t.unsure), now.Sub(t.renewed)) < l.expiryTimeout(), now.Sub(l.last) > overdueTimeout:
 		return false
-	case t.said.Stored == 0 && silence < l.silence:
-		return false // never heard: when a whole site starts, each node is to get its directories back
-	case now.Sub(l.took) > overdue:
-		// The log may have no quorum, and would store a revocation when the living are back.
-		return silence > l.silence && now.Sub(t.since) >= l.wait() && l.allSilent(now)
-	case silence >= l.wait() && t.record.Incarnation == t.incarnation && t.record.Attempt <= t.said.Attempt:
-		return true // the term had begun when it was last heard, so it has run during an election too
+	case t.reported.Stored == 0 && silence < l.silence:
+		return false // no heartbeat yet: when a whole site starts, each node should get its directories back
+	case now.Sub(l.lastStored) > overdueTimeout:
+		// The log may have no quorum, and would store the revocation just when the live nodes return.
+		return silence > l.silence && now.Sub(t.since) >= l.expiryTimeout() && l.allSilent(now)
+	case silence >= l.expiryTimeout() && t.record.Incarnation == t.incarnation && t.record.Attempt <= t.reported.Attempt:
+		return true // the term began before the last heartbeat, so it has expired even if there was an election
 	}
-	return min(l.took.Sub(l.steady), l.took.Sub(t.since)) >= l.wait()
+	return min(l.lastStored.Sub(l.steadySince), l.lastStored.Sub(t.since)) >= l.expiryTimeout()
 }
 
-// allSilent reports whether nobody is left who could show that the log takes writes.
+// allSilent reports whether no instance is left whose renewals could show that the log accepts writes.
 func (l *Leases) allSilent(now time.Time) bool {
-	for _, t := range l.tenants {
-		if now.Sub(t.heard) < l.wait() {
+	for _, t := range l.statuses {
+		if now.Sub(t.lastSeen) < l.expiryTimeout() {
 			return false
 		}
 	}
 	return true
 }
 
-// Over reports whether the lease of an incarnation is known to have ended.
-func (l *Leases) Over(k Key, incarnation string) bool {
-	t := l.tenants[k]
-	return t != nil && t.incarnation == incarnation && t.over
+// HasEnded reports whether the lease of an incarnation is known to have ended.
+func (l *Leases) HasEnded(k Key, incarnation string) bool {
+	t := l.statuses[k]
+	return t != nil && t.incarnation == incarnation && t.ended
 }
 
-// leaseTick is how often leases are thought about. The log is asked only about those that are overdue.
+// leaseTick is how often leases are evaluated. Only overdue ones are read from the log.
 const leaseTick = 100 * time.Millisecond
 
-// watchLeases revokes the leases that are forfeit, until ctx ends. It never waits for the log: a late tick is taken
-// for a process that was stopped.
+// watchLeases revokes expired leases until ctx ends. It never blocks on the log, because a late tick is taken to mean
+// that the process was paused.
 func (s *Service) watchLeases(ctx context.Context, heartbeats *nats.Subscription) {
 	select {
 	case <-s.leased:
@@ -181,7 +183,7 @@ func (s *Service) watchLeases(ctx context.Context, heartbeats *nats.Subscription
 	}
 	var running sync.WaitGroup
 	defer running.Wait()
-	var examined sync.Map // by Key, while that is under way
+	var examined sync.Map // the Keys whose check is in progress
 	tick := time.NewTicker(leaseTick)
 	defer tick.Stop()
 	for {
@@ -191,54 +193,55 @@ func (s *Service) watchLeases(ctx context.Context, heartbeats *nats.Subscription
 			return
 		}
 		s.mu.Lock()
-		s.noteReconnects()
-		suspects := s.roster.Leases.Suspects(s.state, time.Now())
+		s.checkReconnects()
+		suspects := s.detector.Leases.Suspects(s.state, time.Now())
 		s.mu.Unlock()
 		for _, k := range suspects {
 			if _, busy := examined.LoadOrStore(k, true); !busy {
-				running.Go(func() { s.examine(ctx, k, heartbeats); examined.Delete(k) })
+				running.Go(func() { s.checkLease(ctx, k, heartbeats); examined.Delete(k) })
 			}
 		}
 	}
 }
 
-// noteReconnects gives a fresh grace if heartbeats were missed, however briefly. It runs under the lock.
-func (s *Service) noteReconnects() {
+// checkReconnects restarts the grace periods after a reconnect, however brief, because heartbeats may have been lost.
+// It runs under the lock.
+func (s *Service) checkReconnects() {
 	if n := s.bus.Conn().Stats().Reconnects; n != s.reconnects {
 		s.reconnects = n
-		s.roster.Leases.Refresh(time.Now())
+		s.detector.Leases.RestartGrace(time.Now())
 	}
 }
 
-// examine looks at a lease, and revokes it if it is forfeit. Whatever fails is tried again at the next tick.
-func (s *Service) examine(ctx context.Context, k Key, heartbeats *nats.Subscription) {
+// checkLease reads a lease's record, and revokes the lease if it has expired. After an error, the next tick retries.
+func (s *Service) checkLease(ctx context.Context, k Key, heartbeats *nats.Subscription) {
 	record, err := lease.Look(ctx, s.bus, k.Node, k.Service)
 	if err != nil {
 		return
 	}
 	now := time.Now()
 	if unread, _, _ := heartbeats.Pending(); unread > 0 {
-		return // one of them may speak for it
+		return // one of them may report a renewal
 	}
-	revocation := s.saw(k, record, now)
+	revocation := s.observeRecord(k, record, now)
 	if revocation == nil {
 		return
 	}
 	revocation.RevokedBy = s.node.Name
 	if sequence, err := lease.Replace(ctx, s.bus, record.Sequence, revocation); err == nil {
 		s.log.Warn("lease revoked", "node", k.Node, "of", k.Service, "incarnation", revocation.Incarnation)
-		s.saw(k, lease.Record{Sequence: sequence, Incarnation: revocation.Incarnation, Ended: true}, time.Now())
+		s.observeRecord(k, lease.Record{Sequence: sequence, Incarnation: revocation.Incarnation, Ended: true}, time.Now())
 	}
 }
 
-// saw is [Leases.Saw], and wakes the watch for a lease that is over.
-func (s *Service) saw(k Key, record lease.Record, now time.Time) *events.LeaseEnded {
+// observeRecord calls [Leases.ObserveRecord], and wakes watch if the lease has ended.
+func (s *Service) observeRecord(k Key, record lease.Record, now time.Time) *events.LeaseEnded {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.noteReconnects()
-	revocation := s.roster.Leases.Saw(k, record, now)
-	if s.roster.Leases.Over(k, s.state.Instances[k].Incarnation) {
-		wake(s.beat)
+	s.checkReconnects()
+	revocation := s.detector.Leases.ObserveRecord(k, record, now)
+	if s.detector.Leases.HasEnded(k, s.state.Instances[k].Incarnation) {
+		wake(s.livenessChanged)
 	}
 	return revocation
 }

@@ -21,7 +21,7 @@ type member struct {
 	lease  *lease.Lease
 	said   events.LeaseState
 	next   time.Time // of its next renewal
-	roster *notifier.Roster
+	roster *notifier.Detector
 	record lease.Record // what the log holds at its subject
 
 	stopped bool // killed or frozen
@@ -51,7 +51,7 @@ func newModel(t *testing.T) *model {
 		n := &member{
 			key: notifier.Key{Node: fmt.Sprint("n", i), Service: events.ServiceJournal}, lease: lease.New(),
 			said: events.LeaseState{Taken: m.sequence, Stored: m.sequence}, next: m.now.Add(time.Duration(i) * 3 * step),
-			roster: notifier.NewRoster(notifier.DefaultTimeouts().Silence, m.now), record: lease.Record{Sequence: m.sequence, Incarnation: "1"},
+			roster: notifier.NewDetector(notifier.DefaultTimeouts().Silence, m.now), record: lease.Record{Sequence: m.sequence, Incarnation: "1"},
 		}
 		m.state.Evolve(0, &events.InstanceAdded{Node: n.key.Node, Service: n.key.Service, Incarnation: "1", Lease: m.sequence})
 		m.members = append(m.members, n)
@@ -107,7 +107,7 @@ func (m *model) beat(from *member, alone bool) {
 	said.Alone = alone
 	for _, to := range m.members {
 		if !to.stopped && (to == from && (alone || !from.mute) || !from.mute && !to.blind) {
-			to.roster.Heard(m.state, &events.Heartbeat{Node: from.key.Node, Service: from.key.Service, Incarnation: "1", Lease: &said}, m.now)
+			to.roster.RecordHeartbeat(m.state, &events.Heartbeat{Node: from.key.Node, Service: from.key.Service, Incarnation: "1", Lease: &said}, m.now)
 		}
 	}
 }
@@ -139,7 +139,7 @@ func (m *model) hold(n *member) {
 func (m *model) notify(at *member) {
 	suspects := at.roster.Leases.Suspects(m.state, m.now)
 	for _, n := range m.members {
-		if !m.paused && slices.Contains(suspects, n.key) && at.roster.Leases.Saw(n.key, n.record, m.now) != nil {
+		if !m.paused && slices.Contains(suspects, n.key) && at.roster.Leases.ObserveRecord(n.key, n.record, m.now) != nil {
 			m.publish(n, n.record.Sequence, lease.Record{Incarnation: "1", Ended: true}, func() {})
 		}
 	}
@@ -153,7 +153,7 @@ func (m *model) killOthers(killed bool) {
 	m.alone, m.paused = killed, killed
 	for _, n := range m.members[1:] {
 		n.stopped, n.deaf, n.mute = killed, true, true
-		n.roster = notifier.NewRoster(notifier.DefaultTimeouts().Silence, m.now)
+		n.roster = notifier.NewDetector(notifier.DefaultTimeouts().Silence, m.now)
 	}
 }
 
@@ -247,8 +247,8 @@ func TestOnlyALaterLeaseTakesAnIncarnationsPlace(t *testing.T) {
 	for taken, replaces := range map[uint64]bool{0: false, 4: false, 6: true} {
 		now, state := time.Unix(1e9, 0), notifier.NewState()
 		state.Evolve(1, &events.InstanceAdded{Node: "a", Service: "journal", Incarnation: "1", Lease: 5})
-		roster := notifier.NewRoster(notifier.DefaultTimeouts().Silence, now)
-		roster.Heard(state, &events.Heartbeat{Node: "a", Service: "journal", Incarnation: "2", Lease: &events.LeaseState{Taken: taken}}, now)
+		roster := notifier.NewDetector(notifier.DefaultTimeouts().Silence, now)
+		roster.RecordHeartbeat(state, &events.Heartbeat{Node: "a", Service: "journal", Incarnation: "2", Lease: &events.LeaseState{Taken: taken}}, now)
 		if facts := roster.Decide(state, now); (len(facts) > 0) != replaces {
 			t.Errorf("taken at %d: %v", taken, facts)
 		}
@@ -262,8 +262,8 @@ func TestALeaseIsSucceededInPositionsThatWereMadeAnew(t *testing.T) {
 	for n := range uint64(15) {
 		now := begun.Add(time.Duration(n) * time.Second)
 		leases.Suspects(state, now)
-		revocation := leases.Saw(key, lease.Record{Sequence: n + 1, Incarnation: "2", Attempt: n + 1}, now)
-		if over := leases.Over(key, "1"); revocation != nil || over != (n > 10) {
+		revocation := leases.ObserveRecord(key, lease.Record{Sequence: n + 1, Incarnation: "2", Attempt: n + 1}, now)
+		if over := leases.HasEnded(key, "1"); revocation != nil || over != (n > 10) {
 			t.Fatalf("after %d s: over %t, revocation %v", n, over, revocation)
 		}
 	}

@@ -14,13 +14,13 @@ const turnDirectory = events.DirectoryID("00000000000000aa")
 
 // told returns what the turns of a stream's facts are, in short.
 func told(facts ...events.Fact) []string {
-	turns := notifier.NewTurns()
+	turns := notifier.NewEventDeriver()
 	var all []string
 	for _, f := range facts {
-		for _, turn := range turns.Next(f) {
-			line := string(turn.What) + " " + turn.Pool + turn.Path + " " + turn.Node
-			if turn.Detail != "" {
-				line += ": " + turn.Detail
+		for _, event := range turns.Next(f) {
+			line := string(event.What) + " " + event.Pool + event.Path + " " + event.Node
+			if event.Detail != "" {
+				line += ": " + event.Detail
 			}
 			all = append(all, line)
 		}

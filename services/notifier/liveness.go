@@ -21,8 +21,8 @@ const (
 	reasonSilent = events.ReasonSilent
 )
 
-// sighting is the newest heartbeat of one incarnation.
-type sighting struct {
+// lastHeartbeat is the latest heartbeat of one incarnation.
+type lastHeartbeat struct {
 	incarnation string
 	at          time.Time
 	leaving     bool
@@ -30,77 +30,77 @@ type sighting struct {
 	lease       uint64 // see [events.InstanceAdded]
 }
 
-// Roster is what was heard since this notifier started. It is not part of the fold: a
-// notifier that starts gives everybody that the log knows a fresh grace.
-type Roster struct {
-	// Leases judges those who have one. Their silence alone decides nothing.
+// Detector is the failure detector: it tracks the heartbeats received since this notifier started. It is not part of
+// the fold, so a starting notifier gives every instance in the log a new grace period.
+type Detector struct {
+	// Leases decides about the instances that have a lease. Their silence alone does not remove them.
 	Leases *Leases
 
-	silence time.Duration
-	heard   map[Key]sighting
-	last    time.Time // of the last tick
+	silence    time.Duration
+	heartbeats map[Key]lastHeartbeat
+	last       time.Time // time of the last tick
 }
 
-// NewRoster starts listening: now is when silence is counted from.
-func NewRoster(silence time.Duration, now time.Time) *Roster {
-	return &Roster{Leases: NewLeases(silence, now), silence: silence, heard: map[Key]sighting{}, last: now}
+// NewDetector returns a detector that counts silence from now.
+func NewDetector(silence time.Duration, now time.Time) *Detector {
+	return &Detector{Leases: NewLeases(silence, now), silence: silence, heartbeats: map[Key]lastHeartbeat{}, last: now}
 }
 
-// Heard notes a heartbeat, unless it comes from an incarnation that is gone by the log: its
-// agent finds that there, and comes back with another.
-func (r *Roster) Heard(s *State, h *events.Heartbeat, now time.Time) {
+// RecordHeartbeat records a heartbeat, unless the log shows its incarnation as gone. That incarnation's agent reads
+// this from the log, and starts a new one.
+func (d *Detector) RecordHeartbeat(s *State, h *events.Heartbeat, now time.Time) {
 	k := Key{h.Node, h.Service}
-	_, heard := r.heard[k]
-	if s.Instances[k].gone(h.Incarnation) || !heard && len(r.heard) >= instancesMax {
+	_, tracked := d.heartbeats[k]
+	if s.Instances[k].gone(h.Incarnation) || !tracked && len(d.heartbeats) >= instancesMax {
 		return
 	}
-	seen := sighting{incarnation: h.Incarnation, at: now, leaving: h.Leaving, traits: h.Traits}
+	seen := lastHeartbeat{incarnation: h.Incarnation, at: now, leaving: h.Leaving, traits: h.Traits}
 	if h.Lease != nil {
 		seen.lease = h.Lease.Taken
 	}
-	r.heard[k] = seen
-	r.Leases.Heard(s, h, now)
+	d.heartbeats[k] = seen
+	d.Leases.RecordHeartbeat(s, h, now)
 }
 
-// Refresh gives everybody a fresh grace: this process could not have heard them.
-func (r *Roster) Refresh(now time.Time) {
-	for k, s := range r.heard {
+// RestartGrace restarts the grace period of all instances, because this process may have missed their heartbeats.
+func (d *Detector) RestartGrace(now time.Time) {
+	for k, s := range d.heartbeats {
 		s.at = now
-		r.heard[k] = s
+		d.heartbeats[k] = s
 	}
-	r.last = now
+	d.last = now
 }
 
-// Decide returns the facts about instances that the log lacks, in a fixed order. A clock
-// that jumped (this process was stopped) refreshes everybody instead.
-func (r *Roster) Decide(s *State, now time.Time) []events.Fact {
-	if now.Sub(r.last) > r.silence/2 {
-		r.Refresh(now)
+// Decide returns the facts about instances that the log lacks, in a fixed order. If the clock has jumped because this
+// process was paused, it first restarts all grace periods.
+func (d *Detector) Decide(s *State, now time.Time) []events.Fact {
+	if now.Sub(d.last) > d.silence/2 {
+		d.RestartGrace(now)
 	}
-	r.last = now
+	d.last = now
 	for k, i := range s.Instances {
-		// Another notifier may have added an incarnation that was not heard here yet: it must
-		// not be taken for silent because the one before it is, nor that for a new one.
-		heard, ok := r.heard[k]
+		// Another notifier may have added an incarnation whose heartbeat has not arrived here yet. It must not inherit its
+		// predecessor's silence, and the predecessor must not count as new.
+		latest, ok := d.heartbeats[k]
 		switch {
-		case i.Alive && (!ok || i.gone(heard.incarnation)):
-			r.heard[k] = sighting{incarnation: i.Incarnation, at: now}
-		case i.gone(heard.incarnation):
-			delete(r.heard, k)
+		case i.Alive && (!ok || i.gone(latest.incarnation)):
+			d.heartbeats[k] = lastHeartbeat{incarnation: i.Incarnation, at: now}
+		case i.gone(latest.incarnation):
+			delete(d.heartbeats, k)
 		}
 	}
 	var facts []events.Fact
-	for _, k := range r.keys() {
-		if f := r.about(s, k, now); f != nil {
+	for _, k := range d.keys() {
+		if f := d.decideInstance(s, k, now); f != nil {
 			facts = append(facts, f)
 		}
 	}
 	return facts
 }
 
-func (r *Roster) keys() []Key {
-	keys := make([]Key, 0, len(r.heard))
-	for k := range r.heard {
+func (d *Detector) keys() []Key {
+	keys := make([]Key, 0, len(d.heartbeats))
+	for k := range d.heartbeats {
 		keys = append(keys, k)
 	}
 	slices.SortFunc(keys, func(a, b Key) int {
@@ -109,52 +109,46 @@ func (r *Roster) keys() []Key {
 	return keys
 }
 
-func (r *Roster) about(s *State, k Key, now time.Time) events.Fact {
-	heard, known := r.heard[k], s.Instances[k]
-	silent := now.Sub(heard.at) > r.silence
+func (d *Detector) decideInstance(s *State, k Key, now time.Time) events.Fact {
+	latest, known := d.heartbeats[k], s.Instances[k]
+	silent := now.Sub(latest.at) > d.silence
 	removed := func(incarnation, reason string) events.Fact {
 		return &events.InstanceRemoved{
 			Node: k.Node, Service: k.Service, Incarnation: incarnation, Reason: reason, At: events.InstantOf(now),
 		}
 	}
 	switch {
-	case known.Alive && known.Incarnation == heard.incarnation && heard.leaving:
+	case known.Alive && known.Incarnation == latest.incarnation && latest.leaving:
 		return removed(known.Incarnation, reasonLeft)
-	case known.Alive && known.Lease != 0 && (silent || heard.leaving || heard.lease <= known.Lease):
-		// Only who took the lease later proves by that alone that this one is over.
-		if r.Leases.Over(k, known.Incarnation) {
+	case known.Alive && known.Lease != 0 && (silent || latest.leaving || latest.lease <= known.Lease):
+		// Only an incarnation that took the lease later proves by itself that this one has ended.
+		if d.Leases.HasEnded(k, known.Incarnation) {
 			return removed(known.Incarnation, reasonSilent)
 		}
 	case known.Alive && silent:
 		return removed(known.Incarnation, reasonSilent)
-	case heard.leaving || silent:
-		// It came and went, or a former incarnation says goodbye: the log need not know.
+	case latest.leaving || silent:
+		// It came and went, or a former incarnation is leaving. The log needs no record of that.
 		if !known.Alive {
-			delete(r.heard, k)
+			delete(d.heartbeats, k)
 		}
 		return nil
-	case !known.Alive || known.Incarnation != heard.incarnation:
+	case !known.Alive || known.Incarnation != latest.incarnation:
 		return &events.InstanceAdded{
-			Node: k.Node, Service: k.Service, Incarnation: heard.incarnation, Traits: heard.traits, Lease: heard.lease, At: events.InstantOf(now),
+			Node: k.Node, Service: k.Service, Incarnation: latest.incarnation, Traits: latest.traits, Lease: latest.lease, At: events.InstantOf(now),
 		}
 	}
-	// A notifier of release 0.2.0 leaves the failure timeout out of the record, which status and policy go by.
-	if known.Incarnation == heard.incarnation && known.FailureTimeout == 0 && heard.traits.FailureTimeout != 0 {
-		return &events.InstanceAdded{
-			Node: k.Node, Service: k.Service, Incarnation: known.Incarnation, Traits: heard.traits, Lease: known.Lease, At: known.Since,
-		}
-	}
-	return nil
+	return addFailureTimeout(k, known, latest)
 }
 
 const (
 	retryMax = 5 * time.Second
 )
 
-// listen subscribes to heartbeats and calls the roll.
+// listen subscribes to heartbeats, and requests one from every instance.
 func (s *Service) listen() (*nats.Subscription, error) {
 	nc := s.bus.Conn()
-	sub, err := nc.Subscribe("tidemark.heartbeat.*.*", s.heard)
+	sub, err := nc.Subscribe("tidemark.heartbeat.*.*", s.handleHeartbeat)
 	if err != nil {
 		return nil, fmt.Errorf("listen for heartbeats: %w", err)
 	}
@@ -168,25 +162,25 @@ func (s *Service) listen() (*nats.Subscription, error) {
 	return sub, nil
 }
 
-func (s *Service) heard(m *nats.Msg) {
+func (s *Service) handleHeartbeat(m *nats.Msg) {
 	fact, err := events.Unmarshal(m.Data)
 	h, ok := fact.(*events.Heartbeat)
-	if err != nil || !ok || !plausible(h) || m.Subject != h.Subject() {
+	if err != nil || !ok || !isValidHeartbeat(h) || m.Subject != h.Subject() {
 		s.metrics.malformed.Inc()
 		s.log.Debug("heartbeat ignored", "subject", m.Subject, "error", err)
 		return
 	}
 	s.mu.Lock()
-	s.roster.Heard(s.state, h, time.Now())
+	s.detector.RecordHeartbeat(s.state, h, time.Now())
 	known := s.state.Instances[Key{h.Node, h.Service}]
 	s.mu.Unlock()
 	if known.Alive && known.Incarnation == h.Incarnation && !h.Leaving {
 		return
 	}
-	wake(s.beat)
+	wake(s.livenessChanged)
 }
 
-func plausible(h *events.Heartbeat) bool {
+func isValidHeartbeat(h *events.Heartbeat) bool {
 	for _, name := range []string{h.Node, h.Service, h.Incarnation} {
 		if events.CheckName(name) != nil {
 			return false
@@ -195,17 +189,17 @@ func plausible(h *events.Heartbeat) bool {
 	return true
 }
 
-// publishLiveness brings the log up to what the roster knows.
+// publishLiveness publishes the detector's findings that the log lacks.
 func (s *Service) publishLiveness(ctx context.Context) error {
 	s.mu.Lock()
 	if !s.bus.Conn().IsConnected() {
-		s.roster.Refresh(time.Now())
+		s.detector.RestartGrace(time.Now())
 	}
 	s.mu.Unlock()
-	ctx, cancel := s.asking(ctx)
+	ctx, cancel := s.logRequestContext(ctx)
 	defer cancel()
 	return s.fold.Reconcile(ctx, events.StreamInstances, func() events.Fact {
-		facts := s.roster.Decide(s.state, time.Now())
+		facts := s.detector.Decide(s.state, time.Now())
 		s.metrics.instances.Set(float64(s.alive()))
 		if len(facts) == 0 {
 			return nil
@@ -234,18 +228,18 @@ func (s *Service) alive() int {
 	return n
 }
 
-// watch publishes what the log lacks about instances.
+// watch publishes changes of liveness until ctx ends.
 func (s *Service) watch(ctx context.Context) error {
 	for {
 		if err := s.publishLiveness(ctx); err != nil && ctx.Err() == nil {
 			s.log.Warn("liveness not published", "error", err)
 			if s.replicated() && wait.Sleep(ctx, leaseTick) {
-				continue // a take-over may wait for it
+				continue // a take-over may depend on it
 			}
 		}
 		select {
 		case <-wait.Tick(min(s.timeouts.Silence/ticksPerSilence, tickMax)):
-		case <-s.beat:
+		case <-s.livenessChanged:
 		case <-ctx.Done():
 			return nil
 		}

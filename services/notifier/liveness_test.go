@@ -16,14 +16,14 @@ import (
 // ear is a roster with the log that its facts go to. Time is seconds since the start.
 type ear struct {
 	state  *State
-	roster *Roster
+	roster *Detector
 	start  time.Time
 	seq    uint64
 }
 
 func newEar() *ear {
 	start := time.Unix(1000, 0)
-	return &ear{state: NewState(), roster: NewRoster(10*time.Second, start), start: start}
+	return &ear{state: NewState(), roster: NewDetector(10*time.Second, start), start: start}
 }
 
 func (e *ear) at(seconds float64) time.Time {
@@ -31,7 +31,7 @@ func (e *ear) at(seconds float64) time.Time {
 }
 
 func (e *ear) hear(seconds float64, incarnation string, leaving bool) {
-	e.roster.Heard(e.state, &events.Heartbeat{Node: "a", Service: "journal", Incarnation: incarnation, Leaving: leaving}, e.at(seconds))
+	e.roster.RecordHeartbeat(e.state, &events.Heartbeat{Node: "a", Service: "journal", Incarnation: incarnation, Leaving: leaving}, e.at(seconds))
 }
 
 // tick decides and folds, and returns the facts in short.
@@ -94,7 +94,7 @@ func TestComeAndGo(t *testing.T) {
 	e.hear(40, "4", false)
 	e.hear(40, "4", true) // came and went between two ticks
 	e.expect(t, 40, "")
-	if n := len(e.roster.heard); n != 0 {
+	if n := len(e.roster.heartbeats); n != 0 {
 		t.Errorf("%d instances are remembered for nothing", n)
 	}
 }
@@ -102,7 +102,7 @@ func TestComeAndGo(t *testing.T) {
 // With a limit of 30 s, a node is reported silent only after more than 30 s, and only once.
 func TestSilenceThreshold(t *testing.T) {
 	e := newEar()
-	e.roster = NewRoster(30*time.Second, e.at(0))
+	e.roster = NewDetector(30*time.Second, e.at(0))
 	e.hear(0, "1", false)
 	e.expect(t, 0, "+1")
 	e.ticks(t, 0.5, 29)
@@ -116,7 +116,7 @@ func TestSilenceThreshold(t *testing.T) {
 func TestSilenceOfOneOfMany(t *testing.T) {
 	e := newEar()
 	hear := func(at float64, node string) {
-		e.roster.Heard(e.state, &events.Heartbeat{Node: node, Service: "journal", Incarnation: node}, e.at(at))
+		e.roster.RecordHeartbeat(e.state, &events.Heartbeat{Node: node, Service: "journal", Incarnation: node}, e.at(at))
 	}
 	hear(0, "a")
 	hear(0, "b")
@@ -161,7 +161,7 @@ func TestFreshGrace(t *testing.T) {
 	e.state.Evolve(1, &events.InstanceAdded{Node: "a", Service: "journal", Incarnation: "1"})
 	e.ticks(t, 0, 8)
 	e.ticks(t, 100, 109) // stopped for a while
-	e.roster.Refresh(e.at(109))
+	e.roster.RestartGrace(e.at(109))
 	e.ticks(t, 109.5, 118.5)
 	e.expect(t, 119.5, "-1 silent")
 }
@@ -169,9 +169,9 @@ func TestFreshGrace(t *testing.T) {
 func TestManyNames(t *testing.T) {
 	e := newEar()
 	for i := range 2 * instancesMax {
-		e.roster.Heard(e.state, &events.Heartbeat{Node: fmt.Sprint(i), Service: "journal", Incarnation: "1"}, e.at(0))
+		e.roster.RecordHeartbeat(e.state, &events.Heartbeat{Node: fmt.Sprint(i), Service: "journal", Incarnation: "1"}, e.at(0))
 	}
-	if n := len(e.roster.heard); n != instancesMax {
+	if n := len(e.roster.heartbeats); n != instancesMax {
 		t.Errorf("%d instances are listened to, want %d", n, instancesMax)
 	}
 	for i := range 3 * formerMax {
@@ -185,12 +185,12 @@ func TestManyNames(t *testing.T) {
 func TestRetryAfter(t *testing.T) {
 	var got []time.Duration
 	for n := range 7 {
-		got = append(got, retryAfter(n+1)/time.Millisecond)
+		got = append(got, retryDelay(n+1)/time.Millisecond)
 	}
 	if want := []time.Duration{250, 500, 1000, 2000, 4000, 5000, 5000}; !reflect.DeepEqual(got, want) {
 		t.Errorf("got %v, want %v", got, want)
 	}
-	if retryAfter(1000) != retryMax {
+	if retryDelay(1000) != retryMax {
 		t.Error("the pause overflows")
 	}
 }
@@ -249,7 +249,7 @@ func TestFailureTimeoutIsAddedToAnEarlierRecord(t *testing.T) {
 		e.expect(t, 0, "") // not heard here yet
 		want.FailureTimeout = timeout
 		beat := events.Heartbeat{Node: "a", Service: "journal", Incarnation: "1", Traits: want.Traits, Lease: &events.LeaseState{Taken: lease}}
-		e.roster.Heard(e.state, &beat, e.at(1))
+		e.roster.RecordHeartbeat(e.state, &beat, e.at(1))
 		if got := e.roster.Decide(e.state, e.at(1)); !reflect.DeepEqual(got, []events.Fact{&want}) {
 			t.Errorf("lease %d: decided %+v", lease, got)
 		}

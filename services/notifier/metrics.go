@@ -40,22 +40,22 @@ func newMetrics(r prometheus.Registerer) *metrics {
 	return m
 }
 
-// silence tells, when it is asked, which services of nodes are not heard.
-type silence struct {
+// silenceCollector reports at each scrape which instances are silent.
+type silenceCollector struct {
 	service *Service
 	silent  *prometheus.Desc
 }
 
-func newSilence(s *Service) silence {
-	return silence{s, prometheus.NewDesc("tidemark_notifier_instance_silent",
+func newSilenceCollector(s *Service) silenceCollector {
+	return silenceCollector{s, prometheus.NewDesc("tidemark_notifier_instance_silent",
 		"1 for a service of a node that fell silent and was not heard since, for a week; 0 for one that is alive.", []string{"node", "service"}, nil)}
 }
 
 // Describe implements [prometheus.Collector].
-func (c silence) Describe(out chan<- *prometheus.Desc) { out <- c.silent }
+func (c silenceCollector) Describe(out chan<- *prometheus.Desc) { out <- c.silent }
 
 // Collect implements [prometheus.Collector].
-func (c silence) Collect(out chan<- prometheus.Metric) {
+func (c silenceCollector) Collect(out chan<- prometheus.Metric) {
 	now := events.InstantOf(time.Now())
 	c.service.mu.Lock()
 	defer c.service.mu.Unlock()

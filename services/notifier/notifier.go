@@ -20,23 +20,23 @@ import (
 	"tidemark/services/notifier/webhook"
 )
 
-// Deps is what the service needs from outside.
+// Deps are the dependencies of the service.
 type Deps struct {
 	Bus     *bus.Bus
 	Node    site.Node
 	Log     *slog.Logger
-	Metrics prometheus.Registerer // nil: metrics are kept, nobody collects them
+	Metrics prometheus.Registerer // may be nil
 	// Timeouts are the time limits; the zero value is [DefaultTimeouts].
 	Timeouts Timeouts
-	// Webhooks are who is told of turns by HTTP.
+	// Webhooks are the HTTP endpoints that receive lifecycle events.
 	Webhooks webhook.Config
 }
 
 const (
-	// ticksPerSilence is how often the roster is looked at within the silence that it
-	// allows: often enough that a late tick is not taken for a clock that jumped.
+	// ticksPerSilence is how often the detector runs within the allowed silence. It must be often enough that a late tick
+	// is not mistaken for a clock jump.
 	ticksPerSilence = 10
-	// tickMax bounds the interval, because a tick also repeats a publication that failed.
+	// tickMax bounds the interval, because a tick also retries a failed publication.
 	tickMax = time.Second
 )
 
@@ -48,70 +48,66 @@ type Service struct {
 	metrics  *metrics
 	timeouts Timeouts
 	ready    chan struct{}
-	// webhooks tells of turns by HTTP.
 	webhooks *webhook.Service
-	// beat wakes the watch: somebody new was heard, or somebody left.
-	beat chan struct{}
-	// work wakes the dispatch: a seat has something to deliver.
+	// livenessChanged wakes watch when an instance has appeared or left.
+	livenessChanged chan struct{}
+	// work wakes dispatch when a seat has a request to deliver.
 	work chan struct{}
-	// due wakes who stores acknowledgements.
+	// due wakes storeAcks.
 	due chan struct{}
-	// leased starts the watch of leases: a site without any pays nothing.
+	// leased starts watchLeases, so that a site without leases pays nothing.
 	leased chan struct{}
-	// fold keeps state up to date with INSTANCES and NOTIFICATIONS, and adds to them.
+	// fold updates state from INSTANCES and NOTIFICATIONS, and appends to them.
 	fold *bus.Fold
 
-	mu       sync.Mutex // protects what follows; never held during I/O
-	state    *State
-	roster   *Roster
-	fresh    map[events.SeatID]bool    // got a request since the last dispatch
-	couriers map[events.SeatID]courier // under way
-	answers  map[events.Assignment]*answered
-	// reconnects is how often the connection was made anew, when that was last looked at.
+	mu          sync.Mutex // protects the fields below; never held during I/O
+	state       *State
+	detector    *Detector
+	fresh       map[events.SeatID]bool // got a request since the last dispatch
+	delivering  map[events.SeatID]bool // have a delivering goroutine
+	pendingAcks map[events.Assignment]*pendingAck
+	// reconnects is the connection's reconnect count at the last check.
 	reconnects uint64
 }
-
-// courier marks that one goroutine delivers for a seat.
-type courier struct{}
 
 // New returns a service that does nothing before Run.
 func New(d Deps) *Service {
 	s := &Service{
 		bus: d.Bus, node: d.Node, log: d.Log.With("service", "notifier"), timeouts: cmp.Or(d.Timeouts, DefaultTimeouts()),
-		metrics:  newMetrics(d.Metrics),
-		ready:    make(chan struct{}),
-		beat:     make(chan struct{}, 1),
-		work:     make(chan struct{}, 1),
-		due:      make(chan struct{}, 1),
-		leased:   make(chan struct{}, 1),
-		answers:  map[events.Assignment]*answered{},
-		state:    NewState(),
-		fresh:    map[events.SeatID]bool{},
-		couriers: map[events.SeatID]courier{},
+		metrics:         newMetrics(d.Metrics),
+		ready:           make(chan struct{}),
+		livenessChanged: make(chan struct{}, 1),
+		work:            make(chan struct{}, 1),
+		due:             make(chan struct{}, 1),
+		leased:          make(chan struct{}, 1),
+		pendingAcks:     map[events.Assignment]*pendingAck{},
+		state:           NewState(),
+		fresh:           map[events.SeatID]bool{},
+		delivering:      map[events.SeatID]bool{},
 	}
 	s.fold = bus.NewFold(d.Bus, &s.mu, bus.FoldConfig{Log: s.log, OnUnreadable: s.metrics.unreadable.Inc})
 	s.webhooks = webhook.New(webhook.Deps{
 		Bus: d.Bus, Site: d.Node.Site, Log: s.log, Metrics: d.Metrics, Config: d.Webhooks, Timeouts: s.timeouts.Webhook,
 	})
 	if d.Metrics != nil {
-		d.Metrics.MustRegister(newSilence(s))
+		d.Metrics.MustRegister(newSilenceCollector(s))
 	}
 	return s
 }
 
-// Ready is closed once the streams are folded and instances are listened to.
+// Ready is closed once the streams are folded and heartbeats are subscribed to.
 func (s *Service) Ready() <-chan struct{} { return s.ready }
 
-// Run runs the service until ctx ends, which is no error.
+// Run runs the service until ctx ends, which is not an error.
 //
-//	INSTANCES ─────► follow ─┐                          ┌─► courier (one per seat)
-//	                         ├─► State ─► dispatch ─────┤        │ request ▲ answer
+//	INSTANCES ─────► follow ─┐                          ┌─► deliverSeat (one per seat)
+//	                         ├─► State ─► dispatch ─────┤        │ request ▲ reply
 //	NOTIFICATIONS ─► follow ─┘     │                    └─► …    ▼         │
 //	                               ▼                           node's agent
-//	heartbeats ──► Roster ─────► watch ─► INSTANCES              │
+//	heartbeats ──► Detector ───► watch ─► INSTANCES              │
 //	                                                 NOTIFICATIONS ◄─ acknowledgement
 //
-// Beside that a [herald] notes in LIFECYCLE what the streams say.
+// In addition, an [eventPublisher] publishes lifecycle events.
 func (s *Service) Run(ctx context.Context) error {
 	if err := s.bus.EnsureStreams(ctx, events.SiteStreams()); err != nil {
 		return fmt.Errorf("notifier: %w", err)
@@ -122,7 +118,7 @@ func (s *Service) Run(ctx context.Context) error {
 			bus.Source{Stream: events.StreamInstances, Evolve: s.evolve}, bus.Source{Stream: events.StreamNotifications, Evolve: s.evolve})
 	})
 	g.Go(func() error { return s.serve(gctx) })
-	g.Go(func() error { keepHeralding(gctx, s.bus, s.log); return nil })
+	g.Go(func() error { publishEvents(gctx, s.bus, s.log); return nil })
 	g.Go(func() error { return s.webhooks.Run(gctx) })
 	if err := g.Wait(); err != nil && ctx.Err() == nil {
 		return fmt.Errorf("notifier: %w", err)
@@ -130,11 +126,11 @@ func (s *Service) Run(ctx context.Context) error {
 	return nil
 }
 
-// evolve adds a fact to the state, and wakes whoever waits for it. It runs under the lock.
+// evolve applies a fact to the state, and wakes the goroutines that wait for it. It runs under the lock.
 func (s *Service) evolve(seq uint64, fact events.Fact) {
 	s.state.Evolve(seq, fact)
-	if asked, _ := askedOf(fact); asked != (events.Assignment{}) {
-		s.fresh[asked.Seat()] = true
+	if requested, _ := requestOf(fact); requested != (events.Assignment{}) {
+		s.fresh[requested.Seat()] = true
 		wake(s.work)
 	}
 	switch f := fact.(type) {
@@ -149,14 +145,14 @@ func (s *Service) evolve(seq uint64, fact events.Fact) {
 	}
 }
 
-// serve listens and delivers, once the state is the log's.
+// serve tracks liveness and delivers requests, once the state has caught up with the log.
 func (s *Service) serve(ctx context.Context) error {
 	if err := s.fold.Known(ctx); err != nil {
 		return err
 	}
 	s.mu.Lock()
-	s.roster = NewRoster(s.node.FailureTimeout.Scale(s.timeouts.Silence), time.Now())
-	s.roster.Leases.FailureTimeout = s.node.FailureTimeout
+	s.detector = NewDetector(s.node.FailureTimeout.Scale(s.timeouts.Silence), time.Now())
+	s.detector.Leases.FailureTimeout = s.node.FailureTimeout
 	s.mu.Unlock()
 	heartbeats, err := s.listen()
 	if err != nil {
@@ -169,35 +165,35 @@ func (s *Service) serve(ctx context.Context) error {
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error { return s.watch(ctx) })
 	g.Go(func() error { return s.dispatch(ctx) })
-	g.Go(func() error { s.storeAnswers(ctx); return nil })
+	g.Go(func() error { s.storeAcks(ctx); return nil })
 	g.Go(func() error { s.watchLeases(ctx, heartbeats); return nil })
 	return g.Wait()
 }
 
-// wake has the goroutine look again that waits at a channel with room for one.
+// wake signals a goroutine through a channel of capacity one, without blocking.
 func wake(sleeper chan<- struct{}) {
 	select {
 	case sleeper <- struct{}{}:
-	default: // it is awake
+	default: // already signalled
 	}
 }
 
-// Timeouts are the time limits of the service. Only tests set other values than [DefaultTimeouts].
+// Timeouts are the time limits of the service. Only tests use other values than [DefaultTimeouts].
 //
-// The tag marks those that expire in normal operation: they pace work, or end the wait for a reply that was lost.
+// The tag marks those that expire in normal operation: they pace work, or end the wait for a lost reply.
 type Timeouts struct {
 	// Silence is how long an instance may send no heartbeat before it is presumed dead: ten heartbeats.
 	Silence time.Duration
 
-	// Delivery is how long one delivery waits: a node that works longer answers a later one.
+	// Delivery bounds one delivery attempt. A node that needs longer replies to a later attempt.
 	Delivery time.Duration `expires:"normally"`
-	// LogRequest bounds a request to a replicated log, whose leader may have died with it.
+	// LogRequest bounds a request to a replicated log, whose leader may die without replying.
 	LogRequest time.Duration `expires:"normally"`
 
 	Webhook webhook.Timeouts
 }
 
-// DefaultTimeouts returns the timeouts of production.
+// DefaultTimeouts returns the production timeouts.
 func DefaultTimeouts() Timeouts {
 	return Timeouts{
 		Silence:    10 * time.Second,
@@ -213,7 +209,7 @@ type Report struct {
 	Waiting   []events.Assignment `json:"waiting"`   // not acknowledged, by seat, oldest first
 }
 
-// Report returns what the service knows now.
+// Report returns the service's current state.
 func (s *Service) Report() Report {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -239,7 +235,7 @@ func compareSeats(a, b events.SeatID) int {
 	return cmp.Or(cmp.Compare(a.Directory, b.Directory), cmp.Compare(a.Node, b.Node))
 }
 
-// waitingDirectories counts those of which any seat has a request that is not acknowledged.
+// waitingDirectories counts the directories with an unacknowledged request for any seat.
 func (s *State) waitingDirectories() int {
 	n, copies := 0, map[events.DirectoryID]bool{}
 	for seat := range s.Waiting {

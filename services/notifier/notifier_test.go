@@ -131,8 +131,8 @@ func TestRetries(t *testing.T) {
 	f.eventually("rejected answers are told of", func() bool {
 		var rejected []string
 		for _, fact := range f.facts(events.StreamLifecycle) {
-			if turn, ok := fact.(*events.LifecycleNoted); ok && turn.What == events.AcknowledgementRejected {
-				rejected = append(rejected, turn.Detail)
+			if event, ok := fact.(*events.LifecycleNoted); ok && event.What == events.AcknowledgementRejected {
+				rejected = append(rejected, event.Detail)
 			}
 		}
 		return len(rejected) == 3 && strings.Contains(rejected[0], "answer 1") && strings.Contains(rejected[1], "answer 2") &&

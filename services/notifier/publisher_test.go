@@ -18,8 +18,8 @@ import (
 func (f *fixture) derived() []string {
 	var all []string
 	for _, fact := range f.facts(events.StreamLifecycle) {
-		if turn, ok := fact.(*events.LifecycleNoted); ok && turn.Cause != nil {
-			all = append(all, fmt.Sprintf("%s %s%s", turn.What, turn.Path, turn.With))
+		if event, ok := fact.(*events.LifecycleNoted); ok && event.Cause != nil {
+			all = append(all, fmt.Sprintf("%s %s%s", event.What, event.Path, event.With))
 		}
 	}
 	slices.Sort(all)

@@ -6,43 +6,42 @@ import (
 	"tidemark/events"
 )
 
-// Key names a service of a node.
+// Key identifies an instance: one service of one node.
 type Key struct{ Node, Service string }
 
-// Instance is what the log says about a service of a node.
+// Instance is the log's record of one service of a node.
 type Instance struct {
-	Incarnation string // the newest that was added
+	Incarnation string // the latest one added
 	Alive       bool
 	Since       events.Instant
 	Lease       uint64 // see [events.InstanceAdded]
 	// FailureTimeout is that of [events.Traits].
 	FailureTimeout events.FailureTimeout
-	// Silent is when it was taken for dead because it was not heard; zero while it is
-	// alive, and for one that left.
+	// Silent is when the instance was presumed dead for lack of heartbeats. It is zero if the instance is alive or has
+	// left.
 	Silent events.Instant
-	// Former holds incarnations that are gone, oldest first: they left, fell silent, or
-	// another one took their place. None comes back: what it held was given on.
+	// Former lists the incarnations that left, went silent or were replaced, oldest first. None of them may return,
+	// because its seats may have been reassigned.
 	Former []string
 }
 
 const (
 	formerMax    = 16   // former incarnations remembered for each instance
-	instancesMax = 4096 // instances listened to
+	instancesMax = 4096 // instances whose heartbeats are tracked
 )
 
-// Request is an acquire or release that nobody has acknowledged yet.
+// Request is an unacknowledged acquire or release.
 type Request struct {
 	Sequence   uint64
 	Assignment events.Assignment
 	Fact       events.Fact // *events.AcquireRequested or *events.ReleaseRequested
 }
 
-// State is the fold of the streams INSTANCES and NOTIFICATIONS. Neither of its halves
-// depends on the other, so it does not matter how the two streams interleave.
+// State is the fold of the streams INSTANCES and NOTIFICATIONS. Its two halves are independent, so the interleaving of
+// the streams does not matter.
 type State struct {
 	Instances map[Key]Instance
-	// Waiting holds, for each seat, what is not acknowledged, in the order of the
-	// log. A seat without any is not in it.
+	// Waiting has the unacknowledged requests of each seat, in log order. Seats without any are omitted.
 	Waiting map[events.SeatID][]Request
 }
 
@@ -51,7 +50,7 @@ func NewState() *State {
 	return &State{Instances: map[Key]Instance{}, Waiting: map[events.SeatID][]Request{}}
 }
 
-// Evolve adds one fact. Facts that make no sense change nothing.
+// Evolve applies one fact. Facts that are invalid in the current state change nothing.
 func (s *State) Evolve(seq uint64, fact events.Fact) {
 	switch f := fact.(type) {
 	case *events.InstanceAdded:
@@ -101,7 +100,7 @@ func (i *Instance) retire(incarnation string) {
 	}
 }
 
-// gone reports whether an incarnation lived once, and does not come back.
+// gone reports whether an incarnation is a former one, which cannot return.
 func (i Instance) gone(incarnation string) bool { return slices.Contains(i.Former, incarnation) }
 
 func (s *State) requested(r Request) {
@@ -130,7 +129,7 @@ func (s *State) acknowledged(a events.Assignment) {
 	}
 }
 
-// Next returns the oldest request of a seat that waits.
+// Next returns the oldest unacknowledged request of a seat.
 func (s *State) Next(seat events.SeatID) (Request, bool) {
 	if waiting := s.Waiting[seat]; len(waiting) > 0 {
 		return waiting[0], true
@@ -148,7 +147,7 @@ func (s *State) Waits(a events.Assignment) bool {
 	return false
 }
 
-// Alive reports whether the addressed incarnation lives.
+// Alive reports whether an assignment's incarnation is alive.
 func (s *State) Alive(a events.Assignment) bool {
 	i := s.Instances[Key{a.Node, a.Service()}]
 	return i.Alive && i.Incarnation == a.Incarnation

@@ -19,41 +19,41 @@ import (
 )
 
 const (
-	// lookAge is how often the site is asked; lookShare is how much of the time that may take while
-	// somebody looks at the page, and unseenShare while nobody does.
-	lookAge     = 2 * time.Second
-	lookShare   = 20
-	unseenShare = 5000
-	// unseenAgeMax bounds how old the page is that a browser gets first.
-	unseenAgeMax = 15 * time.Minute
-	// lookTime bounds one look.
-	lookTime = 10 * time.Second
-	// retryWait is the pause before a stream is read again.
-	retryWait = time.Second
-	// hurryAge is how soon after a turn the site is asked again.
-	hurryAge = 200 * time.Millisecond
+	// pollInterval is the minimum delay between polls of the site. The delay is also at least watchedFactor times as long
+	// as the last poll took while a browser shows the page, and unwatchedFactor times otherwise.
+	pollInterval    = 2 * time.Second
+	watchedFactor   = 20
+	unwatchedFactor = 5000
+	// pollIntervalMax bounds the age of the first page that a browser gets.
+	pollIntervalMax = 15 * time.Minute
+	// pollTimeout bounds one poll.
+	pollTimeout = 10 * time.Second
+	// retryDelay is the delay before a stream is read again.
+	retryDelay = time.Second
+	// eventPollDelay is how soon after a lifecycle event the site is polled again.
+	eventPollDelay = 200 * time.Millisecond
 )
 
-// Deps is what the service needs.
+// Deps are the dependencies of the service.
 type Deps struct {
 	Bus  *bus.Bus
 	Node site.Node
 	Log  *slog.Logger
-	// Version is the program's, for people.
+	// Version is the program's version, for display.
 	Version string
-	// URL is where the page is served, for those who look for it elsewhere; empty: nowhere.
+	// URL is where the page is served, or empty. The service reports it on request.
 	URL string
 }
 
-// Service keeps the page.
+// Service maintains and serves the page.
 type Service struct {
-	deps     Deps
-	renderer *renderer
-	streams  chan struct{} // a slot for each browser that follows
-	ended    chan struct{} // closed when Run returns
-	hurry    chan struct{} // something happened: look again soon
-	seen     chan struct{} // a browser has come: look sooner
-	fold     *bus.Fold
+	deps      Deps
+	renderer  *renderer
+	streams   chan struct{} // a slot for each streaming browser
+	ended     chan struct{} // closed when Run returns
+	eventSeen chan struct{} // signals a lifecycle event: poll soon
+	visited   chan struct{} // signals a page load: poll sooner
+	fold      *bus.Fold
 
 	mu    sync.Mutex // protects state; never held during I/O
 	state *State
@@ -66,17 +66,17 @@ func New(d Deps) (*Service, error) {
 		return nil, err
 	}
 	s := &Service{
-		deps: d, renderer: r, streams: make(chan struct{}, streamsMax), ended: make(chan struct{}), hurry: make(chan struct{}, 1), seen: make(chan struct{}, 1),
+		deps: d, renderer: r, streams: make(chan struct{}, streamsMax), ended: make(chan struct{}), eventSeen: make(chan struct{}, 1), visited: make(chan struct{}, 1),
 		state: NewState(time.Now()),
 	}
-	// What cannot be read is passed over: nothing depends on the page.
-	s.fold = bus.NewFold(d.Bus, &s.mu, bus.FoldConfig{Recovery: bus.Skip, Pause: retryWait, Quiet: true, Log: d.Log})
+	// Unreadable messages are skipped, because nothing depends on the page.
+	s.fold = bus.NewFold(d.Bus, &s.mu, bus.FoldConfig{Recovery: bus.Skip, Pause: retryDelay, Quiet: true, Log: d.Log})
 	return s, nil
 }
 
-// Run keeps the page up to date until ctx ends, which is no error.
+// Run updates the page until ctx ends, which is not an error.
 //
-//	look: policy and holders, now and then      ─┐
+//	poll: policy and hosts, periodically ────────┐
 //	LIFECYCLE ─► follow ─────────────────────────┼─► State ─► changed ─► streams
 //	INSTANCES ─► follow ─────────────────────────┘
 func (s *Service) Run(ctx context.Context) error {
@@ -90,38 +90,38 @@ func (s *Service) Run(ctx context.Context) error {
 	}
 	defer stop()
 	g, ctx := errgroup.WithContext(ctx)
-	g.Go(func() error { s.keepLooking(ctx); return nil })
+	g.Go(func() error { s.pollLoop(ctx); return nil })
 	g.Go(func() error {
 		return s.fold.Follow(ctx,
-			bus.Source{Stream: events.StreamLifecycle, Tail: turnsMax, Evolve: s.noted},
-			bus.Source{Stream: events.StreamInstances, Evolve: func(_ uint64, fact events.Fact) { s.state.Instance(fact) }})
+			bus.Source{Stream: events.StreamLifecycle, Tail: eventsMax, Evolve: s.applyEvent},
+			bus.Source{Stream: events.StreamInstances, Evolve: func(_ uint64, fact events.Fact) { s.state.ApplyInstance(fact) }})
 	})
 	return g.Wait()
 }
 
-func (s *Service) keepLooking(ctx context.Context) {
+func (s *Service) pollLoop(ctx context.Context) {
 	for ctx.Err() == nil {
 		start := time.Now()
-		s.look(ctx)
-		s.pause(ctx, time.Since(start))
+		s.poll(ctx)
+		s.awaitNextPoll(ctx, time.Since(start))
 	}
 }
 
-// restAfter returns how long the site is left in peace after a look that took so long. One that
-// took longer than a look may was this process standing still.
-func restAfter(took time.Duration, seen bool) time.Duration {
-	share := time.Duration(unseenShare)
-	if seen {
-		share = lookShare
+// pollDelay returns the delay after a poll of the given duration. A duration above pollTimeout means that this process
+// was paused, and is capped.
+func pollDelay(took time.Duration, watched bool) time.Duration {
+	factor := time.Duration(unwatchedFactor)
+	if watched {
+		factor = watchedFactor
 	}
-	return min(max(lookAge, share*min(took, lookTime)), unseenAgeMax)
+	return min(max(pollInterval, factor*min(took, pollTimeout)), pollIntervalMax)
 }
 
-// pause waits until the site may be asked again after a look that took so long: sooner if somebody
-// loads the page or follows it, and soon if something happens at a small site.
-func (s *Service) pause(ctx context.Context, took time.Duration) {
+// awaitNextPoll waits until the next poll is due. A page load shortens the wait, and so does a lifecycle event at a
+// small site.
+func (s *Service) awaitNextPoll(ctx context.Context, took time.Duration) {
 	ended := time.Now()
-	due := ended.Add(restAfter(took, len(s.streams) > 0))
+	due := ended.Add(pollDelay(took, len(s.streams) > 0))
 	t := time.NewTimer(time.Until(due))
 	defer t.Stop()
 	sooner := func(at time.Time) {
@@ -134,11 +134,11 @@ func (s *Service) pause(ctx context.Context, took time.Duration) {
 		select {
 		case <-t.C:
 			return
-		case <-s.seen:
-			sooner(ended.Add(restAfter(took, true)))
-		case <-s.hurry:
-			if restAfter(took, true) <= lookAge { // a large site is not asked for each of its turns
-				sooner(time.Now().Add(hurryAge))
+		case <-s.visited:
+			sooner(ended.Add(pollDelay(took, true)))
+		case <-s.eventSeen:
+			if pollDelay(took, true) <= pollInterval { // a large site is not polled for every event
+				sooner(time.Now().Add(eventPollDelay))
 			}
 		case <-ctx.Done():
 			return
@@ -146,24 +146,24 @@ func (s *Service) pause(ctx context.Context, took time.Duration) {
 	}
 }
 
-// look asks the site once.
-func (s *Service) look(ctx context.Context) {
-	within, cancel := context.WithTimeout(ctx, lookTime)
+// poll queries the site once, and updates the state.
+func (s *Service) poll(ctx context.Context) {
+	within, cancel := context.WithTimeout(ctx, pollTimeout)
 	defer cancel()
-	snapshot, err := s.ask(within)
+	snapshot, err := s.fetchSnapshot(within)
 	if ctx.Err() != nil {
 		return
 	}
 	s.change(func(state *State) {
 		if err != nil {
-			state.Unanswered(time.Now(), why(err))
+			state.ApplyFailure(time.Now(), failureText(err))
 			return
 		}
-		state.Heard(snapshot)
+		state.ApplySnapshot(snapshot)
 	})
 }
 
-func (s *Service) ask(ctx context.Context) (Snapshot, error) {
+func (s *Service) fetchSnapshot(ctx context.Context) (Snapshot, error) {
 	nc := s.deps.Bus.Conn()
 	if !nc.IsConnected() {
 		return Snapshot{}, errNotConnected
@@ -173,14 +173,14 @@ func (s *Service) ask(ctx context.Context) (Snapshot, error) {
 		return Snapshot{}, err
 	}
 	reports := overview.AskHolders(ctx, nc, m.Site.Instances, false)
-	contacts, _ := rpc.Call[api.Contacts](ctx, nc, api.PeerContacts, api.Nothing{}) // policy of the first release has none
+	contacts, _ := rpc.Call[api.Contacts](ctx, nc, api.PeerContacts, api.Nothing{}) // a policy of release 0.1.0 has none
 	return Snapshot{At: time.Now(), Map: m, Contacts: contacts, Lines: reports.Lines(m.Directories), Reports: reports, URL: s.deps.Node.URL}, nil
 }
 
 var errNotConnected = errors.New("there is no connection to NATS")
 
-// why says for people why the site could not be asked.
-func why(err error) string {
+// failureText explains to a reader why a poll failed.
+func failureText(err error) string {
 	switch {
 	case rpc.Nobody(err):
 		return "no policy service answers"
@@ -190,21 +190,21 @@ func why(err error) string {
 	return err.Error()
 }
 
-// noted takes a fact of LIFECYCLE. It runs under the lock.
-func (s *Service) noted(_ uint64, fact events.Fact) {
+// applyEvent applies a fact of LIFECYCLE. It runs under the lock.
+func (s *Service) applyEvent(_ uint64, fact events.Fact) {
 	if f, ok := fact.(*events.LifecycleNoted); ok {
-		s.state.Noted(*f)
+		s.state.ApplyEvent(*f)
 		select {
-		case s.hurry <- struct{}{}:
-		default: // it looks soon anyway
+		case s.eventSeen <- struct{}{}:
+		default: // already signalled
 		}
 	}
 }
 
-// change changes the state and wakes those who show it.
+// change modifies the state and wakes the streams.
 func (s *Service) change(f func(*State)) { s.fold.Update(func() { f(s.state) }) }
 
-// current makes the page as it is now.
+// current builds the page from the current state.
 func (s *Service) current(q Query) Page {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -1,29 +1,29 @@
-// Package dashboard is the page that tells a person how the site is: is everything safe, what
-// is not, since when, and what to do. It runs beside the notifier and only reads.
+// Package dashboard serves the page that shows an operator the health of the site: whether everything is safe, what is
+// not, since when, and what to do. It runs next to the notifier and only reads.
 //
-//	policy, holders ─► overview ─► Snapshot ─┐
-//	LIFECYCLE ─────────────────────────────  ├─► State ─► Page ─► html/template ─► GET /
-//	INSTANCES: who fell silent ──────────────┘     │                            └─► GET /dashboard/stream
-//	                                               └ lags of the last minutes       (server-sent events)
+//	policy, hosts ─► overview ─► Snapshot ─┐
+//	LIFECYCLE ─────────────────────────────┼─► State ─► Page ─► html/template ─► GET /
+//	INSTANCES: silent instances ───────────┘     │                            └─► GET /dashboard/stream
+//	                                             └ recent lags                    (server-sent events)
 //
-// State is a fold and Page a function of it, a query and the time: neither reads a clock nor
-// asks anybody. Whatever the page shows was rendered here; the script replaces parts of the
-// page by newer ones, and without it the page is as complete as when it was loaded.
+// State is a fold, and Page is a function of the state, a query and the time. Neither reads a clock or sends requests.
+// The server renders everything. The script only replaces parts of the page with newer ones, so the page is complete
+// without it.
 //
 // # Bounds
 //
-//   - The site is asked every two seconds, and more rarely when that takes long: it costs at
-//     most a twentieth of the time, and far less while nobody looks. A page is made of what was heard
-//     last, so it is answered at once, and says how old that is.
-//   - A page shows a bounded number of rows; the rest is behind a filter and pages. Of each
-//     directory the lags of ten minutes are kept, 480 bytes.
-//   - At most streamsMax browsers follow at a time; another one gets the page as it is.
+//   - The site is polled every two seconds, or less often if a poll is slow. Polling takes at most a twentieth of the
+//     time, and far less while no browser shows the page. A page is built from the last poll, so it is served at once,
+//     and shows the age of its data.
+//   - A page shows a bounded number of rows, with a filter and pagination for the rest. Ten minutes of lag samples take
+//     480 bytes for each directory.
+//   - At most streamsMax browsers receive updates at a time. Others get a static page.
 //
 // # When a step fails
 //
-//   - Policy, a holder or NATS does not answer: what was known stays, with its age and what is
-//     wrong; the next answer replaces it.
-//   - The notifier dies: browsers say since when they hear nothing, and come back by themselves.
-//   - A name is hostile: it is text. html/template escapes it, and the page's policy runs no
-//     script and loads nothing that is not of this server.
+//   - Policy, a host or NATS does not reply: the page shows the last data, with its age and the error, until the next
+//     reply.
+//   - The notifier dies: browsers show since when they have had no update, and reconnect by themselves.
+//   - A name is hostile: html/template escapes it, and the content security policy allows only scripts and files from
+//     this server.
 package dashboard

@@ -18,13 +18,13 @@ import (
 )
 
 const (
-	// streamsMax bounds the browsers that follow at a time.
+	// streamsMax limits the browsers that receive updates at a time.
 	streamsMax = 64
-	// aliveAge is how often a stream says something at least.
-	aliveAge = 5 * time.Second
-	// writeTime is how long a browser may take to read what it is sent.
-	writeTime = 10 * time.Second
-	// contentPolicy lets the page load nothing but its own files, and run no script in it.
+	// keepAliveInterval is the longest time between two messages of a stream.
+	keepAliveInterval = 5 * time.Second
+	// writeTimeout is how long a browser may take to read a message.
+	writeTimeout = 10 * time.Second
+	// contentPolicy restricts the page to this server's files, and forbids inline scripts.
 	contentPolicy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; " +
 		"base-uri 'none'; form-action 'self'; frame-ancestors 'none'"
 )
@@ -44,16 +44,16 @@ func protect(h http.Header) {
 	h.Set("Referrer-Policy", "no-referrer")
 }
 
-// beSeen notes that a browser has come.
-func (s *Service) beSeen() {
+// signalVisit signals that a browser has loaded the page.
+func (s *Service) signalVisit() {
 	select {
-	case s.seen <- struct{}{}:
-	default: // it is noted already
+	case s.visited <- struct{}{}:
+	default: // already signalled
 	}
 }
 
 func (s *Service) page(w http.ResponseWriter, r *http.Request) {
-	s.beSeen() // without a stream, too: a browser without scripts loads the page again
+	s.signalVisit() // a browser without scripts has no stream, and reloads the page instead
 	html, err := s.renderer.whole(s.current(ParseQuery(r.URL.Query())))
 	if err != nil {
 		s.deps.Log.Error("page not made", "error", err)
@@ -63,7 +63,7 @@ func (s *Service) page(w http.ResponseWriter, r *http.Request) {
 	protect(w.Header())
 	w.Header().Set("Content-Type", "text/html; charset=utf-8")
 	w.Header().Set("Cache-Control", "no-store")
-	_, _ = w.Write(html) // the browser is gone: nobody to tell
+	_, _ = w.Write(html) // fails only if the browser is gone
 }
 
 func (s *Service) file(w http.ResponseWriter, r *http.Request) {
@@ -75,16 +75,16 @@ func (s *Service) file(w http.ResponseWriter, r *http.Request) {
 	}
 	protect(w.Header())
 	w.Header().Set("Content-Type", mime.TypeByExtension(path.Ext(name)))
-	w.Header().Set("Cache-Control", "max-age=3600") // the page names its version
+	w.Header().Set("Cache-Control", "max-age=3600") // the page's links include a version
 	_, _ = w.Write(text)
 }
 
-// stream sends the page's parts whenever they change, until the browser goes or the service ends.
+// stream sends the page's parts whenever they change, until the browser disconnects or the service ends.
 func (s *Service) stream(w http.ResponseWriter, r *http.Request) {
 	select {
 	case s.streams <- struct{}{}:
 		defer func() { <-s.streams }()
-		s.beSeen()
+		s.signalVisit()
 	default:
 		w.Header().Set("Retry-After", "30")
 		http.Error(w, "too many browsers follow already: load the page again for news", http.StatusServiceUnavailable)
@@ -94,13 +94,13 @@ func (s *Service) stream(w http.ResponseWriter, r *http.Request) {
 	w.Header().Set("Content-Type", "text/event-stream")
 	w.Header().Set("Cache-Control", "no-store")
 	out := http.NewResponseController(w)
-	_ = out.SetReadDeadline(time.Time{}) // the server's would end the stream; where it cannot be set there is none
+	_ = out.SetReadDeadline(time.Time{}) // the server's deadline would end the stream; if unsupported, there is none
 	if err := s.send(r.Context(), w, out, ParseQuery(r.URL.Query())); err != nil && r.Context().Err() == nil {
 		s.deps.Log.Debug("stream ended", "error", err)
 	}
 }
 
-// update is what a browser is told.
+// update is the message that a browser receives.
 type update struct {
 	Title string `json:"title"`
 	HTML  string `json:"html"`
@@ -108,13 +108,13 @@ type update struct {
 
 func (s *Service) send(ctx context.Context, w http.ResponseWriter, out *http.ResponseController, q Query) error {
 	write := func(event string, data []byte) error {
-		_ = out.SetWriteDeadline(time.Now().Add(writeTime)) // as above
+		_ = out.SetWriteDeadline(time.Now().Add(writeTimeout)) // as above
 		if _, err := fmt.Fprintf(w, "event: %s\nretry: 2000\ndata: %s\n\n", event, data); err != nil {
 			return err
 		}
 		return out.Flush()
 	}
-	alive := time.NewTicker(aliveAge)
+	alive := time.NewTicker(keepAliveInterval)
 	defer alive.Stop()
 	var sent string
 	for {
@@ -129,7 +129,7 @@ func (s *Service) send(ctx context.Context, w http.ResponseWriter, out *http.Res
 		} else {
 			sent = string(html)
 			var data []byte
-			if data, err = json.Marshal(update{p.Verdict.Title + " – " + p.Site, sent}); err == nil {
+			if data, err = json.Marshal(update{p.Headline.Title + " – " + p.Site, sent}); err == nil {
 				err = write("page", data)
 			}
 		}
@@ -150,10 +150,10 @@ func (s *Service) send(ctx context.Context, w http.ResponseWriter, out *http.Res
 //go:embed assets
 var assets embed.FS
 
-// renderer makes HTML of pages.
+// renderer renders pages as HTML.
 type renderer struct {
 	pages   *template.Template
-	files   map[string][]byte // what the page loads, by name
+	files   map[string][]byte // the static assets, by name
 	version string            // changes with the files
 }
 
@@ -174,7 +174,7 @@ func newRenderer() (*renderer, error) {
 	return r, nil
 }
 
-// whole renders the page, live those of its parts that change.
+// whole renders the entire page, and live only the parts that change.
 func (r *renderer) whole(p Page) ([]byte, error) { return r.render("page", p) }
 
 func (r *renderer) live(p Page) ([]byte, error) { return r.render("live", p) }

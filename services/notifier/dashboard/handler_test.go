@@ -41,11 +41,11 @@ const hostile = `vms/<script>alert(1)</script>"'`
 func TestPageIsAsItWas(t *testing.T) {
 	s := NewState(noon())
 	for i := range 4 {
-		s.Heard(snapshot(at(5*i), replica("vms/a", lagging), replica(hostile), replica("vms/c", owned, followed)))
+		s.ApplySnapshot(snapshot(at(5*i), replica("vms/a", lagging), replica(hostile), replica("vms/c", owned, followed)))
 	}
-	s.Instance(&events.InstanceRemoved{Node: "n2", Service: "journal", Reason: "silent", At: instant(0)})
-	s.Noted(events.LifecycleNoted{Pool: "vms", Path: "/c", Node: "n1", What: events.Promoted, Detail: "forced", At: instant(3)})
-	s.Noted(events.LifecycleNoted{Node: "n2", What: events.InstanceLost, At: instant(9)})
+	s.ApplyInstance(&events.InstanceRemoved{Node: "n2", Service: "journal", Reason: "silent", At: instant(0)})
+	s.ApplyEvent(events.LifecycleNoted{Pool: "vms", Path: "/c", Node: "n1", What: events.Promoted, Detail: "forced", At: instant(3)})
+	s.ApplyEvent(events.LifecycleNoted{Node: "n2", What: events.InstanceLost, At: instant(9)})
 	r, err := newRenderer()
 	if err != nil {
 		t.Fatal(err)
@@ -84,7 +84,7 @@ func get(t testing.TB, h http.Handler, path string) *httptest.ResponseRecorder {
 // The page may load its own files and nothing else, and names only files that there are.
 func TestPageIsClosed(t *testing.T) {
 	s := newService(t)
-	s.change(func(state *State) { state.Heard(snapshot(time.Now(), replica("vms/a"))) })
+	s.change(func(state *State) { state.ApplySnapshot(snapshot(time.Now(), replica("vms/a"))) })
 	h := s.Handler()
 	page := get(t, h, "/?q=a")
 	policy := page.Header().Get("Content-Security-Policy")
@@ -158,7 +158,7 @@ func TestStream(t *testing.T) {
 	if u := next(); !strings.Contains(u.HTML, "Not known yet") {
 		t.Errorf("first %q", u.Title)
 	}
-	s.change(func(state *State) { state.Heard(snapshot(time.Now(), replica(hostile, failing))) })
+	s.change(func(state *State) { state.ApplySnapshot(snapshot(time.Now(), replica(hostile, failing))) })
 	u := next()
 	if !strings.Contains(u.Title, "1 thing needs attention") || strings.Contains(u.HTML, "<script") || !strings.Contains(u.HTML, "&lt;script&gt;") {
 		t.Errorf("then %q: %s", u.Title, u.HTML)
@@ -198,9 +198,9 @@ func TestManyDirectories(t *testing.T) {
 	}
 	for range 2 {
 		start := time.Now()
-		s.change(func(state *State) { state.Heard(of) })
+		s.change(func(state *State) { state.ApplySnapshot(of) })
 		t.Logf("folded in %s", time.Since(start))
-		of.At = of.At.Add(sampleAge)
+		of.At = of.At.Add(sampleInterval)
 	}
 	best := time.Hour
 	var page *httptest.ResponseRecorder

@@ -16,21 +16,21 @@ import (
 const (
 	rowsMax      = 50
 	concernsMax  = 12
-	turnsShown   = 15
+	eventsShown  = 15
 	queryMax     = 200
 	nodesShown   = 100
 	peersShown   = 100
-	lagFullScale = 10 // seconds: what a chart shows at least
+	lagFullScale = 10 // seconds; the smallest scale of a chart
 )
 
-// Query is what a reader asked to see.
+// Query is the filter and page number that a reader requested.
 type Query struct {
 	Text string // part of a name
 	Pool string
 	Page int // from 1
 }
 
-// ParseQuery reads a query; what makes no sense is left out.
+// ParseQuery parses a query, and ignores invalid values.
 func ParseQuery(v url.Values) Query {
 	q := Query{Text: v.Get("q"), Pool: v.Get("pool")}
 	if len(q.Text) > queryMax {
@@ -41,7 +41,7 @@ func ParseQuery(v url.Values) Query {
 	return q
 }
 
-// URL returns the query as a link shows it.
+// URL returns the link to a page of the query's results.
 func (q Query) URL(page int) string {
 	v := url.Values{}
 	if q.Text != "" {
@@ -59,17 +59,17 @@ func (q Query) URL(page int) string {
 	return "/?" + v.Encode()
 }
 
-// Search is the query of the stream's address.
+// Search returns the query string for the stream's URL.
 func (q Query) Search() string { return strings.TrimPrefix(q.URL(q.Page), "/") }
 
-// Page is all that the template shows.
+// Page is the input of the template in assets/page.html, which refers to its fields and methods by name.
 type Page struct {
 	Site, Node, Version string
 	Assets              string // version of the files that the page loads
-	Verdict             Verdict
+	Headline            Headline
 	Concerns            []Concern
 	MoreConcerns        int
-	Facts               []Fact
+	Figures             []Figure
 	Lag                 *Chart
 	Nodes               []NodeRow
 	Query               Query
@@ -78,25 +78,25 @@ type Page struct {
 	Directories         string // how many of how many are shown
 	Older, Newer        string // links to other pages; empty for none
 	Peers               []PeerRow
-	Turns               []TurnRow
-	Moment              Moment
+	Events              []EventRow
+	Updated             Timestamp
 }
 
-// Level says how much something asks of a person; it is the name of a class.
+// Level is the severity of an item. It is also a CSS class name.
 type Level string
 
-// The levels. Each has a shape and a word of its own: colour alone says nothing.
+// The levels. Each has its own shape and word, so that the page does not rely on colour.
 const (
 	Good    Level = "good"
 	Notice  Level = "notice"
 	Warning Level = "warning"
 	Alarm   Level = "alarm"
 	Unknown Level = "unknown"
-	Plain   Level = "plain" // nothing is asked
+	Plain   Level = "plain" // purely informational
 )
 
-// Verdict is the one sentence.
-type Verdict struct {
+// Headline is the one-sentence summary of the site.
+type Headline struct {
 	Level       Level
 	Title, More string
 }
@@ -105,27 +105,27 @@ type Verdict struct {
 type Concern struct {
 	Level         Level
 	What, Message string
-	Do            []string // one of them
-	Since         Moment
+	Do            []string // alternative commands
+	Since         Timestamp
 }
 
-// Moment is a time and its age.
-type Moment struct {
+// Timestamp is a time and its age.
+type Timestamp struct {
 	At  time.Time
 	Age string
 }
 
-// Known reports whether the moment is one.
-func (m Moment) Known() bool { return !m.At.IsZero() && m.At.Unix() != 0 }
+// Known reports whether the time is set.
+func (m Timestamp) Known() bool { return !m.At.IsZero() && m.At.Unix() != 0 }
 
-// Stamp is for machines, Clock for people.
-func (m Moment) Stamp() string { return m.At.UTC().Format(time.RFC3339) }
+// Stamp returns the time in RFC 3339 format.
+func (m Timestamp) Stamp() string { return m.At.UTC().Format(time.RFC3339) }
 
-// Clock is the time of day, with the date where that is another day than today's.
-func (m Moment) Clock() string { return m.At.UTC().Format("15:04:05") }
+// Clock returns the time of day in UTC.
+func (m Timestamp) Clock() string { return m.At.UTC().Format("15:04:05") }
 
-// Fact is a figure.
-type Fact struct{ Name, Value, More string }
+// Figure is a key number of the site.
+type Figure struct{ Name, Value, More string }
 
 // NodeRow is a node.
 type NodeRow struct {
@@ -133,7 +133,7 @@ type NodeRow struct {
 	Directories    string
 	Level          Level
 	State          string
-	Since          Moment
+	Since          Timestamp
 }
 
 // DirectoryRow is a directory.
@@ -150,27 +150,27 @@ type DirectoryRow struct {
 // PeerRow is a site that shares a pool.
 type PeerRow struct{ Site, Pool, Direction string }
 
-// TurnRow is something that happened.
-type TurnRow struct {
-	When                     Moment
+// EventRow is a lifecycle event.
+type EventRow struct {
+	When                     Timestamp
 	Level                    Level
 	What, Of, Detail, AtNode string
 }
 
-func moment(at, now time.Time) Moment { return Moment{at, age(now.Sub(at))} }
+func timestamp(at, now time.Time) Timestamp { return Timestamp{at, age(now.Sub(at))} }
 
-// Page makes the page that a query asks for.
+// Page builds the page for a query.
 func (s *State) Page(q Query, now time.Time) Page {
-	p := Page{Query: q, Verdict: s.verdict(now)}
-	p.Turns = s.turnRows(now)
+	p := Page{Query: q, Headline: s.headline(now)}
+	p.Events = s.eventRows(now)
 	if s.last == nil {
 		return p
 	}
-	p.Site, p.Moment = s.last.Map.Site.Name, moment(s.last.At, now)
+	p.Site, p.Updated = s.last.Map.Site.Name, timestamp(s.last.At, now)
 	concerns := s.concerns(now)
 	p.Concerns = concerns[:min(len(concerns), concernsMax)]
 	p.MoreConcerns = len(concerns) - len(p.Concerns)
-	p.Facts, p.Lag = s.facts(), s.worst.chart(lagFullScale)
+	p.Figures, p.Lag = s.figures(), s.worst.chart(lagFullScale)
 	p.Nodes = s.nodes(now)
 	for _, pool := range s.last.Map.Pools {
 		p.Pools = append(p.Pools, pool.Pool)
@@ -182,38 +182,38 @@ func (s *State) Page(q Query, now time.Time) Page {
 	return p
 }
 
-// verdict is what a person reads first.
-func (s *State) verdict(now time.Time) Verdict {
+// headline returns the summary at the top of the page.
+func (s *State) headline(now time.Time) Headline {
 	switch {
 	case s.last == nil:
-		return Verdict{Unknown, "Not known yet", "The site has not answered: " + s.failure}
+		return Headline{Unknown, "Not known yet", "The site has not answered: " + s.failure}
 	case !s.failed.IsZero():
-		return Verdict{
+		return Headline{
 			Unknown, "The site does not answer",
-			"Since " + moment(s.failed, now).Clock() + " UTC, " + age(now.Sub(s.failed)) + " ago: " + s.failure +
-				". What is shown is of " + moment(s.last.At, now).Clock() + " UTC.",
+			"Since " + timestamp(s.failed, now).Clock() + " UTC, " + age(now.Sub(s.failed)) + " ago: " + s.failure +
+				". What is shown is of " + timestamp(s.last.At, now).Clock() + " UTC.",
 		}
 	}
 	all := s.concerns(now)
 	n := len(s.rows)
 	if len(all) == 0 {
 		if n == 0 {
-			return Verdict{Good, "Nothing to guard yet", "There is no directory: tidemark image create POOL/DIR/IMAGE --size SIZE"}
+			return Headline{Good, "Nothing to guard yet", "There is no directory: tidemark image create POOL/DIR/IMAGE --size SIZE"}
 		}
 		if alone := s.unmirrored(); alone > 0 {
-			return Verdict{Notice, "Nothing needs attention", plural(alone, "directory is", "directories are") + " unprotected: not mirrored, paused or still being copied."}
+			return Headline{Notice, "Nothing needs attention", plural(alone, "directory is", "directories are") + " unprotected: not mirrored, paused or still being copied."}
 		}
-		return Verdict{Good, "Everything is safe", plural(n, "directory is", "directories are") + " served, and replicas keep up."}
+		return Headline{Good, "Everything is safe", plural(n, "directory is", "directories are") + " served, and replicas keep up."}
 	}
 	worst := all[0].Level
-	return Verdict{
+	return Headline{
 		worst, plural(len(all), "thing needs", "things need") + " attention",
 		"Of " + plural(n, "directory", "directories") + ", " + plural(s.unusual(), "is", "are") + " affected.",
 	}
 }
 
-// unmirrored counts the directories that need no attention and are not safe either: primaries in a pool
-// that is not mirrored, and replicas that are paused or still being copied.
+// unmirrored counts the directories that need no attention but are unprotected: primaries in an unmirrored pool, and
+// replicas that are paused or still syncing.
 func (s *State) unmirrored() (n int) {
 	for _, r := range s.rows {
 		if len(r.Replicas) == 0 && r.State != overview.Replaying {
@@ -226,7 +226,7 @@ func (s *State) unmirrored() (n int) {
 func (s *State) unusual() int {
 	n := 0
 	for _, r := range s.rows {
-		if r.rank == well {
+		if r.rank == healthy {
 			break // they come first
 		}
 		n++
@@ -252,13 +252,13 @@ func (s *State) concerns(now time.Time) []Concern {
 		Concern
 	}
 	var all []ranked
-	told := map[overview.Warning]bool{} // several directories may worry about the same thing
+	added := map[overview.Warning]bool{} // several directories may raise the same warning
 	add := func(w overview.Warning, since time.Time) {
-		if told[w] {
+		if added[w] {
 			return
 		}
-		told[w] = true
-		all = append(all, ranked{w.Rank, Concern{levelOf(w.Rank), w.What, w.Message, choices(hints.SaidTo(s.last.URL, w.Do)), moment(since, now)}})
+		added[w] = true
+		all = append(all, ranked{w.Rank, Concern{levelOf(w.Rank), w.What, w.Message, choices(hints.SaidTo(s.last.URL, w.Do)), timestamp(since, now)}})
 	}
 	if len(s.last.Map.Site.Instances) == 0 {
 		add(overview.Warning{Rank: overview.Grave, Attention: overview.Attention{
@@ -291,7 +291,7 @@ func (s *State) concerns(now time.Time) []Concern {
 	return out
 }
 
-// choices are the commands of which one is to be chosen.
+// choices splits a hint into its alternative commands.
 func choices(do string) []string {
 	if do == "" {
 		return nil
@@ -299,8 +299,8 @@ func choices(do string) []string {
 	return strings.Split(do, overview.Or)
 }
 
-// facts are the figures of the whole site.
-func (s *State) facts() []Fact {
+// figures returns the key numbers of the whole site.
+func (s *State) figures() []Figure {
 	primaries, worst, backlog := 0, 0.0, uint64(0)
 	laggard := ""
 	for _, r := range s.rows {
@@ -321,7 +321,7 @@ func (s *State) facts() []Fact {
 	for _, p := range s.last.Map.Peers {
 		sites[p.Site] = true
 	}
-	return []Fact{
+	return []Figure{
 		{"Directories", count(len(s.rows)), count(primaries) + " primary, " + count(len(s.rows)-primaries) + " replica"},
 		{"Worst lag", shortSeconds(worst), cmp.Or(laggard, "nothing lags")},
 		{"Backlog", overview.Size(backlog), "not at the replicas yet"},
@@ -330,15 +330,15 @@ func (s *State) facts() []Fact {
 	}
 }
 
-// nodes lists nodes that are silent, then those that live, by name.
+// nodes lists the silent nodes and then the live ones, by name.
 func (s *State) nodes(now time.Time) []NodeRow {
-	held, lives := map[string]int{}, map[string][]string{}
+	held, alive := map[string]int{}, map[string][]string{}
 	since := map[string]time.Time{}
 	for _, r := range s.rows {
 		held[r.Node]++
 	}
 	for _, i := range s.last.Map.Site.Instances {
-		lives[i.Node] = append(lives[i.Node], i.Service)
+		alive[i.Node] = append(alive[i.Node], i.Service)
 		if at := i.Since.Time(); since[i.Node].IsZero() || at.Before(since[i.Node]) {
 			since[i.Node] = at
 		}
@@ -346,12 +346,12 @@ func (s *State) nodes(now time.Time) []NodeRow {
 	var rows []NodeRow
 	for at, from := range s.silent {
 		if now.Sub(from) < overview.SilenceTold {
-			rows = append(rows, NodeRow{at.Node, at.Service, count(held[at.Node]), Alarm, "silent", moment(from, now)})
+			rows = append(rows, NodeRow{at.Node, at.Service, count(held[at.Node]), Alarm, "silent", timestamp(from, now)})
 		}
 	}
-	for node, services := range lives {
+	for node, services := range alive {
 		slices.Sort(services)
-		rows = append(rows, NodeRow{node, strings.Join(services, ", "), count(held[node]), Good, "alive", moment(since[node], now)})
+		rows = append(rows, NodeRow{node, strings.Join(services, ", "), count(held[node]), Good, "alive", timestamp(since[node], now)})
 	}
 	slices.SortFunc(rows, func(a, b NodeRow) int {
 		return cmp.Or(strings.Compare(string(a.Level), string(b.Level)), strings.Compare(a.Node, b.Node), strings.Compare(a.Services, b.Services))
@@ -359,7 +359,7 @@ func (s *State) nodes(now time.Time) []NodeRow {
 	return rows[:min(len(rows), nodesShown)]
 }
 
-// list fills in the rows that the query asks for.
+// list fills in the rows that match the query.
 func (s *State) list(p *Page) {
 	q, text := p.Query, strings.ToLower(p.Query.Text)
 	var found []row
@@ -400,7 +400,7 @@ func (s *State) directoryRow(r row) DirectoryRow {
 	} else if kept := s.lags[r.Directory]; kept != nil {
 		d.Chart = kept.chart(lagFullScale)
 	}
-	if r.rank != well {
+	if r.rank != healthy {
 		d.Level = levelOf(r.rank)
 	}
 	if r.BytesLimit > 0 {
@@ -409,19 +409,20 @@ func (s *State) directoryRow(r row) DirectoryRow {
 	return d
 }
 
-func (s *State) turnRows(now time.Time) []TurnRow {
-	var rows []TurnRow
-	for _, f := range s.turns[:min(len(s.turns), turnsShown)] {
+func (s *State) eventRows(now time.Time) []EventRow {
+	var rows []EventRow
+	for _, f := range s.recent[:min(len(s.recent), eventsShown)] {
 		of := events.DirectoryName{Pool: f.Pool, Path: f.Path}.String()
 		if f.Pool == "" {
 			of = ""
 		}
-		rows = append(rows, TurnRow{moment(f.At.Time(), now), turnLevel(f.What), words(string(f.What)), of, detailOf(f), f.Node})
+		rows = append(rows, EventRow{timestamp(f.At.Time(), now), eventLevel(f.What), words(string(f.What)), of, detailOf(f), f.Node})
 	}
 	return rows
 }
 
-// detailOf names roles as people read them. The event keeps its words, because programs read it too.
+// detailOf returns an event's detail with the role names that operators see. The event itself uses master and slave,
+// because programs read it too.
 func detailOf(f events.LifecycleNoted) string {
 	for _, role := range []events.Role{events.Master, events.Slave} {
 		if rest, ok := strings.CutPrefix(f.Detail, "as "+string(role)); ok {
@@ -431,8 +432,8 @@ func detailOf(f events.LifecycleNoted) string {
 	return f.Detail
 }
 
-// turnLevel says how much a turn asks of a person.
-func turnLevel(what events.Lifecycle) Level {
+// eventLevel returns the severity of a lifecycle event.
+func eventLevel(what events.Lifecycle) Level {
 	switch what {
 	case events.Diverged, events.Failed, events.LostTail, events.VerifyMismatched, events.JournalFull, events.ImageAside, events.ReadFailed,
 		events.SynchronousWaiting, events.SynchronousDegraded:
@@ -447,7 +448,7 @@ func turnLevel(what events.Lifecycle) Level {
 	}
 }
 
-// count writes a number with commas between thousands.
+// count formats a number with commas between thousands.
 func count(n int) string {
 	digits := strconv.Itoa(n)
 	for i := len(digits) - 3; i > 0 && digits[i-1] != '-'; i -= 3 {
@@ -456,7 +457,7 @@ func count(n int) string {
 	return digits
 }
 
-// plural writes a number of things.
+// plural formats a number with its noun.
 func plural(n int, one, many string) string {
 	if n == 1 {
 		return "1 " + one
@@ -464,7 +465,7 @@ func plural(n int, one, many string) string {
 	return count(n) + " " + many
 }
 
-// shortSeconds writes a duration in seconds in as few characters as tell it.
+// shortSeconds formats a duration in seconds compactly.
 func shortSeconds(s float64) string {
 	switch d := time.Duration(s * float64(time.Second)); {
 	case s < 0.05:
@@ -476,7 +477,7 @@ func shortSeconds(s float64) string {
 	}
 }
 
-// age writes a duration by its largest unit, and by two from a minute on.
+// age formats a duration in seconds or, from a minute on, in its two largest units.
 func age(d time.Duration) string {
 	d = max(0, d).Round(time.Second)
 	switch {

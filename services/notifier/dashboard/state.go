@@ -13,7 +13,7 @@ import (
 	"tidemark/internal/status/overview"
 )
 
-// Snapshot is what the site said of itself at a moment.
+// Snapshot is the result of one poll of the site.
 type Snapshot struct {
 	At       time.Time
 	Map      overview.Map
@@ -23,31 +23,31 @@ type Snapshot struct {
 	URL      string // where commands reach the site
 }
 
-// turnsMax are kept of what happened last.
-const turnsMax = 40
+// eventsMax is how many recent events are retained.
+const eventsMax = 40
 
 // instance names a service of a node.
 type instance struct{ Node, Service string }
 
-// well sorts behind every rank.
-const well overview.Rank = 1 << 10
+// healthy sorts after every rank.
+const healthy overview.Rank = 1 << 10
 
 // row is a directory, and how much attention it needs.
 type row struct {
 	overview.Line
-	rank  overview.Rank // of the worst thing about it, or well
+	rank  overview.Rank // of its worst warning, or healthy
 	since time.Time     // when that was first seen
 }
 
-// lag is that of a replica, or of a primary's worst one.
+// lag returns the lag of a replica, or of a primary's worst replica.
 func (r row) lag() api.Lag { return overview.WorstLag(r.Lag, r.Replicas) }
 
-// State is the fold of what the site says and what happens in it.
+// State is the fold of the site's snapshots and events.
 type State struct {
 	last    *Snapshot
-	rows    []row // what needs attention first, each by name
+	rows    []row // sorted by rank, then by name
 	failure string
-	failed  time.Time // since when the site does not answer; zero while it does
+	failed  time.Time // since when polls fail; zero while they succeed
 
 	lags    map[string]*series // of each directory, by name
 	worst   series             // the greatest of all
@@ -55,10 +55,10 @@ type State struct {
 	since   map[string]time.Time // when a directory was first seen to need attention
 
 	silent map[instance]time.Time
-	turns  []events.LifecycleNoted // newest first
+	recent []events.LifecycleNoted // newest first
 }
 
-// NewState returns the state of a site that nothing was heard of.
+// NewState returns the state before the first poll.
 func NewState(now time.Time) *State {
 	return &State{
 		failed: now, failure: "it was not asked yet",
@@ -66,16 +66,16 @@ func NewState(now time.Time) *State {
 	}
 }
 
-// Heard takes what the site says now.
-func (s *State) Heard(snapshot Snapshot) {
+// ApplySnapshot applies the result of a successful poll.
+func (s *State) ApplySnapshot(snapshot Snapshot) {
 	s.last, s.failed, s.failure = &snapshot, time.Time{}, ""
-	slot := snapshot.At.Truncate(sampleAge)
-	passed := int(slot.Sub(s.sampled) / sampleAge)
+	slot := snapshot.At.Truncate(sampleInterval)
+	passed := int(slot.Sub(s.sampled) / sampleInterval)
 	s.sampled = slot
 	since, lags, worst := map[string]time.Time{}, make(map[string]*series, len(snapshot.Lines)), 0.0
 	s.rows = make([]row, 0, len(snapshot.Lines))
 	for _, l := range snapshot.Lines {
-		r := row{Line: l, rank: well}
+		r := row{Line: l, rank: healthy}
 		if rank, wrong := l.Worst(); wrong {
 			r.rank, r.since = rank, snapshot.At
 			if known, ok := s.since[l.Directory]; ok {
@@ -93,27 +93,27 @@ func (s *State) Heard(snapshot Snapshot) {
 		lags[l.Directory] = kept
 	}
 	s.worst.advance(passed, worst)
-	s.since, s.lags = since, lags // nothing is kept of directories that are gone
+	s.since, s.lags = since, lags // drops the entries of removed directories
 	slices.SortStableFunc(s.rows, func(a, b row) int {
 		return cmp.Or(cmp.Compare(a.rank, b.rank), strings.Compare(a.Directory, b.Directory))
 	})
 }
 
-// Unanswered takes that the site did not answer, and why.
-func (s *State) Unanswered(at time.Time, why string) {
+// ApplyFailure records that a poll failed, and why.
+func (s *State) ApplyFailure(at time.Time, why string) {
 	if s.failed.IsZero() {
 		s.failed = at
 	}
 	s.failure = why
 }
 
-// Noted takes a turn that listeners are told of.
-func (s *State) Noted(f events.LifecycleNoted) {
-	s.turns = append([]events.LifecycleNoted{f}, s.turns[:min(len(s.turns), turnsMax-1)]...)
+// ApplyEvent records a lifecycle event.
+func (s *State) ApplyEvent(f events.LifecycleNoted) {
+	s.recent = append([]events.LifecycleNoted{f}, s.recent[:min(len(s.recent), eventsMax-1)]...)
 }
 
-// Instance takes who came and who went.
-func (s *State) Instance(fact events.Fact) {
+// ApplyInstance applies a fact of INSTANCES.
+func (s *State) ApplyInstance(fact events.Fact) {
 	switch f := fact.(type) {
 	case *events.InstanceAdded:
 		delete(s.silent, instance{f.Node, f.Service})
@@ -126,10 +126,10 @@ func (s *State) Instance(fact events.Fact) {
 }
 
 const (
-	// samplesMax are kept of each series, one for each sampleAge: ten minutes.
-	samplesMax = 120
-	sampleAge  = 5 * time.Second
-	// drawnMin is how many make a picture.
+	// A series retains samplesMax samples, one for each sampleInterval: ten minutes.
+	samplesMax     = 120
+	sampleInterval = 5 * time.Second
+	// drawnMin is the number of samples that a chart needs.
 	drawnMin = 4
 )
 
@@ -145,7 +145,7 @@ func (s *series) add(v float64) {
 	s.n = min(s.n+1, samplesMax)
 }
 
-// advance takes what is seen so many sampleAges after the last sample, which stands for those in between.
+// advance adds a value that was seen passed intervals after the last sample. It fills the gap by repeating that sample.
 func (s *series) advance(passed int, v float64) {
 	if passed >= samplesMax {
 		s.n = 0
@@ -180,8 +180,8 @@ type Chart struct {
 	Label  string // what it shows, in words
 }
 
-// chart draws a series so that a lag of floor seconds or more takes the whole height. A series
-// of fewer than drawnMin samples has no picture.
+// chart draws a series, scaled to its maximum or to floor seconds, whichever is greater. It returns nil for fewer than
+// drawnMin samples.
 func (s *series) chart(floor float64) *Chart {
 	values := s.values()
 	if len(values) < drawnMin {
@@ -203,7 +203,7 @@ func (s *series) chart(floor float64) *Chart {
 		points.WriteString(strconv.FormatFloat(x, 'f', 1, 64) + "," + strconv.FormatFloat(y, 'f', 1, 64))
 	}
 	left := strconv.FormatFloat(float64(first)*chartWidth/(samplesMax-1), 'f', 1, 64)
-	span := time.Duration(len(values)-1) * sampleAge
+	span := time.Duration(len(values)-1) * sampleInterval
 	return &Chart{
 		Points: points.String(),
 		Area:   left + "," + strconv.Itoa(chartHeight) + " " + points.String() + " " + strconv.Itoa(chartWidth) + "," + strconv.Itoa(chartHeight),

@@ -53,101 +53,101 @@ func snapshot(when time.Time, lines ...overview.Line) Snapshot {
 func TestVerdict(t *testing.T) {
 	for name, c := range map[string]struct {
 		happens func(*State)
-		want    Verdict
+		want    Headline
 	}{
-		"nothing was heard": {func(*State) {}, Verdict{Unknown, "Not known yet", "The site has not answered: it was not asked yet"}},
-		"no directory":      {func(s *State) { s.Heard(snapshot(at(0))) }, Verdict{Good, "Nothing to guard yet", "There is no directory: tidemark image create POOL/DIR/IMAGE --size SIZE"}},
+		"nothing was heard": {func(*State) {}, Headline{Unknown, "Not known yet", "The site has not answered: it was not asked yet"}},
+		"no directory":      {func(s *State) { s.ApplySnapshot(snapshot(at(0))) }, Headline{Good, "Nothing to guard yet", "There is no directory: tidemark image create POOL/DIR/IMAGE --size SIZE"}},
 		"all is well": {
-			func(s *State) { s.Heard(snapshot(at(0), replica("vms/a"), replica("vms/b", owned, followed))) },
-			Verdict{Good, "Everything is safe", "2 directories are served, and replicas keep up."},
+			func(s *State) { s.ApplySnapshot(snapshot(at(0), replica("vms/a"), replica("vms/b", owned, followed))) },
+			Headline{Good, "Everything is safe", "2 directories are served, and replicas keep up."},
 		},
 		"a primary alone": {
-			func(s *State) { s.Heard(snapshot(at(0), replica("vms/b", owned))) },
-			Verdict{Notice, "Nothing needs attention", "1 directory is unprotected: not mirrored, paused or still being copied."},
+			func(s *State) { s.ApplySnapshot(snapshot(at(0), replica("vms/b", owned))) },
+			Headline{Notice, "Nothing needs attention", "1 directory is unprotected: not mirrored, paused or still being copied."},
 		},
 		"a first sync": {
 			func(s *State) {
-				s.Heard(snapshot(at(0), replica("vms/b", func(s *api.Status) { s.State = "syncing" })))
+				s.ApplySnapshot(snapshot(at(0), replica("vms/b", func(s *api.Status) { s.State = "syncing" })))
 			},
-			Verdict{Notice, "Nothing needs attention", "1 directory is unprotected: not mirrored, paused or still being copied."},
+			Headline{Notice, "Nothing needs attention", "1 directory is unprotected: not mirrored, paused or still being copied."},
 		},
 		"mirrored, and nobody follows": {
 			func(s *State) {
-				s.Heard(snapshot(at(0), replica("vms/b", owned, func(s *api.Status) { s.Mirrored = true })))
+				s.ApplySnapshot(snapshot(at(0), replica("vms/b", owned, func(s *api.Status) { s.Mirrored = true })))
 			},
-			Verdict{Warning, "1 thing needs attention", "Of 1 directory, 1 is affected."},
+			Headline{Warning, "1 thing needs attention", "Of 1 directory, 1 is affected."},
 		},
 		"the only replica is dead": {
 			func(s *State) {
 				dead := func(s *api.Status) { s.Replicas[0].State = api.ReplicaUnheard }
-				s.Heard(snapshot(at(0), replica("vms/a", owned, followed, dead), replica("vms/b", owned, followed, dead)))
+				s.ApplySnapshot(snapshot(at(0), replica("vms/a", owned, followed, dead), replica("vms/b", owned, followed, dead)))
 			},
-			Verdict{Alarm, "1 thing needs attention", "Of 2 directories, 2 are affected."},
+			Headline{Alarm, "1 thing needs attention", "Of 2 directories, 2 are affected."},
 		},
 		"lag": {
-			func(s *State) { s.Heard(snapshot(at(0), replica("vms/a", lagging), replica("vms/b"))) },
-			Verdict{Warning, "1 thing needs attention", "Of 2 directories, 1 is affected."},
+			func(s *State) { s.ApplySnapshot(snapshot(at(0), replica("vms/a", lagging), replica("vms/b"))) },
+			Headline{Warning, "1 thing needs attention", "Of 2 directories, 1 is affected."},
 		},
 		"a resync": {
-			func(s *State) { s.Heard(snapshot(at(0), replica("vms/a", resyncing))) },
-			Verdict{Notice, "1 thing needs attention", "Of 1 directory, 1 is affected."},
+			func(s *State) { s.ApplySnapshot(snapshot(at(0), replica("vms/a", resyncing))) },
+			Headline{Notice, "1 thing needs attention", "Of 1 directory, 1 is affected."},
 		},
 		"the worst counts": {
 			func(s *State) {
-				s.Heard(snapshot(at(0), replica("vms/a", lagging), replica("vms/b", failing, lagging)))
+				s.ApplySnapshot(snapshot(at(0), replica("vms/a", lagging), replica("vms/b", failing, lagging)))
 			},
-			Verdict{Alarm, "3 things need attention", "Of 2 directories, 2 are affected."},
+			Headline{Alarm, "3 things need attention", "Of 2 directories, 2 are affected."},
 		},
 		"the site is gone": {
 			func(s *State) {
-				s.Heard(snapshot(at(0), replica("vms/a")))
-				s.Unanswered(at(5), "no policy service answers")
-				s.Unanswered(at(7), "there is no connection to NATS")
+				s.ApplySnapshot(snapshot(at(0), replica("vms/a")))
+				s.ApplyFailure(at(5), "no policy service answers")
+				s.ApplyFailure(at(7), "there is no connection to NATS")
 			},
-			Verdict{Unknown, "The site does not answer", "Since 12:00:05 UTC, 1 min 25 s ago: there is no connection to NATS. What is shown is of 12:00:00 UTC."},
+			Headline{Unknown, "The site does not answer", "Since 12:00:05 UTC, 1 min 25 s ago: there is no connection to NATS. What is shown is of 12:00:00 UTC."},
 		},
 		"and is back": {
 			func(s *State) {
-				s.Unanswered(at(5), "no policy service answers")
-				s.Heard(snapshot(at(6), replica("vms/a")))
+				s.ApplyFailure(at(5), "no policy service answers")
+				s.ApplySnapshot(snapshot(at(6), replica("vms/a")))
 			},
-			Verdict{Good, "Everything is safe", "1 directory is served, and replicas keep up."},
+			Headline{Good, "Everything is safe", "1 directory is served, and replicas keep up."},
 		},
 		"a node fell silent": {
 			func(s *State) {
-				s.Heard(snapshot(at(0), replica("vms/a")))
-				s.Instance(&events.InstanceRemoved{Node: "n2", Service: "journal", Reason: "silent", At: instant(0)})
+				s.ApplySnapshot(snapshot(at(0), replica("vms/a")))
+				s.ApplyInstance(&events.InstanceRemoved{Node: "n2", Service: "journal", Reason: "silent", At: instant(0)})
 			},
-			Verdict{Alarm, "1 thing needs attention", "Of 1 directory, 0 are affected."},
+			Headline{Alarm, "1 thing needs attention", "Of 1 directory, 0 are affected."},
 		},
 		"a webhook does not take its notes": {
 			func(s *State) {
 				heard := snapshot(at(0), replica("vms/a"))
 				heard.Map.Webhooks = []api.Webhook{{Host: "hooks.example.com", Configured: true, Dead: 2}}
-				s.Heard(heard)
+				s.ApplySnapshot(heard)
 			},
-			Verdict{Warning, "1 thing needs attention", "Of 1 directory, 0 are affected."},
+			Headline{Warning, "1 thing needs attention", "Of 1 directory, 0 are affected."},
 		},
 		"a node left": {
 			func(s *State) {
-				s.Heard(snapshot(at(0), replica("vms/a")))
-				s.Instance(&events.InstanceRemoved{Node: "n2", Service: "journal", Reason: "left", At: instant(0)})
+				s.ApplySnapshot(snapshot(at(0), replica("vms/a")))
+				s.ApplyInstance(&events.InstanceRemoved{Node: "n2", Service: "journal", Reason: "left", At: instant(0)})
 			},
-			Verdict{Good, "Everything is safe", "1 directory is served, and replicas keep up."},
+			Headline{Good, "Everything is safe", "1 directory is served, and replicas keep up."},
 		},
 		"and a silent one is back": {
 			func(s *State) {
-				s.Heard(snapshot(at(0), replica("vms/a")))
-				s.Instance(&events.InstanceRemoved{Node: "n2", Service: "journal", Reason: "silent", At: instant(0)})
-				s.Instance(&events.InstanceAdded{Node: "n2", Service: "journal"})
+				s.ApplySnapshot(snapshot(at(0), replica("vms/a")))
+				s.ApplyInstance(&events.InstanceRemoved{Node: "n2", Service: "journal", Reason: "silent", At: instant(0)})
+				s.ApplyInstance(&events.InstanceAdded{Node: "n2", Service: "journal"})
 			},
-			Verdict{Good, "Everything is safe", "1 directory is served, and replicas keep up."},
+			Headline{Good, "Everything is safe", "1 directory is served, and replicas keep up."},
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := NewState(noon())
 			c.happens(s)
-			if got := s.Page(Query{Page: 1}, at(90)).Verdict; got != c.want {
+			if got := s.Page(Query{Page: 1}, at(90)).Headline; got != c.want {
 				t.Errorf("%+v, want %+v", got, c.want)
 			}
 		})
@@ -158,8 +158,8 @@ func TestVerdict(t *testing.T) {
 // leaves nothing behind.
 func TestConcernsAndTheirAge(t *testing.T) {
 	s := NewState(noon())
-	s.Heard(snapshot(at(0), replica("vms/a"), replica("vms/b", lagging)))
-	s.Heard(snapshot(at(60), replica("vms/a", failing), replica("vms/b", lagging), replica("vms/c")))
+	s.ApplySnapshot(snapshot(at(0), replica("vms/a"), replica("vms/b", lagging)))
+	s.ApplySnapshot(snapshot(at(60), replica("vms/a", failing), replica("vms/b", lagging), replica("vms/c")))
 	p := s.Page(Query{Page: 1}, at(90))
 	var told []string
 	for _, c := range p.Concerns {
@@ -176,11 +176,11 @@ func TestConcernsAndTheirAge(t *testing.T) {
 	if got := strings.Join(names, " "); got != "vms/a vms/b vms/c" {
 		t.Errorf("rows %s", got)
 	}
-	s.Heard(snapshot(at(62), replica("vms/c")))
+	s.ApplySnapshot(snapshot(at(62), replica("vms/c")))
 	if len(s.lags) != 1 || len(s.since) != 0 {
 		t.Errorf("%d series and %d worries of one directory that is well", len(s.lags), len(s.since))
 	}
-	s.Heard(snapshot(at(64), replica("vms/c"), replica("vms/b", lagging)))
+	s.ApplySnapshot(snapshot(at(64), replica("vms/c"), replica("vms/b", lagging)))
 	if age := s.Page(Query{}, at(65)).Concerns[0].Since.Age; age != "1 s" {
 		t.Errorf("a new directory of the same name lags for %s", age)
 	}
@@ -190,7 +190,7 @@ func TestConcernsAndTheirAge(t *testing.T) {
 func TestCharts(t *testing.T) {
 	s := NewState(noon())
 	for i := range 3 * samplesMax {
-		s.Heard(snapshot(at(i), replica("vms/a", func(s *api.Status) { s.Lag.Seconds = float64(i % 50) })))
+		s.ApplySnapshot(snapshot(at(i), replica("vms/a", func(s *api.Status) { s.Lag.Seconds = float64(i % 50) })))
 	}
 	chart := s.Page(Query{Page: 1}, at(0)).Rows[0].Chart
 	if chart == nil {
@@ -220,7 +220,7 @@ func TestListing(t *testing.T) {
 		lines = append(lines, replica(fmt.Sprintf("vms/d%03d", i)))
 	}
 	lines = append(lines, replica("web/x", failing))
-	s.Heard(snapshot(at(0), lines...))
+	s.ApplySnapshot(snapshot(at(0), lines...))
 	for name, c := range map[string]struct {
 		query        string
 		first, shown string
@@ -271,13 +271,13 @@ func TestTexts(t *testing.T) {
 // A look during which the process stood still does not keep the page from being brought up to date.
 func TestRestAfterALook(t *testing.T) {
 	for took, want := range map[time.Duration]time.Duration{
-		0: lookAge, time.Second: 20 * time.Second, 8 * time.Hour: lookShare * lookTime,
+		0: pollInterval, time.Second: 20 * time.Second, 8 * time.Hour: watchedFactor * pollTimeout,
 	} {
-		if got := restAfter(took, true); got != want {
+		if got := pollDelay(took, true); got != want {
 			t.Errorf("after %s: %s, want %s", took, got, want)
 		}
 	}
-	if seen, unseen := restAfter(time.Second, true), restAfter(time.Second, false); unseen <= seen {
+	if seen, unseen := pollDelay(time.Second, true), pollDelay(time.Second, false); unseen <= seen {
 		t.Errorf("a page that nobody sees rests for %s, another for %s", unseen, seen)
 	}
 }
@@ -290,18 +290,18 @@ func TestALoadedPageShortensTheRest(t *testing.T) {
 		come func(*Service)
 		want time.Duration
 	}{
-		"nobody":         {time.Second, func(*Service) {}, unseenAgeMax},
-		"a page":         {time.Second, func(s *Service) { load(t, s) }, lookShare * time.Second},
-		"a turn":         {time.Second, func(s *Service) { s.hurry <- struct{}{} }, unseenAgeMax},
-		"a turn, small":  {0, func(s *Service) { s.hurry <- struct{}{} }, hurryAge},
-		"a page, small":  {0, func(s *Service) { load(t, s) }, lookAge},
-		"a page, frozen": {8 * time.Hour, func(s *Service) { load(t, s) }, lookShare * lookTime},
+		"nobody":         {time.Second, func(*Service) {}, pollIntervalMax},
+		"a page":         {time.Second, func(s *Service) { load(t, s) }, watchedFactor * time.Second},
+		"a turn":         {time.Second, func(s *Service) { s.eventSeen <- struct{}{} }, pollIntervalMax},
+		"a turn, small":  {0, func(s *Service) { s.eventSeen <- struct{}{} }, eventPollDelay},
+		"a page, small":  {0, func(s *Service) { load(t, s) }, pollInterval},
+		"a page, frozen": {8 * time.Hour, func(s *Service) { load(t, s) }, watchedFactor * pollTimeout},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				s, start := newService(t), time.Now()
 				test.come(s)
-				s.pause(t.Context(), test.took)
+				s.awaitNextPoll(t.Context(), test.took)
 				if rest := time.Since(start); rest != test.want {
 					t.Errorf("the site rests for %s, want %s", rest, test.want)
 				}
@@ -321,8 +321,8 @@ func load(t *testing.T, s *Service) {
 
 func TestEventsNameRolesForPeople(t *testing.T) {
 	s := NewState(noon())
-	s.Noted(events.LifecycleNoted{Detail: "as slave, copy deleted"})
-	if got := s.Page(Query{}, noon()).Turns[0].Detail; got != "as replica, copy deleted" {
+	s.ApplyEvent(events.LifecycleNoted{Detail: "as slave, copy deleted"})
+	if got := s.Page(Query{}, noon()).Events[0].Detail; got != "as replica, copy deleted" {
 		t.Error(got)
 	}
 }
@@ -331,7 +331,7 @@ func TestEventsNameRolesForPeople(t *testing.T) {
 func TestLagOfASiteThatIsAskedSeldom(t *testing.T) {
 	s := NewState(noon())
 	worstAfter := func(seconds int, change ...func(*api.Status)) float32 {
-		s.Heard(snapshot(at(seconds), replica("vms/a", change...)))
+		s.ApplySnapshot(snapshot(at(seconds), replica("vms/a", change...)))
 		return max(slices.Max(s.worst.values()), slices.Max(s.lags["vms/a"].values()))
 	}
 	worstAfter(0, lagging)

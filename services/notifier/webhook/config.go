@@ -15,22 +15,21 @@ import (
 	"time"
 )
 
-// Config says whom to tell.
+// Config configures the deliveries.
 type Config struct {
 	Endpoints []Endpoint
-	// Secrets sign each delivery, all of them: while one is replaced by another there are
-	// two. At least one if there are endpoints.
+	// Secrets each sign every delivery; there are two during a rotation. Endpoints need at least one.
 	Secrets []Secret
 	// AllowPrivate allows connections to addresses that are not public.
 	AllowPrivate bool
-	// GiveUp is how long a note is tried; zero is [DefaultGiveUp].
+	// GiveUp is how long an event is retried; zero means [DefaultGiveUp].
 	GiveUp time.Duration
 }
 
 // DefaultGiveUp outlasts a weekend.
 const DefaultGiveUp = 72 * time.Hour
 
-// Endpoint is a URL that is told.
+// Endpoint is a URL that receives events.
 type Endpoint struct {
 	url string
 	// Name is a hash of the URL, which may be a secret itself: 16 hexadecimal digits.
@@ -43,8 +42,8 @@ func (e Endpoint) String() string { return e.Name + " at " + e.Host }
 
 const nameDigits = 16
 
-// ParseEndpoint checks a URL. Only https is allowed, and http too where private addresses
-// are: there is no secret in a message, but who listens learns what it says.
+// ParseEndpoint validates a URL. It requires https unless private addresses are allowed: a message has no secret, but
+// an eavesdropper could read its content.
 func ParseEndpoint(raw string, allowPrivate bool) (Endpoint, error) {
 	u, err := url.Parse(raw)
 	switch {
@@ -84,7 +83,7 @@ func (Secret) String() string { return secretPrefix + "…" }
 // GoString hides the key.
 func (s Secret) GoString() string { return s.String() }
 
-// What a secret looks like, after Standard Webhooks.
+// The format of a secret, as in Standard Webhooks.
 const (
 	secretPrefix   = "whsec_"
 	secretBytesMin = 24
@@ -92,8 +91,8 @@ const (
 	secretsMax     = 4
 )
 
-// ParseSecrets reads a file of secrets, one on each line: whsec_ and the base64 of 24 to
-// 64 random bytes. Errors do not repeat what they are about.
+// ParseSecrets parses a file with one secret on each line: whsec_ and the base64 of 24 to 64 random bytes. Its errors
+// never include the content.
 func ParseSecrets(text []byte) ([]Secret, error) {
 	var all []Secret
 	for line := range bytes.Lines(text) {
@@ -114,8 +113,8 @@ func ParseSecrets(text []byte) ([]Secret, error) {
 	return all, nil
 }
 
-// reserved lists what is routed like any other address, or looks so, and is none of the
-// public Internet; IANA's registries of special-purpose addresses name them.
+// reserved lists the ranges that look like global unicast but are not on the public Internet, after IANA's registries
+// of special-purpose addresses.
 func reserved() []netip.Prefix {
 	return []netip.Prefix{
 		netip.MustParsePrefix("0.0.0.0/8"),
@@ -135,9 +134,8 @@ func reserved() []netip.Prefix {
 	}
 }
 
-// Public reports whether an address is one of the public Internet: not private, loopback,
-// link-local (where clouds keep metadata), unique-local, multicast, carrier-grade NAT or
-// reserved, in whatever form it is written.
+// Public reports whether an address, in any notation, is on the public Internet: not private, loopback, link-local
+// (where clouds serve metadata), unique-local, multicast, carrier-grade NAT or reserved.
 func Public(addr netip.Addr) bool {
 	addr = addr.Unmap().WithZone("")
 	if embedded, ok := translated(addr); ok {
@@ -157,7 +155,7 @@ func Public(addr netip.Addr) bool {
 	return true
 }
 
-// translated returns the IPv4 address that a NAT64 gateway makes of an address.
+// translated returns the IPv4 address to which a NAT64 gateway translates an address.
 func translated(addr netip.Addr) (netip.Addr, bool) {
 	if !netip.MustParsePrefix("64:ff9b::/96").Contains(addr) {
 		return netip.Addr{}, false
@@ -166,7 +164,7 @@ func translated(addr netip.Addr) (netip.Addr, bool) {
 	return netip.AddrFrom4([4]byte(b[12:])), true
 }
 
-// BlockedError says that an address was not connected to.
+// BlockedError reports a refused connection to an address that is not public.
 type BlockedError struct{ Address netip.Addr }
 
 // Error implements error.
@@ -174,8 +172,7 @@ func (e *BlockedError) Error() string {
 	return fmt.Sprintf("%s is no public address: --webhook-allow-private allows such", e.Address)
 }
 
-// refusePrivate is a [net.Dialer.Control]: it is asked about each resolved address just
-// before it is connected to.
+// refusePrivate is a [net.Dialer.Control]. It checks each resolved address just before the connection is made.
 func refusePrivate(_, address string, _ syscall.RawConn) error {
 	to, err := netip.ParseAddrPort(address)
 	if err != nil {

@@ -3,22 +3,25 @@ package webhook
 import (
 	"errors"
 	"fmt"
+	"math"
 	"net/http"
 	"time"
+
+	"tidemark/internal/base/wait"
 )
 
-// Outcome is how one try ended.
+// Outcome is the result of one delivery attempt.
 type Outcome struct {
-	Status     int           // of HTTP; zero if there was no answer
-	RetryAfter time.Duration // what the answer asked for; zero is nothing
-	Err        error         // why there was no answer
+	Status     int           // HTTP status; zero if there was no response
+	RetryAfter time.Duration // from the response header, or zero
+	Err        error         // why there was no response
 }
 
-// Accepted reports whether the endpoint has taken the event.
+// Accepted reports whether the endpoint has accepted the event.
 func (o Outcome) Accepted() bool { return o.Status >= 200 && o.Status < 300 }
 
-// Refused reports whether the endpoint, or what leads to it, is wrong, and not merely
-// unwell: trying for long is of little use.
+// Refused reports whether the failure is a misconfiguration rather than a temporary fault, so that long retries are of
+// little use.
 func (o Outcome) Refused() bool {
 	switch o.Status {
 	case 0:
@@ -29,7 +32,7 @@ func (o Outcome) Refused() bool {
 	return o.Status >= 300 && o.Status < 500
 }
 
-// String says it in one line, without a URL.
+// String describes the outcome in one line, without the URL.
 func (o Outcome) String() string {
 	if o.Status == 0 {
 		return fmt.Sprint(o.Err)
@@ -37,26 +40,26 @@ func (o Outcome) String() string {
 	return fmt.Sprintf("%d %s", o.Status, http.StatusText(o.Status))
 }
 
-// Step is what to do after a try.
+// Step is the action after an attempt.
 type Step int
 
 // The steps.
 const (
-	Deliver Step = iota // it is delivered: the next one
-	Again               // the same again, after a pause
-	Bury                // it becomes a dead letter
+	Deliver Step = iota // the event is delivered; continue with the next
+	Retry               // retry the event after a delay
+	Abandon             // the event becomes a dead letter
 )
 
-// Policy bounds the tries of a note.
+// Policy bounds the delivery attempts of an event.
 type Policy struct {
-	First, Last time.Duration // pauses, doubling from one to the other
-	GiveUp      time.Duration // after which a note is given up, see [Tried]
-	Refusals    int           // how many are believed
-	// RetryAfterMax bounds what an endpoint may ask for.
+	First, Last time.Duration // delays, doubling from First to Last
+	GiveUp      time.Duration // how long an event is retried; see [Attempts]
+	Refusals    int           // consecutive refusals after which an event is abandoned
+	// RetryAfterMax bounds the delay that an endpoint may request.
 	RetryAfterMax time.Duration
 }
 
-// DefaultPolicy is used where nothing else is said.
+// DefaultPolicy returns the production policy.
 func DefaultPolicy(giveUp time.Duration) Policy {
 	if giveUp <= 0 {
 		giveUp = DefaultGiveUp
@@ -64,17 +67,17 @@ func DefaultPolicy(giveUp time.Duration) Policy {
 	return Policy{First: time.Second, Last: 30 * time.Minute, GiveUp: giveUp, Refusals: 8, RetryAfterMax: time.Hour}
 }
 
-// Tried is what is known of a note's tries, the last one included.
-type Tried struct {
+// Attempts describes the delivery attempts of an event, including the last one.
+type Attempts struct {
 	Tries    uint64        // from 1
-	Refusals int           // of them, in a row
-	Age      time.Duration // since the note was stored, or sent again: see ageOf; negative: not known
-	Running  time.Duration // since this notifier began
+	Refusals int           // consecutive refusals
+	Age      time.Duration // since the event was stored or resent (see ageOf); negative if unknown
+	Running  time.Duration // since this notifier started
 }
 
-// ageOf returns how long ago a note was stored. The clock may have been set since this process
-// began, before or behind the note: wall is what it says now, and steady what it would say if
-// nobody had touched it. Of the two the one that makes sense counts, the shorter one if both do.
+// ageOf returns how long ago an event was stored. The clock may have been stepped since this process started, before or
+// after the event: wall is its current reading, and steady what it would read without the step. ageOf uses the one that
+// gives a non-negative age, or the shorter age if both do.
 func ageOf(stored, wall, steady time.Time) time.Duration {
 	a, b := wall.Sub(stored), steady.Sub(stored)
 	if a < 0 || b >= 0 && b < a {
@@ -83,44 +86,38 @@ func ageOf(stored, wall, steady time.Time) time.Duration {
 	return a
 }
 
-// age returns for how long it was possible to deliver a note. Time in which no notifier ran does
-// not count, nor what a clock was set right by: so it is what this one was there for, or what the
-// pauses between the tries amount to, of which earlier ones may have made some; and never more than
-// the note is old.
-func (p Policy) age(t Tried) time.Duration {
-	paused := time.Duration(0)
-	for n := uint64(1); n < t.Tries && paused < p.GiveUp; n++ {
-		paused += p.pause(n) / 4 * 3 // as they are on average
+// age returns for how long an event could have been delivered. Neither time without a running notifier nor a clock step
+// counts. It is therefore this notifier's running time or, if longer, the sum of the retry delays, some of which
+// earlier notifiers may have waited. It never exceeds the event's age.
+func (p Policy) age(t Attempts) time.Duration {
+	waited := time.Duration(0)
+	for n := uint64(1); n < t.Tries && waited < p.GiveUp; n++ {
+		waited += p.delay(n) / 4 * 3 // the mean after jitter
 	}
 	if t.Age < 0 {
-		return paused
+		return waited
 	}
-	return min(t.Age, max(t.Running, paused))
+	return min(t.Age, max(t.Running, waited))
 }
 
-// pause returns the longest pause after the n-th try.
-func (p Policy) pause(n uint64) time.Duration {
-	const doublingsMax = 30
-	if doublings := max(n, 1) - 1; doublings < doublingsMax {
-		return min(p.First<<doublings, p.Last)
-	}
-	return p.Last
+// delay returns the longest delay after the n-th attempt.
+func (p Policy) delay(n uint64) time.Duration {
+	return wait.Delay(p.First, p.Last, int(min(max(n, 1)-1, math.MaxInt32)))
 }
 
-// Decide returns what to do after a try, and the pause before the next one. jitter, from
-// 0 to 1, spreads the pauses of several endpoints: between half and the whole of what
-// doubling gives. A pause ends when the note is to be given up at the latest, so that the
-// last try is then.
-func (p Policy) Decide(o Outcome, t Tried, jitter float64) (Step, time.Duration) {
+// Decide returns the action after an attempt, and the delay before the next one. jitter, from 0 to 1, scales the delay
+// to between half and all of its doubled value, to spread the endpoints' retries. A delay never extends past the
+// give-up time, so that the last attempt happens then.
+func (p Policy) Decide(o Outcome, t Attempts, jitter float64) (Step, time.Duration) {
 	age := p.age(t)
 	switch {
 	case o.Accepted():
 		return Deliver, 0
 	case o.Status == http.StatusGone, o.Refused() && t.Refusals >= p.Refusals, age >= p.GiveUp:
-		return Bury, 0
+		return Abandon, 0
 	}
-	pause := p.pause(t.Tries)
-	pause = pause/2 + time.Duration(jitter*float64(pause/2))
-	pause = max(pause, min(o.RetryAfter, p.RetryAfterMax))
-	return Again, min(pause, p.GiveUp-age)
+	delay := p.delay(t.Tries)
+	delay = delay/2 + time.Duration(jitter*float64(delay/2))
+	delay = max(delay, min(o.RetryAfter, p.RetryAfterMax))
+	return Retry, min(delay, p.GiveUp-age)
 }

@@ -19,39 +19,39 @@ func TestDecide(t *testing.T) {
 	blocked := Outcome{Err: &BlockedError{netip.MustParseAddr("10.0.0.1")}}
 	for name, c := range map[string]struct {
 		outcome Outcome
-		tried   Tried
+		tried   Attempts
 		jitter  float64
 		step    Step
 		wait    time.Duration
 	}{
-		"taken":                          {status(200), Tried{Tries: 1}, 0, Deliver, 0},
-		"taken without an answer":        {status(204), Tried{Tries: 100, Age: 100 * time.Hour}, 0, Deliver, 0},
-		"first failure":                  {status(500), Tried{Tries: 1}, 1, Again, time.Second},
-		"first failure, least pause":     {status(500), Tried{Tries: 1}, 0, Again, 500 * time.Millisecond},
-		"tries that were lost count":     {unreachable, Tried{Tries: 0}, 1, Again, time.Second},
-		"doubled":                        {unreachable, Tried{Tries: 5}, 1, Again, 16 * time.Second},
-		"doubled to the most":            {status(503), Tried{Tries: 12}, 1, Again, 30 * time.Minute},
-		"no number overflows":            {status(503), Tried{Tries: 1 << 60}, 1, Again, 30 * time.Minute},
-		"asks for more time":             {asks(429, time.Minute), Tried{Tries: 1}, 1, Again, time.Minute},
-		"asks for less than the pause":   {asks(503, time.Second), Tried{Tries: 6}, 1, Again, 32 * time.Second},
-		"asks for ever":                  {asks(429, 1000*time.Hour), Tried{Tries: 1}, 1, Again, time.Hour},
-		"the last try is when it ends":   {status(500), Tried{Tries: 500, Age: 72*time.Hour - time.Minute}, 1, Again, time.Minute},
-		"it has ended":                   {status(500), Tried{Tries: 500, Age: 72 * time.Hour}, 1, Bury, 0},
-		"waited behind others all along": {unreachable, Tried{Tries: 1, Age: 80 * time.Hour, Running: 72 * time.Hour}, 1, Bury, 0},
-		"the site was off for a week":    {unreachable, Tried{Tries: 2, Age: 168 * time.Hour, Running: time.Minute}, 1, Again, 2 * time.Second},
-		"a notifier that starts often":   {unreachable, Tried{Tries: 250, Age: 168 * time.Hour, Running: time.Minute}, 1, Bury, 0},
-		"one that starts all the time":   {unreachable, Tried{Tries: 250, Age: time.Hour, Running: time.Minute}, 1, Again, 30 * time.Minute},
-		"nobody knows how old it is":     {unreachable, Tried{Tries: 20, Age: -time.Hour, Running: 1000 * time.Hour}, 1, Again, 30 * time.Minute},
-		"busy is no refusal":             {status(429), Tried{Tries: 90, Refusals: 8}, 1, Again, 30 * time.Minute},
-		"slow is no refusal":             {status(408), Tried{Tries: 90, Refusals: 8}, 1, Again, 30 * time.Minute},
-		"refused":                        {status(400), Tried{Tries: 7, Refusals: 7}, 1, Again, 64 * time.Second},
-		"refused often":                  {status(400), Tried{Tries: 8, Refusals: 8}, 1, Bury, 0},
-		"redirected":                     {status(302), Tried{Tries: 1, Refusals: 1}, 1, Again, time.Second},
-		"redirected often":               {status(307), Tried{Tries: 8, Refusals: 8}, 1, Bury, 0},
-		"blocked":                        {blocked, Tried{Tries: 1, Refusals: 1}, 1, Again, time.Second},
-		"blocked often":                  {blocked, Tried{Tries: 8, Refusals: 8}, 1, Bury, 0},
-		"a former refusal":               {status(500), Tried{Tries: 20, Refusals: 8}, 1, Again, 30 * time.Minute},
-		"gone":                           {status(410), Tried{Tries: 1, Refusals: 1}, 1, Bury, 0},
+		"taken":                          {status(200), Attempts{Tries: 1}, 0, Deliver, 0},
+		"taken without an answer":        {status(204), Attempts{Tries: 100, Age: 100 * time.Hour}, 0, Deliver, 0},
+		"first failure":                  {status(500), Attempts{Tries: 1}, 1, Retry, time.Second},
+		"first failure, least pause":     {status(500), Attempts{Tries: 1}, 0, Retry, 500 * time.Millisecond},
+		"tries that were lost count":     {unreachable, Attempts{Tries: 0}, 1, Retry, time.Second},
+		"doubled":                        {unreachable, Attempts{Tries: 5}, 1, Retry, 16 * time.Second},
+		"doubled to the most":            {status(503), Attempts{Tries: 12}, 1, Retry, 30 * time.Minute},
+		"no number overflows":            {status(503), Attempts{Tries: 1 << 60}, 1, Retry, 30 * time.Minute},
+		"asks for more time":             {asks(429, time.Minute), Attempts{Tries: 1}, 1, Retry, time.Minute},
+		"asks for less than the pause":   {asks(503, time.Second), Attempts{Tries: 6}, 1, Retry, 32 * time.Second},
+		"asks for ever":                  {asks(429, 1000*time.Hour), Attempts{Tries: 1}, 1, Retry, time.Hour},
+		"the last try is when it ends":   {status(500), Attempts{Tries: 500, Age: 72*time.Hour - time.Minute}, 1, Retry, time.Minute},
+		"it has ended":                   {status(500), Attempts{Tries: 500, Age: 72 * time.Hour}, 1, Abandon, 0},
+		"waited behind others all along": {unreachable, Attempts{Tries: 1, Age: 80 * time.Hour, Running: 72 * time.Hour}, 1, Abandon, 0},
+		"the site was off for a week":    {unreachable, Attempts{Tries: 2, Age: 168 * time.Hour, Running: time.Minute}, 1, Retry, 2 * time.Second},
+		"a notifier that starts often":   {unreachable, Attempts{Tries: 250, Age: 168 * time.Hour, Running: time.Minute}, 1, Abandon, 0},
+		"one that starts all the time":   {unreachable, Attempts{Tries: 250, Age: time.Hour, Running: time.Minute}, 1, Retry, 30 * time.Minute},
+		"nobody knows how old it is":     {unreachable, Attempts{Tries: 20, Age: -time.Hour, Running: 1000 * time.Hour}, 1, Retry, 30 * time.Minute},
+		"busy is no refusal":             {status(429), Attempts{Tries: 90, Refusals: 8}, 1, Retry, 30 * time.Minute},
+		"slow is no refusal":             {status(408), Attempts{Tries: 90, Refusals: 8}, 1, Retry, 30 * time.Minute},
+		"refused":                        {status(400), Attempts{Tries: 7, Refusals: 7}, 1, Retry, 64 * time.Second},
+		"refused often":                  {status(400), Attempts{Tries: 8, Refusals: 8}, 1, Abandon, 0},
+		"redirected":                     {status(302), Attempts{Tries: 1, Refusals: 1}, 1, Retry, time.Second},
+		"redirected often":               {status(307), Attempts{Tries: 8, Refusals: 8}, 1, Abandon, 0},
+		"blocked":                        {blocked, Attempts{Tries: 1, Refusals: 1}, 1, Retry, time.Second},
+		"blocked often":                  {blocked, Attempts{Tries: 8, Refusals: 8}, 1, Abandon, 0},
+		"a former refusal":               {status(500), Attempts{Tries: 20, Refusals: 8}, 1, Retry, 30 * time.Minute},
+		"gone":                           {status(410), Attempts{Tries: 1, Refusals: 1}, 1, Abandon, 0},
 	} {
 		step, wait := p.Decide(c.outcome, c.tried, c.jitter)
 		if step != c.step || wait != c.wait {

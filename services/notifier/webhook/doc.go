@@ -1,48 +1,43 @@
-// Package webhook tells programs that are reached by HTTP of the turns in stream
-// LIFECYCLE: each note is POSTed to each configured URL as a CloudEvent, signed, until
-// it is accepted or given up.
+// Package webhook delivers the events of the stream LIFECYCLE over HTTP. Each event is POSTed to each configured URL as
+// a signed CloudEvent, until it is accepted or abandoned.
 //
 //	LIFECYCLE ──consumer webhook_NAME────────┐
 //	                                         ├─► POST ─► Decide ─► acknowledged
-//	DELIVERIES ─consumer webhook_again_NAME──┘             ├─► again after a pause
-//	     ▲   letters that are sent again                   └─► LetterDied ─► DELIVERIES
+//	DELIVERIES ─consumer webhook_again_NAME──┘             ├─► retry after a delay
+//	     ▲   resent letters                                └─► LetterDied ─► DELIVERIES
 //	     └─────────────── an operator ◄── dead letters ◄─────────────────────────┘
 //
 // # What is sent
 //
-// A CloudEvent 1.0 in structured JSON (application/cloudevents+json), see [Event]. The
-// headers are those of Standard Webhooks 1: webhook-id is the event's id and the same at
-// each try, webhook-timestamp the Unix second of the try, webhook-signature a list of
-// "v1," and the base64 of HMAC-SHA256 over "ID.TIMESTAMP.BODY", one for each secret.
+// A CloudEvent 1.0 in structured JSON (application/cloudevents+json); see [Event]. The headers follow Standard Webhooks
+// 1. webhook-id is the event's ID, the same in each attempt. webhook-timestamp is the Unix time of the attempt in
+// seconds. webhook-signature has one entry for each secret: "v1," and the base64 of HMAC-SHA256 over
+// "ID.TIMESTAMP.BODY".
 //
-// # What is promised
+// # Guarantees
 //
-//   - At least once: a note that was stored in LIFECYCLE after the URL was first
-//     configured is delivered, or becomes a dead letter. A process that is killed between
-//     the POST and the acknowledgement leads to a second POST with the same id. The
-//     position of each URL is a durable consumer, so it outlives processes, and notifiers
-//     with the same URLs share the work.
-//   - In order: one note of a URL is under way at a time, and the next is not tried
-//     before it was accepted or given up. Letters that are sent again come as they come.
-//   - A URL that does not answer holds up no other one, and nobody else.
-//   - What LIFECYCLE (64 MiB, oldest first) has dropped before it was delivered is lost,
-//     and so is the position of a URL that no notifier asked for in 30 days.
+//   - At least once: an event that is stored after the URL was first configured is delivered or becomes a dead letter.
+//     If the process is killed between the POST and the acknowledgement, the POST is repeated with the same ID. Each
+//     URL's position is a durable consumer, so it survives restarts, and notifiers with the same URLs share the work.
+//   - In order: each URL has one event in flight, and the next waits until that is accepted or abandoned. Resent
+//     letters are not ordered with the other events.
+//   - An unresponsive URL delays neither other URLs nor any other work.
+//   - An event that LIFECYCLE (64 MiB, oldest first) drops before delivery is lost. So is the position of a URL that no
+//     notifier has used for 30 days.
 //
 // # When a try fails
 //
-// Any answer but 2xx is a failure. See [Policy.Decide]: pauses double and vary, and
-// respect Retry-After; an endpoint that refuses what it gets (4xx but 408, 425 and 429,
-// and redirects) is believed after 8 tries, one that says 410 at once; anything else is
-// tried for as long as [Config] says. Then the note becomes a dead letter, which an
-// operator lists, and sends again or discards.
+// Any response but 2xx is a failure; see [Policy.Decide]. Delays double, have jitter, and respect Retry-After. An event
+// is abandoned after 8 consecutive refusals (redirects, and 4xx other than 408, 425 and 429), or at once after a 410.
+// Any other failure is retried for [Config.GiveUp]. An abandoned event becomes a dead letter, which an operator can
+// list, resend or discard.
 //
 // # What is never done
 //
-//   - No redirect is followed and no proxy used.
-//   - No connection is made to an address that is not public ([Public]) unless that is
-//     allowed. The address is checked when it is connected to, after it was resolved, so
-//     a name that resolves otherwise a second time gains nothing.
-//   - No more than 64 KiB of an answer are read, and nothing of it is kept but the status.
-//   - URLs are neither logged nor stored, because they may hold a secret: a URL is named
-//     by a hash, and by its host.
+//   - No redirect is followed and no proxy is used.
+//   - No connection is made to an address that is not [Public], unless that is allowed. The check applies to the
+//     resolved address at connect time, so DNS rebinding cannot bypass it.
+//   - At most 64 KiB of a response are read, and only the status is stored.
+//   - URLs are neither logged nor stored, because they may contain a secret. A URL is identified by a hash and its
+//     host.
 package webhook

@@ -18,24 +18,24 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// letterKey names a letter: a note for a webhook.
+// letterKey identifies a letter: one event for one webhook.
 type letterKey struct {
 	webhook  string
 	sequence uint64
 }
 
-// letters is the fold of DELIVERIES: which letters are dead.
+// letters is the set of dead letters, folded from DELIVERIES.
 type letters struct {
-	known chan struct{} // closed when all that the stream held is folded
+	known chan struct{} // closed once the fold has caught up
 
 	mu   sync.Mutex
 	dead map[letterKey]deadLetter
 }
 
-// deadLetter is a letter that was given up, and the message of the stream that says so.
+// deadLetter is an abandoned letter, with the sequence of its record in DELIVERIES.
 type deadLetter struct {
 	events.LetterDied
-	said uint64
+	recordSequence uint64
 }
 
 func newLetters() *letters {
@@ -55,13 +55,13 @@ func (l *letters) follow(ctx context.Context, b *bus.Bus, log *slog.Logger, m *m
 			return
 		}
 		log.Warn("dead letters are read again", "error", err)
-		if !wait.Sleep(ctx, pause) {
+		if !wait.Sleep(ctx, reopenDelay) {
 			return
 		}
 	}
 }
 
-// evolve adds a fact, and returns how many letters are dead.
+// evolve applies a fact, and returns the number of dead letters.
 func (l *letters) evolve(seq uint64, fact events.Fact) int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -85,7 +85,7 @@ func (l *letters) list() []deadLetter {
 	})
 }
 
-// await returns once the letters are known.
+// await returns once the fold has caught up.
 func (l *letters) await(ctx context.Context) error {
 	select {
 	case <-l.known:
@@ -95,8 +95,7 @@ func (l *letters) await(ctx context.Context) error {
 	}
 }
 
-// list answers which webhooks there are: those that are configured here, and those that
-// dead letters remain of.
+// list returns the webhooks that are configured here or still have dead letters.
 func (s *Service) list(ctx context.Context, _ api.Nothing) ([]api.Webhook, error) {
 	if err := s.letters.await(ctx); err != nil {
 		return nil, err
@@ -130,9 +129,9 @@ func shown(d deadLetter) api.DeadLetter {
 	}
 }
 
-// retry sends dead letters again. Of two who ask for it at once, one does it.
+// retry resends dead letters. Of concurrent requests for the same letter, only one takes effect.
 func (s *Service) retry(ctx context.Context, r api.Letters) ([]api.DeadLetter, error) {
-	return s.settle(ctx, r, func(d deadLetter) (events.Fact, error) {
+	return s.resolveLetters(ctx, r, func(d deadLetter) (events.Fact, error) {
 		if !s.configured(d.Webhook) {
 			if r.Webhook == "" {
 				return nil, nil
@@ -147,14 +146,14 @@ func (s *Service) retry(ctx context.Context, r api.Letters) ([]api.DeadLetter, e
 
 // discard drops dead letters.
 func (s *Service) discard(ctx context.Context, r api.Letters) ([]api.DeadLetter, error) {
-	return s.settle(ctx, r, func(d deadLetter) (events.Fact, error) {
+	return s.resolveLetters(ctx, r, func(d deadLetter) (events.Fact, error) {
 		return &events.LetterDiscarded{Webhook: d.Webhook, Sequence: d.Sequence, At: events.InstantOf(time.Now())}, nil
 	})
 }
 
-// settle notes what becomes of dead letters, nil for those that stay, and returns which it
-// was noted of.
-func (s *Service) settle(ctx context.Context, r api.Letters, becomes func(deadLetter) (events.Fact, error)) ([]api.DeadLetter, error) {
+// resolveLetters publishes the fact that becomes returns for each selected dead letter, unless that is nil. It returns
+// the letters whose fact was stored.
+func (s *Service) resolveLetters(ctx context.Context, r api.Letters, becomes func(deadLetter) (events.Fact, error)) ([]api.DeadLetter, error) {
 	if err := s.letters.await(ctx); err != nil {
 		return nil, err
 	}
@@ -170,7 +169,7 @@ func (s *Service) settle(ctx context.Context, r api.Letters, becomes func(deadLe
 		if fact == nil {
 			continue
 		}
-		_, err = s.bus.PublishOver(ctx, events.StreamDeliveries, d.said, fact)
+		_, err = s.bus.PublishOver(ctx, events.StreamDeliveries, d.recordSequence, fact)
 		switch {
 		case errors.Is(err, bus.ErrOvertaken):
 		case err != nil:
@@ -185,7 +184,7 @@ func (s *Service) settle(ctx context.Context, r api.Letters, becomes func(deadLe
 	return settled, nil
 }
 
-// configured reports whether a webhook's URL is known here.
+// configured reports whether a webhook's URL is configured here.
 func (s *Service) configured(name string) bool {
 	return slices.ContainsFunc(s.workers, func(w *worker) bool { return w.endpoint.Name == name })
 }

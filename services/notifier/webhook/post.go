@@ -21,12 +21,12 @@ import (
 )
 
 const (
-	idleTime       = 90 * time.Second
-	answerBytesMax = 64 << 10
-	headerBytesMax = 64 << 10
+	idleTimeout      = 90 * time.Second
+	responseBytesMax = 64 << 10
+	headerBytesMax   = 64 << 10
 )
 
-// newClient returns a client that goes where the address check lets it, and nowhere else.
+// newClient returns a client that connects only to addresses that pass the address check.
 func newClient(allowPrivate bool, connectTimeout time.Duration) *http.Client {
 	dialer := &net.Dialer{Timeout: connectTimeout}
 	if !allowPrivate {
@@ -34,14 +34,14 @@ func newClient(allowPrivate bool, connectTimeout time.Duration) *http.Client {
 	}
 	return &http.Client{
 		Transport: &http.Transport{
-			Proxy:                  nil, // not the environment's either
+			Proxy:                  nil, // ignore the environment's proxy too
 			DialContext:            dialer.DialContext,
 			TLSClientConfig:        &tls.Config{MinVersion: tls.VersionTLS12},
 			TLSHandshakeTimeout:    connectTimeout,
 			ForceAttemptHTTP2:      true,
 			DisableCompression:     true,
-			MaxIdleConnsPerHost:    2, // a note, and a letter that is sent again
-			IdleConnTimeout:        idleTime,
+			MaxIdleConnsPerHost:    2, // one event and one resent letter
+			IdleConnTimeout:        idleTimeout,
 			MaxResponseHeaderBytes: headerBytesMax,
 		},
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
@@ -54,12 +54,12 @@ type poster struct {
 	endpoint Endpoint
 	secrets  []Secret
 	agent    string
-	time     time.Duration // for one try
+	timeout  time.Duration // of one attempt
 }
 
-// post makes one try.
+// post makes one delivery attempt.
 func (p *poster) post(ctx context.Context, id string, body []byte) Outcome {
-	ctx, cancel := context.WithTimeout(ctx, p.time)
+	ctx, cancel := context.WithTimeout(ctx, p.timeout)
 	defer cancel()
 	r, err := http.NewRequestWithContext(ctx, http.MethodPost, p.endpoint.url, bytes.NewReader(body))
 	if err != nil {
@@ -71,18 +71,17 @@ func (p *poster) post(ctx context.Context, id string, body []byte) Outcome {
 	r.Header.Set(HeaderID, id)
 	r.Header.Set(HeaderTimestamp, strconv.FormatInt(now.Unix(), 10))
 	r.Header.Set(HeaderSignature, Signature(p.secrets, id, now, body))
-	answer, err := p.client.Do(r)
+	response, err := p.client.Do(r)
 	if err != nil {
 		return Outcome{Err: redact.Error(err)}
 	}
-	defer func() { _ = answer.Body.Close() }() // it was read as far as it is wanted
-	// The status has decided. What is read lets the connection be used again.
-	_, _ = io.CopyN(io.Discard, answer.Body, answerBytesMax)
-	return Outcome{Status: answer.StatusCode, RetryAfter: retryAfter(answer.Header.Get("Retry-After"), now)}
+	defer func() { _ = response.Body.Close() }() // the rest of the body is not needed
+	// Only the status matters. Draining the body lets the connection be reused.
+	_, _ = io.CopyN(io.Discard, response.Body, responseBytesMax)
+	return Outcome{Status: response.StatusCode, RetryAfter: retryAfter(response.Header.Get("Retry-After"), now)}
 }
 
-// retryAfter reads the header of that name: seconds, or a date. What makes no sense, or
-// lies in the past, is nothing.
+// retryAfter parses a Retry-After header, in seconds or as a date. It returns zero for an invalid value or a past date.
 func retryAfter(value string, now time.Time) time.Duration {
 	if seconds, err := strconv.ParseUint(value, 10, 31); err == nil {
 		return time.Duration(seconds) * time.Second
@@ -93,13 +92,13 @@ func retryAfter(value string, now time.Time) time.Duration {
 	return 0
 }
 
-// ContentType is a CloudEvent's in structured mode.
+// ContentType is the content type of a CloudEvent in structured mode.
 const ContentType = "application/cloudevents+json; charset=utf-8"
 
-// Event is a CloudEvent 1.0 about a turn.
+// Event is a lifecycle event as a CloudEvent 1.0.
 type Event struct {
 	SpecVersion string `json:"specversion"` // "1.0"
-	// ID is the note's stream and sequence, LIFECYCLE-123: unique at the site.
+	// ID is the event's stream and sequence, such as LIFECYCLE-123. It is unique within the site.
 	ID string `json:"id"`
 	// Source is /tidemark/sites/UUID.
 	Source string `json:"source"`
@@ -114,19 +113,18 @@ type Event struct {
 	Data            events.LifecycleNoted `json:"data"`
 }
 
-// EventID names the event of a note in LIFECYCLE. It has no full stop, so that what is
-// signed can be read in one way only.
+// EventID returns the ID for a sequence in LIFECYCLE. It contains no full stop, so that the signed text is unambiguous.
 func EventID(sequence uint64) string { return fmt.Sprintf("%s-%d", events.StreamLifecycle, sequence) }
 
-// Encode returns the body of the event of a note.
-func Encode(uuid, site string, sequence uint64, turn events.LifecycleNoted) ([]byte, error) {
+// Encode returns the request body for a lifecycle event.
+func Encode(uuid, site string, sequence uint64, event events.LifecycleNoted) ([]byte, error) {
 	e := Event{
 		SpecVersion: "1.0", ID: EventID(sequence), Source: "/tidemark/sites/" + uuid, Site: site,
-		Type: "tidemark.directory." + string(turn.What), Subject: turn.Pool + turn.Path,
-		Time: turn.At.Time().Format(time.RFC3339Nano), DataContentType: "application/json", Data: turn,
+		Type: "tidemark.directory." + string(event.What), Subject: event.Pool + event.Path,
+		Time: event.At.Time().Format(time.RFC3339Nano), DataContentType: "application/json", Data: event,
 	}
-	if what, ok := strings.CutPrefix(string(turn.What), "instance_"); ok {
-		e.Type, e.Subject = "tidemark.instance."+what, turn.Node+"/"+turn.With
+	if what, ok := strings.CutPrefix(string(event.What), "instance_"); ok {
+		e.Type, e.Subject = "tidemark.instance."+what, event.Node+"/"+event.With
 	}
 	body, err := json.Marshal(e)
 	if err != nil {
@@ -135,7 +133,7 @@ func Encode(uuid, site string, sequence uint64, turn events.LifecycleNoted) ([]b
 	return body, nil
 }
 
-// Headers of a delivery, after Standard Webhooks.
+// Headers of a delivery, as in Standard Webhooks.
 const (
 	HeaderID        = "webhook-id"
 	HeaderTimestamp = "webhook-timestamp"

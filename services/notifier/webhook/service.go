@@ -18,20 +18,20 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// Deps is what the service needs from outside.
+// Deps are the dependencies of the service.
 type Deps struct {
 	Bus      *bus.Bus
 	Site     site.Site
 	Log      *slog.Logger
-	Metrics  prometheus.Registerer // nil: metrics are kept, nobody collects them
+	Metrics  prometheus.Registerer // may be nil
 	Config   Config
 	Timeouts Timeouts
 }
 
-// backlogAge is how often the backlog is measured.
-const backlogAge = 5 * time.Second
+// backlogInterval is how often the backlog is measured.
+const backlogInterval = 5 * time.Second
 
-// Service delivers to all endpoints, and keeps the dead letters of the site.
+// Service delivers events to all endpoints, and manages the site's dead letters.
 type Service struct {
 	bus      *bus.Bus
 	site     site.Site
@@ -58,20 +58,20 @@ func New(d Deps) *Service {
 	return s
 }
 
-// add makes the two workers of an endpoint.
+// add creates the two workers of an endpoint.
 func (s *Service) add(e Endpoint, client *http.Client, secrets []Secret) {
-	p := &poster{client: client, endpoint: e, secrets: secrets, agent: "tidemark", time: s.timeouts.Attempt}
-	place := func(name, filter string) bus.DurableConfig {
-		return bus.DurableConfig{Name: name + e.Name, Filter: filter, Wait: s.timeouts.Redelivery, Idle: idleMax}
+	p := &poster{client: client, endpoint: e, secrets: secrets, agent: "tidemark", timeout: s.timeouts.Attempt}
+	consumer := func(name, filter string) bus.DurableConfig {
+		return bus.DurableConfig{Name: name + e.Name, Filter: filter, Wait: s.timeouts.Redelivery, Idle: consumerRetention}
 	}
 	s.workers = append(s.workers,
 		&worker{
 			Service: s, endpoint: e, poster: p, stream: events.StreamLifecycle,
-			place: place("webhook_", "tidemark.lifecycle.>"),
+			consumer: consumer("webhook_", "tidemark.lifecycle.>"),
 		},
 		&worker{
 			Service: s, endpoint: e, poster: p, stream: events.StreamDeliveries,
-			place: place("webhook_again_", events.LettersSubject(e.Name)),
+			consumer: consumer("webhook_again_", events.LettersSubject(e.Name)),
 		})
 }
 
@@ -95,17 +95,17 @@ func (s *Service) Run(ctx context.Context) error {
 	return nil
 }
 
-// measure keeps the backlog's metric until ctx ends.
+// measure updates the backlog metric until ctx ends.
 func (s *Service) measure(ctx context.Context) {
 	if len(s.workers) == 0 {
 		return
 	}
-	tick := time.NewTicker(backlogAge)
+	tick := time.NewTicker(backlogInterval)
 	defer tick.Stop()
 	for {
 		for _, h := range s.webhooks(ctx) {
 			s.metrics.backlog.WithLabelValues(h.Webhook, h.Host).Set(float64(h.Backlog))
-			s.metrics.deliveries.WithLabelValues(h.Webhook, h.Host) // both are 0 before the first
+			s.metrics.deliveries.WithLabelValues(h.Webhook, h.Host) // creates both counters at 0
 			s.metrics.failures.WithLabelValues(h.Webhook, h.Host)
 		}
 		select {
@@ -116,7 +116,7 @@ func (s *Service) measure(ctx context.Context) {
 	}
 }
 
-// webhooks returns what is configured here.
+// webhooks describes the webhooks that are configured here.
 func (s *Service) webhooks(ctx context.Context) []api.Webhook {
 	var all []api.Webhook
 	at := map[string]int{}
@@ -136,26 +136,26 @@ func (s *Service) webhooks(ctx context.Context) []api.Webhook {
 		if reader == nil {
 			continue
 		}
-		behind, err := reader.Behind(ctx)
+		backlog, err := reader.Behind(ctx)
 		if err != nil {
 			s.log.Debug("backlog of a webhook not known", "webhook", w.endpoint, "error", err)
 		}
-		all[i].Backlog += behind
+		all[i].Backlog += backlog
 	}
 	return all
 }
 
-// Timeouts are the time limits of deliveries. Only tests set other values than [DefaultTimeouts].
+// Timeouts are the time limits of deliveries. Only tests use other values than [DefaultTimeouts].
 type Timeouts struct {
 	// Attempt bounds one attempt, from the resolution of the name to the end of the response.
 	Attempt time.Duration
 	// Connect bounds the connection, and again the TLS handshake.
 	Connect time.Duration
-	// Redelivery is how long a notifier that died keeps an event from being tried again.
+	// Redelivery is how long an event stays assigned to a notifier that has died.
 	Redelivery time.Duration `expires:"normally"`
 }
 
-// DefaultTimeouts returns the timeouts of production.
+// DefaultTimeouts returns the production timeouts.
 func DefaultTimeouts() Timeouts {
 	return Timeouts{Attempt: 15 * time.Second, Connect: 10 * time.Second, Redelivery: 5 * time.Second}
 }

@@ -110,7 +110,7 @@ func TestOneDeadEndpoint(t *testing.T) {
 	works := newEndpoint(t, nil)
 	s, _ := r.start(func(s *Service) {
 		for _, w := range s.workers {
-			w.poster.time = 3 * time.Second
+			w.poster.timeout = 3 * time.Second
 		}
 	}, hangs.url, floods.url, closed.URL, works.url)
 	r.note("one", "two", "three")
@@ -327,7 +327,7 @@ func TestErrorsHoldNoURL(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	p := &poster{client: newClient(false, sitetest.Distant), endpoint: e, time: time.Second}
+	p := &poster{client: newClient(false, sitetest.Distant), endpoint: e, timeout: time.Second}
 	o := p.post(t.Context(), "id", nil)
 	if strings.Contains(o.String(), "secret") || !errors.As(o.Err, new(*BlockedError)) || !o.Refused() {
 		t.Errorf("%v", o)

@@ -14,32 +14,32 @@ import (
 )
 
 const (
-	// idleMax is how long a URL's position is kept that no notifier asks for.
-	idleMax       = 30 * 24 * time.Hour
-	pause         = 250 * time.Millisecond
-	errorBytesMax = 512
+	// consumerRetention is how long the position of a URL that no notifier uses is retained.
+	consumerRetention = 30 * 24 * time.Hour
+	reopenDelay       = 250 * time.Millisecond
+	errorBytesMax     = 512
 )
 
-// worker delivers to one endpoint what one place in a stream gives it.
+// worker delivers the messages of one durable consumer to one endpoint.
 type worker struct {
 	*Service
 	endpoint Endpoint
 	poster   *poster
 	stream   string
-	place    bus.DurableConfig
+	consumer bus.DurableConfig
 
-	refusals int    // in a row, of the note that is under way
-	note     uint64 // its sequence
+	refusals int    // consecutive refusals of the event in flight
+	inFlight uint64 // its sequence
 
-	mu      sync.Mutex // protects what follows
+	mu      sync.Mutex // protects the fields below
 	reader  *bus.Durable
-	failing string // why the last try failed
+	failing string // why the last attempt failed
 }
 
-// letter is a note on its way.
+// letter is an event to be delivered.
 type letter struct {
 	sequence uint64 // in LIFECYCLE
-	turn     events.LifecycleNoted
+	event    events.LifecycleNoted
 }
 
 // run delivers until ctx ends.
@@ -50,14 +50,14 @@ func (w *worker) run(ctx context.Context) {
 			return
 		}
 		w.log.Warn("notes for a webhook are read again", "webhook", w.endpoint, "stream", w.stream, "error", err)
-		if !wait.Sleep(ctx, pause) {
+		if !wait.Sleep(ctx, reopenDelay) {
 			return
 		}
 	}
 }
 
 func (w *worker) read(ctx context.Context) error {
-	reader, err := w.bus.OpenDurable(ctx, w.stream, w.place)
+	reader, err := w.bus.OpenDurable(ctx, w.stream, w.consumer)
 	if err != nil {
 		return err
 	}
@@ -75,26 +75,26 @@ func (w *worker) read(ctx context.Context) error {
 	}
 }
 
-// handle makes one try with a message, and answers for it.
+// handle makes one delivery attempt for a message, and acknowledges or requeues it.
 func (w *worker) handle(ctx context.Context, d *bus.Delivery) error {
-	l, ok := w.open(d)
+	l, ok := w.decode(d)
 	if !ok {
 		return d.Done(ctx)
 	}
-	body, err := Encode(w.site.UUID, w.site.Name, l.sequence, l.turn)
+	body, err := Encode(w.site.UUID, w.site.Name, l.sequence, l.event)
 	if err != nil {
 		w.log.Error("note passed over: it cannot be told", "sequence", l.sequence, "error", err)
 		return d.Done(ctx)
 	}
-	outcome := w.try(ctx, d, EventID(l.sequence), body)
+	outcome := w.attempt(ctx, d, EventID(l.sequence), body)
 	if ctx.Err() != nil {
-		return d.Again(0) // the next notifier need not wait
+		return d.Again(0) // so that the next notifier need not wait
 	}
-	return w.answer(ctx, d, l, outcome)
+	return w.finishAttempt(ctx, d, l, outcome)
 }
 
-// open reads a message: false for one that is not to be delivered.
-func (w *worker) open(d *bus.Delivery) (letter, bool) {
+// decode decodes a message, and reports whether it must be delivered.
+func (w *worker) decode(d *bus.Delivery) (letter, bool) {
 	fact, err := events.Unmarshal(d.Data)
 	if err != nil {
 		w.log.Error("message passed over: it cannot be read", "stream", w.stream, "sequence", d.Sequence, "error", err)
@@ -109,21 +109,20 @@ func (w *worker) open(d *bus.Delivery) (letter, bool) {
 	return letter{}, false
 }
 
-// try posts.
-func (w *worker) try(ctx context.Context, d *bus.Delivery, id string, body []byte) (o Outcome) {
-	w.keeping(ctx, d, func() { o = w.poster.post(ctx, id, body) })
+// attempt posts an event while it keeps the message assigned to this worker.
+func (w *worker) attempt(ctx context.Context, d *bus.Delivery, id string, body []byte) (o Outcome) {
+	w.whileAssigned(ctx, d, func() { o = w.poster.post(ctx, id, body) })
 	return o
 }
 
-// keeping keeps a message from being given to somebody else while f runs. A pause between two
-// tries is made here, too: the server would make it by the wall clock, and as much longer as
-// that is set back meanwhile.
-func (w *worker) keeping(ctx context.Context, d *bus.Delivery, f func()) {
+// whileAssigned prevents the redelivery of a message while f runs. Retry delays are also waited out here, because the
+// server would time them by the wall clock, and extend them if that is set back.
+func (w *worker) whileAssigned(ctx context.Context, d *bus.Delivery, f func()) {
 	ctx, cancel := context.WithCancel(ctx)
-	var keeping sync.WaitGroup
-	defer keeping.Wait()
+	var wg sync.WaitGroup
+	defer wg.Wait()
 	defer cancel()
-	keeping.Go(func() {
+	wg.Go(func() {
 		tick := time.NewTicker(w.timeouts.Redelivery / 3)
 		defer tick.Stop()
 		for {
@@ -140,10 +139,10 @@ func (w *worker) keeping(ctx context.Context, d *bus.Delivery, f func()) {
 	f()
 }
 
-// answer does what was decided about a try.
-func (w *worker) answer(ctx context.Context, d *bus.Delivery, l letter, o Outcome) error {
-	if w.note != l.sequence {
-		w.note, w.refusals = l.sequence, 0
+// finishAttempt decides what follows an attempt, and carries it out.
+func (w *worker) finishAttempt(ctx context.Context, d *bus.Delivery, l letter, o Outcome) error {
+	if w.inFlight != l.sequence {
+		w.inFlight, w.refusals = l.sequence, 0
 	}
 	if o.Refused() {
 		w.refusals++
@@ -153,25 +152,25 @@ func (w *worker) answer(ctx context.Context, d *bus.Delivery, l letter, o Outcom
 	now := time.Now()
 	running := now.Sub(w.began) // by the monotonic clock
 	age := ageOf(d.Stored, now, w.began.Add(running))
-	step, delay := w.policy.Decide(o, Tried{d.Tries, w.refusals, age, running}, rand.Float64())
-	w.count(o, step)
+	step, delay := w.policy.Decide(o, Attempts{d.Tries, w.refusals, age, running}, rand.Float64())
+	w.recordOutcome(o, step)
 	switch step {
 	case Deliver:
 		return d.Done(ctx)
-	case Bury:
-		if err := w.bury(ctx, d.Tries, l, o); err != nil {
+	case Abandon:
+		if err := w.abandon(ctx, d.Tries, l, o); err != nil {
 			return err
 		}
 		return d.Done(ctx)
-	case Again:
+	case Retry:
 	}
 	w.log.Debug("a webhook is tried again", "webhook", w.endpoint, "sequence", l.sequence, "tries", d.Tries, "outcome", o.String(), "wait", delay)
-	w.keeping(ctx, d, func() { wait.Sleep(ctx, delay) })
+	w.whileAssigned(ctx, d, func() { wait.Sleep(ctx, delay) })
 	return d.Again(0)
 }
 
-// count keeps what a try came to.
-func (w *worker) count(o Outcome, step Step) {
+// recordOutcome updates the metrics and the failure status after an attempt.
+func (w *worker) recordOutcome(o Outcome, step Step) {
 	failing := ""
 	if step != Deliver {
 		failing = shorten(o.String())
@@ -194,17 +193,17 @@ func (w *worker) count(o Outcome, step Step) {
 
 func (w *worker) labels() []string { return []string{w.endpoint.Name, w.endpoint.Host} }
 
-// bury makes a dead letter of a note.
-func (w *worker) bury(ctx context.Context, tries uint64, l letter, o Outcome) error {
+// abandon turns an event into a dead letter.
+func (w *worker) abandon(ctx context.Context, tries uint64, l letter, o Outcome) error {
 	dead := &events.LetterDied{
-		Webhook: w.endpoint.Name, Host: w.endpoint.Host, Sequence: l.sequence, Turn: l.turn,
+		Webhook: w.endpoint.Name, Host: w.endpoint.Host, Sequence: l.sequence, Turn: l.event,
 		Tries: tries, Error: shorten(o.String()), At: events.InstantOf(time.Now()),
 	}
 	if _, err := w.bus.Publish(ctx, events.StreamDeliveries, dead); err != nil {
 		return fmt.Errorf("give up note %d: %w", l.sequence, err)
 	}
 	w.log.Log(ctx, slog.LevelError, "a note could not be delivered", "webhook", w.endpoint, "sequence", l.sequence,
-		"what", string(l.turn.What), "tries", tries, "outcome", dead.Error)
+		"what", string(l.event.What), "tries", tries, "outcome", dead.Error)
 	return nil
 }
 
