@@ -92,16 +92,16 @@ func TestLeasesInACluster(t *testing.T) {
 	sites[1].Server.Stop()
 	sites[2].Server.Stop()
 	sitetest.Eventually(t, "the others are found down", func() bool { return sites[0].Server.OthersDown(t.Context(), route) })
-	mended := time.Now()
-	// A busy machine may let the lease lapse at any time, and then it stays so. Each round mends that.
+	repaired := time.Now()
+	// On a busy machine the lease may lapse at any time, and then stays lapsed. Each round repairs that.
 	sitetest.Eventually(t, "the lease is extended without a log", func() bool {
 		l := survivor.lease.Load()
-		if l.GoodAt(mended.Add(events.LeaseTerm)) {
+		if l.GoodAt(repaired.Add(events.LeaseTerm)) {
 			return true
 		}
 		if !l.Good() {
-			mended = time.Now()
-			l.Renewed(mended)
+			repaired = time.Now()
+			l.Renewed(repaired)
 		}
 		return false
 	})

@@ -17,7 +17,7 @@ import (
 )
 
 // errBadReply marks a node's reply that does not match the request.
-var errBadReply = errors.New("the answer is not one to this request")
+var errBadReply = errors.New("the reply does not match this request")
 
 // emitRejected emits an event for the first, second, fourth, eighth, … rejected reply to a request. The event is only
 // informational.
@@ -31,7 +31,7 @@ func (s *Service) emitRejected(ctx context.Context, r Request, n uint, why error
 		Detail: shorten(fmt.Sprintf("operation %q, answer %d: %v", requested.Operation, n, why)), At: events.InstantOf(time.Now()),
 	})
 	if err != nil && ctx.Err() == nil {
-		s.log.Warn("rejected answer not noted", "operation", requested.Operation, "error", err)
+		s.log.Warn("event for a rejected reply not published", "operation", requested.Operation, "error", err)
 	}
 }
 

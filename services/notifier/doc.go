@@ -1,14 +1,14 @@
-// Package notifier owns three things: which instances live, that what policy asks of
-// them is delivered and answered, and that listeners are told what happened.
+// Package notifier has three jobs: it decides which instances are alive, delivers policy's requests to them and records
+// their replies, and publishes lifecycle events.
 //
 //	in   tidemark.heartbeat.NODE.SERVICE   Heartbeat (not stored)
 //	     tidemark.notify.NODE              AcquireRequested, ReleaseRequested
-//	     tidemark.ack.NODE                 the acknowledgements, read back after a start
+//	     tidemark.ack.NODE                 the acknowledgements, read back after a restart
 //	out  tidemark.instance.NODE.SERVICE    InstanceAdded, InstanceRemoved
 //	     tidemark.control.NODE.SERVICE     the requests, as NATS requests
 //	     tidemark.ack.NODE                 AcquireAcknowledged, ReleaseAcknowledged
 //	     tidemark.position.lease.NODE.SERVICE  LeaseEnded
-//	     tidemark.rollcall                 asks for heartbeats, once at a start
+//	     tidemark.rollcall                 requests heartbeats, once at startup
 //	     tidemark.lifecycle.DIRECTORY.WHAT LifecycleNoted, derived from the streams
 //
 // # Liveness
@@ -21,82 +21,75 @@
 //	   InstanceAdded  ◄──────────────── gone   last heartbeat: InstanceRemoved (left)
 //	                                           silence:        InstanceRemoved (silent)
 //
-// An incarnation that is gone never comes back, nor does one that a newer one took the place
-// of: what it held may be another's. Its heartbeats are passed over. Its agent reads
-// INSTANCES (package agent), lets everything go, and announces itself anew.
+// An incarnation that is gone or has been replaced never returns, because its seats may have been reassigned. Its
+// heartbeats are ignored. Its agent (package agent) reads INSTANCES, releases everything, and starts a new incarnation.
 //
-// Where the log is not replicated, silence decides. Who may be wrong, and what comes of it:
+// If the log is not replicated, silence alone decides. The possible errors are handled as follows:
 //
-//   - This notifier was stopped, lost its connection, or starts: it gives everybody a fresh
-//     grace, because it could not have heard them. When the whole site was stopped, nobody
-//     is taken for dead.
-//   - One of two notifiers does not hear an instance that the other hears: it removes it, and
-//     both obey the log. The instance begins anew; nothing is held twice. If that goes on,
-//     the instance begins anew once in each silence, and both logs say so.
-//   - Each instance is judged by its own heartbeats alone, at least 10 times in the silence
-//     that is allowed: one that hangs, and requests that it does not answer, delay nobody
-//     else's detection.
+//   - This notifier starts, was paused or lost its connection: it restarts the grace period of every instance, because
+//     it may have missed heartbeats. So if the whole site was paused, no instance is presumed dead.
+//   - Only one of two notifiers receives an instance's heartbeats: the other removes it, and both follow the log. The
+//     instance starts a new incarnation, and no seat has two hosts. While the fault lasts, this repeats once in each
+//     silence period, and shows in both logs.
+//   - Each instance is evaluated by its own heartbeats alone, at least 10 times within the allowed silence. An instance
+//     that hangs or leaves requests unanswered does not delay the detection of others.
 //
 // # Leases
 //
-// An incarnation with a lease (package lease) is removed, or has another put in its place, only when that lease is
-// over: it said so itself, a later one has taken it, or it was revoked. [Leases] revokes one whose term has run out:
+// An incarnation with a lease (package lease) is removed or replaced only after that lease has ended: the incarnation
+// ended it, a later one took it, or it was revoked. [Leases] revokes a lease whose term has expired:
 //
-//	its holder                 the log                                    revoked
-//	silent for a term          takes the renewals of others just now      at once
-//	heard, or heard too late   took those of others for a term, not its   at once
-//	silent, like all others    answers                                    after the long silence
-//	renews                     -                                          never
+//	the lease's holder         the log                                      revoked
+//	silent for a term          is storing the renewals of others            at once
+//	sends heartbeats, or late  stored only others' renewals for a term      at once
+//	silent, like all others    replies                                      after the long silence
+//	renews                     -                                            never
 //
-// Nothing is revoked for a term after this notifier started, was stopped or lost its connection, after the log was
-// without quorum, or after a holder said that it extends its lease alone. Who was never heard here gets the long silence.
-// A longer [events.FailureTimeout] lengthens all these waits.
+// Nothing is revoked for a term after this notifier started, was paused or lost its connection, after the log had no
+// quorum, or after a holder reported that it extends its lease alone. An instance from which no heartbeat has arrived
+// yet gets the long silence. A longer [events.FailureTimeout] lengthens all these waits.
 //
-// # Listeners
+// # Lifecycle events
 //
-// The herald derives turns from the facts of DIRECTORIES, INSTANCES and NOTIFICATIONS and
-// notes them in LIFECYCLE ([EventDeriver]): what is a fact in another log need not be noted by who
-// brought it about, and is not lost while nobody can note it. Each note names its cause.
-// Which causes are noted is a fold of LIFECYCLE; because that drops its oldest notes, the
-// last cause of each stream stands in DELIVERIES too. A note is published on the condition
-// that LIFECYCLE ends where this herald has read it to, so that two notifiers note it once.
-// What nobody can derive (an alarm, a closing, a fence) the holders note themselves, see
-// package eventlog. Programs that want to be told by HTTP: package webhook.
+// The event publisher derives events from the facts of DIRECTORIES, INSTANCES and NOTIFICATIONS ([EventDeriver]), and
+// appends them to LIFECYCLE. So the service that causes a fact need not also publish its event, and no event is lost
+// while no notifier runs. Each event names its cause. The published causes are folded from LIFECYCLE. Because that
+// stream drops its oldest events, the last cause of each source stream is also saved in DELIVERIES. An event is
+// appended on condition that LIFECYCLE ends where the publisher read it, so two notifiers publish it once. Hosts
+// themselves publish the events that cannot be derived, such as an alarm, a close or a fence (package eventlog).
+// Package webhook delivers events over HTTP.
 //
 // # Delivery
 //
-//	  request in the log
-//	         │
-//	         ▼          no answer, a doubtful one: after 250 ms, doubling to 5 s (a replicated log: 500 ms)
-//	     waiting ──► asked ──────────────────────────────┐
-//	         ▲        │  │                               │
-//	         └────────│──│───────────────────────────────┘
-//	answer of the node│  │its incarnation is gone
-//	                  ▼  ▼
-//	           acknowledgement in the log (fenced if gone)
+//	 request in the log
+//	        │
+//	        ▼          no valid reply: after 250 ms, doubling to 5 s (a replicated log: 500 ms)
+//	    waiting ──► sent ───────────────────────────────┐
+//	        ▲        │  │                               │
+//	        └────────│──│───────────────────────────────┘
+//	reply of the node│  │its incarnation is gone
+//	                 ▼  ▼
+//	          acknowledgement in the log (fenced if gone)
 //
 // Invariants:
 //
-//   - Requests of one seat ([events.SeatID]) are delivered one at a time, in the order of the
-//     log; those of different seats side by side, so a holder that hangs delays nobody
-//     else.
-//   - Each request gets exactly one acknowledgement: it is published on the condition
-//     that the log still lacks it. It repeats the request's assignment exactly.
-//   - What the log shows as acknowledged is never sent again.
-//   - A request is given up only when the log says that its incarnation is gone, never
-//     because of a time-out.
+//   - The requests of one seat ([events.SeatID]) are delivered one at a time, in log order. Different seats are served
+//     concurrently, so a host that hangs delays no other.
+//   - Each request gets exactly one acknowledgement, which is published on condition that the log still lacks it. It
+//     repeats the request's assignment exactly.
+//   - A request that the log shows as acknowledged is never sent again.
+//   - A request is abandoned only when the log shows its incarnation as gone, never because of a timeout.
 //
 // # When a step fails
 //
-//   - The node does not answer: the same operation is sent again; the agent at the node
-//     (package agent) runs it once.
-//   - The notifier dies after the node answered and before the acknowledgement is stored:
-//     the next one sends the operation again and gets the same answer.
-//   - The notifier dies otherwise: the next one folds the streams and goes on.
-//   - The log refuses (full, unreachable): tried again with the same pauses; policy
-//     waits, nothing is lost.
-//   - Two notifiers run: both may deliver, only one acknowledgement is stored. They are stored in batches, and on a
-//     replicated log first by the notifier at the node that answered.
-//   - A message of a stream cannot be read: it is skipped, counted and logged as an
-//     error. No message of a stranger stops the service.
+//   - The node does not reply: the same operation is sent again, and the node's agent runs it only once.
+//   - The notifier dies after the node replied and before the acknowledgement is stored: the next notifier sends the
+//     operation again, and gets the same reply.
+//   - The notifier dies at any other point: the next one folds the streams and continues.
+//   - The log rejects an append (full, unreachable): it is retried with the same delays. Policy waits, and nothing is
+//     lost.
+//   - Two notifiers run: both may deliver, but only one acknowledgement is stored. Acknowledgements are stored in
+//     batches, and with a replicated log first by the notifier at the replying node.
+//   - A message of a stream is unreadable: it is skipped, counted and logged as an error. No foreign message stops the
+//     service.
 package notifier

@@ -20,7 +20,7 @@ import (
 	"tidemark/services/notifier"
 )
 
-const patience = sitetest.Patience
+const waitTimeout = sitetest.Patience
 
 // fixture is a NATS server, without a notifier at first.
 type fixture struct {
@@ -86,7 +86,7 @@ func (f *fixture) start() (s *notifier.Service, stop func()) {
 				if err != nil {
 					f.t.Error(err)
 				}
-			case <-time.After(patience):
+			case <-time.After(waitTimeout):
 				f.t.Error("the notifier does not end")
 			}
 		})
@@ -94,7 +94,7 @@ func (f *fixture) start() (s *notifier.Service, stop func()) {
 	f.t.Cleanup(stop)
 	select {
 	case <-s.Ready():
-	case <-time.After(patience):
+	case <-time.After(waitTimeout):
 		f.t.Fatal("the notifier is not ready")
 	}
 	return s, stop
@@ -192,7 +192,7 @@ func (f *fixture) acks() []string {
 
 func (f *fixture) eventually(what string, condition func() bool) {
 	f.t.Helper()
-	deadline := time.Now().Add(patience)
+	deadline := time.Now().Add(waitTimeout)
 	tick := time.NewTicker(5 * time.Millisecond)
 	defer tick.Stop()
 	for !condition() {

@@ -37,7 +37,7 @@ type model struct {
 	state    *notifier.State
 	members  []*member
 	sequence uint64
-	paused   bool // the log answers nobody
+	paused   bool // the log does not reply
 	alone    bool // the servers of all but the first member refuse connections
 	// late are publishes that are under way.
 	late  []func()
@@ -255,7 +255,7 @@ func TestOnlyALaterLeaseTakesAnIncarnationsPlace(t *testing.T) {
 	}
 }
 
-func TestALeaseIsSucceededInPositionsThatWereMadeAnew(t *testing.T) {
+func TestALeaseIsSucceededInRecreatedPositions(t *testing.T) {
 	begun, state, key := time.Unix(1e9, 0), notifier.NewState(), notifier.Key{Node: "a", Service: "journal"}
 	state.Evolve(1, &events.InstanceAdded{Node: key.Node, Service: key.Service, Incarnation: "1", Lease: 5000})
 	leases := notifier.NewLeases(notifier.DefaultTimeouts().Silence, begun)

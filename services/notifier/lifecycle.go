@@ -198,7 +198,7 @@ func (d *EventDeriver) reject(a events.Assignment, at events.Instant) []events.L
 		return nil
 	}
 	event := events.LifecycleNoted{What: events.AcknowledgementRejected, At: at}
-	why := "nobody asked for it"
+	why := "it was not requested"
 	requested, name := requestOf(d.requests[a.Operation])
 	switch {
 	case requested.Operation != "":

@@ -36,12 +36,12 @@ func assignment(operation string, role events.Role) events.Assignment {
 func rejected(node, operation string, epoch int, why string) string {
 	directory := "vms/db"
 	if node == "" {
-		directory = "" // nobody knows
+		directory = "" // unknown
 	}
 	return fmt.Sprintf("acknowledgement_rejected "+directory+" %s: operation %q of node %q, directory %q, epoch %d: %s", node, operation, "n1", turnDirectory, epoch, why)
 }
 
-// Who floods the log with acknowledgements is told of, and seldom.
+// A flood of acknowledgements produces only a few events.
 func TestRejectionsAreBounded(t *testing.T) {
 	var flood []events.Fact
 	for i := range 5000 {
@@ -118,7 +118,7 @@ func TestTurns(t *testing.T) {
 		},
 		"never asked": {
 			[]events.Fact{acquired(acquire.Assignment, ""), released(release.Assignment, "")},
-			[]string{rejected("", "a", 3, "nobody asked for it"), rejected("", "r", 3, "nobody asked for it")},
+			[]string{rejected("", "a", 3, "it was not requested"), rejected("", "r", 3, "it was not requested")},
 		},
 		"an orderly promotion": {[]events.Fact{promote, acquired(promote.Assignment, "")}, []string{"assigned vms/db n1: as master", "promoted vms/db n1: orderly"}},
 		"promoted by force":    {[]events.Fact{force, acquired(force.Assignment, "")}, []string{"assigned vms/db n1: as master", "promoted vms/db n1: forced"}},

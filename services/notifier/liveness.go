@@ -157,7 +157,7 @@ func (s *Service) listen() (*nats.Subscription, error) {
 	}
 	if err != nil {
 		_ = sub.Unsubscribe() // fails only with the connection
-		return nil, fmt.Errorf("call the roll: %w", err)
+		return nil, fmt.Errorf("request heartbeats: %w", err)
 	}
 	return sub, nil
 }

@@ -135,8 +135,8 @@ func TestSilenceOfOneOfMany(t *testing.T) {
 	e.expect(t, 13.5, "-b silent")
 }
 
-// Another notifier's word counts at once: whom it removed is not taken back here, and whom
-// it added is given time to be heard.
+// Another notifier's facts apply at once: an instance that it removed is not added again, and one that it added gets a
+// grace period.
 func TestTwoRosters(t *testing.T) {
 	e := newEar()
 	e.hear(0, "1", false)
@@ -150,7 +150,7 @@ func TestTwoRosters(t *testing.T) {
 	e.expect(t, 12.5, "-2 silent")
 }
 
-// A notifier that starts, that was stopped, or that could not hear, gives everybody a fresh grace.
+// A notifier that starts, was paused or was disconnected restarts the grace period of all instances.
 func TestFreshGrace(t *testing.T) {
 	e := newEar()
 	e.state.Evolve(1, &events.InstanceAdded{Node: "a", Service: "journal", Incarnation: "1"})

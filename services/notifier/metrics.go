@@ -31,7 +31,7 @@ func newMetrics(r prometheus.Registerer) *metrics {
 		waiting:    gauge("waiting_directories", "Directories with requests that are not acknowledged."),
 		sent:       counter("requests_sent_total", "Deliveries of acquire and release requests, repeated ones included."),
 		retries:    counter("retries_total", "Deliveries that got no usable answer."),
-		malformed:  counter("malformed_total", "Heartbeats and answers that made no sense."),
+		malformed:  counter("malformed_total", "Invalid heartbeats and replies."),
 		unreadable: counter("unreadable_total", "Messages of streams that could not be read and were skipped."),
 	}
 	if r != nil {
@@ -48,7 +48,7 @@ type silenceCollector struct {
 
 func newSilenceCollector(s *Service) silenceCollector {
 	return silenceCollector{s, prometheus.NewDesc("tidemark_notifier_instance_silent",
-		"1 for a service of a node that fell silent and was not heard since, for a week; 0 for one that is alive.", []string{"node", "service"}, nil)}
+		"1 for a service of a node that went silent and has not returned, for a week; 0 for one that is alive.", []string{"node", "service"}, nil)}
 }
 
 // Describe implements [prometheus.Collector].

@@ -25,7 +25,7 @@ func TestLiveness(t *testing.T) {
 		t.Fatal(err)
 	}
 	s, stop := f.start()
-	if _, err := rolls.NextMsg(patience); err != nil {
+	if _, err := rolls.NextMsg(waitTimeout); err != nil {
 		t.Errorf("no roll call: %v", err)
 	}
 	stopBeats := f.beats("a", "1")
@@ -109,7 +109,7 @@ func TestRetries(t *testing.T) {
 	f.start()
 	f.beats("a", "1")
 	f.eventually("a is added", func() bool { return len(f.instances()) == 1 })
-	f.publish(events.StreamNotifications, acquire("op", "d", "1")) // nobody listens yet
+	f.publish(events.StreamNotifications, acquire("op", "d", "1")) // no subscriber yet
 	d := f.listen(func(n int, fact events.Fact) []byte {
 		switch n {
 		case 1:
@@ -200,7 +200,7 @@ func TestTwoNotifiers(t *testing.T) {
 		f.publish(events.StreamNotifications, acquire(fmt.Sprint(i), fmt.Sprint("d", i%7), "1"))
 	}
 	f.eventually("all are acknowledged", func() bool { return len(f.acks()) >= requests })
-	stopBeats() // who leaves says nothing after that
+	stopBeats() // a leaving instance sends nothing afterwards
 	f.beat("b", "1", true)
 	f.eventually("b has left", func() bool { return slices.Contains(f.instances(), "-b1 left") })
 	acks := f.acks()

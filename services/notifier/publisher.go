@@ -53,7 +53,7 @@ func publishEvents(ctx context.Context, b *bus.Bus, log *slog.Logger) {
 		if ctx.Err() != nil {
 			return
 		}
-		log.Warn("turns are derived again", "error", err)
+		log.Warn("lifecycle event publisher restarts", "error", err)
 		if !wait.Sleep(ctx, publisherRestartDelay) {
 			return
 		}
@@ -65,7 +65,7 @@ func publishEvents(ctx context.Context, b *bus.Bus, log *slog.Logger) {
 func (p *eventPublisher) run(ctx context.Context) error {
 	from, err := p.loadProgress(ctx)
 	if err != nil {
-		return fmt.Errorf("learn what was noted last: %w", err)
+		return fmt.Errorf("load the publisher's progress: %w", err)
 	}
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error {
@@ -158,7 +158,7 @@ func (p *eventPublisher) publish(ctx context.Context, event events.LifecycleNote
 		return &event
 	})
 	if err != nil {
-		return fmt.Errorf("note %s: %w", event.What, err)
+		return fmt.Errorf("publish event %s: %w", event.What, err)
 	}
 	return nil
 }
@@ -198,7 +198,7 @@ func (p *eventPublisher) saveProgress(ctx context.Context) error {
 	for stream, progress := range unsaved {
 		progress.At = events.InstantOf(time.Now())
 		if _, err := p.bus.Publish(ctx, events.StreamDeliveries, &progress); err != nil {
-			return fmt.Errorf("keep what was noted last: %w", err)
+			return fmt.Errorf("save the publisher's progress: %w", err)
 		}
 		p.mu.Lock()
 		if p.unsaved[stream].Note == progress.Note {

@@ -43,16 +43,16 @@ func created(i int) events.Fact {
 	return &events.DirectoryCreated{Directory: events.DirectoryID(fmt.Sprintf("%016x", i)), Pool: "vms", Path: fmt.Sprintf("/%d", i)}
 }
 
-// TestHerald: what happened while no notifier ran is noted by the next one, and nothing
-// is noted twice: not after a restart, not if the herald died before it kept what it had
-// noted, not when LIFECYCLE has dropped its notes, and not if two of them run.
-func TestHerald(t *testing.T) {
+// The next notifier publishes the events from while none ran. No event is published twice: not after a restart, not if
+// the publisher died before saving its progress, not after LIFECYCLE has dropped its events, and not with two
+// publishers.
+func TestEventPublisher(t *testing.T) {
 	sitetest.Medium(t)
 	t.Parallel()
 	sitetest.SetTimeouts(t, shortSilence)
 	f := newFixture(t)
 	f.publish(events.StreamDirectories, created(1), created(2))
-	// As one left it that died behind its first note.
+	// The state left by a publisher that died after its first event.
 	f.publish(events.StreamLifecycle, &events.LifecycleNoted{
 		Directory: "0000000000000001", Pool: "vms", Path: "/1", What: events.Created,
 		Cause: &events.Cause{Stream: events.StreamDirectories, Sequence: 1},
@@ -76,9 +76,9 @@ func TestHerald(t *testing.T) {
 	f.awaitDerived(append(want, "instance_lost journal")...)
 }
 
-// TestHeraldOfDroppedNotes: LIFECYCLE drops its oldest notes, and with them who noted
-// what; that must not make old turns news again.
-func TestHeraldOfDroppedNotes(t *testing.T) {
+// LIFECYCLE drops its oldest events, and with them their causes. Old events must not be published again because of
+// that.
+func TestEventPublisherAfterDroppedEvents(t *testing.T) {
 	f := newFixture(t)
 	_, stop := f.start()
 	f.publish(events.StreamDirectories, created(1), created(2))
@@ -91,7 +91,7 @@ func TestHeraldOfDroppedNotes(t *testing.T) {
 }
 
 // A note that is stored, and not yet synced when the notifier is told to end, is not news again either.
-func TestHeraldStoppedInANote(t *testing.T) {
+func TestEventPublisherStoppedDuringAnAppend(t *testing.T) {
 	f := newFixture(t)
 	released := make(chan struct{})
 	f.syncer, f.stopping = heldNotes{released: released}, sync.OnceFunc(func() { close(released) })

@@ -74,7 +74,7 @@ func (w *world) awaitTurn(what events.Lifecycle) {
 	})
 }
 
-func TestACopysLife(t *testing.T) {
+func TestCopyLifecycle(t *testing.T) {
 	t.Parallel()
 	w, stops := clusters(t, 1)
 	name, two := dir("vms", "/d0"), 2

@@ -79,7 +79,7 @@ func TestDirectories(t *testing.T) {
 	w.refused(fault.NotReady, api.MirrorAdd, dir("vms", "/db"), "mirror enable vms")
 	call[api.Pool](w, api.MirrorEnable, api.Pool{Pool: "vms"})
 	w.refused(fault.NotReady, api.MirrorAdd, dir("vms", "/db"), "import-token vms")
-	// A peer that only receives is nobody to follow.
+	// A peer that only receives cannot be followed.
 	w.publish(events.StreamPools, &events.PeerAdded{Pool: "vms", Peer: "beef", Site: "east", Direction: events.ReceiveOnly})
 	w.refused(fault.NotReady, api.MirrorAdd, dir("vms", "/db"), "import-token vms")
 	w.publish(events.StreamPools, &events.PeerAdded{Pool: "vms", Peer: "cafe", Site: "east", URL: "nats://127.0.0.1:1"})
@@ -108,7 +108,7 @@ func TestDirectories(t *testing.T) {
 	call[api.Directory](w, api.MirrorAdd, dir("vms", "/d1"))
 }
 
-// A directory with images stays. Who cannot be asked is not taken for empty.
+// A directory with images is not removed, nor is one whose host does not reply.
 func TestDirectoryRemoveAsksTheHolder(t *testing.T) {
 	t.Parallel()
 	w, h := startAll(t, "east")

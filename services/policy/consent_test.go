@@ -88,10 +88,10 @@ func TestPromotionNeedsConsent(t *testing.T) {
 	other.set(func(d *api.Directory, s *api.Status) { d.Promoting, s.Position = false, markAt(6, 1, 2) })
 	refused(fault.Busy, "elsewhere has more of its history", "6.1", "5.7")
 	other.set(func(_ *api.Directory, s *api.Status) { s.Position = markAt(5, 7, 2) })
-	refused(fault.SplitBrain, "have parted before position 5.7")
+	refused(fault.SplitBrain, "have diverged before position 5.7")
 	other.set(func(_ *api.Directory, s *api.Status) { *s = api.Status{State: "error", Error: "no disk"} })
 	refused(fault.Busy, "cannot be asked", "no disk")
-	other.set(func(_ *api.Directory, s *api.Status) { *s = api.Status{Stream: "open", Position: markAt(5, 6, 3)} }) // behind
+	other.set(func(_ *api.Directory, s *api.Status) { *s = api.Status{Stream: "open", Position: markAt(5, 6, 3)} }) // lagging
 	if d := call[api.Directory](w, api.MirrorPromote, api.Promote{DirectoryName: name}); d.Role != events.Master {
 		t.Errorf("promoted: %+v", d)
 	}
@@ -127,9 +127,9 @@ func TestPromotionWaitsForTheDemotion(t *testing.T) {
 	}
 }
 
-// A holder that meets the question while it ends, as when a demotion hands the directory over,
-// is no reason to refuse: who follows it is asked.
-func TestPromotionAsksWhoFollows(t *testing.T) {
+// A host that is stopping, as when a demotion hands the directory over, is no reason to refuse: the request is repeated
+// to its successor.
+func TestPromotionQueriesTheNextHost(t *testing.T) {
 	t.Parallel()
 	w, _ := startAll(t, "west")
 	other := newElsewhere(t)

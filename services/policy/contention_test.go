@@ -46,7 +46,7 @@ func TestContention(t *testing.T) {
 			w.mirroredPool("vms")
 			for i, c := range []struct {
 				before, first, second string
-				told                  []fault.Code // of who does not win
+				told                  []fault.Code // of the loser
 				both                  bool         // may win, one after the other
 			}{
 				{"", "add", "add", []fault.Code{fault.Exists}, false},

@@ -43,7 +43,7 @@ func TestPromotionIsShownByALaggingPolicy(t *testing.T) {
 	s := held(t, created())
 	s.changeRole(demote(), "demote")
 	requested := len(s.facts)
-	s.changeRole(promote(false), "let go of the old role")
+	s.changeRole(promote(false), "release the old role")
 	for read := range s.facts {
 		st := state.NewState()
 		for i, f := range s.facts {
@@ -123,10 +123,10 @@ func firstDecision(t *testing.T, p *Service) events.Fact {
 	return fact
 }
 
-// A policy that has read the release, and not yet the demotion behind it, must not promote again.
+// A policy that has read the release, but not yet the demotion that caused it, must not promote again.
 func TestLaggingPolicyDoesNotUndoADemotion(t *testing.T) {
 	s := held(t, tracked())
-	s.changeRole(promote(false), "let go of the old role")
+	s.changeRole(promote(false), "release the old role")
 	unread := len(s.facts)
 	s.fold(demote())
 	s.acknowledge(s.step("demote"), "")
@@ -137,7 +137,7 @@ func TestLaggingPolicyDoesNotUndoADemotion(t *testing.T) {
 	}
 }
 
-// A policy that has not yet read the acquire must not take the directory for one that nobody owns.
+// A policy that has not yet read the acquire must not treat the directory as unowned.
 func TestLaggingPolicyDoesNotSkipADemotion(t *testing.T) {
 	s := held(t, created())
 	s.fold(demote())
@@ -176,7 +176,7 @@ func TestLaggingPolicyLeavesNewFactsToTheNextRound(t *testing.T) {
 }
 
 // A holder that a policy has not yet heard of is not gone.
-func TestLaggingPolicyKeepsADirectoryAtANewNode(t *testing.T) {
+func TestLaggingPolicyKeepsADirectoryAtAnUnreadNode(t *testing.T) {
 	s := newScript(t)
 	s.fold(up("b", "2")...)
 	unread := len(s.facts)
@@ -214,7 +214,7 @@ func TestAPolicyGivesWayToOneAtWork(t *testing.T) {
 }
 
 // Two policies that have heard different reports would else contradict each other as fast as the log takes it.
-func TestAPolicyGivesWayToAnothersVerdict(t *testing.T) {
+func TestAPolicyYieldsToAnothersQuorumChange(t *testing.T) {
 	s, at, r := threeNodes(t), time.Unix(1, 0), contention{node: "y", own: 5}
 	if r.observe(&events.QuorumChanged{At: 6}, at); r.delay(s.state, at) != yieldPerNode {
 		t.Errorf("it waits %s", r.delay(s.state, at))
@@ -241,8 +241,8 @@ func TestWakesAfterTheClockWasSetBack(t *testing.T) {
 	}
 }
 
-// A proposal that was heard as it was made keeps others from theirs for its time, whatever happens to
-// the clock; one that was found at the start is judged by the time that it carries.
+// A proposal that was observed as it was made blocks other promotions for its timeout, whatever happens to the clock.
+// One that was found at startup expires by its timestamp.
 func TestProposalsAndClocks(t *testing.T) {
 	for _, c := range []struct {
 		name      string

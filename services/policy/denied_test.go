@@ -145,7 +145,7 @@ func TestImportWaitsForTheGate(t *testing.T) {
 	time.AfterFunc(late, func() {
 		told <- server.SetUsers([]grants.User{grants.Joining("east", "vms").User(key.Public())})
 	})
-	// It is let in, where nobody answers.
+	// The request is permitted, but has no responder.
 	west.refused(fault.Timeout, api.PeerImport, api.PeerImportRequest{
 		Pool: "vms", Token: forge(t, token, map[string]any{"url": server.URL(), "seed": seed}),
 	}, "join site east")

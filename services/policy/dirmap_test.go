@@ -31,7 +31,7 @@ func (w *world) shows(name events.DirectoryName, state, instance string) api.Dir
 	return d
 }
 
-// Each state of the map is shown while it lasts, with whom it is about.
+// Each state of the map is shown while it lasts, with the instance that it concerns.
 func TestEveryStateOfTheMap(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, "west")
@@ -69,15 +69,15 @@ func TestEveryStateOfTheMap(t *testing.T) {
 	close(again)
 	mapped = w.shows(name, "mapped", "inc-2")
 
-	letGo := make(gate)
-	h.set(nil, letGo.release)
+	release := make(gate)
+	h.set(nil, release.release)
 	promoted := make(chan error, 1)
 	go func() {
 		_, err := try[api.Directory](w, api.MirrorPromote, api.Promote{DirectoryName: name})
 		promoted <- err
 	}()
 	w.shows(name, "shuffling", "inc-2")
-	close(letGo)
+	close(release)
 	if err := <-promoted; err != nil {
 		t.Fatal(err)
 	}

@@ -24,8 +24,8 @@ import (
 	"tidemark/services/policy"
 )
 
-// patience bounds every wait of a test.
-const patience = sitetest.Patience
+// waitTimeout bounds every wait of a test.
+const waitTimeout = sitetest.Patience
 
 func testLog(t testing.TB, site string) *slog.Logger {
 	return slog.New(slog.NewTextHandler(sitetest.NewLog(t, site), nil))
@@ -65,11 +65,11 @@ func newLoggedWorld(t *testing.T, name string, log *slog.Logger) *world {
 	if err := w.bus.EnsureStreams(t.Context(), events.SiteStreams()); err != nil {
 		t.Fatal(err)
 	}
-	who, err := site.Identify(t.Context(), w.bus, name)
+	instance, err := site.Identify(t.Context(), w.bus, name)
 	if err != nil {
 		t.Fatal(err)
 	}
-	w.node = site.Node{Site: who, Name: "node-1", Incarnation: "inc-1", URL: server.URL()}
+	w.node = site.Node{Site: instance, Name: "node-1", Incarnation: "inc-1", URL: server.URL()}
 	return w
 }
 
@@ -97,7 +97,7 @@ func (w *world) run(what string, f func(context.Context) error) (stop func()) {
 				if err != nil && !errors.Is(err, context.Canceled) {
 					w.t.Errorf("%s: %v", what, err)
 				}
-			case <-time.After(patience):
+			case <-time.After(waitTimeout):
 				w.t.Errorf("%s does not end", what)
 			}
 		})
@@ -126,7 +126,7 @@ func (w *world) ready(what string, ready <-chan struct{}) {
 	w.t.Helper()
 	select {
 	case <-ready:
-	case <-time.After(patience):
+	case <-time.After(waitTimeout):
 		w.t.Fatalf("%s is not ready", what)
 	}
 }
@@ -160,7 +160,7 @@ func startAll(t *testing.T, name string) (*world, *fakeHolder) {
 
 func (w *world) eventually(what string, f func() bool) {
 	w.t.Helper()
-	deadline := time.Now().Add(patience)
+	deadline := time.Now().Add(waitTimeout)
 	tick := time.NewTicker(10 * time.Millisecond)
 	defer tick.Stop()
 	for !f() {

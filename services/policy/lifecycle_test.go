@@ -20,8 +20,8 @@ func (w *world) told(path string, of ...events.Lifecycle) []events.Lifecycle {
 	return all
 }
 
-// TestStalledIsTold: listeners are told that no node can hold a directory, once also if
-// policy starts anew meanwhile, and that a node has it again.
+// One event reports that no node can host a directory, even if policy restarts meanwhile, and another that a node has
+// it again.
 func TestStalledIsTold(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, "west")

@@ -19,9 +19,9 @@ func newMetrics() *metrics {
 	}
 	return &metrics{
 		published:  prometheus.NewCounterVec(opts("facts_total", "Facts published, by kind."), []string{"kind"}),
-		overtaken:  prometheus.NewCounter(opts("overtaken_total", "Publications that another writer was faster than, and that were decided again.")),
+		overtaken:  prometheus.NewCounter(opts("overtaken_total", "Publications that lost to another writer and were decided again.")),
 		unreadable: prometheus.NewCounter(opts("unreadable_total", "Messages of streams that could not be read and were skipped.")),
-		refused:    prometheus.NewCounter(opts("joins_denied_total", "Sites that came with a token and were not let in.")),
+		refused:    prometheus.NewCounter(opts("joins_denied_total", "Joins with a token that were denied.")),
 	}
 }
 
@@ -45,7 +45,7 @@ func newStateCollector(count func() state.Counts) stateCollector {
 		directories: desc("pool_directories", "Directories in the pool.", "pool"),
 		peers:       desc("pool_peers", "Sites that share the pool.", "pool"),
 		copies:      desc("old_copies", "Copies that the node keeps of directories that have left it.", "node"),
-		bytes:       desc("old_copies_bytes", "About how many bytes those copies take, as the node told last.", "node"),
+		bytes:       desc("old_copies_bytes", "About how many bytes those copies take, as last reported by the node.", "node"),
 		quorums:     desc("quorums", "Directories with copies at several nodes, by the outcome of their masters.", "outcome"),
 		seats:       desc("copies", "Copies of those directories, the owners' too, by state.", "state"),
 		count:       count,

@@ -32,30 +32,30 @@ func (w *world) door() (url string, shut func()) {
 	return l.URL(), shut
 }
 
-// nowhere is an address at which nobody lets anybody in.
+// nowhere returns an address that accepts no connections.
 func nowhere(t *testing.T) string {
 	t.Helper()
 	return "nats://" + listener(t, func(c net.Conn) { _ = c.Close() })
 }
 
-// standing are two sites with the pool vms, whose policies can be stopped.
-type standing struct {
+// peerSite is a site with the pool vms, whose policy can be stopped.
+type peerSite struct {
 	*world
 	stop func()
 }
 
-func stand(t *testing.T, name string) *standing {
+func stand(t *testing.T, name string) *peerSite {
 	t.Helper()
-	w := &standing{world: newWorld(t, name)}
+	w := &peerSite{world: newWorld(t, name)}
 	w.start()
 	call[api.Pool](w.world, api.PoolCreate, api.Pool{Pool: "vms"})
 	return w
 }
 
-func (s *standing) start() { _, s.stop = s.startPolicy() }
+func (s *peerSite) start() { _, s.stop = s.startPolicy() }
 
 // restart starts the policy again, reached elsewhere.
-func (s *standing) restart(url string) {
+func (s *peerSite) restart(url string) {
 	s.stop()
 	s.node.URL = url
 	s.start()
@@ -201,13 +201,13 @@ func TestPeerThatOnlyReceives(t *testing.T) {
 	}
 }
 
-// ended returns who has ended it, as a site knows it.
+// ended returns the peers that have ended their peering with the site.
 func (w *world) ended() []api.EndedPeer {
 	w.t.Helper()
 	return call[api.Contacts](w, api.PeerContacts, api.Nothing{}).Ended
 }
 
-// A peer that is removed hears of it, whichever of the two removes the other, and whoever is down meanwhile.
+// A removed peer is notified, whichever site removes the other, and whichever is down meanwhile.
 func TestRemovalIsTold(t *testing.T) {
 	t.Parallel()
 	for _, way := range []events.Direction{events.ReceiveAndSend, events.ReceiveOnly} {
@@ -230,7 +230,7 @@ func TestRemovalIsTold(t *testing.T) {
 					t.Errorf("who ended it: %+v", e)
 				}
 				here.eventually("it knows that this is known", func() bool { return here.count(events.StreamPools, "peer_removal_told") == 1 })
-				// Who removes it at both sites, as had to be done before, is told of no error.
+				// Removing the peer at both sites gives no error.
 				call[api.Nothing](there.world, api.PeerRemove, api.PeerRemoveRequest{Pool: "vms", Peer: from})
 				there.refused(fault.NotFound, api.PeerRemove, api.PeerRemoveRequest{Pool: "vms", Peer: from}, from)
 				if e := append(there.ended(), here.ended()...); len(e) != 0 {
@@ -241,7 +241,7 @@ func TestRemovalIsTold(t *testing.T) {
 	}
 }
 
-// Two sites that remove each other, each while the other is down, leave nothing to be told, and can begin anew.
+// Two sites that remove each other, each while the other is down, have no leave request left, and can pair again.
 func TestMutualRemoval(t *testing.T) {
 	t.Parallel()
 	for _, way := range []events.Direction{events.ReceiveAndSend, events.ReceiveOnly} {
@@ -255,7 +255,7 @@ func TestMutualRemoval(t *testing.T) {
 			west.start()
 			call[api.Nothing](west.world, api.PeerRemove, api.PeerRemoveRequest{Pool: "vms", Peer: "east"})
 			east.start()
-			for _, s := range []*standing{east, west} {
+			for _, s := range []*peerSite{east, west} {
 				s.eventually("it knows that this is known", func() bool { return s.count(events.StreamPools, "peer_removal_told") == 1 })
 				if e := s.ended(); len(e) != 0 {
 					t.Errorf("%s tells who ended it: %+v", s.node.Site.Name, e)
@@ -297,8 +297,8 @@ func TestRemovalOfAPoolIsTold(t *testing.T) {
 	}
 }
 
-// An old farewell does not end what a new token began.
-func TestOldFarewell(t *testing.T) {
+// An old leave request does not end a peering that a new token began.
+func TestOldLeaveRequest(t *testing.T) {
 	t.Parallel()
 	east, west := stand(t, "east"), stand(t, "west")
 	west.follows(east.world, events.ReceiveAndSend)
@@ -323,9 +323,9 @@ func TestOldFarewell(t *testing.T) {
 	west.eventually("a new one does", func() bool { return len(west.peers()) == 0 })
 }
 
-// A farewell that names no token, because the first release had joined, ends only the relation that it was about: the
-// site may have joined anew while that was looked into.
-func TestFarewellWithoutAToken(t *testing.T) {
+// A leave request without a token, as from release 0.1.0, ends only the peering that it was verified for: the site may
+// have rejoined during the check.
+func TestLeaveRequestWithoutAToken(t *testing.T) {
 	t.Parallel()
 	east := newWorld(t, "east")
 	p, _ := east.startPolicy()
@@ -358,9 +358,9 @@ func TestPeerOfTheFirstRelease(t *testing.T) {
 }
 
 // copied is a site that runs from a copy of another one's data folder.
-func (s *standing) copied() *standing {
+func (s *peerSite) copied() *peerSite {
 	s.t.Helper()
-	c := &standing{world: newWorld(s.t, s.node.Site.Name)}
+	c := &peerSite{world: newWorld(s.t, s.node.Site.Name)}
 	c.node.Site = s.node.Site
 	for _, f := range s.facts(events.StreamPools) {
 		c.publish(events.StreamPools, f)

@@ -199,7 +199,7 @@ func TestUnreachablePeerIsRemoved(t *testing.T) {
 	}
 }
 
-// What has an owner already is not added again, and the refusal says who it is.
+// A directory that already has an owner is not added again, and the error names the owner.
 func TestOwnerIsNamed(t *testing.T) {
 	t.Parallel()
 	w, _ := startAll(t, "west")

@@ -41,17 +41,17 @@ func TestPeerSpeaksForItselfAlone(t *testing.T) {
 		_, err = try[any](east.world, subject, signed)
 		return err
 	}
-	greeting := api.Greeting{Correspondents: correspondents, Address: api.Address{Node: "n", URL: moved.server.URL()}}
+	hello := api.Greeting{Correspondents: correspondents, Address: api.Address{Node: "n", URL: moved.server.URL()}}
 	leave := api.Leave{Correspondents: correspondents, Ending: api.Ending{Pool: "vms", Token: "t"}}
 	for _, as := range []string{"north", "nobody"} {
-		if err := send(as, api.SharedGreet("vms"), greeting); fault.CodeOf(err) != fault.Denied {
+		if err := send(as, api.SharedGreet("vms"), hello); fault.CodeOf(err) != fault.Denied {
 			t.Errorf("%s greets as west: %v", as, err)
 		}
 		if err := send(as, api.SharedLeave("vms"), leave); fault.CodeOf(err) != fault.Denied {
 			t.Errorf("%s leaves as west: %v", as, err)
 		}
 	}
-	if err := send("west", api.SharedGreet("vms"), greeting); err != nil { // another site answers there
+	if err := send("west", api.SharedGreet("vms"), hello); err != nil { // another site answers there
 		t.Error(err)
 	}
 	for _, p := range east.peers() {
@@ -67,8 +67,8 @@ func TestPeerSpeaksForItselfAlone(t *testing.T) {
 	}
 }
 
-// What makes no sense is refused, and harms nobody.
-func TestBadGreetings(t *testing.T) {
+// Invalid requests are refused, and have no effect.
+func TestBadHellos(t *testing.T) {
 	t.Parallel()
 	east, west := stand(t, "east"), stand(t, "west")
 	west.follows(east.world, events.ReceiveAndSend)

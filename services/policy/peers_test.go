@@ -206,7 +206,7 @@ func TestExpiredToken(t *testing.T) {
 	west.refused(fault.Denied, api.PeerImport, api.PeerImportRequest{Pool: "vms", Token: forged}, "expired", east.node.URL)
 }
 
-// An address where something listens and says nothing does not hold anybody up.
+// An address that accepts connections and stays silent blocks no other request.
 func TestSilentAddress(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
@@ -262,7 +262,7 @@ func TestSameNumber(t *testing.T) {
 	}
 }
 
-// A token lets in one site, and lets it in no more once it was removed.
+// A token admits one site, and no longer admits it after its removal.
 func TestUsedToken(t *testing.T) {
 	t.Parallel()
 	east, west, _ := twoSites(t)

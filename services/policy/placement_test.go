@@ -46,8 +46,7 @@ func TestMirrorPlacement(t *testing.T) {
 	w.refused(fault.Usage, api.MirrorPlacement, api.PlacementSettings{By: &what}, "luck")
 }
 
-// A node joins, and when the throttle ends the surplus goes to it by itself: mapped, let go of,
-// acquired, in this order.
+// A node joins, and when the throttle ends the surplus moves to it: mapped, released and acquired, in this order.
 func TestRebalance(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, "west")
@@ -108,8 +107,8 @@ func TestRebalance(t *testing.T) {
 	}
 }
 
-// A request to delete an old copy goes to the node that was left, and whoever asked is told what
-// it says; a copy that stays is shown.
+// A request to delete an old copy goes to that copy's node, and the caller gets the node's reply. A copy that stays is
+// shown.
 func TestDiscardGoesToTheNode(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, "west")

@@ -87,8 +87,8 @@ func TestNodeStartsAgain(t *testing.T) {
 	}
 }
 
-// A node is taken for dead: it is fenced and another takes over, with a higher epoch. It goes on,
-// finds that, lets go of everything, and comes back only then, as a new incarnation.
+// A node is presumed dead: it is fenced, and another takes over with a higher epoch. When it resumes it detects the
+// fence, releases everything, and only then returns as a new incarnation.
 func TestSilentNode(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, "east")
@@ -103,8 +103,8 @@ func TestSilentNode(t *testing.T) {
 	if d.Node != "a" {
 		t.Fatalf("created: %+v", d)
 	}
-	letGo := make(chan struct{})
-	a.set(nil, func(*events.ReleaseRequested) (bool, error) { <-letGo; return true, nil })
+	release := make(chan struct{})
+	a.set(nil, func(*events.ReleaseRequested) (bool, error) { <-release; return true, nil })
 	w.both("b", "inc-b", b)
 	w.eventually("b is known", func() bool { return w.count(events.StreamInstances, "instance_added") == 4 })
 	// What the notifier would say, had it not heard a for too long: the agent itself
@@ -117,7 +117,7 @@ func TestSilentNode(t *testing.T) {
 	if n := w.count(events.StreamInstances, "instance_added"); n != 4 {
 		t.Errorf("a was added again before it had let go: %d were added", n)
 	}
-	close(letGo)
+	close(release)
 	w.eventually("a is back", func() bool { return w.count(events.StreamInstances, "instance_added") == 5 })
 	back := w.facts(events.StreamInstances)
 	if f := back[len(back)-1].(*events.InstanceAdded); f.Node != "a" || f.Incarnation == "inc-a" {
@@ -235,7 +235,7 @@ func TestStalled(t *testing.T) {
 	w.awaitState(name, "mapped", events.Slave)
 }
 
-// Garbage in the streams is skipped; it stops nobody.
+// Garbage in the streams is skipped, and stops no service.
 func TestGarbageInStreams(t *testing.T) {
 	t.Parallel()
 	w, _ := startAll(t, "east")
@@ -309,8 +309,8 @@ func (w *world) grown(before map[string][][]byte) map[string]int {
 	return grown
 }
 
-// Policy and notifier keep nothing but the log: started anew, in the midst of an acquire and of a
-// release, they add nothing to it but the answers that were outstanding.
+// Policy and notifier have no state but the log. Restarted during an acquire and a release, they add only the
+// outstanding acknowledgements.
 func TestRestartAddsNothingToTheLog(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, "east")

@@ -107,11 +107,11 @@ func newScaled(t *testing.T, size scale) *scaled {
 	if err := w.bus.EnsureStreams(t.Context(), events.SiteStreams()); err != nil {
 		t.Fatal(err)
 	}
-	who, err := site.Identify(t.Context(), w.bus, "west")
+	instance, err := site.Identify(t.Context(), w.bus, "west")
 	if err != nil {
 		t.Fatal(err)
 	}
-	w.node = site.Node{Site: who, Name: "node-1", Incarnation: "inc-1", URL: server.URL()}
+	w.node = site.Node{Site: instance, Name: "node-1", Incarnation: "inc-1", URL: server.URL()}
 	return &scaled{world: w, size: size}
 }
 

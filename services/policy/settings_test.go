@@ -32,8 +32,8 @@ func TestMirrorSet(t *testing.T) {
 	w.refused(fault.NotFound, api.MirrorSet, api.MirrorSettings{DirectoryName: dir("none", "/a"), Delay: &delay})
 }
 
-// A resync is asked for once, whoever holds the copy; a primary, and what is not mirrored, refuses
-// it.
+// A resync is requested once, whichever node hosts the copy. It is refused for a primary and for an unmirrored
+// directory.
 func TestMirrorResync(t *testing.T) {
 	t.Parallel()
 	w, h := startAll(t, "west")

@@ -58,9 +58,9 @@ func (w *world) shown() map[string]int {
 	return n
 }
 
-// One of four nodes is cut off. While the log does not take the fences its directories are
-// fencing, recorded to it, and nobody is asked for anything; then they are given on with a higher
-// epoch. The link comes back: the node lets go of all of them, and lives under another name.
+// One of four nodes is cut off. While the log rejects the fences, its directories are fencing and stay mapped to it,
+// and no request is made. Then they are reassigned with a higher epoch. When the link returns, the node releases all of
+// them and starts a new incarnation.
 func TestNodeIsCutOff(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
@@ -92,7 +92,7 @@ func TestNodeIsCutOff(t *testing.T) {
 	w.eventually("they are fencing", func() bool { return w.shown()["fencing d"] == each })
 	before := len(w.facts(events.StreamNotifications))
 	for range 3 * each { // each is tried again
-		if _, err := tried.NextMsg(patience); err != nil {
+		if _, err := tried.NextMsg(waitTimeout); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -127,7 +127,7 @@ func TestNodeIsCutOff(t *testing.T) {
 
 // A node that answers nothing delays neither that another is found dead, nor what becomes of its
 // directories.
-func TestHungNodeDelaysNobody(t *testing.T) {
+func TestHungNodeDelaysNoOther(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
 	sitetest.SetTimeouts(t, shortSilence)

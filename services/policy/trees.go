@@ -140,7 +140,7 @@ func (c treeProblems) logNew(log *slog.Logger, now treeProblems) {
 		switch fresh++; {
 		case fresh > problemsLoggedMax:
 		case of.site != "":
-			log.Warn("what a site has is not known: new directories of it are not followed", "site", of.site, "pool", of.Pool, "error", why)
+			log.Warn("a site's directories cannot be listed: its new directories are not followed", "site", of.site, "pool", of.Pool, "error", why)
 		case of.Path == "":
 			log.Warn("directories of peers are not followed yet, and tried again", "pool", of.Pool, "error", why)
 		default:

@@ -111,7 +111,7 @@ func TestTreeIsFollowed(t *testing.T) {
 	}
 }
 
-// What cannot be followed is said once, and always to who asks; so is a peer that does not answer.
+// A directory that cannot be followed, or a peer that does not reply, is logged once and reported on every request.
 func TestWhatATreeCannotFollowIsSaid(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
@@ -173,7 +173,7 @@ func TestLongListOfAPeer(t *testing.T) {
 	for i := range directories {
 		peer.put(events.Master, fmt.Sprintf("%s/%d", deep, i))
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
 	found, err := rpc.CallParts[api.Available](ctx, w.bus.Conn(), api.MirrorAvailable, api.PoolFilter{Pool: "vms"})
 	if err != nil || len(found.Directories) != directories {
@@ -200,8 +200,8 @@ func TestTreeCommandsAreChecked(t *testing.T) {
 	w.refused(fault.NotFound, api.MirrorUnfollow, dir("vms", "/a"), "vms/a/...")
 }
 
-// A peer is told which directory each one is, and who follows it, without asking for each.
-func TestSharedListSaysWhichAndWhoFollows(t *testing.T) {
+// The list for a peer includes each directory's history and followers.
+func TestSharedListHasHistoriesAndFollowers(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, "east")
 	p, _ := w.startPolicy()

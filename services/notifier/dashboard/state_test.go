@@ -50,7 +50,7 @@ func snapshot(when time.Time, lines ...overview.Line) Snapshot {
 }
 
 // What a person reads first says how bad the worst is, and how old what is shown is.
-func TestVerdict(t *testing.T) {
+func TestHeadline(t *testing.T) {
 	for name, c := range map[string]struct {
 		happens func(*State)
 		want    Headline
@@ -154,8 +154,7 @@ func TestVerdict(t *testing.T) {
 	}
 }
 
-// What needs attention stands first, with since when that was so; a directory that is gone
-// leaves nothing behind.
+// Directories that need attention come first, with since when. A removed directory leaves no state.
 func TestConcernsAndTheirAge(t *testing.T) {
 	s := NewState(noon())
 	s.ApplySnapshot(snapshot(at(0), replica("vms/a"), replica("vms/b", lagging)))
@@ -282,8 +281,7 @@ func TestRestAfterALook(t *testing.T) {
 	}
 }
 
-// Somebody who loads the page of a busy site, without following it, has the site asked long before it
-// would be for nobody; something that happens there does not.
+// A page load without a stream makes a busy site be polled much sooner than when unwatched. A lifecycle event does not.
 func TestALoadedPageShortensTheRest(t *testing.T) {
 	for name, test := range map[string]struct {
 		took time.Duration

@@ -9,8 +9,8 @@
 //
 // # What is sent
 //
-// A CloudEvent 1.0 in structured JSON (application/cloudevents+json); see [Event]. The headers follow Standard Webhooks
-// 1. webhook-id is the event's ID, the same in each attempt. webhook-timestamp is the Unix time of the attempt in
+// A CloudEvent 1.0 in structured JSON (application/cloudevents+json); see [Event]. The headers follow version 1 of
+// Standard Webhooks. webhook-id is the event's ID, the same in each attempt. webhook-timestamp is the Unix time of the attempt in
 // seconds. webhook-signature has one entry for each secret: "v1," and the base64 of HMAC-SHA256 over
 // "ID.TIMESTAMP.BODY".
 //

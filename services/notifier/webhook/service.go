@@ -172,16 +172,16 @@ func newMetrics(r prometheus.Registerer) *metrics {
 	of := []string{"webhook", "host"}
 	m := &metrics{
 		deliveries: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Name: "tidemark_webhook_deliveries_total", Help: "Notes that a webhook accepted.",
+			Name: "tidemark_webhook_deliveries_total", Help: "Events that a webhook accepted.",
 		}, of),
 		failures: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Name: "tidemark_webhook_failures_total", Help: "Tries that a webhook did not accept.",
+			Name: "tidemark_webhook_failures_total", Help: "Attempts that a webhook did not accept.",
 		}, of),
 		backlog: prometheus.NewGaugeVec(prometheus.GaugeOpts{
-			Name: "tidemark_webhook_backlog", Help: "Notes that wait for a webhook, the one under way included.",
+			Name: "tidemark_webhook_backlog", Help: "Events that wait for a webhook, including the one in flight.",
 		}, of),
 		dead: prometheus.NewGauge(prometheus.GaugeOpts{
-			Name: "tidemark_webhook_dead_letters", Help: "Notes of the site that could not be delivered and were not sent again.",
+			Name: "tidemark_webhook_dead_letters", Help: "Events of the site that could not be delivered and were not sent again.",
 		}),
 	}
 	if r != nil {

@@ -30,7 +30,7 @@ func TestDelivery(t *testing.T) {
 	e := newEndpoint(t, nil)
 	s, _ := r.start(nil, e.url)
 	seq := r.note("one")
-	// What nobody can read is passed over.
+	// Unreadable messages are skipped.
 	if err := r.site.Bus.Conn().PublishMsg(&nats.Msg{Subject: "tidemark.lifecycle.x.y", Data: []byte("no note")}); err != nil {
 		t.Fatal(err)
 	}
@@ -81,8 +81,7 @@ func TestRetries(t *testing.T) {
 	}
 }
 
-// TestOneDeadEndpoint delays no other: not one that hangs, not one that answers without
-// end, not one that nobody serves.
+// A dead endpoint delays no other, whether it hangs, responds endlessly or refuses connections.
 func TestOneDeadEndpoint(t *testing.T) {
 	sitetest.Medium(t)
 	r := newRig(t)
@@ -181,7 +180,7 @@ func TestDeadLetters(t *testing.T) {
 	}
 }
 
-// TestLettersOfAWebhookThatIsGone are listed, and not lost by being sent again to nobody.
+// The letters of a webhook that is no longer configured are listed, and are not lost by a resend.
 func TestLettersOfAWebhookThatIsGone(t *testing.T) {
 	r := newRig(t)
 	gone := newEndpoint(t, failing(http.StatusGone))
@@ -212,8 +211,7 @@ func TestLettersOfAWebhookThatIsGone(t *testing.T) {
 	}
 }
 
-// TestRestart: what was accepted is not sent again, what was under way is, and what was
-// noted while nobody ran is not lost.
+// After a restart, accepted events are not sent again, the one in flight is, and those stored meanwhile are not lost.
 func TestRestart(t *testing.T) {
 	r := newRig(t)
 	hold := make(chan struct{})
@@ -290,7 +288,7 @@ func TestNothingPrivate(t *testing.T) {
 	redirects.await("one", "one", "one")
 }
 
-// TestCertificates: who cannot show one that is trusted is told nothing.
+// An endpoint without a trusted certificate receives nothing.
 func TestCertificates(t *testing.T) {
 	r := newRig(t)
 	e := &endpoint{t: t}

@@ -49,7 +49,7 @@ func (w *worker) run(ctx context.Context) {
 		if ctx.Err() != nil {
 			return
 		}
-		w.log.Warn("notes for a webhook are read again", "webhook", w.endpoint, "stream", w.stream, "error", err)
+		w.log.Warn("events for a webhook are read again", "webhook", w.endpoint, "stream", w.stream, "error", err)
 		if !wait.Sleep(ctx, reopenDelay) {
 			return
 		}
@@ -83,7 +83,7 @@ func (w *worker) handle(ctx context.Context, d *bus.Delivery) error {
 	}
 	body, err := Encode(w.site.UUID, w.site.Name, l.sequence, l.event)
 	if err != nil {
-		w.log.Error("note passed over: it cannot be told", "sequence", l.sequence, "error", err)
+		w.log.Error("event skipped: it cannot be encoded", "sequence", l.sequence, "error", err)
 		return d.Done(ctx)
 	}
 	outcome := w.attempt(ctx, d, EventID(l.sequence), body)
@@ -97,7 +97,7 @@ func (w *worker) handle(ctx context.Context, d *bus.Delivery) error {
 func (w *worker) decode(d *bus.Delivery) (letter, bool) {
 	fact, err := events.Unmarshal(d.Data)
 	if err != nil {
-		w.log.Error("message passed over: it cannot be read", "stream", w.stream, "sequence", d.Sequence, "error", err)
+		w.log.Error("message skipped: it cannot be read", "stream", w.stream, "sequence", d.Sequence, "error", err)
 		return letter{}, false
 	}
 	switch f := fact.(type) {
@@ -132,7 +132,7 @@ func (w *worker) whileAssigned(ctx context.Context, d *bus.Delivery, f func()) {
 				return
 			}
 			if err := d.Working(); err != nil {
-				w.log.Debug("a note may be tried twice at once", "webhook", w.endpoint, "error", err)
+				w.log.Debug("an event may be delivered twice at once", "webhook", w.endpoint, "error", err)
 			}
 		}
 	})
@@ -200,9 +200,9 @@ func (w *worker) abandon(ctx context.Context, tries uint64, l letter, o Outcome)
 		Tries: tries, Error: shorten(o.String()), At: events.InstantOf(time.Now()),
 	}
 	if _, err := w.bus.Publish(ctx, events.StreamDeliveries, dead); err != nil {
-		return fmt.Errorf("give up note %d: %w", l.sequence, err)
+		return fmt.Errorf("abandon event %d: %w", l.sequence, err)
 	}
-	w.log.Log(ctx, slog.LevelError, "a note could not be delivered", "webhook", w.endpoint, "sequence", l.sequence,
+	w.log.Log(ctx, slog.LevelError, "an event could not be delivered", "webhook", w.endpoint, "sequence", l.sequence,
 		"what", string(l.event.What), "tries", tries, "outcome", dead.Error)
 	return nil
 }

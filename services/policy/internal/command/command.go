@@ -1,3 +1,8 @@
+// Package command answers the requests for pools, directories, roles and copies. A command checks the latest state and
+// records an intent as a fact, which policy's controller then carries out.
+//
+// Queries change nothing. While the log has no quorum, only operators get replies, from the last folded state. Peers do
+// not, because they act on the reply.
 package command
 
 import (

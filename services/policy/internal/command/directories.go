@@ -193,7 +193,7 @@ func (c *Commands) checkEmpty(ctx context.Context, d state.Directory) error {
 	images, err := rpc.Call[[]api.Image](ctx, c.bus.Conn(), api.HostSubject(id, api.ImageList), api.Nothing{})
 	switch {
 	case fault.CodeOf(err) == fault.Timeout:
-		return fault.New(fault.NotReady, "whether the directory %s holds images is unknown: nobody who holds it answers", name)
+		return fault.New(fault.NotReady, "whether the directory %s holds images is unknown: its host does not answer", name)
 	case err != nil:
 		return fault.New(fault.CodeOf(err), "list the images of %s: %w", name, err)
 	case len(images) > 0 && d.ClonedFrom != nil:
@@ -296,7 +296,7 @@ func (c *Commands) isDisposableClone(ctx context.Context, d state.Directory, hel
 	sessions, err := rpc.Call[[]api.Session](ctx, c.bus.Conn(), api.HostSubject(d.ID, api.SessionList), api.Nothing{})
 	switch {
 	case err != nil && ctx.Err() != nil:
-		return false, fault.New(fault.NotReady, "whether the directory %s is in use is unknown: its holder does not answer", d.Name)
+		return false, fault.New(fault.NotReady, "whether the directory %s is in use is unknown: its host does not answer", d.Name)
 	case len(sessions) > 0:
 		return false, fault.New(fault.Busy, "the directory %s is open in %s, such as %s by %s: close them first",
 			d.Name, state.Plural(len(sessions), "NBD session", "NBD sessions"), sessions[0].Image, sessions[0].Client)

@@ -37,6 +37,7 @@ func (c *Commands) directoryList(ctx context.Context, r api.PoolFilter) ([]api.D
 	})
 }
 
+// DirectoryResolve describes the directory with the given name.
 func (c *Commands) DirectoryResolve(ctx context.Context, r events.DirectoryName) (api.Directory, error) {
 	name, err := state.CheckName(r)
 	if err != nil {
@@ -98,7 +99,7 @@ func (c *Commands) SharedList(ctx context.Context, r api.SharedFilter) ([]api.Sh
 	var followers map[events.DirectoryID][]string
 	if r.Followers {
 		if followers, err = c.followers(ctx, r.Pool); err != nil {
-			return nil, fault.New(statelog.CodeOf(err), "read who follows the directories of the pool %q: %w", r.Pool, err)
+			return nil, fault.New(statelog.CodeOf(err), "read the followers of the directories of the pool %q: %w", r.Pool, err)
 		}
 	}
 	out := make([]api.SharedDirectory, len(all))

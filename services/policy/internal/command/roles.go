@@ -223,7 +223,7 @@ func (c *Commands) awaitArrival(ctx context.Context, id events.DirectoryID, name
 			return nil
 		case here.Position.Position == there.Position.Position:
 			if !here.Position.Same(there.Position) {
-				return fault.New(fault.SplitBrain, "promote %s: its histories here and at site %s have parted before position %s",
+				return fault.New(fault.SplitBrain, "promote %s: its histories here and at site %s have diverged before position %s",
 					name, there.Site, there.Position.Position)
 			}
 			return nil

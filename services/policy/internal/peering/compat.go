@@ -13,6 +13,8 @@ import (
 	"tidemark/internal/proto/rpc"
 )
 
+// This file supports peers that run release 0.1.0.
+
 // requestJoin sends a join request. Release 0.1.0 rejects the field for another pool name. It does not need that name
 // for a receive-only peer, to which it sends no requests, so the request is then repeated without it.
 func requestJoin(ctx context.Context, nc *nats.Conn, r api.JoinRequest) (api.JoinReply, error) {

@@ -26,7 +26,7 @@ func TestContactIsCounted(t *testing.T) {
 		failures, recoveries uint64
 		next                 time.Duration
 	}{
-		{0, down, api.ContactUnknown, 0, 0, time.Second}, // as while a new peer is let in
+		{0, down, api.ContactUnknown, 0, 0, time.Second}, // as while a new peer is being admitted
 		{time.Second, nil, api.Reachable, 0, 0, helloInterval},
 		{time.Minute, down, api.Reachable, 0, 0, time.Second},
 		{timeouts.Default().ContactLost, down, api.Unreachable, 1, 0, 2 * time.Second},

@@ -65,7 +65,7 @@ func (g *Monitor) ownAddress() api.Address {
 func (g *Monitor) handleHello(ctx context.Context, signed api.Signed) (reply api.GreetingReply, err error) {
 	var hello api.Greeting
 	if err := json.Unmarshal(signed.Body, &hello); err != nil {
-		return reply, fault.New(fault.Usage, "greeting: %w", err)
+		return reply, fault.New(fault.Usage, "hello: %w", err)
 	}
 	reply = api.GreetingReply{Site: g.node.Site.UUID}
 	if hello.To != reply.Site {
@@ -164,7 +164,7 @@ func (g *Monitor) recordAddress(ctx context.Context, r state.Relation, a api.Add
 	g.contacts.update(r.Peer, func(c *contact) {
 		c.addressError = ""
 		if err != nil {
-			c.addressError = fmt.Sprintf("it says that it is reached at %s now, and is not taken to be: %s", redact.URL(a.URL), err)
+			c.addressError = fmt.Sprintf("it announces the address %s, which is not accepted: %s", redact.URL(a.URL), err)
 			return
 		}
 		c.announced[a.Node] = a
@@ -220,7 +220,7 @@ func (g *Monitor) probeAddress(ctx context.Context, r state.Relation, a api.Addr
 // updateAddress records a peer's new address in every pool in which it has one.
 func (g *Monitor) updateAddress(ctx context.Context, r state.Relation, a api.Address) error {
 	for _, pool := range r.Shared {
-		err := g.stateLog.ChangePool(ctx, "note the address of a peer of", pool, func(_ *state.State, p *state.Pool) (events.Fact, error) {
+		err := g.stateLog.ChangePool(ctx, "record the address of a peer of", pool, func(_ *state.State, p *state.Pool) (events.Fact, error) {
 			peer, ok := p.Peers[r.Site]
 			if !ok || peer.URL == "" || peer.URL == a.URL && peer.Auth == a.Auth {
 				return nil, nil

@@ -24,7 +24,7 @@ func (g *Monitor) sendLeaves(ctx context.Context, conn peerConn) {
 	}
 	for _, f := range conn.relation.Former {
 		if err := g.sendLeave(ctx, conn, f); err != nil {
-			g.log.Debug("former peer not told", "pool", f.Pool, "site", f.Site, "error", err)
+			g.log.Debug("former peer not notified", "pool", f.Pool, "site", f.Site, "error", err)
 			if peers.Denied(ctx) {
 				g.contacts.update(conn.relation.Peer, func(c *contact) { c.leaveDenied = time.Now() })
 				return
@@ -49,15 +49,15 @@ func (g *Monitor) sendLeave(ctx context.Context, conn peerConn, f events.PeerAdd
 
 // recordLeaveDelivered records that a former peer has received its removal, unless it has rejoined since.
 func (g *Monitor) recordLeaveDelivered(ctx context.Context, f events.PeerAdded) {
-	_, err := g.stateLog.Change(ctx, "part from a peer of "+f.Pool, events.StreamPools, func(st *state.State) (events.Fact, error) {
+	_, err := g.stateLog.Change(ctx, "end a peering of "+f.Pool, events.StreamPools, func(st *state.State) (events.Fact, error) {
 		if p := st.PoolOrFormer(f.Pool); p == nil || p.Departed[f.Peer].At != f.At {
 			return nil, nil
 		}
-		g.log.Info("a former peer knows that it is none any more", "pool", f.Pool, "site", f.Site)
+		g.log.Info("a former peer has received its removal", "pool", f.Pool, "site", f.Site)
 		return &events.PeerRemovalTold{Pool: f.Pool, Peer: f.Peer, At: statelog.Now()}, nil
 	})
 	if err != nil {
-		g.log.Warn("a former peer is told again that it is none any more", "pool", f.Pool, "site", f.Site, "error", err)
+		g.log.Warn("a former peer will be notified of its removal again", "pool", f.Pool, "site", f.Site, "error", err)
 	}
 }
 
@@ -73,7 +73,7 @@ func (g *Monitor) applyEndings(ctx context.Context, conn peerConn, ended []api.E
 			err = g.sendLeave(ctx, conn, known)
 		}
 		if err != nil {
-			g.log.Warn("a pool that a site has ended", "pool", e.Pool, "site", conn.relation.Peer.Site, "error", err)
+			g.log.Warn("ending of a peering not applied", "pool", e.Pool, "site", conn.relation.Peer.Site, "error", err)
 		}
 	}
 }
@@ -82,14 +82,14 @@ func (g *Monitor) applyEndings(ctx context.Context, conn peerConn, ended []api.E
 // site is not a peer or has rejoined. since is the join time for which the caller verified the ending, or zero if
 // unknown.
 func (g *Monitor) RemoveEndedPeer(ctx context.Context, site string, e api.Ending, since events.Instant) (was events.PeerAdded, err error) {
-	_, err = g.stateLog.Change(ctx, "part from a peer of "+e.Pool, events.StreamPools, func(st *state.State) (events.Fact, error) {
+	_, err = g.stateLog.Change(ctx, "end a peering of "+e.Pool, events.StreamPools, func(st *state.State) (events.Fact, error) {
 		was = events.PeerAdded{}
 		p := st.PoolOrFormer(e.Pool)
 		if p == nil || p.Peers[site].Peer == "" || !endingMatches(e, p.Peers[site]) || since != 0 && since != p.Peers[site].At {
 			return nil, nil
 		}
 		was = p.Peers[site]
-		g.log.Info("a peer ended it", "pool", e.Pool, "site", was.Site)
+		g.log.Info("a peer ended the peering", "pool", e.Pool, "site", was.Site)
 		return &events.PeerRemoved{Pool: e.Pool, Peer: site, At: statelog.Now(), ByPeer: true}, nil
 	})
 	return was, err
@@ -99,10 +99,10 @@ func (g *Monitor) RemoveEndedPeer(ctx context.Context, site string, e api.Ending
 func (g *Monitor) handleLeave(ctx context.Context, signed api.Signed) (api.Nothing, error) {
 	var l api.Leave
 	if err := json.Unmarshal(signed.Body, &l); err != nil {
-		return api.Nothing{}, fault.New(fault.Usage, "farewell: %w", err)
+		return api.Nothing{}, fault.New(fault.Usage, "leave request: %w", err)
 	}
 	if l.To != g.node.Site.UUID || l.Pool != signed.Pool {
-		return api.Nothing{}, fault.New(fault.Usage, "this farewell is for another site or pool")
+		return api.Nothing{}, fault.New(fault.Usage, "this leave request is for another site or pool")
 	}
 	known, err := g.authenticate(ctx, signed, api.SharedLeave(signed.Pool), l.From)
 	if err != nil || known.Peer == "" { // already not a peer
@@ -110,7 +110,7 @@ func (g *Monitor) handleLeave(ctx context.Context, signed api.Signed) (api.Nothi
 	}
 	if endingMatches(l.Ending, known) && g.isStillPeer(ctx, l) {
 		return api.Nothing{}, fault.New(fault.Denied,
-			"site %s is reached at %s, and there it still is a peer of the pool %q: who says that it is none runs from a copy of its data folder",
+			"site %s is reached at %s, and there it still is a peer of the pool %q: the sender of this leave request runs from a copy of its data folder",
 			known.Site, redact.URL(known.URL), l.Pool)
 	}
 	if was, err := g.RemoveEndedPeer(ctx, l.From, l.Ending, known.At); err != nil || was.Peer != "" {
@@ -125,7 +125,7 @@ func (g *Monitor) handleLeave(ctx context.Context, signed api.Signed) (api.Nothi
 }
 
 // isStillPeer reports whether the site at the peer's known address is unaware of a leave request. The request then
-// comes from a copy of that site: an operator who copies a site for a test removes the copy's peers.
+// comes from a copy of that site: after copying a site for a test, an operator removes the copy's peers.
 func (g *Monitor) isStillPeer(ctx context.Context, l api.Leave) (stays bool) {
 	r := g.relationTo(l.From)
 	if !slices.Contains(r.Shared, l.Pool) || r.Peer.URL == "" {

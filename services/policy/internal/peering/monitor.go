@@ -103,7 +103,7 @@ func (g *Monitor) monitorPeer(ctx context.Context, site string) {
 
 func (g *Monitor) logVisit(r state.Relation, err error) {
 	if err != nil {
-		g.log.Debug("peer not greeted", "site", r.Peer.Site, "error", err)
+		g.log.Debug("hello to a peer failed", "site", r.Peer.Site, "error", err)
 	}
 }
 
@@ -150,7 +150,7 @@ func (g *Monitor) visit(ctx context.Context, r state.Relation, answering bool) e
 
 // errHelloDenied means that a site's NATS server denies a hello for a pool: the site runs release 0.1.0, or no longer
 // shares that pool. The connection is unusable afterwards.
-var errHelloDenied = errors.New("it does not let a greeting about this pool through")
+var errHelloDenied = errors.New("it denies a hello for this pool")
 
 // exchangeHello sends a hello and applies the reply. A missing responder is not a failure, because release 0.1.0 has no
 // hellos.

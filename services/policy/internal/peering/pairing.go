@@ -83,7 +83,7 @@ func (c *Pairing) peerToken(ctx context.Context, r api.PeerTokenRequest) (api.Pe
 		ttl = tokenTTLDefault
 	}
 	if ttl < 0 || ttl > tokenTTLMax {
-		return api.PeerTokenReply{}, fault.New(fault.Usage, "a token lives more than 0 and at most %s, not %s", tokenTTLMax, ttl)
+		return api.PeerTokenReply{}, fault.New(fault.Usage, "a token is valid for more than 0 and at most %s, not %s", tokenTTLMax, ttl)
 	}
 	if err := state.CheckURL(c.node.URL); err != nil {
 		return api.PeerTokenReply{}, fault.New(fault.NotReady, "this site cannot be reached by a peer: %w", err)
@@ -168,10 +168,10 @@ func (c *Pairing) peerJoin(ctx context.Context, r api.JoinRequest) (api.JoinRepl
 
 func checkJoin(r api.JoinRequest) error {
 	if events.CheckName(r.Site) != nil || !state.IsID(r.UUID) || r.Number > events.MaxSiteNumber || r.RemotePool != "" && events.CheckName(r.RemotePool) != nil {
-		return fault.New(fault.Usage, "the joining site does not say who it is")
+		return fault.New(fault.Usage, "the joining site does not identify itself")
 	}
 	if !isKey(r.Key) {
-		return fault.New(fault.Usage, "the joining site shows a key that is none")
+		return fault.New(fault.Usage, "the joining site presents an invalid key")
 	}
 	switch r.Direction {
 	case events.ReceiveOnly:
@@ -406,7 +406,7 @@ func (c *Pairing) checkNewPeer(st *state.State, pool string, p *state.Pool, toke
 // checkPeerName refuses a site with the same name as this site or another peer of the pool. Journals identify remote
 // nodes as SITE.NODE, and would confuse the followers of the two sites.
 func (c *Pairing) checkPeerName(st *state.State, pool string, p *state.Pool, uuid, name string) error {
-	const hint = "a site keeps the name that it was founded with, so found one of them anew under another"
+	const hint = "a site keeps the name that it was founded with, so recreate one of them under another"
 	if self := st.Identity(c.node.Site); self.UUID != uuid && self.Name == name {
 		return fault.New(fault.Exists, "two sites are both called %q, and sites that share a pool are told apart by name: %s", name, hint)
 	}
@@ -473,7 +473,7 @@ func checkReply(token bootstrap, r api.JoinReply) error {
 	case r.UUID != token.UUID:
 		return fmt.Errorf("another site (%.64q) answers at this address", r.Site)
 	case events.CheckName(r.Site) != nil, len(r.Numbers) > numbersMax, r.Number > events.MaxSiteNumber, !isKey(r.Key):
-		return errors.New("its answer makes no sense")
+		return errors.New("its reply is invalid")
 	}
 	return nil
 }

@@ -1,3 +1,4 @@
+// Package remote queries the peers of a pool, and the hosts of directories, on behalf of the policy service.
 package remote
 
 import (

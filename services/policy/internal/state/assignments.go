@@ -209,7 +209,7 @@ func (a *Assignments) released(f *events.ReleaseAcknowledged) {
 	case !held && !r.Demote && !r.Remove: // a failed owner has stopped: its errors no longer concern the directory
 		return
 	case code == "" && !f.Quiesced:
-		code, message = fault.Timeout, "the directory was let go, but is still in motion"
+		code, message = fault.Timeout, "the directory was released, but is not quiesced yet"
 	}
 	if code != "" {
 		o.fail(r, code, message, f.At)

@@ -168,6 +168,7 @@ func (c Cluster) With(r api.ClusterSettings) Cluster {
 	return c
 }
 
+// Fact returns the fact that gives a directory this configuration.
 func (c Cluster) Fact(d *Directory, at events.Instant) events.Fact {
 	return &events.ClusterConfigured{
 		Directory: d.ID, Pool: d.Name.Pool, Masters: c.Masters, Slaves: c.Slaves, SoftSlave: c.SoftSlave, SoftMaster: c.SoftMaster, At: at,
@@ -225,10 +226,12 @@ func (c Cluster) String() string {
 	return strings.TrimPrefix(strings.Join(parts[:last], ", ")+" and "+parts[last], " and ")
 }
 
+// UnknownNodeError returns the error for a node that is not active at the site.
 func (s *State) UnknownNodeError(node string) error {
 	return fault.New(fault.NotFound, "the site has no node %q: it has %s", node, cmp.Or(strings.Join(s.ActiveNodes(), ", "), "none"))
 }
 
+// CheckSeatSupport returns an error if a live node is too old to host copies.
 func (s *State) CheckSeatSupport() error {
 	if node := s.nodeLacking(func(t events.Traits) bool { return t.Seats }); node != "" {
 		return fault.New(fault.NotReady, "node %s runs a version that cannot keep copies: upgrade all nodes first", node)
@@ -322,6 +325,7 @@ type SoftLog struct {
 	Running, Replied bool // whether the node runs, and has replied
 }
 
+// MayHoldWrites reports whether the log may contain undelivered writes.
 func (l SoftLog) MayHoldWrites() bool { return l.Writes > 0 || l.Unknown }
 
 // SoftLogs returns the possible soft logs of a directory. A retired node's log is abandoned once the node has stopped.

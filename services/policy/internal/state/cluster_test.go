@@ -33,7 +33,7 @@ func TestTheHighestVoterTakesOver(t *testing.T) {
 		t.Errorf("another focus has caused %v", rules)
 	}
 	s.kill("x")
-	if rules, want := s.settle(), (map[string]int{"fence": 1, "map": 1, "let go": 1, "acquire": 1}); !reflect.DeepEqual(rules, want) {
+	if rules, want := s.settle(), (map[string]int{"fence": 1, "map": 1, "release": 1, "acquire": 1}); !reflect.DeepEqual(rules, want) {
 		t.Errorf("the steps are %v, want %v", rules, want)
 	}
 	s.demand("x:master:gone y:master:sound *z:master:sound ")

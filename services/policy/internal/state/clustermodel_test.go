@@ -56,7 +56,7 @@ func (m *clusterModel) answer(i int, code fault.Code) {
 	m.model.answer(i, code, true)
 }
 
-// held returns the assignments of those who hold a seat of a directory.
+// held returns the assignments of the hosts of a directory's seats.
 func (m *clusterModel) held(id events.DirectoryID) (all []events.Assignment) {
 	if m.state.Directories[id] != nil {
 		for _, member := range m.state.clusterOf(id, m.now).members {

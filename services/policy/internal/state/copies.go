@@ -176,7 +176,7 @@ func (v *view) checkDiscard(node string) error {
 	case v.owner.Role != events.Slave:
 		return fault.New(fault.Busy, "%s is primary here: its other copies stay", name)
 	case !v.owner.settled():
-		return fault.New(fault.NotReady, "%s is held by nobody, or on its way: the copy at node %s may be needed", name, node)
+		return fault.New(fault.NotReady, "%s has no host, or is being moved: the copy at node %s may be needed", name, node)
 	case v.isIncompleteAt(v.owner.Node):
 		return fault.New(fault.NotReady, "the copy of %s at node %s is not complete yet: the one at node %s may be needed", name, v.owner.Node, node)
 	case !alive:

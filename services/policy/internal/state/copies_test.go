@@ -31,14 +31,14 @@ func TestIncompleteCopiesStay(t *testing.T) {
 	}
 }
 
-// A node that a replica has left keeps its copy, and deletes it when the directory is removed:
-// at once if it lives, else when it is back.
-func TestCopiesLeftBehind(t *testing.T) {
+// A node retains its copy after a replica has moved away, and deletes it when the directory is removed: at once if it
+// is alive, otherwise when it returns.
+func TestCopiesAtFormerNodes(t *testing.T) {
 	for _, dead := range []bool{false, true} {
 		s := held(t, tracked())
 		s.fold(up("b", "1")...)
 		s.fold(&events.DirectoryMapped{Directory: "d", Pool: "p", Node: "b", Role: events.Slave, Epoch: 2})
-		s.acknowledge(s.step("superseded holder"), "")
+		s.acknowledge(s.step("superseded host"), "")
 		acquire := s.step("acquire").(*events.AcquireRequested)
 		if acquire.Node != "b" || !acquire.Elsewhere {
 			t.Errorf("acquire %+v", acquire)
@@ -49,7 +49,7 @@ func TestCopiesLeftBehind(t *testing.T) {
 			s.fold(down("a", "1")...)
 		}
 		s.fold(removed())
-		s.acknowledge(s.step("remove from holder"), "")
+		s.acknowledge(s.step("remove from host"), "")
 		if dead {
 			s.step("forget")
 			s.step("forgotten")
@@ -65,7 +65,7 @@ func TestCopiesLeftBehind(t *testing.T) {
 		}
 		s.step("forgotten")
 	}
-	// Who alone has had it is told that nobody else has.
+	// The acquire for the only node that ever had the directory reports no copy elsewhere.
 	s := held(t, tracked())
 	s.fold(up("a", "2")...)
 	for {
@@ -112,10 +112,10 @@ func TestMasterGoesToACopy(t *testing.T) {
 	s = held(t, tracked())
 	s.fold(up("b", "1")...)
 	s.fold(&events.DirectoryMapped{Directory: "d", Pool: "p", Node: "b", Role: events.Slave, Epoch: 2})
-	s.acknowledge(s.step("superseded holder"), "")
+	s.acknowledge(s.step("superseded host"), "")
 	s.acknowledge(s.step("acquire"), "")
 	s.fold(promote(false))
-	s.acknowledge(s.step("let go of the old role"), "")
+	s.acknowledge(s.step("release the old role"), "")
 	s.step("map in the new role")
 	s.acknowledge(s.step("acquire"), "")
 	s.fold(up("A", "1")...) // has nothing, and would be first
@@ -140,16 +140,16 @@ func TestFailedOwnerIsStoppedBeforeARemoval(t *testing.T) {
 	s.step("remove copy")
 }
 
-// A master whose node dies goes to a node that had it before; where the copy there turns out to
-// be too old, it goes back as soon as the node with the newest one lives.
+// A master whose node dies goes to a node that had it before. If that copy is too old, the master returns as soon as
+// the node with the newest copy is alive.
 func TestMasterReturnsToTheNewestCopy(t *testing.T) {
 	s := held(t, tracked()) // at a
 	s.fold(up("b", "1")...)
 	s.fold(&events.DirectoryMapped{Directory: "d", Pool: "p", Node: "b", Role: events.Slave, Epoch: 2})
-	s.acknowledge(s.step("superseded holder"), "")
+	s.acknowledge(s.step("superseded host"), "")
 	s.acknowledge(s.step("acquire"), "")
 	s.fold(promote(false))
-	s.acknowledge(s.step("let go of the old role"), "")
+	s.acknowledge(s.step("release the old role"), "")
 	s.step("map in the new role")
 	s.acknowledge(s.step("acquire"), "")
 	s.fold(down("b", "1")...)
@@ -181,7 +181,7 @@ func movedToB(t *testing.T) *script {
 	s.fold(told("a", Measure{Complete: true}))
 	s.fold(up("b", "1")...)
 	s.fold(&events.DirectoryMapped{Directory: "d", Pool: "p", Node: "b", Role: events.Slave, Epoch: 2})
-	s.acknowledge(s.step("superseded holder"), "")
+	s.acknowledge(s.step("superseded host"), "")
 	s.acknowledge(s.step("acquire"), "")
 	s.step("held")
 	return s
@@ -207,7 +207,7 @@ func TestForcedPromotionGoesToACompleteCopy(t *testing.T) {
 			s := movedToB(t)
 			s.fold(c.measured...)
 			s.fold(promote(c.force))
-			release := s.step("let go of the old role").(*events.ReleaseRequested)
+			release := s.step("release the old role").(*events.ReleaseRequested)
 			if release.Node != "b" {
 				t.Errorf("release %+v", release)
 			}
@@ -222,21 +222,20 @@ func TestForcedPromotionGoesToACompleteCopy(t *testing.T) {
 	}
 }
 
-// Where it turns out only at the node that its copy is not complete, a forced promotion goes on to
-// one that is; and where no node that lives has one it is refused at once, and names the one that
-// has.
+// If the node finds its copy incomplete, a forced promotion moves on to a complete one. If no live node has one, the
+// promotion is refused at once, and the error names the node that has.
 func TestForcedPromotionMeetsAnIncompleteCopy(t *testing.T) {
 	for _, dead := range []bool{false, true} {
 		s := held(t, tracked())
 		s.fold(up("b", "1")...)
 		s.fold(&events.DirectoryMapped{Directory: "d", Pool: "p", Node: "b", Role: events.Slave, Epoch: 2})
-		s.acknowledge(s.step("superseded holder"), "")
+		s.acknowledge(s.step("superseded host"), "")
 		s.acknowledge(s.step("acquire"), "")
 		if dead {
 			s.fold(down("a", "1")...)
 		}
 		s.fold(promote(true))
-		s.acknowledge(s.step("let go of the old role"), "")
+		s.acknowledge(s.step("release the old role"), "")
 		if f := s.step("map in the new role").(*events.DirectoryMapped); f.Node != "b" {
 			t.Fatalf("mapped %+v", f)
 		}
@@ -258,11 +257,11 @@ func TestForcedPromotionMeetsAnIncompleteCopy(t *testing.T) {
 	}
 }
 
-// Of copies that hold as much, a forced promotion takes one of which no image was set aside; if that
-// cannot be opened, the one that was held last.
+// Among copies at the same position, a forced promotion takes one without quarantined images. If that cannot be opened,
+// it takes the most recently acquired one.
 func TestForcedPromotionPrefersWholeImages(t *testing.T) {
-	at := func(node string, applied events.Position, aside int) events.Fact {
-		return &events.DirectoryMeasured{Directory: "d", Node: node, Complete: true, Applied: applied, Aside: aside}
+	at := func(node string, applied events.Position, quarantined int) events.Fact {
+		return &events.DirectoryMeasured{Directory: "d", Node: node, Complete: true, Applied: applied, Aside: quarantined}
 	}
 	for _, c := range []struct {
 		name  string
@@ -281,7 +280,7 @@ func TestForcedPromotionPrefersWholeImages(t *testing.T) {
 			s := movedToB(t)
 			s.fold(c.told...)
 			s.fold(promote(c.force))
-			s.acknowledge(s.step("let go of the old role"), "")
+			s.acknowledge(s.step("release the old role"), "")
 			if f := s.step("map in the new role").(*events.DirectoryMapped); f.Node != c.node {
 				t.Errorf("mapped %+v", f)
 			}
@@ -352,14 +351,14 @@ func TestOldCopies(t *testing.T) {
 	check("it is on its way back", "a", fault.Busy)
 	s.acknowledge(s.step("acquire"), "")
 	s.fold(promote(true))
-	s.acknowledge(s.step("let go of the old role"), "")
+	s.acknowledge(s.step("release the old role"), "")
 	s.step("map in the new role")
 	s.acknowledge(s.step("acquire"), "")
 	s.fold(up("b", "5")...)
 	check("it is primary here", "b", fault.Busy)
 }
 
-// A request to delete an old copy, and its answer, change nothing about who holds the directory.
+// A request to delete an old copy, and its reply, do not change the directory's host.
 func TestDiscardChangesNoAssignment(t *testing.T) {
 	for _, code := range []fault.Code{"", fault.Busy, fault.Fenced, fault.Internal} {
 		s := left(t)
@@ -379,7 +378,7 @@ func TestDiscardChangesNoAssignment(t *testing.T) {
 			t.Errorf("answered %q: %+v, %+v", code, a.DiscardFailure, d)
 		}
 		s.fold(removed())
-		s.acknowledge(s.step("remove from holder"), "")
+		s.acknowledge(s.step("remove from host"), "")
 		if code == "" {
 			s.step("forget")
 		} else {
@@ -481,7 +480,7 @@ func TestReplicaReturnsToACompleteCopy(t *testing.T) {
 				if f.Node != "a" || f.Role != events.Slave {
 					t.Errorf("mapped %+v", f)
 				}
-				s.acknowledge(s.step("superseded holder"), "")
+				s.acknowledge(s.step("superseded host"), "")
 				s.acknowledge(s.step("acquire"), "")
 				s.step("held")
 			}

@@ -127,22 +127,22 @@ var transitions, copyTransitions = table(), copyTable()
 func table() []rule[*view] {
 	return []rule[*view]{
 		{Fencing, "fence", func(v *view) bool { return v.owner.mustFence() }, func(v *view) events.Fact { return v.owner.fence() }, false},
-		{Disassociating, "removal asked", func(v *view) bool { return v.d.Removing && v.owner.hasPending() }, nil, false},
-		{Associating, "acquire asked", func(v *view) bool { return v.owner.hasPendingOf(false) }, nil, false},
-		{Shuffling, "release asked", func(v *view) bool { return v.owner.hasPendingOf(true) }, nil, false},
+		{Disassociating, "removal pending", func(v *view) bool { return v.d.Removing && v.owner.hasPending() }, nil, false},
+		{Associating, "acquire pending", func(v *view) bool { return v.owner.hasPendingOf(false) }, nil, false},
+		{Shuffling, "release pending", func(v *view) bool { return v.owner.hasPendingOf(true) }, nil, false},
 		{Shuffling, "stop a failed owner", func(v *view) bool { return v.owner.retriesElsewhere() }, func(v *view) events.Fact { return v.owner.releaseRetrying() }, false},
 
 		{Unassociated, "forgotten", func(v *view) bool {
 			return v.owner.forgotten && (v.removalFailed() || v.owner.anyHost() == nil && !v.copyIsReachable() && !v.hasOtherCopy())
 		}, nil, false},
 		{Disassociating, "removal refused", func(v *view) bool { return v.d.Removing && v.removalFailed() }, (*view).refuseRemoval, false},
-		{Disassociating, "copies let go first", func(v *view) bool { return v.d.Removing && v.copiesOccupied() }, nil, false},
-		{Disassociating, "remove from holder", func(v *view) bool { return v.d.Removing && v.owner.anyHost() != nil }, (*view).removeFromHost, false},
+		{Disassociating, "copies release first", func(v *view) bool { return v.d.Removing && v.copiesOccupied() }, nil, false},
+		{Disassociating, "remove from host", func(v *view) bool { return v.d.Removing && v.owner.anyHost() != nil }, (*view).removeFromHost, false},
 		{Disassociating, "remove copy", func(v *view) bool { return v.d.Removing && v.copyIsReachable() }, (*view).removeCopy, false},
 		{Disassociating, "remove other copy", func(v *view) bool { return v.d.Removing && v.hasOtherCopy() }, (*view).removeOtherCopy, false},
 		{Disassociating, "forget", func(v *view) bool { return v.d.Removing }, (*view).forget, false},
 
-		{Shuffling, "superseded holder", func(v *view) bool { return v.owner.strayHost() != nil }, func(v *view) events.Fact { return v.owner.releaseStray() }, false},
+		{Shuffling, "superseded host", func(v *view) bool { return v.owner.strayHost() != nil }, func(v *view) events.Fact { return v.owner.releaseStray() }, false},
 		{Shuffling, "change of role refused", (*view).roleChangeFailed, (*view).refuseRoleChange, false},
 
 		{Associating, "map again", (*view).mustMapAgain, func(v *view) events.Fact { return v.owner.mapAgain() }, false},
@@ -154,9 +154,9 @@ func table() []rule[*view] {
 		{Shuffling, "no node to demote", (*view).mustDemote, nil, true},
 
 		{Shuffling, "no node for the new role", func(v *view) bool { return v.changesRole() && !v.canPlace(v.d.Intent.Role) }, nil, true},
-		{Shuffling, "let go of the old role", func(v *view) bool { return v.changesRole() && v.owner.host() != nil }, (*view).releaseHost, false},
+		{Shuffling, "release the old role", func(v *view) bool { return v.changesRole() && v.owner.host() != nil }, (*view).releaseHost, false},
 		{Shuffling, "map in the new role", (*view).changesRole, (*view).place, false},
-		{Shuffling, "let go to resync", (*view).mustResync, (*view).releaseHost, false},
+		{Shuffling, "release to resync", (*view).mustResync, (*view).releaseHost, false},
 
 		{Shuffling, "hand over", func(v *view) bool { return v.cluster.successor() != "" }, func(v *view) events.Fact { return v.cluster.handOver() }, false},
 		{Unassociated, "await its node", func(v *view) bool { return v.awaitedUntil() > 0 }, nil, true},
@@ -183,12 +183,12 @@ type copySeat struct {
 func copyTable() []rule[copySeat] {
 	return []rule[copySeat]{
 		{Fencing, "fence", copySeat.mustFence, copySeat.fence, false},
-		{Associating, "acquire asked", func(v copySeat) bool { return v.hasPendingOf(false) }, nil, false},
-		{Shuffling, "release asked", func(v copySeat) bool { return v.hasPendingOf(true) }, nil, false},
-		{Disassociating, "let go", func(v copySeat) bool { return v.isEnding() && v.anyHost() != nil }, copySeat.releaseHost, false},
+		{Associating, "acquire pending", func(v copySeat) bool { return v.hasPendingOf(false) }, nil, false},
+		{Shuffling, "release pending", func(v copySeat) bool { return v.hasPendingOf(true) }, nil, false},
+		{Disassociating, "release", func(v copySeat) bool { return v.isEnding() && v.anyHost() != nil }, copySeat.releaseHost, false},
 		{Disassociating, "delete", copySeat.hasObsoleteFiles, copySeat.deleteFiles, false},
 		{Unassociated, "vacant", copySeat.isEnding, nil, false},
-		{Shuffling, "superseded holder", func(v copySeat) bool { return v.strayHost() != nil }, copySeat.releaseStray, false},
+		{Shuffling, "superseded host", func(v copySeat) bool { return v.strayHost() != nil }, copySeat.releaseStray, false},
 		{Unassociated, "await its node", func(v copySeat) bool { return !v.targetAlive() }, nil, true},
 		{Associating, "map again", copySeat.mustMapAgain, copySeat.mapAgain, false},
 		{Associated, "held", copySeat.settled, nil, false},
@@ -333,6 +333,7 @@ func requestOf(fact events.Fact) (Request, bool) {
 	return Request{}, false
 }
 
+// DirectoryOf returns the directory whose decision a fact may change.
 func DirectoryOf(fact events.Fact) (id events.DirectoryID, about bool) {
 	switch f := fact.(type) {
 	case *events.DirectoryCreated:

@@ -45,11 +45,11 @@ func TestMapAndUnmap(t *testing.T) {
 	s.step("unknown")
 	s = held(t, created())
 	s.fold(removed())
-	release := s.step("remove from holder").(*events.ReleaseRequested)
+	release := s.step("remove from host").(*events.ReleaseRequested)
 	if !release.Remove || release.Demote || release.Node != "a" || release.Epoch != 1 {
 		t.Errorf("release %+v", release)
 	}
-	s.step("removal asked")
+	s.step("removal pending")
 	s.acknowledge(release, "")
 	s.step("forget")
 	s.step("forgotten")
@@ -72,7 +72,7 @@ func TestNodesComeAndGo(t *testing.T) {
 		t.Errorf("acquire %+v", again)
 	}
 	s.fold(down("a", "2")...)
-	s.acknowledge(again, fault.Fenced) // by the notifier: nobody knows whether it was done
+	s.acknowledge(again, fault.Fenced) // by the notifier: the result is unknown
 	s.step("fence")
 	s.step("no node")
 	s.fold(up("b", "1")...)
@@ -82,9 +82,9 @@ func TestNodesComeAndGo(t *testing.T) {
 	acquire := s.step("acquire")
 	// The silent incarnation returns, which is possible once the notifier has forgotten it.
 	s.fold(up("a", "2")...)
-	s.step("acquire asked")
+	s.step("acquire pending")
 	s.acknowledge(acquire, "")
-	release := s.step("superseded holder").(*events.ReleaseRequested)
+	release := s.step("superseded host").(*events.ReleaseRequested)
 	if release.Node != "a" || release.Incarnation != "2" || release.Epoch != 3 || release.Demote || release.Remove {
 		t.Errorf("release %+v", release)
 	}
@@ -92,8 +92,8 @@ func TestNodesComeAndGo(t *testing.T) {
 	s.step("held")
 }
 
-// Two processes by one node name: the older comes back after the newer one had the
-// directory. What it said before is not believed: it lets go and acquires again.
+// Two processes use one node name, and the older returns after the newer has had the directory. Its earlier
+// acknowledgement no longer counts: it releases and acquires again.
 func TestNodeComesBackAfterItsTwin(t *testing.T) {
 	for _, answer := range []fault.Code{"", fault.Fenced} {
 		s := held(t, created())
@@ -106,7 +106,7 @@ func TestNodeComesBackAfterItsTwin(t *testing.T) {
 		s.fold(down("a", "twin")...)
 		s.fold(up("a", first)...)
 		s.step("fence")
-		release := s.step("superseded holder").(*events.ReleaseRequested)
+		release := s.step("superseded host").(*events.ReleaseRequested)
 		if release.Incarnation != first || release.Demote || release.Remove {
 			t.Errorf("release %+v", release)
 		}
@@ -135,10 +135,10 @@ func TestForeignAcknowledgements(t *testing.T) {
 		a := acquire.Assignment
 		change(&a)
 		s.fold(&events.AcquireAcknowledged{Assignment: a})
-		s.step("acquire asked")
+		s.step("acquire pending")
 	}
 	s.fold(&events.ReleaseAcknowledged{Assignment: acquire.Assignment, Quiesced: true})
-	s.step("acquire asked")
+	s.step("acquire pending")
 	s.acknowledge(acquire, "")
 	s.acknowledge(acquire, fault.Internal) // twice
 	s.step("held")
@@ -148,10 +148,10 @@ func TestForeignAcknowledgements(t *testing.T) {
 func TestNotQuiesced(t *testing.T) {
 	s := held(t, tracked())
 	s.fold(removed())
-	release := s.step("remove from holder").(*events.ReleaseRequested)
+	release := s.step("remove from host").(*events.ReleaseRequested)
 	s.fold(&events.ReleaseAcknowledged{Assignment: release.Assignment, At: s.now})
 	s.now += events.Instant(retryMax)
-	s.step("remove from holder")
+	s.step("remove from host")
 }
 
 // A directory goes to the node with the fewest directories; among equals, to the first by name.
@@ -256,7 +256,7 @@ func TestRemovals(t *testing.T) {
 	s.step("map")
 	acquire := s.step("acquire")
 	s.fold(removed())
-	s.step("removal asked")
+	s.step("removal pending")
 	s.acknowledge(acquire, fault.Internal)
 	s.step("remove copy")
 
@@ -268,7 +268,7 @@ func TestRemovals(t *testing.T) {
 
 	s = held(t, created())
 	s.fold(removed())
-	release := s.step("remove from holder")
+	release := s.step("remove from host")
 	s.fold(down("a", "1")...)
 	s.acknowledge(release, fault.Fenced)
 	s.step("fence")
@@ -287,7 +287,7 @@ func TestForgottenCopiesAreRemoved(t *testing.T) {
 	s.step("forget")
 	s.step("forgotten")
 	s.fold(up("a", "1")...)
-	if f := s.step("remove from holder").(*events.ReleaseRequested); !f.Remove || f.Incarnation != "1" {
+	if f := s.step("remove from host").(*events.ReleaseRequested); !f.Remove || f.Incarnation != "1" {
 		t.Errorf("release %+v", f)
 	} else {
 		s.acknowledge(f, "")
@@ -321,13 +321,13 @@ func TestForgottenCopiesAreRemoved(t *testing.T) {
 	}
 }
 
-// A directory that turns out to hold images when it was let go of stays, and is acquired
-// again; what it cannot answer, too.
+// A directory that turns out to have images after its release stays, and is acquired again. So does one for which the
+// host cannot determine that.
 func TestRemovalRefused(t *testing.T) {
 	for _, code := range []fault.Code{fault.Busy, fault.Corrupt} {
 		s := held(t, created())
 		s.fold(&events.DirectoryRemoved{Directory: "d", Pool: "p", IfEmpty: true})
-		release := s.step("remove from holder").(*events.ReleaseRequested)
+		release := s.step("remove from host").(*events.ReleaseRequested)
 		if !release.Remove || !release.IfEmpty {
 			t.Errorf("release %+v", release)
 		}
@@ -338,14 +338,14 @@ func TestRemovalRefused(t *testing.T) {
 		s.acknowledge(s.step("acquire"), "")
 		s.step("held")
 		s.fold(&events.DirectoryRemoved{Directory: "d", Pool: "p", IfEmpty: true}) // once more
-		s.acknowledge(s.step("remove from holder"), "")
+		s.acknowledge(s.step("remove from host"), "")
 		s.step("forget")
 	}
 	// What may pass by itself is tried again.
 	s := held(t, created())
 	s.fold(&events.DirectoryRemoved{Directory: "d", Pool: "p", IfEmpty: true})
 	for range refuseAfter {
-		s.acknowledge(s.step("remove from holder"), fault.Timeout)
+		s.acknowledge(s.step("remove from host"), fault.Timeout)
 		s.now += events.Instant(retryMax)
 	}
 	s.step("removal refused")

@@ -231,6 +231,7 @@ func apiState(d Decision) string {
 	return "mapping"
 }
 
+// APIPeer returns a peer in the form of the API.
 func APIPeer(f events.PeerAdded) api.Peer {
 	return api.Peer{Peer: f.Peer, Site: f.Site, URL: redact.URL(f.URL), Direction: f.Direction, Since: f.At, RemotePool: f.RemotePool, SameSite: f.SameSite}
 }

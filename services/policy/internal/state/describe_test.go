@@ -33,7 +33,7 @@ func TestSilentInstancesAreShown(t *testing.T) {
 	}
 }
 
-// Until a gone node is fenced, the map shows whom it waits to be rid of.
+// Until a gone node is fenced, the map shows that node.
 func TestFencingIsShown(t *testing.T) {
 	s := held(t, tracked())
 	s.fold(up("b", "2")...)

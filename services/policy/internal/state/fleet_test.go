@@ -20,14 +20,14 @@ type fleet struct {
 	log   map[string][]events.Fact // by stream
 	now   events.Instant
 	ops   int
-	// stirred is set when something has happened that any directory may depend on.
-	stirred bool
-	alive   map[string]int // number of the incarnation
-	begun   int
+	// dirty is set after a fact that any directory may depend on.
+	dirty bool
+	alive map[string]int // number of the incarnation
+	begun int
 	// moves counts mappings of replicas away from a node that lived; releases and acquires
 	// count what was asked.
 	moves, releases, acquires int
-	// owners are the incarnations that were asked to hold a directory and did not let go.
+	// owners are the incarnations that received an acquire for a directory and have not released it.
 	owners map[events.DirectoryID]map[Occupant]bool
 	// refuses says what a node answers to an acquire.
 	refuses func(events.Assignment) fault.Code
@@ -46,9 +46,9 @@ func newFleet(t testing.TB, nodes ...string) *fleet {
 	return f
 }
 
-// publish is something that happens besides what policy decides: all is looked at anew.
+// publish applies a fact that is not a decision of policy, and marks all directories for a new decision.
 func (f *fleet) publish(stream string, fact events.Fact) {
-	f.stirred = true
+	f.dirty = true
 	f.fold(stream, fact)
 }
 
@@ -118,8 +118,8 @@ func (f *fleet) finish(id events.DirectoryID) {
 	}
 }
 
-// checkMove demands that a replica leaves a node that lives only when its throttle is over,
-// or when it fails there, and that it goes from more to less.
+// checkMove verifies that a replica leaves a live node only after its throttle or because it fails there, and that it
+// moves to a node with less load.
 func (f *fleet) checkMove(to *events.DirectoryMapped) {
 	from := f.state.Directories[to.Directory].Mapping.Owner
 	if from.Epoch == 0 || from.Node == to.Node || f.alive[from.Node] == 0 || f.failed[to.Directory] >= moveAfter {
@@ -136,16 +136,16 @@ func (f *fleet) checkMove(to *events.DirectoryMapped) {
 }
 
 func (f *fleet) acquire(r *events.AcquireRequested) {
-	who := occupantOf(r.Assignment)
+	occupant := occupantOf(r.Assignment)
 	f.acquires++
 	for other := range f.owners[r.Directory] {
-		if other != who && f.isAlive(other) {
-			f.t.Fatalf("%+v is asked to acquire %s, which %+v holds", who, r.Directory, other)
+		if other != occupant && f.isAlive(other) {
+			f.t.Fatalf("%+v is asked to acquire %s, which %+v holds", occupant, r.Directory, other)
 		}
 	}
 	code := f.refuses(r.Assignment)
 	if f.failed[r.Directory]++; code == "" {
-		f.owners[r.Directory] = map[Occupant]bool{who: true}
+		f.owners[r.Directory] = map[Occupant]bool{occupant: true}
 		delete(f.failed, r.Directory)
 	}
 	f.fold(events.StreamNotifications, &events.AcquireAcknowledged{Assignment: r.Assignment, Code: string(code), At: f.now})
@@ -155,11 +155,11 @@ func (f *fleet) acquire(r *events.AcquireRequested) {
 func (f *fleet) settle() (wake events.Instant) {
 	for {
 		due, next := f.state.Rebalance(f.now)
-		if wake = next; !f.stirred && len(due) == 0 {
+		if wake = next; !f.dirty && len(due) == 0 {
 			return wake
 		}
-		if f.stirred {
-			f.stirred = false
+		if f.dirty {
+			f.dirty = false
 			due = slices.Sorted(maps.Keys(f.state.Directories))
 		}
 		for _, id := range due {

@@ -56,7 +56,7 @@ func (s *State) ClassifyOffer(o Offer) OfferDecision {
 	pool := s.Pools[o.Name.Pool]
 	switch {
 	case !tree.Followed:
-		return OfferDecision{Reason: "nobody asked for it"}
+		return OfferDecision{Reason: "it was not requested"}
 	case s.Trees.Excluded[o.Name]:
 		return OfferDecision{Reason: "it was removed here: `" + hints.Command("mirror", "add", o.Name.String()) + "` follows it again"}
 	case s.isOrphaned(o):
@@ -100,7 +100,7 @@ func chooseAmong(name events.DirectoryName, have []OfferedCopy, exactly bool) Of
 		case d.History != "":
 			known = append(known, Namesake{Site: d.Peer.Site, History: d.History})
 		case d.Err == nil:
-			return OfferDecision{NeedsHistory: true, Reason: "it is looked at next"}
+			return OfferDecision{NeedsHistory: true, Reason: "it is checked next"}
 		case d.Role == events.Master || exactly:
 			return OfferDecision{Reason: "which directory site " + d.Peer.Site + " means is not known yet: " + d.Err.Error(), NeedsAction: true}
 		}

@@ -248,6 +248,7 @@ func (t Token) Matches(text string) bool {
 	return len(t.SecretHash) == sha256.Size && subtle.ConstantTimeCompare(t.SecretHash, HashSecret(text)) == 1
 }
 
+// HashSecret returns the stored form of a token's secret.
 func HashSecret(text string) []byte {
 	sum := sha256.Sum256([]byte(text))
 	return sum[:]

@@ -208,8 +208,8 @@ func TestGlobalBalance(t *testing.T) {
 		}
 	}
 	for id, d := range f.state.Directories {
-		who := Occupant{d.Mapping.Owner.Node, events.ServiceReplayer, fmt.Sprint(f.alive[d.Mapping.Owner.Node])}
-		if !reflect.DeepEqual(f.owners[id], map[Occupant]bool{who: true}) {
+		occupant := Occupant{d.Mapping.Owner.Node, events.ServiceReplayer, fmt.Sprint(f.alive[d.Mapping.Owner.Node])}
+		if !reflect.DeepEqual(f.owners[id], map[Occupant]bool{occupant: true}) {
 			t.Errorf("%s is mapped to %+v and held by %v", id, d.Mapping, f.owners[id])
 		}
 	}
@@ -290,7 +290,7 @@ func TestFailingNodeIsLeft(t *testing.T) {
 	for range 40 {
 		f.settle()
 		f.now += events.Instant(30 * time.Second)
-		f.stirred = true
+		f.dirty = true
 	}
 	if n := f.counts(func(d *Directory) bool { return newView(f.state, d.ID, f.now, "").owner.settled() }); n[1] < 2 || n[0] != 0 {
 		t.Errorf("held by the nodes: %v", n)

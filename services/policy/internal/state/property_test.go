@@ -16,8 +16,8 @@ import (
 	"tidemark/internal/harness/sitetest/seeded"
 )
 
-// model is the world around the pure core: nodes that start, fall silent, come back and
-// answer, in any order. It keeps its own account of who may hold what.
+// model is the world around the pure core: nodes that start, go silent, return and reply, in any order. It tracks the
+// possible hosts independently.
 type model struct {
 	state   *State
 	log     map[string][]events.Fact // by stream
@@ -27,7 +27,7 @@ type model struct {
 	silent  map[Key]string // may come back
 	started int
 	open    []events.Fact // requests that are not acknowledged
-	// holds is who was asked to acquire a seat and has neither refused nor let go.
+	// holds are the incarnations that received an acquire for a seat and have neither refused nor released it.
 	holds  map[events.SeatID]map[Occupant]bool
 	epochs map[events.DirectoryID]uint64
 	// intended is the node and epoch that the newest mapping in the log names.
@@ -38,8 +38,8 @@ type model struct {
 	fenced map[events.SeatID]uint64
 	// done are operations that were acknowledged.
 	done map[string]bool
-	// resync is the newest request of each directory that no promotion ended, and told
-	// is what each incarnation was asked to acquire with while it did not let go.
+	// resync is each directory's latest resync request that no promotion has cancelled. told is the resync number in each
+	// incarnation's acquire, until it releases the seat.
 	resync map[events.DirectoryID]uint64
 	told   map[events.DirectoryID]map[Occupant]uint64
 }
@@ -97,7 +97,7 @@ func (m *model) decide(t *rapid.T, id events.DirectoryID) bool {
 		m.open = append(m.open, f)
 	case *events.DirectoryForgotten:
 		m.checkUnheld(t, id)
-		delete(m.resync, id) // whoever takes the id again begins anew
+		delete(m.resync, id) // a directory that reuses the ID starts afresh
 		maps.DeleteFunc(m.intended, func(seat events.SeatID, _ Seat) bool { return seat.Directory == id })
 	}
 	m.publish(d.Stream, d.Fact)
@@ -106,17 +106,17 @@ func (m *model) decide(t *rapid.T, id events.DirectoryID) bool {
 
 func (m *model) isAlive(s Occupant) bool { return m.alive[Key{s.Node, s.Service}] == s.Incarnation }
 
-// mayHold reports whether the log would take the word of who was asked to acquire a seat.
-func (m *model) mayHold(seat events.SeatID, who Occupant) bool {
-	return m.isAlive(who) || m.asked[seat][who] > m.fenced[seat] && m.state.Directories[seat.Directory] != nil
+// mayHold reports whether the log would accept updates from an incarnation that received an acquire for a seat.
+func (m *model) mayHold(seat events.SeatID, occupant Occupant) bool {
+	return m.isAlive(occupant) || m.asked[seat][occupant] > m.fenced[seat] && m.state.Directories[seat.Directory] != nil
 }
 
 // checkAlone demands that no other seat of the directory may be held at an assignment's node, or at any.
 func (m *model) checkAlone(t *rapid.T, a events.Assignment, anywhere bool) {
 	for seat, holders := range m.holds {
-		for who := range holders {
-			if seat.Directory == a.Directory && seat != a.Seat() && (anywhere || who.Node == a.Node) && m.mayHold(seat, who) {
-				t.Fatalf("%+v, while %+v may hold %s", a, who, seat.Token())
+		for occupant := range holders {
+			if seat.Directory == a.Directory && seat != a.Seat() && (anywhere || occupant.Node == a.Node) && m.mayHold(seat, occupant) {
+				t.Fatalf("%+v, while %+v may hold %s", a, occupant, seat.Token())
 			}
 		}
 	}
@@ -151,9 +151,8 @@ func (m *model) seat(t *rapid.T) {
 	}
 }
 
-// checkMove demands that a directory leaves a node that lives for balance only if it is a
-// surplus there, and only when its throttle is over; that the only other reason is that it
-// fails there; and that whoever is mapped to lives.
+// checkMove verifies that a directory leaves a live node only as a surplus after its throttle, or because it fails
+// there, and that the destination is alive.
 func (m *model) checkMove(t *rapid.T, rule string, to *events.DirectoryMapped) {
 	from := m.state.Directories[to.Directory].Mapping.Owner
 	if m.alive[Key{to.Node, events.ServiceOf(to.Role)}] == "" {
@@ -194,13 +193,13 @@ func (m *model) configure(t *rapid.T) {
 }
 
 func (m *model) checkAcquire(t *rapid.T, f *events.AcquireRequested) {
-	who, seat := occupantOf(f.Assignment), f.Seat()
-	if !m.isAlive(who) {
+	occupant, seat := occupantOf(f.Assignment), f.Seat()
+	if !m.isAlive(occupant) {
 		t.Fatalf("a dead instance is asked: %+v", f)
 	}
 	for other := range m.holds[seat] {
-		if other != who && (m.isAlive(other) || m.asked[seat][other] > m.fenced[seat]) {
-			t.Fatalf("%+v is asked to acquire %s, which %+v may hold", who, f.Directory, other)
+		if other != occupant && (m.isAlive(other) || m.asked[seat][other] > m.fenced[seat]) {
+			t.Fatalf("%+v is asked to acquire %s, which %+v may hold", occupant, f.Directory, other)
 		}
 	}
 	for _, o := range m.open {
@@ -218,17 +217,17 @@ func (m *model) checkAcquire(t *rapid.T, f *events.AcquireRequested) {
 	if m.holds[seat] == nil {
 		m.holds[seat], m.asked[seat] = map[Occupant]bool{}, map[Occupant]uint64{}
 	}
-	m.asked[seat][who] = f.Epoch
+	m.asked[seat][occupant] = f.Epoch
 	if !f.Copy {
-		m.checkResync(t, f, who)
+		m.checkResync(t, f, occupant)
 	}
-	m.holds[seat][who] = true
+	m.holds[seat][occupant] = true
 }
 
-// checkFence demands that only who is gone is fenced, and nobody who came later.
+// checkFence verifies that a fence hits only incarnations that are gone, and no later one.
 func (m *model) checkFence(t *rapid.T, seat events.SeatID, f *events.DirectoryFenced) {
-	who := Occupant{f.Node, f.Service, f.Incarnation}
-	if m.isAlive(who) || !m.holds[seat][who] {
+	occupant := Occupant{f.Node, f.Service, f.Incarnation}
+	if m.isAlive(occupant) || !m.holds[seat][occupant] {
 		t.Fatalf("%+v is fenced, which lives or holds nothing", f)
 	}
 	if f.Epoch <= m.fenced[seat] {
@@ -237,9 +236,9 @@ func (m *model) checkFence(t *rapid.T, seat events.SeatID, f *events.DirectoryFe
 	m.fenced[seat] = f.Epoch
 }
 
-// checkResync demands that a slave is told of the newest resync, and that who may hold the
-// directory already, and would not listen, let go of it first.
-func (m *model) checkResync(t *rapid.T, f *events.AcquireRequested, who Occupant) {
+// checkResync verifies that a slave's acquire carries the latest resync, and that a possible host, which would ignore
+// it, has released the directory first.
+func (m *model) checkResync(t *rapid.T, f *events.AcquireRequested, occupant Occupant) {
 	want := m.resync[f.Directory]
 	if f.Role == events.Master {
 		want = 0
@@ -250,10 +249,10 @@ func (m *model) checkResync(t *rapid.T, f *events.AcquireRequested, who Occupant
 	if m.told[f.Directory] == nil {
 		m.told[f.Directory] = map[Occupant]uint64{}
 	}
-	if m.holds[f.Seat()][who] && m.told[f.Directory][who] < want {
-		t.Fatalf("%+v holds %s, and is not asked to let go before resync %d", who, f.Directory, want)
+	if m.holds[f.Seat()][occupant] && m.told[f.Directory][occupant] < want {
+		t.Fatalf("%+v holds %s, and is not asked to let go before resync %d", occupant, f.Directory, want)
 	}
-	m.told[f.Directory][who] = f.Resync
+	m.told[f.Directory][occupant] = f.Resync
 }
 
 // answer acknowledges an open request: as the node would, or as the notifier does in the
@@ -262,14 +261,14 @@ func (m *model) answer(i int, code fault.Code, quiesced bool) {
 	f := m.open[i]
 	m.open = slices.Delete(m.open, i, i+1)
 	r, _ := requestOf(f)
-	who := occupantOf(r.Assignment)
-	if !m.isAlive(who) {
+	occupant := occupantOf(r.Assignment)
+	if !m.isAlive(occupant) {
 		code, quiesced = fault.Fenced, false
 	}
 	m.done[r.Assignment.Operation] = true
 	if r.Release {
 		if code == "" && quiesced || code == fault.NotFound {
-			delete(m.holds[r.Assignment.Seat()], who)
+			delete(m.holds[r.Assignment.Seat()], occupant)
 		}
 		m.publish(events.StreamNotifications, &events.ReleaseAcknowledged{
 			Assignment: r.Assignment, Code: string(code), Quiesced: quiesced && code == "", At: m.now,
@@ -277,7 +276,7 @@ func (m *model) answer(i int, code fault.Code, quiesced bool) {
 		return
 	}
 	if code != "" && code != fault.Fenced {
-		delete(m.holds[r.Assignment.Seat()], who)
+		delete(m.holds[r.Assignment.Seat()], occupant)
 	}
 	m.publish(events.StreamNotifications, &events.AcquireAcknowledged{Assignment: r.Assignment, Code: string(code), At: m.now})
 }
@@ -437,7 +436,7 @@ func (m *model) calmDown(t *rapid.T) {
 			m.start(k)
 		}
 	}
-	m.now += events.Instant(replicaNodeGrace) // nobody waits for the others any more
+	m.now += events.Instant(replicaNodeGrace) // the others are no longer awaited
 	m.goOn(t)
 	for _, id := range directories() {
 		d := m.state.Directories[id]
@@ -459,17 +458,17 @@ func (m *model) calmDown(t *rapid.T) {
 		}
 	}
 	for seat, holders := range m.holds {
-		for who := range holders {
-			if _, wanted := m.intended[seat]; seat.Node != "" && !wanted && m.isAlive(who) {
-				t.Fatalf("%+v keeps %s, which was vacated", who, seat.Token())
+		for occupant := range holders {
+			if _, wanted := m.intended[seat]; seat.Node != "" && !wanted && m.isAlive(occupant) {
+				t.Fatalf("%+v keeps %s, which was vacated", occupant, seat.Token())
 			}
 		}
 	}
 	m.refold(t)
 }
 
-// checkForgotten demands that nobody who lives holds a directory that is not there, unless
-// it said that it holds images.
+// checkForgotten verifies that no live incarnation hosts a removed directory, unless it has reported that the directory
+// has images.
 func (m *model) checkForgotten(t *rapid.T, id events.DirectoryID) {
 	if v := newView(m.state, id, m.now, ""); v != nil && v.removalFailed() {
 		return
@@ -479,9 +478,9 @@ func (m *model) checkForgotten(t *rapid.T, id events.DirectoryID) {
 
 func (m *model) checkUnheld(t *rapid.T, id events.DirectoryID) {
 	for seat, holders := range m.holds {
-		for who := range holders {
-			if seat.Directory == id && m.isAlive(who) {
-				t.Fatalf("%+v holds %s, which is forgotten", who, seat.Token())
+		for occupant := range holders {
+			if seat.Directory == id && m.isAlive(occupant) {
+				t.Fatalf("%+v holds %s, which is forgotten", occupant, seat.Token())
 			}
 		}
 	}

@@ -16,7 +16,7 @@ func TestDemotion(t *testing.T) {
 	if !release.Demote || release.Remove || release.Epoch != 1 {
 		t.Errorf("release %+v", release)
 	}
-	// The node dies first: nobody may follow before the ownership has ended.
+	// The node dies first: the directory must not follow a peer before the ownership has ended.
 	s.fold(down("a", "1")...)
 	s.step("fence")
 	s.step("no node to demote")
@@ -45,7 +45,7 @@ func TestRefusedDemotion(t *testing.T) {
 	s.fold(demote()) // at once again: the former refusal says nothing about it
 	s.acknowledge(s.step("demote"), fault.Busy)
 	s.step("change of role refused")
-	s.acknowledge(s.step("acquire"), "") // whatever the release left behind
+	s.acknowledge(s.step("acquire"), "") // whatever state the release left
 	s.step("held")
 }
 
@@ -53,7 +53,7 @@ func TestPromotion(t *testing.T) {
 	for _, force := range []bool{false, true} {
 		s := held(t, tracked())
 		s.fold(promote(force))
-		s.acknowledge(s.step("let go of the old role"), "")
+		s.acknowledge(s.step("release the old role"), "")
 		s.step("map in the new role")
 		acquire := s.step("acquire").(*events.AcquireRequested)
 		want := events.TagPromoted
@@ -78,7 +78,7 @@ func TestRefusedPromotion(t *testing.T) {
 	t.Parallel()
 	s := held(t, tracked())
 	s.fold(promote(false))
-	s.acknowledge(s.step("let go of the old role"), "")
+	s.acknowledge(s.step("release the old role"), "")
 	s.step("map in the new role")
 	for range refuseAfter {
 		s.acknowledge(s.step("acquire"), fault.Internal)
@@ -91,9 +91,9 @@ func TestRefusedPromotion(t *testing.T) {
 	s.acknowledge(s.step("acquire"), "")
 	s.step("held")
 
-	// A replayer that does not let go ends it, too; nobody has anything to give back.
+	// A replayer that refuses the release also ends the promotion, and nothing needs to be undone.
 	s.fold(promote(false))
-	s.acknowledge(s.step("let go of the old role"), fault.Corrupt)
+	s.acknowledge(s.step("release the old role"), fault.Corrupt)
 	s.step("change of role refused")
 	s.acknowledge(s.step("acquire"), "")
 	s.step("held")
@@ -125,7 +125,7 @@ func TestPromotionAtACopyWithoutJournal(t *testing.T) {
 	}
 }
 
-// A promotion that nobody could carry out leaves the replica alone.
+// A promotion that no node could carry out leaves the replica alone.
 func TestPromotionWithoutANode(t *testing.T) {
 	s := held(t, tracked())
 	s.fold(&events.InstanceRemoved{Node: "a", Service: events.ServiceJournal, Incarnation: "1"}, promote(false))
@@ -134,7 +134,7 @@ func TestPromotionWithoutANode(t *testing.T) {
 		t.Error("it is not stalled")
 	}
 	s.fold(up("a", "1")...)
-	s.step("let go of the old role")
+	s.step("release the old role")
 }
 
 // After a rescue the site may resync to a replica whose tags are far lower. When it becomes primary again, it must not
@@ -165,14 +165,14 @@ func resync(number uint64, keep bool) events.Fact {
 func TestResync(t *testing.T) {
 	s := held(t, tracked())
 	s.fold(resync(1, true))
-	release := s.step("let go to resync").(*events.ReleaseRequested)
+	release := s.step("release to resync").(*events.ReleaseRequested)
 	if release.Demote || release.Remove || release.KeepAll || release.Role != events.Slave {
 		t.Errorf("release %+v", release)
 	}
-	s.step("release asked")
+	s.step("release pending")
 	s.acknowledge(release, fault.Internal)
 	s.now += events.Instant(retryMax)
-	s.acknowledge(s.step("let go to resync"), "")
+	s.acknowledge(s.step("release to resync"), "")
 	acquire := s.step("acquire").(*events.AcquireRequested)
 	if acquire.Resync != 1 || !acquire.KeepRefused || acquire.Epoch != 1 {
 		t.Errorf("acquire %+v", acquire)
@@ -184,7 +184,7 @@ func TestResync(t *testing.T) {
 	s.fold(resync(1, false))
 	s.step("held")
 	s.fold(resync(2, false))
-	s.acknowledge(s.step("let go to resync"), "")
+	s.acknowledge(s.step("release to resync"), "")
 	if f := s.step("acquire").(*events.AcquireRequested); f.Resync != 2 || f.KeepRefused {
 		t.Errorf("acquire %+v", f)
 	}
@@ -192,7 +192,7 @@ func TestResync(t *testing.T) {
 
 // A resync that is requested while the replayer is down or acquiring reaches it as soon as
 // possible, and each later incarnation too.
-func TestResyncWhileNobodyHolds(t *testing.T) {
+func TestResyncWithoutAHost(t *testing.T) {
 	s := held(t, tracked())
 	s.fold(down("a", "1")...)
 	s.fold(resync(1, false))
@@ -205,9 +205,9 @@ func TestResyncWhileNobodyHolds(t *testing.T) {
 		t.Errorf("acquire %+v", acquire)
 	}
 	s.fold(resync(2, false)) // before it has answered
-	s.step("acquire asked")
+	s.step("acquire pending")
 	s.acknowledge(acquire, "")
-	s.acknowledge(s.step("let go to resync"), "")
+	s.acknowledge(s.step("release to resync"), "")
 	if f := s.step("acquire").(*events.AcquireRequested); f.Resync != 2 {
 		t.Errorf("acquire %+v", f)
 	}
@@ -241,7 +241,7 @@ func TestPromotionEndsAResync(t *testing.T) {
 		s.acknowledge(f, "")
 	}
 	s.fold(resync(2, false))
-	s.acknowledge(s.step("let go to resync"), "")
+	s.acknowledge(s.step("release to resync"), "")
 	if f := s.step("acquire").(*events.AcquireRequested); f.Resync != 2 {
 		t.Errorf("acquire %+v", f)
 	}
@@ -255,7 +255,7 @@ func TestResyncOfAReplacedHolder(t *testing.T) {
 	s.step("map again")
 	s.acknowledge(s.step("acquire"), fault.Fenced) // it may hold it, and may come back
 	s.fold(resync(1, false))
-	s.step("let go to resync")
+	s.step("release to resync")
 }
 
 func TestACloneIsBuiltOnlyAtTheNodeOfItsSource(t *testing.T) {

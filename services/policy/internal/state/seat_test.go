@@ -52,7 +52,7 @@ func TestCopyBesideTheOwner(t *testing.T) {
 		t.Errorf("old copies: %+v; discard: %v", v.oldCopies(), v.checkDiscard("b"))
 	}
 	s.fold(&events.CopyUnmapped{Directory: "d", Pool: "p", Node: "b"})
-	s.acknowledge(s.step("let go"), "")
+	s.acknowledge(s.step("release"), "")
 	s.step("held")
 	owned()
 	if old := s.state.Describe("d", s.now).OldCopies; len(old) != 1 || s.state.Spreads[events.ServiceReplayer].share("b").Directories != 0 {
@@ -79,7 +79,7 @@ func TestOwnerTakesThePlaceOfACopy(t *testing.T) {
 	s.fold(down("a", "1")...)
 	s.step("fence")
 	s.step("map")
-	release := s.step("let go")
+	release := s.step("release")
 	s.step("await the copy's seat")
 	s.acknowledge(release, "")
 	if f := s.step("acquire").(*events.AcquireRequested); f.Copy || f.Node != "b" || f.Role != events.Master || f.Epoch != 3 {
@@ -87,13 +87,13 @@ func TestOwnerTakesThePlaceOfACopy(t *testing.T) {
 	}
 }
 
-func TestCopiesLetGoBeforeARemoval(t *testing.T) {
+func TestCopiesReleaseBeforeARemoval(t *testing.T) {
 	s := withCopy(t, tracked())
 	s.fold(removed())
-	release := s.step("let go")
-	s.step("copies let go first")
+	release := s.step("release")
+	s.step("copies release first")
 	s.acknowledge(release, "")
-	s.acknowledge(s.step("remove from holder"), "")
+	s.acknowledge(s.step("remove from host"), "")
 	s.acknowledge(s.step("remove other copy"), "")
 	s.step("forget")
 	s.step("forgotten")
@@ -105,8 +105,8 @@ func TestCopyWaitsForTheFormerOwner(t *testing.T) {
 	s.fold(up("b", "1")...)
 	s.fold(&events.DirectoryMapped{Directory: "d", Pool: "p", Node: "b", Role: events.Slave, Epoch: 2},
 		&events.CopyMapped{Directory: "d", Pool: "p", Node: "a", Role: events.Slave, Epoch: 3})
-	release := s.step("superseded holder")
-	s.step("release asked")
+	release := s.step("superseded host")
+	s.step("release pending")
 	s.acknowledge(release, "")
 	s.step("acquire")
 	if f := s.step("acquire").(*events.AcquireRequested); !f.Copy || f.Node != "a" {
@@ -120,7 +120,7 @@ func TestMasterReturnsFromACopy(t *testing.T) {
 	s.fold(down("a", "1")...)
 	s.step("fence")
 	s.step("map")
-	s.acknowledge(s.step("let go"), "")
+	s.acknowledge(s.step("release"), "")
 	s.acknowledge(s.step("acquire"), fault.NotReady)
 	if d := s.state.Describe("d", s.now); !strings.Contains(d.Error, "the newest copy is at node a") {
 		t.Errorf("shown as %+v", d)
@@ -141,7 +141,7 @@ func TestResyncWaitsForTheOwnerAlone(t *testing.T) {
 		s.fold(&events.AcquireAcknowledged{Assignment: acquire.Assignment, Code: string(fault.NoSpace), At: events.InstantOf(time.Now())})
 	}
 	s.fold(&events.ResyncRequested{Directory: "d", Pool: "p", Number: 1})
-	s.step("let go to resync")
+	s.step("release to resync")
 	if s.state.ResyncSettled("d", 1, s.now) {
 		t.Error("the owner counts as told before it has let go")
 	}
@@ -160,8 +160,8 @@ func TestPlanSeesACopyGiveWay(t *testing.T) {
 	}
 }
 
-// A gone holder is fenced before anything else is done, the directory stays recorded to it
-// meanwhile, and whoever has it next has a higher epoch.
+// A gone host is fenced before any other step. The directory stays mapped to it meanwhile, and the next host has a
+// higher epoch.
 func TestFencing(t *testing.T) {
 	s := held(t, tracked())
 	s.fold(up("b", "1")...)
@@ -187,13 +187,13 @@ func TestFencing(t *testing.T) {
 	old := acquire.Assignment
 	old.Node, old.Epoch = "a", 1
 	s.fold(&events.AcquireAcknowledged{Assignment: old}) // of the old daemon
-	s.step("acquire asked")
+	s.step("acquire pending")
 	s.acknowledge(acquire, "")
 	s.step("held")
 }
 
-// Who let go, or refused, has nothing to be fenced of; who did not answer may hold it.
-func TestWhoIsFenced(t *testing.T) {
+// An incarnation that released or refused needs no fence. One that did not reply may be a host.
+func TestWhichHostsAreFenced(t *testing.T) {
 	for _, c := range []struct {
 		name   string
 		answer func(*script)
@@ -204,7 +204,7 @@ func TestWhoIsFenced(t *testing.T) {
 		{"answered by the notifier", func(s *script) { s.acknowledge(s.step("acquire"), fault.Fenced) }, "fence"},
 		{"holds", func(s *script) { s.acknowledge(s.step("acquire"), "") }, "fence"},
 		{"never asked", func(*script) {}, "no node"},
-		{"let go", func(s *script) {
+		{"release", func(s *script) {
 			s.acknowledge(s.step("acquire"), "")
 			s.fold(demote())
 			s.acknowledge(s.step("demote"), "")
@@ -229,7 +229,7 @@ func TestWhoIsFenced(t *testing.T) {
 	}
 }
 
-// Of several that are gone one fence covers all; a live one in an earlier epoch lets go.
+// One fence covers several gone hosts. A live host in an earlier epoch gets a release.
 func TestOneFenceForAll(t *testing.T) {
 	s := held(t, tracked())
 	s.fold(up("a", "2")...)
@@ -252,8 +252,8 @@ func TestOneFenceForAll(t *testing.T) {
 	s.step("held")
 }
 
-// Each start of a node leaves an incarnation that may hold what it held. What is remembered of
-// them does not grow for ever, and whoever is gone last is fenced all the same.
+// Each restart of a node leaves an incarnation that may still be a host. Their number is bounded, and the last one to
+// go is still fenced.
 func TestManyStarts(t *testing.T) {
 	s := held(t, created())
 	for n := range 200 {

@@ -48,7 +48,7 @@ func simulate(t *testing.T, by events.Balance, random *rand.Rand) {
 		f.pass(time.Duration(random.IntN(900)) * time.Second)
 		f.measure(told, real, random)
 	}
-	for range 3 { // who takes a replica over measures it anew
+	for range 3 { // a replica's new host measures it again
 		f.measure(told, real, random)
 		f.pass(3 * DefaultThrottle)
 	}

@@ -414,6 +414,7 @@ func IsID(s string) bool {
 	return s != "" && len(s) <= 64 && events.Token(s) == s
 }
 
+// NoPoolError returns the error for an unknown pool.
 func NoPoolError(pool string) error { return fault.New(fault.NotFound, "there is no pool %q", pool) }
 
 // Find returns a directory by name.
@@ -464,6 +465,7 @@ func (s *State) PathsIn(pool string) iter.Seq[string] {
 	}
 }
 
+// Plural formats a number with its noun.
 func Plural(n int, one, many string) string {
 	if n == 1 {
 		return "1 " + one

@@ -31,7 +31,7 @@ func has(site string, role events.Role, history string) OfferedCopy {
 	return OfferedCopy{api.SharedDirectory{Directory: api.Directory{ID: "1", Role: role}, History: history}, events.PeerAdded{Peer: site[:1], Site: site}, nil}
 }
 
-func (s *script) judges(path string, have ...OfferedCopy) OfferDecision {
+func (s *script) classifies(path string, have ...OfferedCopy) OfferDecision {
 	if have == nil {
 		have = []OfferedCopy{has("east", events.Master, "h")}
 	}
@@ -42,7 +42,7 @@ func (s *script) judges(path string, have ...OfferedCopy) OfferDecision {
 func (s *script) adds(when string, want map[string]bool) {
 	s.t.Helper()
 	for path, add := range want {
-		if v := s.judges(path); v.Add != add {
+		if v := s.classifies(path); v.Add != add {
 			s.t.Errorf("%s: %s: %+v", when, path, v)
 		}
 	}
@@ -63,7 +63,7 @@ func TestTrees(t *testing.T) {
 	s.adds("everything is dropped", map[string]bool{"/": false, "/a": false, "/a/b/c": false})
 }
 
-// What was removed here stays out until somebody asks for it.
+// A directory that was removed here stays out until an operator adds it.
 func TestRemovedDirectoryStaysOutOfItsTree(t *testing.T) {
 	remove := []events.Fact{
 		&events.DirectoryTracked{Directory: "d", Pool: "p", Path: "/a/d"},
@@ -144,7 +144,7 @@ func TestWhichDirectoryOfATree(t *testing.T) {
 		s := treeScript(t)
 		s.fold(&events.DirectoryCreated{Directory: "gone", Pool: "p", Path: "/gone"}, &events.DirectoryForgotten{Directory: "gone", Pool: "p"})
 		s.fold(treeAt("/", c.peer))
-		got := s.judges("/d", c.have...)
+		got := s.classifies("/d", c.have...)
 		if !strings.Contains(got.Reason, c.want.Reason) || c.want.Reason == "" && got.Reason != "" {
 			t.Errorf("%s: it says %q, want %q", what, got.Reason, c.want.Reason)
 		}
@@ -159,22 +159,22 @@ func TestWhichDirectoryOfATree(t *testing.T) {
 func TestTakenNamesOfATree(t *testing.T) {
 	s := treeScript(t)
 	s.fold(treeAt("/", ""), &events.DirectoryCreated{Directory: "own", Pool: "p", Path: "/own"}, &events.DirectoryTracked{Directory: "copy", Pool: "p", Path: "/copy"})
-	if v := s.judges("/own", has("east", events.Slave, "own")); v != (OfferDecision{Own: true}) {
+	if v := s.classifies("/own", has("east", events.Slave, "own")); v != (OfferDecision{Own: true}) {
 		t.Errorf("their replica of ours: %+v", v)
 	}
-	if v := s.judges("/own", has("east", events.Master, "other")); v.Add || !v.NeedsAction {
+	if v := s.classifies("/own", has("east", events.Master, "other")); v.Add || !v.NeedsAction {
 		t.Errorf("theirs beside ours: %+v", v)
 	}
-	if v := s.judges("/copy"); v != (OfferDecision{Followed: true}) {
+	if v := s.classifies("/copy"); v != (OfferDecision{Followed: true}) {
 		t.Errorf("what is followed: %+v", v)
 	}
 	s.fold(&events.MirrorDisabled{Pool: "p"})
-	if v := s.judges("/new"); v.Add || !strings.Contains(v.Reason, "mirroring") {
+	if v := s.classifies("/new"); v.Add || !strings.Contains(v.Reason, "mirroring") {
 		t.Errorf("while mirroring is off: %+v", v)
 	}
 }
 
-// What is listed of other sites: a line for each of unrelated directories, with who follows just that.
+// The list has one row for each of several unrelated directories, with only that directory's followers.
 func TestAvailableDirectories(t *testing.T) {
 	s := treeScript(t)
 	s.fold(&events.DirectoryTracked{Directory: "x", Pool: "p", Path: "/x", History: "n"}, &events.DirectoryCreated{Directory: "own", Pool: "p", Path: "/own"})

@@ -235,7 +235,7 @@ func (s *State) CloneSource(id events.DirectoryID, at api.Reached) (*events.Sour
 		return nil, fault.New(fault.NotFound, "the directory to be cloned is not there any more")
 	}
 	if !v.owner.hostAcquired() {
-		return nil, fault.New(fault.NotReady, "nobody holds the directory %s now", v.d.Name)
+		return nil, fault.New(fault.NotReady, "no node hosts the directory %s now", v.d.Name)
 	}
 	source := &events.Source{
 		Directory: id, Name: v.d.Name.String(), Position: at.Position, Time: at.Time, Node: v.owner.Node, Drill: v.owner.Role == events.Slave,

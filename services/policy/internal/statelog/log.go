@@ -1,3 +1,5 @@
+// Package statelog folds the streams of a site into its [state.State], guards that state with a lock, and appends facts
+// on condition that they were decided on the latest state.
 package statelog
 
 import (
@@ -228,7 +230,6 @@ func (l *Log) SiteAddress(own string) string {
 
 // Now returns the wall-clock time that facts carry for human readers. The clock may be stepped and may differ between
 // nodes, so expiry must not depend on it alone.
-
 func Now() events.Instant { return events.InstantOf(time.Now()) }
 
 // ExpireProposal starts a timer that ends a proposal which has just been made, because its proposer may die. A proposal
