@@ -70,26 +70,26 @@ func newController(l *statelog.Log, b *bus.Bus, log *slog.Logger, outbox *eventl
 }
 
 // run carries out decisions until ctx ends.
-func (s *controller) run(ctx context.Context) {
+func (c *controller) run(ctx context.Context) {
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	for {
-		if delay := s.yieldDelay(); delay > 0 {
+		if delay := c.yieldDelay(); delay > 0 {
 			if !wait.Sleep(ctx, min(delay, yieldPollInterval)) {
 				return
 			}
 			continue
 		}
-		due, next := s.due(statelog.Now())
+		due, next := c.due(statelog.Now())
 		if len(due) > 0 {
-			s.round(ctx, due)
+			c.round(ctx, due)
 			continue
 		}
 		if next > 0 {
 			timer.Reset(time.Until(next.Time()))
 		}
 		select {
-		case <-s.work:
+		case <-c.work:
 		case <-timer.C:
 		case <-ctx.Done():
 			return
@@ -103,50 +103,50 @@ func (s *controller) run(ctx context.Context) {
 // demotion for which another policy requested it. Therefore round first catches up with the streams, and defers any
 // directory that became stale again to the next round. For the others, the state contained everything that was in the
 // log when they were taken.
-func (s *controller) round(ctx context.Context, due []events.DirectoryID) {
-	reading, cancel := context.WithTimeout(ctx, s.timeouts.CatchUp)
+func (c *controller) round(ctx context.Context, due []events.DirectoryID) {
+	reading, cancel := context.WithTimeout(ctx, c.timeouts.CatchUp)
 	defer cancel()
-	if err := s.stateLog.Fold.CatchUp(reading, events.StreamInstances, events.StreamDirectories, events.StreamNotifications); err != nil {
+	if err := c.stateLog.Fold.CatchUp(reading, events.StreamInstances, events.StreamDirectories, events.StreamNotifications); err != nil {
 		if ctx.Err() == nil {
-			s.retry(due, fmt.Errorf("read the state of the site: %w", err))
+			c.retry(due, fmt.Errorf("read the state of the site: %w", err))
 		}
 		return
 	}
 	var later []events.DirectoryID
-	s.stateLog.View(func(st *state.State) { due, later = ownersFirst(st, due) })
+	c.stateLog.View(func(st *state.State) { due, later = ownersFirst(st, due) })
 	for batch := range slices.Chunk(due, batchMax) {
-		if s.yieldDelay() > 0 {
+		if c.yieldDelay() > 0 {
 			later = append(later, batch...)
 			continue
 		}
-		s.step(ctx, batch)
+		c.step(ctx, batch)
 	}
-	s.requeue(later)
+	c.requeue(later)
 }
 
 // yieldDelay returns how much longer this policy leaves the work to another one.
-func (s *controller) yieldDelay() time.Duration {
-	return statelog.Get(s.stateLog, func(st *state.State) time.Duration { return s.contention.delay(st, time.Now()) })
+func (c *controller) yieldDelay() time.Duration {
+	return statelog.Get(c.stateLog, func(st *state.State) time.Duration { return c.contention.delay(st, time.Now()) })
 }
 
 // step decides on directories and publishes the resulting facts. Each fact marks its directory stale again, which
 // triggers the next step.
-func (s *controller) step(ctx context.Context, ids []events.DirectoryID) {
-	ids, fenced := s.fenceAll(ctx, ids)
-	err := s.stateLog.CommitAll(ctx, func(st *state.State) ([]bus.Batch, error) { return s.plan(st, ids, fenced) })
+func (c *controller) step(ctx context.Context, ids []events.DirectoryID) {
+	ids, fenced := c.fenceAll(ctx, ids)
+	err := c.stateLog.CommitAll(ctx, func(st *state.State) ([]bus.Batch, error) { return c.plan(st, ids, fenced) })
 	if err != nil && ctx.Err() == nil {
-		s.retry(ids, err)
+		c.retry(ids, err)
 	}
 }
 
 // plan decides on directories in order, on the latest state. fenced has the epochs up to which seats are fenced.
-func (s *controller) plan(st *state.State, ids []events.DirectoryID, fenced map[events.SeatID]uint64) ([]bus.Batch, error) {
+func (c *controller) plan(st *state.State, ids []events.DirectoryID, fenced map[events.SeatID]uint64) ([]bus.Batch, error) {
 	var batches []bus.Batch
 	about := map[string][]events.DirectoryID{} // the directory of each fact, by stream
 	planned, at := st.Plan(), statelog.Now()
-	s.contention.own = at
+	c.contention.own = at
 	for _, id := range ids {
-		if s.stale[id] {
+		if c.stale[id] {
 			continue // see round
 		}
 		operation, err := site.NewID()
@@ -155,24 +155,24 @@ func (s *controller) plan(st *state.State, ids []events.DirectoryID, fenced map[
 		}
 		d := state.Decide(planned, id, at, operation)
 		if f := state.FenceOf(d.Fact); f != nil && f.Epoch > fenced[f.Seat()] {
-			s.stale[id] = true // another host has gone since, and needs its own fence
+			c.stale[id] = true // another host has gone since, and needs its own fence
 			continue
 		}
-		s.emitStalled(st, id, d.Stalled)
-		delete(s.wakes, id)
+		c.emitStalled(st, id, d.Stalled)
+		delete(c.wakes, id)
 		if d.Wake > 0 {
-			s.wakes[id] = d.Wake
+			c.wakes[id] = d.Wake
 		}
 		if d.Fact == nil {
 			continue
 		}
 		planned.Anticipate(d.Fact)
-		s.log.Debug("decided", "directory", id, "rule", d.Rule, "fact", d.Fact.Kind())
+		c.log.Debug("decided", "directory", id, "rule", d.Rule, "fact", d.Fact.Kind())
 		i := slices.IndexFunc(batches, func(b bus.Batch) bool { return b.Stream == d.Stream })
 		if i < 0 {
 			i = len(batches)
 			stream := d.Stream
-			batches = append(batches, bus.Batch{Stream: stream, Done: func(stored int, err error) { s.requeueUnpublished(about[stream][stored:], err) }})
+			batches = append(batches, bus.Batch{Stream: stream, Done: func(stored int, err error) { c.requeueUnpublished(about[stream][stored:], err) }})
 		}
 		about[d.Stream] = append(about[d.Stream], id)
 		batches[i].Facts = append(batches[i].Facts, d.Fact)
@@ -181,71 +181,71 @@ func (s *controller) plan(st *state.State, ids []events.DirectoryID, fenced map[
 }
 
 // requeueUnpublished schedules the directories whose facts were not stored because of err.
-func (s *controller) requeueUnpublished(ids []events.DirectoryID, err error) {
+func (c *controller) requeueUnpublished(ids []events.DirectoryID, err error) {
 	switch {
 	case errors.Is(err, bus.ErrOvertaken):
-		s.requeue(ids)
+		c.requeue(ids)
 	case err != nil:
-		s.retry(ids, err)
+		c.retry(ids, err)
 	}
 }
 
 // requeue schedules directories for an immediate new decision.
-func (s *controller) requeue(ids []events.DirectoryID) {
-	s.stateLog.View(func(*state.State) {
+func (c *controller) requeue(ids []events.DirectoryID) {
+	c.stateLog.View(func(*state.State) {
 		for _, id := range ids {
-			s.stale[id] = true
+			c.stale[id] = true
 		}
 	})
 }
 
 // retry schedules directories for a new decision after a delay. The log rejected their facts, or stored them and the
 // reply was lost; the next decision uses whatever the log then contains.
-func (s *controller) retry(ids []events.DirectoryID, err error) {
-	s.log.Warn("decisions not published", "directories", len(ids), "error", err)
-	s.stateLog.View(func(*state.State) {
+func (c *controller) retry(ids []events.DirectoryID, err error) {
+	c.log.Warn("decisions not published", "directories", len(ids), "error", err)
+	c.stateLog.View(func(*state.State) {
 		for _, id := range ids {
-			s.wakes[id] = statelog.Now() + events.Instant(publishRetryDelay)
+			c.wakes[id] = statelog.Now() + events.Instant(publishRetryDelay)
 		}
 	})
 }
 
 // emitStalled emits one event when no live node can host a directory. The notifier emits the event for the next
 // assignment.
-func (s *controller) emitStalled(st *state.State, id events.DirectoryID, stalled bool) {
-	if s.unassigned[id] == stalled {
+func (c *controller) emitStalled(st *state.State, id events.DirectoryID, stalled bool) {
+	if c.unassigned[id] == stalled {
 		return
 	}
 	if !stalled {
-		delete(s.unassigned, id)
+		delete(c.unassigned, id)
 		return
 	}
 	d := st.Directories[id]
 	if d == nil {
 		return
 	}
-	s.unassigned[id] = true
-	s.outbox.NoteWhile(events.LifecycleNoted{
+	c.unassigned[id] = true
+	c.outbox.NoteWhile(events.LifecycleNoted{
 		Directory: id, Pool: d.Name.Pool, Path: d.Name.Path, What: events.Unassigned, At: statelog.Now(),
 		Detail: st.StallReason(id, statelog.Now()),
 	}, func() bool {
-		return statelog.Get(s.stateLog, func(*state.State) bool { return s.unassigned[id] })
+		return statelog.Get(c.stateLog, func(*state.State) bool { return c.unassigned[id] })
 	})
 }
 
 // emitCondition emits an event when a copy becomes faulty or recovers. The caller must hold the lock.
-func (s *controller) emitCondition(st *state.State, f *events.CopyReported) {
+func (c *controller) emitCondition(st *state.State, f *events.CopyReported) {
 	seat, faulty := events.SeatID{Directory: f.Directory, Node: f.Node}, f.Condition == events.CopyFaulty
-	if f.Condition == events.CopyAbsent || s.faulty[seat] == faulty {
+	if f.Condition == events.CopyAbsent || c.faulty[seat] == faulty {
 		return
 	}
 	what := events.CopyFailed
-	if s.faulty[seat] = true; !faulty {
+	if c.faulty[seat] = true; !faulty {
 		what = events.CopyMended
-		delete(s.faulty, seat)
+		delete(c.faulty, seat)
 	}
 	if d := st.Directories[f.Directory]; d != nil {
-		s.outbox.NoteOnce(events.LifecycleNoted{
+		c.outbox.NoteOnce(events.LifecycleNoted{
 			Directory: d.ID, Pool: d.Name.Pool, Path: d.Name.Path, Node: f.Node, What: what, With: f.Node, Detail: f.Error, At: f.At,
 		})
 	}
@@ -256,56 +256,56 @@ func (s *controller) emitCondition(st *state.State, f *events.CopyReported) {
 const batchMax = 128
 
 // markStale marks the directories whose decision a fact may have changed.
-func (s *controller) markStale(st *state.State, fact events.Fact) {
+func (c *controller) markStale(st *state.State, fact events.Fact) {
 	id, about := state.DirectoryOf(fact)
 	switch fact.(type) {
 	case *events.InstanceAdded, *events.InstanceRemoved, *events.DirectoryMapped, *events.DirectoryForgotten,
 		*events.CopyMapped, *events.CopyUnmapped,
 		*events.AcquireAcknowledged, *events.DirectoryMeasured, *events.PlacementConfigured:
-		s.uneven = true
+		c.uneven = true
 	}
 	switch fact.(type) {
 	case *events.InstanceAdded, *events.InstanceRemoved, *events.NodeRetired, *events.PlacementConfigured:
 		for d := range st.Directories {
-			s.stale[d] = true
+			c.stale[d] = true
 		}
 		for d := range st.Forgotten {
-			s.stale[d] = true
+			c.stale[d] = true
 		}
 	default:
 		if about {
-			s.stale[id] = true
+			c.stale[id] = true
 		}
 	}
-	s.wake()
+	c.wake()
 }
 
-func (s *controller) wake() {
+func (c *controller) wake() {
 	select {
-	case s.work <- struct{}{}:
+	case c.work <- struct{}{}:
 	default: // already signalled
 	}
 }
 
 // due removes and returns the directories that need a decision, in a fixed order, and the time at which the next one
 // does. It checks the balance only when nothing else is due.
-func (s *controller) due(at events.Instant) (due []events.DirectoryID, next events.Instant) {
-	s.stateLog.View(func(st *state.State) { due, next = s.takeDue(st, at) })
+func (c *controller) due(at events.Instant) (due []events.DirectoryID, next events.Instant) {
+	c.stateLog.View(func(st *state.State) { due, next = c.takeDue(st, at) })
 	return due, next
 }
 
-func (s *controller) takeDue(st *state.State, at events.Instant) (due []events.DirectoryID, next events.Instant) {
-	for id := range s.stale {
+func (c *controller) takeDue(st *state.State, at events.Instant) (due []events.DirectoryID, next events.Instant) {
+	for id := range c.stale {
 		due = append(due, id)
 	}
-	clear(s.stale)
-	setBack := s.wasSetBack(at)
-	s.uneven = s.uneven || setBack
-	for id, wake := range s.wakes {
+	clear(c.stale)
+	setBack := c.wasSetBack(at)
+	c.uneven = c.uneven || setBack
+	for id, wake := range c.wakes {
 		switch {
 		case wake <= at || setBack:
 			due = append(due, id)
-			delete(s.wakes, id)
+			delete(c.wakes, id)
 		default:
 			next = state.Earlier(next, wake)
 		}
@@ -314,22 +314,22 @@ func (s *controller) takeDue(st *state.State, at events.Instant) (due []events.D
 		slices.Sort(due)
 		return slices.Compact(due), next
 	}
-	if s.uneven {
-		s.uneven = false
-		s.rebalance = state.Earlier(s.rebalance, max(at, min(at, s.balanced)+events.Instant(balanceInterval)))
+	if c.uneven {
+		c.uneven = false
+		c.rebalance = state.Earlier(c.rebalance, max(at, min(at, c.balanced)+events.Instant(balanceInterval)))
 	}
-	if s.rebalance > 0 && s.rebalance <= at {
-		s.balanced = at
-		due, s.rebalance = st.Rebalance(at)
+	if c.rebalance > 0 && c.rebalance <= at {
+		c.balanced = at
+		due, c.rebalance = st.Rebalance(at)
 	}
-	return due, state.Earlier(next, s.rebalance)
+	return due, state.Earlier(next, c.rebalance)
 }
 
 // wasSetBack reports whether the clock has been set back since the last call. All timed decisions are then due at once,
 // or they would be late by the size of the step. The caller must hold the lock.
-func (s *controller) wasSetBack(at events.Instant) bool {
-	before := s.lastPoll
-	s.lastPoll = at
+func (c *controller) wasSetBack(at events.Instant) bool {
+	before := c.lastPoll
+	c.lastPoll = at
 	return at < before
 }
 
@@ -341,12 +341,12 @@ const fencesMax = 64
 //
 // It first catches up with the streams. A host that has released its seat meanwhile must not be fenced, because the
 // fence would also hit its successor in the same epoch.
-func (s *controller) fenceAll(ctx context.Context, ids []events.DirectoryID) ([]events.DirectoryID, map[events.SeatID]uint64) {
-	due := statelog.Get(s.stateLog, func(st *state.State) []*events.PositionsFenced { return st.DueFences(ids, statelog.Now()) })
+func (c *controller) fenceAll(ctx context.Context, ids []events.DirectoryID) ([]events.DirectoryID, map[events.SeatID]uint64) {
+	due := statelog.Get(c.stateLog, func(st *state.State) []*events.PositionsFenced { return st.DueFences(ids, statelog.Now()) })
 	if len(due) == 0 {
 		return ids, nil
 	}
-	catchUpErr := s.stateLog.Fold.CatchUp(ctx, events.StreamInstances, events.StreamNotifications)
+	catchUpErr := c.stateLog.Fold.CatchUp(ctx, events.StreamInstances, events.StreamNotifications)
 	var mu sync.Mutex // protects fenced and failed
 	fenced, failed := map[events.SeatID]uint64{}, map[events.DirectoryID]error{}
 	var g errgroup.Group
@@ -355,7 +355,7 @@ func (s *controller) fenceAll(ctx context.Context, ids []events.DirectoryID) ([]
 		g.Go(func() error {
 			stored, err := false, catchUpErr
 			if err == nil {
-				stored, err = s.fence(ctx, f)
+				stored, err = c.fence(ctx, f)
 			}
 			mu.Lock()
 			defer mu.Unlock()
@@ -369,19 +369,19 @@ func (s *controller) fenceAll(ctx context.Context, ids []events.DirectoryID) ([]
 	}
 	_ = g.Wait() // failures are retried below
 	if again := slices.Sorted(maps.Keys(failed)); len(again) > 0 && ctx.Err() == nil {
-		s.retry(again, failed[again[0]])
+		c.retry(again, failed[again[0]])
 	}
 	return slices.DeleteFunc(slices.Clone(ids), func(id events.DirectoryID) bool { return failed[id] != nil }), fenced
 }
 
 // fence makes the log reject further updates from an instance that is gone. This must precede the fact that records the
 // fence. It does nothing if the instance has released the seat meanwhile.
-func (s *controller) fence(ctx context.Context, f *events.PositionsFenced) (stored bool, err error) {
-	if !statelog.Get(s.stateLog, func(st *state.State) bool { return st.NeedsFence(f) }) {
+func (c *controller) fence(ctx context.Context, f *events.PositionsFenced) (stored bool, err error) {
+	if !statelog.Get(c.stateLog, func(st *state.State) bool { return st.NeedsFence(f) }) {
 		return false, nil
 	}
 	for {
-		if err := fenceOnce(ctx, s.bus, f); !errors.Is(err, bus.ErrOvertaken) {
+		if err := fenceOnce(ctx, c.bus, f); !errors.Is(err, bus.ErrOvertaken) {
 			return err == nil, err
 		}
 	}
@@ -447,9 +447,9 @@ func (r *contention) observe(fact events.Fact, at time.Time) {
 }
 
 // delay returns how much longer to leave the work to another policy. Zero or less means not at all.
-func (r *contention) delay(s *state.State, at time.Time) time.Duration {
+func (r *contention) delay(c *state.State, at time.Time) time.Duration {
 	before := 0
-	for _, h := range s.Spreads[events.ServiceReplayer] {
+	for _, h := range c.Spreads[events.ServiceReplayer] {
 		if h.Alive && h.Node < r.node {
 			before++
 		}
@@ -462,9 +462,9 @@ func (r *contention) delay(s *state.State, at time.Time) time.Duration {
 
 // ownersFirst splits directories into those to decide now and later. A directory with copies whose owner is settled
 // already serves its clients, so at most one batch of these runs between two steps of the others.
-func ownersFirst(s *state.State, due []events.DirectoryID) (now, later []events.DirectoryID) {
+func ownersFirst(c *state.State, due []events.DirectoryID) (now, later []events.DirectoryID) {
 	for _, id := range due {
-		if d := s.Directories[id]; d != nil && len(d.Mapping.Copies) > 0 && s.OwnerIsSettled(id) {
+		if d := c.Directories[id]; d != nil && len(d.Mapping.Copies) > 0 && c.OwnerIsSettled(id) {
 			later = append(later, id)
 		} else {
 			now = append(now, id)

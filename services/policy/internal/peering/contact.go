@@ -176,9 +176,9 @@ func (c *contacts) Collect(out chan<- prometheus.Metric) {
 }
 
 // peerContacts reports how this site and its peers reach each other.
-func (g *Monitor) peerContacts(ctx context.Context, _ api.Nothing) (api.Contacts, error) {
+func (m *Monitor) peerContacts(ctx context.Context, _ api.Nothing) (api.Contacts, error) {
 	out := api.Contacts{Peers: []api.Contact{}}
-	relations, err := statelog.QueryOrStale(ctx, g.stateLog, func(st *state.State, _ bool) (relations []state.Relation, _ error) {
+	relations, err := statelog.QueryOrStale(ctx, m.stateLog, func(st *state.State, _ bool) (relations []state.Relation, _ error) {
 		at := statelog.Now()
 		out.Ended = st.EndedPeers()
 		for _, site := range st.PeerSites() {
@@ -195,7 +195,7 @@ func (g *Monitor) peerContacts(ctx context.Context, _ api.Nothing) (api.Contacts
 		p := r.Peer
 		c := api.Contact{Peer: p.Peer, Site: p.Site, URL: redact.URL(p.URL), Pools: r.Shared, Reach: api.Reach{State: api.ReceivesOnly}}
 		if p.URL != "" {
-			known := g.contacts.get(p)
+			known := m.contacts.get(p)
 			c.Reach = known.Reach
 			c.Error, c.BackURL = cmp.Or(c.Error, known.addressError), redact.URL(c.BackURL)
 		}

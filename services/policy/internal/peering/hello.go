@@ -30,16 +30,16 @@ type notPeerError struct{ error }
 
 // sendHello announces this site, with its address if the other site may follow it. It returns an error unless the
 // expected site replies.
-func (g *Monitor) sendHello(ctx context.Context, conn peerConn, answering bool) (reply api.GreetingReply, err error) {
-	hello := api.Greeting{Correspondents: api.Correspondents{From: g.node.Site.UUID, To: conn.relation.Site}, Answering: answering}
+func (m *Monitor) sendHello(ctx context.Context, conn peerConn, answering bool) (reply api.GreetingReply, err error) {
+	hello := api.Greeting{Correspondents: api.Correspondents{From: m.node.Site.UUID, To: conn.relation.Site}, Answering: answering}
 	for _, pool := range conn.relation.Shared {
 		hello.Pools = append(hello.Pools, conn.relation.RemoteNames[pool])
 	}
-	if statelog.Get(g.stateLog, func(st *state.State) bool { return st.IsFollowedBy(conn.relation.Site) }) {
-		hello.Address = g.ownAddress()
+	if statelog.Get(m.stateLog, func(st *state.State) bool { return st.IsFollowedBy(conn.relation.Site) }) {
+		hello.Address = m.ownAddress()
 	}
 	pool := conn.relation.RemoteNames[conn.relation.HelloPool]
-	request, err := g.dialer.Sign(api.SharedGreet(pool), pool, hello)
+	request, err := m.dialer.Sign(api.SharedGreet(pool), pool, hello)
 	if err != nil {
 		return reply, err
 	}
@@ -54,40 +54,40 @@ func (g *Monitor) sendHello(ctx context.Context, conn peerConn, answering bool) 
 }
 
 // ownAddress returns the address at which other sites reach this one.
-func (g *Monitor) ownAddress() api.Address {
-	if state.CheckURL(g.node.URL) != nil {
-		return api.Address{Node: g.node.Name}
+func (m *Monitor) ownAddress() api.Address {
+	if state.CheckURL(m.node.URL) != nil {
+		return api.Address{Node: m.node.Name}
 	}
-	return api.Address{Node: g.node.Name, URL: g.stateLog.SiteAddress(g.node.URL), Auth: g.node.Auth}
+	return api.Address{Node: m.node.Name, URL: m.stateLog.SiteAddress(m.node.URL), Auth: m.node.Auth}
 }
 
 // handleHello answers another site's hello.
-func (g *Monitor) handleHello(ctx context.Context, signed api.Signed) (reply api.GreetingReply, err error) {
+func (m *Monitor) handleHello(ctx context.Context, signed api.Signed) (reply api.GreetingReply, err error) {
 	var hello api.Greeting
 	if err := json.Unmarshal(signed.Body, &hello); err != nil {
 		return reply, fault.New(fault.Usage, "hello: %w", err)
 	}
-	reply = api.GreetingReply{Site: g.node.Site.UUID}
+	reply = api.GreetingReply{Site: m.node.Site.UUID}
 	if hello.To != reply.Site {
 		return reply, nil // the sender reached the wrong site, which the reply shows
 	}
-	known, err := g.authenticate(ctx, signed, api.SharedGreet(signed.Pool), hello.From)
+	known, err := m.authenticate(ctx, signed, api.SharedGreet(signed.Pool), hello.From)
 	if err == nil && known.Peer == "" {
 		err = fault.New(fault.Denied, "this site is no peer of pool %.64q there", signed.Pool)
 	}
 	if err != nil {
 		return reply, err
 	}
-	g.contacts.update(known, func(c *contact) { c.helloDenied, c.leaveDenied = time.Time{}, time.Time{} }) // it supports hellos
-	reply.Address = g.ownAddress()
-	r := g.relationTo(hello.From)
+	m.contacts.update(known, func(c *contact) { c.helloDenied, c.leaveDenied = time.Time{}, time.Time{} }) // it supports hellos
+	reply.Address = m.ownAddress()
+	r := m.relationTo(hello.From)
 	for _, f := range r.Former {
 		if slices.Contains(hello.Pools, f.Pool) {
 			reply.Ended = append(reply.Ended, api.Ending{Pool: f.Pool, Token: f.Token})
 		}
 	}
 	if len(r.Shared) > 0 && r.Peer.URL != "" && hello.URL != "" {
-		reply.Back, reply.BackURL, reply.BackError = g.checkReverse(ctx, r, hello)
+		reply.Back, reply.BackURL, reply.BackError = m.checkReverse(ctx, r, hello)
 	}
 	return reply, nil
 }
@@ -95,15 +95,15 @@ func (g *Monitor) handleHello(ctx context.Context, signed api.Signed) (reply api
 // authenticate returns the record of the current or former peer that a request claims to be from, or the zero value if
 // there is none. If the site's NATS requires authentication, the request must be signed with the peer's key. Otherwise
 // any client could write the log directly, so a signature adds nothing.
-func (g *Monitor) authenticate(ctx context.Context, r api.Signed, subject, from string) (events.PeerAdded, error) {
-	return statelog.Query(ctx, g.stateLog, func(st *state.State) (known events.PeerAdded, err error) {
+func (m *Monitor) authenticate(ctx context.Context, r api.Signed, subject, from string) (events.PeerAdded, error) {
+	return statelog.Query(ctx, m.stateLog, func(st *state.State) (known events.PeerAdded, err error) {
 		if p := st.PoolOrFormer(r.Pool); p != nil {
 			known = p.Departed[from]
 			if peer, ok := p.Peers[from]; ok {
 				known = peer
 			}
 		}
-		if known.Peer != "" && g.node.Auth && !peers.Proves(r, subject, known.Key) {
+		if known.Peer != "" && m.node.Auth && !peers.Proves(r, subject, known.Key) {
 			return known, fault.New(fault.Denied, "the key of this site is another one there: remove the peer, and import a new token")
 		}
 		return known, nil
@@ -112,14 +112,14 @@ func (g *Monitor) authenticate(ctx context.Context, r api.Signed, subject, from 
 
 // checkReverse reports whether this site reaches the sender of a hello at its announced address. Unless the sender is
 // known to be reachable, it tries first, with at most one attempt at a time.
-func (g *Monitor) checkReverse(ctx context.Context, r state.Relation, hello api.Greeting) (st api.ContactState, url, why string) {
-	known := g.contacts
+func (m *Monitor) checkReverse(ctx context.Context, r state.Relation, hello api.Greeting) (st api.ContactState, url, why string) {
+	known := m.contacts
 	if hello.Answering {
 		return known.get(r.Peer).State, r.Peer.URL, known.get(r.Peer).Error
 	}
-	ctx, cancel := context.WithTimeout(ctx, g.timeouts.ReturnVisit)
+	ctx, cancel := context.WithTimeout(ctx, m.timeouts.ReturnVisit)
 	defer cancel()
-	moved, err := g.recordAddress(ctx, r, hello.Address)
+	moved, err := m.recordAddress(ctx, r, hello.Address)
 	switch {
 	case err != nil:
 		return api.Unreachable, hello.URL, err.Error()
@@ -132,9 +132,9 @@ func (g *Monitor) checkReverse(ctx context.Context, r state.Relation, hello api.
 		c.answering = c.answering || first
 	})
 	if first {
-		err := g.visit(ctx, r, true)
+		err := m.visit(ctx, r, true)
 		c = known.update(r.Peer, func(c *contact) {
-			_, c.answering = c.recordAttempt(err, statelog.Now().Time(), g.timeouts.ContactLost), false
+			_, c.answering = c.recordAttempt(err, statelog.Now().Time(), m.timeouts.ContactLost), false
 		})
 	}
 	return c.State, r.Peer.URL, c.Error
@@ -143,25 +143,25 @@ func (g *Monitor) checkReverse(ctx context.Context, r state.Relation, hello api.
 // recordAddress handles the address that a site announces. The address is adopted only if the site has moved and
 // replies there, so that a wrong address cannot replace a working one. Each node of a site may have its own address, so
 // a node's unchanged address is ignored while the known one works.
-func (g *Monitor) recordAddress(ctx context.Context, r state.Relation, a api.Address) (moved bool, err error) {
+func (m *Monitor) recordAddress(ctx context.Context, r state.Relation, a api.Address) (moved bool, err error) {
 	if a.URL == "" || r.Peer.URL == "" {
 		return false, nil
 	}
-	c := g.contacts.get(r.Peer)
+	c := m.contacts.get(r.Peer)
 	before, known := c.announced[a.Node]
 	switch {
 	case a.URL == r.Peer.URL && a.Auth == r.Peer.Auth:
 	case known && before == a && c.State == api.Reachable:
 	case a.URL != r.Peer.URL && peers.Overlap(a.URL, r.Peer.URL): // a node has joined or left
-		if _, err = g.probeAddress(ctx, r, a); err == nil {
-			moved, err = true, g.updateAddress(ctx, r, a)
+		if _, err = m.probeAddress(ctx, r, a); err == nil {
+			moved, err = true, m.updateAddress(ctx, r, a)
 		}
 	default:
-		if moved, err = g.HasMoved(ctx, r, a, known && before != a); moved {
-			err = g.updateAddress(ctx, r, a)
+		if moved, err = m.HasMoved(ctx, r, a, known && before != a); moved {
+			err = m.updateAddress(ctx, r, a)
 		}
 	}
-	g.contacts.update(r.Peer, func(c *contact) {
+	m.contacts.update(r.Peer, func(c *contact) {
 		c.addressError = ""
 		if err != nil {
 			c.addressError = fmt.Sprintf("it announces the address %s, which is not accepted: %s", redact.URL(a.URL), err)
@@ -175,22 +175,22 @@ func (g *Monitor) recordAddress(ctx context.Context, r state.Relation, a api.Add
 // HasMoved reports whether a site must be reached at a new address from now on. changed is set if the announcing node
 // previously announced another address. Both addresses are tried concurrently, because the old machine may be gone and
 // the attempt may only time out.
-func (g *Monitor) HasMoved(ctx context.Context, r state.Relation, a api.Address, changed bool) (bool, error) {
+func (m *Monitor) HasMoved(ctx context.Context, r state.Relation, a api.Address, changed bool) (bool, error) {
 	type answer struct {
 		api.Address
 		err error
 	}
 	old := make(chan answer, 1)
-	before, cancel := context.WithTimeout(ctx, g.timeouts.Dial)
+	before, cancel := context.WithTimeout(ctx, m.timeouts.Dial)
 	defer cancel()
 	go func() {
-		there, err := g.probeAddress(before, r, api.Address{URL: r.Peer.URL, Auth: r.Peer.Auth})
+		there, err := m.probeAddress(before, r, api.Address{URL: r.Peer.URL, Auth: r.Peer.Auth})
 		old <- answer{there, err}
 	}()
-	_, err := g.probeAddress(ctx, r, a)
+	_, err := m.probeAddress(ctx, r, a)
 	known := <-old
 	if known.err != nil && err == nil && before.Err() == nil { // it may have been starting, and be up by now
-		known.Address, known.err = g.probeAddress(before, r, api.Address{URL: r.Peer.URL, Auth: r.Peer.Auth})
+		known.Address, known.err = m.probeAddress(before, r, api.Address{URL: r.Peer.URL, Auth: r.Peer.Auth})
 	}
 	switch {
 	case known.err != nil:
@@ -204,13 +204,13 @@ func (g *Monitor) HasMoved(ctx context.Context, r state.Relation, a api.Address,
 }
 
 // probeAddress sends a hello to an address, and returns the address that the site announces in its reply.
-func (g *Monitor) probeAddress(ctx context.Context, r state.Relation, a api.Address) (announced api.Address, err error) {
+func (m *Monitor) probeAddress(ctx context.Context, r state.Relation, a api.Address) (announced api.Address, err error) {
 	if err := state.CheckURL(a.URL); err != nil {
 		return announced, err
 	}
 	r.Peer.URL, r.Peer.Auth = a.URL, a.Auth
-	err = g.withConn(ctx, r, func(ctx context.Context, conn peerConn) error {
-		reply, err := g.sendHello(ctx, conn, true)
+	err = m.withConn(ctx, r, func(ctx context.Context, conn peerConn) error {
+		reply, err := m.sendHello(ctx, conn, true)
 		announced = reply.Address
 		return err
 	})
@@ -218,14 +218,14 @@ func (g *Monitor) probeAddress(ctx context.Context, r state.Relation, a api.Addr
 }
 
 // updateAddress records a peer's new address in every pool in which it has one.
-func (g *Monitor) updateAddress(ctx context.Context, r state.Relation, a api.Address) error {
+func (m *Monitor) updateAddress(ctx context.Context, r state.Relation, a api.Address) error {
 	for _, pool := range r.Shared {
-		err := g.stateLog.ChangePool(ctx, "record the address of a peer of", pool, func(_ *state.State, p *state.Pool) (events.Fact, error) {
+		err := m.stateLog.ChangePool(ctx, "record the address of a peer of", pool, func(_ *state.State, p *state.Pool) (events.Fact, error) {
 			peer, ok := p.Peers[r.Site]
 			if !ok || peer.URL == "" || peer.URL == a.URL && peer.Auth == a.Auth {
 				return nil, nil
 			}
-			g.log.Info("a peer has moved", "pool", pool, "site", peer.Site, "from", redact.URL(peer.URL), "to", redact.URL(a.URL))
+			m.log.Info("a peer has moved", "pool", pool, "site", peer.Site, "from", redact.URL(peer.URL), "to", redact.URL(a.URL))
 			peer.URL, peer.Auth = a.URL, a.Auth
 			return &peer, nil
 		})

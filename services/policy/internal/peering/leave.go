@@ -18,27 +18,27 @@ import (
 
 // sendLeaves notifies a site of the pools in which it is no longer a peer. Failed requests are repeated on a later
 // visit.
-func (g *Monitor) sendLeaves(ctx context.Context, conn peerConn) {
-	if ctx.Err() != nil || time.Since(g.contacts.get(conn.relation.Peer).leaveDenied) < leaveBackoffMax {
+func (m *Monitor) sendLeaves(ctx context.Context, conn peerConn) {
+	if ctx.Err() != nil || time.Since(m.contacts.get(conn.relation.Peer).leaveDenied) < leaveBackoffMax {
 		return
 	}
 	for _, f := range conn.relation.Former {
-		if err := g.sendLeave(ctx, conn, f); err != nil {
-			g.log.Debug("former peer not notified", "pool", f.Pool, "site", f.Site, "error", err)
+		if err := m.sendLeave(ctx, conn, f); err != nil {
+			m.log.Debug("former peer not notified", "pool", f.Pool, "site", f.Site, "error", err)
 			if peers.Denied(ctx) {
-				g.contacts.update(conn.relation.Peer, func(c *contact) { c.leaveDenied = time.Now() })
+				m.contacts.update(conn.relation.Peer, func(c *contact) { c.leaveDenied = time.Now() })
 				return
 			}
 			continue
 		}
-		g.recordLeaveDelivered(ctx, f)
+		m.recordLeaveDelivered(ctx, f)
 	}
 }
 
-func (g *Monitor) sendLeave(ctx context.Context, conn peerConn, f events.PeerAdded) error {
+func (m *Monitor) sendLeave(ctx context.Context, conn peerConn, f events.PeerAdded) error {
 	pool := f.PoolThere()
-	request, err := g.dialer.Sign(api.SharedLeave(pool), pool, api.Leave{
-		Correspondents: api.Correspondents{From: g.node.Site.UUID, To: conn.relation.Site}, Ending: api.Ending{Pool: pool, Token: f.Token},
+	request, err := m.dialer.Sign(api.SharedLeave(pool), pool, api.Leave{
+		Correspondents: api.Correspondents{From: m.node.Site.UUID, To: conn.relation.Site}, Ending: api.Ending{Pool: pool, Token: f.Token},
 	})
 	if err != nil {
 		return err
@@ -48,32 +48,32 @@ func (g *Monitor) sendLeave(ctx context.Context, conn peerConn, f events.PeerAdd
 }
 
 // recordLeaveDelivered records that a former peer has received its removal, unless it has rejoined since.
-func (g *Monitor) recordLeaveDelivered(ctx context.Context, f events.PeerAdded) {
-	_, err := g.stateLog.Change(ctx, "end a peering of "+f.Pool, events.StreamPools, func(st *state.State) (events.Fact, error) {
+func (m *Monitor) recordLeaveDelivered(ctx context.Context, f events.PeerAdded) {
+	_, err := m.stateLog.Change(ctx, "end a peering of "+f.Pool, events.StreamPools, func(st *state.State) (events.Fact, error) {
 		if p := st.PoolOrFormer(f.Pool); p == nil || p.Departed[f.Peer].At != f.At {
 			return nil, nil
 		}
-		g.log.Info("a former peer has received its removal", "pool", f.Pool, "site", f.Site)
+		m.log.Info("a former peer has received its removal", "pool", f.Pool, "site", f.Site)
 		return &events.PeerRemovalTold{Pool: f.Pool, Peer: f.Peer, At: statelog.Now()}, nil
 	})
 	if err != nil {
-		g.log.Warn("a former peer will be notified of its removal again", "pool", f.Pool, "site", f.Site, "error", err)
+		m.log.Warn("a former peer will be notified of its removal again", "pool", f.Pool, "site", f.Site, "error", err)
 	}
 }
 
 // applyEndings removes the peerings that the other site reports as ended, and confirms each to it.
-func (g *Monitor) applyEndings(ctx context.Context, conn peerConn, ended []api.Ending) {
+func (m *Monitor) applyEndings(ctx context.Context, conn peerConn, ended []api.Ending) {
 	for _, e := range ended {
 		var shared bool
 		if e.Pool, shared = conn.relation.LocalPool(e.Pool); !shared {
 			continue
 		}
-		known, err := g.RemoveEndedPeer(ctx, conn.relation.Site, e, 0)
+		known, err := m.RemoveEndedPeer(ctx, conn.relation.Site, e, 0)
 		if err == nil && known.Peer != "" {
-			err = g.sendLeave(ctx, conn, known)
+			err = m.sendLeave(ctx, conn, known)
 		}
 		if err != nil {
-			g.log.Warn("ending of a peering not applied", "pool", e.Pool, "site", conn.relation.Peer.Site, "error", err)
+			m.log.Warn("ending of a peering not applied", "pool", e.Pool, "site", conn.relation.Peer.Site, "error", err)
 		}
 	}
 }
@@ -81,44 +81,44 @@ func (g *Monitor) applyEndings(ctx context.Context, conn peerConn, ended []api.E
 // RemoveEndedPeer removes a peer that has ended the peering, and returns its record. It returns the zero value if the
 // site is not a peer or has rejoined. since is the join time for which the caller verified the ending, or zero if
 // unknown.
-func (g *Monitor) RemoveEndedPeer(ctx context.Context, site string, e api.Ending, since events.Instant) (was events.PeerAdded, err error) {
-	_, err = g.stateLog.Change(ctx, "end a peering of "+e.Pool, events.StreamPools, func(st *state.State) (events.Fact, error) {
+func (m *Monitor) RemoveEndedPeer(ctx context.Context, site string, e api.Ending, since events.Instant) (was events.PeerAdded, err error) {
+	_, err = m.stateLog.Change(ctx, "end a peering of "+e.Pool, events.StreamPools, func(st *state.State) (events.Fact, error) {
 		was = events.PeerAdded{}
 		p := st.PoolOrFormer(e.Pool)
 		if p == nil || p.Peers[site].Peer == "" || !endingMatches(e, p.Peers[site]) || since != 0 && since != p.Peers[site].At {
 			return nil, nil
 		}
 		was = p.Peers[site]
-		g.log.Info("a peer ended the peering", "pool", e.Pool, "site", was.Site)
+		m.log.Info("a peer ended the peering", "pool", e.Pool, "site", was.Site)
 		return &events.PeerRemoved{Pool: e.Pool, Peer: site, At: statelog.Now(), ByPeer: true}, nil
 	})
 	return was, err
 }
 
 // handleLeave answers a site that announces that it has left a pool.
-func (g *Monitor) handleLeave(ctx context.Context, signed api.Signed) (api.Nothing, error) {
+func (m *Monitor) handleLeave(ctx context.Context, signed api.Signed) (api.Nothing, error) {
 	var l api.Leave
 	if err := json.Unmarshal(signed.Body, &l); err != nil {
 		return api.Nothing{}, fault.New(fault.Usage, "leave request: %w", err)
 	}
-	if l.To != g.node.Site.UUID || l.Pool != signed.Pool {
+	if l.To != m.node.Site.UUID || l.Pool != signed.Pool {
 		return api.Nothing{}, fault.New(fault.Usage, "this leave request is for another site or pool")
 	}
-	known, err := g.authenticate(ctx, signed, api.SharedLeave(signed.Pool), l.From)
+	known, err := m.authenticate(ctx, signed, api.SharedLeave(signed.Pool), l.From)
 	if err != nil || known.Peer == "" { // already not a peer
 		return api.Nothing{}, err
 	}
-	if endingMatches(l.Ending, known) && g.isStillPeer(ctx, l) {
+	if endingMatches(l.Ending, known) && m.isStillPeer(ctx, l) {
 		return api.Nothing{}, fault.New(fault.Denied,
 			"site %s is reached at %s, and there it still is a peer of the pool %q: the sender of this leave request runs from a copy of its data folder",
 			known.Site, redact.URL(known.URL), l.Pool)
 	}
-	if was, err := g.RemoveEndedPeer(ctx, l.From, l.Ending, known.At); err != nil || was.Peer != "" {
+	if was, err := m.RemoveEndedPeer(ctx, l.From, l.Ending, known.At); err != nil || was.Peer != "" {
 		return api.Nothing{}, err
 	}
-	for _, f := range g.relationTo(l.From).Former {
+	for _, f := range m.relationTo(l.From).Former {
 		if f.Pool == l.Pool {
-			g.recordLeaveDelivered(ctx, f)
+			m.recordLeaveDelivered(ctx, f)
 		}
 	}
 	return api.Nothing{}, nil
@@ -126,16 +126,16 @@ func (g *Monitor) handleLeave(ctx context.Context, signed api.Signed) (api.Nothi
 
 // isStillPeer reports whether the site at the peer's known address is unaware of a leave request. The request then
 // comes from a copy of that site: after copying a site for a test, an operator removes the copy's peers.
-func (g *Monitor) isStillPeer(ctx context.Context, l api.Leave) (stays bool) {
-	r := g.relationTo(l.From)
+func (m *Monitor) isStillPeer(ctx context.Context, l api.Leave) (stays bool) {
+	r := m.relationTo(l.From)
 	if !slices.Contains(r.Shared, l.Pool) || r.Peer.URL == "" {
 		return false
 	}
 	r.Shared, r.HelloPool = []string{l.Pool}, l.Pool
-	ctx, cancel := context.WithTimeout(ctx, g.timeouts.Dial)
+	ctx, cancel := context.WithTimeout(ctx, m.timeouts.Dial)
 	defer cancel()
-	err := g.withConn(ctx, r, func(ctx context.Context, conn peerConn) error {
-		reply, err := g.sendHello(ctx, conn, true)
+	err := m.withConn(ctx, r, func(ctx context.Context, conn peerConn) error {
+		reply, err := m.sendHello(ctx, conn, true)
 		stays = err == nil && !slices.ContainsFunc(reply.Ended, func(e api.Ending) bool { return e.Pool == r.RemoteNames[l.Pool] })
 		return err
 	})

@@ -44,28 +44,28 @@ func NewMonitor(c Config) *Monitor {
 }
 
 // Collector returns the metrics of the peers' reachability.
-func (g *Monitor) Collector() prometheus.Collector { return g.contacts }
+func (m *Monitor) Collector() prometheus.Collector { return m.contacts }
 
 // Handlers returns the handlers for hellos, leave requests and the list of contacts.
-func (g *Monitor) Handlers() []rpc.Handler {
+func (m *Monitor) Handlers() []rpc.Handler {
 	pool := func(r api.Signed) string { return r.Pool }
 	return []rpc.Handler{
-		rpc.On(api.PeerContacts, g.peerContacts),
-		rpc.OnShared(api.SharedGreets, pool, g.handleHello),
-		rpc.OnShared(api.SharedLeaves, pool, g.handleLeave),
+		rpc.On(api.PeerContacts, m.peerContacts),
+		rpc.OnShared(api.SharedGreets, pool, m.handleHello),
+		rpc.OnShared(api.SharedLeaves, pool, m.handleLeave),
 	}
 }
 
 // Run monitors all peers until ctx ends, with one connection to each site however many pools it shares.
-func (g *Monitor) Run(ctx context.Context) {
+func (m *Monitor) Run(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	for monitored := []string{}; ; {
-		changed := g.stateLog.Fold.Changed(events.StreamPools)
-		for _, site := range statelog.Get(g.stateLog, (*state.State).PeerSites) {
+		changed := m.stateLog.Fold.Changed(events.StreamPools)
+		for _, site := range statelog.Get(m.stateLog, (*state.State).PeerSites) {
 			if !slices.Contains(monitored, site) {
 				monitored = append(monitored, site)
-				wg.Go(func() { g.monitorPeer(ctx, site) })
+				wg.Go(func() { m.monitorPeer(ctx, site) })
 			}
 		}
 		select {
@@ -77,73 +77,73 @@ func (g *Monitor) Run(ctx context.Context) {
 }
 
 // monitorPeer visits one site periodically, and immediately when its relation changes.
-func (g *Monitor) monitorPeer(ctx context.Context, site string) {
+func (m *Monitor) monitorPeer(ctx context.Context, site string) {
 	leaveAttempts := 0
 	for ctx.Err() == nil {
-		r := g.relationTo(site)
+		r := m.relationTo(site)
 		delay := never
 		switch {
 		case r.Peer.URL == "": // it connects to this site
-			g.contacts.forget(site)
+			m.contacts.forget(site)
 		case len(r.Shared) == 0:
 			if leaveAttempts++; leaveAttempts == 1 {
-				g.contacts.forget(site)
+				m.contacts.forget(site)
 			}
-			g.logVisit(r, g.visit(ctx, r, false))
+			m.logVisit(r, m.visit(ctx, r, false))
 			delay = retryDelay(leaveAttempts, leaveBackoffMax)
 		default:
 			leaveAttempts = 0
-			err := g.visit(ctx, r, false)
-			g.logVisit(r, err)
-			g.contacts.update(r.Peer, func(c *contact) { delay = c.recordAttempt(err, time.Now(), g.timeouts.ContactLost) })
+			err := m.visit(ctx, r, false)
+			m.logVisit(r, err)
+			m.contacts.update(r.Peer, func(c *contact) { delay = c.recordAttempt(err, time.Now(), m.timeouts.ContactLost) })
 		}
-		g.awaitChange(ctx, r, jittered(delay))
+		m.awaitChange(ctx, r, jittered(delay))
 	}
 }
 
-func (g *Monitor) logVisit(r state.Relation, err error) {
+func (m *Monitor) logVisit(r state.Relation, err error) {
 	if err != nil {
-		g.log.Debug("hello to a peer failed", "site", r.Peer.Site, "error", err)
+		m.log.Debug("hello to a peer failed", "site", r.Peer.Site, "error", err)
 	}
 }
 
-func (g *Monitor) relationTo(site string) state.Relation {
-	return statelog.Get(g.stateLog, func(st *state.State) state.Relation { return st.Relation(site, statelog.Now()) })
+func (m *Monitor) relationTo(site string) state.Relation {
+	return statelog.Get(m.stateLog, func(st *state.State) state.Relation { return st.Relation(site, statelog.Now()) })
 }
 
 // awaitChange returns when a relation has changed, or after timeout.
-func (g *Monitor) awaitChange(ctx context.Context, was state.Relation, timeout time.Duration) {
+func (m *Monitor) awaitChange(ctx context.Context, was state.Relation, timeout time.Duration) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	_ = g.stateLog.AwaitIn(ctx, events.StreamPools, func(st *state.State) bool { // a timeout also leads to a visit
+	_ = m.stateLog.AwaitIn(ctx, events.StreamPools, func(st *state.State) bool { // a timeout also leads to a visit
 		return !reflect.DeepEqual(st.Relation(was.Site, statelog.Now()), was)
 	})
 }
 
 // visit sends a site a hello and any pending leave requests, and returns an error if the site is unreachable. answering
 // is set if the visit answers that site's hello, so that it does not send another one back.
-func (g *Monitor) visit(ctx context.Context, r state.Relation, answering bool) error {
-	sendsHello := time.Since(g.contacts.get(r.Peer).helloDenied) >= helloDeniedBackoff
+func (m *Monitor) visit(ctx context.Context, r state.Relation, answering bool) error {
+	sendsHello := time.Since(m.contacts.get(r.Peer).helloDenied) >= helloDeniedBackoff
 	for _, pool := range r.Shared {
 		if !sendsHello {
 			break
 		}
 		r.HelloPool = pool
-		if err := g.withConn(ctx, r, func(ctx context.Context, conn peerConn) error {
-			if err := g.exchangeHello(ctx, conn, answering); err != nil {
+		if err := m.withConn(ctx, r, func(ctx context.Context, conn peerConn) error {
+			if err := m.exchangeHello(ctx, conn, answering); err != nil {
 				return err
 			}
-			g.sendLeaves(ctx, conn)
+			m.sendLeaves(ctx, conn)
 			return nil
 		}); !errors.Is(err, errHelloDenied) {
 			return err
 		}
 	}
 	if sendsHello && len(r.Shared) > 0 {
-		g.contacts.update(r.Peer, func(c *contact) { c.helloDenied = time.Now() })
+		m.contacts.update(r.Peer, func(c *contact) { c.helloDenied = time.Now() })
 	}
-	return g.withConn(ctx, r, func(ctx context.Context, conn peerConn) error {
-		g.sendLeaves(ctx, conn)
+	return m.withConn(ctx, r, func(ctx context.Context, conn peerConn) error {
+		m.sendLeaves(ctx, conn)
 		return nil
 	})
 }
@@ -154,9 +154,9 @@ var errHelloDenied = errors.New("it denies a hello for this pool")
 
 // exchangeHello sends a hello and applies the reply. A missing responder is not a failure, because release 0.1.0 has no
 // hellos.
-func (g *Monitor) exchangeHello(ctx context.Context, conn peerConn, answering bool) error {
-	reply, err := g.sendHello(ctx, conn, answering)
-	update := func(f func(*contact)) { g.contacts.update(conn.relation.Peer, f) }
+func (m *Monitor) exchangeHello(ctx context.Context, conn peerConn, answering bool) error {
+	reply, err := m.sendHello(ctx, conn, answering)
+	update := func(f func(*contact)) { m.contacts.update(conn.relation.Peer, f) }
 	if rpc.Nobody(err) {
 		update(func(c *contact) { c.unanswered++ })
 		return nil
@@ -166,7 +166,7 @@ func (g *Monitor) exchangeHello(ctx context.Context, conn peerConn, answering bo
 	case peers.Denied(ctx):
 		return errHelloDenied
 	case errors.As(err, new(notPeerError)):
-		if statelog.Now().Sub(conn.relation.Peer.At) > g.timeouts.Join { // during a join, one site records the peering before the other
+		if statelog.Now().Sub(conn.relation.Peer.At) > m.timeouts.Join { // during a join, one site records the peering before the other
 			update(func(c *contact) { c.recordReverse(api.Unreachable, "", err.Error()) })
 		}
 		return nil
@@ -175,17 +175,17 @@ func (g *Monitor) exchangeHello(ctx context.Context, conn peerConn, answering bo
 	}
 	update(func(c *contact) { c.recordReverse(reply.Back, reply.BackURL, reply.BackError) })
 	if !answering {
-		_, _ = g.recordAddress(ctx, conn.relation, reply.Address) // the result is recorded in the contact
+		_, _ = m.recordAddress(ctx, conn.relation, reply.Address) // the result is recorded in the contact
 	}
-	g.applyEndings(ctx, conn, reply.Ended)
+	m.applyEndings(ctx, conn, reply.Ended)
 	return nil
 }
 
 // withConn connects to a site for the duration of f.
-func (g *Monitor) withConn(ctx context.Context, r state.Relation, f func(context.Context, peerConn) error) error {
-	ctx, cancel := context.WithTimeout(ctx, g.timeouts.Visit)
+func (m *Monitor) withConn(ctx context.Context, r state.Relation, f func(context.Context, peerConn) error) error {
+	ctx, cancel := context.WithTimeout(ctx, m.timeouts.Visit)
 	defer cancel()
-	nc, connCtx, closeConn, err := g.dialer.Visit(ctx, r.Peer, g.node.Site.Name)
+	nc, connCtx, closeConn, err := m.dialer.Visit(ctx, r.Peer, m.node.Site.Name)
 	if err != nil {
 		return err
 	}

@@ -140,7 +140,7 @@ func (v *view) hasBetterCopy() bool {
 		(v.a.Copies[v.bestCopyNode(events.Master)] > v.a.Copies[v.owner.Node] || v.promotesElsewhere())
 }
 
-// OldCopies describes the copies at nodes that no longer have a seat, sorted by node.
+// oldCopies describes the copies at nodes that no longer have a seat, sorted by node.
 func (v *view) oldCopies() (all []api.OldCopy) {
 	if len(v.a.Copies) == 1 && v.a.Copies[v.owner.Node] > 0 {
 		return nil // the common case

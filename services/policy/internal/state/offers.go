@@ -140,8 +140,8 @@ func (s *State) HistoryOf(id events.DirectoryID) string {
 	return string(id) // the journal service names a new directory's history after its ID
 }
 
-// Available describes an offer, with one row for each site that is primary under the name, or a single row if none is.
-// It returns nothing for replicas of this site's own directories.
+// describeOffer describes an offer, with one row for each site that is primary under the name, or a single row if none
+// is. It returns nothing for replicas of this site's own directories.
 func (s *State) describeOffer(o Offer) []api.AvailableDirectory {
 	v := s.ClassifyOffer(o)
 	if v.Own {

@@ -265,36 +265,36 @@ type quorumProbe struct {
 
 // ProbeQuorum probes the log until ctx ends. A single server has no quorum to lose, and is not probed.
 func (l *Log) ProbeQuorum(ctx context.Context) {
-	s := &l.probe
-	for s.bus.Replicas() > 1 && wait.Sleep(ctx, probeInterval) {
+	p := &l.probe
+	for p.bus.Replicas() > 1 && wait.Sleep(ctx, probeInterval) {
 		began := time.Now()
-		s.since.Store(&began)
+		p.since.Store(&began)
 		for _, stream := range Streams() {
 			for err := bus.ErrNoQuorum; errors.Is(err, bus.ErrNoQuorum) && ctx.Err() == nil; {
-				_, err = s.bus.State(ctx, stream)
+				_, err = p.bus.State(ctx, stream)
 			}
 		}
-		s.since.Store(nil)
+		p.since.Store(nil)
 	}
 }
 
 // quorumLost reports whether the log has been silent for longer than an election takes.
-func (s *quorumProbe) quorumLost() bool {
-	since := s.since.Load()
-	return since != nil && time.Since(*since) >= s.election
+func (p *quorumProbe) quorumLost() bool {
+	since := p.since.Load()
+	return since != nil && time.Since(*since) >= p.election
 }
 
 // guard runs await, and cancels it with [bus.ErrNoQuorum] once timeout has passed and the quorum is lost. It keeps
 // waiting for a log that is only slow.
-func (s *quorumProbe) guard(ctx context.Context, timeout time.Duration, await func(context.Context) error) error {
-	if s.bus.Replicas() == 1 {
+func (p *quorumProbe) guard(ctx context.Context, timeout time.Duration, await func(context.Context) error) error {
+	if p.bus.Replicas() == 1 {
 		return await(ctx)
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	go func() {
 		for pause := timeout; wait.Sleep(ctx, pause); pause = staleQueryTimeout {
-			if s.quorumLost() {
+			if p.quorumLost() {
 				cancel(bus.ErrNoQuorum)
 			}
 		}
