@@ -34,10 +34,11 @@
 //
 // The state is not stored. It is that of the owner's seat, and follows from the facts by the table below (func table):
 // the first matching row decides. A request is "pending" until its live instance acknowledges it. A "host" has received
-// an acquire and has not released the seat. The "target" is the live instance that the seat is mapped to.
+// an acquire and has not released the seat; except in the row "fence", only live hosts count. The "target" is the live
+// instance that the seat is mapped to.
 //
 //	state           row                        when                                            then
-//	fencing         fence                      a host is gone                                  fence, DirectoryFenced
+//	fencing         fence                      a host is gone and not fenced yet               fence, DirectoryFenced
 //	disassociating  removal pending            removing, any request pending                   wait
 //	associating     acquire pending                                                            wait
 //	shuffling       release pending                                                            wait
@@ -76,7 +77,7 @@
 // If the owner's seat has nothing to publish, each copy's seat is decided by this table (func copyTable):
 //
 //	state           row                        when                                            then
-//	fencing         fence                      a host is gone                                  fence, CopyFenced
+//	fencing         fence                      a host is gone and not fenced yet               fence, CopyFenced
 //	associating     acquire pending                                                            wait
 //	shuffling       release pending                                                            wait
 //	disassociating  release                    vacated or removing, a host                     ReleaseRequested
