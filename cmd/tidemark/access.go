@@ -25,7 +25,7 @@ const (
 	userListBytesMax = 1 << 20
 )
 
-// newAccess makes what a NATS server needs to be told that Tidemark does not embed.
+// newAccess returns the commands that configure an external NATS server.
 func newAccess(c *cli) *cobra.Command {
 	return group("access", "Manage keys and the users of an external NATS server",
 		newAccessKey(c), newAccessUsers(c), newAccessCompare(c),
@@ -63,7 +63,7 @@ func newAccessKey(c *cli) *cobra.Command {
 	}
 }
 
-// manyFiles is more than a command line names.
+// keyFilesMax is far more files than a command line names in practice.
 const manyFiles = 1 << 10
 
 func newAccessUsers(c *cli) *cobra.Command {
@@ -101,7 +101,7 @@ whose process ID is in the --reload file.`,
 	return cmd
 }
 
-// listedUsers reads who is let in whatever the log says.
+// listedUsers reads the site's own users, which have access regardless of the peers and tokens in the log.
 func listedUsers(c *cli, site, list string) ([]grants.User, error) {
 	if err := events.CheckName(site); err != nil {
 		return nil, fault.New(fault.Usage, "--site: %w", err)
@@ -117,7 +117,7 @@ func listedUsers(c *cli, site, list string) ([]grants.User, error) {
 	return usersOf(site, listed)
 }
 
-// readUserKeys reads lines "USER KEY"; empty lines and those that begin with # say nothing.
+// readUserKeys parses "USER KEY" lines. It skips empty lines and lines that begin with #.
 func readUserKeys(text string) ([]userKey, error) {
 	var all []userKey
 	number := 0
@@ -141,7 +141,7 @@ func readUserKeys(text string) ([]userKey, error) {
 	return all, nil
 }
 
-// usersOf gives each listed key what its user may do.
+// usersOf gives each listed key the permissions of its user.
 func usersOf(site string, listed []userKey) ([]grants.User, error) {
 	var users []grants.User
 	for _, k := range listed {
@@ -172,7 +172,7 @@ func grantOf(site, user string) (grants.Grant, error) {
 	return grants.Service(site, user), nil
 }
 
-// usersFile is what an account of the server's configuration includes.
+// usersFile returns the text to include in an account of the NATS server's configuration.
 func usersFile(site string, users []grants.User) string {
 	return "# The users of site " + site + ", made by `tidemark access users`: change its list, not this.\n" +
 		"users: " + grants.Configuration(users...)

@@ -20,20 +20,20 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// pidBytesMax is more than a process id has.
+// pidBytesMax bounds the size of a PID file.
 const pidBytesMax = 64
 
-// followedUsers keeps the users in the configuration of an outside NATS server up to date.
+// followedUsers keeps the users in the configuration of an external NATS server up to date.
 type followedUsers struct {
 	site    string
 	file    string
-	pidFile string // empty: somebody else has the server read its configuration again
-	known   bool   // the log was read: what is written includes the guests
-	told    bool   // the server was told of what the file holds
+	pidFile string // empty: the operator reloads the server
+	known   bool   // the log has been read, so the users include the peer users
+	told    bool   // the server has reloaded the file's current content
 	log     *slog.Logger
 }
 
-// run works until ctx ends.
+// run updates the file until ctx ends.
 func (u *followedUsers) run(ctx context.Context, c *cli, own []grants.User) error {
 	u.log = c.logger(slog.LevelInfo)
 	credentials := bus.Config{Name: "tidemark access", URL: c.natsURL, Creds: c.creds, CA: c.natsCA, Log: u.log, Guest: true}
@@ -48,7 +48,7 @@ func (u *followedUsers) run(ctx context.Context, c *cli, own []grants.User) erro
 	return usersync.Keep(ctx, b, u, u.site, own, u.log)
 }
 
-// awaitStreams returns when the site has these streams, or ctx ends: its first process makes them.
+// awaitStreams waits until the streams exist or ctx ends. The site's first process creates them.
 func awaitStreams(ctx context.Context, b *bus.Bus, log *slog.Logger, streams ...string) error {
 	for _, stream := range streams {
 		for ctx.Err() == nil {
@@ -60,14 +60,14 @@ func awaitStreams(ctx context.Context, b *bus.Bus, log *slog.Logger, streams ...
 				return err
 			}
 			log.Info("waiting for a process of the site", "stream", stream)
-			wait.Sleep(ctx, time.Second) // the loop looks whether ctx has ended
+			wait.Sleep(ctx, time.Second) // the loop condition checks ctx
 		}
 	}
 	return nil
 }
 
-// SetUsers implements [usersync.Server]. The first call is about the site's own users alone: until
-// the log was read, whoever the file lets in stays.
+// SetUsers implements [usersync.Server]. It ignores the first call, which has only the site's own users: the users in
+// the file must keep their access until the log has been read.
 func (u *followedUsers) SetUsers(users []grants.User) error {
 	if !u.known {
 		u.known = true
@@ -89,8 +89,7 @@ func (u *followedUsers) SetUsers(users []grants.User) error {
 	return nil
 }
 
-// reload has the server read its configuration again. One that does not run reads it when it
-// starts.
+// reload signals the server to read its configuration again. A stopped server reads it when it starts.
 func (u *followedUsers) reload() error {
 	if u.pidFile == "" {
 		return nil
@@ -102,7 +101,7 @@ func (u *followedUsers) reload() error {
 	} else if err != nil {
 		return fmt.Errorf("find the NATS server: %w", err)
 	}
-	defer func() { _ = f.Close() }() // only read
+	defer func() { _ = f.Close() }() // read-only
 	text, err := readLimited(f, pidBytesMax)
 	if err != nil {
 		return fmt.Errorf("find the NATS server: %w", err)

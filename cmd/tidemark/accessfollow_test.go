@@ -14,8 +14,8 @@ import (
 	"tidemark/internal/auth/grants"
 )
 
-// TestFollowedUsers: the file holds who is let in once the log was read, and the server is told
-// of each change, once; what it could not be told is told again.
+// TestFollowedUsers: the file has the users once the log has been read. The server is signalled once for each change,
+// and a failed signal is repeated.
 func TestFollowedUsers(t *testing.T) {
 	told := make(chan os.Signal, 16)
 	signal.Notify(told, syscall.SIGHUP)
@@ -77,6 +77,6 @@ func TestFollowedUsers(t *testing.T) {
 	if err := os.Remove(u.pidFile); err != nil {
 		t.Fatal(err)
 	}
-	set(false, own, guest) // who does not run reads it when it starts
+	set(false, own, guest) // a stopped server reads it when it starts
 	holds(true, "UGUEST")
 }

@@ -11,24 +11,22 @@ import (
 	"github.com/oklog/run"
 )
 
-// actor is a part of the process with a life of its own.
+// actor is a long-running part of the process.
 type actor struct {
 	name string
-	// run works until ctx ends, and returns nil then.
+	// run blocks until ctx ends, and then returns nil.
 	run func(ctx context.Context) error
-	// stopTime is how long it may take to stop. After that the process goes on
-	// stopping without it.
+	// stopTimeout is how long the actor may take to stop. After that, the shutdown continues without it.
 	stopTime time.Duration
 }
 
-// errStop is what the actor returns that waits for the signal to stop.
+// errStop is returned by the actor that waits for the stop signal.
 var errStop = errors.New("asked to stop")
 
-// runActors starts all actors and runs until ctx ends or one of them does. Then it
-// stops them one after the other, in the order given: each has ended, or has used up
-// its time, before the next is asked. It returns what went wrong in any of them.
+// runActors starts all actors and runs until ctx ends or an actor returns. It then stops them in the given order: each
+// has returned or timed out before the next is cancelled. It returns the errors of all actors.
 //
-// run.Group starts everything and interrupts in order; the waiting is in the interrupts.
+// run.Group starts the actors and interrupts them in order. The interrupt functions do the waiting.
 func runActors(ctx context.Context, log *slog.Logger, actors []actor) error {
 	var group run.Group
 	var failures failures
@@ -36,7 +34,7 @@ func runActors(ctx context.Context, log *slog.Logger, actors []actor) error {
 	defer cancel()
 	group.Add(func() error { <-stop.Done(); return errStop }, func(error) { cancel() })
 	for _, a := range actors {
-		// The signal must not reach all of them at once.
+		// The stop signal must not cancel all actors at once.
 		life, end := context.WithCancel(context.WithoutCancel(ctx))
 		s := &staged{actor: a, life: life, end: end, log: log, ended: make(chan struct{}), abandoned: make(chan struct{})}
 		group.Add(func() error { return failures.note(s.execute()) }, s.interrupt)
@@ -47,7 +45,7 @@ func runActors(ctx context.Context, log *slog.Logger, actors []actor) error {
 	return failures.joined()
 }
 
-// failures gathers the errors of actors.
+// failures collects the errors of actors.
 type failures struct {
 	mu  sync.Mutex
 	all []error
@@ -68,7 +66,7 @@ func (f *failures) joined() error {
 	return errors.Join(f.all...)
 }
 
-// staged is an actor in the group.
+// runningActor is an actor in the run.Group.
 type staged struct {
 	actor
 	life      context.Context //nolint:containedctx // of the actor: interrupt ends it
@@ -101,7 +99,7 @@ func (s *staged) execute() error {
 	return fmt.Errorf("%s: %w", s.name, err)
 }
 
-// interrupt ends the actor and waits for it. It is called once, by the group.
+// interrupt cancels the actor and waits for it. The group calls it once.
 func (s *staged) interrupt(error) {
 	s.end()
 	limit := time.NewTimer(s.stopTime)

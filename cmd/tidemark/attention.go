@@ -9,12 +9,12 @@ import (
 	"tidemark/internal/status/overview"
 )
 
-// errHang is why nothing is known of the directories of a node that hangs.
+// errNodeHangs is reported for the directories of an unresponsive node.
 var errHang = errors.New("the node that holds it does not answer")
 
-// worries lists what needs attention: parted histories and errors, then what is not
-// followed or held, then what is on its way, then lag and full journals.
-// found is what is known of the site besides.
+// warnings returns everything that needs attention, most serious first: diverged histories and errors, directories that
+// are not followed or hosted, directories in transition, then lag and full journals. found has the warnings that do not
+// come from a directory.
 func (a siteStatus) worries(found []overview.Warning) []overview.Warning {
 	if len(a.Nodes) == 0 {
 		found = append(found, overview.Warning{Rank: overview.Grave, Attention: overview.Attention{
@@ -32,7 +32,7 @@ func (a siteStatus) worries(found []overview.Warning) []overview.Warning {
 	return overview.Sum(found)
 }
 
-// attend takes what needs attention, with commands that name the site at url.
+// setAttention stores and counts the warnings, and points their commands at the site at url.
 func (a *siteStatus) attend(worries []overview.Warning, url string) {
 	a.Attention = make([]overview.Attention, len(worries))
 	for i, w := range worries {
@@ -45,7 +45,7 @@ func (a *siteStatus) attend(worries []overview.Warning, url string) {
 	}
 }
 
-// attentionRows prints whole lines: they have commands to copy, and are too unlike for columns.
+// attentionRows prints whole lines, because they contain commands to copy and differ too much for columns.
 func (a siteStatus) attentionRows(t *table) {
 	shown := a.Attention
 	if more := len(shown) - worriesShown; a.brief && more > 0 {

@@ -24,7 +24,7 @@ const (
 	benchRoundsMax   = 100
 )
 
-// benchConfig is how to measure.
+// benchConfig holds the flags of the bench commands.
 type benchConfig struct {
 	dir           string
 	duration      time.Duration

@@ -43,13 +43,13 @@ turns. --with '' adds one without any, which shows the machine's noise.
 
 Rows:`
 
-// compareConfig is what to compare, and how.
+// compareConfig holds the flags of `bench compare`.
 type compareConfig struct {
 	benchConfig
 	rows, with []string
 }
 
-// compareResult is what was compared, and how it came out. Its keys are part of the interface.
+// Comparison is the setup and the result of `bench compare`. Its JSON keys are a stable interface.
 type compareResult struct {
 	Platform string            `json:"platform"`
 	CPUs     int               `json:"cpus"`
@@ -63,11 +63,11 @@ type compareResult struct {
 	Rows     []compare.Row     `json:"rows"`
 }
 
-// compareServer is one column.
+// Column is one server of a [Comparison].
 type compareServer struct {
 	Name    string   `json:"name"`
 	Version string   `json:"version"`
-	Flags   []string `json:"flags"` // those of --with
+	Flags   []string `json:"flags"` // from --with
 }
 
 func (c *cli) newCompare() *cobra.Command {
@@ -92,8 +92,8 @@ func (c *cli) newCompare() *cobra.Command {
 	return cmd
 }
 
-// untilHangUp keeps a closed terminal or pipe from ending the process before it has removed
-// its images: the first ends the context, the second only loses messages.
+// untilHangUp keeps a closed terminal or pipe from killing the process before it has removed its images. SIGHUP cancels
+// the context, and SIGPIPE is discarded.
 func untilHangUp(ctx context.Context) (context.Context, func()) {
 	stop := func() {}
 	if !signal.Ignored(syscall.SIGHUP) { // as under nohup
@@ -107,7 +107,8 @@ func untilHangUp(ctx context.Context) (context.Context, func()) {
 	}
 }
 
-// compare checks all that can be checked beforehand, starts the servers and measures them.
+// Compare finds the tools, starts the servers in a folder under dir, and measures them. products are the Tidemark
+// servers to run. The installed peers are added to them.
 func (c *cli) compare(ctx context.Context, cfg compareConfig) (result compareResult, err error) {
 	plan, products, err := cfg.plan()
 	if err != nil {
@@ -153,7 +154,7 @@ func (c *cli) compare(ctx context.Context, cfg compareConfig) (result compareRes
 	return result, err
 }
 
-// plan checks the flags, and returns what they ask for and the product's columns.
+// plan validates the flags, and returns the measurement plan and the Tidemark servers to run.
 func (cfg compareConfig) plan() (plan compare.Plan, products []compareServer, err error) {
 	if cfg.duration < compareDurationMin {
 		return plan, nil, fault.New(fault.Usage, "--duration is at least %s", compareDurationMin)
@@ -177,8 +178,8 @@ func (cfg compareConfig) plan() (plan compare.Plan, products []compareServer, er
 	return plan, products, nil
 }
 
-// checkServeFlags refuses what serve would not parse, and what would take a server out of
-// its folder or make it a part of another site.
+// checkServeFlags rejects flags that serve cannot parse, and flags that would move a server out of its folder or join
+// it to another site.
 func checkServeFlags(args []string) error {
 	f := newServe(&cli{}).Flags()
 	new(cli).register(f)
@@ -203,7 +204,7 @@ func leftOut(m compare.Missing) string {
 	return fmt.Sprintf("%s is left out because %s: install %s", m.Name, m.Reason, m.Install)
 }
 
-// table prints rates, ratios and processor times, and then how they were measured.
+// Table prints rates, ratios and processor times, and then how they were measured.
 func (r compareResult) table(t *table) {
 	r.byServer(t, "RATE", func(row compare.Row, f compare.Figures) string { return formatRate(f.Rate, row.Unit) })
 	for _, to := range r.Servers {
@@ -246,7 +247,7 @@ func (r compareResult) ratiosTo(t *table, to string) {
 	})
 }
 
-// byServer prints a table with a column for each server that has something in it.
+// byServer prints a table with a column for each server that has at least one value.
 func (r compareResult) byServer(t *table, title string, cell func(compare.Row, compare.Figures) string) {
 	lines := [][]any{{title}}
 	for _, row := range r.Rows {

@@ -26,21 +26,21 @@ import (
 const (
 	comparePrefix = "tidemark-bench-"
 	compareImage  = "bench/disk0"
-	// compareJournal is the room for a journal: what a checkpoint covers, and what is written meanwhile.
+	// compareJournalBytes is the space for one journal: the data of one checkpoint, and the data written during it.
 	compareJournal = 2 * applier.CheckpointBytes
 )
 
-// compareStage is the servers of a comparison and their folders.
+// testbed holds the servers of a comparison and their folders.
 type compareStage struct {
 	folder   string // absolute
-	sockets  string // the same, unless its path is too long for them
+	sockets  string // equals folder, unless that path is too long for a socket
 	size     uint64
 	servers  []compare.Server
 	children []*child
 	clients  []*client
 }
 
-// newCompareStage makes the folders for so many servers, if the disk has room for them.
+// newTestbed creates the folders for the given numbers of servers, if the disk has enough space.
 func newCompareStage(dir string, size uint64, products, peers int) (*compareStage, error) {
 	dir, err := filepath.Abs(dir)
 	if err != nil {
@@ -64,7 +64,7 @@ func newCompareStage(dir string, size uint64, products, peers int) (*compareStag
 	return s, nil
 }
 
-// checkCompareRoom refuses images and journals that need more than the bytes which are usable.
+// checkSpace fails if the images and journals need more than the usable bytes.
 func checkCompareRoom(dir string, usable, size uint64, products, peers int) error {
 	journals := uint64(products) * compareJournal
 	if images := uint64(products + peers); usable < journals || size > (usable-journals)/images {
@@ -92,15 +92,15 @@ func (s *compareStage) placeSockets(servers int) error {
 	return nil
 }
 
-// data is the folder of the images and logs.
+// data returns the folder of the images and logs.
 func (s *compareStage) data() string { return filepath.Join(s.folder, "data") }
 
 func (s *compareStage) socket(server int) string {
 	return filepath.Join(s.sockets, strconv.Itoa(server)+".sock")
 }
 
-// start runs all servers, each with an empty image, instead of those that ran before. A product
-// is held against every peer, and those with other flags also against the first.
+// start replaces the running servers with new ones that have empty images. Each product is compared with every peer.
+// Products with extra flags are also compared with the first product.
 func (s *compareStage) start(ctx context.Context, timeout time.Duration, products []compareServer, peers []compare.Peer) error {
 	s.kill()
 	if err := cmp.Or(os.RemoveAll(s.data()), os.Mkdir(s.data(), 0o700)); err != nil {
@@ -134,7 +134,7 @@ func (s *compareStage) start(ctx context.Context, timeout time.Duration, product
 	return nil
 }
 
-// launch starts the next server's process. Settling it is a flush.
+// launch starts the next server's process. Its Settle function sends a flush.
 func (s *compareStage) launch(name, export, executable string, args func(socket string) []string) (*compare.Server, *child, error) {
 	socket := s.socket(len(s.servers))
 	process, err := startChild(executable, args(socket), filepath.Join(s.data(), name+".log"))
@@ -216,19 +216,19 @@ func (s *compareStage) startPeer(ctx context.Context, p compare.Peer) error {
 	return nil
 }
 
-// kill ends the servers, whose data nobody needs.
+// kill kills the servers. Their data is disposable.
 func (s *compareStage) kill() {
 	for _, site := range s.clients {
 		site.close()
 	}
 	for i, process := range s.children {
 		process.kill()
-		_ = os.Remove(s.socket(i)) // it may not have come as far as listening
+		_ = os.Remove(s.socket(i)) // the server may not have created it
 	}
 	s.servers, s.children, s.clients = nil, nil, nil
 }
 
-// end kills the servers and removes their folders.
+// close kills the servers and removes their folders.
 func (s *compareStage) end() error {
 	s.kill()
 	if err := cmp.Or(os.RemoveAll(s.folder), os.RemoveAll(s.sockets)); err != nil {
@@ -237,7 +237,7 @@ func (s *compareStage) end() error {
 	return nil
 }
 
-// explainByChild adds to an error how a child has ended and what it has logged: its log is about to be removed.
+// explainByChild adds a child's exit status and the end of its log to an error, because the log is about to be removed.
 func explainByChild(process *child, err error) error {
 	select {
 	case <-process.ended:
@@ -261,8 +261,8 @@ func flushExport(ctx context.Context, socket, export string) error {
 	return nil
 }
 
-// awaitCheckpoint returns when all that an image's directory has logged is in a checkpoint. It
-// logs an operation for that, because a checkpoint follows each, whatever the site's limits are.
+// awaitCheckpoint waits until a checkpoint covers everything that the image's directory has logged. It logs an
+// operation, because every operation triggers a checkpoint regardless of the site's limits.
 func (s *client) awaitCheckpoint(ctx context.Context, image events.ImageName) error {
 	for asked := false; ; asked = true {
 		status, err := askByName[api.Status](ctx, s, image.DirectoryName, api.DirectoryStatus, api.Nothing{})

@@ -14,13 +14,13 @@ import (
 	"tidemark/internal/status/overview"
 )
 
-// certificates returns those that the process shows.
+// certificates returns the TLS certificates of the process's listeners.
 func (p *process) certificates() []*certificate.Certificate {
 	return slices.DeleteFunc([]*certificate.Certificate{p.guards.natsTLS, p.guards.httpTLS, p.nbdTLS},
 		func(c *certificate.Certificate) bool { return c == nil })
 }
 
-// keepCertificates follows the certificates' files, and answers who asks for them, until ctx ends.
+// watchCertificates reloads the certificates when their files change, and answers requests about them, until ctx ends.
 func (p *process) keepCertificates(ctx context.Context) error {
 	log := p.log.With("part", "certificates")
 	stop, err := rpc.Serve(ctx, p.bus.Conn(), log, rpc.OnEach(api.Certificates, func(context.Context, api.Nothing) ([]api.Certificate, error) {
@@ -40,7 +40,7 @@ func (p *process) keepCertificates(ctx context.Context) error {
 	return certificate.Keep(ctx, log, p.certificates())
 }
 
-// refusedCertificates names the listeners whose clients refuse what they are shown.
+// refusedCertificates lists the listeners whose certificates clients would reject.
 func (p *process) refusedCertificates() string {
 	var listeners []string
 	for _, c := range p.certificates() {
@@ -51,7 +51,7 @@ func (p *process) refusedCertificates() string {
 	return strings.Join(listeners, ",")
 }
 
-// certificateWorries tells of the certificates that are to be renewed.
+// certificateWarnings reports the certificates that need renewal.
 func certificateWorries(all []api.Certificate) []overview.Warning {
 	var found []overview.Warning
 	for _, c := range all {

@@ -18,11 +18,11 @@ type checkMode string
 
 const (
 	checkOff    checkMode = ""
-	checkOwn    checkMode = "true" // with the exit codes of every other command
+	checkOwn    checkMode = "true" // uses the program's usual exit codes
 	checkNagios checkMode = "nagios"
 )
 
-// Type is that of the first release, where the flag was a switch.
+// Type returns "bool", because the flag was a switch in release 0.1.0.
 func (*checkMode) Type() string { return "bool" }
 
 func (m *checkMode) String() string { return string(*m) }
@@ -42,7 +42,7 @@ func (m *checkMode) Set(value string) error {
 	return nil
 }
 
-// args takes "--check nagios" for "--check=nagios".
+// args accepts "--check nagios" as "--check=nagios".
 func (m *checkMode) args(cmd *cobra.Command, args []string) error {
 	if *m == checkOwn && len(args) == 1 {
 		return m.Set(args[0])
@@ -50,7 +50,7 @@ func (m *checkMode) args(cmd *cobra.Command, args []string) error {
 	return takes(0, 0)(cmd, args)
 }
 
-// wantsNagios looks for --check=nagios in a command line that may not have been parsed to its end.
+// hasNagiosFlag searches for --check=nagios in a command line that may have been parsed only in part.
 func wantsNagios(args []string) bool {
 	line := strings.ToLower(strings.Join(args, "=")) + "="
 	return slices.Contains(args, "status") && strings.Contains(line, "--check=nagios=")
@@ -68,22 +68,22 @@ const (
 
 func (s pluginState) String() string { return [...]string{"OK", "WARNING", "CRITICAL", "UNKNOWN"}[s] }
 
-// verdictError ends a command that has printed its verdict.
+// pluginStateError sets the exit code of a check that has already printed its result.
 type verdictError struct{ state pluginState }
 
 // Error returns the state's name.
 func (e verdictError) Error() string { return e.state.String() }
 
-// verdict is what status --check prints.
+// checkResult is the output of status --check.
 type verdict struct {
-	Site    string `json:"checked,omitempty"` // only if nothing needs attention, as in the first release
+	Site    string `json:"checked,omitempty"` // only if nothing needs attention, as in release 0.1.0
 	State   string `json:"state"`
 	Message string `json:"message"`
 	// Performance is in the format of the Monitoring Plugins' guidelines: label=value;warn;crit;min.
 	Performance string `json:"performance,omitempty"`
 }
 
-// verdict judges a site, or the failure to ask it.
+// check classifies the site's status. If failed is not nil, the state is unknown.
 func (a siteStatus) verdict(failed error) (pluginState, verdict) {
 	if failed != nil {
 		return pluginUnknown, verdict{Message: failed.Error()}
@@ -110,7 +110,7 @@ func (a siteStatus) verdict(failed error) (pluginState, verdict) {
 	return pluginWarning, v
 }
 
-// line is the verdict for a monitoring system, which takes all behind the first bar for performance data.
+// line formats the result for a monitoring system, which reads everything after the first bar as performance data.
 func (v verdict) line() string {
 	line := "TIDEMARK " + v.State + " - " + strings.ReplaceAll(oneLine(v.Message), "|", "¦")
 	if v.Performance != "" {
@@ -119,7 +119,7 @@ func (v verdict) line() string {
 	return line
 }
 
-// showVerdict prints the verdict, and returns the error that gives the exit code.
+// showCheck prints the result of a check, and returns the error that determines the exit code.
 func (c *cli) showVerdict(mode checkMode, status siteStatus, failed error) error {
 	state, v := status.verdict(failed)
 	v.State = state.String()
@@ -131,17 +131,17 @@ func (c *cli) showVerdict(mode checkMode, status siteStatus, failed error) error
 		failed = fault.New(fault.NotReady, "%s", v.Message)
 	}
 	if failed != nil && mode == checkOwn && c.output == outputJSON {
-		return failed // one document, as in the first release
+		return failed // a single JSON document, as in release 0.1.0
 	}
 	return cmp.Or(c.show(v, func(t *table) { t.line(v.line()) }), failed)
 }
 
-// pluginExit returns the exit code of --check=nagios. A wrong command line is unknown too: its usual
-// code, 2, would read as critical.
+// pluginExit returns the exit code of --check=nagios. A usage error counts as unknown, because its usual code, 2, means
+// critical to Nagios.
 func (c *cli) pluginExit(err error) int {
 	if shown, ok := errors.AsType[verdictError](err); ok {
 		return int(shown.state)
 	}
-	_ = c.showVerdict(checkNagios, siteStatus{}, err) // returns the state below
+	_ = c.showVerdict(checkNagios, siteStatus{}, err) // its error has the state that is returned below
 	return int(pluginUnknown)
 }

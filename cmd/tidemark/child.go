@@ -17,19 +17,19 @@ import (
 	"tidemark/internal/base/fault"
 )
 
-// childStopTime is how long a site of the demo may take to stop before it is killed.
+// childStopTimeout is how long a child may take to stop before it is killed.
 const childStopTime = 45 * time.Second
 
-// child is a process that this one started. It dies with this one.
+// child is a child process. It dies with this process.
 type child struct {
 	process *os.Process
-	log     string        // path of what it writes to stderr
-	ready   chan string   // its line that starts with "ready"
-	ended   chan struct{} // closed when it was reaped; then err says how it ended
+	log     string        // the file that receives its stderr
+	ready   chan string   // receives its line that starts with "ready"
+	ended   chan struct{} // closed when it has been reaped; err is valid from then on
 	err     error
 }
 
-// startChild runs a command of this program. Its stderr goes to the end of a file.
+// startChild starts a process and appends its stderr to the file log.
 func startChild(executable string, args []string, log string) (*child, error) {
 	out, err := os.OpenFile(log, os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600)
 	if err != nil {
@@ -38,13 +38,13 @@ func startChild(executable string, args []string, log string) (*child, error) {
 	c := &child{log: log, ready: make(chan string, 1), ended: make(chan struct{})}
 	cmd := exec.Command(executable, args...) //nolint:noctx // its end is asked for by name, see stop and kill
 	cmd.Stdout, cmd.Stderr = &readyLine{found: c.ready}, out
-	// The user's settings are for a real site, not for the demo's.
+	// The user's TIDEMARK_ variables are meant for a real site.
 	cmd.Env = slices.DeleteFunc(os.Environ(), func(v string) bool { return strings.HasPrefix(v, config.Variable("")) })
 	cmd.SysProcAttr = childAttributes()
 	started := make(chan error)
 	go func() {
-		// The kernel ends the child when the thread that started it is gone, so that
-		// thread stays here until the child was reaped.
+		// The kernel kills the child when the thread that started it exits, so this goroutine keeps its thread until the
+		// child has been reaped.
 		runtime.LockOSThread()
 		defer runtime.UnlockOSThread()
 		err := cmd.Start()
@@ -53,7 +53,7 @@ func startChild(executable string, args []string, log string) (*child, error) {
 		if err == nil {
 			c.err = cmd.Wait()
 		}
-		_ = out.Close() // the child's log, which it has written
+		_ = out.Close() // only the child wrote to it
 		close(c.ended)
 	}()
 	if err := <-started; err != nil {
@@ -106,7 +106,7 @@ func (c *child) awaitReady(ctx context.Context) (map[string]string, error) {
 	}
 }
 
-// lastWords returns the end of the child's log.
+// logTail returns the end of the child's log.
 func (c *child) lastWords() string {
 	const enough = 600
 	text, err := os.ReadFile(c.log)
@@ -116,15 +116,15 @@ func (c *child) lastWords() string {
 	return filepath.Base(c.log) + " ends with: " + oneLine(string(text[max(0, len(text)-enough):]))
 }
 
-// kill ends the child as a power cut to its process would, and reaps it.
+// kill sends SIGKILL and waits until the child has been reaped.
 func (c *child) kill() {
-	_ = c.process.Kill() // an error says that it has ended
+	_ = c.process.Kill() // fails only if it has exited
 	<-c.ended
 }
 
-// stop asks the child to end, kills it when it does not, and returns how it ended.
+// stop interrupts the child, kills it after [childStopTimeout], and returns its exit error.
 func (c *child) stop() error {
-	_ = c.process.Signal(os.Interrupt) // an error says that it has ended
+	_ = c.process.Signal(os.Interrupt) // fails only if it has exited
 	limit := time.NewTimer(childStopTime)
 	defer limit.Stop()
 	select {

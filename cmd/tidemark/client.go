@@ -27,26 +27,26 @@ import (
 )
 
 const (
-	// retryWait is how long a request that may be sent again waits.
+	// RetryDelay is the pause before a request is sent again.
 	retryWait = 100 * time.Millisecond
-	// untilDeadline is as long as --timeout allows.
+	// untilDeadline is a timeout so long that only the context limits the wait.
 	untilDeadline = 24 * time.Hour
-	// askersMax bounds the directories that are asked at a time.
+	// ConcurrentCallsMax bounds the directories that [CallHosts] queries at a time.
 	askersMax = 32
 )
 
-// client talks to one site. It connects when it is first asked for something, so that
-// a wrong name is told before anything else.
+// Client sends requests to one site. It connects on first use, so that a command reports a malformed name before a
+// connection error.
 type client struct {
 	url, creds, ca string
 	options        []nats.Option
 	timeouts       program.Timeouts
 	bus            *bus.Bus
-	// fromLog is set once policy did not answer and what it knows was read from the log.
+	// fromLog is set once the client has read policy's state from the log, because policy did not answer.
 	fromLog bool
 
 	askLog  sync.Once
-	logSaid api.LogInfoReply // see logInfo
+	logSaid api.LogInfoReply // cached by logInfo
 }
 
 func (c *cli) client() *client {
@@ -76,7 +76,7 @@ func (s *client) connect() (*bus.Bus, error) {
 	return b, nil
 }
 
-// checkURL refuses what can never be the address of a NATS server.
+// CheckURL validates a comma-separated list of NATS URLs.
 func checkURL(list string) error {
 	for one := range strings.SplitSeq(list, ",") {
 		u, err := url.Parse(strings.TrimSpace(one))
@@ -114,7 +114,7 @@ func connectError(address, creds string, err error) error {
 	return fault.New(fault.Timeout, "no NATS server answers at %s: is `tidemark serve` running there, or does --nats-url name another?", redact.URL(address))
 }
 
-// nobodyError says that no service took a request: it may be sent again.
+// noResponderError means that no service accepted a request, so it is safe to send it again.
 type nobodyError struct{ error }
 
 // Unwrap returns the error with its code.
@@ -122,7 +122,7 @@ func (e nobodyError) Unwrap() error { return e.error }
 
 func isNobody(err error) bool { return errors.As(err, new(nobodyError)) }
 
-// call sends a request to the policy service.
+// Call sends a request to the policy service.
 func call[Reply any](ctx context.Context, s *client, subject string, request any) (Reply, error) {
 	var none Reply
 	b, err := s.connect()
@@ -136,7 +136,7 @@ func call[Reply any](ctx context.Context, s *client, subject string, request any
 	return reply, nil
 }
 
-// policyError says what an unanswered request to the policy service means.
+// policyError explains why a request to the policy service got no answer. It returns other errors unchanged.
 func (s *client) policyError(ctx context.Context, request string, err error) error {
 	switch {
 	case rpc.Nobody(err):
@@ -147,7 +147,7 @@ func (s *client) policyError(ctx context.Context, request string, err error) err
 	return err
 }
 
-// unansweredError says of a request whose time ran out whether it may have been carried out.
+// unansweredError reports a timeout, and whether the request may have been executed.
 func unansweredError(request string, err error) error {
 	if errors.Is(err, rpc.ErrTaken) {
 		return fault.New(fault.Timeout, "no answer to %s in time: %w", request, rpc.ErrTaken)
@@ -155,8 +155,7 @@ func unansweredError(request string, err error) error {
 	return fault.New(fault.Timeout, "no answer to %s in time", request)
 }
 
-// askHolder sends a request about a directory to the service that holds it, again if that ends
-// before it takes it.
+// CallHost sends a request to the host of a directory. It resends the request if the host exits before accepting it.
 func askHolder[Reply any](ctx context.Context, s *client, d api.Directory, request string, body any) (Reply, error) {
 	var none Reply
 	b, err := s.connect()
@@ -167,7 +166,7 @@ func askHolder[Reply any](ctx context.Context, s *client, d api.Directory, reque
 	return reply, s.holderError(ctx, d, request, err)
 }
 
-// heldError says what an unanswered request about a directory means.
+// unhostedError uses policy's record of a directory to explain why a request got no answer.
 func heldError(ctx context.Context, d api.Directory, request string, err error) error {
 	switch {
 	case rpc.Nobody(err) && d.NoQuorum:
@@ -184,13 +183,12 @@ func heldError(ctx context.Context, d api.Directory, request string, err error) 
 	return err
 }
 
-// askLong is askSettled for a request that may take hours: silence is how long its
-// holder may say nothing.
+// CallLong is [CallHostRetry] for a request that may take hours. silence bounds the time between two progress reports.
 func askLong[Reply any](ctx context.Context, s *client, d api.Directory, silence time.Duration, request string, body any, tell func(rpc.Progress)) (Reply, error) {
 	return settled(ctx, s.timeouts.Settle, func() (Reply, error) { return askLongOnce[Reply](ctx, s, d, silence, request, body, tell) })
 }
 
-// askLongOnce is askLong that does not wait for a holder.
+// CallLongOnce is [CallLong] without waiting for a host.
 func askLongOnce[Reply any](ctx context.Context, s *client, d api.Directory, silence time.Duration, request string, body any, tell func(rpc.Progress)) (Reply, error) {
 	var none Reply
 	b, err := s.connect()
@@ -203,20 +201,20 @@ func askLongOnce[Reply any](ctx context.Context, s *client, d api.Directory, sil
 	return reply, s.holderError(explaining, d, request, err)
 }
 
-// askSettled is askHolder for a directory that may just be on its way to a node: while
-// nobody answers, or the node is not ready, it asks again for at most wait.
+// callHostFor is [CallHost] for a directory that may be moving to a node. It retries for at most timeout while there is
+// no host or the host is not ready.
 func askSettled[Reply any](ctx context.Context, s *client, d api.Directory, wait time.Duration, request string, body any) (Reply, error) {
 	return settled(ctx, wait, func() (Reply, error) { return askHolder[Reply](ctx, s, d, request, body) })
 }
 
-// settled asks until there is an answer that waiting would not change, for at most wait.
+// retry repeats call for at most timeout, while it fails with no responder or with [fault.NotReady].
 func settled[Reply any](ctx context.Context, timeout time.Duration, ask func() (Reply, error)) (Reply, error) {
 	deadline := time.Now().Add(timeout)
 	var before error
 	for {
 		reply, err := ask()
 		if ctx.Err() != nil && before != nil && err != nil {
-			return reply, before // the time ran out while it was asked once more
+			return reply, before // the deadline passed during the last attempt
 		}
 		settling := isNobody(err) || fault.CodeOf(err) == fault.NotReady
 		if !settling || time.Now().After(deadline) {
@@ -229,8 +227,8 @@ func settled[Reply any](ctx context.Context, timeout time.Duration, ask func() (
 	}
 }
 
-// patience is how long is waited for the holder of a directory. That there is no node which could hold it
-// does not pass in a moment.
+// CallHostUnlessStalled is [CallHostRetry], but does not retry for a stalled directory: no node can host it, and that
+// does not change quickly.
 func (s *client) patience(d api.Directory) time.Duration {
 	if d.State == "stalled" {
 		return 0
@@ -238,7 +236,7 @@ func (s *client) patience(d api.Directory) time.Duration {
 	return s.timeouts.Settle
 }
 
-// askByName resolves a directory's name and sends a request to whoever holds it.
+// CallByName resolves a directory's name and sends a request to its host.
 func askByName[Reply any](ctx context.Context, s *client, name events.DirectoryName, request string, body any) (Reply, error) {
 	d, err := call[api.Directory](ctx, s, api.DirectoryResolve, name)
 	if err != nil {
@@ -248,15 +246,15 @@ func askByName[Reply any](ctx context.Context, s *client, name events.DirectoryN
 	return askSettled[Reply](ctx, s, d, s.timeouts.Settle, request, body)
 }
 
-// answer is what the holder of a directory said.
+// Answer is the reply of one directory's host.
 type answer[Reply any] struct {
 	directory api.Directory
 	reply     Reply
 	err       error
 }
 
-// askHolders sends a request without a body to the holders of several directories at
-// once. The answers stand in the order of the directories.
+// CallHosts sends a request without a body to the hosts of several directories concurrently. The answers are in the
+// order of the directories.
 func askHolders[Reply any](ctx context.Context, s *client, dirs []api.Directory, request string) []answer[Reply] {
 	answers := make([]answer[Reply], len(dirs))
 	b, err := s.connect()
@@ -277,7 +275,7 @@ func askHolders[Reply any](ctx context.Context, s *client, dirs []api.Directory,
 	return answers
 }
 
-// parsePool reads a pool's name.
+// ParsePool validates a pool's name.
 func parsePool(s string) (api.Pool, error) {
 	if err := events.CheckName(s); err != nil {
 		return api.Pool{}, fault.New(fault.Usage, "pool: %w", err)
@@ -285,7 +283,7 @@ func parsePool(s string) (api.Pool, error) {
 	return api.Pool{Pool: s}, nil
 }
 
-// parseDirectory reads POOL/DIR.
+// ParseDirectory parses POOL/DIR.
 func parseDirectory(s string) (events.DirectoryName, error) {
 	name, err := events.ParseDirectory(s)
 	if err != nil {
@@ -294,7 +292,7 @@ func parseDirectory(s string) (events.DirectoryName, error) {
 	return name, nil
 }
 
-// parseImage reads POOL/DIR/IMAGE without a snapshot.
+// ParseImage parses POOL/DIR/IMAGE, and rejects a snapshot.
 func parseImage(s string) (events.ImageName, error) {
 	name, err := events.ParseImage(s)
 	switch {
@@ -306,7 +304,7 @@ func parseImage(s string) (events.ImageName, error) {
 	return name, nil
 }
 
-// parseFilter reads [POOL[/DIR]]: the pool to ask for, and which of its directories are meant.
+// parseFilter parses [POOL[/DIR]]. It returns the pool to list and a predicate for its directories.
 func parseFilter(args []string) (api.PoolFilter, func(api.Directory) bool, error) {
 	if len(args) == 0 {
 		return api.PoolFilter{}, func(api.Directory) bool { return true }, nil
@@ -321,7 +319,7 @@ func parseFilter(args []string) (api.PoolFilter, func(api.Directory) bool, error
 	return api.PoolFilter{Pool: name.Pool}, func(d api.Directory) bool { return d.Path == name.Path }, nil
 }
 
-// directories lists what [POOL[/DIR]] selects; one that is named must be there.
+// Directories lists the directories that [POOL[/DIR]] selects. It fails if a named directory does not exist.
 func (s *client) directories(ctx context.Context, args []string) ([]api.Directory, error) {
 	filter, wanted, err := parseFilter(args)
 	if err != nil {

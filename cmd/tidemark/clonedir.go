@@ -15,7 +15,7 @@ import (
 	"tidemark/internal/status/overview"
 )
 
-// cloneDirectory makes a moment of a directory a directory of its own, and returns when that takes writes.
+// cloneDirectory creates a directory from a point in time of another, and waits until it accepts writes.
 func cloneDirectory(ctx context.Context, c *cli, from, to string, at api.Moment) error {
 	if strings.Contains(from, "@") {
 		return fault.New(fault.Usage, "%q names a snapshot, and --at is for a directory: leave out one of the two", from)
@@ -55,12 +55,12 @@ func createClone(ctx context.Context, c *cli, s *client, source, name events.Dir
 	if err != nil {
 		return d, err
 	}
-	for d.Node == "" && wait.Sleep(ctx, retryWait) { // its holder answers before the map knows that it does
+	for d.Node == "" && wait.Sleep(ctx, retryWait) { // the host answers before policy has recorded it
 		if d, err = call[api.Directory](ctx, s, api.DirectoryResolve, source); err != nil {
 			return d, err
 		}
 	}
-	for { // the files of the last try under that name may still be being deleted
+	for { // the files of an earlier clone of that name may still be being deleted
 		_, free := call[api.Directory](ctx, s, api.DirectoryResolve, name)
 		clone, err := call[api.Directory](ctx, s, api.DirectoryClone, api.Clone{DirectoryName: name, Source: d.ID, At: found})
 		if fault.CodeOf(err) != fault.Busy || fault.CodeOf(free) == fault.NotFound || !wait.Sleep(ctx, retryWait) {
@@ -69,8 +69,8 @@ func createClone(ctx context.Context, c *cli, s *client, source, name events.Dir
 	}
 }
 
-// awaitClone waits until a clone is built, or an attempt at that has failed. The command's time-out is for how long
-// nobody may be at work on it.
+// awaitClone waits until a clone is built or an attempt has failed. --timeout bounds the time during which no node
+// works on it.
 func awaitClone(ctx context.Context, c *cli, s *client, d api.Directory) (api.Directory, error) {
 	bar := c.progress()
 	defer bar.end()
@@ -99,7 +99,7 @@ func awaitClone(ctx context.Context, c *cli, s *client, d api.Directory) (api.Di
 	return d, nil
 }
 
-// abandonClone removes a clone that could not be built, and says why that was. One without an id is gone already.
+// abandonClone removes a clone that could not be built, and returns the reason. A clone without an ID is already gone.
 func abandonClone(ctx context.Context, c *cli, s *client, d api.Directory) error {
 	if d.ID == "" {
 		return fmt.Errorf("%s was removed while it was built", d.Name)

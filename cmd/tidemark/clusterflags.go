@@ -17,16 +17,16 @@ import (
 	"tidemark/internal/stream/natsd"
 )
 
-// Whoever reaches a node sees a certificate that is derived from the secret, and can try words against it.
+// Any client that reaches a node sees a certificate derived from the secret, and can guess the secret offline.
 const clusterSecretBytesMin, clusterSecretBytesMax = 32, 1 << 10
 
-// clusterFlags make a node one of several whose embedded NATS servers form a cluster.
+// clusterFlags join the embedded NATS servers of several nodes into a cluster.
 type clusterFlags struct {
-	listen     string // empty: the server is alone
+	listen     string // empty: no cluster
 	join       []string
 	zone       string
 	secretFile string
-	secret     string // read from that
+	secret     string // read from secretFile
 
 	failureTimeout time.Duration
 }
@@ -72,7 +72,7 @@ func (c *clusterFlags) checkAddresses() error {
 	for i, given := range c.join {
 		c.join[i] = strings.TrimSpace(given)
 		address, ok := nodeAddress(c.join[i])
-		host, _, _ := net.SplitHostPort(address) // it is one, or empty
+		host, _, _ := net.SplitHostPort(address) // address is valid or empty
 		switch {
 		case !ok || host == "" || net.ParseIP(host).IsUnspecified():
 			return fault.New(fault.Usage, "--cluster-join: %q is no node's address: write the list like 10.0.0.1:6222,10.0.0.2:6222,10.0.0.3:6222", given)
@@ -81,13 +81,13 @@ func (c *clusterFlags) checkAddresses() error {
 		}
 		seen = append(seen, address)
 	}
-	if len(seen) < natsd.Replicas-1 { // the two onto which a site is to grow may list only each other: they found none
+	if len(seen) < natsd.Replicas-1 { // the two nodes that extend a site may list only each other: they create no site
 		return fault.New(fault.Usage, "--cluster-join names %d of at least %d nodes: list all, this one too; fewer would not survive the loss of one", len(seen), natsd.Replicas)
 	}
 	return nil
 }
 
-// nodeAddress returns HOST:PORT in a spelling that can be compared.
+// nodeAddress normalizes HOST:PORT for comparison.
 func nodeAddress(address string) (string, bool) {
 	host, port, err := net.SplitHostPort(strings.ToLower(address))
 	number, bad := strconv.ParseUint(port, 10, 16)
@@ -100,7 +100,7 @@ func nodeAddress(address string) (string, bool) {
 	return net.JoinHostPort(host, fmt.Sprint(number)), true
 }
 
-// checkClusterGuard demands a secret wherever strangers are kept from NATS: who reaches a route may do everything.
+// checkClusterSecret requires a secret wherever NATS is protected, because a connection to a route has all permissions.
 func (cfg *serveConfig) checkClusterGuard() error {
 	const remedy = "give all nodes one --cluster-secret-file (`tidemark access key cluster.secret` makes one), or say --insecure"
 	c := &cfg.cluster
@@ -118,9 +118,9 @@ func (cfg *serveConfig) checkClusterGuard() error {
 	return nil
 }
 
-// nameClusterSite settles the site's name, which the servers need before they can ask each other for it.
+// nameClusterSite determines the site's name, which the servers need before they can connect to each other.
 func (cfg *serveConfig) nameClusterSite() error {
-	home, _ := site.ReadHome(cfg.data) // the start reports a note that cannot be read
+	home, _ := site.ReadHome(cfg.data) // startup reports an unreadable file
 	if cfg.site = cmp.Or(cfg.site, home.Name); cfg.site == "" {
 		return fault.New(fault.Usage, "--cluster-listen needs --site at a node's first start: give all nodes the same name")
 	}
@@ -135,20 +135,20 @@ func (c *clusterFlags) readSecret() (err error) {
 	return err
 }
 
-// natsCluster is the cluster of the embedded server; nil if that is alone.
+// natsCluster returns the cluster configuration of the embedded server, or nil without a cluster.
 func (cfg *serveConfig) natsCluster() *natsd.Cluster {
 	c := cfg.cluster
 	if c.listen == "" {
 		return nil
 	}
 	cluster := &natsd.Cluster{Name: cfg.site, Listen: c.listen, Routes: c.join, Zone: c.zone, Secret: c.secret, FailureTimeout: cfg.failureTimeout()}
-	if book, err := cfg.guestbookFile(); err == nil { // it has to stay out of backups too
+	if book, err := cfg.guestbookFile(); err == nil { // the stamp must also stay out of backups
 		cluster.Witness = book + ".stamp"
 	}
 	return cluster
 }
 
-// failureTimeout is zero unless the site's log is replicated.
+// failureTimeout returns zero unless the site's log is replicated.
 func (cfg *serveConfig) failureTimeout() events.FailureTimeout {
 	if cfg.replicas() == 1 {
 		return 0
@@ -156,7 +156,7 @@ func (cfg *serveConfig) failureTimeout() events.FailureTimeout {
 	return events.FailureTimeout(cfg.cluster.failureTimeout)
 }
 
-// replicas is how many servers keep each stream.
+// replicas returns how many servers store each stream.
 func (cfg *serveConfig) replicas() int {
 	if cfg.durability == durabilityQuorum {
 		return natsd.Replicas

@@ -10,15 +10,15 @@ import (
 	"tidemark/internal/stream/natsd"
 )
 
-// keyring returns the keys that are to be the same at all nodes, by name: that with which the site comes in at its
-// peers, and those of its own users, who may come in at any node.
+// keyring returns, by name, the keys that all nodes must share: the site's key for its peers, and the keys of its own
+// users, which may connect to any node.
 func (g *guards) keyring() map[string]*keys.Key {
 	all := map[string]*keys.Key{siteKey: g.dialer.Key}
 	maps.Copy(all, g.own)
 	return all
 }
 
-// offerKeys lets the other nodes of a cluster have this one's keys.
+// offerKeys makes this node's keys available to the other nodes of the cluster.
 func (p *process) offerKeys(inUse bool) error {
 	ring := natsd.Keyring{Node: p.cfg.node, Seeds: map[string]string{}, InUse: inUse, Given: p.cfg.guard.siteKey != ""}
 	for name, key := range p.guards.keyring() {
@@ -32,7 +32,7 @@ func (p *process) offerKeys(inUse bool) error {
 	return nil
 }
 
-// takeSiteKeys gives a node that joins for the first time the site's keys in place of those that it has drawn.
+// adoptSiteKeys replaces the generated keys of a node that joins for the first time with the site's keys.
 func (p *process) takeSiteKeys(ctx context.Context) error {
 	ring, err := p.member().SiteKeyring(ctx)
 	if err != nil {

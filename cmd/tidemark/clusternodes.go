@@ -19,7 +19,7 @@ import (
 
 const (
 	removalLookEvery = 500 * time.Millisecond
-	// removalAskTime bounds one question: the node that was asked may be the one that has just left.
+	// removalCallTimeout bounds one request, which may have gone to the node that has just left.
 	removalAskTime = 8 * time.Second
 )
 
@@ -41,7 +41,7 @@ than three current replicas: stop another node only while that is 0 and all are 
 	}
 }
 
-// inEmbeddedCluster reports whether the client has reached a server that a node of a cluster embeds.
+// InEmbeddedCluster reports whether the client is connected to the embedded server of a cluster node.
 func (s *client) inEmbeddedCluster() bool {
 	return s.bus != nil && natsd.IsEmbeddedCluster(s.bus.Conn().ConnectedClusterName())
 }
@@ -97,7 +97,7 @@ func (r *nodeRemoval) run(ctx context.Context, force bool) error {
 	if _, err := r.site.connect(); err != nil {
 		return err
 	}
-	// Nothing moves for a removal that would be refused in the end. A node may have no server: it uses --nats-url.
+	// Check first, so that nothing moves for a removal that would be refused. A node that uses --nats-url has no server.
 	hasServer := r.site.inEmbeddedCluster()
 	var noServer error
 	if hasServer {
@@ -117,7 +117,7 @@ func (r *nodeRemoval) run(ctx context.Context, force bool) error {
 		return strings.TrimSuffix(fmt.Sprintf("%s still holds %d directories: %s", r.node, left.Directories, left.Waiting), ": ")
 	})
 	switch {
-	case err != nil && (!hasServer || fault.CodeOf(err) != fault.NotFound): // policy need not know a server's node
+	case err != nil && (!hasServer || fault.CodeOf(err) != fault.NotFound): // a server's node may be unknown to policy
 		return err
 	case noServer != nil && !held:
 		return noServer
@@ -133,8 +133,8 @@ func (r *nodeRemoval) run(ctx context.Context, force bool) error {
 	})
 }
 
-// askUntil repeats a request, and shows what is left, until that is empty. It bears with elections, and with a
-// server that leaves, for as long as --timeout says.
+// pollRemoval repeats a request and prints the remaining work until left returns "". It tolerates elections and a
+// departing server for up to --timeout.
 func askUntil[Reply any](ctx context.Context, r *nodeRemoval, subject string, request any, left func(Reply) string) error {
 	for answered := time.Now(); ; {
 		asking, cancel := context.WithTimeout(ctx, min(r.cli.timeout, removalAskTime))

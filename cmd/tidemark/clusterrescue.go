@@ -18,7 +18,7 @@ import (
 	"tidemark/internal/stream/natsd"
 )
 
-// rescued is what `cluster rescue` shows.
+// rescueResult is the output of `cluster rescue`.
 type rescued struct {
 	*streamrepair.Rescue
 	Done bool `json:"done"`

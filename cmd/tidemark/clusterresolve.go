@@ -11,7 +11,7 @@ import (
 	"tidemark/internal/base/quorum"
 )
 
-// resolveNodesMax bounds the nodes and masters of one question.
+// resolveNodesMax bounds the nodes and masters of `cluster resolve`.
 const resolveNodesMax = 1024
 
 func newClusterResolve(c *cli) *cobra.Command {
@@ -46,7 +46,7 @@ history) or (wait) (has not answered yet). Nodes are numbered from 0.`,
 	return cmd
 }
 
-// resolved is what `cluster resolve` prints. What there is none of is null.
+// resolution is the output of `cluster resolve`. Absent values are null.
 type resolved struct {
 	Outcome  events.Outcome `json:"outcome"`
 	Position any            `json:"position"` // a number, as it was given, or TAG.ENTRY

@@ -15,7 +15,7 @@ import (
 	"tidemark/internal/status/hints"
 )
 
-// wholeLook is how often `cluster set --wait` asks.
+// copiesPollInterval is how often `cluster set --wait` polls.
 const wholeLook = 200 * time.Millisecond
 
 func newClusterSet(c *cli) *cobra.Command {
@@ -66,7 +66,7 @@ made in the background, and a new master votes once its copy is complete.`,
 		if wait {
 			reply.Cluster, err = awaitWhole(ctx, s, name, reply.Cluster)
 		}
-		// With JSON too: a script must not miss them. Only an error has stderr to itself there.
+		// Print the warnings with JSON too, so that scripts do not miss them. A JSON error must be alone on stderr.
 		if err == nil || c.output != outputJSON {
 			for _, warning := range reply.Warnings {
 				_, _ = fmt.Fprintln(c.messages, "warning: "+warning) // messages are best effort
@@ -80,7 +80,7 @@ made in the background, and a new master votes once its copy is complete.`,
 	return cmd
 }
 
-// awaitWhole asks until a directory has all its copies.
+// awaitCopies polls until a directory has all its copies.
 func awaitWhole(ctx context.Context, s *client, name events.DirectoryName, last api.Cluster) (api.Cluster, error) {
 	for !last.Whole() && wait.Sleep(ctx, wholeLook) {
 		now, err := call[api.Cluster](ctx, s, api.ClusterStatus, name)

@@ -15,13 +15,13 @@ import (
 )
 
 const (
-	// A wait is spoken of when its reason changes, and each waitToldEvery.
+	// A wait is logged when its reason changes, and every waitLogInterval.
 	waitToldEvery = 15 * time.Second
 	waitLookEvery = 250 * time.Millisecond
-	// clusterTryTime is how long a first try may take: a question during an election is lost. Each further one
-	// has a second more.
+	// firstAttemptTimeout bounds the first attempt at a step, because a request sent during an election is lost. Each
+	// timeout adds a second for the next attempt.
 	clusterTryTime = 3 * time.Second
-	// doubtTime is how long it is not believed that the site lacks something: a replica may be behind.
+	// notReadyGrace is how long a step that finds something missing is retried: a stream's replica may be lagging.
 	doubtTime = 10 * time.Second
 )
 
@@ -33,14 +33,14 @@ func (p *process) member() *natsd.Member {
 	return p.nats.Member()
 }
 
-// waiting is what a process of a cluster waits for while it starts, which may be for as long as other machines are off.
+// clusterWait is the state of a starting cluster node, which waits for as long as other nodes are down.
 type waiting struct {
 	led      chan struct{} // closed when the embedded server follows a leader
 	stopHTTP func()
 }
 
-// watchCluster says, beside the steps of the start, whom the embedded server waits for. It ends the process if
-// waiting is of no use, or the node is removed.
+// watchCluster logs in the background which nodes the embedded server is waiting for. It stops the process if waiting
+// cannot succeed or the node is removed.
 func (p *process) watchCluster(ctx context.Context) {
 	m := p.member()
 	p.waiting.led = make(chan struct{})
@@ -55,7 +55,7 @@ func (p *process) watchCluster(ctx context.Context) {
 				break
 			}
 			tell(strings.Join(awaited, "; "))
-			wait.Sleep(ctx, waitLookEvery) // Awaited looks whether ctx has ended
+			wait.Sleep(ctx, waitLookEvery) // Awaited checks ctx
 		}
 		close(p.waiting.led)
 		select {
@@ -67,7 +67,7 @@ func (p *process) watchCluster(ctx context.Context) {
 	}()
 }
 
-// waitTeller returns what logs the reasons of one wait, without repeating itself.
+// waitLogger returns a function that logs the reason for a wait, with repetitions rate-limited.
 func (p *process) waitTeller(message string) func(reason string) {
 	var last string
 	var at time.Time
@@ -91,7 +91,7 @@ func (p *process) awaitCluster(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// acrossElections repeats a step of the start until replicated streams answer it, or it is refused.
+// retryAcrossElections repeats a startup step until the replicated streams answer or the step fails permanently.
 func (p *process) acrossElections(ctx context.Context, step func(context.Context) error) error {
 	tell := p.waitTeller("waiting for the site's streams")
 	for limit, began := clusterTryTime, time.Now(); ; limit += time.Second {
@@ -110,19 +110,20 @@ func (p *process) acrossElections(ctx context.Context, step func(context.Context
 			return ctx.Err()
 		}
 		if code != fault.Timeout {
-			limit -= time.Second // time was not what it lacked
+			limit -= time.Second // only a timeout extends the limit
 		}
 	}
 }
 
-// serveWaiting answers probes until the services do: a process that waits for others is healthy, and not ready.
+// serveStartupProbes answers HTTP probes until the services run. A process that waits for other nodes is live but not
+// ready.
 func (p *process) serveWaiting(ctx context.Context) error {
 	p.waiting.stopHTTP = func() {}
 	tcp, ok := p.http.(*net.TCPListener)
 	if !ok || p.cfg.natsCluster() == nil && p.cfg.replicas() == 1 {
 		return nil
 	}
-	file, err := tcp.File() // a second descriptor, whose closing leaves the address open
+	file, err := tcp.File() // a duplicate descriptor, so that closing it leaves the listener open
 	if err != nil {
 		return fmt.Errorf("serve HTTP: %w", err)
 	}

@@ -9,14 +9,15 @@ import (
 	"tidemark/internal/status/overview"
 )
 
-// serverWorries reports the NATS servers of a cluster that run and do not count, and the stores that they keep aside.
+// serverWarnings reports the cluster's NATS servers that run but do not vote or catch up, and the stores that they have
+// moved away.
 func (s *client) serverWorries(ctx context.Context) []overview.Warning {
 	if !s.inEmbeddedCluster() {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, s.timeouts.Details)
 	defer cancel()
-	all, _ := rpc.Call[api.Servers](ctx, s.bus.Conn(), api.ServerList, api.ServerListRequest{Troubles: true}) // a silent node is reported by itself
+	all, _ := rpc.Call[api.Servers](ctx, s.bus.Conn(), api.ServerList, api.ServerListRequest{Troubles: true}) // an unresponsive node is reported separately
 	return troubleWorries(all.Troubles)
 }
 

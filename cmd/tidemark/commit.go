@@ -52,7 +52,7 @@ the time without a progress report, not the total time.`,
 	return cmd
 }
 
-// check refuses flags that contradict each other. What depends on the image, its holder checks.
+// check rejects contradictory flags. The host checks everything that depends on the image.
 func (o commitOptions) check() error {
 	switch {
 	case o.pivot && o.keepOverlay:
@@ -92,7 +92,7 @@ func (o commitOptions) run(ctx context.Context, c *cli, image string) error {
 	return showJob(c, job)
 }
 
-// startJob sends a request that starts a job to the holder of a directory.
+// startJob sends the request that starts a job to the host of a directory.
 func startJob(ctx context.Context, c *cli, s *client, name events.DirectoryName, request string, body any) (api.Directory, api.Job, error) {
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
@@ -104,13 +104,13 @@ func startJob(ctx context.Context, c *cli, s *client, name events.DirectoryName,
 	return d, job, err
 }
 
-// pacingFlags defines the flags that say how a new job works.
+// pacingFlags defines the flags for a new job's bandwidth and error policy.
 func pacingFlags(flags *pflag.FlagSet, p *api.Pacing) {
 	flags.Var((*rate)(&p.Bandwidth), "bandwidth", "bytes per second that the job may copy, like 10MiB; 0: no bound")
 	flags.Var((*errorPolicy)(&p.OnError), "on-error", "when a read or a write fails: report (fail; the default), stop (pause), or retry")
 }
 
-// errorPolicy is a flag for what a job does about an error.
+// ErrorPolicy is a flag for how a job handles an error.
 type errorPolicy events.ErrorPolicy
 
 // Set implements pflag.Value.

@@ -12,8 +12,8 @@ import (
 	"tidemark/events"
 )
 
-// addCompletion prepares the commands for a shell's request. What an argument or a flag takes follows
-// from its placeholder in the help text.
+// addCompletion prepares the commands for a shell's completion request. The placeholder in the help text determines the
+// candidates for an argument or a flag.
 func (c *cli) addCompletion(root *cobra.Command) {
 	eachCommand(root, func(cmd *cobra.Command) {
 		if cmd.ValidArgsFunction == nil && !isGroup(cmd) {
@@ -89,7 +89,7 @@ func (c *cli) complete(cmd *cobra.Command, kind string, args []string, typed str
 	ctx, cancel := context.WithTimeout(cmd.Context(), wait)
 	defer cancel()
 	found := make(chan []string, 1)
-	go func() { // connecting takes no context
+	go func() { // connecting cannot be cancelled
 		s := c.client()
 		defer s.close()
 		found <- nameSearch{s, strings.TrimPrefix(cmd.CommandPath(), "tidemark "), args, typed}.names(ctx, kind)
@@ -102,7 +102,7 @@ func (c *cli) complete(cmd *cobra.Command, kind string, args []string, typed str
 	}
 }
 
-// offer returns the names that continue what was typed; in a list, what was typed after the last comma.
+// matching returns the names that continue the typed text or, in a list, the text after its last comma.
 func offer(names []string, typed string, isList bool) ([]string, cobra.ShellCompDirective) {
 	head := ""
 	if isList {

@@ -9,11 +9,11 @@ import (
 	"tidemark/internal/proto/rpc"
 )
 
-// nameSearch asks a site for the names that complete a word. A request that fails adds no names.
+// nameSearch queries a site for the names that complete a word. A failed request adds no names.
 type nameSearch struct {
 	site    *client
 	command string   // like "snap create"
-	args    []string // before the word
+	args    []string // the arguments before the word
 	typed   string
 }
 
@@ -130,7 +130,7 @@ func (n nameSearch) paths(ctx context.Context, kind string) []string {
 		return namesOf(dirs, name)
 	}
 	var names []string
-	if len(dirs) > askersMax { // too many to ask: the user picks a directory first
+	if len(dirs) > askersMax { // too many to query: the user picks a directory first
 		names = namesOf(dirs, inside)
 		dirs = slices.DeleteFunc(dirs, func(d api.Directory) bool { return !around(d) })
 	}

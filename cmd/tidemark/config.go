@@ -54,7 +54,7 @@ anything, so it can run beside the site. Exits with 2 at the first error.`,
 	return cmd
 }
 
-// keepingOutput runs load and restores the output format: a configured one is meant for serve.
+// keepingOutput runs load and restores the output format, because a configured format is meant for serve.
 func (c *cli) keepingOutput(load func() error) error {
 	defer func(output string) { c.output = output }(c.output)
 	return load()

@@ -12,8 +12,8 @@ import (
 	"tidemark/internal/cluster/site"
 )
 
-// checkStart predicts errors that serve meets while it starts. Only `config check` calls it:
-// serve reports them itself, with exit codes that scripts rely on.
+// CheckStart predicts the errors that serve would meet during startup. Only `config check` calls it: serve reports them
+// itself, with exit codes that scripts rely on.
 func (cfg *serveConfig) checkStart() error {
 	return cmp.Or(cfg.checkData(), cfg.checkListeners(), cfg.checkMonitor())
 }
@@ -22,7 +22,7 @@ func (cfg *serveConfig) checkData() error {
 	if info, err := os.Stat(cfg.data); err == nil && !info.IsDir() {
 		return fault.New(fault.Usage, "--data: %s is not a folder", cfg.data)
 	}
-	// An error is no verdict: often only the service's user can read the folder.
+	// An error is inconclusive: often only the service's user can read the folder.
 	if home, err := site.ReadHome(cfg.data); err == nil && cfg.site != "" && home.Name != "" && home.Name != cfg.site {
 		return fault.New(fault.Usage, "--site %q: %s belongs to site %q", cfg.site, cfg.data, home.Name)
 	}

@@ -17,13 +17,13 @@ import (
 )
 
 const (
-	// connectionsMany, in hundredths of what a server takes, are worth a word.
+	// connectionsWarnPercent is the share of a server's connection limit from which status warns.
 	connectionsMany = 80
-	// connectionsAsk bounds the question how many there are.
+	// logInfoTimeout bounds the request of logInfo.
 	connectionsAsk = time.Second
 )
 
-// refusedConnection says why a server that is there took no connection; "" if none is there.
+// refusedConnection explains why a listening server rejected a connection. It returns "" if no server listens.
 func refusedConnection(err error) string {
 	var broken *net.OpError
 	switch {
@@ -37,9 +37,8 @@ func refusedConnection(err error) string {
 	return ""
 }
 
-// logInfo asks the process that embeds the site's NATS server about that, once for a command.
-// Nothing comes from an outside server, or from one that does not answer: there is another thing
-// to worry about then.
+// logInfo returns the state of the site's embedded NATS server, requested once per client. It returns the zero value
+// for an external server, and for an unresponsive one, which is reported separately.
 func (s *client) logInfo(ctx context.Context) api.LogInfoReply {
 	s.askLog.Do(func() {
 		b, err := s.connect()
@@ -53,8 +52,8 @@ func (s *client) logInfo(ctx context.Context) api.LogInfoReply {
 	return s.logSaid
 }
 
-// worriesAbout says when the site's embedded NATS server runs out of connections or of disk, or has refused
-// a front log.
+// logWarnings warns if the embedded NATS server is running out of connections or disk space, or has refused a front
+// log.
 func worriesAbout(info api.LogInfoReply) []overview.Warning {
 	var found []overview.Warning
 	worry := func(message, do string) {

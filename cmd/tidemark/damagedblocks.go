@@ -10,7 +10,7 @@ import (
 	"tidemark/internal/status/overview"
 )
 
-// damagedBlocks asks each embedded NATS server. An outside server is not asked: its users may lack the permission.
+// damagedBlocks queries each embedded NATS server. It skips an external server, whose users may lack the permission.
 func (s *client) damagedBlocks(ctx context.Context, conn *nats.Conn) []api.DamagedBlocks {
 	if s.logInfo(ctx).Sync == "" {
 		return nil

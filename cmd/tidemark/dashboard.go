@@ -8,7 +8,7 @@ import (
 	"tidemark/services/notifier/dashboard"
 )
 
-// assembleDashboard makes the dashboard of a process that runs the notifier and serves HTTP.
+// assembleDashboard creates the dashboard if the process runs the notifier and serves HTTP.
 func (p *process) assembleDashboard() error {
 	if p.http == nil || !p.cfg.serves(serviceNotifier) {
 		return nil
@@ -25,7 +25,7 @@ func (p *process) assembleDashboard() error {
 	return err
 }
 
-// whereDashboard says for people where the site's dashboard is.
+// dashboardLocation returns a sentence that directs users to the site's dashboard.
 func (p *process) whereDashboard(ctx context.Context) string {
 	ctx, cancel := context.WithTimeout(ctx, p.cfg.timeouts.DashboardLookup)
 	defer cancel()

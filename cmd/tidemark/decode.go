@@ -21,10 +21,10 @@ import (
 	"tidemark/internal/stream/frontlog/ring"
 )
 
-// payloadBytesMax is more than any payload takes, twice over for hexadecimal digits.
+// payloadBytesMax bounds the input for one message, with a margin for hexadecimal encoding.
 const payloadBytesMax = 4 * events.MessageBytesMax
 
-// clientLogBytesMax is far more than a file of a gateway's front log grows to.
+// clientLogBytesMax is far above the size of a file of a gateway's front log.
 const clientLogBytesMax = 4 << 30
 
 func newDecode(c *cli) *cobra.Command {
@@ -40,7 +40,7 @@ for each request that it holds.`,
 		Args: takes(0, 0),
 		RunE: c.action(func(context.Context, []string) error {
 			in := bufio.NewReader(c.in)
-			switch beginning, _ := in.Peek(64); { // what fails is seen below
+			switch beginning, _ := in.Peek(64); { // a read error recurs below
 			case ring.Is(beginning):
 				return decodeRing(in, c.out)
 			case gateway.IsLog(beginning):
@@ -50,7 +50,7 @@ for each request that it holds.`,
 			if err != nil {
 				return err
 			}
-			if len(data) == 0 { // as the file of a front log is that was not begun yet
+			if len(data) == 0 { // like the file of an unused front log
 				return fault.New(fault.Corrupt, "the input is empty")
 			}
 			m, err := decodeMessage(unhex(data))
@@ -62,7 +62,7 @@ for each request that it holds.`,
 	}
 }
 
-// decodeRing prints the header of a front log and its frames, of a damaged one as many as there are.
+// decodeRing prints the header of a front log and its frames. For a damaged log it prints the readable frames.
 func decodeRing(in io.Reader, out io.Writer) error {
 	file, err := readLimited(in, ring.Bytes)
 	if err != nil {
@@ -106,8 +106,8 @@ func decodeClientLog(in io.Reader, out io.Writer) error {
 	return err
 }
 
-// unhex returns the bytes that hexadecimal digits stand for, and anything else as it
-// is. No message begins with the byte of a digit, so there is no doubt.
+// unhex decodes hexadecimal input and returns other input unchanged. This is unambiguous, because no message begins
+// with a hexadecimal digit.
 func unhex(data []byte) []byte {
 	text, err := textfile.Read(bytes.NewReader(data), payloadBytesMax)
 	if err != nil {
@@ -120,13 +120,13 @@ func unhex(data []byte) []byte {
 	return decoded
 }
 
-// decoded is a message as JSON shows it.
+// Message is a stream message in the form that is printed as JSON.
 type decoded struct {
 	Kind  string `json:"kind"`
 	Event any    `json:"event"`
 }
 
-// decodeMessage reads a fact or a journal message.
+// DecodeMessage decodes a fact or a journal message.
 func decodeMessage(data []byte) (decoded, error) {
 	journal, err := events.DecodeJournal(data)
 	if err == nil {
@@ -147,7 +147,7 @@ func decodeMessage(data []byte) (decoded, error) {
 	return decoded{}, fmt.Errorf("message: %w", factErr)
 }
 
-// looksLikeJournal tells which of two decoders' errors is of use.
+// looksLikeJournal decides which decoder's error to report.
 func looksLikeJournal(data []byte) bool {
 	head := data[:min(len(data), 16)]
 	return bytes.Contains(head, []byte("batch")) || bytes.Contains(head, []byte("\xa3tag"))

@@ -23,10 +23,10 @@ import (
 const (
 	demoSize    = 256 << 20
 	demoSizeMin = 4 << 20
-	demoSizeMax = 64 << 30 // what is known of each block stands in memory
+	demoSizeMax = 64 << 30 // the state of each block is kept in memory
 	demoPool    = "demo"
 	demoImages  = 2
-	// demoBlocksMax is the largest write: one entry of the journal, whole or absent.
+	// demoBlocksMax bounds a write to one journal entry, which is either complete or absent.
 	demoBlocksMax = 16
 	pollInterval  = 50 * time.Millisecond
 )
@@ -67,7 +67,7 @@ then holds every write that was acknowledged.`,
 	return cmd
 }
 
-// demo is one run: two sites, and what was written to the first.
+// mirrorDemo is one run of the demo with two sites.
 type demo struct {
 	*demoStage
 	east, west *demoSite
@@ -76,7 +76,7 @@ type demo struct {
 	result     demoResult
 }
 
-// demoResult is what the demo measured. Its keys are part of the interface.
+// mirrorResult is the result of the demo with two sites. Its JSON keys are a stable interface.
 type demoResult struct {
 	OK       bool            `json:"ok"`
 	Size     uint64          `json:"size_bytes"`
@@ -92,7 +92,7 @@ type demoResult struct {
 	Position events.Position `json:"west_position"`
 }
 
-// demoCheck is what one site turned out to hold.
+// dataCheck is the result of checking the data of one site or node.
 type demoCheck struct {
 	OK                  bool    `json:"ok"`
 	Error               string  `json:"error,omitempty"`
@@ -103,7 +103,7 @@ type demoCheck struct {
 	MissingFlushed      int     `json:"missing_flushed_entries"`
 }
 
-// demoStage is what every demo has: a folder, this program, and somebody who watches.
+// runner holds the state that both demos share: a folder, the processes, and the progress display.
 type demoStage struct {
 	cli        *cli
 	progress   *progress
@@ -113,13 +113,14 @@ type demoStage struct {
 	sites      []*demoSite
 }
 
-// demoOutcome is what a demo has found.
+// outcome is the result of either demo.
 type demoOutcome interface {
 	table(*table)
 	failure() error
 }
 
-// demo runs a play in processes that have folders of these names, and ends them.
+// runScenario creates a site with its own folder for each name, runs the scenario, stops the processes and prints the
+// result.
 func (c *cli) demo(ctx context.Context, data string, bytes uint64, names []string, play func(context.Context, *demoStage) (demoOutcome, error)) error {
 	folder, cleanUp, err := demoFolder(data, names)
 	if err != nil {
@@ -155,7 +156,7 @@ func (c *cli) demo(ctx context.Context, data string, bytes uint64, names []strin
 	return nil
 }
 
-// end stops all processes at once: the last node of a cluster would wait for the others.
+// stop stops all processes concurrently, because the last node of a cluster would wait for the others.
 func (s *demoStage) end() error {
 	s.progress.begin("stopping")
 	defer s.progress.end()
@@ -166,7 +167,7 @@ func (s *demoStage) end() error {
 	return group.Wait()
 }
 
-// newLoad returns writes for so many images, which share the size.
+// newLoad returns a workload for the given number of images, which share the demo's size.
 func (s *demoStage) newLoad(images int) (load *workload.Workload, perImage uint64) {
 	perImage = s.size / uint64(images) / workload.BlockSize * workload.BlockSize
 	return workload.New(workload.Config{Seed: rand.Uint64(), Images: images, ImageBytes: perImage, BlocksMax: demoBlocksMax}), perImage
@@ -189,7 +190,7 @@ func demoFolder(data string, names []string) (folder string, cleanUp func(), err
 	return folder, func() {}, os.MkdirAll(folder, 0o700)
 }
 
-// playMirror is the demo of two sites.
+// runMirror runs the demo with two sites.
 func playMirror(ctx context.Context, stage *demoStage) (demoOutcome, error) {
 	stage.progress.begin(fmt.Sprintf("mirroring %s between two sites in %s", formatSize(stage.size), stage.folder))
 	load, perImage := stage.newLoad(demoImages)
@@ -201,7 +202,7 @@ func playMirror(ctx context.Context, stage *demoStage) (demoOutcome, error) {
 	return d.result, err
 }
 
-// run is the demo from the first start to the last check.
+// run runs all steps, from the first start to the last check.
 func (d *demo) run(ctx context.Context, perImage uint64) error {
 	if err := d.setUp(ctx, perImage); err != nil {
 		return err
@@ -236,7 +237,7 @@ func (d *demo) run(ctx context.Context, perImage uint64) error {
 	return nil
 }
 
-// setUp starts both sites, makes them peers, and lets west follow east's directory.
+// setUp starts both sites, makes them peers, and makes west follow east's directory.
 func (d *demo) setUp(ctx context.Context, perImage uint64) error {
 	ctx, cancel := context.WithTimeout(ctx, 2*d.cli.timeout)
 	defer cancel()
@@ -275,7 +276,7 @@ func (d *demo) setUp(ctx context.Context, perImage uint64) error {
 
 func demoImage(i int) string { return fmt.Sprintf("disk%d", i) }
 
-// catchUp waits until west has all that east has. It gives up when west stands still.
+// catchUp waits until west has reached east's position. It fails if west makes no progress.
 func (d *demo) catchUp(ctx context.Context) error {
 	began, moved := time.Now(), time.Now()
 	var last mirrorState
@@ -310,7 +311,7 @@ func (d *demo) catchUp(ctx context.Context) error {
 	}
 }
 
-// failOver promotes west and checks what it holds.
+// failOver promotes west and checks its data.
 func (d *demo) failOver(ctx context.Context) error {
 	d.progress.begin("promoting west")
 	killed := time.Now()
@@ -333,7 +334,7 @@ func (d *demo) failOver(ctx context.Context) error {
 	return nil
 }
 
-// restart starts east again and checks what it holds.
+// restart restarts east and checks its data.
 func (d *demo) restart(ctx context.Context) error {
 	d.progress.begin("starting east again")
 	began := time.Now()

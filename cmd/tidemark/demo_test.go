@@ -12,8 +12,8 @@ import (
 	"tidemark/internal/harness/workload"
 )
 
-// TestASiteSurvivesItsDeath starts a site as the demo does, kills it, and starts it on
-// what it left: its socket and its locks are in nobody's way.
+// TestASiteSurvivesItsDeath starts a site as the demo does, kills it, and restarts it. Its stale socket and locks must
+// not prevent that.
 func TestASiteSurvivesItsDeath(t *testing.T) {
 	dir, err := os.MkdirTemp("", "tm") // t.TempDir is too long for a socket's path
 	if err != nil {

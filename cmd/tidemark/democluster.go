@@ -22,9 +22,9 @@ import (
 )
 
 const (
-	// roamingPace keeps the journal small: the demo is about pauses, not speed.
+	// clusterWriteInterval keeps the journal small: the demo measures pauses, not speed.
 	roamingPace = 2 * time.Millisecond
-	// roamingWrites are acknowledged between two steps of the demo.
+	// writesPerStep is the number of acknowledged writes between two steps of the demo.
 	roamingWrites = 200
 )
 
@@ -35,11 +35,11 @@ type clusterDemo struct {
 	load  *workload.Workload
 
 	mu    sync.Mutex
-	owner *demoSite     // that acknowledged the last write
-	pause time.Duration // the longest between two acknowledgements since it was taken
+	owner *demoSite     // the node that acknowledged the last write
+	pause time.Duration // the longest gap between acknowledgements since awaitWrites reset it
 }
 
-// clusterResult is what the demo of three nodes measured. Its keys are part of the interface.
+// clusterResult is the result of the demo with three nodes. Its JSON keys are a stable interface.
 type clusterResult struct {
 	OK           bool        `json:"ok"`
 	Writes       int         `json:"acknowledged_writes"`
@@ -48,7 +48,7 @@ type clusterResult struct {
 	Nodes        []*demoKill `json:"nodes"` // in the order in which they were killed
 }
 
-// demoKill is the death of one node, and what the node holds in the end.
+// nodeKill records the effect of killing one node, and the final check of its data.
 type demoKill struct {
 	Node  string  `json:"node"`
 	Owner string  `json:"taken_over_by,omitempty"` // empty: it was not the owner
@@ -58,7 +58,7 @@ type demoKill struct {
 	site *demoSite
 }
 
-// playCluster is the demo of three nodes.
+// runCluster runs the demo with three nodes.
 func playCluster(ctx context.Context, stage *demoStage) (demoOutcome, error) {
 	load, size := stage.newLoad(1)
 	d := &clusterDemo{demoStage: stage, load: load}
@@ -123,7 +123,7 @@ func (d *clusterDemo) setUp(ctx context.Context, size uint64) error {
 		return fmt.Errorf("create image %s: %w", d.image, err)
 	}
 	settings := api.ClusterSettings{DirectoryName: d.image.DirectoryName, Masters: new(len(d.sites))}
-	for { // it is refused until the site has heard of all nodes
+	for { // policy refuses until all nodes have registered
 		_, err := call[api.ClusterSetReply](ctx, site, api.ClusterSet, settings)
 		if err == nil {
 			return d.awaitMasters(ctx, d.sites[0])
@@ -134,7 +134,7 @@ func (d *clusterDemo) setUp(ctx context.Context, size uint64) error {
 	}
 }
 
-// awaitMasters waits until a node says that all copies are sound.
+// awaitMasters waits until a node reports that all copies are healthy.
 func (d *clusterDemo) awaitMasters(ctx context.Context, s *demoSite) error {
 	for {
 		status, err := call[api.Cluster](ctx, s.client, api.ClusterStatus, d.image.DirectoryName)
@@ -147,7 +147,7 @@ func (d *clusterDemo) awaitMasters(ctx context.Context, s *demoSite) error {
 	}
 }
 
-// killEach kills every node once, the owner whenever that is still to be killed, and starts it again.
+// killEach kills and restarts every node once. It picks the owner whenever that has not been killed yet.
 func (d *clusterDemo) killEach(ctx context.Context) (kills []*demoKill, err error) {
 	for left := slices.Clone(d.sites); len(left) > 0; {
 		owner, _, err := d.awaitWrites(ctx)
@@ -190,12 +190,12 @@ func (d *clusterDemo) restart(ctx context.Context, s *demoSite) error {
 	return d.awaitMasters(ctx, s)
 }
 
-// awaitWrites waits for more acknowledgements, and returns who gave the last, and the longest pause since the
-// last call.
+// awaitWrites waits for more acknowledgements. It returns the node that sent the last one, and the longest pause since
+// the previous call.
 func (d *clusterDemo) awaitWrites(ctx context.Context) (owner *demoSite, pause time.Duration, err error) {
 	before, _ := d.load.Written()
 	for now := before; now < before+roamingWrites; now, _ = d.load.Written() {
-		if !wait.Sleep(ctx, pollInterval) { // the client ends it when it gives up
+		if !wait.Sleep(ctx, pollInterval) { // the writer cancels ctx when it gives up
 			return nil, 0, ctx.Err()
 		}
 	}
@@ -205,7 +205,7 @@ func (d *clusterDemo) awaitWrites(ctx context.Context) (owner *demoSite, pause t
 	return d.owner, pause, nil
 }
 
-// write is the client: it repeats a write that failed at whichever node takes writes then.
+// write is the client. It retries a failed write at whichever node accepts writes.
 func (d *clusterDemo) write(ctx context.Context, until <-chan struct{}) error {
 	began := time.Now()
 	last, at := began, 0
@@ -217,7 +217,7 @@ func (d *clusterDemo) write(ctx context.Context, until <-chan struct{}) error {
 			return conn.Close(ctx)
 		default:
 		}
-		next, _ := d.load.Begin(0) // with none in flight there is always a place
+		next, _ := d.load.Begin(0) // always succeeds when no write is in flight
 		data := buffer[:next.Bytes()]
 		d.load.Data(next, data)
 		for conn == nil || conn.WriteAt(ctx, data, next.Offset(), false) != nil {
@@ -250,7 +250,7 @@ func (d *clusterDemo) openWritable(ctx context.Context, s *demoSite) *nbdclient.
 	return conn
 }
 
-// verify reads the image at a node and judges it.
+// verify reads the image at a node and checks it against the workload.
 func (d *clusterDemo) verify(ctx context.Context, s *demoSite) (workload.Verdict, error) {
 	d.progress.begin("checking " + s.name)
 	conn, err := nbdclient.Dial(ctx, "unix", s.socket(), d.image.String())

@@ -28,9 +28,9 @@ type writers struct {
 	demo    *demo
 	conns   []*nbdclient.Conn
 	began   time.Time
-	writing time.Duration // spent in writing
-	stop    atomic.Bool   // the writers are to end
-	killed  atomic.Bool   // east is dead: errors are what is expected
+	writing time.Duration // total time spent writing
+	stop    atomic.Bool   // tells the writers to return
+	killed  atomic.Bool   // east has been killed, so errors are expected
 }
 
 func (d *demo) dialWriters(ctx context.Context) (*writers, error) {
@@ -46,7 +46,7 @@ func (d *demo) dialWriters(ctx context.Context) (*writers, error) {
 	return w, nil
 }
 
-// dial opens an image, which may just be on its way to a node.
+// dial opens an image, and retries while its directory has no host.
 func (d *demo) dial(ctx context.Context, s *demoSite, image int) (*nbdclient.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, d.cli.timeout)
 	defer cancel()
@@ -64,13 +64,13 @@ func (d *demo) dial(ctx context.Context, s *demoSite, image int) (*nbdclient.Con
 
 func (w *writers) close() {
 	gone, cancel := context.WithCancel(context.Background())
-	cancel() // east was killed: there is nobody to say goodbye to
+	cancel() // east was killed, so skip the NBD disconnect
 	for _, c := range w.conns {
 		_ = c.Close(gone)
 	}
 }
 
-// writeTo writes until so many bytes were acknowledged in all, and flushes.
+// writeTo writes until the given total of bytes is acknowledged, and then flushes.
 func (w *writers) writeTo(ctx context.Context, bytes uint64) error {
 	failed := w.start(ctx)
 	err := w.watch(ctx, bytes, failed)
@@ -89,8 +89,7 @@ func (w *writers) writeTo(ctx context.Context, bytes uint64) error {
 	return nil
 }
 
-// writeUntilKilled writes on and on; when so many bytes were acknowledged in all, kill
-// is called in the middle of it.
+// writeUntilKilled calls kill while the writers are still writing, once the given total of bytes is acknowledged.
 func (w *writers) writeUntilKilled(ctx context.Context, bytes uint64, kill func()) error {
 	failed := w.start(ctx)
 	err := w.watch(ctx, bytes, failed)
@@ -102,8 +101,7 @@ func (w *writers) writeUntilKilled(ctx context.Context, bytes uint64, kill func(
 	return err
 }
 
-// start sets the writers to work. Their errors come over the channel, which is closed
-// when all of them have ended.
+// start starts the writers. The returned channel carries their errors, and is closed when all have returned.
 func (w *writers) start(ctx context.Context) <-chan error {
 	w.stop.Store(false)
 	failed := make(chan error, len(w.conns)*writersPerImage)
@@ -156,13 +154,12 @@ func (w *writers) flush(ctx context.Context, conn *nbdclient.Conn) error {
 	if err := conn.Flush(ctx); err != nil {
 		return err
 	}
-	// Other connections' writes count too: a flush speaks for the whole directory.
+	// Writes on other connections count too, because a flush covers the whole directory.
 	w.demo.load.EndFlush(begun)
 	return nil
 }
 
-// watch waits until so many bytes were acknowledged in all. It returns early when a
-// writer failed, or when nothing moves any more.
+// watch waits until the given total of bytes is acknowledged. It returns early if a writer fails or progress stops.
 func (w *writers) watch(ctx context.Context, bytes uint64, failed <-chan error) error {
 	began, moved := time.Now(), time.Now()
 	defer func() { w.writing += time.Since(began) }()
@@ -193,8 +190,8 @@ func (w *writers) watch(ctx context.Context, bytes uint64, failed <-chan error) 
 	}
 }
 
-// verify reads both images of a site and judges them. opened is when the first could
-// be read.
+// verify reads both images of a site and checks them against the workload. opened is when the first image became
+// readable.
 func (d *demo) verify(ctx context.Context, s *demoSite, writable bool) (verdict workload.Verdict, opened time.Time, err error) {
 	judge := d.load.Verify()
 	for i := range demoImages {
@@ -217,7 +214,7 @@ func (d *demo) verify(ctx context.Context, s *demoSite, writable bool) (verdict 
 	return judge.Verdict(), opened, nil
 }
 
-// observe shows a judge one of so many images.
+// observe feeds the content of one image to the verifier. images is their total number, for the progress display.
 func (s *demoStage) observe(ctx context.Context, judge *workload.Verifier, image int, images uint64, conn *nbdclient.Conn) error {
 	buffer := make([]byte, readSize)
 	total := conn.Size() * images

@@ -10,19 +10,18 @@ import (
 	"tidemark/internal/harness/freeport"
 )
 
-// demoSite is one of the demo's sites: a process of this program, its folder, and a
-// client of it.
+// site is a `tidemark serve` process of the demo, with its folder and a client.
 type demoSite struct {
 	name, dir  string
-	flags      []string // of serve, beside those that every site of the demo has
+	flags      []string // additional flags of serve
 	executable string
 	child      *child
 	client     *client
-	nats       string // where it listens, once it has been started
+	nats       string // its NATS address, from the first start on
 }
 
-// start runs the site and waits until it is ready. Started again, it listens where it
-// did before, because its peer knows that address.
+// start runs the site and waits until it is ready. After a restart it listens on the same address, because its peer has
+// stored that.
 func (s *demoSite) start(ctx context.Context) error {
 	if err := s.launch(ctx); err != nil {
 		return err
@@ -74,7 +73,7 @@ func (s *demoSite) disconnect() {
 	}
 }
 
-// end stops the site, in whatever state the demo left it.
+// stop stops the site, whatever state the demo left it in.
 func (s *demoSite) end() error {
 	s.disconnect()
 	if s.child == nil {

@@ -13,10 +13,10 @@ import (
 	"tidemark/internal/proto/rpc"
 )
 
-// untilDenied runs a command, and turns NATS' permission errors into its result without waiting for --timeout.
+// untilDenied runs a command and returns a NATS permission error at once, without waiting for --timeout.
 //
-// A denied API request fails alone, because commands like status can do without some answers. Any other
-// denial ends the whole command: the JetStream client has no way to fail a single request.
+// A denied API request fails alone, because commands like status can do without some answers. Any other denial cancels
+// the whole command, because the JetStream client cannot fail a single request.
 func (c *cli) untilDenied(ctx context.Context, command func(context.Context) error) error {
 	var denials rpc.Denials
 	ctx, cancel := context.WithCancelCause(denials.Watch(ctx))

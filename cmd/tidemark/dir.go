@@ -60,7 +60,7 @@ func abandonFlag(cmd *cobra.Command, abandon *bool) {
 	cmd.Flags().BoolVar(abandon, "abandon-undelivered", false, "go on although a soft master has undelivered writes, or does not answer")
 }
 
-// requestDirectory makes a command's code out of a function that takes one directory.
+// requestDirectory is [cli.request] for a command whose argument is a directory.
 func (c *cli) requestDirectory(f func(context.Context, *client, events.DirectoryName) error) func(*cobra.Command, []string) error {
 	return c.request(func(ctx context.Context, s *client, args []string) error {
 		name, err := parseDirectory(args[0])
@@ -71,7 +71,7 @@ func (c *cli) requestDirectory(f func(context.Context, *client, events.Directory
 	})
 }
 
-// changeDirectory sends a request that takes a directory's name and answers with the directory.
+// changeDirectory sends a request with a directory's name, and prints the directory in the reply.
 func (c *cli) changeDirectory(ctx context.Context, s *client, subject string, name events.DirectoryName) error {
 	d, err := call[api.Directory](ctx, s, subject, name)
 	if err != nil {
@@ -80,7 +80,7 @@ func (c *cli) changeDirectory(ctx context.Context, s *client, subject string, na
 	return c.show(d, func(t *table) { directoryRows(t, d) })
 }
 
-// directoryRows has a column for drills only where there is one.
+// directoryRows adds the drill column only if a directory is a drill.
 func directoryRows(t *table, all ...api.Directory) {
 	drills := slices.ContainsFunc(all, func(d api.Directory) bool { return d.DrillSince != 0 })
 	row := func(name, role, node, state, drill, err any) {
@@ -103,10 +103,10 @@ func drillSince(d api.Directory) string {
 	return d.DrillSince.Time().Format(time.RFC3339)
 }
 
-// directoryInfo is what `dir info` shows: the map's view and the holder's.
+// directoryInfo is the output of `dir info`: policy's record and the host's status.
 type directoryInfo struct {
 	api.Directory
-	Holder *api.Status `json:"holder"` // null while nobody answers for the directory
+	Holder *api.Status `json:"holder"` // null if no host answers
 }
 
 func (c *cli) directoryInfo(ctx context.Context, s *client, name events.DirectoryName) error {

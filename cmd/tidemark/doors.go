@@ -9,14 +9,14 @@ import (
 	"tidemark/internal/status/overview"
 )
 
-// doors is what the processes of a site say of who may come in, and is shown what, and of their NATS stores.
+// nodeReports holds what the site's processes report about their certificates, restored backups and NATS stores.
 type doors struct {
 	certificates []api.Certificate
 	guests       []api.Guests
 	damaged      []api.DamagedBlocks
 }
 
-// doors asks all processes at a time. Who does not answer is told of for that by itself.
+// nodeReports queries all processes concurrently. An unresponsive process is reported separately.
 func (s *client) doors(ctx context.Context) (d doors) {
 	b, err := s.connect()
 	if err != nil {

@@ -27,7 +27,7 @@ const (
 
 const monitorBytesMax = 4 << 20
 
-// syncMode is how the embedded server is run.
+// syncMode returns the sync mode of the embedded server.
 func (cfg *serveConfig) syncMode() natsd.SyncMode {
 	if cfg.durability == durabilityRelaxed {
 		return natsd.SyncNever
@@ -38,13 +38,13 @@ func (cfg *serveConfig) syncMode() natsd.SyncMode {
 	return natsd.SyncFiles
 }
 
-// outsideSyncer finds out how an outside server's log is made safe, and refuses a
-// server that cannot be shown to keep what the durability promises.
+// externalSyncer returns the way to make an external server's log safe. It fails if there is no proof that the server
+// provides the configured durability.
 func outsideSyncer(ctx context.Context, cfg serveConfig, b *bus.Bus) (bus.Syncer, error) {
 	switch cfg.durability {
 	case durabilityRelaxed:
 		return bus.RelaxedSyncer{Conn: b.Conn()}, nil
-	case durabilityQuorum: // [process.followSite] has seen the proof
+	case durabilityQuorum: // [process.adoptSiteDurability] has checked the servers
 		return bus.Unsynced{}, nil
 	}
 	if len(cfg.monitors()) > 0 {
@@ -62,8 +62,8 @@ func outsideSyncer(ctx context.Context, cfg serveConfig, b *bus.Bus) (bus.Syncer
 	return nil, fault.New(fault.NotReady, "nothing shows that the NATS server at %s syncs its log: run it with `sync_interval: always` and name its monitoring with --nats-monitor http://HOST:8222, or say --durability relaxed", redact.URL(cfg.natsURL))
 }
 
-// askEmbedder asks the Tidemark process that embeds the server, if there is one. One that is
-// stopping is asked again: another may begin.
+// queryEmbedder queries the Tidemark process that embeds the server, if there is one. It retries if that process is
+// stopping, because another may start.
 func askEmbedder(ctx context.Context, b *bus.Bus, patience time.Duration) (api.LogInfoReply, error) {
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
@@ -71,7 +71,7 @@ func askEmbedder(ctx context.Context, b *bus.Bus, patience time.Duration) (api.L
 	for {
 		info, err := rpc.Call[api.LogInfoReply](ctx, b.Conn(), api.LogInfo, api.Nothing{})
 		if ctx.Err() != nil && nobody != nil {
-			return info, nobody // the time ran out while it was asked once more
+			return info, nobody // the deadline passed during the last attempt
 		}
 		again := rpc.Nobody(err) || fault.CodeOf(err) == fault.NotReady
 		if !again || !wait.Sleep(ctx, retryWait) {
@@ -81,7 +81,7 @@ func askEmbedder(ctx context.Context, b *bus.Bus, patience time.Duration) (api.L
 	}
 }
 
-// varz is what we read of a NATS server's own account of itself.
+// varz is the part of a NATS server's /varz page that the durability checks use.
 type varz struct {
 	ServerID string `json:"server_id"`
 	Cluster  struct {
@@ -97,8 +97,8 @@ type varz struct {
 	} `json:"jetstream"`
 }
 
-// provenByMonitor returns nil if the server that we are connected to, and each other that is named, says over its
-// monitoring that it syncs every message.
+// checkServerSyncs returns nil if the monitoring endpoints include the connected server, and all report that they sync
+// every message.
 func provenByMonitor(all []monitored, server string) error {
 	ours := slices.ContainsFunc(all, func(m monitored) bool { return m.ServerID == server })
 	for _, m := range all {
@@ -124,7 +124,7 @@ func askMonitor(ctx context.Context, monitor string) (varz, error) {
 	if err != nil {
 		return v, err
 	}
-	defer func() { _ = resp.Body.Close() }() // only read
+	defer func() { _ = resp.Body.Close() }() // read-only
 	if resp.StatusCode != http.StatusOK {
 		return v, errors.New(resp.Status)
 	}

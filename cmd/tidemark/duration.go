@@ -10,10 +10,10 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// duration is a flag for a span of time as people type it: 90s, 1h30m, 7d, 1.5 h, 2 weeks.
+// Duration is a flag for a duration in the forms that users type: 90s, 1h30m, 7d, 1.5 h, 2 weeks.
 type duration time.Duration
 
-// durationVar defines such a flag.
+// DurationVar defines a [Duration] flag.
 func durationVar(f *pflag.FlagSet, d *time.Duration, name string, otherwise time.Duration, usage string) {
 	*d = otherwise
 	f.Var((*duration)(d), name, usage)
@@ -71,7 +71,7 @@ func parseDuration(text string) (time.Duration, error) {
 	return sum, nil
 }
 
-// unitOfTime returns how long a unit is, by its letter or its name.
+// unitOfTime returns the length of a unit, given its abbreviation or name.
 func unitOfTime(name string) (time.Duration, bool) {
 	const day = 24 * time.Hour
 	switch name {
@@ -91,7 +91,7 @@ func unitOfTime(name string) (time.Duration, bool) {
 	return 0, false
 }
 
-// lifetime is a flag for how long something holds: a span of time, or the moment at which it ends.
+// Expiry is a flag for a validity period, given as a duration or as the time at which it ends.
 type lifetime time.Duration
 
 // Set implements pflag.Value.
@@ -117,8 +117,8 @@ func (u *lifetime) String() string { return (*duration)(u).String() }
 // Type implements pflag.Value.
 func (u *lifetime) Type() string { return "duration" }
 
-// parseMoment reads a moment as people type it: the year first, so that no day is taken for a
-// month; without a zone it is local time.
+// parseTimestamp parses a date with an optional time. The year comes first, so that day and month cannot be confused.
+// Without a zone the time is local.
 func parseMoment(text string, local *time.Location) (time.Time, bool) {
 	text = strings.Join(strings.Fields(text), " ")
 	for _, layout := range []string{

@@ -75,7 +75,7 @@ func (p *streamPrinter) print(ctx context.Context, s *client, stream string) err
 	for _, name := range streams {
 		go func() { failed <- p.read(reading, b, name) }()
 	}
-	first := <-failed // the others end with it
+	first := <-failed // the first to return ends the others
 	cancel()
 	for range len(streams) - 1 {
 		<-failed //nolint:errcheck // ended with the first
@@ -86,7 +86,7 @@ func (p *streamPrinter) print(ctx context.Context, s *client, stream string) err
 	return first
 }
 
-// choose returns the streams to print: all that a site has, or the one that was named.
+// choose returns the streams to print: the named one, or all site streams.
 func (p *streamPrinter) choose(ctx context.Context, b *bus.Bus, stream string) ([]string, error) {
 	ctx, cancel := context.WithTimeout(ctx, p.cli.timeout)
 	defer cancel()
@@ -114,8 +114,8 @@ func (p *streamPrinter) choose(ctx context.Context, b *bus.Bus, stream string) (
 
 var errReadAll = errors.New("read all")
 
-// read prints a stream from its first message: to its present end, or for ever. A
-// stream that keeps only the newest messages has gaps, which are passed over.
+// read prints a stream from its first message to its current end, or forever with --follow. It skips the gaps of
+// streams that retain only the newest messages.
 func (p *streamPrinter) read(parent context.Context, b *bus.Bus, stream string) error {
 	ctx, cancel := context.WithCancel(parent)
 	defer cancel()
@@ -126,7 +126,7 @@ func (p *streamPrinter) read(parent context.Context, b *bus.Bus, stream string) 
 	if !p.follow && (state.Last == 0 || state.Last < state.First) {
 		return nil
 	}
-	// A stream whose end is purged meanwhile would be waited for in vain.
+	// If the stream's last message is purged meanwhile, it never arrives.
 	silence := time.AfterFunc(p.cli.timeout, cancel)
 	defer silence.Stop()
 	if p.follow {

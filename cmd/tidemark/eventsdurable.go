@@ -10,17 +10,15 @@ import (
 )
 
 const (
-	// durablePrefix keeps the places of this command apart from those of others.
+	// durablePrefix separates this command's durable consumers from others.
 	durablePrefix = "events_"
-	// durableWait is how long a message that was given to a command which died is kept from the
-	// next one.
+	// durableAckTimeout is how long a message delivered to a command that died is withheld from the next command.
 	durableWait = 10 * time.Second
 	durableIdle = 30 * 24 * time.Hour
 )
 
-// resume follows a stream from where the command stopped that last named the same place; the
-// first one begins with what the stream holds. What was printed last before a command died may
-// be printed again.
+// resume follows a stream from where the last command with the same durable name stopped. The first such command starts
+// at the stream's beginning. The last message printed before a command died may be printed again.
 func (p *streamPrinter) resume(ctx context.Context, s *client, stream, name string) error {
 	switch {
 	case stream == "" || !p.follow:

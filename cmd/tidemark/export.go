@@ -56,35 +56,34 @@ messages that were unreadable at the reset.`,
 	return cmd
 }
 
-// exporter writes one journal.
+// exporter exports one journal.
 type exporter struct {
 	cli     *cli
 	client  *client
 	verbose bool
-	past    bool   // leave out what cannot be read
-	kept    string // the former journal that is meant; empty: the one in use
+	past    bool   // skip unreadable messages
+	kept    string // the kept journal to export; empty: the current journal
 
 	journal journalStream
-	names   *journaltext.Names // at the entry that is written next
+	names   *journaltext.Names // as of the next entry to write
 	count   exported
 }
 
-// exported is what an export prints.
+// exportResult is the output of an export.
 type exported struct {
 	Directory string `json:"directory"`
 	File      string `json:"file"`
 	Entries   uint64 `json:"entries"`
 	Bytes     uint64 `json:"bytes"`
-	// Unnamed counts the entries about images or snapshots that are gone, and whose
-	// names the journal no longer holds.
+	// Unnamed counts the entries about removed images or snapshots whose names the journal no longer contains.
 	Unnamed uint64 `json:"unnamed"`
 	// LeftOut counts the messages that cannot be read.
 	LeftOut uint64 `json:"messages_left_out"`
 }
 
-// prepare finds the journal, and what everything was called where it begins: from what it
-// is called now, back over all that the journal says, and those behind it. The names are asked for first; what
-// happens between that and the look at the journal is undone all the same.
+// prepare finds the journal and the names of images and snapshots at its start. It takes the current names and undoes
+// the operations of this journal and all later ones. It requests the names before it opens the journal, so changes
+// between the two steps are undone too.
 func (e *exporter) prepare(ctx context.Context, name events.DirectoryName) error {
 	asking, cancel := context.WithTimeout(ctx, e.cli.timeout)
 	defer cancel()
@@ -99,7 +98,7 @@ func (e *exporter) prepare(ctx context.Context, name events.DirectoryName) error
 	}
 	var jobs []api.Job
 	if err == nil {
-		// A holder of the first release has none. Without them less is named, and nothing wrongly.
+		// A host of release 0.1.0 has no jobs. Without them fewer entries get names, but none gets a wrong one.
 		jobs, _ = askHolder[[]api.Job](asking, e.client, d, api.JobList, api.ImageRequest{})
 	}
 	if unopened(err) {
@@ -133,7 +132,7 @@ func (e *exporter) prepare(ctx context.Context, name events.DirectoryName) error
 	return nil
 }
 
-// namesNow returns what the holder of a directory calls things.
+// namesNow returns the current names, as the host has listed them.
 func namesNow(images []api.Image, snapshots []api.Snapshot, jobs []api.Job) *journaltext.Names {
 	names := journaltext.NewNames()
 	for _, image := range images {
@@ -151,7 +150,7 @@ func namesNow(images []api.Image, snapshots []api.Snapshot, jobs []api.Job) *jou
 	return names
 }
 
-// facts returns what the journal's operations made true, in order.
+// facts returns the facts of the journal's completed operations, in order.
 func (e *exporter) facts(ctx context.Context) ([]events.Event, error) {
 	var facts []events.Event
 	passed := journaltext.NewNames()
@@ -168,7 +167,7 @@ func (e *exporter) facts(ctx context.Context) ([]events.Event, error) {
 	return facts, err
 }
 
-// to writes the export to a file, or to standard output.
+// writeTo writes the export to a file, or to standard output.
 func (e *exporter) to(ctx context.Context, file string) error {
 	e.count.Directory, e.count.File = e.journal.directory.Name, file
 	if file == "-" {
@@ -190,7 +189,7 @@ func (e *exporter) to(ctx context.Context, file string) error {
 	return err
 }
 
-// entries gives f every entry. Only with --no-error some may be left out.
+// entries calls f for every entry. It skips unreadable messages only with --no-error.
 func (e *exporter) entries(ctx context.Context, leaveOut func(first, last uint64), f func(b *events.Batch, i int) error) error {
 	if e.past {
 		return e.journal.readable(ctx, leaveOut, f)
@@ -207,7 +206,7 @@ func (e *exporter) leaveOut(first, last uint64) {
 	e.cli.say("messages %d to %d are left out: they cannot be read", first, last)
 }
 
-// warn says what an import of the file will miss. That something was left out is an error.
+// warn reports what an import of the file will lack. Skipped messages are an error.
 func (e *exporter) warn() error {
 	if n := e.count.Unnamed; n > 0 {
 		e.cli.say("%d entries are about images or snapshots that are gone, and whose names the journal no longer holds: an import refuses them", n)
@@ -262,14 +261,14 @@ func (e *exporter) line(buf []byte, b *events.Batch, i int) ([]byte, error) {
 	return l.Append(buf)
 }
 
-// createWhole creates a file with what write writes, or none at all: it takes its name
-// when it is complete, and never that of another file.
+// createWhole creates a file atomically with the output of write. The file gets its name only when it is complete, and
+// never replaces another file.
 func createWhole(path string, write func(io.Writer) error) (err error) {
 	f, err := os.CreateTemp(filepath.Dir(path), "."+filepath.Base(path)+".*")
 	if err != nil {
 		return fault.New(fault.Usage, "%w", err)
 	}
-	defer func() { _ = os.Remove(f.Name()) }() // under its first name
+	defer func() { _ = os.Remove(f.Name()) }() // its temporary name
 	err = write(f)
 	if err == nil {
 		err = f.Sync()

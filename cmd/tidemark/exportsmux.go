@@ -8,15 +8,14 @@ import (
 	"tidemark/internal/nbd"
 )
 
-// exportsMux serves the images of several services: the one that owns a directory is
-// asked before the one that follows it.
+// exportsMux serves the images of several services. It tries the journal service before the replayer.
 type exportsMux []nbd.Exports
 
-// patientExports keeps clients waiting while the process does not know yet which directories it holds:
-// what came back after a restart of both would otherwise be told that its disk does not exist.
+// waitingExports blocks clients until the process has acquired its directories. Otherwise a client that reconnects
+// right after a restart would find that its disk does not exist.
 type patientExports struct {
 	exportsMux
-	primaries, replicas <-chan struct{} // closed when it holds those
+	primaries, replicas <-chan struct{} // closed when the process hosts them
 }
 
 // Open implements [nbd.Exports].

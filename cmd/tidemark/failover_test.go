@@ -184,8 +184,7 @@ func BenchmarkForcedFailOver(b *testing.B) {
 	}
 }
 
-// A primary that was lost, and comes back after much was written elsewhere, follows from where it was: it
-// is not copied anew.
+// A lost primary that returns after many writes elsewhere follows from its old position, without a new first sync.
 func TestLostPrimaryFollowsWhenItIsBack(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()

@@ -10,8 +10,8 @@ import (
 	"tidemark/internal/cluster/site"
 )
 
-// probeFileSystems logs what the file systems of the data folder can do. It refuses none, because sites of earlier
-// releases run on them. part is one that this process has locked, which makes the probe's name its own.
+// probeFileSystems logs the capabilities of the data folder's file systems. It rejects none, because sites of earlier
+// releases run on them. part is a part that this process has locked, which makes the probe's file name unique.
 func probeFileSystems(log *slog.Logger, data, part string) {
 	node, seen := site.Node{Data: data}, map[uint64]bool{}
 	for _, folder := range []string{data, node.NATSDir(), node.ReplicaDir("")} {

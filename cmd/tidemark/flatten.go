@@ -25,7 +25,7 @@ It is a job: see 'tidemark job'.
 			if async || pacing != (api.Pacing{}) {
 				return pull(ctx, c, name, pacing, async)
 			}
-			// Holders of every version take this request.
+			// Hosts of every release accept this request.
 			image, err := longWork[api.Image](ctx, c, name.DirectoryName, "flattening "+name.String(), api.ImageFlatten, api.ImageRequest{Image: name.Image})
 			if err != nil {
 				return err

@@ -26,11 +26,11 @@ import (
 const (
 	cacheNone      = "none"
 	cacheWriteback = "writeback"
-	// gatewayHandshakes is how many openings may wait for an owner: the guests of a host come at once.
+	// gatewayHandshakesMax bounds the NBD handshakes that wait for an owner. All guests of a machine may connect at once.
 	gatewayHandshakes = 1024
 )
 
-// gatewayConfig is what the flags of gateway say.
+// Gateway is the process of `tidemark gateway`, as its flags configure it.
 type gatewayConfig struct {
 	timeouts program.Timeouts
 
@@ -118,15 +118,15 @@ to it. Such writes are moved to DIR/refused. Run the command as the gateway's us
 	return cmd
 }
 
-// leaveProcessors has a gateway use half of the processors, unless GOMAXPROCS says otherwise. Its guests need the
-// others, and with more the scheduler wakes threads for work that is done before they run.
+// limitProcessors restricts a gateway to half of the processors, unless GOMAXPROCS is set. Its guests need the rest,
+// and with more the scheduler wakes threads for work that is finished before they run.
 func leaveProcessors() {
 	if os.Getenv("GOMAXPROCS") == "" {
 		runtime.GOMAXPROCS(max(1, runtime.GOMAXPROCS(0)/2))
 	}
 }
 
-// client checks the flags, and returns what they say of the way to the sites.
+// clientConfig validates the flags, and returns the configuration for connecting to the sites.
 func (cfg *gatewayConfig) client(c *cli) (gateway.Config, error) {
 	client := gateway.Config{Gateway: true, Data: cfg.data, Name: cfg.name, Patience: cfg.patience, Writeback: strings.EqualFold(cfg.cache, cacheWriteback)}
 	if cfg.urls == nil {
@@ -155,7 +155,7 @@ func (cfg *gatewayConfig) client(c *cli) (gateway.Config, error) {
 	return client, cfg.nbdTLS.check()
 }
 
-// listen returns the sockets that were passed, and those that are asked for.
+// listen returns the sockets that the service manager passed, and opens those of --nbd.
 func (cfg *gatewayConfig) listen(ctx context.Context) (all []net.Listener, err error) {
 	if all, err = passedListeners(); err == nil && len(all)+len(cfg.nbd) == 0 {
 		cfg.nbd = []string{unixPrefix + filepath.Join(cfg.data, "nbd.sock")}
@@ -176,7 +176,7 @@ func (cfg *gatewayConfig) listen(ctx context.Context) (all []net.Listener, err e
 	}
 	if err != nil {
 		for _, l := range all {
-			_ = l.Close() // nobody used it
+			_ = l.Close() // unused
 		}
 	}
 	return all, err
@@ -217,7 +217,7 @@ func (cfg *gatewayConfig) run(ctx context.Context, config gateway.Config, out io
 	return runActors(ctx, config.Log, actors)
 }
 
-// closeGateway ends a client. What it cannot deliver is not lost, so that is no failure.
+// closeGateway closes the client. Undelivered writes stay in the front log, so they are not an error.
 func closeGateway(ctx context.Context, client *gateway.Client, log *slog.Logger) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Second) // each session has waited already
 	defer cancel()

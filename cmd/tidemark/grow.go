@@ -9,8 +9,8 @@ import (
 	"tidemark/internal/stream/natsd"
 )
 
-// startGrown runs the embedded NATS. The store of a node that has run alone first grows into the
-// cluster, if one is named.
+// growAndStart starts the embedded NATS server. If a cluster is configured and the node has run alone, it first grows
+// the node's store into the cluster.
 func startGrown(ctx context.Context, cfg natsd.Config, data string) (*natsd.Server, error) {
 	start := func(ctx context.Context, cfg natsd.Config) (*natsd.Server, error) { return startMended(ctx, cfg, data) }
 	connect := func(s *natsd.Server) (natsd.Replicator, error) {
@@ -22,8 +22,8 @@ func startGrown(ctx context.Context, cfg natsd.Config, data string) (*natsd.Serv
 	return start(ctx, cfg)
 }
 
-// awaitSite keeps a node of a cluster from founding a site where another node brings one, and from
-// using that before it is whole.
+// awaitSite keeps a cluster node from creating a site while another node brings an existing one, and from using that
+// site before it is complete.
 func (p *process) awaitSite(ctx context.Context) error {
 	if p.nats == nil {
 		return nil

@@ -21,14 +21,14 @@ import (
 )
 
 const (
-	// keyEnding is that of files that hold a seed; siteKey is the name of the site's own.
+	// keyExtension is the extension of seed files. siteKey is the name of the site's own key.
 	keyEnding = ".nk"
 	siteKey   = "site"
 
 	httpTokenBytesMin, httpTokenBytesMax = 16, 1 << 10
 )
 
-// guardFlags say who may come in, at NATS and HTTP, and as whom this site comes in at others.
+// authFlags configure authentication at NATS and HTTP, and the site's identity at its peers.
 type guardFlags struct {
 	auth      bool
 	natsTLS   tlsFlags
@@ -61,8 +61,8 @@ func (g *guardFlags) check() error {
 	return g.httpTLS.check()
 }
 
-// httpNames returns the names under which HTTP answers whoever asks: those that were given, and
-// the one that it listens on.
+// httpNames returns the host names under which HTTP answers without authentication: those of --http-name, and the
+// listen address.
 func (cfg *serveConfig) httpNames() []string {
 	names := slices.Clone(cfg.guard.httpNames)
 	if host, err := splitAddress(cfg.http); err == nil && host != "" {
@@ -74,8 +74,8 @@ func (cfg *serveConfig) httpNames() []string {
 	return names
 }
 
-// authenticated reports whether the embedded NATS server lets only users in. Beyond loopback
-// it does so even if that was not asked for, unless it was said that it is to be insecure.
+// authenticated reports whether the embedded NATS server requires a user's key. That is so with --auth, and with TLS on
+// an address beyond loopback.
 func (cfg *serveConfig) authenticated() bool {
 	if cfg.natsURL != "" {
 		return false
@@ -84,15 +84,15 @@ func (cfg *serveConfig) authenticated() bool {
 	return cfg.guard.auth || err == nil && !isLoopback(host) && cfg.guard.natsTLS.configured()
 }
 
-// guards is what a process needs to let others in, and to come in elsewhere.
+// credentials are what a process needs to authenticate its clients, and itself to its peers.
 type guards struct {
-	natsTLS, httpTLS *certificate.Certificate // nil for none
+	natsTLS, httpTLS *certificate.Certificate // nil if not configured
 	httpToken        string
 	dialer           peers.Dialer
-	own              map[string]*keys.Key // of the embedded server's own users, by name
+	own              map[string]*keys.Key // the keys of the site's own users at the embedded server, by name
 }
 
-// readGuards reads the files that the flags name. It creates nothing.
+// readCredentials reads the files that the flags name. It creates nothing.
 func readGuards(cfg *serveConfig) (g guards, err error) {
 	if g.natsTLS, err = cfg.guard.natsTLS.open(); err != nil {
 		return g, err
@@ -111,7 +111,7 @@ func readGuards(cfg *serveConfig) (g guards, err error) {
 	return g, nil
 }
 
-// openGuards is readGuards, and also creates the missing keys in the data folder.
+// openCredentials is readCredentials, and also creates the missing keys in the data folder.
 func openGuards(cfg *serveConfig) (g guards, err error) {
 	if g, err = readGuards(cfg); err != nil {
 		return g, err
@@ -139,8 +139,8 @@ func openSiteKey(cfg *serveConfig) (*keys.Key, error) {
 	return key, nil
 }
 
-// ownKeys returns the keys of the site's own users at its embedded server. Their seeds are in
-// the data folder, for whoever is to come in.
+// ownKeys returns the keys of the site's own users at its embedded server. Their seeds are in the data folder, where
+// operators find them.
 func ownKeys(data string) (map[string]*keys.Key, error) {
 	own := map[string]*keys.Key{}
 	for _, name := range append(grants.Services(), grants.Node, userOperator, userMonitor, userGateway) {
@@ -157,7 +157,8 @@ func readHTTPToken(file string) (string, error) {
 	return readWord("http-token-file", file, "token", httpTokenBytesMin, httpTokenBytesMax)
 }
 
-// readWord returns the one secret word in the file that a flag names, if it names one.
+// readWord returns the secret in the file that a flag names, which must be one word. It returns "" if the flag is not
+// set.
 func readWord(flag, file, what string, bytesMin, bytesMax int) (string, error) {
 	if file == "" {
 		return "", nil
@@ -176,7 +177,7 @@ func readWord(flag, file, what string, bytesMin, bytesMax int) (string, error) {
 	return word, nil
 }
 
-// keepGate lets the site's own users and its guests in, until ctx ends.
+// syncUsers keeps the embedded server's users current until ctx ends: the site's own users and the peer users.
 func (p *process) keepGate(ctx context.Context) error {
 	var own []grants.User
 	for name, key := range p.guards.own {

@@ -16,8 +16,8 @@ func guardConfig(listen string) serveConfig {
 	}
 }
 
-// TestWhoIsAsked: on loopback nobody unless it was said, beyond it everybody; in clear text only
-// by name.
+// NATS requires keys on loopback only with --auth, and beyond loopback with TLS. Clear text beyond loopback needs
+// --insecure.
 func TestWhoIsAsked(t *testing.T) {
 	tls := tlsFlags{listener: "nats", cert: "c", key: "k"}
 	for _, c := range []struct {

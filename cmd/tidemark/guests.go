@@ -19,12 +19,13 @@ import (
 	"tidemark/internal/status/overview"
 )
 
-// defaultGuestbook is the variable by which the systemd units offer a place outside the data volume. Unlike the flag's
-// own variable, it gives way to a configuration file and to a guestbook that is already beside the data folder.
+// defaultGuestbook is the variable with which the systemd units propose a location outside the data volume. Unlike the
+// flag's own variable, it yields to a configuration file and to a guestbook that already exists next to the data
+// folder.
 const defaultGuestbook = "TIDEMARK_DEFAULT_GUESTBOOK"
 
 func (cfg *serveConfig) guestbookFile() (string, error) {
-	data, err := filepath.Abs(cfg.data) // its own name, also where it is given as "."
+	data, err := filepath.Abs(cfg.data) // so that "." also has a name
 	if err != nil {
 		return "", fmt.Errorf("find a place beside the data folder: %w", err)
 	}
@@ -38,7 +39,7 @@ func (cfg *serveConfig) guestbookFile() (string, error) {
 	return cmp.Or(cfg.guard.guestbook, file), nil
 }
 
-// keepGuestbook notes who is let in, and answers who compares, until ctx ends.
+// runRestoreGuard records the site's users in the guestbook, and answers `access compare`, until ctx ends.
 func (p *process) keepGuestbook(ctx context.Context) error {
 	own := map[string]string{restoreguard.SiteKey: p.guards.dialer.Public()}
 	for name, key := range p.guards.own {
@@ -114,7 +115,7 @@ func guestRows(t *table, url string, all []api.Guests) {
 	}
 }
 
-// guestWorries tells of nodes that find their site older than it was.
+// restoreWarnings reports the nodes that have detected a restored backup.
 func guestWorries(all []api.Guests) []overview.Warning {
 	var found []overview.Warning
 	for _, g := range all {

@@ -12,17 +12,17 @@ import (
 	"tidemark/internal/base/fault"
 )
 
-// healthBytesMax is more than a line for each part of a process.
+// healthBytesMax bounds a health response, which has one line for each part of the process.
 const healthBytesMax = 64 << 10
 
-// partHealth is what a process says of one of its parts.
+// partHealth is the health of one part of a process.
 type partHealth struct {
 	Part  string `json:"part"`
 	State string `json:"state"` // "ok", or what is wrong
 }
 
-// newHealth asks one process over HTTP: what a container without a shell, or a
-// supervisor, runs to see whether it serves.
+// newHealth returns the command that probes one process over HTTP. It serves supervisors, and containers without a
+// shell.
 func newHealth(c *cli) *cobra.Command {
 	var address string
 	var live bool
@@ -60,8 +60,7 @@ answer.`,
 	return cmd
 }
 
-// askHealth reads one line for each part of the process. A process that is not well
-// answers too.
+// fetchHealth reads the state of each part of the process. An unhealthy process answers too.
 func askHealth(ctx context.Context, url string) ([]partHealth, error) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
 	if err != nil {
@@ -71,7 +70,7 @@ func askHealth(ctx context.Context, url string) ([]partHealth, error) {
 	if err != nil {
 		return nil, unreachable(url, err)
 	}
-	defer func() { _ = resp.Body.Close() }() // only read
+	defer func() { _ = resp.Body.Close() }() // read-only
 	if resp.StatusCode != http.StatusOK && resp.StatusCode != http.StatusServiceUnavailable {
 		return nil, fault.New(fault.NotReady, "%s answers %s: is it the address of a tidemark process?", url, resp.Status)
 	}
@@ -98,7 +97,7 @@ func unreachable(url string, err error) error {
 	return fault.New(fault.Timeout, "ask %s: %w", url, err)
 }
 
-// unwell says which parts are not well, or returns nil.
+// healthError returns an error that lists the unhealthy parts, or nil.
 func unwell(parts []partHealth) error {
 	var wrong []string
 	for _, p := range parts {

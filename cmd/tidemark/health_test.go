@@ -11,7 +11,7 @@ import (
 	"tidemark/internal/harness/sitetest"
 )
 
-// TestHealth asks a process that serves, one that is not ready, and nobody.
+// TestHealth probes a running process, an address without a listener, and a malformed address.
 func TestHealth(t *testing.T) {
 	hub := startServe(t, "--data", t.TempDir(), "--site", "east", "--node", "n1")
 	for _, live := range []string{"--live=false", "--live"} {
@@ -44,8 +44,8 @@ func TestUnwell(t *testing.T) {
 	}
 }
 
-// TestServiceManagerIsTold: serve says READY=1 once, when it is ready, to the socket that
-// systemd names; a socket where nobody listens disturbs nothing.
+// TestServiceManagerIsTold: serve sends READY=1 once, when it is ready, to the socket that systemd names. A socket
+// without a listener does no harm.
 func TestServiceManagerIsTold(t *testing.T) {
 	socket := filepath.Join(t.TempDir(), "notify")
 	manager, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: socket, Net: "unixgram"})

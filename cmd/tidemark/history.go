@@ -57,7 +57,7 @@ moment. Give a line's BEFORE to --at to get the directory just before it.
 	return cmd
 }
 
-// age is a flag for how long something is kept: a duration, or off.
+// Retention is a flag for how long something is kept: a duration, or off.
 type age struct{ duration }
 
 // Set implements pflag.Value.
@@ -100,7 +100,7 @@ room. What is not given stays as it is.`,
 	return cmd
 }
 
-// showPast sends a request that is answered with what is kept of a directory's past.
+// showHistory sends a request whose reply describes a directory's retained history, and prints that.
 func showPast(ctx context.Context, c *cli, s *client, name events.DirectoryName, request string, body any) error {
 	past, err := askByName[api.Past](ctx, s, name, request, body)
 	if err != nil {
@@ -141,7 +141,7 @@ func pastRows(t *table, past api.Past) {
 	}
 }
 
-// showAround shows what happened near a moment. The command's time-out is for how long the holder may say nothing.
+// showAround prints the activity near a point in time. --timeout bounds the time between the host's progress reports.
 func showAround(ctx context.Context, c *cli, s *client, name events.DirectoryName, at api.Moment, span time.Duration) error {
 	asking, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()

@@ -15,14 +15,13 @@ import (
 
 const (
 	holdingPoll = 20 * time.Millisecond
-	// holdingAsk bounds one question: it may go to a process that has just died.
+	// directoryStatusTimeout bounds one request, which may go to a process that has just died.
 	holdingAsk = time.Second
 )
 
-// awaitDirectories returns when the directories that this node had before it was
-// stopped are served again, or have failed. The process is ready as soon as those are that it
-// owns: a replica keeps nobody from writing. Without a policy service at the site nobody hands
-// any out, and there is nothing to wait for.
+// awaitDirectories waits until the directories that this node hosted before it stopped are served again or have failed.
+// The process is ready as soon as its primaries are, because a replica blocks no writer. Without a policy service no
+// directories are assigned, so it returns at once.
 func (p *process) awaitDirectories(ctx context.Context) {
 	ready := sync.OnceFunc(func() { close(p.serving) })
 	defer ready()
@@ -50,7 +49,7 @@ func (p *process) awaitDirectories(ctx context.Context) {
 	}
 }
 
-// settled reports whether nothing more is to be expected of a directory at this node.
+// settled reports whether this node has no more startup work for a directory.
 func (p *process) settled(ctx context.Context, d api.Directory) bool {
 	elsewhere := d.Node != "" && d.Node != p.node.Name
 	if elsewhere || d.Error != "" || !slices.Contains(p.cfg.services, events.ServiceOf(d.Role)) {
@@ -65,7 +64,6 @@ func (p *process) settled(ctx context.Context, d api.Directory) bool {
 	if err != nil {
 		return false
 	}
-	// A replica is served in any state. That of one that follows has the name of an owner's
-	// that recovers.
+	// A replica is served in any state. Its normal state has the same name as that of a recovering owner.
 	return d.Role == events.Slave || status.State != string(journal.Opening) && status.State != string(journal.Replaying)
 }

@@ -15,8 +15,9 @@ import (
 	"tidemark/internal/stream/natsd"
 )
 
-// checkMounted refuses to create a site in a folder whose guestbook shows that it has held one: it is probably a bare
-// mount point. With an outside NATS server or a cluster, an empty folder is how a node's disk is replaced.
+// checkMounted refuses to create a site in a folder that has held one according to its guestbook: the folder is
+// probably a bare mount point. With an external NATS server or a cluster, an empty folder is how a node's disk is
+// replaced.
 func (p *process) checkMounted(context.Context) error {
 	if p.cfg.newSite || p.cfg.natsURL != "" || p.cfg.natsCluster() != nil {
 		return nil
@@ -29,7 +30,7 @@ func (p *process) checkMounted(context.Context) error {
 	_, storeErr := os.Stat(p.natsDir())
 	if bookErr == nil && errors.Is(storeErr, fs.ErrNotExist) {
 		if evidence, err := site.Examine(p.cfg.data); err != nil || evidence.Founded() {
-			return err // examine says what else is missing
+			return err // examine reports what else is missing
 		}
 		return fault.New(fault.NotReady, "%s holds no site, but %s shows that it did: is a volume not mounted? To create a new, empty site there, remove that file or start once with --new-site",
 			p.cfg.data, file)
@@ -37,10 +38,9 @@ func (p *process) checkMounted(context.Context) error {
 	return nil
 }
 
-// examine looks what the data folder says of the site that it belongs to. The streams that the
-// embedded NATS is to have are looked for before it runs: it would make their folder anew,
-// where a volume should be mounted or a backup restored. A node of a cluster need keep none of
-// them: the cluster is asked instead.
+// examine reads what the data folder records about its site. It checks for the streams before the embedded NATS server
+// starts, because the server would recreate their folder where a volume should be mounted or a backup restored. A
+// cluster node may store none of the streams, so joinSite checks the cluster instead.
 func (p *process) examine(context.Context) error {
 	if p.cfg.natsURL == "" {
 		if err := natsd.Settle(natsd.Config{Dir: p.natsDir(), Log: p.log}); err != nil {
@@ -57,10 +57,10 @@ func (p *process) examine(context.Context) error {
 	return p.evidence.Demand(p.store(), func(stream string) (bool, error) { return natsd.HasStream(p.natsDir(), stream) })
 }
 
-// natsDir is the folder of the embedded NATS.
+// natsDir returns the folder of the embedded NATS server.
 func (p *process) natsDir() string { return site.Node{Data: p.cfg.data}.NATSDir() }
 
-// store names where the site's streams are.
+// streamsLocation names where the site's streams are stored.
 func (p *process) store() string {
 	if p.cfg.natsURL != "" {
 		return redact.URL(p.cfg.natsURL)
@@ -68,7 +68,7 @@ func (p *process) store() string {
 	return p.natsDir()
 }
 
-// joinSite finds the site's identity, or founds it, and has the data folder keep it in mind.
+// joinSite reads or creates the site's identity, and records it in the data folder.
 func (p *process) joinSite(ctx context.Context) (site.Site, error) {
 	if p.nats == nil || p.member() != nil {
 		if err := p.evidence.Demand(p.store(), site.HeldBy(ctx, p.bus)); err != nil {
@@ -87,14 +87,14 @@ func (p *process) joinSite(ctx context.Context) (site.Site, error) {
 	return who, site.Remember(p.cfg.data, who, p.cfg.serves(serviceJournal) || p.cfg.serves(serviceReplayer))
 }
 
-// startMended runs the embedded NATS. Streams with messages that cannot be read are made anew
-// before anybody folds them, if that needs nobody's consent.
+// startAndRepair starts the embedded NATS server. It rebuilds streams with unreadable messages before any service reads
+// them, if that needs no confirmation from the operator.
 func startMended(ctx context.Context, cfg natsd.Config, data string) (*natsd.Server, error) {
 	server, err := natsd.Start(ctx, cfg)
 	if err != nil {
 		return nil, err
 	}
-	if cfg.Cluster != nil { // it answers nothing until the others are there, and they mend what it lacks
+	if cfg.Cluster != nil { // it answers nothing until the other nodes run, and they repair its streams
 		return server, nil
 	}
 	damaged, err := streamrepair.Damaged(ctx, server, data, cfg.Log)
@@ -113,7 +113,7 @@ func startMended(ctx context.Context, cfg natsd.Config, data string) (*natsd.Ser
 	return natsd.Start(ctx, cfg)
 }
 
-// orStop stops a server that is of no use because of an error.
+// stopOnError stops the server if err is not nil.
 func orStop(server *natsd.Server, err error) (*natsd.Server, error) {
 	if err != nil {
 		server.Stop()

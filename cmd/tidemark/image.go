@@ -47,17 +47,17 @@ func newImageCreate(c *cli) *cobra.Command {
 	return cmd
 }
 
-// createImage creates an image, and its directory first if there is none. A new directory is
-// given to a node, which is waited for; one that its node cannot open is not.
+// CreateImage creates an image, and first its directory if that is missing. It waits until a new directory has a host,
+// but not for a directory that its node cannot open.
 func (s *client) createImage(ctx context.Context, name events.ImageName, bytes, objectBytes uint64) (api.Image, error) {
 	request := api.ImageCreateRequest{Image: name.Image, Size: bytes, ObjectSize: objectBytes}
-	if err := journal.CheckCreation(request); err != nil { // before there is a directory for nothing
+	if err := journal.CheckCreation(request); err != nil { // before a directory is created for it
 		return api.Image{}, err
 	}
 	d, err := call[api.Directory](ctx, s, api.DirectoryResolve, name.DirectoryName)
 	if fault.CodeOf(err) == fault.NotFound {
 		d, err = call[api.Directory](ctx, s, api.DirectoryCreate, name.DirectoryName)
-		if fault.CodeOf(err) == fault.Exists { // somebody else was faster, or another name looks like it
+		if fault.CodeOf(err) == fault.Exists { // another client was faster, or a confusable name exists
 			there, missing := call[api.Directory](ctx, s, api.DirectoryResolve, name.DirectoryName)
 			if fault.CodeOf(missing) != fault.NotFound {
 				d, err = there, missing
@@ -93,7 +93,7 @@ func newImageList(c *cli) *cobra.Command {
 			if err := c.show(list(images), func(t *table) { imageRows(t, images...) }); err != nil {
 				return err
 			}
-			return missing // what could be listed was; what could not is told
+			return missing // the directories that did not answer
 		}),
 	}
 }

@@ -88,7 +88,7 @@ may be "-" for standard input.`,
 	return cmd
 }
 
-// needs demands that flags were given.
+// requireFlags fails unless all the flags were given.
 func needs(cmd *cobra.Command, flags ...string) error {
 	for _, name := range flags {
 		if !cmd.Flags().Changed(name) {

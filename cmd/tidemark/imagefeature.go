@@ -47,7 +47,7 @@ func newImageFeature(c *cli) *cobra.Command {
 
 func isLocal(i api.Image) bool { return slices.Contains(i.Features, events.FeatureLocal) }
 
-// localImages names the local images of a directory, for a message; none if that cannot be asked.
+// LocalImages lists a directory's local images for a message. It returns "" if the request fails.
 func (s *client) localImages(ctx context.Context, d api.Directory) string {
 	ctx, cancel := context.WithTimeout(ctx, s.timeouts.Loss)
 	defer cancel()
@@ -61,7 +61,7 @@ func (s *client) localImages(ctx context.Context, d api.Directory) string {
 	return strings.Join(names, ", ")
 }
 
-// whatIsLocal says what a change of the primary does to local images.
+// localImageNotes explains what a change of primary does to local images.
 func whatIsLocal(ctx context.Context, s *client, d api.Directory) []string {
 	if local := s.localImages(ctx, d); local != "" {
 		return []string{"local images begin empty whenever another site becomes primary: " + local}

@@ -10,7 +10,8 @@ import (
 	"tidemark/internal/status/overview"
 )
 
-// removeImage asks the owner, and then the nodes that keep a conflict image of that name beside their copies.
+// RemoveImage removes an image at the owner. If the owner has none of that name, it removes the conflict image that a
+// node keeps next to its copy.
 func (s *client) removeImage(ctx context.Context, name events.ImageName) error {
 	request := api.ImageRequest{Image: name.Image}
 	_, refused := askByName[api.Nothing](ctx, s, name.DirectoryName, api.ImageRemove, request)

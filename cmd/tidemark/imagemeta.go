@@ -51,7 +51,7 @@ func newImageMeta(c *cli) *cobra.Command {
 				if c.output == outputJSON {
 					return c.showMetadata(args[0], value)
 				}
-				if _, err := fmt.Fprintln(c.out, value); err != nil { // as it is: no table may fold its blanks
+				if _, err := fmt.Fprintln(c.out, value); err != nil { // verbatim: a table would collapse its spaces
 					return fmt.Errorf("print the result: %w", err)
 				}
 				return nil
@@ -84,8 +84,7 @@ func newImageMeta(c *cli) *cobra.Command {
 	)
 }
 
-// requestKey makes a command's code out of a function that takes an image and, where more
-// is given, a key and a value.
+// requestKey is [cli.request] for a command whose arguments are an image and optionally a key and a value.
 func (c *cli) requestKey(f func(context.Context, *client, events.ImageName, []string) error) func(*cobra.Command, []string) error {
 	return c.request(func(ctx context.Context, s *client, args []string) error {
 		name, err := parseImage(args[0])

@@ -16,7 +16,7 @@ func newImageLink(c *cli) *cobra.Command {
 	return newImageNaming(c, "link", "Add another name to an image", api.ImageLink)
 }
 
-// newImageNaming makes a command that takes an image and a new name in its directory.
+// newImageNaming returns a command that takes an image and a new name in its directory.
 func newImageNaming(c *cli, verb, short, request string) *cobra.Command {
 	return &cobra.Command{
 		Use: verb + " POOL/DIR/IMAGE NEWNAME", Short: short, Args: takes(2, 2),

@@ -17,11 +17,10 @@ import (
 )
 
 const (
-	// importBytesMax is where a request of an import is sent, counted as JSON: with one
-	// entry of full size more it stays within what the bus carries.
+	// importBytesMax is the JSON size at which an import request is sent. With one more full-size entry it still fits into
+	// a bus message.
 	importBytesMax = 512 << 10
-	// runBytesMax bounds the parts of one change that are kept until it is complete:
-	// more than any request of a client makes.
+	// runBytesMax bounds the buffered parts of one incomplete change. It is above the size of any client request.
 	runBytesMax = 128 << 20
 )
 
@@ -50,7 +49,7 @@ The import stops at the first bad line and keeps what it has imported.
 				if err != nil {
 					return fault.New(fault.Usage, "%w", err)
 				}
-				defer func() { _ = f.Close() }() // only read
+				defer func() { _ = f.Close() }() // read-only
 				in = f
 			}
 			s := c.client()
@@ -69,7 +68,7 @@ The import stops at the first bad line and keeps what it has imported.
 	return cmd
 }
 
-// importSender sends the requests of an import, each with --timeout of its own.
+// importSender returns a function that sends an import request. Each request has its own timeout.
 func (c *cli) importSender(s *client, name events.DirectoryName) func(context.Context, []api.ImportEntry) (api.JournalImportReply, error) {
 	return func(ctx context.Context, entries []api.ImportEntry) (api.JournalImportReply, error) {
 		ctx, cancel := context.WithTimeout(ctx, c.timeout)
@@ -78,11 +77,11 @@ func (c *cli) importSender(s *client, name events.DirectoryName) func(context.Co
 	}
 }
 
-// imported is what an import prints.
+// importResult is the output of an import.
 type imported struct {
 	Executed uint64 `json:"executed"`
-	Ignored  uint64 `json:"ignored"`  // what they make true was so already
-	LeftOut  uint64 `json:"left_out"` // entries that change nothing: failed, broken off, or bookkeeping
+	Ignored  uint64 `json:"ignored"`  // entries whose effect was already present
+	LeftOut  uint64 `json:"left_out"` // entries that change nothing: failed, incomplete, or bookkeeping
 	Skipped  uint64 `json:"skipped"`  // bad lines
 }
 
@@ -93,24 +92,24 @@ func (n imported) rows(t *table) {
 // importer turns the lines of an export into requests.
 type importer struct {
 	send    func(context.Context, []api.ImportEntry) (api.JournalImportReply, error)
-	goOn    bool // behind a bad line
+	goOn    bool // continue after a bad line
 	verbose bool
 	told    func(format string, args ...any)
 	count   imported
 
-	started map[events.Position]startedLine // of operations whose end has not come
+	started map[events.Position]startedLine // operations that have not finished yet
 	run     openRun
 	batch   []importLine
 	bytes   int // of batch, as JSON
 }
 
-// importLine is an event that is to be executed, and the line that holds it.
+// importLine is an event to execute, with its line number.
 type importLine struct {
 	number int
 	entry  api.ImportEntry
 }
 
-// bytes says how much of a request the line takes at most.
+// bytes returns an upper bound of the line's size in a request.
 func (l importLine) bytes() int {
 	const around = 128 // keys and punctuation
 	n := around + base64.StdEncoding.EncodedLen(len(l.entry.Entry)) + len(l.entry.Image) + len(l.entry.Snapshot)
@@ -120,7 +119,7 @@ func (l importLine) bytes() int {
 	return n
 }
 
-// openRun gathers the parts of one change until the last one has come.
+// openRun collects the parts of one change until the last one arrives.
 type openRun struct {
 	last  events.Part
 	lines []importLine
@@ -131,7 +130,7 @@ func badLine(number int, err error) error {
 	return fault.New(fault.Corrupt, "line %d: %w", number, err)
 }
 
-// all imports a file.
+// importAll imports a file.
 func (i *importer) all(ctx context.Context, in io.Reader) error {
 	lines := journaltext.NewReader(in)
 	for {
@@ -174,7 +173,7 @@ func (i *importer) all(ctx context.Context, in io.Reader) error {
 	return nil
 }
 
-// bad skips a bad line, or ends the import behind what came before it.
+// skipOrStop skips a bad line with --no-error. Otherwise it sends the lines before it and returns err.
 func (i *importer) bad(ctx context.Context, err error) error {
 	if !i.goOn {
 		if earlier := i.flush(ctx); earlier != nil {
@@ -189,7 +188,7 @@ func (i *importer) bad(ctx context.Context, err error) error {
 
 var errLine = errors.New("the line cannot be imported")
 
-// line takes in the entry of a line.
+// addLine processes the entry of a line.
 func (i *importer) line(number int, l journaltext.Line) error {
 	fact := l.Entry.Event
 	switch e := fact.(type) {
@@ -215,7 +214,7 @@ func (i *importer) line(number int, l journaltext.Line) error {
 	return i.fact(number, l, fact)
 }
 
-// fact takes in what a line makes true.
+// addFact queues the fact or change of a line.
 func (i *importer) fact(number int, l journaltext.Line, fact events.Event) error {
 	lines, err := importsOf(number, l, fact)
 	if err != nil {
@@ -233,7 +232,7 @@ func (i *importer) fact(number int, l journaltext.Line, fact events.Event) error
 	return nil
 }
 
-// importOfLine returns a fact or a change with the names that its line gives it.
+// importOfLine encodes a fact or a change with the names from its line.
 func importOfLine(number int, l journaltext.Line, fact events.Event) (importLine, error) {
 	if !l.Complete(fact) {
 		return importLine{}, fmt.Errorf("%w: it does not name its image or snapshot", errLine)
@@ -243,8 +242,7 @@ func importOfLine(number int, l journaltext.Line, fact events.Event) (importLine
 	}}, nil
 }
 
-// place puts a line into the batch, or keeps it until the change that it is a part of is
-// complete.
+// enqueue adds a line to the batch. It buffers a part of a larger change until the change is complete.
 func (i *importer) place(p events.Part, l importLine) error {
 	switch {
 	case p.Count == 0:
@@ -270,7 +268,7 @@ func (i *importer) place(p events.Part, l importLine) error {
 	return nil
 }
 
-// breakRun forgets a change that is not complete: it never came to be.
+// breakRun drops an incomplete change, which never took effect.
 func (i *importer) breakRun() {
 	i.count.LeftOut += uint64(len(i.run.lines))
 	i.run = openRun{}
@@ -283,7 +281,7 @@ func (i *importer) add(lines ...importLine) {
 	}
 }
 
-// flush sends what is gathered, in requests of bounded size.
+// flush sends the batch in requests of bounded size.
 func (i *importer) flush(ctx context.Context) error {
 	for len(i.batch) > 0 {
 		var entries []api.ImportEntry

@@ -7,8 +7,8 @@ import (
 	"tidemark/events"
 )
 
-// importsOf returns what is to be executed for a fact or a change. Jobs and restore points belong to the
-// directory that had them: of those, only what a job made true of images and snapshots is imported.
+// importsOf returns the events to execute for a fact or a change. Jobs and restore points belong to their original
+// directory, so only a job's effect on images and snapshots is imported.
 func importsOf(number int, l journaltext.Line, fact events.Event) ([]importLine, error) {
 	switch e := fact.(type) {
 	case events.JobCreated, events.JobChanged, events.JobConcluded,

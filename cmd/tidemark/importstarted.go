@@ -9,15 +9,15 @@ import (
 	"tidemark/events"
 )
 
-// startedLine is the start of an operation, and the line that holds it.
+// startedLine is the start of an operation, with its line.
 type startedLine struct {
 	number int
 	line   journaltext.Line
 	intent events.Event
 }
 
-// finishStarted adds the operations whose end the file does not hold, in the order of their
-// starts: whoever had opened the journal at its end would have finished them.
+// finishStarted adds the operations that are unfinished at the end of the file, in the order of their starts. An owner
+// that opened the journal at that point would have finished them.
 func (i *importer) finishStarted(ctx context.Context) error {
 	for _, at := range slices.Sorted(maps.Keys(i.started)) {
 		o := i.started[at]

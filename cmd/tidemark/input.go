@@ -9,7 +9,7 @@ import (
 	"tidemark/internal/base/textfile"
 )
 
-// textOrStdin reads the whole text of a file of at most limit bytes; "-" is standard input.
+// ReadText reads a text file of at most limit bytes. "-" is standard input.
 func textOrStdin(c *cli, name string, limit int64) (string, error) {
 	if name != "-" {
 		text, err := textfile.File(name, limit)
@@ -25,7 +25,7 @@ func textOrStdin(c *cli, name string, limit int64) (string, error) {
 	return text, nil
 }
 
-// wordOf reads the only word of a file: a token. Its errors do not show it.
+// ReadWord reads a file that contains one word, such as a token. Its errors do not include the word.
 func wordOf(c *cli, name string, limit int64) (string, error) {
 	text, err := textOrStdin(c, name, limit)
 	if err != nil {
@@ -45,7 +45,7 @@ func nameOfInput(name string) string {
 	return name
 }
 
-// fileOrStdin reads a whole file of at most limit bytes as it is; "-" is standard input.
+// ReadBytes reads a binary file of at most limit bytes. "-" is standard input.
 func fileOrStdin(c *cli, name string, limit int64) ([]byte, error) {
 	if name == "-" {
 		return readLimited(c.in, limit)
@@ -54,11 +54,11 @@ func fileOrStdin(c *cli, name string, limit int64) ([]byte, error) {
 	if err != nil {
 		return nil, fault.New(fault.Usage, "%w", err)
 	}
-	defer func() { _ = f.Close() }() // only read
+	defer func() { _ = f.Close() }() // read-only
 	return readLimited(f, limit)
 }
 
-// readLimited reads all of r, which must not hold more than limit bytes.
+// ReadLimited reads all of r, and fails if that is more than limit bytes.
 func readLimited(r io.Reader, limit int64) ([]byte, error) {
 	data, err := io.ReadAll(io.LimitReader(r, limit+1))
 	if err != nil {

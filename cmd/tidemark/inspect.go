@@ -49,7 +49,7 @@ parts. Errors go to stderr, and the exit code is then 1.`,
 	return cmd
 }
 
-// showInspection prints what was found; errors in the journal make the command fail.
+// showInspection prints the result, and returns an error if the journal has errors.
 func (c *cli) showInspection(name events.DirectoryName, found *inspected) error {
 	for _, p := range found.Problems {
 		c.say("message %d: %s", p.Sequence, p.Error)
@@ -67,12 +67,12 @@ func (c *cli) showInspection(name events.DirectoryName, found *inspected) error 
 // problemsMax bounds the errors that are kept; all of them are counted.
 const problemsMax = 1000
 
-// inspected is what an inspection has found.
+// inspectResult is the output of an inspection.
 type inspected struct {
 	Messages uint64          `json:"messages"`
 	Tags     uint64          `json:"tags"`
 	Entries  uint64          `json:"entries"`
-	Void     uint64          `json:"void_entries"` // parts of changes that were broken off
+	Void     uint64          `json:"void_entries"` // parts of incomplete changes
 	Errors   uint64          `json:"errors"`
 	First    events.Position `json:"first"`
 	Last     events.Position `json:"last"`
@@ -89,14 +89,13 @@ type inspection struct {
 	inspected
 	shown func(journaltext.Shown) error // nil: entries are not shown
 
-	// known is set while mark is where the next message must follow: not at the
-	// beginning, nor behind what could not be read.
+	// known is set if the next message must continue mark. It is false at the start and after an unreadable message.
 	known bool
 	mark  events.Mark
 	open  events.Part // the last part of a change that is not complete; zero for none
 }
 
-// all inspects a stream; what is missing in it is an error of the journal.
+// inspectAll inspects a stream. Missing messages count as errors of the journal.
 func (n *inspection) all(ctx context.Context, j journalStream) error {
 	missing := func(first, last uint64, cut bool) {
 		if !cut {
@@ -114,7 +113,7 @@ func (n *inspection) fail(sequence uint64, format string, args ...any) {
 	}
 }
 
-// message checks the next one. Its error is one of showing entries.
+// checkMessage checks the next message. It returns an error only if printing an entry fails.
 func (n *inspection) message(sequence uint64, data []byte) error {
 	n.Messages++
 	m, err := events.DecodeJournal(data)
@@ -154,8 +153,7 @@ func (n *inspection) batch(sequence uint64, b *events.Batch) error {
 	return nil
 }
 
-// part checks that an entry which is a part follows the one before it. It may not where
-// it is not known what was before.
+// checkPart checks that a part of a change follows the previous part, unless the previous entry is unknown.
 func (n *inspection) part(sequence uint64, at events.Position, p events.Part, known bool) {
 	if !p.Continues(n.open) {
 		n.broken()
@@ -168,7 +166,7 @@ func (n *inspection) part(sequence uint64, at events.Position, p events.Part, kn
 	}
 }
 
-// broken notes that a change of several entries will not be completed.
+// voidOpenRun counts the parts of the open change as void, because it will not be completed.
 func (n *inspection) broken() {
 	if n.open.Count != 0 {
 		n.Void += uint64(n.open.Index) + 1

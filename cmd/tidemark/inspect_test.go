@@ -7,7 +7,7 @@ import (
 	"tidemark/events"
 )
 
-// journalMessages returns a claim and batches of entries behind it.
+// journalMessages returns a claim followed by batches of entries.
 func journalMessages(t *testing.T, batches ...[]events.Entry) [][]byte {
 	t.Helper()
 	claim, mark := events.TagClaimed{Tag: 4097, Reason: events.TagOpened}.Encode(1)
@@ -69,7 +69,7 @@ func TestInspectionFindsWhatIsWrong(t *testing.T) {
 	}
 }
 
-// The journal of a directory that was cloned from a moment begins behind a position of its source.
+// The journal of a directory that was cloned from a point in time begins after a position of its source.
 func TestInspectionAcceptsAFirstClaimWithAPredecessor(t *testing.T) {
 	claim, mark := events.TagClaimed{Tag: 8193, Reason: events.TagOpened, Predecessor: events.Mark{Position: events.At(4097, 50)}}.Encode(1)
 	b := events.NewBatchBuilder(nil)

@@ -66,8 +66,8 @@ func showJobs(c *cli, jobs []api.Job) error {
 	return c.show(list(jobs), func(t *table) { jobRows(t, jobs...) })
 }
 
-// findJobs is [client.find] that also knows an image by a name that only its jobs still have, as a clone's after
-// the pivot.
+// findJobs is [admin.Client.Find], but also accepts an image name that only its jobs still have, such as a clone's name
+// after the pivot.
 func findJobs(ctx context.Context, s *client, text string) (target, error) {
 	if strings.Contains(text, "@") {
 		return target{}, fault.New(fault.Usage, "%q names a snapshot, and jobs belong to images and directories", text)
@@ -88,8 +88,8 @@ func findJobs(ctx context.Context, s *client, text string) (target, error) {
 	return target{directory: d, image: name.Image}, err
 }
 
-// jobAction makes a command's code out of a function that is given the job which the first argument names, and
-// returns the job to print. Its context has no deadline.
+// jobAction is [cli.action] for a command whose first argument names a job. f returns the job to print. Its context has
+// no deadline.
 func jobAction(c *cli, f func(context.Context, *client, api.Directory, api.Job) (api.Job, error)) func(*cobra.Command, []string) error {
 	return c.action(func(ctx context.Context, args []string) error {
 		s := c.client()
@@ -184,7 +184,7 @@ func newJobLimit(c *cli) *cobra.Command {
 		}),
 	}
 	cmd.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error {
-		if _, word, _ := strings.Cut(err.Error(), " in -"); strings.IndexAny(word, "0123456789") == 0 { // it was taken for a flag
+		if _, word, _ := strings.Cut(err.Error(), " in -"); strings.IndexAny(word, "0123456789") == 0 { // a negative rate was parsed as a flag
 			return fmt.Errorf("rate -%s: it cannot be negative; 0 is no bound", word)
 		}
 		return suggestFlag(cmd, err)
@@ -192,7 +192,7 @@ func newJobLimit(c *cli) *cobra.Command {
 	return cmd
 }
 
-// sayToJob says a verb to a job, and returns the job as it is when that is recorded.
+// controlJob sends a verb to a job, and returns the job's state once the verb is recorded.
 func sayToJob(ctx context.Context, c *cli, s *client, d api.Directory, job api.Job, request api.JobVerbRequest) (api.Job, error) {
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
@@ -203,7 +203,7 @@ func sayToJob(ctx context.Context, c *cli, s *client, d api.Directory, job api.J
 	return askSettled[api.Job](ctx, s, d, s.timeouts.Settle, api.JobSay, request)
 }
 
-// endJob says pivot or cancel to a job, and waits until it is concluded.
+// endJob pivots or cancels a job, and waits until it is concluded.
 func endJob(ctx context.Context, c *cli, s *client, d api.Directory, job api.Job, request api.JobVerbRequest) (api.Job, error) {
 	job, err := sayToJob(ctx, c, s, d, job, request)
 	if err != nil {
@@ -220,7 +220,7 @@ func jobRows(t *table, jobs ...api.Job) {
 	}
 }
 
-// showJob prints all that is known of a job.
+// showJob prints the details of a job.
 func showJob(c *cli, job api.Job) error {
 	return c.show(job, func(t *table) {
 		var ready, moment, ended string

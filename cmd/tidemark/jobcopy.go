@@ -9,15 +9,15 @@ import (
 	"tidemark/internal/proto/api"
 )
 
-// settingLooks is how often a holder is asked whether a setting has reached it, settingPause the time in between.
-// There is an end to it because somebody else may change the setting back.
+// settingPollsMax and settingPollInterval bound the wait for a setting to reach the host. The wait is bounded because
+// another client may change the setting back.
 const (
 	settingLooks = 250
 	settingPause = 20 * time.Millisecond
 )
 
-// sayToCopyJob says a verb to a first sync, a resync or a verification. Pause, resume and limit are the settings
-// that `mirror pause`, `mirror resume` and `mirror set` change, and so outlast the job.
+// controlCopyJob sends a verb to a first sync, a resync or a verification. Pause, resume and limit change the same
+// settings as `mirror pause`, `mirror resume` and `mirror set`, so they outlast the job.
 func sayToCopyJob(ctx context.Context, s *client, d api.Directory, job api.Job, r api.JobVerbRequest) (api.Job, error) {
 	if err := job.Take(r.Verb); err != nil {
 		return api.Job{}, err

@@ -17,21 +17,20 @@ import (
 )
 
 const (
-	// jobSilence is how long the holder of a job, which speaks every second, may say nothing before it is asked
-	// again: another may have taken its place.
+	// jobSilenceTimeout is how long to wait for a progress report, which the host sends every second, before resending the
+	// request: another host may have taken over.
 	jobSilence = 3 * time.Second
-	// jobRest is the time between two questions about a job that stands still.
+	// jobPollInterval is the pause between two requests about a job whose state has not changed.
 	jobRest = 250 * time.Millisecond
 )
 
-// awaitJob waits until a job is ready or concluded, and shows its progress. That it has failed, or that an error
-// has paused it, is an error. The command's time-out is for how long no holder may speak of it, so ctx should
-// have no deadline.
+// awaitJob waits until a job is ready or concluded, and shows its progress. It returns an error if the job has failed
+// or an error has paused it. --timeout bounds the time without a progress report, so ctx should have no deadline.
 func (c *cli) awaitJob(ctx context.Context, s *client, d api.Directory, job api.Job) (api.Job, error) {
 	return followJob(ctx, c, s, d, job, events.JobIsReady, events.JobIsStandby, events.JobIsConcluded)
 }
 
-// followJob is awaitJob until the job is in one of some states.
+// followJob is awaitJob with a choice of the states to wait for.
 func followJob(ctx context.Context, c *cli, s *client, d api.Directory, job api.Job, until ...events.JobState) (api.Job, error) {
 	bar := c.progress()
 	defer bar.end()
@@ -60,7 +59,7 @@ func followJob(ctx context.Context, c *cli, s *client, d api.Directory, job api.
 		case !holderAway(err):
 			return job, err
 		case time.Since(heard) >= c.timeout:
-			if fault.CodeOf(err) == fault.Timeout && !isNobody(err) { // which would tell of subjects and buffers
+			if fault.CodeOf(err) == fault.Timeout && !isNobody(err) { // the original error is about subjects and buffers
 				err = fault.New(fault.Timeout, "the holder of directory %s has said nothing for %s", d.Name, c.timeout)
 			}
 			return job, goesOn(job, err)
@@ -72,18 +71,18 @@ func followJob(ctx context.Context, c *cli, s *client, d api.Directory, job api.
 	return job, jobError(job)
 }
 
-// holderAway reports whether an error may pass when the directory is opened again, here or at another node.
-// A holder that is closing may answer with whatever has ended its work.
+// isTransient reports whether an error may go away when the directory is reopened, on this node or another. A closing
+// host may return whatever error ended its work.
 func holderAway(err error) bool {
 	return !slices.Contains([]fault.Code{fault.NotFound, fault.Usage, fault.Denied, fault.VersionMismatch}, fault.CodeOf(err))
 }
 
-// goesOn adds to the reason why a job is no longer waited for that this does not end it.
+// stillRunningError wraps the reason why the wait has ended, and adds that the job continues.
 func goesOn(job api.Job, why error) error {
 	return fmt.Errorf("%w; %s goes on: see `%s`", why, jobTitle(job), hints.Command("job", "info", job.Name))
 }
 
-// jobError returns what has made a job fail or pause; nil if nothing has.
+// jobError returns the error that made a job fail or pause, or nil.
 func jobError(job api.Job) error {
 	code := cmp.Or(job.Code, fault.Internal)
 	switch {
@@ -96,7 +95,7 @@ func jobError(job api.Job) error {
 	return nil
 }
 
-// awaitSuccess is awaitJob for which it is an error, too, that somebody gives the job up.
+// awaitSuccess is awaitJob, but also returns an error if the job is cancelled or abandoned.
 func awaitSuccess(ctx context.Context, c *cli, s *client, d api.Directory, job api.Job) (api.Job, error) {
 	job, err := c.awaitJob(ctx, s, d, job)
 	if err == nil && (job.Ending == events.JobCancelled || job.Ending == events.JobAbandoned) {

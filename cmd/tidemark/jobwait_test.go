@@ -14,13 +14,13 @@ import (
 	"tidemark/internal/proto/rpc"
 )
 
-// jobAnswer is what a holder says when it is asked to wait for a job.
+// jobAnswer is a host's reply to a request to wait for a job.
 type jobAnswer struct {
 	job api.Job
 	err error
 }
 
-// A real holder cannot be made to give these answers one after the other without timing.
+// A real host cannot be made to give these answers one after the other without timing.
 func TestWaitingForAJob(t *testing.T) {
 	t.Parallel()
 	site := sitetest.Start(t, "east")
@@ -33,7 +33,7 @@ func TestWaitingForAJob(t *testing.T) {
 	}
 	completed := job(events.JobIsConcluded, events.JobCompleted, "")
 	for name, c := range map[string]struct {
-		answers []jobAnswer // behind the last one the command is interrupted
+		answers []jobAnswer // after the last one the command is interrupted
 		code    fault.Code
 		message string
 	}{

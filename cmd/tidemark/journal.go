@@ -45,7 +45,7 @@ func (c *cli) journalInfo(ctx context.Context, s *client, name events.DirectoryN
 		t.row("subject:", j.Subject)
 		t.row("durability:", j.Durability)
 		if j.InFlight == 0 {
-			return // a replica's journal: its owner decides the rest
+			return // a replica's journal has no write settings
 		}
 		if f := j.FrontLog; f != nil {
 			t.row("front log:", describeFrontLog(f))
@@ -61,7 +61,7 @@ func (c *cli) journalInfo(ctx context.Context, s *client, name events.DirectoryN
 	})
 }
 
-// limit shows a limit that may be off.
+// limitText formats a limit that may be off.
 func limit(on bool, value any) any {
 	if on {
 		return value

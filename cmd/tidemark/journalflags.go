@@ -11,7 +11,7 @@ import (
 	"tidemark/services/journal"
 )
 
-// journalFlags are the flags of serve about how journals are kept.
+// journalFlags are the flags of serve that configure journals.
 type journalFlags struct {
 	settings            journal.Settings
 	flushBytes, payload size
@@ -40,12 +40,12 @@ func (j *journalFlags) register(f *pflag.FlagSet) {
 	f.Var(&j.lagAge, "journal-lag-age", "time without a commit after which a replica is disconnected, or never (default: 168h)")
 }
 
-// check takes the values of the flags over into the settings.
+// check copies the flags into the settings and validates them.
 func (j *journalFlags) check() error {
 	j.settings.FlushBytes = int(min(j.flushBytes, math.MaxInt32))
 	j.settings.PayloadBytes = int(min(j.payload, math.MaxInt32))
 	j.settings.CheckpointBytes = uint64(j.checkpointBytes)
-	// Valid defaults take one value after the other, so that an error can name its flag.
+	// Apply the values one by one to valid defaults, so that an error can name its flag.
 	s := journal.DefaultSettings()
 	for _, step := range []struct {
 		flag string
@@ -71,7 +71,7 @@ func (j *journalFlags) lag() journal.LagLimits {
 	return journal.LagLimits{Bytes: int64(j.lagBytes), Age: time.Duration(j.lagAge)}
 }
 
-// frontMode is a flag.
+// frontMode is the value of --front-log.
 type frontMode frontlog.Mode
 
 // Set implements pflag.Value.
@@ -91,7 +91,7 @@ func (m *frontMode) Type() string { return "mode" }
 
 const never = "never"
 
-// lagBytes is a flag: a size, or never, which is negative. Zero is the default.
+// LagBytes is a flag for a size or [Never], which is stored as -1. Zero selects the default.
 type lagBytes int64
 
 // Set implements pflag.Value.
@@ -121,7 +121,7 @@ func (l *lagBytes) String() string {
 // Type implements pflag.Value.
 func (l *lagBytes) Type() string { return "size" }
 
-// lagAge is a flag: a duration, or never, which is negative. Zero is the default.
+// LagDuration is a flag for a duration or [Never], which is stored as -1. Zero selects the default.
 type lagAge time.Duration
 
 // Set implements pflag.Value.

@@ -15,10 +15,10 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// keptJournal is a former journal of a directory.
+// KeptJournal describes a former journal that a reset has kept.
 type keptJournal struct {
 	Name string `json:"name"`
-	// First and Last are the positions that its first and its last message end at.
+	// First and Last are the end positions of its first and last messages.
 	First    events.Position `json:"first"`
 	Last     events.Position `json:"last"`
 	Messages uint64          `json:"messages"`
@@ -76,8 +76,8 @@ func newJournalDiscard(c *cli) *cobra.Command {
 	}
 }
 
-// formers returns the former journals of a directory, oldest first, and what they take. Each lies in one
-// piece.
+// formers returns a directory's former journals, oldest first, and their total size. Each occupies a contiguous range
+// of one stream.
 func (j journalStream) formers(ctx context.Context, name events.DirectoryName) (all []formerJournal, bytes uint64, err error) {
 	j.name = events.KeptStream(name, j.directory.ID)
 	log, err := j.bus.ExistingLog(ctx, j.name)
@@ -95,14 +95,14 @@ func (j journalStream) formers(ctx context.Context, name events.DirectoryName) (
 	for _, subject := range slices.Backward(subjects) {
 		f := formerJournal{subject[strings.LastIndexByte(subject, '.')+1:], j}
 		last, err := j.bus.Last(ctx, j.name, subject)
-		if errors.Is(err, bus.ErrNotFound) { // it is damaged, and somewhere before what came later
+		if errors.Is(err, bus.ErrNotFound) { // it is damaged, and ends somewhere before the next journal
 			last.Sequence, err = end, nil
 		}
 		if err != nil {
 			return nil, 0, err
 		}
 		first, err := log.Next(ctx, 1, subject)
-		if errors.Is(err, bus.ErrNotFound) { // nothing of it can be read
+		if errors.Is(err, bus.ErrNotFound) { // none of it is readable
 			first.Sequence, err = last.Sequence+1, nil
 		}
 		if err != nil {
@@ -116,13 +116,13 @@ func (j journalStream) formers(ctx context.Context, name events.DirectoryName) (
 	return all, j.state.Bytes, err
 }
 
-// formerJournal is a former journal by its name.
+// formerJournal is a former journal with its name.
 type formerJournal struct {
 	name string
 	journalStream
 }
 
-// former returns a former journal of the directory, and what came behind it up to now.
+// former returns a former journal of the directory, and all later journals including the current one.
 func (j journalStream) former(ctx context.Context, name events.DirectoryName, kept string) (former journalStream, later []journalStream, err error) {
 	all, _, err := j.formers(ctx, name)
 	if err != nil {

@@ -9,7 +9,7 @@ import (
 	"tidemark/internal/proto/api"
 )
 
-// What a former journal tells of images has the names of then, whatever happened in the journals behind it.
+// The export of a former journal has the image names of its time, whatever happened in later journals.
 func TestFormerJournalHasTheNamesOfThen(t *testing.T) {
 	t.Parallel()
 	site := startServe(t, "--data", t.TempDir(), "--site", "east", "--node", "n1")

@@ -51,7 +51,7 @@ affected.`,
 			lost, err := longWork[api.JournalLost](ctx, c, name, "reading the journal of "+name.String(), api.JournalLoss, api.Nothing{})
 			if err == nil {
 				c.say("%s: %s", name, givenUp(lost))
-			} else if !isNobody(err) { // the first release does not serve this request
+			} else if !isNobody(err) { // release 0.1.0 does not serve this request
 				return err
 			}
 			reply, err := longWork[api.JournalResetReply](ctx, c, name, "keeping the journal of "+name.String(), api.JournalReset, api.JournalResetRequest{Discard: discard})
@@ -96,17 +96,18 @@ func (c *cli) resetLocal(ctx context.Context, name events.DirectoryName) error {
 	return c.showDone("reset", name.String())
 }
 
-// abandonLocal reports whether a node waited for the content of a directory's local images, and does no more.
+// AbandonLocal makes the nodes stop waiting for the content of a directory's local images. It reports whether a node
+// was waiting.
 func (s *client) abandonLocal(ctx context.Context, id events.DirectoryID) bool {
 	b, err := s.connect()
 	if err != nil {
-		return false // the next request says why
+		return false // the next request reports the error
 	}
 	waited, _ := rpc.CallEach[bool](ctx, b.Conn(), api.LocalAbandon, id)
 	return slices.Contains(waited, true)
 }
 
-// givenUp says what a reset gives up.
+// resetLossText describes what a reset discards.
 func givenUp(l api.JournalLost) string {
 	var parts []string
 	if l.Lost {

@@ -18,7 +18,7 @@ import (
 
 // journalSetting is a flag for a setting of one journal: a value, or default.
 type journalSetting[T any] struct {
-	to    **T // nil while the flag is not said
+	to    **T // nil unless the flag is given
 	parse func(string) (T, error)
 	kind  string
 	text  string
@@ -73,7 +73,7 @@ three quarters of the limit.`,
 	return cmd
 }
 
-// journalSet has settings changed, and shows them when they are in force.
+// journalSet changes the settings, and prints them once they are in force.
 func (c *cli) journalSet(ctx context.Context, s *client, r api.JournalSetRequest) error {
 	if err := r.Check(); err != nil {
 		return err
@@ -114,7 +114,7 @@ func (c *cli) journalSet(ctx context.Context, s *client, r api.JournalSetRequest
 	})
 }
 
-// journalSettings returns the settings of one journal as their flags take them; what is not set has no value.
+// journalSettings formats the settings of one journal as their flags accept them. An unset setting has an empty value.
 func journalSettings(s api.JournalSettings) []struct{ flag, value string } {
 	size := func(v *int64) string { return shown(v, "never", func(n int64) string { return formatSize(uint64(n)) }) }
 	age := func(v *float64, none string) string { return shown(v, none, overview.Seconds) }
@@ -140,7 +140,7 @@ func shown[T comparable](v *T, none string, show func(T) string) string {
 	return show(*v)
 }
 
-// describeJournalSettings adds to a description of a journal which of its settings are its own.
+// describeJournalSettings adds the settings that override the node's defaults to a journal's description.
 func describeJournalSettings(t *table, j api.Journal) {
 	if j.Set == nil {
 		return
@@ -158,7 +158,7 @@ func describeJournalSettings(t *table, j api.Journal) {
 	}
 }
 
-// clientStanding says whether a journal waits for a client.
+// clientStateText formats a client's state, and whether it is exempt from disconnection.
 func clientStanding(client api.JournalClient) string {
 	if client.NeverDisconnect {
 		return string(client.State) + ", never disconnected"
@@ -166,7 +166,7 @@ func clientStanding(client api.JournalClient) string {
 	return string(client.State)
 }
 
-// What follows parses settings. None is -1, see [api.JournalSetRequest].
+// The following functions parse settings. -1 means none, see [api.JournalSetRequest].
 
 func someBytes(text string) (int64, error) {
 	n, err := parseSize(text)

@@ -11,17 +11,16 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// journalStream is the stream that holds a directory's journal, as it was when it was
-// looked at: what comes later is not read.
+// stream is the stream of a directory's journal as of the time it was opened. Later messages are not read.
 type journalStream struct {
 	directory api.Directory
 	name      string
 	state     bus.State
 	bus       *bus.Bus
-	patience  time.Duration // how long no message may come
+	patience  time.Duration // the longest wait for the next message
 }
 
-// journalOf looks for the journal of a directory. Whoever holds the directory is not asked.
+// openStream finds the journal of a directory, without contacting its host.
 func (s *client) journalOf(ctx context.Context, name events.DirectoryName, patience time.Duration) (journalStream, error) {
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
@@ -36,7 +35,7 @@ func (s *client) journalOf(ctx context.Context, name events.DirectoryName, patie
 	return j, err
 }
 
-// read gives f every message, in order. A [*bus.GapError] says that some are not there.
+// read calls f for every message, in order. It returns a [*bus.GapError] if messages are missing.
 func (j journalStream) read(parent context.Context, f func(bus.Message) error) error {
 	ctx, cancel := context.WithCancel(parent)
 	defer cancel()
@@ -52,8 +51,8 @@ func (j journalStream) read(parent context.Context, f func(bus.Message) error) e
 	return err
 }
 
-// readPast is read, and goes on behind messages that are not there. It tells of them; cut says that they
-// were cut off while the journal was read, and are no damage.
+// readAcrossGaps is read, but reports missing messages and continues after them. cut is true if they were trimmed
+// during the read, which is not damage.
 func (j journalStream) readPast(ctx context.Context, missing func(first, last uint64, cut bool), f func(bus.Message) error) error {
 	for {
 		err := j.read(ctx, f)
@@ -70,8 +69,7 @@ func (j journalStream) readPast(ctx context.Context, missing func(first, last ui
 	}
 }
 
-// readable gives f every entry that can be read, and tells leaveOut, unless that is nil, which messages
-// cannot.
+// readable calls f for every readable entry. It reports unreadable messages to leaveOut, unless that is nil.
 func (j journalStream) readable(ctx context.Context, leaveOut func(first, last uint64), f func(b *events.Batch, i int) error) error {
 	lacks := func(first, last uint64, cut bool) {
 		if leaveOut != nil && !cut {
@@ -88,7 +86,7 @@ func (j journalStream) readable(ctx context.Context, leaveOut func(first, last u
 	})
 }
 
-// each gives f the entries of a message, if it is one that has any.
+// eachEntry calls f for each entry of a batch. Other messages have no entries.
 func each(message events.JournalMessage, f func(b *events.Batch, i int) error) error {
 	batch, ok := message.(*events.Batch)
 	if !ok {
@@ -102,7 +100,7 @@ func each(message events.JournalMessage, f func(b *events.Batch, i int) error) e
 	return nil
 }
 
-// entries gives f every entry, which must all be readable.
+// entries calls f for every entry, and fails if a message is unreadable.
 func (j journalStream) entries(ctx context.Context, f func(b *events.Batch, i int) error) error {
 	err := j.read(ctx, func(m bus.Message) error {
 		message, err := events.DecodeJournal(m.Data)

@@ -11,14 +11,14 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// unopened reports whether an error says only that nobody has the directory open: its journal can be read
-// all the same.
+// isUnopened reports whether an error means only that no host has the directory open. The journal is still readable
+// then.
 func unopened(err error) bool {
 	code := fault.CodeOf(err)
 	return isNobody(err) || code == fault.NotReady || code == fault.Corrupt
 }
 
-// aboutJournal asks who holds a directory about its journal, and reads that itself where nobody can answer.
+// queryOrRead requests information about a journal from its host. If no host can answer, it reads the stream instead.
 func aboutJournal[Reply any](ctx context.Context, c *cli, s *client, name events.DirectoryName, request string,
 	read func(journalStream, context.Context, error) (Reply, error),
 ) (reply Reply, err error) {
@@ -38,7 +38,7 @@ func aboutJournal[Reply any](ctx context.Context, c *cli, s *client, name events
 	return read(j, ctx, err)
 }
 
-// condition says how far a journal and its clients have come, as the log itself tells.
+// status derives the positions of a journal and its clients from the log. why is the host's error.
 func (j journalStream) condition(ctx context.Context, why error) (s api.JournalState, err error) {
 	s = api.JournalState{State: "closed", Error: why.Error(), Bytes: j.state.Bytes}
 	if d, err := rpc.Call[api.Status](ctx, j.bus.Conn(), api.HostSubject(j.directory.ID, api.DirectoryStatus), api.Nothing{}); err == nil {
@@ -65,10 +65,10 @@ func (j journalStream) condition(ctx context.Context, why error) (s api.JournalS
 	return s, err
 }
 
-// damageMax is how many messages at one end of a journal are passed over that cannot be read.
+// damageMax bounds the unreadable messages that are skipped at one end of a journal.
 const damageMax = 100
 
-// messageFrom returns the first message of a log that can be read from a sequence on, in steps; nil: none.
+// messageFrom returns the first readable message from a sequence on, moving by step. It returns nil if there is none.
 func messageFrom(ctx context.Context, log *bus.Log, sequence uint64, step int) events.JournalMessage {
 	for range damageMax {
 		m, err := log.Get(ctx, sequence)
@@ -82,7 +82,7 @@ func messageFrom(ctx context.Context, log *bus.Log, sequence uint64, step int) e
 	return nil
 }
 
-// clients returns what POSITIONS says of a journal's clients.
+// clients returns the journal's clients as POSITIONS records them.
 func (j journalStream) clients(ctx context.Context, head events.Mark) ([]api.JournalClient, error) {
 	all := []api.JournalClient{}
 	reading, stop := context.WithCancel(ctx)

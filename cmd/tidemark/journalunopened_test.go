@@ -12,7 +12,7 @@ import (
 	"tidemark/internal/proto/api"
 )
 
-// What a journal holds can be read when nobody holds its directory, and when a part of it cannot.
+// A journal is readable when its directory has no host, and when a part of it is damaged.
 func TestJournalWithoutAHolder(t *testing.T) {
 	sitetest.Medium(t)
 	t.Parallel()

@@ -30,7 +30,7 @@ func newClient(c *cli) *cobra.Command {
 
 type clientsFunc func(ctx context.Context, s *client, name events.DirectoryName, which string) error
 
-// requestClients makes a command's code out of a function of POOL/DIR [CLIENT].
+// requestClients is [cli.request] for a command whose arguments are POOL/DIR [CLIENT].
 func requestClients(c *cli, f clientsFunc) func(*cobra.Command, []string) error {
 	return c.request(func(ctx context.Context, s *client, args []string) error {
 		name, err := parseDirectory(args[0])
@@ -164,7 +164,7 @@ and so do its reads of what the other has changed.`,
 	}
 }
 
-// dismissClients is the code of evict and clear. It says none if the request was done to nobody, else follows.
+// dismissClients implements evict and clear. It prints none if no client was affected, and consequence otherwise.
 func dismissClients(c *cli, request, done, none, follows string) clientsFunc {
 	return func(ctx context.Context, s *client, name events.DirectoryName, which string) error {
 		all, err := askByName[[]api.KnownClient](ctx, s, name, request, api.ClientRequest{Client: which})
@@ -220,7 +220,7 @@ data that is then lost gets errors with --reads strict, and goes on with lenient
 	return cmd
 }
 
-// optionalFlag leaves a pointer nil unless it is said.
+// optionalFlag leaves a pointer nil unless the flag is given.
 type optionalFlag struct {
 	set  func(string) error
 	kind string

@@ -17,14 +17,14 @@ import (
 
 const (
 	unixPrefix = "unix:"
-	// unixPathMax is what the kernel's socket addresses hold.
+	// UnixPathMax is the longest path that fits a socket address.
 	unixPathMax = 107
-	// socketMode lets only the owner of the process connect.
+	// socketMode admits only the user that runs the process.
 	socketMode = 0o600
 	probeTime  = 2 * time.Second
 )
 
-// splitAddress returns the host of HOST:PORT.
+// SplitAddress validates HOST:PORT and returns the host.
 func splitAddress(address string) (string, error) {
 	host, port, err := net.SplitHostPort(address)
 	if err != nil {
@@ -36,8 +36,8 @@ func splitAddress(address string) (string, error) {
 	return host, nil
 }
 
-// isLoopback reports whether a host can only be reached from this one. A name other
-// than localhost may mean anything tomorrow, and does not count.
+// isLoopback reports whether a host is reachable only from this machine. Names other than localhost do not count,
+// because their addresses can change.
 func isLoopback(host string) bool {
 	if host == "localhost" {
 		return true
@@ -46,7 +46,7 @@ func isLoopback(host string) bool {
 	return ip != nil && ip.IsLoopback()
 }
 
-// checkListener refuses what is no HOST:PORT, and unless it is allowed what strangers could reach.
+// checkListener validates HOST:PORT. Unless allowed is set, it rejects an address that other machines can reach.
 func checkListener(flag, address, protection string, allowed bool) error {
 	host, err := splitAddress(address)
 	if err != nil {
@@ -70,7 +70,7 @@ func checkNBD(address string, allowed bool) error {
 	return nil
 }
 
-// addresses names listeners as --nbd does, for a ready line.
+// addresses formats listeners in the syntax of --nbd, for a ready line.
 func addresses(listeners []net.Listener) string {
 	var all []string
 	for _, l := range listeners {
@@ -96,8 +96,7 @@ func listen(ctx context.Context, address string) (net.Listener, error) {
 	if err := removeStale(ctx, path); err != nil {
 		return nil, err
 	}
-	// The mode is given to the socket before it has a name, so that there is no moment
-	// at which others could connect.
+	// Set the mode before the socket is bound, so that other users can never connect.
 	config := net.ListenConfig{Control: func(_, _ string, raw syscall.RawConn) error {
 		var err error
 		if e := raw.Control(func(fd uintptr) { err = syscall.Fchmod(int(fd), socketMode) }); e != nil {
@@ -109,7 +108,7 @@ func listen(ctx context.Context, address string) (net.Listener, error) {
 	if err != nil {
 		return nil, listenError(address, err)
 	}
-	if err := os.Chmod(path, socketMode); err != nil { // where the kernel ignored the first
+	if err := os.Chmod(path, socketMode); err != nil { // for kernels that ignore the Fchmod
 		_ = l.Close()
 		return nil, listenError(address, err)
 	}
@@ -123,8 +122,8 @@ func listenError(address string, err error) error {
 	return fmt.Errorf("listen on %s: %w", address, err)
 }
 
-// removeStale removes the socket of a process that is gone: nobody answers there.
-// Anything else at that path is left alone.
+// removeStale removes a socket that refuses connections, because its process is gone. It leaves anything else at that
+// path alone.
 func removeStale(ctx context.Context, path string) error {
 	info, err := os.Lstat(path)
 	switch {
@@ -146,8 +145,8 @@ func removeStale(ctx context.Context, path string) error {
 	return os.Remove(path)
 }
 
-// free returns an error if an address cannot be listened on now. The embedded NATS
-// server would only say so after half a minute.
+// checkAddressFree returns an error if an address is not available. The embedded NATS server would report that only
+// after half a minute.
 func free(ctx context.Context, address string) error {
 	l, err := listen(ctx, address)
 	if err != nil {

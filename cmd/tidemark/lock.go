@@ -38,22 +38,22 @@ func lockParts(data string, parts []string) (*locks, error) {
 	return l, nil
 }
 
-// lockFile locks a file and writes this process's id into it, for people.
+// lockFile locks a file and writes the process ID into it, for operators.
 func lockFile(name string) (io.Closer, error) {
 	lock, err := vfs.OS().Lock(name)
 	if err == nil {
-		_ = os.WriteFile(name, fmt.Appendf(nil, "%d\n", os.Getpid()), 0o600) // the lock counts, not its content
+		_ = os.WriteFile(name, fmt.Appendf(nil, "%d\n", os.Getpid()), 0o600) // the content is only informative
 	}
 	return lock, err
 }
 
-// lockOwner names the process that wrote its id into a lock, if it can be read.
+// lockOwner formats the process ID in a lock file for an error message, if it is readable.
 func lockOwner(name string) string {
 	f, err := os.Open(name)
 	if err != nil {
 		return ""
 	}
-	defer func() { _ = f.Close() }() // only read
+	defer func() { _ = f.Close() }() // read-only
 	id, _ := io.ReadAll(io.LimitReader(f, 20))
 	if text := strings.TrimSpace(string(id)); text != "" {
 		return " (" + text + ")"
@@ -66,6 +66,6 @@ func (l *locks) release() {
 		return
 	}
 	for _, f := range l.files {
-		_ = f.Close() // which unlocks it
+		_ = f.Close() // closing unlocks it
 	}
 }

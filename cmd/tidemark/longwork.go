@@ -10,8 +10,8 @@ import (
 	"tidemark/internal/proto/rpc"
 )
 
-// longWork asks the holder of a directory for work that may take hours, and shows how many
-// objects are done. The command's time-out is for how long the holder may say nothing.
+// longWork sends a request that may take hours to the host of a directory, and shows how many objects are done.
+// --timeout bounds the time between progress reports.
 func longWork[Reply any](ctx context.Context, c *cli, name events.DirectoryName, stage, request string, body any) (Reply, error) {
 	s := c.client()
 	defer s.close()
@@ -25,13 +25,13 @@ func longWork[Reply any](ctx context.Context, c *cli, name events.DirectoryName,
 	bar := c.progress()
 	bar.unit = func(n uint64) string { return fmt.Sprintf("%d objects", n) }
 	begin := sync.OnceFunc(func() { bar.begin(stage) })
-	if request != api.ImageFeature { // which is done at once, unless content moves
+	if request != api.ImageFeature { // a feature change is immediate, unless content moves
 		begin()
 	}
 	defer bar.end()
 	return askLong[Reply](ctx, s, d, c.timeout, request, body, func(p rpc.Progress) {
 		begin()
-		if p.ObjectsTotal > 0 { // else how much there is to do is not known yet
+		if p.ObjectsTotal > 0 { // otherwise the total is not known yet
 			bar.at(p.Objects, p.ObjectsTotal)
 		}
 	})

@@ -1,9 +1,13 @@
-// Command tidemark runs a Tidemark site and talks to it.
+// Command tidemark runs a Tidemark site and administers it.
 //
-// Read in this order: main.go (a run of the command), root.go (what commands there
-// are), serve.go (one process of a site, from its flags to its parts), then any file
-// named after a noun (pool.go, image.go, mirror.go): each holds that noun's commands.
-// client.go is how they reach a site, output.go how they print.
+// The code is in the packages under internal. Start with these:
+//
+//   - cli defines the commands and prints their results, with one file for each noun.
+//   - server runs one process of a site, or a gateway.
+//   - admin is the client with which commands reach a site.
+//   - journalio, demo, bench and compare do the work of the larger commands.
+//
+// The others parse flags and configuration files, and format output.
 package main
 
 import (
@@ -25,7 +29,7 @@ func main() {
 	os.Exit(code)
 }
 
-// runCommand carries out one command line and returns its exit code.
+// runCommand executes one command line and returns its exit code.
 func runCommand(ctx context.Context, args []string, in io.Reader, out, messages io.Writer) int {
 	c := &cli{in: in, out: out, messages: messages, timeouts: processTimeouts()}
 	return c.runLine(ctx, args)
@@ -41,15 +45,14 @@ func (c *cli) runLine(ctx context.Context, args []string) int {
 	if wantsNagios(args) {
 		return c.pluginExit(err)
 	}
-	if !c.acting { // cobra did not get as far as the command itself
+	if !c.acting { // cobra rejected the command line
 		err = fault.New(fault.Usage, "%w; see `tidemark help`", err)
 	}
 	c.report(err, args)
 	return fault.ExitCode(err)
 }
 
-// untilSignal returns a context that the first SIGINT or SIGTERM ends. The second one
-// ends the process: whoever sends it does not want to wait.
+// untilSignal returns a context that the first SIGINT or SIGTERM cancels. A second signal exits the process at once.
 func untilSignal(parent context.Context) (context.Context, func()) {
 	ctx, cancel := context.WithCancel(parent)
 	signals := make(chan os.Signal, 2)

@@ -168,7 +168,7 @@ func statusRequests(t *testing.T, at string) map[string]int {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// Only subjects that somebody serves: a listener elsewhere would make status wait for an answer.
+	// Only subjects that a service serves: a subscriber on any other would make status wait for an answer.
 	sent := make(chan *nats.Msg, 1000)
 	for _, subject := range []string{
 		api.SiteInfo, api.PoolList, api.PeerContacts, api.DirectoryList, api.DirectorySummary, api.ReportSubjects(events.ServiceReplayer),

@@ -54,7 +54,7 @@ func markRows(t *table, marks ...api.NamedMoment) {
 	}
 }
 
-// marks returns those of the directory in the first argument.
+// marks returns the marks of the directory in the first argument.
 func (n nameSearch) marks(ctx context.Context) []string {
 	name, err := parseDirectory(n.args[0])
 	if err != nil {

@@ -18,7 +18,7 @@ import (
 	"tidemark/internal/stream/natsd"
 )
 
-// mended is what `mend` shows.
+// repairResult is the output of `mend`.
 type mended struct {
 	Restored []string `json:"restored"`
 	Lost     []string `json:"lost"`
@@ -109,7 +109,7 @@ func (c *cli) showMended(m mended) error {
 	})
 }
 
-// agree asks a question, if somebody is there to answer.
+// Confirm asks the user a yes-or-no question. It returns false if the input is not a terminal.
 func (c *cli) agree(question string) bool {
 	if !onTerminal(c.in) {
 		return false

@@ -82,8 +82,8 @@ func servesPrecious(t *testing.T, data string) *serving {
 	return s
 }
 
-// A damaged byte in a stream that is worth nothing, or can be said again, keeps nobody from an
-// image: the stream is made anew, and the old one is kept.
+// A damaged byte in a disposable or reproducible stream does not block access to images: the stream is rebuilt, and the
+// old one is kept.
 func TestDamagedStreamIsMadeAnew(t *testing.T) {
 	t.Parallel()
 	for _, stream := range []string{"INSTANCES", "NOTIFICATIONS", "LIFECYCLE"} {
@@ -98,8 +98,8 @@ func TestDamagedStreamIsMadeAnew(t *testing.T) {
 	}
 }
 
-// Where pools or directories are damaged, the site says which command mends it. That says what
-// it would do, does it when told, and the site is the one that it was.
+// If pools or directories are damaged, serve names the command that repairs them. That command shows its plan, executes
+// it with --yes, and preserves the site's identity.
 func TestMend(t *testing.T) {
 	t.Parallel()
 	for _, stream := range []string{"POOLS", "DIRECTORIES"} {
@@ -196,7 +196,7 @@ func mendsWhatWasCutOff(t *testing.T, name, at string) {
 	}
 }
 
-// Without a replica, a primary's copy that has lost its metadata is made anew from its journal.
+// Without a replica, a primary's copy that has lost its metadata is rebuilt from its journal.
 func TestMendCopy(t *testing.T) {
 	t.Parallel()
 	data := damagedSite(t, "INSTANCES")

@@ -74,7 +74,7 @@ replicas. Existing replicas continue until you remove each of them.`,
 	return cmd
 }
 
-// parseTree reads POOL/DIR, and whether everything there and below is meant.
+// parseTree parses POOL/DIR, and reports whether the whole tree below it is meant.
 func parseTree(text string, all bool) (name events.DirectoryName, tree bool, err error) {
 	text, tree = api.CutTree(text)
 	name, err = parseDirectory(text)

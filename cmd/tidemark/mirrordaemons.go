@@ -12,15 +12,15 @@ import (
 	"tidemark/internal/status/overview"
 )
 
-// daemon is one node and what it does for the site's pools.
+// daemon is one node in the output of `mirror daemons`.
 type daemon struct {
 	Node      string           `json:"node"`
 	Services  []string         `json:"services"`
-	Since     events.Instant   `json:"since"` // of the service that runs longest
+	Since     events.Instant   `json:"since"` // the start of its oldest service
 	Instances []daemonInstance `json:"instances"`
 	daemonCounts
-	Pools []daemonPool `json:"pools"` // that mirror, or of which it has directories
-	// Error is set when a service of the node does not say what it does.
+	Pools []daemonPool `json:"pools"` // the pools that are mirrored or have directories on the node
+	// Error is set if a service of the node does not answer.
 	Error string `json:"error,omitempty"`
 }
 
@@ -31,7 +31,7 @@ type daemonInstance struct {
 	Since      events.Instant `json:"since"`
 }
 
-// daemonCounts count since the node holds what it holds.
+// daemonCounts are counted from the time the node acquired each directory.
 type daemonCounts struct {
 	Directories int    `json:"directory_count"`
 	Failures    uint64 `json:"failure_count"`
@@ -44,7 +44,7 @@ func (c *daemonCounts) add(o daemonCounts) {
 	c.Recoveries += o.Recoveries
 }
 
-// daemonPool is what a node does for one pool.
+// daemonPool is a node's share of one pool.
 type daemonPool struct {
 	Pool string `json:"pool"`
 	daemonCounts
@@ -77,7 +77,7 @@ is left out.`,
 	}
 }
 
-// daemonsOf puts the nodes that report together with what they say.
+// daemonsOf combines the site's map with the nodes' reports. It omits nodes that have not reported yet.
 func daemonsOf(m overview.Map, reports overview.Reports) []daemon {
 	daemons, counts := []daemon{}, countsOf(m.Directories, reports)
 	for _, n := range nodesOf(m.Site.Instances) {
@@ -102,10 +102,10 @@ func daemonsOf(m overview.Map, reports overview.Reports) []daemon {
 	return daemons
 }
 
-// place is a pool at a node.
+// nodePool identifies a pool on a node.
 type place struct{ node, pool string }
 
-// countsOf adds up what each node says that it holds of each pool.
+// countsOf sums the nodes' reports by node and pool.
 func countsOf(dirs []api.Directory, reports overview.Reports) map[place]daemonCounts {
 	counts := map[place]daemonCounts{}
 	for _, d := range dirs {
@@ -120,7 +120,7 @@ func countsOf(dirs []api.Directory, reports overview.Reports) map[place]daemonCo
 	return counts
 }
 
-// count fills in the pools that a node has something to do with, and their sum.
+// count fills in the node's pools and their totals.
 func (d *daemon) count(m overview.Map, counts map[place]daemonCounts) {
 	for _, p := range m.Pools {
 		at := daemonPool{Pool: p.Pool, daemonCounts: counts[place{d.Node, p.Pool}], Peers: []api.Peer{}}

@@ -32,13 +32,13 @@ and POOL/ the pool's root directory.`,
 		change: func(ctx context.Context, s *client, name events.DirectoryName) (roleChange, error) {
 			var notes []string
 			if d, err := call[api.Directory](ctx, s, api.DirectoryResolve, name); err == nil && d.Role == events.Master {
-				notes = append(whoIsAffected(ctx, s, d), whatIsLocal(ctx, s, d)...) // afterwards the copy may be closed for a moment
+				notes = append(whoIsAffected(ctx, s, d), whatIsLocal(ctx, s, d)...) // query first: the demotion closes the copy briefly
 			}
 			d, err := call[api.Directory](ctx, s, api.MirrorDemote, name)
 			if err != nil {
 				return roleChange{}, err
 			}
-			if d.Error == "" { // else the copy here waits for help, which it names
+			if d.Error == "" { // otherwise the copy needs the operator, as its error explains
 				d, err = s.awaitRole(ctx, name, d, events.Slave)
 			}
 			return roleChange{Directory: d, Notes: notes}, err
@@ -48,7 +48,8 @@ and POOL/ the pool's root directory.`,
 	return cmd
 }
 
-// whoIsAffected says, before a demotion, which clients lose their images, and whether no site could take over.
+// DemotionImpact returns notes on the clients that a demotion would cut off, and on whether another site could take
+// over.
 func whoIsAffected(ctx context.Context, s *client, d api.Directory) (notes []string) {
 	ctx, cancel := context.WithTimeout(ctx, 3*arriveTime)
 	defer cancel()
@@ -71,15 +72,14 @@ func whoIsAffected(ctx context.Context, s *client, d api.Directory) (notes []str
 	return notes
 }
 
-// followed reports whether a primary has a replica that will get its demotion.
+// hasRemoteReplica reports whether a primary has a replica at another site that will receive its demotion.
 func followed(s api.Status) bool {
 	return slices.ContainsFunc(s.Replicas, func(r api.Replica) bool {
 		return !r.SameSite && r.State != api.ReplicaUnheard && r.State != api.ReplicaDisconnected
 	})
 }
 
-// whoLacksTheEnd says which of the pool's other sites do not have a demotion yet, after a
-// moment in which it may arrive.
+// LaggingSites returns notes on the pool's other sites that have not received a demotion within [demotionGrace].
 func whoLacksTheEnd(ctx context.Context, s *client, d api.Directory) []string {
 	ctx, cancel := context.WithTimeout(ctx, 3*arriveTime)
 	defer cancel()
@@ -99,7 +99,7 @@ func whoLacksTheEnd(ctx context.Context, s *client, d api.Directory) []string {
 	}
 }
 
-// lacksTheEnd returns a note on each site that cannot be promoted yet in order.
+// laggingNotes returns a note for each site that is not ready for an orderly promotion.
 func lacksTheEnd(copies []api.PeerCopy, end events.Mark) []string {
 	var notes []string
 	for _, p := range copies {

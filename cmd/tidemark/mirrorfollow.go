@@ -11,10 +11,10 @@ import (
 	"tidemark/internal/proto/api"
 )
 
-// unlimited is the word for a rate of 0.
+// Unlimited is the word for a rate of 0.
 const unlimited = "unlimited"
 
-// rate is a flag for bytes per second: a size, with or without /s; 0 is no bound.
+// Rate is a flag for bytes per second: a size, with or without /s. 0 means unlimited.
 type rate uint64
 
 // Set implements pflag.Value.
@@ -75,7 +75,7 @@ func newMirrorSet(c *cli) *cobra.Command {
 	return cmd
 }
 
-// mirrorSet changes what is asked for. What may be refused comes first, so that a refusal changes nothing.
+// mirrorSet applies the requested settings. Steps that may be refused come first, so that a refusal changes nothing.
 func (c *cli) mirrorSet(ctx context.Context, s *client, r api.MirrorSettings, synchronous *synchronousFlags) (api.Directory, error) {
 	if synchronous.given() && r == (api.MirrorSettings{DirectoryName: r.DirectoryName}) {
 		return synchronous.set(ctx, c, s, r.DirectoryName)
@@ -102,7 +102,7 @@ func checkSettings(r api.MirrorSettings) error {
 	return nil
 }
 
-// setting writes a number of seconds as the commands take it; zero is not set.
+// settingText formats seconds as the flags accept them. It returns "" for zero, which means unset.
 func setting(s float64) string {
 	if s == 0 {
 		return ""

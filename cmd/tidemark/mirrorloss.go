@@ -11,18 +11,18 @@ import (
 	"tidemark/internal/status/overview"
 )
 
-// loss is what a forced promotion gives up: entries that the former primary had logged
-// when it was last heard, and that have not arrived here.
+// Loss is what a forced promotion discards: the entries that the former primary had logged at the last contact, and
+// that have not arrived here.
 type loss struct {
 	Entries uint64  `json:"entries"`
 	Bytes   uint64  `json:"bytes"`
 	Seconds float64 `json:"seconds"` // from the newest entry here to the newest there
 	Heard   float64 `json:"heard_seconds_ago"`
-	// Known is false if nothing was heard of a primary, or nobody here could be asked.
+	// Known is false if there has been no contact with a primary, or no host here answered.
 	Known bool   `json:"known"`
 	Site  string `json:"site,omitempty"` // the former primary
-	// doubtful is set where the promotion is likely to be refused, so that nothing is lost. Policy
-	// decides: another node may have a complete copy.
+	// Doubtful is set if the promotion will probably be refused, in which case nothing is lost. Policy decides, because
+	// another node may have a complete copy.
 	doubtful bool
 }
 
@@ -34,16 +34,16 @@ func (l loss) String() string {
 		l.Entries, formatSize(l.Bytes), overview.Seconds(l.Seconds), l.Site, overview.Seconds(l.Heard))
 }
 
-// lossOf asks the holder of a replica how far it is behind what it last heard of its
-// primary; nil if the directory is no replica: the promotion says what is wrong then.
+// PromotionLoss returns how far a replica lags its primary's last known position. It returns nil if the directory is
+// not a replica, which the promotion itself then reports.
 func (s *client) lossOf(ctx context.Context, name events.DirectoryName) *loss {
-	// Policy gets longer than the holder: the promotion has to wait for it anyway.
+	// Policy gets a longer timeout than the host, because the promotion has to wait for policy anyway.
 	resolving, resolved := context.WithTimeout(ctx, s.timeouts.Settle)
 	d, err := call[api.Directory](resolving, s, api.DirectoryResolve, name)
 	resolved()
 	ctx, cancel := context.WithTimeout(ctx, s.timeouts.Loss)
 	defer cancel()
-	for err == nil && d.Role != events.Slave && d.State != "mapped" { // a promotion that was refused is being undone
+	for err == nil && d.Role != events.Slave && d.State != "mapped" { // a refused promotion is being undone
 		if !wait.Sleep(ctx, retryWait) {
 			return &loss{}
 		}

@@ -31,18 +31,18 @@ func newMirrorDirmap(c *cli) *cobra.Command {
 	}
 }
 
-// showPlace shows where a directory runs, and its old copies.
+// showDirmap prints a directory's node, settings and old copies.
 func (c *cli) showPlace(ctx context.Context, s *client, d api.Directory) error {
 	s.askWhatIsNeeded(ctx, d)
 	return c.show(d, func(t *table) { dirmapRows(t, s.url, d) })
 }
 
-// askWhatIsNeeded has the nodes with old copies say which of them they would delete: the map knows
-// less.
+// CheckOldCopies fills in why each old copy of a directory is still needed. It queries the copies' nodes, because
+// policy's record is less precise.
 func (s *client) askWhatIsNeeded(ctx context.Context, d api.Directory) {
 	b, err := s.connect()
 	if err != nil {
-		return // who asked for the directory was told
+		return // the request for the directory has reported the error
 	}
 	ctx, cancel := context.WithTimeout(ctx, s.timeouts.OldCopies)
 	defer cancel()
@@ -72,8 +72,8 @@ func dirmapRows(t *table, url string, d api.Directory) {
 	}
 }
 
-// sizeOfCopy says how large an old copy is. That of a primary was never measured: it may be the only
-// one that is complete, and must not look like an empty one.
+// sizeOfCopy formats the size of an old copy. A primary's old copy has no recorded size. It may be the only complete
+// copy, so it must not look empty.
 func sizeOfCopy(old api.OldCopy) string {
 	if old.Bytes == 0 {
 		return "of unknown size"
@@ -81,7 +81,7 @@ func sizeOfCopy(old api.OldCopy) string {
 	return "about " + formatSize(old.Bytes)
 }
 
-// at shows a time; none as nothing.
+// unixTimeText formats a time, and returns "" for zero.
 func at(t api.UnixTime) string {
 	if t == 0 {
 		return ""
@@ -116,14 +116,14 @@ primary site are never deleted.`,
 	return cmd
 }
 
-// share is what one node has of a pool.
+// nodeShare is one node's share of a pool.
 type share struct {
 	Node        string `json:"node"`
-	State       string `json:"state"` // live, or dead: something is mapped to it that it cannot hold
+	State       string `json:"state"` // live, or dead: a directory is mapped to a service that does not run
 	Directories int    `json:"directories"`
 	Primaries   int    `json:"primaries"`
 	Replicas    int    `json:"replicas"`
-	// OldCopies are those of directories that have left the node, of about so many bytes.
+	// OldCopies counts the copies of directories that have left the node. Their size is approximate.
 	OldCopies     int    `json:"old_copies,omitempty"`
 	OldCopiesSize uint64 `json:"old_copies_bytes,omitempty"`
 }
@@ -174,7 +174,7 @@ func distributionRows(t *table, shares []share) {
 	}
 }
 
-// addOldCopies adds up what nodes keep that live, or have a share.
+// addOldCopies adds the old copies of the nodes that are already in shares.
 func addOldCopies(of map[string]share, dirs []api.Directory) {
 	for _, d := range dirs {
 		for _, old := range d.OldCopies {
@@ -187,7 +187,7 @@ func addOldCopies(of map[string]share, dirs []api.Directory) {
 	}
 }
 
-// distribution counts the directories that each node is named for, by the nodes' names.
+// distribution counts the directories that are mapped to each node, sorted by node name.
 func distribution(dirs []api.Directory, instances []api.Instance) []share {
 	type instance struct{ node, service string }
 	of, live := map[string]share{}, map[instance]bool{}

@@ -41,7 +41,7 @@ func TestDistribution(t *testing.T) {
 	}
 }
 
-// An old copy whose size nobody told is not shown as an empty one.
+// An old copy of unknown size is not shown as empty.
 func TestSizeOfOldCopies(t *testing.T) {
 	for size, want := range map[uint64]string{0: "of unknown size; ", 4 << 20: "about 4MiB; "} {
 		var out bytes.Buffer
@@ -56,7 +56,8 @@ func TestSizeOfOldCopies(t *testing.T) {
 	}
 }
 
-// Whoever copies what resumes a paused directory says it to the site that showed it: the other site has one of the name, too.
+// The suggested command to resume a paused directory names the site that printed it, because the other site has a
+// directory of that name too.
 func TestResumeIsSaidToItsSite(t *testing.T) {
 	var out bytes.Buffer
 	rows := &table{tabwriter.NewWriter(&out, 0, 0, 2, ' ', 0)}

@@ -23,7 +23,7 @@ func newMirrorResume(c *cli) *cobra.Command {
 	}
 }
 
-// pauses has a copy stand still, or go on.
+// setPaused returns a command function that pauses or resumes a replica.
 func (c *cli) pauses(paused bool) func(context.Context, *client, events.DirectoryName) error {
 	return func(ctx context.Context, s *client, name events.DirectoryName) error {
 		d, err := call[api.Directory](ctx, s, api.MirrorSet, api.MirrorSettings{DirectoryName: name, Paused: &paused})

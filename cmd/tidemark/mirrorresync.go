@@ -52,8 +52,7 @@ it to SITE's directory of this name, even an unrelated one, and implies
 	return cmd
 }
 
-// keepsHere returns a directory at the site whose content is to be kept; at any other site it is
-// refused.
+// ResolveAtSite resolves a directory, and fails unless the client's site is keep, the site whose content is to be kept.
 func (s *client) keepsHere(ctx context.Context, name events.DirectoryName, keep string) (api.Directory, error) {
 	site, err := call[api.Site](ctx, s, api.SiteInfo, api.Nothing{})
 	if err != nil {
@@ -65,8 +64,7 @@ func (s *client) keepsHere(ctx context.Context, name events.DirectoryName, keep 
 	return call[api.Directory](ctx, s, api.DirectoryResolve, name)
 }
 
-// giveWayTo makes sure that a directory is no longer primary here, and that the site whose content
-// of it is kept is.
+// YieldTo checks that the site keep is primary of a directory, and demotes the directory here if necessary.
 func (s *client) giveWayTo(ctx context.Context, name events.DirectoryName, keep string) error {
 	site, err := call[api.Site](ctx, s, api.SiteInfo, api.Nothing{})
 	if err != nil {
@@ -84,7 +82,7 @@ func (s *client) giveWayTo(ctx context.Context, name events.DirectoryName, keep 
 		return err
 	}
 	heard, open := "", true
-	if d.Role == events.Slave { // at the end of a chain it may be no peer
+	if d.Role == events.Slave { // at the end of a chain, the primary may not be a peer
 		status, err := askHolder[api.Status](ctx, s, d, api.DirectoryStatus, api.Nothing{})
 		heard, open = status.Primary, err == nil && status.Stream != ""
 	}
@@ -94,8 +92,8 @@ func (s *client) giveWayTo(ctx context.Context, name events.DirectoryName, keep 
 	return s.endOwnership(ctx, name)
 }
 
-// endOwnership demotes a directory, and returns when this site does not own it any more. A copy that
-// is damaged is held as a replica only once it was made anew, so that is not waited for.
+// endOwnership demotes a directory and waits until this site no longer owns it. It does not wait for a host: a damaged
+// copy is hosted as a replica only after it has been rebuilt.
 func (s *client) endOwnership(ctx context.Context, name events.DirectoryName) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -116,9 +114,9 @@ func (s *client) endOwnership(ctx context.Context, name events.DirectoryName) er
 	}
 }
 
-// isKept returns an error unless a site is primary of a directory, as far as this one can know: only
-// then is there something that others can follow. heard is the primary that this site's copy follows.
-// One that is not open gives nothing up, and needs no primary where there is none.
+// checkKeptIsPrimary fails unless the site keep is primary of a directory, as far as this site can determine: otherwise
+// there is nothing to follow. following is the primary that this site's copy follows. A copy that is not open loses
+// nothing, so it may be rebuilt when no site is primary.
 func isKept(name events.DirectoryName, role events.Role, keep, heard string, open bool, copies []api.PeerCopy) error {
 	owns := func(c api.PeerCopy) bool { return c.Role == events.Master && !c.Other }
 	i := slices.IndexFunc(copies, func(c api.PeerCopy) bool { return c.Site == keep })
@@ -129,7 +127,7 @@ func isKept(name events.DirectoryName, role events.Role, keep, heard string, ope
 	case heard == keep, i >= 0 && owns(copies[i]):
 		return nil
 	case i < 0 && role == events.Slave && !slices.ContainsFunc(copies, owns):
-		return nil // further along a chain, where this site knows nobody
+		return nil // keep may be further along a chain, beyond this site's peers
 	case i < 0:
 		return fault.New(fault.NotFound, "no site %q is known here to be primary of %s; one that only receives from this site can be followed once a token of it was imported here (`%s`)",
 			keep, name, hints.Command("mirror", "peer", "import-token", name.Pool))

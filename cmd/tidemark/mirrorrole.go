@@ -17,30 +17,30 @@ import (
 )
 
 const (
-	// rolesAtATime bounds the directories of a pool that change their role at a time.
+	// roleChangesMax bounds the concurrent role changes in a pool.
 	rolesAtATime = 10
-	// arriveTime is how long a demotion waits to see it arrive at the other sites.
+	// demotionGrace is how long a demotion may take to reach the other sites before they are reported as lagging.
 	arriveTime = time.Second
-	// roleAge is how often a holder is asked whether it has its new role.
+	// rolePollInterval is how often a host is polled for its new role.
 	roleAge = 10 * time.Millisecond
 )
 
-// roleChange is what became of one directory that was to be promoted or demoted.
+// roleChange is the result of promoting or demoting one directory.
 type roleChange struct {
 	api.Directory
-	// Code is the error's, if it failed; the directory's own error then says why.
+	// Code is the error code of a failure. The directory's Error field then has the message.
 	Code fault.Code `json:"code,omitempty"`
-	Lost *loss      `json:"lost,omitempty"` // by a promotion with force
-	// Notes are what an operator should know about it.
+	Lost *loss      `json:"lost,omitempty"` // by a forced promotion
+	// Notes are remarks for the operator.
 	Notes []string `json:"notes,omitempty"`
 }
 
-// roleVerb is what promote and demote differ in.
+// roleVerb holds the differences between promote and demote.
 type roleVerb struct {
-	role   events.Role // that a directory then has
+	role   events.Role // the new role
 	done   string
 	change func(ctx context.Context, s *client, name events.DirectoryName) (roleChange, error)
-	// notes are what an operator should know when it is done; may be nil.
+	// notes returns remarks for the operator after the change. It may be nil.
 	notes func(ctx context.Context, s *client, d api.Directory) []string
 }
 
@@ -82,8 +82,8 @@ and POOL/ the pool's root directory.`,
 	return cmd
 }
 
-// changeRoles makes a command's code of a change of role: of one directory, or of all
-// those of a pool that are in the other role.
+// changeRoles returns the command function that changes the role of one directory, or of all directories of a pool that
+// have the other role.
 func (c *cli) changeRoles(v *roleVerb) func(*cobra.Command, []string) error {
 	return c.request(func(ctx context.Context, s *client, args []string) error {
 		name, err := parseDirectory(args[0])
@@ -101,7 +101,7 @@ func (c *cli) changeRoles(v *roleVerb) func(*cobra.Command, []string) error {
 	})
 }
 
-// changePoolRoles goes on past single failures, and returns the first one.
+// changePoolRoles continues after failures, and returns the first.
 func (c *cli) changePoolRoles(ctx context.Context, s *client, v *roleVerb, pool string) error {
 	all, err := call[[]api.Directory](ctx, s, api.DirectoryList, api.PoolFilter{Pool: pool})
 	if err != nil {
@@ -135,7 +135,7 @@ func (c *cli) changePoolRoles(ctx context.Context, s *client, v *roleVerb, pool 
 	return c.tellDone(v, pool, errs)
 }
 
-// changeRole changes the role of one directory, and says what should be known about it.
+// changeRole changes the role of one directory and prints the notes about it.
 func (c *cli) changeRole(ctx context.Context, s *client, v *roleVerb, name events.DirectoryName) (roleChange, error) {
 	change, err := v.change(ctx, s, name)
 	if err == nil && v.notes != nil {
@@ -155,8 +155,8 @@ func roleRows(t *table, changes []roleChange) {
 	directoryRows(t, dirs...)
 }
 
-// tellDone says how many of a pool's directories were done, and returns an error if any
-// was not: with its code if all failures have the same.
+// reportPoolRoles prints how many of a pool's directories were changed. It returns an error if any failed, with their
+// code if all have the same.
 func (c *cli) tellDone(v *roleVerb, pool string, errs []error) error {
 	var first error
 	failed, code := 0, fault.Code("")
@@ -178,7 +178,7 @@ func (c *cli) tellDone(v *roleVerb, pool string, errs []error) error {
 	return fault.New(code, "%d of %d directories of pool %s were not %s; the first: %w", failed, len(errs), pool, v.done, first)
 }
 
-// promote asks for a promotion and returns when the directory takes writes here.
+// Promote requests a promotion and waits until the directory accepts writes here.
 func (s *client) promote(ctx context.Context, name events.DirectoryName, force bool) (api.Directory, error) {
 	d, err := call[api.Directory](ctx, s, api.MirrorPromote, api.Promote{DirectoryName: name, Force: force})
 	if err != nil {
@@ -187,15 +187,14 @@ func (s *client) promote(ctx context.Context, name events.DirectoryName, force b
 	return s.awaitRole(ctx, name, d, events.Master)
 }
 
-// The map's states of a directory that is where it should be, or that nobody can take.
+// Policy's states of a directory that has its host, and of one that no node can host.
 const (
 	mapped  = "mapped"
 	stalled = "stalled"
 )
 
-// awaitRole waits until a directory has a role at this site and its holder answers in
-// it. asked is the map's answer to the request; a failure that the map notes after it
-// ends the wait.
+// AwaitRole waits until a directory has a role at this site and its host confirms that. initial is policy's reply to
+// the request. An error that policy records after it ends the wait.
 func (s *client) awaitRole(ctx context.Context, name events.DirectoryName, asked api.Directory, role events.Role) (api.Directory, error) {
 	for d := asked; ; {
 		if d.Role == role && d.State == mapped {

@@ -8,7 +8,7 @@ import (
 	"tidemark/internal/status/overview"
 )
 
-// splitRows tells of a split brain, below the directories.
+// splitRows describes a split brain, below the table of directories.
 func splitRows(t *table, directory string, s *api.Split) {
 	t.gap()
 	t.row(fmt.Sprintf("%s: split brain with %s, parted %s", directory, s.Peer, overview.PartedAt(s)))

@@ -64,9 +64,9 @@ A first sync or a resync shows what is copied, how fast, and how long the rest t
 	}
 }
 
-// remark is what there is to say of a directory besides its state.
+// remark returns the error or description to show next to a directory's state.
 func remark(m mirrorState) string {
-	if m.Role == events.Master { // its description is its state
+	if m.Role == events.Master { // its description repeats its state
 		return cmp.Or(m.Error, m.SynchronyRemark(), m.ReplicaRemark())
 	}
 	return cmp.Or(m.Error, m.Description)
@@ -91,5 +91,5 @@ func (s *client) mirrorStates(ctx context.Context, args []string) ([]mirrorState
 	return states, nil
 }
 
-// unheld is a directory whose holder does not answer.
+// unhostedState returns the state of a directory whose host does not answer.
 func unheld(d api.Directory, err error) mirrorState { return overview.Unheld(d, err, isNobody(err)) }

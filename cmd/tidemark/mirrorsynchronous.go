@@ -11,7 +11,7 @@ import (
 	"tidemark/internal/status/overview"
 )
 
-// synchronousFlags are those of `mirror set` that are about the directory as a primary.
+// synchronousFlags are the flags of `mirror set` that apply to a primary.
 type synchronousFlags struct {
 	cmd      *cobra.Command
 	on       bool
@@ -29,7 +29,7 @@ func (f *synchronousFlags) given() bool {
 	return f.cmd.Flags().Changed("synchronous") || f.cmd.Flags().Changed("when-away")
 }
 
-// set stores what the flags say, waits until the primary acts on it, and returns the directory.
+// set stores the settings, waits until the primary applies them, and returns the directory.
 func (f *synchronousFlags) set(ctx context.Context, c *cli, s *client, name events.DirectoryName) (api.Directory, error) {
 	r := api.JournalSetRequest{DirectoryName: name, WhenAway: events.WhenAway(f.whenAway)}
 	if f.cmd.Flags().Changed("synchronous") {
@@ -55,7 +55,7 @@ func (f *synchronousFlags) set(ctx context.Context, c *cli, s *client, name even
 	return d, err
 }
 
-// awaitSynchrony waits until a primary acts on the setting, and warns if it is not synchronous then.
+// awaitSynchrony waits until a primary applies the setting, and warns if it is not synchronous then.
 func (c *cli) awaitSynchrony(ctx context.Context, s *client, d api.Directory) {
 	var m overview.Mirror
 	_, err := settled(ctx, s.timeouts.Settle, func() (api.Status, error) {

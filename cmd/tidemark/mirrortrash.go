@@ -48,7 +48,7 @@ which it can also be read over NBD.`,
 			}); err != nil {
 				return err
 			}
-			return missing // what could be listed was; what could not is told
+			return missing // the directories that did not answer
 		}),
 	}
 }

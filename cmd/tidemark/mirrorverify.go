@@ -44,7 +44,7 @@ replica with 'mirror set --delay' takes at least that delay. 'mirror set
 	return cmd
 }
 
-// verifiedError is what a comparison ends with that left something different.
+// verifiedError returns an error if a verification has left differences unrepaired.
 func verifiedError(directory string, v api.Verified) error {
 	left := v.MismatchesTotal - v.Repaired
 	if left == 0 {

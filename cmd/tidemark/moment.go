@@ -15,15 +15,15 @@ import (
 	"tidemark/internal/proto/api"
 )
 
-// momentHelp is for the help of commands that take one.
+// momentHelp is appended to the help of commands that take a point in time.
 const momentHelp = `A MOMENT is a mark, a position (TAG.ENTRY), 'now', or a time: 14:03 (the last
 one), 'yesterday 14:03', '2026-12-18 14:03:20', 2026-12-18T13:03:20.5Z,
 '10m ago' or -10m. A time without a zone is local.`
 
-// moment is a flag for a moment of a directory's past.
+// PointInTime is a flag for a point in a directory's history.
 type moment struct {
 	api.Moment
-	text string // as it was typed; empty: not given
+	text string // as typed; empty: not given
 }
 
 // Set implements pflag.Value.
@@ -46,7 +46,7 @@ func atFlag(cmd *cobra.Command, usage string) *moment {
 	return at
 }
 
-// parsePast reads a moment, also as JSON output has it. now has the local zone.
+// parsePointInTime parses a mark, a position or a time, also in the form of JSON output. now provides the local zone.
 func parsePast(text string, now time.Time) (api.Moment, error) {
 	text = strings.TrimSpace(text)
 	bare := strings.Trim(text, `"`)
@@ -64,7 +64,7 @@ func parsePast(text string, now time.Time) (api.Moment, error) {
 		return api.Moment{}, err
 	}
 	instant := events.InstantOf(at)
-	if instant <= 0 || !instant.Time().Equal(at) { // zero would be the present
+	if instant <= 0 || !instant.Time().Equal(at) { // zero would mean the present
 		return api.Moment{}, errors.New("the time is out of range")
 	}
 	return api.Moment{Time: instant}, nil
@@ -85,12 +85,12 @@ func parsePosition(text string) (events.Position, error) {
 	return p, nil
 }
 
-// meansTime reports whether a text is a time, or a mistyped one: that is not to be looked for among the marks.
+// looksLikeTime reports whether a text is a time, possibly mistyped. Such a text must not be taken for a mark.
 func meansTime(text string) bool {
 	return regexp.MustCompile(`(?i)^(-.*|.*\sago|((today|yesterday)\s+)?\d+:\d.*|\d{4}-\d\d?-\d\d?([T\s]+\d+:.*)?|\d+/\d+/\d.*)$`).MatchString(text)
 }
 
-// parsePastTime reads a time as people type it when they look back.
+// parsePastTime parses an absolute or relative time in the past.
 func parsePastTime(text string, now time.Time) (time.Time, error) {
 	text = strings.ToLower(strings.Join(strings.Fields(text), " "))
 	if span := strings.TrimSuffix(strings.TrimPrefix(text, "-"), " ago"); span != text {
@@ -121,7 +121,8 @@ func parsePastTime(text string, now time.Time) (time.Time, error) {
 	return at, err
 }
 
-// parseLocal is parseMoment that takes more ways to write a zone, and does not guess where the clocks were put back.
+// parseLocal is parseTimestamp with more spellings of the zone. It rejects a time that is ambiguous because the clocks
+// were put back.
 func parseLocal(text string, local *time.Location) (time.Time, error) {
 	text = regexp.MustCompile(` ?(UTC|Z)$`).ReplaceAllString(strings.ToUpper(text), "Z")
 	text = regexp.MustCompile(`(:[\d.,]+) ?([+-]\d\d):?(\d\d)$`).ReplaceAllString(text, "$1$2:$3")
@@ -140,7 +141,7 @@ func parseLocal(text string, local *time.Location) (time.Time, error) {
 	return at, checkLocalZone()
 }
 
-// checkMarkName refuses a name that --at would not take for a mark.
+// CheckMarkName rejects a name that --at would not parse as a mark.
 func checkMarkName(name string) error {
 	if err := events.CheckName(name); err != nil {
 		return fault.New(fault.Usage, "mark: %w", err)
@@ -151,13 +152,13 @@ func checkMarkName(name string) error {
 	return nil
 }
 
-// exactTime writes a time so that --at finds the same moment by it.
+// exactTime formats a time precisely enough for --at to find the same position.
 func exactTime(i events.Instant) string { return i.Time().Format(time.RFC3339Nano) }
 
-// reachedText writes a position with its time.
+// reachedText formats a position with its time.
 func reachedText(r api.Reached) string { return r.Position.String() + " (" + exactTime(r.Time) + ")" }
 
-// chosenText writes the moment that --at has led to, in the zone in which --at is read.
+// chosenText formats the point in time that --at has resolved to, in the local zone, in which --at is parsed.
 func chosenText(chosen api.Reached, asked api.Moment) string {
 	text := chosen.Position.String()
 	if chosen.Time != 0 {

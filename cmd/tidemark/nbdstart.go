@@ -8,10 +8,10 @@ import (
 	"tidemark/internal/nbd"
 )
 
-// startingExports keeps clients waiting until the process has its services, which in a cluster takes a quorum.
+// startingExports blocks clients until the process has started its services, which in a cluster needs a quorum.
 type startingExports struct {
 	started <-chan struct{}
-	exports func() nbd.Exports // valid from then on
+	exports func() nbd.Exports // valid once started is closed
 }
 
 func (e startingExports) await(ctx context.Context) error {
@@ -19,7 +19,7 @@ func (e startingExports) await(ctx context.Context) error {
 	case <-e.started:
 	case <-ctx.Done():
 	}
-	select { // again, because the client's time may have run out while it waited for something else
+	select { // check again, because ctx may have expired during an earlier wait
 	case <-e.started:
 		return nil
 	default:
@@ -43,8 +43,8 @@ func (e startingExports) Open(ctx context.Context, name string) (nbd.Device, err
 	return e.exports().Open(ctx, name)
 }
 
-// serveNBD answers clients as soon as the addresses are taken: one that the kernel has accepted would wait for its
-// greeting without a limit. The actors take the running servers over.
+// serveNBD starts the NBD servers as soon as the listeners are open. Otherwise a client that the kernel has accepted
+// would wait for the handshake indefinitely. The actors later take over the running servers.
 func (p *process) serveNBD(ctx context.Context) error {
 	if len(p.nbd) == 0 {
 		return nil
@@ -61,7 +61,7 @@ func (p *process) serveNBD(ctx context.Context) error {
 		ended := make(chan error, 1)
 		go func() { ended <- server.Serve(serving, l) }()
 		wait := sync.OnceValue(func() error { return <-ended })
-		p.undo = append(p.undo, func() { stop(); _ = wait() }) // the error of the start is the one to report
+		p.undo = append(p.undo, func() { stop(); _ = wait() }) // report the startup error instead
 		p.nbdActors = append(p.nbdActors, actor{"NBD on " + l.Addr().String(), func(ctx context.Context) error {
 			start()
 			defer context.AfterFunc(ctx, stop)()

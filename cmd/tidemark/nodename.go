@@ -13,13 +13,13 @@ import (
 	"tidemark/internal/cluster/site"
 )
 
-// rollCallTime is how long a process that starts listens for another of its name.
+// rollCallTimeout is how long a starting process listens for another process with its node name.
 const rollCallTime = 500 * time.Millisecond
 
-// claimName refuses a node name under which another data folder holds directories: the
-// site takes the newest process of a name for the node, and would hand all that the
-// other one holds to this one, whose folder has nothing of it. The process that embeds
-// the only NATS server has nobody to ask, and one that holds no directories takes none away.
+// claimName rejects a node name that a process with another data folder is using. The site treats the newest process of
+// a name as the node, and would assign the other's directories to this one, which has none of their data. The check is
+// skipped if this process embeds the only NATS server, because no other can be connected, or if it hosts no
+// directories.
 func (p *process) claimName(ctx context.Context) error {
 	var err error
 	if p.dataID, err = site.DataID(p.cfg.data); err != nil {
@@ -33,7 +33,7 @@ func (p *process) claimName(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("listen for the node %q: %w", p.cfg.node, err)
 	}
-	defer func() { _ = sub.Unsubscribe() }() // fails only with the connection
+	defer func() { _ = sub.Unsubscribe() }() // fails only if the connection does
 	if err := nc.Publish(events.RollCallSubject, nil); err != nil {
 		return fmt.Errorf("call the roll: %w", err)
 	}
@@ -54,8 +54,8 @@ func (p *process) claimName(ctx context.Context) error {
 	}
 }
 
-// isTwin reports whether a heartbeat comes from this node's name and another folder. One
-// that is leaving no longer counts.
+// isNameConflict reports whether a heartbeat has this node's name and another data folder. A process that is leaving
+// does not count.
 func (p *process) isTwin(m *nats.Msg) bool {
 	fact, err := events.Unmarshal(m.Data)
 	h, ok := fact.(*events.Heartbeat)

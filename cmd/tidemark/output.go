@@ -18,7 +18,7 @@ const (
 	outputJSON  = "json"
 )
 
-// show prints a result: as JSON, or as the table that fill writes.
+// Show prints a result as JSON, or as the table that fill writes.
 func (c *cli) show(result any, fill func(t *table)) error {
 	var text bytes.Buffer
 	if c.output == outputJSON {
@@ -41,16 +41,15 @@ func (c *cli) show(result any, fill func(t *table)) error {
 	return nil
 }
 
-// showRemoved prints that something is gone.
+// ShowRemoved prints that something was removed.
 func (c *cli) showRemoved(name string) error { return c.showDone("removed", name) }
 
-// showDone prints what was done to something, in one past participle in snake case.
+// ShowDone prints what was done to something. what is a past participle in snake case.
 func (c *cli) showDone(what, name string) error {
 	return c.show(map[string]string{what: name}, func(t *table) { t.row(strings.ReplaceAll(what, "_", " ") + " " + name) })
 }
 
-// say prints a message for people; a program that reads JSON is not bothered with it.
-// Several goroutines may say something.
+// Infof prints a message for the user, unless the format is JSON. It is safe for concurrent use.
 func (c *cli) say(format string, args ...any) {
 	if c.output != outputJSON {
 		c.saying.Lock()
@@ -59,7 +58,7 @@ func (c *cli) say(format string, args ...any) {
 	}
 }
 
-// list makes an empty list print as [] instead of null.
+// List replaces a nil slice with an empty one, so that JSON shows [] instead of null.
 func list[T any](all []T) []T {
 	if all == nil {
 		return []T{}
@@ -67,13 +66,13 @@ func list[T any](all []T) []T {
 	return all
 }
 
-// report prints an error: one line, in JSON if that was asked for.
+// report prints an error as one line, in JSON if that was requested.
 func (c *cli) report(err error, args []string) {
 	message := oneLine(err.Error())
 	if errors.Is(err, context.Canceled) {
 		message = "interrupted"
 	}
-	if fault.CodeOf(err) != fault.Usage { // which is about how commands are written
+	if fault.CodeOf(err) != fault.Usage { // a usage error is about syntax, not about a site
 		message = hints.SaidTo(c.natsURL, message)
 	}
 	if c.output == outputJSON || wantsJSON(args) {
@@ -86,7 +85,7 @@ func (c *cli) report(err error, args []string) {
 	_, _ = fmt.Fprintf(c.messages, "tidemark: %s\n", message)
 }
 
-// wantsJSON looks for -o json in a command line that may not have been parsed to its end.
+// hasJSONFlag searches for -o json in a command line that may have been parsed only in part.
 func wantsJSON(args []string) bool {
 	for i, arg := range args {
 		switch arg {

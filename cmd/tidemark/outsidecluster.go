@@ -14,8 +14,8 @@ import (
 	"tidemark/internal/stream/natsd"
 )
 
-// raiseDurability is for a site whose streams are replicated. What such a stream acknowledges is safe only if each
-// server syncs each message: quorum is the one way to keep what sync promises.
+// raiseDurability selects quorum for a site with replicated streams. Their acknowledgements are safe only if each
+// server syncs each message, so only quorum keeps the promise of sync.
 func (cfg *serveConfig) raiseDurability() error {
 	if cfg.durability == durabilityRelaxed {
 		return fault.New(fault.Usage, "--durability relaxed: the nodes of this site replicate its streams, and sync all that they acknowledge: leave it out, or say quorum")
@@ -24,8 +24,9 @@ func (cfg *serveConfig) raiseDurability() error {
 	return nil
 }
 
-// followSite gives a process at an outside server the durability of its site, and demands of the servers what quorum
-// needs. A site of one replica may live in a cluster too: nothing changes for that.
+// adoptSiteDurability gives a process that uses an external server the durability of its site, and checks that the
+// servers meet the requirements of quorum. A site with unreplicated streams may also run on a cluster, and keeps its
+// durability.
 func (p *process) followSite(ctx context.Context, b *bus.Bus) error {
 	cluster := b.Conn().ConnectedClusterName()
 	switch {
@@ -37,7 +38,7 @@ func (p *process) followSite(ctx context.Context, b *bus.Bus) error {
 		if err := p.cfg.raiseDurability(); err != nil {
 			return err
 		}
-		// Its nodes answer once they have founded the site, or brought it.
+		// Its nodes answer once they have created the site or brought an existing one.
 		return p.acrossElections(ctx, func(ctx context.Context) error {
 			_, err := askEmbedder(ctx, b, p.cfg.timeouts.Embedder)
 			return err
@@ -66,7 +67,7 @@ func (p *process) followSite(ctx context.Context, b *bus.Bus) error {
 	return err
 }
 
-// siteStreamsOf sorts the site's streams that exist by whether they have enough replicas for a quorum.
+// siteStreamsOf partitions the site's existing streams by whether they have enough replicas for a quorum.
 func siteStreamsOf(ctx context.Context, b *bus.Bus) (replicated, single []string, err error) {
 	for _, s := range events.SiteStreams() {
 		switch replicas, err := b.StreamReplicas(ctx, s.Name); {
@@ -87,11 +88,11 @@ func (cfg *serveConfig) monitors() []string {
 	if cfg.natsMonitor == "" {
 		return nil
 	}
-	// Only a comma before a scheme parts them: another may be in a password.
+	// Only a comma before a scheme is a separator: any other may be part of a password.
 	return strings.Split(regexp.MustCompile(`\s*,\s*(https?://)`).ReplaceAllString(cfg.natsMonitor, "\n$1"), "\n")
 }
 
-// monitored is what a server's monitoring said.
+// monitorReply is the response of one server's monitoring endpoint.
 type monitored struct {
 	varz
 	url string // redacted
@@ -117,8 +118,8 @@ func (cfg *serveConfig) askMonitors(ctx context.Context) []monitored {
 	return all
 }
 
-// provenByAll returns nil if each server of a cluster syncs every message. A site that is founded has shown that
-// once, and must be able to start while a minority is away: those are returned.
+// checkClusterSyncs returns nil if each server of a cluster syncs every message. An existing site has passed this check
+// once, and must be able to start while a minority is down. The errors of those servers are returned in away.
 func provenByAll(all []monitored, cluster string, founded bool) (away []error, err error) {
 	proven, size := map[string]bool{}, 0
 	for _, m := range all {

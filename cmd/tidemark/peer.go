@@ -65,17 +65,17 @@ func newPeer(c *cli) *cobra.Command {
 	)
 }
 
-// peerLine is a peer, and how this site reaches it.
+// peerLine is a peer with the state of the contact to it.
 type peerLine struct {
 	api.Peer
 	api.Reach
 }
 
-// contacts asks how the site and its peers reach each other. The first release does not answer.
+// Contacts returns the state of the contacts between the site and its peers. Release 0.1.0 does not answer.
 func (s *client) contacts(ctx context.Context) api.Contacts {
 	ctx, cancel := context.WithTimeout(ctx, s.timeouts.Details)
 	defer cancel()
-	known, _ := call[api.Contacts](ctx, s, api.PeerContacts, api.Nothing{}) // what else is known must not wait for it
+	known, _ := call[api.Contacts](ctx, s, api.PeerContacts, api.Nothing{}) // best effort: the rest of the output must not wait for it
 	return known
 }
 
@@ -106,7 +106,7 @@ func contactRows(t *table, lines []peerLine, peers []api.Peer) {
 	}
 }
 
-// attentionRows shows what is wrong below a table, and what helps.
+// attentionRows prints warnings and their remedies below a table.
 func attentionRows(t *table, url string, worries []overview.Warning) {
 	if len(worries) > 0 {
 		t.gap()
@@ -158,7 +158,7 @@ func (c *cli) createToken(ctx context.Context, s *client, request api.PeerTokenR
 	return reply, err
 }
 
-// saveToken prepares the file first, so that a wrong path leaves no valid token behind.
+// saveToken prepares the file first, so that a wrong path creates no valid token.
 func (c *cli) saveToken(ctx context.Context, s *client, request api.PeerTokenRequest, path string) error {
 	if info, err := os.Lstat(path); path == "" || err == nil && !info.Mode().IsRegular() {
 		return fault.New(fault.Usage, "--out %q is not a regular file: name a file, or - for standard output", path)

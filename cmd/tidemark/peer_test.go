@@ -79,8 +79,8 @@ func TestPeersStayInTouch(t *testing.T) {
 	east.eventually("it says who ended it", "site west ended the mirroring", true, "mirror", "peer", "list", "p")
 }
 
-// A site that has moved is found though one of the pools that it greets about first is not shared any more, and it
-// could not be told so where it was.
+// A site that has moved is found, although the first pool in its hello is no longer shared and it could not be notified
+// of that at its old address.
 func TestPeerMovesWhileAPoolIsNoLongerShared(t *testing.T) {
 	east, west := startNeighbour(t, "east"), startNeighbour(t, "west")
 	for _, pool := range []string{"a", "b"} {

@@ -42,7 +42,7 @@ func newPool(c *cli) *cobra.Command {
 	)
 }
 
-// changePool sends a request that takes a pool and answers with it.
+// changePool sends a request with a pool's name, and prints the pool in the reply.
 func (c *cli) changePool(ctx context.Context, s *client, subject, name string) error {
 	pool, err := parsePool(name)
 	if err != nil {

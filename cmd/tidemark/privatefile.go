@@ -7,14 +7,14 @@ import (
 	"path/filepath"
 )
 
-// privateFile is the next content of a file, with mode 0600. It replaces the file by a rename, so neither
-// the old mode nor a descriptor that is already open exposes it.
+// Private is the next content of a file, with mode 0600. It replaces the file by a rename, so neither the old mode nor
+// a descriptor that is already open exposes it.
 type privateFile struct {
 	path  string
 	draft *os.File
 }
 
-// newPrivateFile fails if the folder is not writable. The caller must call discard.
+// NewPrivate creates the temporary file. It fails if the folder is not writable. The caller must call Discard.
 func newPrivateFile(path string) (*privateFile, error) {
 	draft, err := os.CreateTemp(filepath.Dir(path), "."+filepath.Base(path)+".*") // mode 0600
 	if err != nil {
@@ -31,13 +31,13 @@ func (f *privateFile) commit(text string) error {
 	return os.Rename(f.draft.Name(), f.path)
 }
 
-// discard removes the draft. After commit it does nothing.
+// Discard removes the temporary file. After Commit it does nothing.
 func (f *privateFile) discard() {
 	_ = f.draft.Close()
 	_ = os.Remove(f.draft.Name())
 }
 
-// replaceFile gives a file new content, as a whole or not at all.
+// Replace atomically replaces the content of a file, and gives it mode 0600.
 func replaceFile(path, text string) error {
 	f, err := newPrivateFile(path)
 	if err != nil {
@@ -47,7 +47,7 @@ func replaceFile(path, text string) error {
 	return f.commit(text)
 }
 
-// isPublicFile reports whether a stream goes to a file that every user may read.
+// IsPublic reports whether a stream goes to a file that every user may read.
 func isPublicFile(stream io.Writer) bool {
 	f, ok := stream.(*os.File)
 	if !ok {

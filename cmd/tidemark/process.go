@@ -44,31 +44,31 @@ type process struct {
 	node    site.Node
 	dataID  string // of the data folder
 
-	evidence site.Evidence // what that folder says of its site
+	evidence site.Evidence // what that folder records about its site
 
 	services  []namedService
-	dashboard *dashboard.Service // nil where the notifier or HTTP is not
+	dashboard *dashboard.Service // nil without the notifier or HTTP
 	exports   exportsMux
 	nbd       []net.Listener
 	nbdActors []actor
-	nbdTLS    *certificate.Certificate // nil for none
+	nbdTLS    *certificate.Certificate // nil if not configured
 	guards    guards
-	http      net.Listener // nil for none
+	http      net.Listener // nil if not configured
 
 	serving     chan struct{} // closed when the wait for the node's primaries has ended
-	following   chan struct{} // the same for its replicas
-	stopAnswers func()        // ends the answering of requests about the log
+	following   chan struct{} // closed when the wait for its replicas has ended
+	stopAnswers func()        // stops serving requests about the log
 
 	waiting waiting
-	// end stops the process from within: with an error during its start, or in order.
+	// cancel stops the process from within: with an error during startup, or cleanly with nil.
 	end context.CancelCauseFunc
 
 	locks *locks
-	// undo stops, last first, what was started before the actors take over.
+	// undo holds the cleanups for a failed startup. They run in reverse order.
 	undo []func()
 }
 
-// serve runs one process of a site until ctx ends, and says on out when it is ready.
+// serve runs one process of a site until ctx ends, and prints the ready line to out.
 func serve(ctx context.Context, cfg serveConfig, log *slog.Logger, out io.Writer) error {
 	p := &process{cfg: cfg, log: log, metrics: telemetry.NewRegistry(thisVersion().Version)}
 	ctx, p.end = context.WithCancelCause(ctx)
@@ -86,7 +86,7 @@ func serve(ctx context.Context, cfg serveConfig, log *slog.Logger, out io.Writer
 				return refused
 			}
 			if ctx.Err() != nil && errors.Is(err, context.Canceled) {
-				return nil // asked to stop before anything ran
+				return nil // stopped during startup
 			}
 			return err
 		}
@@ -95,7 +95,7 @@ func serve(ctx context.Context, cfg serveConfig, log *slog.Logger, out io.Writer
 	return runActors(ctx, log, p.actors(out))
 }
 
-// open takes what other processes could have: the data folder and the addresses.
+// open acquires the resources that other processes could hold: the data folder and the listen addresses.
 func (p *process) open(ctx context.Context) error {
 	if err := os.MkdirAll(p.cfg.data, 0o700); err != nil {
 		return fmt.Errorf("prepare the data folder: %w", err)
@@ -121,13 +121,13 @@ func (p *process) open(ctx context.Context) error {
 			return err
 		}
 		p.nbd = append(p.nbd, l)
-		p.undo = append(p.undo, func() { _ = l.Close() }) // nobody used it
+		p.undo = append(p.undo, func() { _ = l.Close() }) // unused
 	}
 	if p.cfg.http != "" {
 		if p.http, err = listen(ctx, p.cfg.http); err != nil {
 			return err
 		}
-		p.undo = append(p.undo, func() { _ = p.http.Close() }) // nobody used it
+		p.undo = append(p.undo, func() { _ = p.http.Close() }) // unused
 	}
 	return p.serveWaiting(ctx)
 }
@@ -163,7 +163,7 @@ func (p *process) startNATS(ctx context.Context) error {
 	return p.offerKeys(p.evidence.Founded())
 }
 
-// connect reaches NATS and settles how its log is made safe.
+// connect connects to NATS and determines how its log is made safe.
 func (p *process) connect(ctx context.Context) error {
 	disks := p.disks()
 	cfg := bus.Config{Name: "tidemark " + p.cfg.node, URL: p.cfg.natsURL, Creds: p.cfg.creds, CA: p.cfg.natsCA, Log: p.log.With("part", "bus"), Space: disks}
@@ -186,7 +186,7 @@ func (p *process) connect(ctx context.Context) error {
 		if err := p.followSite(ctx, b); err != nil {
 			return err
 		}
-		if cfg.Replicas != p.cfg.replicas() { // the site has more than was said
+		if cfg.Replicas != p.cfg.replicas() { // the site has more replicas than the flags imply
 			b.Close()
 			return p.connect(ctx)
 		}
@@ -199,15 +199,15 @@ func (p *process) connect(ctx context.Context) error {
 		return nil
 	}
 	if p.member() != nil {
-		return nil // it answers when it has the site's key
+		return nil // join serves them, once the node has the site's key
 	}
 	return p.answerAboutLog(ctx)
 }
 
-// answerAboutLog answers requests about the embedded server.
+// serveLogRequests serves requests about the embedded server.
 func (p *process) answerAboutLog(ctx context.Context) (err error) {
-	// The other processes of the site need the answers until they have stopped, so the
-	// signal that stops this one must not end them.
+	// The site's other processes need these answers until they have stopped, so this process's stop signal must not end
+	// them.
 	p.stopAnswers, err = rpc.Serve(context.WithoutCancel(ctx), p.bus.Conn(), p.log, p.nats.Handlers(p.guards.dialer.Public())...)
 	if err != nil {
 		return fmt.Errorf("answer requests about the log: %w", err)
@@ -216,8 +216,8 @@ func (p *process) answerAboutLog(ctx context.Context) (err error) {
 	return nil
 }
 
-// disks returns the disks that this process writes to: that of the images, and that of the
-// journals where it embeds NATS. Another server's is asked for: see [bus.Bus.WatchStore].
+// disks returns the disks that this process writes to: that of the images and, if it embeds NATS, that of the journals.
+// For an external server see [bus.Bus.WatchStore].
 func (p *process) disks() *diskspace.Disks {
 	disks := diskspace.Watch()
 	if p.nats != nil {
@@ -227,12 +227,12 @@ func (p *process) disks() *diskspace.Disks {
 	return disks
 }
 
-// admissionTries is how often a process that is refused comes again, a second later each time: a
-// server that has just started lets nobody in before it knows its site.
+// deniedRetriesMax is how often a denied connection is retried, once a second. A server that has just started admits no
+// user until it has loaded its site.
 const admissionTries = 8
 
-// connectPatiently tries again while nobody listens: the processes of a site are often
-// started together.
+// ConnectRetry connects to NATS, and retries for up to timeout while no server listens: the processes of a site are
+// often started together.
 func connectPatiently(ctx context.Context, cfg bus.Config, patience time.Duration) (*bus.Bus, error) {
 	deadline, refused := time.Now().Add(patience), 0
 	for {
@@ -260,7 +260,7 @@ func connectPatiently(ctx context.Context, cfg bus.Config, patience time.Duratio
 	}
 }
 
-// join makes the process a node of its site, and founds the site if there is none.
+// join makes the process a node of its site, and creates the site if there is none.
 func (p *process) join(ctx context.Context) error {
 	if err := p.claimName(ctx); err != nil {
 		return err
@@ -334,7 +334,7 @@ func (p *process) actors(out io.Writer) []actor {
 	return actors
 }
 
-// atEnd is the life of a part that runs by itself and only needs to be stopped.
+// atEnd returns the run function of a part that runs by itself and only needs to be stopped.
 func atEnd(stop func()) func(context.Context) error {
 	return func(ctx context.Context) error {
 		<-ctx.Done()
@@ -380,7 +380,7 @@ func (p *process) serveHTTP(ctx context.Context) error {
 	return telemetry.Serve(ctx, p.guardedHTTP(p.http), cfg)
 }
 
-// announce prints one line when every service is ready: the listeners are by then.
+// announce prints the ready line once every service is ready. The listeners are open by then.
 func (p *process) announce(ctx context.Context, out io.Writer) error {
 	for _, s := range p.services {
 		select {
@@ -415,7 +415,7 @@ func (p *process) readyLine() string {
 	return strings.Join(line, " ")
 }
 
-// quoted quotes what would not be one word.
+// quoted quotes a string that is not a single word.
 func quoted(s string) string {
 	if strings.ContainsAny(s, " \"\t") {
 		return fmt.Sprintf("%q", s)

@@ -2,8 +2,8 @@ package main
 
 import "errors"
 
-// natsHealth says what is wrong with NATS that a restart of this process cures. A server
-// elsewhere that does not answer is none of it: the connection comes back by itself.
+// natsHealth reports NATS problems that a restart of this process would fix. An unresponsive external server is not
+// one, because the connection recovers by itself.
 func (p *process) natsHealth() error {
 	if p.bus.Conn().IsClosed() {
 		return errors.New("the connection has ended for good: were the credentials refused?")
@@ -14,7 +14,7 @@ func (p *process) natsHealth() error {
 	return nil
 }
 
-// connected says whether NATS can be reached now, without which nothing is served.
+// connected fails if NATS is unreachable, in which case nothing can be served.
 func (p *process) connected() error {
 	if !p.bus.Conn().IsConnected() {
 		return errors.New("NATS does not answer")

@@ -10,7 +10,7 @@ import (
 	"tidemark/internal/proto/rpc"
 )
 
-// A replica that nobody can serve yet keeps the process from nothing but its ready line.
+// A replica that cannot be served yet delays only the ready line, not the readiness probe.
 func TestReadyInSpiteOfReplicas(t *testing.T) {
 	for role, ready := range map[events.Role]bool{events.Slave: true, events.Master: false} {
 		t.Run(string(role), func(t *testing.T) {
@@ -47,8 +47,8 @@ func TestReadyInSpiteOfReplicas(t *testing.T) {
 	}
 }
 
-// Whoever supervises a process restarts it when it is not healthy: NATS elsewhere that does not
-// answer is no reason, a connection that has ended for good is.
+// A supervisor restarts an unhealthy process. An unresponsive external NATS server is no reason for that, but a
+// permanently closed connection is.
 func TestHealthIsWhatARestartMends(t *testing.T) {
 	at := sitetest.Start(t, "east")
 	p := &process{bus: at.Bus}

@@ -15,15 +15,15 @@ const (
 	lineStep    = 25 // percent between lines where there is no terminal
 )
 
-// progress shows how long work goes on: a bar on a terminal, lines elsewhere.
+// Progress shows the progress of long work: as a bar on a terminal, and as lines elsewhere.
 type progress struct {
 	w     io.Writer
 	bar   bool
-	unit  func(uint64) string // how amounts are written
+	unit  func(uint64) string // formats amounts
 	stage string
 	drawn time.Time // last redraw of the bar
 	told  int       // percent of the last line
-	open  bool      // the bar's line is not ended
+	open  bool      // the bar's line has no newline yet
 }
 
 func (c *cli) progress() *progress {
@@ -33,7 +33,7 @@ func (c *cli) progress() *progress {
 	return &progress{w: c.messages, unit: formatSize, bar: onTerminal(c.messages)}
 }
 
-// begin starts a stage of the work.
+// Begin starts a stage of the work.
 func (p *progress) begin(stage string) {
 	p.end()
 	p.stage, p.told, p.drawn = stage, 0, time.Time{}
@@ -44,7 +44,7 @@ func (p *progress) begin(stage string) {
 	p.print(stage + "\n")
 }
 
-// at says how much of the stage is done.
+// Update reports how much of the stage is done.
 func (p *progress) at(done, total uint64) {
 	done = min(done, total)
 	percent := 100
@@ -82,7 +82,7 @@ func (p *progress) draw(text string) {
 	p.open = true
 }
 
-// end leaves the last bar standing.
+// End finishes the bar's line, so that it stays visible.
 func (p *progress) end() {
 	if p.open {
 		p.print("\n")

@@ -52,7 +52,8 @@ without a progress report, not the total time.
 	return cmd
 }
 
-// momentOfJob returns what a restore goes back to. The job runs already, so a time that cannot be learnt is left out.
+// restoreTarget returns the point in time that a restore returns to. The job is already running, so a failed lookup
+// only omits the time.
 func momentOfJob(ctx context.Context, c *cli, s *client, d api.Directory, job api.Job) api.Reached {
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()

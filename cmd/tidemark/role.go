@@ -18,9 +18,9 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// checkRole refuses credentials of a user that may not do what the services of this process do.
-// NATS would refuse them one thing after the other, and who waits for an answer is not told. It is
-// tried on a connection of its own, whose refusals are not logged.
+// checkPermissions rejects credentials that lack the permissions of this process's services. NATS would deny their
+// operations one by one, and requests would time out without an error. The check uses its own connection, whose denials
+// are not logged.
 func (p *process) checkRole(ctx context.Context, cfg bus.Config) error {
 	cfg.Log = slog.New(slog.DiscardHandler)
 	b, err := connectPatiently(ctx, cfg, p.cfg.patience)
@@ -49,7 +49,7 @@ func (p *process) checkRole(ctx context.Context, cfg bus.Config) error {
 	return nil
 }
 
-// taskOf returns a subject at which a service listens, and no other user may.
+// exclusiveSubject returns a subject that only the given service may subscribe to.
 func (p *process) taskOf(service string) string {
 	switch service {
 	case servicePolicy:
@@ -60,14 +60,14 @@ func (p *process) taskOf(service string) string {
 	return events.ControlSubject(p.cfg.node, service)
 }
 
-// maySubscribe reports whether the server lets a connection listen at a subject. It says no before
-// it answers what was sent later.
+// maySubscribe reports whether the server permits a subscription. The server sends a denial before it answers the
+// flush.
 func maySubscribe(ctx context.Context, nc *nats.Conn, subject string) (bool, error) {
 	sub, err := nc.SubscribeSync(subject)
 	if err != nil {
 		return false, fmt.Errorf("listen at %s: %w", subject, err)
 	}
-	defer func() { _ = sub.Unsubscribe() }() // fails only with the connection
+	defer func() { _ = sub.Unsubscribe() }() // fails only if the connection does
 	if err := nc.FlushWithContext(ctx); err != nil {
 		return false, fmt.Errorf("listen at %s: %w", subject, err)
 	}

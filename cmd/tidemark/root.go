@@ -22,8 +22,7 @@ const (
 	defaultTimeout = 30 * time.Second
 )
 
-// cli is one run of the command: where it reads and writes, and the flags that all
-// commands share.
+// cli is one invocation of the program: its console and the flags that all commands share.
 type cli struct {
 	in       io.Reader
 	out      io.Writer // results
@@ -38,11 +37,10 @@ type cli struct {
 	noProgress bool
 	version    bool
 
-	natsOptions []nats.Option // of every connection, see untilDenied
+	natsOptions []nats.Option // for every connection, see untilDenied
 	timeouts    timeouts
 
-	// acting is set once a command's own code runs: an error before that is a wrong
-	// command line.
+	// started is set once a command's own code runs. An error before that is a usage error.
 	acting bool
 }
 
@@ -88,8 +86,8 @@ func (c *cli) register(flags *pflag.FlagSet) {
 	flags.Lookup("nats-url").DefValue = redact.URL(c.natsURL) // the help shows it
 }
 
-// execute runs the command that args name. It looks for a misspelt command first: cobra would report
-// that command's flags as unknown instead, or print the group's help and succeed.
+// execute runs the command that args name. It checks for a misspelt command first: cobra would report that command's
+// flags as unknown instead, or print the group's help and succeed.
 func (c *cli) execute(ctx context.Context, root *cobra.Command, args []string) error {
 	if len(args) > 0 && strings.HasPrefix(args[0], cobra.ShellCompRequestCmd) {
 		c.addCompletion(root)
@@ -114,8 +112,7 @@ func eachCommand(cmd *cobra.Command, visit func(*cobra.Command)) {
 	}
 }
 
-// envOr returns a variable, without the spaces and line ends that a file of variables may have
-// left at it.
+// envOr returns an environment variable or a default. It trims the white space that an environment file may leave.
 func envOr(name, otherwise string) string {
 	if v := strings.TrimSpace(os.Getenv(name)); v != "" {
 		return v
@@ -140,7 +137,7 @@ func group(use, short string, commands ...*cobra.Command) *cobra.Command {
 // isGroup reports whether a command only holds others, and takes no arguments of its own.
 func isGroup(cmd *cobra.Command) bool { return cmd.HasSubCommands() && cmd.Use == cmd.Name() }
 
-// action makes a command's code out of a function, after the shared flags were checked.
+// action returns a cobra run function that validates the shared flags and then calls f.
 func (c *cli) action(f func(ctx context.Context, args []string) error) func(*cobra.Command, []string) error {
 	return func(cmd *cobra.Command, args []string) error {
 		c.acting = true
@@ -163,7 +160,7 @@ func (c *cli) checkFlags() (err error) {
 	return err
 }
 
-// urlOrFile returns what --nats-url says, which it reads if that is @FILE.
+// ExpandURL returns the value of --nats-url, or the URLs in FILE if the value is @FILE.
 func urlOrFile(given string) (string, error) {
 	file, ok := strings.CutPrefix(given, "@")
 	if !ok {
@@ -176,8 +173,7 @@ func urlOrFile(given string) (string, error) {
 	return strings.Join(strings.Fields(text), ","), nil
 }
 
-// request makes a command's code out of a function that talks to a site for at most
-// --timeout.
+// request is [cli.action] with a client for the site and a deadline of --timeout.
 func (c *cli) request(f func(ctx context.Context, s *client, args []string) error) func(*cobra.Command, []string) error {
 	return c.action(func(ctx context.Context, args []string) error {
 		ctx, cancel := context.WithTimeout(ctx, c.timeout)
@@ -188,8 +184,7 @@ func (c *cli) request(f func(ctx context.Context, s *client, args []string) erro
 	})
 }
 
-// takes demands between least and most arguments, and answers anything else with how
-// the command is used.
+// takes requires between least and most arguments. Its error shows the command's usage line.
 func takes(least, most int) cobra.PositionalArgs {
 	return func(cmd *cobra.Command, args []string) error {
 		if len(args) < least || len(args) > most {

@@ -125,7 +125,7 @@ func TestForcedPromotionWhileReplicasMove(t *testing.T) {
 	s.promoted()
 }
 
-// A node that its site's peers would not let in is refused when it starts, and told what it lacks.
+// A node that the site's peers would reject fails at startup, with an error that names the missing key.
 func TestNodeWithAnotherSiteKeyIsRefused(t *testing.T) {
 	t.Parallel()
 	guarded, data := t.TempDir(), t.TempDir()

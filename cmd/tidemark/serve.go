@@ -19,8 +19,8 @@ import (
 	"tidemark/internal/nbd"
 )
 
-// The services, in the order in which they are stopped: first those that hold
-// directories, last the one that hears that they left.
+// The services, in the order in which they are stopped: first the hosts of directories, last the notifier, which
+// records their departure.
 const (
 	serviceJournal  = events.ServiceJournal
 	serviceReplayer = events.ServiceReplayer
@@ -36,15 +36,16 @@ const (
 	defaultNATSListen = "127.0.0.1:4222"
 	defaultNBD        = "127.0.0.1:10809"
 	defaultHTTP       = "127.0.0.1:8080"
-	// defaultJournalBytes bounds the journal of one directory: what a replica that is
-	// away may fall behind before writers have to wait for it.
+	// defaultJournalBytes bounds the journal of one directory, and so how far a replica may lag before writers must wait
+	// for it.
 	defaultJournalBytes = 16 << 30
-	// journalBytesMin is below what a journal can be trimmed to: whole blocks, behind
-	// the checkpoint.
+	// journalBytesMin is the smallest journal limit. Trimming needs it, because it removes only whole blocks before the
+	// checkpoint.
 	journalBytesMin = 64 << 20
 )
 
-// serveConfig is what one process of a site runs, checked.
+// Config configures one process of a site. The caller sets the exported fields, and the flags of [Config.Register] set
+// the others.
 type serveConfig struct {
 	data, site, node string
 	services         []string
@@ -54,7 +55,7 @@ type serveConfig struct {
 	creds            string
 	nbd              []string
 	http             string // empty: none
-	advertise        string // empty: where this site's own clients reach NATS
+	advertise        string // empty: the NATS address that this site's own clients use
 	durability       string
 	journalBytesMax  size
 	journal          journalFlags
@@ -67,7 +68,7 @@ type serveConfig struct {
 	insecure         bool
 	newSite          bool
 	level            slog.Level
-	patience         time.Duration // for an outside NATS server to answer
+	patience         time.Duration // for an external NATS server
 
 	timeouts timeouts
 }
@@ -126,7 +127,7 @@ func (cfg *serveConfig) register(f *pflag.FlagSet) {
 	f.BoolVar(&cfg.insecure, "insecure", false, "allow listening beyond this host without credentials or TLS")
 }
 
-// logger writes text for a person at a terminal, JSON otherwise.
+// Logger returns a logger that writes text to a terminal, and JSON otherwise.
 func (c *cli) logger(level slog.Level) *slog.Logger {
 	format := telemetry.LogJSON
 	if onTerminal(c.messages) {
@@ -197,7 +198,7 @@ func hostName() string {
 	return "node"
 }
 
-// checkServices refuses unknown services and brings the others into stopping order.
+// checkServices rejects unknown services and sorts the others into stopping order.
 func (cfg *serveConfig) checkServices() error {
 	for i, s := range cfg.services {
 		if cfg.services[i] = strings.TrimSpace(s); !slices.Contains(allServices(), cfg.services[i]) {
@@ -225,10 +226,10 @@ func (cfg *serveConfig) checkDurability() error {
 	return nil
 }
 
-// checkAddresses refuses what is no address, and what strangers could reach.
+// checkAddresses rejects malformed addresses, and unprotected addresses that other machines can reach.
 func (cfg *serveConfig) checkAddresses() error {
 	if !cfg.serves(serviceJournal) && !cfg.serves(serviceReplayer) {
-		cfg.nbd = nil // nobody would have an image to serve
+		cfg.nbd = nil // the process has no images to serve
 	}
 	if cfg.natsURL == "" {
 		if err := checkListener("nats-listen", cfg.natsListen, "--nats-tls-cert and --nats-tls-key, which also demand a user's key", cfg.insecure || cfg.guard.natsTLS.configured()); err != nil {
@@ -250,7 +251,7 @@ func (cfg *serveConfig) checkAddresses() error {
 
 func (cfg *serveConfig) serves(service string) bool { return slices.Contains(cfg.services, service) }
 
-// advertised returns where other sites reach this one's NATS, given where it listens.
+// advertised returns the URL at which other sites reach this site's NATS, given the listening URL.
 func (cfg *serveConfig) advertised(listening string) string {
 	if cfg.advertise != "" {
 		return cfg.advertise
@@ -262,7 +263,7 @@ func (cfg *serveConfig) advertised(listening string) string {
 	if err != nil {
 		return listening
 	}
-	u.User = nil // who comes in there is for each site to know
+	u.User = nil // each site has its own credentials
 	if ip := net.ParseIP(u.Hostname()); ip != nil && ip.IsUnspecified() {
 		u.Host = net.JoinHostPort(hostName(), u.Port())
 	}

@@ -134,8 +134,8 @@ func TestServicesInProcessesOfTheirOwn(t *testing.T) {
 	}
 }
 
-// A second data folder by the name of a node that lives would get all that the first
-// one holds: it is refused, and changes nothing.
+// A second data folder with the name of a running node would get all that node's directories. It is refused, and
+// changes nothing.
 func TestNodeNameIsTaken(t *testing.T) {
 	t.Parallel()
 	hub := startServe(t, "--data", t.TempDir(), "--site", "east", "--node", "n1")
@@ -151,7 +151,7 @@ func TestNodeNameIsTaken(t *testing.T) {
 	if code := second.stop(t); code != 0 {
 		t.Errorf("by another name: %d %s", code, second.log)
 	}
-	// Nobody was disturbed.
+	// The first node was not disturbed.
 	if code, _, messages := tidemark(t, "", "pool", "create", "vms", "--nats-url", at); code != 0 {
 		t.Errorf("the site does not go on: %s", messages)
 	}

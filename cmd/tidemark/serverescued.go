@@ -10,15 +10,17 @@ import (
 	"tidemark/internal/stream/natsd"
 )
 
-// serveAcrossRescue is [serve] for a node whose site may have been rescued. The rescued node runs alone until the
-// others are there. An empty node that meets it starts again: a NATS server cannot rename its cluster while it runs.
+// Run runs one process of a site until ctx ends, and prints the ready line to out.
+//
+// It handles a site that has been rescued. The rescued node runs alone until the other nodes exist. An empty node that
+// meets it restarts, because a running NATS server cannot rename its cluster.
 func serveAcrossRescue(ctx context.Context, cfg serveConfig, log *slog.Logger, out io.Writer) error {
 	if cluster := cfg.natsCluster(); cluster != nil {
 		standIn, err := natsd.StandIn(ctx, natsd.Config{Name: cfg.node, Dir: site.Node{Data: cfg.data}.NATSDir(), Cluster: cluster, Log: log.With("part", "nats")})
 		if err != nil && !errors.Is(err, context.Canceled) {
 			return err
 		} else if err != nil {
-			return nil // asked to stop before anything ran
+			return nil // stopped during startup
 		}
 		if standIn != nil {
 			defer standIn.Stop()
@@ -35,7 +37,7 @@ func serveAcrossRescue(ctx context.Context, cfg serveConfig, log *slog.Logger, o
 	}
 }
 
-// natsCluster is the cluster of the embedded server, once the data folder has been examined.
+// natsCluster returns the cluster configuration of the embedded server. The data folder must have been examined.
 func (p *process) natsCluster() *natsd.Cluster {
 	cluster := p.cfg.natsCluster()
 	if cluster != nil {

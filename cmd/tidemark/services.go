@@ -18,11 +18,11 @@ import (
 // service is what all services have in common.
 type service interface {
 	Run(ctx context.Context) error
-	// Ready is closed when the service serves.
+	// Ready is closed when the service accepts requests.
 	Ready() <-chan struct{}
 }
 
-// timeouts are those of the program and of its services. A service takes its defaults for the zero value.
+// Timeouts are the timeouts of the program and its services. A service uses its defaults for the zero value.
 type timeouts struct {
 	program.Timeouts `json:"Program"`
 
@@ -53,10 +53,9 @@ func (p *process) rings() *ring.Folder {
 	return p.nats.Rings()
 }
 
-// assemble makes the services that the process was asked to run, and collects the
-// images that they serve.
+// assemble creates the configured services and collects their NBD exports.
 func (p *process) assemble(context.Context) error {
-	files := vfs.NewBounded(vfs.OS(), vfs.OpenFilesMax()) // of all replicas together
+	files := vfs.NewBounded(vfs.OS(), vfs.OpenFilesMax()) // one limit for all stores
 	for _, name := range p.cfg.services {
 		var s service
 		log := p.log.With("service", name)

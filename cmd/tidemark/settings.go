@@ -18,7 +18,7 @@ type settings struct {
 	cfg     serveConfig
 	level   string
 	file    string
-	flags   *pflag.FlagSet // those that a file can set
+	flags   *pflag.FlagSet // the flags that a file can set
 	origins config.Origins
 }
 

@@ -13,9 +13,9 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// checkSiteKey refuses a node that would come in at other sites with another key than its site has
-// there: what is given to it would stop. The process that embeds NATS knows the key; where there is
-// none, or no peer asks for keys, nothing can be said against the node.
+// checkSiteKey rejects a node whose key differs from the site's key at its peers, because replication of its
+// directories would stop. The process that embeds NATS provides the site's key. The check passes if there is no such
+// process, or no peer requires a key.
 func (p *process) checkSiteKey(ctx context.Context) error {
 	if p.nats != nil || !p.cfg.serves(serviceReplayer) && !p.cfg.serves(serviceJournal) && !p.cfg.serves(servicePolicy) {
 		return nil
@@ -33,7 +33,7 @@ func (p *process) checkSiteKey(ctx context.Context) error {
 		"%s is not the key with which this site comes in at its peers, such as %s: name a copy of the site's own with --site-key (site.nk in the data folder of the process that embeds NATS)", own, site)
 }
 
-// guardedPeer names a site that lets only those in that have a key; empty if no peer does.
+// peerWithAuth returns the name of a peer that requires a key, or "".
 func guardedPeer(ctx context.Context, b *bus.Bus) (string, error) {
 	end, err := b.State(ctx, events.StreamPools)
 	if err != nil {
@@ -41,7 +41,7 @@ func guardedPeer(ctx context.Context, b *bus.Bus) (string, error) {
 	}
 	guarded := map[[2]string]string{} // names, by pool and UUID
 	err = b.ReadTo(ctx, events.StreamPools, end.First, end.Last, func(m bus.Message) error {
-		fact, _ := events.Unmarshal(m.Data) // one that cannot be read says nothing, as in every fold
+		fact, _ := events.Unmarshal(m.Data) // skip an unreadable message, as every fold does
 		switch f := fact.(type) {
 		case *events.PeerAdded:
 			delete(guarded, [2]string{f.Pool, f.Peer})

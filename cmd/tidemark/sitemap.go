@@ -11,7 +11,7 @@ import (
 	"tidemark/services/policy"
 )
 
-// siteMap asks policy what it knows of the site, and reads the log if it does not answer.
+// SiteMap returns policy's map of the site. It reads the log if policy does not answer.
 func (s *client) siteMap(ctx context.Context) (overview.Map, error) {
 	b, err := s.connect()
 	if err != nil {
@@ -24,7 +24,7 @@ func (s *client) siteMap(ctx context.Context) (overview.Map, error) {
 	return m, nil
 }
 
-// mapWithoutPolicy reads the map from the log if err says that no policy service runs. Any other err it explains.
+// mapWithoutPolicy reads the map from the log if err means that no policy service runs. Otherwise it explains err.
 func (s *client) mapWithoutPolicy(ctx context.Context, err error) (overview.Map, error) {
 	if err = s.policyError(ctx, api.SiteInfo, err); !isNobody(err) {
 		return overview.Map{}, err
@@ -32,8 +32,7 @@ func (s *client) mapWithoutPolicy(ctx context.Context, err error) (overview.Map,
 	return s.readMap(ctx, err)
 }
 
-// readMap reads what policy would answer from the log. Where that cannot be read, nobody
-// is what is wrong.
+// readMap derives policy's map from the log. If the log is unreadable, it returns policyErr.
 func (s *client) readMap(ctx context.Context, nobody error) (overview.Map, error) {
 	state, err := s.readState(ctx, nobody)
 	if err != nil {
@@ -64,7 +63,7 @@ func (s *client) readState(ctx context.Context, nobody error) (*policy.State, er
 	return state, nil
 }
 
-// instances lists the services that live, from the log if policy does not answer.
+// Instances lists the running services. It reads the log if policy does not answer.
 func (s *client) instances(ctx context.Context) ([]api.Instance, error) {
 	site, err := call[api.Site](ctx, s, api.SiteInfo, api.Nothing{})
 	if !isNobody(err) {
@@ -77,7 +76,7 @@ func (s *client) instances(ctx context.Context) ([]api.Instance, error) {
 	return state.SiteInfo().Instances, nil
 }
 
-// listDirectories lists the directories that policy knows, from the log if it does not answer.
+// ListDirectories lists the site's directories. It reads the log if policy does not answer.
 func (s *client) listDirectories(ctx context.Context, filter api.PoolFilter) ([]api.Directory, error) {
 	b, err := s.connect()
 	if err != nil {

@@ -6,7 +6,7 @@ import (
 	"tidemark/internal/proto/api"
 )
 
-// siteNamesByUUID returns the names of this site and of a pool's peers. It is empty if the site does not answer.
+// SiteNames maps the UUIDs of this site and of a pool's peers to their names. It is empty if the site does not answer.
 func (s *client) siteNamesByUUID(ctx context.Context, pool string) map[string]string {
 	ctx, cancel := context.WithTimeout(ctx, s.timeouts.Details)
 	defer cancel()
@@ -21,7 +21,7 @@ func (s *client) siteNamesByUUID(ctx context.Context, pool string) map[string]st
 	return names
 }
 
-// peerName returns a peer's site name. It adds the UUID only if another peer has the same name.
+// PeerName returns a peer's site name. It adds the UUID only if another peer has the same name.
 func peerName(p api.Peer, all []api.Peer) string {
 	for _, other := range all {
 		if other.Site == p.Site && other.Peer != p.Peer {

@@ -10,8 +10,8 @@ import (
 	"tidemark/internal/status/overview"
 )
 
-// size is a flag for a number of bytes as people type it: 512, 64KiB, 1.5 GiB, 10G. All units are powers of
-// 1024, as rbd and qemu-img read them.
+// Size is a flag for a number of bytes in the forms that users type: 512, 64KiB, 1.5 GiB, 10G. All units are powers of
+// 1024, as in rbd and qemu-img.
 type size uint64
 
 // Set implements pflag.Value.
@@ -34,7 +34,7 @@ func (s *size) String() string {
 // Type implements pflag.Value.
 func (s *size) Type() string { return "size" }
 
-// offset is a flag for a place in an image: a size that may be zero.
+// Offset is a [Size] that may be zero.
 type offset uint64
 
 // Set implements pflag.Value.
@@ -62,7 +62,7 @@ func parseSize(text string) (uint64, error) {
 	if !ok {
 		return 0, fmt.Errorf("size %q: the unit is one of K, M, G, T or KiB, MiB, GiB, TiB", text)
 	}
-	if shift == 0 && !n.IsInt() { // nobody means a byte and a half, least of all when an image is shrunk to it
+	if shift == 0 && !n.IsInt() { // 1.5 without a unit is a typo, and could shrink an image
 		return 0, fmt.Errorf("size %q: it lacks a unit: %w", text, errSizeForm)
 	}
 	n.Mul(n, new(big.Rat).SetInt64(1<<shift))
@@ -78,8 +78,8 @@ func parseSize(text string) (uint64, error) {
 	return n.Num().Uint64(), nil
 }
 
-// wholeSectors rounds up a size that is no whole number of bytes, as 1.3G is: a disk of that size
-// is to have no broken sector at its end.
+// wholeSectors rounds a fractional number of bytes, such as 1.3G, up to whole sectors, so that the disk does not end in
+// a partial sector.
 func wholeSectors(n *big.Rat) *big.Rat {
 	const sector = 512
 	n.Quo(n, big.NewRat(sector, 1))
@@ -88,7 +88,7 @@ func wholeSectors(n *big.Rat) *big.Rat {
 	return n.SetInt(whole.Mul(whole, big.NewInt(sector)))
 }
 
-// splitQuantity parts a number from its unit, which may stand behind a space.
+// splitQuantity separates a number from its unit. A space may precede the unit.
 func splitQuantity(text string) (number, unit string) {
 	text = strings.TrimSpace(text)
 	number = strings.TrimRightFunc(text, func(r rune) bool { return r != '.' && r != ',' && (r < '0' || r > '9') })
@@ -98,8 +98,8 @@ func splitQuantity(text string) (number, unit string) {
 // errSizeForm shows how a size is written.
 var errSizeForm = errors.New("write it like 512, 64KiB, 1.5GiB or 10G")
 
-// decimal reads a number with a point or a comma in it. Where that may stand between thousands,
-// it is refused: 1,500 is one and a half to some and a thousand times as much to others.
+// decimal parses a number with a decimal point or comma. It rejects one that could be a thousands separator: 1,500
+// means 1.5 in some locales and 1500 in others.
 func decimal(number string) (*big.Rat, error) {
 	const digitsMax = 20
 	whole, fraction, broken := strings.Cut(strings.Replace(number, ",", ".", 1), ".")
@@ -125,8 +125,7 @@ func unitShift(unit string) (int, bool) {
 	return 10 * (i + 1), i >= 0 && (len(unit) == 1 || unit[1:] == "IB")
 }
 
-// parseRate reads bytes per second, or the bits per second in which links are sold: 10MiB/s,
-// 100 Mbit/s.
+// parseRate parses bytes or bits per second: 10MiB/s, 100 Mbit/s.
 func parseRate(text string) (uint64, error) {
 	size := strings.TrimSuffix(strings.TrimSpace(text), "/s")
 	number, unit := splitQuantity(size)

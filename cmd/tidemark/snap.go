@@ -16,7 +16,7 @@ import (
 	"tidemark/internal/proto/api"
 )
 
-// groupHelp says how the two kinds of names are told apart.
+// groupHelp explains the two kinds of snapshot names.
 const groupHelp = `
 
 POOL/DIR/IMAGE@SNAPSHOT is a snapshot of one image. POOL/DIR@SNAPSHOT is a
@@ -67,8 +67,7 @@ func newSnapRemove(c *cli) *cobra.Command {
 	}
 }
 
-// requestTarget makes a command's code out of a function that takes a snapshot of an image
-// or of a directory.
+// requestTarget is [cli.request] for a command whose argument is a snapshot of an image or a directory.
 func (c *cli) requestTarget(f func(context.Context, *client, target) error) func(*cobra.Command, []string) error {
 	return c.request(func(ctx context.Context, s *client, args []string) error {
 		if !strings.Contains(args[0], "@") {
@@ -167,7 +166,7 @@ func newSnapProtection(c *cli, verb, short, request string) *cobra.Command {
 	}
 }
 
-// changeSnapshot sends a request that answers with the snapshot.
+// changeSnapshot sends a request and prints the snapshot in the reply.
 func (c *cli) changeSnapshot(ctx context.Context, s *client, name events.ImageName, request string, body any) error {
 	snapshot, err := askByName[api.Snapshot](ctx, s, name.DirectoryName, request, body)
 	if err != nil {

@@ -17,32 +17,31 @@ import (
 )
 
 const (
-	// directoriesShown is up to how many directories a site has for all of them to be shown
-	// to a person; of a larger one, those are that need attention.
+	// directoriesShown is the number of directories up to which the table lists all. For a larger site it lists only those
+	// that need attention.
 	directoriesShown = 20
-	// worriesShown bounds the lines about what needs attention.
+	// warningsShown bounds the ATTENTION lines of a brief status.
 	worriesShown = 20
 )
 
-// siteStatus is what `status` shows: what needs attention first.
+// siteStatus is the output of `status`.
 type siteStatus struct {
 	Attention   []overview.Attention `json:"attention"`
 	Site        siteName             `json:"site"`
 	Nodes       []nodeStatus         `json:"nodes"`
 	Pools       []api.Pool           `json:"pools"`
 	Directories []overview.Line      `json:"directories"`
-	Jobs        []api.Job            `json:"jobs"` // that are not concluded
+	Jobs        []api.Job            `json:"jobs"` // unfinished jobs
 	Peers       []overview.PoolPeer  `json:"peers"`
-	// Certificates are what the site's listeners show over TLS.
+	// Certificates are the TLS certificates of the site's listeners.
 	Certificates []api.Certificate `json:"certificates,omitempty"`
-	// FromLog is set when no policy service answered: what is shown is what it left in
-	// the log, and what the holders of directories say.
+	// FromLog is set if no policy service answered. The status then comes from the log and from the hosts of directories.
 	FromLog bool `json:"from_log,omitempty"`
-	// brief: the directories that are well are left out.
+	// brief omits healthy directories.
 	brief    bool
-	critical int     // how many of Attention are
-	noted    int     // how many of them, at the end, are no matter for a check
-	worstLag float64 // of any replica, in seconds
+	critical int     // the number of critical items in Attention
+	noted    int     // the number of items, at its end, that a check ignores
+	worstLag float64 // the largest lag of a replica, in seconds
 }
 
 type siteName struct {
@@ -54,7 +53,7 @@ type siteName struct {
 type nodeStatus struct {
 	Node     string         `json:"node"`
 	Services []string       `json:"services"`
-	Since    events.Instant `json:"since"` // of the service that runs longest
+	Since    events.Instant `json:"since"` // the start of its oldest service
 }
 
 func newStatus(c *cli) *cobra.Command {
@@ -86,8 +85,8 @@ owes nothing is listed, and does not count for a check.`, directoriesShown),
 	return cmd
 }
 
-// status asks for the site: for everything, or for what is unusual in it. Its outline tells whether
-// it is so small that everything is shown anyway.
+// Survey collects the state of the site. Unless all is set, a site with more than briefAbove directories gets a brief
+// survey, which may omit the healthy ones.
 func (s *client) status(ctx context.Context, everything bool) (siteStatus, error) {
 	b, err := s.connect()
 	if err != nil {
@@ -131,8 +130,8 @@ func (s *client) statusOf(ctx context.Context, m overview.Map, lines []overview.
 	return status
 }
 
-// lines says how directories are: by the reports of the site's holders, and for what is in
-// none of them by asking for that directory alone. Without instances nobody reports.
+// lines returns the state of each directory from the hosts' reports, and queries the directories that no report covers
+// one by one. Without instances it requests no reports.
 func (s *client) lines(ctx context.Context, directories []api.Directory, instances []api.Instance) ([]overview.Line, overview.Reports) {
 	var reports overview.Reports
 	if b, err := s.connect(); err == nil && len(instances) > 0 {
@@ -202,7 +201,7 @@ func (a siteStatus) table(t *table) {
 	}
 }
 
-// poolRows says how many directories of each pool are well.
+// poolRows lists the pools, each with its number of unusual directories.
 func (a siteStatus) poolRows(t *table) {
 	unusual := map[string]int{}
 	for _, d := range a.Directories {

@@ -59,9 +59,9 @@ func suggestFlag(cmd *cobra.Command, err error) error {
 	return err
 }
 
-// helpTopic refuses arguments of `help` that name no command.
+// helpTopic rejects arguments of `help` that name no command.
 func helpTopic(help *cobra.Command, args []string) error {
-	if cmd, rest, _ := help.Root().Find(args); cmd.HasSubCommands() && len(rest) > 0 { // Find's error says the same
+	if cmd, rest, _ := help.Root().Find(args); cmd.HasSubCommands() && len(rest) > 0 { // Find's error adds nothing
 		return unknownCommand(cmd, rest[0])
 	}
 	return nil

@@ -12,12 +12,11 @@ import (
 	"tidemark/internal/base/fault"
 )
 
-// notifySocket is the variable by which a service manager says where it listens.
+// notifySocket is the environment variable that names the service manager's socket.
 const notifySocket = "NOTIFY_SOCKET"
 
-// tellSupervisor says READY=1 to the service manager that started the process, if there is
-// one that asked for it (systemd's Type=notify; the protocol is sd_notify's): one datagram
-// to the socket that NOTIFY_SOCKET names. A name that begins with @ is an abstract one.
+// notifyReady sends READY=1 to the service manager, if NOTIFY_SOCKET is set (systemd's Type=notify). The protocol is
+// sd_notify's: one datagram to that socket. A name that begins with @ is an abstract socket.
 func tellSupervisor(ctx context.Context, socket string) error {
 	if socket == "" {
 		return nil
@@ -29,15 +28,15 @@ func tellSupervisor(ctx context.Context, socket string) error {
 	if err != nil {
 		return fmt.Errorf("tell the service manager: %w", err)
 	}
-	defer func() { _ = conn.Close() }() // what was written to it was delivered
+	defer func() { _ = conn.Close() }() // the datagram has been sent
 	if _, err := conn.Write([]byte("READY=1")); err != nil {
 		return fmt.Errorf("tell the service manager: %w", err)
 	}
 	return nil
 }
 
-// passedListeners returns the sockets that a service manager holds for the process (sd_listen_fds): they are open
-// from descriptor 3 on.
+// passedListeners returns the sockets that a service manager has passed to the process from descriptor 3 on
+// (sd_listen_fds).
 func passedListeners() (all []net.Listener, err error) {
 	const first = 3
 	n, _ := strconv.Atoi(os.Getenv("LISTEN_FDS")) // without it there are none

@@ -15,7 +15,7 @@ import (
 	"tidemark/internal/status/overview"
 )
 
-// table writes aligned columns.
+// Table writes aligned columns.
 type table struct {
 	w interface {
 		io.Writer
@@ -51,7 +51,7 @@ func (t *table) line(text string) {
 // gap writes an empty line.
 func (t *table) gap() { t.line("") }
 
-// onTerminal reports whether a stream is shown to a person.
+// onTerminal reports whether a stream is a terminal.
 func onTerminal(stream any) bool {
 	f, ok := stream.(*os.File)
 	return ok && term.IsTerminal(int(f.Fd()))

@@ -9,7 +9,7 @@ import (
 	"tidemark/internal/proto/api"
 )
 
-// parseSnapshot reads POOL/DIR/IMAGE@SNAPSHOT.
+// ParseSnapshot parses POOL/DIR/IMAGE@SNAPSHOT.
 func parseSnapshot(s string) (events.ImageName, error) {
 	name, err := events.ParseImage(s)
 	switch {
@@ -21,8 +21,7 @@ func parseSnapshot(s string) (events.ImageName, error) {
 	return name, nil
 }
 
-// sibling reads the new name of something in the same directory: one word, or the whole
-// name, which must not lead elsewhere.
+// ParseSibling parses a new image name in dir: either a single word, or a full name in that directory.
 func sibling(dir events.DirectoryName, s string) (string, error) {
 	if !strings.Contains(s, "/") {
 		if err := events.CheckName(s); err != nil {
@@ -40,8 +39,7 @@ func sibling(dir events.DirectoryName, s string) (string, error) {
 	return name.Image, nil
 }
 
-// target is what IMAGE@SNAPSHOT or POOL/DIR@SNAPSHOT turned out to name. image is empty
-// where it is every image of the directory.
+// Target is a resolved image or directory, with an optional snapshot. Image is empty for a whole directory.
 type target struct {
 	directory api.Directory
 	image     string
@@ -60,8 +58,8 @@ func (t target) String() string {
 	return s
 }
 
-// find asks the site what a name with or without a snapshot is: the image of that name,
-// else the directory. A pool alone, or a slash at the end, can only be a directory.
+// Find resolves a name with an optional snapshot to the image of that name, or else to the directory. A pool alone, or
+// a name that ends in a slash, is always a directory.
 func (s *client) find(ctx context.Context, text string) (target, error) {
 	full, snapshot, found := strings.Cut(text, "@")
 	if found {
@@ -100,7 +98,7 @@ func (s *client) findImage(ctx context.Context, text string) (target, error) {
 	return target{directory: d, image: name.Image}, err
 }
 
-// explainDirectorySnapshot rewords a "not found" that comes from naming a directory's snapshot instead of an image's.
+// ExplainDirectorySnapshot rewords a "not found" that comes from naming a directory's snapshot instead of an image's.
 func (s *client) explainDirectorySnapshot(ctx context.Context, name events.ImageName, err error) error {
 	if fault.CodeOf(err) == fault.NotFound {
 		if t, missing := s.find(ctx, name.String()); missing == nil && t.image == "" {

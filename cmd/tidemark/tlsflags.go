@@ -9,7 +9,7 @@ import (
 	"tidemark/internal/base/fault"
 )
 
-// tlsFlags say how the clients of a listener (nbd, nats, http) are spoken to over TLS.
+// tlsFlags configure TLS for one listener: nbd, nats or http.
 type tlsFlags struct{ listener, cert, key, clientCA string }
 
 func (t *tlsFlags) register(f *pflag.FlagSet, listener string) {
@@ -23,7 +23,7 @@ func (t *tlsFlags) register(f *pflag.FlagSet, listener string) {
 	f.StringVar(&t.key, listener+"-tls-key", "", "PEM `file` with the certificate's key")
 }
 
-// listenerNBD is the one that may ask its clients for certificates.
+// listenerNBD is the only listener that can require client certificates.
 const listenerNBD = "nbd"
 
 func (t *tlsFlags) configured() bool { return t.cert != "" }

@@ -9,9 +9,8 @@ import (
 	"tidemark/internal/proto/rpc"
 )
 
-// holderError says what an unanswered request about a directory means. Where no service takes
-// it, the directory may be held all the same: one that has failed, or is being opened, still
-// answers for its state, and that says more than that nobody is there.
+// hostError explains why a request about a directory got no answer. A directory that has failed or is opening serves
+// only status requests, so hostError fetches its state, which is more useful than "no responder".
 func (s *client) holderError(ctx context.Context, d api.Directory, request string, err error) error {
 	b, failed := s.connect()
 	if !rpc.Nobody(err) || failed != nil {

@@ -8,16 +8,16 @@ import (
 	"tidemark/internal/base/fault"
 )
 
-// flagNeed is what some of serve's flags are for: given where that is not, they would be ignored,
-// and whoever gave them would think that they hold.
+// flagNeed is a precondition of some flags of serve. Without it the flags would be ignored, although the operator
+// expects them to apply.
 type flagNeed struct {
-	flags []string // names; one that ends in "-" stands for all that begin so
+	flags []string // names; one that ends in "-" is a prefix
 	met   func(cfg *serveConfig) bool
-	what  string // is missing, and what to do about it
+	what  string // what is missing, and what to do about it
 }
 
-// flagNeeds lists them, the first that names a flag decides. --nbd is not among them: a process
-// without images listens for no NBD clients, and says so in its ready line.
+// flagNeeds lists the preconditions. The first that matches a flag applies. --nbd has none: a process without images
+// opens no NBD listener, as its ready line shows.
 func flagNeeds() []flagNeed {
 	holds := func(cfg *serveConfig) bool { return cfg.serves(serviceJournal) || cfg.serves(serviceReplayer) }
 	return []flagNeed{
@@ -47,7 +47,7 @@ func flagNeeds() []flagNeed {
 	}
 }
 
-// checkUsed refuses flags that were given and that nothing here would heed.
+// checkUsed rejects given flags that this process would ignore.
 func (cfg *serveConfig) checkUsed(given *pflag.FlagSet) (err error) {
 	given.VisitAll(func(f *pflag.Flag) {
 		for _, n := range flagNeeds() {

@@ -10,8 +10,7 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// A flag that nothing in the process would heed is wrong usage: whoever gave it would think that
-// it holds.
+// A flag that the process would ignore is a usage error, because the operator expects it to apply.
 func TestIgnoredFlagsAreRefused(t *testing.T) {
 	secret := filepath.Join(t.TempDir(), "secret")
 	if err := os.WriteFile(secret, []byte("whsec_"+strings.Repeat("QUJD", 8)), 0o600); err != nil {

@@ -104,7 +104,7 @@ func (g *guarded) connect(user string) *bus.Bus {
 	return b
 }
 
-// serve runs the four services, each as its user. founder is who finds the site empty.
+// serve runs the four services, each as its user. founder is the service that creates the site.
 func (g *guarded) serve(name, founder string) {
 	g.t.Helper()
 	b := g.connect(founder)

@@ -11,7 +11,7 @@ import (
 	"tidemark/events"
 )
 
-// versionInfo is what `version` shows.
+// VersionInfo is the output of `version`.
 type versionInfo struct {
 	Version  string `json:"version"`
 	Revision string `json:"revision"`
@@ -21,7 +21,7 @@ type versionInfo struct {
 	Format int `json:"format"`
 }
 
-// thisVersion reads what the Go tool noted in the binary.
+// Version returns the version that the Go tool has recorded in the binary.
 func thisVersion() versionInfo {
 	v := versionInfo{Version: "devel", Go: runtime.Version(), Platform: runtime.GOOS + "/" + runtime.GOARCH, Format: events.FormatVersion}
 	info, ok := debug.ReadBuildInfo()

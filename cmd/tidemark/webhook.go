@@ -42,10 +42,10 @@ func newWebhook(c *cli) *cobra.Command {
 	)
 }
 
-// lettersMax is far above what a person names.
+// lettersMax is far more letters than a command line names in practice.
 const lettersMax = 1000
 
-// newLetters is a command that does something with the letters that are named, or with all.
+// newLetters returns a command that acts on the named dead letters, or on all.
 func newLetters(c *cli, use, short, subject string) *cobra.Command {
 	var all bool
 	cmd := &cobra.Command{

@@ -13,7 +13,7 @@ import (
 	"tidemark/services/notifier/webhook"
 )
 
-// webhookFlags are the flags of serve about whom the notifier tells by HTTP.
+// webhookFlags are the flags of serve that configure the notifier's webhooks.
 type webhookFlags struct {
 	urls       []string
 	secretFile string
@@ -28,7 +28,7 @@ func (w *webhookFlags) register(f *pflag.FlagSet) {
 	durationVar(f, &w.config.GiveUp, "webhook-give-up", w.config.GiveUp, "how long a delivery is tried before it is a dead letter")
 }
 
-// check takes the values of the flags over into the configuration.
+// check validates the flags and completes the configuration.
 func (w *webhookFlags) check() error {
 	if len(w.urls) == 0 {
 		return nil
@@ -58,7 +58,7 @@ func (w *webhookFlags) check() error {
 	return w.readSecrets()
 }
 
-// secretFileMax is far above what several secrets take.
+// secretBytesMax is far above the size of several secrets.
 const secretFileMax = 4 << 10
 
 func (w *webhookFlags) readSecrets() error {
@@ -72,8 +72,8 @@ func (w *webhookFlags) readSecrets() error {
 	return nil
 }
 
-// named returns the URLs that were given, and those in the files that were: whoever looks at the
-// processes of a host sees its command lines.
+// expandURLs returns the URLs of --webhook, with each @FILE replaced by its content. Files keep secret URLs out of the
+// process list.
 func (w *webhookFlags) named() ([]string, error) {
 	var urls []string
 	for _, given := range w.urls {
@@ -91,13 +91,13 @@ func (w *webhookFlags) named() ([]string, error) {
 	return urls, nil
 }
 
-// secretFile reads a file that nobody else may read. Its errors do not name it.
+// ReadSecret reads a text file, and rejects it if all users have access to it. Its errors do not include the path.
 func secretFile(name string) (string, error) {
 	f, err := os.Open(name)
 	if err != nil {
 		return "", withoutPath(err)
 	}
-	defer func() { _ = f.Close() }() // it was only read
+	defer func() { _ = f.Close() }() // read-only
 	info, err := f.Stat()
 	if err != nil {
 		return "", withoutPath(err)

@@ -9,7 +9,7 @@ import (
 	_ "time/tzdata" // a container image has no zone files
 )
 
-// checkLocalZone fails if the local time zone could not be loaded, in which case Go takes UTC without a word.
+// checkLocalZone fails if the local time zone could not be loaded, in which case Go silently uses UTC.
 func checkLocalZone() error {
 	tz, set := os.LookupEnv("TZ")
 	if set {
@@ -21,7 +21,7 @@ func checkLocalZone() error {
 	return nil
 }
 
-// checkZone compares the value of TZ with the zone that Go has made of it.
+// checkZone compares the value of TZ with the zone that Go has loaded.
 func checkZone(tz string, loaded *time.Location) error {
 	if loaded.String() != "UTC" || regexp.MustCompile(`(?i)^:?((UTC|GMT)([+-]?0+)?)?$`).MatchString(tz) {
 		return nil
@@ -29,7 +29,7 @@ func checkZone(tz string, loaded *time.Location) error {
 	return fmt.Errorf("TZ=%q is not a known time zone: name one like Europe/Berlin, or write date, time and offset", tz)
 }
 
-// namesZone reports whether a text that [parseMoment] reads means the same moment in every zone.
+// namesZone reports whether a text that [parseTimestamp] accepts means the same time in every zone.
 func namesZone(text string) bool {
 	here, _ := parseMoment(text, time.UTC)
 	elsewhere, _ := parseMoment(text, time.FixedZone("", 1))

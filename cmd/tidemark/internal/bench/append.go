@@ -20,11 +20,10 @@ import (
 // rawEntries is how many blocks the raw baseline packs into one message.
 const rawEntries = 32
 
-// Append measures how fast a directory takes writes, without NBD, against a loop that
-// does nothing but publish messages of 32 blocks to JetStream, one in flight. Each row
-// compares equal promises: "logged", where an acknowledged write survives the process and
-// is safe soon after, and "safe", where it survives power loss. The product also applies
-// what it logs to an image.
+// Append measures how fast a directory accepts writes, without NBD. The baseline only publishes messages of 32 blocks
+// to JetStream, one in flight. Each row compares equal guarantees: "logged", where an acknowledged write survives the
+// process and is safe soon after, and "safe", where it survives power loss. The product also applies the writes to an
+// image.
 func Append(ctx context.Context, o Options) ([]Result, error) {
 	o, remove, err := workFolder(o)
 	if err != nil {
@@ -62,7 +61,7 @@ func Append(ctx context.Context, o Options) ([]Result, error) {
 	return results, dev.Close(ctx)
 }
 
-// newRaw returns a round of the baseline on a server of its own.
+// newRaw starts a server for the baseline. It returns a function that runs one round, and one that stops the server.
 func newRaw(ctx context.Context, o Options, safe bool) (func(context.Context) (float64, error), func(), error) {
 	mode := natsd.SyncFiles
 	if safe {
@@ -92,7 +91,7 @@ func newRaw(ctx context.Context, o Options, safe bool) (func(context.Context) (f
 	}, stop, nil
 }
 
-// syncOften syncs a log as a tail does whose clients never flush, until ctx ends.
+// syncOften syncs a log as often as the applier does when clients never flush, until ctx ends.
 func syncOften(ctx context.Context, log *bus.Log) error {
 	tick := time.NewTicker(applier.SyncAgeMax)
 	defer tick.Stop()

@@ -1,8 +1,7 @@
-// Package bench holds the product's own measurements: what the bench command runs.
+// Package bench implements the in-process measurements of `tidemark bench`.
 //
-// Machines are noisy, so nothing here is an absolute claim: each measurement has a
-// baseline that is measured in turn with it, round by round, and the figure to quote is
-// the median of the rounds' ratios.
+// Machines are noisy, so absolute figures mean little. A measurement alternates with its baseline round by round, and
+// the figure to quote is the median of the rounds' ratios.
 package bench
 
 import (
@@ -26,7 +25,7 @@ import (
 
 // Options of a measurement.
 type Options struct {
-	Dir      string        // where to work; a folder of its own is made in it and removed
+	Dir      string        // the parent of the temporary work folder
 	Duration time.Duration // of one round of one side
 	Rounds   int
 	Size     uint64 // of the image, in bytes
@@ -45,7 +44,7 @@ type Result struct {
 	What     string  `json:"what"` // what the baseline is
 }
 
-// median of no rounds is zero.
+// median returns zero for no rounds.
 func median(v []float64) float64 {
 	if len(v) == 0 {
 		return 0
@@ -55,7 +54,7 @@ func median(v []float64) float64 {
 	return s[len(s)/2]
 }
 
-// paired runs product and baseline in turn and takes the medians.
+// paired alternates between baseline and product, and takes the medians.
 func paired(ctx context.Context, o Options, r Result, product, baseline func(context.Context) (float64, error)) (Result, error) {
 	c := comparison{Result: r}
 	for range o.Rounds {
@@ -88,7 +87,7 @@ func (c *comparison) result() Result {
 	return c.Result
 }
 
-// place is a site in this process with one directory and one image.
+// localSite is a site in this process with one directory and one image.
 type place struct {
 	server  *natsd.Server
 	bus     *bus.Bus
@@ -100,7 +99,7 @@ type place struct {
 const (
 	benchDirectory events.DirectoryID = "be0c4be0c4be0c40"
 	benchImage                        = "bench/disk0"
-	benchJournal                      = 64 << 30 // bytes: a measurement must not wait for room
+	benchJournal                      = 64 << 30 // bytes: a measurement must not wait for journal space
 )
 
 // newServer runs a NATS server with a store of its own.
@@ -119,7 +118,7 @@ func newServer(ctx context.Context, o Options, name string, mode natsd.SyncMode)
 	return server, b, nil
 }
 
-// newPlace runs a journal service that owns one directory with one image.
+// newLocalSite runs a journal service that owns one directory with one image.
 func newPlace(ctx context.Context, o Options, name string) (*place, error) {
 	server, b, err := newServer(ctx, o, name, natsd.SyncFiles)
 	if err != nil {

@@ -20,11 +20,10 @@ import (
 	"tidemark/services/replayer"
 )
 
-// Replay measures how fast a follower works off a backlog: from its start to the
-// checkpoint that covers all of it, against a loop that only reads the same journal, and,
-// where fio is installed, against that much written to a file past the page cache.
-// The backlog is as many random writes of one block as make up half the image. Each of the three
-// begins when the disk has done what the one before left.
+// Replay measures how fast a replica replays a backlog, from its start to the checkpoint that covers all of it. One
+// baseline only reads the same journal. If fio is installed, another writes as much data to a file, bypassing the page
+// cache. The backlog consists of random single-block writes that add up to half the image. Each of the three runs
+// starts after the disk has finished the previous run's work.
 func Replay(ctx context.Context, o Options) ([]Result, error) {
 	o, remove, err := workFolder(o)
 	if err != nil {
@@ -52,7 +51,7 @@ func Replay(ctx context.Context, o Options) ([]Result, error) {
 	return west.rounds(ctx)
 }
 
-// rounds measures reading, writing and replaying in turn.
+// rounds measures reading, writing and replaying alternately.
 func (f *follower) rounds(ctx context.Context) ([]Result, error) {
 	reading := comparison{Result: Result{Name: "replay", Unit: "MB/s", What: "reading the same journal and dropping it"}}
 	writing := comparison{Result: Result{Name: "replay", Unit: "MB/s", What: "fio writing as much to a file with O_DIRECT, 32 at a time"}}
@@ -82,9 +81,9 @@ func (f *follower) rounds(ctx context.Context) ([]Result, error) {
 	return []Result{reading.result(), writing.result()}, nil
 }
 
-// raw is a round of fio: as many random writes as the backlog has, to a file as large as
-// the image that has all its blocks. Its engine is libaio, since the default one ignores the depth. The
-// file is synced behind the measurement: fio leaves its data in the disk's cache, and replay would pay for them.
+// fioRound runs fio with as many random writes as the backlog has, on a fully allocated file of the image's size. It
+// uses libaio, because the default engine ignores the depth. The file is synced after the measurement: fio leaves its
+// data in the disk's cache, which would slow down the replay.
 func (f *follower) raw(ctx context.Context) (float64, error) {
 	file := filepath.Join(f.o.Dir, "raw")
 	args := []string{
@@ -200,7 +199,7 @@ func (f *follower) follow(ctx context.Context) (time.Duration, error) {
 	return took, errors.Join(err, <-ended)
 }
 
-// level waits until a commit position that is published at a site is head.
+// awaitCommit waits until the site publishes head as a commit position.
 func level(ctx context.Context, b *bus.Bus, head events.Mark) error {
 	err := b.Watch(ctx, events.StreamPositions, "tidemark.position.>", func() {}, func(_ uint64, fact events.Fact) error {
 		if p, ok := fact.(*events.PositionCommitted); ok && p.Mark.Same(head) {
@@ -220,7 +219,7 @@ func (p *place) status(ctx context.Context) (api.Status, error) {
 	return rpc.Call[api.Status](ctx, p.bus.Conn(), api.HostSubject(benchDirectory, api.DirectoryStatus), api.Nothing{})
 }
 
-// drop is a round of the baseline: it makes the backlog first.
+// readRound writes a backlog, and then measures reading it.
 func (f *follower) drop(ctx context.Context) (float64, error) {
 	status, err := f.east.status(ctx)
 	if err != nil {
@@ -242,7 +241,7 @@ func (f *follower) drop(ctx context.Context) (float64, error) {
 	return f.megabytes() / time.Since(start).Seconds(), err
 }
 
-// noiseBytes is after how much the data of a backlog repeat: more than a link compresses at once.
+// noiseBytes is the period of a backlog's data. It is more than a link compresses at once.
 const noiseBytes = 4 * events.FeedBytesMax
 
 // fill writes the backlog at the owner, and waits until that has checkpointed it.
@@ -251,7 +250,7 @@ func (f *follower) fill(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	// Like fio's, the data do not compress: else the link would have next to nothing to carry.
+	// Like fio's, the data must not compress, or the link would carry almost nothing.
 	noise := make([]byte, noiseBytes+f.o.Block)
 	_, _ = rand.NewChaCha8([32]byte{}).Read(noise) // it cannot fail
 	slots := make(chan error, f.o.Depth)
@@ -283,7 +282,7 @@ func (f *follower) fill(ctx context.Context) error {
 func (f *follower) writes() int        { return int(f.o.Size/2) / f.o.Block }
 func (f *follower) megabytes() float64 { return float64(f.writes()*f.o.Block) / 1e6 }
 
-// replay is a round of the product: it works off the backlog that the baseline left.
+// replay measures replaying the backlog that readRound wrote.
 func (f *follower) replay(ctx context.Context) (float64, error) {
 	took, err := f.follow(ctx)
 	return f.megabytes() / took.Seconds(), err

@@ -14,10 +14,9 @@ import (
 	"tidemark/internal/nbd/nbdclient"
 )
 
-// Write measures writes through NBD over a unix socket: how many a second with Depth in
-// flight, and how long one takes that is flushed before the next begins. There is no
-// baseline here: NBD servers without a journal are outside programs, which the scripts
-// in e2e measure in turn with this one.
+// Write measures writes through NBD over a unix socket: the rate with Depth in flight, and the latency of a single
+// write with its flush. It has no baseline: NBD servers without a journal are external programs, which package compare
+// measures.
 func Write(ctx context.Context, o Options) ([]Result, error) {
 	o, remove, err := workFolder(o)
 	if err != nil {
@@ -69,7 +68,7 @@ func writeThrough(ctx context.Context, o Options, socket string) ([]Result, erro
 	}, conn.Close(ctx)
 }
 
-// deep keeps Depth writes in flight for one round.
+// writeRate keeps Depth writes in flight for one round, and returns writes per second.
 func deep(ctx context.Context, o Options, conn *nbdclient.Conn) (float64, error) {
 	var wait sync.WaitGroup
 	counts, failures := make([]int, o.Depth), make([]error, o.Depth)
@@ -94,7 +93,7 @@ func deep(ctx context.Context, o Options, conn *nbdclient.Conn) (float64, error)
 	return float64(total) / o.Duration.Seconds(), nil
 }
 
-// flushed returns the median time of a write with its flush, in microseconds.
+// flushLatency returns the median time of a write with its flush, in microseconds.
 func flushed(ctx context.Context, o Options, conn *nbdclient.Conn) (float64, error) {
 	block := make([]byte, o.Block)
 	var times []float64
@@ -112,7 +111,7 @@ func flushed(ctx context.Context, o Options, conn *nbdclient.Conn) (float64, err
 	return times[len(times)/2], nil
 }
 
-// offset draws a block of the image.
+// offset returns the offset of a random block of the image.
 func (o Options) offset() uint64 {
 	return rand.Uint64N(o.Size/uint64(o.Block)) * uint64(o.Block)
 }

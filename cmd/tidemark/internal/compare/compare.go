@@ -1,14 +1,13 @@
-// Package compare drives NBD servers in turn with fio, and sums up what each of them did:
-// the measurement of `tidemark bench compare`. The caller starts and ends the servers.
+// Package compare drives several NBD servers alternately with fio and summarizes the results, for `tidemark bench
+// compare`. The caller starts and stops the servers.
 //
-// Every image is filled before the first round, so that no server reads holes or pays for
-// allocation because it happened to be slower before. Each size of requests has images of its
-// own, filled in that size: Linux caches a file in pieces as large as its first writes, and
-// small writes into large pieces cost nbdkit up to a third of its rate.
+// Every image is filled before the first round, so that no server reads holes or pays for allocation because it
+// happened to be slower before. Each request size has its own images, filled with writes of that size: Linux caches a
+// file in pieces as large as its first writes, and small writes into large pieces cost nbdkit up to a third of its
+// rate.
 //
-// A turn is one run of fio followed by settling: the server makes its writes durable and
-// finishes what it put off, and the system writes back what is left. So no server works
-// during the turn of another.
+// Each run of fio is followed by settling: the server makes its writes durable and finishes its deferred work, and the
+// system writes back the rest. So no server is busy while another is measured.
 package compare
 
 import (
@@ -23,10 +22,10 @@ import (
 )
 
 const (
-	// slowestRate, in bytes per second, tells a slow disk from a server that hangs.
+	// slowestRate, in bytes per second, distinguishes a slow disk from a hung server.
 	slowestRate = 1 << 20
-	// A server is at rest when it has used no more than a tick in restTime. One that never
-	// is does not get more than restLooks.
+	// A server is idle when it has used at most one tick in idlePollInterval. The wait for that ends after idlePollsMax
+	// polls.
 	restTime  = 100 * time.Millisecond
 	restLooks = 30
 )
@@ -38,24 +37,24 @@ type Server struct {
 	PID            int
 	// Against names the servers to which this one's ratios are given.
 	Against []string
-	// Settle returns when what was written is durable, and no work on it is left.
+	// Settle waits until all writes are durable and the server has no work left for them.
 	Settle func(context.Context) error
-	// Explain adds to the error of a turn what is known of the server.
+	// Explain adds details about the server to the error of a run.
 	Explain func(error) error
 }
 
-// Plan says what is measured.
+// Plan describes what to measure.
 type Plan struct {
 	Fio      Fio
 	Loads    []Load
 	Rounds   int
 	Duration time.Duration // of one run
 	Size     uint64        // of each image, in bytes
-	Timeout  time.Duration // what a turn may take beyond its run and writing the whole image
+	Timeout  time.Duration // the allowance for a run, in addition to Duration and the time to write the whole image
 	Progress Progress
 }
 
-// Progress is told how far the measurement is.
+// Progress receives the progress of the measurement.
 type Progress struct {
 	Begin func(stage string)
 	At    func(runs, of uint64)
@@ -82,7 +81,7 @@ func (p Plan) Run(ctx context.Context, fresh func(context.Context) ([]Server, er
 	return rows, nil
 }
 
-// rounds fills the images, and measures loads of one size of requests on every server in turn.
+// rounds fills the images, and measures the loads of one request size on every server.
 func (p Plan) rounds(ctx context.Context, servers []Server, block int) ([]Row, error) {
 	p.Progress.Begin(fmt.Sprintf("%d KiB, filling the images", block>>10))
 	for i, s := range servers {
@@ -124,7 +123,7 @@ func rotated(servers []Server, round int) []Server {
 	return slices.Concat(servers[first:], servers[:first])
 }
 
-// turn runs fio on a server, and settles what that leaves behind.
+// measure runs fio on a server, and then lets the server settle.
 func (p Plan) turn(parent context.Context, s Server, switches []string) (sample, error) {
 	limit := p.Timeout + p.Duration + time.Duration(p.Size/slowestRate)*time.Second
 	ctx, cancel := context.WithTimeout(parent, limit)
@@ -148,8 +147,8 @@ func (p Plan) turn(parent context.Context, s Server, switches []string) (sample,
 	return got, nil
 }
 
-// awaitRest waits for what follows a checkpoint, like trimming the journal and collecting
-// garbage. It returns the server's processor time by then.
+// awaitIdle waits for the work that follows a checkpoint, like trimming the journal and collecting garbage. It returns
+// the server's processor time by then.
 func awaitRest(ctx context.Context, pid int) time.Duration {
 	used := processorTime(pid)
 	for range restLooks {

@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// tick is what /proc counts processor time in.
+// tick is the unit of processor time in /proc.
 const tick = 10 * time.Millisecond
 
 // processorTime returns what all threads of a process have used, in user and kernel mode
@@ -19,13 +19,13 @@ func processorTime(pid int) time.Duration {
 }
 
 func parseStat(stat string) (used time.Duration) {
-	const user, system = 11, 12 // counted from the field behind the name, which may hold anything
+	const user, system = 11, 12 // counted from the field after the name, which may contain anything
 	fields := strings.Fields(stat[strings.LastIndexByte(stat, ')')+1:])
 	if len(fields) <= system {
 		return 0
 	}
 	for _, field := range fields[user : system+1] {
-		ticks, _ := strconv.ParseInt(field, 10, 64) // zero is for not known
+		ticks, _ := strconv.ParseInt(field, 10, 64) // zero means unknown
 		used += time.Duration(ticks) * tick
 	}
 	return used

@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// Row is what one load has shown. The keys here and below are part of the interface.
+// Row is the result of one load. The JSON keys here and below are a stable interface.
 type Row struct {
 	Name    string    `json:"name"`
 	What    string    `json:"what"`
@@ -14,8 +14,8 @@ type Row struct {
 	Servers []Figures `json:"servers"`
 }
 
-// Figures are the medians of one server's rounds under one load. Flushes do not count as
-// requests. Processor times are zero where the system does not tell them.
+// Figures are the medians of one server's rounds under one load. Flushes do not count as requests. Processor times are
+// zero if the system does not report them.
 type Figures struct {
 	Server string    `json:"server"`
 	Rate   float64   `json:"rate"`
@@ -36,7 +36,7 @@ type Ratio struct {
 	Max    float64 `json:"max"`
 }
 
-// sample is one turn.
+// sample is the result of one run.
 type sample struct {
 	requests, flushes, perSecond float64
 	processor, settledProcessor  time.Duration

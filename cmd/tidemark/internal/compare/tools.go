@@ -22,7 +22,7 @@ type Fio struct {
 	Attributes    *syscall.SysProcAttr // of its processes
 }
 
-// FindFio returns fio, if it is installed and speaks NBD.
+// FindFio returns fio, if it is installed and has the nbd engine.
 func FindFio(ctx context.Context) (Fio, error) {
 	path, version, err := findTool(ctx, "fio", "--version")
 	if err != nil {

@@ -28,7 +28,7 @@ const (
 	FromDefault     Source = "default"
 )
 
-// Origin says where a value comes from.
+// Origin records where a value comes from.
 type Origin struct {
 	Source Source `json:"source"`
 	Where  string `json:"where,omitempty"` // a variable's name, or FILE:LINE
@@ -125,8 +125,8 @@ func set(f *pflag.Flag, values []string) error {
 	return nil
 }
 
-// anchor resolves a relative path against the file's folder, so that a file means the same to a
-// service manager and to a shell. The flag's usage text says whether its value can be a path.
+// anchor resolves a relative path against the file's folder, so that a file means the same to a service manager and to
+// a shell. The flag's usage text determines whether its value can be a path.
 func anchor(f *pflag.Flag, value, folder string) (string, error) {
 	prefix := ""
 	switch kind, usage := pflag.UnquoteUsage(f); {

@@ -6,7 +6,7 @@ import (
 	"tidemark/events"
 )
 
-// request is an [events.Request] without the client where that goes without saying: in its own front log.
+// request is an [events.Request] that omits a zero client, as in a client's own front log.
 type request struct {
 	Client   events.ClientID `json:"client,omitzero"`
 	Number   uint64          `json:"number"`
@@ -20,7 +20,7 @@ type notice struct {
 	Mode string `json:"mode,omitempty"`
 }
 
-// addClient adds what an entry says of clients.
+// addClient adds an entry's request and notice.
 func (o *object) addClient(e events.Entry) {
 	if e.Request != (events.Request{}) {
 		o.add("request", request(e.Request))

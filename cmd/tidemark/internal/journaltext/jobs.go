@@ -7,25 +7,25 @@ import (
 	"tidemark/events"
 )
 
-// job is what is known of the images of a job. The entries that continue one only give its number.
+// job records the images of a job. The job's later entries have only its number.
 type job struct {
 	image        events.ImageID // 0: the entry that created it was not seen
-	name, parent string         // what the site calls its image, and that image's parent
-	taken        []string       // the names that the image has after a pivot, once that was undone
+	name, parent string         // the current names of its image and of that image's parent
+	taken        []string       // the image's names after a pivot, saved when the pivot is undone
 }
 
-// pivot is the decision by which a clone takes the names of its parent, with the numbers of both as far as the
-// entries before it give them.
+// pivot is the decision that gives a clone its parent's names. It has the numbers of both images, if earlier entries
+// provide them.
 type pivot struct {
 	events.JobDecided
 	clone, parent events.ImageID
 }
 
-// forgetting is a restore of an image to a point before the first entry that was seen: what the image was called
-// in between is not known.
+// earlyRestore is a restore of an image to a point before the first entry that was seen. The image's names in between
+// are unknown.
 type forgetting struct{ events.ImageRestored }
 
-// AddJob says what the image of a job is called, and its parent if the job is an active commit.
+// AddJob records the name of a job's image and, for an active commit, of its parent.
 func (n *Names) AddJob(id, image, parent string) {
 	n.jobs[id] = job{name: image, parent: parent}
 }
@@ -104,8 +104,8 @@ func (n *Names) passPivot(e events.JobDecided) pivot {
 	return p
 }
 
-// undoJob is [Names.Undo] for the facts about jobs and restores. A restore whose point was seen needs nothing:
-// it gave the names of an earlier moment, and undoing what happened since leaves those as they are.
+// undoJob is [Names.Undo] for the facts about jobs and restores. A restore whose point was seen needs no undo: it set
+// the names of an earlier time, and undoing the entries since then leaves those unchanged.
 func (n *Names) undoJob(fact events.Event) {
 	switch e := fact.(type) {
 	case events.JobBecameReady:
@@ -122,7 +122,7 @@ func (n *Names) undoJob(fact events.Event) {
 func (n *Names) undoPivot(p pivot) {
 	j := n.jobs[p.Job.String()]
 	if j.image = cmp.Or(p.clone, n.called(j.parent)); j.image == 0 {
-		clear(n.images) // any of them may be the one, and no name is better than another image's
+		clear(n.images) // it may be any image, and no name is better than a wrong one
 		return
 	}
 	j.taken = n.images[j.image]
@@ -134,7 +134,7 @@ func (n *Names) undoPivot(p pivot) {
 	}
 }
 
-// called returns the image that has a name; 0 if none has.
+// imageNamed returns the image that has a name, or 0.
 func (n *Names) called(name string) events.ImageID {
 	for image, names := range n.images {
 		if slices.Contains(names, name) {

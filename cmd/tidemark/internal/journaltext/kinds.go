@@ -13,10 +13,10 @@ import (
 	"tidemark/events"
 )
 
-// ErrEvent is returned for a JSON object that is no event.
+// ErrEvent is returned for a JSON object that is not an event.
 var ErrEvent = errors.New("not an event")
 
-// firstBytes is how much of written data is shown to a person.
+// firstBytes is how many bytes of written data the brief form shows.
 const firstBytes = 16
 
 // kinds returns a zero event of each kind. An event's kind and fields as text are the
@@ -75,7 +75,7 @@ func snake(name string) string {
 	return b.String()
 }
 
-// detail says how much of an event's data is shown.
+// detail selects how much of an event's data is shown.
 type detail bool
 
 const (
@@ -138,7 +138,7 @@ func (f fields) takeIf(name string, into any) error {
 	return f.take(name, into)
 }
 
-// nothingLeft refuses members that nobody asked for: they would be lost.
+// checkEmpty rejects unread members, which would otherwise be lost.
 func (f fields) nothingLeft() error {
 	for name := range f {
 		return fmt.Errorf("%w: %.40q is not known here", ErrEvent, name)
@@ -146,7 +146,7 @@ func (f fields) nothingLeft() error {
 	return nil
 }
 
-// takeEvent reads the kind, one of some, and the fields of an event.
+// takeEvent reads the kind and the fields of an event. The kind must be among allowed.
 func (f fields) takeEvent(some []events.Event) (events.Event, error) {
 	var kind string
 	if err := f.take("kind", &kind); err != nil {

@@ -20,7 +20,7 @@ const LineBytesMax = 4 << 20
 // Title begins the first line of every export.
 const Title = "# tidemark journal of "
 
-// ErrLine is returned for a line that is not one of an export.
+// ErrLine is returned for a malformed line of an export.
 var ErrLine = errors.New("not a line of an export")
 
 // Line is an entry as an export holds it.
@@ -78,7 +78,7 @@ func (l *Line) UnmarshalJSON(text []byte) error {
 	return l.check()
 }
 
-// check demands what the binary form does, and the bounds of data.
+// check enforces the constraints of the binary form, and the bounds on data.
 func (l *Line) check() error {
 	if p := l.Entry.Part; p != (events.Part{}) && (p.Count < 2 || p.Count > events.PartsMax || p.Index >= p.Count) {
 		return fmt.Errorf("%w: part %d of %d", ErrEvent, p.Index, p.Count)
@@ -139,8 +139,8 @@ func ParseLine(text []byte) (Line, error) {
 type Reader struct {
 	r    *bufio.Reader
 	line int
-	long bool // the line that was read last was too long: its rest is to be passed over
-	says bool // what an export says: that it is one, or an entry
+	long bool // the last line was too long, and its rest must be skipped
+	says bool // the title or an entry has been read
 }
 
 // NewReader returns a reader of r.
@@ -151,12 +151,12 @@ func NewReader(r io.Reader) *Reader {
 // Line returns the number of the line that was read last, from 1.
 func (r *Reader) Line() int { return r.line }
 
-// Empty reports whether nothing of an export was read: that of a journal without entries has its
-// [Title] all the same.
+// Empty reports whether neither an entry nor the [Title] has been read. Even the export of an empty journal has the
+// title.
 func (r *Reader) Empty() bool { return !r.says }
 
-// Next returns the next line that holds an entry. An error that is [ErrLine] leaves the
-// reader behind the bad line; [io.EOF] is the end.
+// Next returns the next entry, or [io.EOF] at the end. After an [ErrLine], the reader continues with the following
+// line.
 func (r *Reader) Next() (Line, error) {
 	for {
 		text, err := r.text()
@@ -178,8 +178,8 @@ func (r *Reader) Next() (Line, error) {
 	}
 }
 
-// text returns a line without its newline. One that is too long is refused as soon as that is
-// known, however much of it follows.
+// text returns a line without its newline. It rejects an overlong line as soon as it exceeds the limit, without reading
+// the rest.
 func (r *Reader) text() ([]byte, error) {
 	if err := r.passOver(); err != nil {
 		return nil, err
@@ -204,7 +204,7 @@ func (r *Reader) text() ([]byte, error) {
 	}
 }
 
-// passOver reads the rest of a line that was too long.
+// skipLongLine discards the rest of an overlong line.
 func (r *Reader) passOver() error {
 	for r.long {
 		_, err := r.r.ReadSlice('\n')

@@ -7,7 +7,7 @@ import (
 	"tidemark/events"
 )
 
-// Named are the names that belong to an event: those before it takes effect.
+// Named holds the names that an event refers to, as they were before it took effect.
 type Named struct {
 	Image    string   `json:"image_name,omitempty"`    // of its image; of a clone, the parent's
 	Snapshot string   `json:"snapshot_name,omitempty"` // of the snapshot that it numbers
@@ -16,8 +16,7 @@ type Named struct {
 	Snapshots []string `json:"snapshot_names,omitempty"`
 }
 
-// Names knows what the images and snapshots of a directory are called at one point of its
-// journal.
+// Names tracks the names of a directory's images and snapshots at one point of its journal.
 type Names struct {
 	images    map[events.ImageID][]string
 	snapshots map[events.SnapshotID]string
@@ -27,7 +26,7 @@ type Names struct {
 	since     events.Position                   // of the first entry that was passed
 }
 
-// NewNames returns names that know nothing.
+// NewNames returns an empty set of names.
 func NewNames() *Names {
 	return &Names{
 		images: map[events.ImageID][]string{}, snapshots: map[events.SnapshotID]string{}, intents: map[events.Position]events.Event{},
@@ -35,19 +34,18 @@ func NewNames() *Names {
 	}
 }
 
-// AddImage says that an image has a name.
+// AddImage adds a name of an image.
 func (n *Names) AddImage(image events.ImageID, name string) {
 	if name != "" && !slices.Contains(n.images[image], name) {
 		n.images[image] = append(n.images[image], name)
 	}
 }
 
-// AddSnapshot says what a snapshot is called.
+// AddSnapshot sets the name of a snapshot.
 func (n *Names) AddSnapshot(snapshot events.SnapshotID, name string) { n.snapshots[snapshot] = name }
 
-// Becomes returns the fact that an entry makes true: the event itself, for the end of an
-// operation what it was about, for its start what it will be about. It is nil for the end
-// of one that failed, or whose start is not known.
+// FactOf returns the fact of an entry: the intent for the start or the end of an operation, and otherwise the event
+// itself. It returns nil for the end of an operation that failed or whose start is unknown.
 func (n *Names) Becomes(e events.Event) events.Event {
 	switch e := e.(type) {
 	case events.OperationStarted:
@@ -61,7 +59,7 @@ func (n *Names) Becomes(e events.Event) events.Event {
 	return e
 }
 
-// Of returns the names that belong to an entry's event, which [Names.Pass] has not passed.
+// Of returns the names that an event refers to. Call it before [Names.Pass] for that event.
 func (n *Names) Of(e events.Event) Named {
 	switch e := n.Becomes(e).(type) {
 	case events.ImageCreated:
@@ -89,7 +87,7 @@ func (n *Names) Of(e events.Event) Named {
 	}
 }
 
-// Complete reports whether nothing is missing that an import of the event needs.
+// Complete reports whether all names are present that an import of the event needs.
 func (n Named) Complete(fact events.Event) bool {
 	if _, several := fact.(events.SnapshotsCreated); several {
 		return !slices.Contains(n.Images, "")
@@ -156,7 +154,7 @@ func first(names []string) string {
 	return ""
 }
 
-// Pass moves on over an entry. It returns the fact that the entry made true, for [Names.Undo]; nil for none.
+// Pass advances the names over an entry. It returns the entry's fact for [Names.Undo], or nil.
 func (n *Names) Pass(at events.Position, e events.Event) events.Event {
 	fact := n.Becomes(e)
 	n.since = cmp.Or(n.since, at)
@@ -193,8 +191,7 @@ func (n *Names) Pass(at events.Position, e events.Event) events.Event {
 	return n.passJob(at, fact)
 }
 
-// Undo goes back over a fact that [Names.Pass] would return. What the fact took away and
-// does not name stays unknown.
+// Undo reverts a fact that [Names.Pass] returned. Names that the fact removed without recording them stay unknown.
 func (n *Names) Undo(fact events.Event) {
 	switch e := fact.(type) {
 	case events.ImageCreated:

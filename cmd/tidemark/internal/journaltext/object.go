@@ -5,8 +5,8 @@ import (
 	"encoding/json"
 )
 
-// object is a JSON object whose members keep their order, so that a person finds what
-// matters at the same place of every line.
+// object is a JSON object whose members keep their order, so that a reader finds each field at the same place in every
+// line.
 type object []member
 
 type member struct {

@@ -17,7 +17,7 @@ type part struct {
 	Count uint32 `json:"count"`
 }
 
-// MarshalJSON implements [json.Marshaler]. Of data it shows the length and how it begins.
+// MarshalJSON implements [json.Marshaler]. It shows only the length and the first bytes of data.
 func (s Shown) MarshalJSON() ([]byte, error) {
 	o := headOf(s.Position, s.Entry)
 	before := s.Entry.Before
@@ -29,7 +29,7 @@ func (s Shown) MarshalJSON() ([]byte, error) {
 	return json.Marshal(o)
 }
 
-// headOf returns what stands before an event: where it is, of what it is a part, and whose it is.
+// headOf returns the members that precede an event: position, version, part and client.
 func headOf(p events.Position, e events.Entry) object {
 	var o object
 	if p != 0 { // a request in a front log has none

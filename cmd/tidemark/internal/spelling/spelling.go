@@ -1,4 +1,4 @@
-// Package spelling finds the word that a person probably meant.
+// Package spelling finds the word that a user probably meant.
 package spelling
 
 import "strings"
