@@ -21,8 +21,6 @@ const (
 	userMonitor  = "monitor"
 	userGateway  = "gateway"
 	userGate     = "gate"
-
-	userListBytesMax = 1 << 20
 )
 
 // newAccess returns the commands that configure an external NATS server.
@@ -106,7 +104,7 @@ func listedUsers(c *cli, site, list string) ([]grants.User, error) {
 	if err := events.CheckName(site); err != nil {
 		return nil, fault.New(fault.Usage, "--site: %w", err)
 	}
-	text, err := textOrStdin(c, list, userListBytesMax)
+	text, err := c.textOrStdin(list, userListBytesMax)
 	if err != nil {
 		return nil, err
 	}
@@ -154,6 +152,7 @@ func usersOf(site string, listed []userKey) ([]grants.User, error) {
 	return users, nil
 }
 
+// GrantOf returns the permissions of one of a site's own users.
 func grantOf(site, user string) (grants.Grant, error) {
 	switch user {
 	case userOperator:
@@ -177,3 +176,5 @@ func usersFile(site string, users []grants.User) string {
 	return "# The users of site " + site + ", made by `tidemark access users`: change its list, not this.\n" +
 		"users: " + grants.Configuration(users...)
 }
+
+const userListBytesMax = 1 << 20

@@ -17,6 +17,7 @@ import (
 
 	"tidemark/cmd/tidemark/internal/compare"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/status/overview"
 	"tidemark/internal/store/applier"
 )
 
@@ -79,7 +80,12 @@ func (c *cli) newCompare() *cobra.Command {
 	cmd.RunE = c.action(func(ctx context.Context, _ []string) error {
 		ctx, stop := untilHangUp(ctx)
 		defer stop()
-		result, err := c.compare(ctx, cfg)
+		plan, products, err := cfg.plan()
+		if err != nil {
+			return err
+		}
+		plan.Timeout = c.timeout
+		result, err := Compare(ctx, &c.Console, cfg.dir, plan, products)
 		if err := cmp.Or(ctx.Err(), err); err != nil {
 			return err
 		}
@@ -109,18 +115,14 @@ func untilHangUp(ctx context.Context) (context.Context, func()) {
 
 // Compare finds the tools, starts the servers in a folder under dir, and measures them. products are the Tidemark
 // servers to run. The installed peers are added to them.
-func (c *cli) compare(ctx context.Context, cfg compareConfig) (result compareResult, err error) {
-	plan, products, err := cfg.plan()
-	if err != nil {
-		return result, err
-	}
-	finding, cancel := context.WithTimeout(ctx, c.timeout)
+func Compare(ctx context.Context, c *Console, dir string, plan compare.Plan, products []compareServer) (result compareResult, err error) {
+	finding, cancel := context.WithTimeout(ctx, plan.Timeout)
 	defer cancel()
 	if plan.Fio, err = compare.FindFio(finding); err != nil {
 		return result, err
 	}
 	peers, missing := compare.FindPeers(finding)
-	stage, err := newCompareStage(cfg.dir, plan.Size, len(products), len(peers))
+	stage, err := newCompareStage(dir, plan.Size, len(products), len(peers))
 	if err != nil {
 		return result, err
 	}
@@ -132,23 +134,23 @@ func (c *cli) compare(ctx context.Context, cfg compareConfig) (result compareRes
 	for _, m := range missing {
 		progress.begin(leftOut(m))
 	}
-	progress.unit = func(runs uint64) string {
+	progress.SetUnit(func(runs uint64) string {
 		if runs == 1 {
 			return "1 run"
 		}
 		return fmt.Sprintf("%d runs", runs)
-	}
+	})
 	result = compareResult{
-		Platform: thisVersion().Platform, CPUs: runtime.NumCPU(), Dir: cfg.dir, Size: plan.Size, Rounds: plan.Rounds,
+		Platform: thisVersion().Platform, CPUs: runtime.NumCPU(), Dir: dir, Size: plan.Size, Rounds: plan.Rounds,
 		Seconds: plan.Duration.Seconds(), Fio: plan.Fio.Version, Servers: products, Missing: list(missing),
 	}
 	for _, p := range peers {
 		result.Servers = append(result.Servers, compareServer{p.Name, p.Version, []string{}})
 	}
-	plan.Fio.Attributes, plan.Timeout, plan.Progress = childAttributes(), c.timeout, compare.Progress{Begin: progress.begin, At: progress.at}
+	plan.Fio.Attributes, plan.Progress = childAttributes(), compare.Progress{Begin: progress.begin, At: progress.at}
 	result.Rows, err = plan.Run(ctx, func(ctx context.Context) ([]compare.Server, error) {
 		progress.begin("starting the servers in " + stage.folder)
-		err := stage.start(ctx, c.timeout, products, peers)
+		err := stage.start(ctx, plan.Timeout, products, peers)
 		return stage.servers, err
 	})
 	return result, err
@@ -167,13 +169,13 @@ func (cfg compareConfig) plan() (plan compare.Plan, products []compareServer, er
 		return plan, nil, fmt.Errorf("--rows: %w", err)
 	}
 	version := "tidemark " + thisVersion().Version
-	products = []compareServer{{"tidemark", version, []string{}}}
+	products = []compareServer{{Name: "tidemark", Version: version, Flags: []string{}}}
 	for i, with := range cfg.with {
 		flags := strings.Fields(with)
 		if err := checkServeFlags(flags); err != nil {
 			return plan, nil, fault.New(fault.Usage, "--with %q: %w", with, err)
 		}
-		products = append(products, compareServer{fmt.Sprintf("tidemark-%d", i+2), version, flags})
+		products = append(products, compareServer{Name: fmt.Sprintf("tidemark-%d", i+2), Version: version, Flags: flags})
 	}
 	return plan, products, nil
 }
@@ -218,7 +220,7 @@ func (r compareResult) table(t *table) {
 	})
 	t.line("In brackets: the range of the rounds' ratios, and the processor time with settling.")
 	t.line(fmt.Sprintf("Rounds: %d, each run %gs. Images: %s, in %s. Machine: %s, %d CPUs. Driven by %s.",
-		r.Rounds, r.Seconds, formatSize(r.Size), r.Dir, r.Platform, r.CPUs, r.Fio))
+		r.Rounds, r.Seconds, overview.Size(r.Size), r.Dir, r.Platform, r.CPUs, r.Fio))
 	for _, s := range r.Servers {
 		if len(s.Flags) > 0 {
 			s.Version += ", with " + strings.Join(s.Flags, " ")

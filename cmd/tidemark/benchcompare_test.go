@@ -56,7 +56,7 @@ func TestCompareTable(t *testing.T) {
 		}}},
 	}
 	var out strings.Builder
-	if err := (&cli{out: &out}).show(result, result.table); err != nil {
+	if err := (&Console{out: &out}).show(result, result.table); err != nil {
 		t.Fatal(err)
 	}
 	want := `RATE  TIDEMARK  NBDKIT

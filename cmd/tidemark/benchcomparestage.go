@@ -20,6 +20,7 @@ import (
 	"tidemark/internal/daemon/program"
 	"tidemark/internal/nbd/nbdclient"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/status/overview"
 	"tidemark/internal/store/applier"
 )
 
@@ -69,7 +70,7 @@ func checkCompareRoom(dir string, usable, size uint64, products, peers int) erro
 	journals := uint64(products) * compareJournal
 	if images := uint64(products + peers); usable < journals || size > (usable-journals)/images {
 		return fault.New(fault.NoSpace, "the disk of %s has %s to spare, too little for %d × %s of images and %s of journals: choose a smaller --size or another --dir",
-			dir, formatSize(usable), images, formatSize(size), formatSize(journals))
+			dir, overview.Size(usable), images, overview.Size(size), overview.Size(journals))
 	}
 	return nil
 }
@@ -170,7 +171,7 @@ func (s *compareStage) startProduct(ctx context.Context, p compareServer, agains
 	} else if err != nil {
 		return err
 	}
-	site := &client{url: values["nats"], timeouts: program.DefaultTimeouts()}
+	site := NewClient(ClientConfig{URL: values["nats"], Timeouts: program.DefaultTimeouts()})
 	s.clients = append(s.clients, site)
 	image, err := parseImage(compareImage)
 	if err != nil {
@@ -187,7 +188,7 @@ func (s *compareStage) startProduct(ctx context.Context, p compareServer, agains
 		if err := flush(ctx); err != nil {
 			return err
 		}
-		return site.awaitCheckpoint(ctx, image)
+		return awaitCheckpoint(ctx, site, image)
 	}
 	return nil
 }
@@ -263,7 +264,7 @@ func flushExport(ctx context.Context, socket, export string) error {
 
 // awaitCheckpoint waits until a checkpoint covers everything that the image's directory has logged. It logs an
 // operation, because every operation triggers a checkpoint regardless of the site's limits.
-func (s *client) awaitCheckpoint(ctx context.Context, image events.ImageName) error {
+func awaitCheckpoint(ctx context.Context, s *client, image events.ImageName) error {
 	for asked := false; ; asked = true {
 		status, err := askByName[api.Status](ctx, s, image.DirectoryName, api.DirectoryStatus, api.Nothing{})
 		if err == nil && status.Committed.Position == status.Position.Position {

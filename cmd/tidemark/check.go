@@ -130,7 +130,7 @@ func (c *cli) showVerdict(mode checkMode, status siteStatus, failed error) error
 	case failed == nil:
 		failed = fault.New(fault.NotReady, "%s", v.Message)
 	}
-	if failed != nil && mode == checkOwn && c.output == outputJSON {
+	if failed != nil && mode == checkOwn && c.JSON() {
 		return failed // a single JSON document, as in release 0.1.0
 	}
 	return cmp.Or(c.show(v, func(t *table) { t.line(v.line()) }), failed)

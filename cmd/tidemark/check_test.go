@@ -14,7 +14,7 @@ func TestVerdictIsOneLineWithOneBar(t *testing.T) {
 	site := siteStatus{Site: siteName{Name: "east"}, worstLag: 1.5}
 	site.attend([]overview.Warning{{Rank: overview.Lagging, Attention: overview.Attention{What: "vms/a|x=1", Message: "two\nlines"}}}, "")
 	var out bytes.Buffer
-	err := (&cli{out: &out}).showVerdict(checkNagios, site, nil)
+	err := (&cli{Console: Console{out: &out}}).showVerdict(checkNagios, site, nil)
 	want := "TIDEMARK WARNING - east: vms/a¦x=1: two lines | critical=0;;0;0 warning=1;0;;0 directories=0;;;0 lag=1.5s;;;0\n"
 	if out.String() != want || !errors.Is(err, verdictError{pluginWarning}) {
 		t.Errorf("%q, %v", &out, err)

@@ -23,10 +23,13 @@ import (
 	"tidemark/internal/daemon/program"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
+	"tidemark/internal/status/overview"
 	"tidemark/internal/stream/bus"
 )
 
 const (
+	// DefaultURL is the NATS URL of a site on this machine with the default flags.
+	defaultNATS = "nats://127.0.0.1:4222"
 	// RetryDelay is the pause before a request is sent again.
 	retryWait = 100 * time.Millisecond
 	// untilDeadline is a timeout so long that only the context limits the wait.
@@ -35,13 +38,20 @@ const (
 	askersMax = 32
 )
 
+// Config describes how to reach a site.
+type ClientConfig struct {
+	URL      string // of the site's NATS servers, with commas
+	Creds    string // the credentials file; may be empty
+	CA       string // the file with trusted CA certificates; empty: the system's
+	Options  []nats.Option
+	Timeouts program.Timeouts
+}
+
 // Client sends requests to one site. It connects on first use, so that a command reports a malformed name before a
 // connection error.
 type client struct {
-	url, creds, ca string
-	options        []nats.Option
-	timeouts       program.Timeouts
-	bus            *bus.Bus
+	cfg ClientConfig
+	bus *bus.Bus
 	// fromLog is set once the client has read policy's state from the log, because policy did not answer.
 	fromLog bool
 
@@ -49,28 +59,35 @@ type client struct {
 	logSaid api.LogInfoReply // cached by logInfo
 }
 
-func (c *cli) client() *client {
-	return &client{url: c.natsURL, creds: c.creds, ca: c.natsCA, options: c.natsOptions, timeouts: c.timeouts.Timeouts}
-}
+// New returns a client that is not connected yet. The caller must close it.
+func NewClient(cfg ClientConfig) *client { return &client{cfg: cfg} }
 
+// URL returns the site's NATS URL.
+func (s *client) URL() string { return s.cfg.URL }
+
+// FromLog reports whether an earlier result came from the log, because policy did not answer.
+func (s *client) FromLog() bool { return s.fromLog }
+
+// Close closes the connection, if there is one.
 func (s *client) close() {
 	if s.bus != nil {
 		s.bus.Close()
 	}
 }
 
+// Connect returns the connection to the site, and opens it if necessary.
 func (s *client) connect() (*bus.Bus, error) {
 	if s.bus != nil {
 		return s.bus, nil
 	}
-	if err := checkURL(s.url); err != nil {
+	if err := checkURL(s.cfg.URL); err != nil {
 		return nil, err
 	}
 	b, err := bus.Connect(bus.Config{
-		Name: "tidemark command", URL: s.url, Creds: s.creds, CA: s.ca, Options: s.options, Log: slog.New(slog.DiscardHandler),
+		Name: "tidemark command", URL: s.cfg.URL, Creds: s.cfg.Creds, CA: s.cfg.CA, Options: s.cfg.Options, Log: slog.New(slog.DiscardHandler),
 	})
 	if err != nil {
-		return nil, connectError(s.url, s.creds, err)
+		return nil, connectError(s.cfg.URL, s.cfg.Creds, err)
 	}
 	s.bus = b
 	return b, nil
@@ -120,6 +137,7 @@ type nobodyError struct{ error }
 // Unwrap returns the error with its code.
 func (e nobodyError) Unwrap() error { return e.error }
 
+// IsNoResponder reports whether no service accepted the request that failed with err.
 func isNobody(err error) bool { return errors.As(err, new(nobodyError)) }
 
 // Call sends a request to the policy service.
@@ -140,7 +158,7 @@ func call[Reply any](ctx context.Context, s *client, subject string, request any
 func (s *client) policyError(ctx context.Context, request string, err error) error {
 	switch {
 	case rpc.Nobody(err):
-		return nobodyError{fault.New(fault.Timeout, "nobody answers %s at %s: is `tidemark serve` with the policy service running there?", request, redact.URL(s.url))}
+		return nobodyError{fault.New(fault.Timeout, "nobody answers %s at %s: is `tidemark serve` with the policy service running there?", request, redact.URL(s.URL()))}
 	case errors.Is(ctx.Err(), context.DeadlineExceeded):
 		return unansweredError(request, err)
 	}
@@ -171,7 +189,7 @@ func heldError(ctx context.Context, d api.Directory, request string, err error) 
 	switch {
 	case rpc.Nobody(err) && d.NoQuorum:
 		return nobodyError{fault.New(fault.NoQuorum, "nobody holds directory %s, and no node can take it over: %w", d.Name, bus.ErrNoQuorum)}
-	case rpc.Nobody(err) && d.Error != "" && d.State != stalled:
+	case rpc.Nobody(err) && d.Error != "" && d.State != overview.Stalled:
 		return nobodyError{fault.New(fault.NotReady, "directory %s has failed, and is tried again: %s", d.Name, strings.TrimPrefix(d.Error, "directory "+d.Name+": "))}
 	case rpc.Nobody(err) && d.Error != "":
 		return nobodyError{fault.New(fault.Timeout, "nobody holds directory %s: %s", d.Name, d.Error)}
@@ -185,7 +203,7 @@ func heldError(ctx context.Context, d api.Directory, request string, err error) 
 
 // CallLong is [CallHostRetry] for a request that may take hours. silence bounds the time between two progress reports.
 func askLong[Reply any](ctx context.Context, s *client, d api.Directory, silence time.Duration, request string, body any, tell func(rpc.Progress)) (Reply, error) {
-	return settled(ctx, s.timeouts.Settle, func() (Reply, error) { return askLongOnce[Reply](ctx, s, d, silence, request, body, tell) })
+	return settled(ctx, s.cfg.Timeouts.Settle, func() (Reply, error) { return askLongOnce[Reply](ctx, s, d, silence, request, body, tell) })
 }
 
 // CallLongOnce is [CallLong] without waiting for a host.
@@ -227,23 +245,38 @@ func settled[Reply any](ctx context.Context, timeout time.Duration, ask func() (
 	}
 }
 
+// Retry repeats call while the directory that it is about has no host or is not ready, for at most the settle timeout.
+func Retry[Reply any](ctx context.Context, s *client, call func() (Reply, error)) (Reply, error) {
+	return settled(ctx, s.cfg.Timeouts.Settle, call)
+}
+
+// CallHostRetry is [CallHost], but retries as [Retry] does.
+func CallHostRetry[Reply any](ctx context.Context, s *client, d api.Directory, request string, body any) (Reply, error) {
+	return askSettled[Reply](ctx, s, d, s.cfg.Timeouts.Settle, request, body)
+}
+
 // CallHostUnlessStalled is [CallHostRetry], but does not retry for a stalled directory: no node can host it, and that
 // does not change quickly.
-func (s *client) patience(d api.Directory) time.Duration {
-	if d.State == "stalled" {
-		return 0
+func CallHostUnlessStalled[Reply any](ctx context.Context, s *client, d api.Directory, request string, body any) (Reply, error) {
+	if d.State == overview.Stalled {
+		return askSettled[Reply](ctx, s, d, 0, request, body)
 	}
-	return s.timeouts.Settle
+	return CallHostRetry[Reply](ctx, s, d, request, body)
+}
+
+// Resolve returns policy's record of a directory.
+func (s *client) Resolve(ctx context.Context, name events.DirectoryName) (api.Directory, error) {
+	return call[api.Directory](ctx, s, api.DirectoryResolve, name)
 }
 
 // CallByName resolves a directory's name and sends a request to its host.
 func askByName[Reply any](ctx context.Context, s *client, name events.DirectoryName, request string, body any) (Reply, error) {
-	d, err := call[api.Directory](ctx, s, api.DirectoryResolve, name)
+	d, err := s.Resolve(ctx, name)
 	if err != nil {
 		var none Reply
 		return none, err
 	}
-	return askSettled[Reply](ctx, s, d, s.timeouts.Settle, request, body)
+	return CallHostRetry[Reply](ctx, s, d, request, body)
 }
 
 // Answer is the reply of one directory's host.

@@ -32,13 +32,13 @@ whole pool leave it out, and 'tidemark dir remove' throws it away.
 		return cloneDirectory(ctx, c, args[0], args[1], at.Moment)
 	})
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		if at.text != "" {
+		if at.String() != "" {
 			return ofDirectory(cmd, args)
 		}
 		return ofImage(cmd, args)
 	}
 	cmd.ValidArgsFunction = func(cmd *cobra.Command, args []string, typed string) ([]string, cobra.ShellCompDirective) {
-		if at.text != "" {
+		if at.String() != "" {
 			return c.complete(cmd, placeholder("clone POOL/DIR POOL/NEWDIR", len(args)), args, typed)
 		}
 		return c.complete(cmd, placeholder(cmd.Use, len(args)), args, typed)

@@ -47,21 +47,21 @@ func cloneDirectory(ctx context.Context, c *cli, from, to string, at api.Moment)
 func createClone(ctx context.Context, c *cli, s *client, source, name events.DirectoryName, at api.Moment) (api.Directory, error) {
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
-	d, err := call[api.Directory](ctx, s, api.DirectoryResolve, source)
+	d, err := s.Resolve(ctx, source)
 	if err != nil {
 		return d, err
 	}
-	found, err := askSettled[api.Reached](ctx, s, d, s.patience(d), api.PastFind, at)
+	found, err := CallHostUnlessStalled[api.Reached](ctx, s, d, api.PastFind, at)
 	if err != nil {
 		return d, err
 	}
 	for d.Node == "" && wait.Sleep(ctx, retryWait) { // the host answers before policy has recorded it
-		if d, err = call[api.Directory](ctx, s, api.DirectoryResolve, source); err != nil {
+		if d, err = s.Resolve(ctx, source); err != nil {
 			return d, err
 		}
 	}
 	for { // the files of an earlier clone of that name may still be being deleted
-		_, free := call[api.Directory](ctx, s, api.DirectoryResolve, name)
+		_, free := s.Resolve(ctx, name)
 		clone, err := call[api.Directory](ctx, s, api.DirectoryClone, api.Clone{DirectoryName: name, Source: d.ID, At: found})
 		if fault.CodeOf(err) != fault.Busy || fault.CodeOf(free) == fault.NotFound || !wait.Sleep(ctx, retryWait) {
 			return clone, err
@@ -75,19 +75,19 @@ func awaitClone(ctx context.Context, c *cli, s *client, d api.Directory) (api.Di
 	bar := c.progress()
 	defer bar.end()
 	for heard := time.Now(); d.State != overview.Mapped && d.Error == ""; {
-		if bar.stage == "" {
+		if bar.Stage() == "" {
 			bar.begin("building " + d.Name)
 		}
 		if !wait.Sleep(ctx, retryWait) {
 			return d, errors.New("interrupted")
 		}
 		asking, cancel := context.WithTimeout(ctx, c.timeout)
-		now, err := call[api.Directory](asking, s, api.DirectoryResolve, events.DirectoryName{Pool: d.Pool, Path: d.Path})
+		now, err := s.Resolve(asking, events.DirectoryName{Pool: d.Pool, Path: d.Path})
 		cancel()
 		switch {
 		case fault.CodeOf(err) == fault.NotFound, err == nil && now.ID != d.ID:
 			return api.Directory{Name: d.Name}, nil
-		case err == nil && now.State == stalled:
+		case err == nil && now.State == overview.Stalled:
 			err = fault.New(fault.Timeout, "%s", now.Reason)
 		case err == nil:
 			d, heard = now, time.Now()

@@ -12,7 +12,7 @@ import (
 func TestACloneThatCannotBeBuiltIsRemovedAgain(t *testing.T) {
 	t.Parallel()
 	url := startServe(t, "--data", t.TempDir()).values["nats"]
-	c := &cli{natsURL: url, timeout: testTime, timeouts: testTimeouts(t), messages: io.Discard}
+	c := &cli{natsURL: url, timeout: testTime, timeouts: testTimeouts(t), Console: Console{messages: io.Discard}}
 	s := c.client()
 	defer s.close()
 	if _, err := call[api.Pool](t.Context(), s, api.PoolCreate, api.Pool{Pool: "vms"}); err != nil {

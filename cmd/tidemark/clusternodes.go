@@ -32,7 +32,7 @@ than three current replicas: stop another node only while that is 0 and all are 
 		RunE: c.request(func(ctx context.Context, s *client, _ []string) error {
 			all, err := call[api.Servers](ctx, s, api.ServerList, api.Nothing{})
 			if isNobody(err) && !s.inEmbeddedCluster() {
-				return fault.New(fault.NotFound, "NATS at %s is no cluster of nodes that were started with --cluster-listen: `tidemark status` shows the site", redact.URL(s.url))
+				return fault.New(fault.NotFound, "NATS at %s is no cluster of nodes that were started with --cluster-listen: `tidemark status` shows the site", redact.URL(s.URL()))
 			} else if err != nil {
 				return err
 			}

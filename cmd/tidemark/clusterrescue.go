@@ -49,11 +49,11 @@ nodes. To grow again, start two empty nodes with new names, and restart it.`,
 		if _, err := os.Stat(cfg.Dir); err != nil { // before the locks are created in it
 			return fault.New(fault.NotFound, "--data %s is not the folder of a node that ran with --cluster-listen: %w", data, err)
 		}
-		locks, err := lockParts(data, append([]string{"nats"}, allServices()...))
+		release, err := LockAll(data)
 		if err != nil {
 			return err
 		}
-		defer locks.release()
+		defer release()
 		return c.rescue(ctx, cfg, data, yes)
 	})
 	cmd.Flags().StringVar(&data, "data", "", "data `folder` of the surviving node")

@@ -67,7 +67,7 @@ made in the background, and a new master votes once its copy is complete.`,
 			reply.Cluster, err = awaitWhole(ctx, s, name, reply.Cluster)
 		}
 		// Print the warnings with JSON too, so that scripts do not miss them. A JSON error must be alone on stderr.
-		if err == nil || c.output != outputJSON {
+		if err == nil || !c.JSON() {
 			for _, warning := range reply.Warnings {
 				_, _ = fmt.Fprintln(c.messages, "warning: "+warning) // messages are best effort
 			}

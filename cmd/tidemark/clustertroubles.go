@@ -15,7 +15,7 @@ func (s *client) serverWorries(ctx context.Context) []overview.Warning {
 	if !s.inEmbeddedCluster() {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, s.timeouts.Details)
+	ctx, cancel := context.WithTimeout(ctx, s.cfg.Timeouts.Details)
 	defer cancel()
 	all, _ := rpc.Call[api.Servers](ctx, s.bus.Conn(), api.ServerList, api.ServerListRequest{Troubles: true}) // an unresponsive node is reported separately
 	return troubleWorries(all.Troubles)

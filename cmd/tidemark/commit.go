@@ -96,11 +96,11 @@ func (o commitOptions) run(ctx context.Context, c *cli, image string) error {
 func startJob(ctx context.Context, c *cli, s *client, name events.DirectoryName, request string, body any) (api.Directory, api.Job, error) {
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
-	d, err := call[api.Directory](ctx, s, api.DirectoryResolve, name)
+	d, err := s.Resolve(ctx, name)
 	if err != nil {
 		return d, api.Job{}, err
 	}
-	job, err := askSettled[api.Job](ctx, s, d, s.timeouts.Settle, request, body)
+	job, err := CallHostRetry[api.Job](ctx, s, d, request, body)
 	return d, job, err
 }
 

@@ -56,7 +56,7 @@ func flagWords(flag string) []string {
 	}
 	return map[string][]string{
 		"output":                   {outputTable, outputJSON},
-		"durability":               {durabilitySync, durabilityQuorum, durabilityRelaxed},
+		"durability":               Durabilities(),
 		"log-level":                {"debug", "info", "warn", "error"},
 		"services":                 allServices(),
 		"direction":                {string(events.ReceiveAndSend), string(events.ReceiveOnly)},

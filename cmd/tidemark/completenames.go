@@ -6,7 +6,6 @@ import (
 	"strings"
 
 	"tidemark/internal/proto/api"
-	"tidemark/internal/proto/rpc"
 )
 
 // nameSearch queries a site for the names that complete a word. A failed request adds no names.
@@ -104,11 +103,7 @@ func (n nameSearch) available(ctx context.Context) []string {
 	if !ok {
 		return n.pools(ctx, "/")
 	}
-	b, err := n.site.connect()
-	if err != nil {
-		return nil
-	}
-	found, _ := rpc.CallParts[api.Available](ctx, b.Conn(), api.MirrorAvailable, api.PoolFilter{Pool: pool})
+	found, _ := n.site.Available(ctx, pool)
 	open := slices.DeleteFunc(found.Directories, func(d api.AvailableDirectory) bool { return d.Followed })
 	return namesOf(open, func(d api.AvailableDirectory) string { return d.Directory })
 }

@@ -38,28 +38,31 @@ A front log, such as a file in DATA/nats/refused, gives one line for each of its
 messages, oldest first. So does a file of a gateway's front log, DIR/lines/*/0 or 1,
 for each request that it holds.`,
 		Args: takes(0, 0),
-		RunE: c.action(func(context.Context, []string) error {
-			in := bufio.NewReader(c.in)
-			switch beginning, _ := in.Peek(64); { // a read error recurs below
-			case ring.Is(beginning):
-				return decodeRing(in, c.out)
-			case gateway.IsLog(beginning):
-				return decodeClientLog(in, c.out)
-			}
-			data, err := readLimited(in, payloadBytesMax)
-			if err != nil {
-				return err
-			}
-			if len(data) == 0 { // like the file of an unused front log
-				return fault.New(fault.Corrupt, "the input is empty")
-			}
-			m, err := decodeMessage(unhex(data))
-			if err != nil {
-				return fault.New(fault.Corrupt, "%w", err)
-			}
-			return writeLine(c.out, m)
-		}),
+		RunE: c.action(func(context.Context, []string) error { return Decode(c.in, c.out) }),
 	}
+}
+
+// Decode reads one stream message or a whole front log, and prints it as lines of JSON.
+func Decode(r io.Reader, out io.Writer) error {
+	in := bufio.NewReader(r)
+	switch beginning, _ := in.Peek(64); { // a read error recurs below
+	case ring.Is(beginning):
+		return decodeRing(in, out)
+	case gateway.IsLog(beginning):
+		return decodeClientLog(in, out)
+	}
+	data, err := readLimited(in, payloadBytesMax)
+	if err != nil {
+		return err
+	}
+	if len(data) == 0 { // like the file of an unused front log
+		return fault.New(fault.Corrupt, "the input is empty")
+	}
+	m, err := decodeMessage(unhex(data))
+	if err != nil {
+		return fault.New(fault.Corrupt, "%w", err)
+	}
+	return writeLine(out, m)
 }
 
 // decodeRing prints the header of a front log and its frames. For a damaged log it prints the readable frames.
@@ -153,6 +156,7 @@ func looksLikeJournal(data []byte) bool {
 	return bytes.Contains(head, []byte("batch")) || bytes.Contains(head, []byte("\xa3tag"))
 }
 
+// WriteJSONLine prints v as one line of JSON.
 func writeLine(w io.Writer, v any) error {
 	text, err := json.Marshal(v)
 	if err != nil {

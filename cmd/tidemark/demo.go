@@ -18,9 +18,11 @@ import (
 	"tidemark/internal/base/wait"
 	"tidemark/internal/harness/workload"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/status/overview"
 )
 
 const (
+	// DefaultSize is the default of [Options.Size].
 	demoSize    = 256 << 20
 	demoSizeMin = 4 << 20
 	demoSizeMax = 64 << 30 // the state of each block is kept in memory
@@ -49,22 +51,34 @@ while one after the other is killed and started again. Exits with 0 only if ever
 then holds every write that was acknowledged.`,
 		Args: takes(0, 0),
 		RunE: c.action(func(ctx context.Context, _ []string) error {
-			if bytes < demoSizeMin || bytes > demoSizeMax {
-				return fault.New(fault.Usage, "size: at least %s, and at most %s", formatSize(demoSizeMin), formatSize(demoSizeMax))
-			}
-			switch nodes {
-			case 1:
-				return c.demo(ctx, data, uint64(bytes), []string{"east", "west"}, playMirror)
-			case 3:
-				return c.demo(ctx, data, uint64(bytes), []string{"n1", "n2", "n3"}, playCluster)
-			}
-			return fault.New(fault.Usage, "--nodes %d: it is 1 for two sites of one node, or 3 for one site of three", nodes)
+			return RunDemo(ctx, &c.Console, Options{Data: data, Size: uint64(bytes), Nodes: nodes, Timeout: c.timeout})
 		}),
 	}
 	cmd.Flags().StringVar(&data, "data", "", "`folder` for the sites, kept (default: a temporary one)")
 	cmd.Flags().Var(&bytes, "size", "how much is written; with three nodes, the size of the image")
 	cmd.Flags().IntVar(&nodes, "nodes", 1, "3 shows a take-over inside one site")
 	return cmd
+}
+
+// Options configure [Run].
+type Options struct {
+	Data    string        // the folder for the sites, which is kept; empty: a temporary one
+	Size    uint64        // the bytes to write; with three nodes, the size of the image
+	Nodes   int           // 1: two sites of one node each; 3: one site of three nodes
+	Timeout time.Duration // for one step
+}
+
+// Run runs the demo and prints its result. It returns an error if a check of the data fails.
+func RunDemo(ctx context.Context, c *Console, o Options) error {
+	switch {
+	case o.Size < demoSizeMin || o.Size > demoSizeMax:
+		return fault.New(fault.Usage, "size: at least %s, and at most %s", overview.Size(demoSizeMin), overview.Size(demoSizeMax))
+	case o.Nodes == 1:
+		return runScenario(ctx, c, o, []string{"east", "west"}, playMirror)
+	case o.Nodes == 3:
+		return runScenario(ctx, c, o, []string{"n1", "n2", "n3"}, playCluster)
+	}
+	return fault.New(fault.Usage, "--nodes %d: it is 1 for two sites of one node, or 3 for one site of three", o.Nodes)
 }
 
 // mirrorDemo is one run of the demo with two sites.
@@ -105,7 +119,7 @@ type demoCheck struct {
 
 // runner holds the state that both demos share: a folder, the processes, and the progress display.
 type demoStage struct {
-	cli        *cli
+	timeout    time.Duration
 	progress   *progress
 	folder     string
 	executable string
@@ -121,14 +135,14 @@ type demoOutcome interface {
 
 // runScenario creates a site with its own folder for each name, runs the scenario, stops the processes and prints the
 // result.
-func (c *cli) demo(ctx context.Context, data string, bytes uint64, names []string, play func(context.Context, *demoStage) (demoOutcome, error)) error {
-	folder, cleanUp, err := demoFolder(data, names)
+func runScenario(ctx context.Context, c *Console, o Options, names []string, play func(context.Context, *demoStage) (demoOutcome, error)) error {
+	folder, cleanUp, err := demoFolder(o.Data, names)
 	if err != nil {
 		return err
 	}
-	stage := &demoStage{cli: c, progress: c.progress(), folder: folder, size: bytes}
+	stage := &demoStage{timeout: o.Timeout, progress: c.progress(), folder: folder, size: o.Size}
 	defer func() {
-		if data == "" {
+		if o.Data == "" {
 			stage.progress.begin("removing " + folder)
 		} else {
 			stage.progress.begin("the sites' data and logs stay in " + folder)
@@ -192,7 +206,7 @@ func demoFolder(data string, names []string) (folder string, cleanUp func(), err
 
 // runMirror runs the demo with two sites.
 func playMirror(ctx context.Context, stage *demoStage) (demoOutcome, error) {
-	stage.progress.begin(fmt.Sprintf("mirroring %s between two sites in %s", formatSize(stage.size), stage.folder))
+	stage.progress.begin(fmt.Sprintf("mirroring %s between two sites in %s", overview.Size(stage.size), stage.folder))
 	load, perImage := stage.newLoad(demoImages)
 	d := &demo{
 		demoStage: stage, east: stage.sites[0], west: stage.sites[1], load: load,
@@ -239,7 +253,7 @@ func (d *demo) run(ctx context.Context, perImage uint64) error {
 
 // setUp starts both sites, makes them peers, and makes west follow east's directory.
 func (d *demo) setUp(ctx context.Context, perImage uint64) error {
-	ctx, cancel := context.WithTimeout(ctx, 2*d.cli.timeout)
+	ctx, cancel := context.WithTimeout(ctx, 2*d.timeout)
 	defer cancel()
 	for _, s := range []*demoSite{d.east, d.west} {
 		d.progress.begin("starting site " + s.name)
@@ -279,7 +293,7 @@ func demoImage(i int) string { return fmt.Sprintf("disk%d", i) }
 // catchUp waits until west has reached east's position. It fails if west makes no progress.
 func (d *demo) catchUp(ctx context.Context) error {
 	began, moved := time.Now(), time.Now()
-	var last mirrorState
+	var last overview.Mirror
 	for {
 		states, err := d.west.client.mirrorStates(ctx, []string{d.directory.String()})
 		if err != nil {
@@ -302,7 +316,7 @@ func (d *demo) catchUp(ctx context.Context) error {
 		if west.Position != last.Position || west.State != last.State || west.Progress != nil {
 			moved, last = time.Now(), west
 		}
-		if time.Since(moved) > d.cli.timeout {
+		if time.Since(moved) > d.timeout {
 			return fault.New(fault.Timeout, "west does not catch up: %s at %s, %d entries behind (%s)", west.State, west.Position, west.Entries, west.Error)
 		}
 		if !wait.Sleep(ctx, pollInterval) {
@@ -315,7 +329,7 @@ func (d *demo) catchUp(ctx context.Context) error {
 func (d *demo) failOver(ctx context.Context) error {
 	d.progress.begin("promoting west")
 	killed := time.Now()
-	limited, cancel := context.WithTimeout(ctx, d.cli.timeout)
+	limited, cancel := context.WithTimeout(ctx, d.timeout)
 	defer cancel()
 	if _, err := d.west.client.promote(limited, d.directory, true); err != nil {
 		return fmt.Errorf("promote west: %w", err)
@@ -338,7 +352,7 @@ func (d *demo) failOver(ctx context.Context) error {
 func (d *demo) restart(ctx context.Context) error {
 	d.progress.begin("starting east again")
 	began := time.Now()
-	limited, cancel := context.WithTimeout(ctx, d.cli.timeout)
+	limited, cancel := context.WithTimeout(ctx, d.timeout)
 	defer cancel()
 	if err := d.east.start(limited); err != nil {
 		return err
@@ -378,11 +392,11 @@ func (r demoResult) failure() error {
 }
 
 func (r demoResult) table(t *table) {
-	t.row("written to east:", fmt.Sprintf("%d writes, %s, in %.1fs (%s/s)", r.Writes, formatSize(uint64(r.Bytes)), r.Seconds, formatSize(uint64(float64(r.Bytes)/max(r.Seconds, 1e-3)))))
+	t.row("written to east:", fmt.Sprintf("%d writes, %s, in %.1fs (%s/s)", r.Writes, overview.Size(uint64(r.Bytes)), r.Seconds, overview.Size(uint64(float64(r.Bytes)/max(r.Seconds, 1e-3)))))
 	t.row("west caught up:", fmt.Sprintf("%.2fs after the first writes", r.CatchUp))
 	t.row("east killed, west promoted:", fmt.Sprintf("%.2fs until its images could be read, at position %s", r.Promoted, r.Position))
 	t.row("west holds:", verdictOf(r.West, "a prefix of what was written, both images at one position"))
-	t.row("west misses:", fmt.Sprintf("%d entries, %s, %.1fms of acknowledged writes", r.West.MissingEntries, formatSize(uint64(r.West.MissingBytes)), r.West.MissingMilliseconds))
+	t.row("west misses:", fmt.Sprintf("%d entries, %s, %.1fms of acknowledged writes", r.West.MissingEntries, overview.Size(uint64(r.West.MissingBytes)), r.West.MissingMilliseconds))
 	t.row("east started again:", fmt.Sprintf("%.2fs until its images could be read", r.Restart))
 	t.row("east holds:", verdictOf(r.East, "everything that it had acknowledged"))
 }

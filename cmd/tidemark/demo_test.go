@@ -80,7 +80,7 @@ func TestADemoWithAWrongImageFails(t *testing.T) {
 		t.Errorf("the failure is %v", err)
 	}
 	var out bytes.Buffer
-	c := &cli{out: &out}
+	c := &Console{out: &out}
 	if err := c.show(r, r.table); err != nil || !strings.Contains(out.String(), "east holds:                  WRONG: 1 acknowledged") {
 		t.Errorf("%v: %s", err, out.String())
 	}

@@ -19,6 +19,7 @@ import (
 	"tidemark/internal/harness/workload"
 	"tidemark/internal/nbd/nbdclient"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/status/overview"
 )
 
 const (
@@ -101,7 +102,7 @@ func (d *clusterDemo) setUp(ctx context.Context, size uint64) error {
 		}
 		routes = append(routes, route)
 	}
-	ctx, cancel := context.WithTimeout(ctx, 2*d.cli.timeout)
+	ctx, cancel := context.WithTimeout(ctx, 2*d.timeout)
 	defer cancel()
 	for i, s := range d.sites {
 		s.flags = []string{"--site", "east", "--node", s.name, "--cluster-listen", routes[i], "--cluster-join", strings.Join(routes, ",")}
@@ -181,7 +182,7 @@ func (d *clusterDemo) killEach(ctx context.Context) (kills []*demoKill, err erro
 }
 
 func (d *clusterDemo) restart(ctx context.Context, s *demoSite) error {
-	ctx, cancel := context.WithTimeout(ctx, 2*d.cli.timeout)
+	ctx, cancel := context.WithTimeout(ctx, 2*d.timeout)
 	defer cancel()
 	d.progress.begin("starting " + s.name + " again")
 	if err := s.start(ctx); err != nil {
@@ -224,8 +225,8 @@ func (d *clusterDemo) write(ctx context.Context, until <-chan struct{}) error {
 			if conn != nil {
 				_ = conn.Close(ctx) // it has failed
 			}
-			if time.Since(last) > d.cli.timeout || !wait.Sleep(ctx, roamingPace) {
-				return cmp.Or(ctx.Err(), error(fault.New(fault.Timeout, "no node has taken a write for %s", d.cli.timeout)))
+			if time.Since(last) > d.timeout || !wait.Sleep(ctx, roamingPace) {
+				return cmp.Or(ctx.Err(), error(fault.New(fault.Timeout, "no node has taken a write for %s", d.timeout)))
 			}
 			at = (at + 1) % len(d.sites)
 			conn = d.openWritable(ctx, d.sites[at])
@@ -273,7 +274,7 @@ func (r clusterResult) failure() error {
 }
 
 func (r clusterResult) table(t *table) {
-	t.row("written:", fmt.Sprintf("%d writes, %s", r.Writes, formatSize(uint64(r.Bytes))))
+	t.row("written:", fmt.Sprintf("%d writes, %s", r.Writes, overview.Size(uint64(r.Bytes))))
 	for _, node := range r.Nodes {
 		what := "the owner went on"
 		if node.Owner != "" {

@@ -14,6 +14,7 @@ import (
 	"tidemark/internal/base/wait"
 	"tidemark/internal/harness/workload"
 	"tidemark/internal/nbd/nbdclient"
+	"tidemark/internal/status/overview"
 )
 
 const (
@@ -48,7 +49,7 @@ func (d *demo) dialWriters(ctx context.Context) (*writers, error) {
 
 // dial opens an image, and retries while its directory has no host.
 func (d *demo) dial(ctx context.Context, s *demoSite, image int) (*nbdclient.Conn, error) {
-	ctx, cancel := context.WithTimeout(ctx, d.cli.timeout)
+	ctx, cancel := context.WithTimeout(ctx, d.timeout)
 	defer cancel()
 	name := events.ImageName{DirectoryName: d.directory, Image: demoImage(image)}.String()
 	for {
@@ -174,8 +175,8 @@ func (w *writers) watch(ctx context.Context, bytes uint64, failed <-chan error) 
 		if written != last {
 			last, moved = written, time.Now()
 		}
-		if time.Since(moved) > w.demo.cli.timeout {
-			return fault.New(fault.Timeout, "east does not acknowledge writes any more, after %s", formatSize(uint64(written)))
+		if time.Since(moved) > w.demo.timeout {
+			return fault.New(fault.Timeout, "east does not acknowledge writes any more, after %s", overview.Size(uint64(written)))
 		}
 		select {
 		case err, open := <-failed:

@@ -54,7 +54,7 @@ func (s *demoSite) awaitReady(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("site %s: %w", s.name, err)
 	}
-	s.client = &client{url: values["nats"], timeouts: program.DefaultTimeouts()}
+	s.client = NewClient(ClientConfig{URL: values["nats"], Timeouts: program.DefaultTimeouts()})
 	return nil
 }
 

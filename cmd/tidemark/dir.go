@@ -9,6 +9,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/status/overview"
 )
 
 func newDir(c *cli) *cobra.Command {
@@ -110,7 +111,7 @@ type directoryInfo struct {
 }
 
 func (c *cli) directoryInfo(ctx context.Context, s *client, name events.DirectoryName) error {
-	d, err := call[api.Directory](ctx, s, api.DirectoryResolve, name)
+	d, err := s.Resolve(ctx, name)
 	if err != nil {
 		return err
 	}
@@ -150,9 +151,9 @@ func (c *cli) directoryInfo(ctx context.Context, s *client, name events.Director
 		t.row("applied:", status.Applied.Position)
 		t.row("committed:", status.Committed.Position)
 		t.row("durability:", status.Durability)
-		t.row("journal:", status.Stream, formatSize(status.Bytes)+" of "+formatSize(status.BytesLimit))
+		t.row("journal:", status.Stream, overview.Size(status.Bytes)+" of "+overview.Size(status.BytesLimit))
 		for _, client := range status.Clients {
-			t.row("client:", client.ID, client.State, client.Position, formatSize(client.Bytes)+" behind")
+			t.row("client:", client.ID, client.State, client.Position, overview.Size(client.Bytes)+" behind")
 		}
 	})
 }

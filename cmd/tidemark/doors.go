@@ -22,7 +22,7 @@ func (s *client) doors(ctx context.Context) (d doors) {
 	if err != nil {
 		return d
 	}
-	ctx, cancel := context.WithTimeout(ctx, s.timeouts.Details)
+	ctx, cancel := context.WithTimeout(ctx, s.cfg.Timeouts.Details)
 	defer cancel()
 	shown := make(chan [][]api.Certificate, 1)
 	go func() {

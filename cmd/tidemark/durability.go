@@ -25,7 +25,13 @@ const (
 	durabilityRelaxed = bus.Relaxed
 )
 
-const monitorBytesMax = 4 << 20
+const (
+	monitorBytesMax    = 4 << 20
+	embedderRetryDelay = 100 * time.Millisecond
+)
+
+// Durabilities returns the values of --durability.
+func Durabilities() []string { return []string{durabilitySync, durabilityQuorum, durabilityRelaxed} }
 
 // syncMode returns the sync mode of the embedded server.
 func (cfg *serveConfig) syncMode() natsd.SyncMode {
@@ -74,7 +80,7 @@ func askEmbedder(ctx context.Context, b *bus.Bus, patience time.Duration) (api.L
 			return info, nobody // the deadline passed during the last attempt
 		}
 		again := rpc.Nobody(err) || fault.CodeOf(err) == fault.NotReady
-		if !again || !wait.Sleep(ctx, retryWait) {
+		if !again || !wait.Sleep(ctx, embedderRetryDelay) {
 			return info, err
 		}
 		nobody = err

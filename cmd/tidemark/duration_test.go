@@ -58,5 +58,5 @@ func TestFlagsTakeWhatPeopleType(t *testing.T) {
 			look(sub)
 		}
 	}
-	look(newRoot(&cli{out: io.Discard, messages: io.Discard}))
+	look(newRoot(&cli{Console: Console{out: io.Discard, messages: io.Discard}}))
 }

@@ -21,8 +21,7 @@ import (
 )
 
 func newJournalExport(c *cli) *cobra.Command {
-	var verbose, past bool
-	var kept string
+	var o ExportOptions
 	cmd := &cobra.Command{
 		Use: "export POOL/DIR FILE|-", Short: "Write a journal to a file", Args: takes(2, 2),
 		Long: `Writes all entries of a directory's journal to a new file (mode 0600) or to
@@ -38,32 +37,40 @@ messages that were unreadable at the reset.`,
 			if err != nil {
 				return err
 			}
-			if _, err := os.Lstat(args[1]); args[1] != "-" && err == nil {
-				return fault.New(fault.Exists, "file %s exists: export to another name", args[1])
-			}
 			s := c.client()
 			defer s.close()
-			e := &exporter{cli: c, client: s, verbose: verbose, past: past, kept: kept}
-			if err := e.prepare(ctx, name); err != nil {
-				return err
-			}
-			return e.to(ctx, args[1])
+			return c.journals(s).Export(ctx, name, args[1], o)
 		}),
 	}
-	cmd.Flags().BoolVar(&verbose, "verbose", false, "print every entry on stderr")
-	cmd.Flags().BoolVar(&past, "no-error", false, "skip unreadable messages")
-	cmd.Flags().StringVar(&kept, "kept", "", "`name` of a former journal, which a reset has kept")
+	cmd.Flags().BoolVar(&o.Verbose, "verbose", false, "print every entry on stderr")
+	cmd.Flags().BoolVar(&o.SkipUnreadable, "no-error", false, "skip unreadable messages")
+	cmd.Flags().StringVar(&o.Kept, "kept", "", "`name` of a former journal, which a reset has kept")
 	return cmd
+}
+
+// ExportOptions are the options of [Session.Export].
+type ExportOptions struct {
+	Verbose        bool // print every entry as a message
+	SkipUnreadable bool
+	Kept           string // the former journal to export; empty: the current journal
+}
+
+// Export writes a journal to a new file, or to the console's output if file is "-".
+func (s *Session) Export(ctx context.Context, name events.DirectoryName, file string, o ExportOptions) error {
+	if _, err := os.Lstat(file); file != "-" && err == nil {
+		return fault.New(fault.Exists, "file %s exists: export to another name", file)
+	}
+	e := &exporter{Session: s, ExportOptions: o}
+	if err := e.prepare(ctx, name); err != nil {
+		return err
+	}
+	return e.to(ctx, file)
 }
 
 // exporter exports one journal.
 type exporter struct {
-	cli     *cli
-	client  *client
-	verbose bool
-	past    bool   // skip unreadable messages
-	kept    string // the kept journal to export; empty: the current journal
-
+	*Session
+	ExportOptions
 	journal journalStream
 	names   *journaltext.Names // as of the next entry to write
 	count   exported
@@ -85,16 +92,16 @@ type exported struct {
 // the operations of this journal and all later ones. It requests the names before it opens the journal, so changes
 // between the two steps are undone too.
 func (e *exporter) prepare(ctx context.Context, name events.DirectoryName) error {
-	asking, cancel := context.WithTimeout(ctx, e.cli.timeout)
+	asking, cancel := context.WithTimeout(ctx, e.timeout)
 	defer cancel()
-	d, err := call[api.Directory](asking, e.client, api.DirectoryResolve, name)
+	d, err := e.client.Resolve(asking, name)
 	if err != nil {
 		return err
 	}
-	images, err := askSettled[[]api.Image](asking, e.client, d, e.client.patience(d), api.ImageList, api.Nothing{})
+	images, err := CallHostUnlessStalled[[]api.Image](asking, e.client, d, api.ImageList, api.Nothing{})
 	var snapshots []api.Snapshot
 	if err == nil {
-		snapshots, err = askSettled[[]api.Snapshot](asking, e.client, d, e.client.patience(d), api.SnapList, api.ImageRequest{})
+		snapshots, err = CallHostUnlessStalled[[]api.Snapshot](asking, e.client, d, api.SnapList, api.ImageRequest{})
 	}
 	var jobs []api.Job
 	if err == nil {
@@ -102,21 +109,21 @@ func (e *exporter) prepare(ctx context.Context, name events.DirectoryName) error
 		jobs, _ = askHolder[[]api.Job](asking, e.client, d, api.JobList, api.ImageRequest{})
 	}
 	if unopened(err) {
-		e.cli.say("what images are called is only known from the journal itself: %v", err)
+		e.console.say("what images are called is only known from the journal itself: %v", err)
 	} else if err != nil {
 		return err
 	}
-	if e.journal, err = e.client.journalOf(ctx, name, e.cli.timeout); err != nil {
+	if e.journal, err = e.journalOf(ctx, name); err != nil {
 		return err
 	}
 	parts := []*exporter{e}
-	if e.kept != "" {
+	if e.Kept != "" {
 		var later []journalStream
-		if e.journal, later, err = e.journal.former(ctx, name, e.kept); err != nil {
+		if e.journal, later, err = e.journal.former(ctx, name, e.Kept); err != nil {
 			return err
 		}
 		for _, j := range later {
-			parts = append(parts, &exporter{journal: j, past: true})
+			parts = append(parts, &exporter{journal: j, ExportOptions: ExportOptions{SkipUnreadable: true}})
 		}
 	}
 	e.names = namesNow(images, snapshots, jobs)
@@ -171,7 +178,7 @@ func (e *exporter) facts(ctx context.Context) ([]events.Event, error) {
 func (e *exporter) to(ctx context.Context, file string) error {
 	e.count.Directory, e.count.File = e.journal.directory.Name, file
 	if file == "-" {
-		err := e.write(ctx, e.cli.out)
+		err := e.write(ctx, e.console.out)
 		if err == nil {
 			err = e.warn()
 		}
@@ -180,7 +187,7 @@ func (e *exporter) to(ctx context.Context, file string) error {
 	if err := createWhole(file, func(w io.Writer) error { return e.write(ctx, w) }); err != nil {
 		return err
 	}
-	err := e.cli.show(e.count, func(t *table) {
+	err := e.console.show(e.count, func(t *table) {
 		t.row(fmt.Sprintf("%d entries exported to %s", e.count.Entries, file))
 	})
 	if err == nil {
@@ -191,7 +198,7 @@ func (e *exporter) to(ctx context.Context, file string) error {
 
 // entries calls f for every entry. It skips unreadable messages only with --no-error.
 func (e *exporter) entries(ctx context.Context, leaveOut func(first, last uint64), f func(b *events.Batch, i int) error) error {
-	if e.past {
+	if e.SkipUnreadable {
 		return e.journal.readable(ctx, leaveOut, f)
 	}
 	return e.journal.entries(ctx, f)
@@ -200,16 +207,16 @@ func (e *exporter) entries(ctx context.Context, leaveOut func(first, last uint64
 func (e *exporter) leaveOut(first, last uint64) {
 	e.count.LeftOut += last - first + 1
 	if first == last {
-		e.cli.say("message %d is left out: it cannot be read", first)
+		e.console.say("message %d is left out: it cannot be read", first)
 		return
 	}
-	e.cli.say("messages %d to %d are left out: they cannot be read", first, last)
+	e.console.say("messages %d to %d are left out: they cannot be read", first, last)
 }
 
 // warn reports what an import of the file will lack. Skipped messages are an error.
 func (e *exporter) warn() error {
 	if n := e.count.Unnamed; n > 0 {
-		e.cli.say("%d entries are about images or snapshots that are gone, and whose names the journal no longer holds: an import refuses them", n)
+		e.console.say("%d entries are about images or snapshots that are gone, and whose names the journal no longer holds: an import refuses them", n)
 	}
 	if n := e.count.LeftOut; n > 0 {
 		return fault.New(fault.Corrupt, "%d of %d messages of the journal of %s cannot be read, and are not in the export",
@@ -255,8 +262,8 @@ func (e *exporter) line(buf []byte, b *events.Batch, i int) ([]byte, error) {
 		e.count.Unnamed++
 	}
 	e.names.Pass(at, entry.Event)
-	if e.verbose {
-		e.cli.say("%s %s %s", at, journaltext.Kind(entry.Event), l.Image)
+	if e.Verbose {
+		e.console.say("%s %s %s", at, journaltext.Kind(entry.Event), l.Image)
 	}
 	return l.Append(buf)
 }

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/status/overview"
 	"tidemark/internal/stream/natsd"
 )
 
@@ -75,7 +76,7 @@ func (p *twoSites) level(at *serving, directories int) {
 	p.t.Helper()
 	deadline := time.Now().Add(testTime)
 	for tick := time.NewTicker(20 * time.Millisecond); ; <-tick.C {
-		var states []mirrorState
+		var states []overview.Mirror
 		if err := json.Unmarshal([]byte(p.must(at, "", "mirror", "status", "vms", "-o", "json")), &states); err != nil {
 			p.t.Fatal(err)
 		}

@@ -29,7 +29,7 @@ func probeFileSystems(log *slog.Logger, data, part string) {
 			log.Warn("the file system could not be probed", "folder", folder, "type", found.Type, "error", err)
 			continue
 		}
-		log.Info("probed the file system", "folder", folder, "type", found.Type, "copy_on_write", found.CopyOnWrite, "lacks", list(found.Lacks))
+		log.Info("probed the file system", "folder", folder, "type", found.Type, "copy_on_write", found.CopyOnWrite, "lacks", append([]vfs.Feature{}, found.Lacks...))
 		for _, feature := range found.Lacks {
 			log.Warn("the file system lacks a feature", "folder", folder, "feature", feature, "effect", effectOfLacking(feature))
 		}

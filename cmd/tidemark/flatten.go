@@ -54,7 +54,7 @@ func pull(ctx context.Context, c *cli, name events.ImageName, pacing api.Pacing,
 	}
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
-	image, err := askSettled[api.Image](ctx, s, d, s.timeouts.Settle, api.ImageInfo, api.ImageRequest{Image: name.Image})
+	image, err := CallHostRetry[api.Image](ctx, s, d, api.ImageInfo, api.ImageRequest{Image: name.Image})
 	if err != nil {
 		return err
 	}

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/redact"
@@ -23,12 +24,14 @@ import (
 	"tidemark/internal/nbd"
 )
 
+// The values of --cache.
 const (
 	cacheNone      = "none"
 	cacheWriteback = "writeback"
-	// gatewayHandshakesMax bounds the NBD handshakes that wait for an owner. All guests of a machine may connect at once.
-	gatewayHandshakes = 1024
 )
+
+// gatewayHandshakesMax bounds the NBD handshakes that wait for an owner. All guests of a machine may connect at once.
+const gatewayHandshakes = 1024
 
 // Gateway is the process of `tidemark gateway`, as its flags configure it.
 type gatewayConfig struct {
@@ -60,31 +63,10 @@ has them. A flush is always answered by the owner.
 Sockets that a service manager passes (LISTEN_FDS) are served too.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			c.acting = true
-			level, err := telemetry.ParseLevel(cfg.level)
-			if err != nil {
-				return fault.New(fault.Usage, "--log-level: %w", err)
-			}
-			client, err := cfg.client(c)
-			if err != nil {
-				return err
-			}
-			client.Log = c.logger(level)
-			leaveProcessors()
-			cfg.timeouts = c.timeouts.Timeouts
-			return cfg.run(cmd.Context(), client, c.out)
+			return cfg.Run(cmd.Context(), c.clientConfig(), c.logger, c.out)
 		},
 	}
-	f := cmd.Flags()
-	f.StringVar(&cfg.data, "data", "", "`folder` for the gateway's identity and front logs")
-	f.StringVar(&cfg.name, "name", "", "what 'tidemark client list' calls it (default: host and folder)")
-	f.StringArrayVar(&cfg.nbd, "nbd", nil, "`address` for NBD clients: HOST:PORT or unix:PATH, may be repeated (default: unix:DIR/nbd.sock)")
-	f.StringArrayVar(&cfg.urls, "nats-url", nil, "a site's NATS `URL`, or @FILE that holds it; may be repeated (env TIDEMARK_NATS_URL, default "+defaultNATS+")")
-	f.StringArrayVar(&cfg.creds, "creds", nil, "NATS credentials `file`: one for all sites, or one for each (env TIDEMARK_CREDS)")
-	durationVar(f, &cfg.patience, "patience", gateway.PatienceDefault, "how long a request waits for an owner, or for an idle writer")
-	f.StringVar(&cfg.cache, "cache", cacheNone, "none, or writeback to answer writes from the front log")
-	f.StringVar(&cfg.level, "log-level", "info", "debug, info, warn or error")
-	cfg.nbdTLS.register(f, listenerNBD)
-	f.BoolVar(&cfg.insecure, "insecure", false, "allow listening beyond this host without TLS")
+	cfg.Register(cmd.Flags())
 	cmd.AddCommand(newGatewayForget(c))
 	return cmd
 }
@@ -118,6 +100,37 @@ to it. Such writes are moved to DIR/refused. Run the command as the gateway's us
 	return cmd
 }
 
+// Register defines the flags of gateway.
+func (cfg *gatewayConfig) Register(f *pflag.FlagSet) {
+	f.StringVar(&cfg.data, "data", "", "`folder` for the gateway's identity and front logs")
+	f.StringVar(&cfg.name, "name", "", "what 'tidemark client list' calls it (default: host and folder)")
+	f.StringArrayVar(&cfg.nbd, "nbd", nil, "`address` for NBD clients: HOST:PORT or unix:PATH, may be repeated (default: unix:DIR/nbd.sock)")
+	f.StringArrayVar(&cfg.urls, "nats-url", nil, "a site's NATS `URL`, or @FILE that holds it; may be repeated (env TIDEMARK_NATS_URL, default "+defaultNATS+")")
+	f.StringArrayVar(&cfg.creds, "creds", nil, "NATS credentials `file`: one for all sites, or one for each (env TIDEMARK_CREDS)")
+	durationVar(f, &cfg.patience, "patience", gateway.PatienceDefault, "how long a request waits for an owner, or for an idle writer")
+	f.StringVar(&cfg.cache, "cache", cacheNone, "none, or writeback to answer writes from the front log")
+	f.StringVar(&cfg.level, "log-level", "info", "debug, info, warn or error")
+	cfg.nbdTLS.register(f, listenerNBD)
+	f.BoolVar(&cfg.insecure, "insecure", false, "allow listening beyond this host without TLS")
+}
+
+// Run validates the flags and serves until ctx ends. It prints the ready line to out. defaults applies unless the
+// gateway's own flags name sites or credentials.
+func (cfg *gatewayConfig) Run(ctx context.Context, defaults ClientConfig, newLogger func(slog.Level) *slog.Logger, out io.Writer) error {
+	level, err := telemetry.ParseLevel(cfg.level)
+	if err != nil {
+		return fault.New(fault.Usage, "--log-level: %w", err)
+	}
+	client, err := cfg.client(defaults)
+	if err != nil {
+		return err
+	}
+	client.Log = newLogger(level)
+	leaveProcessors()
+	cfg.timeouts = defaults.Timeouts
+	return cfg.run(ctx, client, out)
+}
+
 // limitProcessors restricts a gateway to half of the processors, unless GOMAXPROCS is set. Its guests need the rest,
 // and with more the scheduler wakes threads for work that is finished before they run.
 func leaveProcessors() {
@@ -127,13 +140,13 @@ func leaveProcessors() {
 }
 
 // clientConfig validates the flags, and returns the configuration for connecting to the sites.
-func (cfg *gatewayConfig) client(c *cli) (gateway.Config, error) {
+func (cfg *gatewayConfig) client(defaults ClientConfig) (gateway.Config, error) {
 	client := gateway.Config{Gateway: true, Data: cfg.data, Name: cfg.name, Patience: cfg.patience, Writeback: strings.EqualFold(cfg.cache, cacheWriteback)}
 	if cfg.urls == nil {
-		cfg.urls = []string{c.natsURL}
+		cfg.urls = []string{defaults.URL}
 	}
 	if cfg.creds == nil {
-		cfg.creds = []string{c.creds}
+		cfg.creds = []string{defaults.Creds}
 	}
 	switch {
 	case cfg.data == "":
@@ -150,7 +163,7 @@ func (cfg *gatewayConfig) client(c *cli) (gateway.Config, error) {
 		if err = cmp.Or(err, checkURL(url)); err != nil {
 			return client, err
 		}
-		client.Sites = append(client.Sites, gateway.Site{URL: url, Creds: cfg.creds[i%len(cfg.creds)], CA: c.natsCA})
+		client.Sites = append(client.Sites, gateway.Site{URL: url, Creds: cfg.creds[i%len(cfg.creds)], CA: defaults.CA})
 	}
 	return client, cfg.nbdTLS.check()
 }

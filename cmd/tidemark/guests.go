@@ -90,9 +90,9 @@ current state.`,
 				return err
 			}
 			if len(all) == 0 {
-				return fault.New(fault.Timeout, "nobody compares: is `tidemark serve` with the policy service running at %s?", redact.URL(s.url))
+				return fault.New(fault.Timeout, "nobody compares: is `tidemark serve` with the policy service running at %s?", redact.URL(s.URL()))
 			}
-			return c.show(list(all), func(t *table) { guestRows(t, s.url, all) })
+			return c.show(list(all), func(t *table) { guestRows(t, s.URL(), all) })
 		}),
 	}
 	cmd.Flags().BoolVar(&accept, "accept", false, "accept the current peers, tokens and keys")

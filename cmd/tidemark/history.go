@@ -41,12 +41,12 @@ moment. Give a line's BEFORE to --at to get the directory just before it.
 			return err
 		case span <= 0:
 			return fault.New(fault.Usage, "--span %s: it must be more than zero", span)
-		case around.text == "" && cmd.Flags().Changed("span"):
+		case around.String() == "" && cmd.Flags().Changed("span"):
 			return fault.New(fault.Usage, "--span would be ignored: there is no --around")
 		}
 		s := c.client()
 		defer s.close()
-		if around.text != "" {
+		if around.String() != "" {
 			return showAround(ctx, c, s, name, around.Moment, span)
 		}
 		ctx, cancel := context.WithTimeout(ctx, c.timeout)
@@ -123,11 +123,11 @@ func pastRows(t *table, past api.Past) {
 		if room = overview.Seconds(past.RoomSeconds); past.RoomSeconds > 3*day {
 			room = fmt.Sprintf("%.0f days", past.RoomSeconds/day)
 		}
-		room += " at today's " + formatSize(uint64(past.Rate)) + "/s"
+		room += " at today's " + overview.Size(uint64(past.Rate)) + "/s"
 	}
-	takes := formatSize(past.Bytes)
+	takes := overview.Size(past.Bytes)
 	if past.KeepBytes > 0 {
-		takes += " of " + formatSize(past.KeepBytes)
+		takes += " of " + overview.Size(past.KeepBytes)
 	}
 	t.row("directory:", past.Name)
 	t.row("keep:", cmp.Or(setting(past.KeepSeconds), "off"))
@@ -145,12 +145,12 @@ func pastRows(t *table, past api.Past) {
 func showAround(ctx context.Context, c *cli, s *client, name events.DirectoryName, at api.Moment, span time.Duration) error {
 	asking, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
-	d, err := call[api.Directory](asking, s, api.DirectoryResolve, name)
+	d, err := s.Resolve(asking, name)
 	if err != nil {
 		return err
 	}
 	if at.Mark != "" || at.Position != 0 {
-		found, err := askSettled[api.Reached](asking, s, d, s.timeouts.Settle, api.PastFind, at)
+		found, err := CallHostRetry[api.Reached](asking, s, d, api.PastFind, at)
 		if err != nil {
 			return err
 		}
@@ -169,9 +169,9 @@ func showAround(ctx context.Context, c *cli, s *client, name events.DirectoryNam
 func aroundRows(t *table, around api.Around) {
 	var lines []api.Happened
 	for _, m := range around.Minutes {
-		what := fmt.Sprintf("writes in this minute: %d, %s", m.Writes, formatSize(m.Bytes))
+		what := fmt.Sprintf("writes in this minute: %d, %s", m.Writes, overview.Size(m.Bytes))
 		if m.Discarded > 0 {
-			what += "; " + formatSize(m.Discarded) + " discarded or zeroed"
+			what += "; " + overview.Size(m.Discarded) + " discarded or zeroed"
 		}
 		lines = append(lines, api.Happened{Reached: api.Reached{Time: m.Time}, Before: m.Before, What: what})
 	}

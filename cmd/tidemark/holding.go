@@ -10,6 +10,7 @@ import (
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
+	"tidemark/internal/status/overview"
 	"tidemark/services/journal"
 )
 
@@ -55,7 +56,7 @@ func (p *process) settled(ctx context.Context, d api.Directory) bool {
 	if elsewhere || d.Error != "" || !slices.Contains(p.cfg.services, events.ServiceOf(d.Role)) {
 		return true
 	}
-	if d.State != "mapped" {
+	if d.State != overview.Mapped {
 		return false
 	}
 	ctx, cancel := context.WithTimeout(ctx, holdingAsk)

@@ -54,11 +54,11 @@ func (s *client) createImage(ctx context.Context, name events.ImageName, bytes, 
 	if err := journal.CheckCreation(request); err != nil { // before a directory is created for it
 		return api.Image{}, err
 	}
-	d, err := call[api.Directory](ctx, s, api.DirectoryResolve, name.DirectoryName)
+	d, err := s.Resolve(ctx, name.DirectoryName)
 	if fault.CodeOf(err) == fault.NotFound {
 		d, err = call[api.Directory](ctx, s, api.DirectoryCreate, name.DirectoryName)
 		if fault.CodeOf(err) == fault.Exists { // another client was faster, or a confusable name exists
-			there, missing := call[api.Directory](ctx, s, api.DirectoryResolve, name.DirectoryName)
+			there, missing := s.Resolve(ctx, name.DirectoryName)
 			if fault.CodeOf(missing) != fault.NotFound {
 				d, err = there, missing
 			}
@@ -67,7 +67,7 @@ func (s *client) createImage(ctx context.Context, name events.ImageName, bytes, 
 	if err != nil {
 		return api.Image{}, err
 	}
-	wait := s.timeouts.Settle
+	wait := s.cfg.Timeouts.Settle
 	if d.Error == "" && d.State != overview.Mapped && !d.NoQuorum {
 		wait = untilDeadline
 	}
@@ -114,10 +114,10 @@ func newImageInfo(c *cli) *cobra.Command {
 				t.row("image:", image.Name)
 				t.row("id:", image.ID)
 				t.row("uuid:", image.UUID)
-				t.row("size:", formatSize(image.Size))
-				t.row("object size:", formatSize(image.ObjectSize))
+				t.row("size:", overview.Size(image.Size))
+				t.row("object size:", overview.Size(image.ObjectSize))
 				t.row("objects with data:", image.Objects)
-				t.row("used here:", formatSize(image.UsedBytes))
+				t.row("used here:", overview.Size(image.UsedBytes))
 				t.row("access:", accessTo(image))
 				t.row("names:", strings.Join(image.Names, ", "))
 				t.row("features:", strings.Join(image.Features, ", "))
@@ -183,7 +183,7 @@ refused while it has snapshots, or a client has it open.`,
 func imageRows(t *table, images ...api.Image) {
 	t.row("IMAGE", "SIZE", "OBJECT SIZE", "USED", "ACCESS")
 	for _, i := range images {
-		t.row(i.Name, formatSize(i.Size), formatSize(i.ObjectSize), formatSize(i.UsedBytes), accessTo(i))
+		t.row(i.Name, overview.Size(i.Size), overview.Size(i.ObjectSize), overview.Size(i.UsedBytes), accessTo(i))
 	}
 }
 

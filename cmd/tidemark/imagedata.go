@@ -9,6 +9,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/status/overview"
 )
 
 func newImageFill(c *cli) *cobra.Command {
@@ -67,10 +68,10 @@ may be "-" for standard input.`,
 			return err
 		}
 		request := api.ImageCompareRequest{Image: name.Image, Offset: uint64(at)}
-		if request.Compare, err = fileOrStdin(c, compare, events.ComparedMax); err != nil {
+		if request.Compare, err = c.fileOrStdin(compare, events.ComparedMax); err != nil {
 			return err
 		}
-		if request.Data, err = fileOrStdin(c, data, events.ComparedMax); err != nil {
+		if request.Data, err = c.fileOrStdin(data, events.ComparedMax); err != nil {
 			return err
 		}
 		if len(request.Compare) != len(request.Data) || len(request.Data) == 0 {
@@ -101,5 +102,5 @@ func needs(cmd *cobra.Command, flags ...string) error {
 // showRange prints what part of an image was written.
 func (c *cli) showRange(name events.ImageName, at, length uint64) error {
 	result := map[string]any{"image": name.String(), "offset": at, "length": length}
-	return c.show(result, func(t *table) { t.row("IMAGE", "OFFSET", "WRITTEN"); t.row(name, at, formatSize(length)) })
+	return c.show(result, func(t *table) { t.row("IMAGE", "OFFSET", "WRITTEN"); t.row(name, at, overview.Size(length)) })
 }

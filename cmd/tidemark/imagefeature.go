@@ -45,11 +45,12 @@ func newImageFeature(c *cli) *cobra.Command {
 		turn("enable", "Turn a feature on", true), turn("disable", "Turn a feature off", false))
 }
 
+// IsLocal reports whether an image has the feature local.
 func isLocal(i api.Image) bool { return slices.Contains(i.Features, events.FeatureLocal) }
 
 // LocalImages lists a directory's local images for a message. It returns "" if the request fails.
 func (s *client) localImages(ctx context.Context, d api.Directory) string {
-	ctx, cancel := context.WithTimeout(ctx, s.timeouts.Loss)
+	ctx, cancel := context.WithTimeout(ctx, s.cfg.Timeouts.Loss)
 	defer cancel()
 	images, _ := askHolder[[]api.Image](ctx, s, d, api.ImageList, api.Nothing{})
 	var names []string

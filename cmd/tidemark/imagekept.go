@@ -18,7 +18,7 @@ func (s *client) removeImage(ctx context.Context, name events.ImageName) error {
 	if fault.CodeOf(refused) != fault.NotFound {
 		return refused
 	}
-	d, err := call[api.Directory](ctx, s, api.DirectoryResolve, name.DirectoryName)
+	d, err := s.Resolve(ctx, name.DirectoryName)
 	if err != nil || d.Cluster == nil {
 		return refused
 	}

@@ -48,7 +48,7 @@ func newImageMeta(c *cli) *cobra.Command {
 				if !ok {
 					return fault.New(fault.NotFound, "image %s has no key %q", name, args[0])
 				}
-				if c.output == outputJSON {
+				if c.JSON() {
 					return c.showMetadata(args[0], value)
 				}
 				if _, err := fmt.Fprintln(c.out, value); err != nil { // verbatim: a table would collapse its spaces
@@ -108,6 +108,7 @@ func checkKey(key string) error {
 	return nil
 }
 
+// Metadata returns the metadata of an image.
 func (s *client) metadata(ctx context.Context, name events.ImageName) (map[string]string, error) {
 	return askByName[map[string]string](ctx, s, name.DirectoryName, api.MetadataList, api.ImageRequest{Image: name.Image})
 }

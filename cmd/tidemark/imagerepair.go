@@ -7,6 +7,7 @@ import (
 
 	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/status/overview"
 )
 
 func newImageRepair(c *cli) *cobra.Command {
@@ -44,6 +45,6 @@ func repairedRows(t *table, r api.Repaired) {
 	t.gap()
 	t.row("OFFSET", "LENGTH", "CAUSE")
 	for _, left := range r.Left {
-		t.row(left.Offset, formatSize(left.Length), left.Cause)
+		t.row(left.Offset, overview.Size(left.Length), left.Cause)
 	}
 }

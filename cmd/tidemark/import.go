@@ -25,7 +25,7 @@ const (
 )
 
 func newJournalImport(c *cli) *cobra.Command {
-	var verbose, goOn bool
+	var o ImportOptions
 	cmd := &cobra.Command{
 		Use: "import POOL/DIR FILE|-", Short: "Replay an exported journal", Args: takes(2, 2),
 		Long: `Replays the entries of an export in a directory, in order and at new positions.
@@ -54,27 +54,33 @@ The import stops at the first bad line and keeps what it has imported.
 			}
 			s := c.client()
 			defer s.close()
-			i := &importer{send: c.importSender(s, name), goOn: goOn, told: c.say, started: map[events.Position]startedLine{}}
-			i.verbose = verbose
-			err = i.all(ctx, in)
-			if err == nil || i.count.Skipped > 0 {
-				err = errors.Join(c.show(i.count, i.count.rows), err)
-			}
-			return err
+			return c.journals(s).Import(ctx, name, in, o)
 		}),
 	}
-	cmd.Flags().BoolVar(&verbose, "verbose", false, "print every line on stderr")
-	cmd.Flags().BoolVar(&goOn, "no-error", false, "skip bad lines and go on")
+	cmd.Flags().BoolVar(&o.Verbose, "verbose", false, "print every line on stderr")
+	cmd.Flags().BoolVar(&o.SkipBad, "no-error", false, "skip bad lines and go on")
 	return cmd
 }
 
-// importSender returns a function that sends an import request. Each request has its own timeout.
-func (c *cli) importSender(s *client, name events.DirectoryName) func(context.Context, []api.ImportEntry) (api.JournalImportReply, error) {
-	return func(ctx context.Context, entries []api.ImportEntry) (api.JournalImportReply, error) {
-		ctx, cancel := context.WithTimeout(ctx, c.timeout)
+// ImportOptions are the options of [Session.Import].
+type ImportOptions struct {
+	Verbose bool // print every line as a message
+	SkipBad bool // continue after a bad line
+}
+
+// Import replays an export in a directory, and prints the result.
+func (s *Session) Import(ctx context.Context, name events.DirectoryName, in io.Reader, o ImportOptions) error {
+	send := func(ctx context.Context, entries []api.ImportEntry) (api.JournalImportReply, error) {
+		ctx, cancel := context.WithTimeout(ctx, s.timeout)
 		defer cancel()
-		return askByName[api.JournalImportReply](ctx, s, name, api.JournalImport, api.JournalImportRequest{Entries: entries})
+		return askByName[api.JournalImportReply](ctx, s.client, name, api.JournalImport, api.JournalImportRequest{Entries: entries})
 	}
+	i := &importer{send: send, goOn: o.SkipBad, verbose: o.Verbose, told: s.console.say, started: map[events.Position]startedLine{}}
+	err := i.all(ctx, in)
+	if err == nil || i.count.Skipped > 0 {
+		err = errors.Join(s.console.show(i.count, i.count.rows), err)
+	}
+	return err
 }
 
 // importResult is the output of an import.

@@ -10,7 +10,7 @@ import (
 )
 
 // ReadText reads a text file of at most limit bytes. "-" is standard input.
-func textOrStdin(c *cli, name string, limit int64) (string, error) {
+func (c *Console) textOrStdin(name string, limit int64) (string, error) {
 	if name != "-" {
 		text, err := textfile.File(name, limit)
 		if err != nil {
@@ -26,8 +26,8 @@ func textOrStdin(c *cli, name string, limit int64) (string, error) {
 }
 
 // ReadWord reads a file that contains one word, such as a token. Its errors do not include the word.
-func wordOf(c *cli, name string, limit int64) (string, error) {
-	text, err := textOrStdin(c, name, limit)
+func (c *Console) wordOf(name string, limit int64) (string, error) {
+	text, err := c.textOrStdin(name, limit)
 	if err != nil {
 		return "", err
 	}
@@ -46,7 +46,7 @@ func nameOfInput(name string) string {
 }
 
 // ReadBytes reads a binary file of at most limit bytes. "-" is standard input.
-func fileOrStdin(c *cli, name string, limit int64) ([]byte, error) {
+func (c *Console) fileOrStdin(name string, limit int64) ([]byte, error) {
 	if name == "-" {
 		return readLimited(c.in, limit)
 	}

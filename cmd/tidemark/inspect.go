@@ -26,36 +26,40 @@ parts. Errors go to stderr, and the exit code is then 1.`,
 			}
 			s := c.client()
 			defer s.close()
-			j, err := s.journalOf(ctx, name, c.timeout)
-			if err != nil {
-				return err
-			}
-			found := &inspection{}
-			if verbose {
-				found.shown = func(e journaltext.Shown) error {
-					if c.output == outputJSON {
-						return writeLine(c.messages, e)
-					}
-					return writeLine(c.out, e)
-				}
-			}
-			if err := found.all(ctx, j); err != nil {
-				return err
-			}
-			return c.showInspection(name, &found.inspected)
+			return c.journals(s).Inspect(ctx, name, verbose)
 		}),
 	}
 	cmd.Flags().BoolVar(&verbose, "verbose", false, "print every entry as a line of JSON, on stderr with -o json")
 	return cmd
 }
 
+// Inspect checks a journal for damage and prints the result. With verbose it also prints every entry.
+func (s *Session) Inspect(ctx context.Context, name events.DirectoryName, verbose bool) error {
+	j, err := s.journalOf(ctx, name)
+	if err != nil {
+		return err
+	}
+	found := &inspection{}
+	if verbose {
+		out := s.console.out
+		if s.console.JSON() {
+			out = s.console.messages
+		}
+		found.shown = func(e journaltext.Shown) error { return writeLine(out, e) }
+	}
+	if err := found.all(ctx, j); err != nil {
+		return err
+	}
+	return s.showInspection(name, &found.inspected)
+}
+
 // showInspection prints the result, and returns an error if the journal has errors.
-func (c *cli) showInspection(name events.DirectoryName, found *inspected) error {
+func (s *Session) showInspection(name events.DirectoryName, found *inspected) error {
 	for _, p := range found.Problems {
-		c.say("message %d: %s", p.Sequence, p.Error)
+		s.console.say("message %d: %s", p.Sequence, p.Error)
 	}
 	found.Problems = list(found.Problems)
-	err := c.show(found, func(t *table) {
+	err := s.console.show(found, func(t *table) {
 		t.row(fmt.Sprintf("%d entries inspected, %d errors", found.Entries, found.Errors))
 	})
 	if err == nil && found.Errors > 0 {

@@ -13,6 +13,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/status/overview"
 )
 
 func newJob(c *cli) *cobra.Command {
@@ -38,7 +39,7 @@ func newJobList(c *cli) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			jobs, err := askSettled[[]api.Job](ctx, s, t.directory, s.timeouts.Settle, api.JobList, api.ImageRequest{Image: t.image})
+			jobs, err := CallHostRetry[[]api.Job](ctx, s, t.directory, api.JobList, api.ImageRequest{Image: t.image})
 			if err != nil {
 				return err
 			}
@@ -77,11 +78,11 @@ func findJobs(ctx context.Context, s *client, text string) (target, error) {
 	if fault.CodeOf(missing) != fault.NotFound || err != nil {
 		return t, missing
 	}
-	d, err := call[api.Directory](ctx, s, api.DirectoryResolve, name.DirectoryName)
+	d, err := s.Resolve(ctx, name.DirectoryName)
 	if err != nil {
 		return t, missing
 	}
-	jobs, err := askSettled[[]api.Job](ctx, s, d, s.timeouts.Settle, api.JobList, api.ImageRequest{Image: name.Image})
+	jobs, err := CallHostRetry[[]api.Job](ctx, s, d, api.JobList, api.ImageRequest{Image: name.Image})
 	if len(jobs) == 0 && (err == nil || fault.CodeOf(err) == fault.NotFound) {
 		return t, missing
 	}
@@ -100,7 +101,7 @@ func jobAction(c *cli, f func(context.Context, *client, api.Directory, api.Job) 
 		if err != nil {
 			return err
 		}
-		job, err := askSettled[api.Job](asking, s, t.directory, s.timeouts.Settle, api.JobInfo, api.JobRequest{Image: t.image})
+		job, err := CallHostRetry[api.Job](asking, s, t.directory, api.JobInfo, api.JobRequest{Image: t.image})
 		if err != nil {
 			return err
 		}
@@ -200,7 +201,7 @@ func sayToJob(ctx context.Context, c *cli, s *client, d api.Directory, job api.J
 		return sayToCopyJob(ctx, s, d, job, request)
 	}
 	request.JobRequest = api.JobRequest{Image: job.Image, ID: job.ID}
-	return askSettled[api.Job](ctx, s, d, s.timeouts.Settle, api.JobSay, request)
+	return CallHostRetry[api.Job](ctx, s, d, api.JobSay, request)
 }
 
 // endJob pivots or cancels a job, and waits until it is concluded.
@@ -262,12 +263,12 @@ func jobProgress(job api.Job) string {
 	if job.End == 0 {
 		return ""
 	}
-	return fmt.Sprintf("%d%% of %s", min(job.Cur, job.End)*100/job.End, formatSize(job.End))
+	return fmt.Sprintf("%d%% of %s", min(job.Cur, job.End)*100/job.End, overview.Size(job.End))
 }
 
 func jobBandwidth(job api.Job) string {
 	if job.Bandwidth == 0 {
 		return unlimited
 	}
-	return formatSize(job.Bandwidth) + "/s"
+	return overview.Size(job.Bandwidth) + "/s"
 }

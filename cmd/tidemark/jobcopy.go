@@ -33,14 +33,14 @@ func sayToCopyJob(ctx context.Context, s *client, d api.Directory, job api.Job, 
 		settings.Limit = &r.Bandwidth
 		arrived = func() bool { return job.Bandwidth == r.Bandwidth }
 	default:
-		return askSettled[api.Job](ctx, s, d, s.timeouts.Settle, api.JobSay, r)
+		return CallHostRetry[api.Job](ctx, s, d, api.JobSay, r)
 	}
 	if _, err := call[api.Directory](ctx, s, api.MirrorSet, settings); err != nil {
 		return api.Job{}, err
 	}
 	for range settingLooks {
 		var err error
-		job, err = askSettled[api.Job](ctx, s, d, s.timeouts.Settle, api.JobInfo, r.JobRequest)
+		job, err = CallHostRetry[api.Job](ctx, s, d, api.JobInfo, r.JobRequest)
 		if err != nil || job.Ending != "" || arrived() {
 			return job, err
 		}

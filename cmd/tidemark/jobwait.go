@@ -45,7 +45,7 @@ func followJob(ctx context.Context, c *cli, s *client, d api.Directory, job api.
 		if job.State != events.JobIsCreated && job.State != events.JobIsRunning {
 			stage += " is " + string(job.State)
 		}
-		if stage != bar.stage {
+		if stage != bar.Stage() {
 			bar.begin(stage)
 		} else {
 			wait.Sleep(ctx, jobRest)
@@ -65,7 +65,7 @@ func followJob(ctx context.Context, c *cli, s *client, d api.Directory, job api.
 			return job, goesOn(job, err)
 		}
 	}
-	if bar.stage != "" && job.End > 0 {
+	if bar.Stage() != "" && job.End > 0 {
 		bar.at(job.Cur, job.End)
 	}
 	return job, jobError(job)

@@ -65,7 +65,9 @@ func TestWaitingForAJob(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer stop()
-			_, err = awaitSuccess(ctx, &cli{timeout: testTime, noProgress: true}, &client{bus: site.Bus, timeouts: program.DefaultTimeouts()}, d, job(events.JobIsRunning, "", "").job)
+			client := NewClient(ClientConfig{URL: site.Server.URL(), Timeouts: program.DefaultTimeouts()})
+			defer client.close()
+			_, err = awaitSuccess(ctx, &cli{timeout: testTime, Console: Console{noProgress: true}}, client, d, job(events.JobIsRunning, "", "").job)
 			if fault.CodeOf(err) != c.code || err != nil && !strings.Contains(err.Error(), c.message) {
 				t.Errorf("%v (%s), want %q (%s)", err, fault.CodeOf(err), c.message, c.code)
 			}

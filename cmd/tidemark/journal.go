@@ -50,13 +50,13 @@ func (c *cli) journalInfo(ctx context.Context, s *client, name events.DirectoryN
 		if f := j.FrontLog; f != nil {
 			t.row("front log:", describeFrontLog(f))
 		}
-		t.row("limit:", formatSize(j.BytesLimit))
-		t.row("flushed at:", formatSize(j.FlushBytes), "or", limit(j.FlushEntries > 0, fmt.Sprint(j.FlushEntries, " entries")),
+		t.row("limit:", overview.Size(j.BytesLimit))
+		t.row("flushed at:", overview.Size(j.FlushBytes), "or", limit(j.FlushEntries > 0, fmt.Sprint(j.FlushEntries, " entries")),
 			"or after", time.Duration(j.FlushSeconds*float64(time.Second)))
 		t.row("at once until a flush:", j.Writethrough)
 		t.row("appends in flight:", j.InFlight)
-		t.row("data in one entry:", formatSize(j.PayloadBytes))
-		t.row("disconnects at:", limit(j.LagBytes > 0, formatSize(j.LagBytes)), "or", limit(j.LagSeconds > 0, overview.Seconds(j.LagSeconds)))
+		t.row("data in one entry:", overview.Size(j.PayloadBytes))
+		t.row("disconnects at:", limit(j.LagBytes > 0, overview.Size(j.LagBytes)), "or", limit(j.LagSeconds > 0, overview.Seconds(j.LagSeconds)))
 		describeJournalSettings(t, j)
 	})
 }
@@ -70,7 +70,7 @@ func limit(on bool, value any) any {
 }
 
 func (c *cli) journalStatus(ctx context.Context, s *client, name events.DirectoryName) error {
-	j, err := aboutJournal(ctx, c, s, name, api.JournalStatus, journalStream.condition)
+	j, err := c.journals(s).Status(ctx, name)
 	if err != nil {
 		return err
 	}
@@ -80,18 +80,18 @@ func (c *cli) journalStatus(ctx context.Context, s *client, name events.Director
 		t.row("minimum:", j.Minimum)
 		t.row("last entry:", events.At(j.Tag, j.Entry))
 		t.row("entries ever:", j.Entries)
-		t.row("takes:", formatSize(j.Bytes))
+		t.row("takes:", overview.Size(j.Bytes))
 		t.gap()
 		t.row("CLIENT", "STATE", "COMMITTED", "ENTRIES BEHIND", "BYTES BEHIND", "SEEN")
 		for _, client := range j.Clients {
 			t.row(client.ID, clientStanding(client), events.At(client.Commit.Tag, client.Commit.Entry), client.Entries,
-				formatSize(client.Bytes), client.Seen.Time().Format(time.RFC3339))
+				overview.Size(client.Bytes), client.Seen.Time().Format(time.RFC3339))
 		}
 	})
 }
 
 func (c *cli) journalTags(ctx context.Context, s *client, name events.DirectoryName) error {
-	tags, err := aboutJournal(ctx, c, s, name, api.JournalTags, journalStream.tags)
+	tags, err := c.journals(s).Tags(ctx, name)
 	if err != nil {
 		return err
 	}
@@ -131,3 +131,5 @@ func describeFrontLog(f *api.FrontLog) string {
 	}
 	return fmt.Sprintf("%s (has answered %d flushes, and %d messages early)", f.Mode, f.Flushes, f.Early)
 }
+
+func (c *cli) journals(s *client) *Session { return NewSession(&c.Console, s, c.timeout) }

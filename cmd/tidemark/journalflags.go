@@ -7,6 +7,7 @@ import (
 
 	"github.com/spf13/pflag"
 
+	"tidemark/internal/status/overview"
 	"tidemark/internal/stream/frontlog"
 	"tidemark/services/journal"
 )
@@ -89,6 +90,7 @@ func (m *frontMode) String() string { return string(*m) }
 // Type implements pflag.Value.
 func (m *frontMode) Type() string { return "mode" }
 
+// Never is the value that turns a limit off.
 const never = "never"
 
 // LagBytes is a flag for a size or [Never], which is stored as -1. Zero selects the default.
@@ -115,7 +117,7 @@ func (l *lagBytes) String() string {
 	case *l == 0:
 		return ""
 	}
-	return formatSize(uint64(*l))
+	return overview.Size(uint64(*l))
 }
 
 // Type implements pflag.Value.

@@ -12,6 +12,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/hints"
+	"tidemark/internal/status/overview"
 	"tidemark/internal/stream/bus"
 )
 
@@ -28,19 +29,9 @@ func newJournalKept(c *cli) *cobra.Command {
 	return &cobra.Command{
 		Use: "kept POOL/DIR", Short: "List the former journals of a directory, which resets have kept", Args: takes(1, 1),
 		RunE: c.requestDirectory(func(ctx context.Context, s *client, name events.DirectoryName) error {
-			d, err := call[api.Directory](ctx, s, api.DirectoryResolve, name)
+			all, bytes, err := c.journals(s).ListKept(ctx, name)
 			if err != nil {
 				return err
-			}
-			formers, bytes, err := journalStream{directory: d, bus: s.bus}.formers(ctx, name)
-			if err != nil {
-				return err
-			}
-			all := make([]keptJournal, len(formers))
-			for i, f := range formers {
-				if all[i], err = f.describe(ctx); err != nil {
-					return err
-				}
 			}
 			return c.show(all, func(t *table) {
 				t.row("NAME", "FROM", "TO", "MESSAGES")
@@ -49,7 +40,7 @@ func newJournalKept(c *cli) *cobra.Command {
 				}
 				if len(all) > 0 {
 					t.gap()
-					t.row("together:", formatSize(bytes))
+					t.row("together:", overview.Size(bytes))
 				}
 			})
 		}),
@@ -64,7 +55,7 @@ func newJournalDiscard(c *cli) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			d, err := call[api.Directory](ctx, s, api.DirectoryResolve, name)
+			d, err := s.Resolve(ctx, name)
 			if err != nil {
 				return err
 			}
@@ -74,6 +65,20 @@ func newJournalDiscard(c *cli) *cobra.Command {
 			return c.showDone("discarded", args[1])
 		}),
 	}
+}
+
+// ListKept returns the former journals of a directory, oldest first, and their total size.
+func (s *Session) ListKept(ctx context.Context, name events.DirectoryName) (all []keptJournal, bytes uint64, err error) {
+	j, err := s.resolve(ctx, name)
+	if err != nil {
+		return nil, 0, err
+	}
+	formers, bytes, err := j.formers(ctx, name)
+	all = make([]keptJournal, len(formers))
+	for i := 0; i < len(formers) && err == nil; i++ {
+		all[i], err = formers[i].describe(ctx)
+	}
+	return all, bytes, err
 }
 
 // formers returns a directory's former journals, oldest first, and their total size. Each occupies a contiguous range

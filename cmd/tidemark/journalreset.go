@@ -63,7 +63,7 @@ affected.`,
 			switch {
 			case reply.Kept != "":
 				c.say("%s: the old journal is kept as %s (%s): `%s` deletes it",
-					name, reply.Kept, formatSize(reply.Bytes), hints.Command("journal", "discard", name.String(), reply.Kept))
+					name, reply.Kept, overview.Size(reply.Bytes), hints.Command("journal", "discard", name.String(), reply.Kept))
 			case reply.NotKept != "":
 				c.say("%s: the old journal is not kept: %s", name, reply.NotKept)
 			}
@@ -81,7 +81,7 @@ func (c *cli) resetLocal(ctx context.Context, name events.DirectoryName) error {
 	defer s.close()
 	asking, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
-	d, err := call[api.Directory](asking, s, api.DirectoryResolve, name)
+	d, err := s.Resolve(asking, name)
 	if err != nil {
 		return err
 	}
@@ -114,7 +114,7 @@ func givenUp(l api.JournalLost) string {
 		parts = append(parts, fmt.Sprintf("gives up what was written behind %v, up to %v at least: the images go on as disks do that lost power there", l.After, l.Until))
 	}
 	if l.Messages > 0 {
-		parts = append(parts, fmt.Sprintf("takes %s of history, since %s, out of the journal", formatSize(l.Bytes), l.Since.Time().Format(time.RFC3339)))
+		parts = append(parts, fmt.Sprintf("takes %s of history, since %s, out of the journal", overview.Size(l.Bytes), l.Since.Time().Format(time.RFC3339)))
 	}
 	if len(l.Clients) > 0 {
 		parts = append(parts, "to be copied anew: "+strings.Join(l.Clients, ", "))

@@ -83,7 +83,7 @@ func (c *cli) journalSet(ctx context.Context, s *client, r api.JournalSetRequest
 		return err
 	}
 	if set.Role == events.Master && set.At != 0 {
-		j, err := settled(ctx, s.timeouts.Settle, func() (api.Journal, error) {
+		j, err := Retry(ctx, s, func() (api.Journal, error) {
 			j, err := askHolder[api.Journal](ctx, s, api.Directory{ID: set.Directory, Name: r.String()}, api.JournalInfo, api.Nothing{})
 			if err == nil && (j.Set == nil || j.Set.At < set.At || j.Settling) {
 				err = fault.New(fault.NotReady, "its primary has not heard of it yet")
@@ -95,7 +95,7 @@ func (c *cli) journalSet(ctx context.Context, s *client, r api.JournalSetRequest
 			c.say("the settings are kept, and not known to be in force yet: %v", err)
 		case j.LimitRefused != "":
 			return fault.New(fault.NoSpace, "the journal of %s keeps its limit of %s, because there is no room for the one that is set: %s",
-				r.DirectoryName, formatSize(j.BytesLimit), j.LimitRefused)
+				r.DirectoryName, overview.Size(j.BytesLimit), j.LimitRefused)
 		}
 	}
 	return c.show(set, func(t *table) {
@@ -116,7 +116,9 @@ func (c *cli) journalSet(ctx context.Context, s *client, r api.JournalSetRequest
 
 // journalSettings formats the settings of one journal as their flags accept them. An unset setting has an empty value.
 func journalSettings(s api.JournalSettings) []struct{ flag, value string } {
-	size := func(v *int64) string { return shown(v, "never", func(n int64) string { return formatSize(uint64(n)) }) }
+	size := func(v *int64) string {
+		return shown(v, "never", func(n int64) string { return overview.Size(uint64(n)) })
+	}
 	age := func(v *float64, none string) string { return shown(v, none, overview.Seconds) }
 	return []struct{ flag, value string }{
 		{"limit", size(s.LimitBytes)},

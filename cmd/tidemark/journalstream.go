@@ -21,16 +21,16 @@ type journalStream struct {
 }
 
 // openStream finds the journal of a directory, without contacting its host.
-func (s *client) journalOf(ctx context.Context, name events.DirectoryName, patience time.Duration) (journalStream, error) {
-	ctx, cancel := context.WithTimeout(ctx, patience)
+func (s *Session) journalOf(ctx context.Context, name events.DirectoryName) (journalStream, error) {
+	ctx, cancel := context.WithTimeout(ctx, s.timeout)
 	defer cancel()
-	d, err := call[api.Directory](ctx, s, api.DirectoryResolve, name)
+	j, err := s.resolve(ctx, name)
 	if err != nil {
-		return journalStream{}, err
+		return j, err
 	}
-	j := journalStream{directory: d, name: events.JournalStream(name, d.ID), bus: s.bus, patience: patience}
-	if j.state, err = s.bus.State(ctx, j.name); errors.Is(err, bus.ErrNotFound) {
-		return j, fault.New(fault.NotFound, "directory %s has no journal at this site", d.Name)
+	j.patience = s.timeout
+	if j.state, err = j.bus.State(ctx, j.name); errors.Is(err, bus.ErrNotFound) {
+		return j, fault.New(fault.NotFound, "directory %s has no journal at this site", j.directory.Name)
 	}
 	return j, err
 }
@@ -117,4 +117,26 @@ func (j journalStream) entries(ctx context.Context, f func(b *events.Batch, i in
 		return fault.New(fault.NotReady, "%w: it may just have been cut; try again", err)
 	}
 	return err
+}
+
+// Session works on the journals of one site, and prints to a console.
+type Session struct {
+	console *Console
+	client  *client
+	timeout time.Duration
+}
+
+// NewSession returns a session. timeout bounds each request, and the wait for each message of a stream.
+func NewSession(console *Console, client *client, timeout time.Duration) *Session {
+	return &Session{console, client, timeout}
+}
+
+// resolve returns the directory and the name of a journal's stream, without its state.
+func (s *Session) resolve(ctx context.Context, name events.DirectoryName) (journalStream, error) {
+	d, err := s.client.Resolve(ctx, name)
+	if err != nil {
+		return journalStream{}, err
+	}
+	b, err := s.client.connect()
+	return journalStream{directory: d, name: events.JournalStream(name, d.ID), bus: b}, err
 }

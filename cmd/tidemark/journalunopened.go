@@ -18,23 +18,33 @@ func unopened(err error) bool {
 	return isNobody(err) || code == fault.NotReady || code == fault.Corrupt
 }
 
+// Status returns the positions of a journal and its clients, also if the directory has no host.
+func (s *Session) Status(ctx context.Context, name events.DirectoryName) (api.JournalState, error) {
+	return aboutJournal(ctx, s, name, api.JournalStatus, journalStream.condition)
+}
+
+// Tags returns the claims of a journal, oldest first, also if the directory has no host.
+func (s *Session) Tags(ctx context.Context, name events.DirectoryName) ([]api.Tag, error) {
+	return aboutJournal(ctx, s, name, api.JournalTags, journalStream.tags)
+}
+
 // queryOrRead requests information about a journal from its host. If no host can answer, it reads the stream instead.
-func aboutJournal[Reply any](ctx context.Context, c *cli, s *client, name events.DirectoryName, request string,
+func aboutJournal[Reply any](ctx context.Context, s *Session, name events.DirectoryName, request string,
 	read func(journalStream, context.Context, error) (Reply, error),
 ) (reply Reply, err error) {
-	d, err := call[api.Directory](ctx, s, api.DirectoryResolve, name)
+	d, err := s.client.Resolve(ctx, name)
 	if err != nil {
 		return reply, err
 	}
-	reply, err = askSettled[Reply](ctx, s, d, s.patience(d), request, api.Nothing{})
+	reply, err = CallHostUnlessStalled[Reply](ctx, s.client, d, request, api.Nothing{})
 	if !unopened(err) {
 		return reply, err
 	}
-	j, found := s.journalOf(ctx, name, c.timeout)
+	j, found := s.journalOf(ctx, name)
 	if found != nil {
 		return reply, err
 	}
-	c.say("this is what the log still holds: %v", err)
+	s.console.say("this is what the log still holds: %v", err)
 	return read(j, ctx, err)
 }
 

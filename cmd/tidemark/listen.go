@@ -16,6 +16,7 @@ import (
 )
 
 const (
+	// UnixPrefix marks an NBD address as the path of a unix socket.
 	unixPrefix = "unix:"
 	// UnixPathMax is the longest path that fits a socket address.
 	unixPathMax = 107

@@ -69,3 +69,9 @@ func (l *locks) release() {
 		_ = f.Close() // closing unlocks it
 	}
 }
+
+// LockAll takes the locks of all parts, so that no process can run on the data folder until release is called.
+func LockAll(data string) (release func(), err error) {
+	l, err := lockParts(data, append([]string{"nats"}, allServices()...))
+	return l.release, err
+}

@@ -17,13 +17,13 @@ func longWork[Reply any](ctx context.Context, c *cli, name events.DirectoryName,
 	defer s.close()
 	asking, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
-	d, err := call[api.Directory](asking, s, api.DirectoryResolve, name)
+	d, err := s.Resolve(asking, name)
 	if err != nil {
 		var none Reply
 		return none, err
 	}
 	bar := c.progress()
-	bar.unit = func(n uint64) string { return fmt.Sprintf("%d objects", n) }
+	bar.SetUnit(func(n uint64) string { return fmt.Sprintf("%d objects", n) })
 	begin := sync.OnceFunc(func() { bar.begin(stage) })
 	if request != api.ImageFeature { // a feature change is immediate, unless content moves
 		begin()

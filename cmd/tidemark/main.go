@@ -21,7 +21,8 @@ import (
 	"tidemark/internal/daemon/gctuner"
 )
 
-func main() {
+// Main runs the command line of this process and exits.
+func Main() {
 	ctx, stop := untilSignal(context.Background())
 	go gctuner.Steady(ctx)
 	code := runCommand(ctx, os.Args[1:], os.Stdin, os.Stdout, os.Stderr)
@@ -31,7 +32,7 @@ func main() {
 
 // runCommand executes one command line and returns its exit code.
 func runCommand(ctx context.Context, args []string, in io.Reader, out, messages io.Writer) int {
-	c := &cli{in: in, out: out, messages: messages, timeouts: processTimeouts()}
+	c := &cli{Console: Console{in: in, out: out, messages: messages}, timeouts: processTimeouts()}
 	return c.runLine(ctx, args)
 }
 
@@ -72,3 +73,5 @@ func untilSignal(parent context.Context) (context.Context, func()) {
 		cancel()
 	}
 }
+
+func main() { Main() }

@@ -28,7 +28,7 @@ func TestMain(m *testing.M) {
 		fmt.Fprintln(os.Stderr, err)
 		os.Exit(1)
 	}
-	testscript.Main(sideBySide{m}, map[string]func(){"tidemark": main})
+	testscript.Main(sideBySide{m}, map[string]func(){"tidemark": Main})
 }
 
 // sideBySide runs more tests at a time. TestMain cannot set that itself: it also runs as
@@ -156,7 +156,7 @@ func launchServe(t testing.TB, args ...string) *serving {
 		all = append(all, "--nats-listen", "127.0.0.1:0")
 	}
 	out, in := io.Pipe()
-	c := &cli{in: strings.NewReader(""), out: in, messages: s.log, timeouts: testTimeouts(t)}
+	c := &cli{Console: Console{in: strings.NewReader(""), out: in, messages: s.log}, timeouts: testTimeouts(t)}
 	go func() {
 		s.code = c.runLine(ctx, all)
 		_ = in.Close()
@@ -198,7 +198,7 @@ func (s *serving) wait(t testing.TB) int {
 func tidemark(t testing.TB, in string, args ...string) (code int, out, messages string) {
 	t.Helper()
 	var o, m bytes.Buffer
-	c := &cli{in: strings.NewReader(in), out: &o, messages: &m, timeouts: testTimeouts(t)}
+	c := &cli{Console: Console{in: strings.NewReader(in), out: &o, messages: &m}, timeouts: testTimeouts(t)}
 	code = c.runLine(t.Context(), args)
 	return code, o.String(), m.String()
 }

@@ -162,7 +162,7 @@ func TestStatusAsksOnce(t *testing.T) {
 func statusRequests(t *testing.T, at string) map[string]int {
 	t.Helper()
 	const inbox = "_INBOX.counted"
-	s := &client{url: at, options: []nats.Option{nats.CustomInboxPrefix(inbox)}, timeouts: program.DefaultTimeouts()}
+	s := NewClient(ClientConfig{URL: at, Options: []nats.Option{nats.CustomInboxPrefix(inbox)}, Timeouts: program.DefaultTimeouts()})
 	defer s.close()
 	b, err := s.connect()
 	if err != nil {
@@ -179,7 +179,7 @@ func statusRequests(t *testing.T, at string) map[string]int {
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), sitetest.Patience)
 	defer cancel()
-	if _, err := s.status(ctx, false); err != nil {
+	if _, err := s.Survey(ctx, false, directoriesShown); err != nil {
 		t.Fatal(err)
 	}
 	if err := b.Conn().FlushWithContext(ctx); err != nil {

@@ -48,11 +48,11 @@ DIR/nats/aside, and an old copy stays beside the new one.`,
 		if _, err := os.Stat(data); err != nil {
 			return fault.New(fault.NotFound, "--data: %w", err)
 		}
-		locks, err := lockParts(data, append([]string{"nats"}, allServices()...))
+		release, err := LockAll(data)
 		if err != nil {
 			return err
 		}
-		defer locks.release()
+		defer release()
 		return c.mend(ctx, data, yes)
 	})
 	cmd.Flags().StringVar(&data, "data", "", "data `folder` of the site")
@@ -110,7 +110,7 @@ func (c *cli) showMended(m mended) error {
 }
 
 // Confirm asks the user a yes-or-no question. It returns false if the input is not a terminal.
-func (c *cli) agree(question string) bool {
+func (c *Console) agree(question string) bool {
 	if !onTerminal(c.in) {
 		return false
 	}

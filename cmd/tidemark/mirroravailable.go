@@ -8,7 +8,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"tidemark/internal/proto/api"
-	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/hints"
 )
 
@@ -23,13 +22,9 @@ A peer that does not answer is listed with the reason.`,
 			if err != nil {
 				return err
 			}
-			b, err := s.connect()
+			found, err := s.Available(ctx, pool.Pool)
 			if err != nil {
 				return err
-			}
-			found, err := rpc.CallParts[api.Available](ctx, b.Conn(), api.MirrorAvailable, api.PoolFilter{Pool: pool.Pool})
-			if err != nil {
-				return s.policyError(ctx, api.MirrorAvailable, err)
 			}
 			for i := range found.Directories {
 				found.Directories[i].Reason = hints.SaidTo(c.natsURL, found.Directories[i].Reason)

@@ -31,8 +31,8 @@ and POOL/ the pool's root directory.`,
 		role: events.Slave, done: "demoted",
 		change: func(ctx context.Context, s *client, name events.DirectoryName) (roleChange, error) {
 			var notes []string
-			if d, err := call[api.Directory](ctx, s, api.DirectoryResolve, name); err == nil && d.Role == events.Master {
-				notes = append(whoIsAffected(ctx, s, d), whatIsLocal(ctx, s, d)...) // query first: the demotion closes the copy briefly
+			if d, err := s.Resolve(ctx, name); err == nil && d.Role == events.Master {
+				notes = append(s.whoIsAffected(ctx, d), whatIsLocal(ctx, s, d)...) // query first: the demotion closes the copy briefly
 			}
 			d, err := call[api.Directory](ctx, s, api.MirrorDemote, name)
 			if err != nil {
@@ -43,14 +43,14 @@ and POOL/ the pool's root directory.`,
 			}
 			return roleChange{Directory: d, Notes: notes}, err
 		},
-		notes: whoLacksTheEnd,
+		notes: func(ctx context.Context, s *client, d api.Directory) []string { return s.whoLacksTheEnd(ctx, d) },
 	})
 	return cmd
 }
 
 // DemotionImpact returns notes on the clients that a demotion would cut off, and on whether another site could take
 // over.
-func whoIsAffected(ctx context.Context, s *client, d api.Directory) (notes []string) {
+func (s *client) whoIsAffected(ctx context.Context, d api.Directory) (notes []string) {
 	ctx, cancel := context.WithTimeout(ctx, 3*arriveTime)
 	defer cancel()
 	sessions, _ := askHolder[[]api.Session](ctx, s, d, api.SessionList, api.Nothing{}) // notes are best effort
@@ -67,7 +67,7 @@ func whoIsAffected(ctx context.Context, s *client, d api.Directory) (notes []str
 	status, err := askHolder[api.Status](ctx, s, d, api.DirectoryStatus, api.Nothing{})
 	if err == nil && status.Stream != "" && status.Split == nil && !followed(status) {
 		back := hints.Command("mirror", "promote", d.Pool+cmp.Or(d.Path, "/"))
-		notes = append(notes, "no replica follows it at another site, so none can take over and it is read-only everywhere; `"+hints.SaidTo(s.url, back)+"` takes it back (with --force while a peer cannot be reached)")
+		notes = append(notes, "no replica follows it at another site, so none can take over and it is read-only everywhere; `"+hints.SaidTo(s.URL(), back)+"` takes it back (with --force while a peer cannot be reached)")
 	}
 	return notes
 }
@@ -80,7 +80,7 @@ func followed(s api.Status) bool {
 }
 
 // LaggingSites returns notes on the pool's other sites that have not received a demotion within [demotionGrace].
-func whoLacksTheEnd(ctx context.Context, s *client, d api.Directory) []string {
+func (s *client) whoLacksTheEnd(ctx context.Context, d api.Directory) []string {
 	ctx, cancel := context.WithTimeout(ctx, 3*arriveTime)
 	defer cancel()
 	status, err := askHolder[api.Status](ctx, s, d, api.DirectoryStatus, api.Nothing{})

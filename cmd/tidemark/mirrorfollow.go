@@ -9,6 +9,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/status/overview"
 )
 
 // Unlimited is the word for a rate of 0.
@@ -114,5 +115,5 @@ func limitOf(f api.Following) string {
 	if f.Limit == 0 {
 		return ""
 	}
-	return formatSize(f.Limit) + "/s"
+	return overview.Size(f.Limit) + "/s"
 }

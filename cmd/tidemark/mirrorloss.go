@@ -23,41 +23,42 @@ type loss struct {
 	Site  string `json:"site,omitempty"` // the former primary
 	// Doubtful is set if the promotion will probably be refused, in which case nothing is lost. Policy decides, because
 	// another node may have a complete copy.
-	doubtful bool
+	Doubtful bool `json:"-"`
 }
 
+// String describes the loss for the operator.
 func (l loss) String() string {
 	if !l.Known {
 		return "forced: gives up what the other site has logged and this one has not; how much is not known here"
 	}
 	return fmt.Sprintf("forced: gives up %d entries (%s, %s) that site %s had logged when last heard %s ago",
-		l.Entries, formatSize(l.Bytes), overview.Seconds(l.Seconds), l.Site, overview.Seconds(l.Heard))
+		l.Entries, overview.Size(l.Bytes), overview.Seconds(l.Seconds), l.Site, overview.Seconds(l.Heard))
 }
 
 // PromotionLoss returns how far a replica lags its primary's last known position. It returns nil if the directory is
 // not a replica, which the promotion itself then reports.
 func (s *client) lossOf(ctx context.Context, name events.DirectoryName) *loss {
 	// Policy gets a longer timeout than the host, because the promotion has to wait for policy anyway.
-	resolving, resolved := context.WithTimeout(ctx, s.timeouts.Settle)
-	d, err := call[api.Directory](resolving, s, api.DirectoryResolve, name)
+	resolving, resolved := context.WithTimeout(ctx, s.cfg.Timeouts.Settle)
+	d, err := s.Resolve(resolving, name)
 	resolved()
-	ctx, cancel := context.WithTimeout(ctx, s.timeouts.Loss)
+	ctx, cancel := context.WithTimeout(ctx, s.cfg.Timeouts.Loss)
 	defer cancel()
-	for err == nil && d.Role != events.Slave && d.State != "mapped" { // a refused promotion is being undone
+	for err == nil && d.Role != events.Slave && d.State != overview.Mapped { // a refused promotion is being undone
 		if !wait.Sleep(ctx, retryWait) {
 			return &loss{}
 		}
-		d, err = call[api.Directory](ctx, s, api.DirectoryResolve, name)
+		d, err = s.Resolve(ctx, name)
 	}
 	if err != nil {
-		return &loss{doubtful: true}
+		return &loss{Doubtful: true}
 	}
 	if d.Role != events.Slave {
 		return nil
 	}
 	status, err := askHolder[api.Status](ctx, s, d, api.DirectoryStatus, api.Nothing{})
 	if err != nil || status.Ahead == nil || status.Unpromotable {
-		return &loss{doubtful: true}
+		return &loss{Doubtful: true}
 	}
 	if !status.Ahead.Known {
 		return &loss{}

@@ -14,6 +14,7 @@ import (
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
+	"tidemark/internal/status/overview"
 )
 
 // A forced promotion is never silent about its loss, however policy answers the question before it.
@@ -35,10 +36,10 @@ func TestForcedPromotionSaysItsLoss(t *testing.T) {
 			stop, err := rpc.Serve(t.Context(), site.Bus.Conn(), slog.New(slog.DiscardHandler),
 				rpc.On(api.DirectoryResolve, func(ctx context.Context, _ events.DirectoryName) (api.Directory, error) {
 					wait.Sleep(ctx, c.delay)
-					return api.Directory{ID: "d", Role: events.Slave, State: mapped}, c.err
+					return api.Directory{ID: "d", Role: events.Slave, State: overview.Mapped}, c.err
 				}),
 				rpc.On(api.MirrorPromote, func(context.Context, api.Promote) (api.Directory, error) {
-					return api.Directory{ID: "d", Role: events.Master, State: mapped}, nil
+					return api.Directory{ID: "d", Role: events.Master, State: overview.Mapped}, nil
 				}),
 				rpc.On(api.HostSubject("d", api.DirectoryStatus), func(context.Context, api.Nothing) (api.Status, error) {
 					return api.Status{Role: events.Master, Ahead: &api.Ahead{Known: true, Entries: 3}}, nil

@@ -22,7 +22,7 @@ func newMirrorDirmap(c *cli) *cobra.Command {
 	return &cobra.Command{
 		Use: "dirmap POOL/DIR", Short: "Show a directory's node, replica settings and old copies", Args: takes(1, 1),
 		RunE: c.requestDirectory(func(ctx context.Context, s *client, name events.DirectoryName) error {
-			d, err := call[api.Directory](ctx, s, api.DirectoryResolve, name)
+			d, err := s.Resolve(ctx, name)
 			if err != nil {
 				return err
 			}
@@ -34,7 +34,7 @@ func newMirrorDirmap(c *cli) *cobra.Command {
 // showDirmap prints a directory's node, settings and old copies.
 func (c *cli) showPlace(ctx context.Context, s *client, d api.Directory) error {
 	s.askWhatIsNeeded(ctx, d)
-	return c.show(d, func(t *table) { dirmapRows(t, s.url, d) })
+	return c.show(d, func(t *table) { dirmapRows(t, s.URL(), d) })
 }
 
 // CheckOldCopies fills in why each old copy of a directory is still needed. It queries the copies' nodes, because
@@ -44,7 +44,7 @@ func (s *client) askWhatIsNeeded(ctx context.Context, d api.Directory) {
 	if err != nil {
 		return // the request for the directory has reported the error
 	}
-	ctx, cancel := context.WithTimeout(ctx, s.timeouts.OldCopies)
+	ctx, cancel := context.WithTimeout(ctx, s.cfg.Timeouts.OldCopies)
 	defer cancel()
 	for i, old := range d.OldCopies {
 		if old.Needed != "" {
@@ -78,7 +78,7 @@ func sizeOfCopy(old api.OldCopy) string {
 	if old.Bytes == 0 {
 		return "of unknown size"
 	}
-	return "about " + formatSize(old.Bytes)
+	return "about " + overview.Size(old.Bytes)
 }
 
 // unixTimeText formats a time, and returns "" for zero.
@@ -170,7 +170,7 @@ func distributionRows(t *table, shares []share) {
 	}
 	row("OLD COPIES", "NODE", "PRIMARIES", "REPLICAS", "STATE")
 	for _, n := range shares {
-		row(fmt.Sprintf("%d, about %s", n.OldCopies, formatSize(n.OldCopiesSize)), n.Node, n.Primaries, n.Replicas, n.State)
+		row(fmt.Sprintf("%d, about %s", n.OldCopies, overview.Size(n.OldCopiesSize)), n.Node, n.Primaries, n.Replicas, n.State)
 	}
 }
 

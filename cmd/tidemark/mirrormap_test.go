@@ -9,6 +9,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/status/overview"
 )
 
 // Sums count mapped directories. Idle nodes have none, and dead nodes are marked.
@@ -21,8 +22,8 @@ func TestDistribution(t *testing.T) {
 	}
 	got := distribution([]api.Directory{
 		{MappedTo: "n2", Node: "n2", Role: events.Slave, OldCopies: []api.OldCopy{{Node: "idle", Bytes: 3}, {Node: "gone", Bytes: 5}}},
-		{MappedTo: "n1", Role: events.Master, State: "stalled"},
-		{Role: events.Slave, State: "stalled"},
+		{MappedTo: "n1", Role: events.Master, State: overview.Stalled},
+		{Role: events.Slave, State: overview.Stalled},
 		{MappedTo: "n2", Role: events.Slave, State: "mapping", OldCopies: []api.OldCopy{{Node: "idle", Bytes: 7}}},
 		{MappedTo: "n2", Node: "n2", Role: events.Master},
 		{MappedTo: "half", Role: events.Slave},

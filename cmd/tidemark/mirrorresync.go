@@ -61,7 +61,7 @@ func (s *client) keepsHere(ctx context.Context, name events.DirectoryName, keep 
 	if site.Name != keep {
 		return api.Directory{}, fault.New(fault.Busy, "this is site %s, and the content of %s at site %s is to be kept: set --nats-url to that site", site.Name, name, keep)
 	}
-	return call[api.Directory](ctx, s, api.DirectoryResolve, name)
+	return s.Resolve(ctx, name)
 }
 
 // YieldTo checks that the site keep is primary of a directory, and demotes the directory here if necessary.
@@ -73,7 +73,7 @@ func (s *client) giveWayTo(ctx context.Context, name events.DirectoryName, keep 
 	if site.Name == keep {
 		return fault.New(fault.Busy, "this is site %s, whose content of %s is to be kept: set --nats-url to the site that discards its changes", keep, name)
 	}
-	d, err := call[api.Directory](ctx, s, api.DirectoryResolve, name)
+	d, err := s.Resolve(ctx, name)
 	if err != nil {
 		return err
 	}
@@ -108,7 +108,7 @@ func (s *client) endOwnership(ctx context.Context, name events.DirectoryName) er
 			return err
 		case <-time.After(retryWait):
 		}
-		if d, err := call[api.Directory](ctx, s, api.DirectoryResolve, name); err != nil || d.Role == events.Slave {
+		if d, err := s.Resolve(ctx, name); err != nil || d.Role == events.Slave {
 			return err
 		}
 	}

@@ -68,11 +68,11 @@ and POOL/ the pool's root directory.`,
 			if force {
 				lost = s.lossOf(ctx, name)
 			}
-			if lost != nil && !lost.doubtful {
+			if lost != nil && !lost.Doubtful {
 				c.say("%s: %s", name, lost)
 			}
 			d, err := s.promote(ctx, name, force)
-			if lost != nil && lost.doubtful && err == nil {
+			if lost != nil && lost.Doubtful && err == nil {
 				c.say("%s: %s", name, lost)
 			}
 			return roleChange{Directory: d, Lost: lost}, err
@@ -187,17 +187,11 @@ func (s *client) promote(ctx context.Context, name events.DirectoryName, force b
 	return s.awaitRole(ctx, name, d, events.Master)
 }
 
-// Policy's states of a directory that has its host, and of one that no node can host.
-const (
-	mapped  = "mapped"
-	stalled = "stalled"
-)
-
 // AwaitRole waits until a directory has a role at this site and its host confirms that. initial is policy's reply to
 // the request. An error that policy records after it ends the wait.
 func (s *client) awaitRole(ctx context.Context, name events.DirectoryName, asked api.Directory, role events.Role) (api.Directory, error) {
 	for d := asked; ; {
-		if d.Role == role && d.State == mapped {
+		if d.Role == role && d.State == overview.Mapped {
 			status, err := askHolder[api.Status](ctx, s, d, api.DirectoryStatus, api.Nothing{})
 			if err == nil && status.Role == role {
 				return d, nil
@@ -210,7 +204,7 @@ func (s *client) awaitRole(ctx context.Context, name events.DirectoryName, asked
 			return d, fault.New(fault.Timeout, "directory %s is not %s yet (%s); `%s` shows how it goes on", name, overview.RoleName(role), d.State, hints.Command("mirror", "status", name.String()))
 		}
 		var err error
-		if d, err = call[api.Directory](ctx, s, api.DirectoryResolve, name); err != nil {
+		if d, err = s.Resolve(ctx, name); err != nil {
 			return d, err
 		}
 	}

@@ -14,7 +14,7 @@ func splitRows(t *table, directory string, s *api.Split) {
 	t.row(fmt.Sprintf("%s: split brain with %s, parted %s", directory, s.Peer, overview.PartedAt(s)))
 	t.row("SITE", "PRIMARY", "STANDS AT", "ENTRIES SINCE", "BYTES SINCE", "OBJECTS CHANGED", "FIRST TAG SINCE")
 	for _, side := range []api.SplitSide{s.Ours, s.Theirs} {
-		t.row(side.Site, yesNo(side.Primary), side.End, side.Entries, formatSize(side.Bytes), side.Objects, firstTag(side))
+		t.row(side.Site, yesNo(side.Primary), side.End, side.Entries, overview.Size(side.Bytes), side.Objects, firstTag(side))
 	}
 	t.row("to resolve it, choose one:")
 	for _, command := range s.Resolve {

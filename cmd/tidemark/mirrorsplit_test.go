@@ -27,7 +27,7 @@ func sampleSplit() *api.Split {
 // The primary shows the split brain that it is in, and what is said of it below the table is all
 // that an operator needs.
 func TestSplitBrainIsShown(t *testing.T) {
-	m := overview.Mirrored(api.Directory{Name: "vms/a", State: mapped}, api.Status{
+	m := overview.Mirrored(api.Directory{Name: "vms/a", State: overview.Mapped}, api.Status{
 		Role: events.Master, State: "ready", Split: sampleSplit(),
 	})
 	if m.State != overview.SplitBrain || !strings.Contains(m.Error, "split brain with site west, parted at 4097.3") {

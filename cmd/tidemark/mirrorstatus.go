@@ -12,9 +12,6 @@ import (
 	"tidemark/internal/status/overview"
 )
 
-// mirrorState is one directory as `mirror status` shows it.
-type mirrorState = overview.Mirror
-
 func newMirrorStatus(c *cli) *cobra.Command {
 	return &cobra.Command{
 		Use: "status [POOL[/DIR]]", Short: "Show who is primary, and how far replicas are behind", Args: takes(0, 1),
@@ -42,13 +39,13 @@ A first sync or a resync shows what is copied, how fast, and how long the rest t
 			if err != nil {
 				return err
 			}
-			if s.fromLog {
+			if s.FromLog() {
 				c.say("the policy service does not answer: which directories there are was read from the log")
 			}
 			return c.show(list(states), func(t *table) {
 				t.row("DIRECTORY", "ROLE", "PRIMARY", "STATE", "POSITION", "BEHIND", "SECONDS", "NODES", "ERROR")
 				for _, m := range states {
-					t.row(m.Directory, m.Role, m.Primary, m.ShownState(), m.Position, overview.Behind(m.Lag), overview.Seconds(m.Lag.Seconds), len(m.Nodes), hints.SaidTo(s.url, remark(m)))
+					t.row(m.Directory, m.Role, m.Primary, m.ShownState(), m.Position, overview.Behind(m.Lag), overview.Seconds(m.Lag.Seconds), len(m.Nodes), hints.SaidTo(s.URL(), remark(m)))
 				}
 				for _, m := range states {
 					if m.Progress != nil {
@@ -65,14 +62,15 @@ A first sync or a resync shows what is copied, how fast, and how long the rest t
 }
 
 // remark returns the error or description to show next to a directory's state.
-func remark(m mirrorState) string {
+func remark(m overview.Mirror) string {
 	if m.Role == events.Master { // its description repeats its state
 		return cmp.Or(m.Error, m.SynchronyRemark(), m.ReplicaRemark())
 	}
 	return cmp.Or(m.Error, m.Description)
 }
 
-func (s *client) mirrorStates(ctx context.Context, args []string) ([]mirrorState, error) {
+// MirrorStates returns the state of the directories that [POOL[/DIR]] selects.
+func (s *client) mirrorStates(ctx context.Context, args []string) ([]overview.Mirror, error) {
 	dirs, err := s.directories(ctx, args)
 	if err != nil {
 		return nil, err
@@ -84,7 +82,7 @@ func (s *client) mirrorStates(ctx context.Context, args []string) ([]mirrorState
 		}
 	}
 	lines, _ := s.lines(ctx, dirs, instances)
-	states := make([]mirrorState, len(lines))
+	states := make([]overview.Mirror, len(lines))
 	for i, l := range lines {
 		states[i] = l.Mirror
 	}
@@ -92,4 +90,6 @@ func (s *client) mirrorStates(ctx context.Context, args []string) ([]mirrorState
 }
 
 // unhostedState returns the state of a directory whose host does not answer.
-func unheld(d api.Directory, err error) mirrorState { return overview.Unheld(d, err, isNobody(err)) }
+func unheld(d api.Directory, err error) overview.Mirror {
+	return overview.Unheld(d, err, isNobody(err))
+}

@@ -44,7 +44,7 @@ func (f *synchronousFlags) set(ctx context.Context, c *cli, s *client, name even
 	if _, err := call[api.JournalSettings](ctx, s, api.JournalSet, r); err != nil {
 		return api.Directory{}, err
 	}
-	d, err := call[api.Directory](ctx, s, api.DirectoryResolve, name)
+	d, err := s.Resolve(ctx, name)
 	switch {
 	case err != nil:
 	case d.Role == events.Master:
@@ -58,7 +58,7 @@ func (f *synchronousFlags) set(ctx context.Context, c *cli, s *client, name even
 // awaitSynchrony waits until a primary applies the setting, and warns if it is not synchronous then.
 func (c *cli) awaitSynchrony(ctx context.Context, s *client, d api.Directory) {
 	var m overview.Mirror
-	_, err := settled(ctx, s.timeouts.Settle, func() (api.Status, error) {
+	_, err := Retry(ctx, s, func() (api.Status, error) {
 		status, err := askHolder[api.Status](ctx, s, d, api.DirectoryStatus, api.Nothing{})
 		m = overview.Mirrored(d, status)
 		var now api.Synchrony

@@ -12,6 +12,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/hints"
+	"tidemark/internal/status/overview"
 )
 
 func newMirrorTrash(c *cli) *cobra.Command {
@@ -36,14 +37,14 @@ which it can also be read over NBD.`,
 				images = append(images, a.reply.Images...)
 				missing = errors.Join(missing, a.err)
 				if a.err == nil && a.reply.Keep == 0 && a.directory.Role == events.Slave && len(dirs) == 1 {
-					keep := hints.SaidTo(s.url, hints.Command("mirror", "set", "--keep-removed", "7d", a.directory.Name))
+					keep := hints.SaidTo(s.URL(), hints.Command("mirror", "set", "--keep-removed", "7d", a.directory.Name))
 					c.say("%s: images that are removed at the primary are not kept here; `%s` has them kept", a.directory.Name, keep)
 				}
 			}
 			if err := c.show(list(images), func(t *table) {
 				t.row("IMAGE", "KEPT AS", "SIZE", "USED", "REMOVED", "KEPT UNTIL")
 				for _, i := range images {
-					t.row(i.Name, i.Image, formatSize(i.Size), formatSize(i.UsedBytes), i.Removed.Time().Format(time.RFC3339), i.KeptUntil.Time().Format(time.RFC3339))
+					t.row(i.Name, i.Image, overview.Size(i.Size), overview.Size(i.UsedBytes), i.Removed.Time().Format(time.RFC3339), i.KeptUntil.Time().Format(time.RFC3339))
 				}
 			}); err != nil {
 				return err
@@ -119,11 +120,11 @@ func newTrashRemove(c *cli) *cobra.Command {
 
 // removedImage finds an image that was removed and is kept, and the directory that it was in.
 func (s *client) removedImage(ctx context.Context, name events.ImageName) (api.Directory, api.RemovedImage, error) {
-	d, err := call[api.Directory](ctx, s, api.DirectoryResolve, name.DirectoryName)
+	d, err := s.Resolve(ctx, name.DirectoryName)
 	if err != nil {
 		return d, api.RemovedImage{}, err
 	}
-	trash, err := askSettled[api.Trash](ctx, s, d, s.patience(d), api.TrashList, api.Nothing{})
+	trash, err := CallHostUnlessStalled[api.Trash](ctx, s, d, api.TrashList, api.Nothing{})
 	if err != nil {
 		return d, api.RemovedImage{}, err
 	}
@@ -133,7 +134,7 @@ func (s *client) removedImage(ctx context.Context, name events.ImageName) (api.D
 
 // demandDirectory creates a directory if there is none of the name.
 func (s *client) demandDirectory(ctx context.Context, name events.DirectoryName) error {
-	_, err := call[api.Directory](ctx, s, api.DirectoryResolve, name)
+	_, err := s.Resolve(ctx, name)
 	if fault.CodeOf(err) == fault.NotFound {
 		_, err = call[api.Directory](ctx, s, api.DirectoryCreate, name)
 	}

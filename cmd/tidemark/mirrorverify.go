@@ -9,6 +9,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/hints"
+	"tidemark/internal/status/overview"
 )
 
 func newMirrorVerify(c *cli) *cobra.Command {
@@ -72,5 +73,5 @@ func verifiedRows(t *table, v api.Verified) {
 		t.gap()
 	}
 	t.row(fmt.Sprintf("compared at %v: %d images, %d snapshots, %d objects, %s in %.1fs; %d differed, %d repaired",
-		v.Position, v.Images, v.Snapshots, v.Objects, formatSize(v.Bytes), v.Seconds, v.MismatchesTotal, v.Repaired))
+		v.Position, v.Images, v.Snapshots, v.Objects, overview.Size(v.Bytes), v.Seconds, v.MismatchesTotal, v.Repaired))
 }

@@ -67,7 +67,7 @@ func TestMinutesAndOperationsAreListedInOrder(t *testing.T) {
 		},
 		Operations: []api.Happened{{Reached: api.Reached{Time: minute * 3 / 2}, Before: events.At(1, 3), What: "image disk removed"}},
 	})
-	if err := table.w.Flush(); err != nil {
+	if err := table.Flush(); err != nil {
 		t.Fatal(err)
 	}
 	want := `TIME                  BEFORE  WHAT

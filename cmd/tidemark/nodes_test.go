@@ -8,6 +8,7 @@ import (
 
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/status/overview"
 )
 
 // directory shows one directory as the map has it.
@@ -105,9 +106,9 @@ func TestNodeCannotBegin(t *testing.T) {
 	}
 	west.run(t, "", "mirror", "add", "vms/a")
 	sitetest.Eventually(t, "it is followed", func() bool {
-		return shownJSON[[]mirrorState](t, west, "mirror", "status", "vms/a")[0].State == "replaying"
+		return shownJSON[[]overview.Mirror](t, west, "mirror", "status", "vms/a")[0].State == "replaying"
 	})
-	if d := west.directory(t, "vms/a"); d.State != "mapped" || d.Error != "" {
+	if d := west.directory(t, "vms/a"); d.State != overview.Mapped || d.Error != "" {
 		t.Errorf("followed: %+v", d)
 	}
 }
@@ -121,7 +122,7 @@ func TestNodesComeAndGo(t *testing.T) {
 	for _, d := range []string{"a", "b", "c", "d"} {
 		site.run(t, "", "dir", "create", "vms/"+d)
 	}
-	if d := site.directory(t, "vms/a"); d.State != "stalled" || d.Reason == "" || d.InstanceID != "" || d.LastShuffled != 0 {
+	if d := site.directory(t, "vms/a"); d.State != overview.Stalled || d.Reason == "" || d.InstanceID != "" || d.LastShuffled != 0 {
 		t.Errorf("without a node: %+v", d)
 	}
 	if nodes, sum := site.shares(t, "vms"); len(nodes) != 0 || sum != 0 {
@@ -133,7 +134,7 @@ func TestNodesComeAndGo(t *testing.T) {
 		return n.Directories == 4 && len(n.Pools) == 1 && n.Pools[0].Directories == 4
 	})
 	d := site.directory(t, "vms/a")
-	if d.State != "mapped" || d.MappedTo != "n1" || d.InstanceID != site.daemons(t)["n1"].Instances[0].InstanceID || d.LastShuffled == 0 {
+	if d.State != overview.Mapped || d.MappedTo != "n1" || d.InstanceID != site.daemons(t)["n1"].Instances[0].InstanceID || d.LastShuffled == 0 {
 		t.Errorf("at n1: %+v", d)
 	}
 	second := startServe(t, "--data", t.TempDir(), "--node", "n2", "--nats-url", site.values["nats"], "--services", "journal,replayer")
@@ -154,6 +155,6 @@ func TestNodesComeAndGo(t *testing.T) {
 	})
 	sitetest.Eventually(t, "they wait for a node", func() bool {
 		d := site.directory(t, "vms/a")
-		return d.State == "stalled" && d.MappedTo == "n2" && d.Reason != ""
+		return d.State == overview.Stalled && d.MappedTo == "n2" && d.Reason != ""
 	})
 }

@@ -19,9 +19,9 @@ const (
 )
 
 // Show prints a result as JSON, or as the table that fill writes.
-func (c *cli) show(result any, fill func(t *table)) error {
+func (c *Console) show(result any, fill func(t *table)) error {
 	var text bytes.Buffer
-	if c.output == outputJSON {
+	if c.JSON() {
 		enc := json.NewEncoder(&text)
 		enc.SetEscapeHTML(false)
 		enc.SetIndent("", "  ")
@@ -31,7 +31,7 @@ func (c *cli) show(result any, fill func(t *table)) error {
 	} else {
 		t := newTable(&text, terminalWidth(c.out))
 		fill(t)
-		if err := t.w.Flush(); err != nil {
+		if err := t.Flush(); err != nil {
 			return err
 		}
 	}
@@ -42,16 +42,16 @@ func (c *cli) show(result any, fill func(t *table)) error {
 }
 
 // ShowRemoved prints that something was removed.
-func (c *cli) showRemoved(name string) error { return c.showDone("removed", name) }
+func (c *Console) showRemoved(name string) error { return c.showDone("removed", name) }
 
 // ShowDone prints what was done to something. what is a past participle in snake case.
-func (c *cli) showDone(what, name string) error {
+func (c *Console) showDone(what, name string) error {
 	return c.show(map[string]string{what: name}, func(t *table) { t.row(strings.ReplaceAll(what, "_", " ") + " " + name) })
 }
 
 // Infof prints a message for the user, unless the format is JSON. It is safe for concurrent use.
-func (c *cli) say(format string, args ...any) {
-	if c.output != outputJSON {
+func (c *Console) say(format string, args ...any) {
+	if !c.JSON() {
 		c.saying.Lock()
 		defer c.saying.Unlock()
 		_, _ = fmt.Fprintf(c.messages, format+"\n", args...) // messages are best effort
@@ -75,7 +75,7 @@ func (c *cli) report(err error, args []string) {
 	if fault.CodeOf(err) != fault.Usage { // a usage error is about syntax, not about a site
 		message = hints.SaidTo(c.natsURL, message)
 	}
-	if c.output == outputJSON || wantsJSON(args) {
+	if c.JSON() || wantsJSON(args) {
 		line, _ := json.Marshal(map[string]any{ // strings always encode
 			"error": map[string]string{"code": string(fault.CodeOf(err)), "message": message},
 		})
@@ -100,4 +100,5 @@ func wantsJSON(args []string) bool {
 	return false
 }
 
+// OneLine collapses all white space, including newlines, into single spaces.
 func oneLine(s string) string { return strings.Join(strings.Fields(s), " ") }

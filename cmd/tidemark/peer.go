@@ -41,7 +41,7 @@ func newPeer(c *cli) *cobra.Command {
 				lines := peerLines(peers, known)
 				return c.show(lines, func(t *table) {
 					contactRows(t, lines, peers)
-					attentionRows(t, s.url, overview.PeerWorries(known.Of(pool.Pool), time.Now()))
+					attentionRows(t, s.URL(), overview.PeerWorries(known.Of(pool.Pool), time.Now()))
 				})
 			}),
 		},
@@ -73,7 +73,7 @@ type peerLine struct {
 
 // Contacts returns the state of the contacts between the site and its peers. Release 0.1.0 does not answer.
 func (s *client) contacts(ctx context.Context) api.Contacts {
-	ctx, cancel := context.WithTimeout(ctx, s.timeouts.Details)
+	ctx, cancel := context.WithTimeout(ctx, s.cfg.Timeouts.Details)
 	defer cancel()
 	known, _ := call[api.Contacts](ctx, s, api.PeerContacts, api.Nothing{}) // best effort: the rest of the output must not wait for it
 	return known
@@ -216,7 +216,7 @@ the pool here must then be new, it only receives, and its replicas cannot be pro
 }
 
 func readToken(c *cli, file string) (string, error) {
-	token, err := wordOf(c, file, tokenBytesMax)
+	token, err := c.wordOf(file, tokenBytesMax)
 	if err != nil {
 		return "", fault.New(fault.Usage, "%w: the token is the one line that `mirror peer create-token` printed", err)
 	}

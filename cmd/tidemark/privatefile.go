@@ -23,6 +23,7 @@ func newPrivateFile(path string) (*privateFile, error) {
 	return &privateFile{path, draft}, nil
 }
 
+// Commit writes the content and replaces the file.
 func (f *privateFile) commit(text string) error {
 	_, err := f.draft.WriteString(text)
 	if err := errors.Join(err, f.draft.Sync(), f.draft.Close()); err != nil {

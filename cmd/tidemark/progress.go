@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/mattn/go-runewidth"
+
+	"tidemark/internal/status/overview"
 )
 
 const (
@@ -26,11 +28,12 @@ type progress struct {
 	open  bool      // the bar's line has no newline yet
 }
 
-func (c *cli) progress() *progress {
+// Progress returns a display for the progress of one piece of work.
+func (c *Console) progress() *progress {
 	if c.noProgress {
-		return &progress{w: io.Discard, unit: formatSize}
+		return &progress{w: io.Discard, unit: overview.Size}
 	}
-	return &progress{w: c.messages, unit: formatSize, bar: onTerminal(c.messages)}
+	return &progress{w: c.messages, unit: overview.Size, bar: onTerminal(c.messages)}
 }
 
 // Begin starts a stage of the work.
@@ -91,3 +94,9 @@ func (p *progress) end() {
 }
 
 func (p *progress) print(s string) { _, _ = io.WriteString(p.w, s) } // best effort
+
+// Stage returns the current stage, or "" before the first.
+func (p *progress) Stage() string { return p.stage }
+
+// SetUnit sets how amounts are formatted. The default is bytes.
+func (p *progress) SetUnit(unit func(uint64) string) { p.unit = unit }

@@ -31,7 +31,7 @@ without a progress report, not the total time.
 		if err != nil {
 			return err
 		}
-		if at.text == "" {
+		if at.String() == "" {
 			return fault.New(fault.Usage, "restore needs --at: a time, TAG.ENTRY or a mark")
 		}
 		s := c.client()
@@ -57,6 +57,6 @@ without a progress report, not the total time.
 func momentOfJob(ctx context.Context, c *cli, s *client, d api.Directory, job api.Job) api.Reached {
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
-	found, _ := askSettled[api.Reached](ctx, s, d, s.timeouts.Settle, api.PastFind, api.Moment{Position: job.Moment})
+	found, _ := CallHostRetry[api.Reached](ctx, s, d, api.PastFind, api.Moment{Position: job.Moment})
 	return api.Reached{Time: found.Time, Position: job.Moment}
 }

@@ -3,10 +3,8 @@ package main
 import (
 	"context"
 	"fmt"
-	"io"
 	"os"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -17,25 +15,17 @@ import (
 	"tidemark/internal/base/redact"
 )
 
-const (
-	defaultNATS    = "nats://127.0.0.1:4222"
-	defaultTimeout = 30 * time.Second
-)
+const defaultTimeout = 30 * time.Second
 
 // cli is one invocation of the program: its console and the flags that all commands share.
 type cli struct {
-	in       io.Reader
-	out      io.Writer // results
-	messages io.Writer // everything else
-	saying   sync.Mutex
+	Console
 
-	natsURL    string
-	creds      string
-	natsCA     string
-	output     string
-	timeout    time.Duration
-	noProgress bool
-	version    bool
+	natsURL string
+	creds   string
+	natsCA  string
+	timeout time.Duration
+	version bool
 
 	natsOptions []nats.Option // for every connection, see untilDenied
 	timeouts    timeouts
@@ -189,7 +179,7 @@ func takes(least, most int) cobra.PositionalArgs {
 	return func(cmd *cobra.Command, args []string) error {
 		if len(args) < least || len(args) > most {
 			for _, arg := range args {
-				if _, unit := unitShift(strings.ToUpper(arg)); unit && len(arg) == len("GiB") {
+				if IsSizeUnit(arg) {
 					return fmt.Errorf("%q stands alone: write a size as one word, like 1%s", arg, arg)
 				}
 			}
@@ -198,3 +188,9 @@ func takes(least, most int) cobra.PositionalArgs {
 		return nil
 	}
 }
+
+func (c *cli) clientConfig() ClientConfig {
+	return ClientConfig{URL: c.natsURL, Creds: c.creds, CA: c.natsCA, Options: c.natsOptions, Timeouts: c.timeouts.Timeouts}
+}
+
+func (c *cli) client() *client { return NewClient(c.clientConfig()) }

@@ -10,6 +10,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/status/overview"
 	"tidemark/services/replayer"
 )
 
@@ -84,7 +85,7 @@ func TestReplicasStayWhenThePrimaryIsLost(t *testing.T) {
 	n1.stop(t)
 	sitetest.Eventually(t, "they wait for their node", func() bool {
 		d := s.west.directory(t, s.names[0])
-		return d.State == "stalled" && d.MappedTo == "n1" && strings.Contains(d.Reason, "its primary is not heard")
+		return d.State == overview.Stalled && d.MappedTo == "n1" && strings.Contains(d.Reason, "its primary is not heard")
 	})
 	s.node("n1", first)
 	sitetest.Eventually(t, "n1 has them again", func() bool { return s.west.daemons(t)["n1"].Directories == len(s.names) })

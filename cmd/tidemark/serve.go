@@ -28,6 +28,7 @@ const (
 	serviceNotifier = "notifier"
 )
 
+// AllServices returns the names of the services, in the order in which they are stopped.
 func allServices() []string {
 	return []string{serviceJournal, serviceReplayer, servicePolicy, serviceNotifier}
 }
@@ -35,7 +36,8 @@ func allServices() []string {
 const (
 	defaultNATSListen = "127.0.0.1:4222"
 	defaultNBD        = "127.0.0.1:10809"
-	defaultHTTP       = "127.0.0.1:8080"
+	// DefaultHTTP is the default of --http.
+	defaultHTTP = "127.0.0.1:8080"
 	// defaultJournalBytes bounds the journal of one directory, and so how far a replica may lag before writers must wait
 	// for it.
 	defaultJournalBytes = 16 << 30
@@ -47,12 +49,16 @@ const (
 // Config configures one process of a site. The caller sets the exported fields, and the flags of [Config.Register] set
 // the others.
 type serveConfig struct {
+	natsURL  string        // empty: NATS is embedded and listens on natsListen
+	creds    string        // the credentials file for an external NATS server
+	natsCA   string        // the file with trusted CA certificates
+	patience time.Duration // for an external NATS server
+	timeouts timeouts
+
 	data, site, node string
 	services         []string
-	natsURL          string // empty: NATS is embedded and listens on natsListen
 	natsListen       string
 	natsMonitor      string
-	creds            string
 	nbd              []string
 	http             string // empty: none
 	advertise        string // empty: the NATS address that this site's own clients use
@@ -63,14 +69,9 @@ type serveConfig struct {
 	nbdConnections   int
 	guard            guardFlags
 	cluster          clusterFlags
-	natsCA           string
 	webhooks         webhookFlags
 	insecure         bool
 	newSite          bool
-	level            slog.Level
-	patience         time.Duration // for an external NATS server
-
-	timeouts timeouts
 }
 
 func newServe(c *cli) *cobra.Command {
@@ -94,7 +95,7 @@ is 1. A second signal ends the process at once, with 1.`,
 		if err := s.resolve(c, cmd, args); err != nil {
 			return err
 		}
-		log := c.logger(s.cfg.level)
+		log := c.logger(s.logLevel)
 		for _, warning := range s.origins.Overrides() {
 			log.Warn("the environment overrides the configuration file", "detail", warning)
 		}
@@ -104,6 +105,7 @@ is 1. A second signal ends the process at once, with 1.`,
 	return cmd
 }
 
+// Register defines the flags of serve.
 func (cfg *serveConfig) register(f *pflag.FlagSet) {
 	cfg.journalBytesMax = defaultJournalBytes
 	f.StringVar(&cfg.data, "data", "", "`folder` for images, journals and keys")
@@ -128,12 +130,24 @@ func (cfg *serveConfig) register(f *pflag.FlagSet) {
 }
 
 // Logger returns a logger that writes text to a terminal, and JSON otherwise.
-func (c *cli) logger(level slog.Level) *slog.Logger {
+func (c *Console) logger(level slog.Level) *slog.Logger {
 	format := telemetry.LogJSON
 	if onTerminal(c.messages) {
 		format = telemetry.LogText
 	}
 	return telemetry.NewLogger(c.messages, format, level)
+}
+
+// Validate completes and validates the configuration. flags has the parsed flags of [Config.Register]. It reads the
+// files that they name, and changes nothing.
+func (cfg *serveConfig) Validate(flags *pflag.FlagSet) error {
+	if err := cfg.check(); err != nil {
+		return err
+	}
+	if err := cfg.checkUsed(flags); err != nil {
+		return err
+	}
+	return cfg.checkFiles()
 }
 
 func (cfg *serveConfig) check() error {

@@ -2,6 +2,7 @@ package main
 
 import (
 	"fmt"
+	"log/slog"
 	"slices"
 
 	"github.com/spf13/cobra"
@@ -15,11 +16,12 @@ import (
 
 // settings are serve's flags, completed from the environment and a configuration file.
 type settings struct {
-	cfg     serveConfig
-	level   string
-	file    string
-	flags   *pflag.FlagSet // the flags that a file can set
-	origins config.Origins
+	cfg      serveConfig
+	level    string
+	logLevel slog.Level // parsed from level
+	file     string
+	flags    *pflag.FlagSet // the flags that a file can set
+	origins  config.Origins
 }
 
 // newSettings gives a command the flags of serve.
@@ -123,16 +125,10 @@ func (s *settings) check(c *cli) (err error) {
 		}
 	}
 	cfg.creds, cfg.natsCA, cfg.patience = c.creds, c.natsCA, c.timeout
-	if cfg.level, err = telemetry.ParseLevel(s.level); err != nil {
+	if s.logLevel, err = telemetry.ParseLevel(s.level); err != nil {
 		return fault.New(fault.Usage, "--log-level: %w", err)
 	}
-	if err := cfg.check(); err != nil {
-		return err
-	}
-	if err := cfg.checkUsed(s.flags); err != nil {
-		return err
-	}
-	return cfg.checkFiles()
+	return cfg.Validate(s.flags)
 }
 
 func (cfg *serveConfig) checkFiles() error {

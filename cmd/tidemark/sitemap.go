@@ -95,3 +95,16 @@ func (s *client) listDirectories(ctx context.Context, filter api.PoolFilter) ([]
 	}
 	return state.DirectoryList(filter.Pool, events.InstantOf(time.Now()))
 }
+
+// Available lists the directories of a pool's peers.
+func (s *client) Available(ctx context.Context, pool string) (api.Available, error) {
+	b, err := s.connect()
+	if err != nil {
+		return api.Available{}, err
+	}
+	found, err := rpc.CallParts[api.Available](ctx, b.Conn(), api.MirrorAvailable, api.PoolFilter{Pool: pool})
+	if err != nil {
+		err = s.policyError(ctx, api.MirrorAvailable, err)
+	}
+	return found, err
+}

@@ -8,7 +8,7 @@ import (
 
 // SiteNames maps the UUIDs of this site and of a pool's peers to their names. It is empty if the site does not answer.
 func (s *client) siteNamesByUUID(ctx context.Context, pool string) map[string]string {
-	ctx, cancel := context.WithTimeout(ctx, s.timeouts.Details)
+	ctx, cancel := context.WithTimeout(ctx, s.cfg.Timeouts.Details)
 	defer cancel()
 	names := map[string]string{}
 	peers, _ := call[[]api.Peer](ctx, s, api.PeerList, api.Pool{Pool: pool}) // the caller shows UUIDs instead

@@ -28,7 +28,7 @@ func (s *size) String() string {
 	if *s == 0 {
 		return ""
 	}
-	return formatSize(uint64(*s))
+	return overview.Size(uint64(*s))
 }
 
 // Type implements pflag.Value.
@@ -52,6 +52,7 @@ func (o *offset) String() string { return (*size)(o).String() }
 // Type implements pflag.Value.
 func (o *offset) Type() string { return "size" }
 
+// ParseSize parses the value of a [Size].
 func parseSize(text string) (uint64, error) {
 	number, unit := splitQuantity(text)
 	n, err := decimal(number)
@@ -144,5 +145,8 @@ func parseRate(text string) (uint64, error) {
 	return uint64(bytes), nil
 }
 
-// formatSize writes a size so that a person reads it and parseSize reads whole units back.
-func formatSize(n uint64) string { return overview.Size(n) }
+// IsSizeUnit reports whether a word is a unit like GiB.
+func IsSizeUnit(word string) bool {
+	_, ok := unitShift(strings.ToUpper(word))
+	return ok && len(word) == len("GiB")
+}

@@ -3,6 +3,8 @@ package main
 import (
 	"math"
 	"testing"
+
+	"tidemark/internal/status/overview"
 )
 
 func TestParseSize(t *testing.T) {
@@ -46,9 +48,9 @@ func TestFormatSizeIsReadBack(t *testing.T) {
 	for n, want := range map[uint64]string{
 		1: "1B", 1023: "1023B", 1024: "1KiB", 1536: "1.5KiB", 64 << 20: "64MiB", 5 << 40: "5TiB", 1 << 60: "1EiB", 0: "0B",
 	} {
-		text := formatSize(n)
+		text := overview.Size(n)
 		if text != want {
-			t.Errorf("formatSize(%d) = %q, want %q", n, text, want)
+			t.Errorf("overview.Size(%d) = %q, want %q", n, text, want)
 		}
 		if back, err := parseSize(text); n != 0 && n != 1536 && (err != nil || back != n) {
 			t.Errorf("%q reads as %d, %v", text, back, err)

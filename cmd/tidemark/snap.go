@@ -14,6 +14,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/status/overview"
 )
 
 // groupHelp explains the two kinds of snapshot names.
@@ -38,7 +39,7 @@ func newSnapCreate(c *cli) *cobra.Command {
 		Long: "Creates a read-only snapshot that contains every write acknowledged so far." + groupHelp,
 		Args: takes(1, 1),
 		RunE: c.requestTarget(func(ctx context.Context, s *client, t target) error {
-			made, err := askSettled[[]api.Snapshot](ctx, s, t.directory, s.timeouts.Settle, api.SnapCreate, api.SnapRequest{Image: t.image, Snapshot: t.snapshot})
+			made, err := CallHostRetry[[]api.Snapshot](ctx, s, t.directory, api.SnapCreate, api.SnapRequest{Image: t.image, Snapshot: t.snapshot})
 			if err != nil {
 				return err
 			}
@@ -58,7 +59,7 @@ func newSnapRemove(c *cli) *cobra.Command {
 		Long: "Removes a snapshot, unless it is protected." + groupHelp,
 		Args: takes(1, 1),
 		RunE: c.requestTarget(func(ctx context.Context, s *client, t target) error {
-			_, err := askSettled[api.Nothing](ctx, s, t.directory, s.timeouts.Settle, api.SnapRemove, api.SnapRequest{Image: t.image, Snapshot: t.snapshot})
+			_, err := CallHostRetry[api.Nothing](ctx, s, t.directory, api.SnapRemove, api.SnapRequest{Image: t.image, Snapshot: t.snapshot})
 			if err != nil {
 				return err
 			}
@@ -92,7 +93,7 @@ func newSnapList(c *cli) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			all, err := askSettled[[]api.Snapshot](ctx, s, t.directory, s.timeouts.Settle, api.SnapList, api.ImageRequest{Image: t.image})
+			all, err := CallHostRetry[[]api.Snapshot](ctx, s, t.directory, api.SnapList, api.ImageRequest{Image: t.image})
 			if err != nil {
 				return err
 			}
@@ -220,6 +221,6 @@ func snapshotRows(t *table, snapshots ...api.Snapshot) {
 		if s.Protected {
 			protected = "yes"
 		}
-		t.row(s.Name, formatSize(s.Size), formatSize(s.UsedBytes), s.Position, s.Created.Time().Format(time.RFC3339), protected, s.Children, s.UUID)
+		t.row(s.Name, overview.Size(s.Size), overview.Size(s.UsedBytes), s.Position, s.Created.Time().Format(time.RFC3339), protected, s.Children, s.UUID)
 	}
 }

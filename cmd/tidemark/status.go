@@ -70,7 +70,8 @@ nothing needs attention, 5 when something does, and 6 when nobody answers. --che
 exits with 0 (ok), 1 (warning), 2 (critical) or 3 (unknown). A gateway that is away and
 owes nothing is listed, and does not count for a check.`, directoriesShown),
 		RunE: c.request(func(ctx context.Context, s *client, _ []string) error {
-			status, err := s.status(ctx, everything || c.output == outputJSON && check == checkOff)
+			survey, err := s.Survey(ctx, everything || c.JSON() && check == checkOff, directoriesShown)
+			status := statusOf(survey, s.URL())
 			if check != checkOff {
 				return c.showVerdict(check, status, err)
 			}
@@ -85,48 +86,17 @@ owes nothing is listed, and does not count for a check.`, directoriesShown),
 	return cmd
 }
 
-// Survey collects the state of the site. Unless all is set, a site with more than briefAbove directories gets a brief
-// survey, which may omit the healthy ones.
-func (s *client) status(ctx context.Context, everything bool) (siteStatus, error) {
-	b, err := s.connect()
-	if err != nil {
-		return siteStatus{}, err
-	}
-	m, err := overview.AskOutline(ctx, b.Conn())
-	if err == nil {
-		if !everything && m.DirectoryCount() > directoriesShown {
-			if brief, complete, err := overview.AskBrief(ctx, b.Conn(), m.Site.Instances); complete && err == nil {
-				status := s.statusOf(ctx, m, brief.Lines, brief.Reports)
-				status.brief = true
-				return status, nil
-			}
-		}
-		m.Directories, err = overview.AskDirectories(ctx, b.Conn())
-	}
-	if err != nil {
-		if m, err = s.mapWithoutPolicy(ctx, err); err != nil {
-			return siteStatus{}, err
-		}
-	}
-	lines, reports := s.lines(ctx, m.Directories, m.Site.Instances)
-	status := s.statusOf(ctx, m, lines, reports)
-	status.brief = !everything && len(m.Directories) > directoriesShown
-	return status, nil
-}
-
-func (s *client) statusOf(ctx context.Context, m overview.Map, lines []overview.Line, reports overview.Reports) siteStatus {
-	doors := s.doors(ctx)
+func statusOf(survey Survey, url string) siteStatus {
+	m := survey.Map
 	status := siteStatus{
 		Site: siteName{m.Site.Name, m.Site.UUID, m.Site.Number}, Nodes: nodesOf(m.Site.Instances),
-		Pools: list(m.Pools), Peers: list(m.Peers), Directories: list(lines), FromLog: s.fromLog,
-		Certificates: doors.certificates, worstLag: reports.WorstLag, Jobs: []api.Job{},
+		Pools: list(m.Pools), Peers: list(m.Peers), Directories: list(survey.Lines), FromLog: survey.FromLog,
+		Certificates: survey.Certificates, Jobs: []api.Job{}, brief: survey.Brief, worstLag: survey.WorstLag,
 	}
-	for _, d := range lines {
+	for _, d := range survey.Lines {
 		status.Jobs = append(status.Jobs, d.Jobs...)
 	}
-	now := time.Now()
-	shared := overview.SharedWorries(lines, m.Pools, s.contacts(ctx), now)
-	status.attend(status.worries(slices.Concat(reports.Worries(), m.Worries(now), shared, doors.worries(), s.serverWorries(ctx), worriesAbout(s.logInfo(ctx)))), s.url)
+	status.attend(status.worries(survey.Warnings), url)
 	return status
 }
 
@@ -232,7 +202,7 @@ func (a siteStatus) directoryRows(t *table) {
 	t.row(head...)
 	for _, d := range shown {
 		cells := []any{
-			d.Directory, d.Role, d.Primary, d.ShownState(), d.Position, overview.Behind(d.Lag), d.Node, d.Durability, formatSize(d.Bytes), d.ShownQuorum(),
+			d.Directory, d.Role, d.Primary, d.ShownState(), d.Position, overview.Behind(d.Lag), d.Node, d.Durability, overview.Size(d.Bytes), d.ShownQuorum(),
 		}
 		t.row(cells[:len(head)]...)
 	}

@@ -13,28 +13,28 @@ import (
 )
 
 func testSite() siteStatus {
-	primary := overview.Mirrored(api.Directory{Name: "vms/a", State: mapped, Role: events.Master, Node: "n1"}, api.Status{
+	primary := overview.Mirrored(api.Directory{Name: "vms/a", State: overview.Mapped, Role: events.Master, Node: "n1"}, api.Status{
 		Node: "n1", Role: events.Master, Primary: "east", State: "ready", Tag: 4097, Owner: "east",
 		Position: events.Mark{Position: events.At(4097, 7)}, Applied: events.Mark{Position: events.At(4097, 5)},
 		Clients: []api.Client{{ID: "west.n2", Role: events.Slave, State: events.ClientConnected, Position: events.At(4097, 3), Entries: 4, Bytes: 4096}},
 	})
-	behindIt := overview.Mirrored(api.Directory{Name: "vms/b", State: mapped, Role: events.Slave, Node: "n1"}, api.Status{
+	behindIt := overview.Mirrored(api.Directory{Name: "vms/b", State: overview.Mapped, Role: events.Slave, Node: "n1"}, api.Status{
 		Node: "n1", Role: events.Slave, Primary: "west", State: "replaying", Tag: 4098, Owner: "west",
 		Position: events.Mark{Position: events.At(4098, 9)}, Applied: events.Mark{Position: events.At(4098, 5)},
 		Lag: api.Lag{Entries: 4, Bytes: 1 << 20, Seconds: 12.34},
 	})
-	nobody := unheld(api.Directory{Name: "vms/c", State: stalled, Role: events.Master},
+	nobody := unheld(api.Directory{Name: "vms/c", State: overview.Stalled, Role: events.Master},
 		nobodyError{fault.New(fault.Timeout, "nobody holds directory vms/c")})
-	broken := overview.Mirrored(api.Directory{Name: "vms/d", State: mapped}, api.Status{Role: events.Slave, State: "split_brain", Error: "both sites wrote"})
+	broken := overview.Mirrored(api.Directory{Name: "vms/d", State: overview.Mapped}, api.Status{Role: events.Slave, State: "split_brain", Error: "both sites wrote"})
 	site := siteStatus{
 		Site:  siteName{"east", "u-u-i-d", 1},
 		Nodes: nodesOf([]api.Instance{{Node: "n2", Service: "journal"}, {Node: "n1", Service: "replayer"}, {Node: "n1", Service: "journal"}}),
 		Pools: []api.Pool{{Pool: "vms", Mirroring: true, Directories: 4, Peers: 1}},
 		Directories: []overview.Line{
-			{Mirror: primary, Mapping: mapped, Durability: "sync", Bytes: 95, BytesLimit: 100},
-			{Mirror: behindIt, Mapping: mapped},
-			{Mirror: nobody, Mapping: stalled},
-			{Mirror: broken, Mapping: mapped},
+			{Mirror: primary, Mapping: overview.Mapped, Durability: "sync", Bytes: 95, BytesLimit: 100},
+			{Mirror: behindIt, Mapping: overview.Mapped},
+			{Mirror: nobody, Mapping: overview.Stalled},
+			{Mirror: broken, Mapping: overview.Mapped},
 		},
 		Peers: []overview.PoolPeer{{Pool: "vms", Peer: api.Peer{Site: "west", URL: "nats://u:secret@h:4222", Direction: events.ReceiveAndSend}}},
 	}
@@ -60,7 +60,7 @@ func TestStatusPutsFirstWhatNeedsAttention(t *testing.T) {
 
 func TestStatusTable(t *testing.T) {
 	var out bytes.Buffer
-	c := &cli{out: &out, output: outputTable}
+	c := &cli{Console: Console{out: &out, output: outputTable}}
 	site := testSite()
 	if err := c.show(site, site.table); err != nil {
 		t.Fatal(err)
@@ -100,14 +100,14 @@ func TestMirrorStates(t *testing.T) {
 	if b.State != "replaying" || b.Position != events.At(4098, 5) || b.Received != events.At(4098, 9) || len(b.Nodes) != 1 {
 		t.Errorf("a replica is shown as %+v", b)
 	}
-	if s := unheld(api.Directory{Node: "n1", State: mapped}, errors.New("broken")); s.State != overview.Errored {
+	if s := unheld(api.Directory{Node: "n1", State: overview.Mapped}, errors.New("broken")); s.State != overview.Errored {
 		t.Errorf("a holder that fails is shown as %+v", s)
 	}
 }
 
 func TestErrorsAreOneLine(t *testing.T) {
 	var messages bytes.Buffer
-	c := &cli{messages: &messages, output: outputTable}
+	c := &cli{Console: Console{messages: &messages, output: outputTable}}
 	c.report(errors.New("first\n\tsecond"), nil)
 	if messages.String() != "tidemark: first second\n" {
 		t.Errorf("%q", messages.String())
@@ -121,7 +121,7 @@ func TestErrorsAreOneLine(t *testing.T) {
 
 func TestProgressInLines(t *testing.T) {
 	var out bytes.Buffer
-	p := &progress{w: &out, unit: formatSize}
+	p := &progress{w: &out, unit: overview.Size}
 	p.begin("copying")
 	for i := range uint64(11) {
 		p.at(i*10, 100)
@@ -135,7 +135,7 @@ func TestProgressInLines(t *testing.T) {
 
 func TestProgressBar(t *testing.T) {
 	var out bytes.Buffer
-	p := &progress{w: &out, bar: true, unit: formatSize}
+	p := &progress{w: &out, bar: true, unit: overview.Size}
 	p.begin("copying")
 	p.at(100, 100)
 	p.begin("checking")

@@ -66,3 +66,6 @@ func terminalWidth(stream any) int {
 	}
 	return 0
 }
+
+// Flush lays out the lines written so far and prints them.
+func (t *table) Flush() error { return t.w.Flush() }

@@ -78,7 +78,7 @@ func (s *client) find(ctx context.Context, text string) (target, error) {
 			return t, err
 		}
 	}
-	d, err := call[api.Directory](ctx, s, api.DirectoryResolve, dir)
+	d, err := s.Resolve(ctx, dir)
 	if fault.CodeOf(err) == fault.NotFound {
 		return target{}, fault.New(fault.NotFound, "there is no image and no directory %s", full)
 	}
@@ -90,11 +90,11 @@ func (s *client) findImage(ctx context.Context, text string) (target, error) {
 	if err != nil {
 		return target{}, err
 	}
-	d, err := call[api.Directory](ctx, s, api.DirectoryResolve, name.DirectoryName)
+	d, err := s.Resolve(ctx, name.DirectoryName)
 	if err != nil {
 		return target{}, err
 	}
-	_, err = askSettled[api.Image](ctx, s, d, s.timeouts.Settle, api.ImageInfo, api.ImageRequest{Image: name.Image})
+	_, err = CallHostRetry[api.Image](ctx, s, d, api.ImageInfo, api.ImageRequest{Image: name.Image})
 	return target{directory: d, image: name.Image}, err
 }
 

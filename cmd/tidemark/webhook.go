@@ -94,7 +94,7 @@ func parseLetters(args []string) ([]api.Letters, error) {
 func callNotifier[Reply any](ctx context.Context, s *client, subject string, request any) (Reply, error) {
 	reply, err := call[Reply](ctx, s, subject, request)
 	if isNobody(err) {
-		return reply, fault.New(fault.Timeout, "nobody answers %s at %s: is `tidemark serve` with the notifier service running there?", subject, redact.URL(s.url))
+		return reply, fault.New(fault.Timeout, "nobody answers %s at %s: is `tidemark serve` with the notifier service running there?", subject, redact.URL(s.URL()))
 	}
 	return reply, err
 }

@@ -108,6 +108,7 @@ func secretFile(name string) (string, error) {
 	return textfile.Read(f, secretFileMax)
 }
 
+// WithoutPath returns the cause of an [fs.PathError], for a message that names the file itself.
 func withoutPath(err error) error {
 	if at := (*fs.PathError)(nil); errors.As(err, &at) {
 		return at.Err
