@@ -38,7 +38,7 @@ type userKey struct {
 
 func newAccessKey(c *cli) *cobra.Command {
 	return &cobra.Command{
-		Use: "key FILE…", Short: "Create keys and print their public keys", Args: takes(1, manyFiles),
+		Use: "key FILE…", Short: "Create keys and print their public keys", Args: takes(1, keyFilesMax),
 		Long: `Creates a key in each FILE that does not exist yet, with mode 0600. Prints a line
 "USER KEY" for each FILE: its name without the extension, and its public key.
 'tidemark access users' reads these lines. The secret seed is never printed.`,
@@ -52,9 +52,9 @@ func newAccessKey(c *cli) *cobra.Command {
 				name := strings.TrimSuffix(filepath.Base(file), filepath.Ext(file))
 				all = append(all, userKey{name, key.Public()})
 			}
-			return c.show(all, func(t *table) {
+			return c.Show(all, func(t *Table) {
 				for _, k := range all {
-					t.row(k.User, k.Key)
+					t.Row(k.User, k.Key)
 				}
 			})
 		}),
@@ -62,7 +62,7 @@ func newAccessKey(c *cli) *cobra.Command {
 }
 
 // keyFilesMax is far more files than a command line names in practice.
-const manyFiles = 1 << 10
+const keyFilesMax = 1 << 10
 
 func newAccessUsers(c *cli) *cobra.Command {
 	var site string
@@ -86,7 +86,7 @@ whose process ID is in the --reload file.`,
 			return err
 		}
 		if follow.file == "" {
-			_, err = fmt.Fprint(c.out, usersFile(site, users))
+			_, err = fmt.Fprint(c.Out, usersFile(site, users))
 			return err
 		}
 		follow.site = site
@@ -104,7 +104,7 @@ func listedUsers(c *cli, site, list string) ([]grants.User, error) {
 	if err := events.CheckName(site); err != nil {
 		return nil, fault.New(fault.Usage, "--site: %w", err)
 	}
-	text, err := c.textOrStdin(list, userListBytesMax)
+	text, err := c.ReadText(list, userListBytesMax)
 	if err != nil {
 		return nil, err
 	}
@@ -143,7 +143,7 @@ func readUserKeys(text string) ([]userKey, error) {
 func usersOf(site string, listed []userKey) ([]grants.User, error) {
 	var users []grants.User
 	for _, k := range listed {
-		grant, err := grantOf(site, k.User)
+		grant, err := GrantOf(site, k.User)
 		if err != nil {
 			return nil, err
 		}
@@ -153,7 +153,7 @@ func usersOf(site string, listed []userKey) ([]grants.User, error) {
 }
 
 // GrantOf returns the permissions of one of a site's own users.
-func grantOf(site, user string) (grants.Grant, error) {
+func GrantOf(site, user string) (grants.Grant, error) {
 	switch user {
 	case userOperator:
 		return grants.Operator(site), nil

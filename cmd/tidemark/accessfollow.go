@@ -25,19 +25,19 @@ const pidBytesMax = 64
 
 // followedUsers keeps the users in the configuration of an external NATS server up to date.
 type followedUsers struct {
-	site    string
-	file    string
-	pidFile string // empty: the operator reloads the server
-	known   bool   // the log has been read, so the users include the peer users
-	told    bool   // the server has reloaded the file's current content
-	log     *slog.Logger
+	site     string
+	file     string
+	pidFile  string // empty: the operator reloads the server
+	logRead  bool   // the log has been read, so the users include the peer users
+	reloaded bool   // the server has reloaded the file's current content
+	log      *slog.Logger
 }
 
 // run updates the file until ctx ends.
 func (u *followedUsers) run(ctx context.Context, c *cli, own []grants.User) error {
-	u.log = c.logger(slog.LevelInfo)
+	u.log = c.Logger(slog.LevelInfo)
 	credentials := bus.Config{Name: "tidemark access", URL: c.natsURL, Creds: c.creds, CA: c.natsCA, Log: u.log, Guest: true}
-	b, err := connectPatiently(ctx, credentials, c.timeout)
+	b, err := ConnectRetry(ctx, credentials, c.timeout)
 	if err != nil {
 		return err
 	}
@@ -69,23 +69,23 @@ func awaitStreams(ctx context.Context, b *bus.Bus, log *slog.Logger, streams ...
 // SetUsers implements [usersync.Server]. It ignores the first call, which has only the site's own users: the users in
 // the file must keep their access until the log has been read.
 func (u *followedUsers) SetUsers(users []grants.User) error {
-	if !u.known {
-		u.known = true
+	if !u.logRead {
+		u.logRead = true
 		return nil
 	}
 	text := usersFile(u.site, users)
 	have, err := os.ReadFile(u.file)
-	if err == nil && string(have) == text && u.told {
+	if err == nil && string(have) == text && u.reloaded {
 		return nil
 	}
-	u.told = false
-	if err := replaceFile(u.file, text); err != nil {
+	u.reloaded = false
+	if err := Replace(u.file, text); err != nil {
 		return fmt.Errorf("write the users: %w", err)
 	}
 	if err := u.reload(); err != nil {
 		return err
 	}
-	u.told = true
+	u.reloaded = true
 	return nil
 }
 
@@ -102,7 +102,7 @@ func (u *followedUsers) reload() error {
 		return fmt.Errorf("find the NATS server: %w", err)
 	}
 	defer func() { _ = f.Close() }() // read-only
-	text, err := readLimited(f, pidBytesMax)
+	text, err := ReadLimited(f, pidBytesMax)
 	if err != nil {
 		return fmt.Errorf("find the NATS server: %w", err)
 	}

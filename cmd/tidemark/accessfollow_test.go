@@ -36,7 +36,7 @@ func TestFollowedUsers(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	heard := func(want bool) {
+	ok := func(want bool) {
 		t.Helper()
 		limit := 5 * time.Second
 		if !want {
@@ -66,13 +66,13 @@ func TestFollowedUsers(t *testing.T) {
 	set(true, own, guest)
 	holds(true, "UGUEST")
 	write(u.pidFile, strconv.Itoa(os.Getpid())+"\n")
-	heard(false)
+	ok(false)
 	set(false, own, guest)
-	heard(true)
+	ok(true)
 	set(false, own, guest)
-	heard(false)
+	ok(false)
 	set(false, own)
-	heard(true)
+	ok(true)
 	holds(false, "UGUEST")
 	if err := os.Remove(u.pidFile); err != nil {
 		t.Fatal(err)

@@ -17,7 +17,7 @@ type actor struct {
 	// run blocks until ctx ends, and then returns nil.
 	run func(ctx context.Context) error
 	// stopTimeout is how long the actor may take to stop. After that, the shutdown continues without it.
-	stopTime time.Duration
+	stopTimeout time.Duration
 }
 
 // errStop is returned by the actor that waits for the stop signal.
@@ -35,9 +35,9 @@ func runActors(ctx context.Context, log *slog.Logger, actors []actor) error {
 	group.Add(func() error { <-stop.Done(); return errStop }, func(error) { cancel() })
 	for _, a := range actors {
 		// The stop signal must not cancel all actors at once.
-		life, end := context.WithCancel(context.WithoutCancel(ctx))
-		s := &staged{actor: a, life: life, end: end, log: log, ended: make(chan struct{}), abandoned: make(chan struct{})}
-		group.Add(func() error { return failures.note(s.execute()) }, s.interrupt)
+		expires, end := context.WithCancel(context.WithoutCancel(ctx))
+		s := &runningActor{actor: a, ctx: expires, cancel: end, log: log, ended: make(chan struct{}), abandoned: make(chan struct{})}
+		group.Add(func() error { return failures.add(s.execute()) }, s.interrupt)
 	}
 	if err := group.Run(); errors.Is(err, errStop) {
 		log.Info("stopped")
@@ -51,7 +51,7 @@ type failures struct {
 	all []error
 }
 
-func (f *failures) note(err error) error {
+func (f *failures) add(err error) error {
 	if err != nil {
 		f.mu.Lock()
 		defer f.mu.Unlock()
@@ -67,46 +67,46 @@ func (f *failures) joined() error {
 }
 
 // runningActor is an actor in the run.Group.
-type staged struct {
+type runningActor struct {
 	actor
-	life      context.Context //nolint:containedctx // of the actor: interrupt ends it
-	end       context.CancelFunc
+	ctx       context.Context //nolint:containedctx // of the actor: interrupt ends it
+	cancel    context.CancelFunc
 	log       *slog.Logger
 	ended     chan struct{}
 	abandoned chan struct{}
 }
 
-func (s *staged) execute() error {
+func (r *runningActor) execute() error {
 	var err error
 	go func() {
-		defer close(s.ended)
-		err = s.run(s.life)
+		defer close(r.ended)
+		err = r.run(r.ctx)
 	}()
 	select {
-	case <-s.ended:
-	case <-s.abandoned:
-		s.log.Error("a part did not stop", "part", s.name, "after", s.stopTime)
-		return fmt.Errorf("%s: it did not stop within %s", s.name, s.stopTime)
+	case <-r.ended:
+	case <-r.abandoned:
+		r.log.Error("a part did not stop", "part", r.name, "after", r.stopTimeout)
+		return fmt.Errorf("%s: it did not stop within %s", r.name, r.stopTimeout)
 	}
 	switch {
-	case s.life.Err() != nil && (err == nil || errors.Is(err, context.Canceled)):
-		s.log.Debug("a part stopped", "part", s.name)
+	case r.ctx.Err() != nil && (err == nil || errors.Is(err, context.Canceled)):
+		r.log.Debug("a part stopped", "part", r.name)
 		return nil
 	case err == nil:
 		err = errors.New("it ended unasked")
 	}
-	s.log.Error("a part failed", "part", s.name, "error", err)
-	return fmt.Errorf("%s: %w", s.name, err)
+	r.log.Error("a part failed", "part", r.name, "error", err)
+	return fmt.Errorf("%s: %w", r.name, err)
 }
 
 // interrupt cancels the actor and waits for it. The group calls it once.
-func (s *staged) interrupt(error) {
-	s.end()
-	limit := time.NewTimer(s.stopTime)
+func (r *runningActor) interrupt(error) {
+	r.cancel()
+	limit := time.NewTimer(r.stopTimeout)
 	defer limit.Stop()
 	select {
-	case <-s.ended:
+	case <-r.ended:
 	case <-limit.C:
-		close(s.abandoned)
+		close(r.abandoned)
 	}
 }

@@ -10,12 +10,12 @@ import (
 )
 
 // errNodeHangs is reported for the directories of an unresponsive node.
-var errHang = errors.New("the node that holds it does not answer")
+var errNodeHangs = errors.New("the node that holds it does not answer")
 
 // warnings returns everything that needs attention, most serious first: diverged histories and errors, directories that
 // are not followed or hosted, directories in transition, then lag and full journals. found has the warnings that do not
 // come from a directory.
-func (a siteStatus) worries(found []overview.Warning) []overview.Warning {
+func (a siteStatus) warnings(found []overview.Warning) []overview.Warning {
 	if len(a.Nodes) == 0 {
 		found = append(found, overview.Warning{Rank: overview.Grave, Attention: overview.Attention{
 			What: "site", Message: "no node is alive: does the notifier service run?", Do: "start a node: tidemark serve",
@@ -33,32 +33,32 @@ func (a siteStatus) worries(found []overview.Warning) []overview.Warning {
 }
 
 // setAttention stores and counts the warnings, and points their commands at the site at url.
-func (a *siteStatus) attend(worries []overview.Warning, url string) {
-	a.Attention = make([]overview.Attention, len(worries))
-	for i, w := range worries {
+func (a *siteStatus) setAttention(warnings []overview.Warning, url string) {
+	a.Attention = make([]overview.Attention, len(warnings))
+	for i, w := range warnings {
 		a.Attention[i] = overview.Attention{What: w.What, Message: hints.SaidTo(url, w.Message), Do: hints.SaidTo(url, w.Do)}
 		if w.Rank.Critical() {
 			a.critical++
 		} else if w.Rank == overview.Noted {
-			a.noted++
+			a.ignored++
 		}
 	}
 }
 
 // attentionRows prints whole lines, because they contain commands to copy and differ too much for columns.
-func (a siteStatus) attentionRows(t *table) {
+func (a siteStatus) attentionRows(t *Table) {
 	shown := a.Attention
-	if more := len(shown) - worriesShown; a.brief && more > 0 {
-		shown = append(shown[:worriesShown:worriesShown], overview.Attention{What: fmt.Sprintf("and %d more", more), Message: "tidemark status --all"})
+	if more := len(shown) - warningsShown; a.brief && more > 0 {
+		shown = append(shown[:warningsShown:warningsShown], overview.Attention{What: fmt.Sprintf("and %d more", more), Message: "tidemark status --all"})
 	}
 	for _, w := range shown {
-		line := "ATTENTION  " + w.What + "  " + oneLine(w.Message)
+		line := "ATTENTION  " + w.What + "  " + OneLine(w.Message)
 		if !strings.Contains(w.Message, w.Do) {
 			line += "  " + w.Do
 		}
-		t.line(line)
+		t.Line(line)
 	}
 	if len(shown) > 0 {
-		t.gap()
+		t.Gap()
 	}
 }

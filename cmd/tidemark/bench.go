@@ -29,7 +29,7 @@ type benchConfig struct {
 	dir           string
 	duration      time.Duration
 	rounds, depth int
-	block, size   size
+	block, size   Size
 }
 
 type measurement func(context.Context, bench.Options) ([]bench.Result, error)
@@ -56,12 +56,12 @@ func (c *cli) newMeasurement(name, short string, depth int, measure measurement)
 		}
 		results, err := measure(ctx, bench.Options{
 			Dir: cfg.dir, Duration: cfg.duration, Rounds: cfg.rounds, Depth: cfg.depth,
-			Size: uint64(cfg.size), Block: int(cfg.block), Log: c.logger(slog.LevelError),
+			Size: uint64(cfg.size), Block: int(cfg.block), Log: c.Logger(slog.LevelError),
 		})
 		if err != nil {
 			return err
 		}
-		return c.show(results, func(t *table) { benchTable(t, results) })
+		return c.Show(results, func(t *Table) { benchTable(t, results) })
 	})
 	f := cmd.Flags()
 	cfg.register(f)
@@ -73,7 +73,7 @@ func (c *cli) newMeasurement(name, short string, depth int, measure measurement)
 // register defines the flags that every measurement has.
 func (b *benchConfig) register(f *pflag.FlagSet) {
 	f.StringVar(&b.dir, "dir", os.TempDir(), "`folder` on the disk to measure")
-	durationVar(f, &b.duration, "duration", cmp.Or(b.duration, 3*time.Second), "duration of each run in a round")
+	DurationVar(f, &b.duration, "duration", cmp.Or(b.duration, 3*time.Second), "duration of each run in a round")
 	f.IntVar(&b.rounds, "rounds", 5, "rounds of product and baseline")
 	f.Var(&b.size, "size", "size of the image")
 }
@@ -101,13 +101,13 @@ func (b benchConfig) checkRounds() error {
 	return nil
 }
 
-func benchTable(t *table, results []bench.Result) {
-	t.row("MEASUREMENT", "PRODUCT", "BASELINE", "RATIO", "UNIT", "BASELINE IS")
+func benchTable(t *Table, results []bench.Result) {
+	t.Row("MEASUREMENT", "PRODUCT", "BASELINE", "RATIO", "UNIT", "BASELINE IS")
 	for _, r := range results {
 		baseline, ratio := "", ""
 		if r.Baseline > 0 {
 			baseline, ratio = fmt.Sprintf("%.0f", r.Baseline), fmt.Sprintf("%.2f", r.Ratio)
 		}
-		t.row(r.Name, fmt.Sprintf("%.0f", r.Product), baseline, ratio, r.Unit, r.What)
+		t.Row(r.Name, fmt.Sprintf("%.0f", r.Product), baseline, ratio, r.Unit, r.What)
 	}
 }

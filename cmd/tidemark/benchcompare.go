@@ -51,7 +51,7 @@ type compareConfig struct {
 }
 
 // Comparison is the setup and the result of `bench compare`. Its JSON keys are a stable interface.
-type compareResult struct {
+type Comparison struct {
 	Platform string            `json:"platform"`
 	CPUs     int               `json:"cpus"`
 	Dir      string            `json:"dir"`
@@ -59,13 +59,13 @@ type compareResult struct {
 	Rounds   int               `json:"rounds"`
 	Seconds  float64           `json:"run_seconds"`
 	Fio      string            `json:"fio_version"`
-	Servers  []compareServer   `json:"servers"`
+	Servers  []Column          `json:"servers"`
 	Missing  []compare.Missing `json:"missing"`
 	Rows     []compare.Row     `json:"rows"`
 }
 
 // Column is one server of a [Comparison].
-type compareServer struct {
+type Column struct {
 	Name    string   `json:"name"`
 	Version string   `json:"version"`
 	Flags   []string `json:"flags"` // from --with
@@ -89,7 +89,7 @@ func (c *cli) newCompare() *cobra.Command {
 		if err := cmp.Or(ctx.Err(), err); err != nil {
 			return err
 		}
-		return c.show(result, result.table)
+		return c.Show(result, result.Table)
 	})
 	f := cmd.Flags()
 	cfg.register(f)
@@ -115,24 +115,24 @@ func untilHangUp(ctx context.Context) (context.Context, func()) {
 
 // Compare finds the tools, starts the servers in a folder under dir, and measures them. products are the Tidemark
 // servers to run. The installed peers are added to them.
-func Compare(ctx context.Context, c *Console, dir string, plan compare.Plan, products []compareServer) (result compareResult, err error) {
+func Compare(ctx context.Context, c *Console, dir string, plan compare.Plan, products []Column) (result Comparison, err error) {
 	finding, cancel := context.WithTimeout(ctx, plan.Timeout)
 	defer cancel()
 	if plan.Fio, err = compare.FindFio(finding); err != nil {
 		return result, err
 	}
 	peers, missing := compare.FindPeers(finding)
-	stage, err := newCompareStage(dir, plan.Size, len(products), len(peers))
+	stage, err := newTestbed(dir, plan.Size, len(products), len(peers))
 	if err != nil {
 		return result, err
 	}
-	progress := c.progress()
+	progress := c.Progress()
 	defer func() {
-		progress.end()
-		err = cmp.Or(err, stage.end())
+		progress.End()
+		err = cmp.Or(err, stage.close())
 	}()
 	for _, m := range missing {
-		progress.begin(leftOut(m))
+		progress.Begin(leftOut(m))
 	}
 	progress.SetUnit(func(runs uint64) string {
 		if runs == 1 {
@@ -140,16 +140,16 @@ func Compare(ctx context.Context, c *Console, dir string, plan compare.Plan, pro
 		}
 		return fmt.Sprintf("%d runs", runs)
 	})
-	result = compareResult{
-		Platform: thisVersion().Platform, CPUs: runtime.NumCPU(), Dir: dir, Size: plan.Size, Rounds: plan.Rounds,
-		Seconds: plan.Duration.Seconds(), Fio: plan.Fio.Version, Servers: products, Missing: list(missing),
+	result = Comparison{
+		Platform: Version().Platform, CPUs: runtime.NumCPU(), Dir: dir, Size: plan.Size, Rounds: plan.Rounds,
+		Seconds: plan.Duration.Seconds(), Fio: plan.Fio.Version, Servers: products, Missing: List(missing),
 	}
 	for _, p := range peers {
-		result.Servers = append(result.Servers, compareServer{p.Name, p.Version, []string{}})
+		result.Servers = append(result.Servers, Column{p.Name, p.Version, []string{}})
 	}
-	plan.Fio.Attributes, plan.Progress = childAttributes(), compare.Progress{Begin: progress.begin, At: progress.at}
+	plan.Fio.Attributes, plan.Progress = childAttributes(), compare.Progress{Begin: progress.Begin, At: progress.Update}
 	result.Rows, err = plan.Run(ctx, func(ctx context.Context) ([]compare.Server, error) {
-		progress.begin("starting the servers in " + stage.folder)
+		progress.Begin("starting the servers in " + stage.folder)
 		err := stage.start(ctx, plan.Timeout, products, peers)
 		return stage.servers, err
 	})
@@ -157,7 +157,7 @@ func Compare(ctx context.Context, c *Console, dir string, plan compare.Plan, pro
 }
 
 // plan validates the flags, and returns the measurement plan and the Tidemark servers to run.
-func (cfg compareConfig) plan() (plan compare.Plan, products []compareServer, err error) {
+func (cfg compareConfig) plan() (plan compare.Plan, products []Column, err error) {
 	if cfg.duration < compareDurationMin {
 		return plan, nil, fault.New(fault.Usage, "--duration is at least %s", compareDurationMin)
 	}
@@ -168,14 +168,14 @@ func (cfg compareConfig) plan() (plan compare.Plan, products []compareServer, er
 	if plan.Loads, err = compare.Choose(cfg.rows); err != nil {
 		return plan, nil, fmt.Errorf("--rows: %w", err)
 	}
-	version := "tidemark " + thisVersion().Version
-	products = []compareServer{{Name: "tidemark", Version: version, Flags: []string{}}}
+	version := "tidemark " + Version().Version
+	products = []Column{{Name: "tidemark", Version: version, Flags: []string{}}}
 	for i, with := range cfg.with {
 		flags := strings.Fields(with)
 		if err := checkServeFlags(flags); err != nil {
 			return plan, nil, fault.New(fault.Usage, "--with %q: %w", with, err)
 		}
-		products = append(products, compareServer{Name: fmt.Sprintf("tidemark-%d", i+2), Version: version, Flags: flags})
+		products = append(products, Column{Name: fmt.Sprintf("tidemark-%d", i+2), Version: version, Flags: flags})
 	}
 	return plan, products, nil
 }
@@ -207,7 +207,7 @@ func leftOut(m compare.Missing) string {
 }
 
 // Table prints rates, ratios and processor times, and then how they were measured.
-func (r compareResult) table(t *table) {
+func (r Comparison) Table(t *Table) {
 	r.byServer(t, "RATE", func(row compare.Row, f compare.Figures) string { return formatRate(f.Rate, row.Unit) })
 	for _, to := range r.Servers {
 		r.ratiosTo(t, to.Name)
@@ -218,27 +218,27 @@ func (r compareResult) table(t *table) {
 		}
 		return fmt.Sprintf("%.0f (%.0f) us", f.Processor, f.SettledProcessor)
 	})
-	t.line("In brackets: the range of the rounds' ratios, and the processor time with settling.")
-	t.line(fmt.Sprintf("Rounds: %d, each run %gs. Images: %s, in %s. Machine: %s, %d CPUs. Driven by %s.",
+	t.Line("In brackets: the range of the rounds' ratios, and the processor time with settling.")
+	t.Line(fmt.Sprintf("Rounds: %d, each run %gs. Images: %s, in %s. Machine: %s, %d CPUs. Driven by %s.",
 		r.Rounds, r.Seconds, overview.Size(r.Size), r.Dir, r.Platform, r.CPUs, r.Fio))
 	for _, s := range r.Servers {
 		if len(s.Flags) > 0 {
 			s.Version += ", with " + strings.Join(s.Flags, " ")
 		}
-		t.line(s.Name + ": " + s.Version)
+		t.Line(s.Name + ": " + s.Version)
 	}
 	for _, m := range r.Missing {
-		t.line(leftOut(m))
+		t.Line(leftOut(m))
 	}
-	t.gap()
+	t.Gap()
 	for _, row := range r.Rows {
-		t.line(row.Name + ": " + row.What)
-		t.line("  fio " + strings.Join(row.Fio, " ") + " --uri=URI")
+		t.Line(row.Name + ": " + row.What)
+		t.Line("  fio " + strings.Join(row.Fio, " ") + " --uri=URI")
 	}
 }
 
 // ratiosTo prints the ratios to one server, if there are any.
-func (r compareResult) ratiosTo(t *table, to string) {
+func (r Comparison) ratiosTo(t *Table, to string) {
 	r.byServer(t, "RATIO TO "+strings.ToUpper(to), func(_ compare.Row, f compare.Figures) string {
 		for _, ratio := range f.Ratios {
 			if ratio.To == to {
@@ -250,7 +250,7 @@ func (r compareResult) ratiosTo(t *table, to string) {
 }
 
 // byServer prints a table with a column for each server that has at least one value.
-func (r compareResult) byServer(t *table, title string, cell func(compare.Row, compare.Figures) string) {
+func (r Comparison) byServer(t *Table, title string, cell func(compare.Row, compare.Figures) string) {
 	lines := [][]any{{title}}
 	for _, row := range r.Rows {
 		lines = append(lines, []any{row.Name})
@@ -268,9 +268,9 @@ func (r compareResult) byServer(t *table, title string, cell func(compare.Row, c
 		return
 	}
 	for _, cells := range lines {
-		t.row(cells...)
+		t.Row(cells...)
 	}
-	t.gap()
+	t.Gap()
 }
 
 func formatRate(rate float64, unit string) string {

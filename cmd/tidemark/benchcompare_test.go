@@ -29,26 +29,26 @@ func TestCompareRefusesWrongUsage(t *testing.T) {
 }
 
 func TestCompareNeedsRoom(t *testing.T) {
-	const enough = 4<<30 + 2*compareJournal
+	const enough = 4<<30 + 2*compareJournalBytes
 	for _, c := range []struct {
 		usable, size uint64
 		want         fault.Code
 	}{{enough, 1 << 30, ""}, {enough - 1, 1 << 30, fault.NoSpace}, {0, 1 << 30, fault.NoSpace}, {enough, math.MaxUint64/4 + 1, fault.NoSpace}} {
-		if err := checkCompareRoom("dir", c.usable, c.size, 2, 2); fault.CodeOf(err) != c.want {
+		if err := checkSpace("dir", c.usable, c.size, 2, 2); fault.CodeOf(err) != c.want {
 			t.Errorf("%v: %v", c, err)
 		}
 	}
 	dir := t.TempDir()
-	_, err := newCompareStage(dir, 1<<60, 1, 2)
+	_, err := newTestbed(dir, 1<<60, 1, 2)
 	if left, _ := os.ReadDir(dir); fault.CodeOf(err) != fault.NoSpace || len(left) > 0 {
 		t.Errorf("%v, and %v is left", err, left)
 	}
 }
 
 func TestCompareTable(t *testing.T) {
-	result := compareResult{
+	result := Comparison{
 		Platform: "linux/amd64", CPUs: 2, Dir: "/d", Size: 1 << 30, Rounds: 5, Seconds: 3, Fio: "fio-3",
-		Servers: []compareServer{{"tidemark", "v1", []string{"--a", "b"}}, {"nbdkit", "v2", nil}},
+		Servers: []Column{{"tidemark", "v1", []string{"--a", "b"}}, {"nbdkit", "v2", nil}},
 		Missing: []compare.Missing{{Name: "qemu-nbd", Reason: "it is not installed", Install: "qemu"}},
 		Rows: []compare.Row{{Name: "job", What: "a load", Unit: compare.Requests, Fio: []string{"--bs=4k"}, Servers: []compare.Figures{
 			{Rate: 950, Processor: 20, SettledProcessor: 30, Ratios: []compare.Ratio{{To: "nbdkit", Median: 0.5, Min: 0.25, Max: 1}}},
@@ -56,7 +56,7 @@ func TestCompareTable(t *testing.T) {
 		}}},
 	}
 	var out strings.Builder
-	if err := (&Console{out: &out}).show(result, result.table); err != nil {
+	if err := (&Console{Out: &out}).Show(result, result.Table); err != nil {
 		t.Fatal(err)
 	}
 	want := `RATE  TIDEMARK  NBDKIT

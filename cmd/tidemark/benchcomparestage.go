@@ -28,46 +28,46 @@ const (
 	comparePrefix = "tidemark-bench-"
 	compareImage  = "bench/disk0"
 	// compareJournalBytes is the space for one journal: the data of one checkpoint, and the data written during it.
-	compareJournal = 2 * applier.CheckpointBytes
+	compareJournalBytes = 2 * applier.CheckpointBytes
 )
 
 // testbed holds the servers of a comparison and their folders.
-type compareStage struct {
+type testbed struct {
 	folder   string // absolute
 	sockets  string // equals folder, unless that path is too long for a socket
 	size     uint64
 	servers  []compare.Server
 	children []*child
-	clients  []*client
+	clients  []*Client
 }
 
 // newTestbed creates the folders for the given numbers of servers, if the disk has enough space.
-func newCompareStage(dir string, size uint64, products, peers int) (*compareStage, error) {
+func newTestbed(dir string, size uint64, products, peers int) (*testbed, error) {
 	dir, err := filepath.Abs(dir)
 	if err != nil {
 		return nil, fmt.Errorf("--dir: %w", err)
 	}
-	s := &compareStage{size: size}
+	s := &testbed{size: size}
 	if s.folder, err = os.MkdirTemp(dir, comparePrefix); err != nil {
 		return nil, fmt.Errorf("make a folder to measure in: %w", err)
 	}
 	s.sockets = s.folder
 	free, total, err := diskspace.Free(dir)
 	if err == nil {
-		err = checkCompareRoom(dir, free-min(free, diskspace.DiskReserve(total)), size, products, peers)
+		err = checkSpace(dir, free-min(free, diskspace.DiskReserve(total)), size, products, peers)
 	}
 	if err == nil {
 		err = s.placeSockets(products + peers)
 	}
 	if err != nil {
-		return nil, cmp.Or(err, s.end())
+		return nil, cmp.Or(err, s.close())
 	}
 	return s, nil
 }
 
 // checkSpace fails if the images and journals need more than the usable bytes.
-func checkCompareRoom(dir string, usable, size uint64, products, peers int) error {
-	journals := uint64(products) * compareJournal
+func checkSpace(dir string, usable, size uint64, products, peers int) error {
+	journals := uint64(products) * compareJournalBytes
 	if images := uint64(products + peers); usable < journals || size > (usable-journals)/images {
 		return fault.New(fault.NoSpace, "the disk of %s has %s to spare, too little for %d × %s of images and %s of journals: choose a smaller --size or another --dir",
 			dir, overview.Size(usable), images, overview.Size(size), overview.Size(journals))
@@ -76,8 +76,8 @@ func checkCompareRoom(dir string, usable, size uint64, products, peers int) erro
 }
 
 // placeSockets moves the sockets to a temporary folder if their paths would be too long.
-func (s *compareStage) placeSockets(servers int) error {
-	if len(s.socket(servers)) <= unixPathMax {
+func (s *testbed) placeSockets(servers int) error {
+	if len(s.socket(servers)) <= UnixPathMax {
 		return nil
 	}
 	temporary, err := filepath.Abs(os.TempDir())
@@ -87,22 +87,22 @@ func (s *compareStage) placeSockets(servers int) error {
 	if err != nil {
 		return fmt.Errorf("the path of --dir is too long for a unix socket, and TMPDIR takes none: %w", err)
 	}
-	if s.sockets = temporary; len(s.socket(servers)) > unixPathMax {
-		return fault.New(fault.Usage, "the path of a unix socket has at most %d bytes, and both --dir and TMPDIR are too long for that: set TMPDIR to a shorter one", unixPathMax)
+	if s.sockets = temporary; len(s.socket(servers)) > UnixPathMax {
+		return fault.New(fault.Usage, "the path of a unix socket has at most %d bytes, and both --dir and TMPDIR are too long for that: set TMPDIR to a shorter one", UnixPathMax)
 	}
 	return nil
 }
 
 // data returns the folder of the images and logs.
-func (s *compareStage) data() string { return filepath.Join(s.folder, "data") }
+func (s *testbed) data() string { return filepath.Join(s.folder, "data") }
 
-func (s *compareStage) socket(server int) string {
+func (s *testbed) socket(server int) string {
 	return filepath.Join(s.sockets, strconv.Itoa(server)+".sock")
 }
 
 // start replaces the running servers with new ones that have empty images. Each product is compared with every peer.
 // Products with extra flags are also compared with the first product.
-func (s *compareStage) start(ctx context.Context, timeout time.Duration, products []compareServer, peers []compare.Peer) error {
+func (s *testbed) start(ctx context.Context, timeout time.Duration, products []Column, peers []compare.Peer) error {
 	s.kill()
 	if err := cmp.Or(os.RemoveAll(s.data()), os.Mkdir(s.data(), 0o700)); err != nil {
 		return err
@@ -136,7 +136,7 @@ func (s *compareStage) start(ctx context.Context, timeout time.Duration, product
 }
 
 // launch starts the next server's process. Its Settle function sends a flush.
-func (s *compareStage) launch(name, export, executable string, args func(socket string) []string) (*compare.Server, *child, error) {
+func (s *testbed) launch(name, export, executable string, args func(socket string) []string) (*compare.Server, *child, error) {
 	socket := s.socket(len(s.servers))
 	process, err := startChild(executable, args(socket), filepath.Join(s.data(), name+".log"))
 	if err != nil {
@@ -151,7 +151,7 @@ func (s *compareStage) launch(name, export, executable string, args func(socket 
 	return &s.servers[len(s.servers)-1], process, nil
 }
 
-func (s *compareStage) startProduct(ctx context.Context, p compareServer, against []string) error {
+func (s *testbed) startProduct(ctx context.Context, p Column, against []string) error {
 	executable, err := os.Executable()
 	if err != nil {
 		return fmt.Errorf("find this program: %w", err)
@@ -159,7 +159,7 @@ func (s *compareStage) startProduct(ctx context.Context, p compareServer, agains
 	server, process, err := s.launch(p.Name, compareImage, executable, func(socket string) []string {
 		return append([]string{
 			"serve", "--data", filepath.Join(s.data(), p.Name), "--site", "bench", "--node", "bench",
-			"--nats-listen", "127.0.0.1:0", "--nbd", unixPrefix + socket, "--http", "", "--log-level", "warn",
+			"--nats-listen", "127.0.0.1:0", "--nbd", UnixPrefix + socket, "--http", "", "--log-level", "warn",
 		}, p.Flags...)
 	})
 	if err != nil {
@@ -167,20 +167,20 @@ func (s *compareStage) startProduct(ctx context.Context, p compareServer, agains
 	}
 	values, err := process.awaitReady(ctx)
 	if exit := (*exec.ExitError)(nil); err != nil && fault.CodeOf(err) != fault.Timeout && errors.As(process.err, &exit) && exit.ExitCode() == 2 {
-		return fault.New(fault.Usage, "serve refuses its flags: %s", process.lastWords())
+		return fault.New(fault.Usage, "serve refuses its flags: %s", process.logTail())
 	} else if err != nil {
 		return err
 	}
 	site := NewClient(ClientConfig{URL: values["nats"], Timeouts: program.DefaultTimeouts()})
 	s.clients = append(s.clients, site)
-	image, err := parseImage(compareImage)
+	image, err := ParseImage(compareImage)
 	if err != nil {
 		return err
 	}
-	if _, err := call[api.Pool](ctx, site, api.PoolCreate, api.Pool{Pool: image.Pool}); err != nil {
+	if _, err := Call[api.Pool](ctx, site, api.PoolCreate, api.Pool{Pool: image.Pool}); err != nil {
 		return fmt.Errorf("create the pool: %w", err)
 	}
-	if _, err := site.createImage(ctx, image, s.size, 0); err != nil {
+	if _, err := site.CreateImage(ctx, image, s.size, 0); err != nil {
 		return fmt.Errorf("create the image: %w", err)
 	}
 	flush := server.Settle
@@ -193,7 +193,7 @@ func (s *compareStage) startProduct(ctx context.Context, p compareServer, agains
 	return nil
 }
 
-func (s *compareStage) startPeer(ctx context.Context, p compare.Peer) error {
+func (s *testbed) startPeer(ctx context.Context, p compare.Peer) error {
 	file := filepath.Join(s.data(), p.Name+".raw")
 	if err := os.WriteFile(file, nil, 0o600); err != nil {
 		return err
@@ -218,9 +218,9 @@ func (s *compareStage) startPeer(ctx context.Context, p compare.Peer) error {
 }
 
 // kill kills the servers. Their data is disposable.
-func (s *compareStage) kill() {
+func (s *testbed) kill() {
 	for _, site := range s.clients {
-		site.close()
+		site.Close()
 	}
 	for i, process := range s.children {
 		process.kill()
@@ -230,7 +230,7 @@ func (s *compareStage) kill() {
 }
 
 // close kills the servers and removes their folders.
-func (s *compareStage) end() error {
+func (s *testbed) close() error {
 	s.kill()
 	if err := cmp.Or(os.RemoveAll(s.folder), os.RemoveAll(s.sockets)); err != nil {
 		return fmt.Errorf("remove the folder of the measurement: %w", err)
@@ -246,7 +246,7 @@ func explainByChild(process *child, err error) error {
 	case <-time.After(pollInterval): // its sockets close before it is reaped
 	}
 	if log, missing := os.Stat(process.log); missing == nil && log.Size() > 0 {
-		err = fmt.Errorf("%w; %s", err, process.lastWords())
+		err = fmt.Errorf("%w; %s", err, process.logTail())
 	}
 	return err
 }
@@ -264,15 +264,15 @@ func flushExport(ctx context.Context, socket, export string) error {
 
 // awaitCheckpoint waits until a checkpoint covers everything that the image's directory has logged. It logs an
 // operation, because every operation triggers a checkpoint regardless of the site's limits.
-func awaitCheckpoint(ctx context.Context, s *client, image events.ImageName) error {
+func awaitCheckpoint(ctx context.Context, s *Client, image events.ImageName) error {
 	for asked := false; ; asked = true {
-		status, err := askByName[api.Status](ctx, s, image.DirectoryName, api.DirectoryStatus, api.Nothing{})
+		status, err := CallByName[api.Status](ctx, s, image.DirectoryName, api.DirectoryStatus, api.Nothing{})
 		if err == nil && status.Committed.Position == status.Position.Position {
 			return nil
 		}
 		if err == nil && !asked {
 			request := api.MetadataRequest{Image: image.Image, Key: "settled", Value: status.Position.Position.String()}
-			_, err = askByName[api.Nothing](ctx, s, image.DirectoryName, api.MetadataSet, request)
+			_, err = CallByName[api.Nothing](ctx, s, image.DirectoryName, api.MetadataSet, request)
 		}
 		if err != nil || !wait.Sleep(ctx, pollInterval) {
 			return fmt.Errorf("wait for the checkpoint: %w", cmp.Or(err, ctx.Err()))

@@ -16,12 +16,12 @@ import (
 
 // certificates returns the TLS certificates of the process's listeners.
 func (p *process) certificates() []*certificate.Certificate {
-	return slices.DeleteFunc([]*certificate.Certificate{p.guards.natsTLS, p.guards.httpTLS, p.nbdTLS},
+	return slices.DeleteFunc([]*certificate.Certificate{p.creds.natsTLS, p.creds.httpTLS, p.nbdTLS},
 		func(c *certificate.Certificate) bool { return c == nil })
 }
 
 // watchCertificates reloads the certificates when their files change, and answers requests about them, until ctx ends.
-func (p *process) keepCertificates(ctx context.Context) error {
+func (p *process) watchCertificates(ctx context.Context) error {
 	log := p.log.With("part", "certificates")
 	stop, err := rpc.Serve(ctx, p.bus.Conn(), log, rpc.OnEach(api.Certificates, func(context.Context, api.Nothing) ([]api.Certificate, error) {
 		var all []api.Certificate
@@ -52,7 +52,7 @@ func (p *process) refusedCertificates() string {
 }
 
 // certificateWarnings reports the certificates that need renewal.
-func certificateWorries(all []api.Certificate) []overview.Warning {
+func certificateWarnings(all []api.Certificate) []overview.Warning {
 	var found []overview.Warning
 	for _, c := range all {
 		if c.Reason == "" {

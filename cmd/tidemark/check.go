@@ -51,7 +51,7 @@ func (m *checkMode) args(cmd *cobra.Command, args []string) error {
 }
 
 // hasNagiosFlag searches for --check=nagios in a command line that may have been parsed only in part.
-func wantsNagios(args []string) bool {
+func hasNagiosFlag(args []string) bool {
 	line := strings.ToLower(strings.Join(args, "=")) + "="
 	return slices.Contains(args, "status") && strings.Contains(line, "--check=nagios=")
 }
@@ -69,13 +69,13 @@ const (
 func (s pluginState) String() string { return [...]string{"OK", "WARNING", "CRITICAL", "UNKNOWN"}[s] }
 
 // pluginStateError sets the exit code of a check that has already printed its result.
-type verdictError struct{ state pluginState }
+type pluginStateError struct{ state pluginState }
 
 // Error returns the state's name.
-func (e verdictError) Error() string { return e.state.String() }
+func (e pluginStateError) Error() string { return e.state.String() }
 
 // checkResult is the output of status --check.
-type verdict struct {
+type checkResult struct {
 	Site    string `json:"checked,omitempty"` // only if nothing needs attention, as in release 0.1.0
 	State   string `json:"state"`
 	Message string `json:"message"`
@@ -84,15 +84,15 @@ type verdict struct {
 }
 
 // check classifies the site's status. If failed is not nil, the state is unknown.
-func (a siteStatus) verdict(failed error) (pluginState, verdict) {
+func (a siteStatus) check(failed error) (pluginState, checkResult) {
 	if failed != nil {
-		return pluginUnknown, verdict{Message: failed.Error()}
+		return pluginUnknown, checkResult{Message: failed.Error()}
 	}
-	n, directories := len(a.Attention)-a.noted, 0
+	n, directories := len(a.Attention)-a.ignored, 0
 	for _, p := range a.Pools {
 		directories += p.Directories
 	}
-	v := verdict{
+	v := checkResult{
 		Message:     a.Site.Name + ": ",
 		Performance: fmt.Sprintf("critical=%d;;0;0 warning=%d;0;;0 directories=%d;;;0 lag=%.1fs;;;0", a.critical, n-a.critical, directories, a.worstLag),
 	}
@@ -111,8 +111,8 @@ func (a siteStatus) verdict(failed error) (pluginState, verdict) {
 }
 
 // line formats the result for a monitoring system, which reads everything after the first bar as performance data.
-func (v verdict) line() string {
-	line := "TIDEMARK " + v.State + " - " + strings.ReplaceAll(oneLine(v.Message), "|", "¦")
+func (v checkResult) line() string {
+	line := "TIDEMARK " + v.State + " - " + strings.ReplaceAll(OneLine(v.Message), "|", "¦")
 	if v.Performance != "" {
 		line += " | " + v.Performance
 	}
@@ -120,28 +120,28 @@ func (v verdict) line() string {
 }
 
 // showCheck prints the result of a check, and returns the error that determines the exit code.
-func (c *cli) showVerdict(mode checkMode, status siteStatus, failed error) error {
-	state, v := status.verdict(failed)
+func (c *cli) showCheck(mode checkMode, status siteStatus, failed error) error {
+	state, v := status.check(failed)
 	v.State = state.String()
 	switch {
 	case state == pluginOK:
 	case mode == checkNagios:
-		failed = verdictError{state}
+		failed = pluginStateError{state}
 	case failed == nil:
 		failed = fault.New(fault.NotReady, "%s", v.Message)
 	}
 	if failed != nil && mode == checkOwn && c.JSON() {
 		return failed // a single JSON document, as in release 0.1.0
 	}
-	return cmp.Or(c.show(v, func(t *table) { t.line(v.line()) }), failed)
+	return cmp.Or(c.Show(v, func(t *Table) { t.Line(v.line()) }), failed)
 }
 
 // pluginExit returns the exit code of --check=nagios. A usage error counts as unknown, because its usual code, 2, means
 // critical to Nagios.
 func (c *cli) pluginExit(err error) int {
-	if shown, ok := errors.AsType[verdictError](err); ok {
+	if shown, ok := errors.AsType[pluginStateError](err); ok {
 		return int(shown.state)
 	}
-	_ = c.showVerdict(checkNagios, siteStatus{}, err) // its error has the state that is returned below
+	_ = c.showCheck(checkNagios, siteStatus{}, err) // its error has the state that is returned below
 	return int(pluginUnknown)
 }

@@ -10,13 +10,13 @@ import (
 )
 
 // A name with a bar must not become performance data.
-func TestVerdictIsOneLineWithOneBar(t *testing.T) {
+func TestCheckResultIsOneLineWithOneBar(t *testing.T) {
 	site := siteStatus{Site: siteName{Name: "east"}, worstLag: 1.5}
-	site.attend([]overview.Warning{{Rank: overview.Lagging, Attention: overview.Attention{What: "vms/a|x=1", Message: "two\nlines"}}}, "")
+	site.setAttention([]overview.Warning{{Rank: overview.Lagging, Attention: overview.Attention{What: "vms/a|x=1", Message: "two\nlines"}}}, "")
 	var out bytes.Buffer
-	err := (&cli{Console: Console{out: &out}}).showVerdict(checkNagios, site, nil)
+	err := (&cli{Console: Console{Out: &out}}).showCheck(checkNagios, site, nil)
 	want := "TIDEMARK WARNING - east: vms/a¦x=1: two lines | critical=0;;0;0 warning=1;0;;0 directories=0;;;0 lag=1.5s;;;0\n"
-	if out.String() != want || !errors.Is(err, verdictError{pluginWarning}) {
+	if out.String() != want || !errors.Is(err, pluginStateError{pluginWarning}) {
 		t.Errorf("%q, %v", &out, err)
 	}
 }

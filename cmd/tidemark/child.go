@@ -18,7 +18,7 @@ import (
 )
 
 // childStopTimeout is how long a child may take to stop before it is killed.
-const childStopTime = 45 * time.Second
+const childStopTimeout = 45 * time.Second
 
 // child is a child process. It dies with this process.
 type child struct {
@@ -67,20 +67,20 @@ type readyLine struct {
 	mu    sync.Mutex
 	text  bytes.Buffer
 	found chan string
-	told  bool
+	sent  bool
 }
 
 // Write implements io.Writer.
 func (r *readyLine) Write(p []byte) (int, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.told {
+	if r.sent {
 		return len(p), nil
 	}
 	r.text.Write(p)
 	for line := range strings.Lines(r.text.String()) {
 		if strings.HasPrefix(line, "ready") && strings.HasSuffix(line, "\n") {
-			r.told = true
+			r.sent = true
 			r.found <- strings.TrimSpace(line)
 			break
 		}
@@ -100,20 +100,20 @@ func (c *child) awaitReady(ctx context.Context) (map[string]string, error) {
 		}
 		return values, nil
 	case <-c.ended:
-		return nil, fmt.Errorf("it ended with %v before it was ready: %s", c.err, c.lastWords()) //nolint:errorlint // it may be nil
+		return nil, fmt.Errorf("it ended with %v before it was ready: %s", c.err, c.logTail()) //nolint:errorlint // it may be nil
 	case <-ctx.Done():
-		return nil, fault.New(fault.Timeout, "it is not ready: %s", c.lastWords())
+		return nil, fault.New(fault.Timeout, "it is not ready: %s", c.logTail())
 	}
 }
 
 // logTail returns the end of the child's log.
-func (c *child) lastWords() string {
+func (c *child) logTail() string {
 	const enough = 600
 	text, err := os.ReadFile(c.log)
 	if err != nil {
 		return err.Error()
 	}
-	return filepath.Base(c.log) + " ends with: " + oneLine(string(text[max(0, len(text)-enough):]))
+	return filepath.Base(c.log) + " ends with: " + OneLine(string(text[max(0, len(text)-enough):]))
 }
 
 // kill sends SIGKILL and waits until the child has been reaped.
@@ -125,13 +125,13 @@ func (c *child) kill() {
 // stop interrupts the child, kills it after [childStopTimeout], and returns its exit error.
 func (c *child) stop() error {
 	_ = c.process.Signal(os.Interrupt) // fails only if it has exited
-	limit := time.NewTimer(childStopTime)
+	limit := time.NewTimer(childStopTimeout)
 	defer limit.Stop()
 	select {
 	case <-c.ended:
 		return c.err
 	case <-limit.C:
 		c.kill()
-		return fmt.Errorf("it did not stop within %s", childStopTime)
+		return fmt.Errorf("it did not stop within %s", childStopTimeout)
 	}
 }

@@ -29,13 +29,13 @@ import (
 
 const (
 	// DefaultURL is the NATS URL of a site on this machine with the default flags.
-	defaultNATS = "nats://127.0.0.1:4222"
+	DefaultURL = "nats://127.0.0.1:4222"
 	// RetryDelay is the pause before a request is sent again.
-	retryWait = 100 * time.Millisecond
+	RetryDelay = 100 * time.Millisecond
 	// untilDeadline is a timeout so long that only the context limits the wait.
 	untilDeadline = 24 * time.Hour
 	// ConcurrentCallsMax bounds the directories that [CallHosts] queries at a time.
-	askersMax = 32
+	ConcurrentCallsMax = 32
 )
 
 // Config describes how to reach a site.
@@ -49,38 +49,38 @@ type ClientConfig struct {
 
 // Client sends requests to one site. It connects on first use, so that a command reports a malformed name before a
 // connection error.
-type client struct {
+type Client struct {
 	cfg ClientConfig
 	bus *bus.Bus
 	// fromLog is set once the client has read policy's state from the log, because policy did not answer.
 	fromLog bool
 
-	askLog  sync.Once
-	logSaid api.LogInfoReply // cached by logInfo
+	logInfoOnce  sync.Once
+	logInfoReply api.LogInfoReply // cached by logInfo
 }
 
 // New returns a client that is not connected yet. The caller must close it.
-func NewClient(cfg ClientConfig) *client { return &client{cfg: cfg} }
+func NewClient(cfg ClientConfig) *Client { return &Client{cfg: cfg} }
 
 // URL returns the site's NATS URL.
-func (s *client) URL() string { return s.cfg.URL }
+func (s *Client) URL() string { return s.cfg.URL }
 
 // FromLog reports whether an earlier result came from the log, because policy did not answer.
-func (s *client) FromLog() bool { return s.fromLog }
+func (s *Client) FromLog() bool { return s.fromLog }
 
 // Close closes the connection, if there is one.
-func (s *client) close() {
+func (s *Client) Close() {
 	if s.bus != nil {
 		s.bus.Close()
 	}
 }
 
 // Connect returns the connection to the site, and opens it if necessary.
-func (s *client) connect() (*bus.Bus, error) {
+func (s *Client) Connect() (*bus.Bus, error) {
 	if s.bus != nil {
 		return s.bus, nil
 	}
-	if err := checkURL(s.cfg.URL); err != nil {
+	if err := CheckURL(s.cfg.URL); err != nil {
 		return nil, err
 	}
 	b, err := bus.Connect(bus.Config{
@@ -94,7 +94,7 @@ func (s *client) connect() (*bus.Bus, error) {
 }
 
 // CheckURL validates a comma-separated list of NATS URLs.
-func checkURL(list string) error {
+func CheckURL(list string) error {
 	for one := range strings.SplitSeq(list, ",") {
 		u, err := url.Parse(strings.TrimSpace(one))
 		if err != nil || u.Host == "" || !slices.Contains([]string{"nats", "tls", "ws", "wss"}, u.Scheme) {
@@ -103,7 +103,7 @@ func checkURL(list string) error {
 			if strings.Count(redact.URL(list), ",") < strings.Count(list, ",") {
 				hint = ", and a comma in a password as %2C"
 			}
-			return fault.New(fault.Usage, "NATS URL %q: write it like %s%s", redact.URL(list), defaultNATS, hint)
+			return fault.New(fault.Usage, "NATS URL %q: write it like %s%s", redact.URL(list), DefaultURL, hint)
 		}
 	}
 	return nil
@@ -132,18 +132,18 @@ func connectError(address, creds string, err error) error {
 }
 
 // noResponderError means that no service accepted a request, so it is safe to send it again.
-type nobodyError struct{ error }
+type noResponderError struct{ error }
 
 // Unwrap returns the error with its code.
-func (e nobodyError) Unwrap() error { return e.error }
+func (e noResponderError) Unwrap() error { return e.error }
 
 // IsNoResponder reports whether no service accepted the request that failed with err.
-func isNobody(err error) bool { return errors.As(err, new(nobodyError)) }
+func IsNoResponder(err error) bool { return errors.As(err, new(noResponderError)) }
 
 // Call sends a request to the policy service.
-func call[Reply any](ctx context.Context, s *client, subject string, request any) (Reply, error) {
+func Call[Reply any](ctx context.Context, s *Client, subject string, request any) (Reply, error) {
 	var none Reply
-	b, err := s.connect()
+	b, err := s.Connect()
 	if err != nil {
 		return none, err
 	}
@@ -155,10 +155,10 @@ func call[Reply any](ctx context.Context, s *client, subject string, request any
 }
 
 // policyError explains why a request to the policy service got no answer. It returns other errors unchanged.
-func (s *client) policyError(ctx context.Context, request string, err error) error {
+func (s *Client) policyError(ctx context.Context, request string, err error) error {
 	switch {
 	case rpc.Nobody(err):
-		return nobodyError{fault.New(fault.Timeout, "nobody answers %s at %s: is `tidemark serve` with the policy service running there?", request, redact.URL(s.URL()))}
+		return noResponderError{fault.New(fault.Timeout, "nobody answers %s at %s: is `tidemark serve` with the policy service running there?", request, redact.URL(s.URL()))}
 	case errors.Is(ctx.Err(), context.DeadlineExceeded):
 		return unansweredError(request, err)
 	}
@@ -174,27 +174,27 @@ func unansweredError(request string, err error) error {
 }
 
 // CallHost sends a request to the host of a directory. It resends the request if the host exits before accepting it.
-func askHolder[Reply any](ctx context.Context, s *client, d api.Directory, request string, body any) (Reply, error) {
+func CallHost[Reply any](ctx context.Context, s *Client, d api.Directory, request string, body any) (Reply, error) {
 	var none Reply
-	b, err := s.connect()
+	b, err := s.Connect()
 	if err != nil {
 		return none, err
 	}
 	reply, err := rpc.CallTaken[Reply](ctx, b.Conn(), api.HostSubject(d.ID, request), body)
-	return reply, s.holderError(ctx, d, request, err)
+	return reply, s.hostError(ctx, d, request, err)
 }
 
 // unhostedError uses policy's record of a directory to explain why a request got no answer.
-func heldError(ctx context.Context, d api.Directory, request string, err error) error {
+func unhostedError(ctx context.Context, d api.Directory, request string, err error) error {
 	switch {
 	case rpc.Nobody(err) && d.NoQuorum:
-		return nobodyError{fault.New(fault.NoQuorum, "nobody holds directory %s, and no node can take it over: %w", d.Name, bus.ErrNoQuorum)}
+		return noResponderError{fault.New(fault.NoQuorum, "nobody holds directory %s, and no node can take it over: %w", d.Name, bus.ErrNoQuorum)}
 	case rpc.Nobody(err) && d.Error != "" && d.State != overview.Stalled:
-		return nobodyError{fault.New(fault.NotReady, "directory %s has failed, and is tried again: %s", d.Name, strings.TrimPrefix(d.Error, "directory "+d.Name+": "))}
+		return noResponderError{fault.New(fault.NotReady, "directory %s has failed, and is tried again: %s", d.Name, strings.TrimPrefix(d.Error, "directory "+d.Name+": "))}
 	case rpc.Nobody(err) && d.Error != "":
-		return nobodyError{fault.New(fault.Timeout, "nobody holds directory %s: %s", d.Name, d.Error)}
+		return noResponderError{fault.New(fault.Timeout, "nobody holds directory %s: %s", d.Name, d.Error)}
 	case rpc.Nobody(err):
-		return nobodyError{fault.New(fault.Timeout, "nobody holds directory %s: is the journal or replayer service of a node running?", d.Name)}
+		return noResponderError{fault.New(fault.Timeout, "nobody holds directory %s: is the journal or replayer service of a node running?", d.Name)}
 	case err != nil && (errors.Is(ctx.Err(), context.DeadlineExceeded) || errors.Is(err, context.DeadlineExceeded)):
 		return fmt.Errorf("directory %s: %w", d.Name, unansweredError(request, err))
 	}
@@ -202,75 +202,75 @@ func heldError(ctx context.Context, d api.Directory, request string, err error) 
 }
 
 // CallLong is [CallHostRetry] for a request that may take hours. silence bounds the time between two progress reports.
-func askLong[Reply any](ctx context.Context, s *client, d api.Directory, silence time.Duration, request string, body any, tell func(rpc.Progress)) (Reply, error) {
-	return settled(ctx, s.cfg.Timeouts.Settle, func() (Reply, error) { return askLongOnce[Reply](ctx, s, d, silence, request, body, tell) })
+func CallLong[Reply any](ctx context.Context, s *Client, d api.Directory, silence time.Duration, request string, body any, onProgress func(rpc.Progress)) (Reply, error) {
+	return retry(ctx, s.cfg.Timeouts.Settle, func() (Reply, error) { return CallLongOnce[Reply](ctx, s, d, silence, request, body, onProgress) })
 }
 
 // CallLongOnce is [CallLong] without waiting for a host.
-func askLongOnce[Reply any](ctx context.Context, s *client, d api.Directory, silence time.Duration, request string, body any, tell func(rpc.Progress)) (Reply, error) {
+func CallLongOnce[Reply any](ctx context.Context, s *Client, d api.Directory, silence time.Duration, request string, body any, onProgress func(rpc.Progress)) (Reply, error) {
 	var none Reply
-	b, err := s.connect()
+	b, err := s.Connect()
 	if err != nil {
 		return none, err
 	}
-	reply, err := rpc.CallLong[Reply](ctx, b.Conn(), api.HostSubject(d.ID, request), body, silence, tell)
+	reply, err := rpc.CallLong[Reply](ctx, b.Conn(), api.HostSubject(d.ID, request), body, silence, onProgress)
 	explaining, cancel := context.WithTimeout(ctx, silence) // ctx has no deadline
 	defer cancel()
-	return reply, s.holderError(explaining, d, request, err)
+	return reply, s.hostError(explaining, d, request, err)
 }
 
 // callHostFor is [CallHost] for a directory that may be moving to a node. It retries for at most timeout while there is
 // no host or the host is not ready.
-func askSettled[Reply any](ctx context.Context, s *client, d api.Directory, wait time.Duration, request string, body any) (Reply, error) {
-	return settled(ctx, wait, func() (Reply, error) { return askHolder[Reply](ctx, s, d, request, body) })
+func callHostFor[Reply any](ctx context.Context, s *Client, d api.Directory, timeout time.Duration, request string, body any) (Reply, error) {
+	return retry(ctx, timeout, func() (Reply, error) { return CallHost[Reply](ctx, s, d, request, body) })
 }
 
 // retry repeats call for at most timeout, while it fails with no responder or with [fault.NotReady].
-func settled[Reply any](ctx context.Context, timeout time.Duration, ask func() (Reply, error)) (Reply, error) {
+func retry[Reply any](ctx context.Context, timeout time.Duration, call func() (Reply, error)) (Reply, error) {
 	deadline := time.Now().Add(timeout)
-	var before error
+	var previous error
 	for {
-		reply, err := ask()
-		if ctx.Err() != nil && before != nil && err != nil {
-			return reply, before // the deadline passed during the last attempt
+		reply, err := call()
+		if ctx.Err() != nil && previous != nil && err != nil {
+			return reply, previous // the deadline passed during the last attempt
 		}
-		settling := isNobody(err) || fault.CodeOf(err) == fault.NotReady
+		settling := IsNoResponder(err) || fault.CodeOf(err) == fault.NotReady
 		if !settling || time.Now().After(deadline) {
 			return reply, err
 		}
-		if !wait.Sleep(ctx, retryWait) {
+		if !wait.Sleep(ctx, RetryDelay) {
 			return reply, err
 		}
-		before = err
+		previous = err
 	}
 }
 
 // Retry repeats call while the directory that it is about has no host or is not ready, for at most the settle timeout.
-func Retry[Reply any](ctx context.Context, s *client, call func() (Reply, error)) (Reply, error) {
-	return settled(ctx, s.cfg.Timeouts.Settle, call)
+func Retry[Reply any](ctx context.Context, s *Client, call func() (Reply, error)) (Reply, error) {
+	return retry(ctx, s.cfg.Timeouts.Settle, call)
 }
 
 // CallHostRetry is [CallHost], but retries as [Retry] does.
-func CallHostRetry[Reply any](ctx context.Context, s *client, d api.Directory, request string, body any) (Reply, error) {
-	return askSettled[Reply](ctx, s, d, s.cfg.Timeouts.Settle, request, body)
+func CallHostRetry[Reply any](ctx context.Context, s *Client, d api.Directory, request string, body any) (Reply, error) {
+	return callHostFor[Reply](ctx, s, d, s.cfg.Timeouts.Settle, request, body)
 }
 
 // CallHostUnlessStalled is [CallHostRetry], but does not retry for a stalled directory: no node can host it, and that
 // does not change quickly.
-func CallHostUnlessStalled[Reply any](ctx context.Context, s *client, d api.Directory, request string, body any) (Reply, error) {
+func CallHostUnlessStalled[Reply any](ctx context.Context, s *Client, d api.Directory, request string, body any) (Reply, error) {
 	if d.State == overview.Stalled {
-		return askSettled[Reply](ctx, s, d, 0, request, body)
+		return callHostFor[Reply](ctx, s, d, 0, request, body)
 	}
 	return CallHostRetry[Reply](ctx, s, d, request, body)
 }
 
 // Resolve returns policy's record of a directory.
-func (s *client) Resolve(ctx context.Context, name events.DirectoryName) (api.Directory, error) {
-	return call[api.Directory](ctx, s, api.DirectoryResolve, name)
+func (s *Client) Resolve(ctx context.Context, name events.DirectoryName) (api.Directory, error) {
+	return Call[api.Directory](ctx, s, api.DirectoryResolve, name)
 }
 
 // CallByName resolves a directory's name and sends a request to its host.
-func askByName[Reply any](ctx context.Context, s *client, name events.DirectoryName, request string, body any) (Reply, error) {
+func CallByName[Reply any](ctx context.Context, s *Client, name events.DirectoryName, request string, body any) (Reply, error) {
 	d, err := s.Resolve(ctx, name)
 	if err != nil {
 		var none Reply
@@ -280,36 +280,36 @@ func askByName[Reply any](ctx context.Context, s *client, name events.DirectoryN
 }
 
 // Answer is the reply of one directory's host.
-type answer[Reply any] struct {
-	directory api.Directory
-	reply     Reply
-	err       error
+type Answer[Reply any] struct {
+	Directory api.Directory
+	Reply     Reply
+	Err       error
 }
 
 // CallHosts sends a request without a body to the hosts of several directories concurrently. The answers are in the
 // order of the directories.
-func askHolders[Reply any](ctx context.Context, s *client, dirs []api.Directory, request string) []answer[Reply] {
-	answers := make([]answer[Reply], len(dirs))
-	b, err := s.connect()
+func CallHosts[Reply any](ctx context.Context, s *Client, dirs []api.Directory, request string) []Answer[Reply] {
+	answers := make([]Answer[Reply], len(dirs))
+	b, err := s.Connect()
 	if err != nil || len(dirs) == 0 {
 		return answers[:0]
 	}
-	slots := make(chan struct{}, askersMax)
-	var asking sync.WaitGroup
+	slots := make(chan struct{}, ConcurrentCallsMax)
+	var reqCtx sync.WaitGroup
 	for i, d := range dirs {
 		slots <- struct{}{}
-		asking.Go(func() {
+		reqCtx.Go(func() {
 			defer func() { <-slots }()
 			reply, err := rpc.Call[Reply](ctx, b.Conn(), api.HostSubject(d.ID, request), api.Nothing{})
-			answers[i] = answer[Reply]{d, reply, s.holderError(ctx, d, request, err)}
+			answers[i] = Answer[Reply]{d, reply, s.hostError(ctx, d, request, err)}
 		})
 	}
-	asking.Wait()
+	reqCtx.Wait()
 	return answers
 }
 
 // ParsePool validates a pool's name.
-func parsePool(s string) (api.Pool, error) {
+func ParsePool(s string) (api.Pool, error) {
 	if err := events.CheckName(s); err != nil {
 		return api.Pool{}, fault.New(fault.Usage, "pool: %w", err)
 	}
@@ -317,7 +317,7 @@ func parsePool(s string) (api.Pool, error) {
 }
 
 // ParseDirectory parses POOL/DIR.
-func parseDirectory(s string) (events.DirectoryName, error) {
+func ParseDirectory(s string) (events.DirectoryName, error) {
 	name, err := events.ParseDirectory(s)
 	if err != nil {
 		return name, fault.New(fault.Usage, "%w", err)
@@ -326,7 +326,7 @@ func parseDirectory(s string) (events.DirectoryName, error) {
 }
 
 // ParseImage parses POOL/DIR/IMAGE, and rejects a snapshot.
-func parseImage(s string) (events.ImageName, error) {
+func ParseImage(s string) (events.ImageName, error) {
 	name, err := events.ParseImage(s)
 	switch {
 	case err != nil:
@@ -342,7 +342,7 @@ func parseFilter(args []string) (api.PoolFilter, func(api.Directory) bool, error
 	if len(args) == 0 {
 		return api.PoolFilter{}, func(api.Directory) bool { return true }, nil
 	}
-	name, err := parseDirectory(args[0])
+	name, err := ParseDirectory(args[0])
 	if err != nil {
 		return api.PoolFilter{}, nil, err
 	}
@@ -353,12 +353,12 @@ func parseFilter(args []string) (api.PoolFilter, func(api.Directory) bool, error
 }
 
 // Directories lists the directories that [POOL[/DIR]] selects. It fails if a named directory does not exist.
-func (s *client) directories(ctx context.Context, args []string) ([]api.Directory, error) {
+func (s *Client) Directories(ctx context.Context, args []string) ([]api.Directory, error) {
 	filter, wanted, err := parseFilter(args)
 	if err != nil {
 		return nil, err
 	}
-	all, err := s.listDirectories(ctx, filter)
+	all, err := s.ListDirectories(ctx, filter)
 	if err != nil {
 		return nil, err
 	}

@@ -25,7 +25,7 @@ whole pool leave it out, and 'tidemark dir remove' throws it away.
 ` + momentHelp,
 	}
 	at := atFlag(cmd, "clone a whole directory as of this moment")
-	ofImage := c.request(func(ctx context.Context, s *client, args []string) error {
+	ofImage := c.request(func(ctx context.Context, s *Client, args []string) error {
 		return cloneImage(ctx, c, s, args[0], args[1])
 	})
 	ofDirectory := c.action(func(ctx context.Context, args []string) error {
@@ -46,19 +46,19 @@ whole pool leave it out, and 'tidemark dir remove' throws it away.
 	return cmd
 }
 
-func cloneImage(ctx context.Context, c *cli, s *client, snapshot, newName string) error {
-	name, err := parseSnapshot(snapshot)
+func cloneImage(ctx context.Context, c *cli, s *Client, snapshot, newName string) error {
+	name, err := ParseSnapshot(snapshot)
 	if err != nil {
 		return err
 	}
-	clone, err := sibling(name.DirectoryName, newName)
+	clone, err := ParseSibling(name.DirectoryName, newName)
 	if err != nil {
 		return err
 	}
-	image, err := askByName[api.Image](ctx, s, name.DirectoryName, api.ImageClone,
+	image, err := CallByName[api.Image](ctx, s, name.DirectoryName, api.ImageClone,
 		api.ImageCloneRequest{Image: name.Image, Snapshot: name.Snapshot, NewName: clone})
 	if err != nil {
-		return s.explainDirectorySnapshot(ctx, name, err)
+		return s.ExplainDirectorySnapshot(ctx, name, err)
 	}
-	return c.show(image, func(t *table) { imageRows(t, image) })
+	return c.Show(image, func(t *Table) { imageRows(t, image) })
 }

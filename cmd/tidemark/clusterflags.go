@@ -26,7 +26,7 @@ type clusterFlags struct {
 	join       []string
 	zone       string
 	secretFile string
-	secret     string // read from secretFile
+	secret     string // read from ReadSecret
 
 	failureTimeout time.Duration
 }
@@ -35,7 +35,7 @@ func (c *clusterFlags) register(f *pflag.FlagSet) {
 	f.StringVar(&c.listen, "cluster-listen", "", "`address` at which the other nodes reach this one's NATS server")
 	f.StringSliceVar(&c.join, "cluster-join", nil, "the --cluster-listen `addresses` of all nodes, this one's too")
 	f.StringVar(&c.secretFile, "cluster-secret-file", "", "`file` with a secret, the same at all nodes, from which they derive TLS for each other")
-	durationVar(f, &c.failureTimeout, "failure-timeout", events.FailureTimeoutDefault, "how long a node may be silent before the others go on without it, the same at all nodes")
+	DurationVar(f, &c.failureTimeout, "failure-timeout", events.FailureTimeoutDefault, "how long a node may be silent before the others go on without it, the same at all nodes")
 	f.StringVar(&c.zone, "zone", "", "what fails together with this node, such as a rack: copies go to different zones")
 }
 
@@ -56,12 +56,12 @@ func (cfg *serveConfig) checkCluster() error {
 		return nil
 	case len(c.join) == 0:
 		return fault.New(fault.Usage, "--cluster-listen needs --cluster-join: list the --cluster-listen addresses of all nodes, this one's too")
-	case cfg.natsURL != "":
+	case cfg.NATSURL != "":
 		return fault.New(fault.Usage, "--cluster-listen joins the embedded NATS server to others, --nats-url uses an outside one: give one of them")
 	case strings.Contains(cfg.node, " "):
 		return fault.New(fault.Usage, "--node %q: the name of a node of a cluster has no blanks", cfg.node)
 	}
-	return cmp.Or(c.checkAddresses(), cfg.checkClusterGuard(), cfg.nameClusterSite(), cfg.raiseDurability())
+	return cmp.Or(c.checkAddresses(), cfg.checkClusterSecret(), cfg.nameClusterSite(), cfg.raiseDurability())
 }
 
 func (c *clusterFlags) checkAddresses() error {
@@ -101,14 +101,14 @@ func nodeAddress(address string) (string, bool) {
 }
 
 // checkClusterSecret requires a secret wherever NATS is protected, because a connection to a route has all permissions.
-func (cfg *serveConfig) checkClusterGuard() error {
+func (cfg *serveConfig) checkClusterSecret() error {
 	const remedy = "give all nodes one --cluster-secret-file (`tidemark access key cluster.secret` makes one), or say --insecure"
 	c := &cfg.cluster
 	if c.secretFile != "" || cfg.insecure {
 		return nil
 	}
 	for i, address := range append([]string{c.listen}, c.join...) {
-		if host, err := splitAddress(address); err == nil && !isLoopback(host) {
+		if host, err := SplitAddress(address); err == nil && !isLoopback(host) {
 			return fault.New(fault.Usage, "--cluster-%s %s is beyond this host, and the nodes would speak without credentials or TLS: %s", []string{"listen", "join"}[min(i, 1)], address, remedy)
 		}
 	}

@@ -12,16 +12,16 @@ import (
 
 // keyring returns, by name, the keys that all nodes must share: the site's key for its peers, and the keys of its own
 // users, which may connect to any node.
-func (g *guards) keyring() map[string]*keys.Key {
-	all := map[string]*keys.Key{siteKey: g.dialer.Key}
-	maps.Copy(all, g.own)
+func (c *credentials) keyring() map[string]*keys.Key {
+	all := map[string]*keys.Key{siteKey: c.dialer.Key}
+	maps.Copy(all, c.own)
 	return all
 }
 
 // offerKeys makes this node's keys available to the other nodes of the cluster.
 func (p *process) offerKeys(inUse bool) error {
-	ring := natsd.Keyring{Node: p.cfg.node, Seeds: map[string]string{}, InUse: inUse, Given: p.cfg.guard.siteKey != ""}
-	for name, key := range p.guards.keyring() {
+	ring := natsd.Keyring{Node: p.cfg.node, Seeds: map[string]string{}, InUse: inUse, Given: p.cfg.auth.siteKey != ""}
+	for name, key := range p.creds.keyring() {
 		seed, err := key.Seed()
 		if err != nil {
 			return fmt.Errorf("key of %s: %w", name, err)
@@ -33,12 +33,12 @@ func (p *process) offerKeys(inUse bool) error {
 }
 
 // adoptSiteKeys replaces the generated keys of a node that joins for the first time with the site's keys.
-func (p *process) takeSiteKeys(ctx context.Context) error {
+func (p *process) adoptSiteKeys(ctx context.Context) error {
 	ring, err := p.member().SiteKeyring(ctx)
 	if err != nil {
 		return err
 	}
-	for name, own := range p.guards.keyring() {
+	for name, own := range p.creds.keyring() {
 		seed, known := ring.Seeds[name]
 		if !known {
 			continue
@@ -49,17 +49,17 @@ func (p *process) takeSiteKeys(ctx context.Context) error {
 			return fmt.Errorf("key of %s at node %s: %w", name, ring.Node, err)
 		case key.Public() == own.Public():
 			continue
-		case p.evidence.Founded() || name == siteKey && p.cfg.guard.siteKey != "":
-			p.log.Warn("this node has another key than the others, and who knows only theirs refuses it: give all the same file", "key", name+keyEnding, "other_node", ring.Node)
+		case p.evidence.Founded() || name == siteKey && p.cfg.auth.siteKey != "":
+			p.log.Warn("this node has another key than the others, and who knows only theirs refuses it: give all the same file", "key", name+keyExtension, "other_node", ring.Node)
 			continue
 		}
-		if err := replaceFile(filepath.Join(p.cfg.data, name+keyEnding), seed+"\n"); err != nil {
+		if err := Replace(filepath.Join(p.cfg.data, name+keyExtension), seed+"\n"); err != nil {
 			return fmt.Errorf("keep the site's key of %s: %w", name, err)
 		}
 		if name == siteKey {
-			p.guards.dialer.Key = key
+			p.creds.dialer.Key = key
 		} else {
-			p.guards.own[name] = key
+			p.creds.own[name] = key
 		}
 	}
 	return p.offerKeys(true)

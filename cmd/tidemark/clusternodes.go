@@ -18,9 +18,9 @@ import (
 )
 
 const (
-	removalLookEvery = 500 * time.Millisecond
+	removalPollInterval = 500 * time.Millisecond
 	// removalCallTimeout bounds one request, which may have gone to the node that has just left.
-	removalAskTime = 8 * time.Second
+	removalCallTimeout = 8 * time.Second
 )
 
 func newClusterNodes(c *cli) *cobra.Command {
@@ -29,33 +29,33 @@ func newClusterNodes(c *cli) *cobra.Command {
 		Long: `CURRENT says that a node has caught up with all streams that it keeps. The LEADER decides
 where streams are kept. UNDER-REPLICATED counts those of a node's streams that have fewer
 than three current replicas: stop another node only while that is 0 and all are current.`,
-		RunE: c.request(func(ctx context.Context, s *client, _ []string) error {
-			all, err := call[api.Servers](ctx, s, api.ServerList, api.Nothing{})
-			if isNobody(err) && !s.inEmbeddedCluster() {
+		RunE: c.request(func(ctx context.Context, s *Client, _ []string) error {
+			all, err := Call[api.Servers](ctx, s, api.ServerList, api.Nothing{})
+			if IsNoResponder(err) && !s.InEmbeddedCluster() {
 				return fault.New(fault.NotFound, "NATS at %s is no cluster of nodes that were started with --cluster-listen: `tidemark status` shows the site", redact.URL(s.URL()))
 			} else if err != nil {
 				return err
 			}
-			return c.show(all, func(t *table) { serverRows(t, all) })
+			return c.Show(all, func(t *Table) { serverRows(t, all) })
 		}),
 	}
 }
 
 // InEmbeddedCluster reports whether the client is connected to the embedded server of a cluster node.
-func (s *client) inEmbeddedCluster() bool {
+func (s *Client) InEmbeddedCluster() bool {
 	return s.bus != nil && natsd.IsEmbeddedCluster(s.bus.Conn().ConnectedClusterName())
 }
 
-func serverRows(t *table, all api.Servers) {
-	t.row("NODE", "ZONE", "ONLINE", "CURRENT", "LEADER", "STREAMS", "UNDER-REPLICATED")
+func serverRows(t *Table, all api.Servers) {
+	t.Row("NODE", "ZONE", "ONLINE", "CURRENT", "LEADER", "STREAMS", "UNDER-REPLICATED")
 	for _, s := range all.Servers {
-		t.row(cmp.Or(s.Node, "("+s.ID+")"), s.Zone, s.Online, s.Current, s.Leader, s.Streams, s.Short)
+		t.Row(cmp.Or(s.Node, "("+s.ID+")"), s.Zone, s.Online, s.Current, s.Leader, s.Streams, s.Short)
 	}
 	if all.Leaderless > 0 {
-		t.line(fmt.Sprintf("%d streams have no leader, and are not counted", all.Leaderless))
+		t.Line(fmt.Sprintf("%d streams have no leader, and are not counted", all.Leaderless))
 	}
 	if len(all.Removed) > 0 {
-		t.line("removed: " + strings.Join(all.Removed, ", "))
+		t.Line("removed: " + strings.Join(all.Removed, ", "))
 	}
 }
 
@@ -75,11 +75,11 @@ command can be interrupted and repeated. --timeout is for how long the site may 
 			return fault.New(fault.Usage, "node: %w", err)
 		}
 		r := &nodeRemoval{cli: c, site: c.client(), node: args[0]}
-		defer r.site.close()
+		defer r.site.Close()
 		if err := r.run(ctx, force); err != nil {
 			return err
 		}
-		return c.showRemoved(r.node)
+		return c.ShowRemoved(r.node)
 	})
 	cmd.Flags().BoolVar(&force, "force", false, "go on though directories are left with fewer copies than they are to have, or none")
 	return cmd
@@ -87,21 +87,21 @@ command can be interrupted and repeated. --timeout is for how long the site may 
 
 // nodeRemoval is one run of `cluster remove`.
 type nodeRemoval struct {
-	cli  *cli
-	site *client
-	node string
-	said string // the last line of progress
+	cli      *cli
+	site     *Client
+	node     string
+	lastLine string // the last line of progress
 }
 
 func (r *nodeRemoval) run(ctx context.Context, force bool) error {
-	if _, err := r.site.connect(); err != nil {
+	if _, err := r.site.Connect(); err != nil {
 		return err
 	}
 	// Check first, so that nothing moves for a removal that would be refused. A node that uses --nats-url has no server.
-	hasServer := r.site.inEmbeddedCluster()
+	hasServer := r.site.InEmbeddedCluster()
 	var noServer error
 	if hasServer {
-		err := askUntil(ctx, r, api.ServerRemove, api.ServerRemoval{Node: r.node, Check: true}, func(api.Removing) string { return "" })
+		err := pollRemoval(ctx, r, api.ServerRemove, api.ServerRemoval{Node: r.node, Check: true}, func(api.Removing) string { return "" })
 		if fault.CodeOf(err) == fault.NotFound {
 			hasServer, noServer = false, err
 		} else if err != nil {
@@ -109,7 +109,7 @@ func (r *nodeRemoval) run(ctx context.Context, force bool) error {
 		}
 	}
 	held := false
-	err := askUntil(ctx, r, api.NodeRetire, api.Retirement{Node: r.node, Force: force}, func(left api.Retiring) string {
+	err := pollRemoval(ctx, r, api.NodeRetire, api.Retirement{Node: r.node, Force: force}, func(left api.Retiring) string {
 		if left.Directories == 0 {
 			return ""
 		}
@@ -122,10 +122,10 @@ func (r *nodeRemoval) run(ctx context.Context, force bool) error {
 	case noServer != nil && !held:
 		return noServer
 	case !hasServer:
-		r.cli.say("%s holds nothing any more: stop its processes. If a server of an outside NATS cluster leaves with it, add another first, then `nats server cluster peer-remove` it", r.node)
+		r.cli.Infof("%s holds nothing any more: stop its processes. If a server of an outside NATS cluster leaves with it, add another first, then `nats server cluster peer-remove` it", r.node)
 		return nil
 	}
-	return askUntil(ctx, r, api.ServerRemove, api.ServerRemoval{Node: r.node}, func(left api.Removing) string {
+	return pollRemoval(ctx, r, api.ServerRemove, api.ServerRemoval{Node: r.node}, func(left api.Removing) string {
 		if left.Done {
 			return ""
 		}
@@ -135,14 +135,14 @@ func (r *nodeRemoval) run(ctx context.Context, force bool) error {
 
 // pollRemoval repeats a request and prints the remaining work until left returns "". It tolerates elections and a
 // departing server for up to --timeout.
-func askUntil[Reply any](ctx context.Context, r *nodeRemoval, subject string, request any, left func(Reply) string) error {
+func pollRemoval[Reply any](ctx context.Context, r *nodeRemoval, subject string, request any, left func(Reply) string) error {
 	for answered := time.Now(); ; {
-		asking, cancel := context.WithTimeout(ctx, min(r.cli.timeout, removalAskTime))
-		reply, err := call[Reply](asking, r.site, subject, request)
+		reqCtx, cancel := context.WithTimeout(ctx, min(r.cli.timeout, removalCallTimeout))
+		reply, err := Call[Reply](reqCtx, r.site, subject, request)
 		cancel()
 		code := fault.CodeOf(err)
-		passes := code == fault.Timeout || code == fault.NoQuorum || code == fault.NotReady
-		if err != nil && (!passes || time.Since(answered) > r.cli.timeout) {
+		transient := code == fault.Timeout || code == fault.NoQuorum || code == fault.NotReady
+		if err != nil && (!transient || time.Since(answered) > r.cli.timeout) {
 			return err
 		}
 		if err == nil {
@@ -150,12 +150,12 @@ func askUntil[Reply any](ctx context.Context, r *nodeRemoval, subject string, re
 			if line == "" {
 				return nil
 			}
-			if answered = time.Now(); line != r.said && !r.cli.noProgress {
-				r.said = line
-				r.cli.say("%s", line)
+			if answered = time.Now(); line != r.lastLine && !r.cli.NoProgress {
+				r.lastLine = line
+				r.cli.Infof("%s", line)
 			}
 		}
-		if !wait.Sleep(ctx, removalLookEvery) {
+		if !wait.Sleep(ctx, removalPollInterval) {
 			return fmt.Errorf("%s is not removed yet; the same command goes on with it: %w", r.node, ctx.Err())
 		}
 	}

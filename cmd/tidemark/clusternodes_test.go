@@ -58,26 +58,26 @@ func TestClusterFlagsAreChecked(t *testing.T) {
 }
 
 func TestEachOutsideServerMustSync(t *testing.T) {
-	server := func(id, cluster string, syncs bool, size int) (m monitored) {
+	server := func(id, cluster string, syncs bool, size int) (m monitorReply) {
 		m.ServerID, m.Cluster.Name, m.JetStream.Config.SyncAlways, m.JetStream.Meta.Size = id, cluster, syncs, size
 		return m
 	}
-	a, b, c, away := server("a", "c", true, 3), server("b", "c", true, 3), server("c", "c", true, 3), monitored{err: errors.New("away")}
+	a, b, c, away := server("a", "c", true, 3), server("b", "c", true, 3), server("c", "c", true, 3), monitorReply{err: errors.New("away")}
 	for i, row := range []struct {
-		all     []monitored
+		all     []monitorReply
 		founded bool
 		want    string
 	}{
-		{[]monitored{a, b, c}, false, "<nil>"},
-		{[]monitored{a, b, away}, true, "<nil>"},
-		{[]monitored{a, b, away}, false, "away"},
-		{[]monitored{a, away, away}, true, "away"},
-		{[]monitored{a, b, b}, true, "names 2 of the 3"},
-		{[]monitored{a, b, server("c", "c", false, 3)}, true, "sync_interval"},
-		{[]monitored{a, b, server("c", "other", true, 3)}, true, "another cluster"},
-		{[]monitored{server("a", "c", true, 2), server("b", "c", true, 2)}, false, "needs 3"},
+		{[]monitorReply{a, b, c}, false, "<nil>"},
+		{[]monitorReply{a, b, away}, true, "<nil>"},
+		{[]monitorReply{a, b, away}, false, "away"},
+		{[]monitorReply{a, away, away}, true, "away"},
+		{[]monitorReply{a, b, b}, true, "names 2 of the 3"},
+		{[]monitorReply{a, b, server("c", "c", false, 3)}, true, "sync_interval"},
+		{[]monitorReply{a, b, server("c", "other", true, 3)}, true, "another cluster"},
+		{[]monitorReply{server("a", "c", true, 2), server("b", "c", true, 2)}, false, "needs 3"},
 	} {
-		if _, err := provenByAll(row.all, "c", row.founded); !strings.Contains(fmt.Sprint(err), row.want) {
+		if _, err := checkClusterSyncs(row.all, "c", row.founded); !strings.Contains(fmt.Sprint(err), row.want) {
 			t.Errorf("row %d: %v", i, err)
 		}
 	}

@@ -19,7 +19,7 @@ import (
 )
 
 // rescueResult is the output of `cluster rescue`.
-type rescued struct {
+type rescueResult struct {
 	*streamrepair.Rescue
 	Done bool `json:"done"`
 }
@@ -45,7 +45,7 @@ nodes. To grow again, start two empty nodes with new names, and restart it.`,
 		if data == "" {
 			return fault.New(fault.Usage, "say with --data which folder the surviving node keeps its data in")
 		}
-		cfg := natsd.Config{Name: "rescue", Dir: site.Node{Data: data}.NATSDir(), Log: c.logger(slog.LevelError)}
+		cfg := natsd.Config{Name: "rescue", Dir: site.Node{Data: data}.NATSDir(), Log: c.Logger(slog.LevelError)}
 		if _, err := os.Stat(cfg.Dir); err != nil { // before the locks are created in it
 			return fault.New(fault.NotFound, "--data %s is not the folder of a node that ran with --cluster-listen: %w", data, err)
 		}
@@ -68,17 +68,17 @@ func (c *cli) rescue(ctx context.Context, cfg natsd.Config, data string, yes boo
 	if node, err := natsd.Rescued(cfg.Dir); err != nil {
 		return err
 	} else if node != "" {
-		c.say("%s has been rescued already: start node %s with its usual flags", data, node)
-		return c.show(rescued{Done: true}, func(*table) {})
+		c.Infof("%s has been rescued already: start node %s with its usual flags", data, node)
+		return c.Show(rescueResult{Done: true}, func(*Table) {})
 	}
 	plan, err := streamrepair.PlanRescue(ctx, cfg, data)
 	if err != nil {
 		return err
 	}
-	rows := func(t *table) { rescueRows(t, plan) }
+	rows := func(t *Table) { rescueRows(t, plan) }
 	if !yes {
-		err := c.show(rescued{Rescue: plan}, rows)
-		if err == nil && !c.agree("Go on without the other nodes, for good?") {
+		err := c.Show(rescueResult{Rescue: plan}, rows)
+		if err == nil && !c.Confirm("Go on without the other nodes, for good?") {
 			err = fault.New(fault.NotReady, "nothing was changed: --yes carries this plan out")
 		}
 		if err != nil {
@@ -89,17 +89,17 @@ func (c *cli) rescue(ctx context.Context, cfg natsd.Config, data string, yes boo
 		return fmt.Errorf("the rescue is not complete, and the same command goes on with it: %w", err)
 	}
 	if yes {
-		err = c.show(rescued{plan, true}, rows)
+		err = c.Show(rescueResult{plan, true}, rows)
 	}
-	c.say("done; the old NATS store is kept in %s. Now start node %s with its usual flags", plan.Kept, plan.Node)
+	c.Infof("done; the old NATS store is kept in %s. Now start node %s with its usual flags", plan.Kept, plan.Node)
 	return err
 }
 
-func rescueRows(t *table, plan *streamrepair.Rescue) {
+func rescueRows(t *Table, plan *streamrepair.Rescue) {
 	lost := cmp.Or(strings.Join(plan.LostNodes, ", "), "all other nodes, whose names this folder does not know")
-	t.line(fmt.Sprintf("Site %s goes on with node %s alone. Removed for good: %s.", plan.Site, plan.Node, lost))
-	t.gap()
-	t.row("DIRECTORY", "ROLE", "FROM", "UP TO", "WRITTEN", "LATER WRITES")
+	t.Line(fmt.Sprintf("Site %s goes on with node %s alone. Removed for good: %s.", plan.Site, plan.Node, lost))
+	t.Gap()
+	t.Row("DIRECTORY", "ROLE", "FROM", "UP TO", "WRITTEN", "LATER WRITES")
 	for _, d := range plan.Directories {
 		position, written, later := "", "", "none known"
 		if d.Source != streamrepair.FromNothing {
@@ -108,17 +108,17 @@ func rescueRows(t *table, plan *streamrepair.Rescue) {
 		if d.Missing {
 			later = "MISSING"
 		}
-		t.row(d.Name, d.Role, d.Source, position, written, later)
+		t.Row(d.Name, d.Role, d.Source, position, written, later)
 	}
-	t.gap()
+	t.Gap()
 	for _, d := range plan.Directories {
 		for _, note := range d.Notes {
-			t.line(d.Name + ": " + note)
+			t.Line(d.Name + ": " + note)
 		}
 	}
 	for _, warning := range plan.Warnings {
-		t.line(warning)
+		t.Line(warning)
 	}
-	t.line("Whatever the others did while this node was down or lagging is missing, and not listed: writes, directories, settings, removed peers.")
-	t.line("Replicas of these primaries stop following until `tidemark mirror resync`. One that has more shows a split brain.")
+	t.Line("Whatever the others did while this node was down or lagging is missing, and not listed: writes, directories, settings, removed peers.")
+	t.Line("Replicas of these primaries stop following until `tidemark mirror resync`. One that has more shows a split brain.")
 }

@@ -11,7 +11,7 @@ import (
 func TestRescuePlanWithoutKnownNodes(t *testing.T) {
 	t.Parallel()
 	var out strings.Builder
-	rows := newTable(&out, 0)
+	rows := NewTable(&out, 0)
 	rescueRows(rows, &streamrepair.Rescue{Site: "east", Node: "n1"})
 	if err := rows.w.Flush(); err != nil || !strings.Contains(out.String(), "Removed for good: all other nodes") {
 		t.Errorf("%v\n%s", err, &out)

@@ -38,8 +38,8 @@ history) or (wait) (has not answered yet). Nodes are numbered from 0.`,
 			if err != nil {
 				return err
 			}
-			shown := resolvedOf(r)
-			return c.show(shown, shown.rows)
+			shown := resolutionOf(r)
+			return c.Show(shown, shown.rows)
 		},
 	}
 	cmd.Flags().IntVar(&masters, "masters", 0, "how many masters the directory is to have (default: those that are given)")
@@ -47,7 +47,7 @@ history) or (wait) (has not answered yet). Nodes are numbered from 0.`,
 }
 
 // resolution is the output of `cluster resolve`. Absent values are null.
-type resolved struct {
+type resolution struct {
 	Outcome  events.Outcome `json:"outcome"`
 	Position any            `json:"position"` // a number, as it was given, or TAG.ENTRY
 	// QuorumPosition is Position, under the name that `cluster status` has for it.
@@ -59,10 +59,10 @@ type resolved struct {
 	Flags          []quorum.Flag `json:"flags"`
 }
 
-func resolvedOf(r quorum.Resolution) resolved {
-	out := resolved{
+func resolutionOf(r quorum.Resolution) resolution {
+	out := resolution{
 		Outcome: r.Outcome, Quorum: r.Quorum, Focus: shownFocus(r.Focus), SoftFocus: shownFocus(r.SoftFocus),
-		Readers: list(r.Readers), Flags: list(r.Flags),
+		Readers: List(r.Readers), Flags: List(r.Flags),
 	}
 	switch {
 	case r.Focus == quorum.NoFocus:
@@ -85,7 +85,7 @@ func shownFocus(index int) any {
 	return index
 }
 
-func (r resolved) rows(t *table) {
+func (r resolution) rows(t *Table) {
 	orNone := func(v any) any {
 		if v == nil || v == "" {
 			return "-"
@@ -99,6 +99,6 @@ func (r resolved) rows(t *table) {
 	for _, f := range r.Flags {
 		flags = append(flags, string(f))
 	}
-	t.row("OUTCOME", "POSITION", "QUORUM", "FOCUS", "SOFT FOCUS", "READERS", "FLAGS")
-	t.row(r.Outcome, orNone(r.Position), r.Quorum, orNone(r.Focus), orNone(r.SoftFocus), orNone(strings.Join(readers, ",")), orNone(strings.Join(flags, ",")))
+	t.Row("OUTCOME", "POSITION", "QUORUM", "FOCUS", "SOFT FOCUS", "READERS", "FLAGS")
+	t.Row(r.Outcome, orNone(r.Position), r.Quorum, orNone(r.Focus), orNone(r.SoftFocus), orNone(strings.Join(readers, ",")), orNone(strings.Join(flags, ",")))
 }

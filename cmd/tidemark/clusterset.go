@@ -16,7 +16,7 @@ import (
 )
 
 // copiesPollInterval is how often `cluster set --wait` polls.
-const wholeLook = 200 * time.Millisecond
+const copiesPollInterval = 200 * time.Millisecond
 
 func newClusterSet(c *cli) *cobra.Command {
 	var masters, slaves int
@@ -42,7 +42,7 @@ made in the background, and a new master votes once its copy is complete.`,
 	cmd.Flags().StringVar(&soft, "soft-slave", "", "the `NODE` that has one more copy, which is read there however old it is; '': none")
 	cmd.Flags().StringVar(&softMaster, "soft-master", "", "the `NODE` that has one more copy, which is written there without a quorum; '': none")
 	cmd.Flags().BoolVar(&wait, "wait", false, "return when all copies are there and sound, at most after --timeout")
-	cmd.RunE = c.requestDirectory(func(ctx context.Context, s *client, name events.DirectoryName) error {
+	cmd.RunE = c.requestDirectory(func(ctx context.Context, s *Client, name events.DirectoryName) error {
 		request := api.ClusterSettings{DirectoryName: name}
 		if cmd.Flags().Changed("masters") {
 			request.Masters = &masters
@@ -59,31 +59,31 @@ made in the background, and a new master votes once its copy is complete.`,
 		if request == (api.ClusterSettings{DirectoryName: name}) && !wait {
 			return fault.New(fault.Usage, "nothing to set: give --masters, --slaves, --soft-slave or --soft-master")
 		}
-		reply, err := call[api.ClusterSetReply](ctx, s, api.ClusterSet, request)
+		reply, err := Call[api.ClusterSetReply](ctx, s, api.ClusterSet, request)
 		if err != nil {
 			return err
 		}
 		if wait {
-			reply.Cluster, err = awaitWhole(ctx, s, name, reply.Cluster)
+			reply.Cluster, err = awaitCopies(ctx, s, name, reply.Cluster)
 		}
 		// Print the warnings with JSON too, so that scripts do not miss them. A JSON error must be alone on stderr.
 		if err == nil || !c.JSON() {
 			for _, warning := range reply.Warnings {
-				_, _ = fmt.Fprintln(c.messages, "warning: "+warning) // messages are best effort
+				_, _ = fmt.Fprintln(c.Messages, "warning: "+warning) // messages are best effort
 			}
 		}
 		if err != nil {
 			return err
 		}
-		return c.show(reply, func(t *table) { clusterRows(t, reply.Cluster) })
+		return c.Show(reply, func(t *Table) { clusterRows(t, reply.Cluster) })
 	})
 	return cmd
 }
 
 // awaitCopies polls until a directory has all its copies.
-func awaitWhole(ctx context.Context, s *client, name events.DirectoryName, last api.Cluster) (api.Cluster, error) {
-	for !last.Whole() && wait.Sleep(ctx, wholeLook) {
-		now, err := call[api.Cluster](ctx, s, api.ClusterStatus, name)
+func awaitCopies(ctx context.Context, s *Client, name events.DirectoryName, last api.Cluster) (api.Cluster, error) {
+	for !last.Whole() && wait.Sleep(ctx, copiesPollInterval) {
+		now, err := Call[api.Cluster](ctx, s, api.ClusterStatus, name)
 		if err == nil {
 			last = now
 		} else if ctx.Err() == nil {

@@ -16,13 +16,13 @@ import (
 
 const (
 	// A wait is logged when its reason changes, and every waitLogInterval.
-	waitToldEvery = 15 * time.Second
-	waitLookEvery = 250 * time.Millisecond
+	waitLogInterval  = 15 * time.Second
+	waitPollInterval = 250 * time.Millisecond
 	// firstAttemptTimeout bounds the first attempt at a step, because a request sent during an election is lost. Each
 	// timeout adds a second for the next attempt.
-	clusterTryTime = 3 * time.Second
+	firstAttemptTimeout = 3 * time.Second
 	// notReadyGrace is how long a step that finds something missing is retried: a stream's replica may be lagging.
-	doubtTime = 10 * time.Second
+	notReadyGrace = 10 * time.Second
 )
 
 // member returns nil unless the process embeds a server of a cluster.
@@ -34,45 +34,45 @@ func (p *process) member() *natsd.Member {
 }
 
 // clusterWait is the state of a starting cluster node, which waits for as long as other nodes are down.
-type waiting struct {
-	led      chan struct{} // closed when the embedded server follows a leader
-	stopHTTP func()
+type clusterWait struct {
+	hasLeader chan struct{} // closed when the embedded server follows a leader
+	stopHTTP  func()
 }
 
 // watchCluster logs in the background which nodes the embedded server is waiting for. It stops the process if waiting
 // cannot succeed or the node is removed.
 func (p *process) watchCluster(ctx context.Context) {
 	m := p.member()
-	p.waiting.led = make(chan struct{})
+	p.clusterWait.hasLeader = make(chan struct{})
 	go func() {
-		for tell := p.waitTeller("waiting for other nodes: a site's first start needs all of them, a later one a majority"); ; {
+		for onProgress := p.waitLogger("waiting for other nodes: a site's first start needs all of them, a later one a majority"); ; {
 			awaited, err := m.Awaited(ctx)
 			if err != nil {
-				p.end(err)
+				p.cancel(err)
 				return
 			}
 			if len(awaited) == 0 {
 				break
 			}
-			tell(strings.Join(awaited, "; "))
-			wait.Sleep(ctx, waitLookEvery) // Awaited checks ctx
+			onProgress(strings.Join(awaited, "; "))
+			wait.Sleep(ctx, waitPollInterval) // Awaited checks ctx
 		}
-		close(p.waiting.led)
+		close(p.clusterWait.hasLeader)
 		select {
 		case <-m.Removed():
 			p.log.Warn("this node was removed from its site for good, and stops")
-			p.end(nil)
+			p.cancel(nil)
 		case <-ctx.Done():
 		}
 	}()
 }
 
 // waitLogger returns a function that logs the reason for a wait, with repetitions rate-limited.
-func (p *process) waitTeller(message string) func(reason string) {
+func (p *process) waitLogger(message string) func(reason string) {
 	var last string
 	var at time.Time
 	return func(reason string) {
-		if reason != last || time.Since(at) >= waitToldEvery {
+		if reason != last || time.Since(at) >= waitLogInterval {
 			last, at = reason, time.Now()
 			p.log.Info(message, "for", reason) //nolint:sloglint // each caller gives a literal
 		}
@@ -85,28 +85,28 @@ func (p *process) awaitCluster(ctx context.Context) error {
 		return nil
 	}
 	select {
-	case <-p.waiting.led:
+	case <-p.clusterWait.hasLeader:
 	case <-ctx.Done():
 	}
 	return ctx.Err()
 }
 
 // retryAcrossElections repeats a startup step until the replicated streams answer or the step fails permanently.
-func (p *process) acrossElections(ctx context.Context, step func(context.Context) error) error {
-	tell := p.waitTeller("waiting for the site's streams")
-	for limit, began := clusterTryTime, time.Now(); ; limit += time.Second {
+func (p *process) retryAcrossElections(ctx context.Context, step func(context.Context) error) error {
+	onProgress := p.waitLogger("waiting for the site's streams")
+	for limit, began := firstAttemptTimeout, time.Now(); ; limit += time.Second {
 		try, cancel := context.WithTimeout(ctx, limit)
 		err := step(try)
 		cancel()
 		code := fault.CodeOf(err)
-		passes := code == fault.Timeout || code == fault.NoQuorum || code == fault.Internal || code == fault.NotReady && time.Since(began) < doubtTime
-		if !passes {
+		transient := code == fault.Timeout || code == fault.NoQuorum || code == fault.Internal || code == fault.NotReady && time.Since(began) < notReadyGrace
+		if !transient {
 			return err
 		}
 		if ctx.Err() == nil {
-			tell(err.Error())
+			onProgress(err.Error())
 		}
-		if !wait.Sleep(ctx, waitLookEvery) {
+		if !wait.Sleep(ctx, waitPollInterval) {
 			return ctx.Err()
 		}
 		if code != fault.Timeout {
@@ -117,8 +117,8 @@ func (p *process) acrossElections(ctx context.Context, step func(context.Context
 
 // serveStartupProbes answers HTTP probes until the services run. A process that waits for other nodes is live but not
 // ready.
-func (p *process) serveWaiting(ctx context.Context) error {
-	p.waiting.stopHTTP = func() {}
+func (p *process) serveStartupProbes(ctx context.Context) error {
+	p.clusterWait.stopHTTP = func() {}
 	tcp, ok := p.http.(*net.TCPListener)
 	if !ok || p.cfg.natsCluster() == nil && p.cfg.replicas() == 1 {
 		return nil
@@ -137,14 +137,14 @@ func (p *process) serveWaiting(ctx context.Context) error {
 	ended := make(chan struct{})
 	go func() {
 		defer close(ended)
-		if err := telemetry.Serve(ctx, p.guardedHTTP(l), cfg); err != nil {
+		if err := telemetry.Serve(ctx, p.withHTTPTLS(l), cfg); err != nil {
 			cfg.Log.Warn("probes are not answered during the start", "error", err)
 		}
 	}()
-	p.waiting.stopHTTP = func() {
+	p.clusterWait.stopHTTP = func() {
 		cancel()
 		<-ended
 	}
-	p.undo = append(p.undo, p.waiting.stopHTTP)
+	p.undo = append(p.undo, p.clusterWait.stopHTTP)
 	return nil
 }

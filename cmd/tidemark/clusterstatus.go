@@ -22,12 +22,12 @@ The quorum position is the highest that a majority of the masters holds, and the
 master that stands just there. A copy is sound, absent (its first sync has not ended), faulty,
 pending (it has not answered) or gone (its node does not run; its last commit position is shown).
 Of a soft master that answers it shows what was written there and has not reached the owner.`,
-		RunE: c.requestDirectory(func(ctx context.Context, s *client, name events.DirectoryName) error {
-			status, err := call[api.Cluster](ctx, s, api.ClusterStatus, name)
+		RunE: c.requestDirectory(func(ctx context.Context, s *Client, name events.DirectoryName) error {
+			status, err := Call[api.Cluster](ctx, s, api.ClusterStatus, name)
 			if err != nil {
 				return err
 			}
-			return c.show(status, func(t *table) { clusterRows(t, status) })
+			return c.Show(status, func(t *Table) { clusterRows(t, status) })
 		}),
 	}
 }
@@ -42,30 +42,30 @@ func undelivered(l api.SoftLog) string {
 	if l.Refused > 0 {
 		text += fmt.Sprintf("; refused and kept: %d", l.Refused)
 	}
-	return strings.TrimSuffix(text+"; "+oneLine(l.Error), "; ")
+	return strings.TrimSuffix(text+"; "+OneLine(l.Error), "; ")
 }
 
-func clusterRows(t *table, c api.Cluster) {
-	t.row("directory:", c.Directory)
-	t.row("masters:", fmt.Sprintf("%d, with a quorum of %d", c.Masters, c.Quorum))
-	t.row("slaves:", c.Slaves)
+func clusterRows(t *Table, c api.Cluster) {
+	t.Row("directory:", c.Directory)
+	t.Row("masters:", fmt.Sprintf("%d, with a quorum of %d", c.Masters, c.Quorum))
+	t.Row("slaves:", c.Slaves)
 	if c.Focus != nil && c.Position != nil {
-		t.row("outcome:", fmt.Sprintf("%s at %s, focus %s", c.Outcome, c.Position, *c.Focus))
+		t.Row("outcome:", fmt.Sprintf("%s at %s, focus %s", c.Outcome, c.Position, *c.Focus))
 	} else {
-		t.row("outcome:", strings.TrimSuffix(fmt.Sprintf("%s: %s", c.Outcome, c.Reason), ": "))
+		t.Row("outcome:", strings.TrimSuffix(fmt.Sprintf("%s: %s", c.Outcome, c.Reason), ": "))
 	}
-	t.row("flags:", cmp.Or(strings.Trim(fmt.Sprint(c.Flags), "[]"), "-"))
+	t.Row("flags:", cmp.Or(strings.Trim(fmt.Sprint(c.Flags), "[]"), "-"))
 	if c.SoftFocus != "" {
-		t.row("soft focus:", c.SoftFocus)
+		t.Row("soft focus:", c.SoftFocus)
 	}
 	for _, l := range c.SoftLogs {
-		t.row("undelivered:", undelivered(l))
+		t.Row("undelivered:", undelivered(l))
 	}
 	if c.Pending != "" {
-		t.row("pending:", c.Pending)
+		t.Row("pending:", c.Pending)
 	}
-	t.gap()
-	t.row("NODE", "ZONE", "ROLE", "STATE", "POSITION", "NOTE")
+	t.Gap()
+	t.Row("NODE", "ZONE", "ROLE", "STATE", "POSITION", "NOTE")
 	for _, m := range c.Nodes {
 		var notes []string
 		if m.Node == c.Owner {
@@ -78,8 +78,8 @@ func clusterRows(t *table, c api.Cluster) {
 			notes = append(notes, "to be replaced")
 		}
 		if m.Error != "" {
-			notes = append(notes, oneLine(m.Error))
+			notes = append(notes, OneLine(m.Error))
 		}
-		t.row(m.Node, cmp.Or(m.Zone, "-"), string(m.Role), m.State, m.Position, cmp.Or(strings.Join(notes, "; "), "-"))
+		t.Row(m.Node, cmp.Or(m.Zone, "-"), string(m.Role), m.State, m.Position, cmp.Or(strings.Join(notes, "; "), "-"))
 	}
 }

@@ -64,7 +64,7 @@ func (o commitOptions) check() error {
 }
 
 func (o commitOptions) run(ctx context.Context, c *cli, image string) error {
-	name, err := parseImage(image)
+	name, err := ParseImage(image)
 	if err != nil {
 		return err
 	}
@@ -74,7 +74,7 @@ func (o commitOptions) run(ctx context.Context, c *cli, image string) error {
 	decides := o.pivot || o.keepOverlay
 	o.Image, o.Active = name.Image, o.Active || decides
 	s := c.client()
-	defer s.close()
+	defer s.Close()
 	d, job, err := startJob(ctx, c, s, name.DirectoryName, api.ImageCommit, o.CommitRequest)
 	if err == nil && (o.wait || decides) {
 		job, err = awaitSuccess(ctx, c, s, d, job)
@@ -93,7 +93,7 @@ func (o commitOptions) run(ctx context.Context, c *cli, image string) error {
 }
 
 // startJob sends the request that starts a job to the host of a directory.
-func startJob(ctx context.Context, c *cli, s *client, name events.DirectoryName, request string, body any) (api.Directory, api.Job, error) {
+func startJob(ctx context.Context, c *cli, s *Client, name events.DirectoryName, request string, body any) (api.Directory, api.Job, error) {
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
 	d, err := s.Resolve(ctx, name)
@@ -106,24 +106,24 @@ func startJob(ctx context.Context, c *cli, s *client, name events.DirectoryName,
 
 // pacingFlags defines the flags for a new job's bandwidth and error policy.
 func pacingFlags(flags *pflag.FlagSet, p *api.Pacing) {
-	flags.Var((*rate)(&p.Bandwidth), "bandwidth", "bytes per second that the job may copy, like 10MiB; 0: no bound")
-	flags.Var((*errorPolicy)(&p.OnError), "on-error", "when a read or a write fails: report (fail; the default), stop (pause), or retry")
+	flags.Var((*Rate)(&p.Bandwidth), "bandwidth", "bytes per second that the job may copy, like 10MiB; 0: no bound")
+	flags.Var((*ErrorPolicy)(&p.OnError), "on-error", "when a read or a write fails: report (fail; the default), stop (pause), or retry")
 }
 
 // ErrorPolicy is a flag for how a job handles an error.
-type errorPolicy events.ErrorPolicy
+type ErrorPolicy events.ErrorPolicy
 
 // Set implements pflag.Value.
-func (p *errorPolicy) Set(text string) error {
+func (p *ErrorPolicy) Set(text string) error {
 	if !slices.Contains(events.ErrorPolicies(), events.ErrorPolicy(text)) {
 		return errors.New("it is report, stop or retry")
 	}
-	*p = errorPolicy(text)
+	*p = ErrorPolicy(text)
 	return nil
 }
 
 // String implements pflag.Value.
-func (p *errorPolicy) String() string { return string(*p) }
+func (p *ErrorPolicy) String() string { return string(*p) }
 
 // Type implements pflag.Value.
-func (p *errorPolicy) Type() string { return "policy" }
+func (p *ErrorPolicy) Type() string { return "policy" }

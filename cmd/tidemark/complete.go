@@ -27,7 +27,7 @@ func (c *cli) addCompletion(root *cobra.Command) {
 			// This fails only for a flag that has its own function already.
 			_ = cmd.RegisterFlagCompletionFunc(f.Name, func(cmd *cobra.Command, args []string, typed string) ([]string, cobra.ShellCompDirective) {
 				if words := flagWords(f.Name); words != nil {
-					return offer(words, typed, f.Value.Type() == "stringSlice")
+					return matching(words, typed, f.Value.Type() == "stringSlice")
 				}
 				return c.complete(cmd, kind, args, typed)
 			})
@@ -55,14 +55,14 @@ func flagWords(flag string) []string {
 		streams = append(streams, s.Name)
 	}
 	return map[string][]string{
-		"output":                   {outputTable, outputJSON},
+		"output":                   {FormatTable, FormatJSON},
 		"durability":               Durabilities(),
 		"log-level":                {"debug", "info", "warn", "error"},
-		"services":                 allServices(),
+		"services":                 AllServices(),
 		"direction":                {string(events.ReceiveAndSend), string(events.ReceiveOnly)},
 		"by":                       {string(events.BalanceCount), string(events.BalanceSize), string(events.BalanceWrites)},
 		"reads":                    {readsStrict, readsLenient},
-		"cache":                    {cacheNone, cacheWriteback},
+		"cache":                    {CacheNone, CacheWriteback},
 		"check":                    {"nagios"},
 		"on-error":                 namesOf(events.ErrorPolicies(), func(p events.ErrorPolicy) string { return string(p) }),
 		"stream":                   streams,
@@ -78,7 +78,7 @@ func (c *cli) complete(cmd *cobra.Command, kind string, args []string, typed str
 	case kind == "DIR", kind == "folder":
 		return nil, cobra.ShellCompDirectiveFilterDirs
 	case kind == "FEATURE":
-		return offer(events.Features(), typed, false)
+		return matching(events.Features(), typed, false)
 	case c.checkFlags() != nil:
 		return nil, cobra.ShellCompDirectiveNoFileComp
 	}
@@ -91,19 +91,19 @@ func (c *cli) complete(cmd *cobra.Command, kind string, args []string, typed str
 	found := make(chan []string, 1)
 	go func() { // connecting cannot be cancelled
 		s := c.client()
-		defer s.close()
+		defer s.Close()
 		found <- nameSearch{s, strings.TrimPrefix(cmd.CommandPath(), "tidemark "), args, typed}.names(ctx, kind)
 	}()
 	select {
 	case names := <-found:
-		return offer(names, typed, strings.HasSuffix(kind, ",…"))
-	case <-time.After(wait + retryWait): // partial results arrive just after the deadline
+		return matching(names, typed, strings.HasSuffix(kind, ",…"))
+	case <-time.After(wait + RetryDelay): // partial results arrive just after the deadline
 		return nil, cobra.ShellCompDirectiveNoFileComp
 	}
 }
 
 // matching returns the names that continue the typed text or, in a list, the text after its last comma.
-func offer(names []string, typed string, isList bool) ([]string, cobra.ShellCompDirective) {
+func matching(names []string, typed string, isList bool) ([]string, cobra.ShellCompDirective) {
 	head := ""
 	if isList {
 		head = typed[:strings.LastIndex(typed, ",")+1]

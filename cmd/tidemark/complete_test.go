@@ -10,12 +10,12 @@ import (
 // completed returns the candidates for the last word of line, followed by cobra's directive.
 func completed(t *testing.T, line string) string {
 	_, out, _ := tidemark(t, "", strings.Split("__complete "+line, " ")...)
-	return oneLine(out)
+	return OneLine(out)
 }
 
 func TestCompletionOfNames(t *testing.T) {
 	at := func(site string) string {
-		return "--timeout " + testTime.String() + " --nats-url " + startServe(t, "--data", t.TempDir(), "--site", site, "--node", "n1").values["nats"] + " "
+		return "--timeout " + testTimeout.String() + " --nats-url " + startServe(t, "--data", t.TempDir(), "--site", site, "--node", "n1").values["nats"] + " "
 	}
 	east, west, token := at("east"), at("west"), filepath.Join(t.TempDir(), "token")
 	for _, command := range []string{

@@ -10,7 +10,7 @@ import (
 
 // nameSearch queries a site for the names that complete a word. A failed request adds no names.
 type nameSearch struct {
-	site    *client
+	site    *Client
 	command string   // like "snap create"
 	args    []string // the arguments before the word
 	typed   string
@@ -21,11 +21,11 @@ func (n nameSearch) names(ctx context.Context, kind string) []string {
 	case "PEER", "site,…":
 		return n.peers(ctx)
 	case "site":
-		if site, err := call[api.Site](ctx, n.site, api.SiteInfo, api.Nothing{}); err == nil {
+		if site, err := Call[api.Site](ctx, n.site, api.SiteInfo, api.Nothing{}); err == nil {
 			return append(n.peers(ctx), site.Name)
 		}
 	case "node":
-		instances, _ := n.site.instances(ctx)
+		instances, _ := n.site.Instances(ctx)
 		return namesOf(instances, func(i api.Instance) string { return i.Node })
 	}
 	switch {
@@ -48,7 +48,7 @@ func (n nameSearch) names(ctx context.Context, kind string) []string {
 }
 
 func (n nameSearch) pools(ctx context.Context, suffix string) []string {
-	pools, _ := call[[]api.Pool](ctx, n.site, api.PoolList, api.Nothing{})
+	pools, _ := Call[[]api.Pool](ctx, n.site, api.PoolList, api.Nothing{})
 	return namesOf(pools, func(p api.Pool) string { return p.Pool + suffix })
 }
 
@@ -57,7 +57,7 @@ func (n nameSearch) peers(ctx context.Context) []string {
 	var names []string
 	for _, pool := range n.pools(ctx, "") {
 		if len(n.args) == 0 || strings.HasPrefix(n.args[0]+"/", pool+"/") {
-			peers, _ := call[[]api.Peer](ctx, n.site, api.PeerList, api.Pool{Pool: pool})
+			peers, _ := Call[[]api.Peer](ctx, n.site, api.PeerList, api.Pool{Pool: pool})
 			names = append(names, namesOf(peers, func(p api.Peer) string { return p.Site })...)
 		}
 	}
@@ -66,21 +66,21 @@ func (n nameSearch) peers(ctx context.Context) []string {
 
 // clients returns the clients of the journal in the first argument.
 func (n nameSearch) clients(ctx context.Context) []string {
-	name, err := parseDirectory(n.args[0])
+	name, err := ParseDirectory(n.args[0])
 	if err != nil {
 		return nil
 	}
-	j, _ := askByName[api.JournalState](ctx, n.site, name, api.JournalStatus, api.Nothing{})
+	j, _ := CallByName[api.JournalState](ctx, n.site, name, api.JournalStatus, api.Nothing{})
 	return namesOf(j.Clients, func(c api.JournalClient) string { return c.ID })
 }
 
 // knownClients returns the ids and names of the gateways and programs of the directory in the first argument.
 func (n nameSearch) knownClients(ctx context.Context) (names []string) {
-	name, err := parseDirectory(n.args[0])
+	name, err := ParseDirectory(n.args[0])
 	if err != nil {
 		return nil
 	}
-	all, _ := askByName[[]api.KnownClient](ctx, n.site, name, api.ClientList, api.Nothing{})
+	all, _ := CallByName[[]api.KnownClient](ctx, n.site, name, api.ClientList, api.Nothing{})
 	for _, c := range all {
 		names = append(names, c.ID.String(), c.Name)
 	}
@@ -89,11 +89,11 @@ func (n nameSearch) knownClients(ctx context.Context) (names []string) {
 
 // layers returns the snapshots of the image in the first argument, by their names alone.
 func (n nameSearch) layers(ctx context.Context) []string {
-	name, err := parseImage(n.args[0])
+	name, err := ParseImage(n.args[0])
 	if err != nil {
 		return nil
 	}
-	snapshots, _ := askByName[[]api.Snapshot](ctx, n.site, name.DirectoryName, api.SnapList, api.ImageRequest{Image: name.Image})
+	snapshots, _ := CallByName[[]api.Snapshot](ctx, n.site, name.DirectoryName, api.SnapList, api.ImageRequest{Image: name.Image})
 	return namesOf(snapshots, func(s api.Snapshot) string { return s.Snapshot })
 }
 
@@ -110,7 +110,7 @@ func (n nameSearch) available(ctx context.Context) []string {
 
 // paths returns directories, or what is in them. For a name that is to be created it returns the possible beginnings.
 func (n nameSearch) paths(ctx context.Context, kind string) []string {
-	dirs, _ := n.site.listDirectories(ctx, api.PoolFilter{})
+	dirs, _ := n.site.ListDirectories(ctx, api.PoolFilter{})
 	name := func(d api.Directory) string { return d.Name }
 	inside := func(d api.Directory) string { return strings.TrimSuffix(d.Name, "/") + "/" }
 	path, _, _ := strings.Cut(n.typed, "@")
@@ -125,7 +125,7 @@ func (n nameSearch) paths(ctx context.Context, kind string) []string {
 		return namesOf(dirs, name)
 	}
 	var names []string
-	if len(dirs) > askersMax { // too many to query: the user picks a directory first
+	if len(dirs) > ConcurrentCallsMax { // too many to query: the user picks a directory first
 		names = namesOf(dirs, inside)
 		dirs = slices.DeleteFunc(dirs, func(d api.Directory) bool { return !around(d) })
 	}
@@ -139,26 +139,26 @@ func (n nameSearch) contents(ctx context.Context, kind string, dirs []api.Direct
 	suffix := ""
 	switch {
 	case strings.HasPrefix(n.command, "mirror trash"):
-		for _, a := range askHolders[api.Trash](ctx, n.site, dirs, api.TrashList) {
-			names = append(names, namesOf(a.reply.Images, func(i api.RemovedImage) string { return i.Name })...)
+		for _, a := range CallHosts[api.Trash](ctx, n.site, dirs, api.TrashList) {
+			names = append(names, namesOf(a.Reply.Images, func(i api.RemovedImage) string { return i.Name })...)
 		}
 		return names
 	case n.command == "snap create":
 		suffix = "@"
 	case strings.Contains(kind, "@"):
-		for _, a := range askHolders[[]api.Snapshot](ctx, n.site, dirs, api.SnapList) {
-			for _, s := range a.reply {
+		for _, a := range CallHosts[[]api.Snapshot](ctx, n.site, dirs, api.SnapList) {
+			for _, s := range a.Reply {
 				if names = append(names, s.Name); s.Group && wholeDirectory {
-					names = append(names, a.directory.Name+"@"+s.Snapshot)
+					names = append(names, a.Directory.Name+"@"+s.Snapshot)
 				}
 			}
 		}
 		return names
 	}
-	for _, a := range askHolders[[]api.Image](ctx, n.site, dirs, api.ImageList) {
-		names = append(names, namesOf(a.reply, func(i api.Image) string { return i.Name + suffix })...)
+	for _, a := range CallHosts[[]api.Image](ctx, n.site, dirs, api.ImageList) {
+		names = append(names, namesOf(a.Reply, func(i api.Image) string { return i.Name + suffix })...)
 		if wholeDirectory {
-			names = append(names, a.directory.Name+suffix)
+			names = append(names, a.Directory.Name+suffix)
 		}
 	}
 	return names

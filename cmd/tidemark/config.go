@@ -44,19 +44,19 @@ anything, so it can run beside the site. Exits with 2 at the first error.`,
 			return err
 		}
 		for _, warning := range s.origins.Overrides() {
-			c.say("warning: %s", warning)
+			c.Infof("warning: %s", warning)
 		}
-		if err := s.cfg.checkStart(); err != nil {
+		if err := s.cfg.CheckStart(); err != nil {
 			return s.locate(err)
 		}
-		return c.show(map[string]string{"checked": s.file}, func(t *table) { t.line(s.file + " is valid") })
+		return c.Show(map[string]string{"checked": s.file}, func(t *Table) { t.Line(s.file + " is valid") })
 	}
 	return cmd
 }
 
 // keepingOutput runs load and restores the output format, because a configured format is meant for serve.
 func (c *cli) keepingOutput(load func() error) error {
-	defer func(output string) { c.output = output }(c.output)
+	defer func(output string) { c.Format = output }(c.Format)
 	return load()
 }
 
@@ -77,7 +77,7 @@ without a value, the flag's description below says what applies.`,
 	}
 	s := newSettings(cmd)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		c.acting = true
+		c.started = true
 		if err := c.checkFlags(); err != nil {
 			return err
 		}
@@ -91,10 +91,10 @@ without a value, the flag's description below says what applies.`,
 		}); err != nil {
 			return err
 		}
-		return c.show(all, func(t *table) {
-			t.row("KEY", "VALUE", "SOURCE")
+		return c.Show(all, func(t *Table) {
+			t.Row("KEY", "VALUE", "SOURCE")
 			for _, one := range all {
-				t.row(one.Key, one.text, string(one.Source)+" "+one.Where)
+				t.Row(one.Key, one.text, string(one.Source)+" "+one.Where)
 			}
 		})
 	}

@@ -14,7 +14,7 @@ import (
 
 // CheckStart predicts the errors that serve would meet during startup. Only `config check` calls it: serve reports them
 // itself, with exit codes that scripts rely on.
-func (cfg *serveConfig) checkStart() error {
+func (cfg *serveConfig) CheckStart() error {
 	return cmp.Or(cfg.checkData(), cfg.checkListeners(), cfg.checkMonitor())
 }
 
@@ -31,7 +31,7 @@ func (cfg *serveConfig) checkData() error {
 
 func (cfg *serveConfig) checkListeners() error {
 	listeners := [][2]string{{"http", cfg.http}}
-	if cfg.natsURL == "" {
+	if cfg.NATSURL == "" {
 		listeners = append(listeners, [2]string{"nats-listen", cfg.natsListen})
 	}
 	if cfg.cluster.listen != "" {
@@ -39,7 +39,7 @@ func (cfg *serveConfig) checkListeners() error {
 	}
 	for _, address := range cfg.nbd {
 		listeners = append(listeners, [2]string{"nbd", address})
-		if path, ok := strings.CutPrefix(address, unixPrefix); ok && cfg.lacksFolder(filepath.Dir(path)) {
+		if path, ok := strings.CutPrefix(address, UnixPrefix); ok && cfg.lacksFolder(filepath.Dir(path)) {
 			return fault.New(fault.Usage, "--nbd %s: there is no folder %s", address, filepath.Dir(path))
 		}
 	}

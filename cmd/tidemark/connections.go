@@ -18,9 +18,9 @@ import (
 
 const (
 	// connectionsWarnPercent is the share of a server's connection limit from which status warns.
-	connectionsMany = 80
+	connectionsWarnPercent = 80
 	// logInfoTimeout bounds the request of logInfo.
-	connectionsAsk = time.Second
+	logInfoTimeout = time.Second
 )
 
 // refusedConnection explains why a listening server rejected a connection. It returns "" if no server listens.
@@ -39,35 +39,35 @@ func refusedConnection(err error) string {
 
 // logInfo returns the state of the site's embedded NATS server, requested once per client. It returns the zero value
 // for an external server, and for an unresponsive one, which is reported separately.
-func (s *client) logInfo(ctx context.Context) api.LogInfoReply {
-	s.askLog.Do(func() {
-		b, err := s.connect()
+func (s *Client) logInfo(ctx context.Context) api.LogInfoReply {
+	s.logInfoOnce.Do(func() {
+		b, err := s.Connect()
 		if err != nil {
 			return
 		}
-		ctx, cancel := context.WithTimeout(ctx, connectionsAsk)
+		ctx, cancel := context.WithTimeout(ctx, logInfoTimeout)
 		defer cancel()
-		s.logSaid, _ = rpc.Call[api.LogInfoReply](ctx, b.Conn(), api.LogInfo, api.Nothing{})
+		s.logInfoReply, _ = rpc.Call[api.LogInfoReply](ctx, b.Conn(), api.LogInfo, api.Nothing{})
 	})
-	return s.logSaid
+	return s.logInfoReply
 }
 
 // logWarnings warns if the embedded NATS server is running out of connections or disk space, or has refused a front
 // log.
-func worriesAbout(info api.LogInfoReply) []overview.Warning {
+func logWarnings(info api.LogInfoReply) []overview.Warning {
 	var found []overview.Warning
-	worry := func(message, do string) {
+	warn := func(message, do string) {
 		found = append(found, overview.Warning{Rank: overview.Grave, Attention: overview.Attention{What: "nats", Message: message, Do: do}})
 	}
 	if info.FullDisk != "" {
-		worry(info.FullDisk+"; nothing starts, and nothing changes", "make room on that disk, or enlarge it")
+		warn(info.FullDisk+"; nothing starts, and nothing changes", "make room on that disk, or enlarge it")
 	}
 	for _, file := range info.RefusedFrontLogs {
-		worry("a front log was refused, and its last writes are in no image: "+file,
+		warn("a front log was refused, and its last writes are in no image: "+file,
 			"look at them with `tidemark decode < FILE` on the host of NATS, then remove the file")
 	}
-	if info.ConnectionsMax > 0 && 100*info.Connections >= connectionsMany*info.ConnectionsMax {
-		worry(fmt.Sprintf("%d of the %d connections that NATS may have are in use; beyond them nobody gets in", info.Connections, info.ConnectionsMax),
+	if info.ConnectionsMax > 0 && 100*info.Connections >= connectionsWarnPercent*info.ConnectionsMax {
+		warn(fmt.Sprintf("%d of the %d connections that NATS may have are in use; beyond them nobody gets in", info.Connections, info.ConnectionsMax),
 			"end some, or let the process open more files")
 	}
 	return found

@@ -27,8 +27,8 @@ func TestRefusedConnection(t *testing.T) {
 	}
 }
 
-func TestWorriesAboutConnections(t *testing.T) {
-	for info, worry := range map[*api.LogInfoReply]bool{
+func TestWarningsAboutConnections(t *testing.T) {
+	for info, warn := range map[*api.LogInfoReply]bool{
 		{Sync: "files"}:                           false, // of a version that does not say
 		{Connections: 79, ConnectionsMax: 100}:    false,
 		{Connections: 80, ConnectionsMax: 100}:    true,
@@ -36,8 +36,8 @@ func TestWorriesAboutConnections(t *testing.T) {
 		{RefusedFrontLogs: []string{"a file"}}:    true,
 		{FullDisk: "the disk of /data is full"}:   true,
 	} {
-		if got := len(worriesAbout(*info)) > 0; got != worry {
-			t.Errorf("%+v: %v, want %v", info, got, worry)
+		if got := len(logWarnings(*info)) > 0; got != warn {
+			t.Errorf("%+v: %v, want %v", info, got, warn)
 		}
 	}
 }

@@ -11,7 +11,7 @@ import (
 )
 
 // damagedBlocks queries each embedded NATS server. It skips an external server, whose users may lack the permission.
-func (s *client) damagedBlocks(ctx context.Context, conn *nats.Conn) []api.DamagedBlocks {
+func (s *Client) damagedBlocks(ctx context.Context, conn *nats.Conn) []api.DamagedBlocks {
 	if s.logInfo(ctx).Sync == "" {
 		return nil
 	}
@@ -19,7 +19,7 @@ func (s *client) damagedBlocks(ctx context.Context, conn *nats.Conn) []api.Damag
 	return all
 }
 
-func damagedBlockWorries(all []api.DamagedBlocks) (found []overview.Warning) {
+func damagedBlockWarnings(all []api.DamagedBlocks) (found []overview.Warning) {
 	for _, node := range all {
 		for _, folder := range node.Folders {
 			found = append(found, overview.Warning{Rank: overview.Grave, Attention: overview.Attention{

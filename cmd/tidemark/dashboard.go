@@ -14,20 +14,20 @@ func (p *process) assembleDashboard() error {
 		return nil
 	}
 	scheme := "http://"
-	if p.guards.httpTLS != nil {
+	if p.creds.httpTLS != nil {
 		scheme = "https://"
 	}
 	var err error
 	p.dashboard, err = dashboard.New(dashboard.Deps{
-		Bus: p.bus, Node: p.node, Log: p.log.With("part", "dashboard"), Version: thisVersion().Version,
+		Bus: p.bus, Node: p.node, Log: p.log.With("part", "dashboard"), Version: Version().Version,
 		URL: scheme + p.http.Addr().String() + "/",
 	})
 	return err
 }
 
 // dashboardLocation returns a sentence that directs users to the site's dashboard.
-func (p *process) whereDashboard(ctx context.Context) string {
-	ctx, cancel := context.WithTimeout(ctx, p.cfg.timeouts.DashboardLookup)
+func (p *process) dashboardLocation(ctx context.Context) string {
+	ctx, cancel := context.WithTimeout(ctx, p.cfg.Timeouts.DashboardLookup)
 	defer cancel()
 	place, err := rpc.Call[api.DashboardPlace](ctx, p.bus.Conn(), api.Dashboard, api.Nothing{})
 	if err != nil {

@@ -50,7 +50,7 @@ func TestDashboardIsWithTheNotifier(t *testing.T) {
 	}
 	tick := time.NewTicker(20 * time.Millisecond)
 	defer tick.Stop()
-	for deadline := time.Now().Add(testTime); ; <-tick.C {
+	for deadline := time.Now().Add(testTimeout); ; <-tick.C {
 		shown := page(t, hub.values["http"])
 		if strings.Contains(shown, "Nothing needs attention") && strings.Contains(shown, "vms/prod") && strings.Contains(shown, "1 directory is unprotected") {
 			break

@@ -38,7 +38,7 @@ A front log, such as a file in DATA/nats/refused, gives one line for each of its
 messages, oldest first. So does a file of a gateway's front log, DIR/lines/*/0 or 1,
 for each request that it holds.`,
 		Args: takes(0, 0),
-		RunE: c.action(func(context.Context, []string) error { return Decode(c.in, c.out) }),
+		RunE: c.action(func(context.Context, []string) error { return Decode(c.In, c.Out) }),
 	}
 }
 
@@ -51,36 +51,36 @@ func Decode(r io.Reader, out io.Writer) error {
 	case gateway.IsLog(beginning):
 		return decodeClientLog(in, out)
 	}
-	data, err := readLimited(in, payloadBytesMax)
+	data, err := ReadLimited(in, payloadBytesMax)
 	if err != nil {
 		return err
 	}
 	if len(data) == 0 { // like the file of an unused front log
 		return fault.New(fault.Corrupt, "the input is empty")
 	}
-	m, err := decodeMessage(unhex(data))
+	m, err := DecodeMessage(unhex(data))
 	if err != nil {
 		return fault.New(fault.Corrupt, "%w", err)
 	}
-	return writeLine(out, m)
+	return WriteJSONLine(out, m)
 }
 
 // decodeRing prints the header of a front log and its frames. For a damaged log it prints the readable frames.
 func decodeRing(in io.Reader, out io.Writer) error {
-	file, err := readLimited(in, ring.Bytes)
+	file, err := ReadLimited(in, ring.Bytes)
 	if err != nil {
 		return err
 	}
 	header, frames, damage := ring.Decode(file)
 	if header.Stream != "" {
-		err = writeLine(out, decoded{"front_log", map[string]any{"stream": header.Stream, "closed": header.Closed, "messages": len(frames)}})
+		err = WriteJSONLine(out, Message{"front_log", map[string]any{"stream": header.Stream, "closed": header.Closed, "messages": len(frames)}})
 	}
 	for _, f := range frames {
-		m, undecoded := decodeMessage(f.Message)
+		m, undecoded := DecodeMessage(f.Message)
 		if damage = cmp.Or(damage, undecoded); undecoded == nil && err == nil {
-			err = writeLine(out, struct {
+			err = WriteJSONLine(out, struct {
 				Sequence uint64 `json:"sequence"`
-				decoded
+				Message
 			}{f.Sequence, m})
 		}
 	}
@@ -92,16 +92,16 @@ func decodeRing(in io.Reader, out io.Writer) error {
 
 // decodeClientLog prints the header of a file of a gateway's front log, and its requests.
 func decodeClientLog(in io.Reader, out io.Writer) error {
-	file, err := readLimited(in, clientLogBytesMax)
+	file, err := ReadLimited(in, clientLogBytesMax)
 	if err != nil {
 		return err
 	}
 	header, requests, damage := gateway.DecodeLog(file)
 	if header.Generation != 0 {
-		err = writeLine(out, decoded{"client_log", header})
+		err = WriteJSONLine(out, Message{"client_log", header})
 	}
 	for i := 0; i < len(requests) && err == nil; i++ {
-		err = writeLine(out, decoded{"request", journaltext.Shown{Entry: requests[i]}})
+		err = WriteJSONLine(out, Message{"request", journaltext.Shown{Entry: requests[i]}})
 	}
 	if err == nil && damage != nil {
 		return fault.New(fault.Corrupt, "%w", damage)
@@ -124,30 +124,30 @@ func unhex(data []byte) []byte {
 }
 
 // Message is a stream message in the form that is printed as JSON.
-type decoded struct {
+type Message struct {
 	Kind  string `json:"kind"`
 	Event any    `json:"event"`
 }
 
 // DecodeMessage decodes a fact or a journal message.
-func decodeMessage(data []byte) (decoded, error) {
+func DecodeMessage(data []byte) (Message, error) {
 	journal, err := events.DecodeJournal(data)
 	if err == nil {
 		switch m := journal.(type) {
 		case *events.Batch:
-			return decoded{"batch", shownBatchOf(m)}, nil
+			return Message{"batch", shownBatchOf(m)}, nil
 		case *events.TagClaimed:
-			return decoded{"tag", shownTagOf(m)}, nil
+			return Message{"tag", shownTagOf(m)}, nil
 		}
 	}
 	fact, factErr := events.Unmarshal(data)
 	if factErr == nil {
-		return decoded{fact.Kind(), fact}, nil
+		return Message{fact.Kind(), fact}, nil
 	}
 	if looksLikeJournal(data) {
-		return decoded{}, fmt.Errorf("journal message: %w", err)
+		return Message{}, fmt.Errorf("journal message: %w", err)
 	}
-	return decoded{}, fmt.Errorf("message: %w", factErr)
+	return Message{}, fmt.Errorf("message: %w", factErr)
 }
 
 // looksLikeJournal decides which decoder's error to report.
@@ -157,7 +157,7 @@ func looksLikeJournal(data []byte) bool {
 }
 
 // WriteJSONLine prints v as one line of JSON.
-func writeLine(w io.Writer, v any) error {
+func WriteJSONLine(w io.Writer, v any) error {
 	text, err := json.Marshal(v)
 	if err != nil {
 		return fmt.Errorf("encode the result: %w", err)

@@ -91,7 +91,7 @@ func FuzzDecode(f *testing.F) {
 		f.Add(seed)
 	}
 	f.Fuzz(func(t *testing.T, data []byte) {
-		m, err := decodeMessage(unhex(data))
+		m, err := DecodeMessage(unhex(data))
 		if err != nil {
 			return
 		}

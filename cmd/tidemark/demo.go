@@ -23,7 +23,7 @@ import (
 
 const (
 	// DefaultSize is the default of [Options.Size].
-	demoSize    = 256 << 20
+	DefaultSize = 256 << 20
 	demoSizeMin = 4 << 20
 	demoSizeMax = 64 << 30 // the state of each block is kept in memory
 	demoPool    = "demo"
@@ -36,7 +36,7 @@ const (
 func newDemo(c *cli) *cobra.Command {
 	var data string
 	var nodes int
-	bytes := size(demoSize)
+	bytes := Size(DefaultSize)
 	cmd := &cobra.Command{
 		Use:   "demo",
 		Short: "Run two sites, kill one, fail over and check the data",
@@ -74,24 +74,24 @@ func RunDemo(ctx context.Context, c *Console, o Options) error {
 	case o.Size < demoSizeMin || o.Size > demoSizeMax:
 		return fault.New(fault.Usage, "size: at least %s, and at most %s", overview.Size(demoSizeMin), overview.Size(demoSizeMax))
 	case o.Nodes == 1:
-		return runScenario(ctx, c, o, []string{"east", "west"}, playMirror)
+		return runScenario(ctx, c, o, []string{"east", "west"}, runMirror)
 	case o.Nodes == 3:
-		return runScenario(ctx, c, o, []string{"n1", "n2", "n3"}, playCluster)
+		return runScenario(ctx, c, o, []string{"n1", "n2", "n3"}, runCluster)
 	}
 	return fault.New(fault.Usage, "--nodes %d: it is 1 for two sites of one node, or 3 for one site of three", o.Nodes)
 }
 
 // mirrorDemo is one run of the demo with two sites.
-type demo struct {
-	*demoStage
+type mirrorDemo struct {
+	*runner
 	east, west *demoSite
 	directory  events.DirectoryName
 	load       *workload.Workload
-	result     demoResult
+	result     mirrorResult
 }
 
 // mirrorResult is the result of the demo with two sites. Its JSON keys are a stable interface.
-type demoResult struct {
+type mirrorResult struct {
 	OK       bool            `json:"ok"`
 	Size     uint64          `json:"size_bytes"`
 	Images   int             `json:"images"`
@@ -101,13 +101,13 @@ type demoResult struct {
 	CatchUp  float64         `json:"catch_up_seconds"`
 	Promoted float64         `json:"promotion_seconds"` // from the kill to the first read at west
 	Restart  float64         `json:"restart_seconds"`   // of east, to the first read
-	West     demoCheck       `json:"west"`
-	East     demoCheck       `json:"east"`
+	West     dataCheck       `json:"west"`
+	East     dataCheck       `json:"east"`
 	Position events.Position `json:"west_position"`
 }
 
 // dataCheck is the result of checking the data of one site or node.
-type demoCheck struct {
+type dataCheck struct {
 	OK                  bool    `json:"ok"`
 	Error               string  `json:"error,omitempty"`
 	PresentWrites       int     `json:"present_writes"`
@@ -118,9 +118,9 @@ type demoCheck struct {
 }
 
 // runner holds the state that both demos share: a folder, the processes, and the progress display.
-type demoStage struct {
+type runner struct {
 	timeout    time.Duration
-	progress   *progress
+	progress   *Progress
 	folder     string
 	executable string
 	size       uint64
@@ -128,40 +128,40 @@ type demoStage struct {
 }
 
 // outcome is the result of either demo.
-type demoOutcome interface {
-	table(*table)
+type outcome interface {
+	table(*Table)
 	failure() error
 }
 
 // runScenario creates a site with its own folder for each name, runs the scenario, stops the processes and prints the
 // result.
-func runScenario(ctx context.Context, c *Console, o Options, names []string, play func(context.Context, *demoStage) (demoOutcome, error)) error {
+func runScenario(ctx context.Context, c *Console, o Options, names []string, scenario func(context.Context, *runner) (outcome, error)) error {
 	folder, cleanUp, err := demoFolder(o.Data, names)
 	if err != nil {
 		return err
 	}
-	stage := &demoStage{timeout: o.Timeout, progress: c.progress(), folder: folder, size: o.Size}
+	r := &runner{timeout: o.Timeout, progress: c.Progress(), folder: folder, size: o.Size}
 	defer func() {
 		if o.Data == "" {
-			stage.progress.begin("removing " + folder)
+			r.progress.Begin("removing " + folder)
 		} else {
-			stage.progress.begin("the sites' data and logs stay in " + folder)
+			r.progress.Begin("the sites' data and logs stay in " + folder)
 		}
 		cleanUp()
-		stage.progress.end()
+		r.progress.End()
 	}()
-	if stage.executable, err = os.Executable(); err != nil {
+	if r.executable, err = os.Executable(); err != nil {
 		return fmt.Errorf("find this program: %w", err)
 	}
 	for _, name := range names {
-		stage.sites = append(stage.sites, &demoSite{name: name, dir: filepath.Join(folder, name), executable: stage.executable})
+		r.sites = append(r.sites, &demoSite{name: name, dir: filepath.Join(folder, name), executable: r.executable})
 	}
-	outcome, err := play(ctx, stage)
-	stopped := stage.end()
+	outcome, err := scenario(ctx, r)
+	stopped := r.stop()
 	if err := cmp.Or(ctx.Err(), err, stopped); err != nil {
 		return err
 	}
-	if err := c.show(outcome, outcome.table); err != nil {
+	if err := c.Show(outcome, outcome.table); err != nil {
 		return err
 	}
 	if err := outcome.failure(); err != nil {
@@ -171,19 +171,19 @@ func runScenario(ctx context.Context, c *Console, o Options, names []string, pla
 }
 
 // stop stops all processes concurrently, because the last node of a cluster would wait for the others.
-func (s *demoStage) end() error {
-	s.progress.begin("stopping")
-	defer s.progress.end()
+func (r *runner) stop() error {
+	r.progress.Begin("stopping")
+	defer r.progress.End()
 	var group errgroup.Group
-	for _, site := range s.sites {
-		group.Go(site.end)
+	for _, site := range r.sites {
+		group.Go(site.stop)
 	}
 	return group.Wait()
 }
 
 // newLoad returns a workload for the given number of images, which share the demo's size.
-func (s *demoStage) newLoad(images int) (load *workload.Workload, perImage uint64) {
-	perImage = s.size / uint64(images) / workload.BlockSize * workload.BlockSize
+func (r *runner) newLoad(images int) (load *workload.Workload, perImage uint64) {
+	perImage = r.size / uint64(images) / workload.BlockSize * workload.BlockSize
 	return workload.New(workload.Config{Seed: rand.Uint64(), Images: images, ImageBytes: perImage, BlocksMax: demoBlocksMax}), perImage
 }
 
@@ -205,19 +205,19 @@ func demoFolder(data string, names []string) (folder string, cleanUp func(), err
 }
 
 // runMirror runs the demo with two sites.
-func playMirror(ctx context.Context, stage *demoStage) (demoOutcome, error) {
-	stage.progress.begin(fmt.Sprintf("mirroring %s between two sites in %s", overview.Size(stage.size), stage.folder))
-	load, perImage := stage.newLoad(demoImages)
-	d := &demo{
-		demoStage: stage, east: stage.sites[0], west: stage.sites[1], load: load,
-		directory: events.DirectoryName{Pool: demoPool, Path: "/prod/db"}, result: demoResult{Size: stage.size, Images: demoImages},
+func runMirror(ctx context.Context, r *runner) (outcome, error) {
+	r.progress.Begin(fmt.Sprintf("mirroring %s between two sites in %s", overview.Size(r.size), r.folder))
+	load, perImage := r.newLoad(demoImages)
+	d := &mirrorDemo{
+		runner: r, east: r.sites[0], west: r.sites[1], load: load,
+		directory: events.DirectoryName{Pool: demoPool, Path: "/prod/db"}, result: mirrorResult{Size: r.size, Images: demoImages},
 	}
 	err := d.run(ctx, perImage)
 	return d.result, err
 }
 
 // run runs all steps, from the first start to the last check.
-func (d *demo) run(ctx context.Context, perImage uint64) error {
+func (d *mirrorDemo) run(ctx context.Context, perImage uint64) error {
 	if err := d.setUp(ctx, perImage); err != nil {
 		return err
 	}
@@ -227,15 +227,15 @@ func (d *demo) run(ctx context.Context, perImage uint64) error {
 	}
 	defer w.close()
 	first := d.size - d.size/4
-	d.progress.begin("writing to east")
+	d.progress.Begin("writing to east")
 	if err := w.writeTo(ctx, first); err != nil {
 		return err
 	}
-	d.progress.begin("waiting for west to catch up")
+	d.progress.Begin("waiting for west to catch up")
 	if err := d.catchUp(ctx); err != nil {
 		return err
 	}
-	d.progress.begin("killing east in mid-write")
+	d.progress.Begin("killing east in mid-write")
 	if err := w.writeUntilKilled(ctx, d.size, d.east.kill); err != nil {
 		return err
 	}
@@ -252,37 +252,37 @@ func (d *demo) run(ctx context.Context, perImage uint64) error {
 }
 
 // setUp starts both sites, makes them peers, and makes west follow east's directory.
-func (d *demo) setUp(ctx context.Context, perImage uint64) error {
+func (d *mirrorDemo) setUp(ctx context.Context, perImage uint64) error {
 	ctx, cancel := context.WithTimeout(ctx, 2*d.timeout)
 	defer cancel()
 	for _, s := range []*demoSite{d.east, d.west} {
-		d.progress.begin("starting site " + s.name)
+		d.progress.Begin("starting site " + s.name)
 		if err := s.start(ctx); err != nil {
 			return err
 		}
-		if _, err := call[api.Pool](ctx, s.client, api.PoolCreate, api.Pool{Pool: demoPool}); err != nil {
+		if _, err := Call[api.Pool](ctx, s.client, api.PoolCreate, api.Pool{Pool: demoPool}); err != nil {
 			return fmt.Errorf("%s: create the pool: %w", s.name, err)
 		}
-		if _, err := call[api.Pool](ctx, s.client, api.MirrorEnable, api.Pool{Pool: demoPool}); err != nil {
+		if _, err := Call[api.Pool](ctx, s.client, api.MirrorEnable, api.Pool{Pool: demoPool}); err != nil {
 			return fmt.Errorf("%s: enable mirroring: %w", s.name, err)
 		}
 	}
-	d.progress.begin("creating two images at east, and their replicas at west")
+	d.progress.Begin("creating two images at east, and their replicas at west")
 	for i := range demoImages {
 		name := events.ImageName{DirectoryName: d.directory, Image: demoImage(i)}
-		if _, err := d.east.client.createImage(ctx, name, perImage, 0); err != nil {
+		if _, err := d.east.client.CreateImage(ctx, name, perImage, 0); err != nil {
 			return fmt.Errorf("create image %s: %w", name, err)
 		}
 	}
-	token, err := call[api.PeerTokenReply](ctx, d.east.client, api.PeerToken, api.PeerTokenRequest{Pool: demoPool, Expires: time.Hour})
+	token, err := Call[api.PeerTokenReply](ctx, d.east.client, api.PeerToken, api.PeerTokenRequest{Pool: demoPool, Expires: time.Hour})
 	if err != nil {
 		return fmt.Errorf("create a token: %w", err)
 	}
 	request := api.PeerImportRequest{Pool: demoPool, Token: token.Token, Direction: events.ReceiveAndSend}
-	if _, err := call[api.Peer](ctx, d.west.client, api.PeerImport, request); err != nil {
+	if _, err := Call[api.Peer](ctx, d.west.client, api.PeerImport, request); err != nil {
 		return fmt.Errorf("import the token: %w", err)
 	}
-	if _, err := call[api.Directory](ctx, d.west.client, api.MirrorAdd, d.directory); err != nil {
+	if _, err := Call[api.Directory](ctx, d.west.client, api.MirrorAdd, d.directory); err != nil {
 		return fmt.Errorf("follow %s: %w", d.directory, err)
 	}
 	return nil
@@ -291,11 +291,11 @@ func (d *demo) setUp(ctx context.Context, perImage uint64) error {
 func demoImage(i int) string { return fmt.Sprintf("disk%d", i) }
 
 // catchUp waits until west has reached east's position. It fails if west makes no progress.
-func (d *demo) catchUp(ctx context.Context) error {
+func (d *mirrorDemo) catchUp(ctx context.Context) error {
 	began, moved := time.Now(), time.Now()
 	var last overview.Mirror
 	for {
-		states, err := d.west.client.mirrorStates(ctx, []string{d.directory.String()})
+		states, err := d.west.client.MirrorStates(ctx, []string{d.directory.String()})
 		if err != nil {
 			return fmt.Errorf("west: %w", err)
 		}
@@ -304,7 +304,7 @@ func (d *demo) catchUp(ctx context.Context) error {
 			return fmt.Errorf("west: %s: %s", west.State, west.Error)
 		}
 		if west.State == "replaying" && west.Entries == 0 {
-			source, err := d.east.client.mirrorStates(ctx, []string{d.directory.String()})
+			source, err := d.east.client.MirrorStates(ctx, []string{d.directory.String()})
 			if err != nil {
 				return fmt.Errorf("east: %w", err)
 			}
@@ -326,15 +326,15 @@ func (d *demo) catchUp(ctx context.Context) error {
 }
 
 // failOver promotes west and checks its data.
-func (d *demo) failOver(ctx context.Context) error {
-	d.progress.begin("promoting west")
+func (d *mirrorDemo) failOver(ctx context.Context) error {
+	d.progress.Begin("promoting west")
 	killed := time.Now()
 	limited, cancel := context.WithTimeout(ctx, d.timeout)
 	defer cancel()
-	if _, err := d.west.client.promote(limited, d.directory, true); err != nil {
+	if _, err := d.west.client.Promote(limited, d.directory, true); err != nil {
 		return fmt.Errorf("promote west: %w", err)
 	}
-	states, err := d.west.client.mirrorStates(limited, []string{d.directory.String()})
+	states, err := d.west.client.MirrorStates(limited, []string{d.directory.String()})
 	if err != nil {
 		return fmt.Errorf("west: %w", err)
 	}
@@ -344,13 +344,13 @@ func (d *demo) failOver(ctx context.Context) error {
 		return err
 	}
 	d.result.Promoted = opened.Sub(killed).Seconds()
-	d.result.West = checked(verdict, verdict.Prefix())
+	d.result.West = newDataCheck(verdict, verdict.Prefix())
 	return nil
 }
 
 // restart restarts east and checks its data.
-func (d *demo) restart(ctx context.Context) error {
-	d.progress.begin("starting east again")
+func (d *mirrorDemo) restart(ctx context.Context) error {
+	d.progress.Begin("starting east again")
 	began := time.Now()
 	limited, cancel := context.WithTimeout(ctx, d.timeout)
 	defer cancel()
@@ -362,12 +362,12 @@ func (d *demo) restart(ctx context.Context) error {
 		return err
 	}
 	d.result.Restart = opened.Sub(began).Seconds()
-	d.result.East = checked(verdict, verdict.Complete())
+	d.result.East = newDataCheck(verdict, verdict.Complete())
 	return nil
 }
 
-func checked(v workload.Verdict, err error) demoCheck {
-	c := demoCheck{
+func newDataCheck(v workload.Verdict, err error) dataCheck {
+	c := dataCheck{
 		OK: err == nil, PresentWrites: v.Present,
 		MissingEntries: v.Missing, MissingBytes: v.MissingBytes, MissingFlushed: v.MissingFlushed,
 		MissingMilliseconds: float64(v.MissingTime.Microseconds()) / 1000,
@@ -378,11 +378,11 @@ func checked(v workload.Verdict, err error) demoCheck {
 	return c
 }
 
-func (r demoResult) failure() error {
+func (r mirrorResult) failure() error {
 	var all []error
 	for _, site := range []struct {
 		name  string
-		check demoCheck
+		check dataCheck
 	}{{"west", r.West}, {"east", r.East}} {
 		if !site.check.OK {
 			all = append(all, fmt.Errorf("%s: %s", site.name, site.check.Error))
@@ -391,17 +391,17 @@ func (r demoResult) failure() error {
 	return errors.Join(all...)
 }
 
-func (r demoResult) table(t *table) {
-	t.row("written to east:", fmt.Sprintf("%d writes, %s, in %.1fs (%s/s)", r.Writes, overview.Size(uint64(r.Bytes)), r.Seconds, overview.Size(uint64(float64(r.Bytes)/max(r.Seconds, 1e-3)))))
-	t.row("west caught up:", fmt.Sprintf("%.2fs after the first writes", r.CatchUp))
-	t.row("east killed, west promoted:", fmt.Sprintf("%.2fs until its images could be read, at position %s", r.Promoted, r.Position))
-	t.row("west holds:", verdictOf(r.West, "a prefix of what was written, both images at one position"))
-	t.row("west misses:", fmt.Sprintf("%d entries, %s, %.1fms of acknowledged writes", r.West.MissingEntries, overview.Size(uint64(r.West.MissingBytes)), r.West.MissingMilliseconds))
-	t.row("east started again:", fmt.Sprintf("%.2fs until its images could be read", r.Restart))
-	t.row("east holds:", verdictOf(r.East, "everything that it had acknowledged"))
+func (r mirrorResult) table(t *Table) {
+	t.Row("written to east:", fmt.Sprintf("%d writes, %s, in %.1fs (%s/s)", r.Writes, overview.Size(uint64(r.Bytes)), r.Seconds, overview.Size(uint64(float64(r.Bytes)/max(r.Seconds, 1e-3)))))
+	t.Row("west caught up:", fmt.Sprintf("%.2fs after the first writes", r.CatchUp))
+	t.Row("east killed, west promoted:", fmt.Sprintf("%.2fs until its images could be read, at position %s", r.Promoted, r.Position))
+	t.Row("west holds:", checkText(r.West, "a prefix of what was written, both images at one position"))
+	t.Row("west misses:", fmt.Sprintf("%d entries, %s, %.1fms of acknowledged writes", r.West.MissingEntries, overview.Size(uint64(r.West.MissingBytes)), r.West.MissingMilliseconds))
+	t.Row("east started again:", fmt.Sprintf("%.2fs until its images could be read", r.Restart))
+	t.Row("east holds:", checkText(r.East, "everything that it had acknowledged"))
 }
 
-func verdictOf(c demoCheck, good string) string {
+func checkText(c dataCheck, good string) string {
 	if c.OK {
 		return good
 	}

@@ -44,9 +44,9 @@ func TestASiteSurvivesItsDeath(t *testing.T) {
 	}
 	<-s.child.ended
 	if s.child.err != nil {
-		t.Errorf("SIGTERM ended it with %v: %s", s.child.err, s.child.lastWords())
+		t.Errorf("SIGTERM ended it with %v: %s", s.child.err, s.child.logTail())
 	}
-	if err := s.end(); err != nil {
+	if err := s.stop(); err != nil {
 		t.Errorf("ending what has ended: %v", err)
 	}
 }
@@ -69,10 +69,10 @@ func TestADemoWithAWrongImageFails(t *testing.T) {
 	load := workload.New(workload.Config{Seed: 1, Images: 1, ImageBytes: 2 * workload.BlockSize, BlocksMax: 1})
 	w, _ := load.Begin(0)
 	load.Acknowledge(w, 0)
-	judge := load.Verify()
-	judge.Observe(0, 0, make([]byte, 2*workload.BlockSize))
-	v := judge.Verdict()
-	r := demoResult{West: checked(v, v.Prefix()), East: checked(v, v.Complete())}
+	verifier := load.Verify()
+	verifier.Observe(0, 0, make([]byte, 2*workload.BlockSize))
+	v := verifier.Verdict()
+	r := mirrorResult{West: newDataCheck(v, v.Prefix()), East: newDataCheck(v, v.Complete())}
 	if !r.West.OK || r.West.MissingEntries != 1 || r.East.OK {
 		t.Errorf("an empty image after one acknowledged write: %+v", r)
 	}
@@ -80,8 +80,8 @@ func TestADemoWithAWrongImageFails(t *testing.T) {
 		t.Errorf("the failure is %v", err)
 	}
 	var out bytes.Buffer
-	c := &Console{out: &out}
-	if err := c.show(r, r.table); err != nil || !strings.Contains(out.String(), "east holds:                  WRONG: 1 acknowledged") {
+	c := &Console{Out: &out}
+	if err := c.Show(r, r.table); err != nil || !strings.Contains(out.String(), "east holds:                  WRONG: 1 acknowledged") {
 		t.Errorf("%v: %s", err, out.String())
 	}
 }

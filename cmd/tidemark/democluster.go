@@ -24,14 +24,14 @@ import (
 
 const (
 	// clusterWriteInterval keeps the journal small: the demo measures pauses, not speed.
-	roamingPace = 2 * time.Millisecond
+	clusterWriteInterval = 2 * time.Millisecond
 	// writesPerStep is the number of acknowledged writes between two steps of the demo.
-	roamingWrites = 200
+	writesPerStep = 200
 )
 
 // clusterDemo is one run of a site of three nodes, and its client.
 type clusterDemo struct {
-	*demoStage
+	*runner
 	image events.ImageName
 	load  *workload.Workload
 
@@ -46,23 +46,23 @@ type clusterResult struct {
 	Writes       int         `json:"acknowledged_writes"`
 	Bytes        int64       `json:"acknowledged_bytes"`
 	LongestPause float64     `json:"longest_pause_seconds"`
-	Nodes        []*demoKill `json:"nodes"` // in the order in which they were killed
+	Nodes        []*nodeKill `json:"nodes"` // in the order in which they were killed
 }
 
 // nodeKill records the effect of killing one node, and the final check of its data.
-type demoKill struct {
+type nodeKill struct {
 	Node  string  `json:"node"`
 	Owner string  `json:"taken_over_by,omitempty"` // empty: it was not the owner
 	Pause float64 `json:"pause_seconds"`
-	demoCheck
+	dataCheck
 
 	site *demoSite
 }
 
 // runCluster runs the demo with three nodes.
-func playCluster(ctx context.Context, stage *demoStage) (demoOutcome, error) {
-	load, size := stage.newLoad(1)
-	d := &clusterDemo{demoStage: stage, load: load}
+func runCluster(ctx context.Context, r *runner) (outcome, error) {
+	load, size := r.newLoad(1)
+	d := &clusterDemo{runner: r, load: load}
 	d.image = events.ImageName{DirectoryName: events.DirectoryName{Pool: demoPool, Path: "/prod/db"}, Image: demoImage(0)}
 	if err := d.setUp(ctx, size); err != nil {
 		return nil, err
@@ -84,7 +84,7 @@ func playCluster(ctx context.Context, stage *demoStage) (demoOutcome, error) {
 		if err != nil {
 			return nil, fmt.Errorf("read %s at %s: %w", d.image, node.Node, err)
 		}
-		node.demoCheck, result.LongestPause = checked(verdict, verdict.Complete()), max(result.LongestPause, node.Pause)
+		node.dataCheck, result.LongestPause = newDataCheck(verdict, verdict.Complete()), max(result.LongestPause, node.Pause)
 	}
 	result.Writes, result.Bytes = load.Written()
 	result.OK = result.failure() == nil
@@ -93,7 +93,7 @@ func playCluster(ctx context.Context, stage *demoStage) (demoOutcome, error) {
 
 // setUp starts the nodes, and gives an image a master at each.
 func (d *clusterDemo) setUp(ctx context.Context, size uint64) error {
-	d.progress.begin("starting three nodes in " + d.folder)
+	d.progress.Begin("starting three nodes in " + d.folder)
 	var routes []string
 	for range d.sites {
 		route, err := freeport.Reserve(ctx)
@@ -115,17 +115,17 @@ func (d *clusterDemo) setUp(ctx context.Context, size uint64) error {
 			return err
 		}
 	}
-	d.progress.begin("creating an image with three masters")
+	d.progress.Begin("creating an image with three masters")
 	site := d.sites[0].client
-	if _, err := call[api.Pool](ctx, site, api.PoolCreate, api.Pool{Pool: demoPool}); err != nil {
+	if _, err := Call[api.Pool](ctx, site, api.PoolCreate, api.Pool{Pool: demoPool}); err != nil {
 		return fmt.Errorf("create the pool: %w", err)
 	}
-	if _, err := site.createImage(ctx, d.image, size, 0); err != nil {
+	if _, err := site.CreateImage(ctx, d.image, size, 0); err != nil {
 		return fmt.Errorf("create image %s: %w", d.image, err)
 	}
 	settings := api.ClusterSettings{DirectoryName: d.image.DirectoryName, Masters: new(len(d.sites))}
 	for { // policy refuses until all nodes have registered
-		_, err := call[api.ClusterSetReply](ctx, site, api.ClusterSet, settings)
+		_, err := Call[api.ClusterSetReply](ctx, site, api.ClusterSet, settings)
 		if err == nil {
 			return d.awaitMasters(ctx, d.sites[0])
 		}
@@ -138,7 +138,7 @@ func (d *clusterDemo) setUp(ctx context.Context, size uint64) error {
 // awaitMasters waits until a node reports that all copies are healthy.
 func (d *clusterDemo) awaitMasters(ctx context.Context, s *demoSite) error {
 	for {
-		status, err := call[api.Cluster](ctx, s.client, api.ClusterStatus, d.image.DirectoryName)
+		status, err := Call[api.Cluster](ctx, s.client, api.ClusterStatus, d.image.DirectoryName)
 		if err == nil && status.Whole() {
 			return nil
 		}
@@ -149,7 +149,7 @@ func (d *clusterDemo) awaitMasters(ctx context.Context, s *demoSite) error {
 }
 
 // killEach kills and restarts every node once. It picks the owner whenever that has not been killed yet.
-func (d *clusterDemo) killEach(ctx context.Context) (kills []*demoKill, err error) {
+func (d *clusterDemo) killEach(ctx context.Context) (kills []*nodeKill, err error) {
 	for left := slices.Clone(d.sites); len(left) > 0; {
 		owner, _, err := d.awaitWrites(ctx)
 		if err != nil {
@@ -158,13 +158,13 @@ func (d *clusterDemo) killEach(ctx context.Context) (kills []*demoKill, err erro
 		at := max(slices.Index(left, owner), 0)
 		victim := left[at]
 		left = slices.Delete(left, at, at+1)
-		d.progress.begin(fmt.Sprintf("killing %s while a client writes at %s", victim.name, owner.name))
+		d.progress.Begin(fmt.Sprintf("killing %s while a client writes at %s", victim.name, owner.name))
 		victim.kill()
 		successor, pause, err := d.awaitWrites(ctx)
 		if err != nil {
 			return nil, err
 		}
-		kill := &demoKill{Node: victim.name, Pause: pause.Seconds(), site: victim}
+		kill := &nodeKill{Node: victim.name, Pause: pause.Seconds(), site: victim}
 		if successor != owner {
 			kill.Owner = successor.name
 		}
@@ -184,7 +184,7 @@ func (d *clusterDemo) killEach(ctx context.Context) (kills []*demoKill, err erro
 func (d *clusterDemo) restart(ctx context.Context, s *demoSite) error {
 	ctx, cancel := context.WithTimeout(ctx, 2*d.timeout)
 	defer cancel()
-	d.progress.begin("starting " + s.name + " again")
+	d.progress.Begin("starting " + s.name + " again")
 	if err := s.start(ctx); err != nil {
 		return err
 	}
@@ -195,7 +195,7 @@ func (d *clusterDemo) restart(ctx context.Context, s *demoSite) error {
 // the previous call.
 func (d *clusterDemo) awaitWrites(ctx context.Context) (owner *demoSite, pause time.Duration, err error) {
 	before, _ := d.load.Written()
-	for now := before; now < before+roamingWrites; now, _ = d.load.Written() {
+	for now := before; now < before+writesPerStep; now, _ = d.load.Written() {
 		if !wait.Sleep(ctx, pollInterval) { // the writer cancels ctx when it gives up
 			return nil, 0, ctx.Err()
 		}
@@ -212,7 +212,7 @@ func (d *clusterDemo) write(ctx context.Context, until <-chan struct{}) error {
 	last, at := began, 0
 	var conn *nbdclient.Conn
 	buffer := make([]byte, demoBlocksMax*workload.BlockSize)
-	for wait.Sleep(ctx, roamingPace) {
+	for wait.Sleep(ctx, clusterWriteInterval) {
 		select {
 		case <-until:
 			return conn.Close(ctx)
@@ -225,7 +225,7 @@ func (d *clusterDemo) write(ctx context.Context, until <-chan struct{}) error {
 			if conn != nil {
 				_ = conn.Close(ctx) // it has failed
 			}
-			if time.Since(last) > d.timeout || !wait.Sleep(ctx, roamingPace) {
+			if time.Since(last) > d.timeout || !wait.Sleep(ctx, clusterWriteInterval) {
 				return cmp.Or(ctx.Err(), error(fault.New(fault.Timeout, "no node has taken a write for %s", d.timeout)))
 			}
 			at = (at + 1) % len(d.sites)
@@ -253,14 +253,14 @@ func (d *clusterDemo) openWritable(ctx context.Context, s *demoSite) *nbdclient.
 
 // verify reads the image at a node and checks it against the workload.
 func (d *clusterDemo) verify(ctx context.Context, s *demoSite) (workload.Verdict, error) {
-	d.progress.begin("checking " + s.name)
+	d.progress.Begin("checking " + s.name)
 	conn, err := nbdclient.Dial(ctx, "unix", s.socket(), d.image.String())
 	if err != nil {
 		return workload.Verdict{}, err
 	}
-	judge := d.load.Verify()
-	err = errors.Join(d.observe(ctx, judge, 0, 1, conn), conn.Close(ctx))
-	return judge.Verdict(), err
+	verifier := d.load.Verify()
+	err = errors.Join(d.observe(ctx, verifier, 0, 1, conn), conn.Close(ctx))
+	return verifier.Verdict(), err
 }
 
 func (r clusterResult) failure() error {
@@ -273,17 +273,17 @@ func (r clusterResult) failure() error {
 	return errors.Join(all...)
 }
 
-func (r clusterResult) table(t *table) {
-	t.row("written:", fmt.Sprintf("%d writes, %s", r.Writes, overview.Size(uint64(r.Bytes))))
+func (r clusterResult) table(t *Table) {
+	t.Row("written:", fmt.Sprintf("%d writes, %s", r.Writes, overview.Size(uint64(r.Bytes))))
 	for _, node := range r.Nodes {
 		what := "the owner went on"
 		if node.Owner != "" {
 			what = node.Owner + " took over"
 		}
-		t.row(node.Node+" killed:", fmt.Sprintf("%s after %.2fs", what, node.Pause))
+		t.Row(node.Node+" killed:", fmt.Sprintf("%s after %.2fs", what, node.Pause))
 	}
 	for _, node := range r.Nodes {
-		t.row(node.Node+" holds:", verdictOf(node.demoCheck, "every acknowledged write"))
+		t.Row(node.Node+" holds:", checkText(node.dataCheck, "every acknowledged write"))
 	}
-	t.row("longest pause:", fmt.Sprintf("%.2fs", r.LongestPause))
+	t.Row("longest pause:", fmt.Sprintf("%.2fs", r.LongestPause))
 }

@@ -26,7 +26,7 @@ const (
 // writers write the workload to east over NBD: one connection for each image, several
 // writes in flight on each.
 type writers struct {
-	demo    *demo
+	demo    *mirrorDemo
 	conns   []*nbdclient.Conn
 	began   time.Time
 	writing time.Duration // total time spent writing
@@ -34,7 +34,7 @@ type writers struct {
 	killed  atomic.Bool   // east has been killed, so errors are expected
 }
 
-func (d *demo) dialWriters(ctx context.Context) (*writers, error) {
+func (d *mirrorDemo) dialWriters(ctx context.Context) (*writers, error) {
 	w := &writers{demo: d, began: time.Now()}
 	for i := range demoImages {
 		conn, err := d.dial(ctx, d.east, i)
@@ -48,7 +48,7 @@ func (d *demo) dialWriters(ctx context.Context) (*writers, error) {
 }
 
 // dial opens an image, and retries while its directory has no host.
-func (d *demo) dial(ctx context.Context, s *demoSite, image int) (*nbdclient.Conn, error) {
+func (d *mirrorDemo) dial(ctx context.Context, s *demoSite, image int) (*nbdclient.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, d.timeout)
 	defer cancel()
 	name := events.ImageName{DirectoryName: d.directory, Image: demoImage(image)}.String()
@@ -168,7 +168,7 @@ func (w *writers) watch(ctx context.Context, bytes uint64, failed <-chan error) 
 	defer tick.Stop()
 	for last := int64(-1); ; {
 		_, written := w.demo.load.Written()
-		w.demo.progress.at(uint64(written), w.demo.size)
+		w.demo.progress.Update(uint64(written), w.demo.size)
 		if uint64(written) >= bytes {
 			return nil
 		}
@@ -193,8 +193,8 @@ func (w *writers) watch(ctx context.Context, bytes uint64, failed <-chan error) 
 
 // verify reads both images of a site and checks them against the workload. opened is when the first image became
 // readable.
-func (d *demo) verify(ctx context.Context, s *demoSite, writable bool) (verdict workload.Verdict, opened time.Time, err error) {
-	judge := d.load.Verify()
+func (d *mirrorDemo) verify(ctx context.Context, s *demoSite, writable bool) (verdict workload.Verdict, opened time.Time, err error) {
+	verifier := d.load.Verify()
 	for i := range demoImages {
 		conn, err := d.dial(ctx, s, i)
 		if err != nil {
@@ -202,9 +202,9 @@ func (d *demo) verify(ctx context.Context, s *demoSite, writable bool) (verdict 
 		}
 		if opened.IsZero() {
 			opened = time.Now()
-			d.progress.begin("checking " + s.name)
+			d.progress.Begin("checking " + s.name)
 		}
-		err = d.observe(ctx, judge, i, demoImages, conn)
+		err = d.observe(ctx, verifier, i, demoImages, conn)
 		if err == nil && writable && conn.ReadOnly() {
 			err = errors.New("it takes no writes")
 		}
@@ -212,11 +212,11 @@ func (d *demo) verify(ctx context.Context, s *demoSite, writable bool) (verdict 
 			return verdict, opened, fmt.Errorf("read %s at %s: %w", demoImage(i), s.name, err)
 		}
 	}
-	return judge.Verdict(), opened, nil
+	return verifier.Verdict(), opened, nil
 }
 
 // observe feeds the content of one image to the verifier. images is their total number, for the progress display.
-func (s *demoStage) observe(ctx context.Context, judge *workload.Verifier, image int, images uint64, conn *nbdclient.Conn) error {
+func (r *runner) observe(ctx context.Context, verifier *workload.Verifier, image int, images uint64, conn *nbdclient.Conn) error {
 	buffer := make([]byte, readSize)
 	total := conn.Size() * images
 	for offset := uint64(0); offset < conn.Size(); {
@@ -224,9 +224,9 @@ func (s *demoStage) observe(ctx context.Context, judge *workload.Verifier, image
 		if err := conn.ReadAt(ctx, part, offset); err != nil {
 			return err
 		}
-		judge.Observe(image, offset, part)
+		verifier.Observe(image, offset, part)
 		offset += uint64(len(part))
-		s.progress.at(uint64(image)*conn.Size()+offset, total)
+		r.progress.Update(uint64(image)*conn.Size()+offset, total)
 	}
 	return nil
 }

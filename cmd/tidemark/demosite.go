@@ -16,7 +16,7 @@ type demoSite struct {
 	flags      []string // additional flags of serve
 	executable string
 	child      *child
-	client     *client
+	client     *Client
 	nats       string // its NATS address, from the first start on
 }
 
@@ -40,7 +40,7 @@ func (s *demoSite) launch(ctx context.Context) (err error) {
 	}
 	child, err := startChild(s.executable, append([]string{
 		"serve", "--data", s.dir, "--site", s.name, "--node", s.name + "-1",
-		"--nats-listen", s.nats, "--nbd", unixPrefix + s.socket(), "--http", "127.0.0.1:0",
+		"--nats-listen", s.nats, "--nbd", UnixPrefix + s.socket(), "--http", "127.0.0.1:0",
 	}, s.flags...), filepath.Join(s.dir, "serve.log"))
 	if err != nil {
 		return fmt.Errorf("site %s: %w", s.name, err)
@@ -68,13 +68,13 @@ func (s *demoSite) kill() {
 
 func (s *demoSite) disconnect() {
 	if s.client != nil {
-		s.client.close()
+		s.client.Close()
 		s.client = nil
 	}
 }
 
 // stop stops the site, whatever state the demo left it in.
-func (s *demoSite) end() error {
+func (s *demoSite) stop() error {
 	s.disconnect()
 	if s.child == nil {
 		return nil

@@ -16,15 +16,15 @@ func TestMonitorIsDeniedAtOnce(t *testing.T) {
 	site := startServe(t, "--data", data, "--site", "east", "--auth")
 	as := func(user, command string) (int, string, string) {
 		return tidemark(t, "", append(strings.Fields(command),
-			"--nats-url", site.values["nats"], "--creds", filepath.Join(data, user+keyEnding), "--timeout", testTime.String())...)
+			"--nats-url", site.values["nats"], "--creds", filepath.Join(data, user+keyExtension), "--timeout", testTimeout.String())...)
 	}
 	// The server lets users in only after it has read the site's log.
-	for deadline := time.Now().Add(testTime); ; {
+	for deadline := time.Now().Add(testTimeout); ; {
 		code, _, messages := as(userOperator, "pool create vms")
 		if code == 0 {
 			break
 		}
-		if time.Now().After(deadline) || !wait.Sleep(t.Context(), retryWait) {
+		if time.Now().After(deadline) || !wait.Sleep(t.Context(), RetryDelay) {
 			t.Fatal(messages)
 		}
 	}
@@ -40,7 +40,7 @@ func TestMonitorIsDeniedAtOnce(t *testing.T) {
 	} {
 		began := time.Now()
 		code, _, messages := as(userMonitor, command)
-		if took := time.Since(began); code != 5 || !strings.Contains(messages, "monitor.nk has no permission") || took >= testTime {
+		if took := time.Since(began); code != 5 || !strings.Contains(messages, "monitor.nk has no permission") || took >= testTimeout {
 			t.Errorf("%s: exit code %d after %s: %s", command, code, took, messages)
 		}
 	}

@@ -16,18 +16,18 @@ func newDir(c *cli) *cobra.Command {
 	return group("dir", "Manage directories: groups of images that share a journal",
 		&cobra.Command{
 			Use: "create POOL/DIR", Short: "Create a directory", Args: takes(1, 1),
-			RunE: c.requestDirectory(func(ctx context.Context, s *client, name events.DirectoryName) error {
+			RunE: c.requestDirectory(func(ctx context.Context, s *Client, name events.DirectoryName) error {
 				return c.changeDirectory(ctx, s, api.DirectoryCreate, name)
 			}),
 		},
 		&cobra.Command{
 			Use: "list [POOL[/DIR]]", Short: "List directories", Args: takes(0, 1),
-			RunE: c.request(func(ctx context.Context, s *client, args []string) error {
-				all, err := s.directories(ctx, args)
+			RunE: c.request(func(ctx context.Context, s *Client, args []string) error {
+				all, err := s.Directories(ctx, args)
 				if err != nil {
 					return err
 				}
-				return c.show(list(all), func(t *table) { directoryRows(t, all...) })
+				return c.Show(List(all), func(t *Table) { directoryRows(t, all...) })
 			}),
 		},
 		&cobra.Command{
@@ -45,11 +45,11 @@ func newDirRemove(c *cli) *cobra.Command {
 		Long: `Removes a directory that has no images. A drill, which is the clone of a replica,
 is removed with all that it holds; with --force, so is any directory that
 'tidemark clone --at' has made. Neither is while an NBD client has it open.`,
-		RunE: c.requestDirectory(func(ctx context.Context, s *client, name events.DirectoryName) error {
-			if _, err := call[api.Nothing](ctx, s, api.DirectoryRemove, api.Removal{DirectoryName: name, Force: force, AbandonUndelivered: abandon}); err != nil {
+		RunE: c.requestDirectory(func(ctx context.Context, s *Client, name events.DirectoryName) error {
+			if _, err := Call[api.Nothing](ctx, s, api.DirectoryRemove, api.Removal{DirectoryName: name, Force: force, AbandonUndelivered: abandon}); err != nil {
 				return err
 			}
-			return c.showRemoved(name.String())
+			return c.ShowRemoved(name.String())
 		}),
 	}
 	cmd.Flags().BoolVar(&force, "force", false, "remove a clone with all its images and snapshots")
@@ -62,9 +62,9 @@ func abandonFlag(cmd *cobra.Command, abandon *bool) {
 }
 
 // requestDirectory is [cli.request] for a command whose argument is a directory.
-func (c *cli) requestDirectory(f func(context.Context, *client, events.DirectoryName) error) func(*cobra.Command, []string) error {
-	return c.request(func(ctx context.Context, s *client, args []string) error {
-		name, err := parseDirectory(args[0])
+func (c *cli) requestDirectory(f func(context.Context, *Client, events.DirectoryName) error) func(*cobra.Command, []string) error {
+	return c.request(func(ctx context.Context, s *Client, args []string) error {
+		name, err := ParseDirectory(args[0])
 		if err != nil {
 			return err
 		}
@@ -73,22 +73,22 @@ func (c *cli) requestDirectory(f func(context.Context, *client, events.Directory
 }
 
 // changeDirectory sends a request with a directory's name, and prints the directory in the reply.
-func (c *cli) changeDirectory(ctx context.Context, s *client, subject string, name events.DirectoryName) error {
-	d, err := call[api.Directory](ctx, s, subject, name)
+func (c *cli) changeDirectory(ctx context.Context, s *Client, subject string, name events.DirectoryName) error {
+	d, err := Call[api.Directory](ctx, s, subject, name)
 	if err != nil {
 		return err
 	}
-	return c.show(d, func(t *table) { directoryRows(t, d) })
+	return c.Show(d, func(t *Table) { directoryRows(t, d) })
 }
 
 // directoryRows adds the drill column only if a directory is a drill.
-func directoryRows(t *table, all ...api.Directory) {
+func directoryRows(t *Table, all ...api.Directory) {
 	drills := slices.ContainsFunc(all, func(d api.Directory) bool { return d.DrillSince != 0 })
 	row := func(name, role, node, state, drill, err any) {
 		if drills {
-			t.row(name, role, node, state, drill, err)
+			t.Row(name, role, node, state, drill, err)
 		} else {
-			t.row(name, role, node, state, err)
+			t.Row(name, role, node, state, err)
 		}
 	}
 	row("DIRECTORY", "ROLE", "NODE", "STATE", "DRILL SINCE", "ERROR")
@@ -107,53 +107,53 @@ func drillSince(d api.Directory) string {
 // directoryInfo is the output of `dir info`: policy's record and the host's status.
 type directoryInfo struct {
 	api.Directory
-	Holder *api.Status `json:"holder"` // null if no host answers
+	Host *api.Status `json:"holder"` // null if no host answers
 }
 
-func (c *cli) directoryInfo(ctx context.Context, s *client, name events.DirectoryName) error {
+func (c *cli) directoryInfo(ctx context.Context, s *Client, name events.DirectoryName) error {
 	d, err := s.Resolve(ctx, name)
 	if err != nil {
 		return err
 	}
 	info := directoryInfo{Directory: d}
-	status, err := askHolder[api.Status](ctx, s, d, api.DirectoryStatus, api.Nothing{})
+	status, err := CallHost[api.Status](ctx, s, d, api.DirectoryStatus, api.Nothing{})
 	switch {
 	case err == nil:
-		info.Holder = &status
-	case !isNobody(err):
+		info.Host = &status
+	case !IsNoResponder(err):
 		return err
 	}
-	return c.show(info, func(t *table) {
-		t.row("directory:", d.Name)
-		t.row("id:", d.ID)
-		t.row("role:", d.Role)
-		t.row("node:", d.Node)
-		t.row("mapping:", d.State)
+	return c.Show(info, func(t *Table) {
+		t.Row("directory:", d.Name)
+		t.Row("id:", d.ID)
+		t.Row("role:", d.Role)
+		t.Row("node:", d.Node)
+		t.Row("mapping:", d.State)
 		if from := d.ClonedFrom; from != nil {
-			t.row("cloned from:", from.Name+" at "+reachedText(api.Reached{Time: from.Time, Position: from.Position}))
+			t.Row("cloned from:", from.Name+" at "+reachedText(api.Reached{Time: from.Time, Position: from.Position}))
 		}
 		if d.DrillSince != 0 {
-			t.row("drill since:", drillSince(d))
+			t.Row("drill since:", drillSince(d))
 		}
 		if d.Following != (api.Following{}) {
-			t.row("delay:", setting(d.Delay))
-			t.row("target rpo:", setting(d.TargetRPO))
-			t.row("limit:", limitOf(d.Following))
+			t.Row("delay:", settingText(d.Delay))
+			t.Row("target rpo:", settingText(d.TargetRPO))
+			t.Row("limit:", limitOf(d.Following))
 		}
-		if info.Holder == nil {
-			t.row("holder:", "nobody answers", d.Error)
+		if info.Host == nil {
+			t.Row("holder:", "nobody answers", d.Error)
 			return
 		}
-		t.row("state:", status.State, status.Error)
-		t.row("primary:", status.Primary)
-		t.row("position:", status.Position.Position)
-		t.row("safe:", status.Safe.Position)
-		t.row("applied:", status.Applied.Position)
-		t.row("committed:", status.Committed.Position)
-		t.row("durability:", status.Durability)
-		t.row("journal:", status.Stream, overview.Size(status.Bytes)+" of "+overview.Size(status.BytesLimit))
+		t.Row("state:", status.State, status.Error)
+		t.Row("primary:", status.Primary)
+		t.Row("position:", status.Position.Position)
+		t.Row("safe:", status.Safe.Position)
+		t.Row("applied:", status.Applied.Position)
+		t.Row("committed:", status.Committed.Position)
+		t.Row("durability:", status.Durability)
+		t.Row("journal:", status.Stream, overview.Size(status.Bytes)+" of "+overview.Size(status.BytesLimit))
 		for _, client := range status.Clients {
-			t.row("client:", client.ID, client.State, client.Position, overview.Size(client.Bytes)+" behind")
+			t.Row("client:", client.ID, client.State, client.Position, overview.Size(client.Bytes)+" behind")
 		}
 	})
 }

@@ -10,32 +10,32 @@ import (
 )
 
 // nodeReports holds what the site's processes report about their certificates, restored backups and NATS stores.
-type doors struct {
+type nodeReports struct {
 	certificates []api.Certificate
-	guests       []api.Guests
+	access       []api.Guests
 	damaged      []api.DamagedBlocks
 }
 
 // nodeReports queries all processes concurrently. An unresponsive process is reported separately.
-func (s *client) doors(ctx context.Context) (d doors) {
-	b, err := s.connect()
+func (s *Client) nodeReports(ctx context.Context) (r nodeReports) {
+	b, err := s.Connect()
 	if err != nil {
-		return d
+		return r
 	}
 	ctx, cancel := context.WithTimeout(ctx, s.cfg.Timeouts.Details)
 	defer cancel()
-	shown := make(chan [][]api.Certificate, 1)
+	certificates := make(chan [][]api.Certificate, 1)
 	go func() {
 		all, _ := rpc.CallEach[[]api.Certificate](ctx, b.Conn(), api.Certificates, api.Nothing{})
-		shown <- all
+		certificates <- all
 	}()
 	damaged := make(chan []api.DamagedBlocks, 1)
 	go func() { damaged <- s.damagedBlocks(ctx, b.Conn()) }()
-	d.guests, _ = rpc.CallEach[api.Guests](ctx, b.Conn(), api.GuestsCompare, api.Nothing{})
-	d.certificates, d.damaged = slices.Concat(<-shown...), <-damaged
-	return d
+	r.access, _ = rpc.CallEach[api.Guests](ctx, b.Conn(), api.GuestsCompare, api.Nothing{})
+	r.certificates, r.damaged = slices.Concat(<-certificates...), <-damaged
+	return r
 }
 
-func (d doors) worries() []overview.Warning {
-	return slices.Concat(certificateWorries(d.certificates), guestWorries(d.guests), damagedBlockWorries(d.damaged))
+func (r nodeReports) warnings() []overview.Warning {
+	return slices.Concat(certificateWarnings(r.certificates), restoreWarnings(r.access), damagedBlockWarnings(r.damaged))
 }

@@ -46,7 +46,7 @@ func (cfg *serveConfig) syncMode() natsd.SyncMode {
 
 // externalSyncer returns the way to make an external server's log safe. It fails if there is no proof that the server
 // provides the configured durability.
-func outsideSyncer(ctx context.Context, cfg serveConfig, b *bus.Bus) (bus.Syncer, error) {
+func externalSyncer(ctx context.Context, cfg serveConfig, b *bus.Bus) (bus.Syncer, error) {
 	switch cfg.durability {
 	case durabilityRelaxed:
 		return bus.RelaxedSyncer{Conn: b.Conn()}, nil
@@ -54,36 +54,36 @@ func outsideSyncer(ctx context.Context, cfg serveConfig, b *bus.Bus) (bus.Syncer
 		return bus.Unsynced{}, nil
 	}
 	if len(cfg.monitors()) > 0 {
-		return bus.Unsynced{}, provenByMonitor(cfg.askMonitors(ctx), b.Conn().ConnectedServerId())
+		return bus.Unsynced{}, checkServerSyncs(cfg.queryMonitors(ctx), b.Conn().ConnectedServerId())
 	}
-	info, err := askEmbedder(ctx, b, min(cfg.timeouts.Embedder, cfg.patience))
+	info, err := queryEmbedder(ctx, b, min(cfg.Timeouts.Embedder, cfg.ConnectTimeout))
 	switch {
 	case err == nil && info.Sync == string(natsd.SyncNever):
-		return nil, fault.New(fault.NotReady, "the NATS server at %s does not sync its log (it runs with --durability relaxed): run it with sync, or say --durability relaxed here too", redact.URL(cfg.natsURL))
+		return nil, fault.New(fault.NotReady, "the NATS server at %s does not sync its log (it runs with --durability relaxed): run it with sync, or say --durability relaxed here too", redact.URL(cfg.NATSURL))
 	case err == nil:
 		return bus.NewRemoteSyncer(b.Conn()), nil
 	case !rpc.Nobody(err):
 		return nil, err
 	}
-	return nil, fault.New(fault.NotReady, "nothing shows that the NATS server at %s syncs its log: run it with `sync_interval: always` and name its monitoring with --nats-monitor http://HOST:8222, or say --durability relaxed", redact.URL(cfg.natsURL))
+	return nil, fault.New(fault.NotReady, "nothing shows that the NATS server at %s syncs its log: run it with `sync_interval: always` and name its monitoring with --nats-monitor http://HOST:8222, or say --durability relaxed", redact.URL(cfg.NATSURL))
 }
 
 // queryEmbedder queries the Tidemark process that embeds the server, if there is one. It retries if that process is
 // stopping, because another may start.
-func askEmbedder(ctx context.Context, b *bus.Bus, patience time.Duration) (api.LogInfoReply, error) {
-	ctx, cancel := context.WithTimeout(ctx, patience)
+func queryEmbedder(ctx context.Context, b *bus.Bus, timeout time.Duration) (api.LogInfoReply, error) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	var nobody error
+	var policyErr error
 	for {
 		info, err := rpc.Call[api.LogInfoReply](ctx, b.Conn(), api.LogInfo, api.Nothing{})
-		if ctx.Err() != nil && nobody != nil {
-			return info, nobody // the deadline passed during the last attempt
+		if ctx.Err() != nil && policyErr != nil {
+			return info, policyErr // the deadline passed during the last attempt
 		}
 		again := rpc.Nobody(err) || fault.CodeOf(err) == fault.NotReady
 		if !again || !wait.Sleep(ctx, embedderRetryDelay) {
 			return info, err
 		}
-		nobody = err
+		policyErr = err
 	}
 }
 
@@ -105,8 +105,8 @@ type varz struct {
 
 // checkServerSyncs returns nil if the monitoring endpoints include the connected server, and all report that they sync
 // every message.
-func provenByMonitor(all []monitored, server string) error {
-	ours := slices.ContainsFunc(all, func(m monitored) bool { return m.ServerID == server })
+func checkServerSyncs(all []monitorReply, server string) error {
+	ours := slices.ContainsFunc(all, func(m monitorReply) bool { return m.ServerID == server })
 	for _, m := range all {
 		switch {
 		case m.err != nil:
@@ -120,7 +120,7 @@ func provenByMonitor(all []monitored, server string) error {
 	return nil
 }
 
-func askMonitor(ctx context.Context, monitor string) (varz, error) {
+func queryMonitor(ctx context.Context, monitor string) (varz, error) {
 	var v varz
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, strings.TrimSuffix(monitor, "/")+"/varz", nil)
 	if err != nil {
@@ -134,7 +134,7 @@ func askMonitor(ctx context.Context, monitor string) (varz, error) {
 	if resp.StatusCode != http.StatusOK {
 		return v, errors.New(resp.Status)
 	}
-	body, err := readLimited(resp.Body, monitorBytesMax)
+	body, err := ReadLimited(resp.Body, monitorBytesMax)
 	if err != nil {
 		return v, err
 	}

@@ -11,25 +11,25 @@ import (
 )
 
 // Duration is a flag for a duration in the forms that users type: 90s, 1h30m, 7d, 1.5 h, 2 weeks.
-type duration time.Duration
+type Duration time.Duration
 
 // DurationVar defines a [Duration] flag.
-func durationVar(f *pflag.FlagSet, d *time.Duration, name string, otherwise time.Duration, usage string) {
-	*d = otherwise
-	f.Var((*duration)(d), name, usage)
+func DurationVar(f *pflag.FlagSet, d *time.Duration, name string, value time.Duration, usage string) {
+	*d = value
+	f.Var((*Duration)(d), name, usage)
 }
 
 // Set implements pflag.Value.
-func (d *duration) Set(text string) error {
-	v, err := parseDuration(text)
+func (d *Duration) Set(text string) error {
+	v, err := ParseDuration(text)
 	if err == nil {
-		*d = duration(v)
+		*d = Duration(v)
 	}
 	return err
 }
 
 // String implements pflag.Value.
-func (d *duration) String() string {
+func (d *Duration) String() string {
 	if *d == 0 {
 		return ""
 	}
@@ -37,10 +37,10 @@ func (d *duration) String() string {
 }
 
 // Type implements pflag.Value.
-func (d *duration) Type() string { return "duration" }
+func (d *Duration) Type() string { return "duration" }
 
 // ParseDuration parses the value of a [Duration].
-func parseDuration(text string) (time.Duration, error) {
+func ParseDuration(text string) (time.Duration, error) {
 	if d, err := time.ParseDuration(text); err == nil {
 		return d, nil
 	}
@@ -93,34 +93,34 @@ func unitOfTime(name string) (time.Duration, bool) {
 }
 
 // Expiry is a flag for a validity period, given as a duration or as the time at which it ends.
-type lifetime time.Duration
+type Expiry time.Duration
 
 // Set implements pflag.Value.
-func (u *lifetime) Set(text string) error {
-	if at, ok := parseMoment(text, time.Local); ok {
+func (e *Expiry) Set(text string) error {
+	if at, ok := parseTimestamp(text, time.Local); ok {
 		if err := checkLocalZone(); err != nil && !namesZone(text) {
 			return err
 		}
-		if *u = lifetime(time.Until(at)); *u <= 0 {
+		if *e = Expiry(time.Until(at)); *e <= 0 {
 			return fmt.Errorf("%s is over", text)
 		}
 		return nil
 	}
-	if err := (*duration)(u).Set(text); err != nil {
+	if err := (*Duration)(e).Set(text); err != nil {
 		return fmt.Errorf("%w, or as a moment like 2026-12-18 14:03", err)
 	}
 	return nil
 }
 
 // String implements pflag.Value.
-func (u *lifetime) String() string { return (*duration)(u).String() }
+func (e *Expiry) String() string { return (*Duration)(e).String() }
 
 // Type implements pflag.Value.
-func (u *lifetime) Type() string { return "duration" }
+func (e *Expiry) Type() string { return "duration" }
 
 // parseTimestamp parses a date with an optional time. The year comes first, so that day and month cannot be confused.
 // Without a zone the time is local.
-func parseMoment(text string, local *time.Location) (time.Time, bool) {
+func parseTimestamp(text string, local *time.Location) (time.Time, bool) {
 	text = strings.Join(strings.Fields(text), " ")
 	for _, layout := range []string{
 		time.RFC3339, "2006-01-02 15:04:05Z07:00", "2006-01-02 15:04Z07:00", "2006-01-02T15:04Z07:00",

@@ -16,12 +16,12 @@ func TestParseDuration(t *testing.T) {
 		"7 days": 7 * day, "2w": 14 * day, "1 week": 7 * day, "30 min": 30 * time.Minute, "1d 12h": 36 * time.Hour, "10 sec": 10 * time.Second,
 		"2 hours": 2 * time.Hour, "1 s": time.Second, "250 ms": 250 * time.Millisecond, "-1h": -time.Hour,
 	} {
-		if got, err := parseDuration(text); err != nil || got != want {
+		if got, err := ParseDuration(text); err != nil || got != want {
 			t.Errorf("parseDuration(%q) = %s, %v; want %s", text, got, err, want)
 		}
 	}
 	for _, text := range []string{"", " ", "30", "d", "1M", "1 month", "7 dais", "1,500h", "99999999w", "soon", "2026-12-18 14:03"} {
-		if got, err := parseDuration(text); err == nil {
+		if got, err := ParseDuration(text); err == nil {
 			t.Errorf("parseDuration(%q) = %s, it should be refused", text, got)
 		}
 	}
@@ -31,12 +31,12 @@ func TestParseMoment(t *testing.T) {
 	zone := time.FixedZone("", 3600)
 	want := time.Date(2026, 12, 18, 14, 3, 0, 0, zone)
 	for _, text := range []string{"2026-12-18 14:03", "2026-12-18T14:03", "2026-12-18 14:03:00", "2026-12-18T13:03:00Z", "2026-12-18  13:03Z", "2026-12-18 14:03+01:00"} {
-		if got, ok := parseMoment(text, zone); !ok || !got.Equal(want) {
+		if got, ok := parseTimestamp(text, zone); !ok || !got.Equal(want) {
 			t.Errorf("parseMoment(%q) = %s, %t", text, got, ok)
 		}
 	}
 	for _, text := range []string{"", "18.12.2026", "12/18/2026 14:03", "2026-18-12", "14:03", "7d"} {
-		if got, ok := parseMoment(text, zone); ok {
+		if got, ok := parseTimestamp(text, zone); ok {
 			t.Errorf("parseMoment(%q) = %s", text, got)
 		}
 	}
@@ -58,5 +58,5 @@ func TestFlagsTakeWhatPeopleType(t *testing.T) {
 			look(sub)
 		}
 	}
-	look(newRoot(&cli{Console: Console{out: io.Discard, messages: io.Discard}}))
+	look(newRoot(&cli{Console: Console{Out: io.Discard, Messages: io.Discard}}))
 }

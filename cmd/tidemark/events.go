@@ -31,7 +31,7 @@ func newEvents(c *cli) *cobra.Command {
 		Use: "events", Short: "Print the messages of the site's streams as JSON lines", Args: takes(0, 0),
 		RunE: c.action(func(ctx context.Context, _ []string) error {
 			s := c.client()
-			defer s.close()
+			defer s.Close()
 			p := streamPrinter{cli: c, follow: follow}
 			if durable != "" {
 				return p.resume(ctx, s, stream, durable)
@@ -52,8 +52,8 @@ type streamPrinter struct {
 	mu     sync.Mutex // held while a line is printed
 }
 
-func (p *streamPrinter) print(ctx context.Context, s *client, stream string) error {
-	b, err := s.connect()
+func (p *streamPrinter) print(ctx context.Context, s *Client, stream string) error {
+	b, err := s.Connect()
 	if err != nil {
 		return err
 	}
@@ -164,12 +164,12 @@ func (p *streamPrinter) read(parent context.Context, b *bus.Bus, stream string) 
 
 func (p *streamPrinter) line(stream string, m bus.Message) error {
 	line := streamLine{Stream: stream, Sequence: m.Sequence, Subject: m.Subject}
-	if d, err := decodeMessage(m.Data); err != nil {
+	if d, err := DecodeMessage(m.Data); err != nil {
 		line.Error = err.Error()
 	} else {
 		line.Kind, line.Event = d.Kind, d.Event
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return writeLine(p.cli.out, line)
+	return WriteJSONLine(p.cli.Out, line)
 }

@@ -33,12 +33,12 @@ and snapshots have the names that they had at the time of each entry.
 exports a former journal that 'tidemark journal kept' lists, without the
 messages that were unreadable at the reset.`,
 		RunE: c.action(func(ctx context.Context, args []string) error {
-			name, err := parseDirectory(args[0])
+			name, err := ParseDirectory(args[0])
 			if err != nil {
 				return err
 			}
 			s := c.client()
-			defer s.close()
+			defer s.Close()
 			return c.journals(s).Export(ctx, name, args[1], o)
 		}),
 	}
@@ -64,20 +64,20 @@ func (s *Session) Export(ctx context.Context, name events.DirectoryName, file st
 	if err := e.prepare(ctx, name); err != nil {
 		return err
 	}
-	return e.to(ctx, file)
+	return e.writeTo(ctx, file)
 }
 
 // exporter exports one journal.
 type exporter struct {
 	*Session
 	ExportOptions
-	journal journalStream
+	journal stream
 	names   *journaltext.Names // as of the next entry to write
-	count   exported
+	count   exportResult
 }
 
 // exportResult is the output of an export.
-type exported struct {
+type exportResult struct {
 	Directory string `json:"directory"`
 	File      string `json:"file"`
 	Entries   uint64 `json:"entries"`
@@ -92,33 +92,33 @@ type exported struct {
 // the operations of this journal and all later ones. It requests the names before it opens the journal, so changes
 // between the two steps are undone too.
 func (e *exporter) prepare(ctx context.Context, name events.DirectoryName) error {
-	asking, cancel := context.WithTimeout(ctx, e.timeout)
+	reqCtx, cancel := context.WithTimeout(ctx, e.timeout)
 	defer cancel()
-	d, err := e.client.Resolve(asking, name)
+	d, err := e.client.Resolve(reqCtx, name)
 	if err != nil {
 		return err
 	}
-	images, err := CallHostUnlessStalled[[]api.Image](asking, e.client, d, api.ImageList, api.Nothing{})
+	images, err := CallHostUnlessStalled[[]api.Image](reqCtx, e.client, d, api.ImageList, api.Nothing{})
 	var snapshots []api.Snapshot
 	if err == nil {
-		snapshots, err = CallHostUnlessStalled[[]api.Snapshot](asking, e.client, d, api.SnapList, api.ImageRequest{})
+		snapshots, err = CallHostUnlessStalled[[]api.Snapshot](reqCtx, e.client, d, api.SnapList, api.ImageRequest{})
 	}
 	var jobs []api.Job
 	if err == nil {
 		// A host of release 0.1.0 has no jobs. Without them fewer entries get names, but none gets a wrong one.
-		jobs, _ = askHolder[[]api.Job](asking, e.client, d, api.JobList, api.ImageRequest{})
+		jobs, _ = CallHost[[]api.Job](reqCtx, e.client, d, api.JobList, api.ImageRequest{})
 	}
-	if unopened(err) {
-		e.console.say("what images are called is only known from the journal itself: %v", err)
+	if isUnopened(err) {
+		e.console.Infof("what images are called is only known from the journal itself: %v", err)
 	} else if err != nil {
 		return err
 	}
-	if e.journal, err = e.journalOf(ctx, name); err != nil {
+	if e.journal, err = e.openStream(ctx, name); err != nil {
 		return err
 	}
 	parts := []*exporter{e}
 	if e.Kept != "" {
-		var later []journalStream
+		var later []stream
 		if e.journal, later, err = e.journal.former(ctx, name, e.Kept); err != nil {
 			return err
 		}
@@ -175,10 +175,10 @@ func (e *exporter) facts(ctx context.Context) ([]events.Event, error) {
 }
 
 // writeTo writes the export to a file, or to standard output.
-func (e *exporter) to(ctx context.Context, file string) error {
+func (e *exporter) writeTo(ctx context.Context, file string) error {
 	e.count.Directory, e.count.File = e.journal.directory.Name, file
 	if file == "-" {
-		err := e.write(ctx, e.console.out)
+		err := e.write(ctx, e.console.Out)
 		if err == nil {
 			err = e.warn()
 		}
@@ -187,8 +187,8 @@ func (e *exporter) to(ctx context.Context, file string) error {
 	if err := createWhole(file, func(w io.Writer) error { return e.write(ctx, w) }); err != nil {
 		return err
 	}
-	err := e.console.show(e.count, func(t *table) {
-		t.row(fmt.Sprintf("%d entries exported to %s", e.count.Entries, file))
+	err := e.console.Show(e.count, func(t *Table) {
+		t.Row(fmt.Sprintf("%d entries exported to %s", e.count.Entries, file))
 	})
 	if err == nil {
 		err = e.warn()
@@ -207,16 +207,16 @@ func (e *exporter) entries(ctx context.Context, leaveOut func(first, last uint64
 func (e *exporter) leaveOut(first, last uint64) {
 	e.count.LeftOut += last - first + 1
 	if first == last {
-		e.console.say("message %d is left out: it cannot be read", first)
+		e.console.Infof("message %d is left out: it cannot be read", first)
 		return
 	}
-	e.console.say("messages %d to %d are left out: they cannot be read", first, last)
+	e.console.Infof("messages %d to %d are left out: they cannot be read", first, last)
 }
 
 // warn reports what an import of the file will lack. Skipped messages are an error.
 func (e *exporter) warn() error {
 	if n := e.count.Unnamed; n > 0 {
-		e.console.say("%d entries are about images or snapshots that are gone, and whose names the journal no longer holds: an import refuses them", n)
+		e.console.Infof("%d entries are about images or snapshots that are gone, and whose names the journal no longer holds: an import refuses them", n)
 	}
 	if n := e.count.LeftOut; n > 0 {
 		return fault.New(fault.Corrupt, "%d of %d messages of the journal of %s cannot be read, and are not in the export",
@@ -258,12 +258,12 @@ func (e *exporter) write(ctx context.Context, w io.Writer) error {
 func (e *exporter) line(buf []byte, b *events.Batch, i int) ([]byte, error) {
 	entry, at := b.Entries[i], b.Position(i)
 	l := journaltext.Line{Position: at, Time: b.End.Time, Entry: entry, Named: e.names.Of(entry.Event)}
-	if fact := e.names.Becomes(entry.Event); fact != nil && !l.Complete(fact) {
+	if fact := e.names.FactOf(entry.Event); fact != nil && !l.Complete(fact) {
 		e.count.Unnamed++
 	}
 	e.names.Pass(at, entry.Event)
 	if e.Verbose {
-		e.console.say("%s %s %s", at, journaltext.Kind(entry.Event), l.Image)
+		e.console.Infof("%s %s %s", at, journaltext.Kind(entry.Event), l.Image)
 	}
 	return l.Append(buf)
 }

@@ -13,13 +13,13 @@ type exportsMux []nbd.Exports
 
 // waitingExports blocks clients until the process has acquired its directories. Otherwise a client that reconnects
 // right after a restart would find that its disk does not exist.
-type patientExports struct {
+type waitingExports struct {
 	exportsMux
 	primaries, replicas <-chan struct{} // closed when the process hosts them
 }
 
 // Open implements [nbd.Exports].
-func (e patientExports) Open(ctx context.Context, name string) (nbd.Device, error) {
+func (e waitingExports) Open(ctx context.Context, name string) (nbd.Device, error) {
 	for _, held := range []<-chan struct{}{e.primaries, e.replicas} {
 		if device, err := e.exportsMux.Open(ctx, name); fault.CodeOf(err) != fault.NotFound {
 			return device, err

@@ -32,7 +32,7 @@ func TestClientsWaitForTheStart(t *testing.T) {
 		open := func(name string) <-chan error {
 			opened := make(chan error, 1)
 			go func() {
-				_, err := patientExports{exportsMux{late}, primaries, replicas}.Open(t.Context(), name)
+				_, err := waitingExports{exportsMux{late}, primaries, replicas}.Open(t.Context(), name)
 				opened <- err
 			}()
 			return opened

@@ -50,7 +50,7 @@ func (p *twoSites) await(at *serving, what string, args ...string) {
 	p.t.Helper()
 	tick := time.NewTicker(50 * time.Millisecond)
 	defer tick.Stop()
-	for deadline := time.Now().Add(testTime); ; <-tick.C {
+	for deadline := time.Now().Add(testTimeout); ; <-tick.C {
 		code, _, messages := tidemark(p.t, "", append(args, "--nats-url", at.values["nats"])...)
 		if code == 0 {
 			return
@@ -74,7 +74,7 @@ func (p *twoSites) must(at *serving, in string, args ...string) string {
 // level waits until a site follows everything to its end.
 func (p *twoSites) level(at *serving, directories int) {
 	p.t.Helper()
-	deadline := time.Now().Add(testTime)
+	deadline := time.Now().Add(testTimeout)
 	for tick := time.NewTicker(20 * time.Millisecond); ; <-tick.C {
 		var states []overview.Mirror
 		if err := json.Unmarshal([]byte(p.must(at, "", "mirror", "status", "vms", "-o", "json")), &states); err != nil {
@@ -101,7 +101,7 @@ func (p *twoSites) level(at *serving, directories int) {
 func TestPoolOfManyChangesItsRole(t *testing.T) {
 	sitetest.Long(t)
 	var names []string
-	for i := range rolesAtATime + 3 {
+	for i := range roleChangesMax + 3 {
 		names = append(names, fmt.Sprintf("vms/d%02d", i))
 	}
 	p := mirroredPair(t, names...)

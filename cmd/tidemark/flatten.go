@@ -18,7 +18,7 @@ func newFlatten(c *cli) *cobra.Command {
 It is a job: see 'tidemark job'.
 --timeout limits the time without a progress report, not the total time.`,
 		RunE: c.action(func(ctx context.Context, args []string) error {
-			name, err := parseImage(args[0])
+			name, err := ParseImage(args[0])
 			if err != nil {
 				return err
 			}
@@ -30,7 +30,7 @@ It is a job: see 'tidemark job'.
 			if err != nil {
 				return err
 			}
-			return c.show(image, func(t *table) { imageRows(t, image) })
+			return c.Show(image, func(t *Table) { imageRows(t, image) })
 		}),
 	}
 	cmd.Flags().BoolVar(&async, "async", false, "start the job and print it, instead of waiting for the image")
@@ -41,7 +41,7 @@ It is a job: see 'tidemark job'.
 // pull starts a flatten job, and prints either it or, when it has completed, the image.
 func pull(ctx context.Context, c *cli, name events.ImageName, pacing api.Pacing, async bool) error {
 	s := c.client()
-	defer s.close()
+	defer s.Close()
 	d, job, err := startJob(ctx, c, s, name.DirectoryName, api.ImagePull, api.PullRequest{Image: name.Image, Pacing: pacing})
 	if err != nil {
 		return err
@@ -58,5 +58,5 @@ func pull(ctx context.Context, c *cli, name events.ImageName, pacing api.Pacing,
 	if err != nil {
 		return err
 	}
-	return c.show(image, func(t *table) { imageRows(t, image) })
+	return c.Show(image, func(t *Table) { imageRows(t, image) })
 }

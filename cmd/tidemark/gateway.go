@@ -26,26 +26,26 @@ import (
 
 // The values of --cache.
 const (
-	cacheNone      = "none"
-	cacheWriteback = "writeback"
+	CacheNone      = "none"
+	CacheWriteback = "writeback"
 )
 
 // gatewayHandshakesMax bounds the NBD handshakes that wait for an owner. All guests of a machine may connect at once.
-const gatewayHandshakes = 1024
+const gatewayHandshakesMax = 1024
 
 // Gateway is the process of `tidemark gateway`, as its flags configure it.
-type gatewayConfig struct {
+type Gateway struct {
 	timeouts program.Timeouts
 
 	data, name, cache, level string
 	nbd, urls, creds         []string
-	patience                 time.Duration
+	ownerTimeout             time.Duration
 	nbdTLS                   tlsFlags
 	insecure                 bool
 }
 
 func newGateway(c *cli) *cobra.Command {
-	var cfg gatewayConfig
+	var cfg Gateway
 	cmd := &cobra.Command{
 		Use: "gateway --data DIR", Short: "Serve images beside their guests, through restarts and fail-overs", Args: takes(0, 0),
 		Long: `Runs an NBD server for the images of a site, whichever node holds them. When that
@@ -62,8 +62,8 @@ has them. A flush is always answered by the owner.
 
 Sockets that a service manager passes (LISTEN_FDS) are served too.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			c.acting = true
-			return cfg.Run(cmd.Context(), c.clientConfig(), c.logger, c.out)
+			c.started = true
+			return cfg.Run(cmd.Context(), c.clientConfig(), c.Logger, c.Out)
 		},
 	}
 	cfg.Register(cmd.Flags())
@@ -82,18 +82,18 @@ Shut the directory's guests down first, because their disks go back in time.
 The gateway may be running, unless it has the directory open or writes to deliver
 to it. Such writes are moved to DIR/refused. Run the command as the gateway's user.`,
 		RunE: func(_ *cobra.Command, args []string) error {
-			c.acting = true
-			name, err := parseDirectory(args[0])
+			c.started = true
+			name, err := ParseDirectory(args[0])
 			if err != nil {
 				return err
 			}
 			if data == "" {
 				return fault.New(fault.Usage, "name the gateway's folder with --data")
 			}
-			if err := gateway.Forget(data, name, c.logger(slog.LevelInfo)); err != nil {
+			if err := gateway.Forget(data, name, c.Logger(slog.LevelInfo)); err != nil {
 				return err
 			}
-			return c.show(map[string]string{"forgotten": name.String()}, func(t *table) { t.row("forgotten:", name) })
+			return c.Show(map[string]string{"forgotten": name.String()}, func(t *Table) { t.Row("forgotten:", name) })
 		},
 	}
 	cmd.Flags().StringVar(&data, "data", "", "the gateway's `folder`")
@@ -101,14 +101,14 @@ to it. Such writes are moved to DIR/refused. Run the command as the gateway's us
 }
 
 // Register defines the flags of gateway.
-func (cfg *gatewayConfig) Register(f *pflag.FlagSet) {
+func (cfg *Gateway) Register(f *pflag.FlagSet) {
 	f.StringVar(&cfg.data, "data", "", "`folder` for the gateway's identity and front logs")
 	f.StringVar(&cfg.name, "name", "", "what 'tidemark client list' calls it (default: host and folder)")
 	f.StringArrayVar(&cfg.nbd, "nbd", nil, "`address` for NBD clients: HOST:PORT or unix:PATH, may be repeated (default: unix:DIR/nbd.sock)")
-	f.StringArrayVar(&cfg.urls, "nats-url", nil, "a site's NATS `URL`, or @FILE that holds it; may be repeated (env TIDEMARK_NATS_URL, default "+defaultNATS+")")
+	f.StringArrayVar(&cfg.urls, "nats-url", nil, "a site's NATS `URL`, or @FILE that holds it; may be repeated (env TIDEMARK_NATS_URL, default "+DefaultURL+")")
 	f.StringArrayVar(&cfg.creds, "creds", nil, "NATS credentials `file`: one for all sites, or one for each (env TIDEMARK_CREDS)")
-	durationVar(f, &cfg.patience, "patience", gateway.PatienceDefault, "how long a request waits for an owner, or for an idle writer")
-	f.StringVar(&cfg.cache, "cache", cacheNone, "none, or writeback to answer writes from the front log")
+	DurationVar(f, &cfg.ownerTimeout, "patience", gateway.PatienceDefault, "how long a request waits for an owner, or for an idle writer")
+	f.StringVar(&cfg.cache, "cache", CacheNone, "none, or writeback to answer writes from the front log")
 	f.StringVar(&cfg.level, "log-level", "info", "debug, info, warn or error")
 	cfg.nbdTLS.register(f, listenerNBD)
 	f.BoolVar(&cfg.insecure, "insecure", false, "allow listening beyond this host without TLS")
@@ -116,32 +116,32 @@ func (cfg *gatewayConfig) Register(f *pflag.FlagSet) {
 
 // Run validates the flags and serves until ctx ends. It prints the ready line to out. defaults applies unless the
 // gateway's own flags name sites or credentials.
-func (cfg *gatewayConfig) Run(ctx context.Context, defaults ClientConfig, newLogger func(slog.Level) *slog.Logger, out io.Writer) error {
+func (cfg *Gateway) Run(ctx context.Context, defaults ClientConfig, newLogger func(slog.Level) *slog.Logger, out io.Writer) error {
 	level, err := telemetry.ParseLevel(cfg.level)
 	if err != nil {
 		return fault.New(fault.Usage, "--log-level: %w", err)
 	}
-	client, err := cfg.client(defaults)
+	client, err := cfg.clientConfig(defaults)
 	if err != nil {
 		return err
 	}
 	client.Log = newLogger(level)
-	leaveProcessors()
+	limitProcessors()
 	cfg.timeouts = defaults.Timeouts
 	return cfg.run(ctx, client, out)
 }
 
 // limitProcessors restricts a gateway to half of the processors, unless GOMAXPROCS is set. Its guests need the rest,
 // and with more the scheduler wakes threads for work that is finished before they run.
-func leaveProcessors() {
+func limitProcessors() {
 	if os.Getenv("GOMAXPROCS") == "" {
 		runtime.GOMAXPROCS(max(1, runtime.GOMAXPROCS(0)/2))
 	}
 }
 
 // clientConfig validates the flags, and returns the configuration for connecting to the sites.
-func (cfg *gatewayConfig) client(defaults ClientConfig) (gateway.Config, error) {
-	client := gateway.Config{Gateway: true, Data: cfg.data, Name: cfg.name, Patience: cfg.patience, Writeback: strings.EqualFold(cfg.cache, cacheWriteback)}
+func (cfg *Gateway) clientConfig(defaults ClientConfig) (gateway.Config, error) {
+	client := gateway.Config{Gateway: true, Data: cfg.data, Name: cfg.name, Patience: cfg.ownerTimeout, Writeback: strings.EqualFold(cfg.cache, CacheWriteback)}
 	if cfg.urls == nil {
 		cfg.urls = []string{defaults.URL}
 	}
@@ -151,16 +151,16 @@ func (cfg *gatewayConfig) client(defaults ClientConfig) (gateway.Config, error) 
 	switch {
 	case cfg.data == "":
 		return client, fault.New(fault.Usage, "say where to keep the front logs: --data DIR")
-	case !client.Writeback && !strings.EqualFold(cfg.cache, cacheNone):
+	case !client.Writeback && !strings.EqualFold(cfg.cache, CacheNone):
 		return client, fault.New(fault.Usage, "--cache %q: it is none or writeback", cfg.cache)
-	case cfg.patience <= 0:
-		return client, fault.New(fault.Usage, "--patience %s: it must be more than zero", cfg.patience)
+	case cfg.ownerTimeout <= 0:
+		return client, fault.New(fault.Usage, "--patience %s: it must be more than zero", cfg.ownerTimeout)
 	case len(cfg.creds) != 1 && len(cfg.creds) != len(cfg.urls):
 		return client, fault.New(fault.Usage, "%d --creds for %d --nats-url: give one for all, or one for each", len(cfg.creds), len(cfg.urls))
 	}
 	for i, given := range cfg.urls {
-		url, err := urlOrFile(given)
-		if err = cmp.Or(err, checkURL(url)); err != nil {
+		url, err := ExpandURL(given)
+		if err = cmp.Or(err, CheckURL(url)); err != nil {
 			return client, err
 		}
 		client.Sites = append(client.Sites, gateway.Site{URL: url, Creds: cfg.creds[i%len(cfg.creds)], CA: defaults.CA})
@@ -169,9 +169,9 @@ func (cfg *gatewayConfig) client(defaults ClientConfig) (gateway.Config, error) 
 }
 
 // listen returns the sockets that the service manager passed, and opens those of --nbd.
-func (cfg *gatewayConfig) listen(ctx context.Context) (all []net.Listener, err error) {
+func (cfg *Gateway) listen(ctx context.Context) (all []net.Listener, err error) {
 	if all, err = passedListeners(); err == nil && len(all)+len(cfg.nbd) == 0 {
-		cfg.nbd = []string{unixPrefix + filepath.Join(cfg.data, "nbd.sock")}
+		cfg.nbd = []string{UnixPrefix + filepath.Join(cfg.data, "nbd.sock")}
 	}
 	for _, l := range all {
 		if l.Addr().Network() != "unix" {
@@ -195,7 +195,7 @@ func (cfg *gatewayConfig) listen(ctx context.Context) (all []net.Listener, err e
 	return all, err
 }
 
-func (cfg *gatewayConfig) run(ctx context.Context, config gateway.Config, out io.Writer) error {
+func (cfg *Gateway) run(ctx context.Context, config gateway.Config, out io.Writer) error {
 	certificate, err := cfg.nbdTLS.open()
 	if err != nil {
 		return err
@@ -211,7 +211,7 @@ func (cfg *gatewayConfig) run(ctx context.Context, config gateway.Config, out io
 	}
 	server := nbd.New(nbd.Config{
 		Exports: client.Exports(), Log: config.Log.With("part", "nbd"), TLS: certificate.Config(), HangsUp: true,
-		Limits: nbd.Limits{DrainTime: cfg.timeouts.NBDDrain, HandshakeTime: cfg.timeouts.GatewayOpen, Handshakes: gatewayHandshakes},
+		Limits: nbd.Limits{DrainTime: cfg.timeouts.NBDDrain, HandshakeTime: cfg.timeouts.GatewayOpen, Handshakes: gatewayHandshakesMax},
 	})
 	var actors []actor
 	for _, l := range listeners {
@@ -224,7 +224,7 @@ func (cfg *gatewayConfig) run(ctx context.Context, config gateway.Config, out io
 	if _, err := fmt.Fprintf(out, "ready client=%v nbd=%s %s\n", client.ID(), addresses(listeners), strings.Join(sites, " ")); err != nil {
 		return fmt.Errorf("say that it is ready: %w", err)
 	}
-	if err := tellSupervisor(ctx, os.Getenv(notifySocket)); err != nil {
+	if err := notifyReady(ctx, os.Getenv(notifySocket)); err != nil {
 		config.Log.Warn("the service manager does not know that this is ready", "error", err)
 	}
 	return runActors(ctx, config.Log, actors)

@@ -11,8 +11,10 @@ import (
 
 // growAndStart starts the embedded NATS server. If a cluster is configured and the node has run alone, it first grows
 // the node's store into the cluster.
-func startGrown(ctx context.Context, cfg natsd.Config, data string) (*natsd.Server, error) {
-	start := func(ctx context.Context, cfg natsd.Config) (*natsd.Server, error) { return startMended(ctx, cfg, data) }
+func growAndStart(ctx context.Context, cfg natsd.Config, data string) (*natsd.Server, error) {
+	start := func(ctx context.Context, cfg natsd.Config) (*natsd.Server, error) {
+		return startAndRepair(ctx, cfg, data)
+	}
 	connect := func(s *natsd.Server) (natsd.Replicator, error) {
 		return bus.Connect(bus.Config{Name: "tidemark growth", Log: cfg.Log, Replicas: natsd.Replicas, Options: []nats.Option{s.InProcess()}})
 	}

@@ -22,15 +22,15 @@ import (
 
 const (
 	// keyExtension is the extension of seed files. siteKey is the name of the site's own key.
-	keyEnding = ".nk"
-	siteKey   = "site"
+	keyExtension = ".nk"
+	siteKey      = "site"
 
 	httpTokenBytesMin, httpTokenBytesMax = 16, 1 << 10
 )
 
 // authFlags configure authentication at NATS and HTTP, and the site's identity at its peers.
-type guardFlags struct {
-	auth      bool
+type authFlags struct {
+	required  bool
 	natsTLS   tlsFlags
 	siteKey   string // file; empty: in the data folder
 	httpTLS   tlsFlags
@@ -39,33 +39,33 @@ type guardFlags struct {
 	httpNames []string
 }
 
-func (g *guardFlags) register(f *pflag.FlagSet) {
-	f.BoolVar(&g.auth, "auth", false, "require a key from DATA/*.nk or a peer's key at the embedded NATS server (implied by --nats-tls-cert beyond loopback)")
-	f.StringVar(&g.siteKey, "site-key", "", "`file` with this site's key for its peers, the same at all its nodes (default: DATA/site.nk, made if missing)")
-	f.StringVar(&g.guestbook, "guestbook", "", "`file` that records who has access, to detect a restored backup (default: DATA.guests)")
-	f.StringVar(&g.httpToken, "http-token-file", "", "`file` with the token that HTTP requires for everything but health checks")
-	f.StringArrayVar(&g.httpNames, "http-name", nil, "`name` under which HTTP answers without token or TLS, besides localhost and addresses; may be repeated")
-	g.natsTLS.register(f, "nats")
-	g.httpTLS.register(f, "http")
+func (a *authFlags) register(f *pflag.FlagSet) {
+	f.BoolVar(&a.required, "auth", false, "require a key from DATA/*.nk or a peer's key at the embedded NATS server (implied by --nats-tls-cert beyond loopback)")
+	f.StringVar(&a.siteKey, "site-key", "", "`file` with this site's key for its peers, the same at all its nodes (default: DATA/site.nk, made if missing)")
+	f.StringVar(&a.guestbook, "guestbook", "", "`file` that records who has access, to detect a restored backup (default: DATA.guests)")
+	f.StringVar(&a.httpToken, "http-token-file", "", "`file` with the token that HTTP requires for everything but health checks")
+	f.StringArrayVar(&a.httpNames, "http-name", nil, "`name` under which HTTP answers without token or TLS, besides localhost and addresses; may be repeated")
+	a.natsTLS.register(f, "nats")
+	a.httpTLS.register(f, "http")
 }
 
-func (g *guardFlags) check() error {
-	if err := g.natsTLS.check(); err != nil {
+func (a *authFlags) check() error {
+	if err := a.natsTLS.check(); err != nil {
 		return err
 	}
-	for _, name := range g.httpNames {
+	for _, name := range a.httpNames {
 		if name == "" || strings.ContainsAny(name, ":/[] \t") {
 			return fault.New(fault.Usage, "--http-name %q: give a host's name alone, like east.example", name)
 		}
 	}
-	return g.httpTLS.check()
+	return a.httpTLS.check()
 }
 
 // httpNames returns the host names under which HTTP answers without authentication: those of --http-name, and the
 // listen address.
 func (cfg *serveConfig) httpNames() []string {
-	names := slices.Clone(cfg.guard.httpNames)
-	if host, err := splitAddress(cfg.http); err == nil && host != "" {
+	names := slices.Clone(cfg.auth.httpNames)
+	if host, err := SplitAddress(cfg.http); err == nil && host != "" {
 		names = append(names, host)
 	}
 	for i, name := range names {
@@ -77,15 +77,15 @@ func (cfg *serveConfig) httpNames() []string {
 // authenticated reports whether the embedded NATS server requires a user's key. That is so with --auth, and with TLS on
 // an address beyond loopback.
 func (cfg *serveConfig) authenticated() bool {
-	if cfg.natsURL != "" {
+	if cfg.NATSURL != "" {
 		return false
 	}
-	host, err := splitAddress(cfg.natsListen)
-	return cfg.guard.auth || err == nil && !isLoopback(host) && cfg.guard.natsTLS.configured()
+	host, err := SplitAddress(cfg.natsListen)
+	return cfg.auth.required || err == nil && !isLoopback(host) && cfg.auth.natsTLS.configured()
 }
 
 // credentials are what a process needs to authenticate its clients, and itself to its peers.
-type guards struct {
+type credentials struct {
 	natsTLS, httpTLS *certificate.Certificate // nil if not configured
 	httpToken        string
 	dialer           peers.Dialer
@@ -93,45 +93,45 @@ type guards struct {
 }
 
 // readCredentials reads the files that the flags name. It creates nothing.
-func readGuards(cfg *serveConfig) (g guards, err error) {
-	if g.natsTLS, err = cfg.guard.natsTLS.open(); err != nil {
-		return g, err
+func readCredentials(cfg *serveConfig) (c credentials, err error) {
+	if c.natsTLS, err = cfg.auth.natsTLS.open(); err != nil {
+		return c, err
 	}
-	if g.httpTLS, err = cfg.guard.httpTLS.open(); err != nil {
-		return g, err
+	if c.httpTLS, err = cfg.auth.httpTLS.open(); err != nil {
+		return c, err
 	}
-	if g.httpToken, err = readHTTPToken(cfg.guard.httpToken); err != nil {
-		return g, err
+	if c.httpToken, err = readHTTPToken(cfg.auth.httpToken); err != nil {
+		return c, err
 	}
-	if cfg.natsCA != "" {
-		if g.dialer.Trust, err = keys.Trust(cfg.natsCA); err != nil {
-			return g, fault.New(fault.Usage, "--nats-ca: %w", err)
+	if cfg.NATSCA != "" {
+		if c.dialer.Trust, err = keys.Trust(cfg.NATSCA); err != nil {
+			return c, fault.New(fault.Usage, "--nats-ca: %w", err)
 		}
 	}
-	return g, nil
+	return c, nil
 }
 
 // openCredentials is readCredentials, and also creates the missing keys in the data folder.
-func openGuards(cfg *serveConfig) (g guards, err error) {
-	if g, err = readGuards(cfg); err != nil {
-		return g, err
+func openCredentials(cfg *serveConfig) (c credentials, err error) {
+	if c, err = readCredentials(cfg); err != nil {
+		return c, err
 	}
-	if g.dialer.Key, err = openSiteKey(cfg); err != nil {
-		return g, err
+	if c.dialer.Key, err = openSiteKey(cfg); err != nil {
+		return c, err
 	}
 	if cfg.authenticated() {
-		g.own, err = ownKeys(cfg.data)
+		c.own, err = ownKeys(cfg.data)
 	}
-	return g, err
+	return c, err
 }
 
 func openSiteKey(cfg *serveConfig) (*keys.Key, error) {
-	if cfg.guard.siteKey == "" {
-		return keys.Keep(filepath.Join(cfg.data, siteKey+keyEnding))
+	if cfg.auth.siteKey == "" {
+		return keys.Keep(filepath.Join(cfg.data, siteKey+keyExtension))
 	}
-	key, err := keys.Load(cfg.guard.siteKey)
+	key, err := keys.Load(cfg.auth.siteKey)
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil, fault.New(fault.Usage, "--site-key: %w: make one with `tidemark access key %s`", err, cfg.guard.siteKey)
+		return nil, fault.New(fault.Usage, "--site-key: %w: make one with `tidemark access key %s`", err, cfg.auth.siteKey)
 	}
 	if err != nil {
 		return nil, fault.New(fault.Usage, "--site-key: %w", err)
@@ -144,7 +144,7 @@ func openSiteKey(cfg *serveConfig) (*keys.Key, error) {
 func ownKeys(data string) (map[string]*keys.Key, error) {
 	own := map[string]*keys.Key{}
 	for _, name := range append(grants.Services(), grants.Node, userOperator, userMonitor, userGateway) {
-		key, err := keys.Keep(filepath.Join(data, name+keyEnding))
+		key, err := keys.Keep(filepath.Join(data, name+keyExtension))
 		if err != nil {
 			return nil, fmt.Errorf("key of %s: %w", name, err)
 		}
@@ -178,10 +178,10 @@ func readWord(flag, file, what string, bytesMin, bytesMax int) (string, error) {
 }
 
 // syncUsers keeps the embedded server's users current until ctx ends: the site's own users and the peer users.
-func (p *process) keepGate(ctx context.Context) error {
+func (p *process) syncUsers(ctx context.Context) error {
 	var own []grants.User
-	for name, key := range p.guards.own {
-		grant, err := grantOf(p.node.Site.Name, name)
+	for name, key := range p.creds.own {
+		grant, err := GrantOf(p.node.Site.Name, name)
 		if err != nil {
 			return err
 		}

@@ -12,13 +12,13 @@ import (
 
 func guardConfig(listen string) serveConfig {
 	return serveConfig{
-		data: "d", services: allServices(), durability: durabilitySync, journalBytesMax: defaultJournalBytes, natsListen: listen,
+		data: "d", services: AllServices(), durability: durabilitySync, journalBytesMax: defaultJournalBytes, natsListen: listen,
 	}
 }
 
 // NATS requires keys on loopback only with --auth, and beyond loopback with TLS. Clear text beyond loopback needs
 // --insecure.
-func TestWhoIsAsked(t *testing.T) {
+func TestWhenNATSRequiresKeys(t *testing.T) {
 	tls := tlsFlags{listener: "nats", cert: "c", key: "k"}
 	for _, c := range []struct {
 		name                         string
@@ -37,12 +37,12 @@ func TestWhoIsAsked(t *testing.T) {
 		{name: "a server that is not ours", listen: "10.0.0.1:4222", outside: true},
 	} {
 		cfg := guardConfig(c.listen)
-		cfg.guard.auth, cfg.insecure = c.auth, c.insecure
+		cfg.auth.required, cfg.insecure = c.auth, c.insecure
 		if c.tls {
-			cfg.guard.natsTLS = tls
+			cfg.auth.natsTLS = tls
 		}
 		if c.outside {
-			cfg.natsURL = "nats://elsewhere:4222"
+			cfg.NATSURL = "nats://elsewhere:4222"
 		}
 		if err := cfg.checkAddresses(); (err != nil) != c.refused {
 			t.Errorf("%s: %v", c.name, err)
@@ -56,14 +56,14 @@ func TestWhoIsAsked(t *testing.T) {
 }
 
 func TestHTTPBeyondLoopback(t *testing.T) {
-	for what, change := range map[string]func(*guardFlags){
-		"nothing": func(*guardFlags) {},
-		"TLS":     func(g *guardFlags) { g.httpTLS = tlsFlags{listener: "http", cert: "c", key: "k"} },
-		"a token": func(g *guardFlags) { g.httpToken = "f" },
+	for what, change := range map[string]func(*authFlags){
+		"nothing": func(*authFlags) {},
+		"TLS":     func(g *authFlags) { g.httpTLS = tlsFlags{listener: "http", cert: "c", key: "k"} },
+		"a token": func(g *authFlags) { g.httpToken = "f" },
 	} {
 		cfg := guardConfig(defaultNATSListen)
 		cfg.http = "0.0.0.0:8080"
-		change(&cfg.guard)
+		change(&cfg.auth)
 		if err := cfg.checkAddresses(); (err != nil) != (what == "nothing") {
 			t.Errorf("with %s: %v", what, err)
 		}
@@ -91,12 +91,12 @@ func TestGuardFiles(t *testing.T) {
 		}
 	}
 	cfg := guardConfig("127.0.0.1:4222")
-	cfg.data, cfg.guard.auth = dir, true
-	first, err := openGuards(&cfg)
+	cfg.data, cfg.auth.required = dir, true
+	first, err := openCredentials(&cfg)
 	if err != nil {
 		t.Fatal(err)
 	}
-	again, err := openGuards(&cfg)
+	again, err := openCredentials(&cfg)
 	if err != nil || again.dialer.Public() != first.dialer.Public() || len(again.own) != 8 {
 		t.Errorf("the keys are others after a restart: %v", err)
 	}
@@ -105,16 +105,16 @@ func TestGuardFiles(t *testing.T) {
 			t.Errorf("%s has another key after a restart", name)
 		}
 	}
-	cfg.guard.siteKey = filepath.Join(dir, "site.nk")
-	if same, err := openGuards(&cfg); err != nil || same.dialer.Public() != first.dialer.Public() {
+	cfg.auth.siteKey = filepath.Join(dir, "site.nk")
+	if same, err := openCredentials(&cfg); err != nil || same.dialer.Public() != first.dialer.Public() {
 		t.Errorf("--site-key: %v", err)
 	}
-	cfg.guard.siteKey = write("bad.nk", "SUnothing")
-	if _, err := openGuards(&cfg); fault.CodeOf(err) != fault.Usage || strings.Contains(err.Error(), "SUnothing") {
+	cfg.auth.siteKey = write("bad.nk", "SUnothing")
+	if _, err := openCredentials(&cfg); fault.CodeOf(err) != fault.Usage || strings.Contains(err.Error(), "SUnothing") {
 		t.Errorf("a key file without a key: %v", err)
 	}
-	cfg.guard.siteKey = filepath.Join(dir, "missing.nk")
-	if _, err := openGuards(&cfg); fault.CodeOf(err) != fault.Usage || !strings.Contains(err.Error(), "access key") {
+	cfg.auth.siteKey = filepath.Join(dir, "missing.nk")
+	if _, err := openCredentials(&cfg); fault.CodeOf(err) != fault.Usage || !strings.Contains(err.Error(), "access key") {
 		t.Errorf("a missing key file: %v", err)
 	}
 }

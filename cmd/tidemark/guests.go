@@ -36,13 +36,13 @@ func (cfg *serveConfig) guestbookFile() (string, error) {
 			file = offered
 		}
 	}
-	return cmp.Or(cfg.guard.guestbook, file), nil
+	return cmp.Or(cfg.auth.guestbook, file), nil
 }
 
 // runRestoreGuard records the site's users in the guestbook, and answers `access compare`, until ctx ends.
-func (p *process) keepGuestbook(ctx context.Context) error {
-	own := map[string]string{restoreguard.SiteKey: p.guards.dialer.Public()}
-	for name, key := range p.guards.own {
+func (p *process) runRestoreGuard(ctx context.Context) error {
+	own := map[string]string{restoreguard.SiteKey: p.creds.dialer.Public()}
+	for name, key := range p.creds.own {
 		own[name] = key.Public()
 	}
 	file, err := p.cfg.guestbookFile()
@@ -53,18 +53,18 @@ func (p *process) keepGuestbook(ctx context.Context) error {
 		Bus: p.bus, Log: p.log.With("part", "guestbook"), File: file, Otherwise: filepath.Join(p.cfg.data, "guests"),
 		Site: p.node.Site.UUID, Name: p.node.Site.Name, Node: p.node.Name, Own: own,
 	}
-	keeper, err := restoreguard.New(cfg)
+	guard, err := restoreguard.New(cfg)
 	if err != nil {
 		cfg.Log.Error("who was let in is not known: a restored backup is not noticed", "error", err)
 		<-ctx.Done()
 		return nil
 	}
-	stop, err := rpc.Serve(ctx, p.bus.Conn(), cfg.Log, keeper.Handlers()...)
+	stop, err := rpc.Serve(ctx, p.bus.Conn(), cfg.Log, guard.Handlers()...)
 	if err != nil {
 		return fmt.Errorf("answer requests about guests: %w", err)
 	}
 	defer stop()
-	return keeper.Run(ctx)
+	return guard.Run(ctx)
 }
 
 func newAccessCompare(c *cli) *cobra.Command {
@@ -76,8 +76,8 @@ after it was taken. Each process that runs the policy service records who has
 access in a file beside its data folder, and detects a restore when it starts.
 This command shows the differences and how to undo them. --accept confirms the
 current state.`,
-		RunE: c.request(func(ctx context.Context, s *client, _ []string) error {
-			b, err := s.connect()
+		RunE: c.request(func(ctx context.Context, s *Client, _ []string) error {
+			b, err := s.Connect()
 			if err != nil {
 				return err
 			}
@@ -92,31 +92,31 @@ current state.`,
 			if len(all) == 0 {
 				return fault.New(fault.Timeout, "nobody compares: is `tidemark serve` with the policy service running at %s?", redact.URL(s.URL()))
 			}
-			return c.show(list(all), func(t *table) { guestRows(t, s.URL(), all) })
+			return c.Show(List(all), func(t *Table) { guestRows(t, s.URL(), all) })
 		}),
 	}
 	cmd.Flags().BoolVar(&accept, "accept", false, "accept the current peers, tokens and keys")
 	return cmd
 }
 
-func guestRows(t *table, url string, all []api.Guests) {
+func guestRows(t *Table, url string, all []api.Guests) {
 	if !slices.ContainsFunc(all, func(g api.Guests) bool { return g.Restored }) {
-		t.row("the site is not older than it was")
+		t.Row("the site is not older than it was")
 		return
 	}
-	t.row("NODE", "WHO", "NAME", "POOL", "IS", "DO")
+	t.Row("NODE", "WHO", "NAME", "POOL", "IS", "DO")
 	for _, g := range all {
 		for _, change := range g.Changes {
-			t.row(g.Node, change.Kind, change.Name, change.Pool, change.Change, hints.SaidTo(url, change.Do))
+			t.Row(g.Node, change.Kind, change.Name, change.Pool, change.Change, hints.SaidTo(url, change.Do))
 		}
 		if g.Restored && len(g.Changes) == 0 {
-			t.row(g.Node, "-", "-", "-", "the same as before", hints.SaidTo(url, "tidemark access compare --accept"))
+			t.Row(g.Node, "-", "-", "-", "the same as before", hints.SaidTo(url, "tidemark access compare --accept"))
 		}
 	}
 }
 
 // restoreWarnings reports the nodes that have detected a restored backup.
-func guestWorries(all []api.Guests) []overview.Warning {
+func restoreWarnings(all []api.Guests) []overview.Warning {
 	var found []overview.Warning
 	for _, g := range all {
 		if g.Restored {

@@ -33,8 +33,8 @@ with 0 if it is ready, with 5 if a part of it is not, and with 6 if it does not
 answer.`,
 	}
 	cmd.RunE = c.action(func(ctx context.Context, _ []string) error {
-		if _, err := splitAddress(address); err != nil {
-			return fault.New(fault.Usage, "--http %q: write it like %s", address, defaultHTTP)
+		if _, err := SplitAddress(address); err != nil {
+			return fault.New(fault.Usage, "--http %q: write it like %s", address, DefaultHTTP)
 		}
 		path := "/readyz"
 		if live {
@@ -42,26 +42,26 @@ answer.`,
 		}
 		ctx, cancel := context.WithTimeout(ctx, c.timeout)
 		defer cancel()
-		parts, err := askHealth(ctx, "http://"+address+path)
+		parts, err := fetchHealth(ctx, "http://"+address+path)
 		if err != nil {
 			return err
 		}
-		if err := c.show(parts, func(t *table) {
+		if err := c.Show(parts, func(t *Table) {
 			for _, p := range parts {
-				t.row(p.Part, p.State)
+				t.Row(p.Part, p.State)
 			}
 		}); err != nil {
 			return err
 		}
-		return unwell(parts)
+		return healthError(parts)
 	})
-	cmd.Flags().StringVar(&address, "http", defaultHTTP, "the `address` that serve was given with --http")
+	cmd.Flags().StringVar(&address, "http", DefaultHTTP, "the `address` that serve was given with --http")
 	cmd.Flags().BoolVar(&live, "live", false, "check liveness instead of readiness")
 	return cmd
 }
 
 // fetchHealth reads the state of each part of the process. An unhealthy process answers too.
-func askHealth(ctx context.Context, url string) ([]partHealth, error) {
+func fetchHealth(ctx context.Context, url string) ([]partHealth, error) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
 	if err != nil {
 		return nil, fault.New(fault.Usage, "%w", err)
@@ -74,7 +74,7 @@ func askHealth(ctx context.Context, url string) ([]partHealth, error) {
 	if resp.StatusCode != http.StatusOK && resp.StatusCode != http.StatusServiceUnavailable {
 		return nil, fault.New(fault.NotReady, "%s answers %s: is it the address of a tidemark process?", url, resp.Status)
 	}
-	body, err := readLimited(resp.Body, healthBytesMax)
+	body, err := ReadLimited(resp.Body, healthBytesMax)
 	if err != nil {
 		return nil, unreachable(url, err)
 	}
@@ -83,7 +83,7 @@ func askHealth(ctx context.Context, url string) ([]partHealth, error) {
 		part, state, _ := strings.Cut(strings.TrimSpace(line), ": ")
 		parts = append(parts, partHealth{part, state})
 	}
-	if resp.StatusCode != http.StatusOK && unwell(parts) == nil {
+	if resp.StatusCode != http.StatusOK && healthError(parts) == nil {
 		return nil, fault.New(fault.NotReady, "%s answers %s", url, resp.Status)
 	}
 	return parts, nil
@@ -98,7 +98,7 @@ func unreachable(url string, err error) error {
 }
 
 // healthError returns an error that lists the unhealthy parts, or nil.
-func unwell(parts []partHealth) error {
+func healthError(parts []partHealth) error {
 	var wrong []string
 	for _, p := range parts {
 		if p.State != "ok" {

@@ -35,10 +35,10 @@ func TestHealth(t *testing.T) {
 }
 
 func TestUnwell(t *testing.T) {
-	if err := unwell([]partHealth{{"nats", "ok"}}); err != nil {
+	if err := healthError([]partHealth{{"nats", "ok"}}); err != nil {
 		t.Error(err)
 	}
-	err := unwell([]partHealth{{"nats", "ok"}, {"journal", "not ready yet"}})
+	err := healthError([]partHealth{{"nats", "ok"}, {"journal", "not ready yet"}})
 	if err == nil || err.Error() != "not ready: journal: not ready yet" {
 		t.Errorf("a part that is not ready: %v", err)
 	}
@@ -55,13 +55,13 @@ func TestServiceManagerIsTold(t *testing.T) {
 	defer func() { _ = manager.Close() }()
 	t.Setenv(notifySocket, socket)
 	s := startServe(t, "--data", t.TempDir(), "--site", "east", "--node", "n1")
-	if err := manager.SetReadDeadline(time.Now().Add(testTime)); err != nil {
+	if err := manager.SetReadDeadline(time.Now().Add(testTimeout)); err != nil {
 		t.Fatal(err)
 	}
-	heard := make([]byte, 64)
-	n, err := manager.Read(heard)
-	if err != nil || string(heard[:n]) != "READY=1" {
-		t.Errorf("the service manager hears %q, %v", heard[:n], err)
+	ok := make([]byte, 64)
+	n, err := manager.Read(ok)
+	if err != nil || string(ok[:n]) != "READY=1" {
+		t.Errorf("the service manager hears %q, %v", ok[:n], err)
 	}
 	if code := s.stop(t); code != 0 {
 		t.Errorf("serve ended with %d: %s", code, s.log)

@@ -65,7 +65,7 @@ func TestSuggestions(t *testing.T) {
 }
 
 func TestVersionFlagPrintsWhatTheCommandDoes(t *testing.T) {
-	for _, format := range []string{outputTable, outputJSON} {
+	for _, format := range []string{FormatTable, FormatJSON} {
 		_, want, _ := tidemark(t, "", "version", "-o", format)
 		if code, got, _ := tidemark(t, "", "--version", "-o", format); code != 0 || got != want {
 			t.Errorf("exit code %d: %q, want %q", code, got, want)

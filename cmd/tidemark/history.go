@@ -20,7 +20,7 @@ import (
 )
 
 func newHistory(c *cli) *cobra.Command {
-	var around moment
+	var around PointInTime
 	var span time.Duration
 	cmd := &cobra.Command{
 		Use: "history POOL/DIR", Short: "Show how far back a directory can be reached, and what happened when", Args: takes(1, 1),
@@ -33,9 +33,9 @@ moment. Give a line's BEFORE to --at to get the directory just before it.
 ` + momentHelp,
 	}
 	cmd.Flags().Var(&around, "around", "list what happened near this moment")
-	durationVar(cmd.Flags(), &span, "span", 10*time.Minute, "how far --around looks to either side")
+	DurationVar(cmd.Flags(), &span, "span", 10*time.Minute, "how far --around looks to either side")
 	cmd.RunE = c.action(func(ctx context.Context, args []string) error {
-		name, err := parseDirectory(args[0])
+		name, err := ParseDirectory(args[0])
 		switch {
 		case err != nil:
 			return err
@@ -45,35 +45,35 @@ moment. Give a line's BEFORE to --at to get the directory just before it.
 			return fault.New(fault.Usage, "--span would be ignored: there is no --around")
 		}
 		s := c.client()
-		defer s.close()
+		defer s.Close()
 		if around.String() != "" {
 			return showAround(ctx, c, s, name, around.Moment, span)
 		}
 		ctx, cancel := context.WithTimeout(ctx, c.timeout)
 		defer cancel()
-		return showPast(ctx, c, s, name, api.PastInfo, api.Nothing{})
+		return showHistory(ctx, c, s, name, api.PastInfo, api.Nothing{})
 	})
 	cmd.AddCommand(newHistorySet(c))
 	return cmd
 }
 
 // Retention is a flag for how long something is kept: a duration, or off.
-type age struct{ duration }
+type Retention struct{ Duration }
 
 // Set implements pflag.Value.
-func (a *age) Set(text string) error {
+func (r *Retention) Set(text string) error {
 	if strings.EqualFold(text, "off") {
 		text = "0"
 	}
-	err := a.duration.Set(text)
-	if err == nil && a.duration < 0 {
+	err := r.Duration.Set(text)
+	if err == nil && r.Duration < 0 {
 		return errors.New("it is less than zero")
 	}
 	return err
 }
 
 func newHistorySet(c *cli) *cobra.Command {
-	var keep age
+	var keep Retention
 	var keepBytes uint64
 	cmd := &cobra.Command{
 		Use: "set POOL/DIR", Short: "Say how long a directory's past is kept", Args: takes(1, 1),
@@ -83,11 +83,11 @@ out, the oldest moments go, after an alarm. Marks and snapshots never go for
 room. What is not given stays as it is.`,
 	}
 	cmd.Flags().Var(&keep, "keep", "how far back, like 48h or 7d; 0 or off: keep no history")
-	cmd.Flags().Var((*offset)(&keepBytes), "keep-bytes", "the most that the history may take, like 100GiB; 0: what the disk can spare")
-	cmd.RunE = c.requestDirectory(func(ctx context.Context, s *client, name events.DirectoryName) error {
+	cmd.Flags().Var((*Offset)(&keepBytes), "keep-bytes", "the most that the history may take, like 100GiB; 0: what the disk can spare")
+	cmd.RunE = c.requestDirectory(func(ctx context.Context, s *Client, name events.DirectoryName) error {
 		var request api.PastSetRequest
 		if cmd.Flags().Changed("keep") {
-			request.Keep = (*time.Duration)(&keep.duration)
+			request.Keep = (*time.Duration)(&keep.Duration)
 		}
 		if cmd.Flags().Changed("keep-bytes") {
 			request.KeepBytes = &keepBytes
@@ -95,78 +95,78 @@ room. What is not given stays as it is.`,
 		if request == (api.PastSetRequest{}) {
 			return fault.New(fault.Usage, "history set needs --keep or --keep-bytes")
 		}
-		return showPast(ctx, c, s, name, api.PastSet, request)
+		return showHistory(ctx, c, s, name, api.PastSet, request)
 	})
 	return cmd
 }
 
 // showHistory sends a request whose reply describes a directory's retained history, and prints that.
-func showPast(ctx context.Context, c *cli, s *client, name events.DirectoryName, request string, body any) error {
-	past, err := askByName[api.Past](ctx, s, name, request, body)
+func showHistory(ctx context.Context, c *cli, s *Client, name events.DirectoryName, request string, body any) error {
+	past, err := CallByName[api.Past](ctx, s, name, request, body)
 	if err != nil {
 		return err
 	}
 	if past.KeepSeconds == 0 && request == api.PastInfo {
-		c.say("no history is kept: `%s` begins one", hints.SaidTo(c.natsURL, hints.Command("history", "set", name.String(), "--keep", "48h")))
+		c.Infof("no history is kept: `%s` begins one", hints.SaidTo(c.natsURL, hints.Command("history", "set", name.String(), "--keep", "48h")))
 	}
-	past.Marks = list(past.Marks)
-	return c.show(past, func(t *table) { pastRows(t, past) })
+	past.Marks = List(past.Marks)
+	return c.Show(past, func(t *Table) { historyRows(t, past) })
 }
 
-func pastRows(t *table, past api.Past) {
-	var reaches, room string
+func historyRows(t *Table, past api.Past) {
+	var reaches, capacity string
 	if past.Reaches != nil {
 		reaches = reachedText(*past.Reaches)
 	}
 	if past.RoomSeconds > 0 {
 		const day = 24 * 60 * 60
-		if room = overview.Seconds(past.RoomSeconds); past.RoomSeconds > 3*day {
-			room = fmt.Sprintf("%.0f days", past.RoomSeconds/day)
+		if capacity = overview.Seconds(past.RoomSeconds); past.RoomSeconds > 3*day {
+			capacity = fmt.Sprintf("%.0f days", past.RoomSeconds/day)
 		}
-		room += " at today's " + overview.Size(uint64(past.Rate)) + "/s"
+		capacity += " at today's " + overview.Size(uint64(past.Rate)) + "/s"
 	}
 	takes := overview.Size(past.Bytes)
 	if past.KeepBytes > 0 {
 		takes += " of " + overview.Size(past.KeepBytes)
 	}
-	t.row("directory:", past.Name)
-	t.row("keep:", cmp.Or(setting(past.KeepSeconds), "off"))
-	t.row("reaches back to:", reaches)
-	t.row("takes:", takes)
-	t.row("restore points:", past.Points)
-	t.row("room for:", room)
+	t.Row("directory:", past.Name)
+	t.Row("keep:", cmp.Or(settingText(past.KeepSeconds), "off"))
+	t.Row("reaches back to:", reaches)
+	t.Row("takes:", takes)
+	t.Row("restore points:", past.Points)
+	t.Row("room for:", capacity)
 	if len(past.Marks) > 0 {
-		t.gap()
+		t.Gap()
 		markRows(t, past.Marks...)
 	}
 }
 
 // showAround prints the activity near a point in time. --timeout bounds the time between the host's progress reports.
-func showAround(ctx context.Context, c *cli, s *client, name events.DirectoryName, at api.Moment, span time.Duration) error {
-	asking, cancel := context.WithTimeout(ctx, c.timeout)
+func showAround(ctx context.Context, c *cli, s *Client, name events.DirectoryName, at api.Moment, span time.Duration) error {
+	reqCtx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
-	d, err := s.Resolve(asking, name)
+	d, err := s.Resolve(reqCtx, name)
 	if err != nil {
 		return err
 	}
 	if at.Mark != "" || at.Position != 0 {
-		found, err := CallHostRetry[api.Reached](asking, s, d, api.PastFind, at)
+		found, err := CallHostRetry[api.Reached](reqCtx, s, d, api.PastFind, at)
 		if err != nil {
 			return err
 		}
 		at.Time = found.Time
 	}
 	request := api.AroundRequest{Time: cmp.Or(at.Time, events.InstantOf(time.Now())), Span: span}
-	around, err := askLong[api.Around](ctx, s, d, c.timeout, api.PastAround, request, func(rpc.Progress) {})
+	around, err := CallLong[api.Around](ctx, s, d, c.timeout, api.PastAround, request, func(rpc.Progress) {})
 	if err != nil {
 		return err
 	}
-	around.Minutes, around.Operations = list(around.Minutes), list(around.Operations)
-	return c.show(around, func(t *table) { aroundRows(t, around) })
+	around.Minutes, around.Operations = List(around.Minutes), List(around.Operations)
+	return c.Show(around, func(t *Table) { aroundRows(t, around) })
 }
 
 // aroundRows writes minutes and operations in the order of their times.
-func aroundRows(t *table, around api.Around) {
+func aroundRows(t *Table, around api.Around) {
 	var lines []api.Happened
 	for _, m := range around.Minutes {
 		what := fmt.Sprintf("writes in this minute: %d, %s", m.Writes, overview.Size(m.Bytes))
@@ -177,8 +177,8 @@ func aroundRows(t *table, around api.Around) {
 	}
 	lines = append(lines, around.Operations...)
 	slices.SortStableFunc(lines, func(a, b api.Happened) int { return cmp.Compare(a.Time, b.Time) })
-	t.row("TIME", "BEFORE", "WHAT")
+	t.Row("TIME", "BEFORE", "WHAT")
 	for _, line := range lines {
-		t.row(line.Time.Time().Format(time.RFC3339), line.Before, line.What)
+		t.Row(line.Time.Time().Format(time.RFC3339), line.Before, line.What)
 	}
 }

@@ -15,21 +15,21 @@ import (
 )
 
 const (
-	holdingPoll = 20 * time.Millisecond
+	directoryPollInterval = 20 * time.Millisecond
 	// directoryStatusTimeout bounds one request, which may go to a process that has just died.
-	holdingAsk = time.Second
+	directoryStatusTimeout = time.Second
 )
 
 // awaitDirectories waits until the directories that this node hosted before it stopped are served again or have failed.
 // The process is ready as soon as its primaries are, because a replica blocks no writer. Without a policy service no
 // directories are assigned, so it returns at once.
 func (p *process) awaitDirectories(ctx context.Context) {
-	ready := sync.OnceFunc(func() { close(p.serving) })
+	ready := sync.OnceFunc(func() { close(p.primariesReady) })
 	defer ready()
 	if !slices.Contains(p.cfg.services, serviceJournal) && !slices.Contains(p.cfg.services, serviceReplayer) {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, p.cfg.timeouts.Directories)
+	ctx, cancel := context.WithTimeout(ctx, p.cfg.Timeouts.Directories)
 	defer cancel()
 	for {
 		list, err := rpc.CallParts[[]api.Directory](ctx, p.bus.Conn(), api.DirectoryList, api.PoolFilter{})
@@ -43,7 +43,7 @@ func (p *process) awaitDirectories(ctx context.Context) {
 		if !slices.ContainsFunc(list, func(d api.Directory) bool { return d.Role != events.Slave }) {
 			ready()
 		}
-		if !wait.Sleep(ctx, holdingPoll) {
+		if !wait.Sleep(ctx, directoryPollInterval) {
 			p.log.Warn("directories are not served yet", "count", len(list), "first", list[0].Name)
 			return
 		}
@@ -59,7 +59,7 @@ func (p *process) settled(ctx context.Context, d api.Directory) bool {
 	if d.State != overview.Mapped {
 		return false
 	}
-	ctx, cancel := context.WithTimeout(ctx, holdingAsk)
+	ctx, cancel := context.WithTimeout(ctx, directoryStatusTimeout)
 	defer cancel()
 	status, err := rpc.Call[api.Status](ctx, p.bus.Conn(), api.HostSubject(d.ID, api.DirectoryStatus), api.Nothing{})
 	if err != nil {

@@ -19,7 +19,7 @@ import (
 // probably a bare mount point. With an external NATS server or a cluster, an empty folder is how a node's disk is
 // replaced.
 func (p *process) checkMounted(context.Context) error {
-	if p.cfg.newSite || p.cfg.natsURL != "" || p.cfg.natsCluster() != nil {
+	if p.cfg.newSite || p.cfg.NATSURL != "" || p.cfg.natsCluster() != nil {
 		return nil
 	}
 	file, err := p.cfg.guestbookFile()
@@ -42,28 +42,28 @@ func (p *process) checkMounted(context.Context) error {
 // starts, because the server would recreate their folder where a volume should be mounted or a backup restored. A
 // cluster node may store none of the streams, so joinSite checks the cluster instead.
 func (p *process) examine(context.Context) error {
-	if p.cfg.natsURL == "" {
+	if p.cfg.NATSURL == "" {
 		if err := natsd.Settle(natsd.Config{Dir: p.natsDir(), Log: p.log}); err != nil {
 			return err
 		}
 	}
 	var err error
-	if p.evidence, err = site.Examine(p.cfg.data); err != nil || p.cfg.natsURL != "" {
+	if p.evidence, err = site.Examine(p.cfg.data); err != nil || p.cfg.NATSURL != "" {
 		return err
 	}
 	if clustered, err := natsd.Clustered(p.natsDir()); clustered || err != nil {
 		return err
 	}
-	return p.evidence.Demand(p.store(), func(stream string) (bool, error) { return natsd.HasStream(p.natsDir(), stream) })
+	return p.evidence.Demand(p.streamsLocation(), func(stream string) (bool, error) { return natsd.HasStream(p.natsDir(), stream) })
 }
 
 // natsDir returns the folder of the embedded NATS server.
 func (p *process) natsDir() string { return site.Node{Data: p.cfg.data}.NATSDir() }
 
 // streamsLocation names where the site's streams are stored.
-func (p *process) store() string {
-	if p.cfg.natsURL != "" {
-		return redact.URL(p.cfg.natsURL)
+func (p *process) streamsLocation() string {
+	if p.cfg.NATSURL != "" {
+		return redact.URL(p.cfg.NATSURL)
 	}
 	return p.natsDir()
 }
@@ -71,25 +71,25 @@ func (p *process) store() string {
 // joinSite reads or creates the site's identity, and records it in the data folder.
 func (p *process) joinSite(ctx context.Context) (site.Site, error) {
 	if p.nats == nil || p.member() != nil {
-		if err := p.evidence.Demand(p.store(), site.HeldBy(ctx, p.bus)); err != nil {
+		if err := p.evidence.Demand(p.streamsLocation(), site.HeldBy(ctx, p.bus)); err != nil {
 			return site.Site{}, err
 		}
 	}
-	who, err := p.evidence.Join(ctx, p.bus, p.store(), p.cfg.site)
+	identity, err := p.evidence.Join(ctx, p.bus, p.streamsLocation(), p.cfg.site)
 	if err != nil {
-		return who, err
+		return identity, err
 	}
 	if p.member() != nil {
-		if err := p.takeSiteKeys(ctx); err != nil {
-			return who, err
+		if err := p.adoptSiteKeys(ctx); err != nil {
+			return identity, err
 		}
 	}
-	return who, site.Remember(p.cfg.data, who, p.cfg.serves(serviceJournal) || p.cfg.serves(serviceReplayer))
+	return identity, site.Remember(p.cfg.data, identity, p.cfg.serves(serviceJournal) || p.cfg.serves(serviceReplayer))
 }
 
 // startAndRepair starts the embedded NATS server. It rebuilds streams with unreadable messages before any service reads
 // them, if that needs no confirmation from the operator.
-func startMended(ctx context.Context, cfg natsd.Config, data string) (*natsd.Server, error) {
+func startAndRepair(ctx context.Context, cfg natsd.Config, data string) (*natsd.Server, error) {
 	server, err := natsd.Start(ctx, cfg)
 	if err != nil {
 		return nil, err
@@ -99,7 +99,7 @@ func startMended(ctx context.Context, cfg natsd.Config, data string) (*natsd.Ser
 	}
 	damaged, err := streamrepair.Damaged(ctx, server, data, cfg.Log)
 	if err != nil || len(damaged) == 0 {
-		return orStop(server, err)
+		return stopOnError(server, err)
 	}
 	server.Stop()
 	if lasting := streamrepair.Lasting(damaged); len(lasting) > 0 {
@@ -114,7 +114,7 @@ func startMended(ctx context.Context, cfg natsd.Config, data string) (*natsd.Ser
 }
 
 // stopOnError stops the server if err is not nil.
-func orStop(server *natsd.Server, err error) (*natsd.Server, error) {
+func stopOnError(server *natsd.Server, err error) (*natsd.Server, error) {
 	if err != nil {
 		server.Stop()
 		return nil, err

@@ -11,7 +11,7 @@ import (
 // and changes nothing; with them back it goes on as what it was.
 func TestServeMissesItsSite(t *testing.T) {
 	t.Parallel()
-	data, aside := t.TempDir(), filepath.Join(t.TempDir(), "aside")
+	data, moved := t.TempDir(), filepath.Join(t.TempDir(), "aside")
 	s := startServe(t, "--data", data, "--site", "east")
 	at := []string{"--nats-url", s.values["nats"]}
 	for _, command := range []string{"pool create vms", "image create vms/disk --size 1MiB"} {
@@ -23,14 +23,14 @@ func TestServeMissesItsSite(t *testing.T) {
 	streams := filepath.Join("nats", "jetstream", "TIDEMARK", "streams")
 	for _, missing := range []string{"nats", filepath.Join(streams, "DIRECTORIES"), filepath.Join(streams, "POOLS"), "replicas"} {
 		folder := filepath.Join(data, missing)
-		if err := os.Rename(folder, aside); err != nil {
+		if err := os.Rename(folder, moved); err != nil {
 			t.Fatal(err)
 		}
 		refused := launchServe(t, "--data", data)
 		if code := refused.wait(t); code != 5 || !strings.Contains(refused.log.String(), filepath.Base(missing)) {
 			t.Errorf("%s is missing: exit code %d, %s", missing, code, refused.log)
 		}
-		if err := os.Rename(aside, folder); err != nil { // fails if there is something in it
+		if err := os.Rename(moved, folder); err != nil { // fails if there is something in it
 			t.Fatal(err)
 		}
 	}

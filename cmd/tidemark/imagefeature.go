@@ -28,7 +28,7 @@ func newImageFeature(c *cli) *cobra.Command {
 		return &cobra.Command{
 			Use: verb + " POOL/DIR/IMAGE FEATURE", Short: short, Long: short + featureHelp, Args: takes(2, 2),
 			RunE: c.action(func(ctx context.Context, args []string) error {
-				name, err := parseImage(args[0])
+				name, err := ParseImage(args[0])
 				if err != nil {
 					return err
 				}
@@ -37,7 +37,7 @@ func newImageFeature(c *cli) *cobra.Command {
 				if err != nil {
 					return err
 				}
-				return c.show(image, func(t *table) { imageRows(t, image) })
+				return c.Show(image, func(t *Table) { imageRows(t, image) })
 			}),
 		}
 	}
@@ -46,16 +46,16 @@ func newImageFeature(c *cli) *cobra.Command {
 }
 
 // IsLocal reports whether an image has the feature local.
-func isLocal(i api.Image) bool { return slices.Contains(i.Features, events.FeatureLocal) }
+func IsLocal(i api.Image) bool { return slices.Contains(i.Features, events.FeatureLocal) }
 
 // LocalImages lists a directory's local images for a message. It returns "" if the request fails.
-func (s *client) localImages(ctx context.Context, d api.Directory) string {
+func (s *Client) LocalImages(ctx context.Context, d api.Directory) string {
 	ctx, cancel := context.WithTimeout(ctx, s.cfg.Timeouts.Loss)
 	defer cancel()
-	images, _ := askHolder[[]api.Image](ctx, s, d, api.ImageList, api.Nothing{})
+	images, _ := CallHost[[]api.Image](ctx, s, d, api.ImageList, api.Nothing{})
 	var names []string
 	for _, image := range images {
-		if isLocal(image) {
+		if IsLocal(image) {
 			names = append(names, image.Image)
 		}
 	}
@@ -63,8 +63,8 @@ func (s *client) localImages(ctx context.Context, d api.Directory) string {
 }
 
 // localImageNotes explains what a change of primary does to local images.
-func whatIsLocal(ctx context.Context, s *client, d api.Directory) []string {
-	if local := s.localImages(ctx, d); local != "" {
+func localImageNotes(ctx context.Context, s *Client, d api.Directory) []string {
+	if local := s.LocalImages(ctx, d); local != "" {
 		return []string{"local images begin empty whenever another site becomes primary: " + local}
 	}
 	return nil

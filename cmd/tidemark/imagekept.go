@@ -12,9 +12,9 @@ import (
 
 // RemoveImage removes an image at the owner. If the owner has none of that name, it removes the conflict image that a
 // node keeps next to its copy.
-func (s *client) removeImage(ctx context.Context, name events.ImageName) error {
+func (s *Client) RemoveImage(ctx context.Context, name events.ImageName) error {
 	request := api.ImageRequest{Image: name.Image}
-	_, refused := askByName[api.Nothing](ctx, s, name.DirectoryName, api.ImageRemove, request)
+	_, refused := CallByName[api.Nothing](ctx, s, name.DirectoryName, api.ImageRemove, request)
 	if fault.CodeOf(refused) != fault.NotFound {
 		return refused
 	}
@@ -22,7 +22,7 @@ func (s *client) removeImage(ctx context.Context, name events.ImageName) error {
 	if err != nil || d.Cluster == nil {
 		return refused
 	}
-	site, err := call[api.Site](ctx, s, api.SiteInfo, api.Nothing{})
+	site, err := Call[api.Site](ctx, s, api.SiteInfo, api.Nothing{})
 	if err != nil {
 		return err
 	}
@@ -30,8 +30,8 @@ func (s *client) removeImage(ctx context.Context, name events.ImageName) error {
 		if c.Name != name.DirectoryName.String() || !slices.Contains(c.Images, name.Image) {
 			continue
 		}
-		_, err := call[api.Nothing](ctx, s, api.SeatSubject(events.SeatID{Directory: d.ID, Node: c.Node}, api.ImageRemove), request)
-		if isNobody(err) {
+		_, err := Call[api.Nothing](ctx, s, api.SeatSubject(events.SeatID{Directory: d.ID, Node: c.Node}, api.ImageRemove), request)
+		if IsNoResponder(err) {
 			return fault.New(fault.NotReady, "node %s keeps %s and has no copy of the directory now: delete the folder %s there", c.Node, name, c.Folder)
 		}
 		return err

@@ -26,11 +26,11 @@ func newImageMeta(c *cli) *cobra.Command {
 	return group("meta", "Manage an image's metadata",
 		&cobra.Command{
 			Use: "set POOL/DIR/IMAGE KEY VALUE", Short: "Set the value of a key", Args: takes(3, 3),
-			RunE: c.requestKey(func(ctx context.Context, s *client, name events.ImageName, args []string) error {
+			RunE: c.requestKey(func(ctx context.Context, s *Client, name events.ImageName, args []string) error {
 				if len(args[1]) > events.MetadataValueMax || !utf8.ValidString(args[1]) {
 					return fault.New(fault.Usage, "value of %q: it has at most %d bytes of UTF-8", args[0], events.MetadataValueMax)
 				}
-				_, err := askByName[api.Nothing](ctx, s, name.DirectoryName, api.MetadataSet, api.MetadataRequest{Image: name.Image, Key: args[0], Value: args[1]})
+				_, err := CallByName[api.Nothing](ctx, s, name.DirectoryName, api.MetadataSet, api.MetadataRequest{Image: name.Image, Key: args[0], Value: args[1]})
 				if err != nil {
 					return err
 				}
@@ -39,8 +39,8 @@ func newImageMeta(c *cli) *cobra.Command {
 		},
 		&cobra.Command{
 			Use: "get POOL/DIR/IMAGE KEY", Short: "Print the value of a key", Args: takes(2, 2),
-			RunE: c.requestKey(func(ctx context.Context, s *client, name events.ImageName, args []string) error {
-				all, err := s.metadata(ctx, name)
+			RunE: c.requestKey(func(ctx context.Context, s *Client, name events.ImageName, args []string) error {
+				all, err := s.Metadata(ctx, name)
 				if err != nil {
 					return err
 				}
@@ -51,7 +51,7 @@ func newImageMeta(c *cli) *cobra.Command {
 				if c.JSON() {
 					return c.showMetadata(args[0], value)
 				}
-				if _, err := fmt.Fprintln(c.out, value); err != nil { // verbatim: a table would collapse its spaces
+				if _, err := fmt.Fprintln(c.Out, value); err != nil { // verbatim: a table would collapse its spaces
 					return fmt.Errorf("print the result: %w", err)
 				}
 				return nil
@@ -59,8 +59,8 @@ func newImageMeta(c *cli) *cobra.Command {
 		},
 		&cobra.Command{
 			Use: "list POOL/DIR/IMAGE", Short: "List keys and values", Args: takes(1, 1),
-			RunE: c.requestKey(func(ctx context.Context, s *client, name events.ImageName, _ []string) error {
-				all, err := s.metadata(ctx, name)
+			RunE: c.requestKey(func(ctx context.Context, s *Client, name events.ImageName, _ []string) error {
+				all, err := s.Metadata(ctx, name)
 				if err != nil {
 					return err
 				}
@@ -68,26 +68,26 @@ func newImageMeta(c *cli) *cobra.Command {
 				for _, key := range slices.Sorted(maps.Keys(all)) {
 					pairs = append(pairs, metadata{key, all[key]})
 				}
-				return c.show(pairs, func(t *table) { metadataRows(t, pairs...) })
+				return c.Show(pairs, func(t *Table) { metadataRows(t, pairs...) })
 			}),
 		},
 		&cobra.Command{
 			Use: "remove POOL/DIR/IMAGE KEY", Short: "Remove a key", Args: takes(2, 2),
-			RunE: c.requestKey(func(ctx context.Context, s *client, name events.ImageName, args []string) error {
-				_, err := askByName[api.Nothing](ctx, s, name.DirectoryName, api.MetadataUnset, api.MetadataRequest{Image: name.Image, Key: args[0]})
+			RunE: c.requestKey(func(ctx context.Context, s *Client, name events.ImageName, args []string) error {
+				_, err := CallByName[api.Nothing](ctx, s, name.DirectoryName, api.MetadataUnset, api.MetadataRequest{Image: name.Image, Key: args[0]})
 				if err != nil {
 					return err
 				}
-				return c.showRemoved(args[0])
+				return c.ShowRemoved(args[0])
 			}),
 		},
 	)
 }
 
 // requestKey is [cli.request] for a command whose arguments are an image and optionally a key and a value.
-func (c *cli) requestKey(f func(context.Context, *client, events.ImageName, []string) error) func(*cobra.Command, []string) error {
-	return c.request(func(ctx context.Context, s *client, args []string) error {
-		name, err := parseImage(args[0])
+func (c *cli) requestKey(f func(context.Context, *Client, events.ImageName, []string) error) func(*cobra.Command, []string) error {
+	return c.request(func(ctx context.Context, s *Client, args []string) error {
+		name, err := ParseImage(args[0])
 		if err != nil {
 			return err
 		}
@@ -109,18 +109,18 @@ func checkKey(key string) error {
 }
 
 // Metadata returns the metadata of an image.
-func (s *client) metadata(ctx context.Context, name events.ImageName) (map[string]string, error) {
-	return askByName[map[string]string](ctx, s, name.DirectoryName, api.MetadataList, api.ImageRequest{Image: name.Image})
+func (s *Client) Metadata(ctx context.Context, name events.ImageName) (map[string]string, error) {
+	return CallByName[map[string]string](ctx, s, name.DirectoryName, api.MetadataList, api.ImageRequest{Image: name.Image})
 }
 
 func (c *cli) showMetadata(key, value string) error {
 	one := metadata{key, value}
-	return c.show(one, func(t *table) { metadataRows(t, one) })
+	return c.Show(one, func(t *Table) { metadataRows(t, one) })
 }
 
-func metadataRows(t *table, pairs ...metadata) {
-	t.row("KEY", "VALUE")
+func metadataRows(t *Table, pairs ...metadata) {
+	t.Row("KEY", "VALUE")
 	for _, p := range pairs {
-		t.row(p.Key, p.Value)
+		t.Row(p.Key, p.Value)
 	}
 }

@@ -22,20 +22,20 @@ func newImageNaming(c *cli, verb, short, request string) *cobra.Command {
 		Use: verb + " POOL/DIR/IMAGE NEWNAME", Short: short, Args: takes(2, 2),
 		Long: short + `. NEWNAME is a name alone, or POOL/DIR/NEWNAME. An image
 stays in its directory, because its data is in the directory's journal.`,
-		RunE: c.request(func(ctx context.Context, s *client, args []string) error {
-			name, err := parseImage(args[0])
+		RunE: c.request(func(ctx context.Context, s *Client, args []string) error {
+			name, err := ParseImage(args[0])
 			if err != nil {
 				return err
 			}
-			renamed, err := sibling(name.DirectoryName, args[1])
+			renamed, err := ParseSibling(name.DirectoryName, args[1])
 			if err != nil {
 				return err
 			}
-			image, err := askByName[api.Image](ctx, s, name.DirectoryName, request, api.ImageNameRequest{Image: name.Image, NewName: renamed})
+			image, err := CallByName[api.Image](ctx, s, name.DirectoryName, request, api.ImageNameRequest{Image: name.Image, NewName: renamed})
 			if err != nil {
 				return err
 			}
-			return c.show(image, func(t *table) { imageRows(t, image) })
+			return c.Show(image, func(t *Table) { imageRows(t, image) })
 		}),
 	}
 }

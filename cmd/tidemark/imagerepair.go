@@ -19,7 +19,7 @@ rewritten. If any remain, they are listed and the exit code is 1.
 
 To repair a replica, run: tidemark mirror verify --repair POOL/DIR`,
 		RunE: c.action(func(ctx context.Context, args []string) error {
-			name, err := parseImage(args[0])
+			name, err := ParseImage(args[0])
 			if err != nil {
 				return err
 			}
@@ -27,7 +27,7 @@ To repair a replica, run: tidemark mirror verify --repair POOL/DIR`,
 			if err != nil {
 				return err
 			}
-			if err := c.show(r, func(t *table) { repairedRows(t, r) }); err != nil || len(r.Left) == 0 {
+			if err := c.Show(r, func(t *Table) { repairedRows(t, r) }); err != nil || len(r.Left) == 0 {
 				return err
 			}
 			return fault.New(fault.Corrupt, "image %s: %d of %d damaged blocks still cannot be read: %s", name, r.Damaged-r.Repaired, r.Damaged, r.Left[0].Cause)
@@ -35,16 +35,16 @@ To repair a replica, run: tidemark mirror verify --repair POOL/DIR`,
 	}
 }
 
-func repairedRows(t *table, r api.Repaired) {
-	t.row("objects read:", r.Objects)
-	t.row("blocks that could not be read:", r.Damaged)
-	t.row("repaired:", r.Repaired)
+func repairedRows(t *Table, r api.Repaired) {
+	t.Row("objects read:", r.Objects)
+	t.Row("blocks that could not be read:", r.Damaged)
+	t.Row("repaired:", r.Repaired)
 	if len(r.Left) == 0 {
 		return
 	}
-	t.gap()
-	t.row("OFFSET", "LENGTH", "CAUSE")
+	t.Gap()
+	t.Row("OFFSET", "LENGTH", "CAUSE")
 	for _, left := range r.Left {
-		t.row(left.Offset, overview.Size(left.Length), left.Cause)
+		t.Row(left.Offset, overview.Size(left.Length), left.Cause)
 	}
 }

@@ -39,11 +39,11 @@ cannot be replayed: they are bad lines.
 The import stops at the first bad line and keeps what it has imported.
 --no-error skips bad lines; the exit code is still 1.`,
 		RunE: c.action(func(ctx context.Context, args []string) error {
-			name, err := parseDirectory(args[0])
+			name, err := ParseDirectory(args[0])
 			if err != nil {
 				return err
 			}
-			in := c.in
+			in := c.In
 			if args[1] != "-" {
 				f, err := os.Open(args[1])
 				if err != nil {
@@ -53,7 +53,7 @@ The import stops at the first bad line and keeps what it has imported.
 				in = f
 			}
 			s := c.client()
-			defer s.close()
+			defer s.Close()
 			return c.journals(s).Import(ctx, name, in, o)
 		}),
 	}
@@ -73,35 +73,35 @@ func (s *Session) Import(ctx context.Context, name events.DirectoryName, in io.R
 	send := func(ctx context.Context, entries []api.ImportEntry) (api.JournalImportReply, error) {
 		ctx, cancel := context.WithTimeout(ctx, s.timeout)
 		defer cancel()
-		return askByName[api.JournalImportReply](ctx, s.client, name, api.JournalImport, api.JournalImportRequest{Entries: entries})
+		return CallByName[api.JournalImportReply](ctx, s.client, name, api.JournalImport, api.JournalImportRequest{Entries: entries})
 	}
-	i := &importer{send: send, goOn: o.SkipBad, verbose: o.Verbose, told: s.console.say, started: map[events.Position]startedLine{}}
-	err := i.all(ctx, in)
+	i := &importer{send: send, skipBad: o.SkipBad, verbose: o.Verbose, infof: s.console.Infof, started: map[events.Position]startedLine{}}
+	err := i.importAll(ctx, in)
 	if err == nil || i.count.Skipped > 0 {
-		err = errors.Join(s.console.show(i.count, i.count.rows), err)
+		err = errors.Join(s.console.Show(i.count, i.count.rows), err)
 	}
 	return err
 }
 
 // importResult is the output of an import.
-type imported struct {
+type importResult struct {
 	Executed uint64 `json:"executed"`
 	Ignored  uint64 `json:"ignored"`  // entries whose effect was already present
 	LeftOut  uint64 `json:"left_out"` // entries that change nothing: failed, incomplete, or bookkeeping
 	Skipped  uint64 `json:"skipped"`  // bad lines
 }
 
-func (n imported) rows(t *table) {
-	t.row(fmt.Sprintf("%d entries executed, %d had no effect, %d lines skipped", n.Executed, n.Ignored, n.Skipped))
+func (n importResult) rows(t *Table) {
+	t.Row(fmt.Sprintf("%d entries executed, %d had no effect, %d lines skipped", n.Executed, n.Ignored, n.Skipped))
 }
 
 // importer turns the lines of an export into requests.
 type importer struct {
 	send    func(context.Context, []api.ImportEntry) (api.JournalImportReply, error)
-	goOn    bool // continue after a bad line
+	skipBad bool // continue after a bad line
 	verbose bool
-	told    func(format string, args ...any)
-	count   imported
+	infof   func(format string, args ...any)
+	count   importResult
 
 	started map[events.Position]startedLine // operations that have not finished yet
 	run     openRun
@@ -137,7 +137,7 @@ func badLine(number int, err error) error {
 }
 
 // importAll imports a file.
-func (i *importer) all(ctx context.Context, in io.Reader) error {
+func (i *importer) importAll(ctx context.Context, in io.Reader) error {
 	lines := journaltext.NewReader(in)
 	for {
 		line, err := lines.Next()
@@ -146,16 +146,16 @@ func (i *importer) all(ctx context.Context, in io.Reader) error {
 		}
 		if err == nil {
 			if i.verbose {
-				i.told("line %d: %s %s %s", lines.Line(), line.Position, journaltext.Kind(line.Entry.Event), line.Image)
+				i.infof("line %d: %s %s %s", lines.Line(), line.Position, journaltext.Kind(line.Entry.Event), line.Image)
 			}
-			err = i.line(lines.Line(), line)
+			err = i.addLine(lines.Line(), line)
 		}
 		switch {
 		case err == nil && i.bytes >= importBytesMax:
 			err = i.flush(ctx)
 		case errors.Is(err, journaltext.ErrLine), errors.Is(err, errLine):
 			i.breakRun()
-			err = i.bad(ctx, badLine(lines.Line(), err))
+			err = i.skipOrStop(ctx, badLine(lines.Line(), err))
 		case err != nil:
 			return fmt.Errorf("read the export: %w", err)
 		}
@@ -180,22 +180,22 @@ func (i *importer) all(ctx context.Context, in io.Reader) error {
 }
 
 // skipOrStop skips a bad line with --no-error. Otherwise it sends the lines before it and returns err.
-func (i *importer) bad(ctx context.Context, err error) error {
-	if !i.goOn {
+func (i *importer) skipOrStop(ctx context.Context, err error) error {
+	if !i.skipBad {
 		if earlier := i.flush(ctx); earlier != nil {
 			return earlier
 		}
 		return err
 	}
 	i.count.Skipped++
-	i.told("skipped: %v", err)
+	i.infof("skipped: %v", err)
 	return nil
 }
 
 var errLine = errors.New("the line cannot be imported")
 
 // addLine processes the entry of a line.
-func (i *importer) line(number int, l journaltext.Line) error {
+func (i *importer) addLine(number int, l journaltext.Line) error {
 	fact := l.Entry.Event
 	switch e := fact.(type) {
 	case events.OperationStarted:
@@ -217,11 +217,11 @@ func (i *importer) line(number int, l journaltext.Line) error {
 		i.breakRun()
 		return nil
 	}
-	return i.fact(number, l, fact)
+	return i.addFact(number, l, fact)
 }
 
 // addFact queues the fact or change of a line.
-func (i *importer) fact(number int, l journaltext.Line, fact events.Event) error {
+func (i *importer) addFact(number int, l journaltext.Line, fact events.Event) error {
 	lines, err := importsOf(number, l, fact)
 	if err != nil {
 		return err
@@ -231,7 +231,7 @@ func (i *importer) fact(number int, l journaltext.Line, fact events.Event) error
 		i.count.LeftOut++
 	}
 	for _, one := range lines {
-		if err := i.place(l.Entry.Part, one); err != nil {
+		if err := i.enqueue(l.Entry.Part, one); err != nil {
 			return err
 		}
 	}
@@ -249,7 +249,7 @@ func importOfLine(number int, l journaltext.Line, fact events.Event) (importLine
 }
 
 // enqueue adds a line to the batch. It buffers a part of a larger change until the change is complete.
-func (i *importer) place(p events.Part, l importLine) error {
+func (i *importer) enqueue(p events.Part, l importLine) error {
 	switch {
 	case p.Count == 0:
 		i.breakRun()
@@ -310,11 +310,11 @@ func (i *importer) flush(ctx context.Context) error {
 			return fault.New(fault.Corrupt, "lines %d to %d: the answer contradicts itself", sent[0].number, sent[len(sent)-1].number)
 		}
 		refused := badLine(sent[done].number, errors.New(reply.Refused.Message))
-		if !i.goOn {
+		if !i.skipBad {
 			return refused
 		}
 		i.count.Skipped++
-		i.told("skipped: %v", refused)
+		i.infof("skipped: %v", refused)
 		i.batch = all[done+1:]
 	}
 	i.batch, i.bytes = nil, 0

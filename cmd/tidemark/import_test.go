@@ -79,7 +79,7 @@ func partOf(e events.Entry, index, count uint32) events.Entry {
 }
 
 func importing(x *executed, goOn bool) *importer {
-	return &importer{send: x.send, goOn: goOn, told: func(string, ...any) {}, started: map[events.Position]startedLine{}}
+	return &importer{send: x.send, skipBad: goOn, infof: func(string, ...any) {}, started: map[events.Position]startedLine{}}
 }
 
 // TestImportExecutesWhatHappened: operations by their end, runs when they are complete,
@@ -103,7 +103,7 @@ func TestImportExecutesWhatHappened(t *testing.T) {
 	)
 	x := &executed{}
 	i := importing(x, false)
-	if err := i.all(t.Context(), strings.NewReader(text)); err != nil {
+	if err := i.importAll(t.Context(), strings.NewReader(text)); err != nil {
 		t.Fatal(err)
 	}
 	if want := []string{"written", "written", "image_resized", "written", "written", "written"}; !slices.Equal(x.kinds, want) {
@@ -112,7 +112,7 @@ func TestImportExecutesWhatHappened(t *testing.T) {
 	if want := []uint64{1, 3, 9, 10, 13}; !slices.Equal(x.offsets, want) {
 		t.Errorf("writes at %v, want %v", x.offsets, want)
 	}
-	if want := (imported{Executed: 6, LeftOut: 7}); i.count != want {
+	if want := (importResult{Executed: 6, LeftOut: 7}); i.count != want {
 		t.Errorf("counted %+v, want %+v", i.count, want)
 	}
 }
@@ -130,13 +130,13 @@ func TestImportFinishesWhatWasStarted(t *testing.T) {
 	)
 	x := &executed{}
 	i := importing(x, false)
-	if err := i.all(t.Context(), strings.NewReader(text)); err != nil {
+	if err := i.importAll(t.Context(), strings.NewReader(text)); err != nil {
 		t.Fatal(err)
 	}
 	if want := []string{"written", "written", "image_flattened", "image_resized"}; !slices.Equal(x.kinds, want) {
 		t.Errorf("executed %v, want %v", x.kinds, want)
 	}
-	if want := (imported{Executed: 4, LeftOut: 1}); i.count != want {
+	if want := (importResult{Executed: 4, LeftOut: 1}); i.count != want {
 		t.Errorf("counted %+v, want %+v", i.count, want)
 	}
 }
@@ -155,13 +155,13 @@ func TestImportStopsAtTheFirstBadLine(t *testing.T) {
 		"without its name": {strings.Join(good[:4], "") + lineWithoutName(t) + good[4], "line 5: "},
 	} {
 		x := &executed{}
-		err := importing(x, false).all(t.Context(), strings.NewReader(c.text))
+		err := importing(x, false).importAll(t.Context(), strings.NewReader(c.text))
 		if fault.ExitCode(err) != 1 || !strings.HasPrefix(err.Error(), c.line) || !slices.Equal(x.offsets, []uint64{1, 2}) {
 			t.Errorf("%s: writes at %v, then %v", name, x.offsets, err)
 		}
 		x = &executed{}
 		i := importing(x, true)
-		err = i.all(t.Context(), strings.NewReader(c.text))
+		err = i.importAll(t.Context(), strings.NewReader(c.text))
 		if fault.ExitCode(err) != 1 || i.count.Skipped != 1 || name != "truncated" && !slices.Equal(x.offsets, []uint64{1, 2, 3}) {
 			t.Errorf("%s, going on: writes at %v, %+v, then %v", name, x.offsets, i.count, err)
 		}
@@ -180,42 +180,42 @@ func lineWithoutName(t *testing.T) string {
 func TestImportOfWhatTheSiteRefuses(t *testing.T) {
 	text := file(t, write(1, 1), write(2, 1), write(3, 1), write(4, 1))
 	x := &executed{refuses: map[uint64]bool{2: true}}
-	err := importing(x, false).all(t.Context(), strings.NewReader(text))
+	err := importing(x, false).importAll(t.Context(), strings.NewReader(text))
 	if fault.ExitCode(err) != 1 || err.Error() != "line 4: no room" || !slices.Equal(x.offsets, []uint64{1}) {
 		t.Errorf("writes at %v, then %v", x.offsets, err)
 	}
 	x = &executed{refuses: map[uint64]bool{2: true, 4: true}}
 	i := importing(x, true)
-	err = i.all(t.Context(), strings.NewReader(text))
-	if fault.ExitCode(err) != 1 || i.count != (imported{Executed: 2, Skipped: 2}) || !slices.Equal(x.offsets, []uint64{1, 3}) {
+	err = i.importAll(t.Context(), strings.NewReader(text))
+	if fault.ExitCode(err) != 1 || i.count != (importResult{Executed: 2, Skipped: 2}) || !slices.Equal(x.offsets, []uint64{1, 3}) {
 		t.Errorf("going on: writes at %v, %+v, then %v", x.offsets, i.count, err)
 	}
 	// A change of several entries of which one line is bad does not come to be.
 	parts := strings.SplitAfter(file(t, partOf(write(1, 1), 0, 2), partOf(write(2, 1), 1, 2), write(3, 1)), "\n")
 	x = &executed{}
 	i = importing(x, true)
-	err = i.all(t.Context(), strings.NewReader(parts[2]+"1 {}\n"+parts[3]+parts[4]))
-	if fault.ExitCode(err) != 1 || i.count != (imported{Executed: 1, LeftOut: 2, Skipped: 1}) || !slices.Equal(x.offsets, []uint64{3}) {
+	err = i.importAll(t.Context(), strings.NewReader(parts[2]+"1 {}\n"+parts[3]+parts[4]))
+	if fault.ExitCode(err) != 1 || i.count != (importResult{Executed: 1, LeftOut: 2, Skipped: 1}) || !slices.Equal(x.offsets, []uint64{3}) {
 		t.Errorf("a bad line in a change of several: writes at %v, %+v, then %v", x.offsets, i.count, err)
 	}
 	broken := importing(&executed{}, true)
 	broken.send = func(context.Context, []api.ImportEntry) (api.JournalImportReply, error) {
 		return api.JournalImportReply{Executed: 4, Refused: &rpc.Refusal{}}, nil
 	}
-	if err := broken.all(t.Context(), strings.NewReader(text)); fault.CodeOf(err) != fault.Corrupt {
+	if err := broken.importAll(t.Context(), strings.NewReader(text)); fault.CodeOf(err) != fault.Corrupt {
 		t.Errorf("an answer that contradicts itself: %v", err)
 	}
 	broken.send = func(context.Context, []api.ImportEntry) (api.JournalImportReply, error) {
 		return api.JournalImportReply{Executed: 3}, nil
 	}
-	if err := broken.all(t.Context(), strings.NewReader(text)); fault.CodeOf(err) != fault.Corrupt {
+	if err := broken.importAll(t.Context(), strings.NewReader(text)); fault.CodeOf(err) != fault.Corrupt {
 		t.Errorf("an answer about fewer: %v", err)
 	}
 	gone := fault.New(fault.NotPrimary, "promote it first")
 	broken.send = func(context.Context, []api.ImportEntry) (api.JournalImportReply, error) {
 		return api.JournalImportReply{}, gone
 	}
-	if err := broken.all(t.Context(), strings.NewReader(text)); !errors.Is(err, gone) {
+	if err := broken.importAll(t.Context(), strings.NewReader(text)); !errors.Is(err, gone) {
 		t.Errorf("a site that refuses all: %v", err)
 	}
 }
@@ -228,7 +228,7 @@ func TestImportSendsBoundedRequests(t *testing.T) {
 		want = append(want, i)
 	}
 	x := &executed{}
-	if err := importing(x, false).all(t.Context(), strings.NewReader(file(t, entries...))); err != nil {
+	if err := importing(x, false).importAll(t.Context(), strings.NewReader(file(t, entries...))); err != nil {
 		t.Fatal(err)
 	}
 	if !slices.Equal(x.offsets, want) || x.requests != 6 || x.most > events.MessageBytesMax {
@@ -249,16 +249,16 @@ func TestImportOfASavedFile(t *testing.T) {
 		"spaces behind the lines": strings.ReplaceAll(text, "\n", " \t\n"), "empty lines at the ends": "\n\n" + text + "\n\n",
 	} {
 		x := &executed{}
-		if err := importing(x, false).all(t.Context(), strings.NewReader(saved)); err != nil || !slices.Equal(x.offsets, []uint64{1, 2, 3}) {
+		if err := importing(x, false).importAll(t.Context(), strings.NewReader(saved)); err != nil || !slices.Equal(x.offsets, []uint64{1, 2, 3}) {
 			t.Errorf("%s: writes at %v, %v", how, x.offsets, err)
 		}
 	}
 	for _, nothing := range []string{"", "\r\n", "\r\r", "\ufeff", "# notes"} {
-		if err := importing(&executed{}, false).all(t.Context(), strings.NewReader(nothing)); fault.CodeOf(err) != fault.Corrupt {
+		if err := importing(&executed{}, false).importAll(t.Context(), strings.NewReader(nothing)); fault.CodeOf(err) != fault.Corrupt {
 			t.Errorf("an import of %q: %v", nothing, err)
 		}
 	}
-	if err := importing(&executed{}, false).all(t.Context(), strings.NewReader(journaltext.Title+"vms/new")); err != nil {
+	if err := importing(&executed{}, false).importAll(t.Context(), strings.NewReader(journaltext.Title+"vms/new")); err != nil {
 		t.Errorf("an import of an empty journal: %v", err)
 	}
 }
@@ -266,7 +266,7 @@ func TestImportOfASavedFile(t *testing.T) {
 // TestImportRefusesALongLineAtOnce: what follows it may be a whole disk.
 func TestImportRefusesALongLineAtOnce(t *testing.T) {
 	disk := &io.LimitedReader{R: zeroes{}, N: 1 << 40}
-	err := importing(&executed{}, false).all(t.Context(), disk)
+	err := importing(&executed{}, false).importAll(t.Context(), disk)
 	if read := 1<<40 - disk.N; fault.CodeOf(err) != fault.Corrupt || read > 2*journaltext.LineBytesMax {
 		t.Errorf("%v after %d bytes", err, read)
 	}
@@ -286,7 +286,7 @@ func FuzzImport(f *testing.F) {
 	f.Add(`83 {"position":{"tag":1,"entry":1},"image_name":"d","kind":"image_resized","image":1,"size":1}`)
 	f.Fuzz(func(t *testing.T, text string) {
 		x := &executed{}
-		err := importing(x, true).all(t.Context(), strings.NewReader(text))
+		err := importing(x, true).importAll(t.Context(), strings.NewReader(text))
 		if err != nil && fault.CodeOf(err) != fault.Corrupt || errors.Is(err, io.ErrUnexpectedEOF) {
 			t.Error(err)
 		}

@@ -15,9 +15,9 @@ func importsOf(number int, l journaltext.Line, fact events.Event) ([]importLine,
 		events.HistoryConfigured, events.RestorePointSet, events.RestorePointsDropped:
 		return nil, nil
 	case events.JobBecameReady:
-		return nil, beyondImport("an active commit became ready")
+		return nil, notImportable("an active commit became ready")
 	case events.ImageRestored:
-		return nil, beyondImport("an image was restored")
+		return nil, notImportable("an image was restored")
 	case events.JobDecided:
 		return importsOfDecision(number, l, e)
 	}
@@ -30,7 +30,7 @@ func importsOfDecision(number int, l journaltext.Line, e events.JobDecided) ([]i
 	const byName = 1 // stands for any number: images and snapshots are matched by name
 	switch {
 	case e.Ending == events.JobPivoted, e.Ending == events.JobStopped, e.Ending == events.JobAbandoned:
-		return nil, beyondImport(fmt.Sprintf("an active commit was %s", e.Ending))
+		return nil, notImportable(fmt.Sprintf("an active commit was %s", e.Ending))
 	case len(e.Remove) != len(l.Snapshots):
 		return nil, fmt.Errorf("%w: it does not name its snapshots", errLine)
 	case e.Ending == events.JobCompleted && len(e.Remove) == 0 && l.Image != "": // a commit removes some, and a restore has no image
@@ -48,6 +48,6 @@ func importsOfDecision(number int, l journaltext.Line, e events.JobDecided) ([]i
 	return lines, nil
 }
 
-func beyondImport(what string) error {
+func notImportable(what string) error {
 	return fmt.Errorf("%w: here %s, which rests on layers that an export does not hold; copy the images as they are now instead", errLine, what)
 }

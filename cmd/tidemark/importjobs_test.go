@@ -43,7 +43,7 @@ func TestImportTakesOfJobsOnlyWhatTheyMadeTrue(t *testing.T) {
 			}
 		}
 		x := &executed{}
-		err := importing(x, false).all(t.Context(), strings.NewReader(string(text)))
+		err := importing(x, false).importAll(t.Context(), strings.NewReader(string(text)))
 		if (err == nil) != (c.refusal == "") || err != nil && !strings.Contains(err.Error(), c.refusal) || !slices.Equal(x.kinds, c.kinds) {
 			t.Errorf("%s: executed %v, %v; want %v, %q", name, x.kinds, err, c.kinds, c.refusal)
 		}

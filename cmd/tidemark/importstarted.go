@@ -26,7 +26,7 @@ func (i *importer) finishStarted(ctx context.Context) error {
 			i.add(lines...)
 			continue
 		}
-		if err := i.bad(ctx, badLine(o.number, err)); err != nil {
+		if err := i.skipOrStop(ctx, badLine(o.number, err)); err != nil {
 			return err
 		}
 	}

@@ -10,7 +10,7 @@ import (
 )
 
 // ReadText reads a text file of at most limit bytes. "-" is standard input.
-func (c *Console) textOrStdin(name string, limit int64) (string, error) {
+func (c *Console) ReadText(name string, limit int64) (string, error) {
 	if name != "-" {
 		text, err := textfile.File(name, limit)
 		if err != nil {
@@ -18,7 +18,7 @@ func (c *Console) textOrStdin(name string, limit int64) (string, error) {
 		}
 		return text, nil
 	}
-	text, err := textfile.Read(c.in, limit)
+	text, err := textfile.Read(c.In, limit)
 	if err != nil {
 		return "", fault.New(fault.Usage, "%s: %w", nameOfInput(name), err)
 	}
@@ -26,8 +26,8 @@ func (c *Console) textOrStdin(name string, limit int64) (string, error) {
 }
 
 // ReadWord reads a file that contains one word, such as a token. Its errors do not include the word.
-func (c *Console) wordOf(name string, limit int64) (string, error) {
-	text, err := c.textOrStdin(name, limit)
+func (c *Console) ReadWord(name string, limit int64) (string, error) {
+	text, err := c.ReadText(name, limit)
 	if err != nil {
 		return "", err
 	}
@@ -46,20 +46,20 @@ func nameOfInput(name string) string {
 }
 
 // ReadBytes reads a binary file of at most limit bytes. "-" is standard input.
-func (c *Console) fileOrStdin(name string, limit int64) ([]byte, error) {
+func (c *Console) ReadBytes(name string, limit int64) ([]byte, error) {
 	if name == "-" {
-		return readLimited(c.in, limit)
+		return ReadLimited(c.In, limit)
 	}
 	f, err := os.Open(name)
 	if err != nil {
 		return nil, fault.New(fault.Usage, "%w", err)
 	}
 	defer func() { _ = f.Close() }() // read-only
-	return readLimited(f, limit)
+	return ReadLimited(f, limit)
 }
 
 // ReadLimited reads all of r, and fails if that is more than limit bytes.
-func readLimited(r io.Reader, limit int64) ([]byte, error) {
+func ReadLimited(r io.Reader, limit int64) ([]byte, error) {
 	data, err := io.ReadAll(io.LimitReader(r, limit+1))
 	if err != nil {
 		return nil, fmt.Errorf("read input: %w", err)

@@ -68,7 +68,7 @@ func TestSecretsAreReadHoweverTheyWereSaved(t *testing.T) {
 			}
 		}
 	}
-	if _, err := readToken(&cli{Console: Console{in: bytes.NewBufferString("one\ntwo\n")}}, "-"); fault.CodeOf(err) != fault.Usage || !strings.Contains(err.Error(), "standard input: it has 2 lines") {
+	if _, err := readToken(&cli{Console: Console{In: bytes.NewBufferString("one\ntwo\n")}}, "-"); fault.CodeOf(err) != fault.Usage || !strings.Contains(err.Error(), "standard input: it has 2 lines") {
 		t.Errorf("two lines: %v", err)
 	}
 }

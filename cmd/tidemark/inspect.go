@@ -20,12 +20,12 @@ func newJournalInspect(c *cli) *cobra.Command {
 checksums form a chain, and that no part of a large write lacks its earlier
 parts. Errors go to stderr, and the exit code is then 1.`,
 		RunE: c.action(func(ctx context.Context, args []string) error {
-			name, err := parseDirectory(args[0])
+			name, err := ParseDirectory(args[0])
 			if err != nil {
 				return err
 			}
 			s := c.client()
-			defer s.close()
+			defer s.Close()
 			return c.journals(s).Inspect(ctx, name, verbose)
 		}),
 	}
@@ -35,32 +35,32 @@ parts. Errors go to stderr, and the exit code is then 1.`,
 
 // Inspect checks a journal for damage and prints the result. With verbose it also prints every entry.
 func (s *Session) Inspect(ctx context.Context, name events.DirectoryName, verbose bool) error {
-	j, err := s.journalOf(ctx, name)
+	j, err := s.openStream(ctx, name)
 	if err != nil {
 		return err
 	}
 	found := &inspection{}
 	if verbose {
-		out := s.console.out
+		out := s.console.Out
 		if s.console.JSON() {
-			out = s.console.messages
+			out = s.console.Messages
 		}
-		found.shown = func(e journaltext.Shown) error { return writeLine(out, e) }
+		found.show = func(e journaltext.Shown) error { return WriteJSONLine(out, e) }
 	}
-	if err := found.all(ctx, j); err != nil {
+	if err := found.inspectAll(ctx, j); err != nil {
 		return err
 	}
-	return s.showInspection(name, &found.inspected)
+	return s.showInspection(name, &found.inspectResult)
 }
 
 // showInspection prints the result, and returns an error if the journal has errors.
-func (s *Session) showInspection(name events.DirectoryName, found *inspected) error {
+func (s *Session) showInspection(name events.DirectoryName, found *inspectResult) error {
 	for _, p := range found.Problems {
-		s.console.say("message %d: %s", p.Sequence, p.Error)
+		s.console.Infof("message %d: %s", p.Sequence, p.Error)
 	}
-	found.Problems = list(found.Problems)
-	err := s.console.show(found, func(t *table) {
-		t.row(fmt.Sprintf("%d entries inspected, %d errors", found.Entries, found.Errors))
+	found.Problems = List(found.Problems)
+	err := s.console.Show(found, func(t *Table) {
+		t.Row(fmt.Sprintf("%d entries inspected, %d errors", found.Entries, found.Errors))
 	})
 	if err == nil && found.Errors > 0 {
 		err = fault.New(fault.Corrupt, "journal of %s: %d errors", name, found.Errors)
@@ -72,7 +72,7 @@ func (s *Session) showInspection(name events.DirectoryName, found *inspected) er
 const problemsMax = 1000
 
 // inspectResult is the output of an inspection.
-type inspected struct {
+type inspectResult struct {
 	Messages uint64          `json:"messages"`
 	Tags     uint64          `json:"tags"`
 	Entries  uint64          `json:"entries"`
@@ -90,8 +90,8 @@ type problem struct {
 
 // inspection checks a journal, message by message.
 type inspection struct {
-	inspected
-	shown func(journaltext.Shown) error // nil: entries are not shown
+	inspectResult
+	show func(journaltext.Shown) error // nil: entries are not shown
 
 	// known is set if the next message must continue mark. It is false at the start and after an unreadable message.
 	known bool
@@ -100,14 +100,14 @@ type inspection struct {
 }
 
 // inspectAll inspects a stream. Missing messages count as errors of the journal.
-func (n *inspection) all(ctx context.Context, j journalStream) error {
+func (n *inspection) inspectAll(ctx context.Context, j stream) error {
 	missing := func(first, last uint64, cut bool) {
 		if !cut {
 			n.fail(first, "the messages up to %d are missing", last)
 		}
 		n.known, n.open = false, events.Part{}
 	}
-	return j.readPast(ctx, missing, func(m bus.Message) error { return n.message(m.Sequence, m.Data) })
+	return j.readAcrossGaps(ctx, missing, func(m bus.Message) error { return n.checkMessage(m.Sequence, m.Data) })
 }
 
 func (n *inspection) fail(sequence uint64, format string, args ...any) {
@@ -118,7 +118,7 @@ func (n *inspection) fail(sequence uint64, format string, args ...any) {
 }
 
 // checkMessage checks the next message. It returns an error only if printing an entry fails.
-func (n *inspection) message(sequence uint64, data []byte) error {
+func (n *inspection) checkMessage(sequence uint64, data []byte) error {
 	n.Messages++
 	m, err := events.DecodeJournal(data)
 	if err != nil {
@@ -134,22 +134,22 @@ func (n *inspection) message(sequence uint64, data []byte) error {
 	switch m := m.(type) {
 	case *events.TagClaimed:
 		n.Tags++
-		n.broken()
+		n.voidOpenRun()
 	case *events.Batch:
-		err = n.batch(sequence, m)
+		err = n.checkBatch(sequence, m)
 	}
 	n.known, n.mark, n.Last = true, m.Ends(), m.Ends().Position
 	return err
 }
 
-func (n *inspection) batch(sequence uint64, b *events.Batch) error {
+func (n *inspection) checkBatch(sequence uint64, b *events.Batch) error {
 	for i, e := range b.Entries {
 		if n.Entries++; n.First == 0 {
 			n.First = b.Position(i)
 		}
-		n.part(sequence, b.Position(i), e.Part, n.known || i > 0)
-		if n.shown != nil {
-			if err := n.shown(journaltext.Shown{Position: b.Position(i), Entry: e}); err != nil {
+		n.checkPart(sequence, b.Position(i), e.Part, n.known || i > 0)
+		if n.show != nil {
+			if err := n.show(journaltext.Shown{Position: b.Position(i), Entry: e}); err != nil {
 				return err
 			}
 		}
@@ -158,9 +158,9 @@ func (n *inspection) batch(sequence uint64, b *events.Batch) error {
 }
 
 // checkPart checks that a part of a change follows the previous part, unless the previous entry is unknown.
-func (n *inspection) part(sequence uint64, at events.Position, p events.Part, known bool) {
+func (n *inspection) checkPart(sequence uint64, at events.Position, p events.Part, known bool) {
 	if !p.Continues(n.open) {
-		n.broken()
+		n.voidOpenRun()
 	}
 	if p.Index > 0 && n.open == (events.Part{}) && known {
 		n.fail(sequence, "entry %s is part %d of %d without those before it", at, p.Index, p.Count)
@@ -171,7 +171,7 @@ func (n *inspection) part(sequence uint64, at events.Position, p events.Part, kn
 }
 
 // voidOpenRun counts the parts of the open change as void, because it will not be completed.
-func (n *inspection) broken() {
+func (n *inspection) voidOpenRun() {
 	if n.open.Count != 0 {
 		n.Void += uint64(n.open.Index) + 1
 	}

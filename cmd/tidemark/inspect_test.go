@@ -24,15 +24,15 @@ func journalMessages(t *testing.T, batches ...[]events.Entry) [][]byte {
 	return all
 }
 
-func inspect(t *testing.T, messages [][]byte) inspected {
+func inspect(t *testing.T, messages [][]byte) inspectResult {
 	t.Helper()
 	n := &inspection{}
 	for i, m := range messages {
-		if err := n.message(uint64(i+1), m); err != nil {
+		if err := n.checkMessage(uint64(i+1), m); err != nil {
 			t.Fatal(err)
 		}
 	}
-	return n.inspected
+	return n.inspectResult
 }
 
 func TestInspectionFindsWhatIsWrong(t *testing.T) {

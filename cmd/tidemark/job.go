@@ -31,7 +31,7 @@ A name stands for the newest job of that image or directory.`
 func newJobList(c *cli) *cobra.Command {
 	return &cobra.Command{
 		Use: "list [POOL[/DIR[/IMAGE]]]", Short: "List jobs, oldest first", Args: takes(0, 1),
-		RunE: c.request(func(ctx context.Context, s *client, args []string) error {
+		RunE: c.request(func(ctx context.Context, s *Client, args []string) error {
 			if len(args) == 0 || !strings.Contains(args[0], "/") {
 				return listAllJobs(ctx, c, s, args)
 			}
@@ -39,7 +39,7 @@ func newJobList(c *cli) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			jobs, err := CallHostRetry[[]api.Job](ctx, s, t.directory, api.JobList, api.ImageRequest{Image: t.image})
+			jobs, err := CallHostRetry[[]api.Job](ctx, s, t.Directory, api.JobList, api.ImageRequest{Image: t.Image})
 			if err != nil {
 				return err
 			}
@@ -49,32 +49,32 @@ func newJobList(c *cli) *cobra.Command {
 }
 
 // listAllJobs prints the jobs of a pool or of the site, and fails afterwards if a directory has not answered.
-func listAllJobs(ctx context.Context, c *cli, s *client, pool []string) error {
-	dirs, err := s.directories(ctx, pool)
+func listAllJobs(ctx context.Context, c *cli, s *Client, pool []string) error {
+	dirs, err := s.Directories(ctx, pool)
 	if err != nil {
 		return err
 	}
 	var jobs []api.Job
 	var missing error
-	for _, a := range askHolders[[]api.Job](ctx, s, dirs, api.JobList) {
-		jobs, missing = append(jobs, a.reply...), cmp.Or(missing, a.err)
+	for _, a := range CallHosts[[]api.Job](ctx, s, dirs, api.JobList) {
+		jobs, missing = append(jobs, a.Reply...), cmp.Or(missing, a.Err)
 	}
 	slices.SortStableFunc(jobs, func(a, b api.Job) int { return cmp.Compare(a.Created, b.Created) })
 	return cmp.Or(showJobs(c, jobs), missing)
 }
 
 func showJobs(c *cli, jobs []api.Job) error {
-	return c.show(list(jobs), func(t *table) { jobRows(t, jobs...) })
+	return c.Show(List(jobs), func(t *Table) { jobRows(t, jobs...) })
 }
 
 // findJobs is [admin.Client.Find], but also accepts an image name that only its jobs still have, such as a clone's name
 // after the pivot.
-func findJobs(ctx context.Context, s *client, text string) (target, error) {
+func findJobs(ctx context.Context, s *Client, text string) (Target, error) {
 	if strings.Contains(text, "@") {
-		return target{}, fault.New(fault.Usage, "%q names a snapshot, and jobs belong to images and directories", text)
+		return Target{}, fault.New(fault.Usage, "%q names a snapshot, and jobs belong to images and directories", text)
 	}
-	t, missing := s.find(ctx, text)
-	name, err := parseImage(text)
+	t, missing := s.Find(ctx, text)
+	name, err := ParseImage(text)
 	if fault.CodeOf(missing) != fault.NotFound || err != nil {
 		return t, missing
 	}
@@ -86,26 +86,26 @@ func findJobs(ctx context.Context, s *client, text string) (target, error) {
 	if len(jobs) == 0 && (err == nil || fault.CodeOf(err) == fault.NotFound) {
 		return t, missing
 	}
-	return target{directory: d, image: name.Image}, err
+	return Target{Directory: d, Image: name.Image}, err
 }
 
 // jobAction is [cli.action] for a command whose first argument names a job. f returns the job to print. Its context has
 // no deadline.
-func jobAction(c *cli, f func(context.Context, *client, api.Directory, api.Job) (api.Job, error)) func(*cobra.Command, []string) error {
+func jobAction(c *cli, f func(context.Context, *Client, api.Directory, api.Job) (api.Job, error)) func(*cobra.Command, []string) error {
 	return c.action(func(ctx context.Context, args []string) error {
 		s := c.client()
-		defer s.close()
-		asking, cancel := context.WithTimeout(ctx, c.timeout)
+		defer s.Close()
+		reqCtx, cancel := context.WithTimeout(ctx, c.timeout)
 		defer cancel()
-		t, err := findJobs(asking, s, args[0])
+		t, err := findJobs(reqCtx, s, args[0])
 		if err != nil {
 			return err
 		}
-		job, err := CallHostRetry[api.Job](asking, s, t.directory, api.JobInfo, api.JobRequest{Image: t.image})
+		job, err := CallHostRetry[api.Job](reqCtx, s, t.Directory, api.JobInfo, api.JobRequest{Image: t.Image})
 		if err != nil {
 			return err
 		}
-		if job, err = f(ctx, s, t.directory, job); err != nil {
+		if job, err = f(ctx, s, t.Directory, job); err != nil {
 			return err
 		}
 		return showJob(c, job)
@@ -115,7 +115,7 @@ func jobAction(c *cli, f func(context.Context, *client, api.Directory, api.Job) 
 func newJobInfo(c *cli) *cobra.Command {
 	return &cobra.Command{
 		Use: "info POOL/DIR[/IMAGE]", Short: "Show a job", Args: takes(1, 1),
-		RunE: jobAction(c, func(_ context.Context, _ *client, _ api.Directory, job api.Job) (api.Job, error) { return job, nil }),
+		RunE: jobAction(c, func(_ context.Context, _ *Client, _ api.Directory, job api.Job) (api.Job, error) { return job, nil }),
 	}
 }
 
@@ -125,7 +125,7 @@ func newJobWait(c *cli) *cobra.Command {
 		Long: `Waits until a job is ready or has ended. It fails if the job fails, is paused by
 an error, or is given up. An interrupt leaves the job running.
 --timeout limits the time without a progress report, not the total time.`,
-		RunE: jobAction(c, func(ctx context.Context, s *client, d api.Directory, job api.Job) (api.Job, error) {
+		RunE: jobAction(c, func(ctx context.Context, s *Client, d api.Directory, job api.Job) (api.Job, error) {
 			return awaitSuccess(ctx, c, s, d, job)
 		}),
 	}
@@ -156,9 +156,9 @@ abandoned.`,
 func endingCommand(c *cli, request *api.JobVerbRequest, cmd *cobra.Command) *cobra.Command {
 	async := cmd.Flags().Bool("async", false, "do not wait until the job has ended")
 	cmd.Args = takes(1, 1)
-	cmd.RunE = jobAction(c, func(ctx context.Context, s *client, d api.Directory, job api.Job) (api.Job, error) {
+	cmd.RunE = jobAction(c, func(ctx context.Context, s *Client, d api.Directory, job api.Job) (api.Job, error) {
 		if *async {
-			return sayToJob(ctx, c, s, d, job, *request)
+			return controlJob(ctx, c, s, d, job, *request)
 		}
 		return endJob(ctx, c, s, d, job, *request)
 	})
@@ -168,20 +168,20 @@ func endingCommand(c *cli, request *api.JobVerbRequest, cmd *cobra.Command) *cob
 func newJobVerb(c *cli, verb events.JobVerb, short string) *cobra.Command {
 	return &cobra.Command{
 		Use: string(verb) + " POOL/DIR[/IMAGE]", Short: short, Args: takes(1, 1),
-		RunE: jobAction(c, func(ctx context.Context, s *client, d api.Directory, job api.Job) (api.Job, error) {
-			return sayToJob(ctx, c, s, d, job, api.JobVerbRequest{Verb: verb})
+		RunE: jobAction(c, func(ctx context.Context, s *Client, d api.Directory, job api.Job) (api.Job, error) {
+			return controlJob(ctx, c, s, d, job, api.JobVerbRequest{Verb: verb})
 		}),
 	}
 }
 
 func newJobLimit(c *cli) *cobra.Command {
-	var limit rate
+	var limit Rate
 	cmd := &cobra.Command{
 		Use: "limit POOL/DIR[/IMAGE] RATE", Short: "Change how fast a job may copy",
 		Long: "Changes how many bytes a job may copy per second, like 10MiB; 0 or unlimited: no bound.",
 		Args: cobra.MatchAll(takes(2, 2), func(_ *cobra.Command, args []string) error { return limit.Set(args[1]) }),
-		RunE: jobAction(c, func(ctx context.Context, s *client, d api.Directory, job api.Job) (api.Job, error) {
-			return sayToJob(ctx, c, s, d, job, api.JobVerbRequest{Verb: events.JobLimit, Bandwidth: uint64(limit)})
+		RunE: jobAction(c, func(ctx context.Context, s *Client, d api.Directory, job api.Job) (api.Job, error) {
+			return controlJob(ctx, c, s, d, job, api.JobVerbRequest{Verb: events.JobLimit, Bandwidth: uint64(limit)})
 		}),
 	}
 	cmd.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error {
@@ -194,19 +194,19 @@ func newJobLimit(c *cli) *cobra.Command {
 }
 
 // controlJob sends a verb to a job, and returns the job's state once the verb is recorded.
-func sayToJob(ctx context.Context, c *cli, s *client, d api.Directory, job api.Job, request api.JobVerbRequest) (api.Job, error) {
+func controlJob(ctx context.Context, c *cli, s *Client, d api.Directory, job api.Job, request api.JobVerbRequest) (api.Job, error) {
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
 	if job.Type.OfCopy() {
-		return sayToCopyJob(ctx, s, d, job, request)
+		return controlCopyJob(ctx, s, d, job, request)
 	}
 	request.JobRequest = api.JobRequest{Image: job.Image, ID: job.ID}
 	return CallHostRetry[api.Job](ctx, s, d, api.JobSay, request)
 }
 
 // endJob pivots or cancels a job, and waits until it is concluded.
-func endJob(ctx context.Context, c *cli, s *client, d api.Directory, job api.Job, request api.JobVerbRequest) (api.Job, error) {
-	job, err := sayToJob(ctx, c, s, d, job, request)
+func endJob(ctx context.Context, c *cli, s *Client, d api.Directory, job api.Job, request api.JobVerbRequest) (api.Job, error) {
+	job, err := controlJob(ctx, c, s, d, job, request)
 	if err != nil {
 		return job, err
 	}
@@ -214,16 +214,16 @@ func endJob(ctx context.Context, c *cli, s *client, d api.Directory, job api.Job
 }
 
 // jobRows writes one line for each job.
-func jobRows(t *table, jobs ...api.Job) {
-	t.row("JOB OF", "TYPE", "STATE", "ENDING", "PROGRESS", "BANDWIDTH", "ID", "ERROR")
+func jobRows(t *Table, jobs ...api.Job) {
+	t.Row("JOB OF", "TYPE", "STATE", "ENDING", "PROGRESS", "BANDWIDTH", "ID", "ERROR")
 	for _, j := range jobs {
-		t.row(j.Name, j.Type, j.State, j.Ending, jobProgress(j), jobBandwidth(j), j.ID, j.Error)
+		t.Row(j.Name, j.Type, j.State, j.Ending, jobProgress(j), jobBandwidth(j), j.ID, j.Error)
 	}
 }
 
 // showJob prints the details of a job.
 func showJob(c *cli, job api.Job) error {
-	return c.show(job, func(t *table) {
+	return c.Show(job, func(t *Table) {
 		var ready, moment, ended string
 		if job.ReadyAt != nil {
 			ready = job.ReadyAt.String()
@@ -253,7 +253,7 @@ func showJob(c *cli, job api.Job) error {
 			{"ended", ended},
 		} {
 			if row[1] != "" {
-				t.row(row[0]+":", row[1])
+				t.Row(row[0]+":", row[1])
 			}
 		}
 	})
@@ -268,7 +268,7 @@ func jobProgress(job api.Job) string {
 
 func jobBandwidth(job api.Job) string {
 	if job.Bandwidth == 0 {
-		return unlimited
+		return Unlimited
 	}
 	return overview.Size(job.Bandwidth) + "/s"
 }

@@ -12,13 +12,13 @@ import (
 // settingPollsMax and settingPollInterval bound the wait for a setting to reach the host. The wait is bounded because
 // another client may change the setting back.
 const (
-	settingLooks = 250
-	settingPause = 20 * time.Millisecond
+	settingPollsMax     = 250
+	settingPollInterval = 20 * time.Millisecond
 )
 
 // controlCopyJob sends a verb to a first sync, a resync or a verification. Pause, resume and limit change the same
 // settings as `mirror pause`, `mirror resume` and `mirror set`, so they outlast the job.
-func sayToCopyJob(ctx context.Context, s *client, d api.Directory, job api.Job, r api.JobVerbRequest) (api.Job, error) {
+func controlCopyJob(ctx context.Context, s *Client, d api.Directory, job api.Job, r api.JobVerbRequest) (api.Job, error) {
 	if err := job.Take(r.Verb); err != nil {
 		return api.Job{}, err
 	}
@@ -35,16 +35,16 @@ func sayToCopyJob(ctx context.Context, s *client, d api.Directory, job api.Job, 
 	default:
 		return CallHostRetry[api.Job](ctx, s, d, api.JobSay, r)
 	}
-	if _, err := call[api.Directory](ctx, s, api.MirrorSet, settings); err != nil {
+	if _, err := Call[api.Directory](ctx, s, api.MirrorSet, settings); err != nil {
 		return api.Job{}, err
 	}
-	for range settingLooks {
+	for range settingPollsMax {
 		var err error
 		job, err = CallHostRetry[api.Job](ctx, s, d, api.JobInfo, r.JobRequest)
 		if err != nil || job.Ending != "" || arrived() {
 			return job, err
 		}
-		wait.Sleep(ctx, settingPause)
+		wait.Sleep(ctx, settingPollInterval)
 	}
 	return job, nil
 }

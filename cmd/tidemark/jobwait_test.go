@@ -66,8 +66,8 @@ func TestWaitingForAJob(t *testing.T) {
 			}
 			defer stop()
 			client := NewClient(ClientConfig{URL: site.Server.URL(), Timeouts: program.DefaultTimeouts()})
-			defer client.close()
-			_, err = awaitSuccess(ctx, &cli{timeout: testTime, Console: Console{noProgress: true}}, client, d, job(events.JobIsRunning, "", "").job)
+			defer client.Close()
+			_, err = awaitSuccess(ctx, &cli{timeout: testTimeout, Console: Console{NoProgress: true}}, client, d, job(events.JobIsRunning, "", "").job)
 			if fault.CodeOf(err) != c.code || err != nil && !strings.Contains(err.Error(), c.message) {
 				t.Errorf("%v (%s), want %q (%s)", err, fault.CodeOf(err), c.message, c.code)
 			}

@@ -32,74 +32,74 @@ func newJournal(c *cli) *cobra.Command {
 	)
 }
 
-func (c *cli) journalInfo(ctx context.Context, s *client, name events.DirectoryName) error {
-	j, err := askByName[api.Journal](ctx, s, name, api.JournalInfo, api.Nothing{})
+func (c *cli) journalInfo(ctx context.Context, s *Client, name events.DirectoryName) error {
+	j, err := CallByName[api.Journal](ctx, s, name, api.JournalInfo, api.Nothing{})
 	if err != nil {
 		return err
 	}
-	return c.show(j, func(t *table) {
-		t.row("journal of:", j.Name)
-		t.row("directory:", j.Directory)
-		t.row("history:", j.History)
-		t.row("stream:", j.Stream)
-		t.row("subject:", j.Subject)
-		t.row("durability:", j.Durability)
+	return c.Show(j, func(t *Table) {
+		t.Row("journal of:", j.Name)
+		t.Row("directory:", j.Directory)
+		t.Row("history:", j.History)
+		t.Row("stream:", j.Stream)
+		t.Row("subject:", j.Subject)
+		t.Row("durability:", j.Durability)
 		if j.InFlight == 0 {
 			return // a replica's journal has no write settings
 		}
 		if f := j.FrontLog; f != nil {
-			t.row("front log:", describeFrontLog(f))
+			t.Row("front log:", describeFrontLog(f))
 		}
-		t.row("limit:", overview.Size(j.BytesLimit))
-		t.row("flushed at:", overview.Size(j.FlushBytes), "or", limit(j.FlushEntries > 0, fmt.Sprint(j.FlushEntries, " entries")),
+		t.Row("limit:", overview.Size(j.BytesLimit))
+		t.Row("flushed at:", overview.Size(j.FlushBytes), "or", limitText(j.FlushEntries > 0, fmt.Sprint(j.FlushEntries, " entries")),
 			"or after", time.Duration(j.FlushSeconds*float64(time.Second)))
-		t.row("at once until a flush:", j.Writethrough)
-		t.row("appends in flight:", j.InFlight)
-		t.row("data in one entry:", overview.Size(j.PayloadBytes))
-		t.row("disconnects at:", limit(j.LagBytes > 0, overview.Size(j.LagBytes)), "or", limit(j.LagSeconds > 0, overview.Seconds(j.LagSeconds)))
+		t.Row("at once until a flush:", j.Writethrough)
+		t.Row("appends in flight:", j.InFlight)
+		t.Row("data in one entry:", overview.Size(j.PayloadBytes))
+		t.Row("disconnects at:", limitText(j.LagBytes > 0, overview.Size(j.LagBytes)), "or", limitText(j.LagSeconds > 0, overview.Seconds(j.LagSeconds)))
 		describeJournalSettings(t, j)
 	})
 }
 
 // limitText formats a limit that may be off.
-func limit(on bool, value any) any {
+func limitText(on bool, value any) any {
 	if on {
 		return value
 	}
 	return "no limit"
 }
 
-func (c *cli) journalStatus(ctx context.Context, s *client, name events.DirectoryName) error {
+func (c *cli) journalStatus(ctx context.Context, s *Client, name events.DirectoryName) error {
 	j, err := c.journals(s).Status(ctx, name)
 	if err != nil {
 		return err
 	}
-	j.Clients = list(j.Clients)
-	return c.show(j, func(t *table) {
-		t.row("state:", j.State, j.Error)
-		t.row("minimum:", j.Minimum)
-		t.row("last entry:", events.At(j.Tag, j.Entry))
-		t.row("entries ever:", j.Entries)
-		t.row("takes:", overview.Size(j.Bytes))
-		t.gap()
-		t.row("CLIENT", "STATE", "COMMITTED", "ENTRIES BEHIND", "BYTES BEHIND", "SEEN")
+	j.Clients = List(j.Clients)
+	return c.Show(j, func(t *Table) {
+		t.Row("state:", j.State, j.Error)
+		t.Row("minimum:", j.Minimum)
+		t.Row("last entry:", events.At(j.Tag, j.Entry))
+		t.Row("entries ever:", j.Entries)
+		t.Row("takes:", overview.Size(j.Bytes))
+		t.Gap()
+		t.Row("CLIENT", "STATE", "COMMITTED", "ENTRIES BEHIND", "BYTES BEHIND", "SEEN")
 		for _, client := range j.Clients {
-			t.row(client.ID, clientStanding(client), events.At(client.Commit.Tag, client.Commit.Entry), client.Entries,
+			t.Row(client.ID, clientStateText(client), events.At(client.Commit.Tag, client.Commit.Entry), client.Entries,
 				overview.Size(client.Bytes), client.Seen.Time().Format(time.RFC3339))
 		}
 	})
 }
 
-func (c *cli) journalTags(ctx context.Context, s *client, name events.DirectoryName) error {
+func (c *cli) journalTags(ctx context.Context, s *Client, name events.DirectoryName) error {
 	tags, err := c.journals(s).Tags(ctx, name)
 	if err != nil {
 		return err
 	}
-	return c.show(list(tags), func(t *table) {
-		names := s.siteNamesByUUID(ctx, name.Pool)
-		t.row("TAG", "REASON", "SITE", "NODE", "CONTINUES", "SINCE")
+	return c.Show(List(tags), func(t *Table) {
+		names := s.SiteNames(ctx, name.Pool)
+		t.Row("TAG", "REASON", "SITE", "NODE", "CONTINUES", "SINCE")
 		for _, tag := range tags {
-			t.row(tag.Tag, tag.Reason, cmp.Or(names[tag.Site], tag.Site), tag.Node, events.At(tag.Predecessor.Tag, tag.Predecessor.Entry), tag.At.Time().Format(time.RFC3339))
+			t.Row(tag.Tag, tag.Reason, cmp.Or(names[tag.Site], tag.Site), tag.Node, events.At(tag.Predecessor.Tag, tag.Predecessor.Entry), tag.At.Time().Format(time.RFC3339))
 		}
 	})
 }
@@ -111,14 +111,14 @@ func newJournalDisconnect(c *cli) *cobra.Command {
 		Long: `Stops retaining entries for a client, so that the journal can be trimmed. The
 client needs a resync when it returns. 'tidemark journal status' lists the
 clients' IDs.`,
-		RunE: c.requestDirectory(func(ctx context.Context, s *client, name events.DirectoryName) error {
+		RunE: c.requestDirectory(func(ctx context.Context, s *Client, name events.DirectoryName) error {
 			if id == "" {
 				return fault.New(fault.Usage, "say which client: --client ID, as `tidemark journal status` shows it")
 			}
-			if _, err := askByName[api.Nothing](ctx, s, name, api.JournalDisconnect, api.JournalClientRequest{Client: id}); err != nil {
+			if _, err := CallByName[api.Nothing](ctx, s, name, api.JournalDisconnect, api.JournalClientRequest{Client: id}); err != nil {
 				return err
 			}
-			return c.showDone("disconnected", id)
+			return c.ShowDone("disconnected", id)
 		}),
 	}
 	cmd.Flags().StringVar(&id, "client", "", "`ID` of the client: SITE.NODE")
@@ -132,4 +132,4 @@ func describeFrontLog(f *api.FrontLog) string {
 	return fmt.Sprintf("%s (has answered %d flushes, and %d messages early)", f.Mode, f.Flushes, f.Early)
 }
 
-func (c *cli) journals(s *client) *Session { return NewSession(&c.Console, s, c.timeout) }
+func (c *cli) journals(s *Client) *Session { return NewSession(&c.Console, s, c.timeout) }

@@ -15,25 +15,25 @@ import (
 // journalFlags are the flags of serve that configure journals.
 type journalFlags struct {
 	settings            journal.Settings
-	flushBytes, payload size
-	checkpointBytes     size
-	lagBytes            lagBytes
-	lagAge              lagAge
+	flushBytes, payload Size
+	checkpointBytes     Size
+	lagBytes            LagBytes
+	lagAge              LagDuration
 	frontLog            frontMode
 }
 
 func (j *journalFlags) register(f *pflag.FlagSet) {
 	j.settings = journal.DefaultSettings()
-	j.flushBytes, j.payload = size(j.settings.FlushBytes), size(j.settings.PayloadBytes)
+	j.flushBytes, j.payload = Size(j.settings.FlushBytes), Size(j.settings.PayloadBytes)
 	f.Var(&j.flushBytes, "journal-flush-bytes", "size at which a batch of entries is sent, up to 512KiB")
 	f.IntVar(&j.settings.FlushEntries, "journal-flush-entries", j.settings.FlushEntries, "number of entries at which a waiting batch is sent; 0: no limit")
-	durationVar(f, &j.settings.FlushAge, "journal-flush-age", j.settings.FlushAge, "how long a batch waits for more entries; 0: not at all")
+	DurationVar(f, &j.settings.FlushAge, "journal-flush-age", j.settings.FlushAge, "how long a batch waits for more entries; 0: not at all")
 	f.BoolVar(&j.settings.WritethroughUntilFlush, "journal-writethrough-until-flush", j.settings.WritethroughUntilFlush,
 		"send batches without waiting until a client's first flush")
 	f.IntVar(&j.settings.MaxInFlight, "journal-max-in-flight", j.settings.MaxInFlight, "batches in flight for each journal; must be 1")
 	f.Var(&j.payload, "journal-max-payload", "maximum data in one entry, from 512 to 256KiB; longer writes are split")
-	j.checkpointBytes = size(j.settings.CheckpointBytes)
-	durationVar(f, &j.settings.CheckpointAge, "journal-checkpoint-age", j.settings.CheckpointAge, "maximum time between checkpoints")
+	j.checkpointBytes = Size(j.settings.CheckpointBytes)
+	DurationVar(f, &j.settings.CheckpointAge, "journal-checkpoint-age", j.settings.CheckpointAge, "maximum time between checkpoints")
 	f.Var(&j.checkpointBytes, "journal-checkpoint-bytes", "maximum journal data between checkpoints; a restart replays it")
 	j.frontLog = frontMode(frontlog.Answers)
 	f.Var(&j.frontLog, "front-log", "what a small file beside each busy journal answers without waiting for NATS: off, flushes, or answers (writes too)")
@@ -91,29 +91,29 @@ func (m *frontMode) String() string { return string(*m) }
 func (m *frontMode) Type() string { return "mode" }
 
 // Never is the value that turns a limit off.
-const never = "never"
+const Never = "never"
 
 // LagBytes is a flag for a size or [Never], which is stored as -1. Zero selects the default.
-type lagBytes int64
+type LagBytes int64
 
 // Set implements pflag.Value.
-func (l *lagBytes) Set(text string) error {
-	if text == never {
+func (l *LagBytes) Set(text string) error {
+	if text == Never {
 		*l = -1
 		return nil
 	}
-	v, err := parseSize(text)
+	v, err := ParseSize(text)
 	if err == nil {
-		*l = lagBytes(v)
+		*l = LagBytes(v)
 	}
 	return err
 }
 
 // String implements pflag.Value.
-func (l *lagBytes) String() string {
+func (l *LagBytes) String() string {
 	switch {
 	case *l < 0:
-		return never
+		return Never
 	case *l == 0:
 		return ""
 	}
@@ -121,30 +121,30 @@ func (l *lagBytes) String() string {
 }
 
 // Type implements pflag.Value.
-func (l *lagBytes) Type() string { return "size" }
+func (l *LagBytes) Type() string { return "size" }
 
 // LagDuration is a flag for a duration or [Never], which is stored as -1. Zero selects the default.
-type lagAge time.Duration
+type LagDuration time.Duration
 
 // Set implements pflag.Value.
-func (l *lagAge) Set(text string) error {
-	if text == never {
+func (l *LagDuration) Set(text string) error {
+	if text == Never {
 		*l = -1
 		return nil
 	}
-	v, err := parseDuration(text)
+	v, err := ParseDuration(text)
 	if err != nil || v <= 0 {
 		return fmt.Errorf("duration %q: write it like 90m, 48h or 7d, or never", text)
 	}
-	*l = lagAge(v)
+	*l = LagDuration(v)
 	return nil
 }
 
 // String implements pflag.Value.
-func (l *lagAge) String() string {
+func (l *LagDuration) String() string {
 	switch {
 	case *l < 0:
-		return never
+		return Never
 	case *l == 0:
 		return ""
 	}
@@ -152,4 +152,4 @@ func (l *lagAge) String() string {
 }
 
 // Type implements pflag.Value.
-func (l *lagAge) Type() string { return "duration" }
+func (l *LagDuration) Type() string { return "duration" }

@@ -17,7 +17,7 @@ import (
 )
 
 // KeptJournal describes a former journal that a reset has kept.
-type keptJournal struct {
+type KeptJournal struct {
 	Name string `json:"name"`
 	// First and Last are the end positions of its first and last messages.
 	First    events.Position `json:"first"`
@@ -28,19 +28,19 @@ type keptJournal struct {
 func newJournalKept(c *cli) *cobra.Command {
 	return &cobra.Command{
 		Use: "kept POOL/DIR", Short: "List the former journals of a directory, which resets have kept", Args: takes(1, 1),
-		RunE: c.requestDirectory(func(ctx context.Context, s *client, name events.DirectoryName) error {
+		RunE: c.requestDirectory(func(ctx context.Context, s *Client, name events.DirectoryName) error {
 			all, bytes, err := c.journals(s).ListKept(ctx, name)
 			if err != nil {
 				return err
 			}
-			return c.show(all, func(t *table) {
-				t.row("NAME", "FROM", "TO", "MESSAGES")
+			return c.Show(all, func(t *Table) {
+				t.Row("NAME", "FROM", "TO", "MESSAGES")
 				for _, k := range all {
-					t.row(k.Name, k.First, k.Last, k.Messages)
+					t.Row(k.Name, k.First, k.Last, k.Messages)
 				}
 				if len(all) > 0 {
-					t.gap()
-					t.row("together:", overview.Size(bytes))
+					t.Gap()
+					t.Row("together:", overview.Size(bytes))
 				}
 			})
 		}),
@@ -50,8 +50,8 @@ func newJournalKept(c *cli) *cobra.Command {
 func newJournalDiscard(c *cli) *cobra.Command {
 	return &cobra.Command{
 		Use: "discard POOL/DIR NAME", Short: "Delete a former journal that a reset has kept", Args: takes(2, 2),
-		RunE: c.request(func(ctx context.Context, s *client, args []string) error {
-			name, err := parseDirectory(args[0])
+		RunE: c.request(func(ctx context.Context, s *Client, args []string) error {
+			name, err := ParseDirectory(args[0])
 			if err != nil {
 				return err
 			}
@@ -59,22 +59,22 @@ func newJournalDiscard(c *cli) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			if _, err := call[api.Nothing](ctx, s, api.JournalDiscard, api.JournalDiscardRequest{DirectoryName: name, Directory: d.ID, Kept: args[1]}); err != nil {
+			if _, err := Call[api.Nothing](ctx, s, api.JournalDiscard, api.JournalDiscardRequest{DirectoryName: name, Directory: d.ID, Kept: args[1]}); err != nil {
 				return err
 			}
-			return c.showDone("discarded", args[1])
+			return c.ShowDone("discarded", args[1])
 		}),
 	}
 }
 
 // ListKept returns the former journals of a directory, oldest first, and their total size.
-func (s *Session) ListKept(ctx context.Context, name events.DirectoryName) (all []keptJournal, bytes uint64, err error) {
+func (s *Session) ListKept(ctx context.Context, name events.DirectoryName) (all []KeptJournal, bytes uint64, err error) {
 	j, err := s.resolve(ctx, name)
 	if err != nil {
 		return nil, 0, err
 	}
 	formers, bytes, err := j.formers(ctx, name)
-	all = make([]keptJournal, len(formers))
+	all = make([]KeptJournal, len(formers))
 	for i := 0; i < len(formers) && err == nil; i++ {
 		all[i], err = formers[i].describe(ctx)
 	}
@@ -83,7 +83,7 @@ func (s *Session) ListKept(ctx context.Context, name events.DirectoryName) (all 
 
 // formers returns a directory's former journals, oldest first, and their total size. Each occupies a contiguous range
 // of one stream.
-func (j journalStream) formers(ctx context.Context, name events.DirectoryName) (all []formerJournal, bytes uint64, err error) {
+func (j stream) formers(ctx context.Context, name events.DirectoryName) (all []formerJournal, bytes uint64, err error) {
 	j.name = events.KeptStream(name, j.directory.ID)
 	log, err := j.bus.ExistingLog(ctx, j.name)
 	if errors.Is(err, bus.ErrNotFound) {
@@ -124,11 +124,11 @@ func (j journalStream) formers(ctx context.Context, name events.DirectoryName) (
 // formerJournal is a former journal with its name.
 type formerJournal struct {
 	name string
-	journalStream
+	stream
 }
 
 // former returns a former journal of the directory, and all later journals including the current one.
-func (j journalStream) former(ctx context.Context, name events.DirectoryName, kept string) (former journalStream, later []journalStream, err error) {
+func (j stream) former(ctx context.Context, name events.DirectoryName, kept string) (former stream, later []stream, err error) {
 	all, _, err := j.formers(ctx, name)
 	if err != nil {
 		return j, nil, err
@@ -138,14 +138,14 @@ func (j journalStream) former(ctx context.Context, name events.DirectoryName, ke
 		return j, nil, fault.New(fault.NotFound, "no journal %q of %s is kept: `%s` lists them", kept, name, hints.Command("journal", "kept", name.String()))
 	}
 	for _, f := range all[i+1:] {
-		later = append(later, f.journalStream)
+		later = append(later, f.stream)
 	}
-	return all[i].journalStream, append(later, j), nil
+	return all[i].stream, append(later, j), nil
 }
 
-func (f formerJournal) describe(ctx context.Context) (keptJournal, error) {
-	k := keptJournal{Name: f.name, Messages: f.state.Last + 1 - f.state.First}
-	log, err := f.bus.ExistingLog(ctx, f.journalStream.name)
+func (f formerJournal) describe(ctx context.Context) (KeptJournal, error) {
+	k := KeptJournal{Name: f.name, Messages: f.state.Last + 1 - f.state.First}
+	log, err := f.bus.ExistingLog(ctx, f.stream.name)
 	if err != nil || k.Messages == 0 {
 		return k, err
 	}

@@ -31,7 +31,7 @@ func TestFormerJournalHasTheNamesOfThen(t *testing.T) {
 		run("journal reset vms/db")
 		run("image rename vms/db/" + from + " " + to)
 	}
-	var kept []keptJournal
+	var kept []KeptJournal
 	if err := json.Unmarshal([]byte(run("journal kept vms/db -o json")), &kept); err != nil || len(kept) != 3 {
 		t.Fatalf("%+v, %v", kept, err)
 	}
@@ -71,7 +71,7 @@ func TestDamagedFormerJournal(t *testing.T) {
 	site.stop(t)
 	damageEnd(t, data, events.KeptStream(events.DirectoryName{Pool: "vms", Path: "/db"}, d.Directory))
 	site = startServe(t, "--data", data, "--node", "n1")
-	var kept []keptJournal
+	var kept []KeptJournal
 	if err := json.Unmarshal([]byte(run("journal kept vms/db -o json")), &kept); err != nil || len(kept) != 1 {
 		t.Fatalf("%+v, %v", kept, err)
 	}

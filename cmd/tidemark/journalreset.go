@@ -34,14 +34,14 @@ keep it. Those images keep what is readable, which is nothing if their node is
 gone. It is refused while they can be opened. Other images and replicas are not
 affected.`,
 		RunE: c.action(func(ctx context.Context, args []string) error {
-			name, err := parseDirectory(args[0])
+			name, err := ParseDirectory(args[0])
 			if err != nil {
 				return err
 			}
 			if keep != "" {
 				s := c.client()
-				defer s.close()
-				if _, err := s.keepsHere(ctx, name, keep); err != nil {
+				defer s.Close()
+				if _, err := s.ResolveAtSite(ctx, name, keep); err != nil {
 					return err
 				}
 			}
@@ -50,8 +50,8 @@ affected.`,
 			}
 			lost, err := longWork[api.JournalLost](ctx, c, name, "reading the journal of "+name.String(), api.JournalLoss, api.Nothing{})
 			if err == nil {
-				c.say("%s: %s", name, givenUp(lost))
-			} else if !isNobody(err) { // release 0.1.0 does not serve this request
+				c.Infof("%s: %s", name, resetLossText(lost))
+			} else if !IsNoResponder(err) { // release 0.1.0 does not serve this request
 				return err
 			}
 			reply, err := longWork[api.JournalResetReply](ctx, c, name, "keeping the journal of "+name.String(), api.JournalReset, api.JournalResetRequest{Discard: discard})
@@ -62,12 +62,12 @@ affected.`,
 			}
 			switch {
 			case reply.Kept != "":
-				c.say("%s: the old journal is kept as %s (%s): `%s` deletes it",
+				c.Infof("%s: the old journal is kept as %s (%s): `%s` deletes it",
 					name, reply.Kept, overview.Size(reply.Bytes), hints.Command("journal", "discard", name.String(), reply.Kept))
 			case reply.NotKept != "":
-				c.say("%s: the old journal is not kept: %s", name, reply.NotKept)
+				c.Infof("%s: the old journal is not kept: %s", name, reply.NotKept)
 			}
-			return c.showDone("reset", name.String())
+			return c.ShowDone("reset", name.String())
 		}),
 	}
 	cmd.Flags().StringVar(&keep, "keep", "", "the `site` whose images are kept; any other site refuses the command")
@@ -78,28 +78,28 @@ affected.`,
 
 func (c *cli) resetLocal(ctx context.Context, name events.DirectoryName) error {
 	s := c.client()
-	defer s.close()
-	asking, cancel := context.WithTimeout(ctx, c.timeout)
+	defer s.Close()
+	reqCtx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
-	d, err := s.Resolve(asking, name)
+	d, err := s.Resolve(reqCtx, name)
 	if err != nil {
 		return err
 	}
 	outcome := "a node that lacks the content of the local images opens it without, at the next try"
-	if held := d.Role == events.Master && d.State == overview.Mapped; held || !s.abandonLocal(asking, d.ID) {
-		outcome, err = askLong[string](ctx, s, d, c.timeout, api.JournalResetLocal, api.Nothing{}, func(rpc.Progress) {})
+	if held := d.Role == events.Master && d.State == overview.Mapped; held || !s.AbandonLocal(reqCtx, d.ID) {
+		outcome, err = CallLong[string](ctx, s, d, c.timeout, api.JournalResetLocal, api.Nothing{}, func(rpc.Progress) {})
 	}
 	if err != nil {
 		return err
 	}
-	c.say("%s: %s", name, outcome)
-	return c.showDone("reset", name.String())
+	c.Infof("%s: %s", name, outcome)
+	return c.ShowDone("reset", name.String())
 }
 
 // AbandonLocal makes the nodes stop waiting for the content of a directory's local images. It reports whether a node
 // was waiting.
-func (s *client) abandonLocal(ctx context.Context, id events.DirectoryID) bool {
-	b, err := s.connect()
+func (s *Client) AbandonLocal(ctx context.Context, id events.DirectoryID) bool {
+	b, err := s.Connect()
 	if err != nil {
 		return false // the next request reports the error
 	}
@@ -108,7 +108,7 @@ func (s *client) abandonLocal(ctx context.Context, id events.DirectoryID) bool {
 }
 
 // resetLossText describes what a reset discards.
-func givenUp(l api.JournalLost) string {
+func resetLossText(l api.JournalLost) string {
 	var parts []string
 	if l.Lost {
 		parts = append(parts, fmt.Sprintf("gives up what was written behind %v, up to %v at least: the images go on as disks do that lost power there", l.After, l.Until))

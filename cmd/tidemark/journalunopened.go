@@ -13,43 +13,43 @@ import (
 
 // isUnopened reports whether an error means only that no host has the directory open. The journal is still readable
 // then.
-func unopened(err error) bool {
+func isUnopened(err error) bool {
 	code := fault.CodeOf(err)
-	return isNobody(err) || code == fault.NotReady || code == fault.Corrupt
+	return IsNoResponder(err) || code == fault.NotReady || code == fault.Corrupt
 }
 
 // Status returns the positions of a journal and its clients, also if the directory has no host.
 func (s *Session) Status(ctx context.Context, name events.DirectoryName) (api.JournalState, error) {
-	return aboutJournal(ctx, s, name, api.JournalStatus, journalStream.condition)
+	return queryOrRead(ctx, s, name, api.JournalStatus, stream.status)
 }
 
 // Tags returns the claims of a journal, oldest first, also if the directory has no host.
 func (s *Session) Tags(ctx context.Context, name events.DirectoryName) ([]api.Tag, error) {
-	return aboutJournal(ctx, s, name, api.JournalTags, journalStream.tags)
+	return queryOrRead(ctx, s, name, api.JournalTags, stream.tags)
 }
 
 // queryOrRead requests information about a journal from its host. If no host can answer, it reads the stream instead.
-func aboutJournal[Reply any](ctx context.Context, s *Session, name events.DirectoryName, request string,
-	read func(journalStream, context.Context, error) (Reply, error),
+func queryOrRead[Reply any](ctx context.Context, s *Session, name events.DirectoryName, request string,
+	read func(stream, context.Context, error) (Reply, error),
 ) (reply Reply, err error) {
 	d, err := s.client.Resolve(ctx, name)
 	if err != nil {
 		return reply, err
 	}
 	reply, err = CallHostUnlessStalled[Reply](ctx, s.client, d, request, api.Nothing{})
-	if !unopened(err) {
+	if !isUnopened(err) {
 		return reply, err
 	}
-	j, found := s.journalOf(ctx, name)
+	j, found := s.openStream(ctx, name)
 	if found != nil {
 		return reply, err
 	}
-	s.console.say("this is what the log still holds: %v", err)
+	s.console.Infof("this is what the log still holds: %v", err)
 	return read(j, ctx, err)
 }
 
 // status derives the positions of a journal and its clients from the log. why is the host's error.
-func (j journalStream) condition(ctx context.Context, why error) (s api.JournalState, err error) {
+func (j stream) status(ctx context.Context, why error) (s api.JournalState, err error) {
 	s = api.JournalState{State: "closed", Error: why.Error(), Bytes: j.state.Bytes}
 	if d, err := rpc.Call[api.Status](ctx, j.bus.Conn(), api.HostSubject(j.directory.ID, api.DirectoryStatus), api.Nothing{}); err == nil {
 		s.State = d.State // it has failed
@@ -93,7 +93,7 @@ func messageFrom(ctx context.Context, log *bus.Log, sequence uint64, step int) e
 }
 
 // clients returns the journal's clients as POSITIONS records them.
-func (j journalStream) clients(ctx context.Context, head events.Mark) ([]api.JournalClient, error) {
+func (j stream) clients(ctx context.Context, head events.Mark) ([]api.JournalClient, error) {
 	all := []api.JournalClient{}
 	reading, stop := context.WithCancel(ctx)
 	defer stop()
@@ -110,7 +110,7 @@ func (j journalStream) clients(ctx context.Context, head events.Mark) ([]api.Jou
 }
 
 // tags returns the claims that the log still holds, oldest first.
-func (j journalStream) tags(ctx context.Context, _ error) ([]api.Tag, error) {
+func (j stream) tags(ctx context.Context, _ error) ([]api.Tag, error) {
 	log, err := j.bus.ExistingLog(ctx, j.name)
 	if err != nil {
 		return nil, err

@@ -28,12 +28,12 @@ func newClient(c *cli) *cobra.Command {
 		newClientList(c), newClientEvict(c), newClientClear(c), newClientHandOver(c), newClientSet(c))
 }
 
-type clientsFunc func(ctx context.Context, s *client, name events.DirectoryName, which string) error
+type clientsFunc func(ctx context.Context, s *Client, name events.DirectoryName, which string) error
 
 // requestClients is [cli.request] for a command whose arguments are POOL/DIR [CLIENT].
 func requestClients(c *cli, f clientsFunc) func(*cobra.Command, []string) error {
-	return c.request(func(ctx context.Context, s *client, args []string) error {
-		name, err := parseDirectory(args[0])
+	return c.request(func(ctx context.Context, s *Client, args []string) error {
+		name, err := ParseDirectory(args[0])
 		which := strings.TrimSpace(strings.Join(args[1:], ""))
 		switch {
 		case err != nil:
@@ -59,8 +59,8 @@ name CLIENT. Programs that speak NBD to a node directly are not among them.
 
 COMMITTED is the position of its newest request that is safe. GAP names the
 requests that it may have answered and that the journal lacks.`,
-		RunE: requestClients(c, func(ctx context.Context, s *client, name events.DirectoryName, which string) error {
-			all, err := askByName[[]api.KnownClient](ctx, s, name, api.ClientList, api.Nothing{})
+		RunE: requestClients(c, func(ctx context.Context, s *Client, name events.DirectoryName, which string) error {
+			all, err := CallByName[[]api.KnownClient](ctx, s, name, api.ClientList, api.Nothing{})
 			if err != nil {
 				return err
 			}
@@ -70,13 +70,13 @@ requests that it may have answered and that the journal lacks.`,
 					return fault.New(fault.NotFound, "there is no client %.100q: see `%s`", which, hints.Command("client", "list", name.String()))
 				}
 			}
-			return c.show(list(all), func(t *table) { clientRows(t, all) })
+			return c.Show(List(all), func(t *Table) { clientRows(t, all) })
 		}),
 	}
 }
 
-func clientRows(t *table, all []api.KnownClient) {
-	t.row("ID", "NAME", "STATE", "AWAY", "COMMITTED", "GAP", "OPEN", "REFUSED", "REASON")
+func clientRows(t *Table, all []api.KnownClient) {
+	t.Row("ID", "NAME", "STATE", "AWAY", "COMMITTED", "GAP", "OPEN", "REFUSED", "REASON")
 	for _, k := range all {
 		var away, committed string
 		if k.SecondsAway > 0 {
@@ -85,7 +85,7 @@ func clientRows(t *table, all []api.KnownClient) {
 		if k.LastCommitted != 0 {
 			committed = k.LastCommitted.String()
 		}
-		t.row(k.ID, k.Name, k.State, away, committed, overview.Lacking(k.Gap), overview.Opened(k.Open), k.Refused, k.Reason)
+		t.Row(k.ID, k.Name, k.State, away, committed, overview.Lacking(k.Gap), overview.Opened(k.Open), k.Refused, k.Reason)
 	}
 }
 
@@ -118,19 +118,19 @@ are kept in a conflict image. With -o json, prints the clients as they were befo
 With POOL/DIR/IMAGE, ends the errors that gateways and soft masters give after that
 image has lost writes, and a gateway's wait for a guest whose connection broke.
 Stop the guest first: if it connects again, nothing tells it of the loss.`,
-		RunE: requestClients(c, func(ctx context.Context, s *client, name events.DirectoryName, which string) error {
+		RunE: requestClients(c, func(ctx context.Context, s *Client, name events.DirectoryName, which string) error {
 			err := clearClients(ctx, s, name, which)
-			image, noImage := parseImage(name.String())
+			image, noImage := ParseImage(name.String())
 			if fault.CodeOf(err) != fault.NotFound || which != "" || noImage != nil {
 				return err
 			}
-			switch _, imageErr := askByName[api.Nothing](ctx, s, image.DirectoryName, api.ClientClearImage, api.ImageRequest{Image: image.Image}); {
+			switch _, imageErr := CallByName[api.Nothing](ctx, s, image.DirectoryName, api.ClientClearImage, api.ImageRequest{Image: image.Image}); {
 			case fault.CodeOf(imageErr) == fault.NotFound:
 				return fault.New(fault.NotFound, "%w; nor is there such an image", err)
 			case imageErr != nil:
 				return imageErr
 			}
-			return c.show(map[string]string{"cleared": image.String()}, func(t *table) { t.row("cleared " + image.String()) })
+			return c.Show(map[string]string{"cleared": image.String()}, func(t *Table) { t.Row("cleared " + image.String()) })
 		}),
 	}
 }
@@ -144,20 +144,20 @@ its old connection stays open.
 
 The former writer keeps the image open. Once another has written, its writes fail,
 and so do its reads of what the other has changed.`,
-		RunE: c.request(func(ctx context.Context, s *client, args []string) error {
-			name, err := parseImage(args[0])
+		RunE: c.request(func(ctx context.Context, s *Client, args []string) error {
+			name, err := ParseImage(args[0])
 			if err != nil {
 				return err
 			}
-			done, err := askByName[api.HandOver](ctx, s, name.DirectoryName, api.ClientHandOver, api.ImageRequest{Image: name.Image})
+			done, err := CallByName[api.HandOver](ctx, s, name.DirectoryName, api.ClientHandOver, api.ImageRequest{Image: name.Image})
 			if err != nil {
 				return err
 			}
-			return c.show(done, func(t *table) {
+			return c.Show(done, func(t *Table) {
 				if done.From == "" {
-					t.row(done.Image + " has no writer")
+					t.Row(done.Image + " has no writer")
 				} else {
-					t.row(done.From + " has handed " + done.Image + " over")
+					t.Row(done.From + " has handed " + done.Image + " over")
 				}
 			})
 		}),
@@ -165,21 +165,21 @@ and so do its reads of what the other has changed.`,
 }
 
 // dismissClients implements evict and clear. It prints none if no client was affected, and consequence otherwise.
-func dismissClients(c *cli, request, done, none, follows string) clientsFunc {
-	return func(ctx context.Context, s *client, name events.DirectoryName, which string) error {
-		all, err := askByName[[]api.KnownClient](ctx, s, name, request, api.ClientRequest{Client: which})
+func dismissClients(c *cli, request, done, none, consequence string) clientsFunc {
+	return func(ctx context.Context, s *Client, name events.DirectoryName, which string) error {
+		all, err := CallByName[[]api.KnownClient](ctx, s, name, request, api.ClientRequest{Client: which})
 		if err != nil {
 			return err
 		}
-		err = c.show(list(all), func(t *table) {
+		err = c.Show(List(all), func(t *Table) {
 			for _, k := range all {
-				t.row(done + " " + overview.ClientName(k))
+				t.Row(done + " " + overview.ClientName(k))
 			}
 		})
 		if len(all) == 0 {
-			c.say("%s", none)
+			c.Infof("%s", none)
 		} else {
-			c.say("%s %d of the clients of %s: %s", done, len(all), name, follows)
+			c.Infof("%s %d of the clients of %s: %s", done, len(all), name, consequence)
 		}
 		return err
 	}
@@ -195,28 +195,28 @@ are kept in the journal, so they hold at every site that becomes primary.
 A recovery makes others wait only where answered writes can be missing: after a
 power loss, or when a site goes on without its origin. A client that has read
 data that is then lost gets errors with --reads strict, and goes on with lenient.`,
-		RunE: c.requestDirectory(func(ctx context.Context, s *client, name events.DirectoryName) error {
-			set, err := askByName[api.ClientSettings](ctx, s, name, api.ClientSet, r)
+		RunE: c.requestDirectory(func(ctx context.Context, s *Client, name events.DirectoryName) error {
+			set, err := CallByName[api.ClientSettings](ctx, s, name, api.ClientSet, r)
 			if err != nil {
 				return err
 			}
 			span := func(seconds float64) time.Duration { return time.Duration(math.Round(seconds*1e3)) * time.Millisecond }
-			return c.show(set, func(t *table) {
-				t.row("SETTING", "VALUE")
-				t.row("reads", set.Reads)
-				t.row("commit-on-sharing", set.CommitOnSharing)
-				t.row("window", span(set.WindowSeconds))
-				t.row("keep-for", span(set.KeepForSeconds))
-				t.row("keep-most", set.KeepMost)
+			return c.Show(set, func(t *Table) {
+				t.Row("SETTING", "VALUE")
+				t.Row("reads", set.Reads)
+				t.Row("commit-on-sharing", set.CommitOnSharing)
+				t.Row("window", span(set.WindowSeconds))
+				t.Row("keep-for", span(set.KeepForSeconds))
+				t.Row("keep-most", set.KeepMost)
 			})
 		}),
 	}
 	f := cmd.Flags()
-	f.Var(optional(&r.Lenient, "mode", isLenient), "reads", "strict or lenient (at first strict)")
-	f.VarPF(optional(&r.CommitOnSharing, "bool", trueOrFalse), "commit-on-sharing", "", "make one client's change safe before another one uses it").NoOptDefVal = "true"
-	f.Var(optional(&r.Window, "duration", parseDuration), "window", "how long a recovery waits for a client, 100ms to 1h (at first 15s)")
-	f.Var(optional(&r.KeepFor, "duration", parseDuration), "keep-for", "how long a client may be away before it is stale (at first 7d)")
-	f.Var(optional(&r.KeepMost, "int", clientCount), "keep-most", "how many clients that are away are kept (at first 1024)")
+	f.Var(optional(&r.Lenient, "mode", parseReads), "reads", "strict or lenient (at first strict)")
+	f.VarPF(optional(&r.CommitOnSharing, "bool", parseBool), "commit-on-sharing", "", "make one client's change safe before another one uses it").NoOptDefVal = "true"
+	f.Var(optional(&r.Window, "duration", ParseDuration), "window", "how long a recovery waits for a client, 100ms to 1h (at first 15s)")
+	f.Var(optional(&r.KeepFor, "duration", ParseDuration), "keep-for", "how long a client may be away before it is stale (at first 7d)")
+	f.Var(optional(&r.KeepMost, "int", parseClientCount), "keep-most", "how many clients that are away are kept (at first 1024)")
 	return cmd
 }
 
@@ -243,7 +243,7 @@ func (optionalFlag) String() string { return "" }
 // Type implements pflag.Value.
 func (f optionalFlag) Type() string { return f.kind }
 
-func isLenient(text string) (bool, error) {
+func parseReads(text string) (bool, error) {
 	lenient := strings.EqualFold(text, readsLenient)
 	if !lenient && !strings.EqualFold(text, readsStrict) {
 		return false, fmt.Errorf("%q: say strict or lenient", text)
@@ -251,12 +251,12 @@ func isLenient(text string) (bool, error) {
 	return lenient, nil
 }
 
-func trueOrFalse(text string) (bool, error) {
-	n, err := yesOrNo(text)
+func parseBool(text string) (bool, error) {
+	n, err := parseSwitch(text)
 	return n > 0, err
 }
 
-func clientCount(text string) (uint32, error) {
+func parseClientCount(text string) (uint32, error) {
 	n, err := strconv.ParseUint(text, 10, 32)
 	if err != nil {
 		return 0, fmt.Errorf("%q is no number of clients", text)

@@ -29,7 +29,7 @@ func startClientSite(t *testing.T) clientSite {
 	for user, key := range s.keys {
 		seed, err := key.Seed()
 		if err == nil {
-			err = os.WriteFile(filepath.Join(s.folder, user+keyEnding), []byte(seed), 0o600)
+			err = os.WriteFile(filepath.Join(s.folder, user+keyExtension), []byte(seed), 0o600)
 		}
 		if err != nil {
 			t.Fatal(err)
@@ -42,7 +42,7 @@ func startClientSite(t *testing.T) clientSite {
 
 func (s clientSite) run(command string) (code int, text string) {
 	code, out, messages := tidemark(s.t, "", append(strings.Fields(command),
-		"--nats-url", s.server.URL(), "--creds", filepath.Join(s.folder, userOperator+keyEnding))...)
+		"--nats-url", s.server.URL(), "--creds", filepath.Join(s.folder, userOperator+keyExtension))...)
 	return code, out + messages
 }
 
@@ -62,7 +62,7 @@ func (s clientSite) writer(user string) (leave func()) {
 	ctx := s.t.Context()
 	c, err := library.Open(library.Config{
 		Data: filepath.Join(s.folder, "client"), Name: "host7",
-		Sites: []library.Site{{URL: s.server.URL(), Creds: filepath.Join(s.folder, user+keyEnding)}},
+		Sites: []library.Site{{URL: s.server.URL(), Creds: filepath.Join(s.folder, user+keyExtension)}},
 	})
 	must := func(err error) {
 		s.t.Helper()
@@ -146,8 +146,8 @@ func TestWhatAClientDidIsShownAndImported(t *testing.T) {
 	s.says("journal import vms/copy "+export, 0, "^2 entries executed")
 	s.says("client list vms/copy -o json", 0, `^\[\]$`)
 
-	_, out, _ := tidemark(t, "", "__complete", "client", "evict", "--nats-url", s.server.URL(), "--creds", filepath.Join(s.folder, userMonitor+keyEnding),
-		"--timeout", testTime.String(), "vms/db", "h")
+	_, out, _ := tidemark(t, "", "__complete", "client", "evict", "--nats-url", s.server.URL(), "--creds", filepath.Join(s.folder, userMonitor+keyExtension),
+		"--timeout", testTimeout.String(), "vms/db", "h")
 	if !strings.HasPrefix(out, "host7\n") {
 		t.Errorf("completion offers %q", out)
 	}
@@ -175,8 +175,8 @@ func TestWhatAClientDidIsShownAndImported(t *testing.T) {
 
 func TestWhatIsOnlyNotedDoesNotCountForACheck(t *testing.T) {
 	var site siteStatus
-	site.attend(overview.Sum([]overview.Warning{{Rank: overview.Noted}, {Rank: overview.Busy, Attention: overview.Attention{What: "vms/a"}}}), "")
-	if state, v := site.verdict(nil); state != pluginWarning || v.Message != ": vms/a: " || !strings.Contains(v.Performance, "warning=1;") {
+	site.setAttention(overview.Sum([]overview.Warning{{Rank: overview.Noted}, {Rank: overview.Busy, Attention: overview.Attention{What: "vms/a"}}}), "")
+	if state, v := site.check(nil); state != pluginWarning || v.Message != ": vms/a: " || !strings.Contains(v.Performance, "warning=1;") {
 		t.Errorf("%v, %+v", state, v)
 	}
 }

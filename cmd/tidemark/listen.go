@@ -17,16 +17,16 @@ import (
 
 const (
 	// UnixPrefix marks an NBD address as the path of a unix socket.
-	unixPrefix = "unix:"
+	UnixPrefix = "unix:"
 	// UnixPathMax is the longest path that fits a socket address.
-	unixPathMax = 107
+	UnixPathMax = 107
 	// socketMode admits only the user that runs the process.
-	socketMode = 0o600
-	probeTime  = 2 * time.Second
+	socketMode        = 0o600
+	staleProbeTimeout = 2 * time.Second
 )
 
 // SplitAddress validates HOST:PORT and returns the host.
-func splitAddress(address string) (string, error) {
+func SplitAddress(address string) (string, error) {
 	host, port, err := net.SplitHostPort(address)
 	if err != nil {
 		return "", err
@@ -49,7 +49,7 @@ func isLoopback(host string) bool {
 
 // checkListener validates HOST:PORT. Unless allowed is set, it rejects an address that other machines can reach.
 func checkListener(flag, address, protection string, allowed bool) error {
-	host, err := splitAddress(address)
+	host, err := SplitAddress(address)
 	if err != nil {
 		return fault.New(fault.Usage, "--%s %q: write it like 127.0.0.1:4222", flag, address)
 	}
@@ -61,12 +61,12 @@ func checkListener(flag, address, protection string, allowed bool) error {
 
 // checkNBD is checkListener for --nbd, which may also be unix:PATH.
 func checkNBD(address string, allowed bool) error {
-	path, isUnix := strings.CutPrefix(address, unixPrefix)
+	path, isUnix := strings.CutPrefix(address, UnixPrefix)
 	if !isUnix {
 		return checkListener("nbd", address, "--nbd-tls-cert and --nbd-tls-key", allowed)
 	}
-	if len(path) == 0 || len(path) > unixPathMax {
-		return fault.New(fault.Usage, "--nbd %q: the path of a socket has 1 to %d bytes", address, unixPathMax)
+	if len(path) == 0 || len(path) > UnixPathMax {
+		return fault.New(fault.Usage, "--nbd %q: the path of a socket has 1 to %d bytes", address, UnixPathMax)
 	}
 	return nil
 }
@@ -77,7 +77,7 @@ func addresses(listeners []net.Listener) string {
 	for _, l := range listeners {
 		address := l.Addr().String()
 		if l.Addr().Network() == "unix" {
-			address = unixPrefix + address
+			address = UnixPrefix + address
 		}
 		all = append(all, quoted(address))
 	}
@@ -86,7 +86,7 @@ func addresses(listeners []net.Listener) string {
 
 // listen opens HOST:PORT or unix:PATH.
 func listen(ctx context.Context, address string) (net.Listener, error) {
-	path, isUnix := strings.CutPrefix(address, unixPrefix)
+	path, isUnix := strings.CutPrefix(address, UnixPrefix)
 	if !isUnix {
 		l, err := (&net.ListenConfig{}).Listen(ctx, "tcp", address)
 		if err != nil {
@@ -131,24 +131,24 @@ func removeStale(ctx context.Context, path string) error {
 	case errors.Is(err, fs.ErrNotExist):
 		return nil
 	case err != nil:
-		return fmt.Errorf("listen on %s%s: %w", unixPrefix, path, err)
+		return fmt.Errorf("listen on %s%s: %w", UnixPrefix, path, err)
 	case info.Mode()&fs.ModeSocket == 0:
-		return fault.New(fault.Usage, "listen on %s%s: there is something else than a socket", unixPrefix, path)
+		return fault.New(fault.Usage, "listen on %s%s: there is something else than a socket", UnixPrefix, path)
 	}
-	conn, err := (&net.Dialer{Timeout: probeTime}).DialContext(ctx, "unix", path)
+	conn, err := (&net.Dialer{Timeout: staleProbeTimeout}).DialContext(ctx, "unix", path)
 	if err == nil {
 		_ = conn.Close()
-		return fault.New(fault.Busy, "listen on %s%s: another process does so already", unixPrefix, path)
+		return fault.New(fault.Busy, "listen on %s%s: another process does so already", UnixPrefix, path)
 	}
 	if !errors.Is(err, syscall.ECONNREFUSED) {
-		return fmt.Errorf("listen on %s%s: %w", unixPrefix, path, err)
+		return fmt.Errorf("listen on %s%s: %w", UnixPrefix, path, err)
 	}
 	return os.Remove(path)
 }
 
 // checkAddressFree returns an error if an address is not available. The embedded NATS server would report that only
 // after half a minute.
-func free(ctx context.Context, address string) error {
+func checkAddressFree(ctx context.Context, address string) error {
 	l, err := listen(ctx, address)
 	if err != nil {
 		return err

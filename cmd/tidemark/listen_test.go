@@ -26,7 +26,7 @@ func TestSocketOfADeadProcessIsReplaced(t *testing.T) {
 	if err := dead.Close(); err != nil {
 		t.Fatal(err)
 	}
-	live, err := listen(t.Context(), unixPrefix+path)
+	live, err := listen(t.Context(), UnixPrefix+path)
 	if err != nil {
 		t.Fatalf("a stale socket is in the way: %v", err)
 	}
@@ -34,7 +34,7 @@ func TestSocketOfADeadProcessIsReplaced(t *testing.T) {
 	if err != nil || info.Mode().Perm() != socketMode || info.Mode()&fs.ModeSocket == 0 {
 		t.Errorf("the socket has mode %v, %v", info.Mode(), err)
 	}
-	if _, err := listen(t.Context(), unixPrefix+path); fault.CodeOf(err) != fault.Busy {
+	if _, err := listen(t.Context(), UnixPrefix+path); fault.CodeOf(err) != fault.Busy {
 		t.Errorf("a live socket was taken over: %v", err)
 	}
 	if err := live.Close(); err != nil {

@@ -72,6 +72,6 @@ func (l *locks) release() {
 
 // LockAll takes the locks of all parts, so that no process can run on the data folder until release is called.
 func LockAll(data string) (release func(), err error) {
-	l, err := lockParts(data, append([]string{"nats"}, allServices()...))
+	l, err := lockParts(data, append([]string{"nats"}, AllServices()...))
 	return l.release, err
 }

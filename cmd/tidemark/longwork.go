@@ -14,25 +14,25 @@ import (
 // --timeout bounds the time between progress reports.
 func longWork[Reply any](ctx context.Context, c *cli, name events.DirectoryName, stage, request string, body any) (Reply, error) {
 	s := c.client()
-	defer s.close()
-	asking, cancel := context.WithTimeout(ctx, c.timeout)
+	defer s.Close()
+	reqCtx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
-	d, err := s.Resolve(asking, name)
+	d, err := s.Resolve(reqCtx, name)
 	if err != nil {
 		var none Reply
 		return none, err
 	}
-	bar := c.progress()
+	bar := c.Progress()
 	bar.SetUnit(func(n uint64) string { return fmt.Sprintf("%d objects", n) })
-	begin := sync.OnceFunc(func() { bar.begin(stage) })
+	begin := sync.OnceFunc(func() { bar.Begin(stage) })
 	if request != api.ImageFeature { // a feature change is immediate, unless content moves
 		begin()
 	}
-	defer bar.end()
-	return askLong[Reply](ctx, s, d, c.timeout, request, body, func(p rpc.Progress) {
+	defer bar.End()
+	return CallLong[Reply](ctx, s, d, c.timeout, request, body, func(p rpc.Progress) {
 		begin()
 		if p.ObjectsTotal > 0 { // otherwise the total is not known yet
-			bar.at(p.Objects, p.ObjectsTotal)
+			bar.Update(p.Objects, p.ObjectsTotal)
 		}
 	})
 }

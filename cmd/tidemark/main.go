@@ -32,7 +32,7 @@ func Main() {
 
 // runCommand executes one command line and returns its exit code.
 func runCommand(ctx context.Context, args []string, in io.Reader, out, messages io.Writer) int {
-	c := &cli{Console: Console{in: in, out: out, messages: messages}, timeouts: processTimeouts()}
+	c := &cli{Console: Console{In: in, Out: out, Messages: messages}, timeouts: ProcessTimeouts()}
 	return c.runLine(ctx, args)
 }
 
@@ -43,10 +43,10 @@ func (c *cli) runLine(ctx context.Context, args []string) int {
 	if err == nil {
 		return 0
 	}
-	if wantsNagios(args) {
+	if hasNagiosFlag(args) {
 		return c.pluginExit(err)
 	}
-	if !c.acting { // cobra rejected the command line
+	if !c.started { // cobra rejected the command line
 		err = fault.New(fault.Usage, "%w; see `tidemark help`", err)
 	}
 	c.report(err, args)

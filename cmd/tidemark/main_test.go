@@ -20,7 +20,7 @@ import (
 	"tidemark/internal/harness/sitetest"
 )
 
-const testTime = sitetest.Patience
+const testTimeout = sitetest.Patience
 
 // TestMain lets scripts, and the demo, run this test binary as tidemark.
 func TestMain(m *testing.M) {
@@ -133,7 +133,7 @@ func startServe(t testing.TB, args ...string) *serving {
 				s.values[key] = value
 			}
 		}
-	case <-time.After(testTime):
+	case <-time.After(testTimeout):
 		t.Fatalf("serve is not ready; its log: %s", s.log)
 	}
 	return s
@@ -151,12 +151,12 @@ func launchServe(t testing.TB, args ...string) *serving {
 		values: map[string]string{}, socket: filepath.Join(dir, "nbd"), log: sitetest.NewLog(t, "serve"), cancel: cancel,
 		ready: make(chan string, 1), rest: make(chan string, 1), ended: make(chan struct{}),
 	}
-	all := append([]string{"serve", "--http", "127.0.0.1:0", "--nbd", unixPrefix + s.socket}, args...)
+	all := append([]string{"serve", "--http", "127.0.0.1:0", "--nbd", UnixPrefix + s.socket}, args...)
 	if !strings.Contains(strings.Join(args, " "), "--nats-") {
 		all = append(all, "--nats-listen", "127.0.0.1:0")
 	}
 	out, in := io.Pipe()
-	c := &cli{Console: Console{in: strings.NewReader(""), out: in, messages: s.log}, timeouts: testTimeouts(t)}
+	c := &cli{Console: Console{In: strings.NewReader(""), Out: in, Messages: s.log}, timeouts: testTimeouts(t)}
 	go func() {
 		s.code = c.runLine(ctx, all)
 		_ = in.Close()
@@ -188,7 +188,7 @@ func (s *serving) wait(t testing.TB) int {
 	select {
 	case <-s.ended:
 		return s.code
-	case <-time.After(testTime):
+	case <-time.After(testTimeout):
 		t.Fatalf("serve does not end; its log: %s", s.log)
 		return -1
 	}
@@ -198,7 +198,7 @@ func (s *serving) wait(t testing.TB) int {
 func tidemark(t testing.TB, in string, args ...string) (code int, out, messages string) {
 	t.Helper()
 	var o, m bytes.Buffer
-	c := &cli{Console: Console{in: strings.NewReader(in), out: &o, messages: &m}, timeouts: testTimeouts(t)}
+	c := &cli{Console: Console{In: strings.NewReader(in), Out: &o, Messages: &m}, timeouts: testTimeouts(t)}
 	code = c.runLine(t.Context(), args)
 	return code, o.String(), m.String()
 }

@@ -26,7 +26,7 @@ func newMan(c *cli) *cobra.Command {
 				return fmt.Errorf("man pages: %w", err)
 			}
 			root := newRoot(&cli{})
-			root.Flag("nats-url").DefValue = defaultNATS // not the builder's TIDEMARK_NATS_URL
+			root.Flag("nats-url").DefValue = DefaultURL // not the builder's TIDEMARK_NATS_URL
 			// The generator reads Markdown, where these characters are markup.
 			literal := strings.NewReplacer("<", `\<`, "*", `\*`)
 			eachCommand(root, func(cmd *cobra.Command) {

@@ -93,7 +93,7 @@ func TestManyDirectoriesAreTold(t *testing.T) {
 		t.Helper()
 		tick := time.NewTicker(20 * time.Millisecond) // the site needs the processors too
 		defer tick.Stop()
-		for deadline := time.Now().Add(testTime); ; <-tick.C {
+		for deadline := time.Now().Add(testTimeout); ; <-tick.C {
 			w, start := httptest.NewRecorder(), time.Now()
 			page.ServeHTTP(w, httptest.NewRequest(http.MethodGet, "/", nil))
 			took := time.Since(start)
@@ -163,8 +163,8 @@ func statusRequests(t *testing.T, at string) map[string]int {
 	t.Helper()
 	const inbox = "_INBOX.counted"
 	s := NewClient(ClientConfig{URL: at, Options: []nats.Option{nats.CustomInboxPrefix(inbox)}, Timeouts: program.DefaultTimeouts()})
-	defer s.close()
-	b, err := s.connect()
+	defer s.Close()
+	b, err := s.Connect()
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -15,26 +15,26 @@ func newMark(c *cli) *cobra.Command {
 		Long: `Names the present moment of all images of a directory, for 'tidemark clone --at'
 and 'tidemark restore --at'. Nothing is copied. A mark stays until it is
 removed, and so do the blocks that only it holds. 'tidemark history' lists them.`,
-		RunE: c.request(func(ctx context.Context, s *client, args []string) error {
-			name, err := parseDirectory(args[0])
+		RunE: c.request(func(ctx context.Context, s *Client, args []string) error {
+			name, err := ParseDirectory(args[0])
 			if err != nil {
 				return err
 			}
 			request := api.MarkRequest{Name: args[1]}
-			if err := checkMarkName(request.Name); err != nil {
+			if err := CheckMarkName(request.Name); err != nil {
 				return err
 			}
 			if remove {
-				if _, err := askByName[api.Nothing](ctx, s, name, api.MarkRemove, request); err != nil {
+				if _, err := CallByName[api.Nothing](ctx, s, name, api.MarkRemove, request); err != nil {
 					return err
 				}
-				return c.showRemoved(request.Name)
+				return c.ShowRemoved(request.Name)
 			}
-			mark, err := askByName[api.NamedMoment](ctx, s, name, api.MarkSet, request)
+			mark, err := CallByName[api.NamedMoment](ctx, s, name, api.MarkSet, request)
 			if err != nil {
 				return err
 			}
-			return c.show(mark, func(t *table) { markRows(t, mark) })
+			return c.Show(mark, func(t *Table) { markRows(t, mark) })
 		}),
 	}
 	cmd.Flags().BoolVar(&remove, "remove", false, "remove the mark of that name")
@@ -47,19 +47,19 @@ removed, and so do the blocks that only it holds. 'tidemark history' lists them.
 	return cmd
 }
 
-func markRows(t *table, marks ...api.NamedMoment) {
-	t.row("MARK", "POSITION", "TIME")
+func markRows(t *Table, marks ...api.NamedMoment) {
+	t.Row("MARK", "POSITION", "TIME")
 	for _, m := range marks {
-		t.row(m.Name, m.Position, exactTime(m.Time))
+		t.Row(m.Name, m.Position, exactTime(m.Time))
 	}
 }
 
 // marks returns the marks of the directory in the first argument.
 func (n nameSearch) marks(ctx context.Context) []string {
-	name, err := parseDirectory(n.args[0])
+	name, err := ParseDirectory(n.args[0])
 	if err != nil {
 		return nil
 	}
-	past, _ := askByName[api.Past](ctx, n.site, name, api.PastInfo, api.Nothing{})
+	past, _ := CallByName[api.Past](ctx, n.site, name, api.PastInfo, api.Nothing{})
 	return namesOf(past.Marks, func(m api.NamedMoment) string { return m.Name })
 }

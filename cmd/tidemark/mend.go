@@ -19,7 +19,7 @@ import (
 )
 
 // repairResult is the output of `mend`.
-type mended struct {
+type repairResult struct {
 	Restored []string `json:"restored"`
 	Lost     []string `json:"lost"`
 	Done     bool     `json:"done"`
@@ -61,7 +61,7 @@ DIR/nats/aside, and an old copy stays beside the new one.`,
 }
 
 func (c *cli) mend(ctx context.Context, data string, yes bool) error {
-	cfg := natsd.Config{Name: "mend", Dir: filepath.Join(data, "nats"), Log: c.logger(slog.LevelError)}
+	cfg := natsd.Config{Name: "mend", Dir: filepath.Join(data, "nats"), Log: c.Logger(slog.LevelError)}
 	if clustered, err := natsd.Clustered(cfg.Dir); err != nil {
 		return err
 	} else if clustered {
@@ -72,18 +72,18 @@ func (c *cli) mend(ctx context.Context, data string, yes bool) error {
 	if err != nil {
 		return err
 	}
-	result := mended{Restored: list(plan.Restored), Lost: list(plan.Lost)}
+	result := repairResult{Restored: List(plan.Restored), Lost: List(plan.Lost)}
 	if plan.Empty() {
 		if len(plan.Lost) == 0 {
-			c.say("nothing is damaged or missing")
+			c.Infof("nothing is damaged or missing")
 		}
-		return c.showMended(result)
+		return c.showRepair(result)
 	}
 	if !yes {
-		if err := c.showMended(result); err != nil {
+		if err := c.showRepair(result); err != nil {
 			return err
 		}
-		if !c.agree("Make the streams anew?") {
+		if !c.Confirm("Make the streams anew?") {
 			return fault.New(fault.NotReady, "nothing was changed: --yes makes the streams anew")
 		}
 	}
@@ -91,30 +91,30 @@ func (c *cli) mend(ctx context.Context, data string, yes bool) error {
 		return fmt.Errorf("make streams anew: %w", err)
 	}
 	result.Done = true
-	c.say("done; what was replaced is kept in folders called aside")
+	c.Infof("done; what was replaced is kept in folders called aside")
 	if !yes {
 		return nil
 	}
-	return c.showMended(result)
+	return c.showRepair(result)
 }
 
-func (c *cli) showMended(m mended) error {
-	return c.show(m, func(t *table) {
+func (c *cli) showRepair(m repairResult) error {
+	return c.Show(m, func(t *Table) {
 		for _, line := range m.Restored {
-			t.row("restored:", line)
+			t.Row("restored:", line)
 		}
 		for _, line := range m.Lost {
-			t.row("lost:", line)
+			t.Row("lost:", line)
 		}
 	})
 }
 
 // Confirm asks the user a yes-or-no question. It returns false if the input is not a terminal.
-func (c *Console) agree(question string) bool {
-	if !onTerminal(c.in) {
+func (c *Console) Confirm(question string) bool {
+	if !onTerminal(c.In) {
 		return false
 	}
-	_, _ = fmt.Fprintf(c.messages, "%s [y/N] ", question)
-	answer, err := bufio.NewReader(io.LimitReader(c.in, 16)).ReadString('\n')
+	_, _ = fmt.Fprintf(c.Messages, "%s [y/N] ", question)
+	answer, err := bufio.NewReader(io.LimitReader(c.In, 16)).ReadString('\n')
 	return err == nil && strings.HasPrefix(strings.ToLower(strings.TrimSpace(answer)), "y")
 }

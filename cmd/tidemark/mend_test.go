@@ -84,7 +84,7 @@ func servesPrecious(t *testing.T, data string) *serving {
 
 // A damaged byte in a disposable or reproducible stream does not block access to images: the stream is rebuilt, and the
 // old one is kept.
-func TestDamagedStreamIsMadeAnew(t *testing.T) {
+func TestDamagedStreamIsRebuilt(t *testing.T) {
 	t.Parallel()
 	for _, stream := range []string{"INSTANCES", "NOTIFICATIONS", "LIFECYCLE"} {
 		t.Run(stream, func(t *testing.T) {
@@ -145,13 +145,13 @@ func TestMendWhatWasCutOff(t *testing.T) {
 	for stream, at := range map[string]string{"POOLS": "pool_created", "DIRECTORIES": "/late"} {
 		t.Run(stream, func(t *testing.T) {
 			t.Parallel()
-			mendsWhatWasCutOff(t, stream, at)
+			repairsTruncation(t, stream, at)
 		})
 	}
 }
 
-// mendsWhatWasCutOff damages a stream where it first holds a text.
-func mendsWhatWasCutOff(t *testing.T, name, at string) {
+// repairsTruncation damages a stream where it first holds a text.
+func repairsTruncation(t *testing.T, name, at string) {
 	t.Helper()
 	data := t.TempDir()
 	s := startServe(t, "--data", data, "--site", "east", "--node", "n1")

@@ -12,13 +12,13 @@ func newMirror(c *cli) *cobra.Command {
 	return group("mirror", "Manage replicas, peers and failover",
 		&cobra.Command{
 			Use: "enable POOL", Short: "Enable mirroring of a pool", Args: takes(1, 1),
-			RunE: c.request(func(ctx context.Context, s *client, args []string) error {
+			RunE: c.request(func(ctx context.Context, s *Client, args []string) error {
 				return c.changePool(ctx, s, api.MirrorEnable, args[0])
 			}),
 		},
 		&cobra.Command{
 			Use: "disable POOL", Short: "Disable mirroring of a pool", Args: takes(1, 1),
-			RunE: c.request(func(ctx context.Context, s *client, args []string) error {
+			RunE: c.request(func(ctx context.Context, s *Client, args []string) error {
 				return c.changePool(ctx, s, api.MirrorDisable, args[0])
 			}),
 		},

@@ -25,7 +25,7 @@ directory of a pool, including those created later. --from SITE limits this to
 one peer. A replica that you remove stays excluded until you add it or its tree
 again. 'tidemark mirror available POOL' lists the peers' directories, and why
 any is not followed.`,
-		RunE: c.request(func(ctx context.Context, s *client, args []string) error {
+		RunE: c.request(func(ctx context.Context, s *Client, args []string) error {
 			name, tree, err := parseTree(args[0], all)
 			if err != nil {
 				return err
@@ -34,11 +34,11 @@ any is not followed.`,
 			if tree {
 				return c.follow(ctx, s, request)
 			}
-			d, err := call[api.Directory](ctx, s, api.MirrorAdd, request)
+			d, err := Call[api.Directory](ctx, s, api.MirrorAdd, request)
 			if err != nil {
 				return err
 			}
-			return c.show(d, func(t *table) { directoryRows(t, d) })
+			return c.Show(d, func(t *Table) { directoryRows(t, d) })
 		}),
 	}
 	cmd.Flags().StringVar(&from, "from", "", "the `site` to follow, if several have a directory of this name")
@@ -55,7 +55,7 @@ tree.
 
 With POOL/DIR/... or --all nothing is deleted: new directories no longer get
 replicas. Existing replicas continue until you remove each of them.`,
-		RunE: c.request(func(ctx context.Context, s *client, args []string) error {
+		RunE: c.request(func(ctx context.Context, s *Client, args []string) error {
 			name, tree, err := parseTree(args[0], all)
 			if err != nil {
 				return err
@@ -63,10 +63,10 @@ replicas. Existing replicas continue until you remove each of them.`,
 			if tree {
 				return c.unfollow(ctx, s, name)
 			}
-			if _, err := call[api.Nothing](ctx, s, api.MirrorRemove, api.Removal{DirectoryName: name, AbandonUndelivered: abandon}); err != nil {
+			if _, err := Call[api.Nothing](ctx, s, api.MirrorRemove, api.Removal{DirectoryName: name, AbandonUndelivered: abandon}); err != nil {
 				return err
 			}
-			return c.showRemoved(name.String())
+			return c.ShowRemoved(name.String())
 		}),
 	}
 	cmd.Flags().BoolVar(&all, "all", false, "stop adding replicas at and below this path; existing replicas stay")
@@ -77,43 +77,43 @@ replicas. Existing replicas continue until you remove each of them.`,
 // parseTree parses POOL/DIR, and reports whether the whole tree below it is meant.
 func parseTree(text string, all bool) (name events.DirectoryName, tree bool, err error) {
 	text, tree = api.CutTree(text)
-	name, err = parseDirectory(text)
+	name, err = ParseDirectory(text)
 	return name, tree || all, err
 }
 
-func (c *cli) follow(ctx context.Context, s *client, request api.Track) error {
-	tree, err := call[api.Tree](ctx, s, api.MirrorFollow, request)
+func (c *cli) follow(ctx context.Context, s *Client, request api.Track) error {
+	tree, err := Call[api.Tree](ctx, s, api.MirrorFollow, request)
 	if err != nil {
 		return err
 	}
 	available := hints.SaidTo(c.natsURL, hints.Command("mirror", "available", request.Pool))
 	if tree.Troubled > 0 {
-		c.say("not followed, though they lie there: %d (`%s` says why)", tree.Troubled, available)
+		c.Infof("not followed, though they lie there: %d (`%s` says why)", tree.Troubled, available)
 	}
 	if len(tree.Silent) > 0 {
-		c.say("not asked, and followed when it answers: site %s (`%s` says why)", strings.Join(tree.Silent, ", site "), available)
+		c.Infof("not asked, and followed when it answers: site %s (`%s` says why)", strings.Join(tree.Silent, ", site "), available)
 	}
-	return c.show(tree, func(t *table) { treeRows(t, tree) })
+	return c.Show(tree, func(t *Table) { treeRows(t, tree) })
 }
 
-func (c *cli) unfollow(ctx context.Context, s *client, at events.DirectoryName) error {
-	tree, err := call[api.Tree](ctx, s, api.MirrorUnfollow, at)
+func (c *cli) unfollow(ctx context.Context, s *Client, at events.DirectoryName) error {
+	tree, err := Call[api.Tree](ctx, s, api.MirrorUnfollow, at)
 	if err != nil {
 		return err
 	}
 	if tree.Copies > 0 {
-		c.say("what is created there is no longer followed; the copies that are there follow on: `tidemark mirror remove POOL/DIR` removes one")
+		c.Infof("what is created there is no longer followed; the copies that are there follow on: `tidemark mirror remove POOL/DIR` removes one")
 	}
-	return c.show(tree, func(t *table) { treeRows(t, tree) })
+	return c.Show(tree, func(t *Table) { treeRows(t, tree) })
 }
 
-func treeRows(t *table, trees ...api.Tree) {
-	t.row("TREE", "FOLLOWED", "FROM", "COPIES")
+func treeRows(t *Table, trees ...api.Tree) {
+	t.Row("TREE", "FOLLOWED", "FROM", "COPIES")
 	for _, tree := range trees {
 		followed := "no"
 		if tree.Followed {
 			followed = "yes"
 		}
-		t.row(tree.Tree, followed, tree.From, tree.Copies)
+		t.Row(tree.Tree, followed, tree.From, tree.Copies)
 	}
 }

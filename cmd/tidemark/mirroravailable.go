@@ -17,8 +17,8 @@ func newMirrorAvailable(c *cli) *cobra.Command {
 		Long: `Lists the directories of a pool's peers: where each is primary, which sites have
 a replica, and why this site has none. The list relies on the peers that answer.
 A peer that does not answer is listed with the reason.`,
-		RunE: c.request(func(ctx context.Context, s *client, args []string) error {
-			pool, err := parsePool(args[0])
+		RunE: c.request(func(ctx context.Context, s *Client, args []string) error {
+			pool, err := ParsePool(args[0])
 			if err != nil {
 				return err
 			}
@@ -29,13 +29,13 @@ A peer that does not answer is listed with the reason.`,
 			for i := range found.Directories {
 				found.Directories[i].Reason = hints.SaidTo(c.natsURL, found.Directories[i].Reason)
 			}
-			return c.show(list(found.Directories), func(t *table) {
-				t.row("DIRECTORY", "SITE", "FOLLOWED BY", "HERE")
+			return c.Show(List(found.Directories), func(t *Table) {
+				t.Row("DIRECTORY", "SITE", "FOLLOWED BY", "HERE")
 				for _, d := range found.Directories {
-					t.row(d.Directory, d.Site, followersOf(d), standingOf(d))
+					t.Row(d.Directory, d.Site, followersOf(d), localStateText(d))
 				}
 				if len(found.Trees) > 0 {
-					t.gap()
+					t.Gap()
 					treeRows(t, found.Trees...)
 				}
 			})
@@ -50,7 +50,7 @@ func followersOf(d api.AvailableDirectory) string {
 	return cmp.Or(strings.Join(d.Followers, ", "), "nobody")
 }
 
-func standingOf(d api.AvailableDirectory) string {
+func localStateText(d api.AvailableDirectory) string {
 	switch {
 	case d.Error != "":
 		return "its directories are not known: " + d.Error

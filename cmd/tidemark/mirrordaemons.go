@@ -57,20 +57,20 @@ func newMirrorDaemons(c *cli) *cobra.Command {
 		Long: `Lists each live node with its number of directories, and how often their
 replication failed and recovered on that node. A node that has not reported yet
 is left out.`,
-		RunE: c.request(func(ctx context.Context, s *client, _ []string) error {
-			m, err := s.siteMap(ctx)
+		RunE: c.request(func(ctx context.Context, s *Client, _ []string) error {
+			m, err := s.SiteMap(ctx)
 			if err != nil {
 				return err
 			}
-			b, err := s.connect()
+			b, err := s.Connect()
 			if err != nil {
 				return err
 			}
 			daemons := daemonsOf(m, overview.AskHolders(ctx, b.Conn(), m.Site.Instances, false))
-			return c.show(daemons, func(t *table) {
-				t.row("NODE", "SERVICES", "DIRECTORIES", "FAILURES", "RECOVERIES", "SINCE", "ERROR")
+			return c.Show(daemons, func(t *Table) {
+				t.Row("NODE", "SERVICES", "DIRECTORIES", "FAILURES", "RECOVERIES", "SINCE", "ERROR")
 				for _, d := range daemons {
-					t.row(d.Node, strings.Join(d.Services, " "), d.Directories, d.Failures, d.Recoveries, d.Since.Time().Format(time.RFC3339), d.Error)
+					t.Row(d.Node, strings.Join(d.Services, " "), d.Directories, d.Failures, d.Recoveries, d.Since.Time().Format(time.RFC3339), d.Error)
 				}
 			})
 		}),
@@ -88,8 +88,8 @@ func daemonsOf(m overview.Map, reports overview.Reports) []daemon {
 				continue
 			}
 			d.Instances = append(d.Instances, daemonInstance{i.Service, i.Incarnation, i.Since})
-			_, heard := reports.Held[[2]string{i.Node, i.Service}]
-			reported = reported || heard
+			_, ok := reports.Held[[2]string{i.Node, i.Service}]
+			reported = reported || ok
 			if reports.Hangs(i.Node, i.Service) {
 				d.Error = "its " + i.Service + " service does not answer"
 			}
@@ -103,27 +103,27 @@ func daemonsOf(m overview.Map, reports overview.Reports) []daemon {
 }
 
 // nodePool identifies a pool on a node.
-type place struct{ node, pool string }
+type nodePool struct{ node, pool string }
 
 // countsOf sums the nodes' reports by node and pool.
-func countsOf(dirs []api.Directory, reports overview.Reports) map[place]daemonCounts {
-	counts := map[place]daemonCounts{}
+func countsOf(dirs []api.Directory, reports overview.Reports) map[nodePool]daemonCounts {
+	counts := map[nodePool]daemonCounts{}
 	for _, d := range dirs {
-		s, heard := reports.Standings[d.ID]
-		if !heard {
+		s, ok := reports.Standings[d.ID]
+		if !ok {
 			continue
 		}
-		c := counts[place{s.Node, d.Pool}]
+		c := counts[nodePool{s.Node, d.Pool}]
 		c.add(daemonCounts{1, s.Failures, s.Recoveries})
-		counts[place{s.Node, d.Pool}] = c
+		counts[nodePool{s.Node, d.Pool}] = c
 	}
 	return counts
 }
 
 // count fills in the node's pools and their totals.
-func (d *daemon) count(m overview.Map, counts map[place]daemonCounts) {
+func (d *daemon) count(m overview.Map, counts map[nodePool]daemonCounts) {
 	for _, p := range m.Pools {
-		at := daemonPool{Pool: p.Pool, daemonCounts: counts[place{d.Node, p.Pool}], Peers: []api.Peer{}}
+		at := daemonPool{Pool: p.Pool, daemonCounts: counts[nodePool{d.Node, p.Pool}], Peers: []api.Peer{}}
 		if !p.Mirroring && at.Directories == 0 {
 			continue
 		}

@@ -29,31 +29,31 @@ and POOL/ the pool's root directory.`,
 	}
 	cmd.RunE = c.changeRoles(&roleVerb{
 		role: events.Slave, done: "demoted",
-		change: func(ctx context.Context, s *client, name events.DirectoryName) (roleChange, error) {
+		change: func(ctx context.Context, s *Client, name events.DirectoryName) (roleChange, error) {
 			var notes []string
 			if d, err := s.Resolve(ctx, name); err == nil && d.Role == events.Master {
-				notes = append(s.whoIsAffected(ctx, d), whatIsLocal(ctx, s, d)...) // query first: the demotion closes the copy briefly
+				notes = append(s.DemotionImpact(ctx, d), localImageNotes(ctx, s, d)...) // query first: the demotion closes the copy briefly
 			}
-			d, err := call[api.Directory](ctx, s, api.MirrorDemote, name)
+			d, err := Call[api.Directory](ctx, s, api.MirrorDemote, name)
 			if err != nil {
 				return roleChange{}, err
 			}
 			if d.Error == "" { // otherwise the copy needs the operator, as its error explains
-				d, err = s.awaitRole(ctx, name, d, events.Slave)
+				d, err = s.AwaitRole(ctx, name, d, events.Slave)
 			}
 			return roleChange{Directory: d, Notes: notes}, err
 		},
-		notes: func(ctx context.Context, s *client, d api.Directory) []string { return s.whoLacksTheEnd(ctx, d) },
+		notes: func(ctx context.Context, s *Client, d api.Directory) []string { return s.LaggingSites(ctx, d) },
 	})
 	return cmd
 }
 
 // DemotionImpact returns notes on the clients that a demotion would cut off, and on whether another site could take
 // over.
-func (s *client) whoIsAffected(ctx context.Context, d api.Directory) (notes []string) {
-	ctx, cancel := context.WithTimeout(ctx, 3*arriveTime)
+func (s *Client) DemotionImpact(ctx context.Context, d api.Directory) (notes []string) {
+	ctx, cancel := context.WithTimeout(ctx, 3*demotionGrace)
 	defer cancel()
-	sessions, _ := askHolder[[]api.Session](ctx, s, d, api.SessionList, api.Nothing{}) // notes are best effort
+	sessions, _ := CallHost[[]api.Session](ctx, s, d, api.SessionList, api.Nothing{}) // notes are best effort
 	names := map[bool][]string{}
 	for _, one := range sessions {
 		names[one.Gateway] = append(names[one.Gateway], one.Client+" on "+one.Image)
@@ -64,8 +64,8 @@ func (s *client) whoIsAffected(ctx context.Context, d api.Directory) (notes []st
 	if gateways := names[true]; len(gateways) > 0 {
 		notes = append(notes, "gateways wait until a site that they know is promoted: "+overview.Some(gateways, sessionsShown))
 	}
-	status, err := askHolder[api.Status](ctx, s, d, api.DirectoryStatus, api.Nothing{})
-	if err == nil && status.Stream != "" && status.Split == nil && !followed(status) {
+	status, err := CallHost[api.Status](ctx, s, d, api.DirectoryStatus, api.Nothing{})
+	if err == nil && status.Stream != "" && status.Split == nil && !hasRemoteReplica(status) {
 		back := hints.Command("mirror", "promote", d.Pool+cmp.Or(d.Path, "/"))
 		notes = append(notes, "no replica follows it at another site, so none can take over and it is read-only everywhere; `"+hints.SaidTo(s.URL(), back)+"` takes it back (with --force while a peer cannot be reached)")
 	}
@@ -73,34 +73,34 @@ func (s *client) whoIsAffected(ctx context.Context, d api.Directory) (notes []st
 }
 
 // hasRemoteReplica reports whether a primary has a replica at another site that will receive its demotion.
-func followed(s api.Status) bool {
+func hasRemoteReplica(s api.Status) bool {
 	return slices.ContainsFunc(s.Replicas, func(r api.Replica) bool {
 		return !r.SameSite && r.State != api.ReplicaUnheard && r.State != api.ReplicaDisconnected
 	})
 }
 
 // LaggingSites returns notes on the pool's other sites that have not received a demotion within [demotionGrace].
-func (s *client) whoLacksTheEnd(ctx context.Context, d api.Directory) []string {
-	ctx, cancel := context.WithTimeout(ctx, 3*arriveTime)
+func (s *Client) LaggingSites(ctx context.Context, d api.Directory) []string {
+	ctx, cancel := context.WithTimeout(ctx, 3*demotionGrace)
 	defer cancel()
-	status, err := askHolder[api.Status](ctx, s, d, api.DirectoryStatus, api.Nothing{})
+	status, err := CallHost[api.Status](ctx, s, d, api.DirectoryStatus, api.Nothing{})
 	if err != nil {
 		return nil
 	}
-	for deadline := time.Now().Add(arriveTime); ; {
-		copies, err := call[[]api.PeerCopy](ctx, s, api.MirrorPeers, events.DirectoryName{Pool: d.Pool, Path: d.Path})
+	for deadline := time.Now().Add(demotionGrace); ; {
+		copies, err := Call[[]api.PeerCopy](ctx, s, api.MirrorPeers, events.DirectoryName{Pool: d.Pool, Path: d.Path})
 		if err != nil {
 			return nil
 		}
-		lacking := lacksTheEnd(copies, status.Position)
-		if len(lacking) == 0 || time.Now().After(deadline) || !wait.Sleep(ctx, retryWait) {
+		lacking := laggingNotes(copies, status.Position)
+		if len(lacking) == 0 || time.Now().After(deadline) || !wait.Sleep(ctx, RetryDelay) {
 			return lacking
 		}
 	}
 }
 
 // laggingNotes returns a note for each site that is not ready for an orderly promotion.
-func lacksTheEnd(copies []api.PeerCopy, end events.Mark) []string {
+func laggingNotes(copies []api.PeerCopy, end events.Mark) []string {
 	var notes []string
 	for _, p := range copies {
 		switch {

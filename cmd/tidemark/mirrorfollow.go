@@ -13,44 +13,44 @@ import (
 )
 
 // Unlimited is the word for a rate of 0.
-const unlimited = "unlimited"
+const Unlimited = "unlimited"
 
 // Rate is a flag for bytes per second: a size, with or without /s. 0 means unlimited.
-type rate uint64
+type Rate uint64
 
 // Set implements pflag.Value.
-func (r *rate) Set(text string) error {
-	if text == "0" || text == unlimited {
+func (r *Rate) Set(text string) error {
+	if text == "0" || text == Unlimited {
 		*r = 0
 		return nil
 	}
 	v, err := parseRate(text)
 	if err == nil {
-		*r = rate(v)
+		*r = Rate(v)
 	}
 	return err
 }
 
 // String implements pflag.Value.
-func (r *rate) String() string { return (*offset)(r).String() }
+func (r *Rate) String() string { return (*Offset)(r).String() }
 
 // Type implements pflag.Value.
-func (r *rate) Type() string { return "rate" }
+func (r *Rate) Type() string { return "rate" }
 
 func newMirrorSet(c *cli) *cobra.Command {
 	var delay, target, removed time.Duration
 	var resync bool
-	var limit rate
+	var limit Rate
 	cmd := &cobra.Command{
 		Use: "set POOL/DIR", Short: "Change how a directory is mirrored", Args: takes(1, 1),
 	}
-	durationVar(cmd.Flags(), &delay, "delay", 0, "keep the replica this far behind its primary; 0s: no delay")
-	durationVar(cmd.Flags(), &target, "target-rpo", 0, "raise an alarm when the replica is further behind than this; 0s: never")
+	DurationVar(cmd.Flags(), &delay, "delay", 0, "keep the replica this far behind its primary; 0s: no delay")
+	DurationVar(cmd.Flags(), &target, "target-rpo", 0, "raise an alarm when the replica is further behind than this; 0s: never")
 	cmd.Flags().Var(&limit, "limit", "bytes per second that a first sync or resync may fetch, like 10MiB; 0: no bound")
 	cmd.Flags().BoolVar(&resync, "auto-resync", false, "resync automatically if the source has trimmed entries that the replica needs, and the replica has no changes of its own")
-	durationVar(cmd.Flags(), &removed, "keep-removed", 0, "how long an image that was removed at the primary can be restored here, like 7d; 0s: not at all")
+	DurationVar(cmd.Flags(), &removed, "keep-removed", 0, "how long an image that was removed at the primary can be restored here, like 7d; 0s: not at all")
 	synchronous := newSynchronousFlags(cmd)
-	cmd.RunE = c.requestDirectory(func(ctx context.Context, s *client, name events.DirectoryName) error {
+	cmd.RunE = c.requestDirectory(func(ctx context.Context, s *Client, name events.DirectoryName) error {
 		request := api.MirrorSettings{DirectoryName: name}
 		if cmd.Flags().Changed("delay") {
 			request.Delay = &delay
@@ -71,13 +71,13 @@ func newMirrorSet(c *cli) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return c.showPlace(ctx, s, d)
+		return c.showDirmap(ctx, s, d)
 	})
 	return cmd
 }
 
 // mirrorSet applies the requested settings. Steps that may be refused come first, so that a refusal changes nothing.
-func (c *cli) mirrorSet(ctx context.Context, s *client, r api.MirrorSettings, synchronous *synchronousFlags) (api.Directory, error) {
+func (c *cli) mirrorSet(ctx context.Context, s *Client, r api.MirrorSettings, synchronous *synchronousFlags) (api.Directory, error) {
 	if synchronous.given() && r == (api.MirrorSettings{DirectoryName: r.DirectoryName}) {
 		return synchronous.set(ctx, c, s, r.DirectoryName)
 	}
@@ -88,7 +88,7 @@ func (c *cli) mirrorSet(ctx context.Context, s *client, r api.MirrorSettings, sy
 	if err != nil {
 		return api.Directory{}, err
 	}
-	return call[api.Directory](ctx, s, api.MirrorSet, r)
+	return Call[api.Directory](ctx, s, api.MirrorSet, r)
 }
 
 func checkSettings(r api.MirrorSettings) error {
@@ -104,7 +104,7 @@ func checkSettings(r api.MirrorSettings) error {
 }
 
 // settingText formats seconds as the flags accept them. It returns "" for zero, which means unset.
-func setting(s float64) string {
+func settingText(s float64) string {
 	if s == 0 {
 		return ""
 	}

@@ -13,7 +13,7 @@ import (
 
 // Loss is what a forced promotion discards: the entries that the former primary had logged at the last contact, and
 // that have not arrived here.
-type loss struct {
+type Loss struct {
 	Entries uint64  `json:"entries"`
 	Bytes   uint64  `json:"bytes"`
 	Seconds float64 `json:"seconds"` // from the newest entry here to the newest there
@@ -27,7 +27,7 @@ type loss struct {
 }
 
 // String describes the loss for the operator.
-func (l loss) String() string {
+func (l Loss) String() string {
 	if !l.Known {
 		return "forced: gives up what the other site has logged and this one has not; how much is not known here"
 	}
@@ -37,7 +37,7 @@ func (l loss) String() string {
 
 // PromotionLoss returns how far a replica lags its primary's last known position. It returns nil if the directory is
 // not a replica, which the promotion itself then reports.
-func (s *client) lossOf(ctx context.Context, name events.DirectoryName) *loss {
+func (s *Client) PromotionLoss(ctx context.Context, name events.DirectoryName) *Loss {
 	// Policy gets a longer timeout than the host, because the promotion has to wait for policy anyway.
 	resolving, resolved := context.WithTimeout(ctx, s.cfg.Timeouts.Settle)
 	d, err := s.Resolve(resolving, name)
@@ -45,26 +45,26 @@ func (s *client) lossOf(ctx context.Context, name events.DirectoryName) *loss {
 	ctx, cancel := context.WithTimeout(ctx, s.cfg.Timeouts.Loss)
 	defer cancel()
 	for err == nil && d.Role != events.Slave && d.State != overview.Mapped { // a refused promotion is being undone
-		if !wait.Sleep(ctx, retryWait) {
-			return &loss{}
+		if !wait.Sleep(ctx, RetryDelay) {
+			return &Loss{}
 		}
 		d, err = s.Resolve(ctx, name)
 	}
 	if err != nil {
-		return &loss{Doubtful: true}
+		return &Loss{Doubtful: true}
 	}
 	if d.Role != events.Slave {
 		return nil
 	}
-	status, err := askHolder[api.Status](ctx, s, d, api.DirectoryStatus, api.Nothing{})
+	status, err := CallHost[api.Status](ctx, s, d, api.DirectoryStatus, api.Nothing{})
 	if err != nil || status.Ahead == nil || status.Unpromotable {
-		return &loss{Doubtful: true}
+		return &Loss{Doubtful: true}
 	}
 	if !status.Ahead.Known {
-		return &loss{}
+		return &Loss{}
 	}
 	ahead := status.Ahead
-	return &loss{
+	return &Loss{
 		Entries: ahead.Entries, Bytes: ahead.Bytes, Seconds: ahead.Seconds,
 		Heard: max(0, time.Since(ahead.Heard.Time()).Seconds()), Site: ahead.Site, Known: true,
 	}

@@ -25,7 +25,7 @@ func TestForcedPromotionSaysItsLoss(t *testing.T) {
 		err   error
 		says  string
 	}{
-		"policy is slow": {delay: program.DefaultTimeouts().Loss + retryWait, says: "gives up 3 entries"},
+		"policy is slow": {delay: program.DefaultTimeouts().Loss + RetryDelay, says: "gives up 3 entries"},
 		"policy fails":   {err: fault.New(fault.Timeout, "read the state of the site"), says: "how much is not known"},
 	} {
 		t.Run(name, func(t *testing.T) {

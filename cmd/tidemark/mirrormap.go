@@ -21,26 +21,26 @@ import (
 func newMirrorDirmap(c *cli) *cobra.Command {
 	return &cobra.Command{
 		Use: "dirmap POOL/DIR", Short: "Show a directory's node, replica settings and old copies", Args: takes(1, 1),
-		RunE: c.requestDirectory(func(ctx context.Context, s *client, name events.DirectoryName) error {
+		RunE: c.requestDirectory(func(ctx context.Context, s *Client, name events.DirectoryName) error {
 			d, err := s.Resolve(ctx, name)
 			if err != nil {
 				return err
 			}
-			return c.showPlace(ctx, s, d)
+			return c.showDirmap(ctx, s, d)
 		}),
 	}
 }
 
 // showDirmap prints a directory's node, settings and old copies.
-func (c *cli) showPlace(ctx context.Context, s *client, d api.Directory) error {
-	s.askWhatIsNeeded(ctx, d)
-	return c.show(d, func(t *table) { dirmapRows(t, s.URL(), d) })
+func (c *cli) showDirmap(ctx context.Context, s *Client, d api.Directory) error {
+	s.CheckOldCopies(ctx, d)
+	return c.Show(d, func(t *Table) { dirmapRows(t, s.URL(), d) })
 }
 
 // CheckOldCopies fills in why each old copy of a directory is still needed. It queries the copies' nodes, because
 // policy's record is less precise.
-func (s *client) askWhatIsNeeded(ctx context.Context, d api.Directory) {
-	b, err := s.connect()
+func (s *Client) CheckOldCopies(ctx context.Context, d api.Directory) {
+	b, err := s.Connect()
 	if err != nil {
 		return // the request for the directory has reported the error
 	}
@@ -59,16 +59,16 @@ func (s *client) askWhatIsNeeded(ctx context.Context, d api.Directory) {
 	}
 }
 
-func dirmapRows(t *table, url string, d api.Directory) {
-	t.row("DIRECTORY", "ROLE", "NODE", "STATE", "EPOCH", "DELAY", "TARGET RPO", "LIMIT", "SINCE", "REASON")
-	t.row(d.Name, d.Role, d.MappedTo, d.State, d.Epoch, setting(d.Delay), setting(d.TargetRPO), limitOf(d.Following), at(d.LastShuffled), hints.SaidTo(url, cmp.Or(d.Reason, d.Error, overview.Wishes(d))))
+func dirmapRows(t *Table, url string, d api.Directory) {
+	t.Row("DIRECTORY", "ROLE", "NODE", "STATE", "EPOCH", "DELAY", "TARGET RPO", "LIMIT", "SINCE", "REASON")
+	t.Row(d.Name, d.Role, d.MappedTo, d.State, d.Epoch, settingText(d.Delay), settingText(d.TargetRPO), limitOf(d.Following), unixTimeText(d.LastShuffled), hints.SaidTo(url, cmp.Or(d.Reason, d.Error, overview.Wishes(d))))
 	for _, old := range d.OldCopies {
 		state := "old copy"
 		if !old.Lives {
 			state += ", node is gone"
 		}
 		discard := hints.SaidTo(url, hints.Command("mirror", "discard", d.Name, "--node", old.Node))
-		t.row(d.Name, "", old.Node, state, "", "", "", "", at(old.Since), fmt.Sprintf("%s; %s", sizeOfCopy(old), cmp.Or(old.Needed, "`"+discard+"` deletes it")))
+		t.Row(d.Name, "", old.Node, state, "", "", "", "", unixTimeText(old.Since), fmt.Sprintf("%s; %s", sizeOfCopy(old), cmp.Or(old.Needed, "`"+discard+"` deletes it")))
 	}
 }
 
@@ -82,7 +82,7 @@ func sizeOfCopy(old api.OldCopy) string {
 }
 
 // unixTimeText formats a time, and returns "" for zero.
-func at(t api.UnixTime) string {
+func unixTimeText(t api.UnixTime) string {
 	if t == 0 {
 		return ""
 	}
@@ -101,15 +101,15 @@ moves back. It takes space until you discard it or remove the directory.
 The node deletes the copy only if another node follows the primary and has all
 of its data, and if it has no conflict images. The copy in use and copies at a
 primary site are never deleted.`,
-		RunE: c.requestDirectory(func(ctx context.Context, s *client, name events.DirectoryName) error {
+		RunE: c.requestDirectory(func(ctx context.Context, s *Client, name events.DirectoryName) error {
 			if node == "" {
 				return fault.New(fault.Usage, "say whose copy: --node NODE")
 			}
-			d, err := call[api.Directory](ctx, s, api.MirrorDiscard, api.Discard{DirectoryName: name, Node: node})
+			d, err := Call[api.Directory](ctx, s, api.MirrorDiscard, api.Discard{DirectoryName: name, Node: node})
 			if err != nil {
 				return err
 			}
-			return c.showPlace(ctx, s, d)
+			return c.showDirmap(ctx, s, d)
 		}),
 	}
 	cmd.Flags().StringVar(&node, "node", "", "the `node` that keeps the old copy")
@@ -117,7 +117,7 @@ primary site are never deleted.`,
 }
 
 // nodeShare is one node's share of a pool.
-type share struct {
+type nodeShare struct {
 	Node        string `json:"node"`
 	State       string `json:"state"` // live, or dead: a directory is mapped to a service that does not run
 	Directories int    `json:"directories"`
@@ -129,8 +129,8 @@ type share struct {
 }
 
 const (
-	nodeLives = "live"
-	nodeDead  = "dead"
+	nodeLive = "live"
+	nodeDead = "dead"
 )
 
 func newMirrorDistribution(c *cli) *cobra.Command {
@@ -138,21 +138,21 @@ func newMirrorDistribution(c *cli) *cobra.Command {
 		Use: "distribution POOL", Short: "Show how a pool's directories are spread over the site's nodes", Args: takes(1, 1),
 		Long: `Counts the directories that are assigned to each node. A dead node is listed
 until its directories are reassigned. Unassigned directories are not counted.`,
-		RunE: c.request(func(ctx context.Context, s *client, args []string) error {
-			pool, err := parsePool(args[0])
+		RunE: c.request(func(ctx context.Context, s *Client, args []string) error {
+			pool, err := ParsePool(args[0])
 			if err != nil {
 				return err
 			}
-			dirs, err := s.listDirectories(ctx, api.PoolFilter{Pool: pool.Pool})
+			dirs, err := s.ListDirectories(ctx, api.PoolFilter{Pool: pool.Pool})
 			if err != nil {
 				return err
 			}
-			instances, err := s.instances(ctx)
+			instances, err := s.Instances(ctx)
 			if err != nil {
 				return err
 			}
 			shares := distribution(dirs, instances)
-			return c.show(shares, func(t *table) {
+			return c.Show(shares, func(t *Table) {
 				distributionRows(t, shares)
 			})
 		}),
@@ -160,13 +160,13 @@ until its directories are reassigned. Unassigned directories are not counted.`,
 }
 
 // distributionRows shows old copies only where there are any.
-func distributionRows(t *table, shares []share) {
-	old := slices.ContainsFunc(shares, func(n share) bool { return n.OldCopies > 0 })
+func distributionRows(t *Table, shares []nodeShare) {
+	old := slices.ContainsFunc(shares, func(n nodeShare) bool { return n.OldCopies > 0 })
 	row := func(oldCopies string, cells ...any) {
 		if old {
 			cells = append(cells, oldCopies)
 		}
-		t.row(cells...)
+		t.Row(cells...)
 	}
 	row("OLD COPIES", "NODE", "PRIMARIES", "REPLICAS", "STATE")
 	for _, n := range shares {
@@ -175,25 +175,25 @@ func distributionRows(t *table, shares []share) {
 }
 
 // addOldCopies adds the old copies of the nodes that are already in shares.
-func addOldCopies(of map[string]share, dirs []api.Directory) {
+func addOldCopies(shares map[string]nodeShare, dirs []api.Directory) {
 	for _, d := range dirs {
 		for _, old := range d.OldCopies {
-			if n, shown := of[old.Node]; shown {
+			if n, shown := shares[old.Node]; shown {
 				n.OldCopies++
 				n.OldCopiesSize += old.Bytes
-				of[old.Node] = n
+				shares[old.Node] = n
 			}
 		}
 	}
 }
 
 // distribution counts the directories that are mapped to each node, sorted by node name.
-func distribution(dirs []api.Directory, instances []api.Instance) []share {
+func distribution(dirs []api.Directory, instances []api.Instance) []nodeShare {
 	type instance struct{ node, service string }
-	of, live := map[string]share{}, map[instance]bool{}
+	of, live := map[string]nodeShare{}, map[instance]bool{}
 	for _, i := range instances {
 		live[instance{i.Node, i.Service}] = true
-		of[i.Node] = share{Node: i.Node, State: nodeLives}
+		of[i.Node] = nodeShare{Node: i.Node, State: nodeLive}
 	}
 	for _, d := range dirs {
 		if d.MappedTo == "" {
@@ -213,7 +213,7 @@ func distribution(dirs []api.Directory, instances []api.Instance) []share {
 		of[d.MappedTo] = n
 	}
 	addOldCopies(of, dirs)
-	shares := make([]share, 0, len(of))
+	shares := make([]nodeShare, 0, len(of))
 	for _, node := range slices.Sorted(maps.Keys(of)) {
 		shares = append(shares, of[node])
 	}

@@ -28,11 +28,11 @@ func TestDistribution(t *testing.T) {
 		{MappedTo: "n2", Node: "n2", Role: events.Master},
 		{MappedTo: "half", Role: events.Slave},
 	}, instances)
-	want := []share{
+	want := []nodeShare{
 		{"half", nodeDead, 1, 0, 1, 0, 0},
-		{"idle", nodeLives, 0, 0, 0, 2, 10},
+		{"idle", nodeLive, 0, 0, 0, 2, 10},
 		{"n1", nodeDead, 1, 1, 0, 0, 0},
-		{"n2", nodeLives, 3, 1, 2, 0, 0},
+		{"n2", nodeLive, 3, 1, 2, 0, 0},
 	}
 	if !reflect.DeepEqual(got, want) {
 		t.Errorf("%+v, want %+v", got, want)
@@ -46,7 +46,7 @@ func TestDistribution(t *testing.T) {
 func TestSizeOfOldCopies(t *testing.T) {
 	for size, want := range map[uint64]string{0: "of unknown size; ", 4 << 20: "about 4MiB; "} {
 		var out bytes.Buffer
-		rows := &table{tabwriter.NewWriter(&out, 0, 0, 2, ' ', 0)}
+		rows := &Table{tabwriter.NewWriter(&out, 0, 0, 2, ' ', 0)}
 		dirmapRows(rows, "", api.Directory{Name: "vms/a", OldCopies: []api.OldCopy{{Node: "n1", Bytes: size}}})
 		if err := rows.w.Flush(); err != nil {
 			t.Fatal(err)
@@ -61,7 +61,7 @@ func TestSizeOfOldCopies(t *testing.T) {
 // directory of that name too.
 func TestResumeIsSaidToItsSite(t *testing.T) {
 	var out bytes.Buffer
-	rows := &table{tabwriter.NewWriter(&out, 0, 0, 2, ' ', 0)}
+	rows := &Table{tabwriter.NewWriter(&out, 0, 0, 2, ' ', 0)}
 	dirmapRows(rows, "nats://west", api.Directory{Name: "vms/a", Role: events.Slave, Following: api.Following{Paused: true}})
 	if err := rows.w.Flush(); err != nil {
 		t.Fatal(err)

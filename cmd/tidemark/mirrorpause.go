@@ -12,24 +12,24 @@ import (
 func newMirrorPause(c *cli) *cobra.Command {
 	return &cobra.Command{
 		Use: "pause POOL/DIR", Short: "Pause this site's replica of a directory", Args: takes(1, 1),
-		RunE: c.requestDirectory(c.pauses(true)),
+		RunE: c.requestDirectory(c.setPaused(true)),
 	}
 }
 
 func newMirrorResume(c *cli) *cobra.Command {
 	return &cobra.Command{
 		Use: "resume POOL/DIR", Short: "Resume a paused replica", Args: takes(1, 1),
-		RunE: c.requestDirectory(c.pauses(false)),
+		RunE: c.requestDirectory(c.setPaused(false)),
 	}
 }
 
 // setPaused returns a command function that pauses or resumes a replica.
-func (c *cli) pauses(paused bool) func(context.Context, *client, events.DirectoryName) error {
-	return func(ctx context.Context, s *client, name events.DirectoryName) error {
-		d, err := call[api.Directory](ctx, s, api.MirrorSet, api.MirrorSettings{DirectoryName: name, Paused: &paused})
+func (c *cli) setPaused(paused bool) func(context.Context, *Client, events.DirectoryName) error {
+	return func(ctx context.Context, s *Client, name events.DirectoryName) error {
+		d, err := Call[api.Directory](ctx, s, api.MirrorSet, api.MirrorSettings{DirectoryName: name, Paused: &paused})
 		if err != nil {
 			return err
 		}
-		return c.showPlace(ctx, s, d)
+		return c.showDirmap(ctx, s, d)
 	}
 }

@@ -23,10 +23,10 @@ Primary directories never move while their node is alive.
 --first-syncs limits concurrent first syncs and resyncs for the whole site.
 'tidemark mirror status' shows each one's place in the queue.`,
 	}
-	durationVar(cmd.Flags(), &throttle, "throttle", 0, "how long a replica stays at a node before it may be moved again; 0s: not at all")
+	DurationVar(cmd.Flags(), &throttle, "throttle", 0, "how long a replica stays at a node before it may be moved again; 0s: not at all")
 	cmd.Flags().StringVar(&by, "by", "", "what to balance: count, size or writes")
 	cmd.Flags().IntVar(&syncs, "first-syncs", 0, "how many first syncs and resyncs may be under way in the site at a time")
-	cmd.RunE = c.request(func(ctx context.Context, s *client, _ []string) error {
+	cmd.RunE = c.request(func(ctx context.Context, s *Client, _ []string) error {
 		var request api.PlacementSettings
 		if cmd.Flags().Changed("throttle") {
 			request.Throttle = &throttle
@@ -37,16 +37,16 @@ Primary directories never move while their node is alive.
 		if cmd.Flags().Changed("first-syncs") {
 			request.FirstSyncs = &syncs
 		}
-		p, err := call[api.Placement](ctx, s, api.MirrorPlacement, request)
+		p, err := Call[api.Placement](ctx, s, api.MirrorPlacement, request)
 		if err != nil {
 			return err
 		}
-		return c.show(p, func(t *table) {
-			t.row("THROTTLE", "BY")
-			t.row(time.Duration(p.Throttle*float64(time.Second)).String(), p.By)
-			t.gap()
-			t.row("FIRST SYNCS AT A TIME")
-			t.row(p.FirstSyncs)
+		return c.Show(p, func(t *Table) {
+			t.Row("THROTTLE", "BY")
+			t.Row(time.Duration(p.Throttle*float64(time.Second)).String(), p.By)
+			t.Gap()
+			t.Row("FIRST SYNCS AT A TIME")
+			t.Row(p.FirstSyncs)
 		})
 	})
 	return cmd

@@ -31,19 +31,19 @@ be rebuilt from a demoted site.
 A replica belongs to the directory that it first followed. --from SITE switches
 it to SITE's directory of this name, even an unrelated one, and implies
 --keep-refused.`,
-		RunE: c.requestDirectory(func(ctx context.Context, s *client, name events.DirectoryName) error {
+		RunE: c.requestDirectory(func(ctx context.Context, s *Client, name events.DirectoryName) error {
 			if keep != "" {
-				if err := s.giveWayTo(ctx, name, keep); err != nil {
+				if err := s.YieldTo(ctx, name, keep); err != nil {
 					return err
 				}
 			}
-			d, err := call[api.Directory](ctx, s, api.MirrorResync, api.Resync{
+			d, err := Call[api.Directory](ctx, s, api.MirrorResync, api.Resync{
 				DirectoryName: name, KeepRefused: keepRefused || from != "" && !cmd.Flags().Changed("keep-refused"), From: from,
 			})
 			if err != nil {
 				return err
 			}
-			return c.show(d, func(t *table) { directoryRows(t, d) })
+			return c.Show(d, func(t *Table) { directoryRows(t, d) })
 		}),
 	}
 	cmd.Flags().BoolVar(&keepRefused, "keep-refused", false, "keep the discarded changes as images named NAME.conflict-…")
@@ -53,8 +53,8 @@ it to SITE's directory of this name, even an unrelated one, and implies
 }
 
 // ResolveAtSite resolves a directory, and fails unless the client's site is keep, the site whose content is to be kept.
-func (s *client) keepsHere(ctx context.Context, name events.DirectoryName, keep string) (api.Directory, error) {
-	site, err := call[api.Site](ctx, s, api.SiteInfo, api.Nothing{})
+func (s *Client) ResolveAtSite(ctx context.Context, name events.DirectoryName, keep string) (api.Directory, error) {
+	site, err := Call[api.Site](ctx, s, api.SiteInfo, api.Nothing{})
 	if err != nil {
 		return api.Directory{}, err
 	}
@@ -65,8 +65,8 @@ func (s *client) keepsHere(ctx context.Context, name events.DirectoryName, keep 
 }
 
 // YieldTo checks that the site keep is primary of a directory, and demotes the directory here if necessary.
-func (s *client) giveWayTo(ctx context.Context, name events.DirectoryName, keep string) error {
-	site, err := call[api.Site](ctx, s, api.SiteInfo, api.Nothing{})
+func (s *Client) YieldTo(ctx context.Context, name events.DirectoryName, keep string) error {
+	site, err := Call[api.Site](ctx, s, api.SiteInfo, api.Nothing{})
 	if err != nil {
 		return err
 	}
@@ -77,16 +77,16 @@ func (s *client) giveWayTo(ctx context.Context, name events.DirectoryName, keep 
 	if err != nil {
 		return err
 	}
-	copies, err := call[[]api.PeerCopy](ctx, s, api.MirrorPeers, name)
+	copies, err := Call[[]api.PeerCopy](ctx, s, api.MirrorPeers, name)
 	if err != nil {
 		return err
 	}
-	heard, open := "", true
+	ok, open := "", true
 	if d.Role == events.Slave { // at the end of a chain, the primary may not be a peer
-		status, err := askHolder[api.Status](ctx, s, d, api.DirectoryStatus, api.Nothing{})
-		heard, open = status.Primary, err == nil && status.Stream != ""
+		status, err := CallHost[api.Status](ctx, s, d, api.DirectoryStatus, api.Nothing{})
+		ok, open = status.Primary, err == nil && status.Stream != ""
 	}
-	if err := isKept(name, d.Role, keep, heard, open, copies); err != nil || d.Role == events.Slave {
+	if err := checkKeptIsPrimary(name, d.Role, keep, ok, open, copies); err != nil || d.Role == events.Slave {
 		return err
 	}
 	return s.endOwnership(ctx, name)
@@ -94,19 +94,19 @@ func (s *client) giveWayTo(ctx context.Context, name events.DirectoryName, keep 
 
 // endOwnership demotes a directory and waits until this site no longer owns it. It does not wait for a host: a damaged
 // copy is hosted as a replica only after it has been rebuilt.
-func (s *client) endOwnership(ctx context.Context, name events.DirectoryName) error {
+func (s *Client) endOwnership(ctx context.Context, name events.DirectoryName) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	answer := make(chan error, 1)
 	go func() {
-		_, err := call[api.Directory](ctx, s, api.MirrorDemote, name)
+		_, err := Call[api.Directory](ctx, s, api.MirrorDemote, name)
 		answer <- err
 	}()
 	for {
 		select {
 		case err := <-answer:
 			return err
-		case <-time.After(retryWait):
+		case <-time.After(RetryDelay):
 		}
 		if d, err := s.Resolve(ctx, name); err != nil || d.Role == events.Slave {
 			return err
@@ -117,14 +117,14 @@ func (s *client) endOwnership(ctx context.Context, name events.DirectoryName) er
 // checkKeptIsPrimary fails unless the site keep is primary of a directory, as far as this site can determine: otherwise
 // there is nothing to follow. following is the primary that this site's copy follows. A copy that is not open loses
 // nothing, so it may be rebuilt when no site is primary.
-func isKept(name events.DirectoryName, role events.Role, keep, heard string, open bool, copies []api.PeerCopy) error {
+func checkKeptIsPrimary(name events.DirectoryName, role events.Role, keep, ok string, open bool, copies []api.PeerCopy) error {
 	owns := func(c api.PeerCopy) bool { return c.Role == events.Master && !c.Other }
 	i := slices.IndexFunc(copies, func(c api.PeerCopy) bool { return c.Site == keep })
 	switch {
 	case i >= 0 && copies[i].Other:
 		return fault.New(fault.Busy, "site %s has another directory %s, which has nothing to do with the one here: `%s` follows it instead",
 			keep, name, hints.Command("mirror", "resync", "--from", keep, name.String()))
-	case heard == keep, i >= 0 && owns(copies[i]):
+	case ok == keep, i >= 0 && owns(copies[i]):
 		return nil
 	case i < 0 && role == events.Slave && !slices.ContainsFunc(copies, owns):
 		return nil // keep may be further along a chain, beyond this site's peers

@@ -32,7 +32,7 @@ func TestIsKept(t *testing.T) {
 		{"it has another directory of the name", events.Master, "", false, []api.PeerCopy{{Site: "east", Role: events.Master, Other: true}}, fault.Busy},
 		{"it may be further along a chain", events.Slave, "", false, []api.PeerCopy{{Site: "west", Role: events.Slave}}, ""},
 	} {
-		err := isKept(events.DirectoryName{Pool: "vms", Path: "/a"}, c.role, "east", c.heard, !c.failed, c.copies)
+		err := checkKeptIsPrimary(events.DirectoryName{Pool: "vms", Path: "/a"}, c.role, "east", c.heard, !c.failed, c.copies)
 		if c.want == "" && err != nil || c.want != "" && fault.CodeOf(err) != c.want {
 			t.Errorf("%s: %v", c.why, err)
 		}

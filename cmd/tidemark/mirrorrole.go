@@ -18,11 +18,11 @@ import (
 
 const (
 	// roleChangesMax bounds the concurrent role changes in a pool.
-	rolesAtATime = 10
+	roleChangesMax = 10
 	// demotionGrace is how long a demotion may take to reach the other sites before they are reported as lagging.
-	arriveTime = time.Second
+	demotionGrace = time.Second
 	// rolePollInterval is how often a host is polled for its new role.
-	roleAge = 10 * time.Millisecond
+	rolePollInterval = 10 * time.Millisecond
 )
 
 // roleChange is the result of promoting or demoting one directory.
@@ -30,7 +30,7 @@ type roleChange struct {
 	api.Directory
 	// Code is the error code of a failure. The directory's Error field then has the message.
 	Code fault.Code `json:"code,omitempty"`
-	Lost *loss      `json:"lost,omitempty"` // by a forced promotion
+	Lost *Loss      `json:"lost,omitempty"` // by a forced promotion
 	// Notes are remarks for the operator.
 	Notes []string `json:"notes,omitempty"`
 }
@@ -39,9 +39,9 @@ type roleChange struct {
 type roleVerb struct {
 	role   events.Role // the new role
 	done   string
-	change func(ctx context.Context, s *client, name events.DirectoryName) (roleChange, error)
+	change func(ctx context.Context, s *Client, name events.DirectoryName) (roleChange, error)
 	// notes returns remarks for the operator after the change. It may be nil.
-	notes func(ctx context.Context, s *client, d api.Directory) []string
+	notes func(ctx context.Context, s *Client, d api.Directory) []string
 }
 
 func newMirrorPromote(c *cli) *cobra.Command {
@@ -58,26 +58,26 @@ and POOL/ the pool's root directory.`,
 	cmd.Flags().StringVar(&keep, "keep", "", "the `site` that is to be primary: every other refuses, and it does nothing if it is primary already")
 	cmd.RunE = c.changeRoles(&roleVerb{
 		role: events.Master, done: "promoted",
-		change: func(ctx context.Context, s *client, name events.DirectoryName) (roleChange, error) {
+		change: func(ctx context.Context, s *Client, name events.DirectoryName) (roleChange, error) {
 			if keep != "" {
-				if d, err := s.keepsHere(ctx, name, keep); err != nil || d.Role == events.Master {
+				if d, err := s.ResolveAtSite(ctx, name, keep); err != nil || d.Role == events.Master {
 					return roleChange{Directory: d}, err
 				}
 			}
-			var lost *loss
+			var lost *Loss
 			if force {
-				lost = s.lossOf(ctx, name)
+				lost = s.PromotionLoss(ctx, name)
 			}
 			if lost != nil && !lost.Doubtful {
-				c.say("%s: %s", name, lost)
+				c.Infof("%s: %s", name, lost)
 			}
-			d, err := s.promote(ctx, name, force)
+			d, err := s.Promote(ctx, name, force)
 			if lost != nil && lost.Doubtful && err == nil {
-				c.say("%s: %s", name, lost)
+				c.Infof("%s: %s", name, lost)
 			}
 			return roleChange{Directory: d, Lost: lost}, err
 		},
-		notes: whatIsLocal,
+		notes: localImageNotes,
 	})
 	return cmd
 }
@@ -85,8 +85,8 @@ and POOL/ the pool's root directory.`,
 // changeRoles returns the command function that changes the role of one directory, or of all directories of a pool that
 // have the other role.
 func (c *cli) changeRoles(v *roleVerb) func(*cobra.Command, []string) error {
-	return c.request(func(ctx context.Context, s *client, args []string) error {
-		name, err := parseDirectory(args[0])
+	return c.request(func(ctx context.Context, s *Client, args []string) error {
+		name, err := ParseDirectory(args[0])
 		if err != nil {
 			return err
 		}
@@ -97,13 +97,13 @@ func (c *cli) changeRoles(v *roleVerb) func(*cobra.Command, []string) error {
 		if err != nil {
 			return err
 		}
-		return c.show(change, func(t *table) { directoryRows(t, change.Directory) })
+		return c.Show(change, func(t *Table) { directoryRows(t, change.Directory) })
 	})
 }
 
 // changePoolRoles continues after failures, and returns the first.
-func (c *cli) changePoolRoles(ctx context.Context, s *client, v *roleVerb, pool string) error {
-	all, err := call[[]api.Directory](ctx, s, api.DirectoryList, api.PoolFilter{Pool: pool})
+func (c *cli) changePoolRoles(ctx context.Context, s *Client, v *roleVerb, pool string) error {
+	all, err := Call[[]api.Directory](ctx, s, api.DirectoryList, api.PoolFilter{Pool: pool})
 	if err != nil {
 		return err
 	}
@@ -114,7 +114,7 @@ func (c *cli) changePoolRoles(ctx context.Context, s *client, v *roleVerb, pool 
 		}
 	}
 	changes, errs := make([]roleChange, len(dirs)), make([]error, len(dirs))
-	slots := make(chan struct{}, rolesAtATime)
+	slots := make(chan struct{}, roleChangesMax)
 	var changing sync.WaitGroup
 	for i, d := range dirs {
 		slots <- struct{}{}
@@ -123,31 +123,31 @@ func (c *cli) changePoolRoles(ctx context.Context, s *client, v *roleVerb, pool 
 			change, err := c.changeRole(ctx, s, v, events.DirectoryName{Pool: d.Pool, Path: d.Path})
 			if err != nil {
 				change.Directory, change.Code = d, fault.CodeOf(err)
-				change.Error = oneLine(err.Error())
+				change.Error = OneLine(err.Error())
 			}
 			changes[i], errs[i] = change, err
 		})
 	}
 	changing.Wait()
-	if err := c.show(list(changes), func(t *table) { roleRows(t, changes) }); err != nil {
+	if err := c.Show(List(changes), func(t *Table) { roleRows(t, changes) }); err != nil {
 		return err
 	}
-	return c.tellDone(v, pool, errs)
+	return c.reportPoolRoles(v, pool, errs)
 }
 
 // changeRole changes the role of one directory and prints the notes about it.
-func (c *cli) changeRole(ctx context.Context, s *client, v *roleVerb, name events.DirectoryName) (roleChange, error) {
+func (c *cli) changeRole(ctx context.Context, s *Client, v *roleVerb, name events.DirectoryName) (roleChange, error) {
 	change, err := v.change(ctx, s, name)
 	if err == nil && v.notes != nil {
 		change.Notes = append(change.Notes, v.notes(ctx, s, change.Directory)...)
 	}
 	for _, note := range change.Notes {
-		c.say("note: %s: %s", name, note)
+		c.Infof("note: %s: %s", name, note)
 	}
 	return change, err
 }
 
-func roleRows(t *table, changes []roleChange) {
+func roleRows(t *Table, changes []roleChange) {
 	dirs := make([]api.Directory, len(changes))
 	for i, change := range changes {
 		dirs[i] = change.Directory
@@ -157,7 +157,7 @@ func roleRows(t *table, changes []roleChange) {
 
 // reportPoolRoles prints how many of a pool's directories were changed. It returns an error if any failed, with their
 // code if all have the same.
-func (c *cli) tellDone(v *roleVerb, pool string, errs []error) error {
+func (c *cli) reportPoolRoles(v *roleVerb, pool string, errs []error) error {
 	var first error
 	failed, code := 0, fault.Code("")
 	for _, err := range errs {
@@ -171,7 +171,7 @@ func (c *cli) tellDone(v *roleVerb, pool string, errs []error) error {
 			code = fault.Internal
 		}
 	}
-	c.say("%s %d of %d directories of pool %s", v.done, len(errs)-failed, len(errs), pool)
+	c.Infof("%s %d of %d directories of pool %s", v.done, len(errs)-failed, len(errs), pool)
 	if failed == 0 {
 		return nil
 	}
@@ -179,28 +179,28 @@ func (c *cli) tellDone(v *roleVerb, pool string, errs []error) error {
 }
 
 // Promote requests a promotion and waits until the directory accepts writes here.
-func (s *client) promote(ctx context.Context, name events.DirectoryName, force bool) (api.Directory, error) {
-	d, err := call[api.Directory](ctx, s, api.MirrorPromote, api.Promote{DirectoryName: name, Force: force})
+func (s *Client) Promote(ctx context.Context, name events.DirectoryName, force bool) (api.Directory, error) {
+	d, err := Call[api.Directory](ctx, s, api.MirrorPromote, api.Promote{DirectoryName: name, Force: force})
 	if err != nil {
 		return d, err
 	}
-	return s.awaitRole(ctx, name, d, events.Master)
+	return s.AwaitRole(ctx, name, d, events.Master)
 }
 
 // AwaitRole waits until a directory has a role at this site and its host confirms that. initial is policy's reply to
 // the request. An error that policy records after it ends the wait.
-func (s *client) awaitRole(ctx context.Context, name events.DirectoryName, asked api.Directory, role events.Role) (api.Directory, error) {
-	for d := asked; ; {
+func (s *Client) AwaitRole(ctx context.Context, name events.DirectoryName, initial api.Directory, role events.Role) (api.Directory, error) {
+	for d := initial; ; {
 		if d.Role == role && d.State == overview.Mapped {
-			status, err := askHolder[api.Status](ctx, s, d, api.DirectoryStatus, api.Nothing{})
+			status, err := CallHost[api.Status](ctx, s, d, api.DirectoryStatus, api.Nothing{})
 			if err == nil && status.Role == role {
 				return d, nil
 			}
 		}
-		if d.Error != "" && d.Error != asked.Error {
+		if d.Error != "" && d.Error != initial.Error {
 			return d, fault.New(fault.NotReady, "directory %s: %s", name, d.Error)
 		}
-		if !wait.Sleep(ctx, roleAge) {
+		if !wait.Sleep(ctx, rolePollInterval) {
 			return d, fault.New(fault.Timeout, "directory %s is not %s yet (%s); `%s` shows how it goes on", name, overview.RoleName(role), d.State, hints.Command("mirror", "status", name.String()))
 		}
 		var err error

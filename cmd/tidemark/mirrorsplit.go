@@ -9,16 +9,16 @@ import (
 )
 
 // splitRows describes a split brain, below the table of directories.
-func splitRows(t *table, directory string, s *api.Split) {
-	t.gap()
-	t.row(fmt.Sprintf("%s: split brain with %s, parted %s", directory, s.Peer, overview.PartedAt(s)))
-	t.row("SITE", "PRIMARY", "STANDS AT", "ENTRIES SINCE", "BYTES SINCE", "OBJECTS CHANGED", "FIRST TAG SINCE")
+func splitRows(t *Table, directory string, s *api.Split) {
+	t.Gap()
+	t.Row(fmt.Sprintf("%s: split brain with %s, parted %s", directory, s.Peer, overview.PartedAt(s)))
+	t.Row("SITE", "PRIMARY", "STANDS AT", "ENTRIES SINCE", "BYTES SINCE", "OBJECTS CHANGED", "FIRST TAG SINCE")
 	for _, side := range []api.SplitSide{s.Ours, s.Theirs} {
-		t.row(side.Site, yesNo(side.Primary), side.End, side.Entries, overview.Size(side.Bytes), side.Objects, firstTag(side))
+		t.Row(side.Site, yesNo(side.Primary), side.End, side.Entries, overview.Size(side.Bytes), side.Objects, firstTag(side))
 	}
-	t.row("to resolve it, choose one:")
+	t.Row("to resolve it, choose one:")
 	for _, command := range s.Resolve {
-		t.row(command)
+		t.Row(command)
 	}
 }
 

@@ -37,7 +37,7 @@ func TestSplitBrainIsShown(t *testing.T) {
 		t.Errorf("status shows %s", shown)
 	}
 	var out bytes.Buffer
-	rows := &table{tabwriter.NewWriter(&out, 0, 0, 2, ' ', 0)}
+	rows := &Table{tabwriter.NewWriter(&out, 0, 0, 2, ' ', 0)}
 	splitRows(rows, "vms/a", m.Split)
 	if err := rows.w.Flush(); err != nil {
 		t.Fatal(err)

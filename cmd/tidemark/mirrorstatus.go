@@ -34,23 +34,23 @@ A primary that is set to be synchronous is also synchronous, waiting (its flushe
 Behind are the entries and bytes that were logged at the primary when it was last heard,
 and the seconds since this copy was level with it, which go on while it is not heard.
 A first sync or a resync shows what is copied, how fast, and how long the rest takes.`,
-		RunE: c.request(func(ctx context.Context, s *client, args []string) error {
-			states, err := s.mirrorStates(ctx, args)
+		RunE: c.request(func(ctx context.Context, s *Client, args []string) error {
+			states, err := s.MirrorStates(ctx, args)
 			if err != nil {
 				return err
 			}
 			if s.FromLog() {
-				c.say("the policy service does not answer: which directories there are was read from the log")
+				c.Infof("the policy service does not answer: which directories there are was read from the log")
 			}
-			return c.show(list(states), func(t *table) {
-				t.row("DIRECTORY", "ROLE", "PRIMARY", "STATE", "POSITION", "BEHIND", "SECONDS", "NODES", "ERROR")
+			return c.Show(List(states), func(t *Table) {
+				t.Row("DIRECTORY", "ROLE", "PRIMARY", "STATE", "POSITION", "BEHIND", "SECONDS", "NODES", "ERROR")
 				for _, m := range states {
-					t.row(m.Directory, m.Role, m.Primary, m.ShownState(), m.Position, overview.Behind(m.Lag), overview.Seconds(m.Lag.Seconds), len(m.Nodes), hints.SaidTo(s.URL(), remark(m)))
+					t.Row(m.Directory, m.Role, m.Primary, m.ShownState(), m.Position, overview.Behind(m.Lag), overview.Seconds(m.Lag.Seconds), len(m.Nodes), hints.SaidTo(s.URL(), remark(m)))
 				}
 				for _, m := range states {
 					if m.Progress != nil {
-						t.gap()
-						t.row(m.Directory + ": copied " + overview.Copied(m.Progress))
+						t.Gap()
+						t.Row(m.Directory + ": copied " + overview.Copied(m.Progress))
 					}
 					if m.Split != nil {
 						splitRows(t, m.Directory, m.Split)
@@ -70,14 +70,14 @@ func remark(m overview.Mirror) string {
 }
 
 // MirrorStates returns the state of the directories that [POOL[/DIR]] selects.
-func (s *client) mirrorStates(ctx context.Context, args []string) ([]overview.Mirror, error) {
-	dirs, err := s.directories(ctx, args)
+func (s *Client) MirrorStates(ctx context.Context, args []string) ([]overview.Mirror, error) {
+	dirs, err := s.Directories(ctx, args)
 	if err != nil {
 		return nil, err
 	}
 	var instances []api.Instance
 	if len(dirs) > 1 {
-		if site, err := call[api.Site](ctx, s, api.SiteInfo, api.Nothing{}); err == nil {
+		if site, err := Call[api.Site](ctx, s, api.SiteInfo, api.Nothing{}); err == nil {
 			instances = site.Instances
 		}
 	}
@@ -90,6 +90,6 @@ func (s *client) mirrorStates(ctx context.Context, args []string) ([]overview.Mi
 }
 
 // unhostedState returns the state of a directory whose host does not answer.
-func unheld(d api.Directory, err error) overview.Mirror {
-	return overview.Unheld(d, err, isNobody(err))
+func unhostedState(d api.Directory, err error) overview.Mirror {
+	return overview.Unheld(d, err, IsNoResponder(err))
 }

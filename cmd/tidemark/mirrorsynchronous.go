@@ -30,7 +30,7 @@ func (f *synchronousFlags) given() bool {
 }
 
 // set stores the settings, waits until the primary applies them, and returns the directory.
-func (f *synchronousFlags) set(ctx context.Context, c *cli, s *client, name events.DirectoryName) (api.Directory, error) {
+func (f *synchronousFlags) set(ctx context.Context, c *cli, s *Client, name events.DirectoryName) (api.Directory, error) {
 	r := api.JournalSetRequest{DirectoryName: name, WhenAway: events.WhenAway(f.whenAway)}
 	if f.cmd.Flags().Changed("synchronous") {
 		r.Synchronous = &f.on
@@ -41,7 +41,7 @@ func (f *synchronousFlags) set(ctx context.Context, c *cli, s *client, name even
 	if err := r.Check(); err != nil {
 		return api.Directory{}, err
 	}
-	if _, err := call[api.JournalSettings](ctx, s, api.JournalSet, r); err != nil {
+	if _, err := Call[api.JournalSettings](ctx, s, api.JournalSet, r); err != nil {
 		return api.Directory{}, err
 	}
 	d, err := s.Resolve(ctx, name)
@@ -50,16 +50,16 @@ func (f *synchronousFlags) set(ctx context.Context, c *cli, s *client, name even
 	case d.Role == events.Master:
 		c.awaitSynchrony(ctx, s, d)
 	case d.WhenAway != "":
-		c.say("%s is a replica here: this counts once it is promoted; to protect it now, set it at its primary", d.Name)
+		c.Infof("%s is a replica here: this counts once it is promoted; to protect it now, set it at its primary", d.Name)
 	}
 	return d, err
 }
 
 // awaitSynchrony waits until a primary applies the setting, and warns if it is not synchronous then.
-func (c *cli) awaitSynchrony(ctx context.Context, s *client, d api.Directory) {
+func (c *cli) awaitSynchrony(ctx context.Context, s *Client, d api.Directory) {
 	var m overview.Mirror
 	_, err := Retry(ctx, s, func() (api.Status, error) {
-		status, err := askHolder[api.Status](ctx, s, d, api.DirectoryStatus, api.Nothing{})
+		status, err := CallHost[api.Status](ctx, s, d, api.DirectoryStatus, api.Nothing{})
 		m = overview.Mirrored(d, status)
 		var now api.Synchrony
 		if status.Synchronous != nil {
@@ -71,8 +71,8 @@ func (c *cli) awaitSynchrony(ctx context.Context, s *client, d api.Directory) {
 		return status, err
 	})
 	if remark := m.SynchronyRemark(); remark != "" {
-		c.say("%s is not synchronous yet: %s", d.Name, remark)
+		c.Infof("%s is not synchronous yet: %s", d.Name, remark)
 	} else if err != nil {
-		c.say("the setting is kept, and not known to be in force yet: %v", err)
+		c.Infof("the setting is kept, and not known to be in force yet: %v", err)
 	}
 }

@@ -26,25 +26,25 @@ func newTrashList(c *cli) *cobra.Command {
 		Long: `Lists the images that were removed at the primary and can be restored here, oldest first in
 each directory: "tidemark mirror set --keep-removed" says for how long. Each has a name of its own, by
 which it can also be read over NBD.`,
-		RunE: c.request(func(ctx context.Context, s *client, args []string) error {
-			dirs, err := s.directories(ctx, args)
+		RunE: c.request(func(ctx context.Context, s *Client, args []string) error {
+			dirs, err := s.Directories(ctx, args)
 			if err != nil {
 				return err
 			}
 			var images []api.RemovedImage
 			var missing error
-			for _, a := range askHolders[api.Trash](ctx, s, dirs, api.TrashList) {
-				images = append(images, a.reply.Images...)
-				missing = errors.Join(missing, a.err)
-				if a.err == nil && a.reply.Keep == 0 && a.directory.Role == events.Slave && len(dirs) == 1 {
-					keep := hints.SaidTo(s.URL(), hints.Command("mirror", "set", "--keep-removed", "7d", a.directory.Name))
-					c.say("%s: images that are removed at the primary are not kept here; `%s` has them kept", a.directory.Name, keep)
+			for _, a := range CallHosts[api.Trash](ctx, s, dirs, api.TrashList) {
+				images = append(images, a.Reply.Images...)
+				missing = errors.Join(missing, a.Err)
+				if a.Err == nil && a.Reply.Keep == 0 && a.Directory.Role == events.Slave && len(dirs) == 1 {
+					keep := hints.SaidTo(s.URL(), hints.Command("mirror", "set", "--keep-removed", "7d", a.Directory.Name))
+					c.Infof("%s: images that are removed at the primary are not kept here; `%s` has them kept", a.Directory.Name, keep)
 				}
 			}
-			if err := c.show(list(images), func(t *table) {
-				t.row("IMAGE", "KEPT AS", "SIZE", "USED", "REMOVED", "KEPT UNTIL")
+			if err := c.Show(List(images), func(t *Table) {
+				t.Row("IMAGE", "KEPT AS", "SIZE", "USED", "REMOVED", "KEPT UNTIL")
 				for _, i := range images {
-					t.row(i.Name, i.Image, overview.Size(i.Size), overview.Size(i.UsedBytes), i.Removed.Time().Format(time.RFC3339), i.KeptUntil.Time().Format(time.RFC3339))
+					t.Row(i.Name, i.Image, overview.Size(i.Size), overview.Size(i.UsedBytes), i.Removed.Time().Format(time.RFC3339), i.KeptUntil.Time().Format(time.RFC3339))
 				}
 			}); err != nil {
 				return err
@@ -63,13 +63,13 @@ that is primary here: the same one after a promotion, or POOL/DIR/NEWIMAGE,
 whose directory is created if needed. It is named NEWIMAGE.restoring until it is
 complete. The restore continues if this command is interrupted.`,
 		RunE: c.action(func(ctx context.Context, args []string) error {
-			name, err := parseImage(args[0])
+			name, err := ParseImage(args[0])
 			if err != nil {
 				return err
 			}
 			into := events.ImageName{DirectoryName: name.DirectoryName, Image: args[1]}
 			if strings.Contains(args[1], "/") {
-				into, err = parseImage(args[1])
+				into, err = ParseImage(args[1])
 			} else if err = events.CheckName(args[1]); err != nil {
 				err = fault.New(fault.Usage, "new name: %w", err)
 			}
@@ -77,12 +77,12 @@ complete. The restore continues if this command is interrupted.`,
 				return err
 			}
 			s := c.client()
-			defer s.close()
-			asking, cancel := context.WithTimeout(ctx, c.timeout)
+			defer s.Close()
+			reqCtx, cancel := context.WithTimeout(ctx, c.timeout)
 			defer cancel()
-			from, removed, err := s.removedImage(asking, name)
+			from, removed, err := s.RemovedImage(reqCtx, name)
 			if err == nil {
-				err = s.demandDirectory(asking, into.DirectoryName)
+				err = s.EnsureDirectory(reqCtx, into.DirectoryName)
 			}
 			if err != nil {
 				return err
@@ -92,7 +92,7 @@ complete. The restore continues if this command is interrupted.`,
 			if err != nil {
 				return err
 			}
-			return c.show(image, func(t *table) { imageRows(t, image) })
+			return c.Show(image, func(t *Table) { imageRows(t, image) })
 		}),
 	}
 }
@@ -100,26 +100,26 @@ complete. The restore continues if this command is interrupted.`,
 func newTrashRemove(c *cli) *cobra.Command {
 	return &cobra.Command{
 		Use: "remove POOL/DIR/IMAGE", Short: "Delete an image from the trash", Args: takes(1, 1),
-		RunE: c.request(func(ctx context.Context, s *client, args []string) error {
-			name, err := parseImage(args[0])
+		RunE: c.request(func(ctx context.Context, s *Client, args []string) error {
+			name, err := ParseImage(args[0])
 			if err != nil {
 				return err
 			}
-			_, removed, err := s.removedImage(ctx, name)
+			_, removed, err := s.RemovedImage(ctx, name)
 			if err != nil {
 				return err
 			}
-			_, err = askByName[api.Nothing](ctx, s, name.DirectoryName, api.TrashRemove, api.ImageRequest{Image: removed.Image})
+			_, err = CallByName[api.Nothing](ctx, s, name.DirectoryName, api.TrashRemove, api.ImageRequest{Image: removed.Image})
 			if err != nil {
 				return err
 			}
-			return c.showRemoved(name.Join(removed.Image))
+			return c.ShowRemoved(name.Join(removed.Image))
 		}),
 	}
 }
 
-// removedImage finds an image that was removed and is kept, and the directory that it was in.
-func (s *client) removedImage(ctx context.Context, name events.ImageName) (api.Directory, api.RemovedImage, error) {
+// RemovedImage finds an image that was removed and is kept, and the directory that it was in.
+func (s *Client) RemovedImage(ctx context.Context, name events.ImageName) (api.Directory, api.RemovedImage, error) {
 	d, err := s.Resolve(ctx, name.DirectoryName)
 	if err != nil {
 		return d, api.RemovedImage{}, err
@@ -132,11 +132,11 @@ func (s *client) removedImage(ctx context.Context, name events.ImageName) (api.D
 	return d, removed, err
 }
 
-// demandDirectory creates a directory if there is none of the name.
-func (s *client) demandDirectory(ctx context.Context, name events.DirectoryName) error {
+// EnsureDirectory creates a directory if there is none of the name.
+func (s *Client) EnsureDirectory(ctx context.Context, name events.DirectoryName) error {
 	_, err := s.Resolve(ctx, name)
 	if fault.CodeOf(err) == fault.NotFound {
-		_, err = call[api.Directory](ctx, s, api.DirectoryCreate, name)
+		_, err = Call[api.Directory](ctx, s, api.DirectoryCreate, name)
 	}
 	return err
 }

@@ -27,7 +27,7 @@ out.
 replica with 'mirror set --delay' takes at least that delay. 'mirror set
 --limit' applies to the bytes that are compared.`,
 		RunE: c.action(func(ctx context.Context, args []string) error {
-			name, err := parseDirectory(args[0])
+			name, err := ParseDirectory(args[0])
 			if err != nil {
 				return err
 			}
@@ -35,7 +35,7 @@ replica with 'mirror set --delay' takes at least that delay. 'mirror set
 			if err != nil {
 				return err
 			}
-			if err := c.show(v, func(t *table) { verifiedRows(t, v) }); err != nil {
+			if err := c.Show(v, func(t *Table) { verifiedRows(t, v) }); err != nil {
 				return err
 			}
 			return verifiedError(name.String(), v)
@@ -55,23 +55,23 @@ func verifiedError(directory string, v api.Verified) error {
 		directory, left, v.MismatchesTotal, hints.Command("mirror", "verify", "--repair", directory), hints.Command("mirror", "resync", directory))
 }
 
-func verifiedRows(t *table, v api.Verified) {
+func verifiedRows(t *Table, v api.Verified) {
 	if len(v.Mismatches) > 0 {
-		t.row("IMAGE", "OBJECT", "OFFSET", "LENGTH", "BLOCKS", "REPAIRED", "DETAIL")
+		t.Row("IMAGE", "OBJECT", "OFFSET", "LENGTH", "BLOCKS", "REPAIRED", "DETAIL")
 	}
 	for _, m := range v.Mismatches {
 		image := m.Image
 		if m.Snapshot != "" {
 			image += "@" + m.Snapshot
 		}
-		t.row(image, m.Object, m.Offset, m.Length, m.Blocks, m.Repaired, m.Detail)
+		t.Row(image, m.Object, m.Offset, m.Length, m.Blocks, m.Repaired, m.Detail)
 	}
 	if more := v.MismatchesTotal - uint64(len(v.Mismatches)); more > 0 {
-		t.row(fmt.Sprintf("and %d more", more))
+		t.Row(fmt.Sprintf("and %d more", more))
 	}
 	if len(v.Mismatches) > 0 {
-		t.gap()
+		t.Gap()
 	}
-	t.row(fmt.Sprintf("compared at %v: %d images, %d snapshots, %d objects, %s in %.1fs; %d differed, %d repaired",
+	t.Row(fmt.Sprintf("compared at %v: %d images, %d snapshots, %d objects, %s in %.1fs; %d differed, %d repaired",
 		v.Position, v.Images, v.Snapshots, v.Objects, overview.Size(v.Bytes), v.Seconds, v.MismatchesTotal, v.Repaired))
 }

@@ -21,33 +21,33 @@ one), 'yesterday 14:03', '2026-12-18 14:03:20', 2026-12-18T13:03:20.5Z,
 '10m ago' or -10m. A time without a zone is local.`
 
 // PointInTime is a flag for a point in a directory's history.
-type moment struct {
+type PointInTime struct {
 	api.Moment
 	text string // as typed; empty: not given
 }
 
 // Set implements pflag.Value.
-func (m *moment) Set(text string) (err error) {
-	m.text = text
-	m.Moment, err = parsePast(text, time.Now())
+func (p *PointInTime) Set(text string) (err error) {
+	p.text = text
+	p.Moment, err = parsePointInTime(text, time.Now())
 	return err
 }
 
 // String implements pflag.Value.
-func (m *moment) String() string { return m.text }
+func (p *PointInTime) String() string { return p.text }
 
 // Type implements pflag.Value.
-func (m *moment) Type() string { return "moment" }
+func (p *PointInTime) Type() string { return "moment" }
 
 // atFlag gives a command the flag --at.
-func atFlag(cmd *cobra.Command, usage string) *moment {
-	at := new(moment)
+func atFlag(cmd *cobra.Command, usage string) *PointInTime {
+	at := new(PointInTime)
 	cmd.Flags().Var(at, "at", usage+": a time, TAG.ENTRY, a mark, or now")
 	return at
 }
 
 // parsePointInTime parses a mark, a position or a time, also in the form of JSON output. now provides the local zone.
-func parsePast(text string, now time.Time) (api.Moment, error) {
+func parsePointInTime(text string, now time.Time) (api.Moment, error) {
 	text = strings.TrimSpace(text)
 	bare := strings.Trim(text, `"`)
 	switch {
@@ -56,7 +56,7 @@ func parsePast(text string, now time.Time) (api.Moment, error) {
 	case strings.HasPrefix(bare, "{"), regexp.MustCompile(`^\d+\.\d+$`).MatchString(bare):
 		position, err := parsePosition(bare)
 		return api.Moment{Position: position}, err
-	case !meansTime(bare):
+	case !looksLikeTime(bare):
 		return api.Moment{Mark: text}, events.CheckName(text)
 	}
 	at, err := parsePastTime(bare, now)
@@ -86,7 +86,7 @@ func parsePosition(text string) (events.Position, error) {
 }
 
 // looksLikeTime reports whether a text is a time, possibly mistyped. Such a text must not be taken for a mark.
-func meansTime(text string) bool {
+func looksLikeTime(text string) bool {
 	return regexp.MustCompile(`(?i)^(-.*|.*\sago|((today|yesterday)\s+)?\d+:\d.*|\d{4}-\d\d?-\d\d?([T\s]+\d+:.*)?|\d+/\d+/\d.*)$`).MatchString(text)
 }
 
@@ -94,7 +94,7 @@ func meansTime(text string) bool {
 func parsePastTime(text string, now time.Time) (time.Time, error) {
 	text = strings.ToLower(strings.Join(strings.Fields(text), " "))
 	if span := strings.TrimSuffix(strings.TrimPrefix(text, "-"), " ago"); span != text {
-		back, err := parseDuration(span)
+		back, err := ParseDuration(span)
 		if err == nil && back < 0 {
 			err = errors.New("that is in the future")
 		}
@@ -126,7 +126,7 @@ func parsePastTime(text string, now time.Time) (time.Time, error) {
 func parseLocal(text string, local *time.Location) (time.Time, error) {
 	text = regexp.MustCompile(` ?(UTC|Z)$`).ReplaceAllString(strings.ToUpper(text), "Z")
 	text = regexp.MustCompile(`(:[\d.,]+) ?([+-]\d\d):?(\d\d)$`).ReplaceAllString(text, "$1$2:$3")
-	at, ok := parseMoment(text, local)
+	at, ok := parseTimestamp(text, local)
 	if !ok {
 		return at, errors.New("write a time like 14:03, 2026-12-18 14:03:20 or 10m ago")
 	}
@@ -142,11 +142,11 @@ func parseLocal(text string, local *time.Location) (time.Time, error) {
 }
 
 // CheckMarkName rejects a name that --at would not parse as a mark.
-func checkMarkName(name string) error {
+func CheckMarkName(name string) error {
 	if err := events.CheckName(name); err != nil {
 		return fault.New(fault.Usage, "mark: %w", err)
 	}
-	if m, _ := parsePast(name, time.Now()); m.Mark != name {
+	if m, _ := parsePointInTime(name, time.Now()); m.Mark != name {
 		return fault.New(fault.Usage, "mark %q: --at would read that as a time or a position; take a name like before-upgrade", name)
 	}
 	return nil

@@ -33,10 +33,10 @@ func TestMomentsAsPeopleTypeThem(t *testing.T) {
 		{Mark: "2026-12-18-before-patch"}: {"2026-12-18-before-patch"},
 	} {
 		for _, text := range texts {
-			if got, err := parsePast(text, now); err != nil || got != want {
+			if got, err := parsePointInTime(text, now); err != nil || got != want {
 				t.Errorf("%q is %+v (%v), want %+v", text, got, err, want)
 			}
-			if refused := checkMarkName(text) != nil; refused != (want.Mark == "") {
+			if refused := CheckMarkName(text) != nil; refused != (want.Mark == "") {
 				t.Errorf("a mark %q is refused: %t", text, refused)
 			}
 		}
@@ -46,11 +46,11 @@ func TestMomentsAsPeopleTypeThem(t *testing.T) {
 		"", "0.0", "{}", "{", "1.4294967296", "25:00", "2026-13-01", "01/02/2026", "-", "--10m", "long ago",
 		"1970-01-01T00:00:00Z", "0001-01-01T00:00:00Z", "9999-01-01", "2026-10-25 02:30", "a*",
 	} {
-		if got, err := parsePast(text, now); err == nil || checkMarkName(text) == nil {
+		if got, err := parsePointInTime(text, now); err == nil || CheckMarkName(text) == nil {
 			t.Errorf("%q is %+v", text, got)
 		}
 	}
-	if _, err := parsePast("2026-10-25 02:30+02:00", now); err != nil {
+	if _, err := parsePointInTime("2026-10-25 02:30+02:00", now); err != nil {
 		t.Errorf("the zone tells which one is meant: %v", err)
 	}
 }
@@ -59,7 +59,7 @@ func TestMinutesAndOperationsAreListedInOrder(t *testing.T) {
 	t.Parallel()
 	const minute = events.Instant(time.Minute)
 	var text strings.Builder
-	table := newTable(&text, 0)
+	table := NewTable(&text, 0)
 	aroundRows(table, api.Around{
 		Minutes: []api.Minute{
 			{Time: minute, Before: events.At(1, 1), Writes: 2, Bytes: 1024},

@@ -62,7 +62,7 @@ func TestDefaultGuestbookGivesWay(t *testing.T) {
 	check := func(why, flag, want string) {
 		t.Helper()
 		cfg := &serveConfig{data: data}
-		cfg.guard.guestbook = flag
+		cfg.auth.guestbook = flag
 		if got, err := cfg.guestbookFile(); got != want || err != nil {
 			t.Errorf("%s: %s, %v", why, got, err)
 		}

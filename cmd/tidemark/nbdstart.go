@@ -52,9 +52,9 @@ func (p *process) serveNBD(ctx context.Context) error {
 	started := make(chan struct{})
 	start := sync.OnceFunc(func() { close(started) })
 	server := nbd.New(nbd.Config{
-		Exports: startingExports{started, func() nbd.Exports { return patientExports{p.exports, p.serving, p.following} }},
+		Exports: startingExports{started, func() nbd.Exports { return waitingExports{p.exports, p.primariesReady, p.replicasReady} }},
 		Log:     p.log.With("part", "nbd"), Registerer: p.metrics, TLS: p.nbdTLS.Config(),
-		Limits: nbd.Limits{HandshakeTime: p.cfg.timeouts.NBDHandshake, DrainTime: p.cfg.timeouts.NBDDrain, Connections: p.cfg.nbdConnections},
+		Limits: nbd.Limits{HandshakeTime: p.cfg.Timeouts.NBDHandshake, DrainTime: p.cfg.Timeouts.NBDDrain, Connections: p.cfg.nbdConnections},
 	})
 	for _, l := range p.nbd {
 		serving, stop := context.WithCancel(context.WithoutCancel(ctx))
@@ -66,7 +66,7 @@ func (p *process) serveNBD(ctx context.Context) error {
 			start()
 			defer context.AfterFunc(ctx, stop)()
 			return wait()
-		}, p.cfg.timeouts.NBDStop})
+		}, p.cfg.Timeouts.NBDStop})
 	}
 	return nil
 }

@@ -14,7 +14,7 @@ import (
 )
 
 // rollCallTimeout is how long a starting process listens for another process with its node name.
-const rollCallTime = 500 * time.Millisecond
+const rollCallTimeout = 500 * time.Millisecond
 
 // claimName rejects a node name that a process with another data folder is using. The site treats the newest process of
 // a name as the node, and would assign the other's directories to this one, which has none of their data. The check is
@@ -37,7 +37,7 @@ func (p *process) claimName(ctx context.Context) error {
 	if err := nc.Publish(events.RollCallSubject, nil); err != nil {
 		return fmt.Errorf("call the roll: %w", err)
 	}
-	listening, cancel := context.WithTimeout(ctx, rollCallTime)
+	listening, cancel := context.WithTimeout(ctx, rollCallTimeout)
 	defer cancel()
 	for {
 		m, err := sub.NextMsgWithContext(listening)
@@ -48,7 +48,7 @@ func (p *process) claimName(ctx context.Context) error {
 			return nil
 		case err != nil:
 			return fmt.Errorf("listen for the node %q: %w", p.cfg.node, err)
-		case p.isTwin(m):
+		case p.isNameConflict(m):
 			return fault.New(fault.Busy, "node %q of this site runs with another data folder: choose another name with --node", p.cfg.node)
 		}
 	}
@@ -56,7 +56,7 @@ func (p *process) claimName(ctx context.Context) error {
 
 // isNameConflict reports whether a heartbeat has this node's name and another data folder. A process that is leaving
 // does not count.
-func (p *process) isTwin(m *nats.Msg) bool {
+func (p *process) isNameConflict(m *nats.Msg) bool {
 	fact, err := events.Unmarshal(m.Data)
 	h, ok := fact.(*events.Heartbeat)
 	return err == nil && ok && h.Node == p.cfg.node && !h.Leaving && h.Data != p.dataID

@@ -29,10 +29,10 @@ func (s siteUnderTest) daemons(t *testing.T) map[string]daemon {
 
 // shares adds up what the nodes of a pool have, by their names, and demands that what is not
 // live has been marked.
-func (s siteUnderTest) shares(t *testing.T, pool string) (nodes map[string]share, sum int) {
+func (s siteUnderTest) shares(t *testing.T, pool string) (nodes map[string]nodeShare, sum int) {
 	t.Helper()
-	nodes = map[string]share{}
-	for _, n := range shownJSON[[]share](t, s, "mirror", "distribution", pool) {
+	nodes = map[string]nodeShare{}
+	for _, n := range shownJSON[[]nodeShare](t, s, "mirror", "distribution", pool) {
 		nodes[n.Node] = n
 		sum += n.Directories
 	}
@@ -140,7 +140,7 @@ func TestNodesComeAndGo(t *testing.T) {
 	second := startServe(t, "--data", t.TempDir(), "--node", "n2", "--nats-url", site.values["nats"], "--services", "journal,replayer")
 	sitetest.Eventually(t, "both are there", func() bool {
 		nodes, sum := site.shares(t, "vms")
-		return len(nodes) == 2 && sum == 4 && nodes["n1"].State == nodeLives && nodes["n2"].State == nodeLives
+		return len(nodes) == 2 && sum == 4 && nodes["n1"].State == nodeLive && nodes["n2"].State == nodeLive
 	})
 	site.run(t, "", "dir", "create", "vms/e")
 	first.stop(t)

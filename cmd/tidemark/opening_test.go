@@ -25,7 +25,7 @@ func TestClientWaitsForADirectoryThatIsOpened(t *testing.T) {
 			t.Fatalf("exit code %d: %s", code, site.log)
 		}
 		site = launchServe(t, "--data", data, "--node", "n1")
-		ctx, cancel := context.WithTimeout(t.Context(), testTime)
+		ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 		defer cancel()
 		tick := time.NewTicker(time.Millisecond)
 		defer tick.Stop()

@@ -27,11 +27,11 @@ func (cfg *serveConfig) raiseDurability() error {
 // adoptSiteDurability gives a process that uses an external server the durability of its site, and checks that the
 // servers meet the requirements of quorum. A site with unreplicated streams may also run on a cluster, and keeps its
 // durability.
-func (p *process) followSite(ctx context.Context, b *bus.Bus) error {
+func (p *process) adoptSiteDurability(ctx context.Context, b *bus.Bus) error {
 	cluster := b.Conn().ConnectedClusterName()
 	switch {
 	case cluster == "" && p.cfg.durability == durabilityQuorum:
-		return fault.New(fault.NotReady, "--durability quorum: the NATS server at %s is not one of a cluster: name one of at least %d servers, or say --durability sync", redact.URL(p.cfg.natsURL), natsd.Replicas)
+		return fault.New(fault.NotReady, "--durability quorum: the NATS server at %s is not one of a cluster: name one of at least %d servers, or say --durability sync", redact.URL(p.cfg.NATSURL), natsd.Replicas)
 	case cluster == "":
 		return nil
 	case natsd.IsEmbeddedCluster(cluster):
@@ -39,13 +39,13 @@ func (p *process) followSite(ctx context.Context, b *bus.Bus) error {
 			return err
 		}
 		// Its nodes answer once they have created the site or brought an existing one.
-		return p.acrossElections(ctx, func(ctx context.Context) error {
-			_, err := askEmbedder(ctx, b, p.cfg.timeouts.Embedder)
+		return p.retryAcrossElections(ctx, func(ctx context.Context) error {
+			_, err := queryEmbedder(ctx, b, p.cfg.Timeouts.Embedder)
 			return err
 		})
 	}
 	var replicated, single []string
-	err := p.acrossElections(ctx, func(ctx context.Context) (err error) {
+	err := p.retryAcrossElections(ctx, func(ctx context.Context) (err error) {
 		replicated, single, err = siteStreamsOf(ctx, b)
 		return err
 	})
@@ -58,9 +58,9 @@ func (p *process) followSite(ctx context.Context, b *bus.Bus) error {
 	case len(single) > 0:
 		return fault.New(fault.NotReady, "--durability quorum: the stream %s has fewer than %d replicas: raise all streams of the site (`nats stream edit --replicas %d`), or say --durability sync", single[0], natsd.Replicas, natsd.Replicas)
 	case p.cfg.natsMonitor == "":
-		return fault.New(fault.NotReady, "nothing shows that the NATS servers at %s sync their logs: run each with `sync_interval: always`, and name the monitoring of all with --nats-monitor http://HOST:8222,…", redact.URL(p.cfg.natsURL))
+		return fault.New(fault.NotReady, "nothing shows that the NATS servers at %s sync their logs: run each with `sync_interval: always`, and name the monitoring of all with --nats-monitor http://HOST:8222,…", redact.URL(p.cfg.NATSURL))
 	}
-	unproven, err := provenByAll(p.cfg.askMonitors(ctx), cluster, len(replicated) > 0)
+	unproven, err := checkClusterSyncs(p.cfg.queryMonitors(ctx), cluster, len(replicated) > 0)
 	for _, why := range unproven {
 		p.log.Warn("a NATS server does not show that it syncs", "error", why)
 	}
@@ -93,34 +93,34 @@ func (cfg *serveConfig) monitors() []string {
 }
 
 // monitorReply is the response of one server's monitoring endpoint.
-type monitored struct {
+type monitorReply struct {
 	varz
 	url string // redacted
 	err error
 }
 
-func (cfg *serveConfig) askMonitors(ctx context.Context) []monitored {
-	ctx, cancel := context.WithTimeout(ctx, cfg.timeouts.Monitor)
+func (cfg *serveConfig) queryMonitors(ctx context.Context) []monitorReply {
+	ctx, cancel := context.WithTimeout(ctx, cfg.Timeouts.Monitor)
 	defer cancel()
 	urls := cfg.monitors()
-	all := make([]monitored, len(urls))
-	var asking sync.WaitGroup
+	all := make([]monitorReply, len(urls))
+	var reqCtx sync.WaitGroup
 	for i, url := range urls {
-		asking.Go(func() {
-			m := monitored{url: redact.URL(url)}
-			if m.varz, m.err = askMonitor(ctx, url); m.err != nil {
+		reqCtx.Go(func() {
+			m := monitorReply{url: redact.URL(url)}
+			if m.varz, m.err = queryMonitor(ctx, url); m.err != nil {
 				m.err = fault.New(fault.NotReady, "NATS monitoring at %s: %w", m.url, redact.Error(m.err))
 			}
 			all[i] = m
 		})
 	}
-	asking.Wait()
+	reqCtx.Wait()
 	return all
 }
 
 // checkClusterSyncs returns nil if each server of a cluster syncs every message. An existing site has passed this check
 // once, and must be able to start while a minority is down. The errors of those servers are returned in away.
-func provenByAll(all []monitored, cluster string, founded bool) (away []error, err error) {
+func checkClusterSyncs(all []monitorReply, cluster string, founded bool) (away []error, err error) {
 	proven, size := map[string]bool{}, 0
 	for _, m := range all {
 		switch {

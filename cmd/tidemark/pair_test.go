@@ -41,7 +41,7 @@ func until(ts *testscript.TestScript, _ bool, args []string) {
 	ts.Check(err)
 	tick := time.NewTicker(50 * time.Millisecond)
 	defer tick.Stop()
-	for deadline := time.Now().Add(testTime); ; <-tick.C {
+	for deadline := time.Now().Add(testTimeout); ; <-tick.C {
 		command := exec.Command(path, args[2:]...)
 		command.Dir, command.Env = ts.MkAbs("."), append(command.Environ(), "TIDEMARK_NATS_URL="+ts.Getenv("TIDEMARK_NATS_URL"))
 		var out, messages bytes.Buffer

@@ -19,8 +19,8 @@ import (
 )
 
 const (
-	tokenBytesMax = 64 << 10
-	tokenLife     = 24 * time.Hour
+	tokenBytesMax      = 64 << 10
+	defaultTokenExpiry = 24 * time.Hour
 )
 
 func newPeer(c *cli) *cobra.Command {
@@ -28,18 +28,18 @@ func newPeer(c *cli) *cobra.Command {
 		newTokenCreate(c), newTokenImport(c),
 		&cobra.Command{
 			Use: "list POOL", Short: "List the peers of a pool", Args: takes(1, 1),
-			RunE: c.request(func(ctx context.Context, s *client, args []string) error {
-				pool, err := parsePool(args[0])
+			RunE: c.request(func(ctx context.Context, s *Client, args []string) error {
+				pool, err := ParsePool(args[0])
 				if err != nil {
 					return err
 				}
-				peers, err := call[[]api.Peer](ctx, s, api.PeerList, pool)
+				peers, err := Call[[]api.Peer](ctx, s, api.PeerList, pool)
 				if err != nil {
 					return err
 				}
-				known := s.contacts(ctx)
+				known := s.Contacts(ctx)
 				lines := peerLines(peers, known)
-				return c.show(lines, func(t *table) {
+				return c.Show(lines, func(t *Table) {
 					contactRows(t, lines, peers)
 					attentionRows(t, s.URL(), overview.PeerWorries(known.Of(pool.Pool), time.Now()))
 				})
@@ -47,8 +47,8 @@ func newPeer(c *cli) *cobra.Command {
 		},
 		&cobra.Command{
 			Use: "remove POOL PEER", Short: "Remove a peer, named by site or UUID", Args: takes(2, 2),
-			RunE: c.request(func(ctx context.Context, s *client, args []string) error {
-				pool, err := parsePool(args[0])
+			RunE: c.request(func(ctx context.Context, s *Client, args []string) error {
+				pool, err := ParsePool(args[0])
 				if err != nil {
 					return err
 				}
@@ -56,10 +56,10 @@ func newPeer(c *cli) *cobra.Command {
 					return fault.New(fault.Usage, "peer: %w", err)
 				}
 				request := api.PeerRemoveRequest{Pool: pool.Pool, Peer: args[1]}
-				if _, err := call[api.Nothing](ctx, s, api.PeerRemove, request); err != nil {
+				if _, err := Call[api.Nothing](ctx, s, api.PeerRemove, request); err != nil {
 					return err
 				}
-				return c.showRemoved(args[1])
+				return c.ShowRemoved(args[1])
 			}),
 		},
 	)
@@ -72,10 +72,10 @@ type peerLine struct {
 }
 
 // Contacts returns the state of the contacts between the site and its peers. Release 0.1.0 does not answer.
-func (s *client) contacts(ctx context.Context) api.Contacts {
+func (s *Client) Contacts(ctx context.Context) api.Contacts {
 	ctx, cancel := context.WithTimeout(ctx, s.cfg.Timeouts.Details)
 	defer cancel()
-	known, _ := call[api.Contacts](ctx, s, api.PeerContacts, api.Nothing{}) // best effort: the rest of the output must not wait for it
+	known, _ := Call[api.Contacts](ctx, s, api.PeerContacts, api.Nothing{}) // best effort: the rest of the output must not wait for it
 	return known
 }
 
@@ -95,43 +95,43 @@ func peerLines(peers []api.Peer, known api.Contacts) []peerLine {
 	return lines
 }
 
-func contactRows(t *table, lines []peerLine, peers []api.Peer) {
-	t.row("SITE", "DIRECTION", "URL", "SINCE", "STATE", "STATE SINCE", "FAILURES", "RECOVERIES", "REMOTE POOL")
+func contactRows(t *Table, lines []peerLine, peers []api.Peer) {
+	t.Row("SITE", "DIRECTION", "URL", "SINCE", "STATE", "STATE SINCE", "FAILURES", "RECOVERIES", "REMOTE POOL")
 	for _, p := range lines {
 		since := "-"
 		if p.StateSince != 0 {
 			since = p.StateSince.Time().Format(time.RFC3339)
 		}
-		t.row(peerName(p.Peer, peers), p.Direction, redact.URL(p.URL), p.Since.Time().Format(time.RFC3339), p.State, since, p.Failures, p.Recoveries, cmp.Or(p.RemotePool, "-"))
+		t.Row(PeerName(p.Peer, peers), p.Direction, redact.URL(p.URL), p.Since.Time().Format(time.RFC3339), p.State, since, p.Failures, p.Recoveries, cmp.Or(p.RemotePool, "-"))
 	}
 }
 
 // attentionRows prints warnings and their remedies below a table.
-func attentionRows(t *table, url string, worries []overview.Warning) {
-	if len(worries) > 0 {
-		t.gap()
+func attentionRows(t *Table, url string, warnings []overview.Warning) {
+	if len(warnings) > 0 {
+		t.Gap()
 	}
-	for _, w := range worries {
-		t.line(hints.SaidTo(url, strings.Join([]string{"ATTENTION", w.What, w.Message, w.Do}, "  ")))
+	for _, w := range warnings {
+		t.Line(hints.SaidTo(url, strings.Join([]string{"ATTENTION", w.What, w.Message, w.Do}, "  ")))
 	}
 }
 
 func newTokenCreate(c *cli) *cobra.Command {
-	life := tokenLife
+	expires := defaultTokenExpiry
 	var out string
 	cmd := &cobra.Command{
 		Use: "create-token POOL", Short: "Create a secret token that lets another site become a peer", Args: takes(1, 1),
 		Long: `Creates a token for one other site, and enables mirroring of the pool. The token is a
 secret: --out writes it to a file that only you can read, and replaces an existing file.`,
-		RunE: c.request(func(ctx context.Context, s *client, args []string) error {
-			pool, err := parsePool(args[0])
+		RunE: c.request(func(ctx context.Context, s *Client, args []string) error {
+			pool, err := ParsePool(args[0])
 			if err != nil {
 				return err
 			}
-			if life <= 0 {
-				return fault.New(fault.Usage, "expires %s: it must be more than zero", life)
+			if expires <= 0 {
+				return fault.New(fault.Usage, "expires %s: it must be more than zero", expires)
 			}
-			request := api.PeerTokenRequest{Pool: pool.Pool, Expires: life}
+			request := api.PeerTokenRequest{Pool: pool.Pool, Expires: expires}
 			if out != "-" {
 				return c.saveToken(ctx, s, request, out)
 			}
@@ -139,43 +139,43 @@ secret: --out writes it to a file that only you can read, and replaces an existi
 			if err != nil {
 				return err
 			}
-			if isPublicFile(c.out) {
-				c.say("warning: the token goes to a file that every user can read; --out FILE writes it with mode 0600")
+			if IsPublic(c.Out) {
+				c.Infof("warning: the token goes to a file that every user can read; --out FILE writes it with mode 0600")
 			}
-			return c.show(reply, func(t *table) { t.line(reply.Token) })
+			return c.Show(reply, func(t *Table) { t.Line(reply.Token) })
 		}),
 	}
-	cmd.Flags().Var((*lifetime)(&life), "expires", "how long the token can be imported, or until when")
+	cmd.Flags().Var((*Expiry)(&expires), "expires", "how long the token can be imported, or until when")
 	cmd.Flags().StringVar(&out, "out", "-", "`file` to write the token to, with mode 0600; - for standard output")
 	return cmd
 }
 
-func (c *cli) createToken(ctx context.Context, s *client, request api.PeerTokenRequest) (api.PeerTokenReply, error) {
-	reply, err := call[api.PeerTokenReply](ctx, s, api.PeerToken, request)
+func (c *cli) createToken(ctx context.Context, s *Client, request api.PeerTokenRequest) (api.PeerTokenReply, error) {
+	reply, err := Call[api.PeerTokenReply](ctx, s, api.PeerToken, request)
 	if reply.Enabled {
-		c.say("mirroring of pool %s is now on", request.Pool)
+		c.Infof("mirroring of pool %s is now on", request.Pool)
 	}
 	return reply, err
 }
 
 // saveToken prepares the file first, so that a wrong path creates no valid token.
-func (c *cli) saveToken(ctx context.Context, s *client, request api.PeerTokenRequest, path string) error {
+func (c *cli) saveToken(ctx context.Context, s *Client, request api.PeerTokenRequest, path string) error {
 	if info, err := os.Lstat(path); path == "" || err == nil && !info.Mode().IsRegular() {
 		return fault.New(fault.Usage, "--out %q is not a regular file: name a file, or - for standard output", path)
 	}
-	file, err := newPrivateFile(path)
+	file, err := NewPrivate(path)
 	if err != nil {
-		return fault.New(fault.Usage, "--out %s: %w", path, withoutPath(err))
+		return fault.New(fault.Usage, "--out %s: %w", path, WithoutPath(err))
 	}
-	defer file.discard()
+	defer file.Discard()
 	reply, err := c.createToken(ctx, s, request)
 	if err != nil {
 		return err
 	}
-	if err := file.commit(reply.Token + "\n"); err != nil {
+	if err := file.Commit(reply.Token + "\n"); err != nil {
 		return fmt.Errorf("--out %s: %w", path, err)
 	}
-	return c.show(map[string]string{"written": path}, func(t *table) { t.line("token written to " + path) })
+	return c.Show(map[string]string{"written": path}, func(t *Table) { t.Line("token written to " + path) })
 }
 
 func newTokenImport(c *cli) *cobra.Command {
@@ -187,8 +187,8 @@ func newTokenImport(c *cli) *cobra.Command {
 
 With --remote-pool the pool here follows a pool of another name. That one may be of this very site:
 the pool here must then be new, it only receives, and its replicas cannot be promoted.`,
-		RunE: c.request(func(ctx context.Context, s *client, args []string) error {
-			pool, err := parsePool(args[0])
+		RunE: c.request(func(ctx context.Context, s *Client, args []string) error {
+			pool, err := ParsePool(args[0])
 			if err != nil {
 				return err
 			}
@@ -200,13 +200,13 @@ the pool here must then be new, it only receives, and its replicas cannot be pro
 			if err != nil {
 				return err
 			}
-			peer, err := call[api.Peer](ctx, s, api.PeerImport, api.PeerImportRequest{
+			peer, err := Call[api.Peer](ctx, s, api.PeerImport, api.PeerImportRequest{
 				Pool: pool.Pool, Token: token, Direction: way, RemotePool: remotePool,
 			})
 			if err != nil {
 				return err
 			}
-			return c.show(peer, func(t *table) { peerRows(t, peer) })
+			return c.Show(peer, func(t *Table) { peerRows(t, peer) })
 		}),
 	}
 	cmd.Flags().StringVar(&file, "token-file", "-", "`file` that holds the token, - for standard input")
@@ -216,16 +216,16 @@ the pool here must then be new, it only receives, and its replicas cannot be pro
 }
 
 func readToken(c *cli, file string) (string, error) {
-	token, err := c.wordOf(file, tokenBytesMax)
+	token, err := c.ReadWord(file, tokenBytesMax)
 	if err != nil {
 		return "", fault.New(fault.Usage, "%w: the token is the one line that `mirror peer create-token` printed", err)
 	}
 	return token, nil
 }
 
-func peerRows(t *table, peers ...api.Peer) {
-	t.row("SITE", "DIRECTION", "URL", "SINCE")
+func peerRows(t *Table, peers ...api.Peer) {
+	t.Row("SITE", "DIRECTION", "URL", "SINCE")
 	for _, p := range peers {
-		t.row(p.Site, p.Direction, redact.URL(p.URL), p.Since.Time().Format(time.RFC3339))
+		t.Row(p.Site, p.Direction, redact.URL(p.URL), p.Since.Time().Format(time.RFC3339))
 	}
 }

@@ -52,16 +52,16 @@ type process struct {
 	nbd       []net.Listener
 	nbdActors []actor
 	nbdTLS    *certificate.Certificate // nil if not configured
-	guards    guards
+	creds     credentials
 	http      net.Listener // nil if not configured
 
-	serving     chan struct{} // closed when the wait for the node's primaries has ended
-	following   chan struct{} // closed when the wait for its replicas has ended
-	stopAnswers func()        // stops serving requests about the log
+	primariesReady  chan struct{} // closed when the wait for the node's primaries has ended
+	replicasReady   chan struct{} // closed when the wait for its replicas has ended
+	stopLogRequests func()        // stops serving requests about the log
 
-	waiting waiting
+	clusterWait clusterWait
 	// cancel stops the process from within: with an error during startup, or cleanly with nil.
-	end context.CancelCauseFunc
+	cancel context.CancelCauseFunc
 
 	locks *locks
 	// undo holds the cleanups for a failed startup. They run in reverse order.
@@ -70,10 +70,10 @@ type process struct {
 
 // serve runs one process of a site until ctx ends, and prints the ready line to out.
 func serve(ctx context.Context, cfg serveConfig, log *slog.Logger, out io.Writer) error {
-	p := &process{cfg: cfg, log: log, metrics: telemetry.NewRegistry(thisVersion().Version)}
-	ctx, p.end = context.WithCancelCause(ctx)
-	defer p.end(nil)
-	p.serving, p.following = make(chan struct{}), make(chan struct{})
+	p := &process{cfg: cfg, log: log, metrics: telemetry.NewRegistry(Version().Version)}
+	ctx, p.cancel = context.WithCancelCause(ctx)
+	defer p.cancel(nil)
+	p.primariesReady, p.replicasReady = make(chan struct{}), make(chan struct{})
 	defer func() { p.locks.release() }()
 	for _, step := range []func(context.Context) error{
 		p.checkMounted, p.open, p.serveNBD, p.examine, p.startNATS, p.connect, p.awaitSite, p.awaitCluster, p.join, p.assemble,
@@ -91,7 +91,7 @@ func serve(ctx context.Context, cfg serveConfig, log *slog.Logger, out io.Writer
 			return err
 		}
 	}
-	p.waiting.stopHTTP()
+	p.clusterWait.stopHTTP()
 	return runActors(ctx, log, p.actors(out))
 }
 
@@ -101,7 +101,7 @@ func (p *process) open(ctx context.Context) error {
 		return fmt.Errorf("prepare the data folder: %w", err)
 	}
 	parts := p.cfg.services
-	if p.cfg.natsURL == "" {
+	if p.cfg.NATSURL == "" {
 		parts = append([]string{"nats"}, parts...)
 	}
 	var err error
@@ -112,7 +112,7 @@ func (p *process) open(ctx context.Context) error {
 	if p.nbdTLS, err = p.cfg.nbdTLS.open(); err != nil {
 		return err
 	}
-	if p.guards, err = openGuards(&p.cfg); err != nil {
+	if p.creds, err = openCredentials(&p.cfg); err != nil {
 		return err
 	}
 	for _, address := range p.cfg.nbd {
@@ -129,24 +129,24 @@ func (p *process) open(ctx context.Context) error {
 		}
 		p.undo = append(p.undo, func() { _ = p.http.Close() }) // unused
 	}
-	return p.serveWaiting(ctx)
+	return p.serveStartupProbes(ctx)
 }
 
 func (p *process) startNATS(ctx context.Context) error {
-	if p.cfg.natsURL != "" {
+	if p.cfg.NATSURL != "" {
 		return nil
 	}
-	if err := free(ctx, p.cfg.natsListen); err != nil {
+	if err := checkAddressFree(ctx, p.cfg.natsListen); err != nil {
 		return err
 	}
 	natsd.TimeElections(p.cfg.failureTimeout())
-	server, err := startGrown(ctx, natsd.Config{
+	server, err := growAndStart(ctx, natsd.Config{
 		Name:   p.cfg.node,
 		Dir:    p.natsDir(),
 		Listen: p.cfg.natsListen,
 		Sync:   p.cfg.syncMode(),
 		Auth:   p.cfg.authenticated(),
-		TLS:    p.guards.natsTLS.Config(),
+		TLS:    p.creds.natsTLS.Config(),
 		Log:    p.log.With("part", "nats"),
 
 		Cluster: p.natsCluster(),
@@ -166,31 +166,31 @@ func (p *process) startNATS(ctx context.Context) error {
 // connect connects to NATS and determines how its log is made safe.
 func (p *process) connect(ctx context.Context) error {
 	disks := p.disks()
-	cfg := bus.Config{Name: "tidemark " + p.cfg.node, URL: p.cfg.natsURL, Creds: p.cfg.creds, CA: p.cfg.natsCA, Log: p.log.With("part", "bus"), Space: disks}
+	cfg := bus.Config{Name: "tidemark " + p.cfg.node, URL: p.cfg.NATSURL, Creds: p.cfg.Creds, CA: p.cfg.NATSCA, Log: p.log.With("part", "bus"), Space: disks}
 	cfg.Replicas = p.cfg.replicas()
 	if p.nats != nil {
 		cfg.Key, cfg.CA = p.nats.Key(), ""
 		cfg.Creds, cfg.Syncer, cfg.Dial = "", p.nats, p.nats.Dial
 		cfg.Options = append(cfg.Options, p.nats.InProcess())
 	}
-	b, err := connectPatiently(ctx, cfg, p.cfg.patience)
+	b, err := ConnectRetry(ctx, cfg, p.cfg.ConnectTimeout)
 	if err != nil {
 		return err
 	}
 	p.bus = b
 	p.undo = append(p.undo, b.Close)
 	if p.nats == nil {
-		if err := p.checkRole(ctx, cfg); err != nil {
+		if err := p.checkPermissions(ctx, cfg); err != nil {
 			return err
 		}
-		if err := p.followSite(ctx, b); err != nil {
+		if err := p.adoptSiteDurability(ctx, b); err != nil {
 			return err
 		}
 		if cfg.Replicas != p.cfg.replicas() { // the site has more replicas than the flags imply
 			b.Close()
 			return p.connect(ctx)
 		}
-		syncer, err := outsideSyncer(ctx, p.cfg, b)
+		syncer, err := externalSyncer(ctx, p.cfg, b)
 		if err != nil {
 			return err
 		}
@@ -201,18 +201,18 @@ func (p *process) connect(ctx context.Context) error {
 	if p.member() != nil {
 		return nil // join serves them, once the node has the site's key
 	}
-	return p.answerAboutLog(ctx)
+	return p.serveLogRequests(ctx)
 }
 
 // serveLogRequests serves requests about the embedded server.
-func (p *process) answerAboutLog(ctx context.Context) (err error) {
+func (p *process) serveLogRequests(ctx context.Context) (err error) {
 	// The site's other processes need these answers until they have stopped, so this process's stop signal must not end
 	// them.
-	p.stopAnswers, err = rpc.Serve(context.WithoutCancel(ctx), p.bus.Conn(), p.log, p.nats.Handlers(p.guards.dialer.Public())...)
+	p.stopLogRequests, err = rpc.Serve(context.WithoutCancel(ctx), p.bus.Conn(), p.log, p.nats.Handlers(p.creds.dialer.Public())...)
 	if err != nil {
 		return fmt.Errorf("answer requests about the log: %w", err)
 	}
-	p.undo = append(p.undo, p.stopAnswers)
+	p.undo = append(p.undo, p.stopLogRequests)
 	return nil
 }
 
@@ -229,12 +229,12 @@ func (p *process) disks() *diskspace.Disks {
 
 // deniedRetriesMax is how often a denied connection is retried, once a second. A server that has just started admits no
 // user until it has loaded its site.
-const admissionTries = 8
+const deniedRetriesMax = 8
 
 // ConnectRetry connects to NATS, and retries for up to timeout while no server listens: the processes of a site are
 // often started together.
-func connectPatiently(ctx context.Context, cfg bus.Config, patience time.Duration) (*bus.Bus, error) {
-	deadline, refused := time.Now().Add(patience), 0
+func ConnectRetry(ctx context.Context, cfg bus.Config, timeout time.Duration) (*bus.Bus, error) {
+	deadline, refused := time.Now().Add(timeout), 0
 	for {
 		b, err := bus.Connect(cfg)
 		if err == nil {
@@ -243,7 +243,7 @@ func connectPatiently(ctx context.Context, cfg bus.Config, patience time.Duratio
 		err = connectError(cfg.URL, cfg.Creds, err)
 		switch fault.CodeOf(err) {
 		case fault.Denied:
-			if refused++; refused > admissionTries {
+			if refused++; refused > deniedRetriesMax {
 				return nil, err
 			}
 		case fault.Timeout:
@@ -265,9 +265,9 @@ func (p *process) join(ctx context.Context) error {
 	if err := p.claimName(ctx); err != nil {
 		return err
 	}
-	var who site.Site
+	var identity site.Site
 	enter := func(ctx context.Context) (err error) {
-		if who, err = p.joinSite(ctx); err != nil {
+		if identity, err = p.joinSite(ctx); err != nil {
 			return err
 		}
 		return p.checkSiteKey(ctx)
@@ -275,8 +275,8 @@ func (p *process) join(ctx context.Context) error {
 	var err error
 	if p.cfg.replicas() == 1 {
 		err = enter(ctx)
-	} else if err = p.acrossElections(ctx, enter); err == nil && p.member() != nil {
-		err = p.answerAboutLog(ctx)
+	} else if err = p.retryAcrossElections(ctx, enter); err == nil && p.member() != nil {
+		err = p.serveLogRequests(ctx)
 	}
 	if err != nil {
 		return err
@@ -286,11 +286,11 @@ func (p *process) join(ctx context.Context) error {
 		return err
 	}
 	p.node = site.Node{
-		Site: who, Name: p.cfg.node, Zone: p.cfg.cluster.zone, Incarnation: incarnation, Data: p.cfg.data, DataID: p.dataID,
-		URL: p.cfg.advertised(p.natsURL()), Auth: p.cfg.authenticated() || p.nats == nil && p.cfg.creds != "",
+		Site: identity, Name: p.cfg.node, Zone: p.cfg.cluster.zone, Incarnation: incarnation, Data: p.cfg.data, DataID: p.dataID,
+		URL: p.cfg.advertised(p.natsURL()), Auth: p.cfg.authenticated() || p.nats == nil && p.cfg.Creds != "",
 		FailureTimeout: p.cfg.failureTimeout(),
 	}
-	p.log.Info("joined the site", "site", who.Name, "uuid", who.UUID, "node", p.node.Name, "incarnation", incarnation)
+	p.log.Info("joined the site", "site", identity.Name, "uuid", identity.UUID, "node", p.node.Name, "incarnation", incarnation)
 	return nil
 }
 
@@ -298,38 +298,38 @@ func (p *process) natsURL() string {
 	if p.nats != nil {
 		return p.nats.URL()
 	}
-	return p.cfg.natsURL
+	return p.cfg.NATSURL
 }
 
 // actors lists the parts in the order in which they are stopped.
 func (p *process) actors(out io.Writer) []actor {
-	actors := []actor{{"announcement", func(ctx context.Context) error { return p.announce(ctx, out) }, p.cfg.timeouts.OtherStop}}
+	actors := []actor{{"announcement", func(ctx context.Context) error { return p.announce(ctx, out) }, p.cfg.Timeouts.OtherStop}}
 	actors = append(actors, p.nbdActors...)
 	for _, s := range p.services {
-		actors = append(actors, actor{s.name, s.Run, p.cfg.timeouts.ServiceStop})
+		actors = append(actors, actor{s.name, s.Run, p.cfg.Timeouts.ServiceStop})
 	}
 	if p.dashboard != nil {
-		actors = append(actors, actor{"dashboard", p.dashboard.Run, p.cfg.timeouts.OtherStop})
+		actors = append(actors, actor{"dashboard", p.dashboard.Run, p.cfg.Timeouts.OtherStop})
 	}
 	if p.http != nil {
-		actors = append(actors, actor{"HTTP", p.serveHTTP, p.cfg.timeouts.OtherStop})
+		actors = append(actors, actor{"HTTP", p.serveHTTP, p.cfg.Timeouts.OtherStop})
 	}
 	if shown := p.certificates(); len(shown) > 0 {
 		certificate.Register(p.metrics, shown)
-		actors = append(actors, actor{"certificates", p.keepCertificates, p.cfg.timeouts.OtherStop})
+		actors = append(actors, actor{"certificates", p.watchCertificates, p.cfg.Timeouts.OtherStop})
 	}
 	if p.cfg.serves(servicePolicy) {
-		actors = append(actors, actor{"guestbook", p.keepGuestbook, p.cfg.timeouts.OtherStop})
+		actors = append(actors, actor{"guestbook", p.runRestoreGuard, p.cfg.Timeouts.OtherStop})
 	}
 	if p.nats != nil && p.cfg.authenticated() {
-		actors = append(actors, actor{"gate", p.keepGate, p.cfg.timeouts.OtherStop})
+		actors = append(actors, actor{"gate", p.syncUsers, p.cfg.Timeouts.OtherStop})
 	}
 	if p.nats != nil {
-		actors = append(actors, actor{"answers about the log", atEnd(p.stopAnswers), p.cfg.timeouts.OtherStop})
+		actors = append(actors, actor{"answers about the log", atEnd(p.stopLogRequests), p.cfg.Timeouts.OtherStop})
 	}
-	actors = append(actors, actor{"bus", atEnd(p.bus.Close), p.cfg.timeouts.OtherStop})
+	actors = append(actors, actor{"bus", atEnd(p.bus.Close), p.cfg.Timeouts.OtherStop})
 	if p.nats != nil {
-		actors = append(actors, actor{"NATS", atEnd(p.nats.Stop), p.cfg.timeouts.ServiceStop})
+		actors = append(actors, actor{"NATS", atEnd(p.nats.Stop), p.cfg.Timeouts.ServiceStop})
 	}
 	return actors
 }
@@ -348,15 +348,15 @@ func (p *process) httpConfig(site string) telemetry.Config {
 		Title:   site + " / " + p.cfg.node,
 		Metrics: p.metrics,
 		Log:     p.log.With("part", "http"),
-		Token:   p.guards.httpToken,
+		Token:   p.creds.httpToken,
 		Names:   p.cfg.httpNames(),
-		AnyName: p.guards.httpTLS != nil,
+		AnyName: p.creds.httpTLS != nil,
 	}
 }
 
-func (p *process) guardedHTTP(l net.Listener) net.Listener {
-	if p.guards.httpTLS != nil {
-		return tls.NewListener(l, p.guards.httpTLS.Config())
+func (p *process) withHTTPTLS(l net.Listener) net.Listener {
+	if p.creds.httpTLS != nil {
+		return tls.NewListener(l, p.creds.httpTLS.Config())
 	}
 	return l
 }
@@ -367,7 +367,7 @@ func (p *process) serveHTTP(ctx context.Context) error {
 	if p.dashboard != nil {
 		cfg.Home = p.dashboard.Handler()
 	} else {
-		cfg.Elsewhere = p.whereDashboard
+		cfg.Elsewhere = p.dashboardLocation
 	}
 	cfg.Ready = append(cfg.Ready, telemetry.Check{Name: "connection", Test: p.connected})
 	if m := p.member(); m != nil {
@@ -376,8 +376,8 @@ func (p *process) serveHTTP(ctx context.Context) error {
 	for _, s := range p.services {
 		cfg.Ready = append(cfg.Ready, telemetry.Signalled(s.name, s.Ready()))
 	}
-	cfg.Ready = append(cfg.Ready, telemetry.Signalled("directories", p.serving))
-	return telemetry.Serve(ctx, p.guardedHTTP(p.http), cfg)
+	cfg.Ready = append(cfg.Ready, telemetry.Signalled("directories", p.primariesReady))
+	return telemetry.Serve(ctx, p.withHTTPTLS(p.http), cfg)
 }
 
 // announce prints the ready line once every service is ready. The listeners are open by then.
@@ -390,11 +390,11 @@ func (p *process) announce(ctx context.Context, out io.Writer) error {
 		}
 	}
 	p.awaitDirectories(ctx)
-	close(p.following)
+	close(p.replicasReady)
 	if _, err := fmt.Fprintln(out, p.readyLine()); err != nil {
 		return fmt.Errorf("say that it is ready: %w", err)
 	}
-	if err := tellSupervisor(ctx, os.Getenv(notifySocket)); err != nil {
+	if err := notifyReady(ctx, os.Getenv(notifySocket)); err != nil {
 		p.log.Warn("the service manager does not know that this is ready", "error", err)
 	}
 	<-ctx.Done()

@@ -24,7 +24,7 @@ func TestReadyInSpiteOfReplicas(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer stop()
-			p := &process{bus: at.Bus, node: at.Node, log: at.Log, serving: make(chan struct{}), cfg: serveConfig{timeouts: testTimeouts(t), services: []string{serviceJournal, serviceReplayer}}}
+			p := &process{bus: at.Bus, node: at.Node, log: at.Log, primariesReady: make(chan struct{}), cfg: serveConfig{Timeouts: testTimeouts(t), services: []string{serviceJournal, serviceReplayer}}}
 			ctx, cancel := context.WithCancel(t.Context())
 			ended := make(chan struct{})
 			go func() { defer close(ended); p.awaitDirectories(ctx) }()
@@ -32,7 +32,7 @@ func TestReadyInSpiteOfReplicas(t *testing.T) {
 				<-asked
 			}
 			select {
-			case <-p.serving:
+			case <-p.primariesReady:
 				if !ready {
 					t.Error("ready before the directory that it owns is served")
 				}
@@ -49,7 +49,7 @@ func TestReadyInSpiteOfReplicas(t *testing.T) {
 
 // A supervisor restarts an unhealthy process. An unresponsive external NATS server is no reason for that, but a
 // permanently closed connection is.
-func TestHealthIsWhatARestartMends(t *testing.T) {
+func TestHealthIsWhatARestartRepairs(t *testing.T) {
 	at := sitetest.Start(t, "east")
 	p := &process{bus: at.Bus}
 	if err := p.natsHealth(); err != nil || p.connected() != nil {

@@ -18,28 +18,28 @@ const (
 )
 
 // Progress shows the progress of long work: as a bar on a terminal, and as lines elsewhere.
-type progress struct {
-	w     io.Writer
-	bar   bool
-	unit  func(uint64) string // formats amounts
-	stage string
-	drawn time.Time // last redraw of the bar
-	told  int       // percent of the last line
-	open  bool      // the bar's line has no newline yet
+type Progress struct {
+	w       io.Writer
+	bar     bool
+	unit    func(uint64) string // formats amounts
+	stage   string
+	drawn   time.Time // last redraw of the bar
+	printed int       // percent of the last line
+	open    bool      // the bar's line has no newline yet
 }
 
 // Progress returns a display for the progress of one piece of work.
-func (c *Console) progress() *progress {
-	if c.noProgress {
-		return &progress{w: io.Discard, unit: overview.Size}
+func (c *Console) Progress() *Progress {
+	if c.NoProgress {
+		return &Progress{w: io.Discard, unit: overview.Size}
 	}
-	return &progress{w: c.messages, unit: overview.Size, bar: onTerminal(c.messages)}
+	return &Progress{w: c.Messages, unit: overview.Size, bar: onTerminal(c.Messages)}
 }
 
 // Begin starts a stage of the work.
-func (p *progress) begin(stage string) {
-	p.end()
-	p.stage, p.told, p.drawn = stage, 0, time.Time{}
+func (p *Progress) Begin(stage string) {
+	p.End()
+	p.stage, p.printed, p.drawn = stage, 0, time.Time{}
 	if p.bar {
 		p.draw(stage)
 		return
@@ -48,7 +48,7 @@ func (p *progress) begin(stage string) {
 }
 
 // Update reports how much of the stage is done.
-func (p *progress) at(done, total uint64) {
+func (p *Progress) Update(done, total uint64) {
 	done = min(done, total)
 	percent := 100
 	if total > 0 {
@@ -58,9 +58,9 @@ func (p *progress) at(done, total uint64) {
 	case p.bar && (time.Since(p.drawn) >= barInterval || done == total):
 		p.drawn = time.Now()
 		p.draw(barLine(p.stage, percent, p.unit(total), terminalWidth(p.w)))
-	case !p.bar && percent >= p.told+lineStep:
-		p.told = percent - percent%lineStep
-		p.print(fmt.Sprintf("%s: %d%% of %s\n", p.stage, p.told, p.unit(total)))
+	case !p.bar && percent >= p.printed+lineStep:
+		p.printed = percent - percent%lineStep
+		p.print(fmt.Sprintf("%s: %d%% of %s\n", p.stage, p.printed, p.unit(total)))
 	}
 }
 
@@ -70,9 +70,9 @@ func barLine(stage string, percent int, total string, width int) string {
 	amount := fmt.Sprintf(" %3d%% of %s", percent, total)
 	cells := barWidth
 	if width > 0 {
-		room := width - 1 - len(amount)
-		if cells = min(cells, room-runewidth.StringWidth(stage+" []")); cells < 1 {
-			return runewidth.Truncate(stage, room, "…") + amount
+		available := width - 1 - len(amount)
+		if cells = min(cells, available-runewidth.StringWidth(stage+" []")); cells < 1 {
+			return runewidth.Truncate(stage, available, "…") + amount
 		}
 	}
 	filled := percent * cells / 100
@@ -80,23 +80,23 @@ func barLine(stage string, percent int, total string, width int) string {
 }
 
 // draw replaces the terminal's line.
-func (p *progress) draw(text string) {
+func (p *Progress) draw(text string) {
 	p.print("\r\x1b[K" + text)
 	p.open = true
 }
 
 // End finishes the bar's line, so that it stays visible.
-func (p *progress) end() {
+func (p *Progress) End() {
 	if p.open {
 		p.print("\n")
 		p.open = false
 	}
 }
 
-func (p *progress) print(s string) { _, _ = io.WriteString(p.w, s) } // best effort
+func (p *Progress) print(s string) { _, _ = io.WriteString(p.w, s) } // best effort
 
 // Stage returns the current stage, or "" before the first.
-func (p *progress) Stage() string { return p.stage }
+func (p *Progress) Stage() string { return p.stage }
 
 // SetUnit sets how amounts are formatted. The default is bytes.
-func (p *progress) SetUnit(unit func(uint64) string) { p.unit = unit }
+func (p *Progress) SetUnit(unit func(uint64) string) { p.unit = unit }

@@ -25,9 +25,9 @@ without a progress report, not the total time.
 	}
 	at := atFlag(cmd, "the moment to go back to")
 	var pacing api.Pacing
-	cmd.Flags().Var((*rate)(&pacing.Bandwidth), "bandwidth", "bytes per second that the job may copy, like 10MiB; 0: no bound")
+	cmd.Flags().Var((*Rate)(&pacing.Bandwidth), "bandwidth", "bytes per second that the job may copy, like 10MiB; 0: no bound")
 	cmd.RunE = c.action(func(ctx context.Context, args []string) error {
-		name, err := parseDirectory(args[0])
+		name, err := ParseDirectory(args[0])
 		if err != nil {
 			return err
 		}
@@ -35,12 +35,12 @@ without a progress report, not the total time.
 			return fault.New(fault.Usage, "restore needs --at: a time, TAG.ENTRY or a mark")
 		}
 		s := c.client()
-		defer s.close()
+		defer s.Close()
 		d, job, err := startJob(ctx, c, s, name, api.PastRestore, api.RestoreRequest{At: at.Moment, Pacing: pacing})
 		if err != nil {
 			return err
 		}
-		c.say("restoring %s to %s", name, chosenText(momentOfJob(ctx, c, s, d, job), at.Moment))
+		c.Infof("restoring %s to %s", name, chosenText(restoreTarget(ctx, c, s, d, job), at.Moment))
 		if job, err = followJob(ctx, c, s, d, job, events.JobIsConcluded); err != nil {
 			return err
 		}
@@ -54,7 +54,7 @@ without a progress report, not the total time.
 
 // restoreTarget returns the point in time that a restore returns to. The job is already running, so a failed lookup
 // only omits the time.
-func momentOfJob(ctx context.Context, c *cli, s *client, d api.Directory, job api.Job) api.Reached {
+func restoreTarget(ctx context.Context, c *cli, s *Client, d api.Directory, job api.Job) api.Reached {
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
 	found, _ := CallHostRetry[api.Reached](ctx, s, d, api.PastFind, api.Moment{Position: job.Moment})

@@ -21,17 +21,17 @@ import (
 // checkPermissions rejects credentials that lack the permissions of this process's services. NATS would deny their
 // operations one by one, and requests would time out without an error. The check uses its own connection, whose denials
 // are not logged.
-func (p *process) checkRole(ctx context.Context, cfg bus.Config) error {
+func (p *process) checkPermissions(ctx context.Context, cfg bus.Config) error {
 	cfg.Log = slog.New(slog.DiscardHandler)
-	b, err := connectPatiently(ctx, cfg, p.cfg.patience)
+	b, err := ConnectRetry(ctx, cfg, p.cfg.ConnectTimeout)
 	if err != nil {
 		return err
 	}
 	defer b.Close()
-	ctx, cancel := context.WithTimeout(ctx, p.cfg.patience)
+	ctx, cancel := context.WithTimeout(ctx, p.cfg.ConnectTimeout)
 	defer cancel()
 	for _, service := range p.cfg.services {
-		may, err := maySubscribe(ctx, b.Conn(), p.taskOf(service))
+		may, err := maySubscribe(ctx, b.Conn(), p.exclusiveSubject(service))
 		if err != nil {
 			return err
 		}
@@ -44,13 +44,13 @@ func (p *process) checkRole(ctx context.Context, cfg bus.Config) error {
 		}
 		return fault.New(fault.Denied,
 			"the user of %s may not run the %s service: give --creds the key of the user %s (%s%s in the data folder of the process that embeds NATS, if one does)",
-			cmp.Or(p.cfg.creds, "--nats-url"), service, role, role, keyEnding)
+			cmp.Or(p.cfg.Creds, "--nats-url"), service, role, role, keyExtension)
 	}
 	return nil
 }
 
 // exclusiveSubject returns a subject that only the given service may subscribe to.
-func (p *process) taskOf(service string) string {
+func (p *process) exclusiveSubject(service string) string {
 	switch service {
 	case servicePolicy:
 		return api.SiteInfo

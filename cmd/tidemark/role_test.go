@@ -30,7 +30,7 @@ func TestServicesNeedTheirOwnKey(t *testing.T) {
 			t.Errorf("%s with %s: exit code %d: %s", c.services, c.key, code, said)
 		}
 	}
-	for _, service := range append(allServices(), "journal,replayer,policy,notifier") {
+	for _, service := range append(AllServices(), "journal,replayer,policy,notifier") {
 		key := service
 		if strings.Contains(service, ",") {
 			key = "node"

@@ -28,10 +28,10 @@ type cli struct {
 	version bool
 
 	natsOptions []nats.Option // for every connection, see untilDenied
-	timeouts    timeouts
+	timeouts    Timeouts
 
 	// started is set once a command's own code runs. An error before that is a usage error.
-	acting bool
+	started bool
 }
 
 func newRoot(c *cli) *cobra.Command {
@@ -49,9 +49,9 @@ Exit codes: 0 done, 1 failed, 2 wrong usage, 3 not found, 4 already exists,
 		SilenceErrors: true,
 		SilenceUsage:  true,
 	}
-	root.SetIn(c.in)
-	root.SetOut(c.out)
-	root.SetErr(c.messages)
+	root.SetIn(c.In)
+	root.SetOut(c.Out)
+	root.SetErr(c.Messages)
 	c.register(root.PersistentFlags())
 	root.Flags().BoolVar(&c.version, "version", false, "show the program's version")
 	root.AddCommand(
@@ -66,13 +66,13 @@ Exit codes: 0 done, 1 failed, 2 wrong usage, 3 not found, 4 already exists,
 
 // register defines the flags that all commands share.
 func (c *cli) register(flags *pflag.FlagSet) {
-	flags.StringVar(&c.natsURL, "nats-url", defaultNATS, "the site's NATS server, or @FILE that holds its URL (env TIDEMARK_NATS_URL)")
+	flags.StringVar(&c.natsURL, "nats-url", DefaultURL, "the site's NATS server, or @FILE that holds its URL (env TIDEMARK_NATS_URL)")
 	flags.StringVar(&c.creds, "creds", "", "NATS credentials: `file` with a user's seed, or .creds (env TIDEMARK_CREDS)")
 	flags.StringVar(&c.natsCA, "nats-ca", "", "PEM `file` with the CA certificates for NATS servers (env TIDEMARK_NATS_CA; default: the system's)")
-	flags.StringVarP(&c.output, "output", "o", outputTable, "how to print results: table or json")
-	durationVar(flags, &c.timeout, "timeout", defaultTimeout, "how long to wait for answers")
-	flags.BoolVar(&c.noProgress, "no-progress", false, "do not show the progress of long work")
-	c.natsURL, c.creds, c.natsCA = envOr("TIDEMARK_NATS_URL", defaultNATS), envOr("TIDEMARK_CREDS", ""), envOr("TIDEMARK_NATS_CA", "")
+	flags.StringVarP(&c.Format, "output", "o", FormatTable, "how to print results: table or json")
+	DurationVar(flags, &c.timeout, "timeout", defaultTimeout, "how long to wait for answers")
+	flags.BoolVar(&c.NoProgress, "no-progress", false, "do not show the progress of long work")
+	c.natsURL, c.creds, c.natsCA = envOr("TIDEMARK_NATS_URL", DefaultURL), envOr("TIDEMARK_CREDS", ""), envOr("TIDEMARK_NATS_CA", "")
 	flags.Lookup("nats-url").DefValue = redact.URL(c.natsURL) // the help shows it
 }
 
@@ -130,7 +130,7 @@ func isGroup(cmd *cobra.Command) bool { return cmd.HasSubCommands() && cmd.Use =
 // action returns a cobra run function that validates the shared flags and then calls f.
 func (c *cli) action(f func(ctx context.Context, args []string) error) func(*cobra.Command, []string) error {
 	return func(cmd *cobra.Command, args []string) error {
-		c.acting = true
+		c.started = true
 		if err := c.checkFlags(); err != nil {
 			return err
 		}
@@ -141,22 +141,22 @@ func (c *cli) action(f func(ctx context.Context, args []string) error) func(*cob
 // checkFlags validates the shared flags, and reads --nats-url @FILE.
 func (c *cli) checkFlags() (err error) {
 	switch {
-	case c.output != outputTable && c.output != outputJSON:
-		return fault.New(fault.Usage, "--output %q: it is table or json", c.output)
+	case c.Format != FormatTable && c.Format != FormatJSON:
+		return fault.New(fault.Usage, "--output %q: it is table or json", c.Format)
 	case c.timeout <= 0:
 		return fault.New(fault.Usage, "--timeout %s: it must be more than zero", c.timeout)
 	}
-	c.natsURL, err = urlOrFile(c.natsURL)
+	c.natsURL, err = ExpandURL(c.natsURL)
 	return err
 }
 
 // ExpandURL returns the value of --nats-url, or the URLs in FILE if the value is @FILE.
-func urlOrFile(given string) (string, error) {
+func ExpandURL(given string) (string, error) {
 	file, ok := strings.CutPrefix(given, "@")
 	if !ok {
 		return given, nil
 	}
-	text, err := secretFile(file)
+	text, err := ReadSecret(file)
 	if err != nil {
 		return given, fault.New(fault.Usage, "--nats-url @%s: %w", file, err)
 	}
@@ -164,12 +164,12 @@ func urlOrFile(given string) (string, error) {
 }
 
 // request is [cli.action] with a client for the site and a deadline of --timeout.
-func (c *cli) request(f func(ctx context.Context, s *client, args []string) error) func(*cobra.Command, []string) error {
+func (c *cli) request(f func(ctx context.Context, s *Client, args []string) error) func(*cobra.Command, []string) error {
 	return c.action(func(ctx context.Context, args []string) error {
 		ctx, cancel := context.WithTimeout(ctx, c.timeout)
 		defer cancel()
 		s := c.client()
-		defer s.close()
+		defer s.Close()
 		return f(ctx, s, args)
 	})
 }
@@ -193,4 +193,4 @@ func (c *cli) clientConfig() ClientConfig {
 	return ClientConfig{URL: c.natsURL, Creds: c.creds, CA: c.natsCA, Options: c.natsOptions, Timeouts: c.timeouts.Timeouts}
 }
 
-func (c *cli) client() *client { return NewClient(c.clientConfig()) }
+func (c *cli) client() *Client { return NewClient(c.clientConfig()) }

@@ -29,7 +29,7 @@ const (
 )
 
 // AllServices returns the names of the services, in the order in which they are stopped.
-func allServices() []string {
+func AllServices() []string {
 	return []string{serviceJournal, serviceReplayer, servicePolicy, serviceNotifier}
 }
 
@@ -37,7 +37,7 @@ const (
 	defaultNATSListen = "127.0.0.1:4222"
 	defaultNBD        = "127.0.0.1:10809"
 	// DefaultHTTP is the default of --http.
-	defaultHTTP = "127.0.0.1:8080"
+	DefaultHTTP = "127.0.0.1:8080"
 	// defaultJournalBytes bounds the journal of one directory, and so how far a replica may lag before writers must wait
 	// for it.
 	defaultJournalBytes = 16 << 30
@@ -49,11 +49,11 @@ const (
 // Config configures one process of a site. The caller sets the exported fields, and the flags of [Config.Register] set
 // the others.
 type serveConfig struct {
-	natsURL  string        // empty: NATS is embedded and listens on natsListen
-	creds    string        // the credentials file for an external NATS server
-	natsCA   string        // the file with trusted CA certificates
-	patience time.Duration // for an external NATS server
-	timeouts timeouts
+	NATSURL        string        // empty: NATS is embedded and listens on natsListen
+	Creds          string        // the credentials file for an external NATS server
+	NATSCA         string        // the file with trusted CA certificates
+	ConnectTimeout time.Duration // for an external NATS server
+	Timeouts       Timeouts
 
 	data, site, node string
 	services         []string
@@ -63,11 +63,11 @@ type serveConfig struct {
 	http             string // empty: none
 	advertise        string // empty: the NATS address that this site's own clients use
 	durability       string
-	journalBytesMax  size
+	journalBytesMax  Size
 	journal          journalFlags
 	nbdTLS           tlsFlags
 	nbdConnections   int
-	guard            guardFlags
+	auth             authFlags
 	cluster          clusterFlags
 	webhooks         webhookFlags
 	insecure         bool
@@ -95,47 +95,47 @@ is 1. A second signal ends the process at once, with 1.`,
 		if err := s.resolve(c, cmd, args); err != nil {
 			return err
 		}
-		log := c.logger(s.logLevel)
+		log := c.Logger(s.logLevel)
 		for _, warning := range s.origins.Overrides() {
 			log.Warn("the environment overrides the configuration file", "detail", warning)
 		}
-		s.cfg.timeouts = c.timeouts
-		return serveAcrossRescue(cmd.Context(), s.cfg, log, c.out)
+		s.cfg.Timeouts = c.timeouts
+		return serveAcrossRescue(cmd.Context(), s.cfg, log, c.Out)
 	}
 	return cmd
 }
 
 // Register defines the flags of serve.
-func (cfg *serveConfig) register(f *pflag.FlagSet) {
+func (cfg *serveConfig) Register(f *pflag.FlagSet) {
 	cfg.journalBytesMax = defaultJournalBytes
 	f.StringVar(&cfg.data, "data", "", "`folder` for images, journals and keys")
 	f.StringVar(&cfg.site, "site", "", "name of the site (default: its stored name)")
 	f.BoolVar(&cfg.newSite, "new-site", false, "create a new site in an empty data folder, although one has been there before")
 	f.StringVar(&cfg.node, "node", "", "name of this node (default: the host's)")
-	f.StringSliceVar(&cfg.services, "services", allServices(), "services to run")
+	f.StringSliceVar(&cfg.services, "services", AllServices(), "services to run")
 	f.StringVar(&cfg.natsListen, "nats-listen", defaultNATSListen, "where the embedded NATS server listens")
 	f.StringVar(&cfg.natsMonitor, "nats-monitor", "", "HTTP monitoring `URL` of an outside NATS server, which proves that it syncs; of each server of a cluster, with commas")
 	f.StringArrayVar(&cfg.nbd, "nbd", []string{defaultNBD}, "`address` for NBD clients: HOST:PORT or unix:PATH, may be repeated")
 	f.IntVar(&cfg.nbdConnections, "nbd-max-connections", nbd.ConnectionsDefault, "how many NBD connections may be open at a time: a disk may have several")
-	f.StringVar(&cfg.http, "http", defaultHTTP, "address for metrics, health checks and the dashboard; empty for none")
+	f.StringVar(&cfg.http, "http", DefaultHTTP, "address for metrics, health checks and the dashboard; empty for none")
 	f.StringVar(&cfg.advertise, "advertise", "", "NATS `URL` under which other sites reach this one, or several with commas (default: where it listens)")
 	f.StringVar(&cfg.durability, "durability", durabilitySync, "when a flush is answered: sync, quorum or relaxed; in a cluster sync means quorum")
 	f.Var(&cfg.journalBytesMax, "journal-max-bytes", "size limit of each directory's journal, at least 64MiB")
 	cfg.journal.register(f)
 	cfg.nbdTLS.register(f, listenerNBD)
-	cfg.guard.register(f)
+	cfg.auth.register(f)
 	cfg.cluster.register(f)
 	cfg.webhooks.register(f)
 	f.BoolVar(&cfg.insecure, "insecure", false, "allow listening beyond this host without credentials or TLS")
 }
 
 // Logger returns a logger that writes text to a terminal, and JSON otherwise.
-func (c *Console) logger(level slog.Level) *slog.Logger {
+func (c *Console) Logger(level slog.Level) *slog.Logger {
 	format := telemetry.LogJSON
-	if onTerminal(c.messages) {
+	if onTerminal(c.Messages) {
 		format = telemetry.LogText
 	}
-	return telemetry.NewLogger(c.messages, format, level)
+	return telemetry.NewLogger(c.Messages, format, level)
 }
 
 // Validate completes and validates the configuration. flags has the parsed flags of [Config.Register]. It reads the
@@ -177,7 +177,7 @@ func (cfg *serveConfig) check() error {
 	if err := cfg.nbdTLS.check(); err != nil {
 		return err
 	}
-	if err := cfg.guard.check(); err != nil {
+	if err := cfg.auth.check(); err != nil {
 		return err
 	}
 	if err := cfg.webhooks.check(); err != nil {
@@ -192,13 +192,13 @@ func (cfg *serveConfig) check() error {
 	if err := cfg.checkCluster(); err != nil {
 		return err
 	}
-	if cfg.natsURL != "" {
-		if err := checkURL(cfg.natsURL); err != nil {
+	if cfg.NATSURL != "" {
+		if err := CheckURL(cfg.NATSURL); err != nil {
 			return fmt.Errorf("--nats-url: %w", err)
 		}
 	}
 	if cfg.advertise != "" {
-		if err := checkURL(cfg.advertise); err != nil {
+		if err := CheckURL(cfg.advertise); err != nil {
 			return fmt.Errorf("--advertise: %w", err)
 		}
 	}
@@ -215,14 +215,14 @@ func hostName() string {
 // checkServices rejects unknown services and sorts the others into stopping order.
 func (cfg *serveConfig) checkServices() error {
 	for i, s := range cfg.services {
-		if cfg.services[i] = strings.TrimSpace(s); !slices.Contains(allServices(), cfg.services[i]) {
-			return fault.New(fault.Usage, "--services: unknown service %q: the services are %s", s, strings.Join(allServices(), ", "))
+		if cfg.services[i] = strings.TrimSpace(s); !slices.Contains(AllServices(), cfg.services[i]) {
+			return fault.New(fault.Usage, "--services: unknown service %q: the services are %s", s, strings.Join(AllServices(), ", "))
 		}
 	}
 	wanted := cfg.services
-	cfg.services = slices.DeleteFunc(allServices(), func(s string) bool { return !slices.Contains(wanted, s) })
+	cfg.services = slices.DeleteFunc(AllServices(), func(s string) bool { return !slices.Contains(wanted, s) })
 	if len(cfg.services) == 0 {
-		return fault.New(fault.Usage, "no service to run: --services takes some of %s", strings.Join(allServices(), ", "))
+		return fault.New(fault.Usage, "no service to run: --services takes some of %s", strings.Join(AllServices(), ", "))
 	}
 	return nil
 }
@@ -231,7 +231,7 @@ func (cfg *serveConfig) checkDurability() error {
 	switch cfg.durability {
 	case durabilitySync, durabilityRelaxed:
 	case durabilityQuorum:
-		if cfg.natsURL == "" && cfg.cluster.listen == "" && len(cfg.cluster.join) == 0 {
+		if cfg.NATSURL == "" && cfg.cluster.listen == "" && len(cfg.cluster.join) == 0 {
 			return fault.New(fault.Usage, "--durability quorum needs a cluster of NATS servers: form one with --cluster-listen and --cluster-join, or name one with --nats-url")
 		}
 	default:
@@ -245,13 +245,13 @@ func (cfg *serveConfig) checkAddresses() error {
 	if !cfg.serves(serviceJournal) && !cfg.serves(serviceReplayer) {
 		cfg.nbd = nil // the process has no images to serve
 	}
-	if cfg.natsURL == "" {
-		if err := checkListener("nats-listen", cfg.natsListen, "--nats-tls-cert and --nats-tls-key, which also demand a user's key", cfg.insecure || cfg.guard.natsTLS.configured()); err != nil {
+	if cfg.NATSURL == "" {
+		if err := checkListener("nats-listen", cfg.natsListen, "--nats-tls-cert and --nats-tls-key, which also demand a user's key", cfg.insecure || cfg.auth.natsTLS.configured()); err != nil {
 			return err
 		}
 	}
 	if cfg.http != "" {
-		if err := checkListener("http", cfg.http, "--http-token-file or --http-tls-cert and --http-tls-key", cfg.insecure || cfg.guard.httpToken != "" || cfg.guard.httpTLS.configured()); err != nil {
+		if err := checkListener("http", cfg.http, "--http-token-file or --http-tls-cert and --http-tls-key", cfg.insecure || cfg.auth.httpToken != "" || cfg.auth.httpTLS.configured()); err != nil {
 			return err
 		}
 	}

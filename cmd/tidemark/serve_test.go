@@ -16,7 +16,7 @@ func TestServeKeepsWhatItHasAcknowledged(t *testing.T) {
 	t.Parallel()
 	data := t.TempDir()
 	s := startServe(t, "--data", data, "--site", "a site", "--node", "n1")
-	if s.values["nbd"] != unixPrefix+s.socket || s.values["nats"] == "" || s.values["http"] == "" {
+	if s.values["nbd"] != UnixPrefix+s.socket || s.values["nats"] == "" || s.values["http"] == "" {
 		t.Errorf("the ready line says %v", s.values)
 	}
 	for path, want := range map[string]string{
@@ -182,7 +182,7 @@ func startOutside(t *testing.T, syncAlways bool, users ...*server.User) *server.
 		s.Shutdown()
 		s.WaitForShutdown()
 	})
-	if !s.ReadyForConnections(testTime) {
+	if !s.ReadyForConnections(testTimeout) {
 		t.Fatal("the NATS server does not start")
 	}
 	return s

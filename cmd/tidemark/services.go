@@ -23,7 +23,7 @@ type service interface {
 }
 
 // Timeouts are the timeouts of the program and its services. A service uses its defaults for the zero value.
-type timeouts struct {
+type Timeouts struct {
 	program.Timeouts `json:"Program"`
 
 	Journal  journal.Timeouts
@@ -62,27 +62,27 @@ func (p *process) assemble(context.Context) error {
 		switch name {
 		case serviceJournal:
 			owner := journal.New(journal.Deps{
-				Bus: p.bus, Node: p.node, Log: log, Metrics: p.metrics, Dialer: p.guards.dialer,
+				Bus: p.bus, Node: p.node, Log: log, Metrics: p.metrics, Dialer: p.creds.dialer,
 				JournalBytesMax: int64(p.cfg.journalBytesMax), Durability: p.cfg.durability,
 				Settings: p.cfg.journal.settings, Lag: p.cfg.journal.lag(), FS: files, Servers: p.servers(),
-				FrontLog: frontlog.Mode(p.cfg.journal.frontLog), Rings: p.rings(), NATS: p.natsURL(), Timeouts: p.cfg.timeouts.Journal,
+				FrontLog: frontlog.Mode(p.cfg.journal.frontLog), Rings: p.rings(), NATS: p.natsURL(), Timeouts: p.cfg.Timeouts.Journal,
 			})
 			p.exports = append(p.exports, owner.Exports())
 			s = owner
 		case serviceReplayer:
 			follower := replayer.New(replayer.Deps{
-				Bus: p.bus, Node: p.node, Log: log, Metrics: p.metrics, Dialer: p.guards.dialer, Lost: natsd.DivergedStores(p.natsDir()),
-				JournalBytesMax: int64(p.cfg.journalBytesMax), Durability: p.cfg.durability, FS: files, Timeouts: p.cfg.timeouts.Replayer,
+				Bus: p.bus, Node: p.node, Log: log, Metrics: p.metrics, Dialer: p.creds.dialer, Lost: natsd.DivergedStores(p.natsDir()),
+				JournalBytesMax: int64(p.cfg.journalBytesMax), Durability: p.cfg.durability, FS: files, Timeouts: p.cfg.Timeouts.Replayer,
 			})
 			p.exports = append(p.exports, follower.Exports())
 			s = follower
 		case servicePolicy:
 			s = policy.New(policy.Deps{
-				Bus: p.bus, Node: p.node, Log: p.log, Metrics: p.metrics, Dialer: p.guards.dialer, Timeouts: p.cfg.timeouts.Policy,
+				Bus: p.bus, Node: p.node, Log: p.log, Metrics: p.metrics, Dialer: p.creds.dialer, Timeouts: p.cfg.Timeouts.Policy,
 			})
 		case serviceNotifier:
 			s = notifier.New(notifier.Deps{
-				Bus: p.bus, Node: p.node, Log: p.log, Metrics: p.metrics, Webhooks: p.cfg.webhooks.config, Timeouts: p.cfg.timeouts.Notifier,
+				Bus: p.bus, Node: p.node, Log: p.log, Metrics: p.metrics, Webhooks: p.cfg.webhooks.config, Timeouts: p.cfg.Timeouts.Notifier,
 			})
 		}
 		p.services = append(p.services, namedService{name, s})

@@ -27,7 +27,7 @@ type settings struct {
 // newSettings gives a command the flags of serve.
 func newSettings(cmd *cobra.Command) *settings {
 	s := &settings{}
-	s.cfg.register(cmd.Flags())
+	s.cfg.Register(cmd.Flags())
 	cmd.Flags().StringVar(&s.level, "log-level", "info", "debug, info, warn or error")
 	cmd.Flags().StringVar(&s.file, "config", "", "YAML or TOML `file` with values for the other flags (env TIDEMARK_CONFIG)")
 	return s
@@ -95,7 +95,7 @@ func (s *settings) variableFor(key string, file config.File) string {
 
 // resolve loads and validates the configuration. Its errors say where the wrong value was set.
 func (s *settings) resolve(c *cli, cmd *cobra.Command, args []string) error {
-	c.acting = true
+	c.started = true
 	if err := s.load(cmd, args); err != nil {
 		return err
 	}
@@ -120,11 +120,11 @@ func (s *settings) check(c *cli) (err error) {
 	}
 	cfg := &s.cfg
 	if s.flags.Changed("nats-url") {
-		if cfg.natsURL = c.natsURL; cfg.natsURL != "" && s.flags.Changed("nats-listen") {
+		if cfg.NATSURL = c.natsURL; cfg.NATSURL != "" && s.flags.Changed("nats-listen") {
 			return fault.New(fault.Usage, "--nats-url uses a NATS server, --nats-listen runs one: give one of them")
 		}
 	}
-	cfg.creds, cfg.natsCA, cfg.patience = c.creds, c.natsCA, c.timeout
+	cfg.Creds, cfg.NATSCA, cfg.ConnectTimeout = c.creds, c.natsCA, c.timeout
 	if s.logLevel, err = telemetry.ParseLevel(s.level); err != nil {
 		return fault.New(fault.Usage, "--log-level: %w", err)
 	}
@@ -135,12 +135,12 @@ func (cfg *serveConfig) checkFiles() error {
 	if _, err := cfg.nbdTLS.open(); err != nil {
 		return err
 	}
-	if cfg.natsURL != "" && cfg.creds != "" {
-		if _, err := keys.Credentials(cfg.creds); err != nil {
+	if cfg.NATSURL != "" && cfg.Creds != "" {
+		if _, err := keys.Credentials(cfg.Creds); err != nil {
 			return fault.New(fault.Usage, "--creds: %w", err)
 		}
 	}
-	if cfg.guard.siteKey != "" {
+	if cfg.auth.siteKey != "" {
 		if _, err := openSiteKey(cfg); err != nil {
 			return err
 		}
@@ -148,6 +148,6 @@ func (cfg *serveConfig) checkFiles() error {
 	if err := cfg.cluster.readSecret(); err != nil {
 		return err
 	}
-	_, err := readGuards(cfg)
+	_, err := readCredentials(cfg)
 	return err
 }

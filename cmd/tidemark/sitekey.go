@@ -21,20 +21,20 @@ func (p *process) checkSiteKey(ctx context.Context) error {
 		return nil
 	}
 	info, err := rpc.Call[api.LogInfoReply](ctx, p.bus.Conn(), api.LogInfo, api.Nothing{})
-	if err != nil || info.SiteKey == "" || info.SiteKey == p.guards.dialer.Public() {
+	if err != nil || info.SiteKey == "" || info.SiteKey == p.creds.dialer.Public() {
 		return nil //nolint:nilerr // an outside server, or the first release
 	}
-	site, err := guardedPeer(ctx, p.bus)
+	site, err := peerWithAuth(ctx, p.bus)
 	if err != nil || site == "" {
 		return err
 	}
-	own := cmp.Or(p.cfg.guard.siteKey, filepath.Join(p.cfg.data, siteKey+keyEnding))
+	own := cmp.Or(p.cfg.auth.siteKey, filepath.Join(p.cfg.data, siteKey+keyExtension))
 	return fault.New(fault.Denied,
 		"%s is not the key with which this site comes in at its peers, such as %s: name a copy of the site's own with --site-key (site.nk in the data folder of the process that embeds NATS)", own, site)
 }
 
 // peerWithAuth returns the name of a peer that requires a key, or "".
-func guardedPeer(ctx context.Context, b *bus.Bus) (string, error) {
+func peerWithAuth(ctx context.Context, b *bus.Bus) (string, error) {
 	end, err := b.State(ctx, events.StreamPools)
 	if err != nil {
 		return "", fmt.Errorf("read the site's peers: %w", err)

@@ -12,8 +12,8 @@ import (
 )
 
 // SiteMap returns policy's map of the site. It reads the log if policy does not answer.
-func (s *client) siteMap(ctx context.Context) (overview.Map, error) {
-	b, err := s.connect()
+func (s *Client) SiteMap(ctx context.Context) (overview.Map, error) {
+	b, err := s.Connect()
 	if err != nil {
 		return overview.Map{}, err
 	}
@@ -25,16 +25,16 @@ func (s *client) siteMap(ctx context.Context) (overview.Map, error) {
 }
 
 // mapWithoutPolicy reads the map from the log if err means that no policy service runs. Otherwise it explains err.
-func (s *client) mapWithoutPolicy(ctx context.Context, err error) (overview.Map, error) {
-	if err = s.policyError(ctx, api.SiteInfo, err); !isNobody(err) {
+func (s *Client) mapWithoutPolicy(ctx context.Context, err error) (overview.Map, error) {
+	if err = s.policyError(ctx, api.SiteInfo, err); !IsNoResponder(err) {
 		return overview.Map{}, err
 	}
 	return s.readMap(ctx, err)
 }
 
 // readMap derives policy's map from the log. If the log is unreadable, it returns policyErr.
-func (s *client) readMap(ctx context.Context, nobody error) (overview.Map, error) {
-	state, err := s.readState(ctx, nobody)
+func (s *Client) readMap(ctx context.Context, policyErr error) (overview.Map, error) {
+	state, err := s.readState(ctx, policyErr)
 	if err != nil {
 		return overview.Map{}, err
 	}
@@ -50,23 +50,23 @@ func (s *client) readMap(ctx context.Context, nobody error) (overview.Map, error
 	return m, err
 }
 
-func (s *client) readState(ctx context.Context, nobody error) (*policy.State, error) {
-	b, err := s.connect()
+func (s *Client) readState(ctx context.Context, policyErr error) (*policy.State, error) {
+	b, err := s.Connect()
 	if err != nil {
 		return nil, err
 	}
 	state, err := policy.Read(ctx, b)
 	if err != nil {
-		return nil, nobody
+		return nil, policyErr
 	}
 	s.fromLog = true
 	return state, nil
 }
 
 // Instances lists the running services. It reads the log if policy does not answer.
-func (s *client) instances(ctx context.Context) ([]api.Instance, error) {
-	site, err := call[api.Site](ctx, s, api.SiteInfo, api.Nothing{})
-	if !isNobody(err) {
+func (s *Client) Instances(ctx context.Context) ([]api.Instance, error) {
+	site, err := Call[api.Site](ctx, s, api.SiteInfo, api.Nothing{})
+	if !IsNoResponder(err) {
 		return site.Instances, err
 	}
 	state, err := s.readState(ctx, err)
@@ -77,8 +77,8 @@ func (s *client) instances(ctx context.Context) ([]api.Instance, error) {
 }
 
 // ListDirectories lists the site's directories. It reads the log if policy does not answer.
-func (s *client) listDirectories(ctx context.Context, filter api.PoolFilter) ([]api.Directory, error) {
-	b, err := s.connect()
+func (s *Client) ListDirectories(ctx context.Context, filter api.PoolFilter) ([]api.Directory, error) {
+	b, err := s.Connect()
 	if err != nil {
 		return nil, err
 	}
@@ -97,8 +97,8 @@ func (s *client) listDirectories(ctx context.Context, filter api.PoolFilter) ([]
 }
 
 // Available lists the directories of a pool's peers.
-func (s *client) Available(ctx context.Context, pool string) (api.Available, error) {
-	b, err := s.connect()
+func (s *Client) Available(ctx context.Context, pool string) (api.Available, error) {
+	b, err := s.Connect()
 	if err != nil {
 		return api.Available{}, err
 	}

@@ -12,19 +12,19 @@ import (
 
 // Size is a flag for a number of bytes in the forms that users type: 512, 64KiB, 1.5 GiB, 10G. All units are powers of
 // 1024, as in rbd and qemu-img.
-type size uint64
+type Size uint64
 
 // Set implements pflag.Value.
-func (s *size) Set(text string) error {
-	v, err := parseSize(text)
+func (s *Size) Set(text string) error {
+	v, err := ParseSize(text)
 	if err == nil {
-		*s = size(v)
+		*s = Size(v)
 	}
 	return err
 }
 
 // String implements pflag.Value.
-func (s *size) String() string {
+func (s *Size) String() string {
 	if *s == 0 {
 		return ""
 	}
@@ -32,28 +32,28 @@ func (s *size) String() string {
 }
 
 // Type implements pflag.Value.
-func (s *size) Type() string { return "size" }
+func (s *Size) Type() string { return "size" }
 
 // Offset is a [Size] that may be zero.
-type offset uint64
+type Offset uint64
 
 // Set implements pflag.Value.
-func (o *offset) Set(text string) error {
+func (o *Offset) Set(text string) error {
 	if text == "0" {
 		*o = 0
 		return nil
 	}
-	return (*size)(o).Set(text)
+	return (*Size)(o).Set(text)
 }
 
 // String implements pflag.Value.
-func (o *offset) String() string { return (*size)(o).String() }
+func (o *Offset) String() string { return (*Size)(o).String() }
 
 // Type implements pflag.Value.
-func (o *offset) Type() string { return "size" }
+func (o *Offset) Type() string { return "size" }
 
 // ParseSize parses the value of a [Size].
-func parseSize(text string) (uint64, error) {
+func ParseSize(text string) (uint64, error) {
 	number, unit := splitQuantity(text)
 	n, err := decimal(number)
 	if err != nil {
@@ -132,7 +132,7 @@ func parseRate(text string) (uint64, error) {
 	number, unit := splitQuantity(size)
 	perUnit, bits := map[string]int64{"bit": 1, "kbit": 1e3, "mbit": 1e6, "gbit": 1e9}[strings.ToLower(unit)]
 	if !bits {
-		return parseSize(size)
+		return ParseSize(size)
 	}
 	n, err := decimal(number)
 	if err != nil {

@@ -15,7 +15,7 @@ func TestParseSize(t *testing.T) {
 		"1.3G": 1395864576, "0.1K": 512, "1.25 t": 5 << 38, "1\u00a0GiB": 1 << 30, "7EiB": 7 << 60,
 		"9223372036854775807": math.MaxInt64,
 	} {
-		if got, err := parseSize(text); err != nil || got != want {
+		if got, err := ParseSize(text); err != nil || got != want {
 			t.Errorf("parseSize(%q) = %d, %v; want %d", text, got, err, want)
 		}
 	}
@@ -23,7 +23,7 @@ func TestParseSize(t *testing.T) {
 		"", "0", "0K", "0.0", "-1", "+1", "G", "10X", "10KB", "10 GB", "1iB", "1,500", "1.500G", "1.5.2", "1,234,567", ".5G", "1.", "1.5", "0,5", "1.5B", "1e3", "1/2", "1KiBB", "0x10",
 		"8EiB", "9223372036854775808", "99999999999999999999", "1_000", "٣",
 	} {
-		if got, err := parseSize(text); err == nil {
+		if got, err := ParseSize(text); err == nil {
 			t.Errorf("parseSize(%q) = %d, it should be refused", text, got)
 		}
 	}
@@ -52,7 +52,7 @@ func TestFormatSizeIsReadBack(t *testing.T) {
 		if text != want {
 			t.Errorf("overview.Size(%d) = %q, want %q", n, text, want)
 		}
-		if back, err := parseSize(text); n != 0 && n != 1536 && (err != nil || back != n) {
+		if back, err := ParseSize(text); n != 0 && n != 1536 && (err != nil || back != n) {
 			t.Errorf("%q reads as %d, %v", text, back, err)
 		}
 	}

@@ -38,17 +38,17 @@ func newSnapCreate(c *cli) *cobra.Command {
 		Use: "create POOL/DIR[/IMAGE]@SNAPSHOT", Short: "Create a snapshot of an image or of a whole directory",
 		Long: "Creates a read-only snapshot that contains every write acknowledged so far." + groupHelp,
 		Args: takes(1, 1),
-		RunE: c.requestTarget(func(ctx context.Context, s *client, t target) error {
-			made, err := CallHostRetry[[]api.Snapshot](ctx, s, t.directory, api.SnapCreate, api.SnapRequest{Image: t.image, Snapshot: t.snapshot})
+		RunE: c.requestTarget(func(ctx context.Context, s *Client, t Target) error {
+			made, err := CallHostRetry[[]api.Snapshot](ctx, s, t.Directory, api.SnapCreate, api.SnapRequest{Image: t.Image, Snapshot: t.Snapshot})
 			if err != nil {
 				return err
 			}
-			if t.image == "" {
-				if local := s.localImages(ctx, t.directory); local != "" {
-					c.say("local images are left out: %s", local)
+			if t.Image == "" {
+				if local := s.LocalImages(ctx, t.Directory); local != "" {
+					c.Infof("local images are left out: %s", local)
 				}
 			}
-			return c.show(list(made), func(t *table) { snapshotRows(t, made...) })
+			return c.Show(List(made), func(t *Table) { snapshotRows(t, made...) })
 		}),
 	}
 }
@@ -58,23 +58,23 @@ func newSnapRemove(c *cli) *cobra.Command {
 		Use: "remove POOL/DIR[/IMAGE]@SNAPSHOT", Short: "Remove a snapshot of an image, or one of a whole directory",
 		Long: "Removes a snapshot, unless it is protected." + groupHelp,
 		Args: takes(1, 1),
-		RunE: c.requestTarget(func(ctx context.Context, s *client, t target) error {
-			_, err := CallHostRetry[api.Nothing](ctx, s, t.directory, api.SnapRemove, api.SnapRequest{Image: t.image, Snapshot: t.snapshot})
+		RunE: c.requestTarget(func(ctx context.Context, s *Client, t Target) error {
+			_, err := CallHostRetry[api.Nothing](ctx, s, t.Directory, api.SnapRemove, api.SnapRequest{Image: t.Image, Snapshot: t.Snapshot})
 			if err != nil {
 				return err
 			}
-			return c.showRemoved(t.String())
+			return c.ShowRemoved(t.String())
 		}),
 	}
 }
 
 // requestTarget is [cli.request] for a command whose argument is a snapshot of an image or a directory.
-func (c *cli) requestTarget(f func(context.Context, *client, target) error) func(*cobra.Command, []string) error {
-	return c.request(func(ctx context.Context, s *client, args []string) error {
+func (c *cli) requestTarget(f func(context.Context, *Client, Target) error) func(*cobra.Command, []string) error {
+	return c.request(func(ctx context.Context, s *Client, args []string) error {
 		if !strings.Contains(args[0], "@") {
 			return fault.New(fault.Usage, "%q names no snapshot: write it like POOL/DIR/IMAGE@SNAPSHOT or POOL/DIR@SNAPSHOT", args[0])
 		}
-		t, err := s.find(ctx, args[0])
+		t, err := s.Find(ctx, args[0])
 		if err != nil {
 			return err
 		}
@@ -85,22 +85,22 @@ func (c *cli) requestTarget(f func(context.Context, *client, target) error) func
 func newSnapList(c *cli) *cobra.Command {
 	return &cobra.Command{
 		Use: "list POOL/DIR[/IMAGE]", Short: "List the snapshots of an image, or of all images of a directory", Args: takes(1, 1),
-		RunE: c.request(func(ctx context.Context, s *client, args []string) error {
+		RunE: c.request(func(ctx context.Context, s *Client, args []string) error {
 			if strings.Contains(args[0], "@") {
 				return fault.New(fault.Usage, "%q names a snapshot, not an image", args[0])
 			}
-			t, err := s.find(ctx, args[0])
+			t, err := s.Find(ctx, args[0])
 			if err != nil {
 				return err
 			}
-			all, err := CallHostRetry[[]api.Snapshot](ctx, s, t.directory, api.SnapList, api.ImageRequest{Image: t.image})
+			all, err := CallHostRetry[[]api.Snapshot](ctx, s, t.Directory, api.SnapList, api.ImageRequest{Image: t.Image})
 			if err != nil {
 				return err
 			}
 			slices.SortStableFunc(all, func(a, b api.Snapshot) int {
 				return cmp.Or(cmp.Compare(a.Position, b.Position), cmp.Compare(a.Name, b.Name))
 			})
-			return c.show(list(all), func(t *table) { snapshotRows(t, all...) })
+			return c.Show(List(all), func(t *Table) { snapshotRows(t, all...) })
 		}),
 	}
 }
@@ -110,14 +110,14 @@ func newSnapRename(c *cli) *cobra.Command {
 		Use: "rename POOL/DIR/IMAGE@SNAPSHOT NEWNAME", Short: "Rename a snapshot", Args: takes(2, 2),
 		Long: `Renames a snapshot. NEWNAME is the part after the @, or POOL/DIR/IMAGE@NEWNAME
 for the same image.`,
-		RunE: c.request(func(ctx context.Context, s *client, args []string) error {
-			name, err := parseSnapshot(args[0])
+		RunE: c.request(func(ctx context.Context, s *Client, args []string) error {
+			name, err := ParseSnapshot(args[0])
 			if err != nil {
 				return err
 			}
 			renamed := args[1]
 			if strings.ContainsAny(renamed, "/@") {
-				other, err := parseSnapshot(renamed)
+				other, err := ParseSnapshot(renamed)
 				if err != nil {
 					return err
 				}
@@ -140,16 +140,16 @@ func newSnapRollback(c *cli) *cobra.Command {
 		Long: `Restores the size and content of an image from a snapshot. Later writes are lost
 at every site, unless another snapshot has them. Stop all writers first: a
 mounted file system does not notice the rollback.`,
-		RunE: c.request(func(ctx context.Context, s *client, args []string) error {
-			name, err := parseSnapshot(args[0])
+		RunE: c.request(func(ctx context.Context, s *Client, args []string) error {
+			name, err := ParseSnapshot(args[0])
 			if err != nil {
 				return err
 			}
-			_, err = askByName[api.Nothing](ctx, s, name.DirectoryName, api.SnapRollback, api.SnapRequest{Image: name.Image, Snapshot: name.Snapshot})
+			_, err = CallByName[api.Nothing](ctx, s, name.DirectoryName, api.SnapRollback, api.SnapRequest{Image: name.Image, Snapshot: name.Snapshot})
 			if err != nil {
-				return s.explainDirectorySnapshot(ctx, name, err)
+				return s.ExplainDirectorySnapshot(ctx, name, err)
 			}
-			return c.showDone("rolled_back", name.String())
+			return c.ShowDone("rolled_back", name.String())
 		}),
 	}
 }
@@ -157,8 +157,8 @@ mounted file system does not notice the rollback.`,
 func newSnapProtection(c *cli, verb, short, request string) *cobra.Command {
 	return &cobra.Command{
 		Use: verb + " POOL/DIR/IMAGE@SNAPSHOT", Short: short, Args: takes(1, 1),
-		RunE: c.request(func(ctx context.Context, s *client, args []string) error {
-			name, err := parseSnapshot(args[0])
+		RunE: c.request(func(ctx context.Context, s *Client, args []string) error {
+			name, err := ParseSnapshot(args[0])
 			if err != nil {
 				return err
 			}
@@ -168,31 +168,31 @@ func newSnapProtection(c *cli, verb, short, request string) *cobra.Command {
 }
 
 // changeSnapshot sends a request and prints the snapshot in the reply.
-func (c *cli) changeSnapshot(ctx context.Context, s *client, name events.ImageName, request string, body any) error {
-	snapshot, err := askByName[api.Snapshot](ctx, s, name.DirectoryName, request, body)
+func (c *cli) changeSnapshot(ctx context.Context, s *Client, name events.ImageName, request string, body any) error {
+	snapshot, err := CallByName[api.Snapshot](ctx, s, name.DirectoryName, request, body)
 	if err != nil {
-		return s.explainDirectorySnapshot(ctx, name, err)
+		return s.ExplainDirectorySnapshot(ctx, name, err)
 	}
-	return c.show(snapshot, func(t *table) { snapshotRows(t, snapshot) })
+	return c.Show(snapshot, func(t *Table) { snapshotRows(t, snapshot) })
 }
 
 func newSnapLimit(c *cli) *cobra.Command {
-	change := func(ctx context.Context, s *client, image string, limit uint32) error {
-		name, err := parseImage(image)
+	change := func(ctx context.Context, s *Client, image string, limit uint32) error {
+		name, err := ParseImage(image)
 		if err != nil {
 			return err
 		}
-		_, err = askByName[api.Nothing](ctx, s, name.DirectoryName, api.SnapLimit, api.SnapLimitRequest{Image: name.Image, Limit: limit})
+		_, err = CallByName[api.Nothing](ctx, s, name.DirectoryName, api.SnapLimit, api.SnapLimitRequest{Image: name.Image, Limit: limit})
 		if err != nil {
 			return err
 		}
 		result := map[string]any{"image": name.String(), "snapshot_limit": limit}
-		return c.show(result, func(t *table) { t.row("image:", name); t.row("limit:", orNone(limit)) })
+		return c.Show(result, func(t *Table) { t.Row("image:", name); t.Row("limit:", orNone(limit)) })
 	}
 	return group("limit", "Limit the number of snapshots of an image",
 		&cobra.Command{
 			Use: "set POOL/DIR/IMAGE N", Short: "Allow at most N snapshots of an image", Args: takes(2, 2),
-			RunE: c.request(func(ctx context.Context, s *client, args []string) error {
+			RunE: c.request(func(ctx context.Context, s *Client, args []string) error {
 				n, err := strconv.ParseUint(args[1], 10, 32)
 				if err != nil || n < 1 || n > events.SnapshotsMax {
 					return fault.New(fault.Usage, "limit %q: it is a number from 1 to %d; `snap limit clear` lifts it", args[1], events.SnapshotsMax)
@@ -202,7 +202,7 @@ func newSnapLimit(c *cli) *cobra.Command {
 		},
 		&cobra.Command{
 			Use: "clear POOL/DIR/IMAGE", Short: "Remove an image's snapshot limit", Args: takes(1, 1),
-			RunE: c.request(func(ctx context.Context, s *client, args []string) error { return change(ctx, s, args[0], 0) }),
+			RunE: c.request(func(ctx context.Context, s *Client, args []string) error { return change(ctx, s, args[0], 0) }),
 		},
 	)
 }
@@ -214,13 +214,13 @@ func orNone(limit uint32) string {
 	return strconv.FormatUint(uint64(limit), 10)
 }
 
-func snapshotRows(t *table, snapshots ...api.Snapshot) {
-	t.row("SNAPSHOT", "SIZE", "USED", "POSITION", "CREATED", "PROTECTED", "CLONES", "UUID")
+func snapshotRows(t *Table, snapshots ...api.Snapshot) {
+	t.Row("SNAPSHOT", "SIZE", "USED", "POSITION", "CREATED", "PROTECTED", "CLONES", "UUID")
 	for _, s := range snapshots {
 		protected := "no"
 		if s.Protected {
 			protected = "yes"
 		}
-		t.row(s.Name, overview.Size(s.Size), overview.Size(s.UsedBytes), s.Position, s.Created.Time().Format(time.RFC3339), protected, s.Children, s.UUID)
+		t.Row(s.Name, overview.Size(s.Size), overview.Size(s.UsedBytes), s.Position, s.Created.Time().Format(time.RFC3339), protected, s.Children, s.UUID)
 	}
 }

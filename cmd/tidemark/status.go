@@ -21,7 +21,7 @@ const (
 	// that need attention.
 	directoriesShown = 20
 	// warningsShown bounds the ATTENTION lines of a brief status.
-	worriesShown = 20
+	warningsShown = 20
 )
 
 // siteStatus is the output of `status`.
@@ -40,7 +40,7 @@ type siteStatus struct {
 	// brief omits healthy directories.
 	brief    bool
 	critical int     // the number of critical items in Attention
-	noted    int     // the number of items, at its end, that a check ignores
+	ignored  int     // the number of items, at its end, that a check ignores
 	worstLag float64 // the largest lag of a replica, in seconds
 }
 
@@ -69,16 +69,16 @@ that need attention; --all and -o json list all of them.
 nothing needs attention, 5 when something does, and 6 when nobody answers. --check=nagios
 exits with 0 (ok), 1 (warning), 2 (critical) or 3 (unknown). A gateway that is away and
 owes nothing is listed, and does not count for a check.`, directoriesShown),
-		RunE: c.request(func(ctx context.Context, s *client, _ []string) error {
+		RunE: c.request(func(ctx context.Context, s *Client, _ []string) error {
 			survey, err := s.Survey(ctx, everything || c.JSON() && check == checkOff, directoriesShown)
 			status := statusOf(survey, s.URL())
 			if check != checkOff {
-				return c.showVerdict(check, status, err)
+				return c.showCheck(check, status, err)
 			}
 			if err != nil {
 				return err
 			}
-			return c.show(status, status.table)
+			return c.Show(status, status.table)
 		}),
 	}
 	cmd.Flags().BoolVar(&everything, "all", false, "show every directory, also those that are well")
@@ -90,41 +90,41 @@ func statusOf(survey Survey, url string) siteStatus {
 	m := survey.Map
 	status := siteStatus{
 		Site: siteName{m.Site.Name, m.Site.UUID, m.Site.Number}, Nodes: nodesOf(m.Site.Instances),
-		Pools: list(m.Pools), Peers: list(m.Peers), Directories: list(survey.Lines), FromLog: survey.FromLog,
+		Pools: List(m.Pools), Peers: List(m.Peers), Directories: List(survey.Lines), FromLog: survey.FromLog,
 		Certificates: survey.Certificates, Jobs: []api.Job{}, brief: survey.Brief, worstLag: survey.WorstLag,
 	}
 	for _, d := range survey.Lines {
 		status.Jobs = append(status.Jobs, d.Jobs...)
 	}
-	status.attend(status.worries(survey.Warnings), url)
+	status.setAttention(status.warnings(survey.Warnings), url)
 	return status
 }
 
 // lines returns the state of each directory from the hosts' reports, and queries the directories that no report covers
 // one by one. Without instances it requests no reports.
-func (s *client) lines(ctx context.Context, directories []api.Directory, instances []api.Instance) ([]overview.Line, overview.Reports) {
+func (s *Client) lines(ctx context.Context, directories []api.Directory, instances []api.Instance) ([]overview.Line, overview.Reports) {
 	var reports overview.Reports
-	if b, err := s.connect(); err == nil && len(instances) > 0 {
+	if b, err := s.Connect(); err == nil && len(instances) > 0 {
 		reports = overview.AskHolders(ctx, b.Conn(), instances, false)
 	}
 	lines := reports.Lines(directories)
 	var missing []api.Directory
 	var at []int
 	for i, d := range directories {
-		switch _, heard := reports.Standings[d.ID]; {
-		case heard:
+		switch _, ok := reports.Standings[d.ID]; {
+		case ok:
 		case reports.Hangs(d.Node, events.ServiceOf(d.Role)):
-			lines[i].Mirror = overview.Unheld(d, errHang, false)
+			lines[i].Mirror = overview.Unheld(d, errNodeHangs, false)
 		default:
 			missing, at = append(missing, d), append(at, i)
 		}
 	}
-	for i, a := range askHolders[api.Status](ctx, s, missing, api.DirectoryStatus) {
-		if a.err != nil {
-			lines[at[i]].Mirror = unheld(a.directory, a.err)
+	for i, a := range CallHosts[api.Status](ctx, s, missing, api.DirectoryStatus) {
+		if a.Err != nil {
+			lines[at[i]].Mirror = unhostedState(a.Directory, a.Err)
 			continue
 		}
-		lines[at[i]] = overview.LineOf(a.directory, &a.reply)
+		lines[at[i]] = overview.LineOf(a.Directory, &a.Reply)
 	}
 	return lines, reports
 }
@@ -149,43 +149,43 @@ func nodesOf(instances []api.Instance) []nodeStatus {
 	return sorted
 }
 
-func (a siteStatus) table(t *table) {
+func (a siteStatus) table(t *Table) {
 	a.attentionRows(t)
-	t.row("site:", a.Site.Name)
+	t.Row("site:", a.Site.Name)
 	for _, n := range a.Nodes {
-		t.row("node:", n.Node, strings.Join(n.Services, " "), "since "+n.Since.Time().Format(time.RFC3339))
+		t.Row("node:", n.Node, strings.Join(n.Services, " "), "since "+n.Since.Time().Format(time.RFC3339))
 	}
 	for _, c := range a.Certificates {
-		t.row("certificate:", c.Node, c.Listener, "expires "+c.Expires.Time().Format(time.RFC3339))
+		t.Row("certificate:", c.Node, c.Listener, "expires "+c.Expires.Time().Format(time.RFC3339))
 	}
-	t.gap()
+	t.Gap()
 	a.poolRows(t)
 	a.directoryRows(t)
 	a.jobRows(t)
 	if len(a.Peers) > 0 {
-		t.gap()
-		t.row("PEER", "POOL", "DIRECTION", "URL")
+		t.Gap()
+		t.Row("PEER", "POOL", "DIRECTION", "URL")
 		for _, p := range a.Peers {
-			t.row(p.Site, p.Pool, p.Direction, redact.URL(p.URL))
+			t.Row(p.Site, p.Pool, p.Direction, redact.URL(p.URL))
 		}
 	}
 }
 
 // poolRows lists the pools, each with its number of unusual directories.
-func (a siteStatus) poolRows(t *table) {
+func (a siteStatus) poolRows(t *Table) {
 	unusual := map[string]int{}
 	for _, d := range a.Directories {
 		if !d.Well() {
 			unusual[d.Pool()]++
 		}
 	}
-	t.row("POOL", "MIRRORING", "DIRECTORIES", "UNUSUAL", "PEERS")
+	t.Row("POOL", "MIRRORING", "DIRECTORIES", "UNUSUAL", "PEERS")
 	for _, p := range a.Pools {
-		t.row(p.Pool, onOff(p.Mirroring), p.Directories, unusual[p.Pool], p.Peers)
+		t.Row(p.Pool, onOff(p.Mirroring), p.Directories, unusual[p.Pool], p.Peers)
 	}
 }
 
-func (a siteStatus) directoryRows(t *table) {
+func (a siteStatus) directoryRows(t *Table) {
 	shown := a.Directories
 	if a.brief {
 		shown = slices.DeleteFunc(slices.Clone(shown), overview.Line.Well)
@@ -194,21 +194,21 @@ func (a siteStatus) directoryRows(t *table) {
 	if len(shown) == 0 {
 		return
 	}
-	t.gap()
+	t.Gap()
 	head := []any{"DIRECTORY", "ROLE", "PRIMARY", "STATE", "POSITION", "BEHIND", "NODE", "DURABILITY", "JOURNAL", "QUORUM"}
 	if !slices.ContainsFunc(shown, func(d overview.Line) bool { return d.Cluster != nil }) {
 		head = head[:len(head)-1]
 	}
-	t.row(head...)
+	t.Row(head...)
 	for _, d := range shown {
 		cells := []any{
 			d.Directory, d.Role, d.Primary, d.ShownState(), d.Position, overview.Behind(d.Lag), d.Node, d.Durability, overview.Size(d.Bytes), d.ShownQuorum(),
 		}
-		t.row(cells[:len(head)]...)
+		t.Row(cells[:len(head)]...)
 	}
 }
 
-func (a siteStatus) jobRows(t *table) {
+func (a siteStatus) jobRows(t *Table) {
 	shown := a.Jobs
 	if a.brief {
 		shown = shown[:min(len(shown), directoriesShown)]
@@ -216,9 +216,9 @@ func (a siteStatus) jobRows(t *table) {
 	if len(shown) == 0 {
 		return
 	}
-	t.gap()
+	t.Gap()
 	jobRows(t, shown...)
 	if more := len(a.Jobs) - len(shown); more > 0 {
-		t.line(fmt.Sprintf("and %d more: tidemark job list", more))
+		t.Line(fmt.Sprintf("and %d more: tidemark job list", more))
 	}
 }

@@ -18,13 +18,13 @@ func testSite() siteStatus {
 		Position: events.Mark{Position: events.At(4097, 7)}, Applied: events.Mark{Position: events.At(4097, 5)},
 		Clients: []api.Client{{ID: "west.n2", Role: events.Slave, State: events.ClientConnected, Position: events.At(4097, 3), Entries: 4, Bytes: 4096}},
 	})
-	behindIt := overview.Mirrored(api.Directory{Name: "vms/b", State: overview.Mapped, Role: events.Slave, Node: "n1"}, api.Status{
+	lagging := overview.Mirrored(api.Directory{Name: "vms/b", State: overview.Mapped, Role: events.Slave, Node: "n1"}, api.Status{
 		Node: "n1", Role: events.Slave, Primary: "west", State: "replaying", Tag: 4098, Owner: "west",
 		Position: events.Mark{Position: events.At(4098, 9)}, Applied: events.Mark{Position: events.At(4098, 5)},
 		Lag: api.Lag{Entries: 4, Bytes: 1 << 20, Seconds: 12.34},
 	})
-	nobody := unheld(api.Directory{Name: "vms/c", State: overview.Stalled, Role: events.Master},
-		nobodyError{fault.New(fault.Timeout, "nobody holds directory vms/c")})
+	policyErr := unhostedState(api.Directory{Name: "vms/c", State: overview.Stalled, Role: events.Master},
+		noResponderError{fault.New(fault.Timeout, "nobody holds directory vms/c")})
 	broken := overview.Mirrored(api.Directory{Name: "vms/d", State: overview.Mapped}, api.Status{Role: events.Slave, State: "split_brain", Error: "both sites wrote"})
 	site := siteStatus{
 		Site:  siteName{"east", "u-u-i-d", 1},
@@ -32,13 +32,13 @@ func testSite() siteStatus {
 		Pools: []api.Pool{{Pool: "vms", Mirroring: true, Directories: 4, Peers: 1}},
 		Directories: []overview.Line{
 			{Mirror: primary, Mapping: overview.Mapped, Durability: "sync", Bytes: 95, BytesLimit: 100},
-			{Mirror: behindIt, Mapping: overview.Mapped},
-			{Mirror: nobody, Mapping: overview.Stalled},
+			{Mirror: lagging, Mapping: overview.Mapped},
+			{Mirror: policyErr, Mapping: overview.Stalled},
 			{Mirror: broken, Mapping: overview.Mapped},
 		},
 		Peers: []overview.PoolPeer{{Pool: "vms", Peer: api.Peer{Site: "west", URL: "nats://u:secret@h:4222", Direction: events.ReceiveAndSend}}},
 	}
-	site.attend(site.worries(nil), "")
+	site.setAttention(site.warnings(nil), "")
 	return site
 }
 
@@ -60,9 +60,9 @@ func TestStatusPutsFirstWhatNeedsAttention(t *testing.T) {
 
 func TestStatusTable(t *testing.T) {
 	var out bytes.Buffer
-	c := &cli{Console: Console{out: &out, output: outputTable}}
+	c := &cli{Console: Console{Out: &out, Format: FormatTable}}
 	site := testSite()
-	if err := c.show(site, site.table); err != nil {
+	if err := c.Show(site, site.table); err != nil {
 		t.Fatal(err)
 	}
 	want := `ATTENTION  vms/d  split_brain: both sites wrote  see how: tidemark mirror status vms/d
@@ -100,14 +100,14 @@ func TestMirrorStates(t *testing.T) {
 	if b.State != "replaying" || b.Position != events.At(4098, 5) || b.Received != events.At(4098, 9) || len(b.Nodes) != 1 {
 		t.Errorf("a replica is shown as %+v", b)
 	}
-	if s := unheld(api.Directory{Node: "n1", State: overview.Mapped}, errors.New("broken")); s.State != overview.Errored {
+	if s := unhostedState(api.Directory{Node: "n1", State: overview.Mapped}, errors.New("broken")); s.State != overview.Errored {
 		t.Errorf("a holder that fails is shown as %+v", s)
 	}
 }
 
 func TestErrorsAreOneLine(t *testing.T) {
 	var messages bytes.Buffer
-	c := &cli{Console: Console{messages: &messages, output: outputTable}}
+	c := &cli{Console: Console{Messages: &messages, Format: FormatTable}}
 	c.report(errors.New("first\n\tsecond"), nil)
 	if messages.String() != "tidemark: first second\n" {
 		t.Errorf("%q", messages.String())
@@ -121,12 +121,12 @@ func TestErrorsAreOneLine(t *testing.T) {
 
 func TestProgressInLines(t *testing.T) {
 	var out bytes.Buffer
-	p := &progress{w: &out, unit: overview.Size}
-	p.begin("copying")
+	p := &Progress{w: &out, unit: overview.Size}
+	p.Begin("copying")
 	for i := range uint64(11) {
-		p.at(i*10, 100)
+		p.Update(i*10, 100)
 	}
-	p.end()
+	p.End()
 	want := "copying\ncopying: 25% of 100B\ncopying: 50% of 100B\ncopying: 75% of 100B\ncopying: 100% of 100B\n"
 	if out.String() != want {
 		t.Errorf("%q", out.String())
@@ -135,11 +135,11 @@ func TestProgressInLines(t *testing.T) {
 
 func TestProgressBar(t *testing.T) {
 	var out bytes.Buffer
-	p := &progress{w: &out, bar: true, unit: overview.Size}
-	p.begin("copying")
-	p.at(100, 100)
-	p.begin("checking")
-	p.end()
+	p := &Progress{w: &out, bar: true, unit: overview.Size}
+	p.Begin("copying")
+	p.Update(100, 100)
+	p.Begin("checking")
+	p.End()
 	want := "\r\x1b[Kcopying\r\x1b[Kcopying [##############################] 100% of 100B\n\r\x1b[Kchecking\n"
 	if out.String() != want {
 		t.Errorf("%q", out.String())

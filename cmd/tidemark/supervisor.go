@@ -17,7 +17,7 @@ const notifySocket = "NOTIFY_SOCKET"
 
 // notifyReady sends READY=1 to the service manager, if NOTIFY_SOCKET is set (systemd's Type=notify). The protocol is
 // sd_notify's: one datagram to that socket. A name that begins with @ is an abstract socket.
-func tellSupervisor(ctx context.Context, socket string) error {
+func notifyReady(ctx context.Context, socket string) error {
 	if socket == "" {
 		return nil
 	}

@@ -22,8 +22,8 @@ type Survey struct {
 
 // Survey collects the state of the site. Unless all is set, a site with more than briefAbove directories gets a brief
 // survey, which may omit the healthy ones.
-func (s *client) Survey(ctx context.Context, all bool, briefAbove int) (Survey, error) {
-	b, err := s.connect()
+func (s *Client) Survey(ctx context.Context, all bool, briefAbove int) (Survey, error) {
+	b, err := s.Connect()
 	if err != nil {
 		return Survey{}, err
 	}
@@ -49,10 +49,10 @@ func (s *client) Survey(ctx context.Context, all bool, briefAbove int) (Survey, 
 	return survey, nil
 }
 
-func (s *client) surveyOf(ctx context.Context, m overview.Map, lines []overview.Line, reports overview.Reports) Survey {
-	nodes := s.doors(ctx)
+func (s *Client) surveyOf(ctx context.Context, m overview.Map, lines []overview.Line, reports overview.Reports) Survey {
+	nodes := s.nodeReports(ctx)
 	now := time.Now()
-	shared := overview.SharedWorries(lines, m.Pools, s.contacts(ctx), now)
-	warnings := slices.Concat(reports.Worries(), m.Worries(now), shared, nodes.worries(), s.serverWorries(ctx), worriesAbout(s.logInfo(ctx)))
+	shared := overview.SharedWorries(lines, m.Pools, s.Contacts(ctx), now)
+	warnings := slices.Concat(reports.Worries(), m.Worries(now), shared, nodes.warnings(), s.serverWarnings(ctx), logWarnings(s.logInfo(ctx)))
 	return Survey{Map: m, Lines: lines, Certificates: nodes.certificates, Warnings: warnings, WorstLag: reports.WorstLag, FromLog: s.fromLog}
 }

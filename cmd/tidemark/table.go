@@ -16,40 +16,40 @@ import (
 )
 
 // Table writes aligned columns.
-type table struct {
+type Table struct {
 	w interface {
 		io.Writer
 		Flush() error
 	}
 }
 
-// newTable returns a table for a terminal of the given width. Width 0 is a pipe or a file: nothing is cut.
-func newTable(out io.Writer, width int) *table {
+// NewTable returns a table for a terminal of the given width. Width 0 is a pipe or a file: nothing is cut.
+func NewTable(out io.Writer, width int) *Table {
 	if width > 0 {
-		return &table{columns.NewWriter(out, width)}
+		return &Table{columns.NewWriter(out, width)}
 	}
-	return &table{tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)}
+	return &Table{tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)}
 }
 
-// row writes one line. An empty cell shows as "-", so that columns stay countable.
-func (t *table) row(cells ...any) {
+// Row writes one line. An empty cell shows as "-", so that columns stay countable.
+func (t *Table) Row(cells ...any) {
 	texts := make([]string, len(cells))
 	for i, cell := range cells {
 		if role, ok := cell.(events.Role); ok {
 			cell = overview.RoleName(role)
 		}
-		texts[i] = cmp.Or(oneLine(fmt.Sprint(cell)), "-")
+		texts[i] = cmp.Or(OneLine(fmt.Sprint(cell)), "-")
 	}
 	_, _ = io.WriteString(t.w, strings.Join(texts, "\t")+"\n") // into memory
 }
 
-// line writes a line that keeps its spaces and is never cut. The rows after it have columns of their own.
-func (t *table) line(text string) {
+// Line writes a line that keeps its spaces and is never cut. The rows after it have columns of their own.
+func (t *Table) Line(text string) {
 	_, _ = io.WriteString(t.w, strings.NewReplacer("\t", " ", "\n", " ").Replace(text)+"\n") // into memory
 }
 
-// gap writes an empty line.
-func (t *table) gap() { t.line("") }
+// Gap writes an empty line.
+func (t *Table) Gap() { t.Line("") }
 
 // onTerminal reports whether a stream is a terminal.
 func onTerminal(stream any) bool {
@@ -68,4 +68,4 @@ func terminalWidth(stream any) int {
 }
 
 // Flush lays out the lines written so far and prints them.
-func (t *table) Flush() error { return t.w.Flush() }
+func (t *Table) Flush() error { return t.w.Flush() }

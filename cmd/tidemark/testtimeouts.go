@@ -10,9 +10,9 @@ import (
 	"tidemark/internal/daemon/program"
 )
 
-// processTimeouts returns the timeouts that an end-to-end test has set for this process.
-func processTimeouts() timeouts {
-	set := timeouts{Timeouts: program.DefaultTimeouts()}
+// ProcessTimeouts returns the timeouts that an end-to-end test has set for this process.
+func ProcessTimeouts() Timeouts {
+	set := Timeouts{Timeouts: program.DefaultTimeouts()}
 	if err := json.Unmarshal([]byte(cmp.Or(os.Getenv("TEST_TIMEOUTS"), "{}")), &set); err != nil {
 		panic("TEST_TIMEOUTS: " + err.Error())
 	}

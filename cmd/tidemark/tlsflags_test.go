@@ -73,7 +73,7 @@ func TestTLSFlags(t *testing.T) {
 // TestTLSOpensAnNBDAddress: it is what strangers could reach that needs protection.
 func TestTLSOpensAnNBDAddress(t *testing.T) {
 	cfg := serveConfig{
-		data: "d", services: allServices(), durability: durabilitySync, journalBytesMax: defaultJournalBytes,
+		data: "d", services: AllServices(), durability: durabilitySync, journalBytesMax: defaultJournalBytes,
 		natsListen: defaultNATSListen, nbd: []string{"0.0.0.0:10809"},
 	}
 	if err := cfg.checkAddresses(); err == nil {

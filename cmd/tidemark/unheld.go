@@ -11,20 +11,20 @@ import (
 
 // hostError explains why a request about a directory got no answer. A directory that has failed or is opening serves
 // only status requests, so hostError fetches its state, which is more useful than "no responder".
-func (s *client) holderError(ctx context.Context, d api.Directory, request string, err error) error {
-	b, failed := s.connect()
+func (s *Client) hostError(ctx context.Context, d api.Directory, request string, err error) error {
+	b, failed := s.Connect()
 	if !rpc.Nobody(err) || failed != nil {
-		return heldError(ctx, d, request, err)
+		return unhostedError(ctx, d, request, err)
 	}
 	if request != api.DirectoryStatus {
 		status, failed := rpc.Call[api.Status](ctx, b.Conn(), api.HostSubject(d.ID, api.DirectoryStatus), api.Nothing{})
 		if failed == nil {
-			return nobodyError{fault.New(fault.NotReady, "directory %s is not served now, its state is %s: %s",
+			return noResponderError{fault.New(fault.NotReady, "directory %s is not served now, its state is %s: %s",
 				d.Name, status.State, cmp.Or(status.Error, "try again in a moment"))}
 		}
 	}
 	if full := s.logInfo(ctx).FullDisk; full != "" && d.Error == "" {
-		return nobodyError{fault.New(fault.Timeout, "nobody holds directory %s: %s", d.Name, full)}
+		return noResponderError{fault.New(fault.Timeout, "nobody holds directory %s: %s", d.Name, full)}
 	}
-	return heldError(ctx, d, request, err)
+	return unhostedError(ctx, d, request, err)
 }

@@ -35,15 +35,15 @@ func flagNeeds() []flagNeed {
 		},
 		{[]string{"guestbook"}, func(cfg *serveConfig) bool { return cfg.serves(servicePolicy) }, "this process does not run the policy service: give it to the one that does"},
 		{[]string{"http-name"}, func(cfg *serveConfig) bool {
-			return cfg.http != "" && cfg.guard.httpToken == "" && !cfg.guard.httpTLS.configured()
+			return cfg.http != "" && cfg.auth.httpToken == "" && !cfg.auth.httpTLS.configured()
 		}, "with a token or TLS, HTTP answers under every name"},
 		{[]string{"http-"}, func(cfg *serveConfig) bool { return cfg.http != "" }, "--http is empty: nothing is served by HTTP"},
-		{[]string{"nats-monitor"}, func(cfg *serveConfig) bool { return cfg.natsURL != "" }, "NATS is embedded: name the outside server with --nats-url"},
+		{[]string{"nats-monitor"}, func(cfg *serveConfig) bool { return cfg.NATSURL != "" }, "NATS is embedded: name the outside server with --nats-url"},
 		{[]string{"cluster-secret-file"}, func(cfg *serveConfig) bool { return cfg.cluster.listen != "" }, "there is no --cluster-listen"},
 		{[]string{"failure-timeout"}, func(cfg *serveConfig) bool {
 			return cfg.cluster.listen != "" || cfg.durability == durabilityQuorum
 		}, "it is for clusters, and there is neither --cluster-listen nor --durability quorum"},
-		{[]string{"auth", "nats-tls-"}, func(cfg *serveConfig) bool { return cfg.natsURL == "" }, "NATS is not embedded: the server at --nats-url decides who comes in"},
+		{[]string{"auth", "nats-tls-"}, func(cfg *serveConfig) bool { return cfg.NATSURL == "" }, "NATS is not embedded: the server at --nats-url decides who comes in"},
 	}
 }
 
@@ -51,7 +51,7 @@ func flagNeeds() []flagNeed {
 func (cfg *serveConfig) checkUsed(given *pflag.FlagSet) (err error) {
 	given.VisitAll(func(f *pflag.Flag) {
 		for _, n := range flagNeeds() {
-			if err == nil && f.Changed && n.names(f.Name) {
+			if err == nil && f.Changed && n.matches(f.Name) {
 				if !n.met(cfg) {
 					err = fault.New(fault.Usage, "--%s would be ignored: %s", f.Name, n.what)
 				}
@@ -62,7 +62,7 @@ func (cfg *serveConfig) checkUsed(given *pflag.FlagSet) (err error) {
 	return err
 }
 
-func (n flagNeed) names(flag string) bool {
+func (n flagNeed) matches(flag string) bool {
 	for _, name := range n.flags {
 		if flag == name || strings.HasSuffix(name, "-") && strings.HasPrefix(flag, name) {
 			return true

@@ -51,7 +51,7 @@ func TestNeedsNameFlags(t *testing.T) {
 	for _, n := range flagNeeds() {
 		for _, name := range n.flags {
 			found := false
-			flags.VisitAll(func(f *pflag.Flag) { found = found || (flagNeed{flags: []string{name}}).names(f.Name) })
+			flags.VisitAll(func(f *pflag.Flag) { found = found || (flagNeed{flags: []string{name}}).matches(f.Name) })
 			if !found {
 				t.Errorf("serve has no flag --%s", name)
 			}

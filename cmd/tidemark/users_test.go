@@ -111,11 +111,11 @@ func (g *guarded) serve(name, founder string) {
 	if err := b.EnsureStreams(g.t.Context(), events.SiteStreams()); err != nil {
 		g.t.Fatal(err)
 	}
-	who, err := site.Identify(g.t.Context(), b, name)
+	identity, err := site.Identify(g.t.Context(), b, name)
 	if err != nil {
 		g.t.Fatal(err)
 	}
-	g.node = site.Node{Site: who, Name: "node-1", Incarnation: "one", Data: g.t.TempDir(), URL: g.server.URL()}
+	g.node = site.Node{Site: identity, Name: "node-1", Incarnation: "one", Data: g.t.TempDir(), URL: g.server.URL()}
 	type service interface {
 		Run(ctx context.Context) error
 		Ready() <-chan struct{}

@@ -12,7 +12,7 @@ import (
 )
 
 // VersionInfo is the output of `version`.
-type versionInfo struct {
+type VersionInfo struct {
 	Version  string `json:"version"`
 	Revision string `json:"revision"`
 	Go       string `json:"go"`
@@ -22,8 +22,8 @@ type versionInfo struct {
 }
 
 // Version returns the version that the Go tool has recorded in the binary.
-func thisVersion() versionInfo {
-	v := versionInfo{Version: "devel", Go: runtime.Version(), Platform: runtime.GOOS + "/" + runtime.GOARCH, Format: events.FormatVersion}
+func Version() VersionInfo {
+	v := VersionInfo{Version: "devel", Go: runtime.Version(), Platform: runtime.GOOS + "/" + runtime.GOARCH, Format: events.FormatVersion}
 	info, ok := debug.ReadBuildInfo()
 	if !ok {
 		return v
@@ -43,12 +43,12 @@ func newVersion(c *cli) *cobra.Command {
 	return &cobra.Command{
 		Use: "version", Short: "Show the program's version", Args: takes(0, 0),
 		RunE: c.action(func(context.Context, []string) error {
-			v := thisVersion()
-			return c.show(v, func(t *table) {
-				t.row("tidemark " + v.Version)
-				t.row("revision:", cmp.Or(v.Revision, "unknown (build in a git clone with -buildvcs=true)"))
-				t.row("built with:", v.Go+" "+v.Platform)
-				t.row("message format:", v.Format)
+			v := Version()
+			return c.Show(v, func(t *Table) {
+				t.Row("tidemark " + v.Version)
+				t.Row("revision:", cmp.Or(v.Revision, "unknown (build in a git clone with -buildvcs=true)"))
+				t.Row("built with:", v.Go+" "+v.Platform)
+				t.Row("message format:", v.Format)
 			})
 		}),
 	}

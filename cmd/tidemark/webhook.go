@@ -17,23 +17,23 @@ func newWebhook(c *cli) *cobra.Command {
 	return group("webhook", "Inspect webhooks (serve --webhook) and their dead letters",
 		&cobra.Command{
 			Use: "list", Short: "List webhooks and their backlogs", Args: takes(0, 0),
-			RunE: c.request(func(ctx context.Context, s *client, _ []string) error {
+			RunE: c.request(func(ctx context.Context, s *Client, _ []string) error {
 				hooks, err := callNotifier[[]api.Webhook](ctx, s, api.WebhookList, api.Nothing{})
 				if err != nil {
 					return err
 				}
-				return c.show(list(hooks), func(t *table) { webhookRows(t, hooks) })
+				return c.Show(List(hooks), func(t *Table) { webhookRows(t, hooks) })
 			}),
 		},
 		group("dead", "Manage dead letters: deliveries that failed permanently",
 			&cobra.Command{
 				Use: "list", Short: "List dead letters", Args: takes(0, 0),
-				RunE: c.request(func(ctx context.Context, s *client, _ []string) error {
+				RunE: c.request(func(ctx context.Context, s *Client, _ []string) error {
 					dead, err := callNotifier[[]api.DeadLetter](ctx, s, api.WebhookDead, api.Nothing{})
 					if err != nil {
 						return err
 					}
-					return c.show(list(dead), func(t *table) { letterRows(t, dead) })
+					return c.Show(List(dead), func(t *Table) { letterRows(t, dead) })
 				}),
 			},
 			newLetters(c, "retry [LETTER…]", "Send the named dead letters again, or --all", api.WebhookRetry),
@@ -50,7 +50,7 @@ func newLetters(c *cli, use, short, subject string) *cobra.Command {
 	var all bool
 	cmd := &cobra.Command{
 		Use: use, Short: short, Args: takes(0, lettersMax),
-		RunE: c.request(func(ctx context.Context, s *client, args []string) error {
+		RunE: c.request(func(ctx context.Context, s *Client, args []string) error {
 			if all == (len(args) > 0) {
 				return fault.New(fault.Usage, "say which letters, as `tidemark webhook dead list` names them, or --all")
 			}
@@ -66,7 +66,7 @@ func newLetters(c *cli, use, short, subject string) *cobra.Command {
 				}
 				done = append(done, some...)
 			}
-			return c.show(list(done), func(t *table) { letterRows(t, done) })
+			return c.Show(List(done), func(t *Table) { letterRows(t, done) })
 		}),
 	}
 	cmd.Flags().BoolVar(&all, "all", false, "select all dead letters")
@@ -91,16 +91,16 @@ func parseLetters(args []string) ([]api.Letters, error) {
 }
 
 // callNotifier sends a request to the notifier service.
-func callNotifier[Reply any](ctx context.Context, s *client, subject string, request any) (Reply, error) {
-	reply, err := call[Reply](ctx, s, subject, request)
-	if isNobody(err) {
+func callNotifier[Reply any](ctx context.Context, s *Client, subject string, request any) (Reply, error) {
+	reply, err := Call[Reply](ctx, s, subject, request)
+	if IsNoResponder(err) {
 		return reply, fault.New(fault.Timeout, "nobody answers %s at %s: is `tidemark serve` with the notifier service running there?", subject, redact.URL(s.URL()))
 	}
 	return reply, err
 }
 
-func webhookRows(t *table, hooks []api.Webhook) {
-	t.row("WEBHOOK", "HOST", "BACKLOG", "DEAD", "STATE")
+func webhookRows(t *Table, hooks []api.Webhook) {
+	t.Row("WEBHOOK", "HOST", "BACKLOG", "DEAD", "STATE")
 	for _, h := range hooks {
 		state := "working"
 		switch {
@@ -109,17 +109,17 @@ func webhookRows(t *table, hooks []api.Webhook) {
 		case h.Failing != "":
 			state = "failing: " + h.Failing
 		}
-		t.row(h.Webhook, h.Host, h.Backlog, h.Dead, state)
+		t.Row(h.Webhook, h.Host, h.Backlog, h.Dead, state)
 	}
 }
 
-func letterRows(t *table, letters []api.DeadLetter) {
-	t.row("LETTER", "HOST", "WHAT", "ABOUT", "TRIES", "GIVEN UP", "ERROR")
+func letterRows(t *Table, letters []api.DeadLetter) {
+	t.Row("LETTER", "HOST", "WHAT", "ABOUT", "TRIES", "GIVEN UP", "ERROR")
 	for _, l := range letters {
 		about := l.Turn.Pool + l.Turn.Path
 		if about == "" {
 			about = l.Turn.Node + "/" + l.Turn.With
 		}
-		t.row(l.Webhook+"/"+strconv.FormatUint(l.Sequence, 10), l.Host, l.Turn.What, about, l.Tries, l.At.Time().Format(time.RFC3339), l.Error)
+		t.Row(l.Webhook+"/"+strconv.FormatUint(l.Sequence, 10), l.Host, l.Turn.What, about, l.Tries, l.At.Time().Format(time.RFC3339), l.Error)
 	}
 }

@@ -25,7 +25,7 @@ func (w *webhookFlags) register(f *pflag.FlagSet) {
 	f.StringArrayVar(&w.urls, "webhook", nil, "`URL` that receives lifecycle events by POST, may be repeated; @FILE reads URLs from a file, which keeps them out of the process list")
 	f.StringVar(&w.secretFile, "webhook-secret-file", "", "`file` with the signing secret: whsec_ and the base64 of 24 to 64 random bytes; one line for each secret during rotation")
 	f.BoolVar(&w.config.AllowPrivate, "webhook-allow-private", false, "allow webhooks in private networks and on this host, and http")
-	durationVar(f, &w.config.GiveUp, "webhook-give-up", w.config.GiveUp, "how long a delivery is tried before it is a dead letter")
+	DurationVar(f, &w.config.GiveUp, "webhook-give-up", w.config.GiveUp, "how long a delivery is tried before it is a dead letter")
 }
 
 // check validates the flags and completes the configuration.
@@ -34,7 +34,7 @@ func (w *webhookFlags) check() error {
 		return nil
 	}
 	names := map[string]bool{}
-	urls, err := w.named()
+	urls, err := w.expandURLs()
 	if err != nil {
 		return err
 	}
@@ -59,10 +59,10 @@ func (w *webhookFlags) check() error {
 }
 
 // secretBytesMax is far above the size of several secrets.
-const secretFileMax = 4 << 10
+const secretBytesMax = 4 << 10
 
 func (w *webhookFlags) readSecrets() error {
-	text, err := secretFile(w.secretFile)
+	text, err := ReadSecret(w.secretFile)
 	if err == nil {
 		w.config.Secrets, err = webhook.ParseSecrets([]byte(text))
 	}
@@ -74,7 +74,7 @@ func (w *webhookFlags) readSecrets() error {
 
 // expandURLs returns the URLs of --webhook, with each @FILE replaced by its content. Files keep secret URLs out of the
 // process list.
-func (w *webhookFlags) named() ([]string, error) {
+func (w *webhookFlags) expandURLs() ([]string, error) {
 	var urls []string
 	for _, given := range w.urls {
 		file, isFile := strings.CutPrefix(given, "@")
@@ -82,7 +82,7 @@ func (w *webhookFlags) named() ([]string, error) {
 			urls = append(urls, given)
 			continue
 		}
-		text, err := secretFile(file)
+		text, err := ReadSecret(file)
 		if err != nil {
 			return nil, fault.New(fault.Usage, "--webhook @%s: %w", file, err)
 		}
@@ -92,24 +92,24 @@ func (w *webhookFlags) named() ([]string, error) {
 }
 
 // ReadSecret reads a text file, and rejects it if all users have access to it. Its errors do not include the path.
-func secretFile(name string) (string, error) {
+func ReadSecret(name string) (string, error) {
 	f, err := os.Open(name)
 	if err != nil {
-		return "", withoutPath(err)
+		return "", WithoutPath(err)
 	}
 	defer func() { _ = f.Close() }() // read-only
 	info, err := f.Stat()
 	if err != nil {
-		return "", withoutPath(err)
+		return "", WithoutPath(err)
 	}
 	if info.Mode().Perm()&0o007 != 0 {
 		return "", errors.New("it can be read by everybody: chmod 600 it")
 	}
-	return textfile.Read(f, secretFileMax)
+	return textfile.Read(f, secretBytesMax)
 }
 
 // WithoutPath returns the cause of an [fs.PathError], for a message that names the file itself.
-func withoutPath(err error) error {
+func WithoutPath(err error) error {
 	if at := (*fs.PathError)(nil); errors.As(err, &at) {
 		return at.Err
 	}

@@ -31,7 +31,7 @@ func checkZone(tz string, loaded *time.Location) error {
 
 // namesZone reports whether a text that [parseTimestamp] accepts means the same time in every zone.
 func namesZone(text string) bool {
-	here, _ := parseMoment(text, time.UTC)
-	elsewhere, _ := parseMoment(text, time.FixedZone("", 1))
+	here, _ := parseTimestamp(text, time.UTC)
+	elsewhere, _ := parseTimestamp(text, time.FixedZone("", 1))
 	return here.Equal(elsewhere)
 }

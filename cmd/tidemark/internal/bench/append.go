@@ -30,7 +30,7 @@ func Append(ctx context.Context, o Options) ([]Result, error) {
 		return nil, err
 	}
 	defer remove()
-	p, err := newPlace(ctx, o, "product")
+	p, err := newLocalSite(ctx, o, "product")
 	if err != nil {
 		return nil, err
 	}

@@ -88,7 +88,7 @@ func (c *comparison) result() Result {
 }
 
 // localSite is a site in this process with one directory and one image.
-type place struct {
+type localSite struct {
 	server  *natsd.Server
 	bus     *bus.Bus
 	node    site.Node
@@ -119,12 +119,12 @@ func newServer(ctx context.Context, o Options, name string, mode natsd.SyncMode)
 }
 
 // newLocalSite runs a journal service that owns one directory with one image.
-func newPlace(ctx context.Context, o Options, name string) (*place, error) {
+func newLocalSite(ctx context.Context, o Options, name string) (*localSite, error) {
 	server, b, err := newServer(ctx, o, name, natsd.SyncFiles)
 	if err != nil {
 		return nil, err
 	}
-	p := &place{server: server, bus: b}
+	p := &localSite{server: server, bus: b}
 	inner, cancel := context.WithCancel(ctx)
 	ended := make(chan error, 1)
 	p.stop = func() {
@@ -154,19 +154,19 @@ func newPlace(ctx context.Context, o Options, name string) (*place, error) {
 	return p, nil
 }
 
-func (p *place) create(ctx context.Context, size uint64) error {
-	<-p.journal.Ready()
-	_, err := p.journal.Acquire(ctx, &events.AcquireRequested{
+func (s *localSite) create(ctx context.Context, size uint64) error {
+	<-s.journal.Ready()
+	_, err := s.journal.Acquire(ctx, &events.AcquireRequested{
 		Assignment: events.Assignment{Directory: benchDirectory, Role: events.Master}, Pool: "bench", Path: "/",
 	})
 	if err != nil {
 		return err
 	}
-	return createImage(ctx, p.bus, size)
+	return createImage(ctx, s.bus, size)
 }
 
-func (p *place) open(ctx context.Context) (nbd.Device, error) {
-	return p.journal.Exports().Open(ctx, benchImage)
+func (s *localSite) open(ctx context.Context) (nbd.Device, error) {
+	return s.journal.Exports().Open(ctx, benchImage)
 }
 
 // workFolder makes a folder for one measurement; the returned function removes it.

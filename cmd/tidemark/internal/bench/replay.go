@@ -30,7 +30,7 @@ func Replay(ctx context.Context, o Options) ([]Result, error) {
 		return nil, err
 	}
 	defer remove()
-	east, err := newPlace(ctx, o, "east")
+	east, err := newLocalSite(ctx, o, "east")
 	if err != nil {
 		return nil, err
 	}
@@ -58,13 +58,13 @@ func (f *follower) rounds(ctx context.Context) ([]Result, error) {
 	_, err := exec.LookPath("fio")
 	withFio := err == nil
 	for range f.o.Rounds {
-		read, err := f.drop(ctx)
+		read, err := f.readRound(ctx)
 		if err != nil {
 			return nil, fmt.Errorf("replay: reading: %w", err)
 		}
 		written := 0.0
 		if withFio {
-			if written, err = f.raw(ctx); err != nil {
+			if written, err = f.fioRound(ctx); err != nil {
 				return nil, fmt.Errorf("replay: %w", err)
 			}
 		}
@@ -84,7 +84,7 @@ func (f *follower) rounds(ctx context.Context) ([]Result, error) {
 // fioRound runs fio with as many random writes as the backlog has, on a fully allocated file of the image's size. It
 // uses libaio, because the default engine ignores the depth. The file is synced after the measurement: fio leaves its
 // data in the disk's cache, which would slow down the replay.
-func (f *follower) raw(ctx context.Context) (float64, error) {
+func (f *follower) fioRound(ctx context.Context) (float64, error) {
 	file := filepath.Join(f.o.Dir, "raw")
 	args := []string{
 		"--name=raw", "--filename=" + file, "--ioengine=libaio", "--direct=1", "--iodepth=32", "--norandommap", "--randrepeat=0",
@@ -125,13 +125,13 @@ func syncFile(name string) error {
 // follower is a site in this process that follows east.
 type follower struct {
 	o    Options
-	east *place
+	east *localSite
 	bus  *bus.Bus
 	node site.Node
 	stop func()
 }
 
-func newFollower(ctx context.Context, o Options, east *place) (*follower, error) {
+func newFollower(ctx context.Context, o Options, east *localSite) (*follower, error) {
 	server, b, err := newServer(ctx, o, "west", "files")
 	if err != nil {
 		return nil, err
@@ -140,7 +140,7 @@ func newFollower(ctx context.Context, o Options, east *place) (*follower, error)
 		b.Close()
 		server.Stop()
 	}}
-	if err := f.found(ctx); err != nil {
+	if err := f.createSite(ctx); err != nil {
 		f.stop()
 		return nil, err
 	}
@@ -149,7 +149,7 @@ func newFollower(ctx context.Context, o Options, east *place) (*follower, error)
 	return f, err
 }
 
-func (f *follower) found(ctx context.Context) error {
+func (f *follower) createSite(ctx context.Context) error {
 	if err := f.bus.EnsureStreams(ctx, events.SiteStreams()); err != nil {
 		return err
 	}
@@ -192,7 +192,7 @@ func (f *follower) follow(ctx context.Context) (time.Duration, error) {
 		Assignment: events.Assignment{Directory: benchDirectory, Role: events.Slave}, Pool: "bench", Path: "/",
 	})
 	if err == nil {
-		err = level(ctx, f.bus, head.Position)
+		err = awaitCommit(ctx, f.bus, head.Position)
 	}
 	took := time.Since(start)
 	cancel()
@@ -200,27 +200,27 @@ func (f *follower) follow(ctx context.Context) (time.Duration, error) {
 }
 
 // awaitCommit waits until the site publishes head as a commit position.
-func level(ctx context.Context, b *bus.Bus, head events.Mark) error {
+func awaitCommit(ctx context.Context, b *bus.Bus, head events.Mark) error {
 	err := b.Watch(ctx, events.StreamPositions, "tidemark.position.>", func() {}, func(_ uint64, fact events.Fact) error {
 		if p, ok := fact.(*events.PositionCommitted); ok && p.Mark.Same(head) {
-			return errLevel
+			return errCommitted
 		}
 		return nil
 	})
-	if errors.Is(err, errLevel) {
+	if errors.Is(err, errCommitted) {
 		return nil
 	}
 	return fmt.Errorf("wait for a checkpoint: %w", err)
 }
 
-var errLevel = errors.New("level")
+var errCommitted = errors.New("level")
 
-func (p *place) status(ctx context.Context) (api.Status, error) {
-	return rpc.Call[api.Status](ctx, p.bus.Conn(), api.HostSubject(benchDirectory, api.DirectoryStatus), api.Nothing{})
+func (s *localSite) status(ctx context.Context) (api.Status, error) {
+	return rpc.Call[api.Status](ctx, s.bus.Conn(), api.HostSubject(benchDirectory, api.DirectoryStatus), api.Nothing{})
 }
 
 // readRound writes a backlog, and then measures reading it.
-func (f *follower) drop(ctx context.Context) (float64, error) {
+func (f *follower) readRound(ctx context.Context) (float64, error) {
 	status, err := f.east.status(ctx)
 	if err != nil {
 		return 0, err
@@ -276,7 +276,7 @@ func (f *follower) fill(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return level(ctx, f.east.bus, status.Position)
+	return awaitCommit(ctx, f.east.bus, status.Position)
 }
 
 func (f *follower) writes() int        { return int(f.o.Size/2) / f.o.Block }

@@ -23,7 +23,7 @@ func Write(ctx context.Context, o Options) ([]Result, error) {
 		return nil, err
 	}
 	defer remove()
-	p, err := newPlace(ctx, o, "product")
+	p, err := newLocalSite(ctx, o, "product")
 	if err != nil {
 		return nil, err
 	}
@@ -52,11 +52,11 @@ func writeThrough(ctx context.Context, o Options, socket string) ([]Result, erro
 	}
 	var rates, latencies []float64
 	for range o.Rounds {
-		rate, err := deep(ctx, o, conn)
+		rate, err := writeRate(ctx, o, conn)
 		if err != nil {
 			return nil, err
 		}
-		latency, err := flushed(ctx, o, conn)
+		latency, err := flushLatency(ctx, o, conn)
 		if err != nil {
 			return nil, err
 		}
@@ -69,7 +69,7 @@ func writeThrough(ctx context.Context, o Options, socket string) ([]Result, erro
 }
 
 // writeRate keeps Depth writes in flight for one round, and returns writes per second.
-func deep(ctx context.Context, o Options, conn *nbdclient.Conn) (float64, error) {
+func writeRate(ctx context.Context, o Options, conn *nbdclient.Conn) (float64, error) {
 	var wait sync.WaitGroup
 	counts, failures := make([]int, o.Depth), make([]error, o.Depth)
 	end := time.Now().Add(o.Duration)
@@ -94,7 +94,7 @@ func deep(ctx context.Context, o Options, conn *nbdclient.Conn) (float64, error)
 }
 
 // flushLatency returns the median time of a write with its flush, in microseconds.
-func flushed(ctx context.Context, o Options, conn *nbdclient.Conn) (float64, error) {
+func flushLatency(ctx context.Context, o Options, conn *nbdclient.Conn) (float64, error) {
 	block := make([]byte, o.Block)
 	var times []float64
 	for end := time.Now().Add(o.Duration); time.Now().Before(end); {

@@ -26,8 +26,8 @@ const (
 	slowestRate = 1 << 20
 	// A server is idle when it has used at most one tick in idlePollInterval. The wait for that ends after idlePollsMax
 	// polls.
-	restTime  = 100 * time.Millisecond
-	restLooks = 30
+	idlePollInterval = 100 * time.Millisecond
+	idlePollsMax     = 30
 )
 
 // Server is a running NBD server with an image of its own.
@@ -85,7 +85,7 @@ func (p Plan) Run(ctx context.Context, fresh func(context.Context) ([]Server, er
 func (p Plan) rounds(ctx context.Context, servers []Server, block int) ([]Row, error) {
 	p.Progress.Begin(fmt.Sprintf("%d KiB, filling the images", block>>10))
 	for i, s := range servers {
-		if _, err := p.turn(ctx, s, fillSwitches(p.Size, block)); err != nil {
+		if _, err := p.measure(ctx, s, fillSwitches(p.Size, block)); err != nil {
 			return nil, fmt.Errorf("fill the image of %s: %w", s.Name, err)
 		}
 		p.Progress.At(uint64(i+1), uint64(len(servers)))
@@ -98,7 +98,7 @@ func (p Plan) rounds(ctx context.Context, servers []Server, block int) ([]Row, e
 		p.Progress.Begin(fmt.Sprintf("%d KiB, round %d of %d", block>>10, round+1, p.Rounds))
 		for i, load := range p.Loads {
 			for place, s := range rotated(servers, round) {
-				got, err := p.turn(ctx, s, load.switches(p.Size, p.Duration))
+				got, err := p.measure(ctx, s, load.switches(p.Size, p.Duration))
 				if err != nil {
 					return nil, fmt.Errorf("%s on %s: %w", load.Name, s.Name, err)
 				}
@@ -124,7 +124,7 @@ func rotated(servers []Server, round int) []Server {
 }
 
 // measure runs fio on a server, and then lets the server settle.
-func (p Plan) turn(parent context.Context, s Server, switches []string) (sample, error) {
+func (p Plan) measure(parent context.Context, s Server, switches []string) (sample, error) {
 	limit := p.Timeout + p.Duration + time.Duration(p.Size/slowestRate)*time.Second
 	ctx, cancel := context.WithTimeout(parent, limit)
 	defer cancel()
@@ -142,18 +142,18 @@ func (p Plan) turn(parent context.Context, s Server, switches []string) (sample,
 	case err != nil:
 		return got, s.Explain(err)
 	}
-	got.settledProcessor = awaitRest(ctx, s.PID) - before
+	got.settledProcessor = awaitIdle(ctx, s.PID) - before
 	syscall.Sync()
 	return got, nil
 }
 
 // awaitIdle waits for the work that follows a checkpoint, like trimming the journal and collecting garbage. It returns
 // the server's processor time by then.
-func awaitRest(ctx context.Context, pid int) time.Duration {
+func awaitIdle(ctx context.Context, pid int) time.Duration {
 	used := processorTime(pid)
-	for range restLooks {
+	for range idlePollsMax {
 		before := used
-		slept := wait.Sleep(ctx, restTime)
+		slept := wait.Sleep(ctx, idlePollInterval)
 		if used = processorTime(pid); !slept || used-before <= tick {
 			break
 		}

@@ -122,7 +122,7 @@ func FindPeers(ctx context.Context) (found []Peer, missing []Missing) {
 
 // findTool runs a program once, and returns its absolute path and the first line that it printed.
 // Its errors continue a sentence about the program.
-func findTool(ctx context.Context, name string, args ...string) (path, said string, err error) {
+func findTool(ctx context.Context, name string, args ...string) (path, output string, err error) {
 	if path, err = exec.LookPath(name); err != nil {
 		if path, err = exec.LookPath("/usr/sbin/" + name); err != nil { // not in every user's PATH
 			return "", "", errors.New("is not installed")

@@ -23,7 +23,7 @@ type pivot struct {
 
 // earlyRestore is a restore of an image to a point before the first entry that was seen. The image's names in between
 // are unknown.
-type forgetting struct{ events.ImageRestored }
+type earlyRestore struct{ events.ImageRestored }
 
 // AddJob records the name of a job's image and, for an active commit, of its parent.
 func (n *Names) AddJob(id, image, parent string) {
@@ -79,7 +79,7 @@ func (n *Names) passJob(started events.Position, fact events.Event) events.Event
 	case events.ImageRestored:
 		n.images[e.Image] = slices.Clone(e.Names)
 		if e.Point < n.since {
-			return forgetting{e}
+			return earlyRestore{e}
 		}
 	}
 	return fact
@@ -112,7 +112,7 @@ func (n *Names) undoJob(fact events.Event) {
 		if e.Keep != "" {
 			delete(n.snapshots, e.Snapshot)
 		}
-	case forgetting:
+	case earlyRestore:
 		delete(n.images, e.Image)
 	case pivot:
 		n.undoPivot(e)
@@ -121,7 +121,7 @@ func (n *Names) undoJob(fact events.Event) {
 
 func (n *Names) undoPivot(p pivot) {
 	j := n.jobs[p.Job.String()]
-	if j.image = cmp.Or(p.clone, n.called(j.parent)); j.image == 0 {
+	if j.image = cmp.Or(p.clone, n.imageNamed(j.parent)); j.image == 0 {
 		clear(n.images) // it may be any image, and no name is better than a wrong one
 		return
 	}
@@ -135,7 +135,7 @@ func (n *Names) undoPivot(p pivot) {
 }
 
 // imageNamed returns the image that has a name, or 0.
-func (n *Names) called(name string) events.ImageID {
+func (n *Names) imageNamed(name string) events.ImageID {
 	for image, names := range n.images {
 		if slices.Contains(names, name) {
 			return image

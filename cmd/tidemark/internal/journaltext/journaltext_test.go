@@ -258,7 +258,7 @@ func TestNames(t *testing.T) {
 		if !reflect.DeepEqual(got, h.want) {
 			t.Errorf("entry %d, %T: named %+v, want %+v", i+1, h.e, got, h.want)
 		}
-		if fact := n.Becomes(h.e); fact != nil && i != 4 && !got.Complete(fact) {
+		if fact := n.FactOf(h.e); fact != nil && i != 4 && !got.Complete(fact) {
 			t.Errorf("entry %d: %+v is not complete", i+1, got)
 		}
 		n.Pass(at(i+1), h.e)

@@ -139,7 +139,7 @@ func (f fields) takeIf(name string, into any) error {
 }
 
 // checkEmpty rejects unread members, which would otherwise be lost.
-func (f fields) nothingLeft() error {
+func (f fields) checkEmpty() error {
 	for name := range f {
 		return fmt.Errorf("%w: %.40q is not known here", ErrEvent, name)
 	}
@@ -147,12 +147,12 @@ func (f fields) nothingLeft() error {
 }
 
 // takeEvent reads the kind and the fields of an event. The kind must be among allowed.
-func (f fields) takeEvent(some []events.Event) (events.Event, error) {
+func (f fields) takeEvent(allowed []events.Event) (events.Event, error) {
 	var kind string
 	if err := f.take("kind", &kind); err != nil {
 		return nil, err
 	}
-	for _, zero := range some {
+	for _, zero := range allowed {
 		if Kind(zero) == kind {
 			return f.takeFields(reflect.New(reflect.TypeOf(zero)).Elem())
 		}
@@ -197,5 +197,5 @@ func (f fields) takeIntent(name string) (events.Event, error) {
 	if err != nil {
 		return nil, err
 	}
-	return e, inner.nothingLeft()
+	return e, inner.checkEmpty()
 }

@@ -72,7 +72,7 @@ func (l *Line) UnmarshalJSON(text []byte) error {
 	if l.Entry.Event, err = f.takeEvent(kinds()); err != nil {
 		return err
 	}
-	if err := f.nothingLeft(); err != nil {
+	if err := f.checkEmpty(); err != nil {
 		return err
 	}
 	return l.check()
@@ -137,10 +137,10 @@ func ParseLine(text []byte) (Line, error) {
 
 // Reader reads the lines of a file, however an editor or a shell has saved it.
 type Reader struct {
-	r    *bufio.Reader
-	line int
-	long bool // the last line was too long, and its rest must be skipped
-	says bool // the title or an entry has been read
+	r         *bufio.Reader
+	line      int
+	long      bool // the last line was too long, and its rest must be skipped
+	sawExport bool // the title or an entry has been read
 }
 
 // NewReader returns a reader of r.
@@ -153,7 +153,7 @@ func (r *Reader) Line() int { return r.line }
 
 // Empty reports whether neither an entry nor the [Title] has been read. Even the export of an empty journal has the
 // title.
-func (r *Reader) Empty() bool { return !r.says }
+func (r *Reader) Empty() bool { return !r.sawExport }
 
 // Next returns the next entry, or [io.EOF] at the end. After an [ErrLine], the reader continues with the following
 // line.
@@ -167,9 +167,9 @@ func (r *Reader) Next() (Line, error) {
 		switch {
 		case len(text) == 0:
 		case text[0] == '#':
-			r.says = r.says || bytes.HasPrefix(text, []byte(Title))
+			r.sawExport = r.sawExport || bytes.HasPrefix(text, []byte(Title))
 		default:
-			r.says = true
+			r.sawExport = true
 			if err := textfile.Check(text); err != nil {
 				return Line{}, fmt.Errorf("%w: %w", ErrLine, err)
 			}
@@ -181,7 +181,7 @@ func (r *Reader) Next() (Line, error) {
 // text returns a line without its newline. It rejects an overlong line as soon as it exceeds the limit, without reading
 // the rest.
 func (r *Reader) text() ([]byte, error) {
-	if err := r.passOver(); err != nil {
+	if err := r.skipLongLine(); err != nil {
 		return nil, err
 	}
 	r.line++
@@ -205,7 +205,7 @@ func (r *Reader) text() ([]byte, error) {
 }
 
 // skipLongLine discards the rest of an overlong line.
-func (r *Reader) passOver() error {
+func (r *Reader) skipLongLine() error {
 	for r.long {
 		_, err := r.r.ReadSlice('\n')
 		r.long = errors.Is(err, bufio.ErrBufferFull)

@@ -46,7 +46,7 @@ func (n *Names) AddSnapshot(snapshot events.SnapshotID, name string) { n.snapsho
 
 // FactOf returns the fact of an entry: the intent for the start or the end of an operation, and otherwise the event
 // itself. It returns nil for the end of an operation that failed or whose start is unknown.
-func (n *Names) Becomes(e events.Event) events.Event {
+func (n *Names) FactOf(e events.Event) events.Event {
 	switch e := e.(type) {
 	case events.OperationStarted:
 		return e.Intent
@@ -61,7 +61,7 @@ func (n *Names) Becomes(e events.Event) events.Event {
 
 // Of returns the names that an event refers to. Call it before [Names.Pass] for that event.
 func (n *Names) Of(e events.Event) Named {
-	switch e := n.Becomes(e).(type) {
+	switch e := n.FactOf(e).(type) {
 	case events.ImageCreated:
 		return Named{Image: e.Name}
 	case events.ImageCloned:
@@ -156,7 +156,7 @@ func first(names []string) string {
 
 // Pass advances the names over an entry. It returns the entry's fact for [Names.Undo], or nil.
 func (n *Names) Pass(at events.Position, e events.Event) events.Event {
-	fact := n.Becomes(e)
+	fact := n.FactOf(e)
 	n.since = cmp.Or(n.since, at)
 	switch e := e.(type) {
 	case events.OperationStarted:
