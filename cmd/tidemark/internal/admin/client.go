@@ -1,0 +1,202 @@
+// Package admin is the client with which commands administer a site over NATS.
+//
+// A request goes either to the policy service ([Call]) or to the host of a directory, which is the journal or replayer
+// service that has it open ([CallHost] and its variants). An unanswered request becomes an error that names the likely
+// cause. The methods of [Client] are procedures of several requests, such as a promotion or a survey of the site. The
+// package prints nothing.
+package admin
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"io/fs"
+	"log/slog"
+	"net"
+	"net/url"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"tidemark/cmd/tidemark/internal/fileio"
+	"tidemark/internal/auth/keys"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/redact"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/daemon/program"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/stream/bus"
+	"tidemark/internal/stream/natsd"
+)
+
+const (
+	// DefaultURL is the NATS URL of a site on this machine with the default flags.
+	DefaultURL = "nats://127.0.0.1:4222"
+	// RetryDelay is the pause before a request is sent again.
+	RetryDelay = 100 * time.Millisecond
+	// untilDeadline is a timeout so long that only the context limits the wait.
+	untilDeadline = 24 * time.Hour
+	// ConcurrentCallsMax bounds the directories that [CallHosts] queries at a time.
+	ConcurrentCallsMax = 32
+)
+
+// Config describes how to reach a site.
+type Config struct {
+	URL      string // of the site's NATS servers, with commas
+	Creds    string // the credentials file; may be empty
+	CA       string // the file with trusted CA certificates; empty: the system's
+	Options  []nats.Option
+	Timeouts program.Timeouts
+}
+
+// Client sends requests to one site. It connects on first use, so that a command reports a malformed name before a
+// connection error.
+type Client struct {
+	cfg Config
+	bus *bus.Bus
+	// fromLog is set once the client has read policy's state from the log, because policy did not answer.
+	fromLog bool
+
+	logInfoOnce  sync.Once
+	logInfoReply api.LogInfoReply // cached by logInfo
+}
+
+// New returns a client that is not connected yet. The caller must close it.
+func New(cfg Config) *Client { return &Client{cfg: cfg} }
+
+// URL returns the site's NATS URL.
+func (s *Client) URL() string { return s.cfg.URL }
+
+// FromLog reports whether an earlier result came from the log, because policy did not answer.
+func (s *Client) FromLog() bool { return s.fromLog }
+
+// Close closes the connection, if there is one.
+func (s *Client) Close() {
+	if s.bus != nil {
+		s.bus.Close()
+	}
+}
+
+// Connect returns the connection to the site, and opens it if necessary.
+func (s *Client) Connect() (*bus.Bus, error) {
+	if s.bus != nil {
+		return s.bus, nil
+	}
+	if err := CheckURL(s.cfg.URL); err != nil {
+		return nil, err
+	}
+	b, err := bus.Connect(bus.Config{
+		Name: "tidemark command", URL: s.cfg.URL, Creds: s.cfg.Creds, CA: s.cfg.CA, Options: s.cfg.Options, Log: slog.New(slog.DiscardHandler),
+	})
+	if err != nil {
+		return nil, connectError(s.cfg.URL, s.cfg.Creds, err)
+	}
+	s.bus = b
+	return b, nil
+}
+
+// CheckURL validates a comma-separated list of NATS URLs.
+func CheckURL(list string) error {
+	for one := range strings.SplitSeq(list, ",") {
+		u, err := url.Parse(strings.TrimSpace(one))
+		if err != nil || u.Host == "" || !slices.Contains([]string{"nats", "tls", "ws", "wss"}, u.Scheme) {
+			// The whole list is redacted: the comma may be part of a password.
+			hint := ""
+			if strings.Count(redact.URL(list), ",") < strings.Count(list, ",") {
+				hint = ", and a comma in a password as %2C"
+			}
+			return fault.New(fault.Usage, "NATS URL %q: write it like %s%s", redact.URL(list), DefaultURL, hint)
+		}
+	}
+	return nil
+}
+
+func connectError(address, creds string, err error) error {
+	var file *keys.FileError
+	var untrusted *tls.CertificateVerificationError
+	switch {
+	case errors.Is(err, nats.ErrAuthorization), errors.Is(err, nats.ErrAuthExpired), errors.Is(err, nats.ErrNkeysNotSupported):
+		if creds != "" {
+			creds = " in " + creds
+		}
+		return fault.New(fault.Denied, "NATS at %s refuses the credentials%s: give others with --creds", redact.URL(address), creds)
+	case errors.As(err, &untrusted):
+		return fault.New(fault.Denied, "NATS at %s shows a certificate that is not trusted (%w): name who signed it with --nats-ca", redact.URL(address), err)
+	case errors.As(err, &file):
+		return fault.New(fault.Usage, "%w", err)
+	case errors.Is(err, fs.ErrNotExist), errors.Is(err, fs.ErrPermission):
+		return fault.New(fault.Usage, "credentials file: %w", err)
+	}
+	if refused := refusedConnection(err); refused != "" {
+		return fault.New(fault.Timeout, "NATS at %s %s", redact.URL(address), refused)
+	}
+	return fault.New(fault.Timeout, "no NATS server answers at %s: is `tidemark serve` running there, or does --nats-url name another?", redact.URL(address))
+}
+
+// refusedConnection explains why a listening server rejected a connection. It returns "" if no server listens.
+func refusedConnection(err error) string {
+	var broken *net.OpError
+	switch {
+	case strings.Contains(err.Error(), nats.MAX_CONNECTIONS_ERR): // the client library has no error for it here
+		return "takes no more connections: all that it may have are in use (its log says how many)"
+	case bus.Hangup(err):
+		return "ends the connection at once: all that it may have may be in use (its log says so), or it is just stopping"
+	case errors.As(err, &broken) && broken.Op == "read" && broken.Timeout():
+		return "says nothing: its process hangs, or may open no more files (its log says so)"
+	}
+	return ""
+}
+
+// deniedRetriesMax is how often a denied connection is retried, once a second. A server that has just started admits no
+// user until it has loaded its site.
+const deniedRetriesMax = 8
+
+// ConnectRetry connects to NATS, and retries for up to timeout while no server listens: the processes of a site are
+// often started together.
+func ConnectRetry(ctx context.Context, cfg bus.Config, timeout time.Duration) (*bus.Bus, error) {
+	deadline, refused := time.Now().Add(timeout), 0
+	for {
+		b, err := bus.Connect(cfg)
+		if err == nil {
+			return b, nil
+		}
+		err = connectError(cfg.URL, cfg.Creds, err)
+		switch fault.CodeOf(err) {
+		case fault.Denied:
+			if refused++; refused > deniedRetriesMax {
+				return nil, err
+			}
+		case fault.Timeout:
+		default:
+			return nil, err
+		}
+		if time.Now().After(deadline) {
+			return nil, err
+		}
+		cfg.Log.Info("waiting for NATS", "error", err)
+		if !wait.Sleep(ctx, time.Second) {
+			return nil, ctx.Err()
+		}
+	}
+}
+
+// ExpandURL returns the value of --nats-url, or the URLs in FILE if the value is @FILE.
+func ExpandURL(given string) (string, error) {
+	file, ok := strings.CutPrefix(given, "@")
+	if !ok {
+		return given, nil
+	}
+	text, err := fileio.ReadSecret(file)
+	if err != nil {
+		return given, fault.New(fault.Usage, "--nats-url @%s: %w", file, err)
+	}
+	return strings.Join(strings.Fields(text), ","), nil
+}
+
+// InEmbeddedCluster reports whether the client is connected to the embedded server of a cluster node.
+func (s *Client) InEmbeddedCluster() bool {
+	return s.bus != nil && natsd.IsEmbeddedCluster(s.bus.Conn().ConnectedClusterName())
+}

@@ -1,0 +1,295 @@
+package admin
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
+	"tidemark/internal/status/hints"
+	"tidemark/internal/status/overview"
+)
+
+const (
+	// demotionGrace is how long a demotion may take to reach the other sites before they are reported as lagging.
+	demotionGrace = time.Second
+	// rolePollInterval is how often a host is polled for its new role.
+	rolePollInterval = 10 * time.Millisecond
+	// sessionsShown bounds the NBD clients that a demotion names.
+	sessionsShown = 20
+)
+
+// Promote requests a promotion and waits until the directory accepts writes here.
+func (s *Client) Promote(ctx context.Context, name events.DirectoryName, force bool) (api.Directory, error) {
+	d, err := Call[api.Directory](ctx, s, api.MirrorPromote, api.Promote{DirectoryName: name, Force: force})
+	if err != nil {
+		return d, err
+	}
+	return s.AwaitRole(ctx, name, d, events.Master)
+}
+
+// AwaitRole waits until a directory has a role at this site and its host confirms that. initial is policy's reply to
+// the request. An error that policy records after it ends the wait.
+func (s *Client) AwaitRole(ctx context.Context, name events.DirectoryName, initial api.Directory, role events.Role) (api.Directory, error) {
+	for d := initial; ; {
+		if d.Role == role && d.State == overview.Mapped {
+			status, err := CallHost[api.Status](ctx, s, d, api.DirectoryStatus, api.Nothing{})
+			if err == nil && status.Role == role {
+				return d, nil
+			}
+		}
+		if d.Error != "" && d.Error != initial.Error {
+			return d, fault.New(fault.NotReady, "directory %s: %s", name, d.Error)
+		}
+		if !wait.Sleep(ctx, rolePollInterval) {
+			return d, fault.New(fault.Timeout, "directory %s is not %s yet (%s); `%s` shows how it goes on", name, overview.RoleName(role), d.State, hints.Command("mirror", "status", name.String()))
+		}
+		var err error
+		if d, err = s.Resolve(ctx, name); err != nil {
+			return d, err
+		}
+	}
+}
+
+// Loss is what a forced promotion discards: the entries that the former primary had logged at the last contact, and
+// that have not arrived here.
+type Loss struct {
+	Entries uint64  `json:"entries"`
+	Bytes   uint64  `json:"bytes"`
+	Seconds float64 `json:"seconds"` // from the newest entry here to the newest there
+	Heard   float64 `json:"heard_seconds_ago"`
+	// Known is false if there has been no contact with a primary, or no host here answered.
+	Known bool   `json:"known"`
+	Site  string `json:"site,omitempty"` // the former primary
+	// Doubtful is set if the promotion will probably be refused, in which case nothing is lost. Policy decides, because
+	// another node may have a complete copy.
+	Doubtful bool `json:"-"`
+}
+
+// String describes the loss for the operator.
+func (l Loss) String() string {
+	if !l.Known {
+		return "forced: gives up what the other site has logged and this one has not; how much is not known here"
+	}
+	return fmt.Sprintf("forced: gives up %d entries (%s, %s) that site %s had logged when last heard %s ago",
+		l.Entries, overview.Size(l.Bytes), overview.Seconds(l.Seconds), l.Site, overview.Seconds(l.Heard))
+}
+
+// PromotionLoss returns how far a replica lags its primary's last known position. It returns nil if the directory is
+// not a replica, which the promotion itself then reports.
+func (s *Client) PromotionLoss(ctx context.Context, name events.DirectoryName) *Loss {
+	// Policy gets a longer timeout than the host, because the promotion has to wait for policy anyway.
+	resolving, resolved := context.WithTimeout(ctx, s.cfg.Timeouts.Settle)
+	d, err := s.Resolve(resolving, name)
+	resolved()
+	ctx, cancel := context.WithTimeout(ctx, s.cfg.Timeouts.Loss)
+	defer cancel()
+	for err == nil && d.Role != events.Slave && d.State != overview.Mapped { // a refused promotion is being undone
+		if !wait.Sleep(ctx, RetryDelay) {
+			return &Loss{}
+		}
+		d, err = s.Resolve(ctx, name)
+	}
+	if err != nil {
+		return &Loss{Doubtful: true}
+	}
+	if d.Role != events.Slave {
+		return nil
+	}
+	status, err := CallHost[api.Status](ctx, s, d, api.DirectoryStatus, api.Nothing{})
+	if err != nil || status.Ahead == nil || status.Unpromotable {
+		return &Loss{Doubtful: true}
+	}
+	if !status.Ahead.Known {
+		return &Loss{}
+	}
+	ahead := status.Ahead
+	return &Loss{
+		Entries: ahead.Entries, Bytes: ahead.Bytes, Seconds: ahead.Seconds,
+		Heard: max(0, time.Since(ahead.Heard.Time()).Seconds()), Site: ahead.Site, Known: true,
+	}
+}
+
+// DemotionImpact returns notes on the clients that a demotion would cut off, and on whether another site could take
+// over.
+func (s *Client) DemotionImpact(ctx context.Context, d api.Directory) (notes []string) {
+	ctx, cancel := context.WithTimeout(ctx, 3*demotionGrace)
+	defer cancel()
+	sessions, _ := CallHost[[]api.Session](ctx, s, d, api.SessionList, api.Nothing{}) // notes are best effort
+	names := map[bool][]string{}
+	for _, one := range sessions {
+		names[one.Gateway] = append(names[one.Gateway], one.Client+" on "+one.Image)
+	}
+	if direct := names[false]; len(direct) > 0 {
+		notes = append(notes, "attached NBD clients are disconnected, and a mounted file system gets I/O errors: "+overview.Some(direct, sessionsShown))
+	}
+	if gateways := names[true]; len(gateways) > 0 {
+		notes = append(notes, "gateways wait until a site that they know is promoted: "+overview.Some(gateways, sessionsShown))
+	}
+	status, err := CallHost[api.Status](ctx, s, d, api.DirectoryStatus, api.Nothing{})
+	if err == nil && status.Stream != "" && status.Split == nil && !hasRemoteReplica(status) {
+		back := hints.Command("mirror", "promote", d.Pool+cmp.Or(d.Path, "/"))
+		notes = append(notes, "no replica follows it at another site, so none can take over and it is read-only everywhere; `"+hints.SaidTo(s.URL(), back)+"` takes it back (with --force while a peer cannot be reached)")
+	}
+	return notes
+}
+
+// hasRemoteReplica reports whether a primary has a replica at another site that will receive its demotion.
+func hasRemoteReplica(s api.Status) bool {
+	return slices.ContainsFunc(s.Replicas, func(r api.Replica) bool {
+		return !r.SameSite && r.State != api.ReplicaUnheard && r.State != api.ReplicaDisconnected
+	})
+}
+
+// LaggingSites returns notes on the pool's other sites that have not received a demotion within [demotionGrace].
+func (s *Client) LaggingSites(ctx context.Context, d api.Directory) []string {
+	ctx, cancel := context.WithTimeout(ctx, 3*demotionGrace)
+	defer cancel()
+	status, err := CallHost[api.Status](ctx, s, d, api.DirectoryStatus, api.Nothing{})
+	if err != nil {
+		return nil
+	}
+	for deadline := time.Now().Add(demotionGrace); ; {
+		copies, err := Call[[]api.PeerCopy](ctx, s, api.MirrorPeers, events.DirectoryName{Pool: d.Pool, Path: d.Path})
+		if err != nil {
+			return nil
+		}
+		lacking := laggingNotes(copies, status.Position)
+		if len(lacking) == 0 || time.Now().After(deadline) || !wait.Sleep(ctx, RetryDelay) {
+			return lacking
+		}
+	}
+}
+
+// laggingNotes returns a note for each site that is not ready for an orderly promotion.
+func laggingNotes(copies []api.PeerCopy, end events.Mark) []string {
+	var notes []string
+	for _, p := range copies {
+		switch {
+		case p.Other:
+		case p.Error != "":
+			notes = append(notes, fmt.Sprintf("whether site %s has everything is not known: %s", p.Site, p.Error))
+		case p.Role == events.Slave && p.Position.Position < end.Position:
+			notes = append(notes, fmt.Sprintf("site %s has it up to %s, and has yet to get everything up to %s: it can be promoted then",
+				p.Site, p.Position.Position, end.Position))
+		}
+	}
+	return notes
+}
+
+// ResolveAtSite resolves a directory, and fails unless the client's site is keep, the site whose content is to be kept.
+func (s *Client) ResolveAtSite(ctx context.Context, name events.DirectoryName, keep string) (api.Directory, error) {
+	site, err := Call[api.Site](ctx, s, api.SiteInfo, api.Nothing{})
+	if err != nil {
+		return api.Directory{}, err
+	}
+	if site.Name != keep {
+		return api.Directory{}, fault.New(fault.Busy, "this is site %s, and the content of %s at site %s is to be kept: set --nats-url to that site", site.Name, name, keep)
+	}
+	return s.Resolve(ctx, name)
+}
+
+// YieldTo checks that the site keep is primary of a directory, and demotes the directory here if necessary.
+func (s *Client) YieldTo(ctx context.Context, name events.DirectoryName, keep string) error {
+	site, err := Call[api.Site](ctx, s, api.SiteInfo, api.Nothing{})
+	if err != nil {
+		return err
+	}
+	if site.Name == keep {
+		return fault.New(fault.Busy, "this is site %s, whose content of %s is to be kept: set --nats-url to the site that discards its changes", keep, name)
+	}
+	d, err := s.Resolve(ctx, name)
+	if err != nil {
+		return err
+	}
+	copies, err := Call[[]api.PeerCopy](ctx, s, api.MirrorPeers, name)
+	if err != nil {
+		return err
+	}
+	ok, open := "", true
+	if d.Role == events.Slave { // at the end of a chain, the primary may not be a peer
+		status, err := CallHost[api.Status](ctx, s, d, api.DirectoryStatus, api.Nothing{})
+		ok, open = status.Primary, err == nil && status.Stream != ""
+	}
+	if err := checkKeptIsPrimary(name, d.Role, keep, ok, open, copies); err != nil || d.Role == events.Slave {
+		return err
+	}
+	return s.endOwnership(ctx, name)
+}
+
+// endOwnership demotes a directory and waits until this site no longer owns it. It does not wait for a host: a damaged
+// copy is hosted as a replica only after it has been rebuilt.
+func (s *Client) endOwnership(ctx context.Context, name events.DirectoryName) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	answer := make(chan error, 1)
+	go func() {
+		_, err := Call[api.Directory](ctx, s, api.MirrorDemote, name)
+		answer <- err
+	}()
+	for {
+		select {
+		case err := <-answer:
+			return err
+		case <-time.After(RetryDelay):
+		}
+		if d, err := s.Resolve(ctx, name); err != nil || d.Role == events.Slave {
+			return err
+		}
+	}
+}
+
+// checkKeptIsPrimary fails unless the site keep is primary of a directory, as far as this site can determine: otherwise
+// there is nothing to follow. following is the primary that this site's copy follows. A copy that is not open loses
+// nothing, so it may be rebuilt when no site is primary.
+func checkKeptIsPrimary(name events.DirectoryName, role events.Role, keep, ok string, open bool, copies []api.PeerCopy) error {
+	owns := func(c api.PeerCopy) bool { return c.Role == events.Master && !c.Other }
+	i := slices.IndexFunc(copies, func(c api.PeerCopy) bool { return c.Site == keep })
+	switch {
+	case i >= 0 && copies[i].Other:
+		return fault.New(fault.Busy, "site %s has another directory %s, which has nothing to do with the one here: `%s` follows it instead",
+			keep, name, hints.Command("mirror", "resync", "--from", keep, name.String()))
+	case ok == keep, i >= 0 && owns(copies[i]):
+		return nil
+	case i < 0 && role == events.Slave && !slices.ContainsFunc(copies, owns):
+		return nil // keep may be further along a chain, beyond this site's peers
+	case i < 0:
+		return fault.New(fault.NotFound, "no site %q is known here to be primary of %s; one that only receives from this site can be followed once a token of it was imported here (`%s`)",
+			keep, name, hints.Command("mirror", "peer", "import-token", name.Pool))
+	case copies[i].Error != "":
+		return fault.New(fault.NotReady, "whether site %s is primary of %s is not known: %s", keep, name, copies[i].Error)
+	case role == events.Slave && !open && !slices.ContainsFunc(copies, owns):
+		return nil
+	}
+	there := hints.Place{URL: copies[i].URL, Pool: copies[i].RemotePool}
+	promote := there.Says("mirror", "promote", "--keep", keep, there.Calls(name))
+	return fault.New(fault.Busy, "site %s is not primary of %s, so nobody could follow it: `%s` makes it primary", keep, name, promote)
+}
+
+// CheckOldCopies fills in why each old copy of a directory is still needed. It queries the copies' nodes, because
+// policy's record is less precise.
+func (s *Client) CheckOldCopies(ctx context.Context, d api.Directory) {
+	b, err := s.Connect()
+	if err != nil {
+		return // the request for the directory has reported the error
+	}
+	ctx, cancel := context.WithTimeout(ctx, s.cfg.Timeouts.OldCopies)
+	defer cancel()
+	for i, old := range d.OldCopies {
+		if old.Needed != "" {
+			continue
+		}
+		r, err := rpc.Call[api.Report](ctx, b.Conn(), api.ReportSubject(old.Node, events.ServiceReplayer),
+			api.ReportRequest{OldCopy: &api.OldCopyRequest{ID: d.ID, DirectoryName: events.DirectoryName{Pool: d.Pool, Path: d.Path}}})
+		if err != nil {
+			r.Needed = "whether it is needed is not known: " + err.Error()
+		}
+		d.OldCopies[i].Needed = r.Needed
+	}
+}

@@ -1,0 +1,176 @@
+package admin
+
+import (
+	"context"
+	"strings"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
+	"tidemark/internal/status/overview"
+	"tidemark/services/policy"
+)
+
+// SiteMap returns policy's map of the site. It reads the log if policy does not answer.
+func (s *Client) SiteMap(ctx context.Context) (overview.Map, error) {
+	b, err := s.Connect()
+	if err != nil {
+		return overview.Map{}, err
+	}
+	m, err := overview.AskMap(ctx, b.Conn())
+	if err != nil {
+		return s.mapWithoutPolicy(ctx, err)
+	}
+	return m, nil
+}
+
+// mapWithoutPolicy reads the map from the log if err means that no policy service runs. Otherwise it explains err.
+func (s *Client) mapWithoutPolicy(ctx context.Context, err error) (overview.Map, error) {
+	if err = s.policyError(ctx, api.SiteInfo, err); !IsNoResponder(err) {
+		return overview.Map{}, err
+	}
+	return s.readMap(ctx, err)
+}
+
+// readMap derives policy's map from the log. If the log is unreadable, it returns policyErr.
+func (s *Client) readMap(ctx context.Context, policyErr error) (overview.Map, error) {
+	state, err := s.readState(ctx, policyErr)
+	if err != nil {
+		return overview.Map{}, err
+	}
+	m := overview.Map{Site: state.SiteInfo(), Pools: state.PoolList()}
+	for _, p := range m.Pools {
+		peers, err := state.PeerList(p.Pool)
+		if err != nil {
+			return m, err
+		}
+		m.Peers = append(m.Peers, overview.PeersOf(p.Pool, peers)...)
+	}
+	m.Directories, err = state.DirectoryList("", events.InstantOf(time.Now()))
+	return m, err
+}
+
+func (s *Client) readState(ctx context.Context, policyErr error) (*policy.State, error) {
+	b, err := s.Connect()
+	if err != nil {
+		return nil, err
+	}
+	state, err := policy.Read(ctx, b)
+	if err != nil {
+		return nil, policyErr
+	}
+	s.fromLog = true
+	return state, nil
+}
+
+// Instances lists the running services. It reads the log if policy does not answer.
+func (s *Client) Instances(ctx context.Context) ([]api.Instance, error) {
+	site, err := Call[api.Site](ctx, s, api.SiteInfo, api.Nothing{})
+	if !IsNoResponder(err) {
+		return site.Instances, err
+	}
+	state, err := s.readState(ctx, err)
+	if err != nil {
+		return nil, err
+	}
+	return state.SiteInfo().Instances, nil
+}
+
+// ListDirectories lists the site's directories. It reads the log if policy does not answer.
+func (s *Client) ListDirectories(ctx context.Context, filter api.PoolFilter) ([]api.Directory, error) {
+	b, err := s.Connect()
+	if err != nil {
+		return nil, err
+	}
+	all, err := rpc.CallParts[[]api.Directory](ctx, b.Conn(), api.DirectoryList, filter)
+	switch {
+	case err == nil:
+		return all, nil
+	case !rpc.Nobody(err):
+		return nil, s.policyError(ctx, api.DirectoryList, err)
+	}
+	state, err := s.readState(ctx, s.policyError(ctx, api.DirectoryList, err))
+	if err != nil {
+		return nil, err
+	}
+	return state.DirectoryList(filter.Pool, events.InstantOf(time.Now()))
+}
+
+// Available lists the directories of a pool's peers.
+func (s *Client) Available(ctx context.Context, pool string) (api.Available, error) {
+	b, err := s.Connect()
+	if err != nil {
+		return api.Available{}, err
+	}
+	found, err := rpc.CallParts[api.Available](ctx, b.Conn(), api.MirrorAvailable, api.PoolFilter{Pool: pool})
+	if err != nil {
+		err = s.policyError(ctx, api.MirrorAvailable, err)
+	}
+	return found, err
+}
+
+// Directories lists the directories that [POOL[/DIR]] selects. It fails if a named directory does not exist.
+func (s *Client) Directories(ctx context.Context, args []string) ([]api.Directory, error) {
+	filter, wanted, err := parseFilter(args)
+	if err != nil {
+		return nil, err
+	}
+	all, err := s.ListDirectories(ctx, filter)
+	if err != nil {
+		return nil, err
+	}
+	var some []api.Directory
+	for _, d := range all {
+		if wanted(d) {
+			some = append(some, d)
+		}
+	}
+	if len(some) == 0 && len(args) > 0 && strings.Contains(args[0], "/") {
+		return nil, fault.New(fault.NotFound, "directory %s does not exist", args[0])
+	}
+	return some, nil
+}
+
+// Contacts returns the state of the contacts between the site and its peers. Release 0.1.0 does not answer.
+func (s *Client) Contacts(ctx context.Context) api.Contacts {
+	ctx, cancel := context.WithTimeout(ctx, s.cfg.Timeouts.Details)
+	defer cancel()
+	known, _ := Call[api.Contacts](ctx, s, api.PeerContacts, api.Nothing{}) // best effort: the rest of the output must not wait for it
+	return known
+}
+
+// EnsureDirectory creates a directory if there is none of the name.
+func (s *Client) EnsureDirectory(ctx context.Context, name events.DirectoryName) error {
+	_, err := s.Resolve(ctx, name)
+	if fault.CodeOf(err) == fault.NotFound {
+		_, err = Call[api.Directory](ctx, s, api.DirectoryCreate, name)
+	}
+	return err
+}
+
+// SiteNames maps the UUIDs of this site and of a pool's peers to their names. It is empty if the site does not answer.
+func (s *Client) SiteNames(ctx context.Context, pool string) map[string]string {
+	ctx, cancel := context.WithTimeout(ctx, s.cfg.Timeouts.Details)
+	defer cancel()
+	names := map[string]string{}
+	peers, _ := Call[[]api.Peer](ctx, s, api.PeerList, api.Pool{Pool: pool}) // the caller shows UUIDs instead
+	for _, p := range peers {
+		names[p.Peer] = PeerName(p, peers)
+	}
+	if site, err := Call[api.Site](ctx, s, api.SiteInfo, api.Nothing{}); err == nil {
+		names[site.UUID] = site.Name
+	}
+	return names
+}
+
+// PeerName returns a peer's site name. It adds the UUID only if another peer has the same name.
+func PeerName(p api.Peer, all []api.Peer) string {
+	for _, other := range all {
+		if other.Site == p.Site && other.Peer != p.Peer {
+			return p.Site + " (" + p.Peer + ")"
+		}
+	}
+	return p.Site
+}

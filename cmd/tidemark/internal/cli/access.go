@@ -1,0 +1,316 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/nats-io/nkeys"
+	"github.com/spf13/cobra"
+
+	"tidemark/cmd/tidemark/internal/admin"
+	"tidemark/cmd/tidemark/internal/fileio"
+	"tidemark/cmd/tidemark/internal/server"
+	"tidemark/cmd/tidemark/internal/term"
+	"tidemark/events"
+	"tidemark/internal/auth/grants"
+	"tidemark/internal/auth/keys"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/redact"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/daemon/usersync"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
+	"tidemark/internal/status/hints"
+	"tidemark/internal/stream/bus"
+)
+
+// newAccess returns the commands that configure an external NATS server.
+func newAccess(c *cli) *cobra.Command {
+	return group("access", "Manage keys and the users of an external NATS server",
+		newAccessKey(c), newAccessUsers(c), newAccessCompare(c),
+	)
+}
+
+// userKey is the public key of a user.
+type userKey struct {
+	User string `json:"user"`
+	Key  string `json:"key"`
+}
+
+func newAccessKey(c *cli) *cobra.Command {
+	return &cobra.Command{
+		Use: "key FILE…", Short: "Create keys and print their public keys", Args: takes(1, keyFilesMax),
+		Long: `Creates a key in each FILE that does not exist yet, with mode 0600. Prints a line
+"USER KEY" for each FILE: its name without the extension, and its public key.
+'tidemark access users' reads these lines. The secret seed is never printed.`,
+		RunE: c.action(func(_ context.Context, files []string) error {
+			var all []userKey
+			for _, file := range files {
+				key, err := keys.Keep(file)
+				if err != nil {
+					return fault.New(fault.Usage, "%w", err)
+				}
+				name := strings.TrimSuffix(filepath.Base(file), filepath.Ext(file))
+				all = append(all, userKey{name, key.Public()})
+			}
+			return c.Show(all, func(t *term.Table) {
+				for _, k := range all {
+					t.Row(k.User, k.Key)
+				}
+			})
+		}),
+	}
+}
+
+// keyFilesMax is far more files than a command line names in practice.
+const keyFilesMax = 1 << 10
+
+func newAccessUsers(c *cli) *cobra.Command {
+	var site string
+	var follow followedUsers
+	cmd := &cobra.Command{
+		Use: "users LIST --site SITE", Short: "Write the users of a NATS server's configuration", Args: takes(1, 1),
+		Long: `Reads a LIST of "USER KEY" lines (- is standard input) and prints the users and
+their permissions for an account in the NATS server's configuration; see
+deploy/nats. USER is journal, replayer, policy, notifier, node (all four),
+operator (all commands), monitor (status and lists), gateway (reads and writes
+images) or gate (this command with --follow). A user may have several lines. KEY
+is a public key, U….
+
+Peers and tokens come from the site's log. With --follow FILE the command keeps
+FILE up to date until SIGTERM. After each change it reloads the NATS server
+whose process ID is in the --reload file.`,
+	}
+	cmd.RunE = c.action(func(ctx context.Context, args []string) error {
+		users, err := listedUsers(c, site, args[0])
+		if err != nil {
+			return err
+		}
+		if follow.file == "" {
+			_, err = fmt.Fprint(c.Out, usersFile(site, users))
+			return err
+		}
+		follow.site = site
+		return follow.run(ctx, c, users)
+	})
+	f := cmd.Flags()
+	f.StringVar(&site, "site", "", "name of the site")
+	f.StringVar(&follow.file, "follow", "", "`file` to keep up to date, peers and tokens included")
+	f.StringVar(&follow.pidFile, "reload", "", "`file` with the process id of the NATS server")
+	return cmd
+}
+
+// listedUsers reads the site's own users, which have access regardless of the peers and tokens in the log.
+func listedUsers(c *cli, site, list string) ([]grants.User, error) {
+	if err := events.CheckName(site); err != nil {
+		return nil, fault.New(fault.Usage, "--site: %w", err)
+	}
+	text, err := c.ReadText(list, userListBytesMax)
+	if err != nil {
+		return nil, err
+	}
+	listed, err := readUserKeys(text)
+	if err != nil {
+		return nil, err
+	}
+	return usersOf(site, listed)
+}
+
+// readUserKeys parses "USER KEY" lines. It skips empty lines and lines that begin with #.
+func readUserKeys(text string) ([]userKey, error) {
+	var all []userKey
+	number := 0
+	for line := range strings.Lines(text) {
+		number++
+		fields := strings.Fields(line)
+		if len(fields) == 0 || fields[0][0] == '#' {
+			continue
+		}
+		if len(fields) != 2 || !nkeys.IsValidPublicUserKey(fields[1]) {
+			return nil, fault.New(fault.Usage, "line %d of the list of users: it is USER and a public key (U…)", number)
+		}
+		if slices.ContainsFunc(all, func(k userKey) bool { return k.Key == fields[1] }) {
+			return nil, fault.New(fault.Usage, "line %d of the list of users: another line has that key: each user has one of its own", number)
+		}
+		all = append(all, userKey{fields[0], fields[1]})
+	}
+	if len(all) == 0 {
+		return nil, fault.New(fault.Usage, "the list of users is empty")
+	}
+	return all, nil
+}
+
+// usersOf gives each listed key the permissions of its user.
+func usersOf(site string, listed []userKey) ([]grants.User, error) {
+	var users []grants.User
+	for _, k := range listed {
+		grant, err := server.GrantOf(site, k.User)
+		if err != nil {
+			return nil, err
+		}
+		users = append(users, grant.User(k.Key))
+	}
+	return users, nil
+}
+
+// usersFile returns the text to include in an account of the NATS server's configuration.
+func usersFile(site string, users []grants.User) string {
+	return "# The users of site " + site + ", made by `tidemark access users`: change its list, not this.\n" +
+		"users: " + grants.Configuration(users...)
+}
+
+const userListBytesMax = 1 << 20
+
+func newAccessCompare(c *cli) *cobra.Command {
+	var accept bool
+	cmd := &cobra.Command{
+		Use: "compare", Short: "Show how a restored backup changed access to the site", Args: takes(0, 0),
+		Long: `Restoring a backup also restores the peers, tokens and keys that were removed
+after it was taken. Each process that runs the policy service records who has
+access in a file beside its data folder, and detects a restore when it starts.
+This command shows the differences and how to undo them. --accept confirms the
+current state.`,
+		RunE: c.request(func(ctx context.Context, s *admin.Client, _ []string) error {
+			b, err := s.Connect()
+			if err != nil {
+				return err
+			}
+			subject := api.GuestsCompare
+			if accept {
+				subject = api.GuestsAccept
+			}
+			all, err := rpc.CallEach[api.Guests](ctx, b.Conn(), subject, api.Nothing{})
+			if err != nil {
+				return err
+			}
+			if len(all) == 0 {
+				return fault.New(fault.Timeout, "nobody compares: is `tidemark serve` with the policy service running at %s?", redact.URL(s.URL()))
+			}
+			return c.Show(term.List(all), func(t *term.Table) { guestRows(t, s.URL(), all) })
+		}),
+	}
+	cmd.Flags().BoolVar(&accept, "accept", false, "accept the current peers, tokens and keys")
+	return cmd
+}
+
+func guestRows(t *term.Table, url string, all []api.Guests) {
+	if !slices.ContainsFunc(all, func(g api.Guests) bool { return g.Restored }) {
+		t.Row("the site is not older than it was")
+		return
+	}
+	t.Row("NODE", "WHO", "NAME", "POOL", "IS", "DO")
+	for _, g := range all {
+		for _, change := range g.Changes {
+			t.Row(g.Node, change.Kind, change.Name, change.Pool, change.Change, hints.SaidTo(url, change.Do))
+		}
+		if g.Restored && len(g.Changes) == 0 {
+			t.Row(g.Node, "-", "-", "-", "the same as before", hints.SaidTo(url, "tidemark access compare --accept"))
+		}
+	}
+}
+
+// pidBytesMax bounds the size of a PID file.
+const pidBytesMax = 64
+
+// followedUsers keeps the users in the configuration of an external NATS server up to date.
+type followedUsers struct {
+	site     string
+	file     string
+	pidFile  string // empty: the operator reloads the server
+	logRead  bool   // the log has been read, so the users include the peer users
+	reloaded bool   // the server has reloaded the file's current content
+	log      *slog.Logger
+}
+
+// run updates the file until ctx ends.
+func (u *followedUsers) run(ctx context.Context, c *cli, own []grants.User) error {
+	u.log = c.Logger(slog.LevelInfo)
+	credentials := bus.Config{Name: "tidemark access", URL: c.natsURL, Creds: c.creds, CA: c.natsCA, Log: u.log, Guest: true}
+	b, err := admin.ConnectRetry(ctx, credentials, c.timeout)
+	if err != nil {
+		return err
+	}
+	defer b.Close()
+	if err := awaitStreams(ctx, b, u.log, events.StreamPools, events.StreamDirectories); err != nil || ctx.Err() != nil {
+		return err
+	}
+	return usersync.Keep(ctx, b, u, u.site, own, u.log)
+}
+
+// awaitStreams waits until the streams exist or ctx ends. The site's first process creates them.
+func awaitStreams(ctx context.Context, b *bus.Bus, log *slog.Logger, streams ...string) error {
+	for _, stream := range streams {
+		for ctx.Err() == nil {
+			_, err := b.State(ctx, stream)
+			if err == nil {
+				break
+			}
+			if !errors.Is(err, bus.ErrNotFound) && fault.CodeOf(err) != fault.Timeout {
+				return err
+			}
+			log.Info("waiting for a process of the site", "stream", stream)
+			wait.Sleep(ctx, time.Second) // the loop condition checks ctx
+		}
+	}
+	return nil
+}
+
+// SetUsers implements [usersync.Server]. It ignores the first call, which has only the site's own users: the users in
+// the file must keep their access until the log has been read.
+func (u *followedUsers) SetUsers(users []grants.User) error {
+	if !u.logRead {
+		u.logRead = true
+		return nil
+	}
+	text := usersFile(u.site, users)
+	have, err := os.ReadFile(u.file)
+	if err == nil && string(have) == text && u.reloaded {
+		return nil
+	}
+	u.reloaded = false
+	if err := fileio.Replace(u.file, text); err != nil {
+		return fmt.Errorf("write the users: %w", err)
+	}
+	if err := u.reload(); err != nil {
+		return err
+	}
+	u.reloaded = true
+	return nil
+}
+
+// reload signals the server to read its configuration again. A stopped server reads it when it starts.
+func (u *followedUsers) reload() error {
+	if u.pidFile == "" {
+		return nil
+	}
+	f, err := os.Open(u.pidFile)
+	if errors.Is(err, fs.ErrNotExist) {
+		u.log.Warn("the NATS server does not run", "pid_file", u.pidFile)
+		return nil
+	} else if err != nil {
+		return fmt.Errorf("find the NATS server: %w", err)
+	}
+	defer func() { _ = f.Close() }() // read-only
+	text, err := fileio.ReadLimited(f, pidBytesMax)
+	if err != nil {
+		return fmt.Errorf("find the NATS server: %w", err)
+	}
+	id, err := strconv.Atoi(strings.TrimSpace(string(text)))
+	if err != nil || id <= 0 {
+		return fault.New(fault.Usage, "--reload %s holds no process id", u.pidFile)
+	}
+	if err := syscall.Kill(id, syscall.SIGHUP); err != nil && !errors.Is(err, syscall.ESRCH) {
+		return fmt.Errorf("have the NATS server read its users: %w", err)
+	}
+	return nil
+}

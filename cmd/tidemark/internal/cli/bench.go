@@ -1,0 +1,267 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"log/slog"
+	"os"
+	"os/signal"
+	"slices"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+
+	"tidemark/cmd/tidemark/internal/bench"
+	"tidemark/cmd/tidemark/internal/compare"
+	"tidemark/cmd/tidemark/internal/demo"
+	"tidemark/cmd/tidemark/internal/flagvalue"
+	"tidemark/cmd/tidemark/internal/server"
+	"tidemark/cmd/tidemark/internal/term"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/store/applier"
+)
+
+func newDemo(c *cli) *cobra.Command {
+	var data string
+	var nodes int
+	bytes := flagvalue.Size(demo.DefaultSize)
+	cmd := &cobra.Command{
+		Use:   "demo",
+		Short: "Run two sites, kill one, fail over and check the data",
+		Long: `Runs two sites, east and west, as two processes with folders of their own. An NBD
+client writes to two images of one directory at east while west follows. East is killed
+in the middle of it and west is promoted: it must hold a prefix of what was written,
+both images at one position. East is started again: it must hold all that it had
+acknowledged. Exits with 0 only if both hold.
+
+With --nodes 3 it runs one site of three processes instead. A client writes all the time
+while one after the other is killed and started again. Exits with 0 only if every node
+then holds every write that was acknowledged.`,
+		Args: takes(0, 0),
+		RunE: c.action(func(ctx context.Context, _ []string) error {
+			return demo.Run(ctx, &c.Console, demo.Options{Data: data, Size: uint64(bytes), Nodes: nodes, Timeout: c.timeout})
+		}),
+	}
+	cmd.Flags().StringVar(&data, "data", "", "`folder` for the sites, kept (default: a temporary one)")
+	cmd.Flags().Var(&bytes, "size", "how much is written; with three nodes, the size of the image")
+	cmd.Flags().IntVar(&nodes, "nodes", 1, "3 shows a take-over inside one site")
+	return cmd
+}
+
+// Bounds of a measurement.
+const (
+	benchBlockMax    = 128 << 10
+	benchDepthMax    = 4096
+	benchSizeMin     = 16 << 20
+	benchDurationMax = 10 * time.Minute
+	benchRoundsMax   = 100
+)
+
+// benchConfig holds the flags of the bench commands.
+type benchConfig struct {
+	dir           string
+	duration      time.Duration
+	rounds, depth int
+	block, size   flagvalue.Size
+}
+
+type measurement func(context.Context, bench.Options) ([]bench.Result, error)
+
+func newBench(c *cli) *cobra.Command {
+	cmd := group("bench", "Run benchmarks on this machine",
+		c.newMeasurement("append", "Measure journal appends against plain JetStream publishing", 256, bench.Append),
+		c.newMeasurement("write", "Measure NBD write throughput and flush latency", 32, bench.Write),
+		c.newMeasurement("replay", "Measure a replica's replay of a backlog against only reading it", 256, bench.Replay),
+		c.newCompare(),
+	)
+	cmd.Long = `Each measurement sets up what it needs in a folder of its own and removes it.
+Where there is a baseline, product and baseline run in turn, and the ratio is the
+median of the rounds' ratios: compare ratios, not figures of different runs.`
+	return cmd
+}
+
+func (c *cli) newMeasurement(name, short string, depth int, measure measurement) *cobra.Command {
+	cfg := benchConfig{block: 4 << 10, size: 1 << 30}
+	cmd := &cobra.Command{Use: name, Short: short, Args: takes(0, 0)}
+	cmd.RunE = c.action(func(ctx context.Context, _ []string) error {
+		if err := cfg.check(); err != nil {
+			return err
+		}
+		results, err := measure(ctx, bench.Options{
+			Dir: cfg.dir, Duration: cfg.duration, Rounds: cfg.rounds, Depth: cfg.depth,
+			Size: uint64(cfg.size), Block: int(cfg.block), Log: c.Logger(slog.LevelError),
+		})
+		if err != nil {
+			return err
+		}
+		return c.Show(results, func(t *term.Table) { benchTable(t, results) })
+	})
+	f := cmd.Flags()
+	cfg.register(f)
+	f.IntVar(&cfg.depth, "depth", depth, "writes in flight")
+	f.Var(&cfg.block, "block", "size of one write")
+	return cmd
+}
+
+// register defines the flags that every measurement has.
+func (b *benchConfig) register(f *pflag.FlagSet) {
+	f.StringVar(&b.dir, "dir", os.TempDir(), "`folder` on the disk to measure")
+	flagvalue.DurationVar(f, &b.duration, "duration", cmp.Or(b.duration, 3*time.Second), "duration of each run in a round")
+	f.IntVar(&b.rounds, "rounds", 5, "rounds of product and baseline")
+	f.Var(&b.size, "size", "size of the image")
+}
+
+func (b benchConfig) check() error {
+	switch {
+	case b.block == 0 || b.block > benchBlockMax:
+		return fault.New(fault.Usage, "--block is 1 to %d bytes", benchBlockMax)
+	case b.depth < 1 || b.depth > benchDepthMax:
+		return fault.New(fault.Usage, "--depth is 1 to %d", benchDepthMax)
+	}
+	return b.checkRounds()
+}
+
+// checkRounds checks the flags that every measurement has.
+func (b benchConfig) checkRounds() error {
+	switch {
+	case b.size < benchSizeMin:
+		return fault.New(fault.Usage, "--size is at least %d bytes", benchSizeMin)
+	case b.rounds < 1 || b.rounds > benchRoundsMax:
+		return fault.New(fault.Usage, "--rounds is 1 to %d", benchRoundsMax)
+	case b.duration <= 0 || b.duration > benchDurationMax:
+		return fault.New(fault.Usage, "--duration is up to %s", benchDurationMax)
+	}
+	return nil
+}
+
+func benchTable(t *term.Table, results []bench.Result) {
+	t.Row("MEASUREMENT", "PRODUCT", "BASELINE", "RATIO", "UNIT", "BASELINE IS")
+	for _, r := range results {
+		baseline, ratio := "", ""
+		if r.Baseline > 0 {
+			baseline, ratio = fmt.Sprintf("%.0f", r.Baseline), fmt.Sprintf("%.2f", r.Ratio)
+		}
+		t.Row(r.Name, fmt.Sprintf("%.0f", r.Product), baseline, ratio, r.Unit, r.What)
+	}
+}
+
+// compareDurationMin is far above the millisecond in which fio counts.
+const compareDurationMin = 50 * time.Millisecond
+
+const compareHelp = `Starts Tidemark with its default durability, qemu-nbd (a raw file, its default cache)
+and nbdkit (its file plugin) in a folder of their own under --dir, and drives each in
+turn with fio's nbd engine over a unix socket. A server that is not installed is left
+out. Rates are medians of the rounds, ratios are medians of the rounds' ratios.
+
+All images have the same size and are filled first, so nobody reads holes. Rows of 4 KiB
+and of 128 KiB get fresh servers, filled with writes of that size, which shapes the page
+cache. Each round begins with the next server. After each run the server settles, before
+the next one is measured: it answers a flush, Tidemark takes a checkpoint, the process
+comes to rest, and the system writes back what is left. Settling counts towards no rate.
+The server's processor time is given without and with it; fio's and that of the kernel's
+own threads are not counted. A --duration below 5s leaves Tidemark's checkpoints out of
+the slower rows. At depth 32 fio repeats a flush until one is answered, so their number
+differs by server: -o json has it, and each round's rate.
+
+Each --with adds a column: another Tidemark, with these flags of serve, in the same
+turns. --with '' adds one without any, which shows the machine's noise.
+
+Rows:`
+
+// compareConfig holds the flags of `bench compare`.
+type compareConfig struct {
+	benchConfig
+	rows, with []string
+}
+
+func (c *cli) newCompare() *cobra.Command {
+	cfg := compareConfig{benchConfig: benchConfig{size: 1 << 30, duration: applier.CheckpointAge + time.Second}}
+	cmd := &cobra.Command{Use: "compare", Short: "Measure NBD rates beside qemu-nbd and nbdkit", Long: compareHelp, Args: takes(0, 0)}
+	for _, l := range compare.Loads() {
+		cmd.Long += fmt.Sprintf("\n  %-20s%s", l.Name, l.What)
+	}
+	cmd.RunE = c.action(func(ctx context.Context, _ []string) error {
+		ctx, stop := untilHangUp(ctx)
+		defer stop()
+		plan, products, err := cfg.plan()
+		if err != nil {
+			return err
+		}
+		plan.Timeout = c.timeout
+		result, err := demo.Compare(ctx, &c.Console, cfg.dir, plan, products)
+		if err := cmp.Or(ctx.Err(), err); err != nil {
+			return err
+		}
+		return c.Show(result, result.Table)
+	})
+	f := cmd.Flags()
+	cfg.register(f)
+	f.StringSliceVar(&cfg.rows, "rows", []string{"*"}, "`names` of the rows to measure, with commas; * matches anything")
+	f.StringArrayVar(&cfg.with, "with", nil, "`flags` of serve, with spaces, for one more column; may be repeated")
+	return cmd
+}
+
+// untilHangUp keeps a closed terminal or pipe from killing the process before it has removed its images. SIGHUP cancels
+// the context, and SIGPIPE is discarded.
+func untilHangUp(ctx context.Context) (context.Context, func()) {
+	stop := func() {}
+	if !signal.Ignored(syscall.SIGHUP) { // as under nohup
+		ctx, stop = signal.NotifyContext(ctx, syscall.SIGHUP)
+	}
+	broken := make(chan os.Signal, 1)
+	signal.Notify(broken, syscall.SIGPIPE)
+	return ctx, func() {
+		signal.Stop(broken)
+		stop()
+	}
+}
+
+// plan validates the flags, and returns the measurement plan and the Tidemark servers to run.
+func (cfg compareConfig) plan() (plan compare.Plan, products []demo.Column, err error) {
+	if cfg.duration < compareDurationMin {
+		return plan, nil, fault.New(fault.Usage, "--duration is at least %s", compareDurationMin)
+	}
+	if err := cfg.checkRounds(); err != nil {
+		return plan, nil, err
+	}
+	plan = compare.Plan{Rounds: cfg.rounds, Duration: cfg.duration, Size: uint64(cfg.size - cfg.size%compare.LargeBlock)}
+	if plan.Loads, err = compare.Choose(cfg.rows); err != nil {
+		return plan, nil, fmt.Errorf("--rows: %w", err)
+	}
+	version := "tidemark " + server.Version().Version
+	products = []demo.Column{{Name: "tidemark", Version: version, Flags: []string{}}}
+	for i, with := range cfg.with {
+		flags := strings.Fields(with)
+		if err := checkServeFlags(flags); err != nil {
+			return plan, nil, fault.New(fault.Usage, "--with %q: %w", with, err)
+		}
+		products = append(products, demo.Column{Name: fmt.Sprintf("tidemark-%d", i+2), Version: version, Flags: flags})
+	}
+	return plan, products, nil
+}
+
+// checkServeFlags rejects flags that serve cannot parse, and flags that would move a server out of its folder or join
+// it to another site.
+func checkServeFlags(args []string) error {
+	f := newServe(&cli{}).Flags()
+	new(cli).register(f)
+	f.BoolP("help", "h", false, "")
+	if err := f.Parse(args); err != nil {
+		return err
+	}
+	if f.NArg() > 0 {
+		return fmt.Errorf("%q is no flag of serve", f.Arg(0))
+	}
+	var err error
+	f.Visit(func(flag *pflag.Flag) {
+		taken := []string{"data", "config", "services", "nbd", "guestbook", "site-key", "auth", "creds", "help", "output"}
+		if slices.Contains(taken, flag.Name) || strings.HasPrefix(flag.Name, "nats-") || strings.HasPrefix(flag.Name, "cluster-") {
+			err = fmt.Errorf("--%s cannot be changed: the measurement sets up a site of its own", flag.Name)
+		}
+	})
+	return err
+}

@@ -1,0 +1,319 @@
+// Package cli defines the commands of tidemark and prints their results.
+//
+// cli.go executes one command line and has the helpers that wrap each command. Most other files are named after a noun
+// (pool.go, image.go, mirror.go) and hold its commands. The commands of mirror continue in failover.go, placement.go,
+// trash.go and peer.go. examples.txt has the examples of the help texts.
+package cli
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/signal"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/nats-io/nats.go"
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+
+	"tidemark/cmd/tidemark/internal/admin"
+	"tidemark/cmd/tidemark/internal/flagvalue"
+	"tidemark/cmd/tidemark/internal/server"
+	"tidemark/cmd/tidemark/internal/term"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/redact"
+	"tidemark/internal/daemon/gctuner"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
+	"tidemark/internal/status/hints"
+)
+
+// Main runs the command line of this process and exits.
+func Main() {
+	ctx, stop := untilSignal(context.Background())
+	go gctuner.Steady(ctx)
+	code := runCommand(ctx, os.Args[1:], os.Stdin, os.Stdout, os.Stderr)
+	stop()
+	os.Exit(code)
+}
+
+// runCommand executes one command line and returns its exit code.
+func runCommand(ctx context.Context, args []string, in io.Reader, out, messages io.Writer) int {
+	c := &cli{Console: term.Console{In: in, Out: out, Messages: messages}, timeouts: server.ProcessTimeouts()}
+	return c.runLine(ctx, args)
+}
+
+// runLine runs a command line, reports its error and returns the exit code.
+func (c *cli) runLine(ctx context.Context, args []string) int {
+	root := newRoot(c)
+	err := c.execute(ctx, root, args)
+	if err == nil {
+		return 0
+	}
+	if hasNagiosFlag(args) {
+		return c.pluginExit(err)
+	}
+	if !c.started { // cobra rejected the command line
+		err = fault.New(fault.Usage, "%w; see `tidemark help`", err)
+	}
+	c.report(err, args)
+	return fault.ExitCode(err)
+}
+
+// untilSignal returns a context that the first SIGINT or SIGTERM cancels. A second signal exits the process at once.
+func untilSignal(parent context.Context) (context.Context, func()) {
+	ctx, cancel := context.WithCancel(parent)
+	signals := make(chan os.Signal, 2)
+	signal.Notify(signals, syscall.SIGINT, syscall.SIGTERM)
+	go func() {
+		select {
+		case <-signals:
+			cancel()
+		case <-ctx.Done():
+			return
+		}
+		<-signals
+		os.Exit(1)
+	}()
+	return ctx, func() {
+		signal.Stop(signals)
+		cancel()
+	}
+}
+
+const defaultTimeout = 30 * time.Second
+
+// cli is one invocation of the program: its console and the flags that all commands share.
+type cli struct {
+	term.Console
+
+	natsURL string
+	creds   string
+	natsCA  string
+	timeout time.Duration
+	version bool
+
+	natsOptions []nats.Option // for every connection, see untilDenied
+	timeouts    server.Timeouts
+
+	// started is set once a command's own code runs. An error before that is a usage error.
+	started bool
+}
+
+func newRoot(c *cli) *cobra.Command {
+	root := &cobra.Command{
+		Use:   "tidemark",
+		Short: "Keep disk images safe at a second place",
+		Long: `Tidemark serves disk images over NBD, logs every change to NATS JetStream before
+it reaches the disk, and keeps replicas of them in the same site or another.
+
+Tables leave out columns that do not fit the terminal, and show … in the header.
+Piped output and -o json are complete.
+
+Exit codes: 0 done, 1 failed, 2 wrong usage, 3 not found, 4 already exists,
+5 refused in this state, 6 timed out or nobody answered.`,
+		SilenceErrors: true,
+		SilenceUsage:  true,
+	}
+	root.SetIn(c.In)
+	root.SetOut(c.Out)
+	root.SetErr(c.Messages)
+	c.register(root.PersistentFlags())
+	root.Flags().BoolVar(&c.version, "version", false, "show the program's version")
+	root.AddCommand(
+		newServe(c), newGateway(c), newClient(c), newConfig(c), newDemo(c), newStatus(c),
+		newPool(c), newDir(c), newImage(c), newSnap(c), newClone(c), newFlatten(c), newJournal(c), newMirror(c), newCluster(c),
+		newCommit(c), newJob(c), newHistory(c), newMark(c), newRestore(c),
+		newWebhook(c), newEvents(c), newDecode(c), newBench(c), newAccess(c), newHealth(c), newMend(c), newVersion(c), newMan(c),
+	)
+	addHelp(root)
+	return root
+}
+
+// register defines the flags that all commands share.
+func (c *cli) register(flags *pflag.FlagSet) {
+	flags.StringVar(&c.natsURL, "nats-url", admin.DefaultURL, "the site's NATS server, or @FILE that holds its URL (env TIDEMARK_NATS_URL)")
+	flags.StringVar(&c.creds, "creds", "", "NATS credentials: `file` with a user's seed, or .creds (env TIDEMARK_CREDS)")
+	flags.StringVar(&c.natsCA, "nats-ca", "", "PEM `file` with the CA certificates for NATS servers (env TIDEMARK_NATS_CA; default: the system's)")
+	flags.StringVarP(&c.Format, "output", "o", term.FormatTable, "how to print results: table or json")
+	flagvalue.DurationVar(flags, &c.timeout, "timeout", defaultTimeout, "how long to wait for answers")
+	flags.BoolVar(&c.NoProgress, "no-progress", false, "do not show the progress of long work")
+	c.natsURL, c.creds, c.natsCA = envOr("TIDEMARK_NATS_URL", admin.DefaultURL), envOr("TIDEMARK_CREDS", ""), envOr("TIDEMARK_NATS_CA", "")
+	flags.Lookup("nats-url").DefValue = redact.URL(c.natsURL) // the help shows it
+}
+
+// execute runs the command that args name. It checks for a misspelt command first: cobra would report that command's
+// flags as unknown instead, or print the group's help and succeed.
+func (c *cli) execute(ctx context.Context, root *cobra.Command, args []string) error {
+	if len(args) > 0 && strings.HasPrefix(args[0], cobra.ShellCompRequestCmd) {
+		c.addCompletion(root)
+	} else if cmd, rest, _ := root.Find(args); isGroup(cmd) { // Find fails only for an unknown command
+		err := cmd.ParseFlags(rest) // cobra parses them again, and reports the error
+		if words := cmd.Flags().Args(); len(words) > 0 {
+			return unknownCommand(cmd, words[0])
+		}
+		if err == nil && c.version {
+			args = []string{"version"}
+		}
+	}
+	root.SetArgs(args)
+	return root.ExecuteContext(ctx)
+}
+
+// eachCommand visits a command and all commands below it.
+func eachCommand(cmd *cobra.Command, visit func(*cobra.Command)) {
+	visit(cmd)
+	for _, sub := range cmd.Commands() {
+		eachCommand(sub, visit)
+	}
+}
+
+// envOr returns an environment variable or a default. It trims the white space that an environment file may leave.
+func envOr(name, otherwise string) string {
+	if v := strings.TrimSpace(os.Getenv(name)); v != "" {
+		return v
+	}
+	return otherwise
+}
+
+// group returns a command that only holds others.
+func group(use, short string, commands ...*cobra.Command) *cobra.Command {
+	cmd := &cobra.Command{Use: use, Short: short}
+	cmd.AddCommand(commands...)
+	cmd.RunE = func(_ *cobra.Command, _ []string) error {
+		names := make([]string, 0, len(commands))
+		for _, sub := range cmd.Commands() {
+			names = append(names, sub.Name())
+		}
+		return fmt.Errorf("%s needs a command: one of %s", cmd.CommandPath(), strings.Join(names, ", "))
+	}
+	return cmd
+}
+
+// isGroup reports whether a command only holds others, and takes no arguments of its own.
+func isGroup(cmd *cobra.Command) bool { return cmd.HasSubCommands() && cmd.Use == cmd.Name() }
+
+// action returns a cobra run function that validates the shared flags and then calls f.
+func (c *cli) action(f func(ctx context.Context, args []string) error) func(*cobra.Command, []string) error {
+	return func(cmd *cobra.Command, args []string) error {
+		c.started = true
+		if err := c.checkFlags(); err != nil {
+			return err
+		}
+		return c.untilDenied(cmd.Context(), func(ctx context.Context) error { return f(ctx, args) })
+	}
+}
+
+// checkFlags validates the shared flags, and reads --nats-url @FILE.
+func (c *cli) checkFlags() (err error) {
+	switch {
+	case c.Format != term.FormatTable && c.Format != term.FormatJSON:
+		return fault.New(fault.Usage, "--output %q: it is table or json", c.Format)
+	case c.timeout <= 0:
+		return fault.New(fault.Usage, "--timeout %s: it must be more than zero", c.timeout)
+	}
+	c.natsURL, err = admin.ExpandURL(c.natsURL)
+	return err
+}
+
+// request is [cli.action] with a client for the site and a deadline of --timeout.
+func (c *cli) request(f func(ctx context.Context, s *admin.Client, args []string) error) func(*cobra.Command, []string) error {
+	return c.action(func(ctx context.Context, args []string) error {
+		ctx, cancel := context.WithTimeout(ctx, c.timeout)
+		defer cancel()
+		s := c.client()
+		defer s.Close()
+		return f(ctx, s, args)
+	})
+}
+
+// takes requires between least and most arguments. Its error shows the command's usage line.
+func takes(least, most int) cobra.PositionalArgs {
+	return func(cmd *cobra.Command, args []string) error {
+		if len(args) < least || len(args) > most {
+			for _, arg := range args {
+				if flagvalue.IsSizeUnit(arg) {
+					return fmt.Errorf("%q stands alone: write a size as one word, like 1%s", arg, arg)
+				}
+			}
+			return fmt.Errorf("%d arguments where %s is expected", len(args), cmd.UseLine())
+		}
+		return nil
+	}
+}
+
+func (c *cli) clientConfig() admin.Config {
+	return admin.Config{URL: c.natsURL, Creds: c.creds, CA: c.natsCA, Options: c.natsOptions, Timeouts: c.timeouts.Timeouts}
+}
+
+func (c *cli) client() *admin.Client { return admin.New(c.clientConfig()) }
+
+// report prints an error as one line, in JSON if that was requested.
+func (c *cli) report(err error, args []string) {
+	message := term.OneLine(err.Error())
+	if errors.Is(err, context.Canceled) {
+		message = "interrupted"
+	}
+	if fault.CodeOf(err) != fault.Usage { // a usage error is about syntax, not about a site
+		message = hints.SaidTo(c.natsURL, message)
+	}
+	if c.JSON() || hasJSONFlag(args) {
+		line, _ := json.Marshal(map[string]any{ // strings always encode
+			"error": map[string]string{"code": string(fault.CodeOf(err)), "message": message},
+		})
+		_, _ = fmt.Fprintf(c.Messages, "%s\n", line)
+		return
+	}
+	_, _ = fmt.Fprintf(c.Messages, "tidemark: %s\n", message)
+}
+
+// hasJSONFlag searches for -o json in a command line that may have been parsed only in part.
+func hasJSONFlag(args []string) bool {
+	for i, arg := range args {
+		switch arg {
+		case "-ojson", "-o=json", "--output=json":
+			return true
+		case "-o", "--output":
+			if i+1 < len(args) && args[i+1] == term.FormatJSON {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// untilDenied runs a command and returns a NATS permission error at once, without waiting for --timeout.
+//
+// A denied API request fails alone, because commands like status can do without some answers. Any other denial cancels
+// the whole command, because the JetStream client cannot fail a single request.
+func (c *cli) untilDenied(ctx context.Context, command func(context.Context) error) error {
+	var denials rpc.Denials
+	ctx, cancel := context.WithCancelCause(denials.Watch(ctx))
+	defer cancel(nil)
+	c.natsOptions = []nats.Option{nats.ErrorHandler(func(_ *nats.Conn, _ *nats.Subscription, err error) {
+		if !errors.Is(err, nats.ErrPermissionViolation) {
+			return
+		}
+		said := strings.TrimPrefix(err.Error(), nats.ErrPermissionViolation.Error()+": ")
+		denied := fault.New(fault.Denied, "the user of %s has no permission for this command (NATS: %s): set --creds to the operator's key",
+			cmp.Or(c.creds, "--nats-url"), said)
+		_, subject, _ := strings.Cut(said, `Publish to "`)
+		if subject, _, _ = strings.Cut(subject, `"`); strings.HasPrefix(subject, strings.TrimSuffix(api.Requests, ">")) {
+			denials.Deny(subject, denied)
+		} else {
+			cancel(denied)
+		}
+	})}
+	err := command(ctx)
+	// A command that follows a stream returns nil when its context ends.
+	if cause := context.Cause(ctx); fault.CodeOf(cause) == fault.Denied && (err == nil || errors.Is(err, context.Canceled)) {
+		return cause
+	}
+	return err
+}

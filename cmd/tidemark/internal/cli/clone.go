@@ -1,0 +1,325 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+
+	"tidemark/cmd/tidemark/internal/admin"
+	"tidemark/cmd/tidemark/internal/flagvalue"
+	"tidemark/cmd/tidemark/internal/term"
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
+	"tidemark/internal/status/overview"
+)
+
+func newClone(c *cli) *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "clone POOL/DIR/IMAGE@SNAPSHOT NEWIMAGE", Short: "Create an image from a protected snapshot, or a directory from a moment", Args: takes(2, 2),
+		Long: `Creates an image with the size and content of a snapshot. It takes no space
+until it is written. The snapshot must be protected, and stays protected while
+it has clones; 'tidemark flatten' detaches a clone. NEWIMAGE is in the same
+directory: give its name alone or POOL/DIR/NEWIMAGE.
+
+'tidemark clone POOL/DIR --at MOMENT POOL/NEWDIR' creates a directory with all
+images as they were at one moment, and returns when it takes writes. It shares
+unchanged blocks with the first, and is a directory like any other. The clone
+of a replica is a fail-over drill: replication goes on, peers that follow the
+whole pool leave it out, and 'tidemark dir remove' throws it away.
+
+` + momentHelp,
+	}
+	at := atFlag(cmd, "clone a whole directory as of this moment")
+	ofImage := c.request(func(ctx context.Context, s *admin.Client, args []string) error {
+		return cloneImage(ctx, c, s, args[0], args[1])
+	})
+	ofDirectory := c.action(func(ctx context.Context, args []string) error {
+		return cloneDirectory(ctx, c, args[0], args[1], at.Moment)
+	})
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		if at.String() != "" {
+			return ofDirectory(cmd, args)
+		}
+		return ofImage(cmd, args)
+	}
+	cmd.ValidArgsFunction = func(cmd *cobra.Command, args []string, typed string) ([]string, cobra.ShellCompDirective) {
+		if at.String() != "" {
+			return c.complete(cmd, placeholder("clone POOL/DIR POOL/NEWDIR", len(args)), args, typed)
+		}
+		return c.complete(cmd, placeholder(cmd.Use, len(args)), args, typed)
+	}
+	return cmd
+}
+
+func cloneImage(ctx context.Context, c *cli, s *admin.Client, snapshot, newName string) error {
+	name, err := admin.ParseSnapshot(snapshot)
+	if err != nil {
+		return err
+	}
+	clone, err := admin.ParseSibling(name.DirectoryName, newName)
+	if err != nil {
+		return err
+	}
+	image, err := admin.CallByName[api.Image](ctx, s, name.DirectoryName, api.ImageClone,
+		api.ImageCloneRequest{Image: name.Image, Snapshot: name.Snapshot, NewName: clone})
+	if err != nil {
+		return s.ExplainDirectorySnapshot(ctx, name, err)
+	}
+	return c.Show(image, func(t *term.Table) { imageRows(t, image) })
+}
+
+// cloneDirectory creates a directory from a point in time of another, and waits until it accepts writes.
+func cloneDirectory(ctx context.Context, c *cli, from, to string, at api.Moment) error {
+	if strings.Contains(from, "@") {
+		return fault.New(fault.Usage, "%q names a snapshot, and --at is for a directory: leave out one of the two", from)
+	}
+	source, err := admin.ParseDirectory(from)
+	if err != nil {
+		return err
+	}
+	name, err := admin.ParseDirectory(to)
+	if err != nil {
+		return err
+	}
+	s := c.client()
+	defer s.Close()
+	d, err := createClone(ctx, c, s, source, name, at)
+	if err != nil {
+		return err
+	}
+	if d, err = awaitClone(ctx, c, s, d); err != nil {
+		return fmt.Errorf("%w; %s is still being built: `%s` gives it up", err, name, hints.Command("dir", "remove", name.String()))
+	}
+	if d.State != overview.Mapped {
+		return abandonClone(ctx, c, s, d)
+	}
+	c.Infof("%s is %s as of %s", name, source, chosenText(api.Reached{Time: d.ClonedFrom.Time, Position: d.ClonedFrom.Position}, at))
+	return c.Show(d, func(t *term.Table) { directoryRows(t, d) })
+}
+
+func createClone(ctx context.Context, c *cli, s *admin.Client, source, name events.DirectoryName, at api.Moment) (api.Directory, error) {
+	ctx, cancel := context.WithTimeout(ctx, c.timeout)
+	defer cancel()
+	d, err := s.Resolve(ctx, source)
+	if err != nil {
+		return d, err
+	}
+	found, err := admin.CallHostUnlessStalled[api.Reached](ctx, s, d, api.PastFind, at)
+	if err != nil {
+		return d, err
+	}
+	for d.Node == "" && wait.Sleep(ctx, admin.RetryDelay) { // the host answers before policy has recorded it
+		if d, err = s.Resolve(ctx, source); err != nil {
+			return d, err
+		}
+	}
+	for { // the files of an earlier clone of that name may still be being deleted
+		_, free := s.Resolve(ctx, name)
+		clone, err := admin.Call[api.Directory](ctx, s, api.DirectoryClone, api.Clone{DirectoryName: name, Source: d.ID, At: found})
+		if fault.CodeOf(err) != fault.Busy || fault.CodeOf(free) == fault.NotFound || !wait.Sleep(ctx, admin.RetryDelay) {
+			return clone, err
+		}
+	}
+}
+
+// awaitClone waits until a clone is built or an attempt has failed. --timeout bounds the time during which no node
+// works on it.
+func awaitClone(ctx context.Context, c *cli, s *admin.Client, d api.Directory) (api.Directory, error) {
+	bar := c.Progress()
+	defer bar.End()
+	for ok := time.Now(); d.State != overview.Mapped && d.Error == ""; {
+		if bar.Stage() == "" {
+			bar.Begin("building " + d.Name)
+		}
+		if !wait.Sleep(ctx, admin.RetryDelay) {
+			return d, errors.New("interrupted")
+		}
+		reqCtx, cancel := context.WithTimeout(ctx, c.timeout)
+		now, err := s.Resolve(reqCtx, events.DirectoryName{Pool: d.Pool, Path: d.Path})
+		cancel()
+		switch {
+		case fault.CodeOf(err) == fault.NotFound, err == nil && now.ID != d.ID:
+			return api.Directory{Name: d.Name}, nil
+		case err == nil && now.State == overview.Stalled:
+			err = fault.New(fault.Timeout, "%s", now.Reason)
+		case err == nil:
+			d, ok = now, time.Now()
+		}
+		if err != nil && time.Since(ok) >= c.timeout {
+			return d, err
+		}
+	}
+	return d, nil
+}
+
+// abandonClone removes a clone that could not be built, and returns the reason. A clone without an ID is already gone.
+func abandonClone(ctx context.Context, c *cli, s *admin.Client, d api.Directory) error {
+	if d.ID == "" {
+		return fmt.Errorf("%s was removed while it was built", d.Name)
+	}
+	ctx, cancel := context.WithTimeout(ctx, c.timeout)
+	defer cancel()
+	why := fmt.Errorf("%s cannot be built: %s", d.Name, strings.TrimPrefix(d.Error, "directory "+d.Name+": "))
+	removal := api.Removal{DirectoryName: events.DirectoryName{Pool: d.Pool, Path: d.Path}, Force: true}
+	if _, err := admin.Call[api.Nothing](ctx, s, api.DirectoryRemove, removal); err != nil {
+		return fmt.Errorf("%w; nor is it removed again: %w", why, err)
+	}
+	return why
+}
+
+func newFlatten(c *cli) *cobra.Command {
+	var pacing api.Pacing
+	var async bool
+	cmd := &cobra.Command{
+		Use: "flatten POOL/DIR/IMAGE", Short: "Make a clone independent of its snapshot", Args: takes(1, 1),
+		Long: `Makes a clone independent of its snapshot and waits until that is done.
+It is a job: see 'tidemark job'.
+--timeout limits the time without a progress report, not the total time.`,
+		RunE: c.action(func(ctx context.Context, args []string) error {
+			name, err := admin.ParseImage(args[0])
+			if err != nil {
+				return err
+			}
+			if async || pacing != (api.Pacing{}) {
+				return pull(ctx, c, name, pacing, async)
+			}
+			// Hosts of every release accept this request.
+			image, err := longWork[api.Image](ctx, c, name.DirectoryName, "flattening "+name.String(), api.ImageFlatten, api.ImageRequest{Image: name.Image})
+			if err != nil {
+				return err
+			}
+			return c.Show(image, func(t *term.Table) { imageRows(t, image) })
+		}),
+	}
+	cmd.Flags().BoolVar(&async, "async", false, "start the job and print it, instead of waiting for the image")
+	pacingFlags(cmd.Flags(), &pacing)
+	return cmd
+}
+
+// pull starts a flatten job, and prints either it or, when it has completed, the image.
+func pull(ctx context.Context, c *cli, name events.ImageName, pacing api.Pacing, async bool) error {
+	s := c.client()
+	defer s.Close()
+	d, job, err := startJob(ctx, c, s, name.DirectoryName, api.ImagePull, api.PullRequest{Image: name.Image, Pacing: pacing})
+	if err != nil {
+		return err
+	}
+	if async {
+		return showJob(c, job)
+	}
+	if _, err := awaitSuccess(ctx, c, s, d, job); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, c.timeout)
+	defer cancel()
+	image, err := admin.CallHostRetry[api.Image](ctx, s, d, api.ImageInfo, api.ImageRequest{Image: name.Image})
+	if err != nil {
+		return err
+	}
+	return c.Show(image, func(t *term.Table) { imageRows(t, image) })
+}
+
+// commitOptions are the flags of `commit`.
+type commitOptions struct {
+	api.CommitRequest
+	wait, pivot, keepOverlay bool
+}
+
+func newCommit(c *cli) *cobra.Command {
+	var o commitOptions
+	cmd := &cobra.Command{
+		Use: "commit POOL/DIR/IMAGE", Short: "Merge layers of an image, or a clone into its parent", Args: takes(1, 1),
+		Long: `Starts a job that merges layers while the image is in use. A layer has the name
+of the snapshot that closed it.
+
+With --top it merges the layers from --base to --top, and ends by itself. The
+snapshot --top stays. Those from --base up to it go, which --delete agrees to.
+
+With --active it merges a clone into its parent, which may have no writer. When
+the job is ready both show the same, and it waits for 'tidemark job pivot' or
+'tidemark job cancel'. What was written to the parent since the clone's snapshot
+stays as a snapshot, which --yes agrees to.
+
+An interrupt leaves the job running. While the command waits, --timeout limits
+the time without a progress report, not the total time.`,
+		RunE: c.action(func(ctx context.Context, args []string) error { return o.run(ctx, c, args[0]) }),
+	}
+	flags := cmd.Flags()
+	flags.StringVar(&o.Top, "top", "", "the highest `layer` to merge (default: the active one)")
+	flags.StringVar(&o.Base, "base", "", "the `layer` to merge into (default: the lowest one, or a clone's parent)")
+	flags.BoolVar(&o.Shallow, "shallow", false, "merge into the layer just below the top")
+	flags.BoolVar(&o.Active, "active", false, "merge the active layer: the job waits for a decision when it is ready")
+	flags.BoolVar(&o.Delete, "delete", false, "let the snapshots between the merged layers go; includes --yes")
+	flags.BoolVar(&o.Agreed, "yes", false, "agree that what was written to the parent stays only as a snapshot")
+	flags.BoolVar(&o.wait, "wait", false, "wait until the job is ready or has ended")
+	flags.BoolVar(&o.pivot, "pivot", false, "--active --wait, and pivot when it is ready")
+	flags.BoolVar(&o.keepOverlay, "keep-overlay", false, "--active --wait, and cancel when it is ready: the clone goes on")
+	pacingFlags(flags, &o.Pacing)
+	return cmd
+}
+
+// check rejects contradictory flags. The host checks everything that depends on the image.
+func (o commitOptions) check() error {
+	switch {
+	case o.pivot && o.keepOverlay:
+		return fault.New(fault.Usage, "--pivot and --keep-overlay exclude each other: they are two ways to end the job")
+	case o.Shallow && o.Base != "":
+		return fault.New(fault.Usage, "--shallow and --base exclude each other: both say which layer is merged into")
+	}
+	return nil
+}
+
+func (o commitOptions) run(ctx context.Context, c *cli, image string) error {
+	name, err := admin.ParseImage(image)
+	if err != nil {
+		return err
+	}
+	if err := o.check(); err != nil {
+		return err
+	}
+	decides := o.pivot || o.keepOverlay
+	o.Image, o.Active = name.Image, o.Active || decides
+	s := c.client()
+	defer s.Close()
+	d, job, err := startJob(ctx, c, s, name.DirectoryName, api.ImageCommit, o.CommitRequest)
+	if err == nil && (o.wait || decides) {
+		job, err = awaitSuccess(ctx, c, s, d, job)
+	}
+	if err == nil && decides {
+		verb := events.JobCancel
+		if o.pivot {
+			verb = events.JobPivot
+		}
+		job, err = endJob(ctx, c, s, d, job, api.JobVerbRequest{Verb: verb})
+	}
+	if err != nil {
+		return err
+	}
+	return showJob(c, job)
+}
+
+// startJob sends the request that starts a job to the host of a directory.
+func startJob(ctx context.Context, c *cli, s *admin.Client, name events.DirectoryName, request string, body any) (api.Directory, api.Job, error) {
+	ctx, cancel := context.WithTimeout(ctx, c.timeout)
+	defer cancel()
+	d, err := s.Resolve(ctx, name)
+	if err != nil {
+		return d, api.Job{}, err
+	}
+	job, err := admin.CallHostRetry[api.Job](ctx, s, d, request, body)
+	return d, job, err
+}
+
+// pacingFlags defines the flags for a new job's bandwidth and error policy.
+func pacingFlags(flags *pflag.FlagSet, p *api.Pacing) {
+	flags.Var((*flagvalue.Rate)(&p.Bandwidth), "bandwidth", "bytes per second that the job may copy, like 10MiB; 0: no bound")
+	flags.Var((*flagvalue.ErrorPolicy)(&p.OnError), "on-error", "when a read or a write fails: report (fail; the default), stop (pause), or retry")
+}

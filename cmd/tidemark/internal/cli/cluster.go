@@ -1,0 +1,528 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"tidemark/cmd/tidemark/internal/admin"
+	"tidemark/cmd/tidemark/internal/server"
+	"tidemark/cmd/tidemark/internal/term"
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/quorum"
+	"tidemark/internal/base/redact"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/cluster/site"
+	"tidemark/internal/daemon/streamrepair"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
+	"tidemark/internal/status/overview"
+	"tidemark/internal/stream/natsd"
+)
+
+func newCluster(c *cli) *cobra.Command {
+	return group("cluster", "Keep directories at several nodes of a site",
+		newClusterSet(c),
+		newClusterStatus(c),
+		newClusterResolve(c),
+		newClusterNodes(c), newClusterRemove(c), newClusterRescue(c),
+	)
+}
+
+// copiesPollInterval is how often `cluster set --wait` polls.
+const copiesPollInterval = 200 * time.Millisecond
+
+func newClusterSet(c *cli) *cobra.Command {
+	var masters, slaves int
+	var soft, softMaster string
+	var wait bool
+	cmd := &cobra.Command{
+		Use: "set POOL/DIR", Short: "Say how many copies a directory has at the site's nodes", Args: takes(1, 1),
+		Long: `Gives a directory copies at several nodes, in different zones where there are enough.
+
+One master is the owner, and serves the images; another takes over when it dies. Writes need a
+majority of the masters: 3 survive one death, 2 survive none. Slaves have no vote, and do not take
+over. The soft slave is one more copy, at the node that you name; --soft-slave '' drops it.
+
+The soft master is such a copy too, and its exports take writes even without a quorum. Its node
+keeps them until the owner can be reached. Where another has written to the same object meanwhile
+they are refused, and kept as a conflict image. After --soft-master '' the node delivers the rest.
+
+What you leave out stays as it is. The command returns when the wish is stored; the copies are then
+made in the background, and a new master votes once its copy is complete.`,
+	}
+	cmd.Flags().IntVar(&masters, "masters", 0, "copies that vote and can take over, the owner among them")
+	cmd.Flags().IntVar(&slaves, "slaves", 0, "copies that only follow")
+	cmd.Flags().StringVar(&soft, "soft-slave", "", "the `NODE` that has one more copy, which is read there however old it is; '': none")
+	cmd.Flags().StringVar(&softMaster, "soft-master", "", "the `NODE` that has one more copy, which is written there without a quorum; '': none")
+	cmd.Flags().BoolVar(&wait, "wait", false, "return when all copies are there and sound, at most after --timeout")
+	cmd.RunE = c.requestDirectory(func(ctx context.Context, s *admin.Client, name events.DirectoryName) error {
+		request := api.ClusterSettings{DirectoryName: name}
+		if cmd.Flags().Changed("masters") {
+			request.Masters = &masters
+		}
+		if cmd.Flags().Changed("slaves") {
+			request.Slaves = &slaves
+		}
+		if cmd.Flags().Changed("soft-slave") {
+			request.SoftSlave = &soft
+		}
+		if cmd.Flags().Changed("soft-master") {
+			request.SoftMaster = &softMaster
+		}
+		if request == (api.ClusterSettings{DirectoryName: name}) && !wait {
+			return fault.New(fault.Usage, "nothing to set: give --masters, --slaves, --soft-slave or --soft-master")
+		}
+		reply, err := admin.Call[api.ClusterSetReply](ctx, s, api.ClusterSet, request)
+		if err != nil {
+			return err
+		}
+		if wait {
+			reply.Cluster, err = awaitCopies(ctx, s, name, reply.Cluster)
+		}
+		// Print the warnings with JSON too, so that scripts do not miss them. A JSON error must be alone on stderr.
+		if err == nil || !c.JSON() {
+			for _, warning := range reply.Warnings {
+				_, _ = fmt.Fprintln(c.Messages, "warning: "+warning) // messages are best effort
+			}
+		}
+		if err != nil {
+			return err
+		}
+		return c.Show(reply, func(t *term.Table) { clusterRows(t, reply.Cluster) })
+	})
+	return cmd
+}
+
+// awaitCopies polls until a directory has all its copies.
+func awaitCopies(ctx context.Context, s *admin.Client, name events.DirectoryName, last api.Cluster) (api.Cluster, error) {
+	for !last.Whole() && wait.Sleep(ctx, copiesPollInterval) {
+		now, err := admin.Call[api.Cluster](ctx, s, api.ClusterStatus, name)
+		if err == nil {
+			last = now
+		} else if ctx.Err() == nil {
+			return last, err
+		}
+	}
+	if last.Whole() {
+		return last, nil
+	}
+	return last, fault.New(fault.Timeout, "the copies of %s are set, and not all there yet (%s): `%s` shows how far they are",
+		name, cmp.Or(last.Reason, last.Pending, "not all are sound"), hints.Command("cluster", "status", name.String()))
+}
+
+func newClusterStatus(c *cli) *cobra.Command {
+	return &cobra.Command{
+		Use: "status POOL/DIR", Short: "Show a directory's copies at the site's nodes, and what they agree on", Args: takes(1, 1),
+		Long: `Asks each copy where it stands, and applies the quorum rule to the answers.
+
+The quorum position is the highest that a majority of the masters holds, and the focus the first
+master that stands just there. A copy is sound, absent (its first sync has not ended), faulty,
+pending (it has not answered) or gone (its node does not run; its last commit position is shown).
+Of a soft master that answers it shows what was written there and has not reached the owner.`,
+		RunE: c.requestDirectory(func(ctx context.Context, s *admin.Client, name events.DirectoryName) error {
+			status, err := admin.Call[api.Cluster](ctx, s, api.ClusterStatus, name)
+			if err != nil {
+				return err
+			}
+			return c.Show(status, func(t *term.Table) { clusterRows(t, status) })
+		}),
+	}
+}
+
+func undelivered(l api.SoftLog) string {
+	text := "nothing at " + l.Node
+	if l.Unknown {
+		text = "not known at " + l.Node
+	} else if l.Writes > 0 {
+		text = fmt.Sprintf("%s at %s, writes: %d", overview.Size(l.Bytes), l.Node, l.Writes)
+	}
+	if l.Refused > 0 {
+		text += fmt.Sprintf("; refused and kept: %d", l.Refused)
+	}
+	return strings.TrimSuffix(text+"; "+term.OneLine(l.Error), "; ")
+}
+
+func clusterRows(t *term.Table, c api.Cluster) {
+	t.Row("directory:", c.Directory)
+	t.Row("masters:", fmt.Sprintf("%d, with a quorum of %d", c.Masters, c.Quorum))
+	t.Row("slaves:", c.Slaves)
+	if c.Focus != nil && c.Position != nil {
+		t.Row("outcome:", fmt.Sprintf("%s at %s, focus %s", c.Outcome, c.Position, *c.Focus))
+	} else {
+		t.Row("outcome:", strings.TrimSuffix(fmt.Sprintf("%s: %s", c.Outcome, c.Reason), ": "))
+	}
+	t.Row("flags:", cmp.Or(strings.Trim(fmt.Sprint(c.Flags), "[]"), "-"))
+	if c.SoftFocus != "" {
+		t.Row("soft focus:", c.SoftFocus)
+	}
+	for _, l := range c.SoftLogs {
+		t.Row("undelivered:", undelivered(l))
+	}
+	if c.Pending != "" {
+		t.Row("pending:", c.Pending)
+	}
+	t.Gap()
+	t.Row("NODE", "ZONE", "ROLE", "STATE", "POSITION", "NOTE")
+	for _, m := range c.Nodes {
+		var notes []string
+		if m.Node == c.Owner {
+			notes = append(notes, "owner")
+		}
+		if m.Age != nil {
+			notes = append(notes, overview.Seconds(*m.Age)+" old")
+		}
+		if m.Leaving {
+			notes = append(notes, "to be replaced")
+		}
+		if m.Error != "" {
+			notes = append(notes, term.OneLine(m.Error))
+		}
+		t.Row(m.Node, cmp.Or(m.Zone, "-"), string(m.Role), m.State, m.Position, cmp.Or(strings.Join(notes, "; "), "-"))
+	}
+}
+
+// resolveNodesMax bounds the nodes and masters of `cluster resolve`.
+const resolveNodesMax = 1024
+
+func newClusterResolve(c *cli) *cobra.Command {
+	var masters int
+	cmd := &cobra.Command{
+		Use:   "resolve --masters N NODE...",
+		Short: "Apply the quorum rule to copies that you describe",
+		Long: `Shows what a set of copies would agree on. It asks no site.
+
+A NODE is ROLE:POSITION. The roles are M (master), S (slave), SS (soft slave), SM (soft
+master), SUP (super-root), CA (cache), DU (dummy) and NONE. A position is a number, TAG.ENTRY,
+or - for a copy that holds nothing. It may be followed by ! (faulty), (inv) (of another
+history) or (wait) (has not answered yet). Nodes are numbered from 0.`,
+		Args: takes(1, resolveNodesMax),
+		RunE: func(_ *cobra.Command, args []string) error {
+			if masters < 0 || masters > resolveNodesMax {
+				return fault.New(fault.Usage, "--masters %d: it is 0 to %d", masters, resolveNodesMax)
+			}
+			nodes, err := quorum.Parse(strings.Join(args, " "))
+			if err != nil {
+				return err
+			}
+			r, err := quorum.Resolve(masters, nodes)
+			if err != nil {
+				return err
+			}
+			shown := resolutionOf(r)
+			return c.Show(shown, shown.rows)
+		},
+	}
+	cmd.Flags().IntVar(&masters, "masters", 0, "how many masters the directory is to have (default: those that are given)")
+	return cmd
+}
+
+// resolution is the output of `cluster resolve`. Absent values are null.
+type resolution struct {
+	Outcome  events.Outcome `json:"outcome"`
+	Position any            `json:"position"` // a number, as it was given, or TAG.ENTRY
+	// QuorumPosition is Position, under the name that `cluster status` has for it.
+	QuorumPosition any           `json:"quorum_position"`
+	Quorum         int           `json:"quorum"`
+	Focus          any           `json:"focus"`
+	SoftFocus      any           `json:"soft_focus"` // or "conflict"
+	Readers        []int         `json:"readers"`
+	Flags          []quorum.Flag `json:"flags"`
+}
+
+func resolutionOf(r quorum.Resolution) resolution {
+	out := resolution{
+		Outcome: r.Outcome, Quorum: r.Quorum, Focus: shownFocus(r.Focus), SoftFocus: shownFocus(r.SoftFocus),
+		Readers: term.List(r.Readers), Flags: term.List(r.Flags),
+	}
+	switch {
+	case r.Focus == quorum.NoFocus:
+	case r.Position.Tag() == 0:
+		out.Position = uint64(r.Position)
+	default:
+		out.Position = r.Position.String()
+	}
+	out.QuorumPosition = out.Position
+	return out
+}
+
+func shownFocus(index int) any {
+	switch index {
+	case quorum.NoFocus:
+		return nil
+	case quorum.Conflict:
+		return "conflict"
+	}
+	return index
+}
+
+func (r resolution) rows(t *term.Table) {
+	orNone := func(v any) any {
+		if v == nil || v == "" {
+			return "-"
+		}
+		return v
+	}
+	var readers, flags []string
+	for _, i := range r.Readers {
+		readers = append(readers, strconv.Itoa(i))
+	}
+	for _, f := range r.Flags {
+		flags = append(flags, string(f))
+	}
+	t.Row("OUTCOME", "POSITION", "QUORUM", "FOCUS", "SOFT FOCUS", "READERS", "FLAGS")
+	t.Row(r.Outcome, orNone(r.Position), r.Quorum, orNone(r.Focus), orNone(r.SoftFocus), orNone(strings.Join(readers, ",")), orNone(strings.Join(flags, ",")))
+}
+
+const (
+	removalPollInterval = 500 * time.Millisecond
+	// removalCallTimeout bounds one request, which may have gone to the node that has just left.
+	removalCallTimeout = 8 * time.Second
+)
+
+func newClusterNodes(c *cli) *cobra.Command {
+	return &cobra.Command{
+		Use: "nodes", Short: "List the nodes whose NATS servers keep the site's streams", Args: takes(0, 0),
+		Long: `CURRENT says that a node has caught up with all streams that it keeps. The LEADER decides
+where streams are kept. UNDER-REPLICATED counts those of a node's streams that have fewer
+than three current replicas: stop another node only while that is 0 and all are current.`,
+		RunE: c.request(func(ctx context.Context, s *admin.Client, _ []string) error {
+			all, err := admin.Call[api.Servers](ctx, s, api.ServerList, api.Nothing{})
+			if admin.IsNoResponder(err) && !s.InEmbeddedCluster() {
+				return fault.New(fault.NotFound, "NATS at %s is no cluster of nodes that were started with --cluster-listen: `tidemark status` shows the site", redact.URL(s.URL()))
+			} else if err != nil {
+				return err
+			}
+			return c.Show(all, func(t *term.Table) { serverRows(t, all) })
+		}),
+	}
+}
+
+func serverRows(t *term.Table, all api.Servers) {
+	t.Row("NODE", "ZONE", "ONLINE", "CURRENT", "LEADER", "STREAMS", "UNDER-REPLICATED")
+	for _, s := range all.Servers {
+		t.Row(cmp.Or(s.Node, "("+s.ID+")"), s.Zone, s.Online, s.Current, s.Leader, s.Streams, s.Short)
+	}
+	if all.Leaderless > 0 {
+		t.Line(fmt.Sprintf("%d streams have no leader, and are not counted", all.Leaderless))
+	}
+	if len(all.Removed) > 0 {
+		t.Line("removed: " + strings.Join(all.Removed, ", "))
+	}
+}
+
+func newClusterRemove(c *cli) *cobra.Command {
+	var force bool
+	cmd := &cobra.Command{
+		Use: "remove NODE", Short: "Take a node out of the site for good", Args: takes(1, 1),
+		Long: `Moves the directories and the streams of a node, running or dead, to the others, and
+returns when each stream has three current replicas again. A node that runs then stops.
+Neither its name nor its data folder can be used in the site again.
+
+Three other nodes must run: to replace one of three, start the new one first. The
+command can be interrupted and repeated. --timeout is for how long the site may not answer.`,
+	}
+	cmd.RunE = c.action(func(ctx context.Context, args []string) error {
+		if err := events.CheckName(args[0]); err != nil {
+			return fault.New(fault.Usage, "node: %w", err)
+		}
+		r := &nodeRemoval{cli: c, site: c.client(), node: args[0]}
+		defer r.site.Close()
+		if err := r.run(ctx, force); err != nil {
+			return err
+		}
+		return c.ShowRemoved(r.node)
+	})
+	cmd.Flags().BoolVar(&force, "force", false, "go on though directories are left with fewer copies than they are to have, or none")
+	return cmd
+}
+
+// nodeRemoval is one run of `cluster remove`.
+type nodeRemoval struct {
+	cli      *cli
+	site     *admin.Client
+	node     string
+	lastLine string // the last line of progress
+}
+
+func (r *nodeRemoval) run(ctx context.Context, force bool) error {
+	if _, err := r.site.Connect(); err != nil {
+		return err
+	}
+	// Check first, so that nothing moves for a removal that would be refused. A node that uses --nats-url has no server.
+	hasServer := r.site.InEmbeddedCluster()
+	var noServer error
+	if hasServer {
+		err := pollRemoval(ctx, r, api.ServerRemove, api.ServerRemoval{Node: r.node, Check: true}, func(api.Removing) string { return "" })
+		if fault.CodeOf(err) == fault.NotFound {
+			hasServer, noServer = false, err
+		} else if err != nil {
+			return err
+		}
+	}
+	held := false
+	err := pollRemoval(ctx, r, api.NodeRetire, api.Retirement{Node: r.node, Force: force}, func(left api.Retiring) string {
+		if left.Directories == 0 {
+			return ""
+		}
+		held = true
+		return strings.TrimSuffix(fmt.Sprintf("%s still holds %d directories: %s", r.node, left.Directories, left.Waiting), ": ")
+	})
+	switch {
+	case err != nil && (!hasServer || fault.CodeOf(err) != fault.NotFound): // a server's node may be unknown to policy
+		return err
+	case noServer != nil && !held:
+		return noServer
+	case !hasServer:
+		r.cli.Infof("%s holds nothing any more: stop its processes. If a server of an outside NATS cluster leaves with it, add another first, then `nats server cluster peer-remove` it", r.node)
+		return nil
+	}
+	return pollRemoval(ctx, r, api.ServerRemove, api.ServerRemoval{Node: r.node}, func(left api.Removing) string {
+		if left.Done {
+			return ""
+		}
+		return fmt.Sprintf("%s still keeps %d streams; %d are being copied", r.node, left.Streams, left.Short)
+	})
+}
+
+// pollRemoval repeats a request and prints the remaining work until left returns "". It tolerates elections and a
+// departing server for up to --timeout.
+func pollRemoval[Reply any](ctx context.Context, r *nodeRemoval, subject string, request any, left func(Reply) string) error {
+	for answered := time.Now(); ; {
+		reqCtx, cancel := context.WithTimeout(ctx, min(r.cli.timeout, removalCallTimeout))
+		reply, err := admin.Call[Reply](reqCtx, r.site, subject, request)
+		cancel()
+		code := fault.CodeOf(err)
+		transient := code == fault.Timeout || code == fault.NoQuorum || code == fault.NotReady
+		if err != nil && (!transient || time.Since(answered) > r.cli.timeout) {
+			return err
+		}
+		if err == nil {
+			line := left(reply)
+			if line == "" {
+				return nil
+			}
+			if answered = time.Now(); line != r.lastLine && !r.cli.NoProgress {
+				r.lastLine = line
+				r.cli.Infof("%s", line)
+			}
+		}
+		if !wait.Sleep(ctx, removalPollInterval) {
+			return fmt.Errorf("%s is not removed yet; the same command goes on with it: %w", r.node, ctx.Err())
+		}
+	}
+}
+
+// rescueResult is the output of `cluster rescue`.
+type rescueResult struct {
+	*streamrepair.Rescue
+	Done bool `json:"done"`
+}
+
+func newClusterRescue(c *cli) *cobra.Command {
+	var data string
+	var yes bool
+	cmd := &cobra.Command{
+		Use:   "rescue --data DIR",
+		Short: "Make a site of one node, when most nodes are lost for good",
+		Long: `Turns the folder of one stopped node into a site of one node. Use it only when a
+majority of the nodes will never return: writes that only they had are lost.
+
+The command shows how far this node has each directory, and which it has no copy
+of, and asks before it changes anything. It deletes nothing: the node's NATS store
+moves to DIR/nats/aside. It can be interrupted and repeated.
+
+Afterwards start the node with its usual flags. It runs alone, and refuses the old
+nodes. To grow again, start two empty nodes with new names, and restart it.`,
+		Args: takes(0, 0),
+	}
+	cmd.RunE = c.action(func(ctx context.Context, _ []string) error {
+		if data == "" {
+			return fault.New(fault.Usage, "say with --data which folder the surviving node keeps its data in")
+		}
+		cfg := natsd.Config{Name: "rescue", Dir: site.Node{Data: data}.NATSDir(), Log: c.Logger(slog.LevelError)}
+		if _, err := os.Stat(cfg.Dir); err != nil { // before the locks are created in it
+			return fault.New(fault.NotFound, "--data %s is not the folder of a node that ran with --cluster-listen: %w", data, err)
+		}
+		release, err := server.LockAll(data)
+		if err != nil {
+			return err
+		}
+		defer release()
+		return c.rescue(ctx, cfg, data, yes)
+	})
+	cmd.Flags().StringVar(&data, "data", "", "data `folder` of the surviving node")
+	cmd.Flags().BoolVar(&yes, "yes", false, "do not ask for confirmation")
+	return cmd
+}
+
+func (c *cli) rescue(ctx context.Context, cfg natsd.Config, data string, yes bool) error {
+	if err := natsd.Settle(cfg); err != nil {
+		return err
+	}
+	if node, err := natsd.Rescued(cfg.Dir); err != nil {
+		return err
+	} else if node != "" {
+		c.Infof("%s has been rescued already: start node %s with its usual flags", data, node)
+		return c.Show(rescueResult{Done: true}, func(*term.Table) {})
+	}
+	plan, err := streamrepair.PlanRescue(ctx, cfg, data)
+	if err != nil {
+		return err
+	}
+	rows := func(t *term.Table) { rescueRows(t, plan) }
+	if !yes {
+		err := c.Show(rescueResult{Rescue: plan}, rows)
+		if err == nil && !c.Confirm("Go on without the other nodes, for good?") {
+			err = fault.New(fault.NotReady, "nothing was changed: --yes carries this plan out")
+		}
+		if err != nil {
+			return errors.Join(err, plan.Discard())
+		}
+	}
+	if err := plan.CarryOut(ctx); err != nil {
+		return fmt.Errorf("the rescue is not complete, and the same command goes on with it: %w", err)
+	}
+	if yes {
+		err = c.Show(rescueResult{plan, true}, rows)
+	}
+	c.Infof("done; the old NATS store is kept in %s. Now start node %s with its usual flags", plan.Kept, plan.Node)
+	return err
+}
+
+func rescueRows(t *term.Table, plan *streamrepair.Rescue) {
+	lost := cmp.Or(strings.Join(plan.LostNodes, ", "), "all other nodes, whose names this folder does not know")
+	t.Line(fmt.Sprintf("Site %s goes on with node %s alone. Removed for good: %s.", plan.Site, plan.Node, lost))
+	t.Gap()
+	t.Row("DIRECTORY", "ROLE", "FROM", "UP TO", "WRITTEN", "LATER WRITES")
+	for _, d := range plan.Directories {
+		position, written, later := "", "", "none known"
+		if d.Source != streamrepair.FromNothing {
+			position, written = d.Position.String(), d.Time.Time().UTC().Format(time.RFC3339)
+		}
+		if d.Missing {
+			later = "MISSING"
+		}
+		t.Row(d.Name, d.Role, d.Source, position, written, later)
+	}
+	t.Gap()
+	for _, d := range plan.Directories {
+		for _, note := range d.Notes {
+			t.Line(d.Name + ": " + note)
+		}
+	}
+	for _, warning := range plan.Warnings {
+		t.Line(warning)
+	}
+	t.Line("Whatever the others did while this node was down or lagging is missing, and not listed: writes, directories, settings, removed peers.")
+	t.Line("Replicas of these primaries stop following until `tidemark mirror resync`. One that has more shows a split brain.")
+}

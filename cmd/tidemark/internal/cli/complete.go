@@ -1,0 +1,302 @@
+package cli
+
+import (
+	"context"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+
+	"tidemark/cmd/tidemark/internal/admin"
+	"tidemark/cmd/tidemark/internal/server"
+	"tidemark/cmd/tidemark/internal/term"
+	"tidemark/events"
+	"tidemark/internal/proto/api"
+)
+
+// addCompletion prepares the commands for a shell's completion request. The placeholder in the help text determines the
+// candidates for an argument or a flag.
+func (c *cli) addCompletion(root *cobra.Command) {
+	eachCommand(root, func(cmd *cobra.Command) {
+		if cmd.ValidArgsFunction == nil && !isGroup(cmd) {
+			cmd.ValidArgsFunction = func(cmd *cobra.Command, args []string, typed string) ([]string, cobra.ShellCompDirective) {
+				return c.complete(cmd, placeholder(cmd.Use, len(args)), args, typed)
+			}
+		}
+		cmd.LocalFlags().VisitAll(func(f *pflag.Flag) {
+			var kind string
+			kind, f.Usage = pflag.UnquoteUsage(f) // the shell would show the backquotes
+			// This fails only for a flag that has its own function already.
+			_ = cmd.RegisterFlagCompletionFunc(f.Name, func(cmd *cobra.Command, args []string, typed string) ([]string, cobra.ShellCompDirective) {
+				if words := flagWords(f.Name); words != nil {
+					return matching(words, typed, f.Value.Type() == "stringSlice")
+				}
+				return c.complete(cmd, kind, args, typed)
+			})
+		})
+	})
+}
+
+// placeholder returns the word of a usage line that stands for argument n, or "".
+func placeholder(use string, n int) string {
+	use, _, _ = strings.Cut(use, " --")
+	words := strings.Fields(use)[1:]
+	if strings.Contains(use, "…") {
+		n = min(n, len(words)-1)
+	}
+	if n >= len(words) {
+		return ""
+	}
+	return words[n]
+}
+
+// flagWords returns the values of a flag that takes fixed words.
+func flagWords(flag string) []string {
+	var streams []string
+	for _, s := range events.SiteStreams() {
+		streams = append(streams, s.Name)
+	}
+	return map[string][]string{
+		"output":                   {term.FormatTable, term.FormatJSON},
+		"durability":               server.Durabilities(),
+		"log-level":                {"debug", "info", "warn", "error"},
+		"services":                 server.AllServices(),
+		"direction":                {string(events.ReceiveAndSend), string(events.ReceiveOnly)},
+		"by":                       {string(events.BalanceCount), string(events.BalanceSize), string(events.BalanceWrites)},
+		"reads":                    {readsStrict, readsLenient},
+		"cache":                    {server.CacheNone, server.CacheWriteback},
+		"check":                    {"nagios"},
+		"on-error":                 namesOf(events.ErrorPolicies(), func(p events.ErrorPolicy) string { return string(p) }),
+		"stream":                   streams,
+		"writethrough-until-flush": {"true", "false", "default"},
+	}[flag]
+}
+
+// complete returns the candidates for a placeholder. It prints no errors: they would garble the prompt.
+func (c *cli) complete(cmd *cobra.Command, kind string, args []string, typed string) ([]string, cobra.ShellCompDirective) {
+	switch {
+	case strings.Contains(kind, "FILE"), kind == "LIST", kind == "file":
+		return nil, cobra.ShellCompDirectiveDefault
+	case kind == "DIR", kind == "folder":
+		return nil, cobra.ShellCompDirectiveFilterDirs
+	case kind == "FEATURE":
+		return matching(events.Features(), typed, false)
+	case c.checkFlags() != nil:
+		return nil, cobra.ShellCompDirectiveNoFileComp
+	}
+	wait := c.timeouts.Completion
+	if cmd.Flags().Changed("timeout") {
+		wait = c.timeout
+	}
+	ctx, cancel := context.WithTimeout(cmd.Context(), wait)
+	defer cancel()
+	found := make(chan []string, 1)
+	go func() { // connecting cannot be cancelled
+		s := c.client()
+		defer s.Close()
+		found <- nameSearch{s, strings.TrimPrefix(cmd.CommandPath(), "tidemark "), args, typed}.names(ctx, kind)
+	}()
+	select {
+	case names := <-found:
+		return matching(names, typed, strings.HasSuffix(kind, ",…"))
+	case <-time.After(wait + admin.RetryDelay): // partial results arrive just after the deadline
+		return nil, cobra.ShellCompDirectiveNoFileComp
+	}
+}
+
+// matching returns the names that continue the typed text or, in a list, the text after its last comma.
+func matching(names []string, typed string, isList bool) ([]string, cobra.ShellCompDirective) {
+	head := ""
+	if isList {
+		head = typed[:strings.LastIndex(typed, ",")+1]
+	}
+	var matches []string
+	directive := cobra.ShellCompDirectiveNoFileComp
+	for _, name := range names {
+		if !strings.HasPrefix(head+name, typed) {
+			continue
+		}
+		matches = append(matches, head+name)
+		if strings.HasSuffix(name, "/") || strings.HasSuffix(name, "@") {
+			directive |= cobra.ShellCompDirectiveNoSpace
+		}
+	}
+	slices.Sort(matches)
+	return slices.Compact(matches), directive
+}
+
+// nameSearch queries a site for the names that complete a word. A failed request adds no names.
+type nameSearch struct {
+	site    *admin.Client
+	command string   // like "snap create"
+	args    []string // the arguments before the word
+	typed   string
+}
+
+func (n nameSearch) names(ctx context.Context, kind string) []string {
+	switch kind {
+	case "PEER", "site,…":
+		return n.peers(ctx)
+	case "site":
+		if site, err := admin.Call[api.Site](ctx, n.site, api.SiteInfo, api.Nothing{}); err == nil {
+			return append(n.peers(ctx), site.Name)
+		}
+	case "node":
+		instances, _ := n.site.Instances(ctx)
+		return namesOf(instances, func(i api.Instance) string { return i.Node })
+	}
+	switch {
+	case kind == "ID" && n.command == "journal disconnect" && len(n.args) > 0:
+		return n.clients(ctx)
+	case kind == "[CLIENT]":
+		return n.knownClients(ctx)
+	case kind == "layer" && len(n.args) > 0:
+		return n.layers(ctx)
+	case kind == "moment" && len(n.args) > 0:
+		return n.marks(ctx)
+	case !strings.Contains(kind, "POOL"), n.command == "pool create":
+		return nil
+	case kind == "POOL":
+		return n.pools(ctx, "")
+	case n.command == "mirror add":
+		return n.available(ctx)
+	}
+	return n.paths(ctx, kind)
+}
+
+func (n nameSearch) pools(ctx context.Context, suffix string) []string {
+	pools, _ := admin.Call[[]api.Pool](ctx, n.site, api.PoolList, api.Nothing{})
+	return namesOf(pools, func(p api.Pool) string { return p.Pool + suffix })
+}
+
+// peers returns the peers of the pool in the first argument, or of all pools if there is none yet.
+func (n nameSearch) peers(ctx context.Context) []string {
+	var names []string
+	for _, pool := range n.pools(ctx, "") {
+		if len(n.args) == 0 || strings.HasPrefix(n.args[0]+"/", pool+"/") {
+			peers, _ := admin.Call[[]api.Peer](ctx, n.site, api.PeerList, api.Pool{Pool: pool})
+			names = append(names, namesOf(peers, func(p api.Peer) string { return p.Site })...)
+		}
+	}
+	return names
+}
+
+// clients returns the clients of the journal in the first argument.
+func (n nameSearch) clients(ctx context.Context) []string {
+	name, err := admin.ParseDirectory(n.args[0])
+	if err != nil {
+		return nil
+	}
+	j, _ := admin.CallByName[api.JournalState](ctx, n.site, name, api.JournalStatus, api.Nothing{})
+	return namesOf(j.Clients, func(c api.JournalClient) string { return c.ID })
+}
+
+// knownClients returns the ids and names of the gateways and programs of the directory in the first argument.
+func (n nameSearch) knownClients(ctx context.Context) (names []string) {
+	name, err := admin.ParseDirectory(n.args[0])
+	if err != nil {
+		return nil
+	}
+	all, _ := admin.CallByName[[]api.KnownClient](ctx, n.site, name, api.ClientList, api.Nothing{})
+	for _, c := range all {
+		names = append(names, c.ID.String(), c.Name)
+	}
+	return names
+}
+
+// layers returns the snapshots of the image in the first argument, by their names alone.
+func (n nameSearch) layers(ctx context.Context) []string {
+	name, err := admin.ParseImage(n.args[0])
+	if err != nil {
+		return nil
+	}
+	snapshots, _ := admin.CallByName[[]api.Snapshot](ctx, n.site, name.DirectoryName, api.SnapList, api.ImageRequest{Image: name.Image})
+	return namesOf(snapshots, func(s api.Snapshot) string { return s.Snapshot })
+}
+
+// available returns the directories of peers that this site does not follow yet.
+func (n nameSearch) available(ctx context.Context) []string {
+	pool, _, ok := strings.Cut(n.typed, "/")
+	if !ok {
+		return n.pools(ctx, "/")
+	}
+	found, _ := n.site.Available(ctx, pool)
+	open := slices.DeleteFunc(found.Directories, func(d api.AvailableDirectory) bool { return d.Followed })
+	return namesOf(open, func(d api.AvailableDirectory) string { return d.Directory })
+}
+
+// paths returns directories, or what is in them. For a name that is to be created it returns the possible beginnings.
+func (n nameSearch) paths(ctx context.Context, kind string) []string {
+	dirs, _ := n.site.ListDirectories(ctx, api.PoolFilter{})
+	name := func(d api.Directory) string { return d.Name }
+	inside := func(d api.Directory) string { return strings.TrimSuffix(d.Name, "/") + "/" }
+	path, _, _ := strings.Cut(n.typed, "@")
+	around := func(d api.Directory) bool { return strings.HasPrefix(path+"/", inside(d)) }
+	dirs = slices.DeleteFunc(dirs, func(d api.Directory) bool { return !around(d) && !strings.HasPrefix(inside(d), n.typed) })
+	switch {
+	case n.command == "dir create", n.command == "image create", kind == "POOL/NEWDIR":
+		return append(n.pools(ctx, "/"), namesOf(dirs, inside)...)
+	case strings.Contains(kind, "[/DIR]"):
+		return append(n.pools(ctx, ""), namesOf(dirs, name)...)
+	case !strings.Contains(kind, "IMAGE"):
+		return namesOf(dirs, name)
+	}
+	var names []string
+	if len(dirs) > admin.ConcurrentCallsMax { // too many to query: the user picks a directory first
+		names = namesOf(dirs, inside)
+		dirs = slices.DeleteFunc(dirs, func(d api.Directory) bool { return !around(d) })
+	}
+	return append(names, n.contents(ctx, kind, dirs)...)
+}
+
+// contents returns the images, removed images or snapshots of directories.
+func (n nameSearch) contents(ctx context.Context, kind string, dirs []api.Directory) []string {
+	var names []string
+	wholeDirectory := strings.Contains(kind, "[/IMAGE]")
+	suffix := ""
+	switch {
+	case strings.HasPrefix(n.command, "mirror trash"):
+		for _, a := range admin.CallHosts[api.Trash](ctx, n.site, dirs, api.TrashList) {
+			names = append(names, namesOf(a.Reply.Images, func(i api.RemovedImage) string { return i.Name })...)
+		}
+		return names
+	case n.command == "snap create":
+		suffix = "@"
+	case strings.Contains(kind, "@"):
+		for _, a := range admin.CallHosts[[]api.Snapshot](ctx, n.site, dirs, api.SnapList) {
+			for _, s := range a.Reply {
+				if names = append(names, s.Name); s.Group && wholeDirectory {
+					names = append(names, a.Directory.Name+"@"+s.Snapshot)
+				}
+			}
+		}
+		return names
+	}
+	for _, a := range admin.CallHosts[[]api.Image](ctx, n.site, dirs, api.ImageList) {
+		names = append(names, namesOf(a.Reply, func(i api.Image) string { return i.Name + suffix })...)
+		if wholeDirectory {
+			names = append(names, a.Directory.Name+suffix)
+		}
+	}
+	return names
+}
+
+func namesOf[T any](all []T, name func(T) string) []string {
+	names := make([]string, len(all))
+	for i, one := range all {
+		names[i] = name(one)
+	}
+	return names
+}
+
+// marks returns the marks of the directory in the first argument.
+func (n nameSearch) marks(ctx context.Context) []string {
+	name, err := admin.ParseDirectory(n.args[0])
+	if err != nil {
+		return nil
+	}
+	past, _ := admin.CallByName[api.Past](ctx, n.site, name, api.PastInfo, api.Nothing{})
+	return namesOf(past.Marks, func(m api.NamedMoment) string { return m.Name })
+}

@@ -1,0 +1,161 @@
+package cli
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"tidemark/cmd/tidemark/internal/admin"
+	"tidemark/cmd/tidemark/internal/term"
+	"tidemark/events"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/overview"
+)
+
+func newDir(c *cli) *cobra.Command {
+	return group("dir", "Manage directories: groups of images that share a journal",
+		&cobra.Command{
+			Use: "create POOL/DIR", Short: "Create a directory", Args: takes(1, 1),
+			RunE: c.requestDirectory(func(ctx context.Context, s *admin.Client, name events.DirectoryName) error {
+				return c.changeDirectory(ctx, s, api.DirectoryCreate, name)
+			}),
+		},
+		&cobra.Command{
+			Use: "list [POOL[/DIR]]", Short: "List directories", Args: takes(0, 1),
+			RunE: c.request(func(ctx context.Context, s *admin.Client, args []string) error {
+				all, err := s.Directories(ctx, args)
+				if err != nil {
+					return err
+				}
+				return c.Show(term.List(all), func(t *term.Table) { directoryRows(t, all...) })
+			}),
+		},
+		&cobra.Command{
+			Use: "info POOL/DIR", Short: "Show a directory's role, state and journal positions", Args: takes(1, 1),
+			RunE: c.requestDirectory(c.directoryInfo),
+		},
+		newDirRemove(c),
+	)
+}
+
+func newDirRemove(c *cli) *cobra.Command {
+	var force, abandon bool
+	cmd := &cobra.Command{
+		Use: "remove POOL/DIR", Short: "Remove a directory that has no images, or a drill", Args: takes(1, 1),
+		Long: `Removes a directory that has no images. A drill, which is the clone of a replica,
+is removed with all that it holds; with --force, so is any directory that
+'tidemark clone --at' has made. Neither is while an NBD client has it open.`,
+		RunE: c.requestDirectory(func(ctx context.Context, s *admin.Client, name events.DirectoryName) error {
+			if _, err := admin.Call[api.Nothing](ctx, s, api.DirectoryRemove, api.Removal{DirectoryName: name, Force: force, AbandonUndelivered: abandon}); err != nil {
+				return err
+			}
+			return c.ShowRemoved(name.String())
+		}),
+	}
+	cmd.Flags().BoolVar(&force, "force", false, "remove a clone with all its images and snapshots")
+	abandonFlag(cmd, &abandon)
+	return cmd
+}
+
+func abandonFlag(cmd *cobra.Command, abandon *bool) {
+	cmd.Flags().BoolVar(abandon, "abandon-undelivered", false, "go on although a soft master has undelivered writes, or does not answer")
+}
+
+// requestDirectory is [cli.request] for a command whose argument is a directory.
+func (c *cli) requestDirectory(f func(context.Context, *admin.Client, events.DirectoryName) error) func(*cobra.Command, []string) error {
+	return c.request(func(ctx context.Context, s *admin.Client, args []string) error {
+		name, err := admin.ParseDirectory(args[0])
+		if err != nil {
+			return err
+		}
+		return f(ctx, s, name)
+	})
+}
+
+// changeDirectory sends a request with a directory's name, and prints the directory in the reply.
+func (c *cli) changeDirectory(ctx context.Context, s *admin.Client, subject string, name events.DirectoryName) error {
+	d, err := admin.Call[api.Directory](ctx, s, subject, name)
+	if err != nil {
+		return err
+	}
+	return c.Show(d, func(t *term.Table) { directoryRows(t, d) })
+}
+
+// directoryRows adds the drill column only if a directory is a drill.
+func directoryRows(t *term.Table, all ...api.Directory) {
+	drills := slices.ContainsFunc(all, func(d api.Directory) bool { return d.DrillSince != 0 })
+	row := func(name, role, node, state, drill, err any) {
+		if drills {
+			t.Row(name, role, node, state, drill, err)
+		} else {
+			t.Row(name, role, node, state, err)
+		}
+	}
+	row("DIRECTORY", "ROLE", "NODE", "STATE", "DRILL SINCE", "ERROR")
+	for _, d := range all {
+		row(d.Name, d.Role, d.Node, d.State, drillSince(d), d.Error)
+	}
+}
+
+func drillSince(d api.Directory) string {
+	if d.DrillSince == 0 {
+		return ""
+	}
+	return d.DrillSince.Time().Format(time.RFC3339)
+}
+
+// directoryInfo is the output of `dir info`: policy's record and the host's status.
+type directoryInfo struct {
+	api.Directory
+	Host *api.Status `json:"holder"` // null if no host answers
+}
+
+func (c *cli) directoryInfo(ctx context.Context, s *admin.Client, name events.DirectoryName) error {
+	d, err := s.Resolve(ctx, name)
+	if err != nil {
+		return err
+	}
+	info := directoryInfo{Directory: d}
+	status, err := admin.CallHost[api.Status](ctx, s, d, api.DirectoryStatus, api.Nothing{})
+	switch {
+	case err == nil:
+		info.Host = &status
+	case !admin.IsNoResponder(err):
+		return err
+	}
+	return c.Show(info, func(t *term.Table) {
+		t.Row("directory:", d.Name)
+		t.Row("id:", d.ID)
+		t.Row("role:", d.Role)
+		t.Row("node:", d.Node)
+		t.Row("mapping:", d.State)
+		if from := d.ClonedFrom; from != nil {
+			t.Row("cloned from:", from.Name+" at "+reachedText(api.Reached{Time: from.Time, Position: from.Position}))
+		}
+		if d.DrillSince != 0 {
+			t.Row("drill since:", drillSince(d))
+		}
+		if d.Following != (api.Following{}) {
+			t.Row("delay:", settingText(d.Delay))
+			t.Row("target rpo:", settingText(d.TargetRPO))
+			t.Row("limit:", limitOf(d.Following))
+		}
+		if info.Host == nil {
+			t.Row("holder:", "nobody answers", d.Error)
+			return
+		}
+		t.Row("state:", status.State, status.Error)
+		t.Row("primary:", status.Primary)
+		t.Row("position:", status.Position.Position)
+		t.Row("safe:", status.Safe.Position)
+		t.Row("applied:", status.Applied.Position)
+		t.Row("committed:", status.Committed.Position)
+		t.Row("durability:", status.Durability)
+		t.Row("journal:", status.Stream, overview.Size(status.Bytes)+" of "+overview.Size(status.BytesLimit))
+		for _, client := range status.Clients {
+			t.Row("client:", client.ID, client.State, client.Position, overview.Size(client.Bytes)+" behind")
+		}
+	})
+}

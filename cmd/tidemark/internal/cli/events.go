@@ -1,0 +1,240 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"tidemark/cmd/tidemark/internal/admin"
+	"tidemark/cmd/tidemark/internal/journalio"
+	"tidemark/cmd/tidemark/internal/term"
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/stream/bus"
+)
+
+// streamLine is one message as `events` prints it.
+type streamLine struct {
+	Stream   string `json:"stream"`
+	Sequence uint64 `json:"sequence"`
+	Subject  string `json:"subject"`
+	Kind     string `json:"kind"`
+	Event    any    `json:"event"`
+	Error    string `json:"error,omitempty"` // why Event is missing
+}
+
+func newEvents(c *cli) *cobra.Command {
+	var stream, durable string
+	var follow bool
+	cmd := &cobra.Command{
+		Use: "events", Short: "Print the messages of the site's streams as JSON lines", Args: takes(0, 0),
+		RunE: c.action(func(ctx context.Context, _ []string) error {
+			s := c.client()
+			defer s.Close()
+			p := streamPrinter{cli: c, follow: follow}
+			if durable != "" {
+				return p.resume(ctx, s, stream, durable)
+			}
+			return p.print(ctx, s, stream)
+		}),
+	}
+	cmd.Flags().StringVar(&stream, "stream", "", "one stream, a journal for example (default: all but journals)")
+	cmd.Flags().BoolVarP(&follow, "follow", "f", false, "print new messages until interrupted")
+	cmd.Flags().StringVar(&durable, "durable", "", "`name` under which NATS stores the read position, to resume there; needs --stream and --follow")
+	return cmd
+}
+
+// streamPrinter prints streams, several at a time when it follows them.
+type streamPrinter struct {
+	cli    *cli
+	follow bool
+	mu     sync.Mutex // held while a line is printed
+}
+
+func (p *streamPrinter) print(ctx context.Context, s *admin.Client, stream string) error {
+	b, err := s.Connect()
+	if err != nil {
+		return err
+	}
+	streams, err := p.choose(ctx, b, stream)
+	if err != nil {
+		return err
+	}
+	if !p.follow {
+		for _, name := range streams {
+			if err := p.read(ctx, b, name); err != nil {
+				return err
+			}
+		}
+		return nil
+	}
+	reading, cancel := context.WithCancel(ctx)
+	defer cancel()
+	failed := make(chan error, len(streams))
+	for _, name := range streams {
+		go func() { failed <- p.read(reading, b, name) }()
+	}
+	first := <-failed // the first to return ends the others
+	cancel()
+	for range len(streams) - 1 {
+		<-failed //nolint:errcheck // ended with the first
+	}
+	if ctx.Err() != nil {
+		return nil // an interrupt is how following ends
+	}
+	return first
+}
+
+// choose returns the streams to print: the named one, or all site streams.
+func (p *streamPrinter) choose(ctx context.Context, b *bus.Bus, stream string) ([]string, error) {
+	ctx, cancel := context.WithTimeout(ctx, p.cli.timeout)
+	defer cancel()
+	present, err := b.Streams(ctx)
+	if err != nil {
+		return nil, fault.New(fault.Timeout, "no JetStream answers: %w", err)
+	}
+	if stream != "" {
+		if !slices.Contains(present, stream) {
+			return nil, fault.New(fault.NotFound, "stream %q does not exist", stream)
+		}
+		return []string{stream}, nil
+	}
+	var names []string
+	for _, s := range events.SiteStreams() {
+		if slices.Contains(present, s.Name) {
+			names = append(names, s.Name)
+		}
+	}
+	if len(names) == 0 {
+		return nil, fault.New(fault.NotFound, "the server has none of a site's streams: has `tidemark serve` ever run on it?")
+	}
+	return names, nil
+}
+
+var errReadAll = errors.New("read all")
+
+// read prints a stream from its first message to its current end, or forever with --follow. It skips the gaps of
+// streams that retain only the newest messages.
+func (p *streamPrinter) read(parent context.Context, b *bus.Bus, stream string) error {
+	ctx, cancel := context.WithCancel(parent)
+	defer cancel()
+	state, err := b.State(ctx, stream)
+	if err != nil {
+		return err
+	}
+	if !p.follow && (state.Last == 0 || state.Last < state.First) {
+		return nil
+	}
+	// If the stream's last message is purged meanwhile, it never arrives.
+	silence := time.AfterFunc(p.cli.timeout, cancel)
+	defer silence.Stop()
+	if p.follow {
+		silence.Stop()
+	}
+	for from := state.First; ; {
+		err := b.Follow(ctx, stream, from, func(m bus.Message) error {
+			if !p.follow {
+				silence.Reset(p.cli.timeout)
+				if m.Sequence > state.Last {
+					return errReadAll
+				}
+			}
+			if err := p.line(stream, m); err != nil {
+				return err
+			}
+			if !p.follow && m.Sequence == state.Last {
+				return errReadAll
+			}
+			return nil
+		})
+		var gap *bus.GapError
+		switch {
+		case errors.Is(err, errReadAll):
+			return nil
+		case errors.As(err, &gap) && gap.Got > from:
+			from = gap.Got
+		case parent.Err() == nil && ctx.Err() != nil:
+			return fault.New(fault.Timeout, "stream %s: its end did not come", stream)
+		default:
+			return err
+		}
+	}
+}
+
+func (p *streamPrinter) line(stream string, m bus.Message) error {
+	line := streamLine{Stream: stream, Sequence: m.Sequence, Subject: m.Subject}
+	if d, err := journalio.DecodeMessage(m.Data); err != nil {
+		line.Error = err.Error()
+	} else {
+		line.Kind, line.Event = d.Kind, d.Event
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return term.WriteJSONLine(p.cli.Out, line)
+}
+
+func newDecode(c *cli) *cobra.Command {
+	return &cobra.Command{
+		Use:   "decode",
+		Short: "Convert a stream message on standard input to JSON",
+		Long: `Reads one message of any stream, as raw bytes or hexadecimal digits, and prints it
+as JSON. With the nats command: nats stream view POOLS --translate 'tidemark decode'
+
+A front log, such as a file in DATA/nats/refused, gives one line for each of its
+messages, oldest first. So does a file of a gateway's front log, DIR/lines/*/0 or 1,
+for each request that it holds.`,
+		Args: takes(0, 0),
+		RunE: c.action(func(context.Context, []string) error { return journalio.Decode(c.In, c.Out) }),
+	}
+}
+
+const (
+	// durablePrefix separates this command's durable consumers from others.
+	durablePrefix = "events_"
+	// durableAckTimeout is how long a message delivered to a command that died is withheld from the next command.
+	durableAckTimeout  = 10 * time.Second
+	durableIdleTimeout = 30 * 24 * time.Hour
+)
+
+// resume follows a stream from where the last command with the same durable name stopped. The first such command starts
+// at the stream's beginning. The last message printed before a command died may be printed again.
+func (p *streamPrinter) resume(ctx context.Context, s *admin.Client, stream, name string) error {
+	switch {
+	case stream == "" || !p.follow:
+		return fault.New(fault.Usage, "--durable keeps a place in one stream that is followed: give --stream and --follow too")
+	case events.CheckName(name) != nil || events.Token(name) != name:
+		return fault.New(fault.Usage, "durable %q: its name has letters, digits, - and _", name)
+	}
+	b, err := s.Connect()
+	if err != nil {
+		return err
+	}
+	if _, err := p.choose(ctx, b, stream); err != nil {
+		return err
+	}
+	place, err := b.OpenDurable(ctx, stream, bus.DurableConfig{
+		Name: durablePrefix + name, Wait: durableAckTimeout, Idle: durableIdleTimeout, FromStart: true,
+	})
+	if err != nil {
+		return err
+	}
+	for {
+		m, err := place.Next(ctx)
+		if err != nil {
+			if ctx.Err() != nil {
+				return nil //nolint:nilerr // an interrupt is how following ends
+			}
+			return err
+		}
+		if err := p.line(stream, m.Message); err != nil {
+			return err
+		}
+		if err := m.Done(context.WithoutCancel(ctx)); err != nil {
+			return err
+		}
+	}
+}

@@ -1,0 +1,239 @@
+package cli
+
+import (
+	"context"
+	"strings"
+	"sync"
+
+	"github.com/spf13/cobra"
+
+	"tidemark/cmd/tidemark/internal/admin"
+	"tidemark/cmd/tidemark/internal/term"
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+)
+
+// roleChangesMax bounds the concurrent role changes in a pool.
+const roleChangesMax = 10
+
+// roleChange is the result of promoting or demoting one directory.
+type roleChange struct {
+	api.Directory
+	// Code is the error code of a failure. The directory's Error field then has the message.
+	Code fault.Code  `json:"code,omitempty"`
+	Lost *admin.Loss `json:"lost,omitempty"` // by a forced promotion
+	// Notes are remarks for the operator.
+	Notes []string `json:"notes,omitempty"`
+}
+
+// roleVerb holds the differences between promote and demote.
+type roleVerb struct {
+	role   events.Role // the new role
+	done   string
+	change func(ctx context.Context, s *admin.Client, name events.DirectoryName) (roleChange, error)
+	// notes returns remarks for the operator after the change. It may be nil.
+	notes func(ctx context.Context, s *admin.Client, d api.Directory) []string
+}
+
+func newMirrorPromote(c *cli) *cobra.Command {
+	var force bool
+	var keep string
+	cmd := &cobra.Command{
+		Use: "promote POOL[/DIR]", Short: "Make this site the primary of a directory, or of all that it follows of a pool", Args: takes(1, 1),
+		Long: `Promote makes this site the primary of a directory. It is refused while another site
+is primary, or has anything of the directory that has not arrived here; with --force it
+is not, and what that loses is said first. POOL alone means every replica of the pool,
+and POOL/ the pool's root directory.`,
+	}
+	cmd.Flags().BoolVar(&force, "force", false, "do so although the present primary has not given it up (it may hold writes that are then refused)")
+	cmd.Flags().StringVar(&keep, "keep", "", "the `site` that is to be primary: every other refuses, and it does nothing if it is primary already")
+	cmd.RunE = c.changeRoles(&roleVerb{
+		role: events.Master, done: "promoted",
+		change: func(ctx context.Context, s *admin.Client, name events.DirectoryName) (roleChange, error) {
+			if keep != "" {
+				if d, err := s.ResolveAtSite(ctx, name, keep); err != nil || d.Role == events.Master {
+					return roleChange{Directory: d}, err
+				}
+			}
+			var lost *admin.Loss
+			if force {
+				lost = s.PromotionLoss(ctx, name)
+			}
+			if lost != nil && !lost.Doubtful {
+				c.Infof("%s: %s", name, lost)
+			}
+			d, err := s.Promote(ctx, name, force)
+			if lost != nil && lost.Doubtful && err == nil {
+				c.Infof("%s: %s", name, lost)
+			}
+			return roleChange{Directory: d, Lost: lost}, err
+		},
+		notes: localImageNotes,
+	})
+	return cmd
+}
+
+// changeRoles returns the command function that changes the role of one directory, or of all directories of a pool that
+// have the other role.
+func (c *cli) changeRoles(v *roleVerb) func(*cobra.Command, []string) error {
+	return c.request(func(ctx context.Context, s *admin.Client, args []string) error {
+		name, err := admin.ParseDirectory(args[0])
+		if err != nil {
+			return err
+		}
+		if !strings.Contains(args[0], "/") {
+			return c.changePoolRoles(ctx, s, v, name.Pool)
+		}
+		change, err := c.changeRole(ctx, s, v, name)
+		if err != nil {
+			return err
+		}
+		return c.Show(change, func(t *term.Table) { directoryRows(t, change.Directory) })
+	})
+}
+
+// changePoolRoles continues after failures, and returns the first.
+func (c *cli) changePoolRoles(ctx context.Context, s *admin.Client, v *roleVerb, pool string) error {
+	all, err := admin.Call[[]api.Directory](ctx, s, api.DirectoryList, api.PoolFilter{Pool: pool})
+	if err != nil {
+		return err
+	}
+	var dirs []api.Directory
+	for _, d := range all {
+		if d.Role != v.role {
+			dirs = append(dirs, d)
+		}
+	}
+	changes, errs := make([]roleChange, len(dirs)), make([]error, len(dirs))
+	slots := make(chan struct{}, roleChangesMax)
+	var changing sync.WaitGroup
+	for i, d := range dirs {
+		slots <- struct{}{}
+		changing.Go(func() {
+			defer func() { <-slots }()
+			change, err := c.changeRole(ctx, s, v, events.DirectoryName{Pool: d.Pool, Path: d.Path})
+			if err != nil {
+				change.Directory, change.Code = d, fault.CodeOf(err)
+				change.Error = term.OneLine(err.Error())
+			}
+			changes[i], errs[i] = change, err
+		})
+	}
+	changing.Wait()
+	if err := c.Show(term.List(changes), func(t *term.Table) { roleRows(t, changes) }); err != nil {
+		return err
+	}
+	return c.reportPoolRoles(v, pool, errs)
+}
+
+// changeRole changes the role of one directory and prints the notes about it.
+func (c *cli) changeRole(ctx context.Context, s *admin.Client, v *roleVerb, name events.DirectoryName) (roleChange, error) {
+	change, err := v.change(ctx, s, name)
+	if err == nil && v.notes != nil {
+		change.Notes = append(change.Notes, v.notes(ctx, s, change.Directory)...)
+	}
+	for _, note := range change.Notes {
+		c.Infof("note: %s: %s", name, note)
+	}
+	return change, err
+}
+
+func roleRows(t *term.Table, changes []roleChange) {
+	dirs := make([]api.Directory, len(changes))
+	for i, change := range changes {
+		dirs[i] = change.Directory
+	}
+	directoryRows(t, dirs...)
+}
+
+// reportPoolRoles prints how many of a pool's directories were changed. It returns an error if any failed, with their
+// code if all have the same.
+func (c *cli) reportPoolRoles(v *roleVerb, pool string, errs []error) error {
+	var first error
+	failed, code := 0, fault.Code("")
+	for _, err := range errs {
+		if err == nil {
+			continue
+		}
+		if failed++; failed == 1 {
+			first, code = err, fault.CodeOf(err)
+		}
+		if fault.CodeOf(err) != code {
+			code = fault.Internal
+		}
+	}
+	c.Infof("%s %d of %d directories of pool %s", v.done, len(errs)-failed, len(errs), pool)
+	if failed == 0 {
+		return nil
+	}
+	return fault.New(code, "%d of %d directories of pool %s were not %s; the first: %w", failed, len(errs), pool, v.done, first)
+}
+
+func newMirrorDemote(c *cli) *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "demote POOL[/DIR]", Short: "Turn a primary into a replica, so that another site can be promoted", Args: takes(1, 1),
+		Long: `Demote makes the directory read-only at this site and disconnects its NBD clients, which it
+names. It also names the replicas that do not have all writes yet, or says that there is none;
+"mirror promote" undoes it. POOL alone means every directory of the pool that is primary here,
+and POOL/ the pool's root directory.`,
+	}
+	cmd.RunE = c.changeRoles(&roleVerb{
+		role: events.Slave, done: "demoted",
+		change: func(ctx context.Context, s *admin.Client, name events.DirectoryName) (roleChange, error) {
+			var notes []string
+			if d, err := s.Resolve(ctx, name); err == nil && d.Role == events.Master {
+				notes = append(s.DemotionImpact(ctx, d), localImageNotes(ctx, s, d)...) // query first: the demotion closes the copy briefly
+			}
+			d, err := admin.Call[api.Directory](ctx, s, api.MirrorDemote, name)
+			if err != nil {
+				return roleChange{}, err
+			}
+			if d.Error == "" { // otherwise the copy needs the operator, as its error explains
+				d, err = s.AwaitRole(ctx, name, d, events.Slave)
+			}
+			return roleChange{Directory: d, Notes: notes}, err
+		},
+		notes: func(ctx context.Context, s *admin.Client, d api.Directory) []string { return s.LaggingSites(ctx, d) },
+	})
+	return cmd
+}
+
+func newMirrorResync(c *cli) *cobra.Command {
+	var keepRefused bool
+	var keep, from string
+	var cmd *cobra.Command
+	cmd = &cobra.Command{
+		Use: "resync POOL/DIR", Short: "Discard this site's changes and follow the primary again", Args: takes(1, 1),
+		Long: `Makes this site's copy of a directory equal to the primary's, and discards
+changes that only this site has. Only differences are copied, and the old copy
+stays readable until that is done. The resync runs in the background and
+survives restarts; 'tidemark mirror status' shows its progress.
+
+--keep SITE requires that SITE is another site and is primary. If the directory
+is primary here too, it is demoted first. A copy that cannot be opened can also
+be rebuilt from a demoted site.
+
+A replica belongs to the directory that it first followed. --from SITE switches
+it to SITE's directory of this name, even an unrelated one, and implies
+--keep-refused.`,
+		RunE: c.requestDirectory(func(ctx context.Context, s *admin.Client, name events.DirectoryName) error {
+			if keep != "" {
+				if err := s.YieldTo(ctx, name, keep); err != nil {
+					return err
+				}
+			}
+			d, err := admin.Call[api.Directory](ctx, s, api.MirrorResync, api.Resync{
+				DirectoryName: name, KeepRefused: keepRefused || from != "" && !cmd.Flags().Changed("keep-refused"), From: from,
+			})
+			if err != nil {
+				return err
+			}
+			return c.Show(d, func(t *term.Table) { directoryRows(t, d) })
+		}),
+	}
+	cmd.Flags().BoolVar(&keepRefused, "keep-refused", false, "keep the discarded changes as images named NAME.conflict-…")
+	cmd.Flags().StringVar(&keep, "keep", "", "the `site` whose content is kept; that site refuses the command")
+	cmd.Flags().StringVar(&from, "from", "", "the `site` to follow from now on, even if its directory is unrelated")
+	return cmd
+}

@@ -1,0 +1,159 @@
+package cli
+
+import (
+	"context"
+	_ "embed"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/cobra/doc"
+	"github.com/spf13/pflag"
+
+	"tidemark/cmd/tidemark/internal/admin"
+	"tidemark/cmd/tidemark/internal/spelling"
+	"tidemark/internal/base/fault"
+)
+
+// examplesText has one paragraph for each command: its path in brackets, then its examples.
+//
+//go:embed examples.txt
+var examplesText string
+
+// examples returns the indented examples by command path.
+func examples() map[string]string {
+	all := map[string]string{}
+	for paragraph := range strings.SplitSeq(strings.TrimSpace(examplesText), "\n\n") {
+		title, lines, _ := strings.Cut(paragraph, "\n")
+		all[strings.Trim(title, "[]")] = "  " + strings.ReplaceAll(lines, "\n", "\n  ")
+	}
+	return all
+}
+
+// addHelp gives every command its examples, aliases and suggestions, cobra's own commands included.
+func addHelp(root *cobra.Command) {
+	root.InitDefaultHelpCmd()
+	root.InitDefaultCompletionCmd()
+	root.SetFlagErrorFunc(suggestFlag)
+	all := examples()
+	eachCommand(root, func(cmd *cobra.Command) {
+		cmd.InitDefaultHelpFlag()
+		cmd.Example = all[cmd.CommandPath()]
+		switch cmd.Name() {
+		case "list":
+			cmd.Aliases = []string{"ls"}
+		case "remove":
+			cmd.Aliases, cmd.SuggestFor = []string{"rm"}, []string{"delete", "del", "destroy"}
+		case "create":
+			cmd.SuggestFor = []string{"add", "new"}
+		case "info":
+			cmd.SuggestFor = []string{"show", "describe"}
+		case "rename":
+			cmd.SuggestFor = []string{"mv", "move"}
+		case "help":
+			cmd.Args = helpTopic
+		}
+	})
+}
+
+// unknownCommand is the error for a word that names no subcommand of parent.
+func unknownCommand(parent *cobra.Command, word string) error {
+	hint := ""
+	if meant := meantCommands(parent, word); len(meant) > 0 {
+		hint = ` (did you mean "` + strings.Join(meant, `" or "`) + `"?)`
+	}
+	return fmt.Errorf("unknown command %q for %q%s", word, parent.CommandPath(), hint)
+}
+
+// meantCommands prefers a synonym, then a command of that name further down, then the nearest spelling.
+func meantCommands(parent *cobra.Command, word string) []string {
+	const suggestionsMax = 4
+	var names, deeper []string
+	for _, sub := range parent.Commands() {
+		if slices.Contains(sub.SuggestFor, word) {
+			return []string{sub.Name()}
+		}
+		if !sub.Hidden {
+			names = append(names, sub.Name())
+		}
+		eachCommand(sub, func(cmd *cobra.Command) {
+			if cmd.Name() == word || cmd.HasAlias(word) {
+				deeper = append(deeper, strings.TrimPrefix(cmd.CommandPath(), parent.CommandPath()+" "))
+			}
+		})
+	}
+	if near := spelling.Nearest(word, names); near != "" && len(deeper) == 0 {
+		return []string{near}
+	}
+	slices.SortStableFunc(deeper, func(a, b string) int { return strings.Count(a, " ") - strings.Count(b, " ") })
+	return deeper[:min(len(deeper), suggestionsMax)]
+}
+
+// suggestFlag adds the nearest flag to the error for an unknown one.
+func suggestFlag(cmd *cobra.Command, err error) error {
+	unknown, ok := errors.AsType[*pflag.NotExistError](err)
+	if !ok {
+		return err
+	}
+	var names []string
+	cmd.Flags().VisitAll(func(f *pflag.Flag) { names = append(names, f.Name) })
+	if near := spelling.Nearest(unknown.GetSpecifiedName(), names); near != "" {
+		return fmt.Errorf("%w (did you mean --%s?)", err, near)
+	}
+	return err
+}
+
+// helpTopic rejects arguments of `help` that name no command.
+func helpTopic(help *cobra.Command, args []string) error {
+	if cmd, rest, _ := help.Root().Find(args); cmd.HasSubCommands() && len(rest) > 0 { // Find's error adds nothing
+		return unknownCommand(cmd, rest[0])
+	}
+	return nil
+}
+
+func newMan(c *cli) *cobra.Command {
+	return &cobra.Command{
+		Use: "man DIR", Short: "Write a man page for each command into a folder", Hidden: true, Args: takes(1, 1),
+		RunE: c.action(func(_ context.Context, args []string) error {
+			date, err := manDate(envOr("SOURCE_DATE_EPOCH", ""))
+			if err != nil {
+				return err
+			}
+			if err := os.MkdirAll(args[0], 0o755); err != nil {
+				return fmt.Errorf("man pages: %w", err)
+			}
+			root := newRoot(&cli{})
+			root.Flag("nats-url").DefValue = admin.DefaultURL // not the builder's TIDEMARK_NATS_URL
+			// The generator reads Markdown, where these characters are markup.
+			literal := strings.NewReplacer("<", `\<`, "*", `\*`)
+			eachCommand(root, func(cmd *cobra.Command) {
+				cmd.DisableAutoGenTag = true
+				if !strings.Contains(cmd.Long, "\n\t") { // a text with code blocks is Markdown already
+					cmd.Long = literal.Replace(cmd.Long)
+				}
+			})
+			header := &doc.GenManHeader{Section: "1", Date: &date, Source: "Tidemark", Manual: "Tidemark Manual"}
+			if err := doc.GenManTree(root, header, args[0]); err != nil {
+				return fmt.Errorf("man pages: %w", err)
+			}
+			return nil
+		}),
+	}
+}
+
+// manDate returns the date of the pages in UTC. The generator's own default depends on the time zone.
+func manDate(epoch string) (time.Time, error) {
+	if epoch == "" {
+		return time.Now().UTC(), nil
+	}
+	seconds, err := strconv.ParseInt(epoch, 10, 64)
+	if err != nil {
+		return time.Time{}, fault.New(fault.Usage, "SOURCE_DATE_EPOCH %q: give the seconds since 1970", epoch)
+	}
+	return time.Unix(seconds, 0).UTC(), nil
+}

@@ -1,0 +1,97 @@
+package cli
+
+import (
+	"io"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+
+	"tidemark/cmd/tidemark/internal/term"
+)
+
+func TestEveryCommandHasExamplesThatParse(t *testing.T) {
+	unused := examples()
+	eachCommand(newRoot(&cli{}), func(cmd *cobra.Command) {
+		delete(unused, cmd.CommandPath())
+		if !strings.Contains(cmd.Example, cmd.CommandPath()) {
+			t.Errorf("examples.txt has no example of %q", cmd.CommandPath())
+		}
+		for line := range strings.Lines(cmd.Example) {
+			if words := strings.Fields(regexp.MustCompile(`[#|<>].*`).ReplaceAllString(line, "")); len(words) > 0 {
+				parseExample(t, words)
+			}
+		}
+	})
+	for path := range unused {
+		t.Errorf("examples.txt names %q, which is no command", path)
+	}
+}
+
+func parseExample(t *testing.T, words []string) {
+	cmd, rest, err := newRoot(&cli{}).Find(words[1:])
+	if err == nil {
+		err = cmd.ParseFlags(rest)
+	}
+	if err == nil {
+		err = cmd.ValidateArgs(cmd.Flags().Args())
+	}
+	if err != nil || words[0] != "tidemark" || isGroup(cmd) {
+		t.Errorf("%q is no complete command: %v", words, err)
+	}
+	for word := range strings.FieldsSeq(cmd.Use) {
+		if strings.HasPrefix(word, "--") && !slices.Contains(words, word) && !slices.Contains(words, "--config") {
+			t.Errorf("%q lacks %s", words, word)
+		}
+	}
+}
+
+func TestSuggestions(t *testing.T) {
+	for command, want := range map[string]string{
+		"stauts":                       `"status"`,
+		"-o table snapshot ls":         `"snap"`,
+		"promote vms":                  `"mirror promote"`,
+		"image craete vms/a --size 1G": `"create"`,
+		"image delete vms/a":           `"remove"`,
+		"mirror peer lsit --help":      `"list"`,
+		"completion bsah":              `"bash"`,
+		"help mirror promot":           `"promote"`,
+		"image create vms/a --szie 1G": `--size`,
+	} {
+		code, out, messages := tidemark(t, "", strings.Fields(command)...)
+		if code != 2 || out != "" || strings.Count(messages, "\n") != 1 || !strings.Contains(messages, "(did you mean "+want+"?)") {
+			t.Errorf("%s: exit code %d: %s%s", command, code, out, messages)
+		}
+	}
+}
+
+func TestVersionFlagPrintsWhatTheCommandDoes(t *testing.T) {
+	for _, format := range []string{term.FormatTable, term.FormatJSON} {
+		_, want, _ := tidemark(t, "", "version", "-o", format)
+		if code, got, _ := tidemark(t, "", "--version", "-o", format); code != 0 || got != want {
+			t.Errorf("exit code %d: %q, want %q", code, got, want)
+		}
+	}
+}
+
+// TestFlagsTakeWhatPeopleType: no command has a reader of sizes or times of its own.
+func TestFlagsTakeWhatPeopleType(t *testing.T) {
+	typed := map[string]string{"duration": "7 days", "size": "1.5 GiB", "rate": "10 MiB/s"}
+	var look func(cmd *cobra.Command)
+	look = func(cmd *cobra.Command) {
+		cmd.Flags().VisitAll(func(f *pflag.Flag) {
+			if text, known := typed[f.Value.Type()]; known {
+				if err := f.Value.Set(text); err != nil {
+					t.Errorf("%s --%s: %v", cmd.CommandPath(), f.Name, err)
+				}
+			}
+		})
+		for _, sub := range cmd.Commands() {
+			look(sub)
+		}
+	}
+	look(newRoot(&cli{Console: term.Console{Out: io.Discard, Messages: io.Discard}}))
+}

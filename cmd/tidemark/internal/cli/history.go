@@ -1,0 +1,297 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"tidemark/cmd/tidemark/internal/admin"
+	"tidemark/cmd/tidemark/internal/flagvalue"
+	"tidemark/cmd/tidemark/internal/term"
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
+	"tidemark/internal/status/hints"
+	"tidemark/internal/status/overview"
+)
+
+func newHistory(c *cli) *cobra.Command {
+	var around flagvalue.PointInTime
+	var span time.Duration
+	cmd := &cobra.Command{
+		Use: "history POOL/DIR", Short: "Show how far back a directory can be reached, and what happened when", Args: takes(1, 1),
+		Long: `Shows the oldest moment that 'tidemark clone --at' and 'tidemark restore --at'
+reach at this site, what the history takes, and the marks.
+
+With --around it lists the writes of each minute and the operations near a
+moment. Give a line's BEFORE to --at to get the directory just before it.
+
+` + momentHelp,
+	}
+	cmd.Flags().Var(&around, "around", "list what happened near this moment")
+	flagvalue.DurationVar(cmd.Flags(), &span, "span", 10*time.Minute, "how far --around looks to either side")
+	cmd.RunE = c.action(func(ctx context.Context, args []string) error {
+		name, err := admin.ParseDirectory(args[0])
+		switch {
+		case err != nil:
+			return err
+		case span <= 0:
+			return fault.New(fault.Usage, "--span %s: it must be more than zero", span)
+		case around.String() == "" && cmd.Flags().Changed("span"):
+			return fault.New(fault.Usage, "--span would be ignored: there is no --around")
+		}
+		s := c.client()
+		defer s.Close()
+		if around.String() != "" {
+			return showAround(ctx, c, s, name, around.Moment, span)
+		}
+		ctx, cancel := context.WithTimeout(ctx, c.timeout)
+		defer cancel()
+		return showHistory(ctx, c, s, name, api.PastInfo, api.Nothing{})
+	})
+	cmd.AddCommand(newHistorySet(c))
+	return cmd
+}
+
+func newHistorySet(c *cli) *cobra.Command {
+	var keep flagvalue.Retention
+	var keepBytes uint64
+	cmd := &cobra.Command{
+		Use: "set POOL/DIR", Short: "Say how long a directory's past is kept", Args: takes(1, 1),
+		Long: `From now on every copy of the directory keeps its past for --keep, so that any
+moment in it can be reached. The history has room of its own: when that runs
+out, the oldest moments go, after an alarm. Marks and snapshots never go for
+room. What is not given stays as it is.`,
+	}
+	cmd.Flags().Var(&keep, "keep", "how far back, like 48h or 7d; 0 or off: keep no history")
+	cmd.Flags().Var((*flagvalue.Offset)(&keepBytes), "keep-bytes", "the most that the history may take, like 100GiB; 0: what the disk can spare")
+	cmd.RunE = c.requestDirectory(func(ctx context.Context, s *admin.Client, name events.DirectoryName) error {
+		var request api.PastSetRequest
+		if cmd.Flags().Changed("keep") {
+			request.Keep = (*time.Duration)(&keep.Duration)
+		}
+		if cmd.Flags().Changed("keep-bytes") {
+			request.KeepBytes = &keepBytes
+		}
+		if request == (api.PastSetRequest{}) {
+			return fault.New(fault.Usage, "history set needs --keep or --keep-bytes")
+		}
+		return showHistory(ctx, c, s, name, api.PastSet, request)
+	})
+	return cmd
+}
+
+// showHistory sends a request whose reply describes a directory's retained history, and prints that.
+func showHistory(ctx context.Context, c *cli, s *admin.Client, name events.DirectoryName, request string, body any) error {
+	past, err := admin.CallByName[api.Past](ctx, s, name, request, body)
+	if err != nil {
+		return err
+	}
+	if past.KeepSeconds == 0 && request == api.PastInfo {
+		c.Infof("no history is kept: `%s` begins one", hints.SaidTo(c.natsURL, hints.Command("history", "set", name.String(), "--keep", "48h")))
+	}
+	past.Marks = term.List(past.Marks)
+	return c.Show(past, func(t *term.Table) { historyRows(t, past) })
+}
+
+func historyRows(t *term.Table, past api.Past) {
+	var reaches, capacity string
+	if past.Reaches != nil {
+		reaches = reachedText(*past.Reaches)
+	}
+	if past.RoomSeconds > 0 {
+		const day = 24 * 60 * 60
+		if capacity = overview.Seconds(past.RoomSeconds); past.RoomSeconds > 3*day {
+			capacity = fmt.Sprintf("%.0f days", past.RoomSeconds/day)
+		}
+		capacity += " at today's " + overview.Size(uint64(past.Rate)) + "/s"
+	}
+	takes := overview.Size(past.Bytes)
+	if past.KeepBytes > 0 {
+		takes += " of " + overview.Size(past.KeepBytes)
+	}
+	t.Row("directory:", past.Name)
+	t.Row("keep:", cmp.Or(settingText(past.KeepSeconds), "off"))
+	t.Row("reaches back to:", reaches)
+	t.Row("takes:", takes)
+	t.Row("restore points:", past.Points)
+	t.Row("room for:", capacity)
+	if len(past.Marks) > 0 {
+		t.Gap()
+		markRows(t, past.Marks...)
+	}
+}
+
+// showAround prints the activity near a point in time. --timeout bounds the time between the host's progress reports.
+func showAround(ctx context.Context, c *cli, s *admin.Client, name events.DirectoryName, at api.Moment, span time.Duration) error {
+	reqCtx, cancel := context.WithTimeout(ctx, c.timeout)
+	defer cancel()
+	d, err := s.Resolve(reqCtx, name)
+	if err != nil {
+		return err
+	}
+	if at.Mark != "" || at.Position != 0 {
+		found, err := admin.CallHostRetry[api.Reached](reqCtx, s, d, api.PastFind, at)
+		if err != nil {
+			return err
+		}
+		at.Time = found.Time
+	}
+	request := api.AroundRequest{Time: cmp.Or(at.Time, events.InstantOf(time.Now())), Span: span}
+	around, err := admin.CallLong[api.Around](ctx, s, d, c.timeout, api.PastAround, request, func(rpc.Progress) {})
+	if err != nil {
+		return err
+	}
+	around.Minutes, around.Operations = term.List(around.Minutes), term.List(around.Operations)
+	return c.Show(around, func(t *term.Table) { aroundRows(t, around) })
+}
+
+// aroundRows writes minutes and operations in the order of their times.
+func aroundRows(t *term.Table, around api.Around) {
+	var lines []api.Happened
+	for _, m := range around.Minutes {
+		what := fmt.Sprintf("writes in this minute: %d, %s", m.Writes, overview.Size(m.Bytes))
+		if m.Discarded > 0 {
+			what += "; " + overview.Size(m.Discarded) + " discarded or zeroed"
+		}
+		lines = append(lines, api.Happened{Reached: api.Reached{Time: m.Time}, Before: m.Before, What: what})
+	}
+	lines = append(lines, around.Operations...)
+	slices.SortStableFunc(lines, func(a, b api.Happened) int { return cmp.Compare(a.Time, b.Time) })
+	t.Row("TIME", "BEFORE", "WHAT")
+	for _, line := range lines {
+		t.Row(line.Time.Time().Format(time.RFC3339), line.Before, line.What)
+	}
+}
+
+// momentHelp is appended to the help of commands that take a point in time.
+const momentHelp = `A MOMENT is a mark, a position (TAG.ENTRY), 'now', or a time: 14:03 (the last
+one), 'yesterday 14:03', '2026-12-18 14:03:20', 2026-12-18T13:03:20.5Z,
+'10m ago' or -10m. A time without a zone is local.`
+
+// atFlag gives a command the flag --at.
+func atFlag(cmd *cobra.Command, usage string) *flagvalue.PointInTime {
+	at := new(flagvalue.PointInTime)
+	cmd.Flags().Var(at, "at", usage+": a time, TAG.ENTRY, a mark, or now")
+	return at
+}
+
+// exactTime formats a time precisely enough for --at to find the same position.
+func exactTime(i events.Instant) string { return i.Time().Format(time.RFC3339Nano) }
+
+// reachedText formats a position with its time.
+func reachedText(r api.Reached) string { return r.Position.String() + " (" + exactTime(r.Time) + ")" }
+
+// chosenText formats the point in time that --at has resolved to, in the local zone, in which --at is parsed.
+func chosenText(chosen api.Reached, asked api.Moment) string {
+	text := chosen.Position.String()
+	if chosen.Time != 0 {
+		text += " (" + chosen.Time.Time().Local().Format(time.RFC3339Nano) + ")"
+	}
+	if asked.Time != 0 {
+		text += ", the last change up to " + asked.Time.Time().Local().Format(time.RFC3339Nano+" MST")
+	}
+	return text
+}
+
+func newMark(c *cli) *cobra.Command {
+	var remove bool
+	cmd := &cobra.Command{
+		Use: "mark POOL/DIR NAME", Short: "Give the present moment of a directory a name", Args: takes(2, 2),
+		Long: `Names the present moment of all images of a directory, for 'tidemark clone --at'
+and 'tidemark restore --at'. Nothing is copied. A mark stays until it is
+removed, and so do the blocks that only it holds. 'tidemark history' lists them.`,
+		RunE: c.request(func(ctx context.Context, s *admin.Client, args []string) error {
+			name, err := admin.ParseDirectory(args[0])
+			if err != nil {
+				return err
+			}
+			request := api.MarkRequest{Name: args[1]}
+			if err := flagvalue.CheckMarkName(request.Name); err != nil {
+				return err
+			}
+			if remove {
+				if _, err := admin.CallByName[api.Nothing](ctx, s, name, api.MarkRemove, request); err != nil {
+					return err
+				}
+				return c.ShowRemoved(request.Name)
+			}
+			mark, err := admin.CallByName[api.NamedMoment](ctx, s, name, api.MarkSet, request)
+			if err != nil {
+				return err
+			}
+			return c.Show(mark, func(t *term.Table) { markRows(t, mark) })
+		}),
+	}
+	cmd.Flags().BoolVar(&remove, "remove", false, "remove the mark of that name")
+	cmd.ValidArgsFunction = func(cmd *cobra.Command, args []string, typed string) ([]string, cobra.ShellCompDirective) {
+		if remove && len(args) == 1 {
+			return c.complete(cmd, "moment", args, typed)
+		}
+		return c.complete(cmd, placeholder(cmd.Use, len(args)), args, typed)
+	}
+	return cmd
+}
+
+func markRows(t *term.Table, marks ...api.NamedMoment) {
+	t.Row("MARK", "POSITION", "TIME")
+	for _, m := range marks {
+		t.Row(m.Name, m.Position, exactTime(m.Time))
+	}
+}
+
+func newRestore(c *cli) *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "restore POOL/DIR --at MOMENT", Short: "Put a directory back to a moment of its past", Args: takes(1, 1),
+		Long: `Puts all images of a directory back to one moment, and waits until that is done.
+The directory takes no writes meanwhile. Replicas follow. Snapshots made since
+stay, and what was undone can be reached as long as the history keeps it.
+'tidemark clone --at' shows a moment without changing the directory.
+
+The job goes on if this command is interrupted. --timeout limits the time
+without a progress report, not the total time.
+
+` + momentHelp,
+	}
+	at := atFlag(cmd, "the moment to go back to")
+	var pacing api.Pacing
+	cmd.Flags().Var((*flagvalue.Rate)(&pacing.Bandwidth), "bandwidth", "bytes per second that the job may copy, like 10MiB; 0: no bound")
+	cmd.RunE = c.action(func(ctx context.Context, args []string) error {
+		name, err := admin.ParseDirectory(args[0])
+		if err != nil {
+			return err
+		}
+		if at.String() == "" {
+			return fault.New(fault.Usage, "restore needs --at: a time, TAG.ENTRY or a mark")
+		}
+		s := c.client()
+		defer s.Close()
+		d, job, err := startJob(ctx, c, s, name, api.PastRestore, api.RestoreRequest{At: at.Moment, Pacing: pacing})
+		if err != nil {
+			return err
+		}
+		c.Infof("restoring %s to %s", name, chosenText(restoreTarget(ctx, c, s, d, job), at.Moment))
+		if job, err = followJob(ctx, c, s, d, job, events.JobIsConcluded); err != nil {
+			return err
+		}
+		if job.Ending != events.JobCompleted {
+			return fault.New(fault.Internal, "%s was %s", jobTitle(job), job.Ending)
+		}
+		return showJob(c, job)
+	})
+	return cmd
+}
+
+// restoreTarget returns the point in time that a restore returns to. The job is already running, so a failed lookup
+// only omits the time.
+func restoreTarget(ctx context.Context, c *cli, s *admin.Client, d api.Directory, job api.Job) api.Reached {
+	ctx, cancel := context.WithTimeout(ctx, c.timeout)
+	defer cancel()
+	found, _ := admin.CallHostRetry[api.Reached](ctx, s, d, api.PastFind, api.Moment{Position: job.Moment})
+	return api.Reached{Time: found.Time, Position: job.Moment}
+}

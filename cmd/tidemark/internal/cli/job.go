@@ -1,0 +1,441 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"tidemark/cmd/tidemark/internal/admin"
+	"tidemark/cmd/tidemark/internal/flagvalue"
+	"tidemark/cmd/tidemark/internal/term"
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
+	"tidemark/internal/status/hints"
+	"tidemark/internal/status/overview"
+)
+
+func newJob(c *cli) *cobra.Command {
+	cmd := group("job", "Watch and steer long work on images and directories",
+		newJobList(c), newJobInfo(c), newJobWait(c), newJobPivot(c), newJobCancel(c),
+		newJobVerb(c, events.JobPause, "Let a job rest until it is resumed"),
+		newJobVerb(c, events.JobResume, "Let a paused job go on"), newJobLimit(c))
+	cmd.Long = `A commit and a flatten are jobs of an image; a restore, a first sync, a resync
+and a verification are jobs of a directory. A job outlives the command that
+started it, and a restart. One that has ended stays listed for 7 days.
+A name stands for the newest job of that image or directory.`
+	return cmd
+}
+
+func newJobList(c *cli) *cobra.Command {
+	return &cobra.Command{
+		Use: "list [POOL[/DIR[/IMAGE]]]", Short: "List jobs, oldest first", Args: takes(0, 1),
+		RunE: c.request(func(ctx context.Context, s *admin.Client, args []string) error {
+			if len(args) == 0 || !strings.Contains(args[0], "/") {
+				return listAllJobs(ctx, c, s, args)
+			}
+			t, err := findJobs(ctx, s, args[0])
+			if err != nil {
+				return err
+			}
+			jobs, err := admin.CallHostRetry[[]api.Job](ctx, s, t.Directory, api.JobList, api.ImageRequest{Image: t.Image})
+			if err != nil {
+				return err
+			}
+			return showJobs(c, jobs)
+		}),
+	}
+}
+
+// listAllJobs prints the jobs of a pool or of the site, and fails afterwards if a directory has not answered.
+func listAllJobs(ctx context.Context, c *cli, s *admin.Client, pool []string) error {
+	dirs, err := s.Directories(ctx, pool)
+	if err != nil {
+		return err
+	}
+	var jobs []api.Job
+	var missing error
+	for _, a := range admin.CallHosts[[]api.Job](ctx, s, dirs, api.JobList) {
+		jobs, missing = append(jobs, a.Reply...), cmp.Or(missing, a.Err)
+	}
+	slices.SortStableFunc(jobs, func(a, b api.Job) int { return cmp.Compare(a.Created, b.Created) })
+	return cmp.Or(showJobs(c, jobs), missing)
+}
+
+func showJobs(c *cli, jobs []api.Job) error {
+	return c.Show(term.List(jobs), func(t *term.Table) { jobRows(t, jobs...) })
+}
+
+// findJobs is [admin.Client.Find], but also accepts an image name that only its jobs still have, such as a clone's name
+// after the pivot.
+func findJobs(ctx context.Context, s *admin.Client, text string) (admin.Target, error) {
+	if strings.Contains(text, "@") {
+		return admin.Target{}, fault.New(fault.Usage, "%q names a snapshot, and jobs belong to images and directories", text)
+	}
+	t, missing := s.Find(ctx, text)
+	name, err := admin.ParseImage(text)
+	if fault.CodeOf(missing) != fault.NotFound || err != nil {
+		return t, missing
+	}
+	d, err := s.Resolve(ctx, name.DirectoryName)
+	if err != nil {
+		return t, missing
+	}
+	jobs, err := admin.CallHostRetry[[]api.Job](ctx, s, d, api.JobList, api.ImageRequest{Image: name.Image})
+	if len(jobs) == 0 && (err == nil || fault.CodeOf(err) == fault.NotFound) {
+		return t, missing
+	}
+	return admin.Target{Directory: d, Image: name.Image}, err
+}
+
+// jobAction is [cli.action] for a command whose first argument names a job. f returns the job to print. Its context has
+// no deadline.
+func jobAction(c *cli, f func(context.Context, *admin.Client, api.Directory, api.Job) (api.Job, error)) func(*cobra.Command, []string) error {
+	return c.action(func(ctx context.Context, args []string) error {
+		s := c.client()
+		defer s.Close()
+		reqCtx, cancel := context.WithTimeout(ctx, c.timeout)
+		defer cancel()
+		t, err := findJobs(reqCtx, s, args[0])
+		if err != nil {
+			return err
+		}
+		job, err := admin.CallHostRetry[api.Job](reqCtx, s, t.Directory, api.JobInfo, api.JobRequest{Image: t.Image})
+		if err != nil {
+			return err
+		}
+		if job, err = f(ctx, s, t.Directory, job); err != nil {
+			return err
+		}
+		return showJob(c, job)
+	})
+}
+
+func newJobInfo(c *cli) *cobra.Command {
+	return &cobra.Command{
+		Use: "info POOL/DIR[/IMAGE]", Short: "Show a job", Args: takes(1, 1),
+		RunE: jobAction(c, func(_ context.Context, _ *admin.Client, _ api.Directory, job api.Job) (api.Job, error) {
+			return job, nil
+		}),
+	}
+}
+
+func newJobWait(c *cli) *cobra.Command {
+	return &cobra.Command{
+		Use: "wait POOL/DIR[/IMAGE]", Short: "Wait until a job is ready or has ended", Args: takes(1, 1),
+		Long: `Waits until a job is ready or has ended. It fails if the job fails, is paused by
+an error, or is given up. An interrupt leaves the job running.
+--timeout limits the time without a progress report, not the total time.`,
+		RunE: jobAction(c, func(ctx context.Context, s *admin.Client, d api.Directory, job api.Job) (api.Job, error) {
+			return awaitSuccess(ctx, c, s, d, job)
+		}),
+	}
+}
+
+func newJobPivot(c *cli) *cobra.Command {
+	return endingCommand(c, &api.JobVerbRequest{Verb: events.JobPivot}, &cobra.Command{
+		Use: "pivot POOL/DIR/IMAGE", Short: "End a ready commit: the clone takes its parent's place",
+		Long: `Ends an active commit that is ready. The clone takes the names and snapshots of
+its parent and loses its own names. Whoever has it open notices nothing.`,
+	})
+}
+
+func newJobCancel(c *cli) *cobra.Command {
+	request := &api.JobVerbRequest{Verb: events.JobCancel}
+	cmd := endingCommand(c, request, &cobra.Command{
+		Use: "cancel POOL/DIR[/IMAGE]", Short: "End a job without a pivot",
+		Long: `Ends a job. Before it is ready, everything stays as it was: it is cancelled.
+After that, the parent is an exact copy of the clone as of now, and the clone
+goes on: it is stopped. With --force the parent is the clone as of ready: it is
+abandoned.`,
+	})
+	cmd.Flags().BoolVar(&request.Force, "force", false, "leave out of the parent what was written since the job became ready")
+	return cmd
+}
+
+// endingCommand completes a command that ends a job.
+func endingCommand(c *cli, request *api.JobVerbRequest, cmd *cobra.Command) *cobra.Command {
+	async := cmd.Flags().Bool("async", false, "do not wait until the job has ended")
+	cmd.Args = takes(1, 1)
+	cmd.RunE = jobAction(c, func(ctx context.Context, s *admin.Client, d api.Directory, job api.Job) (api.Job, error) {
+		if *async {
+			return controlJob(ctx, c, s, d, job, *request)
+		}
+		return endJob(ctx, c, s, d, job, *request)
+	})
+	return cmd
+}
+
+func newJobVerb(c *cli, verb events.JobVerb, short string) *cobra.Command {
+	return &cobra.Command{
+		Use: string(verb) + " POOL/DIR[/IMAGE]", Short: short, Args: takes(1, 1),
+		RunE: jobAction(c, func(ctx context.Context, s *admin.Client, d api.Directory, job api.Job) (api.Job, error) {
+			return controlJob(ctx, c, s, d, job, api.JobVerbRequest{Verb: verb})
+		}),
+	}
+}
+
+func newJobLimit(c *cli) *cobra.Command {
+	var limit flagvalue.Rate
+	cmd := &cobra.Command{
+		Use: "limit POOL/DIR[/IMAGE] RATE", Short: "Change how fast a job may copy",
+		Long: "Changes how many bytes a job may copy per second, like 10MiB; 0 or unlimited: no bound.",
+		Args: cobra.MatchAll(takes(2, 2), func(_ *cobra.Command, args []string) error { return limit.Set(args[1]) }),
+		RunE: jobAction(c, func(ctx context.Context, s *admin.Client, d api.Directory, job api.Job) (api.Job, error) {
+			return controlJob(ctx, c, s, d, job, api.JobVerbRequest{Verb: events.JobLimit, Bandwidth: uint64(limit)})
+		}),
+	}
+	cmd.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error {
+		if _, word, _ := strings.Cut(err.Error(), " in -"); strings.IndexAny(word, "0123456789") == 0 { // a negative rate was parsed as a flag
+			return fmt.Errorf("rate -%s: it cannot be negative; 0 is no bound", word)
+		}
+		return suggestFlag(cmd, err)
+	})
+	return cmd
+}
+
+// controlJob sends a verb to a job, and returns the job's state once the verb is recorded.
+func controlJob(ctx context.Context, c *cli, s *admin.Client, d api.Directory, job api.Job, request api.JobVerbRequest) (api.Job, error) {
+	ctx, cancel := context.WithTimeout(ctx, c.timeout)
+	defer cancel()
+	if job.Type.OfCopy() {
+		return controlCopyJob(ctx, s, d, job, request)
+	}
+	request.JobRequest = api.JobRequest{Image: job.Image, ID: job.ID}
+	return admin.CallHostRetry[api.Job](ctx, s, d, api.JobSay, request)
+}
+
+// endJob pivots or cancels a job, and waits until it is concluded.
+func endJob(ctx context.Context, c *cli, s *admin.Client, d api.Directory, job api.Job, request api.JobVerbRequest) (api.Job, error) {
+	job, err := controlJob(ctx, c, s, d, job, request)
+	if err != nil {
+		return job, err
+	}
+	return followJob(ctx, c, s, d, job, events.JobIsConcluded)
+}
+
+// jobRows writes one line for each job.
+func jobRows(t *term.Table, jobs ...api.Job) {
+	t.Row("JOB OF", "TYPE", "STATE", "ENDING", "PROGRESS", "BANDWIDTH", "ID", "ERROR")
+	for _, j := range jobs {
+		t.Row(j.Name, j.Type, j.State, j.Ending, jobProgress(j), jobBandwidth(j), j.ID, j.Error)
+	}
+}
+
+// showJob prints the details of a job.
+func showJob(c *cli, job api.Job) error {
+	return c.Show(job, func(t *term.Table) {
+		var ready, moment, ended string
+		if job.ReadyAt != nil {
+			ready = job.ReadyAt.String()
+		}
+		if job.Moment != 0 {
+			moment = job.Moment.String()
+		}
+		if job.Ended != 0 {
+			ended = job.Ended.Time().Format(time.RFC3339)
+		}
+		for _, row := range [][2]string{
+			{"job of", job.Name},
+			{"id", job.ID},
+			{"type", string(job.Type)},
+			{"state", string(job.State)},
+			{"ending", string(job.Ending)},
+			{"progress", jobProgress(job)},
+			{"ready at", ready},
+			{"bandwidth", jobBandwidth(job)},
+			{"on error", string(job.OnError)},
+			{"error", job.Error},
+			{"base", job.Base},
+			{"top", job.Top},
+			{"parent kept as", job.Kept},
+			{"back to", moment},
+			{"created", job.Created.Time().Format(time.RFC3339)},
+			{"ended", ended},
+		} {
+			if row[1] != "" {
+				t.Row(row[0]+":", row[1])
+			}
+		}
+	})
+}
+
+func jobProgress(job api.Job) string {
+	if job.End == 0 {
+		return ""
+	}
+	return fmt.Sprintf("%d%% of %s", min(job.Cur, job.End)*100/job.End, overview.Size(job.End))
+}
+
+func jobBandwidth(job api.Job) string {
+	if job.Bandwidth == 0 {
+		return flagvalue.Unlimited
+	}
+	return overview.Size(job.Bandwidth) + "/s"
+}
+
+// settingPollsMax and settingPollInterval bound the wait for a setting to reach the host. The wait is bounded because
+// another client may change the setting back.
+const (
+	settingPollsMax     = 250
+	settingPollInterval = 20 * time.Millisecond
+)
+
+// controlCopyJob sends a verb to a first sync, a resync or a verification. Pause, resume and limit change the same
+// settings as `mirror pause`, `mirror resume` and `mirror set`, so they outlast the job.
+func controlCopyJob(ctx context.Context, s *admin.Client, d api.Directory, job api.Job, r api.JobVerbRequest) (api.Job, error) {
+	if err := job.Take(r.Verb); err != nil {
+		return api.Job{}, err
+	}
+	r.JobRequest = api.JobRequest{ID: job.ID}
+	settings := api.MirrorSettings{DirectoryName: events.DirectoryName{Pool: d.Pool, Path: d.Path}}
+	paused := r.Verb == events.JobPause
+	arrived := func() bool { return (job.State == events.JobIsPaused) == paused }
+	switch r.Verb {
+	case events.JobPause, events.JobResume:
+		settings.Paused = &paused
+	case events.JobLimit:
+		settings.Limit = &r.Bandwidth
+		arrived = func() bool { return job.Bandwidth == r.Bandwidth }
+	default:
+		return admin.CallHostRetry[api.Job](ctx, s, d, api.JobSay, r)
+	}
+	if _, err := admin.Call[api.Directory](ctx, s, api.MirrorSet, settings); err != nil {
+		return api.Job{}, err
+	}
+	for range settingPollsMax {
+		var err error
+		job, err = admin.CallHostRetry[api.Job](ctx, s, d, api.JobInfo, r.JobRequest)
+		if err != nil || job.Ending != "" || arrived() {
+			return job, err
+		}
+		wait.Sleep(ctx, settingPollInterval)
+	}
+	return job, nil
+}
+
+const (
+	// jobSilenceTimeout is how long to wait for a progress report, which the host sends every second, before resending the
+	// request: another host may have taken over.
+	jobSilenceTimeout = 3 * time.Second
+	// jobPollInterval is the pause between two requests about a job whose state has not changed.
+	jobPollInterval = 250 * time.Millisecond
+)
+
+// awaitJob waits until a job is ready or concluded, and shows its progress. It returns an error if the job has failed
+// or an error has paused it. --timeout bounds the time without a progress report, so ctx should have no deadline.
+func (c *cli) awaitJob(ctx context.Context, s *admin.Client, d api.Directory, job api.Job) (api.Job, error) {
+	return followJob(ctx, c, s, d, job, events.JobIsReady, events.JobIsStandby, events.JobIsConcluded)
+}
+
+// followJob is awaitJob with a choice of the states to wait for.
+func followJob(ctx context.Context, c *cli, s *admin.Client, d api.Directory, job api.Job, until ...events.JobState) (api.Job, error) {
+	bar := c.Progress()
+	defer bar.End()
+	ok := time.Now()
+	onProgress := func(p rpc.Progress) {
+		if ok = time.Now(); p.BytesTotal > 0 {
+			bar.Update(p.Bytes, p.BytesTotal)
+		}
+	}
+	for jobError(job) == nil && !slices.Contains(until, job.State) {
+		stage := jobTitle(job)
+		if job.State != events.JobIsCreated && job.State != events.JobIsRunning {
+			stage += " is " + string(job.State)
+		}
+		if stage != bar.Stage() {
+			bar.Begin(stage)
+		} else {
+			wait.Sleep(ctx, jobPollInterval)
+		}
+		now, err := admin.CallLongOnce[api.Job](ctx, s, d, min(c.timeout, jobSilenceTimeout), api.JobWait, api.JobRequest{Image: job.Image, ID: job.ID}, onProgress)
+		switch {
+		case err == nil:
+			job, ok = now, time.Now()
+		case ctx.Err() != nil:
+			return job, stillRunningError(job, errors.New("interrupted"))
+		case !isTransient(err):
+			return job, err
+		case time.Since(ok) >= c.timeout:
+			if fault.CodeOf(err) == fault.Timeout && !admin.IsNoResponder(err) { // the original error is about subjects and buffers
+				err = fault.New(fault.Timeout, "the holder of directory %s has said nothing for %s", d.Name, c.timeout)
+			}
+			return job, stillRunningError(job, err)
+		}
+	}
+	if bar.Stage() != "" && job.End > 0 {
+		bar.Update(job.Cur, job.End)
+	}
+	return job, jobError(job)
+}
+
+// isTransient reports whether an error may go away when the directory is reopened, on this node or another. A closing
+// host may return whatever error ended its work.
+func isTransient(err error) bool {
+	return !slices.Contains([]fault.Code{fault.NotFound, fault.Usage, fault.Denied, fault.VersionMismatch}, fault.CodeOf(err))
+}
+
+// stillRunningError wraps the reason why the wait has ended, and adds that the job continues.
+func stillRunningError(job api.Job, why error) error {
+	return fmt.Errorf("%w; %s goes on: see `%s`", why, jobTitle(job), hints.Command("job", "info", job.Name))
+}
+
+// jobError returns the error that made a job fail or pause, or nil.
+func jobError(job api.Job) error {
+	code := cmp.Or(job.Code, fault.Internal)
+	switch {
+	case job.Ending == events.JobFailed:
+		return fault.New(code, "%s has failed: %s", jobTitle(job), job.Error)
+	case job.Troubled():
+		return fault.New(code, "%s is paused by an error: %s; go on with `%s`, or end it with `%s`", jobTitle(job), job.Error,
+			hints.Command("job", "resume", job.Name), hints.Command("job", "cancel", job.Name))
+	}
+	return nil
+}
+
+// awaitSuccess is awaitJob, but also returns an error if the job is cancelled or abandoned.
+func awaitSuccess(ctx context.Context, c *cli, s *admin.Client, d api.Directory, job api.Job) (api.Job, error) {
+	job, err := c.awaitJob(ctx, s, d, job)
+	if err == nil && (job.Ending == events.JobCancelled || job.Ending == events.JobAbandoned) {
+		err = fmt.Errorf("%s was %s", jobTitle(job), job.Ending)
+	}
+	return job, err
+}
+
+func jobTitle(job api.Job) string { return fmt.Sprintf("job %s of %s", job.Type, job.Name) }
+
+// longWork sends a request that may take hours to the host of a directory, and shows how many objects are done.
+// --timeout bounds the time between progress reports.
+func longWork[Reply any](ctx context.Context, c *cli, name events.DirectoryName, stage, request string, body any) (Reply, error) {
+	s := c.client()
+	defer s.Close()
+	reqCtx, cancel := context.WithTimeout(ctx, c.timeout)
+	defer cancel()
+	d, err := s.Resolve(reqCtx, name)
+	if err != nil {
+		var none Reply
+		return none, err
+	}
+	bar := c.Progress()
+	bar.SetUnit(func(n uint64) string { return fmt.Sprintf("%d objects", n) })
+	begin := sync.OnceFunc(func() { bar.Begin(stage) })
+	if request != api.ImageFeature { // a feature change is immediate, unless content moves
+		begin()
+	}
+	defer bar.End()
+	return admin.CallLong[Reply](ctx, s, d, c.timeout, request, body, func(p rpc.Progress) {
+		begin()
+		if p.ObjectsTotal > 0 { // otherwise the total is not known yet
+			bar.Update(p.Objects, p.ObjectsTotal)
+		}
+	})
+}

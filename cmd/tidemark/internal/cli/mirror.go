@@ -1,0 +1,523 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"tidemark/cmd/tidemark/internal/admin"
+	"tidemark/cmd/tidemark/internal/flagvalue"
+	"tidemark/cmd/tidemark/internal/term"
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
+	"tidemark/internal/status/overview"
+)
+
+func newMirror(c *cli) *cobra.Command {
+	return group("mirror", "Manage replicas, peers and failover",
+		&cobra.Command{
+			Use: "enable POOL", Short: "Enable mirroring of a pool", Args: takes(1, 1),
+			RunE: c.request(func(ctx context.Context, s *admin.Client, args []string) error {
+				return c.changePool(ctx, s, api.MirrorEnable, args[0])
+			}),
+		},
+		&cobra.Command{
+			Use: "disable POOL", Short: "Disable mirroring of a pool", Args: takes(1, 1),
+			RunE: c.request(func(ctx context.Context, s *admin.Client, args []string) error {
+				return c.changePool(ctx, s, api.MirrorDisable, args[0])
+			}),
+		},
+		newMirrorAdd(c),
+		newMirrorRemove(c),
+		newMirrorStatus(c),
+		newMirrorPromote(c),
+		newMirrorDemote(c),
+		newMirrorResync(c), newMirrorSet(c), newMirrorDirmap(c), newMirrorDiscard(c), newMirrorDistribution(c), newMirrorDaemons(c), newMirrorPlacement(c), newMirrorVerify(c),
+		newMirrorAvailable(c), newMirrorPause(c), newMirrorResume(c), newMirrorTrash(c),
+		newPeer(c),
+	)
+}
+
+func newMirrorAdd(c *cli) *cobra.Command {
+	var from string
+	var all bool
+	cmd := &cobra.Command{
+		Use: "add POOL/DIR", Short: "Create a replica of a peer's directory, tree or pool", Args: takes(1, 1),
+		Long: `Creates a replica of a peer's directory at this site. The replica follows that
+directory wherever it is primary later. If several sites have different
+directories of this name, choose one with --from SITE.
+
+POOL/DIR/... adds every directory at and below a path, and POOL --all every
+directory of a pool, including those created later. --from SITE limits this to
+one peer. A replica that you remove stays excluded until you add it or its tree
+again. 'tidemark mirror available POOL' lists the peers' directories, and why
+any is not followed.`,
+		RunE: c.request(func(ctx context.Context, s *admin.Client, args []string) error {
+			name, tree, err := parseTree(args[0], all)
+			if err != nil {
+				return err
+			}
+			request := api.Track{DirectoryName: name, From: from}
+			if tree {
+				return c.follow(ctx, s, request)
+			}
+			d, err := admin.Call[api.Directory](ctx, s, api.MirrorAdd, request)
+			if err != nil {
+				return err
+			}
+			return c.Show(d, func(t *term.Table) { directoryRows(t, d) })
+		}),
+	}
+	cmd.Flags().StringVar(&from, "from", "", "the `site` to follow, if several have a directory of this name")
+	cmd.Flags().BoolVar(&all, "all", false, "every directory there and below, also those that are created later")
+	return cmd
+}
+
+func newMirrorRemove(c *cli) *cobra.Command {
+	var all, abandon bool
+	cmd := &cobra.Command{
+		Use: "remove POOL/DIR", Short: "Delete this site's replica, or stop adding replicas of a tree", Args: takes(1, 1),
+		Long: `Deletes this site's replica of a directory, and excludes it from any followed
+tree.
+
+With POOL/DIR/... or --all nothing is deleted: new directories no longer get
+replicas. Existing replicas continue until you remove each of them.`,
+		RunE: c.request(func(ctx context.Context, s *admin.Client, args []string) error {
+			name, tree, err := parseTree(args[0], all)
+			if err != nil {
+				return err
+			}
+			if tree {
+				return c.unfollow(ctx, s, name)
+			}
+			if _, err := admin.Call[api.Nothing](ctx, s, api.MirrorRemove, api.Removal{DirectoryName: name, AbandonUndelivered: abandon}); err != nil {
+				return err
+			}
+			return c.ShowRemoved(name.String())
+		}),
+	}
+	cmd.Flags().BoolVar(&all, "all", false, "stop adding replicas at and below this path; existing replicas stay")
+	abandonFlag(cmd, &abandon)
+	return cmd
+}
+
+// parseTree parses POOL/DIR, and reports whether the whole tree below it is meant.
+func parseTree(text string, all bool) (name events.DirectoryName, tree bool, err error) {
+	text, tree = api.CutTree(text)
+	name, err = admin.ParseDirectory(text)
+	return name, tree || all, err
+}
+
+func (c *cli) follow(ctx context.Context, s *admin.Client, request api.Track) error {
+	tree, err := admin.Call[api.Tree](ctx, s, api.MirrorFollow, request)
+	if err != nil {
+		return err
+	}
+	available := hints.SaidTo(c.natsURL, hints.Command("mirror", "available", request.Pool))
+	if tree.Troubled > 0 {
+		c.Infof("not followed, though they lie there: %d (`%s` says why)", tree.Troubled, available)
+	}
+	if len(tree.Silent) > 0 {
+		c.Infof("not asked, and followed when it answers: site %s (`%s` says why)", strings.Join(tree.Silent, ", site "), available)
+	}
+	return c.Show(tree, func(t *term.Table) { treeRows(t, tree) })
+}
+
+func (c *cli) unfollow(ctx context.Context, s *admin.Client, at events.DirectoryName) error {
+	tree, err := admin.Call[api.Tree](ctx, s, api.MirrorUnfollow, at)
+	if err != nil {
+		return err
+	}
+	if tree.Copies > 0 {
+		c.Infof("what is created there is no longer followed; the copies that are there follow on: `tidemark mirror remove POOL/DIR` removes one")
+	}
+	return c.Show(tree, func(t *term.Table) { treeRows(t, tree) })
+}
+
+func treeRows(t *term.Table, trees ...api.Tree) {
+	t.Row("TREE", "FOLLOWED", "FROM", "COPIES")
+	for _, tree := range trees {
+		followed := "no"
+		if tree.Followed {
+			followed = "yes"
+		}
+		t.Row(tree.Tree, followed, tree.From, tree.Copies)
+	}
+}
+
+func newMirrorAvailable(c *cli) *cobra.Command {
+	return &cobra.Command{
+		Use: "available POOL", Short: "List the directories of other sites, and who follows them", Args: takes(1, 1),
+		Long: `Lists the directories of a pool's peers: where each is primary, which sites have
+a replica, and why this site has none. The list relies on the peers that answer.
+A peer that does not answer is listed with the reason.`,
+		RunE: c.request(func(ctx context.Context, s *admin.Client, args []string) error {
+			pool, err := admin.ParsePool(args[0])
+			if err != nil {
+				return err
+			}
+			found, err := s.Available(ctx, pool.Pool)
+			if err != nil {
+				return err
+			}
+			for i := range found.Directories {
+				found.Directories[i].Reason = hints.SaidTo(c.natsURL, found.Directories[i].Reason)
+			}
+			return c.Show(term.List(found.Directories), func(t *term.Table) {
+				t.Row("DIRECTORY", "SITE", "FOLLOWED BY", "HERE")
+				for _, d := range found.Directories {
+					t.Row(d.Directory, d.Site, followersOf(d), localStateText(d))
+				}
+				if len(found.Trees) > 0 {
+					t.Gap()
+					treeRows(t, found.Trees...)
+				}
+			})
+		}),
+	}
+}
+
+func followersOf(d api.AvailableDirectory) string {
+	if d.Error != "" {
+		return ""
+	}
+	return cmp.Or(strings.Join(d.Followers, ", "), "nobody")
+}
+
+func localStateText(d api.AvailableDirectory) string {
+	switch {
+	case d.Error != "":
+		return "its directories are not known: " + d.Error
+	case d.Followed:
+		return "followed"
+	}
+	return "not followed: " + d.Reason
+}
+
+func newMirrorStatus(c *cli) *cobra.Command {
+	return &cobra.Command{
+		Use: "status [POOL[/DIR]]", Short: "Show who is primary, and how far replicas are behind", Args: takes(0, 1),
+		Long: `Status shows each directory as this site sees it, in one of these states:
+
+  ready         a primary that takes writes; in JSON: stopped, and its description
+  syncing       the first copy is on its way
+  replaying     a replica that follows its primary
+  resync        a replica that gives up what its primary has not
+  stopped       a replica that is starting, or whose pool is not mirrored
+  paused        a replica that stands still until it is resumed; in JSON: stopped, and paused
+  waiting       in the queue of first syncs; in JSON: stopped or resync, and place_in_line
+  stalled       the primary is dead, frozen or unreachable, or no node here serves the directory
+  disconnected  its primary does not keep what it needs any more: resync it
+  split_brain   both sites went on by themselves: resync the one that gives up
+  error         its error says what is wrong; it is tried again by itself
+
+A primary that is set to be synchronous is also synchronous, waiting (its flushes do) or degraded.
+
+Behind are the entries and bytes that were logged at the primary when it was last heard,
+and the seconds since this copy was level with it, which go on while it is not heard.
+A first sync or a resync shows what is copied, how fast, and how long the rest takes.`,
+		RunE: c.request(func(ctx context.Context, s *admin.Client, args []string) error {
+			states, err := s.MirrorStates(ctx, args)
+			if err != nil {
+				return err
+			}
+			if s.FromLog() {
+				c.Infof("the policy service does not answer: which directories there are was read from the log")
+			}
+			return c.Show(term.List(states), func(t *term.Table) {
+				t.Row("DIRECTORY", "ROLE", "PRIMARY", "STATE", "POSITION", "BEHIND", "SECONDS", "NODES", "ERROR")
+				for _, m := range states {
+					t.Row(m.Directory, m.Role, m.Primary, m.ShownState(), m.Position, overview.Behind(m.Lag), overview.Seconds(m.Lag.Seconds), len(m.Nodes), hints.SaidTo(s.URL(), remark(m)))
+				}
+				for _, m := range states {
+					if m.Progress != nil {
+						t.Gap()
+						t.Row(m.Directory + ": copied " + overview.Copied(m.Progress))
+					}
+					if m.Split != nil {
+						splitRows(t, m.Directory, m.Split)
+					}
+				}
+			})
+		}),
+	}
+}
+
+// remark returns the error or description to show next to a directory's state.
+func remark(m overview.Mirror) string {
+	if m.Role == events.Master { // its description repeats its state
+		return cmp.Or(m.Error, m.SynchronyRemark(), m.ReplicaRemark())
+	}
+	return cmp.Or(m.Error, m.Description)
+}
+
+// splitRows describes a split brain, below the table of directories.
+func splitRows(t *term.Table, directory string, s *api.Split) {
+	t.Gap()
+	t.Row(fmt.Sprintf("%s: split brain with %s, parted %s", directory, s.Peer, overview.PartedAt(s)))
+	t.Row("SITE", "PRIMARY", "STANDS AT", "ENTRIES SINCE", "BYTES SINCE", "OBJECTS CHANGED", "FIRST TAG SINCE")
+	for _, side := range []api.SplitSide{s.Ours, s.Theirs} {
+		t.Row(side.Site, yesNo(side.Primary), side.End, side.Entries, overview.Size(side.Bytes), side.Objects, firstTag(side))
+	}
+	t.Row("to resolve it, choose one:")
+	for _, command := range s.Resolve {
+		t.Row(command)
+	}
+}
+
+func firstTag(side api.SplitSide) string {
+	if len(side.Tags) == 0 {
+		return ""
+	}
+	tag := side.Tags[0]
+	return fmt.Sprintf("%d %s by %s at %s", tag.Tag, tag.Reason, tag.Site, tag.At.Time().Format(time.RFC3339))
+}
+
+func yesNo(b bool) string {
+	if b {
+		return "yes"
+	}
+	return "no"
+}
+
+func newMirrorSet(c *cli) *cobra.Command {
+	var delay, target, removed time.Duration
+	var resync bool
+	var limit flagvalue.Rate
+	cmd := &cobra.Command{
+		Use: "set POOL/DIR", Short: "Change how a directory is mirrored", Args: takes(1, 1),
+	}
+	flagvalue.DurationVar(cmd.Flags(), &delay, "delay", 0, "keep the replica this far behind its primary; 0s: no delay")
+	flagvalue.DurationVar(cmd.Flags(), &target, "target-rpo", 0, "raise an alarm when the replica is further behind than this; 0s: never")
+	cmd.Flags().Var(&limit, "limit", "bytes per second that a first sync or resync may fetch, like 10MiB; 0: no bound")
+	cmd.Flags().BoolVar(&resync, "auto-resync", false, "resync automatically if the source has trimmed entries that the replica needs, and the replica has no changes of its own")
+	flagvalue.DurationVar(cmd.Flags(), &removed, "keep-removed", 0, "how long an image that was removed at the primary can be restored here, like 7d; 0s: not at all")
+	synchronous := newSynchronousFlags(cmd)
+	cmd.RunE = c.requestDirectory(func(ctx context.Context, s *admin.Client, name events.DirectoryName) error {
+		request := api.MirrorSettings{DirectoryName: name}
+		if cmd.Flags().Changed("delay") {
+			request.Delay = &delay
+		}
+		if cmd.Flags().Changed("target-rpo") {
+			request.TargetRPO = &target
+		}
+		if cmd.Flags().Changed("limit") {
+			request.Limit = (*uint64)(&limit)
+		}
+		if cmd.Flags().Changed("auto-resync") {
+			request.AutoResync = &resync
+		}
+		if cmd.Flags().Changed("keep-removed") {
+			request.KeepRemoved = &removed
+		}
+		d, err := c.mirrorSet(ctx, s, request, synchronous)
+		if err != nil {
+			return err
+		}
+		return c.showDirmap(ctx, s, d)
+	})
+	return cmd
+}
+
+// mirrorSet applies the requested settings. Steps that may be refused come first, so that a refusal changes nothing.
+func (c *cli) mirrorSet(ctx context.Context, s *admin.Client, r api.MirrorSettings, synchronous *synchronousFlags) (api.Directory, error) {
+	if synchronous.given() && r == (api.MirrorSettings{DirectoryName: r.DirectoryName}) {
+		return synchronous.set(ctx, c, s, r.DirectoryName)
+	}
+	err := checkSettings(r)
+	if err == nil && synchronous.given() {
+		_, err = synchronous.set(ctx, c, s, r.DirectoryName)
+	}
+	if err != nil {
+		return api.Directory{}, err
+	}
+	return admin.Call[api.Directory](ctx, s, api.MirrorSet, r)
+}
+
+func checkSettings(r api.MirrorSettings) error {
+	if r == (api.MirrorSettings{DirectoryName: r.DirectoryName}) {
+		return fault.New(fault.Usage, "nothing is to be set: give --synchronous, --delay, --target-rpo, --limit, --auto-resync or --keep-removed")
+	}
+	for flag, d := range map[string]*time.Duration{"delay": r.Delay, "target-rpo": r.TargetRPO, "keep-removed": r.KeepRemoved} {
+		if d != nil && (*d < 0 || *d > api.SettingMax) {
+			return fault.New(fault.Usage, "--%s %s: it is from 0s to %s", flag, *d, api.SettingMax)
+		}
+	}
+	return nil
+}
+
+// settingText formats seconds as the flags accept them. It returns "" for zero, which means unset.
+func settingText(s float64) string {
+	if s == 0 {
+		return ""
+	}
+	return time.Duration(s * float64(time.Second)).String()
+}
+
+func limitOf(f api.Following) string {
+	if f.Limit == 0 {
+		return ""
+	}
+	return overview.Size(f.Limit) + "/s"
+}
+
+// synchronousFlags are the flags of `mirror set` that apply to a primary.
+type synchronousFlags struct {
+	cmd      *cobra.Command
+	on       bool
+	whenAway string
+}
+
+func newSynchronousFlags(cmd *cobra.Command) *synchronousFlags {
+	f := &synchronousFlags{cmd: cmd}
+	cmd.Flags().BoolVar(&f.on, "synchronous", false, "at the primary: answer a flush only when a replica at another site has it safe; =false ends that")
+	cmd.Flags().StringVar(&f.whenAway, "when-away", "", "what synchronous flushes do while no other site confirms: wait (default), or degrade and be answered locally")
+	return f
+}
+
+func (f *synchronousFlags) given() bool {
+	return f.cmd.Flags().Changed("synchronous") || f.cmd.Flags().Changed("when-away")
+}
+
+// set stores the settings, waits until the primary applies them, and returns the directory.
+func (f *synchronousFlags) set(ctx context.Context, c *cli, s *admin.Client, name events.DirectoryName) (api.Directory, error) {
+	r := api.JournalSetRequest{DirectoryName: name, WhenAway: events.WhenAway(f.whenAway)}
+	if f.cmd.Flags().Changed("synchronous") {
+		r.Synchronous = &f.on
+	}
+	if f.cmd.Flags().Changed("when-away") && f.whenAway == "" {
+		return api.Directory{}, fault.New(fault.Usage, "--when-away is empty: say wait or degrade")
+	}
+	if err := r.Check(); err != nil {
+		return api.Directory{}, err
+	}
+	if _, err := admin.Call[api.JournalSettings](ctx, s, api.JournalSet, r); err != nil {
+		return api.Directory{}, err
+	}
+	d, err := s.Resolve(ctx, name)
+	switch {
+	case err != nil:
+	case d.Role == events.Master:
+		c.awaitSynchrony(ctx, s, d)
+	case d.WhenAway != "":
+		c.Infof("%s is a replica here: this counts once it is promoted; to protect it now, set it at its primary", d.Name)
+	}
+	return d, err
+}
+
+// awaitSynchrony waits until a primary applies the setting, and warns if it is not synchronous then.
+func (c *cli) awaitSynchrony(ctx context.Context, s *admin.Client, d api.Directory) {
+	var m overview.Mirror
+	_, err := admin.Retry(ctx, s, func() (api.Status, error) {
+		status, err := admin.CallHost[api.Status](ctx, s, d, api.DirectoryStatus, api.Nothing{})
+		m = overview.Mirrored(d, status)
+		var now api.Synchrony
+		if status.Synchronous != nil {
+			now = *status.Synchronous
+		}
+		if err == nil && (now.WhenAway != d.WhenAway || now.Starting) {
+			err = fault.New(fault.NotReady, "its primary has not taken it up yet")
+		}
+		return status, err
+	})
+	if remark := m.SynchronyRemark(); remark != "" {
+		c.Infof("%s is not synchronous yet: %s", d.Name, remark)
+	} else if err != nil {
+		c.Infof("the setting is kept, and not known to be in force yet: %v", err)
+	}
+}
+
+func newMirrorPause(c *cli) *cobra.Command {
+	return &cobra.Command{
+		Use: "pause POOL/DIR", Short: "Pause this site's replica of a directory", Args: takes(1, 1),
+		RunE: c.requestDirectory(c.setPaused(true)),
+	}
+}
+
+func newMirrorResume(c *cli) *cobra.Command {
+	return &cobra.Command{
+		Use: "resume POOL/DIR", Short: "Resume a paused replica", Args: takes(1, 1),
+		RunE: c.requestDirectory(c.setPaused(false)),
+	}
+}
+
+// setPaused returns a command function that pauses or resumes a replica.
+func (c *cli) setPaused(paused bool) func(context.Context, *admin.Client, events.DirectoryName) error {
+	return func(ctx context.Context, s *admin.Client, name events.DirectoryName) error {
+		d, err := admin.Call[api.Directory](ctx, s, api.MirrorSet, api.MirrorSettings{DirectoryName: name, Paused: &paused})
+		if err != nil {
+			return err
+		}
+		return c.showDirmap(ctx, s, d)
+	}
+}
+
+func newMirrorVerify(c *cli) *cobra.Command {
+	var repair bool
+	cmd := &cobra.Command{
+		Use: "verify POOL/DIR", Short: "Compare a replica with its source while both are in use", Args: takes(1, 1),
+		Long: `Compares a replica with its source by digests, while writes and replication
+continue. Every object of every image and snapshot is compared at the same
+version; names, sizes, snapshots and metadata at one position. Differences are
+listed, and the exit code is then 1. --repair overwrites differing blocks from
+the source. Images and snapshots that are created or removed meanwhile are left
+out.
+
+--timeout limits the time without a progress report, not the total time. A
+replica with 'mirror set --delay' takes at least that delay. 'mirror set
+--limit' applies to the bytes that are compared.`,
+		RunE: c.action(func(ctx context.Context, args []string) error {
+			name, err := admin.ParseDirectory(args[0])
+			if err != nil {
+				return err
+			}
+			v, err := longWork[api.Verified](ctx, c, name, "verifying "+name.String(), api.MirrorVerify, api.VerifyRequest{Repair: repair})
+			if err != nil {
+				return err
+			}
+			if err := c.Show(v, func(t *term.Table) { verifiedRows(t, v) }); err != nil {
+				return err
+			}
+			return verifiedError(name.String(), v)
+		}),
+	}
+	cmd.Flags().BoolVar(&repair, "repair", false, "overwrite what differs with what the source has")
+	return cmd
+}
+
+// verifiedError returns an error if a verification has left differences unrepaired.
+func verifiedError(directory string, v api.Verified) error {
+	left := v.MismatchesTotal - v.Repaired
+	if left == 0 {
+		return nil
+	}
+	return fault.New(fault.Corrupt, "directory %s: %d of %d differences to the source are left; `%s` mends what can be mended, `%s` the rest",
+		directory, left, v.MismatchesTotal, hints.Command("mirror", "verify", "--repair", directory), hints.Command("mirror", "resync", directory))
+}
+
+func verifiedRows(t *term.Table, v api.Verified) {
+	if len(v.Mismatches) > 0 {
+		t.Row("IMAGE", "OBJECT", "OFFSET", "LENGTH", "BLOCKS", "REPAIRED", "DETAIL")
+	}
+	for _, m := range v.Mismatches {
+		image := m.Image
+		if m.Snapshot != "" {
+			image += "@" + m.Snapshot
+		}
+		t.Row(image, m.Object, m.Offset, m.Length, m.Blocks, m.Repaired, m.Detail)
+	}
+	if more := v.MismatchesTotal - uint64(len(v.Mismatches)); more > 0 {
+		t.Row(fmt.Sprintf("and %d more", more))
+	}
+	if len(v.Mismatches) > 0 {
+		t.Gap()
+	}
+	t.Row(fmt.Sprintf("compared at %v: %d images, %d snapshots, %d objects, %s in %.1fs; %d differed, %d repaired",
+		v.Position, v.Images, v.Snapshots, v.Objects, overview.Size(v.Bytes), v.Seconds, v.MismatchesTotal, v.Repaired))
+}

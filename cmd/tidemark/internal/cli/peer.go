@@ -1,0 +1,227 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"os"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"tidemark/cmd/tidemark/internal/admin"
+	"tidemark/cmd/tidemark/internal/fileio"
+	"tidemark/cmd/tidemark/internal/flagvalue"
+	"tidemark/cmd/tidemark/internal/term"
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/redact"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
+	"tidemark/internal/status/overview"
+)
+
+const (
+	tokenBytesMax      = 64 << 10
+	defaultTokenExpiry = 24 * time.Hour
+)
+
+func newPeer(c *cli) *cobra.Command {
+	return group("peer", "Manage the sites that share a pool",
+		newTokenCreate(c), newTokenImport(c),
+		&cobra.Command{
+			Use: "list POOL", Short: "List the peers of a pool", Args: takes(1, 1),
+			RunE: c.request(func(ctx context.Context, s *admin.Client, args []string) error {
+				pool, err := admin.ParsePool(args[0])
+				if err != nil {
+					return err
+				}
+				peers, err := admin.Call[[]api.Peer](ctx, s, api.PeerList, pool)
+				if err != nil {
+					return err
+				}
+				known := s.Contacts(ctx)
+				lines := peerLines(peers, known)
+				return c.Show(lines, func(t *term.Table) {
+					contactRows(t, lines, peers)
+					attentionRows(t, s.URL(), overview.PeerWorries(known.Of(pool.Pool), time.Now()))
+				})
+			}),
+		},
+		&cobra.Command{
+			Use: "remove POOL PEER", Short: "Remove a peer, named by site or UUID", Args: takes(2, 2),
+			RunE: c.request(func(ctx context.Context, s *admin.Client, args []string) error {
+				pool, err := admin.ParsePool(args[0])
+				if err != nil {
+					return err
+				}
+				if err := events.CheckName(args[1]); err != nil {
+					return fault.New(fault.Usage, "peer: %w", err)
+				}
+				request := api.PeerRemoveRequest{Pool: pool.Pool, Peer: args[1]}
+				if _, err := admin.Call[api.Nothing](ctx, s, api.PeerRemove, request); err != nil {
+					return err
+				}
+				return c.ShowRemoved(args[1])
+			}),
+		},
+	)
+}
+
+// peerLine is a peer with the state of the contact to it.
+type peerLine struct {
+	api.Peer
+	api.Reach
+}
+
+func peerLines(peers []api.Peer, known api.Contacts) []peerLine {
+	lines := make([]peerLine, len(peers))
+	for i, p := range peers {
+		lines[i] = peerLine{p, api.Reach{State: api.ContactUnknown}}
+		if p.SameSite {
+			lines[i].State = api.Reachable
+		}
+		for _, c := range known.Peers {
+			if c.Peer == p.Peer {
+				lines[i].Reach = c.Reach
+			}
+		}
+	}
+	return lines
+}
+
+func contactRows(t *term.Table, lines []peerLine, peers []api.Peer) {
+	t.Row("SITE", "DIRECTION", "URL", "SINCE", "STATE", "STATE SINCE", "FAILURES", "RECOVERIES", "REMOTE POOL")
+	for _, p := range lines {
+		since := "-"
+		if p.StateSince != 0 {
+			since = p.StateSince.Time().Format(time.RFC3339)
+		}
+		t.Row(admin.PeerName(p.Peer, peers), p.Direction, redact.URL(p.URL), p.Since.Time().Format(time.RFC3339), p.State, since, p.Failures, p.Recoveries, cmp.Or(p.RemotePool, "-"))
+	}
+}
+
+// attentionRows prints warnings and their remedies below a table.
+func attentionRows(t *term.Table, url string, warnings []overview.Warning) {
+	if len(warnings) > 0 {
+		t.Gap()
+	}
+	for _, w := range warnings {
+		t.Line(hints.SaidTo(url, strings.Join([]string{"ATTENTION", w.What, w.Message, w.Do}, "  ")))
+	}
+}
+
+func newTokenCreate(c *cli) *cobra.Command {
+	expires := defaultTokenExpiry
+	var out string
+	cmd := &cobra.Command{
+		Use: "create-token POOL", Short: "Create a secret token that lets another site become a peer", Args: takes(1, 1),
+		Long: `Creates a token for one other site, and enables mirroring of the pool. The token is a
+secret: --out writes it to a file that only you can read, and replaces an existing file.`,
+		RunE: c.request(func(ctx context.Context, s *admin.Client, args []string) error {
+			pool, err := admin.ParsePool(args[0])
+			if err != nil {
+				return err
+			}
+			if expires <= 0 {
+				return fault.New(fault.Usage, "expires %s: it must be more than zero", expires)
+			}
+			request := api.PeerTokenRequest{Pool: pool.Pool, Expires: expires}
+			if out != "-" {
+				return c.saveToken(ctx, s, request, out)
+			}
+			reply, err := c.createToken(ctx, s, request)
+			if err != nil {
+				return err
+			}
+			if fileio.IsPublic(c.Out) {
+				c.Infof("warning: the token goes to a file that every user can read; --out FILE writes it with mode 0600")
+			}
+			return c.Show(reply, func(t *term.Table) { t.Line(reply.Token) })
+		}),
+	}
+	cmd.Flags().Var((*flagvalue.Expiry)(&expires), "expires", "how long the token can be imported, or until when")
+	cmd.Flags().StringVar(&out, "out", "-", "`file` to write the token to, with mode 0600; - for standard output")
+	return cmd
+}
+
+func (c *cli) createToken(ctx context.Context, s *admin.Client, request api.PeerTokenRequest) (api.PeerTokenReply, error) {
+	reply, err := admin.Call[api.PeerTokenReply](ctx, s, api.PeerToken, request)
+	if reply.Enabled {
+		c.Infof("mirroring of pool %s is now on", request.Pool)
+	}
+	return reply, err
+}
+
+// saveToken prepares the file first, so that a wrong path creates no valid token.
+func (c *cli) saveToken(ctx context.Context, s *admin.Client, request api.PeerTokenRequest, path string) error {
+	if info, err := os.Lstat(path); path == "" || err == nil && !info.Mode().IsRegular() {
+		return fault.New(fault.Usage, "--out %q is not a regular file: name a file, or - for standard output", path)
+	}
+	file, err := fileio.NewPrivate(path)
+	if err != nil {
+		return fault.New(fault.Usage, "--out %s: %w", path, fileio.WithoutPath(err))
+	}
+	defer file.Discard()
+	reply, err := c.createToken(ctx, s, request)
+	if err != nil {
+		return err
+	}
+	if err := file.Commit(reply.Token + "\n"); err != nil {
+		return fmt.Errorf("--out %s: %w", path, err)
+	}
+	return c.Show(map[string]string{"written": path}, func(t *term.Table) { t.Line("token written to " + path) })
+}
+
+func newTokenImport(c *cli) *cobra.Command {
+	var file, remotePool string
+	direction := string(events.ReceiveAndSend)
+	cmd := &cobra.Command{
+		Use: "import-token POOL", Short: "Become a peer of the site that a token comes from", Args: takes(1, 1),
+		Long: `Makes this site a peer of the one that created a token, for one pool.
+
+With --remote-pool the pool here follows a pool of another name. That one may be of this very site:
+the pool here must then be new, it only receives, and its replicas cannot be promoted.`,
+		RunE: c.request(func(ctx context.Context, s *admin.Client, args []string) error {
+			pool, err := admin.ParsePool(args[0])
+			if err != nil {
+				return err
+			}
+			way := events.Direction(direction)
+			if way != events.ReceiveAndSend && way != events.ReceiveOnly {
+				return fault.New(fault.Usage, "direction %q: it is rx-tx or rx-only", direction)
+			}
+			token, err := readToken(c, file)
+			if err != nil {
+				return err
+			}
+			peer, err := admin.Call[api.Peer](ctx, s, api.PeerImport, api.PeerImportRequest{
+				Pool: pool.Pool, Token: token, Direction: way, RemotePool: remotePool,
+			})
+			if err != nil {
+				return err
+			}
+			return c.Show(peer, func(t *term.Table) { peerRows(t, peer) })
+		}),
+	}
+	cmd.Flags().StringVar(&file, "token-file", "-", "`file` that holds the token, - for standard input")
+	cmd.Flags().StringVar(&remotePool, "remote-pool", "", "the `pool` that the token is for, if that has another name")
+	cmd.Flags().StringVar(&direction, "direction", direction, "rx-tx: both sites may follow each other; rx-only: this one follows")
+	return cmd
+}
+
+func readToken(c *cli, file string) (string, error) {
+	token, err := c.ReadWord(file, tokenBytesMax)
+	if err != nil {
+		return "", fault.New(fault.Usage, "%w: the token is the one line that `mirror peer create-token` printed", err)
+	}
+	return token, nil
+}
+
+func peerRows(t *term.Table, peers ...api.Peer) {
+	t.Row("SITE", "DIRECTION", "URL", "SINCE")
+	for _, p := range peers {
+		t.Row(p.Site, p.Direction, redact.URL(p.URL), p.Since.Time().Format(time.RFC3339))
+	}
+}

@@ -1,0 +1,369 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"tidemark/cmd/tidemark/internal/admin"
+	"tidemark/cmd/tidemark/internal/flagvalue"
+	"tidemark/cmd/tidemark/internal/term"
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
+	"tidemark/internal/status/overview"
+)
+
+func newMirrorDirmap(c *cli) *cobra.Command {
+	return &cobra.Command{
+		Use: "dirmap POOL/DIR", Short: "Show a directory's node, replica settings and old copies", Args: takes(1, 1),
+		RunE: c.requestDirectory(func(ctx context.Context, s *admin.Client, name events.DirectoryName) error {
+			d, err := s.Resolve(ctx, name)
+			if err != nil {
+				return err
+			}
+			return c.showDirmap(ctx, s, d)
+		}),
+	}
+}
+
+// showDirmap prints a directory's node, settings and old copies.
+func (c *cli) showDirmap(ctx context.Context, s *admin.Client, d api.Directory) error {
+	s.CheckOldCopies(ctx, d)
+	return c.Show(d, func(t *term.Table) { dirmapRows(t, s.URL(), d) })
+}
+
+func dirmapRows(t *term.Table, url string, d api.Directory) {
+	t.Row("DIRECTORY", "ROLE", "NODE", "STATE", "EPOCH", "DELAY", "TARGET RPO", "LIMIT", "SINCE", "REASON")
+	t.Row(d.Name, d.Role, d.MappedTo, d.State, d.Epoch, settingText(d.Delay), settingText(d.TargetRPO), limitOf(d.Following), unixTimeText(d.LastShuffled), hints.SaidTo(url, cmp.Or(d.Reason, d.Error, overview.Wishes(d))))
+	for _, old := range d.OldCopies {
+		state := "old copy"
+		if !old.Lives {
+			state += ", node is gone"
+		}
+		discard := hints.SaidTo(url, hints.Command("mirror", "discard", d.Name, "--node", old.Node))
+		t.Row(d.Name, "", old.Node, state, "", "", "", "", unixTimeText(old.Since), fmt.Sprintf("%s; %s", sizeOfCopy(old), cmp.Or(old.Needed, "`"+discard+"` deletes it")))
+	}
+}
+
+// sizeOfCopy formats the size of an old copy. A primary's old copy has no recorded size. It may be the only complete
+// copy, so it must not look empty.
+func sizeOfCopy(old api.OldCopy) string {
+	if old.Bytes == 0 {
+		return "of unknown size"
+	}
+	return "about " + overview.Size(old.Bytes)
+}
+
+// unixTimeText formats a time, and returns "" for zero.
+func unixTimeText(t api.UnixTime) string {
+	if t == 0 {
+		return ""
+	}
+	return time.UnixMilli(int64(t * 1000)).UTC().Format(time.RFC3339)
+}
+
+func newMirrorDiscard(c *cli) *cobra.Command {
+	var node string
+	cmd := &cobra.Command{
+		Use: "discard POOL/DIR --node NODE", Short: "Delete the copy that a node kept when a replica left it", Args: takes(1, 1),
+		Long: `A replica that moves to another node leaves its old copy behind. That is the
+only complete copy until the new one has synced, and it is reused if the replica
+moves back. It takes space until you discard it or remove the directory.
+'tidemark mirror dirmap' lists old copies.
+
+The node deletes the copy only if another node follows the primary and has all
+of its data, and if it has no conflict images. The copy in use and copies at a
+primary site are never deleted.`,
+		RunE: c.requestDirectory(func(ctx context.Context, s *admin.Client, name events.DirectoryName) error {
+			if node == "" {
+				return fault.New(fault.Usage, "say whose copy: --node NODE")
+			}
+			d, err := admin.Call[api.Directory](ctx, s, api.MirrorDiscard, api.Discard{DirectoryName: name, Node: node})
+			if err != nil {
+				return err
+			}
+			return c.showDirmap(ctx, s, d)
+		}),
+	}
+	cmd.Flags().StringVar(&node, "node", "", "the `node` that keeps the old copy")
+	return cmd
+}
+
+// nodeShare is one node's share of a pool.
+type nodeShare struct {
+	Node        string `json:"node"`
+	State       string `json:"state"` // live, or dead: a directory is mapped to a service that does not run
+	Directories int    `json:"directories"`
+	Primaries   int    `json:"primaries"`
+	Replicas    int    `json:"replicas"`
+	// OldCopies counts the copies of directories that have left the node. Their size is approximate.
+	OldCopies     int    `json:"old_copies,omitempty"`
+	OldCopiesSize uint64 `json:"old_copies_bytes,omitempty"`
+}
+
+const (
+	nodeLive = "live"
+	nodeDead = "dead"
+)
+
+func newMirrorDistribution(c *cli) *cobra.Command {
+	return &cobra.Command{
+		Use: "distribution POOL", Short: "Show how a pool's directories are spread over the site's nodes", Args: takes(1, 1),
+		Long: `Counts the directories that are assigned to each node. A dead node is listed
+until its directories are reassigned. Unassigned directories are not counted.`,
+		RunE: c.request(func(ctx context.Context, s *admin.Client, args []string) error {
+			pool, err := admin.ParsePool(args[0])
+			if err != nil {
+				return err
+			}
+			dirs, err := s.ListDirectories(ctx, api.PoolFilter{Pool: pool.Pool})
+			if err != nil {
+				return err
+			}
+			instances, err := s.Instances(ctx)
+			if err != nil {
+				return err
+			}
+			shares := distribution(dirs, instances)
+			return c.Show(shares, func(t *term.Table) {
+				distributionRows(t, shares)
+			})
+		}),
+	}
+}
+
+// distributionRows shows old copies only where there are any.
+func distributionRows(t *term.Table, shares []nodeShare) {
+	old := slices.ContainsFunc(shares, func(n nodeShare) bool { return n.OldCopies > 0 })
+	row := func(oldCopies string, cells ...any) {
+		if old {
+			cells = append(cells, oldCopies)
+		}
+		t.Row(cells...)
+	}
+	row("OLD COPIES", "NODE", "PRIMARIES", "REPLICAS", "STATE")
+	for _, n := range shares {
+		row(fmt.Sprintf("%d, about %s", n.OldCopies, overview.Size(n.OldCopiesSize)), n.Node, n.Primaries, n.Replicas, n.State)
+	}
+}
+
+// addOldCopies adds the old copies of the nodes that are already in shares.
+func addOldCopies(shares map[string]nodeShare, dirs []api.Directory) {
+	for _, d := range dirs {
+		for _, old := range d.OldCopies {
+			if n, shown := shares[old.Node]; shown {
+				n.OldCopies++
+				n.OldCopiesSize += old.Bytes
+				shares[old.Node] = n
+			}
+		}
+	}
+}
+
+// distribution counts the directories that are mapped to each node, sorted by node name.
+func distribution(dirs []api.Directory, instances []api.Instance) []nodeShare {
+	type instance struct{ node, service string }
+	of, live := map[string]nodeShare{}, map[instance]bool{}
+	for _, i := range instances {
+		live[instance{i.Node, i.Service}] = true
+		of[i.Node] = nodeShare{Node: i.Node, State: nodeLive}
+	}
+	for _, d := range dirs {
+		if d.MappedTo == "" {
+			continue
+		}
+		n := of[d.MappedTo]
+		n.Node = d.MappedTo
+		n.Directories++
+		if d.Role == events.Master {
+			n.Primaries++
+		} else {
+			n.Replicas++
+		}
+		if !live[instance{d.MappedTo, events.ServiceOf(d.Role)}] {
+			n.State = nodeDead
+		}
+		of[d.MappedTo] = n
+	}
+	addOldCopies(of, dirs)
+	shares := make([]nodeShare, 0, len(of))
+	for _, node := range slices.Sorted(maps.Keys(of)) {
+		shares = append(shares, of[node])
+	}
+	return shares
+}
+
+func newMirrorPlacement(c *cli) *cobra.Command {
+	var throttle time.Duration
+	var by string
+	var syncs int
+	cmd := &cobra.Command{
+		Use: "placement", Short: "Show or change how replicas are spread over the site's nodes", Args: takes(0, 0),
+		Long: `Replicas are spread evenly over the site's nodes. When a node joins or has more
+than its share, only the surplus moves. A replica that moves is synced again.
+Primary directories never move while their node is alive.
+
+--first-syncs limits concurrent first syncs and resyncs for the whole site.
+'tidemark mirror status' shows each one's place in the queue.`,
+	}
+	flagvalue.DurationVar(cmd.Flags(), &throttle, "throttle", 0, "how long a replica stays at a node before it may be moved again; 0s: not at all")
+	cmd.Flags().StringVar(&by, "by", "", "what to balance: count, size or writes")
+	cmd.Flags().IntVar(&syncs, "first-syncs", 0, "how many first syncs and resyncs may be under way in the site at a time")
+	cmd.RunE = c.request(func(ctx context.Context, s *admin.Client, _ []string) error {
+		var request api.PlacementSettings
+		if cmd.Flags().Changed("throttle") {
+			request.Throttle = &throttle
+		}
+		if cmd.Flags().Changed("by") {
+			request.By = (*events.Balance)(&by)
+		}
+		if cmd.Flags().Changed("first-syncs") {
+			request.FirstSyncs = &syncs
+		}
+		p, err := admin.Call[api.Placement](ctx, s, api.MirrorPlacement, request)
+		if err != nil {
+			return err
+		}
+		return c.Show(p, func(t *term.Table) {
+			t.Row("THROTTLE", "BY")
+			t.Row(time.Duration(p.Throttle*float64(time.Second)).String(), p.By)
+			t.Gap()
+			t.Row("FIRST SYNCS AT A TIME")
+			t.Row(p.FirstSyncs)
+		})
+	})
+	return cmd
+}
+
+// daemon is one node in the output of `mirror daemons`.
+type daemon struct {
+	Node      string           `json:"node"`
+	Services  []string         `json:"services"`
+	Since     events.Instant   `json:"since"` // the start of its oldest service
+	Instances []daemonInstance `json:"instances"`
+	daemonCounts
+	Pools []daemonPool `json:"pools"` // the pools that are mirrored or have directories on the node
+	// Error is set if a service of the node does not answer.
+	Error string `json:"error,omitempty"`
+}
+
+// daemonInstance is one run of a service of the node.
+type daemonInstance struct {
+	Service    string         `json:"service"`
+	InstanceID string         `json:"instance_id"`
+	Since      events.Instant `json:"since"`
+}
+
+// daemonCounts are counted from the time the node acquired each directory.
+type daemonCounts struct {
+	Directories int    `json:"directory_count"`
+	Failures    uint64 `json:"failure_count"`
+	Recoveries  uint64 `json:"recovery_count"`
+}
+
+func (c *daemonCounts) add(o daemonCounts) {
+	c.Directories += o.Directories
+	c.Failures += o.Failures
+	c.Recoveries += o.Recoveries
+}
+
+// daemonPool is a node's share of one pool.
+type daemonPool struct {
+	Pool string `json:"pool"`
+	daemonCounts
+	Peers []api.Peer `json:"peers"` // of the pool
+}
+
+func newMirrorDaemons(c *cli) *cobra.Command {
+	return &cobra.Command{
+		Use: "daemons", Short: "List this site's nodes with their directories and failures", Args: takes(0, 0),
+		Long: `Lists each live node with its number of directories, and how often their
+replication failed and recovered on that node. A node that has not reported yet
+is left out.`,
+		RunE: c.request(func(ctx context.Context, s *admin.Client, _ []string) error {
+			m, err := s.SiteMap(ctx)
+			if err != nil {
+				return err
+			}
+			b, err := s.Connect()
+			if err != nil {
+				return err
+			}
+			daemons := daemonsOf(m, overview.AskHolders(ctx, b.Conn(), m.Site.Instances, false))
+			return c.Show(daemons, func(t *term.Table) {
+				t.Row("NODE", "SERVICES", "DIRECTORIES", "FAILURES", "RECOVERIES", "SINCE", "ERROR")
+				for _, d := range daemons {
+					t.Row(d.Node, strings.Join(d.Services, " "), d.Directories, d.Failures, d.Recoveries, d.Since.Time().Format(time.RFC3339), d.Error)
+				}
+			})
+		}),
+	}
+}
+
+// daemonsOf combines the site's map with the nodes' reports. It omits nodes that have not reported yet.
+func daemonsOf(m overview.Map, reports overview.Reports) []daemon {
+	daemons, counts := []daemon{}, countsOf(m.Directories, reports)
+	for _, n := range nodesOf(m.Site.Instances) {
+		d := daemon{Node: n.Node, Services: n.Services, Since: n.Since, Instances: []daemonInstance{}, Pools: []daemonPool{}}
+		reported := false
+		for _, i := range m.Site.Instances {
+			if i.Node != n.Node {
+				continue
+			}
+			d.Instances = append(d.Instances, daemonInstance{i.Service, i.Incarnation, i.Since})
+			_, ok := reports.Held[[2]string{i.Node, i.Service}]
+			reported = reported || ok
+			if reports.Hangs(i.Node, i.Service) {
+				d.Error = "its " + i.Service + " service does not answer"
+			}
+		}
+		if reported || d.Error != "" {
+			d.count(m, counts)
+			daemons = append(daemons, d)
+		}
+	}
+	return daemons
+}
+
+// nodePool identifies a pool on a node.
+type nodePool struct{ node, pool string }
+
+// countsOf sums the nodes' reports by node and pool.
+func countsOf(dirs []api.Directory, reports overview.Reports) map[nodePool]daemonCounts {
+	counts := map[nodePool]daemonCounts{}
+	for _, d := range dirs {
+		s, ok := reports.Standings[d.ID]
+		if !ok {
+			continue
+		}
+		c := counts[nodePool{s.Node, d.Pool}]
+		c.add(daemonCounts{1, s.Failures, s.Recoveries})
+		counts[nodePool{s.Node, d.Pool}] = c
+	}
+	return counts
+}
+
+// count fills in the node's pools and their totals.
+func (d *daemon) count(m overview.Map, counts map[nodePool]daemonCounts) {
+	for _, p := range m.Pools {
+		at := daemonPool{Pool: p.Pool, daemonCounts: counts[nodePool{d.Node, p.Pool}], Peers: []api.Peer{}}
+		if !p.Mirroring && at.Directories == 0 {
+			continue
+		}
+		for _, peer := range m.Peers {
+			if peer.Pool == p.Pool {
+				at.Peers = append(at.Peers, peer.Peer)
+			}
+		}
+		d.add(at.daemonCounts)
+		d.Pools = append(d.Pools, at)
+	}
+}

@@ -1,0 +1,362 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"log/slog"
+	"net/url"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+
+	"tidemark/cmd/tidemark/internal/admin"
+	"tidemark/cmd/tidemark/internal/config"
+	"tidemark/cmd/tidemark/internal/server"
+	"tidemark/cmd/tidemark/internal/term"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/redact"
+	"tidemark/internal/daemon/telemetry"
+	"tidemark/internal/gateway"
+)
+
+func newServe(c *cli) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "serve --data DIR",
+		Short: "Run a site, or some services of one",
+		Long: `Runs the services, an NBD server for their images, a NATS server for them unless
+--nats-url names one, and HTTP with /metrics, /healthz and /readyz. Prints one line
+that starts with "ready" when all of it is serving.
+
+Every flag can also be set in a --config file: see 'tidemark help config'.
+
+SIGTERM or SIGINT stops it in order: no new NBD requests, then the services, then NATS.
+When it exits with 0, everything that was acknowledged is safe. A part that does not
+stop in time (NBD 15s, each service 30s, NATS 30s) is left behind, and the exit code
+is 1. A second signal ends the process at once, with 1.`,
+		Args: takes(0, 0),
+	}
+	s := newSettings(cmd)
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		if err := s.resolve(c, cmd, args); err != nil {
+			return err
+		}
+		log := c.Logger(s.logLevel)
+		for _, warning := range s.origins.Overrides() {
+			log.Warn("the environment overrides the configuration file", "detail", warning)
+		}
+		s.cfg.Timeouts = c.timeouts
+		return server.Run(cmd.Context(), s.cfg, log, c.Out)
+	}
+	return cmd
+}
+
+func newVersion(c *cli) *cobra.Command {
+	return &cobra.Command{
+		Use: "version", Short: "Show the program's version", Args: takes(0, 0),
+		RunE: c.action(func(context.Context, []string) error {
+			v := server.Version()
+			return c.Show(v, func(t *term.Table) {
+				t.Row("tidemark " + v.Version)
+				t.Row("revision:", cmp.Or(v.Revision, "unknown (build in a git clone with -buildvcs=true)"))
+				t.Row("built with:", v.Go+" "+v.Platform)
+				t.Row("message format:", v.Format)
+			})
+		}),
+	}
+}
+
+// settings are serve's flags, completed from the environment and a configuration file.
+type settings struct {
+	cfg      server.Config
+	level    string
+	logLevel slog.Level // parsed from level
+	file     string
+	flags    *pflag.FlagSet // the flags that a file can set
+	origins  config.Origins
+}
+
+// newSettings gives a command the flags of serve.
+func newSettings(cmd *cobra.Command) *settings {
+	s := &settings{}
+	s.cfg.Register(cmd.Flags())
+	cmd.Flags().StringVar(&s.level, "log-level", "info", "debug, info, warn or error")
+	cmd.Flags().StringVar(&s.file, "config", "", "YAML or TOML `file` with values for the other flags (env TIDEMARK_CONFIG)")
+	return s
+}
+
+// settable returns the flags of a command that a file can set, global flags included.
+func settable(cmd *cobra.Command) *pflag.FlagSet {
+	flags := pflag.NewFlagSet(cmd.Name(), pflag.ContinueOnError)
+	flags.AddFlagSet(cmd.InheritedFlags())
+	cmd.LocalFlags().VisitAll(func(f *pflag.Flag) {
+		if f.Name != "help" && f.Name != "config" {
+			flags.AddFlag(f)
+		}
+	})
+	return flags
+}
+
+// load applies the environment and the file, which is the argument if there is one.
+func (s *settings) load(cmd *cobra.Command, args []string) (err error) {
+	named := cmd.Flags().Changed("config")
+	switch {
+	case len(args) > 0 && named:
+		return fault.New(fault.Usage, "name the file once: as an argument or with --config")
+	case len(args) > 0:
+		s.file = args[0]
+	case !named:
+		s.file = envOr(config.Variable("config"), "")
+	}
+	var file config.File
+	if s.file != "" || len(args) > 0 {
+		if file, err = readSettings(s.file); err != nil {
+			return fault.New(fault.Usage, "%w", err)
+		}
+	}
+	s.flags = settable(cmd)
+	if s.origins, err = config.Apply(s.flags, func(key string) string { return s.variableFor(key, file) }, file); err != nil {
+		return fault.New(fault.Usage, "%w", err)
+	}
+	return nil
+}
+
+// readSettings reads a file and tries it on spare flags: a malformed value is an error even while a flag overrides it.
+func readSettings(name string) (config.File, error) {
+	file, err := config.Read(name)
+	if err != nil {
+		return file, err
+	}
+	spare := &cobra.Command{}
+	new(cli).register(spare.Flags())
+	newSettings(spare)
+	_, err = config.Apply(settable(spare), func(string) string { return "" }, file)
+	return file, err
+}
+
+// variableFor returns the value of a key's environment variable. Four variables only override a file,
+// because shells and deployments set them for other programs: TIDEMARK_NATS_URL for the client commands,
+// the others for nats-server and the units. Alone they must not change a site's NATS server or node name.
+// The units' TIDEMARK_SITE needs a file too, but not the key in it.
+func (s *settings) variableFor(key string, file config.File) string {
+	if slices.Contains([]string{"nats-url", "nats-listen", "nats-monitor", "node"}, key) && !file.Has(key) || key == "site" && s.file == "" {
+		return ""
+	}
+	return envOr(config.Variable(key), "")
+}
+
+// resolve loads and validates the configuration. Its errors say where the wrong value was set.
+func (s *settings) resolve(c *cli, cmd *cobra.Command, args []string) error {
+	c.started = true
+	if err := s.load(cmd, args); err != nil {
+		return err
+	}
+	return s.locate(s.check(c))
+}
+
+// locate adds the line or variable that an error is about.
+func (s *settings) locate(err error) error {
+	if err == nil {
+		return nil
+	}
+	if where := s.origins.Locate(err.Error(), s.file); where != "" {
+		return fmt.Errorf("%s: %w", where, err)
+	}
+	return err
+}
+
+// check completes and validates the configuration. It reads the files that it names, and changes nothing.
+func (s *settings) check(c *cli) (err error) {
+	if err := c.checkFlags(); err != nil {
+		return err
+	}
+	cfg := &s.cfg
+	if s.flags.Changed("nats-url") {
+		if cfg.NATSURL = c.natsURL; cfg.NATSURL != "" && s.flags.Changed("nats-listen") {
+			return fault.New(fault.Usage, "--nats-url uses a NATS server, --nats-listen runs one: give one of them")
+		}
+	}
+	cfg.Creds, cfg.NATSCA, cfg.ConnectTimeout = c.creds, c.natsCA, c.timeout
+	if s.logLevel, err = telemetry.ParseLevel(s.level); err != nil {
+		return fault.New(fault.Usage, "--log-level: %w", err)
+	}
+	return cfg.Validate(s.flags)
+}
+
+func newConfig(c *cli) *cobra.Command {
+	cmd := group("config", "Check and show the configuration of serve", newConfigCheck(c), newConfigShow(c))
+	cmd.Long = `A configuration file is YAML (.yaml, .yml) or TOML (.toml), of at most 64 KiB. Its keys
+are the flags of serve, with - or _ between words. A flag that can be repeated takes a
+list. Relative paths start at the file's folder.
+
+    data: /var/lib/tidemark/east
+    site: east
+    nbd: ["127.0.0.1:10809", "unix:/var/lib/tidemark/east/nbd.sock"]
+    journal-max-bytes: 32GiB
+
+Flags go first, then environment variables, then the file. The variable for --log-level
+is TIDEMARK_LOG_LEVEL, and so on; commas separate the items of a list.
+TIDEMARK_NATS_URL, TIDEMARK_NATS_LISTEN, TIDEMARK_NATS_MONITOR and TIDEMARK_NODE only
+override a key that the file sets, because other programs use them too.
+TIDEMARK_SITE applies only together with a file.`
+	return cmd
+}
+
+func newConfigCheck(c *cli) *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "check FILE", Short: "Check a configuration file without starting anything", Args: takes(1, 1),
+		SuggestFor: []string{"validate", "verify", "test"},
+		Long: `Validates FILE as serve does, together with the environment and any flags. It reads the
+certificates, keys and secrets that they name. It does not listen, connect or create
+anything, so it can run beside the site. Exits with 2 at the first error.`,
+	}
+	s := newSettings(cmd)
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		if err := c.keepingOutput(func() error { return s.resolve(c, cmd, args) }); err != nil {
+			return err
+		}
+		for _, warning := range s.origins.Overrides() {
+			c.Infof("warning: %s", warning)
+		}
+		if err := s.cfg.CheckStart(); err != nil {
+			return s.locate(err)
+		}
+		return c.Show(map[string]string{"checked": s.file}, func(t *term.Table) { t.Line(s.file + " is valid") })
+	}
+	return cmd
+}
+
+// keepingOutput runs load and restores the output format, because a configured format is meant for serve.
+func (c *cli) keepingOutput(load func() error) error {
+	defer func(output string) { c.Format = output }(c.Format)
+	return load()
+}
+
+// shownSetting is one line of `config show`.
+type shownSetting struct {
+	Key   string `json:"key"`
+	Value any    `json:"value"` // a string, or a list of strings
+	config.Origin
+	text string
+}
+
+func newConfigShow(c *cli) *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "show [FILE]", Short: "Show each setting of serve and where its value comes from", Args: takes(0, 1),
+		Long: `Shows the values that serve gets from the same flags, environment and file. It does not
+ask a running site. Passwords and the paths of webhook URLs are hidden. For a setting
+without a value, the flag's description below says what applies.`,
+	}
+	s := newSettings(cmd)
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		c.started = true
+		if err := c.checkFlags(); err != nil {
+			return err
+		}
+		var all []shownSetting
+		if err := c.keepingOutput(func() error {
+			err := s.load(cmd, args)
+			if err == nil {
+				s.flags.VisitAll(func(f *pflag.Flag) { all = append(all, showSetting(f, s.origins[f.Name])) })
+			}
+			return err
+		}); err != nil {
+			return err
+		}
+		return c.Show(all, func(t *term.Table) {
+			t.Row("KEY", "VALUE", "SOURCE")
+			for _, one := range all {
+				t.Row(one.Key, one.text, string(one.Source)+" "+one.Where)
+			}
+		})
+	}
+	return cmd
+}
+
+func showSetting(f *pflag.Flag, origin config.Origin) shownSetting {
+	if items, ok := f.Value.(pflag.SliceValue); ok {
+		values := []string{}
+		for _, item := range items.GetSlice() {
+			values = append(values, withoutSecret(f.Name, item))
+		}
+		return shownSetting{f.Name, values, origin, strings.Join(values, ",")}
+	}
+	value := withoutSecret(f.Name, f.Value.String())
+	if f.Name == "nats-url" && !f.Changed {
+		value = "" // serve embeds NATS; the flag's default is for the client commands
+	}
+	return shownSetting{f.Name, value, origin, value}
+}
+
+func withoutSecret(key, value string) string {
+	const hidden = "xxxxx"
+	switch {
+	case strings.HasPrefix(value, "@"): // the name of a file
+	case key == "webhook": // many receivers put their token in the path or the query
+		if u, err := url.Parse(value); err == nil && u.Host != "" {
+			return u.Scheme + "://" + u.Host + "/" + hidden
+		}
+		return hidden
+	case key == "nats-url", key == "nats-monitor", key == "advertise":
+		return redact.URL(value)
+	}
+	return value
+}
+
+func newGateway(c *cli) *cobra.Command {
+	var cfg server.Gateway
+	cmd := &cobra.Command{
+		Use: "gateway --data DIR", Short: "Serve images beside their guests, through restarts and fail-overs", Args: takes(0, 0),
+		Long: `Runs an NBD server for the images of a site, whichever node holds them. When that
+node restarts or is replaced, guests see a pause. They get errors only after
+--patience. Prints one line that starts with "ready" when it listens.
+
+Each --nats-url names one site, with commas between the servers of a cluster. Name
+two for guests to follow a directory that is demoted at one and promoted at the
+other.
+
+Writes that were answered stay in DIR until they are safe, and are delivered after
+a restart of the gateway. With --cache writeback they are answered before the owner
+has them. A flush is always answered by the owner.
+
+Sockets that a service manager passes (LISTEN_FDS) are served too.`,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			c.started = true
+			return cfg.Run(cmd.Context(), c.clientConfig(), c.Logger, c.Out)
+		},
+	}
+	cfg.Register(cmd.Flags())
+	cmd.AddCommand(newGatewayForget(c))
+	return cmd
+}
+
+func newGatewayForget(c *cli) *cobra.Command {
+	var data string
+	cmd := &cobra.Command{
+		Use: "forget POOL/DIR --data DIR", Short: "Let a gateway serve an older history of a directory", Args: takes(1, 1),
+		Long: `A gateway refuses a site that lacks the last tag under which it has served a
+directory, such as a replaced primary. This command ends that refusal.
+Shut the directory's guests down first, because their disks go back in time.
+
+The gateway may be running, unless it has the directory open or writes to deliver
+to it. Such writes are moved to DIR/refused. Run the command as the gateway's user.`,
+		RunE: func(_ *cobra.Command, args []string) error {
+			c.started = true
+			name, err := admin.ParseDirectory(args[0])
+			if err != nil {
+				return err
+			}
+			if data == "" {
+				return fault.New(fault.Usage, "name the gateway's folder with --data")
+			}
+			if err := gateway.Forget(data, name, c.Logger(slog.LevelInfo)); err != nil {
+				return err
+			}
+			return c.Show(map[string]string{"forgotten": name.String()}, func(t *term.Table) { t.Row("forgotten:", name) })
+		},
+	}
+	cmd.Flags().StringVar(&data, "data", "", "the gateway's `folder`")
+	return cmd
+}

@@ -1,0 +1,386 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"tidemark/cmd/tidemark/internal/admin"
+	"tidemark/cmd/tidemark/internal/term"
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/redact"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
+	"tidemark/internal/status/overview"
+)
+
+const (
+	// directoriesShown is the number of directories up to which the table lists all. For a larger site it lists only those
+	// that need attention.
+	directoriesShown = 20
+	// warningsShown bounds the ATTENTION lines of a brief status.
+	warningsShown = 20
+)
+
+// siteStatus is the output of `status`.
+type siteStatus struct {
+	Attention   []overview.Attention `json:"attention"`
+	Site        siteName             `json:"site"`
+	Nodes       []nodeStatus         `json:"nodes"`
+	Pools       []api.Pool           `json:"pools"`
+	Directories []overview.Line      `json:"directories"`
+	Jobs        []api.Job            `json:"jobs"` // unfinished jobs
+	Peers       []overview.PoolPeer  `json:"peers"`
+	// Certificates are the TLS certificates of the site's listeners.
+	Certificates []api.Certificate `json:"certificates,omitempty"`
+	// FromLog is set if no policy service answered. The status then comes from the log and from the hosts of directories.
+	FromLog bool `json:"from_log,omitempty"`
+	// brief omits healthy directories.
+	brief    bool
+	critical int     // the number of critical items in Attention
+	ignored  int     // the number of items, at its end, that a check ignores
+	worstLag float64 // the largest lag of a replica, in seconds
+}
+
+type siteName struct {
+	Name   string `json:"name"`
+	UUID   string `json:"uuid"`
+	Number uint16 `json:"number"`
+}
+
+type nodeStatus struct {
+	Node     string         `json:"node"`
+	Services []string       `json:"services"`
+	Since    events.Instant `json:"since"` // the start of its oldest service
+}
+
+func newStatus(c *cli) *cobra.Command {
+	var everything bool
+	var check checkMode
+	cmd := &cobra.Command{
+		Use: "status", Short: "Show the whole site at a glance, what needs attention first", Args: check.args,
+		Long: fmt.Sprintf(`Status shows first what needs attention, with its reason and what helps; then the site, its
+nodes, pools, directories, jobs and peers. A site with more than %d directories lists only those
+that need attention; --all and -o json list all of them.
+
+--check prints one line for monitoring plugins, with performance data. It exits with 0 when
+nothing needs attention, 5 when something does, and 6 when nobody answers. --check=nagios
+exits with 0 (ok), 1 (warning), 2 (critical) or 3 (unknown). A gateway that is away and
+owes nothing is listed, and does not count for a check.`, directoriesShown),
+		RunE: c.request(func(ctx context.Context, s *admin.Client, _ []string) error {
+			survey, err := s.Survey(ctx, everything || c.JSON() && check == checkOff, directoriesShown)
+			status := statusOf(survey, s.URL())
+			if check != checkOff {
+				return c.showCheck(check, status, err)
+			}
+			if err != nil {
+				return err
+			}
+			return c.Show(status, status.table)
+		}),
+	}
+	cmd.Flags().BoolVar(&everything, "all", false, "show every directory, also those that are well")
+	cmd.Flags().VarPF(&check, "check", "", "print a one-line verdict; --check=nagios also uses the exit codes of monitoring plugins").NoOptDefVal = "true"
+	return cmd
+}
+
+func statusOf(survey admin.Survey, url string) siteStatus {
+	m := survey.Map
+	status := siteStatus{
+		Site: siteName{m.Site.Name, m.Site.UUID, m.Site.Number}, Nodes: nodesOf(m.Site.Instances),
+		Pools: term.List(m.Pools), Peers: term.List(m.Peers), Directories: term.List(survey.Lines), FromLog: survey.FromLog,
+		Certificates: survey.Certificates, Jobs: []api.Job{}, brief: survey.Brief, worstLag: survey.WorstLag,
+	}
+	for _, d := range survey.Lines {
+		status.Jobs = append(status.Jobs, d.Jobs...)
+	}
+	status.setAttention(status.warnings(survey.Warnings), url)
+	return status
+}
+
+// nodesOf groups instances by node, in the order of the nodes' names.
+func nodesOf(instances []api.Instance) []nodeStatus {
+	nodes := map[string]*nodeStatus{}
+	for _, i := range instances {
+		n := nodes[i.Node]
+		if n == nil {
+			n = &nodeStatus{Node: i.Node, Since: i.Since}
+			nodes[i.Node] = n
+		}
+		n.Services = append(n.Services, i.Service)
+		n.Since = min(n.Since, i.Since)
+	}
+	sorted := make([]nodeStatus, 0, len(nodes))
+	for _, name := range slices.Sorted(maps.Keys(nodes)) {
+		slices.Sort(nodes[name].Services)
+		sorted = append(sorted, *nodes[name])
+	}
+	return sorted
+}
+
+func (a siteStatus) table(t *term.Table) {
+	a.attentionRows(t)
+	t.Row("site:", a.Site.Name)
+	for _, n := range a.Nodes {
+		t.Row("node:", n.Node, strings.Join(n.Services, " "), "since "+n.Since.Time().Format(time.RFC3339))
+	}
+	for _, c := range a.Certificates {
+		t.Row("certificate:", c.Node, c.Listener, "expires "+c.Expires.Time().Format(time.RFC3339))
+	}
+	t.Gap()
+	a.poolRows(t)
+	a.directoryRows(t)
+	a.jobRows(t)
+	if len(a.Peers) > 0 {
+		t.Gap()
+		t.Row("PEER", "POOL", "DIRECTION", "URL")
+		for _, p := range a.Peers {
+			t.Row(p.Site, p.Pool, p.Direction, redact.URL(p.URL))
+		}
+	}
+}
+
+// poolRows lists the pools, each with its number of unusual directories.
+func (a siteStatus) poolRows(t *term.Table) {
+	unusual := map[string]int{}
+	for _, d := range a.Directories {
+		if !d.Well() {
+			unusual[d.Pool()]++
+		}
+	}
+	t.Row("POOL", "MIRRORING", "DIRECTORIES", "UNUSUAL", "PEERS")
+	for _, p := range a.Pools {
+		t.Row(p.Pool, onOff(p.Mirroring), p.Directories, unusual[p.Pool], p.Peers)
+	}
+}
+
+func (a siteStatus) directoryRows(t *term.Table) {
+	shown := a.Directories
+	if a.brief {
+		shown = slices.DeleteFunc(slices.Clone(shown), overview.Line.Well)
+		shown = shown[:min(len(shown), directoriesShown)]
+	}
+	if len(shown) == 0 {
+		return
+	}
+	t.Gap()
+	head := []any{"DIRECTORY", "ROLE", "PRIMARY", "STATE", "POSITION", "BEHIND", "NODE", "DURABILITY", "JOURNAL", "QUORUM"}
+	if !slices.ContainsFunc(shown, func(d overview.Line) bool { return d.Cluster != nil }) {
+		head = head[:len(head)-1]
+	}
+	t.Row(head...)
+	for _, d := range shown {
+		cells := []any{
+			d.Directory, d.Role, d.Primary, d.ShownState(), d.Position, overview.Behind(d.Lag), d.Node, d.Durability, overview.Size(d.Bytes), d.ShownQuorum(),
+		}
+		t.Row(cells[:len(head)]...)
+	}
+}
+
+func (a siteStatus) jobRows(t *term.Table) {
+	shown := a.Jobs
+	if a.brief {
+		shown = shown[:min(len(shown), directoriesShown)]
+	}
+	if len(shown) == 0 {
+		return
+	}
+	t.Gap()
+	jobRows(t, shown...)
+	if more := len(a.Jobs) - len(shown); more > 0 {
+		t.Line(fmt.Sprintf("and %d more: tidemark job list", more))
+	}
+}
+
+// warnings returns everything that needs attention, most serious first: diverged histories and errors, directories that
+// are not followed or hosted, directories in transition, then lag and full journals. found has the warnings that do not
+// come from a directory.
+func (a siteStatus) warnings(found []overview.Warning) []overview.Warning {
+	if len(a.Nodes) == 0 {
+		found = append(found, overview.Warning{Rank: overview.Grave, Attention: overview.Attention{
+			What: "site", Message: "no node is alive: does the notifier service run?", Do: "start a node: tidemark serve",
+		}})
+	}
+	if a.FromLog {
+		found = append(found, overview.Warning{Rank: overview.Grave, Attention: overview.Attention{
+			What: "policy", Message: "nobody answers: this is what the log says, and nothing can be changed", Do: "start the policy service of a node",
+		}})
+	}
+	for _, d := range a.Directories {
+		found = append(found, d.Worries()...)
+	}
+	return overview.Sum(found)
+}
+
+// setAttention stores and counts the warnings, and points their commands at the site at url.
+func (a *siteStatus) setAttention(warnings []overview.Warning, url string) {
+	a.Attention = make([]overview.Attention, len(warnings))
+	for i, w := range warnings {
+		a.Attention[i] = overview.Attention{What: w.What, Message: hints.SaidTo(url, w.Message), Do: hints.SaidTo(url, w.Do)}
+		if w.Rank.Critical() {
+			a.critical++
+		} else if w.Rank == overview.Noted {
+			a.ignored++
+		}
+	}
+}
+
+// attentionRows prints whole lines, because they contain commands to copy and differ too much for columns.
+func (a siteStatus) attentionRows(t *term.Table) {
+	shown := a.Attention
+	if more := len(shown) - warningsShown; a.brief && more > 0 {
+		shown = append(shown[:warningsShown:warningsShown], overview.Attention{What: fmt.Sprintf("and %d more", more), Message: "tidemark status --all"})
+	}
+	for _, w := range shown {
+		line := "ATTENTION  " + w.What + "  " + term.OneLine(w.Message)
+		if !strings.Contains(w.Message, w.Do) {
+			line += "  " + w.Do
+		}
+		t.Line(line)
+	}
+	if len(shown) > 0 {
+		t.Gap()
+	}
+}
+
+// checkMode is the value of status --check.
+type checkMode string
+
+const (
+	checkOff    checkMode = ""
+	checkOwn    checkMode = "true" // uses the program's usual exit codes
+	checkNagios checkMode = "nagios"
+)
+
+// Type returns "bool", because the flag was a switch in release 0.1.0.
+func (*checkMode) Type() string { return "bool" }
+
+func (m *checkMode) String() string { return string(*m) }
+
+// Set implements [pflag.Value].
+func (m *checkMode) Set(value string) error {
+	switch on, err := strconv.ParseBool(value); {
+	case strings.EqualFold(value, string(checkNagios)):
+		*m = checkNagios
+	case err != nil:
+		return errors.New("write --check or --check=nagios")
+	case on:
+		*m = checkOwn
+	default:
+		*m = checkOff
+	}
+	return nil
+}
+
+// args accepts "--check nagios" as "--check=nagios".
+func (m *checkMode) args(cmd *cobra.Command, args []string) error {
+	if *m == checkOwn && len(args) == 1 {
+		return m.Set(args[0])
+	}
+	return takes(0, 0)(cmd, args)
+}
+
+// hasNagiosFlag searches for --check=nagios in a command line that may have been parsed only in part.
+func hasNagiosFlag(args []string) bool {
+	line := strings.ToLower(strings.Join(args, "=")) + "="
+	return slices.Contains(args, "status") && strings.Contains(line, "--check=nagios=")
+}
+
+// pluginState is the result of a monitoring plugin, and its exit code.
+type pluginState int
+
+const (
+	pluginOK pluginState = iota
+	pluginWarning
+	pluginCritical
+	pluginUnknown
+)
+
+func (s pluginState) String() string { return [...]string{"OK", "WARNING", "CRITICAL", "UNKNOWN"}[s] }
+
+// pluginStateError sets the exit code of a check that has already printed its result.
+type pluginStateError struct{ state pluginState }
+
+// Error returns the state's name.
+func (e pluginStateError) Error() string { return e.state.String() }
+
+// checkResult is the output of status --check.
+type checkResult struct {
+	Site    string `json:"checked,omitempty"` // only if nothing needs attention, as in release 0.1.0
+	State   string `json:"state"`
+	Message string `json:"message"`
+	// Performance is in the format of the Monitoring Plugins' guidelines: label=value;warn;crit;min.
+	Performance string `json:"performance,omitempty"`
+}
+
+// check classifies the site's status. If failed is not nil, the state is unknown.
+func (a siteStatus) check(failed error) (pluginState, checkResult) {
+	if failed != nil {
+		return pluginUnknown, checkResult{Message: failed.Error()}
+	}
+	n, directories := len(a.Attention)-a.ignored, 0
+	for _, p := range a.Pools {
+		directories += p.Directories
+	}
+	v := checkResult{
+		Message:     a.Site.Name + ": ",
+		Performance: fmt.Sprintf("critical=%d;;0;0 warning=%d;0;;0 directories=%d;;;0 lag=%.1fs;;;0", a.critical, n-a.critical, directories, a.worstLag),
+	}
+	if n == 0 {
+		v.Site, v.Message = a.Site.Name, v.Message+"nothing needs attention"
+		return pluginOK, v
+	}
+	if n > 1 {
+		v.Message += fmt.Sprintf("%d things need attention, first ", n)
+	}
+	v.Message += a.Attention[0].What + ": " + a.Attention[0].Message
+	if a.critical > 0 {
+		return pluginCritical, v
+	}
+	return pluginWarning, v
+}
+
+// line formats the result for a monitoring system, which reads everything after the first bar as performance data.
+func (v checkResult) line() string {
+	line := "TIDEMARK " + v.State + " - " + strings.ReplaceAll(term.OneLine(v.Message), "|", "¦")
+	if v.Performance != "" {
+		line += " | " + v.Performance
+	}
+	return line
+}
+
+// showCheck prints the result of a check, and returns the error that determines the exit code.
+func (c *cli) showCheck(mode checkMode, status siteStatus, failed error) error {
+	state, v := status.check(failed)
+	v.State = state.String()
+	switch {
+	case state == pluginOK:
+	case mode == checkNagios:
+		failed = pluginStateError{state}
+	case failed == nil:
+		failed = fault.New(fault.NotReady, "%s", v.Message)
+	}
+	if failed != nil && mode == checkOwn && c.JSON() {
+		return failed // a single JSON document, as in release 0.1.0
+	}
+	return cmp.Or(c.Show(v, func(t *term.Table) { t.Line(v.line()) }), failed)
+}
+
+// pluginExit returns the exit code of --check=nagios. A usage error counts as unknown, because its usual code, 2, means
+// critical to Nagios.
+func (c *cli) pluginExit(err error) int {
+	if shown, ok := errors.AsType[pluginStateError](err); ok {
+		return int(shown.state)
+	}
+	_ = c.showCheck(checkNagios, siteStatus{}, err) // its error has the state that is returned below
+	return int(pluginUnknown)
+}

@@ -1,0 +1,121 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"tidemark/cmd/tidemark/internal/admin"
+	"tidemark/cmd/tidemark/internal/term"
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
+	"tidemark/internal/status/overview"
+)
+
+func newMirrorTrash(c *cli) *cobra.Command {
+	return group("trash", "Manage images that a replica keeps after their removal",
+		newTrashList(c), newTrashRestore(c), newTrashRemove(c))
+}
+
+func newTrashList(c *cli) *cobra.Command {
+	return &cobra.Command{
+		Use: "list [POOL[/DIR]]", Short: "List images that were removed at the primary and are kept here", Args: takes(0, 1),
+		Long: `Lists the images that were removed at the primary and can be restored here, oldest first in
+each directory: "tidemark mirror set --keep-removed" says for how long. Each has a name of its own, by
+which it can also be read over NBD.`,
+		RunE: c.request(func(ctx context.Context, s *admin.Client, args []string) error {
+			dirs, err := s.Directories(ctx, args)
+			if err != nil {
+				return err
+			}
+			var images []api.RemovedImage
+			var missing error
+			for _, a := range admin.CallHosts[api.Trash](ctx, s, dirs, api.TrashList) {
+				images = append(images, a.Reply.Images...)
+				missing = errors.Join(missing, a.Err)
+				if a.Err == nil && a.Reply.Keep == 0 && a.Directory.Role == events.Slave && len(dirs) == 1 {
+					keep := hints.SaidTo(s.URL(), hints.Command("mirror", "set", "--keep-removed", "7d", a.Directory.Name))
+					c.Infof("%s: images that are removed at the primary are not kept here; `%s` has them kept", a.Directory.Name, keep)
+				}
+			}
+			if err := c.Show(term.List(images), func(t *term.Table) {
+				t.Row("IMAGE", "KEPT AS", "SIZE", "USED", "REMOVED", "KEPT UNTIL")
+				for _, i := range images {
+					t.Row(i.Name, i.Image, overview.Size(i.Size), overview.Size(i.UsedBytes), i.Removed.Time().Format(time.RFC3339), i.KeptUntil.Time().Format(time.RFC3339))
+				}
+			}); err != nil {
+				return err
+			}
+			return missing // the directories that did not answer
+		}),
+	}
+}
+
+func newTrashRestore(c *cli) *cobra.Command {
+	return &cobra.Command{
+		Use: "restore POOL/DIR/IMAGE NEWIMAGE", Short: "Restore a removed image", Args: takes(2, 2),
+		Long: `Creates NEWIMAGE with the content that an image had when it was removed at the
+primary. The removed image stays in the trash. NEWIMAGE must be in a directory
+that is primary here: the same one after a promotion, or POOL/DIR/NEWIMAGE,
+whose directory is created if needed. It is named NEWIMAGE.restoring until it is
+complete. The restore continues if this command is interrupted.`,
+		RunE: c.action(func(ctx context.Context, args []string) error {
+			name, err := admin.ParseImage(args[0])
+			if err != nil {
+				return err
+			}
+			into := events.ImageName{DirectoryName: name.DirectoryName, Image: args[1]}
+			if strings.Contains(args[1], "/") {
+				into, err = admin.ParseImage(args[1])
+			} else if err = events.CheckName(args[1]); err != nil {
+				err = fault.New(fault.Usage, "new name: %w", err)
+			}
+			if err != nil {
+				return err
+			}
+			s := c.client()
+			defer s.Close()
+			reqCtx, cancel := context.WithTimeout(ctx, c.timeout)
+			defer cancel()
+			from, removed, err := s.RemovedImage(reqCtx, name)
+			if err == nil {
+				err = s.EnsureDirectory(reqCtx, into.DirectoryName)
+			}
+			if err != nil {
+				return err
+			}
+			image, err := longWork[api.Image](ctx, c, into.DirectoryName, "restoring "+into.String(), api.TrashRestore,
+				api.TrashRestoreRequest{From: from.ID, Image: removed.Image, NewName: into.Image})
+			if err != nil {
+				return err
+			}
+			return c.Show(image, func(t *term.Table) { imageRows(t, image) })
+		}),
+	}
+}
+
+func newTrashRemove(c *cli) *cobra.Command {
+	return &cobra.Command{
+		Use: "remove POOL/DIR/IMAGE", Short: "Delete an image from the trash", Args: takes(1, 1),
+		RunE: c.request(func(ctx context.Context, s *admin.Client, args []string) error {
+			name, err := admin.ParseImage(args[0])
+			if err != nil {
+				return err
+			}
+			_, removed, err := s.RemovedImage(ctx, name)
+			if err != nil {
+				return err
+			}
+			_, err = admin.CallByName[api.Nothing](ctx, s, name.DirectoryName, api.TrashRemove, api.ImageRequest{Image: removed.Image})
+			if err != nil {
+				return err
+			}
+			return c.ShowRemoved(name.Join(removed.Image))
+		}),
+	}
+}

@@ -1,0 +1,127 @@
+package cli
+
+import (
+	"context"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"tidemark/cmd/tidemark/internal/admin"
+	"tidemark/cmd/tidemark/internal/term"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/redact"
+	"tidemark/internal/proto/api"
+)
+
+func newWebhook(c *cli) *cobra.Command {
+	return group("webhook", "Inspect webhooks (serve --webhook) and their dead letters",
+		&cobra.Command{
+			Use: "list", Short: "List webhooks and their backlogs", Args: takes(0, 0),
+			RunE: c.request(func(ctx context.Context, s *admin.Client, _ []string) error {
+				hooks, err := callNotifier[[]api.Webhook](ctx, s, api.WebhookList, api.Nothing{})
+				if err != nil {
+					return err
+				}
+				return c.Show(term.List(hooks), func(t *term.Table) { webhookRows(t, hooks) })
+			}),
+		},
+		group("dead", "Manage dead letters: deliveries that failed permanently",
+			&cobra.Command{
+				Use: "list", Short: "List dead letters", Args: takes(0, 0),
+				RunE: c.request(func(ctx context.Context, s *admin.Client, _ []string) error {
+					dead, err := callNotifier[[]api.DeadLetter](ctx, s, api.WebhookDead, api.Nothing{})
+					if err != nil {
+						return err
+					}
+					return c.Show(term.List(dead), func(t *term.Table) { letterRows(t, dead) })
+				}),
+			},
+			newLetters(c, "retry [LETTER…]", "Send the named dead letters again, or --all", api.WebhookRetry),
+			newLetters(c, "discard [LETTER…]", "Delete the named dead letters, or --all", api.WebhookDiscard),
+		),
+	)
+}
+
+// lettersMax is far more letters than a command line names in practice.
+const lettersMax = 1000
+
+// newLetters returns a command that acts on the named dead letters, or on all.
+func newLetters(c *cli, use, short, subject string) *cobra.Command {
+	var all bool
+	cmd := &cobra.Command{
+		Use: use, Short: short, Args: takes(0, lettersMax),
+		RunE: c.request(func(ctx context.Context, s *admin.Client, args []string) error {
+			if all == (len(args) > 0) {
+				return fault.New(fault.Usage, "say which letters, as `tidemark webhook dead list` names them, or --all")
+			}
+			requests, err := parseLetters(args)
+			if err != nil {
+				return err
+			}
+			var done []api.DeadLetter
+			for _, r := range requests {
+				some, err := callNotifier[[]api.DeadLetter](ctx, s, subject, r)
+				if err != nil {
+					return err
+				}
+				done = append(done, some...)
+			}
+			return c.Show(term.List(done), func(t *term.Table) { letterRows(t, done) })
+		}),
+	}
+	cmd.Flags().BoolVar(&all, "all", false, "select all dead letters")
+	return cmd
+}
+
+// parseLetters reads WEBHOOK/SEQUENCE; no argument is one request for all.
+func parseLetters(args []string) ([]api.Letters, error) {
+	if len(args) == 0 {
+		return []api.Letters{{}}, nil
+	}
+	var all []api.Letters
+	for _, arg := range args {
+		hook, number, _ := strings.Cut(arg, "/")
+		sequence, err := strconv.ParseUint(number, 10, 64)
+		if err != nil || sequence == 0 || hook == "" {
+			return nil, fault.New(fault.Usage, "letter %q: write it as `tidemark webhook dead list` does, WEBHOOK/NUMBER", arg)
+		}
+		all = append(all, api.Letters{Webhook: hook, Sequence: sequence})
+	}
+	return all, nil
+}
+
+// callNotifier sends a request to the notifier service.
+func callNotifier[Reply any](ctx context.Context, s *admin.Client, subject string, request any) (Reply, error) {
+	reply, err := admin.Call[Reply](ctx, s, subject, request)
+	if admin.IsNoResponder(err) {
+		return reply, fault.New(fault.Timeout, "nobody answers %s at %s: is `tidemark serve` with the notifier service running there?", subject, redact.URL(s.URL()))
+	}
+	return reply, err
+}
+
+func webhookRows(t *term.Table, hooks []api.Webhook) {
+	t.Row("WEBHOOK", "HOST", "BACKLOG", "DEAD", "STATE")
+	for _, h := range hooks {
+		state := "working"
+		switch {
+		case !h.Configured:
+			state = "not configured"
+		case h.Failing != "":
+			state = "failing: " + h.Failing
+		}
+		t.Row(h.Webhook, h.Host, h.Backlog, h.Dead, state)
+	}
+}
+
+func letterRows(t *term.Table, letters []api.DeadLetter) {
+	t.Row("LETTER", "HOST", "WHAT", "ABOUT", "TRIES", "GIVEN UP", "ERROR")
+	for _, l := range letters {
+		about := l.Turn.Pool + l.Turn.Path
+		if about == "" {
+			about = l.Turn.Node + "/" + l.Turn.With
+		}
+		t.Row(l.Webhook+"/"+strconv.FormatUint(l.Sequence, 10), l.Host, l.Turn.What, about, l.Tries, l.At.Time().Format(time.RFC3339), l.Error)
+	}
+}

@@ -1,0 +1,291 @@
+package demo
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"tidemark/cmd/tidemark/internal/admin"
+	"tidemark/cmd/tidemark/internal/term"
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/harness/freeport"
+	"tidemark/internal/harness/workload"
+	"tidemark/internal/nbd/nbdclient"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/overview"
+)
+
+const (
+	// clusterWriteInterval keeps the journal small: the demo measures pauses, not speed.
+	clusterWriteInterval = 2 * time.Millisecond
+	// writesPerStep is the number of acknowledged writes between two steps of the demo.
+	writesPerStep = 200
+)
+
+// clusterDemo is one run of a site of three nodes, and its client.
+type clusterDemo struct {
+	*runner
+	image events.ImageName
+	load  *workload.Workload
+
+	mu    sync.Mutex
+	owner *site         // the node that acknowledged the last write
+	pause time.Duration // the longest gap between acknowledgements since awaitWrites reset it
+}
+
+// clusterResult is the result of the demo with three nodes. Its JSON keys are a stable interface.
+type clusterResult struct {
+	OK           bool        `json:"ok"`
+	Writes       int         `json:"acknowledged_writes"`
+	Bytes        int64       `json:"acknowledged_bytes"`
+	LongestPause float64     `json:"longest_pause_seconds"`
+	Nodes        []*nodeKill `json:"nodes"` // in the order in which they were killed
+}
+
+// nodeKill records the effect of killing one node, and the final check of its data.
+type nodeKill struct {
+	Node  string  `json:"node"`
+	Owner string  `json:"taken_over_by,omitempty"` // empty: it was not the owner
+	Pause float64 `json:"pause_seconds"`
+	dataCheck
+
+	site *site
+}
+
+// runCluster runs the demo with three nodes.
+func runCluster(ctx context.Context, r *runner) (outcome, error) {
+	load, size := r.newLoad(1)
+	d := &clusterDemo{runner: r, load: load}
+	d.image = events.ImageName{DirectoryName: events.DirectoryName{Pool: demoPool, Path: "/prod/db"}, Image: demoImage(0)}
+	if err := d.setUp(ctx, size); err != nil {
+		return nil, err
+	}
+	var result clusterResult
+	killed := make(chan struct{})
+	group, inner := errgroup.WithContext(ctx)
+	group.Go(func() error { return d.write(inner, killed) })
+	group.Go(func() (err error) {
+		defer close(killed)
+		result.Nodes, err = d.killEach(inner)
+		return err
+	})
+	if err := group.Wait(); err != nil {
+		return nil, err
+	}
+	for _, node := range result.Nodes {
+		found, err := d.verify(ctx, node.site)
+		if err != nil {
+			return nil, fmt.Errorf("read %s at %s: %w", d.image, node.Node, err)
+		}
+		node.dataCheck, result.LongestPause = newDataCheck(found, found.Complete()), max(result.LongestPause, node.Pause)
+	}
+	result.Writes, result.Bytes = load.Written()
+	result.OK = result.failure() == nil
+	return result, nil
+}
+
+// setUp starts the nodes, and gives an image a master at each.
+func (d *clusterDemo) setUp(ctx context.Context, size uint64) error {
+	d.progress.Begin("starting three nodes in " + d.folder)
+	var routes []string
+	for range d.sites {
+		route, err := freeport.Reserve(ctx)
+		if err != nil {
+			return err
+		}
+		routes = append(routes, route)
+	}
+	ctx, cancel := context.WithTimeout(ctx, 2*d.timeout)
+	defer cancel()
+	for i, s := range d.sites {
+		s.flags = []string{"--site", "east", "--node", s.name, "--cluster-listen", routes[i], "--cluster-join", strings.Join(routes, ",")}
+		if err := s.launch(ctx); err != nil {
+			return err
+		}
+	}
+	for _, s := range d.sites {
+		if err := s.awaitReady(ctx); err != nil {
+			return err
+		}
+	}
+	d.progress.Begin("creating an image with three masters")
+	site := d.sites[0].client
+	if _, err := admin.Call[api.Pool](ctx, site, api.PoolCreate, api.Pool{Pool: demoPool}); err != nil {
+		return fmt.Errorf("create the pool: %w", err)
+	}
+	if _, err := site.CreateImage(ctx, d.image, size, 0); err != nil {
+		return fmt.Errorf("create image %s: %w", d.image, err)
+	}
+	settings := api.ClusterSettings{DirectoryName: d.image.DirectoryName, Masters: new(len(d.sites))}
+	for { // policy refuses until all nodes have registered
+		_, err := admin.Call[api.ClusterSetReply](ctx, site, api.ClusterSet, settings)
+		if err == nil {
+			return d.awaitMasters(ctx, d.sites[0])
+		}
+		if !wait.Sleep(ctx, pollInterval) {
+			return fmt.Errorf("ask for three masters: %w", err)
+		}
+	}
+}
+
+// awaitMasters waits until a node reports that all copies are healthy.
+func (d *clusterDemo) awaitMasters(ctx context.Context, s *site) error {
+	for {
+		status, err := admin.Call[api.Cluster](ctx, s.client, api.ClusterStatus, d.image.DirectoryName)
+		if err == nil && status.Whole() {
+			return nil
+		}
+		if !wait.Sleep(ctx, pollInterval) {
+			return fault.New(fault.Timeout, "%s does not get three sound masters: see the logs of the nodes", d.image.DirectoryName)
+		}
+	}
+}
+
+// killEach kills and restarts every node once. It picks the owner whenever that has not been killed yet.
+func (d *clusterDemo) killEach(ctx context.Context) (kills []*nodeKill, err error) {
+	for left := slices.Clone(d.sites); len(left) > 0; {
+		owner, _, err := d.awaitWrites(ctx)
+		if err != nil {
+			return nil, err
+		}
+		at := max(slices.Index(left, owner), 0)
+		victim := left[at]
+		left = slices.Delete(left, at, at+1)
+		d.progress.Begin(fmt.Sprintf("killing %s while a client writes at %s", victim.name, owner.name))
+		victim.kill()
+		successor, pause, err := d.awaitWrites(ctx)
+		if err != nil {
+			return nil, err
+		}
+		kill := &nodeKill{Node: victim.name, Pause: pause.Seconds(), site: victim}
+		if successor != owner {
+			kill.Owner = successor.name
+		}
+		kills = append(kills, kill)
+		if err := d.restart(ctx, victim); err != nil {
+			return nil, err
+		}
+		_, pause, err = d.awaitWrites(ctx) // a node's return may stop writes too
+		if err != nil {
+			return nil, err
+		}
+		kill.Pause = max(kill.Pause, pause.Seconds())
+	}
+	return kills, nil
+}
+
+func (d *clusterDemo) restart(ctx context.Context, s *site) error {
+	ctx, cancel := context.WithTimeout(ctx, 2*d.timeout)
+	defer cancel()
+	d.progress.Begin("starting " + s.name + " again")
+	if err := s.start(ctx); err != nil {
+		return err
+	}
+	return d.awaitMasters(ctx, s)
+}
+
+// awaitWrites waits for more acknowledgements. It returns the node that sent the last one, and the longest pause since
+// the previous call.
+func (d *clusterDemo) awaitWrites(ctx context.Context) (owner *site, pause time.Duration, err error) {
+	before, _ := d.load.Written()
+	for now := before; now < before+writesPerStep; now, _ = d.load.Written() {
+		if !wait.Sleep(ctx, pollInterval) { // the writer cancels ctx when it gives up
+			return nil, 0, ctx.Err()
+		}
+	}
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	pause, d.pause = d.pause, 0
+	return d.owner, pause, nil
+}
+
+// write is the client. It retries a failed write at whichever node accepts writes.
+func (d *clusterDemo) write(ctx context.Context, until <-chan struct{}) error {
+	began := time.Now()
+	last, at := began, 0
+	var conn *nbdclient.Conn
+	buffer := make([]byte, writeBlocksMax*workload.BlockSize)
+	for wait.Sleep(ctx, clusterWriteInterval) {
+		select {
+		case <-until:
+			return conn.Close(ctx)
+		default:
+		}
+		next, _ := d.load.Begin(0) // always succeeds when no write is in flight
+		data := buffer[:next.Bytes()]
+		d.load.Data(next, data)
+		for conn == nil || conn.WriteAt(ctx, data, next.Offset(), false) != nil {
+			if conn != nil {
+				_ = conn.Close(ctx) // it has failed
+			}
+			if time.Since(last) > d.timeout || !wait.Sleep(ctx, clusterWriteInterval) {
+				return cmp.Or(ctx.Err(), error(fault.New(fault.Timeout, "no node has taken a write for %s", d.timeout)))
+			}
+			at = (at + 1) % len(d.sites)
+			conn = d.openWritable(ctx, d.sites[at])
+		}
+		d.load.Acknowledge(next, time.Since(began))
+		d.mu.Lock()
+		d.owner, d.pause, last = d.sites[at], max(d.pause, time.Since(last)), time.Now()
+		d.mu.Unlock()
+	}
+	return ctx.Err()
+}
+
+// openWritable returns nil unless a node owns the image.
+func (d *clusterDemo) openWritable(ctx context.Context, s *site) *nbdclient.Conn {
+	ctx, cancel := context.WithTimeout(ctx, 2*pollInterval) // another node may be quicker
+	defer cancel()
+	conn, err := nbdclient.Dial(ctx, "unix", s.socket(), d.image.String())
+	if err == nil && conn.ReadOnly() {
+		_ = conn.Close(ctx) // nothing was written
+		return nil
+	}
+	return conn
+}
+
+// verify reads the image at a node and checks it against the workload.
+func (d *clusterDemo) verify(ctx context.Context, s *site) (workload.Verdict, error) {
+	d.progress.Begin("checking " + s.name)
+	conn, err := nbdclient.Dial(ctx, "unix", s.socket(), d.image.String())
+	if err != nil {
+		return workload.Verdict{}, err
+	}
+	verifier := d.load.Verify()
+	err = errors.Join(d.observe(ctx, verifier, 0, 1, conn), conn.Close(ctx))
+	return verifier.Verdict(), err
+}
+
+func (r clusterResult) failure() error {
+	var all []error
+	for _, node := range r.Nodes {
+		if !node.OK {
+			all = append(all, fmt.Errorf("%s: %s", node.Node, node.Error))
+		}
+	}
+	return errors.Join(all...)
+}
+
+func (r clusterResult) table(t *term.Table) {
+	t.Row("written:", fmt.Sprintf("%d writes, %s", r.Writes, overview.Size(uint64(r.Bytes))))
+	for _, node := range r.Nodes {
+		what := "the owner went on"
+		if node.Owner != "" {
+			what = node.Owner + " took over"
+		}
+		t.Row(node.Node+" killed:", fmt.Sprintf("%s after %.2fs", what, node.Pause))
+	}
+	for _, node := range r.Nodes {
+		t.Row(node.Node+" holds:", checkText(node.dataCheck, "every acknowledged write"))
+	}
+	t.Row("longest pause:", fmt.Sprintf("%.2fs", r.LongestPause))
+}

@@ -1,0 +1,217 @@
+package demo
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"runtime"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"tidemark/cmd/tidemark/internal/admin"
+	"tidemark/cmd/tidemark/internal/config"
+	"tidemark/cmd/tidemark/internal/server"
+	"tidemark/cmd/tidemark/internal/term"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/daemon/program"
+	"tidemark/internal/harness/freeport"
+)
+
+// site is a `tidemark serve` process of the demo, with its folder and a client.
+type site struct {
+	name, dir  string
+	flags      []string // additional flags of serve
+	executable string
+	child      *child
+	client     *admin.Client
+	nats       string // its NATS address, from the first start on
+}
+
+// start runs the site and waits until it is ready. After a restart it listens on the same address, because its peer has
+// stored that.
+func (s *site) start(ctx context.Context) error {
+	if err := s.launch(ctx); err != nil {
+		return err
+	}
+	return s.awaitReady(ctx)
+}
+
+func (s *site) launch(ctx context.Context) (err error) {
+	if err := os.MkdirAll(s.dir, 0o700); err != nil {
+		return fmt.Errorf("site %s: %w", s.name, err)
+	}
+	if s.nats == "" {
+		if s.nats, err = freeport.Reserve(ctx); err != nil {
+			return fmt.Errorf("site %s: %w", s.name, err)
+		}
+	}
+	child, err := startChild(s.executable, append([]string{
+		"serve", "--data", s.dir, "--site", s.name, "--node", s.name + "-1",
+		"--nats-listen", s.nats, "--nbd", server.UnixPrefix + s.socket(), "--http", "127.0.0.1:0",
+	}, s.flags...), filepath.Join(s.dir, "serve.log"))
+	if err != nil {
+		return fmt.Errorf("site %s: %w", s.name, err)
+	}
+	s.child = child
+	return nil
+}
+
+func (s *site) awaitReady(ctx context.Context) error {
+	values, err := s.child.awaitReady(ctx)
+	if err != nil {
+		return fmt.Errorf("site %s: %w", s.name, err)
+	}
+	s.client = admin.New(admin.Config{URL: values["nats"], Timeouts: program.DefaultTimeouts()})
+	return nil
+}
+
+func (s *site) socket() string { return filepath.Join(s.dir, "nbd.sock") }
+
+// kill ends the site's process without warning.
+func (s *site) kill() {
+	s.disconnect()
+	s.child.kill()
+}
+
+func (s *site) disconnect() {
+	if s.client != nil {
+		s.client.Close()
+		s.client = nil
+	}
+}
+
+// stop stops the site, whatever state the demo left it in.
+func (s *site) stop() error {
+	s.disconnect()
+	if s.child == nil {
+		return nil
+	}
+	if err := s.child.stop(); err != nil {
+		return fmt.Errorf("site %s did not stop cleanly: %w", s.name, err)
+	}
+	return nil
+}
+
+// childStopTimeout is how long a child may take to stop before it is killed.
+const childStopTimeout = 45 * time.Second
+
+// child is a child process. It dies with this process.
+type child struct {
+	process *os.Process
+	log     string        // the file that receives its stderr
+	ready   chan string   // receives its line that starts with "ready"
+	ended   chan struct{} // closed when it has been reaped; err is valid from then on
+	err     error
+}
+
+// startChild starts a process and appends its stderr to the file log.
+func startChild(executable string, args []string, log string) (*child, error) {
+	out, err := os.OpenFile(log, os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600)
+	if err != nil {
+		return nil, err
+	}
+	c := &child{log: log, ready: make(chan string, 1), ended: make(chan struct{})}
+	cmd := exec.Command(executable, args...) //nolint:noctx // its end is asked for by name, see stop and kill
+	cmd.Stdout, cmd.Stderr = &readyLine{found: c.ready}, out
+	// The user's TIDEMARK_ variables are meant for a real site.
+	cmd.Env = slices.DeleteFunc(os.Environ(), func(v string) bool { return strings.HasPrefix(v, config.Variable("")) })
+	cmd.SysProcAttr = childAttributes()
+	started := make(chan error)
+	go func() {
+		// The kernel kills the child when the thread that started it exits, so this goroutine keeps its thread until the
+		// child has been reaped.
+		runtime.LockOSThread()
+		defer runtime.UnlockOSThread()
+		err := cmd.Start()
+		c.process = cmd.Process
+		started <- err
+		if err == nil {
+			c.err = cmd.Wait()
+		}
+		_ = out.Close() // only the child wrote to it
+		close(c.ended)
+	}()
+	if err := <-started; err != nil {
+		return nil, fmt.Errorf("start %s: %w", executable, err)
+	}
+	return c, nil
+}
+
+// readyLine is a writer that finds the line which starts with "ready".
+type readyLine struct {
+	mu    sync.Mutex
+	text  bytes.Buffer
+	found chan string
+	sent  bool
+}
+
+// Write implements io.Writer.
+func (r *readyLine) Write(p []byte) (int, error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.sent {
+		return len(p), nil
+	}
+	r.text.Write(p)
+	for line := range strings.Lines(r.text.String()) {
+		if strings.HasPrefix(line, "ready") && strings.HasSuffix(line, "\n") {
+			r.sent = true
+			r.found <- strings.TrimSpace(line)
+			break
+		}
+	}
+	return len(p), nil
+}
+
+// awaitReady returns the child's ready line as its KEY=VALUE pairs.
+func (c *child) awaitReady(ctx context.Context) (map[string]string, error) {
+	select {
+	case line := <-c.ready:
+		values := map[string]string{}
+		for field := range strings.FieldsSeq(line) {
+			if key, value, ok := strings.Cut(field, "="); ok {
+				values[key] = value
+			}
+		}
+		return values, nil
+	case <-c.ended:
+		return nil, fmt.Errorf("it ended with %v before it was ready: %s", c.err, c.logTail()) //nolint:errorlint // it may be nil
+	case <-ctx.Done():
+		return nil, fault.New(fault.Timeout, "it is not ready: %s", c.logTail())
+	}
+}
+
+// logTail returns the end of the child's log.
+func (c *child) logTail() string {
+	const enough = 600
+	text, err := os.ReadFile(c.log)
+	if err != nil {
+		return err.Error()
+	}
+	return filepath.Base(c.log) + " ends with: " + term.OneLine(string(text[max(0, len(text)-enough):]))
+}
+
+// kill sends SIGKILL and waits until the child has been reaped.
+func (c *child) kill() {
+	_ = c.process.Kill() // fails only if it has exited
+	<-c.ended
+}
+
+// stop interrupts the child, kills it after [childStopTimeout], and returns its exit error.
+func (c *child) stop() error {
+	_ = c.process.Signal(os.Interrupt) // fails only if it has exited
+	limit := time.NewTimer(childStopTimeout)
+	defer limit.Stop()
+	select {
+	case <-c.ended:
+		return c.err
+	case <-limit.C:
+		c.kill()
+		return fmt.Errorf("it did not stop within %s", childStopTimeout)
+	}
+}

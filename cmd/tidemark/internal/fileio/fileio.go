@@ -1,0 +1,105 @@
+// Package fileio reads bounded input and secret files, and writes files that only their owner may read.
+package fileio
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/textfile"
+)
+
+// ReadLimited reads all of r, and fails if that is more than limit bytes.
+func ReadLimited(r io.Reader, limit int64) ([]byte, error) {
+	data, err := io.ReadAll(io.LimitReader(r, limit+1))
+	if err != nil {
+		return nil, fmt.Errorf("read input: %w", err)
+	}
+	if int64(len(data)) > limit {
+		return nil, fault.New(fault.Usage, "the input is longer than %d bytes", limit)
+	}
+	return data, nil
+}
+
+// secretBytesMax is far above the size of several secrets.
+const secretBytesMax = 4 << 10
+
+// ReadSecret reads a text file, and rejects it if all users have access to it. Its errors do not include the path.
+func ReadSecret(name string) (string, error) {
+	f, err := os.Open(name)
+	if err != nil {
+		return "", WithoutPath(err)
+	}
+	defer func() { _ = f.Close() }() // read-only
+	info, err := f.Stat()
+	if err != nil {
+		return "", WithoutPath(err)
+	}
+	if info.Mode().Perm()&0o007 != 0 {
+		return "", errors.New("it can be read by everybody: chmod 600 it")
+	}
+	return textfile.Read(f, secretBytesMax)
+}
+
+// WithoutPath returns the cause of an [fs.PathError], for a message that names the file itself.
+func WithoutPath(err error) error {
+	if at := (*fs.PathError)(nil); errors.As(err, &at) {
+		return at.Err
+	}
+	return err
+}
+
+// Private is the next content of a file, with mode 0600. It replaces the file by a rename, so neither the old mode nor
+// a descriptor that is already open exposes it.
+type Private struct {
+	path string
+	temp *os.File
+}
+
+// NewPrivate creates the temporary file. It fails if the folder is not writable. The caller must call Discard.
+func NewPrivate(path string) (*Private, error) {
+	draft, err := os.CreateTemp(filepath.Dir(path), "."+filepath.Base(path)+".*") // mode 0600
+	if err != nil {
+		return nil, err
+	}
+	return &Private{path, draft}, nil
+}
+
+// Commit writes the content and replaces the file.
+func (f *Private) Commit(text string) error {
+	_, err := f.temp.WriteString(text)
+	if err := errors.Join(err, f.temp.Sync(), f.temp.Close()); err != nil {
+		return err
+	}
+	return os.Rename(f.temp.Name(), f.path)
+}
+
+// Discard removes the temporary file. After Commit it does nothing.
+func (f *Private) Discard() {
+	_ = f.temp.Close()
+	_ = os.Remove(f.temp.Name())
+}
+
+// Replace atomically replaces the content of a file, and gives it mode 0600.
+func Replace(path, text string) error {
+	f, err := NewPrivate(path)
+	if err != nil {
+		return err
+	}
+	defer f.Discard()
+	return f.Commit(text)
+}
+
+// IsPublic reports whether a stream goes to a file that every user may read.
+func IsPublic(stream io.Writer) bool {
+	f, ok := stream.(*os.File)
+	if !ok {
+		return false
+	}
+	info, err := f.Stat()
+	return err == nil && info.Mode().IsRegular() && info.Mode().Perm()&0o004 != 0
+}

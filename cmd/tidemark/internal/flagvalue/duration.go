@@ -1,0 +1,150 @@
+package flagvalue
+
+import (
+	"errors"
+	"fmt"
+	"math"
+	"regexp"
+	"strings"
+	"time"
+
+	"github.com/spf13/pflag"
+)
+
+// Duration is a flag for a duration in the forms that users type: 90s, 1h30m, 7d, 1.5 h, 2 weeks.
+type Duration time.Duration
+
+// DurationVar defines a [Duration] flag.
+func DurationVar(f *pflag.FlagSet, d *time.Duration, name string, value time.Duration, usage string) {
+	*d = value
+	f.Var((*Duration)(d), name, usage)
+}
+
+// Set implements pflag.Value.
+func (d *Duration) Set(text string) error {
+	v, err := ParseDuration(text)
+	if err == nil {
+		*d = Duration(v)
+	}
+	return err
+}
+
+// String implements pflag.Value.
+func (d *Duration) String() string {
+	if *d == 0 {
+		return ""
+	}
+	return time.Duration(*d).String()
+}
+
+// Type implements pflag.Value.
+func (d *Duration) Type() string { return "duration" }
+
+// ParseDuration parses the value of a [Duration].
+func ParseDuration(text string) (time.Duration, error) {
+	if d, err := time.ParseDuration(text); err == nil {
+		return d, nil
+	}
+	form := func() (time.Duration, error) {
+		return 0, fmt.Errorf("duration %q: write it like 90s, 1h30m or 7d", text)
+	}
+	var sum time.Duration
+	rest := strings.TrimSpace(text)
+	if rest == "" {
+		return form()
+	}
+	span := regexp.MustCompile(`^([0-9]+(?:[.,][0-9]+)?)\s*([a-zµ]+)\s*`)
+	for rest != "" {
+		m := span.FindStringSubmatch(rest)
+		if m == nil {
+			return form()
+		}
+		unit, known := unitOfTime(m[2])
+		number, err := decimal(m[1])
+		if !known || err != nil {
+			return form()
+		}
+		n, _ := number.Float64()
+		if sum += time.Duration(n * float64(unit)); n*float64(unit) >= math.MaxInt64 || sum < 0 {
+			return 0, fmt.Errorf("duration %q: it is too long", text)
+		}
+		rest = rest[len(m[0]):]
+	}
+	return sum, nil
+}
+
+// unitOfTime returns the length of a unit, given its abbreviation or name.
+func unitOfTime(name string) (time.Duration, bool) {
+	const day = 24 * time.Hour
+	switch name {
+	case "ms":
+		return time.Millisecond, true
+	case "s", "sec", "second", "seconds":
+		return time.Second, true
+	case "m", "min", "minute", "minutes":
+		return time.Minute, true
+	case "h", "hour", "hours":
+		return time.Hour, true
+	case "d", "day", "days":
+		return day, true
+	case "w", "week", "weeks":
+		return 7 * day, true
+	}
+	return 0, false
+}
+
+// Expiry is a flag for a validity period, given as a duration or as the time at which it ends.
+type Expiry time.Duration
+
+// Set implements pflag.Value.
+func (e *Expiry) Set(text string) error {
+	if at, ok := parseTimestamp(text, time.Local); ok {
+		if err := checkLocalZone(); err != nil && !namesZone(text) {
+			return err
+		}
+		if *e = Expiry(time.Until(at)); *e <= 0 {
+			return fmt.Errorf("%s is over", text)
+		}
+		return nil
+	}
+	if err := (*Duration)(e).Set(text); err != nil {
+		return fmt.Errorf("%w, or as a moment like 2026-12-18 14:03", err)
+	}
+	return nil
+}
+
+// String implements pflag.Value.
+func (e *Expiry) String() string { return (*Duration)(e).String() }
+
+// Type implements pflag.Value.
+func (e *Expiry) Type() string { return "duration" }
+
+// parseTimestamp parses a date with an optional time. The year comes first, so that day and month cannot be confused.
+// Without a zone the time is local.
+func parseTimestamp(text string, local *time.Location) (time.Time, bool) {
+	text = strings.Join(strings.Fields(text), " ")
+	for _, layout := range []string{
+		time.RFC3339, "2006-01-02 15:04:05Z07:00", "2006-01-02 15:04Z07:00", "2006-01-02T15:04Z07:00",
+		time.DateTime, "2006-01-02 15:04", "2006-01-02T15:04:05", "2006-01-02T15:04", time.DateOnly,
+	} {
+		if at, err := time.ParseInLocation(layout, text, local); err == nil {
+			return at, true
+		}
+	}
+	return time.Time{}, false
+}
+
+// Retention is a flag for how long something is kept: a duration, or off.
+type Retention struct{ Duration }
+
+// Set implements pflag.Value.
+func (r *Retention) Set(text string) error {
+	if strings.EqualFold(text, "off") {
+		text = "0"
+	}
+	err := r.Duration.Set(text)
+	if err == nil && r.Duration < 0 {
+		return errors.New("it is less than zero")
+	}
+	return err
+}

@@ -1,0 +1,167 @@
+package flagvalue
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"regexp"
+	"strings"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+)
+
+// PointInTime is a flag for a point in a directory's history.
+type PointInTime struct {
+	api.Moment
+	text string // as typed; empty: not given
+}
+
+// Set implements pflag.Value.
+func (p *PointInTime) Set(text string) (err error) {
+	p.text = text
+	p.Moment, err = parsePointInTime(text, time.Now())
+	return err
+}
+
+// String implements pflag.Value.
+func (p *PointInTime) String() string { return p.text }
+
+// Type implements pflag.Value.
+func (p *PointInTime) Type() string { return "moment" }
+
+// parsePointInTime parses a mark, a position or a time, also in the form of JSON output. now provides the local zone.
+func parsePointInTime(text string, now time.Time) (api.Moment, error) {
+	text = strings.TrimSpace(text)
+	bare := strings.Trim(text, `"`)
+	switch {
+	case strings.EqualFold(bare, "now"):
+		return api.Moment{}, nil
+	case strings.HasPrefix(bare, "{"), regexp.MustCompile(`^\d+\.\d+$`).MatchString(bare):
+		position, err := parsePosition(bare)
+		return api.Moment{Position: position}, err
+	case !looksLikeTime(bare):
+		return api.Moment{Mark: text}, events.CheckName(text)
+	}
+	at, err := parsePastTime(bare, now)
+	if err != nil {
+		return api.Moment{}, err
+	}
+	instant := events.InstantOf(at)
+	if instant <= 0 || !instant.Time().Equal(at) { // zero would mean the present
+		return api.Moment{}, errors.New("the time is out of range")
+	}
+	return api.Moment{Time: instant}, nil
+}
+
+// parsePosition reads TAG.ENTRY, or {"tag": TAG, "entry": ENTRY}.
+func parsePosition(text string) (events.Position, error) {
+	var p events.Position
+	var err error
+	if strings.Contains(text, ".") {
+		p, err = events.ParsePosition(text)
+	} else {
+		err = json.Unmarshal([]byte(text), &p)
+	}
+	if err != nil || p.Tag() == 0 {
+		return 0, errors.New("there is no such position: write it like 4097.120")
+	}
+	return p, nil
+}
+
+// looksLikeTime reports whether a text is a time, possibly mistyped. Such a text must not be taken for a mark.
+func looksLikeTime(text string) bool {
+	return regexp.MustCompile(`(?i)^(-.*|.*\sago|((today|yesterday)\s+)?\d+:\d.*|\d{4}-\d\d?-\d\d?([T\s]+\d+:.*)?|\d+/\d+/\d.*)$`).MatchString(text)
+}
+
+// parsePastTime parses an absolute or relative time in the past.
+func parsePastTime(text string, now time.Time) (time.Time, error) {
+	text = strings.ToLower(strings.Join(strings.Fields(text), " "))
+	if span := strings.TrimSuffix(strings.TrimPrefix(text, "-"), " ago"); span != text {
+		back, err := ParseDuration(span)
+		if err == nil && back < 0 {
+			err = errors.New("that is in the future")
+		}
+		return now.Add(-back), err
+	}
+	onDay := func(days int, clock string) (time.Time, error) {
+		if err := checkLocalZone(); err != nil { // the date is local, even if the clock names a zone
+			return time.Time{}, err
+		}
+		return parseLocal(now.AddDate(0, 0, days).Format(time.DateOnly)+" "+clock, now.Location())
+	}
+	switch day, clock, _ := strings.Cut(text, " "); {
+	case day == "today":
+		return onDay(0, clock)
+	case day == "yesterday":
+		return onDay(-1, clock)
+	case strings.Index(text, ":") > len("14"), !strings.Contains(text, ":"):
+		return parseLocal(text, now.Location())
+	}
+	at, err := onDay(0, text)
+	if at.After(now) {
+		return onDay(-1, text)
+	}
+	return at, err
+}
+
+// parseLocal is parseTimestamp with more spellings of the zone. It rejects a time that is ambiguous because the clocks
+// were put back.
+func parseLocal(text string, local *time.Location) (time.Time, error) {
+	text = regexp.MustCompile(` ?(UTC|Z)$`).ReplaceAllString(strings.ToUpper(text), "Z")
+	text = regexp.MustCompile(`(:[\d.,]+) ?([+-]\d\d):?(\d\d)$`).ReplaceAllString(text, "$1$2:$3")
+	at, ok := parseTimestamp(text, local)
+	if !ok {
+		return at, errors.New("write a time like 14:03, 2026-12-18 14:03:20 or 10m ago")
+	}
+	if namesZone(text) {
+		return at, nil
+	}
+	for _, other := range []time.Time{at.Add(-time.Hour), at.Add(time.Hour)} {
+		if other.Format(time.DateTime) == at.Format(time.DateTime) {
+			return at, fmt.Errorf("the clocks showed that twice: write %s or %s", at.Format(time.RFC3339Nano), other.Format(time.RFC3339Nano))
+		}
+	}
+	return at, checkLocalZone()
+}
+
+// CheckMarkName rejects a name that --at would not parse as a mark.
+func CheckMarkName(name string) error {
+	if err := events.CheckName(name); err != nil {
+		return fault.New(fault.Usage, "mark: %w", err)
+	}
+	if m, _ := parsePointInTime(name, time.Now()); m.Mark != name {
+		return fault.New(fault.Usage, "mark %q: --at would read that as a time or a position; take a name like before-upgrade", name)
+	}
+	return nil
+}
+
+// checkLocalZone fails if the local time zone could not be loaded, in which case Go silently uses UTC.
+func checkLocalZone() error {
+	tz, set := os.LookupEnv("TZ")
+	if set {
+		return checkZone(tz, time.Local)
+	}
+	if _, err := os.Lstat("/etc/localtime"); err == nil && time.Local.String() == "UTC" {
+		return errors.New("/etc/localtime names no time zone: set TZ to one like Europe/Berlin, or write date, time and offset")
+	}
+	return nil
+}
+
+// checkZone compares the value of TZ with the zone that Go has loaded.
+func checkZone(tz string, loaded *time.Location) error {
+	if loaded.String() != "UTC" || regexp.MustCompile(`(?i)^:?((UTC|GMT)([+-]?0+)?)?$`).MatchString(tz) {
+		return nil
+	}
+	return fmt.Errorf("TZ=%q is not a known time zone: name one like Europe/Berlin, or write date, time and offset", tz)
+}
+
+// namesZone reports whether a text that [parseTimestamp] accepts means the same time in every zone.
+func namesZone(text string) bool {
+	here, _ := parseTimestamp(text, time.UTC)
+	elsewhere, _ := parseTimestamp(text, time.FixedZone("", 1))
+	return here.Equal(elsewhere)
+}

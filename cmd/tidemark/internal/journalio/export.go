@@ -1,0 +1,267 @@
+package journalio
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"tidemark/cmd/tidemark/internal/admin"
+	"tidemark/cmd/tidemark/internal/journaltext"
+	"tidemark/cmd/tidemark/internal/term"
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+)
+
+// ExportOptions are the options of [Session.Export].
+type ExportOptions struct {
+	Verbose        bool // print every entry as a message
+	SkipUnreadable bool
+	Kept           string // the former journal to export; empty: the current journal
+}
+
+// Export writes a journal to a new file, or to the console's output if file is "-".
+func (s *Session) Export(ctx context.Context, name events.DirectoryName, file string, o ExportOptions) error {
+	if _, err := os.Lstat(file); file != "-" && err == nil {
+		return fault.New(fault.Exists, "file %s exists: export to another name", file)
+	}
+	e := &exporter{Session: s, ExportOptions: o}
+	if err := e.prepare(ctx, name); err != nil {
+		return err
+	}
+	return e.writeTo(ctx, file)
+}
+
+// exporter exports one journal.
+type exporter struct {
+	*Session
+	ExportOptions
+	journal stream
+	names   *journaltext.Names // as of the next entry to write
+	count   exportResult
+}
+
+// exportResult is the output of an export.
+type exportResult struct {
+	Directory string `json:"directory"`
+	File      string `json:"file"`
+	Entries   uint64 `json:"entries"`
+	Bytes     uint64 `json:"bytes"`
+	// Unnamed counts the entries about removed images or snapshots whose names the journal no longer contains.
+	Unnamed uint64 `json:"unnamed"`
+	// LeftOut counts the messages that cannot be read.
+	LeftOut uint64 `json:"messages_left_out"`
+}
+
+// prepare finds the journal and the names of images and snapshots at its start. It takes the current names and undoes
+// the operations of this journal and all later ones. It requests the names before it opens the journal, so changes
+// between the two steps are undone too.
+func (e *exporter) prepare(ctx context.Context, name events.DirectoryName) error {
+	reqCtx, cancel := context.WithTimeout(ctx, e.timeout)
+	defer cancel()
+	d, err := e.client.Resolve(reqCtx, name)
+	if err != nil {
+		return err
+	}
+	images, err := admin.CallHostUnlessStalled[[]api.Image](reqCtx, e.client, d, api.ImageList, api.Nothing{})
+	var snapshots []api.Snapshot
+	if err == nil {
+		snapshots, err = admin.CallHostUnlessStalled[[]api.Snapshot](reqCtx, e.client, d, api.SnapList, api.ImageRequest{})
+	}
+	var jobs []api.Job
+	if err == nil {
+		// A host of release 0.1.0 has no jobs. Without them fewer entries get names, but none gets a wrong one.
+		jobs, _ = admin.CallHost[[]api.Job](reqCtx, e.client, d, api.JobList, api.ImageRequest{})
+	}
+	if isUnopened(err) {
+		e.console.Infof("what images are called is only known from the journal itself: %v", err)
+	} else if err != nil {
+		return err
+	}
+	if e.journal, err = e.openStream(ctx, name); err != nil {
+		return err
+	}
+	parts := []*exporter{e}
+	if e.Kept != "" {
+		var later []stream
+		if e.journal, later, err = e.journal.former(ctx, name, e.Kept); err != nil {
+			return err
+		}
+		for _, j := range later {
+			parts = append(parts, &exporter{journal: j, ExportOptions: ExportOptions{SkipUnreadable: true}})
+		}
+	}
+	e.names = namesNow(images, snapshots, jobs)
+	for _, part := range slices.Backward(parts) {
+		facts, err := part.facts(ctx)
+		if err != nil {
+			return err
+		}
+		for _, fact := range slices.Backward(facts) {
+			e.names.Undo(fact)
+		}
+	}
+	return nil
+}
+
+// namesNow returns the current names, as the host has listed them.
+func namesNow(images []api.Image, snapshots []api.Snapshot, jobs []api.Job) *journaltext.Names {
+	names := journaltext.NewNames()
+	for _, image := range images {
+		names.AddImage(image.ID, image.Image)
+		for _, name := range image.Names {
+			names.AddImage(image.ID, name)
+		}
+	}
+	for _, snapshot := range snapshots {
+		names.AddSnapshot(snapshot.ID, snapshot.Snapshot)
+	}
+	for _, job := range jobs {
+		names.AddJob(job.ID, job.Image, job.Base)
+	}
+	return names
+}
+
+// facts returns the facts of the journal's completed operations, in order.
+func (e *exporter) facts(ctx context.Context) ([]events.Event, error) {
+	var facts []events.Event
+	passed := journaltext.NewNames()
+	err := e.entries(ctx, nil, func(b *events.Batch, i int) error {
+		event := b.Entries[i].Event
+		if _, _, _, data := events.Range(event); data {
+			return nil
+		}
+		if fact := passed.Pass(b.Position(i), event); fact != nil {
+			facts = append(facts, fact)
+		}
+		return nil
+	})
+	return facts, err
+}
+
+// writeTo writes the export to a file, or to standard output.
+func (e *exporter) writeTo(ctx context.Context, file string) error {
+	e.count.Directory, e.count.File = e.journal.directory.Name, file
+	if file == "-" {
+		err := e.write(ctx, e.console.Out)
+		if err == nil {
+			err = e.warn()
+		}
+		return err
+	}
+	if err := createWhole(file, func(w io.Writer) error { return e.write(ctx, w) }); err != nil {
+		return err
+	}
+	err := e.console.Show(e.count, func(t *term.Table) {
+		t.Row(fmt.Sprintf("%d entries exported to %s", e.count.Entries, file))
+	})
+	if err == nil {
+		err = e.warn()
+	}
+	return err
+}
+
+// entries calls f for every entry. It skips unreadable messages only with --no-error.
+func (e *exporter) entries(ctx context.Context, leaveOut func(first, last uint64), f func(b *events.Batch, i int) error) error {
+	if e.SkipUnreadable {
+		return e.journal.readable(ctx, leaveOut, f)
+	}
+	return e.journal.entries(ctx, f)
+}
+
+func (e *exporter) leaveOut(first, last uint64) {
+	e.count.LeftOut += last - first + 1
+	if first == last {
+		e.console.Infof("message %d is left out: it cannot be read", first)
+		return
+	}
+	e.console.Infof("messages %d to %d are left out: they cannot be read", first, last)
+}
+
+// warn reports what an import of the file will lack. Skipped messages are an error.
+func (e *exporter) warn() error {
+	if n := e.count.Unnamed; n > 0 {
+		e.console.Infof("%d entries are about images or snapshots that are gone, and whose names the journal no longer holds: an import refuses them", n)
+	}
+	if n := e.count.LeftOut; n > 0 {
+		return fault.New(fault.Corrupt, "%d of %d messages of the journal of %s cannot be read, and are not in the export",
+			n, e.journal.state.Last+1-e.journal.state.First, e.count.Directory)
+	}
+	return nil
+}
+
+func (e *exporter) write(ctx context.Context, w io.Writer) error {
+	out := bufio.NewWriterSize(w, 1<<20)
+	d := e.journal.directory
+	_, err := fmt.Fprintf(out, journaltext.Title+"%s, directory %s, as of %s\n# length of the document, a space, an entry\n",
+		d.Name, d.ID, time.Now().UTC().Format(time.RFC3339))
+	if err != nil {
+		return fmt.Errorf("write the export: %w", err)
+	}
+	var line []byte
+	err = e.entries(ctx, e.leaveOut, func(b *events.Batch, i int) error {
+		var err error
+		if line, err = e.line(line[:0], b, i); err != nil {
+			return err
+		}
+		e.count.Entries++
+		e.count.Bytes += uint64(len(line))
+		if _, err := out.Write(line); err != nil {
+			return fmt.Errorf("write the export: %w", err)
+		}
+		return nil
+	})
+	if err == nil {
+		if err = out.Flush(); err != nil {
+			err = fmt.Errorf("write the export: %w", err)
+		}
+	}
+	return err
+}
+
+// line appends the line of an entry to buf.
+func (e *exporter) line(buf []byte, b *events.Batch, i int) ([]byte, error) {
+	entry, at := b.Entries[i], b.Position(i)
+	l := journaltext.Line{Position: at, Time: b.End.Time, Entry: entry, Named: e.names.Of(entry.Event)}
+	if fact := e.names.FactOf(entry.Event); fact != nil && !l.Complete(fact) {
+		e.count.Unnamed++
+	}
+	e.names.Pass(at, entry.Event)
+	if e.Verbose {
+		e.console.Infof("%s %s %s", at, journaltext.Kind(entry.Event), l.Image)
+	}
+	return l.Append(buf)
+}
+
+// createWhole creates a file atomically with the output of write. The file gets its name only when it is complete, and
+// never replaces another file.
+func createWhole(path string, write func(io.Writer) error) (err error) {
+	f, err := os.CreateTemp(filepath.Dir(path), "."+filepath.Base(path)+".*")
+	if err != nil {
+		return fault.New(fault.Usage, "%w", err)
+	}
+	defer func() { _ = os.Remove(f.Name()) }() // its temporary name
+	err = write(f)
+	if err == nil {
+		err = f.Sync()
+	}
+	if closeErr := f.Close(); err == nil {
+		err = closeErr
+	}
+	if err != nil {
+		return err
+	}
+	if err := os.Link(f.Name(), path); errors.Is(err, fs.ErrExist) {
+		return fault.New(fault.Exists, "file %s exists: export to another name", path)
+	} else if err != nil {
+		return fmt.Errorf("give the export its name: %w", err)
+	}
+	return nil
+}

@@ -1,0 +1,520 @@
+package server
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/nats-io/nats.go"
+	"github.com/spf13/pflag"
+
+	"tidemark/cmd/tidemark/internal/admin"
+	"tidemark/cmd/tidemark/internal/fileio"
+	"tidemark/events"
+	"tidemark/internal/auth/certificate"
+	"tidemark/internal/auth/grants"
+	"tidemark/internal/auth/keys"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/textfile"
+	"tidemark/internal/daemon/restoreguard"
+	"tidemark/internal/daemon/usersync"
+	"tidemark/internal/mirror/peers"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
+	"tidemark/internal/stream/bus"
+	"tidemark/internal/stream/natsd"
+)
+
+const (
+	// keyExtension is the extension of seed files. siteKey is the name of the site's own key.
+	keyExtension = ".nk"
+	siteKey      = "site"
+
+	httpTokenBytesMin, httpTokenBytesMax = 16, 1 << 10
+)
+
+// authFlags configure authentication at NATS and HTTP, and the site's identity at its peers.
+type authFlags struct {
+	required  bool
+	natsTLS   tlsFlags
+	siteKey   string // file; empty: in the data folder
+	httpTLS   tlsFlags
+	httpToken string // file
+	guestbook string // file; empty: beside the data folder
+	httpNames []string
+}
+
+func (a *authFlags) register(f *pflag.FlagSet) {
+	f.BoolVar(&a.required, "auth", false, "require a key from DATA/*.nk or a peer's key at the embedded NATS server (implied by --nats-tls-cert beyond loopback)")
+	f.StringVar(&a.siteKey, "site-key", "", "`file` with this site's key for its peers, the same at all its nodes (default: DATA/site.nk, made if missing)")
+	f.StringVar(&a.guestbook, "guestbook", "", "`file` that records who has access, to detect a restored backup (default: DATA.guests)")
+	f.StringVar(&a.httpToken, "http-token-file", "", "`file` with the token that HTTP requires for everything but health checks")
+	f.StringArrayVar(&a.httpNames, "http-name", nil, "`name` under which HTTP answers without token or TLS, besides localhost and addresses; may be repeated")
+	a.natsTLS.register(f, "nats")
+	a.httpTLS.register(f, "http")
+}
+
+func (a *authFlags) check() error {
+	if err := a.natsTLS.check(); err != nil {
+		return err
+	}
+	for _, name := range a.httpNames {
+		if name == "" || strings.ContainsAny(name, ":/[] \t") {
+			return fault.New(fault.Usage, "--http-name %q: give a host's name alone, like east.example", name)
+		}
+	}
+	return a.httpTLS.check()
+}
+
+// httpNames returns the host names under which HTTP answers without authentication: those of --http-name, and the
+// listen address.
+func (cfg *Config) httpNames() []string {
+	names := slices.Clone(cfg.auth.httpNames)
+	if host, err := SplitAddress(cfg.http); err == nil && host != "" {
+		names = append(names, host)
+	}
+	for i, name := range names {
+		names[i] = strings.ToLower(strings.TrimSuffix(name, "."))
+	}
+	return names
+}
+
+// authenticated reports whether the embedded NATS server requires a user's key. That is so with --auth, and with TLS on
+// an address beyond loopback.
+func (cfg *Config) authenticated() bool {
+	if cfg.NATSURL != "" {
+		return false
+	}
+	host, err := SplitAddress(cfg.natsListen)
+	return cfg.auth.required || err == nil && !isLoopback(host) && cfg.auth.natsTLS.configured()
+}
+
+// credentials are what a process needs to authenticate its clients, and itself to its peers.
+type credentials struct {
+	natsTLS, httpTLS *certificate.Certificate // nil if not configured
+	httpToken        string
+	dialer           peers.Dialer
+	own              map[string]*keys.Key // the keys of the site's own users at the embedded server, by name
+}
+
+// readCredentials reads the files that the flags name. It creates nothing.
+func readCredentials(cfg *Config) (c credentials, err error) {
+	if c.natsTLS, err = cfg.auth.natsTLS.open(); err != nil {
+		return c, err
+	}
+	if c.httpTLS, err = cfg.auth.httpTLS.open(); err != nil {
+		return c, err
+	}
+	if c.httpToken, err = readHTTPToken(cfg.auth.httpToken); err != nil {
+		return c, err
+	}
+	if cfg.NATSCA != "" {
+		if c.dialer.Trust, err = keys.Trust(cfg.NATSCA); err != nil {
+			return c, fault.New(fault.Usage, "--nats-ca: %w", err)
+		}
+	}
+	return c, nil
+}
+
+// openCredentials is readCredentials, and also creates the missing keys in the data folder.
+func openCredentials(cfg *Config) (c credentials, err error) {
+	if c, err = readCredentials(cfg); err != nil {
+		return c, err
+	}
+	if c.dialer.Key, err = openSiteKey(cfg); err != nil {
+		return c, err
+	}
+	if cfg.authenticated() {
+		c.own, err = ownKeys(cfg.data)
+	}
+	return c, err
+}
+
+func openSiteKey(cfg *Config) (*keys.Key, error) {
+	if cfg.auth.siteKey == "" {
+		return keys.Keep(filepath.Join(cfg.data, siteKey+keyExtension))
+	}
+	key, err := keys.Load(cfg.auth.siteKey)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, fault.New(fault.Usage, "--site-key: %w: make one with `tidemark access key %s`", err, cfg.auth.siteKey)
+	}
+	if err != nil {
+		return nil, fault.New(fault.Usage, "--site-key: %w", err)
+	}
+	return key, nil
+}
+
+// ownKeys returns the keys of the site's own users at its embedded server. Their seeds are in the data folder, where
+// operators find them.
+func ownKeys(data string) (map[string]*keys.Key, error) {
+	own := map[string]*keys.Key{}
+	for _, name := range append(grants.Services(), grants.Node, userOperator, userMonitor, userGateway) {
+		key, err := keys.Keep(filepath.Join(data, name+keyExtension))
+		if err != nil {
+			return nil, fmt.Errorf("key of %s: %w", name, err)
+		}
+		own[name] = key
+	}
+	return own, nil
+}
+
+func readHTTPToken(file string) (string, error) {
+	return readWord("http-token-file", file, "token", httpTokenBytesMin, httpTokenBytesMax)
+}
+
+// readWord returns the secret in the file that a flag names, which must be one word. It returns "" if the flag is not
+// set.
+func readWord(flag, file, what string, bytesMin, bytesMax int) (string, error) {
+	if file == "" {
+		return "", nil
+	}
+	text, err := textfile.File(file, int64(bytesMax))
+	if err != nil {
+		return "", fault.New(fault.Usage, "--%s: %w", flag, err)
+	}
+	word, err := textfile.Word(text)
+	if err == nil && len(word) < bytesMin {
+		err = fmt.Errorf("it has %d bytes", len(word))
+	}
+	if err != nil {
+		return "", fault.New(fault.Usage, "--%s %s: %w: a %s is one word of at least %d bytes", flag, file, err, what, bytesMin)
+	}
+	return word, nil
+}
+
+// syncUsers keeps the embedded server's users current until ctx ends: the site's own users and the peer users.
+func (p *process) syncUsers(ctx context.Context) error {
+	var own []grants.User
+	for name, key := range p.creds.own {
+		grant, err := GrantOf(p.node.Site.Name, name)
+		if err != nil {
+			return err
+		}
+		own = append(own, grant.User(key.Public()))
+	}
+	return usersync.Keep(ctx, p.bus, p.nats, p.node.Site.Name, own, p.log.With("part", "gate"))
+}
+
+// The site's own users, besides its services.
+const (
+	userOperator = "operator"
+	userMonitor  = "monitor"
+	userGateway  = "gateway"
+	userGate     = "gate"
+)
+
+// GrantOf returns the permissions of one of a site's own users.
+func GrantOf(site, user string) (grants.Grant, error) {
+	switch user {
+	case userOperator:
+		return grants.Operator(site), nil
+	case userMonitor:
+		return grants.Monitor(site), nil
+	case userGateway:
+		return grants.Gateway(site), nil
+	case userGate:
+		return grants.Gate(site), nil
+	}
+	if names := append(grants.Services(), grants.Node); !slices.Contains(names, user) {
+		names = append(names, userOperator, userMonitor, userGate, userGateway)
+		return grants.Grant{}, fault.New(fault.Usage, "user %q: the users are %s", user, strings.Join(names, ", "))
+	}
+	return grants.Service(site, user), nil
+}
+
+// keyring returns, by name, the keys that all nodes must share: the site's key for its peers, and the keys of its own
+// users, which may connect to any node.
+func (c *credentials) keyring() map[string]*keys.Key {
+	all := map[string]*keys.Key{siteKey: c.dialer.Key}
+	maps.Copy(all, c.own)
+	return all
+}
+
+// offerKeys makes this node's keys available to the other nodes of the cluster.
+func (p *process) offerKeys(inUse bool) error {
+	ring := natsd.Keyring{Node: p.cfg.node, Seeds: map[string]string{}, InUse: inUse, Given: p.cfg.auth.siteKey != ""}
+	for name, key := range p.creds.keyring() {
+		seed, err := key.Seed()
+		if err != nil {
+			return fmt.Errorf("key of %s: %w", name, err)
+		}
+		ring.Seeds[name] = seed
+	}
+	p.member().Offer(ring)
+	return nil
+}
+
+// adoptSiteKeys replaces the generated keys of a node that joins for the first time with the site's keys.
+func (p *process) adoptSiteKeys(ctx context.Context) error {
+	ring, err := p.member().SiteKeyring(ctx)
+	if err != nil {
+		return err
+	}
+	for name, own := range p.creds.keyring() {
+		seed, known := ring.Seeds[name]
+		if !known {
+			continue
+		}
+		key, err := keys.Parse([]byte(seed))
+		switch {
+		case err != nil:
+			return fmt.Errorf("key of %s at node %s: %w", name, ring.Node, err)
+		case key.Public() == own.Public():
+			continue
+		case p.evidence.Founded() || name == siteKey && p.cfg.auth.siteKey != "":
+			p.log.Warn("this node has another key than the others, and who knows only theirs refuses it: give all the same file", "key", name+keyExtension, "other_node", ring.Node)
+			continue
+		}
+		if err := fileio.Replace(filepath.Join(p.cfg.data, name+keyExtension), seed+"\n"); err != nil {
+			return fmt.Errorf("keep the site's key of %s: %w", name, err)
+		}
+		if name == siteKey {
+			p.creds.dialer.Key = key
+		} else {
+			p.creds.own[name] = key
+		}
+	}
+	return p.offerKeys(true)
+}
+
+// checkPermissions rejects credentials that lack the permissions of this process's services. NATS would deny their
+// operations one by one, and requests would time out without an error. The check uses its own connection, whose denials
+// are not logged.
+func (p *process) checkPermissions(ctx context.Context, cfg bus.Config) error {
+	cfg.Log = slog.New(slog.DiscardHandler)
+	b, err := admin.ConnectRetry(ctx, cfg, p.cfg.ConnectTimeout)
+	if err != nil {
+		return err
+	}
+	defer b.Close()
+	ctx, cancel := context.WithTimeout(ctx, p.cfg.ConnectTimeout)
+	defer cancel()
+	for _, service := range p.cfg.services {
+		may, err := maySubscribe(ctx, b.Conn(), p.exclusiveSubject(service))
+		if err != nil {
+			return err
+		}
+		if may {
+			continue
+		}
+		role := grants.Node
+		if len(p.cfg.services) == 1 {
+			role = service
+		}
+		return fault.New(fault.Denied,
+			"the user of %s may not run the %s service: give --creds the key of the user %s (%s%s in the data folder of the process that embeds NATS, if one does)",
+			cmp.Or(p.cfg.Creds, "--nats-url"), service, role, role, keyExtension)
+	}
+	return nil
+}
+
+// exclusiveSubject returns a subject that only the given service may subscribe to.
+func (p *process) exclusiveSubject(service string) string {
+	switch service {
+	case servicePolicy:
+		return api.SiteInfo
+	case serviceNotifier:
+		return api.WebhookDead
+	}
+	return events.ControlSubject(p.cfg.node, service)
+}
+
+// maySubscribe reports whether the server permits a subscription. The server sends a denial before it answers the
+// flush.
+func maySubscribe(ctx context.Context, nc *nats.Conn, subject string) (bool, error) {
+	sub, err := nc.SubscribeSync(subject)
+	if err != nil {
+		return false, fmt.Errorf("listen at %s: %w", subject, err)
+	}
+	defer func() { _ = sub.Unsubscribe() }() // fails only if the connection does
+	if err := nc.FlushWithContext(ctx); err != nil {
+		return false, fmt.Errorf("listen at %s: %w", subject, err)
+	}
+	refused := nc.LastError()
+	return !errors.Is(refused, nats.ErrPermissionViolation) || !strings.Contains(refused.Error(), strconv.Quote(subject)), nil
+}
+
+// checkSiteKey rejects a node whose key differs from the site's key at its peers, because replication of its
+// directories would stop. The process that embeds NATS provides the site's key. The check passes if there is no such
+// process, or no peer requires a key.
+func (p *process) checkSiteKey(ctx context.Context) error {
+	if p.nats != nil || !p.cfg.serves(serviceReplayer) && !p.cfg.serves(serviceJournal) && !p.cfg.serves(servicePolicy) {
+		return nil
+	}
+	info, err := rpc.Call[api.LogInfoReply](ctx, p.bus.Conn(), api.LogInfo, api.Nothing{})
+	if err != nil || info.SiteKey == "" || info.SiteKey == p.creds.dialer.Public() {
+		return nil //nolint:nilerr // an outside server, or the first release
+	}
+	site, err := peerWithAuth(ctx, p.bus)
+	if err != nil || site == "" {
+		return err
+	}
+	own := cmp.Or(p.cfg.auth.siteKey, filepath.Join(p.cfg.data, siteKey+keyExtension))
+	return fault.New(fault.Denied,
+		"%s is not the key with which this site comes in at its peers, such as %s: name a copy of the site's own with --site-key (site.nk in the data folder of the process that embeds NATS)", own, site)
+}
+
+// peerWithAuth returns the name of a peer that requires a key, or "".
+func peerWithAuth(ctx context.Context, b *bus.Bus) (string, error) {
+	end, err := b.State(ctx, events.StreamPools)
+	if err != nil {
+		return "", fmt.Errorf("read the site's peers: %w", err)
+	}
+	guarded := map[[2]string]string{} // names, by pool and UUID
+	err = b.ReadTo(ctx, events.StreamPools, end.First, end.Last, func(m bus.Message) error {
+		fact, _ := events.Unmarshal(m.Data) // skip an unreadable message, as every fold does
+		switch f := fact.(type) {
+		case *events.PeerAdded:
+			delete(guarded, [2]string{f.Pool, f.Peer})
+			if f.Auth {
+				guarded[[2]string{f.Pool, f.Peer}] = f.Site
+			}
+		case *events.PeerRemoved:
+			delete(guarded, [2]string{f.Pool, f.Peer})
+		}
+		return nil
+	})
+	if err != nil {
+		return "", fmt.Errorf("read the site's peers: %w", err)
+	}
+	for _, site := range guarded {
+		return site, nil
+	}
+	return "", nil
+}
+
+// defaultGuestbook is the variable with which the systemd units propose a location outside the data volume. Unlike the
+// flag's own variable, it yields to a configuration file and to a guestbook that already exists next to the data
+// folder.
+const defaultGuestbook = "TIDEMARK_DEFAULT_GUESTBOOK"
+
+func (cfg *Config) guestbookFile() (string, error) {
+	data, err := filepath.Abs(cfg.data) // so that "." also has a name
+	if err != nil {
+		return "", fmt.Errorf("find a place beside the data folder: %w", err)
+	}
+	file := data + ".guests"
+	if offered := os.Getenv(defaultGuestbook); offered != "" {
+		_, beside := os.Stat(file)
+		if _, err := os.Stat(filepath.Dir(offered)); err == nil && beside != nil {
+			file = offered
+		}
+	}
+	return cmp.Or(cfg.auth.guestbook, file), nil
+}
+
+// runRestoreGuard records the site's users in the guestbook, and answers `access compare`, until ctx ends.
+func (p *process) runRestoreGuard(ctx context.Context) error {
+	own := map[string]string{restoreguard.SiteKey: p.creds.dialer.Public()}
+	for name, key := range p.creds.own {
+		own[name] = key.Public()
+	}
+	file, err := p.cfg.guestbookFile()
+	if err != nil {
+		return err
+	}
+	cfg := restoreguard.Config{
+		Bus: p.bus, Log: p.log.With("part", "guestbook"), File: file, Otherwise: filepath.Join(p.cfg.data, "guests"),
+		Site: p.node.Site.UUID, Name: p.node.Site.Name, Node: p.node.Name, Own: own,
+	}
+	guard, err := restoreguard.New(cfg)
+	if err != nil {
+		cfg.Log.Error("who was let in is not known: a restored backup is not noticed", "error", err)
+		<-ctx.Done()
+		return nil
+	}
+	stop, err := rpc.Serve(ctx, p.bus.Conn(), cfg.Log, guard.Handlers()...)
+	if err != nil {
+		return fmt.Errorf("answer requests about guests: %w", err)
+	}
+	defer stop()
+	return guard.Run(ctx)
+}
+
+// tlsFlags configure TLS for one listener: nbd, nats or http.
+type tlsFlags struct{ listener, cert, key, clientCA string }
+
+func (t *tlsFlags) register(f *pflag.FlagSet, listener string) {
+	t.listener = listener
+	also := ""
+	if listener == listenerNBD {
+		also = ", except on unix sockets"
+		f.StringVar(&t.clientCA, listener+"-tls-client-ca", "", "PEM `file` with CA certificates; clients need a certificate signed by one of them")
+	}
+	f.StringVar(&t.cert, listener+"-tls-cert", "", "PEM `file` with this server's certificate: "+strings.ToUpper(listener)+" clients must use TLS"+also)
+	f.StringVar(&t.key, listener+"-tls-key", "", "PEM `file` with the certificate's key")
+}
+
+// listenerNBD is the only listener that can require client certificates.
+const listenerNBD = "nbd"
+
+func (t *tlsFlags) configured() bool { return t.cert != "" }
+
+func (t *tlsFlags) check() error {
+	if (t.cert == "") != (t.key == "") {
+		return fault.New(fault.Usage, "--%[1]s-tls-cert and --%[1]s-tls-key belong together", t.listener)
+	}
+	if t.clientCA != "" && !t.configured() {
+		return fault.New(fault.Usage, "--%[1]s-tls-client-ca needs --%[1]s-tls-cert", t.listener)
+	}
+	return nil
+}
+
+// open reads the files; it returns nil where TLS is not configured.
+func (t *tlsFlags) open() (*certificate.Certificate, error) {
+	if !t.configured() {
+		return nil, nil //nolint:nilnil // no TLS is a configuration
+	}
+	c, err := certificate.Open(t.listener, certificate.Files{Certificate: t.cert, Key: t.key, ClientAuthorities: t.clientCA})
+	if err != nil {
+		return nil, fault.New(fault.Usage, "--%s-tls-cert: certificate for %s clients: %w", t.listener, strings.ToUpper(t.listener), err)
+	}
+	return c, nil
+}
+
+// certificates returns the TLS certificates of the process's listeners.
+func (p *process) certificates() []*certificate.Certificate {
+	return slices.DeleteFunc([]*certificate.Certificate{p.creds.natsTLS, p.creds.httpTLS, p.nbdTLS},
+		func(c *certificate.Certificate) bool { return c == nil })
+}
+
+// watchCertificates reloads the certificates when their files change, and answers requests about them, until ctx ends.
+func (p *process) watchCertificates(ctx context.Context) error {
+	log := p.log.With("part", "certificates")
+	stop, err := rpc.Serve(ctx, p.bus.Conn(), log, rpc.OnEach(api.Certificates, func(context.Context, api.Nothing) ([]api.Certificate, error) {
+		var all []api.Certificate
+		for _, c := range p.certificates() {
+			reason, refused := c.Life().Ails(time.Now())
+			all = append(all, api.Certificate{
+				Node: p.node.Name, Listener: c.Listener, Expires: events.InstantOf(c.Life().Until), Reason: reason, Refused: refused,
+			})
+		}
+		return all, nil
+	}))
+	if err != nil {
+		return fmt.Errorf("answer requests about certificates: %w", err)
+	}
+	defer stop()
+	return certificate.Keep(ctx, log, p.certificates())
+}
+
+// refusedCertificates lists the listeners whose certificates clients would reject.
+func (p *process) refusedCertificates() string {
+	var listeners []string
+	for _, c := range p.certificates() {
+		if _, refused := c.Life().Ails(time.Now()); refused {
+			listeners = append(listeners, c.Listener)
+		}
+	}
+	return strings.Join(listeners, ",")
+}

@@ -1,0 +1,269 @@
+package server
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"net"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/spf13/pflag"
+
+	"tidemark/cmd/tidemark/internal/flagvalue"
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/cluster/site"
+	"tidemark/internal/stream/natsd"
+)
+
+// Any client that reaches a node sees a certificate derived from the secret, and can guess the secret offline.
+const clusterSecretBytesMin, clusterSecretBytesMax = 32, 1 << 10
+
+// clusterFlags join the embedded NATS servers of several nodes into a cluster.
+type clusterFlags struct {
+	listen     string // empty: no cluster
+	join       []string
+	zone       string
+	secretFile string
+	secret     string // read from ReadSecret
+
+	failureTimeout time.Duration
+}
+
+func (c *clusterFlags) register(f *pflag.FlagSet) {
+	f.StringVar(&c.listen, "cluster-listen", "", "`address` at which the other nodes reach this one's NATS server")
+	f.StringSliceVar(&c.join, "cluster-join", nil, "the --cluster-listen `addresses` of all nodes, this one's too")
+	f.StringVar(&c.secretFile, "cluster-secret-file", "", "`file` with a secret, the same at all nodes, from which they derive TLS for each other")
+	flagvalue.DurationVar(f, &c.failureTimeout, "failure-timeout", events.FailureTimeoutDefault, "how long a node may be silent before the others go on without it, the same at all nodes")
+	f.StringVar(&c.zone, "zone", "", "what fails together with this node, such as a rack: copies go to different zones")
+}
+
+// checkCluster validates the cluster's flags, and completes the site's name and the durability.
+func (cfg *Config) checkCluster() error {
+	c := &cfg.cluster
+	if c.zone != "" {
+		if err := events.CheckName(c.zone); err != nil {
+			return fault.New(fault.Usage, "--zone: %w", err)
+		}
+	}
+	switch {
+	case c.failureTimeout < events.FailureTimeoutDefault || c.failureTimeout > events.FailureTimeoutMax:
+		return fault.New(fault.Usage, "--failure-timeout %s: it is %s to %s", c.failureTimeout, events.FailureTimeoutDefault, events.FailureTimeoutMax)
+	case c.listen == "" && len(c.join) > 0:
+		return fault.New(fault.Usage, "--cluster-join needs --cluster-listen: say at which address the other nodes reach this one")
+	case c.listen == "":
+		return nil
+	case len(c.join) == 0:
+		return fault.New(fault.Usage, "--cluster-listen needs --cluster-join: list the --cluster-listen addresses of all nodes, this one's too")
+	case cfg.NATSURL != "":
+		return fault.New(fault.Usage, "--cluster-listen joins the embedded NATS server to others, --nats-url uses an outside one: give one of them")
+	case strings.Contains(cfg.node, " "):
+		return fault.New(fault.Usage, "--node %q: the name of a node of a cluster has no blanks", cfg.node)
+	}
+	return cmp.Or(c.checkAddresses(), cfg.checkClusterSecret(), cfg.nameClusterSite(), cfg.raiseDurability())
+}
+
+func (c *clusterFlags) checkAddresses() error {
+	if _, ok := nodeAddress(c.listen); !ok {
+		return fault.New(fault.Usage, "--cluster-listen %q: write it like 127.0.0.1:6222, with a port that the other nodes know", c.listen)
+	}
+	var seen []string
+	for i, given := range c.join {
+		c.join[i] = strings.TrimSpace(given)
+		address, ok := nodeAddress(c.join[i])
+		host, _, _ := net.SplitHostPort(address) // address is valid or empty
+		switch {
+		case !ok || host == "" || net.ParseIP(host).IsUnspecified():
+			return fault.New(fault.Usage, "--cluster-join: %q is no node's address: write the list like 10.0.0.1:6222,10.0.0.2:6222,10.0.0.3:6222", given)
+		case slices.Contains(seen, address):
+			return fault.New(fault.Usage, "--cluster-join names %s twice: list each node once", c.join[i])
+		}
+		seen = append(seen, address)
+	}
+	if len(seen) < natsd.Replicas-1 { // the two nodes that extend a site may list only each other: they create no site
+		return fault.New(fault.Usage, "--cluster-join names %d of at least %d nodes: list all, this one too; fewer would not survive the loss of one", len(seen), natsd.Replicas)
+	}
+	return nil
+}
+
+// nodeAddress normalizes HOST:PORT for comparison.
+func nodeAddress(address string) (string, bool) {
+	host, port, err := net.SplitHostPort(strings.ToLower(address))
+	number, bad := strconv.ParseUint(port, 10, 16)
+	if err != nil || bad != nil || number == 0 || strings.ContainsAny(host, " \t/@") {
+		return "", false
+	}
+	if host == "localhost" {
+		host = "127.0.0.1"
+	}
+	return net.JoinHostPort(host, fmt.Sprint(number)), true
+}
+
+// checkClusterSecret requires a secret wherever NATS is protected, because a connection to a route has all permissions.
+func (cfg *Config) checkClusterSecret() error {
+	const remedy = "give all nodes one --cluster-secret-file (`tidemark access key cluster.secret` makes one), or say --insecure"
+	c := &cfg.cluster
+	if c.secretFile != "" || cfg.insecure {
+		return nil
+	}
+	for i, address := range append([]string{c.listen}, c.join...) {
+		if host, err := SplitAddress(address); err == nil && !isLoopback(host) {
+			return fault.New(fault.Usage, "--cluster-%s %s is beyond this host, and the nodes would speak without credentials or TLS: %s", []string{"listen", "join"}[min(i, 1)], address, remedy)
+		}
+	}
+	if cfg.authenticated() {
+		return fault.New(fault.Usage, "--cluster-listen %s would let in without a key whom NATS asks for one: %s", c.listen, remedy)
+	}
+	return nil
+}
+
+// nameClusterSite determines the site's name, which the servers need before they can connect to each other.
+func (cfg *Config) nameClusterSite() error {
+	home, _ := site.ReadHome(cfg.data) // startup reports an unreadable file
+	if cfg.site = cmp.Or(cfg.site, home.Name); cfg.site == "" {
+		return fault.New(fault.Usage, "--cluster-listen needs --site at a node's first start: give all nodes the same name")
+	}
+	if home.Name != "" && home.Name != cfg.site {
+		return fault.New(fault.Usage, "--site %q: %s belongs to site %q", cfg.site, cfg.data, home.Name)
+	}
+	return nil
+}
+
+func (c *clusterFlags) readSecret() (err error) {
+	c.secret, err = readWord("cluster-secret-file", c.secretFile, "secret", clusterSecretBytesMin, clusterSecretBytesMax)
+	return err
+}
+
+// natsCluster returns the cluster configuration of the embedded server, or nil without a cluster.
+func (cfg *Config) natsCluster() *natsd.Cluster {
+	c := cfg.cluster
+	if c.listen == "" {
+		return nil
+	}
+	cluster := &natsd.Cluster{Name: cfg.site, Listen: c.listen, Routes: c.join, Zone: c.zone, Secret: c.secret, FailureTimeout: cfg.failureTimeout()}
+	if book, err := cfg.guestbookFile(); err == nil { // the stamp must also stay out of backups
+		cluster.Witness = book + ".stamp"
+	}
+	return cluster
+}
+
+// failureTimeout returns zero unless the site's log is replicated.
+func (cfg *Config) failureTimeout() events.FailureTimeout {
+	if cfg.replicas() == 1 {
+		return 0
+	}
+	return events.FailureTimeout(cfg.cluster.failureTimeout)
+}
+
+// replicas returns how many servers store each stream.
+func (cfg *Config) replicas() int {
+	if cfg.durability == durabilityQuorum {
+		return natsd.Replicas
+	}
+	return 1
+}
+
+const (
+	// A wait is logged when its reason changes, and every waitLogInterval.
+	waitLogInterval  = 15 * time.Second
+	waitPollInterval = 250 * time.Millisecond
+	// firstAttemptTimeout bounds the first attempt at a step, because a request sent during an election is lost. Each
+	// timeout adds a second for the next attempt.
+	firstAttemptTimeout = 3 * time.Second
+	// notReadyGrace is how long a step that finds something missing is retried: a stream's replica may be lagging.
+	notReadyGrace = 10 * time.Second
+)
+
+// member returns nil unless the process embeds a server of a cluster.
+func (p *process) member() *natsd.Member {
+	if p.nats == nil {
+		return nil
+	}
+	return p.nats.Member()
+}
+
+// clusterWait is the state of a starting cluster node, which waits for as long as other nodes are down.
+type clusterWait struct {
+	hasLeader chan struct{} // closed when the embedded server follows a leader
+	stopHTTP  func()
+}
+
+// watchCluster logs in the background which nodes the embedded server is waiting for. It stops the process if waiting
+// cannot succeed or the node is removed.
+func (p *process) watchCluster(ctx context.Context) {
+	m := p.member()
+	p.clusterWait.hasLeader = make(chan struct{})
+	go func() {
+		for onProgress := p.waitLogger("waiting for other nodes: a site's first start needs all of them, a later one a majority"); ; {
+			awaited, err := m.Awaited(ctx)
+			if err != nil {
+				p.cancel(err)
+				return
+			}
+			if len(awaited) == 0 {
+				break
+			}
+			onProgress(strings.Join(awaited, "; "))
+			wait.Sleep(ctx, waitPollInterval) // Awaited checks ctx
+		}
+		close(p.clusterWait.hasLeader)
+		select {
+		case <-m.Removed():
+			p.log.Warn("this node was removed from its site for good, and stops")
+			p.cancel(nil)
+		case <-ctx.Done():
+		}
+	}()
+}
+
+// waitLogger returns a function that logs the reason for a wait, with repetitions rate-limited.
+func (p *process) waitLogger(message string) func(reason string) {
+	var last string
+	var at time.Time
+	return func(reason string) {
+		if reason != last || time.Since(at) >= waitLogInterval {
+			last, at = reason, time.Now()
+			p.log.Info(message, "for", reason) //nolint:sloglint // each caller gives a literal
+		}
+	}
+}
+
+// awaitCluster waits until the embedded server has a leader.
+func (p *process) awaitCluster(ctx context.Context) error {
+	if p.member() == nil {
+		return nil
+	}
+	select {
+	case <-p.clusterWait.hasLeader:
+	case <-ctx.Done():
+	}
+	return ctx.Err()
+}
+
+// retryAcrossElections repeats a startup step until the replicated streams answer or the step fails permanently.
+func (p *process) retryAcrossElections(ctx context.Context, step func(context.Context) error) error {
+	onProgress := p.waitLogger("waiting for the site's streams")
+	for limit, began := firstAttemptTimeout, time.Now(); ; limit += time.Second {
+		try, cancel := context.WithTimeout(ctx, limit)
+		err := step(try)
+		cancel()
+		code := fault.CodeOf(err)
+		transient := code == fault.Timeout || code == fault.NoQuorum || code == fault.Internal || code == fault.NotReady && time.Since(began) < notReadyGrace
+		if !transient {
+			return err
+		}
+		if ctx.Err() == nil {
+			onProgress(err.Error())
+		}
+		if !wait.Sleep(ctx, waitPollInterval) {
+			return ctx.Err()
+		}
+		if code != fault.Timeout {
+			limit -= time.Second // only a timeout extends the limit
+		}
+	}
+}

@@ -1,0 +1,394 @@
+package server
+
+import (
+	"cmp"
+	"fmt"
+	"net"
+	"net/url"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/pflag"
+
+	"tidemark/cmd/tidemark/internal/admin"
+	"tidemark/cmd/tidemark/internal/flagvalue"
+	"tidemark/events"
+	"tidemark/internal/auth/keys"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/redact"
+	"tidemark/internal/cluster/site"
+	"tidemark/internal/nbd"
+)
+
+// The services, in the order in which they are stopped: first the hosts of directories, last the notifier, which
+// records their departure.
+const (
+	serviceJournal  = events.ServiceJournal
+	serviceReplayer = events.ServiceReplayer
+	servicePolicy   = "policy"
+	serviceNotifier = "notifier"
+)
+
+// AllServices returns the names of the services, in the order in which they are stopped.
+func AllServices() []string {
+	return []string{serviceJournal, serviceReplayer, servicePolicy, serviceNotifier}
+}
+
+const (
+	defaultNATSListen = "127.0.0.1:4222"
+	defaultNBD        = "127.0.0.1:10809"
+	// DefaultHTTP is the default of --http.
+	DefaultHTTP = "127.0.0.1:8080"
+	// defaultJournalBytes bounds the journal of one directory, and so how far a replica may lag before writers must wait
+	// for it.
+	defaultJournalBytes = 16 << 30
+	// journalBytesMin is the smallest journal limit. Trimming needs it, because it removes only whole blocks before the
+	// checkpoint.
+	journalBytesMin = 64 << 20
+)
+
+// Config configures one process of a site. The caller sets the exported fields, and the flags of [Config.Register] set
+// the others.
+type Config struct {
+	NATSURL        string        // empty: NATS is embedded and listens on natsListen
+	Creds          string        // the credentials file for an external NATS server
+	NATSCA         string        // the file with trusted CA certificates
+	ConnectTimeout time.Duration // for an external NATS server
+	Timeouts       Timeouts
+
+	data, site, node string
+	services         []string
+	natsListen       string
+	natsMonitor      string
+	nbd              []string
+	http             string // empty: none
+	advertise        string // empty: the NATS address that this site's own clients use
+	durability       string
+	journalBytesMax  flagvalue.Size
+	journal          journalFlags
+	nbdTLS           tlsFlags
+	nbdConnections   int
+	auth             authFlags
+	cluster          clusterFlags
+	webhooks         webhookFlags
+	insecure         bool
+	newSite          bool
+}
+
+// Register defines the flags of serve.
+func (cfg *Config) Register(f *pflag.FlagSet) {
+	cfg.journalBytesMax = defaultJournalBytes
+	f.StringVar(&cfg.data, "data", "", "`folder` for images, journals and keys")
+	f.StringVar(&cfg.site, "site", "", "name of the site (default: its stored name)")
+	f.BoolVar(&cfg.newSite, "new-site", false, "create a new site in an empty data folder, although one has been there before")
+	f.StringVar(&cfg.node, "node", "", "name of this node (default: the host's)")
+	f.StringSliceVar(&cfg.services, "services", AllServices(), "services to run")
+	f.StringVar(&cfg.natsListen, "nats-listen", defaultNATSListen, "where the embedded NATS server listens")
+	f.StringVar(&cfg.natsMonitor, "nats-monitor", "", "HTTP monitoring `URL` of an outside NATS server, which proves that it syncs; of each server of a cluster, with commas")
+	f.StringArrayVar(&cfg.nbd, "nbd", []string{defaultNBD}, "`address` for NBD clients: HOST:PORT or unix:PATH, may be repeated")
+	f.IntVar(&cfg.nbdConnections, "nbd-max-connections", nbd.ConnectionsDefault, "how many NBD connections may be open at a time: a disk may have several")
+	f.StringVar(&cfg.http, "http", DefaultHTTP, "address for metrics, health checks and the dashboard; empty for none")
+	f.StringVar(&cfg.advertise, "advertise", "", "NATS `URL` under which other sites reach this one, or several with commas (default: where it listens)")
+	f.StringVar(&cfg.durability, "durability", durabilitySync, "when a flush is answered: sync, quorum or relaxed; in a cluster sync means quorum")
+	f.Var(&cfg.journalBytesMax, "journal-max-bytes", "size limit of each directory's journal, at least 64MiB")
+	cfg.journal.register(f)
+	cfg.nbdTLS.register(f, listenerNBD)
+	cfg.auth.register(f)
+	cfg.cluster.register(f)
+	cfg.webhooks.register(f)
+	f.BoolVar(&cfg.insecure, "insecure", false, "allow listening beyond this host without credentials or TLS")
+}
+
+// Validate completes and validates the configuration. flags has the parsed flags of [Config.Register]. It reads the
+// files that they name, and changes nothing.
+func (cfg *Config) Validate(flags *pflag.FlagSet) error {
+	if err := cfg.check(); err != nil {
+		return err
+	}
+	if err := cfg.checkUsed(flags); err != nil {
+		return err
+	}
+	return cfg.checkFiles()
+}
+
+func (cfg *Config) check() error {
+	if cfg.data == "" {
+		return fault.New(fault.Usage, "say where to keep the data: --data DIR, or the key data in a configuration file")
+	}
+	if cfg.node == "" {
+		cfg.node = hostName()
+	}
+	if err := events.CheckName(cfg.node); err != nil {
+		return fault.New(fault.Usage, "--node: %w", err)
+	}
+	if cfg.site != "" {
+		if err := events.CheckName(cfg.site); err != nil {
+			return fault.New(fault.Usage, "--site: %w", err)
+		}
+	}
+	if cfg.journalBytesMax < journalBytesMin {
+		return fault.New(fault.Usage, "--journal-max-bytes is at least %d MiB: a smaller journal could not be trimmed", journalBytesMin>>20)
+	}
+	if cfg.nbdConnections < 1 {
+		return fault.New(fault.Usage, "--nbd-max-connections %d: it is at least 1", cfg.nbdConnections)
+	}
+	if err := cfg.journal.check(); err != nil {
+		return err
+	}
+	if err := cfg.nbdTLS.check(); err != nil {
+		return err
+	}
+	if err := cfg.auth.check(); err != nil {
+		return err
+	}
+	if err := cfg.webhooks.check(); err != nil {
+		return err
+	}
+	if err := cfg.checkServices(); err != nil {
+		return err
+	}
+	if err := cfg.checkDurability(); err != nil {
+		return err
+	}
+	if err := cfg.checkCluster(); err != nil {
+		return err
+	}
+	if cfg.NATSURL != "" {
+		if err := admin.CheckURL(cfg.NATSURL); err != nil {
+			return fmt.Errorf("--nats-url: %w", err)
+		}
+	}
+	if cfg.advertise != "" {
+		if err := admin.CheckURL(cfg.advertise); err != nil {
+			return fmt.Errorf("--advertise: %w", err)
+		}
+	}
+	return cfg.checkAddresses()
+}
+
+func hostName() string {
+	if name, err := os.Hostname(); err == nil && events.CheckName(name) == nil {
+		return name
+	}
+	return "node"
+}
+
+// checkServices rejects unknown services and sorts the others into stopping order.
+func (cfg *Config) checkServices() error {
+	for i, s := range cfg.services {
+		if cfg.services[i] = strings.TrimSpace(s); !slices.Contains(AllServices(), cfg.services[i]) {
+			return fault.New(fault.Usage, "--services: unknown service %q: the services are %s", s, strings.Join(AllServices(), ", "))
+		}
+	}
+	wanted := cfg.services
+	cfg.services = slices.DeleteFunc(AllServices(), func(s string) bool { return !slices.Contains(wanted, s) })
+	if len(cfg.services) == 0 {
+		return fault.New(fault.Usage, "no service to run: --services takes some of %s", strings.Join(AllServices(), ", "))
+	}
+	return nil
+}
+
+func (cfg *Config) checkDurability() error {
+	switch cfg.durability {
+	case durabilitySync, durabilityRelaxed:
+	case durabilityQuorum:
+		if cfg.NATSURL == "" && cfg.cluster.listen == "" && len(cfg.cluster.join) == 0 {
+			return fault.New(fault.Usage, "--durability quorum needs a cluster of NATS servers: form one with --cluster-listen and --cluster-join, or name one with --nats-url")
+		}
+	default:
+		return fault.New(fault.Usage, "--durability %q: it is sync, quorum or relaxed", cfg.durability)
+	}
+	return nil
+}
+
+// checkAddresses rejects malformed addresses, and unprotected addresses that other machines can reach.
+func (cfg *Config) checkAddresses() error {
+	if !cfg.serves(serviceJournal) && !cfg.serves(serviceReplayer) {
+		cfg.nbd = nil // the process has no images to serve
+	}
+	if cfg.NATSURL == "" {
+		if err := checkListener("nats-listen", cfg.natsListen, "--nats-tls-cert and --nats-tls-key, which also demand a user's key", cfg.insecure || cfg.auth.natsTLS.configured()); err != nil {
+			return err
+		}
+	}
+	if cfg.http != "" {
+		if err := checkListener("http", cfg.http, "--http-token-file or --http-tls-cert and --http-tls-key", cfg.insecure || cfg.auth.httpToken != "" || cfg.auth.httpTLS.configured()); err != nil {
+			return err
+		}
+	}
+	for _, address := range cfg.nbd {
+		if err := checkNBD(address, cfg.insecure || cfg.nbdTLS.configured()); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (cfg *Config) serves(service string) bool { return slices.Contains(cfg.services, service) }
+
+// advertised returns the URL at which other sites reach this site's NATS, given the listening URL.
+func (cfg *Config) advertised(listening string) string {
+	if cfg.advertise != "" {
+		return cfg.advertise
+	}
+	if first, rest, several := strings.Cut(listening, ","); several {
+		return cfg.advertised(first) + "," + cfg.advertised(strings.TrimSpace(rest))
+	}
+	u, err := url.Parse(listening)
+	if err != nil {
+		return listening
+	}
+	u.User = nil // each site has its own credentials
+	if ip := net.ParseIP(u.Hostname()); ip != nil && ip.IsUnspecified() {
+		u.Host = net.JoinHostPort(hostName(), u.Port())
+	}
+	return u.String()
+}
+
+func (cfg *Config) checkFiles() error {
+	if _, err := cfg.nbdTLS.open(); err != nil {
+		return err
+	}
+	if cfg.NATSURL != "" && cfg.Creds != "" {
+		if _, err := keys.Credentials(cfg.Creds); err != nil {
+			return fault.New(fault.Usage, "--creds: %w", err)
+		}
+	}
+	if cfg.auth.siteKey != "" {
+		if _, err := openSiteKey(cfg); err != nil {
+			return err
+		}
+	}
+	if err := cfg.cluster.readSecret(); err != nil {
+		return err
+	}
+	_, err := readCredentials(cfg)
+	return err
+}
+
+// flagNeed is a precondition of some flags of serve. Without it the flags would be ignored, although the operator
+// expects them to apply.
+type flagNeed struct {
+	flags []string // names; one that ends in "-" is a prefix
+	met   func(cfg *Config) bool
+	what  string // what is missing, and what to do about it
+}
+
+// flagNeeds lists the preconditions. The first that matches a flag applies. --nbd has none: a process without images
+// opens no NBD listener, as its ready line shows.
+func flagNeeds() []flagNeed {
+	holds := func(cfg *Config) bool { return cfg.serves(serviceJournal) || cfg.serves(serviceReplayer) }
+	return []flagNeed{
+		{[]string{"webhook-"}, func(cfg *Config) bool { return len(cfg.webhooks.urls) > 0 }, "there is no --webhook"},
+		{
+			[]string{"webhook"},
+			func(cfg *Config) bool { return cfg.serves(serviceNotifier) },
+			"webhooks are told by the notifier, which --services does not name: give it to the process that runs it",
+		},
+		{[]string{"journal-max-bytes", "nbd-tls-", "nbd-max-connections"}, holds, "this process runs neither journal nor replayer: give it to one that does"},
+		{
+			[]string{"journal-"},
+			func(cfg *Config) bool { return cfg.serves(serviceJournal) },
+			"this process does not run the journal service: give it to the one that does",
+		},
+		{[]string{"guestbook"}, func(cfg *Config) bool { return cfg.serves(servicePolicy) }, "this process does not run the policy service: give it to the one that does"},
+		{[]string{"http-name"}, func(cfg *Config) bool {
+			return cfg.http != "" && cfg.auth.httpToken == "" && !cfg.auth.httpTLS.configured()
+		}, "with a token or TLS, HTTP answers under every name"},
+		{[]string{"http-"}, func(cfg *Config) bool { return cfg.http != "" }, "--http is empty: nothing is served by HTTP"},
+		{[]string{"nats-monitor"}, func(cfg *Config) bool { return cfg.NATSURL != "" }, "NATS is embedded: name the outside server with --nats-url"},
+		{[]string{"cluster-secret-file"}, func(cfg *Config) bool { return cfg.cluster.listen != "" }, "there is no --cluster-listen"},
+		{[]string{"failure-timeout"}, func(cfg *Config) bool {
+			return cfg.cluster.listen != "" || cfg.durability == durabilityQuorum
+		}, "it is for clusters, and there is neither --cluster-listen nor --durability quorum"},
+		{[]string{"auth", "nats-tls-"}, func(cfg *Config) bool { return cfg.NATSURL == "" }, "NATS is not embedded: the server at --nats-url decides who comes in"},
+	}
+}
+
+// checkUsed rejects given flags that this process would ignore.
+func (cfg *Config) checkUsed(given *pflag.FlagSet) (err error) {
+	given.VisitAll(func(f *pflag.Flag) {
+		for _, n := range flagNeeds() {
+			if err == nil && f.Changed && n.matches(f.Name) {
+				if !n.met(cfg) {
+					err = fault.New(fault.Usage, "--%s would be ignored: %s", f.Name, n.what)
+				}
+				return
+			}
+		}
+	})
+	return err
+}
+
+func (n flagNeed) matches(flag string) bool {
+	for _, name := range n.flags {
+		if flag == name || strings.HasSuffix(name, "-") && strings.HasPrefix(flag, name) {
+			return true
+		}
+	}
+	return false
+}
+
+// CheckStart predicts the errors that serve would meet during startup. Only `config check` calls it: serve reports them
+// itself, with exit codes that scripts rely on.
+func (cfg *Config) CheckStart() error {
+	return cmp.Or(cfg.checkData(), cfg.checkListeners(), cfg.checkMonitor())
+}
+
+func (cfg *Config) checkData() error {
+	if info, err := os.Stat(cfg.data); err == nil && !info.IsDir() {
+		return fault.New(fault.Usage, "--data: %s is not a folder", cfg.data)
+	}
+	// An error is inconclusive: often only the service's user can read the folder.
+	if home, err := site.ReadHome(cfg.data); err == nil && cfg.site != "" && home.Name != "" && home.Name != cfg.site {
+		return fault.New(fault.Usage, "--site %q: %s belongs to site %q", cfg.site, cfg.data, home.Name)
+	}
+	return nil
+}
+
+func (cfg *Config) checkListeners() error {
+	listeners := [][2]string{{"http", cfg.http}}
+	if cfg.NATSURL == "" {
+		listeners = append(listeners, [2]string{"nats-listen", cfg.natsListen})
+	}
+	if cfg.cluster.listen != "" {
+		listeners = append(listeners, [2]string{"cluster-listen", cfg.cluster.listen})
+	}
+	for _, address := range cfg.nbd {
+		listeners = append(listeners, [2]string{"nbd", address})
+		if path, ok := strings.CutPrefix(address, UnixPrefix); ok && cfg.lacksFolder(filepath.Dir(path)) {
+			return fault.New(fault.Usage, "--nbd %s: there is no folder %s", address, filepath.Dir(path))
+		}
+	}
+	taken := map[string]string{}
+	for _, l := range listeners {
+		flag, address := l[0], strings.Replace(l[1], "localhost:", "127.0.0.1:", 1)
+		if first, ok := taken[address]; ok && !strings.HasSuffix(address, ":0") {
+			return fault.New(fault.Usage, "--%s and --%s both listen on %s", first, flag, address)
+		}
+		taken[address] = flag
+	}
+	return nil
+}
+
+// lacksFolder reports whether a folder is still missing after serve has created the data folder and its parents.
+func (cfg *Config) lacksFolder(folder string) bool {
+	if info, err := os.Stat(folder); !os.IsNotExist(err) {
+		return err == nil && !info.IsDir()
+	}
+	data, _ := filepath.Abs(cfg.data) // fails only without a working directory
+	folder, _ = filepath.Abs(folder)
+	return !strings.HasPrefix(data+"/", folder+"/")
+}
+
+func (cfg *Config) checkMonitor() error {
+	for _, monitor := range cfg.monitors() {
+		if u, err := url.Parse(monitor); err != nil || u.Host == "" || u.Scheme != "http" && u.Scheme != "https" {
+			return fault.New(fault.Usage, "--nats-monitor %q: write it like http://127.0.0.1:8222", redact.URL(cfg.natsMonitor))
+		}
+	}
+	return nil
+}

@@ -1,0 +1,277 @@
+package server
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"net/http"
+	"regexp"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"tidemark/cmd/tidemark/internal/fileio"
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/redact"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
+	"tidemark/internal/stream/bus"
+	"tidemark/internal/stream/natsd"
+)
+
+// The values of --durability.
+const (
+	durabilitySync    = "sync"
+	durabilityQuorum  = "quorum"
+	durabilityRelaxed = bus.Relaxed
+)
+
+const (
+	monitorBytesMax    = 4 << 20
+	embedderRetryDelay = 100 * time.Millisecond
+)
+
+// Durabilities returns the values of --durability.
+func Durabilities() []string { return []string{durabilitySync, durabilityQuorum, durabilityRelaxed} }
+
+// syncMode returns the sync mode of the embedded server.
+func (cfg *Config) syncMode() natsd.SyncMode {
+	if cfg.durability == durabilityRelaxed {
+		return natsd.SyncNever
+	}
+	if cfg.durability == durabilityQuorum {
+		return natsd.SyncAlways
+	}
+	return natsd.SyncFiles
+}
+
+// externalSyncer returns the way to make an external server's log safe. It fails if there is no proof that the server
+// provides the configured durability.
+func externalSyncer(ctx context.Context, cfg Config, b *bus.Bus) (bus.Syncer, error) {
+	switch cfg.durability {
+	case durabilityRelaxed:
+		return bus.RelaxedSyncer{Conn: b.Conn()}, nil
+	case durabilityQuorum: // [process.adoptSiteDurability] has checked the servers
+		return bus.Unsynced{}, nil
+	}
+	if len(cfg.monitors()) > 0 {
+		return bus.Unsynced{}, checkServerSyncs(cfg.queryMonitors(ctx), b.Conn().ConnectedServerId())
+	}
+	info, err := queryEmbedder(ctx, b, min(cfg.Timeouts.Embedder, cfg.ConnectTimeout))
+	switch {
+	case err == nil && info.Sync == string(natsd.SyncNever):
+		return nil, fault.New(fault.NotReady, "the NATS server at %s does not sync its log (it runs with --durability relaxed): run it with sync, or say --durability relaxed here too", redact.URL(cfg.NATSURL))
+	case err == nil:
+		return bus.NewRemoteSyncer(b.Conn()), nil
+	case !rpc.Nobody(err):
+		return nil, err
+	}
+	return nil, fault.New(fault.NotReady, "nothing shows that the NATS server at %s syncs its log: run it with `sync_interval: always` and name its monitoring with --nats-monitor http://HOST:8222, or say --durability relaxed", redact.URL(cfg.NATSURL))
+}
+
+// queryEmbedder queries the Tidemark process that embeds the server, if there is one. It retries if that process is
+// stopping, because another may start.
+func queryEmbedder(ctx context.Context, b *bus.Bus, timeout time.Duration) (api.LogInfoReply, error) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	var previous error
+	for {
+		info, err := rpc.Call[api.LogInfoReply](ctx, b.Conn(), api.LogInfo, api.Nothing{})
+		if ctx.Err() != nil && previous != nil {
+			return info, previous // the deadline passed during the last attempt
+		}
+		again := rpc.Nobody(err) || fault.CodeOf(err) == fault.NotReady
+		if !again || !wait.Sleep(ctx, embedderRetryDelay) {
+			return info, err
+		}
+		previous = err
+	}
+}
+
+// varz is the part of a NATS server's /varz page that the durability checks use.
+type varz struct {
+	ServerID string `json:"server_id"`
+	Cluster  struct {
+		Name string `json:"name"`
+	} `json:"cluster"`
+	JetStream struct {
+		Meta struct {
+			Size int `json:"cluster_size"`
+		} `json:"meta"`
+		Config struct {
+			SyncAlways bool `json:"sync_always"`
+		} `json:"config"`
+	} `json:"jetstream"`
+}
+
+// checkServerSyncs returns nil if the monitoring endpoints include the connected server, and all report that they sync
+// every message.
+func checkServerSyncs(all []monitorReply, server string) error {
+	ours := slices.ContainsFunc(all, func(m monitorReply) bool { return m.ServerID == server })
+	for _, m := range all {
+		switch {
+		case m.err != nil:
+			return m.err
+		case !ours:
+			return fault.New(fault.NotReady, "NATS monitoring at %s belongs to another server than --nats-url", m.url)
+		case !m.JetStream.Config.SyncAlways:
+			return fault.New(fault.NotReady, "the NATS server does not sync every message: set `sync_interval: always` in its jetstream block, or say --durability relaxed")
+		}
+	}
+	return nil
+}
+
+func queryMonitor(ctx context.Context, monitor string) (varz, error) {
+	var v varz
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, strings.TrimSuffix(monitor, "/")+"/varz", nil)
+	if err != nil {
+		return v, err
+	}
+	resp, err := http.DefaultClient.Do(req)
+	if err != nil {
+		return v, err
+	}
+	defer func() { _ = resp.Body.Close() }() // read-only
+	if resp.StatusCode != http.StatusOK {
+		return v, errors.New(resp.Status)
+	}
+	body, err := fileio.ReadLimited(resp.Body, monitorBytesMax)
+	if err != nil {
+		return v, err
+	}
+	return v, json.Unmarshal(body, &v)
+}
+
+// raiseDurability selects quorum for a site with replicated streams. Their acknowledgements are safe only if each
+// server syncs each message, so only quorum keeps the promise of sync.
+func (cfg *Config) raiseDurability() error {
+	if cfg.durability == durabilityRelaxed {
+		return fault.New(fault.Usage, "--durability relaxed: the nodes of this site replicate its streams, and sync all that they acknowledge: leave it out, or say quorum")
+	}
+	cfg.durability = durabilityQuorum
+	return nil
+}
+
+// adoptSiteDurability gives a process that uses an external server the durability of its site, and checks that the
+// servers meet the requirements of quorum. A site with unreplicated streams may also run on a cluster, and keeps its
+// durability.
+func (p *process) adoptSiteDurability(ctx context.Context, b *bus.Bus) error {
+	cluster := b.Conn().ConnectedClusterName()
+	switch {
+	case cluster == "" && p.cfg.durability == durabilityQuorum:
+		return fault.New(fault.NotReady, "--durability quorum: the NATS server at %s is not one of a cluster: name one of at least %d servers, or say --durability sync", redact.URL(p.cfg.NATSURL), natsd.Replicas)
+	case cluster == "":
+		return nil
+	case natsd.IsEmbeddedCluster(cluster):
+		if err := p.cfg.raiseDurability(); err != nil {
+			return err
+		}
+		// Its nodes answer once they have created the site or brought an existing one.
+		return p.retryAcrossElections(ctx, func(ctx context.Context) error {
+			_, err := queryEmbedder(ctx, b, p.cfg.Timeouts.Embedder)
+			return err
+		})
+	}
+	var replicated, single []string
+	err := p.retryAcrossElections(ctx, func(ctx context.Context) (err error) {
+		replicated, single, err = siteStreamsOf(ctx, b)
+		return err
+	})
+	if err == nil && len(replicated) > 0 && len(single) == 0 {
+		err = p.cfg.raiseDurability()
+	}
+	switch {
+	case err != nil || p.cfg.durability != durabilityQuorum:
+		return err
+	case len(single) > 0:
+		return fault.New(fault.NotReady, "--durability quorum: the stream %s has fewer than %d replicas: raise all streams of the site (`nats stream edit --replicas %d`), or say --durability sync", single[0], natsd.Replicas, natsd.Replicas)
+	case p.cfg.natsMonitor == "":
+		return fault.New(fault.NotReady, "nothing shows that the NATS servers at %s sync their logs: run each with `sync_interval: always`, and name the monitoring of all with --nats-monitor http://HOST:8222,…", redact.URL(p.cfg.NATSURL))
+	}
+	unproven, err := checkClusterSyncs(p.cfg.queryMonitors(ctx), cluster, len(replicated) > 0)
+	for _, why := range unproven {
+		p.log.Warn("a NATS server does not show that it syncs", "error", why)
+	}
+	return err
+}
+
+// siteStreamsOf partitions the site's existing streams by whether they have enough replicas for a quorum.
+func siteStreamsOf(ctx context.Context, b *bus.Bus) (replicated, single []string, err error) {
+	for _, s := range events.SiteStreams() {
+		switch replicas, err := b.StreamReplicas(ctx, s.Name); {
+		case errors.Is(err, bus.ErrNotFound):
+		case err != nil:
+			return nil, nil, err
+		case replicas >= natsd.Replicas:
+			replicated = append(replicated, s.Name)
+		default:
+			single = append(single, s.Name)
+		}
+	}
+	return replicated, single, nil
+}
+
+// monitors returns the URLs of --nats-monitor.
+func (cfg *Config) monitors() []string {
+	if cfg.natsMonitor == "" {
+		return nil
+	}
+	// Only a comma before a scheme is a separator: any other may be part of a password.
+	return strings.Split(regexp.MustCompile(`\s*,\s*(https?://)`).ReplaceAllString(cfg.natsMonitor, "\n$1"), "\n")
+}
+
+// monitorReply is the response of one server's monitoring endpoint.
+type monitorReply struct {
+	varz
+	url string // redacted
+	err error
+}
+
+func (cfg *Config) queryMonitors(ctx context.Context) []monitorReply {
+	ctx, cancel := context.WithTimeout(ctx, cfg.Timeouts.Monitor)
+	defer cancel()
+	urls := cfg.monitors()
+	all := make([]monitorReply, len(urls))
+	var reqCtx sync.WaitGroup
+	for i, url := range urls {
+		reqCtx.Go(func() {
+			m := monitorReply{url: redact.URL(url)}
+			if m.varz, m.err = queryMonitor(ctx, url); m.err != nil {
+				m.err = fault.New(fault.NotReady, "NATS monitoring at %s: %w", m.url, redact.Error(m.err))
+			}
+			all[i] = m
+		})
+	}
+	reqCtx.Wait()
+	return all
+}
+
+// checkClusterSyncs returns nil if each server of a cluster syncs every message. An existing site has passed this check
+// once, and must be able to start while a minority is down. The errors of those servers are returned in away.
+func checkClusterSyncs(all []monitorReply, cluster string, founded bool) (away []error, err error) {
+	proven, size := map[string]bool{}, 0
+	for _, m := range all {
+		switch {
+		case m.err != nil:
+			away = append(away, m.err)
+			continue
+		case m.Cluster.Name != cluster:
+			return nil, fault.New(fault.NotReady, "NATS monitoring at %s belongs to another cluster than --nats-url", m.url)
+		case !m.JetStream.Config.SyncAlways:
+			return nil, fault.New(fault.NotReady, "the NATS server of %s does not sync every message: set `sync_interval: always` in the jetstream block of each server", m.url)
+		}
+		proven[m.ServerID], size = true, max(size, m.JetStream.Meta.Size)
+	}
+	switch {
+	case len(away) > 0 && (!founded || 2*len(proven) <= max(size, len(all))):
+		return nil, away[0]
+	case size < natsd.Replicas:
+		return nil, fault.New(fault.NotReady, "--durability quorum: the NATS cluster has %d servers with JetStream, and needs %d", size, natsd.Replicas)
+	case len(proven)+len(away) < size:
+		return nil, fault.New(fault.NotReady, "--nats-monitor names %d of the %d NATS servers: name the monitoring of each, with commas between", len(proven)+len(away), size)
+	}
+	return away, nil
+}

@@ -1,0 +1,123 @@
+package server
+
+import (
+	"context"
+	"slices"
+	"sync"
+
+	"tidemark/internal/base/fault"
+	"tidemark/internal/nbd"
+)
+
+// startingExports blocks clients until the process has started its services, which in a cluster needs a quorum.
+type startingExports struct {
+	started <-chan struct{}
+	exports func() nbd.Exports // valid once started is closed
+}
+
+func (e startingExports) await(ctx context.Context) error {
+	select {
+	case <-e.started:
+	case <-ctx.Done():
+	}
+	select { // check again, because ctx may have expired during an earlier wait
+	case <-e.started:
+		return nil
+	default:
+		return fault.New(fault.NotReady, "this node is still starting: its log says what it waits for")
+	}
+}
+
+// List implements [nbd.Exports].
+func (e startingExports) List(ctx context.Context) ([]string, error) {
+	if err := e.await(ctx); err != nil {
+		return nil, err
+	}
+	return e.exports().List(ctx)
+}
+
+// Open implements [nbd.Exports].
+func (e startingExports) Open(ctx context.Context, name string) (nbd.Device, error) {
+	if err := e.await(ctx); err != nil {
+		return nil, err
+	}
+	return e.exports().Open(ctx, name)
+}
+
+// serveNBD starts the NBD servers as soon as the listeners are open. Otherwise a client that the kernel has accepted
+// would wait for the handshake indefinitely. The actors later take over the running servers.
+func (p *process) serveNBD(ctx context.Context) error {
+	if len(p.nbd) == 0 {
+		return nil
+	}
+	started := make(chan struct{})
+	start := sync.OnceFunc(func() { close(started) })
+	server := nbd.New(nbd.Config{
+		Exports: startingExports{started, func() nbd.Exports { return waitingExports{p.exports, p.primariesReady, p.replicasReady} }},
+		Log:     p.log.With("part", "nbd"), Registerer: p.metrics, TLS: p.nbdTLS.Config(),
+		Limits: nbd.Limits{HandshakeTime: p.cfg.Timeouts.NBDHandshake, DrainTime: p.cfg.Timeouts.NBDDrain, Connections: p.cfg.nbdConnections},
+	})
+	for _, l := range p.nbd {
+		serving, stop := context.WithCancel(context.WithoutCancel(ctx))
+		ended := make(chan error, 1)
+		go func() { ended <- server.Serve(serving, l) }()
+		wait := sync.OnceValue(func() error { return <-ended })
+		p.undo = append(p.undo, func() { stop(); _ = wait() }) // report the startup error instead
+		p.nbdActors = append(p.nbdActors, actor{"NBD on " + l.Addr().String(), func(ctx context.Context) error {
+			start()
+			defer context.AfterFunc(ctx, stop)()
+			return wait()
+		}, p.cfg.Timeouts.NBDStop})
+	}
+	return nil
+}
+
+// exportsMux serves the images of several services. It tries the journal service before the replayer.
+type exportsMux []nbd.Exports
+
+// waitingExports blocks clients until the process has acquired its directories. Otherwise a client that reconnects
+// right after a restart would find that its disk does not exist.
+type waitingExports struct {
+	exportsMux
+	primaries, replicas <-chan struct{} // closed when the process hosts them
+}
+
+// Open implements [nbd.Exports].
+func (e waitingExports) Open(ctx context.Context, name string) (nbd.Device, error) {
+	for _, held := range []<-chan struct{}{e.primaries, e.replicas} {
+		if device, err := e.exportsMux.Open(ctx, name); fault.CodeOf(err) != fault.NotFound {
+			return device, err
+		}
+		select {
+		case <-held:
+		case <-ctx.Done():
+		}
+	}
+	return e.exportsMux.Open(ctx, name)
+}
+
+// List implements [nbd.Exports].
+func (m exportsMux) List(ctx context.Context) ([]string, error) {
+	var all []string
+	for _, e := range m {
+		names, err := e.List(ctx)
+		if err != nil {
+			return nil, err
+		}
+		all = append(all, names...)
+	}
+	slices.Sort(all)
+	return slices.Compact(all), nil
+}
+
+// Open implements [nbd.Exports].
+func (m exportsMux) Open(ctx context.Context, name string) (nbd.Device, error) {
+	err := error(fault.New(fault.NotFound, "there is no export %q", name))
+	for _, e := range m {
+		var device nbd.Device
+		if device, err = e.Open(ctx, name); fault.CodeOf(err) != fault.NotFound {
+			return device, err
+		}
+	}
+	return nil, err
+}

@@ -1,0 +1,414 @@
+// Package server runs the long-lived processes: one process of a site (`tidemark serve`, [Run]), and a gateway
+// (`tidemark gateway`, [Gateway]).
+//
+// Start with config.go, which defines and validates the flags of serve, and process.go, which lists the steps of
+// startup. Once they have succeeded, the parts of the process run as actors (actors.go), which stop in a fixed order.
+// If a step fails, the earlier steps are undone in reverse order.
+package server
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"net"
+	"os"
+	"strings"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"tidemark/cmd/tidemark/internal/admin"
+	"tidemark/internal/auth/certificate"
+	"tidemark/internal/base/diskspace"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/redact"
+	"tidemark/internal/cluster/site"
+	"tidemark/internal/daemon/telemetry"
+	"tidemark/internal/proto/rpc"
+	"tidemark/internal/stream/bus"
+	"tidemark/internal/stream/natsd"
+	"tidemark/services/notifier/dashboard"
+)
+
+// Run runs one process of a site until ctx ends, and prints the ready line to out.
+//
+// It handles a site that has been rescued. The rescued node runs alone until the other nodes exist. An empty node that
+// meets it restarts, because a running NATS server cannot rename its cluster.
+func Run(ctx context.Context, cfg Config, log *slog.Logger, out io.Writer) error {
+	if cluster := cfg.natsCluster(); cluster != nil {
+		standIn, err := natsd.StandIn(ctx, natsd.Config{Name: cfg.node, Dir: site.Node{Data: cfg.data}.NATSDir(), Cluster: cluster, Log: log.With("part", "nats")})
+		if err != nil && !errors.Is(err, context.Canceled) {
+			return err
+		} else if err != nil {
+			return nil // stopped during startup
+		}
+		if standIn != nil {
+			defer standIn.Stop()
+			log.Warn("this node was rescued, and runs alone: to grow, start the other nodes of --cluster-join with empty folders and new names, then restart this one")
+			cfg.cluster.listen, cfg.cluster.join, cfg.durability = "", nil, durabilitySync
+		}
+	}
+	for {
+		err := serve(ctx, cfg, log, out)
+		if !errors.Is(err, natsd.ErrNewEra) {
+			return err
+		}
+		log.Info("the site was rescued: this empty node starts again to join it")
+	}
+}
+
+// natsCluster returns the cluster configuration of the embedded server. The data folder must have been examined.
+func (p *process) natsCluster() *natsd.Cluster {
+	cluster := p.cfg.natsCluster()
+	if cluster != nil {
+		cluster.Joined = p.evidence.Founded()
+	}
+	return cluster
+}
+
+// process is one process of a site, put together from the bottom to the top:
+//
+//	                    NBD clients        HTTP
+//	                         │               │
+//	journal  replayer  ── exports        telemetry
+//	policy   notifier
+//	    └──── bus ───────────┐
+//	          NATS: embedded, or --nats-url
+type process struct {
+	cfg     Config
+	log     *slog.Logger
+	metrics *prometheus.Registry
+	nats    *natsd.Server // nil with --nats-url
+	bus     *bus.Bus
+	node    site.Node
+	dataID  string // of the data folder
+
+	evidence site.Evidence // what that folder records about its site
+
+	services  []namedService
+	dashboard *dashboard.Service // nil without the notifier or HTTP
+	exports   exportsMux
+	nbd       []net.Listener
+	nbdActors []actor
+	nbdTLS    *certificate.Certificate // nil if not configured
+	creds     credentials
+	http      net.Listener // nil if not configured
+
+	primariesReady  chan struct{} // closed when the wait for the node's primaries has ended
+	replicasReady   chan struct{} // closed when the wait for its replicas has ended
+	stopLogRequests func()        // stops serving requests about the log
+
+	clusterWait clusterWait
+	// cancel stops the process from within: with an error during startup, or cleanly with nil.
+	cancel context.CancelCauseFunc
+
+	locks *locks
+	// undo holds the cleanups for a failed startup. They run in reverse order.
+	undo []func()
+}
+
+// serve runs one process of a site until ctx ends, and prints the ready line to out.
+func serve(ctx context.Context, cfg Config, log *slog.Logger, out io.Writer) error {
+	p := &process{cfg: cfg, log: log, metrics: telemetry.NewRegistry(Version().Version)}
+	ctx, p.cancel = context.WithCancelCause(ctx)
+	defer p.cancel(nil)
+	p.primariesReady, p.replicasReady = make(chan struct{}), make(chan struct{})
+	defer func() { p.locks.release() }()
+	for _, step := range []func(context.Context) error{
+		p.checkMounted, p.open, p.serveNBD, p.examine, p.startNATS, p.connect, p.awaitSite, p.awaitCluster, p.join, p.assemble,
+	} {
+		if err := step(ctx); err != nil {
+			for i := len(p.undo) - 1; i >= 0; i-- {
+				p.undo[i]()
+			}
+			if refused := (*fault.Error)(nil); errors.As(context.Cause(ctx), &refused) {
+				return refused
+			}
+			if ctx.Err() != nil && errors.Is(err, context.Canceled) {
+				return nil // stopped during startup
+			}
+			return err
+		}
+	}
+	p.clusterWait.stopHTTP()
+	return runActors(ctx, log, p.actors(out))
+}
+
+// open acquires the resources that other processes could hold: the data folder and the listen addresses.
+func (p *process) open(ctx context.Context) error {
+	if err := os.MkdirAll(p.cfg.data, 0o700); err != nil {
+		return fmt.Errorf("prepare the data folder: %w", err)
+	}
+	parts := p.cfg.services
+	if p.cfg.NATSURL == "" {
+		parts = append([]string{"nats"}, parts...)
+	}
+	var err error
+	if p.locks, err = lockParts(p.cfg.data, parts); err != nil {
+		return err
+	}
+	probeFileSystems(p.log, p.cfg.data, parts[0])
+	if p.nbdTLS, err = p.cfg.nbdTLS.open(); err != nil {
+		return err
+	}
+	if p.creds, err = openCredentials(&p.cfg); err != nil {
+		return err
+	}
+	for _, address := range p.cfg.nbd {
+		l, err := listen(ctx, address)
+		if err != nil {
+			return err
+		}
+		p.nbd = append(p.nbd, l)
+		p.undo = append(p.undo, func() { _ = l.Close() }) // unused
+	}
+	if p.cfg.http != "" {
+		if p.http, err = listen(ctx, p.cfg.http); err != nil {
+			return err
+		}
+		p.undo = append(p.undo, func() { _ = p.http.Close() }) // unused
+	}
+	return p.serveStartupProbes(ctx)
+}
+
+func (p *process) startNATS(ctx context.Context) error {
+	if p.cfg.NATSURL != "" {
+		return nil
+	}
+	if err := checkAddressFree(ctx, p.cfg.natsListen); err != nil {
+		return err
+	}
+	natsd.TimeElections(p.cfg.failureTimeout())
+	server, err := growAndStart(ctx, natsd.Config{
+		Name:   p.cfg.node,
+		Dir:    p.natsDir(),
+		Listen: p.cfg.natsListen,
+		Sync:   p.cfg.syncMode(),
+		Auth:   p.cfg.authenticated(),
+		TLS:    p.creds.natsTLS.Config(),
+		Log:    p.log.With("part", "nats"),
+
+		Cluster: p.natsCluster(),
+	}, p.cfg.data)
+	if err != nil {
+		return err
+	}
+	p.nats = server
+	p.undo = append(p.undo, server.Stop)
+	if p.member() == nil {
+		return nil
+	}
+	p.watchCluster(ctx)
+	return p.offerKeys(p.evidence.Founded())
+}
+
+// connect connects to NATS and determines how its log is made safe.
+func (p *process) connect(ctx context.Context) error {
+	disks := p.disks()
+	cfg := bus.Config{Name: "tidemark " + p.cfg.node, URL: p.cfg.NATSURL, Creds: p.cfg.Creds, CA: p.cfg.NATSCA, Log: p.log.With("part", "bus"), Space: disks}
+	cfg.Replicas = p.cfg.replicas()
+	if p.nats != nil {
+		cfg.Key, cfg.CA = p.nats.Key(), ""
+		cfg.Creds, cfg.Syncer, cfg.Dial = "", p.nats, p.nats.Dial
+		cfg.Options = append(cfg.Options, p.nats.InProcess())
+	}
+	b, err := admin.ConnectRetry(ctx, cfg, p.cfg.ConnectTimeout)
+	if err != nil {
+		return err
+	}
+	p.bus = b
+	p.undo = append(p.undo, b.Close)
+	if p.nats == nil {
+		if err := p.checkPermissions(ctx, cfg); err != nil {
+			return err
+		}
+		if err := p.adoptSiteDurability(ctx, b); err != nil {
+			return err
+		}
+		if cfg.Replicas != p.cfg.replicas() { // the site has more replicas than the flags imply
+			b.Close()
+			return p.connect(ctx)
+		}
+		syncer, err := externalSyncer(ctx, p.cfg, b)
+		if err != nil {
+			return err
+		}
+		b.SetSyncer(syncer)
+		b.WatchStore(disks)
+		return nil
+	}
+	if p.member() != nil {
+		return nil // join serves them, once the node has the site's key
+	}
+	return p.serveLogRequests(ctx)
+}
+
+// serveLogRequests serves requests about the embedded server.
+func (p *process) serveLogRequests(ctx context.Context) (err error) {
+	// The site's other processes need these answers until they have stopped, so this process's stop signal must not end
+	// them.
+	p.stopLogRequests, err = rpc.Serve(context.WithoutCancel(ctx), p.bus.Conn(), p.log, p.nats.Handlers(p.creds.dialer.Public())...)
+	if err != nil {
+		return fmt.Errorf("answer requests about the log: %w", err)
+	}
+	p.undo = append(p.undo, p.stopLogRequests)
+	return nil
+}
+
+// disks returns the disks that this process writes to: that of the images and, if it embeds NATS, that of the journals.
+// For an external server see [bus.Bus.WatchStore].
+func (p *process) disks() *diskspace.Disks {
+	disks := diskspace.Watch()
+	if p.nats != nil {
+		disks = diskspace.Watch(p.natsDir())
+	}
+	disks.AddImages(site.Node{Data: p.cfg.data}.ReplicaDir(""))
+	return disks
+}
+
+// join makes the process a node of its site, and creates the site if there is none.
+func (p *process) join(ctx context.Context) error {
+	if err := p.claimName(ctx); err != nil {
+		return err
+	}
+	var identity site.Site
+	enter := func(ctx context.Context) (err error) {
+		if identity, err = p.joinSite(ctx); err != nil {
+			return err
+		}
+		return p.checkSiteKey(ctx)
+	}
+	var err error
+	if p.cfg.replicas() == 1 {
+		err = enter(ctx)
+	} else if err = p.retryAcrossElections(ctx, enter); err == nil && p.member() != nil {
+		err = p.serveLogRequests(ctx)
+	}
+	if err != nil {
+		return err
+	}
+	incarnation, err := site.NewID()
+	if err != nil {
+		return err
+	}
+	p.node = site.Node{
+		Site: identity, Name: p.cfg.node, Zone: p.cfg.cluster.zone, Incarnation: incarnation, Data: p.cfg.data, DataID: p.dataID,
+		URL: p.cfg.advertised(p.natsURL()), Auth: p.cfg.authenticated() || p.nats == nil && p.cfg.Creds != "",
+		FailureTimeout: p.cfg.failureTimeout(),
+	}
+	p.log.Info("joined the site", "site", identity.Name, "uuid", identity.UUID, "node", p.node.Name, "incarnation", incarnation)
+	return nil
+}
+
+func (p *process) natsURL() string {
+	if p.nats != nil {
+		return p.nats.URL()
+	}
+	return p.cfg.NATSURL
+}
+
+// actors lists the parts in the order in which they are stopped.
+func (p *process) actors(out io.Writer) []actor {
+	actors := []actor{{"announcement", func(ctx context.Context) error { return p.announce(ctx, out) }, p.cfg.Timeouts.OtherStop}}
+	actors = append(actors, p.nbdActors...)
+	for _, s := range p.services {
+		actors = append(actors, actor{s.name, s.Run, p.cfg.Timeouts.ServiceStop})
+	}
+	if p.dashboard != nil {
+		actors = append(actors, actor{"dashboard", p.dashboard.Run, p.cfg.Timeouts.OtherStop})
+	}
+	if p.http != nil {
+		actors = append(actors, actor{"HTTP", p.serveHTTP, p.cfg.Timeouts.OtherStop})
+	}
+	if shown := p.certificates(); len(shown) > 0 {
+		certificate.Register(p.metrics, shown)
+		actors = append(actors, actor{"certificates", p.watchCertificates, p.cfg.Timeouts.OtherStop})
+	}
+	if p.cfg.serves(servicePolicy) {
+		actors = append(actors, actor{"guestbook", p.runRestoreGuard, p.cfg.Timeouts.OtherStop})
+	}
+	if p.nats != nil && p.cfg.authenticated() {
+		actors = append(actors, actor{"gate", p.syncUsers, p.cfg.Timeouts.OtherStop})
+	}
+	if p.nats != nil {
+		actors = append(actors, actor{"answers about the log", atEnd(p.stopLogRequests), p.cfg.Timeouts.OtherStop})
+	}
+	actors = append(actors, actor{"bus", atEnd(p.bus.Close), p.cfg.Timeouts.OtherStop})
+	if p.nats != nil {
+		actors = append(actors, actor{"NATS", atEnd(p.nats.Stop), p.cfg.Timeouts.ServiceStop})
+	}
+	return actors
+}
+
+// atEnd returns the run function of a part that runs by itself and only needs to be stopped.
+func atEnd(stop func()) func(context.Context) error {
+	return func(ctx context.Context) error {
+		<-ctx.Done()
+		stop()
+		return nil
+	}
+}
+
+// announce prints the ready line once every service is ready. The listeners are open by then.
+func (p *process) announce(ctx context.Context, out io.Writer) error {
+	for _, s := range p.services {
+		select {
+		case <-s.Ready():
+		case <-ctx.Done():
+			return nil
+		}
+	}
+	p.awaitDirectories(ctx)
+	close(p.replicasReady)
+	if _, err := fmt.Fprintln(out, p.readyLine()); err != nil {
+		return fmt.Errorf("say that it is ready: %w", err)
+	}
+	if err := notifyReady(ctx, os.Getenv(notifySocket)); err != nil {
+		p.log.Warn("the service manager does not know that this is ready", "error", err)
+	}
+	<-ctx.Done()
+	return nil
+}
+
+func (p *process) readyLine() string {
+	line := []string{"ready", "site=" + quoted(p.node.Site.Name), "node=" + quoted(p.node.Name), "nats=" + redact.URL(p.natsURL())}
+	if len(p.nbd) > 0 {
+		line = append(line, "nbd="+addresses(p.nbd))
+	}
+	if p.http != nil {
+		line = append(line, "http="+p.http.Addr().String())
+	}
+	if listeners := p.refusedCertificates(); listeners != "" {
+		line = append(line, "expired="+listeners)
+	}
+	return strings.Join(line, " ")
+}
+
+// quoted quotes a string that is not a single word.
+func quoted(s string) string {
+	if strings.ContainsAny(s, " \"\t") {
+		return fmt.Sprintf("%q", s)
+	}
+	return s
+}
+
+// natsHealth reports NATS problems that a restart of this process would fix. An unresponsive external server is not
+// one, because the connection recovers by itself.
+func (p *process) natsHealth() error {
+	if p.bus.Conn().IsClosed() {
+		return errors.New("the connection has ended for good: were the credentials refused?")
+	}
+	if p.nats != nil {
+		return p.nats.Healthy()
+	}
+	return nil
+}
+
+// connected fails if NATS is unreachable, in which case nothing can be served.
+func (p *process) connected() error {
+	if !p.bus.Conn().IsConnected() {
+		return errors.New("NATS does not answer")
+	}
+	return nil
+}

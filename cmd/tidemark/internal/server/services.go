@@ -1,0 +1,122 @@
+package server
+
+import (
+	"context"
+	"runtime"
+	"runtime/debug"
+
+	"tidemark/events"
+	"tidemark/internal/base/vfs"
+	"tidemark/internal/cluster/lease"
+	"tidemark/internal/daemon/program"
+	"tidemark/internal/stream/frontlog"
+	"tidemark/internal/stream/frontlog/ring"
+	"tidemark/internal/stream/natsd"
+	"tidemark/services/journal"
+	"tidemark/services/notifier"
+	"tidemark/services/policy"
+	"tidemark/services/replayer"
+)
+
+// service is what all services have in common.
+type service interface {
+	Run(ctx context.Context) error
+	// Ready is closed when the service accepts requests.
+	Ready() <-chan struct{}
+}
+
+// Timeouts are the timeouts of the program and its services. A service uses its defaults for the zero value.
+type Timeouts struct {
+	program.Timeouts `json:"Program"`
+
+	Journal  journal.Timeouts
+	Replayer replayer.Timeouts
+	Policy   policy.Timeouts
+	Notifier notifier.Timeouts
+}
+
+type namedService struct {
+	name string
+	service
+}
+
+// servers returns nil where the process embeds no NATS server.
+func (p *process) servers() lease.Servers {
+	if p.nats == nil {
+		return nil
+	}
+	return p.nats
+}
+
+// rings returns nil where journals can have no front log.
+func (p *process) rings() *ring.Folder {
+	if p.nats == nil {
+		return nil
+	}
+	return p.nats.Rings()
+}
+
+// assemble creates the configured services and collects their NBD exports.
+func (p *process) assemble(context.Context) error {
+	files := vfs.NewBounded(vfs.OS(), vfs.OpenFilesMax()) // one limit for all stores
+	for _, name := range p.cfg.services {
+		var s service
+		log := p.log.With("service", name)
+		switch name {
+		case serviceJournal:
+			owner := journal.New(journal.Deps{
+				Bus: p.bus, Node: p.node, Log: log, Metrics: p.metrics, Dialer: p.creds.dialer,
+				JournalBytesMax: int64(p.cfg.journalBytesMax), Durability: p.cfg.durability,
+				Settings: p.cfg.journal.settings, Lag: p.cfg.journal.lag(), FS: files, Servers: p.servers(),
+				FrontLog: frontlog.Mode(p.cfg.journal.frontLog), Rings: p.rings(), NATS: p.natsURL(), Timeouts: p.cfg.Timeouts.Journal,
+			})
+			p.exports = append(p.exports, owner.Exports())
+			s = owner
+		case serviceReplayer:
+			follower := replayer.New(replayer.Deps{
+				Bus: p.bus, Node: p.node, Log: log, Metrics: p.metrics, Dialer: p.creds.dialer, Lost: natsd.DivergedStores(p.natsDir()),
+				JournalBytesMax: int64(p.cfg.journalBytesMax), Durability: p.cfg.durability, FS: files, Timeouts: p.cfg.Timeouts.Replayer,
+			})
+			p.exports = append(p.exports, follower.Exports())
+			s = follower
+		case servicePolicy:
+			s = policy.New(policy.Deps{
+				Bus: p.bus, Node: p.node, Log: p.log, Metrics: p.metrics, Dialer: p.creds.dialer, Timeouts: p.cfg.Timeouts.Policy,
+			})
+		case serviceNotifier:
+			s = notifier.New(notifier.Deps{
+				Bus: p.bus, Node: p.node, Log: p.log, Metrics: p.metrics, Webhooks: p.cfg.webhooks.config, Timeouts: p.cfg.Timeouts.Notifier,
+			})
+		}
+		p.services = append(p.services, namedService{name, s})
+	}
+	return p.assembleDashboard()
+}
+
+// VersionInfo is the output of `version`.
+type VersionInfo struct {
+	Version  string `json:"version"`
+	Revision string `json:"revision"`
+	Go       string `json:"go"`
+	Platform string `json:"platform"`
+	// Format is the newest message format that the program reads, and the one it writes.
+	Format int `json:"format"`
+}
+
+// Version returns the version that the Go tool has recorded in the binary.
+func Version() VersionInfo {
+	v := VersionInfo{Version: "devel", Go: runtime.Version(), Platform: runtime.GOOS + "/" + runtime.GOARCH, Format: events.FormatVersion}
+	info, ok := debug.ReadBuildInfo()
+	if !ok {
+		return v
+	}
+	if m := info.Main.Version; m != "" && m != "(devel)" {
+		v.Version = m
+	}
+	for _, s := range info.Settings {
+		if s.Key == "vcs.revision" {
+			v.Revision = s.Value
+		}
+	}
+	return v
+}

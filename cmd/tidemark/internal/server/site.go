@@ -1,0 +1,264 @@
+package server
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/redact"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/cluster/site"
+	"tidemark/internal/daemon/streamrepair"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
+	"tidemark/internal/status/hints"
+	"tidemark/internal/status/overview"
+	"tidemark/internal/stream/bus"
+	"tidemark/internal/stream/natsd"
+	"tidemark/services/journal"
+)
+
+// checkMounted refuses to create a site in a folder that has held one according to its guestbook: the folder is
+// probably a bare mount point. With an external NATS server or a cluster, an empty folder is how a node's disk is
+// replaced.
+func (p *process) checkMounted(context.Context) error {
+	if p.cfg.newSite || p.cfg.NATSURL != "" || p.cfg.natsCluster() != nil {
+		return nil
+	}
+	file, err := p.cfg.guestbookFile()
+	if err != nil {
+		return err
+	}
+	_, bookErr := os.Stat(file)
+	_, storeErr := os.Stat(p.natsDir())
+	if bookErr == nil && errors.Is(storeErr, fs.ErrNotExist) {
+		if evidence, err := site.Examine(p.cfg.data); err != nil || evidence.Founded() {
+			return err // examine reports what else is missing
+		}
+		return fault.New(fault.NotReady, "%s holds no site, but %s shows that it did: is a volume not mounted? To create a new, empty site there, remove that file or start once with --new-site",
+			p.cfg.data, file)
+	}
+	return nil
+}
+
+// examine reads what the data folder records about its site. It checks for the streams before the embedded NATS server
+// starts, because the server would recreate their folder where a volume should be mounted or a backup restored. A
+// cluster node may store none of the streams, so joinSite checks the cluster instead.
+func (p *process) examine(context.Context) error {
+	if p.cfg.NATSURL == "" {
+		if err := natsd.Settle(natsd.Config{Dir: p.natsDir(), Log: p.log}); err != nil {
+			return err
+		}
+	}
+	var err error
+	if p.evidence, err = site.Examine(p.cfg.data); err != nil || p.cfg.NATSURL != "" {
+		return err
+	}
+	if clustered, err := natsd.Clustered(p.natsDir()); clustered || err != nil {
+		return err
+	}
+	return p.evidence.Demand(p.streamsLocation(), func(stream string) (bool, error) { return natsd.HasStream(p.natsDir(), stream) })
+}
+
+// natsDir returns the folder of the embedded NATS server.
+func (p *process) natsDir() string { return site.Node{Data: p.cfg.data}.NATSDir() }
+
+// streamsLocation names where the site's streams are stored.
+func (p *process) streamsLocation() string {
+	if p.cfg.NATSURL != "" {
+		return redact.URL(p.cfg.NATSURL)
+	}
+	return p.natsDir()
+}
+
+// joinSite reads or creates the site's identity, and records it in the data folder.
+func (p *process) joinSite(ctx context.Context) (site.Site, error) {
+	if p.nats == nil || p.member() != nil {
+		if err := p.evidence.Demand(p.streamsLocation(), site.HeldBy(ctx, p.bus)); err != nil {
+			return site.Site{}, err
+		}
+	}
+	identity, err := p.evidence.Join(ctx, p.bus, p.streamsLocation(), p.cfg.site)
+	if err != nil {
+		return identity, err
+	}
+	if p.member() != nil {
+		if err := p.adoptSiteKeys(ctx); err != nil {
+			return identity, err
+		}
+	}
+	return identity, site.Remember(p.cfg.data, identity, p.cfg.serves(serviceJournal) || p.cfg.serves(serviceReplayer))
+}
+
+// startAndRepair starts the embedded NATS server. It rebuilds streams with unreadable messages before any service reads
+// them, if that needs no confirmation from the operator.
+func startAndRepair(ctx context.Context, cfg natsd.Config, data string) (*natsd.Server, error) {
+	server, err := natsd.Start(ctx, cfg)
+	if err != nil {
+		return nil, err
+	}
+	if cfg.Cluster != nil { // it answers nothing until the other nodes run, and they repair its streams
+		return server, nil
+	}
+	damaged, err := streamrepair.Damaged(ctx, server, data, cfg.Log)
+	if err != nil || len(damaged) == 0 {
+		return stopOnError(server, err)
+	}
+	server.Stop()
+	if lasting := streamrepair.Lasting(damaged); len(lasting) > 0 {
+		return nil, fault.New(fault.Corrupt, "messages of the stream %s cannot be read: bring back a backup of all of %s, or see what `%s` can make anew",
+			strings.Join(lasting, " and "), data, hints.Command("mend", "--data", data))
+	}
+	cfg.Log.Warn("streams with messages that cannot be read are made anew", "streams", damaged)
+	if err := streamrepair.Restless(ctx, cfg, damaged); err != nil {
+		return nil, err
+	}
+	return natsd.Start(ctx, cfg)
+}
+
+// stopOnError stops the server if err is not nil.
+func stopOnError(server *natsd.Server, err error) (*natsd.Server, error) {
+	if err != nil {
+		server.Stop()
+		return nil, err
+	}
+	return server, nil
+}
+
+// growAndStart starts the embedded NATS server. If a cluster is configured and the node has run alone, it first grows
+// the node's store into the cluster.
+func growAndStart(ctx context.Context, cfg natsd.Config, data string) (*natsd.Server, error) {
+	start := func(ctx context.Context, cfg natsd.Config) (*natsd.Server, error) {
+		return startAndRepair(ctx, cfg, data)
+	}
+	connect := func(s *natsd.Server) (natsd.Replicator, error) {
+		return bus.Connect(bus.Config{Name: "tidemark growth", Log: cfg.Log, Replicas: natsd.Replicas, Options: []nats.Option{s.InProcess()}})
+	}
+	if err := natsd.Grow(ctx, cfg, natsd.GrowthMeans{StartAlone: start, Connect: connect}); err != nil {
+		return nil, err
+	}
+	return start(ctx, cfg)
+}
+
+// awaitSite keeps a cluster node from creating a site while another node brings an existing one, and from using that
+// site before it is complete.
+func (p *process) awaitSite(ctx context.Context) error {
+	if p.nats == nil {
+		return nil
+	}
+	return p.nats.AwaitSite(ctx)
+}
+
+// rollCallTimeout is how long a starting process listens for another process with its node name.
+const rollCallTimeout = 500 * time.Millisecond
+
+// claimName rejects a node name that a process with another data folder is using. The site treats the newest process of
+// a name as the node, and would assign the other's directories to this one, which has none of their data. The check is
+// skipped if this process embeds the only NATS server, because no other can be connected, or if it hosts no
+// directories.
+func (p *process) claimName(ctx context.Context) error {
+	var err error
+	if p.dataID, err = site.DataID(p.cfg.data); err != nil {
+		return err
+	}
+	if p.nats != nil && p.member() == nil || !p.cfg.serves(serviceJournal) && !p.cfg.serves(serviceReplayer) {
+		return nil
+	}
+	nc := p.bus.Conn()
+	sub, err := nc.SubscribeSync(events.HeartbeatsSubject(p.cfg.node))
+	if err != nil {
+		return fmt.Errorf("listen for the node %q: %w", p.cfg.node, err)
+	}
+	defer func() { _ = sub.Unsubscribe() }() // fails only if the connection does
+	if err := nc.Publish(events.RollCallSubject, nil); err != nil {
+		return fmt.Errorf("call the roll: %w", err)
+	}
+	listening, cancel := context.WithTimeout(ctx, rollCallTimeout)
+	defer cancel()
+	for {
+		m, err := sub.NextMsgWithContext(listening)
+		switch {
+		case ctx.Err() != nil:
+			return ctx.Err()
+		case errors.Is(err, context.DeadlineExceeded):
+			return nil
+		case err != nil:
+			return fmt.Errorf("listen for the node %q: %w", p.cfg.node, err)
+		case p.isNameConflict(m):
+			return fault.New(fault.Busy, "node %q of this site runs with another data folder: choose another name with --node", p.cfg.node)
+		}
+	}
+}
+
+// isNameConflict reports whether a heartbeat has this node's name and another data folder. A process that is leaving
+// does not count.
+func (p *process) isNameConflict(m *nats.Msg) bool {
+	fact, err := events.Unmarshal(m.Data)
+	h, ok := fact.(*events.Heartbeat)
+	return err == nil && ok && h.Node == p.cfg.node && !h.Leaving && h.Data != p.dataID
+}
+
+const (
+	directoryPollInterval = 20 * time.Millisecond
+	// directoryStatusTimeout bounds one request, which may go to a process that has just died.
+	directoryStatusTimeout = time.Second
+)
+
+// awaitDirectories waits until the directories that this node hosted before it stopped are served again or have failed.
+// The process is ready as soon as its primaries are, because a replica blocks no writer. Without a policy service no
+// directories are assigned, so it returns at once.
+func (p *process) awaitDirectories(ctx context.Context) {
+	ready := sync.OnceFunc(func() { close(p.primariesReady) })
+	defer ready()
+	if !slices.Contains(p.cfg.services, serviceJournal) && !slices.Contains(p.cfg.services, serviceReplayer) {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, p.cfg.Timeouts.Directories)
+	defer cancel()
+	for {
+		list, err := rpc.CallParts[[]api.Directory](ctx, p.bus.Conn(), api.DirectoryList, api.PoolFilter{})
+		if err != nil {
+			return
+		}
+		list = slices.DeleteFunc(list, func(d api.Directory) bool { return p.settled(ctx, d) })
+		if len(list) == 0 {
+			return
+		}
+		if !slices.ContainsFunc(list, func(d api.Directory) bool { return d.Role != events.Slave }) {
+			ready()
+		}
+		if !wait.Sleep(ctx, directoryPollInterval) {
+			p.log.Warn("directories are not served yet", "count", len(list), "first", list[0].Name)
+			return
+		}
+	}
+}
+
+// settled reports whether this node has no more startup work for a directory.
+func (p *process) settled(ctx context.Context, d api.Directory) bool {
+	elsewhere := d.Node != "" && d.Node != p.node.Name
+	if elsewhere || d.Error != "" || !slices.Contains(p.cfg.services, events.ServiceOf(d.Role)) {
+		return true
+	}
+	if d.State != overview.Mapped {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(ctx, directoryStatusTimeout)
+	defer cancel()
+	status, err := rpc.Call[api.Status](ctx, p.bus.Conn(), api.HostSubject(d.ID, api.DirectoryStatus), api.Nothing{})
+	if err != nil {
+		return false
+	}
+	// A replica is served in any state. Its normal state has the same name as that of a recovering owner.
+	return d.Role == events.Slave || status.State != string(journal.Opening) && status.State != string(journal.Replaying)
+}

@@ -1,0 +1,171 @@
+// Package term handles the input and output of a command: results as tables or JSON, messages, progress, prompts,
+// and files that may be standard input.
+package term
+
+import (
+	"bufio"
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"io"
+	"log/slog"
+	"os"
+	"strings"
+	"sync"
+
+	"tidemark/cmd/tidemark/internal/fileio"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/textfile"
+	"tidemark/internal/daemon/telemetry"
+)
+
+// Console is where a command reads its input and prints its results and messages.
+type Console struct {
+	In         io.Reader
+	Out        io.Writer // results
+	Messages   io.Writer // everything else
+	Format     string    // of results: [FormatTable] or [FormatJSON]
+	NoProgress bool
+
+	mu sync.Mutex // serializes Infof
+}
+
+// JSON reports whether results are printed as JSON.
+func (c *Console) JSON() bool { return c.Format == FormatJSON }
+
+// The values of --output.
+const (
+	FormatTable = "table"
+	FormatJSON  = "json"
+)
+
+// Show prints a result as JSON, or as the table that fill writes.
+func (c *Console) Show(result any, fill func(t *Table)) error {
+	var text bytes.Buffer
+	if c.JSON() {
+		enc := json.NewEncoder(&text)
+		enc.SetEscapeHTML(false)
+		enc.SetIndent("", "  ")
+		if err := enc.Encode(result); err != nil {
+			return fmt.Errorf("encode the result: %w", err)
+		}
+	} else {
+		t := NewTable(&text, terminalWidth(c.Out))
+		fill(t)
+		if err := t.Flush(); err != nil {
+			return err
+		}
+	}
+	if _, err := c.Out.Write(text.Bytes()); err != nil {
+		return fmt.Errorf("print the result: %w", err)
+	}
+	return nil
+}
+
+// ShowRemoved prints that something was removed.
+func (c *Console) ShowRemoved(name string) error { return c.ShowDone("removed", name) }
+
+// ShowDone prints what was done to something. what is a past participle in snake case.
+func (c *Console) ShowDone(what, name string) error {
+	return c.Show(map[string]string{what: name}, func(t *Table) { t.Row(strings.ReplaceAll(what, "_", " ") + " " + name) })
+}
+
+// Infof prints a message for the user, unless the format is JSON. It is safe for concurrent use.
+func (c *Console) Infof(format string, args ...any) {
+	if !c.JSON() {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		_, _ = fmt.Fprintf(c.Messages, format+"\n", args...) // messages are best effort
+	}
+}
+
+// List replaces a nil slice with an empty one, so that JSON shows [] instead of null.
+func List[T any](all []T) []T {
+	if all == nil {
+		return []T{}
+	}
+	return all
+}
+
+// OneLine collapses all white space, including newlines, into single spaces.
+func OneLine(s string) string { return strings.Join(strings.Fields(s), " ") }
+
+// Confirm asks the user a yes-or-no question. It returns false if the input is not a terminal.
+func (c *Console) Confirm(question string) bool {
+	if !onTerminal(c.In) {
+		return false
+	}
+	_, _ = fmt.Fprintf(c.Messages, "%s [y/N] ", question)
+	answer, err := bufio.NewReader(io.LimitReader(c.In, 16)).ReadString('\n')
+	return err == nil && strings.HasPrefix(strings.ToLower(strings.TrimSpace(answer)), "y")
+}
+
+// Logger returns a logger that writes text to a terminal, and JSON otherwise.
+func (c *Console) Logger(level slog.Level) *slog.Logger {
+	format := telemetry.LogJSON
+	if onTerminal(c.Messages) {
+		format = telemetry.LogText
+	}
+	return telemetry.NewLogger(c.Messages, format, level)
+}
+
+// WriteJSONLine prints v as one line of JSON.
+func WriteJSONLine(w io.Writer, v any) error {
+	text, err := json.Marshal(v)
+	if err != nil {
+		return fmt.Errorf("encode the result: %w", err)
+	}
+	if _, err := w.Write(append(text, '\n')); err != nil {
+		return fmt.Errorf("print the result: %w", err)
+	}
+	return nil
+}
+
+// ReadText reads a text file of at most limit bytes. "-" is standard input.
+func (c *Console) ReadText(name string, limit int64) (string, error) {
+	if name != "-" {
+		text, err := textfile.File(name, limit)
+		if err != nil {
+			return "", fault.New(fault.Usage, "%w", err)
+		}
+		return text, nil
+	}
+	text, err := textfile.Read(c.In, limit)
+	if err != nil {
+		return "", fault.New(fault.Usage, "%s: %w", nameOfInput(name), err)
+	}
+	return text, nil
+}
+
+// ReadWord reads a file that contains one word, such as a token. Its errors do not include the word.
+func (c *Console) ReadWord(name string, limit int64) (string, error) {
+	text, err := c.ReadText(name, limit)
+	if err != nil {
+		return "", err
+	}
+	word, err := textfile.Word(text)
+	if err != nil {
+		return "", fault.New(fault.Usage, "%s: %w", nameOfInput(name), err)
+	}
+	return word, nil
+}
+
+func nameOfInput(name string) string {
+	if name == "-" {
+		return "standard input"
+	}
+	return name
+}
+
+// ReadBytes reads a binary file of at most limit bytes. "-" is standard input.
+func (c *Console) ReadBytes(name string, limit int64) ([]byte, error) {
+	if name == "-" {
+		return fileio.ReadLimited(c.In, limit)
+	}
+	f, err := os.Open(name)
+	if err != nil {
+		return nil, fault.New(fault.Usage, "%w", err)
+	}
+	defer func() { _ = f.Close() }() // read-only
+	return fileio.ReadLimited(f, limit)
+}

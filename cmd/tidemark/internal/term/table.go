@@ -1,0 +1,71 @@
+package term
+
+import (
+	"cmp"
+	"fmt"
+	"io"
+	"os"
+	"strings"
+	"text/tabwriter"
+
+	"golang.org/x/term"
+
+	"tidemark/cmd/tidemark/internal/columns"
+	"tidemark/events"
+	"tidemark/internal/status/overview"
+)
+
+// Table writes aligned columns.
+type Table struct {
+	w interface {
+		io.Writer
+		Flush() error
+	}
+}
+
+// NewTable returns a table for a terminal of the given width. Width 0 is a pipe or a file: nothing is cut.
+func NewTable(out io.Writer, width int) *Table {
+	if width > 0 {
+		return &Table{columns.NewWriter(out, width)}
+	}
+	return &Table{tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)}
+}
+
+// Row writes one line. An empty cell shows as "-", so that columns stay countable.
+func (t *Table) Row(cells ...any) {
+	texts := make([]string, len(cells))
+	for i, cell := range cells {
+		if role, ok := cell.(events.Role); ok {
+			cell = overview.RoleName(role)
+		}
+		texts[i] = cmp.Or(OneLine(fmt.Sprint(cell)), "-")
+	}
+	_, _ = io.WriteString(t.w, strings.Join(texts, "\t")+"\n") // into memory
+}
+
+// Line writes a line that keeps its spaces and is never cut. The rows after it have columns of their own.
+func (t *Table) Line(text string) {
+	_, _ = io.WriteString(t.w, strings.NewReplacer("\t", " ", "\n", " ").Replace(text)+"\n") // into memory
+}
+
+// Gap writes an empty line.
+func (t *Table) Gap() { t.Line("") }
+
+// onTerminal reports whether a stream is a terminal.
+func onTerminal(stream any) bool {
+	f, ok := stream.(*os.File)
+	return ok && term.IsTerminal(int(f.Fd()))
+}
+
+// terminalWidth returns the width of the terminal that shows a stream, or 0 if there is none.
+func terminalWidth(stream any) int {
+	if f, ok := stream.(*os.File); ok {
+		if width, _, err := term.GetSize(int(f.Fd())); err == nil {
+			return width
+		}
+	}
+	return 0
+}
+
+// Flush lays out the lines written so far and prints them.
+func (t *Table) Flush() error { return t.w.Flush() }
