@@ -29,58 +29,58 @@ func (e noResponderError) Unwrap() error { return e.error }
 func IsNoResponder(err error) bool { return errors.As(err, new(noResponderError)) }
 
 // Call sends a request to the policy service.
-func Call[Reply any](ctx context.Context, s *Client, subject string, request any) (Reply, error) {
+func Call[Reply any](ctx context.Context, c *Client, subject string, request any) (Reply, error) {
 	var none Reply
-	b, err := s.Connect()
+	b, err := c.Connect()
 	if err != nil {
 		return none, err
 	}
 	reply, err := rpc.CallTaken[Reply](ctx, b.Conn(), subject, request)
 	if err != nil {
-		return none, s.policyError(ctx, subject, err)
+		return none, c.policyError(ctx, subject, err)
 	}
 	return reply, nil
 }
 
 // Resolve returns policy's record of a directory.
-func (s *Client) Resolve(ctx context.Context, name events.DirectoryName) (api.Directory, error) {
-	return Call[api.Directory](ctx, s, api.DirectoryResolve, name)
+func (c *Client) Resolve(ctx context.Context, name events.DirectoryName) (api.Directory, error) {
+	return Call[api.Directory](ctx, c, api.DirectoryResolve, name)
 }
 
 // CallHost sends a request to the host of a directory. It resends the request if the host exits before accepting it.
-func CallHost[Reply any](ctx context.Context, s *Client, d api.Directory, request string, body any) (Reply, error) {
+func CallHost[Reply any](ctx context.Context, c *Client, d api.Directory, request string, body any) (Reply, error) {
 	var none Reply
-	b, err := s.Connect()
+	b, err := c.Connect()
 	if err != nil {
 		return none, err
 	}
 	reply, err := rpc.CallTaken[Reply](ctx, b.Conn(), api.HostSubject(d.ID, request), body)
-	return reply, s.hostError(ctx, d, request, err)
+	return reply, c.hostError(ctx, d, request, err)
 }
 
 // Retry repeats call while the directory that it is about has no host or is not ready, for at most the settle timeout.
-func Retry[Reply any](ctx context.Context, s *Client, call func() (Reply, error)) (Reply, error) {
-	return retry(ctx, s.cfg.Timeouts.Settle, call)
+func Retry[Reply any](ctx context.Context, c *Client, call func() (Reply, error)) (Reply, error) {
+	return retry(ctx, c.cfg.Timeouts.Settle, call)
 }
 
 // CallHostRetry is [CallHost], but retries as [Retry] does.
-func CallHostRetry[Reply any](ctx context.Context, s *Client, d api.Directory, request string, body any) (Reply, error) {
-	return callHostFor[Reply](ctx, s, d, s.cfg.Timeouts.Settle, request, body)
+func CallHostRetry[Reply any](ctx context.Context, c *Client, d api.Directory, request string, body any) (Reply, error) {
+	return callHostFor[Reply](ctx, c, d, c.cfg.Timeouts.Settle, request, body)
 }
 
 // CallHostUnlessStalled is [CallHostRetry], but does not retry for a stalled directory: no node can host it, and that
 // does not change quickly.
-func CallHostUnlessStalled[Reply any](ctx context.Context, s *Client, d api.Directory, request string, body any) (Reply, error) {
+func CallHostUnlessStalled[Reply any](ctx context.Context, c *Client, d api.Directory, request string, body any) (Reply, error) {
 	if d.State == overview.Stalled {
-		return callHostFor[Reply](ctx, s, d, 0, request, body)
+		return callHostFor[Reply](ctx, c, d, 0, request, body)
 	}
-	return CallHostRetry[Reply](ctx, s, d, request, body)
+	return CallHostRetry[Reply](ctx, c, d, request, body)
 }
 
 // callHostFor is [CallHost] for a directory that may be moving to a node. It retries for at most timeout while there is
 // no host or the host is not ready.
-func callHostFor[Reply any](ctx context.Context, s *Client, d api.Directory, timeout time.Duration, request string, body any) (Reply, error) {
-	return retry(ctx, timeout, func() (Reply, error) { return CallHost[Reply](ctx, s, d, request, body) })
+func callHostFor[Reply any](ctx context.Context, c *Client, d api.Directory, timeout time.Duration, request string, body any) (Reply, error) {
+	return retry(ctx, timeout, func() (Reply, error) { return CallHost[Reply](ctx, c, d, request, body) })
 }
 
 // retry repeats call for at most timeout, while it fails with no responder or with [fault.NotReady].
@@ -104,31 +104,31 @@ func retry[Reply any](ctx context.Context, timeout time.Duration, call func() (R
 }
 
 // CallByName resolves a directory's name and sends a request to its host.
-func CallByName[Reply any](ctx context.Context, s *Client, name events.DirectoryName, request string, body any) (Reply, error) {
-	d, err := s.Resolve(ctx, name)
+func CallByName[Reply any](ctx context.Context, c *Client, name events.DirectoryName, request string, body any) (Reply, error) {
+	d, err := c.Resolve(ctx, name)
 	if err != nil {
 		var none Reply
 		return none, err
 	}
-	return CallHostRetry[Reply](ctx, s, d, request, body)
+	return CallHostRetry[Reply](ctx, c, d, request, body)
 }
 
 // CallLong is [CallHostRetry] for a request that may take hours. silence bounds the time between two progress reports.
-func CallLong[Reply any](ctx context.Context, s *Client, d api.Directory, silence time.Duration, request string, body any, onProgress func(rpc.Progress)) (Reply, error) {
-	return retry(ctx, s.cfg.Timeouts.Settle, func() (Reply, error) { return CallLongOnce[Reply](ctx, s, d, silence, request, body, onProgress) })
+func CallLong[Reply any](ctx context.Context, c *Client, d api.Directory, silence time.Duration, request string, body any, onProgress func(rpc.Progress)) (Reply, error) {
+	return retry(ctx, c.cfg.Timeouts.Settle, func() (Reply, error) { return CallLongOnce[Reply](ctx, c, d, silence, request, body, onProgress) })
 }
 
 // CallLongOnce is [CallLong] without waiting for a host.
-func CallLongOnce[Reply any](ctx context.Context, s *Client, d api.Directory, silence time.Duration, request string, body any, onProgress func(rpc.Progress)) (Reply, error) {
+func CallLongOnce[Reply any](ctx context.Context, c *Client, d api.Directory, silence time.Duration, request string, body any, onProgress func(rpc.Progress)) (Reply, error) {
 	var none Reply
-	b, err := s.Connect()
+	b, err := c.Connect()
 	if err != nil {
 		return none, err
 	}
 	reply, err := rpc.CallLong[Reply](ctx, b.Conn(), api.HostSubject(d.ID, request), body, silence, onProgress)
-	explaining, cancel := context.WithTimeout(ctx, silence) // ctx has no deadline
+	explainCtx, cancel := context.WithTimeout(ctx, silence) // ctx has no deadline
 	defer cancel()
-	return reply, s.hostError(explaining, d, request, err)
+	return reply, c.hostError(explainCtx, d, request, err)
 }
 
 // Answer is the reply of one directory's host.
@@ -140,31 +140,31 @@ type Answer[Reply any] struct {
 
 // CallHosts sends a request without a body to the hosts of several directories concurrently. The answers are in the
 // order of the directories.
-func CallHosts[Reply any](ctx context.Context, s *Client, dirs []api.Directory, request string) []Answer[Reply] {
+func CallHosts[Reply any](ctx context.Context, c *Client, dirs []api.Directory, request string) []Answer[Reply] {
 	answers := make([]Answer[Reply], len(dirs))
-	b, err := s.Connect()
+	b, err := c.Connect()
 	if err != nil || len(dirs) == 0 {
 		return answers[:0]
 	}
 	slots := make(chan struct{}, ConcurrentCallsMax)
-	var reqCtx sync.WaitGroup
+	var calls sync.WaitGroup
 	for i, d := range dirs {
 		slots <- struct{}{}
-		reqCtx.Go(func() {
+		calls.Go(func() {
 			defer func() { <-slots }()
 			reply, err := rpc.Call[Reply](ctx, b.Conn(), api.HostSubject(d.ID, request), api.Nothing{})
-			answers[i] = Answer[Reply]{d, reply, s.hostError(ctx, d, request, err)}
+			answers[i] = Answer[Reply]{d, reply, c.hostError(ctx, d, request, err)}
 		})
 	}
-	reqCtx.Wait()
+	calls.Wait()
 	return answers
 }
 
 // policyError explains why a request to the policy service got no answer. It returns other errors unchanged.
-func (s *Client) policyError(ctx context.Context, request string, err error) error {
+func (c *Client) policyError(ctx context.Context, request string, err error) error {
 	switch {
 	case rpc.Nobody(err):
-		return noResponderError{fault.New(fault.Timeout, "nobody answers %s at %s: is `tidemark serve` with the policy service running there?", request, redact.URL(s.URL()))}
+		return noResponderError{fault.New(fault.Timeout, "no service answers %s at %s: is `tidemark serve` with the policy service running there?", request, redact.URL(c.URL()))}
 	case errors.Is(ctx.Err(), context.DeadlineExceeded):
 		return unansweredError(request, err)
 	}
@@ -181,8 +181,8 @@ func unansweredError(request string, err error) error {
 
 // hostError explains why a request about a directory got no answer. A directory that has failed or is opening serves
 // only status requests, so hostError fetches its state, which is more useful than "no responder".
-func (s *Client) hostError(ctx context.Context, d api.Directory, request string, err error) error {
-	b, failed := s.Connect()
+func (c *Client) hostError(ctx context.Context, d api.Directory, request string, err error) error {
+	b, failed := c.Connect()
 	if !rpc.Nobody(err) || failed != nil {
 		return unhostedError(ctx, d, request, err)
 	}
@@ -193,8 +193,8 @@ func (s *Client) hostError(ctx context.Context, d api.Directory, request string,
 				d.Name, status.State, cmp.Or(status.Error, "try again in a moment"))}
 		}
 	}
-	if full := s.logInfo(ctx).FullDisk; full != "" && d.Error == "" {
-		return noResponderError{fault.New(fault.Timeout, "nobody holds directory %s: %s", d.Name, full)}
+	if full := c.logInfo(ctx).FullDisk; full != "" && d.Error == "" {
+		return noResponderError{fault.New(fault.Timeout, "no node hosts directory %s: %s", d.Name, full)}
 	}
 	return unhostedError(ctx, d, request, err)
 }
@@ -203,13 +203,13 @@ func (s *Client) hostError(ctx context.Context, d api.Directory, request string,
 func unhostedError(ctx context.Context, d api.Directory, request string, err error) error {
 	switch {
 	case rpc.Nobody(err) && d.NoQuorum:
-		return noResponderError{fault.New(fault.NoQuorum, "nobody holds directory %s, and no node can take it over: %w", d.Name, bus.ErrNoQuorum)}
+		return noResponderError{fault.New(fault.NoQuorum, "no node hosts directory %s, and none can take it over: %w", d.Name, bus.ErrNoQuorum)}
 	case rpc.Nobody(err) && d.Error != "" && d.State != overview.Stalled:
 		return noResponderError{fault.New(fault.NotReady, "directory %s has failed, and is tried again: %s", d.Name, strings.TrimPrefix(d.Error, "directory "+d.Name+": "))}
 	case rpc.Nobody(err) && d.Error != "":
-		return noResponderError{fault.New(fault.Timeout, "nobody holds directory %s: %s", d.Name, d.Error)}
+		return noResponderError{fault.New(fault.Timeout, "no node hosts directory %s: %s", d.Name, d.Error)}
 	case rpc.Nobody(err):
-		return noResponderError{fault.New(fault.Timeout, "nobody holds directory %s: is the journal or replayer service of a node running?", d.Name)}
+		return noResponderError{fault.New(fault.Timeout, "no node hosts directory %s: is the journal or replayer service of a node running?", d.Name)}
 	case err != nil && (errors.Is(ctx.Err(), context.DeadlineExceeded) || errors.Is(err, context.DeadlineExceeded)):
 		return fmt.Errorf("directory %s: %w", d.Name, unansweredError(request, err))
 	}

@@ -68,33 +68,33 @@ type Client struct {
 func New(cfg Config) *Client { return &Client{cfg: cfg} }
 
 // URL returns the site's NATS URL.
-func (s *Client) URL() string { return s.cfg.URL }
+func (c *Client) URL() string { return c.cfg.URL }
 
 // FromLog reports whether an earlier result came from the log, because policy did not answer.
-func (s *Client) FromLog() bool { return s.fromLog }
+func (c *Client) FromLog() bool { return c.fromLog }
 
 // Close closes the connection, if there is one.
-func (s *Client) Close() {
-	if s.bus != nil {
-		s.bus.Close()
+func (c *Client) Close() {
+	if c.bus != nil {
+		c.bus.Close()
 	}
 }
 
 // Connect returns the connection to the site, and opens it if necessary.
-func (s *Client) Connect() (*bus.Bus, error) {
-	if s.bus != nil {
-		return s.bus, nil
+func (c *Client) Connect() (*bus.Bus, error) {
+	if c.bus != nil {
+		return c.bus, nil
 	}
-	if err := CheckURL(s.cfg.URL); err != nil {
+	if err := CheckURL(c.cfg.URL); err != nil {
 		return nil, err
 	}
 	b, err := bus.Connect(bus.Config{
-		Name: "tidemark command", URL: s.cfg.URL, Creds: s.cfg.Creds, CA: s.cfg.CA, Options: s.cfg.Options, Log: slog.New(slog.DiscardHandler),
+		Name: "tidemark command", URL: c.cfg.URL, Creds: c.cfg.Creds, CA: c.cfg.CA, Options: c.cfg.Options, Log: slog.New(slog.DiscardHandler),
 	})
 	if err != nil {
-		return nil, connectError(s.cfg.URL, s.cfg.Creds, err)
+		return nil, connectError(c.cfg.URL, c.cfg.Creds, err)
 	}
-	s.bus = b
+	c.bus = b
 	return b, nil
 }
 
@@ -124,7 +124,7 @@ func connectError(address, creds string, err error) error {
 		}
 		return fault.New(fault.Denied, "NATS at %s refuses the credentials%s: give others with --creds", redact.URL(address), creds)
 	case errors.As(err, &untrusted):
-		return fault.New(fault.Denied, "NATS at %s shows a certificate that is not trusted (%w): name who signed it with --nats-ca", redact.URL(address), err)
+		return fault.New(fault.Denied, "NATS at %s shows a certificate that is not trusted (%w): name its CA with --nats-ca", redact.URL(address), err)
 	case errors.As(err, &file):
 		return fault.New(fault.Usage, "%w", err)
 	case errors.Is(err, fs.ErrNotExist), errors.Is(err, fs.ErrPermission):
@@ -145,7 +145,7 @@ func refusedConnection(err error) string {
 	case bus.Hangup(err):
 		return "ends the connection at once: all that it may have may be in use (its log says so), or it is just stopping"
 	case errors.As(err, &broken) && broken.Op == "read" && broken.Timeout():
-		return "says nothing: its process hangs, or may open no more files (its log says so)"
+		return "does not respond: its process hangs, or may open no more files (its log says so)"
 	}
 	return ""
 }
@@ -197,6 +197,6 @@ func ExpandURL(given string) (string, error) {
 }
 
 // InEmbeddedCluster reports whether the client is connected to the embedded server of a cluster node.
-func (s *Client) InEmbeddedCluster() bool {
-	return s.bus != nil && natsd.IsEmbeddedCluster(s.bus.Conn().ConnectedClusterName())
+func (c *Client) InEmbeddedCluster() bool {
+	return c.bus != nil && natsd.IsEmbeddedCluster(c.bus.Conn().ConnectedClusterName())
 }

@@ -15,16 +15,16 @@ import (
 
 // CreateImage creates an image, and first its directory if that is missing. It waits until a new directory has a host,
 // but not for a directory that its node cannot open.
-func (s *Client) CreateImage(ctx context.Context, name events.ImageName, bytes, objectBytes uint64) (api.Image, error) {
+func (c *Client) CreateImage(ctx context.Context, name events.ImageName, bytes, objectBytes uint64) (api.Image, error) {
 	request := api.ImageCreateRequest{Image: name.Image, Size: bytes, ObjectSize: objectBytes}
 	if err := journal.CheckCreation(request); err != nil { // before a directory is created for it
 		return api.Image{}, err
 	}
-	d, err := s.Resolve(ctx, name.DirectoryName)
+	d, err := c.Resolve(ctx, name.DirectoryName)
 	if fault.CodeOf(err) == fault.NotFound {
-		d, err = Call[api.Directory](ctx, s, api.DirectoryCreate, name.DirectoryName)
+		d, err = Call[api.Directory](ctx, c, api.DirectoryCreate, name.DirectoryName)
 		if fault.CodeOf(err) == fault.Exists { // another client was faster, or a confusable name exists
-			there, missing := s.Resolve(ctx, name.DirectoryName)
+			there, missing := c.Resolve(ctx, name.DirectoryName)
 			if fault.CodeOf(missing) != fault.NotFound {
 				d, err = there, missing
 			}
@@ -33,36 +33,36 @@ func (s *Client) CreateImage(ctx context.Context, name events.ImageName, bytes, 
 	if err != nil {
 		return api.Image{}, err
 	}
-	wait := s.cfg.Timeouts.Settle
+	wait := c.cfg.Timeouts.Settle
 	if d.Error == "" && d.State != overview.Mapped && !d.NoQuorum {
 		wait = untilDeadline
 	}
-	return callHostFor[api.Image](ctx, s, d, wait, api.ImageCreate, request)
+	return callHostFor[api.Image](ctx, c, d, wait, api.ImageCreate, request)
 }
 
 // RemoveImage removes an image at the owner. If the owner has none of that name, it removes the conflict image that a
 // node keeps next to its copy.
-func (s *Client) RemoveImage(ctx context.Context, name events.ImageName) error {
+func (c *Client) RemoveImage(ctx context.Context, name events.ImageName) error {
 	request := api.ImageRequest{Image: name.Image}
-	_, refused := CallByName[api.Nothing](ctx, s, name.DirectoryName, api.ImageRemove, request)
+	_, refused := CallByName[api.Nothing](ctx, c, name.DirectoryName, api.ImageRemove, request)
 	if fault.CodeOf(refused) != fault.NotFound {
 		return refused
 	}
-	d, err := s.Resolve(ctx, name.DirectoryName)
+	d, err := c.Resolve(ctx, name.DirectoryName)
 	if err != nil || d.Cluster == nil {
 		return refused
 	}
-	site, err := Call[api.Site](ctx, s, api.SiteInfo, api.Nothing{})
+	site, err := Call[api.Site](ctx, c, api.SiteInfo, api.Nothing{})
 	if err != nil {
 		return err
 	}
-	for _, c := range overview.AskHolders(ctx, s.bus.Conn(), site.Instances, true).Diverged {
-		if c.Name != name.DirectoryName.String() || !slices.Contains(c.Images, name.Image) {
+	for _, diverged := range overview.AskHolders(ctx, c.bus.Conn(), site.Instances, true).Diverged {
+		if diverged.Name != name.DirectoryName.String() || !slices.Contains(diverged.Images, name.Image) {
 			continue
 		}
-		_, err := Call[api.Nothing](ctx, s, api.SeatSubject(events.SeatID{Directory: d.ID, Node: c.Node}, api.ImageRemove), request)
+		_, err := Call[api.Nothing](ctx, c, api.SeatSubject(events.SeatID{Directory: d.ID, Node: diverged.Node}, api.ImageRemove), request)
 		if IsNoResponder(err) {
-			return fault.New(fault.NotReady, "node %s keeps %s and has no copy of the directory now: delete the folder %s there", c.Node, name, c.Folder)
+			return fault.New(fault.NotReady, "node %s keeps %s and has no copy of the directory now: delete the folder %s there", diverged.Node, name, diverged.Folder)
 		}
 		return err
 	}
@@ -70,18 +70,18 @@ func (s *Client) RemoveImage(ctx context.Context, name events.ImageName) error {
 }
 
 // Metadata returns the metadata of an image.
-func (s *Client) Metadata(ctx context.Context, name events.ImageName) (map[string]string, error) {
-	return CallByName[map[string]string](ctx, s, name.DirectoryName, api.MetadataList, api.ImageRequest{Image: name.Image})
+func (c *Client) Metadata(ctx context.Context, name events.ImageName) (map[string]string, error) {
+	return CallByName[map[string]string](ctx, c, name.DirectoryName, api.MetadataList, api.ImageRequest{Image: name.Image})
 }
 
 // IsLocal reports whether an image has the feature local.
 func IsLocal(i api.Image) bool { return slices.Contains(i.Features, events.FeatureLocal) }
 
 // LocalImages lists a directory's local images for a message. It returns "" if the request fails.
-func (s *Client) LocalImages(ctx context.Context, d api.Directory) string {
-	ctx, cancel := context.WithTimeout(ctx, s.cfg.Timeouts.Loss)
+func (c *Client) LocalImages(ctx context.Context, d api.Directory) string {
+	ctx, cancel := context.WithTimeout(ctx, c.cfg.Timeouts.Loss)
 	defer cancel()
-	images, _ := CallHost[[]api.Image](ctx, s, d, api.ImageList, api.Nothing{})
+	images, _ := CallHost[[]api.Image](ctx, c, d, api.ImageList, api.Nothing{})
 	var names []string
 	for _, image := range images {
 		if IsLocal(image) {
@@ -93,8 +93,8 @@ func (s *Client) LocalImages(ctx context.Context, d api.Directory) string {
 
 // AbandonLocal makes the nodes stop waiting for the content of a directory's local images. It reports whether a node
 // was waiting.
-func (s *Client) AbandonLocal(ctx context.Context, id events.DirectoryID) bool {
-	b, err := s.Connect()
+func (c *Client) AbandonLocal(ctx context.Context, id events.DirectoryID) bool {
+	b, err := c.Connect()
 	if err != nil {
 		return false // the next request reports the error
 	}
@@ -103,12 +103,12 @@ func (s *Client) AbandonLocal(ctx context.Context, id events.DirectoryID) bool {
 }
 
 // RemovedImage finds an image that was removed and is kept, and the directory that it was in.
-func (s *Client) RemovedImage(ctx context.Context, name events.ImageName) (api.Directory, api.RemovedImage, error) {
-	d, err := s.Resolve(ctx, name.DirectoryName)
+func (c *Client) RemovedImage(ctx context.Context, name events.ImageName) (api.Directory, api.RemovedImage, error) {
+	d, err := c.Resolve(ctx, name.DirectoryName)
 	if err != nil {
 		return d, api.RemovedImage{}, err
 	}
-	trash, err := CallHostUnlessStalled[api.Trash](ctx, s, d, api.TrashList, api.Nothing{})
+	trash, err := CallHostUnlessStalled[api.Trash](ctx, c, d, api.TrashList, api.Nothing{})
 	if err != nil {
 		return d, api.RemovedImage{}, err
 	}

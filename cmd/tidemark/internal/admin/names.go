@@ -104,7 +104,7 @@ func (t Target) String() string {
 
 // Find resolves a name with an optional snapshot to the image of that name, or else to the directory. A pool alone, or
 // a name that ends in a slash, is always a directory.
-func (s *Client) Find(ctx context.Context, text string) (Target, error) {
+func (c *Client) Find(ctx context.Context, text string) (Target, error) {
 	full, snapshot, found := strings.Cut(text, "@")
 	if found {
 		if err := events.CheckName(snapshot); err != nil {
@@ -116,36 +116,36 @@ func (s *Client) Find(ctx context.Context, text string) (Target, error) {
 		return Target{}, err
 	}
 	if strings.Contains(full, "/") && !strings.HasSuffix(full, "/") {
-		t, err := s.findImage(ctx, full)
+		t, err := c.findImage(ctx, full)
 		if fault.CodeOf(err) != fault.NotFound {
 			t.Snapshot = snapshot
 			return t, err
 		}
 	}
-	d, err := s.Resolve(ctx, dir)
+	d, err := c.Resolve(ctx, dir)
 	if fault.CodeOf(err) == fault.NotFound {
 		return Target{}, fault.New(fault.NotFound, "there is no image and no directory %s", full)
 	}
 	return Target{Directory: d, Snapshot: snapshot}, err
 }
 
-func (s *Client) findImage(ctx context.Context, text string) (Target, error) {
+func (c *Client) findImage(ctx context.Context, text string) (Target, error) {
 	name, err := ParseImage(text)
 	if err != nil {
 		return Target{}, err
 	}
-	d, err := s.Resolve(ctx, name.DirectoryName)
+	d, err := c.Resolve(ctx, name.DirectoryName)
 	if err != nil {
 		return Target{}, err
 	}
-	_, err = CallHostRetry[api.Image](ctx, s, d, api.ImageInfo, api.ImageRequest{Image: name.Image})
+	_, err = CallHostRetry[api.Image](ctx, c, d, api.ImageInfo, api.ImageRequest{Image: name.Image})
 	return Target{Directory: d, Image: name.Image}, err
 }
 
 // ExplainDirectorySnapshot rewords a "not found" that comes from naming a directory's snapshot instead of an image's.
-func (s *Client) ExplainDirectorySnapshot(ctx context.Context, name events.ImageName, err error) error {
+func (c *Client) ExplainDirectorySnapshot(ctx context.Context, name events.ImageName, err error) error {
 	if fault.CodeOf(err) == fault.NotFound {
-		if t, missing := s.Find(ctx, name.String()); missing == nil && t.Image == "" {
+		if t, missing := c.Find(ctx, name.String()); missing == nil && t.Image == "" {
 			return fault.New(fault.NotFound, "%[1]s is a directory, and this command takes the snapshot of one image: %[1]s/IMAGE@%[2]s", t.Directory.Name, name.Snapshot)
 		}
 	}

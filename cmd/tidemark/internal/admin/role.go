@@ -26,20 +26,20 @@ const (
 )
 
 // Promote requests a promotion and waits until the directory accepts writes here.
-func (s *Client) Promote(ctx context.Context, name events.DirectoryName, force bool) (api.Directory, error) {
-	d, err := Call[api.Directory](ctx, s, api.MirrorPromote, api.Promote{DirectoryName: name, Force: force})
+func (c *Client) Promote(ctx context.Context, name events.DirectoryName, force bool) (api.Directory, error) {
+	d, err := Call[api.Directory](ctx, c, api.MirrorPromote, api.Promote{DirectoryName: name, Force: force})
 	if err != nil {
 		return d, err
 	}
-	return s.AwaitRole(ctx, name, d, events.Master)
+	return c.AwaitRole(ctx, name, d, events.Master)
 }
 
 // AwaitRole waits until a directory has a role at this site and its host confirms that. initial is policy's reply to
 // the request. An error that policy records after it ends the wait.
-func (s *Client) AwaitRole(ctx context.Context, name events.DirectoryName, initial api.Directory, role events.Role) (api.Directory, error) {
+func (c *Client) AwaitRole(ctx context.Context, name events.DirectoryName, initial api.Directory, role events.Role) (api.Directory, error) {
 	for d := initial; ; {
 		if d.Role == role && d.State == overview.Mapped {
-			status, err := CallHost[api.Status](ctx, s, d, api.DirectoryStatus, api.Nothing{})
+			status, err := CallHost[api.Status](ctx, c, d, api.DirectoryStatus, api.Nothing{})
 			if err == nil && status.Role == role {
 				return d, nil
 			}
@@ -51,7 +51,7 @@ func (s *Client) AwaitRole(ctx context.Context, name events.DirectoryName, initi
 			return d, fault.New(fault.Timeout, "directory %s is not %s yet (%s); `%s` shows how it goes on", name, overview.RoleName(role), d.State, hints.Command("mirror", "status", name.String()))
 		}
 		var err error
-		if d, err = s.Resolve(ctx, name); err != nil {
+		if d, err = c.Resolve(ctx, name); err != nil {
 			return d, err
 		}
 	}
@@ -83,18 +83,18 @@ func (l Loss) String() string {
 
 // PromotionLoss returns how far a replica lags its primary's last known position. It returns nil if the directory is
 // not a replica, which the promotion itself then reports.
-func (s *Client) PromotionLoss(ctx context.Context, name events.DirectoryName) *Loss {
+func (c *Client) PromotionLoss(ctx context.Context, name events.DirectoryName) *Loss {
 	// Policy gets a longer timeout than the host, because the promotion has to wait for policy anyway.
-	resolving, resolved := context.WithTimeout(ctx, s.cfg.Timeouts.Settle)
-	d, err := s.Resolve(resolving, name)
-	resolved()
-	ctx, cancel := context.WithTimeout(ctx, s.cfg.Timeouts.Loss)
+	resolveCtx, cancelResolve := context.WithTimeout(ctx, c.cfg.Timeouts.Settle)
+	d, err := c.Resolve(resolveCtx, name)
+	cancelResolve()
+	ctx, cancel := context.WithTimeout(ctx, c.cfg.Timeouts.Loss)
 	defer cancel()
 	for err == nil && d.Role != events.Slave && d.State != overview.Mapped { // a refused promotion is being undone
 		if !wait.Sleep(ctx, RetryDelay) {
 			return &Loss{}
 		}
-		d, err = s.Resolve(ctx, name)
+		d, err = c.Resolve(ctx, name)
 	}
 	if err != nil {
 		return &Loss{Doubtful: true}
@@ -102,7 +102,7 @@ func (s *Client) PromotionLoss(ctx context.Context, name events.DirectoryName) *
 	if d.Role != events.Slave {
 		return nil
 	}
-	status, err := CallHost[api.Status](ctx, s, d, api.DirectoryStatus, api.Nothing{})
+	status, err := CallHost[api.Status](ctx, c, d, api.DirectoryStatus, api.Nothing{})
 	if err != nil || status.Ahead == nil || status.Unpromotable {
 		return &Loss{Doubtful: true}
 	}
@@ -118,10 +118,10 @@ func (s *Client) PromotionLoss(ctx context.Context, name events.DirectoryName) *
 
 // DemotionImpact returns notes on the clients that a demotion would cut off, and on whether another site could take
 // over.
-func (s *Client) DemotionImpact(ctx context.Context, d api.Directory) (notes []string) {
+func (c *Client) DemotionImpact(ctx context.Context, d api.Directory) (notes []string) {
 	ctx, cancel := context.WithTimeout(ctx, 3*demotionGrace)
 	defer cancel()
-	sessions, _ := CallHost[[]api.Session](ctx, s, d, api.SessionList, api.Nothing{}) // notes are best effort
+	sessions, _ := CallHost[[]api.Session](ctx, c, d, api.SessionList, api.Nothing{}) // notes are best effort
 	names := map[bool][]string{}
 	for _, one := range sessions {
 		names[one.Gateway] = append(names[one.Gateway], one.Client+" on "+one.Image)
@@ -132,10 +132,10 @@ func (s *Client) DemotionImpact(ctx context.Context, d api.Directory) (notes []s
 	if gateways := names[true]; len(gateways) > 0 {
 		notes = append(notes, "gateways wait until a site that they know is promoted: "+overview.Some(gateways, sessionsShown))
 	}
-	status, err := CallHost[api.Status](ctx, s, d, api.DirectoryStatus, api.Nothing{})
+	status, err := CallHost[api.Status](ctx, c, d, api.DirectoryStatus, api.Nothing{})
 	if err == nil && status.Stream != "" && status.Split == nil && !hasRemoteReplica(status) {
 		back := hints.Command("mirror", "promote", d.Pool+cmp.Or(d.Path, "/"))
-		notes = append(notes, "no replica follows it at another site, so none can take over and it is read-only everywhere; `"+hints.SaidTo(s.URL(), back)+"` takes it back (with --force while a peer cannot be reached)")
+		notes = append(notes, "no replica follows it at another site, so none can take over and it is read-only everywhere; `"+hints.SaidTo(c.URL(), back)+"` takes it back (with --force while a peer cannot be reached)")
 	}
 	return notes
 }
@@ -148,15 +148,15 @@ func hasRemoteReplica(s api.Status) bool {
 }
 
 // LaggingSites returns notes on the pool's other sites that have not received a demotion within [demotionGrace].
-func (s *Client) LaggingSites(ctx context.Context, d api.Directory) []string {
+func (c *Client) LaggingSites(ctx context.Context, d api.Directory) []string {
 	ctx, cancel := context.WithTimeout(ctx, 3*demotionGrace)
 	defer cancel()
-	status, err := CallHost[api.Status](ctx, s, d, api.DirectoryStatus, api.Nothing{})
+	status, err := CallHost[api.Status](ctx, c, d, api.DirectoryStatus, api.Nothing{})
 	if err != nil {
 		return nil
 	}
 	for deadline := time.Now().Add(demotionGrace); ; {
-		copies, err := Call[[]api.PeerCopy](ctx, s, api.MirrorPeers, events.DirectoryName{Pool: d.Pool, Path: d.Path})
+		copies, err := Call[[]api.PeerCopy](ctx, c, api.MirrorPeers, events.DirectoryName{Pool: d.Pool, Path: d.Path})
 		if err != nil {
 			return nil
 		}
@@ -184,53 +184,53 @@ func laggingNotes(copies []api.PeerCopy, end events.Mark) []string {
 }
 
 // ResolveAtSite resolves a directory, and fails unless the client's site is keep, the site whose content is to be kept.
-func (s *Client) ResolveAtSite(ctx context.Context, name events.DirectoryName, keep string) (api.Directory, error) {
-	site, err := Call[api.Site](ctx, s, api.SiteInfo, api.Nothing{})
+func (c *Client) ResolveAtSite(ctx context.Context, name events.DirectoryName, keep string) (api.Directory, error) {
+	site, err := Call[api.Site](ctx, c, api.SiteInfo, api.Nothing{})
 	if err != nil {
 		return api.Directory{}, err
 	}
 	if site.Name != keep {
 		return api.Directory{}, fault.New(fault.Busy, "this is site %s, and the content of %s at site %s is to be kept: set --nats-url to that site", site.Name, name, keep)
 	}
-	return s.Resolve(ctx, name)
+	return c.Resolve(ctx, name)
 }
 
 // YieldTo checks that the site keep is primary of a directory, and demotes the directory here if necessary.
-func (s *Client) YieldTo(ctx context.Context, name events.DirectoryName, keep string) error {
-	site, err := Call[api.Site](ctx, s, api.SiteInfo, api.Nothing{})
+func (c *Client) YieldTo(ctx context.Context, name events.DirectoryName, keep string) error {
+	site, err := Call[api.Site](ctx, c, api.SiteInfo, api.Nothing{})
 	if err != nil {
 		return err
 	}
 	if site.Name == keep {
 		return fault.New(fault.Busy, "this is site %s, whose content of %s is to be kept: set --nats-url to the site that discards its changes", keep, name)
 	}
-	d, err := s.Resolve(ctx, name)
+	d, err := c.Resolve(ctx, name)
 	if err != nil {
 		return err
 	}
-	copies, err := Call[[]api.PeerCopy](ctx, s, api.MirrorPeers, name)
+	copies, err := Call[[]api.PeerCopy](ctx, c, api.MirrorPeers, name)
 	if err != nil {
 		return err
 	}
-	ok, open := "", true
+	following, open := "", true
 	if d.Role == events.Slave { // at the end of a chain, the primary may not be a peer
-		status, err := CallHost[api.Status](ctx, s, d, api.DirectoryStatus, api.Nothing{})
-		ok, open = status.Primary, err == nil && status.Stream != ""
+		status, err := CallHost[api.Status](ctx, c, d, api.DirectoryStatus, api.Nothing{})
+		following, open = status.Primary, err == nil && status.Stream != ""
 	}
-	if err := checkKeptIsPrimary(name, d.Role, keep, ok, open, copies); err != nil || d.Role == events.Slave {
+	if err := checkKeptIsPrimary(name, d.Role, keep, following, open, copies); err != nil || d.Role == events.Slave {
 		return err
 	}
-	return s.endOwnership(ctx, name)
+	return c.endOwnership(ctx, name)
 }
 
 // endOwnership demotes a directory and waits until this site no longer owns it. It does not wait for a host: a damaged
 // copy is hosted as a replica only after it has been rebuilt.
-func (s *Client) endOwnership(ctx context.Context, name events.DirectoryName) error {
+func (c *Client) endOwnership(ctx context.Context, name events.DirectoryName) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	answer := make(chan error, 1)
 	go func() {
-		_, err := Call[api.Directory](ctx, s, api.MirrorDemote, name)
+		_, err := Call[api.Directory](ctx, c, api.MirrorDemote, name)
 		answer <- err
 	}()
 	for {
@@ -239,7 +239,7 @@ func (s *Client) endOwnership(ctx context.Context, name events.DirectoryName) er
 			return err
 		case <-time.After(RetryDelay):
 		}
-		if d, err := s.Resolve(ctx, name); err != nil || d.Role == events.Slave {
+		if d, err := c.Resolve(ctx, name); err != nil || d.Role == events.Slave {
 			return err
 		}
 	}
@@ -248,14 +248,14 @@ func (s *Client) endOwnership(ctx context.Context, name events.DirectoryName) er
 // checkKeptIsPrimary fails unless the site keep is primary of a directory, as far as this site can determine: otherwise
 // there is nothing to follow. following is the primary that this site's copy follows. A copy that is not open loses
 // nothing, so it may be rebuilt when no site is primary.
-func checkKeptIsPrimary(name events.DirectoryName, role events.Role, keep, ok string, open bool, copies []api.PeerCopy) error {
-	owns := func(c api.PeerCopy) bool { return c.Role == events.Master && !c.Other }
-	i := slices.IndexFunc(copies, func(c api.PeerCopy) bool { return c.Site == keep })
+func checkKeptIsPrimary(name events.DirectoryName, role events.Role, keep, following string, open bool, copies []api.PeerCopy) error {
+	owns := func(peer api.PeerCopy) bool { return peer.Role == events.Master && !peer.Other }
+	i := slices.IndexFunc(copies, func(peer api.PeerCopy) bool { return peer.Site == keep })
 	switch {
 	case i >= 0 && copies[i].Other:
 		return fault.New(fault.Busy, "site %s has another directory %s, which has nothing to do with the one here: `%s` follows it instead",
 			keep, name, hints.Command("mirror", "resync", "--from", keep, name.String()))
-	case ok == keep, i >= 0 && owns(copies[i]):
+	case following == keep, i >= 0 && owns(copies[i]):
 		return nil
 	case i < 0 && role == events.Slave && !slices.ContainsFunc(copies, owns):
 		return nil // keep may be further along a chain, beyond this site's peers
@@ -269,17 +269,17 @@ func checkKeptIsPrimary(name events.DirectoryName, role events.Role, keep, ok st
 	}
 	there := hints.Place{URL: copies[i].URL, Pool: copies[i].RemotePool}
 	promote := there.Says("mirror", "promote", "--keep", keep, there.Calls(name))
-	return fault.New(fault.Busy, "site %s is not primary of %s, so nobody could follow it: `%s` makes it primary", keep, name, promote)
+	return fault.New(fault.Busy, "site %s is not primary of %s, so no site could follow it: `%s` makes it primary", keep, name, promote)
 }
 
 // CheckOldCopies fills in why each old copy of a directory is still needed. It queries the copies' nodes, because
 // policy's record is less precise.
-func (s *Client) CheckOldCopies(ctx context.Context, d api.Directory) {
-	b, err := s.Connect()
+func (c *Client) CheckOldCopies(ctx context.Context, d api.Directory) {
+	b, err := c.Connect()
 	if err != nil {
 		return // the request for the directory has reported the error
 	}
-	ctx, cancel := context.WithTimeout(ctx, s.cfg.Timeouts.OldCopies)
+	ctx, cancel := context.WithTimeout(ctx, c.cfg.Timeouts.OldCopies)
 	defer cancel()
 	for i, old := range d.OldCopies {
 		if old.Needed != "" {

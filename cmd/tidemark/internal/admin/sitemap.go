@@ -14,29 +14,29 @@ import (
 )
 
 // SiteMap returns policy's map of the site. It reads the log if policy does not answer.
-func (s *Client) SiteMap(ctx context.Context) (overview.Map, error) {
-	b, err := s.Connect()
+func (c *Client) SiteMap(ctx context.Context) (overview.Map, error) {
+	b, err := c.Connect()
 	if err != nil {
 		return overview.Map{}, err
 	}
 	m, err := overview.AskMap(ctx, b.Conn())
 	if err != nil {
-		return s.mapWithoutPolicy(ctx, err)
+		return c.mapWithoutPolicy(ctx, err)
 	}
 	return m, nil
 }
 
 // mapWithoutPolicy reads the map from the log if err means that no policy service runs. Otherwise it explains err.
-func (s *Client) mapWithoutPolicy(ctx context.Context, err error) (overview.Map, error) {
-	if err = s.policyError(ctx, api.SiteInfo, err); !IsNoResponder(err) {
+func (c *Client) mapWithoutPolicy(ctx context.Context, err error) (overview.Map, error) {
+	if err = c.policyError(ctx, api.SiteInfo, err); !IsNoResponder(err) {
 		return overview.Map{}, err
 	}
-	return s.readMap(ctx, err)
+	return c.readMap(ctx, err)
 }
 
 // readMap derives policy's map from the log. If the log is unreadable, it returns policyErr.
-func (s *Client) readMap(ctx context.Context, policyErr error) (overview.Map, error) {
-	state, err := s.readState(ctx, policyErr)
+func (c *Client) readMap(ctx context.Context, policyErr error) (overview.Map, error) {
+	state, err := c.readState(ctx, policyErr)
 	if err != nil {
 		return overview.Map{}, err
 	}
@@ -52,8 +52,8 @@ func (s *Client) readMap(ctx context.Context, policyErr error) (overview.Map, er
 	return m, err
 }
 
-func (s *Client) readState(ctx context.Context, policyErr error) (*policy.State, error) {
-	b, err := s.Connect()
+func (c *Client) readState(ctx context.Context, policyErr error) (*policy.State, error) {
+	b, err := c.Connect()
 	if err != nil {
 		return nil, err
 	}
@@ -61,17 +61,17 @@ func (s *Client) readState(ctx context.Context, policyErr error) (*policy.State,
 	if err != nil {
 		return nil, policyErr
 	}
-	s.fromLog = true
+	c.fromLog = true
 	return state, nil
 }
 
 // Instances lists the running services. It reads the log if policy does not answer.
-func (s *Client) Instances(ctx context.Context) ([]api.Instance, error) {
-	site, err := Call[api.Site](ctx, s, api.SiteInfo, api.Nothing{})
+func (c *Client) Instances(ctx context.Context) ([]api.Instance, error) {
+	site, err := Call[api.Site](ctx, c, api.SiteInfo, api.Nothing{})
 	if !IsNoResponder(err) {
 		return site.Instances, err
 	}
-	state, err := s.readState(ctx, err)
+	state, err := c.readState(ctx, err)
 	if err != nil {
 		return nil, err
 	}
@@ -79,8 +79,8 @@ func (s *Client) Instances(ctx context.Context) ([]api.Instance, error) {
 }
 
 // ListDirectories lists the site's directories. It reads the log if policy does not answer.
-func (s *Client) ListDirectories(ctx context.Context, filter api.PoolFilter) ([]api.Directory, error) {
-	b, err := s.Connect()
+func (c *Client) ListDirectories(ctx context.Context, filter api.PoolFilter) ([]api.Directory, error) {
+	b, err := c.Connect()
 	if err != nil {
 		return nil, err
 	}
@@ -89,9 +89,9 @@ func (s *Client) ListDirectories(ctx context.Context, filter api.PoolFilter) ([]
 	case err == nil:
 		return all, nil
 	case !rpc.Nobody(err):
-		return nil, s.policyError(ctx, api.DirectoryList, err)
+		return nil, c.policyError(ctx, api.DirectoryList, err)
 	}
-	state, err := s.readState(ctx, s.policyError(ctx, api.DirectoryList, err))
+	state, err := c.readState(ctx, c.policyError(ctx, api.DirectoryList, err))
 	if err != nil {
 		return nil, err
 	}
@@ -99,25 +99,25 @@ func (s *Client) ListDirectories(ctx context.Context, filter api.PoolFilter) ([]
 }
 
 // Available lists the directories of a pool's peers.
-func (s *Client) Available(ctx context.Context, pool string) (api.Available, error) {
-	b, err := s.Connect()
+func (c *Client) Available(ctx context.Context, pool string) (api.Available, error) {
+	b, err := c.Connect()
 	if err != nil {
 		return api.Available{}, err
 	}
 	found, err := rpc.CallParts[api.Available](ctx, b.Conn(), api.MirrorAvailable, api.PoolFilter{Pool: pool})
 	if err != nil {
-		err = s.policyError(ctx, api.MirrorAvailable, err)
+		err = c.policyError(ctx, api.MirrorAvailable, err)
 	}
 	return found, err
 }
 
 // Directories lists the directories that [POOL[/DIR]] selects. It fails if a named directory does not exist.
-func (s *Client) Directories(ctx context.Context, args []string) ([]api.Directory, error) {
+func (c *Client) Directories(ctx context.Context, args []string) ([]api.Directory, error) {
 	filter, wanted, err := parseFilter(args)
 	if err != nil {
 		return nil, err
 	}
-	all, err := s.ListDirectories(ctx, filter)
+	all, err := c.ListDirectories(ctx, filter)
 	if err != nil {
 		return nil, err
 	}
@@ -134,32 +134,32 @@ func (s *Client) Directories(ctx context.Context, args []string) ([]api.Director
 }
 
 // Contacts returns the state of the contacts between the site and its peers. Release 0.1.0 does not answer.
-func (s *Client) Contacts(ctx context.Context) api.Contacts {
-	ctx, cancel := context.WithTimeout(ctx, s.cfg.Timeouts.Details)
+func (c *Client) Contacts(ctx context.Context) api.Contacts {
+	ctx, cancel := context.WithTimeout(ctx, c.cfg.Timeouts.Details)
 	defer cancel()
-	known, _ := Call[api.Contacts](ctx, s, api.PeerContacts, api.Nothing{}) // best effort: the rest of the output must not wait for it
+	known, _ := Call[api.Contacts](ctx, c, api.PeerContacts, api.Nothing{}) // best effort: the rest of the output must not wait for it
 	return known
 }
 
 // EnsureDirectory creates a directory if there is none of the name.
-func (s *Client) EnsureDirectory(ctx context.Context, name events.DirectoryName) error {
-	_, err := s.Resolve(ctx, name)
+func (c *Client) EnsureDirectory(ctx context.Context, name events.DirectoryName) error {
+	_, err := c.Resolve(ctx, name)
 	if fault.CodeOf(err) == fault.NotFound {
-		_, err = Call[api.Directory](ctx, s, api.DirectoryCreate, name)
+		_, err = Call[api.Directory](ctx, c, api.DirectoryCreate, name)
 	}
 	return err
 }
 
 // SiteNames maps the UUIDs of this site and of a pool's peers to their names. It is empty if the site does not answer.
-func (s *Client) SiteNames(ctx context.Context, pool string) map[string]string {
-	ctx, cancel := context.WithTimeout(ctx, s.cfg.Timeouts.Details)
+func (c *Client) SiteNames(ctx context.Context, pool string) map[string]string {
+	ctx, cancel := context.WithTimeout(ctx, c.cfg.Timeouts.Details)
 	defer cancel()
 	names := map[string]string{}
-	peers, _ := Call[[]api.Peer](ctx, s, api.PeerList, api.Pool{Pool: pool}) // the caller shows UUIDs instead
+	peers, _ := Call[[]api.Peer](ctx, c, api.PeerList, api.Pool{Pool: pool}) // the caller shows UUIDs instead
 	for _, p := range peers {
 		names[p.Peer] = PeerName(p, peers)
 	}
-	if site, err := Call[api.Site](ctx, s, api.SiteInfo, api.Nothing{}); err == nil {
+	if site, err := Call[api.Site](ctx, c, api.SiteInfo, api.Nothing{}); err == nil {
 		names[site.UUID] = site.Name
 	}
 	return names

@@ -29,8 +29,8 @@ type Survey struct {
 
 // Survey collects the state of the site. Unless all is set, a site with more than briefAbove directories gets a brief
 // survey, which may omit the healthy ones.
-func (s *Client) Survey(ctx context.Context, all bool, briefAbove int) (Survey, error) {
-	b, err := s.Connect()
+func (c *Client) Survey(ctx context.Context, all bool, briefAbove int) (Survey, error) {
+	b, err := c.Connect()
 	if err != nil {
 		return Survey{}, err
 	}
@@ -38,7 +38,7 @@ func (s *Client) Survey(ctx context.Context, all bool, briefAbove int) (Survey, 
 	if err == nil {
 		if !all && m.DirectoryCount() > briefAbove {
 			if brief, complete, err := overview.AskBrief(ctx, b.Conn(), m.Site.Instances); complete && err == nil {
-				survey := s.surveyOf(ctx, m, brief.Lines, brief.Reports)
+				survey := c.surveyOf(ctx, m, brief.Lines, brief.Reports)
 				survey.Brief = true
 				return survey, nil
 			}
@@ -46,37 +46,37 @@ func (s *Client) Survey(ctx context.Context, all bool, briefAbove int) (Survey, 
 		m.Directories, err = overview.AskDirectories(ctx, b.Conn())
 	}
 	if err != nil {
-		if m, err = s.mapWithoutPolicy(ctx, err); err != nil {
+		if m, err = c.mapWithoutPolicy(ctx, err); err != nil {
 			return Survey{}, err
 		}
 	}
-	lines, reports := s.lines(ctx, m.Directories, m.Site.Instances)
-	survey := s.surveyOf(ctx, m, lines, reports)
+	lines, reports := c.lines(ctx, m.Directories, m.Site.Instances)
+	survey := c.surveyOf(ctx, m, lines, reports)
 	survey.Brief = !all && len(m.Directories) > briefAbove
 	return survey, nil
 }
 
-func (s *Client) surveyOf(ctx context.Context, m overview.Map, lines []overview.Line, reports overview.Reports) Survey {
-	nodes := s.nodeReports(ctx)
+func (c *Client) surveyOf(ctx context.Context, m overview.Map, lines []overview.Line, reports overview.Reports) Survey {
+	nodes := c.nodeReports(ctx)
 	now := time.Now()
-	shared := overview.SharedWorries(lines, m.Pools, s.Contacts(ctx), now)
-	warnings := slices.Concat(reports.Worries(), m.Worries(now), shared, nodes.warnings(), s.serverWarnings(ctx), logWarnings(s.logInfo(ctx)))
-	return Survey{Map: m, Lines: lines, Certificates: nodes.certificates, Warnings: warnings, WorstLag: reports.WorstLag, FromLog: s.fromLog}
+	shared := overview.SharedWorries(lines, m.Pools, c.Contacts(ctx), now)
+	warnings := slices.Concat(reports.Worries(), m.Worries(now), shared, nodes.warnings(), c.serverWarnings(ctx), logWarnings(c.logInfo(ctx)))
+	return Survey{Map: m, Lines: lines, Certificates: nodes.certificates, Warnings: warnings, WorstLag: reports.WorstLag, FromLog: c.fromLog}
 }
 
 // MirrorStates returns the state of the directories that [POOL[/DIR]] selects.
-func (s *Client) MirrorStates(ctx context.Context, args []string) ([]overview.Mirror, error) {
-	dirs, err := s.Directories(ctx, args)
+func (c *Client) MirrorStates(ctx context.Context, args []string) ([]overview.Mirror, error) {
+	dirs, err := c.Directories(ctx, args)
 	if err != nil {
 		return nil, err
 	}
 	var instances []api.Instance
 	if len(dirs) > 1 {
-		if site, err := Call[api.Site](ctx, s, api.SiteInfo, api.Nothing{}); err == nil {
+		if site, err := Call[api.Site](ctx, c, api.SiteInfo, api.Nothing{}); err == nil {
 			instances = site.Instances
 		}
 	}
-	lines, _ := s.lines(ctx, dirs, instances)
+	lines, _ := c.lines(ctx, dirs, instances)
 	states := make([]overview.Mirror, len(lines))
 	for i, l := range lines {
 		states[i] = l.Mirror
@@ -89,9 +89,9 @@ var errNodeHangs = errors.New("the node that holds it does not answer")
 
 // lines returns the state of each directory from the hosts' reports, and queries the directories that no report covers
 // one by one. Without instances it requests no reports.
-func (s *Client) lines(ctx context.Context, directories []api.Directory, instances []api.Instance) ([]overview.Line, overview.Reports) {
+func (c *Client) lines(ctx context.Context, directories []api.Directory, instances []api.Instance) ([]overview.Line, overview.Reports) {
 	var reports overview.Reports
-	if b, err := s.Connect(); err == nil && len(instances) > 0 {
+	if b, err := c.Connect(); err == nil && len(instances) > 0 {
 		reports = overview.AskHolders(ctx, b.Conn(), instances, false)
 	}
 	lines := reports.Lines(directories)
@@ -106,7 +106,7 @@ func (s *Client) lines(ctx context.Context, directories []api.Directory, instanc
 			missing, at = append(missing, d), append(at, i)
 		}
 	}
-	for i, a := range CallHosts[api.Status](ctx, s, missing, api.DirectoryStatus) {
+	for i, a := range CallHosts[api.Status](ctx, c, missing, api.DirectoryStatus) {
 		if a.Err != nil {
 			lines[at[i]].Mirror = unhostedState(a.Directory, a.Err)
 			continue
@@ -129,12 +129,12 @@ type nodeReports struct {
 }
 
 // nodeReports queries all processes concurrently. An unresponsive process is reported separately.
-func (s *Client) nodeReports(ctx context.Context) (r nodeReports) {
-	b, err := s.Connect()
+func (c *Client) nodeReports(ctx context.Context) (r nodeReports) {
+	b, err := c.Connect()
 	if err != nil {
 		return r
 	}
-	ctx, cancel := context.WithTimeout(ctx, s.cfg.Timeouts.Details)
+	ctx, cancel := context.WithTimeout(ctx, c.cfg.Timeouts.Details)
 	defer cancel()
 	certificates := make(chan [][]api.Certificate, 1)
 	go func() {
@@ -142,7 +142,7 @@ func (s *Client) nodeReports(ctx context.Context) (r nodeReports) {
 		certificates <- all
 	}()
 	damaged := make(chan []api.DamagedBlocks, 1)
-	go func() { damaged <- s.damagedBlocks(ctx, b.Conn()) }()
+	go func() { damaged <- c.damagedBlocks(ctx, b.Conn()) }()
 	r.access, _ = rpc.CallEach[api.Guests](ctx, b.Conn(), api.GuestsCompare, api.Nothing{})
 	r.certificates, r.damaged = slices.Concat(<-certificates...), <-damaged
 	return r
@@ -177,7 +177,7 @@ func restoreWarnings(all []api.Guests) []overview.Warning {
 	for _, g := range all {
 		if g.Restored {
 			found = append(found, overview.Warning{Rank: overview.Grave, Attention: overview.Attention{
-				What: g.Node, Message: fmt.Sprintf("the site is older than it was, as after a backup was restored: %d who may come in differ", len(g.Changes)),
+				What: g.Node, Message: fmt.Sprintf("the site is older than it was, as after a backup was restored: %d peers, tokens or keys differ", len(g.Changes)),
 				Do: "tidemark access compare",
 			}})
 		}
@@ -186,8 +186,8 @@ func restoreWarnings(all []api.Guests) []overview.Warning {
 }
 
 // damagedBlocks queries each embedded NATS server. It skips an external server, whose users may lack the permission.
-func (s *Client) damagedBlocks(ctx context.Context, conn *nats.Conn) []api.DamagedBlocks {
-	if s.logInfo(ctx).Sync == "" {
+func (c *Client) damagedBlocks(ctx context.Context, conn *nats.Conn) []api.DamagedBlocks {
+	if c.logInfo(ctx).Sync == "" {
 		return nil
 	}
 	all, _ := rpc.CallEach[api.DamagedBlocks](ctx, conn, api.LogDamaged, api.Nothing{}) // earlier releases do not answer
@@ -208,13 +208,13 @@ func damagedBlockWarnings(all []api.DamagedBlocks) (found []overview.Warning) {
 
 // serverWarnings reports the cluster's NATS servers that run but do not vote or catch up, and the stores that they have
 // moved away.
-func (s *Client) serverWarnings(ctx context.Context) []overview.Warning {
-	if !s.InEmbeddedCluster() {
+func (c *Client) serverWarnings(ctx context.Context) []overview.Warning {
+	if !c.InEmbeddedCluster() {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, s.cfg.Timeouts.Details)
+	ctx, cancel := context.WithTimeout(ctx, c.cfg.Timeouts.Details)
 	defer cancel()
-	all, _ := rpc.Call[api.Servers](ctx, s.bus.Conn(), api.ServerList, api.ServerListRequest{Troubles: true}) // an unresponsive node is reported separately
+	all, _ := rpc.Call[api.Servers](ctx, c.bus.Conn(), api.ServerList, api.ServerListRequest{Troubles: true}) // an unresponsive node is reported separately
 	return troubleWarnings(all.Troubles)
 }
 
@@ -250,17 +250,17 @@ const (
 
 // logInfo returns the state of the site's embedded NATS server, requested once per client. It returns the zero value
 // for an external server, and for an unresponsive one, which is reported separately.
-func (s *Client) logInfo(ctx context.Context) api.LogInfoReply {
-	s.logInfoOnce.Do(func() {
-		b, err := s.Connect()
+func (c *Client) logInfo(ctx context.Context) api.LogInfoReply {
+	c.logInfoOnce.Do(func() {
+		b, err := c.Connect()
 		if err != nil {
 			return
 		}
 		ctx, cancel := context.WithTimeout(ctx, logInfoTimeout)
 		defer cancel()
-		s.logInfoReply, _ = rpc.Call[api.LogInfoReply](ctx, b.Conn(), api.LogInfo, api.Nothing{})
+		c.logInfoReply, _ = rpc.Call[api.LogInfoReply](ctx, b.Conn(), api.LogInfo, api.Nothing{})
 	})
-	return s.logInfoReply
+	return c.logInfoReply
 }
 
 // logWarnings warns if the embedded NATS server is running out of connections or disk space, or has refused a front
@@ -271,14 +271,14 @@ func logWarnings(info api.LogInfoReply) []overview.Warning {
 		found = append(found, overview.Warning{Rank: overview.Grave, Attention: overview.Attention{What: "nats", Message: message, Do: do}})
 	}
 	if info.FullDisk != "" {
-		warn(info.FullDisk+"; nothing starts, and nothing changes", "make room on that disk, or enlarge it")
+		warn(info.FullDisk+"; nothing starts, and nothing changes", "free space on that disk, or enlarge it")
 	}
 	for _, file := range info.RefusedFrontLogs {
 		warn("a front log was refused, and its last writes are in no image: "+file,
 			"look at them with `tidemark decode < FILE` on the host of NATS, then remove the file")
 	}
 	if info.ConnectionsMax > 0 && 100*info.Connections >= connectionsWarnPercent*info.ConnectionsMax {
-		warn(fmt.Sprintf("%d of the %d connections that NATS may have are in use; beyond them nobody gets in", info.Connections, info.ConnectionsMax),
+		warn(fmt.Sprintf("%d of the %d connections that NATS may have are in use; further connections are refused", info.Connections, info.ConnectionsMax),
 			"end some, or let the process open more files")
 	}
 	return found

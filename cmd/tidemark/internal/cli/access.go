@@ -176,7 +176,7 @@ func newAccessCompare(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "compare", Short: "Show how a restored backup changed access to the site", Args: takes(0, 0),
 		Long: `Restoring a backup also restores the peers, tokens and keys that were removed
-after it was taken. Each process that runs the policy service records who has
+after it was taken. Each process that runs the policy service records which users have
 access in a file beside its data folder, and detects a restore when it starts.
 This command shows the differences and how to undo them. --accept confirms the
 current state.`,
@@ -194,7 +194,7 @@ current state.`,
 				return err
 			}
 			if len(all) == 0 {
-				return fault.New(fault.Timeout, "nobody compares: is `tidemark serve` with the policy service running at %s?", redact.URL(s.URL()))
+				return fault.New(fault.Timeout, "no process answers: is `tidemark serve` with the policy service running at %s?", redact.URL(s.URL()))
 			}
 			return c.Show(term.List(all), func(t *term.Table) { guestRows(t, s.URL(), all) })
 		}),
@@ -310,7 +310,7 @@ func (u *followedUsers) reload() error {
 		return fault.New(fault.Usage, "--reload %s holds no process id", u.pidFile)
 	}
 	if err := syscall.Kill(id, syscall.SIGHUP); err != nil && !errors.Is(err, syscall.ESRCH) {
-		return fmt.Errorf("have the NATS server read its users: %w", err)
+		return fmt.Errorf("reload the NATS server: %w", err)
 	}
 	return nil
 }

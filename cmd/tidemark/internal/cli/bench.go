@@ -157,7 +157,7 @@ and nbdkit (its file plugin) in a folder of their own under --dir, and drives ea
 turn with fio's nbd engine over a unix socket. A server that is not installed is left
 out. Rates are medians of the rounds, ratios are medians of the rounds' ratios.
 
-All images have the same size and are filled first, so nobody reads holes. Rows of 4 KiB
+All images have the same size and are filled first, so no run reads holes. Rows of 4 KiB
 and of 128 KiB get fresh servers, filled with writes of that size, which shapes the page
 cache. Each round begins with the next server. After each run the server settles, before
 the next one is measured: it answers a flush, Tidemark takes a checkpoint, the process

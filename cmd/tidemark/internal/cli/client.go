@@ -98,7 +98,7 @@ func newClientEvict(c *cli) *cobra.Command {
 		Long: `Closes all images that a client has open, and no recovery waits for it any more.
 CLIENT is an id or a name. Without it, all clients that are away are evicted.
 
-The guests of an evicted client get errors until they open their images anew.
+The guests of an evicted client get errors until they reopen their images.
 Writes that it has not delivered are refused when it returns, and kept in a
 conflict image. With -o json, prints the clients as they were before.`,
 		RunE: requestClients(c, dismissClients(c, api.ClientEvict, "evicted", "no client is away: name one to evict it while it is connected",

@@ -135,7 +135,7 @@ func createClone(ctx context.Context, c *cli, s *admin.Client, source, name even
 func awaitClone(ctx context.Context, c *cli, s *admin.Client, d api.Directory) (api.Directory, error) {
 	bar := c.Progress()
 	defer bar.End()
-	for ok := time.Now(); d.State != overview.Mapped && d.Error == ""; {
+	for lastProgress := time.Now(); d.State != overview.Mapped && d.Error == ""; {
 		if bar.Stage() == "" {
 			bar.Begin("building " + d.Name)
 		}
@@ -151,9 +151,9 @@ func awaitClone(ctx context.Context, c *cli, s *admin.Client, d api.Directory) (
 		case err == nil && now.State == overview.Stalled:
 			err = fault.New(fault.Timeout, "%s", now.Reason)
 		case err == nil:
-			d, ok = now, time.Now()
+			d, lastProgress = now, time.Now()
 		}
-		if err != nil && time.Since(ok) >= c.timeout {
+		if err != nil && time.Since(lastProgress) >= c.timeout {
 			return d, err
 		}
 	}

@@ -46,7 +46,7 @@ func newClusterSet(c *cli) *cobra.Command {
 	var soft, softMaster string
 	var wait bool
 	cmd := &cobra.Command{
-		Use: "set POOL/DIR", Short: "Say how many copies a directory has at the site's nodes", Args: takes(1, 1),
+		Use: "set POOL/DIR", Short: "Set how many copies a directory has at the site's nodes", Args: takes(1, 1),
 		Long: `Gives a directory copies at several nodes, in different zones where there are enough.
 
 One master is the owner, and serves the images; another takes over when it dies. Writes need a
@@ -57,14 +57,14 @@ The soft master is such a copy too, and its exports take writes even without a q
 keeps them until the owner can be reached. Where another has written to the same object meanwhile
 they are refused, and kept as a conflict image. After --soft-master '' the node delivers the rest.
 
-What you leave out stays as it is. The command returns when the wish is stored; the copies are then
+What you leave out stays as it is. The command returns when the setting is stored; the copies are then
 made in the background, and a new master votes once its copy is complete.`,
 	}
 	cmd.Flags().IntVar(&masters, "masters", 0, "copies that vote and can take over, the owner among them")
 	cmd.Flags().IntVar(&slaves, "slaves", 0, "copies that only follow")
 	cmd.Flags().StringVar(&soft, "soft-slave", "", "the `NODE` that has one more copy, which is read there however old it is; '': none")
 	cmd.Flags().StringVar(&softMaster, "soft-master", "", "the `NODE` that has one more copy, which is written there without a quorum; '': none")
-	cmd.Flags().BoolVar(&wait, "wait", false, "return when all copies are there and sound, at most after --timeout")
+	cmd.Flags().BoolVar(&wait, "wait", false, "return when all copies are complete and healthy, at most after --timeout")
 	cmd.RunE = c.requestDirectory(func(ctx context.Context, s *admin.Client, name events.DirectoryName) error {
 		request := api.ClusterSettings{DirectoryName: name}
 		if cmd.Flags().Changed("masters") {
@@ -117,13 +117,13 @@ func awaitCopies(ctx context.Context, s *admin.Client, name events.DirectoryName
 		return last, nil
 	}
 	return last, fault.New(fault.Timeout, "the copies of %s are set, and not all there yet (%s): `%s` shows how far they are",
-		name, cmp.Or(last.Reason, last.Pending, "not all are sound"), hints.Command("cluster", "status", name.String()))
+		name, cmp.Or(last.Reason, last.Pending, "not all are healthy"), hints.Command("cluster", "status", name.String()))
 }
 
 func newClusterStatus(c *cli) *cobra.Command {
 	return &cobra.Command{
 		Use: "status POOL/DIR", Short: "Show a directory's copies at the site's nodes, and what they agree on", Args: takes(1, 1),
-		Long: `Asks each copy where it stands, and applies the quorum rule to the answers.
+		Long: `Queries the position of each copy, and applies the quorum rule to the answers.
 
 The quorum position is the highest that a majority of the masters holds, and the focus the first
 master that stands just there. A copy is sound, absent (its first sync has not ended), faulty,

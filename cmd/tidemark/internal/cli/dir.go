@@ -143,7 +143,7 @@ func (c *cli) directoryInfo(ctx context.Context, s *admin.Client, name events.Di
 			t.Row("limit:", limitOf(d.Following))
 		}
 		if info.Host == nil {
-			t.Row("holder:", "nobody answers", d.Error)
+			t.Row("holder:", "no answer", d.Error)
 			return
 		}
 		t.Row("state:", status.State, status.Error)

@@ -79,7 +79,7 @@ func TestCommandsToAFailedDirectoryTellItsError(t *testing.T) {
 	site = startServe(t, "--data", data, "--node", "n1")
 	for _, args := range [][]string{{"image", "info", "vms/db/disk"}, {"image", "resize", "vms/db/disk", "--size", "2MiB"}, {"image", "list", "vms/db"}} {
 		code, messages := run(args...)
-		if code != 5 || !strings.Contains(messages, "a file of layer 1 is missing") || strings.Contains(messages, "nobody") {
+		if code != 5 || !strings.Contains(messages, "a file of layer 1 is missing") || strings.Contains(messages, "no node hosts") || strings.Contains(messages, "no service answers") {
 			t.Errorf("%v: exit code %d: %s", args, code, messages)
 		}
 	}

@@ -158,7 +158,7 @@ func (p *streamPrinter) read(parent context.Context, b *bus.Bus, stream string) 
 		case errors.As(err, &gap) && gap.Got > from:
 			from = gap.Got
 		case parent.Err() == nil && ctx.Err() != nil:
-			return fault.New(fault.Timeout, "stream %s: its end did not come", stream)
+			return fault.New(fault.Timeout, "stream %s: timed out before its last message", stream)
 		default:
 			return err
 		}

@@ -43,7 +43,7 @@ func newMirrorPromote(c *cli) *cobra.Command {
 		Use: "promote POOL[/DIR]", Short: "Make this site the primary of a directory, or of all that it follows of a pool", Args: takes(1, 1),
 		Long: `Promote makes this site the primary of a directory. It is refused while another site
 is primary, or has anything of the directory that has not arrived here; with --force it
-is not, and what that loses is said first. POOL alone means every replica of the pool,
+is not, and the loss is printed first. POOL alone means every replica of the pool,
 and POOL/ the pool's root directory.`,
 	}
 	cmd.Flags().BoolVar(&force, "force", false, "do so although the present primary has not given it up (it may hold writes that are then refused)")

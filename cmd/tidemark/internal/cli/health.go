@@ -95,7 +95,7 @@ func fetchHealth(ctx context.Context, url string) ([]partHealth, error) {
 func unreachable(url string, err error) error {
 	var refused *net.OpError
 	if errors.As(err, &refused) && refused.Op == "dial" {
-		return fault.New(fault.Timeout, "nobody answers at %s: does `tidemark serve` run with --http there?", url)
+		return fault.New(fault.Timeout, "no process answers at %s: does `tidemark serve` run with --http there?", url)
 	}
 	return fault.New(fault.Timeout, "ask %s: %w", url, err)
 }

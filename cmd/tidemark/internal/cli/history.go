@@ -62,11 +62,11 @@ func newHistorySet(c *cli) *cobra.Command {
 	var keep flagvalue.Retention
 	var keepBytes uint64
 	cmd := &cobra.Command{
-		Use: "set POOL/DIR", Short: "Say how long a directory's past is kept", Args: takes(1, 1),
-		Long: `From now on every copy of the directory keeps its past for --keep, so that any
-moment in it can be reached. The history has room of its own: when that runs
+		Use: "set POOL/DIR", Short: "Set how long a directory's history is kept", Args: takes(1, 1),
+		Long: `From now on every copy of the directory keeps its history for --keep, so that any
+moment in it can be reached. The history has space of its own: when that runs
 out, the oldest moments go, after an alarm. Marks and snapshots never go for
-room. What is not given stays as it is.`,
+space. Settings that are not given stay unchanged.`,
 	}
 	cmd.Flags().Var(&keep, "keep", "how far back, like 48h or 7d; 0 or off: keep no history")
 	cmd.Flags().Var((*flagvalue.Offset)(&keepBytes), "keep-bytes", "the most that the history may take, like 100GiB; 0: what the disk can spare")
@@ -247,7 +247,7 @@ func markRows(t *term.Table, marks ...api.NamedMoment) {
 
 func newRestore(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "restore POOL/DIR --at MOMENT", Short: "Put a directory back to a moment of its past", Args: takes(1, 1),
+		Use: "restore POOL/DIR --at MOMENT", Short: "Restore a directory to a moment of its history", Args: takes(1, 1),
 		Long: `Puts all images of a directory back to one moment, and waits until that is done.
 The directory takes no writes meanwhile. Replicas follow. Snapshots made since
 stay, and what was undone can be reached as long as the history keeps it.

@@ -28,7 +28,7 @@ func TestHealth(t *testing.T) {
 			}
 		}
 	}
-	if code, _, messages := tidemark(t, "", "health", "--http", sitetest.FreeAddress(t)); code != 6 || !strings.Contains(messages, "nobody answers") {
+	if code, _, messages := tidemark(t, "", "health", "--http", sitetest.FreeAddress(t)); code != 6 || !strings.Contains(messages, "no process answers") {
 		t.Errorf("nobody there: exit code %d: %s", code, messages)
 	}
 	if code, _, messages := tidemark(t, "", "health", "--http", "8080"); code != 2 {
@@ -60,10 +60,10 @@ func TestServiceManagerIsTold(t *testing.T) {
 	if err := manager.SetReadDeadline(time.Now().Add(testTimeout)); err != nil {
 		t.Fatal(err)
 	}
-	ok := make([]byte, 64)
-	n, err := manager.Read(ok)
-	if err != nil || string(ok[:n]) != "READY=1" {
-		t.Errorf("the service manager hears %q, %v", ok[:n], err)
+	received := make([]byte, 64)
+	n, err := manager.Read(received)
+	if err != nil || string(received[:n]) != "READY=1" {
+		t.Errorf("the service manager hears %q, %v", received[:n], err)
 	}
 	if code := s.stop(t); code != 0 {
 		t.Errorf("serve ended with %d: %s", code, s.log)

@@ -27,8 +27,8 @@ import (
 func newJob(c *cli) *cobra.Command {
 	cmd := group("job", "Watch and steer long work on images and directories",
 		newJobList(c), newJobInfo(c), newJobWait(c), newJobPivot(c), newJobCancel(c),
-		newJobVerb(c, events.JobPause, "Let a job rest until it is resumed"),
-		newJobVerb(c, events.JobResume, "Let a paused job go on"), newJobLimit(c))
+		newJobVerb(c, events.JobPause, "Pause a job until it is resumed"),
+		newJobVerb(c, events.JobResume, "Resume a paused job"), newJobLimit(c))
 	cmd.Long = `A commit and a flatten are jobs of an image; a restore, a first sync, a resync
 and a verification are jobs of a directory. A job outlives the command that
 started it, and a restart. One that has ended stays listed for 7 days.
@@ -145,7 +145,7 @@ func newJobPivot(c *cli) *cobra.Command {
 	return endingCommand(c, &api.JobVerbRequest{Verb: events.JobPivot}, &cobra.Command{
 		Use: "pivot POOL/DIR/IMAGE", Short: "End a ready commit: the clone takes its parent's place",
 		Long: `Ends an active commit that is ready. The clone takes the names and snapshots of
-its parent and loses its own names. Whoever has it open notices nothing.`,
+its parent and loses its own names. Clients that have it open notice nothing.`,
 	})
 }
 
@@ -341,9 +341,9 @@ func (c *cli) awaitJob(ctx context.Context, s *admin.Client, d api.Directory, jo
 func followJob(ctx context.Context, c *cli, s *admin.Client, d api.Directory, job api.Job, until ...events.JobState) (api.Job, error) {
 	bar := c.Progress()
 	defer bar.End()
-	ok := time.Now()
+	lastReport := time.Now()
 	onProgress := func(p rpc.Progress) {
-		if ok = time.Now(); p.BytesTotal > 0 {
+		if lastReport = time.Now(); p.BytesTotal > 0 {
 			bar.Update(p.Bytes, p.BytesTotal)
 		}
 	}
@@ -360,14 +360,14 @@ func followJob(ctx context.Context, c *cli, s *admin.Client, d api.Directory, jo
 		now, err := admin.CallLongOnce[api.Job](ctx, s, d, min(c.timeout, jobSilenceTimeout), api.JobWait, api.JobRequest{Image: job.Image, ID: job.ID}, onProgress)
 		switch {
 		case err == nil:
-			job, ok = now, time.Now()
+			job, lastReport = now, time.Now()
 		case ctx.Err() != nil:
 			return job, stillRunningError(job, errors.New("interrupted"))
 		case !isTransient(err):
 			return job, err
-		case time.Since(ok) >= c.timeout:
+		case time.Since(lastReport) >= c.timeout:
 			if fault.CodeOf(err) == fault.Timeout && !admin.IsNoResponder(err) { // the original error is about subjects and buffers
-				err = fault.New(fault.Timeout, "the holder of directory %s has said nothing for %s", d.Name, c.timeout)
+				err = fault.New(fault.Timeout, "the host of directory %s has reported no progress for %s", d.Name, c.timeout)
 			}
 			return job, stillRunningError(job, err)
 		}

@@ -216,7 +216,7 @@ func (c *cli) journalSet(ctx context.Context, s *admin.Client, r api.JournalSetR
 		j, err := admin.Retry(ctx, s, func() (api.Journal, error) {
 			j, err := admin.CallHost[api.Journal](ctx, s, api.Directory{ID: set.Directory, Name: r.String()}, api.JournalInfo, api.Nothing{})
 			if err == nil && (j.Set == nil || j.Set.At < set.At || j.Settling) {
-				err = fault.New(fault.NotReady, "its primary has not heard of it yet")
+				err = fault.New(fault.NotReady, "its primary has not applied it yet")
 			}
 			return j, err
 		})
@@ -224,7 +224,7 @@ func (c *cli) journalSet(ctx context.Context, s *admin.Client, r api.JournalSetR
 		case err != nil:
 			c.Infof("the settings are kept, and not known to be in force yet: %v", err)
 		case j.LimitRefused != "":
-			return fault.New(fault.NoSpace, "the journal of %s keeps its limit of %s, because there is no room for the one that is set: %s",
+			return fault.New(fault.NoSpace, "the journal of %s keeps its limit of %s, because there is no space for the new one: %s",
 				r.DirectoryName, overview.Size(j.BytesLimit), j.LimitRefused)
 		}
 	}
@@ -308,7 +308,7 @@ func parseBytes(text string) (int64, error) {
 func parsePositiveDuration(text string) (time.Duration, error) {
 	d, err := parseDurationOrNone(text)
 	if err == nil && d < 0 {
-		err = fmt.Errorf("duration %q: it is more than nothing", text)
+		err = fmt.Errorf("duration %q: it must be more than zero", text)
 	}
 	return d, err
 }
@@ -317,7 +317,7 @@ func parseDurationOrNone(text string) (time.Duration, error) {
 	d, err := flagvalue.ParseDuration(text)
 	switch {
 	case err == nil && d < 0:
-		return 0, fmt.Errorf("duration %q: it is not negative", text)
+		return 0, fmt.Errorf("duration %q: it must not be negative", text)
 	case d == 0:
 		return -1, err
 	}
@@ -449,13 +449,13 @@ func (c *cli) resetLocal(ctx context.Context, name events.DirectoryName) error {
 func resetLossText(l api.JournalLost) string {
 	var parts []string
 	if l.Lost {
-		parts = append(parts, fmt.Sprintf("gives up what was written behind %v, up to %v at least: the images go on as disks do that lost power there", l.After, l.Until))
+		parts = append(parts, fmt.Sprintf("gives up what was written after %v, up to %v at least: the images continue like disks that lost power there", l.After, l.Until))
 	}
 	if l.Messages > 0 {
 		parts = append(parts, fmt.Sprintf("takes %s of history, since %s, out of the journal", overview.Size(l.Bytes), l.Since.Time().Format(time.RFC3339)))
 	}
 	if len(l.Clients) > 0 {
-		parts = append(parts, "to be copied anew: "+strings.Join(l.Clients, ", "))
+		parts = append(parts, "needing a resync: "+strings.Join(l.Clients, ", "))
 	}
 	if len(parts) == 0 {
 		return "gives nothing up"

@@ -82,12 +82,12 @@ func (c *cli) mend(ctx context.Context, data string, yes bool) error {
 		if err := c.showRepair(result); err != nil {
 			return err
 		}
-		if !c.Confirm("Make the streams anew?") {
-			return fault.New(fault.NotReady, "nothing was changed: --yes makes the streams anew")
+		if !c.Confirm("Rebuild the streams?") {
+			return fault.New(fault.NotReady, "nothing was changed: --yes rebuilds the streams")
 		}
 	}
 	if err := plan.CarryOut(ctx, cfg); err != nil {
-		return fmt.Errorf("make streams anew: %w", err)
+		return fmt.Errorf("rebuild streams: %w", err)
 	}
 	result.Done = true
 	c.Infof("done; what was replaced is kept in folders called aside")

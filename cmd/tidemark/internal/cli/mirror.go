@@ -121,10 +121,10 @@ func (c *cli) follow(ctx context.Context, s *admin.Client, request api.Track) er
 	}
 	available := hints.SaidTo(c.natsURL, hints.Command("mirror", "available", request.Pool))
 	if tree.Troubled > 0 {
-		c.Infof("not followed, though they lie there: %d (`%s` says why)", tree.Troubled, available)
+		c.Infof("in that tree but not followed: %d (`%s` says why)", tree.Troubled, available)
 	}
 	if len(tree.Silent) > 0 {
-		c.Infof("not asked, and followed when it answers: site %s (`%s` says why)", strings.Join(tree.Silent, ", site "), available)
+		c.Infof("not reached, and followed when it answers: site %s (`%s` says why)", strings.Join(tree.Silent, ", site "), available)
 	}
 	return c.Show(tree, func(t *term.Table) { treeRows(t, tree) })
 }
@@ -153,7 +153,7 @@ func treeRows(t *term.Table, trees ...api.Tree) {
 
 func newMirrorAvailable(c *cli) *cobra.Command {
 	return &cobra.Command{
-		Use: "available POOL", Short: "List the directories of other sites, and who follows them", Args: takes(1, 1),
+		Use: "available POOL", Short: "List the directories of other sites, and the sites that follow them", Args: takes(1, 1),
 		Long: `Lists the directories of a pool's peers: where each is primary, which sites have
 a replica, and why this site has none. The list relies on the peers that answer.
 A peer that does not answer is listed with the reason.`,
@@ -202,7 +202,7 @@ func localStateText(d api.AvailableDirectory) string {
 
 func newMirrorStatus(c *cli) *cobra.Command {
 	return &cobra.Command{
-		Use: "status [POOL[/DIR]]", Short: "Show who is primary, and how far replicas are behind", Args: takes(0, 1),
+		Use: "status [POOL[/DIR]]", Short: "Show each directory's primary, and how far replicas lag", Args: takes(0, 1),
 		Long: `Status shows each directory as this site sees it, in one of these states:
 
   ready         a primary that takes writes; in JSON: stopped, and its description
@@ -219,8 +219,8 @@ func newMirrorStatus(c *cli) *cobra.Command {
 
 A primary that is set to be synchronous is also synchronous, waiting (its flushes do) or degraded.
 
-Behind are the entries and bytes that were logged at the primary when it was last heard,
-and the seconds since this copy was level with it, which go on while it is not heard.
+BEHIND has the entries and bytes that the primary had logged at the last contact. SECONDS is
+the time since this copy was last up to date, which keeps growing while there is no contact.
 A first sync or a resync shows what is copied, how fast, and how long the rest takes.`,
 		RunE: c.request(func(ctx context.Context, s *admin.Client, args []string) error {
 			states, err := s.MirrorStates(ctx, args)
@@ -260,7 +260,7 @@ func remark(m overview.Mirror) string {
 // splitRows describes a split brain, below the table of directories.
 func splitRows(t *term.Table, directory string, s *api.Split) {
 	t.Gap()
-	t.Row(fmt.Sprintf("%s: split brain with %s, parted %s", directory, s.Peer, overview.PartedAt(s)))
+	t.Row(fmt.Sprintf("%s: split brain with %s, diverged %s", directory, s.Peer, overview.PartedAt(s)))
 	t.Row("SITE", "PRIMARY", "STANDS AT", "ENTRIES SINCE", "BYTES SINCE", "OBJECTS CHANGED", "FIRST TAG SINCE")
 	for _, side := range []api.SplitSide{s.Ours, s.Theirs} {
 		t.Row(side.Site, yesNo(side.Primary), side.End, side.Entries, overview.Size(side.Bytes), side.Objects, firstTag(side))
@@ -293,8 +293,8 @@ func newMirrorSet(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "set POOL/DIR", Short: "Change how a directory is mirrored", Args: takes(1, 1),
 	}
-	flagvalue.DurationVar(cmd.Flags(), &delay, "delay", 0, "keep the replica this far behind its primary; 0s: no delay")
-	flagvalue.DurationVar(cmd.Flags(), &target, "target-rpo", 0, "raise an alarm when the replica is further behind than this; 0s: never")
+	flagvalue.DurationVar(cmd.Flags(), &delay, "delay", 0, "make the replica lag its primary by this much; 0s: no delay")
+	flagvalue.DurationVar(cmd.Flags(), &target, "target-rpo", 0, "raise an alarm when the replica lags by more than this; 0s: never")
 	cmd.Flags().Var(&limit, "limit", "bytes per second that a first sync or resync may fetch, like 10MiB; 0: no bound")
 	cmd.Flags().BoolVar(&resync, "auto-resync", false, "resync automatically if the source has trimmed entries that the replica needs, and the replica has no changes of its own")
 	flagvalue.DurationVar(cmd.Flags(), &removed, "keep-removed", 0, "how long an image that was removed at the primary can be restored here, like 7d; 0s: not at all")
@@ -422,7 +422,7 @@ func (c *cli) awaitSynchrony(ctx context.Context, s *admin.Client, d api.Directo
 			now = *status.Synchronous
 		}
 		if err == nil && (now.WhenAway != d.WhenAway || now.Starting) {
-			err = fault.New(fault.NotReady, "its primary has not taken it up yet")
+			err = fault.New(fault.NotReady, "its primary has not applied it yet")
 		}
 		return status, err
 	})
@@ -497,7 +497,7 @@ func verifiedError(directory string, v api.Verified) error {
 	if left == 0 {
 		return nil
 	}
-	return fault.New(fault.Corrupt, "directory %s: %d of %d differences to the source are left; `%s` mends what can be mended, `%s` the rest",
+	return fault.New(fault.Corrupt, "directory %s: %d of %d differences to the source are left; `%s` repairs what it can, `%s` the rest",
 		directory, left, v.MismatchesTotal, hints.Command("mirror", "verify", "--repair", directory), hints.Command("mirror", "resync", directory))
 }
 

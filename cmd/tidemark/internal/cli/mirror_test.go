@@ -230,7 +230,7 @@ func TestSplitBrainIsShown(t *testing.T) {
 		t.Fatal(err)
 	}
 	want := `
-vms/a: split brain with west, parted at 4097.3 (2027-01-15T08:00:00Z)
+vms/a: split brain with west, diverged at 4097.3 (2027-01-15T08:00:00Z)
 SITE  PRIMARY  STANDS AT  ENTRIES SINCE  BYTES SINCE  OBJECTS CHANGED  FIRST TAG SINCE
 east  yes      4097.35    32             8MiB         2                -
 west  yes      8194.1     1              100B         1                8194 forced by west at 2027-01-15T08:00:00Z

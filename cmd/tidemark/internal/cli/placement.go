@@ -74,7 +74,7 @@ func newMirrorDiscard(c *cli) *cobra.Command {
 	var node string
 	cmd := &cobra.Command{
 		Use: "discard POOL/DIR --node NODE", Short: "Delete the copy that a node kept when a replica left it", Args: takes(1, 1),
-		Long: `A replica that moves to another node leaves its old copy behind. That is the
+		Long: `A replica that moves to another node leaves its old copy there. That is the
 only complete copy until the new one has synced, and it is reused if the replica
 moves back. It takes space until you discard it or remove the directory.
 'tidemark mirror dirmap' lists old copies.

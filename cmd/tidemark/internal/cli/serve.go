@@ -34,7 +34,7 @@ Every flag can also be set in a --config file: see 'tidemark help config'.
 
 SIGTERM or SIGINT stops it in order: no new NBD requests, then the services, then NATS.
 When it exits with 0, everything that was acknowledged is safe. A part that does not
-stop in time (NBD 15s, each service 30s, NATS 30s) is left behind, and the exit code
+stop in time (NBD 15s, each service 30s, NATS 30s) is abandoned, and the exit code
 is 1. A second signal ends the process at once, with 1.`,
 		Args: takes(0, 0),
 	}
@@ -147,7 +147,7 @@ func (s *settings) variableFor(key string, file config.File) string {
 	return envOr(config.Variable(key), "")
 }
 
-// resolve loads and validates the configuration. Its errors say where the wrong value was set.
+// resolve loads and validates the configuration. Its errors name where the wrong value was set.
 func (s *settings) resolve(c *cli, cmd *cobra.Command, args []string) error {
 	c.started = true
 	if err := s.load(cmd, args); err != nil {
@@ -308,7 +308,7 @@ func withoutSecret(key, value string) string {
 func newGateway(c *cli) *cobra.Command {
 	var cfg server.Gateway
 	cmd := &cobra.Command{
-		Use: "gateway --data DIR", Short: "Serve images beside their guests, through restarts and fail-overs", Args: takes(0, 0),
+		Use: "gateway --data DIR", Short: "Serve images next to their guests, through restarts and fail-overs", Args: takes(0, 0),
 		Long: `Runs an NBD server for the images of a site, whichever node holds them. When that
 node restarts or is replaced, guests see a pause. They get errors only after
 --patience. Prints one line that starts with "ready" when it listens.

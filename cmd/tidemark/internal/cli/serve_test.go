@@ -335,7 +335,7 @@ func TestIgnoredFlagsAreRefused(t *testing.T) {
 	webhook := " --webhook https://hooks.example.com/ --webhook-secret-file " + secret
 	data := filepath.Join(t.TempDir(), "data")
 	for _, c := range []struct{ flags, says string }{
-		{"--services journal,policy" + webhook, "--webhook would be ignored: webhooks are told by the notifier"},
+		{"--services journal,policy" + webhook, "--webhook would be ignored: webhooks are sent by the notifier"},
 		{"--webhook-secret-file " + secret, "--webhook-secret-file would be ignored: there is no --webhook"},
 		{"--webhook-give-up 1h", "--webhook-give-up would be ignored"},
 		{"--services policy,notifier --journal-max-bytes 1GiB", "--journal-max-bytes would be ignored"},

@@ -73,9 +73,9 @@ nodes, pools, directories, jobs and peers. A site with more than %d directories 
 that need attention; --all and -o json list all of them.
 
 --check prints one line for monitoring plugins, with performance data. It exits with 0 when
-nothing needs attention, 5 when something does, and 6 when nobody answers. --check=nagios
+nothing needs attention, 5 when something does, and 6 when the site does not answer. --check=nagios
 exits with 0 (ok), 1 (warning), 2 (critical) or 3 (unknown). A gateway that is away and
-owes nothing is listed, and does not count for a check.`, directoriesShown),
+has no undelivered writes is listed, and does not count for a check.`, directoriesShown),
 		RunE: c.request(func(ctx context.Context, s *admin.Client, _ []string) error {
 			survey, err := s.Survey(ctx, everything || c.JSON() && check == checkOff, directoriesShown)
 			status := statusOf(survey, s.URL())
@@ -88,8 +88,8 @@ owes nothing is listed, and does not count for a check.`, directoriesShown),
 			return c.Show(status, status.table)
 		}),
 	}
-	cmd.Flags().BoolVar(&everything, "all", false, "show every directory, also those that are well")
-	cmd.Flags().VarPF(&check, "check", "", "print a one-line verdict; --check=nagios also uses the exit codes of monitoring plugins").NoOptDefVal = "true"
+	cmd.Flags().BoolVar(&everything, "all", false, "show every directory, including healthy ones")
+	cmd.Flags().VarPF(&check, "check", "", "print a one-line result; --check=nagios also uses the exit codes of monitoring plugins").NoOptDefVal = "true"
 	return cmd
 }
 
@@ -127,45 +127,45 @@ func nodesOf(instances []api.Instance) []nodeStatus {
 	return sorted
 }
 
-func (a siteStatus) table(t *term.Table) {
-	a.attentionRows(t)
-	t.Row("site:", a.Site.Name)
-	for _, n := range a.Nodes {
+func (s siteStatus) table(t *term.Table) {
+	s.attentionRows(t)
+	t.Row("site:", s.Site.Name)
+	for _, n := range s.Nodes {
 		t.Row("node:", n.Node, strings.Join(n.Services, " "), "since "+n.Since.Time().Format(time.RFC3339))
 	}
-	for _, c := range a.Certificates {
+	for _, c := range s.Certificates {
 		t.Row("certificate:", c.Node, c.Listener, "expires "+c.Expires.Time().Format(time.RFC3339))
 	}
 	t.Gap()
-	a.poolRows(t)
-	a.directoryRows(t)
-	a.jobRows(t)
-	if len(a.Peers) > 0 {
+	s.poolRows(t)
+	s.directoryRows(t)
+	s.jobRows(t)
+	if len(s.Peers) > 0 {
 		t.Gap()
 		t.Row("PEER", "POOL", "DIRECTION", "URL")
-		for _, p := range a.Peers {
+		for _, p := range s.Peers {
 			t.Row(p.Site, p.Pool, p.Direction, redact.URL(p.URL))
 		}
 	}
 }
 
 // poolRows lists the pools, each with its number of unusual directories.
-func (a siteStatus) poolRows(t *term.Table) {
+func (s siteStatus) poolRows(t *term.Table) {
 	unusual := map[string]int{}
-	for _, d := range a.Directories {
+	for _, d := range s.Directories {
 		if !d.Well() {
 			unusual[d.Pool()]++
 		}
 	}
 	t.Row("POOL", "MIRRORING", "DIRECTORIES", "UNUSUAL", "PEERS")
-	for _, p := range a.Pools {
+	for _, p := range s.Pools {
 		t.Row(p.Pool, onOff(p.Mirroring), p.Directories, unusual[p.Pool], p.Peers)
 	}
 }
 
-func (a siteStatus) directoryRows(t *term.Table) {
-	shown := a.Directories
-	if a.brief {
+func (s siteStatus) directoryRows(t *term.Table) {
+	shown := s.Directories
+	if s.brief {
 		shown = slices.DeleteFunc(slices.Clone(shown), overview.Line.Well)
 		shown = shown[:min(len(shown), directoriesShown)]
 	}
@@ -186,9 +186,9 @@ func (a siteStatus) directoryRows(t *term.Table) {
 	}
 }
 
-func (a siteStatus) jobRows(t *term.Table) {
-	shown := a.Jobs
-	if a.brief {
+func (s siteStatus) jobRows(t *term.Table) {
+	shown := s.Jobs
+	if s.brief {
 		shown = shown[:min(len(shown), directoriesShown)]
 	}
 	if len(shown) == 0 {
@@ -196,7 +196,7 @@ func (a siteStatus) jobRows(t *term.Table) {
 	}
 	t.Gap()
 	jobRows(t, shown...)
-	if more := len(a.Jobs) - len(shown); more > 0 {
+	if more := len(s.Jobs) - len(shown); more > 0 {
 		t.Line(fmt.Sprintf("and %d more: tidemark job list", more))
 	}
 }
@@ -204,40 +204,40 @@ func (a siteStatus) jobRows(t *term.Table) {
 // warnings returns everything that needs attention, most serious first: diverged histories and errors, directories that
 // are not followed or hosted, directories in transition, then lag and full journals. found has the warnings that do not
 // come from a directory.
-func (a siteStatus) warnings(found []overview.Warning) []overview.Warning {
-	if len(a.Nodes) == 0 {
+func (s siteStatus) warnings(found []overview.Warning) []overview.Warning {
+	if len(s.Nodes) == 0 {
 		found = append(found, overview.Warning{Rank: overview.Grave, Attention: overview.Attention{
 			What: "site", Message: "no node is alive: does the notifier service run?", Do: "start a node: tidemark serve",
 		}})
 	}
-	if a.FromLog {
+	if s.FromLog {
 		found = append(found, overview.Warning{Rank: overview.Grave, Attention: overview.Attention{
-			What: "policy", Message: "nobody answers: this is what the log says, and nothing can be changed", Do: "start the policy service of a node",
+			What: "policy", Message: "no answer: this status was read from the log, and nothing can be changed", Do: "start the policy service of a node",
 		}})
 	}
-	for _, d := range a.Directories {
+	for _, d := range s.Directories {
 		found = append(found, d.Worries()...)
 	}
 	return overview.Sum(found)
 }
 
 // setAttention stores and counts the warnings, and points their commands at the site at url.
-func (a *siteStatus) setAttention(warnings []overview.Warning, url string) {
-	a.Attention = make([]overview.Attention, len(warnings))
+func (s *siteStatus) setAttention(warnings []overview.Warning, url string) {
+	s.Attention = make([]overview.Attention, len(warnings))
 	for i, w := range warnings {
-		a.Attention[i] = overview.Attention{What: w.What, Message: hints.SaidTo(url, w.Message), Do: hints.SaidTo(url, w.Do)}
+		s.Attention[i] = overview.Attention{What: w.What, Message: hints.SaidTo(url, w.Message), Do: hints.SaidTo(url, w.Do)}
 		if w.Rank.Critical() {
-			a.critical++
+			s.critical++
 		} else if w.Rank == overview.Noted {
-			a.ignored++
+			s.ignored++
 		}
 	}
 }
 
 // attentionRows prints whole lines, because they contain commands to copy and differ too much for columns.
-func (a siteStatus) attentionRows(t *term.Table) {
-	shown := a.Attention
-	if more := len(shown) - warningsShown; a.brief && more > 0 {
+func (s siteStatus) attentionRows(t *term.Table) {
+	shown := s.Attention
+	if more := len(shown) - warningsShown; s.brief && more > 0 {
 		shown = append(shown[:warningsShown:warningsShown], overview.Attention{What: fmt.Sprintf("and %d more", more), Message: "tidemark status --all"})
 	}
 	for _, w := range shown {
@@ -323,27 +323,27 @@ type checkResult struct {
 }
 
 // check classifies the site's status. If failed is not nil, the state is unknown.
-func (a siteStatus) check(failed error) (pluginState, checkResult) {
+func (s siteStatus) check(failed error) (pluginState, checkResult) {
 	if failed != nil {
 		return pluginUnknown, checkResult{Message: failed.Error()}
 	}
-	n, directories := len(a.Attention)-a.ignored, 0
-	for _, p := range a.Pools {
+	n, directories := len(s.Attention)-s.ignored, 0
+	for _, p := range s.Pools {
 		directories += p.Directories
 	}
 	v := checkResult{
-		Message:     a.Site.Name + ": ",
-		Performance: fmt.Sprintf("critical=%d;;0;0 warning=%d;0;;0 directories=%d;;;0 lag=%.1fs;;;0", a.critical, n-a.critical, directories, a.worstLag),
+		Message:     s.Site.Name + ": ",
+		Performance: fmt.Sprintf("critical=%d;;0;0 warning=%d;0;;0 directories=%d;;;0 lag=%.1fs;;;0", s.critical, n-s.critical, directories, s.worstLag),
 	}
 	if n == 0 {
-		v.Site, v.Message = a.Site.Name, v.Message+"nothing needs attention"
+		v.Site, v.Message = s.Site.Name, v.Message+"nothing needs attention"
 		return pluginOK, v
 	}
 	if n > 1 {
 		v.Message += fmt.Sprintf("%d things need attention, first ", n)
 	}
-	v.Message += a.Attention[0].What + ": " + a.Attention[0].Message
-	if a.critical > 0 {
+	v.Message += s.Attention[0].What + ": " + s.Attention[0].Message
+	if s.critical > 0 {
 		return pluginCritical, v
 	}
 	return pluginWarning, v

@@ -28,7 +28,7 @@ func testSite() siteStatus {
 		Lag: api.Lag{Entries: 4, Bytes: 1 << 20, Seconds: 12.34},
 	})
 	unhosted := overview.Unheld(api.Directory{Name: "vms/c", State: overview.Stalled, Role: events.Master},
-		fault.New(fault.Timeout, "nobody holds directory vms/c"), true)
+		fault.New(fault.Timeout, "no node hosts directory vms/c"), true)
 	broken := overview.Mirrored(api.Directory{Name: "vms/d", State: overview.Mapped}, api.Status{Role: events.Slave, State: "split_brain", Error: "both sites wrote"})
 	site := siteStatus{
 		Site:  siteName{"east", "u-u-i-d", 1},
@@ -53,7 +53,7 @@ func TestStatusPutsFirstWhatNeedsAttention(t *testing.T) {
 	}
 	want := []string{
 		"vms/d: split_brain: both sites wrote",
-		"vms/c: stalled: nobody holds directory vms/c",
+		"vms/c: stalled: no node hosts directory vms/c",
 		"vms/a: its journal is almost full: 95B of 100B",
 		"vms/b: lagging: 12.3s behind its primary (4 entries, 1MiB)",
 	}
@@ -70,7 +70,7 @@ func TestStatusTable(t *testing.T) {
 		t.Fatal(err)
 	}
 	want := `ATTENTION  vms/d  split_brain: both sites wrote  see how: tidemark mirror status vms/d
-ATTENTION  vms/c  stalled: nobody holds directory vms/c  start a node with its copy
+ATTENTION  vms/c  stalled: no node hosts directory vms/c  start a node with its copy
 ATTENTION  vms/a  its journal is almost full: 95B of 100B  see whom it waits for: tidemark journal status vms/a
 ATTENTION  vms/b  lagging: 12.3s behind its primary (4 entries, 1MiB)  tidemark mirror status vms/b
 
@@ -144,7 +144,7 @@ func TestStatusWithoutPolicy(t *testing.T) {
 	}
 	all := must("status")
 	for _, want := range []string{
-		"ATTENTION  policy  nobody answers: this is what the log says, and nothing can be changed  start the policy service of a node",
+		"ATTENTION  policy  no answer: this status was read from the log, and nothing can be changed  start the policy service of a node",
 		"site:  east", "vms   off        1            0        0", "vms/prod   primary  east     ready",
 	} {
 		if !strings.Contains(all, want) {

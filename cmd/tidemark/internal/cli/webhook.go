@@ -96,7 +96,7 @@ func parseLetters(args []string) ([]api.Letters, error) {
 func callNotifier[Reply any](ctx context.Context, s *admin.Client, subject string, request any) (Reply, error) {
 	reply, err := admin.Call[Reply](ctx, s, subject, request)
 	if admin.IsNoResponder(err) {
-		return reply, fault.New(fault.Timeout, "nobody answers %s at %s: is `tidemark serve` with the notifier service running there?", subject, redact.URL(s.URL()))
+		return reply, fault.New(fault.Timeout, "no service answers %s at %s: is `tidemark serve` with the notifier service running there?", subject, redact.URL(s.URL()))
 	}
 	return reply, err
 }

@@ -145,7 +145,7 @@ func (d *clusterDemo) awaitMasters(ctx context.Context, s *site) error {
 			return nil
 		}
 		if !wait.Sleep(ctx, pollInterval) {
-			return fault.New(fault.Timeout, "%s does not get three sound masters: see the logs of the nodes", d.image.DirectoryName)
+			return fault.New(fault.Timeout, "%s does not get three healthy masters: see the logs of the nodes", d.image.DirectoryName)
 		}
 	}
 }

@@ -156,7 +156,7 @@ func (d *mirrorDemo) catchUp(ctx context.Context) error {
 			moved, last = time.Now(), west
 		}
 		if time.Since(moved) > d.timeout {
-			return fault.New(fault.Timeout, "west does not catch up: %s at %s, %d entries behind (%s)", west.State, west.Position, west.Entries, west.Error)
+			return fault.New(fault.Timeout, "west does not catch up: %s at %s, lagging by %d entries (%s)", west.State, west.Position, west.Entries, west.Error)
 		}
 		if !wait.Sleep(ctx, pollInterval) {
 			return ctx.Err()

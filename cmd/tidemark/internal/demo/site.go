@@ -116,7 +116,7 @@ func startChild(executable string, args []string, log string) (*child, error) {
 		return nil, err
 	}
 	c := &child{log: log, ready: make(chan string, 1), ended: make(chan struct{})}
-	cmd := exec.Command(executable, args...) //nolint:noctx // its end is asked for by name, see stop and kill
+	cmd := exec.Command(executable, args...) //nolint:noctx // stop and kill end it explicitly
 	cmd.Stdout, cmd.Stderr = &readyLine{found: c.ready}, out
 	// The user's TIDEMARK_ variables are meant for a real site.
 	cmd.Env = slices.DeleteFunc(os.Environ(), func(v string) bool { return strings.HasPrefix(v, config.Variable("")) })

@@ -40,7 +40,7 @@ func ReadSecret(name string) (string, error) {
 		return "", WithoutPath(err)
 	}
 	if info.Mode().Perm()&0o007 != 0 {
-		return "", errors.New("it can be read by everybody: chmod 600 it")
+		return "", errors.New("every user can read it: chmod 600 it")
 	}
 	return textfile.Read(f, secretBytesMax)
 }

@@ -81,7 +81,7 @@ func (e *exporter) prepare(ctx context.Context, name events.DirectoryName) error
 		jobs, _ = admin.CallHost[[]api.Job](reqCtx, e.client, d, api.JobList, api.ImageRequest{})
 	}
 	if isUnopened(err) {
-		e.console.Infof("what images are called is only known from the journal itself: %v", err)
+		e.console.Infof("the names of images can only be taken from the journal: %v", err)
 	} else if err != nil {
 		return err
 	}

@@ -54,7 +54,7 @@ func (j stream) read(parent context.Context, f func(bus.Message) error) error {
 		return f(m)
 	})
 	if parent.Err() == nil && ctx.Err() != nil {
-		return fault.New(fault.Timeout, "stream %s: its end did not come", j.name)
+		return fault.New(fault.Timeout, "stream %s: timed out before its last message", j.name)
 	}
 	return err
 }
@@ -88,7 +88,7 @@ func (j stream) readable(ctx context.Context, leaveOut func(first, last uint64),
 		message, err := events.DecodeJournal(m.Data)
 		if err != nil {
 			lacks(m.Sequence, m.Sequence, false)
-			return nil //nolint:nilerr // it was told
+			return nil //nolint:nilerr // reported to leaveOut
 		}
 		return eachEntry(message, f)
 	})
@@ -113,14 +113,14 @@ func (j stream) entries(ctx context.Context, f func(b *events.Batch, i int) erro
 	err := j.read(ctx, func(m bus.Message) error {
 		message, err := events.DecodeJournal(m.Data)
 		if err != nil {
-			return fault.New(fault.Corrupt, "message %d of %s: %w; `tidemark journal inspect` looks for more, and `tidemark journal export --no-error` goes on behind it", m.Sequence, j.name, err)
+			return fault.New(fault.Corrupt, "message %d of %s: %w; `tidemark journal inspect` looks for more, and `tidemark journal export --no-error` skips it", m.Sequence, j.name, err)
 		}
 		return eachEntry(message, f)
 	})
 	var gap *bus.GapError
 	if errors.As(err, &gap) {
 		if now, asked := j.bus.State(ctx, j.name); asked == nil && now.First < gap.Got {
-			return fault.New(fault.Corrupt, "messages %d to %d of %s cannot be read; `tidemark journal export --no-error` goes on behind them", gap.Want, gap.Got-1, j.name)
+			return fault.New(fault.Corrupt, "messages %d to %d of %s cannot be read; `tidemark journal export --no-error` skips them", gap.Want, gap.Got-1, j.name)
 		}
 		return fault.New(fault.NotReady, "%w: it may just have been cut; try again", err)
 	}
@@ -182,7 +182,7 @@ func queryOrRead[Reply any](ctx context.Context, s *Session, name events.Directo
 	if found != nil {
 		return reply, err
 	}
-	s.console.Infof("this is what the log still holds: %v", err)
+	s.console.Infof("this was read from the log: %v", err)
 	return read(j, ctx, err)
 }
 

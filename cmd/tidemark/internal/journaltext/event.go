@@ -180,7 +180,7 @@ func (f fields) takeFields(v reflect.Value) (events.Event, error) {
 				return nil, err
 			}
 			if length != len(data) {
-				return nil, fmt.Errorf("%w: %d bytes of data where %d are said", ErrEvent, len(data), length)
+				return nil, fmt.Errorf("%w: %d bytes of data, but its length is %d", ErrEvent, len(data), length)
 			}
 		}
 	}

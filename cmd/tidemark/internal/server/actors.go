@@ -93,7 +93,7 @@ func (r *runningActor) execute() error {
 		r.log.Debug("a part stopped", "part", r.name)
 		return nil
 	case err == nil:
-		err = errors.New("it ended unasked")
+		err = errors.New("it ended unexpectedly")
 	}
 	r.log.Error("a part failed", "part", r.name, "error", err)
 	return fmt.Errorf("%s: %w", r.name, err)

@@ -57,7 +57,7 @@ type authFlags struct {
 func (a *authFlags) register(f *pflag.FlagSet) {
 	f.BoolVar(&a.required, "auth", false, "require a key from DATA/*.nk or a peer's key at the embedded NATS server (implied by --nats-tls-cert beyond loopback)")
 	f.StringVar(&a.siteKey, "site-key", "", "`file` with this site's key for its peers, the same at all its nodes (default: DATA/site.nk, made if missing)")
-	f.StringVar(&a.guestbook, "guestbook", "", "`file` that records who has access, to detect a restored backup (default: DATA.guests)")
+	f.StringVar(&a.guestbook, "guestbook", "", "`file` that records which users have access, to detect a restored backup (default: DATA.guests)")
 	f.StringVar(&a.httpToken, "http-token-file", "", "`file` with the token that HTTP requires for everything but health checks")
 	f.StringArrayVar(&a.httpNames, "http-name", nil, "`name` under which HTTP answers without token or TLS, besides localhost and addresses; may be repeated")
 	a.natsTLS.register(f, "nats")
@@ -272,7 +272,7 @@ func (p *process) adoptSiteKeys(ctx context.Context) error {
 		case key.Public() == own.Public():
 			continue
 		case p.evidence.Founded() || name == siteKey && p.cfg.auth.siteKey != "":
-			p.log.Warn("this node has another key than the others, and who knows only theirs refuses it: give all the same file", "key", name+keyExtension, "other_node", ring.Node)
+			p.log.Warn("this node has another key than the others, so servers that know only theirs refuse it: give all the same file", "key", name+keyExtension, "other_node", ring.Node)
 			continue
 		}
 		if err := fileio.Replace(filepath.Join(p.cfg.data, name+keyExtension), seed+"\n"); err != nil {
@@ -361,7 +361,7 @@ func (p *process) checkSiteKey(ctx context.Context) error {
 	}
 	own := cmp.Or(p.cfg.auth.siteKey, filepath.Join(p.cfg.data, siteKey+keyExtension))
 	return fault.New(fault.Denied,
-		"%s is not the key with which this site comes in at its peers, such as %s: name a copy of the site's own with --site-key (site.nk in the data folder of the process that embeds NATS)", own, site)
+		"%s is not the key with which this site authenticates to its peers, such as %s: name a copy of the site's own with --site-key (site.nk in the data folder of the process that embeds NATS)", own, site)
 }
 
 // peerWithAuth returns the name of a peer that requires a key, or "".
@@ -429,7 +429,7 @@ func (p *process) runRestoreGuard(ctx context.Context) error {
 	}
 	guard, err := restoreguard.New(cfg)
 	if err != nil {
-		cfg.Log.Error("who was let in is not known: a restored backup is not noticed", "error", err)
+		cfg.Log.Error("the guestbook cannot be read: a restored backup will not be detected", "error", err)
 		<-ctx.Done()
 		return nil
 	}

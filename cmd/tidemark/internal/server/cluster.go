@@ -116,7 +116,7 @@ func (cfg *Config) checkClusterSecret() error {
 		}
 	}
 	if cfg.authenticated() {
-		return fault.New(fault.Usage, "--cluster-listen %s would let in without a key whom NATS asks for one: %s", c.listen, remedy)
+		return fault.New(fault.Usage, "--cluster-listen %s would bypass the keys that NATS requires: %s", c.listen, remedy)
 	}
 	return nil
 }
@@ -198,7 +198,7 @@ func (p *process) watchCluster(ctx context.Context) {
 	m := p.member()
 	p.clusterWait.hasLeader = make(chan struct{})
 	go func() {
-		for onProgress := p.waitLogger("waiting for other nodes: a site's first start needs all of them, a later one a majority"); ; {
+		for logWait := p.waitLogger("waiting for other nodes: a site's first start needs all of them, a later one a majority"); ; {
 			awaited, err := m.Awaited(ctx)
 			if err != nil {
 				p.cancel(err)
@@ -207,7 +207,7 @@ func (p *process) watchCluster(ctx context.Context) {
 			if len(awaited) == 0 {
 				break
 			}
-			onProgress(strings.Join(awaited, "; "))
+			logWait(strings.Join(awaited, "; "))
 			wait.Sleep(ctx, waitPollInterval) // Awaited checks ctx
 		}
 		close(p.clusterWait.hasLeader)
@@ -246,7 +246,7 @@ func (p *process) awaitCluster(ctx context.Context) error {
 
 // retryAcrossElections repeats a startup step until the replicated streams answer or the step fails permanently.
 func (p *process) retryAcrossElections(ctx context.Context, step func(context.Context) error) error {
-	onProgress := p.waitLogger("waiting for the site's streams")
+	logWait := p.waitLogger("waiting for the site's streams")
 	for limit, began := firstAttemptTimeout, time.Now(); ; limit += time.Second {
 		try, cancel := context.WithTimeout(ctx, limit)
 		err := step(try)
@@ -257,7 +257,7 @@ func (p *process) retryAcrossElections(ctx context.Context, step func(context.Co
 			return err
 		}
 		if ctx.Err() == nil {
-			onProgress(err.Error())
+			logWait(err.Error())
 		}
 		if !wait.Sleep(ctx, waitPollInterval) {
 			return ctx.Err()

@@ -286,7 +286,7 @@ func flagNeeds() []flagNeed {
 		{
 			[]string{"webhook"},
 			func(cfg *Config) bool { return cfg.serves(serviceNotifier) },
-			"webhooks are told by the notifier, which --services does not name: give it to the process that runs it",
+			"webhooks are sent by the notifier, which --services does not name: give it to the process that runs it",
 		},
 		{[]string{"journal-max-bytes", "nbd-tls-", "nbd-max-connections"}, holds, "this process runs neither journal nor replayer: give it to one that does"},
 		{
@@ -304,7 +304,7 @@ func flagNeeds() []flagNeed {
 		{[]string{"failure-timeout"}, func(cfg *Config) bool {
 			return cfg.cluster.listen != "" || cfg.durability == durabilityQuorum
 		}, "it is for clusters, and there is neither --cluster-listen nor --durability quorum"},
-		{[]string{"auth", "nats-tls-"}, func(cfg *Config) bool { return cfg.NATSURL == "" }, "NATS is not embedded: the server at --nats-url decides who comes in"},
+		{[]string{"auth", "nats-tls-"}, func(cfg *Config) bool { return cfg.NATSURL == "" }, "NATS is not embedded: the server at --nats-url authenticates its clients"},
 	}
 }
 

@@ -235,9 +235,9 @@ func (cfg *Config) queryMonitors(ctx context.Context) []monitorReply {
 	defer cancel()
 	urls := cfg.monitors()
 	all := make([]monitorReply, len(urls))
-	var reqCtx sync.WaitGroup
+	var queries sync.WaitGroup
 	for i, url := range urls {
-		reqCtx.Go(func() {
+		queries.Go(func() {
 			m := monitorReply{url: redact.URL(url)}
 			if m.varz, m.err = queryMonitor(ctx, url); m.err != nil {
 				m.err = fault.New(fault.NotReady, "NATS monitoring at %s: %w", m.url, redact.Error(m.err))
@@ -245,7 +245,7 @@ func (cfg *Config) queryMonitors(ctx context.Context) []monitorReply {
 			all[i] = m
 		})
 	}
-	reqCtx.Wait()
+	queries.Wait()
 	return all
 }
 

@@ -167,10 +167,10 @@ func (cfg *Gateway) run(ctx context.Context, config gateway.Config, out io.Write
 		sites = append(sites, "nats="+redact.URL(s.URL))
 	}
 	if _, err := fmt.Fprintf(out, "ready client=%v nbd=%s %s\n", client.ID(), addresses(listeners), strings.Join(sites, " ")); err != nil {
-		return fmt.Errorf("say that it is ready: %w", err)
+		return fmt.Errorf("print the ready line: %w", err)
 	}
 	if err := notifyReady(ctx, os.Getenv(notifySocket)); err != nil {
-		config.Log.Warn("the service manager does not know that this is ready", "error", err)
+		config.Log.Warn("could not notify the service manager of readiness", "error", err)
 	}
 	return runActors(ctx, config.Log, actors)
 }

@@ -170,11 +170,11 @@ func notifyReady(ctx context.Context, socket string) error {
 	}
 	conn, err := new(net.Dialer).DialContext(ctx, "unixgram", socket)
 	if err != nil {
-		return fmt.Errorf("tell the service manager: %w", err)
+		return fmt.Errorf("notify the service manager: %w", err)
 	}
 	defer func() { _ = conn.Close() }() // the datagram has been sent
 	if _, err := conn.Write([]byte("READY=1")); err != nil {
-		return fmt.Errorf("tell the service manager: %w", err)
+		return fmt.Errorf("notify the service manager: %w", err)
 	}
 	return nil
 }

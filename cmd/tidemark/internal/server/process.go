@@ -362,10 +362,10 @@ func (p *process) announce(ctx context.Context, out io.Writer) error {
 	p.awaitDirectories(ctx)
 	close(p.replicasReady)
 	if _, err := fmt.Fprintln(out, p.readyLine()); err != nil {
-		return fmt.Errorf("say that it is ready: %w", err)
+		return fmt.Errorf("print the ready line: %w", err)
 	}
 	if err := notifyReady(ctx, os.Getenv(notifySocket)); err != nil {
-		p.log.Warn("the service manager does not know that this is ready", "error", err)
+		p.log.Warn("could not notify the service manager of readiness", "error", err)
 	}
 	<-ctx.Done()
 	return nil

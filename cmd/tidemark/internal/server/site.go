@@ -116,10 +116,10 @@ func startAndRepair(ctx context.Context, cfg natsd.Config, data string) (*natsd.
 	}
 	server.Stop()
 	if lasting := streamrepair.Lasting(damaged); len(lasting) > 0 {
-		return nil, fault.New(fault.Corrupt, "messages of the stream %s cannot be read: bring back a backup of all of %s, or see what `%s` can make anew",
+		return nil, fault.New(fault.Corrupt, "messages of the stream %s cannot be read: bring back a backup of all of %s, or see what `%s` can rebuild",
 			strings.Join(lasting, " and "), data, hints.Command("mend", "--data", data))
 	}
-	cfg.Log.Warn("streams with messages that cannot be read are made anew", "streams", damaged)
+	cfg.Log.Warn("streams with messages that cannot be read are rebuilt", "streams", damaged)
 	if err := streamrepair.Restless(ctx, cfg, damaged); err != nil {
 		return nil, err
 	}
@@ -181,7 +181,7 @@ func (p *process) claimName(ctx context.Context) error {
 	}
 	defer func() { _ = sub.Unsubscribe() }() // fails only if the connection does
 	if err := nc.Publish(events.RollCallSubject, nil); err != nil {
-		return fmt.Errorf("call the roll: %w", err)
+		return fmt.Errorf("publish the roll call: %w", err)
 	}
 	listening, cancel := context.WithTimeout(ctx, rollCallTimeout)
 	defer cancel()
