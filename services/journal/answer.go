@@ -31,9 +31,9 @@ func (l *life) handlers() []rpc.Handler {
 	handlers := c.Handlers()
 	handlers = append(handlers, l.imageHandlers(c)...)
 	handlers = append(handlers, l.snapshotHandlers(c)...)
-	handlers = append(handlers, l.jobs.handlers(l.directory)...)
-	handlers = append(handlers, l.reception.handlers()...)
-	handlers = append(handlers, l.past.handlers(l.directory, c)...)
+	handlers = append(handlers, l.jobHandlers()...)
+	handlers = append(handlers, l.clientHandlers()...)
+	handlers = append(handlers, l.historyHandlers(c)...)
 	handlers = append(handlers, host.RefuseVerify(l.Dir.ID, l.Dir.Name), rpc.On(api.HostSubject(c.ID, api.SessionList), l.listSessions))
 	return append(handlers, l.journalHandlers()...)
 }
@@ -42,8 +42,8 @@ func (l *life) handlers() []rpc.Handler {
 func on[Request, Reply any](l *life, request string, change func(context.Context, Request) error, show func(Request) (Reply, error)) rpc.Handler {
 	return rpc.On(api.HostSubject(l.Dir.ID, request), func(ctx context.Context, r Request) (Reply, error) {
 		var none Reply
-		if err := l.directory.confirmed(ctx, change(ctx, r)); err != nil {
-			return none, l.directory.refuse(err)
+		if err := l.state.confirmed(ctx, change(ctx, r)); err != nil {
+			return none, l.res.refuse(err)
 		}
 		return show(r)
 	})
@@ -52,8 +52,8 @@ func on[Request, Reply any](l *life, request string, change func(context.Context
 // onLong is on for a change of an image that may take long.
 func onLong[Request any](l *life, request string, change func(context.Context, Request, func(rpc.Progress)) error, show func(Request) (api.Image, error)) rpc.Handler {
 	return rpc.OnLong(api.HostSubject(l.Dir.ID, request), func(ctx context.Context, r Request, tell func(rpc.Progress)) (api.Image, error) {
-		if err := l.directory.confirmed(ctx, change(ctx, r, tell)); err != nil {
-			return api.Image{}, l.directory.refuse(err)
+		if err := l.state.confirmed(ctx, change(ctx, r, tell)); err != nil {
+			return api.Image{}, l.res.refuse(err)
 		}
 		return show(r)
 	})
@@ -77,9 +77,9 @@ func (l *life) imageHandlers(c host.Catalog) []rpc.Handler {
 		rpc.OnLong(api.HostSubject(l.Dir.ID, api.ImageRepair),
 			func(ctx context.Context, r api.ImageRequest, tell func(rpc.Progress)) (api.Repaired, error) {
 				repaired, err := l.repairImage(ctx, r, tell)
-				return repaired, l.directory.refuse(err)
+				return repaired, l.res.refuse(err)
 			}),
-		onLong(l, api.ImageFlatten, l.images.flatten, func(r api.ImageRequest) (api.Image, error) { return c.Image(r.Image) }),
+		onLong(l, api.ImageFlatten, l.flatten, func(r api.ImageRequest) (api.Image, error) { return c.Image(r.Image) }),
 		onLong(l, api.ImageFeature, l.images.changeFeature, func(r api.ImageFeatureRequest) (api.Image, error) { return c.Image(r.Image) }),
 	}
 }
@@ -88,14 +88,14 @@ func (l *life) imageHandlers(c host.Catalog) []rpc.Handler {
 func (l *life) snapshotHandlers(c host.Catalog) []rpc.Handler {
 	shown := func(ctx context.Context, r api.SnapRequest, change func(context.Context, api.SnapRequest) ([]string, error), name string) (api.Snapshot, error) {
 		images, err := change(ctx, r)
-		if err = l.directory.confirmed(ctx, err); err != nil {
-			return api.Snapshot{}, l.directory.refuse(err)
+		if err = l.state.confirmed(ctx, err); err != nil {
+			return api.Snapshot{}, l.res.refuse(err)
 		}
 		return shownSnapshot(c, images[0], name)
 	}
 	id := l.Dir.ID
 	return []rpc.Handler{
-		asked(l.directory, api.SnapCreate, l.snapshots.create),
+		asked(l, api.SnapCreate, l.snapshots.create),
 		on(l, api.SnapRemove, l.snapshots.remove, nothing),
 		on(l, api.SnapRollback, l.snapshots.rollback, nothing),
 		on(l, api.SnapLimit, l.snapshots.limit, nothing),
@@ -115,24 +115,26 @@ func (l *life) snapshotHandlers(c host.Catalog) []rpc.Handler {
 }
 
 // asked makes a handler of a function that changes the directory and describes the result itself.
-func asked[Request, Reply any](d *directory, request string, f func(context.Context, Request) (Reply, error)) rpc.Handler {
-	return rpc.On(api.HostSubject(d.dir.ID, request), func(ctx context.Context, r Request) (Reply, error) {
+func asked[Request, Reply any](l *life, request string, f func(context.Context, Request) (Reply, error)) rpc.Handler {
+	return rpc.On(api.HostSubject(l.Dir.ID, request), func(ctx context.Context, r Request) (Reply, error) {
 		reply, err := f(ctx, r)
-		return reply, d.refuse(d.confirmed(ctx, err))
+		return reply, l.res.refuse(l.state.confirmed(ctx, err))
 	})
 }
 
 // handlers answer what is said about jobs.
-func (js *jobs) handlers(d *directory) []rpc.Handler {
-	return append(js.served().Handlers(), asked(d, api.ImageCommit, js.commit), asked(d, api.ImagePull, js.pull), asked(d, api.PastRestore, js.restore))
+func (l *life) jobHandlers() []rpc.Handler {
+	js := l.jobs
+	return append(js.served().Handlers(), asked(l, api.ImageCommit, js.commit), asked(l, api.ImagePull, js.pull), asked(l, api.PastRestore, js.restore))
 }
 
 // handlers answer what is said about the past.
-func (o *pastOperations) handlers(d *directory, c host.Catalog) []rpc.Handler {
+func (l *life) historyHandlers(c host.Catalog) []rpc.Handler {
+	o := l.past
 	unmark := func(ctx context.Context, r api.MarkRequest) (api.Nothing, error) {
 		return api.Nothing{}, o.unmark(ctx, r)
 	}
-	return append(o.past.Handlers(c), asked(d, api.PastSet, o.set), asked(d, api.MarkSet, o.mark), asked(d, api.MarkRemove, unmark))
+	return append(o.past.Handlers(c), asked(l, api.PastSet, o.set), asked(l, api.MarkSet, o.mark), asked(l, api.MarkRemove, unmark))
 }
 
 // shownSnapshot describes one snapshot.
@@ -158,28 +160,28 @@ func (l *life) sourceHandlers(reason events.TagReason) []rpc.Handler {
 }
 
 // refuse says which directory an error is about and keeps its code.
-func (d *directory) refuse(err error) error {
+func InDirectory(name events.DirectoryName, err error) error {
 	var coded *fault.Error
 	switch {
 	case err == nil:
 		return nil
 	case errors.As(err, &coded):
-		return fault.New(coded.Code, "%s: %w", d.dir.Name, err)
+		return fault.New(coded.Code, "%s: %w", name, err)
 	case errors.Is(err, store.ErrNotFound):
-		return fault.New(fault.NotFound, "%s: %w", d.dir.Name, err)
+		return fault.New(fault.NotFound, "%s: %w", name, err)
 	}
-	return fault.New(fault.Internal, "%s: %w", d.dir.Name, err)
+	return fault.New(fault.Internal, "%s: %w", name, err)
 }
 
 // status describes the directory, and asks for the size of its journal.
 func (d *directory) status(ctx context.Context) (api.Status, error) {
 	l, err := d.current()
-	if err != nil || l.writer.gate.log.Load() != nil {
+	if err != nil || l.writer.LogOutage() != nil {
 		return d.standing(), nil // it says why
 	}
-	ctx, cancel := d.service.briefly(ctx)
+	ctx, cancel := d.briefly(ctx)
 	defer cancel()
-	if _, err = l.Journal.State(ctx); err != nil && !d.service.replicated() {
+	if _, err = l.Journal.State(ctx); err != nil && !d.replicated() {
 		return api.Status{}, err
 	}
 	s := d.standing()
@@ -205,35 +207,35 @@ func (d *directory) standing() api.Status {
 		return s
 	}
 	s.Split = d.elsewhere.split()
-	l.describe(&s)
+	l.describe(&s, &d.health)
 	if frozen := l.Journal.Frozen(); full == nil && !errors.Is(frozen, bus.ErrNoQuorum) {
-		full = cmp.Or(frozen, d.service.deps.Bus.Room(diskspace.Data)) // nobody has written yet
+		full = cmp.Or(frozen, d.deps.Bus.Room(diskspace.Data)) // nobody has written yet
 	}
 	if full != nil {
 		s.State, s.Error = "full", whyFull(full, s.Clients)
 		s.FullDisk = diskspace.FullDisk(full)
 	}
-	if why := l.writer.gate.wanting(); why != nil {
+	if why := l.writer.wanting(); why != nil {
 		s.State, s.Error = string(fault.NoQuorum), why.Error()
 	}
 	return s
 }
 
 // describe adds what only a directory that takes requests knows.
-func (l *life) describe(s *api.Status) {
+func (l *life) describe(s *api.Status, h *health) {
 	l.Describe(s)
 	s.Tag, s.Jobs = l.claim.Load().Tag, l.jobs.served().Open()
 	clients := l.consumers()
-	s.Clients = l.directory.describeClients(clients, s.Position)
+	s.Clients = l.res.describeClients(clients, s.Position)
 	s.Replication = l.replication(clients, s.Position)
 	s.Synchronous, s.Attendance = l.synchrony.describe(), l.reception.attendance()
-	if err := cmp.Or(l.directory.health.ailment(), l.local.wrong(), duplicated(clients)); err != nil && s.Error == "" {
+	if err := cmp.Or(h.ailment(), l.local.wrong(), duplicated(clients)); err != nil && s.Error == "" {
 		s.Error = err.Error()
 	}
 }
 
 // describeClients describes the consumers of a journal that reaches to head.
-func (d *directory) describeClients(known []events.PositionCommitted, head events.Mark) []api.Client {
+func (d *dirResources) describeClients(known []events.PositionCommitted, head events.Mark) []api.Client {
 	clients := []api.Client{}
 	for _, f := range known {
 		clients = append(clients, api.Client{
@@ -245,3 +247,24 @@ func (d *directory) describeClients(known []events.PositionCommitted, head event
 	}
 	return clients
 }
+
+// flatten copies into a clone the data that it still reads from its parent, and then detaches it. It runs as a job,
+// unless a known copy is too old to read the entries of jobs.
+func (l *life) flatten(ctx context.Context, r api.ImageRequest, tell func(rpc.Progress)) error {
+	if l.Dir.Understood(events.RevisionJobs, "jobs") == nil {
+		return l.jobs.flatten(ctx, r, tell)
+	}
+	return l.images.flatten(ctx, r, tell)
+}
+
+// importEvents answers [api.JournalImport].
+func (l *life) importEvents(ctx context.Context, r api.JournalImportRequest) (api.JournalImportReply, error) {
+	if err := l.reception.AwaitRecovery(ctx); err != nil {
+		return api.JournalImportReply{}, err
+	}
+	return l.operations.Import(ctx, r.Entries, ImportConfig{
+		Local: l.local, Check: func() error { return l.jobs.vacant("import") }, Begin: l.state.importing,
+	})
+}
+
+func (d *dirResources) refuse(err error) error { return InDirectory(d.dir.Name, err) }

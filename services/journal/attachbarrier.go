@@ -36,7 +36,7 @@ func (a *attachment) passBarrier(ctx context.Context, e events.Entry) {
 	}
 	a.barrier.Store(false)
 	if err != nil {
-		a.fail(e.Request.Number, r.life.directory.refuse(err), true)
+		a.fail(e.Request.Number, InDirectory(r.cfg.Dir.Name, err), true)
 		return
 	}
 	if e.Notice != nil && e.Notice.Mode == events.Caching {
@@ -59,7 +59,7 @@ func (a *attachment) carryOut(ctx context.Context, e events.Entry) error {
 	if e.Notice != nil {
 		return r.alone(ctx, func(life context.Context) error { return a.hold(life, e) })
 	}
-	l := r.life
+	l := &r.cfg
 	asked := e // an orphan gives it a notice
 	op := operation{isolation: sharing, recovers: e.Version != 0, client: &asked}
 	op.intend = func() (events.Event, error) {
@@ -86,19 +86,19 @@ func (a *attachment) carryOut(ctx context.Context, e events.Entry) error {
 		op.isolation = ordering
 		op.callsIn = func(id events.ImageID) bool { return intent.Group || slices.Contains(intent.Images, id) }
 	}
-	if _, err := l.operations.run(ctx, op); err != nil {
+	if _, err := l.Ops.run(ctx, op); err != nil {
 		return err
 	}
-	if err := l.operations.settled(ctx); err != nil || op.recovers {
+	if err := l.Ops.settled(ctx); err != nil || op.recovers {
 		return err
 	}
-	return l.directory.confirmed(ctx, nil)
+	return l.Confirmed(ctx, nil)
 }
 
 // unforeseen refuses a resizing that has become a shrinking on its way. It is called in the operation's turn.
 func (r *reception) unforeseen(e events.Entry, destroys bool) error {
 	f, _ := e.Event.(events.ImageResized)
-	if image, ok := r.life.Replica.Image(f.Image); ok && f.Size < image.Size() && (!destroys || len(e.Before) > 0 && e.Before[0] != image.Version()) {
+	if image, ok := r.cfg.Replica.Image(f.Image); ok && f.Size < image.Size() && (!destroys || len(e.Before) > 0 && e.Before[0] != image.Version()) {
 		return fault.New(fault.Busy, "image %q has grown meanwhile, and would shrink from %d to %d bytes", image.Name(), image.Size(), f.Size)
 	}
 	return nil
@@ -107,7 +107,7 @@ func (r *reception) unforeseen(e events.Entry, destroys bool) error {
 // unwritten refuses the replay of an operation that would destroy or freeze what was written after it. The version
 // of an image does not tell: writes leave it alone. It is called in the operation's turn.
 func (r *reception) unwritten(intent events.Event, e *events.Entry) error {
-	l := r.life
+	l := &r.cfg
 	for _, id := range store.ImagesOf(intent) {
 		image, ok := l.Replica.Image(id)
 		takes := e.Notice != nil // it makes an orphan
@@ -120,7 +120,7 @@ func (r *reception) unwritten(intent events.Event, e *events.Entry) error {
 		if !ok || !takes {
 			continue
 		}
-		if err := l.Tail.Drain(l.operations.ctx); err != nil {
+		if err := l.Tail.Drain(l.Ops.Context()); err != nil {
 			return err
 		}
 		if image.HasLater(e.Version) {
@@ -134,7 +134,7 @@ func (r *reception) unwritten(intent events.Event, e *events.Entry) error {
 func (a *attachment) vacate(intent events.Event, e events.Entry) error {
 	switch intent.(type) {
 	case events.ImageRemoved, events.ImageResized:
-		if before, err := a.reception.life.Replica.Check(intent); err == nil && slices.Equal(before, e.Before) {
+		if before, err := a.reception.cfg.Replica.Check(intent); err == nil && slices.Equal(before, e.Before) {
 			return a.endAgain(store.ImagesOf(intent)[0], e.Version, events.Reading, events.Unheld)
 		}
 	}
@@ -143,7 +143,7 @@ func (a *attachment) vacate(intent events.Event, e events.Entry) error {
 
 // intend decides what a client's operation makes true. Numbers for what is new are given here.
 func (a *attachment) intend(e *events.Entry) (events.Event, error) {
-	r := a.reception.life.Replica
+	r := a.reception.cfg.Replica
 	switch f := e.Event.(type) {
 	case events.ImageCreated: // a replay keeps its number while that is free
 		if next := r.NextImageID(); e.Version == 0 || f.Image < next || f.Image > next+imagesInDirectory {
@@ -162,13 +162,13 @@ func (a *attachment) intend(e *events.Entry) (events.Event, error) {
 	case events.SnapshotsCreated:
 		name := ""
 		if !f.Group && len(f.Images) == 1 {
-			image, _, err := findSubject(a.reception.life.Copy, clienttable.Subject{Image: f.Images[0]})
+			image, _, err := findSubject(a.reception.cfg.Copy, clienttable.Subject{Image: f.Images[0]})
 			if err != nil {
 				return nil, err
 			}
 			name = image.Name()
 		}
-		intent, _, err := a.reception.life.snapshots.intend(name, f.Name)
+		intent, _, err := a.reception.cfg.Snapshots.intend(name, f.Name)
 		return intent, cmp.Or(checkName(f.Name), err)
 	}
 	return nil, fault.New(fault.Usage, "a client cannot ask for %T", e.Event)
@@ -179,12 +179,12 @@ func orphanEnding(id events.ImageID) string { return ".orphan-" + strconv.Itoa(i
 
 // unlink decides what it means to take a name away. An image that only this client has open stays as an orphan.
 func (a *attachment) unlink(e *events.Entry, f events.ImageUnlinked) events.Event {
-	l := a.reception.life
+	l := &a.reception.cfg
 	image, ok := l.Replica.Image(f.Image)
 	if !ok || !slices.Equal(image.Names(), []string{f.Name}) {
 		return f
 	}
-	open := l.directory.sessions.count(func(k sessionKey) bool { return k.image == f.Image })
+	open := l.Sessions.count(func(k sessionKey) bool { return k.image == f.Image })
 	holders := a.reception.table.Holders(func(h clienttable.Hold) bool { return h.Image == f.Image })
 	if open != 1 || len(holders) != 1 || holders[0].Client != a.id || len(image.Snapshots()) > 0 {
 		return events.ImageRemoved{Image: f.Image}
@@ -195,7 +195,7 @@ func (a *attachment) unlink(e *events.Entry, f events.ImageUnlinked) events.Even
 
 // sweep removes the orphans that nobody holds any more. One that was given another name is spared.
 func (r *reception) sweep(ctx context.Context) {
-	l := r.life
+	l := &r.cfg
 	for _, id := range r.table.Orphans() {
 		image, ok := l.Replica.Image(id)
 		if !ok || len(image.Names()) > 1 || !strings.HasSuffix(image.Name(), orphanEnding(id)) ||
@@ -204,7 +204,7 @@ func (r *reception) sweep(ctx context.Context) {
 		}
 		op := operation{isolation: excluding, destroys: true, frees: true, recovers: true}
 		op.intend = func() (events.Event, error) { return events.ImageRemoved{Image: id}, nil }
-		if _, err := l.operations.run(ctx, op); err != nil && ctx.Err() == nil {
+		if _, err := l.Ops.run(ctx, op); err != nil && ctx.Err() == nil {
 			l.Dir.Log.Warn("an orphan cannot be removed yet", "image", image.Name(), "error", err)
 		}
 	}

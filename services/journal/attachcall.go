@@ -59,7 +59,7 @@ func (a *attachment) call(ctx context.Context, body []byte) error {
 }
 
 func (a *attachment) answer(ctx context.Context, answer clientproto.Answer) {
-	if answer.Err != nil && (ctx.Err() != nil || a.reception.life.over()) {
+	if answer.Err != nil && (ctx.Err() != nil || wait.Fired(a.reception.cfg.Ended())) {
 		answer.Err = errClosed
 	}
 	a.conn.Send(a.calls.Add(-1) == 0, answer.Append)
@@ -83,7 +83,7 @@ func (a *attachment) readFor(ctx context.Context, h *handle, c clientproto.Call)
 			answer.Versions = append(answer.Versions, h.image.ShownVersion(first+index))
 		}
 		if a.reception.commitOnSharing.Load() {
-			answer.Err = toAttached(a.reception.life.Tail.AwaitApplied(ctx, a.foreign(answer.Versions)))
+			answer.Err = toAttached(a.reception.cfg.Tail.AwaitApplied(ctx, a.foreign(answer.Versions)))
 		}
 	}
 	if answer.Err == nil {
@@ -133,7 +133,7 @@ func (a *attachment) respond(ctx context.Context, h *handle, c clientproto.Call)
 // claim waits for the image's other writers. One that is idle and flushed may be the source of a live migration.
 func (a *attachment) claim(ctx context.Context, h *handle, req clientproto.ClaimRequest) (clientproto.ClaimReply, error) {
 	if req.Yielded != 0 {
-		if err := a.reception.unchangedSince(ctx, h.image, req.Yielded); err != nil {
+		if err := a.reception.rights.unchangedSince(ctx, h.image, req.Yielded); err != nil {
 			return clientproto.ClaimReply{}, toAttached(err)
 		}
 	}
@@ -172,8 +172,8 @@ func extentsFor(ctx context.Context, h *handle, c clientproto.Call, bitmap strin
 // lookUp describes what has a name. Without one it describes a subject that the client has just opened, which is
 // to show what others have written to it. With neither it only shows that the directory is served.
 func (a *attachment) lookUp(ctx context.Context, s clienttable.Subject, name clientproto.Name) (clientproto.Description, error) {
-	l := a.reception.life
-	if err := l.operations.settled(ctx); err != nil {
+	l := &a.reception.cfg
+	if err := l.Ops.settled(ctx); err != nil {
 		return clientproto.Description{}, toAttached(err)
 	}
 	if name.Image == "" && s.Image == 0 {
@@ -187,13 +187,13 @@ func (a *attachment) lookUp(ctx context.Context, s clienttable.Subject, name cli
 	}
 	image, err := imageOf(l.Replica, name.Image)
 	if err != nil {
-		return clientproto.Description{}, l.directory.refuse(err)
+		return clientproto.Description{}, InDirectory(l.Dir.Name, err)
 	}
 	s = clienttable.Subject{Image: image.ID()}
 	if name.Snapshot != "" {
 		snapshot, err := snapshotOf(image, name.Snapshot)
 		if err != nil {
-			return clientproto.Description{}, l.directory.refuse(err)
+			return clientproto.Description{}, InDirectory(l.Dir.Name, err)
 		}
 		s.Snapshot = snapshot.ID()
 	}
@@ -222,7 +222,7 @@ func (a *attachment) leave(life context.Context) error {
 func (a *attachment) leaveWithRoom(life context.Context) {
 	r := a.reception
 	for wait.Sleep(life, roomLook) {
-		if r.life.Journal.Room(diskspace.Placed, 0) != nil {
+		if r.cfg.Journal.Room(diskspace.Placed, 0) != nil {
 			continue
 		}
 		if err := r.alone(life, a.leave); err == nil || fault.CodeOf(err) == fault.NoSpace { // then another has begun

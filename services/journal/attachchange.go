@@ -29,6 +29,7 @@ type placement struct {
 	outcome  clienttable.Outcome
 	request  events.Request
 	exact    bool
+	first    uint64          // index of the first object
 	position events.Position // once it has its place
 	unplaced error           // why it got none
 }
@@ -93,7 +94,8 @@ func (a *attachment) submit(ctx context.Context, image *store.Image, e events.En
 	if err := checkRange(&c); err != nil {
 		return err
 	}
-	w := a.reception.life.writer
+	p.first, _ = store.Objects(c.offset, c.length, image.ObjectSize())
+	w := a.reception.cfg.Writer
 	if w.submit(ctx, c, p.done); !errors.Is(p.unplaced, errUnsafe) {
 		return p.unplaced
 	}
@@ -102,7 +104,7 @@ func (a *attachment) submit(ctx context.Context, image *store.Image, e events.En
 		return err
 	}
 	defer w.resume()
-	if err := w.tail.Sync(ctx); err != nil {
+	if err := a.reception.cfg.Tail.Sync(ctx); err != nil {
 		return err
 	}
 	p.unplaced = nil
@@ -121,13 +123,13 @@ func checkRange(c *change) error {
 
 // judge decides whether the change takes a position, where its objects have these versions. It is called under the
 // writer's lock.
-func (p *placement) judge(c *change, position events.Position, versions []events.Position) error {
+func (p *placement) Admit(position events.Position, versions []events.Position) error {
 	a, o := p.from, &p.outcome
 	switch {
 	case a.stopped.Load():
 		return errClosed
 	case p.exact && !slices.Equal(versions, o.Before):
-		return mismatch(c, o.Before, versions)
+		return mismatch(p.first, o.Before, versions)
 	case a.reception.commitOnSharing.Load() && !p.exact:
 		if a.foreign(versions) != 0 {
 			return errUnsafe
@@ -140,8 +142,12 @@ func (p *placement) judge(c *change, position events.Position, versions []events
 	return nil
 }
 
-func mismatch(c *change, want, have []events.Position) error {
-	first, _ := store.Objects(c.offset, c.length, c.image.ObjectSize())
+// Admitted implements [writer.Guard].
+func (p *placement) Admitted() (events.Request, events.Position, []events.Position) {
+	return p.request, p.outcome.Version, p.outcome.Before
+}
+
+func mismatch(first uint64, want, have []events.Position) error {
 	for i := range min(len(want), len(have)) {
 		if want[i] != have[i] {
 			return fault.New(fault.VersionMismatch, "object %d has version %v where %v was expected", first+uint64(i), have[i], want[i])
@@ -166,7 +172,7 @@ func (p *placement) done(err error) {
 
 // foreign returns the newest of some versions that is neither safe nor the client's own; zero if there is none.
 func (a *attachment) foreign(versions []events.Position) (newest events.Position) {
-	safe := a.reception.life.Tail.Marks().Safe.Position
+	safe := a.reception.cfg.Tail.Marks().Safe.Position
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if len(a.own) > ownMax {

@@ -52,7 +52,7 @@ func startFullOwner(t *testing.T, refused diskspace.Use, writeback bool) (*fullO
 	d := acquire(t, s)
 	create(t, d, "disk0", 8<<20)
 	create(t, d, "disk1", 8<<20)
-	d.life.writer.fullTime.Store(0)
+	d.life.writer.SetFullTimeout(0)
 	o.clients = func() []api.KnownClient { return must[[]api.KnownClient](t, at, d, api.ClientList, api.Nothing{}) }
 	o.mark = d.life.reception.bootMarkPath()
 	o.reopen = func(powerLost bool) bool {
@@ -61,8 +61,8 @@ func startFullOwner(t *testing.T, refused diskspace.Use, writeback bool) (*fullO
 			wantNil(t, os.WriteFile(o.mark, []byte("another boot"), 0o600))
 		}
 		d = acquire(t, s)
-		d.life.writer.fullTime.Store(0)
-		return isClosed(d.life.reception.window.opened)
+		d.life.writer.SetFullTimeout(0)
+		return d.life.reception.HasRecovery()
 	}
 	id := d.dir.ID
 	stop, err := rpc.Serve(t.Context(), at.Bus.Conn(), at.Log, rpc.On(api.DirectoryResolve, func(context.Context, events.DirectoryName) (api.Directory, error) {
@@ -231,7 +231,7 @@ func TestClientThatBeginsARecoveryWithoutRoomIsNotAnsweredWithoutItsMark(t *test
 	wantNil(t, os.Remove(mark), os.MkdirAll(mark+"/in the way", 0o700))
 	req := api.AttachRequest{Protocol: clientproto.Protocol, Client: 1, Standing: first.Standing}
 	req.Standing.Seen = d.life.claim.Load().Predecessor.Position + 1
-	if _, _, err := attachWith(t, at, d, req); err == nil || !isClosed(d.life.reception.window.opened) {
+	if _, _, err := attachWith(t, at, d, req); err == nil || !d.life.reception.HasRecovery() {
 		t.Fatalf("want a recovery and a refusal, which is %v", err)
 	}
 	wantNil(t, os.RemoveAll(mark))
@@ -255,9 +255,8 @@ func TestDirectoryClosesInOrderWhileAnEntryWaitsForRoom(t *testing.T) {
 	w := d.life.writer
 	w.owe(events.Notice{What: events.RecoveryBegan}.Entry())
 	sitetest.Eventually(t, "the writer tries to log the entry", func() bool {
-		w.mu.Lock()
-		defer w.mu.Unlock()
-		return w.turn == runner
+		_, _, publishing := w.Inspect()
+		return publishing
 	})
 	release(t, s, d, false)
 }

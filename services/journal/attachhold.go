@@ -49,11 +49,11 @@ func findSubject(l *host.Copy, s clienttable.Subject) (*store.Image, events.Imag
 }
 
 func (a *attachment) describe(s clienttable.Subject) (clientproto.Description, error) {
-	image, name, err := findSubject(a.reception.life.Copy, s)
+	image, name, err := findSubject(a.reception.cfg.Copy, s)
 	if err != nil {
 		return clientproto.Description{}, err
 	}
-	_, engaged := a.reception.life.jobs.engaged(s.Image)
+	engaged := a.reception.cfg.BlockedByJob(s.Image)
 	d := clientproto.Description{
 		Subject: s, Name: name.Image, Size: image.Size(), ObjectSize: image.ObjectSize(), Version: image.Version(),
 		ReadOnly: image.ReadOnly() || image.Aside() != nil || engaged,
@@ -66,15 +66,15 @@ func (a *attachment) describe(s clienttable.Subject) (clientproto.Description, e
 
 // open opens what a hold is on, as for an NBD client.
 func (a *attachment) open(ctx context.Context, hold clienttable.Hold) (*handle, error) {
-	l := a.reception.life
-	image, name, err := findSubject(a.reception.life.Copy, hold.Subject)
+	l := &a.reception.cfg
+	image, name, err := findSubject(a.reception.cfg.Copy, hold.Subject)
 	switch {
 	case err != nil:
 		return nil, err
 	case hold.Snapshot != 0 && hold.Mode > events.Reading:
 		return nil, fault.New(fault.ReadOnly, "%s is a snapshot", name)
 	case hold.Snapshot != 0:
-		device, err := l.openSnapshot(ctx, image, name)
+		device, err := l.OpenSnapshot(ctx, image, name)
 		return &handle{hold, image, device, func() { _ = device.Close(ctx) }, &activity{}}, err // it has nothing to make safe
 	case image.Local():
 		return nil, fault.New(fault.Denied, "image %s has the feature %s: it is served only by the NBD server of its node", name, events.FeatureLocal)
@@ -82,12 +82,11 @@ func (a *attachment) open(ctx context.Context, hold clienttable.Hold) (*handle, 
 	if err := image.Shown(); err != nil {
 		return nil, fault.New(fault.Denied, "%w", err)
 	}
-	s, err := l.use(ctx, image, name.String(), hold.Mode == events.Reading)
+	device, release, err := l.OpenImage(ctx, image, name.String(), hold.Mode == events.Reading)
 	if err != nil {
 		return nil, err
 	}
-	s.Settled = l.operations.settled
-	return &handle{hold, image, l.directory.underLease(s), s.close, a.reception.rights.activityOf(image.ID())}, nil
+	return &handle{hold, image, device, release, a.reception.rights.activityOf(image.ID())}, nil
 }
 
 // openHolds opens what the table says that the client holds. What cannot be opened ends with its recovery.
@@ -95,7 +94,7 @@ func (a *attachment) openHolds(ctx context.Context) {
 	for _, hold := range a.reception.table.Get(a.id).Holds {
 		h, err := a.open(ctx, hold)
 		if err != nil {
-			a.reception.life.Dir.Log.Warn("what a client holds cannot be opened", "client", a.id.String(), "error", err)
+			a.reception.cfg.Dir.Log.Warn("what a client holds cannot be opened", "client", a.id.String(), "error", err)
 			continue
 		}
 		a.handles[hold.Subject] = h
@@ -179,7 +178,7 @@ func (a *attachment) hold(ctx context.Context, e events.Entry) (err error) {
 		}
 	}
 	logged := events.Entry{Version: e.Version, Event: events.Flushed{}, Request: e.Request, Notice: &n}
-	if image, ok := r.life.Replica.Image(n.Image); ok {
+	if image, ok := r.cfg.Replica.Image(n.Image); ok {
 		logged.Before = append([]events.Position{image.Version()}, base...)
 	}
 	if err = r.log(logged); n.Mode == events.Unheld && fault.CodeOf(err) == fault.NoSpace {
@@ -195,7 +194,7 @@ func (r *reception) base(ctx context.Context, image *store.Image, e events.Entry
 	if image.Shared() {
 		return nil, nil
 	}
-	if err := r.drain(ctx); err != nil {
+	if err := r.cfg.Writer.Drain(ctx); err != nil {
 		return nil, err
 	}
 	content := image.ContentVersion()
@@ -235,8 +234,8 @@ func (a *attachment) endAgain(image events.ImageID, version events.Position, lea
 // unless the image itself is of the lost part.
 func (a *attachment) mayHoldAgain(ctx context.Context, n *events.Notice, e events.Entry) error {
 	r := a.reception
-	image, name, err := findSubject(a.reception.life.Copy, clienttable.Subject{Image: n.Image})
-	if err = cmp.Or(err, r.drain(ctx)); err != nil {
+	image, name, err := findSubject(a.reception.cfg.Copy, clienttable.Subject{Image: n.Image})
+	if err = cmp.Or(err, r.cfg.Writer.Drain(ctx)); err != nil {
 		return err
 	}
 	overtaken := n.Mode >= events.Writing && image.HasLater(e.Version)

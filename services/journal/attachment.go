@@ -61,7 +61,7 @@ func newAttachment(r *reception, req api.AttachRequest, c *clienttable.Client) *
 }
 
 func (a *attachment) serve(ctx context.Context, offered *transport.Offered) {
-	accepting, cancel := context.WithTimeout(ctx, a.reception.life.timeouts().Accept)
+	accepting, cancel := context.WithTimeout(ctx, a.reception.cfg.AcceptTimeout)
 	conn, err := offered.Accept(accepting)
 	cancel()
 	if err == nil {
@@ -73,7 +73,7 @@ func (a *attachment) serve(ctx context.Context, offered *transport.Offered) {
 	a.working.Wait()
 	a.closeHandles()
 	a.reception.window.leave(a.id)
-	a.reception.life.Dir.Log.Debug("a client's pipe has ended", "client", a.id.String(), "error", err)
+	a.reception.cfg.Dir.Log.Debug("a client's pipe has ended", "client", a.id.String(), "error", err)
 	if a.left = time.Now(); errors.Is(err, transport.ErrSilent) {
 		a.left = a.left.Add(-transport.SilenceTime)
 	}
@@ -144,7 +144,7 @@ func (a *attachment) done(o clienttable.Outcome, position events.Position, alone
 	if o.Version != position {
 		a.reception.window.restore(o.Version)
 	}
-	d := clientproto.Done{Outcome: o, Position: position, Safe: a.reception.life.Tail.Marks().Safe.Position}
+	d := clientproto.Done{Outcome: o, Position: position, Safe: a.reception.cfg.Tail.Marks().Safe.Position}
 	a.conn.Send(alone, d.Append)
 }
 

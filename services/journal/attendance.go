@@ -10,6 +10,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
 	"tidemark/internal/host"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/clienttable"
@@ -18,13 +19,13 @@ import (
 )
 
 // handlers answer what operators say about clients.
-func (r *reception) handlers() []rpc.Handler {
-	d := r.life.directory
+func (l *life) clientHandlers() []rpc.Handler {
+	r := l.reception
 	list := func(context.Context, api.Nothing) ([]api.KnownClient, error) { return r.list(), nil }
 	return []rpc.Handler{
-		rpc.On(api.HostSubject(d.dir.ID, api.ClientList), list),
-		asked(d, api.ClientEvict, r.evict), asked(d, api.ClientClear, r.clear), asked(d, api.ClientSet, r.set),
-		asked(d, api.ClientHandOver, r.handOver), asked(d, api.ClientClearImage, r.clearImage),
+		rpc.On(api.HostSubject(l.Dir.ID, api.ClientList), list),
+		asked(l, api.ClientEvict, r.evict), asked(l, api.ClientClear, r.clear), asked(l, api.ClientSet, r.set),
+		asked(l, api.ClientHandOver, r.handOver), asked(l, api.ClientClearImage, r.clearImage),
 	}
 }
 
@@ -48,7 +49,7 @@ func (r *reception) list() []api.KnownClient {
 			known.Gap = &api.Gap{After: gap, FromRequest: c.Last + 1}
 		}
 		for _, h := range c.Holds {
-			known.Open = append(known.Open, api.OpenImage{Image: nameOf(r.life.Copy, h.Subject), Mode: h.Mode.String()})
+			known.Open = append(known.Open, api.OpenImage{Image: nameOf(r.cfg.Copy, h.Subject), Mode: h.Mode.String()})
 		}
 		all = append(all, known)
 	}
@@ -98,7 +99,7 @@ func (r *reception) attendance() (s api.Attendance) {
 		switch {
 		case s.Recovery != nil && slices.Contains(waitingFor, c.ID):
 			s.Recovery.WaitingFor = append(s.Recovery.WaitingFor, c)
-		case c.State == api.ClientEvicted || c.SecondsAway >= r.life.timeouts().ClientAway.Seconds() || c.Gap != nil && c.State == api.ClientDelayed:
+		case c.State == api.ClientEvicted || c.SecondsAway >= r.cfg.AwayTimeout.Seconds() || c.Gap != nil && c.State == api.ClientDelayed:
 			s.AbsentClients = append(s.AbsentClients, c)
 		}
 	}
@@ -117,7 +118,7 @@ func (r *reception) chosen(which string, otherwise func(api.KnownClient) bool) (
 	case which == "" || len(all) == 1:
 		return all, nil
 	case len(all) == 0:
-		return nil, fault.New(fault.NotFound, "there is no client %.100q: see `%s`", which, hints.Command("client", "list", r.life.Dir.Name.String()))
+		return nil, fault.New(fault.NotFound, "there is no client %.100q: see `%s`", which, hints.Command("client", "list", r.cfg.Dir.Name.String()))
 	}
 	return nil, fault.New(fault.Usage, "%d clients are called %q: name one by its id", len(all), which)
 }
@@ -191,7 +192,7 @@ func outstayed(all []api.KnownClient, p events.ClientPolicy, awayAfter time.Dura
 func (r *reception) makeRoom() error {
 	all := r.list()
 	known := len(all)
-	for _, c := range outstayed(all, r.table.Policy(), r.life.timeouts().ClientAway) {
+	for _, c := range outstayed(all, r.table.Policy(), r.cfg.AwayTimeout) {
 		evicted := events.Notice{What: events.ClientEvicted, Client: c.ID, Text: "it was away for too long, or too many were"}
 		if err := r.note(evicted, events.Notice{What: events.ClientLeft, Client: c.ID}); err != nil {
 			return err
@@ -204,7 +205,7 @@ func (r *reception) makeRoom() error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for id, a := range r.present {
-		if isClosed(a.ended) && r.table.Get(id) == nil {
+		if wait.Fired(a.ended) && r.table.Get(id) == nil {
 			delete(r.present, id)
 		}
 	}

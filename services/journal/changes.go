@@ -1,6 +1,8 @@
 package journal
 
 import (
+	"context"
+
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/store"
@@ -30,12 +32,18 @@ func writeOf(image *store.Image, offset uint64, data []byte, safe bool) change {
 
 // zeroing divides a range into entries, each of no more objects than one can name. event
 // makes the event of each.
-func zeroing(image *store.Image, offset, length uint64, safe bool, event func(offset, length uint64) events.Event) []change {
+func zeroing(image *store.Image, offset, length uint64, discard, safe bool) []change {
 	step := events.ObjectsPerEntryMax * image.ObjectSize()
 	parts := make([]change, 0, (offset%step+length+step-1)/step)
 	for length > 0 {
 		n := min(length, step-offset%step)
-		parts = append(parts, change{image: image, event: event(offset, n), offset: offset, length: n, safe: safe})
+		var event events.Event
+		if discard {
+			event = events.Discarded{Image: image.ID(), Offset: offset, Length: n}
+		} else {
+			event = events.Zeroed{Image: image.ID(), Offset: offset, Length: n}
+		}
+		parts = append(parts, change{image: image, event: event, offset: offset, length: n, safe: safe})
 		offset, length = offset+n, length-n
 	}
 	return parts
@@ -74,13 +82,9 @@ func (w *writer) changes(image *store.Image, event events.Event) ([]change, erro
 	case events.Written:
 		return w.writing(image, offset, e.Data[:length], false), nil
 	case events.Discarded:
-		return zeroing(image, offset, length, false, func(offset, n uint64) events.Event {
-			return events.Discarded{Image: image.ID(), Offset: offset, Length: n}
-		}), nil
+		return zeroing(image, offset, length, true, false), nil
 	case events.Zeroed:
-		return zeroing(image, offset, length, false, func(offset, n uint64) events.Event {
-			return events.Zeroed{Image: image.ID(), Offset: offset, Length: n}
-		}), nil
+		return zeroing(image, offset, length, false, false), nil
 	case events.PatternWritten:
 		unit := uint64(len(e.Pattern))
 		if unit == 0 || unit > uint64(w.settings.PayloadBytes) || e.Length%unit != 0 || length > fillBytesMax {
@@ -105,4 +109,22 @@ func comparing(image *store.Image, offset uint64, compare, data []byte) change {
 		event:  events.CompareWritten{Image: image.ID(), Offset: offset, Compare: compare, Data: data},
 		offset: offset, length: uint64(len(data)), bytes: 2 * len(data),
 	}
+}
+
+// Guard makes a single change conditional on the versions of its objects. Its methods are called under the writer's lock.
+type Guard interface {
+	// Admit decides whether the change may take position, where its objects have the given versions. It must not
+	// retain versions. After it has returned nil, the change is placed.
+	Admit(position events.Position, versions []events.Position) error
+	// Admitted returns the fields of the admitted entry. version differs from the position only for a replayed request.
+	Admitted() (request events.Request, version events.Position, before []events.Position)
+}
+
+// Write submits data as one change, or as a run if one entry cannot hold it. See [Writer.Submit] for done.
+func (w *writer) Write(ctx context.Context, image *store.Image, offset uint64, data []byte, safe bool, done func(error)) {
+	if len(data) <= w.settings.PayloadBytes {
+		w.submit(ctx, writeOf(image, offset, data, safe), done)
+		return
+	}
+	w.submitRun(ctx, w.writing(image, offset, data, safe), done)
 }

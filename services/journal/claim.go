@@ -33,13 +33,13 @@ func (l *life) claimPatiently(ctx context.Context, reason events.TagReason, atte
 		case err == nil:
 			return l.Tail.Drain(ctx)
 		case errors.Is(err, bus.ErrFull):
-			l.directory.becameFull(err)
+			l.state.becameFull(err)
 			if err := attend(); err != nil {
 				return err
 			}
 			l.Tail.Press()
 			wait.Sleep(ctx, fullRetryTime)
-		case l.directory.service.replicated() && (errors.Is(err, bus.ErrOvertaken) || errors.Is(err, bus.ErrRolledBack)):
+		case l.res.replicated() && (errors.Is(err, bus.ErrOvertaken) || errors.Is(err, bus.ErrRolledBack)):
 			tries++
 			if err := l.readOn(ctx, reason, err); err != nil {
 				return err
@@ -63,7 +63,7 @@ func (l *life) claimPatiently(ctx context.Context, reason events.TagReason, atte
 // replayed here, and an ordinary opening of what this site does not own: somebody else
 // may.
 func (l *life) mayClaim(reason events.TagReason) error {
-	name, self := l.Dir.Name, l.directory.service.deps.Node.Site
+	name, self := l.Dir.Name, l.res.deps.Node.Site
 	promoting := reason == events.TagPromoted || reason == events.TagForced
 	if !l.Replica.Consistent() || promoting && !l.Replica.Complete() {
 		return errIncomplete()
@@ -93,8 +93,8 @@ func (l *life) mayClaim(reason events.TagReason) error {
 // awaitReturn has the journal wait for another site's copy that was primary before. That is to spare it a
 // resync: no promotion fails because of it.
 func (l *life) awaitReturn(ctx context.Context) {
-	d := l.directory
-	err := d.service.clients.AwaitReturn(ctx, d.service.deps.Bus, d.dir.ID, d.dir.Name.Pool, l.Replica.Tag(), l.Tail.Marks().Logged, host.Applied(l.Replica))
+	d := l.res
+	err := d.clients.AwaitReturn(ctx, d.deps.Bus, d.dir.ID, d.dir.Name.Pool, l.Replica.Tag(), l.Tail.Marks().Logged, host.Applied(l.Replica))
 	if err != nil && ctx.Err() == nil {
 		d.dir.Log.Warn("the journal does not wait for the former primary, which may need a resync when it is back", "error", err)
 	}
@@ -108,13 +108,13 @@ func (l *life) claimTag(ctx context.Context, reason events.TagReason) error {
 	if err := l.committed(ctx, l.Tail.Marks().Committed); err != nil {
 		return fmt.Errorf("claim a tag: %w", err)
 	}
-	self, err := site.Current(ctx, l.directory.service.deps.Bus)
+	self, err := site.Current(ctx, l.res.deps.Bus)
 	if err != nil {
 		return err
 	}
 	// A tag of a tail that was lost was given out all the same.
 	noted, _ := l.Replica.Notes().NotedSafe()
-	last := max(l.Tail.Marks().Logged.Position.Tag(), noted.Position.Tag(), l.directory.above)
+	last := max(l.Tail.Marks().Logged.Position.Tag(), noted.Position.Tag(), l.res.above)
 	if reason == events.TagForced && last < math.MaxUint32/2 { // the other half is left to openings
 		last += forcedLead
 	}
@@ -143,14 +143,14 @@ func (l *life) gaveUp() bool {
 // logClaim logs a tag behind the log's end, which the caller knows to be its own. logged
 // is called before the tail goes on from there.
 func (l *life) logClaim(ctx context.Context, tag events.Tag, reason events.TagReason, logged func(events.Mark)) (events.Mark, error) {
-	d := l.directory
+	d := l.res
 	claim := d.newClaim(tag, reason, l.Tail)
 	if last := l.claim.Load(); last != nil {
 		claim.PredecessorSite = last.Site
 	} else if previous := l.Replica.Tag(); previous != nil {
 		claim.PredecessorSite = previous.Site
 	}
-	err := appendClaim(ctx, l.Journal, l.Tail, events.TagSubject(d.service.deps.Node.Site.Name, d.dir.ID), claim, func() {
+	err := appendClaim(ctx, l.Journal, l.Tail, events.TagSubject(d.deps.Node.Site.Name, d.dir.ID), claim, func() {
 		l.claim.Store(claim)
 		logged(claim.Mark)
 	})
@@ -158,8 +158,8 @@ func (l *life) logClaim(ctx context.Context, tag events.Tag, reason events.TagRe
 }
 
 // newClaim returns this node's claim of a tag behind the end of a tail's log.
-func (d *directory) newClaim(tag events.Tag, reason events.TagReason, t *applier.Applier) *events.TagClaimed {
-	node := d.service.deps.Node
+func (d *dirResources) newClaim(tag events.Tag, reason events.TagReason, t *applier.Applier) *events.TagClaimed {
+	node := d.deps.Node
 	return &events.TagClaimed{
 		Tag: tag, Reason: reason, Site: node.Site.UUID, Node: node.Name, Incarnation: node.Incarnation, Predecessor: t.Marks().Logged,
 	}
@@ -181,7 +181,7 @@ func appendClaim(ctx context.Context, log *bus.Log, t *applier.Applier, subject 
 // nextTag logs a tag that the writer has numbered. A site that was given another number
 // meanwhile must not use its former one: another site may have it.
 func (l *life) nextTag(ctx context.Context, tag events.Tag, reason events.TagReason) (events.Mark, error) {
-	self, err := site.Current(ctx, l.directory.service.deps.Bus)
+	self, err := site.Current(ctx, l.res.deps.Bus)
 	if err != nil {
 		return events.Mark{}, err
 	}
@@ -192,19 +192,26 @@ func (l *life) nextTag(ctx context.Context, tag events.Tag, reason events.TagRea
 }
 
 func (l *life) newWriter(claim events.Mark) *writer {
-	deps := l.directory.service.deps
-	entries := events.EntriesSubject(deps.Node.Site.Name, l.Dir.ID)
-	w := newWriter(l.Replica, l.Journal, l.Tail, entries, deps.Settings, claim)
-	w.claim, w.front = l.nextTag, l.front
-	w.runIn(l.directory.service, l.Dir.Log)
-	w.gate.heedMasters(l.directory.copies)
-	w.full = func(why error) {
-		l.directory.becameFull(why)
+	cfg := l.res.writerConfig(l.Copy, events.EntriesSubject(l.res.deps.Node.Site.Name, l.Dir.ID))
+	cfg.Claim, cfg.Front, cfg.FrontEnabled = l.nextTag, l.front.Log, l.front.applies
+	cfg.OnFull = func(why error) {
+		l.state.becameFull(why)
 		if why != nil {
 			l.Tail.Press()
 		}
 	}
+	w := newWriter(cfg, claim)
+	w.SetMastersOutage(l.res.copies.outage())
 	return w
+}
+
+// writerConfig returns the part of a writer's configuration that the main and the local journal have in common.
+func (e *environment) writerConfig(c *host.Copy, subject string) writerConfig {
+	t := e.deps.Timeouts
+	return writerConfig{
+		Store: c.Replica, Log: c.Journal, Applier: c.Tail, Subject: subject, Settings: e.deps.Settings, Logger: c.Dir.Log,
+		Timeouts: writerTimeouts{Full: t.Full, Append: t.Append, Quorum: t.Quorum, Election: t.Election}, Replicated: e.replicated(),
+	}
 }
 
 func errIncomplete() error {

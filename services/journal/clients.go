@@ -9,6 +9,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/wait"
+	"tidemark/internal/host"
 	"tidemark/internal/store/applier"
 )
 
@@ -23,7 +24,12 @@ const (
 // it gives an alarm about those that fall behind, and stops waiting for those that
 // fall too far. The owner's own copy is not among them.
 type clientCare struct {
-	life *life
+	*host.Copy
+	res    *dirResources
+	limit  *sizeLimit
+	roster *roster
+	// needed is [syncmirror.Tracker.Needs].
+	needed func(events.PositionCommitted) bool
 	// limits and waitsFor are as the last look found them.
 	limits   LagLimits
 	waitsFor func(site string) bool
@@ -47,9 +53,10 @@ type clientCare struct {
 }
 
 func newClientCare(l *life) *clientCare {
-	k, _ := l.directory.service.keeping(l.Dir.ID)
+	k, _ := l.res.keeping(l.Dir.ID)
 	return &clientCare{
-		life: l, limits: k.lag, waitsFor: k.waitsFor, now: time.Now,
+		Copy: l.Copy, res: l.res, limit: l.limit, roster: &l.roster, needed: l.synchrony.needs,
+		limits: k.lag, waitsFor: k.waitsFor, now: time.Now,
 		alarmed: map[string]bool{}, gone: map[string]bool{}, over: map[string]time.Time{}, away: map[string]*absence{}, twice: map[string]bool{},
 		stood: map[string]events.Position{}, opened: time.Now(), began: l.Tail.Marks().Logged,
 	}
@@ -58,12 +65,12 @@ func newClientCare(l *life) *clientCare {
 // run looks now and then until ctx ends. What fails is tried again.
 func (c *clientCare) run(ctx context.Context) error {
 	for ctx.Err() == nil {
-		_, configured := c.life.directory.service.keeping(c.life.Dir.ID)
-		moved, stirred := c.life.Tail.Changed(), c.life.Dir.Stir.Watch()
+		_, configured := c.res.keeping(c.Dir.ID)
+		moved, stirred := c.Tail.Changed(), c.Dir.Stir.Watch()
 		settled := c.settled() // before and after: a trim or a new connection does not stir
 		err := c.look(ctx)
 		if err != nil && ctx.Err() == nil {
-			c.life.Dir.Log.Warn("clients of the journal not looked after", "error", err)
+			c.Dir.Log.Warn("clients of the journal not looked after", "error", err)
 		}
 		c.observe(ctx)
 		var calm <-chan time.Time
@@ -87,11 +94,10 @@ func (c *clientCare) run(ctx context.Context) error {
 // settled reports whether time alone changes nothing of what a look finds: no client that is waited for lacks
 // anything or stands for a second copy, and the journal is within the limit that it is to have.
 func (c *clientCare) settled() bool {
-	l := c.life
-	head := l.Tail.Marks().Logged.Position
-	held, bound := l.Journal.Size()
-	return (bound == 0 || held <= bound) && l.limited.Load().refused == "" && l.Dir.Service.Bus.Conn().IsConnected() &&
-		!slices.ContainsFunc(l.Dir.Service.Clients.Others(l.Dir.ID), func(f events.PositionCommitted) bool {
+	head := c.Tail.Marks().Logged.Position
+	held, bound := c.Journal.Size()
+	return (bound == 0 || held <= bound) && c.limit.state.Load().refused == "" && c.Dir.Service.Bus.Conn().IsConnected() &&
+		!slices.ContainsFunc(c.Dir.Service.Clients.Others(c.Dir.ID), func(f events.PositionCommitted) bool {
 			_, second := applier.FirstOf(f.Client)
 			return second || f.State != events.ClientDisconnected && f.Mark.Position < head
 		})
@@ -99,18 +105,18 @@ func (c *clientCare) settled() bool {
 
 // look looks at every client once.
 func (c *clientCare) look(ctx context.Context) error {
-	d := c.life.directory
-	clients, bus := d.service.clients, d.service.deps.Bus
+	d := c.res
+	clients, bus := d.clients, d.deps.Bus
 	if !bus.Conn().IsConnected() {
 		return nil // nobody can say anything, nor is that held against anybody
 	}
-	k, _ := d.service.keeping(d.dir.ID)
+	k, _ := d.keeping(d.dir.ID)
 	c.limits, c.waitsFor = k.lag, k.waitsFor
-	if err := errors.Join(c.life.limit(ctx, k.bytesMax), clients.Overrule(ctx, bus, d.dir.ID)); err != nil {
+	if err := errors.Join(c.limit.apply(ctx, k.bytesMax), clients.Overrule(ctx, bus, d.dir.ID)); err != nil {
 		return err
 	}
 	var all error
-	held, bound := c.life.Journal.Size()
+	held, bound := c.Journal.Size()
 	stretch, slow := false, false
 	for _, f := range clients.Others(d.dir.ID) {
 		if clients.Stranger(d.dir.Name.Pool, f) || c.alone(ctx, f) {
@@ -139,7 +145,7 @@ func (c *clientCare) look(ctx context.Context) error {
 	if !slow && held > bound && c.limits.Bytes > 0 { // it is only to be trimmed
 		return all
 	}
-	return errors.Join(all, c.life.Journal.Stretch(ctx, stretch))
+	return errors.Join(all, c.Journal.Stretch(ctx, stretch))
 }
 
 // recall learns, of a client that is seen for the first time, what listeners were told of it
@@ -148,7 +154,7 @@ func (c *clientCare) recall(ctx context.Context, client string) {
 	if _, seen := c.alarmed[client]; seen {
 		return
 	}
-	d := c.life.directory
+	d := c.res
 	c.alarmed[client] = d.dir.Lasts(ctx, client, events.Lagging)
 	c.gone[client] = d.dir.Lasts(ctx, client, events.Disconnected)
 }
@@ -157,14 +163,14 @@ func (c *clientCare) recall(ctx context.Context, client string) {
 func (c *clientCare) heard(f events.PositionCommitted) {
 	gone := f.State == events.ClientDisconnected
 	if c.gone[f.Client] && !gone {
-		c.life.Dir.NoteAt(f.Client, events.Reconnected, f.Mark, "")
+		c.Dir.NoteAt(f.Client, events.Reconnected, f.Mark, "")
 	}
 	c.gone[f.Client] = gone
 }
 
 // act does what was decided about a client.
 func (c *clientCare) act(ctx context.Context, f events.PositionCommitted, action lagAction, why string) error {
-	d := c.life.directory
+	d := c.res
 	switch action {
 	case lagUnchanged:
 	case lagCalm:
@@ -189,19 +195,19 @@ func (c *clientCare) act(ctx context.Context, f events.PositionCommitted, action
 // letGo has the journal stop waiting for a client. A former primary that was only awaited can still follow
 // when it is back, if the journal has what it needs then.
 func (c *clientCare) letGo(ctx context.Context, f events.PositionCommitted) error {
-	d := c.life.directory
-	if d.service.clients.Awaited(f) {
+	d := c.res
+	if d.clients.Awaited(f) {
 		delete(c.alarmed, f.Client) // it is looked up again what was told of it
-		return d.service.clients.Unregister(ctx, d.service.deps.Bus, d.dir.ID, f.Client)
+		return d.clients.Unregister(ctx, d.deps.Bus, d.dir.ID, f.Client)
 	}
-	_, err := d.service.clients.Disconnect(ctx, d.service.deps.Bus, d.dir.ID, f.Client)
+	_, err := d.clients.Disconnect(ctx, d.deps.Bus, d.dir.ID, f.Client)
 	return err
 }
 
 // lag measures how far a client is behind.
 func (c *clientCare) lag(ctx context.Context, f events.PositionCommitted) (lagged, error) {
-	head, now := c.life.Tail.Marks().Logged, c.now()
-	lag := lagged{PositionCommitted: f, kept: c.waitsFor(f.Site) || c.life.synchrony.needs(f)}
+	head, now := c.Tail.Marks().Logged, c.now()
+	lag := lagged{PositionCommitted: f, kept: c.waitsFor(f.Site) || c.needed(f)}
 	if f.State != events.ClientDisconnected && f.Mark.Position < head.Position {
 		lag.bytes = head.Bytes - min(head.Bytes, f.Mark.Bytes)
 	}
@@ -218,7 +224,7 @@ func (c *clientCare) lag(ctx context.Context, f events.PositionCommitted) (lagge
 
 // spares reports whether clients are given time to return.
 func (c *clientCare) spares(now time.Time, head events.Mark) bool {
-	held, bound := c.life.Journal.Size()
+	held, bound := c.Journal.Size()
 	return mayReturn(now.Sub(c.opened), head.Bytes-min(head.Bytes, c.began.Bytes), held, bound)
 }
 
@@ -237,7 +243,7 @@ func (c *clientCare) measureIdle(ctx context.Context, lag *lagged, now time.Time
 	if !away.worthKeeping(c.limits.Age) {
 		return nil
 	}
-	_, err := applier.FirstAfter(ctx, c.life.Journal, lag.Mark)
+	_, err := applier.FirstAfter(ctx, c.Journal, lag.Mark)
 	if lag.cut = errors.Is(err, applier.ErrTrimmed); lag.cut {
 		return nil
 	}
@@ -245,6 +251,6 @@ func (c *clientCare) measureIdle(ctx context.Context, lag *lagged, now time.Time
 		return err
 	}
 	away.kept = away.counted
-	d := c.life.directory
-	return d.service.clients.KeepIdle(ctx, d.service.deps.Bus, lag.PositionCommitted, away.counted)
+	d := c.res
+	return d.clients.KeepIdle(ctx, d.deps.Bus, lag.PositionCommitted, away.counted)
 }

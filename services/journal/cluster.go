@@ -7,6 +7,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
 )
 
 // cluster is what policy has said of a directory's copies at this site.
@@ -29,7 +30,7 @@ func (c cluster) evolve(fact events.Fact, now time.Time) cluster {
 		if c.wanting != nil { // another reason is no reason to wait anew
 			now = c.wanting.since
 		}
-		c.wanting = &want{fault.New(fault.NoQuorum, "no quorum of masters: %s", cmp.Or(f.Reason, string(f.Outcome))), now}
+		c.wanting = &want{why: fault.New(fault.NoQuorum, "no quorum of masters: %s", cmp.Or(f.Reason, string(f.Outcome))), since: now}
 	}
 	return c
 }
@@ -40,27 +41,15 @@ func (c *configured) evolveCluster(id events.DirectoryID, fact events.Fact) {
 	defer c.mu.Unlock()
 	c.clusters[id] = c.clusters[id].evolve(fact, time.Now())
 	c.tell(id)
-	if !isClosed(c.clustered) {
+	if !wait.Fired(c.clustered) {
 		close(c.clustered)
 	}
 }
 
-// heedMasters shuts or opens the gate as the quorum of a directory's masters is now.
-func (g *gate) heedMasters(of copies) {
-	c, _ := of.cluster()
-	switch was := g.masters.Swap(c.wanting); {
-	case was == c.wanting:
-	case c.wanting == nil:
-		g.logger.Info("the masters have a quorum again")
-	default:
-		g.logger.Error("writers wait, and are refused if it lasts", "error", c.wanting.why)
-	}
-}
-
 // briefly bounds such a request.
-func (s *Service) briefly(ctx context.Context) (context.Context, context.CancelFunc) {
-	if !s.replicated() {
+func (e *environment) briefly(ctx context.Context) (context.Context, context.CancelFunc) {
+	if !e.replicated() {
 		return ctx, func() {}
 	}
-	return context.WithTimeout(ctx, s.deps.Timeouts.Announce)
+	return context.WithTimeout(ctx, e.deps.Timeouts.Announce)
 }

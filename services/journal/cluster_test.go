@@ -72,7 +72,7 @@ func (r *jobRig) decide(fact events.Fact) {
 func (r *jobRig) quorum(outcome events.Outcome) {
 	r.t.Helper()
 	r.decide(&events.QuorumChanged{Directory: r.d.dir.ID, Pool: "vms", Outcome: outcome, Reason: "n2 and n3 are silent"})
-	sitetest.Eventually(r.t, "the owner knows", func() bool { return r.d.life.writer.gate.shut() != (outcome == events.OutcomeAgreed) })
+	sitetest.Eventually(r.t, "the owner knows", func() bool { return r.d.life.writer.shut() != (outcome == events.OutcomeAgreed) })
 }
 
 func (r *jobRig) report(id events.DirectoryID) (f events.CopyReported) {
@@ -431,7 +431,7 @@ func outlastSilence(t *testing.T, at sitetest.Site) {
 	}
 
 	link.Heal()
-	sitetest.Eventually(t, "the log answers", func() bool { return !l.writer.gate.shut() })
+	sitetest.Eventually(t, "the log answers", func() bool { return !l.writer.shut() })
 	write(t, dev, acknowledged, 8192, true)
 	if !bytes.Equal(read(t, dev, 0, 3*4096), bytes.Join([][]byte{acknowledged, undecided, acknowledged}, nil)) || l.over() {
 		t.Error("the same life does not go on behind the undecided write")

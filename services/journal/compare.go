@@ -25,7 +25,12 @@ type rangeWriter struct {
 	operations   *operations
 	reception    *reception
 	use          useImage
-	payloadBytes int // see [Settings]
+	payloadBytes int // see [writer.Settings]
+}
+
+// NewRangeWriter returns a RangeWriter for the images of st, which it opens with use.
+func NewRangeWriter(st *store.Store, runner *operations, clients *reception, use useImage, payloadBytes int) *rangeWriter {
+	return &rangeWriter{replica: st, operations: runner, reception: clients, use: use, payloadBytes: payloadBytes}
 }
 
 // fill fills a range with copies of a pattern: a run of entries, logged when it
@@ -64,7 +69,7 @@ func (w *rangeWriter) useRange(ctx context.Context, name string, offset, length 
 	if err != nil {
 		return nil, err
 	}
-	s.reception = w.reception
+	s.Arbitrate(w.reception)
 	if err := s.entitle(ctx); err != nil {
 		s.release()
 		return nil, err
@@ -85,14 +90,14 @@ func (w *rangeWriter) compare(ctx context.Context, r api.ImageCompareRequest) er
 	}
 	defer s.release()
 	done := make(chan error, 1)
-	s.writer.compareWrite(ctx, s.image, r, func(err error) { done <- err })
+	s.writer.compareWrite(ctx, s.image, r.Offset, r.Compare, r.Data, func(err error) { done <- err })
 	return <-done
 }
 
 // compareWrite has the directory to itself from the comparison until the write has its
 // place, so that no other comes between. done is called once when it is logged, or not.
-func (w *writer) compareWrite(ctx context.Context, image *store.Image, r api.ImageCompareRequest, done func(error)) {
-	c := comparing(image, r.Offset, r.Compare, r.Data)
+func (w *writer) compareWrite(ctx context.Context, image *store.Image, offset uint64, want, data []byte, done func(error)) {
+	c := comparing(image, offset, want, data)
 	size := c.size()
 	if err := w.letIn(ctx, c.use(), size, 0, w.tail.Room); err != nil {
 		done(err)
@@ -100,7 +105,7 @@ func (w *writer) compareWrite(ctx context.Context, image *store.Image, r api.Ima
 	}
 	err := w.pause() // everything before is logged, and so shown to readers
 	if err == nil {
-		if err = compare(image, r.Offset, r.Compare); err == nil {
+		if err = compare(image, offset, want); err == nil {
 			err = w.enqueueRun([]change{c}, size, new(atomic.Bool), done)
 		}
 		w.resume()

@@ -67,8 +67,8 @@ func (p *pulse) take(s applier.Signs, full error) error {
 
 // health is what is known of the owner's copy. It outlasts the directory's lives.
 type health struct {
-	directory *directory
-	open      atomic.Pointer[life] // from its opening on, before it is ready too
+	res  *dirResources
+	open atomic.Pointer[life] // from its opening on, before it is ready too
 
 	// telling is held from judging to the end of the report, so that no older verdict follows a newer one.
 	telling sync.Mutex
@@ -105,7 +105,7 @@ func (h *health) update(change func()) {
 // report tells policy of the copy, if the directory has a cluster and that is news. What cannot be told
 // now is told after the next look.
 func (h *health) report(ctx context.Context) {
-	d := h.directory
+	d := h.res
 	if !d.copies.configured() {
 		return
 	}
@@ -115,7 +115,7 @@ func (h *health) report(ctx context.Context) {
 	if v.condition == "" {
 		return
 	}
-	ctx, cancel := d.service.briefly(ctx)
+	ctx, cancel := d.briefly(ctx)
 	defer cancel()
 	if err := d.dir.Report(ctx, v.condition, v.cause); err != nil {
 		d.dir.Log.Debug("the condition of the copy here is not reported yet", "error", err)
@@ -124,7 +124,7 @@ func (h *health) report(ctx context.Context) {
 
 // reportServing reports the copy of a life that is about to take requests.
 func (h *health) reportServing(ctx context.Context, l *life) {
-	if h.directory.copies.configured() {
+	if h.res.copies.configured() {
 		damage := damaged(l.Replica)
 		h.update(func() { h.ails = damage })
 	}
@@ -143,8 +143,8 @@ func (h *health) reportEnded(ctx context.Context, err error) {
 // watch looks at the copy while the directory has a cluster, until ctx ends. It runs beside the lives,
 // which a disk can hold up anywhere, and asks the log nothing.
 func (h *health) watch(ctx context.Context) {
-	d := h.directory
-	look := d.service.deps.Timeouts.DiskCheck
+	d := h.res
+	look := d.deps.Timeouts.DiskCheck
 	var watched *life
 	var p pulse
 	for ctx.Err() == nil {
@@ -153,7 +153,7 @@ func (h *health) watch(ctx context.Context) {
 		if c.configured {
 			if l := h.open.Load(); l != nil {
 				if l != watched {
-					watched, p = l, pulse{Pulse: applier.Pulse{CheckpointAge: int(d.service.deps.Settings.CheckpointAge / look)}}
+					watched, p = l, pulse{Pulse: applier.Pulse{CheckpointAge: int(d.deps.Settings.CheckpointAge / look)}}
 				}
 				h.examine(l, &p)
 			}
@@ -201,7 +201,7 @@ func damaged(r *store.Store) error {
 
 // ailment returns why the copy of a directory that serves is faulty, for status.
 func (h *health) ailment() error {
-	if !h.directory.copies.configured() {
+	if !h.res.copies.configured() {
 		return nil
 	}
 	v := h.verdict()

@@ -7,11 +7,13 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"tidemark/events"
 	"tidemark/internal/base/diskspace"
 	"tidemark/internal/base/wait"
+	"tidemark/internal/host"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/stream/bus"
@@ -40,7 +42,8 @@ func newConfigured() *configured {
 }
 
 // follow learns what is set until ctx ends.
-func (c *configured) follow(ctx context.Context, s *Service) error {
+func (s *Service) followSettings(ctx context.Context) error {
+	c := s.configured
 	var reading, unread sync.WaitGroup
 	for _, subject := range []string{events.JournalsConfiguredSubject, events.ClustersConfiguredSubject, events.QuorumsSubject} {
 		unread.Add(1)
@@ -129,11 +132,11 @@ type keeping struct {
 
 // keeping returns how the journal of a directory is to be kept now, and what is closed when that may
 // have changed.
-func (s *Service) keeping(id events.DirectoryID) (keeping, <-chan struct{}) {
-	c := s.configured
+func (e *environment) keeping(id events.DirectoryID) (keeping, <-chan struct{}) {
+	c := e.configured
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return s.deps.keep(c.of[id]), c.change(id)
+	return e.deps.keep(c.of[id]), c.change(id)
 }
 
 // keep returns how a journal is kept for which something was set at a node with these settings. What
@@ -166,9 +169,9 @@ func (k keeping) waitsFor(site string) bool {
 // configureWriter has the writer gather changes as is set, and heed the masters' quorum, until ctx ends.
 func (l *life) configureWriter(ctx context.Context) error {
 	for {
-		k, changed := l.directory.service.keeping(l.Dir.ID)
+		k, changed := l.res.keeping(l.Dir.ID)
 		l.writer.configure(k.group)
-		l.writer.gate.heedMasters(l.directory.copies)
+		l.writer.SetMastersOutage(l.res.copies.outage())
 		select {
 		case <-changed:
 		case <-ctx.Done():
@@ -180,7 +183,7 @@ func (l *life) configureWriter(ctx context.Context) error {
 // describingSettings returns handlers that say of the journal how it is kept now: what they describe
 // it by is as the node was started.
 func (l *life) describingSettings(handlers []rpc.Handler) []rpc.Handler {
-	s, id := l.directory.service, l.Dir.ID
+	s, id := l.res, l.Dir.ID
 	handlers = rpc.Amended(handlers, api.HostSubject(id, api.JournalInfo), func(j *api.Journal) {
 		k, _ := s.keeping(id)
 		_, limit := l.Journal.Size()
@@ -191,7 +194,7 @@ func (l *life) describingSettings(handlers []rpc.Handler) []rpc.Handler {
 		if k.set.At == 0 {
 			return
 		}
-		has := l.limited.Load()
+		has := l.limit.state.Load()
 		j.Settling, j.LimitRefused = has.bytes != k.bytesMax, has.refused
 		// A site that is no peer any more is not waited for, nor is another one of its name.
 		k.set.NeverDisconnect = maps.Clone(k.set.NeverDisconnect)
@@ -222,22 +225,41 @@ type limited struct {
 	at      time.Time
 }
 
+// sizeLimit maintains the size limit of a copy's journal.
+type sizeLimit struct {
+	copy  *host.Copy
+	state atomic.Pointer[limited]
+}
+
+func newSizeLimit(c *host.Copy) *sizeLimit {
+	l := &sizeLimit{copy: c}
+	_, bytes := c.Journal.Size()
+	l.state.Store(&limited{bytes: int64(bytes)})
+	return l
+}
+
 // limit gives the journal the limit that is set, once: one that an operator gives the stream itself stays
 // until another is set.
-func (l *life) limit(ctx context.Context, bytes int64) error {
-	if has := l.limited.Load(); has.bytes == bytes && (has.refused == "" || time.Since(has.at) < limitRetry) {
+func (l *sizeLimit) apply(ctx context.Context, bytes int64) error {
+	if has := l.state.Load(); has.bytes == bytes && (has.refused == "" || time.Since(has.at) < limitRetry) {
 		return nil
 	}
-	err := l.Journal.Limit(ctx, uint64(bytes))
+	err := l.copy.Journal.Limit(ctx, uint64(bytes))
 	if err != nil && !errors.Is(err, bus.ErrFull) {
 		return err
 	}
 	now := limited{bytes: bytes, at: time.Now()}
 	if err != nil {
 		now.refused = cmp.Or(diskspace.FullDisk(err), err.Error())
-		l.Dir.Log.Warn("the journal does not get the limit that is set", "bytes", bytes, "error", err)
+		l.copy.Dir.Log.Warn("the journal does not get the limit that is set", "bytes", bytes, "error", err)
 	}
-	l.limited.Store(&now)
-	l.Dir.Stir.Notify()
+	l.state.Store(&now)
+	l.copy.Dir.Stir.Notify()
 	return nil
+}
+
+// setting is the directory's [syncmirror.Setting].
+func (d *dirResources) setting() (events.JournalConfigured, <-chan struct{}) {
+	k, changed := d.keeping(d.dir.ID)
+	return k.set, changed
 }

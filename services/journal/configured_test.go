@@ -46,7 +46,7 @@ func TestKeeping(t *testing.T) {
 
 // What is set for one journal is of no interest to the others of a node.
 func TestOnlyTheDirectoryIsWoken(t *testing.T) {
-	s := &Service{configured: newConfigured()}
+	s := &environment{configured: newConfigured()}
 	_, changed := s.keeping("a")
 	_, other := s.keeping("b")
 	s.configured.evolve(events.JournalConfigured{Directory: "a"})
@@ -113,7 +113,7 @@ func TestLimitIsSetWhileWritersWait(t *testing.T) {
 	s, stop := start()
 	d := acquire(t, s)
 	create(t, d, "disk0", 32<<20)
-	d.life.writer.fullTime.Store(int64(time.Hour)) // it is the limit that lets them go on
+	d.life.writer.SetFullTimeout(time.Hour) // it is the limit that lets them go on
 	begin := d.life.Tail.Marks().Logged
 	register(t, s, d, "east.away", begin)
 	waits := fillJournal(t, s, d)
@@ -133,7 +133,7 @@ func TestLimitIsSetWhileWritersWait(t *testing.T) {
 		if _, limit := d.life.Journal.Size(); err != nil || state.First != 1 || state.Bytes < before.Bytes || limit != 64<<20 {
 			t.Errorf("%s: a limit of %d, from message %d on %d bytes of %d, %v", what, limit, state.First, state.Bytes, before.Bytes, err)
 		}
-		d.life.writer.fullTime.Store(0)
+		d.life.writer.SetFullTimeout(0)
 		if err := <-later(t, open(t, s, "vms/prod/disk0"), pattern(1, 4096), 0, false); fault.CodeOf(err) != fault.NoSpace {
 			t.Errorf("%s: a write beyond the limit: %v", what, err)
 		}
@@ -160,9 +160,8 @@ func TestGroupCommitIsSetLive(t *testing.T) {
 	held := events.JournalSettings{FlushAge: time.Minute, FlushEntries: 2, WritethroughUntilFlush: -1}
 	configure(t, at, d, held)
 	sitetest.Eventually(t, "the writer holds messages back", func() bool {
-		d.life.writer.mu.Lock()
-		defer d.life.writer.mu.Unlock()
-		return d.life.writer.settings.FlushEntries == 2
+		settings, _, _ := d.life.writer.Inspect()
+		return settings.FlushEntries == 2
 	})
 	a, b := later(t, dev, data, 4096, false), later(t, dev, data, 8192, false)
 	wantNil(t, <-a, <-b)

@@ -10,17 +10,20 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/diskspace"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/host"
 )
 
 // copies are those of one directory at the nodes of this site, as far as this node has heard of them.
 type copies struct {
-	service *Service
+	known   *configured
+	clients *host.Clients
+	site    string // UUID of this site
 	id      events.DirectoryID
 }
 
 // cluster returns what policy has said of them, and what is closed when that may have changed.
 func (c copies) cluster() (cluster, <-chan struct{}) {
-	known := c.service.configured
+	known := c.known
 	known.mu.Lock()
 	defer known.mu.Unlock()
 	return known.clusters[c.id], known.change(c.id)
@@ -32,6 +35,12 @@ func (c copies) configured() bool {
 	return now.configured
 }
 
+// outage returns nil while the masters have a quorum.
+func (c copies) outage() *want {
+	now, _ := c.cluster()
+	return now.wanting
+}
+
 // severalMasters reports whether another copy can take the owner's place.
 func (c copies) severalMasters() bool {
 	now, _ := c.cluster()
@@ -41,16 +50,16 @@ func (c copies) severalMasters() bool {
 // include reports whether a client of the journal is one of them, a former owner too. It is no replica: policy
 // tells of it, and it mends itself.
 func (c copies) include(f events.PositionCommitted) bool {
-	return f.Site == c.service.deps.Node.Site.UUID && c.configured()
+	return f.Site == c.site && c.configured()
 }
 
 // mayBeginEmpty refuses to begin with nothing where other masters may have what the directory holds.
 func (c copies) mayBeginEmpty(ctx context.Context) error {
-	if err := c.service.configured.await(ctx); err != nil {
+	if err := c.known.await(ctx); err != nil {
 		return err
 	}
 	holds := func(f events.PositionCommitted) bool { return f.Mark.Position > 0 }
-	if !c.severalMasters() || !slices.ContainsFunc(c.service.clients.Of(c.id), holds) {
+	if !c.severalMasters() || !slices.ContainsFunc(c.clients.Of(c.id), holds) {
 		return nil
 	}
 	return absent{fault.New(fault.NotReady, "this node has no copy of it, and creates none: another master has to open it; bring back a node that has its files")}
@@ -76,10 +85,10 @@ func (c copyLag) burdens() bool {
 // lookAtCopy has the journal stop waiting for a copy that has burdened it for longer than a burst does. Until then
 // it reports that the journal is to grow beyond its bound.
 func (c *clientCare) lookAtCopy(ctx context.Context, f events.PositionCommitted) (stretch bool, err error) {
-	d, head, now := c.life.directory, c.life.Tail.Marks().Logged, c.now()
-	_, bound := c.life.Journal.Size()
+	d, head, now := c.res, c.Tail.Marks().Logged, c.now()
+	_, bound := c.Journal.Size()
 	lag := copyLag{bytes: head.Bytes - min(head.Bytes, f.Mark.Bytes), bound: bound}
-	lag.crowded = c.stood[f.Client] == f.Mark.Position && d.service.deps.Bus.Room(diskspace.Data) != nil
+	lag.crowded = c.stood[f.Client] == f.Mark.Position && d.deps.Bus.Room(diskspace.Data) != nil
 	c.stood[f.Client] = f.Mark.Position
 	if f.State == events.ClientDisconnected || !lag.burdens() {
 		delete(c.over, f.Client)

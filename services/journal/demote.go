@@ -9,7 +9,6 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/host"
-	"tidemark/internal/proto/clienttable"
 	"tidemark/internal/store"
 )
 
@@ -32,7 +31,7 @@ func (d *directory) demote(ctx context.Context) (events.Mark, error) {
 		d.dir.Log.Warn("demoted without a word of it in the journal, because the copy here cannot be read", "error", err)
 		d.dir.Note(events.Failed, err.Error())
 		// No resync can be asked of a primary, so any that its replayer finds was asked for because of this.
-		if _, err := store.NoteDamage(d.service.deps.FS, d.dir.Folder(), 0); err != nil {
+		if _, err := store.NoteDamage(d.deps.FS, d.dir.Folder(), 0); err != nil {
 			d.dir.Log.Warn("a resync that is asked for at once may have to be asked for again", "error", err)
 		}
 		return events.Mark{}, nil
@@ -56,9 +55,8 @@ func (d *directory) demote(ctx context.Context) (events.Mark, error) {
 			return err
 		}
 		err := l.Tail.Drain(ctx)
-		jobs, _ := l.Replica.Jobs().All()
-		newJobHerald(l.Dir, l.Replica).tell(jobs) // no other site tells of what this one has logged
-		l.SendHead(l.amendHead)                   // who follows waits for the demotion
+		PublishEvents(l.Copy)   // no other site tells of what this one has logged
+		l.SendHead(l.amendHead) // who follows waits for the demotion
 		return err
 	})
 	return mark, err
@@ -75,7 +73,7 @@ func (d *directory) countImages(ctx context.Context) (images int, err error) {
 		if err := l.CatchUp(ctx); err != nil {
 			return err
 		}
-		kept := host.OpenConflicts(d.service.deps.FS, d.dir.Folder(), d.dir.Log)
+		kept := host.OpenConflicts(d.deps.FS, d.dir.Folder(), d.dir.Log)
 		images = len(l.Replica.Images()) + len(kept.Names())
 		return kept.Close()
 	})
@@ -99,7 +97,7 @@ func (l *life) settle(ctx context.Context) error {
 	group.Go(func() error { return l.writer.run(writing) })
 	group.Go(func() error {
 		defer stop()
-		return newOperations(inner, l.writer, l.objections.allowed).recover(inner)
+		return newOperations(inner, l.Copy, l.writer, Hooks{Allow: l.objections.allowed}).recover(inner)
 	})
 	return group.Wait()
 }
@@ -111,11 +109,7 @@ func (d *directory) callIn(ctx context.Context) (release func()) {
 	if err != nil {
 		return func() {}
 	}
-	r := l.reception
-	release, err = r.rights.callIn(ctx, func(h clienttable.Holder) bool {
-		_, isAway := r.away(h.Client)
-		return !isAway
-	})
+	release, err = l.reception.RecallConnected(ctx)
 	if err != nil {
 		d.dir.Log.Warn("the directory is let go of without all that clients have answered", "error", err)
 		return func() {}

@@ -7,7 +7,6 @@ import (
 	"errors"
 	"sync/atomic"
 
-	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/host"
 	"tidemark/internal/nbd"
@@ -18,6 +17,7 @@ import (
 type session struct {
 	host.View
 	image  *store.Image
+	copy   *host.Copy
 	writer *writer // of the journal that holds the image
 	close  func()
 	wrote  atomic.Bool // else its end waits for no other site
@@ -28,9 +28,47 @@ type session struct {
 	right     atomic.Pointer[directRight] // nil before the first write
 }
 
-// newSession returns a handle that is counted nowhere. gone is closed when the writer has ended.
-func newSession(name string, image *store.Image, w *writer, gone <-chan struct{}) *session {
-	return &session{View: host.View{Name: name, Content: image, Gone: gone}, image: image, writer: w, close: func() {}}
+// sessionConfig describes a [Session].
+type sessionConfig struct {
+	Name  string // of the export
+	Image *store.Image
+	// Copy and Writer are those of the journal that has the image's content. The session ends with Copy.
+	Copy      *host.Copy
+	Writer    *writer
+	Sync      *synchrony // nil for a local image
+	OnRelease func()     // may be nil
+}
+
+// newSession returns a session that writes without asking for the right to; see [Session.Arbitrate].
+func newSession(cfg sessionConfig) *session {
+	return &session{
+		View:  host.View{Name: cfg.Name, Content: cfg.Image, Gone: cfg.Copy.Ended()},
+		image: cfg.Image, copy: cfg.Copy, writer: cfg.Writer, synchrony: cfg.Sync, close: cfg.OnRelease,
+	}
+}
+
+// Image returns the image that has the session's content.
+func (s *session) Image() *store.Image { return s.image }
+
+// WriterErr returns why the session's journal no longer accepts changes, or nil.
+func (s *session) WriterErr() error { return s.writer.failed() }
+
+// Arbitrate makes the session's changes wait for the recovery of gateways and programs, and compete with them for the
+// right to write. It must be called before the first change.
+func (s *session) Arbitrate(clients *reception) { s.reception = clients }
+
+// Right returns the session's right to write. It is nil before the first change, and for a nil session.
+func (s *session) Right() *directRight {
+	if s == nil {
+		return nil
+	}
+	return s.right.Load()
+}
+
+// Continue acquires the right to write for a session that replaces old, which had it in an earlier opening.
+func (s *session) Continue(ctx context.Context, old *session) error {
+	s.wrote.Store(old.wrote.Load())
+	return s.entitle(ctx)
 }
 
 // ReadAt implements [nbd.Device]. Once the image was set aside it shows less than this session was
@@ -50,10 +88,10 @@ func (s *session) entitle(ctx context.Context) error {
 	if s.reception == nil {
 		return nil
 	}
-	if err := s.reception.window.await(ctx); err != nil || s.right.Load() != nil {
+	if err := s.reception.AwaitRecovery(ctx); err != nil || s.right.Load() != nil {
 		return err
 	}
-	right, err := s.reception.rights.enter(ctx, s.image)
+	right, err := s.reception.AcquireDirect(ctx, s.image)
 	if err == nil {
 		s.right.Store(right)
 	}
@@ -70,13 +108,15 @@ func (s *session) beginChange(ctx context.Context, fua bool) error {
 
 func (s *session) endChange() {
 	if d := s.right.Load(); d != nil {
-		d.placing.RUnlock()
+		d.EndChange()
 	}
 }
 
 // release counts the session out.
 func (s *session) release() {
-	s.close()
+	if s.close != nil {
+		s.close()
+	}
 	if d := s.right.Load(); d != nil {
 		d.leave()
 	}
@@ -98,9 +138,9 @@ func (s *session) Write(ctx context.Context, p []byte, off uint64, fua bool, don
 		return
 	}
 	defer s.endChange()
-	if g := &s.writer.gate; g.parks() {
+	if s.writer.parks() {
 		kept := bytes.Clone(p)
-		g.parked.add(func() { s.write(ctx, kept, off, fua, done) })
+		s.writer.Park(func() { s.write(ctx, kept, off, fua, done) })
 		return
 	}
 	s.write(ctx, p, off, fua, done)
@@ -112,12 +152,7 @@ func (s *session) write(ctx context.Context, p []byte, off uint64, fua bool, don
 		done(nil)
 		return
 	}
-	w := s.writer
-	if len(p) <= w.settings.PayloadBytes {
-		w.submit(ctx, writeOf(s.image, off, p, fua), done)
-		return
-	}
-	w.submitRun(ctx, w.writing(s.image, off, p, fua), done)
+	s.writer.Write(ctx, s.image, off, p, fua, done)
 }
 
 // Zero implements [nbd.Device]. A range of more objects than an entry names becomes a
@@ -128,20 +163,15 @@ func (s *session) Zero(ctx context.Context, z nbd.ZeroRequest, done func(error))
 		return
 	}
 	defer s.endChange()
-	if g := &s.writer.gate; g.parks() {
-		g.parked.add(func() { s.zero(ctx, z, done) })
+	if s.writer.parks() {
+		s.writer.Park(func() { s.zero(ctx, z, done) })
 		return
 	}
 	s.zero(ctx, z, done)
 }
 
 func (s *session) zero(ctx context.Context, z nbd.ZeroRequest, done func(error)) {
-	parts := zeroing(s.image, z.Offset, z.Length, z.FUA, func(offset, length uint64) events.Event {
-		if z.NoHole {
-			return events.Zeroed{Image: s.image.ID(), Offset: offset, Length: length}
-		}
-		return events.Discarded{Image: s.image.ID(), Offset: offset, Length: length}
-	})
+	parts := zeroing(s.image, z.Offset, z.Length, !z.NoHole, z.FUA)
 	done = s.changing(ctx, z.FUA, s.toClient(done))
 	s.writer.submitRun(ctx, parts, func(err error) {
 		if z.Trim && errors.Is(err, errBeyond) { // only a write there lacks space
@@ -159,7 +189,7 @@ func (s *session) Flush(ctx context.Context, done func(error)) {
 		return
 	}
 	if d := s.right.Load(); d != nil {
-		d.activity.flush()
+		d.Flushed()
 	}
 	done = s.toClient(done)
 	if err := s.writer.flushed(); err != nil {
@@ -172,7 +202,7 @@ func (s *session) Flush(ctx context.Context, done func(error)) {
 // Close implements [nbd.Device]: what the session was acknowledged is safe afterwards.
 func (s *session) Close(ctx context.Context) error {
 	s.release() // first: the client has gone, and its script may ask for what needs that
-	if err := s.writer.tail.Sync(ctx); err != nil || !s.wrote.Load() {
+	if err := s.copy.Tail.Sync(ctx); err != nil || !s.wrote.Load() {
 		return err
 	}
 	return s.synchrony.await(ctx)

@@ -38,7 +38,7 @@ func (s *session) become(ctx context.Context, from *session, awaitRoom func(byte
 	if err != nil {
 		return err
 	}
-	return cmp.Or(s.writer.tail.Drain(ctx), s.whole(), from.whole())
+	return cmp.Or(s.copy.Tail.Drain(ctx), s.whole(), from.whole())
 }
 
 // empty discards all that the session's image holds.
@@ -52,14 +52,14 @@ func (s *session) empty(ctx context.Context) error {
 // eachAllocated calls f with each range of the session's image that is no hole, and waits for the changes that f
 // has begun. Objects that were never written cost nothing.
 func (s *session) eachAllocated(ctx context.Context, f func(offset, end uint64, changes *underWay) error) (err error) {
-	if err := s.writer.tail.Drain(ctx); err != nil { // what is only staged is in no object yet
+	if err := s.copy.Tail.Drain(ctx); err != nil { // what is only staged is in no object yet
 		return err
 	}
 	var changes underWay
 	defer func() { err = cmp.Or(err, changes.wait()) }()
-	for index := uint64(0); changes.failure.Load() == nil; index++ {
+	for index := uint64(0); !changes.Failed(); index++ {
 		var more bool
-		if index, more, err = s.writer.replica.Reader().NextObject(store.View{Image: s.image.ID()}, index); err != nil || !more {
+		if index, more, err = s.copy.Replica.Reader().NextObject(store.View{Image: s.image.ID()}, index); err != nil || !more {
 			return err
 		}
 		offset := index * s.image.ObjectSize()
@@ -101,3 +101,6 @@ func (u *underWay) wait() error {
 	}
 	return nil
 }
+
+// Failed reports whether a change has failed so far.
+func (u *underWay) Failed() bool { return u.failure.Load() != nil }

@@ -13,9 +13,9 @@ const (
 )
 
 // mayGoDirect reports whether a change that is about to be placed is worth trying. It is called under the lock.
-func mayGoDirect(w *writer, size int) bool {
+func (w *writer) mayGoDirect(size int) bool {
 	idle := w.turn == nobody && len(w.queue) == 0 && w.end.refusing.IsZero()
-	return idle && !w.settings.lingers(w.marker.flushed) && w.front.applies() && w.front.AnswersAtOnce(batchOverhead+size)
+	return idle && !w.settings.lingers(w.marker.flushed) && w.usesFront() && w.front.AnswersAtOnce(batchOverhead+size)
 }
 
 // endDirect gives the turn back to run. It is called under the lock.

@@ -9,6 +9,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
 	"tidemark/internal/cluster/lease"
 	"tidemark/internal/host"
 	"tidemark/internal/store"
@@ -25,21 +26,12 @@ const (
 // directory is one directory that this node was told to own. It goes through one life
 // after another until it is released.
 type directory struct {
-	service *Service
-	dir     *host.Directory
-	reason  events.TagReason // why the first tag is claimed
-	above   events.Tag       // see [events.AcquireRequested]
-	rescue  rescue
-	source  *events.Source // of a clone
-	// closeErr is why the close could not make safe what was taken; known once ended.
+	*dirResources
+	reason events.TagReason // of the first claim
+	rescue rescue
+	health health
+	// closeErr is why closing could not make the accepted changes safe. It is valid once the directory has ended.
 	closeErr error
-	// lease is that of the incarnation which acquired the directory.
-	lease *lease.Lease
-
-	sessions  *sessions
-	elsewhere *elsewhere
-	copies    copies
-	health    health
 
 	mu       sync.Mutex
 	state    State
@@ -52,24 +44,29 @@ type directory struct {
 	closing  closing
 }
 
+// dirResources is what the successive openings of one directory share. It has none of the directory's state.
+type dirResources struct {
+	*environment
+	dir       *host.Directory
+	above     events.Tag     // see [events.AcquireRequested]
+	source    *events.Source // of a clone
+	lease     *lease.Lease   // of the incarnation that acquired the directory
+	sessions  *sessions
+	elsewhere *elsewhere
+	copies    copies
+}
+
 func newDirectory(s *Service, r *events.AcquireRequested) *directory {
 	dir := host.NewDirectory(s.shared, r)
-	d := &directory{
-		service:   s,
-		dir:       dir,
-		reason:    firstReason(r),
-		rescue:    rescue{r.Rescued, r.Reset},
-		above:     r.Above,
-		source:    r.ClonedFrom,
-		state:     Closed,
-		lease:     s.lease.Load(),
-		sessions:  newSessions(),
-		elsewhere: newElsewhere(dir),
-		copies:    copies{s, r.Directory},
-		changed:   make(chan struct{}),
+	res := &dirResources{
+		environment: s.environment, dir: dir, above: r.Above, source: r.ClonedFrom, lease: s.lease.Load(),
+		sessions: newSessions(), elsewhere: newElsewhere(dir),
+		copies: copies{known: s.configured, clients: s.clients, site: s.deps.Node.Site.UUID, id: r.Directory},
 	}
-	d.health.directory = d
-	return d
+	return &directory{
+		dirResources: res, reason: firstReason(r), rescue: rescue{r.Rescued, r.Reset}, health: health{res: res},
+		state: Closed, changed: make(chan struct{}),
+	}
 }
 
 // Run opens the directory and serves it until ctx ends; what was acknowledged is safe
@@ -91,7 +88,7 @@ func (d *directory) Run(ctx context.Context) {
 
 // lives opens the directory again and again until ctx ends or another writer has it.
 func (d *directory) lives(ctx context.Context, reason events.TagReason) {
-	failures, wait := 0, reopenFirst
+	failures, backoff := 0, wait.Backoff{First: reopenFirst, Max: reopenLast}
 	for ctx.Err() == nil {
 		d.enter(Opening, nil)
 		started := time.Now()
@@ -112,17 +109,18 @@ func (d *directory) lives(ctx context.Context, reason events.TagReason) {
 			return
 		}
 		if time.Since(started) > reopenLast {
-			failures, wait = 0, reopenFirst
+			failures = 0
+			backoff.Reset()
 		}
 		failures++
 		d.health.reportEnded(ctx, err)
 		err = d.remedied(err)
-		d.failed(err, afterFailure(failures), wait)
+		delay := backoff.Next()
+		d.failed(err, afterFailure(failures), delay)
 		reason = d.nextReason(reason)
-		if d.rest(ctx, wait, err) {
+		if d.rest(ctx, delay, err) {
 			reason = events.TagLost
 		}
-		wait = min(2*wait, reopenLast)
 	}
 }
 
@@ -141,9 +139,9 @@ func (d *directory) fenced(err error) {
 }
 
 // failed notes that a life has ended with an error.
-func (d *directory) failed(err error, state State, wait time.Duration) {
+func (d *directory) failed(err error, state State, delay time.Duration) {
 	d.enter(state, err)
-	d.dir.Log.Error("directory failed; it will be opened again", "error", err, "wait", wait)
+	d.dir.Log.Error("directory failed; it will be opened again", "error", err, "wait", delay)
 	d.dir.NoteFailed(err)
 }
 
@@ -278,6 +276,11 @@ func (d *directory) current() (*life, error) {
 		return nil, fault.New(fault.NotReady, "directory %s is %s: %w", d.dir.Name, d.state, d.err)
 	}
 	return nil, fault.New(fault.NotReady, "directory %s is %s", d.dir.Name, d.state)
+}
+
+func (d *directory) checkServing() error {
+	_, err := d.current()
+	return err
 }
 
 func (d *directory) becameReady(l *life) {

@@ -264,7 +264,7 @@ func TestAppendFails(t *testing.T) {
 	d := acquire(t, s)
 	create(t, d, "disk0", 8<<20)
 	first := d.life
-	first.writer.fullTime.Store(0)
+	first.writer.SetFullTimeout(0)
 	dev := open(t, s, "vms/prod/disk0")
 	was := pattern(1, 4096)
 	write(t, dev, was, 0, true)

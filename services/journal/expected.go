@@ -12,6 +12,9 @@ import (
 	"tidemark/internal/nbd"
 )
 
+// pollInterval is how often a client that waits for its directory checks for it.
+const pollInterval = 50 * time.Millisecond
+
 // expected are the directories that this node is about to take over. Until it is asked to, it knows their pools and
 // not their names.
 type expected struct {
@@ -32,10 +35,10 @@ func (s *Service) followMappings(ctx context.Context) error {
 		return nil
 	}
 	s.watchDirectories(ctx, events.DirectoriesMappedSubject, func() { close(s.mappingsKnown) }, func(fact events.Fact) {
-		if f, ok := fact.(*events.DirectoryMapped); ok && isClosed(s.mappingsKnown) {
+		if f, ok := fact.(*events.DirectoryMapped); ok && wait.Fired(s.mappingsKnown) {
 			s.expected.set(f, f.Node == s.deps.Node.Name && f.Role == events.Master && s.directories.Get(f.Directory) == nil, s.deps.Timeouts.Acquire)
 			if f.TakeOver != nil && f.TakeOver.From == s.deps.Node.Name {
-				for r := range s.resumablesOf(f.Directory) {
+				for r := range s.resumables.of(f.Directory) {
 					r.makeFinal() // its client must look for the new owner, the sooner the better
 				}
 			}
@@ -74,14 +77,15 @@ func (s *Service) expects(pool string) bool {
 // export of the copy that is about to be the owner's, or be told that there is none.
 type exports struct {
 	host.Exports[*directory]
-	service *Service
+	expects func(pool string) bool
+	timeout time.Duration // Timeouts.Acquire
 }
 
 // Open implements [nbd.Exports].
 func (e exports) Open(ctx context.Context, name string) (nbd.Device, error) {
 	image, err := events.ParseImage(name)
-	for until := time.Now().Add(e.service.deps.Timeouts.Acquire); err == nil && time.Now().Before(until); {
-		if !e.service.expects(image.Pool) || e.holds(image.DirectoryName) || !wait.Sleep(ctx, gateLook) {
+	for until := time.Now().Add(e.timeout); err == nil && time.Now().Before(until); {
+		if !e.expects(image.Pool) || e.holds(image.DirectoryName) || !wait.Sleep(ctx, pollInterval) {
 			break
 		}
 	}

@@ -12,7 +12,7 @@ import (
 
 // Exports returns the images of the directories that this node owns.
 func (s *Service) Exports() nbd.Exports {
-	return exports{host.Exports[*directory]{Held: s.directories.All}, s}
+	return exports{host.Exports[*directory]{Held: s.directories.All}, s.expects, s.deps.Timeouts.Acquire}
 }
 
 // Directory implements [host.Held].
@@ -69,21 +69,21 @@ func newBinding(ctx context.Context, l *life, name events.ImageName) (_ *binding
 		b.Device, err = l.openSnapshot(ctx, image, name)
 		return b, err
 	}
-	_, engaged := l.jobs.engaged(image.ID())
-	readOnly := image.ReadOnly() || image.Aside() != nil || engaged
+	readOnly := image.ReadOnly() || image.Aside() != nil || l.jobs.Blocks(image.ID())
 	s, err := l.use(ctx, image, name.String(), readOnly)
 	if err != nil {
 		return nil, err
 	}
-	if err := s.image.Shown(); err != nil {
-		s.close()
+	if err := s.Image().Shown(); err != nil {
+		s.release()
 		return nil, err
 	}
-	s.Settled, s.Recovered, s.reception = l.operations.settled, l.reception.window.await, l.reception
-	l.reception.rights.opened(ctx, image, nobodyKnown)
-	b.session, b.Device = s, l.directory.underLease(s)
-	if readOnly || s.image.Aside() != nil {
-		b.Device = l.directory.underLease(s.Export(s.close))
+	s.Settled, s.Recovered = l.operations.settled, l.reception.AwaitRecovery
+	s.Arbitrate(l.reception)
+	l.reception.OpenedDirect(ctx, image)
+	b.session, b.Device = s, underLease(l.res.lease, s)
+	if readOnly || s.Image().Aside() != nil {
+		b.Device = underLease(l.res.lease, s.Export(s.release))
 	}
 	return b, nil
 }
@@ -100,7 +100,7 @@ func (l *life) openSnapshot(ctx context.Context, image *store.Image, name events
 	if !ok {
 		return nil, fault.New(fault.NotFound, "there is no snapshot %q", name)
 	}
-	closed := l.directory.sessions.add(sessionKey{image: image.ID(), snapshot: snapshot.ID(), readOnly: true, client: nbd.Client(ctx)})
+	closed := l.res.sessions.add(sessionKey{image: image.ID(), snapshot: snapshot.ID(), readOnly: true, client: nbd.Client(ctx)})
 	e, err := host.OpenReadOnly(l.Replica, name, l.Ended(), closed)
 	if err != nil {
 		closed()

@@ -95,7 +95,7 @@ func TestFullLogInTheMiddleOfAnOperation(t *testing.T) {
 	s, _ := start(t, at)
 	d := acquire(t, s)
 	create(t, d, "disk0", 8<<20)
-	d.life.writer.fullTime.Store(0)
+	d.life.writer.SetFullTimeout(0)
 	for _, n := range []int64{1, 2} { // its start, its finish
 		before := len(journalOf(t, at, d))
 		cut.arm(n)

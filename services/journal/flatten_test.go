@@ -40,7 +40,7 @@ func pauseFlatten(t *testing.T, s *Service, at *sitetest.Site, d *directory, con
 	told := false
 	l := d.life
 	go func() {
-		ended <- l.images.flatten(context.Background(), api.ImageRequest{Image: "clone"}, func(rpc.Progress) {
+		ended <- l.flatten(context.Background(), api.ImageRequest{Image: "clone"}, func(rpc.Progress) {
 			if !told {
 				told = true
 				close(copies)

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"slices"
 
+	"tidemark/internal/host"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
 	"tidemark/internal/stream/frontlog"
@@ -14,12 +15,15 @@ import (
 // frontLog is that of a life. The writer of local images has nil.
 type frontLog struct {
 	*frontlog.Log
-	life *life
+	copy        *host.Copy
+	env         *environment
+	copies      copies
+	synchronous func() bool
 }
 
 func newFrontLog(l *life) *frontLog {
-	return &frontLog{life: l, Log: frontlog.New(frontlog.Config{
-		Site: l.directory.service.fronts, Journal: l.Journal, Logger: l.Dir.Log, WhenSafe: l.Tail.WhenSafe,
+	return &frontLog{copy: l.Copy, env: l.res.environment, copies: l.res.copies, synchronous: l.synchrony.on, Log: frontlog.New(frontlog.Config{
+		Site: l.res.fronts, Journal: l.Journal, Logger: l.Dir.Log, WhenSafe: l.Tail.WhenSafe,
 		Name: func(number uint64) error { return store.NameFrontLog(l.Replica, number) },
 	})}
 }
@@ -27,63 +31,53 @@ func newFrontLog(l *life) *frontLog {
 // applies reports whether it may be used now. A flush that another site has to confirm needs the journal's sync, and
 // with several masters no node is to hold anything alone.
 func (f *frontLog) applies() bool {
-	if f == nil {
-		return false
-	}
-	d := f.life.directory
-	return d.service.fronts != nil && !f.life.synchrony.on() && !d.copies.severalMasters()
-}
-
-// drain comes before whatever is appended past it.
-func (f *frontLog) drain(ctx context.Context) error {
-	if f == nil {
-		return nil
-	}
-	return f.Drain(ctx)
+	return f.env.fronts != nil && !f.synchronous() && !f.copies.severalMasters()
 }
 
 func (f *frontLog) describe() *api.FrontLog {
 	counts, inUse := f.Counts()
 	mode := frontlog.Off
 	if f.applies() {
-		mode = f.life.directory.service.fronts.Mode()
+		mode = f.env.fronts.Mode()
 	}
 	return &api.FrontLog{Mode: string(mode), InUse: inUse, Frames: counts.Frames, Early: counts.Early, Flushes: counts.Flushes}
 }
 
 // settle takes the receipt for the ring of an earlier life, which ended without closing it.
 func (f *frontLog) settle() error {
-	s, c := f.life.directory.service, closed{f.life.Replica, f.life.Journal}
-	if err := s.frontSettled(c); err != nil {
+	c := closed{f.copy.Replica, f.copy.Journal}
+	if err := f.env.frontSettled(c); err != nil {
 		return err
 	}
-	return s.forgetFront(c)
+	return f.env.forgetFront(c)
 }
 
 func (f *frontLog) close() error {
-	ctx, cancel := context.WithTimeout(context.Background(), f.life.timeouts().FrontClose)
+	ctx, cancel := context.WithTimeout(context.Background(), f.env.deps.Timeouts.FrontClose)
 	defer cancel()
 	return f.Close(ctx)
 }
 
 // rings are those in the node's data folder, whoever runs the NATS server now.
-func (s *Service) rings() *ring.Folder { return ring.In(s.deps.FS, s.deps.Node.NATSDir(), s.deps.Log) }
+func (e *environment) rings() *ring.Folder {
+	return ring.In(e.deps.FS, e.deps.Node.NATSDir(), e.deps.Log)
+}
 
 // frontSettled returns [ring.ErrLost] if a copy names a ring of which its journal may lack something.
-func (s *Service) frontSettled(c closed) error {
+func (e *environment) frontSettled(c closed) error {
 	number, err := store.FrontLog(c.replica)
 	if err != nil || number == 0 {
 		return err
 	}
-	return s.rings().Settled(c.log.Name(), number)
+	return e.rings().Settled(c.log.Name(), number)
 }
 
 // forgetFront has a copy name no ring any more.
-func (s *Service) forgetFront(c closed) error {
+func (e *environment) forgetFront(c closed) error {
 	if err := store.NameFrontLog(c.replica, 0); err != nil {
 		return err
 	}
-	return s.rings().DropReceipt(c.log.Name())
+	return e.rings().DropReceipt(c.log.Name())
 }
 
 func frontLost(err error) bool { return errors.Is(err, ring.ErrLost) }
@@ -95,7 +89,7 @@ func (b *openBatch) onlyChanges() bool {
 
 // whenFlushed calls done once everything that was acknowledged survives power loss.
 func (w *writer) whenFlushed(done func(error)) {
-	if w.front.applies() {
+	if w.usesFront() {
 		w.front.WhenFlushed(w.tail.LastSequence(), done)
 	} else {
 		w.tail.WhenSafe(done)

@@ -39,6 +39,7 @@ func (s shutLog) CheckLog(u diskspace.Use) error {
 type answering struct {
 	at   *sitetest.Site
 	free *bus.Bus // is never shut
+	s    *Service
 	d    *directory
 	dev  nbd.Device
 	shut *atomic.Bool
@@ -52,7 +53,7 @@ func answerEarly(t *testing.T) answering {
 	withSpace(t, at, shutLog{func() error { return nil }, a.shut}, nil)
 	s, _ := with(t, at, func(deps *Deps) { deps.FrontLog, deps.Rings = frontlog.Answers, at.Server.Rings() })
 	t.Cleanup(func() { a.shut.Store(false) })
-	a.d = acquire(t, s)
+	a.s, a.d = s, acquire(t, s)
 	create(t, a.d, "disk0", 1<<20)
 	a.dev = open(t, s, "vms/prod/disk0")
 	sitetest.Eventually(t, "writes are answered early", func() bool {
@@ -133,7 +134,7 @@ func TestOperationFollowsAnsweredWrites(t *testing.T) {
 	})
 	a.shut.Store(false)
 	wantNil(t, <-made)
-	if !bytes.Equal(read(t, open(t, a.d.service, "vms/prod/disk0@s"), 0, len(a.last)), a.last) {
+	if !bytes.Equal(read(t, open(t, a.s, "vms/prod/disk0@s"), 0, len(a.last)), a.last) {
 		t.Error("the snapshot lacks a write that was answered before it")
 	}
 }

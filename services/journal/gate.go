@@ -32,37 +32,38 @@ func (w *want) after(d time.Duration) error {
 // gate keeps changes out of the log while a quorum is wanting. They wait together: once the quorum has been
 // wanting for long enough, they are refused at once until it is back.
 type gate struct {
-	timeouts *Timeouts
-	logger   *slog.Logger
-	// replicated reports whether the log needs a quorum; nil: never.
-	replicated func() bool
+	timeouts   writerTimeouts
+	logger     *slog.Logger
+	replicated bool // the log needs a quorum
 	// masters is that of the directory's copies, and log that of the servers which keep its log; nil: it is there.
 	masters, log atomic.Pointer[want]
 	parked       parked
 }
 
 // shut reports whether a change that came now would have to wait, or be refused.
-func (g *gate) shut() bool { return g.masters.Load() != nil || g.log.Load() != nil }
+func (w *writer) shut() bool { return w.gate.masters.Load() != nil || w.gate.log.Load() != nil }
+
+// LogOutage returns an error while a replicated log leaves an append unanswered, even if only for an election.
+func (w *writer) LogOutage() error { return w.gate.log.Load().after(0) }
 
 // logRefusal returns an error once the log has been silent for too long.
 func (g *gate) logRefusal() error { return g.log.Load().after(g.timeouts.Quorum) }
 
 // wanting returns the quorum that status is to show as lost; an election is only a pause.
-func (g *gate) wanting() error {
+func (w *writer) wanting() error {
+	g := &w.gate
 	return cmp.Or(g.log.Load().after(g.timeouts.Election), g.masters.Load().after(0))
 }
 
-func (g *gate) logNeedsQuorum() bool { return g.replicated != nil && g.replicated() }
-
 // whileHeard returns a context that ends with the cause [gate.logRefusal], for one who waits for the log.
-func (g *gate) whileHeard(ctx context.Context) (_ context.Context, stop func()) {
-	if !g.logNeedsQuorum() {
+func (w *writer) whileHeard(ctx context.Context) (_ context.Context, stop func()) {
+	if !w.gate.replicated {
 		return ctx, func() {}
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	go func() {
 		for wait.Sleep(ctx, gateLook) {
-			if err := g.logRefusal(); err != nil {
+			if err := w.gate.logRefusal(); err != nil {
 				cancel(fault.New(fault.NoQuorum, "%w; what was begun goes on when it is back", err))
 			}
 		}
@@ -73,7 +74,7 @@ func (g *gate) whileHeard(ctx context.Context) (_ context.Context, stop func()) 
 // pass returns when a change of a use may be given a place in the log, or why it is refused.
 func (w *writer) pass(ctx context.Context, u diskspace.Use) error {
 	g := &w.gate
-	for g.shut() {
+	for w.shut() {
 		masters, log := g.masters.Load(), g.log.Load()
 		// Copies fill alike. Where that has cost the quorum, only what makes room brings it back.
 		if log == nil && u == diskspace.Release && diskspace.FullDisk(w.log.Room(diskspace.Again, 0)) != "" {
@@ -93,16 +94,20 @@ func (w *writer) pass(ctx context.Context, u diskspace.Use) error {
 // the replica shows all that was left undecided, so that the work does not go on from an older state.
 func (o *operations) awaitQuorum(ctx context.Context) {
 	w := o.writer
-	decided := func(ctx context.Context) error {
-		if err := w.pause(); err != nil {
-			return err
-		}
-		w.resume()
-		return w.tail.Drain(ctx)
-	}
 	for wait.Sleep(ctx, fullRetryTime) && w.open() {
-		if !w.gate.shut() && o.alone(ctx, decided) == nil {
+		if !w.shut() && o.alone(ctx, w.Drain) == nil {
 			return
 		}
+	}
+}
+
+// SetMastersOutage blocks changes because the directory's masters lack a quorum, or unblocks them if outage is nil.
+func (w *writer) SetMastersOutage(outage *want) {
+	switch previous := w.gate.masters.Swap(outage); {
+	case previous == outage:
+	case outage == nil:
+		w.gate.logger.Info("the masters have a quorum again")
+	default:
+		w.gate.logger.Error("writers wait, and are refused if it lasts", "error", outage.why)
 	}
 }

@@ -31,10 +31,10 @@ func (s *Service) handOver(d *directory) {
 
 // checkpointed announces a checkpoint. The next one does not wait long for a log without a quorum.
 func (l *life) checkpointed(ctx context.Context, mark events.Mark) error {
-	if l.directory.dir.Left() {
+	if l.res.dir.Left() {
 		return nil
 	}
-	ctx, cancel := l.directory.service.briefly(ctx)
+	ctx, cancel := l.res.briefly(ctx)
 	defer cancel()
 	return l.committed(ctx, mark)
 }
@@ -48,7 +48,7 @@ func (l *life) catchUp(ctx context.Context) error {
 	if err := l.front.settle(); err != nil {
 		return err
 	}
-	s := l.directory.service
+	s := l.res
 	for began := time.Now(); ; {
 		err := l.CatchUp(ctx)
 		stale := errors.Is(err, applier.ErrLostTail) || errors.Is(err, bus.ErrNotFound)

@@ -14,7 +14,6 @@ import (
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store"
-	"tidemark/internal/stream/bus"
 )
 
 // Bounds of an image.
@@ -103,10 +102,12 @@ type imageOperations struct {
 	replica    *store.Store
 	conflicts  *host.Conflicts
 	operations *operations
-	writer     *writer
-	local      *localImages
-	bus        *bus.Bus
-	jobs       *jobs
+	local      LocalImages
+}
+
+// NewImages returns the image operations of a runner's copy, whose conflict images must be open.
+func NewImages(r *operations, local LocalImages) *imageOperations {
+	return &imageOperations{replica: r.copy.Replica, conflicts: r.copy.Conflicts, operations: r, local: local}
 }
 
 func (o *imageOperations) create(ctx context.Context, r api.ImageCreateRequest) error {
@@ -195,9 +196,7 @@ func (o *imageOperations) link(ctx context.Context, r api.ImageNameRequest) erro
 // two apart. That is a job, unless a copy is known that reads none: then it is one operation, whose copying ends
 // with the life. The next one only cuts.
 func (o *imageOperations) flatten(ctx context.Context, r api.ImageRequest, tell func(rpc.Progress)) error {
-	if o.jobs.dir.Understood(events.RevisionJobs, "jobs") == nil {
-		return o.jobs.flatten(ctx, r, tell)
-	}
+	w, disks := o.operations.writer, o.operations.copy.Dir.Service.Bus
 	var id events.ImageID
 	op := operation{isolation: sharing, work: func(ctx context.Context) (err error) {
 		defer func() {
@@ -207,13 +206,13 @@ func (o *imageOperations) flatten(ctx context.Context, r api.ImageRequest, tell 
 		}()
 		total := uint64(0)
 		for {
-			if err := o.jobs.awaitRoom(ctx, store.StepBytes, context.Context.Err); err != nil {
+			if err := w.AwaitBackgroundSpace(ctx, disks, store.StepBytes, context.Context.Err); err != nil {
 				return err
 			}
-			if err := o.writer.awaitRoom(ctx, diskspace.Data); err != nil {
+			if err := w.awaitRoom(ctx, diskspace.Data); err != nil {
 				return err
 			}
-			o.bus.Wrote(store.StepBytes)
+			disks.Wrote(store.StepBytes)
 			left, err := o.replica.Compactor().Pull(ctx, id)
 			if fault.CodeOf(err) == fault.NotReady {
 				return nil // a follower copies the layers: compaction goes on when it has
@@ -234,7 +233,7 @@ func (o *imageOperations) flatten(ctx context.Context, r api.ImageRequest, tell 
 
 func (o *imageOperations) changeFeature(ctx context.Context, r api.ImageFeatureRequest, tell func(rpc.Progress)) error {
 	if r.Feature == events.FeatureLocal {
-		return o.local.change(ctx, r, tell)
+		return o.local.SetLocal(ctx, r, tell)
 	}
 	if !slices.Contains(events.Features(), r.Feature) {
 		return fault.New(fault.Usage, "there is no feature %q; there are %s", r.Feature, strings.Join(events.Features(), ", "))

@@ -7,6 +7,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/host"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/clienttable"
 	"tidemark/internal/proto/rpc"
@@ -15,10 +16,20 @@ import (
 
 // importing is one request to execute events again that a journal once held.
 type importing struct {
-	life    *life
-	results []importResult // of each event
-	stopped atomic.Bool    // one was refused: nothing behind it is executed
-	logging sync.WaitGroup // changes on their way to the log
+	ImportConfig
+	copy       *host.Copy
+	writer     *writer
+	operations *operations
+	results    []importResult // of each event
+	stopped    atomic.Bool    // one was refused: nothing behind it is executed
+	logging    sync.WaitGroup // changes on their way to the log
+}
+
+// ImportConfig is what [Runner.Import] needs from the other parts of the directory.
+type ImportConfig struct {
+	Local LocalImages
+	Check func() error        // called under the lock; an error refuses the import
+	Begin func() (end func()) // called once the writer is paused
 }
 
 type importResult struct {
@@ -30,27 +41,24 @@ type importResult struct {
 // importEvents executes events, in order, as what was asked of this journal now: changes
 // as new changes, facts as new operations. All other writers wait meanwhile. The first
 // event that cannot be executed ends it, and the reply says so.
-func (l *life) importEvents(ctx context.Context, r api.JournalImportRequest) (api.JournalImportReply, error) {
-	i := &importing{life: l, results: make([]importResult, len(r.Entries))}
-	if err := l.reception.window.await(ctx); err != nil {
-		return api.JournalImportReply{}, err
-	}
-	if err := l.operations.alone(ctx, func(ctx context.Context) error { return i.run(ctx, r.Entries) }); err != nil {
+func (o *operations) Import(ctx context.Context, entries []api.ImportEntry, cfg ImportConfig) (api.JournalImportReply, error) {
+	i := &importing{ImportConfig: cfg, copy: o.copy, writer: o.writer, operations: o, results: make([]importResult, len(entries))}
+	if err := o.alone(ctx, func(ctx context.Context) error { return i.run(ctx, entries) }); err != nil {
 		return api.JournalImportReply{}, err
 	}
 	return i.reply(), nil
 }
 
 func (i *importing) run(ctx context.Context, entries []api.ImportEntry) error {
-	if err := i.life.jobs.vacant("import"); err != nil {
+	if err := i.Check(); err != nil {
 		return err
 	}
-	w := i.life.writer
+	w := i.writer
 	if err := w.pause(); err != nil {
 		return err
 	}
 	defer w.resume()
-	defer i.life.directory.importing()()
+	defer i.Begin()()
 	for n, entry := range entries {
 		i.execute(ctx, &i.results[n], entry)
 		if i.stopped.Load() {
@@ -107,19 +115,19 @@ func (i *importing) finish(result *importResult, err error) {
 
 // change logs a change of data again. What lies beyond the image's end now is left out.
 func (i *importing) change(ctx context.Context, result *importResult, name string, event events.Event) {
-	image, err := imageOf(i.life.Replica, name)
+	image, err := imageOf(i.copy.Replica, name)
 	if err == nil {
 		// A client that has the right to write counts on there being no other writer.
-		writers := store.Table(i.life.Replica).Holders(func(h clienttable.Hold) bool { return h.Image == image.ID() && h.Mode >= events.Writing })
-		if err = i.life.local.inHistory(image); len(writers) > 0 {
-			err = errHeld(i.life.Copy, writers[0], "writes to %s")
+		writers := store.Table(i.copy.Replica).Holders(func(h clienttable.Hold) bool { return h.Image == image.ID() && h.Mode >= events.Writing })
+		if err = i.Local.CheckMirrored(image); len(writers) > 0 {
+			err = errHeld(i.copy, writers[0], "writes to %s")
 		}
 	}
 	if err != nil {
 		i.finish(result, err)
 		return
 	}
-	parts, err := i.life.writer.changes(image, event)
+	parts, err := i.writer.changes(image, event)
 	switch {
 	case err != nil:
 		i.finish(result, err)
@@ -133,7 +141,7 @@ func (i *importing) change(ctx context.Context, result *importResult, name strin
 		return
 	}
 	i.logging.Add(1)
-	i.life.writer.submitParts(ctx, parts, &i.stopped, func(err error) {
+	i.writer.submitParts(ctx, parts, &i.stopped, func(err error) {
 		i.finish(result, err)
 		i.logging.Done()
 	})
@@ -150,16 +158,15 @@ func (i *importing) operate(e api.ImportEntry, fact events.Event) (ignored bool,
 	if e, ok := fact.(events.FeatureChanged); ok && e.Feature == events.FeatureLocal {
 		return true, nil // the entries around it move the content, and need an image that is mirrored
 	}
-	l := i.life
 	isolation := isolationOf(fact)
 	op := operation{
 		isolation: isolation, held: true, destroys: isolation == excluding,
-		intend: func() (events.Event, error) { return translator{l.Replica}.translate(e, fact) },
+		intend: func() (events.Event, error) { return translator{i.copy.Replica}.translate(e, fact) },
 	}
 	if isolation == 0 {
 		return false, fault.New(fault.Usage, "an import holds changes and facts, not %T", fact)
 	}
-	_, err = l.operations.execute(op)
+	_, err = i.operations.execute(op)
 	if trueAlready(fact, fault.CodeOf(err)) {
 		return true, nil
 	}

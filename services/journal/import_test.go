@@ -92,10 +92,10 @@ func TestImportMakesTheImageWhatItWas(t *testing.T) {
 	must[api.Nothing](t, at, d, api.SnapRemove, snapRequest("", "middle"))
 	must[api.Nothing](t, at, d, api.SnapRollback, snapRequest("disk0", "start"))
 	var during State
-	d.life.operations.allow = func(events.Event) error {
+	d.life.operations.SetAllow(func(events.Event) error {
 		during, _ = d.condition()
 		return nil
-	}
+	})
 	reply := must[api.JournalImportReply](t, at, d, api.JournalImport, api.JournalImportRequest{Entries: entries})
 	if during != Importing {
 		t.Errorf("during the import the directory is %s", during)
@@ -240,7 +240,7 @@ func TestImportIntoAFullLog(t *testing.T) {
 	s, _ := start(t, at)
 	d := acquire(t, s)
 	create(t, d, "disk0", 8<<20)
-	d.life.writer.fullTime.Store(0)
+	d.life.writer.SetFullTimeout(0)
 	var entries []api.ImportEntry
 	for i := range 20 {
 		entries = append(entries, importOf(api.ImportEntry{Image: "disk0"}, events.Written{Offset: uint64(i) * 65536, Data: pattern(uint64(i), 20_000)}))

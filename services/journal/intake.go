@@ -9,6 +9,7 @@ import (
 	"tidemark/internal/base/diskspace"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
+	"tidemark/services/journal/internal/notify"
 )
 
 // fullTold is how long changes may wait for room before that is told: a checkpoint and a trim
@@ -137,7 +138,7 @@ func (i *intake) keep(u diskspace.Use, n int, now time.Time) time.Time {
 	i.largest = max(i.largest, n)
 	if i.since[u].IsZero() {
 		i.since[u] = now
-		signal(i.kept)
+		notify.Send(i.kept)
 	}
 	return i.since[u]
 }

@@ -68,7 +68,7 @@ func TestFullDiskTakesWhatMakesRoom(t *testing.T) {
 	default:
 	}
 
-	d.life.writer.fullTime.Store(0)
+	d.life.writer.SetFullTimeout(0)
 	disk.free.Store(20)
 	sitetest.Eventually(t, "discards are refused before recovery has no room", func() bool {
 		return fault.CodeOf(discard(t, dev, 0, 4096)) == fault.NoSpace
@@ -99,7 +99,7 @@ func TestFullDiskRefusesCompareAndWrite(t *testing.T) {
 	s, _ := start(t, at)
 	d := acquire(t, s)
 	create(t, d, "disk0", 8<<20)
-	d.life.writer.fullTime.Store(0)
+	d.life.writer.SetFullTimeout(0)
 	request := api.ImageCompareRequest{Image: "disk0", Compare: make([]byte, 512), Data: pattern(1, 512)}
 
 	disk.free.Store(30)
@@ -123,7 +123,7 @@ func TestFullDiskRefusesWhatFillsIt(t *testing.T) {
 	s, _ := start(t, at)
 	d := acquire(t, s)
 	create(t, d, "disk0", 1<<30)
-	d.life.writer.fullTime.Store(0)
+	d.life.writer.SetFullTimeout(0)
 	dev := open(t, s, "vms/prod/disk0")
 	zero := func(offset, length uint64) error {
 		done := make(chan error, 1)

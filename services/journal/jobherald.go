@@ -42,3 +42,9 @@ func (h *jobHerald) tell(all []store.Job) {
 	}
 	h.told = told
 }
+
+// PublishEvents publishes the lifecycle events of the jobs of a copy that has no running [Manager].
+func PublishEvents(c *host.Copy) {
+	all, _ := c.Replica.Jobs().All()
+	newJobHerald(c.Dir, c.Replica).tell(all)
+}

@@ -7,6 +7,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/diskspace"
+	"tidemark/internal/host"
 	"tidemark/internal/store"
 )
 
@@ -53,7 +54,8 @@ func (m *meter) read() (done, left uint64, known bool) {
 // pacer spaces the steps of a job by its bandwidth, as that is at each moment. A step is waited for before it is
 // taken, so there is no first burst.
 type pacer struct {
-	jobs   *jobs
+	copy   *host.Copy
+	writer *writer
 	id     events.Position
 	ending events.JobEnding // of the job when its work began
 	meter  *meter
@@ -71,21 +73,21 @@ func (p *pacer) step(ctx context.Context, expected uint64, do func() (uint64, er
 	if err := p.await(ctx); err != nil {
 		return err
 	}
-	w, use := p.jobs.writer, diskspace.Data
+	use := diskspace.Data
 	if p.ending != "" { // it merges, and the compactor keeps that within the disk's room
 		use = diskspace.Release
 	} else if err := p.awaitRoom(ctx, expected); err != nil {
 		return err
 	}
-	if err := w.awaitRoom(ctx, use); err != nil {
+	if err := p.writer.awaitRoom(ctx, use); err != nil {
 		return err
 	}
 	began := time.Now()
 	bytes, err := do()
-	p.jobs.dir.Service.Bus.Wrote(int(bytes))
+	p.copy.Dir.Service.Bus.Wrote(int(bytes))
 	p.meter.add(bytes)
 	p.owed += float64(bytes) - float64(expected)
-	head := w.tail.Marks().Logged.Position
+	head := p.copy.Tail.Marks().Logged.Position
 	if p.rest = 0; p.seen != 0 && p.seen != head {
 		p.rest = min(jobRest*time.Since(began), jobRestMax)
 	}
@@ -98,7 +100,7 @@ func (p *pacer) awaitRoom(ctx context.Context, bytes uint64) error {
 	if bytes == 0 {
 		return nil
 	}
-	return p.jobs.awaitRoom(ctx, bytes, p.await)
+	return p.writer.AwaitBackgroundSpace(ctx, p.copy.Dir.Service.Bus, bytes, p.await)
 }
 
 // own is step for a change that goes through the journal, which counts its bytes by itself.
@@ -118,8 +120,8 @@ func (p *pacer) own(ctx context.Context, bytes uint64, submit func()) error {
 // await returns when nothing is owed and the job is not paused.
 func (p *pacer) await(ctx context.Context) error {
 	for rested := time.Now().Add(p.rest); ; {
-		_, changed := p.jobs.replica.Jobs().All()
-		job, ok := p.jobs.replica.Jobs().Get(p.id)
+		_, changed := p.copy.Replica.Jobs().All()
+		job, ok := p.copy.Replica.Jobs().Get(p.id)
 		if !ok || job.Ending != p.ending {
 			return errOvertaken
 		}

@@ -8,6 +8,7 @@ import (
 	"tidemark/internal/base/diskspace"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
+	"tidemark/internal/stream/bus"
 )
 
 // backgroundPart is the part of Timeouts.Full for which background work waits for room: long enough for trims and
@@ -17,10 +18,9 @@ const backgroundPart = 3
 // awaitRoom returns when background work may add so many bytes to images, and [fault.NoSpace] if that takes too
 // long. wanted is asked meanwhile, and its error ends the wait. The directory does not count as full: its writers
 // still have room.
-func (js *jobs) awaitRoom(ctx context.Context, bytes uint64, wanted func(context.Context) error) error {
-	w := js.writer
+func (w *writer) AwaitBackgroundSpace(ctx context.Context, disks *bus.Bus, bytes uint64, wanted func(context.Context) error) error {
 	for began := w.now(); ; {
-		full := js.dir.Service.Bus.FitsBackground(bytes)
+		full := disks.FitsBackground(bytes)
 		if full == nil {
 			return nil
 		}

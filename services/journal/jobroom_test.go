@@ -19,7 +19,7 @@ func jobRigOnDisk(t *testing.T) (r *jobRig, crowd func()) {
 	withSpace(t, r.at, disk.space(), nil)
 	r.mend()
 	r.start()
-	r.d.life.writer.fullTime.Store(0)
+	r.d.life.writer.SetFullTimeout(0)
 	return r, func() {
 		disk.free.Store(68)
 		sitetest.Eventually(t, "it is looked at", func() bool { return r.at.Bus.FitsBackground(0) != nil })

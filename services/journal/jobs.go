@@ -17,13 +17,9 @@ import (
 // has applied, so a new life, at any site, goes on as this one would have. Each job has a worker (jobwork.go);
 // verbs are entries, which the worker sees like anybody else.
 type jobs struct {
-	replica    *store.Store
-	dir        *host.Directory
-	past       *host.Past
-	catalog    host.Catalog
-	operations *operations
-	objections *objections
-	writer     *writer
+	cfg     jobsConfig
+	replica *store.Store
+	dir     *host.Directory
 
 	// starting is the job that is being created: it keeps sessions out before the replica shows it.
 	starting atomic.Pointer[store.Job]
@@ -32,9 +28,27 @@ type jobs struct {
 	workers map[events.Position]*worker
 }
 
+// jobsConfig is what a [Manager] needs from an open directory.
+type jobsConfig struct {
+	Copy     *host.Copy
+	Catalog  host.Catalog
+	Writer   *writer
+	Ops      *operations
+	Checks   *objections
+	Sessions *sessions
+	Local    LocalImages
+	// BeforeOperation is [ops.Hooks.Before]. An active commit uses it to recall the leases on its image.
+	BeforeOperation func(context.Context, operation) (after func(), err error)
+}
+
+// newJobs returns a manager that starts no worker until [Manager.Run] runs.
+func newJobs(cfg jobsConfig) *jobs {
+	return &jobs{cfg: cfg, replica: cfg.Copy.Replica, dir: cfg.Copy.Dir, workers: map[events.Position]*worker{}}
+}
+
 // served answers for the directory's jobs.
 func (js *jobs) served() host.Jobs {
-	return host.Jobs{Catalog: js.catalog, Others: js.dir.CopyJobs, Say: js.say, Progress: js.progress}
+	return host.Jobs{Catalog: js.cfg.Catalog, Others: js.dir.CopyJobs, Say: js.say, Progress: js.progress}
 }
 
 // run gives each job that is open a worker, and tells listeners what happens to jobs, until ctx ends.
@@ -85,7 +99,7 @@ func (js *jobs) create(ctx context.Context, isolation isolation, intend func() (
 	if err := js.dir.Understood(events.RevisionJobs, "jobs"); err != nil {
 		return api.Job{}, err
 	}
-	out, err := js.operations.run(ctx, operation{
+	out, err := js.cfg.Ops.run(ctx, operation{
 		isolation: isolation, ofJob: true,
 		intend: func() (events.Event, error) {
 			job, err := intend()
@@ -135,6 +149,12 @@ func (js *jobs) engaged(image events.ImageID) (store.Job, bool) {
 	return js.replica.Jobs().Find(keeps)
 }
 
+// Blocks reports whether a job keeps writers from an image.
+func (js *jobs) Blocks(image events.ImageID) bool {
+	_, ok := js.engaged(image)
+	return ok
+}
+
 // admit refuses a session that a job keeps from an image.
 func (js *jobs) admit(image events.ImageID, readOnly bool) error {
 	if job, ok := js.engaged(image); ok && (job.Restores() || !readOnly) {
@@ -145,7 +165,7 @@ func (js *jobs) admit(image events.ImageID, readOnly bool) error {
 
 // turn logs the entry that intend makes of a job as it is in its turn.
 func (js *jobs) turn(ctx context.Context, id events.Position, isolation isolation, intend func(store.Job) (events.Event, error)) error {
-	_, err := js.operations.run(ctx, operation{isolation: isolation, ofJob: true, frees: true, intend: func() (events.Event, error) {
+	_, err := js.cfg.Ops.run(ctx, operation{isolation: isolation, ofJob: true, frees: true, intend: func() (events.Event, error) {
 		job, ok := js.replica.Jobs().Get(id)
 		if !ok {
 			return nil, fault.New(fault.NotFound, "there is no job %v", id)
@@ -208,7 +228,7 @@ func (js *jobs) pivot(job store.Job) events.Event {
 	_, origin, _ := clone.Parent()
 	removing := plain
 	removing.Remove = []events.SnapshotID{origin}
-	if _, err := js.replica.Check(removing); errors.Join(err, js.objections.unused(events.SnapshotRemoved{Snapshot: origin})) != nil {
+	if _, err := js.replica.Check(removing); errors.Join(err, js.cfg.Checks.unused(events.SnapshotRemoved{Snapshot: origin})) != nil {
 		return plain
 	}
 	return removing

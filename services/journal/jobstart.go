@@ -40,7 +40,7 @@ func (js *jobs) onImage(ctx context.Context, what events.JobType, name string, p
 			return job, err
 		}
 		job.Intent.Image, job.Name = image.ID(), name
-		if err := cmp.Or(js.vacant(what, image.ID()), js.objections.whole(events.ImageFlattened{Image: image.ID()})); err != nil {
+		if err := cmp.Or(js.vacant(what, image.ID()), js.cfg.Checks.whole(events.ImageFlattened{Image: image.ID()})); err != nil {
 			return job, err
 		}
 		err = intend(&job, image)
@@ -51,10 +51,10 @@ func (js *jobs) onImage(ctx context.Context, what events.JobType, name string, p
 // unwritten refuses an active commit whose parent has a writer.
 func (js *jobs) unwritten(job store.Job) error {
 	writes := func(k sessionKey) bool { return k.writes(job.Parent) }
-	if err := js.objections.unheld(writes); err != nil {
+	if err := js.cfg.Checks.unheld(writes); err != nil {
 		return err
 	}
-	if n := js.objections.sessions.count(writes); n > 0 {
+	if n := js.cfg.Sessions.count(writes); n > 0 {
 		return fault.New(fault.Busy, "the parent %q is open for writing in %d NBD sessions: end them first", job.Base, n)
 	}
 	return nil
@@ -144,7 +144,7 @@ func (js *jobs) mayGo(snapshots []store.SnapshotInfo) error {
 		if s.Protected {
 			return fault.New(fault.Busy, "snapshot %q would go, and is protected", s.Name)
 		}
-		if err := js.objections.unused(events.SnapshotRemoved{Snapshot: s.ID}); err != nil {
+		if err := js.cfg.Checks.unused(events.SnapshotRemoved{Snapshot: s.ID}); err != nil {
 			return fault.New(fault.Busy, "snapshot %q would go: %w", s.Name, err)
 		}
 	}
@@ -164,13 +164,13 @@ func (js *jobs) active(job *store.Job, clone *store.Image, r api.CommitRequest) 
 			r.Image, hints.Command("snap", "remove", js.dir.Name.Join(r.Image)+"@SNAPSHOT"))
 	}
 	job.Parent, job.Base, job.Intent.Delete = id, parent.Name(), r.Delete
-	described, _ := js.catalog.Image(r.Image) // it was found in this turn
+	described, _ := js.cfg.Catalog.Image(r.Image) // it was found in this turn
 	_, origin, _ := strings.Cut(described.Parent, "@")
 	if r.Base != "" && r.Base != origin && r.Base != described.Parent && !slices.Contains(parent.Names(), r.Base) {
 		return fault.New(fault.NotFound, "base: a clone is committed into its parent, %s, not into %.100q", described.Parent, r.Base)
 	}
-	local := js.objections.local
-	err := cmp.Or(js.vacant(events.JobActiveCommit, id), js.objections.whole(events.ImageFlattened{Image: id}), local.inHistory(clone), local.inHistory(parent))
+	local := js.cfg.Local
+	err := cmp.Or(js.vacant(events.JobActiveCommit, id), js.cfg.Checks.whole(events.ImageFlattened{Image: id}), local.CheckMirrored(clone), local.CheckMirrored(parent))
 	if err != nil {
 		return err
 	}
@@ -192,5 +192,5 @@ func (js *jobs) ready(job store.Job) (events.Event, error) {
 	if _, differs := parent.WrittenApart(clone); differs {
 		e.Keep, e.Snapshot = "before-commit-"+job.ID().String(), js.replica.NextSnapshotID()
 	}
-	return e, cmp.Or(js.objections.whole(events.ImageFlattened{Image: clone.ID()}), js.objections.whole(events.ImageFlattened{Image: parent.ID()}))
+	return e, cmp.Or(js.cfg.Checks.whole(events.ImageFlattened{Image: clone.ID()}), js.cfg.Checks.whole(events.ImageFlattened{Image: parent.ID()}))
 }

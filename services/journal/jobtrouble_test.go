@@ -101,7 +101,7 @@ func TestJobEndsOnAFullDisk(t *testing.T) {
 			withSpace(t, r.at, disk.space(), nil)
 			r.mend()
 			r.start()
-			r.d.life.writer.fullTime.Store(0)
+			r.d.life.writer.SetFullTimeout(0)
 			p := prepare(r)
 			before := r.all()
 			job := r.begin(p.request, p.body(api.Pacing{Bandwidth: crawl, OnError: events.OnErrorStop}))
@@ -174,7 +174,7 @@ func TestJobOutlastsALifeThatEndsAfterAnyMessage(t *testing.T) {
 func TestJobGoesOnWhereALifeEndedInItsWork(t *testing.T) {
 	sitetest.Medium(t)
 	eachCopyingJob(t, 2*store.StepBytes+2*piece, func(r *jobRig, p plannedJob) {
-		dir, life := r.d.dir, r.d.life.operations.ctx
+		dir, life := r.d.dir, r.d.life.operations.Context()
 		r.failBy(func(op vfs.Op) error {
 			if p.copies(op, vfs.OpRead) {
 				dir.Cancel()

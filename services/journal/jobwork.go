@@ -16,8 +16,9 @@ import (
 const (
 	// jobTries is how often a job with the policy retry meets an error in a row before it fails; it waits from
 	// retryFirst to reopenLast in between, about a minute in all.
-	jobTries   = 8
-	retryFirst = 500 * time.Millisecond
+	jobTries        = 8
+	retryFirst      = 500 * time.Millisecond
+	retryBackoffMax = 30 * time.Second
 	// savedAge is how much of a job's work a kill costs, about.
 	savedAge = 2 * time.Second
 	// errorBytesMax bounds what the journal holds of an error.
@@ -37,7 +38,7 @@ type worker struct {
 
 // run works until the job is concluded, or ctx or the writer ends.
 func (w *worker) run(ctx context.Context) {
-	for failures := 0; ctx.Err() == nil && w.writer.open(); {
+	for failures := 0; ctx.Err() == nil && w.cfg.Writer.open(); {
 		_, changed := w.replica.Jobs().All()
 		job, ok := w.replica.Jobs().Get(w.id)
 		if !ok || !job.Open() {
@@ -57,10 +58,10 @@ func (w *worker) run(ctx context.Context) {
 			failures = 0
 		}
 		if fault.CodeOf(err) == fault.NoQuorum { // no fault of the job's
-			w.operations.awaitQuorum(ctx)
+			w.cfg.Ops.awaitQuorum(ctx)
 			continue
 		}
-		if err != nil && !errors.Is(err, errOvertaken) && ctx.Err() == nil && w.writer.open() {
+		if err != nil && !errors.Is(err, errOvertaken) && ctx.Err() == nil && w.cfg.Writer.open() {
 			failures++
 			w.failed(ctx, job, err, failures)
 		}
@@ -70,13 +71,13 @@ func (w *worker) run(ctx context.Context) {
 // work takes a job from its state to the next one.
 func (w *worker) work(ctx context.Context, job store.Job) error {
 	w.measure(job)
-	w.pacer = pacer{jobs: w.jobs, id: w.id, ending: job.Ending, meter: &w.meter}
+	w.pacer = pacer{copy: w.cfg.Copy, writer: w.cfg.Writer, id: w.id, ending: job.Ending, meter: &w.meter}
 	if job.Ending != "" {
 		return w.finalize(ctx, job)
 	}
 	switch job.Intent.Type {
 	case events.JobActiveCommit:
-		release, err := w.operations.before(ctx, operation{callsIn: func(id events.ImageID) bool { return id == job.Intent.Image }})
+		release, err := w.cfg.BeforeOperation(ctx, operation{callsIn: func(id events.ImageID) bool { return id == job.Intent.Image }})
 		if err != nil {
 			return err
 		}
@@ -173,7 +174,7 @@ func (w *worker) copyAll(ctx context.Context, least uint64, step func(most uint6
 			_, err = w.replica.Checkpoint(ctx) // nothing that is logged asks for one
 			saved = time.Now()
 		}
-		if fault.CodeOf(err) == fault.NotReady && w.writer.open() {
+		if fault.CodeOf(err) == fault.NotReady && w.cfg.Writer.open() {
 			return nil
 		}
 		if err != nil {
@@ -241,7 +242,7 @@ func (w *worker) failed(ctx context.Context, job store.Job, cause error, failure
 	}
 	select {
 	case <-changed: // a cancel does not wait
-	case <-wait.After(min(retryFirst<<min(failures-1, jobTries), reopenLast)):
+	case <-wait.After(wait.Delay(retryFirst, retryBackoffMax, failures-1)):
 	case <-ctx.Done():
 	}
 }

@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
-	"sync"
 	"sync/atomic"
 
 	"github.com/nats-io/nats.go"
@@ -59,24 +58,27 @@ type Deps struct {
 
 // Service is the journal service of one node.
 type Service struct {
-	deps    Deps
-	shared  *host.Service
-	clients *host.Clients
-	metrics *metrics
-	fronts  *frontlog.Site
-	started chan struct{}
-	// configured is what differs from the settings in deps.
-	configured *configured
-	stranded   stranded
-	expected   expected
-	// mappingsKnown is closed once what is mapped is news.
+	*environment
+	metrics  *metrics
+	started  chan struct{}
+	expected expected
+	// mappingsKnown is closed once the existing mappings have been read. Every later one is new.
 	mappingsKnown chan struct{}
-	// lease is that of the present incarnation; nil where the log is not replicated.
+	// lease is that of the current incarnation; nil if the log is not replicated.
 	lease atomic.Pointer[lease.Lease]
-	// resumables has the directory's id for each [*resumable] that has not ended.
-	resumables sync.Map
 
 	directories host.Directories[*directory]
+}
+
+// environment is what all directories of a service share.
+type environment struct {
+	deps       Deps
+	shared     *host.Service
+	clients    *host.Clients
+	fronts     *frontlog.Site
+	configured *configured // overrides deps for single directories
+	stranded   stranded
+	resumables resumables
 }
 
 // New returns a service that holds nothing until it runs.
@@ -93,18 +95,14 @@ func New(deps Deps) *Service {
 	}
 	shared := host.NewService(events.ServiceJournal, deps.Bus, deps.Node, deps.FS, deps.Log)
 	shared.Durability = deps.Durability
-	s := &Service{
-		deps:       deps,
-		shared:     shared,
-		clients:    shared.Clients,
+	s := &Service{started: make(chan struct{}), mappingsKnown: make(chan struct{})}
+	s.environment = &environment{
+		deps: deps, shared: shared, clients: shared.Clients, configured: newConfigured(),
 		fronts:     frontlog.NewSite(deps.FrontLog, deps.Rings, deps.Bus),
-		started:    make(chan struct{}),
-		configured: newConfigured(),
-
-		mappingsKnown: make(chan struct{}),
+		resumables: resumables{timeout: deps.Timeouts.Resume, context: s.directories.Context, owns: s.owns},
 	}
 	s.shared.Standings = s.standings
-	s.metrics = newMetrics(deps.Metrics, s)
+	s.metrics = newMetrics(deps.Metrics, s.directories.All, s.standings)
 	return s
 }
 
@@ -135,9 +133,10 @@ func (s *Service) Run(ctx context.Context) error {
 	group.Go(func() error {
 		return s.shared.Run(inner, s, func() { close(s.started) }, rpc.OnEach(api.LocalAbandon, s.stranded.abandon))
 	})
-	group.Go(func() error { return s.configured.follow(inner, s) })
+	group.Go(func() error { return s.followSettings(inner) })
 	group.Go(func() error { return s.followMappings(inner) })
-	group.Go(func() error { return (&watch{service: s, conns: map[string]*nats.Conn{}}).run(inner) })
+	peerWatch := &watch{deps: s.deps, clients: s.clients, directories: s.directories.All, conns: map[string]*nats.Conn{}}
+	group.Go(func() error { return peerWatch.run(inner) })
 	return group.Wait()
 }
 
@@ -233,7 +232,7 @@ func (s *Service) demote(ctx context.Context, a events.Assignment, name events.D
 	if err != nil {
 		return mark, fmt.Errorf("demote %s: %w", name, err)
 	}
-	d.endSynchronyAlarms(ctx)
+	endSynchronyAlarms(ctx, d.dir, d.setting)
 	return mark, nil
 }
 
@@ -260,3 +259,5 @@ func (s *Service) standings() []api.Standing {
 	}
 	return all
 }
+
+func (s *Service) owns(id events.DirectoryID) bool { return s.directories.Get(id) != nil }

@@ -230,7 +230,7 @@ func TestFullJournalRefusesAndRecovers(t *testing.T) {
 	<-s.Ready()
 	d := acquire(t, s)
 	create(t, d, "disk0", 64<<20)
-	d.life.writer.fullTime.Store(0)
+	d.life.writer.SetFullTimeout(0)
 	// A follower that is away holds everything.
 	err := s.clients.Register(t.Context(), at.Bus, events.PositionCommitted{
 		Directory: d.dir.ID, Client: "west.node", Site: at.Node.Site.UUID, Mark: d.life.claim.Load().Mark,
@@ -239,7 +239,7 @@ func TestFullJournalRefusesAndRecovers(t *testing.T) {
 		t.Fatal(err)
 	}
 	noted := lifeTurns(t, at)
-	room := &roomWatch{life: d.life}
+	room := &roomWatch{Copy: d.life.Copy, copies: d.copies, shortage: d}
 	told := func(what events.Lifecycle) {
 		t.Helper()
 		sitetest.Eventually(t, string(what)+" is told", func() bool {

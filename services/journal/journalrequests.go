@@ -13,7 +13,7 @@ import (
 
 // journal is what the directory's journal is asked about.
 func (l *life) journal() *host.Journal {
-	deps := l.directory.service.deps
+	deps := l.res.deps
 	settings, lag := deps.Settings, deps.Lag.For(deps.JournalBytesMax)
 	return &host.Journal{
 		Log: l.Journal,
@@ -26,7 +26,7 @@ func (l *life) journal() *host.Journal {
 			LagBytes: uint64(lag.Bytes), LagSeconds: lag.Age.Seconds(),
 		},
 		Condition: func() host.Condition {
-			state, cause := l.directory.condition()
+			state, cause := l.state.condition()
 			return host.Condition{
 				State: string(state), Cause: cause, Head: l.Tail.Marks().Logged,
 				Clients: l.consumers(),
@@ -40,28 +40,28 @@ func (l *life) journalHandlers() []rpc.Handler {
 	return []rpc.Handler{
 		rpc.OnLong(api.HostSubject(l.Dir.ID, api.JournalLoss), func(ctx context.Context, _ api.Nothing, _ func(rpc.Progress)) (api.JournalLost, error) {
 			state, err := l.Journal.State(ctx)
-			return l.directory.held(state), l.directory.refuse(err)
+			return l.res.held(state), l.res.refuse(err)
 		}),
 		rpc.OnLong(api.HostSubject(l.Dir.ID, api.JournalReset), func(ctx context.Context, r api.JournalResetRequest, _ func(rpc.Progress)) (api.JournalResetReply, error) {
 			reply, err := l.resetJournal(ctx, r)
-			return reply, l.directory.refuse(err)
+			return reply, l.res.refuse(err)
 		}),
 		rpc.OnLong(api.HostSubject(l.Dir.ID, api.JournalResetLocal), l.local.reset),
 		on(l, api.JournalDisconnect, l.disconnectClient, nothing),
 		rpc.On(api.HostSubject(l.Dir.ID, api.JournalImport), func(ctx context.Context, r api.JournalImportRequest) (api.JournalImportReply, error) {
 			reply, err := l.importEvents(ctx, r)
-			return reply, l.directory.refuse(l.directory.confirmed(ctx, err))
+			return reply, l.res.refuse(l.state.confirmed(ctx, err))
 		}),
 	}
 }
 
 // disconnectClient makes the journal stop waiting for a client.
 func (l *life) disconnectClient(ctx context.Context, r api.JournalClientRequest) error {
-	d := l.directory
+	d := l.res
 	if r.Client == "" {
 		return fault.New(fault.Usage, "say which client of the journal is meant")
 	}
-	gone, err := d.service.clients.Disconnect(ctx, d.service.deps.Bus, d.dir.ID, r.Client)
+	gone, err := d.clients.Disconnect(ctx, d.deps.Bus, d.dir.ID, r.Client)
 	for _, f := range gone {
 		d.dir.NoteAt(f.Client, events.Disconnected, f.Mark, "by request")
 	}
@@ -80,7 +80,7 @@ func (l *life) resetJournal(ctx context.Context, r api.JournalResetRequest) (api
 	if l.justReset() {
 		r.Discard = true
 	}
-	keeping, err := l.directory.service.shared.Keep(ctx, l.Dir.Name, l.Dir.ID, l.Journal, r.Discard)
+	keeping, err := l.res.shared.Keep(ctx, l.Dir.Name, l.Dir.ID, l.Journal, r.Discard)
 	if err == nil { // it is not left to itself: whether it has failed decides what is kept
 		err = l.operations.alone(context.WithoutCancel(ctx), func(ctx context.Context) error { return l.reset(ctx, keeping) })
 	}
@@ -110,7 +110,7 @@ func (l *life) reset(ctx context.Context, keeping *host.Keeping) error {
 	if err := keeping.CatchUp(ctx); err != nil {
 		return err
 	}
-	if err := l.directory.disconnectAll(ctx); err != nil {
+	if err := l.res.disconnectAll(ctx); err != nil {
 		return err
 	}
 	if !l.justReset() {

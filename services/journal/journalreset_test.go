@@ -141,7 +141,7 @@ func TestResetOfAFullJournal(t *testing.T) {
 	s, _ := with(t, at, func(d *Deps) { d.JournalBytesMax, d.Lag = 64<<20, LagLimits{Bytes: -1} })
 	d := acquire(t, s)
 	create(t, d, "disk0", 32<<20)
-	d.life.writer.fullTime.Store(int64(time.Hour))
+	d.life.writer.SetFullTimeout(time.Hour)
 	register(t, s, d, "east.away", d.life.Tail.Marks().Logged)
 	waits := fillJournal(t, s, d)
 	reply := must[api.JournalResetReply](t, at, d, api.JournalReset, api.JournalResetRequest{})

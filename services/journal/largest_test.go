@@ -43,8 +43,7 @@ func TestRunThatCouldNotBeApplied(t *testing.T) {
 	}
 	image, _ := l.Replica.Image(1)
 	before, done := l.Tail.Marks().Logged, make(chan error, 1)
-	parts := l.writer.writing(image, 0, make([]byte, applier.RunBytesMax), false)
-	l.writer.submitRun(context.Background(), parts, func(err error) { done <- err })
+	l.writer.Write(context.Background(), image, 0, make([]byte, applier.RunBytesMax), false, func(err error) { done <- err })
 	if err := <-done; err == nil || l.Tail.Marks().Logged != before {
 		t.Errorf("%v, and the log goes from %v to %v", err, before.Position, l.Tail.Marks().Logged.Position)
 	}

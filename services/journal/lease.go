@@ -22,11 +22,11 @@ type leased struct {
 }
 
 // underLease returns the export of an image as clients may have it.
-func (d *directory) underLease(export nbd.Device) nbd.Device {
-	if d.lease == nil {
-		return export
+func underLease(l *lease.Lease, device nbd.Device) nbd.Device {
+	if l == nil {
+		return device
 	}
-	return leased{export, d.lease}
+	return leased{device, l}
 }
 
 // confirm returns the outcome of what was read, once it is known not to be stale.

@@ -42,11 +42,11 @@ func TestTheLeaseMustOutlastWhatIsAnswered(t *testing.T) {
 			return <-done
 		},
 	} {
-		d := &directory{lease: lease.New()}
-		if err := ask(d.underLease(overtaken{meanwhile: func() { d.lease.Renewed(time.Now()) }})); err != nil {
+		l := lease.New()
+		if err := ask(underLease(l, overtaken{meanwhile: func() { l.Renewed(time.Now()) }})); err != nil {
 			t.Errorf("%s under a good lease: %v", name, err)
 		}
-		if err := ask(d.underLease(overtaken{meanwhile: d.lease.End})); fault.CodeOf(err) != fault.Fenced {
+		if err := ask(underLease(l, overtaken{meanwhile: l.End})); fault.CodeOf(err) != fault.Fenced {
 			t.Errorf("%s while the lease ends: %v", name, err)
 		}
 	}

@@ -12,6 +12,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
 	"tidemark/internal/host"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
@@ -22,7 +23,8 @@ import (
 // life is one opening of a directory: from its last checkpoint to the end of its tag.
 type life struct {
 	*host.Copy
-	directory  *directory
+	res        *dirResources
+	state      stateTracker
 	writer     *writer
 	front      *frontLog
 	operations *operations
@@ -32,9 +34,9 @@ type life struct {
 	roster     roster
 	claim      atomic.Pointer[events.TagClaimed] // the latest of this life
 	press      time.Time                         // when clients were last asked to commit; only amendHead uses it
-	limited    atomic.Pointer[limited]           // the log's
-	resetting  sync.Mutex                        // held by who resets the journal
-	end        func()                            // [host.Copy.End], once
+	limit      *sizeLimit
+	resetting  sync.Mutex // held by who resets the journal
+	end        func()     // [host.Copy.End], once
 
 	// Those who carry requests out; nil, like operations, before takeRequests.
 	images    *imageOperations
@@ -45,6 +47,15 @@ type life struct {
 	reception *reception
 }
 
+// stateTracker is what an [openDirectory] needs from the state of its directory, which outlasts it.
+type stateTracker interface {
+	condition() (State, error)
+	checkServing() error
+	importing() (ended func())
+	becameFull(why error)
+	confirmed(ctx context.Context, err error) error
+}
+
 // claimed reports whether the claim of this life was applied: whoever copies from here on
 // begins behind it.
 func (l *life) claimed() bool {
@@ -53,16 +64,7 @@ func (l *life) claimed() bool {
 }
 
 // over reports whether requests are no longer taken: the state follows a little later.
-func (l *life) over() bool { return isClosed(l.Ended()) }
-
-func isClosed(c <-chan struct{}) bool {
-	select {
-	case <-c:
-		return true
-	default:
-		return false
-	}
-}
+func (l *life) over() bool { return wait.Fired(l.Ended()) }
 
 // live is one life: open, replay, claim, serve, close. It returns when ctx ends or the
 // life has failed.
@@ -74,7 +76,7 @@ func (d *directory) live(ctx context.Context, reason events.TagReason) (err erro
 	d.health.open.Store(l)
 	defer d.health.open.Store(nil)
 	defer func() { err = errors.Join(err, l.close()) }()
-	return l.run(ctx, reason)
+	return d.runOpened(ctx, l, reason)
 }
 
 // close closes the local journal, the front log and the copy.
@@ -88,11 +90,13 @@ func (l *life) close() error {
 
 // newLife opens the node's copy.
 func (d *directory) newLife(ctx context.Context, reason events.TagReason) (_ *life, err error) {
-	l := &life{directory: d}
-	cfg := d.service.deps.Settings.tail(func(m events.JournalMessage) { l.writer.applied(m) })
-	cfg.OnCommit = l.checkpointed
+	l := &life{res: d.dirResources, state: d}
+	cfg := d.deps.Settings.tail(func(m events.JournalMessage) {
+		l.synchrony.remember(m) // before the writer forgets it
+		l.writer.applied(m)
+	})
+	cfg.OnCommit, cfg.Prompt = l.checkpointed, applier.NewPrompt()
 	cfg.Sync = func(ctx context.Context, sequence uint64) error { return l.front.Sync(ctx, sequence) }
-	l.synchrony = newSynchrony(l, &cfg)
 	l.Copy, err = host.Open(ctx, d.dir, host.Opening{
 		Replica: func(ctx context.Context) (*store.Store, error) { return d.openReplica(ctx, reason) },
 		Journal: d.openLog,
@@ -101,23 +105,25 @@ func (d *directory) newLife(ctx context.Context, reason events.TagReason) (_ *li
 	if err != nil {
 		return nil, err
 	}
-	l.end, l.front = sync.OnceFunc(l.End), newFrontLog(l)
-	l.local = newLocalImages(l)
-	l.objections = &objections{replica: l.Replica, copy: l.Copy, local: l.local, sessions: d.sessions, jobs: host.Jobs{Catalog: l.Catalog()}}
-	_, limit := l.Journal.Size()
-	l.limited.Store(&limited{bytes: int64(limit)})
+	l.synchrony = newSynchrony(syncConfig{
+		Copy: l.Copy, Prompt: cfg.Prompt, AwayTimeout: d.deps.Timeouts.SiteAway, Setting: d.setting, LastSeen: l.lastSeen,
+		Unapplied: func(mark events.Mark) bool { return l.writer.unapplied(mark) }, // the first claim creates the writer
+	})
+	l.end, l.front, l.limit = sync.OnceFunc(l.End), newFrontLog(l), newSizeLimit(l.Copy)
+	l.local = newLocalImages(l.Copy, l.res)
+	l.objections = NewChecks(l.Copy, l.local, d.sessions)
 	return l, nil
 }
 
 // openLog opens the journal of the directory's copy, a new one if there is none. Its limit does not keep the
 // directory down: neither one that was set for it and that the server has no room for, nor one below what
 // the journal holds, which would leave no room for a tag.
-func (d *directory) openLog(ctx context.Context, r *store.Store) (*bus.Log, error) {
-	if err := d.service.configured.await(ctx); err != nil {
+func (d *dirResources) openLog(ctx context.Context, r *store.Store) (*bus.Log, error) {
+	if err := d.configured.await(ctx); err != nil {
 		return nil, err
 	}
-	deps := d.service.deps
-	k, _ := d.service.keeping(d.dir.ID)
+	deps := d.deps
+	k, _ := d.keeping(d.dir.ID)
 	stream := d.dir.Stream(k.bytesMax)
 	log, err := d.dir.Tenure.OpenJournal(ctx, r, stream)
 	if errors.Is(err, bus.ErrFull) && k.bytesMax != deps.JournalBytesMax {
@@ -139,8 +145,8 @@ func (d *directory) openLog(ctx context.Context, r *store.Store) (*bus.Log, erro
 // should not be empty, Replay notices, because the log does not begin at the beginning.
 // Only a complete copy is promoted. What a resync was preparing is void: the copy that it
 // was to replace is the owner's now.
-func (d *directory) openReplica(ctx context.Context, reason events.TagReason) (*store.Store, error) {
-	dir, fsys := d.dir.Folder(), d.service.deps.FS
+func (d *dirResources) openReplica(ctx context.Context, reason events.TagReason) (*store.Store, error) {
+	dir, fsys := d.dir.Folder(), d.deps.FS
 	r, err := store.Open(fsys, dir)
 	promoting := reason == events.TagPromoted || reason == events.TagForced
 	if errors.Is(err, store.ErrNotFound) && !promoting {
@@ -188,13 +194,13 @@ func (d *directory) openReplica(ctx context.Context, reason events.TagReason) (*
 // run runs the tail for the whole life, and the writer for the part in which requests
 // are taken. The tail outlives the writer, so that what was logged is made safe and
 // checkpointed before the end.
-func (l *life) run(ctx context.Context, reason events.TagReason) error {
+func (d *directory) runOpened(ctx context.Context, l *life, reason events.TagReason) error {
 	return l.Tail.While(ctx, func(running context.Context) error {
-		err := l.serve(running, reason)
+		err := d.serve(running, l, reason)
 		l.end()
 		closing := ctx.Err() != nil // read once: Closing must not come without Stopping
 		if closing {
-			l.directory.stopping()
+			d.stopping()
 		}
 		if err == nil || errors.Is(err, context.Canceled) {
 			if err = finish(context.WithoutCancel(ctx), l.Tail, l.timeouts().Drain); err == nil {
@@ -202,7 +208,7 @@ func (l *life) run(ctx context.Context, reason events.TagReason) error {
 			}
 		}
 		if closing {
-			l.directory.enter(Closing, nil)
+			d.enter(Closing, nil)
 		}
 		return err
 	})
@@ -213,8 +219,8 @@ func (l *life) run(ctx context.Context, reason events.TagReason) error {
 // full that it does not take even that, it is they who make room. A replicated log has them
 // wait until then or until the claim is accepted: the end that was read may be an old one, and a
 // follower that has more would take itself for diverged.
-func (l *life) serve(ctx context.Context, reason events.TagReason) error {
-	l.directory.swap(Opening, Replaying) // it is already where a promotion has given up a restore
+func (d *directory) serve(ctx context.Context, l *life, reason events.TagReason) error {
+	d.swap(Opening, Replaying) // it is already where a promotion has given up a restore
 	if err := l.catchUp(ctx); err != nil {
 		return err
 	}
@@ -229,24 +235,25 @@ func (l *life) serve(ctx context.Context, reason events.TagReason) error {
 	stopSource := func() {}
 	defer func() { stopSource() }()
 	attend := sync.OnceValue(func() error {
-		stop, err := l.directory.dir.Serve(inner, l.sourceHandlers(reason)...)
+		stop, err := d.dir.Serve(inner, l.sourceHandlers(reason)...)
 		if err != nil {
 			return err
 		}
 		stopSource = stop
 		l.Tend(inner, group, l.amendHead)
 		group.Go(func() error { return newClientCare(l).run(inner) })
-		group.Go(func() error { return (&roomWatch{life: l, kept: roomKept}).run(inner) })
+		space := &roomWatch{Copy: l.Copy, copies: d.copies, shortage: d, kept: roomKept}
+		group.Go(func() error { return space.run(inner) })
 		return nil
 	})
-	if !l.directory.service.replicated() {
+	if !d.replicated() {
 		if err := attend(); err != nil {
 			return err
 		}
 	}
 	group.Go(func() error {
-		l.directory.enter(Flushing, nil)
-		if err := l.local.takeOver(inner, reason); err != nil {
+		d.enter(Flushing, nil)
+		if err := l.local.takeOver(inner, reason, d.rescuing().pending); err != nil {
 			return err
 		}
 		if err := l.claimPatiently(inner, reason, attend); err != nil {
@@ -255,35 +262,18 @@ func (l *life) serve(ctx context.Context, reason events.TagReason) error {
 		if err := attend(); err != nil {
 			return err
 		}
-		return l.takeRequests(inner)
+		return d.takeRequests(inner, l)
 	})
 	return group.Wait()
 }
 
 // takeRequests settles what an earlier life left unfinished, and then takes requests until
 // ctx ends. Everything that was taken is logged when it returns nil.
-func (l *life) takeRequests(ctx context.Context) (err error) {
+func (d *directory) takeRequests(ctx context.Context, l *life) (err error) {
 	l.OpenConflicts()
 	defer func() { err = errors.Join(err, l.Conflicts.Close()) }()
 	group, inner := errgroup.WithContext(ctx)
-	l.operations = newOperations(inner, l.writer, l.objections.allowed)
-	l.reception = newReception(l)
-	l.operations.before, l.operations.after = l.reception.before, l.local.follow
-	l.images = &imageOperations{
-		replica: l.Replica, conflicts: l.Conflicts, operations: l.operations, writer: l.writer, local: l.local, bus: l.directory.service.deps.Bus,
-	}
-	l.snapshots = &snapshotOperations{replica: l.Replica, catalog: l.copy(), operations: l.operations, local: l.local}
-	l.ranges = &rangeWriter{replica: l.Replica, operations: l.operations, reception: l.reception, use: l.use, payloadBytes: l.writer.settings.PayloadBytes}
-	l.past = &pastOperations{replica: l.Replica, dir: l.Dir, past: l.Past, operations: l.operations, silence: l.timeouts().ReplicaSilence}
-	l.past.replicas = func() (events.Mark, []api.Replica) {
-		head := l.Tail.Marks().Logged
-		return head, l.replication(l.consumers(), head).Replicas
-	}
-	l.jobs = &jobs{
-		replica: l.Replica, dir: l.Dir, past: l.Past, catalog: l.copy(), operations: l.operations, objections: l.objections,
-		writer: l.writer, workers: map[events.Position]*worker{},
-	}
-	l.images.jobs = l.jobs
+	l.assemble(inner)
 	defer l.operations.wait()
 	group.Go(func() error { return l.configureWriter(inner) })
 	l.synchrony.follow() // before the first flush
@@ -297,23 +287,53 @@ func (l *life) takeRequests(ctx context.Context) (err error) {
 			return err
 		}
 		l.local.begin(inner)
+		if err := l.reception.beginRecovery(inner); err != nil {
+			return err
+		}
+		l.resumeSessions()
 		receive, err := l.reception.open(inner)
 		if err != nil {
 			return err
 		}
 		group.Go(receive)
-		stop, err := l.directory.dir.Serve(inner, l.describingSettings(l.handlers())...)
+		stop, err := d.dir.Serve(inner, l.describingSettings(l.handlers())...)
 		if err != nil {
 			return err
 		}
 		defer stop()
-		l.directory.health.reportServing(inner, l)
-		l.directory.becameReady(l)
+		d.health.reportServing(inner, l)
+		d.becameReady(l)
 		group.Go(func() error { return l.jobs.run(inner) })
 		group.Go(func() error { return l.Past.Run(inner, l.past.tend) })
 		return l.local.tend(inner)
 	})
 	return group.Wait()
+}
+
+// assemble creates the parts that serve requests. The writer must exist. Operations run under ctx.
+func (l *life) assemble(ctx context.Context) {
+	deps := &l.res.deps
+	before := func(ctx context.Context, op operation) (func(), error) { return l.reception.before(ctx, op) }
+	l.operations = newOperations(ctx, l.Copy, l.writer, Hooks{Allow: l.objections.allowed, Before: before, After: l.local.follow})
+	l.local.main = mainJournal{writer: l.writer, operations: l.operations, objections: l.objections, session: l.mirrored}
+	l.images, l.snapshots = NewImages(l.operations, l.local), NewSnapshots(l.operations, l.copy(), l.local)
+	l.jobs = newJobs(jobsConfig{
+		Copy: l.Copy, Catalog: l.copy(), Writer: l.writer, Ops: l.operations, Checks: l.objections, Sessions: l.res.sessions,
+		Local: l.local, BeforeOperation: before,
+	})
+	l.reception = newReception(attachConfig{
+		Copy: l.Copy, Writer: l.writer, Ops: l.operations, Snapshots: l.snapshots, Sessions: l.res.sessions,
+		Claim: l.claim.Load, BlockedByJob: l.jobs.Blocks, Confirmed: l.state.confirmed,
+		OpenImage: l.openForClient, OpenSnapshot: l.openSnapshot,
+		Boot: deps.Boot, NATS: deps.NATS, Durable: l.res.replicated() && deps.Durability != bus.Relaxed,
+		AcceptTimeout: deps.Timeouts.Accept, AwayTimeout: deps.Timeouts.ClientAway,
+	})
+	l.ranges = NewRangeWriter(l.Replica, l.operations, l.reception, l.use, deps.Settings.PayloadBytes)
+	l.past = &pastOperations{replica: l.Replica, dir: l.Dir, past: l.Past, operations: l.operations, silence: deps.Timeouts.ReplicaSilence}
+	l.past.replicas = func() (events.Mark, []api.Replica) {
+		head := l.Tail.Marks().Logged
+		return head, l.replication(l.consumers(), head).Replicas
+	}
 }
 
 // finish makes everything that was logged safe and applied.
@@ -332,7 +352,7 @@ func (l *life) committed(ctx context.Context, mark events.Mark) error {
 // beginning, before it has announced anything.
 func (l *life) consumers() []events.PositionCommitted {
 	all := []events.PositionCommitted{l.Dir.Position(events.Master, l.Tail.Marks().Committed)}
-	for _, f := range l.directory.service.clients.Of(l.Dir.ID) {
+	for _, f := range l.res.clients.Of(l.Dir.ID) {
 		if f.Client != all[0].Client {
 			all = append(all, f)
 		}
@@ -346,4 +366,4 @@ func (l *life) amendHead(head *events.HeadAdvanced, _ time.Time) {
 	head.Confirm = l.synchrony.on()
 }
 
-func (l *life) timeouts() *Timeouts { return &l.directory.service.deps.Timeouts }
+func (l *life) timeouts() *Timeouts { return &l.res.deps.Timeouts }

@@ -9,7 +9,9 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
+	"tidemark/internal/host"
 	"tidemark/internal/store"
+	"tidemark/services/journal/internal/notify"
 )
 
 // localImages keeps the content of a directory's local images during one life. The directory's own history says
@@ -17,8 +19,10 @@ import (
 // crash between the two needs a rule of its own. It is opened, aligned and dropped only by who has the turn of
 // the directory's operations.
 type localImages struct {
-	life    *life
-	trouble chan struct{} // signalled when something is left for tend
+	*host.Copy // of the main journal
+	res        *dirResources
+	main       mainJournal   // set before the directory serves requests
+	trouble    chan struct{} // signalled when something is left for tend
 
 	mu      sync.Mutex              // over what follows; never held during I/O
 	journal *localJournal           // nil while none is open
@@ -26,8 +30,16 @@ type localImages struct {
 	moving  map[events.ImageID]bool // whose content is copied from one journal to the other
 }
 
-func newLocalImages(l *life) *localImages {
-	return &localImages{life: l, trouble: make(chan struct{}, 1), moving: map[events.ImageID]bool{}}
+// mainJournal is what [localImages] needs from the directory's mirrored journal, once that has a writer.
+type mainJournal struct {
+	writer     *writer
+	operations *operations
+	objections *objections
+	session    func(image *store.Image, name string, onRelease func()) *session
+}
+
+func newLocalImages(c *host.Copy, res *dirResources) *localImages {
+	return &localImages{Copy: c, res: res, trouble: make(chan struct{}, 1), moving: map[events.ImageID]bool{}}
 }
 
 // current returns the local journal, nil if none is open, and why local images are not served.
@@ -55,14 +67,14 @@ func (s *localImages) content(id events.ImageID) (*store.Image, bool) {
 }
 
 // session returns a handle on the content of a local image.
-func (s *localImages) session(id events.ImageID, name string) (*session, error) {
+func (s *localImages) session(id events.ImageID, name string, onRelease func()) (*session, error) {
 	j, err := s.current()
 	if err != nil {
 		return nil, s.unserved(err)
 	}
 	if j != nil {
 		if content, ok := j.Replica.Lookup(contentName(id)); ok {
-			return newSession(name, content, j.writer, j.Ended()), nil
+			return newSession(sessionConfig{Name: name, Image: content, Copy: j.Copy, Writer: j.writer, OnRelease: onRelease}), nil
 		}
 	}
 	return nil, fault.New(fault.NotReady, "the content of image %s is not open", name)
@@ -71,42 +83,43 @@ func (s *localImages) session(id events.ImageID, name string) (*session, error) 
 // begin opens the local journal, if there are local images. One that cannot be opened keeps no other image from
 // being served.
 func (s *localImages) begin(ctx context.Context) {
-	there, err := s.life.Dir.Local().Exists()
-	if there || err != nil || s.life.Replica.HasLocal() {
+	there, err := s.Dir.Local().Exists()
+	if there || err != nil || s.Replica.HasLocal() {
 		_ = s.align(ctx) // tend tells of it
-		signal(s.trouble)
+		notify.Send(s.trouble)
 	}
 }
 
 // follow aligns the local journal after an operation.
 func (s *localImages) follow(ctx context.Context) {
 	if j, err := s.current(); (j != nil || err != nil) && s.align(ctx) != nil {
-		signal(s.trouble)
+		notify.Send(s.trouble)
 	}
 }
 
 // tend opens the local journal again when it has failed, and clears up after a move that was cut short, until ctx
 // ends. It returns an error only if another node has the directory.
 func (s *localImages) tend(ctx context.Context) error {
-	for delay := reopenFirst; ; wait.Sleep(ctx, delay) {
+	for failures := 0; ; wait.Sleep(ctx, wait.Delay(reopenFirst, reopenLast, failures)) {
 		select {
 		case <-s.trouble:
 		case <-ctx.Done():
 			return nil
 		}
-		err := s.life.operations.alone(ctx, s.emptyMirrored) // and follow comes behind that
+		err := s.main.operations.alone(ctx, s.emptyMirrored) // and follow comes behind that
 		if _, failure := s.current(); failure != nil {
 			err = s.unserved(failure)
 		}
 		switch {
 		case err == nil, ctx.Err() != nil:
-			delay = reopenFirst
+			failures = 0
 		case takenOver(err):
 			return err
 		default:
-			delay = min(2*delay, reopenLast)
-			s.life.Dir.Log.Error("local images are not in order; it will be tried again", "error", err, "wait", delay)
-			signal(s.trouble)
+			failures++
+			delay := wait.Delay(reopenFirst, reopenLast, failures)
+			s.Dir.Log.Error("local images are not in order; it will be tried again", "error", err, "wait", delay)
+			notify.Send(s.trouble)
 		}
 	}
 }
@@ -135,11 +148,11 @@ func (s *localImages) align(ctx context.Context) (err error) {
 // wanted returns the images whose content the local journal has to hold. What it leaves out is deleted, so it
 // answers only while it is sure what the directory's journal holds, and counts an operation that may yet come true.
 func (s *localImages) wanted(ctx context.Context) ([]store.ImageInfo, error) {
-	if err := cmp.Or(s.life.Tail.Drain(ctx), s.life.writer.failed()); err != nil {
+	if err := cmp.Or(s.Tail.Drain(ctx), s.main.writer.failed()); err != nil {
 		return nil, err
 	}
-	unfinished := s.life.Replica.Unfinished()
-	return slices.DeleteFunc(s.life.Replica.Images(), func(image store.ImageInfo) bool {
+	unfinished := s.Replica.Unfinished()
+	return slices.DeleteFunc(s.Replica.Images(), func(image store.ImageInfo) bool {
 		enables := func(o store.Operation) bool { return o.Intent == localChanged(image.ID, true) }
 		return !image.Local() && !s.moves(image.ID) && !slices.ContainsFunc(unfinished, enables)
 	}), nil
@@ -155,9 +168,9 @@ func (s *localImages) open(ctx context.Context) (*localJournal, error) {
 	case takenOver(j.close()):
 		return nil, j.err
 	default:
-		s.life.Dir.Log.Error("the local journal has failed; it is opened again", "error", j.err)
+		s.Dir.Log.Error("the local journal has failed; it is opened again", "error", j.err)
 	}
-	j, err := s.life.directory.openLocal(ctx, func() { signal(s.trouble) })
+	j, err := s.res.openLocal(ctx, func() { notify.Send(s.trouble) })
 	if err == nil { // else the one that has failed stays, for close to tell of
 		s.setJournal(j)
 	}
@@ -170,7 +183,7 @@ func (s *localImages) drop(ctx context.Context) error {
 		return err
 	}
 	s.setJournal(nil)
-	return s.life.Dir.Local().Drop(ctx)
+	return s.Dir.Local().Drop(ctx)
 }
 
 // close makes safe what was written to local images.

@@ -53,7 +53,7 @@ func demandCode(t *testing.T, want fault.Code, errs ...error) {
 func hasLocalJournal(t *testing.T, d *directory) bool {
 	t.Helper()
 	folder, _ := d.dir.Local().Exists()
-	_, err := d.service.deps.Bus.State(t.Context(), d.dir.Local().Stream)
+	_, err := d.deps.Bus.State(t.Context(), d.dir.Local().Stream)
 	return folder || err == nil
 }
 
@@ -112,7 +112,7 @@ func TestMoveIsCutShort(t *testing.T) {
 			at, s, d, stop := owning(t, 8<<20)
 			demand := fillDisk(t, s)
 			wantNil(t, setFeature(t, d, events.FeatureLocal, !c.toLocal))
-			d.life.operations.allow = func(intent events.Event) (err error) {
+			d.life.operations.SetAllow(func(intent events.Event) (err error) {
 				if c.started {
 					_, err = d.life.writer.logSafe(events.Entry{Event: events.OperationStarted{Intent: intent}})
 				}
@@ -120,7 +120,7 @@ func TestMoveIsCutShort(t *testing.T) {
 					d.life.writer.close(errClosed)
 				}
 				return cmp.Or[error](err, errClosed)
-			}
+			})
 			demandCode(t, fault.NotReady, setFeature(t, d, events.FeatureLocal, c.toLocal))
 			stop()
 

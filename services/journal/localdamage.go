@@ -24,7 +24,7 @@ func (s *localImages) unserved(why error) error {
 		return fault.New(fault.NotReady, "local images are not served: %w", why)
 	}
 	return fault.New(fault.NotReady, "local images are not served: %w; or `%s` goes on with what this node can read of them, and gives up the rest",
-		why, hints.ResetLocal(s.life.Dir.Name))
+		why, hints.ResetLocal(s.Dir.Name))
 }
 
 // wrong returns what an operator has to know of the local images; nil: nothing.
@@ -51,7 +51,7 @@ func (s *localImages) wrong() error {
 
 // nameOf returns what people call the image that has a [contentName].
 func (s *localImages) nameOf(content string) string {
-	for _, image := range s.life.Replica.Images() {
+	for _, image := range s.Replica.Images() {
 		if contentName(image.ID) == content {
 			return image.Name
 		}
@@ -61,8 +61,8 @@ func (s *localImages) nameOf(content string) string {
 
 // reset gives up a local journal that cannot be opened, and says what has become of the images.
 func (s *localImages) reset(ctx context.Context, _ api.Nothing, _ func(rpc.Progress)) (string, error) {
-	d, outcome := s.life.directory, ""
-	err := s.life.operations.alone(ctx, func(ctx context.Context) (err error) {
+	d, outcome := s.res, ""
+	err := s.main.operations.alone(ctx, func(ctx context.Context) (err error) {
 		switch why := s.align(ctx); {
 		case why == nil:
 			return fault.New(fault.Busy, "nothing is wrong with its local images: they are left as they are")
@@ -84,13 +84,13 @@ func (s *localImages) reset(ctx context.Context, _ api.Nothing, _ func(rpc.Progr
 
 // giveUpLocal has the local images go on with what can be read of their replica and their log. A replica that does
 // not open is put aside: its layers are raw files.
-func (d *directory) giveUpLocal(ctx context.Context) (outcome string, err error) {
+func (d *dirResources) giveUpLocal(ctx context.Context) (outcome string, err error) {
 	outcome = "local images hold what this node could read of them, as disks do that lost power"
 	if _, err = d.salvage(ctx, d.openClosedLocal); fault.CodeOf(err) == fault.Corrupt {
 		folder := d.dir.Local().Folder
 		aside := folder + ".aside-" + time.Now().UTC().Format("20060102T150405")
 		outcome = "local images are empty, unless their journal still had all of them; their damaged files are kept in " + aside
-		if err = d.service.deps.FS.Rename(folder, aside); err == nil {
+		if err = d.deps.FS.Rename(folder, aside); err == nil {
 			_, err = d.salvage(ctx, d.openClosedLocal)
 		}
 	}

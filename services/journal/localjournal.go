@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"tidemark/events"
+	"tidemark/internal/base/wait"
 	"tidemark/internal/host"
 	"tidemark/internal/store"
 	"tidemark/internal/store/applier"
@@ -24,7 +25,7 @@ const localBytesMax = 2 * applier.CheckpointBytes
 // the same writer and tail between them as the first one has.
 type localJournal struct {
 	*host.Copy
-	directory  *directory
+	res        *dirResources
 	writer     *writer
 	operations *operations
 	full       atomic.Pointer[error] // why there is no room for changes; nil while there is
@@ -35,13 +36,13 @@ type localJournal struct {
 
 // openLocal opens the local journal, an empty one if there is none. It takes changes until ctx ends or it is closed.
 // failed is called if it ends for another reason.
-func (d *directory) openLocal(ctx context.Context, failed func()) (*localJournal, error) {
+func (d *dirResources) openLocal(ctx context.Context, failed func()) (*localJournal, error) {
 	c, err := d.openClosedLocal(ctx)
 	if err != nil {
 		return nil, err
 	}
-	j := &localJournal{directory: d}
-	cfg := d.service.deps.Settings.tail(func(m events.JournalMessage) { j.writer.applied(m) })
+	j := &localJournal{res: d}
+	cfg := d.deps.Settings.tail(func(m events.JournalMessage) { j.writer.applied(m) })
 	cfg.TrimBelow = func() events.Position { return applier.Everything }
 	j.Copy = host.NewCopy(d.dir, c.replica, c.log, cfg)
 	ctx, j.stop = context.WithCancel(ctx)
@@ -66,8 +67,8 @@ func (d *directory) openLocal(ctx context.Context, failed func()) (*localJournal
 }
 
 // openClosedLocal opens the replica and the log of the local journal.
-func (d *directory) openClosedLocal(ctx context.Context) (closed, error) {
-	deps, at := d.service.deps, d.dir.Local()
+func (d *dirResources) openClosedLocal(ctx context.Context) (closed, error) {
+	deps, at := d.deps, d.dir.Local()
 	r, err := store.Open(deps.FS, at.Folder)
 	if errors.Is(err, store.ErrNotFound) {
 		r, err = store.Create(deps.FS, at.Folder, store.Identity{Directory: d.dir.ID, Name: d.dir.Name, History: at.Stream})
@@ -84,8 +85,8 @@ func (d *directory) openClosedLocal(ctx context.Context) (closed, error) {
 	return closed{r, log}, nil
 }
 
-func (d *directory) localSubject() string {
-	return events.LocalSubject(d.service.deps.Node.Site.Name, d.dir.ID)
+func (d *dirResources) localSubject() string {
+	return events.LocalSubject(d.deps.Node.Site.Name, d.dir.ID)
 }
 
 // serve takes the log over, and then changes until ctx ends. All of them are safe when it returns nil.
@@ -97,7 +98,7 @@ func (j *localJournal) serve(ctx context.Context, ready chan<- struct{}) error {
 	if err != nil {
 		return err
 	}
-	j.operations = newOperations(ctx, j.writer, func(events.Event) error { return nil })
+	j.operations = newOperations(ctx, j.Copy, j.writer, Hooks{})
 	close(ready)
 	group, inner := errgroup.WithContext(ctx)
 	group.Go(func() error { return j.writer.run(inner) })
@@ -105,7 +106,7 @@ func (j *localJournal) serve(ctx context.Context, ready chan<- struct{}) error {
 	if err := group.Wait(); err != nil {
 		return err
 	}
-	return finish(context.WithoutCancel(ctx), j.Tail, j.directory.service.deps.Timeouts.Drain)
+	return finish(context.WithoutCancel(ctx), j.Tail, j.res.deps.Timeouts.Drain)
 }
 
 // takeOver replays the log and claims a tag behind its end, which fences every earlier writer. The tenure is
@@ -129,12 +130,12 @@ func (j *localJournal) takeOver(ctx context.Context) error {
 
 // claim logs a tag behind the log's end. The first one brings the writer.
 func (j *localJournal) claim(ctx context.Context, tag events.Tag, reason events.TagReason) (events.Mark, error) {
-	claim := j.directory.newClaim(tag, reason, j.Tail)
-	err := appendClaim(ctx, j.Journal, j.Tail, j.directory.localSubject(), claim, func() {
+	claim := j.res.newClaim(tag, reason, j.Tail)
+	err := appendClaim(ctx, j.Journal, j.Tail, j.res.localSubject(), claim, func() {
 		if j.writer == nil {
-			j.writer = newWriter(j.Replica, j.Journal, j.Tail, j.directory.localSubject(), j.directory.service.deps.Settings, claim.Mark)
-			j.writer.claim, j.writer.full = j.claim, j.becameFull
-			j.writer.runIn(j.directory.service, j.Dir.Log)
+			cfg := j.res.writerConfig(j.Copy, j.res.localSubject())
+			cfg.Claim, cfg.OnFull = j.claim, j.becameFull
+			j.writer = newWriter(cfg, claim.Mark)
 		}
 	})
 	return claim.Mark, err
@@ -154,7 +155,7 @@ func (j *localJournal) becameFull(why error) {
 func contentName(id events.ImageID) string { return strconv.FormatUint(uint64(id), 10) }
 
 // over reports whether it has ended.
-func (j *localJournal) over() bool { return isClosed(j.Ended()) }
+func (j *localJournal) over() bool { return wait.Fired(j.Ended()) }
 
 // close makes safe what was taken, or says why it could not.
 func (j *localJournal) close() error {

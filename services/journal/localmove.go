@@ -10,6 +10,7 @@ import (
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/hints"
 	"tidemark/internal/store"
+	"tidemark/services/journal/internal/notify"
 )
 
 func localChanged(image events.ImageID, enabled bool) events.Event {
@@ -18,9 +19,9 @@ func localChanged(image events.ImageID, enabled bool) events.Event {
 
 // change makes an image local, or mirrored again. Its content is copied to the other journal, then the feature
 // is logged, which is the commit point, and then the first place is emptied.
-func (s *localImages) change(ctx context.Context, r api.ImageFeatureRequest, tell func(rpc.Progress)) error {
-	return s.life.operations.alone(ctx, func(ctx context.Context) error {
-		image, err := imageOf(s.life.Replica, r.Image)
+func (s *localImages) SetLocal(ctx context.Context, r api.ImageFeatureRequest, tell func(rpc.Progress)) error {
+	return s.main.operations.alone(ctx, func(ctx context.Context) error {
+		image, err := imageOf(s.Replica, r.Image)
 		if err != nil {
 			return err
 		}
@@ -35,7 +36,7 @@ func (s *localImages) change(ctx context.Context, r api.ImageFeatureRequest, tel
 		}
 		err = s.move(ctx, image, r.Enabled, tell)
 		if s.emptyMirrored(ctx) != nil || err != nil && s.align(ctx) != nil { // a move that failed gives back what it copied
-			signal(s.trouble)
+			notify.Send(s.trouble)
 		}
 		return err
 	})
@@ -50,23 +51,25 @@ func (s *localImages) move(ctx context.Context, image *store.Image, toLocal bool
 	if err := s.align(ctx); err != nil {
 		return err
 	}
-	from, err := s.session(image.ID(), image.Name())
+	from, err := s.session(image.ID(), image.Name(), nil)
 	if err != nil {
 		return err
 	}
-	to := s.life.mirrored(image, image.Name())
+	to := s.main.session(image, image.Name(), nil)
 	if toLocal {
 		from, to = to, from
 	}
-	err = s.life.operations.aside(func(ctx context.Context) error {
-		return to.become(ctx, from, func(bytes uint64) error { return s.life.jobs.awaitRoom(ctx, bytes, context.Context.Err) }, tell)
+	err = s.main.operations.aside(func(ctx context.Context) error {
+		return to.become(ctx, from, func(bytes uint64) error {
+			return s.main.writer.AwaitBackgroundSpace(ctx, s.res.deps.Bus, bytes, context.Context.Err)
+		}, tell)
 	})
 	if err != nil {
 		return err
 	}
-	_, err = s.life.operations.execute(operation{isolation: sharing, intend: func() (events.Event, error) {
+	_, err = s.main.operations.execute(operation{isolation: sharing, intend: func() (events.Event, error) {
 		// A copy may have come meanwhile, or the journal have been given up that holds the content.
-		return localChanged(image.ID(), toLocal), cmp.Or(s.understood(toLocal), to.writer.failed())
+		return localChanged(image.ID(), toLocal), cmp.Or(s.understood(toLocal), to.WriterErr())
 	}})
 	return err
 }
@@ -77,10 +80,10 @@ func (s *localImages) movable(image *store.Image) error {
 		return fault.New(fault.ReadOnly, "image %q has the feature %s: disable that first", image.Name(), events.FeatureReadOnly)
 	}
 	uses := func(k sessionKey) bool { return k.image == image.ID() && k.snapshot == 0 }
-	if err := s.life.objections.unheld(uses); err != nil {
+	if err := s.main.objections.unheld(uses); err != nil {
 		return err
 	}
-	if n := s.life.directory.sessions.count(uses); n > 0 {
+	if n := s.res.sessions.count(uses); n > 0 {
 		return fault.New(fault.Busy, "image %q is open in %d NBD sessions: its content moves to another journal, so end them first", image.Name(), n)
 	}
 	return nil
@@ -91,17 +94,17 @@ func (s *localImages) understood(toLocal bool) error {
 	if !toLocal {
 		return nil
 	}
-	return s.life.Dir.Understood(events.RevisionLocal, "the feature "+events.FeatureLocal)
+	return s.Dir.Understood(events.RevisionLocal, "the feature "+events.FeatureLocal)
 }
 
 // emptyMirrored discards what local images hold in the directory's own history, and so at all sites.
 func (s *localImages) emptyMirrored(ctx context.Context) error {
-	for _, info := range s.life.Replica.Images() {
-		image, ok := s.life.Replica.Image(info.ID)
+	for _, info := range s.Replica.Images() {
+		image, ok := s.Replica.Image(info.ID)
 		if !ok || !info.Local() || s.moves(info.ID) || image.ReadOnly() || info.Aside != nil {
 			continue
 		}
-		if err := s.life.mirrored(image, info.Name).empty(ctx); err != nil {
+		if err := s.main.session(image, info.Name, nil).empty(ctx); err != nil {
 			return err
 		}
 	}
@@ -132,7 +135,7 @@ func errMoving(image string) error {
 
 // allowed refuses an operation that needs a local image's content in the directory's history, or that would change
 // an image while it is copied.
-func (s *localImages) allowed(intent events.Event) error {
+func (s *localImages) Allow(intent events.Event) error {
 	var changed events.ImageID
 	var needed []events.ImageID
 	switch e := intent.(type) {
@@ -150,28 +153,28 @@ func (s *localImages) allowed(intent events.Event) error {
 		}
 	}
 	for _, id := range needed {
-		if image, ok := s.life.Replica.Image(id); ok && image.Local() {
-			return s.errLocal(image)
+		if image, ok := s.Replica.Image(id); ok && image.Local() {
+			return s.ErrLocal(image)
 		}
 	}
-	if image, ok := s.life.Replica.Image(changed); ok && s.moves(changed) {
+	if image, ok := s.Replica.Image(changed); ok && s.moves(changed) {
 		return errMoving(image.Name())
 	}
 	return nil
 }
 
 // inHistory refuses an image whose content is not, or is about not to be, in the directory's history.
-func (s *localImages) inHistory(image *store.Image) error {
+func (s *localImages) CheckMirrored(image *store.Image) error {
 	switch {
 	case s.moves(image.ID()):
 		return errMoving(image.Name())
 	case image.Local():
-		return s.errLocal(image)
+		return s.ErrLocal(image)
 	}
 	return nil
 }
 
-func (s *localImages) errLocal(image *store.Image) error {
+func (s *localImages) ErrLocal(image *store.Image) error {
 	return fault.New(fault.Busy, "image %q is local, so its content is no part of the directory's history; `%s` makes it one",
-		image.Name(), hints.Command("image", "feature", "disable", s.life.Dir.Name.Join(image.Name()), events.FeatureLocal))
+		image.Name(), hints.Command("image", "feature", "disable", s.Dir.Name.Join(image.Name()), events.FeatureLocal))
 }

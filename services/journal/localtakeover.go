@@ -19,10 +19,10 @@ import (
 // that went on there must not find its old swap again: it might resume from it. This comes before the claim, after
 // which nothing tells that the content is old.
 func (s *localImages) dropStale(ctx context.Context) error {
-	if tag := s.life.Replica.Tag(); tag == nil || tag.Site == s.life.directory.service.deps.Node.Site.UUID {
+	if tag := s.Replica.Tag(); tag == nil || tag.Site == s.res.deps.Node.Site.UUID {
 		return nil
 	}
-	return s.life.Dir.Local().GiveUp(ctx, host.AnotherPrimary)
+	return s.Dir.Local().GiveUp(ctx, host.AnotherPrimary)
 }
 
 // keeper returns the last tag under which a directory was served; a demotion may be claimed at any node.
@@ -38,12 +38,12 @@ func keeper(tags []events.TagClaimed) (last events.TagClaimed) {
 // takeOver gets the content from the local journal, if another node of the site has served it until now. If that
 // fails so does the opening, and policy gives the directory back when that node returns. A promotion by force
 // or a rescue waits for nobody, and a directory with several masters goes on without its local images.
-func (s *localImages) takeOver(ctx context.Context, reason events.TagReason) error {
-	d, last := s.life.directory, keeper(s.life.Replica.Tags())
-	if node := d.service.deps.Node; last.Site != node.Site.UUID || last.Node == node.Name || !s.life.Replica.HasLocal() {
+func (s *localImages) takeOver(ctx context.Context, reason events.TagReason, rescued bool) error {
+	d, last := s.res, keeper(s.Replica.Tags())
+	if node := d.deps.Node; last.Site != node.Site.UUID || last.Node == node.Name || !s.Replica.HasLocal() {
 		return nil
 	}
-	log, err := d.service.deps.Bus.State(ctx, d.dir.Local().Stream)
+	log, err := d.deps.Bus.State(ctx, d.dir.Local().Stream)
 	if err == nil && log.Last == 0 { // every opening leaves a tag: it is not to be taken for one of empty images
 		err = applier.ErrLostTail
 	}
@@ -53,7 +53,7 @@ func (s *localImages) takeOver(ctx context.Context, reason events.TagReason) err
 	switch {
 	case err == nil, ctx.Err() != nil, takenOver(err):
 		return err
-	case (reason == events.TagForced || d.rescuing().pending) && beyondRepair(err), d.service.stranded.abandoned(d.dir.ID, last.Tag):
+	case (reason == events.TagForced || rescued) && beyondRepair(err), d.stranded.abandoned(d.dir.ID, last.Tag):
 		return d.dir.Local().GiveUp(ctx, "it was at node "+last.Node)
 	case d.copies.severalMasters() && log.Last > 0 && beyondRepair(err):
 		// The other images do not wait for a node that may be dead. The local log, which is left as it is, keeps

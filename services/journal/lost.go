@@ -102,8 +102,8 @@ func (c closed) giveUpTo(ctx context.Context, last uint64) error {
 	return c.replica.ContinueBehind(last)
 }
 
-func (d *directory) openClosed(ctx context.Context) (closed, error) {
-	r, err := store.Open(d.service.deps.FS, d.dir.Folder())
+func (d *dirResources) openClosed(ctx context.Context) (closed, error) {
+	r, err := store.Open(d.deps.FS, d.dir.Folder())
 	if err != nil {
 		return closed{}, err
 	}
@@ -116,7 +116,7 @@ func (d *directory) openClosed(ctx context.Context) (closed, error) {
 
 // salvage carries into the copy what its journal holds, up to where that cannot be read or does not fit,
 // and returns what a reset would give up.
-func (d *directory) salvage(ctx context.Context, open func(context.Context) (closed, error)) (lost api.JournalLost, err error) {
+func (d *dirResources) salvage(ctx context.Context, open func(context.Context) (closed, error)) (lost api.JournalLost, err error) {
 	part := journalPart{endOfJournal, endOfJournal}
 	for {
 		c, err := open(ctx)
@@ -156,7 +156,7 @@ func (p journalPart) without(applied events.Position) (journalPart, bool) {
 }
 
 // carry has a part of the journal applied and in a checkpoint, and returns up to where it was applied.
-func (d *directory) carry(ctx context.Context, c closed, part journalPart) (applied events.Position, err error) {
+func (d *dirResources) carry(ctx context.Context, c closed, part journalPart) (applied events.Position, err error) {
 	t := applier.New(applier.Config{Replica: c.replica, Log: c.log, Logger: d.dir.Log})
 	var why error
 	// Who waited for the tail has its error. One that comes after the checkpoint takes nothing back.
@@ -184,7 +184,7 @@ func (d *directory) carry(ctx context.Context, c closed, part journalPart) (appl
 }
 
 // lost says what a copy lacks of what its journal held.
-func (d *directory) lost(ctx context.Context, c closed) (api.JournalLost, error) {
+func (d *dirResources) lost(ctx context.Context, c closed) (api.JournalLost, error) {
 	state, err := c.log.State(ctx)
 	if err != nil {
 		return api.JournalLost{}, err
@@ -198,7 +198,7 @@ func (d *directory) lost(ctx context.Context, c closed) (api.JournalLost, error)
 		}
 	}
 	lost := d.held(state)
-	lost.Lost = state.Last > sequence || until > mark.Position || frontLost(d.service.frontSettled(c))
+	lost.Lost = state.Last > sequence || until > mark.Position || frontLost(d.frontSettled(c))
 	if lost.Lost {
 		lost.After, lost.Until = mark.Position, max(until, mark.Position+1)
 	}
@@ -206,12 +206,12 @@ func (d *directory) lost(ctx context.Context, c closed) (api.JournalLost, error)
 }
 
 // held says what a journal holds, and who will have to be copied anew without it.
-func (d *directory) held(state bus.State) api.JournalLost {
+func (d *dirResources) held(state bus.State) api.JournalLost {
 	lost := api.JournalLost{Bytes: state.Bytes, Clients: []string{}}
 	if state.Last >= state.First {
 		lost.Messages, lost.Since = state.Last+1-state.First, events.InstantOf(state.Since)
 	}
-	for _, c := range d.service.clients.Others(d.dir.ID) {
+	for _, c := range d.clients.Others(d.dir.ID) {
 		if c.State != events.ClientDisconnected {
 			lost.Clients = append(lost.Clients, c.Client)
 		}
@@ -223,7 +223,7 @@ func (d *directory) held(state bus.State) api.JournalLost {
 // from where that ended. Its files may hold some of what was written behind that, as a disk does after
 // power loss. What the copy lacks is only dropped once it is kept, unless discard says so. A crash in
 // between leaves a journal that has lost even more, and the copy as it was: it can be asked for again.
-func (d *directory) giveUpJournal(ctx context.Context, discard bool) (reply api.JournalResetReply, err error) {
+func (d *dirResources) giveUpJournal(ctx context.Context, discard bool) (reply api.JournalResetReply, err error) {
 	lost, err := d.salvage(ctx, d.openClosed)
 	if err != nil {
 		return reply, err
@@ -236,7 +236,7 @@ func (d *directory) giveUpJournal(ctx context.Context, discard bool) (reply api.
 	if err != nil {
 		return reply, errors.Join(err, c.replica.Close())
 	}
-	keeping, err := d.service.shared.Keep(ctx, d.dir.Name, d.dir.ID, c.log, discard)
+	keeping, err := d.shared.Keep(ctx, d.dir.Name, d.dir.ID, c.log, discard)
 	defer func() {
 		if err != nil {
 			err = errors.Join(err, keeping.Abandon(ctx))
@@ -259,7 +259,7 @@ func (d *directory) giveUpJournal(ctx context.Context, discard bool) (reply api.
 	if err := c.giveUpTo(ctx, state.Last); err != nil {
 		return reply, err
 	}
-	if err := d.service.forgetFront(c); err != nil {
+	if err := d.forgetFront(c); err != nil {
 		return reply, err
 	}
 	mark, _ := c.replica.Committed()
@@ -273,8 +273,8 @@ func (d *directory) giveUpJournal(ctx context.Context, discard bool) (reply api.
 }
 
 // disconnectAll makes the journal wait for no client but the copy here.
-func (d *directory) disconnectAll(ctx context.Context) error {
-	_, err := d.service.clients.Disconnect(ctx, d.service.deps.Bus, d.dir.ID, "")
+func (d *dirResources) disconnectAll(ctx context.Context) error {
+	_, err := d.clients.Disconnect(ctx, d.deps.Bus, d.dir.ID, "")
 	if coded := (*fault.Error)(nil); errors.As(err, &coded) && coded.Code == fault.NotFound {
 		return nil // there is none
 	}

@@ -13,7 +13,7 @@ import (
 
 // metrics are read from the directories when they are asked for.
 type metrics struct {
-	service                               *Service
+	directories                           func() []*directory
 	ready, entries, bytes, unsafe, behind *prometheus.Desc
 	clients, refused, recovering          *prometheus.Desc
 
@@ -46,22 +46,22 @@ func shownStates() []string {
 	return all
 }
 
-func newMetrics(reg prometheus.Registerer, s *Service) *metrics {
+func newMetrics(reg prometheus.Registerer, directories func() []*directory, standings func() []api.Standing) *metrics {
 	desc := func(name, help string) *prometheus.Desc { return host.Desc(name, help, events.Master) }
 	m := &metrics{
-		service:    s,
-		ready:      desc("tidemark_directory_ready", "1 while the directory takes requests at its primary."),
-		entries:    desc("tidemark_journal_logged_entries_total", "Entries in the directory's history."),
-		bytes:      desc("tidemark_journal_logged_bytes_total", "Bytes of entries in the directory's history."),
-		unsafe:     desc("tidemark_journal_unsafe_bytes", "Bytes of entries that are logged and not yet synced."),
-		behind:     desc("tidemark_journal_uncheckpointed_bytes", "Bytes of entries that a restart would replay."),
-		clients:    host.Desc("tidemark_clients", "Gateways and programs that the directory knows, by state.", events.Master, "state"),
-		refused:    desc("tidemark_clients_refused_requests", "Requests of the known clients that were refused; refused writes are in conflict images."),
-		recovering: desc("tidemark_directory_recovering", "1 while requests wait for clients that may have what the journal lacks."),
-		written:    map[events.DirectoryID]written{},
+		directories: directories,
+		ready:       desc("tidemark_directory_ready", "1 while the directory takes requests at its primary."),
+		entries:     desc("tidemark_journal_logged_entries_total", "Entries in the directory's history."),
+		bytes:       desc("tidemark_journal_logged_bytes_total", "Bytes of entries in the directory's history."),
+		unsafe:      desc("tidemark_journal_unsafe_bytes", "Bytes of entries that are logged and not yet synced."),
+		behind:      desc("tidemark_journal_uncheckpointed_bytes", "Bytes of entries that a restart would replay."),
+		clients:     host.Desc("tidemark_clients", "Gateways and programs that the directory knows, by state.", events.Master, "state"),
+		refused:     desc("tidemark_clients_refused_requests", "Requests of the known clients that were refused; refused writes are in conflict images."),
+		recovering:  desc("tidemark_directory_recovering", "1 while requests wait for clients that may have what the journal lacks."),
+		written:     map[events.DirectoryID]written{},
 	}
 	if reg != nil {
-		reg.MustRegister(m, host.NewMetrics(events.Master, shownStates(), s.standings))
+		reg.MustRegister(m, host.NewMetrics(events.Master, shownStates(), standings))
 	}
 	return m
 }
@@ -78,7 +78,7 @@ func (m *metrics) Collect(ch chan<- prometheus.Metric) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	held := map[events.DirectoryID]written{}
-	for _, d := range m.service.directories.All() {
+	for _, d := range m.directories() {
 		before := m.written[d.dir.ID]
 		held[d.dir.ID] = before
 		l, err := d.current()
@@ -110,7 +110,7 @@ func (m *metrics) collectClients(ch chan<- prometheus.Metric, name events.Direct
 		states[c.State]++
 		refused += float64(c.Refused)
 	}
-	if r.window.isOpen.Load() {
+	if r.Recovering() {
 		recovering = 1
 	}
 	for state, n := range states {

@@ -32,7 +32,7 @@ func (d *directory) awaitAnnounced() {
 	if stored == nil {
 		return
 	}
-	late := time.NewTimer(d.service.deps.Timeouts.CloseNotice)
+	late := time.NewTimer(d.deps.Timeouts.CloseNotice)
 	defer late.Stop()
 	select {
 	case <-stored:

@@ -2,12 +2,15 @@ package journal
 
 import (
 	"cmp"
+	"context"
 	"slices"
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/host"
+	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/clienttable"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store"
 )
 
@@ -15,14 +18,31 @@ import (
 type objections struct {
 	replica  *store.Store
 	copy     *host.Copy
-	local    *localImages
+	local    LocalImages
 	sessions *sessions
 	jobs     host.Jobs
 }
 
+// LocalImages is what operations need from the images whose content is in the site's local journal.
+type LocalImages interface {
+	// Allow refuses an intent that needs a local image's content, or that changes an image while it is being moved.
+	Allow(intent events.Event) error
+	// CheckMirrored refuses an image that is local or is being moved.
+	CheckMirrored(image *store.Image) error
+	// ErrLocal returns the error for an operation that cannot be done on a local image.
+	ErrLocal(image *store.Image) error
+	// SetLocal enables or disables the feature local of an image, and moves its content.
+	SetLocal(ctx context.Context, r api.ImageFeatureRequest, progress func(rpc.Progress)) error
+}
+
+// NewChecks returns the checks for the copy c.
+func NewChecks(c *host.Copy, local LocalImages, sessions *sessions) *objections {
+	return &objections{replica: c.Replica, copy: c, local: local, sessions: sessions, jobs: host.Jobs{Catalog: c.Catalog()}}
+}
+
 // allowed returns the first objection to an intent, nil if there is none.
 func (o *objections) allowed(intent events.Event) error {
-	return cmp.Or(o.unengaged(intent), o.whole(intent), o.local.allowed(intent), o.unused(intent), o.sharable(intent))
+	return cmp.Or(o.unengaged(intent), o.whole(intent), o.local.Allow(intent), o.unused(intent), o.sharable(intent))
 }
 
 // unengaged refuses an operation that would change what a job has planned with. A flatten job plans nothing, and

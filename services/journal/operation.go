@@ -11,7 +11,9 @@ import (
 	"tidemark/internal/base/diskspace"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
+	"tidemark/internal/host"
 	"tidemark/internal/store"
+	"tidemark/services/journal/internal/notify"
 )
 
 // operationsWaiting bounds the operations of a directory that wait for their turn or are
@@ -77,26 +79,43 @@ type outcome struct {
 // operations carries operations out, one at a time but for their own work.
 type operations struct {
 	writer *writer
-	ctx    context.Context                 //nolint:containedctx // of the life: an operation outlasts the request that asked for it
-	allow  func(intent events.Event) error // what only the owner can object
-	// before is [reception.before].
-	before func(context.Context, operation) (after func(), err error)
-	after  func(context.Context) // is called at the end of each turn, before the answer
-	turn   chan struct{}         // holds a token while an operation has its turn
-	line   chan struct{}         // holds a token for each that waits, has its turn or works
-	due    chan struct{}         // signalled when a checkpoint should follow
-	last   atomic.Uint64         // the position of the last finish
+	copy   *host.Copy
+	ctx    context.Context //nolint:containedctx // of the open directory: an operation outlasts its request
+	hooks  Hooks
+	turn   chan struct{} // holds a token while an operation has its turn
+	line   chan struct{} // holds a token for each that waits, has its turn or works
+	due    chan struct{} // signalled when a checkpoint should follow
+	last   atomic.Uint64 // the position of the last finish
 
 	running sync.WaitGroup
 }
 
-func newOperations(ctx context.Context, w *writer, allow func(events.Event) error) *operations {
+// Hooks connect a [Runner] to the other parts of an open directory. Each may be nil.
+type Hooks struct {
+	// Allow returns an error if the owner objects to an intent; see [Checks].
+	Allow func(intent events.Event) error
+	// Before is called before an operation waits for the lock, and the function that it returns after the operation.
+	Before func(context.Context, operation) (after func(), err error)
+	// After is called each time before the lock is released, and so before the caller gets its reply.
+	After func(context.Context)
+}
+
+// newOperations returns a runner that logs through w, the writer of c. Operations run under ctx.
+func newOperations(ctx context.Context, c *host.Copy, w *writer, hooks Hooks) *operations {
 	return &operations{
-		writer: w, ctx: ctx, allow: allow, turn: make(chan struct{}, 1), line: make(chan struct{}, operationsWaiting),
-		due: make(chan struct{}, 1), after: func(context.Context) {},
-		before: func(context.Context, operation) (func(), error) { return func() {}, nil },
+		writer: w, copy: c, ctx: ctx, hooks: hooks,
+		turn: make(chan struct{}, 1), line: make(chan struct{}, operationsWaiting), due: make(chan struct{}, 1),
 	}
 }
+
+// Context returns the context that operations run under. It ends when the directory stops serving.
+func (o *operations) Context() context.Context { return o.ctx }
+
+// Queued returns the number of operations that wait for the lock, hold it, or do their own work.
+func (o *operations) Queued() int { return len(o.line) }
+
+// SetAllow replaces Hooks.Allow, which lets tests intercept intents. No operation may be running.
+func (o *operations) SetAllow(allow func(intent events.Event) error) { o.hooks.Allow = allow }
 
 // run carries an operation out when its turn has come, and returns when it is safe, and
 // applied unless it is only ordering. When ctx ends first the operation goes on, if it
@@ -109,15 +128,17 @@ func (o *operations) run(ctx context.Context, op operation) (outcome, error) {
 	if err := o.writer.awaitRoom(ctx, use); err != nil { // before its turn: others may make room
 		return outcome{}, err
 	}
-	ctx, stop := o.writer.gate.whileHeard(ctx)
+	ctx, stop := o.writer.whileHeard(ctx)
 	defer stop()
-	after, err := o.before(ctx, op)
-	if err != nil {
-		return outcome{}, err
+	if o.hooks.Before != nil {
+		after, err := o.hooks.Before(ctx, op)
+		if err != nil {
+			return outcome{}, err
+		}
+		defer after()
 	}
-	defer after()
 	var out outcome
-	err = o.alone(ctx, func(context.Context) (err error) {
+	err := o.alone(ctx, func(context.Context) (err error) {
 		if out, err = o.execute(op); op.ended != nil {
 			op.ended()
 		}
@@ -136,7 +157,7 @@ func (o *operations) run(ctx context.Context, op operation) (outcome, error) {
 // operation's turn has come.
 func (o *operations) onImage(ctx context.Context, op operation, name string, intend func(*store.Image) (events.Event, error)) (outcome, error) {
 	op.intend = func() (events.Event, error) {
-		image, err := imageOf(o.writer.replica, name)
+		image, err := imageOf(o.copy.Replica, name)
 		if err != nil {
 			return nil, err
 		}
@@ -155,7 +176,9 @@ func (o *operations) alone(ctx context.Context, f func(context.Context) error) e
 	done := make(chan error, 1)
 	o.running.Go(func() {
 		err := f(o.ctx)
-		o.after(o.ctx)
+		if o.hooks.After != nil {
+			o.hooks.After(o.ctx)
+		}
 		leave() // before the answer, so that the caller's next operation finds its place free
 		done <- err
 	})
@@ -207,7 +230,7 @@ func (o *operations) wait() { o.running.Wait() }
 // settled returns when the replica shows what every operation that was answered has made
 // true.
 func (o *operations) settled(ctx context.Context) error {
-	return o.writer.tail.AwaitApplied(ctx, events.Position(o.last.Load()))
+	return o.copy.Tail.AwaitApplied(ctx, events.Position(o.last.Load()))
 }
 
 // execute carries out an operation whose turn has come.
@@ -217,7 +240,7 @@ func (o *operations) execute(op operation) (outcome, error) {
 		return outcome{}, err
 	}
 	if op.destroys { // outside of the pause: it takes as long as there is data to sync
-		if _, err := w.tail.Commit(o.ctx); err != nil {
+		if _, err := o.copy.Tail.Commit(o.ctx); err != nil {
 			return outcome{}, err
 		}
 	}
@@ -228,7 +251,7 @@ func (o *operations) execute(op operation) (outcome, error) {
 		defer w.resume()
 	}
 	if op.isolation == excluding {
-		if err := w.tail.Drain(o.ctx); err != nil {
+		if err := o.copy.Tail.Drain(o.ctx); err != nil {
 			return outcome{}, err
 		}
 	}
@@ -236,12 +259,12 @@ func (o *operations) execute(op operation) (outcome, error) {
 	if err != nil {
 		return outcome{}, err
 	}
-	if !op.ofJob {
-		if err := o.allow(intent); err != nil {
+	if !op.ofJob && o.hooks.Allow != nil {
+		if err := o.hooks.Allow(intent); err != nil {
 			return outcome{}, err
 		}
 	}
-	before, err := w.replica.Check(intent)
+	before, err := o.copy.Replica.Check(intent)
 	if err != nil {
 		return outcome{}, err
 	}
@@ -295,12 +318,12 @@ func (o *operations) atOnce(start events.Entry, intent events.Event, before []ev
 // done notes where the last finish stands.
 func (o *operations) done(finish loggedEntry) {
 	o.last.Store(uint64(finish.position))
-	signal(o.due)
+	notify.Send(o.due)
 }
 
 // finish makes an operation true. version is that of [events.Entry].
 func (o *operations) finish(started events.Position, intent events.Event, version events.Position) (outcome, error) {
-	before, err := o.writer.replica.Check(intent)
+	before, err := o.copy.Replica.Check(intent)
 	if err != nil {
 		return outcome{}, err
 	}
@@ -315,7 +338,7 @@ func (o *operations) finish(started events.Position, intent events.Event, versio
 // applied returns when a finish is applied. If that fails nothing more is taken before
 // it was replayed: it would be checked against what the operation was to change.
 func (o *operations) applied(position events.Position) error {
-	err := o.writer.tail.AwaitApplied(context.WithoutCancel(o.ctx), position)
+	err := o.copy.Tail.AwaitApplied(context.WithoutCancel(o.ctx), position)
 	if err != nil {
 		o.writer.close(err)
 	}
@@ -335,15 +358,8 @@ func (o *operations) commits(ctx context.Context) error {
 		if err := o.settled(ctx); err != nil {
 			return nil //nolint:nilerr // the tail reports its failure itself
 		}
-		if _, err := o.writer.tail.Commit(ctx); err != nil {
+		if _, err := o.copy.Tail.Commit(ctx); err != nil {
 			return nil //nolint:nilerr // the same
 		}
-	}
-}
-
-func signal(c chan struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
 	}
 }

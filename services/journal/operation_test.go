@@ -99,10 +99,10 @@ func unfinished(t *testing.T, c operationCase, was []byte, demote bool) {
 	c.prepare(t, s, at, d, was)
 	l := d.life
 	var intent events.Event
-	l.operations.allow = func(e events.Event) error {
+	l.operations.SetAllow(func(e events.Event) error {
 		intent = e
 		return fault.New(fault.Internal, "caught")
-	}
+	})
 	if _, err := call[any](t, at, d, c.request, c.body); err == nil || intent == nil {
 		t.Fatalf("not caught: %v, %v", intent, err)
 	}
@@ -240,7 +240,7 @@ func TestOperationsWaitInABoundedLine(t *testing.T) {
 			}
 		})
 	}
-	sitetest.Eventually(t, "all wait", func() bool { return len(l.operations.line) == operationsWaiting })
+	sitetest.Eventually(t, "all wait", func() bool { return l.operations.Queued() == operationsWaiting })
 	if err := l.images.setMetadata(t.Context(), api.MetadataRequest{Image: "disk0", Key: "k"}); fault.CodeOf(err) != fault.Busy {
 		t.Errorf("one too many: %v", err)
 	}
@@ -261,7 +261,7 @@ func TestRefusedOperationStaysRefused(t *testing.T) {
 	s, stop := start(t, at)
 	d := acquire(t, s)
 	prepare(t, s, at, d, pattern(1, 4096))
-	d.life.writer.fullTime.Store(0)
+	d.life.writer.SetFullTimeout(0)
 	cut.arm(2)
 	_, err := call[api.Nothing](t, at, d, api.SnapRollback, snapRequest("disk0", "s1"))
 	if fault.CodeOf(err) != fault.NoSpace {

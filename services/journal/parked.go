@@ -16,7 +16,8 @@ type parked struct {
 }
 
 // add has submit called behind those that were added before.
-func (p *parked) add(submit func()) {
+func (w *writer) Park(submit func()) {
+	p := &w.gate.parked
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.submits = append(p.submits, submit)
@@ -44,4 +45,4 @@ func (p *parked) next() (submit func()) {
 }
 
 // parks reports whether a change that comes now is to be parked.
-func (g *gate) parks() bool { return g.parked.any.Load() || g.shut() }
+func (w *writer) parks() bool { return w.gate.parked.any.Load() || w.shut() }

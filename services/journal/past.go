@@ -161,17 +161,17 @@ func (o *pastOperations) unmark(ctx context.Context, r api.MarkRequest) error {
 // build has the holder of a clone's source put the clone's copy into its folder, unless the clone was opened before:
 // built again, from whichever restore point the source has by now, its layers would have other numbers than its
 // journal and its replicas know.
-func (d *directory) build(ctx context.Context, from *events.Source) error {
-	switch journal, err := d.service.deps.Bus.State(ctx, events.JournalStream(d.dir.Name, d.dir.ID)); {
+func (d *dirResources) build(ctx context.Context, from *events.Source) error {
+	switch journal, err := d.deps.Bus.State(ctx, events.JournalStream(d.dir.Name, d.dir.ID)); {
 	case err != nil && !errors.Is(err, bus.ErrNotFound):
 		return err
 	case journal.Last > 0:
 		return fault.New(fault.Corrupt, "the files of this clone are not in %s at node %s, and it is not made from %s a second time; it goes on when they are put back",
-			d.dir.Folder(), d.service.deps.Node.Name, from.Name)
+			d.dir.Folder(), d.deps.Node.Name, from.Name)
 	}
 	subject := api.HostSubject(events.DirectoryID(events.Token(string(from.Directory))), api.PastClone)
-	request := api.PastCloneRequest{Position: from.Position, Into: d.dir.ID, Name: d.dir.Name, Node: d.service.deps.Node.Name}
-	if _, err := rpc.CallLong[api.Nothing](ctx, d.service.deps.Bus.Conn(), subject, request, d.service.deps.Timeouts.CloneSilence, func(rpc.Progress) {}); err != nil {
+	request := api.PastCloneRequest{Position: from.Position, Into: d.dir.ID, Name: d.dir.Name, Node: d.deps.Node.Name}
+	if _, err := rpc.CallLong[api.Nothing](ctx, d.deps.Bus.Conn(), subject, request, d.deps.Timeouts.CloneSilence, func(rpc.Progress) {}); err != nil {
 		code := fault.CodeOf(err)
 		if code == fault.Corrupt || rpc.Nobody(err) { // nothing is wrong with this directory
 			code = fault.NotReady

@@ -80,7 +80,7 @@ func TestOlderCopyRefusesWhatItCannotRead(t *testing.T) {
 	} {
 		r.refused(fault.Busy, "the copy west.old", request, body)
 	}
-	wantNil(t, r.d.life.images.flatten(t.Context(), api.ImageRequest{Image: "other"}, func(rpc.Progress) {}))
+	wantNil(t, r.d.life.flatten(t.Context(), api.ImageRequest{Image: "other"}, func(rpc.Progress) {}))
 	if r.shows(want); infoOf(t, r.at, r.d, "other").Parent != "" {
 		t.Error("it was not flattened")
 	}

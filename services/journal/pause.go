@@ -1,5 +1,7 @@
 package journal
 
+import "context"
+
 // open reports whether changes are taken, now or after a pause.
 func (w *writer) open() bool { return w.failed() == nil }
 
@@ -46,4 +48,13 @@ func (w *writer) resume() {
 	w.held = false
 	w.changed.Broadcast()
 	w.wake()
+}
+
+// Drain returns when every change that has a position is safe and applied, or has failed.
+func (w *writer) Drain(ctx context.Context) error {
+	if err := w.pause(); err != nil {
+		return err
+	}
+	w.resume()
+	return w.tail.Drain(ctx)
 }

@@ -164,7 +164,7 @@ func (w *writer) publishClaim(ctx context.Context, b *openBatch) error {
 	err := w.whileFull(ctx, func() error {
 		ctx, stored := w.storing(ctx, b)
 		defer stored()
-		if err := w.front.drain(ctx); err != nil {
+		if err := w.drainFront(ctx); err != nil {
 			return err
 		}
 		mark, err := w.claim(ctx, b.tag, b.claim)
@@ -238,10 +238,10 @@ func (w *writer) append(ctx context.Context, b *openBatch, msg []byte, last uint
 	}
 	ctx, stored := w.storing(ctx, b)
 	defer stored()
-	if w.front.applies() && b.onlyChanges() {
+	if w.usesFront() && b.onlyChanges() {
 		return w.front.Append(ctx, w.subject, msg, last, b.builder.Count())
 	}
-	if err := w.front.drain(ctx); err != nil {
+	if err := w.drainFront(ctx); err != nil {
 		return 0, err
 	}
 	return w.log.Append(ctx, w.subject, msg, last)
@@ -285,4 +285,14 @@ func (w *writer) forget(version events.Position, e events.Entry) {
 			delete(w.pending, key)
 		}
 	}
+}
+
+func (w *writer) usesFront() bool { return w.front != nil && w.frontEnabled() }
+
+// drainFront must precede every append that bypasses the front log, so that the order of the log is preserved.
+func (w *writer) drainFront(ctx context.Context) error {
+	if w.front == nil {
+		return nil
+	}
+	return w.front.Drain(ctx)
 }

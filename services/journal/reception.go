@@ -10,6 +10,9 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/host"
+	"tidemark/internal/nbd"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/clientproto"
 	"tidemark/internal/proto/clienttable"
@@ -30,7 +33,7 @@ const (
 // replica's client table. That is changed, and a client is let in, only in a turn of the operations; so whoever has
 // the turn sees the table as the journal's end has it, but for changes of data.
 type reception struct {
-	life     *life
+	cfg      attachConfig
 	table    *store.Clients
 	rights   *rights
 	window   *window
@@ -49,24 +52,50 @@ type reception struct {
 	running sync.WaitGroup
 }
 
-func newReception(l *life) *reception {
+// attachConfig is what a [Server] needs from an open directory.
+type attachConfig struct {
+	*host.Copy
+	Writer    *writer
+	Ops       *operations
+	Snapshots *snapshotOperations
+	Sessions  *sessions
+	// Claim returns the latest claim of this opening.
+	Claim func() *events.TagClaimed
+	// BlockedByJob reports whether a job keeps writers from an image.
+	BlockedByJob func(events.ImageID) bool
+	// OpenImage and OpenSnapshot open a device as for an NBD client. release closes the image without a sync.
+	OpenImage    func(ctx context.Context, image *store.Image, name string, readOnly bool) (_ nbd.Device, release func(), _ error)
+	OpenSnapshot func(ctx context.Context, image *store.Image, name events.ImageName) (nbd.Device, error)
+	// Confirmed returns err if that is not nil. Otherwise it waits for another site, if the directory is synchronous.
+	Confirmed func(ctx context.Context, err error) error
+	// Boot identifies this boot of the machine; see [ThisBoot].
+	Boot string
+	// NATS is the URL of the node's NATS server. Clients that connect to it from this machine are offered a socket.
+	NATS string
+	// Durable is set if a logged entry survives a power loss of this machine even before it is synced here.
+	Durable bool
+	// AcceptTimeout is how long a client may take to accept its connection. After AwayTimeout without one it is away.
+	AcceptTimeout, AwayTimeout time.Duration
+}
+
+// newReception returns a server that admits no client until [Server.Listen] is called.
+func newReception(cfg attachConfig) *reception {
 	r := &reception{
-		life: l, table: store.Table(l.Replica), window: newWindow(), began: time.Now(),
+		cfg: cfg, table: store.Table(cfg.Replica), window: newWindow(), began: time.Now(),
 		entering: make(chan struct{}, enteringMax), present: map[events.ClientID]*attachment{},
 	}
-	r.rights = &rights{reception: r, awayAfter: l.timeouts().ClientAway, direct: map[events.ImageID][]*directRight{}, activity: map[events.ImageID]*activity{}}
+	r.rights = &rights{
+		clients: r, table: r.table, copy: cfg.Copy, writer: cfg.Writer, sessions: cfg.Sessions, awayAfter: cfg.AwayTimeout,
+		direct: map[events.ImageID][]*directRight{}, activity: map[events.ImageID]*activity{},
+	}
 	r.commitOnSharing.Store(r.table.Policy().CommitOnSharing)
 	return r
 }
 
 // open lets clients attach, and begins a recovery if one is due. The returned function serves them until ctx ends.
 func (r *reception) open(ctx context.Context) (run func() error, err error) {
-	if err := r.beginRecovery(ctx); err != nil {
-		return nil, err
-	}
-	resumeSessions(r.life)
 	// By itself: those who wait for their turn are not to hold up other requests.
-	stop, err := r.life.Dir.Serve(ctx, rpc.On(api.HostSubject(r.life.Dir.ID, api.ClientAttach), r.attach))
+	stop, err := r.cfg.Dir.Serve(ctx, rpc.On(api.HostSubject(r.cfg.Dir.ID, api.ClientAttach), r.attach))
 	if err != nil {
 		return nil, err
 	}
@@ -91,7 +120,7 @@ func (r *reception) alone(ctx context.Context, f func(context.Context) error) er
 	case <-ctx.Done():
 		return fault.New(fault.Timeout, "too many clients wait for the directory: %w", ctx.Err())
 	}
-	return r.life.operations.alone(ctx, f)
+	return r.cfg.Ops.alone(ctx, f)
 }
 
 // note logs notices, and returns when the table shows them. It is called in a turn.
@@ -101,28 +130,19 @@ func (r *reception) note(notices ...events.Notice) error {
 			return err
 		}
 		if n.What == events.ClientEvicted {
-			r.life.Dir.Log.Warn("a client is evicted", "client", n.Client.String(), "why", n.Text)
-			r.life.Dir.NoteWith(n.Client.String(), events.Evicted, n.Text)
+			r.cfg.Dir.Log.Warn("a client is evicted", "client", n.Client.String(), "why", n.Text)
+			r.cfg.Dir.NoteWith(n.Client.String(), events.Evicted, n.Text)
 		}
 	}
 	return nil
 }
 
 func (r *reception) log(e events.Entry) error {
-	logged, err := r.life.writer.logSafe(e)
+	logged, err := r.cfg.Writer.logSafe(e)
 	if err != nil {
 		return err
 	}
-	return r.life.operations.applied(logged.position)
-}
-
-// drain returns when all that has its place in the log is safe and applied, or was given up.
-func (r *reception) drain(ctx context.Context) error {
-	if err := r.life.writer.pause(); err != nil {
-		return err
-	}
-	r.life.writer.resume()
-	return r.life.Tail.Drain(ctx)
+	return r.cfg.Ops.applied(logged.position)
 }
 
 // attachment returns a client's latest one, or nil.
@@ -138,7 +158,7 @@ func (r *reception) away(id events.ClientID) (_ time.Duration, isAway bool) {
 	switch {
 	case a == nil:
 		return time.Since(r.began), true
-	case isClosed(a.ended):
+	case wait.Fired(a.ended):
 		return time.Since(a.left), true
 	}
 	return 0, false
@@ -156,7 +176,7 @@ func (r *reception) dismiss(ctx context.Context, id events.ClientID) error {
 	if !a.asked {
 		return nil
 	}
-	if err := r.drain(ctx); err != nil {
+	if err := r.cfg.Writer.Drain(ctx); err != nil {
 		return err
 	}
 	a.asked = false
@@ -182,8 +202,8 @@ func (r *reception) attach(ctx context.Context, req api.AttachRequest) (api.Atta
 	if err := checkAttach(req); err != nil {
 		return api.AttachReply{}, err
 	}
-	if silent := r.life.writer.gate.log.Load(); silent != nil {
-		return api.AttachReply{}, r.life.directory.refuse(silent.why)
+	if err := r.cfg.Writer.LogOutage(); err != nil {
+		return api.AttachReply{}, InDirectory(r.cfg.Dir.Name, err)
 	}
 	var reply api.AttachReply
 	err := r.alone(ctx, func(life context.Context) (err error) {
@@ -191,14 +211,14 @@ func (r *reception) attach(ctx context.Context, req api.AttachRequest) (api.Atta
 		return err
 	})
 	if err != nil {
-		return api.AttachReply{}, r.life.directory.refuse(err)
+		return api.AttachReply{}, InDirectory(r.cfg.Dir.Name, err)
 	}
 	return reply, nil
 }
 
 // admit lets a client in. ctx is the life's.
 func (r *reception) admit(ctx context.Context, req api.AttachRequest) (reply api.AttachReply, err error) {
-	l := r.life
+	l := &r.cfg
 	here := r.history()
 	if reply.Common, err = here.common(req.Standing); err != nil {
 		return reply, err
@@ -220,8 +240,7 @@ func (r *reception) admit(ctx context.Context, req api.AttachRequest) (reply api
 			return reply, err
 		}
 	}
-	deps := l.directory.service.deps
-	offered, err := transport.Make(ctx, deps.Bus.Conn(), api.HostSubject(l.Dir.ID, api.ClientPipe), req.Inbox, deps.NATS)
+	offered, err := transport.Make(ctx, l.Dir.Service.Bus.Conn(), api.HostSubject(l.Dir.ID, api.ClientPipe), req.Inbox, l.NATS)
 	if err != nil {
 		return reply, err
 	}
@@ -238,7 +257,7 @@ func (r *reception) admit(ctx context.Context, req api.AttachRequest) (reply api
 // which knows of its admission as an earlier copy does not.
 func (r *reception) taken(req api.AttachRequest) bool {
 	a, c := r.attachment(req.Client), r.table.Get(req.Client)
-	if a == nil || a.incarnation == req.Incarnation || isClosed(a.ended) {
+	if a == nil || a.incarnation == req.Incarnation || wait.Fired(a.ended) {
 		return false
 	}
 	return !r.window.isOpen.Load() || a.replayed.Load() || c == nil || c.Line != req.Standing.Line || req.Standing.Seen < a.admitted
@@ -253,7 +272,7 @@ func (r *reception) enrol(req api.AttachRequest, here history) (*clienttable.Cli
 	}
 	switch {
 	case c != nil && c.Line == req.Standing.Line:
-		if c.Last < req.Floor && (c.EvictedAt < r.life.claim.Load().Mark.Position || !c.Evicted || len(c.Holds) > 0) {
+		if c.Last < req.Floor && (c.EvictedAt < r.cfg.Claim().Mark.Position || !c.Evicted || len(c.Holds) > 0) {
 			evict(lostBeyondReplay(c.Last, req.Floor))
 		}
 	default:

@@ -20,7 +20,7 @@ import (
 func (a *attachment) keep(ctx context.Context, e events.Entry, why error) error {
 	id, offset, length, _ := events.Range(e.Event)
 	kept := a.kept[id]
-	anew := kept == nil || a.reception.life.writer.gone(kept) || kept.ReadOnly() || offset+length > kept.Size()
+	anew := kept == nil || a.reception.cfg.Writer.gone(kept) || kept.ReadOnly() || offset+length > kept.Size()
 	// The image may have been opened again since the last refusal, which has spoiled only the hold before.
 	if h := a.handle(clienttable.Subject{Image: id}); anew || h != nil && !h.Spoiled {
 		meant := a.describeMeant(id)
@@ -52,8 +52,8 @@ func (a *attachment) noteRefusal(about clienttable.Subject, text string, request
 	if err := r.log(e); err != nil {
 		return err
 	}
-	r.life.Dir.Log.Error("a client's request is refused", "client", a.id.String(), "why", text)
-	r.life.Dir.NoteWith(a.id.String(), events.WritesKept, text)
+	r.cfg.Dir.Log.Error("a client's request is refused", "client", a.id.String(), "why", text)
+	r.cfg.Dir.NoteWith(a.id.String(), events.WritesKept, text)
 	a.refreshHandles()
 	return nil
 }
@@ -71,7 +71,7 @@ func (a *attachment) describeMeant(id events.ImageID) clientproto.Description {
 }
 
 func (a *attachment) makeConflict(ctx context.Context, meant clientproto.Description) (*store.Image, error) {
-	l := a.reception.life
+	l := &a.reception.cfg
 	var created events.ImageCreated
 	intents := []func() (events.Event, error){
 		func() (events.Event, error) {
@@ -87,7 +87,7 @@ func (a *attachment) makeConflict(ctx context.Context, meant clientproto.Descrip
 		},
 	}
 	for _, intend := range intents {
-		if _, err := l.operations.run(ctx, operation{isolation: sharing, recovers: true, intend: intend}); err != nil {
+		if _, err := l.Ops.run(ctx, operation{isolation: sharing, recovers: true, intend: intend}); err != nil {
 			return nil, err
 		}
 	}

@@ -17,8 +17,8 @@ import (
 // remedied says with an error of this node's copy, or of its journal, what mends it besides the files
 // that are gone, where that is known: the replica of another site takes its place, or what the
 // journal has lost is given up.
-func (d *directory) remedied(err error) error {
-	here := hints.Place{Site: d.service.deps.Node.Site.Name, URL: d.service.deps.Node.URL, Primary: true}
+func (d *dirResources) remedied(err error) error {
+	here := hints.Place{Site: d.deps.Node.Site.Name, URL: d.deps.Node.URL, Primary: true}
 	switch {
 	case resettable(err):
 		here.Lost = true
@@ -56,12 +56,12 @@ func nodeWithCopy(dir *host.Directory) string {
 }
 
 // replicas are the other sites that follow the directory, that which has most first.
-func (d *directory) replicas() []hints.Place {
-	clients := d.service.clients.Others(d.dir.ID)
+func (d *dirResources) replicas() []hints.Place {
+	clients := d.clients.Others(d.dir.ID)
 	slices.SortStableFunc(clients, func(a, b events.PositionCommitted) int {
 		return cmp.Compare(b.Mark.Position, a.Mark.Position)
 	})
-	peers := d.service.clients.Peers.Receivable(d.dir.Name.Pool)
+	peers := d.clients.Peers.Receivable(d.dir.Name.Pool)
 	var found []hints.Place
 	for _, c := range clients {
 		i := slices.IndexFunc(peers, func(p events.PeerAdded) bool { return p.Peer == c.Site })

@@ -30,15 +30,15 @@ func (l *life) repairImage(ctx context.Context, r api.ImageRequest, tell func(rp
 	if a := image.Aside(); a != nil {
 		return api.Repaired{}, fault.New(fault.Busy, "image %q was set aside, which no repair of blocks helps: %s", r.Image, a.Cause)
 	}
-	others, closeAll, unreached := l.directory.others(ctx)
+	others, closeAll, unreached := l.res.others(ctx)
 	defer closeAll()
 	return host.Repair{Replica: l.Replica, Others: others, Unreached: unreached}.Image(ctx, image, tell)
 }
 
 // others connects to the sites that may have copies of the directory. Why some could not be
 // reached is returned too.
-func (d *directory) others(ctx context.Context) (others []host.Holding, closeAll func(), unreached error) {
-	for _, peer := range d.service.clients.Peers.Receivable(d.dir.Name.Pool) {
+func (d *dirResources) others(ctx context.Context) (others []host.Holding, closeAll func(), unreached error) {
+	for _, peer := range d.clients.Peers.Receivable(d.dir.Name.Pool) {
 		at, err := d.reach(ctx, peer)
 		if err != nil {
 			unreached = errors.Join(unreached, fmt.Errorf("site %s: %w", peer.Site, err))
@@ -54,17 +54,17 @@ func (d *directory) others(ctx context.Context) (others []host.Holding, closeAll
 }
 
 // reach connects to a peer and finds the directory there.
-func (d *directory) reach(ctx context.Context, peer events.PeerAdded) (host.Holding, error) {
-	at := host.Holding{Peer: peer, Self: d.service.deps.Node.Site.UUID}
-	options, err := d.service.deps.Dialer.Options(peer)
+func (d *dirResources) reach(ctx context.Context, peer events.PeerAdded) (host.Holding, error) {
+	at := host.Holding{Peer: peer, Self: d.deps.Node.Site.UUID}
+	options, err := d.deps.Dialer.Options(peer)
 	if err != nil {
 		return at, err
 	}
-	at.Conn, err = peers.Reach(peer.URL, append(options, nats.Name("tidemark repair of "+d.dir.Name.String()), nats.Timeout(d.service.deps.Timeouts.RepairDial))...)
+	at.Conn, err = peers.Reach(peer.URL, append(options, nats.Name("tidemark repair of "+d.dir.Name.String()), nats.Timeout(d.deps.Timeouts.RepairDial))...)
 	if err != nil {
 		return at, peers.Refused(err, "the key of this site")
 	}
-	ctx, cancel := context.WithTimeout(ctx, d.service.deps.Timeouts.RepairDial)
+	ctx, cancel := context.WithTimeout(ctx, d.deps.Timeouts.RepairDial)
 	defer cancel()
 	there, err := api.ResolveAt(ctx, at.Conn, peer, d.dir.Name)
 	if err != nil {

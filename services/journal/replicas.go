@@ -110,34 +110,34 @@ func (v vitals) hearing(at time.Time) vitals {
 
 // observe brings the roster up to date.
 func (c *clientCare) observe(ctx context.Context) {
-	l, now := c.life, time.Now()
-	head := l.Tail.Marks().Logged
+	now := time.Now()
+	head := c.Tail.Marks().Logged
 	all := map[string]vitals{}
-	for _, f := range l.directory.service.clients.Others(l.Dir.ID) {
-		if l.directory.copies.include(f) {
+	for _, f := range c.res.clients.Others(c.Dir.ID) {
+		if c.res.copies.include(f) {
 			continue
 		}
-		v, known := l.roster.vitals(f.Client, now)
+		v, known := c.roster.vitals(f.Client, now)
 		switch v.level = f.Mark.Position >= head.Position; {
 		case v.level:
 			v.lacking = now
 		case !known, v.dated != f.Mark.Position && v.behind(f, now) > commitSlack:
 			// The estimate counts a pause between two writes as lag; the journal knows better.
 			v.lacking, v.dated = f.Mark.Time.Time(), f.Mark.Position
-			if next, err := applier.FirstAfter(ctx, l.Journal, f.Mark); err == nil {
+			if next, err := applier.FirstAfter(ctx, c.Journal, f.Mark); err == nil {
 				v.lacking = next.Ends().Time.Time()
 			}
 		}
 		v.alarmed = c.alarmed[f.Client]
-		all[f.Client] = v.hearing(l.Heads.Journal().Heard(f.Client))
+		all[f.Client] = v.hearing(c.Heads.Journal().Heard(f.Client))
 	}
-	l.roster.replace(all)
+	c.roster.replace(all)
 }
 
 // replication describes each site by its best client: a replica that has moved to another node
 // leaves a silent one behind.
 func (l *life) replication(clients []events.PositionCommitted, head events.Mark) api.Replication {
-	peers, pool, now := l.directory.service.clients.Peers, l.Dir.Name.Pool, time.Now()
+	peers, pool, now := l.res.clients.Peers, l.Dir.Name.Pool, time.Now()
 	if !peers.Enabled(pool) {
 		return api.Replication{}
 	}
@@ -148,7 +148,7 @@ func (l *life) replication(clients []events.PositionCommitted, head events.Mark)
 			v = v.hearing(l.Heads.Journal().Heard(f.Client))
 			r := v.judge(f, head, now, l.timeouts().ReplicaSilence)
 			r.Site, r.SameSite = peer.Site, peer.SameSite
-			if r.Unheard == 0 || !l.directory.elsewhere.lacksCopy(f.Site, v.heard) { // else it was removed there, and could not say so
+			if r.Unheard == 0 || !l.res.elsewhere.lacksCopy(f.Site, v.heard) { // else it was removed there, and could not say so
 				all = append(all, r)
 			}
 		}
@@ -162,4 +162,10 @@ func bestOfEachSite(all []api.Replica) []api.Replica {
 		return cmp.Or(strings.Compare(a.Site, b.Site), slices.Index(states, a.State)-slices.Index(states, b.State), cmp.Compare(a.Unheard, b.Unheard))
 	})
 	return slices.CompactFunc(all, func(a, b api.Replica) bool { return a.Site == b.Site })
+}
+
+// lastSeen returns when a client of the journal last made contact; zero if it never did.
+func (l *life) lastSeen(client string, now time.Time) time.Time {
+	v, _ := l.roster.vitals(client, now)
+	return v.hearing(l.Heads.Journal().Heard(client)).heard
 }

@@ -30,15 +30,15 @@ func (js *jobs) restore(ctx context.Context, r api.RestoreRequest) (api.Job, err
 		if len(js.replica.Unfinished()) > 0 {
 			return job, fault.New(fault.Busy, "another operation on the directory is under way")
 		}
-		moment, err := js.past.Find(ctx, js.catalog, r.At)
+		moment, err := js.cfg.Copy.Past.Find(ctx, js.cfg.Catalog, r.At)
 		job.Intent.Moment = moment.Position
 		return job, err
 	}, func() error {
 		uses := func(k sessionKey) bool { return k.snapshot == 0 }
-		if err := js.objections.unheld(uses); err != nil {
+		if err := js.cfg.Checks.unheld(uses); err != nil {
 			return err
 		}
-		if n := js.objections.sessions.count(uses); n > 0 {
+		if n := js.cfg.Sessions.count(uses); n > 0 {
 			return fault.New(fault.Busy, "its images are open in %d NBD sessions, whose content would change under them: end them first", n)
 		}
 		return nil
@@ -50,7 +50,7 @@ func (js *jobs) restore(ctx context.Context, r api.RestoreRequest) (api.Job, err
 // the position are played into a fork first. What the journal gets is their sum, which needs no snapshot, name or
 // number that may be gone by now.
 func (w *worker) restoreTo(ctx context.Context, position events.Position) (err error) {
-	fork, _, err := w.past.Fork(ctx, position, w.dir.Folder(), w.replica.Identity(), func(rpc.Progress) {})
+	fork, _, err := w.cfg.Copy.Past.Fork(ctx, position, w.dir.Folder(), w.replica.Identity(), func(rpc.Progress) {})
 	if err != nil {
 		return err
 	}
@@ -158,15 +158,15 @@ func (w *worker) restoreImage(ctx context.Context, fork *store.Fork, then store.
 	}
 	var changes underWay
 	err := fork.Changes(then.ID, func(change events.Event) error {
-		parts, err := w.writer.changes(image, change)
-		if err != nil || changes.failure.Load() != nil {
+		parts, err := w.cfg.Writer.changes(image, change)
+		if err != nil || changes.Failed() {
 			return cmp.Or(err, changes.wait())
 		}
 		bytes := uint64(0)
 		if _, frees := change.(events.Discarded); !frees {
 			_, _, bytes, _ = events.Range(change)
 		}
-		return w.pacer.own(ctx, bytes, func() { w.writer.submitRun(ctx, parts, changes.add()) })
+		return w.pacer.own(ctx, bytes, func() { w.cfg.Writer.submitRun(ctx, parts, changes.add()) })
 	})
 	if err = cmp.Or(err, changes.wait()); err != nil {
 		return err

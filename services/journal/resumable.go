@@ -19,9 +19,9 @@ var errNotResumed = fault.New(fault.Fenced, "this node was presumed dead, and th
 // resumable is an export that outlasts the loss of its node's lease. While the directory is closed its requests wait.
 // If the next life continues the last one (resume.go), all that were not answered are submitted again, in order.
 type resumable struct {
-	service *Service
-	reopen  func(*life, *binding) (*binding, error)
-	ended   chan struct{}
+	set    *resumables
+	reopen func(*life, *binding) (*binding, error)
+	ended  chan struct{}
 	// final is closed when the session is not to be resumed any more. It goes on until its directory is closed.
 	final     chan struct{}
 	makeFinal func()
@@ -58,11 +58,11 @@ func (r *resumable) binding() *binding {
 func (r *resumable) watch(b *binding) {
 	select {
 	case <-b.Ended():
-	case <-b.life.directory.lease.Ended():
+	case <-b.life.res.lease.Ended():
 	case <-r.ended:
 	}
-	for until := time.Now().Add(r.service.deps.Timeouts.Resume); b.lost() && time.Now().Before(until); {
-		if isClosed(b.replaced) || isClosed(r.final) || b.superseded() || !wait.Sleep(r.service.directories.Context(), gateLook) {
+	for until := time.Now().Add(r.set.timeout); b.lost() && time.Now().Before(until); {
+		if wait.Fired(b.replaced) || wait.Fired(r.final) || b.superseded(r.set.owns) || !wait.Sleep(r.set.context(), pollInterval) {
 			break
 		}
 	}
@@ -73,11 +73,11 @@ func (r *resumable) watch(b *binding) {
 func (r *resumable) endIf(condition func() bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if isClosed(r.ended) || !condition() {
+	if wait.Fired(r.ended) || !condition() {
 		return
 	}
 	close(r.ended)
-	r.service.resumables.Delete(r)
+	r.set.all.Delete(r)
 	for e := r.unanswered.Front(); e != nil; {
 		q := requestAt(e)
 		if e = e.Next(); q.held {
@@ -107,7 +107,7 @@ func (r *resumable) take(done func(error), submit submission) {
 	b := r.bound
 	lost := b.lost()
 	q := &request{submit: submit, done: done, at: b, held: lost}
-	if q.place = r.unanswered.PushBack(q); lost && isClosed(r.ended) {
+	if q.place = r.unanswered.PushBack(q); lost && wait.Fired(r.ended) {
 		r.answer(q, errNotResumed)
 	}
 	r.mu.Unlock()
@@ -123,7 +123,7 @@ func (r *resumable) send(q *request, b *binding) {
 		defer r.mu.Unlock()
 		switch {
 		case q.at != b:
-		case err != nil && b.lost() && !isClosed(r.ended):
+		case err != nil && b.lost() && !wait.Fired(r.ended):
 			q.held, q.logged = true, q.logged || errors.Is(err, errSafeHere)
 		default:
 			r.answer(q, err)

@@ -5,12 +5,22 @@ import (
 	"iter"
 	"slices"
 	"sync"
+	"time"
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
 	"tidemark/internal/nbd"
 	"tidemark/internal/store"
 )
+
+// resumables is the set of a service's resumable sessions that have not ended.
+type resumables struct {
+	all     sync.Map                      // from *resumable to the ID of its directory
+	timeout time.Duration                 // Timeouts.Resume
+	context func() context.Context        // ends when the service stops
+	owns    func(events.DirectoryID) bool // reports whether the node has acquired a directory
+}
 
 // binding is an export as one life serves it.
 type binding struct {
@@ -24,23 +34,15 @@ type binding struct {
 
 // lost reports whether the node is known to have been presumed dead since it acquired the directory. That is for good.
 func (b *binding) lost() bool {
-	d := b.life.directory
-	return isClosed(d.lease.Ended()) || d.dir.Tenure.Over()
+	d := b.life.res
+	return wait.Fired(d.lease.Ended()) || d.dir.Tenure.Over()
 }
 
 // superseded reports whether another node is known to have opened the directory since, so that waiting is of no use.
-func (b *binding) superseded() bool {
-	s, id := b.life.directory.service, b.life.Dir.ID
+func (b *binding) superseded(owns func(events.DirectoryID) bool) bool {
+	id := b.life.Dir.ID
 	later := func(f events.PositionCommitted) bool { return f.Mark.Position.Tag() > b.life.claim.Load().Tag }
-	return slices.ContainsFunc(s.clients.Copies(id), later) && s.directories.Get(id) == nil
-}
-
-// right returns nil unless the session has begun to write.
-func (b *binding) right() *directRight {
-	if b.session == nil {
-		return nil
-	}
-	return b.session.right.Load()
+	return slices.ContainsFunc(b.life.res.clients.Copies(id), later) && !owns(id)
 }
 
 // snapshotID returns 0 if the image has no snapshot of that name.
@@ -53,23 +55,23 @@ func snapshotID(image *store.Image, name string) events.SnapshotID {
 
 // newResumable returns an export that can go on in a later life. ctx names its client.
 func newResumable(ctx context.Context, b *binding, name events.ImageName) *resumable {
-	s := b.life.directory.service
-	r := &resumable{service: s, bound: b, ended: make(chan struct{}), final: make(chan struct{})}
+	set, timeout := &b.life.res.resumables, b.life.timeouts().Acquire
+	r := &resumable{set: set, bound: b, ended: make(chan struct{}), final: make(chan struct{})}
 	r.makeFinal = sync.OnceFunc(func() { close(r.final) })
 	r.reopen = func(l *life, old *binding) (*binding, error) {
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), s.deps.Timeouts.Acquire)
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), timeout)
 		defer cancel()
 		return old.reopen(ctx, l, name)
 	}
-	s.resumables.Store(r, b.life.Dir.ID)
+	set.all.Store(r, b.life.Dir.ID)
 	go r.watch(b)
 	return r
 }
 
 // resumablesOf yields the sessions of a directory that have not ended.
-func (s *Service) resumablesOf(id events.DirectoryID) iter.Seq[*resumable] {
+func (s *resumables) of(id events.DirectoryID) iter.Seq[*resumable] {
 	return func(yield func(*resumable) bool) {
-		for key, of := range s.resumables.Range {
+		for key, of := range s.all.Range {
 			if r, ok := key.(*resumable); ok && of == id && !yield(r) {
 				return
 			}
@@ -79,12 +81,12 @@ func (s *Service) resumablesOf(id events.DirectoryID) iter.Seq[*resumable] {
 
 // resumeSessions has the sessions go on that lost the directory with the node's lease. It runs before the life admits
 // anybody, so nobody can tell that a write which was logged and not answered is made twice.
-func resumeSessions(l *life) {
+func (l *life) resumeSessions() {
 	resumed := map[*resumable]*binding{}
-	for r := range l.directory.service.resumablesOf(l.Dir.ID) {
+	for r := range l.res.resumables.of(l.Dir.ID) {
 		r.mu.Lock()
 		old := r.bound
-		waits := old.lost() && !r.resuming && !isClosed(r.ended) && !isClosed(r.final)
+		waits := old.lost() && !r.resuming && !wait.Fired(r.ended) && !wait.Fired(r.final)
 		r.resuming = r.resuming || waits
 		r.mu.Unlock()
 		if !waits {
@@ -100,7 +102,7 @@ func resumeSessions(l *life) {
 	}
 	// A client may have several sessions: none reads before the repeated writes of all have their places.
 	for r, b := range resumed {
-		if b.right() != nil {
+		if b.session.Right() != nil {
 			r.resubmit(b, false)
 		}
 	}
@@ -110,7 +112,7 @@ func resumeSessions(l *life) {
 				more = r.resubmit(b, true)
 			}
 		}
-		if b.right() != nil {
+		if b.session.Right() != nil {
 			finish()
 		} else {
 			go finish() // it has logged nothing, and its first write may wait for a gateway that is yet to be admitted
@@ -144,11 +146,11 @@ func (b *binding) reopen(ctx context.Context, l *life, name events.ImageName) (*
 	if !ok || !continues(l.Replica.Tags(), b.life.claim.Load(), b.life.Tail.Marks().Logged.Position) {
 		return nil, fault.New(fault.Fenced, "the directory was changed meanwhile")
 	}
-	if l.reception.window.isOpen.Load() {
+	if l.reception.Recovering() {
 		return nil, fault.New(fault.Fenced, "the directory is being recovered")
 	}
-	right := b.right()
-	if right != nil && right.yielded.Load() != 0 {
+	right := b.session.Right()
+	if right != nil && right.HandedOver() {
 		return nil, fault.New(fault.Fenced, "it had handed the image over to another writer")
 	}
 	name.Image = image.Name()
@@ -159,8 +161,7 @@ func (b *binding) reopen(ctx context.Context, l *life, name events.ImageName) (*
 	case next.snapshot != b.snapshot || next.Info().ReadOnly != b.Info().ReadOnly:
 		err = fault.New(fault.Fenced, "the export was changed meanwhile")
 	case right != nil:
-		next.session.wrote.Store(b.session.wrote.Load())
-		err = next.session.entitle(ctx)
+		err = next.session.Continue(ctx, b.session)
 	}
 	if err != nil {
 		_ = next.Close(ctx) // it has written nothing

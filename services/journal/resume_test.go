@@ -10,6 +10,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
 	"tidemark/internal/cluster/lease"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/nbd"
@@ -69,8 +70,8 @@ func TestSessionGoesOnOnlyIfNobodyElseWrote(t *testing.T) {
 					t.Errorf("a request is answered with %v", err)
 				}
 			}
-			if isClosed(dev.Ended()) == goesOn || !bytes.Equal(read(t, open(t, s, image), 0, 4096), c.want) {
-				t.Errorf("wrong content, or wrongly ended (%t)", isClosed(dev.Ended()))
+			if wait.Fired(dev.Ended()) == goesOn || !bytes.Equal(read(t, open(t, s, image), 0, 4096), c.want) {
+				t.Errorf("wrong content, or wrongly ended (%t)", wait.Fired(dev.Ended()))
 			}
 		})
 	}

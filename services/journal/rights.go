@@ -11,6 +11,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
+	"tidemark/internal/host"
 	"tidemark/internal/proto/clientproto"
 	"tidemark/internal/proto/clienttable"
 	"tidemark/internal/status/hints"
@@ -29,7 +30,11 @@ const directWriter = "a client of this node's NBD server"
 // rights says who may write to an image, and who may answer writes by itself. NBD does not say whether a session
 // means to write, so the right is asked for with the first write.
 type rights struct {
-	reception *reception
+	clients   clientSet
+	table     *store.Clients
+	copy      *host.Copy
+	writer    *writer
+	sessions  *sessions
 	awayAfter time.Duration // Timeouts.ClientAway
 	changed   wait.Signal
 
@@ -41,13 +46,21 @@ type rights struct {
 	recall   uint64         // the number of the last one
 }
 
+// clientSet is what [rights] needs from the [Server].
+type clientSet interface {
+	attachment(events.ClientID) *attachment
+	away(events.ClientID) (_ time.Duration, isAway bool)
+	alone(context.Context, func(context.Context) error) error
+	note(...events.Notice) error
+}
+
 // rivals returns the clients that keep another from writing to an image.
 func (s *rights) rivals(image *store.Image, of events.ClientID) []clienttable.Holder {
 	least := events.Writing
 	if image.Shared() {
 		least = events.Caching
 	}
-	all := s.reception.table.Holders(func(h clienttable.Hold) bool { return h.Image == image.ID() && h.Mode >= least })
+	all := s.table.Holders(func(h clienttable.Hold) bool { return h.Image == image.ID() && h.Mode >= least })
 	return slices.DeleteFunc(all, func(h clienttable.Holder) bool { return h.Client == of })
 }
 
@@ -56,7 +69,7 @@ func (s *rights) errTaken(image *store.Image, rivals []clienttable.Holder) error
 	if len(rivals) > 0 {
 		by = fmt.Sprintf("client %v (%s)", rivals[0].Client, rivals[0].Name)
 	}
-	name := s.reception.life.Dir.Name.Join(image.Name())
+	name := s.copy.Dir.Name.Join(image.Name())
 	return fault.New(fault.Busy, "image %s is being written by %s: end that first, pass its right on with `%s`, or allow several writers with `%s`", image.Name(), by,
 		hints.Command("client", "hand-over", name),
 		hints.Command("image", "feature", "enable", name, events.FeatureShared))
@@ -78,9 +91,8 @@ func (s *rights) take(image *store.Image, id events.ClientID, mode events.HoldMo
 	defer s.mu.Unlock()
 	s.taking = image.ID()
 	if image.Shared() { // what others do there would not show what this one has cached
-		r := s.reception
-		holders := r.table.Holders(func(h clienttable.Hold) bool { return h.Subject == clienttable.Subject{Image: image.ID()} })
-		if len(holders) > 1 || r.life.directory.sessions.count(func(k sessionKey) bool { return k.image == image.ID() && k.snapshot == 0 }) > 1 {
+		holders := s.table.Holders(func(h clienttable.Hold) bool { return h.Subject == clienttable.Subject{Image: image.ID()} })
+		if len(holders) > 1 || s.sessions.count(func(k sessionKey) bool { return k.image == image.ID() && k.snapshot == 0 }) > 1 {
 			mode = events.Writing
 		}
 	}
@@ -134,7 +146,7 @@ func (s *rights) clear(ctx context.Context, image *store.Image, id events.Client
 		there := true
 		for _, rival := range s.rivals(image, id) {
 			var err error
-			switch away, isAway := s.reception.away(rival.Client); {
+			switch away, isAway := s.clients.away(rival.Client); {
 			case away >= s.awayAfter:
 				err = s.displace(ctx, image, rival.Client)
 			case !isAway && image.Shared():
@@ -157,7 +169,7 @@ func (s *rights) clear(ctx context.Context, image *store.Image, id events.Client
 
 // displace ends the right of a writer, unless it has come back.
 func (s *rights) displace(ctx context.Context, image *store.Image, id events.ClientID) error {
-	r := s.reception
+	r := s.clients
 	return r.alone(ctx, func(context.Context) error {
 		held := slices.ContainsFunc(s.rivals(image, nobodyKnown), func(h clienttable.Holder) bool { return h.Client == id })
 		if away, _ := r.away(id); away < s.awayAfter || !held {
@@ -170,7 +182,7 @@ func (s *rights) displace(ctx context.Context, image *store.Image, id events.Cli
 
 // endLease has the writer of a shared image go on without its lease.
 func (s *rights) endLease(ctx context.Context, image *store.Image) error {
-	r, of := s.reception, func(h clienttable.Holder) bool { return h.Image == image.ID() }
+	r, of := s.clients, func(h clienttable.Holder) bool { return h.Image == image.ID() }
 	release, err := s.callIn(ctx, of)
 	if err != nil {
 		return err
@@ -194,7 +206,7 @@ func (s *rights) opened(ctx context.Context, image *store.Image, by events.Clien
 	if len(leases) == 0 || leases[0].Client == by {
 		return
 	}
-	if _, isAway := s.reception.away(leases[0].Client); isAway {
+	if _, isAway := s.clients.away(leases[0].Client); isAway {
 		return
 	}
 	if image.Shared() {
@@ -205,7 +217,7 @@ func (s *rights) opened(ctx context.Context, image *store.Image, by events.Clien
 }
 
 func (s *rights) leases(of func(clienttable.Holder) bool) []clienttable.Holder {
-	all := s.reception.table.Holders(func(h clienttable.Hold) bool { return h.Mode == events.Caching })
+	all := s.table.Holders(func(h clienttable.Hold) bool { return h.Mode == events.Caching })
 	return slices.DeleteFunc(all, func(h clienttable.Holder) bool { return !of(h) })
 }
 
@@ -217,15 +229,15 @@ func (s *rights) callIn(ctx context.Context, of func(clienttable.Holder) bool) (
 	for began := time.Now(); ; {
 		rung := s.changed.Watch()
 		owing := slices.DeleteFunc(s.leases(of), func(h clienttable.Holder) bool {
-			a := s.reception.attachment(h.Client)
+			a := s.clients.attachment(h.Client)
 			return a != nil && a.returned.Load() >= recall
 		})
 		if len(owing) == 0 {
 			return release, nil
 		}
-		if away, _ := s.reception.away(owing[0].Client); ctx.Err() != nil || max(away, time.Since(began)/2) >= s.awayAfter {
+		if away, _ := s.clients.away(owing[0].Client); ctx.Err() != nil || max(away, time.Since(began)/2) >= s.awayAfter {
 			release()
-			return nil, errHeld(s.reception.life.Copy, owing[0], "may have answered writes to %s that it has not delivered")
+			return nil, errHeld(s.copy, owing[0], "may have answered writes to %s that it has not delivered")
 		}
 		select {
 		case <-rung:
@@ -242,7 +254,7 @@ func (s *rights) changeRecalls(by int) (recall uint64) {
 	}
 	told := nobodyKnown
 	for _, h := range s.leases(func(clienttable.Holder) bool { return true }) {
-		if a := s.reception.attachment(h.Client); a != nil && h.Client != told {
+		if a := s.clients.attachment(h.Client); a != nil && h.Client != told {
 			s.tellLocked(a)
 		}
 		told = h.Client
@@ -262,9 +274,9 @@ func (s *rights) tellLocked(a *attachment) {
 		return
 	}
 	leases := clientproto.Leases{Recall: s.recall}
-	if c := s.reception.table.Get(a.id); c != nil && s.recalls == 0 {
+	if c := s.table.Get(a.id); c != nil && s.recalls == 0 {
 		for _, h := range c.Holds {
-			if image, ok := s.reception.life.Replica.Image(h.Image); ok && h.Mode == events.Caching && !h.Spoiled && !image.ReadOnly() {
+			if image, ok := s.copy.Replica.Image(h.Image); ok && h.Mode == events.Caching && !h.Spoiled && !image.ReadOnly() {
 				leases.Images = append(leases.Images, h.Image)
 			}
 		}
@@ -290,4 +302,12 @@ func everyImage(events.ImageID) bool { return true }
 func imageNamed(r *store.Store, name string) func(events.ImageID) bool {
 	image, ok := r.Lookup(name)
 	return func(id events.ImageID) bool { return name == "" || ok && image.ID() == id }
+}
+
+// RecallConnected recalls the leases of all connected clients, until release is called.
+func (r *reception) RecallConnected(ctx context.Context) (release func(), err error) {
+	return r.rights.callIn(ctx, func(h clienttable.Holder) bool {
+		_, isAway := r.away(h.Client)
+		return !isAway
+	})
 }

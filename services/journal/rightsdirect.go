@@ -45,7 +45,6 @@ func (s *rights) whenFree(ctx context.Context, image *store.Image, f func()) err
 	return try()
 }
 
-// enter gives a session the right to write, until [directRight.leave].
 func (s *rights) enter(ctx context.Context, image *store.Image) (*directRight, error) {
 	d := &directRight{rights: s, image: image, activity: s.activityOf(image.ID())}
 	err := s.whenFree(ctx, image, func() {
@@ -96,16 +95,15 @@ func (d *directRight) beginChange(ctx context.Context, fua bool) error {
 func (d *directRight) yield(ctx context.Context) error {
 	d.placing.Lock()
 	defer d.placing.Unlock()
-	r := d.rights.reception
-	if r.life.writer.gate.parks() { // those changes have no place yet
+	if d.rights.writer.parks() { // those changes have no place yet
 		return fault.New(fault.NoQuorum, "the writes to image %s wait for a quorum", d.image.Name())
 	}
-	if err := r.drain(ctx); err != nil {
+	if err := d.rights.writer.Drain(ctx); err != nil {
 		return err
 	}
 	d.rights.mu.Lock()
 	defer d.rights.mu.Unlock()
-	d.yielded.CompareAndSwap(0, uint64(r.life.Tail.Marks().Logged.Position))
+	d.yielded.CompareAndSwap(0, uint64(d.rights.copy.Tail.Marks().Logged.Position))
 	d.remove()
 	return nil
 }
@@ -118,13 +116,13 @@ func (d *directRight) retake(ctx context.Context) error {
 	if yielded == 0 {
 		return nil
 	}
-	if err := d.rights.reception.unchangedSince(ctx, d.image, yielded); err != nil { // without waiting for that writer
+	if err := d.rights.unchangedSince(ctx, d.image, yielded); err != nil { // without waiting for that writer
 		return err
 	}
 	if err := d.rights.whenFree(ctx, d.image, d.install); err != nil {
 		return err
 	}
-	if err := d.rights.reception.unchangedSince(ctx, d.image, yielded); err != nil {
+	if err := d.rights.unchangedSince(ctx, d.image, yielded); err != nil {
 		d.rights.mu.Lock()
 		defer d.rights.mu.Unlock()
 		d.remove()
@@ -144,3 +142,23 @@ func (d *directRight) checkRead(offset, length uint64) error {
 	}
 	return nil
 }
+
+// AcquireDirect gives an NBD session of this node the right to write to an image, until [DirectRight.Release].
+func (r *reception) AcquireDirect(ctx context.Context, image *store.Image) (*directRight, error) {
+	return r.rights.enter(ctx, image)
+}
+
+// OpenedDirect is called when an NBD session of this node opens an image. It has the client with the lease deliver its
+// cached writes.
+func (r *reception) OpenedDirect(ctx context.Context, image *store.Image) {
+	r.rights.opened(ctx, image, nobodyKnown)
+}
+
+// EndChange follows a successful [DirectRight.BeginChange], once the change is submitted.
+func (d *directRight) EndChange() { d.placing.RUnlock() }
+
+// Flushed records a flush, after which the writer counts as idle until its next change.
+func (d *directRight) Flushed() { d.activity.flush() }
+
+// HandedOver reports whether the right has been handed over to another writer.
+func (d *directRight) HandedOver() bool { return d.yielded.Load() != 0 }

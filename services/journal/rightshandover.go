@@ -14,15 +14,15 @@ import (
 
 // handOver ends the right of an image's writer when all its writes are safe. The writer keeps the image open.
 func (r *reception) handOver(ctx context.Context, req api.ImageRequest) (reply api.HandOver, err error) {
-	image, err := imageOf(r.life.Replica, req.Image)
+	image, err := imageOf(r.cfg.Replica, req.Image)
 	if err != nil {
 		return reply, err
 	}
-	reply.Image = r.life.Dir.Name.Join(req.Image)
+	reply.Image = r.cfg.Dir.Name.Join(req.Image)
 	if image.Shared() {
 		return reply, fault.New(fault.Usage, "image %s is shared, so no writer keeps another out", reply.Image)
 	}
-	release, err := r.before(ctx, operation{callsIn: imageNamed(r.life.Replica, req.Image)})
+	release, err := r.before(ctx, operation{callsIn: imageNamed(r.cfg.Replica, req.Image)})
 	if err != nil {
 		return reply, err
 	}
@@ -56,8 +56,8 @@ func (r *reception) handOver(ctx context.Context, req api.ImageRequest) (reply a
 }
 
 // unchangedSince refuses a writer that has handed an image over at a position, if another has written since.
-func (r *reception) unchangedSince(ctx context.Context, image *store.Image, yielded events.Position) error {
-	if err := r.drain(ctx); err != nil {
+func (s *rights) unchangedSince(ctx context.Context, image *store.Image, yielded events.Position) error {
+	if err := s.writer.Drain(ctx); err != nil {
 		return err
 	}
 	if image.ContentVersion() > yielded {
@@ -70,7 +70,7 @@ func (r *reception) unchangedSince(ctx context.Context, image *store.Image, yiel
 // open the image, so it also reaches those that are away now.
 func (r *reception) clearImage(ctx context.Context, req api.ImageRequest) (api.Nothing, error) {
 	return api.Nothing{}, r.alone(ctx, func(life context.Context) error {
-		image, err := imageOf(r.life.Replica, req.Image)
+		image, err := imageOf(r.cfg.Replica, req.Image)
 		if err != nil {
 			return err
 		}

@@ -8,6 +8,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/diskspace"
 	"tidemark/internal/base/wait"
+	"tidemark/internal/host"
 	"tidemark/internal/proto/api"
 )
 
@@ -47,69 +48,83 @@ func (s *shortage) over(kept time.Duration, now time.Time) bool {
 
 // roomWatch tells listeners when a journal is nearly full, and when it is not any more.
 type roomWatch struct {
-	life    *life
-	kept    time.Duration // see roomKept
-	filling bool
+	*host.Copy
+	copies   copies
+	shortage shortageTracker
+	kept     time.Duration // see roomKept
+	filling  bool
 	// seen is the head, and bound the limit, when the journal was asked last.
 	seen  events.Position
 	bound uint64
 }
 
+// shortageTracker records, across openings, whether a full journal has been reported.
+type shortageTracker interface {
+	inheritShortage()
+	shortageReported() bool
+	endShortage(grace time.Duration)
+}
+
+func (d *directory) inheritShortage() {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.shortage.told = true
+}
+
+func (d *directory) shortageReported() bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.shortage.told
+}
+
 // run looks now and then until ctx ends.
 func (r *roomWatch) run(ctx context.Context) error {
-	d := r.life.directory
-	if d.copies.severalMasters() && !wait.Sleep(ctx, roomAge) { // a take-over of many has enough to ask the log
+	if r.copies.severalMasters() && !wait.Sleep(ctx, roomAge) { // a take-over of many has enough to ask the log
 		return nil
 	}
-	r.filling = d.dir.Lasts(ctx, "", events.JournalFilling)
-	if d.dir.Lasts(ctx, "", events.JournalFull) { // as an earlier owner said
-		d.mu.Lock()
-		d.shortage.told = true
-		d.mu.Unlock()
+	r.filling = r.Dir.Lasts(ctx, "", events.JournalFilling)
+	if r.Dir.Lasts(ctx, "", events.JournalFull) { // as an earlier owner said
+		r.shortage.inheritShortage()
 	}
-	for looks := d.dir.Stir.Poller(); ; {
+	for looks := r.Dir.Stir.Poller(); ; {
 		err := r.look(ctx)
 		if err != nil && ctx.Err() == nil {
-			d.dir.Log.Debug("how full the journal is could not be asked", "error", err)
+			r.Dir.Log.Debug("how full the journal is could not be asked", "error", err)
 		}
-		d.mu.Lock()
-		short := d.shortage.told
-		d.mu.Unlock()
-		if !looks.Next(ctx, roomAge, err == nil && !r.filling && !short) {
+		if !looks.Next(ctx, roomAge, err == nil && !r.filling && !r.shortage.shortageReported()) {
 			return nil
 		}
 	}
 }
 
 func (r *roomWatch) look(ctx context.Context) error {
-	r.endShortage()
-	head := r.life.Tail.Marks().Logged.Position
-	if _, bound := r.life.Journal.Size(); head == r.seen && bound == r.bound && !r.filling {
+	r.shortage.endShortage(r.kept)
+	head := r.Tail.Marks().Logged.Position
+	if _, bound := r.Journal.Size(); head == r.seen && bound == r.bound && !r.filling {
 		return nil // it has not grown, nor got another limit
 	}
-	if _, err := r.life.Journal.State(ctx); err != nil {
+	if _, err := r.Journal.State(ctx); err != nil {
 		return err
 	}
 	r.seen = head
 	was := r.filling
-	held, bound := r.life.Journal.Size()
+	held, bound := r.Journal.Size()
 	r.bound = bound
 	r.filling = nearlyFull(held, bound, was)
-	switch d := r.life.directory; {
+	switch {
 	case r.filling && !was:
-		d.dir.Log.Warn("journal is nearly full", "bytes", held, "bound", bound)
-		d.dir.NoteAt("", events.JournalFilling, r.life.Tail.Marks().Logged, mebibytes(held)+" of "+mebibytes(bound))
+		r.Dir.Log.Warn("journal is nearly full", "bytes", held, "bound", bound)
+		r.Dir.NoteAt("", events.JournalFilling, r.Tail.Marks().Logged, mebibytes(held)+" of "+mebibytes(bound))
 	case was && !r.filling:
-		d.dir.NoteAt("", events.JournalDrained, r.life.Tail.Marks().Logged, mebibytes(held)+" of "+mebibytes(bound))
+		r.Dir.NoteAt("", events.JournalDrained, r.Tail.Marks().Logged, mebibytes(held)+" of "+mebibytes(bound))
 	}
 	return nil
 }
 
 // endShortage tells listeners that writers wait no more.
-func (r *roomWatch) endShortage() {
-	d := r.life.directory
+func (d *directory) endShortage(grace time.Duration) {
 	d.mu.Lock()
-	over := d.shortage.over(r.kept, time.Now())
+	over := d.shortage.over(grace, time.Now())
 	d.mu.Unlock()
 	if over {
 		d.dir.Log.Info("journal has room again")

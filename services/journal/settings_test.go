@@ -188,9 +188,8 @@ func TestOneMessageInFlight(t *testing.T) {
 	results := []<-chan error{later(t, dev, pattern(0, 4096), 0, false)}
 	w := d.life.writer
 	sitetest.Eventually(t, "the first message is under way", func() bool {
-		w.mu.Lock()
-		defer w.mu.Unlock()
-		return len(w.queue) == 0 && w.turn == runner
+		_, queued, publishing := w.Inspect()
+		return queued == 0 && publishing
 	})
 	for i := range 9 {
 		results = append(results, later(t, dev, pattern(0, 4096), uint64(i)*4096, false))

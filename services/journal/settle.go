@@ -46,7 +46,7 @@ func failure(started events.Position, cause error) events.Entry {
 // finish: they become true where they still can, because their start was durable and
 // somebody may have been told so.
 func (o *operations) recover(ctx context.Context) error {
-	for _, left := range o.writer.replica.Unfinished() {
+	for _, left := range o.copy.Replica.Unfinished() {
 		if err := o.settle(ctx, left.Started, left.Intent); err != nil {
 			return err
 		}
@@ -56,7 +56,7 @@ func (o *operations) recover(ctx context.Context) error {
 
 func (o *operations) settle(ctx context.Context, started events.Position, intent events.Event) error {
 	var version events.Position
-	for _, c := range store.Table(o.writer.replica).All().Clients {
+	for _, c := range store.Table(o.copy.Replica).All().Clients {
 		if c.Begun != nil && c.Begun.Started == started {
 			version = c.Begun.Version
 		}

@@ -2,7 +2,6 @@ package journal
 
 import (
 	"context"
-	"log/slog"
 	"slices"
 	"time"
 
@@ -21,7 +20,7 @@ var errUndecided = fault.New(fault.NoQuorum, "%w; the change may still take effe
 // single server has Timeouts.Append. A replicated log is waited for as long as the life lasts, so that reads go on and
 // nothing is opened anew, which could not be done without a quorum either.
 func (w *writer) storing(life context.Context, b *openBatch) (_ context.Context, stored func()) {
-	if !w.gate.logNeedsQuorum() {
+	if !w.gate.replicated {
 		return context.WithTimeout(context.WithoutCancel(life), w.gate.timeouts.Append)
 	}
 	ctx, cancel := context.WithCancel(context.WithoutCancel(life))
@@ -88,11 +87,5 @@ func (w *writer) answerUndecided(under *openBatch) {
 	}
 }
 
-// runIn gives a writer the timeouts of its service, and has it mind the quorum of the service's log.
-func (w *writer) runIn(s *Service, log *slog.Logger) {
-	w.gate.timeouts, w.gate.replicated, w.gate.logger = &s.deps.Timeouts, s.replicated, log
-	w.fullTime.Store(int64(s.deps.Timeouts.Full))
-}
-
 // replicated reports whether the site's logs are kept by several servers.
-func (s *Service) replicated() bool { return s.deps.Bus.Replicas() > 1 }
+func (e *environment) replicated() bool { return e.deps.Bus.Replicas() > 1 }

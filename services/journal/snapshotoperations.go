@@ -38,7 +38,12 @@ type snapshotOperations struct {
 	replica    *store.Store
 	catalog    host.Catalog
 	operations *operations
-	local      *localImages
+	local      LocalImages
+}
+
+// NewSnapshots returns the snapshot operations of a runner's copy. catalog describes the snapshots that it creates.
+func NewSnapshots(r *operations, catalog host.Catalog, local LocalImages) *snapshotOperations {
+	return &snapshotOperations{replica: r.copy.Replica, catalog: catalog, operations: r, local: local}
 }
 
 // create takes a snapshot of an image, or of all images at one position. It is
@@ -182,7 +187,7 @@ func (o *snapshotOperations) rollback(ctx context.Context, r api.SnapRequest) er
 		for _, info := range o.replica.Images() {
 			if image, ok := o.replica.Image(info.ID); ok && info.Local() {
 				if _, has := image.Snapshot(r.Snapshot); has {
-					return o.local.errLocal(image)
+					return o.local.ErrLocal(image)
 				}
 			}
 		}

@@ -9,8 +9,10 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/host"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store/applier"
+	"tidemark/services/journal/internal/notify"
 )
 
 // marksKept is about how many ends of messages are remembered to check confirmations by. One that is older is
@@ -20,9 +22,8 @@ const marksKept = 4096
 // synchrony holds the flushes of one life of a directory until a follower at another site has confirmed them.
 // Sessions of local images have none: hold and await may be called on nil.
 type synchrony struct {
-	life   *life
-	prompt *applier.Prompt // on while the directory is synchronous, and not before it has a writer
-	wake   chan struct{}   // the phase or the next deadline may have changed
+	cfg  syncConfig
+	wake chan struct{} // the phase or the next deadline may have changed
 
 	mu    sync.Mutex
 	debts debts
@@ -32,19 +33,29 @@ type synchrony struct {
 	said  map[string]api.Unfitness // the last word of each client that confirms
 }
 
-// newSynchrony returns that of a life, and adds to the configuration of its tail what it needs.
-func newSynchrony(l *life, cfg *applier.Config) *synchrony {
-	s := &synchrony{life: l, prompt: applier.NewPrompt(), wake: make(chan struct{}, 1), said: map[string]api.Unfitness{}}
-	s.debts.awayAfter = l.timeouts().SiteAway
-	applied := cfg.OnApplied
-	cfg.Prompt, cfg.OnApplied = s.prompt, func(m events.JournalMessage) {
-		s.remember(m) // before the writer forgets it
-		applied(m)
-	}
-	return s
+// syncConfig is what a [Tracker] needs from an open directory.
+type syncConfig struct {
+	*host.Copy
+	// Prompt is that of the copy's applier. The tracker sets it while the directory is synchronous.
+	Prompt *applier.Prompt
+	// AwayTimeout is how long a flush waits before the other site counts as away.
+	AwayTimeout time.Duration
+	Setting     Setting
+	// Unapplied is [writer.Writer.Unapplied]. It is called only after [Tracker.LoadSetting].
+	Unapplied func(events.Mark) bool
+	// LastSeen returns when a client of the journal last made contact; zero if it never did.
+	LastSeen func(client string, now time.Time) time.Time
 }
 
-func (s *synchrony) on() bool { return s != nil && s.prompt.On() }
+// Setting returns the directory's own journal settings, and a channel that is closed when they may have changed.
+type Setting func() (events.JournalConfigured, <-chan struct{})
+
+// newSynchrony returns a tracker that holds no flush until [Tracker.LoadSetting] is called.
+func newSynchrony(cfg syncConfig) *synchrony {
+	return &synchrony{cfg: cfg, debts: debts{awayAfter: cfg.AwayTimeout}, wake: make(chan struct{}, 1), said: map[string]api.Unfitness{}}
+}
+
+func (s *synchrony) on() bool { return s != nil && s.cfg.Prompt.On() }
 
 // change changes the debts, and answers those that are due.
 func (s *synchrony) change(f func(now time.Time) []debt) {
@@ -54,7 +65,7 @@ func (s *synchrony) change(f func(now time.Time) []debt) {
 	news := before != s.debts.phase || !next.Equal(s.debts.next())
 	s.mu.Unlock()
 	if news {
-		signal(s.wake)
+		notify.Send(s.wake)
 	}
 	for _, o := range due {
 		if o.done != nil {
@@ -65,14 +76,13 @@ func (s *synchrony) change(f func(now time.Time) []debt) {
 
 // follow takes up the setting, and returns what is closed when that may have changed.
 func (s *synchrony) follow() <-chan struct{} {
-	l := s.life
-	k, changed := l.directory.service.keeping(l.Dir.ID)
-	whenAway := k.set.Synchronous
+	set, changed := s.cfg.Setting()
+	whenAway := set.Synchronous
 	if whenAway != "" && whenAway != events.AwayDegrade {
 		whenAway = events.AwayWait // of a later version: promise no less
 	}
-	s.prompt.Set(whenAway != "") // first, so that no flush passes that ends behind the mark below
-	s.change(func(now time.Time) []debt { return s.debts.set(whenAway, l.Tail.Marks().Logged.Position, now) })
+	s.cfg.Prompt.Set(whenAway != "") // first, so that no flush passes that ends behind the mark below
+	s.change(func(now time.Time) []debt { return s.debts.set(whenAway, s.cfg.Tail.Marks().Logged.Position, now) })
 	return changed
 }
 
@@ -148,7 +158,7 @@ func (s *session) changing(ctx context.Context, fua bool, done func(error)) func
 
 // owe calls done when all that is safe here now is confirmed, or need not be.
 func (s *synchrony) owe(done func(error)) {
-	position := s.life.Tail.Marks().Safe.Position
+	position := s.cfg.Tail.Marks().Safe.Position
 	s.mu.Lock()
 	held := s.debts.owe(debt{position, time.Now(), done})
 	first, ended := len(s.debts.open) == 1, s.ended
@@ -159,7 +169,7 @@ func (s *synchrony) owe(done func(error)) {
 	case ended:
 		s.end()
 	case first:
-		signal(s.wake)
+		notify.Send(s.wake)
 	}
 }
 
@@ -179,7 +189,7 @@ func (d *directory) confirmed(ctx context.Context, err error) error {
 	if err != nil || l == nil || !l.synchrony.on() {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, d.service.deps.Timeouts.SiteAway+time.Second)
+	ctx, cancel := context.WithTimeout(ctx, d.deps.Timeouts.SiteAway+time.Second)
 	defer cancel()
 	if l.synchrony.await(ctx) != nil {
 		return fault.New(fault.Timeout, "it is done at this site, so do not repeat it, but no other site has confirmed it: %s", l.synchrony.why())
@@ -202,9 +212,7 @@ func (s *synchrony) remember(m events.JournalMessage) {
 
 // confirm takes a follower's word.
 func (s *synchrony) confirm(ctx context.Context, c api.Confirmation) (api.Nothing, error) {
-	l := s.life
-	clients := l.directory.service.clients
-	if err := clients.Admit(l.Dir.Name.Pool, c.Site); err != nil {
+	if err := s.cfg.Dir.Service.Clients.Admit(s.cfg.Dir.Name.Pool, c.Site); err != nil {
 		return api.Nothing{}, err
 	}
 	known := func(f events.PositionCommitted) bool { return f.Client == c.Client && f.Site == c.Site }
@@ -229,8 +237,8 @@ func (s *synchrony) confirm(ctx context.Context, c api.Confirmation) (api.Nothin
 
 // check returns an error unless a mark is of this journal's history, or brings no news.
 func (s *synchrony) check(ctx context.Context, mark events.Mark) error {
-	end := s.life.Tail.Marks().Logged
-	known := mark.Same(end) || s.on() && s.life.writer.unapplied(mark)
+	end := s.cfg.Tail.Marks().Logged
+	known := mark.Same(end) || s.on() && s.cfg.Unapplied(mark)
 	s.mu.Lock()
 	known = known || mark.Position <= s.debts.confirmed || slices.ContainsFunc(s.marks, mark.Same)
 	s.mu.Unlock()
@@ -240,7 +248,7 @@ func (s *synchrony) check(ctx context.Context, mark events.Mark) error {
 	case mark.Position >= end.Position:
 		return fault.New(fault.Usage, "%v is not in the journal: %w", mark.Position, applier.ErrDiverged)
 	}
-	_, err := applier.Find(ctx, s.life.Journal, mark)
+	_, err := applier.Find(ctx, s.cfg.Journal, mark)
 	return err
 }
 
@@ -253,16 +261,16 @@ func (w *writer) unapplied(mark events.Mark) bool {
 
 // candidates returns the clients of the journal that would outlive this site.
 func (s *synchrony) candidates() []events.PositionCommitted {
-	d := s.life.directory
-	return slices.DeleteFunc(d.service.clients.Others(d.dir.ID), func(f events.PositionCommitted) bool {
-		peer, ok := d.service.clients.Peers.Find(d.dir.Name.Pool, f.Site)
-		return !ok || peer.SameSite || f.Site == d.service.deps.Node.Site.UUID || f.State == events.ClientRemoved
+	dir, clients := s.cfg.Dir, s.cfg.Dir.Service.Clients
+	return slices.DeleteFunc(clients.Others(dir.ID), func(f events.PositionCommitted) bool {
+		peer, ok := clients.Peers.Find(dir.Name.Pool, f.Site)
+		return !ok || peer.SameSite || f.Site == dir.Service.Node.Site.UUID || f.State == events.ClientRemoved
 	})
 }
 
 // needs reports whether flushes would wait for ever if the journal stopped waiting for a client.
 func (s *synchrony) needs(f events.PositionCommitted) bool {
-	if k, _ := s.life.directory.service.keeping(f.Directory); k.set.Synchronous != events.AwayWait {
+	if set, _ := s.cfg.Setting(); set.Synchronous != events.AwayWait {
 		return false
 	}
 	s.mu.Lock()

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"tidemark/events"
+	"tidemark/internal/host"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/hints"
 )
@@ -14,7 +15,7 @@ import (
 // was degraded does not make its clients wait again.
 func (s *synchrony) recall(ctx context.Context) events.Lifecycle {
 	for _, p := range []phase{waiting, degraded} {
-		if since, lasts := s.life.directory.alarmedSince(ctx, p.alarm()); lasts {
+		if since, lasts := alarmedSince(ctx, s.cfg.Dir, s.cfg.Setting, p.alarm()); lasts {
 			s.change(func(now time.Time) []debt { return s.debts.recall(p, since, now) })
 			return p.alarm()
 		}
@@ -23,12 +24,12 @@ func (s *synchrony) recall(ctx context.Context) events.Lifecycle {
 }
 
 // alarmedSince returns when an alarm was raised that lasts. A directory for which nothing was ever set asks nobody.
-func (d *directory) alarmedSince(ctx context.Context, alarm events.Lifecycle) (since time.Time, lasts bool) {
-	if k, _ := d.service.keeping(d.dir.ID); k.set.At == 0 || !d.dir.Lasts(ctx, "", alarm) {
+func alarmedSince(ctx context.Context, dir *host.Directory, setting Setting, alarm events.Lifecycle) (since time.Time, lasts bool) {
+	if set, _ := setting(); set.At == 0 || !dir.Lasts(ctx, "", alarm) {
 		return time.Time{}, false
 	}
-	turn := events.LifecycleNoted{Directory: d.dir.ID, What: alarm}
-	if m, err := d.service.deps.Bus.Last(ctx, events.StreamLifecycle, turn.Subject()); err == nil {
+	turn := events.LifecycleNoted{Directory: dir.ID, What: alarm}
+	if m, err := dir.Service.Bus.Last(ctx, events.StreamLifecycle, turn.Subject()); err == nil {
 		fact, _ := events.Unmarshal(m.Data)
 		if noted, ok := fact.(*events.LifecycleNoted); ok {
 			return noted.At.Time(), true
@@ -38,18 +39,18 @@ func (d *directory) alarmedSince(ctx context.Context, alarm events.Lifecycle) (s
 }
 
 // endSynchronyAlarms tells listeners that a directory which was demoted has no flushes to worry about.
-func (d *directory) endSynchronyAlarms(ctx context.Context) {
+func endSynchronyAlarms(ctx context.Context, dir *host.Directory, setting Setting) {
 	for _, p := range []phase{waiting, degraded} {
-		if _, lasts := d.alarmedSince(ctx, p.alarm()); lasts {
+		if _, lasts := alarmedSince(ctx, dir, setting, p.alarm()); lasts {
 			end, _ := p.alarm().EndedBy()
-			d.dir.Note(end, "it is no longer primary here")
+			dir.Note(end, "it is no longer primary here")
 		}
 	}
 }
 
 // tell ends the alarm that was raised and raises that of a phase, if they differ. It returns the latter.
 func (s *synchrony) tell(raised events.Lifecycle, p phase) events.Lifecycle {
-	alarm, dir, mark := p.alarm(), s.life.Dir, s.life.Tail.Marks().Logged
+	alarm, dir, mark := p.alarm(), s.cfg.Dir, s.cfg.Tail.Marks().Logged
 	if alarm == raised {
 		return alarm
 	}
@@ -91,22 +92,20 @@ func (s *synchrony) describe() *api.Synchrony {
 
 // why says of each replica at another site why it does not confirm.
 func (s *synchrony) why() string {
-	l, now := s.life, time.Now()
-	clients := l.directory.service.clients
-	if !clients.Peers.Enabled(l.Dir.Name.Pool) {
+	dir, now := s.cfg.Dir, time.Now()
+	if !dir.Service.Clients.Peers.Enabled(dir.Name.Pool) {
 		return "mirroring of the pool is off"
 	}
 	var all []string
 	for _, f := range s.candidates() {
-		v, _ := l.roster.vitals(f.Client, now)
-		heard := now.Sub(v.hearing(l.Heads.Journal().Heard(f.Client)).heard) < s.life.timeouts().SiteAway-time.Second/2
+		heard := now.Sub(s.cfg.LastSeen(f.Client, now)) < s.cfg.AwayTimeout-time.Second/2
 		s.mu.Lock()
 		unfit, confirms := s.said[f.Client]
 		s.mu.Unlock()
 		all = append(all, "replica "+f.Client+" "+excuse(f, heard, confirms, unfit))
 	}
 	if all == nil {
-		return "no other site follows it: run `" + hints.Command("mirror", "add", l.Dir.Name.String()) + "` at one"
+		return "no other site follows it: run `" + hints.Command("mirror", "add", dir.Name.String()) + "` at one"
 	}
 	return strings.Join(all, "; ")
 }

@@ -28,7 +28,7 @@ const (
 // tendTrash answers for the images that were removed while this site followed another, and that are
 // kept, until ctx ends.
 func (l *life) tendTrash(ctx context.Context) error {
-	d := l.directory
+	d := l.res
 	trash := host.NewTrash(l.copy(), d.dir.Folder(), d.dir.Damage())
 	restorer := newRestorer(l)
 	restore := rpc.OnLong(api.HostSubject(d.dir.ID, api.TrashRestore),
@@ -73,12 +73,8 @@ type restorer struct {
 }
 
 func newRestorer(l *life) *restorer {
-	ready := func() error {
-		_, err := l.directory.current()
-		return err
-	}
 	return &restorer{
-		here: l.Dir.ID, bus: l.directory.service.deps.Bus, replica: l.Replica, images: l.images, use: l.use, ready: ready,
+		here: l.Dir.ID, bus: l.res.deps.Bus, replica: l.Replica, images: l.images, use: l.use, ready: l.state.checkServing,
 		timeout: l.timeouts().TrashRead,
 	}
 }
@@ -160,7 +156,7 @@ func (r *restorer) fill(ctx context.Context, from removed, name string, info api
 				if end-restoredRange >= info.Size {
 					return nil
 				}
-				err := s.copy(inner, from, end-restoredRange, min(end, info.Size), func(bytes uint64) {
+				err := from.copyTo(inner, s, end-restoredRange, min(end, info.Size), func(bytes uint64) {
 					tell(rpc.Progress{Objects: copied.Add(bytes) / info.ObjectSize, ObjectsTotal: info.Size / info.ObjectSize})
 				})
 				if err != nil {
@@ -174,7 +170,7 @@ func (r *restorer) fill(ctx context.Context, from removed, name string, info api
 
 // copy writes a range of an image that was removed to the same place of the session's. passed is told how
 // much of it is behind.
-func (s *session) copy(ctx context.Context, from removed, offset, end uint64, passed func(bytes uint64)) error {
+func (from removed) copyTo(ctx context.Context, s *session, offset, end uint64, passed func(bytes uint64)) error {
 	for offset < end {
 		piece, err := from.read(ctx, offset, end)
 		if err != nil {

@@ -154,7 +154,7 @@ func TestUsedUpTagIsFollowedByAnother(t *testing.T) {
 	at, s, d, stop := owning(t, 8<<20)
 	dev := open(t, s, "vms/prod/disk0")
 	first := d.life.claim.Load()
-	d.life.writer.maxEntry = 20
+	d.life.writer.SetMaxEntry(20)
 	data := pattern(1, 700_000) // runs of three
 	for i := range 30 {
 		write(t, dev, data, uint64(i)*4096, i%7 == 0)

@@ -20,9 +20,9 @@ func (c *clientCare) alone(ctx context.Context, f events.PositionCommitted) bool
 	if !second {
 		return false
 	}
-	d := c.life.directory
+	d := c.res
 	switch {
-	case d.service.clients.Twice(d.dir.ID, first):
+	case d.clients.Twice(d.dir.ID, first):
 		if !c.twice[first] && !d.dir.Lasts(ctx, first, events.Duplicated) {
 			d.dir.Log.Error("two copies run under one name", "client", first)
 			d.dir.NoteAt(first, events.Duplicated, f.Mark, host.Duplicated(first).Error())

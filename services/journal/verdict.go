@@ -46,12 +46,12 @@ func (a *attachment) judge(ctx context.Context, said clientproto.Recovery) (clie
 	if err := ctx.Err(); err != nil || r.attachment(a.id) != a || r.table.Get(a.id) == nil {
 		return clientproto.Verdict{}, errClosed
 	}
-	if err := r.life.Tail.Drain(ctx); err != nil { // the client may leave now, and drop its log
+	if err := r.cfg.Tail.Drain(ctx); err != nil { // the client may leave now, and drop its log
 		return clientproto.Verdict{}, err
 	}
 	stale := map[events.ImageID]string{}
 	if len(said.Read) > 0 && !r.table.Policy().Lenient {
-		if err := r.drain(ctx); err != nil { // the last replays of others may still be on their way
+		if err := r.cfg.Writer.Drain(ctx); err != nil { // the last replays of others may still be on their way
 			return clientproto.Verdict{}, err
 		}
 		here := r.history()
@@ -97,7 +97,7 @@ func (a *attachment) endWithRoom() {
 		case <-a.conn.Done():
 			return
 		case <-tick.C:
-			if a.reception.life.Journal.Room(diskspace.Placed, 0) == nil {
+			if a.reception.cfg.Journal.Room(diskspace.Placed, 0) == nil {
 				a.conn.Close()
 			}
 		}
@@ -150,6 +150,6 @@ func (a *attachment) gone(here history, seen clientproto.Seen) bool {
 }
 
 func (r *reception) history() history {
-	l := r.life
+	l := &r.cfg
 	return history{l.Replica.Identity().History, l.Replica.Tags(), l.Tail.Marks().Logged.Position}
 }

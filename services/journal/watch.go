@@ -30,8 +30,10 @@ const (
 // watch looks for other primaries of the directories that are owned here, and for copies
 // whose history has parted from theirs. It only tells: who is right, an operator knows.
 type watch struct {
-	service *Service
-	conns   map[string]*nats.Conn // by URL
+	deps        Deps
+	clients     *host.Clients
+	directories func() []*directory
+	conns       map[string]*nats.Conn // by URL
 	// settled are the directories that no peer had to be asked about, and what is closed when they stir.
 	settled map[*directory]<-chan struct{}
 }
@@ -69,10 +71,10 @@ func (w *watch) look(ctx context.Context) {
 			continue
 		}
 		group.Go(func() error {
-			ctx, cancel := context.WithTimeout(ctx, w.service.deps.Timeouts.PeerRequest)
+			ctx, cancel := context.WithTimeout(ctx, w.deps.Timeouts.PeerRequest)
 			defer cancel()
 			if err := w.ask(ctx, conn, s); err != nil {
-				w.service.deps.Log.Debug("peer not watched", "site", s.peer.Site, "error", err)
+				w.deps.Log.Debug("peer not watched", "site", s.peer.Site, "error", err)
 			}
 			return nil
 		})
@@ -84,7 +86,7 @@ func (w *watch) look(ctx context.Context) {
 // peers any more.
 func (w *watch) surveys(ctx context.Context) []survey {
 	pools := map[string][]*directory{}
-	held := w.service.directories.All()
+	held := w.directories()
 	before := w.settled
 	w.settled = make(map[*directory]<-chan struct{}, len(held))
 	for _, d := range held {
@@ -97,7 +99,7 @@ func (w *watch) surveys(ctx context.Context) []survey {
 	}
 	var all []survey
 	for pool, directories := range pools {
-		peers := w.service.clients.Peers.Receivable(pool)
+		peers := w.clients.Peers.Receivable(pool)
 		for _, d := range directories {
 			d.elsewhere.keepOnly(func(peer string) bool {
 				return slices.ContainsFunc(peers, func(p events.PeerAdded) bool { return p.Peer == peer })
@@ -132,9 +134,9 @@ func (w *watch) unfed(ctx context.Context, directories []*directory, peer events
 
 // hasAll reports whether a site follows the journal just now, and lacks nothing of it.
 func (l *life) hasAll(site string) bool {
-	d, safe := l.directory, l.Tail.Marks().Safe.Position
+	d, safe := l.res, l.Tail.Marks().Safe.Position
 	return l.Heads.Journal().FeedsSite(site) &&
-		!slices.ContainsFunc(d.service.clients.Others(d.dir.ID), func(f events.PositionCommitted) bool {
+		!slices.ContainsFunc(d.clients.Others(d.dir.ID), func(f events.PositionCommitted) bool {
 			return f.Site == site && f.State != events.ClientRemoved && f.Mark.Position < safe
 		})
 }
@@ -144,17 +146,17 @@ func (w *watch) connect(peer events.PeerAdded) *nats.Conn {
 	if conn := w.conns[peer.URL]; conn != nil {
 		return conn
 	}
-	log := w.service.deps.Log.With("site", peer.Site)
-	options, err := w.service.deps.Dialer.Options(peer)
+	log := w.deps.Log.With("site", peer.Site)
+	options, err := w.deps.Dialer.Options(peer)
 	if err != nil {
 		log.Debug("peer not watched", "error", err)
 		return nil
 	}
 	options = append(options, peers.Roaming(peer.URL, watchAge)...)
-	conn, err := nats.Connect(peer.URL, append(options, nats.Name("tidemark watch of "+w.service.deps.Node.Site.Name), nats.Timeout(w.service.deps.Timeouts.PeerRequest),
+	conn, err := nats.Connect(peer.URL, append(options, nats.Name("tidemark watch of "+w.deps.Node.Site.Name), nats.Timeout(w.deps.Timeouts.PeerRequest),
 		nats.RetryOnFailedConnect(true), nats.MaxReconnects(-1), nats.ReconnectWait(watchAge), nats.IgnoreAuthErrorAbort(),
 		nats.ErrorHandler(func(_ *nats.Conn, sub *nats.Subscription, err error) {
-			if w.service.clients.Peers.Has(peer.Pool, peer.Peer) { // else it may do nothing there, which is as it should be
+			if w.clients.Peers.Has(peer.Pool, peer.Peer) { // else it may do nothing there, which is as it should be
 				bus.Report(log, sub, err)
 			}
 		}))...)
@@ -192,7 +194,7 @@ func (w *watch) ask(ctx context.Context, conn *nats.Conn, s survey) error {
 			d.elsewhere.setSplit(ctx, s.peer, nil)
 			continue
 		}
-		at := host.Holding{Conn: conn, Directory: list[i].ID, Peer: s.peer, Self: w.service.deps.Node.Site.UUID}
+		at := host.Holding{Conn: conn, Directory: list[i].ID, Peer: s.peer, Self: w.deps.Node.Site.UUID}
 		group.Go(func() error {
 			if err := d.compare(ctx, at, list[i].Role == events.Master); err != nil {
 				d.dir.Log.Debug("directory not watched", "site", s.peer.Site, "error", err)
@@ -219,9 +221,9 @@ func (d *directory) compare(ctx context.Context, at host.Holding, primary bool) 
 		return err
 	}
 	d.elsewhere.setFullDisk(at.Peer.Peer, fullDisk)
-	self := d.service.deps.Node.Site
+	self := d.deps.Node.Site
 	parting := host.Parting{
-		Self: d.service.deps.Node, Others: d.elsewhere.withCopy(), Name: d.dir.Name, Replica: l.Replica, Journal: l.Journal, Primary: true,
+		Self: d.deps.Node, Others: d.elsewhere.withCopy(), Name: d.dir.Name, Replica: l.Replica, Journal: l.Journal, Primary: true,
 		Ours: host.HistoryOf(l.Replica), Theirs: theirs, TheirsPrimary: primary && host.Owns(theirs, at.Peer.Peer),
 	}
 	parting.Relation = lineage.Compare(parting.Ours, theirs)

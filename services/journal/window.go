@@ -85,7 +85,7 @@ func (w *window) change(f func(o *replayOrder)) {
 // open begins to wait for clients, unless there was a window already.
 func (w *window) open(after events.Position, length time.Duration, awaited []events.ClientID) {
 	w.change(func(o *replayOrder) {
-		if isClosed(w.opened) {
+		if wait.Fired(w.opened) {
 			return
 		}
 		for _, id := range awaited {

@@ -2,6 +2,7 @@ package journal
 
 import (
 	"context"
+	"log/slog"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -11,6 +12,8 @@ import (
 	"tidemark/internal/store"
 	"tidemark/internal/store/applier"
 	"tidemark/internal/stream/bus"
+	"tidemark/internal/stream/frontlog"
+	"tidemark/services/journal/internal/notify"
 )
 
 const (
@@ -24,13 +27,14 @@ const (
 // writer gives every change of a directory its place in the log. Changes that arrive
 // while one message is under way gather in the next.
 type writer struct {
-	replica  *store.Store
-	log      *bus.Log
-	front    *frontLog
-	tail     *applier.Applier
-	subject  string
-	settings Settings
-	now      func() time.Time
+	replica      *store.Store
+	log          *bus.Log
+	front        *frontlog.Log // nil for the journal of local images
+	frontEnabled func() bool
+	tail         *applier.Applier
+	subject      string
+	settings     Settings
+	now          func() time.Time
 	// claim logs a tag behind the last entry, in the writer's own turn.
 	claim  func(ctx context.Context, tag events.Tag, reason events.TagReason) (events.Mark, error)
 	intake intake
@@ -107,20 +111,67 @@ type completion struct {
 	ofChange bool
 }
 
-// newWriter returns a writer for a tag that was just claimed with the mark claim.
-func newWriter(r *store.Store, log *bus.Log, t *applier.Applier, subject string, settings Settings, claim events.Mark) *writer {
+// writerConfig is what a [Writer] needs.
+type writerConfig struct {
+	Store    *store.Store
+	Log      *bus.Log
+	Applier  *applier.Applier // of Log and Store; it must report each applied message to [Writer.Applied]
+	Subject  string           // of the messages with entries
+	Settings Settings
+	Timeouts writerTimeouts
+	Logger   *slog.Logger
+	// Replicated is set if several servers store the log, so that an append needs a quorum.
+	Replicated bool
+	// Front is the front log, or nil. FrontEnabled reports whether it may be used at the moment.
+	Front        *frontlog.Log
+	FrontEnabled func() bool
+	// Claim logs the claim of a tag after the last entry. The writer calls it while no batch is in flight.
+	Claim func(ctx context.Context, tag events.Tag, reason events.TagReason) (events.Mark, error)
+	// OnFull is called with the cause each time that space is refused, and with nil when there is space again.
+	OnFull func(cause error)
+}
+
+// writerTimeouts are the time limits of a [Writer].
+type writerTimeouts struct {
+	Full     time.Duration // how long changes wait for space
+	Append   time.Duration // how long a batch waits for a single server
+	Quorum   time.Duration // how long changes wait for a quorum
+	Election time.Duration // how long a replicated log may be unresponsive before its quorum counts as lost
+}
+
+// newWriter returns a writer for the tag that was just claimed at the mark claim. It logs nothing until [Writer.Run] runs.
+func newWriter(cfg writerConfig, claim events.Mark) *writer {
 	w := &writer{
-		replica: r, log: log, tail: t, subject: subject, settings: settings,
+		replica: cfg.Store, log: cfg.Log, tail: cfg.Applier, subject: cfg.Subject, settings: cfg.Settings,
+		front: cfg.Front, frontEnabled: cfg.FrontEnabled, claim: cfg.Claim, full: cfg.OnFull,
 		tag: claim.Position.Tag(), end: ending{mark: claim}, next: 1,
 		now:      time.Now,
-		full:     func(error) {},
 		intake:   intake{kept: make(chan struct{}, 1)},
+		gate:     gate{timeouts: cfg.Timeouts, logger: cfg.Logger, replicated: cfg.Replicated},
 		maxEntry: events.MaxEntry,
 		pending:  map[objectKey]events.Position{},
 		kick:     make(chan struct{}, 1),
 	}
 	w.changed = sync.NewCond(&w.mu)
+	w.SetFullTimeout(cfg.Timeouts.Full)
 	return w
+}
+
+// SetFullTimeout replaces Timeouts.Full, also for the changes that are waiting already.
+func (w *writer) SetFullTimeout(d time.Duration) { w.fullTime.Store(int64(d)) }
+
+// SetMaxEntry lowers the number of entries in a tag. It lets tests reach the end of one.
+func (w *writer) SetMaxEntry(n uint32) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.maxEntry = n
+}
+
+// Inspect returns the current settings, the number of queued batches, and whether [Writer.Run] is publishing one.
+func (w *writer) Inspect() (s Settings, queued int, publishing bool) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.settings, len(w.queue), w.turn == runner
 }
 
 // configure has messages gather changes as is set from now on; what one entry carries stays.
@@ -142,7 +193,7 @@ type change struct {
 	grows  int    // bytes that files may grow by beside those; known once it is submitted
 	safe   bool   // complete only when safe
 	// placement is set for the request of a gateway or a program.
-	placement *placement
+	placement Guard
 }
 
 // size returns at least what a change takes in the log, in bytes.
@@ -178,7 +229,7 @@ func (w *writer) enqueue(c *change, size int, done func(error)) (direct *openBat
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.awaitIntake()
-	goesDirect := mayGoDirect(w, size)
+	goesDirect := w.mayGoDirect(size)
 	if goesDirect {
 		w.turn = submitter // so that placing it wakes nobody
 	}
@@ -229,7 +280,7 @@ func (w *writer) admit(c *change, entries uint32) error {
 	if err := w.begin(entries); err != nil || c.placement == nil {
 		return err
 	}
-	return c.placement.judge(c, events.At(w.tag, w.next), versionsAtEnd(w, c))
+	return c.placement.Admit(events.At(w.tag, w.next), w.versionsAtEnd(c))
 }
 
 var (
@@ -239,7 +290,7 @@ var (
 
 // versionsAtEnd returns the versions that a change's objects have behind all that was placed. It is called under the
 // lock, and the result is valid until the next call.
-func versionsAtEnd(w *writer, c *change) []events.Position {
+func (w *writer) versionsAtEnd(c *change) []events.Position {
 	w.scratch = w.scratch[:0]
 	first, count := store.Objects(c.offset, c.length, c.image.ObjectSize())
 	for index := first; index < first+count; index++ {
@@ -256,10 +307,13 @@ func versionsAtEnd(w *writer, c *change) []events.Position {
 // called under the lock.
 func (w *writer) record(c *change, part events.Part, size int, done completion) {
 	e, version := events.Entry{Part: part, Event: c.event}, events.At(w.tag, w.next)
-	if p := c.placement; p == nil {
-		e.Before = versionsAtEnd(w, c)
-	} else if e.Before, e.Request = p.outcome.Before, p.request; p.outcome.Version != version {
-		e.Version, version = p.outcome.Version, p.outcome.Version
+	if c.placement == nil {
+		e.Before = w.versionsAtEnd(c)
+	} else {
+		var assigned events.Position
+		if e.Request, assigned, e.Before = c.placement.Admitted(); assigned != version {
+			e.Version, version = assigned, assigned
+		}
 	}
 	first, _ := store.Objects(c.offset, c.length, c.image.ObjectSize())
 	for i := range e.Before {
@@ -304,6 +358,6 @@ func (w *writer) place(e events.Entry, size int, c completion) *openBatch {
 // wake makes run look at the queue, once it has the turn. It is called under the lock.
 func (w *writer) wake() {
 	if w.turn != submitter {
-		signal(w.kick)
+		notify.Send(w.kick)
 	}
 }
