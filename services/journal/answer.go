@@ -1,18 +1,14 @@
 package journal
 
 import (
-	"cmp"
 	"context"
-	"errors"
+	"time"
 
 	"tidemark/events"
-	"tidemark/internal/base/diskspace"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/host"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
-	"tidemark/internal/store"
-	"tidemark/internal/stream/bus"
 )
 
 // copy is what is asked about without changing it.
@@ -159,95 +155,6 @@ func (l *life) sourceHandlers(reason events.TagReason) []rpc.Handler {
 	return append(append(source.Handlers(), confirm), l.Reports().Handlers()...)
 }
 
-// refuse says which directory an error is about and keeps its code.
-func InDirectory(name events.DirectoryName, err error) error {
-	var coded *fault.Error
-	switch {
-	case err == nil:
-		return nil
-	case errors.As(err, &coded):
-		return fault.New(coded.Code, "%s: %w", name, err)
-	case errors.Is(err, store.ErrNotFound):
-		return fault.New(fault.NotFound, "%s: %w", name, err)
-	}
-	return fault.New(fault.Internal, "%s: %w", name, err)
-}
-
-// status describes the directory, and asks for the size of its journal.
-func (d *directory) status(ctx context.Context) (api.Status, error) {
-	l, err := d.current()
-	if err != nil || l.writer.LogOutage() != nil {
-		return d.standing(), nil // it says why
-	}
-	ctx, cancel := d.briefly(ctx)
-	defer cancel()
-	if _, err = l.Journal.State(ctx); err != nil && !d.replicated() {
-		return api.Status{}, err
-	}
-	s := d.standing()
-	if errors.Is(err, bus.ErrNoQuorum) { // nobody has written since
-		s.State, s.Error = string(fault.NoQuorum), bus.ErrNoQuorum.Error()
-	}
-	return s, nil
-}
-
-// standing describes the directory from what is known here.
-func (d *directory) standing() api.Status {
-	s := d.dir.Status(events.Master)
-	s.Primary = d.dir.Service.Node.Site.Name
-	s.Owner = s.Primary
-	d.mu.Lock()
-	l, full := d.life, d.full
-	s.State = string(d.state)
-	if d.err != nil {
-		s.Error, s.FullDisk = d.err.Error(), diskspace.FullDisk(d.err)
-	}
-	d.mu.Unlock()
-	if !State(s.State).serves() {
-		return s
-	}
-	s.Split = d.elsewhere.split()
-	l.describe(&s, &d.health)
-	if frozen := l.Journal.Frozen(); full == nil && !errors.Is(frozen, bus.ErrNoQuorum) {
-		full = cmp.Or(frozen, d.deps.Bus.Room(diskspace.Data)) // nobody has written yet
-	}
-	if full != nil {
-		s.State, s.Error = "full", whyFull(full, s.Clients)
-		s.FullDisk = diskspace.FullDisk(full)
-	}
-	if why := l.writer.wanting(); why != nil {
-		s.State, s.Error = string(fault.NoQuorum), why.Error()
-	}
-	return s
-}
-
-// describe adds what only a directory that takes requests knows.
-func (l *life) describe(s *api.Status, h *health) {
-	l.Describe(s)
-	s.Tag, s.Jobs = l.claim.Load().Tag, l.jobs.served().Open()
-	clients := l.consumers()
-	s.Clients = l.res.describeClients(clients, s.Position)
-	s.Replication = l.replication(clients, s.Position)
-	s.Synchronous, s.Attendance = l.synchrony.describe(), l.reception.attendance()
-	if err := cmp.Or(h.ailment(), l.local.wrong(), duplicated(clients)); err != nil && s.Error == "" {
-		s.Error = err.Error()
-	}
-}
-
-// describeClients describes the consumers of a journal that reaches to head.
-func (d *dirResources) describeClients(known []events.PositionCommitted, head events.Mark) []api.Client {
-	clients := []api.Client{}
-	for _, f := range known {
-		clients = append(clients, api.Client{
-			ID: f.Client, Role: f.Role, State: f.State, Position: f.Mark.Position,
-			Entries: head.Entries - min(f.Mark.Entries, head.Entries),
-			Bytes:   head.Bytes - min(f.Mark.Bytes, head.Bytes), Seen: f.At,
-			FullDisk: d.elsewhere.fullDiskAt(f.Site),
-		})
-	}
-	return clients
-}
-
 // flatten copies into a clone the data that it still reads from its parent, and then detaches it. It runs as a job,
 // unless a known copy is too old to read the entries of jobs.
 func (l *life) flatten(ctx context.Context, r api.ImageRequest, tell func(rpc.Progress)) error {
@@ -268,3 +175,31 @@ func (l *life) importEvents(ctx context.Context, r api.JournalImportRequest) (ap
 }
 
 func (d *dirResources) refuse(err error) error { return InDirectory(d.dir.Name, err) }
+
+// handlers answer what operators say about clients.
+func (l *life) clientHandlers() []rpc.Handler {
+	r := l.reception
+	list := func(context.Context, api.Nothing) ([]api.KnownClient, error) { return r.list(), nil }
+	return []rpc.Handler{
+		rpc.On(api.HostSubject(l.Dir.ID, api.ClientList), list),
+		asked(l, api.ClientEvict, r.evict), asked(l, api.ClientClear, r.clear), asked(l, api.ClientSet, r.set),
+		asked(l, api.ClientHandOver, r.handOver), asked(l, api.ClientClearImage, r.clearImage),
+	}
+}
+
+// confirmed passes on how an operation ended, and for one that is done waits for another site. It does so after the
+// operation's turn, which may stop writers, and for a bounded time, because a person waits for the answer.
+func (d *directory) confirmed(ctx context.Context, err error) error {
+	d.mu.Lock()
+	l := d.life
+	d.mu.Unlock()
+	if err != nil || l == nil || !l.synchrony.on() {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, d.deps.Timeouts.SiteAway+time.Second)
+	defer cancel()
+	if l.synchrony.await(ctx) != nil {
+		return fault.New(fault.Timeout, "it is done at this site, so do not repeat it, but no other site has confirmed it: %s", l.synchrony.why())
+	}
+	return nil
+}

@@ -7,7 +7,6 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
-	"tidemark/internal/host"
 	"tidemark/internal/nbd"
 	"tidemark/internal/proto/clientproto"
 	"tidemark/internal/proto/clienttable"
@@ -27,25 +26,6 @@ func (a *attachment) handle(s clienttable.Subject) *handle {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.handles[s]
-}
-
-// findSubject returns the image of a subject, and the subject's name.
-func findSubject(l *host.Copy, s clienttable.Subject) (*store.Image, events.ImageName, error) {
-	image, ok := l.Replica.Image(s.Image)
-	if !ok {
-		return nil, events.ImageName{}, fault.New(fault.NotFound, "the image was removed")
-	}
-	name := events.ImageName{DirectoryName: l.Dir.Name, Image: image.Name()}
-	if s.Snapshot == 0 {
-		return image, name, nil
-	}
-	snapshots := image.Snapshots()
-	i := slices.IndexFunc(snapshots, func(info store.SnapshotInfo) bool { return info.ID == s.Snapshot })
-	if i < 0 {
-		return nil, name, fault.New(fault.NotFound, "the snapshot of %s was removed", name)
-	}
-	name.Snapshot = snapshots[i].Name
-	return image, name, nil
 }
 
 func (a *attachment) describe(s clienttable.Subject) (clientproto.Description, error) {

@@ -3,7 +3,6 @@ package journal
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -11,23 +10,10 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
-	"tidemark/internal/host"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/clienttable"
-	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/hints"
 )
-
-// handlers answer what operators say about clients.
-func (l *life) clientHandlers() []rpc.Handler {
-	r := l.reception
-	list := func(context.Context, api.Nothing) ([]api.KnownClient, error) { return r.list(), nil }
-	return []rpc.Handler{
-		rpc.On(api.HostSubject(l.Dir.ID, api.ClientList), list),
-		asked(l, api.ClientEvict, r.evict), asked(l, api.ClientClear, r.clear), asked(l, api.ClientSet, r.set),
-		asked(l, api.ClientHandOver, r.handOver), asked(l, api.ClientClearImage, r.clearImage),
-	}
-}
 
 // list describes the clients, by name.
 func (r *reception) list() []api.KnownClient {
@@ -72,20 +58,6 @@ func clientState(c *clienttable.Client, recovering, isAway bool, away, keepFor t
 		return api.ClientStale
 	}
 	return api.ClientDelayed
-}
-
-func nameOf(c *host.Copy, s clienttable.Subject) string {
-	_, name, _ := findSubject(c, s) // the table holds nothing on images that are gone
-	if name.Snapshot != "" {
-		return name.Image + "@" + name.Snapshot
-	}
-	return name.Image
-}
-
-// errHeld refuses something because of a client; what says what that does to an image.
-func errHeld(c *host.Copy, h clienttable.Holder, what string) error {
-	return fault.New(fault.Busy, "client %v (%s) %s: have it close the image, or end its right with `%s`", h.Client, h.Name,
-		fmt.Sprintf(what, nameOf(c, h.Subject)), hints.Command("client", "evict", c.Dir.Name.String(), h.Client.String()))
 }
 
 // attendance is for the status. A client that has been away only for a moment is on its way back.

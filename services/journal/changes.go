@@ -1,7 +1,10 @@
 package journal
 
 import (
+	"bytes"
 	"context"
+	"sync"
+	"sync/atomic"
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
@@ -128,3 +131,71 @@ func (w *writer) Write(ctx context.Context, image *store.Image, offset uint64, d
 	}
 	w.submitRun(ctx, w.writing(image, offset, data, safe), done)
 }
+
+// fillBytesMax bounds what one request fills, in bytes: it is one change, and what
+// follows it waits until it is applied.
+const fillBytesMax = 1 << 30
+
+// fillStepBytes is how much one entry fills at most, in bytes.
+const fillStepBytes = 16 << 20
+
+// compareWrite has the directory to itself from the comparison until the write has its
+// place, so that no other comes between. done is called once when it is logged, or not.
+func (w *writer) compareWrite(ctx context.Context, image *store.Image, offset uint64, want, data []byte, done func(error)) {
+	c := comparing(image, offset, want, data)
+	size := c.size()
+	if err := w.letIn(ctx, c.use(), size, 0, w.tail.Room); err != nil {
+		done(err)
+		return
+	}
+	err := w.pause() // everything before is logged, and so shown to readers
+	if err == nil {
+		if err = compare(image, offset, want); err == nil {
+			err = w.enqueueRun([]change{c}, size, new(atomic.Bool), done)
+		}
+		w.resume()
+	}
+	if err != nil {
+		w.tail.Return(size)
+		done(err)
+	}
+}
+
+func compare(image *store.Image, offset uint64, want []byte) error {
+	found := make([]byte, len(want))
+	if _, err := image.ReadAt(found, int64(offset)); err != nil {
+		return err
+	}
+	if !bytes.Equal(found, want) {
+		return fault.New(fault.VersionMismatch, "the image holds something else at %d", offset)
+	}
+	return nil
+}
+
+// underWay counts changes that are on their way to the log, so that many share a message.
+type underWay struct {
+	logging sync.WaitGroup
+	failure atomic.Pointer[error] // the first
+}
+
+// add returns what completes one more change.
+func (u *underWay) add() (done func(error)) {
+	u.logging.Add(1)
+	return func(err error) {
+		if err != nil {
+			u.failure.CompareAndSwap(nil, &err)
+		}
+		u.logging.Done()
+	}
+}
+
+func (u *underWay) wait() error {
+	u.logging.Wait()
+	if err := u.failure.Load(); err != nil {
+		return *err
+	}
+	return nil
+}
+
+// Failed reports whether a change has failed so far.
+func (u *underWay) Failed() bool { return u.failure.Load() != nil }

@@ -19,10 +19,6 @@ import (
 // claimTries bounds how often a tag is claimed when a former owner is still writing.
 const claimTries = 10
 
-// forcedLead is 256 generations. A forced promotion skips them, since the lost primary may have claimed tags that
-// never arrived: a recovery takes the lower of two versions for the earlier.
-const forcedLead = 256 * (events.MaxSiteNumber + 1)
-
 // claimPatiently claims a tag behind the log's end, which fences every earlier writer.
 // It goes on behind a writer that is still writing, and waits while the log is full: then attend
 // has followers served.
@@ -216,4 +212,45 @@ func (e *environment) writerConfig(c *host.Copy, subject string) writerConfig {
 
 func errIncomplete() error {
 	return absent{fault.New(fault.NotReady, "there is nothing complete to promote: its first sync has not ended")}
+}
+
+// staleRetryTime is the pause before a replicated log is asked again whose answer may have been an old one.
+const staleRetryTime = 100 * time.Millisecond
+
+// catchUp is [host.Copy.CatchUp] that does not believe at once that a replicated log has lost its tail: a server
+// that lags, or was cut off, answers with the past.
+func (l *life) catchUp(ctx context.Context) error {
+	if err := l.front.settle(); err != nil {
+		return err
+	}
+	s := l.res
+	for began := time.Now(); ; {
+		err := l.CatchUp(ctx)
+		stale := errors.Is(err, applier.ErrLostTail) || errors.Is(err, bus.ErrNotFound)
+		if !stale || !s.replicated() || time.Since(began) >= s.deps.Timeouts.StaleLeader {
+			return err
+		}
+		if !wait.Sleep(ctx, staleRetryTime) {
+			return ctx.Err()
+		}
+	}
+}
+
+// readOn follows a claim that a replicated log has refused, until the log shows what lies behind the end that was
+// known: only then can another claim succeed. What it shows may forbid that.
+func (l *life) readOn(ctx context.Context, reason events.TagReason, refused error) error {
+	known := l.Tail.LastSequence()
+	for began := time.Now(); ; {
+		if err := l.catchUp(ctx); err != nil {
+			return err
+		}
+		switch {
+		case l.Tail.LastSequence() > known:
+			return l.mayClaim(reason)
+		case time.Since(began) >= l.timeouts().StaleLeader:
+			return refused
+		case !wait.Sleep(ctx, staleRetryTime):
+			return ctx.Err()
+		}
+	}
 }

@@ -1,6 +1,7 @@
 package journal
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -8,6 +9,7 @@ import (
 	"time"
 
 	"tidemark/events"
+	"tidemark/internal/base/diskspace"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/host"
 	"tidemark/internal/store/applier"
@@ -253,4 +255,29 @@ func (c *clientCare) measureIdle(ctx context.Context, lag *lagged, now time.Time
 	away.kept = away.counted
 	d := c.res
 	return d.clients.KeepIdle(ctx, d.deps.Bus, lag.PositionCommitted, away.counted)
+}
+
+// lookAtCopy has the journal stop waiting for a copy that has burdened it for longer than a burst does. Until then
+// it reports that the journal is to grow beyond its bound.
+func (c *clientCare) lookAtCopy(ctx context.Context, f events.PositionCommitted) (stretch bool, err error) {
+	d, head, now := c.res, c.Tail.Marks().Logged, c.now()
+	_, bound := c.Journal.Size()
+	lag := copyLag{bytes: head.Bytes - min(head.Bytes, f.Mark.Bytes), bound: bound}
+	lag.crowded = c.stood[f.Client] == f.Mark.Position && d.deps.Bus.Room(diskspace.Data) != nil
+	c.stood[f.Client] = f.Mark.Position
+	if f.State == events.ClientDisconnected || !lag.burdens() {
+		delete(c.over, f.Client)
+		return false, nil
+	}
+	since := cmp.Or(c.over[f.Client], now)
+	c.over[f.Client] = since
+	if now.Sub(since) < c.limits.grace {
+		return true, nil
+	}
+	if err := c.letGo(ctx, f); err != nil {
+		return true, err
+	}
+	d.dir.Log.Error("the journal does not wait for a copy any more", "client", f.Client,
+		"detail", fmt.Sprintf("it is %s behind after %s, and will be synced again", mebibytes(lag.bytes), now.Sub(since).Round(time.Second)))
+	return false, nil
 }

@@ -1,6 +1,7 @@
 package journal
 
 import (
+	"cmp"
 	"fmt"
 	"time"
 
@@ -119,3 +120,20 @@ func over[Lag uint64 | time.Duration, Limit int64 | time.Duration](lag Lag, limi
 }
 
 func mebibytes(n uint64) string { return fmt.Sprintf("%.1f MiB", float64(n)/(1<<20)) }
+
+// copyLagBytes is how far a copy at this site may be behind a journal that has no bound.
+const copyLagBytes = 4 << 30
+
+// copyLag is how a copy at this site stands to the journal.
+type copyLag struct {
+	bytes uint64 // behind the head
+	bound uint64 // of the journal; zero: none
+	// crowded says that a disk has no room, and that the copy has stood still since the last look.
+	crowded bool
+}
+
+// burdens reports whether the journal cannot go on waiting for the copy without making writers wait. What is set
+// for replicas does not count: no write is to wait for a copy.
+func (c copyLag) burdens() bool {
+	return c.bytes > cmp.Or(c.bound/2, copyLagBytes) || c.crowded && c.bytes > 0
+}

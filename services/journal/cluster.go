@@ -53,3 +53,6 @@ func (e *environment) briefly(ctx context.Context) (context.Context, context.Can
 	}
 	return context.WithTimeout(ctx, e.deps.Timeouts.Announce)
 }
+
+// replicated reports whether the site's logs are kept by several servers.
+func (e *environment) replicated() bool { return e.deps.Bus.Replicas() > 1 }

@@ -1,22 +1,12 @@
 package journal
 
 import (
-	"bytes"
 	"context"
-	"sync/atomic"
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
-)
-
-const (
-	// fillBytesMax bounds what one request fills, in bytes: it is one change, and what
-	// follows it waits until it is applied.
-	fillBytesMax = 1 << 30
-	// fillStepBytes is how much one entry fills at most, in bytes.
-	fillStepBytes = 16 << 20
 )
 
 // rangeWriter carries out the writes that are asked for by a request, and not over NBD.
@@ -94,35 +84,5 @@ func (w *rangeWriter) compare(ctx context.Context, r api.ImageCompareRequest) er
 	return <-done
 }
 
-// compareWrite has the directory to itself from the comparison until the write has its
-// place, so that no other comes between. done is called once when it is logged, or not.
-func (w *writer) compareWrite(ctx context.Context, image *store.Image, offset uint64, want, data []byte, done func(error)) {
-	c := comparing(image, offset, want, data)
-	size := c.size()
-	if err := w.letIn(ctx, c.use(), size, 0, w.tail.Room); err != nil {
-		done(err)
-		return
-	}
-	err := w.pause() // everything before is logged, and so shown to readers
-	if err == nil {
-		if err = compare(image, offset, want); err == nil {
-			err = w.enqueueRun([]change{c}, size, new(atomic.Bool), done)
-		}
-		w.resume()
-	}
-	if err != nil {
-		w.tail.Return(size)
-		done(err)
-	}
-}
-
-func compare(image *store.Image, offset uint64, want []byte) error {
-	found := make([]byte, len(want))
-	if _, err := image.ReadAt(found, int64(offset)); err != nil {
-		return err
-	}
-	if !bytes.Equal(found, want) {
-		return fault.New(fault.VersionMismatch, "the image holds something else at %d", offset)
-	}
-	return nil
-}
+// useImage is [life.use], for those who write to images as a client would.
+type useImage func(ctx context.Context, image *store.Image, name string, readOnly bool) (*session, error)

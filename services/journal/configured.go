@@ -4,8 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"maps"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -15,7 +13,6 @@ import (
 	"tidemark/internal/base/wait"
 	"tidemark/internal/host"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/proto/rpc"
 	"tidemark/internal/stream/bus"
 )
 
@@ -178,39 +175,6 @@ func (l *life) configureWriter(ctx context.Context) error {
 			return nil
 		}
 	}
-}
-
-// describingSettings returns handlers that say of the journal how it is kept now: what they describe
-// it by is as the node was started.
-func (l *life) describingSettings(handlers []rpc.Handler) []rpc.Handler {
-	s, id := l.res, l.Dir.ID
-	handlers = rpc.Amended(handlers, api.HostSubject(id, api.JournalInfo), func(j *api.Journal) {
-		k, _ := s.keeping(id)
-		_, limit := l.Journal.Size()
-		j.BytesLimit, j.FrontLog = limit, l.front.describe()
-		j.FlushBytes, j.FlushEntries, j.FlushSeconds = uint64(k.group.FlushBytes), uint64(k.group.FlushEntries), k.group.FlushAge.Seconds()
-		j.Writethrough = k.group.WritethroughUntilFlush
-		j.LagBytes, j.LagSeconds = uint64(k.lag.Bytes), k.lag.Age.Seconds()
-		if k.set.At == 0 {
-			return
-		}
-		has := l.limit.state.Load()
-		j.Settling, j.LimitRefused = has.bytes != k.bytesMax, has.refused
-		// A site that is no peer any more is not waited for, nor is another one of its name.
-		k.set.NeverDisconnect = maps.Clone(k.set.NeverDisconnect)
-		maps.DeleteFunc(k.set.NeverDisconnect, func(site, _ string) bool { return !s.clients.Peers.Has(l.Dir.Name.Pool, site) })
-		set := api.JournalSettingsOf(k.set)
-		j.Set = &set
-	})
-	return rpc.Amended(handlers, api.HostSubject(id, api.JournalStatus), func(j *api.JournalState) {
-		k, _ := s.keeping(id)
-		clients := s.clients.Others(id)
-		for i := range j.Clients {
-			j.Clients[i].NeverDisconnect = slices.ContainsFunc(clients, func(f events.PositionCommitted) bool {
-				return f.Client == j.Clients[i].ID && k.waitsFor(f.Site)
-			})
-		}
-	})
 }
 
 // limitRetry is how long a journal is left with another limit than it should have when the log has no

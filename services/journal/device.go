@@ -221,3 +221,11 @@ func (s *session) toClient(done func(error)) func(error) {
 		done(err)
 	}
 }
+
+// changing notes that a session changes its image, and holds the answer of a change that is to be safe.
+func (s *session) changing(ctx context.Context, fua bool, done func(error)) func(error) {
+	if s.wrote.Store(true); fua {
+		return s.synchrony.hold(ctx, done)
+	}
+	return done
+}

@@ -3,8 +3,6 @@ package journal
 import (
 	"cmp"
 	"context"
-	"sync"
-	"sync/atomic"
 
 	"tidemark/internal/nbd"
 	"tidemark/internal/proto/rpc"
@@ -76,31 +74,3 @@ func (s *session) eachAllocated(ctx context.Context, f func(offset, end uint64, 
 	}
 	return nil
 }
-
-// underWay counts changes that are on their way to the log, so that many share a message.
-type underWay struct {
-	logging sync.WaitGroup
-	failure atomic.Pointer[error] // the first
-}
-
-// add returns what completes one more change.
-func (u *underWay) add() (done func(error)) {
-	u.logging.Add(1)
-	return func(err error) {
-		if err != nil {
-			u.failure.CompareAndSwap(nil, &err)
-		}
-		u.logging.Done()
-	}
-}
-
-func (u *underWay) wait() error {
-	u.logging.Wait()
-	if err := u.failure.Load(); err != nil {
-		return *err
-	}
-	return nil
-}
-
-// Failed reports whether a change has failed so far.
-func (u *underWay) Failed() bool { return u.failure.Load() != nil }

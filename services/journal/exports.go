@@ -1,12 +1,17 @@
 package journal
 
 import (
+	"cmp"
 	"context"
+	"slices"
+	"strings"
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/host"
 	"tidemark/internal/nbd"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/clienttable"
 	"tidemark/internal/store"
 )
 
@@ -106,4 +111,55 @@ func (l *life) openSnapshot(ctx context.Context, image *store.Image, name events
 		closed()
 	}
 	return e, err
+}
+
+// listSessions names the NBD clients of the directory's images and snapshots.
+func (l *life) listSessions(context.Context, api.Nothing) ([]api.Session, error) {
+	all := []api.Session{}
+	for _, key := range l.res.sessions.keys() {
+		if image, ok := l.Replica.Image(key.image); ok && key.client != "" {
+			all = append(all, api.Session{Image: image.Name(), Client: key.client})
+		}
+	}
+	for _, h := range store.Table(l.Replica).Holders(func(clienttable.Hold) bool { return true }) {
+		all = append(all, api.Session{Image: nameOf(l.Copy, clienttable.Subject{Image: h.Image}), Client: h.Name, Gateway: true})
+	}
+	slices.SortFunc(all, func(a, b api.Session) int {
+		return cmp.Or(strings.Compare(a.Image, b.Image), strings.Compare(a.Client, b.Client))
+	})
+	return all, nil
+}
+
+// use counts a client of an image in, and returns its handle on the content, in whichever journal that is.
+func (l *life) use(ctx context.Context, image *store.Image, name string, readOnly bool) (s *session, err error) {
+	closed := l.res.sessions.add(sessionKey{image: image.ID(), readOnly: readOnly, client: nbd.Client(ctx)}) // first: no move or job begins after it
+	switch err = l.jobs.admit(image.ID(), readOnly); {
+	case err != nil:
+	case l.local.moves(image.ID()):
+		err = errMoving(name)
+	case image.Local():
+		s, err = l.local.session(image.ID(), name, closed)
+	default:
+		s = l.mirrored(image, name, closed)
+	}
+	if err != nil {
+		closed()
+		return nil, err
+	}
+	return s, nil
+}
+
+// mirrored returns a handle on what an image holds in the directory's history.
+func (l *life) mirrored(image *store.Image, name string, onRelease func()) *session {
+	return newSession(sessionConfig{Name: name, Image: image, Copy: l.Copy, Writer: l.writer, Sync: l.synchrony, OnRelease: onRelease})
+}
+
+// openForClient opens an image for a gateway or a program.
+func (l *life) openForClient(ctx context.Context, image *store.Image, name string, readOnly bool) (nbd.Device, func(), error) {
+	s, err := l.use(ctx, image, name, readOnly)
+	if err != nil {
+		return nil, nil, err
+	}
+	s.Settled = l.operations.settled
+	return underLease(l.res.lease, s), s.release, nil
 }

@@ -3,7 +3,6 @@ package journal
 import (
 	"context"
 	"errors"
-	"slices"
 
 	"tidemark/internal/host"
 	"tidemark/internal/proto/api"
@@ -81,17 +80,3 @@ func (e *environment) forgetFront(c closed) error {
 }
 
 func frontLost(err error) bool { return errors.Is(err, ring.ErrLost) }
-
-// onlyChanges reports whether a batch has no entry of an operation, which must not count as logged before it is.
-func (b *openBatch) onlyChanges() bool {
-	return b.claim == "" && b.published == nil && !slices.ContainsFunc(b.completions, func(c completion) bool { return !c.ofChange })
-}
-
-// whenFlushed calls done once everything that was acknowledged survives power loss.
-func (w *writer) whenFlushed(done func(error)) {
-	if w.usesFront() {
-		w.front.WhenFlushed(w.tail.LastSequence(), done)
-	} else {
-		w.tail.WhenSafe(done)
-	}
-}

@@ -90,17 +90,6 @@ func (w *writer) pass(ctx context.Context, u diskspace.Use) error {
 	return nil
 }
 
-// awaitQuorum waits for as long as it takes, or until ctx or the writer ends: for work that nobody waits for. Then
-// the replica shows all that was left undecided, so that the work does not go on from an older state.
-func (o *operations) awaitQuorum(ctx context.Context) {
-	w := o.writer
-	for wait.Sleep(ctx, fullRetryTime) && w.open() {
-		if !w.shut() && o.alone(ctx, w.Drain) == nil {
-			return
-		}
-	}
-}
-
 // SetMastersOutage blocks changes because the directory's masters lack a quorum, or unblocks them if outage is nil.
 func (w *writer) SetMastersOutage(outage *want) {
 	switch previous := w.gate.masters.Swap(outage); {

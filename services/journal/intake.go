@@ -1,6 +1,7 @@
 package journal
 
 import (
+	"cmp"
 	"context"
 	"sync"
 	"time"
@@ -9,6 +10,7 @@ import (
 	"tidemark/internal/base/diskspace"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
+	"tidemark/internal/stream/bus"
 	"tidemark/services/journal/internal/notify"
 )
 
@@ -169,3 +171,29 @@ func (w *writer) watchRoom(ctx context.Context) error {
 		w.roomFor(diskspace.Data)
 	}
 }
+
+// awaitRoom returns when background work may add so many bytes to images, and [fault.NoSpace] if that takes too
+// long. wanted is asked meanwhile, and its error ends the wait. The directory does not count as full: its writers
+// still have room.
+func (w *writer) AwaitBackgroundSpace(ctx context.Context, disks *bus.Bus, bytes uint64, wanted func(context.Context) error) error {
+	for began := w.now(); ; {
+		full := disks.FitsBackground(bytes)
+		if full == nil {
+			return nil
+		}
+		if w.now().Sub(began) >= time.Duration(w.fullTime.Load())/backgroundPart {
+			return fault.New(fault.NoSpace, "there is no room to copy more: %s", cmp.Or(diskspace.FullDisk(full), full.Error()))
+		}
+		w.tail.Press()
+		if !wait.Sleep(ctx, fullRetryTime) {
+			return ctx.Err()
+		}
+		if err := wanted(ctx); err != nil {
+			return err
+		}
+	}
+}
+
+// backgroundPart is the part of Timeouts.Full for which background work waits for room: long enough for trims and
+// for histories to be cut, and so short that it gives back what it took before a writer's wait ends.
+const backgroundPart = 3

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"tidemark/events"
+	"tidemark/internal/base/diskspace"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/store"
@@ -261,4 +262,17 @@ func verdictOn(job store.Job, cause error, failures int) events.Event {
 		return events.JobChanged{Job: job.ID(), Paused: true, Bandwidth: job.Intent.Bandwidth, Code: string(code), Error: text}
 	}
 	return events.JobDecided{Job: job.ID(), Ending: events.JobFailed, Code: string(code), Error: text}
+}
+
+// giveBackCopies frees what a job has copied before it was cancelled or failed, so that the space is back when the
+// job has ended. What cannot be done now is left to compaction.
+func (w *worker) giveBackCopies(ctx context.Context) error {
+	disks := w.dir.Service.Bus
+	for more := true; more && disks.Room(diskspace.Recovery) == nil; {
+		var err error
+		if more, err = w.replica.Compactor().GiveBack(ctx); err != nil && ctx.Err() == nil {
+			w.dir.Log.Warn("what a job has copied is given back later", "error", err)
+		}
+	}
+	return ctx.Err()
 }

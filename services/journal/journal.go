@@ -20,6 +20,7 @@ import (
 	"tidemark/internal/mirror/peers"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
+	"tidemark/internal/store"
 	"tidemark/internal/stream/bus"
 	"tidemark/internal/stream/frontlog"
 	"tidemark/internal/stream/frontlog/ring"
@@ -261,3 +262,15 @@ func (s *Service) standings() []api.Standing {
 }
 
 func (s *Service) owns(id events.DirectoryID) bool { return s.directories.Get(id) != nil }
+
+// Servers implements [agent.Leasing].
+func (s *Service) Servers() lease.Servers { return s.deps.Servers }
+
+// Leased implements [agent.Leasing].
+func (s *Service) Leased(l *lease.Lease) { s.lease.Store(l) }
+
+// CheckCreation reports whether an image can be created so in a directory with room for it.
+// The error has the code [fault.Usage].
+func CheckCreation(r api.ImageCreateRequest) error {
+	return checkImage(r.Image, r.Size, cmp.Or(r.ObjectSize, store.ObjectSizeDefault))
+}

@@ -11,30 +11,6 @@ import (
 	"tidemark/internal/proto/rpc"
 )
 
-// journal is what the directory's journal is asked about.
-func (l *life) journal() *host.Journal {
-	deps := l.res.deps
-	settings, lag := deps.Settings, deps.Lag.For(deps.JournalBytesMax)
-	return &host.Journal{
-		Log: l.Journal,
-		Info: api.Journal{
-			Subject: events.JournalSubject(deps.Node.Site.Name, l.Dir.ID), Durability: deps.Durability,
-			BytesLimit: uint64(max(deps.JournalBytesMax, 0)),
-			FlushBytes: uint64(settings.FlushBytes), FlushSeconds: settings.FlushAge.Seconds(),
-			FlushEntries: uint64(settings.FlushEntries), Writethrough: settings.WritethroughUntilFlush,
-			InFlight: settings.MaxInFlight, PayloadBytes: uint64(settings.PayloadBytes),
-			LagBytes: uint64(lag.Bytes), LagSeconds: lag.Age.Seconds(),
-		},
-		Condition: func() host.Condition {
-			state, cause := l.state.condition()
-			return host.Condition{
-				State: string(state), Cause: cause, Head: l.Tail.Marks().Logged,
-				Clients: l.consumers(),
-			}
-		},
-	}
-}
-
 // journalHandlers answer what is said about the journal.
 func (l *life) journalHandlers() []rpc.Handler {
 	return []rpc.Handler{
@@ -130,21 +106,4 @@ func (l *life) reset(ctx context.Context, keeping *host.Keeping) error {
 		l.Dir.NoteAt("", events.JournalReset, l.claim.Load().Mark, "")
 	}
 	return err
-}
-
-// claimNext claims the tag that follows, behind everything that was placed, and returns
-// when it is safe.
-func (w *writer) claimNext(reason events.TagReason, above events.Tag) error {
-	done := make(chan error, 1)
-	w.mu.Lock()
-	w.awaitRewound()
-	err := w.failure
-	if err == nil {
-		err = w.roll(reason, above, completion{done: func(err error) { done <- err }, safe: true})
-	}
-	w.mu.Unlock()
-	if err != nil {
-		return err
-	}
-	return <-done
 }

@@ -7,12 +7,6 @@ import (
 	"tidemark/internal/nbd"
 )
 
-// Servers implements [agent.Leasing].
-func (s *Service) Servers() lease.Servers { return s.deps.Servers }
-
-// Leased implements [agent.Leasing].
-func (s *Service) Leased(l *lease.Lease) { s.lease.Store(l) }
-
 // leased is an export that answers nothing from this node's copy alone unless the lease is good afterwards: else
 // another node may own the directory, and have acknowledged writes that this one lacks. Writes need no lease, the
 // log refuses them.

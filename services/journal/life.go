@@ -367,3 +367,13 @@ func (l *life) amendHead(head *events.HeadAdvanced, _ time.Time) {
 }
 
 func (l *life) timeouts() *Timeouts { return &l.res.deps.Timeouts }
+
+// checkpointed announces a checkpoint. The next one does not wait long for a log without a quorum.
+func (l *life) checkpointed(ctx context.Context, mark events.Mark) error {
+	if l.res.dir.Left() {
+		return nil
+	}
+	ctx, cancel := l.res.briefly(ctx)
+	defer cancel()
+	return l.committed(ctx, mark)
+}

@@ -111,3 +111,20 @@ func (w *writer) roll(reason events.TagReason, above events.Tag, c completion) e
 	w.wake()
 	return nil
 }
+
+// claimNext claims the tag that follows, behind everything that was placed, and returns
+// when it is safe.
+func (w *writer) claimNext(reason events.TagReason, above events.Tag) error {
+	done := make(chan error, 1)
+	w.mu.Lock()
+	w.awaitRewound()
+	err := w.failure
+	if err == nil {
+		err = w.roll(reason, above, completion{done: func(err error) { done <- err }, safe: true})
+	}
+	w.mu.Unlock()
+	if err != nil {
+		return err
+	}
+	return <-done
+}

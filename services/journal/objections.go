@@ -3,6 +3,8 @@ package journal
 import (
 	"cmp"
 	"context"
+	"errors"
+	"fmt"
 	"slices"
 
 	"tidemark/events"
@@ -11,6 +13,7 @@ import (
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/clienttable"
 	"tidemark/internal/proto/rpc"
+	"tidemark/internal/status/hints"
 	"tidemark/internal/store"
 )
 
@@ -158,4 +161,51 @@ func (o *objections) sharable(intent events.Event) error {
 		return o.unheld(func(k sessionKey) bool { return k.writes(e.Image) })
 	}
 	return o.copy.Dir.Understood(events.RevisionShared, "the feature "+events.FeatureShared)
+}
+
+// findSubject returns the image of a subject, and the subject's name.
+func findSubject(l *host.Copy, s clienttable.Subject) (*store.Image, events.ImageName, error) {
+	image, ok := l.Replica.Image(s.Image)
+	if !ok {
+		return nil, events.ImageName{}, fault.New(fault.NotFound, "the image was removed")
+	}
+	name := events.ImageName{DirectoryName: l.Dir.Name, Image: image.Name()}
+	if s.Snapshot == 0 {
+		return image, name, nil
+	}
+	snapshots := image.Snapshots()
+	i := slices.IndexFunc(snapshots, func(info store.SnapshotInfo) bool { return info.ID == s.Snapshot })
+	if i < 0 {
+		return nil, name, fault.New(fault.NotFound, "the snapshot of %s was removed", name)
+	}
+	name.Snapshot = snapshots[i].Name
+	return image, name, nil
+}
+
+func nameOf(c *host.Copy, s clienttable.Subject) string {
+	_, name, _ := findSubject(c, s) // the table holds nothing on images that are gone
+	if name.Snapshot != "" {
+		return name.Image + "@" + name.Snapshot
+	}
+	return name.Image
+}
+
+// errHeld refuses something because of a client; what says what that does to an image.
+func errHeld(c *host.Copy, h clienttable.Holder, what string) error {
+	return fault.New(fault.Busy, "client %v (%s) %s: have it close the image, or end its right with `%s`", h.Client, h.Name,
+		fmt.Sprintf(what, nameOf(c, h.Subject)), hints.Command("client", "evict", c.Dir.Name.String(), h.Client.String()))
+}
+
+// refuse says which directory an error is about and keeps its code.
+func InDirectory(name events.DirectoryName, err error) error {
+	var coded *fault.Error
+	switch {
+	case err == nil:
+		return nil
+	case errors.As(err, &coded):
+		return fault.New(coded.Code, "%s: %w", name, err)
+	case errors.Is(err, store.ErrNotFound):
+		return fault.New(fault.NotFound, "%s: %w", name, err)
+	}
+	return fault.New(fault.Internal, "%s: %w", name, err)
 }

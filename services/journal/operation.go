@@ -363,3 +363,12 @@ func (o *operations) commits(ctx context.Context) error {
 		}
 	}
 }
+
+// everyImage is for an operation that calls in all leases.
+func everyImage(events.ImageID) bool { return true }
+
+// imageNamed is for one that calls in the lease of an image; all, if the name is empty.
+func imageNamed(r *store.Store, name string) func(events.ImageID) bool {
+	image, ok := r.Lookup(name)
+	return func(id events.ImageID) bool { return name == "" || ok && image.ID() == id }
+}

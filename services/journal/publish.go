@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"tidemark/events"
@@ -295,4 +296,25 @@ func (w *writer) drainFront(ctx context.Context) error {
 		return nil
 	}
 	return w.front.Drain(ctx)
+}
+
+// onlyChanges reports whether a batch has no entry of an operation, which must not count as logged before it is.
+func (b *openBatch) onlyChanges() bool {
+	return b.claim == "" && b.published == nil && !slices.ContainsFunc(b.completions, func(c completion) bool { return !c.ofChange })
+}
+
+// whenFlushed calls done once everything that was acknowledged survives power loss.
+func (w *writer) whenFlushed(done func(error)) {
+	if w.usesFront() {
+		w.front.WhenFlushed(w.tail.LastSequence(), done)
+	} else {
+		w.tail.WhenSafe(done)
+	}
+}
+
+// unapplied reports whether a mark is the end of a message that is logged and not applied yet.
+func (w *writer) unapplied(mark events.Mark) bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return slices.ContainsFunc(w.logged, func(b sealedBatch) bool { return b.batch.Ends().Same(mark) })
 }

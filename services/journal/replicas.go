@@ -169,3 +169,12 @@ func (l *life) lastSeen(client string, now time.Time) time.Time {
 	v, _ := l.roster.vitals(client, now)
 	return v.hearing(l.Heads.Journal().Heard(client)).heard
 }
+
+// hasAll reports whether a site follows the journal just now, and lacks nothing of it.
+func (l *life) hasAll(site string) bool {
+	d, safe := l.res, l.Tail.Marks().Safe.Position
+	return l.Heads.Journal().FeedsSite(site) &&
+		!slices.ContainsFunc(d.clients.Others(d.dir.ID), func(f events.PositionCommitted) bool {
+			return f.Site == site && f.State != events.ClientRemoved && f.Mark.Position < safe
+		})
+}

@@ -295,15 +295,6 @@ func (r *reception) before(ctx context.Context, op operation) (after func(), err
 	return r.rights.callIn(ctx, func(h clienttable.Holder) bool { return op.callsIn(h.Image) })
 }
 
-// everyImage is for an operation that calls in all leases.
-func everyImage(events.ImageID) bool { return true }
-
-// imageNamed is for one that calls in the lease of an image; all, if the name is empty.
-func imageNamed(r *store.Store, name string) func(events.ImageID) bool {
-	image, ok := r.Lookup(name)
-	return func(id events.ImageID) bool { return name == "" || ok && image.ID() == id }
-}
-
 // RecallConnected recalls the leases of all connected clients, until release is called.
 func (r *reception) RecallConnected(ctx context.Context) (release func(), err error) {
 	return r.rights.callIn(ctx, func(h clienttable.Holder) bool {

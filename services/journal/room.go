@@ -2,14 +2,11 @@ package journal
 
 import (
 	"context"
-	"fmt"
 	"time"
 
 	"tidemark/events"
-	"tidemark/internal/base/diskspace"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/host"
-	"tidemark/internal/proto/api"
 )
 
 const (
@@ -144,24 +141,6 @@ func (l *life) pressed() bool {
 	}
 	l.press = time.Now()
 	return true
-}
-
-// whyFull says for a person what writers wait for, and who can help: a disk is never the fault
-// of a client.
-func whyFull(why error, clients []api.Client) string {
-	if disk := diskspace.FullDisk(why); disk != "" {
-		return disk + "; writers wait"
-	}
-	last, behind := "", uint64(0)
-	for _, c := range clients[1:] { // the first is the copy here
-		if c.State == events.ClientConnected && c.Bytes > behind {
-			last, behind = c.ID, c.Bytes
-		}
-	}
-	if last == "" {
-		return "the journal is full: writers wait until it is trimmed"
-	}
-	return fmt.Sprintf("the journal is full: writers wait until %s, which is %s behind, has caught up or is removed", last, mebibytes(behind))
 }
 
 // nearlyFull reports whether a journal is nearly full: from four fifths of its bound on, and

@@ -79,3 +79,14 @@ func (o *operations) settle(ctx context.Context, started events.Position, intent
 		}
 	}
 }
+
+// awaitQuorum waits for as long as it takes, or until ctx or the writer ends: for work that nobody waits for. Then
+// the replica shows all that was left undecided, so that the work does not go on from an older state.
+func (o *operations) awaitQuorum(ctx context.Context) {
+	w := o.writer
+	for wait.Sleep(ctx, fullRetryTime) && w.open() {
+		if !w.shut() && o.alone(ctx, w.Drain) == nil {
+			return
+		}
+	}
+}

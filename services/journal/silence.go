@@ -86,6 +86,3 @@ func (w *writer) answerUndecided(under *openBatch) {
 		c.done(errUndecided)
 	}
 }
-
-// replicated reports whether the site's logs are kept by several servers.
-func (e *environment) replicated() bool { return e.deps.Bus.Replicas() > 1 }

@@ -123,3 +123,7 @@ func (h history) probe(s api.ClientStanding) (reply api.AttachReply, err error) 
 func lostBeyondReplay(last, floor uint64) string {
 	return fmt.Sprintf("the journal has lost its requests from %d on, and it has kept only those after %d", last+1, floor)
 }
+
+// forcedLead is 256 generations. A forced promotion skips them, since the lost primary may have claimed tags that
+// never arrived: a recovery takes the lower of two versions for the earlier.
+const forcedLead = 256 * (events.MaxSiteNumber + 1)

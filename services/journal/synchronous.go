@@ -148,14 +148,6 @@ func (s *synchrony) hold(ctx context.Context, done func(error)) func(error) {
 	}
 }
 
-// changing notes that a session changes its image, and holds the answer of a change that is to be safe.
-func (s *session) changing(ctx context.Context, fua bool, done func(error)) func(error) {
-	if s.wrote.Store(true); fua {
-		return s.synchrony.hold(ctx, done)
-	}
-	return done
-}
-
 // owe calls done when all that is safe here now is confirmed, or need not be.
 func (s *synchrony) owe(done func(error)) {
 	position := s.cfg.Tail.Marks().Safe.Position
@@ -178,23 +170,6 @@ func (s *synchrony) await(ctx context.Context) error {
 	done := make(chan error, 1)
 	s.hold(ctx, func(err error) { done <- err })(nil)
 	return <-done
-}
-
-// confirmed passes on how an operation ended, and for one that is done waits for another site. It does so after the
-// operation's turn, which may stop writers, and for a bounded time, because a person waits for the answer.
-func (d *directory) confirmed(ctx context.Context, err error) error {
-	d.mu.Lock()
-	l := d.life
-	d.mu.Unlock()
-	if err != nil || l == nil || !l.synchrony.on() {
-		return err
-	}
-	ctx, cancel := context.WithTimeout(ctx, d.deps.Timeouts.SiteAway+time.Second)
-	defer cancel()
-	if l.synchrony.await(ctx) != nil {
-		return fault.New(fault.Timeout, "it is done at this site, so do not repeat it, but no other site has confirmed it: %s", l.synchrony.why())
-	}
-	return nil
 }
 
 // remember keeps the end of a message that was applied.
@@ -250,13 +225,6 @@ func (s *synchrony) check(ctx context.Context, mark events.Mark) error {
 	}
 	_, err := applier.Find(ctx, s.cfg.Journal, mark)
 	return err
-}
-
-// unapplied reports whether a mark is the end of a message that is logged and not applied yet.
-func (w *writer) unapplied(mark events.Mark) bool {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return slices.ContainsFunc(w.logged, func(b sealedBatch) bool { return b.batch.Ends().Same(mark) })
 }
 
 // candidates returns the clients of the journal that would outlive this site.

@@ -132,15 +132,6 @@ func (w *watch) unfed(ctx context.Context, directories []*directory, peer events
 	return unfed
 }
 
-// hasAll reports whether a site follows the journal just now, and lacks nothing of it.
-func (l *life) hasAll(site string) bool {
-	d, safe := l.res, l.Tail.Marks().Safe.Position
-	return l.Heads.Journal().FeedsSite(site) &&
-		!slices.ContainsFunc(d.clients.Others(d.dir.ID), func(f events.PositionCommitted) bool {
-			return f.Site == site && f.State != events.ClientRemoved && f.Mark.Position < safe
-		})
-}
-
 // connect returns a connection to a peer; nil while there is none.
 func (w *watch) connect(peer events.PeerAdded) *nats.Conn {
 	if conn := w.conns[peer.URL]; conn != nil {

@@ -1,0 +1,49 @@
+package journal
+
+import (
+	"testing"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/diskspace"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/stream/bus"
+)
+
+// Discards and writes of one message: which of them wait for room is decided before they
+// have a place, so the one does not share the other's fate.
+func TestUseOfAChange(t *testing.T) {
+	for _, c := range []struct {
+		event events.Event
+		want  diskspace.Use
+	}{
+		{events.Written{}, diskspace.Data}, {events.Zeroed{}, diskspace.Data}, {events.Discarded{}, diskspace.Release},
+	} {
+		if got := (&change{event: c.event}).use(); got != c.want {
+			t.Errorf("%T: %d", c.event, got)
+		}
+	}
+}
+
+// A report of a full journal is taken back, also if room returned just before it was made.
+func TestLateReportOfAFullJournalEnds(t *testing.T) {
+	for _, use := range []diskspace.Use{diskspace.Data, diskspace.Release} {
+		w := &writer{now: time.Now}
+		var reported error
+		w.full = func(why error) {
+			if why != nil {
+				w.roomFor(diskspace.Data)
+			}
+			reported = why
+		}
+		if err := w.keepOut(t.Context(), use, 1, time.Now(), bus.ErrFull); fault.CodeOf(err) != fault.NoSpace {
+			t.Fatalf("use %d is not refused: %v", use, err)
+		}
+		if w.roomFor(diskspace.Data); reported != nil {
+			t.Errorf("use %d: still reported: %v", use, reported)
+		}
+		if later := time.Now().Add(time.Hour); !w.intake.keep(use, 1, later).Equal(later) {
+			t.Errorf("use %d: the next shortage counts from the last one", use)
+		}
+	}
+}
