@@ -7,56 +7,54 @@ import (
 )
 
 const (
-	// absenceGapMax is how much of the time between two looks counts at most: if it was more,
-	// this process stood still, or the log could not be reached.
-	absenceGapMax = 10 * time.Second
-	// absenceKept is how much may be counted before it is kept in POSITIONS, where the next
-	// life of the directory, or the next owner, goes on from it.
-	absenceKept = time.Hour
-	// absenceKeptPart bounds that where a client may be away for a short time only.
-	absenceKeptPart = 16
-	// returnTime is how long after an opening a client is waited for that is behind by too
-	// much already: it may be on its way, as after a power cut at both sites.
-	returnTime = 15 * time.Minute
+	// idleGapMax caps the time that counts between two checks. A longer gap means that this process was suspended or the
+	// log was unreachable.
+	idleGapMax = 10 * time.Second
+	// idleStoreInterval is how much idle time accumulates before it is stored in POSITIONS, from where the next opening or
+	// the next owner continues to count.
+	idleStoreInterval = time.Hour
+	// idleStoreDivisor shortens that interval to a fraction of the idle limit, if the limit is short.
+	idleStoreDivisor = 16
+	// returnGrace is how long after an opening the journal waits for a client that already lags too far. The client may be
+	// about to reconnect, as after a power cut at both sites.
+	returnGrace = 15 * time.Minute
 )
 
-// absence is for how long a client has committed nothing of what it lacks. No two wall clocks
-// are compared for it, nor one with what it said before: only time counts that went by while
-// this node held the directory and looked after its clients. Who is switched off and whose
-// line is down look the same from here.
-type absence struct {
-	mark    events.Mark // what the client said last, and when
+// idleClock measures how long a lagging client has committed nothing. It never compares wall-clock readings: only time
+// counts during which this node owned the directory and monitored its clients. It cannot distinguish a client that is
+// switched off from one whose link is down.
+type idleClock struct {
+	mark    events.Mark // with at, the client's last report
 	at      events.Instant
-	looked  time.Time // when it was counted last; the reading is monotonic
+	checked time.Time // time of the last count, with a monotonic reading
 	counted time.Duration
-	kept    time.Duration // of it
+	stored  time.Duration // the part of counted that is in POSITIONS
 }
 
-// count goes on counting at a moment; lacks says that the client has something to commit.
-func (a *absence) count(f events.PositionCommitted, lacks bool, now time.Time) {
+// count advances the clock to now. lacks reports whether the client has anything to commit.
+func (a *idleClock) count(f events.PositionCommitted, lacks bool, now time.Time) {
 	switch {
-	case a.looked.IsZero() || a.mark != f.Mark || a.at != f.At:
-		*a = absence{mark: f.Mark, at: f.At, counted: f.Idle, kept: f.Idle}
+	case a.checked.IsZero() || a.mark != f.Mark || a.at != f.At:
+		*a = idleClock{mark: f.Mark, at: f.At, counted: f.Idle, stored: f.Idle}
 	case !lacks:
 		a.counted = 0
 	default:
-		a.counted += min(now.Sub(a.looked), absenceGapMax)
+		a.counted += min(now.Sub(a.checked), idleGapMax)
 	}
-	a.looked = now
+	a.checked = now
 }
 
-// worthKeeping reports whether much was counted since it was kept last.
-func (a *absence) worthKeeping(limit time.Duration) bool {
-	step := absenceKept
+// worthStoring reports whether enough time has accumulated since it was last stored.
+func (a *idleClock) worthStoring(limit time.Duration) bool {
+	step := idleStoreInterval
 	if limit > 0 {
-		step = min(step, limit/absenceKeptPart)
+		step = min(step, limit/idleStoreDivisor)
 	}
-	return a.counted-a.kept >= step
+	return a.counted-a.stored >= step
 }
 
-// mayReturn reports whether a client that is too far behind is to be given time, because the
-// directory was opened so long ago only, and has written so many bytes since: as long as free
-// ones are left in the journal for as many again.
+// mayReturn reports whether a client that lags too far still gets time to reconnect. It does if the directory has been
+// open only briefly, and the journal has space for as many bytes again as were written since.
 func mayReturn(open time.Duration, written, held, bound uint64) bool {
-	return open < returnTime && (bound == 0 || written <= bound-min(held, bound))
+	return open < returnGrace && (bound == 0 || written <= bound-min(held, bound))
 }

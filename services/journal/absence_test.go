@@ -31,12 +31,12 @@ func TestAbsence(t *testing.T) {
 		{"away", said, said, true, look, 360, time.Hour},
 		{"away, and looked at often", said, said, true, look / 100, 36000, time.Hour},
 		{"it has all", said, said, false, look, 360, 0},
-		{"nobody looked for a month", said, said, true, 30 * day, 1, absenceGapMax},
+		{"nobody looked for a month", said, said, true, 30 * day, 1, idleGapMax},
 		{"an earlier owner has counted", kept, kept, true, look, 360, 2*day + time.Hour},
 		{"that is kept now", said, kept, true, look, 360, time.Hour},
 		{"it says something", kept, again, true, look, 1, 0},
 	} {
-		var a absence
+		var a idleClock
 		now := start
 		a.count(c.first, c.lacks, now)
 		for range c.looks {
@@ -62,7 +62,7 @@ func TestWhoMayReturn(t *testing.T) {
 		{"more: it would be full soon", time.Minute, 11, 90, 100, false},
 		{"beyond the bound", time.Minute, 1, 120, 100, false},
 		{"no bound", time.Minute, 1 << 60, 1 << 60, 0, true},
-		{"long ago", returnTime, 0, 0, 0, false},
+		{"long ago", returnGrace, 0, 0, 0, false},
 	} {
 		if got := mayReturn(c.open, c.written, c.held, c.bound); got != c.want {
 			t.Errorf("%s: %v", c.name, got)

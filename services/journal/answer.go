@@ -11,19 +11,19 @@ import (
 	"tidemark/internal/proto/rpc"
 )
 
-// copy is what is asked about without changing it.
-func (l *life) copy() host.Catalog {
+// catalog returns the read-only view of the directory that answers queries.
+func (l *openDirectory) catalog() host.Catalog {
 	c := l.Catalog()
-	c.Settled, c.Journal, c.Local = l.operations.settled, l.journal(), l.local.content
+	c.Settled, c.Journal, c.Local = l.operations.Settled, l.describeJournal(), l.local.content
 	c.CallIn = func(ctx context.Context) (func(), error) {
-		return l.reception.before(ctx, operation{callsIn: everyImage})
+		return l.clientServer.BeforeOperation(ctx, Operation{Recalls: EveryImage})
 	}
 	return c
 }
 
-// handlers answer the requests about the directory while it is ready.
-func (l *life) handlers() []rpc.Handler {
-	c := l.copy()
+// handlers returns the request handlers of a directory that is ready.
+func (l *openDirectory) handlers() []rpc.Handler {
+	c := l.catalog()
 	handlers := c.Handlers()
 	handlers = append(handlers, l.imageHandlers(c)...)
 	handlers = append(handlers, l.snapshotHandlers(c)...)
@@ -34,8 +34,8 @@ func (l *life) handlers() []rpc.Handler {
 	return append(handlers, l.journalHandlers()...)
 }
 
-// on makes a handler of a function that changes the directory. show describes the result.
-func on[Request, Reply any](l *life, request string, change func(context.Context, Request) error, show func(Request) (Reply, error)) rpc.Handler {
+// onChange returns a handler for a function that changes the directory. show builds the reply.
+func onChange[Request, Reply any](l *openDirectory, request string, change func(context.Context, Request) error, show func(Request) (Reply, error)) rpc.Handler {
 	return rpc.On(api.HostSubject(l.Dir.ID, request), func(ctx context.Context, r Request) (Reply, error) {
 		var none Reply
 		if err := l.state.confirmed(ctx, change(ctx, r)); err != nil {
@@ -45,43 +45,41 @@ func on[Request, Reply any](l *life, request string, change func(context.Context
 	})
 }
 
-// onLong is on for a change of an image that may take long.
-func onLong[Request any](l *life, request string, change func(context.Context, Request, func(rpc.Progress)) error, show func(Request) (api.Image, error)) rpc.Handler {
-	return rpc.OnLong(api.HostSubject(l.Dir.ID, request), func(ctx context.Context, r Request, tell func(rpc.Progress)) (api.Image, error) {
-		if err := l.state.confirmed(ctx, change(ctx, r, tell)); err != nil {
+// onLong is [onChange] for a long-running change of an image.
+func onLong[Request any](l *openDirectory, request string, change func(context.Context, Request, func(rpc.Progress)) error, show func(Request) (api.Image, error)) rpc.Handler {
+	return rpc.OnLong(api.HostSubject(l.Dir.ID, request), func(ctx context.Context, r Request, progress func(rpc.Progress)) (api.Image, error) {
+		if err := l.state.confirmed(ctx, change(ctx, r, progress)); err != nil {
 			return api.Image{}, l.res.refuse(err)
 		}
 		return show(r)
 	})
 }
 
-func nothing[Request any](Request) (api.Nothing, error) { return api.Nothing{}, nil }
+func noReply[Request any](Request) (api.Nothing, error) { return api.Nothing{}, nil }
 
-// imageHandlers answer what is said about images.
-func (l *life) imageHandlers(c host.Catalog) []rpc.Handler {
+func (l *openDirectory) imageHandlers(c host.Catalog) []rpc.Handler {
 	return []rpc.Handler{
-		on(l, api.ImageCreate, l.images.create, func(r api.ImageCreateRequest) (api.Image, error) { return c.Image(r.Image) }),
-		on(l, api.ImageResize, l.images.resize, func(r api.ImageResizeRequest) (api.Image, error) { return c.Image(r.Image) }),
-		on(l, api.ImageRemove, l.images.remove, nothing),
-		on(l, api.ImageRename, l.images.rename, func(r api.ImageNameRequest) (api.Image, error) { return c.Image(r.NewName) }),
-		on(l, api.ImageLink, l.images.link, func(r api.ImageNameRequest) (api.Image, error) { return c.Image(r.Image) }),
-		on(l, api.ImageClone, l.images.clone, func(r api.ImageCloneRequest) (api.Image, error) { return c.Image(r.NewName) }),
-		on(l, api.ImageFill, l.ranges.fill, nothing),
-		on(l, api.ImageCompare, l.ranges.compare, nothing),
-		on(l, api.MetadataSet, l.images.setMetadata, nothing),
-		on(l, api.MetadataUnset, l.images.unsetMetadata, nothing),
+		onChange(l, api.ImageCreate, l.images.Create, func(r api.ImageCreateRequest) (api.Image, error) { return c.Image(r.Image) }),
+		onChange(l, api.ImageResize, l.images.Resize, func(r api.ImageResizeRequest) (api.Image, error) { return c.Image(r.Image) }),
+		onChange(l, api.ImageRemove, l.images.Remove, noReply),
+		onChange(l, api.ImageRename, l.images.Rename, func(r api.ImageNameRequest) (api.Image, error) { return c.Image(r.NewName) }),
+		onChange(l, api.ImageLink, l.images.Link, func(r api.ImageNameRequest) (api.Image, error) { return c.Image(r.Image) }),
+		onChange(l, api.ImageClone, l.images.Clone, func(r api.ImageCloneRequest) (api.Image, error) { return c.Image(r.NewName) }),
+		onChange(l, api.ImageFill, l.ranges.Fill, noReply),
+		onChange(l, api.ImageCompare, l.ranges.Compare, noReply),
+		onChange(l, api.MetadataSet, l.images.SetMetadata, noReply),
+		onChange(l, api.MetadataUnset, l.images.UnsetMetadata, noReply),
 		rpc.OnLong(api.HostSubject(l.Dir.ID, api.ImageRepair),
-			func(ctx context.Context, r api.ImageRequest, tell func(rpc.Progress)) (api.Repaired, error) {
-				repaired, err := l.repairImage(ctx, r, tell)
+			func(ctx context.Context, r api.ImageRequest, progress func(rpc.Progress)) (api.Repaired, error) {
+				repaired, err := l.repairImage(ctx, r, progress)
 				return repaired, l.res.refuse(err)
 			}),
 		onLong(l, api.ImageFlatten, l.flatten, func(r api.ImageRequest) (api.Image, error) { return c.Image(r.Image) }),
-		onLong(l, api.ImageFeature, l.images.changeFeature, func(r api.ImageFeatureRequest) (api.Image, error) { return c.Image(r.Image) }),
+		onLong(l, api.ImageFeature, l.images.ChangeFeature, func(r api.ImageFeatureRequest) (api.Image, error) { return c.Image(r.Image) }),
 	}
 }
 
-// snapshotHandlers answer what is said about snapshots.
-func (l *life) snapshotHandlers(c host.Catalog) []rpc.Handler {
+func (l *openDirectory) snapshotHandlers(c host.Catalog) []rpc.Handler {
 	shown := func(ctx context.Context, r api.SnapRequest, change func(context.Context, api.SnapRequest) ([]string, error), name string) (api.Snapshot, error) {
 		images, err := change(ctx, r)
 		if err = l.state.confirmed(ctx, err); err != nil {
@@ -91,46 +89,44 @@ func (l *life) snapshotHandlers(c host.Catalog) []rpc.Handler {
 	}
 	id := l.Dir.ID
 	return []rpc.Handler{
-		asked(l, api.SnapCreate, l.snapshots.create),
-		on(l, api.SnapRemove, l.snapshots.remove, nothing),
-		on(l, api.SnapRollback, l.snapshots.rollback, nothing),
-		on(l, api.SnapLimit, l.snapshots.limit, nothing),
+		onChangeWithReply(l, api.SnapCreate, l.snapshots.Create),
+		onChange(l, api.SnapRemove, l.snapshots.Remove, noReply),
+		onChange(l, api.SnapRollback, l.snapshots.Rollback, noReply),
+		onChange(l, api.SnapLimit, l.snapshots.Limit, noReply),
 		rpc.On(api.HostSubject(id, api.SnapProtect), func(ctx context.Context, r api.SnapRequest) (api.Snapshot, error) {
-			return shown(ctx, r, l.snapshots.protect, r.Snapshot)
+			return shown(ctx, r, l.snapshots.Protect, r.Snapshot)
 		}),
 		rpc.On(api.HostSubject(id, api.SnapUnprotect), func(ctx context.Context, r api.SnapRequest) (api.Snapshot, error) {
-			return shown(ctx, r, l.snapshots.unprotect, r.Snapshot)
+			return shown(ctx, r, l.snapshots.Unprotect, r.Snapshot)
 		}),
 		rpc.On(api.HostSubject(id, api.SnapRename), func(ctx context.Context, r api.SnapRenameRequest) (api.Snapshot, error) {
 			rename := func(ctx context.Context, from api.SnapRequest) ([]string, error) {
-				return l.snapshots.rename(ctx, from, r.NewName)
+				return l.snapshots.Rename(ctx, from, r.NewName)
 			}
 			return shown(ctx, api.SnapRequest{Image: r.Image, Snapshot: r.Snapshot}, rename, r.NewName)
 		}),
 	}
 }
 
-// asked makes a handler of a function that changes the directory and describes the result itself.
-func asked[Request, Reply any](l *life, request string, f func(context.Context, Request) (Reply, error)) rpc.Handler {
+// onChangeWithReply is [onChange] for a function that builds its own reply.
+func onChangeWithReply[Request, Reply any](l *openDirectory, request string, f func(context.Context, Request) (Reply, error)) rpc.Handler {
 	return rpc.On(api.HostSubject(l.Dir.ID, request), func(ctx context.Context, r Request) (Reply, error) {
 		reply, err := f(ctx, r)
 		return reply, l.res.refuse(l.state.confirmed(ctx, err))
 	})
 }
 
-// handlers answer what is said about jobs.
-func (l *life) jobHandlers() []rpc.Handler {
-	js := l.jobs
-	return append(js.served().Handlers(), asked(l, api.ImageCommit, js.commit), asked(l, api.ImagePull, js.pull), asked(l, api.PastRestore, js.restore))
+func (l *openDirectory) jobHandlers() []rpc.Handler {
+	m := l.jobs
+	return append(m.API().Handlers(), onChangeWithReply(l, api.ImageCommit, m.Commit), onChangeWithReply(l, api.ImagePull, m.Pull), onChangeWithReply(l, api.PastRestore, m.Restore))
 }
 
-// handlers answer what is said about the past.
-func (l *life) historyHandlers(c host.Catalog) []rpc.Handler {
-	o := l.past
+func (l *openDirectory) historyHandlers(c host.Catalog) []rpc.Handler {
+	o := l.history
 	unmark := func(ctx context.Context, r api.MarkRequest) (api.Nothing, error) {
 		return api.Nothing{}, o.unmark(ctx, r)
 	}
-	return append(o.past.Handlers(c), asked(l, api.PastSet, o.set), asked(l, api.MarkSet, o.mark), asked(l, api.MarkRemove, unmark))
+	return append(o.past.Handlers(c), onChangeWithReply(l, api.PastSet, o.set), onChangeWithReply(l, api.MarkSet, o.mark), onChangeWithReply(l, api.MarkRemove, unmark))
 }
 
 // shownSnapshot describes one snapshot.
@@ -147,59 +143,60 @@ func shownSnapshot(c host.Catalog, image, name string) (api.Snapshot, error) {
 	return api.Snapshot{}, fault.New(fault.NotFound, "image %q has no snapshot %q any more", image, name)
 }
 
-// sourceHandlers let followers copy and follow the directory.
-func (l *life) sourceHandlers(reason events.TagReason) []rpc.Handler {
-	source := l.Source(func() bool { return reason != events.TagLost || l.claimed() }) // everything was replayed before
-	source.Heard = l.roster.hear
-	confirm := rpc.On(api.HostSubject(l.Dir.ID, api.SyncConfirm), l.synchrony.confirm)
+// sourceHandlers returns the handlers through which followers copy and follow the directory.
+func (l *openDirectory) sourceHandlers(reason events.TagReason) []rpc.Handler {
+	source := l.Source(func() bool { return reason != events.TagLost || l.claimed() }) // the whole log has been replayed by now
+	source.Heard = l.roster.recordContact
+	confirm := rpc.On(api.HostSubject(l.Dir.ID, api.SyncConfirm), l.syncMirror.Confirm)
 	return append(append(source.Handlers(), confirm), l.Reports().Handlers()...)
 }
 
 // flatten copies into a clone the data that it still reads from its parent, and then detaches it. It runs as a job,
 // unless a known copy is too old to read the entries of jobs.
-func (l *life) flatten(ctx context.Context, r api.ImageRequest, tell func(rpc.Progress)) error {
+func (l *openDirectory) flatten(ctx context.Context, r api.ImageRequest, progress func(rpc.Progress)) error {
 	if l.Dir.Understood(events.RevisionJobs, "jobs") == nil {
-		return l.jobs.flatten(ctx, r, tell)
+		return l.jobs.Flatten(ctx, r, progress)
 	}
-	return l.images.flatten(ctx, r, tell)
+	return l.images.FlattenWithoutJob(ctx, r, progress)
 }
 
 // importEvents answers [api.JournalImport].
-func (l *life) importEvents(ctx context.Context, r api.JournalImportRequest) (api.JournalImportReply, error) {
-	if err := l.reception.AwaitRecovery(ctx); err != nil {
+func (l *openDirectory) importEvents(ctx context.Context, r api.JournalImportRequest) (api.JournalImportReply, error) {
+	if err := l.clientServer.AwaitRecovery(ctx); err != nil {
 		return api.JournalImportReply{}, err
 	}
 	return l.operations.Import(ctx, r.Entries, ImportConfig{
-		Local: l.local, Check: func() error { return l.jobs.vacant("import") }, Begin: l.state.importing,
+		Local: l.local, Check: func() error { return l.jobs.CheckNoJob("import") }, Begin: l.state.beginImport,
 	})
 }
 
 func (d *dirResources) refuse(err error) error { return InDirectory(d.dir.Name, err) }
 
-// handlers answer what operators say about clients.
-func (l *life) clientHandlers() []rpc.Handler {
-	r := l.reception
-	list := func(context.Context, api.Nothing) ([]api.KnownClient, error) { return r.list(), nil }
+// clientHandlers returns the handlers of operators' requests about gateways and programs.
+func (l *openDirectory) clientHandlers() []rpc.Handler {
+	r := l.clientServer
+	list := func(context.Context, api.Nothing) ([]api.KnownClient, error) { return r.List(), nil }
 	return []rpc.Handler{
 		rpc.On(api.HostSubject(l.Dir.ID, api.ClientList), list),
-		asked(l, api.ClientEvict, r.evict), asked(l, api.ClientClear, r.clear), asked(l, api.ClientSet, r.set),
-		asked(l, api.ClientHandOver, r.handOver), asked(l, api.ClientClearImage, r.clearImage),
+		onChangeWithReply(l, api.ClientEvict, r.Evict), onChangeWithReply(l, api.ClientClear, r.Clear), onChangeWithReply(l, api.ClientSet, r.Configure),
+		onChangeWithReply(l, api.ClientHandOver, r.HandOver), onChangeWithReply(l, api.ClientClearImage, r.ClearImage),
 	}
 }
 
-// confirmed passes on how an operation ended, and for one that is done waits for another site. It does so after the
-// operation's turn, which may stop writers, and for a bounded time, because a person waits for the answer.
+// confirmed returns the error of a failed operation. After a successful one, it waits for another site to confirm it.
+// It runs outside the operation lock, under which writers may be paused, and with a timeout, because a person waits for
+// the reply.
 func (d *directory) confirmed(ctx context.Context, err error) error {
 	d.mu.Lock()
-	l := d.life
+	l := d.opened
 	d.mu.Unlock()
-	if err != nil || l == nil || !l.synchrony.on() {
+	if err != nil || l == nil || !l.syncMirror.Enabled() {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, d.deps.Timeouts.SiteAway+time.Second)
 	defer cancel()
-	if l.synchrony.await(ctx) != nil {
-		return fault.New(fault.Timeout, "it is done at this site, so do not repeat it, but no other site has confirmed it: %s", l.synchrony.why())
+	if l.syncMirror.Await(ctx) != nil {
+		return fault.New(fault.Timeout, "it is done at this site, so do not repeat it, but no other site has confirmed it: %s", l.syncMirror.Explain())
 	}
 	return nil
 }

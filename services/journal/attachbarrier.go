@@ -14,41 +14,41 @@ import (
 	"tidemark/internal/store"
 )
 
-// passBarrier carries out a request that is no change of data, and answers when it is safe.
-func (a *attachment) passBarrier(ctx context.Context, e events.Entry) {
-	r := a.reception
-	err := a.carryOut(ctx, e)
-	if e.Version != 0 && (refuses(err) || fault.CodeOf(err) == fault.Denied) {
+// runBarrier executes a request that is not a change of data, and replies when it is safe.
+func (a *clientConn) runBarrier(ctx context.Context, e events.Entry) {
+	r := a.server
+	err := a.executeBarrier(ctx, e)
+	if e.Version != 0 && (isRefusal(err) || fault.CodeOf(err) == fault.Denied) {
 		var about clienttable.Subject
 		if e.Notice != nil {
 			about = clienttable.Subject{Image: e.Notice.Image, Snapshot: e.Notice.Snapshot}
 		}
 		text := fmt.Sprintf("request %d, first carried out at %v, is refused: %v", e.Request.Number, e.Version, err)
 		e.Request.Refused = true
-		err = r.alone(ctx, func(context.Context) error { return a.noteRefusal(about, text, e.Request) })
+		err = r.withLock(ctx, func(context.Context) error { return a.logRefusal(about, text, e.Request) })
 	}
 	if err == nil {
-		r.sweep(ctx)
+		r.removeOrphans(ctx)
 	}
 	c := r.table.Get(a.id)
 	if err == nil && (c == nil || c.Last != e.Request.Number) {
-		err = errClosed // it was cleared meanwhile
+		err = ErrClosed // the client was cleared meanwhile
 	}
 	a.barrier.Store(false)
 	if err != nil {
-		a.fail(e.Request.Number, InDirectory(r.cfg.Dir.Name, err), true)
+		a.sendFailed(e.Request.Number, InDirectory(r.cfg.Dir.Name, err), true)
 		return
 	}
 	if e.Notice != nil && e.Notice.Mode == events.Caching {
-		r.rights.tell(a) // first, so that the writes which wait for this find the lease
+		r.rights.sendLeases(a) // before the reply, so that the writes that wait for it find the lease
 	}
-	a.done(c.Outcomes[len(c.Outcomes)-1], c.Position, true)
+	a.sendDone(c.Outcomes[len(c.Outcomes)-1], c.Position, true)
 }
 
-func (a *attachment) carryOut(ctx context.Context, e events.Entry) error {
-	r := a.reception
+func (a *clientConn) executeBarrier(ctx context.Context, e events.Entry) error {
+	r := a.server
 	if e.Version != 0 {
-		if err := r.replayable(e); err != nil {
+		if err := r.checkReplayVersion(e); err != nil {
 			return err
 		}
 		if c := r.table.Get(a.id); c != nil && c.Evicted && c.EvictedAt >= r.history().ancestry(e.Version) &&
@@ -57,21 +57,21 @@ func (a *attachment) carryOut(ctx context.Context, e events.Entry) error {
 		}
 	}
 	if e.Notice != nil {
-		return r.alone(ctx, func(life context.Context) error { return a.hold(life, e) })
+		return r.withLock(ctx, func(openCtx context.Context) error { return a.hold(openCtx, e) })
 	}
 	l := &r.cfg
-	asked := e // an orphan gives it a notice
-	op := operation{isolation: sharing, recovers: e.Version != 0, client: &asked}
-	op.intend = func() (events.Event, error) {
-		intent, err := a.intend(&asked)
+	request := e // unlink adds a notice if it creates an orphan
+	op := Operation{Isolation: Shared, Recovers: e.Version != 0, Client: &request}
+	op.Intend = func() (events.Event, error) {
+		intent, err := a.intend(&request)
 		switch {
 		case err != nil:
 			return intent, err
-		case !op.recovers:
-			return intent, r.unforeseen(asked, op.destroys)
+		case !op.Recovers:
+			return intent, r.checkNotShrinking(request, op.Destroys)
 		}
-		if err = r.unwritten(intent, &asked); err == nil && op.frees {
-			err = a.vacate(intent, asked)
+		if err = r.checkNoLaterWrites(intent, &request); err == nil && op.Frees {
+			err = a.endHoldsForReplay(intent, request)
 		}
 		return intent, err
 	}
@@ -79,24 +79,25 @@ func (a *attachment) carryOut(ctx context.Context, e events.Entry) error {
 	case events.ImageResized:
 		image, ok := l.Replica.Image(intent.Image)
 		shrinks := ok && intent.Size < image.Size()
-		op.isolation, op.destroys, op.frees = excluding, shrinks, shrinks
+		op.Isolation, op.Destroys, op.Frees = Exclusive, shrinks, shrinks
 	case events.ImageUnlinked:
-		op.isolation, op.destroys, op.frees = excluding, true, true
+		op.Isolation, op.Destroys, op.Frees = Exclusive, true, true
 	case events.SnapshotsCreated:
-		op.isolation = ordering
-		op.callsIn = func(id events.ImageID) bool { return intent.Group || slices.Contains(intent.Images, id) }
+		op.Isolation = Ordered
+		op.Recalls = func(id events.ImageID) bool { return intent.Group || slices.Contains(intent.Images, id) }
 	}
-	if _, err := l.Ops.run(ctx, op); err != nil {
+	if _, err := l.Ops.Run(ctx, op); err != nil {
 		return err
 	}
-	if err := l.Ops.settled(ctx); err != nil || op.recovers {
+	if err := l.Ops.Settled(ctx); err != nil || op.Recovers {
 		return err
 	}
 	return l.Confirmed(ctx, nil)
 }
 
-// unforeseen refuses a resizing that has become a shrinking on its way. It is called in the operation's turn.
-func (r *reception) unforeseen(e events.Entry, destroys bool) error {
+// checkNotShrinking refuses a resize that would shrink the image only because the image has grown since the client sent
+// the request. The caller holds the operation lock.
+func (r *Server) checkNotShrinking(e events.Entry, destroys bool) error {
 	f, _ := e.Event.(events.ImageResized)
 	if image, ok := r.cfg.Replica.Image(f.Image); ok && f.Size < image.Size() && (!destroys || len(e.Before) > 0 && e.Before[0] != image.Version()) {
 		return fault.New(fault.Busy, "image %q has grown meanwhile, and would shrink from %d to %d bytes", image.Name(), image.Size(), f.Size)
@@ -104,13 +105,13 @@ func (r *reception) unforeseen(e events.Entry, destroys bool) error {
 	return nil
 }
 
-// unwritten refuses the replay of an operation that would destroy or freeze what was written after it. The version
-// of an image does not tell: writes leave it alone. It is called in the operation's turn.
-func (r *reception) unwritten(intent events.Event, e *events.Entry) error {
+// checkNoLaterWrites refuses to replay an operation that would destroy or snapshot data written after it. The image's
+// version cannot show that, because writes do not change it. The caller holds the operation lock.
+func (r *Server) checkNoLaterWrites(intent events.Event, e *events.Entry) error {
 	l := &r.cfg
 	for _, id := range store.ImagesOf(intent) {
 		image, ok := l.Replica.Image(id)
-		takes := e.Notice != nil // it makes an orphan
+		takes := e.Notice != nil // it creates an orphan
 		switch f := intent.(type) {
 		case events.ImageRemoved, events.SnapshotsCreated:
 			takes = true
@@ -130,81 +131,82 @@ func (r *reception) unwritten(intent events.Event, e *events.Entry) error {
 	return nil
 }
 
-// vacate is [attachment.endAgain] for a removal or a shrinking that is about to be replayed.
-func (a *attachment) vacate(intent events.Event, e events.Entry) error {
+// endHoldsForReplay calls [clientConn.endOlderHolds] for a removal or a shrink that is about to be replayed.
+func (a *clientConn) endHoldsForReplay(intent events.Event, e events.Entry) error {
 	switch intent.(type) {
 	case events.ImageRemoved, events.ImageResized:
-		if before, err := a.reception.cfg.Replica.Check(intent); err == nil && slices.Equal(before, e.Before) {
-			return a.endAgain(store.ImagesOf(intent)[0], e.Version, events.Reading, events.Unheld)
+		if before, err := a.server.cfg.Replica.Check(intent); err == nil && slices.Equal(before, e.Before) {
+			return a.endOlderHolds(store.ImagesOf(intent)[0], e.Version, events.Reading, events.Unheld)
 		}
 	}
 	return nil
 }
 
-// intend decides what a client's operation makes true. Numbers for what is new are given here.
-func (a *attachment) intend(e *events.Entry) (events.Event, error) {
-	r := a.reception.cfg.Replica
+// intend returns the intent of a client's operation. It assigns the IDs of new images and snapshots.
+func (a *clientConn) intend(e *events.Entry) (events.Event, error) {
+	r := a.server.cfg.Replica
 	switch f := e.Event.(type) {
-	case events.ImageCreated: // a replay keeps its number while that is free
-		if next := r.NextImageID(); e.Version == 0 || f.Image < next || f.Image > next+imagesInDirectory {
+	case events.ImageCreated: // a replay keeps its ID if that is still free
+		if next := r.NextImageID(); e.Version == 0 || f.Image < next || f.Image > next+ImagesMax {
 			f.Image = next
 		}
 		f.ObjectSize = cmp.Or(f.ObjectSize, store.ObjectSizeDefault)
-		return f, cmp.Or(checkImage(f.Name, f.Size, f.ObjectSize), roomForName(r, f.Name))
+		return f, cmp.Or(CheckImage(f.Name, f.Size, f.ObjectSize), CheckNewName(r, f.Name))
 	case events.ImageResized:
-		return f, checkSize(f.Size)
+		return f, CheckSize(f.Size)
 	case events.ImageRenamed:
-		return f, distinctImage(r, f.To, f.Image)
+		return f, CheckDistinctName(r, f.To, f.Image)
 	case events.ImageLinked:
-		return f, distinctImage(r, f.Name, 0)
+		return f, CheckDistinctName(r, f.Name, 0)
 	case events.ImageUnlinked:
 		return a.unlink(e, f), nil
 	case events.SnapshotsCreated:
 		name := ""
 		if !f.Group && len(f.Images) == 1 {
-			image, _, err := findSubject(a.reception.cfg.Copy, clienttable.Subject{Image: f.Images[0]})
+			image, _, err := FindSubject(a.server.cfg.Copy, clienttable.Subject{Image: f.Images[0]})
 			if err != nil {
 				return nil, err
 			}
 			name = image.Name()
 		}
-		intent, _, err := a.reception.cfg.Snapshots.intend(name, f.Name)
-		return intent, cmp.Or(checkName(f.Name), err)
+		intent, _, err := a.server.cfg.Snapshots.Intend(name, f.Name)
+		return intent, cmp.Or(CheckName(f.Name), err)
 	}
 	return nil, fault.New(fault.Usage, "a client cannot ask for %T", e.Event)
 }
 
-// orphanEnding ends the name of an image that was removed by a client which still has it open.
-func orphanEnding(id events.ImageID) string { return ".orphan-" + strconv.Itoa(int(id)) }
+// orphanSuffix returns the name suffix of an orphan: an image that a client has removed but still has open.
+func orphanSuffix(id events.ImageID) string { return ".orphan-" + strconv.Itoa(int(id)) }
 
-// unlink decides what it means to take a name away. An image that only this client has open stays as an orphan.
-func (a *attachment) unlink(e *events.Entry, f events.ImageUnlinked) events.Event {
-	l := &a.reception.cfg
+// unlink returns the intent for removing one name of an image. Removing the last name removes the image, unless only
+// this client has it open: then it becomes an orphan.
+func (a *clientConn) unlink(e *events.Entry, f events.ImageUnlinked) events.Event {
+	l := &a.server.cfg
 	image, ok := l.Replica.Image(f.Image)
 	if !ok || !slices.Equal(image.Names(), []string{f.Name}) {
 		return f
 	}
-	open := l.Sessions.count(func(k sessionKey) bool { return k.image == f.Image })
-	holders := a.reception.table.Holders(func(h clienttable.Hold) bool { return h.Image == f.Image })
+	open := l.Sessions.Count(func(k SessionKey) bool { return k.Image == f.Image })
+	holders := a.server.table.Holders(func(h clienttable.Hold) bool { return h.Image == f.Image })
 	if open != 1 || len(holders) != 1 || holders[0].Client != a.id || len(image.Snapshots()) > 0 {
 		return events.ImageRemoved{Image: f.Image}
 	}
 	e.Notice = &events.Notice{What: events.ImageOrphaned, Client: a.id, Image: f.Image}
-	return events.ImageRenamed{Image: f.Image, From: f.Name, To: events.DeriveName(f.Name, orphanEnding(f.Image))}
+	return events.ImageRenamed{Image: f.Image, From: f.Name, To: events.DeriveName(f.Name, orphanSuffix(f.Image))}
 }
 
-// sweep removes the orphans that nobody holds any more. One that was given another name is spared.
-func (r *reception) sweep(ctx context.Context) {
+// removeOrphans removes the orphans that no client holds any more, except those that were given another name.
+func (r *Server) removeOrphans(ctx context.Context) {
 	l := &r.cfg
 	for _, id := range r.table.Orphans() {
 		image, ok := l.Replica.Image(id)
-		if !ok || len(image.Names()) > 1 || !strings.HasSuffix(image.Name(), orphanEnding(id)) ||
+		if !ok || len(image.Names()) > 1 || !strings.HasSuffix(image.Name(), orphanSuffix(id)) ||
 			len(r.table.Holders(func(h clienttable.Hold) bool { return h.Image == id })) > 0 {
 			continue
 		}
-		op := operation{isolation: excluding, destroys: true, frees: true, recovers: true}
-		op.intend = func() (events.Event, error) { return events.ImageRemoved{Image: id}, nil }
-		if _, err := l.Ops.run(ctx, op); err != nil && ctx.Err() == nil {
+		op := Operation{Isolation: Exclusive, Destroys: true, Frees: true, Recovers: true}
+		op.Intend = func() (events.Event, error) { return events.ImageRemoved{Image: id}, nil }
+		if _, err := l.Ops.Run(ctx, op); err != nil && ctx.Err() == nil {
 			l.Dir.Log.Warn("an orphan cannot be removed yet", "image", image.Name(), "error", err)
 		}
 	}

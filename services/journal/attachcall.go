@@ -16,21 +16,21 @@ import (
 	"tidemark/internal/store"
 )
 
-// extentsMax bounds the extents of one answer: the client asks on from there.
+// extentsMax bounds the extents in one reply. The client requests the rest.
 const extentsMax = 8192
 
 //nolint:gochecknoglobals // memory that belongs to nobody
 var readBuffers = sync.Pool{New: func() any { return new([]byte) }}
 
-// call begins to answer a call. An error ends the pipe.
-func (a *attachment) call(ctx context.Context, body []byte) error {
+// call starts to answer a call. An error ends the connection.
+func (a *clientConn) call(ctx context.Context, body []byte) error {
 	c, err := clientproto.DecodeCall(body)
 	switch {
 	case err != nil:
 		return err
 	case c.Verb == clientproto.Returned:
-		a.returned.Store(c.ID)
-		a.reception.rights.changed.Notify()
+		a.recallAcked.Store(c.ID)
+		a.server.rights.changed.Notify()
 		return nil
 	case a.calls.Add(1) > clientproto.CallsMax:
 		return clientproto.ErrMalformed
@@ -41,9 +41,9 @@ func (a *attachment) call(ctx context.Context, body []byte) error {
 		a.answer(ctx, clientproto.Answer{ID: c.ID, Err: fault.New(fault.VersionMismatch, "the client does not have the image open any more")})
 	case c.Verb == clientproto.Flush:
 		h.activity.flush()
-		h.device.Flush(ctx, func(err error) { a.answer(ctx, clientproto.Answer{ID: c.ID, Err: toAttached(err)}) })
+		h.device.Flush(ctx, func(err error) { a.answer(ctx, clientproto.Answer{ID: c.ID, Err: toClientError(err)}) })
 	case c.Verb == clientproto.Read:
-		a.working.Go(func() { a.readFor(ctx, h, c) })
+		a.working.Go(func() { a.answerRead(ctx, h, c) })
 	default:
 		c.Body = bytes.Clone(c.Body)
 		a.working.Go(func() {
@@ -58,17 +58,17 @@ func (a *attachment) call(ctx context.Context, body []byte) error {
 	return nil
 }
 
-func (a *attachment) answer(ctx context.Context, answer clientproto.Answer) {
-	if answer.Err != nil && (ctx.Err() != nil || wait.Fired(a.reception.cfg.Ended())) {
-		answer.Err = errClosed
+func (a *clientConn) answer(ctx context.Context, answer clientproto.Answer) {
+	if answer.Err != nil && (ctx.Err() != nil || wait.Fired(a.server.cfg.Ended())) {
+		answer.Err = ErrClosed
 	}
 	a.conn.Send(a.calls.Add(-1) == 0, answer.Append)
 }
 
-// readFor answers a read with the versions of what it shows. Those are taken afterwards: they may be too new, which
-// makes a client stricter than it need be, but never too old.
-func (a *attachment) readFor(ctx context.Context, h *handle, c clientproto.Call) {
-	answer := clientproto.Answer{ID: c.ID, Err: checkAsked(h, c, clientproto.ReadMax)}
+// answerRead answers a read, with the versions of the objects read. It takes the versions after the data: they may be
+// too new, which makes the client stricter than necessary, but they are never too old.
+func (a *clientConn) answerRead(ctx context.Context, h *handle, c clientproto.Call) {
+	answer := clientproto.Answer{ID: c.ID, Err: checkCallRange(h, c, clientproto.ReadMax)}
 	buffer, _ := readBuffers.Get().(*[]byte)
 	defer readBuffers.Put(buffer)
 	if answer.Err == nil {
@@ -82,8 +82,8 @@ func (a *attachment) readFor(ctx context.Context, h *handle, c clientproto.Call)
 		for index := range count {
 			answer.Versions = append(answer.Versions, h.image.ShownVersion(first+index))
 		}
-		if a.reception.commitOnSharing.Load() {
-			answer.Err = toAttached(a.reception.cfg.Tail.AwaitApplied(ctx, a.foreign(answer.Versions)))
+		if a.server.commitOnSharing.Load() {
+			answer.Err = toClientError(a.server.cfg.Tail.AwaitApplied(ctx, a.newestForeign(answer.Versions)))
 		}
 	}
 	if answer.Err == nil {
@@ -92,16 +92,16 @@ func (a *attachment) readFor(ctx context.Context, h *handle, c clientproto.Call)
 	a.answer(ctx, answer)
 }
 
-func checkAsked(h *handle, c clientproto.Call, most uint64) error {
-	if size := h.device.Info().Size; c.Length == 0 || c.Length > most || c.Offset > size || c.Length > size-c.Offset {
+func checkCallRange(h *handle, c clientproto.Call, limit uint64) error {
+	if size := h.device.Info().Size; c.Length == 0 || c.Length > limit || c.Offset > size || c.Length > size-c.Offset {
 		return fault.New(fault.Usage, "%d bytes at %d cannot be asked for of an image of %d", c.Length, c.Offset, size)
 	}
 	return nil
 }
 
-// respond answers the calls that speak JSON.
-func (a *attachment) respond(ctx context.Context, h *handle, c clientproto.Call) (any, error) {
-	r := a.reception
+// respond answers the calls whose bodies are JSON.
+func (a *clientConn) respond(ctx context.Context, h *handle, c clientproto.Call) (any, error) {
+	r := a.server
 	switch c.Verb {
 	case clientproto.Extents:
 		return withBody(c, func(bitmap string) ([]nbd.Extent, error) { return extentsFor(ctx, h, c, bitmap) })
@@ -122,27 +122,28 @@ func (a *attachment) respond(ctx context.Context, h *handle, c clientproto.Call)
 			return clientproto.Opened{Description: d, Shared: h != nil && h.image.Shared(), Cleared: r.table.Cleared(d.Image)}, err
 		})
 	case clientproto.Recovered:
-		return withBody(c, func(said clientproto.Recovery) (clientproto.Verdict, error) { return a.recovered(ctx, said) })
+		return withBody(c, func(report clientproto.Recovery) (clientproto.Verdict, error) { return a.recovered(ctx, report) })
 	case clientproto.Leave:
-		return nil, toAttached(r.alone(ctx, a.leave))
+		return nil, toClientError(r.withLock(ctx, a.leave))
 	default:
 		return nil, fault.New(fault.Usage, "there is no call %d", c.Verb)
 	}
 }
 
-// claim waits for the image's other writers. One that is idle and flushed may be the source of a live migration.
-func (a *attachment) claim(ctx context.Context, h *handle, req clientproto.ClaimRequest) (clientproto.ClaimReply, error) {
+// claim waits until no other writer has the image. It lets the client try again if the other writer is idle and has
+// flushed, because that may be the source of a live migration.
+func (a *clientConn) claim(ctx context.Context, h *handle, req clientproto.ClaimRequest) (clientproto.ClaimReply, error) {
 	if req.Yielded != 0 {
-		if err := a.reception.rights.unchangedSince(ctx, h.image, req.Yielded); err != nil {
-			return clientproto.ClaimReply{}, toAttached(err)
+		if err := a.server.rights.checkUnchangedSince(ctx, h.image, req.Yielded); err != nil {
+			return clientproto.ClaimReply{}, toClientError(err)
 		}
 	}
 	before := h.activity.changes.Load()
-	err := a.reception.rights.clear(ctx, h.image, a.id)
+	err := a.server.rights.awaitWritable(ctx, h.image, a.id)
 	if req.Patient && fault.CodeOf(err) == fault.Busy && h.activity.idleSince(before) {
 		return clientproto.ClaimReply{Again: true}, nil
 	}
-	return clientproto.ClaimReply{}, toAttached(err)
+	return clientproto.ClaimReply{}, toClientError(err)
 }
 
 func withBody[Body, Reply any](c clientproto.Call, f func(Body) (Reply, error)) (any, error) {
@@ -154,7 +155,7 @@ func withBody[Body, Reply any](c clientproto.Call, f func(Body) (Reply, error)) 
 }
 
 func extentsFor(ctx context.Context, h *handle, c clientproto.Call, bitmap string) ([]nbd.Extent, error) {
-	if err := checkAsked(h, c, imageBytesMax); err != nil {
+	if err := checkCallRange(h, c, ImageBytesMax); err != nil {
 		return nil, err
 	}
 	if bitmap == "" {
@@ -169,29 +170,30 @@ func extentsFor(ctx context.Context, h *handle, c clientproto.Call, bitmap strin
 	return nil, fault.New(fault.NotFound, "the snapshot %.100q was removed", bitmap)
 }
 
-// lookUp describes what has a name. Without one it describes a subject that the client has just opened, which is
-// to show what others have written to it. With neither it only shows that the directory is served.
-func (a *attachment) lookUp(ctx context.Context, s clienttable.Subject, name clientproto.Name) (clientproto.Description, error) {
-	l := &a.reception.cfg
-	if err := l.Ops.settled(ctx); err != nil {
-		return clientproto.Description{}, toAttached(err)
+// lookUp describes the image or snapshot of a name. Without a name it describes the subject s, which the client has
+// just opened and which must therefore show the cached writes of other clients. With neither, it only confirms that the
+// directory is served.
+func (a *clientConn) lookUp(ctx context.Context, s clienttable.Subject, name clientproto.Name) (clientproto.Description, error) {
+	l := &a.server.cfg
+	if err := l.Ops.Settled(ctx); err != nil {
+		return clientproto.Description{}, toClientError(err)
 	}
 	if name.Image == "" && s.Image == 0 {
 		return clientproto.Description{}, nil
 	}
 	if name.Image == "" {
 		if h := a.handle(s); h != nil && s.Snapshot == 0 {
-			a.reception.rights.opened(ctx, h.image, a.id)
+			a.server.rights.flushLeaseOnOpen(ctx, h.image, a.id)
 		}
 		return a.describe(s)
 	}
-	image, err := imageOf(l.Replica, name.Image)
+	image, err := FindImage(l.Replica, name.Image)
 	if err != nil {
 		return clientproto.Description{}, InDirectory(l.Dir.Name, err)
 	}
 	s = clienttable.Subject{Image: image.ID()}
 	if name.Snapshot != "" {
-		snapshot, err := snapshotOf(image, name.Snapshot)
+		snapshot, err := FindSnapshot(image, name.Snapshot)
 		if err != nil {
 			return clientproto.Description{}, InDirectory(l.Dir.Name, err)
 		}
@@ -200,32 +202,33 @@ func (a *attachment) lookUp(ctx context.Context, s clienttable.Subject, name cli
 	return a.describe(s)
 }
 
-// leave forgets a client, unless there is something that an operator is to see. It is called in a turn.
-func (a *attachment) leave(life context.Context) error {
-	r := a.reception
-	if c := r.table.Get(a.id); c == nil || c.Evicted && len(c.Holds) == 0 || r.attachment(a.id) != a {
+// leave removes the client from the table, unless an operator still has to see its eviction. The caller holds the
+// operation lock.
+func (a *clientConn) leave(openCtx context.Context) error {
+	r := a.server
+	if c := r.table.Get(a.id); c == nil || c.Evicted && len(c.Holds) == 0 || r.connOf(a.id) != a {
 		return nil
 	}
 	defer a.refreshHandles()
-	err := r.note(events.Notice{What: events.ClientLeft, Client: a.id})
-	if fault.CodeOf(err) == fault.NoSpace { // the client does not ask again
+	err := r.logNotices(events.Notice{What: events.ClientLeft, Client: a.id})
+	if fault.CodeOf(err) == fault.NoSpace { // the client does not retry
 		r.mu.Lock()
 		defer r.mu.Unlock()
 		if !r.closed {
-			r.running.Go(func() { a.leaveWithRoom(life) })
+			r.running.Go(func() { a.leaveWhenSpace(openCtx) })
 		}
 	}
 	return err
 }
 
-// leaveWithRoom has a client leave as soon as the log has room for that.
-func (a *attachment) leaveWithRoom(life context.Context) {
-	r := a.reception
-	for wait.Sleep(life, roomLook) {
+// leaveWhenSpace retries leave as soon as the log has space.
+func (a *clientConn) leaveWhenSpace(openCtx context.Context) {
+	r := a.server
+	for wait.Sleep(openCtx, spacePollInterval) {
 		if r.cfg.Journal.Room(diskspace.Placed, 0) != nil {
 			continue
 		}
-		if err := r.alone(life, a.leave); err == nil || fault.CodeOf(err) == fault.NoSpace { // then another has begun
+		if err := r.withLock(openCtx, a.leave); err == nil || fault.CodeOf(err) == fault.NoSpace { // after NoSpace, leave has started another retry
 			return
 		}
 	}

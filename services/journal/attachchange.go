@@ -14,7 +14,7 @@ import (
 	"tidemark/internal/store"
 )
 
-// ownMax is how many of a client's own positions are remembered before the safe ones are forgotten.
+// ownMax is how many of a client's own positions are recorded before the safe ones are dropped.
 const ownMax = 4096
 
 var (
@@ -22,59 +22,61 @@ var (
 	errUnsafe  = errors.New("another client's change is not safe yet")
 )
 
-// placement is a client's change on its way into the log.
+// placement is a client's change on its way into the log. It implements [Writer.Guard].
 type placement struct {
-	from *attachment
-	// outcome has Version and Before from the beginning if those are what a replay demands.
+	from *clientConn
+	// outcome starts with the Version and Before that a replayed request demands.
 	outcome  clienttable.Outcome
 	request  events.Request
 	exact    bool
 	first    uint64          // index of the first object
-	position events.Position // once it has its place
-	unplaced error           // why it got none
+	position events.Position // zero until the change is placed
+	unplaced error           // why it was not placed
 }
 
-// change places a change of data, or keeps it if that is refused.
-func (a *attachment) change(ctx context.Context, e events.Entry) {
-	image, err := a.entitled(e)
+// change submits a change of data. If the change is refused, it may be saved in a conflict image.
+func (a *clientConn) change(ctx context.Context, e events.Entry) {
+	image, err := a.writableImage(e)
 	if err == nil {
 		err = a.submit(ctx, image, e, e.Version != 0)
 	}
-	a.settle(ctx, e, err, e.Version != 0 || len(e.Before) > 0)
+	a.handleUnplaced(ctx, e, err, e.Version != 0 || len(e.Before) > 0)
 }
 
-// settle deals with a change that got no place. One that a guest was told is done cannot simply fail.
-func (a *attachment) settle(ctx context.Context, e events.Entry, err error, answered bool) {
-	if errors.Is(err, errNoRight) || answered && refuses(err) {
-		err = a.keep(ctx, e, err)
+// handleUnplaced handles the result of submitting a change. A change that was already acknowledged to a guest must not
+// be dropped, so it goes to a conflict image.
+func (a *clientConn) handleUnplaced(ctx context.Context, e events.Entry, err error, answered bool) {
+	if errors.Is(err, errNoRight) || answered && isRefusal(err) {
+		err = a.saveRefused(ctx, e, err)
 	}
 	if err != nil {
-		a.fail(e.Request.Number, err, false)
+		a.sendFailed(e.Request.Number, err, false)
 	}
 }
 
-// refuses reports whether an error says that a request does not fit the directory, and never will.
-func refuses(err error) bool {
+// isRefusal reports whether an error means that a request does not fit the directory and never will.
+func isRefusal(err error) bool {
 	switch fault.CodeOf(err) {
 	case fault.VersionMismatch, fault.Exists, fault.NotFound, fault.ReadOnly, fault.Usage, fault.Busy:
-		return !errors.Is(err, errCrowded)
+		return !errors.Is(err, ErrQueueFull)
 	default:
-		return errors.Is(err, errBeyond)
+		return errors.Is(err, ErrBeyondEnd)
 	}
 }
 
-// entitled returns the image of a change that the client has the right to make. Under an unbroken lease every
-// object has a version from before the lease or of the client's own earlier requests, so naming the lease is enough.
-func (a *attachment) entitled(e events.Entry) (*store.Image, error) {
+// writableImage returns the image of a change if the client has the right to make it. Under an unbroken lease every
+// object has a version from before the lease or from the client's own requests, so the request need only name the
+// lease.
+func (a *clientConn) writableImage(e events.Entry) (*store.Image, error) {
 	id, _, _, _ := events.Range(e.Event)
 	h, replayed := a.handle(clienttable.Subject{Image: id}), e.Version != 0
 	switch {
 	case h == nil || h.Mode < events.Writing:
 		return nil, errNoRight
-	case h.Spoiled && !h.image.Shared(): // it would lie on top of a hole
+	case h.Spoiled && !h.image.Shared(): // an earlier write was refused, and this one may depend on it
 		return nil, errNoRight
 	case replayed:
-		return h.image, a.reception.replayable(e)
+		return h.image, a.server.checkReplayVersion(e)
 	case h.Spoiled || len(e.Before) > 0 && (h.Mode != events.Caching || e.Before[0] != h.Since):
 		return nil, errNoRight
 	}
@@ -82,59 +84,59 @@ func (a *attachment) entitled(e events.Entry) (*store.Image, error) {
 	return h.image, nil
 }
 
-// submit gives a change its place, or returns why it has none. exact demands the versions that it names.
-func (a *attachment) submit(ctx context.Context, image *store.Image, e events.Entry, exact bool) error {
+// submit places a change in the log, or returns why it could not. If exact is set, the objects must have the versions
+// in e.Before.
+func (a *clientConn) submit(ctx context.Context, image *store.Image, e events.Entry, exact bool) error {
 	p := &placement{from: a, request: e.Request, exact: exact}
 	p.outcome = clienttable.Outcome{Number: e.Request.Number, Version: e.Version, Before: e.Before, Refused: e.Request.Refused}
-	c := change{image: image, event: e.Event, placement: p, safe: a.soft != nil}
-	_, c.offset, c.length, _ = events.Range(e.Event)
+	c := Change{Image: image, Event: e.Event, Guard: p, Safe: a.soft != nil}
+	_, c.Offset, c.Length, _ = events.Range(e.Event)
 	if written, ok := e.Event.(events.Written); ok {
-		c.bytes = len(written.Data)
+		c.Bytes = len(written.Data)
 	}
 	if err := checkRange(&c); err != nil {
 		return err
 	}
-	p.first, _ = store.Objects(c.offset, c.length, image.ObjectSize())
-	w := a.reception.cfg.Writer
-	if w.submit(ctx, c, p.done); !errors.Is(p.unplaced, errUnsafe) {
+	p.first, _ = store.Objects(c.Offset, c.Length, image.ObjectSize())
+	w := a.server.cfg.Writer
+	if w.Submit(ctx, c, p.done); !errors.Is(p.unplaced, errUnsafe) {
 		return p.unplaced
 	}
-	// Others wait meanwhile: else one that goes on writing would keep this one out for ever.
-	if err := w.pause(); err != nil {
+	// Pause the writer during the sync. Otherwise a client that keeps writing could starve this one.
+	if err := w.Pause(); err != nil {
 		return err
 	}
-	defer w.resume()
-	if err := a.reception.cfg.Tail.Sync(ctx); err != nil {
+	defer w.Resume()
+	if err := a.server.cfg.Tail.Sync(ctx); err != nil {
 		return err
 	}
 	p.unplaced = nil
-	w.submitParts(ctx, []change{c}, new(atomic.Bool), p.done)
+	w.SubmitParts(ctx, []Change{c}, new(atomic.Bool), p.done)
 	return p.unplaced
 }
 
-func checkRange(c *change) error {
-	if c.length > 0 && c.bytes <= events.PayloadMax && c.offset < imageBytesMax && c.length <= imageBytesMax {
-		if _, count := store.Objects(c.offset, c.length, c.image.ObjectSize()); count <= events.ObjectsPerEntryMax {
+func checkRange(c *Change) error {
+	if c.Length > 0 && c.Bytes <= events.PayloadMax && c.Offset < ImageBytesMax && c.Length <= ImageBytesMax {
+		if _, count := store.Objects(c.Offset, c.Length, c.Image.ObjectSize()); count <= events.ObjectsPerEntryMax {
 			return nil
 		}
 	}
-	return fault.New(fault.Usage, "%d bytes at %d are no change that one entry holds", c.length, c.offset)
+	return fault.New(fault.Usage, "%d bytes at %d are no change that one entry holds", c.Length, c.Offset)
 }
 
-// judge decides whether the change takes a position, where its objects have these versions. It is called under the
-// writer's lock.
+// Admit implements [Writer.Guard].
 func (p *placement) Admit(position events.Position, versions []events.Position) error {
 	a, o := p.from, &p.outcome
 	switch {
 	case a.stopped.Load():
-		return errClosed
+		return ErrClosed
 	case p.exact && !slices.Equal(versions, o.Before):
 		return mismatch(p.first, o.Before, versions)
-	case a.reception.commitOnSharing.Load() && !p.exact:
-		if a.foreign(versions) != 0 {
+	case a.server.commitOnSharing.Load() && !p.exact:
+		if a.newestForeign(versions) != 0 {
 			return errUnsafe
 		}
-		a.noteOwn(position)
+		a.recordOwn(position)
 	}
 	p.position, o.Version, o.Before = position, cmp.Or(o.Version, position), slices.Clone(versions)
 	a.placed = position
@@ -142,7 +144,7 @@ func (p *placement) Admit(position events.Position, versions []events.Position) 
 	return nil
 }
 
-// Admitted implements [writer.Guard].
+// Admitted implements [Writer.Guard].
 func (p *placement) Admitted() (events.Request, events.Position, []events.Position) {
 	return p.request, p.outcome.Version, p.outcome.Before
 }
@@ -157,22 +159,22 @@ func mismatch(first uint64, want, have []events.Position) error {
 }
 
 func (p *placement) done(err error) {
-	if p.position == 0 { // this is still the goroutine that submits it
+	if p.position == 0 { // still in the submitting goroutine
 		p.unplaced = err
 		return
 	}
 	a := p.from
-	alone := a.inFlight.Add(-1) == 0 && !a.more.Load()
+	idle := a.inFlight.Add(-1) == 0 && !a.more.Load()
 	if err != nil {
-		a.fail(p.request.Number, err, false)
+		a.sendFailed(p.request.Number, err, false)
 		return
 	}
-	a.done(p.outcome, p.position, alone)
+	a.sendDone(p.outcome, p.position, idle)
 }
 
-// foreign returns the newest of some versions that is neither safe nor the client's own; zero if there is none.
-func (a *attachment) foreign(versions []events.Position) (newest events.Position) {
-	safe := a.reception.cfg.Tail.Marks().Safe.Position
+// newestForeign returns the newest of the versions that is neither safe nor the client's own, or zero.
+func (a *clientConn) newestForeign(versions []events.Position) (newest events.Position) {
+	safe := a.server.cfg.Tail.Marks().Safe.Position
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if len(a.own) > ownMax {
@@ -186,7 +188,7 @@ func (a *attachment) foreign(versions []events.Position) (newest events.Position
 	return newest
 }
 
-func (a *attachment) noteOwn(p events.Position) {
+func (a *clientConn) recordOwn(p events.Position) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.own[p] = struct{}{}

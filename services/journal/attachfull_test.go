@@ -52,17 +52,17 @@ func startFullOwner(t *testing.T, refused diskspace.Use, writeback bool) (*fullO
 	d := acquire(t, s)
 	create(t, d, "disk0", 8<<20)
 	create(t, d, "disk1", 8<<20)
-	d.life.writer.SetFullTimeout(0)
+	d.opened.writer.SetFullTimeout(0)
 	o.clients = func() []api.KnownClient { return must[[]api.KnownClient](t, at, d, api.ClientList, api.Nothing{}) }
-	o.mark = d.life.reception.bootMarkPath()
+	o.mark = d.opened.clientServer.BootMarkPath()
 	o.reopen = func(powerLost bool) bool {
 		release(t, s, d, false)
 		if powerLost {
 			wantNil(t, os.WriteFile(o.mark, []byte("another boot"), 0o600))
 		}
 		d = acquire(t, s)
-		d.life.writer.SetFullTimeout(0)
-		return d.life.reception.HasRecovery()
+		d.opened.writer.SetFullTimeout(0)
+		return d.opened.clientServer.HasRecovery()
 	}
 	id := d.dir.ID
 	stop, err := rpc.Serve(t.Context(), at.Bus.Conn(), at.Log, rpc.On(api.DirectoryResolve, func(context.Context, events.DirectoryName) (api.Directory, error) {
@@ -227,11 +227,11 @@ func TestClientThatBeginsARecoveryWithoutRoomIsNotAnsweredWithoutItsMark(t *test
 
 	o.full.Store(true)
 	defer o.full.Store(false)
-	mark := d.life.reception.bootMarkPath()
+	mark := d.opened.clientServer.BootMarkPath()
 	wantNil(t, os.Remove(mark), os.MkdirAll(mark+"/in the way", 0o700))
 	req := api.AttachRequest{Protocol: clientproto.Protocol, Client: 1, Standing: first.Standing}
-	req.Standing.Seen = d.life.claim.Load().Predecessor.Position + 1
-	if _, _, err := attachWith(t, at, d, req); err == nil || !d.life.reception.HasRecovery() {
+	req.Standing.Seen = d.opened.claim.Load().Predecessor.Position + 1
+	if _, _, err := attachWith(t, at, d, req); err == nil || !d.opened.clientServer.HasRecovery() {
 		t.Fatalf("want a recovery and a refusal, which is %v", err)
 	}
 	wantNil(t, os.RemoveAll(mark))
@@ -252,8 +252,8 @@ func TestDirectoryClosesInOrderWhileAnEntryWaitsForRoom(t *testing.T) {
 	s, _ := start(t, at)
 	d := acquire(t, s)
 	o.full.Store(true)
-	w := d.life.writer
-	w.owe(events.Notice{What: events.RecoveryBegan}.Entry())
+	w := d.opened.writer
+	w.LogLater(events.Notice{What: events.RecoveryBegan}.Entry())
 	sitetest.Eventually(t, "the writer tries to log the entry", func() bool {
 		_, _, publishing := w.Inspect()
 		return publishing

@@ -13,7 +13,7 @@ import (
 	"tidemark/internal/store"
 )
 
-// handle is a hold of a client that is attached. It is replaced, never changed.
+// handle is a connected client's hold together with its open device. It is immutable.
 type handle struct {
 	clienttable.Hold
 	image    *store.Image
@@ -22,18 +22,18 @@ type handle struct {
 	activity *activity
 }
 
-func (a *attachment) handle(s clienttable.Subject) *handle {
+func (a *clientConn) handle(s clienttable.Subject) *handle {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.handles[s]
 }
 
-func (a *attachment) describe(s clienttable.Subject) (clientproto.Description, error) {
-	image, name, err := findSubject(a.reception.cfg.Copy, s)
+func (a *clientConn) describe(s clienttable.Subject) (clientproto.Description, error) {
+	image, name, err := FindSubject(a.server.cfg.Copy, s)
 	if err != nil {
 		return clientproto.Description{}, err
 	}
-	engaged := a.reception.cfg.BlockedByJob(s.Image)
+	engaged := a.server.cfg.BlockedByJob(s.Image)
 	d := clientproto.Description{
 		Subject: s, Name: name.Image, Size: image.Size(), ObjectSize: image.ObjectSize(), Version: image.Version(),
 		ReadOnly: image.ReadOnly() || image.Aside() != nil || engaged,
@@ -44,10 +44,10 @@ func (a *attachment) describe(s clienttable.Subject) (clientproto.Description, e
 	return d, nil
 }
 
-// open opens what a hold is on, as for an NBD client.
-func (a *attachment) open(ctx context.Context, hold clienttable.Hold) (*handle, error) {
-	l := &a.reception.cfg
-	image, name, err := findSubject(a.reception.cfg.Copy, hold.Subject)
+// open opens the subject of a hold, as for an NBD client.
+func (a *clientConn) open(ctx context.Context, hold clienttable.Hold) (*handle, error) {
+	l := &a.server.cfg
+	image, name, err := FindSubject(a.server.cfg.Copy, hold.Subject)
 	switch {
 	case err != nil:
 		return nil, err
@@ -55,7 +55,7 @@ func (a *attachment) open(ctx context.Context, hold clienttable.Hold) (*handle, 
 		return nil, fault.New(fault.ReadOnly, "%s is a snapshot", name)
 	case hold.Snapshot != 0:
 		device, err := l.OpenSnapshot(ctx, image, name)
-		return &handle{hold, image, device, func() { _ = device.Close(ctx) }, &activity{}}, err // it has nothing to make safe
+		return &handle{hold, image, device, func() { _ = device.Close(ctx) }, &activity{}}, err // a snapshot has nothing to sync
 	case image.Local():
 		return nil, fault.New(fault.Denied, "image %s has the feature %s: it is served only by the NBD server of its node", name, events.FeatureLocal)
 	}
@@ -66,32 +66,33 @@ func (a *attachment) open(ctx context.Context, hold clienttable.Hold) (*handle, 
 	if err != nil {
 		return nil, err
 	}
-	return &handle{hold, image, device, release, a.reception.rights.activityOf(image.ID())}, nil
+	return &handle{hold, image, device, release, a.server.rights.activityOf(image.ID())}, nil
 }
 
-// openHolds opens what the table says that the client holds. What cannot be opened ends with its recovery.
-func (a *attachment) openHolds(ctx context.Context) {
-	for _, hold := range a.reception.table.Get(a.id).Holds {
+// openHolds opens the client's holds as the table lists them. A hold that cannot be opened ends when the client's
+// recovery concludes.
+func (a *clientConn) openHolds(ctx context.Context) {
+	for _, hold := range a.server.table.Get(a.id).Holds {
 		h, err := a.open(ctx, hold)
 		if err != nil {
-			a.reception.cfg.Dir.Log.Warn("what a client holds cannot be opened", "client", a.id.String(), "error", err)
+			a.server.cfg.Dir.Log.Warn("what a client holds cannot be opened", "client", a.id.String(), "error", err)
 			continue
 		}
 		a.handles[hold.Subject] = h
 	}
 }
 
-// refreshHandles has the handles agree with the table, but for those that would have to be opened. It is called
-// in a turn.
-func (a *attachment) refreshHandles(opened ...*handle) {
+// refreshHandles installs the opened handles, and then updates or closes each handle to match the table. It opens
+// nothing itself. The caller holds the operation lock.
+func (a *clientConn) refreshHandles(opened ...*handle) {
 	var holds []clienttable.Hold
-	if c := a.reception.table.Get(a.id); c != nil {
+	if c := a.server.table.Get(a.id); c != nil {
 		holds = c.Holds
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for _, h := range opened {
-		if a.handles == nil { // the pipe has ended while its request went on
+		if a.handles == nil { // the connection ended while the request was running
 			h.close()
 			continue
 		}
@@ -110,7 +111,7 @@ func (a *attachment) refreshHandles(opened ...*handle) {
 	}
 }
 
-func (a *attachment) closeHandles() {
+func (a *clientConn) closeHandles() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for _, h := range a.handles {
@@ -119,13 +120,13 @@ func (a *attachment) closeHandles() {
 	a.handles = nil
 }
 
-// hold carries out a request to open or close something, or for the right to write. It is called in a turn.
-func (a *attachment) hold(ctx context.Context, e events.Entry) (err error) {
-	r := a.reception
+// hold executes a request to open or close a subject, or for the right to write. The caller holds the operation lock.
+func (a *clientConn) hold(ctx context.Context, e events.Entry) (err error) {
+	r := a.server
 	n := events.Notice{What: events.ImageHeld, Client: a.id, Image: e.Notice.Image, Snapshot: e.Notice.Snapshot, Mode: min(e.Notice.Mode, events.Caching)}
 	subject := clienttable.Subject{Image: n.Image, Snapshot: n.Snapshot}
 	if e.Version != 0 && n.Mode != events.Unheld {
-		if err := a.mayHoldAgain(ctx, &n, e); err != nil {
+		if err := a.checkHoldReplay(ctx, &n, e); err != nil {
 			return err
 		}
 	}
@@ -146,14 +147,14 @@ func (a *attachment) hold(ctx context.Context, e events.Entry) (err error) {
 		if held.image.Shared() {
 			least, left = events.Caching, events.Writing
 		}
-		if err := a.endAgain(n.Image, e.Version, least, left); err != nil {
+		if err := a.endOlderHolds(n.Image, e.Version, least, left); err != nil {
 			return err
 		}
-		defer r.rights.took()
+		defer r.rights.endTake()
 		if n.Mode, err = r.rights.take(held.image, a.id, n.Mode); err != nil {
 			return err
 		}
-		if base, err = r.base(ctx, held.image, e); err != nil {
+		if base, err = r.baseVersion(ctx, held.image, e); err != nil {
 			return err
 		}
 	}
@@ -161,16 +162,16 @@ func (a *attachment) hold(ctx context.Context, e events.Entry) (err error) {
 	if image, ok := r.cfg.Replica.Image(n.Image); ok {
 		logged.Before = append([]events.Position{image.Version()}, base...)
 	}
-	if err = r.log(logged); n.Mode == events.Unheld && fault.CodeOf(err) == fault.NoSpace {
-		go a.endWithRoom() // the client does not ask again
+	if err = r.logEntry(logged); n.Mode == events.Unheld && fault.CodeOf(err) == fault.NoSpace {
+		go a.closeWhenSpace() // the client does not retry
 	}
 	a.refreshHandles(opened...)
 	return err
 }
 
-// base returns the version of the content on which a writer builds; none for a shared image. It refuses a request for
-// the right to write whose client has built on other content. It is called in a turn.
-func (r *reception) base(ctx context.Context, image *store.Image, e events.Entry) ([]events.Position, error) {
+// baseVersion returns the content version on which a writer builds, or nothing for a shared image. It refuses the right
+// to write to a client that has built on other content. The caller holds the operation lock.
+func (r *Server) baseVersion(ctx context.Context, image *store.Image, e events.Entry) ([]events.Position, error) {
 	if image.Shared() {
 		return nil, nil
 	}
@@ -187,11 +188,12 @@ func (r *reception) base(ctx context.Context, image *store.Image, e events.Entry
 	return []events.Position{content}, nil
 }
 
-// endAgain comes before the replay of a request that holds of at least some mode would have kept from an image. So
-// those that are older had been ended, or lowered to left. If the owner did that, it is in no client's log. After the
-// window they stand: their clients may have used them since. It is called in a turn.
-func (a *attachment) endAgain(image events.ImageID, version events.Position, least, left events.HoldMode) error {
-	r := a.reception
+// endOlderHolds precedes the replay of a request that a hold of mode least or higher would have blocked. Since the
+// request succeeded originally, older holds of such a mode must have been ended or lowered to left. If the owner did
+// that, no client's log has it, so it is repeated here. Once the recovery window has closed the holds remain, because
+// their clients may have used them since. The caller holds the operation lock.
+func (a *clientConn) endOlderHolds(image events.ImageID, version events.Position, least, left events.HoldMode) error {
+	r := a.server
 	if !r.window.isOpen.Load() {
 		return nil
 	}
@@ -199,22 +201,22 @@ func (a *attachment) endAgain(image events.ImageID, version events.Position, lea
 		if h.Client == a.id && least >= events.Writing {
 			continue
 		}
-		if err := r.note(events.Notice{What: events.ImageHeld, Client: h.Client, Image: image, Snapshot: h.Snapshot, Mode: left}); err != nil {
+		if err := r.logNotices(events.Notice{What: events.ImageHeld, Client: h.Client, Image: image, Snapshot: h.Snapshot, Mode: left}); err != nil {
 			return err
 		}
-		if other := r.attachment(h.Client); other != nil {
+		if other := r.connOf(h.Client); other != nil {
 			other.refreshHandles()
 		}
 	}
 	return nil
 }
 
-// mayHoldAgain refuses the replay of a hold if the image's number may be another's by now, or it has had another
-// writer since; on a shared image that costs only the lease. An operation on it that is lost for good does not count,
-// unless the image itself is of the lost part.
-func (a *attachment) mayHoldAgain(ctx context.Context, n *events.Notice, e events.Entry) error {
-	r := a.reception
-	image, name, err := findSubject(a.reception.cfg.Copy, clienttable.Subject{Image: n.Image})
+// checkHoldReplay refuses to replay a hold if the image's ID may belong to another image by now, or if the image has
+// had another writer since. On a shared image another writer only costs the lease. A permanently lost operation on the
+// image does not count, unless the image itself was created in the lost part of the history.
+func (a *clientConn) checkHoldReplay(ctx context.Context, n *events.Notice, e events.Entry) error {
+	r := a.server
+	image, name, err := FindSubject(a.server.cfg.Copy, clienttable.Subject{Image: n.Image})
 	if err = cmp.Or(err, r.cfg.Writer.Drain(ctx)); err != nil {
 		return err
 	}

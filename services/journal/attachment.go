@@ -17,51 +17,51 @@ import (
 	"tidemark/internal/store"
 )
 
-// attachment is one pipe of a client, from its offer to its end. One goroutine reads it and places changes of data.
-// Barriers and calls have goroutines of their own, so that reads go on beside them.
-type attachment struct {
-	reception   *reception
+// clientConn is one connection of a client, from the offer to its end. One goroutine reads it and submits changes of
+// data. Barriers and calls run in goroutines of their own, so that they do not block reads.
+type clientConn struct {
+	server      *Server
 	id          events.ClientID
 	incarnation string
 	known       []clientproto.Description // see [api.ClientStanding]
-	admitted    events.Position           // the journal's end, which the client stores before it sends anything
-	gap         events.Position           // behind which the client has seen what is lost; zero: nothing
+	admitted    events.Position           // the journal's end at admission, which the client stores before it sends anything
+	gap         events.Position           // the client has seen lost entries after this position; zero if none
 	conn        *transport.Conn
 	cancel      context.CancelFunc
 	working     sync.WaitGroup
 	ended       chan struct{}
-	left        time.Time // when it ended
+	endedAt     time.Time
 
-	// These are the reader's. asked is the turn's once that has ended.
-	last   uint64                          // the number of the last request
-	asked  bool                            // a request has come
-	kept   map[events.ImageID]*store.Image // where refused writes to each image go
-	soft   *softWrites                     // nil unless it is a soft master
-	placed events.Position                 // of the last change that got one
+	// These fields belong to the reading goroutine. Once that has ended, the operation lock guards hadRequest.
+	last       uint64 // the number of the last request
+	hadRequest bool
+	conflicts  map[events.ImageID]*store.Image // the conflict image for the refused writes to each image
+	soft       *softWrites                     // nil unless the client is a soft master
+	placed     events.Position                 // position of the last placed change
 
-	replayed atomic.Bool // it has said that it has no more to replay
-	serving  atomic.Bool // and the verdict has fallen
-	barrier  atomic.Bool // one is under way
-	stopped  atomic.Bool // a change has failed, and no later one may have a place
-	more     atomic.Bool // the reader has further frames at hand
-	inFlight atomic.Int32
-	calls    atomic.Int32
-	returned atomic.Uint64 // the last recall that it has answered
+	replayed    atomic.Bool // the client has finished its replay
+	serving     atomic.Bool // and its recovery has concluded
+	barrier     atomic.Bool // a barrier is running
+	stopped     atomic.Bool // a change has failed, so no later one may be placed
+	more        atomic.Bool // more frames are buffered
+	inFlight    atomic.Int32
+	calls       atomic.Int32
+	recallAcked atomic.Uint64 // the last lease recall that the client has acknowledged
 
 	mu      sync.Mutex
 	handles map[clienttable.Subject]*handle
-	own     map[events.Position]struct{} // see [attachment.foreign]
+	own     map[events.Position]struct{} // see [clientConn.newestForeign]
 }
 
-func newAttachment(r *reception, req api.AttachRequest, c *clienttable.Client) *attachment {
-	return &attachment{
-		reception: r, id: c.ID, incarnation: req.Incarnation, known: req.Standing.Images, last: c.Last, ended: make(chan struct{}),
-		kept: map[events.ImageID]*store.Image{}, handles: map[clienttable.Subject]*handle{}, own: map[events.Position]struct{}{},
+func newClientConn(r *Server, req api.AttachRequest, c *clienttable.Client) *clientConn {
+	return &clientConn{
+		server: r, id: c.ID, incarnation: req.Incarnation, known: req.Standing.Images, last: c.Last, ended: make(chan struct{}),
+		conflicts: map[events.ImageID]*store.Image{}, handles: map[clienttable.Subject]*handle{}, own: map[events.Position]struct{}{},
 	}
 }
 
-func (a *attachment) serve(ctx context.Context, offered *transport.Offered) {
-	accepting, cancel := context.WithTimeout(ctx, a.reception.cfg.AcceptTimeout)
+func (a *clientConn) serve(ctx context.Context, offered *transport.Offered) {
+	accepting, cancel := context.WithTimeout(ctx, a.server.cfg.AcceptTimeout)
 	conn, err := offered.Accept(accepting)
 	cancel()
 	if err == nil {
@@ -72,15 +72,15 @@ func (a *attachment) serve(ctx context.Context, offered *transport.Offered) {
 	a.cancel()
 	a.working.Wait()
 	a.closeHandles()
-	a.reception.window.leave(a.id)
-	a.reception.cfg.Dir.Log.Debug("a client's pipe has ended", "client", a.id.String(), "error", err)
-	if a.left = time.Now(); errors.Is(err, transport.ErrSilent) {
-		a.left = a.left.Add(-transport.SilenceTime)
+	a.server.window.leave(a.id)
+	a.server.cfg.Dir.Log.Debug("a client's pipe has ended", "client", a.id.String(), "error", err)
+	if a.endedAt = time.Now(); errors.Is(err, transport.ErrSilent) {
+		a.endedAt = a.endedAt.Add(-transport.SilenceTime)
 	}
 	close(a.ended)
 }
 
-func (a *attachment) read(ctx context.Context) error {
+func (a *clientConn) read(ctx context.Context) error {
 	for {
 		frame, err := a.conn.Next()
 		if err = cmp.Or(err, ctx.Err()); err != nil {
@@ -103,8 +103,8 @@ func (a *attachment) read(ctx context.Context) error {
 	}
 }
 
-// number reads a request and checks that its turn has come. It is valid until the next frame is read.
-func (a *attachment) number(body []byte) (events.Entry, error) {
+// decodeRequest decodes a request and checks that it is in sequence. The entry is valid until the next frame is read.
+func (a *clientConn) decodeRequest(body []byte) (events.Entry, error) {
 	e, err := events.DecodeEntry(body)
 	switch {
 	case err != nil:
@@ -113,19 +113,19 @@ func (a *attachment) number(body []byte) (events.Entry, error) {
 		a.inFlight.Load() > clienttable.OutcomesMax:
 		return e, clientproto.ErrMalformed
 	}
-	a.last, a.asked = e.Request.Number, true
+	a.last, a.hadRequest = e.Request.Number, true
 	e.Request.Client, e.Request.Refused, e.Part = a.id, false, events.Part{}
 	return e, nil
 }
 
-// request carries out a numbered request. An error ends the pipe.
-func (a *attachment) request(ctx context.Context, body []byte) error {
-	e, err := a.number(body)
+// request executes a numbered request. An error ends the connection.
+func (a *clientConn) request(ctx context.Context, body []byte) error {
+	e, err := a.decodeRequest(body)
 	if err != nil || a.stopped.Load() {
 		return err
 	}
 	if !a.serving.Load() {
-		if err := a.reception.window.turn(ctx, a.id, e.Version); err != nil {
+		if err := a.server.window.awaitOrder(ctx, a.id, e.Version); err != nil {
 			return err
 		}
 	}
@@ -134,24 +134,24 @@ func (a *attachment) request(ctx context.Context, body []byte) error {
 		a.change(ctx, e)
 	default:
 		a.barrier.Store(true)
-		a.working.Go(func() { a.passBarrier(ctx, e) })
+		a.working.Go(func() { a.runBarrier(ctx, e) })
 	}
 	return nil
 }
 
-// done tells the client that a request is logged.
-func (a *attachment) done(o clienttable.Outcome, position events.Position, alone bool) {
+// sendDone reports to the client that a request is logged. idle is set if no other reply is about to follow.
+func (a *clientConn) sendDone(o clienttable.Outcome, position events.Position, idle bool) {
 	if o.Version != position {
-		a.reception.window.restore(o.Version)
+		a.server.window.markRestored(o.Version)
 	}
-	d := clientproto.Done{Outcome: o, Position: position, Safe: a.reception.cfg.Tail.Marks().Safe.Position}
-	a.conn.Send(alone, d.Append)
+	d := clientproto.Done{Outcome: o, Position: position, Safe: a.server.cfg.Tail.Marks().Safe.Position}
+	a.conn.Send(idle, d.Append)
 }
 
-// fail tells the client why a request has no outcome. Unless that is sure to have been the last one on its way, and
-// to have changed nothing, the pipe ends: the next one begins with what the journal has.
-func (a *attachment) fail(number uint64, err error, last bool) {
-	if err = toAttached(err); (!last || clientproto.Passing(err)) && a.stopped.Swap(true) {
+// sendFailed reports to the client that a request has failed. The connection ends, unless the request was certainly the
+// last one in flight and changed nothing. The next connection starts from what the journal contains.
+func (a *clientConn) sendFailed(number uint64, err error, last bool) {
+	if err = toClientError(err); (!last || clientproto.Passing(err)) && a.stopped.Swap(true) {
 		return
 	}
 	a.conn.Send(true, clientproto.Failed{Number: number, Err: err}.Append)
@@ -160,9 +160,9 @@ func (a *attachment) fail(number uint64, err error, last bool) {
 	}
 }
 
-// toAttached has a client ask again after any error that does not say for sure what is wrong with its request.
-func toAttached(err error) error {
-	if code := fault.CodeOf(err); code == fault.Internal || code == fault.Corrupt || errors.Is(err, errCrowded) {
+// toClientError makes the client retry after any error that does not definitely blame its request.
+func toClientError(err error) error {
+	if code := fault.CodeOf(err); code == fault.Internal || code == fault.Corrupt || errors.Is(err, ErrQueueFull) {
 		return fault.New(fault.NotReady, "%w", err)
 	}
 	return err

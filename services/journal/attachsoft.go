@@ -9,9 +9,9 @@ import (
 	"tidemark/internal/proto/clienttable"
 )
 
-var errOnRefused = fault.New(fault.VersionMismatch, "it stands on a write that was refused")
+var errBaseRefused = fault.New(fault.VersionMismatch, "it stands on a write that was refused")
 
-// softWrites is what became of the last requests of a soft master's pipe, each at its number modulo their count.
+// softWrites records the versions of the latest requests of a soft master, indexed by request number modulo the size.
 type softWrites struct {
 	taken [clienttable.OutcomesMax]struct {
 		number  uint64
@@ -19,7 +19,7 @@ type softWrites struct {
 	}
 }
 
-// resolve puts versions in the place of the client's earlier requests.
+// resolve replaces references to the client's earlier requests in e.Before by their versions.
 func (s *softWrites) resolve(e events.Entry) error {
 	for i, named := range e.Before {
 		if named == 0 || named.Tag() != 0 {
@@ -28,20 +28,20 @@ func (s *softWrites) resolve(e events.Entry) error {
 		number := e.Request.Number - uint64(named.Entry())
 		earlier := s.taken[number%clienttable.OutcomesMax]
 		if earlier.number != number {
-			return errOnRefused
+			return errBaseRefused
 		}
 		e.Before[i] = earlier.version
 	}
 	return nil
 }
 
-// softWrite judges a write of a soft master. An error ends the pipe.
-func (a *attachment) softWrite(ctx context.Context, body []byte) error {
+// softWrite validates and submits a write of a soft master. An error ends the connection.
+func (a *clientConn) softWrite(ctx context.Context, body []byte) error {
 	write, err := clientproto.DecodeSoft(body)
 	if err != nil {
 		return err
 	}
-	e, err := a.number(write.Request)
+	e, err := a.decodeRequest(write.Request)
 	if err != nil || a.stopped.Load() {
 		return err
 	}
@@ -59,7 +59,7 @@ func (a *attachment) softWrite(ctx context.Context, body []byte) error {
 	id, _, _, _ := events.Range(e.Event)
 	if err = a.placeSoft(ctx, id, write, e); err != nil {
 		a.known = []clientproto.Description{{Subject: clienttable.Subject{Image: id}, Name: write.Name, Size: write.Size, ObjectSize: write.ObjectSize}}
-		a.settle(ctx, e, err, true)
+		a.handleUnplaced(ctx, e, err, true)
 		return nil
 	}
 	taken := &a.soft.taken[e.Request.Number%clienttable.OutcomesMax]
@@ -67,14 +67,14 @@ func (a *attachment) softWrite(ctx context.Context, body []byte) error {
 	return nil
 }
 
-// placeSoft gives a soft write its place, or returns why it has none.
-func (a *attachment) placeSoft(ctx context.Context, id events.ImageID, write clientproto.Soft, e events.Entry) error {
-	r := a.reception
+// placeSoft places a soft master's write in the log, or returns why it could not.
+func (a *clientConn) placeSoft(ctx context.Context, id events.ImageID, write clientproto.Soft, e events.Entry) error {
+	r := a.server
 	if err := a.soft.resolve(e); err != nil {
 		return err
 	}
-	// An object that was never written has the same version in every image, and a history that has gone on without
-	// this image may have given its number to another.
+	// An unwritten object has the same version in every image, and a history that has lost this image may have given its
+	// ID to another one.
 	if here := r.history(); write.ImageVersion.Tag() >= here.tags[0].Tag && !here.has(write.ImageVersion) {
 		return fault.New(fault.VersionMismatch, "the image was at version %v, which is lost", write.ImageVersion)
 	}
@@ -86,10 +86,10 @@ func (a *attachment) placeSoft(ctx context.Context, id events.ImageID, write cli
 	}
 	defer h.close()
 	if h.image.Shared() {
-		r.rights.opened(ctx, h.image, a.id) // which ends a lease
+		r.rights.flushLeaseOnOpen(ctx, h.image, a.id) // this ends another client's lease
 	}
 	r.rights.mu.Lock()
-	err = r.rights.inTheWay(h.image, a.id)
+	err = r.rights.conflict(h.image, a.id)
 	r.rights.mu.Unlock()
 	if err != nil {
 		return err

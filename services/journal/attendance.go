@@ -15,14 +15,14 @@ import (
 	"tidemark/internal/status/hints"
 )
 
-// list describes the clients, by name.
-func (r *reception) list() []api.KnownClient {
+// List describes the known clients, sorted by name.
+func (r *Server) List() []api.KnownClient {
 	table, waitingFor, all := r.table.All(), r.window.waitingFor(), []api.KnownClient{}
 	keepFor := clienttable.Effective(table.Policy).KeepFor
 	for id, c := range table.Clients {
 		away, isAway := r.away(id)
 		gap, recovering := c.Gap, slices.Contains(waitingFor, id)
-		if a := r.attachment(id); !isAway && a != nil && !a.serving.Load() {
+		if a := r.connOf(id); !isAway && a != nil && !a.serving.Load() {
 			gap, recovering = a.gap, true
 		} else if recovering {
 			gap = r.window.after
@@ -35,7 +35,7 @@ func (r *reception) list() []api.KnownClient {
 			known.Gap = &api.Gap{After: gap, FromRequest: c.Last + 1}
 		}
 		for _, h := range c.Holds {
-			known.Open = append(known.Open, api.OpenImage{Image: nameOf(r.cfg.Copy, h.Subject), Mode: h.Mode.String()})
+			known.Open = append(known.Open, api.OpenImage{Image: SubjectName(r.cfg.Copy, h.Subject), Mode: h.Mode.String()})
 		}
 		all = append(all, known)
 	}
@@ -45,7 +45,7 @@ func (r *reception) list() []api.KnownClient {
 	return all
 }
 
-// clientState decides what a client is called. away is how long it has had no pipe.
+// clientState returns the state that is shown for a client. away is how long it has been disconnected.
 func clientState(c *clienttable.Client, recovering, isAway bool, away, keepFor time.Duration) string {
 	switch {
 	case recovering:
@@ -60,14 +60,14 @@ func clientState(c *clienttable.Client, recovering, isAway bool, away, keepFor t
 	return api.ClientDelayed
 }
 
-// attendance is for the status. A client that has been away only for a moment is on its way back.
-func (r *reception) attendance() (s api.Attendance) {
+// Status describes the recovery and the absent clients. It omits clients that were disconnected only a moment ago.
+func (r *Server) Status() (s api.Attendance) {
 	if w := r.window; w.isOpen.Load() {
 		left := func(t time.Time) float64 { return max(0, time.Until(t).Round(time.Millisecond).Seconds()) }
-		s.Recovery = &api.Recovery{After: w.after, SecondsLeft: left(w.soft), SecondsAtMost: left(w.hard), WaitingFor: []api.KnownClient{}}
+		s.Recovery = &api.Recovery{After: w.after, SecondsLeft: left(w.softDeadline), SecondsAtMost: left(w.hardDeadline), WaitingFor: []api.KnownClient{}}
 	}
 	waitingFor := r.window.waitingFor()
-	for _, c := range r.list() {
+	for _, c := range r.List() {
 		switch {
 		case s.Recovery != nil && slices.Contains(waitingFor, c.ID):
 			s.Recovery.WaitingFor = append(s.Recovery.WaitingFor, c)
@@ -78,9 +78,9 @@ func (r *reception) attendance() (s api.Attendance) {
 	return s
 }
 
-// chosen returns the client of an id or a name, or without one all that are to be taken then.
-func (r *reception) chosen(which string, otherwise func(api.KnownClient) bool) ([]api.KnownClient, error) {
-	all := slices.DeleteFunc(r.list(), func(c api.KnownClient) bool {
+// selectClients returns the client with the ID or name which. If which is empty, it returns all that match otherwise.
+func (r *Server) selectClients(which string, otherwise func(api.KnownClient) bool) ([]api.KnownClient, error) {
+	all := slices.DeleteFunc(r.List(), func(c api.KnownClient) bool {
 		if which == "" {
 			return !otherwise(c)
 		}
@@ -95,46 +95,46 @@ func (r *reception) chosen(which string, otherwise func(api.KnownClient) bool) (
 	return nil, fault.New(fault.Usage, "%d clients are called %q: name one by its id", len(all), which)
 }
 
-// remove logs a notice for each of some clients, after their pipes have ended. It returns them as they were.
-func (r *reception) remove(ctx context.Context, n events.Notice, choose func() ([]api.KnownClient, error)) ([]api.KnownClient, error) {
+// remove disconnects the chosen clients and logs the notice n for each. It returns their previous state.
+func (r *Server) remove(ctx context.Context, n events.Notice, choose func() ([]api.KnownClient, error)) ([]api.KnownClient, error) {
 	var clients []api.KnownClient
-	err := r.alone(ctx, func(life context.Context) (err error) {
+	err := r.withLock(ctx, func(openCtx context.Context) (err error) {
 		if clients, err = choose(); err != nil {
 			return err
 		}
 		for _, c := range clients {
 			n.Client = c.ID
-			if err := r.dismiss(life, c.ID); err != nil {
+			if err := r.disconnect(openCtx, c.ID); err != nil {
 				return err
 			}
-			if err := r.note(n); err != nil {
+			if err := r.logNotices(n); err != nil {
 				return err
 			}
-			r.window.excuse(c.ID)
+			r.window.finish(c.ID)
 		}
 		return nil
 	})
 	if err != nil {
 		return nil, err
 	}
-	r.sweep(ctx)
+	r.removeOrphans(ctx)
 	return clients, nil
 }
 
-// evict ends all holds of a client, or of all that are away.
-func (r *reception) evict(ctx context.Context, req api.ClientRequest) ([]api.KnownClient, error) {
+// Evict ends all holds of a client, or of all clients that are away.
+func (r *Server) Evict(ctx context.Context, req api.ClientRequest) ([]api.KnownClient, error) {
 	return r.remove(ctx, events.Notice{What: events.ClientEvicted, Text: "an operator has evicted it"}, func() ([]api.KnownClient, error) {
-		return r.chosen(req.Client, func(c api.KnownClient) bool {
+		return r.selectClients(req.Client, func(c api.KnownClient) bool {
 			_, isAway := r.away(c.ID)
 			return isAway && c.State != api.ClientEvicted
 		})
 	})
 }
 
-// clear forgets a client that is away or evicted, or all that are stale or evicted.
-func (r *reception) clear(ctx context.Context, req api.ClientRequest) ([]api.KnownClient, error) {
+// Clear removes from the table a client that is away or evicted, or all clients that are stale or evicted.
+func (r *Server) Clear(ctx context.Context, req api.ClientRequest) ([]api.KnownClient, error) {
 	return r.remove(ctx, events.Notice{What: events.ClientLeft}, func() ([]api.KnownClient, error) {
-		clients, err := r.chosen(req.Client, func(c api.KnownClient) bool { return c.State == api.ClientStale || c.State == api.ClientEvicted })
+		clients, err := r.selectClients(req.Client, func(c api.KnownClient) bool { return c.State == api.ClientStale || c.State == api.ClientEvicted })
 		for _, c := range clients {
 			if _, isAway := r.away(c.ID); !isAway && c.State != api.ClientEvicted {
 				return nil, fault.New(fault.Busy, "client %v is connected: stop it, or evict it first", c.ID)
@@ -144,9 +144,9 @@ func (r *reception) clear(ctx context.Context, req api.ClientRequest) ([]api.Kno
 	})
 }
 
-// outstayed decides which of the clients that are away are forgotten when another one comes: those that are stale,
-// and the longest away of too many.
-func outstayed(all []api.KnownClient, p events.ClientPolicy, awayAfter time.Duration) []api.KnownClient {
+// expiredClients selects the absent clients to remove when a new one joins: the stale ones and, beyond the policy's
+// limit, the ones that have been away longest.
+func expiredClients(all []api.KnownClient, p events.ClientPolicy, awayAfter time.Duration) []api.KnownClient {
 	away := slices.DeleteFunc(all, func(c api.KnownClient) bool {
 		return c.SecondsAway < awayAfter.Seconds() || c.State == api.ClientRecovering
 	})
@@ -160,13 +160,13 @@ func outstayed(all []api.KnownClient, p events.ClientPolicy, awayAfter time.Dura
 	return away[:n]
 }
 
-// makeRoom comes before a client joins. It is called in a turn.
-func (r *reception) makeRoom() error {
-	all := r.list()
+// pruneClients removes expired clients before a new one joins. The caller holds the operation lock.
+func (r *Server) pruneClients() error {
+	all := r.List()
 	known := len(all)
-	for _, c := range outstayed(all, r.table.Policy(), r.cfg.AwayTimeout) {
+	for _, c := range expiredClients(all, r.table.Policy(), r.cfg.AwayTimeout) {
 		evicted := events.Notice{What: events.ClientEvicted, Client: c.ID, Text: "it was away for too long, or too many were"}
-		if err := r.note(evicted, events.Notice{What: events.ClientLeft, Client: c.ID}); err != nil {
+		if err := r.logNotices(evicted, events.Notice{What: events.ClientLeft, Client: c.ID}); err != nil {
 			return err
 		}
 		known--
@@ -176,16 +176,16 @@ func (r *reception) makeRoom() error {
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	for id, a := range r.present {
+	for id, a := range r.conns {
 		if wait.Fired(a.ended) && r.table.Get(id) == nil {
-			delete(r.present, id)
+			delete(r.conns, id)
 		}
 	}
 	return nil
 }
 
-// configuredClients decides what a request makes of a policy.
-func configuredClients(p events.ClientPolicy, req api.ClientSetRequest) (events.ClientPolicy, error) {
+// updatedPolicy validates a request and applies it to a policy.
+func updatedPolicy(p events.ClientPolicy, req api.ClientSetRequest) (events.ClientPolicy, error) {
 	switch {
 	case req.Window != nil && (*req.Window < 100*time.Millisecond || *req.Window > time.Hour):
 		return p, fault.New(fault.Usage, "a recovery waits for 100ms to 1h, not for %v", *req.Window)
@@ -200,12 +200,12 @@ func configuredClients(p events.ClientPolicy, req api.ClientSetRequest) (events.
 	}, nil
 }
 
-func (r *reception) set(ctx context.Context, req api.ClientSetRequest) (api.ClientSettings, error) {
-	err := r.alone(ctx, func(context.Context) error {
+func (r *Server) Configure(ctx context.Context, req api.ClientSetRequest) (api.ClientSettings, error) {
+	err := r.withLock(ctx, func(context.Context) error {
 		was := r.table.All().Policy
-		p, err := configuredClients(was, req)
+		p, err := updatedPolicy(was, req)
 		if err == nil && p != was {
-			err = r.note(events.Notice{What: events.ClientsConfigured, Policy: p})
+			err = r.logNotices(events.Notice{What: events.ClientsConfigured, Policy: p})
 		}
 		r.commitOnSharing.Store(r.table.Policy().CommitOnSharing)
 		return err

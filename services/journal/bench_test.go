@@ -34,7 +34,7 @@ func BenchmarkSnapshotUnderLoad(b *testing.B) {
 				begun := time.Now()
 				must[[]api.Snapshot](b, at, d, api.SnapCreate, snapRequest("disk0", name))
 				times = append(times, time.Since(begun))
-				wantNil(b, d.life.operations.settled(ctx)) // nobody takes snapshots without a pause
+				wantNil(b, d.opened.operations.Settled(ctx)) // nobody takes snapshots without a pause
 			}
 			took := time.Since(started)
 			halt()

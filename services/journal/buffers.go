@@ -8,17 +8,17 @@ import (
 	"tidemark/events"
 )
 
-// Buffers of messages have from 4 KiB to 1 MiB, four sizes to each doubling: an entry of
-// full size, whose data are a power of two, does not take the double.
+// Message buffers range from 4 KiB to 1 MiB, with four sizes per doubling, so that a full entry, whose data is a power
+// of two, does not take twice its size.
 const (
 	smallestBuffer = 4 << 10
-	bufferClasses  = 8*4 + 1 // a message just below BatchBytesMax with one entry more lies below 1 MiB
+	bufferClasses  = 8*4 + 1 // a nearly full batch plus one entry stays below 1 MiB
 )
 
-// bufferSize returns how large the buffers of a class are, in bytes.
+// bufferSize returns the size of the buffers of a class, in bytes.
 func bufferSize(class int) int { return (4 + class%4) << (class / 4) * (smallestBuffer / 4) }
 
-// bufferClass returns the smallest class for n bytes; above the last one there is none.
+// bufferClass returns the smallest class that fits n bytes. The result may be bufferClasses or more.
 func bufferClass(n int) int {
 	n = max(n, smallestBuffer)
 	doubling := bits.Len(uint(n-1)) - 1
@@ -26,20 +26,19 @@ func bufferClass(n int) int {
 	return 4*(doubling-bits.Len(smallestBuffer)+1) + (n+quarter-1)/quarter - 4
 }
 
-// buffers lends memory for messages. Nothing is kept that the garbage collector finds
-// idle.
-type buffers struct {
-	classes [bufferClasses]sync.Pool // of *[]byte, exactly that large
-	// expected is what a message will likely take, in bytes: as much as the ones before.
+// bufferPool recycles message buffers. The garbage collector frees idle ones.
+type bufferPool struct {
+	classes [bufferClasses]sync.Pool // of *[]byte with exactly the capacity of the class
+	// expected estimates the size of the next message from the recent ones, in bytes.
 	expected atomic.Int64
 }
 
-// get returns an empty buffer for as many times n bytes as are expected, at least once: room
-// for a part of an entry is of no use.
-func (p *buffers) get(n int) []byte { return p.exactly(n * max(1, (int(p.expected.Load())+n-1)/n)) }
+// get returns an empty buffer of the expected size, rounded up to a multiple of the entry size n: space for part of an
+// entry would be useless.
+func (p *bufferPool) get(n int) []byte { return p.exactly(n * max(1, (int(p.expected.Load())+n-1)/n)) }
 
 // exactly returns an empty buffer of the smallest class for n bytes.
-func (p *buffers) exactly(n int) []byte {
+func (p *bufferPool) exactly(n int) []byte {
 	class := bufferClass(n)
 	if class >= bufferClasses {
 		return make([]byte, 0, n)
@@ -50,18 +49,17 @@ func (p *buffers) exactly(n int) []byte {
 	return make([]byte, 0, bufferSize(class))
 }
 
-// extend makes room in a message for n bytes more. If it grew by itself it would take fresh
-// memory, of a size that cannot be lent again.
-func (p *buffers) extend(b *events.BatchBuilder, n int) {
+// extend grows a message's buffer by n bytes. If the builder grew it, it would allocate a size that cannot be pooled.
+func (p *bufferPool) extend(b *events.BatchBuilder, n int) {
 	if need := b.Size() + n; need > b.Cap() {
 		p.put(b.Move(p.exactly(max(need, min(2*b.Size(), events.BatchBytesMax)))))
 	}
 }
 
-// fit returns a finished message in memory of which it fills at least three quarters, or
-// the smallest there is: what waits to be applied must not take much more than what the
-// tail counts, and the largest run must stay below [applier.RunBytesMax].
-func (p *buffers) fit(msg []byte) []byte {
+// fit returns a sealed message in a buffer that it fills to at least three quarters, or in one of the smallest class.
+// Messages that wait to be applied must not take much more memory than the applier accounts for, and the largest run
+// must stay below [applier.RunBytesMax].
+func (p *bufferPool) fit(msg []byte) []byte {
 	before := p.expected.Load()
 	p.expected.Store(max(int64(len(msg)), before-before/8))
 	if cap(msg) <= smallestBuffer || len(msg) > cap(msg)/4*3 {
@@ -72,9 +70,9 @@ func (p *buffers) fit(msg []byte) []byte {
 	return small
 }
 
-// put takes a buffer back. One that grew to a size between the classes is let go: lent
-// again, it would hold more than its class says.
-func (p *buffers) put(b []byte) {
+// put returns a buffer to the pool. It drops a buffer whose capacity lies between two classes, which would take more
+// memory than its class accounts for.
+func (p *bufferPool) put(b []byte) {
 	class := bufferClass(cap(b))
 	if class >= bufferClasses || cap(b) != bufferSize(class) {
 		return

@@ -14,7 +14,7 @@ import (
 // memory than it needs.
 func TestBuffers(t *testing.T) {
 	seeded.Check(t, func(t *rapid.T) {
-		var p buffers
+		var p bufferPool
 		var kept [][]byte
 		for range rapid.IntRange(1, 50).Draw(t, "messages") {
 			n := rapid.IntRange(1, events.MessageBytesMax).Draw(t, "bytes")
@@ -66,7 +66,7 @@ func TestBufferClasses(t *testing.T) {
 func TestMessagesGrowWithinTheClasses(t *testing.T) {
 	data := bytes.Repeat([]byte("tidemark"), events.PayloadMax/8)
 	seeded.Check(t, func(t *rapid.T) {
-		var p buffers
+		var p bufferPool
 		moved, plain := events.NewBatchBuilder(p.get(batchOverhead)), events.NewBatchBuilder(nil)
 		for _, n := range rapid.SliceOfN(rapid.IntRange(1, len(data)), 1, 20).Draw(t, "sizes") {
 			if moved.Size() > events.BatchBytesMax {

@@ -11,33 +11,33 @@ import (
 	"tidemark/internal/store"
 )
 
-// writing divides a write into entries, larger ones than the settings ask for where it
-// would take more of them than one change may have.
-func (w *writer) writing(image *store.Image, offset uint64, data []byte, safe bool) []change {
-	most := max(w.settings.PayloadBytes, (len(data)+events.PartsMax-1)/events.PartsMax)
-	parts := make([]change, 0, (len(data)+most-1)/most)
+// splitWrite splits a write into entries. They exceed the configured payload size if a run would otherwise have too
+// many parts.
+func (w *Writer) splitWrite(image *store.Image, offset uint64, data []byte, safe bool) []Change {
+	partBytes := max(w.settings.PayloadBytes, (len(data)+events.PartsMax-1)/events.PartsMax)
+	parts := make([]Change, 0, (len(data)+partBytes-1)/partBytes)
 	for len(data) > 0 {
-		n := min(len(data), most)
-		parts = append(parts, writeOf(image, offset, data[:n], safe))
+		n := min(len(data), partBytes)
+		parts = append(parts, writeChange(image, offset, data[:n], safe))
 		data, offset = data[n:], offset+uint64(n)
 	}
 	return parts
 }
 
-// writeOf is a write of at most the payload of one entry.
-func writeOf(image *store.Image, offset uint64, data []byte, safe bool) change {
-	return change{
-		image:  image,
-		event:  events.Written{Image: image.ID(), Offset: offset, Data: data},
-		offset: offset, length: uint64(len(data)), bytes: len(data), safe: safe,
+// writeChange returns the change for a write that fits one entry.
+func writeChange(image *store.Image, offset uint64, data []byte, safe bool) Change {
+	return Change{
+		Image:  image,
+		Event:  events.Written{Image: image.ID(), Offset: offset, Data: data},
+		Offset: offset, Length: uint64(len(data)), Bytes: len(data), Safe: safe,
 	}
 }
 
-// zeroing divides a range into entries, each of no more objects than one can name. event
-// makes the event of each.
-func zeroing(image *store.Image, offset, length uint64, discard, safe bool) []change {
+// SplitZero splits the discarding or zeroing of a range into entries, each of at most [events.ObjectsPerEntryMax]
+// objects.
+func SplitZero(image *store.Image, offset, length uint64, discard, safe bool) []Change {
 	step := events.ObjectsPerEntryMax * image.ObjectSize()
-	parts := make([]change, 0, (offset%step+length+step-1)/step)
+	parts := make([]Change, 0, (offset%step+length+step-1)/step)
 	for length > 0 {
 		n := min(length, step-offset%step)
 		var event events.Event
@@ -46,32 +46,31 @@ func zeroing(image *store.Image, offset, length uint64, discard, safe bool) []ch
 		} else {
 			event = events.Zeroed{Image: image.ID(), Offset: offset, Length: n}
 		}
-		parts = append(parts, change{image: image, event: event, offset: offset, length: n, safe: safe})
+		parts = append(parts, Change{Image: image, Event: event, Offset: offset, Length: n, Safe: safe})
 		offset, length = offset+n, length-n
 	}
 	return parts
 }
 
-// filling divides a fill into entries, each of whole patterns.
-func filling(image *store.Image, offset, length uint64, pattern []byte) []change {
+// SplitFill splits a fill into entries, each with a whole number of patterns.
+func SplitFill(image *store.Image, offset, length uint64, pattern []byte) []Change {
 	unit := uint64(len(pattern))
 	step := max(unit, min(fillStepBytes, (events.ObjectsPerEntryMax-1)*image.ObjectSize())/unit*unit)
-	parts := make([]change, 0, (length+step-1)/step)
+	parts := make([]Change, 0, (length+step-1)/step)
 	for length > 0 {
 		n := min(length, step)
-		parts = append(parts, change{
-			image: image, event: events.PatternWritten{Image: image.ID(), Offset: offset, Length: n, Pattern: pattern},
-			offset: offset, length: n, bytes: len(pattern),
+		parts = append(parts, Change{
+			Image: image, Event: events.PatternWritten{Image: image.ID(), Offset: offset, Length: n, Pattern: pattern},
+			Offset: offset, Length: n, Bytes: len(pattern),
 		})
 		offset, length = offset+n, length-n
 	}
 	return parts
 }
 
-// changes returns what makes an event of another journal true of an image here. A range
-// is cut at the image's end; nothing is left of one beyond it. The event is checked like
-// anything from outside.
-func (w *writer) changes(image *store.Image, event events.Event) ([]change, error) {
+// Split returns the changes that apply a data event from another journal to an image. The range is clipped to the
+// image, so there may be none. The event is validated as untrusted input.
+func (w *Writer) Split(image *store.Image, event events.Event) ([]Change, error) {
 	_, offset, length, _ := events.Range(event)
 	size := image.Size()
 	if length == 0 || offset+length < offset {
@@ -83,34 +82,34 @@ func (w *writer) changes(image *store.Image, event events.Event) ([]change, erro
 	length = min(length, size-offset)
 	switch e := event.(type) {
 	case events.Written:
-		return w.writing(image, offset, e.Data[:length], false), nil
+		return w.splitWrite(image, offset, e.Data[:length], false), nil
 	case events.Discarded:
-		return zeroing(image, offset, length, true, false), nil
+		return SplitZero(image, offset, length, true, false), nil
 	case events.Zeroed:
-		return zeroing(image, offset, length, false, false), nil
+		return SplitZero(image, offset, length, false, false), nil
 	case events.PatternWritten:
 		unit := uint64(len(e.Pattern))
-		if unit == 0 || unit > uint64(w.settings.PayloadBytes) || e.Length%unit != 0 || length > fillBytesMax {
+		if unit == 0 || unit > uint64(w.settings.PayloadBytes) || e.Length%unit != 0 || length > FillBytesMax {
 			return nil, fault.New(fault.Corrupt, "a pattern of %d bytes does not fill %d", unit, e.Length)
 		}
 		whole := length / unit * unit
-		parts := filling(image, offset, whole, e.Pattern)
-		return append(parts, w.writing(image, offset+whole, e.Pattern[:length-whole], false)...), nil
+		parts := SplitFill(image, offset, whole, e.Pattern)
+		return append(parts, w.splitWrite(image, offset+whole, e.Pattern[:length-whole], false)...), nil
 	case events.CompareWritten:
 		if len(e.Compare) != len(e.Data) || len(e.Data) > events.ComparedMax {
 			return nil, fault.New(fault.Corrupt, "a comparison of %d bytes writes %d", len(e.Compare), len(e.Data))
 		}
-		return []change{comparing(image, offset, e.Compare[:length], e.Data[:length])}, nil
+		return []Change{compareChange(image, offset, e.Compare[:length], e.Data[:length])}, nil
 	}
 	return nil, fault.New(fault.Usage, "an import holds changes and facts, not %T", event)
 }
 
-// comparing is a write that was found to be allowed.
-func comparing(image *store.Image, offset uint64, compare, data []byte) change {
-	return change{
-		image:  image,
-		event:  events.CompareWritten{Image: image.ID(), Offset: offset, Compare: compare, Data: data},
-		offset: offset, length: uint64(len(data)), bytes: 2 * len(data),
+// compareChange returns the change for a compare-and-write. The caller does the comparison.
+func compareChange(image *store.Image, offset uint64, compare, data []byte) Change {
+	return Change{
+		Image:  image,
+		Event:  events.CompareWritten{Image: image.ID(), Offset: offset, Compare: compare, Data: data},
+		Offset: offset, Length: uint64(len(data)), Bytes: 2 * len(data),
 	}
 }
 
@@ -124,44 +123,43 @@ type Guard interface {
 }
 
 // Write submits data as one change, or as a run if one entry cannot hold it. See [Writer.Submit] for done.
-func (w *writer) Write(ctx context.Context, image *store.Image, offset uint64, data []byte, safe bool, done func(error)) {
+func (w *Writer) Write(ctx context.Context, image *store.Image, offset uint64, data []byte, safe bool, done func(error)) {
 	if len(data) <= w.settings.PayloadBytes {
-		w.submit(ctx, writeOf(image, offset, data, safe), done)
+		w.Submit(ctx, writeChange(image, offset, data, safe), done)
 		return
 	}
-	w.submitRun(ctx, w.writing(image, offset, data, safe), done)
+	w.SubmitRun(ctx, w.splitWrite(image, offset, data, safe), done)
 }
 
-// fillBytesMax bounds what one request fills, in bytes: it is one change, and what
-// follows it waits until it is applied.
-const fillBytesMax = 1 << 30
+// FillBytesMax bounds the bytes that one request fills. A fill is one run, and later changes wait until it is applied.
+const FillBytesMax = 1 << 30
 
-// fillStepBytes is how much one entry fills at most, in bytes.
+// fillStepBytes bounds the bytes that one entry fills.
 const fillStepBytes = 16 << 20
 
-// compareWrite has the directory to itself from the comparison until the write has its
-// place, so that no other comes between. done is called once when it is logged, or not.
-func (w *writer) compareWrite(ctx context.Context, image *store.Image, offset uint64, want, data []byte, done func(error)) {
-	c := comparing(image, offset, want, data)
+// CompareAndWrite writes data if the range contains want. It pauses the writer from the comparison until the write is
+// placed, so that no other change comes between. It calls done once, when the write is logged or has failed.
+func (w *Writer) CompareAndWrite(ctx context.Context, image *store.Image, offset uint64, want, data []byte, done func(error)) {
+	c := compareChange(image, offset, want, data)
 	size := c.size()
-	if err := w.letIn(ctx, c.use(), size, 0, w.tail.Room); err != nil {
+	if err := w.reserve(ctx, c.spaceClass(), size, 0, w.applier.Room); err != nil {
 		done(err)
 		return
 	}
-	err := w.pause() // everything before is logged, and so shown to readers
+	err := w.Pause() // afterwards all earlier changes are logged, and so visible to readers
 	if err == nil {
-		if err = compare(image, offset, want); err == nil {
-			err = w.enqueueRun([]change{c}, size, new(atomic.Bool), done)
+		if err = Compare(image, offset, want); err == nil {
+			err = w.enqueueRun([]Change{c}, size, new(atomic.Bool), done)
 		}
-		w.resume()
+		w.Resume()
 	}
 	if err != nil {
-		w.tail.Return(size)
+		w.applier.Return(size)
 		done(err)
 	}
 }
 
-func compare(image *store.Image, offset uint64, want []byte) error {
+func Compare(image *store.Image, offset uint64, want []byte) error {
 	found := make([]byte, len(want))
 	if _, err := image.ReadAt(found, int64(offset)); err != nil {
 		return err
@@ -172,25 +170,25 @@ func compare(image *store.Image, offset uint64, want []byte) error {
 	return nil
 }
 
-// underWay counts changes that are on their way to the log, so that many share a message.
-type underWay struct {
-	logging sync.WaitGroup
+// Group waits for several submitted changes, so that many can share a message. The zero value is ready to use.
+type Group struct {
+	pending sync.WaitGroup
 	failure atomic.Pointer[error] // the first
 }
 
-// add returns what completes one more change.
-func (u *underWay) add() (done func(error)) {
-	u.logging.Add(1)
+// Add returns the completion callback for one more change.
+func (u *Group) Add() (done func(error)) {
+	u.pending.Add(1)
 	return func(err error) {
 		if err != nil {
 			u.failure.CompareAndSwap(nil, &err)
 		}
-		u.logging.Done()
+		u.pending.Done()
 	}
 }
 
-func (u *underWay) wait() error {
-	u.logging.Wait()
+func (u *Group) Wait() error {
+	u.pending.Wait()
 	if err := u.failure.Load(); err != nil {
 		return *err
 	}
@@ -198,4 +196,4 @@ func (u *underWay) wait() error {
 }
 
 // Failed reports whether a change has failed so far.
-func (u *underWay) Failed() bool { return u.failure.Load() != nil }
+func (u *Group) Failed() bool { return u.failure.Load() != nil }

@@ -16,28 +16,28 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// claimTries bounds how often a tag is claimed when a former owner is still writing.
-const claimTries = 10
+// claimAttempts bounds the attempts to claim a tag while a former owner is still writing.
+const claimAttempts = 10
 
-// claimPatiently claims a tag behind the log's end, which fences every earlier writer.
-// It goes on behind a writer that is still writing, and waits while the log is full: then attend
-// has followers served.
-func (l *life) claimPatiently(ctx context.Context, reason events.TagReason, attend func() error) error {
-	for tries := 0; tries < claimTries; {
+// claimWithRetry claims a tag after the log's end, which fences every earlier writer. If another writer is still
+// appending, it catches up and tries again. While the log is full it waits, and calls serveFollowers so that followers
+// can free space.
+func (l *openDirectory) claimWithRetry(ctx context.Context, reason events.TagReason, serveFollowers func() error) error {
+	for tries := 0; tries < claimAttempts; {
 		err := l.claimTag(ctx, reason)
 		switch {
 		case err == nil:
 			return l.Tail.Drain(ctx)
 		case errors.Is(err, bus.ErrFull):
-			l.state.becameFull(err)
-			if err := attend(); err != nil {
+			l.state.setFull(err)
+			if err := serveFollowers(); err != nil {
 				return err
 			}
 			l.Tail.Press()
-			wait.Sleep(ctx, fullRetryTime)
+			wait.Sleep(ctx, FullRetryInterval)
 		case l.res.replicated() && (errors.Is(err, bus.ErrOvertaken) || errors.Is(err, bus.ErrRolledBack)):
 			tries++
-			if err := l.readOn(ctx, reason, err); err != nil {
+			if err := l.catchUpAfterRefusal(ctx, reason, err); err != nil {
 				return err
 			}
 		case errors.Is(err, bus.ErrOvertaken):
@@ -55,10 +55,9 @@ func (l *life) claimPatiently(ctx context.Context, reason events.TagReason, atte
 	return fmt.Errorf("claim a tag: %w", bus.ErrOvertaken)
 }
 
-// mayClaim refuses an orderly promotion while the demotion of the former owner was not
-// replayed here, and an ordinary opening of what this site does not own: somebody else
-// may.
-func (l *life) mayClaim(reason events.TagReason) error {
+// checkClaim refuses an orderly promotion until the former primary's demotion has been replayed here. It also refuses
+// an ordinary opening of a directory that this site does not own, because another site may own it.
+func (l *openDirectory) checkClaim(reason events.TagReason) error {
 	name, self := l.Dir.Name, l.res.deps.Node.Site
 	promoting := reason == events.TagPromoted || reason == events.TagForced
 	if !l.Replica.Consistent() || promoting && !l.Replica.Complete() {
@@ -66,15 +65,15 @@ func (l *life) mayClaim(reason events.TagReason) error {
 	}
 	tag := l.Replica.Tag()
 	demoted := tag != nil && tag.Reason == events.TagDemoted
-	// A promotion that failed may have logged its claim, and nothing else.
-	begun := tag != nil && tag.Reason == events.TagPromoted && tag.Site == self.UUID && l.Tail.Marks().Logged.Same(tag.Mark)
+	// A failed promotion may have logged its claim and nothing else.
+	claimedOnly := tag != nil && tag.Reason == events.TagPromoted && tag.Site == self.UUID && l.Tail.Marks().Logged.Same(tag.Mark)
 	switch {
 	case reason == events.TagForced:
 		return nil
 	case reason == events.TagPromoted && l.Replica.Whole() != nil:
 		return fault.New(fault.Busy, "the copy of %s here is not whole: %w; promote another site's, or resync this one, or promote with --force and go on without what it lacks",
 			name, l.Replica.Whole())
-	case reason == events.TagPromoted && !demoted && !begun:
+	case reason == events.TagPromoted && !demoted && !claimedOnly:
 		return fault.New(fault.Busy,
 			"the other site is still primary of %s, or its demotion has not arrived here: demote it first, or promote with --force and lose what has not arrived",
 			name)
@@ -86,9 +85,9 @@ func (l *life) mayClaim(reason events.TagReason) error {
 	return nil
 }
 
-// awaitReturn has the journal wait for another site's copy that was primary before. That is to spare it a
-// resync: no promotion fails because of it.
-func (l *life) awaitReturn(ctx context.Context) {
+// awaitFormerPrimary makes the journal retain entries for the copy of the former primary site. That only saves the copy
+// a resync, so a failure does not stop the promotion.
+func (l *openDirectory) awaitFormerPrimary(ctx context.Context) {
 	d := l.res
 	err := d.clients.AwaitReturn(ctx, d.deps.Bus, d.dir.ID, d.dir.Name.Pool, l.Replica.Tag(), l.Tail.Marks().Logged, host.Applied(l.Replica))
 	if err != nil && ctx.Err() == nil {
@@ -96,32 +95,35 @@ func (l *life) awaitReturn(ctx context.Context) {
 	}
 }
 
-// claimTag claims the tag after the log's end, as far as the caller knows it, unless this
-// node's tenure has ended. It is asked after that end is known: whoever was fenced later, and
-// replaced, claims behind an end that is none any more, and whoever was fenced before is
-// told so here. So a fenced node never takes a tag from its successor.
-func (l *life) claimTag(ctx context.Context, reason events.TagReason) error {
-	if err := l.committed(ctx, l.Tail.Marks().Committed); err != nil {
+// claimTag appends a claim of the next tag, on condition that the log still ends where the caller read it. It checks
+// for a fence after that read, which covers both orders:
+//
+//   - Fenced before the check: the check fails.
+//   - Fenced after it, and replaced: the successor has appended, so the condition fails.
+//
+// A fenced node therefore never takes a tag from its successor.
+func (l *openDirectory) claimTag(ctx context.Context, reason events.TagReason) error {
+	if err := l.announceCommit(ctx, l.Tail.Marks().Committed); err != nil {
 		return fmt.Errorf("claim a tag: %w", err)
 	}
 	self, err := site.Current(ctx, l.res.deps.Bus)
 	if err != nil {
 		return err
 	}
-	// A tag of a tail that was lost was given out all the same.
+	// A tag in a lost tail of the log was still handed out, and must not be reused.
 	noted, _ := l.Replica.Notes().NotedSafe()
 	last := max(l.Tail.Marks().Logged.Position.Tag(), noted.Position.Tag(), l.res.above)
-	if reason == events.TagForced && last < math.MaxUint32/2 { // the other half is left to openings
-		last += forcedLead
+	if reason == events.TagForced && last < math.MaxUint32/2 { // the upper half is reserved for ordinary claims
+		last += ForcedLead
 	}
 	tag, err := last.Next(self.Number)
 	if err != nil {
 		return err
 	}
-	if reason == events.TagOpened && l.gaveUp() {
-		reason = events.TagLost // and died before this was said
+	if reason == events.TagOpened && l.lostSafeEntries() {
+		reason = events.TagLost // the process died before it could log the loss
 	}
-	if err := l.Journal.CloseFront(ctx); err != nil { // what a former owner has answered makes the claim fail
+	if err := l.Journal.CloseFront(ctx); err != nil { // writes that a former owner acknowledged make the claim fail
 		return err
 	}
 	l.front.Begin()
@@ -129,16 +131,16 @@ func (l *life) claimTag(ctx context.Context, reason events.TagReason) error {
 	return err
 }
 
-// gaveUp reports whether the journal ends before what was noted to be safe in it: that was
-// given up, or it would not have been opened.
-func (l *life) gaveUp() bool {
+// lostSafeEntries reports whether the journal ends before the position that the store recorded as safe. The missing
+// entries were given up, or the journal would not have opened.
+func (l *openDirectory) lostSafeEntries() bool {
 	noted, _ := l.Replica.Notes().NotedSafe()
 	return noted.Position > l.Tail.Marks().Logged.Position
 }
 
-// logClaim logs a tag behind the log's end, which the caller knows to be its own. logged
-// is called before the tail goes on from there.
-func (l *life) logClaim(ctx context.Context, tag events.Tag, reason events.TagReason, logged func(events.Mark)) (events.Mark, error) {
+// logClaim logs a claim after the log's end, which the caller has read or written. It calls logged before the applier
+// receives the claim.
+func (l *openDirectory) logClaim(ctx context.Context, tag events.Tag, reason events.TagReason, logged func(events.Mark)) (events.Mark, error) {
 	d := l.res
 	claim := d.newClaim(tag, reason, l.Tail)
 	if last := l.claim.Load(); last != nil {
@@ -153,7 +155,7 @@ func (l *life) logClaim(ctx context.Context, tag events.Tag, reason events.TagRe
 	return claim.Mark, err
 }
 
-// newClaim returns this node's claim of a tag behind the end of a tail's log.
+// newClaim returns this node's claim of a tag after the end of the applier's log.
 func (d *dirResources) newClaim(tag events.Tag, reason events.TagReason, t *applier.Applier) *events.TagClaimed {
 	node := d.deps.Node
 	return &events.TagClaimed{
@@ -161,7 +163,7 @@ func (d *dirResources) newClaim(tag events.Tag, reason events.TagReason, t *appl
 	}
 }
 
-// appendClaim gives a claim its mark, logs it, calls logged, and hands it to the tail.
+// appendClaim sets a claim's mark, appends the claim, calls logged, and hands the claim to the applier.
 func appendClaim(ctx context.Context, log *bus.Log, t *applier.Applier, subject string, claim *events.TagClaimed, logged func()) error {
 	msg, mark := claim.Encode(events.InstantOf(time.Now()))
 	claim.Mark = mark
@@ -174,9 +176,9 @@ func appendClaim(ctx context.Context, log *bus.Log, t *applier.Applier, subject 
 	return nil
 }
 
-// nextTag logs a tag that the writer has numbered. A site that was given another number
-// meanwhile must not use its former one: another site may have it.
-func (l *life) nextTag(ctx context.Context, tag events.Tag, reason events.TagReason) (events.Mark, error) {
+// nextTag logs the claim of a tag that the writer has chosen. It fails if the site was renumbered meanwhile, because
+// another site may have the former number.
+func (l *openDirectory) nextTag(ctx context.Context, tag events.Tag, reason events.TagReason) (events.Mark, error) {
 	self, err := site.Current(ctx, l.res.deps.Bus)
 	if err != nil {
 		return events.Mark{}, err
@@ -187,39 +189,39 @@ func (l *life) nextTag(ctx context.Context, tag events.Tag, reason events.TagRea
 	return l.logClaim(ctx, tag, reason, func(events.Mark) {})
 }
 
-func (l *life) newWriter(claim events.Mark) *writer {
+func (l *openDirectory) newWriter(claim events.Mark) *Writer {
 	cfg := l.res.writerConfig(l.Copy, events.EntriesSubject(l.res.deps.Node.Site.Name, l.Dir.ID))
 	cfg.Claim, cfg.Front, cfg.FrontEnabled = l.nextTag, l.front.Log, l.front.applies
 	cfg.OnFull = func(why error) {
-		l.state.becameFull(why)
+		l.state.setFull(why)
 		if why != nil {
 			l.Tail.Press()
 		}
 	}
-	w := newWriter(cfg, claim)
+	w := NewWriter(cfg, claim)
 	w.SetMastersOutage(l.res.copies.outage())
 	return w
 }
 
-// writerConfig returns the part of a writer's configuration that the main and the local journal have in common.
-func (e *environment) writerConfig(c *host.Copy, subject string) writerConfig {
+// WriterConfig returns the part of a writer's configuration that the main and the local journal have in common.
+func (e *environment) writerConfig(c *host.Copy, subject string) WriterConfig {
 	t := e.deps.Timeouts
-	return writerConfig{
+	return WriterConfig{
 		Store: c.Replica, Log: c.Journal, Applier: c.Tail, Subject: subject, Settings: e.deps.Settings, Logger: c.Dir.Log,
-		Timeouts: writerTimeouts{Full: t.Full, Append: t.Append, Quorum: t.Quorum, Election: t.Election}, Replicated: e.replicated(),
+		Timeouts: WriterTimeouts{Full: t.Full, Append: t.Append, Quorum: t.Quorum, Election: t.Election}, Replicated: e.replicated(),
 	}
 }
 
 func errIncomplete() error {
-	return absent{fault.New(fault.NotReady, "there is nothing complete to promote: its first sync has not ended")}
+	return absentError{fault.New(fault.NotReady, "there is nothing complete to promote: its first sync has not ended")}
 }
 
-// staleRetryTime is the pause before a replicated log is asked again whose answer may have been an old one.
-const staleRetryTime = 100 * time.Millisecond
+// staleRetryInterval is the pause before a replicated log is read again after a reply that may have been stale.
+const staleRetryInterval = 100 * time.Millisecond
 
-// catchUp is [host.Copy.CatchUp] that does not believe at once that a replicated log has lost its tail: a server
-// that lags, or was cut off, answers with the past.
-func (l *life) catchUp(ctx context.Context) error {
+// catchUp is [host.Copy.CatchUp], but retries for a while before it concludes that a replicated log has lost its tail.
+// A server that lags or is partitioned replies with stale data.
+func (l *openDirectory) catchUp(ctx context.Context) error {
 	if err := l.front.settle(); err != nil {
 		return err
 	}
@@ -230,15 +232,15 @@ func (l *life) catchUp(ctx context.Context) error {
 		if !stale || !s.replicated() || time.Since(began) >= s.deps.Timeouts.StaleLeader {
 			return err
 		}
-		if !wait.Sleep(ctx, staleRetryTime) {
+		if !wait.Sleep(ctx, staleRetryInterval) {
 			return ctx.Err()
 		}
 	}
 }
 
-// readOn follows a claim that a replicated log has refused, until the log shows what lies behind the end that was
-// known: only then can another claim succeed. What it shows may forbid that.
-func (l *life) readOn(ctx context.Context, reason events.TagReason, refused error) error {
+// catchUpAfterRefusal follows a claim that a replicated log has refused. It reads until the log shows the entries after
+// the known end, since no claim can succeed before that. Those entries may forbid another claim.
+func (l *openDirectory) catchUpAfterRefusal(ctx context.Context, reason events.TagReason, refused error) error {
 	known := l.Tail.LastSequence()
 	for began := time.Now(); ; {
 		if err := l.catchUp(ctx); err != nil {
@@ -246,10 +248,10 @@ func (l *life) readOn(ctx context.Context, reason events.TagReason, refused erro
 		}
 		switch {
 		case l.Tail.LastSequence() > known:
-			return l.mayClaim(reason)
+			return l.checkClaim(reason)
 		case time.Since(began) >= l.timeouts().StaleLeader:
 			return refused
-		case !wait.Sleep(ctx, staleRetryTime):
+		case !wait.Sleep(ctx, staleRetryInterval):
 			return ctx.Err()
 		}
 	}

@@ -15,87 +15,86 @@ import (
 	"tidemark/internal/store/applier"
 )
 
-// clientsAge is how often the journal looks after its clients while it is written: a fast writer
-// fills a small journal within a second. Otherwise it does so once in clientsCalm until all is settled.
+// The lag monitor checks every lagCheckInterval while the journal is written, because a fast writer fills a small
+// journal within a second. Otherwise it checks every lagIdleInterval until everything has settled.
 const (
-	clientsAge  = 100 * time.Millisecond
-	clientsCalm = 2 * time.Second
+	lagCheckInterval = 100 * time.Millisecond
+	lagIdleInterval  = 2 * time.Second
 )
 
-// clientCare looks after the clients of a directory's journal while this node owns it:
-// it gives an alarm about those that fall behind, and stops waiting for those that
-// fall too far. The owner's own copy is not among them.
-type clientCare struct {
+// lagMonitor monitors the clients of a directory's journal: replicas, and the other copies at this site. It raises an
+// alarm for clients that lag, and disconnects those that lag too far, so that the journal can be trimmed. Its maps are
+// keyed by client name.
+type lagMonitor struct {
 	*host.Copy
 	res    *dirResources
 	limit  *sizeLimit
 	roster *roster
 	// needed is [syncmirror.Tracker.Needs].
 	needed func(events.PositionCommitted) bool
-	// limits and waitsFor are as the last look found them.
+	// limits and waitsFor are those of the last check.
 	limits   LagLimits
 	waitsFor func(site string) bool
 	now      func() time.Time
-	// alarmed are the clients that an alarm was given about, by name; what is not in it was
-	// not seen yet.
+	// alarmed records whether a client has an active lag alarm. A client without a key has not been seen yet.
 	alarmed map[string]bool
-	// gone are those that the journal does not wait for.
-	gone map[string]bool
-	// over is since when clients are behind by too many bytes, by name.
-	over map[string]time.Time
-	// away is for how long clients have committed nothing, by name.
-	away map[string]*absence
-	// stood is where copies at this site were at the last look, by name.
-	stood map[string]events.Position
-	// twice are those of which two copies were heard.
-	twice map[string]bool
-	// opened is when the directory was, and began how far its journal reached then.
+	// disconnected has the clients that the journal does not wait for.
+	disconnected map[string]bool
+	// overSince is when a client's lag exceeded the limit in bytes.
+	overSince map[string]time.Time
+	// idle measures how long a client has committed nothing.
+	idle map[string]*idleClock
+	// lastPosition is the position of each copy at this site at the last check.
+	lastPosition map[string]events.Position
+	// duplicated has the names under which two copies have reported.
+	duplicated map[string]bool
+	// opened is when the directory was opened, and began where its journal ended then.
 	opened time.Time
 	began  events.Mark
 }
 
-func newClientCare(l *life) *clientCare {
-	k, _ := l.res.keeping(l.Dir.ID)
-	return &clientCare{
-		Copy: l.Copy, res: l.res, limit: l.limit, roster: &l.roster, needed: l.synchrony.needs,
+func newLagMonitor(l *openDirectory) *lagMonitor {
+	k, _ := l.res.journalConfig(l.Dir.ID)
+	return &lagMonitor{
+		Copy: l.Copy, res: l.res, limit: l.limit, roster: &l.roster, needed: l.syncMirror.Needs,
 		limits: k.lag, waitsFor: k.waitsFor, now: time.Now,
-		alarmed: map[string]bool{}, gone: map[string]bool{}, over: map[string]time.Time{}, away: map[string]*absence{}, twice: map[string]bool{},
-		stood: map[string]events.Position{}, opened: time.Now(), began: l.Tail.Marks().Logged,
+		alarmed: map[string]bool{}, disconnected: map[string]bool{}, overSince: map[string]time.Time{}, idle: map[string]*idleClock{}, duplicated: map[string]bool{},
+		lastPosition: map[string]events.Position{}, opened: time.Now(), began: l.Tail.Marks().Logged,
 	}
 }
 
-// run looks now and then until ctx ends. What fails is tried again.
-func (c *clientCare) run(ctx context.Context) error {
+// run checks the clients until ctx ends. The next check retries whatever failed.
+func (c *lagMonitor) run(ctx context.Context) error {
 	for ctx.Err() == nil {
-		_, configured := c.res.keeping(c.Dir.ID)
-		moved, stirred := c.Tail.Changed(), c.Dir.Stir.Watch()
-		settled := c.settled() // before and after: a trim or a new connection does not stir
-		err := c.look(ctx)
+		_, configured := c.res.journalConfig(c.Dir.ID)
+		moved, signaled := c.Tail.Changed(), c.Dir.Stir.Watch()
+		settled := c.settled() // before and after the check: neither a trim nor a reconnect is signaled
+		err := c.check(ctx)
 		if err != nil && ctx.Err() == nil {
 			c.Dir.Log.Warn("clients of the journal not looked after", "error", err)
 		}
 		c.observe(ctx)
-		var calm <-chan time.Time
+		var idle <-chan time.Time
 		if settled && err == nil && c.settled() {
-			moved = stirred
-			clear(c.away) // the time until somebody lacks something is nobody's absence
+			moved = signaled
+			clear(c.idle) // time without lag does not count as idle time
 		} else {
-			calm = wait.After(clientsCalm)
+			idle = wait.After(lagIdleInterval)
 		}
 		select {
 		case <-moved:
-			wait.Sleep(ctx, clientsAge)
+			wait.Sleep(ctx, lagCheckInterval)
 		case <-configured:
-		case <-calm:
+		case <-idle:
 		case <-ctx.Done():
 		}
 	}
 	return nil
 }
 
-// settled reports whether time alone changes nothing of what a look finds: no client that is waited for lacks
-// anything or stands for a second copy, and the journal is within the limit that it is to have.
-func (c *clientCare) settled() bool {
+// settled reports whether the passing of time alone cannot change the result of a check: no connected client lags or is
+// a duplicate, and the journal has its configured limit and is within it.
+func (c *lagMonitor) settled() bool {
 	head := c.Tail.Marks().Logged.Position
 	held, bound := c.Journal.Size()
 	return (bound == 0 || held <= bound) && c.limit.state.Load().refused == "" && c.Dir.Service.Bus.Conn().IsConnected() &&
@@ -105,14 +104,14 @@ func (c *clientCare) settled() bool {
 		})
 }
 
-// look looks at every client once.
-func (c *clientCare) look(ctx context.Context) error {
+// check checks every client once.
+func (c *lagMonitor) check(ctx context.Context) error {
 	d := c.res
 	clients, bus := d.clients, d.deps.Bus
 	if !bus.Conn().IsConnected() {
-		return nil // nobody can say anything, nor is that held against anybody
+		return nil // clients cannot report, which must not count against them
 	}
-	k, _ := d.keeping(d.dir.ID)
+	k, _ := d.journalConfig(d.dir.ID)
 	c.limits, c.waitsFor = k.lag, k.waitsFor
 	if err := errors.Join(c.limit.apply(ctx, k.bytesMax), clients.Overrule(ctx, bus, d.dir.ID)); err != nil {
 		return err
@@ -121,62 +120,61 @@ func (c *clientCare) look(ctx context.Context) error {
 	held, bound := c.Journal.Size()
 	stretch, slow := false, false
 	for _, f := range clients.Others(d.dir.ID) {
-		if clients.Stranger(d.dir.Name.Pool, f) || c.alone(ctx, f) {
+		if clients.Stranger(d.dir.Name.Pool, f) || c.duplicateEnded(ctx, f) {
 			all = errors.Join(all, clients.Unregister(ctx, bus, d.dir.ID, f.Client))
 			delete(c.alarmed, f.Client)
-			delete(c.gone, f.Client)
+			delete(c.disconnected, f.Client)
 			continue
 		}
 		if d.copies.include(f) {
-			burdens, err := c.lookAtCopy(ctx, f)
+			burdens, err := c.checkCopy(ctx, f)
 			stretch, slow, all = stretch || burdens, slow || burdens, errors.Join(all, err)
 			continue
 		}
-		c.recall(ctx, f.Client)
-		c.heard(f)
+		c.loadAlarms(ctx, f.Client)
+		c.trackReconnect(f)
 		lag, err := c.lag(ctx, f)
 		if err != nil {
 			all = errors.Join(all, fmt.Errorf("client %s: %w", f.Client, err))
 			continue
 		}
 		stretch = stretch || c.limits.stretches(lag)
-		slow = slow || over(lag.bytes, c.limits.Bytes, 1)
+		slow = slow || exceeds(lag.bytes, c.limits.Bytes, 1)
 		action, why := c.limits.decide(lag, c.alarmed[f.Client])
 		all = errors.Join(all, c.act(ctx, f, action, why))
 	}
-	if !slow && held > bound && c.limits.Bytes > 0 { // it is only to be trimmed
+	if !slow && held > bound && c.limits.Bytes > 0 { // the journal only has to be trimmed
 		return all
 	}
 	return errors.Join(all, c.Journal.Stretch(ctx, stretch))
 }
 
-// recall learns, of a client that is seen for the first time, what listeners were told of it
-// by an earlier owner.
-func (c *clientCare) recall(ctx context.Context, client string) {
+// loadAlarms loads the alarms that an earlier owner raised for a client, when the client is first seen.
+func (c *lagMonitor) loadAlarms(ctx context.Context, client string) {
 	if _, seen := c.alarmed[client]; seen {
 		return
 	}
 	d := c.res
 	c.alarmed[client] = d.dir.Lasts(ctx, client, events.Lagging)
-	c.gone[client] = d.dir.Lasts(ctx, client, events.Disconnected)
+	c.disconnected[client] = d.dir.Lasts(ctx, client, events.Disconnected)
 }
 
-// heard notes that a client was let in again.
-func (c *clientCare) heard(f events.PositionCommitted) {
+// trackReconnect publishes an event when a disconnected client is connected again.
+func (c *lagMonitor) trackReconnect(f events.PositionCommitted) {
 	gone := f.State == events.ClientDisconnected
-	if c.gone[f.Client] && !gone {
+	if c.disconnected[f.Client] && !gone {
 		c.Dir.NoteAt(f.Client, events.Reconnected, f.Mark, "")
 	}
-	c.gone[f.Client] = gone
+	c.disconnected[f.Client] = gone
 }
 
-// act does what was decided about a client.
-func (c *clientCare) act(ctx context.Context, f events.PositionCommitted, action lagAction, why string) error {
+// act carries out the decision about a client.
+func (c *lagMonitor) act(ctx context.Context, f events.PositionCommitted, action lagAction, why string) error {
 	d := c.res
 	switch action {
 	case lagUnchanged:
-	case lagCalm:
-		if !c.gone[f.Client] { // one that is not waited for is not behind either
+	case lagClear:
+		if !c.disconnected[f.Client] { // a disconnected client has not caught up
 			c.alarmed[f.Client] = false
 			d.dir.NoteAt(f.Client, events.CaughtUp, f.Mark, "")
 		}
@@ -185,7 +183,7 @@ func (c *clientCare) act(ctx context.Context, f events.PositionCommitted, action
 		d.dir.Log.Warn("a client of the journal lags", "client", f.Client, "detail", why)
 		d.dir.NoteAt(f.Client, events.Lagging, f.Mark, why)
 	case lagDisconnect:
-		if err := c.letGo(ctx, f); err != nil {
+		if err := c.disconnect(ctx, f); err != nil {
 			return err
 		}
 		d.dir.Log.Error("the journal does not wait for a client any more", "client", f.Client, "detail", why)
@@ -194,87 +192,87 @@ func (c *clientCare) act(ctx context.Context, f events.PositionCommitted, action
 	return nil
 }
 
-// letGo has the journal stop waiting for a client. A former primary that was only awaited can still follow
-// when it is back, if the journal has what it needs then.
-func (c *clientCare) letGo(ctx context.Context, f events.PositionCommitted) error {
+// disconnect makes the journal stop waiting for a client. A former primary that never connected is only unregistered:
+// it can still follow when it returns, if the journal still has the entries that it needs.
+func (c *lagMonitor) disconnect(ctx context.Context, f events.PositionCommitted) error {
 	d := c.res
 	if d.clients.Awaited(f) {
-		delete(c.alarmed, f.Client) // it is looked up again what was told of it
+		delete(c.alarmed, f.Client) // its alarms are loaded again if it returns
 		return d.clients.Unregister(ctx, d.deps.Bus, d.dir.ID, f.Client)
 	}
 	_, err := d.clients.Disconnect(ctx, d.deps.Bus, d.dir.ID, f.Client)
 	return err
 }
 
-// lag measures how far a client is behind.
-func (c *clientCare) lag(ctx context.Context, f events.PositionCommitted) (lagged, error) {
+// lag measures a client's lag.
+func (c *lagMonitor) lag(ctx context.Context, f events.PositionCommitted) (clientLag, error) {
 	head, now := c.Tail.Marks().Logged, c.now()
-	lag := lagged{PositionCommitted: f, kept: c.waitsFor(f.Site) || c.needed(f)}
+	lag := clientLag{PositionCommitted: f, neverDisconnect: c.waitsFor(f.Site) || c.needed(f)}
 	if f.State != events.ClientDisconnected && f.Mark.Position < head.Position {
 		lag.bytes = head.Bytes - min(head.Bytes, f.Mark.Bytes)
 	}
-	if !over(lag.bytes, c.limits.Bytes, 1) {
-		delete(c.over, f.Client)
-	} else if since, ok := c.over[f.Client]; ok {
+	if !exceeds(lag.bytes, c.limits.Bytes, 1) {
+		delete(c.overSince, f.Client)
+	} else if since, ok := c.overSince[f.Client]; ok {
 		lag.over = now.Sub(since)
 	} else {
-		c.over[f.Client] = now
+		c.overSince[f.Client] = now
 	}
-	lag.spared = c.spares(now, head)
+	lag.inGrace = c.inGrace(now, head)
 	return lag, c.measureIdle(ctx, &lag, now)
 }
 
-// spares reports whether clients are given time to return.
-func (c *clientCare) spares(now time.Time, head events.Mark) bool {
+// inGrace reports whether clients still get time to reconnect after the opening.
+func (c *lagMonitor) inGrace(now time.Time, head events.Mark) bool {
 	held, bound := c.Journal.Size()
 	return mayReturn(now.Sub(c.opened), head.Bytes-min(head.Bytes, c.began.Bytes), held, bound)
 }
 
-// measureIdle says how long a client that is behind has committed nothing, and keeps it.
-func (c *clientCare) measureIdle(ctx context.Context, lag *lagged, now time.Time) error {
-	away := c.away[lag.Client]
+// measureIdle sets how long a lagging client has committed nothing, and stores that from time to time.
+func (c *lagMonitor) measureIdle(ctx context.Context, lag *clientLag, now time.Time) error {
+	away := c.idle[lag.Client]
 	if away == nil {
-		away = &absence{}
-		c.away[lag.Client] = away
+		away = &idleClock{}
+		c.idle[lag.Client] = away
 	}
 	away.count(lag.PositionCommitted, lag.bytes > 0, now)
 	if lag.bytes == 0 {
 		return nil
 	}
 	lag.idle = away.counted
-	if !away.worthKeeping(c.limits.Age) {
+	if !away.worthStoring(c.limits.Age) {
 		return nil
 	}
 	_, err := applier.FirstAfter(ctx, c.Journal, lag.Mark)
-	if lag.cut = errors.Is(err, applier.ErrTrimmed); lag.cut {
+	if lag.trimmed = errors.Is(err, applier.ErrTrimmed); lag.trimmed {
 		return nil
 	}
 	if err != nil && !errors.Is(err, applier.ErrDiverged) {
 		return err
 	}
-	away.kept = away.counted
+	away.stored = away.counted
 	d := c.res
 	return d.clients.KeepIdle(ctx, d.deps.Bus, lag.PositionCommitted, away.counted)
 }
 
-// lookAtCopy has the journal stop waiting for a copy that has burdened it for longer than a burst does. Until then
-// it reports that the journal is to grow beyond its bound.
-func (c *clientCare) lookAtCopy(ctx context.Context, f events.PositionCommitted) (stretch bool, err error) {
+// checkCopy disconnects a copy that has lagged too far for longer than a burst of writes explains. Until then it
+// reports that the journal may exceed its limit.
+func (c *lagMonitor) checkCopy(ctx context.Context, f events.PositionCommitted) (stretch bool, err error) {
 	d, head, now := c.res, c.Tail.Marks().Logged, c.now()
 	_, bound := c.Journal.Size()
 	lag := copyLag{bytes: head.Bytes - min(head.Bytes, f.Mark.Bytes), bound: bound}
-	lag.crowded = c.stood[f.Client] == f.Mark.Position && d.deps.Bus.Room(diskspace.Data) != nil
-	c.stood[f.Client] = f.Mark.Position
-	if f.State == events.ClientDisconnected || !lag.burdens() {
-		delete(c.over, f.Client)
+	lag.diskFull = c.lastPosition[f.Client] == f.Mark.Position && d.deps.Bus.Room(diskspace.Data) != nil
+	c.lastPosition[f.Client] = f.Mark.Position
+	if f.State == events.ClientDisconnected || !lag.blocksWriters() {
+		delete(c.overSince, f.Client)
 		return false, nil
 	}
-	since := cmp.Or(c.over[f.Client], now)
-	c.over[f.Client] = since
+	since := cmp.Or(c.overSince[f.Client], now)
+	c.overSince[f.Client] = since
 	if now.Sub(since) < c.limits.grace {
 		return true, nil
 	}
-	if err := c.letGo(ctx, f); err != nil {
+	if err := c.disconnect(ctx, f); err != nil {
 		return true, err
 	}
 	d.dir.Log.Error("the journal does not wait for a copy any more", "client", f.Client,

@@ -56,7 +56,7 @@ func client(d *directory, name, site string, mark events.Mark) events.PositionCo
 
 func register(t *testing.T, s *Service, d *directory, name string, mark events.Mark) {
 	t.Helper()
-	at := host.Gate{Service: s.shared, Tail: d.life.Tail}
+	at := host.Gate{Service: s.shared, Tail: d.opened.Tail}
 	if err := at.Register(t.Context(), client(d, name, s.deps.Node.Site.UUID, mark)); err != nil {
 		t.Fatal(err)
 	}
@@ -84,14 +84,14 @@ func TestLaggyClientIsDisconnected(t *testing.T) {
 	d := acquire(t, s)
 	noted := lifeTurns(t, at)
 	create(t, d, "disk0", 64<<20)
-	begin := d.life.Tail.Marks().Logged
+	begin := d.opened.Tail.Marks().Logged
 	register(t, s, d, "east.slow", begin)
 	awaitHead := headsNaming(t, at, d, "east.slow")
 	dev := open(t, s, "vms/prod/disk0")
 	data := pattern(1, 1<<20)
 	for i := range uint64(160) { // more than the journal holds: the writer is never refused
 		write(t, dev, data, i%60<<20, false)
-		register(t, s, d, "east.fast", d.life.Tail.Marks().Logged)
+		register(t, s, d, "east.fast", d.opened.Tail.Marks().Logged)
 		if i == 30 && stateOf(s, d, "east.slow") != events.ClientConnected {
 			t.Fatal("disconnected long before the limit")
 		}
@@ -108,7 +108,7 @@ func TestLaggyClientIsDisconnected(t *testing.T) {
 		t.Errorf("alarms %+v, ends %+v", alarms, ends)
 	}
 	sitetest.Eventually(t, "trimmed past the client", func() bool {
-		begins, err := d.life.Tail.Begins(t.Context())
+		begins, err := d.opened.Tail.Begins(t.Context())
 		return err == nil && begins > begin.Position
 	})
 	awaitHead()
@@ -127,7 +127,7 @@ func TestLaggyClientIsDisconnected(t *testing.T) {
 		t.Errorf("after a restart it is %q", got)
 	}
 	// When it is let in again it is waited for again.
-	register(t, s, d, "east.slow", d.life.Tail.Marks().Committed)
+	register(t, s, d, "east.slow", d.opened.Tail.Marks().Committed)
 	if got := stateOf(s, d, "east.slow"); got != events.ClientConnected {
 		t.Errorf("let in again it is %q", got)
 	}
@@ -157,20 +157,20 @@ func headsNaming(t *testing.T, at *sitetest.Site, d *directory, name string) (aw
 func TestAbsenceIsKept(t *testing.T) {
 	t.Parallel()
 	at, s, d, _ := owning(t, 1<<20)
-	begin := d.life.Tail.Marks().Logged
+	begin := d.opened.Tail.Marks().Logged
 	register(t, s, d, "east.away", begin)
 	register(t, s, d, "east.new", begin)
 	now := time.Now()
 	looking := func() func() time.Duration {
-		care := newClientCare(d.life)
+		care := newLagMonitor(d.opened)
 		care.now = func() time.Time { return now }
 		return func() time.Duration {
 			t.Helper()
-			now = now.Add(absenceGapMax)
+			now = now.Add(idleGapMax)
 			f := s.clients.Others(d.dir.ID)[0]
 			lag, err := care.lag(t.Context(), f)
-			if err != nil || lag.cut || f.Client != "east.away" {
-				t.Fatal(f.Client, lag.cut, err)
+			if err != nil || lag.trimmed || f.Client != "east.away" {
+				t.Fatal(f.Client, lag.trimmed, err)
 			}
 			return lag.idle
 		}
@@ -183,7 +183,7 @@ func TestAbsenceIsKept(t *testing.T) {
 	}
 	write(t, open(t, s, "vms/prod/disk0"), pattern(1, 512), 0, true)
 	const hours = 3
-	for range hours * int(time.Hour/absenceGapMax) {
+	for range hours * int(time.Hour/idleGapMax) {
 		idle()
 	}
 	next := looking()() // of the next life
@@ -214,7 +214,7 @@ func TestDisconnectAndUnregister(t *testing.T) {
 	if names, code := disconnect(""); len(names) != 0 || code != fault.NotFound {
 		t.Errorf("nobody: %v, %q", names, code)
 	}
-	mark := d.life.Tail.Marks().Logged
+	mark := d.opened.Tail.Marks().Logged
 	for _, name := range []string{"east.a", "east.b", "east.c"} {
 		register(t, s, d, name, mark)
 	}
@@ -264,11 +264,11 @@ func TestStrangersAreRemoved(t *testing.T) {
 		t.Fatal(err)
 	}
 	sitetest.Eventually(t, "the peer is known", func() bool { return s.clients.Peers.Has("vms", "west-uuid") })
-	if err := s.clients.Register(t.Context(), at.Bus, client(d, "west.n", "west-uuid", d.life.Tail.Marks().Logged)); err != nil {
+	if err := s.clients.Register(t.Context(), at.Bus, client(d, "west.n", "west-uuid", d.opened.Tail.Marks().Logged)); err != nil {
 		t.Fatal(err)
 	}
-	care := newClientCare(d.life)
-	if err := care.look(t.Context()); err != nil || stateOf(s, d, "west.n") != events.ClientConnected {
+	care := newLagMonitor(d.opened)
+	if err := care.check(t.Context()); err != nil || stateOf(s, d, "west.n") != events.ClientConnected {
 		t.Fatalf("a peer's client is %q, %v", stateOf(s, d, "west.n"), err)
 	}
 	if _, err := at.Bus.Publish(t.Context(), events.StreamPools, &events.PeerRemoved{Pool: "vms", Peer: "west-uuid"}); err != nil {
@@ -282,9 +282,9 @@ func TestLostTailIsNoted(t *testing.T) {
 	t.Parallel()
 	at, s, d, stop := owning(t, 1<<20)
 	write(t, open(t, s, "vms/prod/disk0"), pattern(1, 512), 0, true)
-	name := d.life.Journal.Name()
+	name := d.opened.Journal.Name()
 	stop()
-	lost := d.life.Tail.Marks().Committed.Position
+	lost := d.opened.Tail.Marks().Committed.Position
 	if err := at.Bus.RemoveLog(t.Context(), name); err != nil {
 		t.Fatal(err)
 	}
@@ -307,7 +307,7 @@ func TestLostTailIsGivenUp(t *testing.T) {
 	at, s, d, stop := owning(t, 1<<20)
 	write(t, open(t, s, "vms/prod/disk0"), pattern(1, 4096), 0, true)
 	stop()
-	name, tag := d.life.Journal.Name(), d.life.claim.Load().Tag
+	name, tag := d.opened.Journal.Name(), d.opened.claim.Load().Tag
 	if err := at.Bus.RemoveLog(t.Context(), name); err != nil {
 		t.Fatal(err)
 	}
@@ -315,14 +315,14 @@ func TestLostTailIsGivenUp(t *testing.T) {
 		s, stop = start(t, at)
 		d = s.start(&events.AcquireRequested{Assignment: events.Assignment{Directory: d.dir.ID, Role: events.Master, Epoch: 1}, Pool: "vms", Path: "/prod"})
 		sitetest.Eventually(t, "reset or open", func() bool {
-			if state, _ := d.condition(); state == Ready {
+			if state, _ := d.stateAndError(); state == Ready {
 				return true
 			}
 			_, err := call[api.Nothing](t, at, d, api.JournalReset, api.Nothing{})
 			return err == nil
 		})
-		sitetest.Eventually(t, "open again", func() bool { state, _ := d.condition(); return state == Ready })
-		if now := d.life.claim.Load(); now.Tag <= tag || (now.Reason == events.TagLost) != lost {
+		sitetest.Eventually(t, "open again", func() bool { state, _ := d.stateAndError(); return state == Ready })
+		if now := d.opened.claim.Load(); now.Tag <= tag || (now.Reason == events.TagLost) != lost {
 			t.Errorf("tag %d (%s) was given out after %d", now.Tag, now.Reason, tag)
 		} else {
 			tag = now.Tag
@@ -346,7 +346,7 @@ func TestLostTailIsGivenUpBeforeAKill(t *testing.T) {
 		d := acquire(t, s)
 		create(t, d, "disk0", 1<<20)
 		stop()
-		if err := at.Bus.RemoveLog(t.Context(), d.life.Journal.Name()); err != nil {
+		if err := at.Bus.RemoveLog(t.Context(), d.opened.Journal.Name()); err != nil {
 			t.Fatal(err)
 		}
 		s, stop = start(t, at)

@@ -46,7 +46,7 @@ func nodeRig(t *testing.T, at *sitetest.Site, node string, timeouts func(*Timeou
 	r.s, r.stop = with(t, at, func(d *Deps) {
 		d.Node.Name, d.Node.Data, d.Settings = node, data, DefaultSettings()
 		timeouts(&d.Timeouts)
-		d.Settings.CheckpointAge = checkpointAgeMin
+		d.Settings.CheckpointAge = CheckpointIntervalMin
 		d.FS = vfs.NewFaulty(vfs.OS(), func(op vfs.Op) error { return (*r.rule.Load())(op) })
 	})
 	return r
@@ -72,7 +72,7 @@ func (r *jobRig) decide(fact events.Fact) {
 func (r *jobRig) quorum(outcome events.Outcome) {
 	r.t.Helper()
 	r.decide(&events.QuorumChanged{Directory: r.d.dir.ID, Pool: "vms", Outcome: outcome, Reason: "n2 and n3 are silent"})
-	sitetest.Eventually(r.t, "the owner knows", func() bool { return r.d.life.writer.shut() != (outcome == events.OutcomeAgreed) })
+	sitetest.Eventually(r.t, "the owner knows", func() bool { return r.d.opened.writer.Blocked() != (outcome == events.OutcomeAgreed) })
 }
 
 func (r *jobRig) report(id events.DirectoryID) (f events.CopyReported) {
@@ -113,7 +113,7 @@ func TestWritesWaitForTheMastersAndReadsDoNot(t *testing.T) {
 	if !bytes.Equal(read(t, dev, 0, 4096), before) || len(waiting[0]) > 0 {
 		t.Error("a write was taken without a quorum")
 	}
-	if s := r.d.standing(); s.State != "no_quorum" || !strings.Contains(s.Error, "n2 and n3") {
+	if s := r.d.localStatus(); s.State != "no_quorum" || !strings.Contains(s.Error, "n2 and n3") {
 		t.Errorf("status: %s: %s", s.State, s.Error)
 	}
 	r.quorum(events.OutcomeAgreed)
@@ -241,7 +241,7 @@ func TestFaultyOwnerIsReportedAndLetsGo(t *testing.T) {
 			r.reported(events.CopySound)
 			dev, data, mended := open(t, r.s, "vms/prod/disk0"), pattern(1, 4096), make(chan struct{})
 			defer close(mended)
-			wantNil(t, r.d.life.Tail.Drain(t.Context()), second(r.d.life.Tail.Commit(t.Context()))) // the disk is at rest
+			wantNil(t, r.d.opened.Tail.Drain(t.Context()), second(r.d.opened.Tail.Commit(t.Context()))) // the disk is at rest
 			r.failBy(func(op vfs.Op) error { return trouble(op, mended) })
 			write(t, dev, data, 0, false)
 			if name == "reads fail" {
@@ -295,9 +295,9 @@ func TestFullOwnerIsFaultyAndMayStillMakeRoom(t *testing.T) {
 }
 
 func TestDiskMustStayFullToBeFaulty(t *testing.T) {
-	var p pulse
+	var p diskProbe
 	for look, full := range []error{bus.ErrFull, bus.ErrFull, nil, bus.ErrFull, bus.ErrFull, bus.ErrFull} {
-		if err := p.take(applier.Signs{}, full); (err != nil) != (look == 5) {
+		if err := p.check(applier.Signs{}, full); (err != nil) != (look == 5) {
 			t.Errorf("look %d: %v", look, err)
 		}
 	}
@@ -313,10 +313,10 @@ func TestDeadCopyMakesNoWriterWait(t *testing.T) {
 	r.decide(&events.ClusterConfigured{Directory: r.d.dir.ID, Pool: "vms", Masters: 3})
 	r.reported(events.CopySound)
 	create(t, r.d, "disk0", 32<<20)
-	register(t, s, r.d, "east.n2", r.d.life.Tail.Marks().Logged)
+	register(t, s, r.d, "east.n2", r.d.opened.Tail.Marks().Logged)
 	r.write("disk0", 0, pattern(1, 17<<20))
 	sitetest.Eventually(t, "the copy is not waited for", func() bool { return stateOf(s, r.d, "east.n2") == events.ClientDisconnected })
-	if replicas := r.d.standing().Replicas; len(replicas) > 0 {
+	if replicas := r.d.localStatus().Replicas; len(replicas) > 0 {
 		t.Errorf("it counts as a replica: %+v", replicas)
 	}
 }
@@ -357,7 +357,7 @@ func TestTakeOverGoesOnWithoutLocalImages(t *testing.T) {
 	next.d = acquire(t, next.s)
 	next.write("root", 0, pattern(1, 4096))
 	demandCode(t, fault.NotReady, second(next.s.Exports().Open(t.Context(), localExport)))
-	if s := next.d.standing(); !strings.Contains(s.Error, "local images are not served") {
+	if s := next.d.localStatus(); !strings.Contains(s.Error, "local images are not served") {
 		t.Errorf("status: %s: %s", s.State, s.Error)
 	}
 	release(t, next.s, next.d, false)
@@ -413,13 +413,13 @@ func outlastSilence(t *testing.T, at sitetest.Site) {
 	})
 	r.d = acquire(t, r.s)
 	create(t, r.d, "disk0", 1<<20)
-	l, dev, acknowledged, undecided := r.d.life, open(t, r.s, "vms/prod/disk0"), pattern(1, 4096), pattern(2, 4096)
+	l, dev, acknowledged, undecided := r.d.opened, open(t, r.s, "vms/prod/disk0"), pattern(1, 4096), pattern(2, 4096)
 	write(t, dev, acknowledged, 0, true)
 
 	link.Cut()
 	first, created := later(t, dev, undecided, 4096, true), make(chan error, 1)
 	go func() {
-		created <- l.images.create(context.Background(), api.ImageCreateRequest{Image: "other", Size: 4096})
+		created <- l.images.Create(context.Background(), api.ImageCreateRequest{Image: "other", Size: 4096})
 	}()
 	demandNoQuorum(t, "may still take effect", <-first)
 	demandNoQuorum(t, "NATS servers", <-later(t, dev, pattern(3, 4096), 0, false), <-created)
@@ -431,9 +431,9 @@ func outlastSilence(t *testing.T, at sitetest.Site) {
 	}
 
 	link.Heal()
-	sitetest.Eventually(t, "the log answers", func() bool { return !l.writer.shut() })
+	sitetest.Eventually(t, "the log answers", func() bool { return !l.writer.Blocked() })
 	write(t, dev, acknowledged, 8192, true)
-	if !bytes.Equal(read(t, dev, 0, 3*4096), bytes.Join([][]byte{acknowledged, undecided, acknowledged}, nil)) || l.over() {
+	if !bytes.Equal(read(t, dev, 0, 3*4096), bytes.Join([][]byte{acknowledged, undecided, acknowledged}, nil)) || l.ended() {
 		t.Error("the same life does not go on behind the undecided write")
 	}
 

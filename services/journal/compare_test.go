@@ -26,7 +26,7 @@ func TestCompareAndWrite(t *testing.T) {
 			for range rounds {
 				was := read(t, dev, 512, 2)
 				n := value(was) + 1
-				err := d.life.ranges.compare(t.Context(), api.ImageCompareRequest{
+				err := d.opened.ranges.Compare(t.Context(), api.ImageCompareRequest{
 					Image: "disk0", Offset: 512, Compare: was, Data: []byte{byte(n), byte(n >> 8)},
 				})
 				switch fault.CodeOf(err) {

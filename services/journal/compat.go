@@ -11,16 +11,15 @@ import (
 	"tidemark/internal/store"
 )
 
-// flatten copies into a clone what it still reads from its parent, and then cuts the
-// two apart. That is a job, unless a copy is known that reads none: then it is one operation, whose copying ends
-// with the life. The next one only cuts.
-func (o *imageOperations) flatten(ctx context.Context, r api.ImageRequest, tell func(rpc.Progress)) error {
-	w, disks := o.operations.writer, o.operations.copy.Dir.Service.Bus
+// FlattenWithoutJob flattens a clone in a single operation, for a directory with a copy that cannot read the entries of
+// jobs. If the directory closes during the copying, the next opening only detaches the clone from its parent.
+func (o *Images) FlattenWithoutJob(ctx context.Context, r api.ImageRequest, progress func(rpc.Progress)) error {
+	w, disks := o.runner.writer, o.runner.copy.Dir.Service.Bus
 	var id events.ImageID
-	op := operation{isolation: sharing, work: func(ctx context.Context) (err error) {
+	op := Operation{Isolation: Shared, Work: func(ctx context.Context) (err error) {
 		defer func() {
 			if err != nil && ctx.Err() == nil {
-				o.replica.Compactor().AbandonPull(id)
+				o.store.Compactor().AbandonPull(id)
 			}
 		}()
 		total := uint64(0)
@@ -28,22 +27,22 @@ func (o *imageOperations) flatten(ctx context.Context, r api.ImageRequest, tell 
 			if err := w.AwaitBackgroundSpace(ctx, disks, store.StepBytes, context.Context.Err); err != nil {
 				return err
 			}
-			if err := w.awaitRoom(ctx, diskspace.Data); err != nil {
+			if err := w.AwaitSpace(ctx, diskspace.Data); err != nil {
 				return err
 			}
 			disks.Wrote(store.StepBytes)
-			left, err := o.replica.Compactor().Pull(ctx, id)
+			left, err := o.store.Compactor().Pull(ctx, id)
 			if fault.CodeOf(err) == fault.NotReady {
-				return nil // a follower copies the layers: compaction goes on when it has
+				return nil // a follower is copying the layers; compaction finishes the work afterwards
 			}
 			if err != nil || left == 0 {
 				return err
 			}
 			total = max(total, left)
-			tell(rpc.Progress{Objects: total - left, ObjectsTotal: total})
+			progress(rpc.Progress{Objects: total - left, ObjectsTotal: total})
 		}
 	}}
-	_, err := o.operations.onImage(ctx, op, r.Image, func(image *store.Image) (events.Event, error) {
+	_, err := o.runner.OnImage(ctx, op, r.Image, func(image *store.Image) (events.Event, error) {
 		id = image.ID()
 		return events.ImageFlattened{Image: id}, nil
 	})

@@ -18,82 +18,83 @@ import (
 	"tidemark/internal/store/applier"
 )
 
-// absent is the error of an opening that finds no complete copy.
-type absent struct{ error }
+// absentError marks the error of an opening that finds no complete copy.
+type absentError struct{ error }
 
-func (a absent) Unwrap() error { return a.error }
+func (a absentError) Unwrap() error { return a.error }
 
-// verdict is the condition of the owner's copy; zero while that is not known.
-type verdict struct {
+// diagnosis is the condition of the owner's copy. The zero value means unknown.
+type diagnosis struct {
 	condition events.Condition
 	cause     error
 }
 
-func faulty(cause error) verdict { return verdict{events.CopyFaulty, cause} }
+func faulty(cause error) diagnosis { return diagnosis{events.CopyFaulty, cause} }
 
-// blame says what the end of a life tells of its copy: nothing, if it is the log or the request that is wrong.
-func blame(err error) verdict {
+// diagnose derives the copy's condition from the error that ended an opening. The result is zero if the error is the
+// fault of the log or of the request.
+func diagnose(err error) diagnosis {
 	var file *fs.PathError
 	var errno syscall.Errno
 	switch {
-	case errors.As(err, new(absent)):
-		return verdict{events.CopyAbsent, err}
+	case errors.As(err, new(absentError)):
+		return diagnosis{events.CopyAbsent, err}
 	case applier.InJournal(err), fault.CodeOf(err) == fault.Corrupt, errors.As(err, &file), errors.As(err, &errno):
 		return faulty(err)
 	}
-	return verdict{}
+	return diagnosis{}
 }
 
-// fullLooks is in how many looks in a row a disk has to be full: a small one is full and trimmed all the time.
-const fullLooks = 3
+// fullChecks is how many checks in a row must find a disk full. A small disk fills up and is trimmed all the time.
+const fullChecks = 3
 
-// pulse finds out from one look after another that a copy does not keep up, or has no room.
-type pulse struct {
+// diskProbe detects, over successive checks, that a copy does not keep up or has no space.
+type diskProbe struct {
 	applier.Pulse
-	full int // looks in a row
+	full int // consecutive checks that found the disk full
 }
 
-// take returns why the copy is faulty after one more look; nil: it is not. full is why its disk is, if so.
-func (p *pulse) take(s applier.Signs, full error) error {
+// check takes one sample, and returns why the copy is faulty, or nil. full is non-nil if the disk is full.
+func (p *diskProbe) check(s applier.Signs, full error) error {
 	slow := p.Take(s)
 	if p.full++; full == nil {
 		p.full = 0
 	}
-	if p.full >= fullLooks {
+	if p.full >= fullChecks {
 		return full
 	}
 	return slow
 }
 
-// health is what is known of the owner's copy. It outlasts the directory's lives.
+// health tracks the condition of the owner's copy across openings.
 type health struct {
 	res  *dirResources
-	open atomic.Pointer[life] // from its opening on, before it is ready too
+	open atomic.Pointer[openDirectory] // set as soon as the copy is open, before it is ready
 
-	// telling is held from judging to the end of the report, so that no older verdict follows a newer one.
-	telling sync.Mutex
+	// reporting is held from the diagnosis to the end of the report, so that reports stay in order.
+	reporting sync.Mutex
 
 	mu sync.Mutex
-	// ended is what the last life has ended with, until a later one has taken a checkpoint: else a copy whose
-	// checkpoints fail would be sound between two of them.
-	ended verdict
-	ails  error // as the last look has found
-	// served is set once a life was about to take requests.
+	// ended is the diagnosis from the last failed opening, until a later opening has taken a checkpoint. Otherwise a copy
+	// whose checkpoints fail would count as healthy between two of them.
+	ended diagnosis
+	fault error // result of the last check
+	// served is set once an opening has been about to serve requests.
 	served bool
 }
 
-func (h *health) verdict() verdict {
+func (h *health) diagnosis() diagnosis {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	switch {
 	case h.ended.condition != "":
 		return h.ended
-	case h.ails != nil:
-		return faulty(h.ails)
+	case h.fault != nil:
+		return faulty(h.fault)
 	case h.served:
-		return verdict{condition: events.CopySound}
+		return diagnosis{condition: events.CopySound}
 	}
-	return verdict{}
+	return diagnosis{}
 }
 
 func (h *health) update(change func()) {
@@ -102,63 +103,63 @@ func (h *health) update(change func()) {
 	change()
 }
 
-// report tells policy of the copy, if the directory has a cluster and that is news. What cannot be told
-// now is told after the next look.
+// report publishes the copy's condition to policy, if the directory has a cluster and the condition has changed. A
+// failed report is retried after the next check.
 func (h *health) report(ctx context.Context) {
 	d := h.res
 	if !d.copies.configured() {
 		return
 	}
-	h.telling.Lock()
-	defer h.telling.Unlock()
-	v := h.verdict()
+	h.reporting.Lock()
+	defer h.reporting.Unlock()
+	v := h.diagnosis()
 	if v.condition == "" {
 		return
 	}
-	ctx, cancel := d.briefly(ctx)
+	ctx, cancel := d.withAnnounceTimeout(ctx)
 	defer cancel()
 	if err := d.dir.Report(ctx, v.condition, v.cause); err != nil {
 		d.dir.Log.Debug("the condition of the copy here is not reported yet", "error", err)
 	}
 }
 
-// reportServing reports the copy of a life that is about to take requests.
-func (h *health) reportServing(ctx context.Context, l *life) {
+// reportServing reports the copy of an opening that is about to serve requests.
+func (h *health) reportServing(ctx context.Context, l *openDirectory) {
 	if h.res.copies.configured() {
 		damage := damaged(l.Replica)
-		h.update(func() { h.ails = damage })
+		h.update(func() { h.fault = damage })
 	}
 	h.update(func() { h.served = true })
 	h.report(ctx)
 }
 
-// reportEnded reports the copy of a life that has failed.
+// reportEnded reports the copy of an opening that has failed.
 func (h *health) reportEnded(ctx context.Context, err error) {
-	if v := blame(err); v.condition != "" {
+	if v := diagnose(err); v.condition != "" {
 		h.update(func() { h.ended = v })
 		h.report(ctx)
 	}
 }
 
-// watch looks at the copy while the directory has a cluster, until ctx ends. It runs beside the lives,
-// which a disk can hold up anywhere, and asks the log nothing.
+// watch checks the copy periodically while the directory has a cluster, until ctx ends. It runs in its own goroutine,
+// because a hung disk can block an opening anywhere, and it never queries the log.
 func (h *health) watch(ctx context.Context) {
 	d := h.res
-	look := d.deps.Timeouts.DiskCheck
-	var watched *life
-	var p pulse
+	interval := d.deps.Timeouts.DiskCheck
+	var watched *openDirectory
+	var p diskProbe
 	for ctx.Err() == nil {
 		c, changed := d.copies.cluster()
 		var again <-chan time.Time
 		if c.configured {
 			if l := h.open.Load(); l != nil {
 				if l != watched {
-					watched, p = l, pulse{Pulse: applier.Pulse{CheckpointAge: int(d.deps.Settings.CheckpointAge / look)}}
+					watched, p = l, diskProbe{Pulse: applier.Pulse{CheckpointAge: int(d.deps.Settings.CheckpointAge / interval)}}
 				}
 				h.examine(l, &p)
 			}
 			h.report(ctx)
-			again = wait.After(look)
+			again = wait.After(interval)
 		}
 		select {
 		case <-again:
@@ -168,30 +169,30 @@ func (h *health) watch(ctx context.Context) {
 	}
 }
 
-// examine looks at an open copy once.
-func (h *health) examine(l *life, p *pulse) {
+// examine checks an open copy once.
+func (h *health) examine(l *openDirectory, p *diskProbe) {
 	use := diskspace.Data
-	if p.full >= fullLooks {
+	if p.full >= fullChecks {
 		use = diskspace.Again
 	}
 	s := applier.Monitor{Applier: l.Tail}.Signs()
-	ails := p.take(s, l.Dir.Service.Bus.Room(use))
-	if ails == nil { // the replica is not asked while it may hang
-		ails = damaged(l.Replica)
+	cause := p.check(s, l.Dir.Service.Bus.Room(use))
+	if cause == nil { // do not touch a store that may hang
+		cause = damaged(l.Replica)
 	}
 	claim := l.claim.Load()
 	h.update(func() {
-		if ails != nil && h.ails == nil {
-			l.Dir.Log.Error("the copy here is faulty", "error", ails)
+		if cause != nil && h.fault == nil {
+			l.Dir.Log.Error("the copy here is faulty", "error", cause)
 		}
-		h.ails = ails
-		if claim != nil && s.Committed >= claim.Mark.Position && !l.over() {
-			h.ended = verdict{}
+		h.fault = cause
+		if claim != nil && s.Committed >= claim.Mark.Position && !l.ended() {
+			h.ended = diagnosis{}
 		}
 	})
 }
 
-// damaged returns an error if a copy lacks an image, or a part of one cannot be read.
+// damaged returns an error if a copy lacks an image, or part of an image is unreadable.
 func damaged(r *store.Store) error {
 	if places := r.Reader().Unreadable(); len(places) > 0 {
 		return fmt.Errorf("image %s cannot be read: %s", places[0].Image, places[0].Cause)
@@ -199,12 +200,12 @@ func damaged(r *store.Store) error {
 	return r.Whole()
 }
 
-// ailment returns why the copy of a directory that serves is faulty, for status.
-func (h *health) ailment() error {
+// faultError returns why the copy of a serving directory is faulty, for its status.
+func (h *health) faultError() error {
 	if !h.res.copies.configured() {
 		return nil
 	}
-	v := h.verdict()
+	v := h.diagnosis()
 	if v.cause == nil {
 		return nil
 	}

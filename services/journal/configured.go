@@ -16,49 +16,49 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// configured is what was set for the journals and clusters of single directories. Only the newest words on that are
-// read of the stream DIRECTORIES.
-type configured struct {
-	known chan struct{} // closed when all that was said before is here
+// overrides has the journal and cluster settings of single directories. Only the latest fact on each subject is read
+// from the stream DIRECTORIES.
+type overrides struct {
+	loaded chan struct{} // closed once the existing facts have been read
 	// clustered is closed once any directory has a cluster.
 	clustered chan struct{}
 
 	mu       sync.Mutex
-	of       map[events.DirectoryID]events.JournalConfigured
+	journals map[events.DirectoryID]events.JournalConfigured
 	clusters map[events.DirectoryID]cluster
-	// changed are closed at the next change of a directory that somebody waits for: a node may hold
-	// thousands of others.
+	// changed has a channel for each watched directory, which is closed at its next change. A node may own thousands of
+	// other directories, which must not wake up.
 	changed map[events.DirectoryID]chan struct{}
 }
 
-func newConfigured() *configured {
-	return &configured{
-		known: make(chan struct{}), of: map[events.DirectoryID]events.JournalConfigured{}, changed: map[events.DirectoryID]chan struct{}{},
+func newOverrides() *overrides {
+	return &overrides{
+		loaded: make(chan struct{}), journals: map[events.DirectoryID]events.JournalConfigured{}, changed: map[events.DirectoryID]chan struct{}{},
 		clustered: make(chan struct{}), clusters: map[events.DirectoryID]cluster{},
 	}
 }
 
-// follow learns what is set until ctx ends.
+// followSettings keeps the overrides up to date until ctx ends.
 func (s *Service) followSettings(ctx context.Context) error {
-	c := s.configured
+	c := s.overrides
 	var reading, unread sync.WaitGroup
 	for _, subject := range []string{events.JournalsConfiguredSubject, events.ClustersConfiguredSubject, events.QuorumsSubject} {
 		unread.Add(1)
 		reading.Go(func() {
 			read := sync.OnceFunc(unread.Done)
 			defer read()
-			s.watchDirectories(ctx, subject, read, c.take)
+			s.watchDirectories(ctx, subject, read, c.apply)
 		})
 	}
 	if unread.Wait(); ctx.Err() == nil {
-		close(c.known)
+		close(c.loaded)
 	}
 	reading.Wait()
 	return nil
 }
 
-// watchDirectories gives take the newest fact of each subject that matches, calls known, and goes on with new ones
-// until ctx ends. A reader that breaks off is begun again: until then what is known holds.
+// watchDirectories passes the latest fact of each matching subject to take, calls known, and continues with new facts
+// until ctx ends. It restarts a reader that fails; the last known facts apply meanwhile.
 func (s *Service) watchDirectories(ctx context.Context, subject string, known func(), take func(events.Fact)) {
 	known = sync.OnceFunc(known)
 	for {
@@ -70,11 +70,11 @@ func (s *Service) watchDirectories(ctx context.Context, subject string, known fu
 			return
 		}
 		s.deps.Log.Warn("settings of journals are read again", "error", err)
-		wait.Sleep(ctx, reopenFirst)
+		wait.Sleep(ctx, reopenBackoffFirst)
 	}
 }
 
-func (c *configured) take(fact events.Fact) {
+func (c *overrides) apply(fact events.Fact) {
 	switch f := fact.(type) {
 	case *events.JournalConfigured:
 		c.evolve(*f)
@@ -85,61 +85,61 @@ func (c *configured) take(fact events.Fact) {
 	}
 }
 
-func (c *configured) evolve(f events.JournalConfigured) {
+func (c *overrides) evolve(f events.JournalConfigured) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.of[f.Directory] = f
-	c.tell(f.Directory)
+	c.journals[f.Directory] = f
+	c.notifyLocked(f.Directory)
 }
 
-// tell wakes those who wait for a change of a directory. It is called under the lock.
-func (c *configured) tell(id events.DirectoryID) {
+// notifyLocked wakes the goroutines that wait for a change of a directory.
+func (c *overrides) notifyLocked(id events.DirectoryID) {
 	if changed, awaited := c.changed[id]; awaited {
 		close(changed)
 		delete(c.changed, id)
 	}
 }
 
-// change returns what tell closes next. It is called under the lock.
-func (c *configured) change(id events.DirectoryID) <-chan struct{} {
+// changedLocked returns the channel that the next notifyLocked closes.
+func (c *overrides) changedLocked(id events.DirectoryID) <-chan struct{} {
 	if _, awaited := c.changed[id]; !awaited {
 		c.changed[id] = make(chan struct{})
 	}
 	return c.changed[id]
 }
 
-// await returns when what was set before is known, or with the error of ctx.
-func (c *configured) await(ctx context.Context) error {
+// await returns when the existing settings have been read, or ctx ends.
+func (c *overrides) await(ctx context.Context) error {
 	select {
-	case <-c.known:
+	case <-c.loaded:
 		return nil
 	case <-ctx.Done():
 		return ctx.Err()
 	}
 }
 
-// keeping is how the journal of a directory is kept.
-type keeping struct {
+// journalConfig is the effective configuration of a directory's journal.
+type journalConfig struct {
 	group    Settings
-	bytesMax int64 // zero: no bound
+	bytesMax int64 // zero: no limit
 	lag      LagLimits
-	// set is what of it was set for the directory alone.
-	set events.JournalConfigured
+	// override is the part that was set for this directory alone.
+	override events.JournalConfigured
 }
 
-// keeping returns how the journal of a directory is to be kept now, and what is closed when that may
+// journalConfig returns the current configuration of a directory's journal, and a channel that is closed when it may
 // have changed.
-func (e *environment) keeping(id events.DirectoryID) (keeping, <-chan struct{}) {
-	c := e.configured
+func (e *environment) journalConfig(id events.DirectoryID) (journalConfig, <-chan struct{}) {
+	c := e.overrides
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return e.deps.keep(c.of[id]), c.change(id)
+	return e.deps.withOverride(c.journals[id]), c.changedLocked(id)
 }
 
-// keep returns how a journal is kept for which something was set at a node with these settings. What
-// this version does not take of it is left as the node has it.
-func (d Deps) keep(set events.JournalConfigured) keeping {
-	k := keeping{group: d.Settings, bytesMax: d.JournalBytesMax, set: set}
+// withOverride combines the node's settings with those of one directory. Where this version does not accept a value,
+// the node's setting applies.
+func (d Deps) withOverride(set events.JournalConfigured) journalConfig {
+	k := journalConfig{group: d.Settings, bytesMax: d.JournalBytesMax, override: set}
 	group := d.Settings
 	group.FlushBytes = cmp.Or(int(set.FlushBytes), group.FlushBytes)
 	group.FlushEntries = max(cmp.Or(int(set.FlushEntries), group.FlushEntries), 0)
@@ -157,17 +157,17 @@ func (d Deps) keep(set events.JournalConfigured) keeping {
 	return k
 }
 
-// waitsFor reports whether the journal waits for the replicas of a site however far they are behind.
-func (k keeping) waitsFor(site string) bool {
-	_, named := k.set.NeverDisconnect[site]
+// waitsFor reports whether the journal waits for the replicas of a site however far they lag.
+func (k journalConfig) waitsFor(site string) bool {
+	_, named := k.override.NeverDisconnect[site]
 	return named
 }
 
-// configureWriter has the writer gather changes as is set, and heed the masters' quorum, until ctx ends.
-func (l *life) configureWriter(ctx context.Context) error {
+// configureWriter passes changes of the group commit settings and of the masters' quorum to the writer, until ctx ends.
+func (l *openDirectory) configureWriter(ctx context.Context) error {
 	for {
-		k, changed := l.res.keeping(l.Dir.ID)
-		l.writer.configure(k.group)
+		k, changed := l.res.journalConfig(l.Dir.ID)
+		l.writer.Configure(k.group)
 		l.writer.SetMastersOutage(l.res.copies.outage())
 		select {
 		case <-changed:
@@ -177,13 +177,11 @@ func (l *life) configureWriter(ctx context.Context) error {
 	}
 }
 
-// limitRetry is how long a journal is left with another limit than it should have when the log has no
-// room for that.
-const limitRetry = time.Minute
+// limitRetryInterval is the time between attempts to set a limit for which the server has no space.
+const limitRetryInterval = time.Minute
 
-// limited is the limit in bytes that a journal was given, zero for none, or was to be given: refused
-// says why it was not.
-type limited struct {
+// limitState is the last attempt to set a journal's limit. bytes is zero for no limit, and refused is why it failed.
+type limitState struct {
 	bytes   int64
 	refused string
 	at      time.Time
@@ -192,27 +190,27 @@ type limited struct {
 // sizeLimit maintains the size limit of a copy's journal.
 type sizeLimit struct {
 	copy  *host.Copy
-	state atomic.Pointer[limited]
+	state atomic.Pointer[limitState]
 }
 
 func newSizeLimit(c *host.Copy) *sizeLimit {
 	l := &sizeLimit{copy: c}
 	_, bytes := c.Journal.Size()
-	l.state.Store(&limited{bytes: int64(bytes)})
+	l.state.Store(&limitState{bytes: int64(bytes)})
 	return l
 }
 
-// limit gives the journal the limit that is set, once: one that an operator gives the stream itself stays
-// until another is set.
+// apply sets the journal's limit, once for each configured value. A limit that an operator sets on the stream itself
+// therefore stays until the configuration changes.
 func (l *sizeLimit) apply(ctx context.Context, bytes int64) error {
-	if has := l.state.Load(); has.bytes == bytes && (has.refused == "" || time.Since(has.at) < limitRetry) {
+	if has := l.state.Load(); has.bytes == bytes && (has.refused == "" || time.Since(has.at) < limitRetryInterval) {
 		return nil
 	}
 	err := l.copy.Journal.Limit(ctx, uint64(bytes))
 	if err != nil && !errors.Is(err, bus.ErrFull) {
 		return err
 	}
-	now := limited{bytes: bytes, at: time.Now()}
+	now := limitState{bytes: bytes, at: time.Now()}
 	if err != nil {
 		now.refused = cmp.Or(diskspace.FullDisk(err), err.Error())
 		l.copy.Dir.Log.Warn("the journal does not get the limit that is set", "bytes", bytes, "error", err)
@@ -224,6 +222,6 @@ func (l *sizeLimit) apply(ctx context.Context, bytes int64) error {
 
 // setting is the directory's [syncmirror.Setting].
 func (d *dirResources) setting() (events.JournalConfigured, <-chan struct{}) {
-	k, changed := d.keeping(d.dir.ID)
-	return k.set, changed
+	k, changed := d.journalConfig(d.dir.ID)
+	return k.override, changed
 }

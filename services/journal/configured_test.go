@@ -20,24 +20,24 @@ func TestKeeping(t *testing.T) {
 	for _, c := range []struct {
 		name string
 		set  events.JournalSettings
-		want func(*keeping)
+		want func(*journalConfig)
 	}{
-		{"nothing", events.JournalSettings{}, func(*keeping) {}},
-		{"a limit, and a quarter less to lag", events.JournalSettings{LimitBytes: 4 << 30}, func(k *keeping) {
+		{"nothing", events.JournalSettings{}, func(*journalConfig) {}},
+		{"a limit, and a quarter less to lag", events.JournalSettings{LimitBytes: 4 << 30}, func(k *journalConfig) {
 			k.bytesMax, k.lag.Bytes = 4<<30, 3<<30
 		}},
-		{"a limit that is none", events.JournalSettings{LimitBytes: 1}, func(*keeping) {}},
-		{"lags", events.JournalSettings{LagBytes: 5, LagAge: time.Minute}, func(k *keeping) { k.lag.Bytes, k.lag.Age = 5, time.Minute }},
-		{"no bounds of lags", events.JournalSettings{LagBytes: -1, LagAge: -1}, func(k *keeping) { k.lag.Bytes, k.lag.Age = 0, 0 }},
-		{"group commit", events.JournalSettings{FlushBytes: 9, FlushEntries: 8, FlushAge: time.Millisecond, WritethroughUntilFlush: -1}, func(k *keeping) {
+		{"a limit that is none", events.JournalSettings{LimitBytes: 1}, func(*journalConfig) {}},
+		{"lags", events.JournalSettings{LagBytes: 5, LagAge: time.Minute}, func(k *journalConfig) { k.lag.Bytes, k.lag.Age = 5, time.Minute }},
+		{"no bounds of lags", events.JournalSettings{LagBytes: -1, LagAge: -1}, func(k *journalConfig) { k.lag.Bytes, k.lag.Age = 0, 0 }},
+		{"group commit", events.JournalSettings{FlushBytes: 9, FlushEntries: 8, FlushAge: time.Millisecond, WritethroughUntilFlush: -1}, func(k *journalConfig) {
 			k.group.FlushBytes, k.group.FlushEntries, k.group.FlushAge, k.group.WritethroughUntilFlush = 9, 8, time.Millisecond, false
 		}},
-		{"nothing is held back", events.JournalSettings{FlushEntries: -1, FlushAge: -1}, func(k *keeping) { k.group.FlushEntries, k.group.FlushAge = 0, 0 }},
-		{"what a later version may", events.JournalSettings{FlushBytes: 1 << 30, LagBytes: 5}, func(k *keeping) { k.lag.Bytes = 5 }},
+		{"nothing is held back", events.JournalSettings{FlushEntries: -1, FlushAge: -1}, func(k *journalConfig) { k.group.FlushEntries, k.group.FlushAge = 0, 0 }},
+		{"what a later version may", events.JournalSettings{FlushBytes: 1 << 30, LagBytes: 5}, func(k *journalConfig) { k.lag.Bytes = 5 }},
 	} {
-		want := keeping{group: node.Settings, bytesMax: 1 << 30, lag: LagLimits{Bytes: 3 << 28, Age: time.Hour, grace: node.Timeouts.LagGrace}}
+		want := journalConfig{group: node.Settings, bytesMax: 1 << 30, lag: LagLimits{Bytes: 3 << 28, Age: time.Hour, grace: node.Timeouts.LagGrace}}
 		c.want(&want)
-		got := node.keep(events.JournalConfigured{JournalSettings: c.set})
+		got := node.withOverride(events.JournalConfigured{JournalSettings: c.set})
 		if got.group != want.group || got.bytesMax != want.bytesMax || got.lag != want.lag {
 			t.Errorf("%s: %+v, want %+v", c.name, got, want)
 		}
@@ -46,10 +46,10 @@ func TestKeeping(t *testing.T) {
 
 // What is set for one journal is of no interest to the others of a node.
 func TestOnlyTheDirectoryIsWoken(t *testing.T) {
-	s := &environment{configured: newConfigured()}
-	_, changed := s.keeping("a")
-	_, other := s.keeping("b")
-	s.configured.evolve(events.JournalConfigured{Directory: "a"})
+	s := &environment{overrides: newOverrides()}
+	_, changed := s.journalConfig("a")
+	_, other := s.journalConfig("b")
+	s.overrides.evolve(events.JournalConfigured{Directory: "a"})
 	select {
 	case <-changed:
 	default:
@@ -113,8 +113,8 @@ func TestLimitIsSetWhileWritersWait(t *testing.T) {
 	s, stop := start()
 	d := acquire(t, s)
 	create(t, d, "disk0", 32<<20)
-	d.life.writer.SetFullTimeout(time.Hour) // it is the limit that lets them go on
-	begin := d.life.Tail.Marks().Logged
+	d.opened.writer.SetFullTimeout(time.Hour) // it is the limit that lets them go on
+	begin := d.opened.Tail.Marks().Logged
 	register(t, s, d, "east.away", begin)
 	waits := fillJournal(t, s, d)
 	configure(t, at, d, events.JournalSettings{LimitBytes: 256 << 20})
@@ -123,17 +123,17 @@ func TestLimitIsSetWhileWritersWait(t *testing.T) {
 	for i := range uint64(30) {
 		write(t, dev, data, i<<20, false)
 	}
-	before, err := d.life.Journal.State(t.Context()) // Size is an estimate, and may count an append twice
+	before, err := d.opened.Journal.State(t.Context()) // Size is an estimate, and may count an append twice
 	wantNil(t, err)
 
 	configure(t, at, d, events.JournalSettings{LimitBytes: 64 << 20})
 	demand := func(what string) {
 		t.Helper()
-		state, err := d.life.Journal.State(t.Context())
-		if _, limit := d.life.Journal.Size(); err != nil || state.First != 1 || state.Bytes < before.Bytes || limit != 64<<20 {
+		state, err := d.opened.Journal.State(t.Context())
+		if _, limit := d.opened.Journal.Size(); err != nil || state.First != 1 || state.Bytes < before.Bytes || limit != 64<<20 {
 			t.Errorf("%s: a limit of %d, from message %d on %d bytes of %d, %v", what, limit, state.First, state.Bytes, before.Bytes, err)
 		}
-		d.life.writer.SetFullTimeout(0)
+		d.opened.writer.SetFullTimeout(0)
 		if err := <-later(t, open(t, s, "vms/prod/disk0"), pattern(1, 4096), 0, false); fault.CodeOf(err) != fault.NoSpace {
 			t.Errorf("%s: a write beyond the limit: %v", what, err)
 		}
@@ -160,7 +160,7 @@ func TestGroupCommitIsSetLive(t *testing.T) {
 	held := events.JournalSettings{FlushAge: time.Minute, FlushEntries: 2, WritethroughUntilFlush: -1}
 	configure(t, at, d, held)
 	sitetest.Eventually(t, "the writer holds messages back", func() bool {
-		settings, _, _ := d.life.writer.Inspect()
+		settings, _, _ := d.opened.writer.Inspect()
 		return settings.FlushEntries == 2
 	})
 	a, b := later(t, dev, data, 4096, false), later(t, dev, data, 8192, false)
@@ -191,7 +191,7 @@ func TestSiteIsNeverDisconnected(t *testing.T) {
 	d := acquire(t, s)
 	noted := lifeTurns(t, at)
 	create(t, d, "disk0", 32<<20)
-	begin := d.life.Tail.Marks().Logged
+	begin := d.opened.Tail.Marks().Logged
 	for _, site := range []string{"west", "north"} {
 		_, err := at.Bus.Publish(t.Context(), events.StreamPools, &events.PeerAdded{Pool: "vms", Peer: site + "-uuid", Site: site})
 		wantNil(t, err)
@@ -237,7 +237,7 @@ func TestLimitBackToDefault(t *testing.T) {
 	s, stop := start()
 	d := acquire(t, s)
 	create(t, d, "disk0", 32<<20)
-	register(t, s, d, "east.away", d.life.Tail.Marks().Logged)
+	register(t, s, d, "east.away", d.opened.Tail.Marks().Logged)
 	configure(t, at, d, events.JournalSettings{LimitBytes: 256 << 20})
 	dev := open(t, s, "vms/prod/disk0")
 	for i := range uint64(80) {

@@ -9,32 +9,32 @@ import (
 	"tidemark/internal/host"
 )
 
-// copies are those of one directory at the nodes of this site, as far as this node has heard of them.
+// copies answers questions about one directory's copies at the nodes of this site, as far as this node knows them.
 type copies struct {
-	known   *configured
-	clients *host.Clients
-	site    string // UUID of this site
-	id      events.DirectoryID
+	overrides *overrides
+	clients   *host.Clients
+	site      string // UUID of this site
+	id        events.DirectoryID
 }
 
-// cluster returns what policy has said of them, and what is closed when that may have changed.
+// cluster returns policy's view of the copies, and a channel that is closed when it may have changed.
 func (c copies) cluster() (cluster, <-chan struct{}) {
-	known := c.known
+	known := c.overrides
 	known.mu.Lock()
 	defer known.mu.Unlock()
-	return known.clusters[c.id], known.change(c.id)
+	return known.clusters[c.id], known.changedLocked(c.id)
 }
 
-// configured reports whether they were set at all.
+// configured reports whether the directory has a cluster configuration.
 func (c copies) configured() bool {
 	now, _ := c.cluster()
 	return now.configured
 }
 
 // outage returns nil while the masters have a quorum.
-func (c copies) outage() *want {
+func (c copies) outage() *Outage {
 	now, _ := c.cluster()
-	return now.wanting
+	return now.outage
 }
 
 // severalMasters reports whether another copy can take the owner's place.
@@ -43,20 +43,20 @@ func (c copies) severalMasters() bool {
 	return now.masters > 1
 }
 
-// include reports whether a client of the journal is one of them, a former owner too. It is no replica: policy
-// tells of it, and it mends itself.
+// include reports whether a client of the journal is one of the copies, which includes a former owner. Unlike a
+// replica, such a copy is reported on by policy and repairs itself.
 func (c copies) include(f events.PositionCommitted) bool {
 	return f.Site == c.site && c.configured()
 }
 
-// mayBeginEmpty refuses to begin with nothing where other masters may have what the directory holds.
-func (c copies) mayBeginEmpty(ctx context.Context) error {
-	if err := c.known.await(ctx); err != nil {
+// checkEmptyStart refuses to create an empty copy if other masters may have the directory's data.
+func (c copies) checkEmptyStart(ctx context.Context) error {
+	if err := c.overrides.await(ctx); err != nil {
 		return err
 	}
 	holds := func(f events.PositionCommitted) bool { return f.Mark.Position > 0 }
 	if !c.severalMasters() || !slices.ContainsFunc(c.clients.Of(c.id), holds) {
 		return nil
 	}
-	return absent{fault.New(fault.NotReady, "this node has no copy of it, and creates none: another master has to open it; bring back a node that has its files")}
+	return absentError{fault.New(fault.NotReady, "this node has no copy of it, and creates none: another master has to open it; bring back a node that has its files")}
 }

@@ -12,25 +12,25 @@ import (
 	"tidemark/internal/store"
 )
 
-// quietly runs the tail of a life that takes no requests while work does, and then closes the life. The
-// context that ends with the tail is not passed on: work is to fail with the tail's error, whose code counts,
-// and not with that of a step that was cut short.
-func (l *life) quietly(ctx context.Context, work func() error) error {
+// runOffline runs the applier while work runs, without serving requests, and then closes the directory. work does not
+// get the context that ends with the applier: it must fail with the applier's error, whose code matters, and not with a
+// cancellation.
+func (l *openDirectory) runOffline(ctx context.Context, work func() error) error {
 	err := l.Tail.While(ctx, func(context.Context) error { return work() })
 	return errors.Join(err, l.close())
 }
 
-// demote opens the directory without taking requests, claims a tag that says that
-// nobody owns it, and closes it again. A directory that was demoted already stays so.
+// demote opens the directory without serving requests, claims a tag that leaves it without a primary, and closes it. A
+// directory that is already demoted stays so.
 //
-// One whose copy cannot be read is let go of without that tag, so that it can be copied anew
-// from another site. That one can only be promoted with force: no journal ends with a demotion.
+// If the copy is unreadable, the directory is released without that tag, so that it can be resynced from another site.
+// That site can only be promoted by force, because no journal ends with a demotion.
 func (d *directory) demote(ctx context.Context) (events.Mark, error) {
-	l, err := d.newLife(ctx, events.TagDemoted)
+	l, err := d.open(ctx, events.TagDemoted)
 	if fault.CodeOf(err) == fault.Corrupt {
 		d.dir.Log.Warn("demoted without a word of it in the journal, because the copy here cannot be read", "error", err)
 		d.dir.Note(events.Failed, err.Error())
-		// No resync can be asked of a primary, so any that its replayer finds was asked for because of this.
+		// A primary accepts no resync request, so any request that the replayer finds was made because of this damage.
 		if _, err := store.NoteDamage(d.deps.FS, d.dir.Folder(), 0); err != nil {
 			d.dir.Log.Warn("a resync that is asked for at once may have to be asked for again", "error", err)
 		}
@@ -40,7 +40,7 @@ func (d *directory) demote(ctx context.Context) (events.Mark, error) {
 		return events.Mark{}, err
 	}
 	var mark events.Mark
-	err = l.quietly(ctx, func() error {
+	err = l.runOffline(ctx, func() error {
 		defer func() { mark = l.Tail.Marks().Applied }()
 		if err := l.catchUp(ctx); err != nil {
 			return err
@@ -48,28 +48,28 @@ func (d *directory) demote(ctx context.Context) (events.Mark, error) {
 		if tag := l.Replica.Tag(); tag != nil && tag.Reason == events.TagDemoted {
 			return nil
 		}
-		if err := l.settle(ctx); err != nil {
+		if err := l.finishOperations(ctx); err != nil {
 			return err
 		}
 		if err := l.claimTag(ctx, events.TagDemoted); err != nil {
 			return err
 		}
 		err := l.Tail.Drain(ctx)
-		PublishEvents(l.Copy)   // no other site tells of what this one has logged
-		l.SendHead(l.amendHead) // who follows waits for the demotion
+		PublishEvents(l.Copy)   // no other site publishes events for this site's entries
+		l.SendHead(l.amendHead) // followers are waiting for the demotion
 		return err
 	})
 	return mark, err
 }
 
-// countImages says how many images the directory holds at the end of its log, those that a
-// resync gave up and that are kept here among them.
+// countImages returns the number of images at the end of the log, including the conflict images that a resync has
+// retained here.
 func (d *directory) countImages(ctx context.Context) (images int, err error) {
-	l, err := d.newLife(ctx, events.TagDemoted)
+	l, err := d.open(ctx, events.TagDemoted)
 	if err != nil {
 		return 0, err
 	}
-	err = l.quietly(ctx, func() error {
+	err = l.runOffline(ctx, func() error {
 		if err := l.CatchUp(ctx); err != nil {
 			return err
 		}
@@ -80,10 +80,10 @@ func (d *directory) countImages(ctx context.Context) (images int, err error) {
 	return images, err
 }
 
-// settle finishes what an earlier life left unfinished, under a tag of its own: the next
-// owner begins with nothing open.
-func (l *life) settle(ctx context.Context) error {
-	if len(l.Replica.Unfinished()) == 0 && !l.gaveUp() {
+// finishOperations finishes the operations that an earlier opening left unfinished, under a tag of its own, so that the
+// next primary inherits none.
+func (l *openDirectory) finishOperations(ctx context.Context) error {
+	if len(l.Replica.Unfinished()) == 0 && !l.lostSafeEntries() {
 		return nil
 	}
 	if err := l.claimTag(ctx, events.TagOpened); err != nil {
@@ -94,22 +94,22 @@ func (l *life) settle(ctx context.Context) error {
 	}
 	group, inner := errgroup.WithContext(ctx)
 	writing, stop := context.WithCancel(inner)
-	group.Go(func() error { return l.writer.run(writing) })
+	group.Go(func() error { return l.writer.Run(writing) })
 	group.Go(func() error {
 		defer stop()
-		return newOperations(inner, l.Copy, l.writer, Hooks{Allow: l.objections.allowed}).recover(inner)
+		return NewRunner(inner, l.Copy, l.writer, Hooks{Allow: l.checks.Allow}).Recover(inner)
 	})
 	return group.Wait()
 }
 
-// callIn has clients deliver what they have answered, and answer nothing more until release is called. One that is
+// recallLeases makes clients deliver their cached writes, and cache no more until release is called. A client that is
 // away keeps its lease, and delivers to the next primary.
-func (d *directory) callIn(ctx context.Context) (release func()) {
+func (d *directory) recallLeases(ctx context.Context) (release func()) {
 	l, err := d.current()
 	if err != nil {
 		return func() {}
 	}
-	release, err = l.reception.RecallConnected(ctx)
+	release, err = l.clientServer.RecallConnected(ctx)
 	if err != nil {
 		d.dir.Log.Warn("the directory is let go of without all that clients have answered", "error", err)
 		return func() {}

@@ -13,52 +13,52 @@ import (
 	"tidemark/internal/store"
 )
 
-// session is one NBD client's handle on an image that this node owns.
-type session struct {
+// Session is one client's handle on an image that this node owns. It implements [nbd.Device].
+type Session struct {
 	host.View
-	image  *store.Image
-	copy   *host.Copy
-	writer *writer // of the journal that holds the image
-	close  func()
-	wrote  atomic.Bool // else its end waits for no other site
-	// synchrony holds its flushes for another site; nil: its journal stays here.
-	synchrony *synchrony
-	// reception has it wait for a recovery, and for the right to write; nil: it is no client of the node's own.
-	reception *reception
-	right     atomic.Pointer[directRight] // nil before the first write
+	image     *store.Image
+	copy      *host.Copy
+	writer    *Writer // of the journal that contains the image
+	onRelease func()
+	wrote     atomic.Bool // if not, Close waits for no other site
+	// sync delays flushes until another site confirms them. It is nil for a local image.
+	sync *Tracker
+	// clients makes changes wait for a recovery and for the right to write. It is nil unless Arbitrate was called.
+	clients *Server
+	right   atomic.Pointer[DirectRight] // nil before the first write
 }
 
-// sessionConfig describes a [Session].
-type sessionConfig struct {
+// SessionConfig describes a [Session].
+type SessionConfig struct {
 	Name  string // of the export
 	Image *store.Image
 	// Copy and Writer are those of the journal that has the image's content. The session ends with Copy.
 	Copy      *host.Copy
-	Writer    *writer
-	Sync      *synchrony // nil for a local image
-	OnRelease func()     // may be nil
+	Writer    *Writer
+	Sync      *Tracker // nil for a local image
+	OnRelease func()   // may be nil
 }
 
-// newSession returns a session that writes without asking for the right to; see [Session.Arbitrate].
-func newSession(cfg sessionConfig) *session {
-	return &session{
+// NewSession returns a session that writes without asking for the right to; see [Session.Arbitrate].
+func NewSession(cfg SessionConfig) *Session {
+	return &Session{
 		View:  host.View{Name: cfg.Name, Content: cfg.Image, Gone: cfg.Copy.Ended()},
-		image: cfg.Image, copy: cfg.Copy, writer: cfg.Writer, synchrony: cfg.Sync, close: cfg.OnRelease,
+		image: cfg.Image, copy: cfg.Copy, writer: cfg.Writer, sync: cfg.Sync, onRelease: cfg.OnRelease,
 	}
 }
 
 // Image returns the image that has the session's content.
-func (s *session) Image() *store.Image { return s.image }
+func (s *Session) Image() *store.Image { return s.image }
 
 // WriterErr returns why the session's journal no longer accepts changes, or nil.
-func (s *session) WriterErr() error { return s.writer.failed() }
+func (s *Session) WriterErr() error { return s.writer.Err() }
 
 // Arbitrate makes the session's changes wait for the recovery of gateways and programs, and compete with them for the
 // right to write. It must be called before the first change.
-func (s *session) Arbitrate(clients *reception) { s.reception = clients }
+func (s *Session) Arbitrate(clients *Server) { s.clients = clients }
 
 // Right returns the session's right to write. It is nil before the first change, and for a nil session.
-func (s *session) Right() *directRight {
+func (s *Session) Right() *DirectRight {
 	if s == nil {
 		return nil
 	}
@@ -66,79 +66,78 @@ func (s *session) Right() *directRight {
 }
 
 // Continue acquires the right to write for a session that replaces old, which had it in an earlier opening.
-func (s *session) Continue(ctx context.Context, old *session) error {
+func (s *Session) Continue(ctx context.Context, old *Session) error {
 	s.wrote.Store(old.wrote.Load())
-	return s.entitle(ctx)
+	return s.acquireRight(ctx)
 }
 
-// ReadAt implements [nbd.Device]. Once the image was set aside it shows less than this session was
-// acknowledged: that is an error to who wrote it, and no content.
-func (s *session) ReadAt(ctx context.Context, p []byte, off uint64) error {
+// ReadAt implements [nbd.Device]. It fails once the image is quarantined, because the image then lacks writes that were
+// acknowledged to this session.
+func (s *Session) ReadAt(ctx context.Context, p []byte, off uint64) error {
 	if err := s.View.ReadAt(ctx, p, off); err != nil {
 		return err
 	}
 	if d := s.right.Load(); d != nil {
-		return cmp.Or(s.whole(), d.checkRead(off, uint64(len(p))))
+		return cmp.Or(s.checkIntact(), d.CheckRead(off, uint64(len(p))))
 	}
-	return s.whole()
+	return s.checkIntact()
 }
 
-// entitle returns when the session may write. It is called by who submits its changes.
-func (s *session) entitle(ctx context.Context) error {
-	if s.reception == nil {
+// acquireRight returns when the session may write. Only the goroutine that submits the session's changes calls it.
+func (s *Session) acquireRight(ctx context.Context) error {
+	if s.clients == nil {
 		return nil
 	}
-	if err := s.reception.AwaitRecovery(ctx); err != nil || s.right.Load() != nil {
+	if err := s.clients.AwaitRecovery(ctx); err != nil || s.right.Load() != nil {
 		return err
 	}
-	right, err := s.reception.AcquireDirect(ctx, s.image)
+	right, err := s.clients.AcquireDirect(ctx, s.image)
 	if err == nil {
 		s.right.Store(right)
 	}
 	return err
 }
 
-// beginChange is entitle, and holds a hand-over back until [session.endChange].
-func (s *session) beginChange(ctx context.Context, fua bool) error {
-	if err := s.entitle(ctx); err != nil || s.reception == nil {
+// BeginChange acquires the right to write, and blocks a hand-over until [Session.endChange].
+func (s *Session) beginChange(ctx context.Context, fua bool) error {
+	if err := s.acquireRight(ctx); err != nil || s.clients == nil {
 		return err
 	}
-	return s.right.Load().beginChange(ctx, fua)
+	return s.right.Load().BeginChange(ctx, fua)
 }
 
-func (s *session) endChange() {
+func (s *Session) endChange() {
 	if d := s.right.Load(); d != nil {
 		d.EndChange()
 	}
 }
 
-// release counts the session out.
-func (s *session) release() {
-	if s.close != nil {
-		s.close()
+// Release ends the session without a sync, and gives up its right to write.
+func (s *Session) Release() {
+	if s.onRelease != nil {
+		s.onRelease()
 	}
 	if d := s.right.Load(); d != nil {
-		d.leave()
+		d.Release()
 	}
 }
 
-// whole returns an error once the image was set aside.
-func (s *session) whole() error {
+// checkIntact returns an error if the image is quarantined.
+func (s *Session) checkIntact() error {
 	if a := s.image.Aside(); a != nil {
 		return fault.New(fault.Internal, "image %s: %w: %s", s.Name, store.ErrAside, a.Cause)
 	}
 	return nil
 }
 
-// Write implements [nbd.Device]. Data longer than an entry takes becomes a run of
-// entries, which come to be together.
-func (s *session) Write(ctx context.Context, p []byte, off uint64, fua bool, done func(error)) {
+// Write implements [nbd.Device]. A write that exceeds one entry becomes a run, which takes effect atomically.
+func (s *Session) Write(ctx context.Context, p []byte, off uint64, fua bool, done func(error)) {
 	if err := s.beginChange(ctx, fua); err != nil {
 		s.toClient(done)(err)
 		return
 	}
 	defer s.endChange()
-	if s.writer.parks() {
+	if s.writer.MustPark() {
 		kept := bytes.Clone(p)
 		s.writer.Park(func() { s.write(ctx, kept, off, fua, done) })
 		return
@@ -146,8 +145,8 @@ func (s *session) Write(ctx context.Context, p []byte, off uint64, fua bool, don
 	s.write(ctx, p, off, fua, done)
 }
 
-func (s *session) write(ctx context.Context, p []byte, off uint64, fua bool, done func(error)) {
-	done = s.changing(ctx, fua, s.toClient(done))
+func (s *Session) write(ctx context.Context, p []byte, off uint64, fua bool, done func(error)) {
+	done = s.trackChange(ctx, fua, s.toClient(done))
 	if len(p) == 0 {
 		done(nil)
 		return
@@ -155,36 +154,35 @@ func (s *session) write(ctx context.Context, p []byte, off uint64, fua bool, don
 	s.writer.Write(ctx, s.image, off, p, fua, done)
 }
 
-// Zero implements [nbd.Device]. A range of more objects than an entry names becomes a
-// run of entries, which come to be together.
-func (s *session) Zero(ctx context.Context, z nbd.ZeroRequest, done func(error)) {
+// Zero implements [nbd.Device]. A range that exceeds one entry becomes a run, which takes effect atomically.
+func (s *Session) Zero(ctx context.Context, z nbd.ZeroRequest, done func(error)) {
 	if err := s.beginChange(ctx, z.FUA); err != nil {
 		s.toClient(done)(err)
 		return
 	}
 	defer s.endChange()
-	if s.writer.parks() {
+	if s.writer.MustPark() {
 		s.writer.Park(func() { s.zero(ctx, z, done) })
 		return
 	}
 	s.zero(ctx, z, done)
 }
 
-func (s *session) zero(ctx context.Context, z nbd.ZeroRequest, done func(error)) {
-	parts := zeroing(s.image, z.Offset, z.Length, !z.NoHole, z.FUA)
-	done = s.changing(ctx, z.FUA, s.toClient(done))
-	s.writer.submitRun(ctx, parts, func(err error) {
-		if z.Trim && errors.Is(err, errBeyond) { // only a write there lacks space
+func (s *Session) zero(ctx context.Context, z nbd.ZeroRequest, done func(error)) {
+	parts := SplitZero(s.image, z.Offset, z.Length, !z.NoHole, z.FUA)
+	done = s.trackChange(ctx, z.FUA, s.toClient(done))
+	s.writer.SubmitRun(ctx, parts, func(err error) {
+		if z.Trim && errors.Is(err, ErrBeyondEnd) { // ENOSPC is only for writes beyond the end
 			err = fault.New(fault.Usage, "%w", err)
 		}
 		done(err)
 	})
 }
 
-// Flush implements [nbd.Device]: everything acknowledged before, on any session of the
-// directory, survives power loss when it is done. Once a write is refused because the directory is given up, so is a flush.
-func (s *session) Flush(ctx context.Context, done func(error)) {
-	if err := s.whole(); err != nil {
+// Flush implements [nbd.Device]. When it completes, every change acknowledged before it, on any session of the
+// directory, survives a power loss. It fails once the writer no longer accepts changes.
+func (s *Session) Flush(ctx context.Context, done func(error)) {
+	if err := s.checkIntact(); err != nil {
 		done(err)
 		return
 	}
@@ -192,28 +190,27 @@ func (s *session) Flush(ctx context.Context, done func(error)) {
 		d.Flushed()
 	}
 	done = s.toClient(done)
-	if err := s.writer.flushed(); err != nil {
+	if err := s.writer.RecordFlush(); err != nil {
 		done(err)
 		return
 	}
-	s.writer.whenFlushed(s.synchrony.hold(ctx, done))
+	s.writer.WhenFlushed(s.sync.Hold(ctx, done))
 }
 
-// Close implements [nbd.Device]: what the session was acknowledged is safe afterwards.
-func (s *session) Close(ctx context.Context) error {
-	s.release() // first: the client has gone, and its script may ask for what needs that
+// Close implements [nbd.Device]. Afterwards every change acknowledged to the session is safe.
+func (s *Session) Close(ctx context.Context) error {
+	s.Release() // first: the client has gone, and its script's next command may need the image closed
 	if err := s.copy.Tail.Sync(ctx); err != nil || !s.wrote.Load() {
 		return err
 	}
-	return s.synchrony.await(ctx)
+	return s.sync.Await(ctx)
 }
 
-// toClient turns the errors of a directory that goes down into those that a client
-// understands: come back later.
-func (s *session) toClient(done func(error)) func(error) {
+// toClient wraps done so that errors name the image, and a cancellation becomes an error that the client retries.
+func (s *Session) toClient(done func(error)) func(error) {
 	return func(err error) {
 		if errors.Is(err, context.Canceled) {
-			err = errClosed
+			err = ErrClosed
 		}
 		if err != nil {
 			err = fault.New(fault.CodeOf(err), "image %s: %w", s.Name, err)
@@ -222,10 +219,10 @@ func (s *session) toClient(done func(error)) func(error) {
 	}
 }
 
-// changing notes that a session changes its image, and holds the answer of a change that is to be safe.
-func (s *session) changing(ctx context.Context, fua bool, done func(error)) func(error) {
+// trackChange records that the session has written, and makes a FUA change wait for another site.
+func (s *Session) trackChange(ctx context.Context, fua bool, done func(error)) func(error) {
 	if s.wrote.Store(true); fua {
-		return s.synchrony.hold(ctx, done)
+		return s.sync.Hold(ctx, done)
 	}
 	return done
 }

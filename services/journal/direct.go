@@ -1,38 +1,39 @@
 package journal
 
-// A client that waits for each write would spend most of its time on the waking of goroutines. So while the writer has
-// nothing else to do, a change that the front log answers is published by who submits it.
+// Direct publishing. A client that waits for each write would spend most of its time on goroutine wake-ups. So while
+// the writer is idle, the submitter itself publishes a change that the front log can acknowledge at once.
 
-// turn says who has a batch between queue and log.
-type turn uint8
+// publisher identifies the goroutine that has taken a batch from the queue and not yet logged it.
+type publisher uint8
 
 const (
-	nobody turn = iota
-	runner      // [writer.run]
-	submitter
+	publisherNone publisher = iota
+	publisherRun            // [Writer.Run]
+	publisherSubmitter
 )
 
-// mayGoDirect reports whether a change that is about to be placed is worth trying. It is called under the lock.
-func (w *writer) mayGoDirect(size int) bool {
-	idle := w.turn == nobody && len(w.queue) == 0 && w.end.refusing.IsZero()
-	return idle && !w.settings.lingers(w.marker.flushed) && w.usesFront() && w.front.AnswersAtOnce(batchOverhead+size)
+// mayGoDirect reports whether to try direct publishing for the next change. The caller holds w.mu.
+func (w *Writer) mayGoDirect(size int) bool {
+	idle := w.publisher == publisherNone && len(w.queue) == 0 && w.end.fullSince.IsZero()
+	return idle && !w.settings.delaysBatches(w.marker.flushed) && w.usesFront() && w.front.AnswersAtOnce(batchOverhead+size)
 }
 
-// endDirect gives the turn back to run. It is called under the lock.
-func (w *writer) endDirect() {
-	w.turn = nobody
+// endDirect hands publishing back to Run. The caller holds w.mu.
+func (w *Writer) endDirect() {
+	w.publisher = publisherNone
 	w.changed.Broadcast()
-	if len(w.queue) > 0 || w.marker.wanted || len(w.owed) > 0 {
+	if len(w.queue) > 0 || w.marker.wanted || len(w.deferred) > 0 {
 		w.wake()
 	}
 }
 
-// publishDirect is publish that waits for nothing. What the front log does not take at once is left to run.
-func (w *writer) publishDirect(b *openBatch) {
-	last := w.tail.LastSequence()
+// publishDirect is a publish that never blocks. If the front log does not take the batch at once, it goes back to the
+// head of the queue for Run.
+func (w *Writer) publishDirect(b *openBatch) {
+	last := w.applier.LastSequence()
 	answered := w.seal(b) == nil && w.front.Answer(w.subject, b.sealed.buffer, last, b.builder.Count())
 	if answered {
-		w.stored(b.sealed, last+1)
+		w.handToApplier(b.sealed, last+1)
 	}
 	w.mu.Lock()
 	if !answered {

@@ -17,14 +17,14 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// Back-off of a directory that failed, doubling from the first to the last.
+// The backoff between attempts to reopen a failed directory.
 const (
-	reopenFirst = 250 * time.Millisecond
-	reopenLast  = 30 * time.Second
+	reopenBackoffFirst = 250 * time.Millisecond
+	reopenBackoffMax   = 30 * time.Second
 )
 
-// directory is one directory that this node was told to own. It goes through one life
-// after another until it is released.
+// directory is a directory that this node has acquired. It is opened, and reopened after each failure, until it is
+// released.
 type directory struct {
 	*dirResources
 	reason events.TagReason // of the first claim
@@ -35,33 +35,33 @@ type directory struct {
 
 	mu       sync.Mutex
 	state    State
-	err      error         // of the last life
-	life     *life         // the latest that was ready
-	opened   int           // lives so far
-	changed  chan struct{} // closed and replaced when state changes
-	full     error         // why there is no room for changes; nil while there is
+	err      error          // of the last opening
+	opened   *openDirectory // the latest opening that became ready
+	openings int            // how many have become ready
+	changed  chan struct{}  // closed and replaced when state changes
+	full     error          // why there is no space for changes, or nil
 	shortage shortage
-	closing  closing
+	closing  closingEvent
 }
 
 // dirResources is what the successive openings of one directory share. It has none of the directory's state.
 type dirResources struct {
 	*environment
-	dir       *host.Directory
-	above     events.Tag     // see [events.AcquireRequested]
-	source    *events.Source // of a clone
-	lease     *lease.Lease   // of the incarnation that acquired the directory
-	sessions  *sessions
-	elsewhere *elsewhere
-	copies    copies
+	dir        *host.Directory
+	above      events.Tag     // see [events.AcquireRequested]
+	source     *events.Source // of a clone
+	lease      *lease.Lease   // of the incarnation that acquired the directory
+	sessions   *Sessions
+	peerCopies *peerCopies
+	copies     copies
 }
 
 func newDirectory(s *Service, r *events.AcquireRequested) *directory {
 	dir := host.NewDirectory(s.shared, r)
 	res := &dirResources{
 		environment: s.environment, dir: dir, above: r.Above, source: r.ClonedFrom, lease: s.lease.Load(),
-		sessions: newSessions(), elsewhere: newElsewhere(dir),
-		copies: copies{known: s.configured, clients: s.clients, site: s.deps.Node.Site.UUID, id: r.Directory},
+		sessions: NewSessions(), peerCopies: newPeerCopies(dir),
+		copies: copies{overrides: s.overrides, clients: s.clients, site: s.deps.Node.Site.UUID, id: r.Directory},
 	}
 	return &directory{
 		dirResources: res, reason: firstReason(r), rescue: rescue{r.Rescued, r.Reset}, health: health{res: res},
@@ -69,8 +69,7 @@ func newDirectory(s *Service, r *events.AcquireRequested) *directory {
 	}
 }
 
-// Run opens the directory and serves it until ctx ends; what was acknowledged is safe
-// when it returns.
+// Run opens the directory and serves it until ctx ends. All acknowledged changes are safe when it returns.
 func (d *directory) Run(ctx context.Context) {
 	stop, err := d.dir.ServeStatus(ctx, d.status)
 	if err != nil {
@@ -82,55 +81,55 @@ func (d *directory) Run(ctx context.Context) {
 	var watching sync.WaitGroup
 	defer watching.Wait()
 	watching.Go(func() { d.health.watch(ctx) })
-	d.lives(ctx, d.reason)
+	d.keepOpen(ctx, d.reason)
 	d.end(nil)
 }
 
-// lives opens the directory again and again until ctx ends or another writer has it.
-func (d *directory) lives(ctx context.Context, reason events.TagReason) {
-	failures, backoff := 0, wait.Backoff{First: reopenFirst, Max: reopenLast}
+// keepOpen opens the directory, and reopens it after each failure, until ctx ends or another writer takes it over.
+func (d *directory) keepOpen(ctx context.Context, reason events.TagReason) {
+	failures, backoff := 0, wait.Backoff{First: reopenBackoffFirst, Max: reopenBackoffMax}
 	for ctx.Err() == nil {
 		d.enter(Opening, nil)
 		started := time.Now()
-		err := d.live(ctx, reason)
+		err := d.openAndServe(ctx, reason)
 		if errors.Is(err, store.ErrNoRestorePoint) {
-			err = d.liveBeforeRestore(ctx, reason, err)
+			err = d.openBeforeRestore(ctx, reason, err)
 		}
-		if resettable(err) && d.rescuing().reset {
-			err = d.liveWithoutJournal(ctx, reason)
+		if resettable(err) && d.pendingRescue().reset {
+			err = d.openWithoutJournal(ctx, reason)
 		}
 		switch {
 		case ctx.Err() != nil:
 			d.end(err)
 			return
 		case takenOver(err):
-			d.fenced(err)
+			d.enterFenced(err)
 			<-ctx.Done()
 			return
 		}
-		if time.Since(started) > reopenLast {
+		if time.Since(started) > reopenBackoffMax {
 			failures = 0
 			backoff.Reset()
 		}
 		failures++
 		d.health.reportEnded(ctx, err)
-		err = d.remedied(err)
+		err = d.withRemedies(err)
 		delay := backoff.Next()
-		d.failed(err, afterFailure(failures), delay)
+		d.enterFailed(err, afterFailure(failures), delay)
 		reason = d.nextReason(reason)
-		if d.rest(ctx, delay, err) {
+		if d.awaitReopen(ctx, delay, err) {
 			reason = events.TagLost
 		}
 	}
 }
 
-// takenOver reports whether an error says that another writer has the directory.
+// takenOver reports whether an error means that another writer has the directory.
 func takenOver(err error) bool {
 	return errors.Is(err, bus.ErrOvertaken) || errors.Is(err, applier.ErrFenced)
 }
 
-// fenced notes that the directory is another's now.
-func (d *directory) fenced(err error) {
+// enterFenced records that another writer has the directory.
+func (d *directory) enterFenced(err error) {
 	if !errors.Is(err, applier.ErrFenced) {
 		err = fault.New(fault.Fenced, "another writer has taken the directory over: %w", err)
 	}
@@ -138,24 +137,24 @@ func (d *directory) fenced(err error) {
 	d.dir.NoteFenced(err)
 }
 
-// failed notes that a life has ended with an error.
-func (d *directory) failed(err error, state State, delay time.Duration) {
+// enterFailed records that an opening has ended with an error.
+func (d *directory) enterFailed(err error, state State, delay time.Duration) {
 	d.enter(state, err)
 	d.dir.Log.Error("directory failed; it will be opened again", "error", err, "wait", delay)
 	d.dir.NoteFailed(err)
 }
 
-// end closes the directory; err is of its last life, if that could not make safe what it
-// had taken. One that failed before, and was not opened again since, could not either.
+// end closes the directory. err is non-nil if the last opening could not make its accepted changes safe. The error of
+// an earlier failure counts too, if the directory was not ready again since.
 func (d *directory) end(err error) {
-	state, _ := d.condition()
+	state, _ := d.stateAndError()
 	if state == Closed {
 		return
 	}
-	if before := d.unsettled(); before != nil && (err == nil || errors.Is(err, context.Canceled)) {
+	if before := d.pendingFailure(); before != nil && (err == nil || errors.Is(err, context.Canceled)) {
 		err = before
 	}
-	if state.serves() { // the last life failed just when it was told to end
+	if state.serves() { // the opening failed just as it was told to end
 		d.enter(Stopping, nil)
 	}
 	defer d.announceClosed()
@@ -168,70 +167,68 @@ func (d *directory) end(err error) {
 	d.enter(Closed, err)
 }
 
-// unsettled returns why a life that took requests has failed, or could not be followed by
-// another; nil once one took requests again, which begins with all that the log holds made
-// safe. What a fenced directory leaves behind is its successor's.
-func (d *directory) unsettled() error {
+// pendingFailure returns the last error of a directory that has served requests and failed since. It returns nil once
+// the directory is ready again, because opening makes the whole log safe. It also returns nil for a fenced directory,
+// whose log is its successor's concern.
+func (d *directory) pendingFailure() error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.opened == 0 || d.state == Fenced {
+	if d.openings == 0 || d.state == Fenced {
 		return nil
 	}
 	return d.err
 }
 
-// condition returns the state and the error of the last life.
-func (d *directory) condition() (State, error) {
+// stateAndError returns the state, and the error of the last opening.
+func (d *directory) stateAndError() (State, error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.state, d.err
 }
 
-// stopping notes that requests are no longer taken because the directory is to be closed.
-func (d *directory) stopping() {
-	if state, _ := d.condition(); state.serves() {
+// enterStopping records that the directory no longer accepts requests because it is being closed.
+func (d *directory) enterStopping() {
+	if state, _ := d.stateAndError(); state.serves() {
 		d.awaitAnnounced()
 		d.enter(Stopping, nil)
 	}
 }
 
-// importing notes that an import has the directory; the returned function that it ended.
-func (d *directory) importing() (ended func()) {
-	d.swap(Ready, Importing)
-	return func() { d.swap(Importing, Ready) }
+// beginImport enters the state Importing, until the returned function is called.
+func (d *directory) beginImport() (ended func()) {
+	d.enterFrom(Ready, Importing)
+	return func() { d.enterFrom(Importing, Ready) }
 }
 
-// swap enters a state from another, and does nothing in any else: the life may have ended
-// meanwhile.
-func (d *directory) swap(from, to State) {
+// enterFrom enters the state to only if the state is from. The opening may have ended meanwhile.
+func (d *directory) enterFrom(from, to State) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.state == from {
-		d.change(to, nil)
+		d.enterLocked(to, nil)
 	}
 }
 
-// nextReason says why the next life claims a tag. A promotion stays one until a life has
-// claimed its tag: what may be refused to it must not become an ordinary opening.
+// nextReason returns the reason for the next opening's claim. A promotion remains one until an opening has become
+// ready: a promotion that may be refused must not turn into an ordinary opening.
 func (d *directory) nextReason(reason events.TagReason) events.TagReason {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.opened > 0 {
+	if d.openings > 0 {
 		return events.TagOpened
 	}
 	return reason
 }
 
-// enter changes the state. A transition outside the table is a defect: it is logged and
-// made anyway, because a directory that cannot say what it does helps nobody.
+// enter changes the state. A transition that is not in the table is a bug. It is logged and made anyway, so that the
+// status stays truthful.
 func (d *directory) enter(to State, err error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.change(to, err)
+	d.enterLocked(to, err)
 }
 
-// change is enter under the lock.
-func (d *directory) change(to State, err error) {
+func (d *directory) enterLocked(to State, err error) {
 	if _, bad := next(d.state, to); bad != nil {
 		d.dir.Log.Error("impossible transition", "error", bad)
 	}
@@ -243,34 +240,34 @@ func (d *directory) change(to State, err error) {
 	d.changed = make(chan struct{})
 }
 
-// ready waits until the directory takes requests, or is in a state in which that is not waited for.
-func (d *directory) ready(ctx context.Context, hopeless func(State) bool) (*life, error) {
+// awaitReady waits until the directory serves requests, or is in a state for which stopAt returns true.
+func (d *directory) awaitReady(ctx context.Context, stopAt func(State) bool) (*openDirectory, error) {
 	for {
 		d.mu.Lock()
-		state, life, err, changed := d.state, d.life, d.err, d.changed
+		state, l, err, changed := d.state, d.opened, d.err, d.changed
 		d.mu.Unlock()
 		switch {
 		case state.serves():
-			return life, nil
-		case hopeless(state):
+			return l, nil
+		case stopAt(state):
 			return nil, err
 		}
 		select {
 		case <-changed:
 		case <-d.dir.Ended():
-			return nil, errClosed
+			return nil, ErrClosed
 		case <-ctx.Done():
 			return nil, ctx.Err()
 		}
 	}
 }
 
-// current returns the life that takes requests now.
-func (d *directory) current() (*life, error) {
+// current returns the opening that serves requests now.
+func (d *directory) current() (*openDirectory, error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.state.serves() && !d.life.over() {
-		return d.life, nil
+	if d.state.serves() && !d.opened.ended() {
+		return d.opened, nil
 	}
 	if d.err != nil {
 		return nil, fault.New(fault.NotReady, "directory %s is %s: %w", d.dir.Name, d.state, d.err)
@@ -283,33 +280,33 @@ func (d *directory) checkServing() error {
 	return err
 }
 
-func (d *directory) becameReady(l *life) {
+func (d *directory) becameReady(l *openDirectory) {
 	d.mu.Lock()
-	d.life = l
-	d.opened++
+	d.opened = l
+	d.openings++
 	d.full = nil
-	d.shortage.is(false, time.Now())
+	d.shortage.update(false, time.Now())
 	d.mu.Unlock()
 	d.dir.NoteAt("", events.Opened, l.claim.Load().Mark, string(l.claim.Load().Reason))
 	d.enter(Ready, nil)
 	d.dir.Log.Info("directory is ready", "tag", l.claim.Load().Tag, "position", l.claim.Load().Mark.Position.String())
 }
 
-// becameFull notes why there is no room for changes, or nil when there is again. Listeners are told
-// of the one at once, and of the other when it lasts: see roomWatch.
-func (d *directory) becameFull(why error) {
+// setFull records why there is no space for changes, or nil when there is again. It publishes the start of a shortage
+// at once. [spaceMonitor] publishes the end, once the space has lasted.
+func (d *directory) setFull(why error) {
 	d.mu.Lock()
 	d.full = why
-	tell := d.shortage.is(why != nil, time.Now())
+	report := d.shortage.update(why != nil, time.Now())
 	d.mu.Unlock()
-	if tell {
+	if report {
 		d.dir.Stir.Notify()
 		d.dir.Log.Error("journal is full; writers wait", "error", why)
 		d.dir.Note(events.JournalFull, "")
 	}
 }
 
-// wrap says which directory an error is about.
+// wrap prefixes an error with the directory's name.
 func (d *directory) wrap(err error) error {
 	if err == nil {
 		return nil

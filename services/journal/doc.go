@@ -16,10 +16,10 @@
 //
 // # The path of a write
 //
-//	session.Write      device.go     one NBD connection, in the order of arrival
-//	writer.submit      writer.go     room (intake.go); then, under the directory's lock: versions
+//	Session.Write      device.go     one NBD connection, in the order of arrival
+//	Writer.Submit      writer.go     room (intake.go); then, under the directory's lock: versions
 //	                                 before, position, entry into the open batch
-//	writer.publish     publish.go    the batch is sealed (chain) and appended with the
+//	Writer.publish     publish.go    the batch is sealed (chain) and appended with the
 //	                                 expected last sequence: LOGGED; staged for readers;
 //	                                 the write is acknowledged
 //	frontlog.Log          front.go      a copy in the ring answers FLUSH and FUA: FLUSHED; without
@@ -35,9 +35,9 @@
 //
 // # The path of an operation
 //
-//	imageOperations,                 what a request intends
-//	snapshotOperations
-//	operations.run     operation.go  its turn: one at a time, a bounded line waits
+//	Images,                 what a request intends
+//	Snapshots
+//	Runner.Run     operation.go  its turn: one at a time, a bounded line waits
 //	store.Check                    decides, and gives the versions; the owner may object (objections.go)
 //	OperationStarted                 logged and safe
 //	work                             flatten copies, others have their turn meanwhile,
@@ -110,7 +110,7 @@
 // # Local images
 //
 // The content of an image with the feature local lies in a second history, which stays at the site
-// (localjournal.go). A session is bound to the writer of the one or the other (life.use). local.go keeps the
+// (localjournal.go). A session is bound to the writer of the one or the other (openDirectory.openSession). local.go keeps the
 // second aligned with the first, localmove.go changes the feature, localtakeover.go says which node has
 // the content, localdamage.go gives it up. A local
 // journal that fails is opened again by itself and holds up no other image; one that finds another writer

@@ -13,24 +13,24 @@ import (
 	"tidemark/internal/proto/api"
 )
 
-// elsewhere is what the [watch] has seen of a directory at other sites, by their UUIDs. It outlasts the
-// directory's lives.
-type elsewhere struct {
+// peerCopies is what [splitBrainWatch] has found out about a directory at other sites, by site UUID. It outlasts the
+// directory's openings.
+type peerCopies struct {
 	dir *host.Directory
 
 	mu sync.Mutex
-	// splits are the split brains that were seen.
+	// splits has the split brain with each checked site, or nil.
 	splits map[string]*api.Split
-	// copies are the sites that have one, as the last look at each found.
+	// copies has the sites that had a copy at their last check.
 	copies map[string]events.PeerAdded
-	// noCopy is when a site answered that it has none, if that was its last answer.
+	// noCopy is when a site replied that it has no copy, if that was its last reply.
 	noCopy map[string]time.Time
-	// fullDisks are those that were heard of.
+	// fullDisks has the full disk that each site has reported.
 	fullDisks map[string]string
 }
 
-func newElsewhere(dir *host.Directory) *elsewhere {
-	return &elsewhere{
+func newPeerCopies(dir *host.Directory) *peerCopies {
+	return &peerCopies{
 		dir:       dir,
 		splits:    map[string]*api.Split{},
 		copies:    map[string]events.PeerAdded{},
@@ -39,71 +39,70 @@ func newElsewhere(dir *host.Directory) *elsewhere {
 	}
 }
 
-// setSplit notes what is so with a peer; nil: nothing is wrong. Listeners are told once as a
-// split brain begins and once as it ends, whatever owner saw it first.
-func (e *elsewhere) setSplit(ctx context.Context, peer events.PeerAdded, split *api.Split) {
-	e.mu.Lock()
-	was, seen := e.splits[peer.Peer]
-	e.splits[peer.Peer] = split
-	e.mu.Unlock()
+// setSplit records the split brain with a peer, or nil for none. One event is published when a split brain begins and
+// one when it ends, even if an earlier owner saw the beginning.
+func (p *peerCopies) setSplit(ctx context.Context, peer events.PeerAdded, split *api.Split) {
+	p.mu.Lock()
+	was, seen := p.splits[peer.Peer]
+	p.splits[peer.Peer] = split
+	p.mu.Unlock()
 	switch {
 	case was == nil && split != nil:
-		e.dir.Log.Error("split brain", "site", split.Peer, "parted", split.Common.String())
-		e.dir.NoteAt(peer.Site, events.Diverged, events.Mark{Position: split.Common}, host.Summary(split))
+		p.dir.Log.Error("split brain", "site", split.Peer, "parted", split.Common.String())
+		p.dir.NoteAt(peer.Site, events.Diverged, events.Mark{Position: split.Common}, host.Summary(split))
 	case was != nil && split == nil:
-		e.dir.Log.Info("the split brain is resolved", "site", was.Peer)
-		e.dir.NoteWith(peer.Site, events.Reunited, "")
-	case !seen && e.dir.Lasts(ctx, peer.Site, events.Diverged):
-		e.dir.NoteWith(peer.Site, events.Reunited, "")
+		p.dir.Log.Info("the split brain is resolved", "site", was.Peer)
+		p.dir.NoteWith(peer.Site, events.Reunited, "")
+	case !seen && p.dir.Lasts(ctx, peer.Site, events.Diverged):
+		p.dir.NoteWith(peer.Site, events.Reunited, "")
 	}
 }
 
-// keepOnly forgets what was seen of peers that are not to be kept.
-func (e *elsewhere) keepOnly(keep func(peer string) bool) {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	for peer := range e.splits {
+// keepOnly drops the records of the peers for which keep returns false.
+func (p *peerCopies) keepOnly(keep func(peer string) bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for peer := range p.splits {
 		if !keep(peer) {
-			delete(e.splits, peer)
+			delete(p.splits, peer)
 		}
 	}
-	maps.DeleteFunc(e.copies, func(peer string, _ events.PeerAdded) bool { return !keep(peer) })
+	maps.DeleteFunc(p.copies, func(peer string, _ events.PeerAdded) bool { return !keep(peer) })
 }
 
-// hasCopy notes whether another site has a copy.
-func (e *elsewhere) hasCopy(peer events.PeerAdded, has bool) {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	delete(e.copies, peer.Peer)
-	delete(e.noCopy, peer.Peer)
+// setHasCopy records whether another site has a copy.
+func (p *peerCopies) setHasCopy(peer events.PeerAdded, has bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	delete(p.copies, peer.Peer)
+	delete(p.noCopy, peer.Peer)
 	if has {
-		e.copies[peer.Peer] = peer
+		p.copies[peer.Peer] = peer
 	} else {
-		e.noCopy[peer.Peer] = time.Now()
+		p.noCopy[peer.Peer] = time.Now()
 	}
 }
 
-// lacksCopy reports whether a site has answered, after its replica was last heard, that it has no copy.
-func (e *elsewhere) lacksCopy(site string, heard time.Time) bool {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	return e.noCopy[site].After(heard)
+// lacksCopy reports whether a site has replied, after its replica was last seen, that it has no copy.
+func (p *peerCopies) lacksCopy(site string, lastSeen time.Time) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.noCopy[site].After(lastSeen)
 }
 
-// withCopy returns the other sites that have a copy, by name.
-func (e *elsewhere) withCopy() []events.PeerAdded {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	return slices.SortedFunc(maps.Values(e.copies), func(a, b events.PeerAdded) int { return strings.Compare(a.Site, b.Site) })
+// withCopy returns the other sites that have a copy, sorted by name.
+func (p *peerCopies) withCopy() []events.PeerAdded {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return slices.SortedFunc(maps.Values(p.copies), func(a, b events.PeerAdded) int { return strings.Compare(a.Site, b.Site) })
 }
 
-// split returns the split brain that the directory is in, nil if it is in none. Of several
-// it is that with the first site, by name.
-func (e *elsewhere) split() *api.Split {
-	e.mu.Lock()
-	defer e.mu.Unlock()
+// split returns the directory's split brain, or nil. Of several it returns the one with the first site by name.
+func (p *peerCopies) split() *api.Split {
+	p.mu.Lock()
+	defer p.mu.Unlock()
 	var first *api.Split
-	for _, s := range e.splits {
+	for _, s := range p.splits {
 		if s != nil && (first == nil || s.Peer < first.Peer) {
 			first = s
 		}
@@ -111,16 +110,16 @@ func (e *elsewhere) split() *api.Split {
 	return first
 }
 
-// setFullDisk notes which disk of another site has no room for what that follows; empty: none.
-func (e *elsewhere) setFullDisk(site, disk string) {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	e.fullDisks[site] = disk
+// setFullDisk records which disk of another site is too full to follow; empty for none.
+func (p *peerCopies) setFullDisk(site, disk string) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.fullDisks[site] = disk
 }
 
-// fullDiskAt returns what is known of a site's disks.
-func (e *elsewhere) fullDiskAt(site string) string {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	return e.fullDisks[site]
+// fullDiskAt returns the full disk that a site has reported, if any.
+func (p *peerCopies) fullDiskAt(site string) string {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.fullDisks[site]
 }

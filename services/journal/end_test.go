@@ -23,7 +23,7 @@ func TestNothingIsTakenAfterTheEnd(t *testing.T) {
 		create(t, d, "disk0", 8<<20)
 		dev := open(t, s, "vms/prod/disk0")
 		write(t, dev, pattern(1, 4096), 0, true)
-		l := d.life
+		l := d.opened
 		if fenced {
 			overtake(t, at, d)
 			<-later(t, dev, pattern(2, 4096), 0, false)
@@ -42,9 +42,9 @@ func TestNothingIsTakenAfterTheEnd(t *testing.T) {
 			"run":       <-later(t, dev, pattern(2, 1<<20), 0, false),
 			"zero":      <-result,
 			"flush":     <-flushed,
-			"fill":      l.ranges.fill(t.Context(), api.ImageFillRequest{Image: "disk0", Length: 4, Pattern: []byte("ab")}),
-			"compare":   l.ranges.compare(t.Context(), compare),
-			"operation": l.images.setMetadata(t.Context(), api.MetadataRequest{Image: "disk0", Key: "k"}),
+			"fill":      l.ranges.Fill(t.Context(), api.ImageFillRequest{Image: "disk0", Length: 4, Pattern: []byte("ab")}),
+			"compare":   l.ranges.Compare(t.Context(), compare),
+			"operation": l.images.SetMetadata(t.Context(), api.MetadataRequest{Image: "disk0", Key: "k"}),
 			"reset":     second(l.resetJournal(t.Context(), api.JournalResetRequest{})),
 		} {
 			if err == nil {

@@ -89,7 +89,7 @@ func TestDiskErrorWhileReplaying(t *testing.T) {
 	dev := open(t, s, "vms/prod/disk0")
 	data := pattern(1, 300_000)
 	write(t, dev, data, 4096, true)
-	first := d.life
+	first := d.opened
 	wantNil(t, first.Tail.Drain(t.Context())) // else applying this fails, and the next write is not logged
 	marks := first.Tail.Marks()
 	b.fail(vfs.OpWrite, 3) // one in this life, the others while it is replayed
@@ -120,7 +120,7 @@ func TestCorruptMessage(t *testing.T) {
 	sitetest.Medium(t)
 	t.Parallel()
 	at, s, d, _ := owning(t, 8<<20)
-	log, last, name := d.life.Journal, d.life.Tail.LastSequence(), at.Node.Site.Name
+	log, last, name := d.opened.Journal, d.opened.Tail.LastSequence(), at.Node.Site.Name
 	release(t, s, d, false)
 	if _, err := log.Append(t.Context(), events.EntriesSubject(name, d.dir.ID), []byte("\x9bnot a message"), last); err != nil {
 		t.Fatal(err)
@@ -130,7 +130,7 @@ func TestCorruptMessage(t *testing.T) {
 		status, err := d.status(t.Context())
 		return err == nil && status.State == string(Failed) && strings.Contains(status.Error, "corrupt")
 	})
-	if d.opened != 0 {
+	if d.openings != 0 {
 		t.Error("it was opened")
 	}
 }
@@ -172,7 +172,7 @@ func TestSyncFails(t *testing.T) {
 	_, _, err := s.Release(t.Context(), &events.ReleaseRequested{
 		Assignment: events.Assignment{Directory: d.dir.ID, Role: events.Master}, Pool: "vms", Path: "/prod",
 	})
-	if state, _ := d.condition(); state != Closed {
+	if state, _ := d.stateAndError(); state != Closed {
 		t.Errorf("after the release (%v) it is %s", err, state)
 	}
 	syncer.bad.Store(false)
@@ -192,7 +192,7 @@ func TestStopFails(t *testing.T) {
 	s, _ := start(t, at)
 	d := acquire(t, s)
 	create(t, d, "disk0", 8<<20)
-	d.life.Tail.Hurry()
+	d.opened.Tail.Hurry()
 	dev := open(t, s, "vms/prod/disk0")
 	held.gate.Lock()
 	write(t, dev, pattern(1, 4096), 0, false)
@@ -204,7 +204,7 @@ func TestStopFails(t *testing.T) {
 	if err == nil || quiesced {
 		t.Errorf("a close that made nothing safe: quiesced %v, %v", quiesced, err)
 	}
-	if state, _ := d.condition(); state != Closed {
+	if state, _ := d.stateAndError(); state != Closed {
 		t.Errorf("it is %s", state)
 	}
 }
@@ -226,7 +226,7 @@ func TestReleaseAfterAFailure(t *testing.T) {
 		t.Error("a forced write was acknowledged without being safe")
 	}
 	sitetest.Eventually(t, "it waits to be opened again", func() bool {
-		state, _ := d.condition()
+		state, _ := d.stateAndError()
 		return state == Restarting
 	})
 	r := &events.ReleaseRequested{Assignment: asMaster().Assignment, Pool: "vms", Path: "/prod"}
@@ -263,7 +263,7 @@ func TestAppendFails(t *testing.T) {
 	s, _ := start(t, at)
 	d := acquire(t, s)
 	create(t, d, "disk0", 8<<20)
-	first := d.life
+	first := d.opened
 	first.writer.SetFullTimeout(0)
 	dev := open(t, s, "vms/prod/disk0")
 	was := pattern(1, 4096)
@@ -319,7 +319,7 @@ func notes(t testing.TB, at *sitetest.Site) []events.LifecycleNoted {
 func TestLostTailIsTold(t *testing.T) {
 	t.Parallel()
 	at, s, d, _ := owning(t, 8<<20)
-	name := d.life.Journal.Name()
+	name := d.opened.Journal.Name()
 	release(t, s, d, false)
 	wantNil(t, at.Bus.RemoveLog(t.Context(), name))
 	ctx, cancel := context.WithTimeout(t.Context(), sitetest.Patience)

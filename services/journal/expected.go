@@ -15,8 +15,8 @@ import (
 // pollInterval is how often a client that waits for its directory checks for it.
 const pollInterval = 50 * time.Millisecond
 
-// expected are the directories that this node is about to take over. Until it is asked to, it knows their pools and
-// not their names.
+// expected has the directories that this node is about to take over. Until the acquire arrives, only their pools are
+// known, not their names.
 type expected struct {
 	mu sync.Mutex
 	of map[events.DirectoryID]arrival
@@ -27,10 +27,10 @@ type arrival struct {
 	until time.Time
 }
 
-// followMappings learns what is mapped from now on, once a directory of the site has copies.
+// followMappings follows new mappings of directories to nodes, once any directory of the site has a cluster.
 func (s *Service) followMappings(ctx context.Context) error {
 	select {
-	case <-s.configured.clustered:
+	case <-s.overrides.clustered:
 	case <-ctx.Done():
 		return nil
 	}
@@ -39,7 +39,7 @@ func (s *Service) followMappings(ctx context.Context) error {
 			s.expected.set(f, f.Node == s.deps.Node.Name && f.Role == events.Master && s.directories.Get(f.Directory) == nil, s.deps.Timeouts.Acquire)
 			if f.TakeOver != nil && f.TakeOver.From == s.deps.Node.Name {
 				for r := range s.resumables.of(f.Directory) {
-					r.makeFinal() // its client must look for the new owner, the sooner the better
+					r.makeFinal() // its client must find the new owner as soon as possible
 				}
 			}
 		}
@@ -59,7 +59,7 @@ func (e *expected) set(f *events.DirectoryMapped, comes bool, timeout time.Durat
 	}
 }
 
-// expects reports whether a directory of a pool is still to come.
+// expects reports whether this node expects to acquire a directory of a pool.
 func (s *Service) expects(pool string) bool {
 	e, now := &s.expected, time.Now()
 	e.mu.Lock()
@@ -73,8 +73,8 @@ func (s *Service) expects(pool string) bool {
 	return false
 }
 
-// exports keeps a client waiting that may have come a moment before its directory: it would be given the read-only
-// export of the copy that is about to be the owner's, or be told that there is none.
+// exports delays a client that may have arrived just before its directory. Otherwise the client would get the read-only
+// export of the copy that is about to become the owner's, or no export at all.
 type exports struct {
 	host.Exports[*directory]
 	expects func(pool string) bool

@@ -43,7 +43,7 @@ func (d *directory) Kept() *host.Conflicts {
 
 // Export implements [host.Held].
 func (d *directory) Export(ctx context.Context, name events.ImageName) (nbd.Device, error) {
-	l, err := d.opening(ctx)
+	l, err := d.awaitServing(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -58,9 +58,9 @@ func (d *directory) Export(ctx context.Context, name events.ImageName) (nbd.Devi
 }
 
 // newBinding opens an image or a snapshot for an NBD client.
-func newBinding(ctx context.Context, l *life, name events.ImageName) (_ *binding, err error) {
-	if name.Snapshot != "" { // one that was answered may not be applied yet
-		if err := l.operations.settled(ctx); err != nil {
+func newBinding(ctx context.Context, l *openDirectory, name events.ImageName) (_ *binding, err error) {
+	if name.Snapshot != "" { // an acknowledged snapshot may not be applied yet
+		if err := l.operations.Settled(ctx); err != nil {
 			return nil, err
 		}
 	}
@@ -68,44 +68,44 @@ func newBinding(ctx context.Context, l *life, name events.ImageName) (_ *binding
 	if !ok {
 		return nil, fault.New(fault.NotFound, "there is no image %q", name)
 	}
-	b := &binding{life: l, image: image, replaced: make(chan struct{})}
+	b := &binding{opened: l, image: image, replaced: make(chan struct{})}
 	if name.Snapshot != "" {
 		b.snapshot = snapshotID(image, name.Snapshot)
 		b.Device, err = l.openSnapshot(ctx, image, name)
 		return b, err
 	}
 	readOnly := image.ReadOnly() || image.Aside() != nil || l.jobs.Blocks(image.ID())
-	s, err := l.use(ctx, image, name.String(), readOnly)
+	s, err := l.openSession(ctx, image, name.String(), readOnly)
 	if err != nil {
 		return nil, err
 	}
 	if err := s.Image().Shown(); err != nil {
-		s.release()
+		s.Release()
 		return nil, err
 	}
-	s.Settled, s.Recovered = l.operations.settled, l.reception.AwaitRecovery
-	s.Arbitrate(l.reception)
-	l.reception.OpenedDirect(ctx, image)
-	b.session, b.Device = s, underLease(l.res.lease, s)
+	s.Settled, s.Recovered = l.operations.Settled, l.clientServer.AwaitRecovery
+	s.Arbitrate(l.clientServer)
+	l.clientServer.OpenedDirect(ctx, image)
+	b.session, b.Device = s, UnderLease(l.res.lease, s)
 	if readOnly || s.Image().Aside() != nil {
-		b.Device = underLease(l.res.lease, s.Export(s.release))
+		b.Device = UnderLease(l.res.lease, s.Export(s.Release))
 	}
 	return b, nil
 }
 
-// opening returns the life that takes requests, and waits for one that is about to, also after a failure
-// that may pass.
-func (d *directory) opening(ctx context.Context) (*life, error) {
-	_, _ = d.ready(ctx, func(s State) bool { return s == Failed || s == Fenced }) // current says more
+// awaitServing returns the opening that serves requests. It waits for one that is starting, also after a failure that
+// may be transient.
+func (d *directory) awaitServing(ctx context.Context) (*openDirectory, error) {
+	_, _ = d.awaitReady(ctx, func(s State) bool { return s == Failed || s == Fenced }) // current returns the better error
 	return d.current()
 }
 
-func (l *life) openSnapshot(ctx context.Context, image *store.Image, name events.ImageName) (nbd.Device, error) {
+func (l *openDirectory) openSnapshot(ctx context.Context, image *store.Image, name events.ImageName) (nbd.Device, error) {
 	snapshot, ok := image.Snapshot(name.Snapshot)
 	if !ok {
 		return nil, fault.New(fault.NotFound, "there is no snapshot %q", name)
 	}
-	closed := l.res.sessions.add(sessionKey{image: image.ID(), snapshot: snapshot.ID(), readOnly: true, client: nbd.Client(ctx)})
+	closed := l.res.sessions.Add(SessionKey{Image: image.ID(), Snapshot: snapshot.ID(), ReadOnly: true, Client: nbd.Client(ctx)})
 	e, err := host.OpenReadOnly(l.Replica, name, l.Ended(), closed)
 	if err != nil {
 		closed()
@@ -113,16 +113,16 @@ func (l *life) openSnapshot(ctx context.Context, image *store.Image, name events
 	return e, err
 }
 
-// listSessions names the NBD clients of the directory's images and snapshots.
-func (l *life) listSessions(context.Context, api.Nothing) ([]api.Session, error) {
+// listSessions lists the clients that have the directory's images and snapshots open.
+func (l *openDirectory) listSessions(context.Context, api.Nothing) ([]api.Session, error) {
 	all := []api.Session{}
-	for _, key := range l.res.sessions.keys() {
-		if image, ok := l.Replica.Image(key.image); ok && key.client != "" {
-			all = append(all, api.Session{Image: image.Name(), Client: key.client})
+	for _, key := range l.res.sessions.Keys() {
+		if image, ok := l.Replica.Image(key.Image); ok && key.Client != "" {
+			all = append(all, api.Session{Image: image.Name(), Client: key.Client})
 		}
 	}
 	for _, h := range store.Table(l.Replica).Holders(func(clienttable.Hold) bool { return true }) {
-		all = append(all, api.Session{Image: nameOf(l.Copy, clienttable.Subject{Image: h.Image}), Client: h.Name, Gateway: true})
+		all = append(all, api.Session{Image: SubjectName(l.Copy, clienttable.Subject{Image: h.Image}), Client: h.Name, Gateway: true})
 	}
 	slices.SortFunc(all, func(a, b api.Session) int {
 		return cmp.Or(strings.Compare(a.Image, b.Image), strings.Compare(a.Client, b.Client))
@@ -130,17 +130,17 @@ func (l *life) listSessions(context.Context, api.Nothing) ([]api.Session, error)
 	return all, nil
 }
 
-// use counts a client of an image in, and returns its handle on the content, in whichever journal that is.
-func (l *life) use(ctx context.Context, image *store.Image, name string, readOnly bool) (s *session, err error) {
-	closed := l.res.sessions.add(sessionKey{image: image.ID(), readOnly: readOnly, client: nbd.Client(ctx)}) // first: no move or job begins after it
-	switch err = l.jobs.admit(image.ID(), readOnly); {
+// openSession registers and opens a session on an image, in whichever journal has its content.
+func (l *openDirectory) openSession(ctx context.Context, image *store.Image, name string, readOnly bool) (s *Session, err error) {
+	closed := l.res.sessions.Add(SessionKey{Image: image.ID(), ReadOnly: readOnly, Client: nbd.Client(ctx)}) // first, so that no move or job starts afterwards
+	switch err = l.jobs.AdmitSession(image.ID(), readOnly); {
 	case err != nil:
-	case l.local.moves(image.ID()):
+	case l.local.isMoving(image.ID()):
 		err = errMoving(name)
 	case image.Local():
 		s, err = l.local.session(image.ID(), name, closed)
 	default:
-		s = l.mirrored(image, name, closed)
+		s = l.mirroredSession(image, name, closed)
 	}
 	if err != nil {
 		closed()
@@ -149,17 +149,17 @@ func (l *life) use(ctx context.Context, image *store.Image, name string, readOnl
 	return s, nil
 }
 
-// mirrored returns a handle on what an image holds in the directory's history.
-func (l *life) mirrored(image *store.Image, name string, onRelease func()) *session {
-	return newSession(sessionConfig{Name: name, Image: image, Copy: l.Copy, Writer: l.writer, Sync: l.synchrony, OnRelease: onRelease})
+// mirroredSession returns a session on an image's content in the main journal. It does not register it.
+func (l *openDirectory) mirroredSession(image *store.Image, name string, onRelease func()) *Session {
+	return NewSession(SessionConfig{Name: name, Image: image, Copy: l.Copy, Writer: l.writer, Sync: l.syncMirror, OnRelease: onRelease})
 }
 
 // openForClient opens an image for a gateway or a program.
-func (l *life) openForClient(ctx context.Context, image *store.Image, name string, readOnly bool) (nbd.Device, func(), error) {
-	s, err := l.use(ctx, image, name, readOnly)
+func (l *openDirectory) openForClient(ctx context.Context, image *store.Image, name string, readOnly bool) (nbd.Device, func(), error) {
+	s, err := l.openSession(ctx, image, name, readOnly)
 	if err != nil {
 		return nil, nil, err
 	}
-	s.Settled = l.operations.settled
-	return underLease(l.res.lease, s), s.release, nil
+	s.Settled = l.operations.Settled
+	return UnderLease(l.res.lease, s), s.Release, nil
 }

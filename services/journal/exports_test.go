@@ -95,7 +95,7 @@ func TestFullLogInTheMiddleOfAnOperation(t *testing.T) {
 	s, _ := start(t, at)
 	d := acquire(t, s)
 	create(t, d, "disk0", 8<<20)
-	d.life.writer.SetFullTimeout(0)
+	d.opened.writer.SetFullTimeout(0)
 	for _, n := range []int64{1, 2} { // its start, its finish
 		before := len(journalOf(t, at, d))
 		cut.arm(n)
@@ -106,7 +106,7 @@ func TestFullLogInTheMiddleOfAnOperation(t *testing.T) {
 		cut.arm(0)
 		want := 2 * int(n-1)
 		sitetest.Eventually(t, "a started operation is finished", func() bool { return len(journalOf(t, at, d)) == before+want })
-		sitetest.Eventually(t, "none is unfinished", func() bool { return len(d.life.Replica.Unfinished()) == 0 })
+		sitetest.Eventually(t, "none is unfinished", func() bool { return len(d.opened.Replica.Unfinished()) == 0 })
 		if got := infoOf(t, at, d, "disk0"); got.Size != 8<<20 {
 			t.Errorf("it has %d bytes", got.Size)
 		}

@@ -31,9 +31,9 @@ func TestFencedOwner(t *testing.T) {
 	write(t, dev, pattern(1, 4096), 0, true)
 	at.Fence(t, d.dir.ID, 1)
 	write(t, dev, pattern(2, 4096), 4096, true) // until the next owner claims a tag this is no harm
-	d.life.Tail.Hurry()
-	sitetest.Eventually(t, "the owner is fenced", func() bool { state, _ := d.condition(); return state == Fenced })
-	if _, err := d.condition(); !errors.Is(err, applier.ErrFenced) || fault.CodeOf(err) != fault.Fenced {
+	d.opened.Tail.Hurry()
+	sitetest.Eventually(t, "the owner is fenced", func() bool { state, _ := d.stateAndError(); return state == Fenced })
+	if _, err := d.stateAndError(); !errors.Is(err, applier.ErrFenced) || fault.CodeOf(err) != fault.Fenced {
 		t.Errorf("it says %v", err)
 	}
 	if err := <-later(t, dev, pattern(3, 4096), 8192, false); err == nil {
@@ -69,14 +69,14 @@ func TestFencedBeforeItClaims(t *testing.T) {
 	at := sitetest.Start(t, "east")
 	s, _ := start(t, at)
 	d := acquire(t, s)
-	wantNil(t, d.life.committed(t.Context(), d.life.Tail.Marks().Committed)) // it knows that there is no fence
-	overtake(t, at, d)                                                       // the successor's claim
+	wantNil(t, d.opened.announceCommit(t.Context(), d.opened.Tail.Marks().Committed)) // it knows that there is no fence
+	overtake(t, at, d)                                                                // the successor's claim
 	end := logEnd(t, at, d)
 	at.Fence(t, d.dir.ID, 1)
-	if err := d.life.claimPatiently(t.Context(), events.TagOpened, nil); !errors.Is(err, applier.ErrFenced) {
+	if err := d.opened.claimWithRetry(t.Context(), events.TagOpened, nil); !errors.Is(err, applier.ErrFenced) {
 		t.Errorf("the claim ended with %v", err)
 	}
-	if err := d.life.claimTag(t.Context(), events.TagOpened); !errors.Is(err, applier.ErrFenced) && !errors.Is(err, bus.ErrOvertaken) {
+	if err := d.opened.claimTag(t.Context(), events.TagOpened); !errors.Is(err, applier.ErrFenced) && !errors.Is(err, bus.ErrOvertaken) {
 		t.Errorf("the claim ended with %v", err)
 	}
 	if now := logEnd(t, at, d); now != end {

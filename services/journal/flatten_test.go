@@ -33,12 +33,12 @@ func pauseFlatten(t *testing.T, s *Service, at *sitetest.Site, d *directory, con
 	must[[]api.Snapshot](t, at, d, api.SnapCreate, snapRequest("disk0", "safe"))
 	must[api.Snapshot](t, at, d, api.SnapProtect, snapRequest("disk0", "safe"))
 	must[api.Image](t, at, d, api.ImageClone, api.ImageCloneRequest{Image: "disk0", Snapshot: "safe", NewName: "clone"})
-	register(t, s, d, "west.old", d.life.Tail.Marks().Logged)
+	register(t, s, d, "west.old", d.opened.Tail.Marks().Logged)
 	copies, held, ended := make(chan struct{}), make(chan struct{}), make(chan error, 1)
 	h := pausedFlatten{sync.OnceFunc(func() { close(held) }), ended}
 	t.Cleanup(h.resume)
 	told := false
-	l := d.life
+	l := d.opened
 	go func() {
 		ended <- l.flatten(context.Background(), api.ImageRequest{Image: "clone"}, func(rpc.Progress) {
 			if !told {
@@ -73,7 +73,7 @@ func TestOperationsGoOnWhileAFlattenCopies(t *testing.T) {
 	if reply.Refused != nil || reply.Executed != 1 {
 		t.Errorf("an import meanwhile: %+v", reply)
 	}
-	left := d.life.Replica.Unfinished()
+	left := d.opened.Replica.Unfinished()
 	if want := (events.ImageFlattened{Image: 2}); len(left) != 1 || left[0].Intent != want {
 		t.Errorf("unfinished while it copies: %+v", left)
 	}
@@ -84,7 +84,7 @@ func TestOperationsGoOnWhileAFlattenCopies(t *testing.T) {
 		if got := infoOf(t, at, d, "own"); got.Parent != "" {
 			t.Errorf("its parent is still %s", got.Parent)
 		}
-		if left := d.life.Replica.Unfinished(); len(left) != 0 {
+		if left := d.opened.Replica.Unfinished(); len(left) != 0 {
 			t.Errorf("unfinished: %+v", left)
 		}
 		dev := open(t, s, "vms/prod/own@during")
@@ -112,7 +112,7 @@ func TestFlattenOfAnImageThatIsRemovedMeanwhile(t *testing.T) {
 	if err := <-held.ended; fault.CodeOf(err) != fault.NotFound {
 		t.Errorf("the flatten of what was removed: %v", err)
 	}
-	sitetest.Eventually(t, "nothing is unfinished", func() bool { return len(d.life.Replica.Unfinished()) == 0 })
+	sitetest.Eventually(t, "nothing is unfinished", func() bool { return len(d.opened.Replica.Unfinished()) == 0 })
 	recorded := slices.ContainsFunc(journalOf(t, at, d), func(e logEntry) bool {
 		f, ok := e.Event.(events.OperationFinished)
 		return ok && f.Failure == string(fault.NotFound)
@@ -131,21 +131,21 @@ func TestFlattenOfAnImageThatIsRemovedMeanwhile(t *testing.T) {
 func TestFinishSeesWhatCameBetween(t *testing.T) {
 	t.Parallel()
 	at, _, d, _ := owning(t, 8<<20)
-	l := d.life
+	l := d.opened
 	for i := range 20 {
-		_, err := l.operations.run(t.Context(), operation{
-			isolation: sharing,
-			intend: func() (events.Event, error) {
+		_, err := l.operations.Run(t.Context(), Operation{
+			Isolation: Shared,
+			Intend: func() (events.Event, error) {
 				return events.MetadataSet{Image: 1, Key: "k", Value: fmt.Sprint(i)}, nil
 			},
-			work: func(ctx context.Context) error {
-				_, err := l.snapshots.create(ctx, snapRequest("disk0", fmt.Sprint("s", i)))
+			Work: func(ctx context.Context) error {
+				_, err := l.snapshots.Create(ctx, snapRequest("disk0", fmt.Sprint("s", i)))
 				return err
 			},
 		})
 		wantNil(t, err)
 	}
-	if d.life != l || l.over() {
+	if d.opened != l || l.ended() {
 		t.Error("the directory has failed meanwhile")
 	}
 	if got := must[map[string]string](t, at, d, api.MetadataList, api.ImageRequest{Image: "disk0"}); got["k"] != "19" {

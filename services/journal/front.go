@@ -11,7 +11,7 @@ import (
 	"tidemark/internal/stream/frontlog/ring"
 )
 
-// frontLog is that of a life. The writer of local images has nil.
+// frontLog is the front log of an open directory. The journal of local images has none.
 type frontLog struct {
 	*frontlog.Log
 	copy        *host.Copy
@@ -20,15 +20,15 @@ type frontLog struct {
 	synchronous func() bool
 }
 
-func newFrontLog(l *life) *frontLog {
-	return &frontLog{copy: l.Copy, env: l.res.environment, copies: l.res.copies, synchronous: l.synchrony.on, Log: frontlog.New(frontlog.Config{
+func newFrontLog(l *openDirectory) *frontLog {
+	return &frontLog{copy: l.Copy, env: l.res.environment, copies: l.res.copies, synchronous: l.syncMirror.Enabled, Log: frontlog.New(frontlog.Config{
 		Site: l.res.fronts, Journal: l.Journal, Logger: l.Dir.Log, WhenSafe: l.Tail.WhenSafe,
 		Name: func(number uint64) error { return store.NameFrontLog(l.Replica, number) },
 	})}
 }
 
-// applies reports whether it may be used now. A flush that another site has to confirm needs the journal's sync, and
-// with several masters no node is to hold anything alone.
+// applies reports whether the front log may be used now. A flush that another site must confirm needs a sync of the
+// journal, and with several masters no node may be the only one to store a write.
 func (f *frontLog) applies() bool {
 	return f.env.fronts != nil && !f.synchronous() && !f.copies.severalMasters()
 }
@@ -42,10 +42,11 @@ func (f *frontLog) describe() *api.FrontLog {
 	return &api.FrontLog{Mode: string(mode), InUse: inUse, Frames: counts.Frames, Early: counts.Early, Flushes: counts.Flushes}
 }
 
-// settle takes the receipt for the ring of an earlier life, which ended without closing it.
+// settle verifies that the journal has all entries of a ring that an earlier opening did not close, and forgets the
+// ring.
 func (f *frontLog) settle() error {
-	c := closed{f.copy.Replica, f.copy.Journal}
-	if err := f.env.frontSettled(c); err != nil {
+	c := offlineCopy{f.copy.Replica, f.copy.Journal}
+	if err := f.env.checkFrontSettled(c); err != nil {
 		return err
 	}
 	return f.env.forgetFront(c)
@@ -57,23 +58,23 @@ func (f *frontLog) close() error {
 	return f.Close(ctx)
 }
 
-// rings are those in the node's data folder, whoever runs the NATS server now.
+// rings returns the rings in the node's data folder, whichever process runs the NATS server now.
 func (e *environment) rings() *ring.Folder {
 	return ring.In(e.deps.FS, e.deps.Node.NATSDir(), e.deps.Log)
 }
 
-// frontSettled returns [ring.ErrLost] if a copy names a ring of which its journal may lack something.
-func (e *environment) frontSettled(c closed) error {
-	number, err := store.FrontLog(c.replica)
+// checkFrontSettled returns [ring.ErrLost] if a copy refers to a ring with entries that its journal may lack.
+func (e *environment) checkFrontSettled(c offlineCopy) error {
+	number, err := store.FrontLog(c.store)
 	if err != nil || number == 0 {
 		return err
 	}
 	return e.rings().Settled(c.log.Name(), number)
 }
 
-// forgetFront has a copy name no ring any more.
-func (e *environment) forgetFront(c closed) error {
-	if err := store.NameFrontLog(c.replica, 0); err != nil {
+// forgetFront removes a copy's reference to a ring.
+func (e *environment) forgetFront(c offlineCopy) error {
+	if err := store.NameFrontLog(c.store, 0); err != nil {
 		return err
 	}
 	return e.rings().DropReceipt(c.log.Name())

@@ -60,13 +60,13 @@ func answerEarly(t *testing.T) answering {
 		write(t, a.dev, pattern(1, 4096), 0, false)
 		return must[api.Journal](t, at, a.d, api.JournalInfo, api.Nothing{}).FrontLog.Early > 0
 	})
-	wantNil(t, a.d.life.Tail.Drain(t.Context()))
+	wantNil(t, a.d.opened.Tail.Drain(t.Context()))
 	a.shut.Store(true)
 	write(t, a.dev, a.last, 0, true)
 	if !bytes.Equal(read(t, a.dev, 0, len(a.last)), a.last) {
 		t.Fatal("an answered write is not read back")
 	}
-	if marks := a.d.life.Tail.Marks(); marks.Safe == marks.Logged {
+	if marks := a.d.opened.Tail.Marks(); marks.Safe == marks.Logged {
 		t.Fatal("what only the front log has is called safe")
 	}
 	return a
@@ -87,7 +87,7 @@ func TestWritersShareTheTurn(t *testing.T) {
 	for i := range uint64(sessions) {
 		dev := open(t, s, "vms/prod/disk0")
 		writing.Go(func() {
-			for n := uint64(0); n < writes || d.life.front.describe().Early < writes; n++ {
+			for n := uint64(0); n < writes || d.opened.front.describe().Early < writes; n++ {
 				data, got := pattern(n, 4096), make([]byte, 4096)
 				if err := errors.Join(<-later(t, dev, data, i*4096, n%7 == 0), dev.ReadAt(t.Context(), got, i*4096)); err != nil || !bytes.Equal(got, data) {
 					t.Errorf("write %d of session %d is not read back: %v", n, i, err)
@@ -163,7 +163,7 @@ func takeOver(t *testing.T, syncer func(*nats.Conn) bus.Syncer) {
 	s, _ := start(t, &other)
 	go func() {
 		sitetest.Eventually(t, "the front log is told to close", func() bool {
-			_, inUse := a.d.life.front.Counts()
+			_, inUse := a.d.opened.front.Counts()
 			return !inUse
 		})
 		a.shut.Store(false)
@@ -181,17 +181,17 @@ func takeOver(t *testing.T, syncer func(*nats.Conn) bus.Syncer) {
 func TestAnsweredWritePassesTheLimit(t *testing.T) {
 	t.Parallel()
 	a := answerEarly(t)
-	js, err := jetstream.New(a.free.Conn())
+	m, err := jetstream.New(a.free.Conn())
 	wantNil(t, err)
-	stream, err := js.Stream(t.Context(), a.d.life.Journal.Name())
+	stream, err := m.Stream(t.Context(), a.d.opened.Journal.Name())
 	wantNil(t, err)
 	cfg := stream.CachedInfo().Config
 	cfg.MaxBytes = int64(stream.CachedInfo().State.Bytes)
-	_, err = js.UpdateStream(t.Context(), cfg)
+	_, err = m.UpdateStream(t.Context(), cfg)
 	wantNil(t, err)
 	a.shut.Store(false)
-	wantNil(t, a.d.life.Tail.Drain(t.Context()), a.d.life.front.close())
-	if number, err := store.FrontLog(a.d.life.Replica); number != 0 || err != nil {
+	wantNil(t, a.d.opened.Tail.Drain(t.Context()), a.d.opened.front.close())
+	if number, err := store.FrontLog(a.d.opened.Replica); number != 0 || err != nil {
 		t.Errorf("the copy names ring %d after it was closed: %v", number, err)
 	}
 }

@@ -12,57 +12,58 @@ import (
 	"tidemark/internal/base/wait"
 )
 
-// gateLook is how often those who wait at a gate look whether it has opened.
-const gateLook = 50 * time.Millisecond
+// gatePollInterval is how often blocked changes check whether the quorum is back.
+const gatePollInterval = 50 * time.Millisecond
 
-// want is a quorum that is wanting, and since when by this process's clock.
-type want struct {
-	why   error
-	since time.Time
+// Outage is the loss of a quorum. Since is by this process's clock.
+type Outage struct {
+	Cause error
+	Since time.Time
 }
 
-// after returns why the quorum is wanting if it has been for so long; nil for a nil want.
-func (w *want) after(d time.Duration) error {
-	if w == nil || time.Since(w.since) < d {
+// causeAfter returns the cause if the outage has lasted at least d. It returns nil for a nil outage.
+func (w *Outage) causeAfter(d time.Duration) error {
+	if w == nil || time.Since(w.Since) < d {
 		return nil
 	}
-	return w.why
+	return w.Cause
 }
 
-// gate keeps changes out of the log while a quorum is wanting. They wait together: once the quorum has been
-// wanting for long enough, they are refused at once until it is back.
-type gate struct {
-	timeouts   writerTimeouts
+// quorumGate blocks changes while there is no quorum. All changes share one deadline, Timeouts.Quorum after the quorum
+// was lost. From then on they fail at once, until the quorum returns.
+type quorumGate struct {
+	timeouts   WriterTimeouts
 	logger     *slog.Logger
 	replicated bool // the log needs a quorum
-	// masters is that of the directory's copies, and log that of the servers which keep its log; nil: it is there.
-	masters, log atomic.Pointer[want]
-	parked       parked
+	// masters is the outage of the directory's copies, and log that of the servers that store its log. Nil means none.
+	masters, log atomic.Pointer[Outage]
+	parked       parkedQueue
 }
 
-// shut reports whether a change that came now would have to wait, or be refused.
-func (w *writer) shut() bool { return w.gate.masters.Load() != nil || w.gate.log.Load() != nil }
+// Blocked reports whether a new change would wait for a quorum, or fail for lack of one.
+func (w *Writer) Blocked() bool { return w.gate.masters.Load() != nil || w.gate.log.Load() != nil }
 
 // LogOutage returns an error while a replicated log leaves an append unanswered, even if only for an election.
-func (w *writer) LogOutage() error { return w.gate.log.Load().after(0) }
+func (w *Writer) LogOutage() error { return w.gate.log.Load().causeAfter(0) }
 
-// logRefusal returns an error once the log has been silent for too long.
-func (g *gate) logRefusal() error { return g.log.Load().after(g.timeouts.Quorum) }
+// logRefusal returns an error once the log has been unresponsive for Timeouts.Quorum.
+func (g *quorumGate) logRefusal() error { return g.log.Load().causeAfter(g.timeouts.Quorum) }
 
-// wanting returns the quorum that status is to show as lost; an election is only a pause.
-func (w *writer) wanting() error {
+// QuorumLost returns the outage that the status should show, or nil. An election is only a pause, and does not count.
+func (w *Writer) QuorumLost() error {
 	g := &w.gate
-	return cmp.Or(g.log.Load().after(g.timeouts.Election), g.masters.Load().after(0))
+	return cmp.Or(g.log.Load().causeAfter(g.timeouts.Election), g.masters.Load().causeAfter(0))
 }
 
-// whileHeard returns a context that ends with the cause [gate.logRefusal], for one who waits for the log.
-func (w *writer) whileHeard(ctx context.Context) (_ context.Context, stop func()) {
+// UntilLogTimeout returns a context that is canceled, with a [fault.NoQuorum] cause, once a replicated log has been
+// unresponsive for Timeouts.Quorum.
+func (w *Writer) UntilLogTimeout(ctx context.Context) (_ context.Context, stop func()) {
 	if !w.gate.replicated {
 		return ctx, func() {}
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	go func() {
-		for wait.Sleep(ctx, gateLook) {
+		for wait.Sleep(ctx, gatePollInterval) {
 			if err := w.gate.logRefusal(); err != nil {
 				cancel(fault.New(fault.NoQuorum, "%w; what was begun goes on when it is back", err))
 			}
@@ -71,19 +72,19 @@ func (w *writer) whileHeard(ctx context.Context) (_ context.Context, stop func()
 	return ctx, func() { cancel(nil) }
 }
 
-// pass returns when a change of a use may be given a place in the log, or why it is refused.
-func (w *writer) pass(ctx context.Context, u diskspace.Use) error {
+// passQuorumGate returns nil when a change of class u may be placed, or the error with which it is refused.
+func (w *Writer) passQuorumGate(ctx context.Context, u diskspace.Use) error {
 	g := &w.gate
-	for w.shut() {
+	for w.Blocked() {
 		masters, log := g.masters.Load(), g.log.Load()
-		// Copies fill alike. Where that has cost the quorum, only what makes room brings it back.
+		// The copies' disks fill up together. If that has cost the quorum, only changes that free space can restore it.
 		if log == nil && u == diskspace.Release && diskspace.FullDisk(w.log.Room(diskspace.Again, 0)) != "" {
 			return nil
 		}
-		if err := cmp.Or(w.failed(), log.after(g.timeouts.Quorum), masters.after(g.timeouts.Quorum)); err != nil {
+		if err := cmp.Or(w.Err(), log.causeAfter(g.timeouts.Quorum), masters.causeAfter(g.timeouts.Quorum)); err != nil {
 			return err
 		}
-		if !wait.Sleep(ctx, gateLook) {
+		if !wait.Sleep(ctx, gatePollInterval) {
 			return ctx.Err()
 		}
 	}
@@ -91,12 +92,12 @@ func (w *writer) pass(ctx context.Context, u diskspace.Use) error {
 }
 
 // SetMastersOutage blocks changes because the directory's masters lack a quorum, or unblocks them if outage is nil.
-func (w *writer) SetMastersOutage(outage *want) {
+func (w *Writer) SetMastersOutage(outage *Outage) {
 	switch previous := w.gate.masters.Swap(outage); {
 	case previous == outage:
 	case outage == nil:
 		w.gate.logger.Info("the masters have a quorum again")
 	default:
-		w.gate.logger.Error("writers wait, and are refused if it lasts", "error", outage.why)
+		w.gate.logger.Error("writers wait, and are refused if it lasts", "error", outage.Cause)
 	}
 }

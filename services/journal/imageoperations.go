@@ -14,38 +14,38 @@ import (
 	"tidemark/internal/store"
 )
 
-// Bounds of an image.
+// Limits of images.
 const (
-	imageBytesMax     = 1 << 50
-	sectorBytes       = 512
-	imagesInDirectory = 4096
+	ImageBytesMax = 1 << 50
+	SectorBytes   = 512
+	ImagesMax     = 4096
 )
 
-func checkImage(name string, size, objectSize uint64) error {
-	if err := checkName(name); err != nil {
+func CheckImage(name string, size, objectSize uint64) error {
+	if err := CheckName(name); err != nil {
 		return err
 	}
 	if err := store.CheckImage(size, objectSize); err != nil {
 		return err
 	}
-	return checkSize(size)
+	return CheckSize(size)
 }
 
-func checkName(name string) error {
+func CheckName(name string) error {
 	if err := events.CheckName(name); err != nil {
 		return fault.New(fault.Usage, "%w", err)
 	}
 	return nil
 }
 
-func checkSize(size uint64) error {
-	if size == 0 || size > imageBytesMax || size%sectorBytes != 0 {
-		return fault.New(fault.Usage, "an image's size is a multiple of %d bytes up to 1 PiB, not %d", sectorBytes, size)
+func CheckSize(size uint64) error {
+	if size == 0 || size > ImageBytesMax || size%SectorBytes != 0 {
+		return fault.New(fault.Usage, "an image's size is a multiple of %d bytes up to 1 PiB, not %d", SectorBytes, size)
 	}
 	return nil
 }
 
-func imageOf(r *store.Store, name string) (*store.Image, error) {
+func FindImage(r *store.Store, name string) (*store.Image, error) {
 	image, ok := r.Lookup(name)
 	if !ok {
 		return nil, fault.New(fault.NotFound, "there is no image %q", name)
@@ -53,9 +53,9 @@ func imageOf(r *store.Store, name string) (*store.Image, error) {
 	return image, nil
 }
 
-// distinctImage refuses a new name of an image that looks like another's. Those of the image itself are
-// not looked at: it may be given its name in other characters.
-func distinctImage(r *store.Store, name string, of events.ImageID) error {
+// CheckDistinctName refuses a new image name that could be confused with the name of another image. It ignores the
+// names of the image of, which may be renamed to another spelling of its own name.
+func CheckDistinctName(r *store.Store, name string, of events.ImageID) error {
 	if image, ok := r.Lookup(name); ok && host.NameOf(image, name) != name {
 		return fault.New(fault.Exists, "%s is the UUID of image %q", name, image.Name())
 	}
@@ -73,68 +73,68 @@ func distinctImage(r *store.Store, name string, of events.ImageID) error {
 	})
 }
 
-// roomForImage refuses an image more than a directory holds.
-func roomForImage(r *store.Store) error {
-	if len(r.Images()) >= imagesInDirectory {
-		return fault.New(fault.NoSpace, "the directory holds %d images, the most it can", imagesInDirectory)
+// CheckImageLimit refuses another image in a directory that has [ImagesMax] already.
+func CheckImageLimit(r *store.Store) error {
+	if len(r.Images()) >= ImagesMax {
+		return fault.New(fault.NoSpace, "the directory holds %d images, the most it can", ImagesMax)
 	}
 	return nil
 }
 
-// roomForName is [roomForImage] for one with a new name.
-func roomForName(r *store.Store, name string) error {
-	if err := distinctImage(r, name, 0); err != nil {
+// CheckNewName combines [CheckDistinctName] and [CheckImageLimit] for a new image.
+func CheckNewName(r *store.Store, name string) error {
+	if err := CheckDistinctName(r, name, 0); err != nil {
 		return err
 	}
-	return roomForImage(r)
+	return CheckImageLimit(r)
 }
 
-// imageOperations makes operations of the requests that change images.
-type imageOperations struct {
-	replica    *store.Store
-	conflicts  *host.Conflicts
-	operations *operations
-	local      LocalImages
+// Images turns the requests that change images into operations.
+type Images struct {
+	store     *store.Store
+	conflicts *host.Conflicts
+	runner    *Runner
+	local     LocalImages
 }
 
 // NewImages returns the image operations of a runner's copy, whose conflict images must be open.
-func NewImages(r *operations, local LocalImages) *imageOperations {
-	return &imageOperations{replica: r.copy.Replica, conflicts: r.copy.Conflicts, operations: r, local: local}
+func NewImages(r *Runner, local LocalImages) *Images {
+	return &Images{store: r.copy.Replica, conflicts: r.copy.Conflicts, runner: r, local: local}
 }
 
-func (o *imageOperations) create(ctx context.Context, r api.ImageCreateRequest) error {
+func (o *Images) Create(ctx context.Context, r api.ImageCreateRequest) error {
 	if r.ObjectSize == 0 {
 		r.ObjectSize = store.ObjectSizeDefault
 	}
-	if err := checkImage(r.Image, r.Size, r.ObjectSize); err != nil {
+	if err := CheckImage(r.Image, r.Size, r.ObjectSize); err != nil {
 		return err
 	}
-	_, err := o.operations.run(ctx, operation{isolation: sharing, intend: func() (events.Event, error) {
-		return events.ImageCreated{Image: o.replica.NextImageID(), Name: r.Image, Size: r.Size, ObjectSize: r.ObjectSize}, roomForName(o.replica, r.Image)
+	_, err := o.runner.Run(ctx, Operation{Isolation: Shared, Intend: func() (events.Event, error) {
+		return events.ImageCreated{Image: o.store.NextImageID(), Name: r.Image, Size: r.Size, ObjectSize: r.ObjectSize}, CheckNewName(o.store, r.Image)
 	}})
 	return err
 }
 
-func (o *imageOperations) clone(ctx context.Context, r api.ImageCloneRequest) error {
-	if err := checkName(r.NewName); err != nil {
+func (o *Images) Clone(ctx context.Context, r api.ImageCloneRequest) error {
+	if err := CheckName(r.NewName); err != nil {
 		return err
 	}
-	_, err := o.operations.onImage(ctx, operation{isolation: sharing, callsIn: imageNamed(o.replica, r.Image)}, r.Image, func(parent *store.Image) (events.Event, error) {
-		snapshot, err := snapshotOf(parent, r.Snapshot)
+	_, err := o.runner.OnImage(ctx, Operation{Isolation: Shared, Recalls: ImageNamed(o.store, r.Image)}, r.Image, func(parent *store.Image) (events.Event, error) {
+		snapshot, err := FindSnapshot(parent, r.Snapshot)
 		if err != nil {
 			return nil, err
 		}
-		return events.ImageCloned{Image: o.replica.NextImageID(), Name: r.NewName, Parent: parent.ID(), Snapshot: snapshot.ID()}, roomForName(o.replica, r.NewName)
+		return events.ImageCloned{Image: o.store.NextImageID(), Name: r.NewName, Parent: parent.ID(), Snapshot: snapshot.ID()}, CheckNewName(o.store, r.NewName)
 	})
 	return err
 }
 
-func (o *imageOperations) resize(ctx context.Context, r api.ImageResizeRequest) error {
-	if err := checkSize(r.Size); err != nil {
+func (o *Images) Resize(ctx context.Context, r api.ImageResizeRequest) error {
+	if err := CheckSize(r.Size); err != nil {
 		return err
 	}
-	op := operation{isolation: excluding, destroys: r.AllowShrink, frees: r.AllowShrink}
-	_, err := o.operations.onImage(ctx, op, r.Image, func(image *store.Image) (events.Event, error) {
+	op := Operation{Isolation: Exclusive, Destroys: r.AllowShrink, Frees: r.AllowShrink}
+	_, err := o.runner.OnImage(ctx, op, r.Image, func(image *store.Image) (events.Event, error) {
 		if r.Size < image.Size() && !r.AllowShrink {
 			return nil, fault.New(fault.Busy,
 				"image %q would shrink from %d to %d bytes and lose what lies beyond; say --allow-shrink to do so",
@@ -145,14 +145,13 @@ func (o *imageOperations) resize(ctx context.Context, r api.ImageResizeRequest) 
 	return err
 }
 
-// remove removes an image that no client has open, or one of its names while it has
-// others.
-func (o *imageOperations) remove(ctx context.Context, r api.ImageRequest) error {
-	if _, ours := o.replica.Lookup(r.Image); !ours && o.conflicts.Has(r.Image) {
-		return o.conflicts.Remove(r.Image) // it is of no history
+// Remove removes one name of an image. With its last name it removes the image, which no client may have open.
+func (o *Images) Remove(ctx context.Context, r api.ImageRequest) error {
+	if _, ours := o.store.Lookup(r.Image); !ours && o.conflicts.Has(r.Image) {
+		return o.conflicts.Remove(r.Image) // it is not part of the history
 	}
-	op := operation{isolation: excluding, destroys: true, frees: true}
-	_, err := o.operations.onImage(ctx, op, r.Image, func(image *store.Image) (events.Event, error) {
+	op := Operation{Isolation: Exclusive, Destroys: true, Frees: true}
+	_, err := o.runner.OnImage(ctx, op, r.Image, func(image *store.Image) (events.Event, error) {
 		if len(image.Names()) > 1 {
 			if host.NameOf(image, r.Image) != r.Image {
 				return nil, fault.New(fault.Usage, "image %s has the names %q: remove each", r.Image, image.Names())
@@ -164,48 +163,48 @@ func (o *imageOperations) remove(ctx context.Context, r api.ImageRequest) error 
 	return err
 }
 
-func (o *imageOperations) rename(ctx context.Context, r api.ImageNameRequest) error {
-	if err := checkName(r.NewName); err != nil {
+func (o *Images) Rename(ctx context.Context, r api.ImageNameRequest) error {
+	if err := CheckName(r.NewName); err != nil {
 		return err
 	}
-	_, err := o.operations.onImage(ctx, operation{isolation: sharing}, r.Image, func(image *store.Image) (events.Event, error) {
-		return events.ImageRenamed{Image: image.ID(), From: host.NameOf(image, r.Image), To: r.NewName}, distinctImage(o.replica, r.NewName, image.ID())
+	_, err := o.runner.OnImage(ctx, Operation{Isolation: Shared}, r.Image, func(image *store.Image) (events.Event, error) {
+		return events.ImageRenamed{Image: image.ID(), From: host.NameOf(image, r.Image), To: r.NewName}, CheckDistinctName(o.store, r.NewName, image.ID())
 	})
 	return err
 }
 
-func (o *imageOperations) link(ctx context.Context, r api.ImageNameRequest) error {
-	if err := checkName(r.NewName); err != nil {
+func (o *Images) Link(ctx context.Context, r api.ImageNameRequest) error {
+	if err := CheckName(r.NewName); err != nil {
 		return err
 	}
-	_, err := o.operations.onImage(ctx, operation{isolation: sharing}, r.Image, func(image *store.Image) (events.Event, error) {
-		return events.ImageLinked{Image: image.ID(), Name: r.NewName}, distinctImage(o.replica, r.NewName, 0)
+	_, err := o.runner.OnImage(ctx, Operation{Isolation: Shared}, r.Image, func(image *store.Image) (events.Event, error) {
+		return events.ImageLinked{Image: image.ID(), Name: r.NewName}, CheckDistinctName(o.store, r.NewName, 0)
 	})
 	return err
 }
 
-func (o *imageOperations) changeFeature(ctx context.Context, r api.ImageFeatureRequest, tell func(rpc.Progress)) error {
+func (o *Images) ChangeFeature(ctx context.Context, r api.ImageFeatureRequest, progress func(rpc.Progress)) error {
 	if r.Feature == events.FeatureLocal {
-		return o.local.SetLocal(ctx, r, tell)
+		return o.local.SetLocal(ctx, r, progress)
 	}
 	if !slices.Contains(events.Features(), r.Feature) {
 		return fault.New(fault.Usage, "there is no feature %q; there are %s", r.Feature, strings.Join(events.Features(), ", "))
 	}
-	_, err := o.operations.onImage(ctx, operation{isolation: excluding, callsIn: imageNamed(o.replica, r.Image)}, r.Image, func(image *store.Image) (events.Event, error) {
+	_, err := o.runner.OnImage(ctx, Operation{Isolation: Exclusive, Recalls: ImageNamed(o.store, r.Image)}, r.Image, func(image *store.Image) (events.Event, error) {
 		return events.FeatureChanged{Image: image.ID(), Feature: r.Feature, Enabled: r.Enabled}, nil
 	})
 	return err
 }
 
-func (o *imageOperations) setMetadata(ctx context.Context, r api.MetadataRequest) error {
-	_, err := o.operations.onImage(ctx, operation{isolation: sharing}, r.Image, func(image *store.Image) (events.Event, error) {
+func (o *Images) SetMetadata(ctx context.Context, r api.MetadataRequest) error {
+	_, err := o.runner.OnImage(ctx, Operation{Isolation: Shared}, r.Image, func(image *store.Image) (events.Event, error) {
 		return events.MetadataSet{Image: image.ID(), Key: r.Key, Value: r.Value}, nil
 	})
 	return err
 }
 
-func (o *imageOperations) unsetMetadata(ctx context.Context, r api.MetadataRequest) error {
-	_, err := o.operations.onImage(ctx, operation{isolation: sharing}, r.Image, func(image *store.Image) (events.Event, error) {
+func (o *Images) UnsetMetadata(ctx context.Context, r api.MetadataRequest) error {
+	_, err := o.runner.OnImage(ctx, Operation{Isolation: Shared}, r.Image, func(image *store.Image) (events.Event, error) {
 		return events.MetadataRemoved{Image: image.ID(), Key: r.Key}, nil
 	})
 	return err

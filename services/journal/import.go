@@ -14,15 +14,15 @@ import (
 	"tidemark/internal/store"
 )
 
-// importing is one request to execute events again that a journal once held.
-type importing struct {
+// importer executes one import request.
+type importer struct {
 	ImportConfig
-	copy       *host.Copy
-	writer     *writer
-	operations *operations
-	results    []importResult // of each event
-	stopped    atomic.Bool    // one was refused: nothing behind it is executed
-	logging    sync.WaitGroup // changes on their way to the log
+	copy    *host.Copy
+	writer  *Writer
+	runner  *Runner
+	results []importResult // one for each event
+	stopped atomic.Bool    // an event has failed, so no later one is executed
+	pending sync.WaitGroup // submitted changes that are not logged yet
 }
 
 // ImportConfig is what [Runner.Import] needs from the other parts of the directory.
@@ -34,30 +34,30 @@ type ImportConfig struct {
 
 type importResult struct {
 	done    bool
-	ignored bool // what the event makes true is so already
+	ignored bool // the event's effect was already present
 	err     error
 }
 
-// importEvents executes events, in order, as what was asked of this journal now: changes
-// as new changes, facts as new operations. All other writers wait meanwhile. The first
-// event that cannot be executed ends it, and the reply says so.
-func (o *operations) Import(ctx context.Context, entries []api.ImportEntry, cfg ImportConfig) (api.JournalImportReply, error) {
-	i := &importing{ImportConfig: cfg, copy: o.copy, writer: o.writer, operations: o, results: make([]importResult, len(entries))}
-	if err := o.alone(ctx, func(ctx context.Context) error { return i.run(ctx, entries) }); err != nil {
+// Import executes events exported from a journal, in order, as new requests to this one: data events as changes, and
+// facts as operations. All other writers wait meanwhile. The import stops at the first event that fails, which the
+// reply reports.
+func (o *Runner) Import(ctx context.Context, entries []api.ImportEntry, cfg ImportConfig) (api.JournalImportReply, error) {
+	i := &importer{ImportConfig: cfg, copy: o.copy, writer: o.writer, runner: o, results: make([]importResult, len(entries))}
+	if err := o.WithLock(ctx, func(ctx context.Context) error { return i.run(ctx, entries) }); err != nil {
 		return api.JournalImportReply{}, err
 	}
 	return i.reply(), nil
 }
 
-func (i *importing) run(ctx context.Context, entries []api.ImportEntry) error {
+func (i *importer) run(ctx context.Context, entries []api.ImportEntry) error {
 	if err := i.Check(); err != nil {
 		return err
 	}
 	w := i.writer
-	if err := w.pause(); err != nil {
+	if err := w.Pause(); err != nil {
 		return err
 	}
-	defer w.resume()
+	defer w.Resume()
 	defer i.Begin()()
 	for n, entry := range entries {
 		i.execute(ctx, &i.results[n], entry)
@@ -65,13 +65,13 @@ func (i *importing) run(ctx context.Context, entries []api.ImportEntry) error {
 			break
 		}
 	}
-	i.logging.Wait()
+	i.pending.Wait()
 	return nil
 }
 
-// reply counts the events up to the first that was refused. Those behind it were not
-// logged either: positions are given out in order, and a refusal takes back all that follow.
-func (i *importing) reply() api.JournalImportReply {
+// reply counts the events up to the first that failed. No later event was logged: positions are assigned in order, and
+// a refused change takes all later ones with it.
+func (i *importer) reply() api.JournalImportReply {
 	var reply api.JournalImportReply
 	for _, r := range i.results {
 		switch {
@@ -87,8 +87,8 @@ func (i *importing) reply() api.JournalImportReply {
 	return reply
 }
 
-// execute carries out one event. A change is done when logging says so.
-func (i *importing) execute(ctx context.Context, result *importResult, e api.ImportEntry) {
+// execute executes one event. A change of data completes asynchronously; see pending.
+func (i *importer) execute(ctx context.Context, result *importResult, e api.ImportEntry) {
 	entry, err := events.DecodeEntry(e.Entry)
 	if err != nil {
 		i.finish(result, fault.New(fault.Corrupt, "the event does not decode: %w", err))
@@ -98,36 +98,36 @@ func (i *importing) execute(ctx context.Context, result *importResult, e api.Imp
 		i.change(ctx, result, e.Image, entry.Event)
 		return
 	}
-	i.logging.Wait() // an operation comes behind what was changed before it
+	i.pending.Wait() // an operation must follow all earlier changes
 	if i.stopped.Load() {
 		return
 	}
-	result.ignored, err = i.operate(e, entry.Event)
+	result.ignored, err = i.executeOperation(e, entry.Event)
 	i.finish(result, err)
 }
 
-func (i *importing) finish(result *importResult, err error) {
+func (i *importer) finish(result *importResult, err error) {
 	result.done, result.err = true, err
 	if err != nil {
 		i.stopped.Store(true)
 	}
 }
 
-// change logs a change of data again. What lies beyond the image's end now is left out.
-func (i *importing) change(ctx context.Context, result *importResult, name string, event events.Event) {
-	image, err := imageOf(i.copy.Replica, name)
+// change submits a change of data, clipped to the image's current size.
+func (i *importer) change(ctx context.Context, result *importResult, name string, event events.Event) {
+	image, err := FindImage(i.copy.Replica, name)
 	if err == nil {
-		// A client that has the right to write counts on there being no other writer.
+		// A client with the right to write relies on being the only writer.
 		writers := store.Table(i.copy.Replica).Holders(func(h clienttable.Hold) bool { return h.Image == image.ID() && h.Mode >= events.Writing })
 		if err = i.Local.CheckMirrored(image); len(writers) > 0 {
-			err = errHeld(i.copy, writers[0], "writes to %s")
+			err = ErrHeld(i.copy, writers[0], "writes to %s")
 		}
 	}
 	if err != nil {
 		i.finish(result, err)
 		return
 	}
-	parts, err := i.writer.changes(image, event)
+	parts, err := i.writer.Split(image, event)
 	switch {
 	case err != nil:
 		i.finish(result, err)
@@ -140,42 +140,42 @@ func (i *importing) change(ctx context.Context, result *importResult, name strin
 		result.ignored = true
 		return
 	}
-	i.logging.Add(1)
-	i.writer.submitParts(ctx, parts, &i.stopped, func(err error) {
+	i.pending.Add(1)
+	i.writer.SubmitParts(ctx, parts, &i.stopped, func(err error) {
 		i.finish(result, err)
-		i.logging.Done()
+		i.pending.Done()
 	})
 }
 
-// matches compares with everything before in the log.
-func (i *importing) matches(image *store.Image, e events.CompareWritten) bool {
-	i.logging.Wait()
-	return compare(image, e.Offset, e.Compare) == nil
+// matches does the comparison of a compare-and-write, after all earlier changes are logged.
+func (i *importer) matches(image *store.Image, e events.CompareWritten) bool {
+	i.pending.Wait()
+	return Compare(image, e.Offset, e.Compare) == nil
 }
 
-// operate carries out again what an operation made true.
-func (i *importing) operate(e api.ImportEntry, fact events.Event) (ignored bool, err error) {
+// executeOperation repeats the operation that produced a fact.
+func (i *importer) executeOperation(e api.ImportEntry, fact events.Event) (ignored bool, err error) {
 	if e, ok := fact.(events.FeatureChanged); ok && e.Feature == events.FeatureLocal {
-		return true, nil // the entries around it move the content, and need an image that is mirrored
+		return true, nil // the surrounding entries move the content, and need a mirrored image
 	}
 	isolation := isolationOf(fact)
-	op := operation{
-		isolation: isolation, held: true, destroys: isolation == excluding,
-		intend: func() (events.Event, error) { return translator{i.copy.Replica}.translate(e, fact) },
+	op := Operation{
+		Isolation: isolation, paused: true, Destroys: isolation == Exclusive,
+		Intend: func() (events.Event, error) { return translator{i.copy.Replica}.translate(e, fact) },
 	}
 	if isolation == 0 {
 		return false, fault.New(fault.Usage, "an import holds changes and facts, not %T", fact)
 	}
-	_, err = i.operations.execute(op)
-	if trueAlready(fact, fault.CodeOf(err)) {
+	_, err = i.runner.Execute(op)
+	if alreadyApplied(fact, fault.CodeOf(err)) {
 		return true, nil
 	}
 	return false, err
 }
 
-// trueAlready reports whether an error says that what a fact makes true is so already:
-// it does when a journal is replayed over what it led to.
-func trueAlready(fact events.Event, code fault.Code) bool {
+// alreadyApplied reports whether an error code means that a fact's effect is already present. That happens when a
+// journal is imported over its own result.
+func alreadyApplied(fact events.Event, code fault.Code) bool {
 	switch fact.(type) {
 	case events.ImageCreated, events.ImageCloned, events.ImageLinked, events.ImageRenamed,
 		events.SnapshotsCreated, events.SnapshotRenamed:
@@ -190,18 +190,17 @@ func trueAlready(fact events.Event, code fault.Code) bool {
 	return false
 }
 
-// isolationOf says how far an operation that makes a fact true keeps changes away; zero
-// for what is no such fact.
-func isolationOf(fact events.Event) isolation {
+// isolationOf returns the isolation of the operation for a fact, or zero if the fact cannot be imported.
+func isolationOf(fact events.Event) Isolation {
 	switch fact.(type) {
 	case events.ImageResized, events.ImageRemoved, events.FeatureChanged, events.SnapshotRolledBack:
-		return excluding
+		return Exclusive
 	case events.SnapshotsCreated:
-		return ordering
+		return Ordered
 	case events.ImageCreated, events.ImageCloned, events.ImageRenamed, events.ImageLinked, events.ImageUnlinked,
 		events.ImageFlattened, events.MetadataSet, events.MetadataRemoved, events.SnapshotRemoved,
 		events.SnapshotRenamed, events.SnapshotProtected, events.SnapshotUnprotected, events.SnapshotLimitChanged:
-		return sharing
+		return Shared
 	}
 	return 0
 }

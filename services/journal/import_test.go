@@ -92,8 +92,8 @@ func TestImportMakesTheImageWhatItWas(t *testing.T) {
 	must[api.Nothing](t, at, d, api.SnapRemove, snapRequest("", "middle"))
 	must[api.Nothing](t, at, d, api.SnapRollback, snapRequest("disk0", "start"))
 	var during State
-	d.life.operations.SetAllow(func(events.Event) error {
-		during, _ = d.condition()
+	d.opened.operations.SetAllow(func(events.Event) error {
+		during, _ = d.stateAndError()
 		return nil
 	})
 	reply := must[api.JournalImportReply](t, at, d, api.JournalImport, api.JournalImportRequest{Entries: entries})
@@ -113,7 +113,7 @@ func TestImportMakesTheImageWhatItWas(t *testing.T) {
 		}
 	}
 	check()
-	if state, _ := d.condition(); state != Ready {
+	if state, _ := d.stateAndError(); state != Ready {
 		t.Errorf("after the import the directory is %s", state)
 	}
 	stop()
@@ -126,7 +126,7 @@ func TestImportMakesTheImageWhatItWas(t *testing.T) {
 func TestImportGoesAheadOfWaitingWriters(t *testing.T) {
 	t.Parallel()
 	at, _, d, _ := owning(t, 8<<20)
-	wantNil(t, d.life.Tail.Room(t.Context(), applier.UnappliedBytesMax))
+	wantNil(t, d.opened.Tail.Room(t.Context(), applier.UnappliedBytesMax))
 	reply := must[api.JournalImportReply](t, at, d, api.JournalImport, api.JournalImportRequest{Entries: []api.ImportEntry{
 		importOf(api.ImportEntry{Image: "disk0"}, events.Written{Image: 1, Data: []byte("abc")}),
 	}})
@@ -240,7 +240,7 @@ func TestImportIntoAFullLog(t *testing.T) {
 	s, _ := start(t, at)
 	d := acquire(t, s)
 	create(t, d, "disk0", 8<<20)
-	d.life.writer.SetFullTimeout(0)
+	d.opened.writer.SetFullTimeout(0)
 	var entries []api.ImportEntry
 	for i := range 20 {
 		entries = append(entries, importOf(api.ImportEntry{Image: "disk0"}, events.Written{Offset: uint64(i) * 65536, Data: pattern(uint64(i), 20_000)}))
@@ -274,7 +274,7 @@ func TestReset(t *testing.T) {
 	s, stop := start(t, at)
 	d := acquire(t, s)
 	prepare(t, s, at, d, pattern(1, 100_000))
-	follower := events.PositionCommitted{Directory: d.dir.ID, Client: "east.other", Site: at.Node.Site.UUID, Mark: d.life.claim.Load().Mark}
+	follower := events.PositionCommitted{Directory: d.dir.ID, Client: "east.other", Site: at.Node.Site.UUID, Mark: d.opened.claim.Load().Mark}
 	wantNil(t, s.clients.Register(t.Context(), at.Bus, follower))
 	must[api.Nothing](t, at, d, api.JournalReset, api.Nothing{})
 	if left := journalOf(t, at, d); len(left) != 0 {
@@ -319,7 +319,7 @@ func TestJournalStatus(t *testing.T) {
 	if after.Entry != before.Entry+10 || after.Entries != before.Entries+10 || after.Tag != before.Tag || after.State != string(Ready) {
 		t.Errorf("%+v after %+v", after, before)
 	}
-	if _, err := d.life.Tail.Commit(t.Context()); err != nil {
+	if _, err := d.opened.Tail.Commit(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	sitetest.Eventually(t, "the own copy stands at the last write", func() bool {

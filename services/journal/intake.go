@@ -14,106 +14,105 @@ import (
 	"tidemark/services/journal/internal/notify"
 )
 
-// fullTold is how long changes may wait for room before that is told: a checkpoint and a trim
-// make room all the time where disk or journal are small.
-const fullTold = time.Second
+// fullReportDelay is how long changes wait for space before a shortage is reported. With a small disk or journal, short
+// waits for a checkpoint and a trim are normal.
+const fullReportDelay = time.Second
 
-// intake keeps changes out while there is no room for them: before they have a place in the
-// log, so that they hold up none of those that make room. It lets them wait together: when
-// Timeouts.Full has passed since there was room last, they are refused at once until there is
-// some again.
-type intake struct {
+// spaceGate blocks changes while there is no space for them. They wait before they are placed, so that they do not hold
+// up the changes that free space. They share one deadline: Timeouts.Full after space ran out, they fail at once until
+// there is space again.
+type spaceGate struct {
 	mu sync.Mutex
-	// since is from when on changes of a use are kept out; zero: they are let in.
+	// since is when the changes of each class were first blocked; zero while they are admitted.
 	since [diskspace.Recovery + 1]time.Time
-	// largest is how many bytes a change had at most that was kept out since there was room.
+	// largest is the size of the largest change that was blocked in this shortage.
 	largest int
-	// kept is signalled when changes begin to be kept out.
-	kept chan struct{}
+	// blocked is signaled when a shortage begins.
+	blocked chan struct{}
 }
 
-// use says what room a change wants.
-func (c *change) use() diskspace.Use {
-	if _, frees := c.event.(events.Discarded); frees {
+// spaceClass returns the class that decides how much of the space reserve the change may use.
+func (c *Change) spaceClass() diskspace.Use {
+	if _, frees := c.Event.(events.Discarded); frees {
 		return diskspace.Release
 	}
 	return diskspace.Data
 }
 
-// growth returns by how much a change may have files grow beside its data.
-func (w *writer) growth(c *change) int { return w.replica.Growth(events.Entry{Event: c.event}) }
+// growth returns by how many bytes a change may grow the store's files, in addition to its data.
+func (w *Writer) growth(c *Change) int { return w.store.Growth(events.Entry{Event: c.Event}) }
 
-// giveBack gives back what letIn has promised.
-func (w *writer) giveBack(n, grows int) {
-	w.tail.Return(n)
-	w.tail.Grow(-grows)
+// unreserve releases what reserve has reserved.
+func (w *Writer) unreserve(n, growth int) {
+	w.applier.Return(n)
+	w.applier.Grow(-growth)
 }
 
-// letIn returns when there is a quorum, and room for n more bytes, and for files that grow by others beside
-// them, and promises it. memory promises that of the tail.
-func (w *writer) letIn(ctx context.Context, u diskspace.Use, n, grows int, memory func(context.Context, int) error) error {
-	came := w.now()
+// reserve waits until there is a quorum, and space for n bytes of entries plus growth bytes in the store's files. It
+// reserves both. memory reserves the applier's memory for the n bytes.
+func (w *Writer) reserve(ctx context.Context, u diskspace.Use, n, growth int, memory func(context.Context, int) error) error {
+	arrived := w.now()
 	for {
-		if err := w.pass(ctx, u); err != nil {
+		if err := w.passQuorumGate(ctx, u); err != nil {
 			return err
 		}
 		if err := memory(ctx, n); err != nil {
 			return err
 		}
-		w.tail.Grow(grows)
-		full := w.log.Room(w.intake.now(u), w.tail.Promised())
+		w.applier.Grow(growth)
+		full := w.log.Room(w.spaceGate.effectiveClass(u), w.applier.Promised())
 		if full == nil {
-			w.roomFor(u)
+			w.spaceAvailable(u)
 			return nil
 		}
-		w.giveBack(n, grows)
-		if err := w.keepOut(ctx, u, n, came, full); err != nil {
+		w.unreserve(n, growth)
+		if err := w.waitForSpace(ctx, u, n, arrived, full); err != nil {
 			return err
 		}
 	}
 }
 
-// awaitRoom is letIn for what is small.
-func (w *writer) awaitRoom(ctx context.Context, u diskspace.Use) error {
-	return w.letIn(ctx, u, 0, 0, func(context.Context, int) error { return nil })
+// AwaitSpace waits until there is a quorum, and space for a small entry of class u. It reserves nothing.
+func (w *Writer) AwaitSpace(ctx context.Context, u diskspace.Use) error {
+	return w.reserve(ctx, u, 0, 0, func(context.Context, int) error { return nil })
 }
 
-// roomFor notes that there is room for a use, and so for those that need less free space.
-func (w *writer) roomFor(u diskspace.Use) {
-	w.intake.mu.Lock()
-	was := w.intake.since[u]
-	clear(w.intake.since[u:])
+// spaceAvailable records that there is space for class u, and so for all classes that need less free space.
+func (w *Writer) spaceAvailable(u diskspace.Use) {
+	w.spaceGate.mu.Lock()
+	was := w.spaceGate.since[u]
+	clear(w.spaceGate.since[u:])
 	if u == diskspace.Data {
-		w.intake.largest = 0
+		w.spaceGate.largest = 0
 	}
-	w.intake.mu.Unlock()
+	w.spaceGate.mu.Unlock()
 	if u == diskspace.Data && !was.IsZero() {
-		w.full(nil)
+		w.onFull(nil)
 	}
 }
 
-// keepOut has a change of n bytes that came at a moment wait a little for room, or returns an
-// error when that has been in vain for too long: there may be room for others, which are smaller.
-func (w *writer) keepOut(ctx context.Context, u diskspace.Use, n int, came time.Time, full error) error {
-	if err := w.failed(); err != nil {
+// waitForSpace makes a change of n bytes wait briefly for space. It returns an error once the shortage has lasted too
+// long, or the change itself has waited too long: smaller changes may keep finding space.
+func (w *Writer) waitForSpace(ctx context.Context, u diskspace.Use, n int, arrived time.Time, full error) error {
+	if err := w.Err(); err != nil {
 		return err
 	}
 	now := w.now()
-	waited := max(now.Sub(came), now.Sub(w.intake.keep(u, n, now)))
-	most := time.Duration(w.fullTime.Load())
-	if waited >= min(fullTold, most) {
-		w.full(full)
-		// Room may have returned since. Only the end of a shortage for data takes the report back.
-		w.intake.keep(diskspace.Data, n, now)
+	waited := max(now.Sub(arrived), now.Sub(w.spaceGate.block(u, n, now)))
+	timeout := time.Duration(w.fullTimeout.Load())
+	if waited >= min(fullReportDelay, timeout) {
+		w.onFull(full)
+		// Space may have returned meanwhile, and only the end of a shortage for data withdraws the report.
+		w.spaceGate.block(diskspace.Data, n, now)
 	}
-	if waited >= most {
+	if waited >= timeout {
 		return fault.New(fault.NoSpace, "there is no room: %w", full)
 	}
-	w.tail.Press()
-	again := time.NewTimer(fullRetryTime)
+	w.applier.Press()
+	again := time.NewTimer(FullRetryInterval)
 	defer again.Stop()
 	select {
-	case <-w.tail.Changed():
+	case <-w.applier.Changed():
 	case <-again.C:
 	case <-ctx.Done():
 		return ctx.Err()
@@ -121,9 +120,9 @@ func (w *writer) keepOut(ctx context.Context, u diskspace.Use, n int, came time.
 	return nil
 }
 
-// now returns what room is to be asked for by a change of a use: more, once that was refused, or
-// it would be refused again after the next one.
-func (i *intake) now(u diskspace.Use) diskspace.Use {
+// effectiveClass returns the class under which a change of class u requests space. After a refusal data needs more free
+// space, so that the gate does not close again after the next change.
+func (i *spaceGate) effectiveClass(u diskspace.Use) diskspace.Use {
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	if u == diskspace.Data && !i.since[u].IsZero() {
@@ -132,68 +131,67 @@ func (i *intake) now(u diskspace.Use) diskspace.Use {
 	return u
 }
 
-// keep notes that a change of n bytes is kept out, and returns since when those of its use have
-// been.
-func (i *intake) keep(u diskspace.Use, n int, now time.Time) time.Time {
+// block records that a change of n bytes is blocked, and returns since when its class has been.
+func (i *spaceGate) block(u diskspace.Use, n int, now time.Time) time.Time {
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	i.largest = max(i.largest, n)
 	if i.since[u].IsZero() {
 		i.since[u] = now
-		notify.Send(i.kept)
+		notify.Send(i.blocked)
 	}
 	return i.since[u]
 }
 
-// fits reports whether there is room for each change that was kept out.
-func (w *writer) fits(ctx context.Context) bool {
-	w.intake.mu.Lock()
-	n := w.intake.largest
-	w.intake.mu.Unlock()
-	if w.tail.Room(ctx, n) != nil {
+// largestFits reports whether there is space for the largest change that was blocked.
+func (w *Writer) largestFits(ctx context.Context) bool {
+	w.spaceGate.mu.Lock()
+	n := w.spaceGate.largest
+	w.spaceGate.mu.Unlock()
+	if w.applier.Room(ctx, n) != nil {
 		return false
 	}
-	defer w.tail.Return(n)
-	return w.log.Room(diskspace.Again, w.tail.Promised()) == nil
+	defer w.applier.Return(n)
+	return w.log.Room(diskspace.Again, w.applier.Promised()) == nil
 }
 
-// watchRoom notices that there is room again, also when nobody asks for any, until ctx ends.
-func (w *writer) watchRoom(ctx context.Context) error {
+// WatchSpace detects the end of a shortage even if no change is waiting. It runs until ctx ends.
+func (w *Writer) WatchSpace(ctx context.Context) error {
 	for {
 		select {
-		case <-w.intake.kept:
+		case <-w.spaceGate.blocked:
 		case <-ctx.Done():
 			return nil
 		}
-		for !w.fits(ctx) && ctx.Err() == nil {
-			wait.Sleep(ctx, fullRetryTime)
+		for !w.largestFits(ctx) && ctx.Err() == nil {
+			wait.Sleep(ctx, FullRetryInterval)
 		}
-		w.roomFor(diskspace.Data)
+		w.spaceAvailable(diskspace.Data)
 	}
 }
 
-// awaitRoom returns when background work may add so many bytes to images, and [fault.NoSpace] if that takes too
-// long. wanted is asked meanwhile, and its error ends the wait. The directory does not count as full: its writers
-// still have room.
-func (w *writer) AwaitBackgroundSpace(ctx context.Context, disks *bus.Bus, bytes uint64, wanted func(context.Context) error) error {
+// AwaitBackgroundSpace returns when background work may add the given bytes to images, or with [fault.NoSpace] if that
+// takes too long. It calls check while it waits, and stops at its error. It reports no shortage, because writers still
+// have space.
+func (w *Writer) AwaitBackgroundSpace(ctx context.Context, disks *bus.Bus, bytes uint64, check func(context.Context) error) error {
 	for began := w.now(); ; {
 		full := disks.FitsBackground(bytes)
 		if full == nil {
 			return nil
 		}
-		if w.now().Sub(began) >= time.Duration(w.fullTime.Load())/backgroundPart {
+		if w.now().Sub(began) >= time.Duration(w.fullTimeout.Load())/backgroundWaitDivisor {
 			return fault.New(fault.NoSpace, "there is no room to copy more: %s", cmp.Or(diskspace.FullDisk(full), full.Error()))
 		}
-		w.tail.Press()
-		if !wait.Sleep(ctx, fullRetryTime) {
+		w.applier.Press()
+		if !wait.Sleep(ctx, FullRetryInterval) {
 			return ctx.Err()
 		}
-		if err := wanted(ctx); err != nil {
+		if err := check(ctx); err != nil {
 			return err
 		}
 	}
 }
 
-// backgroundPart is the part of Timeouts.Full for which background work waits for room: long enough for trims and
-// for histories to be cut, and so short that it gives back what it took before a writer's wait ends.
-const backgroundPart = 3
+// backgroundWaitDivisor gives the fraction of Timeouts.Full that background work waits for space. That is long enough
+// for journals and histories to be trimmed, and short enough for the work to free its space before writers time out.
+const backgroundWaitDivisor = 3

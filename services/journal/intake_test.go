@@ -44,11 +44,11 @@ func TestFullDiskTakesWhatMakesRoom(t *testing.T) {
 	dev, other := open(t, s, "vms/prod/disk0"), open(t, s, "vms/prod/disk0")
 
 	disk.free.Store(30)
-	sitetest.Eventually(t, "it is looked at", func() bool { return d.life.Journal.Room(diskspace.Data, 0) != nil })
+	sitetest.Eventually(t, "it is looked at", func() bool { return d.opened.Journal.Room(diskspace.Data, 0) != nil })
 	waiting := make(chan error, 1)
 	go func() { waiting <- <-later(t, other, pattern(2, 4096), 4096, false) }()
 	sitetest.Eventually(t, "the disk is named", func() bool {
-		s := d.standing()
+		s := d.localStatus()
 		return s.State == "full" && strings.Contains(s.Error, "/the/disk")
 	})
 	for i := range uint64(5000) {
@@ -65,7 +65,7 @@ func TestFullDiskTakesWhatMakesRoom(t *testing.T) {
 	default:
 	}
 
-	d.life.writer.SetFullTimeout(0)
+	d.opened.writer.SetFullTimeout(0)
 	disk.free.Store(20)
 	sitetest.Eventually(t, "discards are refused before recovery has no room", func() bool {
 		return fault.CodeOf(discard(t, dev, 0, 4096)) == fault.NoSpace
@@ -77,7 +77,7 @@ func TestFullDiskTakesWhatMakesRoom(t *testing.T) {
 	d = acquire(t, s)
 
 	disk.free.Store(900)
-	sitetest.Eventually(t, "there is room", func() bool { return d.standing().State == string(Ready) })
+	sitetest.Eventually(t, "there is room", func() bool { return d.localStatus().State == string(Ready) })
 	dev = open(t, s, "vms/prod/disk0")
 	write(t, dev, pattern(3, 4096), 0, true)
 	if !bytes.Equal(read(t, dev, 0, 4096), pattern(3, 4096)) {
@@ -96,16 +96,16 @@ func TestFullDiskRefusesCompareAndWrite(t *testing.T) {
 	s, _ := start(t, at)
 	d := acquire(t, s)
 	create(t, d, "disk0", 8<<20)
-	d.life.writer.SetFullTimeout(0)
+	d.opened.writer.SetFullTimeout(0)
 	request := api.ImageCompareRequest{Image: "disk0", Compare: make([]byte, 512), Data: pattern(1, 512)}
 
 	disk.free.Store(30)
-	sitetest.Eventually(t, "it is looked at", func() bool { return d.life.Journal.Room(diskspace.Data, 0) != nil })
-	if err := d.life.ranges.compare(t.Context(), request); fault.CodeOf(err) != fault.NoSpace {
+	sitetest.Eventually(t, "it is looked at", func() bool { return d.opened.Journal.Room(diskspace.Data, 0) != nil })
+	if err := d.opened.ranges.Compare(t.Context(), request); fault.CodeOf(err) != fault.NoSpace {
 		t.Errorf("on a full disk: %v", err)
 	}
 	disk.free.Store(900)
-	sitetest.Eventually(t, "there is room", func() bool { return d.life.ranges.compare(t.Context(), request) == nil })
+	sitetest.Eventually(t, "there is room", func() bool { return d.opened.ranges.Compare(t.Context(), request) == nil })
 }
 
 // What is zeroed or filled needs room for all of its range, of which the log carries next to
@@ -120,7 +120,7 @@ func TestFullDiskRefusesWhatFillsIt(t *testing.T) {
 	s, _ := start(t, at)
 	d := acquire(t, s)
 	create(t, d, "disk0", 1<<30)
-	d.life.writer.SetFullTimeout(0)
+	d.opened.writer.SetFullTimeout(0)
 	dev := open(t, s, "vms/prod/disk0")
 	zero := func(offset, length uint64) error {
 		done := make(chan error, 1)
@@ -128,7 +128,7 @@ func TestFullDiskRefusesWhatFillsIt(t *testing.T) {
 		return <-done
 	}
 	fill := func(offset, length uint64) error {
-		return d.life.ranges.fill(t.Context(), api.ImageFillRequest{Image: "disk0", Offset: offset, Length: length, Pattern: []byte{1, 2}})
+		return d.opened.ranges.Fill(t.Context(), api.ImageFillRequest{Image: "disk0", Offset: offset, Length: length, Pattern: []byte{1, 2}})
 	}
 	for what, change := range map[string]func(offset, length uint64) error{"zeroed": zero, "filled": fill} {
 		if err := change(0, 64<<20); fault.CodeOf(err) != fault.NoSpace {
@@ -136,11 +136,11 @@ func TestFullDiskRefusesWhatFillsIt(t *testing.T) {
 		}
 	}
 	wantNil(t, zero(0, 16<<20))
-	wantNil(t, d.life.Tail.Drain(t.Context()))
+	wantNil(t, d.opened.Tail.Drain(t.Context()))
 	disk.free.Store(30)
-	sitetest.Eventually(t, "it is looked at", func() bool { return d.life.Journal.Room(diskspace.Data, 0) != nil })
+	sitetest.Eventually(t, "it is looked at", func() bool { return d.opened.Journal.Room(diskspace.Data, 0) != nil })
 	disk.free.Store(60)
-	sitetest.Eventually(t, "it is looked at again", func() bool { return d.life.Journal.Room(diskspace.Again, 0) == nil })
+	sitetest.Eventually(t, "it is looked at again", func() bool { return d.opened.Journal.Room(diskspace.Again, 0) == nil })
 	if err := zero(32<<20, 16<<20); fault.CodeOf(err) != fault.NoSpace {
 		t.Errorf("16 MiB are zeroed where 12 are left: %v", err)
 	}

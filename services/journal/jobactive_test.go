@@ -78,13 +78,13 @@ func TestCancelWhenReadyLeavesACopy(t *testing.T) {
 // Scenario 18, with the nearest there is to an image of no length.
 func TestCommitOfNothingStillWaitsForItsDecision(t *testing.T) {
 	r := newJobRig(t)
-	create(t, r.d, "parent", sectorBytes)
+	create(t, r.d, "parent", SectorBytes)
 	r.snap("parent", "origin")
 	r.clone("parent", "origin", "clone")
 	job := r.ready(api.CommitRequest{Delete: true})
 	r.restart()
 	r.ends(r.say(r.reaches(job, events.JobIsReady), events.JobPivot), events.JobPivoted)
-	r.shows(contents{"parent": make([]byte, sectorBytes)})
+	r.shows(contents{"parent": make([]byte, SectorBytes)})
 }
 
 // Scenario 53. Ours is better: another child of the base need not refuse an active commit, for it stays what it is,

@@ -8,43 +8,43 @@ import (
 	"tidemark/internal/store"
 )
 
-// jobHerald tells listeners of the entries about jobs that this site has logged, each once.
-type jobHerald struct {
-	dir  *host.Directory
-	site uint16
-	told map[events.Position]bool // nil before the first call
+// eventPublisher publishes one lifecycle event for each step of a job that this site has logged.
+type eventPublisher struct {
+	dir       *host.Directory
+	site      uint16
+	published map[events.Position]bool // nil before the first call
 }
 
-func newJobHerald(dir *host.Directory, r *store.Store) *jobHerald {
-	return &jobHerald{dir: dir, site: r.Applied().Position.Tag().Site()}
+func newEventPublisher(dir *host.Directory, r *store.Store) *eventPublisher {
+	return &eventPublisher{dir: dir, site: r.Applied().Position.Tag().Site()}
 }
 
-// tell notes what it has not noted yet. An earlier life may have died before it could, so the first call notes the
-// last job of each image again: what is there already is not stored twice.
-func (h *jobHerald) tell(all []store.Job) {
+// publish publishes the steps that are new. An earlier opening may have died before it could, so the first call
+// publishes the last job of each image again. The event log drops duplicates.
+func (p *eventPublisher) publish(all []store.Job) {
 	last := map[string]events.Position{}
 	for _, job := range all {
 		last[job.Name] = job.ID()
 	}
-	told := make(map[events.Position]bool, len(h.told))
+	published := make(map[events.Position]bool, len(p.published))
 	for _, job := range all {
-		note := func(what events.Lifecycle, turn store.Turn, detail ...string) {
-			fresh := !h.told[turn.Position] && (h.told != nil || last[job.Name] == job.ID())
-			if fresh && turn != (store.Turn{}) && turn.Position.Tag().Site() == h.site {
-				h.dir.NoteOnce(job.Name, what, events.Mark{Position: turn.Position, Time: turn.Time}, turn.Time, strings.TrimSuffix(strings.Join(detail, ": "), ": "))
+		publish := func(what events.Lifecycle, step store.Turn, detail ...string) {
+			fresh := !p.published[step.Position] && (p.published != nil || last[job.Name] == job.ID())
+			if fresh && step != (store.Turn{}) && step.Position.Tag().Site() == p.site {
+				p.dir.NoteOnce(job.Name, what, events.Mark{Position: step.Position, Time: step.Time}, step.Time, strings.TrimSuffix(strings.Join(detail, ": "), ": "))
 			}
-			told[turn.Position] = true
+			published[step.Position] = true
 		}
-		note(events.JobBegan, job.Created, string(job.Intent.Type))
-		note(events.JobReady, job.Ready, string(job.Intent.Type))
-		note(events.JobHitError, job.Stopped, string(job.Intent.Type), job.Error)
-		note(events.JobEnded, job.Concluded, string(job.Ending), string(job.Intent.Type), job.Error)
+		publish(events.JobBegan, job.Created, string(job.Intent.Type))
+		publish(events.JobReady, job.Ready, string(job.Intent.Type))
+		publish(events.JobHitError, job.Stopped, string(job.Intent.Type), job.Error)
+		publish(events.JobEnded, job.Concluded, string(job.Ending), string(job.Intent.Type), job.Error)
 	}
-	h.told = told
+	p.published = published
 }
 
 // PublishEvents publishes the lifecycle events of the jobs of a copy that has no running [Manager].
 func PublishEvents(c *host.Copy) {
 	all, _ := c.Replica.Jobs().All()
-	newJobHerald(c.Dir, c.Replica).tell(all)
+	newEventPublisher(c.Dir, c.Replica).publish(all)
 }

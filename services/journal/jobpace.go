@@ -12,13 +12,13 @@ import (
 )
 
 const (
-	// jobRest is how much longer than a step lasted a job waits while clients write: the disk is theirs first.
-	jobRest = 2
-	// jobRestMax bounds that: a step that seemed to last for hours was this process standing still.
-	jobRestMax = time.Second
+	// pauseFactor is how many times the duration of a step a job pauses while clients write, so that they get the disk.
+	pauseFactor = 2
+	// pauseMax bounds that pause. A step that seems to have taken hours means that the process was suspended.
+	pauseMax = time.Second
 )
 
-// stepBytes returns how much a job copies at a time: under a limit, a quarter of a second's worth.
+// stepBytes returns how much a job copies at a time: with a bandwidth limit, a quarter of a second's worth.
 func stepBytes(bandwidth uint64) uint64 {
 	if bandwidth == 0 {
 		return store.StepBytes
@@ -26,7 +26,7 @@ func stepBytes(bandwidth uint64) uint64 {
 	return min(max(bandwidth/4, store.BlockSize), store.StepBytes)
 }
 
-// meter says how far the work of a job has come, in bytes.
+// meter records the progress of a job, in bytes.
 type meter struct {
 	mu         sync.Mutex
 	done, left uint64
@@ -51,65 +51,65 @@ func (m *meter) read() (done, left uint64, known bool) {
 	return m.done, m.left, m.known
 }
 
-// pacer spaces the steps of a job by its bandwidth, as that is at each moment. A step is waited for before it is
-// taken, so there is no first burst.
+// pacer spaces the steps of a job according to its current bandwidth limit. It waits before each step, so there is no
+// initial burst.
 type pacer struct {
 	copy   *host.Copy
-	writer *writer
+	writer *Writer
 	id     events.Position
 	ending events.JobEnding // of the job when its work began
 	meter  *meter
 
-	owed float64   // bytes that are to be waited for; below zero, bytes that were and are not used
-	paid time.Time // up to when the waiting is counted
-	rest time.Duration
-	seen events.Position // where the journal ended at the last step
+	backlog     float64   // bytes still to wait for; negative for unused credit
+	accountedAt time.Time // up to when elapsed time has been credited
+	pause       time.Duration
+	lastHead    events.Position // the journal's end at the last step
 }
 
-// step calls do, which returns how many bytes it has copied, when about as many as expected are due and the disk
-// has room. It returns [errOvertaken] once the job is decided otherwise than when its work began.
+// step waits until the bandwidth allows the expected bytes and the disk has space, and calls do, which returns the
+// bytes that it has copied. It returns [errJobChanged] if the job's ending has changed since the work began.
 func (p *pacer) step(ctx context.Context, expected uint64, do func() (uint64, error)) error {
-	p.owed += float64(expected)
+	p.backlog += float64(expected)
 	if err := p.await(ctx); err != nil {
 		return err
 	}
 	use := diskspace.Data
-	if p.ending != "" { // it merges, and the compactor keeps that within the disk's room
+	if p.ending != "" { // it only merges, and the compactor keeps that within the free space
 		use = diskspace.Release
-	} else if err := p.awaitRoom(ctx, expected); err != nil {
+	} else if err := p.awaitSpace(ctx, expected); err != nil {
 		return err
 	}
-	if err := p.writer.awaitRoom(ctx, use); err != nil {
+	if err := p.writer.AwaitSpace(ctx, use); err != nil {
 		return err
 	}
 	began := time.Now()
 	bytes, err := do()
 	p.copy.Dir.Service.Bus.Wrote(int(bytes))
 	p.meter.add(bytes)
-	p.owed += float64(bytes) - float64(expected)
+	p.backlog += float64(bytes) - float64(expected)
 	head := p.copy.Tail.Marks().Logged.Position
-	if p.rest = 0; p.seen != 0 && p.seen != head {
-		p.rest = min(jobRest*time.Since(began), jobRestMax)
+	if p.pause = 0; p.lastHead != 0 && p.lastHead != head {
+		p.pause = min(pauseFactor*time.Since(began), pauseMax)
 	}
-	p.seen = head
+	p.lastHead = head
 	return err
 }
 
-// awaitRoom returns when the job may add so many bytes to the disk.
-func (p *pacer) awaitRoom(ctx context.Context, bytes uint64) error {
+// awaitSpace returns when the job may add the given bytes to the disk.
+func (p *pacer) awaitSpace(ctx context.Context, bytes uint64) error {
 	if bytes == 0 {
 		return nil
 	}
 	return p.writer.AwaitBackgroundSpace(ctx, p.copy.Dir.Service.Bus, bytes, p.await)
 }
 
-// own is step for a change that goes through the journal, which counts its bytes by itself.
-func (p *pacer) own(ctx context.Context, bytes uint64, submit func()) error {
-	p.owed += float64(bytes)
+// stepLogged is step for a change that goes through the journal, which accounts for the disk space itself.
+func (p *pacer) stepLogged(ctx context.Context, bytes uint64, submit func()) error {
+	p.backlog += float64(bytes)
 	if err := p.await(ctx); err != nil {
 		return err
 	}
-	if err := p.awaitRoom(ctx, bytes); err != nil {
+	if err := p.awaitSpace(ctx, bytes); err != nil {
 		return err
 	}
 	submit()
@@ -117,22 +117,22 @@ func (p *pacer) own(ctx context.Context, bytes uint64, submit func()) error {
 	return nil
 }
 
-// await returns when nothing is owed and the job is not paused.
+// await returns when the backlog is gone and the job is not paused.
 func (p *pacer) await(ctx context.Context) error {
-	for rested := time.Now().Add(p.rest); ; {
+	for pauseEnd := time.Now().Add(p.pause); ; {
 		_, changed := p.copy.Replica.Jobs().All()
 		job, ok := p.copy.Replica.Jobs().Get(p.id)
 		if !ok || job.Ending != p.ending {
-			return errOvertaken
+			return errJobChanged
 		}
 		var due <-chan time.Time
 		if job.Ending == events.JobCancelled || job.Ending == events.JobFailed {
-			job.Intent.Bandwidth = 0 // clients wait until it is undone
+			job.Intent.Bandwidth = 0 // clients wait until the job is undone
 		}
 		if job.Paused {
-			p.paid = time.Time{}
-		} else if wait := max(p.pay(job.Intent.Bandwidth, time.Now()), time.Until(rested)); wait > 0 {
-			due = time.After(wait)
+			p.accountedAt = time.Time{}
+		} else if delay := max(p.account(job.Intent.Bandwidth, time.Now()), time.Until(pauseEnd)); delay > 0 {
+			due = time.After(delay)
 		} else {
 			return ctx.Err()
 		}
@@ -145,16 +145,16 @@ func (p *pacer) await(ctx context.Context) error {
 	}
 }
 
-// pay counts the time up to now against what is owed, and returns how long the rest takes at a bandwidth. Time
-// that was not used is saved up to a second.
-func (p *pacer) pay(bandwidth uint64, now time.Time) time.Duration {
+// account credits the time up to now against the backlog, and returns how long the rest takes at the bandwidth, at most
+// a second. Unused time is saved up to one second.
+func (p *pacer) account(bandwidth uint64, now time.Time) time.Duration {
 	rate := float64(bandwidth)
-	if !p.paid.IsZero() {
-		p.owed = max(p.owed-rate*now.Sub(p.paid).Seconds(), -rate)
+	if !p.accountedAt.IsZero() {
+		p.backlog = max(p.backlog-rate*now.Sub(p.accountedAt).Seconds(), -rate)
 	}
-	if p.paid = now; bandwidth == 0 {
-		p.owed = 0
+	if p.accountedAt = now; bandwidth == 0 {
+		p.backlog = 0
 		return 0
 	}
-	return time.Duration(min(p.owed/rate, time.Second.Seconds()) * float64(time.Second))
+	return time.Duration(min(p.backlog/rate, time.Second.Seconds()) * float64(time.Second))
 }

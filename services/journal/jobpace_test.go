@@ -1,9 +1,15 @@
 package journal
 
 import (
+	"errors"
 	"math"
+	"strings"
 	"testing"
 	"time"
+	"unicode/utf8"
+
+	"tidemark/events"
+	"tidemark/internal/store"
 )
 
 // Scenario 22.
@@ -33,8 +39,8 @@ func TestPacerWaitsForWhatIsOwed(t *testing.T) {
 		{"for the next one", 0, 512, 1024, 500 * ms},
 		{"the largest limit is none", 0, 1 << 20, math.MaxUint64, 0},
 	} {
-		now, p.owed = now.Add(c.passed), p.owed+c.bytes
-		if got := max(p.pay(c.bandwidth, now), 0); got != c.want {
+		now, p.backlog = now.Add(c.passed), p.backlog+c.bytes
+		if got := max(p.account(c.bandwidth, now), 0); got != c.want {
 			t.Errorf("%s: it waits %v, want %v", c.what, got, c.want)
 		}
 	}
@@ -47,13 +53,30 @@ func TestPacerKeepsToItsBandwidth(t *testing.T) {
 	began := time.Unix(1, 0)
 	now := began
 	for range steps {
-		p.owed += step
-		for wait := p.pay(bandwidth, now); wait > 0; wait = p.pay(bandwidth, now) {
+		p.backlog += step
+		for wait := p.account(bandwidth, now); wait > 0; wait = p.account(bandwidth, now) {
 			now = now.Add(wait + time.Millisecond) // timers are late
 		}
 		now = now.Add(100 * time.Millisecond) // and a step takes time
 	}
 	if rate := step * steps / now.Sub(began).Seconds(); rate > bandwidth || rate < bandwidth*0.999 {
 		t.Errorf("%.0f bytes a second", rate)
+	}
+}
+
+func TestRetryGivesUp(t *testing.T) {
+	t.Parallel()
+	job := store.Job{Intent: events.JobCreated{OnError: events.OnErrorRetry}}
+	cause := errors.New("x" + strings.Repeat("ä", errorBytesMax))
+	if verdict := failureEvent(job, cause, attemptsMax-1); verdict != nil {
+		t.Errorf("before the last try: %+v", verdict)
+	}
+	verdict, _ := failureEvent(job, cause, attemptsMax).(events.JobDecided)
+	if verdict.Ending != events.JobFailed || len(verdict.Error) > errorBytesMax || !utf8.ValidString(verdict.Error) {
+		t.Errorf("after it: %+v", verdict)
+	}
+	job.Ending = events.JobCancelled
+	if verdict := failureEvent(job, cause, attemptsMax); verdict != nil {
+		t.Errorf("of one that is decided: %+v", verdict)
 	}
 }

@@ -72,7 +72,7 @@ func (r *jobRig) restart() {
 // failBy has rule asked about all that is done to files from now on. What was written before is applied first.
 func (r *jobRig) failBy(rule func(vfs.Op) error) {
 	r.t.Helper()
-	wantNil(r.t, r.d.life.Tail.Drain(r.t.Context()))
+	wantNil(r.t, r.d.opened.Tail.Drain(r.t.Context()))
 	r.rule.Store(&rule)
 }
 
@@ -170,7 +170,7 @@ func (c contents) without(names ...string) contents {
 // all reads every export.
 func (r *jobRig) all() contents {
 	r.t.Helper()
-	wantNil(r.t, r.d.life.operations.settled(r.t.Context()))
+	wantNil(r.t, r.d.opened.operations.Settled(r.t.Context()))
 	names, err := r.s.Exports().List(r.t.Context())
 	wantNil(r.t, err)
 	all := contents{}
@@ -294,17 +294,17 @@ func (r *jobRig) guest(name string) *nbdclient.Conn {
 func (r *jobRig) leaves(guest *nbdclient.Conn) {
 	r.t.Helper()
 	wantNil(r.t, guest.Close(r.t.Context()))
-	sitetest.Eventually(r.t, "the session has ended", func() bool { return len(r.d.sessions.keys()) == 0 })
+	sitetest.Eventually(r.t, "the session has ended", func() bool { return len(r.d.sessions.Keys()) == 0 })
 }
 
 func (r *jobRig) keepHistory() {
 	r.t.Helper()
-	r.do(api.PastSet, api.PastSetRequest{Keep: ptr(keepMax)})
+	r.do(api.PastSet, api.PastSetRequest{Keep: ptr(retentionMax)})
 }
 
 // now returns the present moment.
 func (r *jobRig) now() api.Moment {
-	return api.Moment{Position: r.d.life.Tail.Marks().Logged.Position}
+	return api.Moment{Position: r.d.opened.Tail.Marks().Logged.Position}
 }
 
 func (r *jobRig) restore(at api.Moment) api.Job {
@@ -333,7 +333,7 @@ func copyingJobs(size int) map[events.JobType]func(*jobRig) plannedJob {
 		},
 		events.JobFlatten: func(r *jobRig) plannedJob {
 			r.familyOf(size)
-			wantNil(r.t, r.d.life.Tail.Drain(r.t.Context())) // else the clone's own piece counts as copied
+			wantNil(r.t, r.d.opened.Tail.Drain(r.t.Context())) // else the clone's own piece counts as copied
 			return plannedJob{api.ImagePull, func(p api.Pacing) any { return api.PullRequest{Image: "clone", Pacing: p} }, r.all()}
 		},
 		events.JobRestore: func(r *jobRig) plannedJob {

@@ -19,7 +19,7 @@ func jobRigOnDisk(t *testing.T) (r *jobRig, crowd func()) {
 	withSpace(t, r.at, disk.space(), nil)
 	r.mend()
 	r.start()
-	r.d.life.writer.SetFullTimeout(0)
+	r.d.opened.writer.SetFullTimeout(0)
 	return r, func() {
 		disk.free.Store(68)
 		sitetest.Eventually(t, "it is looked at", func() bool { return r.at.Bus.FitsBackground(0) != nil })
@@ -49,10 +49,10 @@ func TestJobFailsWhileWritersStillHaveRoom(t *testing.T) {
 func TestCancelledFlattenHasGivenBackWhenItEnds(t *testing.T) {
 	r := newJobRig(t)
 	p := copyingJobs(4 * piece)[events.JobFlatten](r)
-	c := r.d.life.Replica.Compactor()
+	c := r.d.opened.Replica.Compactor()
 	before := c.Used()
 	job := r.runs(r.begin(p.request, p.body(api.Pacing{Bandwidth: crawl})))
-	clone, _ := r.d.life.Replica.Lookup("clone")
+	clone, _ := r.d.opened.Replica.Lookup("clone")
 	if bytes, _, err := c.PullBytes(t.Context(), clone.ID(), piece); err != nil || bytes == 0 {
 		t.Fatalf("%d bytes were pulled: %v", bytes, err)
 	}

@@ -13,113 +13,112 @@ import (
 	"tidemark/internal/store"
 )
 
-// jobs carries out the jobs of a directory's journal during one life. All that it knows of them is what the replica
-// has applied, so a new life, at any site, goes on as this one would have. Each job has a worker (jobwork.go);
-// verbs are entries, which the worker sees like anybody else.
-type jobs struct {
-	cfg     jobsConfig
-	replica *store.Store
-	dir     *host.Directory
+// Manager runs the jobs of a directory while it is open. Each open job has a worker. Operators' verbs are logged as
+// entries, which the worker sees once they are applied.
+type Manager struct {
+	cfg   JobsConfig
+	store *store.Store
+	dir   *host.Directory
 
-	// starting is the job that is being created: it keeps sessions out before the replica shows it.
+	// starting is the job that is being created. It blocks sessions before the store shows it.
 	starting atomic.Pointer[store.Job]
 
 	mu      sync.Mutex
 	workers map[events.Position]*worker
 }
 
-// jobsConfig is what a [Manager] needs from an open directory.
-type jobsConfig struct {
+// JobsConfig is what a [Manager] needs from an open directory.
+type JobsConfig struct {
 	Copy     *host.Copy
 	Catalog  host.Catalog
-	Writer   *writer
-	Ops      *operations
-	Checks   *objections
-	Sessions *sessions
+	Writer   *Writer
+	Ops      *Runner
+	Checks   *Checks
+	Sessions *Sessions
 	Local    LocalImages
 	// BeforeOperation is [ops.Hooks.Before]. An active commit uses it to recall the leases on its image.
-	BeforeOperation func(context.Context, operation) (after func(), err error)
+	BeforeOperation func(context.Context, Operation) (after func(), err error)
 }
 
-// newJobs returns a manager that starts no worker until [Manager.Run] runs.
-func newJobs(cfg jobsConfig) *jobs {
-	return &jobs{cfg: cfg, replica: cfg.Copy.Replica, dir: cfg.Copy.Dir, workers: map[events.Position]*worker{}}
+// NewManager returns a manager that starts no worker until [Manager.Run] runs.
+func NewManager(cfg JobsConfig) *Manager {
+	return &Manager{cfg: cfg, store: cfg.Copy.Replica, dir: cfg.Copy.Dir, workers: map[events.Position]*worker{}}
 }
 
-// served answers for the directory's jobs.
-func (js *jobs) served() host.Jobs {
-	return host.Jobs{Catalog: js.cfg.Catalog, Others: js.dir.CopyJobs, Say: js.say, Progress: js.progress}
+// API returns the object that answers requests about the directory's jobs.
+func (m *Manager) API() host.Jobs {
+	return host.Jobs{Catalog: m.cfg.Catalog, Others: m.dir.CopyJobs, Say: m.applyVerb, Progress: m.progress}
 }
 
-// run gives each job that is open a worker, and tells listeners what happens to jobs, until ctx ends.
-func (js *jobs) run(ctx context.Context) error {
+// Run starts a worker for each open job, and publishes the jobs' lifecycle events, until ctx ends.
+func (m *Manager) Run(ctx context.Context) error {
 	var working sync.WaitGroup
 	defer working.Wait()
-	if _, err := js.dir.CopyJobs(ctx); err != nil && ctx.Err() == nil { // the next list tries again
-		js.dir.Log.Warn("a job that the promotion may have cut off is not ended yet", "error", err)
+	if _, err := m.dir.CopyJobs(ctx); err != nil && ctx.Err() == nil { // the next listing retries
+		m.dir.Log.Warn("a job that the promotion may have cut off is not ended yet", "error", err)
 	}
-	herald := newJobHerald(js.dir, js.replica)
+	publisher := newEventPublisher(m.dir, m.store)
 	for {
-		all, changed := js.replica.Jobs().All()
-		herald.tell(all)
-		js.mu.Lock()
+		all, changed := m.store.Jobs().All()
+		publisher.publish(all)
+		m.mu.Lock()
 		for _, job := range all {
 			switch {
 			case !job.Open():
-				delete(js.workers, job.ID())
-			case js.workers[job.ID()] == nil:
-				w := &worker{jobs: js, id: job.ID()}
-				js.workers[job.ID()] = w
+				delete(m.workers, job.ID())
+			case m.workers[job.ID()] == nil:
+				w := &worker{Manager: m, id: job.ID()}
+				m.workers[job.ID()] = w
 				working.Go(func() { w.run(ctx) })
 			}
 		}
-		js.mu.Unlock()
+		m.mu.Unlock()
 		select {
 		case <-changed:
 		case <-ctx.Done():
-			all, _ = js.replica.Jobs().All()
-			herald.tell(all) // a client may have been told already
+			all, _ = m.store.Jobs().All()
+			publisher.publish(all) // a client may have seen the latest step already
 			return nil
 		}
 	}
 }
 
-func (js *jobs) progress(id events.Position) (done, left uint64, ok bool) {
-	js.mu.Lock()
-	defer js.mu.Unlock()
-	if w := js.workers[id]; w != nil {
+func (m *Manager) progress(id events.Position) (done, left uint64, ok bool) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if w := m.workers[id]; w != nil {
 		return w.meter.read()
 	}
 	return 0, 0, false
 }
 
-// create logs a job. intend is called in its turn, and its job is refused while another one is about its images,
-// or while admit, which is called when no further session can be opened against it, has an error.
-func (js *jobs) create(ctx context.Context, isolation isolation, intend func() (store.Job, error), admit func() error) (api.Job, error) {
-	if err := js.dir.Understood(events.RevisionJobs, "jobs"); err != nil {
+// create logs a new job. Under the operation lock it calls intend, then blocks new sessions that conflict with the job,
+// and then calls admit to check the existing ones. An error from either refuses the job.
+func (m *Manager) create(ctx context.Context, isolation Isolation, intend func() (store.Job, error), admit func() error) (api.Job, error) {
+	if err := m.dir.Understood(events.RevisionJobs, "jobs"); err != nil {
 		return api.Job{}, err
 	}
-	out, err := js.cfg.Ops.run(ctx, operation{
-		isolation: isolation, ofJob: true,
-		intend: func() (events.Event, error) {
+	out, err := m.cfg.Ops.Run(ctx, Operation{
+		Isolation: isolation, OfJob: true,
+		Intend: func() (events.Event, error) {
 			job, err := intend()
 			if err != nil {
 				return nil, err
 			}
-			js.starting.Store(&job)
+			m.starting.Store(&job)
 			return job.Intent, admit()
 		},
-		ended: func() { js.starting.Store(nil) },
+		OnEnd: func() { m.starting.Store(nil) },
 	})
 	if err != nil {
 		return api.Job{}, err
 	}
-	return js.describe(out.position)
+	return m.describe(out.Position)
 }
 
-// vacant refuses a new job while another is about one of its images, or about all if it names none.
-func (js *jobs) vacant(what events.JobType, images ...events.ImageID) error {
-	other, ok := js.replica.Jobs().Find(func(j store.Job) bool {
+// CheckNoJob refuses the action what while an open job involves one of the images. Without images, any open job counts.
+func (m *Manager) CheckNoJob(what events.JobType, images ...events.ImageID) error {
+	other, ok := m.store.Jobs().Find(func(j store.Job) bool {
 		about := len(images) == 0
 		for _, image := range images {
 			about = about || j.About(image)
@@ -127,46 +126,46 @@ func (js *jobs) vacant(what events.JobType, images ...events.ImageID) error {
 		return j.Open() && about
 	})
 	if ok {
-		return js.served().Describe(other).Refuse(string(what))
+		return m.API().Describe(other).Refuse(string(what))
 	}
 	return nil
 }
 
-func (js *jobs) describe(id events.Position) (api.Job, error) {
-	job, ok := js.replica.Jobs().Get(id)
+func (m *Manager) describe(id events.Position) (api.Job, error) {
+	job, ok := m.store.Jobs().Get(id)
 	if !ok {
 		return api.Job{}, fault.New(fault.NotFound, "there is no job %v", id)
 	}
-	return js.served().Describe(job), nil
+	return m.API().Describe(job), nil
 }
 
-// engaged returns the job that keeps writers from an image, if there is one. A restore keeps readers away, too.
-func (js *jobs) engaged(image events.ImageID) (store.Job, bool) {
+// blockingJob returns the job that keeps writers from an image, if there is one. A restore blocks readers too.
+func (m *Manager) blockingJob(image events.ImageID) (store.Job, bool) {
 	keeps := func(j store.Job) bool { return j.Restores() || j.Open() && j.Ending == "" && j.Parent == image }
-	if job := js.starting.Load(); job != nil && keeps(*job) { // first: it is forgotten only when the replica shows it
+	if job := m.starting.Load(); job != nil && keeps(*job) { // first: it is cleared only once the store shows the job
 		return *job, true
 	}
-	return js.replica.Jobs().Find(keeps)
+	return m.store.Jobs().Find(keeps)
 }
 
 // Blocks reports whether a job keeps writers from an image.
-func (js *jobs) Blocks(image events.ImageID) bool {
-	_, ok := js.engaged(image)
+func (m *Manager) Blocks(image events.ImageID) bool {
+	_, ok := m.blockingJob(image)
 	return ok
 }
 
-// admit refuses a session that a job keeps from an image.
-func (js *jobs) admit(image events.ImageID, readOnly bool) error {
-	if job, ok := js.engaged(image); ok && (job.Restores() || !readOnly) {
-		return js.served().Describe(job).Refuse("a client")
+// AdmitSession refuses a session on an image that a job blocks.
+func (m *Manager) AdmitSession(image events.ImageID, readOnly bool) error {
+	if job, ok := m.blockingJob(image); ok && (job.Restores() || !readOnly) {
+		return m.API().Describe(job).Refuse("a client")
 	}
 	return nil
 }
 
-// turn logs the entry that intend makes of a job as it is in its turn.
-func (js *jobs) turn(ctx context.Context, id events.Position, isolation isolation, intend func(store.Job) (events.Event, error)) error {
-	_, err := js.cfg.Ops.run(ctx, operation{isolation: isolation, ofJob: true, frees: true, intend: func() (events.Event, error) {
-		job, ok := js.replica.Jobs().Get(id)
+// logStep logs the event that intend returns for the job's state under the operation lock.
+func (m *Manager) logStep(ctx context.Context, id events.Position, isolation Isolation, intend func(store.Job) (events.Event, error)) error {
+	_, err := m.cfg.Ops.Run(ctx, Operation{Isolation: isolation, OfJob: true, Frees: true, Intend: func() (events.Event, error) {
+		job, ok := m.store.Jobs().Get(id)
 		if !ok {
 			return nil, fault.New(fault.NotFound, "there is no job %v", id)
 		}
@@ -175,33 +174,33 @@ func (js *jobs) turn(ctx context.Context, id events.Position, isolation isolatio
 	return err
 }
 
-// say carries out a verb.
-func (js *jobs) say(ctx context.Context, asked api.Job, r api.JobVerbRequest) (api.Job, error) {
-	job, ok := js.replica.Jobs().Find(func(j store.Job) bool { return j.ID().String() == asked.ID })
+// applyVerb executes an operator's verb, such as pause or cancel.
+func (m *Manager) applyVerb(ctx context.Context, shown api.Job, r api.JobVerbRequest) (api.Job, error) {
+	job, ok := m.store.Jobs().Find(func(j store.Job) bool { return j.ID().String() == shown.ID })
 	if !ok {
-		return api.Job{}, asked.Refuse(string(r.Verb)) // one of this copy, from when it followed
+		return api.Job{}, shown.Refuse(string(r.Verb)) // a job of this copy alone, from when it was a replica
 	}
-	isolation := sharing
+	isolation := Shared
 	if job.Intent.Type == events.JobActiveCommit && (r.Verb == events.JobPivot || r.Verb == events.JobCancel) {
-		isolation = excluding // the parent is to show no write that comes later
+		isolation = Exclusive // no later write may reach the parent
 	}
-	err := js.turn(ctx, job.ID(), isolation, func(job store.Job) (events.Event, error) {
-		if err := js.served().Describe(job).Take(r.Verb); err != nil {
+	err := m.logStep(ctx, job.ID(), isolation, func(job store.Job) (events.Event, error) {
+		if err := m.API().Describe(job).Take(r.Verb); err != nil {
 			return nil, err
 		}
 		if r.Verb == events.JobPivot {
-			return js.pivot(job), nil
+			return m.pivotEvent(job), nil
 		}
-		return answer(job, r), nil
+		return verbEvent(job, r), nil
 	})
 	if err != nil {
 		return api.Job{}, err
 	}
-	return js.describe(job.ID())
+	return m.describe(job.ID())
 }
 
-// answer decides what a verb other than pivot makes of a job that takes it.
-func answer(job store.Job, r api.JobVerbRequest) events.Event {
+// verbEvent returns the event for a verb other than pivot. The job must accept the verb.
+func verbEvent(job store.Job, r api.JobVerbRequest) events.Event {
 	changed := events.JobChanged{Job: job.ID(), Paused: r.Verb == events.JobPause, Bandwidth: job.Intent.Bandwidth}
 	switch {
 	case r.Verb == events.JobLimit:
@@ -217,18 +216,18 @@ func answer(job store.Job, r api.JobVerbRequest) events.Event {
 	return changed
 }
 
-// pivot decides an active commit for the clone. The snapshot that it stood on goes if that was asked for, and if
-// neither another clone nor a client needs it.
-func (js *jobs) pivot(job store.Job) events.Event {
+// pivotEvent returns the event that ends an active commit with a pivot. The clone's base snapshot is removed if that
+// was requested, and no other clone or client needs it.
+func (m *Manager) pivotEvent(job store.Job) events.Event {
 	plain := events.JobDecided{Job: job.ID(), Ending: events.JobPivoted}
-	clone, ok := js.replica.Image(job.Intent.Image)
+	clone, ok := m.store.Image(job.Intent.Image)
 	if !ok || !job.Intent.Delete {
 		return plain
 	}
 	_, origin, _ := clone.Parent()
 	removing := plain
 	removing.Remove = []events.SnapshotID{origin}
-	if _, err := js.replica.Check(removing); errors.Join(err, js.cfg.Checks.unused(events.SnapshotRemoved{Snapshot: origin})) != nil {
+	if _, err := m.store.Check(removing); errors.Join(err, m.cfg.Checks.NotInUse(events.SnapshotRemoved{Snapshot: origin})) != nil {
 		return plain
 	}
 	return removing

@@ -84,14 +84,14 @@ func TestIntermediateCommitEndsByItself(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			r := newJobRig(t)
 			r.chain()
-			want, layers := r.all().without(c.gone...), len(r.d.life.Replica.Layers())
+			want, layers := r.all().without(c.gone...), len(r.d.opened.Replica.Layers())
 			c.request.Image, c.request.Delete = "disk0", true
 			job := r.ends(r.begin(api.ImageCommit, c.request), events.JobCompleted)
 			if job.Type != events.JobCommit || job.Name != "vms/prod/disk0" || job.Base != c.base || job.Top != c.request.Top ||
 				job.Cur != job.End || job.End == 0 || job.ReadyAt != nil || job.OnError != events.OnErrorReport || job.Ended < job.Created {
 				t.Errorf("%+v", job)
 			}
-			if left := len(r.d.life.Replica.Layers()); left != layers-len(c.gone) {
+			if left := len(r.d.opened.Replica.Layers()); left != layers-len(c.gone) {
 				t.Errorf("%d of %d layers are left", left, layers)
 			}
 			r.restart()

@@ -1,12 +1,10 @@
 package journal
 
 import (
-	"errors"
 	"fmt"
 	"strings"
 	"syscall"
 	"testing"
-	"unicode/utf8"
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
@@ -73,23 +71,6 @@ func TestErrorPolicies(t *testing.T) {
 	}
 }
 
-func TestRetryGivesUp(t *testing.T) {
-	t.Parallel()
-	job := store.Job{Intent: events.JobCreated{OnError: events.OnErrorRetry}}
-	cause := errors.New("x" + strings.Repeat("ä", errorBytesMax))
-	if verdict := verdictOn(job, cause, jobTries-1); verdict != nil {
-		t.Errorf("before the last try: %+v", verdict)
-	}
-	verdict, _ := verdictOn(job, cause, jobTries).(events.JobDecided)
-	if verdict.Ending != events.JobFailed || len(verdict.Error) > errorBytesMax || !utf8.ValidString(verdict.Error) {
-		t.Errorf("after it: %+v", verdict)
-	}
-	job.Ending = events.JobCancelled
-	if verdict := verdictOn(job, cause, jobTries); verdict != nil {
-		t.Errorf("of one that is decided: %+v", verdict)
-	}
-}
-
 // A disk that has only its reserve left stops a job, and takes the entries that end it.
 func TestJobEndsOnAFullDisk(t *testing.T) {
 	t.Parallel()
@@ -101,12 +82,12 @@ func TestJobEndsOnAFullDisk(t *testing.T) {
 			withSpace(t, r.at, disk.space(), nil)
 			r.mend()
 			r.start()
-			r.d.life.writer.SetFullTimeout(0)
+			r.d.opened.writer.SetFullTimeout(0)
 			p := prepare(r)
 			before := r.all()
 			job := r.begin(p.request, p.body(api.Pacing{Bandwidth: crawl, OnError: events.OnErrorStop}))
 			disk.free.Store(30)
-			sitetest.Eventually(t, "it is looked at", func() bool { return r.d.standing().State == "full" })
+			sitetest.Eventually(t, "it is looked at", func() bool { return r.d.localStatus().State == "full" })
 			if job = r.reaches(r.say(job, events.JobLimit), events.JobIsPaused); job.Code != fault.NoSpace {
 				t.Errorf("%+v", job)
 			}
@@ -174,15 +155,15 @@ func TestJobOutlastsALifeThatEndsAfterAnyMessage(t *testing.T) {
 func TestJobGoesOnWhereALifeEndedInItsWork(t *testing.T) {
 	sitetest.Medium(t)
 	eachCopyingJob(t, 2*store.StepBytes+2*piece, func(r *jobRig, p plannedJob) {
-		dir, life := r.d.dir, r.d.life.operations.Context()
+		dir, openCtx := r.d.dir, r.d.opened.operations.Context()
 		r.failBy(func(op vfs.Op) error {
 			if p.copies(op, vfs.OpRead) {
 				dir.Cancel()
-				<-life.Done()
+				<-openCtx.Done()
 			}
 			return nil
 		})
-		ended := r.d.life.Ended()
+		ended := r.d.opened.Ended()
 		job := r.begin(p.request, p.body(api.Pacing{Bandwidth: crawl}))
 		if p.request != api.PastRestore { // which reads before it waits
 			_ = r.try(api.JobSay, verb(job, events.JobLimit)) // the life may end before it answers
@@ -259,7 +240,7 @@ func TestDemotionTellsOfWhatItFinishes(t *testing.T) {
 	r := newJobRig(t)
 	r.family()
 	created := events.JobCreated{Type: events.JobFlatten, Image: infoOf(t, r.at, r.d, "clone").ID}
-	wantNil(t, second(r.d.life.writer.logSafe(events.Entry{Event: events.OperationStarted{Intent: created}})))
+	wantNil(t, second(r.d.opened.writer.LogSafe(events.Entry{Event: events.OperationStarted{Intent: created}})))
 	release(t, r.s, r.d, true)
 	r.told(events.JobBegan)
 }

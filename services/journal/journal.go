@@ -32,26 +32,26 @@ type Deps struct {
 	Node    site.Node
 	Log     *slog.Logger
 	Metrics prometheus.Registerer // may be nil
-	Dialer  peers.Dialer          // how other sites are come in at
-	// JournalBytesMax bounds each directory's journal, in bytes; zero is no bound.
+	Dialer  peers.Dialer          // connects to other sites
+	// JournalBytesMax limits each directory's journal, in bytes; zero is no limit.
 	JournalBytesMax int64
-	// Lag says how far a follower may fall behind before the journal stops waiting for it.
+	// Lag bounds how far a follower may lag before the journal stops waiting for it.
 	Lag LagLimits
 	// Durability is shown in status: "sync", "quorum" or "relaxed".
 	Durability string
-	// FS holds the node's copies; nil is the operating system's.
+	// FS stores the node's copies; nil is the operating system's.
 	FS vfs.FS
-	// Settings of the group commit; none: [DefaultSettings].
+	// Settings configures group commit; the zero value is [DefaultSettings].
 	Settings Settings
-	// Servers lets reads go on while all other NATS servers are down; nil where this process embeds none.
+	// Servers lets reads continue while all other NATS servers are down; nil if this process embeds none.
 	Servers lease.Servers
-	// FrontLog says what front logs are used for, and Rings where they lie: nil where there can be none.
+	// FrontLog selects what front logs are used for. Rings is their folder; nil if there can be none.
 	FrontLog frontlog.Mode
 	Rings    *ring.Folder
-	// NATS is the URL at which the node's NATS takes connections. Clients that come there from this machine get a
-	// socket for their requests; empty: none do.
+	// NATS is the URL of the node's NATS server. Clients that connect to it from this machine get a socket for their
+	// requests. If it is empty, none do.
 	NATS string
-	// Boot tells one boot of the machine from another; empty: the system is asked.
+	// Boot identifies this boot of the machine. If it is empty, it is read from the system.
 	Boot string
 	// Timeouts are the time limits; the zero value is [DefaultTimeouts].
 	Timeouts Timeouts
@@ -77,12 +77,12 @@ type environment struct {
 	shared     *host.Service
 	clients    *host.Clients
 	fronts     *frontlog.Site
-	configured *configured // overrides deps for single directories
+	overrides  *overrides // overrides deps for single directories
 	stranded   stranded
 	resumables resumables
 }
 
-// New returns a service that holds nothing until it runs.
+// New returns a service. It owns no directory until it runs.
 func New(deps Deps) *Service {
 	deps.Timeouts = cmp.Or(deps.Timeouts, DefaultTimeouts()).scaled(deps.Node.FailureTimeout)
 	if deps.Settings == (Settings{}) {
@@ -92,18 +92,18 @@ func New(deps Deps) *Service {
 		deps.FS = vfs.OS()
 	}
 	if deps.Boot == "" {
-		deps.Boot = thisBoot()
+		deps.Boot = ThisBoot()
 	}
 	shared := host.NewService(events.ServiceJournal, deps.Bus, deps.Node, deps.FS, deps.Log)
 	shared.Durability = deps.Durability
 	s := &Service{started: make(chan struct{}), mappingsKnown: make(chan struct{})}
 	s.environment = &environment{
-		deps: deps, shared: shared, clients: shared.Clients, configured: newConfigured(),
+		deps: deps, shared: shared, clients: shared.Clients, overrides: newOverrides(),
 		fronts:     frontlog.NewSite(deps.FrontLog, deps.Rings, deps.Bus),
 		resumables: resumables{timeout: deps.Timeouts.Resume, context: s.directories.Context, owns: s.owns},
 	}
-	s.shared.Standings = s.standings
-	s.metrics = newMetrics(deps.Metrics, s.directories.All, s.standings)
+	s.shared.Standings = s.statuses
+	s.metrics = newMetrics(deps.Metrics, s.directories.All, s.statuses)
 	return s
 }
 
@@ -113,18 +113,18 @@ func (s *Service) Fenced() <-chan string { return s.shared.Ended }
 // AwaitClosed implements [agent.Closing].
 func (s *Service) AwaitClosed() { s.directories.AwaitClosed() }
 
-// Ready is closed when the service can be told to acquire directories.
+// Ready is closed when the service can acquire directories.
 func (s *Service) Ready() <-chan struct{} { return s.started }
 
-// Run serves until ctx ends. Everything that was acknowledged is safe when it returns.
+// Run serves until ctx ends. All acknowledged changes are safe when it returns.
 //
 //	notifier ──acquire/release──> agent.Run ──> Acquire, Release
 //	                                                   │ one goroutine each
-//	NBD ──> Exports ──> session ──> writer ──> log     directory.Run
-//	                        └────── replica <── tail <─┘
-//	POSITIONS, POOLS ──> clients ──> who may follow, what may be trimmed
-//	DIRECTORIES ──> configured ──> how single journals are kept, and whether their masters have a quorum
-//	peers' directories and histories ──> watch ──> split brains, shown
+//	NBD ──> Exports ──> Session ──> Writer ──> log     directory.Run
+//	                        └───── store <── applier <─┘
+//	POSITIONS, POOLS ──> clients ──> which sites may follow, and what may be trimmed
+//	DIRECTORIES ──> overrides ──> settings of single journals, and their masters' quorum
+//	peers' directories and histories ──> splitBrainWatch ──> split brains in the status
 func (s *Service) Run(ctx context.Context) error {
 	defer s.shared.Notes.Start(ctx)()
 	defer s.shared.Feeds.Close()
@@ -136,54 +136,52 @@ func (s *Service) Run(ctx context.Context) error {
 	})
 	group.Go(func() error { return s.followSettings(inner) })
 	group.Go(func() error { return s.followMappings(inner) })
-	peerWatch := &watch{deps: s.deps, clients: s.clients, directories: s.directories.All, conns: map[string]*nats.Conn{}}
+	peerWatch := &splitBrainWatch{deps: s.deps, clients: s.clients, directories: s.directories.All, conns: map[string]*nats.Conn{}}
 	group.Go(func() error { return peerWatch.run(inner) })
 	return group.Wait()
 }
 
-// Acquire implements [agent.Host]: the node becomes the owner of a directory. It
-// returns when requests are taken, or the first attempt has failed; then nothing of the
-// directory is left running, unless a reset of its journal would help. Policy releases such a
-// directory before it gives it to another node.
+// Acquire implements [agent.Host]: the node becomes the owner of a directory. It returns when the directory serves
+// requests, or the first attempt to open it has failed. After a failure the directory is stopped, unless a reset of its
+// journal would help. Policy releases such a directory before it maps it to another node.
 func (s *Service) Acquire(ctx context.Context, r *events.AcquireRequested) (events.Mark, error) {
 	if r.Role != events.Master {
 		return events.Mark{}, fault.New(fault.Usage, "the journal service serves primaries, not the role %s", r.Role)
 	}
 	s.endFenced(r.Directory)
 	d := s.start(r)
-	life, err := d.ready(ctx, State.broken)
+	l, err := d.awaitReady(ctx, State.broken)
 	if err == nil {
-		return life.claim.Load().Mark, nil
+		return l.claim.Load().Mark, nil
 	}
-	if !resettable(err) || r.Promote != "" { // else an operator may give the journal up
-		_ = s.letGo(d) // why it could not be opened says more
+	if !resettable(err) || r.Promote != "" { // otherwise it stays, so that an operator can reset the journal
+		_ = s.release(d) // the error of the opening is more useful
 	}
 	return events.Mark{}, d.wrap(err)
 }
 
-// start runs a directory, or returns the one that runs already.
+// start runs a directory, or returns the one that is already running.
 func (s *Service) start(r *events.AcquireRequested) *directory {
 	return s.directories.Start(r.Assignment, func() *directory { return newDirectory(s, r) })
 }
 
-// endFenced lets go of what an earlier assignment left behind that was fenced.
+// endFenced stops a fenced directory that is left from an earlier assignment.
 func (s *Service) endFenced(id events.DirectoryID) {
 	d := s.directories.Get(id)
 	if d != nil && d.dir.Tenure.Over() {
-		_ = s.letGo(d) // what it could not make safe, its successor has not seen either
+		_ = s.release(d) // its successor has not seen the unsafe changes either
 	}
 }
 
-// stop ends a directory and waits for it. It returns an error if what was taken could not
-// be made safe.
+// stop stops a directory and waits for it. It returns an error if accepted changes could not be made safe.
 func (s *Service) stop(d *directory) error {
 	d.announceClosing()
 	s.directories.Stop(d)
 	return d.closeErr
 }
 
-// letGo is stop, unless another master can go on without what the copy here makes of it.
-func (s *Service) letGo(d *directory) error {
+// release stops a directory. If another master can take over, it neither waits long nor fails.
+func (s *Service) release(d *directory) error {
 	if !d.copies.severalMasters() {
 		return s.stop(d)
 	}
@@ -191,9 +189,8 @@ func (s *Service) letGo(d *directory) error {
 	return nil
 }
 
-// Release implements [agent.Host]: the node lets go of a directory. Sessions are
-// closed, what was acknowledged is safe and applied; with Demote the journal says so,
-// with Remove the copy and the journal are deleted.
+// Release implements [agent.Host]: the node gives up a directory. Sessions are closed, and all acknowledged changes are
+// made safe and applied. With Demote the journal records a demotion. With Remove the copy and the journal are deleted.
 func (s *Service) Release(ctx context.Context, r *events.ReleaseRequested) (events.Mark, bool, error) {
 	name := events.DirectoryName{Pool: r.Pool, Path: r.Path}
 	defer s.shared.LetGo(r.Directory, name)
@@ -201,10 +198,10 @@ func (s *Service) Release(ctx context.Context, r *events.ReleaseRequested) (even
 	switch {
 	case d == nil:
 	case r.Demote || r.Remove:
-		defer d.callIn(ctx)()
-		_ = s.stop(d) // those need the files, and begin anew from the log
+		defer d.recallLeases(ctx)()
+		_ = s.stop(d) // both need the files closed, and replay the log again
 	default:
-		if err := s.letGo(d); err != nil {
+		if err := s.release(d); err != nil {
 			return events.Mark{}, false, d.wrap(err)
 		}
 	}
@@ -216,7 +213,7 @@ func (s *Service) Release(ctx context.Context, r *events.ReleaseRequested) (even
 		}
 	}
 	if r.Remove && r.IfEmpty {
-		if err := s.demandEmpty(ctx, r.Directory, name, r.ClonedFrom); err != nil {
+		if err := s.checkEmpty(ctx, r.Directory, name, r.ClonedFrom); err != nil {
 			return mark, false, err
 		}
 	}
@@ -226,19 +223,19 @@ func (s *Service) Release(ctx context.Context, r *events.ReleaseRequested) (even
 	return mark, true, nil
 }
 
-// demote ends this site's ownership in the journal: a tag that nobody owns.
+// demote logs the tag that ends this site's role as primary.
 func (s *Service) demote(ctx context.Context, a events.Assignment, name events.DirectoryName, from *events.Source) (events.Mark, error) {
 	d := newDirectory(s, &events.AcquireRequested{Assignment: a, Pool: name.Pool, Path: name.Path, ClonedFrom: from})
 	mark, err := d.demote(ctx)
 	if err != nil {
 		return mark, fmt.Errorf("demote %s: %w", name, err)
 	}
-	endSynchronyAlarms(ctx, d.dir, d.setting)
+	EndAlarms(ctx, d.dir, d.setting)
 	return mark, nil
 }
 
-// demandEmpty returns an error if a directory that this node has let go of holds images.
-func (s *Service) demandEmpty(ctx context.Context, id events.DirectoryID, name events.DirectoryName, from *events.Source) error {
+// checkEmpty returns an error if a directory that this node has released contains images.
+func (s *Service) checkEmpty(ctx context.Context, id events.DirectoryID, name events.DirectoryName, from *events.Source) error {
 	images, err := newDirectory(s, &events.AcquireRequested{
 		Assignment: events.Assignment{Directory: id}, Pool: name.Pool, Path: name.Path, ClonedFrom: from,
 	}).countImages(ctx)
@@ -251,12 +248,12 @@ func (s *Service) demandEmpty(ctx context.Context, id events.DirectoryID, name e
 	return nil
 }
 
-// standings describes what the node was told to own.
-func (s *Service) standings() []api.Standing {
+// statuses describes the directories that the node has acquired.
+func (s *Service) statuses() []api.Standing {
 	held := s.directories.All()
 	all := make([]api.Standing, len(held))
 	for i, d := range held {
-		all[i].Status = d.standing()
+		all[i].Status = d.localStatus()
 	}
 	return all
 }
@@ -269,8 +266,8 @@ func (s *Service) Servers() lease.Servers { return s.deps.Servers }
 // Leased implements [agent.Leasing].
 func (s *Service) Leased(l *lease.Lease) { s.lease.Store(l) }
 
-// CheckCreation reports whether an image can be created so in a directory with room for it.
-// The error has the code [fault.Usage].
+// CheckCreation validates a request to create an image, without regard to any directory. The error has the code
+// [fault.Usage].
 func CheckCreation(r api.ImageCreateRequest) error {
-	return checkImage(r.Image, r.Size, cmp.Or(r.ObjectSize, store.ObjectSizeDefault))
+	return CheckImage(r.Image, r.Size, cmp.Or(r.ObjectSize, store.ObjectSizeDefault))
 }

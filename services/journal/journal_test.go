@@ -50,7 +50,7 @@ func create(t testing.TB, d *directory, name string, size uint64) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := l.images.create(t.Context(), api.ImageCreateRequest{Image: name, Size: size}); err != nil {
+	if err := l.images.Create(t.Context(), api.ImageCreateRequest{Image: name, Size: size}); err != nil {
 		t.Fatalf("create image: %v", err)
 	}
 }
@@ -111,13 +111,13 @@ func TestWriteIsReadBackAtOnceAndAfterRestart(t *testing.T) {
 	if err := dev.Close(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	before := d.life.claim.Load().Tag
+	before := d.opened.claim.Load().Tag
 	stop()
 
 	s, _ = start(t, at)
 	d = acquire(t, s)
-	if d.life.claim.Load().Tag <= before {
-		t.Fatalf("the tag after a restart is %d, not later than %d", d.life.claim.Load().Tag, before)
+	if d.opened.claim.Load().Tag <= before {
+		t.Fatalf("the tag after a restart is %d, not later than %d", d.opened.claim.Load().Tag, before)
 	}
 	dev = open(t, s, "vms/prod/disk0")
 	if !bytes.Equal(read(t, dev, 12345, len(small)), small) || !bytes.Equal(read(t, dev, 5<<20, len(large)), large) {
@@ -128,7 +128,7 @@ func TestWriteIsReadBackAtOnceAndAfterRestart(t *testing.T) {
 // overtake has another writer claim the next tag behind a directory's back.
 func overtake(t *testing.T, at *sitetest.Site, d *directory) {
 	t.Helper()
-	l := d.life
+	l := d.opened
 	tag, err := l.claim.Load().Tag.Next(at.Node.Site.Number)
 	wantNil(t, err)
 	claim := events.TagClaimed{Tag: tag, Reason: events.TagOpened, Site: at.Node.Site.UUID, Predecessor: l.Tail.Marks().Logged}
@@ -165,18 +165,18 @@ func TestOvertakenWriterIsFenced(t *testing.T) {
 func TestImageOperations(t *testing.T) {
 	t.Parallel()
 	_, s, d, _ := owning(t, 8<<20)
-	l := d.life
+	l := d.opened
 	ctx := t.Context()
 	dev := open(t, s, "vms/prod/disk0")
 	write(t, dev, pattern(1, 8192), 6<<20, false)
 
-	if err := l.images.create(ctx, api.ImageCreateRequest{Image: "disk0", Size: 1 << 20}); fault.CodeOf(err) != fault.Exists {
+	if err := l.images.Create(ctx, api.ImageCreateRequest{Image: "disk0", Size: 1 << 20}); fault.CodeOf(err) != fault.Exists {
 		t.Errorf("create twice: %v", err)
 	}
-	if err := l.images.resize(ctx, api.ImageResizeRequest{Image: "disk0", Size: 5 << 20}); fault.CodeOf(err) != fault.Busy {
+	if err := l.images.Resize(ctx, api.ImageResizeRequest{Image: "disk0", Size: 5 << 20}); fault.CodeOf(err) != fault.Busy {
 		t.Errorf("shrink unasked: %v", err)
 	}
-	if err := l.images.resize(ctx, api.ImageResizeRequest{Image: "disk0", Size: 6<<20 + 4096, AllowShrink: true}); err != nil {
+	if err := l.images.Resize(ctx, api.ImageResizeRequest{Image: "disk0", Size: 6<<20 + 4096, AllowShrink: true}); err != nil {
 		t.Errorf("shrink: %v", err)
 	}
 	done := make(chan error, 1)
@@ -196,11 +196,11 @@ func TestImageOperations(t *testing.T) {
 	if _, err := dev.Extents(ctx, 6<<20, 1<<20); nbd.Errno(err) != wire.EINVAL {
 		t.Errorf("block status beyond the new end: %v", err)
 	}
-	if err := l.images.resize(ctx, api.ImageResizeRequest{Image: "disk0", Size: 16 << 20}); err != nil {
+	if err := l.images.Resize(ctx, api.ImageResizeRequest{Image: "disk0", Size: 16 << 20}); err != nil {
 		t.Errorf("grow: %v", err)
 	}
 	remove := api.ImageRequest{Image: "disk0"}
-	if err := l.images.remove(ctx, remove); fault.CodeOf(err) != fault.Busy {
+	if err := l.images.Remove(ctx, remove); fault.CodeOf(err) != fault.Busy {
 		t.Errorf("remove while open: %v", err)
 	}
 	if err := dev.Close(ctx); err != nil {
@@ -212,10 +212,10 @@ func TestImageOperations(t *testing.T) {
 		t.Error("after shrinking and growing the lost part does not read as zeroes")
 	}
 	_ = dev.Close(ctx)
-	if err := l.images.remove(ctx, remove); err != nil {
+	if err := l.images.Remove(ctx, remove); err != nil {
 		t.Errorf("remove: %v", err)
 	}
-	if err := l.images.remove(ctx, remove); fault.CodeOf(err) != fault.NotFound {
+	if err := l.images.Remove(ctx, remove); fault.CodeOf(err) != fault.NotFound {
 		t.Errorf("remove twice: %v", err)
 	}
 }
@@ -230,21 +230,21 @@ func TestFullJournalRefusesAndRecovers(t *testing.T) {
 	<-s.Ready()
 	d := acquire(t, s)
 	create(t, d, "disk0", 64<<20)
-	d.life.writer.SetFullTimeout(0)
+	d.opened.writer.SetFullTimeout(0)
 	// A follower that is away holds everything.
 	err := s.clients.Register(t.Context(), at.Bus, events.PositionCommitted{
-		Directory: d.dir.ID, Client: "west.node", Site: at.Node.Site.UUID, Mark: d.life.claim.Load().Mark,
+		Directory: d.dir.ID, Client: "west.node", Site: at.Node.Site.UUID, Mark: d.opened.claim.Load().Mark,
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
 	noted := lifeTurns(t, at)
-	room := &roomWatch{Copy: d.life.Copy, copies: d.copies, shortage: d}
+	room := &spaceMonitor{Copy: d.opened.Copy, copies: d.copies, shortage: d}
 	told := func(what events.Lifecycle) {
 		t.Helper()
 		sitetest.Eventually(t, string(what)+" is told", func() bool {
 			for range 3 {
-				wantNil(t, room.look(t.Context()))
+				wantNil(t, room.check(t.Context()))
 			}
 			return len(noted(what)) > 0
 		})

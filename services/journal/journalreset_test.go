@@ -27,7 +27,7 @@ func TestResetKeepsWhatFits(t *testing.T) {
 	all := journalOf(t, at, d)
 	last := all[len(all)-1]
 	stop()
-	log, end, sequence := d.life.Journal, d.life.Tail.Marks().Logged, d.life.Tail.LastSequence()
+	log, end, sequence := d.opened.Journal, d.opened.Tail.Marks().Logged, d.opened.Tail.LastSequence()
 	data, version := pattern(2, 4096), last.position
 	for _, before := range []events.Position{version, 12345} { // the second one does not fit
 		b := events.NewBatchBuilder(nil)
@@ -53,7 +53,7 @@ func TestResetKeepsWhatFits(t *testing.T) {
 	if !lost.Lost || lost.After != end.Position-1 || lost.Until != end.Position {
 		t.Errorf("given up behind the entry before %v: %+v", end.Position, lost)
 	}
-	sitetest.Eventually(t, "open again", func() bool { state, _ := d.condition(); return state == Ready })
+	sitetest.Eventually(t, "open again", func() bool { state, _ := d.stateAndError(); return state == Ready })
 	if got := read(t, open(t, s, "vms/prod/disk0"), 8192, 4096); !bytes.Equal(got, pattern(2, 4096)) {
 		t.Error("what the journal held before the entry that does not fit is not there")
 	}
@@ -63,12 +63,12 @@ func TestResetKeepsWhatFits(t *testing.T) {
 func TestHistoryIsNoPartOfTheJournal(t *testing.T) {
 	t.Parallel()
 	at, s, d, _ := owning(t, 1<<20)
-	dev, log := open(t, s, "vms/prod/disk0"), d.life.Journal
+	dev, log := open(t, s, "vms/prod/disk0"), d.opened.Journal
 	write(t, dev, pattern(1, 64<<10), 0, true)
 	history, err := log.State(t.Context())
 	wantNil(t, err)
 	write(t, dev, pattern(2, 4096), 0, true)
-	err = d.life.Tail.BetweenTrims(t.Context(), func(events.Position) error {
+	err = d.opened.Tail.BetweenTrims(t.Context(), func(events.Position) error {
 		wantNil(t, log.Keep(t.Context(), history.Last+1, history.Bytes))
 		if state := must[api.JournalState](t, at, d, api.JournalStatus, api.Nothing{}); state.Bytes >= 64<<10 {
 			t.Errorf("the journal holds %d bytes", state.Bytes)
@@ -119,15 +119,15 @@ func TestResetThatCannotKeep(t *testing.T) {
 	t.Parallel()
 	at, s, d, _ := owning(t, 1<<20)
 	write(t, open(t, s, "vms/prod/disk0"), pattern(1, 4096), 0, true)
-	js, err := jetstream.New(at.Bus.Conn())
+	m, err := jetstream.New(at.Bus.Conn())
 	wantNil(t, err)
-	_, err = js.CreateStream(t.Context(), jetstream.StreamConfig{Name: "inTheWay", Subjects: []string{events.KeptSubject(at.Node.Site.Name, d.dir.ID, "*")}})
+	_, err = m.CreateStream(t.Context(), jetstream.StreamConfig{Name: "inTheWay", Subjects: []string{events.KeptSubject(at.Node.Site.Name, d.dir.ID, "*")}})
 	wantNil(t, err)
-	held := len(messagesIn(t, at, d.life.Journal.Name()))
+	held := len(messagesIn(t, at, d.opened.Journal.Name()))
 	if _, err := call[api.JournalResetReply](t, at, d, api.JournalReset, api.JournalResetRequest{}); err == nil || !strings.Contains(err.Error(), "--discard") {
 		t.Errorf("a reset that keeps nothing: %v", err)
 	}
-	if got := len(messagesIn(t, at, d.life.Journal.Name())); got < held {
+	if got := len(messagesIn(t, at, d.opened.Journal.Name())); got < held {
 		t.Errorf("%d of %d messages are left", got, held)
 	}
 	must[api.JournalResetReply](t, at, d, api.JournalReset, api.JournalResetRequest{Discard: true})
@@ -141,8 +141,8 @@ func TestResetOfAFullJournal(t *testing.T) {
 	s, _ := with(t, at, func(d *Deps) { d.JournalBytesMax, d.Lag = 64<<20, LagLimits{Bytes: -1} })
 	d := acquire(t, s)
 	create(t, d, "disk0", 32<<20)
-	d.life.writer.SetFullTimeout(time.Hour)
-	register(t, s, d, "east.away", d.life.Tail.Marks().Logged)
+	d.opened.writer.SetFullTimeout(time.Hour)
+	register(t, s, d, "east.away", d.opened.Tail.Marks().Logged)
 	waits := fillJournal(t, s, d)
 	reply := must[api.JournalResetReply](t, at, d, api.JournalReset, api.JournalResetRequest{})
 	if reply.Kept == "" {
@@ -160,8 +160,8 @@ func TestSalvageWithoutTheLog(t *testing.T) {
 	c, err := d.openClosed(t.Context())
 	wantNil(t, err)
 	at.Bus.Close()
-	if _, err := d.carry(t.Context(), c, journalPart{endOfJournal, endOfJournal}); err == nil || applier.InJournal(err) {
+	if _, err := d.replayPart(t.Context(), c, journalPart{endOfJournal, endOfJournal}); err == nil || applier.InJournal(err) {
 		t.Errorf("carried what cannot be read: %v", err)
 	}
-	wantNil(t, c.replica.Close())
+	wantNil(t, c.store.Close())
 }

@@ -7,23 +7,23 @@ import (
 	"tidemark/internal/nbd"
 )
 
-// leased is an export that answers nothing from this node's copy alone unless the lease is good afterwards: else
-// another node may own the directory, and have acknowledged writes that this one lacks. Writes need no lease, the
-// log refuses them.
+// leased is a device that answers from this node's copy only if the lease is still valid afterwards. Otherwise another
+// node may own the directory, and have acknowledged writes that this copy lacks. Writes need no lease, because the log
+// fences them.
 type leased struct {
 	nbd.Device
 	lease *lease.Lease
 }
 
-// underLease returns the export of an image as clients may have it.
-func underLease(l *lease.Lease, device nbd.Device) nbd.Device {
+// UnderLease returns a device whose reads and flushes succeed only while l is valid. A nil lease is always valid.
+func UnderLease(l *lease.Lease, device nbd.Device) nbd.Device {
 	if l == nil {
 		return device
 	}
 	return leased{device, l}
 }
 
-// confirm returns the outcome of what was read, once it is known not to be stale.
+// confirm returns the result of a read, once it is known not to be stale.
 func (e leased) confirm(ctx context.Context, err error) error {
 	if err != nil {
 		return err
@@ -54,13 +54,13 @@ func (e leased) Bitmaps(ctx context.Context) []nbd.Bitmap {
 	return bitmaps
 }
 
-// Flush implements [nbd.Device]. With nothing outstanding it does not reach the log.
+// Flush implements [nbd.Device]. It needs the lease, because a flush with nothing outstanding does not reach the log.
 func (e leased) Flush(ctx context.Context, done func(error)) {
 	e.Device.Flush(ctx, func(err error) {
 		if err != nil || e.lease.Good() {
 			done(err)
 			return
 		}
-		go func() { done(e.lease.Await(ctx)) }() // who calls back must not be kept waiting
+		go func() { done(e.lease.Await(ctx)) }() // the callback must not block
 	})
 }

@@ -43,10 +43,10 @@ func TestTheLeaseMustOutlastWhatIsAnswered(t *testing.T) {
 		},
 	} {
 		l := lease.New()
-		if err := ask(underLease(l, overtaken{meanwhile: func() { l.Renewed(time.Now()) }})); err != nil {
+		if err := ask(UnderLease(l, overtaken{meanwhile: func() { l.Renewed(time.Now()) }})); err != nil {
 			t.Errorf("%s under a good lease: %v", name, err)
 		}
-		if err := ask(underLease(l, overtaken{meanwhile: l.End})); fault.CodeOf(err) != fault.Fenced {
+		if err := ask(UnderLease(l, overtaken{meanwhile: l.End})); fault.CodeOf(err) != fault.Fenced {
 			t.Errorf("%s while the lease ends: %v", name, err)
 		}
 	}

@@ -21,7 +21,7 @@ const localExport = "vms/prod/disk0"
 
 func setFeature(t *testing.T, d *directory, feature string, on bool) error {
 	t.Helper()
-	return d.life.images.changeFeature(t.Context(), api.ImageFeatureRequest{Image: "disk0", Feature: feature, Enabled: on}, func(rpc.Progress) {})
+	return d.opened.images.ChangeFeature(t.Context(), api.ImageFeatureRequest{Image: "disk0", Feature: feature, Enabled: on}, func(rpc.Progress) {})
 }
 
 // fillDisk writes data to disk0, across the border of two objects, and returns what checks that they are there.
@@ -60,27 +60,27 @@ func hasLocalJournal(t *testing.T, d *directory) bool {
 func TestLocalImageFollowsOperations(t *testing.T) {
 	t.Parallel()
 	at, s, d, _ := owning(t, 8<<20)
-	l, ctx := d.life, t.Context()
+	l, ctx := d.opened, t.Context()
 	demand := fillDisk(t, s)
 	must[[]api.Snapshot](t, at, d, api.SnapCreate, api.SnapRequest{Snapshot: "before"})
 	wantNil(t, setFeature(t, d, events.FeatureLocal, true))
-	_, err := l.snapshots.create(ctx, api.SnapRequest{Image: "disk0", Snapshot: "after"})
-	demandCode(t, fault.Busy, err, l.snapshots.rollback(ctx, api.SnapRequest{Image: "disk0", Snapshot: "before"}))
+	_, err := l.snapshots.Create(ctx, api.SnapRequest{Image: "disk0", Snapshot: "after"})
+	demandCode(t, fault.Busy, err, l.snapshots.Rollback(ctx, api.SnapRequest{Image: "disk0", Snapshot: "before"}))
 
-	wantNil(t, l.images.resize(ctx, api.ImageResizeRequest{Image: "disk0", Size: 16 << 20}),
-		l.ranges.fill(ctx, api.ImageFillRequest{Image: "disk0", Offset: 12 << 20, Length: 4096, Pattern: []byte{1}}),
-		l.ranges.compare(ctx, api.ImageCompareRequest{Image: "disk0", Offset: 12 << 20, Compare: []byte{1}, Data: []byte{2}}), l.Tail.Drain(ctx))
+	wantNil(t, l.images.Resize(ctx, api.ImageResizeRequest{Image: "disk0", Size: 16 << 20}),
+		l.ranges.Fill(ctx, api.ImageFillRequest{Image: "disk0", Offset: 12 << 20, Length: 4096, Pattern: []byte{1}}),
+		l.ranges.Compare(ctx, api.ImageCompareRequest{Image: "disk0", Offset: 12 << 20, Compare: []byte{1}, Data: []byte{2}}), l.Tail.Drain(ctx))
 	if used := l.Replica.Images()[0].UsedBytes; used != 0 {
 		t.Errorf("%d bytes are mirrored", used)
 	}
-	if used := l.copy().Images()[0].UsedBytes; used < 2<<20 {
+	if used := l.catalog().Images()[0].UsedBytes; used < 2<<20 {
 		t.Errorf("the image is said to use %d bytes", used)
 	}
 	dev := open(t, s, localExport)
 	wantNil(t, setFeature(t, d, events.FeatureReadOnly, true))
 	demandCode(t, fault.ReadOnly, <-later(t, dev, []byte{1}, 0, false), setFeature(t, d, events.FeatureLocal, false))
 	demand(s)
-	wantNil(t, dev.Close(ctx), l.snapshots.remove(ctx, api.SnapRequest{Snapshot: "before"}), l.images.remove(ctx, api.ImageRequest{Image: "disk0"}))
+	wantNil(t, dev.Close(ctx), l.snapshots.Remove(ctx, api.SnapRequest{Snapshot: "before"}), l.images.Remove(ctx, api.ImageRequest{Image: "disk0"}))
 	if hasLocalJournal(t, d) {
 		t.Error("the local journal outlasts its last image")
 	}
@@ -89,14 +89,14 @@ func TestLocalImageFollowsOperations(t *testing.T) {
 func TestNothingChangesAnImageThatMoves(t *testing.T) {
 	t.Parallel()
 	_, s, d, _ := owning(t, 8<<20)
-	l, ctx, demand := d.life, t.Context(), fillDisk(t, s)
+	l, ctx, demand := d.opened, t.Context(), fillDisk(t, s)
 	meanwhile := sync.OnceFunc(func() {
 		_, err := s.Exports().Open(ctx, localExport)
-		demandCode(t, fault.Busy, err, l.images.remove(ctx, api.ImageRequest{Image: "disk0"}), setFeature(t, d, events.FeatureLocal, false),
-			l.images.resize(ctx, api.ImageResizeRequest{Image: "disk0", Size: 16 << 20}), setFeature(t, d, events.FeatureReadOnly, true))
+		demandCode(t, fault.Busy, err, l.images.Remove(ctx, api.ImageRequest{Image: "disk0"}), setFeature(t, d, events.FeatureLocal, false),
+			l.images.Resize(ctx, api.ImageResizeRequest{Image: "disk0", Size: 16 << 20}), setFeature(t, d, events.FeatureReadOnly, true))
 		create(t, d, "other", 1<<20)
 	})
-	wantNil(t, l.images.changeFeature(ctx, api.ImageFeatureRequest{Image: "disk0", Feature: events.FeatureLocal, Enabled: true}, func(rpc.Progress) { meanwhile() }))
+	wantNil(t, l.images.ChangeFeature(ctx, api.ImageFeatureRequest{Image: "disk0", Feature: events.FeatureLocal, Enabled: true}, func(rpc.Progress) { meanwhile() }))
 	demand(s)
 	if len(l.Replica.Images()) != 2 {
 		t.Error("nothing was tried during the move")
@@ -112,14 +112,14 @@ func TestMoveIsCutShort(t *testing.T) {
 			at, s, d, stop := owning(t, 8<<20)
 			demand := fillDisk(t, s)
 			wantNil(t, setFeature(t, d, events.FeatureLocal, !c.toLocal))
-			d.life.operations.SetAllow(func(intent events.Event) (err error) {
+			d.opened.operations.SetAllow(func(intent events.Event) (err error) {
 				if c.started {
-					_, err = d.life.writer.logSafe(events.Entry{Event: events.OperationStarted{Intent: intent}})
+					_, err = d.opened.writer.LogSafe(events.Entry{Event: events.OperationStarted{Intent: intent}})
 				}
 				if !c.started || !c.toLocal { // else it goes on, as when a full journal has refused the finish
-					d.life.writer.close(errClosed)
+					d.opened.writer.Reject(ErrClosed)
 				}
-				return cmp.Or[error](err, errClosed)
+				return cmp.Or[error](err, ErrClosed)
 			})
 			demandCode(t, fault.NotReady, setFeature(t, d, events.FeatureLocal, c.toLocal))
 			stop()
@@ -129,7 +129,7 @@ func TestMoveIsCutShort(t *testing.T) {
 			demand(s)
 			local := c.toLocal == c.started
 			sitetest.Eventually(t, "the content is in one place", func() bool {
-				image := d.life.Replica.Images()[0]
+				image := d.opened.Replica.Images()[0]
 				return image.Local() == local && (image.UsedBytes == 0) == local && hasLocalJournal(t, d) == local
 			})
 		})
@@ -152,7 +152,7 @@ func TestLostLocalJournalHoldsUpNoOtherImage(t *testing.T) {
 	write(t, open(t, s, "vms/prod/other"), []byte{1}, 0, true)
 	_, err = s.Exports().Open(t.Context(), localExport)
 	demandCode(t, fault.NotReady, err)
-	if said := d.standing().Error; !strings.Contains(said, "journal reset --local vms/prod") {
+	if said := d.localStatus().Error; !strings.Contains(said, "journal reset --local vms/prod") {
 		t.Errorf("the status says %q", said)
 	}
 	must[string](t, at, d, api.JournalResetLocal, api.Nothing{})
@@ -186,7 +186,7 @@ func TestAnotherNodeTakesLocalImagesOver(t *testing.T) {
 	if err := <-later(t, dev, pattern(9, 4096), 4<<20, false); err == nil {
 		t.Error("the former owner takes a write")
 	}
-	sitetest.Eventually(t, "it is fenced", func() bool { state, _ := d.condition(); return state == Fenced })
+	sitetest.Eventually(t, "it is fenced", func() bool { state, _ := d.stateAndError(); return state == Fenced })
 	demand(next)
 }
 
@@ -226,10 +226,10 @@ func TestPromotionDropsStaleContent(t *testing.T) {
 	wantNil(t, setFeature(t, d, events.FeatureLocal, true))
 	fillDisk(t, s)
 	stop()
-	end := d.life.Tail.Marks().Logged
+	end := d.opened.Tail.Marks().Logged
 	tag, _ := end.Position.Tag().Next(1)
 	claim, _ := events.TagClaimed{Tag: tag, Reason: events.TagForced, Site: "west", Predecessor: end}.Encode(1)
-	_, err := d.life.Journal.Append(t.Context(), events.TagSubject("east", d.dir.ID), claim, d.life.Tail.LastSequence())
+	_, err := d.opened.Journal.Append(t.Context(), events.TagSubject("east", d.dir.ID), claim, d.opened.Tail.LastSequence())
 	wantNil(t, err)
 
 	s, _ = start(t, at)

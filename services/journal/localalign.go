@@ -7,8 +7,8 @@ import (
 	"tidemark/internal/store"
 )
 
-// nextAlignment decides what is to become true next in a local journal that has some images, so that it has one
-// like each of the wanted images of the directory, and no other; nil: that is so. next is the number of a new one.
+// nextAlignment returns the next operation that brings the images of a local journal, have, in line with the wanted
+// images of the directory. It returns nil if they match. next is the ID for a new image.
 func nextAlignment(wanted, have []store.ImageInfo, next events.ImageID) events.Event {
 	spare := make(map[string]store.ImageInfo, len(have))
 	for _, content := range have {
@@ -22,7 +22,7 @@ func nextAlignment(wanted, have []store.ImageInfo, next events.ImageID) events.E
 		switch {
 		case !there:
 			return events.ImageCreated{Image: next, Name: name, Size: image.Size, ObjectSize: image.ObjectSize}
-		case content.Aside != nil: // it stays what it was
+		case content.Aside != nil: // a quarantined image is not changed
 		case content.Size != image.Size && !readOnly(content):
 			return events.ImageResized{Image: content.ID, Size: image.Size}
 		case content.Size != image.Size, readOnly(content) != readOnly(image):
@@ -37,15 +37,15 @@ func nextAlignment(wanted, have []store.ImageInfo, next events.ImageID) events.E
 	return nil
 }
 
-// align gives the local journal the images that are wanted.
+// align creates, changes and removes images until the local journal has exactly the wanted ones.
 func (j *localJournal) align(wanted []store.ImageInfo) error {
 	for {
 		fact := nextAlignment(wanted, j.Replica.Images(), j.Replica.NextImageID())
 		if fact == nil {
 			return nil
 		}
-		op := operation{isolation: excluding, destroys: true, intend: func() (events.Event, error) { return fact, nil }}
-		if _, err := j.operations.execute(op); err != nil {
+		op := Operation{Isolation: Exclusive, Destroys: true, Intend: func() (events.Event, error) { return fact, nil }}
+		if _, err := j.operations.Execute(op); err != nil {
 			return err
 		}
 	}

@@ -15,11 +15,11 @@ import (
 	"tidemark/internal/status/hints"
 )
 
-// beyondRepair reports whether a local journal stays closed however often it is tried: it is damaged.
+// beyondRepair reports whether an error means that a local journal is damaged, so that no retry can open it.
 func beyondRepair(err error) bool { return resettable(err) || fault.CodeOf(err) == fault.Corrupt }
 
-// unserved says why local images are not served, and what helps.
-func (s *localImages) unserved(why error) error {
+// errUnserved explains why local images are not served, and names the remedy.
+func (s *localImages) errUnserved(why error) error {
 	if !beyondRepair(why) {
 		return fault.New(fault.NotReady, "local images are not served: %w", why)
 	}
@@ -27,12 +27,12 @@ func (s *localImages) unserved(why error) error {
 		why, hints.ResetLocal(s.Dir.Name))
 }
 
-// wrong returns what an operator has to know of the local images; nil: nothing.
-func (s *localImages) wrong() error {
+// problem returns what an operator must know about the local images, or nil.
+func (s *localImages) problem() error {
 	j, err := s.current()
 	switch {
 	case err != nil:
-		return s.unserved(err)
+		return s.errUnserved(err)
 	case j == nil:
 		return nil
 	}
@@ -49,7 +49,7 @@ func (s *localImages) wrong() error {
 	return j.Journal.Frozen()
 }
 
-// nameOf returns what people call the image that has a [contentName].
+// SubjectName returns the name of the image that has a [contentName].
 func (s *localImages) nameOf(content string) string {
 	for _, image := range s.Replica.Images() {
 		if contentName(image.ID) == content {
@@ -59,15 +59,15 @@ func (s *localImages) nameOf(content string) string {
 	return content
 }
 
-// reset gives up a local journal that cannot be opened, and says what has become of the images.
+// reset gives up a local journal that cannot be opened, and describes what has become of the images.
 func (s *localImages) reset(ctx context.Context, _ api.Nothing, _ func(rpc.Progress)) (string, error) {
 	d, outcome := s.res, ""
-	err := s.main.operations.alone(ctx, func(ctx context.Context) (err error) {
+	err := s.main.operations.WithLock(ctx, func(ctx context.Context) (err error) {
 		switch why := s.align(ctx); {
 		case why == nil:
 			return fault.New(fault.Busy, "nothing is wrong with its local images: they are left as they are")
 		case !beyondRepair(why):
-			return s.unserved(why)
+			return s.errUnserved(why)
 		}
 		if outcome, err = d.giveUpLocal(ctx); err != nil {
 			return err
@@ -82,15 +82,15 @@ func (s *localImages) reset(ctx context.Context, _ api.Nothing, _ func(rpc.Progr
 	return outcome, nil
 }
 
-// giveUpLocal has the local images go on with what can be read of their replica and their log. A replica that does
-// not open is put aside: its layers are raw files.
+// giveUpLocal lets the local images continue with what is readable of their store and their log. A store that does not
+// open is moved away, not deleted, because its layers are usable as raw files.
 func (d *dirResources) giveUpLocal(ctx context.Context) (outcome string, err error) {
 	outcome = "local images hold what this node could read of them, as disks do that lost power"
 	if _, err = d.salvage(ctx, d.openClosedLocal); fault.CodeOf(err) == fault.Corrupt {
 		folder := d.dir.Local().Folder
-		aside := folder + ".aside-" + time.Now().UTC().Format("20060102T150405")
-		outcome = "local images are empty, unless their journal still had all of them; their damaged files are kept in " + aside
-		if err = d.deps.FS.Rename(folder, aside); err == nil {
+		moved := folder + ".aside-" + time.Now().UTC().Format("20060102T150405")
+		outcome = "local images are empty, unless their journal still had all of them; their damaged files are kept in " + moved
+		if err = d.deps.FS.Rename(folder, moved); err == nil {
 			_, err = d.salvage(ctx, d.openClosedLocal)
 		}
 	}
@@ -101,7 +101,7 @@ func (d *dirResources) giveUpLocal(ctx context.Context) (outcome string, err err
 	if err != nil {
 		return "", err
 	}
-	defer func() { err = errors.Join(err, c.replica.Close()) }()
+	defer func() { err = errors.Join(err, c.store.Close()) }()
 	state, err := c.log.State(ctx)
 	if err = cmp.Or(err, d.dir.Tenure.Check(ctx)); err != nil {
 		return "", err

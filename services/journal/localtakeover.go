@@ -12,12 +12,12 @@ import (
 	"tidemark/internal/store/applier"
 )
 
-// The content of local images is at the node that served the directory last. Another one claims the directory only
-// once it has that content, or has given it up: so old files that a node has are never taken for it.
+// The content of local images is at the node that served the directory last. Another node claims the directory only
+// once it has that content or has given it up, so that its own stale files are never mistaken for the content.
 
-// dropStale deletes what local images held when this site was primary last, if another one has been since. A guest
-// that went on there must not find its old swap again: it might resume from it. This comes before the claim, after
-// which nothing tells that the content is old.
+// dropStale deletes the content that local images had when this site was last primary, if another site has been primary
+// since. A guest that ran there must not find its old swap again, because it might resume from it. This precedes the
+// claim, after which nothing shows that the content is stale.
 func (s *localImages) dropStale(ctx context.Context) error {
 	if tag := s.Replica.Tag(); tag == nil || tag.Site == s.res.deps.Node.Site.UUID {
 		return nil
@@ -25,8 +25,8 @@ func (s *localImages) dropStale(ctx context.Context) error {
 	return s.Dir.Local().GiveUp(ctx, host.AnotherPrimary)
 }
 
-// keeper returns the last tag under which a directory was served; a demotion may be claimed at any node.
-func keeper(tags []events.TagClaimed) (last events.TagClaimed) {
+// lastServingTag returns the last tag under which a directory was served. It skips demotions, which any node may claim.
+func lastServingTag(tags []events.TagClaimed) (last events.TagClaimed) {
 	for _, tag := range slices.Backward(tags) {
 		if tag.Reason != events.TagDemoted {
 			return tag
@@ -35,16 +35,16 @@ func keeper(tags []events.TagClaimed) (last events.TagClaimed) {
 	return last
 }
 
-// takeOver gets the content from the local journal, if another node of the site has served it until now. If that
-// fails so does the opening, and policy gives the directory back when that node returns. A promotion by force
-// or a rescue waits for nobody, and a directory with several masters goes on without its local images.
+// takeOver rebuilds the content from the local journal, if another node of the site served the directory last. If that
+// fails, so does the opening, and policy maps the directory back when that node returns. A forced promotion or a rescue
+// gives the content up instead, and a directory with several masters continues without its local images.
 func (s *localImages) takeOver(ctx context.Context, reason events.TagReason, rescued bool) error {
-	d, last := s.res, keeper(s.Replica.Tags())
+	d, last := s.res, lastServingTag(s.Replica.Tags())
 	if node := d.deps.Node; last.Site != node.Site.UUID || last.Node == node.Name || !s.Replica.HasLocal() {
 		return nil
 	}
 	log, err := d.deps.Bus.State(ctx, d.dir.Local().Stream)
-	if err == nil && log.Last == 0 { // every opening leaves a tag: it is not to be taken for one of empty images
+	if err == nil && log.Last == 0 { // every opening logs a claim, so an empty log is a lost one
 		err = applier.ErrLostTail
 	}
 	if err == nil {
@@ -56,8 +56,8 @@ func (s *localImages) takeOver(ctx context.Context, reason events.TagReason, res
 	case (reason == events.TagForced || rescued) && beyondRepair(err), d.stranded.abandoned(d.dir.ID, last.Tag):
 		return d.dir.Local().GiveUp(ctx, "it was at node "+last.Node)
 	case d.copies.severalMasters() && log.Last > 0 && beyondRepair(err):
-		// The other images do not wait for a node that may be dead. The local log, which is left as it is, keeps
-		// any files but the right ones from being served.
+		// The other images must not wait for a node that may be dead. The local log is left untouched, and prevents any files
+		// but the right ones from being served.
 		d.dir.Log.Error("local images are not served: their content is at another node", "node", last.Node, "error", err)
 		return nil
 	}
@@ -66,27 +66,29 @@ func (s *localImages) takeOver(ctx context.Context, reason events.TagReason, res
 		last.Node, hints.ResetLocal(d.dir.Name))
 }
 
-// stranded are the directories that this node could not take over for want of their local images. What an operator
-// says of one counts only until somebody serves it again, and deletes nothing before the next try fails, too.
+// stranded has the directories that this node could not take over because it lacks their local images. An operator's
+// consent to abandon the content lapses when any node serves the directory again, and deletes nothing until the next
+// attempt has failed too.
 type stranded struct {
 	mu sync.Mutex
 	of map[events.DirectoryID]*strandedContent
 }
 
 type strandedContent struct {
-	kept      events.Tag // see keeper
+	tag       events.Tag // see lastServingTag
 	abandoned bool
 }
 
-// abandoned notes that the content which was served under a tag cannot be had, and reports whether it was given up.
-func (s *stranded) abandoned(id events.DirectoryID, kept events.Tag) bool {
+// abandoned records that the content served under a tag is unavailable, and reports whether an operator has abandoned
+// it.
+func (s *stranded) abandoned(id events.DirectoryID, tag events.Tag) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.of == nil {
 		s.of = map[events.DirectoryID]*strandedContent{}
 	}
-	if s.of[id] == nil || s.of[id].kept != kept {
-		s.of[id] = &strandedContent{kept: kept}
+	if s.of[id] == nil || s.of[id].tag != tag {
+		s.of[id] = &strandedContent{tag: tag}
 	}
 	return s.of[id].abandoned
 }

@@ -18,13 +18,14 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// resettable reports whether a directory that cannot be opened can be once its journal is given up: what
-// is wrong is in the journal, and the copy goes on without.
+// resettable reports whether a directory that failed to open would open without its journal, because the damage is in
+// the journal.
 func resettable(err error) bool { return applier.InJournal(err) || frontLost(err) }
 
-// rest waits until a directory whose life ended with why is to be opened again, and reports whether its
-// journal was given up meanwhile. What was begun is finished, however long it takes.
-func (d *directory) rest(ctx context.Context, delay time.Duration, why error) (reset bool) {
+// awaitReopen waits out the backoff after an opening that failed with why. If a reset of the journal would help, it
+// serves such requests meanwhile, and waits for a running one however long that takes. It reports whether the journal
+// was reset.
+func (d *directory) awaitReopen(ctx context.Context, delay time.Duration, why error) (reset bool) {
 	if !resettable(why) {
 		wait.Sleep(ctx, delay)
 		return false
@@ -32,14 +33,14 @@ func (d *directory) rest(ctx context.Context, delay time.Duration, why error) (r
 	t, given := newRecoveryLock(), make(chan struct{})
 	stop, err := d.dir.Serve(ctx,
 		rpc.OnLong(api.HostSubject(d.dir.ID, api.JournalLoss), func(ctx context.Context, _ api.Nothing, _ func(rpc.Progress)) (lost api.JournalLost, err error) {
-			err = t.have(ctx, func() (bool, error) {
+			err = t.do(ctx, func() (bool, error) {
 				lost, err = d.salvage(ctx, d.openClosed)
 				return false, d.refuse(err)
 			})
 			return lost, err
 		}),
 		rpc.OnLong(api.HostSubject(d.dir.ID, api.JournalReset), func(ctx context.Context, r api.JournalResetRequest, _ func(rpc.Progress)) (reply api.JournalResetReply, err error) {
-			err = t.have(ctx, func() (bool, error) {
+			err = t.do(ctx, func() (bool, error) {
 				if reply, err = d.giveUpJournal(ctx, r.Discard); err != nil {
 					return false, fmt.Errorf("reset the journal of %s: %w", d.dir.Name, err)
 				}
@@ -62,8 +63,8 @@ func (d *directory) rest(ctx context.Context, delay time.Duration, why error) (r
 	return <-t
 }
 
-// recoveryLock is taken by whoever works on the copy and the journal of a directory that is closed. While
-// nobody has it, it holds whether the journal was given up.
+// recoveryLock serializes work on the copy and the journal of a closed directory. While it is unlocked, the channel
+// contains whether the journal was given up.
 type recoveryLock chan bool
 
 func newRecoveryLock() recoveryLock {
@@ -72,9 +73,9 @@ func newRecoveryLock() recoveryLock {
 	return t
 }
 
-// have calls work, which returns whether it has given the journal up. Nobody has the lock any more once the
-// directory is opened again.
-func (t recoveryLock) have(ctx context.Context, work func() (given bool, err error)) error {
+// do calls work under the lock. work returns whether it has given the journal up. Once the directory is being reopened,
+// the lock cannot be taken any more.
+func (t recoveryLock) do(ctx context.Context, work func() (given bool, err error)) error {
 	select {
 	case given := <-t:
 		if given {
@@ -89,65 +90,65 @@ func (t recoveryLock) have(ctx context.Context, work func() (given bool, err err
 	}
 }
 
-// closed is the copy of a directory that is closed, with its journal.
-type closed struct {
-	replica *store.Store
-	log     *bus.Log
+// offlineCopy is the store and the journal of a directory that is not being served.
+type offlineCopy struct {
+	store *store.Store
+	log   *bus.Log
 }
 
-// giveUpTo drops the journal up to a sequence, and has the copy go on behind that.
-func (c closed) giveUpTo(ctx context.Context, last uint64) error {
+// giveUpTo drops the journal up to and including a sequence, and makes the store continue after it.
+func (c offlineCopy) giveUpTo(ctx context.Context, last uint64) error {
 	if err := c.log.Trim(ctx, last+1); err != nil {
 		return err
 	}
-	return c.replica.ContinueBehind(last)
+	return c.store.ContinueBehind(last)
 }
 
-func (d *dirResources) openClosed(ctx context.Context) (closed, error) {
+func (d *dirResources) openClosed(ctx context.Context) (offlineCopy, error) {
 	r, err := store.Open(d.deps.FS, d.dir.Folder())
 	if err != nil {
-		return closed{}, err
+		return offlineCopy{}, err
 	}
 	log, err := d.openLog(ctx, r)
 	if err != nil {
-		return closed{}, errors.Join(err, r.Close())
+		return offlineCopy{}, errors.Join(err, r.Close())
 	}
-	return closed{r, log}, nil
+	return offlineCopy{r, log}, nil
 }
 
-// salvage carries into the copy what its journal holds, up to where that cannot be read or does not fit,
-// and returns what a reset would give up.
-func (d *dirResources) salvage(ctx context.Context, open func(context.Context) (closed, error)) (lost api.JournalLost, err error) {
+// salvage replays the journal into the copy, up to the first message that is unreadable or does not apply. It returns
+// what a reset would lose.
+func (d *dirResources) salvage(ctx context.Context, open func(context.Context) (offlineCopy, error)) (lost api.JournalLost, err error) {
 	part := journalPart{endOfJournal, endOfJournal}
 	for {
 		c, err := open(ctx)
 		if err != nil {
 			return lost, err
 		}
-		applied, err := d.carry(ctx, c, part)
+		applied, err := d.replayPart(ctx, c, part)
 		less, smaller := part.without(applied)
 		switch {
 		case err == nil, applier.InJournal(err) && !smaller:
-			lost, err = d.lost(ctx, c)
-			return lost, errors.Join(err, c.replica.Close())
+			lost, err = d.describeLoss(ctx, c)
+			return lost, errors.Join(err, c.store.Close())
 		case !applier.InJournal(err):
-			return lost, errors.Join(err, c.replica.Close())
+			return lost, errors.Join(err, c.store.Close())
 		}
-		if err := c.replica.Close(); err != nil {
+		if err := c.store.Close(); err != nil {
 			return lost, err
 		}
 		part = less
 	}
 }
 
-// journalPart is how much of a journal is carried into a copy. Messages are applied many at a time: where one
-// of them does not fit, none of these is in a checkpoint. So those behind sure are then applied one by one,
-// which shows until where all fit, and in the end no other is touched.
+// journalPart is the part of a journal that salvage replays. Messages are applied in groups, and if one fails, none of
+// its group is in a checkpoint. The second attempt therefore applies the messages after sure one at a time, which finds
+// until, the last good position. The third attempt stops there.
 type journalPart struct{ sure, until events.Position }
 
 const endOfJournal = events.Position(math.MaxUint64)
 
-// without returns the part to try next when one of the messages behind applied did not fit; false: there is
+// without returns the part to try next, after a message following applied has failed. It returns false if there is
 // none.
 func (p journalPart) without(applied events.Position) (journalPart, bool) {
 	if p.sure == endOfJournal {
@@ -156,11 +157,11 @@ func (p journalPart) without(applied events.Position) (journalPart, bool) {
 	return journalPart{applied, applied}, p.until == endOfJournal
 }
 
-// carry has a part of the journal applied and in a checkpoint, and returns up to where it was applied.
-func (d *dirResources) carry(ctx context.Context, c closed, part journalPart) (applied events.Position, err error) {
-	t := applier.New(applier.Config{Replica: c.replica, Log: c.log, Logger: d.dir.Log})
+// replayPart applies and checkpoints a part of the journal, and returns the applied position.
+func (d *dirResources) replayPart(ctx context.Context, c offlineCopy, part journalPart) (applied events.Position, err error) {
+	t := applier.New(applier.Config{Replica: c.store, Log: c.log, Logger: d.dir.Log})
 	var why error
-	// Who waited for the tail has its error. One that comes after the checkpoint takes nothing back.
+	// Drain and Commit return the applier's error. An error after the checkpoint undoes nothing.
 	_ = t.While(ctx, func(context.Context) error {
 		why = t.Salvage(ctx, func(end events.Position) error {
 			switch {
@@ -176,7 +177,7 @@ func (d *dirResources) carry(ctx context.Context, c closed, part journalPart) (a
 		}
 		return nil
 	})
-	if err == nil && why != nil && !applier.InJournal(why) { // what was not read just now is not lost
+	if err == nil && why != nil && !applier.InJournal(why) { // a transient read error is no loss
 		err = why
 	}
 	applied = t.Marks().Applied.Position
@@ -184,30 +185,30 @@ func (d *dirResources) carry(ctx context.Context, c closed, part journalPart) (a
 	return applied, err
 }
 
-// lost says what a copy lacks of what its journal held.
-func (d *dirResources) lost(ctx context.Context, c closed) (api.JournalLost, error) {
+// describeLoss describes which entries of its journal a copy lacks.
+func (d *dirResources) describeLoss(ctx context.Context, c offlineCopy) (api.JournalLost, error) {
 	state, err := c.log.State(ctx)
 	if err != nil {
 		return api.JournalLost{}, err
 	}
-	mark, sequence := c.replica.Committed()
-	noted, _ := c.replica.Notes().NotedSafe()
+	mark, sequence := c.store.Committed()
+	noted, _ := c.store.Notes().NotedSafe()
 	until := noted.Position
 	if m, err := c.log.Get(ctx, state.Last); err == nil {
 		if last, err := events.DecodeJournal(m.Data); err == nil {
 			until = max(until, last.Ends().Position)
 		}
 	}
-	lost := d.held(state)
-	lost.Lost = state.Last > sequence || until > mark.Position || frontLost(d.frontSettled(c))
+	lost := d.describeContents(state)
+	lost.Lost = state.Last > sequence || until > mark.Position || frontLost(d.checkFrontSettled(c))
 	if lost.Lost {
 		lost.After, lost.Until = mark.Position, max(until, mark.Position+1)
 	}
 	return lost, nil
 }
 
-// held says what a journal holds, and who will have to be copied anew without it.
-func (d *dirResources) held(state bus.State) api.JournalLost {
+// describeContents describes a journal's contents, and the clients that would need a resync without it.
+func (d *dirResources) describeContents(state bus.State) api.JournalLost {
 	lost := api.JournalLost{Bytes: state.Bytes, Clients: []string{}}
 	if state.Last >= state.First {
 		lost.Messages, lost.Since = state.Last+1-state.First, events.InstantOf(state.Since)
@@ -220,10 +221,10 @@ func (d *dirResources) held(state bus.State) api.JournalLost {
 	return lost
 }
 
-// giveUpJournal drops a journal that cannot be replayed, with its clients, and makes the copy here go on
-// from where that ended. Its files may hold some of what was written behind that, as a disk does after
-// power loss. What the copy lacks is only dropped once it is kept, unless discard says so. A crash in
-// between leaves a journal that has lost even more, and the copy as it was: it can be asked for again.
+// giveUpJournal drops a journal that cannot be replayed, disconnects its clients, and makes the copy continue from
+// where the replay ended. The copy's files may contain some later writes, like a disk after a power loss. Entries that
+// the copy lacks are dropped only once they are saved to a file, unless discard is set. A crash in between leaves the
+// copy unchanged and the journal shorter, and the reset can be requested again.
 func (d *dirResources) giveUpJournal(ctx context.Context, discard bool) (reply api.JournalResetReply, err error) {
 	lost, err := d.salvage(ctx, d.openClosed)
 	if err != nil {
@@ -235,22 +236,22 @@ func (d *dirResources) giveUpJournal(ctx context.Context, discard bool) (reply a
 	}
 	state, err := c.log.State(ctx)
 	if err != nil {
-		return reply, errors.Join(err, c.replica.Close())
+		return reply, errors.Join(err, c.store.Close())
 	}
-	keeping, err := d.shared.Keep(ctx, d.dir.Name, d.dir.ID, c.log, discard)
+	backup, err := d.shared.Keep(ctx, d.dir.Name, d.dir.ID, c.log, discard)
 	defer func() {
 		if err != nil {
-			err = errors.Join(err, keeping.Abandon(ctx))
+			err = errors.Join(err, backup.Abandon(ctx))
 		}
-		err = errors.Join(err, c.replica.Close())
+		err = errors.Join(err, c.store.Close())
 	}()
 	if err != nil {
 		return reply, err
 	}
-	if why := keeping.Refused(); why != nil && lost.Lost {
+	if why := backup.Refused(); why != nil && lost.Lost {
 		return reply, fault.New(fault.NoSpace, "%w; the journal holds what the images lack: make room, or drop it with --discard", why)
 	}
-	// To keep it took its time: another node may write to the journal by now. What came behind its end stays.
+	// Saving took time, and another node may be writing to the journal by now. Messages after state.Last are not dropped.
 	if err := d.dir.Tenure.Check(ctx); err != nil {
 		return reply, err
 	}
@@ -263,29 +264,29 @@ func (d *dirResources) giveUpJournal(ctx context.Context, discard bool) (reply a
 	if err := d.forgetFront(c); err != nil {
 		return reply, err
 	}
-	mark, _ := c.replica.Committed()
+	mark, _ := c.store.Committed()
 	what := fmt.Sprintf("what was written behind %v was given up; the journal had reached %v", lost.After, lost.Until)
 	if !lost.Lost {
 		what = fmt.Sprintf("the images have all that was written up to %v", mark.Position)
 	}
-	d.dir.Log.Warn("the journal was given up", "position", mark.Position.String(), "lost", lost.Lost, "kept", keeping.Reply().Kept)
+	d.dir.Log.Warn("the journal was given up", "position", mark.Position.String(), "lost", lost.Lost, "kept", backup.Reply().Kept)
 	d.dir.NoteAt("", events.JournalReset, mark, what)
-	return keeping.Reply(), nil
+	return backup.Reply(), nil
 }
 
-// disconnectAll makes the journal wait for no client but the copy here.
+// disconnectAll makes the journal wait for no client but this copy.
 func (d *dirResources) disconnectAll(ctx context.Context) error {
 	_, err := d.clients.Disconnect(ctx, d.deps.Bus, d.dir.ID, "")
 	if coded := (*fault.Error)(nil); errors.As(err, &coded) && coded.Code == fault.NotFound {
-		return nil // there is none
+		return nil // there are no clients
 	}
 	return err
 }
 
-// liveBeforeRestore follows a life that ended with why, because the journal holds a restore to a point that the copy
-// lacks. For a forced promotion nothing from there on has arrived: the journal is given up, and kept where there is
-// room. The next life finds the restore open, and undoes it when it fails.
-func (d *directory) liveBeforeRestore(ctx context.Context, reason events.TagReason, why error) error {
+// openBeforeRestore follows an opening that failed with why, because the journal contains a restore to a point that the
+// copy lacks. A forced promotion treats the entries from there on as never received: it gives the journal up, and saves
+// it if there is space. The next opening finds the restore job open, and undoes it when it fails.
+func (d *directory) openBeforeRestore(ctx context.Context, reason events.TagReason, why error) error {
 	if reason == events.TagPromoted {
 		return fault.New(fault.Busy, "the copy of %s here could not follow a restore (%s): wait until its resync has ended, "+
 			"or promote with --force and lose the restore and all that was written since", d.dir.Name, why.Error())
@@ -293,11 +294,11 @@ func (d *directory) liveBeforeRestore(ctx context.Context, reason events.TagReas
 	if reason != events.TagForced {
 		return why
 	}
-	return d.liveWithoutJournal(ctx, reason)
+	return d.openWithoutJournal(ctx, reason)
 }
 
-// liveWithoutJournal gives the journal up, keeps it where there is room, and opens the directory.
-func (d *directory) liveWithoutJournal(ctx context.Context, reason events.TagReason) error {
+// openWithoutJournal gives the journal up, saves it if there is space, and opens the directory.
+func (d *directory) openWithoutJournal(ctx context.Context, reason events.TagReason) error {
 	_, err := d.giveUpJournal(ctx, false)
 	if fault.CodeOf(err) == fault.NoSpace {
 		_, err = d.giveUpJournal(ctx, true)
@@ -305,27 +306,27 @@ func (d *directory) liveWithoutJournal(ctx context.Context, reason events.TagRea
 	if err != nil {
 		return fmt.Errorf("give up a journal that the copy here cannot follow: %w", err)
 	}
-	return d.live(ctx, reason)
+	return d.openAndServe(ctx, reason)
 }
 
-// rescuing returns the zero value once the directory has been open: the operator has agreed to no later loss.
-func (d *directory) rescuing() rescue {
+// pendingRescue returns the zero value once the directory has been ready: the operator has agreed to no later loss.
+func (d *directory) pendingRescue() rescue {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.opened > 0 {
+	if d.openings > 0 {
 		return rescue{}
 	}
 	return d.rescue
 }
 
-// rescue is what policy asks of the first opening after `cluster rescue`; see [events.AcquireRequested].
+// rescue is what policy requests of the first opening after `cluster rescue`; see [events.AcquireRequested].
 type rescue struct {
-	pending bool // nobody waits for what only the lost nodes had
-	reset   bool // a journal that does not continue the copy is given up
+	pending bool // do not wait for data that only the lost nodes had
+	reset   bool // give up a journal that does not continue the copy
 }
 
-// firstReason says why an acquire claims its tag. After a rescue nobody knows where the history ended, so replicas
-// and clients must treat its end as lost.
+// firstReason returns the reason for the first claim after an acquire. After a rescue the end of the history is
+// unknown, so replicas and clients must treat it as lost.
 func firstReason(r *events.AcquireRequested) events.TagReason {
 	if r.Rescued {
 		return events.TagLost

@@ -40,7 +40,7 @@ func TestGivingUpOutlastsTheWait(t *testing.T) {
 	slow.Store(true)
 	closed := newDirectory(s, asMaster())
 	given := make(chan bool, 1)
-	go func() { given <- closed.rest(t.Context(), wait, applier.ErrLostTail) }()
+	go func() { given <- closed.awaitReopen(t.Context(), wait, applier.ErrLostTail) }()
 	sitetest.Eventually(t, "the reset is taken", func() bool {
 		_, err := call[api.Nothing](t, at, closed, api.JournalReset, api.Nothing{})
 		if err != nil && len(given) == 1 {
@@ -62,7 +62,7 @@ func TestResetOfADamagedJournal(t *testing.T) {
 	written := pattern(1, 4096)
 	write(t, open(t, s, "vms/prod/disk0"), written, 0, true)
 	stop()
-	log, last, site := d.life.Journal, d.life.Tail.LastSequence(), at.Node.Site.Name
+	log, last, site := d.opened.Journal, d.opened.Tail.LastSequence(), at.Node.Site.Name
 	if _, err := log.Append(t.Context(), events.EntriesSubject(site, d.dir.ID), []byte("\x9bnot a message"), last); err != nil {
 		t.Fatal(err)
 	}
@@ -71,7 +71,7 @@ func TestResetOfADamagedJournal(t *testing.T) {
 	s, _ = start(t, at)
 	d = s.start(asMaster())
 	sitetest.Eventually(t, "the error names what helps", func() bool {
-		_, err := d.condition()
+		_, err := d.stateAndError()
 		return err != nil && strings.Contains(err.Error(), "journal reset --keep east vms/prod")
 	})
 	var lost api.JournalLost
@@ -89,7 +89,7 @@ func TestResetOfADamagedJournal(t *testing.T) {
 		reply, err = call[api.JournalResetReply](t, at, d, api.JournalReset, api.JournalResetRequest{})
 		return err == nil
 	})
-	sitetest.Eventually(t, "open again", func() bool { state, _ := d.condition(); return state == Ready })
+	sitetest.Eventually(t, "open again", func() bool { state, _ := d.stateAndError(); return state == Ready })
 	if got := read(t, open(t, s, "vms/prod/disk0"), 0, len(written)); !bytes.Equal(got, written) {
 		t.Error("what the journal held before the damage is not there")
 	}
@@ -116,8 +116,8 @@ func (d *directory) closedAt(t *testing.T) events.Position {
 		if err != nil { // it is tried just now
 			return false
 		}
-		at = c.replica.Applied().Position
-		return c.replica.Close() == nil
+		at = c.store.Applied().Position
+		return c.store.Close() == nil
 	})
 	return at
 }
@@ -139,14 +139,14 @@ func TestResetByAFencedNode(t *testing.T) {
 	t.Parallel()
 	at, _, d, stop := owning(t, 1<<20)
 	stop()
-	held := messagesIn(t, at, d.life.Journal.Name())
+	held := messagesIn(t, at, d.opened.Journal.Name())
 	s, _ := start(t, at)
 	late := newDirectory(s, asMaster())
 	at.Fence(t, d.dir.ID, asMaster().Epoch)
 	if _, err := late.giveUpJournal(t.Context(), true); !errors.Is(err, applier.ErrFenced) {
 		t.Errorf("it is not refused: %v", err)
 	}
-	if left := messagesIn(t, at, d.life.Journal.Name()); len(left) != len(held) {
+	if left := messagesIn(t, at, d.opened.Journal.Name()); len(left) != len(held) {
 		t.Errorf("%d of %d messages are left", len(left), len(held))
 	}
 }

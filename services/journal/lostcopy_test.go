@@ -51,7 +51,7 @@ func TestCopyWithoutMetadataIsKept(t *testing.T) {
 
 	wantNil(t, os.Rename(aside, meta))
 	s, _ = start(t, at)
-	if d = acquire(t, s); len(d.life.Replica.Images()) != 1 {
+	if d = acquire(t, s); len(d.opened.Replica.Images()) != 1 {
 		t.Error("the image is gone")
 	}
 }

@@ -8,22 +8,22 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// markerAge is how long the mark of a flush waits for a message to ride with.
-const markerAge = 50 * time.Millisecond
+// flushMarkerDelay is how long a flush marker waits for another entry to share a message with.
+const flushMarkerDelay = 50 * time.Millisecond
 
-// marker keeps the mark that a client's flush leaves in the journal. It takes part in
-// nothing: the flush itself is done when the log is safe.
-type marker struct {
-	changed bool      // something changed since the last mark
-	wanted  bool      // a mark is to be placed before the next entry
-	since   time.Time // when it was first wanted, or the log last refused what is owed
-	timed   bool      // the writer will look again by itself
-	flushed bool      // a client has flushed in this life
+// flushMarker tracks the entry that records a client's flush in the journal. The entry is only informational: the flush
+// itself completes when the log is safe.
+type flushMarker struct {
+	changed bool      // a change was placed since the last marker
+	wanted  bool      // a marker is due before the next entry
+	since   time.Time // when it became due, or the log last refused the deferred entries
+	timed   bool      // Run has a timer set
+	flushed bool      // a client has flushed since the writer was created
 }
 
-// flushed notes that a client flushed. Flushes without a change between them are one. It returns why nothing
-// is taken any more: another may write by now.
-func (w *writer) flushed() error {
+// RecordFlush records that a client has flushed. Flushes without a change between them share one marker. It returns an
+// error if the writer no longer accepts changes, because another node may be writing by now.
+func (w *Writer) RecordFlush() error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	m := &w.marker
@@ -43,35 +43,35 @@ func (w *writer) flushed() error {
 	return w.failure
 }
 
-// owe has an entry placed before all that are placed from now on, and at once if the log
-// takes it; a full one is asked again, and takes it before anything else.
-func (w *writer) owe(e events.Entry) {
+// LogLater logs an entry without waiting, before all entries that are placed from now on. If the log is full, the entry
+// is retried, still before any other.
+func (w *Writer) LogLater(e events.Entry) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.owed = append(w.owed, e)
+	w.deferred = append(w.deferred, e)
 	w.wake()
 }
 
-// begin makes sure that the next entries have a place in one tag, and places what is owed
-// and the mark of a flush before them. It is called under the lock.
-func (w *writer) begin(entries uint32) error {
-	before := uint32(len(w.owed))
+// prepareTag ensures that the next entries fit into one tag, and places the deferred entries and the flush marker
+// before them. The caller holds w.mu.
+func (w *Writer) prepareTag(entries uint32) error {
+	before := uint32(len(w.deferred))
 	if w.marker.wanted {
 		before++
 	}
 	if uint64(w.next)-1+uint64(entries+before) > uint64(w.maxEntry) {
-		if err := w.roll(events.TagFull, 0, completion{}); err != nil {
+		if err := w.queueClaim(events.TagFull, 0, completion{}); err != nil {
 			return err
 		}
 	}
-	for _, e := range w.owed {
+	for _, e := range w.deferred {
 		w.place(e, 0, completion{done: func(err error) {
 			if errors.Is(err, bus.ErrFull) {
-				w.owe(e)
+				w.LogLater(e)
 			}
 		}})
 	}
-	w.owed = nil
+	w.deferred = nil
 	if w.marker.wanted {
 		w.marker.wanted = false
 		w.place(events.Entry{Event: events.Flushed{}}, 0, completion{})
@@ -79,25 +79,24 @@ func (w *writer) begin(entries uint32) error {
 	return nil
 }
 
-// ripeMarker places the mark of a flush that nothing has followed for markerAge, and what
-// is owed, unless a full log has just refused that. Otherwise it returns how long until
-// then, a negative time when there is none. It is called under the lock.
-func (w *writer) ripeMarker() time.Duration {
-	if !w.marker.wanted && len(w.owed) == 0 || w.paused > 0 || w.failure != nil {
+// placeOverdue places the flush marker and the deferred entries once they have waited for flushMarkerDelay. It returns
+// the time until then, or a negative duration if there is nothing to wait for. The caller holds w.mu.
+func (w *Writer) placeOverdue() time.Duration {
+	if !w.marker.wanted && len(w.deferred) == 0 || w.paused > 0 || w.failure != nil {
 		return -1
 	}
-	if left := markerAge - w.now().Sub(w.marker.since); left > 0 {
+	if left := flushMarkerDelay - w.now().Sub(w.marker.since); left > 0 {
 		return left
 	}
-	if w.begin(0) != nil {
-		w.marker.wanted = false // the next change finds out too
+	if w.prepareTag(0) != nil {
+		w.marker.wanted = false // the next change gets the same error
 	}
 	return -1
 }
 
-// roll queues the claim of the tag that follows this one and above, behind everything that was placed. It
-// is called under the lock.
-func (w *writer) roll(reason events.TagReason, above events.Tag, c completion) error {
+// queueClaim queues the claim of the next tag that is also higher than above, after all placed entries. The caller
+// holds w.mu.
+func (w *Writer) queueClaim(reason events.TagReason, above events.Tag, c completion) error {
 	tag, err := max(w.tag, above).Next(w.tag.Site())
 	if err != nil {
 		return err
@@ -112,15 +111,15 @@ func (w *writer) roll(reason events.TagReason, above events.Tag, c completion) e
 	return nil
 }
 
-// claimNext claims the tag that follows, behind everything that was placed, and returns
-// when it is safe.
-func (w *writer) claimNext(reason events.TagReason, above events.Tag) error {
+// ClaimNext claims the next tag that is also higher than above, after all placed entries. It returns when the claim is
+// safe.
+func (w *Writer) ClaimNext(reason events.TagReason, above events.Tag) error {
 	done := make(chan error, 1)
 	w.mu.Lock()
 	w.awaitRewound()
 	err := w.failure
 	if err == nil {
-		err = w.roll(reason, above, completion{done: func(err error) { done <- err }, safe: true})
+		err = w.queueClaim(reason, above, completion{done: func(err error) { done <- err }, safe: true})
 	}
 	w.mu.Unlock()
 	if err != nil {

@@ -11,21 +11,20 @@ import (
 	"tidemark/internal/proto/api"
 )
 
-// metrics are read from the directories when they are asked for.
+// metrics collects the metrics of the directories at each scrape.
 type metrics struct {
-	directories                           func() []*directory
-	ready, entries, bytes, unsafe, behind *prometheus.Desc
-	clients, refused, recovering          *prometheus.Desc
+	directories                                   func() []*directory
+	ready, entries, bytes, unsafe, uncheckpointed *prometheus.Desc
+	clients, refused, recovering                  *prometheus.Desc
 
 	mu      sync.Mutex
 	written map[events.DirectoryID]written
 }
 
-// written is what was logged of a directory that is held: a history that is given up does not
-// make it less.
+// written counts what was logged in an owned directory. Unlike a mark, it does not decrease when history is given up.
 type written struct{ entries, bytes, seenEntries, seenBytes uint64 }
 
-// next adds what a history that reaches to mark has more than it had.
+// next adds the growth of the history up to mark.
 func (w written) next(mark events.Mark) written {
 	if mark.Entries > w.seenEntries {
 		w.entries += mark.Entries - w.seenEntries
@@ -37,7 +36,7 @@ func (w written) next(mark events.Mark) written {
 	return w
 }
 
-// shownStates are the states that status shows, for metrics.
+// shownStates returns all states that a status can show.
 func shownStates() []string {
 	all := []string{"full", string(fault.NoQuorum)}
 	for _, s := range []State{Closed, Opening, Replaying, Flushing, Ready, Importing, Stopping, Closing, Restarting, Failed, Fenced} {
@@ -46,29 +45,29 @@ func shownStates() []string {
 	return all
 }
 
-func newMetrics(reg prometheus.Registerer, directories func() []*directory, standings func() []api.Standing) *metrics {
+func newMetrics(reg prometheus.Registerer, directories func() []*directory, statuses func() []api.Standing) *metrics {
 	desc := func(name, help string) *prometheus.Desc { return host.Desc(name, help, events.Master) }
 	m := &metrics{
-		directories: directories,
-		ready:       desc("tidemark_directory_ready", "1 while the directory takes requests at its primary."),
-		entries:     desc("tidemark_journal_logged_entries_total", "Entries in the directory's history."),
-		bytes:       desc("tidemark_journal_logged_bytes_total", "Bytes of entries in the directory's history."),
-		unsafe:      desc("tidemark_journal_unsafe_bytes", "Bytes of entries that are logged and not yet synced."),
-		behind:      desc("tidemark_journal_uncheckpointed_bytes", "Bytes of entries that a restart would replay."),
-		clients:     host.Desc("tidemark_clients", "Gateways and programs that the directory knows, by state.", events.Master, "state"),
-		refused:     desc("tidemark_clients_refused_requests", "Requests of the known clients that were refused; refused writes are in conflict images."),
-		recovering:  desc("tidemark_directory_recovering", "1 while requests wait for clients that may have what the journal lacks."),
-		written:     map[events.DirectoryID]written{},
+		directories:    directories,
+		ready:          desc("tidemark_directory_ready", "1 while the directory takes requests at its primary."),
+		entries:        desc("tidemark_journal_logged_entries_total", "Entries in the directory's history."),
+		bytes:          desc("tidemark_journal_logged_bytes_total", "Bytes of entries in the directory's history."),
+		unsafe:         desc("tidemark_journal_unsafe_bytes", "Bytes of entries that are logged and not yet synced."),
+		uncheckpointed: desc("tidemark_journal_uncheckpointed_bytes", "Bytes of entries that a restart would replay."),
+		clients:        host.Desc("tidemark_clients", "Gateways and programs that the directory knows, by state.", events.Master, "state"),
+		refused:        desc("tidemark_clients_refused_requests", "Requests of the known clients that were refused; refused writes are in conflict images."),
+		recovering:     desc("tidemark_directory_recovering", "1 while requests wait for clients that may have what the journal lacks."),
+		written:        map[events.DirectoryID]written{},
 	}
 	if reg != nil {
-		reg.MustRegister(m, host.NewMetrics(events.Master, shownStates(), standings))
+		reg.MustRegister(m, host.NewMetrics(events.Master, shownStates(), statuses))
 	}
 	return m
 }
 
 // Describe implements [prometheus.Collector].
 func (m *metrics) Describe(ch chan<- *prometheus.Desc) {
-	for _, d := range []*prometheus.Desc{m.ready, m.entries, m.bytes, m.unsafe, m.behind, m.clients, m.refused, m.recovering} {
+	for _, d := range []*prometheus.Desc{m.ready, m.entries, m.bytes, m.unsafe, m.uncheckpointed, m.clients, m.refused, m.recovering} {
 		ch <- d
 	}
 }
@@ -88,25 +87,25 @@ func (m *metrics) Collect(ch chan<- prometheus.Metric) {
 		}
 		ch <- prometheus.MustNewConstMetric(m.ready, prometheus.GaugeValue, 1, host.Labels(d.dir.Name)...)
 		held[d.dir.ID] = m.collect(ch, d, l, before)
-		m.collectClients(ch, d.dir.Name, l.reception)
+		m.collectClients(ch, d.dir.Name, l.clientServer)
 	}
-	m.written = held // no more is kept of one that is held no more
+	m.written = held // drop the counters of released directories
 }
 
-func (m *metrics) collect(ch chan<- prometheus.Metric, d *directory, l *life, before written) written {
+func (m *metrics) collect(ch chan<- prometheus.Metric, d *directory, l *openDirectory, before written) written {
 	marks, labels := l.Tail.Marks(), host.Labels(d.dir.Name)
 	sum := before.next(marks.Logged)
 	ch <- prometheus.MustNewConstMetric(m.entries, prometheus.CounterValue, float64(sum.entries), labels...)
 	ch <- prometheus.MustNewConstMetric(m.bytes, prometheus.CounterValue, float64(sum.bytes), labels...)
 	ch <- prometheus.MustNewConstMetric(m.unsafe, prometheus.GaugeValue, float64(marks.Logged.Bytes-min(marks.Safe.Bytes, marks.Logged.Bytes)), labels...)
-	ch <- prometheus.MustNewConstMetric(m.behind, prometheus.GaugeValue, float64(marks.Logged.Bytes-min(marks.Committed.Bytes, marks.Logged.Bytes)), labels...)
+	ch <- prometheus.MustNewConstMetric(m.uncheckpointed, prometheus.GaugeValue, float64(marks.Logged.Bytes-min(marks.Committed.Bytes, marks.Logged.Bytes)), labels...)
 	return sum
 }
 
-func (m *metrics) collectClients(ch chan<- prometheus.Metric, name events.DirectoryName, r *reception) {
+func (m *metrics) collectClients(ch chan<- prometheus.Metric, name events.DirectoryName, r *Server) {
 	states := map[string]float64{api.ClientConnected: 0, api.ClientRecovering: 0, api.ClientDelayed: 0, api.ClientEvicted: 0, api.ClientStale: 0}
 	var refused, recovering float64
-	for _, c := range r.list() {
+	for _, c := range r.List() {
 		states[c.State]++
 		refused += float64(c.Refused)
 	}

@@ -6,27 +6,27 @@ import (
 	"tidemark/events"
 )
 
-// announceClosing notes that the directory will be closed for its clients, once in each
-// life. The channel is closed when that is stored, nil if there is nothing to say.
+// announceClosing publishes, once for each opening, that the directory is about to close. The channel is closed when
+// the event is stored. It is nil if the directory is not serving.
 func (d *directory) announceClosing() (stored <-chan struct{}) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if !d.state.serves() || d.life == nil {
+	if !d.state.serves() || d.opened == nil {
 		return nil
 	}
-	if d.closing.life != d.life {
-		d.closing = closing{d.life, d.dir.NoteAt("", events.Closing, d.life.Tail.Marks().Committed, "")}
+	if d.closing.opened != d.opened {
+		d.closing = closingEvent{d.opened, d.dir.NoteAt("", events.Closing, d.opened.Tail.Marks().Committed, "")}
 	}
 	return d.closing.stored
 }
 
-// closing is a life whose end listeners were told of.
-type closing struct {
-	life   *life
-	stored <-chan struct{} // closed when the note is stored, or was given up
+// closingEvent is the Closing event that was published for an opening.
+type closingEvent struct {
+	opened *openDirectory
+	stored <-chan struct{} // closed when the event is stored or dropped
 }
 
-// awaitAnnounced waits a moment until listeners can know that the directory will be closed.
+// awaitAnnounced waits briefly until the Closing event is stored.
 func (d *directory) awaitAnnounced() {
 	stored := d.announceClosing()
 	if stored == nil {
@@ -40,19 +40,19 @@ func (d *directory) awaitAnnounced() {
 	}
 }
 
-// announceClosed notes that the directory is closed, if it was open.
+// announceClosed publishes that the directory is closed, if it was open.
 func (d *directory) announceClosed() {
 	if mark := d.committed(); mark != (events.Mark{}) {
 		d.dir.NoteAt("", events.Closed, mark, "")
 	}
 }
 
-// committed is how far the copy has come for good; zero before it was opened.
+// committed returns the copy's commit mark; zero before the first opening.
 func (d *directory) committed() events.Mark {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.life == nil {
+	if d.opened == nil {
 		return events.Mark{}
 	}
-	return d.life.Tail.Marks().Committed
+	return d.opened.Tail.Marks().Committed
 }

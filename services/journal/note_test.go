@@ -24,7 +24,7 @@ func TestClosingIsTold(t *testing.T) {
 			var turns []events.Lifecycle
 			for _, n := range notes(t, at) {
 				turns = append(turns, n.What)
-				if n.What != events.Opened && n.Mark != d.life.Tail.Marks().Committed && n.What != events.Closing {
+				if n.What != events.Opened && n.Mark != d.opened.Tail.Marks().Committed && n.What != events.Closing {
 					t.Errorf("%s at %+v", n.What, n.Mark)
 				}
 			}

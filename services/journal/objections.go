@@ -17,12 +17,12 @@ import (
 	"tidemark/internal/store"
 )
 
-// objections are what only the owner can object to an operation: [store.Store.Check] knows the rest.
-type objections struct {
-	replica  *store.Store
+// Checks has the preconditions of operations that only the owner can check. [store.Store.Check] checks the rest.
+type Checks struct {
+	store    *store.Store
 	copy     *host.Copy
 	local    LocalImages
-	sessions *sessions
+	sessions *Sessions
 	jobs     host.Jobs
 }
 
@@ -39,18 +39,18 @@ type LocalImages interface {
 }
 
 // NewChecks returns the checks for the copy c.
-func NewChecks(c *host.Copy, local LocalImages, sessions *sessions) *objections {
-	return &objections{replica: c.Replica, copy: c, local: local, sessions: sessions, jobs: host.Jobs{Catalog: c.Catalog()}}
+func NewChecks(c *host.Copy, local LocalImages, sessions *Sessions) *Checks {
+	return &Checks{store: c.Replica, copy: c, local: local, sessions: sessions, jobs: host.Jobs{Catalog: c.Catalog()}}
 }
 
-// allowed returns the first objection to an intent, nil if there is none.
-func (o *objections) allowed(intent events.Event) error {
-	return cmp.Or(o.unengaged(intent), o.whole(intent), o.local.Allow(intent), o.unused(intent), o.sharable(intent))
+// Allow returns the error of the first check that an intent fails, or nil.
+func (c *Checks) Allow(intent events.Event) error {
+	return cmp.Or(c.noJobConflict(intent), c.Intact(intent), c.local.Allow(intent), c.NotInUse(intent), c.sharable(intent))
 }
 
-// unengaged refuses an operation that would change what a job has planned with. A flatten job plans nothing, and
-// one that is decided only merges, unless it restores.
-func (o *objections) unengaged(intent events.Event) error {
+// noJobConflict refuses an operation that would invalidate a job's plan. A flatten job has no plan, and a job whose
+// ending is decided only merges layers, unless it is a restore.
+func (c *Checks) noJobConflict(intent events.Event) error {
 	what := "this operation"
 	switch intent.(type) {
 	case events.MetadataSet, events.MetadataRemoved:
@@ -62,19 +62,19 @@ func (o *objections) unengaged(intent events.Event) error {
 	case events.ImageRemoved:
 		what = "remove"
 	}
-	job, ok := o.replica.Jobs().Find(func(j store.Job) bool {
+	job, ok := c.store.Jobs().Find(func(j store.Job) bool {
 		plans := j.Open() && j.Ending == "" && j.Intent.Type != events.JobFlatten
 		return j.Restores() || plans && what != "" && slices.ContainsFunc(store.ImagesOf(intent), j.About)
 	})
 	if ok {
-		return o.jobs.Describe(job).Refuse(cmp.Or(what, "metadata"))
+		return c.jobs.Describe(job).Refuse(cmp.Or(what, "metadata"))
 	}
 	return nil
 }
 
-// whole refuses an operation that needs content which this copy does not have: other copies may,
-// and would become something else by it.
-func (o *objections) whole(intent events.Event) error {
+// Intact refuses an operation that needs content which this copy lacks. Other copies may have the content, and would
+// get a different result.
+func (c *Checks) Intact(intent events.Event) error {
 	var images []events.ImageID
 	switch e := intent.(type) {
 	case events.ImageResized:
@@ -86,10 +86,10 @@ func (o *objections) whole(intent events.Event) error {
 	case events.SnapshotsCreated:
 		images = e.Images
 	case events.ImageCloned:
-		return o.clonable(e)
+		return c.clonable(e)
 	}
 	for _, id := range images {
-		if image, ok := o.replica.Image(id); ok && image.Aside() != nil {
+		if image, ok := c.store.Image(id); ok && image.Aside() != nil {
 			return fault.New(fault.ReadOnly, "image %q: %w: %s", image.Name(), store.ErrAside, image.Aside().Cause)
 		}
 	}
@@ -97,10 +97,10 @@ func (o *objections) whole(intent events.Event) error {
 }
 
 // clonable refuses a clone of a snapshot that has no content here.
-func (o *objections) clonable(e events.ImageCloned) error {
-	parent, ok := o.replica.Image(e.Parent)
+func (c *Checks) clonable(e events.ImageCloned) error {
+	parent, ok := c.store.Image(e.Parent)
 	if !ok {
-		return nil // the replica says so
+		return nil // the store's own check reports it
 	}
 	for _, info := range parent.Snapshots() {
 		if snapshot, ok := parent.Snapshot(info.Name); ok && info.ID == e.Snapshot {
@@ -110,61 +110,61 @@ func (o *objections) clonable(e events.ImageCloned) error {
 	return nil
 }
 
-// unused refuses an operation that would pull something from under the clients that have
-// it open: an image or a snapshot that is removed, or the content of an image that is
-// open for writing.
-func (o *objections) unused(intent events.Event) error {
-	uses := func(k sessionKey) bool {
+// NotInUse refuses an operation that would pull data from under a client: the removal of an open image or snapshot, the
+// rollback of an image that is open for writing, or the shrinking of an image that a gateway has open.
+func (c *Checks) NotInUse(intent events.Event) error {
+	uses := func(k SessionKey) bool {
 		switch e := intent.(type) {
 		case events.ImageRemoved:
-			return k.image == e.Image && k.snapshot == 0
+			return k.Image == e.Image && k.Snapshot == 0
 		case events.SnapshotRemoved:
-			return k.snapshot == e.Snapshot // a pivot may have given it to another image
+			return k.Snapshot == e.Snapshot // a pivot may have moved it to another image
 		case events.SnapshotRolledBack:
-			return k.writes(e.Image)
+			return k.Writes(e.Image)
 		}
 		return false
 	}
-	if e, ok := intent.(events.ImageResized); ok { // the node's own sessions are told by an error
-		image, there := o.replica.Image(e.Image)
-		return o.unheld(func(k sessionKey) bool {
-			return there && e.Size < image.Size() && k.image == e.Image && k.snapshot == 0
+	if e, ok := intent.(events.ImageResized); ok { // the node's own sessions get an error beyond the new end
+		image, there := c.store.Image(e.Image)
+		return c.NotHeld(func(k SessionKey) bool {
+			return there && e.Size < image.Size() && k.Image == e.Image && k.Snapshot == 0
 		})
 	}
-	if err := o.unheld(uses); err != nil {
+	if err := c.NotHeld(uses); err != nil {
 		return err
 	}
-	if n := o.sessions.count(uses); n > 0 {
+	if n := c.sessions.Count(uses); n > 0 {
 		return fault.New(fault.Busy, "it is open in %d NBD sessions", n)
 	}
 	return nil
 }
 
-// unheld refuses what a gateway or a program has open, also one that is away.
-func (o *objections) unheld(uses func(sessionKey) bool) error {
-	holders := store.Table(o.replica).Holders(func(h clienttable.Hold) bool {
-		return uses(sessionKey{image: h.Image, snapshot: h.Snapshot, readOnly: h.Mode == events.Reading})
+// NotHeld returns an error if a gateway or a program has a hold that matches uses, even if that client is away.
+func (c *Checks) NotHeld(uses func(SessionKey) bool) error {
+	holders := store.Table(c.store).Holders(func(h clienttable.Hold) bool {
+		return uses(SessionKey{Image: h.Image, Snapshot: h.Snapshot, ReadOnly: h.Mode == events.Reading})
 	})
 	if len(holders) > 0 {
-		return errHeld(o.copy, holders[0], "has %s open")
+		return ErrHeld(c.copy, holders[0], "has %s open")
 	}
 	return nil
 }
 
-// sharable refuses the feature shared while a known copy would stop at it, and its end while clients count on it.
-func (o *objections) sharable(intent events.Event) error {
+// sharable refuses to enable the feature shared while a known copy is too old for it, and to disable it while clients
+// rely on it.
+func (c *Checks) sharable(intent events.Event) error {
 	e, ok := intent.(events.FeatureChanged)
 	if !ok || e.Feature != events.FeatureShared {
 		return nil
 	}
-	if image, there := o.replica.Image(e.Image); there && image.Shared() && !e.Enabled {
-		return o.unheld(func(k sessionKey) bool { return k.writes(e.Image) })
+	if image, there := c.store.Image(e.Image); there && image.Shared() && !e.Enabled {
+		return c.NotHeld(func(k SessionKey) bool { return k.Writes(e.Image) })
 	}
-	return o.copy.Dir.Understood(events.RevisionShared, "the feature "+events.FeatureShared)
+	return c.copy.Dir.Understood(events.RevisionShared, "the feature "+events.FeatureShared)
 }
 
-// findSubject returns the image of a subject, and the subject's name.
-func findSubject(l *host.Copy, s clienttable.Subject) (*store.Image, events.ImageName, error) {
+// FindSubject returns the image of a subject, and the subject's name.
+func FindSubject(l *host.Copy, s clienttable.Subject) (*store.Image, events.ImageName, error) {
 	image, ok := l.Replica.Image(s.Image)
 	if !ok {
 		return nil, events.ImageName{}, fault.New(fault.NotFound, "the image was removed")
@@ -182,21 +182,22 @@ func findSubject(l *host.Copy, s clienttable.Subject) (*store.Image, events.Imag
 	return image, name, nil
 }
 
-func nameOf(c *host.Copy, s clienttable.Subject) string {
-	_, name, _ := findSubject(c, s) // the table holds nothing on images that are gone
+func SubjectName(c *host.Copy, s clienttable.Subject) string {
+	_, name, _ := FindSubject(c, s) // the table has no holds on removed images
 	if name.Snapshot != "" {
 		return name.Image + "@" + name.Snapshot
 	}
 	return name.Image
 }
 
-// errHeld refuses something because of a client; what says what that does to an image.
-func errHeld(c *host.Copy, h clienttable.Holder, what string) error {
+// ErrHeld returns the error for a request that a client's hold blocks. what describes the hold, with a %s for the
+// image.
+func ErrHeld(c *host.Copy, h clienttable.Holder, what string) error {
 	return fault.New(fault.Busy, "client %v (%s) %s: have it close the image, or end its right with `%s`", h.Client, h.Name,
-		fmt.Sprintf(what, nameOf(c, h.Subject)), hints.Command("client", "evict", c.Dir.Name.String(), h.Client.String()))
+		fmt.Sprintf(what, SubjectName(c, h.Subject)), hints.Command("client", "evict", c.Dir.Name.String(), h.Client.String()))
 }
 
-// refuse says which directory an error is about and keeps its code.
+// InDirectory prefixes an error with the name of its directory, and preserves its code. It returns nil for nil.
 func InDirectory(name events.DirectoryName, err error) error {
 	var coded *fault.Error
 	switch {

@@ -16,76 +16,71 @@ import (
 	"tidemark/services/journal/internal/notify"
 )
 
-// operationsWaiting bounds the operations of a directory that wait for their turn or are
-// at their own work.
-const operationsWaiting = 64
+// QueueMax bounds the operations of a directory that wait for the lock, hold it, or do their own work.
+const QueueMax = 64
 
-var errCrowded = fault.New(fault.Busy, "%d operations on the directory wait already", operationsWaiting)
+var ErrQueueFull = fault.New(fault.Busy, "%d operations on the directory wait already", QueueMax)
 
-// commitAge is how long after an operation its checkpoint comes: those that follow it
-// closely share it, and do not find the disk busy with it.
-const commitAge = 500 * time.Millisecond
+// checkpointDelay is the time from an operation to its checkpoint. Operations that follow closely share the checkpoint,
+// and do not compete with it for the disk.
+const checkpointDelay = 500 * time.Millisecond
 
-// isolation says how far an operation keeps changes from the directory.
-type isolation uint8
+// Isolation is how far an operation excludes changes of data.
+type Isolation uint8
 
 const (
-	// sharing lets changes go on: what the operation makes true does not touch them.
-	sharing isolation = iota + 1
-	// ordering lets no entry come between its start and its finish: both are placed at
-	// once, as there is nothing to do between them.
-	ordering
-	// excluding also has everything before it applied, and lets no change in until it is
-	// applied itself: it changes the versions of data.
-	excluding
+	// Shared lets changes continue, because the operation does not affect them.
+	Shared Isolation = iota + 1
+	// Ordered allows no entry between the start and the finish. Both are placed at once, since there is no work between
+	// them.
+	Ordered
+	// Exclusive waits until all earlier changes are applied, and blocks new ones until the operation is applied, because
+	// it changes the versions of data.
+	Exclusive
 )
 
-// operation is something to be made true of images or snapshots.
-type operation struct {
-	isolation isolation
-	// held says that the caller has paused the writer and will resume it.
-	held bool
-	// destroys says that what the operation takes away is needed to replay what came
-	// before it: that is committed first.
-	destroys bool
-	// frees says that the operation makes room: it is carried out while there is none for
-	// others.
-	frees bool
-	// ofJob says that a job takes this step, which has looked for objections by itself.
-	ofJob bool
-	// recovers says that it is part of a recovery, and does not wait for the end of that.
-	recovers bool
-	// callsIn says of which images the journal must have all writes that clients have answered; nil: of none.
-	callsIn func(events.ImageID) bool
-	// client is the numbered request that asks for it, or nil.
-	client *events.Entry
-	// intend decides what is to become true. It is called when the operation's turn has
-	// come, so it sees what all operations before it did.
-	intend func() (events.Event, error)
-	// work is the operation's own work between its start and its finish; nil: none. Only
-	// one that is sharing has any: others have their turn meanwhile.
-	work func(ctx context.Context) error
-	// ended is called at the end of its turn, if it had one; nil: nothing is.
-	ended func()
+// Operation describes one change of images, snapshots, jobs or history.
+type Operation struct {
+	Isolation Isolation
+	// paused is set if the caller has paused the writer and will resume it.
+	paused bool
+	// Destroys is set if the operation removes data that a replay of earlier entries needs. A checkpoint precedes it.
+	Destroys bool
+	// Frees is set if the operation frees space. It may then use the space reserve.
+	Frees bool
+	// OfJob is set for the step of a job, which does its own checks. Hooks.Allow is skipped.
+	OfJob bool
+	// Recovers is set if the operation is part of a client recovery, and so must not wait for the end of it.
+	Recovers bool
+	// Recalls selects the images whose clients must first deliver their cached writes; nil for none.
+	Recalls func(events.ImageID) bool
+	// Client is the numbered request that caused the operation, or nil.
+	Client *events.Entry
+	// Intend returns the event to log. It is called under the lock, so it sees the effects of all earlier operations.
+	Intend func() (events.Event, error)
+	// Work, if not nil, runs between the start and the finish, without the lock. Only a Shared operation has any.
+	Work func(ctx context.Context) error
+	// OnEnd, if not nil, is called just before the operation releases the lock.
+	OnEnd func()
 }
 
-// outcome is an operation that was done.
-type outcome struct {
+// Outcome is the result of a successful operation.
+type Outcome struct {
 	intent   events.Event
-	position events.Position // of the finish: the version that it gives
-	at       events.Instant  // of its message
+	Position events.Position // of the finish, which is the new version
+	At       events.Instant  // time of its message
 }
 
-// operations carries operations out, one at a time but for their own work.
-type operations struct {
-	writer *writer
-	copy   *host.Copy
-	ctx    context.Context //nolint:containedctx // of the open directory: an operation outlasts its request
-	hooks  Hooks
-	turn   chan struct{} // holds a token while an operation has its turn
-	line   chan struct{} // holds a token for each that waits, has its turn or works
-	due    chan struct{} // signalled when a checkpoint should follow
-	last   atomic.Uint64 // the position of the last finish
+// Runner executes the operations of one journal. The operation lock serializes them, except for their Work.
+type Runner struct {
+	writer        *Writer
+	copy          *host.Copy
+	ctx           context.Context //nolint:containedctx // of the open directory: an operation outlasts its request
+	hooks         Hooks
+	lock          chan struct{} // the operation lock; contains a token while it is held
+	queue         chan struct{} // contains a token for each operation that waits, has the lock or works
+	checkpointDue chan struct{} // signaled after each finish
+	lastFinish    atomic.Uint64 // its position
 
 	running sync.WaitGroup
 }
@@ -95,52 +90,51 @@ type Hooks struct {
 	// Allow returns an error if the owner objects to an intent; see [Checks].
 	Allow func(intent events.Event) error
 	// Before is called before an operation waits for the lock, and the function that it returns after the operation.
-	Before func(context.Context, operation) (after func(), err error)
+	Before func(context.Context, Operation) (after func(), err error)
 	// After is called each time before the lock is released, and so before the caller gets its reply.
 	After func(context.Context)
 }
 
-// newOperations returns a runner that logs through w, the writer of c. Operations run under ctx.
-func newOperations(ctx context.Context, c *host.Copy, w *writer, hooks Hooks) *operations {
-	return &operations{
+// NewRunner returns a runner that logs through w, the writer of c. Operations run under ctx.
+func NewRunner(ctx context.Context, c *host.Copy, w *Writer, hooks Hooks) *Runner {
+	return &Runner{
 		writer: w, copy: c, ctx: ctx, hooks: hooks,
-		turn: make(chan struct{}, 1), line: make(chan struct{}, operationsWaiting), due: make(chan struct{}, 1),
+		lock: make(chan struct{}, 1), queue: make(chan struct{}, QueueMax), checkpointDue: make(chan struct{}, 1),
 	}
 }
 
 // Context returns the context that operations run under. It ends when the directory stops serving.
-func (o *operations) Context() context.Context { return o.ctx }
+func (o *Runner) Context() context.Context { return o.ctx }
 
 // Queued returns the number of operations that wait for the lock, hold it, or do their own work.
-func (o *operations) Queued() int { return len(o.line) }
+func (o *Runner) Queued() int { return len(o.queue) }
 
 // SetAllow replaces Hooks.Allow, which lets tests intercept intents. No operation may be running.
-func (o *operations) SetAllow(allow func(intent events.Event) error) { o.hooks.Allow = allow }
+func (o *Runner) SetAllow(allow func(intent events.Event) error) { o.hooks.Allow = allow }
 
-// run carries an operation out when its turn has come, and returns when it is safe, and
-// applied unless it is only ordering. When ctx ends first the operation goes on, if it
-// has begun. Errors that say why it cannot be are those of [store.Store.Check].
-func (o *operations) run(ctx context.Context, op operation) (outcome, error) {
+// Run executes an operation under the lock. It returns when the operation is safe and, unless it is Ordered, applied.
+// If ctx ends first, an operation that has begun continues. An invalid intent gets the error of [store.Store.Check].
+func (o *Runner) Run(ctx context.Context, op Operation) (Outcome, error) {
 	use := diskspace.Data
-	if op.frees {
+	if op.Frees {
 		use = diskspace.Release
 	}
-	if err := o.writer.awaitRoom(ctx, use); err != nil { // before its turn: others may make room
-		return outcome{}, err
+	if err := o.writer.AwaitSpace(ctx, use); err != nil { // before taking the lock, which others need to free space
+		return Outcome{}, err
 	}
-	ctx, stop := o.writer.whileHeard(ctx)
+	ctx, stop := o.writer.UntilLogTimeout(ctx)
 	defer stop()
 	if o.hooks.Before != nil {
 		after, err := o.hooks.Before(ctx, op)
 		if err != nil {
-			return outcome{}, err
+			return Outcome{}, err
 		}
 		defer after()
 	}
-	var out outcome
-	err := o.alone(ctx, func(context.Context) (err error) {
-		if out, err = o.execute(op); op.ended != nil {
-			op.ended()
+	var out Outcome
+	err := o.WithLock(ctx, func(context.Context) (err error) {
+		if out, err = o.Execute(op); op.OnEnd != nil {
+			op.OnEnd()
 		}
 		return err
 	})
@@ -148,28 +142,26 @@ func (o *operations) run(ctx context.Context, op operation) (outcome, error) {
 		err = cause
 	}
 	if err != nil {
-		return outcome{}, err
+		return Outcome{}, err
 	}
 	return out, nil
 }
 
-// onImage carries out an operation on an image. intend is called with the image when the
-// operation's turn has come.
-func (o *operations) onImage(ctx context.Context, op operation, name string, intend func(*store.Image) (events.Event, error)) (outcome, error) {
-	op.intend = func() (events.Event, error) {
-		image, err := imageOf(o.copy.Replica, name)
+// OnImage runs an operation on the named image. intend is called with the image under the lock.
+func (o *Runner) OnImage(ctx context.Context, op Operation, name string, intend func(*store.Image) (events.Event, error)) (Outcome, error) {
+	op.Intend = func() (events.Event, error) {
+		image, err := FindImage(o.copy.Replica, name)
 		if err != nil {
 			return nil, err
 		}
 		return intend(image)
 	}
-	return o.run(ctx, op)
+	return o.Run(ctx, op)
 }
 
-// alone calls f, with the life's context, while no other has the turn. When ctx ends
-// before f does, f goes on.
-func (o *operations) alone(ctx context.Context, f func(context.Context) error) error {
-	leave, err := o.enter(ctx)
+// WithLock calls f under the operation lock, with the runner's context. If ctx ends first, f continues.
+func (o *Runner) WithLock(ctx context.Context, f func(context.Context) error) error {
+	leave, err := o.acquireLock(ctx)
 	if err != nil {
 		return err
 	}
@@ -179,7 +171,7 @@ func (o *operations) alone(ctx context.Context, f func(context.Context) error) e
 		if o.hooks.After != nil {
 			o.hooks.After(o.ctx)
 		}
-		leave() // before the answer, so that the caller's next operation finds its place free
+		leave() // before the reply, so that the caller's next operation finds a free slot
 		done <- err
 	})
 	select {
@@ -188,174 +180,170 @@ func (o *operations) alone(ctx context.Context, f func(context.Context) error) e
 	case <-ctx.Done():
 	}
 	if o.ctx.Err() != nil {
-		return errClosed
+		return ErrClosed
 	}
 	return fault.New(fault.Timeout, "it goes on, though nobody waits for it: %w", ctx.Err())
 }
 
-// enter waits for a turn; leave gives it up.
-func (o *operations) enter(ctx context.Context) (leave func(), err error) {
+// acquireLock waits for the operation lock. leave releases it.
+func (o *Runner) acquireLock(ctx context.Context) (leave func(), err error) {
 	select {
-	case o.line <- struct{}{}:
+	case o.queue <- struct{}{}:
 	default:
-		return nil, errCrowded
+		return nil, ErrQueueFull
 	}
 	select {
-	case o.turn <- struct{}{}:
-		return func() { <-o.turn; <-o.line }, nil
+	case o.lock <- struct{}{}:
+		return func() { <-o.lock; <-o.queue }, nil
 	case <-ctx.Done():
-		<-o.line
+		<-o.queue
 		return nil, fault.New(fault.Timeout, "another operation on the directory is under way: %w", ctx.Err())
 	case <-o.ctx.Done():
-		<-o.line
-		return nil, errClosed
+		<-o.queue
+		return nil, ErrClosed
 	}
 }
 
-// aside calls work, with the life's context, while others have the turn of the operation
-// that calls it, and returns when it has the turn again and sees what they have done.
-func (o *operations) aside(work func(context.Context) error) error {
-	<-o.turn
+// WithoutLock releases the caller's operation lock while work runs with the runner's context. It returns with the lock
+// held again and, unless there is an error, with the intervening operations applied.
+func (o *Runner) WithoutLock(work func(context.Context) error) error {
+	<-o.lock
 	err := work(o.ctx)
-	o.turn <- struct{}{} // whoever has it gives it up when the life ends, too
+	o.lock <- struct{}{} // cannot block forever: every owner of the lock releases it when the context ends
 	if err != nil {
 		return err
 	}
-	return o.settled(o.ctx)
+	return o.Settled(o.ctx)
 }
 
-// wait returns when no operation runs any more.
-func (o *operations) wait() { o.running.Wait() }
+// Wait returns when no operation is running.
+func (o *Runner) Wait() { o.running.Wait() }
 
-// settled returns when the replica shows what every operation that was answered has made
-// true.
-func (o *operations) settled(ctx context.Context) error {
-	return o.copy.Tail.AwaitApplied(ctx, events.Position(o.last.Load()))
+// Settled returns when the store shows the effect of every acknowledged operation.
+func (o *Runner) Settled(ctx context.Context) error {
+	return o.copy.Tail.AwaitApplied(ctx, events.Position(o.lastFinish.Load()))
 }
 
-// execute carries out an operation whose turn has come.
-func (o *operations) execute(op operation) (outcome, error) {
+// Execute executes an operation. The caller holds the lock, or is the runner's only user.
+func (o *Runner) Execute(op Operation) (Outcome, error) {
 	w := o.writer
-	if err := o.settled(o.ctx); err != nil {
-		return outcome{}, err
+	if err := o.Settled(o.ctx); err != nil {
+		return Outcome{}, err
 	}
-	if op.destroys { // outside of the pause: it takes as long as there is data to sync
+	if op.Destroys { // before the pause, because the sync can take long
 		if _, err := o.copy.Tail.Commit(o.ctx); err != nil {
-			return outcome{}, err
+			return Outcome{}, err
 		}
 	}
-	if op.isolation == excluding && !op.held {
-		if err := w.pause(); err != nil {
-			return outcome{}, err
+	if op.Isolation == Exclusive && !op.paused {
+		if err := w.Pause(); err != nil {
+			return Outcome{}, err
 		}
-		defer w.resume()
+		defer w.Resume()
 	}
-	if op.isolation == excluding {
+	if op.Isolation == Exclusive {
 		if err := o.copy.Tail.Drain(o.ctx); err != nil {
-			return outcome{}, err
+			return Outcome{}, err
 		}
 	}
-	intent, err := op.intend()
+	intent, err := op.Intend()
 	if err != nil {
-		return outcome{}, err
+		return Outcome{}, err
 	}
-	if !op.ofJob && o.hooks.Allow != nil {
+	if !op.OfJob && o.hooks.Allow != nil {
 		if err := o.hooks.Allow(intent); err != nil {
-			return outcome{}, err
+			return Outcome{}, err
 		}
 	}
 	before, err := o.copy.Replica.Check(intent)
 	if err != nil {
-		return outcome{}, err
+		return Outcome{}, err
 	}
 	start := events.Entry{Event: events.OperationStarted{Intent: intent}}
-	if e := op.client; e != nil {
+	if e := op.Client; e != nil {
 		if start.Request, start.Notice, start.Version = e.Request, e.Notice, e.Version; e.Version != 0 && !slices.Equal(before, e.Before) {
-			return outcome{}, fault.New(fault.VersionMismatch, "it finds the versions %v where %v were expected", before, e.Before)
+			return Outcome{}, fault.New(fault.VersionMismatch, "it finds the versions %v where %v were expected", before, e.Before)
 		}
 	}
-	if op.isolation == ordering {
-		return o.atOnce(start, intent, before)
+	if op.Isolation == Ordered {
+		return o.executeAtOnce(start, intent, before)
 	}
-	return o.inSteps(start, intent, op.work)
+	return o.executeInSteps(start, intent, op.Work)
 }
 
-// inSteps makes an operation true that may have work of its own between its start and its
-// finish.
-func (o *operations) inSteps(start events.Entry, intent events.Event, work func(context.Context) error) (out outcome, err error) {
-	begun, err := o.writer.logSafe(start)
+// executeInSteps logs the start, runs the operation's work if it has any, and logs the finish.
+func (o *Runner) executeInSteps(start events.Entry, intent events.Event, work func(context.Context) error) (out Outcome, err error) {
+	started, err := o.writer.LogSafe(start)
 	if err != nil {
-		return outcome{}, err
+		return Outcome{}, err
 	}
 	if work != nil {
-		err = o.aside(work)
+		err = o.WithoutLock(work)
 	}
 	if err == nil {
-		out, err = o.finish(begun.position, intent, start.Version)
+		out, err = o.finish(started.Position, intent, start.Version)
 	}
 	if err == nil {
-		err = o.applied(out.position)
+		err = o.AwaitApplied(out.Position)
 	}
-	o.concede(begun.position, err)
+	o.logFailureLater(started.Position, err)
 	return out, err
 }
 
-// atOnce makes an operation true that has no work of its own. Its start need not be safe
-// before its finish has its place: the finish, which alone changes the replica, cannot be
-// safe before it. So writers are not stopped.
-func (o *operations) atOnce(start events.Entry, intent events.Event, before []events.Position) (outcome, error) {
-	begun, finish, err := o.writer.logPair(start, func(started events.Position) events.Entry {
+// executeAtOnce logs the start and the finish together, without pausing the writer. The start need not be safe first:
+// only the finish changes the store, and it cannot become safe before the start.
+func (o *Runner) executeAtOnce(start events.Entry, intent events.Event, before []events.Position) (Outcome, error) {
+	started, finish, err := o.writer.LogPair(start, func(started events.Position) events.Entry {
 		return events.Entry{Version: start.Version, Before: before, Event: events.OperationFinished{Started: started}}
 	})
 	if err != nil {
-		o.concede(begun.position, err)
-		return outcome{}, err
+		o.logFailureLater(started.Position, err)
+		return Outcome{}, err
 	}
-	o.done(finish)
-	return outcome{intent, finish.position, finish.at}, nil
+	o.recordFinish(finish)
+	return Outcome{intent, finish.Position, finish.At}, nil
 }
 
-// done notes where the last finish stands.
-func (o *operations) done(finish loggedEntry) {
-	o.last.Store(uint64(finish.position))
-	notify.Send(o.due)
+func (o *Runner) recordFinish(finish LoggedEntry) {
+	o.lastFinish.Store(uint64(finish.Position))
+	notify.Send(o.checkpointDue)
 }
 
-// finish makes an operation true. version is that of [events.Entry].
-func (o *operations) finish(started events.Position, intent events.Event, version events.Position) (outcome, error) {
+// finish logs the finish of an operation, which makes it take effect. version is that of [events.Entry].
+func (o *Runner) finish(started events.Position, intent events.Event, version events.Position) (Outcome, error) {
 	before, err := o.copy.Replica.Check(intent)
 	if err != nil {
-		return outcome{}, err
+		return Outcome{}, err
 	}
-	finish, err := o.writer.logSafe(events.Entry{Version: version, Before: before, Event: events.OperationFinished{Started: started}})
+	finish, err := o.writer.LogSafe(events.Entry{Version: version, Before: before, Event: events.OperationFinished{Started: started}})
 	if err != nil {
-		return outcome{}, err
+		return Outcome{}, err
 	}
-	o.done(finish)
-	return outcome{intent, finish.position, finish.at}, nil
+	o.recordFinish(finish)
+	return Outcome{intent, finish.Position, finish.At}, nil
 }
 
-// applied returns when a finish is applied. If that fails nothing more is taken before
-// it was replayed: it would be checked against what the operation was to change.
-func (o *operations) applied(position events.Position) error {
+// AwaitApplied returns when the entry at a position is applied. If that fails, the writer rejects all further changes:
+// until a replay, they would be checked against a state that lacks the entry.
+func (o *Runner) AwaitApplied(position events.Position) error {
 	err := o.copy.Tail.AwaitApplied(context.WithoutCancel(o.ctx), position)
 	if err != nil {
-		o.writer.close(err)
+		o.writer.Reject(err)
 	}
 	return err
 }
 
-// commits takes a checkpoint soon after an operation, until ctx ends: what is replayed
-// after a crash is then hardly older than the last one.
-func (o *operations) commits(ctx context.Context) error {
+// RunCheckpoints takes a checkpoint soon after each operation, until ctx ends. A replay after a crash then rarely
+// starts much before the last operation.
+func (o *Runner) RunCheckpoints(ctx context.Context) error {
 	for {
 		select {
-		case <-o.due:
+		case <-o.checkpointDue:
 		case <-ctx.Done():
 			return nil
 		}
-		wait.Sleep(ctx, commitAge)
-		if err := o.settled(ctx); err != nil {
+		wait.Sleep(ctx, checkpointDelay)
+		if err := o.Settled(ctx); err != nil {
 			return nil //nolint:nilerr // the tail reports its failure itself
 		}
 		if _, err := o.copy.Tail.Commit(ctx); err != nil {
@@ -364,11 +352,11 @@ func (o *operations) commits(ctx context.Context) error {
 	}
 }
 
-// everyImage is for an operation that calls in all leases.
-func everyImage(events.ImageID) bool { return true }
+// EveryImage is the Operation.Recalls that selects all images.
+func EveryImage(events.ImageID) bool { return true }
 
-// imageNamed is for one that calls in the lease of an image; all, if the name is empty.
-func imageNamed(r *store.Store, name string) func(events.ImageID) bool {
+// ImageNamed returns the Operation.Recalls that selects the named image, or all images if the name is empty.
+func ImageNamed(r *store.Store, name string) func(events.ImageID) bool {
 	image, ok := r.Lookup(name)
 	return func(id events.ImageID) bool { return name == "" || ok && image.ID() == id }
 }

@@ -54,7 +54,7 @@ func prepare(t *testing.T, s *Service, at *sitetest.Site, d *directory, was []by
 func (c operationCase) prepare(t *testing.T, s *Service, at *sitetest.Site, d *directory, was []byte) {
 	t.Helper()
 	if prepare(t, s, at, d, was); c.request == api.ImageFlatten {
-		register(t, s, d, "west.old", d.life.Tail.Marks().Logged)
+		register(t, s, d, "west.old", d.opened.Tail.Marks().Logged)
 	}
 }
 
@@ -97,7 +97,7 @@ func unfinished(t *testing.T, c operationCase, was []byte, demote bool) {
 	s, stop := start(t, at)
 	d := acquire(t, s)
 	c.prepare(t, s, at, d, was)
-	l := d.life
+	l := d.opened
 	var intent events.Event
 	l.operations.SetAllow(func(e events.Event) error {
 		intent = e
@@ -106,7 +106,7 @@ func unfinished(t *testing.T, c operationCase, was []byte, demote bool) {
 	if _, err := call[any](t, at, d, c.request, c.body); err == nil || intent == nil {
 		t.Fatalf("not caught: %v, %v", intent, err)
 	}
-	if _, err := l.writer.logSafe(events.Entry{Event: events.OperationStarted{Intent: intent}}); err != nil {
+	if _, err := l.writer.LogSafe(events.Entry{Event: events.OperationStarted{Intent: intent}}); err != nil {
 		t.Fatal(err)
 	}
 	if demote {
@@ -120,7 +120,7 @@ func unfinished(t *testing.T, c operationCase, was []byte, demote bool) {
 	stop()
 	s, _ = start(t, at)
 	d = acquire(t, s)
-	if left := d.life.Replica.Unfinished(); len(left) != 0 {
+	if left := d.opened.Replica.Unfinished(); len(left) != 0 {
 		t.Errorf("unfinished: %+v", left)
 	}
 	c.check(t, s, at, d)
@@ -135,12 +135,12 @@ func TestUnfinishedOperationFails(t *testing.T) {
 	s, stop := start(t, at)
 	d := acquire(t, s)
 	prepare(t, s, at, d, pattern(1, 4096))
-	w := d.life.writer
+	w := d.opened.writer
 	for _, e := range []events.Event{
 		events.OperationStarted{Intent: events.SnapshotRemoved{Image: 1, Snapshot: 2}}, // it is protected
 		events.OperationFinished{Started: events.At(1, 1)},
 	} {
-		if _, err := w.logSafe(events.Entry{Event: e}); err != nil {
+		if _, err := w.LogSafe(events.Entry{Event: e}); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -152,7 +152,7 @@ func TestUnfinishedOperationFails(t *testing.T) {
 	if finish.Started != begun.position || finish.Failure != string(fault.Busy) || len(ended.Before) != 0 {
 		t.Errorf("%+v ended by %+v", begun, ended)
 	}
-	if left := d.life.Replica.Unfinished(); len(left) != 0 {
+	if left := d.opened.Replica.Unfinished(); len(left) != 0 {
 		t.Errorf("unfinished: %+v", left)
 	}
 	if got := snapshotsOf(t, at, d, "disk0"); !got["safe"].Protected {
@@ -220,11 +220,11 @@ func TestRefusedOperations(t *testing.T) {
 func TestOperationsWaitInABoundedLine(t *testing.T) {
 	t.Parallel()
 	at, _, d, _ := owning(t, 8<<20)
-	l := d.life
+	l := d.opened
 	begun, release := make(chan struct{}), make(chan struct{})
 	var running sync.WaitGroup
 	running.Go(func() {
-		_, err := l.operations.onImage(t.Context(), operation{isolation: sharing}, "disk0", func(image *store.Image) (events.Event, error) {
+		_, err := l.operations.OnImage(t.Context(), Operation{Isolation: Shared}, "disk0", func(image *store.Image) (events.Event, error) {
 			close(begun)
 			<-release
 			return events.MetadataSet{Image: image.ID(), Key: "k", Value: "first"}, nil
@@ -232,21 +232,21 @@ func TestOperationsWaitInABoundedLine(t *testing.T) {
 		wantNil(t, err)
 	})
 	<-begun
-	for i := range operationsWaiting - 1 {
+	for i := range QueueMax - 1 {
 		running.Go(func() {
-			err := l.images.setMetadata(t.Context(), api.MetadataRequest{Image: "disk0", Key: fmt.Sprint(i)})
+			err := l.images.SetMetadata(t.Context(), api.MetadataRequest{Image: "disk0", Key: fmt.Sprint(i)})
 			if err != nil {
 				t.Errorf("an operation that waited: %v", err)
 			}
 		})
 	}
-	sitetest.Eventually(t, "all wait", func() bool { return l.operations.Queued() == operationsWaiting })
-	if err := l.images.setMetadata(t.Context(), api.MetadataRequest{Image: "disk0", Key: "k"}); fault.CodeOf(err) != fault.Busy {
+	sitetest.Eventually(t, "all wait", func() bool { return l.operations.Queued() == QueueMax })
+	if err := l.images.SetMetadata(t.Context(), api.MetadataRequest{Image: "disk0", Key: "k"}); fault.CodeOf(err) != fault.Busy {
 		t.Errorf("one too many: %v", err)
 	}
 	close(release)
 	running.Wait()
-	if n := len(must[map[string]string](t, at, d, api.MetadataList, api.ImageRequest{Image: "disk0"})); n != operationsWaiting {
+	if n := len(must[map[string]string](t, at, d, api.MetadataList, api.ImageRequest{Image: "disk0"})); n != QueueMax {
 		t.Errorf("%d keys", n)
 	}
 }
@@ -261,7 +261,7 @@ func TestRefusedOperationStaysRefused(t *testing.T) {
 	s, stop := start(t, at)
 	d := acquire(t, s)
 	prepare(t, s, at, d, pattern(1, 4096))
-	d.life.writer.SetFullTimeout(0)
+	d.opened.writer.SetFullTimeout(0)
 	cut.arm(2)
 	_, err := call[api.Nothing](t, at, d, api.SnapRollback, snapRequest("disk0", "s1"))
 	if fault.CodeOf(err) != fault.NoSpace {
@@ -270,8 +270,8 @@ func TestRefusedOperationStaysRefused(t *testing.T) {
 	cut.arm(0)
 	want := pattern(2, 4096)
 	write(t, open(t, s, "vms/prod/disk0"), want, 0, true)
-	wantNil(t, d.life.Tail.Drain(t.Context()))
-	if left := d.life.Replica.Unfinished(); len(left) != 0 {
+	wantNil(t, d.opened.Tail.Drain(t.Context()))
+	if left := d.opened.Replica.Unfinished(); len(left) != 0 {
 		t.Errorf("a write went ahead of the end of %+v", left)
 	}
 	stop()
@@ -290,10 +290,10 @@ func TestOperationThatEndsWithItsLifeIsLeftToTheNext(t *testing.T) {
 	begun := make(chan struct{})
 	ended := make(chan error, 1)
 	go func() {
-		_, err := d.life.operations.run(context.Background(), operation{
-			isolation: sharing,
-			intend:    func() (events.Event, error) { return events.MetadataSet{Image: 1, Key: "k", Value: "v"}, nil },
-			work: func(ctx context.Context) error {
+		_, err := d.opened.operations.Run(context.Background(), Operation{
+			Isolation: Shared,
+			Intend:    func() (events.Event, error) { return events.MetadataSet{Image: 1, Key: "k", Value: "v"}, nil },
+			Work: func(ctx context.Context) error {
 				close(begun)
 				<-ctx.Done()
 				return ctx.Err()
@@ -313,10 +313,10 @@ func TestOperationThatEndsWithItsLifeIsLeftToTheNext(t *testing.T) {
 	}
 	s, _ := start(t, at)
 	d = acquire(t, s)
-	if left := d.life.Replica.Unfinished(); len(left) != 0 {
+	if left := d.opened.Replica.Unfinished(); len(left) != 0 {
 		t.Errorf("unfinished: %+v", left)
 	}
-	if image, _ := d.life.Replica.Lookup("disk0"); image.Metadata()["k"] != "v" {
+	if image, _ := d.opened.Replica.Lookup("disk0"); image.Metadata()["k"] != "v" {
 		t.Error("what was started did not come true")
 	}
 }

@@ -2,68 +2,67 @@ package journal
 
 import "tidemark/events"
 
-// loggedEntry is where an entry stands, and the time of its message.
-type loggedEntry struct {
-	position events.Position
-	at       events.Instant
+// LoggedEntry is the position of an entry, and the time of its message.
+type LoggedEntry struct {
+	Position events.Position
+	At       events.Instant
 }
 
-// logSafe logs an entry that is no change, and returns when it is safe. It does not wait
-// for those that have paused the writer: the caller may be one.
-func (w *writer) logSafe(e events.Entry) (loggedEntry, error) {
-	var logged loggedEntry
+// LogSafe logs an entry that is not a change of data, and returns when it is safe. It ignores a pause, because the
+// caller may have paused the writer itself.
+func (w *Writer) LogSafe(e events.Entry) (LoggedEntry, error) {
+	var logged LoggedEntry
 	done := make(chan error, 1)
 	w.mu.Lock()
-	err := w.prepare(1)
+	err := w.prepareEntries(1)
 	if err == nil {
 		w.placeAt(e, &logged, completion{done: func(err error) { done <- err }, safe: true})
 	}
 	w.mu.Unlock()
 	if err != nil {
-		return loggedEntry{}, err
+		return LoggedEntry{}, err
 	}
 	err = <-done
 	return logged, err
 }
 
-// logPair logs a start and its finish, with nothing between them, and returns when both
-// are safe. With an error the start's position is zero unless that was logged.
-func (w *writer) logPair(start events.Entry, finishOf func(started events.Position) events.Entry) (started, finished loggedEntry, err error) {
-	done, begun := make(chan error, 1), make(chan error, 1)
+// LogPair logs a start and its finish with no entry between them, and returns when both are safe. After an error, the
+// start's position is zero unless the start was logged.
+func (w *Writer) LogPair(start events.Entry, finishOf func(started events.Position) events.Entry) (started, finished LoggedEntry, err error) {
+	done, startDone := make(chan error, 1), make(chan error, 1)
 	w.mu.Lock()
-	err = w.prepare(2)
+	err = w.prepareEntries(2)
 	if err == nil {
-		w.placeAt(start, &started, completion{done: func(err error) { begun <- err }})
-		w.placeAt(finishOf(started.position), &finished, completion{done: func(err error) { done <- err }, safe: true})
+		w.placeAt(start, &started, completion{done: func(err error) { startDone <- err }})
+		w.placeAt(finishOf(started.Position), &finished, completion{done: func(err error) { done <- err }, safe: true})
 	}
 	w.mu.Unlock()
 	if err != nil {
-		return loggedEntry{}, loggedEntry{}, err
+		return LoggedEntry{}, LoggedEntry{}, err
 	}
 	err = <-done
-	if <-begun != nil {
-		started.position = 0
+	if <-startDone != nil {
+		started.Position = 0
 	}
 	return started, finished, err
 }
 
-// prepare makes sure that entries which are no changes can be placed. It is called under
-// the lock.
-func (w *writer) prepare(entries uint32) error {
+// prepareEntries ensures that entries other than changes of data can be placed. The caller holds w.mu.
+func (w *Writer) prepareEntries(entries uint32) error {
 	w.awaitRewound()
 	if w.failure != nil {
 		return w.failure
 	}
-	return w.begin(entries)
+	return w.prepareTag(entries)
 }
 
-// placeAt places an entry and notes where: at once its position, and its message's time
-// before c is completed. It asks the tail for no room: there is one such entry at a time,
-// and it is not to stand in line behind the changes of clients. It is called under the lock.
-func (w *writer) placeAt(e events.Entry, logged *loggedEntry, c completion) {
-	logged.position = events.At(w.tag, w.next)
+// placeAt places an entry and fills in logged: the position at once, and the time before c completes. It reserves no
+// memory in the applier, because there is only one such entry at a time, and it must not queue after clients' changes.
+// The caller holds w.mu.
+func (w *Writer) placeAt(e events.Entry, logged *LoggedEntry, c completion) {
+	logged.Position = events.At(w.tag, w.next)
 	size := entryOverhead + len(events.EncodeEntry(e))
 	b := w.place(e, size, c)
 	b.reserved -= size
-	b.published = &logged.at
+	b.published = &logged.At
 }

@@ -5,38 +5,38 @@ import (
 	"sync/atomic"
 )
 
-// parked holds the changes that wait for a quorum. If they waited in the caller's goroutine, the session's reads
-// would stand behind them. Those of all sessions stand in one line, in the order of their arrival: a client that has
-// given its session up sends them again by another, and goes on. The NBD server bounds how many there are.
-type parked struct {
-	any atomic.Bool // some are not submitted yet, and no later one may pass them
+// parkedQueue contains the changes that wait for a quorum. If they waited in the caller's goroutine, they would block
+// the session's reads. All sessions share one queue, in order of arrival, because a client that abandons a session
+// resends its changes on another one and continues from there. The NBD server bounds the queue's length.
+type parkedQueue struct {
+	nonEmpty atomic.Bool // some changes are not submitted yet, and no later one may overtake them
 
 	mu      sync.Mutex
 	submits []func()
 }
 
-// add has submit called behind those that were added before.
-func (w *writer) Park(submit func()) {
+// Park calls submit in another goroutine, after all functions that were parked before it.
+func (w *Writer) Park(submit func()) {
 	p := &w.gate.parked
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.submits = append(p.submits, submit)
-	if !p.any.Swap(true) {
+	if !p.nonEmpty.Swap(true) {
 		go p.run()
 	}
 }
 
-func (p *parked) run() {
+func (p *parkedQueue) run() {
 	for submit := p.next(); submit != nil; submit = p.next() {
 		submit()
 	}
 }
 
-func (p *parked) next() (submit func()) {
+func (p *parkedQueue) next() (submit func()) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if len(p.submits) == 0 {
-		p.any.Store(false)
+		p.nonEmpty.Store(false)
 		return nil
 	}
 	submit, p.submits[0] = p.submits[0], nil
@@ -44,5 +44,5 @@ func (p *parked) next() (submit func()) {
 	return submit
 }
 
-// parks reports whether a change that comes now is to be parked.
-func (w *writer) parks() bool { return w.gate.parked.any.Load() || w.shut() }
+// MustPark reports whether a new change of an NBD session must be submitted through [Writer.Park].
+func (w *Writer) MustPark() bool { return w.gate.parked.nonEmpty.Load() || w.Blocked() }

@@ -17,32 +17,32 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// Bounds of a history.
+// Limits of a history's retention.
 const (
-	keepMin, keepMax = time.Second, 10 * 366 * 24 * time.Hour
-	keepBytesMin     = 16 << 20 // the journal is cut in steps of as much
+	retentionMin, retentionMax = time.Second, 10 * 366 * 24 * time.Hour
+	retentionBytesMin          = 16 << 20 // the journal is trimmed in steps of this size
 )
 
-// pastOperations makes operations of what changes a directory's history.
-type pastOperations struct {
-	replica    *store.Store
+// historyOperations turns changes of a directory's history settings, marks and restore points into operations.
+type historyOperations struct {
+	store      *store.Store
 	dir        *host.Directory
 	past       *host.Past
-	operations *operations
-	// replicas returns how far the journal reaches, and how its replicas stand.
+	operations *Runner
+	// replicas returns the journal's end and the status of its replicas.
 	replicas func() (events.Mark, []api.Replica)
 	silence  time.Duration // Timeouts.ReplicaSilence
 }
 
 // record implements [host.Record].
-func (o *pastOperations) record(ctx context.Context, fact events.Event) error {
+func (o *historyOperations) record(ctx context.Context, fact events.Event) error {
 	_, err := o.run(ctx, func() (events.Event, error) { return fact, nil })
 	return err
 }
 
-// tend is record for what nobody has asked for. It leaves the journal as it is while that may be all that keeps
-// the directory from a split brain, unless writers need the room.
-func (o *pastOperations) tend(ctx context.Context, fact events.Event) error {
+// recordMaintenance is record for automatic changes. It logs nothing while a new entry could cause a split brain,
+// unless writers need the space.
+func (o *historyOperations) recordMaintenance(ctx context.Context, fact events.Event) error {
 	full := o.dir.Service.Bus.Room(diskspace.Again) != nil
 	if head, replicas := o.replicas(); !full && mayBeReplaced(head, replicas, time.Now(), o.silence) {
 		return nil
@@ -50,9 +50,10 @@ func (o *pastOperations) tend(ctx context.Context, fact events.Event) error {
 	return o.record(ctx, fact)
 }
 
-// mayBeReplaced reports whether a replica may have been promoted with all that a primary has: none is heard, and
-// one lacks nothing, or nothing was logged since the opening or since it fell silent: it may have received more than
-// it has reported. Such a primary can follow it without a resync, unless it logs something now.
+// mayBeReplaced reports whether a replica may have been promoted with all of this primary's entries. That is so if no
+// replica is in contact, and either one lacks nothing, or nothing was logged since the opening or since it fell silent:
+// it may have received more than it has reported. This primary could then follow it without a resync, unless it logs
+// another entry.
 func mayBeReplaced(head events.Mark, replicas []api.Replica, now time.Time, silence time.Duration) (may bool) {
 	idle := now.Sub(head.Time.Time())
 	for _, r := range replicas {
@@ -60,7 +61,7 @@ func mayBeReplaced(head events.Mark, replicas []api.Replica, now time.Time, sile
 		case api.ReplicaFollowing, api.ReplicaBehind, api.ReplicaSyncing:
 			return false
 		case api.ReplicaAwaited, api.ReplicaUnheard:
-			// When it fell silent is known no better than how long it may be so.
+			// The time at which it fell silent is only known to within the silence timeout.
 			quiet := !r.NeverHeard && r.Unheard > 0 && (idle+silence).Seconds() >= r.Unheard
 			may = may || r.Entries == 0 || head.Position.Entry() == 0 || quiet
 		case api.ReplicaDisconnected:
@@ -69,28 +70,28 @@ func mayBeReplaced(head events.Mark, replicas []api.Replica, now time.Time, sile
 	return may
 }
 
-// run logs a fact without stopping writers, and returns when it is applied. Only a further restore point can
-// make a disk fuller, and that by little: all of it is taken while there is no room for writes.
-func (o *pastOperations) run(ctx context.Context, intend func() (events.Event, error)) (outcome, error) {
-	return o.runCallingIn(ctx, nil, intend)
+// run logs a fact without pausing writers, and returns when it is applied. It may use the space reserve: only a new
+// restore point takes space, and very little.
+func (o *historyOperations) run(ctx context.Context, intend func() (events.Event, error)) (Outcome, error) {
+	return o.runRecalling(ctx, nil, intend)
 }
 
-func (o *pastOperations) runCallingIn(ctx context.Context, leases func(events.ImageID) bool, intend func() (events.Event, error)) (outcome, error) {
-	out, err := o.operations.run(ctx, operation{isolation: ordering, frees: true, callsIn: leases, intend: intend})
+func (o *historyOperations) runRecalling(ctx context.Context, leases func(events.ImageID) bool, intend func() (events.Event, error)) (Outcome, error) {
+	out, err := o.operations.Run(ctx, Operation{Isolation: Ordered, Frees: true, Recalls: leases, Intend: intend})
 	if err != nil {
 		return out, err
 	}
-	return out, o.operations.settled(ctx)
+	return out, o.operations.Settled(ctx)
 }
 
-// set says how long the history is kept. One that begins reaches back to this moment when it returns.
-func (o *pastOperations) set(ctx context.Context, r api.PastSetRequest) (api.Past, error) {
+// set configures the retention of the history. When it returns, a newly enabled history reaches back to the present.
+func (o *historyOperations) set(ctx context.Context, r api.PastSetRequest) (api.Past, error) {
 	if err := o.dir.Understood(events.RevisionJobs, "histories"); err != nil {
 		return api.Past{}, err
 	}
 	_, err := o.run(ctx, func() (events.Event, error) {
-		keep, _, _ := o.replica.Past().Points()
-		return retained(keep, r)
+		keep, _, _ := o.store.Past().Points()
+		return updatedRetention(keep, r)
 	})
 	if err != nil {
 		return api.Past{}, err
@@ -101,39 +102,39 @@ func (o *pastOperations) set(ctx context.Context, r api.PastSetRequest) (api.Pas
 	return o.past.Info(ctx)
 }
 
-// retained decides what a request makes of the settings of a history.
-func retained(keep events.HistoryConfigured, r api.PastSetRequest) (events.HistoryConfigured, error) {
+// updatedRetention validates a request and applies it to the settings of a history.
+func updatedRetention(keep events.HistoryConfigured, r api.PastSetRequest) (events.HistoryConfigured, error) {
 	if r.Keep != nil {
 		keep.Keep = *r.Keep
 	}
 	if r.KeepBytes != nil {
 		keep.KeepBytes = *r.KeepBytes
 	}
-	if keep.Keep == 0 && r.Keep == nil && keep.KeepBytes > 0 { // as far back as that reaches
-		keep.Keep = keepMax
+	if keep.Keep == 0 && r.Keep == nil && keep.KeepBytes > 0 { // only the size limits it
+		keep.Keep = retentionMax
 	}
 	switch {
 	case keep.Keep == 0:
 		return events.HistoryConfigured{}, nil
-	case keep.Keep < keepMin || keep.Keep > keepMax:
+	case keep.Keep < retentionMin || keep.Keep > retentionMax:
 		return keep, fault.New(fault.Usage, "a history is kept for a second to ten years, not for %v", keep.Keep)
-	case keep.KeepBytes != 0 && keep.KeepBytes < keepBytesMin:
+	case keep.KeepBytes != 0 && keep.KeepBytes < retentionBytesMin:
 		return keep, fault.New(fault.Usage, "a history has room for 16 MiB or more, not for %d bytes", keep.KeepBytes)
 	}
 	return keep, nil
 }
 
-// mark names the present moment.
-func (o *pastOperations) mark(ctx context.Context, r api.MarkRequest) (api.NamedMoment, error) {
-	if err := checkName(r.Name); err != nil {
+// mark gives the current point in time a name.
+func (o *historyOperations) mark(ctx context.Context, r api.MarkRequest) (api.NamedMoment, error) {
+	if err := CheckName(r.Name); err != nil {
 		return api.NamedMoment{}, err
 	}
 	if err := o.dir.Understood(events.RevisionJobs, "marks"); err != nil {
 		return api.NamedMoment{}, err
 	}
-	out, err := o.runCallingIn(ctx, everyImage, func() (events.Event, error) {
+	out, err := o.runRecalling(ctx, EveryImage, func() (events.Event, error) {
 		var names []string
-		_, points, _ := o.replica.Past().Points()
+		_, points, _ := o.store.Past().Points()
 		for _, point := range points {
 			if point.Name != "" {
 				names = append(names, point.Name)
@@ -144,12 +145,12 @@ func (o *pastOperations) mark(ctx context.Context, r api.MarkRequest) (api.Named
 		}
 		return events.RestorePointSet{Name: r.Name}, confusable.Check(r.Name, slices.Values(names))
 	})
-	return api.NamedMoment{Name: r.Name, Reached: api.Reached{Time: out.at, Position: out.position}}, err
+	return api.NamedMoment{Name: r.Name, Reached: api.Reached{Time: out.At, Position: out.Position}}, err
 }
 
-func (o *pastOperations) unmark(ctx context.Context, r api.MarkRequest) error {
+func (o *historyOperations) unmark(ctx context.Context, r api.MarkRequest) error {
 	_, err := o.run(ctx, func() (events.Event, error) {
-		mark := o.replica.Past().Mark(r.Name)
+		mark := o.store.Past().Mark(r.Name)
 		if mark == nil {
 			return nil, fault.New(fault.NotFound, "there is no mark %.100q", r.Name)
 		}
@@ -158,10 +159,10 @@ func (o *pastOperations) unmark(ctx context.Context, r api.MarkRequest) error {
 	return err
 }
 
-// build has the holder of a clone's source put the clone's copy into its folder, unless the clone was opened before:
-// built again, from whichever restore point the source has by now, its layers would have other numbers than its
-// journal and its replicas know.
-func (d *dirResources) build(ctx context.Context, from *events.Source) error {
+// buildClone has the host of a clone's source create the clone's copy in its folder. It refuses if the clone was opened
+// before: rebuilt from the source's current restore points, the layers would have other numbers than the clone's
+// journal and replicas refer to.
+func (d *dirResources) buildClone(ctx context.Context, from *events.Source) error {
 	switch journal, err := d.deps.Bus.State(ctx, events.JournalStream(d.dir.Name, d.dir.ID)); {
 	case err != nil && !errors.Is(err, bus.ErrNotFound):
 		return err
@@ -173,7 +174,7 @@ func (d *dirResources) build(ctx context.Context, from *events.Source) error {
 	request := api.PastCloneRequest{Position: from.Position, Into: d.dir.ID, Name: d.dir.Name, Node: d.deps.Node.Name}
 	if _, err := rpc.CallLong[api.Nothing](ctx, d.deps.Bus.Conn(), subject, request, d.deps.Timeouts.CloneSilence, func(rpc.Progress) {}); err != nil {
 		code := fault.CodeOf(err)
-		if code == fault.Corrupt || rpc.Nobody(err) { // nothing is wrong with this directory
+		if code == fault.Corrupt || rpc.Nobody(err) { // the problem is not in this directory
 			code = fault.NotReady
 		}
 		return fault.New(code, "clone %s as of %v: %s", from.Name, from.Position, err.Error())

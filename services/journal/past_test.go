@@ -47,8 +47,8 @@ func TestMarkDoesNotLeadPastARestore(t *testing.T) {
 	create(t, r.d, "a", piece)
 	r.do(api.MarkSet, api.MarkRequest{Name: "safe"})
 	r.restore(api.Moment{Mark: "safe"})
-	wantNil(t, r.d.life.Tail.Drain(t.Context())) // the job is concluded before the restore point at its end is set
-	wantNil(t, r.d.life.Past.Look(t.Context(), r.d.life.past.record))
+	wantNil(t, r.d.opened.Tail.Drain(t.Context())) // the job is concluded before the restore point at its end is set
+	wantNil(t, r.d.opened.Past.Look(t.Context(), r.d.opened.history.record))
 	r.put("a", 0, 1)
 	r.refused(fault.NotFound, "keeps no history", api.PastFind, r.now())
 }
@@ -57,11 +57,11 @@ func TestRemovedImageLeavesTheHistoryOfAnIdleDirectory(t *testing.T) {
 	r := newJobRig(t)
 	create(t, r.d, "a", piece)
 	r.put("a", 0, 1)
-	r.do(api.PastSet, api.PastSetRequest{Keep: ptr(keepMin)})
+	r.do(api.PastSet, api.PastSetRequest{Keep: ptr(retentionMin)})
 	r.do(api.ImageRemove, api.ImageRequest{Image: "a"})
 	sitetest.Eventually(t, "its layers are gone", func() bool {
-		wantNil(t, r.d.life.Past.Look(t.Context(), r.d.life.past.record))
-		return len(r.d.life.Replica.Layers()) == 0
+		wantNil(t, r.d.opened.Past.Look(t.Context(), r.d.opened.history.record))
+		return len(r.d.opened.Replica.Layers()) == 0
 	})
 }
 
@@ -70,7 +70,7 @@ func TestOlderCopyRefusesWhatItCannotRead(t *testing.T) {
 	r.family()
 	r.clone("parent", "origin", "other")
 	want := r.all()
-	register(t, r.s, r.d, "west.old", r.d.life.Tail.Marks().Logged)
+	register(t, r.s, r.d, "west.old", r.d.opened.Tail.Marks().Logged)
 	for request, body := range map[string]any{
 		api.ImageCommit: api.CommitRequest{Image: "clone", Active: true},
 		api.ImagePull:   api.PullRequest{Image: "clone"},
@@ -80,7 +80,7 @@ func TestOlderCopyRefusesWhatItCannotRead(t *testing.T) {
 	} {
 		r.refused(fault.Busy, "the copy west.old", request, body)
 	}
-	wantNil(t, r.d.life.flatten(t.Context(), api.ImageRequest{Image: "other"}, func(rpc.Progress) {}))
+	wantNil(t, r.d.opened.flatten(t.Context(), api.ImageRequest{Image: "other"}, func(rpc.Progress) {}))
 	if r.shows(want); infoOf(t, r.at, r.d, "other").Parent != "" {
 		t.Error("it was not flattened")
 	}
@@ -99,7 +99,7 @@ func (anyPeer) Admit(string, string) error { return nil }
 func TestOlderFollowerIsRefusedWhileNewEntriesAreToCome(t *testing.T) {
 	r := newJobRig(t)
 	r.family()
-	source := r.d.life.Source(func() bool { return true })
+	source := r.d.opened.Source(func() bool { return true })
 	source.ID, source.Followers = "ffffffffffffffff", anyPeer{source.Followers}
 	stop, err := r.d.dir.Serve(t.Context(), source.Handlers()...)
 	wantNil(t, err)

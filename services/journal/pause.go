@@ -2,18 +2,18 @@ package journal
 
 import "context"
 
-// open reports whether changes are taken, now or after a pause.
-func (w *writer) open() bool { return w.failed() == nil }
+// Accepting reports whether the writer accepts changes, now or after a pause.
+func (w *Writer) Accepting() bool { return w.Err() == nil }
 
-// failed returns why changes are no longer taken, nil while they are.
-func (w *writer) failed() error {
+// Err returns why the writer no longer accepts changes, or nil.
+func (w *Writer) Err() error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.failure
 }
 
-// close refuses all further changes, without an end of the writer itself.
-func (w *writer) close(err error) {
+// Reject makes all further changes fail with err. [Writer.Run] continues.
+func (w *Writer) Reject(err error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.failure == nil {
@@ -22,14 +22,14 @@ func (w *writer) close(err error) {
 	w.changed.Broadcast()
 }
 
-// pause makes changes wait, and returns when none is on its way to the log and the
-// caller has the directory to itself until it calls resume.
-func (w *writer) pause() error {
+// Pause blocks new changes, and returns when all placed ones have left the writer. The caller then has exclusive use of
+// the writer until it calls [Writer.Resume].
+func (w *Writer) Pause() error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.paused++
-	w.wake() // what is held back goes out
-	for (w.held || len(w.queue) > 0 || w.turn != nobody) && w.failure == nil {
+	w.wake() // send the batch that is being delayed
+	for (w.exclusive || len(w.queue) > 0 || w.publisher != publisherNone) && w.failure == nil {
 		w.changed.Wait()
 	}
 	if w.failure != nil {
@@ -37,24 +37,24 @@ func (w *writer) pause() error {
 		w.changed.Broadcast()
 		return w.failure
 	}
-	w.held = true
+	w.exclusive = true
 	return nil
 }
 
-func (w *writer) resume() {
+func (w *Writer) Resume() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.paused--
-	w.held = false
+	w.exclusive = false
 	w.changed.Broadcast()
 	w.wake()
 }
 
 // Drain returns when every change that has a position is safe and applied, or has failed.
-func (w *writer) Drain(ctx context.Context) error {
-	if err := w.pause(); err != nil {
+func (w *Writer) Drain(ctx context.Context) error {
+	if err := w.Pause(); err != nil {
 		return err
 	}
-	w.resume()
-	return w.tail.Drain(ctx)
+	w.Resume()
+	return w.applier.Drain(ctx)
 }

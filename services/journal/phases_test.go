@@ -10,12 +10,12 @@ import (
 // story plays flushes and confirmations against a clock of its own.
 type story struct {
 	*testing.T
-	debts    debts
+	state    syncState
 	now      time.Time
 	answered events.Position // the last flush that was
 }
 
-func (s *story) answer(due []debt) {
+func (s *story) answer(due []pendingFlush) {
 	for _, o := range due {
 		if o.done != nil {
 			o.done(nil)
@@ -24,13 +24,13 @@ func (s *story) answer(due []debt) {
 }
 
 func (s *story) set(w events.WhenAway, logged events.Position) {
-	s.answer(s.debts.set(w, logged, s.now))
+	s.answer(s.state.set(w, logged, s.now))
 }
 
-func (s *story) confirm(p events.Position) { s.answer(s.debts.confirm(p, s.now)) }
+func (s *story) confirm(p events.Position) { s.answer(s.state.confirm(p, s.now)) }
 
 func (s *story) flush(p events.Position) {
-	if o := (debt{p, s.now, func(error) { s.answered = p }}); !s.debts.owe(o) {
+	if o := (pendingFlush{p, s.now, func(error) { s.answered = p }}); !s.state.add(o) {
 		o.done(nil)
 	}
 }
@@ -38,9 +38,9 @@ func (s *story) flush(p events.Position) {
 // pass lets time go by, and settles only when the debts have asked for it.
 func (s *story) pass(d time.Duration) {
 	end := s.now.Add(d)
-	for next := s.debts.next(); !next.IsZero() && !next.After(end); next = s.debts.next() {
+	for next := s.state.nextDeadline(); !next.IsZero() && !next.After(end); next = s.state.nextDeadline() {
 		s.now = next
-		if s.answer(s.debts.settle(next)); s.debts.next().Equal(next) {
+		if s.answer(s.state.advance(next)); s.state.nextDeadline().Equal(next) {
 			s.Fatal("it asks for the same moment again")
 		}
 	}
@@ -49,36 +49,36 @@ func (s *story) pass(d time.Duration) {
 
 func (s *story) is(p phase, answered events.Position) {
 	s.Helper()
-	if s.debts.phase != p || s.answered != answered {
-		s.Fatalf("phase %d with %d answered, want %d with %d", s.debts.phase, s.answered, p, answered)
+	if s.state.phase != p || s.answered != answered {
+		s.Fatalf("phase %d with %d answered, want %d with %d", s.state.phase, s.answered, p, answered)
 	}
-	if p == level && s.answered > s.debts.confirmed {
-		s.Fatalf("synchronous with %d answered and %d confirmed", s.answered, s.debts.confirmed)
+	if p == inSync && s.answered > s.state.confirmed {
+		s.Fatalf("synchronous with %d answered and %d confirmed", s.answered, s.state.confirmed)
 	}
 }
 
 func TestDebts(t *testing.T) {
 	const awayAfter = 4 * time.Second // the default of the service
-	tell := func(name string, w events.WhenAway, f func(*story)) {
+	progress := func(name string, w events.WhenAway, f func(*story)) {
 		t.Run(name, func(t *testing.T) {
-			s := &story{T: t, debts: debts{awayAfter: awayAfter}, now: time.Unix(1e9, 0)}
+			s := &story{T: t, state: syncState{awayTimeout: awayAfter}, now: time.Unix(1e9, 0)}
 			s.set(w, 1)
 			s.is(starting, 0)
 			f(s)
 		})
 	}
-	tell("flushes wait until they are confirmed", events.AwayWait, func(s *story) {
+	progress("flushes wait until they are confirmed", events.AwayWait, func(s *story) {
 		s.confirm(1)
 		s.flush(2)
 		s.flush(3)
 		s.confirm(2)
-		s.is(level, 2)
+		s.is(inSync, 2)
 		s.pass(time.Hour)
 		s.is(waiting, 2)
 		s.confirm(3)
-		s.is(level, 3)
+		s.is(inSync, 3)
 	})
-	tell("a change of the setting releases them", events.AwayWait, func(s *story) {
+	progress("a change of the setting releases them", events.AwayWait, func(s *story) {
 		s.flush(2)
 		s.pass(awayAfter)
 		s.set(events.AwayDegrade, 2)
@@ -89,7 +89,7 @@ func TestDebts(t *testing.T) {
 		s.set("", 3)
 		s.is(asynchronous, 3)
 	})
-	tell("it recovers under flushes that never pause", events.AwayDegrade, func(s *story) {
+	progress("it recovers under flushes that never pause", events.AwayDegrade, func(s *story) {
 		s.flush(2)
 		s.pass(awayAfter)
 		s.flush(3)
@@ -102,9 +102,9 @@ func TestDebts(t *testing.T) {
 		s.flush(6)
 		s.is(rejoining, 5)
 		s.confirm(5)
-		s.is(level, 5)
+		s.is(inSync, 5)
 	})
-	tell("a relapse lasts", events.AwayDegrade, func(s *story) {
+	progress("a relapse lasts", events.AwayDegrade, func(s *story) {
 		s.confirm(1)
 		for i, lasts := range []time.Duration{0, awayAfter, 2 * awayAfter} {
 			p := events.Position(i + 2)
@@ -116,18 +116,18 @@ func TestDebts(t *testing.T) {
 				s.is(degraded, p)
 				s.pass(1)
 			}
-			s.is(level, p)
+			s.is(inSync, p)
 		}
 	})
-	tell("the next owner does not wait again", events.AwayDegrade, func(s *story) {
+	progress("the next owner does not wait again", events.AwayDegrade, func(s *story) {
 		since := s.now.Add(-time.Hour)
 		s.flush(2)
-		s.answer(s.debts.recall(degraded, since, s.now))
+		s.answer(s.state.restore(degraded, since, s.now))
 		s.confirm(1)
-		if s.debts.phase.shown() != "degraded" || s.answered != 2 || !s.debts.since.Equal(since) {
-			s.Fatalf("%+v", s.debts)
+		if s.state.phase.shown() != "degraded" || s.answered != 2 || !s.state.since.Equal(since) {
+			s.Fatalf("%+v", s.state)
 		}
 		s.confirm(2)
-		s.is(level, 2)
+		s.is(inSync, 2)
 	})
 }

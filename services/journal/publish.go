@@ -16,23 +16,23 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-const fullRetryTime = 200 * time.Millisecond
+const FullRetryInterval = 200 * time.Millisecond
 
-// run publishes batches until ctx ends and the queue is empty, or one fails. The error
-// is kept: every later change gets it.
-func (w *writer) run(ctx context.Context) error {
+// Run publishes batches until ctx has ended and the queue is empty, or until an append fails. Every later change gets
+// that error.
+func (w *Writer) Run(ctx context.Context) error {
 	later := time.NewTimer(time.Hour)
 	defer later.Stop()
 	for {
-		b, wait := w.take()
+		b, delay := w.nextBatch()
 		if b != nil {
 			err := w.publish(ctx, b)
 			if errors.Is(err, bus.ErrFull) {
-				if ctx.Err() != nil { // none of these changes was answered, so the directory still closes in order
+				if ctx.Err() != nil { // none of these changes was acknowledged, so the directory still closes cleanly
 					w.fail(err, b)
 					return ctx.Err()
 				}
-				err = w.refuse(ctx, err, b)
+				err = w.rewind(ctx, err, b)
 				b = nil
 			}
 			if err != nil {
@@ -42,8 +42,8 @@ func (w *writer) run(ctx context.Context) error {
 			continue
 		}
 		var due <-chan time.Time
-		if wait >= 0 {
-			later.Reset(wait)
+		if delay >= 0 {
+			later.Reset(delay)
 			due = later.C
 		}
 		select {
@@ -57,69 +57,68 @@ func (w *writer) run(ctx context.Context) error {
 	}
 }
 
-// take removes the oldest batch from the queue if it is to go out. Otherwise it returns
-// how long until one may be, a negative time when only a kick can tell.
-func (w *writer) take() (*openBatch, time.Duration) {
+// nextBatch dequeues the oldest batch if it is due. Otherwise it returns the time until one may be, or a negative
+// duration if Run has to wait for a kick.
+func (w *Writer) nextBatch() (*openBatch, time.Duration) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	for w.turn == submitter {
+	for w.publisher == publisherSubmitter {
 		w.changed.Wait()
 	}
-	wait := time.Duration(-1)
+	delay := time.Duration(-1)
 	if len(w.queue) == 0 {
-		wait = w.ripeMarker()
+		delay = w.placeOverdue()
 	}
 	if len(w.queue) > 0 {
 		var due bool
-		if due, wait = w.due(); due {
+		if due, delay = w.due(); due {
 			b := w.queue[0]
 			w.queue[0] = nil
 			w.queue = w.queue[1:]
-			w.turn = runner
+			w.publisher = publisherRun
 			return b, 0
 		}
 	}
-	w.turn, w.marker.timed = nobody, wait >= 0
+	w.publisher, w.marker.timed = publisherNone, delay >= 0
 	w.changed.Broadcast()
-	return nil, wait
+	return nil, delay
 }
 
-// due says whether the oldest batch goes out now, and otherwise after how long. It is
-// called under the lock.
-func (w *writer) due() (bool, time.Duration) {
+// due reports whether the oldest batch is due, and otherwise the time until it is. The caller holds w.mu.
+func (w *Writer) due() (bool, time.Duration) {
 	b := w.queue[0]
-	if !w.settings.lingers(w.marker.flushed) || b.forced || len(w.queue) > 1 || w.paused > 0 || w.failure != nil {
+	if !w.settings.delaysBatches(w.marker.flushed) || b.forced || len(w.queue) > 1 || w.paused > 0 || w.failure != nil {
 		return true, 0
 	}
 	return w.settings.due(b.builder.Count(), b.builder.Size(), w.now().Sub(b.opened))
 }
 
-var errClosed = fault.New(fault.NotReady, "the directory is closing")
+var ErrClosed = fault.New(fault.NotReady, "the directory is closing")
 
-// stop refuses further changes; it reports whether none is left.
-func (w *writer) stop() bool {
+// stop rejects further changes, and reports whether none is left to publish.
+func (w *Writer) stop() bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.failure == nil {
-		w.failure = errClosed
+		w.failure = ErrClosed
 	}
 	w.changed.Broadcast()
-	return len(w.queue) == 0 && w.turn != submitter
+	return len(w.queue) == 0 && w.publisher != publisherSubmitter
 }
 
-// publish logs a batch and completes its changes. This is the commit point of a write:
-// once Append has returned, the write survives the death of this process.
-func (w *writer) publish(ctx context.Context, b *openBatch) error {
+// publish logs a batch and completes its changes. This is the commit point of a write: once the append has returned,
+// the write survives the death of this process.
+func (w *Writer) publish(ctx context.Context, b *openBatch) error {
 	if b.claim != "" {
 		return w.publishClaim(ctx, b)
 	}
 	if err := w.seal(b); err != nil {
 		return err
 	}
-	err := w.whileFull(ctx, func() error {
-		seq, err := w.append(ctx, b, b.sealed.buffer, w.tail.LastSequence())
+	err := w.retryWhileFull(ctx, func() error {
+		seq, err := w.append(ctx, b, b.sealed.buffer, w.applier.LastSequence())
 		if err == nil {
-			w.stored(b.sealed, seq)
+			w.handToApplier(b.sealed, seq)
 		}
 		return err
 	})
@@ -133,16 +132,16 @@ func (w *writer) publish(ctx context.Context, b *openBatch) error {
 	return nil
 }
 
-// sealedBatch is a batch and the message that it lies in.
+// sealedBatch is a decoded batch, and the message buffer that it points into.
 type sealedBatch struct {
 	batch  *events.Batch
 	buffer []byte
 }
 
-// seal makes the message of the batch that is next in the log, once.
-func (w *writer) seal(b *openBatch) (err error) {
+// seal encodes the batch that is next in the log. A second call reuses the message.
+func (w *Writer) seal(b *openBatch) (err error) {
 	if b.sealed.buffer == nil {
-		msg, _ := b.builder.Seal(b.tag, w.end.mark, w.tail.Marks().Safe.Position, events.InstantOf(w.now()))
+		msg, _ := b.builder.Seal(b.tag, w.end.mark, w.applier.Marks().Safe.Position, events.InstantOf(w.now()))
 		b.sealed.buffer = w.buffers.fit(msg)
 	}
 	if b.sealed.batch, err = events.DecodeSealed(b.sealed.buffer); err != nil {
@@ -151,26 +150,26 @@ func (w *writer) seal(b *openBatch) (err error) {
 	return nil
 }
 
-// stored hands a logged message over to the tail.
-func (w *writer) stored(s sealedBatch, seq uint64) {
-	w.end.mark, w.end.within = s.batch.End, s.batch.Open()
+// handToApplier advances the log's end, and passes a logged message to the applier.
+func (w *Writer) handToApplier(s sealedBatch, seq uint64) {
+	w.end.mark, w.end.inRun = s.batch.End, s.batch.Open()
 	w.mu.Lock()
 	w.logged = append(w.logged, s)
 	w.mu.Unlock()
-	w.tail.Logged(s.batch, seq, cap(s.buffer))
+	w.applier.Logged(s.batch, seq, cap(s.buffer))
 }
 
 // publishClaim logs the claim of the tag that the next batches belong to.
-func (w *writer) publishClaim(ctx context.Context, b *openBatch) error {
-	err := w.whileFull(ctx, func() error {
-		ctx, stored := w.storing(ctx, b)
+func (w *Writer) publishClaim(ctx context.Context, b *openBatch) error {
+	err := w.retryWhileFull(ctx, func() error {
+		ctx, stored := w.appendContext(ctx, b)
 		defer stored()
 		if err := w.drainFront(ctx); err != nil {
 			return err
 		}
 		mark, err := w.claim(ctx, b.tag, b.claim)
 		if err == nil {
-			w.end.mark, w.end.within = mark, false
+			w.end.mark, w.end.inRun = mark, false
 		}
 		return err
 	})
@@ -181,9 +180,9 @@ func (w *writer) publishClaim(ctx context.Context, b *openBatch) error {
 	return nil
 }
 
-// complete answers a batch that is logged. For FUA it is enough to be flushed; an operation waits until it is safe.
-func (w *writer) complete(b *openBatch) {
-	w.giveBack(b.reserved, b.grows)
+// complete acknowledges a logged batch. A FUA write waits until it is flushed, and an operation until it is safe.
+func (w *Writer) complete(b *openBatch) {
+	w.unreserve(b.reserved, b.growth)
 	var safe []func(error)
 	for _, c := range b.completions {
 		if c.safe {
@@ -195,9 +194,9 @@ func (w *writer) complete(b *openBatch) {
 	if safe == nil {
 		return
 	}
-	when := w.tail.WhenSafe
+	when := w.applier.WhenSafe
 	if b.onlyChanges() {
-		when = w.whenFlushed
+		when = w.WhenFlushed
 	}
 	when(func(err error) {
 		for _, done := range safe {
@@ -206,38 +205,37 @@ func (w *writer) complete(b *openBatch) {
 	})
 }
 
-// whileFull tries to store a message while the log is full, once: when that has taken
-// Timeouts.Full, this and all further messages are given up at once until one finds room
-// again.
-func (w *writer) whileFull(ctx context.Context, store func() error) error {
+// retryWhileFull retries store while the log is full. All messages share one deadline: Timeouts.Full after the log
+// became full, each fails at its first refusal, until one succeeds.
+func (w *Writer) retryWhileFull(ctx context.Context, store func() error) error {
 	for {
 		err := store()
 		if !errors.Is(err, bus.ErrFull) {
-			if err == nil && !w.end.refusing.IsZero() {
-				w.end.refusing = time.Time{}
-				w.full(nil)
+			if err == nil && !w.end.fullSince.IsZero() {
+				w.end.fullSince = time.Time{}
+				w.onFull(nil)
 			}
 			return err
 		}
-		if w.end.refusing.IsZero() {
-			w.end.refusing = w.now()
+		if w.end.fullSince.IsZero() {
+			w.end.fullSince = w.now()
 		}
-		w.full(err)
-		if w.now().Sub(w.end.refusing) >= time.Duration(w.fullTime.Load()) {
+		w.onFull(err)
+		if w.now().Sub(w.end.fullSince) >= time.Duration(w.fullTimeout.Load()) {
 			return fault.New(fault.NoSpace, "the journal is full: %w", err)
 		}
-		if !wait.Sleep(ctx, fullRetryTime) {
+		if !wait.Sleep(ctx, FullRetryInterval) {
 			return fault.New(fault.NoSpace, "the journal is full: %w", err)
 		}
 	}
 }
 
-// append stores the message of a batch behind the last one.
-func (w *writer) append(ctx context.Context, b *openBatch, msg []byte, last uint64) (uint64, error) {
+// append stores a batch's message, on condition that last is the log's last sequence.
+func (w *Writer) append(ctx context.Context, b *openBatch, msg []byte, last uint64) (uint64, error) {
 	if err := w.log.Room(diskspace.Placed, 0); err != nil {
 		return 0, err
 	}
-	ctx, stored := w.storing(ctx, b)
+	ctx, stored := w.appendContext(ctx, b)
 	defer stored()
 	if w.usesFront() && b.onlyChanges() {
 		return w.front.Append(ctx, w.subject, msg, last, b.builder.Count())
@@ -248,9 +246,9 @@ func (w *writer) append(ctx context.Context, b *openBatch, msg []byte, last uint
 	return w.log.Append(ctx, w.subject, msg, last)
 }
 
-// applied forgets what the replica now has, and takes the batch's memory back. The tail
-// calls it in the order of the log, also with what it replays before there is a writer.
-func (w *writer) applied(m events.JournalMessage) {
+// Applied drops the pending versions that the store now has, and recycles the batch's buffer. The applier calls it in
+// log order. w is nil during the replay that precedes the first claim.
+func (w *Writer) Applied(m events.JournalMessage) {
 	b, ok := m.(*events.Batch)
 	if !ok || w == nil {
 		return
@@ -258,10 +256,10 @@ func (w *writer) applied(m events.JournalMessage) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for i, e := range b.Entries {
-		w.forget(cmp.Or(e.Version, b.Position(i)), e)
+		w.dropPending(cmp.Or(e.Version, b.Position(i)), e)
 	}
 	if len(w.logged) == 0 || w.logged[0].batch != b {
-		return // not ours: the log had ended inside a run, which our claim made void
+		return // not our batch: the log ended inside a run, which our claim made void
 	}
 	buf := w.logged[0].buffer
 	w.logged[0] = sealedBatch{}
@@ -269,13 +267,14 @@ func (w *writer) applied(m events.JournalMessage) {
 	w.buffers.put(buf)
 }
 
-// forget is called under the lock.
-func (w *writer) forget(version events.Position, e events.Entry) {
+// dropPending removes an applied entry's versions from pending, unless later changes replaced them. The caller holds
+// w.mu.
+func (w *Writer) dropPending(version events.Position, e events.Entry) {
 	image, offset, length, ok := events.Range(e.Event)
 	if !ok {
 		return
 	}
-	img, ok := w.replica.Image(image)
+	img, ok := w.store.Image(image)
 	if !ok {
 		return
 	}
@@ -288,32 +287,33 @@ func (w *writer) forget(version events.Position, e events.Entry) {
 	}
 }
 
-func (w *writer) usesFront() bool { return w.front != nil && w.frontEnabled() }
+func (w *Writer) usesFront() bool { return w.front != nil && w.frontEnabled() }
 
 // drainFront must precede every append that bypasses the front log, so that the order of the log is preserved.
-func (w *writer) drainFront(ctx context.Context) error {
+func (w *Writer) drainFront(ctx context.Context) error {
 	if w.front == nil {
 		return nil
 	}
 	return w.front.Drain(ctx)
 }
 
-// onlyChanges reports whether a batch has no entry of an operation, which must not count as logged before it is.
+// onlyChanges reports whether a batch contains only changes of data. An operation's entry must not be acknowledged by
+// the front log, before it is in the journal.
 func (b *openBatch) onlyChanges() bool {
-	return b.claim == "" && b.published == nil && !slices.ContainsFunc(b.completions, func(c completion) bool { return !c.ofChange })
+	return b.claim == "" && b.published == nil && !slices.ContainsFunc(b.completions, func(c completion) bool { return !c.isChange })
 }
 
-// whenFlushed calls done once everything that was acknowledged survives power loss.
-func (w *writer) whenFlushed(done func(error)) {
+// WhenFlushed calls done once every acknowledged change survives a power loss.
+func (w *Writer) WhenFlushed(done func(error)) {
 	if w.usesFront() {
-		w.front.WhenFlushed(w.tail.LastSequence(), done)
+		w.front.WhenFlushed(w.applier.LastSequence(), done)
 	} else {
-		w.tail.WhenSafe(done)
+		w.applier.WhenSafe(done)
 	}
 }
 
-// unapplied reports whether a mark is the end of a message that is logged and not applied yet.
-func (w *writer) unapplied(mark events.Mark) bool {
+// Unapplied reports whether a mark is the end of a message that is logged but not yet applied.
+func (w *Writer) Unapplied(mark events.Mark) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return slices.ContainsFunc(w.logged, func(b sealedBatch) bool { return b.batch.Ends().Same(mark) })

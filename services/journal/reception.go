@@ -22,43 +22,41 @@ import (
 )
 
 const (
-	// enteringMax is how much of the line of operations clients may fill: after a restart they all come at once.
-	enteringMax = 8
+	// lockWaitersMax bounds the clients' share of the operation queue, because they all reconnect at once after a restart.
+	lockWaitersMax = 8
 	// clientsMax bounds the clients of a directory, and clientNameMax their names, in bytes.
 	clientsMax    = 16384
 	clientNameMax = 255
 )
 
-// reception serves the gateways and programs of a directory during one life. What it knows of them is in the
-// replica's client table. That is changed, and a client is let in, only in a turn of the operations; so whoever has
-// the turn sees the table as the journal's end has it, but for changes of data.
-type reception struct {
-	cfg      attachConfig
-	table    *store.Clients
-	rights   *rights
-	window   *window
-	began    time.Time
-	entering chan struct{}
-	// commitOnSharing is that of the policy, where each write can afford to look.
+// Server serves the gateways and programs of a directory while it is open.
+type Server struct {
+	cfg       AttachConfig
+	table     *store.Clients
+	rights    *rights
+	window    *recoveryWindow
+	started   time.Time
+	lockSlots chan struct{}
+	// commitOnSharing caches that field of the client policy, which each write reads.
 	commitOnSharing atomic.Bool
-	marked          bool // see [bootMark]; guarded by the turn
-	// unlogged says that the journal had no room to tell of a recovery. A mark that names no boot stands in for that
-	// until the next opening. Guarded by the turn.
-	unlogged bool
+	bootMarked      bool // see [bootMark]; guarded by the operation lock
+	// recoveryUnlogged is set if the journal had no space to record the start of a recovery. An empty boot mark stands in
+	// for the record until the next opening. It is guarded by the operation lock.
+	recoveryUnlogged bool
 
 	mu      sync.Mutex
-	present map[events.ClientID]*attachment // each one's latest, also when it has ended
+	conns   map[events.ClientID]*clientConn // each client's latest connection, even if it has ended
 	closed  bool
 	running sync.WaitGroup
 }
 
-// attachConfig is what a [Server] needs from an open directory.
-type attachConfig struct {
+// AttachConfig is what a [Server] needs from an open directory.
+type AttachConfig struct {
 	*host.Copy
-	Writer    *writer
-	Ops       *operations
-	Snapshots *snapshotOperations
-	Sessions  *sessions
+	Writer    *Writer
+	Ops       *Runner
+	Snapshots *Snapshots
+	Sessions  *Sessions
 	// Claim returns the latest claim of this opening.
 	Claim func() *events.TagClaimed
 	// BlockedByJob reports whether a job keeps writers from an image.
@@ -78,30 +76,30 @@ type attachConfig struct {
 	AcceptTimeout, AwayTimeout time.Duration
 }
 
-// newReception returns a server that admits no client until [Server.Listen] is called.
-func newReception(cfg attachConfig) *reception {
-	r := &reception{
-		cfg: cfg, table: store.Table(cfg.Replica), window: newWindow(), began: time.Now(),
-		entering: make(chan struct{}, enteringMax), present: map[events.ClientID]*attachment{},
+// NewServer returns a server that admits no client until [Server.Listen] is called.
+func NewServer(cfg AttachConfig) *Server {
+	r := &Server{
+		cfg: cfg, table: store.Table(cfg.Replica), window: newRecoveryWindow(), started: time.Now(),
+		lockSlots: make(chan struct{}, lockWaitersMax), conns: map[events.ClientID]*clientConn{},
 	}
 	r.rights = &rights{
-		clients: r, table: r.table, copy: cfg.Copy, writer: cfg.Writer, sessions: cfg.Sessions, awayAfter: cfg.AwayTimeout,
-		direct: map[events.ImageID][]*directRight{}, activity: map[events.ImageID]*activity{},
+		clients: r, table: r.table, copy: cfg.Copy, writer: cfg.Writer, sessions: cfg.Sessions, awayTimeout: cfg.AwayTimeout,
+		direct: map[events.ImageID][]*DirectRight{}, activity: map[events.ImageID]*activity{},
 	}
 	r.commitOnSharing.Store(r.table.Policy().CommitOnSharing)
 	return r
 }
 
-// open lets clients attach, and begins a recovery if one is due. The returned function serves them until ctx ends.
-func (r *reception) open(ctx context.Context) (run func() error, err error) {
-	// By itself: those who wait for their turn are not to hold up other requests.
+// Listen starts to accept clients, after [Server.BeginRecovery]. The returned function serves them until ctx ends.
+func (r *Server) Listen(ctx context.Context) (run func() error, err error) {
+	// Served separately, so that clients that wait for the operation lock do not delay other requests.
 	stop, err := r.cfg.Dir.Serve(ctx, rpc.On(api.HostSubject(r.cfg.Dir.ID, api.ClientAttach), r.attach))
 	if err != nil {
 		return nil, err
 	}
 	return func() error {
-		r.sweep(ctx)
-		r.recover(ctx)
+		r.removeOrphans(ctx)
+		r.finishRecovery(ctx)
 		<-ctx.Done()
 		stop()
 		r.mu.Lock()
@@ -112,21 +110,21 @@ func (r *reception) open(ctx context.Context) (run func() error, err error) {
 	}, nil
 }
 
-// alone is [operations.alone] for the affairs of clients.
-func (r *reception) alone(ctx context.Context, f func(context.Context) error) error {
+// withLock is [ops.Runner.WithLock] with a bound on the waiting clients.
+func (r *Server) withLock(ctx context.Context, f func(context.Context) error) error {
 	select {
-	case r.entering <- struct{}{}:
-		defer func() { <-r.entering }()
+	case r.lockSlots <- struct{}{}:
+		defer func() { <-r.lockSlots }()
 	case <-ctx.Done():
 		return fault.New(fault.Timeout, "too many clients wait for the directory: %w", ctx.Err())
 	}
-	return r.cfg.Ops.alone(ctx, f)
+	return r.cfg.Ops.WithLock(ctx, f)
 }
 
-// note logs notices, and returns when the table shows them. It is called in a turn.
-func (r *reception) note(notices ...events.Notice) error {
+// logNotices logs notices, and returns when the table shows them. The caller holds the operation lock.
+func (r *Server) logNotices(notices ...events.Notice) error {
 	for _, n := range notices {
-		if err := r.log(n.Entry()); err != nil {
+		if err := r.logEntry(n.Entry()); err != nil {
 			return err
 		}
 		if n.What == events.ClientEvicted {
@@ -137,49 +135,49 @@ func (r *reception) note(notices ...events.Notice) error {
 	return nil
 }
 
-func (r *reception) log(e events.Entry) error {
-	logged, err := r.cfg.Writer.logSafe(e)
+func (r *Server) logEntry(e events.Entry) error {
+	logged, err := r.cfg.Writer.LogSafe(e)
 	if err != nil {
 		return err
 	}
-	return r.cfg.Ops.applied(logged.position)
+	return r.cfg.Ops.AwaitApplied(logged.Position)
 }
 
-// attachment returns a client's latest one, or nil.
-func (r *reception) attachment(id events.ClientID) *attachment {
+// connOf returns a client's latest connection, or nil.
+func (r *Server) connOf(id events.ClientID) *clientConn {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.present[id]
+	return r.conns[id]
 }
 
-// away returns for how long a client has had no pipe, counted from the beginning of this life at most.
-func (r *reception) away(id events.ClientID) (_ time.Duration, isAway bool) {
-	a := r.attachment(id)
+// away returns how long a client has been disconnected, at most since the server was created.
+func (r *Server) away(id events.ClientID) (_ time.Duration, isAway bool) {
+	a := r.connOf(id)
 	switch {
 	case a == nil:
-		return time.Since(r.began), true
+		return time.Since(r.started), true
 	case wait.Fired(a.ended):
-		return time.Since(a.left), true
+		return time.Since(a.endedAt), true
 	}
 	return 0, false
 }
 
-// dismiss ends a client's pipe. Nothing more of it gets a place in the log, and the table shows all that did. It is
-// called in a turn.
-func (r *reception) dismiss(ctx context.Context, id events.ClientID) error {
-	a := r.attachment(id)
+// disconnect ends a client's connection. Afterwards none of its requests is placed any more, and the table shows all
+// that were. The caller holds the operation lock.
+func (r *Server) disconnect(ctx context.Context, id events.ClientID) error {
+	a := r.connOf(id)
 	if a == nil {
 		return nil
 	}
 	a.cancel()
 	<-a.ended
-	if !a.asked {
+	if !a.hadRequest {
 		return nil
 	}
 	if err := r.cfg.Writer.Drain(ctx); err != nil {
 		return err
 	}
-	a.asked = false
+	a.hadRequest = false
 	return nil
 }
 
@@ -195,7 +193,7 @@ func checkAttach(req api.AttachRequest) error {
 	return nil
 }
 
-func (r *reception) attach(ctx context.Context, req api.AttachRequest) (api.AttachReply, error) {
+func (r *Server) attach(ctx context.Context, req api.AttachRequest) (api.AttachReply, error) {
 	if req.Probe {
 		return r.history().probe(req.Standing)
 	}
@@ -206,8 +204,8 @@ func (r *reception) attach(ctx context.Context, req api.AttachRequest) (api.Atta
 		return api.AttachReply{}, InDirectory(r.cfg.Dir.Name, err)
 	}
 	var reply api.AttachReply
-	err := r.alone(ctx, func(life context.Context) (err error) {
-		reply, err = r.admit(life, req)
+	err := r.withLock(ctx, func(openCtx context.Context) (err error) {
+		reply, err = r.admit(openCtx, req)
 		return err
 	})
 	if err != nil {
@@ -216,27 +214,27 @@ func (r *reception) attach(ctx context.Context, req api.AttachRequest) (api.Atta
 	return reply, nil
 }
 
-// admit lets a client in. ctx is the life's.
-func (r *reception) admit(ctx context.Context, req api.AttachRequest) (reply api.AttachReply, err error) {
+// admit admits a client. ctx ends when the directory closes. The caller holds the operation lock.
+func (r *Server) admit(ctx context.Context, req api.AttachRequest) (reply api.AttachReply, err error) {
 	l := &r.cfg
 	here := r.history()
 	if reply.Common, err = here.common(req.Standing); err != nil {
 		return reply, err
 	}
-	if r.taken(req) {
+	if r.idInUse(req) {
 		return reply, fault.New(fault.Busy, "another process is connected as client %v: each needs a data folder of its own, and no copy", req.Client)
 	}
-	if err := errors.Join(r.dismiss(ctx, req.Client), r.markBoot()); err != nil {
+	if err := errors.Join(r.disconnect(ctx, req.Client), r.markBoot()); err != nil {
 		return reply, err
 	}
-	c, err := r.enrol(req, here)
+	c, err := r.register(req, here)
 	if err != nil {
 		return reply, err
 	}
-	a := newAttachment(r, req, c)
+	a := newClientConn(r, req, c)
 	if reply.Common < req.Standing.Seen {
 		a.gap = reply.Common
-		if err := errors.Join(r.suspectLoss(a.gap), r.outnumber(req.Standing.Seen.Tag())); err != nil {
+		if err := errors.Join(r.suspectLoss(a.gap), r.claimAbove(req.Standing.Seen.Tag())); err != nil {
 			return reply, err
 		}
 	}
@@ -246,25 +244,25 @@ func (r *reception) admit(ctx context.Context, req api.AttachRequest) (reply api
 	}
 	reply.Offer, reply.Last, reply.Outcomes = offered.Offer, c.Last, c.Outcomes
 	a.admitted = l.Tail.Marks().Logged.Position
-	reply.Standing = here.standing(a.admitted)
+	reply.Standing = here.stateForClient(a.admitted)
 	reply.Standing.Line, reply.Standing.Joined = c.Line, c.Joined
 	r.start(ctx, a, offered)
 	return reply, nil
 }
 
-// taken reports whether another process is connected under a client's id. A pipe that replays in the window may be
-// waiting for its turn, and then does not show that its process has died: it gives way to one with the same log,
-// which knows of its admission as an earlier copy does not.
-func (r *reception) taken(req api.AttachRequest) bool {
-	a, c := r.attachment(req.Client), r.table.Get(req.Client)
+// idInUse reports whether another process is connected under a client's ID. A connection that replays during the
+// recovery window may be blocked by the replay order, and then cannot detect that its process has died. It yields to a
+// process with the same client log, which, unlike an older copy of that log, has recorded the admission.
+func (r *Server) idInUse(req api.AttachRequest) bool {
+	a, c := r.connOf(req.Client), r.table.Get(req.Client)
 	if a == nil || a.incarnation == req.Incarnation || wait.Fired(a.ended) {
 		return false
 	}
 	return !r.window.isOpen.Load() || a.replayed.Load() || c == nil || c.Line != req.Standing.Line || req.Standing.Seen < a.admitted
 }
 
-// enrol returns a client's record, a new one if it has none.
-func (r *reception) enrol(req api.AttachRequest, here history) (*clienttable.Client, error) {
+// register returns a client's record, and creates one if necessary.
+func (r *Server) register(req api.AttachRequest, here history) (*clienttable.Client, error) {
 	c := r.table.Get(req.Client)
 	var notices []events.Notice
 	evict := func(why string) {
@@ -276,32 +274,32 @@ func (r *reception) enrol(req api.AttachRequest, here history) (*clienttable.Cli
 			evict(lostBeyondReplay(c.Last, req.Floor))
 		}
 	default:
-		if err := r.makeRoom(); err != nil {
+		if err := r.pruneClients(); err != nil {
 			return nil, err
 		}
 		notices = append(notices, events.Notice{What: events.ClientJoined, Client: req.Client, Line: req.Standing.Line, Text: printable(req.Name)})
-		if here.has(req.Standing.Joined) { // which of its last requests were carried out is not known any more
+		if here.has(req.Standing.Joined) { // it is no longer known which of its last requests were executed
 			notices[0].Last = max(req.Committed, req.Floor)
 			evict("it was cleared while it was away")
 		} else if req.Floor > 0 {
 			evict(lostBeyondReplay(0, req.Floor))
 		}
 	}
-	if err := r.note(notices...); err != nil {
+	if err := r.logNotices(notices...); err != nil {
 		return nil, err
 	}
 	return r.table.Get(req.Client), nil
 }
 
-// start serves a client until its pipe or ctx ends.
-func (r *reception) start(ctx context.Context, a *attachment, offered *transport.Offered) {
+// start serves a client until its connection or ctx ends.
+func (r *Server) start(ctx context.Context, a *clientConn, offered *transport.Offered) {
 	ctx, a.cancel = context.WithCancel(ctx)
 	a.openHolds(ctx)
 	r.window.join(a.id)
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.present[a.id] = a
-	if r.closed { // ctx has ended, so this does not wait
+	r.conns[a.id] = a
+	if r.closed { // ctx has ended, so this does not block
 		a.serve(ctx, offered)
 		return
 	}

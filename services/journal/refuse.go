@@ -4,55 +4,54 @@ import (
 	"context"
 )
 
-// refuse gives up the changes that a full log did not take, and makes their positions
-// free again: nobody has seen them. What was logged before stays; the directory goes on.
-// Parts of a change that were logged already are void once anything follows them.
-func (w *writer) refuse(ctx context.Context, err error, under *openBatch) error {
+// rewind fails the changes that a full log did not accept, and frees their positions, which no client has seen. The
+// writer then continues from the log's end. Parts of a run that were already logged become void as soon as another
+// entry follows them.
+func (w *Writer) rewind(ctx context.Context, err error, inFlight *openBatch) error {
 	w.mu.Lock()
 	w.paused++
-	w.rewinds = true
-	lost := append([]*openBatch{under}, w.queue...)
+	w.rewinding = true
+	lost := append([]*openBatch{inFlight}, w.queue...)
 	w.queue = nil
 	w.mu.Unlock()
-	w.giveUp(err, lost)
-	// With everything logged applied, the replica knows the version of every object.
-	err = w.tail.Drain(ctx)
+	w.failBatches(err, lost)
+	// Once all logged entries are applied, the store has the version of every object.
+	err = w.applier.Drain(ctx)
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	clear(w.pending)
 	w.tag, w.next, w.cut = w.end.mark.Position.Tag(), w.end.mark.Position.Entry()+1, true
-	if w.end.within { // its parts hold room until something follows them, which may wait for just that
+	if w.end.inRun { // the run's parts reserve memory until an entry follows, which may be waiting for that memory
 		w.marker.wanted = true
 	}
 	w.marker.since = w.now()
 	w.paused--
-	w.rewinds = false
+	w.rewinding = false
 	w.changed.Broadcast()
 	return err
 }
 
-// giveUp completes changes that were not logged.
-func (w *writer) giveUp(err error, lost []*openBatch) {
+// failBatches releases the reservations of unlogged batches, and fails their changes.
+func (w *Writer) failBatches(err error, lost []*openBatch) {
 	for _, b := range lost {
-		w.giveBack(b.reserved, b.grows)
+		w.unreserve(b.reserved, b.growth)
 		for _, c := range b.completions {
 			c.done(err)
 		}
 	}
 }
 
-// fail refuses all further changes and completes those that were not logged. under is
-// the batch that was on its way, or nil.
-func (w *writer) fail(err error, under *openBatch) {
+// fail rejects all further changes and fails the unlogged ones. inFlight is the batch that was being published, or nil.
+func (w *Writer) fail(err error, inFlight *openBatch) {
 	w.mu.Lock()
 	w.failure = err
 	lost := w.queue
-	if under != nil {
-		lost = append([]*openBatch{under}, lost...)
+	if inFlight != nil {
+		lost = append([]*openBatch{inFlight}, lost...)
 	}
 	w.queue = nil
-	w.turn = nobody
+	w.publisher = publisherNone
 	w.changed.Broadcast()
 	w.mu.Unlock()
-	w.giveUp(err, lost)
+	w.failBatches(err, lost)
 }

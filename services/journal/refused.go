@@ -15,41 +15,41 @@ import (
 	"tidemark/internal/store"
 )
 
-// keep logs a change that is refused as one of a conflict image. That is an image like any other, of the size of
-// the one that was meant, and empty but for such writes: it is mirrored, and stays until somebody removes it.
-func (a *attachment) keep(ctx context.Context, e events.Entry, why error) error {
+// saveRefused logs a refused change as a change of a conflict image. That is an ordinary image of the target's size,
+// empty except for such writes. It is mirrored, and stays until an operator removes it.
+func (a *clientConn) saveRefused(ctx context.Context, e events.Entry, why error) error {
 	id, offset, length, _ := events.Range(e.Event)
-	kept := a.kept[id]
-	anew := kept == nil || a.reception.cfg.Writer.gone(kept) || kept.ReadOnly() || offset+length > kept.Size()
-	// The image may have been opened again since the last refusal, which has spoiled only the hold before.
-	if h := a.handle(clienttable.Subject{Image: id}); anew || h != nil && !h.Spoiled {
-		meant := a.describeMeant(id)
-		meant.Size = max(meant.Size, (offset+length+sectorBytes-1)/sectorBytes*sectorBytes)
-		if anew {
+	conflict := a.conflicts[id]
+	create := conflict == nil || a.server.cfg.Writer.Removed(conflict) || conflict.ReadOnly() || offset+length > conflict.Size()
+	// The last refusal spoiled only the hold of that time, and the client may have reopened the image since.
+	if h := a.handle(clienttable.Subject{Image: id}); create || h != nil && !h.Spoiled {
+		target := a.describeAsKnown(id)
+		target.Size = max(target.Size, (offset+length+SectorBytes-1)/SectorBytes*SectorBytes)
+		if create {
 			var err error
-			if kept, err = a.makeConflict(ctx, meant); err != nil {
+			if conflict, err = a.createConflictImage(ctx, target); err != nil {
 				return err
 			}
 		}
-		text := fmt.Sprintf("request %d to image %s is refused: %v; refused writes are kept in %s", e.Request.Number, meant.Name, why, kept.Name())
-		if err := a.reception.alone(ctx, func(context.Context) error {
-			return a.noteRefusal(clienttable.Subject{Image: id}, text, events.Request{})
+		text := fmt.Sprintf("request %d to image %s is refused: %v; refused writes are kept in %s", e.Request.Number, target.Name, why, conflict.Name())
+		if err := a.server.withLock(ctx, func(context.Context) error {
+			return a.logRefusal(clienttable.Subject{Image: id}, text, events.Request{})
 		}); err != nil {
 			return err
 		}
-		a.kept[id] = kept
+		a.conflicts[id] = conflict
 	}
 	e.Request.Refused = true
-	return a.submit(ctx, kept, events.Entry{Request: e.Request, Event: events.About(e.Event, func(events.ImageID) events.ImageID { return kept.ID() })}, false)
+	return a.submit(ctx, conflict, events.Entry{Request: e.Request, Event: events.About(e.Event, func(events.ImageID) events.ImageID { return conflict.ID() })}, false)
 }
 
-// noteRefusal logs and tells why something was refused. request is zero unless the notice is all that is kept of it.
-// It is called in a turn.
-func (a *attachment) noteRefusal(about clienttable.Subject, text string, request events.Request) error {
-	r := a.reception
+// logRefusal logs and publishes why a request was refused. request is zero unless the notice is the only record of the
+// request. The caller holds the operation lock.
+func (a *clientConn) logRefusal(about clienttable.Subject, text string, request events.Request) error {
+	r := a.server
 	e := events.Notice{What: events.RequestRefused, Client: a.id, Image: about.Image, Snapshot: about.Snapshot, Text: text}.Entry()
 	e.Request = request
-	if err := r.log(e); err != nil {
+	if err := r.logEntry(e); err != nil {
 		return err
 	}
 	r.cfg.Dir.Log.Error("a client's request is refused", "client", a.id.String(), "why", text)
@@ -58,11 +58,11 @@ func (a *attachment) noteRefusal(about clienttable.Subject, text string, request
 	return nil
 }
 
-// describeMeant describes an image as the client knew it: its number may be another's by now, or nobody's.
-func (a *attachment) describeMeant(id events.ImageID) clientproto.Description {
+// describeAsKnown describes an image as the client knew it. Its ID may be unused by now, or belong to another image.
+func (a *clientConn) describeAsKnown(id events.ImageID) clientproto.Description {
 	subject := clienttable.Subject{Image: id}
 	i := slices.IndexFunc(a.known, func(d clientproto.Description) bool { return d.Subject == subject })
-	if i >= 0 && checkImage(a.known[i].Name, a.known[i].Size, a.known[i].ObjectSize) == nil {
+	if i >= 0 && CheckImage(a.known[i].Name, a.known[i].Size, a.known[i].ObjectSize) == nil {
 		return a.known[i]
 	}
 	d, _ := a.describe(subject)
@@ -70,31 +70,31 @@ func (a *attachment) describeMeant(id events.ImageID) clientproto.Description {
 	return d
 }
 
-func (a *attachment) makeConflict(ctx context.Context, meant clientproto.Description) (*store.Image, error) {
-	l := &a.reception.cfg
+func (a *clientConn) createConflictImage(ctx context.Context, target clientproto.Description) (*store.Image, error) {
+	l := &a.server.cfg
 	var created events.ImageCreated
 	intents := []func() (events.Event, error){
 		func() (events.Event, error) {
-			name := host.ConflictName(meant.Name, l.Tail.Marks().Logged.Position)
-			created = events.ImageCreated{Image: l.Replica.NextImageID(), Name: name, Size: meant.Size, ObjectSize: meant.ObjectSize}
-			return created, cmp.Or(checkSize(meant.Size), roomForImage(l.Replica))
+			name := host.ConflictName(target.Name, l.Tail.Marks().Logged.Position)
+			created = events.ImageCreated{Image: l.Replica.NextImageID(), Name: name, Size: target.Size, ObjectSize: target.ObjectSize}
+			return created, cmp.Or(CheckSize(target.Size), CheckImageLimit(l.Replica))
 		},
 		func() (events.Event, error) {
-			return events.MetadataSet{Image: created.Image, Key: host.ConflictOfKey, Value: meant.Name}, nil
+			return events.MetadataSet{Image: created.Image, Key: host.ConflictOfKey, Value: target.Name}, nil
 		},
 		func() (events.Event, error) {
 			return events.MetadataSet{Image: created.Image, Key: host.ConflictClientKey, Value: a.id.String()}, nil
 		},
 	}
 	for _, intend := range intents {
-		if _, err := l.Ops.run(ctx, operation{isolation: sharing, recovers: true, intend: intend}); err != nil {
+		if _, err := l.Ops.Run(ctx, Operation{Isolation: Shared, Recovers: true, Intend: intend}); err != nil {
 			return nil, err
 		}
 	}
-	return imageOf(l.Replica, created.Name)
+	return FindImage(l.Replica, created.Name)
 }
 
-// printable keeps what a client calls itself from being more than text in tables and logs.
+// printable replaces the unprintable characters of a client's name, which appears in tables and logs.
 func printable(name string) string {
 	return strings.Map(func(r rune) rune {
 		if unicode.IsPrint(r) {

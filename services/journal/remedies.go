@@ -14,10 +14,9 @@ import (
 	"tidemark/internal/status/hints"
 )
 
-// remedied says with an error of this node's copy, or of its journal, what mends it besides the files
-// that are gone, where that is known: the replica of another site takes its place, or what the
-// journal has lost is given up.
-func (d *dirResources) remedied(err error) error {
+// withRemedies adds the known remedies, other than restoring the files, to an error of this node's copy or journal: to
+// continue with the replica of another site, or to give up the lost entries.
+func (d *dirResources) withRemedies(err error) error {
 	here := hints.Place{Site: d.deps.Node.Site.Name, URL: d.deps.Node.URL, Primary: true}
 	switch {
 	case resettable(err):
@@ -31,10 +30,10 @@ func (d *dirResources) remedied(err error) error {
 		err = fmt.Errorf("%w; a newer version of Tidemark has written it: start that one", err)
 	}
 	if node := nodeWithCopy(d.dir); here.Lost && node != "" {
-		// Whoever follows the advice below while that node only reboots loses all that the journal has let go of.
+		// An operator who follows the hints below while that node is only rebooting loses all entries that were trimmed.
 		err = fmt.Errorf("its copy is at node %s: start that, and the directory goes on there; only if that is lost for good: %w", node, err)
 	}
-	replicas := d.replicas()
+	replicas := d.replicaSites()
 	if len(replicas) > 0 {
 		others := append([]hints.Place{here}, replicas[1:]...)
 		err = fmt.Errorf("%w; or `%s` goes on with the replica of site %s", err, hints.Keep(d.dir.Name, replicas[0], others...), replicas[0].Site)
@@ -45,7 +44,7 @@ func (d *dirResources) remedied(err error) error {
 	return err
 }
 
-// nodeWithCopy returns the node of this site that has most of a directory which this one never had; else "".
+// nodeWithCopy returns the node of this site with the newest copy of a directory that this node never had, or "".
 func nodeWithCopy(dir *host.Directory) string {
 	copies := dir.Service.Clients.Copies(dir.ID)
 	if _, had := dir.Service.Clients.Own(dir.ID); had || len(copies) == 0 {
@@ -55,8 +54,8 @@ func nodeWithCopy(dir *host.Directory) string {
 	return strings.TrimPrefix(most.Client, dir.Service.Node.Site.Name+".")
 }
 
-// replicas are the other sites that follow the directory, that which has most first.
-func (d *dirResources) replicas() []hints.Place {
+// replicaSites returns the other sites that follow the directory, the most up-to-date one first.
+func (d *dirResources) replicaSites() []hints.Place {
 	clients := d.clients.Others(d.dir.ID)
 	slices.SortStableFunc(clients, func(a, b events.PositionCommitted) int {
 		return cmp.Compare(b.Mark.Position, a.Mark.Position)

@@ -16,12 +16,12 @@ import (
 )
 
 // repairImage reads an image, and fetches from other sites what cannot be read here.
-func (l *life) repairImage(ctx context.Context, r api.ImageRequest, tell func(rpc.Progress)) (api.Repaired, error) {
-	image, err := imageOf(l.Replica, r.Image)
+func (l *openDirectory) repairImage(ctx context.Context, r api.ImageRequest, progress func(rpc.Progress)) (api.Repaired, error) {
+	image, err := FindImage(l.Replica, r.Image)
 	if err != nil {
 		return api.Repaired{}, err
 	}
-	if err := l.operations.settled(ctx); err != nil {
+	if err := l.operations.Settled(ctx); err != nil {
 		return api.Repaired{}, err
 	}
 	if image.Local() && len(image.Snapshots()) == 0 {
@@ -30,16 +30,15 @@ func (l *life) repairImage(ctx context.Context, r api.ImageRequest, tell func(rp
 	if a := image.Aside(); a != nil {
 		return api.Repaired{}, fault.New(fault.Busy, "image %q was set aside, which no repair of blocks helps: %s", r.Image, a.Cause)
 	}
-	others, closeAll, unreached := l.res.others(ctx)
+	others, closeAll, unreached := l.res.connectPeers(ctx)
 	defer closeAll()
-	return host.Repair{Replica: l.Replica, Others: others, Unreached: unreached}.Image(ctx, image, tell)
+	return host.Repair{Replica: l.Replica, Others: others, Unreached: unreached}.Image(ctx, image, progress)
 }
 
-// others connects to the sites that may have copies of the directory. Why some could not be
-// reached is returned too.
-func (d *dirResources) others(ctx context.Context) (others []host.Holding, closeAll func(), unreached error) {
+// connectPeers connects to the sites that may have copies of the directory. It also returns why any were unreachable.
+func (d *dirResources) connectPeers(ctx context.Context) (others []host.Holding, closeAll func(), unreached error) {
 	for _, peer := range d.clients.Peers.Receivable(d.dir.Name.Pool) {
-		at, err := d.reach(ctx, peer)
+		at, err := d.connectPeer(ctx, peer)
 		if err != nil {
 			unreached = errors.Join(unreached, fmt.Errorf("site %s: %w", peer.Site, err))
 			continue
@@ -53,8 +52,8 @@ func (d *dirResources) others(ctx context.Context) (others []host.Holding, close
 	}, unreached
 }
 
-// reach connects to a peer and finds the directory there.
-func (d *dirResources) reach(ctx context.Context, peer events.PeerAdded) (host.Holding, error) {
+// connectPeer connects to a peer and finds the directory there.
+func (d *dirResources) connectPeer(ctx context.Context, peer events.PeerAdded) (host.Holding, error) {
 	at := host.Holding{Peer: peer, Self: d.deps.Node.Site.UUID}
 	options, err := d.deps.Dialer.Options(peer)
 	if err != nil {

@@ -17,8 +17,8 @@ func TestHistoryMakesNoSplitBrain(t *testing.T) {
 		return events.Mark{Position: events.At(2, entry), Time: events.InstantOf(now.Add(-ago))}
 	}
 	opened, written := logged(0, 0), logged(9, 0)
-	behind := []api.Replica{{State: api.ReplicaUnheard, Lag: api.Lag{Entries: 3, Unheard: 60}}}
-	unseen := []api.Replica{{State: api.ReplicaUnheard, NeverHeard: true, Lag: behind[0].Lag}}
+	lag := []api.Replica{{State: api.ReplicaUnheard, Lag: api.Lag{Entries: 3, Unheard: 60}}}
+	unseen := []api.Replica{{State: api.ReplicaUnheard, NeverHeard: true, Lag: lag[0].Lag}}
 	for name, c := range map[string]struct {
 		head     events.Mark
 		replicas []api.Replica
@@ -27,8 +27,8 @@ func TestHistoryMakesNoSplitBrain(t *testing.T) {
 		"no replica":                 {opened, nil, false},
 		"restarted, none heard yet":  {opened, []api.Replica{{State: api.ReplicaAwaited, Lag: api.Lag{Entries: 3}}}, true},
 		"cut off with nothing new":   {written, []api.Replica{{State: api.ReplicaUnheard}}, true},
-		"cut off, and clients write": {written, behind, false},
-		"cut off before it reported": {logged(9, 58*time.Second), behind, true},
+		"cut off, and clients write": {written, lag, false},
+		"cut off before it reported": {logged(9, 58*time.Second), lag, true},
 		"written since a restart":    {logged(9, 58*time.Second), unseen, false},
 		"another one follows":        {opened, []api.Replica{{State: api.ReplicaUnheard}, {State: api.ReplicaFollowing}}, false},
 		"given up":                   {opened, []api.Replica{{State: api.ReplicaDisconnected}}, false},
@@ -48,12 +48,12 @@ func TestHistoryGivesRoomWhileNoReplicaIsHeard(t *testing.T) {
 	withSpace(t, at, disk.space(), nil)
 	s, _ := start(t, at)
 	d := acquire(t, s)
-	past := *d.life.past
+	past := *d.opened.history
 	past.replicas = func() (events.Mark, []api.Replica) { return events.Mark{}, []api.Replica{{State: api.ReplicaUnheard}} }
 	logs := func() bool {
 		// With a name, so that it is told from those that the directory sets by itself.
-		wantNil(t, past.tend(t.Context(), events.RestorePointSet{Name: "probe"}))
-		return d.life.Replica.Past().Find(func(p *store.RestorePoint) bool { return p.Name == "probe" }) != nil
+		wantNil(t, past.recordMaintenance(t.Context(), events.RestorePointSet{Name: "probe"}))
+		return d.opened.Replica.Past().Find(func(p *store.RestorePoint) bool { return p.Name == "probe" }) != nil
 	}
 	disk.free.Store(100)
 	sitetest.Eventually(t, "the disk has nothing to spare for a history", func() bool { return at.Bus.Spare() == 0 })

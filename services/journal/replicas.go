@@ -13,31 +13,31 @@ import (
 	"tidemark/internal/store/applier"
 )
 
-// commitSlack is what a replica that keeps up seems to be behind: the primary learns only of its checkpoints.
-const commitSlack = applier.CheckpointAge + clientsCalm
+// commitSlack is the apparent lag of a replica that keeps up, because the primary sees only its checkpoints.
+const commitSlack = applier.CheckpointAge + lagIdleInterval
 
-// vitals are what the primary has observed of one client of its journal, by its own clock.
-type vitals struct {
-	watched time.Time // since when; zero before the first look
-	heard   time.Time // zero: not since then
-	// lacking is the earliest time at which the oldest entry that the client lacks can have been written.
-	lacking time.Time
-	level   bool            // it lacked nothing at the last look
-	dated   events.Position // the commit position for which lacking was read from the journal
-	alarmed bool            // it has used half of the journal's lag limit
+// replicaStats is what the primary has observed about one client of its journal, by its own clock.
+type replicaStats struct {
+	watched  time.Time // time of the first check; zero before it
+	lastSeen time.Time // zero if there was no contact since then
+	// oldestMissing is the earliest time at which the oldest entry that the client lacks can have been written.
+	oldestMissing time.Time
+	current       bool            // it lacked nothing at the last check
+	datedFor      events.Position // the commit position for which oldestMissing was read from the journal
+	alarmed       bool            // its lag has reached half of the limit
 }
 
-// judge says how a client stands to a journal that reaches to head.
-func (v vitals) judge(f events.PositionCommitted, head events.Mark, now time.Time, silence time.Duration) api.Replica {
-	r := api.Replica{State: api.ReplicaFollowing, NeverHeard: v.heard.IsZero()}
-	var behind time.Duration
+// classify returns the status of a client of a journal that ends at head.
+func (v replicaStats) classify(f events.PositionCommitted, head events.Mark, now time.Time, silence time.Duration) api.Replica {
+	r := api.Replica{State: api.ReplicaFollowing, NeverHeard: v.lastSeen.IsZero()}
+	var lag time.Duration
 	if f.Mark.Position < head.Position {
-		behind = v.behind(f, now)
+		lag = v.lag(f, now)
 		r.Entries = head.Entries - min(f.Mark.Entries, head.Entries)
 		r.Bytes = head.Bytes - min(f.Mark.Bytes, head.Bytes)
-		r.Seconds = behind.Seconds()
+		r.Seconds = lag.Seconds()
 	}
-	if quiet := now.Sub(cmp.Or(v.heard, v.watched)); quiet > silence {
+	if quiet := now.Sub(cmp.Or(v.lastSeen, v.watched)); quiet > silence {
 		r.Unheard = quiet.Seconds()
 	}
 	switch {
@@ -45,98 +45,98 @@ func (v vitals) judge(f events.PositionCommitted, head events.Mark, now time.Tim
 		r.State = api.ReplicaDisconnected
 	case r.Unheard > 0:
 		r.State = api.ReplicaUnheard
-	case r.NeverHeard: // else a restart would report a dead replica as recovered
+	case r.NeverHeard: // otherwise a restart would report a dead replica as recovered
 		r.State = api.ReplicaAwaited
 	case f.Copying:
 		r.State = api.ReplicaSyncing
-	case v.alarmed, f.LagAllowed > 0 && behind-commitSlack > f.LagAllowed:
+	case v.alarmed, f.LagAllowed > 0 && lag-commitSlack > f.LagAllowed:
 		r.State = api.ReplicaBehind
 	}
 	return r
 }
 
-// behind is the age, at most, of the oldest entry that a client lacks.
-func (v vitals) behind(f events.PositionCommitted, now time.Time) time.Duration {
-	return max(0, min(now.Sub(v.lacking), now.Sub(f.Mark.Time.Time())))
+// lag returns an upper bound for the age of the oldest entry that a client lacks.
+func (v replicaStats) lag(f events.PositionCommitted, now time.Time) time.Duration {
+	return max(0, min(now.Sub(v.oldestMissing), now.Sub(f.Mark.Time.Time())))
 }
 
-// roster has the vitals of a journal's clients, by name. [clientCare] keeps it up to date. It is not
-// in the log: nothing is decided by it, and it is known again within seconds.
+// roster has the stats of a journal's clients, by name. [lagMonitor] updates it. It is not persisted: no decision
+// depends on it, and it is rebuilt within seconds.
 type roster struct {
 	mu sync.Mutex
-	of map[string]vitals
+	of map[string]replicaStats
 }
 
-// vitals returns those of a client; known is false for one that was not looked at yet.
-func (r *roster) vitals(client string, now time.Time) (v vitals, known bool) {
+// stats returns the stats of a client. known is false if the client has not been checked yet.
+func (r *roster) stats(client string, now time.Time) (v replicaStats, known bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	v = r.of[client]
 	if known = !v.watched.IsZero(); !known {
-		v.watched, v.lacking = now, now
+		v.watched, v.oldestMissing = now, now
 	}
-	if since := now.Add(-clientsCalm); v.level && since.After(v.lacking) { // an older write would have brought another look
-		v.lacking = since
+	if since := now.Add(-lagIdleInterval); v.current && since.After(v.oldestMissing) { // an older write would have triggered another check
+		v.oldestMissing = since
 	}
 	return v, known
 }
 
-// hear notes a sign of life. Replicas of the first release are not fed, and give no other.
-func (r *roster) hear(client string) {
+// recordContact records a request from a client. Replicas of release 0.1.0 use no feed, so this is their only contact.
+func (r *roster) recordContact(client string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.of == nil {
-		r.of = map[string]vitals{}
+		r.of = map[string]replicaStats{}
 	}
-	r.of[client] = r.of[client].hearing(time.Now()) // the next look drops one that is no client
+	r.of[client] = r.of[client].seenAt(time.Now()) // the next check drops unknown names
 }
 
-// replace takes the result of a look at all clients, and keeps what was heard meanwhile.
-func (r *roster) replace(all map[string]vitals) {
+// replace installs the result of a check of all clients, and preserves the contacts recorded meanwhile.
+func (r *roster) replace(all map[string]replicaStats) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for client, v := range all {
-		all[client] = v.hearing(r.of[client].heard)
+		all[client] = v.seenAt(r.of[client].lastSeen)
 	}
 	r.of = all
 }
 
-func (v vitals) hearing(at time.Time) vitals {
-	if at.After(v.heard) {
-		v.heard = at
+func (v replicaStats) seenAt(at time.Time) replicaStats {
+	if at.After(v.lastSeen) {
+		v.lastSeen = at
 	}
 	return v
 }
 
 // observe brings the roster up to date.
-func (c *clientCare) observe(ctx context.Context) {
+func (c *lagMonitor) observe(ctx context.Context) {
 	now := time.Now()
 	head := c.Tail.Marks().Logged
-	all := map[string]vitals{}
+	all := map[string]replicaStats{}
 	for _, f := range c.res.clients.Others(c.Dir.ID) {
 		if c.res.copies.include(f) {
 			continue
 		}
-		v, known := c.roster.vitals(f.Client, now)
-		switch v.level = f.Mark.Position >= head.Position; {
-		case v.level:
-			v.lacking = now
-		case !known, v.dated != f.Mark.Position && v.behind(f, now) > commitSlack:
-			// The estimate counts a pause between two writes as lag; the journal knows better.
-			v.lacking, v.dated = f.Mark.Time.Time(), f.Mark.Position
+		v, known := c.roster.stats(f.Client, now)
+		switch v.current = f.Mark.Position >= head.Position; {
+		case v.current:
+			v.oldestMissing = now
+		case !known, v.datedFor != f.Mark.Position && v.lag(f, now) > commitSlack:
+			// The estimate counts a pause between two writes as lag. The journal has the exact time.
+			v.oldestMissing, v.datedFor = f.Mark.Time.Time(), f.Mark.Position
 			if next, err := applier.FirstAfter(ctx, c.Journal, f.Mark); err == nil {
-				v.lacking = next.Ends().Time.Time()
+				v.oldestMissing = next.Ends().Time.Time()
 			}
 		}
 		v.alarmed = c.alarmed[f.Client]
-		all[f.Client] = v.hearing(c.Heads.Journal().Heard(f.Client))
+		all[f.Client] = v.seenAt(c.Heads.Journal().Heard(f.Client))
 	}
 	c.roster.replace(all)
 }
 
-// replication describes each site by its best client: a replica that has moved to another node
-// leaves a silent one behind.
-func (l *life) replication(clients []events.PositionCommitted, head events.Mark) api.Replication {
+// replication describes each site by its best client, because a replica that has moved to another node leaves a silent
+// client entry.
+func (l *openDirectory) replication(clients []events.PositionCommitted, head events.Mark) api.Replication {
 	peers, pool, now := l.res.clients.Peers, l.Dir.Name.Pool, time.Now()
 	if !peers.Enabled(pool) {
 		return api.Replication{}
@@ -144,11 +144,11 @@ func (l *life) replication(clients []events.PositionCommitted, head events.Mark)
 	var all []api.Replica
 	for _, f := range clients {
 		if peer, ok := peers.Find(pool, f.Site); ok {
-			v, _ := l.roster.vitals(f.Client, now)
-			v = v.hearing(l.Heads.Journal().Heard(f.Client))
-			r := v.judge(f, head, now, l.timeouts().ReplicaSilence)
+			v, _ := l.roster.stats(f.Client, now)
+			v = v.seenAt(l.Heads.Journal().Heard(f.Client))
+			r := v.classify(f, head, now, l.timeouts().ReplicaSilence)
 			r.Site, r.SameSite = peer.Site, peer.SameSite
-			if r.Unheard == 0 || !l.res.elsewhere.lacksCopy(f.Site, v.heard) { // else it was removed there, and could not say so
+			if r.Unheard == 0 || !l.res.peerCopies.lacksCopy(f.Site, v.lastSeen) { // otherwise it was removed there, and could not unregister
 				all = append(all, r)
 			}
 		}
@@ -165,13 +165,13 @@ func bestOfEachSite(all []api.Replica) []api.Replica {
 }
 
 // lastSeen returns when a client of the journal last made contact; zero if it never did.
-func (l *life) lastSeen(client string, now time.Time) time.Time {
-	v, _ := l.roster.vitals(client, now)
-	return v.hearing(l.Heads.Journal().Heard(client)).heard
+func (l *openDirectory) lastSeen(client string, now time.Time) time.Time {
+	v, _ := l.roster.stats(client, now)
+	return v.seenAt(l.Heads.Journal().Heard(client)).lastSeen
 }
 
-// hasAll reports whether a site follows the journal just now, and lacks nothing of it.
-func (l *life) hasAll(site string) bool {
+// siteIsCurrent reports whether a site is following the journal now, and has all its safe entries.
+func (l *openDirectory) siteIsCurrent(site string) bool {
 	d, safe := l.res, l.Tail.Marks().Safe.Position
 	return l.Heads.Journal().FeedsSite(site) &&
 		!slices.ContainsFunc(d.clients.Others(d.dir.ID), func(f events.PositionCommitted) bool {

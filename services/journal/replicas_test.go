@@ -17,23 +17,23 @@ func TestPrimaryJudgesAReplica(t *testing.T) {
 	type client = events.PositionCommitted
 	for name, c := range map[string]struct {
 		client client
-		vitals vitals
+		vitals replicaStats
 		want   api.ReplicaState
 	}{
-		"idle and level":                {client{Mark: head, LagAllowed: time.Second}, vitals{heard: ago(3)}, api.ReplicaFollowing},
-		"just after a restart":          {client{Mark: head}, vitals{watched: ago(1)}, api.ReplicaAwaited},
-		"dead before a restart":         {client{Mark: head}, vitals{watched: ago(8)}, api.ReplicaUnheard},
-		"level and dead":                {client{Mark: head}, vitals{heard: ago(8)}, api.ReplicaUnheard},
-		"the first write after a pause": {client{Mark: old, LagAllowed: time.Second}, vitals{heard: now, lacking: ago(6)}, api.ReplicaFollowing},
-		"beyond its target":             {client{Mark: old, LagAllowed: time.Second}, vitals{heard: now, lacking: ago(9)}, api.ReplicaBehind},
-		"within its delay":              {client{Mark: old, LagAllowed: time.Hour}, vitals{heard: now, lacking: ago(3000)}, api.ReplicaFollowing},
-		"its delay is not known":        {client{Mark: old}, vitals{heard: now, lacking: ago(3000)}, api.ReplicaFollowing},
-		"near the journal's limit":      {client{Mark: old}, vitals{heard: now, lacking: now, alarmed: true}, api.ReplicaBehind},
-		"in its first sync":             {client{Mark: head, Copying: true}, vitals{heard: now}, api.ReplicaSyncing},
-		"dead in its first sync":        {client{Mark: head, Copying: true}, vitals{heard: ago(8)}, api.ReplicaUnheard},
-		"disconnected":                  {client{Mark: old, State: events.ClientDisconnected}, vitals{heard: ago(8)}, api.ReplicaDisconnected},
+		"idle and level":                {client{Mark: head, LagAllowed: time.Second}, replicaStats{lastSeen: ago(3)}, api.ReplicaFollowing},
+		"just after a restart":          {client{Mark: head}, replicaStats{watched: ago(1)}, api.ReplicaAwaited},
+		"dead before a restart":         {client{Mark: head}, replicaStats{watched: ago(8)}, api.ReplicaUnheard},
+		"level and dead":                {client{Mark: head}, replicaStats{lastSeen: ago(8)}, api.ReplicaUnheard},
+		"the first write after a pause": {client{Mark: old, LagAllowed: time.Second}, replicaStats{lastSeen: now, oldestMissing: ago(6)}, api.ReplicaFollowing},
+		"beyond its target":             {client{Mark: old, LagAllowed: time.Second}, replicaStats{lastSeen: now, oldestMissing: ago(9)}, api.ReplicaBehind},
+		"within its delay":              {client{Mark: old, LagAllowed: time.Hour}, replicaStats{lastSeen: now, oldestMissing: ago(3000)}, api.ReplicaFollowing},
+		"its delay is not known":        {client{Mark: old}, replicaStats{lastSeen: now, oldestMissing: ago(3000)}, api.ReplicaFollowing},
+		"near the journal's limit":      {client{Mark: old}, replicaStats{lastSeen: now, oldestMissing: now, alarmed: true}, api.ReplicaBehind},
+		"in its first sync":             {client{Mark: head, Copying: true}, replicaStats{lastSeen: now}, api.ReplicaSyncing},
+		"dead in its first sync":        {client{Mark: head, Copying: true}, replicaStats{lastSeen: ago(8)}, api.ReplicaUnheard},
+		"disconnected":                  {client{Mark: old, State: events.ClientDisconnected}, replicaStats{lastSeen: ago(8)}, api.ReplicaDisconnected},
 	} {
-		if got := c.vitals.judge(c.client, head, now, DefaultTimeouts().ReplicaSilence); got.State != c.want {
+		if got := c.vitals.classify(c.client, head, now, DefaultTimeouts().ReplicaSilence); got.State != c.want {
 			t.Errorf("%s: %+v, want %s", name, got, c.want)
 		}
 	}
@@ -50,8 +50,8 @@ func TestSiteCountsByItsBestCopy(t *testing.T) {
 
 // A replica that came and died between two looks at its site is unheard, not missing.
 func TestAnswerOfNoCopyIsOutdatedByALaterWord(t *testing.T) {
-	e := newElsewhere(nil)
-	e.hasCopy(events.PeerAdded{Peer: "west"}, false)
+	e := newPeerCopies(nil)
+	e.setHasCopy(events.PeerAdded{Peer: "west"}, false)
 	if !e.lacksCopy("west", time.Time{}) || e.lacksCopy("west", time.Now().Add(time.Second)) || e.lacksCopy("north", time.Time{}) {
 		t.Error("only an answer after the replica's last word counts")
 	}
@@ -61,9 +61,9 @@ func TestAnswerOfNoCopyIsOutdatedByALaterWord(t *testing.T) {
 func TestLevelReplicaIsNotLateAfterARest(t *testing.T) {
 	now := time.Now()
 	looked := now.Add(-time.Hour)
-	r := roster{of: map[string]vitals{"west.n": {watched: looked, lacking: looked, level: true}}}
-	v, _ := r.vitals("west.n", now)
-	if behind := v.behind(events.PositionCommitted{Mark: events.Mark{Time: events.InstantOf(looked)}}, now); behind > clientsCalm {
-		t.Errorf("it is %s behind", behind)
+	r := roster{of: map[string]replicaStats{"west.n": {watched: looked, oldestMissing: looked, current: true}}}
+	v, _ := r.stats("west.n", now)
+	if lag := v.lag(events.PositionCommitted{Mark: events.Mark{Time: events.InstantOf(looked)}}, now); lag > lagIdleInterval {
+		t.Errorf("it is %s behind", lag)
 	}
 }

@@ -90,7 +90,7 @@ func TestRestoreGoesBackAndForth(t *testing.T) {
 			r.restore(moment)
 			r.shows(then)
 			r.put("a", 3, 8)
-			job, _ := r.d.life.Replica.Jobs().Find(func(store.Job) bool { return true })
+			job, _ := r.d.opened.Replica.Jobs().Find(func(store.Job) bool { return true })
 			undone := job.ID()
 			r.refused(fault.NotFound, "was being restored", api.PastFind, api.Moment{Position: undone + 2})
 			r.restore(api.Moment{Position: undone})
@@ -119,7 +119,7 @@ func TestRestoreKeepsClientsAndOperationsOut(t *testing.T) {
 		r.refused(fault.Busy, refusal, api.MetadataSet, api.MetadataRequest{Image: "b", Key: "k"})
 		r.refused(fault.Busy, refusal, api.SnapCreate, snapRequest("", "t"))
 		r.refused(fault.Busy, refusal, api.MarkSet, api.MarkRequest{Name: "m"})
-		r.refused(fault.Busy, refusal, api.PastSet, api.PastSetRequest{Keep: ptr(keepMin)})
+		r.refused(fault.Busy, refusal, api.PastSet, api.PastSetRequest{Keep: ptr(retentionMin)})
 		r.refused(fault.Busy, refusal, api.PastRestore, api.RestoreRequest{At: moment})
 		r.refusesImport("b")
 		if !bytes.Equal(r.content("a@s"), then["a@s"]) {

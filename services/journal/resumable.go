@@ -16,23 +16,23 @@ import (
 
 var errNotResumed = fault.New(fault.Fenced, "this node was presumed dead, and the session cannot go on: connect to the directory's owner")
 
-// resumable is an export that outlasts the loss of its node's lease. While the directory is closed its requests wait.
-// If the next life continues the last one (resume.go), all that were not answered are submitted again, in order.
+// resumable is an export that survives the loss of its node's lease. While the directory is closed, its requests wait.
+// If the next opening continues the last one, all unanswered requests are submitted again, in order.
 type resumable struct {
 	set    *resumables
-	reopen func(*life, *binding) (*binding, error)
+	reopen func(*openDirectory, *binding) (*binding, error)
 	ended  chan struct{}
-	// final is closed when the session is not to be resumed any more. It goes on until its directory is closed.
+	// final is closed once the session must not be resumed. It still works until its directory closes.
 	final     chan struct{}
 	makeFinal func()
 
-	mu         sync.Mutex // over what follows; never held while a device is called
+	mu         sync.Mutex // guards the fields below; never held while a device is called
 	bound      *binding
 	unanswered list.List // of *request, oldest first
-	resuming   bool      // a new life has taken charge, and will either bind or end the session
+	resuming   bool      // a new opening will either rebind or end the session
 }
 
-// submission gives a device a request, or only a flush if the request is logged already.
+// submission submits a request to a device, or only a flush if the request is already logged.
 type submission func(d nbd.Device, logged bool, done func(error))
 
 // request is a write, a zeroing or a flush.
@@ -40,10 +40,10 @@ type request struct {
 	submit submission
 	done   func(error)
 	place  *list.Element // nil once it is answered
-	at     *binding      // to which it was submitted last: only that one answers it
-	held   bool          // no binding will answer it
-	logged bool          // the journal has it, so only a flush is repeated: a newer write may lie over it
-	// calls counts the bindings that may still read its data. done, which gives the data back, waits for them.
+	at     *binding      // the latest one it was submitted to, which alone may answer it
+	held   bool          // it waits for a new binding
+	logged bool          // the journal has it, so only a flush is repeated: a newer write may have overwritten it
+	// calls counts the bindings that may still read the data. done releases the buffer, and so waits for them.
 	calls  int
 	result error
 }
@@ -54,11 +54,11 @@ func (r *resumable) binding() *binding {
 	return r.bound
 }
 
-// watch ends the session with its export, unless it is resumed in time.
+// watch ends the session when its binding ends, unless it is resumed in time.
 func (r *resumable) watch(b *binding) {
 	select {
 	case <-b.Ended():
-	case <-b.life.res.lease.Ended():
+	case <-b.opened.res.lease.Ended():
 	case <-r.ended:
 	}
 	for until := time.Now().Add(r.set.timeout); b.lost() && time.Now().Before(until); {
@@ -69,7 +69,7 @@ func (r *resumable) watch(b *binding) {
 	r.endIf(func() bool { return r.bound == b && !r.resuming })
 }
 
-// endIf ends the session and fails the requests that were held, if a condition holds under the lock.
+// endIf ends the session and fails the held requests, if condition is true under r.mu.
 func (r *resumable) endIf(condition func() bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -89,11 +89,11 @@ func (r *resumable) endIf(condition func() bool) {
 func (r *resumable) end() { r.endIf(func() bool { return true }) }
 
 func requestAt(e *list.Element) *request {
-	q, _ := e.Value.(*request) // the list holds nothing else
+	q, _ := e.Value.(*request) // the list contains nothing else
 	return q
 }
 
-// answer is called under the lock.
+// answer completes a request. The caller holds r.mu.
 func (r *resumable) answer(q *request, err error) {
 	r.unanswered.Remove(q.place)
 	if q.place, q.result = nil, err; q.calls == 0 {
@@ -101,8 +101,8 @@ func (r *resumable) answer(q *request, err error) {
 	}
 }
 
-// take does not block while the directory is closed: the server must read on to notice that its client has gone.
-func (r *resumable) take(done func(error), submit submission) {
+// submit does not block while the directory is closed: the server must keep reading to notice that its client has gone.
+func (r *resumable) submit(done func(error), submit submission) {
 	r.mu.Lock()
 	b := r.bound
 	lost := b.lost()
@@ -116,7 +116,7 @@ func (r *resumable) take(done func(error), submit submission) {
 	}
 }
 
-// send submits a request to a binding, unless a later one has it by now.
+// send submits a request to a binding, unless a later binding has it by now.
 func (r *resumable) send(q *request, b *binding) {
 	answered := func(err error) {
 		r.mu.Lock()
@@ -124,7 +124,7 @@ func (r *resumable) send(q *request, b *binding) {
 		switch {
 		case q.at != b:
 		case err != nil && b.lost() && !wait.Fired(r.ended):
-			q.held, q.logged = true, q.logged || errors.Is(err, errSafeHere)
+			q.held, q.logged = true, q.logged || errors.Is(err, ErrUnconfirmed)
 		default:
 			r.answer(q, err)
 		}
@@ -146,8 +146,8 @@ func (r *resumable) send(q *request, b *binding) {
 	}
 }
 
-// resubmit sends a new binding the unanswered requests that it has not seen. If there are none and bind is set, the
-// session goes on there. It reports whether there were any.
+// resubmit sends a new binding the unanswered requests that it has not received, and reports whether there were any. If
+// there were none and bind is set, the session switches to the binding.
 func (r *resumable) resubmit(b *binding, bind bool) bool {
 	var due []*request
 	r.mu.Lock()
@@ -168,7 +168,7 @@ func (r *resumable) resubmit(b *binding, bind bool) bool {
 	return due != nil
 }
 
-// read repeats a request that changes nothing until a binding answers it.
+// read repeats a read-only request until a binding answers it.
 func (r *resumable) read(ctx context.Context, try func(*binding) error) error {
 	for {
 		b := r.binding()
@@ -197,7 +197,7 @@ func (r *resumable) Write(ctx context.Context, p []byte, off uint64, fua bool, d
 
 // WriteBorrowed implements [nbd.Borrower].
 func (r *resumable) WriteBorrowed(ctx context.Context, p []byte, off uint64, fua bool, done func(error)) {
-	r.take(done, func(d nbd.Device, logged bool, done func(error)) {
+	r.submit(done, func(d nbd.Device, logged bool, done func(error)) {
 		if logged {
 			d.Flush(ctx, done)
 			return
@@ -208,7 +208,7 @@ func (r *resumable) WriteBorrowed(ctx context.Context, p []byte, off uint64, fua
 
 // Zero implements [nbd.Device].
 func (r *resumable) Zero(ctx context.Context, z nbd.ZeroRequest, done func(error)) {
-	r.take(done, func(d nbd.Device, logged bool, done func(error)) {
+	r.submit(done, func(d nbd.Device, logged bool, done func(error)) {
 		if logged {
 			d.Flush(ctx, done)
 			return
@@ -219,7 +219,7 @@ func (r *resumable) Zero(ctx context.Context, z nbd.ZeroRequest, done func(error
 
 // Flush implements [nbd.Device].
 func (r *resumable) Flush(ctx context.Context, done func(error)) {
-	r.take(done, func(d nbd.Device, _ bool, done func(error)) { d.Flush(ctx, done) })
+	r.submit(done, func(d nbd.Device, _ bool, done func(error)) { d.Flush(ctx, done) })
 }
 
 // ReadAt implements [nbd.Device].
@@ -241,7 +241,7 @@ func (r *resumable) Bitmaps(ctx context.Context) []nbd.Bitmap {
 	first := r.binding()
 	bitmaps := first.Bitmaps(ctx)
 	for i, bitmap := range bitmaps {
-		base := snapshotID(first.image, bitmap.Name) // another snapshot may get its name
+		base := snapshotID(first.image, bitmap.Name) // another snapshot may take its name
 		bitmaps[i].Extents = func(ctx context.Context, off, length uint64, most int) (extents []nbd.Extent, err error) {
 			err = r.read(ctx, func(b *binding) (err error) {
 				current := bitmap
@@ -265,7 +265,7 @@ func (r *resumable) Bitmaps(ctx context.Context) []nbd.Bitmap {
 // Ended implements [nbd.Device].
 func (r *resumable) Ended() <-chan struct{} { return r.ended }
 
-// Abandon implements [nbd.Abandoner]. A client that has hung up sends its writes again by another session.
+// Abandon implements [nbd.Abandoner]. A client that has hung up resends its writes on another session.
 func (r *resumable) Abandon() { r.makeFinal() }
 
 // Close implements [nbd.Device].
@@ -276,7 +276,7 @@ func (r *resumable) Close(ctx context.Context) error {
 	select {
 	case <-r.ended:
 		return r.binding().Close(ctx)
-	case <-b.replaced: // the new life has counted the session in
+	case <-b.replaced: // the new opening has registered the session
 		return r.Close(ctx)
 	}
 }

@@ -22,27 +22,28 @@ type resumables struct {
 	owns    func(events.DirectoryID) bool // reports whether the node has acquired a directory
 }
 
-// binding is an export as one life serves it.
+// binding is an export as one opening of the directory serves it.
 type binding struct {
 	nbd.Device
-	life     *life
+	opened   *openDirectory
 	image    *store.Image
 	snapshot events.SnapshotID // 0: the image itself
-	session  *session          // nil for a snapshot
-	replaced chan struct{}     // closed when its session goes on in a later life
+	session  *Session          // nil for a snapshot
+	replaced chan struct{}     // closed when the session continues in a later opening
 }
 
-// lost reports whether the node is known to have been presumed dead since it acquired the directory. That is for good.
+// lost reports whether the node is known to have been presumed dead since it acquired the directory. Once true, it
+// stays so.
 func (b *binding) lost() bool {
-	d := b.life.res
+	d := b.opened.res
 	return wait.Fired(d.lease.Ended()) || d.dir.Tenure.Over()
 }
 
-// superseded reports whether another node is known to have opened the directory since, so that waiting is of no use.
+// superseded reports whether another node is known to have opened the directory since, so that waiting is pointless.
 func (b *binding) superseded(owns func(events.DirectoryID) bool) bool {
-	id := b.life.Dir.ID
-	later := func(f events.PositionCommitted) bool { return f.Mark.Position.Tag() > b.life.claim.Load().Tag }
-	return slices.ContainsFunc(b.life.res.clients.Copies(id), later) && !owns(id)
+	id := b.opened.Dir.ID
+	later := func(f events.PositionCommitted) bool { return f.Mark.Position.Tag() > b.opened.claim.Load().Tag }
+	return slices.ContainsFunc(b.opened.res.clients.Copies(id), later) && !owns(id)
 }
 
 // snapshotID returns 0 if the image has no snapshot of that name.
@@ -53,22 +54,22 @@ func snapshotID(image *store.Image, name string) events.SnapshotID {
 	return 0
 }
 
-// newResumable returns an export that can go on in a later life. ctx names its client.
+// newResumable returns an export that can continue in a later opening. ctx identifies its client.
 func newResumable(ctx context.Context, b *binding, name events.ImageName) *resumable {
-	set, timeout := &b.life.res.resumables, b.life.timeouts().Acquire
+	set, timeout := &b.opened.res.resumables, b.opened.timeouts().Acquire
 	r := &resumable{set: set, bound: b, ended: make(chan struct{}), final: make(chan struct{})}
 	r.makeFinal = sync.OnceFunc(func() { close(r.final) })
-	r.reopen = func(l *life, old *binding) (*binding, error) {
+	r.reopen = func(l *openDirectory, old *binding) (*binding, error) {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), timeout)
 		defer cancel()
 		return old.reopen(ctx, l, name)
 	}
-	set.all.Store(r, b.life.Dir.ID)
+	set.all.Store(r, b.opened.Dir.ID)
 	go r.watch(b)
 	return r
 }
 
-// resumablesOf yields the sessions of a directory that have not ended.
+// of yields the sessions of a directory.
 func (s *resumables) of(id events.DirectoryID) iter.Seq[*resumable] {
 	return func(yield func(*resumable) bool) {
 		for key, of := range s.all.Range {
@@ -79,9 +80,9 @@ func (s *resumables) of(id events.DirectoryID) iter.Seq[*resumable] {
 	}
 }
 
-// resumeSessions has the sessions go on that lost the directory with the node's lease. It runs before the life admits
-// anybody, so nobody can tell that a write which was logged and not answered is made twice.
-func (l *life) resumeSessions() {
+// resumeSessions resumes the sessions that lost the directory with the node's lease. It runs before any client is
+// admitted, so no client can observe that a logged but unacknowledged write is executed twice.
+func (l *openDirectory) resumeSessions() {
 	resumed := map[*resumable]*binding{}
 	for r := range l.res.resumables.of(l.Dir.ID) {
 		r.mu.Lock()
@@ -100,7 +101,7 @@ func (l *life) resumeSessions() {
 		}
 		resumed[r] = b
 	}
-	// A client may have several sessions: none reads before the repeated writes of all have their places.
+	// A client may have several sessions. None may read before the repeated writes of all are placed.
 	for r, b := range resumed {
 		if b.session.Right() != nil {
 			r.resubmit(b, false)
@@ -115,7 +116,7 @@ func (l *life) resumeSessions() {
 		if b.session.Right() != nil {
 			finish()
 		} else {
-			go finish() // it has logged nothing, and its first write may wait for a gateway that is yet to be admitted
+			go finish() // it has logged nothing, and its first write may wait for a gateway that is not admitted yet
 		}
 	}
 	if len(resumed) > 0 {
@@ -123,8 +124,8 @@ func (l *life) resumeSessions() {
 	}
 }
 
-// continues reports whether a history has all that a life logged up to a position under its last claim, and behind
-// that life only openings by the same node, without an entry.
+// continues reports whether a history contains all that an opening logged under claim, up to the position logged,
+// followed only by openings of the same node that logged no entry.
 func continues(tags []events.TagClaimed, claim *events.TagClaimed, logged events.Position) bool {
 	at := slices.IndexFunc(tags, func(t events.TagClaimed) bool { return t.Mark.Same(claim.Mark) })
 	if at < 0 || at == len(tags)-1 || tags[at+1].Predecessor.Position < logged {
@@ -140,13 +141,13 @@ func continues(tags []events.TagClaimed, claim *events.TagClaimed, logged events
 	return true
 }
 
-// reopen returns the same export in a later life, with the right to write if it had that.
-func (b *binding) reopen(ctx context.Context, l *life, name events.ImageName) (*binding, error) {
+// reopen returns the same export in a later opening, with the right to write if it had that.
+func (b *binding) reopen(ctx context.Context, l *openDirectory, name events.ImageName) (*binding, error) {
 	image, ok := l.Replica.Image(b.image.ID())
-	if !ok || !continues(l.Replica.Tags(), b.life.claim.Load(), b.life.Tail.Marks().Logged.Position) {
+	if !ok || !continues(l.Replica.Tags(), b.opened.claim.Load(), b.opened.Tail.Marks().Logged.Position) {
 		return nil, fault.New(fault.Fenced, "the directory was changed meanwhile")
 	}
-	if l.reception.Recovering() {
+	if l.clientServer.Recovering() {
 		return nil, fault.New(fault.Fenced, "the directory is being recovered")
 	}
 	right := b.session.Right()

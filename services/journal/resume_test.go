@@ -99,7 +99,7 @@ func TestResumedSessionDoesNotRepeatALoggedWrite(t *testing.T) {
 	d := acquire(t, s)
 	create(t, d, "disk0", 1<<20)
 	configure(t, at, d, events.JournalSettings{Synchronous: events.AwayWait})
-	sitetest.Eventually(t, "flushes wait", d.life.synchrony.on)
+	sitetest.Eventually(t, "flushes wait", d.opened.syncMirror.Enabled)
 	first, second, newer := open(t, s, "vms/prod/disk0"), open(t, s, "vms/prod/disk0"), pattern(2, 4096)
 	forced := later(t, first, pattern(1, 4096), 0, true)
 	write(t, second, newer, 0, false)
@@ -107,7 +107,7 @@ func TestResumedSessionDoesNotRepeatALoggedWrite(t *testing.T) {
 	release(t, s, d, false)
 	d = acquire(t, s)
 	write(t, second, newer, 4096, false)
-	wantNil(t, d.life.Tail.Sync(t.Context()))
+	wantNil(t, d.opened.Tail.Sync(t.Context()))
 	if len(forced) > 0 {
 		t.Fatalf("the forced write is answered with %v, although no other site has it", <-forced)
 	}

@@ -18,7 +18,7 @@ func TestFormerPrimaryIsAwaited(t *testing.T) {
 	for site, direction := range map[string]events.Direction{"west": events.ReceiveAndSend, "north": events.ReceiveOnly} {
 		wantNil(t, s.clients.Peers.Evolve(0, &events.PeerAdded{Pool: d.dir.Name.Pool, Peer: site + "-uuid", Site: site, Direction: direction}))
 	}
-	mark := d.life.Tail.Marks().Logged
+	mark := d.opened.Tail.Marks().Logged
 	for _, site := range []string{"west-uuid", "north-uuid", "unknown", at.Node.Site.UUID} {
 		last := &events.TagClaimed{Site: site, Node: "n1"}
 		wantNil(t, s.clients.AwaitReturn(t.Context(), at.Bus, d.dir.ID, d.dir.Name.Pool, last, mark, 0))
@@ -34,7 +34,7 @@ func TestFormerPrimaryIsAwaited(t *testing.T) {
 		}
 	}
 	want("west.n1")
-	gate := host.Gate{Service: s.shared, Tail: d.life.Tail}
+	gate := host.Gate{Service: s.shared, Tail: d.opened.Tail}
 	wantNil(t, gate.Register(t.Context(), client(d, "west.n2", "west-uuid", mark)))
 	want("west.n2")
 	wantNil(t, gate.Register(t.Context(), client(d, "west.n3", "west-uuid", mark))) // both follow
@@ -48,11 +48,11 @@ func TestFormerPrimaryReturnsBeyondTheLimits(t *testing.T) {
 	at, s, d, _ := owning(t, 8<<20)
 	wantNil(t, s.clients.Peers.Evolve(0, &events.MirrorEnabled{Pool: d.dir.Name.Pool}))
 	wantNil(t, s.clients.Peers.Evolve(0, &events.PeerAdded{Pool: d.dir.Name.Pool, Peer: "west-uuid", Site: "west"}))
-	mark := d.life.Tail.Marks().Logged
+	mark := d.opened.Tail.Marks().Logged
 	last := &events.TagClaimed{Site: "west-uuid", Node: "n1"}
 	wantNil(t, s.clients.AwaitReturn(t.Context(), at.Bus, d.dir.ID, d.dir.Name.Pool, last, mark, 0))
 	for _, f := range s.clients.Others(d.dir.ID) {
-		wantNil(t, newClientCare(d.life).act(t.Context(), f, lagDisconnect, "it was away"))
+		wantNil(t, newLagMonitor(d.opened).act(t.Context(), f, lagDisconnect, "it was away"))
 	}
 	if left := s.clients.Others(d.dir.ID); len(left) > 0 {
 		t.Errorf("the journal still waits for %v", left)

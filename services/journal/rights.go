@@ -18,44 +18,44 @@ import (
 	"tidemark/internal/store"
 )
 
-// rightsLook is how often those look who wait for another client.
-const rightsLook = 20 * time.Millisecond
+// rightsPollInterval is how often a goroutine that waits for another client checks again.
+const rightsPollInterval = 20 * time.Millisecond
 
-// nobodyKnown stands for the node's own NBD clients, who count as one writer.
-const nobodyKnown events.ClientID = 0
+// directClient stands for the node's own NBD clients, which count as one writer.
+const directClient events.ClientID = 0
 
-// directWriter is what people are told of them.
+// directWriter is their name in messages.
 const directWriter = "a client of this node's NBD server"
 
-// rights says who may write to an image, and who may answer writes by itself. NBD does not say whether a session
-// means to write, so the right is asked for with the first write.
+// rights decides which client may write to an image, and which may cache writes under a lease. NBD does not announce
+// whether a session will write, so a session requests the right with its first write.
 type rights struct {
-	clients   clientSet
-	table     *store.Clients
-	copy      *host.Copy
-	writer    *writer
-	sessions  *sessions
-	awayAfter time.Duration // Timeouts.ClientAway
-	changed   wait.Signal
+	clients     clientSet
+	table       *store.Clients
+	copy        *host.Copy
+	writer      *Writer
+	sessions    *Sessions
+	awayTimeout time.Duration // Timeouts.ClientAway
+	changed     wait.Signal
 
-	mu       sync.Mutex
-	direct   map[events.ImageID][]*directRight // that are in force
-	activity map[events.ImageID]*activity
-	taking   events.ImageID // to which a client is being given the right
-	recalls  int            // that are in force
-	recall   uint64         // the number of the last one
+	mu         sync.Mutex
+	direct     map[events.ImageID][]*DirectRight // those in force
+	activity   map[events.ImageID]*activity
+	taking     events.ImageID // the image whose right is being granted to a client
+	recalls    int            // those in force
+	lastRecall uint64         // its number
 }
 
 // clientSet is what [rights] needs from the [Server].
 type clientSet interface {
-	attachment(events.ClientID) *attachment
+	connOf(events.ClientID) *clientConn
 	away(events.ClientID) (_ time.Duration, isAway bool)
-	alone(context.Context, func(context.Context) error) error
-	note(...events.Notice) error
+	withLock(context.Context, func(context.Context) error) error
+	logNotices(...events.Notice) error
 }
 
-// rivals returns the clients that keep another from writing to an image.
-func (s *rights) rivals(image *store.Image, of events.ClientID) []clienttable.Holder {
+// otherWriters returns the clients whose holds keep the client of from writing to an image.
+func (s *rights) otherWriters(image *store.Image, of events.ClientID) []clienttable.Holder {
 	least := events.Writing
 	if image.Shared() {
 		least = events.Caching
@@ -75,40 +75,40 @@ func (s *rights) errTaken(image *store.Image, rivals []clienttable.Holder) error
 		hints.Command("image", "feature", "enable", name, events.FeatureShared))
 }
 
-// inTheWay returns why a client cannot write to an image now. mu is held.
-func (s *rights) inTheWay(image *store.Image, id events.ClientID) error {
-	rivals := s.rivals(image, id)
-	if len(rivals) > 0 || id == nobodyKnown && s.taking == image.ID() || id != nobodyKnown && len(s.direct[image.ID()]) > 0 && !image.Shared() {
+// conflict returns why a client cannot write to an image now, or nil. The caller holds mu.
+func (s *rights) conflict(image *store.Image, id events.ClientID) error {
+	rivals := s.otherWriters(image, id)
+	if len(rivals) > 0 || id == directClient && s.taking == image.ID() || id != directClient && len(s.direct[image.ID()]) > 0 && !image.Shared() {
 		return s.errTaken(image, rivals)
 	}
 	return nil
 }
 
-// take decides in which mode a client gets the right to write. Until [rights.took] no session of the node can begin
-// to write. It is called in a turn.
+// take returns the mode in which a client gets the right to write. Until [rights.endTake], no session of the node can
+// begin to write. The caller holds the operation lock.
 func (s *rights) take(image *store.Image, id events.ClientID, mode events.HoldMode) (events.HoldMode, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.taking = image.ID()
-	if image.Shared() { // what others do there would not show what this one has cached
+	if image.Shared() { // no lease if others have it open: they would not see the cached writes
 		holders := s.table.Holders(func(h clienttable.Hold) bool { return h.Subject == clienttable.Subject{Image: image.ID()} })
-		if len(holders) > 1 || s.sessions.count(func(k sessionKey) bool { return k.image == image.ID() && k.snapshot == 0 }) > 1 {
+		if len(holders) > 1 || s.sessions.Count(func(k SessionKey) bool { return k.Image == image.ID() && k.Snapshot == 0 }) > 1 {
 			mode = events.Writing
 		}
 	}
-	return mode, s.inTheWay(image, id)
+	return mode, s.conflict(image, id)
 }
 
-func (s *rights) took() {
+func (s *rights) endTake() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.taking = 0
 }
 
-// activity tells an idle writer of an image from one that works.
+// activity distinguishes an idle writer of an image from a busy one.
 type activity struct {
 	changes atomic.Uint64
-	flushed atomic.Uint64 // how many of them
+	flushed atomic.Uint64 // how many of the changes are flushed
 }
 
 func (a *activity) change(fua bool) {
@@ -119,7 +119,7 @@ func (a *activity) change(fua bool) {
 
 func (a *activity) flush() { a.flushed.Store(a.changes.Load()) }
 
-// idleSince reports whether there are still so many changes, and all are flushed.
+// idleSince reports whether the count of changes is still the given one, and all are flushed.
 func (a *activity) idleSince(changes uint64) bool {
 	return a.changes.Load() == changes && a.flushed.Load() == changes
 }
@@ -133,22 +133,22 @@ func (s *rights) activityOf(image events.ImageID) *activity {
 	return s.activity[image]
 }
 
-// clear returns when nobody is in the way of a writer: the others have closed the image, have given their lease
-// back, or are away and have lost their right.
-func (s *rights) clear(ctx context.Context, image *store.Image, id events.ClientID) error {
+// awaitWritable returns when no other writer blocks the client id: the others have closed the image, have returned
+// their lease, or are away and have been evicted.
+func (s *rights) awaitWritable(ctx context.Context, image *store.Image, id events.ClientID) error {
 	for began := time.Now(); ; {
 		s.mu.Lock()
-		inTheWay := s.inTheWay(image, id)
+		conflict := s.conflict(image, id)
 		s.mu.Unlock()
-		if inTheWay == nil {
+		if conflict == nil {
 			return nil
 		}
 		there := true
-		for _, rival := range s.rivals(image, id) {
+		for _, rival := range s.otherWriters(image, id) {
 			var err error
 			switch away, isAway := s.clients.away(rival.Client); {
-			case away >= s.awayAfter:
-				err = s.displace(ctx, image, rival.Client)
+			case away >= s.awayTimeout:
+				err = s.evictAbsent(ctx, image, rival.Client)
 			case !isAway && image.Shared():
 				err = s.endLease(ctx, image)
 			case !isAway:
@@ -158,39 +158,39 @@ func (s *rights) clear(ctx context.Context, image *store.Image, id events.Client
 				return err
 			}
 		}
-		if waited := time.Since(began); there && waited >= s.awayAfter || waited >= 3*s.awayAfter {
-			return inTheWay
+		if waited := time.Since(began); there && waited >= s.awayTimeout || waited >= 3*s.awayTimeout {
+			return conflict
 		}
-		if !wait.Sleep(ctx, rightsLook) {
+		if !wait.Sleep(ctx, rightsPollInterval) {
 			return ctx.Err()
 		}
 	}
 }
 
-// displace ends the right of a writer, unless it has come back.
-func (s *rights) displace(ctx context.Context, image *store.Image, id events.ClientID) error {
+// evictAbsent ends the right of a writer that is away, unless it has reconnected.
+func (s *rights) evictAbsent(ctx context.Context, image *store.Image, id events.ClientID) error {
 	r := s.clients
-	return r.alone(ctx, func(context.Context) error {
-		held := slices.ContainsFunc(s.rivals(image, nobodyKnown), func(h clienttable.Holder) bool { return h.Client == id })
-		if away, _ := r.away(id); away < s.awayAfter || !held {
+	return r.withLock(ctx, func(context.Context) error {
+		held := slices.ContainsFunc(s.otherWriters(image, directClient), func(h clienttable.Holder) bool { return h.Client == id })
+		if away, _ := r.away(id); away < s.awayTimeout || !held {
 			return nil
 		}
 		why := fmt.Sprintf("another writer opened image %s while it was away", image.Name())
-		return r.note(events.Notice{What: events.ClientEvicted, Client: id, Image: image.ID(), Text: why})
+		return r.logNotices(events.Notice{What: events.ClientEvicted, Client: id, Image: image.ID(), Text: why})
 	})
 }
 
-// endLease has the writer of a shared image go on without its lease.
+// endLease makes the writer of a shared image continue without its lease.
 func (s *rights) endLease(ctx context.Context, image *store.Image) error {
 	r, of := s.clients, func(h clienttable.Holder) bool { return h.Image == image.ID() }
-	release, err := s.callIn(ctx, of)
+	release, err := s.recallLeases(ctx, of)
 	if err != nil {
 		return err
 	}
 	defer release()
-	return r.alone(ctx, func(context.Context) error {
+	return r.withLock(ctx, func(context.Context) error {
 		for _, h := range s.leases(of) {
-			if err := r.note(events.Notice{What: events.ImageHeld, Client: h.Client, Image: h.Image, Mode: events.Writing}); err != nil {
+			if err := r.logNotices(events.Notice{What: events.ImageHeld, Client: h.Client, Image: h.Image, Mode: events.Writing}); err != nil {
 				return err
 			}
 		}
@@ -198,9 +198,9 @@ func (s *rights) endLease(ctx context.Context, image *store.Image) error {
 	})
 }
 
-// opened has who opens an image find there what another client has answered from its cache. A holder that does not
-// answer keeps nobody from reading.
-func (s *rights) opened(ctx context.Context, image *store.Image, by events.ClientID) {
+// flushLeaseOnOpen makes another client deliver its cached writes, so that the client that opens the image sees them. A
+// lessee that does not respond does not block reading.
+func (s *rights) flushLeaseOnOpen(ctx context.Context, image *store.Image, by events.ClientID) {
 	of := func(h clienttable.Holder) bool { return h.Image == image.ID() }
 	leases := s.leases(of)
 	if len(leases) == 0 || leases[0].Client == by {
@@ -210,8 +210,8 @@ func (s *rights) opened(ctx context.Context, image *store.Image, by events.Clien
 		return
 	}
 	if image.Shared() {
-		_ = s.endLease(ctx, image) // a writer tries again
-	} else if release, err := s.callIn(ctx, of); err == nil {
+		_ = s.endLease(ctx, image) // a writer retries it
+	} else if release, err := s.recallLeases(ctx, of); err == nil {
 		release()
 	}
 }
@@ -221,27 +221,27 @@ func (s *rights) leases(of func(clienttable.Holder) bool) []clienttable.Holder {
 	return slices.DeleteFunc(all, func(h clienttable.Holder) bool { return !of(h) })
 }
 
-// callIn returns when the journal has every write that clients have answered under some leases. Until release is
-// called, clients answer none by themselves.
-func (s *rights) callIn(ctx context.Context, of func(clienttable.Holder) bool) (release func(), err error) {
+// recallLeases returns when the journal has every write that clients have cached under the selected leases. Until
+// release is called, no client caches writes.
+func (s *rights) recallLeases(ctx context.Context, of func(clienttable.Holder) bool) (release func(), err error) {
 	recall := s.changeRecalls(1)
 	release = func() { s.changeRecalls(-1) }
 	for began := time.Now(); ; {
-		rung := s.changed.Watch()
-		owing := slices.DeleteFunc(s.leases(of), func(h clienttable.Holder) bool {
-			a := s.clients.attachment(h.Client)
-			return a != nil && a.returned.Load() >= recall
+		changed := s.changed.Watch()
+		pending := slices.DeleteFunc(s.leases(of), func(h clienttable.Holder) bool {
+			a := s.clients.connOf(h.Client)
+			return a != nil && a.recallAcked.Load() >= recall
 		})
-		if len(owing) == 0 {
+		if len(pending) == 0 {
 			return release, nil
 		}
-		if away, _ := s.clients.away(owing[0].Client); ctx.Err() != nil || max(away, time.Since(began)/2) >= s.awayAfter {
+		if away, _ := s.clients.away(pending[0].Client); ctx.Err() != nil || max(away, time.Since(began)/2) >= s.awayTimeout {
 			release()
-			return nil, errHeld(s.copy, owing[0], "may have answered writes to %s that it has not delivered")
+			return nil, ErrHeld(s.copy, pending[0], "may have answered writes to %s that it has not delivered")
 		}
 		select {
-		case <-rung:
-		case <-wait.After(rightsLook):
+		case <-changed:
+		case <-wait.After(rightsPollInterval):
 		}
 	}
 }
@@ -250,30 +250,30 @@ func (s *rights) changeRecalls(by int) (recall uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.recalls += by; by > 0 {
-		s.recall++
+		s.lastRecall++
 	}
-	told := nobodyKnown
+	previous := directClient
 	for _, h := range s.leases(func(clienttable.Holder) bool { return true }) {
-		if a := s.clients.attachment(h.Client); a != nil && h.Client != told {
-			s.tellLocked(a)
+		if a := s.clients.connOf(h.Client); a != nil && h.Client != previous {
+			s.sendLeasesLocked(a)
 		}
-		told = h.Client
+		previous = h.Client
 	}
-	return s.recall
+	return s.lastRecall
 }
 
-// tell tells a client its leases.
-func (s *rights) tell(a *attachment) {
+// sendLeases sends a client its current leases.
+func (s *rights) sendLeases(a *clientConn) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.tellLocked(a)
+	s.sendLeasesLocked(a)
 }
 
-func (s *rights) tellLocked(a *attachment) {
-	if !a.serving.Load() { // it is told when it has recovered
+func (s *rights) sendLeasesLocked(a *clientConn) {
+	if !a.serving.Load() { // it gets them after its recovery
 		return
 	}
-	leases := clientproto.Leases{Recall: s.recall}
+	leases := clientproto.Leases{Recall: s.lastRecall}
 	if c := s.table.Get(a.id); c != nil && s.recalls == 0 {
 		for _, h := range c.Holds {
 			if image, ok := s.copy.Replica.Image(h.Image); ok && h.Mode == events.Caching && !h.Spoiled && !image.ReadOnly() {
@@ -284,20 +284,20 @@ func (s *rights) tellLocked(a *attachment) {
 	a.conn.Send(true, leases.Append)
 }
 
-// before is called before an operation waits for its turn, and after it the function that it returns.
-func (r *reception) before(ctx context.Context, op operation) (after func(), err error) {
-	if op.recovers {
+// BeforeOperation is the [ops.Hooks] function Before. It waits for a recovery, and recalls the leases that op selects.
+func (r *Server) BeforeOperation(ctx context.Context, op Operation) (after func(), err error) {
+	if op.Recovers {
 		return func() {}, nil
 	}
-	if err := r.window.await(ctx); err != nil || op.callsIn == nil {
+	if err := r.window.await(ctx); err != nil || op.Recalls == nil {
 		return func() {}, err
 	}
-	return r.rights.callIn(ctx, func(h clienttable.Holder) bool { return op.callsIn(h.Image) })
+	return r.rights.recallLeases(ctx, func(h clienttable.Holder) bool { return op.Recalls(h.Image) })
 }
 
 // RecallConnected recalls the leases of all connected clients, until release is called.
-func (r *reception) RecallConnected(ctx context.Context) (release func(), err error) {
-	return r.rights.callIn(ctx, func(h clienttable.Holder) bool {
+func (r *Server) RecallConnected(ctx context.Context) (release func(), err error) {
+	return r.rights.recallLeases(ctx, func(h clienttable.Holder) bool {
 		_, isAway := r.away(h.Client)
 		return !isAway
 	})

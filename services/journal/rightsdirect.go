@@ -13,24 +13,24 @@ import (
 
 var errHandedOver = fault.New(fault.VersionMismatch, "another writer has changed the image after this one handed it over")
 
-// directRight is the right to write that the sessions of the node's own NBD server have together.
-type directRight struct {
+// DirectRight is the right to write to an image, which the sessions of the node's own NBD server share.
+type DirectRight struct {
 	rights   *rights
 	image    *store.Image
 	activity *activity
 	sessions int // guarded by rights.mu
-	// placing is held for reading while a change gets its place in the journal.
+	// placing is read-locked while a change is being placed in the journal.
 	placing sync.RWMutex
-	// yielded is the position at which the right was handed over; zero while it is in force.
-	yielded atomic.Uint64
+	// handedOverAt is the position at which the right was handed over; zero while it is in force.
+	handedOverAt atomic.Uint64
 }
 
-// whenFree calls f under mu, when no gateway or program is in the way of the node's sessions.
+// whenFree calls f under mu, once no gateway or program blocks the node's sessions.
 func (s *rights) whenFree(ctx context.Context, image *store.Image, f func()) error {
 	try := func() error {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		err := s.inTheWay(image, nobodyKnown)
+		err := s.conflict(image, directClient)
 		if err == nil {
 			f()
 		}
@@ -39,17 +39,17 @@ func (s *rights) whenFree(ctx context.Context, image *store.Image, f func()) err
 	if try() == nil {
 		return nil
 	}
-	if err := s.clear(ctx, image, nobodyKnown); err != nil {
+	if err := s.awaitWritable(ctx, image, directClient); err != nil {
 		return err
 	}
 	return try()
 }
 
-func (s *rights) enter(ctx context.Context, image *store.Image) (*directRight, error) {
-	d := &directRight{rights: s, image: image, activity: s.activityOf(image.ID())}
+func (s *rights) acquireDirect(ctx context.Context, image *store.Image) (*DirectRight, error) {
+	d := &DirectRight{rights: s, image: image, activity: s.activityOf(image.ID())}
 	err := s.whenFree(ctx, image, func() {
 		all := s.direct[image.ID()]
-		if i := slices.IndexFunc(all, func(d *directRight) bool { return d.yielded.Load() == 0 }); i >= 0 {
+		if i := slices.IndexFunc(all, func(d *DirectRight) bool { return d.handedOverAt.Load() == 0 }); i >= 0 {
 			d = all[i]
 		} else {
 			d.install()
@@ -59,19 +59,19 @@ func (s *rights) enter(ctx context.Context, image *store.Image) (*directRight, e
 	return d, err
 }
 
-// install and remove are called under rights.mu.
-func (d *directRight) install() {
+// install and remove require rights.mu.
+func (d *DirectRight) install() {
 	d.rights.direct[d.image.ID()] = append(d.rights.direct[d.image.ID()], d)
 }
 
-func (d *directRight) remove() {
+func (d *DirectRight) remove() {
 	all, id := d.rights.direct, d.image.ID()
-	if all[id] = slices.DeleteFunc(all[id], func(other *directRight) bool { return other == d }); len(all[id]) == 0 {
+	if all[id] = slices.DeleteFunc(all[id], func(other *DirectRight) bool { return other == d }); len(all[id]) == 0 {
 		delete(all, id)
 	}
 }
 
-func (d *directRight) leave() {
+func (d *DirectRight) Release() {
 	d.rights.mu.Lock()
 	defer d.rights.mu.Unlock()
 	if d.sessions--; d.sessions == 0 {
@@ -79,11 +79,11 @@ func (d *directRight) leave() {
 	}
 }
 
-// beginChange returns with placing held for reading, and the right in force.
-func (d *directRight) beginChange(ctx context.Context, fua bool) error {
-	for d.placing.RLock(); d.yielded.Load() != 0; d.placing.RLock() {
+// BeginChange ensures that the right is in force, and blocks a hand-over until [DirectRight.EndChange].
+func (d *DirectRight) BeginChange(ctx context.Context, fua bool) error {
+	for d.placing.RLock(); d.handedOverAt.Load() != 0; d.placing.RLock() {
 		d.placing.RUnlock()
-		if err := d.retake(ctx); err != nil {
+		if err := d.reacquire(ctx); err != nil {
 			return err
 		}
 	}
@@ -91,11 +91,11 @@ func (d *directRight) beginChange(ctx context.Context, fua bool) error {
 	return nil
 }
 
-// yield gives the right up when all its changes are safe.
-func (d *directRight) yield(ctx context.Context) error {
+// HandOver gives the right up, once all its changes are safe.
+func (d *DirectRight) handOver(ctx context.Context) error {
 	d.placing.Lock()
 	defer d.placing.Unlock()
-	if d.rights.writer.parks() { // those changes have no place yet
+	if d.rights.writer.MustPark() { // parked changes are not placed yet
 		return fault.New(fault.NoQuorum, "the writes to image %s wait for a quorum", d.image.Name())
 	}
 	if err := d.rights.writer.Drain(ctx); err != nil {
@@ -103,38 +103,38 @@ func (d *directRight) yield(ctx context.Context) error {
 	}
 	d.rights.mu.Lock()
 	defer d.rights.mu.Unlock()
-	d.yielded.CompareAndSwap(0, uint64(d.rights.copy.Tail.Marks().Logged.Position))
+	d.handedOverAt.CompareAndSwap(0, uint64(d.rights.copy.Tail.Marks().Logged.Position))
 	d.remove()
 	return nil
 }
 
-// retake takes a right again that was handed over, unless another has written since.
-func (d *directRight) retake(ctx context.Context) error {
+// reacquire takes back a right that was handed over, unless another client has written since.
+func (d *DirectRight) reacquire(ctx context.Context) error {
 	d.placing.Lock()
 	defer d.placing.Unlock()
-	yielded := events.Position(d.yielded.Load())
+	yielded := events.Position(d.handedOverAt.Load())
 	if yielded == 0 {
 		return nil
 	}
-	if err := d.rights.unchangedSince(ctx, d.image, yielded); err != nil { // without waiting for that writer
+	if err := d.rights.checkUnchangedSince(ctx, d.image, yielded); err != nil { // fail early, without waiting for that writer
 		return err
 	}
 	if err := d.rights.whenFree(ctx, d.image, d.install); err != nil {
 		return err
 	}
-	if err := d.rights.unchangedSince(ctx, d.image, yielded); err != nil {
+	if err := d.rights.checkUnchangedSince(ctx, d.image, yielded); err != nil {
 		d.rights.mu.Lock()
 		defer d.rights.mu.Unlock()
 		d.remove()
 		return err
 	}
-	d.yielded.Store(0)
+	d.handedOverAt.Store(0)
 	return nil
 }
 
-// checkRead refuses a range that another has changed since the right was handed over.
-func (d *directRight) checkRead(offset, length uint64) error {
-	yielded := events.Position(d.yielded.Load())
+// CheckRead refuses to read a range that another client has changed since the right was handed over.
+func (d *DirectRight) CheckRead(offset, length uint64) error {
+	yielded := events.Position(d.handedOverAt.Load())
 	for first, count := store.Objects(offset, length, d.image.ObjectSize()); yielded != 0 && count > 0; count-- {
 		if d.image.ShownVersion(first+count-1) > yielded {
 			return errHandedOver
@@ -144,21 +144,21 @@ func (d *directRight) checkRead(offset, length uint64) error {
 }
 
 // AcquireDirect gives an NBD session of this node the right to write to an image, until [DirectRight.Release].
-func (r *reception) AcquireDirect(ctx context.Context, image *store.Image) (*directRight, error) {
-	return r.rights.enter(ctx, image)
+func (r *Server) AcquireDirect(ctx context.Context, image *store.Image) (*DirectRight, error) {
+	return r.rights.acquireDirect(ctx, image)
 }
 
 // OpenedDirect is called when an NBD session of this node opens an image. It has the client with the lease deliver its
 // cached writes.
-func (r *reception) OpenedDirect(ctx context.Context, image *store.Image) {
-	r.rights.opened(ctx, image, nobodyKnown)
+func (r *Server) OpenedDirect(ctx context.Context, image *store.Image) {
+	r.rights.flushLeaseOnOpen(ctx, image, directClient)
 }
 
 // EndChange follows a successful [DirectRight.BeginChange], once the change is submitted.
-func (d *directRight) EndChange() { d.placing.RUnlock() }
+func (d *DirectRight) EndChange() { d.placing.RUnlock() }
 
 // Flushed records a flush, after which the writer counts as idle until its next change.
-func (d *directRight) Flushed() { d.activity.flush() }
+func (d *DirectRight) Flushed() { d.activity.flush() }
 
 // HandedOver reports whether the right has been handed over to another writer.
-func (d *directRight) HandedOver() bool { return d.yielded.Load() != 0 }
+func (d *DirectRight) HandedOver() bool { return d.handedOverAt.Load() != 0 }

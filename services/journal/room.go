@@ -10,47 +10,47 @@ import (
 )
 
 const (
-	// roomAge is how often a journal that is written to is asked how full it is.
-	roomAge = 5 * time.Second
-	// roomKept is how long there has to be room before listeners are told: a small journal is
-	// full, cut and full again within seconds.
-	roomKept = 20 * time.Second
+	// spaceCheckInterval is how often the size of a journal is queried while it is written to.
+	spaceCheckInterval = 5 * time.Second
+	// spaceGrace is how long there must be space before the end of a shortage is published. A small journal fills up, is
+	// trimmed and fills up again within seconds.
+	spaceGrace = 20 * time.Second
 )
 
-// shortage is what listeners know of a want of room.
+// shortage tracks whether a lack of space has been published.
 type shortage struct {
-	told  bool
-	since time.Time // when there was room again; zero: there is none
+	reported bool
+	since    time.Time // when space returned; zero while there is none
 }
 
-// is notes whether there is no room now, and reports whether listeners are to be told.
-func (s *shortage) is(full bool, now time.Time) (tell bool) {
+// update records whether the journal is full now, and reports whether to publish that.
+func (s *shortage) update(full bool, now time.Time) (report bool) {
 	switch {
 	case full:
-		tell, s.told, s.since = !s.told, true, time.Time{}
+		report, s.reported, s.since = !s.reported, true, time.Time{}
 	case s.since.IsZero():
 		s.since = now
 	}
-	return tell
+	return report
 }
 
-// over reports, once, that listeners were told and that there has been room for so long since.
-func (s *shortage) over(kept time.Duration, now time.Time) bool {
-	if !s.told || s.since.IsZero() || now.Sub(s.since) < kept {
+// ended reports, once, that a published shortage has been over for the time grace.
+func (s *shortage) ended(grace time.Duration, now time.Time) bool {
+	if !s.reported || s.since.IsZero() || now.Sub(s.since) < grace {
 		return false
 	}
-	s.told = false
+	s.reported = false
 	return true
 }
 
-// roomWatch tells listeners when a journal is nearly full, and when it is not any more.
-type roomWatch struct {
+// spaceMonitor publishes events when a journal becomes nearly full, and when it no longer is.
+type spaceMonitor struct {
 	*host.Copy
 	copies   copies
 	shortage shortageTracker
-	kept     time.Duration // see roomKept
+	grace    time.Duration // see spaceGrace
 	filling  bool
-	// seen is the head, and bound the limit, when the journal was asked last.
+	// seen and bound are the head and the limit at the last query.
 	seen  events.Position
 	bound uint64
 }
@@ -65,40 +65,40 @@ type shortageTracker interface {
 func (d *directory) inheritShortage() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.shortage.told = true
+	d.shortage.reported = true
 }
 
 func (d *directory) shortageReported() bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return d.shortage.told
+	return d.shortage.reported
 }
 
-// run looks now and then until ctx ends.
-func (r *roomWatch) run(ctx context.Context) error {
-	if r.copies.severalMasters() && !wait.Sleep(ctx, roomAge) { // a take-over of many has enough to ask the log
+// run checks periodically until ctx ends.
+func (r *spaceMonitor) run(ctx context.Context) error {
+	if r.copies.severalMasters() && !wait.Sleep(ctx, spaceCheckInterval) { // a take-over of many directories loads the log enough
 		return nil
 	}
 	r.filling = r.Dir.Lasts(ctx, "", events.JournalFilling)
-	if r.Dir.Lasts(ctx, "", events.JournalFull) { // as an earlier owner said
+	if r.Dir.Lasts(ctx, "", events.JournalFull) { // published by an earlier owner
 		r.shortage.inheritShortage()
 	}
-	for looks := r.Dir.Stir.Poller(); ; {
-		err := r.look(ctx)
+	for poller := r.Dir.Stir.Poller(); ; {
+		err := r.check(ctx)
 		if err != nil && ctx.Err() == nil {
 			r.Dir.Log.Debug("how full the journal is could not be asked", "error", err)
 		}
-		if !looks.Next(ctx, roomAge, err == nil && !r.filling && !r.shortage.shortageReported()) {
+		if !poller.Next(ctx, spaceCheckInterval, err == nil && !r.filling && !r.shortage.shortageReported()) {
 			return nil
 		}
 	}
 }
 
-func (r *roomWatch) look(ctx context.Context) error {
-	r.shortage.endShortage(r.kept)
+func (r *spaceMonitor) check(ctx context.Context) error {
+	r.shortage.endShortage(r.grace)
 	head := r.Tail.Marks().Logged.Position
 	if _, bound := r.Journal.Size(); head == r.seen && bound == r.bound && !r.filling {
-		return nil // it has not grown, nor got another limit
+		return nil // neither its size nor its limit has changed
 	}
 	if _, err := r.Journal.State(ctx); err != nil {
 		return err
@@ -118,10 +118,10 @@ func (r *roomWatch) look(ctx context.Context) error {
 	return nil
 }
 
-// endShortage tells listeners that writers wait no more.
+// endShortage publishes that writers no longer wait, once there has been space for the time grace.
 func (d *directory) endShortage(grace time.Duration) {
 	d.mu.Lock()
-	over := d.shortage.over(grace, time.Now())
+	over := d.shortage.ended(grace, time.Now())
 	d.mu.Unlock()
 	if over {
 		d.dir.Log.Info("journal has room again")
@@ -129,22 +129,20 @@ func (d *directory) endShortage(grace time.Duration) {
 	}
 }
 
-// pressAge is how often the clients of a journal that fills are asked to commit.
-const pressAge = time.Second
+// pressInterval is how often heads request a commit from the clients of a journal that is filling up.
+const pressInterval = time.Second
 
-// pressed reports whether the next head asks clients to commit: while half of the journal is
-// in use, now and then.
-func (l *life) pressed() bool {
+// shouldPress reports whether the next head requests a commit. It does so periodically while the journal is half full.
+func (l *openDirectory) shouldPress() bool {
 	held, bound := l.Journal.Size()
-	if bound == 0 || held < bound/2 || time.Since(l.press) < pressAge {
+	if bound == 0 || held < bound/2 || time.Since(l.lastPressed) < pressInterval {
 		return false
 	}
-	l.press = time.Now()
+	l.lastPressed = time.Now()
 	return true
 }
 
-// nearlyFull reports whether a journal is nearly full: from four fifths of its bound on, and
-// until it is below seven tenths again.
+// nearlyFull reports whether a journal is nearly full: from 80 % of its limit, until it is below 70 % again.
 func nearlyFull(bytes, bound uint64, was bool) bool {
 	const begins, ends = 80, 70 // percent
 	percent := uint64(begins)

@@ -36,15 +36,15 @@ func TestShortageIsToldOnce(t *testing.T) {
 		now := time.Unix(int64(second), 0)
 		switch {
 		case second >= 10 && second < 40 && second%5 == 0, second == 90: // full, and room a second later
-			if s.is(true, now) {
+			if s.update(true, now) {
 				told += fmt.Sprintf("full at %d, ", second)
 			}
 		default:
-			if s.is(false, now) {
+			if s.update(false, now) {
 				t.Errorf("%d: room is told as a want of it", second)
 			}
 		}
-		if s.over(20*time.Second, now) {
+		if s.ended(20*time.Second, now) {
 			told += fmt.Sprintf("room at %d, ", second)
 		}
 	}

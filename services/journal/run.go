@@ -9,89 +9,86 @@ import (
 	"tidemark/internal/store/applier"
 )
 
-var errEarlier = fault.New(fault.Busy, "what was to come before it was refused")
+var errPredecessorFailed = fault.New(fault.Busy, "what was to come before it was refused")
 
-// runBytesMax bounds the entries of a run, in bytes. In memory their messages take up to a
-// third more.
+// runBytesMax bounds the entries of a run, in bytes. Their message buffers take up to a third more.
 const runBytesMax = applier.RunBytesMax / 4 * 3
 
-// batchOverhead is what a message takes besides its entries, in bytes.
+// batchOverhead is the size of a message without its entries, in bytes.
 const batchOverhead = 128
 
-// submitRun gives the parts of one change, in order, consecutive places in the log: all
-// of them come to be, or none. done is called once when the last one is logged (or
-// safe), or any has failed.
-func (w *writer) submitRun(ctx context.Context, parts []change, done func(error)) {
+// SubmitRun places the parts of one change at consecutive positions. Either all of them take effect, or none. done is
+// called once: when the last part is logged (or flushed, if it is Safe), or when any part has failed.
+func (w *Writer) SubmitRun(ctx context.Context, parts []Change, done func(error)) {
 	if len(parts) == 1 {
-		w.submit(ctx, parts[0], done)
+		w.Submit(ctx, parts[0], done)
 		return
 	}
-	w.submitParts(ctx, parts, nil, done)
+	w.SubmitParts(ctx, parts, nil, done)
 }
 
-// submitParts is submitRun also for one who has paused the writer: held is not nil then,
-// and nothing is placed any more once it is set.
-func (w *writer) submitParts(ctx context.Context, parts []change, held *atomic.Bool, done func(error)) {
+// SubmitParts is [Writer.SubmitRun] if aborted is nil. Otherwise the caller has paused the writer, and the parts bypass
+// the pause. They are refused if aborted is set by the time they would be placed.
+func (w *Writer) SubmitParts(ctx context.Context, parts []Change, aborted *atomic.Bool, done func(error)) {
 	if len(parts) == 0 || len(parts) > events.PartsMax {
 		done(fault.New(fault.Usage, "the request would take %d entries; 1 to %d are possible", len(parts), events.PartsMax))
 		return
 	}
-	size, grows := 0, 0
+	size, growth := 0, 0
 	for i := range parts {
-		parts[i].grows = w.growth(&parts[i])
-		size, grows = size+parts[i].size(), grows+parts[i].grows
+		parts[i].growth = w.growth(&parts[i])
+		size, growth = size+parts[i].size(), growth+parts[i].growth
 	}
 	if size > runBytesMax {
 		done(fault.New(fault.Usage, "the request would take %d bytes of the journal; %d are possible", size, runBytesMax))
 		return
 	}
-	memory := w.tail.Room
-	if held != nil { // those who have room wait for this one
-		memory = w.tail.RoomAhead
+	memory := w.applier.Room
+	if aborted != nil { // the changes that have reserved the memory are waiting for this caller
+		memory = w.applier.RoomAhead
 	}
-	if err := w.letIn(ctx, parts[0].use(), size, grows, memory); err != nil {
+	if err := w.reserve(ctx, parts[0].spaceClass(), size, growth, memory); err != nil {
 		done(err)
 		return
 	}
-	if err := w.enqueueRun(parts, size, held, done); err != nil {
-		w.giveBack(size, grows)
+	if err := w.enqueueRun(parts, size, aborted, done); err != nil {
+		w.unreserve(size, growth)
 		done(err)
 	}
 }
 
-// enqueueRun places the parts under one lock, so that nothing comes between. A run that
-// one message does not hold gets messages of its own: its neighbours are not to wait
-// until it is complete. held is that of submitParts.
-func (w *writer) enqueueRun(parts []change, size int, held *atomic.Bool, done func(error)) error {
+// enqueueRun places the parts in one critical section, so that no entry comes between them. A run that exceeds one
+// message gets messages of its own, so that its neighbors need not wait until it is complete.
+func (w *Writer) enqueueRun(parts []Change, size int, aborted *atomic.Bool, done func(error)) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if held == nil {
-		w.awaitIntake()
-	} else if w.awaitRewound(); held.Load() {
-		return errEarlier
+	if aborted == nil {
+		w.awaitUnpaused()
+	} else if w.awaitRewound(); aborted.Load() {
+		return errPredecessorFailed
 	}
 	for i := range parts {
 		if err := w.admit(&parts[i], uint32(len(parts))); err != nil {
 			return err
 		}
 	}
-	room := w.settings.FlushBytes
-	if n := len(w.queue); n > 0 && w.queue[n-1].claim == "" && w.queue[n-1].builder.Size()+size > room {
+	batchBytes := w.settings.FlushBytes
+	if n := len(w.queue); n > 0 && w.queue[n-1].claim == "" && w.queue[n-1].builder.Size()+size > batchBytes {
 		w.cut = true
 	}
 	for i := range parts {
 		part := events.Part{Index: uint32(i), Count: uint32(len(parts))}
 		c := completion{}
 		if part.Last() {
-			c = completion{done: done, safe: parts[i].safe}
+			c = completion{done: done, safe: parts[i].Safe}
 		}
 		if len(parts) == 1 {
 			part = events.Part{}
 		}
-		w.record(&parts[i], part, parts[i].size(), c)
+		w.placeChange(&parts[i], part, parts[i].size(), c)
 	}
 	if len(parts) > 1 {
-		w.cut = batchOverhead+size > room
+		w.cut = batchOverhead+size > batchBytes
 	}
 	return nil
 }

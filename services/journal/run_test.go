@@ -117,7 +117,7 @@ func TestRunRefusedInTheMiddle(t *testing.T) {
 	s, stop := start(t, at)
 	d := acquire(t, s)
 	create(t, d, "disk0", 16<<20)
-	d.life.writer.SetFullTimeout(0)
+	d.opened.writer.SetFullTimeout(0)
 	dev := open(t, s, "vms/prod/disk0")
 	before, after := pattern(1, runBytes), pattern(2, runBytes)
 	write(t, dev, before, 0, true)
@@ -141,7 +141,7 @@ func TestRunRefusedInTheMiddle(t *testing.T) {
 	// The positions of what was refused are free again: writes to one object, the second of
 	// which names the first, are applied.
 	a, b := later(t, dev, after[:4096], 2<<20, false), later(t, dev, after[4096:8192], 2<<20, false)
-	wantNil(t, <-a, <-b, d.life.Tail.Drain(t.Context()))
+	wantNil(t, <-a, <-b, d.opened.Tail.Drain(t.Context()))
 	copy(before[2<<20:], after[4096:8192])
 	void := 0
 	for _, e := range journalOf(t, at, d) {
@@ -171,7 +171,7 @@ func TestRunStandsByItself(t *testing.T) {
 		d.Settings.FlushBytes = 256 << 10
 	})
 	d := acquire(t, s)
-	register(t, s, d, "east.other", d.life.Tail.Marks().Logged) // or the log is trimmed while it is read
+	register(t, s, d, "east.other", d.opened.Tail.Marks().Logged) // or the log is trimmed while it is read
 	create(t, d, "disk0", 64<<20)
 	dev := open(t, s, "vms/prod/disk0")
 	var results []<-chan error
@@ -210,7 +210,7 @@ func TestLargestWrite(t *testing.T) {
 		{1, events.PayloadMax},
 		{1, 65 << 10},
 		{1, 9 << 10},
-		{1, payloadBytesMin},
+		{1, PayloadBytesMin},
 	} {
 		t.Run(fmt.Sprintf("messages of %d bytes, entries of %d", c.flush, c.payload), func(t *testing.T) {
 			at := sitetest.Start(t, "east")
@@ -223,7 +223,7 @@ func TestLargestWrite(t *testing.T) {
 			dev := open(t, s, "vms/prod/disk0")
 			want := pattern(1, largestRequest)
 			write(t, dev, want, 512, false)
-			wantNil(t, d.life.Tail.Drain(t.Context()))
+			wantNil(t, d.opened.Tail.Drain(t.Context()))
 			if got := read(t, dev, 512, len(want)); !bytes.Equal(got, want) {
 				t.Errorf("%d bytes differ", differing(got, want))
 			}
@@ -241,7 +241,7 @@ func TestLargeWriteBehindABrokenOne(t *testing.T) {
 	s, _ := start(t, at)
 	d := acquire(t, s)
 	create(t, d, "disk0", 64<<20)
-	d.life.writer.SetFullTimeout(0)
+	d.opened.writer.SetFullTimeout(0)
 	dev := open(t, s, "vms/prod/disk0")
 	large := pattern(1, largestRequest)
 	cut.arm(int64(len(large) / events.PayloadMax))

@@ -8,27 +8,27 @@ import (
 	"tidemark/events"
 )
 
-// sessionKey tells apart what NBD clients have open.
-type sessionKey struct {
-	image    events.ImageID
-	snapshot events.SnapshotID // 0: the image itself
-	readOnly bool
-	client   string // its address; empty for a command that uses the image
+// SessionKey identifies what a session has open, and for which client.
+type SessionKey struct {
+	Image    events.ImageID
+	Snapshot events.SnapshotID // 0: the image itself
+	ReadOnly bool
+	Client   string // its address; empty for a command
 }
 
-// writes reports whether it is of a client that may write to an image.
-func (k sessionKey) writes(image events.ImageID) bool { return k.image == image && !k.readOnly }
+// Writes reports whether the session may write to an image.
+func (k SessionKey) Writes(image events.ImageID) bool { return k.Image == image && !k.ReadOnly }
 
-// sessions counts what is open of a directory. It outlasts the directory's lives, as a client's handle may.
-type sessions struct {
+// Sessions counts the open sessions of a directory. Like a client's handle, it may outlast an opening.
+type Sessions struct {
 	mu   sync.Mutex
-	open map[sessionKey]int
+	open map[SessionKey]int
 }
 
-func newSessions() *sessions { return &sessions{open: map[sessionKey]int{}} }
+func NewSessions() *Sessions { return &Sessions{open: map[SessionKey]int{}} }
 
-// add counts a client in; the returned function counts it out.
-func (s *sessions) add(key sessionKey) func() {
+// Add registers a session. The returned function unregisters it, and may be called more than once.
+func (s *Sessions) Add(key SessionKey) func() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.open[key]++
@@ -41,8 +41,8 @@ func (s *sessions) add(key sessionKey) func() {
 	})
 }
 
-// count returns how many sessions are open on what is asked for.
-func (s *sessions) count(of func(sessionKey) bool) int {
+// Count returns the number of sessions whose key matches.
+func (s *Sessions) Count(of func(SessionKey) bool) int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	n := 0
@@ -54,8 +54,8 @@ func (s *sessions) count(of func(sessionKey) bool) int {
 	return n
 }
 
-// keys returns what is open, in no order.
-func (s *sessions) keys() []sessionKey {
+// Keys returns the keys of the open sessions, in no particular order.
+func (s *Sessions) Keys() []SessionKey {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return slices.Collect(maps.Keys(s.open))

@@ -9,43 +9,39 @@ import (
 	"tidemark/internal/store/applier"
 )
 
-// Settings say how changes are gathered into messages of the log (group commit) and how
-// large they may be. While one message is under way the changes that arrive gather in
-// the next, whatever the settings; holding a message back on top of that is for logs
-// that charge by the message.
+// Settings configures group commit, the size of entries, and checkpoints. Whatever the settings, the changes that
+// arrive while one message is in flight share the next one. Delaying a message beyond that helps only with logs whose
+// cost is per message.
 type Settings struct {
-	// FlushBytes closes a message that has become as large, in bytes; 1 to 512 KiB.
+	// FlushBytes is the size at which a message is closed; 1 byte to 512 KiB.
 	FlushBytes int
-	// FlushEntries sends a message that is held back when it has as many entries; 0 is
-	// no such bound.
+	// FlushEntries is the number of entries at which a delayed message is sent; 0 for no such limit.
 	FlushEntries int
-	// FlushAge is how long a message is held back for more entries to come; 0: it goes
-	// out at once when nothing is under way. A message that somebody waits for to be
-	// safe is never held back.
+	// FlushAge is how long a message is delayed for more entries. With 0 it is sent as soon as none is in flight. A
+	// message is never delayed if a caller waits for it to be safe.
 	FlushAge time.Duration
-	// WritethroughUntilFlush holds nothing back before a client has flushed for the
-	// first time: one that never does may not know how.
+	// WritethroughUntilFlush delays no message until a client has flushed once, because a client may never flush.
 	WritethroughUntilFlush bool
-	// MaxInFlight is how many messages may be under way: 1, which the fence needs.
+	// MaxInFlight is how many messages may be in flight. It must be 1, on which fencing depends.
 	MaxInFlight int
-	// PayloadBytes is the most data that one entry carries, in bytes; 512 to 256 KiB. A
-	// longer write becomes several entries that are applied together.
+	// PayloadBytes is the most data in one entry; 512 bytes to 256 KiB. A longer write becomes several entries that are
+	// applied together.
 	PayloadBytes int
-	// CheckpointAge is how long, CheckpointBytes how much of the log may be applied to the
-	// image without a checkpoint: a restart replays it. 100 ms to 10 minutes, 1 MiB or more.
+	// CheckpointAge (100 ms to 10 minutes) and CheckpointBytes (1 MiB or more) bound how much of the log is applied
+	// without a checkpoint, and so how much a restart replays.
 	CheckpointAge   time.Duration
 	CheckpointBytes uint64
 }
 
 const (
-	payloadBytesMin = 512
-	flushAgeMax     = api.FlushAgeMax
+	PayloadBytesMin = 512
+	flushDelayMax   = api.FlushAgeMax
 
-	checkpointAgeMin, checkpointAgeMax = 100 * time.Millisecond, 10 * time.Minute
-	checkpointBytesMin                 = 1 << 20
+	CheckpointIntervalMin, checkpointIntervalMax = 100 * time.Millisecond, 10 * time.Minute
+	checkpointBytesMin                           = 1 << 20
 )
 
-// DefaultSettings returns what [Deps] without settings get.
+// DefaultSettings returns the settings of production.
 func DefaultSettings() Settings {
 	return Settings{
 		FlushBytes: events.BatchBytesMax, WritethroughUntilFlush: true, MaxInFlight: 1, PayloadBytes: events.PayloadMax,
@@ -53,33 +49,33 @@ func DefaultSettings() Settings {
 	}
 }
 
-// Check returns an error with the code [fault.Usage] for settings out of their ranges.
+// Check returns an error with the code [fault.Usage] if a setting is out of range.
 func (s Settings) Check() error {
 	switch {
 	case s.FlushBytes < 1 || s.FlushBytes > events.BatchBytesMax:
 		return fault.New(fault.Usage, "a message of the journal is closed at 1 to %d bytes, not %d", events.BatchBytesMax, s.FlushBytes)
 	case s.FlushEntries < 0:
 		return fault.New(fault.Usage, "a message of the journal cannot be sent at %d entries", s.FlushEntries)
-	case s.FlushAge < 0 || s.FlushAge > flushAgeMax:
-		return fault.New(fault.Usage, "a message of the journal is held back up to %v, not %v", flushAgeMax, s.FlushAge)
+	case s.FlushAge < 0 || s.FlushAge > flushDelayMax:
+		return fault.New(fault.Usage, "a message of the journal is held back up to %v, not %v", flushDelayMax, s.FlushAge)
 	case s.MaxInFlight != 1:
 		return fault.New(fault.Usage, "one message of a journal is under way at a time, not %d: what keeps a former primary out needs that", s.MaxInFlight)
-	case s.PayloadBytes < payloadBytesMin || s.PayloadBytes > events.PayloadMax:
-		return fault.New(fault.Usage, "an entry of the journal carries %d to %d bytes, not %d", payloadBytesMin, events.PayloadMax, s.PayloadBytes)
-	case s.CheckpointAge < checkpointAgeMin || s.CheckpointAge > checkpointAgeMax:
-		return fault.New(fault.Usage, "a checkpoint is taken every %v to %v, not %v", checkpointAgeMin, checkpointAgeMax, s.CheckpointAge)
+	case s.PayloadBytes < PayloadBytesMin || s.PayloadBytes > events.PayloadMax:
+		return fault.New(fault.Usage, "an entry of the journal carries %d to %d bytes, not %d", PayloadBytesMin, events.PayloadMax, s.PayloadBytes)
+	case s.CheckpointAge < CheckpointIntervalMin || s.CheckpointAge > checkpointIntervalMax:
+		return fault.New(fault.Usage, "a checkpoint is taken every %v to %v, not %v", CheckpointIntervalMin, checkpointIntervalMax, s.CheckpointAge)
 	case s.CheckpointBytes < checkpointBytesMin:
 		return fault.New(fault.Usage, "a checkpoint is taken every %d bytes of the journal or more, not %d", checkpointBytesMin, s.CheckpointBytes)
 	}
 	return nil
 }
 
-// lingers reports whether messages are held back for more entries to come.
-func (s Settings) lingers(flushed bool) bool {
+// delaysBatches reports whether messages are delayed for more entries.
+func (s Settings) delaysBatches(flushed bool) bool {
 	return s.FlushAge > 0 && (flushed || !s.WritethroughUntilFlush)
 }
 
-// due says whether a message goes out now, and otherwise after how long.
+// due reports whether a delayed message is due, and otherwise the time until it is.
 func (s Settings) due(entries, bytes int, age time.Duration) (bool, time.Duration) {
 	if bytes >= s.FlushBytes || s.FlushEntries > 0 && entries >= s.FlushEntries || age >= s.FlushAge {
 		return true, 0
@@ -87,7 +83,7 @@ func (s Settings) due(entries, bytes int, age time.Duration) (bool, time.Duratio
 	return false, s.FlushAge - age
 }
 
-// tail is what the tails of all journals that clients write to have in common.
-func (s Settings) tail(applied func(events.JournalMessage)) applier.Config {
+// ApplierConfig returns the base configuration for the applier of a journal that has a writer.
+func (s Settings) ApplierConfig(applied func(events.JournalMessage)) applier.Config {
 	return applier.Config{Stage: true, CheckpointAge: s.CheckpointAge, CheckpointBytes: s.CheckpointBytes, OnApplied: applied}
 }

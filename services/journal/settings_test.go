@@ -119,7 +119,7 @@ func TestOneMessageInFlight(t *testing.T) {
 	dev := open(t, s, "vms/prod/disk0")
 	gate.Lock()
 	results := []<-chan error{later(t, dev, pattern(0, 4096), 0, false)}
-	w := d.life.writer
+	w := d.opened.writer
 	sitetest.Eventually(t, "the first message is under way", func() bool {
 		_, queued, publishing := w.Inspect()
 		return queued == 0 && publishing

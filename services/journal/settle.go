@@ -11,50 +11,48 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// unsettled reports whether an operation was started and needs a finish that says why it
-// failed. One that ended with its writer is settled by the next opening.
-func (o *operations) unsettled(started events.Position, err error) bool {
-	return started != 0 && err != nil && o.writer.open()
+// needsFailureEntry reports whether a started operation needs a finish that records its failure. If the writer has
+// ended, the next opening recovers the operation instead.
+func (o *Runner) needsFailureEntry(started events.Position, err error) bool {
+	return started != 0 && err != nil && o.writer.Accepting()
 }
 
-// concede says that an operation failed, if one did, before anything is logged that comes
-// later: who is told so and goes on must not find it done after a restart.
-func (o *operations) concede(started events.Position, err error) {
+// logFailureLater logs an operation's failure, if it failed, before any later entry. A caller that gets the error and
+// carries on must not find the operation done after a restart.
+func (o *Runner) logFailureLater(started events.Position, err error) {
 	ending := o.ctx.Err() != nil && !errors.Is(err, bus.ErrFull)
-	if o.unsettled(started, err) && !ending {
-		o.writer.owe(failure(started, err))
+	if o.needsFailureEntry(started, err) && !ending {
+		o.writer.LogLater(failureEntry(started, err))
 	}
 }
 
-// abandon says that an operation failed, and returns when that is safe. A full log takes
-// it when it has room.
-func (o *operations) abandon(started events.Position, cause error) {
+// logFailure logs an operation's failure, and returns when that is safe. It retries while the log is full.
+func (o *Runner) logFailure(started events.Position, cause error) {
 	for o.ctx.Err() == nil {
-		if _, err := o.writer.logSafe(failure(started, cause)); !errors.Is(err, bus.ErrFull) {
-			return // logged, or the life has ended
+		if _, err := o.writer.LogSafe(failureEntry(started, cause)); !errors.Is(err, bus.ErrFull) {
+			return // logged, or the writer has ended
 		}
-		wait.Sleep(o.ctx, fullRetryTime)
+		wait.Sleep(o.ctx, FullRetryInterval)
 	}
 }
 
-// failure is the finish of an operation that failed.
-func failure(started events.Position, cause error) events.Entry {
+// failureEntry returns the finish of a failed operation.
+func failureEntry(started events.Position, cause error) events.Entry {
 	return events.Entry{Event: events.OperationFinished{Started: started, Failure: string(fault.CodeOf(cause))}}
 }
 
-// recover settles, oldest first, the operations that an earlier life has left without a
-// finish: they become true where they still can, because their start was durable and
-// somebody may have been told so.
-func (o *operations) recover(ctx context.Context) error {
+// Recover finishes the operations that an earlier opening has left unfinished, oldest first. They take effect if they
+// still can, because their start was durable and a caller may rely on that.
+func (o *Runner) Recover(ctx context.Context) error {
 	for _, left := range o.copy.Replica.Unfinished() {
-		if err := o.settle(ctx, left.Started, left.Intent); err != nil {
+		if err := o.recoverOne(ctx, left.Started, left.Intent); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (o *operations) settle(ctx context.Context, started events.Position, intent events.Event) error {
+func (o *Runner) recoverOne(ctx context.Context, started events.Position, intent events.Event) error {
 	var version events.Position
 	for _, c := range store.Table(o.copy.Replica).All().Clients {
 		if c.Begun != nil && c.Begun.Started == started {
@@ -65,14 +63,14 @@ func (o *operations) settle(ctx context.Context, started events.Position, intent
 		out, err := o.finish(started, intent, version)
 		switch {
 		case err == nil:
-			return o.applied(out.position)
+			return o.AwaitApplied(out.Position)
 		case errors.Is(err, bus.ErrFull):
-			wait.Sleep(ctx, fullRetryTime)
+			wait.Sleep(ctx, FullRetryInterval)
 			if ctx.Err() != nil {
 				return ctx.Err()
 			}
-		case o.unsettled(started, err):
-			o.abandon(started, err)
+		case o.needsFailureEntry(started, err):
+			o.logFailure(started, err)
 			return ctx.Err()
 		default:
 			return err
@@ -80,12 +78,12 @@ func (o *operations) settle(ctx context.Context, started events.Position, intent
 	}
 }
 
-// awaitQuorum waits for as long as it takes, or until ctx or the writer ends: for work that nobody waits for. Then
-// the replica shows all that was left undecided, so that the work does not go on from an older state.
-func (o *operations) awaitQuorum(ctx context.Context) {
+// AwaitQuorum waits for a quorum without a timeout, until ctx or the writer ends. It is for background work. Afterwards
+// the store shows all changes whose outcome was undecided, so the work does not resume from a stale state.
+func (o *Runner) AwaitQuorum(ctx context.Context) {
 	w := o.writer
-	for wait.Sleep(ctx, fullRetryTime) && w.open() {
-		if !w.shut() && o.alone(ctx, w.Drain) == nil {
+	for wait.Sleep(ctx, FullRetryInterval) && w.Accepting() {
+		if !w.Blocked() && o.WithLock(ctx, w.Drain) == nil {
 			return
 		}
 	}

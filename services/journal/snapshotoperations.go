@@ -11,7 +11,7 @@ import (
 	"tidemark/internal/store"
 )
 
-func snapshotOf(image *store.Image, name string) (*store.Snapshot, error) {
+func FindSnapshot(image *store.Image, name string) (*store.Snapshot, error) {
 	snapshot, ok := image.Snapshot(name)
 	if !ok {
 		return nil, fault.New(fault.NotFound, "image %q has no snapshot %q", image.Name(), name)
@@ -19,8 +19,8 @@ func snapshotOf(image *store.Image, name string) (*store.Snapshot, error) {
 	return snapshot, nil
 }
 
-// distinctSnapshot refuses a new name that looks like that of another snapshot of the image.
-func distinctSnapshot(image *store.Image, name string, of events.SnapshotID) error {
+// checkDistinctSnapshot refuses a new name that could be confused with that of another snapshot of the image.
+func checkDistinctSnapshot(image *store.Image, name string, of events.SnapshotID) error {
 	if s, ok := image.Snapshot(name); ok && s.UUID() == name {
 		return fault.New(fault.Exists, "%s is the UUID of snapshot %q", name, s.Name())
 	}
@@ -33,28 +33,28 @@ func distinctSnapshot(image *store.Image, name string, of events.SnapshotID) err
 	})
 }
 
-// snapshotOperations makes operations of the requests that change snapshots.
-type snapshotOperations struct {
-	replica    *store.Store
-	catalog    host.Catalog
-	operations *operations
-	local      LocalImages
+// Snapshots turns the requests that change snapshots into operations.
+type Snapshots struct {
+	store   *store.Store
+	catalog host.Catalog
+	runner  *Runner
+	local   LocalImages
 }
 
 // NewSnapshots returns the snapshot operations of a runner's copy. catalog describes the snapshots that it creates.
-func NewSnapshots(r *operations, catalog host.Catalog, local LocalImages) *snapshotOperations {
-	return &snapshotOperations{replica: r.copy.Replica, catalog: catalog, operations: r, local: local}
+func NewSnapshots(r *Runner, catalog host.Catalog, local LocalImages) *Snapshots {
+	return &Snapshots{store: r.copy.Replica, catalog: catalog, runner: r, local: local}
 }
 
-// create takes a snapshot of an image, or of all images at one position. It is
-// answered when it is safe, and shown when it is applied: [operations.settled].
-func (o *snapshotOperations) create(ctx context.Context, r api.SnapRequest) ([]api.Snapshot, error) {
-	if err := checkName(r.Snapshot); err != nil {
+// Create takes a snapshot of an image, or of all images at one position. It returns when the snapshot is safe. The
+// store shows it once it is applied; see [Runner.Settled].
+func (o *Snapshots) Create(ctx context.Context, r api.SnapRequest) ([]api.Snapshot, error) {
+	if err := CheckName(r.Snapshot); err != nil {
 		return nil, err
 	}
 	var made []api.Snapshot
-	out, err := o.operations.run(ctx, operation{isolation: ordering, callsIn: imageNamed(o.replica, r.Image), intend: func() (events.Event, error) {
-		intent, images, err := o.intend(r.Image, r.Snapshot)
+	out, err := o.runner.Run(ctx, Operation{Isolation: Ordered, Recalls: ImageNamed(o.store, r.Image), Intend: func() (events.Event, error) {
+		intent, images, err := o.Intend(r.Image, r.Snapshot)
 		for i, image := range images {
 			made = append(made, o.catalog.DescribeSnapshot(image.Name(), store.SnapshotInfo{
 				ID: intent.First + events.SnapshotID(i), Name: intent.Name, Size: image.Size(), Group: intent.Group,
@@ -66,18 +66,18 @@ func (o *snapshotOperations) create(ctx context.Context, r api.SnapRequest) ([]a
 		return nil, err
 	}
 	for i := range made {
-		made[i].Position, made[i].Created = out.position, out.at
-		made[i].UUID = store.SnapshotUUID(made[i].ID, out.position, out.at)
+		made[i].Position, made[i].Created = out.Position, out.At
+		made[i].UUID = store.SnapshotUUID(made[i].ID, out.Position, out.At)
 	}
 	return made, nil
 }
 
-// intend decides the snapshot of an image, or without one of all images.
-func (o *snapshotOperations) intend(of, name string) (events.SnapshotsCreated, []*store.Image, error) {
-	intent := events.SnapshotsCreated{Name: name, Group: of == "", First: o.replica.NextSnapshotID()}
-	images, err := o.snapshotted(of)
+// Intend returns the intent for a snapshot of the image of, or of all images if of is empty.
+func (o *Snapshots) Intend(of, name string) (events.SnapshotsCreated, []*store.Image, error) {
+	intent := events.SnapshotsCreated{Name: name, Group: of == "", First: o.store.NextSnapshotID()}
+	images, err := o.selectImages(of)
 	for _, image := range images {
-		if err := distinctSnapshot(image, name, 0); err != nil {
+		if err := checkDistinctSnapshot(image, name, 0); err != nil {
 			return intent, nil, err
 		}
 		intent.Images = append(intent.Images, image.ID())
@@ -85,18 +85,18 @@ func (o *snapshotOperations) intend(of, name string) (events.SnapshotsCreated, [
 	return intent, images, err
 }
 
-// snapshotted returns the image of a name, or all images that are neither local nor set aside.
-func (o *snapshotOperations) snapshotted(name string) ([]*store.Image, error) {
+// selectImages returns the named image or, without a name, all images that are neither local nor quarantined.
+func (o *Snapshots) selectImages(name string) ([]*store.Image, error) {
 	if name != "" {
-		image, err := imageOf(o.replica, name)
+		image, err := FindImage(o.store, name)
 		if err != nil {
 			return nil, err
 		}
 		return []*store.Image{image}, nil
 	}
 	var images []*store.Image
-	for _, info := range o.replica.Images() {
-		if image, ok := o.replica.Image(info.ID); ok && info.Aside == nil && !info.Local() {
+	for _, info := range o.store.Images() {
+		if image, ok := o.store.Image(info.ID); ok && info.Aside == nil && !info.Local() {
 			images = append(images, image)
 		}
 	}
@@ -106,19 +106,19 @@ func (o *snapshotOperations) snapshotted(name string) ([]*store.Image, error) {
 	return images, nil
 }
 
-// onSnapshots carries out an operation on the snapshot of a name: of one image, or of each
-// that has it. It returns the names of the images.
-func (o *snapshotOperations) onSnapshots(ctx context.Context, r api.SnapRequest, op operation, intend func(*store.Image, *store.Snapshot) (events.Event, error)) ([]string, error) {
+// onSnapshots runs an operation on the named snapshot of one image, or of each image that has one of that name. It
+// returns the names of the images.
+func (o *Snapshots) onSnapshots(ctx context.Context, r api.SnapRequest, op Operation, intend func(*store.Image, *store.Snapshot) (events.Event, error)) ([]string, error) {
 	names := []string{r.Image}
 	if r.Image == "" {
 		var err error
-		if names, err = o.having(ctx, r.Snapshot); err != nil {
+		if names, err = o.imagesWithSnapshot(ctx, r.Snapshot); err != nil {
 			return nil, err
 		}
 	}
 	for _, name := range names {
-		_, err := o.operations.onImage(ctx, op, name, func(image *store.Image) (events.Event, error) {
-			snapshot, err := snapshotOf(image, r.Snapshot)
+		_, err := o.runner.OnImage(ctx, op, name, func(image *store.Image) (events.Event, error) {
+			snapshot, err := FindSnapshot(image, r.Snapshot)
 			if err != nil {
 				return nil, err
 			}
@@ -131,14 +131,14 @@ func (o *snapshotOperations) onSnapshots(ctx context.Context, r api.SnapRequest,
 	return names, nil
 }
 
-// having names the images that have a snapshot of a name.
-func (o *snapshotOperations) having(ctx context.Context, snapshot string) ([]string, error) {
-	if err := o.operations.settled(ctx); err != nil {
+// imagesWithSnapshot returns the names of the images that have the named snapshot.
+func (o *Snapshots) imagesWithSnapshot(ctx context.Context, snapshot string) ([]string, error) {
+	if err := o.runner.Settled(ctx); err != nil {
 		return nil, err
 	}
 	var names []string
-	for _, info := range o.replica.Images() {
-		image, ok := o.replica.Image(info.ID)
+	for _, info := range o.store.Images() {
+		image, ok := o.store.Image(info.ID)
 		if !ok {
 			continue
 		}
@@ -152,59 +152,58 @@ func (o *snapshotOperations) having(ctx context.Context, snapshot string) ([]str
 	return names, nil
 }
 
-func (o *snapshotOperations) remove(ctx context.Context, r api.SnapRequest) error {
-	_, err := o.onSnapshots(ctx, r, operation{isolation: sharing, frees: true}, func(image *store.Image, s *store.Snapshot) (events.Event, error) {
+func (o *Snapshots) Remove(ctx context.Context, r api.SnapRequest) error {
+	_, err := o.onSnapshots(ctx, r, Operation{Isolation: Shared, Frees: true}, func(image *store.Image, s *store.Snapshot) (events.Event, error) {
 		return events.SnapshotRemoved{Image: image.ID(), Snapshot: s.ID()}, nil
 	})
 	return err
 }
 
-func (o *snapshotOperations) rename(ctx context.Context, r api.SnapRequest, name string) ([]string, error) {
-	if err := checkName(name); err != nil {
+func (o *Snapshots) Rename(ctx context.Context, r api.SnapRequest, name string) ([]string, error) {
+	if err := CheckName(name); err != nil {
 		return nil, err
 	}
-	return o.onSnapshots(ctx, r, operation{isolation: sharing}, func(image *store.Image, s *store.Snapshot) (events.Event, error) {
-		return events.SnapshotRenamed{Image: image.ID(), Snapshot: s.ID(), Name: name}, distinctSnapshot(image, name, s.ID())
+	return o.onSnapshots(ctx, r, Operation{Isolation: Shared}, func(image *store.Image, s *store.Snapshot) (events.Event, error) {
+		return events.SnapshotRenamed{Image: image.ID(), Snapshot: s.ID(), Name: name}, checkDistinctSnapshot(image, name, s.ID())
 	})
 }
 
-func (o *snapshotOperations) protect(ctx context.Context, r api.SnapRequest) ([]string, error) {
-	return o.onSnapshots(ctx, r, operation{isolation: sharing}, func(image *store.Image, s *store.Snapshot) (events.Event, error) {
+func (o *Snapshots) Protect(ctx context.Context, r api.SnapRequest) ([]string, error) {
+	return o.onSnapshots(ctx, r, Operation{Isolation: Shared}, func(image *store.Image, s *store.Snapshot) (events.Event, error) {
 		return events.SnapshotProtected{Image: image.ID(), Snapshot: s.ID()}, nil
 	})
 }
 
-func (o *snapshotOperations) unprotect(ctx context.Context, r api.SnapRequest) ([]string, error) {
-	return o.onSnapshots(ctx, r, operation{isolation: sharing, frees: true}, func(image *store.Image, s *store.Snapshot) (events.Event, error) {
+func (o *Snapshots) Unprotect(ctx context.Context, r api.SnapRequest) ([]string, error) {
+	return o.onSnapshots(ctx, r, Operation{Isolation: Shared, Frees: true}, func(image *store.Image, s *store.Snapshot) (events.Event, error) {
 		return events.SnapshotUnprotected{Image: image.ID(), Snapshot: s.ID()}, nil
 	})
 }
 
-// rollback gives an image the content of a snapshot again, while no client could be
-// confused by that: none has it open for writing.
-func (o *snapshotOperations) rollback(ctx context.Context, r api.SnapRequest) error {
-	if r.Image == "" { // a directory is not to be left half rolled back
-		for _, info := range o.replica.Images() {
-			if image, ok := o.replica.Image(info.ID); ok && info.Local() {
+// Rollback returns an image to the content of a snapshot. No client may have the image open for writing.
+func (o *Snapshots) Rollback(ctx context.Context, r api.SnapRequest) error {
+	if r.Image == "" { // do not leave a directory half rolled back
+		for _, info := range o.store.Images() {
+			if image, ok := o.store.Image(info.ID); ok && info.Local() {
 				if _, has := image.Snapshot(r.Snapshot); has {
 					return o.local.ErrLocal(image)
 				}
 			}
 		}
 	}
-	op := operation{isolation: excluding, destroys: true, frees: true}
+	op := Operation{Isolation: Exclusive, Destroys: true, Frees: true}
 	_, err := o.onSnapshots(ctx, r, op, func(image *store.Image, s *store.Snapshot) (events.Event, error) {
 		return events.SnapshotRolledBack{Image: image.ID(), Snapshot: s.ID()}, nil
 	})
 	return err
 }
 
-func (o *snapshotOperations) limit(ctx context.Context, r api.SnapLimitRequest) error {
+func (o *Snapshots) Limit(ctx context.Context, r api.SnapLimitRequest) error {
 	limit := r.Limit
 	if limit == 0 {
 		limit = events.SnapshotsMax
 	}
-	_, err := o.operations.onImage(ctx, operation{isolation: sharing}, r.Image, func(image *store.Image) (events.Event, error) {
+	_, err := o.runner.OnImage(ctx, Operation{Isolation: Shared}, r.Image, func(image *store.Image) (events.Event, error) {
 		return events.SnapshotLimitChanged{Image: image.ID(), Limit: limit}, nil
 	})
 	return err

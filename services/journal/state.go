@@ -11,22 +11,22 @@ type State string
 // The states of an owned directory.
 const (
 	Closed     State = "closed"
-	Opening    State = "opening"    // replica and log are being opened
-	Replaying  State = "replaying"  // the log is carried into the replica
-	Flushing   State = "flushing"   // a tag is claimed, and what was left unfinished is settled
-	Ready      State = "ready"      // requests are taken
+	Opening    State = "opening"    // the store and the log are being opened
+	Replaying  State = "replaying"  // the log is being applied to the store
+	Flushing   State = "flushing"   // a tag is claimed, and unfinished operations are finished
+	Ready      State = "ready"      // requests are served
 	Importing  State = "importing"  // another journal's events are executed; other writers wait
-	Stopping   State = "stopping"   // nothing more is taken; what was is made safe and applied
-	Closing    State = "closing"    // the last checkpoint is taken, the replica is closed
-	Restarting State = "restarting" // an error; it will be opened again soon
-	Failed     State = "failed"     // an error each time; it will be opened again, more rarely
+	Stopping   State = "stopping"   // no new requests; accepted ones are made safe and applied
+	Closing    State = "closing"    // the last checkpoint is taken, and the store is closed
+	Restarting State = "restarting" // after an error; it will be reopened soon
+	Failed     State = "failed"     // after repeated errors; it will be reopened less often
 	Fenced     State = "fenced"     // another writer has taken the directory over
 )
 
-// transition is a pair of states, one of which may follow the other.
+// transition is an allowed change of state.
 type transition struct{ from, to State }
 
-// transitions lists what may follow what; doc.go draws it.
+// transitions lists the allowed changes of state. doc.go has a diagram.
 func transitions() []transition {
 	return []transition{
 		{Closed, Opening},
@@ -65,8 +65,7 @@ func transitions() []transition {
 	}
 }
 
-// next returns to if a directory may go there from from. A transition that the table
-// does not have is a defect of the program.
+// next returns to if the transition is allowed. Any other transition is a bug.
 func next(from, to State) (State, error) {
 	if slices.Contains(transitions(), transition{from, to}) {
 		return to, nil
@@ -74,19 +73,18 @@ func next(from, to State) (State, error) {
 	return from, fmt.Errorf("a directory cannot go from %s to %s", from, to)
 }
 
-// serves reports whether requests are taken.
+// serves reports whether the directory serves requests.
 func (s State) serves() bool { return s == Ready || s == Importing }
 
-// broken reports whether the last life has ended with an error.
+// broken reports whether the last opening has ended with an error.
 func (s State) broken() bool { return s == Restarting || s == Failed || s == Fenced }
 
-// failuresBefore is how many lives in a row must have failed before a directory is called
-// failed rather than restarting.
-const failuresBefore = 5
+// failuresUntilFailed is how many openings in a row must fail before the state is Failed instead of Restarting.
+const failuresUntilFailed = 5
 
-// afterFailure says what a directory is after so many lives in a row have failed.
+// afterFailure returns the state after a number of consecutive failures.
 func afterFailure(failures int) State {
-	if failures >= failuresBefore {
+	if failures >= failuresUntilFailed {
 		return Failed
 	}
 	return Restarting

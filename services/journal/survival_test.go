@@ -17,7 +17,7 @@ func TestWhatAClientHasInCommonWithAHistory(t *testing.T) {
 	at := events.At
 	east := history{"h", []events.TagClaimed{claim(10, events.TagOpened, 0), claim(20, events.TagOpened, at(10, 7))}, at(20, 3)}
 	west := history{"h", []events.TagClaimed{east.tags[0], claim(21, events.TagForced, at(10, 5))}, at(21, 9)}
-	drill := history{"h", []events.TagClaimed{east.tags[0], claim(21+forcedLead, events.TagForced, at(10, 5))}, at(21+forcedLead, 9)}
+	drill := history{"h", []events.TagClaimed{east.tags[0], claim(21+ForcedLead, events.TagForced, at(10, 5))}, at(21+ForcedLead, 9)}
 	const generation = events.MaxSiteNumber + 1
 	// reset returns a history after its site has given up the end of its journal.
 	reset := func(h history) history {
@@ -27,7 +27,7 @@ func TestWhatAClientHasInCommonWithAHistory(t *testing.T) {
 	tidied := reset(west)
 	tidied.tags[2].Reason = events.TagReset
 	// with returns the standing of a client that has been at the end of a history.
-	with := func(h history) api.ClientStanding { return h.standing(h.end) }
+	with := func(h history) api.ClientStanding { return h.stateForClient(h.end) }
 	tidiedEast := reset(east)
 	tidiedEast.tags[2].Reason = events.TagReset
 	first := history{"h", east.tags[:1], at(10, 7)}

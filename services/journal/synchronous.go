@@ -15,33 +15,33 @@ import (
 	"tidemark/services/journal/internal/notify"
 )
 
-// marksKept is about how many ends of messages are remembered to check confirmations by. One that is older is
-// looked up in the journal.
-const marksKept = 4096
+// marksMax is roughly how many message ends are cached to validate confirmations. Older ones are looked up in the
+// journal.
+const marksMax = 4096
 
-// synchrony holds the flushes of one life of a directory until a follower at another site has confirmed them.
-// Sessions of local images have none: hold and await may be called on nil.
-type synchrony struct {
-	cfg  syncConfig
+// Tracker holds the flushes of an open directory until a follower at another site has confirmed them. Enabled, Hold and
+// Await may be called on a nil Tracker, which holds nothing.
+type Tracker struct {
+	cfg  SyncConfig
 	wake chan struct{} // the phase or the next deadline may have changed
 
-	mu    sync.Mutex
-	debts debts
-	ended bool
-	marks []events.Mark            // of messages that are applied and not confirmed, oldest first
-	by    string                   // the client that has confirmed most
-	said  map[string]api.Unfitness // the last word of each client that confirms
+	mu          sync.Mutex
+	state       syncState
+	ended       bool
+	marks       []events.Mark            // ends of applied but unconfirmed messages, oldest first
+	confirmedBy string                   // the client with the highest confirmation
+	unfit       map[string]api.Unfitness // from each client's latest confirmation
 }
 
-// syncConfig is what a [Tracker] needs from an open directory.
-type syncConfig struct {
+// SyncConfig is what a [Tracker] needs from an open directory.
+type SyncConfig struct {
 	*host.Copy
 	// Prompt is that of the copy's applier. The tracker sets it while the directory is synchronous.
 	Prompt *applier.Prompt
 	// AwayTimeout is how long a flush waits before the other site counts as away.
 	AwayTimeout time.Duration
 	Setting     Setting
-	// Unapplied is [writer.Writer.Unapplied]. It is called only after [Tracker.LoadSetting].
+	// Unapplied is [Writer.Writer.Unapplied]. It is called only after [Tracker.LoadSetting].
 	Unapplied func(events.Mark) bool
 	// LastSeen returns when a client of the journal last made contact; zero if it never did.
 	LastSeen func(client string, now time.Time) time.Time
@@ -50,60 +50,62 @@ type syncConfig struct {
 // Setting returns the directory's own journal settings, and a channel that is closed when they may have changed.
 type Setting func() (events.JournalConfigured, <-chan struct{})
 
-// newSynchrony returns a tracker that holds no flush until [Tracker.LoadSetting] is called.
-func newSynchrony(cfg syncConfig) *synchrony {
-	return &synchrony{cfg: cfg, debts: debts{awayAfter: cfg.AwayTimeout}, wake: make(chan struct{}, 1), said: map[string]api.Unfitness{}}
+// NewTracker returns a tracker that holds no flush until [Tracker.LoadSetting] is called.
+func NewTracker(cfg SyncConfig) *Tracker {
+	return &Tracker{cfg: cfg, state: syncState{awayTimeout: cfg.AwayTimeout}, wake: make(chan struct{}, 1), unfit: map[string]api.Unfitness{}}
 }
 
-func (s *synchrony) on() bool { return s != nil && s.cfg.Prompt.On() }
+func (t *Tracker) Enabled() bool { return t != nil && t.cfg.Prompt.On() }
 
-// change changes the debts, and answers those that are due.
-func (s *synchrony) change(f func(now time.Time) []debt) {
-	s.mu.Lock()
-	before, next := s.debts.phase, s.debts.next()
+// update calls f under the lock, and then completes the flushes that it returns.
+func (t *Tracker) update(f func(now time.Time) []pendingFlush) {
+	t.mu.Lock()
+	before, next := t.state.phase, t.state.nextDeadline()
 	due := f(time.Now())
-	news := before != s.debts.phase || !next.Equal(s.debts.next())
-	s.mu.Unlock()
-	if news {
-		notify.Send(s.wake)
+	changed := before != t.state.phase || !next.Equal(t.state.nextDeadline())
+	t.mu.Unlock()
+	if changed {
+		notify.Send(t.wake)
 	}
-	for _, o := range due {
-		if o.done != nil {
-			o.done(nil)
+	for _, f := range due {
+		if f.done != nil {
+			f.done(nil)
 		}
 	}
 }
 
-// follow takes up the setting, and returns what is closed when that may have changed.
-func (s *synchrony) follow() <-chan struct{} {
-	set, changed := s.cfg.Setting()
+// LoadSetting applies the directory's current setting, and returns a channel that is closed when it may have changed.
+func (t *Tracker) LoadSetting() <-chan struct{} {
+	set, changed := t.cfg.Setting()
 	whenAway := set.Synchronous
 	if whenAway != "" && whenAway != events.AwayDegrade {
-		whenAway = events.AwayWait // of a later version: promise no less
+		whenAway = events.AwayWait // a mode of a later version: choose the strictest
 	}
-	s.cfg.Prompt.Set(whenAway != "") // first, so that no flush passes that ends behind the mark below
-	s.change(func(now time.Time) []debt { return s.debts.set(whenAway, s.cfg.Tail.Marks().Logged.Position, now) })
+	t.cfg.Prompt.Set(whenAway != "") // first, so that no flush after the mark below passes unheld
+	t.update(func(now time.Time) []pendingFlush {
+		return t.state.set(whenAway, t.cfg.Tail.Marks().Logged.Position, now)
+	})
 	return changed
 }
 
-// run follows the setting and the clock until ctx ends. Then the flushes fail that are still held.
-func (s *synchrony) run(ctx context.Context) error {
-	defer s.end()
-	alarm := s.recall(ctx)
+// Run follows the setting and the deadlines until ctx ends. Then it fails the flushes that are still held.
+func (t *Tracker) Run(ctx context.Context) error {
+	defer t.end()
+	alarm := t.restoreAlarm(ctx)
 	timer := time.NewTimer(time.Hour)
 	defer timer.Stop()
 	for {
-		changed := s.follow()
-		s.mu.Lock()
-		phase, next := s.debts.phase, s.debts.next()
-		s.mu.Unlock()
-		alarm = s.tell(alarm, phase)
+		changed := t.LoadSetting()
+		t.mu.Lock()
+		phase, next := t.state.phase, t.state.nextDeadline()
+		t.mu.Unlock()
+		alarm = t.publishAlarm(alarm, phase)
 		if timer.Stop(); !next.IsZero() {
 			timer.Reset(time.Until(next))
 		}
 		select {
 		case <-changed:
-		case <-s.wake:
+		case <-t.wake:
 		case <-timer.C:
 		case <-ctx.Done():
 			return nil
@@ -111,27 +113,27 @@ func (s *synchrony) run(ctx context.Context) error {
 	}
 }
 
-// errSafeHere marks the error of a change that is safe in this site's journal.
-var errSafeHere = errors.New("no other site has confirmed it")
+// ErrUnconfirmed marks the error of a change that is safe in this site's journal, but was not confirmed.
+var ErrUnconfirmed = errors.New("no other site has confirmed it")
 
-func errUnconfirmed(why error) error {
-	return fault.New(fault.NotReady, "%w: %w", errSafeHere, why)
+func unconfirmed(why error) error {
+	return fault.New(fault.NotReady, "%w: %w", ErrUnconfirmed, why)
 }
 
-func (s *synchrony) end() {
-	s.mu.Lock()
-	s.ended = true
-	held := s.debts.take(func(o debt) bool { return o.done != nil })
-	s.mu.Unlock()
-	for _, o := range held {
-		o.done(errUnconfirmed(errClosed))
+func (t *Tracker) end() {
+	t.mu.Lock()
+	t.ended = true
+	held := t.state.take(func(f pendingFlush) bool { return f.done != nil })
+	t.mu.Unlock()
+	for _, f := range held {
+		f.done(unconfirmed(ErrClosed))
 	}
 }
 
-// hold returns what is to be called in place of done when something is safe here: it calls done once another site
-// has that too, or with an error when ctx ends first.
-func (s *synchrony) hold(ctx context.Context, done func(error)) func(error) {
-	if !s.on() {
+// Hold wraps the callback of a flush. Once the flush is safe here, the wrapper calls done when another site has
+// confirmed it, or with an error if ctx ends first.
+func (t *Tracker) Hold(ctx context.Context, done func(error)) func(error) {
+	if !t.Enabled() {
 		return done
 	}
 	return func(err error) {
@@ -139,8 +141,8 @@ func (s *synchrony) hold(ctx context.Context, done func(error)) func(error) {
 			done(err)
 			return
 		}
-		stop := context.AfterFunc(ctx, func() { done(errUnconfirmed(ctx.Err())) })
-		s.owe(func(err error) {
+		stop := context.AfterFunc(ctx, func() { done(unconfirmed(ctx.Err())) })
+		t.enqueue(func(err error) {
 			if stop() {
 				done(err)
 			}
@@ -148,101 +150,101 @@ func (s *synchrony) hold(ctx context.Context, done func(error)) func(error) {
 	}
 }
 
-// owe calls done when all that is safe here now is confirmed, or need not be.
-func (s *synchrony) owe(done func(error)) {
-	position := s.cfg.Tail.Marks().Safe.Position
-	s.mu.Lock()
-	held := s.debts.owe(debt{position, time.Now(), done})
-	first, ended := len(s.debts.open) == 1, s.ended
-	s.mu.Unlock()
+// enqueue calls done when everything that is safe here now is confirmed, or no longer needs to be.
+func (t *Tracker) enqueue(done func(error)) {
+	position := t.cfg.Tail.Marks().Safe.Position
+	t.mu.Lock()
+	held := t.state.add(pendingFlush{position, time.Now(), done})
+	first, ended := len(t.state.pending) == 1, t.ended
+	t.mu.Unlock()
 	switch {
 	case !held:
 		done(nil)
 	case ended:
-		s.end()
+		t.end()
 	case first:
-		notify.Send(s.wake)
+		notify.Send(t.wake)
 	}
 }
 
-// await returns when all that is safe here now is confirmed, or need not be.
-func (s *synchrony) await(ctx context.Context) error {
+// Await returns when everything that is safe here now is confirmed, or no longer needs to be.
+func (t *Tracker) Await(ctx context.Context) error {
 	done := make(chan error, 1)
-	s.hold(ctx, func(err error) { done <- err })(nil)
+	t.Hold(ctx, func(err error) { done <- err })(nil)
 	return <-done
 }
 
-// remember keeps the end of a message that was applied.
-func (s *synchrony) remember(m events.JournalMessage) {
-	if !s.on() {
+// Applied records the end of an applied message. It must be called before [Writer.Writer.Applied].
+func (t *Tracker) Applied(m events.JournalMessage) {
+	if !t.Enabled() {
 		return
 	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if len(s.marks) >= marksKept {
-		s.marks = slices.Delete(s.marks, 0, marksKept/2)
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if len(t.marks) >= marksMax {
+		t.marks = slices.Delete(t.marks, 0, marksMax/2)
 	}
-	s.marks = append(s.marks, m.Ends())
+	t.marks = append(t.marks, m.Ends())
 }
 
-// confirm takes a follower's word.
-func (s *synchrony) confirm(ctx context.Context, c api.Confirmation) (api.Nothing, error) {
-	if err := s.cfg.Dir.Service.Clients.Admit(s.cfg.Dir.Name.Pool, c.Site); err != nil {
+// Confirm handles a follower's confirmation.
+func (t *Tracker) Confirm(ctx context.Context, c api.Confirmation) (api.Nothing, error) {
+	if err := t.cfg.Dir.Service.Clients.Admit(t.cfg.Dir.Name.Pool, c.Site); err != nil {
 		return api.Nothing{}, err
 	}
 	known := func(f events.PositionCommitted) bool { return f.Client == c.Client && f.Site == c.Site }
-	if !slices.ContainsFunc(s.candidates(), known) {
+	if !slices.ContainsFunc(t.candidates(), known) {
 		return api.Nothing{}, fault.New(fault.Denied, "%.64q is no replica at another site", c.Client)
 	}
 	if c.Unfit == "" {
-		if err := s.check(ctx, c.Safe); err != nil {
+		if err := t.checkMark(ctx, c.Safe); err != nil {
 			return api.Nothing{}, err
 		}
 	}
-	s.change(func(now time.Time) []debt {
-		if s.said[c.Client] = c.Unfit; c.Unfit != "" || c.Safe.Position <= s.debts.confirmed {
+	t.update(func(now time.Time) []pendingFlush {
+		if t.unfit[c.Client] = c.Unfit; c.Unfit != "" || c.Safe.Position <= t.state.confirmed {
 			return nil
 		}
-		s.by = c.Client
-		s.marks = slices.DeleteFunc(s.marks, func(m events.Mark) bool { return m.Position < c.Safe.Position })
-		return s.debts.confirm(c.Safe.Position, now)
+		t.confirmedBy = c.Client
+		t.marks = slices.DeleteFunc(t.marks, func(m events.Mark) bool { return m.Position < c.Safe.Position })
+		return t.state.confirm(c.Safe.Position, now)
 	})
 	return api.Nothing{}, nil
 }
 
-// check returns an error unless a mark is of this journal's history, or brings no news.
-func (s *synchrony) check(ctx context.Context, mark events.Mark) error {
-	end := s.cfg.Tail.Marks().Logged
-	known := mark.Same(end) || s.on() && s.cfg.Unapplied(mark)
-	s.mu.Lock()
-	known = known || mark.Position <= s.debts.confirmed || slices.ContainsFunc(s.marks, mark.Same)
-	s.mu.Unlock()
+// checkMark returns an error unless a mark belongs to this journal's history, or is already confirmed.
+func (t *Tracker) checkMark(ctx context.Context, mark events.Mark) error {
+	end := t.cfg.Tail.Marks().Logged
+	known := mark.Same(end) || t.Enabled() && t.cfg.Unapplied(mark)
+	t.mu.Lock()
+	known = known || mark.Position <= t.state.confirmed || slices.ContainsFunc(t.marks, mark.Same)
+	t.mu.Unlock()
 	switch {
 	case known:
 		return nil
 	case mark.Position >= end.Position:
 		return fault.New(fault.Usage, "%v is not in the journal: %w", mark.Position, applier.ErrDiverged)
 	}
-	_, err := applier.Find(ctx, s.cfg.Journal, mark)
+	_, err := applier.Find(ctx, t.cfg.Journal, mark)
 	return err
 }
 
-// candidates returns the clients of the journal that would outlive this site.
-func (s *synchrony) candidates() []events.PositionCommitted {
-	dir, clients := s.cfg.Dir, s.cfg.Dir.Service.Clients
+// candidates returns the clients of the journal that would survive the loss of this site.
+func (t *Tracker) candidates() []events.PositionCommitted {
+	dir, clients := t.cfg.Dir, t.cfg.Dir.Service.Clients
 	return slices.DeleteFunc(clients.Others(dir.ID), func(f events.PositionCommitted) bool {
 		peer, ok := clients.Peers.Find(dir.Name.Pool, f.Site)
 		return !ok || peer.SameSite || f.Site == dir.Service.Node.Site.UUID || f.State == events.ClientRemoved
 	})
 }
 
-// needs reports whether flushes would wait for ever if the journal stopped waiting for a client.
-func (s *synchrony) needs(f events.PositionCommitted) bool {
-	if set, _ := s.cfg.Setting(); set.Synchronous != events.AwayWait {
+// Needs reports whether flushes would wait forever if the journal disconnected a client.
+func (t *Tracker) Needs(f events.PositionCommitted) bool {
+	if set, _ := t.cfg.Setting(); set.Synchronous != events.AwayWait {
 		return false
 	}
-	s.mu.Lock()
-	needed := s.debts.phase != level || s.by == f.Client
-	s.mu.Unlock()
-	return needed && slices.ContainsFunc(s.candidates(), func(c events.PositionCommitted) bool { return c.Client == f.Client })
+	t.mu.Lock()
+	needed := t.state.phase != inSync || t.confirmedBy == f.Client
+	t.mu.Unlock()
+	return needed && slices.ContainsFunc(t.candidates(), func(c events.PositionCommitted) bool { return c.Client == f.Client })
 }

@@ -11,25 +11,26 @@ import (
 	"tidemark/internal/status/hints"
 )
 
-// recall takes up the alarm that an earlier owner has left, which it returns. So a directory that
-// was degraded does not make its clients wait again.
-func (s *synchrony) recall(ctx context.Context) events.Lifecycle {
+// restoreAlarm resumes and returns the alarm that an earlier owner has left, so that a degraded directory does not make
+// its clients wait again.
+func (t *Tracker) restoreAlarm(ctx context.Context) events.Lifecycle {
 	for _, p := range []phase{waiting, degraded} {
-		if since, lasts := alarmedSince(ctx, s.cfg.Dir, s.cfg.Setting, p.alarm()); lasts {
-			s.change(func(now time.Time) []debt { return s.debts.recall(p, since, now) })
+		if since, lasts := alarmedSince(ctx, t.cfg.Dir, t.cfg.Setting, p.alarm()); lasts {
+			t.update(func(now time.Time) []pendingFlush { return t.state.restore(p, since, now) })
 			return p.alarm()
 		}
 	}
 	return ""
 }
 
-// alarmedSince returns when an alarm was raised that lasts. A directory for which nothing was ever set asks nobody.
-func alarmedSince(ctx context.Context, dir *host.Directory, setting Setting, alarm events.Lifecycle) (since time.Time, lasts bool) {
+// alarmedSince returns when an alarm was raised, if it is active. It sends no request for a directory that never had
+// settings of its own.
+func alarmedSince(ctx context.Context, dir *host.Directory, setting Setting, alarm events.Lifecycle) (since time.Time, active bool) {
 	if set, _ := setting(); set.At == 0 || !dir.Lasts(ctx, "", alarm) {
 		return time.Time{}, false
 	}
-	turn := events.LifecycleNoted{Directory: dir.ID, What: alarm}
-	if m, err := dir.Service.Bus.Last(ctx, events.StreamLifecycle, turn.Subject()); err == nil {
+	event := events.LifecycleNoted{Directory: dir.ID, What: alarm}
+	if m, err := dir.Service.Bus.Last(ctx, events.StreamLifecycle, event.Subject()); err == nil {
 		fact, _ := events.Unmarshal(m.Data)
 		if noted, ok := fact.(*events.LifecycleNoted); ok {
 			return noted.At.Time(), true
@@ -38,8 +39,8 @@ func alarmedSince(ctx context.Context, dir *host.Directory, setting Setting, ala
 	return time.Now(), true
 }
 
-// endSynchronyAlarms tells listeners that a directory which was demoted has no flushes to worry about.
-func endSynchronyAlarms(ctx context.Context, dir *host.Directory, setting Setting) {
+// EndAlarms ends the active alarms of a demoted directory, which has no flushes to hold.
+func EndAlarms(ctx context.Context, dir *host.Directory, setting Setting) {
 	for _, p := range []phase{waiting, degraded} {
 		if _, lasts := alarmedSince(ctx, dir, setting, p.alarm()); lasts {
 			end, _ := p.alarm().EndedBy()
@@ -48,9 +49,9 @@ func endSynchronyAlarms(ctx context.Context, dir *host.Directory, setting Settin
 	}
 }
 
-// tell ends the alarm that was raised and raises that of a phase, if they differ. It returns the latter.
-func (s *synchrony) tell(raised events.Lifecycle, p phase) events.Lifecycle {
-	alarm, dir, mark := p.alarm(), s.cfg.Dir, s.cfg.Tail.Marks().Logged
+// publishAlarm ends the raised alarm and raises that of phase p, if they differ. It returns the latter.
+func (t *Tracker) publishAlarm(raised events.Lifecycle, p phase) events.Lifecycle {
+	alarm, dir, mark := p.alarm(), t.cfg.Dir, t.cfg.Tail.Marks().Logged
 	if alarm == raised {
 		return alarm
 	}
@@ -63,46 +64,46 @@ func (s *synchrony) tell(raised events.Lifecycle, p phase) events.Lifecycle {
 		dir.NoteAt("", end, mark, detail)
 	}
 	if alarm != "" {
-		why := s.why()
+		why := t.Explain()
 		dir.Log.Error("no other site confirms flushes", "state", string(p.shown()), "detail", why)
 		dir.NoteAt("", alarm, mark, why)
 	}
 	return alarm
 }
 
-// describe returns nil for a directory that is not synchronous.
-func (s *synchrony) describe() *api.Synchrony {
-	if !s.on() {
+// Describe returns the state for the directory's status, or nil if the directory is not synchronous.
+func (t *Tracker) Describe() *api.Synchrony {
+	if !t.Enabled() {
 		return nil
 	}
-	s.mu.Lock()
-	d, by := s.debts, s.by
-	s.mu.Unlock()
+	t.mu.Lock()
+	d, by := t.state, t.confirmedBy
+	t.mu.Unlock()
 	if d.phase == asynchronous {
 		return nil
 	}
 	out := &api.Synchrony{
 		State: d.phase.shown(), WhenAway: d.whenAway, Since: events.InstantOf(d.since), Starting: d.phase == starting, Confirmed: d.confirmed, By: by,
 	}
-	if d.phase != level {
-		out.Why = s.why()
+	if d.phase != inSync {
+		out.Why = t.Explain()
 	}
 	return out
 }
 
-// why says of each replica at another site why it does not confirm.
-func (s *synchrony) why() string {
-	dir, now := s.cfg.Dir, time.Now()
+// Explain describes why each replica at another site does not confirm.
+func (t *Tracker) Explain() string {
+	dir, now := t.cfg.Dir, time.Now()
 	if !dir.Service.Clients.Peers.Enabled(dir.Name.Pool) {
 		return "mirroring of the pool is off"
 	}
 	var all []string
-	for _, f := range s.candidates() {
-		heard := now.Sub(s.cfg.LastSeen(f.Client, now)) < s.cfg.AwayTimeout-time.Second/2
-		s.mu.Lock()
-		unfit, confirms := s.said[f.Client]
-		s.mu.Unlock()
-		all = append(all, "replica "+f.Client+" "+excuse(f, heard, confirms, unfit))
+	for _, f := range t.candidates() {
+		inContact := now.Sub(t.cfg.LastSeen(f.Client, now)) < t.cfg.AwayTimeout-time.Second/2
+		t.mu.Lock()
+		unfit, confirms := t.unfit[f.Client]
+		t.mu.Unlock()
+		all = append(all, "replica "+f.Client+" "+explainClient(f, inContact, confirms, unfit))
 	}
 	if all == nil {
 		return "no other site follows it: run `" + hints.Command("mirror", "add", dir.Name.String()) + "` at one"
@@ -110,12 +111,12 @@ func (s *synchrony) why() string {
 	return strings.Join(all, "; ")
 }
 
-// excuse says why a client does not confirm. confirms: it has answered a head that asked for it.
-func excuse(f events.PositionCommitted, heard, confirms bool, unfit api.Unfitness) string {
+// explainClient describes why a client does not confirm. confirms is set if it has ever sent a confirmation.
+func explainClient(f events.PositionCommitted, inContact, confirms bool, unfit api.Unfitness) string {
 	switch {
 	case f.State == events.ClientDisconnected:
 		return "was disconnected, and needs a resync"
-	case !heard:
+	case !inContact:
 		return "is not heard"
 	case unfit == api.UnfitRelaxed:
 		return "has durability relaxed, so nothing is safe there"

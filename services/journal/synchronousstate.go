@@ -9,182 +9,184 @@ import (
 )
 
 const (
-	// A directory that degrades within relapseTime of its recovery stays so for a time, which doubles from
-	// awayAfter up to penaltyMax: each try costs its clients a pause.
-	relapseTime = time.Minute
-	penaltyMax  = 2 * time.Minute
+	// A directory that degrades within relapseWindow of its recovery stays degraded for a penalty time, which doubles from
+	// awayTimeout up to penaltyMax. Each attempt to recover costs its clients a pause.
+	relapseWindow = time.Minute
+	penaltyMax    = 2 * time.Minute
 )
 
-// phase is where a directory stands with the other sites.
+// phase is the state of synchronous mirroring.
 //
-//	asynchronous ──set──> starting ──confirmed──> level <──────────┬───────────────┐
-//	                         │                      │              │ keeps up      │ has all that was answered
-//	                         └───── awayAfter ──────┴──wait──> waiting             │
+//	asynchronous ──set──> starting ──confirmed──> inSync <─────────┬───────────────┐
+//	                         │                      │              │ keeps up      │ has all acknowledged flushes
+//	                         └──── awayTimeout ─────┴──wait──> waiting             │
 //	                                                └─degrade─> degraded <──────> rejoining
 //
-// Flushes are held in all but asynchronous and degraded.
+// Flushes are held in all phases but asynchronous and degraded.
 type phase uint8
 
 const (
 	asynchronous phase = iota
-	starting           // what was flushed before is not known to be at another site yet
-	level
+	starting           // earlier flushes are not yet known to be at another site
+	inSync
 	waiting
 	degraded
-	rejoining // flushes are held again, so that the follower can catch up with the last one that was not
+	rejoining // flushes are held again, so that the follower can catch up with the unheld ones
 )
 
-// shown returns the state that people see.
+// shown returns the state that the status shows.
 func (p phase) shown() api.SynchronyState {
-	return [...]api.SynchronyState{starting: api.Waiting, level: api.Synchronous, waiting: api.Waiting, degraded: api.Degraded, rejoining: api.Degraded}[p]
+	return [...]api.SynchronyState{starting: api.Waiting, inSync: api.Synchronous, waiting: api.Waiting, degraded: api.Degraded, rejoining: api.Degraded}[p]
 }
 
-// alarm returns the turn that lasts during a phase; empty: none.
+// alarm returns the alarm that is active during a phase, if any.
 func (p phase) alarm() events.Lifecycle {
 	return [...]events.Lifecycle{waiting: events.SynchronousWaiting, degraded: events.SynchronousDegraded, rejoining: events.SynchronousDegraded}[p]
 }
 
-// debt is a position that another site has still to confirm.
-type debt struct {
+// pendingFlush is a position that another site has yet to confirm.
+type pendingFlush struct {
 	position events.Position
 	at       time.Time
-	done     func(error) // nil: it only measures how long that takes
+	done     func(error) // nil for a probe, which only measures the delay
 }
 
-// debts decides when flushes are answered. It has no lock and no clock; methods return the debts to be answered.
-type debts struct {
-	awayAfter time.Duration // Timeouts.SiteAway
-	whenAway  events.WhenAway
-	phase     phase
-	since     time.Time // of what is shown
-	open      []debt    // oldest first
-	// answered is the last position that may have been flushed without another site, confirmed the last that one has.
-	answered, confirmed events.Position
-	// penalty is the last one, and until when it lasts. recovered is when the directory last ceased to be degraded.
-	penalty          time.Duration
-	until, recovered time.Time
+// syncState decides when flushes complete. It has no lock and no clock. Its methods return the flushes to complete.
+type syncState struct {
+	awayTimeout time.Duration // Timeouts.SiteAway
+	whenAway    events.WhenAway
+	phase       phase
+	since       time.Time      // when the shown state last changed
+	pending     []pendingFlush // oldest first
+	// acknowledged is the last position that may have been flushed without a confirmation. confirmed is the last position
+	// that another site has.
+	acknowledged, confirmed events.Position
+	// penalty is the latest penalty, which lasts until penaltyEnd. recovered is when the directory last ceased to be
+	// degraded.
+	penalty               time.Duration
+	penaltyEnd, recovered time.Time
 }
 
-// keepsUp is how soon the other site must confirm to count as back. The gap to awayAfter keeps the state from flapping.
-func (d *debts) keepsUp() time.Duration { return d.awayAfter / 2 }
+// recoveryThreshold is how fast the other site must confirm to count as back. The gap to awayTimeout prevents flapping.
+func (s *syncState) recoveryThreshold() time.Duration { return s.awayTimeout / 2 }
 
-// set follows the setting. logged is the end of the journal.
-func (d *debts) set(whenAway events.WhenAway, logged events.Position, now time.Time) (due []debt) {
-	d.whenAway = whenAway
+// set applies the setting. logged is the end of the journal.
+func (s *syncState) set(whenAway events.WhenAway, logged events.Position, now time.Time) (due []pendingFlush) {
+	s.whenAway = whenAway
 	switch {
 	case whenAway == "":
-		due = d.open
-		*d = debts{awayAfter: d.awayAfter, confirmed: d.confirmed}
+		due = s.pending
+		*s = syncState{awayTimeout: s.awayTimeout, confirmed: s.confirmed}
 		return due
-	case d.phase == asynchronous:
-		d.answered, d.open = logged, []debt{{position: logged, at: now}}
-		d.enter(starting, now)
+	case s.phase == asynchronous:
+		s.acknowledged, s.pending = logged, []pendingFlush{{position: logged, at: now}}
+		s.enter(starting, now)
 	}
-	return d.settle(now)
+	return s.advance(now)
 }
 
-// recall goes on with an alarm that an earlier owner has raised.
-func (d *debts) recall(alarmed phase, since, now time.Time) (due []debt) {
-	if d.phase == starting {
-		d.phase, d.since = alarmed, since
+// restore resumes an alarm that an earlier owner has raised.
+func (s *syncState) restore(alarmed phase, since, now time.Time) (due []pendingFlush) {
+	if s.phase == starting {
+		s.phase, s.since = alarmed, since
 	}
-	return d.settle(now)
+	return s.advance(now)
 }
 
-// owe takes a flush that is safe here, and reports whether it is held.
-func (d *debts) owe(flush debt) (held bool) {
+// add records a flush that is safe here, and reports whether it is held.
+func (s *syncState) add(flush pendingFlush) (held bool) {
 	switch {
-	case d.phase == asynchronous, flush.position <= d.confirmed:
+	case s.phase == asynchronous, flush.position <= s.confirmed:
 		return false
-	case d.phase == degraded:
-		d.answered = max(d.answered, flush.position)
-		if len(d.open) == 0 {
-			d.open = []debt{{position: flush.position, at: flush.at}}
+	case s.phase == degraded:
+		s.acknowledged = max(s.acknowledged, flush.position)
+		if len(s.pending) == 0 {
+			s.pending = []pendingFlush{{position: flush.position, at: flush.at}}
 		}
 		return false
 	}
-	d.open = append(d.open, flush)
+	s.pending = append(s.pending, flush)
 	return true
 }
 
-// confirm takes the word that another site has everything up to a position.
-func (d *debts) confirm(position events.Position, now time.Time) (due []debt) {
-	d.confirmed = max(d.confirmed, position)
-	if d.phase == degraded && len(d.open) > 0 && d.open[0].position <= d.confirmed && now.Sub(d.open[0].at) <= d.keepsUp() && d.forgiven(now) {
-		d.phase = rejoining
+// confirm records that another site has everything up to a position.
+func (s *syncState) confirm(position events.Position, now time.Time) (due []pendingFlush) {
+	s.confirmed = max(s.confirmed, position)
+	if s.phase == degraded && len(s.pending) > 0 && s.pending[0].position <= s.confirmed && now.Sub(s.pending[0].at) <= s.recoveryThreshold() && s.penaltyOver(now) {
+		s.phase = rejoining
 	}
-	return d.settle(now)
+	return s.advance(now)
 }
 
-// settle makes the transitions that are due.
-func (d *debts) settle(now time.Time) (due []debt) {
-	due = d.take(func(o debt) bool { return o.position <= d.confirmed })
+// advance makes the transitions that are due.
+func (s *syncState) advance(now time.Time) (due []pendingFlush) {
+	due = s.take(func(f pendingFlush) bool { return f.position <= s.confirmed })
 	var oldest time.Duration
-	if len(d.open) > 0 {
-		oldest = now.Sub(d.open[0].at)
+	if len(s.pending) > 0 {
+		oldest = now.Sub(s.pending[0].at)
 	}
-	complete, alarmed := d.confirmed >= d.answered, d.phase.alarm() != ""
-	switch away := oldest >= d.awayAfter; {
-	case d.phase == asynchronous:
-	case d.phase == degraded && d.whenAway == events.AwayDegrade:
-		if complete && d.forgiven(now) {
-			d.enter(level, now)
+	complete, alarmed := s.confirmed >= s.acknowledged, s.phase.alarm() != ""
+	switch away := oldest >= s.awayTimeout; {
+	case s.phase == asynchronous:
+	case s.phase == degraded && s.whenAway == events.AwayDegrade:
+		if complete && s.penaltyOver(now) {
+			s.enter(inSync, now)
 		}
-	case complete && (!alarmed && !away || oldest <= d.keepsUp()):
-		d.enter(level, now)
-	case d.whenAway == events.AwayWait && (away || alarmed):
-		d.enter(waiting, now)
-	case away, d.phase == waiting:
-		d.degrade(now)
+	case complete && (!alarmed && !away || oldest <= s.recoveryThreshold()):
+		s.enter(inSync, now)
+	case s.whenAway == events.AwayWait && (away || alarmed):
+		s.enter(waiting, now)
+	case away, s.phase == waiting:
+		s.degrade(now)
 	}
-	if d.phase == degraded {
-		for _, o := range d.take(func(o debt) bool { return o.done != nil }) {
-			due, d.answered = append(due, o), max(d.answered, o.position)
+	if s.phase == degraded {
+		for _, f := range s.take(func(f pendingFlush) bool { return f.done != nil }) {
+			due, s.acknowledged = append(due, f), max(s.acknowledged, f.position)
 		}
 	}
 	return due
 }
 
-func (d *debts) degrade(now time.Time) {
-	if d.phase == rejoining || now.Sub(d.recovered) < relapseTime {
-		d.penalty = min(max(2*d.penalty, d.awayAfter), penaltyMax)
+func (s *syncState) degrade(now time.Time) {
+	if s.phase == rejoining || now.Sub(s.recovered) < relapseWindow {
+		s.penalty = min(max(2*s.penalty, s.awayTimeout), penaltyMax)
 	} else {
-		d.penalty = 0
+		s.penalty = 0
 	}
-	d.until = now.Add(d.penalty)
-	d.enter(degraded, now)
+	s.penaltyEnd = now.Add(s.penalty)
+	s.enter(degraded, now)
 }
 
-func (d *debts) forgiven(now time.Time) bool { return !now.Before(d.until) }
+func (s *syncState) penaltyOver(now time.Time) bool { return !now.Before(s.penaltyEnd) }
 
-// take removes debts and returns them.
-func (d *debts) take(is func(debt) bool) (taken []debt) {
-	d.open = slices.DeleteFunc(d.open, func(o debt) bool {
-		if !is(o) {
+// take removes and returns the pending flushes that match.
+func (s *syncState) take(is func(pendingFlush) bool) (taken []pendingFlush) {
+	s.pending = slices.DeleteFunc(s.pending, func(f pendingFlush) bool {
+		if !is(f) {
 			return false
 		}
-		taken = append(taken, o)
+		taken = append(taken, f)
 		return true
 	})
 	return taken
 }
 
-func (d *debts) enter(p phase, now time.Time) {
-	if p.shown() != d.phase.shown() {
-		if d.since = now; d.phase.shown() == api.Degraded {
-			d.recovered = now
+func (s *syncState) enter(p phase, now time.Time) {
+	if p.shown() != s.phase.shown() {
+		if s.since = now; s.phase.shown() == api.Degraded {
+			s.recovered = now
 		}
 	}
-	d.phase = p
+	s.phase = p
 }
 
-// next returns when time alone changes something; zero: never.
-func (d *debts) next() time.Time {
+// nextDeadline returns when the passing of time alone changes the state; zero for never.
+func (s *syncState) nextDeadline() time.Time {
 	switch {
-	case d.phase == degraded && d.confirmed >= d.answered:
-		return d.until
-	case d.phase == degraded, d.phase == waiting, len(d.open) == 0:
+	case s.phase == degraded && s.confirmed >= s.acknowledged:
+		return s.penaltyEnd
+	case s.phase == degraded, s.phase == waiting, len(s.pending) == 0:
 		return time.Time{}
 	}
-	return d.open[0].at.Add(d.awayAfter)
+	return s.pending[0].at.Add(s.awayTimeout)
 }

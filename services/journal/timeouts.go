@@ -10,14 +10,14 @@ import (
 //
 // The tag marks those that expire in normal operation: they pace work, or end the wait for a reply that was lost.
 type Timeouts struct {
-	// Full is how long writes wait for space in a full journal or disk: an NBD request never blocks for ever.
+	// Full is how long writes wait for space in a full journal or disk, so that no NBD request blocks forever.
 	Full time.Duration
 	// Append is how long a batch waits for a single server that does not answer. The next opening of the directory
 	// finds out whether it was stored.
 	Append time.Duration
 	// Drain is how long a directory that closes may take to apply and commit its journal.
 	Drain time.Duration
-	// FrontClose is how long it waits for its front log, which then goes on closing by itself.
+	// FrontClose is how long a directory that closes waits for its front log, which then finishes closing by itself.
 	FrontClose time.Duration
 	// Quorum is how long changes wait for a quorum: longer than a take-over, shorter than a guest's disk or the command
 	// line waits.
@@ -32,7 +32,7 @@ type Timeouts struct {
 	// SiteAway is how long a synchronous flush waits until the other site counts as away: longer than a follower takes
 	// to notice a dead link and dial again.
 	SiteAway time.Duration
-	// CloneSilence is how long the holder of a clone's source may report nothing while it builds the clone.
+	// CloneSilence is how long the host of a clone's source may report no progress while it builds the clone.
 	CloneSilence time.Duration
 	// TrashRead bounds the read of a piece of a removed image from another directory.
 	TrashRead time.Duration
@@ -47,7 +47,7 @@ type Timeouts struct {
 	StaleLeader time.Duration `expires:"normally"`
 	// ReleaseFaulty replaces Release for a copy that is known to be faulty.
 	ReleaseFaulty time.Duration `expires:"normally"`
-	// DiskCheck is the interval between checks of the owner's copy; see [pulse].
+	// DiskCheck is the interval between checks of the owner's copy; see [diskProbe].
 	DiskCheck time.Duration `expires:"normally"`
 	// Announce bounds a request to a replicated log that must delay nothing else.
 	Announce time.Duration `expires:"normally"`
@@ -57,7 +57,7 @@ type Timeouts struct {
 	Acquire time.Duration `expires:"normally"`
 	// Resume is how long sessions wait for their directory to come back after the node was presumed dead.
 	Resume time.Duration `expires:"normally"`
-	// Accept is how long a client may take to connect to the pipe that it was offered.
+	// Accept is how long a client may take to accept the connection that it was offered.
 	Accept time.Duration `expires:"normally"`
 	// RepairDial bounds an attempt to reach another site for a repair.
 	RepairDial time.Duration `expires:"normally"`

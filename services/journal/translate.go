@@ -9,32 +9,31 @@ import (
 	"tidemark/internal/store"
 )
 
-// translator makes intents for a replica of the facts that are imported.
-type translator struct{ replica *store.Store }
+// translator turns imported facts into intents for a store.
+type translator struct{ store *store.Store }
 
-// translate gives a fact of another journal the numbers that its images and snapshots
-// have here.
+// translate replaces the image and snapshot IDs in a fact of another journal by the ones of this store.
 func (t translator) translate(e api.ImportEntry, fact events.Event) (events.Event, error) {
 	switch f := fact.(type) {
 	case events.ImageCreated:
-		f.Image = t.replica.NextImageID()
-		return f, errors.Join(checkImage(f.Name, f.Size, f.ObjectSize), roomForImage(t.replica))
+		f.Image = t.store.NextImageID()
+		return f, errors.Join(CheckImage(f.Name, f.Size, f.ObjectSize), CheckImageLimit(t.store))
 	case events.SnapshotsCreated:
 		return t.translateSnapshots(e, f)
 	}
-	image, err := imageOf(t.replica, e.Image)
+	image, err := FindImage(t.store, e.Image)
 	if err != nil {
-		return nil, t.orThereAlready(err, fact)
+		return nil, t.orAlreadyRenamed(err, fact)
 	}
 	if resized, ok := fact.(events.ImageResized); ok {
-		if err := checkSize(resized.Size); err != nil {
+		if err := CheckSize(resized.Size); err != nil {
 			return nil, err
 		}
 	}
-	if intent := aboutImage(image, e.Image, fact); intent != nil {
+	if intent := translateImageFact(image, e.Image, fact); intent != nil {
 		return intent, nil
 	}
-	snapshot, err := snapshotOf(image, e.Snapshot)
+	snapshot, err := FindSnapshot(image, e.Snapshot)
 	if err != nil {
 		if renamed, ok := fact.(events.SnapshotRenamed); ok {
 			if _, there := image.Snapshot(renamed.Name); there {
@@ -43,38 +42,38 @@ func (t translator) translate(e api.ImportEntry, fact events.Event) (events.Even
 		}
 		return nil, err
 	}
-	return t.aboutSnapshot(image, snapshot, fact)
+	return t.translateSnapshotFact(image, snapshot, fact)
 }
 
-// orThereAlready tells an image that is not there because it was renamed already.
-func (t translator) orThereAlready(err error, fact events.Event) error {
+// orAlreadyRenamed turns the error for a missing image into [fault.Exists] if fact is a rename that was already done.
+func (t translator) orAlreadyRenamed(err error, fact events.Event) error {
 	if renamed, ok := fact.(events.ImageRenamed); ok {
-		if _, there := t.replica.Lookup(renamed.To); there {
+		if _, there := t.store.Lookup(renamed.To); there {
 			return fault.New(fault.Exists, "it was renamed to %q already: %w", renamed.To, err)
 		}
 	}
 	return err
 }
 
-// translateSnapshots gives a snapshot of several images the numbers of those here.
+// translateSnapshots translates a snapshot of one or more images.
 func (t translator) translateSnapshots(e api.ImportEntry, f events.SnapshotsCreated) (events.Event, error) {
 	if len(e.Images) != len(f.Images) || len(e.Images) == 0 {
 		return nil, fault.New(fault.Corrupt, "a snapshot of %d images names %d", len(f.Images), len(e.Images))
 	}
-	f.First, f.Images = t.replica.NextSnapshotID(), nil
+	f.First, f.Images = t.store.NextSnapshotID(), nil
 	for _, name := range e.Images {
-		image, err := imageOf(t.replica, name)
+		image, err := FindImage(t.store, name)
 		if err != nil {
 			return nil, err
 		}
 		f.Images = append(f.Images, image.ID())
 	}
-	return f, checkName(f.Name)
+	return f, CheckName(f.Name)
 }
 
-// aboutImage returns a fact about an image that is known under a name; nil for a fact
-// about a snapshot.
-func aboutImage(image *store.Image, name string, fact events.Event) events.Event {
+// translateImageFact translates a fact about the image that was found under name. It returns nil for a fact about a
+// snapshot.
+func translateImageFact(image *store.Image, name string, fact events.Event) events.Event {
 	switch f := fact.(type) {
 	case events.ImageResized:
 		f.Image = image.ID()
@@ -110,12 +109,12 @@ func aboutImage(image *store.Image, name string, fact events.Event) events.Event
 	return nil
 }
 
-// aboutSnapshot returns a fact about a snapshot.
-func (t translator) aboutSnapshot(image *store.Image, snapshot *store.Snapshot, fact events.Event) (events.Event, error) {
+// translateSnapshotFact translates a fact about a snapshot.
+func (t translator) translateSnapshotFact(image *store.Image, snapshot *store.Snapshot, fact events.Event) (events.Event, error) {
 	switch f := fact.(type) {
 	case events.ImageCloned:
-		f.Image, f.Parent, f.Snapshot = t.replica.NextImageID(), image.ID(), snapshot.ID()
-		return f, errors.Join(checkName(f.Name), roomForImage(t.replica))
+		f.Image, f.Parent, f.Snapshot = t.store.NextImageID(), image.ID(), snapshot.ID()
+		return f, errors.Join(CheckName(f.Name), CheckImageLimit(t.store))
 	case events.SnapshotRemoved:
 		f.Image, f.Snapshot = image.ID(), snapshot.ID()
 		return f, nil

@@ -18,25 +18,25 @@ import (
 )
 
 const (
-	// restoringSuffix ends the name of an image until all of its content is there.
+	// restoringSuffix is appended to the name of an image until its content is complete.
 	restoringSuffix = ".restoring"
-	// restorers is how many ranges of an image are restored at once, and restoredRange how long each is.
+	// restorers is how many ranges of an image are restored concurrently, and restoredRange the size of each.
 	restorers     = 4
 	restoredRange = 32 << 20
 )
 
-// tendTrash answers for the images that were removed while this site followed another, and that are
-// kept, until ctx ends.
-func (l *life) tendTrash(ctx context.Context) error {
+// serveTrash serves requests about the trash until ctx ends. The trash retains the images that were removed while this
+// site was a replica.
+func (l *openDirectory) serveTrash(ctx context.Context) error {
 	d := l.res
-	trash := host.NewTrash(l.copy(), d.dir.Folder(), d.dir.Damage())
+	trash := host.NewTrash(l.catalog(), d.dir.Folder(), d.dir.Damage())
 	restorer := newRestorer(l)
 	restore := rpc.OnLong(api.HostSubject(d.dir.ID, api.TrashRestore),
-		func(ctx context.Context, r api.TrashRestoreRequest, tell func(rpc.Progress)) (api.Image, error) {
-			if err := restorer.restore(ctx, restorer.find(trash, r), r.NewName, tell); err != nil {
+		func(ctx context.Context, r api.TrashRestoreRequest, progress func(rpc.Progress)) (api.Image, error) {
+			if err := restorer.restore(ctx, restorer.find(trash, r), r.NewName, progress); err != nil {
 				return api.Image{}, d.refuse(err)
 			}
-			return l.copy().Image(r.NewName)
+			return l.catalog().Image(r.NewName)
 		})
 	stop, err := d.dir.Serve(ctx, append(trash.Handlers(), restore)...)
 	if err != nil {
@@ -47,67 +47,67 @@ func (l *life) tendTrash(ctx context.Context) error {
 	return nil
 }
 
-// removed is an image that was removed, from this directory or from another, and is kept.
-type removed struct {
+// trashedImage reads an image in the trash of this directory or of another one.
+type trashedImage struct {
 	info func(ctx context.Context) (api.RemovedImage, error)
 	read func(ctx context.Context, offset, end uint64) (api.TrashPiece, error)
 }
 
-// askHolder asks who holds another directory of the site.
-func askHolder[Reply any](ctx context.Context, r *restorer, id events.DirectoryID, request string, body any) (Reply, error) {
+// callHost sends a request to the host of another directory of the site.
+func callHost[Reply any](ctx context.Context, r *restorer, id events.DirectoryID, request string, body any) (Reply, error) {
 	ctx, cancel := context.WithTimeout(ctx, r.timeout)
 	defer cancel()
-	subject := api.HostSubject(events.DirectoryID(events.Token(string(id))), request) // a wildcard would ask everybody
+	subject := api.HostSubject(events.DirectoryID(events.Token(string(id))), request) // a wildcard would reach every directory
 	return rpc.Call[Reply](ctx, r.bus.Conn(), subject, body)
 }
 
-// restorer makes images of those that were removed.
+// restorer restores images from the trash.
 type restorer struct {
 	timeout time.Duration // Timeouts.TrashRead
 	here    events.DirectoryID
 	bus     *bus.Bus
-	replica *store.Store
-	images  *imageOperations
-	use     useImage
-	ready   func() error // why the directory takes no requests
+	store   *store.Store
+	images  *Images
+	use     OpenFunc
+	ready   func() error // returns why the directory serves no requests
 }
 
-func newRestorer(l *life) *restorer {
+func newRestorer(l *openDirectory) *restorer {
 	return &restorer{
-		here: l.Dir.ID, bus: l.res.deps.Bus, replica: l.Replica, images: l.images, use: l.use, ready: l.state.checkServing,
+		here: l.Dir.ID, bus: l.res.deps.Bus, store: l.Replica, images: l.images, use: l.openSession, ready: l.state.checkServing,
 		timeout: l.timeouts().TrashRead,
 	}
 }
 
-// find looks for what is to be restored: here, or at who holds the directory that it was in.
-func (r *restorer) find(trash *host.Trash, asked api.TrashRestoreRequest) removed {
-	if asked.From == r.here {
-		return removed{
-			func(context.Context) (api.RemovedImage, error) { return trash.Info(asked.Image) },
+// find returns the image to restore, from this directory's trash or through the host of the directory that it was in.
+func (r *restorer) find(trash *host.Trash, req api.TrashRestoreRequest) trashedImage {
+	if req.From == r.here {
+		return trashedImage{
+			func(context.Context) (api.RemovedImage, error) { return trash.Info(req.Image) },
 			func(_ context.Context, offset, end uint64) (api.TrashPiece, error) {
-				return trash.Read(api.TrashReadRequest{Image: asked.Image, Offset: offset, End: end})
+				return trash.Read(api.TrashReadRequest{Image: req.Image, Offset: offset, End: end})
 			},
 		}
 	}
-	return removed{
+	return trashedImage{
 		func(ctx context.Context) (api.RemovedImage, error) {
-			return askHolder[api.RemovedImage](ctx, r, asked.From, api.TrashInfo, api.ImageRequest{Image: asked.Image})
+			return callHost[api.RemovedImage](ctx, r, req.From, api.TrashInfo, api.ImageRequest{Image: req.Image})
 		},
 		func(ctx context.Context, offset, end uint64) (api.TrashPiece, error) {
-			return askHolder[api.TrashPiece](ctx, r, asked.From, api.TrashRead, api.TrashReadRequest{Image: asked.Image, Offset: offset, End: end})
+			return callHost[api.TrashPiece](ctx, r, req.From, api.TrashRead, api.TrashReadRequest{Image: req.Image, Offset: offset, End: end})
 		},
 	}
 }
 
-// restore makes an image with the content of one that was removed. It has its name when it is whole.
-func (r *restorer) restore(ctx context.Context, from removed, name string, tell func(rpc.Progress)) error {
+// restore creates an image with the content of a trashed one. It gets its final name when it is complete.
+func (r *restorer) restore(ctx context.Context, from trashedImage, name string, progress func(rpc.Progress)) error {
 	if err := r.ready(); err != nil {
 		return err
 	}
-	if err := checkName(name); err != nil {
+	if err := CheckName(name); err != nil {
 		return err
 	}
-	if _, there := r.replica.Lookup(name); there {
+	if _, there := r.store.Lookup(name); there {
 		return fault.New(fault.Exists, "image %q exists", name)
 	}
 	info, err := from.info(ctx)
@@ -115,30 +115,30 @@ func (r *restorer) restore(ctx context.Context, from removed, name string, tell 
 		return err
 	}
 	making := events.DeriveName(name, restoringSuffix)
-	if _, there := r.replica.Lookup(making); there {
+	if _, there := r.store.Lookup(making); there {
 		return fault.New(fault.Exists, "image %q exists: another restore is under way, or was broken off; if it was, remove that image first", making)
 	}
-	if err := r.images.create(ctx, api.ImageCreateRequest{Image: making, Size: info.Size, ObjectSize: info.ObjectSize}); err != nil {
+	if err := r.images.Create(ctx, api.ImageCreateRequest{Image: making, Size: info.Size, ObjectSize: info.ObjectSize}); err != nil {
 		return err
 	}
 	for key, value := range info.Metadata {
-		err = errors.Join(err, r.images.setMetadata(ctx, api.MetadataRequest{Image: making, Key: key, Value: value}))
+		err = errors.Join(err, r.images.SetMetadata(ctx, api.MetadataRequest{Image: making, Key: key, Value: value}))
 	}
 	if err == nil {
-		err = r.fill(ctx, from, making, info, tell)
+		err = r.fill(ctx, from, making, info, progress)
 	}
 	if err == nil {
-		err = r.images.rename(ctx, api.ImageNameRequest{Image: making, NewName: name})
+		err = r.images.Rename(ctx, api.ImageNameRequest{Image: making, NewName: name})
 	}
 	if err != nil {
-		return errors.Join(err, r.images.remove(context.WithoutCancel(ctx), api.ImageRequest{Image: making}))
+		return errors.Join(err, r.images.Remove(context.WithoutCancel(ctx), api.ImageRequest{Image: making}))
 	}
 	return nil
 }
 
-// fill writes the content of an image that was removed to a new one, as a client would.
-func (r *restorer) fill(ctx context.Context, from removed, name string, info api.RemovedImage, tell func(rpc.Progress)) (err error) {
-	image, err := imageOf(r.replica, name)
+// fill writes the content of a trashed image to a new image, as a client would.
+func (r *restorer) fill(ctx context.Context, from trashedImage, name string, info api.RemovedImage, progress func(rpc.Progress)) (err error) {
+	image, err := FindImage(r.store, name)
 	if err != nil {
 		return err
 	}
@@ -146,7 +146,7 @@ func (r *restorer) fill(ctx context.Context, from removed, name string, info api
 	if err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, s.Close(ctx)) }() // all is safe then
+	defer func() { err = errors.Join(err, s.Close(ctx)) }() // Close makes the writes safe
 	var next, copied atomic.Uint64
 	group, inner := errgroup.WithContext(ctx)
 	for range restorers {
@@ -157,7 +157,7 @@ func (r *restorer) fill(ctx context.Context, from removed, name string, info api
 					return nil
 				}
 				err := from.copyTo(inner, s, end-restoredRange, min(end, info.Size), func(bytes uint64) {
-					tell(rpc.Progress{Objects: copied.Add(bytes) / info.ObjectSize, ObjectsTotal: info.Size / info.ObjectSize})
+					progress(rpc.Progress{Objects: copied.Add(bytes) / info.ObjectSize, ObjectsTotal: info.Size / info.ObjectSize})
 				})
 				if err != nil {
 					return err
@@ -168,9 +168,8 @@ func (r *restorer) fill(ctx context.Context, from removed, name string, info api
 	return group.Wait()
 }
 
-// copy writes a range of an image that was removed to the same place of the session's. passed is told how
-// much of it is behind.
-func (from removed) copyTo(ctx context.Context, s *session, offset, end uint64, passed func(bytes uint64)) error {
+// copyTo writes a range of the image to the same range of a session's image. It reports each step's bytes to passed.
+func (from trashedImage) copyTo(ctx context.Context, s *Session, offset, end uint64, passed func(bytes uint64)) error {
 	for offset < end {
 		piece, err := from.read(ctx, offset, end)
 		if err != nil {

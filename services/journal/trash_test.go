@@ -18,7 +18,7 @@ func TestRestoreRemovedImage(t *testing.T) {
 	t.Parallel()
 	at, s, d, _ := owning(t, 1<<20)
 	data := bytes.Repeat([]byte("content "), 1<<17)
-	defer sitetest.Run(t, d.life.tendTrash)()
+	defer sitetest.Run(t, d.opened.serveTrash)()
 	var kept []api.RemovedImage
 	sitetest.Eventually(t, "an image is kept", func() bool {
 		image := must[api.Image](t, at, d, api.ImageCreate, api.ImageCreateRequest{Image: "disk1", Size: 8 << 20})
@@ -26,7 +26,7 @@ func TestRestoreRemovedImage(t *testing.T) {
 		write(t, dev, data, 3<<20, true)
 		wantNil(t, dev.Close(t.Context()))
 		must[api.Nothing](t, at, d, api.MetadataSet, api.MetadataRequest{Image: "disk1", Key: "os", Value: "plan9"})
-		wantNil(t, d.life.Replica.Trash().KeepRemoved(time.Hour)) // as a follower does, until an owner looks after it
+		wantNil(t, d.opened.Replica.Trash().KeepRemoved(time.Hour)) // as a follower does, until an owner looks after it
 		must[api.Nothing](t, at, d, api.ImageRemove, api.ImageRequest{Image: "disk1"})
 		kept = must[api.Trash](t, at, d, api.TrashList, api.Nothing{}).Images
 		return len(kept) > 0
@@ -67,7 +67,7 @@ func TestRestoreRemovedImage(t *testing.T) {
 func TestRestoreBrokenOff(t *testing.T) {
 	t.Parallel()
 	at, _, d, _ := owning(t, 1<<20)
-	from := removed{
+	from := trashedImage{
 		func(context.Context) (api.RemovedImage, error) {
 			return api.RemovedImage{Size: 1 << 20, ObjectSize: 1 << 20}, nil
 		},
@@ -78,7 +78,7 @@ func TestRestoreBrokenOff(t *testing.T) {
 			return api.TrashPiece{Data: []byte{1}, Next: 4096}, nil
 		},
 	}
-	if err := newRestorer(d.life).restore(t.Context(), from, "back", func(rpc.Progress) {}); fault.CodeOf(err) != fault.Timeout {
+	if err := newRestorer(d.opened).restore(t.Context(), from, "back", func(rpc.Progress) {}); fault.CodeOf(err) != fault.Timeout {
 		t.Errorf("it returned %v", err)
 	}
 	if images := must[[]api.Image](t, at, d, api.ImageList, api.Nothing{}); len(images) != 1 {

@@ -54,13 +54,13 @@ func TestOperationKeepsTheDirectoryUntilItIsApplied(t *testing.T) {
 	create(t, d, "disk0", 8<<20)
 	dev := open(t, s, "vms/prod/disk0")
 	write(t, dev, pattern(1, 4096), 6<<20, true)
-	l := d.life
+	l := d.opened
 
 	ctx, giveUp := context.WithCancel(t.Context())
 	operated, wrote := make(chan error, 1), make(chan error, 1)
 	g.gate.Lock()
 	go func() {
-		_, err := l.operations.onImage(ctx, operation{isolation: excluding}, "disk0", func(image *store.Image) (events.Event, error) {
+		_, err := l.operations.OnImage(ctx, Operation{Isolation: Exclusive}, "disk0", func(image *store.Image) (events.Event, error) {
 			defer giveUp()
 			return events.ImageResized{Image: image.ID(), Size: 5 << 20}, nil
 		})
@@ -143,7 +143,7 @@ func TestRefusedPromotionStaysRefused(t *testing.T) {
 		Promote: events.TagPromoted, // though nobody has demoted it
 	})
 	sitetest.Eventually(t, "the promotion is refused three times", func() bool { return failed.n.Load() >= 3 })
-	if d.opened != 0 {
+	if d.openings != 0 {
 		t.Fatal("a refused promotion has opened the directory")
 	}
 }
@@ -153,13 +153,13 @@ func TestUsedUpTagIsFollowedByAnother(t *testing.T) {
 	t.Parallel()
 	at, s, d, stop := owning(t, 8<<20)
 	dev := open(t, s, "vms/prod/disk0")
-	first := d.life.claim.Load()
-	d.life.writer.SetMaxEntry(20)
+	first := d.opened.claim.Load()
+	d.opened.writer.SetMaxEntry(20)
 	data := pattern(1, 700_000) // runs of three
 	for i := range 30 {
 		write(t, dev, data, uint64(i)*4096, i%7 == 0)
 	}
-	last := d.life.claim.Load()
+	last := d.opened.claim.Load()
 	if last.Reason != events.TagFull || last.Tag <= first.Tag {
 		t.Errorf("after 90 entries in tags of 20 the tag is %d (%s), which was %d", last.Tag, last.Reason, first.Tag)
 	}
@@ -168,7 +168,7 @@ func TestUsedUpTagIsFollowedByAnother(t *testing.T) {
 		t.Error("the session ended")
 	default:
 	}
-	for _, tag := range d.life.Replica.Tags()[1:] {
+	for _, tag := range d.opened.Replica.Tags()[1:] {
 		if tag.Predecessor.Position.Entry() > 20 {
 			t.Errorf("tag %d follows entry %v", tag.Tag, tag.Predecessor.Position)
 		}
@@ -189,15 +189,15 @@ func TestBrimfulJournalServesItsFollowers(t *testing.T) {
 	s, stop := start(t, at)
 	d := acquire(t, s)
 	create(t, d, "disk0", 1<<20)
-	name := d.life.Journal.Name()
+	name := d.opened.Journal.Name()
 	stop()
-	js, err := jetstream.New(at.Bus.Conn())
+	m, err := jetstream.New(at.Bus.Conn())
 	wantNil(t, err)
-	stream, err := js.Stream(t.Context(), name)
+	stream, err := m.Stream(t.Context(), name)
 	wantNil(t, err)
 	brimful := stream.CachedInfo().Config
 	brimful.MaxMsgs = int64(stream.CachedInfo().State.Msgs)
-	_, err = js.UpdateStream(t.Context(), brimful)
+	_, err = m.UpdateStream(t.Context(), brimful)
 	wantNil(t, err)
 
 	s, _ = start(t, at)

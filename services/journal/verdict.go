@@ -14,99 +14,101 @@ import (
 	"tidemark/internal/proto/clienttable"
 )
 
-// roomLook is how often it is looked whether a full log has room for what a client has closed.
-const roomLook = time.Second
+// spacePollInterval is how often a full log is checked for space to record what a client has closed.
+const spacePollInterval = time.Second
 
-// recovered ends a client's replay. The verdict falls when the others have replayed too, which may bring back what
-// this one has read.
-func (a *attachment) recovered(ctx context.Context, said clientproto.Recovery) (clientproto.Verdict, error) {
-	r := a.reception
+// recovered ends a client's replay. Its recovery concludes only after the other clients have replayed too, since they
+// may bring back data that this one has read.
+func (a *clientConn) recovered(ctx context.Context, report clientproto.Recovery) (clientproto.Verdict, error) {
+	r := a.server
 	a.replayed.Store(true)
-	r.window.excuse(a.id)
-	var verdict clientproto.Verdict
+	r.window.finish(a.id)
+	var result clientproto.Verdict
 	err := r.window.await(ctx)
 	if err == nil {
-		err = r.alone(ctx, func(life context.Context) (err error) {
-			verdict, err = a.judge(life, said)
+		err = r.withLock(ctx, func(openCtx context.Context) (err error) {
+			result, err = a.concludeRecovery(openCtx, report)
 			return err
 		})
 	}
 	if err != nil {
-		return clientproto.Verdict{}, toAttached(err)
+		return clientproto.Verdict{}, toClientError(err)
 	}
-	r.sweep(ctx)
+	r.removeOrphans(ctx)
 	a.serving.Store(true)
-	r.rights.tell(a)
-	return verdict, nil
+	r.rights.sendLeases(a)
+	return result, nil
 }
 
-// judge is called in a turn.
-func (a *attachment) judge(ctx context.Context, said clientproto.Recovery) (clientproto.Verdict, error) {
-	r := a.reception
-	if err := ctx.Err(); err != nil || r.attachment(a.id) != a || r.table.Get(a.id) == nil {
-		return clientproto.Verdict{}, errClosed
+// concludeRecovery decides and logs which holds a client keeps. The caller holds the operation lock.
+func (a *clientConn) concludeRecovery(ctx context.Context, report clientproto.Recovery) (clientproto.Verdict, error) {
+	r := a.server
+	if err := ctx.Err(); err != nil || r.connOf(a.id) != a || r.table.Get(a.id) == nil {
+		return clientproto.Verdict{}, ErrClosed
 	}
-	if err := r.cfg.Tail.Drain(ctx); err != nil { // the client may leave now, and drop its log
+	if err := r.cfg.Tail.Drain(ctx); err != nil { // after the reply the client may leave, and drop its log
 		return clientproto.Verdict{}, err
 	}
 	stale := map[events.ImageID]string{}
-	if len(said.Read) > 0 && !r.table.Policy().Lenient {
-		if err := r.cfg.Writer.Drain(ctx); err != nil { // the last replays of others may still be on their way
+	if len(report.Read) > 0 && !r.table.Policy().Lenient {
+		if err := r.cfg.Writer.Drain(ctx); err != nil { // the last replays of other clients may still be in flight
 			return clientproto.Verdict{}, err
 		}
 		here := r.history()
-		for _, seen := range said.Read {
-			if a.gone(here, seen) {
+		for _, seen := range report.Read {
+			if a.readIsLost(here, seen) {
 				stale[seen.Image] = fmt.Sprintf("it has read version %v of object %d of image %s, which is lost",
-					events.Position(seen.Version), seen.Object, a.describeMeant(seen.Image).Name)
+					events.Position(seen.Version), seen.Object, a.describeAsKnown(seen.Image).Name)
 			}
 		}
 	}
 	for _, h := range r.table.Get(a.id).Holds {
-		if h.HandedOver && !said.Yields {
-			stale[h.Image] = fmt.Sprintf("image %s was handed over", a.describeMeant(h.Image).Name)
+		if h.HandedOver && !report.Yields {
+			stale[h.Image] = fmt.Sprintf("image %s was handed over", a.describeAsKnown(h.Image).Name)
 		}
 	}
-	notices := sentence(r.table.Get(a.id), said.Open, stale)
-	err := r.note(notices...)
+	notices := recoveryNotices(r.table.Get(a.id), report.Open, stale)
+	err := r.logNotices(notices...)
 	if fault.CodeOf(err) == fault.NoSpace && !slices.ContainsFunc(notices, func(n events.Notice) bool { return n.What != events.ImageHeld }) {
-		err = nil // reads are to go on
-		go a.endWithRoom()
+		err = nil // reads must continue
+		go a.closeWhenSpace()
 	}
 	a.refreshHandles()
 	c := r.table.Get(a.id)
-	verdict := clientproto.Verdict{Holds: slices.DeleteFunc(c.Holds, func(h clienttable.Hold) bool { return a.handle(h.Subject) == nil })}
-	verdict.Cleared = map[events.ImageID]events.Position{}
-	for _, s := range said.Open {
+	result := clientproto.Verdict{Holds: slices.DeleteFunc(c.Holds, func(h clienttable.Hold) bool { return a.handle(h.Subject) == nil })}
+	result.Cleared = map[events.ImageID]events.Position{}
+	for _, s := range report.Open {
 		if at := r.table.Cleared(s.Image); at != 0 {
-			verdict.Cleared[s.Image] = at
+			result.Cleared[s.Image] = at
 		}
 	}
 	if c.Evicted {
-		verdict.Reason = c.Reason
+		result.Reason = c.Reason
 	}
-	return verdict, err
+	return result, err
 }
 
-// endWithRoom ends the pipe as soon as the log has room for closings that found none: the next verdict logs them.
-func (a *attachment) endWithRoom() {
-	tick := time.NewTicker(roomLook)
+// closeWhenSpace closes the connection as soon as the log has space for holds whose end could not be logged. The
+// recovery of the next connection logs them.
+func (a *clientConn) closeWhenSpace() {
+	tick := time.NewTicker(spacePollInterval)
 	defer tick.Stop()
 	for {
 		select {
 		case <-a.conn.Done():
 			return
 		case <-tick.C:
-			if a.reception.cfg.Journal.Room(diskspace.Placed, 0) == nil {
+			if a.server.cfg.Journal.Room(diskspace.Placed, 0) == nil {
 				a.conn.Close()
 			}
 		}
 	}
 }
 
-// sentence decides what follows a client's replay. open is what it still uses, and stale says of some images why it
-// must not. It is evicted from an image where something went wrong there, and from all if an operation was refused.
-func sentence(c *clienttable.Client, open []clienttable.Subject, stale map[events.ImageID]string) (notices []events.Notice) {
+// recoveryNotices returns the notices that conclude a client's replay. open is what the client still uses, and stale
+// has the reason for each image that it must stop using. The client is evicted from each image where something went
+// wrong, and from all images if an operation was refused.
+func recoveryNotices(c *clienttable.Client, open []clienttable.Subject, stale map[events.ImageID]string) (notices []events.Notice) {
 	evict := func(image events.ImageID, why string) {
 		notices = append(notices, events.Notice{What: events.ClientEvicted, Client: c.ID, Image: image, Text: why})
 	}
@@ -135,21 +137,21 @@ func sentence(c *clienttable.Client, open []clienttable.Subject, stale map[event
 	return notices
 }
 
-// gone reports whether a version that a client has read is lost, and has not come back.
-func (a *attachment) gone(here history, seen clientproto.Seen) bool {
+// readIsLost reports whether a version that a client has read is lost, and was not replayed.
+func (a *clientConn) readIsLost(here history, seen clientproto.Seen) bool {
 	version, h := events.Position(seen.Version), a.handle(clienttable.Subject{Image: seen.Image})
-	if h == nil || here.has(version) || a.reception.window.hasRestored(version) {
+	if h == nil || here.has(version) || a.server.window.hasRestored(version) {
 		return false
 	}
-	if alone := h.Mode == events.Caching || h.Mode == events.Writing && !h.image.Shared(); alone && version > h.Since {
-		return false // its own write, which it has replayed or is refused
+	if soleWriter := h.Mode == events.Caching || h.Mode == events.Writing && !h.image.Shared(); soleWriter && version > h.Since {
+		return false // its own write, which was replayed or refused
 	}
-	// A later version of the lost ones can only have been replayed on top of it.
+	// A later version from the lost tag can only have been replayed on top of it.
 	now := h.image.ObjectVersion(seen.Object)
 	return now < version || now.Tag() != version.Tag()
 }
 
-func (r *reception) history() history {
+func (r *Server) history() history {
 	l := &r.cfg
 	return history{l.Replica.Identity().History, l.Replica.Tags(), l.Tail.Marks().Logged.Position}
 }

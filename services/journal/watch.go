@@ -20,51 +20,50 @@ import (
 )
 
 const (
-	// watchAge is how often the pools' peers are asked what they are.
-	watchAge = 3 * time.Second
-	// watchesAtOnce bounds how many peers are asked at a time, and each about how many
-	// directories.
-	watchesAtOnce = 16
+	// watchInterval is how often the pools' peers are queried.
+	watchInterval = 3 * time.Second
+	// watchConcurrency bounds the peers that are queried at a time, and the directories for each peer.
+	watchConcurrency = 16
 )
 
-// watch looks for other primaries of the directories that are owned here, and for copies
-// whose history has parted from theirs. It only tells: who is right, an operator knows.
-type watch struct {
+// splitBrainWatch looks for other primaries of the directories that this node owns, and for copies whose history has
+// diverged from theirs. It only reports them. An operator decides which side to keep.
+type splitBrainWatch struct {
 	deps        Deps
 	clients     *host.Clients
 	directories func() []*directory
 	conns       map[string]*nats.Conn // by URL
-	// settled are the directories that no peer had to be asked about, and what is closed when they stir.
+	// settled has the directories that needed no query, each with a channel that is closed when that may have changed.
 	settled map[*directory]<-chan struct{}
 }
 
-// run looks around until ctx ends.
-func (w *watch) run(ctx context.Context) error {
+// run polls the peers until ctx ends.
+func (w *splitBrainWatch) run(ctx context.Context) error {
 	defer w.close(func(string) bool { return true })
 	for {
 		select {
-		case <-wait.Tick(watchAge):
-			w.look(ctx)
+		case <-wait.Tick(watchInterval):
+			w.poll(ctx)
 		case <-ctx.Done():
 			return nil
 		}
 	}
 }
 
-// survey is a peer, and the directories of one pool that it is asked about.
+// survey is a peer, and the directories of one pool to query it about.
 type survey struct {
 	peer        events.PeerAdded
 	directories []*directory
 }
 
-// look asks every peer once. One that does not answer changes nothing.
-func (w *watch) look(ctx context.Context) {
+// poll queries every peer once. A peer that does not reply changes nothing.
+func (w *splitBrainWatch) poll(ctx context.Context) {
 	surveys := w.surveys(ctx)
 	w.close(func(url string) bool {
 		return !slices.ContainsFunc(surveys, func(s survey) bool { return s.peer.URL == url })
 	})
 	var group errgroup.Group
-	group.SetLimit(watchesAtOnce)
+	group.SetLimit(watchConcurrency)
 	for _, s := range surveys {
 		conn := w.connect(s.peer)
 		if conn == nil {
@@ -73,26 +72,25 @@ func (w *watch) look(ctx context.Context) {
 		group.Go(func() error {
 			ctx, cancel := context.WithTimeout(ctx, w.deps.Timeouts.PeerRequest)
 			defer cancel()
-			if err := w.ask(ctx, conn, s); err != nil {
+			if err := w.queryPeer(ctx, conn, s); err != nil {
 				w.deps.Log.Debug("peer not watched", "site", s.peer.Site, "error", err)
 			}
 			return nil
 		})
 	}
-	_ = group.Wait() // each has logged its own
+	_ = group.Wait() // each has logged its error
 }
 
-// surveys lists whom to ask about what, and forgets what was seen of those who are no
-// peers any more.
-func (w *watch) surveys(ctx context.Context) []survey {
+// surveys returns the queries to make, and drops the records of former peers.
+func (w *splitBrainWatch) surveys(ctx context.Context) []survey {
 	pools := map[string][]*directory{}
 	held := w.directories()
 	before := w.settled
 	w.settled = make(map[*directory]<-chan struct{}, len(held))
 	for _, d := range held {
-		if stirred, ok := before[d]; ok && !wait.Fired(stirred) {
-			w.settled[d] = stirred
-		} else if state, _ := d.condition(); state.serves() {
+		if signaled, ok := before[d]; ok && !wait.Fired(signaled) {
+			w.settled[d] = signaled
+		} else if state, _ := d.stateAndError(); state.serves() {
 			w.settled[d] = d.dir.Stir.Watch()
 			pools[d.dir.Name.Pool] = append(pools[d.dir.Name.Pool], d)
 		}
@@ -101,12 +99,12 @@ func (w *watch) surveys(ctx context.Context) []survey {
 	for pool, directories := range pools {
 		peers := w.clients.Peers.Receivable(pool)
 		for _, d := range directories {
-			d.elsewhere.keepOnly(func(peer string) bool {
+			d.peerCopies.keepOnly(func(peer string) bool {
 				return slices.ContainsFunc(peers, func(p events.PeerAdded) bool { return p.Peer == peer })
 			})
 		}
 		for _, peer := range peers {
-			if unfed := w.unfed(ctx, directories, peer); len(unfed) > 0 {
+			if unfed := w.needQuery(ctx, directories, peer); len(unfed) > 0 {
 				all = append(all, survey{peer, unfed})
 			}
 		}
@@ -114,26 +112,25 @@ func (w *watch) surveys(ctx context.Context) []survey {
 	return all
 }
 
-// unfed returns the directories that a peer is to be asked about. One that it follows from here, and
-// has all of, is no primary there, its history is this one, and no full disk holds it up. That is
-// most of them, most of the time.
-func (w *watch) unfed(ctx context.Context, directories []*directory, peer events.PeerAdded) []*directory {
+// needQuery returns the directories that a peer must be queried about. If the peer follows a directory from here and is
+// up to date, it is not primary, has the same history, and has no full disk. That is the common case.
+func (w *splitBrainWatch) needQuery(ctx context.Context, directories []*directory, peer events.PeerAdded) []*directory {
 	var unfed []*directory
 	for _, d := range directories {
-		if l, err := d.current(); err != nil || !l.hasAll(peer.Peer) {
+		if l, err := d.current(); err != nil || !l.siteIsCurrent(peer.Peer) {
 			unfed = append(unfed, d)
 			delete(w.settled, d)
 			continue
 		}
-		d.elsewhere.hasCopy(peer, true)
-		d.elsewhere.setFullDisk(peer.Peer, "")
-		d.elsewhere.setSplit(ctx, peer, nil)
+		d.peerCopies.setHasCopy(peer, true)
+		d.peerCopies.setFullDisk(peer.Peer, "")
+		d.peerCopies.setSplit(ctx, peer, nil)
 	}
 	return unfed
 }
 
-// connect returns a connection to a peer; nil while there is none.
-func (w *watch) connect(peer events.PeerAdded) *nats.Conn {
+// connect returns a connection to a peer, or nil if there is none yet.
+func (w *splitBrainWatch) connect(peer events.PeerAdded) *nats.Conn {
 	if conn := w.conns[peer.URL]; conn != nil {
 		return conn
 	}
@@ -143,11 +140,11 @@ func (w *watch) connect(peer events.PeerAdded) *nats.Conn {
 		log.Debug("peer not watched", "error", err)
 		return nil
 	}
-	options = append(options, peers.Roaming(peer.URL, watchAge)...)
+	options = append(options, peers.Roaming(peer.URL, watchInterval)...)
 	conn, err := nats.Connect(peer.URL, append(options, nats.Name("tidemark watch of "+w.deps.Node.Site.Name), nats.Timeout(w.deps.Timeouts.PeerRequest),
-		nats.RetryOnFailedConnect(true), nats.MaxReconnects(-1), nats.ReconnectWait(watchAge), nats.IgnoreAuthErrorAbort(),
+		nats.RetryOnFailedConnect(true), nats.MaxReconnects(-1), nats.ReconnectWait(watchInterval), nats.IgnoreAuthErrorAbort(),
 		nats.ErrorHandler(func(_ *nats.Conn, sub *nats.Subscription, err error) {
-			if w.clients.Peers.Has(peer.Pool, peer.Peer) { // else it may do nothing there, which is as it should be
+			if w.clients.Peers.Has(peer.Pool, peer.Peer) { // a former peer is expected to deny access
 				bus.Report(log, sub, err)
 			}
 		}))...)
@@ -159,8 +156,8 @@ func (w *watch) connect(peer events.PeerAdded) *nats.Conn {
 	return conn
 }
 
-// close ends the connections to those who are not watched any more.
-func (w *watch) close(unwatched func(url string) bool) {
+// close closes the connections to the peers that are no longer watched.
+func (w *splitBrainWatch) close(unwatched func(url string) bool) {
 	for url, conn := range w.conns {
 		if unwatched(url) {
 			conn.Close()
@@ -169,25 +166,25 @@ func (w *watch) close(unwatched func(url string) bool) {
 	}
 }
 
-// ask looks at what a peer has of directories.
-func (w *watch) ask(ctx context.Context, conn *nats.Conn, s survey) error {
+// queryPeer checks a peer's copies of the survey's directories.
+func (w *splitBrainWatch) queryPeer(ctx context.Context, conn *nats.Conn, s survey) error {
 	pool := s.peer.PoolThere()
 	list, err := rpc.CallParts[[]api.Directory](ctx, conn, api.SharedList(pool), api.PoolFilter{Pool: pool})
 	if err != nil {
 		return fmt.Errorf("list its directories: %w", err)
 	}
 	var group errgroup.Group
-	group.SetLimit(watchesAtOnce)
+	group.SetLimit(watchConcurrency)
 	for _, d := range s.directories {
 		i := slices.IndexFunc(list, func(there api.Directory) bool { return there.Path == d.dir.Name.Path })
 		if i < 0 {
-			d.elsewhere.hasCopy(s.peer, false)
-			d.elsewhere.setSplit(ctx, s.peer, nil)
+			d.peerCopies.setHasCopy(s.peer, false)
+			d.peerCopies.setSplit(ctx, s.peer, nil)
 			continue
 		}
 		at := host.Holding{Conn: conn, Directory: list[i].ID, Peer: s.peer, Self: w.deps.Node.Site.UUID}
 		group.Go(func() error {
-			if err := d.compare(ctx, at, list[i].Role == events.Master); err != nil {
+			if err := d.compareWithPeer(ctx, at, list[i].Role == events.Master); err != nil {
 				d.dir.Log.Debug("directory not watched", "site", s.peer.Site, "error", err)
 			}
 			return nil
@@ -196,41 +193,41 @@ func (w *watch) ask(ctx context.Context, conn *nats.Conn, s survey) error {
 	return group.Wait()
 }
 
-// compare compares the directory's history with that of a peer's copy.
-func (d *directory) compare(ctx context.Context, at host.Holding, primary bool) error {
+// compareWithPeer compares the directory's history with that of a peer's copy.
+func (d *directory) compareWithPeer(ctx context.Context, at host.Holding, primary bool) error {
 	l, err := d.current()
 	if err != nil {
 		return err
 	}
 	theirs, fullDisk, err := at.HistoryAndDisk(ctx, host.HistoryOf(l.Replica))
-	if err != nil { // a copy that has failed tells no more than how it is
+	if err != nil { // a failed copy reports only its status
 		status, failed := rpc.Call[api.Status](ctx, at.Conn, api.HostSubject(at.Directory, api.DirectoryStatus), api.Nothing{})
 		if failed == nil {
-			d.elsewhere.setFullDisk(at.Peer.Peer, status.FullDisk)
+			d.peerCopies.setFullDisk(at.Peer.Peer, status.FullDisk)
 		}
-		d.elsewhere.hasCopy(at.Peer, true)
+		d.peerCopies.setHasCopy(at.Peer, true)
 		return err
 	}
-	d.elsewhere.setFullDisk(at.Peer.Peer, fullDisk)
+	d.peerCopies.setFullDisk(at.Peer.Peer, fullDisk)
 	self := d.deps.Node.Site
-	parting := host.Parting{
-		Self: d.deps.Node, Others: d.elsewhere.withCopy(), Name: d.dir.Name, Replica: l.Replica, Journal: l.Journal, Primary: true,
+	divergence := host.Parting{
+		Self: d.deps.Node, Others: d.peerCopies.withCopy(), Name: d.dir.Name, Replica: l.Replica, Journal: l.Journal, Primary: true,
 		Ours: host.HistoryOf(l.Replica), Theirs: theirs, TheirsPrimary: primary && host.Owns(theirs, at.Peer.Peer),
 	}
-	parting.Relation = lineage.Compare(parting.Ours, theirs)
-	d.elsewhere.hasCopy(at.Peer, parting.Relation.Kind != lineage.OtherLife)
-	if !splitBrain(parting.Relation, parting.TheirsPrimary, self.UUID, at.Peer.Peer) {
-		d.elsewhere.setSplit(ctx, at.Peer, nil)
+	divergence.Relation = lineage.Compare(divergence.Ours, theirs)
+	d.peerCopies.setHasCopy(at.Peer, divergence.Relation.Kind != lineage.OtherLife)
+	if !splitBrain(divergence.Relation, divergence.TheirsPrimary, self.UUID, at.Peer.Peer) {
+		d.peerCopies.setSplit(ctx, at.Peer, nil)
 		return nil
 	}
-	d.elsewhere.setSplit(ctx, at.Peer, parting.Describe(ctx, at))
+	d.peerCopies.setSplit(ctx, at.Peer, divergence.Describe(ctx, at))
 	return nil
 }
 
-// splitBrain decides, at a primary, whether a peer's copy is a split brain: it is primary
-// too, or it holds entries that are not of this history. Between the two looks that
-// relation is from, the directory may have been handed over; claims alone a follower gives
-// up by itself; and another life of the name is another directory.
+// splitBrain decides, at a primary, whether a peer's copy is in a split brain: it is primary too, or has entries that
+// are not in this history. There are three exceptions. The directory may have been handed over between the reads of the
+// two histories. A follower drops diverged claims without entries by itself. And a directory that was created again
+// under the same name is unrelated.
 func splitBrain(r lineage.Relation, primary bool, self, peer string) bool {
 	switch r.Kind {
 	case lineage.Diverged:
@@ -246,8 +243,7 @@ func splitBrain(r lineage.Relation, primary bool, self, peer string) bool {
 	return false
 }
 
-// handedOver reports whether tags begin with a demotion by a site, be it after other
-// claims of its own.
+// handedOver reports whether tags begin with a demotion by a site, possibly after other claims of that site.
 func handedOver(tags []events.TagClaimed, site string) bool {
 	for _, t := range tags {
 		if t.Site != site {

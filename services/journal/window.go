@@ -15,18 +15,18 @@ import (
 	"tidemark/internal/base/wait"
 )
 
-// unplaced is the version, for the order of a replay, of a request that never had a position.
+// unplaced is the version by which a request that never had a position is ordered in a replay.
 const unplaced = events.Position(math.MaxUint64)
 
-// replayOrder merges the replays of several clients by the positions that their requests had.
+// replayOrder merges the replays of several clients by the original positions of their requests.
 type replayOrder struct {
-	awaited map[events.ClientID]bool // who may have requests, and is not there
-	// heads has those who replay: the version of each one's next request, or zero while that has not come.
+	awaited map[events.ClientID]bool // disconnected clients that may have requests to replay
+	// heads has the version of each replaying client's next request, or zero until that arrives.
 	heads  map[events.ClientID]events.Position
 	passed events.Position
 }
 
-// due reports whether a client's next request is the first of all that can still come.
+// due reports whether a client's next request is the earliest of all that can still arrive.
 func (o *replayOrder) due(id events.ClientID) bool {
 	mine, replays := o.heads[id]
 	for _, head := range o.heads {
@@ -37,7 +37,8 @@ func (o *replayOrder) due(id events.ClientID) bool {
 	return replays && len(o.awaited) == 0
 }
 
-// offer notes a client's next request. One whose position was passed has its client wait for the end.
+// offer records a client's next request. If the replay has passed its version, the client waits until the window
+// closes.
 func (o *replayOrder) offer(id events.ClientID, version events.Position) {
 	if _, replays := o.heads[id]; replays && version >= o.passed {
 		o.heads[id] = version
@@ -46,7 +47,7 @@ func (o *replayOrder) offer(id events.ClientID, version events.Position) {
 	}
 }
 
-// pass notes that a client's request has had its turn. No other has one before its next is known.
+// pass records that a client's request may proceed. No other request does until this client's next one is known.
 func (o *replayOrder) pass(id events.ClientID) {
 	if o.heads[id] != unplaced {
 		o.passed = o.heads[id]
@@ -54,36 +55,36 @@ func (o *replayOrder) pass(id events.ClientID) {
 	o.heads[id] = 0
 }
 
-// window is the time in which a directory serves nothing but the replays of its clients. A life has one at most.
-type window struct {
-	isOpen       atomic.Bool
-	opened, over chan struct{}
-	changed      wait.Signal
+// recoveryWindow is the period in which a directory serves only the replays of its clients. An opening has at most one.
+type recoveryWindow struct {
+	isOpen         atomic.Bool
+	opened, closed chan struct{}
+	changed        wait.Signal
 
-	mu       sync.Mutex
-	order    replayOrder
-	after    events.Position // where the journal ended
-	soft     time.Time       // until when those are waited for who are away
-	hard     time.Time       // when it ends, whoever still replays
-	restored map[events.Position]struct{}
+	mu           sync.Mutex
+	order        replayOrder
+	after        events.Position // where the journal ended
+	softDeadline time.Time       // until when absent clients are waited for
+	hardDeadline time.Time       // when it closes, even if clients are still replaying
+	restored     map[events.Position]struct{}
 }
 
-func newWindow() *window {
-	return &window{
-		opened: make(chan struct{}), over: make(chan struct{}), restored: map[events.Position]struct{}{},
+func newRecoveryWindow() *recoveryWindow {
+	return &recoveryWindow{
+		opened: make(chan struct{}), closed: make(chan struct{}), restored: map[events.Position]struct{}{},
 		order: replayOrder{awaited: map[events.ClientID]bool{}, heads: map[events.ClientID]events.Position{}},
 	}
 }
 
-func (w *window) change(f func(o *replayOrder)) {
+func (w *recoveryWindow) change(f func(o *replayOrder)) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	f(&w.order)
 	w.changed.Notify()
 }
 
-// open begins to wait for clients, unless there was a window already.
-func (w *window) open(after events.Position, length time.Duration, awaited []events.ClientID) {
+// open begins to wait for clients, unless the window was opened before.
+func (w *recoveryWindow) open(after events.Position, length time.Duration, awaited []events.ClientID) {
 	w.change(func(o *replayOrder) {
 		if wait.Fired(w.opened) {
 			return
@@ -91,46 +92,46 @@ func (w *window) open(after events.Position, length time.Duration, awaited []eve
 		for _, id := range awaited {
 			o.awaited[id] = true
 		}
-		w.after, w.soft, w.hard = after, time.Now().Add(length), time.Now().Add(3*length)
+		w.after, w.softDeadline, w.hardDeadline = after, time.Now().Add(length), time.Now().Add(3*length)
 		w.isOpen.Store(true)
 		close(w.opened)
 	})
 }
 
-// join notes that a client has a pipe, and may replay.
-func (w *window) join(id events.ClientID) {
+// join records that a client is connected, and may replay.
+func (w *recoveryWindow) join(id events.ClientID) {
 	w.change(func(o *replayOrder) {
 		delete(o.awaited, id)
 		o.heads[id] = 0
 	})
 }
 
-// leave notes that a client's pipe has ended. It is waited for again if it was not through.
-func (w *window) leave(id events.ClientID) {
+// leave records that a client's connection has ended. It is waited for again if it had not finished its replay.
+func (w *recoveryWindow) leave(id events.ClientID) {
 	w.change(func(o *replayOrder) {
-		if _, replays := o.heads[id]; replays && time.Now().Before(w.soft) {
+		if _, replays := o.heads[id]; replays && time.Now().Before(w.softDeadline) {
 			o.awaited[id] = true
 		}
 		delete(o.heads, id)
 	})
 }
 
-// excuse notes that nothing more is to be expected of a client.
-func (w *window) excuse(id events.ClientID) {
+// finish records that no more replays are expected from a client.
+func (w *recoveryWindow) finish(id events.ClientID) {
 	w.change(func(o *replayOrder) {
 		delete(o.awaited, id)
 		delete(o.heads, id)
 	})
 }
 
-// turn returns when a client may replay a request of a version; zero for one that has none.
-func (w *window) turn(ctx context.Context, id events.ClientID, version events.Position) error {
+// awaitOrder returns when a client may replay a request. version is zero for a request that never had one.
+func (w *recoveryWindow) awaitOrder(ctx context.Context, id events.ClientID, version events.Position) error {
 	if !w.isOpen.Load() {
 		return nil
 	}
 	w.change(func(o *replayOrder) { o.offer(id, cmp.Or(version, unplaced)) })
 	for {
-		rung := w.changed.Watch()
+		changed := w.changed.Watch()
 		w.mu.Lock()
 		due := w.order.due(id)
 		if due {
@@ -141,8 +142,8 @@ func (w *window) turn(ctx context.Context, id events.ClientID, version events.Po
 			return nil
 		}
 		select {
-		case <-rung:
-		case <-w.over:
+		case <-changed:
+		case <-w.closed:
 			return nil
 		case <-ctx.Done():
 			return ctx.Err()
@@ -150,29 +151,29 @@ func (w *window) turn(ctx context.Context, id events.ClientID, version events.Po
 	}
 }
 
-// await returns when others are served.
-func (w *window) await(ctx context.Context) error {
+// await returns when the window is not open.
+func (w *recoveryWindow) await(ctx context.Context) error {
 	if !w.isOpen.Load() {
 		return nil
 	}
 	select {
-	case <-w.over:
+	case <-w.closed:
 		return nil
 	case <-ctx.Done():
 		return fault.New(fault.NotReady, "it waits for clients that may have what its journal lacks; `tidemark status` says for whom: %w", ctx.Err())
 	}
 }
 
-// elapse returns when every client has replayed or was waited for long enough, or ctx ends.
-func (w *window) elapse(ctx context.Context) {
-	soft, hard := time.After(time.Until(w.soft)), time.After(time.Until(w.hard))
+// awaitReplays returns when every client has replayed or timed out, or when ctx ends.
+func (w *recoveryWindow) awaitReplays(ctx context.Context) {
+	soft, hard := time.After(time.Until(w.softDeadline)), time.After(time.Until(w.hardDeadline))
 	for {
-		rung := w.changed.Watch()
+		changed := w.changed.Watch()
 		if len(w.waitingFor()) == 0 {
 			return
 		}
 		select {
-		case <-rung:
+		case <-changed:
 		case <-soft:
 			w.change(func(o *replayOrder) { clear(o.awaited) })
 		case <-hard:
@@ -183,12 +184,12 @@ func (w *window) elapse(ctx context.Context) {
 	}
 }
 
-func (w *window) close() {
+func (w *recoveryWindow) close() {
 	w.isOpen.Store(false)
-	close(w.over)
+	close(w.closed)
 }
 
-func (w *window) waitingFor() []events.ClientID {
+func (w *recoveryWindow) waitingFor() []events.ClientID {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if !w.isOpen.Load() {
@@ -197,14 +198,14 @@ func (w *window) waitingFor() []events.ClientID {
 	return slices.AppendSeq(slices.Collect(maps.Keys(w.order.awaited)), maps.Keys(w.order.heads))
 }
 
-// restore notes that a version which was lost is in the journal again.
-func (w *window) restore(version events.Position) {
+// markRestored records that a lost version is in the journal again.
+func (w *recoveryWindow) markRestored(version events.Position) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.restored[version] = struct{}{}
 }
 
-func (w *window) hasRestored(version events.Position) bool {
+func (w *recoveryWindow) hasRestored(version events.Position) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	_, restored := w.restored[version]

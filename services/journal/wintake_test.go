@@ -19,7 +19,7 @@ func TestUseOfAChange(t *testing.T) {
 	}{
 		{events.Written{}, diskspace.Data}, {events.Zeroed{}, diskspace.Data}, {events.Discarded{}, diskspace.Release},
 	} {
-		if got := (&change{event: c.event}).use(); got != c.want {
+		if got := (&Change{Event: c.event}).spaceClass(); got != c.want {
 			t.Errorf("%T: %d", c.event, got)
 		}
 	}
@@ -28,21 +28,21 @@ func TestUseOfAChange(t *testing.T) {
 // A report of a full journal is taken back, also if room returned just before it was made.
 func TestLateReportOfAFullJournalEnds(t *testing.T) {
 	for _, use := range []diskspace.Use{diskspace.Data, diskspace.Release} {
-		w := &writer{now: time.Now}
+		w := &Writer{now: time.Now}
 		var reported error
-		w.full = func(why error) {
+		w.onFull = func(why error) {
 			if why != nil {
-				w.roomFor(diskspace.Data)
+				w.spaceAvailable(diskspace.Data)
 			}
 			reported = why
 		}
-		if err := w.keepOut(t.Context(), use, 1, time.Now(), bus.ErrFull); fault.CodeOf(err) != fault.NoSpace {
+		if err := w.waitForSpace(t.Context(), use, 1, time.Now(), bus.ErrFull); fault.CodeOf(err) != fault.NoSpace {
 			t.Fatalf("use %d is not refused: %v", use, err)
 		}
-		if w.roomFor(diskspace.Data); reported != nil {
+		if w.spaceAvailable(diskspace.Data); reported != nil {
 			t.Errorf("use %d: still reported: %v", use, reported)
 		}
-		if later := time.Now().Add(time.Hour); !w.intake.keep(use, 1, later).Equal(later) {
+		if later := time.Now().Add(time.Hour); !w.spaceGate.block(use, 1, later).Equal(later) {
 			t.Errorf("use %d: the next shortage counts from the last one", use)
 		}
 	}

@@ -47,7 +47,7 @@ func TestDue(t *testing.T) {
 		{1, true, true, true},
 	} {
 		s := Settings{FlushAge: c.age, WritethroughUntilFlush: c.writethrough}
-		if got := s.lingers(c.flushed); got != c.holds {
+		if got := s.delaysBatches(c.flushed); got != c.holds {
 			t.Errorf("%+v: holds back %v", c, got)
 		}
 	}
