@@ -9,6 +9,7 @@ import (
 	"tidemark/internal/host"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
+	"tidemark/services/journal/internal/ops"
 )
 
 // catalog returns the read-only view of the directory that answers queries.
@@ -16,7 +17,7 @@ func (l *openDirectory) catalog() host.Catalog {
 	c := l.Catalog()
 	c.Settled, c.Journal, c.Local = l.operations.Settled, l.describeJournal(), l.local.content
 	c.CallIn = func(ctx context.Context) (func(), error) {
-		return l.clientServer.BeforeOperation(ctx, Operation{Recalls: EveryImage})
+		return l.clientServer.BeforeOperation(ctx, ops.Operation{Recalls: ops.EveryImage})
 	}
 	return c
 }
@@ -165,12 +166,12 @@ func (l *openDirectory) importEvents(ctx context.Context, r api.JournalImportReq
 	if err := l.clientServer.AwaitRecovery(ctx); err != nil {
 		return api.JournalImportReply{}, err
 	}
-	return l.operations.Import(ctx, r.Entries, ImportConfig{
+	return l.operations.Import(ctx, r.Entries, ops.ImportConfig{
 		Local: l.local, Check: func() error { return l.jobs.CheckNoJob("import") }, Begin: l.state.beginImport,
 	})
 }
 
-func (d *dirResources) refuse(err error) error { return InDirectory(d.dir.Name, err) }
+func (d *dirResources) refuse(err error) error { return ops.InDirectory(d.dir.Name, err) }
 
 // clientHandlers returns the handlers of operators' requests about gateways and programs.
 func (l *openDirectory) clientHandlers() []rpc.Handler {

@@ -14,6 +14,8 @@ import (
 	"tidemark/internal/host"
 	"tidemark/internal/store/applier"
 	"tidemark/internal/stream/bus"
+	"tidemark/services/journal/internal/attach"
+	"tidemark/services/journal/internal/writer"
 )
 
 // claimAttempts bounds the attempts to claim a tag while a former owner is still writing.
@@ -34,7 +36,7 @@ func (l *openDirectory) claimWithRetry(ctx context.Context, reason events.TagRea
 				return err
 			}
 			l.Tail.Press()
-			wait.Sleep(ctx, FullRetryInterval)
+			wait.Sleep(ctx, writer.FullRetryInterval)
 		case l.res.replicated() && (errors.Is(err, bus.ErrOvertaken) || errors.Is(err, bus.ErrRolledBack)):
 			tries++
 			if err := l.catchUpAfterRefusal(ctx, reason, err); err != nil {
@@ -114,7 +116,7 @@ func (l *openDirectory) claimTag(ctx context.Context, reason events.TagReason) e
 	noted, _ := l.Replica.Notes().NotedSafe()
 	last := max(l.Tail.Marks().Logged.Position.Tag(), noted.Position.Tag(), l.res.above)
 	if reason == events.TagForced && last < math.MaxUint32/2 { // the upper half is reserved for ordinary claims
-		last += ForcedLead
+		last += attach.ForcedLead
 	}
 	tag, err := last.Next(self.Number)
 	if err != nil {
@@ -189,7 +191,7 @@ func (l *openDirectory) nextTag(ctx context.Context, tag events.Tag, reason even
 	return l.logClaim(ctx, tag, reason, func(events.Mark) {})
 }
 
-func (l *openDirectory) newWriter(claim events.Mark) *Writer {
+func (l *openDirectory) newWriter(claim events.Mark) *writer.Writer {
 	cfg := l.res.writerConfig(l.Copy, events.EntriesSubject(l.res.deps.Node.Site.Name, l.Dir.ID))
 	cfg.Claim, cfg.Front, cfg.FrontEnabled = l.nextTag, l.front.Log, l.front.applies
 	cfg.OnFull = func(why error) {
@@ -198,17 +200,17 @@ func (l *openDirectory) newWriter(claim events.Mark) *Writer {
 			l.Tail.Press()
 		}
 	}
-	w := NewWriter(cfg, claim)
+	w := writer.NewWriter(cfg, claim)
 	w.SetMastersOutage(l.res.copies.outage())
 	return w
 }
 
 // WriterConfig returns the part of a writer's configuration that the main and the local journal have in common.
-func (e *environment) writerConfig(c *host.Copy, subject string) WriterConfig {
+func (e *environment) writerConfig(c *host.Copy, subject string) writer.WriterConfig {
 	t := e.deps.Timeouts
-	return WriterConfig{
+	return writer.WriterConfig{
 		Store: c.Replica, Log: c.Journal, Applier: c.Tail, Subject: subject, Settings: e.deps.Settings, Logger: c.Dir.Log,
-		Timeouts: WriterTimeouts{Full: t.Full, Append: t.Append, Quorum: t.Quorum, Election: t.Election}, Replicated: e.replicated(),
+		Timeouts: writer.WriterTimeouts{Full: t.Full, Append: t.Append, Quorum: t.Quorum, Election: t.Election}, Replicated: e.replicated(),
 	}
 }
 

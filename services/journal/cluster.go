@@ -8,13 +8,14 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
+	"tidemark/services/journal/internal/writer"
 )
 
 // cluster is what policy has published about a directory's copies at this site.
 type cluster struct {
 	configured bool // the directory has a cluster configuration
 	masters    int
-	outage     *Outage // nil while the masters have a quorum
+	outage     *writer.Outage // nil while the masters have a quorum
 }
 
 // evolve returns the cluster after a fact that was received at now.
@@ -30,7 +31,7 @@ func (c cluster) evolve(fact events.Fact, now time.Time) cluster {
 		if c.outage != nil { // a new reason does not restart the timeout
 			now = c.outage.Since
 		}
-		c.outage = &Outage{Cause: fault.New(fault.NoQuorum, "no quorum of masters: %s", cmp.Or(f.Reason, string(f.Outcome))), Since: now}
+		c.outage = &writer.Outage{Cause: fault.New(fault.NoQuorum, "no quorum of masters: %s", cmp.Or(f.Reason, string(f.Outcome))), Since: now}
 	}
 	return c
 }

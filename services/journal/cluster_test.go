@@ -24,6 +24,7 @@ import (
 	"tidemark/internal/store"
 	"tidemark/internal/store/applier"
 	"tidemark/internal/stream/bus"
+	"tidemark/services/journal/internal/writer"
 )
 
 // hasty sets timeouts that a test can wait for.
@@ -46,7 +47,7 @@ func nodeRig(t *testing.T, at *sitetest.Site, node string, timeouts func(*Timeou
 	r.s, r.stop = with(t, at, func(d *Deps) {
 		d.Node.Name, d.Node.Data, d.Settings = node, data, DefaultSettings()
 		timeouts(&d.Timeouts)
-		d.Settings.CheckpointAge = CheckpointIntervalMin
+		d.Settings.CheckpointAge = writer.CheckpointIntervalMin
 		d.FS = vfs.NewFaulty(vfs.OS(), func(op vfs.Op) error { return (*r.rule.Load())(op) })
 	})
 	return r

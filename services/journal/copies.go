@@ -7,6 +7,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/host"
+	"tidemark/services/journal/internal/writer"
 )
 
 // copies answers questions about one directory's copies at the nodes of this site, as far as this node knows them.
@@ -32,7 +33,7 @@ func (c copies) configured() bool {
 }
 
 // outage returns nil while the masters have a quorum.
-func (c copies) outage() *Outage {
+func (c copies) outage() *writer.Outage {
 	now, _ := c.cluster()
 	return now.outage
 }

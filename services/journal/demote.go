@@ -10,6 +10,8 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/host"
 	"tidemark/internal/store"
+	"tidemark/services/journal/internal/jobs"
+	"tidemark/services/journal/internal/ops"
 )
 
 // runOffline runs the applier while work runs, without serving requests, and then closes the directory. work does not
@@ -55,8 +57,8 @@ func (d *directory) demote(ctx context.Context) (events.Mark, error) {
 			return err
 		}
 		err := l.Tail.Drain(ctx)
-		PublishEvents(l.Copy)   // no other site publishes events for this site's entries
-		l.SendHead(l.amendHead) // followers are waiting for the demotion
+		jobs.PublishEvents(l.Copy) // no other site publishes events for this site's entries
+		l.SendHead(l.amendHead)    // followers are waiting for the demotion
 		return err
 	})
 	return mark, err
@@ -97,7 +99,7 @@ func (l *openDirectory) finishOperations(ctx context.Context) error {
 	group.Go(func() error { return l.writer.Run(writing) })
 	group.Go(func() error {
 		defer stop()
-		return NewRunner(inner, l.Copy, l.writer, Hooks{Allow: l.checks.Allow}).Recover(inner)
+		return ops.NewRunner(inner, l.Copy, l.writer, ops.Hooks{Allow: l.checks.Allow}).Recover(inner)
 	})
 	return group.Wait()
 }

@@ -15,6 +15,8 @@ import (
 	"tidemark/internal/store"
 	"tidemark/internal/store/applier"
 	"tidemark/internal/stream/bus"
+	"tidemark/services/journal/internal/ops"
+	"tidemark/services/journal/internal/writer"
 )
 
 // The backoff between attempts to reopen a failed directory.
@@ -51,7 +53,7 @@ type dirResources struct {
 	above      events.Tag     // see [events.AcquireRequested]
 	source     *events.Source // of a clone
 	lease      *lease.Lease   // of the incarnation that acquired the directory
-	sessions   *Sessions
+	sessions   *ops.Sessions
 	peerCopies *peerCopies
 	copies     copies
 }
@@ -60,7 +62,7 @@ func newDirectory(s *Service, r *events.AcquireRequested) *directory {
 	dir := host.NewDirectory(s.shared, r)
 	res := &dirResources{
 		environment: s.environment, dir: dir, above: r.Above, source: r.ClonedFrom, lease: s.lease.Load(),
-		sessions: NewSessions(), peerCopies: newPeerCopies(dir),
+		sessions: ops.NewSessions(), peerCopies: newPeerCopies(dir),
 		copies: copies{overrides: s.overrides, clients: s.clients, site: s.deps.Node.Site.UUID, id: r.Directory},
 	}
 	return &directory{
@@ -255,7 +257,7 @@ func (d *directory) awaitReady(ctx context.Context, stopAt func(State) bool) (*o
 		select {
 		case <-changed:
 		case <-d.dir.Ended():
-			return nil, ErrClosed
+			return nil, writer.ErrClosed
 		case <-ctx.Done():
 			return nil, ctx.Err()
 		}

@@ -13,6 +13,8 @@ import (
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/clienttable"
 	"tidemark/internal/store"
+	"tidemark/services/journal/internal/export"
+	"tidemark/services/journal/internal/ops"
 )
 
 // Exports returns the images of the directories that this node owns.
@@ -86,9 +88,9 @@ func newBinding(ctx context.Context, l *openDirectory, name events.ImageName) (_
 	s.Settled, s.Recovered = l.operations.Settled, l.clientServer.AwaitRecovery
 	s.Arbitrate(l.clientServer)
 	l.clientServer.OpenedDirect(ctx, image)
-	b.session, b.Device = s, UnderLease(l.res.lease, s)
+	b.session, b.Device = s, export.UnderLease(l.res.lease, s)
 	if readOnly || s.Image().Aside() != nil {
-		b.Device = UnderLease(l.res.lease, s.Export(s.Release))
+		b.Device = export.UnderLease(l.res.lease, s.Export(s.Release))
 	}
 	return b, nil
 }
@@ -105,7 +107,7 @@ func (l *openDirectory) openSnapshot(ctx context.Context, image *store.Image, na
 	if !ok {
 		return nil, fault.New(fault.NotFound, "there is no snapshot %q", name)
 	}
-	closed := l.res.sessions.Add(SessionKey{Image: image.ID(), Snapshot: snapshot.ID(), ReadOnly: true, Client: nbd.Client(ctx)})
+	closed := l.res.sessions.Add(ops.SessionKey{Image: image.ID(), Snapshot: snapshot.ID(), ReadOnly: true, Client: nbd.Client(ctx)})
 	e, err := host.OpenReadOnly(l.Replica, name, l.Ended(), closed)
 	if err != nil {
 		closed()
@@ -122,7 +124,7 @@ func (l *openDirectory) listSessions(context.Context, api.Nothing) ([]api.Sessio
 		}
 	}
 	for _, h := range store.Table(l.Replica).Holders(func(clienttable.Hold) bool { return true }) {
-		all = append(all, api.Session{Image: SubjectName(l.Copy, clienttable.Subject{Image: h.Image}), Client: h.Name, Gateway: true})
+		all = append(all, api.Session{Image: ops.SubjectName(l.Copy, clienttable.Subject{Image: h.Image}), Client: h.Name, Gateway: true})
 	}
 	slices.SortFunc(all, func(a, b api.Session) int {
 		return cmp.Or(strings.Compare(a.Image, b.Image), strings.Compare(a.Client, b.Client))
@@ -131,8 +133,8 @@ func (l *openDirectory) listSessions(context.Context, api.Nothing) ([]api.Sessio
 }
 
 // openSession registers and opens a session on an image, in whichever journal has its content.
-func (l *openDirectory) openSession(ctx context.Context, image *store.Image, name string, readOnly bool) (s *Session, err error) {
-	closed := l.res.sessions.Add(SessionKey{Image: image.ID(), ReadOnly: readOnly, Client: nbd.Client(ctx)}) // first, so that no move or job starts afterwards
+func (l *openDirectory) openSession(ctx context.Context, image *store.Image, name string, readOnly bool) (s *export.Session, err error) {
+	closed := l.res.sessions.Add(ops.SessionKey{Image: image.ID(), ReadOnly: readOnly, Client: nbd.Client(ctx)}) // first, so that no move or job starts afterwards
 	switch err = l.jobs.AdmitSession(image.ID(), readOnly); {
 	case err != nil:
 	case l.local.isMoving(image.ID()):
@@ -150,8 +152,8 @@ func (l *openDirectory) openSession(ctx context.Context, image *store.Image, nam
 }
 
 // mirroredSession returns a session on an image's content in the main journal. It does not register it.
-func (l *openDirectory) mirroredSession(image *store.Image, name string, onRelease func()) *Session {
-	return NewSession(SessionConfig{Name: name, Image: image, Copy: l.Copy, Writer: l.writer, Sync: l.syncMirror, OnRelease: onRelease})
+func (l *openDirectory) mirroredSession(image *store.Image, name string, onRelease func()) *export.Session {
+	return export.NewSession(export.SessionConfig{Name: name, Image: image, Copy: l.Copy, Writer: l.writer, Sync: l.syncMirror, OnRelease: onRelease})
 }
 
 // openForClient opens an image for a gateway or a program.
@@ -161,5 +163,5 @@ func (l *openDirectory) openForClient(ctx context.Context, image *store.Image, n
 		return nil, nil, err
 	}
 	s.Settled = l.operations.Settled
-	return UnderLease(l.res.lease, s), s.Release, nil
+	return export.UnderLease(l.res.lease, s), s.Release, nil
 }

@@ -12,6 +12,7 @@ import (
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
+	"tidemark/services/journal/internal/ops"
 )
 
 // pausedFlatten is a flatten whose copying is held up after its first step.
@@ -133,8 +134,8 @@ func TestFinishSeesWhatCameBetween(t *testing.T) {
 	at, _, d, _ := owning(t, 8<<20)
 	l := d.opened
 	for i := range 20 {
-		_, err := l.operations.Run(t.Context(), Operation{
-			Isolation: Shared,
+		_, err := l.operations.Run(t.Context(), ops.Operation{
+			Isolation: ops.Shared,
 			Intend: func() (events.Event, error) {
 				return events.MetadataSet{Image: 1, Key: "k", Value: fmt.Sprint(i)}, nil
 			},

@@ -1,6 +1,9 @@
 package journal
 
-import "tidemark/internal/store/applier"
+import (
+	"tidemark/internal/store/applier"
+	"tidemark/services/journal/internal/writer"
+)
 
 // HandOver stops a directory that another master can open, in bounded time and without an error: all acknowledged
 // changes are in the log, whatever happens to this copy. A copy that hangs in disk I/O is abandoned.
@@ -16,6 +19,6 @@ func (s *Service) handOver(d *directory) {
 		}
 	} else if l := d.health.open.Load(); l != nil {
 		l.end()
-		applier.Monitor{Applier: l.Tail}.Abandon(ErrClosed)
+		applier.Monitor{Applier: l.Tail}.Abandon(writer.ErrClosed)
 	}
 }

@@ -24,6 +24,10 @@ import (
 	"tidemark/internal/stream/bus"
 	"tidemark/internal/stream/frontlog"
 	"tidemark/internal/stream/frontlog/ring"
+	"tidemark/services/journal/internal/attach"
+	"tidemark/services/journal/internal/ops"
+	"tidemark/services/journal/internal/syncmirror"
+	"tidemark/services/journal/internal/writer"
 )
 
 // Deps is what the service needs.
@@ -56,6 +60,12 @@ type Deps struct {
 	// Timeouts are the time limits; the zero value is [DefaultTimeouts].
 	Timeouts Timeouts
 }
+
+// Settings configures group commit, the size of entries, and checkpoints.
+type Settings = writer.Settings
+
+// DefaultSettings returns the settings that apply if [Deps] has none.
+func DefaultSettings() Settings { return writer.DefaultSettings() }
 
 // Service is the journal service of one node.
 type Service struct {
@@ -92,7 +102,7 @@ func New(deps Deps) *Service {
 		deps.FS = vfs.OS()
 	}
 	if deps.Boot == "" {
-		deps.Boot = ThisBoot()
+		deps.Boot = attach.ThisBoot()
 	}
 	shared := host.NewService(events.ServiceJournal, deps.Bus, deps.Node, deps.FS, deps.Log)
 	shared.Durability = deps.Durability
@@ -230,7 +240,7 @@ func (s *Service) demote(ctx context.Context, a events.Assignment, name events.D
 	if err != nil {
 		return mark, fmt.Errorf("demote %s: %w", name, err)
 	}
-	EndAlarms(ctx, d.dir, d.setting)
+	syncmirror.EndAlarms(ctx, d.dir, d.setting)
 	return mark, nil
 }
 
@@ -269,5 +279,5 @@ func (s *Service) Leased(l *lease.Lease) { s.lease.Store(l) }
 // CheckCreation validates a request to create an image, without regard to any directory. The error has the code
 // [fault.Usage].
 func CheckCreation(r api.ImageCreateRequest) error {
-	return CheckImage(r.Image, r.Size, cmp.Or(r.ObjectSize, store.ObjectSizeDefault))
+	return ops.CheckImage(r.Image, r.Size, cmp.Or(r.ObjectSize, store.ObjectSizeDefault))
 }

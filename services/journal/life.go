@@ -18,6 +18,12 @@ import (
 	"tidemark/internal/store"
 	"tidemark/internal/store/applier"
 	"tidemark/internal/stream/bus"
+	"tidemark/services/journal/internal/attach"
+	"tidemark/services/journal/internal/export"
+	"tidemark/services/journal/internal/jobs"
+	"tidemark/services/journal/internal/ops"
+	"tidemark/services/journal/internal/syncmirror"
+	"tidemark/services/journal/internal/writer"
 )
 
 // openDirectory is one opening of a directory: from the replay after the last checkpoint until it closes or fails.
@@ -25,12 +31,12 @@ type openDirectory struct {
 	*host.Copy
 	res         *dirResources
 	state       stateTracker
-	writer      *Writer
+	writer      *writer.Writer
 	front       *frontLog
-	operations  *Runner
+	operations  *ops.Runner
 	local       *localImages
-	checks      *Checks
-	syncMirror  *Tracker
+	checks      *ops.Checks
+	syncMirror  *syncmirror.Tracker
 	roster      roster
 	claim       atomic.Pointer[events.TagClaimed] // the latest of this opening
 	lastPressed time.Time                         // when a head last requested commits; used only by amendHead
@@ -39,12 +45,12 @@ type openDirectory struct {
 	end         func()     // [host.Copy.End], once
 
 	// These parts serve requests. Like operations, they are nil until assemble has run.
-	images       *Images
-	snapshots    *Snapshots
-	ranges       *RangeWriter
-	jobs         *Manager
+	images       *ops.Images
+	snapshots    *ops.Snapshots
+	ranges       *export.RangeWriter
+	jobs         *jobs.Manager
 	history      *historyOperations
-	clientServer *Server
+	clientServer *attach.Server
 }
 
 // stateTracker is what an [openDirectory] needs from the state of its directory, which outlasts it.
@@ -103,13 +109,13 @@ func (d *directory) open(ctx context.Context, reason events.TagReason) (_ *openD
 	if err != nil {
 		return nil, err
 	}
-	l.syncMirror = NewTracker(SyncConfig{
+	l.syncMirror = syncmirror.NewTracker(syncmirror.SyncConfig{
 		Copy: l.Copy, Prompt: cfg.Prompt, AwayTimeout: d.deps.Timeouts.SiteAway, Setting: d.setting, LastSeen: l.lastSeen,
 		Unapplied: func(mark events.Mark) bool { return l.writer.Unapplied(mark) }, // the first claim creates the writer
 	})
 	l.end, l.front, l.limit = sync.OnceFunc(l.End), newFrontLog(l), newSizeLimit(l.Copy)
 	l.local = newLocalImages(l.Copy, l.res)
-	l.checks = NewChecks(l.Copy, l.local, d.sessions)
+	l.checks = ops.NewChecks(l.Copy, l.local, d.sessions)
 	return l, nil
 }
 
@@ -309,24 +315,24 @@ func (d *directory) serveRequests(ctx context.Context, l *openDirectory) (err er
 // assemble creates the parts that serve requests. The writer must exist. Operations run under ctx.
 func (l *openDirectory) assemble(ctx context.Context) {
 	deps := &l.res.deps
-	before := func(ctx context.Context, op Operation) (func(), error) {
+	before := func(ctx context.Context, op ops.Operation) (func(), error) {
 		return l.clientServer.BeforeOperation(ctx, op)
 	}
-	l.operations = NewRunner(ctx, l.Copy, l.writer, Hooks{Allow: l.checks.Allow, Before: before, After: l.local.afterOperation})
+	l.operations = ops.NewRunner(ctx, l.Copy, l.writer, ops.Hooks{Allow: l.checks.Allow, Before: before, After: l.local.afterOperation})
 	l.local.main = mainJournal{writer: l.writer, operations: l.operations, checks: l.checks, session: l.mirroredSession}
-	l.images, l.snapshots = NewImages(l.operations, l.local), NewSnapshots(l.operations, l.catalog(), l.local)
-	l.jobs = NewManager(JobsConfig{
+	l.images, l.snapshots = ops.NewImages(l.operations, l.local), ops.NewSnapshots(l.operations, l.catalog(), l.local)
+	l.jobs = jobs.NewManager(jobs.JobsConfig{
 		Copy: l.Copy, Catalog: l.catalog(), Writer: l.writer, Ops: l.operations, Checks: l.checks, Sessions: l.res.sessions,
 		Local: l.local, BeforeOperation: before,
 	})
-	l.clientServer = NewServer(AttachConfig{
+	l.clientServer = attach.NewServer(attach.AttachConfig{
 		Copy: l.Copy, Writer: l.writer, Ops: l.operations, Snapshots: l.snapshots, Sessions: l.res.sessions,
 		Claim: l.claim.Load, BlockedByJob: l.jobs.Blocks, Confirmed: l.state.confirmed,
 		OpenImage: l.openForClient, OpenSnapshot: l.openSnapshot,
 		Boot: deps.Boot, NATS: deps.NATS, Durable: l.res.replicated() && deps.Durability != bus.Relaxed,
 		AcceptTimeout: deps.Timeouts.Accept, AwayTimeout: deps.Timeouts.ClientAway,
 	})
-	l.ranges = NewRangeWriter(l.Replica, l.operations, l.clientServer, l.openSession, deps.Settings.PayloadBytes)
+	l.ranges = export.NewRangeWriter(l.Replica, l.operations, l.clientServer, l.openSession, deps.Settings.PayloadBytes)
 	l.history = &historyOperations{store: l.Replica, dir: l.Dir, past: l.Past, operations: l.operations, silence: deps.Timeouts.ReplicaSilence}
 	l.history.replicas = func() (events.Mark, []api.Replica) {
 		head := l.Tail.Marks().Logged

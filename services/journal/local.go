@@ -11,7 +11,10 @@ import (
 	"tidemark/internal/base/wait"
 	"tidemark/internal/host"
 	"tidemark/internal/store"
+	"tidemark/services/journal/internal/export"
 	"tidemark/services/journal/internal/notify"
+	"tidemark/services/journal/internal/ops"
+	"tidemark/services/journal/internal/writer"
 )
 
 // localImages manages the content of a directory's local images during one opening. The main journal determines which
@@ -32,10 +35,10 @@ type localImages struct {
 
 // mainJournal is what [localImages] needs from the directory's mirrored journal, once that has a writer.
 type mainJournal struct {
-	writer     *Writer
-	operations *Runner
-	checks     *Checks
-	session    func(image *store.Image, name string, onRelease func()) *Session
+	writer     *writer.Writer
+	operations *ops.Runner
+	checks     *ops.Checks
+	session    func(image *store.Image, name string, onRelease func()) *export.Session
 }
 
 func newLocalImages(c *host.Copy, res *dirResources) *localImages {
@@ -47,7 +50,7 @@ func (s *localImages) current() (*localJournal, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.failure == nil && s.journal != nil && s.journal.ended() {
-		return s.journal, cmp.Or[error](s.journal.err, ErrClosed)
+		return s.journal, cmp.Or[error](s.journal.err, writer.ErrClosed)
 	}
 	return s.journal, s.failure
 }
@@ -67,14 +70,14 @@ func (s *localImages) content(id events.ImageID) (*store.Image, bool) {
 }
 
 // session returns a session on the content of a local image.
-func (s *localImages) session(id events.ImageID, name string, onRelease func()) (*Session, error) {
+func (s *localImages) session(id events.ImageID, name string, onRelease func()) (*export.Session, error) {
 	j, err := s.current()
 	if err != nil {
 		return nil, s.errUnserved(err)
 	}
 	if j != nil {
 		if content, ok := j.Replica.Lookup(contentName(id)); ok {
-			return NewSession(SessionConfig{Name: name, Image: content, Copy: j.Copy, Writer: j.writer, OnRelease: onRelease}), nil
+			return export.NewSession(export.SessionConfig{Name: name, Image: content, Copy: j.Copy, Writer: j.writer, OnRelease: onRelease}), nil
 		}
 	}
 	return nil, fault.New(fault.NotReady, "the content of image %s is not open", name)

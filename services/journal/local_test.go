@@ -15,6 +15,7 @@ import (
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
+	"tidemark/services/journal/internal/writer"
 )
 
 const localExport = "vms/prod/disk0"
@@ -117,9 +118,9 @@ func TestMoveIsCutShort(t *testing.T) {
 					_, err = d.opened.writer.LogSafe(events.Entry{Event: events.OperationStarted{Intent: intent}})
 				}
 				if !c.started || !c.toLocal { // else it goes on, as when a full journal has refused the finish
-					d.opened.writer.Reject(ErrClosed)
+					d.opened.writer.Reject(writer.ErrClosed)
 				}
-				return cmp.Or[error](err, ErrClosed)
+				return cmp.Or[error](err, writer.ErrClosed)
 			})
 			demandCode(t, fault.NotReady, setFeature(t, d, events.FeatureLocal, c.toLocal))
 			stop()

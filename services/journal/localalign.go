@@ -5,6 +5,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/store"
+	"tidemark/services/journal/internal/ops"
 )
 
 // nextAlignment returns the next operation that brings the images of a local journal, have, in line with the wanted
@@ -44,7 +45,7 @@ func (j *localJournal) align(wanted []store.ImageInfo) error {
 		if fact == nil {
 			return nil
 		}
-		op := Operation{Isolation: Exclusive, Destroys: true, Intend: func() (events.Event, error) { return fact, nil }}
+		op := ops.Operation{Isolation: ops.Exclusive, Destroys: true, Intend: func() (events.Event, error) { return fact, nil }}
 		if _, err := j.operations.Execute(op); err != nil {
 			return err
 		}

@@ -15,6 +15,8 @@ import (
 	"tidemark/internal/store"
 	"tidemark/internal/store/applier"
 	"tidemark/internal/stream/bus"
+	"tidemark/services/journal/internal/ops"
+	"tidemark/services/journal/internal/writer"
 )
 
 // localBytesMax limits a local journal. It has no followers, so it contains little more than the entries between two
@@ -26,8 +28,8 @@ const localBytesMax = 2 * applier.CheckpointBytes
 type localJournal struct {
 	*host.Copy
 	res        *dirResources
-	writer     *Writer
-	operations *Runner
+	writer     *writer.Writer
+	operations *ops.Runner
 	full       atomic.Pointer[error] // why there is no space for changes, or nil
 
 	stop context.CancelFunc
@@ -98,7 +100,7 @@ func (j *localJournal) serve(ctx context.Context, ready chan<- struct{}) error {
 	if err != nil {
 		return err
 	}
-	j.operations = NewRunner(ctx, j.Copy, j.writer, Hooks{})
+	j.operations = ops.NewRunner(ctx, j.Copy, j.writer, ops.Hooks{})
 	close(ready)
 	group, inner := errgroup.WithContext(ctx)
 	group.Go(func() error { return j.writer.Run(inner) })
@@ -135,7 +137,7 @@ func (j *localJournal) claim(ctx context.Context, tag events.Tag, reason events.
 		if j.writer == nil {
 			cfg := j.res.writerConfig(j.Copy, j.res.localSubject())
 			cfg.Claim, cfg.OnFull = j.claim, j.setFull
-			j.writer = NewWriter(cfg, claim.Mark)
+			j.writer = writer.NewWriter(cfg, claim.Mark)
 		}
 	})
 	return claim.Mark, err

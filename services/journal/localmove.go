@@ -11,6 +11,7 @@ import (
 	"tidemark/internal/status/hints"
 	"tidemark/internal/store"
 	"tidemark/services/journal/internal/notify"
+	"tidemark/services/journal/internal/ops"
 )
 
 func localChanged(image events.ImageID, enabled bool) events.Event {
@@ -21,7 +22,7 @@ func localChanged(image events.ImageID, enabled bool) events.Event {
 // feature, which is the commit point, and then discards the old content.
 func (s *localImages) SetLocal(ctx context.Context, r api.ImageFeatureRequest, progress func(rpc.Progress)) error {
 	return s.main.operations.WithLock(ctx, func(ctx context.Context) error {
-		image, err := FindImage(s.Replica, r.Image)
+		image, err := ops.FindImage(s.Replica, r.Image)
 		if err != nil {
 			return err
 		}
@@ -67,7 +68,7 @@ func (s *localImages) move(ctx context.Context, image *store.Image, toLocal bool
 	if err != nil {
 		return err
 	}
-	_, err = s.main.operations.Execute(Operation{Isolation: Shared, Intend: func() (events.Event, error) {
+	_, err = s.main.operations.Execute(ops.Operation{Isolation: ops.Shared, Intend: func() (events.Event, error) {
 		// Meanwhile an older copy may have joined, or the journal with the new content may have been given up.
 		return localChanged(image.ID(), toLocal), cmp.Or(s.checkRevision(toLocal), to.WriterErr())
 	}})
@@ -79,7 +80,7 @@ func (s *localImages) checkMovable(image *store.Image) error {
 	if image.ReadOnly() {
 		return fault.New(fault.ReadOnly, "image %q has the feature %s: disable that first", image.Name(), events.FeatureReadOnly)
 	}
-	uses := func(k SessionKey) bool { return k.Image == image.ID() && k.Snapshot == 0 }
+	uses := func(k ops.SessionKey) bool { return k.Image == image.ID() && k.Snapshot == 0 }
 	if err := s.main.checks.NotHeld(uses); err != nil {
 		return err
 	}

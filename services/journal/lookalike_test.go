@@ -7,6 +7,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/proto/api"
+	"tidemark/services/journal/internal/ops"
 )
 
 // TestNewNamesDoNotLookLikeOthers: who asks for one is refused; what is applied, as from a site that
@@ -37,7 +38,7 @@ func TestNewNamesDoNotLookLikeOthers(t *testing.T) {
 			t.Errorf("%s: %v", what, err)
 		}
 	}
-	_, err := l.operations.Run(ctx, Operation{Isolation: Shared, Intend: func() (events.Event, error) {
+	_, err := l.operations.Run(ctx, ops.Operation{Isolation: ops.Shared, Intend: func() (events.Event, error) {
 		return events.ImageCreated{Image: l.Replica.NextImageID(), Name: decomposed, Size: 1 << 20, ObjectSize: 4 << 20}, nil
 	}})
 	if err != nil {

@@ -9,6 +9,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/host"
 	"tidemark/internal/proto/api"
+	"tidemark/services/journal/internal/attach"
 )
 
 // metrics collects the metrics of the directories at each scrape.
@@ -102,7 +103,7 @@ func (m *metrics) collect(ch chan<- prometheus.Metric, d *directory, l *openDire
 	return sum
 }
 
-func (m *metrics) collectClients(ch chan<- prometheus.Metric, name events.DirectoryName, r *Server) {
+func (m *metrics) collectClients(ch chan<- prometheus.Metric, name events.DirectoryName, r *attach.Server) {
 	states := map[string]float64{api.ClientConnected: 0, api.ClientRecovering: 0, api.ClientDelayed: 0, api.ClientEvicted: 0, api.ClientStale: 0}
 	var refused, recovering float64
 	for _, c := range r.List() {

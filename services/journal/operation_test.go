@@ -12,6 +12,7 @@ import (
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
+	"tidemark/services/journal/internal/ops"
 )
 
 func snapRequest(image, snapshot string) api.SnapRequest {
@@ -224,7 +225,7 @@ func TestOperationsWaitInABoundedLine(t *testing.T) {
 	begun, release := make(chan struct{}), make(chan struct{})
 	var running sync.WaitGroup
 	running.Go(func() {
-		_, err := l.operations.OnImage(t.Context(), Operation{Isolation: Shared}, "disk0", func(image *store.Image) (events.Event, error) {
+		_, err := l.operations.OnImage(t.Context(), ops.Operation{Isolation: ops.Shared}, "disk0", func(image *store.Image) (events.Event, error) {
 			close(begun)
 			<-release
 			return events.MetadataSet{Image: image.ID(), Key: "k", Value: "first"}, nil
@@ -232,7 +233,7 @@ func TestOperationsWaitInABoundedLine(t *testing.T) {
 		wantNil(t, err)
 	})
 	<-begun
-	for i := range QueueMax - 1 {
+	for i := range ops.QueueMax - 1 {
 		running.Go(func() {
 			err := l.images.SetMetadata(t.Context(), api.MetadataRequest{Image: "disk0", Key: fmt.Sprint(i)})
 			if err != nil {
@@ -240,13 +241,13 @@ func TestOperationsWaitInABoundedLine(t *testing.T) {
 			}
 		})
 	}
-	sitetest.Eventually(t, "all wait", func() bool { return l.operations.Queued() == QueueMax })
+	sitetest.Eventually(t, "all wait", func() bool { return l.operations.Queued() == ops.QueueMax })
 	if err := l.images.SetMetadata(t.Context(), api.MetadataRequest{Image: "disk0", Key: "k"}); fault.CodeOf(err) != fault.Busy {
 		t.Errorf("one too many: %v", err)
 	}
 	close(release)
 	running.Wait()
-	if n := len(must[map[string]string](t, at, d, api.MetadataList, api.ImageRequest{Image: "disk0"})); n != QueueMax {
+	if n := len(must[map[string]string](t, at, d, api.MetadataList, api.ImageRequest{Image: "disk0"})); n != ops.QueueMax {
 		t.Errorf("%d keys", n)
 	}
 }
@@ -290,8 +291,8 @@ func TestOperationThatEndsWithItsLifeIsLeftToTheNext(t *testing.T) {
 	begun := make(chan struct{})
 	ended := make(chan error, 1)
 	go func() {
-		_, err := d.opened.operations.Run(context.Background(), Operation{
-			Isolation: Shared,
+		_, err := d.opened.operations.Run(context.Background(), ops.Operation{
+			Isolation: ops.Shared,
 			Intend:    func() (events.Event, error) { return events.MetadataSet{Image: 1, Key: "k", Value: "v"}, nil },
 			Work: func(ctx context.Context) error {
 				close(begun)

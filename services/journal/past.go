@@ -15,6 +15,7 @@ import (
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store"
 	"tidemark/internal/stream/bus"
+	"tidemark/services/journal/internal/ops"
 )
 
 // Limits of a history's retention.
@@ -28,7 +29,7 @@ type historyOperations struct {
 	store      *store.Store
 	dir        *host.Directory
 	past       *host.Past
-	operations *Runner
+	operations *ops.Runner
 	// replicas returns the journal's end and the status of its replicas.
 	replicas func() (events.Mark, []api.Replica)
 	silence  time.Duration // Timeouts.ReplicaSilence
@@ -72,12 +73,12 @@ func mayBeReplaced(head events.Mark, replicas []api.Replica, now time.Time, sile
 
 // run logs a fact without pausing writers, and returns when it is applied. It may use the space reserve: only a new
 // restore point takes space, and very little.
-func (o *historyOperations) run(ctx context.Context, intend func() (events.Event, error)) (Outcome, error) {
+func (o *historyOperations) run(ctx context.Context, intend func() (events.Event, error)) (ops.Outcome, error) {
 	return o.runRecalling(ctx, nil, intend)
 }
 
-func (o *historyOperations) runRecalling(ctx context.Context, leases func(events.ImageID) bool, intend func() (events.Event, error)) (Outcome, error) {
-	out, err := o.operations.Run(ctx, Operation{Isolation: Ordered, Frees: true, Recalls: leases, Intend: intend})
+func (o *historyOperations) runRecalling(ctx context.Context, leases func(events.ImageID) bool, intend func() (events.Event, error)) (ops.Outcome, error) {
+	out, err := o.operations.Run(ctx, ops.Operation{Isolation: ops.Ordered, Frees: true, Recalls: leases, Intend: intend})
 	if err != nil {
 		return out, err
 	}
@@ -126,13 +127,13 @@ func updatedRetention(keep events.HistoryConfigured, r api.PastSetRequest) (even
 
 // mark gives the current point in time a name.
 func (o *historyOperations) mark(ctx context.Context, r api.MarkRequest) (api.NamedMoment, error) {
-	if err := CheckName(r.Name); err != nil {
+	if err := ops.CheckName(r.Name); err != nil {
 		return api.NamedMoment{}, err
 	}
 	if err := o.dir.Understood(events.RevisionJobs, "marks"); err != nil {
 		return api.NamedMoment{}, err
 	}
-	out, err := o.runRecalling(ctx, EveryImage, func() (events.Event, error) {
+	out, err := o.runRecalling(ctx, ops.EveryImage, func() (events.Event, error) {
 		var names []string
 		_, points, _ := o.store.Past().Points()
 		for _, point := range points {

@@ -13,11 +13,12 @@ import (
 	"tidemark/internal/mirror/peers"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
+	"tidemark/services/journal/internal/ops"
 )
 
 // repairImage reads an image, and fetches from other sites what cannot be read here.
 func (l *openDirectory) repairImage(ctx context.Context, r api.ImageRequest, progress func(rpc.Progress)) (api.Repaired, error) {
-	image, err := FindImage(l.Replica, r.Image)
+	image, err := ops.FindImage(l.Replica, r.Image)
 	if err != nil {
 		return api.Repaired{}, err
 	}

@@ -12,6 +12,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/nbd"
+	"tidemark/services/journal/internal/syncmirror"
 )
 
 var errNotResumed = fault.New(fault.Fenced, "this node was presumed dead, and the session cannot go on: connect to the directory's owner")
@@ -124,7 +125,7 @@ func (r *resumable) send(q *request, b *binding) {
 		switch {
 		case q.at != b:
 		case err != nil && b.lost() && !wait.Fired(r.ended):
-			q.held, q.logged = true, q.logged || errors.Is(err, ErrUnconfirmed)
+			q.held, q.logged = true, q.logged || errors.Is(err, syncmirror.ErrUnconfirmed)
 		default:
 			r.answer(q, err)
 		}

@@ -12,6 +12,7 @@ import (
 	"tidemark/internal/base/wait"
 	"tidemark/internal/nbd"
 	"tidemark/internal/store"
+	"tidemark/services/journal/internal/export"
 )
 
 // resumables is the set of a service's resumable sessions that have not ended.
@@ -28,7 +29,7 @@ type binding struct {
 	opened   *openDirectory
 	image    *store.Image
 	snapshot events.SnapshotID // 0: the image itself
-	session  *Session          // nil for a snapshot
+	session  *export.Session   // nil for a snapshot
 	replaced chan struct{}     // closed when the session continues in a later opening
 }
 

@@ -10,6 +10,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/stream/bus"
+	"tidemark/services/journal/internal/writer"
 )
 
 const runBytes = 3 << 20 // a write of so many takes 12 entries, two of which fill a message
@@ -210,7 +211,7 @@ func TestLargestWrite(t *testing.T) {
 		{1, events.PayloadMax},
 		{1, 65 << 10},
 		{1, 9 << 10},
-		{1, PayloadBytesMin},
+		{1, writer.PayloadBytesMin},
 	} {
 		t.Run(fmt.Sprintf("messages of %d bytes, entries of %d", c.flush, c.payload), func(t *testing.T) {
 			at := sitetest.Start(t, "east")

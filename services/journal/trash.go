@@ -15,6 +15,8 @@ import (
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store"
 	"tidemark/internal/stream/bus"
+	"tidemark/services/journal/internal/export"
+	"tidemark/services/journal/internal/ops"
 )
 
 const (
@@ -67,8 +69,8 @@ type restorer struct {
 	here    events.DirectoryID
 	bus     *bus.Bus
 	store   *store.Store
-	images  *Images
-	use     OpenFunc
+	images  *ops.Images
+	use     export.OpenFunc
 	ready   func() error // returns why the directory serves no requests
 }
 
@@ -104,7 +106,7 @@ func (r *restorer) restore(ctx context.Context, from trashedImage, name string, 
 	if err := r.ready(); err != nil {
 		return err
 	}
-	if err := CheckName(name); err != nil {
+	if err := ops.CheckName(name); err != nil {
 		return err
 	}
 	if _, there := r.store.Lookup(name); there {
@@ -138,7 +140,7 @@ func (r *restorer) restore(ctx context.Context, from trashedImage, name string, 
 
 // fill writes the content of a trashed image to a new image, as a client would.
 func (r *restorer) fill(ctx context.Context, from trashedImage, name string, info api.RemovedImage, progress func(rpc.Progress)) (err error) {
-	image, err := FindImage(r.store, name)
+	image, err := ops.FindImage(r.store, name)
 	if err != nil {
 		return err
 	}
@@ -169,7 +171,7 @@ func (r *restorer) fill(ctx context.Context, from trashedImage, name string, inf
 }
 
 // copyTo writes a range of the image to the same range of a session's image. It reports each step's bytes to passed.
-func (from trashedImage) copyTo(ctx context.Context, s *Session, offset, end uint64, passed func(bytes uint64)) error {
+func (from trashedImage) copyTo(ctx context.Context, s *export.Session, offset, end uint64, passed func(bytes uint64)) error {
 	for offset < end {
 		piece, err := from.read(ctx, offset, end)
 		if err != nil {

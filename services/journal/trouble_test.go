@@ -22,6 +22,7 @@ import (
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store"
 	"tidemark/internal/stream/bus"
+	"tidemark/services/journal/internal/ops"
 )
 
 // gated is a syncer whose syncs wait while the gate is locked.
@@ -60,7 +61,7 @@ func TestOperationKeepsTheDirectoryUntilItIsApplied(t *testing.T) {
 	operated, wrote := make(chan error, 1), make(chan error, 1)
 	g.gate.Lock()
 	go func() {
-		_, err := l.operations.OnImage(ctx, Operation{Isolation: Exclusive}, "disk0", func(image *store.Image) (events.Event, error) {
+		_, err := l.operations.OnImage(ctx, ops.Operation{Isolation: ops.Exclusive}, "disk0", func(image *store.Image) (events.Event, error) {
 			defer giveUp()
 			return events.ImageResized{Image: image.ID(), Size: 5 << 20}, nil
 		})

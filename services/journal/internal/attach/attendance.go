@@ -1,0 +1,220 @@
+package attach
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"strings"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/clienttable"
+	"tidemark/internal/status/hints"
+	"tidemark/services/journal/internal/ops"
+)
+
+// List describes the known clients, sorted by name.
+func (r *Server) List() []api.KnownClient {
+	table, waitingFor, all := r.table.All(), r.window.waitingFor(), []api.KnownClient{}
+	keepFor := clienttable.Effective(table.Policy).KeepFor
+	for id, c := range table.Clients {
+		away, isAway := r.away(id)
+		gap, recovering := c.Gap, slices.Contains(waitingFor, id)
+		if a := r.connOf(id); !isAway && a != nil && !a.serving.Load() {
+			gap, recovering = a.gap, true
+		} else if recovering {
+			gap = r.window.after
+		}
+		known := api.KnownClient{
+			ID: id, Name: c.Name, State: clientState(c, recovering, isAway, away, keepFor), LastCommitted: c.Position, LastRequest: c.Last,
+			Open: []api.OpenImage{}, SecondsAway: away.Round(time.Millisecond).Seconds(), Refused: c.Refused, Reason: c.Reason,
+		}
+		if gap != 0 {
+			known.Gap = &api.Gap{After: gap, FromRequest: c.Last + 1}
+		}
+		for _, h := range c.Holds {
+			known.Open = append(known.Open, api.OpenImage{Image: ops.SubjectName(r.cfg.Copy, h.Subject), Mode: h.Mode.String()})
+		}
+		all = append(all, known)
+	}
+	slices.SortFunc(all, func(a, b api.KnownClient) int {
+		return cmp.Or(strings.Compare(a.Name, b.Name), cmp.Compare(a.ID, b.ID))
+	})
+	return all
+}
+
+// clientState returns the state that is shown for a client. away is how long it has been disconnected.
+func clientState(c *clienttable.Client, recovering, isAway bool, away, keepFor time.Duration) string {
+	switch {
+	case recovering:
+		return api.ClientRecovering
+	case c.Evicted && len(c.Holds) == 0:
+		return api.ClientEvicted
+	case !isAway:
+		return api.ClientConnected
+	case away > keepFor:
+		return api.ClientStale
+	}
+	return api.ClientDelayed
+}
+
+// Status describes the recovery and the absent clients. It omits clients that were disconnected only a moment ago.
+func (r *Server) Status() (s api.Attendance) {
+	if w := r.window; w.isOpen.Load() {
+		left := func(t time.Time) float64 { return max(0, time.Until(t).Round(time.Millisecond).Seconds()) }
+		s.Recovery = &api.Recovery{After: w.after, SecondsLeft: left(w.softDeadline), SecondsAtMost: left(w.hardDeadline), WaitingFor: []api.KnownClient{}}
+	}
+	waitingFor := r.window.waitingFor()
+	for _, c := range r.List() {
+		switch {
+		case s.Recovery != nil && slices.Contains(waitingFor, c.ID):
+			s.Recovery.WaitingFor = append(s.Recovery.WaitingFor, c)
+		case c.State == api.ClientEvicted || c.SecondsAway >= r.cfg.AwayTimeout.Seconds() || c.Gap != nil && c.State == api.ClientDelayed:
+			s.AbsentClients = append(s.AbsentClients, c)
+		}
+	}
+	return s
+}
+
+// selectClients returns the client with the ID or name which. If which is empty, it returns all that match otherwise.
+func (r *Server) selectClients(which string, otherwise func(api.KnownClient) bool) ([]api.KnownClient, error) {
+	all := slices.DeleteFunc(r.List(), func(c api.KnownClient) bool {
+		if which == "" {
+			return !otherwise(c)
+		}
+		return !strings.EqualFold(c.ID.String(), which) && c.Name != which
+	})
+	switch {
+	case which == "" || len(all) == 1:
+		return all, nil
+	case len(all) == 0:
+		return nil, fault.New(fault.NotFound, "there is no client %.100q: see `%s`", which, hints.Command("client", "list", r.cfg.Dir.Name.String()))
+	}
+	return nil, fault.New(fault.Usage, "%d clients are called %q: name one by its id", len(all), which)
+}
+
+// remove disconnects the chosen clients and logs the notice n for each. It returns their previous state.
+func (r *Server) remove(ctx context.Context, n events.Notice, choose func() ([]api.KnownClient, error)) ([]api.KnownClient, error) {
+	var clients []api.KnownClient
+	err := r.withLock(ctx, func(openCtx context.Context) (err error) {
+		if clients, err = choose(); err != nil {
+			return err
+		}
+		for _, c := range clients {
+			n.Client = c.ID
+			if err := r.disconnect(openCtx, c.ID); err != nil {
+				return err
+			}
+			if err := r.logNotices(n); err != nil {
+				return err
+			}
+			r.window.finish(c.ID)
+		}
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	r.removeOrphans(ctx)
+	return clients, nil
+}
+
+// Evict ends all holds of a client, or of all clients that are away.
+func (r *Server) Evict(ctx context.Context, req api.ClientRequest) ([]api.KnownClient, error) {
+	return r.remove(ctx, events.Notice{What: events.ClientEvicted, Text: "an operator has evicted it"}, func() ([]api.KnownClient, error) {
+		return r.selectClients(req.Client, func(c api.KnownClient) bool {
+			_, isAway := r.away(c.ID)
+			return isAway && c.State != api.ClientEvicted
+		})
+	})
+}
+
+// Clear removes from the table a client that is away or evicted, or all clients that are stale or evicted.
+func (r *Server) Clear(ctx context.Context, req api.ClientRequest) ([]api.KnownClient, error) {
+	return r.remove(ctx, events.Notice{What: events.ClientLeft}, func() ([]api.KnownClient, error) {
+		clients, err := r.selectClients(req.Client, func(c api.KnownClient) bool { return c.State == api.ClientStale || c.State == api.ClientEvicted })
+		for _, c := range clients {
+			if _, isAway := r.away(c.ID); !isAway && c.State != api.ClientEvicted {
+				return nil, fault.New(fault.Busy, "client %v is connected: stop it, or evict it first", c.ID)
+			}
+		}
+		return clients, err
+	})
+}
+
+// expiredClients selects the absent clients to remove when a new one joins: the stale ones and, beyond the policy's
+// limit, the ones that have been away longest.
+func expiredClients(all []api.KnownClient, p events.ClientPolicy, awayAfter time.Duration) []api.KnownClient {
+	away := slices.DeleteFunc(all, func(c api.KnownClient) bool {
+		return c.SecondsAway < awayAfter.Seconds() || c.State == api.ClientRecovering
+	})
+	slices.SortFunc(away, func(a, b api.KnownClient) int {
+		return cmp.Or(cmp.Compare(b.SecondsAway, a.SecondsAway), cmp.Compare(a.LastCommitted, b.LastCommitted))
+	})
+	n := max(0, len(away)-int(p.KeepMost))
+	for n < len(away) && away[n].SecondsAway > p.KeepFor.Seconds() {
+		n++
+	}
+	return away[:n]
+}
+
+// pruneClients removes expired clients before a new one joins. The caller holds the operation lock.
+func (r *Server) pruneClients() error {
+	all := r.List()
+	known := len(all)
+	for _, c := range expiredClients(all, r.table.Policy(), r.cfg.AwayTimeout) {
+		evicted := events.Notice{What: events.ClientEvicted, Client: c.ID, Text: "it was away for too long, or too many were"}
+		if err := r.logNotices(evicted, events.Notice{What: events.ClientLeft, Client: c.ID}); err != nil {
+			return err
+		}
+		known--
+	}
+	if known >= clientsMax {
+		return fault.New(fault.NoSpace, "the directory has %d clients, the most it can", known)
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for id, a := range r.conns {
+		if wait.Fired(a.ended) && r.table.Get(id) == nil {
+			delete(r.conns, id)
+		}
+	}
+	return nil
+}
+
+// updatedPolicy validates a request and applies it to a policy.
+func updatedPolicy(p events.ClientPolicy, req api.ClientSetRequest) (events.ClientPolicy, error) {
+	switch {
+	case req.Window != nil && (*req.Window < 100*time.Millisecond || *req.Window > time.Hour):
+		return p, fault.New(fault.Usage, "a recovery waits for 100ms to 1h, not for %v", *req.Window)
+	case req.KeepFor != nil && *req.KeepFor < time.Second:
+		return p, fault.New(fault.Usage, "a client is kept for a second or more, not for %v", *req.KeepFor)
+	case req.KeepMost != nil && (*req.KeepMost == 0 || *req.KeepMost > clientsMax/2):
+		return p, fault.New(fault.Usage, "1 to %d clients can be kept, not %d", clientsMax/2, *req.KeepMost)
+	}
+	return events.ClientPolicy{
+		Lenient: *cmp.Or(req.Lenient, &p.Lenient), CommitOnSharing: *cmp.Or(req.CommitOnSharing, &p.CommitOnSharing),
+		Window: *cmp.Or(req.Window, &p.Window), KeepFor: *cmp.Or(req.KeepFor, &p.KeepFor), KeepMost: *cmp.Or(req.KeepMost, &p.KeepMost),
+	}, nil
+}
+
+func (r *Server) Configure(ctx context.Context, req api.ClientSetRequest) (api.ClientSettings, error) {
+	err := r.withLock(ctx, func(context.Context) error {
+		was := r.table.All().Policy
+		p, err := updatedPolicy(was, req)
+		if err == nil && p != was {
+			err = r.logNotices(events.Notice{What: events.ClientsConfigured, Policy: p})
+		}
+		r.commitOnSharing.Store(r.table.Policy().CommitOnSharing)
+		return err
+	})
+	p := r.table.Policy()
+	s := api.ClientSettings{Reads: "strict", CommitOnSharing: p.CommitOnSharing, WindowSeconds: p.Window.Seconds(), KeepForSeconds: p.KeepFor.Seconds(), KeepMost: p.KeepMost}
+	if p.Lenient {
+		s.Reads = "lenient"
+	}
+	return s, err
+}

@@ -1,0 +1,130 @@
+package attach
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+)
+
+// history determines which of the positions that a client has seen are still part of the directory.
+type history struct {
+	id   string
+	tags []events.TagClaimed // oldest first; never empty
+	end  events.Position
+}
+
+// endOf returns the last position of a tag, and whether the history has the tag.
+func (h history) endOf(tag events.Tag) (events.Position, bool) {
+	i, found := slices.BinarySearchFunc(h.tags, tag, func(t events.TagClaimed, tag events.Tag) int { return cmp.Compare(t.Tag, tag) })
+	if found && i+1 < len(h.tags) {
+		return h.tags[i+1].Predecessor.Position, true
+	}
+	return h.end, found
+}
+
+func (h history) has(p events.Position) bool {
+	end, found := h.endOf(p.Tag())
+	return found && p <= end
+}
+
+// routine reports whether a claim continues at the same site, and without a loss.
+func routine(t events.TagClaimed) bool {
+	return t.Reason == events.TagOpened || t.Reason == events.TagFull || t.Reason == events.TagReset
+}
+
+// keepsPrimary reports whether the primary site stays the same across a claim.
+func keepsPrimary(t events.TagClaimed) bool { return routine(t) || t.Reason == events.TagLost }
+
+// latestExcept returns the last claim for which skip is false, or else the first claim.
+func (h history) latestExcept(skip func(events.TagClaimed) bool) events.TagClaimed {
+	for _, t := range slices.Backward(h.tags) {
+		if !skip(t) {
+			return t
+		}
+	}
+	return h.tags[0]
+}
+
+// currentTerm returns the claim with which the directory came to this site, or continued here after a loss.
+func (h history) currentTerm() events.TagClaimed { return h.latestExcept(routine) }
+
+// stateForClient returns what a client stores about this history when it has seen a position.
+func (h history) stateForClient(seen events.Position) api.ClientStanding {
+	promotion := h.latestExcept(keepsPrimary)
+	return api.ClientStanding{History: h.id, Promotion: rank(promotion), Reign: rank(h.currentTerm()), Seen: seen}
+}
+
+// rank orders the terms of diverged sites. It is the claim's tag without [ForcedLead].
+func rank(claim events.TagClaimed) events.Tag {
+	if claim.Reason == events.TagForced && claim.Tag-claim.Predecessor.Position.Tag() > ForcedLead {
+		return claim.Tag - ForcedLead
+	}
+	return claim.Tag
+}
+
+// divergedFrom returns where this history has continued without the end of a client's history. That happens at a forced
+// promotion, which may also have missed a loss, or at a loss at the client's own site. A loss at another site does not
+// make that site a successor.
+func (h history) divergedFrom(s api.ClientStanding) (end events.Position, diverged bool) {
+	for _, t := range slices.Backward(h.tags) {
+		switch lost := t.Reason == events.TagLost; {
+		case routine(t), lost && t.Tag.Site() != s.Reign.Site():
+		case lost && t.Tag > s.Reign, t.Reason == events.TagForced && rank(t) > s.Promotion:
+			end, diverged = t.Predecessor.Position, true
+		default:
+			return end, diverged
+		}
+	}
+	return end, diverged
+}
+
+// ancestry returns the position before which all of this history is older than a version. That is the version itself,
+// unless its tag never arrived here and is higher than the tag with which this site continued.
+func (h history) ancestry(version events.Position) events.Position {
+	if _, known := h.endOf(version.Tag()); known {
+		return version
+	}
+	return min(version, h.currentTerm().Mark.Position)
+}
+
+// common returns the last position that a client's history shares with this one. It refuses a client that has used a
+// later primary, which means that this site has returned from before a forced promotion, or from a backup.
+func (h history) common(s api.ClientStanding) (events.Position, error) {
+	end, found := h.endOf(s.Seen.Tag())
+	switch {
+	case s.History == "":
+		return h.end, nil
+	case s.History != h.id:
+		return 0, fault.New(fault.SplitBrain, "it is another directory than the one of this name that the client has used")
+	case found:
+		return min(s.Seen, end), nil
+	}
+	if end, diverged := h.divergedFrom(s); diverged {
+		return end, nil
+	}
+	return 0, fault.New(fault.SplitBrain, "the client has been at position %v, which the history here does not lead to", s.Seen)
+}
+
+// probe describes this history to a client that chooses among sites, or refuses it as [history.common] does.
+func (h history) probe(s api.ClientStanding) (reply api.AttachReply, err error) {
+	reply.Standing = h.stateForClient(h.end)
+	for i, t := range h.tags {
+		if i == 0 || !keepsPrimary(t) {
+			reply.Promotions = append(reply.Promotions, rank(t))
+		}
+	}
+	reply.Common, err = h.common(s)
+	return reply, err
+}
+
+func lostBeyondReplay(last, floor uint64) string {
+	return fmt.Sprintf("the journal has lost its requests from %d on, and it has kept only those after %d", last+1, floor)
+}
+
+// ForcedLead is the number of tags that a forced promotion skips: 256 generations. The lost primary may have claimed
+// tags that never arrived, and a recovery takes the lower of two versions for the earlier one.
+const ForcedLead = 256 * (events.MaxSiteNumber + 1)

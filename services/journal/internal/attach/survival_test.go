@@ -1,0 +1,62 @@
+package attach
+
+import (
+	"slices"
+	"testing"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+)
+
+func TestWhatAClientHasInCommonWithAHistory(t *testing.T) {
+	t.Parallel()
+	claim := func(tag events.Tag, reason events.TagReason, after events.Position) events.TagClaimed {
+		return events.TagClaimed{Tag: tag, Reason: reason, Predecessor: events.Mark{Position: after}}
+	}
+	at := events.At
+	east := history{"h", []events.TagClaimed{claim(10, events.TagOpened, 0), claim(20, events.TagOpened, at(10, 7))}, at(20, 3)}
+	west := history{"h", []events.TagClaimed{east.tags[0], claim(21, events.TagForced, at(10, 5))}, at(21, 9)}
+	drill := history{"h", []events.TagClaimed{east.tags[0], claim(21+ForcedLead, events.TagForced, at(10, 5))}, at(21+ForcedLead, 9)}
+	const generation = events.MaxSiteNumber + 1
+	// reset returns a history after its site has given up the end of its journal.
+	reset := func(h history) history {
+		tag := h.end.Tag() + generation
+		return history{h.id, append(slices.Clip(h.tags), claim(tag, events.TagLost, h.end)), at(tag, 4)}
+	}
+	tidied := reset(west)
+	tidied.tags[2].Reason = events.TagReset
+	// with returns the standing of a client that has been at the end of a history.
+	with := func(h history) api.ClientStanding { return h.stateForClient(h.end) }
+	tidiedEast := reset(east)
+	tidiedEast.tags[2].Reason = events.TagReset
+	first := history{"h", east.tags[:1], at(10, 7)}
+	for name, c := range map[string]struct {
+		here   history
+		client api.ClientStanding
+		want   events.Position // zero: it is refused
+	}{
+		"a new client has missed nothing":                            {east, api.ClientStanding{}, east.end},
+		"a restart has lost nothing":                                 {east, api.ClientStanding{History: "h", Reign: 10, Promotion: 10, Seen: at(10, 7)}, at(10, 7)},
+		"a power loss has":                                           {east, api.ClientStanding{History: "h", Reign: 10, Promotion: 10, Seen: at(10, 9)}, at(10, 7)},
+		"a forced promotion has missed a tag":                        {west, api.ClientStanding{History: "h", Reign: 10, Promotion: 10, Seen: at(20, 3)}, at(10, 5)},
+		"the former primary is not gone back to":                     {east, api.ClientStanding{History: "h", Reign: 21, Promotion: 21, Seen: at(21, 2)}, 0},
+		"nor is a backup of the present one":                         {west, api.ClientStanding{History: "h", Reign: 21, Promotion: 21, Seen: at(31, 2)}, 0},
+		"nor a site that was forced before its primary was promoted": {drill, api.ClientStanding{History: "h", Reign: 32, Promotion: 32, Seen: at(32, 2)}, 0},
+		"nor the former primary after a reset":                       {reset(east), api.ClientStanding{History: "h", Reign: 21, Promotion: 21, Seen: at(21, 2)}, 0},
+		"nor the forced site after a reset":                          {reset(drill), api.ClientStanding{History: "h", Reign: 32, Promotion: 32, Seen: at(32, 2)}, 0},
+		"a reset of the client's own primary has missed a tag":       {reset(first), api.ClientStanding{History: "h", Reign: 10, Promotion: 10, Seen: at(20, 3)}, at(10, 7)},
+		"a reset does not hide what a forced promotion has missed":   {reset(west), api.ClientStanding{History: "h", Reign: 10, Promotion: 10, Seen: at(20, 3)}, at(10, 5)},
+		"nor does the reset of a sound journal":                      {tidied, api.ClientStanding{History: "h", Reign: 10, Promotion: 10, Seen: at(20, 3)}, at(10, 5)},
+		"a forced promotion has missed a reset":                      {drill, with(reset(east)), at(10, 5)},
+		"or the reset of a sound journal":                            {drill, with(tidiedEast), at(10, 5)},
+		"a backup from before a reset is refused":                    {east, with(reset(east)), 0},
+		"also one of a site that was forced":                         {drill, with(reset(drill)), 0},
+		"another directory of the one name is refused":               {east, api.ClientStanding{History: "other", Reign: 10, Promotion: 10, Seen: at(10, 1)}, 0},
+	} {
+		got, err := c.here.common(c.client)
+		if got != c.want || (fault.CodeOf(err) == fault.SplitBrain) != (c.want == 0) {
+			t.Errorf("%s: %v, %v", name, got, err)
+		}
+	}
+}

@@ -1,0 +1,278 @@
+package jobs
+
+import (
+	"context"
+	"errors"
+	"strings"
+	"syscall"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/diskspace"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/store"
+	"tidemark/services/journal/internal/ops"
+)
+
+const (
+	// attemptsMax is how many errors in a row make a job with the policy retry fail. The backoffs between them add up to
+	// about a minute.
+	attemptsMax       = 8
+	retryBackoffFirst = 500 * time.Millisecond
+	retryBackoffMax   = 30 * time.Second
+	// checkpointInterval is roughly how much of a job's work is lost if the process is killed.
+	checkpointInterval = 2 * time.Second
+	// errorBytesMax bounds the text of an error in the journal.
+	errorBytesMax = 1024
+)
+
+// errJobChanged aborts work that a verb has made obsolete. The worker then reads the job again.
+var errJobChanged = errors.New("the job has changed")
+
+// worker does the work of one job, starting from whichever state the job is in.
+type worker struct {
+	*Manager
+	id    events.Position
+	meter meter
+	pacer pacer
+}
+
+// run works until the job is concluded, or ctx or the writer ends.
+func (w *worker) run(ctx context.Context) {
+	for failures := 0; ctx.Err() == nil && w.cfg.Writer.Accepting(); {
+		_, changed := w.store.Jobs().All()
+		job, ok := w.store.Jobs().Get(w.id)
+		if !ok || !job.Open() {
+			return
+		}
+		if job.Paused || job.Mirrors() {
+			w.measure(job)
+			select {
+			case <-changed:
+			case <-ctx.Done():
+			}
+			continue
+		}
+		before, _, _ := w.meter.read()
+		err := w.work(ctx, job)
+		if done, _, _ := w.meter.read(); err == nil || done > before {
+			failures = 0
+		}
+		if fault.CodeOf(err) == fault.NoQuorum { // not the job's fault
+			w.cfg.Ops.AwaitQuorum(ctx)
+			continue
+		}
+		if err != nil && !errors.Is(err, errJobChanged) && ctx.Err() == nil && w.cfg.Writer.Accepting() {
+			failures++
+			w.handleError(ctx, job, err, failures)
+		}
+	}
+}
+
+// work takes a job from its state to the next one.
+func (w *worker) work(ctx context.Context, job store.Job) error {
+	w.measure(job)
+	w.pacer = pacer{copy: w.cfg.Copy, writer: w.cfg.Writer, id: w.id, ending: job.Ending, meter: &w.meter}
+	if job.Ending != "" {
+		return w.finalize(ctx, job)
+	}
+	switch job.Intent.Type {
+	case events.JobActiveCommit:
+		release, err := w.cfg.BeforeOperation(ctx, ops.Operation{Recalls: func(id events.ImageID) bool { return id == job.Intent.Image }})
+		if err != nil {
+			return err
+		}
+		defer release()
+		return w.advance(ctx, job, ops.Exclusive, w.readyEvent)
+	case events.JobCommit:
+		return w.commitLayers(ctx, job)
+	case events.JobRestore:
+		if err := w.restoreTo(ctx, job.Intent.Moment); err != nil {
+			return err
+		}
+	default:
+		if err := w.copyAll(ctx, 0, func(most uint64) (uint64, bool, error) {
+			bytes, left, err := w.store.Compactor().PullBytes(ctx, job.Intent.Image, most)
+			return bytes, left > 0, err
+		}); err != nil {
+			return err
+		}
+	}
+	return w.advance(ctx, job, ops.Shared, func(store.Job) (events.Event, error) {
+		return events.JobDecided{Job: w.id, Ending: events.JobCompleted}, nil
+	})
+}
+
+// advance logs the job's next step, unless a verb has changed its state meanwhile.
+func (w *worker) advance(ctx context.Context, was store.Job, isolation ops.Isolation, intend func(store.Job) (events.Event, error)) error {
+	return w.logStep(ctx, w.id, isolation, func(job store.Job) (events.Event, error) {
+		if job.State() != was.State() {
+			return nil, errJobChanged
+		}
+		return intend(job)
+	})
+}
+
+// measure computes the remaining work from the layers, because progress is not logged.
+func (w *worker) measure(job store.Job) {
+	c, left := w.store.Compactor(), job.Intent.Bytes
+	switch {
+	case job.Intent.Type == events.JobRestore, job.Ending == events.JobCancelled, job.Ending == events.JobFailed:
+		if _, _, known := w.meter.read(); known {
+			return
+		}
+	case job.Ending != "":
+		left = c.ToMerge(job.Intent.Image)
+	case job.Intent.Type == events.JobFlatten:
+		left = c.ToPull(job.Intent.Image)
+	case job.Intent.Type == events.JobCommit:
+		if plan, err := w.plan(job); err == nil {
+			left = plan.Bytes
+		}
+	}
+	done, _, _ := w.meter.read()
+	w.meter.set(max(done, job.Intent.Bytes-min(left, job.Intent.Bytes)), left)
+}
+
+func (w *worker) plan(job store.Job) (store.Commit, error) {
+	return w.store.Compactor().PlanCommit(job.Intent.Image, job.Intent.Top, job.Intent.Base, false)
+}
+
+// commitLayers moves up as much data as an intermediate commit can in advance, and then removes its snapshots.
+func (w *worker) commitLayers(ctx context.Context, job store.Job) error {
+	plan, err := w.plan(job)
+	if err == nil && plan.Lifts {
+		index := uint64(0)
+		err = w.copyAll(ctx, 0, func(most uint64) (bytes uint64, more bool, err error) {
+			bytes, index, more, err = w.store.Compactor().Lift(ctx, plan, index, most)
+			return bytes, more, err
+		})
+	}
+	if err != nil {
+		return err
+	}
+	return w.advance(ctx, job, ops.Shared, func(store.Job) (events.Event, error) {
+		decided := events.JobDecided{Job: w.id, Ending: events.JobCompleted}
+		for _, s := range plan.Going {
+			decided.Remove = append(decided.Remove, s.ID)
+		}
+		return decided, w.checkRemovable(plan.Going)
+	})
+}
+
+// copyAll calls step at the job's pace, for least bytes or more, until no work is left. It stops early while a follower
+// is copying the layers, which must not change then. Compaction does the rest afterwards.
+func (w *worker) copyAll(ctx context.Context, least uint64, step func(most uint64) (bytes uint64, more bool, err error)) error {
+	for more, saved := true, time.Now(); more; {
+		job, _ := w.store.Jobs().Get(w.id)
+		_, left, _ := w.meter.read()
+		most := max(stepBytes(job.Intent.Bandwidth), least)
+		err := w.pacer.step(ctx, min(left, most), func() (bytes uint64, err error) {
+			bytes, more, err = step(most)
+			return bytes, err
+		})
+		if err == nil && more && time.Since(saved) >= checkpointInterval {
+			_, err = w.store.Checkpoint(ctx) // this work logs nothing that would trigger one
+			saved = time.Now()
+		}
+		if fault.CodeOf(err) == fault.NotReady && w.cfg.Writer.Accepting() {
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// finalize does the remaining work of a job whose ending is decided, and concludes it.
+func (w *worker) finalize(ctx context.Context, job store.Job) error {
+	switch {
+	case job.Intent.Type == events.JobRestore && job.Ending != events.JobCompleted:
+		err := w.restoreTo(ctx, job.ID())
+		if errors.Is(err, store.ErrNoRestorePoint) || fault.CodeOf(err) == fault.NotFound {
+			err = w.advance(ctx, job, ops.Shared, func(job store.Job) (events.Event, error) { return undoFailedEvent(job, err), nil })
+		}
+		if err != nil {
+			return err
+		}
+	case job.State() == events.JobIsAborting:
+		if err := w.freeCopies(ctx); err != nil {
+			return err
+		}
+	case job.Ending == events.JobCompleted && job.Intent.Type == events.JobCommit, job.Ending == events.JobPivoted && job.Intent.Delete:
+		err := w.copyAll(ctx, store.StepBytes, func(uint64) (uint64, bool, error) { return w.store.Compactor().Merge(ctx, job.Intent.Image) })
+		if ctx.Err() != nil {
+			return ctx.Err()
+		}
+		if err != nil { // merging would only have freed space
+			w.dir.Log.Warn("layers are left to be merged later", "image", job.Name, "error", err)
+		}
+	}
+	return w.advance(ctx, job, ops.Shared, func(store.Job) (events.Event, error) {
+		done, _, _ := w.meter.read()
+		return events.JobConcluded{Job: w.id, Bytes: done}, nil
+	})
+}
+
+// undoFailedEvent records that the copy lacks the data to undo a restore. Retrying forever would lock all clients out.
+func undoFailedEvent(job store.Job, cause error) events.Event {
+	return events.JobChanged{
+		Job: job.ID(), Code: string(fault.CodeOf(cause)),
+		Error: truncateError("it could not be undone, so the images are as it has left them: " + cause.Error()),
+	}
+}
+
+func truncateError(text string) string {
+	return strings.ToValidUTF8(text[:min(len(text), errorBytesMax)], "")
+}
+
+// handleError applies the job's error policy. A job whose ending is decided can only retry.
+func (w *worker) handleError(ctx context.Context, job store.Job, cause error, failures int) {
+	w.dir.Log.Warn("a job has met an error", "job", string(job.Intent.Type), "image", job.Name, "error", cause)
+	if event := failureEvent(job, cause, failures); event != nil {
+		err := w.advance(ctx, job, ops.Shared, func(now store.Job) (events.Event, error) { return failureEvent(now, cause, failures), nil })
+		if err == nil || errors.Is(err, errJobChanged) {
+			return
+		}
+	}
+	_, changed := w.store.Jobs().All()
+	if now, _ := w.store.Jobs().Get(w.id); now.State() != job.State() {
+		return
+	}
+	select {
+	case <-changed: // a cancel does not wait for the backoff
+	case <-wait.After(wait.Delay(retryBackoffFirst, retryBackoffMax, failures-1)):
+	case <-ctx.Done():
+	}
+}
+
+// failureEvent returns the event to log after a number of errors in a row, or nil if the job should retry.
+func failureEvent(job store.Job, cause error, failures int) events.Event {
+	code := fault.CodeOf(cause)
+	if errors.Is(cause, syscall.ENOSPC) || errors.Is(cause, syscall.EDQUOT) {
+		code = fault.NoSpace
+	}
+	text := truncateError(cause.Error())
+	switch policy := job.Intent.OnError; {
+	case job.Ending != "", errors.Is(cause, ops.ErrQueueFull), policy == events.OnErrorRetry && failures < attemptsMax:
+		return nil
+	case policy == events.OnErrorStop:
+		return events.JobChanged{Job: job.ID(), Paused: true, Bandwidth: job.Intent.Bandwidth, Code: string(code), Error: text}
+	}
+	return events.JobDecided{Job: job.ID(), Ending: events.JobFailed, Code: string(code), Error: text}
+}
+
+// freeCopies frees the data that a canceled or failed job has copied, so that the space is back when the job ends. It
+// leaves to compaction what cannot be freed now.
+func (w *worker) freeCopies(ctx context.Context) error {
+	disks := w.dir.Service.Bus
+	for more := true; more && disks.Room(diskspace.Recovery) == nil; {
+		var err error
+		if more, err = w.store.Compactor().GiveBack(ctx); err != nil && ctx.Err() == nil {
+			w.dir.Log.Warn("what a job has copied is given back later", "error", err)
+		}
+	}
+	return ctx.Err()
+}

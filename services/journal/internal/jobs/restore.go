@@ -1,0 +1,199 @@
+package jobs
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"maps"
+	"slices"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
+	"tidemark/internal/store"
+	"tidemark/services/journal/internal/ops"
+	"tidemark/services/journal/internal/writer"
+)
+
+// beforeRestoreSuffix, followed by the job's ID, is appended to an image name that a restored image needs.
+const beforeRestoreSuffix = ".before-restore-"
+
+// Restore starts a job that returns the directory to a point in time.
+func (m *Manager) Restore(ctx context.Context, r api.RestoreRequest) (api.Job, error) {
+	job, err := newJob(events.JobRestore, r.Pacing)
+	if err != nil {
+		return api.Job{}, err
+	}
+	return m.create(ctx, ops.Exclusive, func() (store.Job, error) { // no restore point is dropped under the lock
+		if err := cmp.Or(m.CheckNoJob(events.JobRestore), m.store.Whole()); err != nil {
+			return job, err
+		}
+		if len(m.store.Unfinished()) > 0 {
+			return job, fault.New(fault.Busy, "another operation on the directory is under way")
+		}
+		moment, err := m.cfg.Copy.Past.Find(ctx, m.cfg.Catalog, r.At)
+		job.Intent.Moment = moment.Position
+		return job, err
+	}, func() error {
+		uses := func(k ops.SessionKey) bool { return k.Snapshot == 0 }
+		if err := m.cfg.Checks.NotHeld(uses); err != nil {
+			return err
+		}
+		if n := m.cfg.Sessions.Count(uses); n > 0 {
+			return fault.New(fault.Busy, "its images are open in %d NBD sessions, whose content would change under them: end them first", n)
+		}
+		return nil
+	})
+}
+
+// restoreTo returns the directory to its state at a position, from any current state. So it is simply repeated after a
+// crash, and undone by a restore to the job's own restore point. It first replays the entries between the nearest
+// restore point and the position into a fork. The journal receives only their net effect, which depends on no snapshot,
+// name or ID that may be gone by now.
+func (w *worker) restoreTo(ctx context.Context, position events.Position) (err error) {
+	fork, _, err := w.cfg.Copy.Past.Fork(ctx, position, w.dir.Folder(), w.store.Identity(), func(rpc.Progress) {})
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, fork.Discard()) }()
+	now := w.store.Images()
+	then, excluded := restorable(now, fork.Images())
+	left := uint64(0)
+	for _, image := range then {
+		left += image.Bytes
+	}
+	w.meter.set(0, left)
+	suffix := beforeRestoreSuffix
+	if position == w.id { // the names with the other suffix may be taken
+		suffix = ".undone-restore-"
+	}
+	if err := w.logFacts(ctx, planClearing(now, then, excluded, suffix+w.id.String())...); err != nil {
+		return err
+	}
+	for _, image := range then {
+		if err := w.restoreImage(ctx, fork, image); err != nil {
+			return err
+		}
+	}
+	if position != w.id {
+		return nil
+	}
+	return w.logFacts(ctx, planRenamesBack(w.store.Images(), fork.Images(), beforeRestoreSuffix+w.id.String())...)
+}
+
+// planRenamesBack returns the renames that give excluded images back the names that a restore has taken from them.
+func planRenamesBack(now []store.ImageInfo, then []store.ForkedImage, suffix string) (facts []events.Event) {
+	has := map[events.ImageID][]string{}
+	for _, image := range now {
+		has[image.ID] = image.Names
+	}
+	for _, image := range then {
+		for _, name := range image.Restored.Names {
+			if moved := events.DeriveName(name, suffix); slices.Contains(has[image.ID], moved) {
+				facts = append(facts, events.ImageRenamed{Image: image.ID, From: moved, To: name})
+			}
+		}
+	}
+	return facts
+}
+
+// restorable returns the images to restore, and the set of excluded ones. An image is excluded if it is local or was
+// local then, because the history lacks its content.
+func restorable(now []store.ImageInfo, then []store.ForkedImage) (_ []store.ForkedImage, excluded map[events.ImageID]bool) {
+	excluded = map[events.ImageID]bool{}
+	for _, image := range now {
+		excluded[image.ID] = image.Local()
+	}
+	return slices.DeleteFunc(then, func(image store.ForkedImage) bool {
+		excluded[image.ID] = excluded[image.ID] || slices.Contains(image.Features, events.FeatureLocal)
+		return excluded[image.ID]
+	}), excluded
+}
+
+// planClearing returns the operations that make way for the restored images. An image that was created later is
+// removed, unless it has snapshots or is excluded. A name that belonged to another image then gets a suffix.
+func planClearing(now []store.ImageInfo, then []store.ForkedImage, excluded map[events.ImageID]bool, suffix string) (facts []events.Event) {
+	owners, restored := map[string]events.ImageID{}, map[events.ImageID]bool{}
+	for _, image := range then {
+		restored[image.ID] = true
+		for _, name := range image.Restored.Names {
+			owners[name] = image.ID
+		}
+	}
+	for _, image := range now {
+		if !restored[image.ID] && image.Snapshots == 0 && !excluded[image.ID] {
+			facts = append(facts, events.ImageRemoved{Image: image.ID})
+			continue
+		}
+		for _, name := range image.Names {
+			if owner, wanted := owners[name]; wanted && owner != image.ID {
+				facts = append(facts, events.ImageRenamed{Image: image.ID, From: name, To: events.DeriveName(name, suffix)})
+			}
+		}
+	}
+	return facts
+}
+
+// logFacts logs facts one by one, as long as the job's ending does not change.
+func (w *worker) logFacts(ctx context.Context, facts ...events.Event) error {
+	for _, fact := range facts {
+		if err := w.pacer.await(ctx); err != nil {
+			return err
+		}
+		if err := w.logStep(ctx, w.id, ops.Exclusive, func(store.Job) (events.Event, error) { return fact, nil }); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (w *worker) restoreImage(ctx context.Context, fork *store.Fork, then store.ForkedImage) error {
+	if _, err := w.store.Check(then.Restored); err != nil {
+		then.Restored.Parent = 0 // that snapshot is gone, or now the image's own; its layer still exists
+	}
+	if err := w.logFacts(ctx, then.Restored); err != nil {
+		return err
+	}
+	image, ok := w.store.Image(then.ID)
+	if !ok {
+		return fault.New(fault.Internal, "image %d is not there after it was restored", then.ID)
+	}
+	var changes writer.Group
+	err := fork.Changes(then.ID, func(change events.Event) error {
+		parts, err := w.cfg.Writer.Split(image, change)
+		if err != nil || changes.Failed() {
+			return cmp.Or(err, changes.Wait())
+		}
+		bytes := uint64(0)
+		if _, frees := change.(events.Discarded); !frees {
+			_, _, bytes, _ = events.Range(change)
+		}
+		return w.pacer.stepLogged(ctx, bytes, func() { w.cfg.Writer.SubmitRun(ctx, parts, changes.Add()) })
+	})
+	if err = cmp.Or(err, changes.Wait()); err != nil {
+		return err
+	}
+	return w.logFacts(ctx, planSettings(image.Metadata(), image.Info(), then.ImageRecord)...)
+}
+
+// planSettings returns the operations that give a restored image its former metadata, snapshot limit and features.
+func planSettings(metadata map[string]string, now store.ImageInfo, then store.ImageRecord) (facts []events.Event) {
+	for _, key := range slices.Sorted(maps.Keys(metadata)) {
+		if _, had := then.Metadata[key]; !had {
+			facts = append(facts, events.MetadataRemoved{Image: then.ID, Key: key})
+		}
+	}
+	for _, key := range slices.Sorted(maps.Keys(then.Metadata)) {
+		if value, has := metadata[key]; !has || value != then.Metadata[key] {
+			facts = append(facts, events.MetadataSet{Image: then.ID, Key: key, Value: then.Metadata[key]})
+		}
+	}
+	if limit := max(then.SnapshotLimit, uint32(now.Snapshots)); limit != now.SnapshotLimit {
+		facts = append(facts, events.SnapshotLimitChanged{Image: then.ID, Limit: limit})
+	}
+	for _, feature := range then.Features {
+		facts = append(facts, events.FeatureChanged{Image: then.ID, Feature: feature, Enabled: true})
+	}
+	return facts
+}

@@ -1,0 +1,211 @@
+package ops
+
+import (
+	"context"
+	"slices"
+	"strings"
+
+	"tidemark/events"
+	"tidemark/internal/base/confusable"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/host"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
+	"tidemark/internal/store"
+)
+
+// Limits of images.
+const (
+	ImageBytesMax = 1 << 50
+	SectorBytes   = 512
+	ImagesMax     = 4096
+)
+
+func CheckImage(name string, size, objectSize uint64) error {
+	if err := CheckName(name); err != nil {
+		return err
+	}
+	if err := store.CheckImage(size, objectSize); err != nil {
+		return err
+	}
+	return CheckSize(size)
+}
+
+func CheckName(name string) error {
+	if err := events.CheckName(name); err != nil {
+		return fault.New(fault.Usage, "%w", err)
+	}
+	return nil
+}
+
+func CheckSize(size uint64) error {
+	if size == 0 || size > ImageBytesMax || size%SectorBytes != 0 {
+		return fault.New(fault.Usage, "an image's size is a multiple of %d bytes up to 1 PiB, not %d", SectorBytes, size)
+	}
+	return nil
+}
+
+func FindImage(r *store.Store, name string) (*store.Image, error) {
+	image, ok := r.Lookup(name)
+	if !ok {
+		return nil, fault.New(fault.NotFound, "there is no image %q", name)
+	}
+	return image, nil
+}
+
+// CheckDistinctName refuses a new image name that could be confused with the name of another image. It ignores the
+// names of the image of, which may be renamed to another spelling of its own name.
+func CheckDistinctName(r *store.Store, name string, of events.ImageID) error {
+	if image, ok := r.Lookup(name); ok && host.NameOf(image, name) != name {
+		return fault.New(fault.Exists, "%s is the UUID of image %q", name, image.Name())
+	}
+	return confusable.Check(name, func(yield func(string) bool) {
+		for _, info := range r.Images() {
+			if info.ID == of {
+				continue
+			}
+			for _, other := range info.Names {
+				if !yield(other) {
+					return
+				}
+			}
+		}
+	})
+}
+
+// CheckImageLimit refuses another image in a directory that has [ImagesMax] already.
+func CheckImageLimit(r *store.Store) error {
+	if len(r.Images()) >= ImagesMax {
+		return fault.New(fault.NoSpace, "the directory holds %d images, the most it can", ImagesMax)
+	}
+	return nil
+}
+
+// CheckNewName combines [CheckDistinctName] and [CheckImageLimit] for a new image.
+func CheckNewName(r *store.Store, name string) error {
+	if err := CheckDistinctName(r, name, 0); err != nil {
+		return err
+	}
+	return CheckImageLimit(r)
+}
+
+// Images turns the requests that change images into operations.
+type Images struct {
+	store     *store.Store
+	conflicts *host.Conflicts
+	runner    *Runner
+	local     LocalImages
+}
+
+// NewImages returns the image operations of a runner's copy, whose conflict images must be open.
+func NewImages(r *Runner, local LocalImages) *Images {
+	return &Images{store: r.copy.Replica, conflicts: r.copy.Conflicts, runner: r, local: local}
+}
+
+func (o *Images) Create(ctx context.Context, r api.ImageCreateRequest) error {
+	if r.ObjectSize == 0 {
+		r.ObjectSize = store.ObjectSizeDefault
+	}
+	if err := CheckImage(r.Image, r.Size, r.ObjectSize); err != nil {
+		return err
+	}
+	_, err := o.runner.Run(ctx, Operation{Isolation: Shared, Intend: func() (events.Event, error) {
+		return events.ImageCreated{Image: o.store.NextImageID(), Name: r.Image, Size: r.Size, ObjectSize: r.ObjectSize}, CheckNewName(o.store, r.Image)
+	}})
+	return err
+}
+
+func (o *Images) Clone(ctx context.Context, r api.ImageCloneRequest) error {
+	if err := CheckName(r.NewName); err != nil {
+		return err
+	}
+	_, err := o.runner.OnImage(ctx, Operation{Isolation: Shared, Recalls: ImageNamed(o.store, r.Image)}, r.Image, func(parent *store.Image) (events.Event, error) {
+		snapshot, err := FindSnapshot(parent, r.Snapshot)
+		if err != nil {
+			return nil, err
+		}
+		return events.ImageCloned{Image: o.store.NextImageID(), Name: r.NewName, Parent: parent.ID(), Snapshot: snapshot.ID()}, CheckNewName(o.store, r.NewName)
+	})
+	return err
+}
+
+func (o *Images) Resize(ctx context.Context, r api.ImageResizeRequest) error {
+	if err := CheckSize(r.Size); err != nil {
+		return err
+	}
+	op := Operation{Isolation: Exclusive, Destroys: r.AllowShrink, Frees: r.AllowShrink}
+	_, err := o.runner.OnImage(ctx, op, r.Image, func(image *store.Image) (events.Event, error) {
+		if r.Size < image.Size() && !r.AllowShrink {
+			return nil, fault.New(fault.Busy,
+				"image %q would shrink from %d to %d bytes and lose what lies beyond; say --allow-shrink to do so",
+				r.Image, image.Size(), r.Size)
+		}
+		return events.ImageResized{Image: image.ID(), Size: r.Size}, nil
+	})
+	return err
+}
+
+// Remove removes one name of an image. With its last name it removes the image, which no client may have open.
+func (o *Images) Remove(ctx context.Context, r api.ImageRequest) error {
+	if _, ours := o.store.Lookup(r.Image); !ours && o.conflicts.Has(r.Image) {
+		return o.conflicts.Remove(r.Image) // it is not part of the history
+	}
+	op := Operation{Isolation: Exclusive, Destroys: true, Frees: true}
+	_, err := o.runner.OnImage(ctx, op, r.Image, func(image *store.Image) (events.Event, error) {
+		if len(image.Names()) > 1 {
+			if host.NameOf(image, r.Image) != r.Image {
+				return nil, fault.New(fault.Usage, "image %s has the names %q: remove each", r.Image, image.Names())
+			}
+			return events.ImageUnlinked{Image: image.ID(), Name: r.Image}, nil
+		}
+		return events.ImageRemoved{Image: image.ID()}, nil
+	})
+	return err
+}
+
+func (o *Images) Rename(ctx context.Context, r api.ImageNameRequest) error {
+	if err := CheckName(r.NewName); err != nil {
+		return err
+	}
+	_, err := o.runner.OnImage(ctx, Operation{Isolation: Shared}, r.Image, func(image *store.Image) (events.Event, error) {
+		return events.ImageRenamed{Image: image.ID(), From: host.NameOf(image, r.Image), To: r.NewName}, CheckDistinctName(o.store, r.NewName, image.ID())
+	})
+	return err
+}
+
+func (o *Images) Link(ctx context.Context, r api.ImageNameRequest) error {
+	if err := CheckName(r.NewName); err != nil {
+		return err
+	}
+	_, err := o.runner.OnImage(ctx, Operation{Isolation: Shared}, r.Image, func(image *store.Image) (events.Event, error) {
+		return events.ImageLinked{Image: image.ID(), Name: r.NewName}, CheckDistinctName(o.store, r.NewName, 0)
+	})
+	return err
+}
+
+func (o *Images) ChangeFeature(ctx context.Context, r api.ImageFeatureRequest, progress func(rpc.Progress)) error {
+	if r.Feature == events.FeatureLocal {
+		return o.local.SetLocal(ctx, r, progress)
+	}
+	if !slices.Contains(events.Features(), r.Feature) {
+		return fault.New(fault.Usage, "there is no feature %q; there are %s", r.Feature, strings.Join(events.Features(), ", "))
+	}
+	_, err := o.runner.OnImage(ctx, Operation{Isolation: Exclusive, Recalls: ImageNamed(o.store, r.Image)}, r.Image, func(image *store.Image) (events.Event, error) {
+		return events.FeatureChanged{Image: image.ID(), Feature: r.Feature, Enabled: r.Enabled}, nil
+	})
+	return err
+}
+
+func (o *Images) SetMetadata(ctx context.Context, r api.MetadataRequest) error {
+	_, err := o.runner.OnImage(ctx, Operation{Isolation: Shared}, r.Image, func(image *store.Image) (events.Event, error) {
+		return events.MetadataSet{Image: image.ID(), Key: r.Key, Value: r.Value}, nil
+	})
+	return err
+}
+
+func (o *Images) UnsetMetadata(ctx context.Context, r api.MetadataRequest) error {
+	_, err := o.runner.OnImage(ctx, Operation{Isolation: Shared}, r.Image, func(image *store.Image) (events.Event, error) {
+		return events.MetadataRemoved{Image: image.ID(), Key: r.Key}, nil
+	})
+	return err
+}

@@ -1,0 +1,207 @@
+package ops
+
+import (
+	"context"
+	"sync"
+	"sync/atomic"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/host"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/clienttable"
+	"tidemark/internal/proto/rpc"
+	"tidemark/internal/store"
+	"tidemark/services/journal/internal/writer"
+)
+
+// importer executes one import request.
+type importer struct {
+	ImportConfig
+	copy    *host.Copy
+	writer  *writer.Writer
+	runner  *Runner
+	results []importResult // one for each event
+	stopped atomic.Bool    // an event has failed, so no later one is executed
+	pending sync.WaitGroup // submitted changes that are not logged yet
+}
+
+// ImportConfig is what [Runner.Import] needs from the other parts of the directory.
+type ImportConfig struct {
+	Local LocalImages
+	Check func() error        // called under the lock; an error refuses the import
+	Begin func() (end func()) // called once the writer is paused
+}
+
+type importResult struct {
+	done    bool
+	ignored bool // the event's effect was already present
+	err     error
+}
+
+// Import executes events exported from a journal, in order, as new requests to this one: data events as changes, and
+// facts as operations. All other writers wait meanwhile. The import stops at the first event that fails, which the
+// reply reports.
+func (o *Runner) Import(ctx context.Context, entries []api.ImportEntry, cfg ImportConfig) (api.JournalImportReply, error) {
+	i := &importer{ImportConfig: cfg, copy: o.copy, writer: o.writer, runner: o, results: make([]importResult, len(entries))}
+	if err := o.WithLock(ctx, func(ctx context.Context) error { return i.run(ctx, entries) }); err != nil {
+		return api.JournalImportReply{}, err
+	}
+	return i.reply(), nil
+}
+
+func (i *importer) run(ctx context.Context, entries []api.ImportEntry) error {
+	if err := i.Check(); err != nil {
+		return err
+	}
+	w := i.writer
+	if err := w.Pause(); err != nil {
+		return err
+	}
+	defer w.Resume()
+	defer i.Begin()()
+	for n, entry := range entries {
+		i.execute(ctx, &i.results[n], entry)
+		if i.stopped.Load() {
+			break
+		}
+	}
+	i.pending.Wait()
+	return nil
+}
+
+// reply counts the events up to the first that failed. No later event was logged: positions are assigned in order, and
+// a refused change takes all later ones with it.
+func (i *importer) reply() api.JournalImportReply {
+	var reply api.JournalImportReply
+	for _, r := range i.results {
+		switch {
+		case r.err != nil:
+			reply.Refused = &rpc.Refusal{Code: fault.CodeOf(r.err), Message: r.err.Error()}
+			return reply
+		case r.ignored:
+			reply.Ignored++
+		case r.done:
+			reply.Executed++
+		}
+	}
+	return reply
+}
+
+// execute executes one event. A change of data completes asynchronously; see pending.
+func (i *importer) execute(ctx context.Context, result *importResult, e api.ImportEntry) {
+	entry, err := events.DecodeEntry(e.Entry)
+	if err != nil {
+		i.finish(result, fault.New(fault.Corrupt, "the event does not decode: %w", err))
+		return
+	}
+	if _, _, _, isChange := events.Range(entry.Event); isChange {
+		i.change(ctx, result, e.Image, entry.Event)
+		return
+	}
+	i.pending.Wait() // an operation must follow all earlier changes
+	if i.stopped.Load() {
+		return
+	}
+	result.ignored, err = i.executeOperation(e, entry.Event)
+	i.finish(result, err)
+}
+
+func (i *importer) finish(result *importResult, err error) {
+	result.done, result.err = true, err
+	if err != nil {
+		i.stopped.Store(true)
+	}
+}
+
+// change submits a change of data, clipped to the image's current size.
+func (i *importer) change(ctx context.Context, result *importResult, name string, event events.Event) {
+	image, err := FindImage(i.copy.Replica, name)
+	if err == nil {
+		// A client with the right to write relies on being the only writer.
+		writers := store.Table(i.copy.Replica).Holders(func(h clienttable.Hold) bool { return h.Image == image.ID() && h.Mode >= events.Writing })
+		if err = i.Local.CheckMirrored(image); len(writers) > 0 {
+			err = ErrHeld(i.copy, writers[0], "writes to %s")
+		}
+	}
+	if err != nil {
+		i.finish(result, err)
+		return
+	}
+	parts, err := i.writer.Split(image, event)
+	switch {
+	case err != nil:
+		i.finish(result, err)
+		return
+	case len(parts) == 0:
+		result.ignored = true
+		return
+	}
+	if compared, ok := event.(events.CompareWritten); ok && !i.matches(image, compared) {
+		result.ignored = true
+		return
+	}
+	i.pending.Add(1)
+	i.writer.SubmitParts(ctx, parts, &i.stopped, func(err error) {
+		i.finish(result, err)
+		i.pending.Done()
+	})
+}
+
+// matches does the comparison of a compare-and-write, after all earlier changes are logged.
+func (i *importer) matches(image *store.Image, e events.CompareWritten) bool {
+	i.pending.Wait()
+	return writer.Compare(image, e.Offset, e.Compare) == nil
+}
+
+// executeOperation repeats the operation that produced a fact.
+func (i *importer) executeOperation(e api.ImportEntry, fact events.Event) (ignored bool, err error) {
+	if e, ok := fact.(events.FeatureChanged); ok && e.Feature == events.FeatureLocal {
+		return true, nil // the surrounding entries move the content, and need a mirrored image
+	}
+	isolation := isolationOf(fact)
+	op := Operation{
+		Isolation: isolation, paused: true, Destroys: isolation == Exclusive,
+		Intend: func() (events.Event, error) { return translator{i.copy.Replica}.translate(e, fact) },
+	}
+	if isolation == 0 {
+		return false, fault.New(fault.Usage, "an import holds changes and facts, not %T", fact)
+	}
+	_, err = i.runner.Execute(op)
+	if alreadyApplied(fact, fault.CodeOf(err)) {
+		return true, nil
+	}
+	return false, err
+}
+
+// alreadyApplied reports whether an error code means that a fact's effect is already present. That happens when a
+// journal is imported over its own result.
+func alreadyApplied(fact events.Event, code fault.Code) bool {
+	switch fact.(type) {
+	case events.ImageCreated, events.ImageCloned, events.ImageLinked, events.ImageRenamed,
+		events.SnapshotsCreated, events.SnapshotRenamed:
+		return code == fault.Exists
+	case events.ImageRemoved, events.ImageUnlinked, events.MetadataRemoved, events.SnapshotRemoved:
+		return code == fault.NotFound
+	case events.SnapshotProtected:
+		return code == fault.Busy
+	case events.SnapshotUnprotected, events.ImageFlattened, events.SnapshotLimitChanged:
+		return code == fault.Usage
+	}
+	return false
+}
+
+// isolationOf returns the isolation of the operation for a fact, or zero if the fact cannot be imported.
+func isolationOf(fact events.Event) Isolation {
+	switch fact.(type) {
+	case events.ImageResized, events.ImageRemoved, events.FeatureChanged, events.SnapshotRolledBack:
+		return Exclusive
+	case events.SnapshotsCreated:
+		return Ordered
+	case events.ImageCreated, events.ImageCloned, events.ImageRenamed, events.ImageLinked, events.ImageUnlinked,
+		events.ImageFlattened, events.MetadataSet, events.MetadataRemoved, events.SnapshotRemoved,
+		events.SnapshotRenamed, events.SnapshotProtected, events.SnapshotUnprotected, events.SnapshotLimitChanged:
+		return Shared
+	}
+	return 0
+}

@@ -1,0 +1,210 @@
+package ops
+
+import (
+	"context"
+
+	"tidemark/events"
+	"tidemark/internal/base/confusable"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/host"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store"
+)
+
+func FindSnapshot(image *store.Image, name string) (*store.Snapshot, error) {
+	snapshot, ok := image.Snapshot(name)
+	if !ok {
+		return nil, fault.New(fault.NotFound, "image %q has no snapshot %q", image.Name(), name)
+	}
+	return snapshot, nil
+}
+
+// checkDistinctSnapshot refuses a new name that could be confused with that of another snapshot of the image.
+func checkDistinctSnapshot(image *store.Image, name string, of events.SnapshotID) error {
+	if s, ok := image.Snapshot(name); ok && s.UUID() == name {
+		return fault.New(fault.Exists, "%s is the UUID of snapshot %q", name, s.Name())
+	}
+	return confusable.Check(name, func(yield func(string) bool) {
+		for _, s := range image.Snapshots() {
+			if s.ID != of && !yield(s.Name) {
+				return
+			}
+		}
+	})
+}
+
+// Snapshots turns the requests that change snapshots into operations.
+type Snapshots struct {
+	store   *store.Store
+	catalog host.Catalog
+	runner  *Runner
+	local   LocalImages
+}
+
+// NewSnapshots returns the snapshot operations of a runner's copy. catalog describes the snapshots that it creates.
+func NewSnapshots(r *Runner, catalog host.Catalog, local LocalImages) *Snapshots {
+	return &Snapshots{store: r.copy.Replica, catalog: catalog, runner: r, local: local}
+}
+
+// Create takes a snapshot of an image, or of all images at one position. It returns when the snapshot is safe. The
+// store shows it once it is applied; see [Runner.Settled].
+func (o *Snapshots) Create(ctx context.Context, r api.SnapRequest) ([]api.Snapshot, error) {
+	if err := CheckName(r.Snapshot); err != nil {
+		return nil, err
+	}
+	var made []api.Snapshot
+	out, err := o.runner.Run(ctx, Operation{Isolation: Ordered, Recalls: ImageNamed(o.store, r.Image), Intend: func() (events.Event, error) {
+		intent, images, err := o.Intend(r.Image, r.Snapshot)
+		for i, image := range images {
+			made = append(made, o.catalog.DescribeSnapshot(image.Name(), store.SnapshotInfo{
+				ID: intent.First + events.SnapshotID(i), Name: intent.Name, Size: image.Size(), Group: intent.Group,
+			}))
+		}
+		return intent, err
+	}})
+	if err != nil {
+		return nil, err
+	}
+	for i := range made {
+		made[i].Position, made[i].Created = out.Position, out.At
+		made[i].UUID = store.SnapshotUUID(made[i].ID, out.Position, out.At)
+	}
+	return made, nil
+}
+
+// Intend returns the intent for a snapshot of the image of, or of all images if of is empty.
+func (o *Snapshots) Intend(of, name string) (events.SnapshotsCreated, []*store.Image, error) {
+	intent := events.SnapshotsCreated{Name: name, Group: of == "", First: o.store.NextSnapshotID()}
+	images, err := o.selectImages(of)
+	for _, image := range images {
+		if err := checkDistinctSnapshot(image, name, 0); err != nil {
+			return intent, nil, err
+		}
+		intent.Images = append(intent.Images, image.ID())
+	}
+	return intent, images, err
+}
+
+// selectImages returns the named image or, without a name, all images that are neither local nor quarantined.
+func (o *Snapshots) selectImages(name string) ([]*store.Image, error) {
+	if name != "" {
+		image, err := FindImage(o.store, name)
+		if err != nil {
+			return nil, err
+		}
+		return []*store.Image{image}, nil
+	}
+	var images []*store.Image
+	for _, info := range o.store.Images() {
+		if image, ok := o.store.Image(info.ID); ok && info.Aside == nil && !info.Local() {
+			images = append(images, image)
+		}
+	}
+	if len(images) == 0 {
+		return nil, fault.New(fault.NotFound, "the directory has no image to take a snapshot of: those that are local or set aside are left out")
+	}
+	return images, nil
+}
+
+// onSnapshots runs an operation on the named snapshot of one image, or of each image that has one of that name. It
+// returns the names of the images.
+func (o *Snapshots) onSnapshots(ctx context.Context, r api.SnapRequest, op Operation, intend func(*store.Image, *store.Snapshot) (events.Event, error)) ([]string, error) {
+	names := []string{r.Image}
+	if r.Image == "" {
+		var err error
+		if names, err = o.imagesWithSnapshot(ctx, r.Snapshot); err != nil {
+			return nil, err
+		}
+	}
+	for _, name := range names {
+		_, err := o.runner.OnImage(ctx, op, name, func(image *store.Image) (events.Event, error) {
+			snapshot, err := FindSnapshot(image, r.Snapshot)
+			if err != nil {
+				return nil, err
+			}
+			return intend(image, snapshot)
+		})
+		if err != nil {
+			return nil, fault.New(fault.CodeOf(err), "%s@%s: %w", name, r.Snapshot, err)
+		}
+	}
+	return names, nil
+}
+
+// imagesWithSnapshot returns the names of the images that have the named snapshot.
+func (o *Snapshots) imagesWithSnapshot(ctx context.Context, snapshot string) ([]string, error) {
+	if err := o.runner.Settled(ctx); err != nil {
+		return nil, err
+	}
+	var names []string
+	for _, info := range o.store.Images() {
+		image, ok := o.store.Image(info.ID)
+		if !ok {
+			continue
+		}
+		if _, ok := image.Snapshot(snapshot); ok {
+			names = append(names, info.Name)
+		}
+	}
+	if len(names) == 0 {
+		return nil, fault.New(fault.NotFound, "no image of the directory has a snapshot %q", snapshot)
+	}
+	return names, nil
+}
+
+func (o *Snapshots) Remove(ctx context.Context, r api.SnapRequest) error {
+	_, err := o.onSnapshots(ctx, r, Operation{Isolation: Shared, Frees: true}, func(image *store.Image, s *store.Snapshot) (events.Event, error) {
+		return events.SnapshotRemoved{Image: image.ID(), Snapshot: s.ID()}, nil
+	})
+	return err
+}
+
+func (o *Snapshots) Rename(ctx context.Context, r api.SnapRequest, name string) ([]string, error) {
+	if err := CheckName(name); err != nil {
+		return nil, err
+	}
+	return o.onSnapshots(ctx, r, Operation{Isolation: Shared}, func(image *store.Image, s *store.Snapshot) (events.Event, error) {
+		return events.SnapshotRenamed{Image: image.ID(), Snapshot: s.ID(), Name: name}, checkDistinctSnapshot(image, name, s.ID())
+	})
+}
+
+func (o *Snapshots) Protect(ctx context.Context, r api.SnapRequest) ([]string, error) {
+	return o.onSnapshots(ctx, r, Operation{Isolation: Shared}, func(image *store.Image, s *store.Snapshot) (events.Event, error) {
+		return events.SnapshotProtected{Image: image.ID(), Snapshot: s.ID()}, nil
+	})
+}
+
+func (o *Snapshots) Unprotect(ctx context.Context, r api.SnapRequest) ([]string, error) {
+	return o.onSnapshots(ctx, r, Operation{Isolation: Shared, Frees: true}, func(image *store.Image, s *store.Snapshot) (events.Event, error) {
+		return events.SnapshotUnprotected{Image: image.ID(), Snapshot: s.ID()}, nil
+	})
+}
+
+// Rollback returns an image to the content of a snapshot. No client may have the image open for writing.
+func (o *Snapshots) Rollback(ctx context.Context, r api.SnapRequest) error {
+	if r.Image == "" { // do not leave a directory half rolled back
+		for _, info := range o.store.Images() {
+			if image, ok := o.store.Image(info.ID); ok && info.Local() {
+				if _, has := image.Snapshot(r.Snapshot); has {
+					return o.local.ErrLocal(image)
+				}
+			}
+		}
+	}
+	op := Operation{Isolation: Exclusive, Destroys: true, Frees: true}
+	_, err := o.onSnapshots(ctx, r, op, func(image *store.Image, s *store.Snapshot) (events.Event, error) {
+		return events.SnapshotRolledBack{Image: image.ID(), Snapshot: s.ID()}, nil
+	})
+	return err
+}
+
+func (o *Snapshots) Limit(ctx context.Context, r api.SnapLimitRequest) error {
+	limit := r.Limit
+	if limit == 0 {
+		limit = events.SnapshotsMax
+	}
+	_, err := o.runner.OnImage(ctx, Operation{Isolation: Shared}, r.Image, func(image *store.Image) (events.Event, error) {
+		return events.SnapshotLimitChanged{Image: image.ID(), Limit: limit}, nil
+	})
+	return err
+}

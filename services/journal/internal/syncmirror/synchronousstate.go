@@ -1,0 +1,192 @@
+package syncmirror
+
+import (
+	"slices"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/proto/api"
+)
+
+const (
+	// A directory that degrades within relapseWindow of its recovery stays degraded for a penalty time, which doubles from
+	// awayTimeout up to penaltyMax. Each attempt to recover costs its clients a pause.
+	relapseWindow = time.Minute
+	penaltyMax    = 2 * time.Minute
+)
+
+// phase is the state of synchronous mirroring.
+//
+//	asynchronous ──set──> starting ──confirmed──> inSync <─────────┬───────────────┐
+//	                         │                      │              │ keeps up      │ has all acknowledged flushes
+//	                         └──── awayTimeout ─────┴──wait──> waiting             │
+//	                                                └─degrade─> degraded <──────> rejoining
+//
+// Flushes are held in all phases but asynchronous and degraded.
+type phase uint8
+
+const (
+	asynchronous phase = iota
+	starting           // earlier flushes are not yet known to be at another site
+	inSync
+	waiting
+	degraded
+	rejoining // flushes are held again, so that the follower can catch up with the unheld ones
+)
+
+// shown returns the state that the status shows.
+func (p phase) shown() api.SynchronyState {
+	return [...]api.SynchronyState{starting: api.Waiting, inSync: api.Synchronous, waiting: api.Waiting, degraded: api.Degraded, rejoining: api.Degraded}[p]
+}
+
+// alarm returns the alarm that is active during a phase, if any.
+func (p phase) alarm() events.Lifecycle {
+	return [...]events.Lifecycle{waiting: events.SynchronousWaiting, degraded: events.SynchronousDegraded, rejoining: events.SynchronousDegraded}[p]
+}
+
+// pendingFlush is a position that another site has yet to confirm.
+type pendingFlush struct {
+	position events.Position
+	at       time.Time
+	done     func(error) // nil for a probe, which only measures the delay
+}
+
+// syncState decides when flushes complete. It has no lock and no clock. Its methods return the flushes to complete.
+type syncState struct {
+	awayTimeout time.Duration // Timeouts.SiteAway
+	whenAway    events.WhenAway
+	phase       phase
+	since       time.Time      // when the shown state last changed
+	pending     []pendingFlush // oldest first
+	// acknowledged is the last position that may have been flushed without a confirmation. confirmed is the last position
+	// that another site has.
+	acknowledged, confirmed events.Position
+	// penalty is the latest penalty, which lasts until penaltyEnd. recovered is when the directory last ceased to be
+	// degraded.
+	penalty               time.Duration
+	penaltyEnd, recovered time.Time
+}
+
+// recoveryThreshold is how fast the other site must confirm to count as back. The gap to awayTimeout prevents flapping.
+func (s *syncState) recoveryThreshold() time.Duration { return s.awayTimeout / 2 }
+
+// set applies the setting. logged is the end of the journal.
+func (s *syncState) set(whenAway events.WhenAway, logged events.Position, now time.Time) (due []pendingFlush) {
+	s.whenAway = whenAway
+	switch {
+	case whenAway == "":
+		due = s.pending
+		*s = syncState{awayTimeout: s.awayTimeout, confirmed: s.confirmed}
+		return due
+	case s.phase == asynchronous:
+		s.acknowledged, s.pending = logged, []pendingFlush{{position: logged, at: now}}
+		s.enter(starting, now)
+	}
+	return s.advance(now)
+}
+
+// restore resumes an alarm that an earlier owner has raised.
+func (s *syncState) restore(alarmed phase, since, now time.Time) (due []pendingFlush) {
+	if s.phase == starting {
+		s.phase, s.since = alarmed, since
+	}
+	return s.advance(now)
+}
+
+// add records a flush that is safe here, and reports whether it is held.
+func (s *syncState) add(flush pendingFlush) (held bool) {
+	switch {
+	case s.phase == asynchronous, flush.position <= s.confirmed:
+		return false
+	case s.phase == degraded:
+		s.acknowledged = max(s.acknowledged, flush.position)
+		if len(s.pending) == 0 {
+			s.pending = []pendingFlush{{position: flush.position, at: flush.at}}
+		}
+		return false
+	}
+	s.pending = append(s.pending, flush)
+	return true
+}
+
+// confirm records that another site has everything up to a position.
+func (s *syncState) confirm(position events.Position, now time.Time) (due []pendingFlush) {
+	s.confirmed = max(s.confirmed, position)
+	if s.phase == degraded && len(s.pending) > 0 && s.pending[0].position <= s.confirmed && now.Sub(s.pending[0].at) <= s.recoveryThreshold() && s.penaltyOver(now) {
+		s.phase = rejoining
+	}
+	return s.advance(now)
+}
+
+// advance makes the transitions that are due.
+func (s *syncState) advance(now time.Time) (due []pendingFlush) {
+	due = s.take(func(f pendingFlush) bool { return f.position <= s.confirmed })
+	var oldest time.Duration
+	if len(s.pending) > 0 {
+		oldest = now.Sub(s.pending[0].at)
+	}
+	complete, alarmed := s.confirmed >= s.acknowledged, s.phase.alarm() != ""
+	switch away := oldest >= s.awayTimeout; {
+	case s.phase == asynchronous:
+	case s.phase == degraded && s.whenAway == events.AwayDegrade:
+		if complete && s.penaltyOver(now) {
+			s.enter(inSync, now)
+		}
+	case complete && (!alarmed && !away || oldest <= s.recoveryThreshold()):
+		s.enter(inSync, now)
+	case s.whenAway == events.AwayWait && (away || alarmed):
+		s.enter(waiting, now)
+	case away, s.phase == waiting:
+		s.degrade(now)
+	}
+	if s.phase == degraded {
+		for _, f := range s.take(func(f pendingFlush) bool { return f.done != nil }) {
+			due, s.acknowledged = append(due, f), max(s.acknowledged, f.position)
+		}
+	}
+	return due
+}
+
+func (s *syncState) degrade(now time.Time) {
+	if s.phase == rejoining || now.Sub(s.recovered) < relapseWindow {
+		s.penalty = min(max(2*s.penalty, s.awayTimeout), penaltyMax)
+	} else {
+		s.penalty = 0
+	}
+	s.penaltyEnd = now.Add(s.penalty)
+	s.enter(degraded, now)
+}
+
+func (s *syncState) penaltyOver(now time.Time) bool { return !now.Before(s.penaltyEnd) }
+
+// take removes and returns the pending flushes that match.
+func (s *syncState) take(is func(pendingFlush) bool) (taken []pendingFlush) {
+	s.pending = slices.DeleteFunc(s.pending, func(f pendingFlush) bool {
+		if !is(f) {
+			return false
+		}
+		taken = append(taken, f)
+		return true
+	})
+	return taken
+}
+
+func (s *syncState) enter(p phase, now time.Time) {
+	if p.shown() != s.phase.shown() {
+		if s.since = now; s.phase.shown() == api.Degraded {
+			s.recovered = now
+		}
+	}
+	s.phase = p
+}
+
+// nextDeadline returns when the passing of time alone changes the state; zero for never.
+func (s *syncState) nextDeadline() time.Time {
+	switch {
+	case s.phase == degraded && s.confirmed >= s.acknowledged:
+		return s.penaltyEnd
+	case s.phase == degraded, s.phase == waiting, len(s.pending) == 0:
+		return time.Time{}
+	}
+	return s.pending[0].at.Add(s.awayTimeout)
+}

@@ -1,0 +1,82 @@
+package writer
+
+import (
+	"math/bits"
+	"sync"
+	"sync/atomic"
+
+	"tidemark/events"
+)
+
+// Message buffers range from 4 KiB to 1 MiB, with four sizes per doubling, so that a full entry, whose data is a power
+// of two, does not take twice its size.
+const (
+	smallestBuffer = 4 << 10
+	bufferClasses  = 8*4 + 1 // a nearly full batch plus one entry stays below 1 MiB
+)
+
+// bufferSize returns the size of the buffers of a class, in bytes.
+func bufferSize(class int) int { return (4 + class%4) << (class / 4) * (smallestBuffer / 4) }
+
+// bufferClass returns the smallest class that fits n bytes. The result may be bufferClasses or more.
+func bufferClass(n int) int {
+	n = max(n, smallestBuffer)
+	doubling := bits.Len(uint(n-1)) - 1
+	quarter := 1 << (doubling - 2)
+	return 4*(doubling-bits.Len(smallestBuffer)+1) + (n+quarter-1)/quarter - 4
+}
+
+// bufferPool recycles message buffers. The garbage collector frees idle ones.
+type bufferPool struct {
+	classes [bufferClasses]sync.Pool // of *[]byte with exactly the capacity of the class
+	// expected estimates the size of the next message from the recent ones, in bytes.
+	expected atomic.Int64
+}
+
+// get returns an empty buffer of the expected size, rounded up to a multiple of the entry size n: space for part of an
+// entry would be useless.
+func (p *bufferPool) get(n int) []byte { return p.exactly(n * max(1, (int(p.expected.Load())+n-1)/n)) }
+
+// exactly returns an empty buffer of the smallest class for n bytes.
+func (p *bufferPool) exactly(n int) []byte {
+	class := bufferClass(n)
+	if class >= bufferClasses {
+		return make([]byte, 0, n)
+	}
+	if b, ok := p.classes[class].Get().(*[]byte); ok {
+		return *b
+	}
+	return make([]byte, 0, bufferSize(class))
+}
+
+// extend grows a message's buffer by n bytes. If the builder grew it, it would allocate a size that cannot be pooled.
+func (p *bufferPool) extend(b *events.BatchBuilder, n int) {
+	if need := b.Size() + n; need > b.Cap() {
+		p.put(b.Move(p.exactly(max(need, min(2*b.Size(), events.BatchBytesMax)))))
+	}
+}
+
+// fit returns a sealed message in a buffer that it fills to at least three quarters, or in one of the smallest class.
+// Messages that wait to be applied must not take much more memory than the applier accounts for, and the largest run
+// must stay below [applier.RunBytesMax].
+func (p *bufferPool) fit(msg []byte) []byte {
+	before := p.expected.Load()
+	p.expected.Store(max(int64(len(msg)), before-before/8))
+	if cap(msg) <= smallestBuffer || len(msg) > cap(msg)/4*3 {
+		return msg
+	}
+	small := append(p.exactly(len(msg)), msg...)
+	p.put(msg)
+	return small
+}
+
+// put returns a buffer to the pool. It drops a buffer whose capacity lies between two classes, which would take more
+// memory than its class accounts for.
+func (p *bufferPool) put(b []byte) {
+	class := bufferClass(cap(b))
+	if class >= bufferClasses || cap(b) != bufferSize(class) {
+		return
+	}
+	b = b[:0]
+	p.classes[class].Put(&b)
+}

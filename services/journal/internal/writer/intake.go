@@ -1,0 +1,197 @@
+package writer
+
+import (
+	"cmp"
+	"context"
+	"sync"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/diskspace"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/stream/bus"
+	"tidemark/services/journal/internal/notify"
+)
+
+// fullReportDelay is how long changes wait for space before a shortage is reported. With a small disk or journal, short
+// waits for a checkpoint and a trim are normal.
+const fullReportDelay = time.Second
+
+// spaceGate blocks changes while there is no space for them. They wait before they are placed, so that they do not hold
+// up the changes that free space. They share one deadline: Timeouts.Full after space ran out, they fail at once until
+// there is space again.
+type spaceGate struct {
+	mu sync.Mutex
+	// since is when the changes of each class were first blocked; zero while they are admitted.
+	since [diskspace.Recovery + 1]time.Time
+	// largest is the size of the largest change that was blocked in this shortage.
+	largest int
+	// blocked is signaled when a shortage begins.
+	blocked chan struct{}
+}
+
+// spaceClass returns the class that decides how much of the space reserve the change may use.
+func (c *Change) spaceClass() diskspace.Use {
+	if _, frees := c.Event.(events.Discarded); frees {
+		return diskspace.Release
+	}
+	return diskspace.Data
+}
+
+// growth returns by how many bytes a change may grow the store's files, in addition to its data.
+func (w *Writer) growth(c *Change) int { return w.store.Growth(events.Entry{Event: c.Event}) }
+
+// unreserve releases what reserve has reserved.
+func (w *Writer) unreserve(n, growth int) {
+	w.applier.Return(n)
+	w.applier.Grow(-growth)
+}
+
+// reserve waits until there is a quorum, and space for n bytes of entries plus growth bytes in the store's files. It
+// reserves both. memory reserves the applier's memory for the n bytes.
+func (w *Writer) reserve(ctx context.Context, u diskspace.Use, n, growth int, memory func(context.Context, int) error) error {
+	arrived := w.now()
+	for {
+		if err := w.passQuorumGate(ctx, u); err != nil {
+			return err
+		}
+		if err := memory(ctx, n); err != nil {
+			return err
+		}
+		w.applier.Grow(growth)
+		full := w.log.Room(w.spaceGate.effectiveClass(u), w.applier.Promised())
+		if full == nil {
+			w.spaceAvailable(u)
+			return nil
+		}
+		w.unreserve(n, growth)
+		if err := w.waitForSpace(ctx, u, n, arrived, full); err != nil {
+			return err
+		}
+	}
+}
+
+// AwaitSpace waits until there is a quorum, and space for a small entry of class u. It reserves nothing.
+func (w *Writer) AwaitSpace(ctx context.Context, u diskspace.Use) error {
+	return w.reserve(ctx, u, 0, 0, func(context.Context, int) error { return nil })
+}
+
+// spaceAvailable records that there is space for class u, and so for all classes that need less free space.
+func (w *Writer) spaceAvailable(u diskspace.Use) {
+	w.spaceGate.mu.Lock()
+	was := w.spaceGate.since[u]
+	clear(w.spaceGate.since[u:])
+	if u == diskspace.Data {
+		w.spaceGate.largest = 0
+	}
+	w.spaceGate.mu.Unlock()
+	if u == diskspace.Data && !was.IsZero() {
+		w.onFull(nil)
+	}
+}
+
+// waitForSpace makes a change of n bytes wait briefly for space. It returns an error once the shortage has lasted too
+// long, or the change itself has waited too long: smaller changes may keep finding space.
+func (w *Writer) waitForSpace(ctx context.Context, u diskspace.Use, n int, arrived time.Time, full error) error {
+	if err := w.Err(); err != nil {
+		return err
+	}
+	now := w.now()
+	waited := max(now.Sub(arrived), now.Sub(w.spaceGate.block(u, n, now)))
+	timeout := time.Duration(w.fullTimeout.Load())
+	if waited >= min(fullReportDelay, timeout) {
+		w.onFull(full)
+		// Space may have returned meanwhile, and only the end of a shortage for data withdraws the report.
+		w.spaceGate.block(diskspace.Data, n, now)
+	}
+	if waited >= timeout {
+		return fault.New(fault.NoSpace, "there is no room: %w", full)
+	}
+	w.applier.Press()
+	again := time.NewTimer(FullRetryInterval)
+	defer again.Stop()
+	select {
+	case <-w.applier.Changed():
+	case <-again.C:
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+	return nil
+}
+
+// effectiveClass returns the class under which a change of class u requests space. After a refusal data needs more free
+// space, so that the gate does not close again after the next change.
+func (i *spaceGate) effectiveClass(u diskspace.Use) diskspace.Use {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	if u == diskspace.Data && !i.since[u].IsZero() {
+		return diskspace.Again
+	}
+	return u
+}
+
+// block records that a change of n bytes is blocked, and returns since when its class has been.
+func (i *spaceGate) block(u diskspace.Use, n int, now time.Time) time.Time {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	i.largest = max(i.largest, n)
+	if i.since[u].IsZero() {
+		i.since[u] = now
+		notify.Send(i.blocked)
+	}
+	return i.since[u]
+}
+
+// largestFits reports whether there is space for the largest change that was blocked.
+func (w *Writer) largestFits(ctx context.Context) bool {
+	w.spaceGate.mu.Lock()
+	n := w.spaceGate.largest
+	w.spaceGate.mu.Unlock()
+	if w.applier.Room(ctx, n) != nil {
+		return false
+	}
+	defer w.applier.Return(n)
+	return w.log.Room(diskspace.Again, w.applier.Promised()) == nil
+}
+
+// WatchSpace detects the end of a shortage even if no change is waiting. It runs until ctx ends.
+func (w *Writer) WatchSpace(ctx context.Context) error {
+	for {
+		select {
+		case <-w.spaceGate.blocked:
+		case <-ctx.Done():
+			return nil
+		}
+		for !w.largestFits(ctx) && ctx.Err() == nil {
+			wait.Sleep(ctx, FullRetryInterval)
+		}
+		w.spaceAvailable(diskspace.Data)
+	}
+}
+
+// AwaitBackgroundSpace returns when background work may add the given bytes to images, or with [fault.NoSpace] if that
+// takes too long. It calls check while it waits, and stops at its error. It reports no shortage, because writers still
+// have space.
+func (w *Writer) AwaitBackgroundSpace(ctx context.Context, disks *bus.Bus, bytes uint64, check func(context.Context) error) error {
+	for began := w.now(); ; {
+		full := disks.FitsBackground(bytes)
+		if full == nil {
+			return nil
+		}
+		if w.now().Sub(began) >= time.Duration(w.fullTimeout.Load())/backgroundWaitDivisor {
+			return fault.New(fault.NoSpace, "there is no room to copy more: %s", cmp.Or(diskspace.FullDisk(full), full.Error()))
+		}
+		w.applier.Press()
+		if !wait.Sleep(ctx, FullRetryInterval) {
+			return ctx.Err()
+		}
+		if err := check(ctx); err != nil {
+			return err
+		}
+	}
+}
+
+// backgroundWaitDivisor gives the fraction of Timeouts.Full that background work waits for space. That is long enough
+// for journals and histories to be trimmed, and short enough for the work to free its space before writers time out.
+const backgroundWaitDivisor = 3

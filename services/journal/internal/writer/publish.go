@@ -1,0 +1,320 @@
+package writer
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/diskspace"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/store"
+	"tidemark/internal/stream/bus"
+)
+
+const FullRetryInterval = 200 * time.Millisecond
+
+// Run publishes batches until ctx has ended and the queue is empty, or until an append fails. Every later change gets
+// that error.
+func (w *Writer) Run(ctx context.Context) error {
+	later := time.NewTimer(time.Hour)
+	defer later.Stop()
+	for {
+		b, delay := w.nextBatch()
+		if b != nil {
+			err := w.publish(ctx, b)
+			if errors.Is(err, bus.ErrFull) {
+				if ctx.Err() != nil { // none of these changes was acknowledged, so the directory still closes cleanly
+					w.fail(err, b)
+					return ctx.Err()
+				}
+				err = w.rewind(ctx, err, b)
+				b = nil
+			}
+			if err != nil {
+				w.fail(err, b)
+				return err
+			}
+			continue
+		}
+		var due <-chan time.Time
+		if delay >= 0 {
+			later.Reset(delay)
+			due = later.C
+		}
+		select {
+		case <-w.kick:
+		case <-due:
+		case <-ctx.Done():
+			if w.stop() {
+				return nil
+			}
+		}
+	}
+}
+
+// nextBatch dequeues the oldest batch if it is due. Otherwise it returns the time until one may be, or a negative
+// duration if Run has to wait for a kick.
+func (w *Writer) nextBatch() (*openBatch, time.Duration) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for w.publisher == publisherSubmitter {
+		w.changed.Wait()
+	}
+	delay := time.Duration(-1)
+	if len(w.queue) == 0 {
+		delay = w.placeOverdue()
+	}
+	if len(w.queue) > 0 {
+		var due bool
+		if due, delay = w.due(); due {
+			b := w.queue[0]
+			w.queue[0] = nil
+			w.queue = w.queue[1:]
+			w.publisher = publisherRun
+			return b, 0
+		}
+	}
+	w.publisher, w.marker.timed = publisherNone, delay >= 0
+	w.changed.Broadcast()
+	return nil, delay
+}
+
+// due reports whether the oldest batch is due, and otherwise the time until it is. The caller holds w.mu.
+func (w *Writer) due() (bool, time.Duration) {
+	b := w.queue[0]
+	if !w.settings.delaysBatches(w.marker.flushed) || b.forced || len(w.queue) > 1 || w.paused > 0 || w.failure != nil {
+		return true, 0
+	}
+	return w.settings.due(b.builder.Count(), b.builder.Size(), w.now().Sub(b.opened))
+}
+
+var ErrClosed = fault.New(fault.NotReady, "the directory is closing")
+
+// stop rejects further changes, and reports whether none is left to publish.
+func (w *Writer) stop() bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.failure == nil {
+		w.failure = ErrClosed
+	}
+	w.changed.Broadcast()
+	return len(w.queue) == 0 && w.publisher != publisherSubmitter
+}
+
+// publish logs a batch and completes its changes. This is the commit point of a write: once the append has returned,
+// the write survives the death of this process.
+func (w *Writer) publish(ctx context.Context, b *openBatch) error {
+	if b.claim != "" {
+		return w.publishClaim(ctx, b)
+	}
+	if err := w.seal(b); err != nil {
+		return err
+	}
+	err := w.retryWhileFull(ctx, func() error {
+		seq, err := w.append(ctx, b, b.sealed.buffer, w.applier.LastSequence())
+		if err == nil {
+			w.handToApplier(b.sealed, seq)
+		}
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	if b.published != nil {
+		*b.published = b.sealed.batch.End.Time
+	}
+	w.complete(b)
+	return nil
+}
+
+// sealedBatch is a decoded batch, and the message buffer that it points into.
+type sealedBatch struct {
+	batch  *events.Batch
+	buffer []byte
+}
+
+// seal encodes the batch that is next in the log. A second call reuses the message.
+func (w *Writer) seal(b *openBatch) (err error) {
+	if b.sealed.buffer == nil {
+		msg, _ := b.builder.Seal(b.tag, w.end.mark, w.applier.Marks().Safe.Position, events.InstantOf(w.now()))
+		b.sealed.buffer = w.buffers.fit(msg)
+	}
+	if b.sealed.batch, err = events.DecodeSealed(b.sealed.buffer); err != nil {
+		return fmt.Errorf("batch that was just sealed: %w", err)
+	}
+	return nil
+}
+
+// handToApplier advances the log's end, and passes a logged message to the applier.
+func (w *Writer) handToApplier(s sealedBatch, seq uint64) {
+	w.end.mark, w.end.inRun = s.batch.End, s.batch.Open()
+	w.mu.Lock()
+	w.logged = append(w.logged, s)
+	w.mu.Unlock()
+	w.applier.Logged(s.batch, seq, cap(s.buffer))
+}
+
+// publishClaim logs the claim of the tag that the next batches belong to.
+func (w *Writer) publishClaim(ctx context.Context, b *openBatch) error {
+	err := w.retryWhileFull(ctx, func() error {
+		ctx, stored := w.appendContext(ctx, b)
+		defer stored()
+		if err := w.drainFront(ctx); err != nil {
+			return err
+		}
+		mark, err := w.claim(ctx, b.tag, b.claim)
+		if err == nil {
+			w.end.mark, w.end.inRun = mark, false
+		}
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	w.complete(b)
+	return nil
+}
+
+// complete acknowledges a logged batch. A FUA write waits until it is flushed, and an operation until it is safe.
+func (w *Writer) complete(b *openBatch) {
+	w.unreserve(b.reserved, b.growth)
+	var safe []func(error)
+	for _, c := range b.completions {
+		if c.safe {
+			safe = append(safe, c.done)
+		} else {
+			c.done(nil)
+		}
+	}
+	if safe == nil {
+		return
+	}
+	when := w.applier.WhenSafe
+	if b.onlyChanges() {
+		when = w.WhenFlushed
+	}
+	when(func(err error) {
+		for _, done := range safe {
+			done(err)
+		}
+	})
+}
+
+// retryWhileFull retries store while the log is full. All messages share one deadline: Timeouts.Full after the log
+// became full, each fails at its first refusal, until one succeeds.
+func (w *Writer) retryWhileFull(ctx context.Context, store func() error) error {
+	for {
+		err := store()
+		if !errors.Is(err, bus.ErrFull) {
+			if err == nil && !w.end.fullSince.IsZero() {
+				w.end.fullSince = time.Time{}
+				w.onFull(nil)
+			}
+			return err
+		}
+		if w.end.fullSince.IsZero() {
+			w.end.fullSince = w.now()
+		}
+		w.onFull(err)
+		if w.now().Sub(w.end.fullSince) >= time.Duration(w.fullTimeout.Load()) {
+			return fault.New(fault.NoSpace, "the journal is full: %w", err)
+		}
+		if !wait.Sleep(ctx, FullRetryInterval) {
+			return fault.New(fault.NoSpace, "the journal is full: %w", err)
+		}
+	}
+}
+
+// append stores a batch's message, on condition that last is the log's last sequence.
+func (w *Writer) append(ctx context.Context, b *openBatch, msg []byte, last uint64) (uint64, error) {
+	if err := w.log.Room(diskspace.Placed, 0); err != nil {
+		return 0, err
+	}
+	ctx, stored := w.appendContext(ctx, b)
+	defer stored()
+	if w.usesFront() && b.onlyChanges() {
+		return w.front.Append(ctx, w.subject, msg, last, b.builder.Count())
+	}
+	if err := w.drainFront(ctx); err != nil {
+		return 0, err
+	}
+	return w.log.Append(ctx, w.subject, msg, last)
+}
+
+// Applied drops the pending versions that the store now has, and recycles the batch's buffer. The applier calls it in
+// log order. w is nil during the replay that precedes the first claim.
+func (w *Writer) Applied(m events.JournalMessage) {
+	b, ok := m.(*events.Batch)
+	if !ok || w == nil {
+		return
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for i, e := range b.Entries {
+		w.dropPending(cmp.Or(e.Version, b.Position(i)), e)
+	}
+	if len(w.logged) == 0 || w.logged[0].batch != b {
+		return // not our batch: the log ended inside a run, which our claim made void
+	}
+	buf := w.logged[0].buffer
+	w.logged[0] = sealedBatch{}
+	w.logged = w.logged[1:]
+	w.buffers.put(buf)
+}
+
+// dropPending removes an applied entry's versions from pending, unless later changes replaced them. The caller holds
+// w.mu.
+func (w *Writer) dropPending(version events.Position, e events.Entry) {
+	image, offset, length, ok := events.Range(e.Event)
+	if !ok {
+		return
+	}
+	img, ok := w.store.Image(image)
+	if !ok {
+		return
+	}
+	first, count := store.Objects(offset, length, img.ObjectSize())
+	for index := first; index < first+count; index++ {
+		key := objectKey{image, index}
+		if w.pending[key] == version {
+			delete(w.pending, key)
+		}
+	}
+}
+
+func (w *Writer) usesFront() bool { return w.front != nil && w.frontEnabled() }
+
+// drainFront must precede every append that bypasses the front log, so that the order of the log is preserved.
+func (w *Writer) drainFront(ctx context.Context) error {
+	if w.front == nil {
+		return nil
+	}
+	return w.front.Drain(ctx)
+}
+
+// onlyChanges reports whether a batch contains only changes of data. An operation's entry must not be acknowledged by
+// the front log, before it is in the journal.
+func (b *openBatch) onlyChanges() bool {
+	return b.claim == "" && b.published == nil && !slices.ContainsFunc(b.completions, func(c completion) bool { return !c.isChange })
+}
+
+// WhenFlushed calls done once every acknowledged change survives a power loss.
+func (w *Writer) WhenFlushed(done func(error)) {
+	if w.usesFront() {
+		w.front.WhenFlushed(w.applier.LastSequence(), done)
+	} else {
+		w.applier.WhenSafe(done)
+	}
+}
+
+// Unapplied reports whether a mark is the end of a message that is logged but not yet applied.
+func (w *Writer) Unapplied(mark events.Mark) bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return slices.ContainsFunc(w.logged, func(b sealedBatch) bool { return b.batch.Ends().Same(mark) })
+}
