@@ -3,14 +3,21 @@ package journal
 import (
 	"cmp"
 	"context"
+	"errors"
+	"fmt"
 	"slices"
 	"sync"
+	"time"
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/host"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
+	"tidemark/internal/status/hints"
 	"tidemark/internal/store"
+	"tidemark/internal/store/applier"
 	"tidemark/services/journal/internal/export"
 	"tidemark/services/journal/internal/notify"
 	"tidemark/services/journal/internal/ops"
@@ -194,4 +201,234 @@ func (s *localImages) close() error {
 		return j.close()
 	}
 	return nil
+}
+
+// nextAlignment returns the next operation that brings the images of a local journal, have, in line with the wanted
+// images of the directory. It returns nil if they match. next is the ID for a new image.
+func nextAlignment(wanted, have []store.ImageInfo, next events.ImageID) events.Event {
+	spare := make(map[string]store.ImageInfo, len(have))
+	for _, content := range have {
+		spare[content.Name] = content
+	}
+	readOnly := func(i store.ImageInfo) bool { return slices.Contains(i.Features, events.FeatureReadOnly) }
+	for _, image := range wanted {
+		name := contentName(image.ID)
+		content, there := spare[name]
+		delete(spare, name)
+		switch {
+		case !there:
+			return events.ImageCreated{Image: next, Name: name, Size: image.Size, ObjectSize: image.ObjectSize}
+		case content.Aside != nil: // a quarantined image is not changed
+		case content.Size != image.Size && !readOnly(content):
+			return events.ImageResized{Image: content.ID, Size: image.Size}
+		case content.Size != image.Size, readOnly(content) != readOnly(image):
+			return events.FeatureChanged{Image: content.ID, Feature: events.FeatureReadOnly, Enabled: !readOnly(content)}
+		}
+	}
+	for _, content := range have {
+		if _, unwanted := spare[content.Name]; unwanted {
+			return events.ImageRemoved{Image: content.ID}
+		}
+	}
+	return nil
+}
+
+// align creates, changes and removes images until the local journal has exactly the wanted ones.
+func (j *localJournal) align(wanted []store.ImageInfo) error {
+	for {
+		fact := nextAlignment(wanted, j.Replica.Images(), j.Replica.NextImageID())
+		if fact == nil {
+			return nil
+		}
+		op := ops.Operation{Isolation: ops.Exclusive, Destroys: true, Intend: func() (events.Event, error) { return fact, nil }}
+		if _, err := j.operations.Execute(op); err != nil {
+			return err
+		}
+	}
+}
+
+// beyondRepair reports whether an error means that a local journal is damaged, so that no retry can open it.
+func beyondRepair(err error) bool { return resettable(err) || fault.CodeOf(err) == fault.Corrupt }
+
+// errUnserved explains why local images are not served, and names the remedy.
+func (s *localImages) errUnserved(why error) error {
+	if !beyondRepair(why) {
+		return fault.New(fault.NotReady, "local images are not served: %w", why)
+	}
+	return fault.New(fault.NotReady, "local images are not served: %w; or `%s` goes on with what this node can read of them, and gives up the rest",
+		why, hints.ResetLocal(s.Dir.Name))
+}
+
+// problem returns what an operator must know about the local images, or nil.
+func (s *localImages) problem() error {
+	j, err := s.current()
+	switch {
+	case err != nil:
+		return s.errUnserved(err)
+	case j == nil:
+		return nil
+	}
+	const remedy = "no other copy has it: save what it shows, remove it and create it again"
+	switch damage := host.DamageOf(j.Replica); {
+	case len(damage.Aside) > 0:
+		return fmt.Errorf("local image %s was set aside: %s; %s", s.nameOf(damage.Aside[0].Image), damage.Aside[0].Cause, remedy)
+	case len(damage.Unreadable) > 0:
+		return fmt.Errorf("local image %s cannot be read: %s; %s", s.nameOf(damage.Unreadable[0].Image), damage.Unreadable[0].Cause, remedy)
+	}
+	if why := j.full.Load(); why != nil {
+		return fmt.Errorf("writers of local images wait: %w", *why)
+	}
+	return j.Journal.Frozen()
+}
+
+// SubjectName returns the name of the image that has a [contentName].
+func (s *localImages) nameOf(content string) string {
+	for _, image := range s.Replica.Images() {
+		if contentName(image.ID) == content {
+			return image.Name
+		}
+	}
+	return content
+}
+
+// reset gives up a local journal that cannot be opened, and describes what has become of the images.
+func (s *localImages) reset(ctx context.Context, _ api.Nothing, _ func(rpc.Progress)) (string, error) {
+	d, outcome := s.res, ""
+	err := s.main.operations.WithLock(ctx, func(ctx context.Context) (err error) {
+		switch why := s.align(ctx); {
+		case why == nil:
+			return fault.New(fault.Busy, "nothing is wrong with its local images: they are left as they are")
+		case !beyondRepair(why):
+			return s.errUnserved(why)
+		}
+		if outcome, err = d.giveUpLocal(ctx); err != nil {
+			return err
+		}
+		d.dir.Log.Warn("the local journal was given up", "detail", outcome)
+		d.dir.Note(events.LocalDropped, outcome)
+		return s.align(ctx)
+	})
+	if err != nil {
+		return "", d.refuse(err)
+	}
+	return outcome, nil
+}
+
+// giveUpLocal lets the local images continue with what is readable of their store and their log. A store that does not
+// open is moved away, not deleted, because its layers are usable as raw files.
+func (d *dirResources) giveUpLocal(ctx context.Context) (outcome string, err error) {
+	outcome = "local images hold what this node could read of them, as disks do that lost power"
+	if _, err = d.salvage(ctx, d.openClosedLocal); fault.CodeOf(err) == fault.Corrupt {
+		folder := d.dir.Local().Folder
+		moved := folder + ".aside-" + time.Now().UTC().Format("20060102T150405")
+		outcome = "local images are empty, unless their journal still had all of them; their damaged files are kept in " + moved
+		if err = d.deps.FS.Rename(folder, moved); err == nil {
+			_, err = d.salvage(ctx, d.openClosedLocal)
+		}
+	}
+	if err != nil {
+		return "", err
+	}
+	c, err := d.openClosedLocal(ctx)
+	if err != nil {
+		return "", err
+	}
+	defer func() { err = errors.Join(err, c.store.Close()) }()
+	state, err := c.log.State(ctx)
+	if err = cmp.Or(err, d.dir.Tenure.Check(ctx)); err != nil {
+		return "", err
+	}
+	return outcome, c.giveUpTo(ctx, state.Last)
+}
+
+// The content of local images is at the node that served the directory last. Another node claims the directory only
+// once it has that content or has given it up, so that its own stale files are never mistaken for the content.
+
+// dropStale deletes the content that local images had when this site was last primary, if another site has been primary
+// since. A guest that ran there must not find its old swap again, because it might resume from it. This precedes the
+// claim, after which nothing shows that the content is stale.
+func (s *localImages) dropStale(ctx context.Context) error {
+	if tag := s.Replica.Tag(); tag == nil || tag.Site == s.res.deps.Node.Site.UUID {
+		return nil
+	}
+	return s.Dir.Local().GiveUp(ctx, host.AnotherPrimary)
+}
+
+// lastServingTag returns the last tag under which a directory was served. It skips demotions, which any node may claim.
+func lastServingTag(tags []events.TagClaimed) (last events.TagClaimed) {
+	for _, tag := range slices.Backward(tags) {
+		if tag.Reason != events.TagDemoted {
+			return tag
+		}
+	}
+	return last
+}
+
+// takeOver rebuilds the content from the local journal, if another node of the site served the directory last. If that
+// fails, so does the opening, and policy maps the directory back when that node returns. A forced promotion or a rescue
+// gives the content up instead, and a directory with several masters continues without its local images.
+func (s *localImages) takeOver(ctx context.Context, reason events.TagReason, rescued bool) error {
+	d, last := s.res, lastServingTag(s.Replica.Tags())
+	if node := d.deps.Node; last.Site != node.Site.UUID || last.Node == node.Name || !s.Replica.HasLocal() {
+		return nil
+	}
+	log, err := d.deps.Bus.State(ctx, d.dir.Local().Stream)
+	if err == nil && log.Last == 0 { // every opening logs a claim, so an empty log is a lost one
+		err = applier.ErrLostTail
+	}
+	if err == nil {
+		_, err = s.open(ctx)
+	}
+	switch {
+	case err == nil, ctx.Err() != nil, takenOver(err):
+		return err
+	case (reason == events.TagForced || rescued) && beyondRepair(err), d.stranded.abandoned(d.dir.ID, last.Tag):
+		return d.dir.Local().GiveUp(ctx, "it was at node "+last.Node)
+	case d.copies.severalMasters() && log.Last > 0 && beyondRepair(err):
+		// The other images must not wait for a node that may be dead. The local log is left untouched, and prevents any files
+		// but the right ones from being served.
+		d.dir.Log.Error("local images are not served: their content is at another node", "node", last.Node, "error", err)
+		return nil
+	}
+	d.dir.Log.Warn("the content of local images cannot be had here", "error", err)
+	return fault.New(fault.NotReady, "the content of its local images is at node %s, which has to open it; only if that is gone for good, %s gives the content up",
+		last.Node, hints.ResetLocal(d.dir.Name))
+}
+
+// stranded has the directories that this node could not take over because it lacks their local images. An operator's
+// consent to abandon the content lapses when any node serves the directory again, and deletes nothing until the next
+// attempt has failed too.
+type stranded struct {
+	mu sync.Mutex
+	of map[events.DirectoryID]*strandedContent
+}
+
+type strandedContent struct {
+	tag       events.Tag // see lastServingTag
+	abandoned bool
+}
+
+// abandoned records that the content served under a tag is unavailable, and reports whether an operator has abandoned
+// it.
+func (s *stranded) abandoned(id events.DirectoryID, tag events.Tag) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.of == nil {
+		s.of = map[events.DirectoryID]*strandedContent{}
+	}
+	if s.of[id] == nil || s.of[id].tag != tag {
+		s.of[id] = &strandedContent{tag: tag}
+	}
+	return s.of[id].abandoned
+}
+
+// abandon answers [api.LocalAbandon].
+func (s *stranded) abandon(_ context.Context, id events.DirectoryID) (bool, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	content, known := s.of[id]
+	if known {
+		content.abandoned = true
+	}
+	return known, nil
 }

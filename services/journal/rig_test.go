@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"os"
 	"testing"
 
 	"github.com/nats-io/nats.go"
@@ -16,6 +17,13 @@ import (
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/stream/bus"
 )
+
+func TestMain(m *testing.M) {
+	if err := sitetest.SideBySide(3); err != nil {
+		panic(err)
+	}
+	os.Exit(m.Run())
+}
 
 // guarded gives a site's bus a guard, which is asked before each message of changes, and
 // a syncer. Both may be nil.

@@ -2,6 +2,7 @@ package journal
 
 import (
 	"bytes"
+	"context"
 	"fmt"
 	"sync/atomic"
 	"testing"
@@ -9,6 +10,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/store/applier"
 	"tidemark/internal/stream/bus"
 	"tidemark/services/journal/internal/writer"
 )
@@ -253,5 +255,96 @@ func TestLargeWriteBehindABrokenOne(t *testing.T) {
 	write(t, dev, large, 0, false)
 	if got := read(t, dev, 0, len(large)); !bytes.Equal(got, large) {
 		t.Errorf("%d bytes differ", differing(got, large))
+	}
+}
+
+// TestLogEndsInsideARun opens a directory whose former owner died between two messages of
+// one large write: the write is not there, the next owner's messages are taken for its own
+// only, and its writes are read back.
+func TestLogEndsInsideARun(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	at := sitetest.StartIn(t, "east", dir)
+	s, stop := start(t, at)
+	d := acquire(t, s)
+	create(t, d, "disk0", 8<<20)
+	dev := open(t, s, "vms/prod/disk0")
+	before := pattern(1, 4096)
+	write(t, dev, before, 0, true)
+	if err := dev.Close(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	l, err := d.current()
+	if err != nil {
+		t.Fatal(err)
+	}
+	image, _ := l.Replica.Image(1)
+	tag, end, log, seq := l.claim.Load().Tag, l.Tail.Marks().Logged, l.Journal, l.Tail.LastSequence()
+	subject := events.EntriesSubject("east", d.dir.ID)
+	version := image.ObjectVersion(0)
+	stop()
+
+	builder := events.NewBatchBuilder(nil)
+	builder.Append(events.Entry{
+		Before: []events.Position{version}, Part: events.Part{Count: 2},
+		Event: events.Written{Image: image.ID(), Offset: 0, Data: pattern(2, 64<<10)},
+	})
+	msg, _ := builder.Seal(tag, end, end.Position, 1)
+	if _, err := log.Append(t.Context(), subject, msg, seq); err != nil {
+		t.Fatal(err)
+	}
+
+	s, _ = start(t, at)
+	acquire(t, s)
+	dev = open(t, s, "vms/prod/disk0")
+	if !bytes.Equal(read(t, dev, 0, len(before)), before) {
+		t.Error("a part of a write is there")
+	}
+	for n := range uint64(4) {
+		after := pattern(3+n, 300<<10)
+		write(t, dev, after, n<<20, true)
+		if !bytes.Equal(read(t, dev, n<<20, len(after)), after) {
+			t.Errorf("write %d of the next owner is not read back", n)
+		}
+	}
+}
+
+// TestLargestWrites writes with one request as much as a client may, several times in a
+// row: what its messages hold in memory, and not only what they say, is within the bound
+// of a run.
+func TestLargestWrites(t *testing.T) {
+	sitetest.Long(t)
+	t.Parallel()
+	at := sitetest.StartIn(t, "east", t.TempDir())
+	s, _ := start(t, at)
+	d := acquire(t, s)
+	create(t, d, "disk0", 64<<20)
+	dev := open(t, s, "vms/prod/disk0")
+	for n := range uint64(3) {
+		data := pattern(1+n, 32<<20)
+		write(t, dev, data, n*4096+1, false)
+		if !bytes.Equal(read(t, dev, n*4096+1, len(data)), data) {
+			t.Fatalf("write %d is read back otherwise", n)
+		}
+	}
+}
+
+// TestRunThatCouldNotBeApplied: a change that is longer than what is applied as one step
+// is refused before any of it is logged, where it would stay for ever.
+func TestRunThatCouldNotBeApplied(t *testing.T) {
+	t.Parallel()
+	at := sitetest.StartIn(t, "east", t.TempDir())
+	s, _ := start(t, at)
+	d := acquire(t, s)
+	create(t, d, "disk0", 64<<20)
+	l, err := d.current()
+	if err != nil {
+		t.Fatal(err)
+	}
+	image, _ := l.Replica.Image(1)
+	before, done := l.Tail.Marks().Logged, make(chan error, 1)
+	l.writer.Write(context.Background(), image, 0, make([]byte, applier.RunBytesMax), false, func(err error) { done <- err })
+	if err := <-done; err == nil || l.Tail.Marks().Logged != before {
+		t.Errorf("%v, and the log goes from %v to %v", err, before.Position, l.Tail.Marks().Logged.Position)
 	}
 }

@@ -197,3 +197,26 @@ func (u *Group) Wait() error {
 
 // Failed reports whether a change has failed so far.
 func (u *Group) Failed() bool { return u.failure.Load() != nil }
+
+// Change is one data event on a range of an image. It becomes one entry.
+type Change struct {
+	Image  *store.Image
+	Event  events.Event
+	Offset uint64 // bytes
+	Length uint64 // bytes, at least 1
+	Bytes  int    // of data
+	growth int    // see [Writer.growth]; set when the change is submitted
+	Safe   bool   // complete only once it survives a power loss
+	// Guard is set for the request of a gateway or a program.
+	Guard Guard
+}
+
+// size returns an upper bound for the size of the change's entry, in bytes.
+func (c *Change) size() int {
+	_, count := store.Objects(c.Offset, c.Length, c.Image.ObjectSize())
+	size := entryOverhead + c.Bytes + int(count)*versionBytes
+	if c.Guard != nil {
+		size += requestBytes
+	}
+	return size
+}

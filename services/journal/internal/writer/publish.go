@@ -318,3 +318,103 @@ func (w *Writer) Unapplied(mark events.Mark) bool {
 	defer w.mu.Unlock()
 	return slices.ContainsFunc(w.logged, func(b sealedBatch) bool { return b.batch.Ends().Same(mark) })
 }
+
+// Direct publishing. A client that waits for each write would spend most of its time on goroutine wake-ups. So while
+// the writer is idle, the submitter itself publishes a change that the front log can acknowledge at once.
+
+// publisher identifies the goroutine that has taken a batch from the queue and not yet logged it.
+type publisher uint8
+
+const (
+	publisherNone publisher = iota
+	publisherRun            // [Writer.Run]
+	publisherSubmitter
+)
+
+// mayGoDirect reports whether to try direct publishing for the next change. The caller holds w.mu.
+func (w *Writer) mayGoDirect(size int) bool {
+	idle := w.publisher == publisherNone && len(w.queue) == 0 && w.end.fullSince.IsZero()
+	return idle && !w.settings.delaysBatches(w.marker.flushed) && w.usesFront() && w.front.AnswersAtOnce(batchOverhead+size)
+}
+
+// endDirect hands publishing back to Run. The caller holds w.mu.
+func (w *Writer) endDirect() {
+	w.publisher = publisherNone
+	w.changed.Broadcast()
+	if len(w.queue) > 0 || w.marker.wanted || len(w.deferred) > 0 {
+		w.wake()
+	}
+}
+
+// publishDirect is a publish that never blocks. If the front log does not take the batch at once, it goes back to the
+// head of the queue for Run.
+func (w *Writer) publishDirect(b *openBatch) {
+	last := w.applier.LastSequence()
+	answered := w.seal(b) == nil && w.front.Answer(w.subject, b.sealed.buffer, last, b.builder.Count())
+	if answered {
+		w.handToApplier(b.sealed, last+1)
+	}
+	w.mu.Lock()
+	if !answered {
+		w.cut = w.cut || len(w.queue) == 0
+		w.queue, b.forced = append([]*openBatch{b}, w.queue...), true
+	}
+	w.endDirect()
+	w.mu.Unlock()
+	if answered {
+		w.complete(b)
+		w.front.ExpectFlush()
+	}
+}
+
+// rewind fails the changes that a full log did not accept, and frees their positions, which no client has seen. The
+// writer then continues from the log's end. Parts of a run that were already logged become void as soon as another
+// entry follows them.
+func (w *Writer) rewind(ctx context.Context, err error, inFlight *openBatch) error {
+	w.mu.Lock()
+	w.paused++
+	w.rewinding = true
+	lost := append([]*openBatch{inFlight}, w.queue...)
+	w.queue = nil
+	w.mu.Unlock()
+	w.failBatches(err, lost)
+	// Once all logged entries are applied, the store has the version of every object.
+	err = w.applier.Drain(ctx)
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	clear(w.pending)
+	w.tag, w.next, w.cut = w.end.mark.Position.Tag(), w.end.mark.Position.Entry()+1, true
+	if w.end.inRun { // the run's parts reserve memory until an entry follows, which may be waiting for that memory
+		w.marker.wanted = true
+	}
+	w.marker.since = w.now()
+	w.paused--
+	w.rewinding = false
+	w.changed.Broadcast()
+	return err
+}
+
+// failBatches releases the reservations of unlogged batches, and fails their changes.
+func (w *Writer) failBatches(err error, lost []*openBatch) {
+	for _, b := range lost {
+		w.unreserve(b.reserved, b.growth)
+		for _, c := range b.completions {
+			c.done(err)
+		}
+	}
+}
+
+// fail rejects all further changes and fails the unlogged ones. inFlight is the batch that was being published, or nil.
+func (w *Writer) fail(err error, inFlight *openBatch) {
+	w.mu.Lock()
+	w.failure = err
+	lost := w.queue
+	if inFlight != nil {
+		lost = append([]*openBatch{inFlight}, lost...)
+	}
+	w.queue = nil
+	w.publisher = publisherNone
+	w.changed.Broadcast()
+	w.mu.Unlock()
+	w.failBatches(err, lost)
+}

@@ -13,7 +13,6 @@ import (
 	"tidemark/internal/store/applier"
 	"tidemark/internal/stream/bus"
 	"tidemark/internal/stream/frontlog"
-	"tidemark/services/journal/internal/notify"
 )
 
 const (
@@ -180,179 +179,72 @@ func (w *Writer) Configure(s Settings) {
 	w.wake() // a delayed batch may be due now
 }
 
-// Change is one data event on a range of an image. It becomes one entry.
-type Change struct {
-	Image  *store.Image
-	Event  events.Event
-	Offset uint64 // bytes
-	Length uint64 // bytes, at least 1
-	Bytes  int    // of data
-	growth int    // see [Writer.growth]; set when the change is submitted
-	Safe   bool   // complete only once it survives a power loss
-	// Guard is set for the request of a gateway or a program.
-	Guard Guard
-}
-
-// size returns an upper bound for the size of the change's entry, in bytes.
-func (c *Change) size() int {
-	_, count := store.Objects(c.Offset, c.Length, c.Image.ObjectSize())
-	size := entryOverhead + c.Bytes + int(count)*versionBytes
-	if c.Guard != nil {
-		size += requestBytes
-	}
-	return size
-}
-
-// Submit places a change in the log, and returns as soon as it has a position. done is called once: when the change is
-// logged (or flushed, if it is Safe), or has failed. done may run before Submit returns, and must not block.
-func (w *Writer) Submit(ctx context.Context, c Change, done func(error)) {
-	size := c.size()
-	c.growth = w.growth(&c)
-	if err := w.reserve(ctx, c.spaceClass(), size, c.growth, w.applier.Room); err != nil {
-		done(err)
-		return
-	}
-	switch direct, err := w.enqueue(&c, size, done); {
-	case err != nil:
-		w.unreserve(size, c.growth)
-		done(err)
-	case direct != nil:
-		w.publishDirect(direct)
-	}
-}
-
-// enqueue places a change. It returns the change's batch if the caller must publish it directly.
-func (w *Writer) enqueue(c *Change, size int, done func(error)) (direct *openBatch, err error) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.awaitUnpaused()
-	goesDirect := w.mayGoDirect(size)
-	if goesDirect {
-		w.publisher = publisherSubmitter // so that placing it does not wake Run
-	}
-	if err = w.admit(c, 1); err == nil {
-		w.placeChange(c, events.Part{}, size, completion{done: done, safe: c.Safe})
-	}
-	switch {
-	case goesDirect && err == nil && len(w.queue) == 1 && w.queue[0].onlyChanges():
-		direct, w.queue[0], w.queue = w.queue[0], nil, w.queue[:0]
-	case goesDirect:
-		w.endDirect()
-	}
-	return direct, err
-}
-
-// awaitUnpaused returns when the writer is not paused, or changes would be refused anyway. The caller holds w.mu.
-func (w *Writer) awaitUnpaused() {
-	for w.paused > 0 && w.failure == nil && w.gate.logRefusal() == nil {
-		w.changed.Wait()
-	}
-}
-
-// awaitRewound returns when no rewind is running, so that an entry placed now keeps its position. It ignores other
-// pauses. The caller holds w.mu.
-func (w *Writer) awaitRewound() {
-	for w.rewinding && w.failure == nil {
-		w.changed.Wait()
-	}
-}
-
-// admit refuses a change that its image cannot take, and ensures that the given number of entries fit into one tag. The
-// caller holds w.mu.
-func (w *Writer) admit(c *Change, entries uint32) error {
-	switch silent := w.gate.logRefusal(); {
-	case w.failure != nil:
-		return w.failure
-	case silent != nil:
-		return silent
-	case w.Removed(c.Image):
-		return fault.New(fault.NotFound, "the image was removed")
-	case c.Image.Aside() != nil:
-		return fault.New(fault.ReadOnly, "%w: %s", store.ErrAside, c.Image.Aside().Cause)
-	case c.Image.ReadOnly():
-		return errFeatureReadOnly
-	case c.Offset+c.Length > c.Image.Size():
-		return ErrBeyondEnd
-	}
-	if err := w.prepareTag(entries); err != nil || c.Guard == nil {
-		return err
-	}
-	return c.Guard.Admit(events.At(w.tag, w.next), w.versionsAtEnd(c))
-}
-
 var (
 	errFeatureReadOnly = fault.New(fault.ReadOnly, "the image has the feature %s", events.FeatureReadOnly)
 	ErrBeyondEnd       = fault.New(fault.NoSpace, "the range ends beyond the image")
 )
 
-// versionsAtEnd returns the versions of a change's objects after all placed entries. The result is valid until the next
-// call. The caller holds w.mu.
-func (w *Writer) versionsAtEnd(c *Change) []events.Position {
-	w.scratch = w.scratch[:0]
-	first, count := store.Objects(c.Offset, c.Length, c.Image.ObjectSize())
-	for index := first; index < first+count; index++ {
-		version, isPending := w.pending[objectKey{c.Image.ID(), index}]
-		if !isPending {
-			version = c.Image.ObjectVersion(index)
-		}
-		w.scratch = append(w.scratch, version)
-	}
-	return w.scratch
+// runBytesMax bounds the entries of a run, in bytes. Their message buffers take up to a third more.
+const runBytesMax = applier.RunBytesMax / 4 * 3
+
+// batchOverhead is the size of a message without its entries, in bytes.
+const batchOverhead = 128
+
+var errPredecessorFailed = fault.New(fault.Busy, "what was to come before it was refused")
+
+// Accepting reports whether the writer accepts changes, now or after a pause.
+func (w *Writer) Accepting() bool { return w.Err() == nil }
+
+// Err returns why the writer no longer accepts changes, or nil.
+func (w *Writer) Err() error {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.failure
 }
 
-// placeChange places a change, with the versions that its objects have just before it. The caller holds w.mu.
-func (w *Writer) placeChange(c *Change, part events.Part, size int, done completion) {
-	e, version := events.Entry{Part: part, Event: c.Event}, events.At(w.tag, w.next)
-	if c.Guard == nil {
-		e.Before = w.versionsAtEnd(c)
-	} else {
-		var assigned events.Position
-		if e.Request, assigned, e.Before = c.Guard.Admitted(); assigned != version {
-			e.Version, version = assigned, assigned
-		}
+// Reject makes all further changes fail with err. [Writer.Run] continues.
+func (w *Writer) Reject(err error) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.failure == nil {
+		w.failure = err
 	}
-	first, _ := store.Objects(c.Offset, c.Length, c.Image.ObjectSize())
-	for i := range e.Before {
-		w.pending[objectKey{c.Image.ID(), first + uint64(i)}] = version
-	}
-	w.marker.changed, done.isChange = true, true
-	w.place(e, size, done).growth += c.growth
+	w.changed.Broadcast()
 }
 
-func (w *Writer) Removed(image *store.Image) bool {
-	now, ok := w.store.Image(image.ID())
-	return !ok || now != image
+// Pause blocks new changes, and returns when all placed ones have left the writer. The caller then has exclusive use of
+// the writer until it calls [Writer.Resume].
+func (w *Writer) Pause() error {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.paused++
+	w.wake() // send the batch that is being delayed
+	for (w.exclusive || len(w.queue) > 0 || w.publisher != publisherNone) && w.failure == nil {
+		w.changed.Wait()
+	}
+	if w.failure != nil {
+		w.paused--
+		w.changed.Broadcast()
+		return w.failure
+	}
+	w.exclusive = true
+	return nil
 }
 
-// place appends an entry to the open batch, and returns the batch. The caller holds w.mu, and has called prepareTag.
-func (w *Writer) place(e events.Entry, size int, c completion) *openBatch {
-	var open *openBatch
-	if n := len(w.queue); n > 0 && !w.cut {
-		open = w.queue[n-1]
-	}
-	if open == nil || open.builder.Size()+size > events.BatchBytesMax || open.builder.Size() >= w.settings.FlushBytes {
-		open = &openBatch{tag: w.tag, builder: events.NewBatchBuilder(w.buffers.get(batchOverhead + size))}
-		if w.settings.FlushAge > 0 {
-			open.opened = w.now()
-		}
-		w.queue = append(w.queue, open)
-		w.cut = false
-	}
-	w.buffers.extend(open.builder, size)
-	open.builder.Append(e)
-	if c.done != nil {
-		open.completions = append(open.completions, c)
-	}
-	open.forced = open.forced || c.safe
-	open.reserved += size
-	w.next++
+func (w *Writer) Resume() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.paused--
+	w.exclusive = false
+	w.changed.Broadcast()
 	w.wake()
-	return open
 }
 
-// wake makes Run check the queue. During direct publishing, endDirect does that instead. The caller holds w.mu.
-func (w *Writer) wake() {
-	if w.publisher != publisherSubmitter {
-		notify.Send(w.kick)
+// Drain returns when every change that has a position is safe and applied, or has failed.
+func (w *Writer) Drain(ctx context.Context) error {
+	if err := w.Pause(); err != nil {
+		return err
 	}
+	w.Resume()
+	return w.applier.Drain(ctx)
 }

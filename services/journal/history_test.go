@@ -1,0 +1,182 @@
+package journal
+
+import (
+	"context"
+	"strings"
+	"testing"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/host"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
+	"tidemark/internal/store"
+)
+
+func TestMarkNamesAMomentWithoutAHistory(t *testing.T) {
+	r := newJobRig(t)
+	r.chain()
+	mark, then := must[api.NamedMoment](t, r.at, r.d, api.MarkSet, api.MarkRequest{Name: "safe"}), r.all()
+	r.refused(fault.Exists, "safe", api.MarkSet, api.MarkRequest{Name: "safe"})
+	r.refused(fault.Usage, "", api.MarkSet, api.MarkRequest{Name: "a/b"})
+	r.refused(fault.Usage, "", api.MarkSet, api.MarkRequest{})
+	r.put("disk0", 0, 7)
+	unnamed := r.now()
+	r.put("disk0", 1, 8)
+	r.restart()
+	if past := must[api.Past](t, r.at, r.d, api.PastInfo, api.Nothing{}); len(past.Marks) != 1 || past.Marks[0] != mark || past.Reaches != nil {
+		t.Errorf("%+v, want %+v", past, mark)
+	}
+	r.refused(fault.NotFound, "has not come so far", api.PastRestore, api.RestoreRequest{At: api.Moment{Position: r.now().Position + 1000}})
+	r.refused(fault.NotFound, "", api.PastRestore, api.RestoreRequest{At: api.Moment{Position: unnamed.Position - 1000}})
+	for range 2 {
+		r.restore(api.Moment{Mark: "safe"})
+		r.shows(then)
+		r.put("disk0", 2, 9)
+	}
+	now := r.all()
+	r.do(api.MarkRemove, api.MarkRequest{Name: "safe"})
+	r.refused(fault.NotFound, "no mark", api.MarkRemove, api.MarkRequest{Name: "safe"})
+	r.refused(fault.NotFound, "no mark", api.PastRestore, api.RestoreRequest{At: api.Moment{Mark: "safe"}})
+	r.shows(now)
+}
+
+func TestMarkDoesNotLeadPastARestore(t *testing.T) {
+	r := newJobRig(t)
+	create(t, r.d, "a", piece)
+	r.do(api.MarkSet, api.MarkRequest{Name: "safe"})
+	r.restore(api.Moment{Mark: "safe"})
+	wantNil(t, r.d.opened.Tail.Drain(t.Context())) // the job is concluded before the restore point at its end is set
+	wantNil(t, r.d.opened.Past.Look(t.Context(), r.d.opened.history.record))
+	r.put("a", 0, 1)
+	r.refused(fault.NotFound, "keeps no history", api.PastFind, r.now())
+}
+
+func TestRemovedImageLeavesTheHistoryOfAnIdleDirectory(t *testing.T) {
+	r := newJobRig(t)
+	create(t, r.d, "a", piece)
+	r.put("a", 0, 1)
+	r.do(api.PastSet, api.PastSetRequest{Keep: ptr(retentionMin)})
+	r.do(api.ImageRemove, api.ImageRequest{Image: "a"})
+	sitetest.Eventually(t, "its layers are gone", func() bool {
+		wantNil(t, r.d.opened.Past.Look(t.Context(), r.d.opened.history.record))
+		return len(r.d.opened.Replica.Layers()) == 0
+	})
+}
+
+func TestOlderCopyRefusesWhatItCannotRead(t *testing.T) {
+	r := newJobRig(t)
+	r.family()
+	r.clone("parent", "origin", "other")
+	want := r.all()
+	register(t, r.s, r.d, "west.old", r.d.opened.Tail.Marks().Logged)
+	for request, body := range map[string]any{
+		api.ImageCommit: api.CommitRequest{Image: "clone", Active: true},
+		api.ImagePull:   api.PullRequest{Image: "clone"},
+		api.PastRestore: api.RestoreRequest{},
+		api.PastSet:     api.PastSetRequest{Keep: ptr(time.Hour)},
+		api.MarkSet:     api.MarkRequest{Name: "m"},
+	} {
+		r.refused(fault.Busy, "the copy west.old", request, body)
+	}
+	wantNil(t, r.d.opened.flatten(t.Context(), api.ImageRequest{Image: "other"}, func(rpc.Progress) {}))
+	if r.shows(want); infoOf(t, r.at, r.d, "other").Parent != "" {
+		t.Error("it was not flattened")
+	}
+	for _, e := range journalOf(t, r.at, r.d) {
+		if started, ok := e.Event.(events.OperationStarted); ok && events.RevisionOf(started.Intent) == events.RevisionJobs {
+			t.Errorf("logged: %+v", e)
+		}
+	}
+}
+
+// anyPeer admits every site.
+type anyPeer struct{ host.Followers }
+
+func (anyPeer) Admit(string, string) error { return nil }
+
+func TestOlderFollowerIsRefusedWhileNewEntriesAreToCome(t *testing.T) {
+	r := newJobRig(t)
+	r.family()
+	source := r.d.opened.Source(func() bool { return true })
+	source.ID, source.Followers = "ffffffffffffffff", anyPeer{source.Followers}
+	stop, err := r.d.dir.Serve(t.Context(), source.Handlers()...)
+	wantNil(t, err)
+	defer stop()
+	demand := func(when string, reads events.Revision, refused bool) {
+		t.Helper()
+		ctx, cancel := context.WithTimeout(t.Context(), sitetest.Patience)
+		defer cancel()
+		asking := api.SyncBeginRequest{Client: "west.node", Site: "west", Tip: &api.Tip{History: "another"}} // so it is not made known
+		_, err := rpc.CallReading[host.SyncBeginReply](ctx, r.at.Bus.Conn(), api.HostSubject(source.ID, api.SyncBegin), reads, asking)
+		if (err != nil) != refused || refused && !strings.Contains(err.Error(), "update it") {
+			t.Errorf("%s, revision %d: %v", when, reads, err)
+		}
+	}
+	demand("at first", events.RevisionLocal, false)
+	job := r.ready(api.CommitRequest{})
+	demand("with a job", events.RevisionLocal, true)
+	demand("with a job", events.RevisionJobs, false)
+	r.ends(r.say(job, events.JobPivot), events.JobPivoted)
+	demand("after it", events.RevisionLocal, false)
+	r.keepHistory()
+	demand("with a history", events.RevisionLocal, true)
+	demand("with a history", events.RevisionJobs, false)
+}
+
+// TestHistoryMakesNoSplitBrain: a primary that may have been replaced logs no restore point of its own accord.
+func TestHistoryMakesNoSplitBrain(t *testing.T) {
+	now := time.Now()
+	logged := func(entry uint32, ago time.Duration) events.Mark {
+		return events.Mark{Position: events.At(2, entry), Time: events.InstantOf(now.Add(-ago))}
+	}
+	opened, written := logged(0, 0), logged(9, 0)
+	lag := []api.Replica{{State: api.ReplicaUnheard, Lag: api.Lag{Entries: 3, Unheard: 60}}}
+	unseen := []api.Replica{{State: api.ReplicaUnheard, NeverHeard: true, Lag: lag[0].Lag}}
+	for name, c := range map[string]struct {
+		head     events.Mark
+		replicas []api.Replica
+		want     bool
+	}{
+		"no replica":                 {opened, nil, false},
+		"restarted, none heard yet":  {opened, []api.Replica{{State: api.ReplicaAwaited, Lag: api.Lag{Entries: 3}}}, true},
+		"cut off with nothing new":   {written, []api.Replica{{State: api.ReplicaUnheard}}, true},
+		"cut off, and clients write": {written, lag, false},
+		"cut off before it reported": {logged(9, 58*time.Second), lag, true},
+		"written since a restart":    {logged(9, 58*time.Second), unseen, false},
+		"another one follows":        {opened, []api.Replica{{State: api.ReplicaUnheard}, {State: api.ReplicaFollowing}}, false},
+		"given up":                   {opened, []api.Replica{{State: api.ReplicaDisconnected}}, false},
+	} {
+		if got := mayBeReplaced(c.head, c.replicas, now, DefaultTimeouts().ReplicaSilence); got != c.want {
+			t.Errorf("%s: %t", name, got)
+		}
+	}
+}
+
+// Writers come before a fail-back without a resync.
+func TestHistoryGivesRoomWhileNoReplicaIsHeard(t *testing.T) {
+	t.Parallel()
+	at := sitetest.Start(t, "east")
+	disk := &disk{}
+	disk.free.Store(900)
+	withSpace(t, at, disk.space(), nil)
+	s, _ := start(t, at)
+	d := acquire(t, s)
+	past := *d.opened.history
+	past.replicas = func() (events.Mark, []api.Replica) { return events.Mark{}, []api.Replica{{State: api.ReplicaUnheard}} }
+	logs := func() bool {
+		// With a name, so that it is told from those that the directory sets by itself.
+		wantNil(t, past.recordMaintenance(t.Context(), events.RestorePointSet{Name: "probe"}))
+		return d.opened.Replica.Past().Find(func(p *store.RestorePoint) bool { return p.Name == "probe" }) != nil
+	}
+	disk.free.Store(100)
+	sitetest.Eventually(t, "the disk has nothing to spare for a history", func() bool { return at.Bus.Spare() == 0 })
+	if logs() {
+		t.Fatal("a restore point was logged though writers have room")
+	}
+	// Room may take a new restore point: the newest one never goes.
+	disk.free.Store(30)
+	sitetest.Eventually(t, "a restore point is logged", logs)
+}

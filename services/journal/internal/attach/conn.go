@@ -1,0 +1,394 @@
+package attach
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/diskspace"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/nbd"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/clientproto"
+	"tidemark/internal/proto/clienttable"
+	"tidemark/internal/proto/transport"
+	"tidemark/internal/store"
+	"tidemark/services/journal/internal/ops"
+	"tidemark/services/journal/internal/writer"
+)
+
+// clientConn is one connection of a client, from the offer to its end. One goroutine reads it and submits changes of
+// data. Barriers and calls run in goroutines of their own, so that they do not block reads.
+type clientConn struct {
+	server      *Server
+	id          events.ClientID
+	incarnation string
+	known       []clientproto.Description // see [api.ClientStanding]
+	admitted    events.Position           // the journal's end at admission, which the client stores before it sends anything
+	gap         events.Position           // the client has seen lost entries after this position; zero if none
+	conn        *transport.Conn
+	cancel      context.CancelFunc
+	working     sync.WaitGroup
+	ended       chan struct{}
+	endedAt     time.Time
+
+	// These fields belong to the reading goroutine. Once that has ended, the operation lock guards hadRequest.
+	last       uint64 // the number of the last request
+	hadRequest bool
+	conflicts  map[events.ImageID]*store.Image // the conflict image for the refused writes to each image
+	soft       *softWrites                     // nil unless the client is a soft master
+	placed     events.Position                 // position of the last placed change
+
+	replayed    atomic.Bool // the client has finished its replay
+	serving     atomic.Bool // and its recovery has concluded
+	barrier     atomic.Bool // a barrier is running
+	stopped     atomic.Bool // a change has failed, so no later one may be placed
+	more        atomic.Bool // more frames are buffered
+	inFlight    atomic.Int32
+	calls       atomic.Int32
+	recallAcked atomic.Uint64 // the last lease recall that the client has acknowledged
+
+	mu      sync.Mutex
+	handles map[clienttable.Subject]*handle
+	own     map[events.Position]struct{} // see [clientConn.newestForeign]
+}
+
+func newClientConn(r *Server, req api.AttachRequest, c *clienttable.Client) *clientConn {
+	return &clientConn{
+		server: r, id: c.ID, incarnation: req.Incarnation, known: req.Standing.Images, last: c.Last, ended: make(chan struct{}),
+		conflicts: map[events.ImageID]*store.Image{}, handles: map[clienttable.Subject]*handle{}, own: map[events.Position]struct{}{},
+	}
+}
+
+func (a *clientConn) serve(ctx context.Context, offered *transport.Offered) {
+	accepting, cancel := context.WithTimeout(ctx, a.server.cfg.AcceptTimeout)
+	conn, err := offered.Accept(accepting)
+	cancel()
+	if err == nil {
+		a.conn = conn
+		context.AfterFunc(ctx, conn.Close)
+		err = a.read(ctx)
+	}
+	a.cancel()
+	a.working.Wait()
+	a.closeHandles()
+	a.server.window.leave(a.id)
+	a.server.cfg.Dir.Log.Debug("a client's pipe has ended", "client", a.id.String(), "error", err)
+	if a.endedAt = time.Now(); errors.Is(err, transport.ErrSilent) {
+		a.endedAt = a.endedAt.Add(-transport.SilenceTime)
+	}
+	close(a.ended)
+}
+
+func (a *clientConn) read(ctx context.Context) error {
+	for {
+		frame, err := a.conn.Next()
+		if err = cmp.Or(err, ctx.Err()); err != nil {
+			return err
+		}
+		a.more.Store(a.conn.More())
+		switch kind, body := frame[0], frame[1:]; kind {
+		case clientproto.KindRequest:
+			err = a.request(ctx, body)
+		case clientproto.KindSoft:
+			err = a.softWrite(ctx, body)
+		case clientproto.KindCall:
+			err = a.call(ctx, body)
+		default:
+			err = clientproto.ErrMalformed
+		}
+		if err != nil {
+			return err
+		}
+	}
+}
+
+// decodeRequest decodes a request and checks that it is in sequence. The entry is valid until the next frame is read.
+func (a *clientConn) decodeRequest(body []byte) (events.Entry, error) {
+	e, err := events.DecodeEntry(body)
+	switch {
+	case err != nil:
+		return e, err
+	case e.Request.Number <= a.last || e.Request.Answered >= e.Request.Number || a.barrier.Load(),
+		a.inFlight.Load() > clienttable.OutcomesMax:
+		return e, clientproto.ErrMalformed
+	}
+	a.last, a.hadRequest = e.Request.Number, true
+	e.Request.Client, e.Request.Refused, e.Part = a.id, false, events.Part{}
+	return e, nil
+}
+
+// request executes a numbered request. An error ends the connection.
+func (a *clientConn) request(ctx context.Context, body []byte) error {
+	e, err := a.decodeRequest(body)
+	if err != nil || a.stopped.Load() {
+		return err
+	}
+	if !a.serving.Load() {
+		if err := a.server.window.awaitOrder(ctx, a.id, e.Version); err != nil {
+			return err
+		}
+	}
+	switch e.Event.(type) {
+	case events.Written, events.Discarded, events.Zeroed:
+		a.change(ctx, e)
+	default:
+		a.barrier.Store(true)
+		a.working.Go(func() { a.runBarrier(ctx, e) })
+	}
+	return nil
+}
+
+// sendDone reports to the client that a request is logged. idle is set if no other reply is about to follow.
+func (a *clientConn) sendDone(o clienttable.Outcome, position events.Position, idle bool) {
+	if o.Version != position {
+		a.server.window.markRestored(o.Version)
+	}
+	d := clientproto.Done{Outcome: o, Position: position, Safe: a.server.cfg.Tail.Marks().Safe.Position}
+	a.conn.Send(idle, d.Append)
+}
+
+// sendFailed reports to the client that a request has failed. The connection ends, unless the request was certainly the
+// last one in flight and changed nothing. The next connection starts from what the journal contains.
+func (a *clientConn) sendFailed(number uint64, err error, last bool) {
+	if err = toClientError(err); (!last || clientproto.Passing(err)) && a.stopped.Swap(true) {
+		return
+	}
+	a.conn.Send(true, clientproto.Failed{Number: number, Err: err}.Append)
+	if a.stopped.Load() {
+		a.conn.Finish()
+	}
+}
+
+// toClientError makes the client retry after any error that does not definitely blame its request.
+func toClientError(err error) error {
+	if code := fault.CodeOf(err); code == fault.Internal || code == fault.Corrupt || errors.Is(err, ops.ErrQueueFull) {
+		return fault.New(fault.NotReady, "%w", err)
+	}
+	return err
+}
+
+// extentsMax bounds the extents in one reply. The client requests the rest.
+const extentsMax = 8192
+
+//nolint:gochecknoglobals // memory that belongs to nobody
+var readBuffers = sync.Pool{New: func() any { return new([]byte) }}
+
+// call starts to answer a call. An error ends the connection.
+func (a *clientConn) call(ctx context.Context, body []byte) error {
+	c, err := clientproto.DecodeCall(body)
+	switch {
+	case err != nil:
+		return err
+	case c.Verb == clientproto.Returned:
+		a.recallAcked.Store(c.ID)
+		a.server.rights.changed.Notify()
+		return nil
+	case a.calls.Add(1) > clientproto.CallsMax:
+		return clientproto.ErrMalformed
+	}
+	h := a.handle(c.Subject)
+	switch {
+	case h == nil && c.Verb <= clientproto.Claim:
+		a.answer(ctx, clientproto.Answer{ID: c.ID, Err: fault.New(fault.VersionMismatch, "the client does not have the image open any more")})
+	case c.Verb == clientproto.Flush:
+		h.activity.flush()
+		h.device.Flush(ctx, func(err error) { a.answer(ctx, clientproto.Answer{ID: c.ID, Err: toClientError(err)}) })
+	case c.Verb == clientproto.Read:
+		a.working.Go(func() { a.answerRead(ctx, h, c) })
+	default:
+		c.Body = bytes.Clone(c.Body)
+		a.working.Go(func() {
+			reply, err := a.respond(ctx, h, c)
+			answer := clientproto.Answer{ID: c.ID, Err: err}
+			if err == nil {
+				answer.Body, answer.Err = json.Marshal(reply)
+			}
+			a.answer(ctx, answer)
+		})
+	}
+	return nil
+}
+
+func (a *clientConn) answer(ctx context.Context, answer clientproto.Answer) {
+	if answer.Err != nil && (ctx.Err() != nil || wait.Fired(a.server.cfg.Ended())) {
+		answer.Err = writer.ErrClosed
+	}
+	a.conn.Send(a.calls.Add(-1) == 0, answer.Append)
+}
+
+// answerRead answers a read, with the versions of the objects read. It takes the versions after the data: they may be
+// too new, which makes the client stricter than necessary, but they are never too old.
+func (a *clientConn) answerRead(ctx context.Context, h *handle, c clientproto.Call) {
+	answer := clientproto.Answer{ID: c.ID, Err: checkCallRange(h, c, clientproto.ReadMax)}
+	buffer, _ := readBuffers.Get().(*[]byte)
+	defer readBuffers.Put(buffer)
+	if answer.Err == nil {
+		if uint64(cap(*buffer)) < c.Length {
+			*buffer = make([]byte, c.Length)
+		}
+		answer.Err = h.device.ReadAt(ctx, (*buffer)[:c.Length], c.Offset)
+	}
+	if answer.Err == nil && h.Snapshot == 0 {
+		first, count := store.Objects(c.Offset, c.Length, h.image.ObjectSize())
+		for index := range count {
+			answer.Versions = append(answer.Versions, h.image.ShownVersion(first+index))
+		}
+		if a.server.commitOnSharing.Load() {
+			answer.Err = toClientError(a.server.cfg.Tail.AwaitApplied(ctx, a.newestForeign(answer.Versions)))
+		}
+	}
+	if answer.Err == nil {
+		answer.Body = (*buffer)[:c.Length]
+	}
+	a.answer(ctx, answer)
+}
+
+func checkCallRange(h *handle, c clientproto.Call, limit uint64) error {
+	if size := h.device.Info().Size; c.Length == 0 || c.Length > limit || c.Offset > size || c.Length > size-c.Offset {
+		return fault.New(fault.Usage, "%d bytes at %d cannot be asked for of an image of %d", c.Length, c.Offset, size)
+	}
+	return nil
+}
+
+// respond answers the calls whose bodies are JSON.
+func (a *clientConn) respond(ctx context.Context, h *handle, c clientproto.Call) (any, error) {
+	r := a.server
+	switch c.Verb {
+	case clientproto.Extents:
+		return withBody(c, func(bitmap string) ([]nbd.Extent, error) { return extentsFor(ctx, h, c, bitmap) })
+	case clientproto.Bitmaps:
+		var names []string
+		for _, b := range h.device.Bitmaps(ctx) {
+			if string(c.Body) == "true" {
+				b.Name += "@" + b.ID
+			}
+			names = append(names, b.Name)
+		}
+		return names, nil
+	case clientproto.Claim:
+		return withBody(c, func(req clientproto.ClaimRequest) (clientproto.ClaimReply, error) { return a.claim(ctx, h, req) })
+	case clientproto.Lookup:
+		return withBody(c, func(name clientproto.Name) (clientproto.Opened, error) {
+			d, err := a.lookUp(ctx, c.Subject, name)
+			return clientproto.Opened{Description: d, Shared: h != nil && h.image.Shared(), Cleared: r.table.Cleared(d.Image)}, err
+		})
+	case clientproto.Recovered:
+		return withBody(c, func(report clientproto.Recovery) (clientproto.Verdict, error) { return a.recovered(ctx, report) })
+	case clientproto.Leave:
+		return nil, toClientError(r.withLock(ctx, a.leave))
+	default:
+		return nil, fault.New(fault.Usage, "there is no call %d", c.Verb)
+	}
+}
+
+// claim waits until no other writer has the image. It lets the client try again if the other writer is idle and has
+// flushed, because that may be the source of a live migration.
+func (a *clientConn) claim(ctx context.Context, h *handle, req clientproto.ClaimRequest) (clientproto.ClaimReply, error) {
+	if req.Yielded != 0 {
+		if err := a.server.rights.checkUnchangedSince(ctx, h.image, req.Yielded); err != nil {
+			return clientproto.ClaimReply{}, toClientError(err)
+		}
+	}
+	before := h.activity.changes.Load()
+	err := a.server.rights.awaitWritable(ctx, h.image, a.id)
+	if req.Patient && fault.CodeOf(err) == fault.Busy && h.activity.idleSince(before) {
+		return clientproto.ClaimReply{Again: true}, nil
+	}
+	return clientproto.ClaimReply{}, toClientError(err)
+}
+
+func withBody[Body, Reply any](c clientproto.Call, f func(Body) (Reply, error)) (any, error) {
+	var body Body
+	if err := json.Unmarshal(c.Body, &body); err != nil {
+		return nil, fault.New(fault.Usage, "call %d: %w", c.Verb, err)
+	}
+	return f(body)
+}
+
+func extentsFor(ctx context.Context, h *handle, c clientproto.Call, bitmap string) ([]nbd.Extent, error) {
+	if err := checkCallRange(h, c, ops.ImageBytesMax); err != nil {
+		return nil, err
+	}
+	if bitmap == "" {
+		extents, err := h.device.Extents(ctx, c.Offset, c.Length)
+		return extents[:min(len(extents), extentsMax)], err
+	}
+	for _, b := range h.device.Bitmaps(ctx) {
+		if b.Name == bitmap || b.ID == bitmap {
+			return b.Extents(ctx, c.Offset, c.Length, extentsMax)
+		}
+	}
+	return nil, fault.New(fault.NotFound, "the snapshot %.100q was removed", bitmap)
+}
+
+// lookUp describes the image or snapshot of a name. Without a name it describes the subject s, which the client has
+// just opened and which must therefore show the cached writes of other clients. With neither, it only confirms that the
+// directory is served.
+func (a *clientConn) lookUp(ctx context.Context, s clienttable.Subject, name clientproto.Name) (clientproto.Description, error) {
+	l := &a.server.cfg
+	if err := l.Ops.Settled(ctx); err != nil {
+		return clientproto.Description{}, toClientError(err)
+	}
+	if name.Image == "" && s.Image == 0 {
+		return clientproto.Description{}, nil
+	}
+	if name.Image == "" {
+		if h := a.handle(s); h != nil && s.Snapshot == 0 {
+			a.server.rights.flushLeaseOnOpen(ctx, h.image, a.id)
+		}
+		return a.describe(s)
+	}
+	image, err := ops.FindImage(l.Replica, name.Image)
+	if err != nil {
+		return clientproto.Description{}, ops.InDirectory(l.Dir.Name, err)
+	}
+	s = clienttable.Subject{Image: image.ID()}
+	if name.Snapshot != "" {
+		snapshot, err := ops.FindSnapshot(image, name.Snapshot)
+		if err != nil {
+			return clientproto.Description{}, ops.InDirectory(l.Dir.Name, err)
+		}
+		s.Snapshot = snapshot.ID()
+	}
+	return a.describe(s)
+}
+
+// leave removes the client from the table, unless an operator still has to see its eviction. The caller holds the
+// operation lock.
+func (a *clientConn) leave(openCtx context.Context) error {
+	r := a.server
+	if c := r.table.Get(a.id); c == nil || c.Evicted && len(c.Holds) == 0 || r.connOf(a.id) != a {
+		return nil
+	}
+	defer a.refreshHandles()
+	err := r.logNotices(events.Notice{What: events.ClientLeft, Client: a.id})
+	if fault.CodeOf(err) == fault.NoSpace { // the client does not retry
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		if !r.closed {
+			r.running.Go(func() { a.leaveWhenSpace(openCtx) })
+		}
+	}
+	return err
+}
+
+// leaveWhenSpace retries leave as soon as the log has space.
+func (a *clientConn) leaveWhenSpace(openCtx context.Context) {
+	r := a.server
+	for wait.Sleep(openCtx, spacePollInterval) {
+		if r.cfg.Journal.Room(diskspace.Placed, 0) != nil {
+			continue
+		}
+		if err := r.withLock(openCtx, a.leave); err == nil || fault.CodeOf(err) == fault.NoSpace { // after NoSpace, leave has started another retry
+			return
+		}
+	}
+}

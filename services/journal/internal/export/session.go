@@ -1,0 +1,298 @@
+package export
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"sync/atomic"
+
+	"tidemark/internal/base/fault"
+	"tidemark/internal/host"
+	"tidemark/internal/nbd"
+	"tidemark/internal/proto/rpc"
+	"tidemark/internal/store"
+	"tidemark/services/journal/internal/attach"
+	"tidemark/services/journal/internal/syncmirror"
+	"tidemark/services/journal/internal/writer"
+)
+
+// Session is one client's handle on an image that this node owns. It implements [nbd.Device].
+type Session struct {
+	host.View
+	image     *store.Image
+	copy      *host.Copy
+	writer    *writer.Writer // of the journal that contains the image
+	onRelease func()
+	wrote     atomic.Bool // if not, Close waits for no other site
+	// sync delays flushes until another site confirms them. It is nil for a local image.
+	sync *syncmirror.Tracker
+	// clients makes changes wait for a recovery and for the right to write. It is nil unless Arbitrate was called.
+	clients *attach.Server
+	right   atomic.Pointer[attach.DirectRight] // nil before the first write
+}
+
+// SessionConfig describes a [Session].
+type SessionConfig struct {
+	Name  string // of the export
+	Image *store.Image
+	// Copy and Writer are those of the journal that has the image's content. The session ends with Copy.
+	Copy      *host.Copy
+	Writer    *writer.Writer
+	Sync      *syncmirror.Tracker // nil for a local image
+	OnRelease func()              // may be nil
+}
+
+// NewSession returns a session that writes without asking for the right to; see [Session.Arbitrate].
+func NewSession(cfg SessionConfig) *Session {
+	return &Session{
+		View:  host.View{Name: cfg.Name, Content: cfg.Image, Gone: cfg.Copy.Ended()},
+		image: cfg.Image, copy: cfg.Copy, writer: cfg.Writer, sync: cfg.Sync, onRelease: cfg.OnRelease,
+	}
+}
+
+// Image returns the image that has the session's content.
+func (s *Session) Image() *store.Image { return s.image }
+
+// WriterErr returns why the session's journal no longer accepts changes, or nil.
+func (s *Session) WriterErr() error { return s.writer.Err() }
+
+// Arbitrate makes the session's changes wait for the recovery of gateways and programs, and compete with them for the
+// right to write. It must be called before the first change.
+func (s *Session) Arbitrate(clients *attach.Server) { s.clients = clients }
+
+// Right returns the session's right to write. It is nil before the first change, and for a nil session.
+func (s *Session) Right() *attach.DirectRight {
+	if s == nil {
+		return nil
+	}
+	return s.right.Load()
+}
+
+// Continue acquires the right to write for a session that replaces old, which had it in an earlier opening.
+func (s *Session) Continue(ctx context.Context, old *Session) error {
+	s.wrote.Store(old.wrote.Load())
+	return s.acquireRight(ctx)
+}
+
+// ReadAt implements [nbd.Device]. It fails once the image is quarantined, because the image then lacks writes that were
+// acknowledged to this session.
+func (s *Session) ReadAt(ctx context.Context, p []byte, off uint64) error {
+	if err := s.View.ReadAt(ctx, p, off); err != nil {
+		return err
+	}
+	if d := s.right.Load(); d != nil {
+		return cmp.Or(s.checkIntact(), d.CheckRead(off, uint64(len(p))))
+	}
+	return s.checkIntact()
+}
+
+// acquireRight returns when the session may write. Only the goroutine that submits the session's changes calls it.
+func (s *Session) acquireRight(ctx context.Context) error {
+	if s.clients == nil {
+		return nil
+	}
+	if err := s.clients.AwaitRecovery(ctx); err != nil || s.right.Load() != nil {
+		return err
+	}
+	right, err := s.clients.AcquireDirect(ctx, s.image)
+	if err == nil {
+		s.right.Store(right)
+	}
+	return err
+}
+
+// BeginChange acquires the right to write, and blocks a hand-over until [Session.endChange].
+func (s *Session) beginChange(ctx context.Context, fua bool) error {
+	if err := s.acquireRight(ctx); err != nil || s.clients == nil {
+		return err
+	}
+	return s.right.Load().BeginChange(ctx, fua)
+}
+
+func (s *Session) endChange() {
+	if d := s.right.Load(); d != nil {
+		d.EndChange()
+	}
+}
+
+// Release ends the session without a sync, and gives up its right to write.
+func (s *Session) Release() {
+	if s.onRelease != nil {
+		s.onRelease()
+	}
+	if d := s.right.Load(); d != nil {
+		d.Release()
+	}
+}
+
+// checkIntact returns an error if the image is quarantined.
+func (s *Session) checkIntact() error {
+	if a := s.image.Aside(); a != nil {
+		return fault.New(fault.Internal, "image %s: %w: %s", s.Name, store.ErrAside, a.Cause)
+	}
+	return nil
+}
+
+// Write implements [nbd.Device]. A write that exceeds one entry becomes a run, which takes effect atomically.
+func (s *Session) Write(ctx context.Context, p []byte, off uint64, fua bool, done func(error)) {
+	if err := s.beginChange(ctx, fua); err != nil {
+		s.toClient(done)(err)
+		return
+	}
+	defer s.endChange()
+	if s.writer.MustPark() {
+		kept := bytes.Clone(p)
+		s.writer.Park(func() { s.write(ctx, kept, off, fua, done) })
+		return
+	}
+	s.write(ctx, p, off, fua, done)
+}
+
+func (s *Session) write(ctx context.Context, p []byte, off uint64, fua bool, done func(error)) {
+	done = s.trackChange(ctx, fua, s.toClient(done))
+	if len(p) == 0 {
+		done(nil)
+		return
+	}
+	s.writer.Write(ctx, s.image, off, p, fua, done)
+}
+
+// Zero implements [nbd.Device]. A range that exceeds one entry becomes a run, which takes effect atomically.
+func (s *Session) Zero(ctx context.Context, z nbd.ZeroRequest, done func(error)) {
+	if err := s.beginChange(ctx, z.FUA); err != nil {
+		s.toClient(done)(err)
+		return
+	}
+	defer s.endChange()
+	if s.writer.MustPark() {
+		s.writer.Park(func() { s.zero(ctx, z, done) })
+		return
+	}
+	s.zero(ctx, z, done)
+}
+
+func (s *Session) zero(ctx context.Context, z nbd.ZeroRequest, done func(error)) {
+	parts := writer.SplitZero(s.image, z.Offset, z.Length, !z.NoHole, z.FUA)
+	done = s.trackChange(ctx, z.FUA, s.toClient(done))
+	s.writer.SubmitRun(ctx, parts, func(err error) {
+		if z.Trim && errors.Is(err, writer.ErrBeyondEnd) { // ENOSPC is only for writes beyond the end
+			err = fault.New(fault.Usage, "%w", err)
+		}
+		done(err)
+	})
+}
+
+// Flush implements [nbd.Device]. When it completes, every change acknowledged before it, on any session of the
+// directory, survives a power loss. It fails once the writer no longer accepts changes.
+func (s *Session) Flush(ctx context.Context, done func(error)) {
+	if err := s.checkIntact(); err != nil {
+		done(err)
+		return
+	}
+	if d := s.right.Load(); d != nil {
+		d.Flushed()
+	}
+	done = s.toClient(done)
+	if err := s.writer.RecordFlush(); err != nil {
+		done(err)
+		return
+	}
+	s.writer.WhenFlushed(s.sync.Hold(ctx, done))
+}
+
+// Close implements [nbd.Device]. Afterwards every change acknowledged to the session is safe.
+func (s *Session) Close(ctx context.Context) error {
+	s.Release() // first: the client has gone, and its script's next command may need the image closed
+	if err := s.copy.Tail.Sync(ctx); err != nil || !s.wrote.Load() {
+		return err
+	}
+	return s.sync.Await(ctx)
+}
+
+// toClient wraps done so that errors name the image, and a cancellation becomes an error that the client retries.
+func (s *Session) toClient(done func(error)) func(error) {
+	return func(err error) {
+		if errors.Is(err, context.Canceled) {
+			err = writer.ErrClosed
+		}
+		if err != nil {
+			err = fault.New(fault.CodeOf(err), "image %s: %w", s.Name, err)
+		}
+		done(err)
+	}
+}
+
+// trackChange records that the session has written, and makes a FUA change wait for another site.
+func (s *Session) trackChange(ctx context.Context, fua bool, done func(error)) func(error) {
+	if s.wrote.Store(true); fua {
+		return s.sync.Hold(ctx, done)
+	}
+	return done
+}
+
+// copyChunkBytes is how much of an image is read at a time.
+const copyChunkBytes = 1 << 20
+
+// CopyFrom replaces the content of the session's image by that of another image of the same size, through ordinary
+// writes. All of them are safe and applied when it returns.
+func (s *Session) CopyFrom(ctx context.Context, from *Session, awaitSpace func(bytes uint64) error, progress func(rpc.Progress)) error {
+	if err := s.DiscardAll(ctx); err != nil {
+		return err
+	}
+	buffer, objectSize := make([]byte, copyChunkBytes), from.image.ObjectSize()
+	err := from.eachAllocated(ctx, func(offset, end uint64, changes *writer.Group) error {
+		for ; offset < end; offset += copyChunkBytes {
+			piece := buffer[:min(copyChunkBytes, end-offset)]
+			if err := awaitSpace(uint64(len(piece))); err != nil {
+				return err
+			}
+			if err := from.ReadAt(ctx, piece, offset); err != nil {
+				return err
+			}
+			s.Write(ctx, piece, offset, false, changes.Add())
+		}
+		progress(rpc.Progress{Objects: end / objectSize, ObjectsTotal: from.image.Size() / objectSize})
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	return cmp.Or(s.copy.Tail.Drain(ctx), s.checkIntact(), from.checkIntact())
+}
+
+// DiscardAll discards the whole content of the session's image.
+func (s *Session) DiscardAll(ctx context.Context) error {
+	return s.eachAllocated(ctx, func(offset, end uint64, changes *writer.Group) error {
+		s.Zero(ctx, nbd.ZeroRequest{Offset: offset, Length: end - offset}, changes.Add())
+		return nil
+	})
+}
+
+// eachAllocated calls f for each allocated range of the session's image, and waits for the changes that f has
+// submitted. Unwritten objects cost nothing.
+func (s *Session) eachAllocated(ctx context.Context, f func(offset, end uint64, changes *writer.Group) error) (err error) {
+	if err := s.copy.Tail.Drain(ctx); err != nil { // staged writes are in no object yet
+		return err
+	}
+	var changes writer.Group
+	defer func() { err = cmp.Or(err, changes.Wait()) }()
+	for index := uint64(0); !changes.Failed(); index++ {
+		var more bool
+		if index, more, err = s.copy.Replica.Reader().NextObject(store.View{Image: s.image.ID()}, index); err != nil || !more {
+			return err
+		}
+		offset := index * s.image.ObjectSize()
+		extents, err := s.image.Extents(offset, min(s.image.ObjectSize(), s.image.Size()-offset))
+		for _, e := range extents {
+			if !e.Hole && err == nil {
+				err = f(offset, offset+e.Length, &changes)
+			}
+			offset += e.Length
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}

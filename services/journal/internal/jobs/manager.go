@@ -1,0 +1,278 @@
+package jobs
+
+import (
+	"context"
+	"errors"
+	"strings"
+	"sync"
+	"sync/atomic"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/host"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store"
+	"tidemark/services/journal/internal/ops"
+	"tidemark/services/journal/internal/writer"
+)
+
+// Manager runs the jobs of a directory while it is open. Each open job has a worker. Operators' verbs are logged as
+// entries, which the worker sees once they are applied.
+type Manager struct {
+	cfg   JobsConfig
+	store *store.Store
+	dir   *host.Directory
+
+	// starting is the job that is being created. It blocks sessions before the store shows it.
+	starting atomic.Pointer[store.Job]
+
+	mu      sync.Mutex
+	workers map[events.Position]*worker
+}
+
+// JobsConfig is what a [Manager] needs from an open directory.
+type JobsConfig struct {
+	Copy     *host.Copy
+	Catalog  host.Catalog
+	Writer   *writer.Writer
+	Ops      *ops.Runner
+	Checks   *ops.Checks
+	Sessions *ops.Sessions
+	Local    ops.LocalImages
+	// BeforeOperation is [ops.Hooks.Before]. An active commit uses it to recall the leases on its image.
+	BeforeOperation func(context.Context, ops.Operation) (after func(), err error)
+}
+
+// NewManager returns a manager that starts no worker until [Manager.Run] runs.
+func NewManager(cfg JobsConfig) *Manager {
+	return &Manager{cfg: cfg, store: cfg.Copy.Replica, dir: cfg.Copy.Dir, workers: map[events.Position]*worker{}}
+}
+
+// API returns the object that answers requests about the directory's jobs.
+func (m *Manager) API() host.Jobs {
+	return host.Jobs{Catalog: m.cfg.Catalog, Others: m.dir.CopyJobs, Say: m.applyVerb, Progress: m.progress}
+}
+
+// Run starts a worker for each open job, and publishes the jobs' lifecycle events, until ctx ends.
+func (m *Manager) Run(ctx context.Context) error {
+	var working sync.WaitGroup
+	defer working.Wait()
+	if _, err := m.dir.CopyJobs(ctx); err != nil && ctx.Err() == nil { // the next listing retries
+		m.dir.Log.Warn("a job that the promotion may have cut off is not ended yet", "error", err)
+	}
+	publisher := newEventPublisher(m.dir, m.store)
+	for {
+		all, changed := m.store.Jobs().All()
+		publisher.publish(all)
+		m.mu.Lock()
+		for _, job := range all {
+			switch {
+			case !job.Open():
+				delete(m.workers, job.ID())
+			case m.workers[job.ID()] == nil:
+				w := &worker{Manager: m, id: job.ID()}
+				m.workers[job.ID()] = w
+				working.Go(func() { w.run(ctx) })
+			}
+		}
+		m.mu.Unlock()
+		select {
+		case <-changed:
+		case <-ctx.Done():
+			all, _ = m.store.Jobs().All()
+			publisher.publish(all) // a client may have seen the latest step already
+			return nil
+		}
+	}
+}
+
+func (m *Manager) progress(id events.Position) (done, left uint64, ok bool) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if w := m.workers[id]; w != nil {
+		return w.meter.read()
+	}
+	return 0, 0, false
+}
+
+// create logs a new job. Under the operation lock it calls intend, then blocks new sessions that conflict with the job,
+// and then calls admit to check the existing ones. An error from either refuses the job.
+func (m *Manager) create(ctx context.Context, isolation ops.Isolation, intend func() (store.Job, error), admit func() error) (api.Job, error) {
+	if err := m.dir.Understood(events.RevisionJobs, "jobs"); err != nil {
+		return api.Job{}, err
+	}
+	out, err := m.cfg.Ops.Run(ctx, ops.Operation{
+		Isolation: isolation, OfJob: true,
+		Intend: func() (events.Event, error) {
+			job, err := intend()
+			if err != nil {
+				return nil, err
+			}
+			m.starting.Store(&job)
+			return job.Intent, admit()
+		},
+		OnEnd: func() { m.starting.Store(nil) },
+	})
+	if err != nil {
+		return api.Job{}, err
+	}
+	return m.describe(out.Position)
+}
+
+// CheckNoJob refuses the action what while an open job involves one of the images. Without images, any open job counts.
+func (m *Manager) CheckNoJob(what events.JobType, images ...events.ImageID) error {
+	other, ok := m.store.Jobs().Find(func(j store.Job) bool {
+		about := len(images) == 0
+		for _, image := range images {
+			about = about || j.About(image)
+		}
+		return j.Open() && about
+	})
+	if ok {
+		return m.API().Describe(other).Refuse(string(what))
+	}
+	return nil
+}
+
+func (m *Manager) describe(id events.Position) (api.Job, error) {
+	job, ok := m.store.Jobs().Get(id)
+	if !ok {
+		return api.Job{}, fault.New(fault.NotFound, "there is no job %v", id)
+	}
+	return m.API().Describe(job), nil
+}
+
+// blockingJob returns the job that keeps writers from an image, if there is one. A restore blocks readers too.
+func (m *Manager) blockingJob(image events.ImageID) (store.Job, bool) {
+	keeps := func(j store.Job) bool { return j.Restores() || j.Open() && j.Ending == "" && j.Parent == image }
+	if job := m.starting.Load(); job != nil && keeps(*job) { // first: it is cleared only once the store shows the job
+		return *job, true
+	}
+	return m.store.Jobs().Find(keeps)
+}
+
+// Blocks reports whether a job keeps writers from an image.
+func (m *Manager) Blocks(image events.ImageID) bool {
+	_, ok := m.blockingJob(image)
+	return ok
+}
+
+// AdmitSession refuses a session on an image that a job blocks.
+func (m *Manager) AdmitSession(image events.ImageID, readOnly bool) error {
+	if job, ok := m.blockingJob(image); ok && (job.Restores() || !readOnly) {
+		return m.API().Describe(job).Refuse("a client")
+	}
+	return nil
+}
+
+// logStep logs the event that intend returns for the job's state under the operation lock.
+func (m *Manager) logStep(ctx context.Context, id events.Position, isolation ops.Isolation, intend func(store.Job) (events.Event, error)) error {
+	_, err := m.cfg.Ops.Run(ctx, ops.Operation{Isolation: isolation, OfJob: true, Frees: true, Intend: func() (events.Event, error) {
+		job, ok := m.store.Jobs().Get(id)
+		if !ok {
+			return nil, fault.New(fault.NotFound, "there is no job %v", id)
+		}
+		return intend(job)
+	}})
+	return err
+}
+
+// applyVerb executes an operator's verb, such as pause or cancel.
+func (m *Manager) applyVerb(ctx context.Context, shown api.Job, r api.JobVerbRequest) (api.Job, error) {
+	job, ok := m.store.Jobs().Find(func(j store.Job) bool { return j.ID().String() == shown.ID })
+	if !ok {
+		return api.Job{}, shown.Refuse(string(r.Verb)) // a job of this copy alone, from when it was a replica
+	}
+	isolation := ops.Shared
+	if job.Intent.Type == events.JobActiveCommit && (r.Verb == events.JobPivot || r.Verb == events.JobCancel) {
+		isolation = ops.Exclusive // no later write may reach the parent
+	}
+	err := m.logStep(ctx, job.ID(), isolation, func(job store.Job) (events.Event, error) {
+		if err := m.API().Describe(job).Take(r.Verb); err != nil {
+			return nil, err
+		}
+		if r.Verb == events.JobPivot {
+			return m.pivotEvent(job), nil
+		}
+		return verbEvent(job, r), nil
+	})
+	if err != nil {
+		return api.Job{}, err
+	}
+	return m.describe(job.ID())
+}
+
+// verbEvent returns the event for a verb other than pivot. The job must accept the verb.
+func verbEvent(job store.Job, r api.JobVerbRequest) events.Event {
+	changed := events.JobChanged{Job: job.ID(), Paused: r.Verb == events.JobPause, Bandwidth: job.Intent.Bandwidth}
+	switch {
+	case r.Verb == events.JobLimit:
+		changed.Paused, changed.Bandwidth, changed.Code, changed.Error = job.Paused, r.Bandwidth, string(job.Code), job.Error
+	case r.Verb != events.JobCancel:
+	case !job.Mirrors():
+		return events.JobDecided{Job: job.ID(), Ending: events.JobCancelled}
+	case r.Force:
+		return events.JobDecided{Job: job.ID(), Ending: events.JobAbandoned}
+	default:
+		return events.JobDecided{Job: job.ID(), Ending: events.JobStopped}
+	}
+	return changed
+}
+
+// pivotEvent returns the event that ends an active commit with a pivot. The clone's base snapshot is removed if that
+// was requested, and no other clone or client needs it.
+func (m *Manager) pivotEvent(job store.Job) events.Event {
+	plain := events.JobDecided{Job: job.ID(), Ending: events.JobPivoted}
+	clone, ok := m.store.Image(job.Intent.Image)
+	if !ok || !job.Intent.Delete {
+		return plain
+	}
+	_, origin, _ := clone.Parent()
+	removing := plain
+	removing.Remove = []events.SnapshotID{origin}
+	if _, err := m.store.Check(removing); errors.Join(err, m.cfg.Checks.NotInUse(events.SnapshotRemoved{Snapshot: origin})) != nil {
+		return plain
+	}
+	return removing
+}
+
+// eventPublisher publishes one lifecycle event for each step of a job that this site has logged.
+type eventPublisher struct {
+	dir       *host.Directory
+	site      uint16
+	published map[events.Position]bool // nil before the first call
+}
+
+func newEventPublisher(dir *host.Directory, r *store.Store) *eventPublisher {
+	return &eventPublisher{dir: dir, site: r.Applied().Position.Tag().Site()}
+}
+
+// publish publishes the steps that are new. An earlier opening may have died before it could, so the first call
+// publishes the last job of each image again. The event log drops duplicates.
+func (p *eventPublisher) publish(all []store.Job) {
+	last := map[string]events.Position{}
+	for _, job := range all {
+		last[job.Name] = job.ID()
+	}
+	published := make(map[events.Position]bool, len(p.published))
+	for _, job := range all {
+		publish := func(what events.Lifecycle, step store.Turn, detail ...string) {
+			fresh := !p.published[step.Position] && (p.published != nil || last[job.Name] == job.ID())
+			if fresh && step != (store.Turn{}) && step.Position.Tag().Site() == p.site {
+				p.dir.NoteOnce(job.Name, what, events.Mark{Position: step.Position, Time: step.Time}, step.Time, strings.TrimSuffix(strings.Join(detail, ": "), ": "))
+			}
+			published[step.Position] = true
+		}
+		publish(events.JobBegan, job.Created, string(job.Intent.Type))
+		publish(events.JobReady, job.Ready, string(job.Intent.Type))
+		publish(events.JobHitError, job.Stopped, string(job.Intent.Type), job.Error)
+		publish(events.JobEnded, job.Concluded, string(job.Ending), string(job.Intent.Type), job.Error)
+	}
+	p.published = published
+}
+
+// PublishEvents publishes the lifecycle events of the jobs of a copy that has no running [Manager].
+func PublishEvents(c *host.Copy) {
+	all, _ := c.Replica.Jobs().All()
+	newEventPublisher(c.Dir, c.Replica).publish(all)
+}

@@ -1,0 +1,267 @@
+package ops
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/host"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/clienttable"
+	"tidemark/internal/proto/rpc"
+	"tidemark/internal/status/hints"
+	"tidemark/internal/store"
+)
+
+// Checks has the preconditions of operations that only the owner can check. [store.Store.Check] checks the rest.
+type Checks struct {
+	store    *store.Store
+	copy     *host.Copy
+	local    LocalImages
+	sessions *Sessions
+	jobs     host.Jobs
+}
+
+// LocalImages is what operations need from the images whose content is in the site's local journal.
+type LocalImages interface {
+	// Allow refuses an intent that needs a local image's content, or that changes an image while it is being moved.
+	Allow(intent events.Event) error
+	// CheckMirrored refuses an image that is local or is being moved.
+	CheckMirrored(image *store.Image) error
+	// ErrLocal returns the error for an operation that cannot be done on a local image.
+	ErrLocal(image *store.Image) error
+	// SetLocal enables or disables the feature local of an image, and moves its content.
+	SetLocal(ctx context.Context, r api.ImageFeatureRequest, progress func(rpc.Progress)) error
+}
+
+// NewChecks returns the checks for the copy c.
+func NewChecks(c *host.Copy, local LocalImages, sessions *Sessions) *Checks {
+	return &Checks{store: c.Replica, copy: c, local: local, sessions: sessions, jobs: host.Jobs{Catalog: c.Catalog()}}
+}
+
+// Allow returns the error of the first check that an intent fails, or nil.
+func (c *Checks) Allow(intent events.Event) error {
+	return cmp.Or(c.noJobConflict(intent), c.Intact(intent), c.local.Allow(intent), c.NotInUse(intent), c.sharable(intent))
+}
+
+// noJobConflict refuses an operation that would invalidate a job's plan. A flatten job has no plan, and a job whose
+// ending is decided only merges layers, unless it is a restore.
+func (c *Checks) noJobConflict(intent events.Event) error {
+	what := "this operation"
+	switch intent.(type) {
+	case events.MetadataSet, events.MetadataRemoved:
+		what = ""
+	case events.ImageResized:
+		what = "resize"
+	case events.SnapshotsCreated:
+		what = "snapshot"
+	case events.ImageRemoved:
+		what = "remove"
+	}
+	job, ok := c.store.Jobs().Find(func(j store.Job) bool {
+		plans := j.Open() && j.Ending == "" && j.Intent.Type != events.JobFlatten
+		return j.Restores() || plans && what != "" && slices.ContainsFunc(store.ImagesOf(intent), j.About)
+	})
+	if ok {
+		return c.jobs.Describe(job).Refuse(cmp.Or(what, "metadata"))
+	}
+	return nil
+}
+
+// Intact refuses an operation that needs content which this copy lacks. Other copies may have the content, and would
+// get a different result.
+func (c *Checks) Intact(intent events.Event) error {
+	var images []events.ImageID
+	switch e := intent.(type) {
+	case events.ImageResized:
+		images = []events.ImageID{e.Image}
+	case events.ImageFlattened:
+		images = []events.ImageID{e.Image}
+	case events.SnapshotRolledBack:
+		images = []events.ImageID{e.Image}
+	case events.SnapshotsCreated:
+		images = e.Images
+	case events.ImageCloned:
+		return c.clonable(e)
+	}
+	for _, id := range images {
+		if image, ok := c.store.Image(id); ok && image.Aside() != nil {
+			return fault.New(fault.ReadOnly, "image %q: %w: %s", image.Name(), store.ErrAside, image.Aside().Cause)
+		}
+	}
+	return nil
+}
+
+// clonable refuses a clone of a snapshot that has no content here.
+func (c *Checks) clonable(e events.ImageCloned) error {
+	parent, ok := c.store.Image(e.Parent)
+	if !ok {
+		return nil // the store's own check reports it
+	}
+	for _, info := range parent.Snapshots() {
+		if snapshot, ok := parent.Snapshot(info.Name); ok && info.ID == e.Snapshot {
+			return snapshot.Shown()
+		}
+	}
+	return nil
+}
+
+// NotInUse refuses an operation that would pull data from under a client: the removal of an open image or snapshot, the
+// rollback of an image that is open for writing, or the shrinking of an image that a gateway has open.
+func (c *Checks) NotInUse(intent events.Event) error {
+	uses := func(k SessionKey) bool {
+		switch e := intent.(type) {
+		case events.ImageRemoved:
+			return k.Image == e.Image && k.Snapshot == 0
+		case events.SnapshotRemoved:
+			return k.Snapshot == e.Snapshot // a pivot may have moved it to another image
+		case events.SnapshotRolledBack:
+			return k.Writes(e.Image)
+		}
+		return false
+	}
+	if e, ok := intent.(events.ImageResized); ok { // the node's own sessions get an error beyond the new end
+		image, there := c.store.Image(e.Image)
+		return c.NotHeld(func(k SessionKey) bool {
+			return there && e.Size < image.Size() && k.Image == e.Image && k.Snapshot == 0
+		})
+	}
+	if err := c.NotHeld(uses); err != nil {
+		return err
+	}
+	if n := c.sessions.Count(uses); n > 0 {
+		return fault.New(fault.Busy, "it is open in %d NBD sessions", n)
+	}
+	return nil
+}
+
+// NotHeld returns an error if a gateway or a program has a hold that matches uses, even if that client is away.
+func (c *Checks) NotHeld(uses func(SessionKey) bool) error {
+	holders := store.Table(c.store).Holders(func(h clienttable.Hold) bool {
+		return uses(SessionKey{Image: h.Image, Snapshot: h.Snapshot, ReadOnly: h.Mode == events.Reading})
+	})
+	if len(holders) > 0 {
+		return ErrHeld(c.copy, holders[0], "has %s open")
+	}
+	return nil
+}
+
+// sharable refuses to enable the feature shared while a known copy is too old for it, and to disable it while clients
+// rely on it.
+func (c *Checks) sharable(intent events.Event) error {
+	e, ok := intent.(events.FeatureChanged)
+	if !ok || e.Feature != events.FeatureShared {
+		return nil
+	}
+	if image, there := c.store.Image(e.Image); there && image.Shared() && !e.Enabled {
+		return c.NotHeld(func(k SessionKey) bool { return k.Writes(e.Image) })
+	}
+	return c.copy.Dir.Understood(events.RevisionShared, "the feature "+events.FeatureShared)
+}
+
+// FindSubject returns the image of a subject, and the subject's name.
+func FindSubject(l *host.Copy, s clienttable.Subject) (*store.Image, events.ImageName, error) {
+	image, ok := l.Replica.Image(s.Image)
+	if !ok {
+		return nil, events.ImageName{}, fault.New(fault.NotFound, "the image was removed")
+	}
+	name := events.ImageName{DirectoryName: l.Dir.Name, Image: image.Name()}
+	if s.Snapshot == 0 {
+		return image, name, nil
+	}
+	snapshots := image.Snapshots()
+	i := slices.IndexFunc(snapshots, func(info store.SnapshotInfo) bool { return info.ID == s.Snapshot })
+	if i < 0 {
+		return nil, name, fault.New(fault.NotFound, "the snapshot of %s was removed", name)
+	}
+	name.Snapshot = snapshots[i].Name
+	return image, name, nil
+}
+
+func SubjectName(c *host.Copy, s clienttable.Subject) string {
+	_, name, _ := FindSubject(c, s) // the table has no holds on removed images
+	if name.Snapshot != "" {
+		return name.Image + "@" + name.Snapshot
+	}
+	return name.Image
+}
+
+// ErrHeld returns the error for a request that a client's hold blocks. what describes the hold, with a %s for the
+// image.
+func ErrHeld(c *host.Copy, h clienttable.Holder, what string) error {
+	return fault.New(fault.Busy, "client %v (%s) %s: have it close the image, or end its right with `%s`", h.Client, h.Name,
+		fmt.Sprintf(what, SubjectName(c, h.Subject)), hints.Command("client", "evict", c.Dir.Name.String(), h.Client.String()))
+}
+
+// InDirectory prefixes an error with the name of its directory, and preserves its code. It returns nil for nil.
+func InDirectory(name events.DirectoryName, err error) error {
+	var coded *fault.Error
+	switch {
+	case err == nil:
+		return nil
+	case errors.As(err, &coded):
+		return fault.New(coded.Code, "%s: %w", name, err)
+	case errors.Is(err, store.ErrNotFound):
+		return fault.New(fault.NotFound, "%s: %w", name, err)
+	}
+	return fault.New(fault.Internal, "%s: %w", name, err)
+}
+
+// SessionKey identifies what a session has open, and for which client.
+type SessionKey struct {
+	Image    events.ImageID
+	Snapshot events.SnapshotID // 0: the image itself
+	ReadOnly bool
+	Client   string // its address; empty for a command
+}
+
+// Writes reports whether the session may write to an image.
+func (k SessionKey) Writes(image events.ImageID) bool { return k.Image == image && !k.ReadOnly }
+
+// Sessions counts the open sessions of a directory. Like a client's handle, it may outlast an opening.
+type Sessions struct {
+	mu   sync.Mutex
+	open map[SessionKey]int
+}
+
+func NewSessions() *Sessions { return &Sessions{open: map[SessionKey]int{}} }
+
+// Add registers a session. The returned function unregisters it, and may be called more than once.
+func (s *Sessions) Add(key SessionKey) func() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.open[key]++
+	return sync.OnceFunc(func() {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		if s.open[key]--; s.open[key] == 0 {
+			delete(s.open, key)
+		}
+	})
+}
+
+// Count returns the number of sessions whose key matches.
+func (s *Sessions) Count(of func(SessionKey) bool) int {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	n := 0
+	for key, open := range s.open {
+		if of(key) {
+			n += open
+		}
+	}
+	return n
+}
+
+// Keys returns the keys of the open sessions, in no particular order.
+func (s *Sessions) Keys() []SessionKey {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.Collect(maps.Keys(s.open))
+}

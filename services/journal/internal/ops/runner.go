@@ -1,0 +1,443 @@
+package ops
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/diskspace"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/host"
+	"tidemark/internal/store"
+	"tidemark/internal/stream/bus"
+	"tidemark/services/journal/internal/notify"
+	"tidemark/services/journal/internal/writer"
+)
+
+// QueueMax bounds the operations of a directory that wait for the lock, hold it, or do their own work.
+const QueueMax = 64
+
+var ErrQueueFull = fault.New(fault.Busy, "%d operations on the directory wait already", QueueMax)
+
+// checkpointDelay is the time from an operation to its checkpoint. Operations that follow closely share the checkpoint,
+// and do not compete with it for the disk.
+const checkpointDelay = 500 * time.Millisecond
+
+// Isolation is how far an operation excludes changes of data.
+type Isolation uint8
+
+const (
+	// Shared lets changes continue, because the operation does not affect them.
+	Shared Isolation = iota + 1
+	// Ordered allows no entry between the start and the finish. Both are placed at once, since there is no work between
+	// them.
+	Ordered
+	// Exclusive waits until all earlier changes are applied, and blocks new ones until the operation is applied, because
+	// it changes the versions of data.
+	Exclusive
+)
+
+// Operation describes one change of images, snapshots, jobs or history.
+type Operation struct {
+	Isolation Isolation
+	// paused is set if the caller has paused the writer and will resume it.
+	paused bool
+	// Destroys is set if the operation removes data that a replay of earlier entries needs. A checkpoint precedes it.
+	Destroys bool
+	// Frees is set if the operation frees space. It may then use the space reserve.
+	Frees bool
+	// OfJob is set for the step of a job, which does its own checks. Hooks.Allow is skipped.
+	OfJob bool
+	// Recovers is set if the operation is part of a client recovery, and so must not wait for the end of it.
+	Recovers bool
+	// Recalls selects the images whose clients must first deliver their cached writes; nil for none.
+	Recalls func(events.ImageID) bool
+	// Client is the numbered request that caused the operation, or nil.
+	Client *events.Entry
+	// Intend returns the event to log. It is called under the lock, so it sees the effects of all earlier operations.
+	Intend func() (events.Event, error)
+	// Work, if not nil, runs between the start and the finish, without the lock. Only a Shared operation has any.
+	Work func(ctx context.Context) error
+	// OnEnd, if not nil, is called just before the operation releases the lock.
+	OnEnd func()
+}
+
+// Outcome is the result of a successful operation.
+type Outcome struct {
+	intent   events.Event
+	Position events.Position // of the finish, which is the new version
+	At       events.Instant  // time of its message
+}
+
+// Runner executes the operations of one journal. The operation lock serializes them, except for their Work.
+type Runner struct {
+	writer        *writer.Writer
+	copy          *host.Copy
+	ctx           context.Context //nolint:containedctx // of the open directory: an operation outlasts its request
+	hooks         Hooks
+	lock          chan struct{} // the operation lock; contains a token while it is held
+	queue         chan struct{} // contains a token for each operation that waits, has the lock or works
+	checkpointDue chan struct{} // signaled after each finish
+	lastFinish    atomic.Uint64 // its position
+
+	running sync.WaitGroup
+}
+
+// Hooks connect a [Runner] to the other parts of an open directory. Each may be nil.
+type Hooks struct {
+	// Allow returns an error if the owner objects to an intent; see [Checks].
+	Allow func(intent events.Event) error
+	// Before is called before an operation waits for the lock, and the function that it returns after the operation.
+	Before func(context.Context, Operation) (after func(), err error)
+	// After is called each time before the lock is released, and so before the caller gets its reply.
+	After func(context.Context)
+}
+
+// NewRunner returns a runner that logs through w, the writer of c. Operations run under ctx.
+func NewRunner(ctx context.Context, c *host.Copy, w *writer.Writer, hooks Hooks) *Runner {
+	return &Runner{
+		writer: w, copy: c, ctx: ctx, hooks: hooks,
+		lock: make(chan struct{}, 1), queue: make(chan struct{}, QueueMax), checkpointDue: make(chan struct{}, 1),
+	}
+}
+
+// Context returns the context that operations run under. It ends when the directory stops serving.
+func (o *Runner) Context() context.Context { return o.ctx }
+
+// Queued returns the number of operations that wait for the lock, hold it, or do their own work.
+func (o *Runner) Queued() int { return len(o.queue) }
+
+// SetAllow replaces Hooks.Allow, which lets tests intercept intents. No operation may be running.
+func (o *Runner) SetAllow(allow func(intent events.Event) error) { o.hooks.Allow = allow }
+
+// Run executes an operation under the lock. It returns when the operation is safe and, unless it is Ordered, applied.
+// If ctx ends first, an operation that has begun continues. An invalid intent gets the error of [store.Store.Check].
+func (o *Runner) Run(ctx context.Context, op Operation) (Outcome, error) {
+	use := diskspace.Data
+	if op.Frees {
+		use = diskspace.Release
+	}
+	if err := o.writer.AwaitSpace(ctx, use); err != nil { // before taking the lock, which others need to free space
+		return Outcome{}, err
+	}
+	ctx, stop := o.writer.UntilLogTimeout(ctx)
+	defer stop()
+	if o.hooks.Before != nil {
+		after, err := o.hooks.Before(ctx, op)
+		if err != nil {
+			return Outcome{}, err
+		}
+		defer after()
+	}
+	var out Outcome
+	err := o.WithLock(ctx, func(context.Context) (err error) {
+		if out, err = o.Execute(op); op.OnEnd != nil {
+			op.OnEnd()
+		}
+		return err
+	})
+	if cause := context.Cause(ctx); err != nil && fault.CodeOf(cause) == fault.NoQuorum {
+		err = cause
+	}
+	if err != nil {
+		return Outcome{}, err
+	}
+	return out, nil
+}
+
+// OnImage runs an operation on the named image. intend is called with the image under the lock.
+func (o *Runner) OnImage(ctx context.Context, op Operation, name string, intend func(*store.Image) (events.Event, error)) (Outcome, error) {
+	op.Intend = func() (events.Event, error) {
+		image, err := FindImage(o.copy.Replica, name)
+		if err != nil {
+			return nil, err
+		}
+		return intend(image)
+	}
+	return o.Run(ctx, op)
+}
+
+// WithLock calls f under the operation lock, with the runner's context. If ctx ends first, f continues.
+func (o *Runner) WithLock(ctx context.Context, f func(context.Context) error) error {
+	leave, err := o.acquireLock(ctx)
+	if err != nil {
+		return err
+	}
+	done := make(chan error, 1)
+	o.running.Go(func() {
+		err := f(o.ctx)
+		if o.hooks.After != nil {
+			o.hooks.After(o.ctx)
+		}
+		leave() // before the reply, so that the caller's next operation finds a free slot
+		done <- err
+	})
+	select {
+	case err := <-done:
+		return err
+	case <-ctx.Done():
+	}
+	if o.ctx.Err() != nil {
+		return writer.ErrClosed
+	}
+	return fault.New(fault.Timeout, "it goes on, though nobody waits for it: %w", ctx.Err())
+}
+
+// acquireLock waits for the operation lock. leave releases it.
+func (o *Runner) acquireLock(ctx context.Context) (leave func(), err error) {
+	select {
+	case o.queue <- struct{}{}:
+	default:
+		return nil, ErrQueueFull
+	}
+	select {
+	case o.lock <- struct{}{}:
+		return func() { <-o.lock; <-o.queue }, nil
+	case <-ctx.Done():
+		<-o.queue
+		return nil, fault.New(fault.Timeout, "another operation on the directory is under way: %w", ctx.Err())
+	case <-o.ctx.Done():
+		<-o.queue
+		return nil, writer.ErrClosed
+	}
+}
+
+// WithoutLock releases the caller's operation lock while work runs with the runner's context. It returns with the lock
+// held again and, unless there is an error, with the intervening operations applied.
+func (o *Runner) WithoutLock(work func(context.Context) error) error {
+	<-o.lock
+	err := work(o.ctx)
+	o.lock <- struct{}{} // cannot block forever: every owner of the lock releases it when the context ends
+	if err != nil {
+		return err
+	}
+	return o.Settled(o.ctx)
+}
+
+// Wait returns when no operation is running.
+func (o *Runner) Wait() { o.running.Wait() }
+
+// Settled returns when the store shows the effect of every acknowledged operation.
+func (o *Runner) Settled(ctx context.Context) error {
+	return o.copy.Tail.AwaitApplied(ctx, events.Position(o.lastFinish.Load()))
+}
+
+// Execute executes an operation. The caller holds the lock, or is the runner's only user.
+func (o *Runner) Execute(op Operation) (Outcome, error) {
+	w := o.writer
+	if err := o.Settled(o.ctx); err != nil {
+		return Outcome{}, err
+	}
+	if op.Destroys { // before the pause, because the sync can take long
+		if _, err := o.copy.Tail.Commit(o.ctx); err != nil {
+			return Outcome{}, err
+		}
+	}
+	if op.Isolation == Exclusive && !op.paused {
+		if err := w.Pause(); err != nil {
+			return Outcome{}, err
+		}
+		defer w.Resume()
+	}
+	if op.Isolation == Exclusive {
+		if err := o.copy.Tail.Drain(o.ctx); err != nil {
+			return Outcome{}, err
+		}
+	}
+	intent, err := op.Intend()
+	if err != nil {
+		return Outcome{}, err
+	}
+	if !op.OfJob && o.hooks.Allow != nil {
+		if err := o.hooks.Allow(intent); err != nil {
+			return Outcome{}, err
+		}
+	}
+	before, err := o.copy.Replica.Check(intent)
+	if err != nil {
+		return Outcome{}, err
+	}
+	start := events.Entry{Event: events.OperationStarted{Intent: intent}}
+	if e := op.Client; e != nil {
+		if start.Request, start.Notice, start.Version = e.Request, e.Notice, e.Version; e.Version != 0 && !slices.Equal(before, e.Before) {
+			return Outcome{}, fault.New(fault.VersionMismatch, "it finds the versions %v where %v were expected", before, e.Before)
+		}
+	}
+	if op.Isolation == Ordered {
+		return o.executeAtOnce(start, intent, before)
+	}
+	return o.executeInSteps(start, intent, op.Work)
+}
+
+// executeInSteps logs the start, runs the operation's work if it has any, and logs the finish.
+func (o *Runner) executeInSteps(start events.Entry, intent events.Event, work func(context.Context) error) (out Outcome, err error) {
+	started, err := o.writer.LogSafe(start)
+	if err != nil {
+		return Outcome{}, err
+	}
+	if work != nil {
+		err = o.WithoutLock(work)
+	}
+	if err == nil {
+		out, err = o.finish(started.Position, intent, start.Version)
+	}
+	if err == nil {
+		err = o.AwaitApplied(out.Position)
+	}
+	o.logFailureLater(started.Position, err)
+	return out, err
+}
+
+// executeAtOnce logs the start and the finish together, without pausing the writer. The start need not be safe first:
+// only the finish changes the store, and it cannot become safe before the start.
+func (o *Runner) executeAtOnce(start events.Entry, intent events.Event, before []events.Position) (Outcome, error) {
+	started, finish, err := o.writer.LogPair(start, func(started events.Position) events.Entry {
+		return events.Entry{Version: start.Version, Before: before, Event: events.OperationFinished{Started: started}}
+	})
+	if err != nil {
+		o.logFailureLater(started.Position, err)
+		return Outcome{}, err
+	}
+	o.recordFinish(finish)
+	return Outcome{intent, finish.Position, finish.At}, nil
+}
+
+func (o *Runner) recordFinish(finish writer.LoggedEntry) {
+	o.lastFinish.Store(uint64(finish.Position))
+	notify.Send(o.checkpointDue)
+}
+
+// finish logs the finish of an operation, which makes it take effect. version is that of [events.Entry].
+func (o *Runner) finish(started events.Position, intent events.Event, version events.Position) (Outcome, error) {
+	before, err := o.copy.Replica.Check(intent)
+	if err != nil {
+		return Outcome{}, err
+	}
+	finish, err := o.writer.LogSafe(events.Entry{Version: version, Before: before, Event: events.OperationFinished{Started: started}})
+	if err != nil {
+		return Outcome{}, err
+	}
+	o.recordFinish(finish)
+	return Outcome{intent, finish.Position, finish.At}, nil
+}
+
+// AwaitApplied returns when the entry at a position is applied. If that fails, the writer rejects all further changes:
+// until a replay, they would be checked against a state that lacks the entry.
+func (o *Runner) AwaitApplied(position events.Position) error {
+	err := o.copy.Tail.AwaitApplied(context.WithoutCancel(o.ctx), position)
+	if err != nil {
+		o.writer.Reject(err)
+	}
+	return err
+}
+
+// RunCheckpoints takes a checkpoint soon after each operation, until ctx ends. A replay after a crash then rarely
+// starts much before the last operation.
+func (o *Runner) RunCheckpoints(ctx context.Context) error {
+	for {
+		select {
+		case <-o.checkpointDue:
+		case <-ctx.Done():
+			return nil
+		}
+		wait.Sleep(ctx, checkpointDelay)
+		if err := o.Settled(ctx); err != nil {
+			return nil //nolint:nilerr // the tail reports its failure itself
+		}
+		if _, err := o.copy.Tail.Commit(ctx); err != nil {
+			return nil //nolint:nilerr // the same
+		}
+	}
+}
+
+// EveryImage is the Operation.Recalls that selects all images.
+func EveryImage(events.ImageID) bool { return true }
+
+// ImageNamed returns the Operation.Recalls that selects the named image, or all images if the name is empty.
+func ImageNamed(r *store.Store, name string) func(events.ImageID) bool {
+	image, ok := r.Lookup(name)
+	return func(id events.ImageID) bool { return name == "" || ok && image.ID() == id }
+}
+
+// needsFailureEntry reports whether a started operation needs a finish that records its failure. If the writer has
+// ended, the next opening recovers the operation instead.
+func (o *Runner) needsFailureEntry(started events.Position, err error) bool {
+	return started != 0 && err != nil && o.writer.Accepting()
+}
+
+// logFailureLater logs an operation's failure, if it failed, before any later entry. A caller that gets the error and
+// carries on must not find the operation done after a restart.
+func (o *Runner) logFailureLater(started events.Position, err error) {
+	ending := o.ctx.Err() != nil && !errors.Is(err, bus.ErrFull)
+	if o.needsFailureEntry(started, err) && !ending {
+		o.writer.LogLater(failureEntry(started, err))
+	}
+}
+
+// logFailure logs an operation's failure, and returns when that is safe. It retries while the log is full.
+func (o *Runner) logFailure(started events.Position, cause error) {
+	for o.ctx.Err() == nil {
+		if _, err := o.writer.LogSafe(failureEntry(started, cause)); !errors.Is(err, bus.ErrFull) {
+			return // logged, or the writer has ended
+		}
+		wait.Sleep(o.ctx, writer.FullRetryInterval)
+	}
+}
+
+// failureEntry returns the finish of a failed operation.
+func failureEntry(started events.Position, cause error) events.Entry {
+	return events.Entry{Event: events.OperationFinished{Started: started, Failure: string(fault.CodeOf(cause))}}
+}
+
+// Recover finishes the operations that an earlier opening has left unfinished, oldest first. They take effect if they
+// still can, because their start was durable and a caller may rely on that.
+func (o *Runner) Recover(ctx context.Context) error {
+	for _, left := range o.copy.Replica.Unfinished() {
+		if err := o.recoverOne(ctx, left.Started, left.Intent); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (o *Runner) recoverOne(ctx context.Context, started events.Position, intent events.Event) error {
+	var version events.Position
+	for _, c := range store.Table(o.copy.Replica).All().Clients {
+		if c.Begun != nil && c.Begun.Started == started {
+			version = c.Begun.Version
+		}
+	}
+	for {
+		out, err := o.finish(started, intent, version)
+		switch {
+		case err == nil:
+			return o.AwaitApplied(out.Position)
+		case errors.Is(err, bus.ErrFull):
+			wait.Sleep(ctx, writer.FullRetryInterval)
+			if ctx.Err() != nil {
+				return ctx.Err()
+			}
+		case o.needsFailureEntry(started, err):
+			o.logFailure(started, err)
+			return ctx.Err()
+		default:
+			return err
+		}
+	}
+}
+
+// AwaitQuorum waits for a quorum without a timeout, until ctx or the writer ends. It is for background work. Afterwards
+// the store shows all changes whose outcome was undecided, so the work does not resume from a stale state.
+func (o *Runner) AwaitQuorum(ctx context.Context) {
+	w := o.writer
+	for wait.Sleep(ctx, writer.FullRetryInterval) && w.Accepting() {
+		if !w.Blocked() && o.WithLock(ctx, w.Drain) == nil {
+			return
+		}
+	}
+}

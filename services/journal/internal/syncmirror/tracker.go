@@ -1,0 +1,376 @@
+package syncmirror
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/host"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/hints"
+	"tidemark/internal/store/applier"
+	"tidemark/services/journal/internal/notify"
+	"tidemark/services/journal/internal/writer"
+)
+
+// marksMax is roughly how many message ends are cached to validate confirmations. Older ones are looked up in the
+// journal.
+const marksMax = 4096
+
+// Tracker holds the flushes of an open directory until a follower at another site has confirmed them. Enabled, Hold and
+// Await may be called on a nil Tracker, which holds nothing.
+type Tracker struct {
+	cfg  SyncConfig
+	wake chan struct{} // the phase or the next deadline may have changed
+
+	mu          sync.Mutex
+	state       syncState
+	ended       bool
+	marks       []events.Mark            // ends of applied but unconfirmed messages, oldest first
+	confirmedBy string                   // the client with the highest confirmation
+	unfit       map[string]api.Unfitness // from each client's latest confirmation
+}
+
+// SyncConfig is what a [Tracker] needs from an open directory.
+type SyncConfig struct {
+	*host.Copy
+	// Prompt is that of the copy's applier. The tracker sets it while the directory is synchronous.
+	Prompt *applier.Prompt
+	// AwayTimeout is how long a flush waits before the other site counts as away.
+	AwayTimeout time.Duration
+	Setting     Setting
+	// Unapplied is [Writer.Writer.Unapplied]. It is called only after [Tracker.LoadSetting].
+	Unapplied func(events.Mark) bool
+	// LastSeen returns when a client of the journal last made contact; zero if it never did.
+	LastSeen func(client string, now time.Time) time.Time
+}
+
+// Setting returns the directory's own journal settings, and a channel that is closed when they may have changed.
+type Setting func() (events.JournalConfigured, <-chan struct{})
+
+// NewTracker returns a tracker that holds no flush until [Tracker.LoadSetting] is called.
+func NewTracker(cfg SyncConfig) *Tracker {
+	return &Tracker{cfg: cfg, state: syncState{awayTimeout: cfg.AwayTimeout}, wake: make(chan struct{}, 1), unfit: map[string]api.Unfitness{}}
+}
+
+func (t *Tracker) Enabled() bool { return t != nil && t.cfg.Prompt.On() }
+
+// update calls f under the lock, and then completes the flushes that it returns.
+func (t *Tracker) update(f func(now time.Time) []pendingFlush) {
+	t.mu.Lock()
+	before, next := t.state.phase, t.state.nextDeadline()
+	due := f(time.Now())
+	changed := before != t.state.phase || !next.Equal(t.state.nextDeadline())
+	t.mu.Unlock()
+	if changed {
+		notify.Send(t.wake)
+	}
+	for _, f := range due {
+		if f.done != nil {
+			f.done(nil)
+		}
+	}
+}
+
+// LoadSetting applies the directory's current setting, and returns a channel that is closed when it may have changed.
+func (t *Tracker) LoadSetting() <-chan struct{} {
+	set, changed := t.cfg.Setting()
+	whenAway := set.Synchronous
+	if whenAway != "" && whenAway != events.AwayDegrade {
+		whenAway = events.AwayWait // a mode of a later version: choose the strictest
+	}
+	t.cfg.Prompt.Set(whenAway != "") // first, so that no flush after the mark below passes unheld
+	t.update(func(now time.Time) []pendingFlush {
+		return t.state.set(whenAway, t.cfg.Tail.Marks().Logged.Position, now)
+	})
+	return changed
+}
+
+// Run follows the setting and the deadlines until ctx ends. Then it fails the flushes that are still held.
+func (t *Tracker) Run(ctx context.Context) error {
+	defer t.end()
+	alarm := t.restoreAlarm(ctx)
+	timer := time.NewTimer(time.Hour)
+	defer timer.Stop()
+	for {
+		changed := t.LoadSetting()
+		t.mu.Lock()
+		phase, next := t.state.phase, t.state.nextDeadline()
+		t.mu.Unlock()
+		alarm = t.publishAlarm(alarm, phase)
+		if timer.Stop(); !next.IsZero() {
+			timer.Reset(time.Until(next))
+		}
+		select {
+		case <-changed:
+		case <-t.wake:
+		case <-timer.C:
+		case <-ctx.Done():
+			return nil
+		}
+	}
+}
+
+// ErrUnconfirmed marks the error of a change that is safe in this site's journal, but was not confirmed.
+var ErrUnconfirmed = errors.New("no other site has confirmed it")
+
+func unconfirmed(why error) error {
+	return fault.New(fault.NotReady, "%w: %w", ErrUnconfirmed, why)
+}
+
+func (t *Tracker) end() {
+	t.mu.Lock()
+	t.ended = true
+	held := t.state.take(func(f pendingFlush) bool { return f.done != nil })
+	t.mu.Unlock()
+	for _, f := range held {
+		f.done(unconfirmed(writer.ErrClosed))
+	}
+}
+
+// Hold wraps the callback of a flush. Once the flush is safe here, the wrapper calls done when another site has
+// confirmed it, or with an error if ctx ends first.
+func (t *Tracker) Hold(ctx context.Context, done func(error)) func(error) {
+	if !t.Enabled() {
+		return done
+	}
+	return func(err error) {
+		if err != nil {
+			done(err)
+			return
+		}
+		stop := context.AfterFunc(ctx, func() { done(unconfirmed(ctx.Err())) })
+		t.enqueue(func(err error) {
+			if stop() {
+				done(err)
+			}
+		})
+	}
+}
+
+// enqueue calls done when everything that is safe here now is confirmed, or no longer needs to be.
+func (t *Tracker) enqueue(done func(error)) {
+	position := t.cfg.Tail.Marks().Safe.Position
+	t.mu.Lock()
+	held := t.state.add(pendingFlush{position, time.Now(), done})
+	first, ended := len(t.state.pending) == 1, t.ended
+	t.mu.Unlock()
+	switch {
+	case !held:
+		done(nil)
+	case ended:
+		t.end()
+	case first:
+		notify.Send(t.wake)
+	}
+}
+
+// Await returns when everything that is safe here now is confirmed, or no longer needs to be.
+func (t *Tracker) Await(ctx context.Context) error {
+	done := make(chan error, 1)
+	t.Hold(ctx, func(err error) { done <- err })(nil)
+	return <-done
+}
+
+// Applied records the end of an applied message. It must be called before [Writer.Writer.Applied].
+func (t *Tracker) Applied(m events.JournalMessage) {
+	if !t.Enabled() {
+		return
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if len(t.marks) >= marksMax {
+		t.marks = slices.Delete(t.marks, 0, marksMax/2)
+	}
+	t.marks = append(t.marks, m.Ends())
+}
+
+// Confirm handles a follower's confirmation.
+func (t *Tracker) Confirm(ctx context.Context, c api.Confirmation) (api.Nothing, error) {
+	if err := t.cfg.Dir.Service.Clients.Admit(t.cfg.Dir.Name.Pool, c.Site); err != nil {
+		return api.Nothing{}, err
+	}
+	known := func(f events.PositionCommitted) bool { return f.Client == c.Client && f.Site == c.Site }
+	if !slices.ContainsFunc(t.candidates(), known) {
+		return api.Nothing{}, fault.New(fault.Denied, "%.64q is no replica at another site", c.Client)
+	}
+	if c.Unfit == "" {
+		if err := t.checkMark(ctx, c.Safe); err != nil {
+			return api.Nothing{}, err
+		}
+	}
+	t.update(func(now time.Time) []pendingFlush {
+		if t.unfit[c.Client] = c.Unfit; c.Unfit != "" || c.Safe.Position <= t.state.confirmed {
+			return nil
+		}
+		t.confirmedBy = c.Client
+		t.marks = slices.DeleteFunc(t.marks, func(m events.Mark) bool { return m.Position < c.Safe.Position })
+		return t.state.confirm(c.Safe.Position, now)
+	})
+	return api.Nothing{}, nil
+}
+
+// checkMark returns an error unless a mark belongs to this journal's history, or is already confirmed.
+func (t *Tracker) checkMark(ctx context.Context, mark events.Mark) error {
+	end := t.cfg.Tail.Marks().Logged
+	known := mark.Same(end) || t.Enabled() && t.cfg.Unapplied(mark)
+	t.mu.Lock()
+	known = known || mark.Position <= t.state.confirmed || slices.ContainsFunc(t.marks, mark.Same)
+	t.mu.Unlock()
+	switch {
+	case known:
+		return nil
+	case mark.Position >= end.Position:
+		return fault.New(fault.Usage, "%v is not in the journal: %w", mark.Position, applier.ErrDiverged)
+	}
+	_, err := applier.Find(ctx, t.cfg.Journal, mark)
+	return err
+}
+
+// candidates returns the clients of the journal that would survive the loss of this site.
+func (t *Tracker) candidates() []events.PositionCommitted {
+	dir, clients := t.cfg.Dir, t.cfg.Dir.Service.Clients
+	return slices.DeleteFunc(clients.Others(dir.ID), func(f events.PositionCommitted) bool {
+		peer, ok := clients.Peers.Find(dir.Name.Pool, f.Site)
+		return !ok || peer.SameSite || f.Site == dir.Service.Node.Site.UUID || f.State == events.ClientRemoved
+	})
+}
+
+// Needs reports whether flushes would wait forever if the journal disconnected a client.
+func (t *Tracker) Needs(f events.PositionCommitted) bool {
+	if set, _ := t.cfg.Setting(); set.Synchronous != events.AwayWait {
+		return false
+	}
+	t.mu.Lock()
+	needed := t.state.phase != inSync || t.confirmedBy == f.Client
+	t.mu.Unlock()
+	return needed && slices.ContainsFunc(t.candidates(), func(c events.PositionCommitted) bool { return c.Client == f.Client })
+}
+
+// restoreAlarm resumes and returns the alarm that an earlier owner has left, so that a degraded directory does not make
+// its clients wait again.
+func (t *Tracker) restoreAlarm(ctx context.Context) events.Lifecycle {
+	for _, p := range []phase{waiting, degraded} {
+		if since, lasts := alarmedSince(ctx, t.cfg.Dir, t.cfg.Setting, p.alarm()); lasts {
+			t.update(func(now time.Time) []pendingFlush { return t.state.restore(p, since, now) })
+			return p.alarm()
+		}
+	}
+	return ""
+}
+
+// alarmedSince returns when an alarm was raised, if it is active. It sends no request for a directory that never had
+// settings of its own.
+func alarmedSince(ctx context.Context, dir *host.Directory, setting Setting, alarm events.Lifecycle) (since time.Time, active bool) {
+	if set, _ := setting(); set.At == 0 || !dir.Lasts(ctx, "", alarm) {
+		return time.Time{}, false
+	}
+	event := events.LifecycleNoted{Directory: dir.ID, What: alarm}
+	if m, err := dir.Service.Bus.Last(ctx, events.StreamLifecycle, event.Subject()); err == nil {
+		fact, _ := events.Unmarshal(m.Data)
+		if noted, ok := fact.(*events.LifecycleNoted); ok {
+			return noted.At.Time(), true
+		}
+	}
+	return time.Now(), true
+}
+
+// EndAlarms ends the active alarms of a demoted directory, which has no flushes to hold.
+func EndAlarms(ctx context.Context, dir *host.Directory, setting Setting) {
+	for _, p := range []phase{waiting, degraded} {
+		if _, lasts := alarmedSince(ctx, dir, setting, p.alarm()); lasts {
+			end, _ := p.alarm().EndedBy()
+			dir.Note(end, "it is no longer primary here")
+		}
+	}
+}
+
+// publishAlarm ends the raised alarm and raises that of phase p, if they differ. It returns the latter.
+func (t *Tracker) publishAlarm(raised events.Lifecycle, p phase) events.Lifecycle {
+	alarm, dir, mark := p.alarm(), t.cfg.Dir, t.cfg.Tail.Marks().Logged
+	if alarm == raised {
+		return alarm
+	}
+	if end, lasts := raised.EndedBy(); lasts {
+		detail := "it is " + string(p.shown())
+		if p == asynchronous {
+			detail = "it is no longer set to be synchronous"
+		}
+		dir.Log.Info("synchronous mirroring has changed", "detail", detail)
+		dir.NoteAt("", end, mark, detail)
+	}
+	if alarm != "" {
+		why := t.Explain()
+		dir.Log.Error("no other site confirms flushes", "state", string(p.shown()), "detail", why)
+		dir.NoteAt("", alarm, mark, why)
+	}
+	return alarm
+}
+
+// Describe returns the state for the directory's status, or nil if the directory is not synchronous.
+func (t *Tracker) Describe() *api.Synchrony {
+	if !t.Enabled() {
+		return nil
+	}
+	t.mu.Lock()
+	d, by := t.state, t.confirmedBy
+	t.mu.Unlock()
+	if d.phase == asynchronous {
+		return nil
+	}
+	out := &api.Synchrony{
+		State: d.phase.shown(), WhenAway: d.whenAway, Since: events.InstantOf(d.since), Starting: d.phase == starting, Confirmed: d.confirmed, By: by,
+	}
+	if d.phase != inSync {
+		out.Why = t.Explain()
+	}
+	return out
+}
+
+// Explain describes why each replica at another site does not confirm.
+func (t *Tracker) Explain() string {
+	dir, now := t.cfg.Dir, time.Now()
+	if !dir.Service.Clients.Peers.Enabled(dir.Name.Pool) {
+		return "mirroring of the pool is off"
+	}
+	var all []string
+	for _, f := range t.candidates() {
+		inContact := now.Sub(t.cfg.LastSeen(f.Client, now)) < t.cfg.AwayTimeout-time.Second/2
+		t.mu.Lock()
+		unfit, confirms := t.unfit[f.Client]
+		t.mu.Unlock()
+		all = append(all, "replica "+f.Client+" "+explainClient(f, inContact, confirms, unfit))
+	}
+	if all == nil {
+		return "no other site follows it: run `" + hints.Command("mirror", "add", dir.Name.String()) + "` at one"
+	}
+	return strings.Join(all, "; ")
+}
+
+// explainClient describes why a client does not confirm. confirms is set if it has ever sent a confirmation.
+func explainClient(f events.PositionCommitted, inContact, confirms bool, unfit api.Unfitness) string {
+	switch {
+	case f.State == events.ClientDisconnected:
+		return "was disconnected, and needs a resync"
+	case !inContact:
+		return "is not heard"
+	case unfit == api.UnfitRelaxed:
+		return "has durability relaxed, so nothing is safe there"
+	case unfit == api.UnfitAside:
+		return "has set an image aside"
+	case unfit == api.UnfitRestoring:
+		return "has not applied a restore yet, which it may be unable to follow: end its delay, if it has one"
+	case unfit != "", f.Copying && !confirms:
+		return "has not ended its first sync or resync"
+	case confirms:
+		return "is behind"
+	case f.Reads == 0:
+		return "runs the first release, which cannot confirm: update it"
+	}
+	return "has confirmed nothing yet: if that lasts, update it"
+}

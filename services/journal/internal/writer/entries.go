@@ -1,0 +1,194 @@
+package writer
+
+import (
+	"errors"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/stream/bus"
+)
+
+// LoggedEntry is the position of an entry, and the time of its message.
+type LoggedEntry struct {
+	Position events.Position
+	At       events.Instant
+}
+
+// LogSafe logs an entry that is not a change of data, and returns when it is safe. It ignores a pause, because the
+// caller may have paused the writer itself.
+func (w *Writer) LogSafe(e events.Entry) (LoggedEntry, error) {
+	var logged LoggedEntry
+	done := make(chan error, 1)
+	w.mu.Lock()
+	err := w.prepareEntries(1)
+	if err == nil {
+		w.placeAt(e, &logged, completion{done: func(err error) { done <- err }, safe: true})
+	}
+	w.mu.Unlock()
+	if err != nil {
+		return LoggedEntry{}, err
+	}
+	err = <-done
+	return logged, err
+}
+
+// LogPair logs a start and its finish with no entry between them, and returns when both are safe. After an error, the
+// start's position is zero unless the start was logged.
+func (w *Writer) LogPair(start events.Entry, finishOf func(started events.Position) events.Entry) (started, finished LoggedEntry, err error) {
+	done, startDone := make(chan error, 1), make(chan error, 1)
+	w.mu.Lock()
+	err = w.prepareEntries(2)
+	if err == nil {
+		w.placeAt(start, &started, completion{done: func(err error) { startDone <- err }})
+		w.placeAt(finishOf(started.Position), &finished, completion{done: func(err error) { done <- err }, safe: true})
+	}
+	w.mu.Unlock()
+	if err != nil {
+		return LoggedEntry{}, LoggedEntry{}, err
+	}
+	err = <-done
+	if <-startDone != nil {
+		started.Position = 0
+	}
+	return started, finished, err
+}
+
+// prepareEntries ensures that entries other than changes of data can be placed. The caller holds w.mu.
+func (w *Writer) prepareEntries(entries uint32) error {
+	w.awaitRewound()
+	if w.failure != nil {
+		return w.failure
+	}
+	return w.prepareTag(entries)
+}
+
+// placeAt places an entry and fills in logged: the position at once, and the time before c completes. It reserves no
+// memory in the applier, because there is only one such entry at a time, and it must not queue after clients' changes.
+// The caller holds w.mu.
+func (w *Writer) placeAt(e events.Entry, logged *LoggedEntry, c completion) {
+	logged.Position = events.At(w.tag, w.next)
+	size := entryOverhead + len(events.EncodeEntry(e))
+	b := w.place(e, size, c)
+	b.reserved -= size
+	b.published = &logged.At
+}
+
+// flushMarkerDelay is how long a flush marker waits for another entry to share a message with.
+const flushMarkerDelay = 50 * time.Millisecond
+
+// flushMarker tracks the entry that records a client's flush in the journal. The entry is only informational: the flush
+// itself completes when the log is safe.
+type flushMarker struct {
+	changed bool      // a change was placed since the last marker
+	wanted  bool      // a marker is due before the next entry
+	since   time.Time // when it became due, or the log last refused the deferred entries
+	timed   bool      // Run has a timer set
+	flushed bool      // a client has flushed since the writer was created
+}
+
+// RecordFlush records that a client has flushed. Flushes without a change between them share one marker. It returns an
+// error if the writer no longer accepts changes, because another node may be writing by now.
+func (w *Writer) RecordFlush() error {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	m := &w.marker
+	m.flushed = true
+	if n := len(w.queue); n > 0 {
+		w.queue[n-1].forced = true
+	}
+	if m.changed && w.failure == nil {
+		m.changed = false
+		if !m.wanted {
+			m.wanted, m.since = true, w.now()
+		}
+	}
+	if len(w.queue) > 0 || m.wanted && !m.timed {
+		w.wake()
+	}
+	return w.failure
+}
+
+// LogLater logs an entry without waiting, before all entries that are placed from now on. If the log is full, the entry
+// is retried, still before any other.
+func (w *Writer) LogLater(e events.Entry) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.deferred = append(w.deferred, e)
+	w.wake()
+}
+
+// prepareTag ensures that the next entries fit into one tag, and places the deferred entries and the flush marker
+// before them. The caller holds w.mu.
+func (w *Writer) prepareTag(entries uint32) error {
+	before := uint32(len(w.deferred))
+	if w.marker.wanted {
+		before++
+	}
+	if uint64(w.next)-1+uint64(entries+before) > uint64(w.maxEntry) {
+		if err := w.queueClaim(events.TagFull, 0, completion{}); err != nil {
+			return err
+		}
+	}
+	for _, e := range w.deferred {
+		w.place(e, 0, completion{done: func(err error) {
+			if errors.Is(err, bus.ErrFull) {
+				w.LogLater(e)
+			}
+		}})
+	}
+	w.deferred = nil
+	if w.marker.wanted {
+		w.marker.wanted = false
+		w.place(events.Entry{Event: events.Flushed{}}, 0, completion{})
+	}
+	return nil
+}
+
+// placeOverdue places the flush marker and the deferred entries once they have waited for flushMarkerDelay. It returns
+// the time until then, or a negative duration if there is nothing to wait for. The caller holds w.mu.
+func (w *Writer) placeOverdue() time.Duration {
+	if !w.marker.wanted && len(w.deferred) == 0 || w.paused > 0 || w.failure != nil {
+		return -1
+	}
+	if left := flushMarkerDelay - w.now().Sub(w.marker.since); left > 0 {
+		return left
+	}
+	if w.prepareTag(0) != nil {
+		w.marker.wanted = false // the next change gets the same error
+	}
+	return -1
+}
+
+// queueClaim queues the claim of the next tag that is also higher than above, after all placed entries. The caller
+// holds w.mu.
+func (w *Writer) queueClaim(reason events.TagReason, above events.Tag, c completion) error {
+	tag, err := max(w.tag, above).Next(w.tag.Site())
+	if err != nil {
+		return err
+	}
+	claim := &openBatch{tag: tag, claim: reason, forced: true}
+	if c.done != nil {
+		claim.completions = append(claim.completions, c)
+	}
+	w.queue = append(w.queue, claim)
+	w.tag, w.next, w.cut = tag, 1, true
+	w.wake()
+	return nil
+}
+
+// ClaimNext claims the next tag that is also higher than above, after all placed entries. It returns when the claim is
+// safe.
+func (w *Writer) ClaimNext(reason events.TagReason, above events.Tag) error {
+	done := make(chan error, 1)
+	w.mu.Lock()
+	w.awaitRewound()
+	err := w.failure
+	if err == nil {
+		err = w.queueClaim(reason, above, completion{done: func(err error) { done <- err }, safe: true})
+	}
+	w.mu.Unlock()
+	if err != nil {
+		return err
+	}
+	return <-done
+}

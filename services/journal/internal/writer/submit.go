@@ -1,0 +1,236 @@
+package writer
+
+import (
+	"context"
+	"sync/atomic"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/store"
+	"tidemark/services/journal/internal/notify"
+)
+
+// Submit places a change in the log, and returns as soon as it has a position. done is called once: when the change is
+// logged (or flushed, if it is Safe), or has failed. done may run before Submit returns, and must not block.
+func (w *Writer) Submit(ctx context.Context, c Change, done func(error)) {
+	size := c.size()
+	c.growth = w.growth(&c)
+	if err := w.reserve(ctx, c.spaceClass(), size, c.growth, w.applier.Room); err != nil {
+		done(err)
+		return
+	}
+	switch direct, err := w.enqueue(&c, size, done); {
+	case err != nil:
+		w.unreserve(size, c.growth)
+		done(err)
+	case direct != nil:
+		w.publishDirect(direct)
+	}
+}
+
+// enqueue places a change. It returns the change's batch if the caller must publish it directly.
+func (w *Writer) enqueue(c *Change, size int, done func(error)) (direct *openBatch, err error) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.awaitUnpaused()
+	goesDirect := w.mayGoDirect(size)
+	if goesDirect {
+		w.publisher = publisherSubmitter // so that placing it does not wake Run
+	}
+	if err = w.admit(c, 1); err == nil {
+		w.placeChange(c, events.Part{}, size, completion{done: done, safe: c.Safe})
+	}
+	switch {
+	case goesDirect && err == nil && len(w.queue) == 1 && w.queue[0].onlyChanges():
+		direct, w.queue[0], w.queue = w.queue[0], nil, w.queue[:0]
+	case goesDirect:
+		w.endDirect()
+	}
+	return direct, err
+}
+
+// SubmitRun places the parts of one change at consecutive positions. Either all of them take effect, or none. done is
+// called once: when the last part is logged (or flushed, if it is Safe), or when any part has failed.
+func (w *Writer) SubmitRun(ctx context.Context, parts []Change, done func(error)) {
+	if len(parts) == 1 {
+		w.Submit(ctx, parts[0], done)
+		return
+	}
+	w.SubmitParts(ctx, parts, nil, done)
+}
+
+// SubmitParts is [Writer.SubmitRun] if aborted is nil. Otherwise the caller has paused the writer, and the parts bypass
+// the pause. They are refused if aborted is set by the time they would be placed.
+func (w *Writer) SubmitParts(ctx context.Context, parts []Change, aborted *atomic.Bool, done func(error)) {
+	if len(parts) == 0 || len(parts) > events.PartsMax {
+		done(fault.New(fault.Usage, "the request would take %d entries; 1 to %d are possible", len(parts), events.PartsMax))
+		return
+	}
+	size, growth := 0, 0
+	for i := range parts {
+		parts[i].growth = w.growth(&parts[i])
+		size, growth = size+parts[i].size(), growth+parts[i].growth
+	}
+	if size > runBytesMax {
+		done(fault.New(fault.Usage, "the request would take %d bytes of the journal; %d are possible", size, runBytesMax))
+		return
+	}
+	memory := w.applier.Room
+	if aborted != nil { // the changes that have reserved the memory are waiting for this caller
+		memory = w.applier.RoomAhead
+	}
+	if err := w.reserve(ctx, parts[0].spaceClass(), size, growth, memory); err != nil {
+		done(err)
+		return
+	}
+	if err := w.enqueueRun(parts, size, aborted, done); err != nil {
+		w.unreserve(size, growth)
+		done(err)
+	}
+}
+
+// enqueueRun places the parts in one critical section, so that no entry comes between them. A run that exceeds one
+// message gets messages of its own, so that its neighbors need not wait until it is complete.
+func (w *Writer) enqueueRun(parts []Change, size int, aborted *atomic.Bool, done func(error)) error {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if aborted == nil {
+		w.awaitUnpaused()
+	} else if w.awaitRewound(); aborted.Load() {
+		return errPredecessorFailed
+	}
+	for i := range parts {
+		if err := w.admit(&parts[i], uint32(len(parts))); err != nil {
+			return err
+		}
+	}
+	batchBytes := w.settings.FlushBytes
+	if n := len(w.queue); n > 0 && w.queue[n-1].claim == "" && w.queue[n-1].builder.Size()+size > batchBytes {
+		w.cut = true
+	}
+	for i := range parts {
+		part := events.Part{Index: uint32(i), Count: uint32(len(parts))}
+		c := completion{}
+		if part.Last() {
+			c = completion{done: done, safe: parts[i].Safe}
+		}
+		if len(parts) == 1 {
+			part = events.Part{}
+		}
+		w.placeChange(&parts[i], part, parts[i].size(), c)
+	}
+	if len(parts) > 1 {
+		w.cut = batchOverhead+size > batchBytes
+	}
+	return nil
+}
+
+// awaitUnpaused returns when the writer is not paused, or changes would be refused anyway. The caller holds w.mu.
+func (w *Writer) awaitUnpaused() {
+	for w.paused > 0 && w.failure == nil && w.gate.logRefusal() == nil {
+		w.changed.Wait()
+	}
+}
+
+// awaitRewound returns when no rewind is running, so that an entry placed now keeps its position. It ignores other
+// pauses. The caller holds w.mu.
+func (w *Writer) awaitRewound() {
+	for w.rewinding && w.failure == nil {
+		w.changed.Wait()
+	}
+}
+
+// admit refuses a change that its image cannot take, and ensures that the given number of entries fit into one tag. The
+// caller holds w.mu.
+func (w *Writer) admit(c *Change, entries uint32) error {
+	switch silent := w.gate.logRefusal(); {
+	case w.failure != nil:
+		return w.failure
+	case silent != nil:
+		return silent
+	case w.Removed(c.Image):
+		return fault.New(fault.NotFound, "the image was removed")
+	case c.Image.Aside() != nil:
+		return fault.New(fault.ReadOnly, "%w: %s", store.ErrAside, c.Image.Aside().Cause)
+	case c.Image.ReadOnly():
+		return errFeatureReadOnly
+	case c.Offset+c.Length > c.Image.Size():
+		return ErrBeyondEnd
+	}
+	if err := w.prepareTag(entries); err != nil || c.Guard == nil {
+		return err
+	}
+	return c.Guard.Admit(events.At(w.tag, w.next), w.versionsAtEnd(c))
+}
+
+// versionsAtEnd returns the versions of a change's objects after all placed entries. The result is valid until the next
+// call. The caller holds w.mu.
+func (w *Writer) versionsAtEnd(c *Change) []events.Position {
+	w.scratch = w.scratch[:0]
+	first, count := store.Objects(c.Offset, c.Length, c.Image.ObjectSize())
+	for index := first; index < first+count; index++ {
+		version, isPending := w.pending[objectKey{c.Image.ID(), index}]
+		if !isPending {
+			version = c.Image.ObjectVersion(index)
+		}
+		w.scratch = append(w.scratch, version)
+	}
+	return w.scratch
+}
+
+// placeChange places a change, with the versions that its objects have just before it. The caller holds w.mu.
+func (w *Writer) placeChange(c *Change, part events.Part, size int, done completion) {
+	e, version := events.Entry{Part: part, Event: c.Event}, events.At(w.tag, w.next)
+	if c.Guard == nil {
+		e.Before = w.versionsAtEnd(c)
+	} else {
+		var assigned events.Position
+		if e.Request, assigned, e.Before = c.Guard.Admitted(); assigned != version {
+			e.Version, version = assigned, assigned
+		}
+	}
+	first, _ := store.Objects(c.Offset, c.Length, c.Image.ObjectSize())
+	for i := range e.Before {
+		w.pending[objectKey{c.Image.ID(), first + uint64(i)}] = version
+	}
+	w.marker.changed, done.isChange = true, true
+	w.place(e, size, done).growth += c.growth
+}
+
+func (w *Writer) Removed(image *store.Image) bool {
+	now, ok := w.store.Image(image.ID())
+	return !ok || now != image
+}
+
+// place appends an entry to the open batch, and returns the batch. The caller holds w.mu, and has called prepareTag.
+func (w *Writer) place(e events.Entry, size int, c completion) *openBatch {
+	var open *openBatch
+	if n := len(w.queue); n > 0 && !w.cut {
+		open = w.queue[n-1]
+	}
+	if open == nil || open.builder.Size()+size > events.BatchBytesMax || open.builder.Size() >= w.settings.FlushBytes {
+		open = &openBatch{tag: w.tag, builder: events.NewBatchBuilder(w.buffers.get(batchOverhead + size))}
+		if w.settings.FlushAge > 0 {
+			open.opened = w.now()
+		}
+		w.queue = append(w.queue, open)
+		w.cut = false
+	}
+	w.buffers.extend(open.builder, size)
+	open.builder.Append(e)
+	if c.done != nil {
+		open.completions = append(open.completions, c)
+	}
+	open.forced = open.forced || c.safe
+	open.reserved += size
+	w.next++
+	w.wake()
+	return open
+}
+
+// wake makes Run check the queue. During direct publishing, endDirect does that instead. The caller holds w.mu.
+func (w *Writer) wake() {
+	if w.publisher != publisherSubmitter {
+		notify.Send(w.kick)
+	}
+}

@@ -1,0 +1,499 @@
+package journal
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/diskspace"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/host"
+	"tidemark/internal/store/applier"
+)
+
+// The lag monitor checks every lagCheckInterval while the journal is written, because a fast writer fills a small
+// journal within a second. Otherwise it checks every lagIdleInterval until everything has settled.
+const (
+	lagCheckInterval = 100 * time.Millisecond
+	lagIdleInterval  = 2 * time.Second
+)
+
+// lagMonitor monitors the clients of a directory's journal: replicas, and the other copies at this site. It raises an
+// alarm for clients that lag, and disconnects those that lag too far, so that the journal can be trimmed. Its maps are
+// keyed by client name.
+type lagMonitor struct {
+	*host.Copy
+	res    *dirResources
+	limit  *sizeLimit
+	roster *roster
+	// needed is [syncmirror.Tracker.Needs].
+	needed func(events.PositionCommitted) bool
+	// limits and waitsFor are those of the last check.
+	limits   LagLimits
+	waitsFor func(site string) bool
+	now      func() time.Time
+	// alarmed records whether a client has an active lag alarm. A client without a key has not been seen yet.
+	alarmed map[string]bool
+	// disconnected has the clients that the journal does not wait for.
+	disconnected map[string]bool
+	// overSince is when a client's lag exceeded the limit in bytes.
+	overSince map[string]time.Time
+	// idle measures how long a client has committed nothing.
+	idle map[string]*idleClock
+	// lastPosition is the position of each copy at this site at the last check.
+	lastPosition map[string]events.Position
+	// duplicated has the names under which two copies have reported.
+	duplicated map[string]bool
+	// opened is when the directory was opened, and began where its journal ended then.
+	opened time.Time
+	began  events.Mark
+}
+
+func newLagMonitor(l *openDirectory) *lagMonitor {
+	k, _ := l.res.journalConfig(l.Dir.ID)
+	return &lagMonitor{
+		Copy: l.Copy, res: l.res, limit: l.limit, roster: &l.roster, needed: l.syncMirror.Needs,
+		limits: k.lag, waitsFor: k.waitsFor, now: time.Now,
+		alarmed: map[string]bool{}, disconnected: map[string]bool{}, overSince: map[string]time.Time{}, idle: map[string]*idleClock{}, duplicated: map[string]bool{},
+		lastPosition: map[string]events.Position{}, opened: time.Now(), began: l.Tail.Marks().Logged,
+	}
+}
+
+// run checks the clients until ctx ends. The next check retries whatever failed.
+func (c *lagMonitor) run(ctx context.Context) error {
+	for ctx.Err() == nil {
+		_, configured := c.res.journalConfig(c.Dir.ID)
+		moved, signaled := c.Tail.Changed(), c.Dir.Stir.Watch()
+		settled := c.settled() // before and after the check: neither a trim nor a reconnect is signaled
+		err := c.check(ctx)
+		if err != nil && ctx.Err() == nil {
+			c.Dir.Log.Warn("clients of the journal not looked after", "error", err)
+		}
+		c.observe(ctx)
+		var idle <-chan time.Time
+		if settled && err == nil && c.settled() {
+			moved = signaled
+			clear(c.idle) // time without lag does not count as idle time
+		} else {
+			idle = wait.After(lagIdleInterval)
+		}
+		select {
+		case <-moved:
+			wait.Sleep(ctx, lagCheckInterval)
+		case <-configured:
+		case <-idle:
+		case <-ctx.Done():
+		}
+	}
+	return nil
+}
+
+// settled reports whether the passing of time alone cannot change the result of a check: no connected client lags or is
+// a duplicate, and the journal has its configured limit and is within it.
+func (c *lagMonitor) settled() bool {
+	head := c.Tail.Marks().Logged.Position
+	held, bound := c.Journal.Size()
+	return (bound == 0 || held <= bound) && c.limit.state.Load().refused == "" && c.Dir.Service.Bus.Conn().IsConnected() &&
+		!slices.ContainsFunc(c.Dir.Service.Clients.Others(c.Dir.ID), func(f events.PositionCommitted) bool {
+			_, second := applier.FirstOf(f.Client)
+			return second || f.State != events.ClientDisconnected && f.Mark.Position < head
+		})
+}
+
+// check checks every client once.
+func (c *lagMonitor) check(ctx context.Context) error {
+	d := c.res
+	clients, bus := d.clients, d.deps.Bus
+	if !bus.Conn().IsConnected() {
+		return nil // clients cannot report, which must not count against them
+	}
+	k, _ := d.journalConfig(d.dir.ID)
+	c.limits, c.waitsFor = k.lag, k.waitsFor
+	if err := errors.Join(c.limit.apply(ctx, k.bytesMax), clients.Overrule(ctx, bus, d.dir.ID)); err != nil {
+		return err
+	}
+	var all error
+	held, bound := c.Journal.Size()
+	stretch, slow := false, false
+	for _, f := range clients.Others(d.dir.ID) {
+		if clients.Stranger(d.dir.Name.Pool, f) || c.duplicateEnded(ctx, f) {
+			all = errors.Join(all, clients.Unregister(ctx, bus, d.dir.ID, f.Client))
+			delete(c.alarmed, f.Client)
+			delete(c.disconnected, f.Client)
+			continue
+		}
+		if d.copies.include(f) {
+			burdens, err := c.checkCopy(ctx, f)
+			stretch, slow, all = stretch || burdens, slow || burdens, errors.Join(all, err)
+			continue
+		}
+		c.loadAlarms(ctx, f.Client)
+		c.trackReconnect(f)
+		lag, err := c.lag(ctx, f)
+		if err != nil {
+			all = errors.Join(all, fmt.Errorf("client %s: %w", f.Client, err))
+			continue
+		}
+		stretch = stretch || c.limits.stretches(lag)
+		slow = slow || exceeds(lag.bytes, c.limits.Bytes, 1)
+		action, why := c.limits.decide(lag, c.alarmed[f.Client])
+		all = errors.Join(all, c.act(ctx, f, action, why))
+	}
+	if !slow && held > bound && c.limits.Bytes > 0 { // the journal only has to be trimmed
+		return all
+	}
+	return errors.Join(all, c.Journal.Stretch(ctx, stretch))
+}
+
+// loadAlarms loads the alarms that an earlier owner raised for a client, when the client is first seen.
+func (c *lagMonitor) loadAlarms(ctx context.Context, client string) {
+	if _, seen := c.alarmed[client]; seen {
+		return
+	}
+	d := c.res
+	c.alarmed[client] = d.dir.Lasts(ctx, client, events.Lagging)
+	c.disconnected[client] = d.dir.Lasts(ctx, client, events.Disconnected)
+}
+
+// trackReconnect publishes an event when a disconnected client is connected again.
+func (c *lagMonitor) trackReconnect(f events.PositionCommitted) {
+	gone := f.State == events.ClientDisconnected
+	if c.disconnected[f.Client] && !gone {
+		c.Dir.NoteAt(f.Client, events.Reconnected, f.Mark, "")
+	}
+	c.disconnected[f.Client] = gone
+}
+
+// act carries out the decision about a client.
+func (c *lagMonitor) act(ctx context.Context, f events.PositionCommitted, action lagAction, why string) error {
+	d := c.res
+	switch action {
+	case lagUnchanged:
+	case lagClear:
+		if !c.disconnected[f.Client] { // a disconnected client has not caught up
+			c.alarmed[f.Client] = false
+			d.dir.NoteAt(f.Client, events.CaughtUp, f.Mark, "")
+		}
+	case lagAlarm:
+		c.alarmed[f.Client] = true
+		d.dir.Log.Warn("a client of the journal lags", "client", f.Client, "detail", why)
+		d.dir.NoteAt(f.Client, events.Lagging, f.Mark, why)
+	case lagDisconnect:
+		if err := c.disconnect(ctx, f); err != nil {
+			return err
+		}
+		d.dir.Log.Error("the journal does not wait for a client any more", "client", f.Client, "detail", why)
+		d.dir.NoteAt(f.Client, events.Disconnected, f.Mark, why)
+	}
+	return nil
+}
+
+// disconnect makes the journal stop waiting for a client. A former primary that never connected is only unregistered:
+// it can still follow when it returns, if the journal still has the entries that it needs.
+func (c *lagMonitor) disconnect(ctx context.Context, f events.PositionCommitted) error {
+	d := c.res
+	if d.clients.Awaited(f) {
+		delete(c.alarmed, f.Client) // its alarms are loaded again if it returns
+		return d.clients.Unregister(ctx, d.deps.Bus, d.dir.ID, f.Client)
+	}
+	_, err := d.clients.Disconnect(ctx, d.deps.Bus, d.dir.ID, f.Client)
+	return err
+}
+
+// lag measures a client's lag.
+func (c *lagMonitor) lag(ctx context.Context, f events.PositionCommitted) (clientLag, error) {
+	head, now := c.Tail.Marks().Logged, c.now()
+	lag := clientLag{PositionCommitted: f, neverDisconnect: c.waitsFor(f.Site) || c.needed(f)}
+	if f.State != events.ClientDisconnected && f.Mark.Position < head.Position {
+		lag.bytes = head.Bytes - min(head.Bytes, f.Mark.Bytes)
+	}
+	if !exceeds(lag.bytes, c.limits.Bytes, 1) {
+		delete(c.overSince, f.Client)
+	} else if since, ok := c.overSince[f.Client]; ok {
+		lag.over = now.Sub(since)
+	} else {
+		c.overSince[f.Client] = now
+	}
+	lag.inGrace = c.inGrace(now, head)
+	return lag, c.measureIdle(ctx, &lag, now)
+}
+
+// inGrace reports whether clients still get time to reconnect after the opening.
+func (c *lagMonitor) inGrace(now time.Time, head events.Mark) bool {
+	held, bound := c.Journal.Size()
+	return mayReturn(now.Sub(c.opened), head.Bytes-min(head.Bytes, c.began.Bytes), held, bound)
+}
+
+// measureIdle sets how long a lagging client has committed nothing, and stores that from time to time.
+func (c *lagMonitor) measureIdle(ctx context.Context, lag *clientLag, now time.Time) error {
+	away := c.idle[lag.Client]
+	if away == nil {
+		away = &idleClock{}
+		c.idle[lag.Client] = away
+	}
+	away.count(lag.PositionCommitted, lag.bytes > 0, now)
+	if lag.bytes == 0 {
+		return nil
+	}
+	lag.idle = away.counted
+	if !away.worthStoring(c.limits.Age) {
+		return nil
+	}
+	_, err := applier.FirstAfter(ctx, c.Journal, lag.Mark)
+	if lag.trimmed = errors.Is(err, applier.ErrTrimmed); lag.trimmed {
+		return nil
+	}
+	if err != nil && !errors.Is(err, applier.ErrDiverged) {
+		return err
+	}
+	away.stored = away.counted
+	d := c.res
+	return d.clients.KeepIdle(ctx, d.deps.Bus, lag.PositionCommitted, away.counted)
+}
+
+// checkCopy disconnects a copy that has lagged too far for longer than a burst of writes explains. Until then it
+// reports that the journal may exceed its limit.
+func (c *lagMonitor) checkCopy(ctx context.Context, f events.PositionCommitted) (stretch bool, err error) {
+	d, head, now := c.res, c.Tail.Marks().Logged, c.now()
+	_, bound := c.Journal.Size()
+	lag := copyLag{bytes: head.Bytes - min(head.Bytes, f.Mark.Bytes), bound: bound}
+	lag.diskFull = c.lastPosition[f.Client] == f.Mark.Position && d.deps.Bus.Room(diskspace.Data) != nil
+	c.lastPosition[f.Client] = f.Mark.Position
+	if f.State == events.ClientDisconnected || !lag.blocksWriters() {
+		delete(c.overSince, f.Client)
+		return false, nil
+	}
+	since := cmp.Or(c.overSince[f.Client], now)
+	c.overSince[f.Client] = since
+	if now.Sub(since) < c.limits.grace {
+		return true, nil
+	}
+	if err := c.disconnect(ctx, f); err != nil {
+		return true, err
+	}
+	d.dir.Log.Error("the journal does not wait for a copy any more", "client", f.Client,
+		"detail", fmt.Sprintf("it is %s behind after %s, and will be synced again", mebibytes(lag.bytes), now.Sub(since).Round(time.Second)))
+	return false, nil
+}
+
+// duplicateGrace is how long after an opening the journal is retained for a duplicate copy that an earlier owner saw,
+// and that has not reported since.
+const duplicateGrace = time.Hour
+
+// duplicateEnded reports whether f is the record of a second copy that ran under another client's name, and only one of
+// the two is left. It publishes events when the duplicate appears and when it ends.
+func (c *lagMonitor) duplicateEnded(ctx context.Context, f events.PositionCommitted) bool {
+	first, second := applier.FirstOf(f.Client)
+	if !second {
+		return false
+	}
+	d := c.res
+	switch {
+	case d.clients.Twice(d.dir.ID, first):
+		if !c.duplicated[first] && !d.dir.Lasts(ctx, first, events.Duplicated) {
+			d.dir.Log.Error("two copies run under one name", "client", first)
+			d.dir.NoteAt(first, events.Duplicated, f.Mark, host.Duplicated(first).Error())
+		}
+		c.duplicated[first] = true
+		return false
+	case !c.duplicated[first] && c.now().Sub(c.opened) < duplicateGrace:
+		return false
+	}
+	delete(c.duplicated, first)
+	d.dir.NoteAt(first, events.Unique, f.Mark, "")
+	return true
+}
+
+// duplicated returns the error for the first client name that two copies use, or nil.
+func duplicated(clients []events.PositionCommitted) error {
+	for _, f := range clients {
+		if first, second := applier.FirstOf(f.Client); second {
+			return host.Duplicated(first)
+		}
+	}
+	return nil
+}
+
+// LagLimits bounds how far a follower may lag before a directory's journal stops waiting for it. The journal can then
+// be trimmed, and the follower needs a resync. Zero selects the default, and a negative value disables the limit.
+type LagLimits struct {
+	// Bytes bounds the lag in bytes, if it lasts longer than a healthy follower takes to commit. The default is three
+	// quarters of the journal's size limit, or none if the journal has no limit.
+	Bytes int64
+	// Age is how long a lagging follower may commit nothing. The default is 7 days.
+	Age time.Duration
+
+	grace time.Duration // Timeouts.LagGrace
+}
+
+const (
+	idleLimitDefault = 7 * 24 * time.Hour
+	// stretchDelay is how long a follower may commit nothing although heads request a commit every second. After that the
+	// journal may exceed its limit until the follower catches up or is disconnected, so that no writer waits for an absent
+	// follower.
+	stretchDelay = 2 * pressInterval
+)
+
+// For resolves the defaults for a journal of journalBytes, which is 0 if it has no limit. In the result, zero means no
+// limit.
+func (l LagLimits) For(journalBytes int64) LagLimits {
+	if l.Bytes == 0 {
+		l.Bytes = journalBytes / 4 * 3
+	}
+	if l.Age == 0 {
+		l.Age = idleLimitDefault
+	}
+	return LagLimits{Bytes: max(l.Bytes, 0), Age: max(l.Age, 0), grace: l.grace}
+}
+
+// An alarm is raised at half of a limit, and cleared at a quarter of it.
+const (
+	alarmDivisor = 2
+	clearDivisor = 4
+)
+
+// clientLag is a client of a journal and its lag.
+type clientLag struct {
+	events.PositionCommitted
+	bytes uint64
+	// over is how long the lag in bytes has exceeded the limit.
+	over time.Duration
+	// idle is how long the client has committed nothing while it lagged.
+	idle time.Duration
+	// trimmed is set if the journal no longer has the entries that the client needs.
+	trimmed bool
+	// inGrace is set if the directory has just been opened, and the client gets time to reconnect.
+	inGrace bool
+	// neverDisconnect is set if the journal waits for the client however far it lags.
+	neverDisconnect bool
+}
+
+// lagAction is the decision about a client.
+type lagAction uint8
+
+const (
+	lagUnchanged lagAction = iota
+	lagClear               // clear the alarm
+	lagAlarm
+	lagDisconnect
+)
+
+// decide returns the action for a client and the reason for it. alarmed is set if the client has an active alarm.
+func (l LagLimits) decide(c clientLag, alarmed bool) (lagAction, string) {
+	bytes, idle := c.bytes, c.idle
+	switch {
+	case c.State == events.ClientDisconnected:
+		return lagUnchanged, ""
+	case c.trimmed:
+		return lagDisconnect, fmt.Sprintf("%s stands at %v, and the journal does not reach back that far any more: it has to be synced again",
+			c.Client, c.Mark.Position)
+	case !alarmed && exceeds(bytes, l.Bytes, alarmDivisor): // an alarm always precedes a disconnect
+		return lagAlarm, fmt.Sprintf("%s is %s behind; %s", c.Client, mebibytes(bytes), c.consequence("at "+mebibytes(uint64(l.Bytes))))
+	case exceeds(bytes, l.Bytes, 1) && max(c.over, idle) >= l.grace && !c.inGrace && !c.neverDisconnect:
+		return lagDisconnect, fmt.Sprintf("%s is %s behind, and the journal waits for no more than %s: it has to be synced again",
+			c.Client, mebibytes(bytes), mebibytes(uint64(l.Bytes)))
+	case exceeds(idle, l.Age, 1) && !c.inGrace && !c.neverDisconnect:
+		return lagDisconnect, fmt.Sprintf("%s has committed nothing for %s, and the journal waits no longer than %s: it has to be synced again",
+			c.Client, idle.Round(time.Second), l.Age)
+	case !alarmed && exceeds(idle, l.Age, alarmDivisor):
+		return lagAlarm, fmt.Sprintf("%s has committed nothing for %s; %s", c.Client, idle.Round(time.Second), c.consequence("after "+l.Age.String()))
+	case alarmed && !exceeds(bytes, l.Bytes, clearDivisor) && !exceeds(idle, l.Age, clearDivisor):
+		return lagClear, ""
+	}
+	return lagUnchanged, ""
+}
+
+// consequence describes what happens if the client's lag reaches the limit.
+func (c clientLag) consequence(limit string) string {
+	if c.neverDisconnect {
+		return "it is never disconnected: once the journal is full, writers wait for it"
+	}
+	return limit + " the journal stops waiting for it, and it has to be synced again"
+}
+
+// stretches reports whether the journal may exceed its size limit for now, because it would otherwise fill up for a
+// client that seems to be away.
+func (l LagLimits) stretches(c clientLag) bool {
+	return c.State != events.ClientDisconnected && !c.neverDisconnect && exceeds(c.bytes, l.Bytes, 1) && c.idle >= stretchDelay
+}
+
+// exceeds reports whether lag is more than limit/part. A limit of zero is none.
+func exceeds[Lag uint64 | time.Duration, Limit int64 | time.Duration](lag Lag, limit Limit, part Limit) bool {
+	return limit > 0 && uint64(lag) > uint64(limit/part)
+}
+
+func mebibytes(n uint64) string { return fmt.Sprintf("%.1f MiB", float64(n)/(1<<20)) }
+
+// copyLagBytes is how far a copy at this site may lag if the journal has no limit.
+const copyLagBytes = 4 << 30
+
+// copyLag is the lag of a copy at this site.
+type copyLag struct {
+	bytes uint64 // up to the head
+	bound uint64 // of the journal; zero: none
+	// diskFull is set if a disk has no space, and the copy has not advanced since the last check.
+	diskFull bool
+}
+
+// blocksWriters reports whether waiting for the copy any longer would make writers wait. The limits for replicas do not
+// apply: no write may ever wait for a copy.
+func (c copyLag) blocksWriters() bool {
+	return c.bytes > cmp.Or(c.bound/2, copyLagBytes) || c.diskFull && c.bytes > 0
+}
+
+const (
+	// idleGapMax caps the time that counts between two checks. A longer gap means that this process was suspended or the
+	// log was unreachable.
+	idleGapMax = 10 * time.Second
+	// idleStoreInterval is how much idle time accumulates before it is stored in POSITIONS, from where the next opening or
+	// the next owner continues to count.
+	idleStoreInterval = time.Hour
+	// idleStoreDivisor shortens that interval to a fraction of the idle limit, if the limit is short.
+	idleStoreDivisor = 16
+	// returnGrace is how long after an opening the journal waits for a client that already lags too far. The client may be
+	// about to reconnect, as after a power cut at both sites.
+	returnGrace = 15 * time.Minute
+)
+
+// idleClock measures how long a lagging client has committed nothing. It never compares wall-clock readings: only time
+// counts during which this node owned the directory and monitored its clients. It cannot distinguish a client that is
+// switched off from one whose link is down.
+type idleClock struct {
+	mark    events.Mark // with at, the client's last report
+	at      events.Instant
+	checked time.Time // time of the last count, with a monotonic reading
+	counted time.Duration
+	stored  time.Duration // the part of counted that is in POSITIONS
+}
+
+// count advances the clock to now. lacks reports whether the client has anything to commit.
+func (a *idleClock) count(f events.PositionCommitted, lacks bool, now time.Time) {
+	switch {
+	case a.checked.IsZero() || a.mark != f.Mark || a.at != f.At:
+		*a = idleClock{mark: f.Mark, at: f.At, counted: f.Idle, stored: f.Idle}
+	case !lacks:
+		a.counted = 0
+	default:
+		a.counted += min(now.Sub(a.checked), idleGapMax)
+	}
+	a.checked = now
+}
+
+// worthStoring reports whether enough time has accumulated since it was last stored.
+func (a *idleClock) worthStoring(limit time.Duration) bool {
+	step := idleStoreInterval
+	if limit > 0 {
+		step = min(step, limit/idleStoreDivisor)
+	}
+	return a.counted-a.stored >= step
+}
+
+// mayReturn reports whether a client that lags too far still gets time to reconnect. It does if the directory has been
+// open only briefly, and the journal has space for as many bytes again as were written since.
+func mayReturn(open time.Duration, written, held, bound uint64) bool {
+	return open < returnGrace && (bound == 0 || written <= bound-min(held, bound))
+}

@@ -1,0 +1,455 @@
+package journal
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/host"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store"
+	"tidemark/internal/store/applier"
+	"tidemark/internal/stream/bus"
+	"tidemark/internal/stream/frontlog"
+	"tidemark/internal/stream/frontlog/ring"
+	"tidemark/services/journal/internal/attach"
+	"tidemark/services/journal/internal/export"
+	"tidemark/services/journal/internal/jobs"
+	"tidemark/services/journal/internal/ops"
+	"tidemark/services/journal/internal/syncmirror"
+	"tidemark/services/journal/internal/writer"
+)
+
+// openDirectory is one opening of a directory: from the replay after the last checkpoint until it closes or fails.
+type openDirectory struct {
+	*host.Copy
+	res         *dirResources
+	state       stateTracker
+	writer      *writer.Writer
+	front       *frontLog
+	operations  *ops.Runner
+	local       *localImages
+	checks      *ops.Checks
+	syncMirror  *syncmirror.Tracker
+	roster      roster
+	claim       atomic.Pointer[events.TagClaimed] // the latest of this opening
+	lastPressed time.Time                         // when a head last requested commits; used only by amendHead
+	limit       *sizeLimit
+	resetting   sync.Mutex // held during a reset of the journal
+	end         func()     // [host.Copy.End], once
+
+	// These parts serve requests. Like operations, they are nil until assemble has run.
+	images       *ops.Images
+	snapshots    *ops.Snapshots
+	ranges       *export.RangeWriter
+	jobs         *jobs.Manager
+	history      *historyOperations
+	clientServer *attach.Server
+}
+
+// stateTracker is what an [openDirectory] needs from the state of its directory, which outlasts it.
+type stateTracker interface {
+	stateAndError() (State, error)
+	checkServing() error
+	beginImport() (ended func())
+	setFull(why error)
+	confirmed(ctx context.Context, err error) error
+}
+
+// claimed reports whether this opening's claim is applied, so that a copy taken from now on starts after it.
+func (l *openDirectory) claimed() bool {
+	claim := l.claim.Load()
+	return claim != nil && l.Replica.Applied().Position >= claim.Mark.Position
+}
+
+// ended reports whether the opening has stopped serving requests. The directory's state follows a little later.
+func (l *openDirectory) ended() bool { return wait.Fired(l.Ended()) }
+
+// openAndServe runs one opening: open, replay, claim, serve, close. It returns when ctx ends or the opening fails.
+func (d *directory) openAndServe(ctx context.Context, reason events.TagReason) (err error) {
+	l, err := d.open(ctx, reason)
+	if err != nil {
+		return err
+	}
+	d.health.open.Store(l)
+	defer d.health.open.Store(nil)
+	defer func() { err = errors.Join(err, l.close()) }()
+	return d.runOpened(ctx, l, reason)
+}
+
+// close closes the local journal, the front log and the copy.
+func (l *openDirectory) close() error {
+	err := l.local.close()
+	if err != nil { // keep only the text: the remedies for the main journal do not apply
+		err = fault.New(fault.Internal, "local images: %s", err.Error())
+	}
+	return errors.Join(err, l.front.close(), l.Close())
+}
+
+// open opens the node's copy and its journal.
+func (d *directory) open(ctx context.Context, reason events.TagReason) (_ *openDirectory, err error) {
+	l := &openDirectory{res: d.dirResources, state: d}
+	cfg := d.deps.Settings.ApplierConfig(func(m events.JournalMessage) {
+		l.syncMirror.Applied(m) // before the writer forgets it
+		l.writer.Applied(m)
+	})
+	cfg.OnCommit, cfg.Prompt = l.checkpointed, applier.NewPrompt()
+	cfg.Sync = func(ctx context.Context, sequence uint64) error { return l.front.Sync(ctx, sequence) }
+	l.Copy, err = host.Open(ctx, d.dir, host.Opening{
+		Replica: func(ctx context.Context) (*store.Store, error) { return d.openStore(ctx, reason) },
+		Journal: d.openLog,
+		Tail:    cfg,
+	})
+	if err != nil {
+		return nil, err
+	}
+	l.syncMirror = syncmirror.NewTracker(syncmirror.SyncConfig{
+		Copy: l.Copy, Prompt: cfg.Prompt, AwayTimeout: d.deps.Timeouts.SiteAway, Setting: d.setting, LastSeen: l.lastSeen,
+		Unapplied: func(mark events.Mark) bool { return l.writer.Unapplied(mark) }, // the first claim creates the writer
+	})
+	l.end, l.front, l.limit = sync.OnceFunc(l.End), newFrontLog(l), newSizeLimit(l.Copy)
+	l.local = newLocalImages(l.Copy, l.res)
+	l.checks = ops.NewChecks(l.Copy, l.local, d.sessions)
+	return l, nil
+}
+
+// openLog opens the journal of the directory's copy, and creates it if necessary. Its size limit never prevents the
+// opening: neither a limit for which the server has no space, nor one below the journal's size, which would leave no
+// space for a claim.
+func (d *dirResources) openLog(ctx context.Context, r *store.Store) (*bus.Log, error) {
+	if err := d.overrides.await(ctx); err != nil {
+		return nil, err
+	}
+	deps := d.deps
+	k, _ := d.journalConfig(d.dir.ID)
+	stream := d.dir.Stream(k.bytesMax)
+	log, err := d.dir.Tenure.OpenJournal(ctx, r, stream)
+	if errors.Is(err, bus.ErrFull) && k.bytesMax != deps.JournalBytesMax {
+		stream.MaxBytes = deps.JournalBytesMax
+		log, err = d.dir.Tenure.OpenJournal(ctx, r, stream)
+	}
+	if err != nil {
+		return log, err
+	}
+	if held, limit := log.Size(); limit > 0 && held >= limit {
+		if err = log.Limit(ctx, limit); errors.Is(err, bus.ErrFull) {
+			err = nil // the claim waits until followers have freed space
+		}
+	}
+	return log, err
+}
+
+// openStore opens the node's copy. A new directory gets an empty one, unless it is a clone. If the copy should not have
+// been empty, the replay fails, because the log does not start at its beginning. Only a complete copy can be promoted.
+// The staging copy of a resync is dropped, because the copy that it would replace is now the owner's.
+func (d *dirResources) openStore(ctx context.Context, reason events.TagReason) (*store.Store, error) {
+	dir, fsys := d.dir.Folder(), d.deps.FS
+	r, err := store.Open(fsys, dir)
+	promoting := reason == events.TagPromoted || reason == events.TagForced
+	if errors.Is(err, store.ErrNotFound) && !promoting {
+		err = cmp.Or(d.copies.checkEmptyStart(ctx), err)
+	}
+	switch {
+	case errors.Is(err, store.ErrNotFound) && promoting:
+		return nil, fault.New(fault.NotReady, "there is no copy of %s here to promote", d.dir.Name)
+	case errors.Is(err, store.ErrNotFound) && d.source != nil:
+		if err := d.buildClone(ctx, d.source); err != nil {
+			return nil, err
+		}
+		return store.Open(fsys, dir)
+	case errors.Is(err, store.ErrNotFound):
+		if err := store.Drop(fsys, dir); err != nil {
+			return nil, err
+		}
+		return store.Create(fsys, dir, store.Identity{Directory: d.dir.ID, Name: d.dir.Name, History: string(d.dir.ID)})
+	case err != nil:
+		return nil, err
+	}
+	staged, err := fsys.Exists(store.Beside(dir))
+	empty := promoting && staged && r.Applied() == (events.Mark{}) // the first sync is still filling the staging copy
+	switch {
+	case err != nil:
+	case r.NewJournal() && !promoting:
+		// An owner creates its journal when it is promoted, so the existing journal belongs to another node, which has owned
+		// the directory since.
+		err = fault.New(fault.NotReady, "the copy of %s here has no part in its journal: another node owns the newest copy", d.dir.Name)
+	case r.Syncing() || empty:
+		err = errIncomplete()
+	case r.Applied() == (events.Mark{}):
+		if err = d.copies.checkEmptyStart(ctx); err == nil {
+			err = store.Drop(fsys, dir)
+		}
+	default:
+		err = store.Drop(fsys, dir)
+	}
+	if err != nil {
+		return nil, errors.Join(err, r.Close())
+	}
+	return r, nil
+}
+
+// runOpened runs the applier for the whole opening, and the writer while requests are served. The applier outlasts the
+// writer, so that all logged entries are made safe and checkpointed before the end.
+func (d *directory) runOpened(ctx context.Context, l *openDirectory, reason events.TagReason) error {
+	return l.Tail.While(ctx, func(running context.Context) error {
+		err := d.serve(running, l, reason)
+		l.end()
+		closing := ctx.Err() != nil // read once: Closing must not come without Stopping
+		if closing {
+			d.enterStopping()
+		}
+		if err == nil || errors.Is(err, context.Canceled) {
+			if err = drainApplier(context.WithoutCancel(ctx), l.Tail, l.timeouts().Drain); err == nil {
+				l.clientServer.UnmarkBoot()
+			}
+		}
+		if closing {
+			d.enter(Closing, nil)
+		}
+		return err
+	})
+}
+
+// serve replays the log into the store, claims a tag, and serves requests until ctx ends or a part fails.
+//
+// Followers are served before the claim: if the log is too full even for that, only they can free space. With a
+// replicated log they are served only once the log is found full or has accepted the claim. Until then the end that was
+// read may be stale, and a follower with more entries would conclude that it has diverged.
+func (d *directory) serve(ctx context.Context, l *openDirectory, reason events.TagReason) error {
+	d.enterFrom(Opening, Replaying) // it is Replaying already if a promotion has given up a restore
+	if err := l.catchUp(ctx); err != nil {
+		return err
+	}
+	if err := l.checkClaim(reason); err != nil {
+		return err
+	}
+	if err := l.local.dropStale(ctx); err != nil {
+		return err
+	}
+	l.awaitFormerPrimary(ctx) // before the former primary can connect
+	group, inner := errgroup.WithContext(ctx)
+	stopSource := func() {}
+	defer func() { stopSource() }()
+	serveFollowers := sync.OnceValue(func() error {
+		stop, err := d.dir.Serve(inner, l.sourceHandlers(reason)...)
+		if err != nil {
+			return err
+		}
+		stopSource = stop
+		l.Tend(inner, group, l.amendHead)
+		group.Go(func() error { return newLagMonitor(l).run(inner) })
+		space := &spaceMonitor{Copy: l.Copy, copies: d.copies, shortage: d, grace: spaceGrace}
+		group.Go(func() error { return space.run(inner) })
+		return nil
+	})
+	if !d.replicated() {
+		if err := serveFollowers(); err != nil {
+			return err
+		}
+	}
+	group.Go(func() error {
+		d.enter(Flushing, nil)
+		if err := l.local.takeOver(inner, reason, d.pendingRescue().pending); err != nil {
+			return err
+		}
+		if err := l.claimWithRetry(inner, reason, serveFollowers); err != nil {
+			return err
+		}
+		if err := serveFollowers(); err != nil {
+			return err
+		}
+		return d.serveRequests(inner, l)
+	})
+	return group.Wait()
+}
+
+// serveRequests finishes the operations that an earlier opening left unfinished, and then serves requests until ctx
+// ends. If it returns nil, all accepted changes are logged.
+func (d *directory) serveRequests(ctx context.Context, l *openDirectory) (err error) {
+	l.OpenConflicts()
+	defer func() { err = errors.Join(err, l.Conflicts.Close()) }()
+	group, inner := errgroup.WithContext(ctx)
+	l.assemble(inner)
+	defer l.operations.Wait()
+	group.Go(func() error { return l.configureWriter(inner) })
+	l.syncMirror.LoadSetting() // before the first flush
+	group.Go(func() error { return l.syncMirror.Run(inner) })
+	group.Go(func() error { return l.writer.Run(inner) })
+	group.Go(func() error { return l.writer.WatchSpace(inner) })
+	group.Go(func() error { return l.operations.RunCheckpoints(inner) })
+	group.Go(func() error { return l.serveTrash(inner) })
+	group.Go(func() error {
+		if err := l.operations.Recover(inner); err != nil {
+			return err
+		}
+		l.local.begin(inner)
+		if err := l.clientServer.BeginRecovery(inner); err != nil {
+			return err
+		}
+		l.resumeSessions()
+		receive, err := l.clientServer.Listen(inner)
+		if err != nil {
+			return err
+		}
+		group.Go(receive)
+		stop, err := d.dir.Serve(inner, l.withCurrentSettings(l.handlers())...)
+		if err != nil {
+			return err
+		}
+		defer stop()
+		d.health.reportServing(inner, l)
+		d.becameReady(l)
+		group.Go(func() error { return l.jobs.Run(inner) })
+		group.Go(func() error { return l.Past.Run(inner, l.history.recordMaintenance) })
+		return l.local.keepOpen(inner)
+	})
+	return group.Wait()
+}
+
+// assemble creates the parts that serve requests. The writer must exist. Operations run under ctx.
+func (l *openDirectory) assemble(ctx context.Context) {
+	deps := &l.res.deps
+	before := func(ctx context.Context, op ops.Operation) (func(), error) {
+		return l.clientServer.BeforeOperation(ctx, op)
+	}
+	l.operations = ops.NewRunner(ctx, l.Copy, l.writer, ops.Hooks{Allow: l.checks.Allow, Before: before, After: l.local.afterOperation})
+	l.local.main = mainJournal{writer: l.writer, operations: l.operations, checks: l.checks, session: l.mirroredSession}
+	l.images, l.snapshots = ops.NewImages(l.operations, l.local), ops.NewSnapshots(l.operations, l.catalog(), l.local)
+	l.jobs = jobs.NewManager(jobs.JobsConfig{
+		Copy: l.Copy, Catalog: l.catalog(), Writer: l.writer, Ops: l.operations, Checks: l.checks, Sessions: l.res.sessions,
+		Local: l.local, BeforeOperation: before,
+	})
+	l.clientServer = attach.NewServer(attach.AttachConfig{
+		Copy: l.Copy, Writer: l.writer, Ops: l.operations, Snapshots: l.snapshots, Sessions: l.res.sessions,
+		Claim: l.claim.Load, BlockedByJob: l.jobs.Blocks, Confirmed: l.state.confirmed,
+		OpenImage: l.openForClient, OpenSnapshot: l.openSnapshot,
+		Boot: deps.Boot, NATS: deps.NATS, Durable: l.res.replicated() && deps.Durability != bus.Relaxed,
+		AcceptTimeout: deps.Timeouts.Accept, AwayTimeout: deps.Timeouts.ClientAway,
+	})
+	l.ranges = export.NewRangeWriter(l.Replica, l.operations, l.clientServer, l.openSession, deps.Settings.PayloadBytes)
+	l.history = &historyOperations{store: l.Replica, dir: l.Dir, past: l.Past, operations: l.operations, silence: deps.Timeouts.ReplicaSilence}
+	l.history.replicas = func() (events.Mark, []api.Replica) {
+		head := l.Tail.Marks().Logged
+		return head, l.replication(l.consumers(), head).Replicas
+	}
+}
+
+// drainApplier makes all logged entries safe and applied.
+func drainApplier(ctx context.Context, t *applier.Applier, timeout time.Duration) error {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	return t.Drain(ctx)
+}
+
+// announceCommit publishes the store's commit position.
+func (l *openDirectory) announceCommit(ctx context.Context, mark events.Mark) error {
+	return l.Dir.Tenure.Announce(ctx, l.Dir.Position(events.Master, mark))
+}
+
+// consumers returns the clients of the journal, this copy first. It counts even before it has announced a position.
+func (l *openDirectory) consumers() []events.PositionCommitted {
+	all := []events.PositionCommitted{l.Dir.Position(events.Master, l.Tail.Marks().Committed)}
+	for _, f := range l.res.clients.Of(l.Dir.ID) {
+		if f.Client != all[0].Client {
+			all = append(all, f)
+		}
+	}
+	return all
+}
+
+// amendHead adds to a head the disconnected clients, and whether followers should commit and confirm.
+func (l *openDirectory) amendHead(head *events.HeadAdvanced, _ time.Time) {
+	head.Disconnected, head.Pressed = l.Dir.Service.Clients.Disconnected(l.Dir.ID), l.shouldPress()
+	head.Confirm = l.syncMirror.Enabled()
+}
+
+func (l *openDirectory) timeouts() *Timeouts { return &l.res.deps.Timeouts }
+
+// checkpointed announces a checkpoint, with a timeout, so that a log without a quorum does not delay the next one.
+func (l *openDirectory) checkpointed(ctx context.Context, mark events.Mark) error {
+	if l.res.dir.Left() {
+		return nil
+	}
+	ctx, cancel := l.res.withAnnounceTimeout(ctx)
+	defer cancel()
+	return l.announceCommit(ctx, mark)
+}
+
+// frontLog is the front log of an open directory. The journal of local images has none.
+type frontLog struct {
+	*frontlog.Log
+	copy        *host.Copy
+	env         *environment
+	copies      copies
+	synchronous func() bool
+}
+
+func newFrontLog(l *openDirectory) *frontLog {
+	return &frontLog{copy: l.Copy, env: l.res.environment, copies: l.res.copies, synchronous: l.syncMirror.Enabled, Log: frontlog.New(frontlog.Config{
+		Site: l.res.fronts, Journal: l.Journal, Logger: l.Dir.Log, WhenSafe: l.Tail.WhenSafe,
+		Name: func(number uint64) error { return store.NameFrontLog(l.Replica, number) },
+	})}
+}
+
+// applies reports whether the front log may be used now. A flush that another site must confirm needs a sync of the
+// journal, and with several masters no node may be the only one to store a write.
+func (f *frontLog) applies() bool {
+	return f.env.fronts != nil && !f.synchronous() && !f.copies.severalMasters()
+}
+
+func (f *frontLog) describe() *api.FrontLog {
+	counts, inUse := f.Counts()
+	mode := frontlog.Off
+	if f.applies() {
+		mode = f.env.fronts.Mode()
+	}
+	return &api.FrontLog{Mode: string(mode), InUse: inUse, Frames: counts.Frames, Early: counts.Early, Flushes: counts.Flushes}
+}
+
+// settle verifies that the journal has all entries of a ring that an earlier opening did not close, and forgets the
+// ring.
+func (f *frontLog) settle() error {
+	c := offlineCopy{f.copy.Replica, f.copy.Journal}
+	if err := f.env.checkFrontSettled(c); err != nil {
+		return err
+	}
+	return f.env.forgetFront(c)
+}
+
+func (f *frontLog) close() error {
+	ctx, cancel := context.WithTimeout(context.Background(), f.env.deps.Timeouts.FrontClose)
+	defer cancel()
+	return f.Close(ctx)
+}
+
+// rings returns the rings in the node's data folder, whichever process runs the NATS server now.
+func (e *environment) rings() *ring.Folder {
+	return ring.In(e.deps.FS, e.deps.Node.NATSDir(), e.deps.Log)
+}
+
+// checkFrontSettled returns [ring.ErrLost] if a copy refers to a ring with entries that its journal may lack.
+func (e *environment) checkFrontSettled(c offlineCopy) error {
+	number, err := store.FrontLog(c.store)
+	if err != nil || number == 0 {
+		return err
+	}
+	return e.rings().Settled(c.log.Name(), number)
+}
+
+// forgetFront removes a copy's reference to a ring.
+func (e *environment) forgetFront(c offlineCopy) error {
+	if err := store.NameFrontLog(c.store, 0); err != nil {
+		return err
+	}
+	return e.rings().DropReceipt(c.log.Name())
+}
+
+func frontLost(err error) bool { return errors.Is(err, ring.ErrLost) }

@@ -1,0 +1,302 @@
+package journal
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"log/slog"
+	"sync/atomic"
+
+	"github.com/nats-io/nats.go"
+	"github.com/prometheus/client_golang/prometheus"
+	"golang.org/x/sync/errgroup"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/vfs"
+	"tidemark/internal/cluster/lease"
+	"tidemark/internal/cluster/site"
+	"tidemark/internal/host"
+	"tidemark/internal/mirror/peers"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
+	"tidemark/internal/store"
+	"tidemark/internal/store/applier"
+	"tidemark/internal/stream/bus"
+	"tidemark/internal/stream/frontlog"
+	"tidemark/internal/stream/frontlog/ring"
+	"tidemark/services/journal/internal/attach"
+	"tidemark/services/journal/internal/ops"
+	"tidemark/services/journal/internal/syncmirror"
+	"tidemark/services/journal/internal/writer"
+)
+
+// Deps is what the service needs.
+type Deps struct {
+	Bus     *bus.Bus
+	Node    site.Node
+	Log     *slog.Logger
+	Metrics prometheus.Registerer // may be nil
+	Dialer  peers.Dialer          // connects to other sites
+	// JournalBytesMax limits each directory's journal, in bytes; zero is no limit.
+	JournalBytesMax int64
+	// Lag bounds how far a follower may lag before the journal stops waiting for it.
+	Lag LagLimits
+	// Durability is shown in status: "sync", "quorum" or "relaxed".
+	Durability string
+	// FS stores the node's copies; nil is the operating system's.
+	FS vfs.FS
+	// Settings configures group commit; the zero value is [DefaultSettings].
+	Settings Settings
+	// Servers lets reads continue while all other NATS servers are down; nil if this process embeds none.
+	Servers lease.Servers
+	// FrontLog selects what front logs are used for. Rings is their folder; nil if there can be none.
+	FrontLog frontlog.Mode
+	Rings    *ring.Folder
+	// NATS is the URL of the node's NATS server. Clients that connect to it from this machine get a socket for their
+	// requests. If it is empty, none do.
+	NATS string
+	// Boot identifies this boot of the machine. If it is empty, it is read from the system.
+	Boot string
+	// Timeouts are the time limits; the zero value is [DefaultTimeouts].
+	Timeouts Timeouts
+}
+
+// Settings configures group commit, the size of entries, and checkpoints.
+type Settings = writer.Settings
+
+// DefaultSettings returns the settings that apply if [Deps] has none.
+func DefaultSettings() Settings { return writer.DefaultSettings() }
+
+// Service is the journal service of one node.
+type Service struct {
+	*environment
+	metrics  *metrics
+	started  chan struct{}
+	expected expected
+	// mappingsKnown is closed once the existing mappings have been read. Every later one is new.
+	mappingsKnown chan struct{}
+	// lease is that of the current incarnation; nil if the log is not replicated.
+	lease atomic.Pointer[lease.Lease]
+
+	directories host.Directories[*directory]
+}
+
+// environment is what all directories of a service share.
+type environment struct {
+	deps       Deps
+	shared     *host.Service
+	clients    *host.Clients
+	fronts     *frontlog.Site
+	overrides  *overrides // overrides deps for single directories
+	stranded   stranded
+	resumables resumables
+}
+
+// New returns a service. It owns no directory until it runs.
+func New(deps Deps) *Service {
+	deps.Timeouts = cmp.Or(deps.Timeouts, DefaultTimeouts()).scaled(deps.Node.FailureTimeout)
+	if deps.Settings == (Settings{}) {
+		deps.Settings = DefaultSettings()
+	}
+	if deps.FS == nil {
+		deps.FS = vfs.OS()
+	}
+	if deps.Boot == "" {
+		deps.Boot = attach.ThisBoot()
+	}
+	shared := host.NewService(events.ServiceJournal, deps.Bus, deps.Node, deps.FS, deps.Log)
+	shared.Durability = deps.Durability
+	s := &Service{started: make(chan struct{}), mappingsKnown: make(chan struct{})}
+	s.environment = &environment{
+		deps: deps, shared: shared, clients: shared.Clients, overrides: newOverrides(),
+		fronts:     frontlog.NewSite(deps.FrontLog, deps.Rings, deps.Bus),
+		resumables: resumables{timeout: deps.Timeouts.Resume, context: s.directories.Context, owns: s.owns},
+	}
+	s.shared.Standings = s.statuses
+	s.metrics = newMetrics(deps.Metrics, s.directories.All, s.statuses)
+	return s
+}
+
+// Fenced implements [agent.Fenceable].
+func (s *Service) Fenced() <-chan string { return s.shared.Ended }
+
+// AwaitClosed implements [agent.Closing].
+func (s *Service) AwaitClosed() { s.directories.AwaitClosed() }
+
+// Ready is closed when the service can acquire directories.
+func (s *Service) Ready() <-chan struct{} { return s.started }
+
+// Run serves until ctx ends. All acknowledged changes are safe when it returns.
+//
+//	notifier ──acquire/release──> agent.Run ──> Acquire, Release
+//	                                                   │ one goroutine each
+//	NBD ──> Exports ──> Session ──> Writer ──> log     directory.Run
+//	                        └───── store <── applier <─┘
+//	POSITIONS, POOLS ──> clients ──> which sites may follow, and what may be trimmed
+//	DIRECTORIES ──> overrides ──> settings of single journals, and their masters' quorum
+//	peers' directories and histories ──> splitBrainWatch ──> split brains in the status
+func (s *Service) Run(ctx context.Context) error {
+	defer s.shared.Notes.Start(ctx)()
+	defer s.shared.Feeds.Close()
+	defer s.fronts.Stop()
+	defer s.directories.Begin(ctx)()
+	group, inner := errgroup.WithContext(ctx)
+	group.Go(func() error {
+		return s.shared.Run(inner, s, func() { close(s.started) }, rpc.OnEach(api.LocalAbandon, s.stranded.abandon))
+	})
+	group.Go(func() error { return s.followSettings(inner) })
+	group.Go(func() error { return s.followMappings(inner) })
+	peerWatch := &splitBrainWatch{deps: s.deps, clients: s.clients, directories: s.directories.All, conns: map[string]*nats.Conn{}}
+	group.Go(func() error { return peerWatch.run(inner) })
+	return group.Wait()
+}
+
+// Acquire implements [agent.Host]: the node becomes the owner of a directory. It returns when the directory serves
+// requests, or the first attempt to open it has failed. After a failure the directory is stopped, unless a reset of its
+// journal would help. Policy releases such a directory before it maps it to another node.
+func (s *Service) Acquire(ctx context.Context, r *events.AcquireRequested) (events.Mark, error) {
+	if r.Role != events.Master {
+		return events.Mark{}, fault.New(fault.Usage, "the journal service serves primaries, not the role %s", r.Role)
+	}
+	s.endFenced(r.Directory)
+	d := s.start(r)
+	l, err := d.awaitReady(ctx, State.broken)
+	if err == nil {
+		return l.claim.Load().Mark, nil
+	}
+	if !resettable(err) || r.Promote != "" { // otherwise it stays, so that an operator can reset the journal
+		_ = s.release(d) // the error of the opening is more useful
+	}
+	return events.Mark{}, d.wrap(err)
+}
+
+// start runs a directory, or returns the one that is already running.
+func (s *Service) start(r *events.AcquireRequested) *directory {
+	return s.directories.Start(r.Assignment, func() *directory { return newDirectory(s, r) })
+}
+
+// endFenced stops a fenced directory that is left from an earlier assignment.
+func (s *Service) endFenced(id events.DirectoryID) {
+	d := s.directories.Get(id)
+	if d != nil && d.dir.Tenure.Over() {
+		_ = s.release(d) // its successor has not seen the unsafe changes either
+	}
+}
+
+// stop stops a directory and waits for it. It returns an error if accepted changes could not be made safe.
+func (s *Service) stop(d *directory) error {
+	d.announceClosing()
+	s.directories.Stop(d)
+	return d.closeErr
+}
+
+// release stops a directory. If another master can take over, it neither waits long nor fails.
+func (s *Service) release(d *directory) error {
+	if !d.copies.severalMasters() {
+		return s.stop(d)
+	}
+	s.handOver(d)
+	return nil
+}
+
+// Release implements [agent.Host]: the node gives up a directory. Sessions are closed, and all acknowledged changes are
+// made safe and applied. With Demote the journal records a demotion. With Remove the copy and the journal are deleted.
+func (s *Service) Release(ctx context.Context, r *events.ReleaseRequested) (events.Mark, bool, error) {
+	name := events.DirectoryName{Pool: r.Pool, Path: r.Path}
+	defer s.shared.LetGo(r.Directory, name)
+	d := s.directories.Get(r.Directory)
+	switch {
+	case d == nil:
+	case r.Demote || r.Remove:
+		defer d.recallLeases(ctx)()
+		_ = s.stop(d) // both need the files closed, and replay the log again
+	default:
+		if err := s.release(d); err != nil {
+			return events.Mark{}, false, d.wrap(err)
+		}
+	}
+	var mark events.Mark
+	var err error
+	if r.Demote {
+		if mark, err = s.demote(ctx, r.Assignment, name, r.ClonedFrom); err != nil {
+			return mark, false, err
+		}
+	}
+	if r.Remove && r.IfEmpty {
+		if err := s.checkEmpty(ctx, r.Directory, name, r.ClonedFrom); err != nil {
+			return mark, false, err
+		}
+	}
+	if r.Remove {
+		return mark, true, s.shared.Remove(ctx, r.Directory, name)
+	}
+	return mark, true, nil
+}
+
+// demote logs the tag that ends this site's role as primary.
+func (s *Service) demote(ctx context.Context, a events.Assignment, name events.DirectoryName, from *events.Source) (events.Mark, error) {
+	d := newDirectory(s, &events.AcquireRequested{Assignment: a, Pool: name.Pool, Path: name.Path, ClonedFrom: from})
+	mark, err := d.demote(ctx)
+	if err != nil {
+		return mark, fmt.Errorf("demote %s: %w", name, err)
+	}
+	syncmirror.EndAlarms(ctx, d.dir, d.setting)
+	return mark, nil
+}
+
+// checkEmpty returns an error if a directory that this node has released contains images.
+func (s *Service) checkEmpty(ctx context.Context, id events.DirectoryID, name events.DirectoryName, from *events.Source) error {
+	images, err := newDirectory(s, &events.AcquireRequested{
+		Assignment: events.Assignment{Directory: id}, Pool: name.Pool, Path: name.Path, ClonedFrom: from,
+	}).countImages(ctx)
+	switch {
+	case err != nil:
+		return fmt.Errorf("look whether %s is empty: %w", name, err)
+	case images > 0:
+		return fault.New(fault.Busy, "it holds %d images: remove them first", images)
+	}
+	return nil
+}
+
+// statuses describes the directories that the node has acquired.
+func (s *Service) statuses() []api.Standing {
+	held := s.directories.All()
+	all := make([]api.Standing, len(held))
+	for i, d := range held {
+		all[i].Status = d.localStatus()
+	}
+	return all
+}
+
+func (s *Service) owns(id events.DirectoryID) bool { return s.directories.Get(id) != nil }
+
+// Servers implements [agent.Leasing].
+func (s *Service) Servers() lease.Servers { return s.deps.Servers }
+
+// Leased implements [agent.Leasing].
+func (s *Service) Leased(l *lease.Lease) { s.lease.Store(l) }
+
+// CheckCreation validates a request to create an image, without regard to any directory. The error has the code
+// [fault.Usage].
+func CheckCreation(r api.ImageCreateRequest) error {
+	return ops.CheckImage(r.Image, r.Size, cmp.Or(r.ObjectSize, store.ObjectSizeDefault))
+}
+
+// HandOver stops a directory that another master can open, in bounded time and without an error: all acknowledged
+// changes are in the log, whatever happens to this copy. A copy that hangs in disk I/O is abandoned.
+func (s *Service) handOver(d *directory) {
+	timeout := s.deps.Timeouts.Release
+	if d.health.diagnosis().cause != nil {
+		timeout = s.deps.Timeouts.ReleaseFaulty
+	}
+	d.announceClosing()
+	if s.directories.StopWithin(d, timeout) {
+		if d.closeErr != nil {
+			d.dir.Log.Warn("the copy here was not closed in order; the journal has all that was acknowledged", "error", d.closeErr)
+		}
+	} else if l := d.health.open.Load(); l != nil {
+		l.end()
+		applier.Monitor{Applier: l.Tail}.Abandon(writer.ErrClosed)
+	}
+}

@@ -1,0 +1,371 @@
+package journal
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/nats-io/nats.go"
+	"golang.org/x/sync/errgroup"
+
+	"tidemark/events"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/host"
+	"tidemark/internal/mirror/peers"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
+	"tidemark/internal/store/lineage"
+	"tidemark/internal/stream/bus"
+)
+
+const (
+	// watchInterval is how often the pools' peers are queried.
+	watchInterval = 3 * time.Second
+	// watchConcurrency bounds the peers that are queried at a time, and the directories for each peer.
+	watchConcurrency = 16
+)
+
+// splitBrainWatch looks for other primaries of the directories that this node owns, and for copies whose history has
+// diverged from theirs. It only reports them. An operator decides which side to keep.
+type splitBrainWatch struct {
+	deps        Deps
+	clients     *host.Clients
+	directories func() []*directory
+	conns       map[string]*nats.Conn // by URL
+	// settled has the directories that needed no query, each with a channel that is closed when that may have changed.
+	settled map[*directory]<-chan struct{}
+}
+
+// run polls the peers until ctx ends.
+func (w *splitBrainWatch) run(ctx context.Context) error {
+	defer w.close(func(string) bool { return true })
+	for {
+		select {
+		case <-wait.Tick(watchInterval):
+			w.poll(ctx)
+		case <-ctx.Done():
+			return nil
+		}
+	}
+}
+
+// survey is a peer, and the directories of one pool to query it about.
+type survey struct {
+	peer        events.PeerAdded
+	directories []*directory
+}
+
+// poll queries every peer once. A peer that does not reply changes nothing.
+func (w *splitBrainWatch) poll(ctx context.Context) {
+	surveys := w.surveys(ctx)
+	w.close(func(url string) bool {
+		return !slices.ContainsFunc(surveys, func(s survey) bool { return s.peer.URL == url })
+	})
+	var group errgroup.Group
+	group.SetLimit(watchConcurrency)
+	for _, s := range surveys {
+		conn := w.connect(s.peer)
+		if conn == nil {
+			continue
+		}
+		group.Go(func() error {
+			ctx, cancel := context.WithTimeout(ctx, w.deps.Timeouts.PeerRequest)
+			defer cancel()
+			if err := w.queryPeer(ctx, conn, s); err != nil {
+				w.deps.Log.Debug("peer not watched", "site", s.peer.Site, "error", err)
+			}
+			return nil
+		})
+	}
+	_ = group.Wait() // each has logged its error
+}
+
+// surveys returns the queries to make, and drops the records of former peers.
+func (w *splitBrainWatch) surveys(ctx context.Context) []survey {
+	pools := map[string][]*directory{}
+	held := w.directories()
+	before := w.settled
+	w.settled = make(map[*directory]<-chan struct{}, len(held))
+	for _, d := range held {
+		if signaled, ok := before[d]; ok && !wait.Fired(signaled) {
+			w.settled[d] = signaled
+		} else if state, _ := d.stateAndError(); state.serves() {
+			w.settled[d] = d.dir.Stir.Watch()
+			pools[d.dir.Name.Pool] = append(pools[d.dir.Name.Pool], d)
+		}
+	}
+	var all []survey
+	for pool, directories := range pools {
+		peers := w.clients.Peers.Receivable(pool)
+		for _, d := range directories {
+			d.peerCopies.keepOnly(func(peer string) bool {
+				return slices.ContainsFunc(peers, func(p events.PeerAdded) bool { return p.Peer == peer })
+			})
+		}
+		for _, peer := range peers {
+			if unfed := w.needQuery(ctx, directories, peer); len(unfed) > 0 {
+				all = append(all, survey{peer, unfed})
+			}
+		}
+	}
+	return all
+}
+
+// needQuery returns the directories that a peer must be queried about. If the peer follows a directory from here and is
+// up to date, it is not primary, has the same history, and has no full disk. That is the common case.
+func (w *splitBrainWatch) needQuery(ctx context.Context, directories []*directory, peer events.PeerAdded) []*directory {
+	var unfed []*directory
+	for _, d := range directories {
+		if l, err := d.current(); err != nil || !l.siteIsCurrent(peer.Peer) {
+			unfed = append(unfed, d)
+			delete(w.settled, d)
+			continue
+		}
+		d.peerCopies.setHasCopy(peer, true)
+		d.peerCopies.setFullDisk(peer.Peer, "")
+		d.peerCopies.setSplit(ctx, peer, nil)
+	}
+	return unfed
+}
+
+// connect returns a connection to a peer, or nil if there is none yet.
+func (w *splitBrainWatch) connect(peer events.PeerAdded) *nats.Conn {
+	if conn := w.conns[peer.URL]; conn != nil {
+		return conn
+	}
+	log := w.deps.Log.With("site", peer.Site)
+	options, err := w.deps.Dialer.Options(peer)
+	if err != nil {
+		log.Debug("peer not watched", "error", err)
+		return nil
+	}
+	options = append(options, peers.Roaming(peer.URL, watchInterval)...)
+	conn, err := nats.Connect(peer.URL, append(options, nats.Name("tidemark watch of "+w.deps.Node.Site.Name), nats.Timeout(w.deps.Timeouts.PeerRequest),
+		nats.RetryOnFailedConnect(true), nats.MaxReconnects(-1), nats.ReconnectWait(watchInterval), nats.IgnoreAuthErrorAbort(),
+		nats.ErrorHandler(func(_ *nats.Conn, sub *nats.Subscription, err error) {
+			if w.clients.Peers.Has(peer.Pool, peer.Peer) { // a former peer is expected to deny access
+				bus.Report(log, sub, err)
+			}
+		}))...)
+	if err != nil {
+		log.Debug("peer not watched", "error", err)
+		return nil
+	}
+	w.conns[peer.URL] = conn
+	return conn
+}
+
+// close closes the connections to the peers that are no longer watched.
+func (w *splitBrainWatch) close(unwatched func(url string) bool) {
+	for url, conn := range w.conns {
+		if unwatched(url) {
+			conn.Close()
+			delete(w.conns, url)
+		}
+	}
+}
+
+// queryPeer checks a peer's copies of the survey's directories.
+func (w *splitBrainWatch) queryPeer(ctx context.Context, conn *nats.Conn, s survey) error {
+	pool := s.peer.PoolThere()
+	list, err := rpc.CallParts[[]api.Directory](ctx, conn, api.SharedList(pool), api.PoolFilter{Pool: pool})
+	if err != nil {
+		return fmt.Errorf("list its directories: %w", err)
+	}
+	var group errgroup.Group
+	group.SetLimit(watchConcurrency)
+	for _, d := range s.directories {
+		i := slices.IndexFunc(list, func(there api.Directory) bool { return there.Path == d.dir.Name.Path })
+		if i < 0 {
+			d.peerCopies.setHasCopy(s.peer, false)
+			d.peerCopies.setSplit(ctx, s.peer, nil)
+			continue
+		}
+		at := host.Holding{Conn: conn, Directory: list[i].ID, Peer: s.peer, Self: w.deps.Node.Site.UUID}
+		group.Go(func() error {
+			if err := d.compareWithPeer(ctx, at, list[i].Role == events.Master); err != nil {
+				d.dir.Log.Debug("directory not watched", "site", s.peer.Site, "error", err)
+			}
+			return nil
+		})
+	}
+	return group.Wait()
+}
+
+// compareWithPeer compares the directory's history with that of a peer's copy.
+func (d *directory) compareWithPeer(ctx context.Context, at host.Holding, primary bool) error {
+	l, err := d.current()
+	if err != nil {
+		return err
+	}
+	theirs, fullDisk, err := at.HistoryAndDisk(ctx, host.HistoryOf(l.Replica))
+	if err != nil { // a failed copy reports only its status
+		status, failed := rpc.Call[api.Status](ctx, at.Conn, api.HostSubject(at.Directory, api.DirectoryStatus), api.Nothing{})
+		if failed == nil {
+			d.peerCopies.setFullDisk(at.Peer.Peer, status.FullDisk)
+		}
+		d.peerCopies.setHasCopy(at.Peer, true)
+		return err
+	}
+	d.peerCopies.setFullDisk(at.Peer.Peer, fullDisk)
+	self := d.deps.Node.Site
+	divergence := host.Parting{
+		Self: d.deps.Node, Others: d.peerCopies.withCopy(), Name: d.dir.Name, Replica: l.Replica, Journal: l.Journal, Primary: true,
+		Ours: host.HistoryOf(l.Replica), Theirs: theirs, TheirsPrimary: primary && host.Owns(theirs, at.Peer.Peer),
+	}
+	divergence.Relation = lineage.Compare(divergence.Ours, theirs)
+	d.peerCopies.setHasCopy(at.Peer, divergence.Relation.Kind != lineage.OtherLife)
+	if !splitBrain(divergence.Relation, divergence.TheirsPrimary, self.UUID, at.Peer.Peer) {
+		d.peerCopies.setSplit(ctx, at.Peer, nil)
+		return nil
+	}
+	d.peerCopies.setSplit(ctx, at.Peer, divergence.Describe(ctx, at))
+	return nil
+}
+
+// splitBrain decides, at a primary, whether a peer's copy is in a split brain: it is primary too, or has entries that
+// are not in this history. There are three exceptions. The directory may have been handed over between the reads of the
+// two histories. A follower drops diverged claims without entries by itself. And a directory that was created again
+// under the same name is unrelated.
+func splitBrain(r lineage.Relation, primary bool, self, peer string) bool {
+	switch r.Kind {
+	case lineage.Diverged:
+		return primary || !r.Theirs.ClaimsOnly() || !r.Exact
+	case lineage.Ahead:
+		return primary && !handedOver(r.Ours.Tags, peer)
+	case lineage.Behind:
+		return primary && !handedOver(r.Theirs.Tags, self)
+	case lineage.Unknown:
+		return primary
+	case lineage.Same, lineage.OtherLife:
+	}
+	return false
+}
+
+// handedOver reports whether tags begin with a demotion by a site, possibly after other claims of that site.
+func handedOver(tags []events.TagClaimed, site string) bool {
+	for _, t := range tags {
+		if t.Site != site {
+			return false
+		}
+		if t.Reason == events.TagDemoted {
+			return true
+		}
+	}
+	return false
+}
+
+// peerCopies is what [splitBrainWatch] has found out about a directory at other sites, by site UUID. It outlasts the
+// directory's openings.
+type peerCopies struct {
+	dir *host.Directory
+
+	mu sync.Mutex
+	// splits has the split brain with each checked site, or nil.
+	splits map[string]*api.Split
+	// copies has the sites that had a copy at their last check.
+	copies map[string]events.PeerAdded
+	// noCopy is when a site replied that it has no copy, if that was its last reply.
+	noCopy map[string]time.Time
+	// fullDisks has the full disk that each site has reported.
+	fullDisks map[string]string
+}
+
+func newPeerCopies(dir *host.Directory) *peerCopies {
+	return &peerCopies{
+		dir:       dir,
+		splits:    map[string]*api.Split{},
+		copies:    map[string]events.PeerAdded{},
+		noCopy:    map[string]time.Time{},
+		fullDisks: map[string]string{},
+	}
+}
+
+// setSplit records the split brain with a peer, or nil for none. One event is published when a split brain begins and
+// one when it ends, even if an earlier owner saw the beginning.
+func (p *peerCopies) setSplit(ctx context.Context, peer events.PeerAdded, split *api.Split) {
+	p.mu.Lock()
+	was, seen := p.splits[peer.Peer]
+	p.splits[peer.Peer] = split
+	p.mu.Unlock()
+	switch {
+	case was == nil && split != nil:
+		p.dir.Log.Error("split brain", "site", split.Peer, "parted", split.Common.String())
+		p.dir.NoteAt(peer.Site, events.Diverged, events.Mark{Position: split.Common}, host.Summary(split))
+	case was != nil && split == nil:
+		p.dir.Log.Info("the split brain is resolved", "site", was.Peer)
+		p.dir.NoteWith(peer.Site, events.Reunited, "")
+	case !seen && p.dir.Lasts(ctx, peer.Site, events.Diverged):
+		p.dir.NoteWith(peer.Site, events.Reunited, "")
+	}
+}
+
+// keepOnly drops the records of the peers for which keep returns false.
+func (p *peerCopies) keepOnly(keep func(peer string) bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for peer := range p.splits {
+		if !keep(peer) {
+			delete(p.splits, peer)
+		}
+	}
+	maps.DeleteFunc(p.copies, func(peer string, _ events.PeerAdded) bool { return !keep(peer) })
+}
+
+// setHasCopy records whether another site has a copy.
+func (p *peerCopies) setHasCopy(peer events.PeerAdded, has bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	delete(p.copies, peer.Peer)
+	delete(p.noCopy, peer.Peer)
+	if has {
+		p.copies[peer.Peer] = peer
+	} else {
+		p.noCopy[peer.Peer] = time.Now()
+	}
+}
+
+// lacksCopy reports whether a site has replied, after its replica was last seen, that it has no copy.
+func (p *peerCopies) lacksCopy(site string, lastSeen time.Time) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.noCopy[site].After(lastSeen)
+}
+
+// withCopy returns the other sites that have a copy, sorted by name.
+func (p *peerCopies) withCopy() []events.PeerAdded {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return slices.SortedFunc(maps.Values(p.copies), func(a, b events.PeerAdded) int { return strings.Compare(a.Site, b.Site) })
+}
+
+// split returns the directory's split brain, or nil. Of several it returns the one with the first site by name.
+func (p *peerCopies) split() *api.Split {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	var first *api.Split
+	for _, s := range p.splits {
+		if s != nil && (first == nil || s.Peer < first.Peer) {
+			first = s
+		}
+	}
+	return first
+}
+
+// setFullDisk records which disk of another site is too full to follow; empty for none.
+func (p *peerCopies) setFullDisk(site, disk string) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.fullDisks[site] = disk
+}
+
+// fullDiskAt returns the full disk that a site has reported, if any.
+func (p *peerCopies) fullDiskAt(site string) string {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.fullDisks[site]
+}
