@@ -277,14 +277,15 @@ func (cutOff) ObjectVersion(uint64) events.Position                      { retur
 func (cutOff) Admits(softlog.Base) error                                 { return nil }
 func (c cutOff) Use(_ context.Context, f func(softlog.Base) error) error { return f(c) }
 
-// softMasterOf returns a session on disk0 at a soft master, and who delivers its writes. refused lists the outcomes.
+// softMasterOf returns a session on disk0 at a soft master, and the function that delivers its writes. refused lists
+// the outcomes.
 func softMasterOf(t *testing.T, at *sitetest.Site, d *directory, fsys vfs.FS) (_ nbd.Device, _ *softlog.Courier, refused *[]bool) {
 	t.Helper()
 	log, err := softlog.Open(fsys, filepath.Join(t.TempDir(), "soft", "d"), 1<<30, at.Log)
-	l, closed := d.current()
+	od, closed := d.current()
 	wantNil(t, err, closed)
 	t.Cleanup(func() { wantNil(t, log.Close()) })
-	image, _ := l.Replica.Lookup("disk0")
+	image, _ := od.Replica.Lookup("disk0")
 	dev, err := log.Export(nbd.Info{}, cutOff{image}, cutOff{image}, 0, 0)
 	wantNil(t, err)
 	refused = new([]bool)
@@ -327,7 +328,7 @@ func TestSoftWritesWhoseOutcomesWereLostAreLoggedOnce(t *testing.T) {
 	}
 }
 
-func TestSoftWritesAreJudgedByVersionsAndByOtherWriters(t *testing.T) {
+func TestSoftWritesAreCheckedAgainstVersionsAndOtherWriters(t *testing.T) {
 	sitetest.Medium(t)
 	t.Parallel()
 	for name, c := range map[string]struct {

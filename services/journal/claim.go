@@ -29,27 +29,27 @@ const claimAttempts = 10
 // claimWithRetry claims a tag after the log's end, which fences every earlier writer. If another writer is still
 // appending, it catches up and tries again. While the log is full it waits, and calls serveFollowers so that followers
 // can free space.
-func (l *openDirectory) claimWithRetry(ctx context.Context, reason events.TagReason, serveFollowers func() error) error {
+func (od *openDirectory) claimWithRetry(ctx context.Context, reason events.TagReason, serveFollowers func() error) error {
 	for tries := 0; tries < claimAttempts; {
-		err := l.claimTag(ctx, reason)
+		err := od.claimTag(ctx, reason)
 		switch {
 		case err == nil:
-			return l.Tail.Drain(ctx)
+			return od.Tail.Drain(ctx)
 		case errors.Is(err, bus.ErrFull):
-			l.state.setFull(err)
+			od.state.setFull(err)
 			if err := serveFollowers(); err != nil {
 				return err
 			}
-			l.Tail.Press()
+			od.Tail.Press()
 			wait.Sleep(ctx, writer.FullRetryInterval)
-		case l.res.replicated() && (errors.Is(err, bus.ErrOvertaken) || errors.Is(err, bus.ErrRolledBack)):
+		case od.res.replicated() && (errors.Is(err, bus.ErrOvertaken) || errors.Is(err, bus.ErrRolledBack)):
 			tries++
-			if err := l.catchUpAfterRefusal(ctx, reason, err); err != nil {
+			if err := od.catchUpAfterRefusal(ctx, reason, err); err != nil {
 				return err
 			}
 		case errors.Is(err, bus.ErrOvertaken):
 			tries++
-			if err := l.CatchUp(ctx); err != nil {
+			if err := od.CatchUp(ctx); err != nil {
 				return err
 			}
 		default:
@@ -64,22 +64,22 @@ func (l *openDirectory) claimWithRetry(ctx context.Context, reason events.TagRea
 
 // checkClaim refuses an orderly promotion until the former primary's demotion has been replayed here. It also refuses
 // an ordinary opening of a directory that this site does not own, because another site may own it.
-func (l *openDirectory) checkClaim(reason events.TagReason) error {
-	name, self := l.Dir.Name, l.res.deps.Node.Site
+func (od *openDirectory) checkClaim(reason events.TagReason) error {
+	name, self := od.Dir.Name, od.res.deps.Node.Site
 	promoting := reason == events.TagPromoted || reason == events.TagForced
-	if !l.Replica.Consistent() || promoting && !l.Replica.Complete() {
+	if !od.Replica.Consistent() || promoting && !od.Replica.Complete() {
 		return errIncomplete()
 	}
-	tag := l.Replica.Tag()
+	tag := od.Replica.Tag()
 	demoted := tag != nil && tag.Reason == events.TagDemoted
 	// A failed promotion may have logged its claim and nothing else.
-	claimedOnly := tag != nil && tag.Reason == events.TagPromoted && tag.Site == self.UUID && l.Tail.Marks().Logged.Same(tag.Mark)
+	claimedOnly := tag != nil && tag.Reason == events.TagPromoted && tag.Site == self.UUID && od.Tail.Marks().Logged.Same(tag.Mark)
 	switch {
 	case reason == events.TagForced:
 		return nil
-	case reason == events.TagPromoted && l.Replica.Whole() != nil:
+	case reason == events.TagPromoted && od.Replica.Whole() != nil:
 		return fault.New(fault.Busy, "the copy of %s here is not whole: %w; promote another site's, or resync this one, or promote with --force and go on without what it lacks",
-			name, l.Replica.Whole())
+			name, od.Replica.Whole())
 	case reason == events.TagPromoted && !demoted && !claimedOnly:
 		return fault.New(fault.Busy,
 			"the other site is still primary of %s, or its demotion has not arrived here: demote it first, or promote with --force and lose what has not arrived",
@@ -94,9 +94,9 @@ func (l *openDirectory) checkClaim(reason events.TagReason) error {
 
 // awaitFormerPrimary makes the journal retain entries for the copy of the former primary site. That only saves the copy
 // a resync, so a failure does not stop the promotion.
-func (l *openDirectory) awaitFormerPrimary(ctx context.Context) {
-	d := l.res
-	err := d.clients.AwaitReturn(ctx, d.deps.Bus, d.dir.ID, d.dir.Name.Pool, l.Replica.Tag(), l.Tail.Marks().Logged, host.Applied(l.Replica))
+func (od *openDirectory) awaitFormerPrimary(ctx context.Context) {
+	d := od.res
+	err := d.clients.AwaitReturn(ctx, d.deps.Bus, d.dir.ID, d.dir.Name.Pool, od.Replica.Tag(), od.Tail.Marks().Logged, host.Applied(od.Replica))
 	if err != nil && ctx.Err() == nil {
 		d.dir.Log.Warn("the journal does not wait for the former primary, which may need a resync when it is back", "error", err)
 	}
@@ -109,17 +109,17 @@ func (l *openDirectory) awaitFormerPrimary(ctx context.Context) {
 //   - Fenced after it, and replaced: the successor has appended, so the condition fails.
 //
 // A fenced node therefore never takes a tag from its successor.
-func (l *openDirectory) claimTag(ctx context.Context, reason events.TagReason) error {
-	if err := l.announceCommit(ctx, l.Tail.Marks().Committed); err != nil {
+func (od *openDirectory) claimTag(ctx context.Context, reason events.TagReason) error {
+	if err := od.announceCommit(ctx, od.Tail.Marks().Committed); err != nil {
 		return fmt.Errorf("claim a tag: %w", err)
 	}
-	self, err := site.Current(ctx, l.res.deps.Bus)
+	self, err := site.Current(ctx, od.res.deps.Bus)
 	if err != nil {
 		return err
 	}
 	// A tag in a lost tail of the log was still handed out, and must not be reused.
-	noted, _ := l.Replica.Notes().NotedSafe()
-	last := max(l.Tail.Marks().Logged.Position.Tag(), noted.Position.Tag(), l.res.above)
+	noted, _ := od.Replica.Notes().NotedSafe()
+	last := max(od.Tail.Marks().Logged.Position.Tag(), noted.Position.Tag(), od.res.above)
 	if reason == events.TagForced && last < math.MaxUint32/2 { // the upper half is reserved for ordinary claims
 		last += attach.ForcedLead
 	}
@@ -127,36 +127,36 @@ func (l *openDirectory) claimTag(ctx context.Context, reason events.TagReason) e
 	if err != nil {
 		return err
 	}
-	if reason == events.TagOpened && l.lostSafeEntries() {
+	if reason == events.TagOpened && od.lostSafeEntries() {
 		reason = events.TagLost // the process died before it could log the loss
 	}
-	if err := l.Journal.CloseFront(ctx); err != nil { // writes that a former owner acknowledged make the claim fail
+	if err := od.Journal.CloseFront(ctx); err != nil { // writes that a former owner acknowledged make the claim fail
 		return err
 	}
-	l.front.Begin()
-	_, err = l.logClaim(ctx, tag, reason, func(mark events.Mark) { l.writer = l.newWriter(mark) })
+	od.front.Begin()
+	_, err = od.logClaim(ctx, tag, reason, func(mark events.Mark) { od.writer = od.newWriter(mark) })
 	return err
 }
 
 // lostSafeEntries reports whether the journal ends before the position that the store recorded as safe. The missing
 // entries were given up, or the journal would not have opened.
-func (l *openDirectory) lostSafeEntries() bool {
-	noted, _ := l.Replica.Notes().NotedSafe()
-	return noted.Position > l.Tail.Marks().Logged.Position
+func (od *openDirectory) lostSafeEntries() bool {
+	noted, _ := od.Replica.Notes().NotedSafe()
+	return noted.Position > od.Tail.Marks().Logged.Position
 }
 
 // logClaim logs a claim after the log's end, which the caller has read or written. It calls logged before the applier
 // receives the claim.
-func (l *openDirectory) logClaim(ctx context.Context, tag events.Tag, reason events.TagReason, logged func(events.Mark)) (events.Mark, error) {
-	d := l.res
-	claim := d.newClaim(tag, reason, l.Tail)
-	if last := l.claim.Load(); last != nil {
+func (od *openDirectory) logClaim(ctx context.Context, tag events.Tag, reason events.TagReason, logged func(events.Mark)) (events.Mark, error) {
+	d := od.res
+	claim := d.newClaim(tag, reason, od.Tail)
+	if last := od.claim.Load(); last != nil {
 		claim.PredecessorSite = last.Site
-	} else if previous := l.Replica.Tag(); previous != nil {
+	} else if previous := od.Replica.Tag(); previous != nil {
 		claim.PredecessorSite = previous.Site
 	}
-	err := appendClaim(ctx, l.Journal, l.Tail, events.TagSubject(d.deps.Node.Site.Name, d.dir.ID), claim, func() {
-		l.claim.Store(claim)
+	err := appendClaim(ctx, od.Journal, od.Tail, events.TagSubject(d.deps.Node.Site.Name, d.dir.ID), claim, func() {
+		od.claim.Store(claim)
 		logged(claim.Mark)
 	})
 	return claim.Mark, err
@@ -185,37 +185,37 @@ func appendClaim(ctx context.Context, log *bus.Log, t *applier.Applier, subject 
 
 // nextTag logs the claim of a tag that the writer has chosen. It fails if the site was renumbered meanwhile, because
 // another site may have the former number.
-func (l *openDirectory) nextTag(ctx context.Context, tag events.Tag, reason events.TagReason) (events.Mark, error) {
-	self, err := site.Current(ctx, l.res.deps.Bus)
+func (od *openDirectory) nextTag(ctx context.Context, tag events.Tag, reason events.TagReason) (events.Mark, error) {
+	self, err := site.Current(ctx, od.res.deps.Bus)
 	if err != nil {
 		return events.Mark{}, err
 	}
 	if self.Number != tag.Site() {
 		return events.Mark{}, fmt.Errorf("claim tag %d: the site has number %d now", tag, self.Number)
 	}
-	return l.logClaim(ctx, tag, reason, func(events.Mark) {})
+	return od.logClaim(ctx, tag, reason, func(events.Mark) {})
 }
 
-func (l *openDirectory) newWriter(claim events.Mark) *writer.Writer {
-	cfg := l.res.writerConfig(l.Copy, events.EntriesSubject(l.res.deps.Node.Site.Name, l.Dir.ID))
-	cfg.Claim, cfg.Front, cfg.FrontEnabled = l.nextTag, l.front.Log, l.front.applies
+func (od *openDirectory) newWriter(claim events.Mark) *writer.Writer {
+	cfg := od.res.writerConfig(od.Copy, events.EntriesSubject(od.res.deps.Node.Site.Name, od.Dir.ID))
+	cfg.Claim, cfg.Front, cfg.FrontEnabled = od.nextTag, od.front.Log, od.front.applies
 	cfg.OnFull = func(why error) {
-		l.state.setFull(why)
+		od.state.setFull(why)
 		if why != nil {
-			l.Tail.Press()
+			od.Tail.Press()
 		}
 	}
-	w := writer.NewWriter(cfg, claim)
-	w.SetMastersOutage(l.res.copies.outage())
+	w := writer.New(cfg, claim)
+	w.SetMastersOutage(od.res.copies.outage())
 	return w
 }
 
 // WriterConfig returns the part of a writer's configuration that the main and the local journal have in common.
-func (e *environment) writerConfig(c *host.Copy, subject string) writer.WriterConfig {
+func (e *environment) writerConfig(c *host.Copy, subject string) writer.Config {
 	t := e.deps.Timeouts
-	return writer.WriterConfig{
+	return writer.Config{
 		Store: c.Replica, Log: c.Journal, Applier: c.Tail, Subject: subject, Settings: e.deps.Settings, Logger: c.Dir.Log,
-		Timeouts: writer.WriterTimeouts{Full: t.Full, Append: t.Append, Quorum: t.Quorum, Election: t.Election}, Replicated: e.replicated(),
+		Timeouts: writer.Timeouts{Full: t.Full, Append: t.Append, Quorum: t.Quorum, Election: t.Election}, Replicated: e.replicated(),
 	}
 }
 
@@ -228,13 +228,13 @@ const staleRetryInterval = 100 * time.Millisecond
 
 // catchUp is [host.Copy.CatchUp], but retries for a while before it concludes that a replicated log has lost its tail.
 // A server that lags or is partitioned replies with stale data.
-func (l *openDirectory) catchUp(ctx context.Context) error {
-	if err := l.front.settle(); err != nil {
+func (od *openDirectory) catchUp(ctx context.Context) error {
+	if err := od.front.settle(); err != nil {
 		return err
 	}
-	s := l.res
+	s := od.res
 	for began := time.Now(); ; {
-		err := l.CatchUp(ctx)
+		err := od.CatchUp(ctx)
 		stale := errors.Is(err, applier.ErrLostTail) || errors.Is(err, bus.ErrNotFound)
 		if !stale || !s.replicated() || time.Since(began) >= s.deps.Timeouts.StaleLeader {
 			return err
@@ -247,16 +247,16 @@ func (l *openDirectory) catchUp(ctx context.Context) error {
 
 // catchUpAfterRefusal follows a claim that a replicated log has refused. It reads until the log shows the entries after
 // the known end, since no claim can succeed before that. Those entries may forbid another claim.
-func (l *openDirectory) catchUpAfterRefusal(ctx context.Context, reason events.TagReason, refused error) error {
-	known := l.Tail.LastSequence()
+func (od *openDirectory) catchUpAfterRefusal(ctx context.Context, reason events.TagReason, refused error) error {
+	known := od.Tail.LastSequence()
 	for began := time.Now(); ; {
-		if err := l.catchUp(ctx); err != nil {
+		if err := od.catchUp(ctx); err != nil {
 			return err
 		}
 		switch {
-		case l.Tail.LastSequence() > known:
-			return l.checkClaim(reason)
-		case time.Since(began) >= l.timeouts().StaleLeader:
+		case od.Tail.LastSequence() > known:
+			return od.checkClaim(reason)
+		case time.Since(began) >= od.timeouts().StaleLeader:
 			return refused
 		case !wait.Sleep(ctx, staleRetryInterval):
 			return ctx.Err()
@@ -267,9 +267,9 @@ func (l *openDirectory) catchUpAfterRefusal(ctx context.Context, reason events.T
 // runOffline runs the applier while work runs, without serving requests, and then closes the directory. work does not
 // get the context that ends with the applier: it must fail with the applier's error, whose code matters, and not with a
 // cancellation.
-func (l *openDirectory) runOffline(ctx context.Context, work func() error) error {
-	err := l.Tail.While(ctx, func(context.Context) error { return work() })
-	return errors.Join(err, l.close())
+func (od *openDirectory) runOffline(ctx context.Context, work func() error) error {
+	err := od.Tail.While(ctx, func(context.Context) error { return work() })
+	return errors.Join(err, od.close())
 }
 
 // demote opens the directory without serving requests, claims a tag that leaves it without a primary, and closes it. A
@@ -278,13 +278,13 @@ func (l *openDirectory) runOffline(ctx context.Context, work func() error) error
 // If the copy is unreadable, the directory is released without that tag, so that it can be resynced from another site.
 // That site can only be promoted by force, because no journal ends with a demotion.
 func (d *directory) demote(ctx context.Context) (events.Mark, error) {
-	l, err := d.open(ctx, events.TagDemoted)
+	od, err := d.open(ctx, events.TagDemoted)
 	if fault.CodeOf(err) == fault.Corrupt {
-		d.dir.Log.Warn("demoted without a word of it in the journal, because the copy here cannot be read", "error", err)
+		d.dir.Log.Warn("demoted without a record in the journal, because the copy here cannot be read", "error", err)
 		d.dir.Note(events.Failed, err.Error())
 		// A primary accepts no resync request, so any request that the replayer finds was made because of this damage.
 		if _, err := store.NoteDamage(d.deps.FS, d.dir.Folder(), 0); err != nil {
-			d.dir.Log.Warn("a resync that is asked for at once may have to be asked for again", "error", err)
+			d.dir.Log.Warn("a resync that is requested now may have to be requested again", "error", err)
 		}
 		return events.Mark{}, nil
 	}
@@ -292,23 +292,23 @@ func (d *directory) demote(ctx context.Context) (events.Mark, error) {
 		return events.Mark{}, err
 	}
 	var mark events.Mark
-	err = l.runOffline(ctx, func() error {
-		defer func() { mark = l.Tail.Marks().Applied }()
-		if err := l.catchUp(ctx); err != nil {
+	err = od.runOffline(ctx, func() error {
+		defer func() { mark = od.Tail.Marks().Applied }()
+		if err := od.catchUp(ctx); err != nil {
 			return err
 		}
-		if tag := l.Replica.Tag(); tag != nil && tag.Reason == events.TagDemoted {
+		if tag := od.Replica.Tag(); tag != nil && tag.Reason == events.TagDemoted {
 			return nil
 		}
-		if err := l.finishOperations(ctx); err != nil {
+		if err := od.finishOperations(ctx); err != nil {
 			return err
 		}
-		if err := l.claimTag(ctx, events.TagDemoted); err != nil {
+		if err := od.claimTag(ctx, events.TagDemoted); err != nil {
 			return err
 		}
-		err := l.Tail.Drain(ctx)
-		jobs.PublishEvents(l.Copy) // no other site publishes events for this site's entries
-		l.SendHead(l.amendHead)    // followers are waiting for the demotion
+		err := od.Tail.Drain(ctx)
+		jobs.PublishEvents(od.Copy) // no other site publishes events for this site's entries
+		od.SendHead(od.amendHead)   // followers are waiting for the demotion
 		return err
 	})
 	return mark, err
@@ -317,16 +317,16 @@ func (d *directory) demote(ctx context.Context) (events.Mark, error) {
 // countImages returns the number of images at the end of the log, including the conflict images that a resync has
 // retained here.
 func (d *directory) countImages(ctx context.Context) (images int, err error) {
-	l, err := d.open(ctx, events.TagDemoted)
+	od, err := d.open(ctx, events.TagDemoted)
 	if err != nil {
 		return 0, err
 	}
-	err = l.runOffline(ctx, func() error {
-		if err := l.CatchUp(ctx); err != nil {
+	err = od.runOffline(ctx, func() error {
+		if err := od.CatchUp(ctx); err != nil {
 			return err
 		}
 		kept := host.OpenConflicts(d.deps.FS, d.dir.Folder(), d.dir.Log)
-		images = len(l.Replica.Images()) + len(kept.Names())
+		images = len(od.Replica.Images()) + len(kept.Names())
 		return kept.Close()
 	})
 	return images, err
@@ -334,22 +334,22 @@ func (d *directory) countImages(ctx context.Context) (images int, err error) {
 
 // finishOperations finishes the operations that an earlier opening left unfinished, under a tag of its own, so that the
 // next primary inherits none.
-func (l *openDirectory) finishOperations(ctx context.Context) error {
-	if len(l.Replica.Unfinished()) == 0 && !l.lostSafeEntries() {
+func (od *openDirectory) finishOperations(ctx context.Context) error {
+	if len(od.Replica.Unfinished()) == 0 && !od.lostSafeEntries() {
 		return nil
 	}
-	if err := l.claimTag(ctx, events.TagOpened); err != nil {
+	if err := od.claimTag(ctx, events.TagOpened); err != nil {
 		return err
 	}
-	if err := l.Tail.Drain(ctx); err != nil {
+	if err := od.Tail.Drain(ctx); err != nil {
 		return err
 	}
 	group, inner := errgroup.WithContext(ctx)
 	writing, stop := context.WithCancel(inner)
-	group.Go(func() error { return l.writer.Run(writing) })
+	group.Go(func() error { return od.writer.Run(writing) })
 	group.Go(func() error {
 		defer stop()
-		return ops.NewRunner(inner, l.Copy, l.writer, ops.Hooks{Allow: l.checks.Allow}).Recover(inner)
+		return ops.NewRunner(inner, od.Copy, od.writer, ops.Hooks{Allow: od.checks.Allow}).Recover(inner)
 	})
 	return group.Wait()
 }
@@ -357,13 +357,13 @@ func (l *openDirectory) finishOperations(ctx context.Context) error {
 // recallLeases makes clients deliver their cached writes, and cache no more until release is called. A client that is
 // away keeps its lease, and delivers to the next primary.
 func (d *directory) recallLeases(ctx context.Context) (release func()) {
-	l, err := d.current()
+	od, err := d.current()
 	if err != nil {
 		return func() {}
 	}
-	release, err = l.clientServer.RecallConnected(ctx)
+	release, err = od.clientServer.RecallConnected(ctx)
 	if err != nil {
-		d.dir.Log.Warn("the directory is let go of without all that clients have answered", "error", err)
+		d.dir.Log.Warn("the directory is released although clients may still have cached writes", "error", err)
 		return func() {}
 	}
 	return release

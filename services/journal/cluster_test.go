@@ -43,7 +43,7 @@ func unhurried(to *Timeouts) {
 func nodeRig(t *testing.T, at *sitetest.Site, node string, timeouts func(*Timeouts)) *jobRig {
 	t.Helper()
 	r, data := &jobRig{t: t, at: at}, t.TempDir()
-	r.mend()
+	r.repair()
 	r.s, r.stop = with(t, at, func(d *Deps) {
 		d.Node.Name, d.Node.Data, d.Settings = node, data, DefaultSettings()
 		timeouts(&d.Timeouts)
@@ -210,9 +210,9 @@ func TestMasterWithoutFilesCreatesNothing(t *testing.T) {
 	}
 }
 
-func TestFaultyOwnerIsReportedAndLetsGo(t *testing.T) {
+func TestFaultyOwnerIsReportedAndReleases(t *testing.T) {
 	t.Parallel()
-	for name, trouble := range map[string]func(op vfs.Op, mended <-chan struct{}) error{
+	for name, trouble := range map[string]func(op vfs.Op, repaired <-chan struct{}) error{
 		"syncs fail": func(op vfs.Op, _ <-chan struct{}) error {
 			if op.Kind == vfs.OpSync {
 				return syscall.EIO
@@ -225,8 +225,8 @@ func TestFaultyOwnerIsReportedAndLetsGo(t *testing.T) {
 			}
 			return nil
 		},
-		"it hangs": func(_ vfs.Op, mended <-chan struct{}) error {
-			<-mended
+		"it hangs": func(_ vfs.Op, repaired <-chan struct{}) error {
+			<-repaired
 			return nil
 		},
 	} {
@@ -240,10 +240,10 @@ func TestFaultyOwnerIsReportedAndLetsGo(t *testing.T) {
 			r.write("disk0", 8192, pattern(2, 4096))
 			r.decide(&events.ClusterConfigured{Directory: r.d.dir.ID, Pool: "vms", Masters: 3})
 			r.reported(events.CopySound)
-			dev, data, mended := open(t, r.s, "vms/prod/disk0"), pattern(1, 4096), make(chan struct{})
-			defer close(mended)
+			dev, data, repaired := open(t, r.s, "vms/prod/disk0"), pattern(1, 4096), make(chan struct{})
+			defer close(repaired)
 			wantNil(t, r.d.opened.Tail.Drain(t.Context()), second(r.d.opened.Tail.Commit(t.Context()))) // the disk is at rest
-			r.failBy(func(op vfs.Op) error { return trouble(op, mended) })
+			r.failBy(func(op vfs.Op) error { return trouble(op, repaired) })
 			write(t, dev, data, 0, false)
 			if name == "reads fail" {
 				_ = dev.ReadAt(t.Context(), make([]byte, 4096), 8192)
@@ -259,7 +259,7 @@ func TestFaultyOwnerIsReportedAndLetsGo(t *testing.T) {
 			if !bytes.Equal(next.content("disk0")[:4096], data) {
 				t.Error("the next owner lacks what was acknowledged")
 			}
-			for range 10 { // of two who listen, either answers
+			for range 10 { // either of two subscribers may answer
 				if s := must[api.Status](t, at, r.d, api.DirectoryStatus, api.Nothing{}); s.Node != "n2" {
 					t.Fatalf("%s answers for the directory", s.Node)
 				}
@@ -414,13 +414,13 @@ func outlastSilence(t *testing.T, at sitetest.Site) {
 	})
 	r.d = acquire(t, r.s)
 	create(t, r.d, "disk0", 1<<20)
-	l, dev, acknowledged, undecided := r.d.opened, open(t, r.s, "vms/prod/disk0"), pattern(1, 4096), pattern(2, 4096)
+	od, dev, acknowledged, undecided := r.d.opened, open(t, r.s, "vms/prod/disk0"), pattern(1, 4096), pattern(2, 4096)
 	write(t, dev, acknowledged, 0, true)
 
 	link.Cut()
 	first, created := later(t, dev, undecided, 4096, true), make(chan error, 1)
 	go func() {
-		created <- l.images.Create(context.Background(), api.ImageCreateRequest{Image: "other", Size: 4096})
+		created <- od.images.Create(context.Background(), api.ImageCreateRequest{Image: "other", Size: 4096})
 	}()
 	demandNoQuorum(t, "may still take effect", <-first)
 	demandNoQuorum(t, "NATS servers", <-later(t, dev, pattern(3, 4096), 0, false), <-created)
@@ -432,9 +432,9 @@ func outlastSilence(t *testing.T, at sitetest.Site) {
 	}
 
 	link.Heal()
-	sitetest.Eventually(t, "the log answers", func() bool { return !l.writer.Blocked() })
+	sitetest.Eventually(t, "the log answers", func() bool { return !od.writer.Blocked() })
 	write(t, dev, acknowledged, 8192, true)
-	if !bytes.Equal(read(t, dev, 0, 3*4096), bytes.Join([][]byte{acknowledged, undecided, acknowledged}, nil)) || l.ended() {
+	if !bytes.Equal(read(t, dev, 0, 3*4096), bytes.Join([][]byte{acknowledged, undecided, acknowledged}, nil)) || od.ended() {
 		t.Error("the same life does not go on behind the undecided write")
 	}
 

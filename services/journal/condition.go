@@ -124,9 +124,9 @@ func (h *health) report(ctx context.Context) {
 }
 
 // reportServing reports the copy of an opening that is about to serve requests.
-func (h *health) reportServing(ctx context.Context, l *openDirectory) {
+func (h *health) reportServing(ctx context.Context, od *openDirectory) {
 	if h.res.copies.configured() {
-		damage := damaged(l.Replica)
+		damage := damaged(od.Replica)
 		h.update(func() { h.fault = damage })
 	}
 	h.update(func() { h.served = true })
@@ -152,11 +152,11 @@ func (h *health) watch(ctx context.Context) {
 		c, changed := d.copies.cluster()
 		var again <-chan time.Time
 		if c.configured {
-			if l := h.open.Load(); l != nil {
-				if l != watched {
-					watched, p = l, diskProbe{Pulse: applier.Pulse{CheckpointAge: int(d.deps.Settings.CheckpointAge / interval)}}
+			if od := h.open.Load(); od != nil {
+				if od != watched {
+					watched, p = od, diskProbe{Pulse: applier.Pulse{CheckpointAge: int(d.deps.Settings.CheckpointAge / interval)}}
 				}
-				h.examine(l, &p)
+				h.examine(od, &p)
 			}
 			h.report(ctx)
 			again = wait.After(interval)
@@ -170,23 +170,23 @@ func (h *health) watch(ctx context.Context) {
 }
 
 // examine checks an open copy once.
-func (h *health) examine(l *openDirectory, p *diskProbe) {
+func (h *health) examine(od *openDirectory, p *diskProbe) {
 	use := diskspace.Data
 	if p.full >= fullChecks {
 		use = diskspace.Again
 	}
-	s := applier.Monitor{Applier: l.Tail}.Signs()
-	cause := p.check(s, l.Dir.Service.Bus.Room(use))
+	s := applier.Monitor{Applier: od.Tail}.Signs()
+	cause := p.check(s, od.Dir.Service.Bus.Room(use))
 	if cause == nil { // do not touch a store that may hang
-		cause = damaged(l.Replica)
+		cause = damaged(od.Replica)
 	}
-	claim := l.claim.Load()
+	claim := od.claim.Load()
 	h.update(func() {
 		if cause != nil && h.fault == nil {
-			l.Dir.Log.Error("the copy here is faulty", "error", cause)
+			od.Dir.Log.Error("the copy here is faulty", "error", cause)
 		}
 		h.fault = cause
-		if claim != nil && s.Committed >= claim.Mark.Position && !l.ended() {
+		if claim != nil && s.Committed >= claim.Mark.Position && !od.ended() {
 			h.ended = diagnosis{}
 		}
 	})

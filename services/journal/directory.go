@@ -251,11 +251,11 @@ func (d *directory) enterLocked(to State, err error) {
 func (d *directory) awaitReady(ctx context.Context, stopAt func(State) bool) (*openDirectory, error) {
 	for {
 		d.mu.Lock()
-		state, l, err, changed := d.state, d.opened, d.err, d.changed
+		state, od, err, changed := d.state, d.opened, d.err, d.changed
 		d.mu.Unlock()
 		switch {
 		case state.serves():
-			return l, nil
+			return od, nil
 		case stopAt(state):
 			return nil, err
 		}
@@ -287,16 +287,16 @@ func (d *directory) checkServing() error {
 	return err
 }
 
-func (d *directory) becameReady(l *openDirectory) {
+func (d *directory) becameReady(od *openDirectory) {
 	d.mu.Lock()
-	d.opened = l
+	d.opened = od
 	d.openings++
 	d.full = nil
 	d.shortage.update(false, time.Now())
 	d.mu.Unlock()
-	d.dir.NoteAt("", events.Opened, l.claim.Load().Mark, string(l.claim.Load().Reason))
+	d.dir.NoteAt("", events.Opened, od.claim.Load().Mark, string(od.claim.Load().Reason))
 	d.enter(Ready, nil)
-	d.dir.Log.Info("directory is ready", "tag", l.claim.Load().Tag, "position", l.claim.Load().Mark.Position.String())
+	d.dir.Log.Info("directory is ready", "tag", od.claim.Load().Tag, "position", od.claim.Load().Mark.Position.String())
 }
 
 // setFull records why there is no space for changes, or nil when there is again. It publishes the start of a shortage
@@ -388,7 +388,7 @@ func (d *dirResources) withRemedies(err error) error {
 		err = fmt.Errorf("%w; a newer version of Tidemark has written it: start that one", err)
 	}
 	if node := nodeWithCopy(d.dir); here.Lost && node != "" {
-		// An operator who follows the hints below while that node is only rebooting loses all entries that were trimmed.
+		// Following the hints below while that node is only rebooting would lose all entries that were trimmed.
 		err = fmt.Errorf("its copy is at node %s: start that, and the directory goes on there; only if that is lost for good: %w", node, err)
 	}
 	replicas := d.replicaSites()

@@ -42,9 +42,8 @@ func (g *gated) Sync(ctx context.Context, stream string) error {
 	return g.Syncer.Sync(ctx, stream)
 }
 
-// An operation whose client has given up keeps the directory until it is applied: a write
-// let in before would be checked against the size that is about to change, and be logged
-// as an entry that no replica can apply.
+// An operation whose client has given up keeps writers paused until it is applied. A write admitted earlier would be
+// checked against the size that is about to change, and be logged as an entry that no copy can apply.
 func TestOperationKeepsTheDirectoryUntilItIsApplied(t *testing.T) {
 	t.Parallel()
 	at := sitetest.Start(t, "east")
@@ -60,13 +59,13 @@ func TestOperationKeepsTheDirectoryUntilItIsApplied(t *testing.T) {
 	create(t, d, "disk0", 8<<20)
 	dev := open(t, s, "vms/prod/disk0")
 	write(t, dev, pattern(1, 4096), 6<<20, true)
-	l := d.opened
+	od := d.opened
 
 	ctx, giveUp := context.WithCancel(t.Context())
 	operated, wrote := make(chan error, 1), make(chan error, 1)
 	g.gate.Lock()
 	go func() {
-		_, err := l.operations.OnImage(ctx, ops.Operation{Isolation: ops.Exclusive}, "disk0", func(image *store.Image) (events.Event, error) {
+		_, err := od.operations.OnImage(ctx, ops.Operation{Isolation: ops.Exclusive}, "disk0", func(image *store.Image) (events.Event, error) {
 			defer giveUp()
 			return events.ImageResized{Image: image.ID(), Size: 5 << 20}, nil
 		})
@@ -146,7 +145,7 @@ func TestRefusedPromotionStaysRefused(t *testing.T) {
 	release(t, s, d, false)
 	d = s.start(&events.AcquireRequested{
 		Assignment: events.Assignment{Directory: d.dir.ID, Role: events.Master, Epoch: 2}, Pool: "vms", Path: "/prod",
-		Promote: events.TagPromoted, // though nobody has demoted it
+		Promote: events.TagPromoted, // although it was never demoted
 	})
 	sitetest.Eventually(t, "the promotion is refused three times", func() bool { return failed.n.Load() >= 3 })
 	if d.openings != 0 {
@@ -187,8 +186,7 @@ func TestUsedUpTagIsFollowedByAnother(t *testing.T) {
 	}
 }
 
-// A log that has no room for a tag either answers its followers all the same: they are
-// the ones who can make room.
+// A log that has no space even for a claim still serves its followers, because only they can free space.
 func TestBrimfulJournalServesItsFollowers(t *testing.T) {
 	t.Parallel()
 	at := sitetest.Start(t, "east")
@@ -222,8 +220,8 @@ func TestBrimfulJournalServesItsFollowers(t *testing.T) {
 		defer d.mu.Unlock()
 		return d.full != nil
 	})
-	if l, err := d.current(); err == nil {
-		t.Errorf("the journal still had room for tag %d", l.claim.Load().Tag)
+	if od, err := d.current(); err == nil {
+		t.Errorf("the journal still had room for tag %d", od.claim.Load().Tag)
 	}
 }
 
@@ -267,8 +265,8 @@ func TestClosingIsTold(t *testing.T) {
 	}
 }
 
-// A directory is removed as empty only if its log says so after it was let go of: whether it
-// is held or not, and however little of the log its copy has.
+// A directory is removed as empty only if its log shows that after the release: whether or not it is open, and however
+// little of the log its copy has.
 func TestOnlyWhatIsEmptyIsRemoved(t *testing.T) {
 	t.Parallel()
 	at := sitetest.Start(t, "east")
@@ -288,7 +286,7 @@ func TestOnlyWhatIsEmptyIsRemoved(t *testing.T) {
 	if err := remove(); fault.CodeOf(err) != fault.Busy {
 		t.Fatalf("a directory with an image is removed: %v", err)
 	}
-	// Nobody holds it, and its copy is gone: the log has the image all the same.
+	// It is not open, and its copy is gone, but the log still has the image.
 	stop()
 	if err := store.Destroy(vfs.OS(), at.Node.ReplicaDir(d.dir.ID)); err != nil {
 		t.Fatal(err)

@@ -96,7 +96,7 @@ func TestDiskErrorWhileReplaying(t *testing.T) {
 	first := d.opened
 	wantNil(t, first.Tail.Drain(t.Context())) // else applying this fails, and the next write is not logged
 	marks := first.Tail.Marks()
-	b.fail(vfs.OpWrite, 3) // one in this life, the others while it is replayed
+	b.fail(vfs.OpWrite, 3) // one in this opening, the others during the replay
 	more := pattern(2, 4096)
 	if err := <-later(t, dev, more, 1<<20, false); err != nil {
 		t.Fatalf("a write that was logged: %v", err)
@@ -106,8 +106,8 @@ func TestDiskErrorWhileReplaying(t *testing.T) {
 		t.Errorf("committed at %v what could not be applied", c.Position)
 	}
 	sitetest.Eventually(t, "the directory is ready again", func() bool {
-		l, err := d.current()
-		return err == nil && l != first
+		od, err := d.current()
+		return err == nil && od != first
 	})
 	if b.hits.Load() != 3 {
 		t.Errorf("%d errors", b.hits.Load())
@@ -152,8 +152,8 @@ func (b *badSync) Sync(ctx context.Context, stream string) error {
 	return b.Syncer.Sync(ctx, stream)
 }
 
-// A log that cannot be synced fails those who wait for that, ends the sessions once, and is the
-// error of a close that cannot make safe what was taken; the directory is closed all the same.
+// A failed sync of the log fails the requests that wait for it, and ends the sessions once. It is also the error of a
+// close that cannot make accepted changes safe. The directory is closed nevertheless.
 func TestSyncFails(t *testing.T) {
 	t.Parallel()
 	at := sitetest.Start(t, "east")
@@ -213,9 +213,8 @@ func TestStopFails(t *testing.T) {
 	}
 }
 
-// A directory that failed by itself, and is let go of in a pause before it is opened again or
-// while it is, says so: what it had taken is as unsafe as if the close itself had failed. Asked
-// again, it is let go of; once it was opened again there is nothing to say.
+// Releasing a failed directory, during its backoff or while it reopens, returns the error: its accepted changes are as
+// unsafe as if the close had failed. A second release succeeds, and so does one after the directory was ready again.
 func TestReleaseAfterAFailure(t *testing.T) {
 	t.Parallel()
 	at := sitetest.Start(t, "east")
@@ -246,14 +245,14 @@ func TestReleaseAfterAFailure(t *testing.T) {
 	<-dev.Ended()
 	syncer.bad.Store(false)
 	sitetest.Eventually(t, "it is ready again", func() bool {
-		l, err := d.current()
-		return err == nil && l.Replica.Applied().Position == l.Tail.Marks().Logged.Position
+		od, err := d.current()
+		return err == nil && od.Replica.Applied().Position == od.Tail.Marks().Logged.Position
 	})
 	release(t, s, d, false)
 }
 
-// A write whose entry cannot be logged gets that error and changes nothing; so does what waits
-// behind it. The directory is opened again.
+// A write whose entry cannot be logged gets that error and changes nothing. So do the writes queued after it. The
+// directory is reopened.
 func TestAppendFails(t *testing.T) {
 	t.Parallel()
 	at := sitetest.Start(t, "east")
@@ -360,11 +359,11 @@ func TestDiskThatWasAway(t *testing.T) {
 	away.Store(false)
 	got := make([]byte, 4096)
 	sitetest.Eventually(t, "the image has it", func() bool {
-		l, err := d.current()
+		od, err := d.current()
 		if err != nil {
 			return false
 		}
-		image, _ := l.Replica.Lookup("disk0")
+		image, _ := od.Replica.Lookup("disk0")
 		_, err = image.ReadAt(got, 0)
 		return err == nil && image.Aside() == nil && bytes.Equal(got, pattern(1, 4096))
 	})
@@ -381,7 +380,7 @@ func TestNothingIsTakenAfterTheEnd(t *testing.T) {
 		create(t, d, "disk0", 8<<20)
 		dev := open(t, s, "vms/prod/disk0")
 		write(t, dev, pattern(1, 4096), 0, true)
-		l := d.opened
+		od := d.opened
 		if fenced {
 			overtake(t, at, d)
 			<-later(t, dev, pattern(2, 4096), 0, false)
@@ -400,10 +399,10 @@ func TestNothingIsTakenAfterTheEnd(t *testing.T) {
 			"run":       <-later(t, dev, pattern(2, 1<<20), 0, false),
 			"zero":      <-result,
 			"flush":     <-flushed,
-			"fill":      l.ranges.Fill(t.Context(), api.ImageFillRequest{Image: "disk0", Length: 4, Pattern: []byte("ab")}),
-			"compare":   l.ranges.Compare(t.Context(), compare),
-			"operation": l.images.SetMetadata(t.Context(), api.MetadataRequest{Image: "disk0", Key: "k"}),
-			"reset":     second(l.resetJournal(t.Context(), api.JournalResetRequest{})),
+			"fill":      od.ranges.Fill(t.Context(), api.ImageFillRequest{Image: "disk0", Length: 4, Pattern: []byte("ab")}),
+			"compare":   od.ranges.Compare(t.Context(), compare),
+			"operation": od.images.SetMetadata(t.Context(), api.MetadataRequest{Image: "disk0", Key: "k"}),
+			"reset":     second(od.resetJournal(t.Context(), api.JournalResetRequest{})),
 		} {
 			if err == nil {
 				t.Errorf("fenced %v: a %s was taken", fenced, what)

@@ -27,29 +27,29 @@ func (d *directory) Directory() *host.Directory { return d.dir }
 
 // Served implements [host.Held].
 func (d *directory) Served() (*store.Store, error) {
-	l, err := d.current()
+	od, err := d.current()
 	if err != nil {
 		return nil, err
 	}
-	return l.Replica, nil
+	return od.Replica, nil
 }
 
 // Kept implements [host.Held].
 func (d *directory) Kept() *host.Conflicts {
-	l, err := d.current()
+	od, err := d.current()
 	if err != nil {
 		return nil
 	}
-	return l.Conflicts
+	return od.Conflicts
 }
 
 // Export implements [host.Held].
 func (d *directory) Export(ctx context.Context, name events.ImageName) (nbd.Device, error) {
-	l, err := d.awaitServing(ctx)
+	od, err := d.awaitServing(ctx)
 	if err != nil {
 		return nil, err
 	}
-	b, err := newBinding(ctx, l, name)
+	b, err := newBinding(ctx, od, name)
 	switch {
 	case err != nil:
 		return nil, err
@@ -60,24 +60,24 @@ func (d *directory) Export(ctx context.Context, name events.ImageName) (nbd.Devi
 }
 
 // newBinding opens an image or a snapshot for an NBD client.
-func newBinding(ctx context.Context, l *openDirectory, name events.ImageName) (_ *binding, err error) {
+func newBinding(ctx context.Context, od *openDirectory, name events.ImageName) (_ *binding, err error) {
 	if name.Snapshot != "" { // an acknowledged snapshot may not be applied yet
-		if err := l.operations.Settled(ctx); err != nil {
+		if err := od.operations.Settled(ctx); err != nil {
 			return nil, err
 		}
 	}
-	image, ok := l.Replica.Lookup(name.Image)
+	image, ok := od.Replica.Lookup(name.Image)
 	if !ok {
 		return nil, fault.New(fault.NotFound, "there is no image %q", name)
 	}
-	b := &binding{opened: l, image: image, replaced: make(chan struct{})}
+	b := &binding{opened: od, image: image, replaced: make(chan struct{})}
 	if name.Snapshot != "" {
 		b.snapshot = snapshotID(image, name.Snapshot)
-		b.Device, err = l.openSnapshot(ctx, image, name)
+		b.Device, err = od.openSnapshot(ctx, image, name)
 		return b, err
 	}
-	readOnly := image.ReadOnly() || image.Aside() != nil || l.jobs.Blocks(image.ID())
-	s, err := l.openSession(ctx, image, name.String(), readOnly)
+	readOnly := image.ReadOnly() || image.Aside() != nil || od.jobs.Blocks(image.ID())
+	s, err := od.openSession(ctx, image, name.String(), readOnly)
 	if err != nil {
 		return nil, err
 	}
@@ -85,12 +85,12 @@ func newBinding(ctx context.Context, l *openDirectory, name events.ImageName) (_
 		s.Release()
 		return nil, err
 	}
-	s.Settled, s.Recovered = l.operations.Settled, l.clientServer.AwaitRecovery
-	s.Arbitrate(l.clientServer)
-	l.clientServer.OpenedDirect(ctx, image)
-	b.session, b.Device = s, export.UnderLease(l.res.lease, s)
+	s.Settled, s.Recovered = od.operations.Settled, od.clientServer.AwaitRecovery
+	s.Arbitrate(od.clientServer)
+	od.clientServer.OpenedDirect(ctx, image)
+	b.session, b.Device = s, export.UnderLease(od.res.lease, s)
 	if readOnly || s.Image().Aside() != nil {
-		b.Device = export.UnderLease(l.res.lease, s.Export(s.Release))
+		b.Device = export.UnderLease(od.res.lease, s.Export(s.Release))
 	}
 	return b, nil
 }
@@ -102,13 +102,13 @@ func (d *directory) awaitServing(ctx context.Context) (*openDirectory, error) {
 	return d.current()
 }
 
-func (l *openDirectory) openSnapshot(ctx context.Context, image *store.Image, name events.ImageName) (nbd.Device, error) {
+func (od *openDirectory) openSnapshot(ctx context.Context, image *store.Image, name events.ImageName) (nbd.Device, error) {
 	snapshot, ok := image.Snapshot(name.Snapshot)
 	if !ok {
 		return nil, fault.New(fault.NotFound, "there is no snapshot %q", name)
 	}
-	closed := l.res.sessions.Add(ops.SessionKey{Image: image.ID(), Snapshot: snapshot.ID(), ReadOnly: true, Client: nbd.Client(ctx)})
-	e, err := host.OpenReadOnly(l.Replica, name, l.Ended(), closed)
+	closed := od.res.sessions.Add(ops.SessionKey{Image: image.ID(), Snapshot: snapshot.ID(), ReadOnly: true, Client: nbd.Client(ctx)})
+	e, err := host.OpenReadOnly(od.Replica, name, od.Ended(), closed)
 	if err != nil {
 		closed()
 	}
@@ -116,15 +116,15 @@ func (l *openDirectory) openSnapshot(ctx context.Context, image *store.Image, na
 }
 
 // listSessions lists the clients that have the directory's images and snapshots open.
-func (l *openDirectory) listSessions(context.Context, api.Nothing) ([]api.Session, error) {
+func (od *openDirectory) listSessions(context.Context, api.Nothing) ([]api.Session, error) {
 	all := []api.Session{}
-	for _, key := range l.res.sessions.Keys() {
-		if image, ok := l.Replica.Image(key.Image); ok && key.Client != "" {
+	for _, key := range od.res.sessions.Keys() {
+		if image, ok := od.Replica.Image(key.Image); ok && key.Client != "" {
 			all = append(all, api.Session{Image: image.Name(), Client: key.Client})
 		}
 	}
-	for _, h := range store.Table(l.Replica).Holders(func(clienttable.Hold) bool { return true }) {
-		all = append(all, api.Session{Image: ops.SubjectName(l.Copy, clienttable.Subject{Image: h.Image}), Client: h.Name, Gateway: true})
+	for _, h := range store.Table(od.Replica).Holders(func(clienttable.Hold) bool { return true }) {
+		all = append(all, api.Session{Image: ops.SubjectName(od.Copy, clienttable.Subject{Image: h.Image}), Client: h.Name, Gateway: true})
 	}
 	slices.SortFunc(all, func(a, b api.Session) int {
 		return cmp.Or(strings.Compare(a.Image, b.Image), strings.Compare(a.Client, b.Client))
@@ -133,16 +133,16 @@ func (l *openDirectory) listSessions(context.Context, api.Nothing) ([]api.Sessio
 }
 
 // openSession registers and opens a session on an image, in whichever journal has its content.
-func (l *openDirectory) openSession(ctx context.Context, image *store.Image, name string, readOnly bool) (s *export.Session, err error) {
-	closed := l.res.sessions.Add(ops.SessionKey{Image: image.ID(), ReadOnly: readOnly, Client: nbd.Client(ctx)}) // first, so that no move or job starts afterwards
-	switch err = l.jobs.AdmitSession(image.ID(), readOnly); {
+func (od *openDirectory) openSession(ctx context.Context, image *store.Image, name string, readOnly bool) (s *export.Session, err error) {
+	closed := od.res.sessions.Add(ops.SessionKey{Image: image.ID(), ReadOnly: readOnly, Client: nbd.Client(ctx)}) // first, so that no move or job starts afterwards
+	switch err = od.jobs.AdmitSession(image.ID(), readOnly); {
 	case err != nil:
-	case l.local.isMoving(image.ID()):
+	case od.local.isMoving(image.ID()):
 		err = errMoving(name)
 	case image.Local():
-		s, err = l.local.session(image.ID(), name, closed)
+		s, err = od.local.session(image.ID(), name, closed)
 	default:
-		s = l.mirroredSession(image, name, closed)
+		s = od.mirroredSession(image, name, closed)
 	}
 	if err != nil {
 		closed()
@@ -152,16 +152,16 @@ func (l *openDirectory) openSession(ctx context.Context, image *store.Image, nam
 }
 
 // mirroredSession returns a session on an image's content in the main journal. It does not register it.
-func (l *openDirectory) mirroredSession(image *store.Image, name string, onRelease func()) *export.Session {
-	return export.NewSession(export.SessionConfig{Name: name, Image: image, Copy: l.Copy, Writer: l.writer, Sync: l.syncMirror, OnRelease: onRelease})
+func (od *openDirectory) mirroredSession(image *store.Image, name string, onRelease func()) *export.Session {
+	return export.NewSession(export.Config{Name: name, Image: image, Copy: od.Copy, Writer: od.writer, Sync: od.syncMirror, OnRelease: onRelease})
 }
 
 // openForClient opens an image for a gateway or a program.
-func (l *openDirectory) openForClient(ctx context.Context, image *store.Image, name string, readOnly bool) (nbd.Device, func(), error) {
-	s, err := l.openSession(ctx, image, name, readOnly)
+func (od *openDirectory) openForClient(ctx context.Context, image *store.Image, name string, readOnly bool) (nbd.Device, func(), error) {
+	s, err := od.openSession(ctx, image, name, readOnly)
 	if err != nil {
 		return nil, nil, err
 	}
-	s.Settled = l.operations.Settled
-	return export.UnderLease(l.res.lease, s), s.Release, nil
+	s.Settled = od.operations.Settled
+	return export.UnderLease(od.res.lease, s), s.Release, nil
 }

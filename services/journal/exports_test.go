@@ -49,7 +49,7 @@ func TestExports(t *testing.T) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
-	// Removing one of two names leaves the image to those who have it open.
+	// Removing one of two names does not affect the clients that have the image open.
 	must[api.Nothing](t, at, d, api.ImageRemove, api.ImageRequest{Image: "disk0"})
 	write(t, dev, was, 100, true)
 	if !bytes.Equal(read(t, open(t, s, "vms/prod/also"), 100, len(was)), was) {

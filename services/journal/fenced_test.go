@@ -20,11 +20,9 @@ func logEnd(t *testing.T, at *sitetest.Site, d *directory) uint64 {
 	return state.Last
 }
 
-// An owner that was fenced finds that out when it says how far it has come, takes nothing more,
-// and never claims a tag again: neither when it opens anew nor when it is asked to in the epoch
-// that was fenced. In a later one it may.
-//
-// It fails when a tag is claimed without asking.
+// A fenced owner detects the fence when it announces its position. It accepts nothing more, and never claims a tag
+// again: neither when it reopens, nor on an acquire in the fenced epoch. In a later epoch it may. The test fails if a
+// tag is claimed without the check.
 func TestFencedOwner(t *testing.T) {
 	at, s, d, _ := owning(t, 4<<20)
 	dev := open(t, s, "vms/prod/disk0")
@@ -63,8 +61,8 @@ func TestFencedOwner(t *testing.T) {
 	}
 }
 
-// A node that was stopped between the end of its replay and its claim is fenced and replaced
-// meanwhile: its claim is refused, and it does not go on behind its successor.
+// A node that was suspended between the end of its replay and its claim is fenced and replaced meanwhile. Its claim is
+// refused, and it does not continue after its successor.
 func TestFencedBeforeItClaims(t *testing.T) {
 	at := sitetest.Start(t, "east")
 	s, _ := start(t, at)
@@ -84,9 +82,8 @@ func TestFencedBeforeItClaims(t *testing.T) {
 	}
 }
 
-// A copy that took the place of another has no part in the site's journal yet, and would begin
-// it anew. Where another node became the owner meanwhile, that holds what it acknowledged: it
-// is left alone.
+// A copy that has replaced another has no part in the site's journal yet, and would recreate it. If another node became
+// the owner meanwhile, the journal contains what that node acknowledged, and must be left alone.
 func TestReplacedCopyIsNoOwners(t *testing.T) {
 	at, s, d, stop := owning(t, 4<<20)
 	write(t, open(t, s, "vms/prod/disk0"), pattern(1, 4096), 0, true)

@@ -39,9 +39,9 @@ func pauseFlatten(t *testing.T, s *Service, at *sitetest.Site, d *directory, con
 	h := pausedFlatten{sync.OnceFunc(func() { close(held) }), ended}
 	t.Cleanup(h.resume)
 	told := false
-	l := d.opened
+	od := d.opened
 	go func() {
-		ended <- l.flatten(context.Background(), api.ImageRequest{Image: "clone"}, func(rpc.Progress) {
+		ended <- od.flatten(context.Background(), api.ImageRequest{Image: "clone"}, func(rpc.Progress) {
 			if !told {
 				told = true
 				close(copies)
@@ -132,21 +132,21 @@ func TestFlattenOfAnImageThatIsRemovedMeanwhile(t *testing.T) {
 func TestFinishSeesWhatCameBetween(t *testing.T) {
 	t.Parallel()
 	at, _, d, _ := owning(t, 8<<20)
-	l := d.opened
+	od := d.opened
 	for i := range 20 {
-		_, err := l.operations.Run(t.Context(), ops.Operation{
+		_, err := od.operations.Run(t.Context(), ops.Operation{
 			Isolation: ops.Shared,
 			Intend: func() (events.Event, error) {
 				return events.MetadataSet{Image: 1, Key: "k", Value: fmt.Sprint(i)}, nil
 			},
 			Work: func(ctx context.Context) error {
-				_, err := l.snapshots.Create(ctx, snapRequest("disk0", fmt.Sprint("s", i)))
+				_, err := od.snapshots.Create(ctx, snapRequest("disk0", fmt.Sprint("s", i)))
 				return err
 			},
 		})
 		wantNil(t, err)
 	}
-	if d.opened != l || l.ended() {
+	if d.opened != od || od.ended() {
 		t.Error("the directory has failed meanwhile")
 	}
 	if got := must[map[string]string](t, at, d, api.MetadataList, api.ImageRequest{Image: "disk0"}); got["k"] != "19" {

@@ -122,7 +122,7 @@ func TestImportMakesTheImageWhatItWas(t *testing.T) {
 	check()
 }
 
-// An import does not wait for the room that writers hold who wait for its end.
+// An import does not wait for memory that is reserved by writers which wait for the import.
 func TestImportGoesAheadOfWaitingWriters(t *testing.T) {
 	t.Parallel()
 	at, _, d, _ := owning(t, 8<<20)
@@ -203,8 +203,7 @@ func TestImportIgnores(t *testing.T) {
 	}
 }
 
-// The first event that cannot be executed ends the import; what is behind it is not executed, and
-// the directory goes on.
+// The first event that fails ends the import. Later events are not executed, and the directory continues.
 func TestImportEndsAtARefusal(t *testing.T) {
 	t.Parallel()
 	at, s, d, _ := owning(t, 8<<20)

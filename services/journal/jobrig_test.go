@@ -47,7 +47,7 @@ func newJobRig(t *testing.T) *jobRig {
 func startJobRig(t *testing.T) *jobRig {
 	t.Helper()
 	r := &jobRig{t: t, at: sitetest.Start(t, "east")}
-	r.mend()
+	r.repair()
 	guarded(t, r.at, r.cut.guard, nil)
 	r.start()
 	return r
@@ -65,7 +65,7 @@ func (r *jobRig) restart() {
 	r.t.Helper()
 	r.stop()
 	r.cut.arm(0)
-	r.mend()
+	r.repair()
 	r.start()
 }
 
@@ -76,7 +76,7 @@ func (r *jobRig) failBy(rule func(vfs.Op) error) {
 	r.rule.Store(&rule)
 }
 
-func (r *jobRig) mend() { r.rule.Store(ptr(func(vfs.Op) error { return nil })) }
+func (r *jobRig) repair() { r.rule.Store(ptr(func(vfs.Op) error { return nil })) }
 
 func (r *jobRig) try(request string, body any) error {
 	r.t.Helper()

@@ -3,7 +3,7 @@ package journal
 // "Scenario" numbers are those of the catalogue of libvirt's and qemu's block jobs. It has no 7, 17, 23, 36, 39,
 // 43, 45, 54, 58, 60, 67, 72 and 78. These do not apply here:
 //
-//	12, 13      a job's id is a position, and nobody chooses it
+//	12, 13      a job's id is a position, and cannot be chosen
 //	14          a bandwidth has no sign (but see TestCommitsThatAreRefused)
 //	19, 63      of mirroring: the replayer's
 //	26          the command's: a verb is answered at once, and waiting is a request of its own
@@ -119,7 +119,7 @@ func TestMarkOutlastsACommitOfItsLayers(t *testing.T) {
 }
 
 // Scenario 53. qemu does not look, and corrupts the other child.
-func TestWhoNeedsALayerRefusesItsCommit(t *testing.T) {
+func TestLayerInUseRefusesItsCommit(t *testing.T) {
 	r := newJobRig(t)
 	r.chain()
 	request := api.CommitRequest{Image: "disk0", Top: "top", Delete: true}
@@ -261,6 +261,6 @@ func TestEachStateRefusesInOneShape(t *testing.T) {
 	})
 	job = r.reaches(r.begin(api.PastRestore, api.RestoreRequest{At: api.Moment{Mark: "m"}, Pacing: api.Pacing{OnError: events.OnErrorStop}}), events.JobIsPaused)
 	r.refusesByTable(r.say(job, events.JobCancel), events.JobIsAborting)
-	r.mend()
+	r.repair()
 	r.ends(job, events.JobCancelled)
 }

@@ -49,12 +49,12 @@ func TestErrorPolicies(t *testing.T) {
 			eachCopyingJob(t, 4*piece, func(r *jobRig, p plannedJob) {
 				before := r.all()
 				says(r, r.ends(meet(r, p, "", always), events.JobFailed))
-				r.mend()
+				r.repair()
 				r.shows(before)
 				job := r.reaches(meet(r, p, events.OnErrorStop, always), events.JobIsPaused)
 				says(r, r.say(job, events.JobLimit))
 				says(r, r.reaches(r.say(job, events.JobResume), events.JobIsPaused))
-				r.mend()
+				r.repair()
 				if job = r.ends(r.say(job, events.JobResume), events.JobCompleted); job.Error != "" || job.Code != "" {
 					r.t.Errorf("%+v", job)
 				}
@@ -80,7 +80,7 @@ func TestJobEndsOnAFullDisk(t *testing.T) {
 			r, disk := &jobRig{t: t, at: sitetest.Start(t, "east")}, &disk{}
 			disk.free.Store(900)
 			withSpace(t, r.at, disk.space(), nil)
-			r.mend()
+			r.repair()
 			r.start()
 			r.d.opened.writer.SetFullTimeout(0)
 			p := prepare(r)
@@ -113,9 +113,9 @@ func (r *jobRig) drive(p plannedJob) (job api.Job, err error) {
 	return job, err
 }
 
-// Scenarios 30, 65, 66, 68, 69: whichever message of a job is the last of a life, the next one ends the job, and
-// listeners are told of each turn once.
-func TestJobOutlastsALifeThatEndsAfterAnyMessage(t *testing.T) {
+// Scenarios 30, 65, 66, 68, 69: whichever message of a job is the last of an opening, the next opening ends the job,
+// and each lifecycle event is published once.
+func TestJobOutlastsACloseAfterAnyMessage(t *testing.T) {
 	sitetest.Medium(t)
 	t.Parallel()
 	jobs := copyingJobs(4 * piece)
@@ -151,8 +151,8 @@ func TestJobOutlastsALifeThatEndsAfterAnyMessage(t *testing.T) {
 	}
 }
 
-// Scenario 30. What was copied is not copied again, but by a restore, which begins anew.
-func TestJobGoesOnWhereALifeEndedInItsWork(t *testing.T) {
+// Scenario 30. Copied data is not copied again, except by a restore, which starts over.
+func TestJobGoesOnWhereItsWorkWasInterrupted(t *testing.T) {
 	sitetest.Medium(t)
 	eachCopyingJob(t, 2*store.StepBytes+2*piece, func(r *jobRig, p plannedJob) {
 		dir, openCtx := r.d.dir, r.d.opened.operations.Context()
@@ -166,7 +166,7 @@ func TestJobGoesOnWhereALifeEndedInItsWork(t *testing.T) {
 		ended := r.d.opened.Ended()
 		job := r.begin(p.request, p.body(api.Pacing{Bandwidth: crawl}))
 		if p.request != api.PastRestore { // which reads before it waits
-			_ = r.try(api.JobSay, verb(job, events.JobLimit)) // the life may end before it answers
+			_ = r.try(api.JobSay, verb(job, events.JobLimit)) // the directory may close before it answers
 		}
 		<-ended
 		r.stop()
@@ -245,14 +245,15 @@ func TestDemotionTellsOfWhatItFinishes(t *testing.T) {
 	r.told(events.JobBegan)
 }
 
-// jobRigOnDisk returns a rig in which nobody waits for room, and what leaves room only for writers on its disk.
+// jobRigOnDisk returns a rig in which nothing waits for space, and a function that leaves space on its disk only for
+// writers.
 func jobRigOnDisk(t *testing.T) (r *jobRig, crowd func()) {
 	t.Helper()
 	t.Parallel()
 	r, disk := &jobRig{t: t, at: sitetest.Start(t, "east")}, &disk{}
 	disk.free.Store(900)
 	withSpace(t, r.at, disk.space(), nil)
-	r.mend()
+	r.repair()
 	r.start()
 	r.d.opened.writer.SetFullTimeout(0)
 	return r, func() {

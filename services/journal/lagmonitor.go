@@ -53,13 +53,13 @@ type lagMonitor struct {
 	began  events.Mark
 }
 
-func newLagMonitor(l *openDirectory) *lagMonitor {
-	k, _ := l.res.journalConfig(l.Dir.ID)
+func newLagMonitor(od *openDirectory) *lagMonitor {
+	k, _ := od.res.journalConfig(od.Dir.ID)
 	return &lagMonitor{
-		Copy: l.Copy, res: l.res, limit: l.limit, roster: &l.roster, needed: l.syncMirror.Needs,
+		Copy: od.Copy, res: od.res, limit: od.limit, roster: &od.roster, needed: od.syncMirror.Needs,
 		limits: k.lag, waitsFor: k.waitsFor, now: time.Now,
 		alarmed: map[string]bool{}, disconnected: map[string]bool{}, overSince: map[string]time.Time{}, idle: map[string]*idleClock{}, duplicated: map[string]bool{},
-		lastPosition: map[string]events.Position{}, opened: time.Now(), began: l.Tail.Marks().Logged,
+		lastPosition: map[string]events.Position{}, opened: time.Now(), began: od.Tail.Marks().Logged,
 	}
 }
 
@@ -71,7 +71,7 @@ func (c *lagMonitor) run(ctx context.Context) error {
 		settled := c.settled() // before and after the check: neither a trim nor a reconnect is signaled
 		err := c.check(ctx)
 		if err != nil && ctx.Err() == nil {
-			c.Dir.Log.Warn("clients of the journal not looked after", "error", err)
+			c.Dir.Log.Warn("the journal's clients could not be checked", "error", err)
 		}
 		c.observe(ctx)
 		var idle <-chan time.Time
@@ -276,7 +276,7 @@ func (c *lagMonitor) checkCopy(ctx context.Context, f events.PositionCommitted) 
 		return true, err
 	}
 	d.dir.Log.Error("the journal does not wait for a copy any more", "client", f.Client,
-		"detail", fmt.Sprintf("it is %s behind after %s, and will be synced again", mebibytes(lag.bytes), now.Sub(since).Round(time.Second)))
+		"detail", fmt.Sprintf("it lags by %s after %s, and will be synced again", mebibytes(lag.bytes), now.Sub(since).Round(time.Second)))
 	return false, nil
 }
 
@@ -392,9 +392,9 @@ func (l LagLimits) decide(c clientLag, alarmed bool) (lagAction, string) {
 		return lagDisconnect, fmt.Sprintf("%s stands at %v, and the journal does not reach back that far any more: it has to be synced again",
 			c.Client, c.Mark.Position)
 	case !alarmed && exceeds(bytes, l.Bytes, alarmDivisor): // an alarm always precedes a disconnect
-		return lagAlarm, fmt.Sprintf("%s is %s behind; %s", c.Client, mebibytes(bytes), c.consequence("at "+mebibytes(uint64(l.Bytes))))
+		return lagAlarm, fmt.Sprintf("%s lags by %s; %s", c.Client, mebibytes(bytes), c.consequence("at "+mebibytes(uint64(l.Bytes))))
 	case exceeds(bytes, l.Bytes, 1) && max(c.over, idle) >= l.grace && !c.inGrace && !c.neverDisconnect:
-		return lagDisconnect, fmt.Sprintf("%s is %s behind, and the journal waits for no more than %s: it has to be synced again",
+		return lagDisconnect, fmt.Sprintf("%s lags by %s, and the journal waits for no more than %s: it has to be synced again",
 			c.Client, mebibytes(bytes), mebibytes(uint64(l.Bytes)))
 	case exceeds(idle, l.Age, 1) && !c.inGrace && !c.neverDisconnect:
 		return lagDisconnect, fmt.Sprintf("%s has committed nothing for %s, and the journal waits no longer than %s: it has to be synced again",

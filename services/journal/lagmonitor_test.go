@@ -21,8 +21,8 @@ import (
 	"tidemark/internal/store"
 )
 
-// lifeTurns listens to what is noted of directories.
-func lifeTurns(t *testing.T, at *sitetest.Site) func(events.Lifecycle) []events.LifecycleNoted {
+// lifecycleEvents listens to what is noted of directories.
+func lifecycleEvents(t *testing.T, at *sitetest.Site) func(events.Lifecycle) []events.LifecycleNoted {
 	t.Helper()
 	var mu sync.Mutex
 	var all []events.LifecycleNoted
@@ -72,9 +72,9 @@ func stateOf(s *Service, d *directory, name string) events.ClientState {
 	return ""
 }
 
-// A client that stands still holds the journal until it is too far behind: an alarm comes first,
-// then it is disconnected and named in heads, and the journal is trimmed; one that keeps up is not
-// touched. It stays out, whatever it says, also after a restart of the owner.
+// A stalled client makes the journal retain entries until it lags too far. An alarm comes first, then it is
+// disconnected and named in heads, and the journal is trimmed. A client that keeps up is not affected. The stalled one
+// stays disconnected whatever it reports, also after a restart of the owner.
 func TestLaggyClientIsDisconnected(t *testing.T) {
 	t.Parallel()
 	at := sitetest.Start(t, "east")
@@ -83,7 +83,7 @@ func TestLaggyClientIsDisconnected(t *testing.T) {
 	stop := sitetest.Run(t, s.Run)
 	<-s.Ready()
 	d := acquire(t, s)
-	noted := lifeTurns(t, at)
+	noted := lifecycleEvents(t, at)
 	create(t, d, "disk0", 64<<20)
 	begin := d.opened.Tail.Marks().Logged
 	register(t, s, d, "east.slow", begin)
@@ -127,7 +127,7 @@ func TestLaggyClientIsDisconnected(t *testing.T) {
 	if got := stateOf(s, d, "east.slow"); got != events.ClientDisconnected {
 		t.Errorf("after a restart it is %q", got)
 	}
-	// When it is let in again it is waited for again.
+	// Once it is admitted again, the journal waits for it again.
 	register(t, s, d, "east.slow", d.opened.Tail.Marks().Committed)
 	if got := stateOf(s, d, "east.slow"); got != events.ClientConnected {
 		t.Errorf("let in again it is %q", got)
@@ -187,7 +187,7 @@ func TestAbsenceIsKept(t *testing.T) {
 	for range hours * int(time.Hour/idleGapMax) {
 		idle()
 	}
-	next := looking()() // of the next life
+	next := looking()() // of the next opening
 	if next < (hours-1)*time.Hour || next > hours*time.Hour {
 		t.Errorf("after %d hours %v are kept", hours, next)
 	}
@@ -289,7 +289,7 @@ func TestLostTailIsNoted(t *testing.T) {
 	if err := at.Bus.RemoveLog(t.Context(), name); err != nil {
 		t.Fatal(err)
 	}
-	noted := lifeTurns(t, at)
+	noted := lifecycleEvents(t, at)
 	s, _ = start(t, at)
 	s.start(&events.AcquireRequested{Assignment: events.Assignment{Directory: d.dir.ID, Role: events.Master, Epoch: 1}, Pool: "vms", Path: "/prod"})
 	sitetest.Eventually(t, "noted", func() bool { return len(noted(events.LostTail)) > 0 })
@@ -337,8 +337,8 @@ func TestLostTailIsGivenUp(t *testing.T) {
 	}
 }
 
-// Whoever dies after it gave up what was lost says so all the same when it opens, or demotes,
-// the directory again: what is in its images is told from what others have by that.
+// A node that dies after it gave up a lost tail still logs the loss when it next opens or demotes the directory. That
+// is how its images are distinguished from those of other copies.
 func TestLostTailIsGivenUpBeforeAKill(t *testing.T) {
 	t.Parallel()
 	for _, demote := range []bool{false, true} {
@@ -510,7 +510,7 @@ func TestAbsence(t *testing.T) {
 	}
 }
 
-func TestWhoMayReturn(t *testing.T) {
+func TestWhenAClientMayReturn(t *testing.T) {
 	for _, c := range []struct {
 		name                 string
 		open                 time.Duration

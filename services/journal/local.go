@@ -84,7 +84,7 @@ func (s *localImages) session(id events.ImageID, name string, onRelease func()) 
 	}
 	if j != nil {
 		if content, ok := j.Replica.Lookup(contentName(id)); ok {
-			return export.NewSession(export.SessionConfig{Name: name, Image: content, Copy: j.Copy, Writer: j.writer, OnRelease: onRelease}), nil
+			return export.NewSession(export.Config{Name: name, Image: content, Copy: j.Copy, Writer: j.writer, OnRelease: onRelease}), nil
 		}
 	}
 	return nil, fault.New(fault.NotReady, "the content of image %s is not open", name)
@@ -127,7 +127,7 @@ func (s *localImages) keepOpen(ctx context.Context) error {
 		default:
 			failures++
 			delay := wait.Delay(reopenBackoffFirst, reopenBackoffMax, failures)
-			s.Dir.Log.Error("local images are not in order; it will be tried again", "error", err, "wait", delay)
+			s.Dir.Log.Error("the local journal has a problem; it will be retried", "error", err, "wait", delay)
 			notify.Send(s.needsRepair)
 		}
 	}
@@ -271,7 +271,7 @@ func (s *localImages) problem() error {
 	const remedy = "no other copy has it: save what it shows, remove it and create it again"
 	switch damage := host.DamageOf(j.Replica); {
 	case len(damage.Aside) > 0:
-		return fmt.Errorf("local image %s was set aside: %s; %s", s.nameOf(damage.Aside[0].Image), damage.Aside[0].Cause, remedy)
+		return fmt.Errorf("local image %s is quarantined: %s; %s", s.nameOf(damage.Aside[0].Image), damage.Aside[0].Cause, remedy)
 	case len(damage.Unreadable) > 0:
 		return fmt.Errorf("local image %s cannot be read: %s; %s", s.nameOf(damage.Unreadable[0].Image), damage.Unreadable[0].Cause, remedy)
 	}
@@ -390,7 +390,7 @@ func (s *localImages) takeOver(ctx context.Context, reason events.TagReason, res
 		d.dir.Log.Error("local images are not served: their content is at another node", "node", last.Node, "error", err)
 		return nil
 	}
-	d.dir.Log.Warn("the content of local images cannot be had here", "error", err)
+	d.dir.Log.Warn("the content of local images is not available here", "error", err)
 	return fault.New(fault.NotReady, "the content of its local images is at node %s, which has to open it; only if that is gone for good, %s gives the content up",
 		last.Node, hints.ResetLocal(d.dir.Name))
 }

@@ -61,27 +61,27 @@ func hasLocalJournal(t *testing.T, d *directory) bool {
 func TestLocalImageFollowsOperations(t *testing.T) {
 	t.Parallel()
 	at, s, d, _ := owning(t, 8<<20)
-	l, ctx := d.opened, t.Context()
+	od, ctx := d.opened, t.Context()
 	demand := fillDisk(t, s)
 	must[[]api.Snapshot](t, at, d, api.SnapCreate, api.SnapRequest{Snapshot: "before"})
 	wantNil(t, setFeature(t, d, events.FeatureLocal, true))
-	_, err := l.snapshots.Create(ctx, api.SnapRequest{Image: "disk0", Snapshot: "after"})
-	demandCode(t, fault.Busy, err, l.snapshots.Rollback(ctx, api.SnapRequest{Image: "disk0", Snapshot: "before"}))
+	_, err := od.snapshots.Create(ctx, api.SnapRequest{Image: "disk0", Snapshot: "after"})
+	demandCode(t, fault.Busy, err, od.snapshots.Rollback(ctx, api.SnapRequest{Image: "disk0", Snapshot: "before"}))
 
-	wantNil(t, l.images.Resize(ctx, api.ImageResizeRequest{Image: "disk0", Size: 16 << 20}),
-		l.ranges.Fill(ctx, api.ImageFillRequest{Image: "disk0", Offset: 12 << 20, Length: 4096, Pattern: []byte{1}}),
-		l.ranges.Compare(ctx, api.ImageCompareRequest{Image: "disk0", Offset: 12 << 20, Compare: []byte{1}, Data: []byte{2}}), l.Tail.Drain(ctx))
-	if used := l.Replica.Images()[0].UsedBytes; used != 0 {
+	wantNil(t, od.images.Resize(ctx, api.ImageResizeRequest{Image: "disk0", Size: 16 << 20}),
+		od.ranges.Fill(ctx, api.ImageFillRequest{Image: "disk0", Offset: 12 << 20, Length: 4096, Pattern: []byte{1}}),
+		od.ranges.Compare(ctx, api.ImageCompareRequest{Image: "disk0", Offset: 12 << 20, Compare: []byte{1}, Data: []byte{2}}), od.Tail.Drain(ctx))
+	if used := od.Replica.Images()[0].UsedBytes; used != 0 {
 		t.Errorf("%d bytes are mirrored", used)
 	}
-	if used := l.catalog().Images()[0].UsedBytes; used < 2<<20 {
+	if used := od.catalog().Images()[0].UsedBytes; used < 2<<20 {
 		t.Errorf("the image is said to use %d bytes", used)
 	}
 	dev := open(t, s, localExport)
 	wantNil(t, setFeature(t, d, events.FeatureReadOnly, true))
 	demandCode(t, fault.ReadOnly, <-later(t, dev, []byte{1}, 0, false), setFeature(t, d, events.FeatureLocal, false))
 	demand(s)
-	wantNil(t, dev.Close(ctx), l.snapshots.Remove(ctx, api.SnapRequest{Snapshot: "before"}), l.images.Remove(ctx, api.ImageRequest{Image: "disk0"}))
+	wantNil(t, dev.Close(ctx), od.snapshots.Remove(ctx, api.SnapRequest{Snapshot: "before"}), od.images.Remove(ctx, api.ImageRequest{Image: "disk0"}))
 	if hasLocalJournal(t, d) {
 		t.Error("the local journal outlasts its last image")
 	}
@@ -90,21 +90,22 @@ func TestLocalImageFollowsOperations(t *testing.T) {
 func TestNothingChangesAnImageThatMoves(t *testing.T) {
 	t.Parallel()
 	_, s, d, _ := owning(t, 8<<20)
-	l, ctx, demand := d.opened, t.Context(), fillDisk(t, s)
+	od, ctx, demand := d.opened, t.Context(), fillDisk(t, s)
 	meanwhile := sync.OnceFunc(func() {
 		_, err := s.Exports().Open(ctx, localExport)
-		demandCode(t, fault.Busy, err, l.images.Remove(ctx, api.ImageRequest{Image: "disk0"}), setFeature(t, d, events.FeatureLocal, false),
-			l.images.Resize(ctx, api.ImageResizeRequest{Image: "disk0", Size: 16 << 20}), setFeature(t, d, events.FeatureReadOnly, true))
+		demandCode(t, fault.Busy, err, od.images.Remove(ctx, api.ImageRequest{Image: "disk0"}), setFeature(t, d, events.FeatureLocal, false),
+			od.images.Resize(ctx, api.ImageResizeRequest{Image: "disk0", Size: 16 << 20}), setFeature(t, d, events.FeatureReadOnly, true))
 		create(t, d, "other", 1<<20)
 	})
-	wantNil(t, l.images.ChangeFeature(ctx, api.ImageFeatureRequest{Image: "disk0", Feature: events.FeatureLocal, Enabled: true}, func(rpc.Progress) { meanwhile() }))
+	wantNil(t, od.images.ChangeFeature(ctx, api.ImageFeatureRequest{Image: "disk0", Feature: events.FeatureLocal, Enabled: true}, func(rpc.Progress) { meanwhile() }))
 	demand(s)
-	if len(l.Replica.Images()) != 2 {
+	if len(od.Replica.Images()) != 2 {
 		t.Error("nothing was tried during the move")
 	}
 }
 
-// TestMoveIsCutShort ends a life where a move has copied the content, before and after its operation has started.
+// TestMoveIsCutShort closes the directory after a move has copied the content, before and after its operation has
+// started.
 func TestMoveIsCutShort(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct{ toLocal, started bool }{{true, false}, {true, true}, {false, false}, {false, true}} {
@@ -160,7 +161,7 @@ func TestLostLocalJournalHoldsUpNoOtherImage(t *testing.T) {
 	demand(s)
 }
 
-func TestDamagedLocalReplicaIsPutAside(t *testing.T) {
+func TestDamagedLocalStoreIsMovedAway(t *testing.T) {
 	t.Parallel()
 	at, s, d, stop := owning(t, 8<<20)
 	wantNil(t, setFeature(t, d, events.FeatureLocal, true))

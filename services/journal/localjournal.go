@@ -137,7 +137,7 @@ func (j *localJournal) claim(ctx context.Context, tag events.Tag, reason events.
 		if j.writer == nil {
 			cfg := j.res.writerConfig(j.Copy, j.res.localSubject())
 			cfg.Claim, cfg.OnFull = j.claim, j.setFull
-			j.writer = writer.NewWriter(cfg, claim.Mark)
+			j.writer = writer.New(cfg, claim.Mark)
 		}
 	})
 	return claim.Mark, err

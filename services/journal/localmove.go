@@ -174,6 +174,7 @@ func (s *localImages) CheckMirrored(image *store.Image) error {
 	return nil
 }
 
+// ErrLocal implements [ops.LocalImages].
 func (s *localImages) ErrLocal(image *store.Image) error {
 	return fault.New(fault.Busy, "image %q is local, so its content is no part of the directory's history; `%s` makes it one",
 		image.Name(), hints.Command("image", "feature", "disable", s.Dir.Name.Join(image.Name()), events.FeatureLocal))

@@ -65,45 +65,45 @@ type stateTracker interface {
 }
 
 // claimed reports whether this opening's claim is applied, so that a copy taken from now on starts after it.
-func (l *openDirectory) claimed() bool {
-	claim := l.claim.Load()
-	return claim != nil && l.Replica.Applied().Position >= claim.Mark.Position
+func (od *openDirectory) claimed() bool {
+	claim := od.claim.Load()
+	return claim != nil && od.Replica.Applied().Position >= claim.Mark.Position
 }
 
 // ended reports whether the opening has stopped serving requests. The directory's state follows a little later.
-func (l *openDirectory) ended() bool { return wait.Fired(l.Ended()) }
+func (od *openDirectory) ended() bool { return wait.Fired(od.Ended()) }
 
 // openAndServe runs one opening: open, replay, claim, serve, close. It returns when ctx ends or the opening fails.
 func (d *directory) openAndServe(ctx context.Context, reason events.TagReason) (err error) {
-	l, err := d.open(ctx, reason)
+	od, err := d.open(ctx, reason)
 	if err != nil {
 		return err
 	}
-	d.health.open.Store(l)
+	d.health.open.Store(od)
 	defer d.health.open.Store(nil)
-	defer func() { err = errors.Join(err, l.close()) }()
-	return d.runOpened(ctx, l, reason)
+	defer func() { err = errors.Join(err, od.close()) }()
+	return d.runOpened(ctx, od, reason)
 }
 
 // close closes the local journal, the front log and the copy.
-func (l *openDirectory) close() error {
-	err := l.local.close()
+func (od *openDirectory) close() error {
+	err := od.local.close()
 	if err != nil { // keep only the text: the remedies for the main journal do not apply
 		err = fault.New(fault.Internal, "local images: %s", err.Error())
 	}
-	return errors.Join(err, l.front.close(), l.Close())
+	return errors.Join(err, od.front.close(), od.Close())
 }
 
 // open opens the node's copy and its journal.
 func (d *directory) open(ctx context.Context, reason events.TagReason) (_ *openDirectory, err error) {
-	l := &openDirectory{res: d.dirResources, state: d}
+	od := &openDirectory{res: d.dirResources, state: d}
 	cfg := d.deps.Settings.ApplierConfig(func(m events.JournalMessage) {
-		l.syncMirror.Applied(m) // before the writer forgets it
-		l.writer.Applied(m)
+		od.syncMirror.Applied(m) // before the writer forgets it
+		od.writer.Applied(m)
 	})
-	cfg.OnCommit, cfg.Prompt = l.checkpointed, applier.NewPrompt()
-	cfg.Sync = func(ctx context.Context, sequence uint64) error { return l.front.Sync(ctx, sequence) }
-	l.Copy, err = host.Open(ctx, d.dir, host.Opening{
+	cfg.OnCommit, cfg.Prompt = od.checkpointed, applier.NewPrompt()
+	cfg.Sync = func(ctx context.Context, sequence uint64) error { return od.front.Sync(ctx, sequence) }
+	od.Copy, err = host.Open(ctx, d.dir, host.Opening{
 		Replica: func(ctx context.Context) (*store.Store, error) { return d.openStore(ctx, reason) },
 		Journal: d.openLog,
 		Tail:    cfg,
@@ -111,14 +111,14 @@ func (d *directory) open(ctx context.Context, reason events.TagReason) (_ *openD
 	if err != nil {
 		return nil, err
 	}
-	l.syncMirror = syncmirror.NewTracker(syncmirror.SyncConfig{
-		Copy: l.Copy, Prompt: cfg.Prompt, AwayTimeout: d.deps.Timeouts.SiteAway, Setting: d.setting, LastSeen: l.lastSeen,
-		Unapplied: func(mark events.Mark) bool { return l.writer.Unapplied(mark) }, // the first claim creates the writer
+	od.syncMirror = syncmirror.NewTracker(syncmirror.Config{
+		Copy: od.Copy, Prompt: cfg.Prompt, AwayTimeout: d.deps.Timeouts.SiteAway, Setting: d.setting, LastSeen: od.lastSeen,
+		Unapplied: func(mark events.Mark) bool { return od.writer.Unapplied(mark) }, // the first claim creates the writer
 	})
-	l.end, l.front, l.limit = sync.OnceFunc(l.End), newFrontLog(l), newSizeLimit(l.Copy)
-	l.local = newLocalImages(l.Copy, l.res)
-	l.checks = ops.NewChecks(l.Copy, l.local, d.sessions)
-	return l, nil
+	od.end, od.front, od.limit = sync.OnceFunc(od.End), newFrontLog(od), newSizeLimit(od.Copy)
+	od.local = newLocalImages(od.Copy, od.res)
+	od.checks = ops.NewChecks(od.Copy, od.local, d.sessions)
+	return od, nil
 }
 
 // openLog opens the journal of the directory's copy, and creates it if necessary. Its size limit never prevents the
@@ -198,17 +198,17 @@ func (d *dirResources) openStore(ctx context.Context, reason events.TagReason) (
 
 // runOpened runs the applier for the whole opening, and the writer while requests are served. The applier outlasts the
 // writer, so that all logged entries are made safe and checkpointed before the end.
-func (d *directory) runOpened(ctx context.Context, l *openDirectory, reason events.TagReason) error {
-	return l.Tail.While(ctx, func(running context.Context) error {
-		err := d.serve(running, l, reason)
-		l.end()
+func (d *directory) runOpened(ctx context.Context, od *openDirectory, reason events.TagReason) error {
+	return od.Tail.While(ctx, func(running context.Context) error {
+		err := d.serve(running, od, reason)
+		od.end()
 		closing := ctx.Err() != nil // read once: Closing must not come without Stopping
 		if closing {
 			d.enterStopping()
 		}
 		if err == nil || errors.Is(err, context.Canceled) {
-			if err = drainApplier(context.WithoutCancel(ctx), l.Tail, l.timeouts().Drain); err == nil {
-				l.clientServer.UnmarkBoot()
+			if err = drainApplier(context.WithoutCancel(ctx), od.Tail, od.timeouts().Drain); err == nil {
+				od.clientServer.UnmarkBoot()
 			}
 		}
 		if closing {
@@ -223,30 +223,30 @@ func (d *directory) runOpened(ctx context.Context, l *openDirectory, reason even
 // Followers are served before the claim: if the log is too full even for that, only they can free space. With a
 // replicated log they are served only once the log is found full or has accepted the claim. Until then the end that was
 // read may be stale, and a follower with more entries would conclude that it has diverged.
-func (d *directory) serve(ctx context.Context, l *openDirectory, reason events.TagReason) error {
+func (d *directory) serve(ctx context.Context, od *openDirectory, reason events.TagReason) error {
 	d.enterFrom(Opening, Replaying) // it is Replaying already if a promotion has given up a restore
-	if err := l.catchUp(ctx); err != nil {
+	if err := od.catchUp(ctx); err != nil {
 		return err
 	}
-	if err := l.checkClaim(reason); err != nil {
+	if err := od.checkClaim(reason); err != nil {
 		return err
 	}
-	if err := l.local.dropStale(ctx); err != nil {
+	if err := od.local.dropStale(ctx); err != nil {
 		return err
 	}
-	l.awaitFormerPrimary(ctx) // before the former primary can connect
+	od.awaitFormerPrimary(ctx) // before the former primary can connect
 	group, inner := errgroup.WithContext(ctx)
 	stopSource := func() {}
 	defer func() { stopSource() }()
 	serveFollowers := sync.OnceValue(func() error {
-		stop, err := d.dir.Serve(inner, l.sourceHandlers(reason)...)
+		stop, err := d.dir.Serve(inner, od.sourceHandlers(reason)...)
 		if err != nil {
 			return err
 		}
 		stopSource = stop
-		l.Tend(inner, group, l.amendHead)
-		group.Go(func() error { return newLagMonitor(l).run(inner) })
-		space := &spaceMonitor{Copy: l.Copy, copies: d.copies, shortage: d, grace: spaceGrace}
+		od.Tend(inner, group, od.amendHead)
+		group.Go(func() error { return newLagMonitor(od).run(inner) })
+		space := &spaceMonitor{Copy: od.Copy, copies: d.copies, shortage: d, grace: spaceGrace}
 		group.Go(func() error { return space.run(inner) })
 		return nil
 	})
@@ -257,88 +257,88 @@ func (d *directory) serve(ctx context.Context, l *openDirectory, reason events.T
 	}
 	group.Go(func() error {
 		d.enter(Flushing, nil)
-		if err := l.local.takeOver(inner, reason, d.pendingRescue().pending); err != nil {
+		if err := od.local.takeOver(inner, reason, d.pendingRescue().pending); err != nil {
 			return err
 		}
-		if err := l.claimWithRetry(inner, reason, serveFollowers); err != nil {
+		if err := od.claimWithRetry(inner, reason, serveFollowers); err != nil {
 			return err
 		}
 		if err := serveFollowers(); err != nil {
 			return err
 		}
-		return d.serveRequests(inner, l)
+		return d.serveRequests(inner, od)
 	})
 	return group.Wait()
 }
 
 // serveRequests finishes the operations that an earlier opening left unfinished, and then serves requests until ctx
 // ends. If it returns nil, all accepted changes are logged.
-func (d *directory) serveRequests(ctx context.Context, l *openDirectory) (err error) {
-	l.OpenConflicts()
-	defer func() { err = errors.Join(err, l.Conflicts.Close()) }()
+func (d *directory) serveRequests(ctx context.Context, od *openDirectory) (err error) {
+	od.OpenConflicts()
+	defer func() { err = errors.Join(err, od.Conflicts.Close()) }()
 	group, inner := errgroup.WithContext(ctx)
-	l.assemble(inner)
-	defer l.operations.Wait()
-	group.Go(func() error { return l.configureWriter(inner) })
-	l.syncMirror.LoadSetting() // before the first flush
-	group.Go(func() error { return l.syncMirror.Run(inner) })
-	group.Go(func() error { return l.writer.Run(inner) })
-	group.Go(func() error { return l.writer.WatchSpace(inner) })
-	group.Go(func() error { return l.operations.RunCheckpoints(inner) })
-	group.Go(func() error { return l.serveTrash(inner) })
+	od.assemble(inner)
+	defer od.operations.Wait()
+	group.Go(func() error { return od.configureWriter(inner) })
+	od.syncMirror.LoadSetting() // before the first flush
+	group.Go(func() error { return od.syncMirror.Run(inner) })
+	group.Go(func() error { return od.writer.Run(inner) })
+	group.Go(func() error { return od.writer.WatchSpace(inner) })
+	group.Go(func() error { return od.operations.RunCheckpoints(inner) })
+	group.Go(func() error { return od.serveTrash(inner) })
 	group.Go(func() error {
-		if err := l.operations.Recover(inner); err != nil {
+		if err := od.operations.Recover(inner); err != nil {
 			return err
 		}
-		l.local.begin(inner)
-		if err := l.clientServer.BeginRecovery(inner); err != nil {
+		od.local.begin(inner)
+		if err := od.clientServer.BeginRecovery(inner); err != nil {
 			return err
 		}
-		l.resumeSessions()
-		receive, err := l.clientServer.Listen(inner)
+		od.resumeSessions()
+		receive, err := od.clientServer.Listen(inner)
 		if err != nil {
 			return err
 		}
 		group.Go(receive)
-		stop, err := d.dir.Serve(inner, l.withCurrentSettings(l.handlers())...)
+		stop, err := d.dir.Serve(inner, od.withCurrentSettings(od.handlers())...)
 		if err != nil {
 			return err
 		}
 		defer stop()
-		d.health.reportServing(inner, l)
-		d.becameReady(l)
-		group.Go(func() error { return l.jobs.Run(inner) })
-		group.Go(func() error { return l.Past.Run(inner, l.history.recordMaintenance) })
-		return l.local.keepOpen(inner)
+		d.health.reportServing(inner, od)
+		d.becameReady(od)
+		group.Go(func() error { return od.jobs.Run(inner) })
+		group.Go(func() error { return od.Past.Run(inner, od.history.recordMaintenance) })
+		return od.local.keepOpen(inner)
 	})
 	return group.Wait()
 }
 
 // assemble creates the parts that serve requests. The writer must exist. Operations run under ctx.
-func (l *openDirectory) assemble(ctx context.Context) {
-	deps := &l.res.deps
+func (od *openDirectory) assemble(ctx context.Context) {
+	deps := &od.res.deps
 	before := func(ctx context.Context, op ops.Operation) (func(), error) {
-		return l.clientServer.BeforeOperation(ctx, op)
+		return od.clientServer.BeforeOperation(ctx, op)
 	}
-	l.operations = ops.NewRunner(ctx, l.Copy, l.writer, ops.Hooks{Allow: l.checks.Allow, Before: before, After: l.local.afterOperation})
-	l.local.main = mainJournal{writer: l.writer, operations: l.operations, checks: l.checks, session: l.mirroredSession}
-	l.images, l.snapshots = ops.NewImages(l.operations, l.local), ops.NewSnapshots(l.operations, l.catalog(), l.local)
-	l.jobs = jobs.NewManager(jobs.JobsConfig{
-		Copy: l.Copy, Catalog: l.catalog(), Writer: l.writer, Ops: l.operations, Checks: l.checks, Sessions: l.res.sessions,
-		Local: l.local, BeforeOperation: before,
+	od.operations = ops.NewRunner(ctx, od.Copy, od.writer, ops.Hooks{Allow: od.checks.Allow, Before: before, After: od.local.afterOperation})
+	od.local.main = mainJournal{writer: od.writer, operations: od.operations, checks: od.checks, session: od.mirroredSession}
+	od.images, od.snapshots = ops.NewImages(od.operations, od.local), ops.NewSnapshots(od.operations, od.catalog(), od.local)
+	od.jobs = jobs.NewManager(jobs.Config{
+		Copy: od.Copy, Catalog: od.catalog(), Writer: od.writer, Ops: od.operations, Checks: od.checks, Sessions: od.res.sessions,
+		Local: od.local, BeforeOperation: before,
 	})
-	l.clientServer = attach.NewServer(attach.AttachConfig{
-		Copy: l.Copy, Writer: l.writer, Ops: l.operations, Snapshots: l.snapshots, Sessions: l.res.sessions,
-		Claim: l.claim.Load, BlockedByJob: l.jobs.Blocks, Confirmed: l.state.confirmed,
-		OpenImage: l.openForClient, OpenSnapshot: l.openSnapshot,
-		Boot: deps.Boot, NATS: deps.NATS, Durable: l.res.replicated() && deps.Durability != bus.Relaxed,
+	od.clientServer = attach.NewServer(attach.Config{
+		Copy: od.Copy, Writer: od.writer, Ops: od.operations, Snapshots: od.snapshots, Sessions: od.res.sessions,
+		Claim: od.claim.Load, BlockedByJob: od.jobs.Blocks, Confirmed: od.state.confirmed,
+		OpenImage: od.openForClient, OpenSnapshot: od.openSnapshot,
+		Boot: deps.Boot, NATS: deps.NATS, Durable: od.res.replicated() && deps.Durability != bus.Relaxed,
 		AcceptTimeout: deps.Timeouts.Accept, AwayTimeout: deps.Timeouts.ClientAway,
 	})
-	l.ranges = export.NewRangeWriter(l.Replica, l.operations, l.clientServer, l.openSession, deps.Settings.PayloadBytes)
-	l.history = &historyOperations{store: l.Replica, dir: l.Dir, past: l.Past, operations: l.operations, silence: deps.Timeouts.ReplicaSilence}
-	l.history.replicas = func() (events.Mark, []api.Replica) {
-		head := l.Tail.Marks().Logged
-		return head, l.replication(l.consumers(), head).Replicas
+	od.ranges = export.NewRangeWriter(od.Replica, od.operations, od.clientServer, od.openSession, deps.Settings.PayloadBytes)
+	od.history = &historyOperations{store: od.Replica, dir: od.Dir, past: od.Past, operations: od.operations, silence: deps.Timeouts.ReplicaSilence}
+	od.history.replicas = func() (events.Mark, []api.Replica) {
+		head := od.Tail.Marks().Logged
+		return head, od.replication(od.consumers(), head).Replicas
 	}
 }
 
@@ -350,14 +350,14 @@ func drainApplier(ctx context.Context, t *applier.Applier, timeout time.Duration
 }
 
 // announceCommit publishes the store's commit position.
-func (l *openDirectory) announceCommit(ctx context.Context, mark events.Mark) error {
-	return l.Dir.Tenure.Announce(ctx, l.Dir.Position(events.Master, mark))
+func (od *openDirectory) announceCommit(ctx context.Context, mark events.Mark) error {
+	return od.Dir.Tenure.Announce(ctx, od.Dir.Position(events.Master, mark))
 }
 
 // consumers returns the clients of the journal, this copy first. It counts even before it has announced a position.
-func (l *openDirectory) consumers() []events.PositionCommitted {
-	all := []events.PositionCommitted{l.Dir.Position(events.Master, l.Tail.Marks().Committed)}
-	for _, f := range l.res.clients.Of(l.Dir.ID) {
+func (od *openDirectory) consumers() []events.PositionCommitted {
+	all := []events.PositionCommitted{od.Dir.Position(events.Master, od.Tail.Marks().Committed)}
+	for _, f := range od.res.clients.Of(od.Dir.ID) {
 		if f.Client != all[0].Client {
 			all = append(all, f)
 		}
@@ -366,21 +366,21 @@ func (l *openDirectory) consumers() []events.PositionCommitted {
 }
 
 // amendHead adds to a head the disconnected clients, and whether followers should commit and confirm.
-func (l *openDirectory) amendHead(head *events.HeadAdvanced, _ time.Time) {
-	head.Disconnected, head.Pressed = l.Dir.Service.Clients.Disconnected(l.Dir.ID), l.shouldPress()
-	head.Confirm = l.syncMirror.Enabled()
+func (od *openDirectory) amendHead(head *events.HeadAdvanced, _ time.Time) {
+	head.Disconnected, head.Pressed = od.Dir.Service.Clients.Disconnected(od.Dir.ID), od.shouldPress()
+	head.Confirm = od.syncMirror.Enabled()
 }
 
-func (l *openDirectory) timeouts() *Timeouts { return &l.res.deps.Timeouts }
+func (od *openDirectory) timeouts() *Timeouts { return &od.res.deps.Timeouts }
 
 // checkpointed announces a checkpoint, with a timeout, so that a log without a quorum does not delay the next one.
-func (l *openDirectory) checkpointed(ctx context.Context, mark events.Mark) error {
-	if l.res.dir.Left() {
+func (od *openDirectory) checkpointed(ctx context.Context, mark events.Mark) error {
+	if od.res.dir.Left() {
 		return nil
 	}
-	ctx, cancel := l.res.withAnnounceTimeout(ctx)
+	ctx, cancel := od.res.withAnnounceTimeout(ctx)
 	defer cancel()
-	return l.announceCommit(ctx, mark)
+	return od.announceCommit(ctx, mark)
 }
 
 // frontLog is the front log of an open directory. The journal of local images has none.
@@ -392,10 +392,10 @@ type frontLog struct {
 	synchronous func() bool
 }
 
-func newFrontLog(l *openDirectory) *frontLog {
-	return &frontLog{copy: l.Copy, env: l.res.environment, copies: l.res.copies, synchronous: l.syncMirror.Enabled, Log: frontlog.New(frontlog.Config{
-		Site: l.res.fronts, Journal: l.Journal, Logger: l.Dir.Log, WhenSafe: l.Tail.WhenSafe,
-		Name: func(number uint64) error { return store.NameFrontLog(l.Replica, number) },
+func newFrontLog(od *openDirectory) *frontLog {
+	return &frontLog{copy: od.Copy, env: od.res.environment, copies: od.res.copies, synchronous: od.syncMirror.Enabled, Log: frontlog.New(frontlog.Config{
+		Site: od.res.fronts, Journal: od.Journal, Logger: od.Dir.Log, WhenSafe: od.Tail.WhenSafe,
+		Name: func(number uint64) error { return store.NameFrontLog(od.Replica, number) },
 	})}
 }
 

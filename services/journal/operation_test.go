@@ -99,16 +99,16 @@ func unfinished(t *testing.T, c operationCase, was []byte, demote bool) {
 	s, stop := start(t, at)
 	d := acquire(t, s)
 	c.prepare(t, s, at, d, was)
-	l := d.opened
+	od := d.opened
 	var intent events.Event
-	l.operations.SetAllow(func(e events.Event) error {
+	od.operations.SetAllow(func(e events.Event) error {
 		intent = e
 		return fault.New(fault.Internal, "caught")
 	})
 	if _, err := call[any](t, at, d, c.request, c.body); err == nil || intent == nil {
 		t.Fatalf("not caught: %v, %v", intent, err)
 	}
-	if _, err := l.writer.LogSafe(events.Entry{Event: events.OperationStarted{Intent: intent}}); err != nil {
+	if _, err := od.writer.LogSafe(events.Entry{Event: events.OperationStarted{Intent: intent}}); err != nil {
 		t.Fatal(err)
 	}
 	if demote {
@@ -219,14 +219,14 @@ func TestRefusedOperations(t *testing.T) {
 }
 
 // One operation at a time: those that wait beyond a bound are refused, not queued.
-func TestOperationsWaitInABoundedLine(t *testing.T) {
+func TestOperationsWaitInABoundedQueue(t *testing.T) {
 	t.Parallel()
 	at, _, d, _ := owning(t, 8<<20)
-	l := d.opened
+	od := d.opened
 	begun, release := make(chan struct{}), make(chan struct{})
 	var running sync.WaitGroup
 	running.Go(func() {
-		_, err := l.operations.OnImage(t.Context(), ops.Operation{Isolation: ops.Shared}, "disk0", func(image *store.Image) (events.Event, error) {
+		_, err := od.operations.OnImage(t.Context(), ops.Operation{Isolation: ops.Shared}, "disk0", func(image *store.Image) (events.Event, error) {
 			close(begun)
 			<-release
 			return events.MetadataSet{Image: image.ID(), Key: "k", Value: "first"}, nil
@@ -236,14 +236,14 @@ func TestOperationsWaitInABoundedLine(t *testing.T) {
 	<-begun
 	for i := range ops.QueueMax - 1 {
 		running.Go(func() {
-			err := l.images.SetMetadata(t.Context(), api.MetadataRequest{Image: "disk0", Key: fmt.Sprint(i)})
+			err := od.images.SetMetadata(t.Context(), api.MetadataRequest{Image: "disk0", Key: fmt.Sprint(i)})
 			if err != nil {
 				t.Errorf("an operation that waited: %v", err)
 			}
 		})
 	}
-	sitetest.Eventually(t, "all wait", func() bool { return l.operations.Queued() == ops.QueueMax })
-	if err := l.images.SetMetadata(t.Context(), api.MetadataRequest{Image: "disk0", Key: "k"}); fault.CodeOf(err) != fault.Busy {
+	sitetest.Eventually(t, "all wait", func() bool { return od.operations.Queued() == ops.QueueMax })
+	if err := od.images.SetMetadata(t.Context(), api.MetadataRequest{Image: "disk0", Key: "k"}); fault.CodeOf(err) != fault.Busy {
 		t.Errorf("one too many: %v", err)
 	}
 	close(release)
@@ -284,9 +284,8 @@ func TestRefusedOperationStaysRefused(t *testing.T) {
 	}
 }
 
-// An operation whose work is cut short by the end of its life is no failure: the next life
-// finishes it.
-func TestOperationThatEndsWithItsLifeIsLeftToTheNext(t *testing.T) {
+// An operation whose work is interrupted because the directory closes has not failed: the next opening finishes it.
+func TestInterruptedOperationIsLeftToTheNextOpening(t *testing.T) {
 	t.Parallel()
 	at, _, d, stop := owning(t, 8<<20)
 	begun := make(chan struct{})
@@ -457,19 +456,19 @@ func operationCases(was []byte) []operationCase {
 	}
 }
 
-// TestNewNamesDoNotLookLikeOthers: who asks for one is refused; what is applied, as from a site that
-// knows no such rule, is not, and stays reachable as it is written.
+// TestNewNamesDoNotLookLikeOthers: a request for a confusable name is refused. An entry with such a name, as from a
+// site without that rule, is applied, and the image is reachable under its exact spelling.
 func TestNewNamesDoNotLookLikeOthers(t *testing.T) {
 	t.Parallel()
 	_, _, d, _ := owning(t, 1<<20)
-	l, ctx := d.opened, t.Context()
+	od, ctx := d.opened, t.Context()
 	const composed, decomposed = "Pr\u00fcfung", "Pru\u0308fung"
 	snap := func(name string) error {
-		_, err := l.snapshots.Create(ctx, api.SnapRequest{Image: "disk0", Snapshot: name})
+		_, err := od.snapshots.Create(ctx, api.SnapRequest{Image: "disk0", Snapshot: name})
 		return err
 	}
 	create := func(name string) error {
-		return l.images.Create(ctx, api.ImageCreateRequest{Image: name, Size: 1 << 20})
+		return od.images.Create(ctx, api.ImageCreateRequest{Image: name, Size: 1 << 20})
 	}
 	for _, err := range []error{create(composed), snap(composed)} {
 		if err != nil {
@@ -478,25 +477,25 @@ func TestNewNamesDoNotLookLikeOthers(t *testing.T) {
 	}
 	for what, err := range map[string]error{
 		"create": create(decomposed), "snapshot": snap(decomposed),
-		"link":   l.images.Link(ctx, api.ImageNameRequest{Image: "disk0", NewName: decomposed}),
-		"rename": l.images.Rename(ctx, api.ImageNameRequest{Image: "disk0", NewName: decomposed}),
+		"link":   od.images.Link(ctx, api.ImageNameRequest{Image: "disk0", NewName: decomposed}),
+		"rename": od.images.Rename(ctx, api.ImageNameRequest{Image: "disk0", NewName: decomposed}),
 	} {
 		if fault.CodeOf(err) != fault.Exists {
 			t.Errorf("%s: %v", what, err)
 		}
 	}
-	_, err := l.operations.Run(ctx, ops.Operation{Isolation: ops.Shared, Intend: func() (events.Event, error) {
-		return events.ImageCreated{Image: l.Replica.NextImageID(), Name: decomposed, Size: 1 << 20, ObjectSize: 4 << 20}, nil
+	_, err := od.operations.Run(ctx, ops.Operation{Isolation: ops.Shared, Intend: func() (events.Event, error) {
+		return events.ImageCreated{Image: od.Replica.NextImageID(), Name: decomposed, Size: 1 << 20, ObjectSize: 4 << 20}, nil
 	}})
 	if err != nil {
 		t.Fatalf("an entry with such a name: %v", err)
 	}
 	for _, name := range []string{composed, decomposed} {
-		if err := l.images.Remove(ctx, api.ImageRequest{Image: name}); err != nil {
+		if err := od.images.Remove(ctx, api.ImageRequest{Image: name}); err != nil {
 			t.Errorf("remove %+q: %v", name, err)
 		}
 	}
-	if err := errors.Join(create(composed), l.images.Rename(ctx, api.ImageNameRequest{Image: composed, NewName: decomposed})); err != nil {
+	if err := errors.Join(create(composed), od.images.Rename(ctx, api.ImageNameRequest{Image: composed, NewName: decomposed})); err != nil {
 		t.Errorf("an image gets its own name in other characters: %v", err)
 	}
 }

@@ -164,11 +164,11 @@ func (k journalConfig) waitsFor(site string) bool {
 }
 
 // configureWriter passes changes of the group commit settings and of the masters' quorum to the writer, until ctx ends.
-func (l *openDirectory) configureWriter(ctx context.Context) error {
+func (od *openDirectory) configureWriter(ctx context.Context) error {
 	for {
-		k, changed := l.res.journalConfig(l.Dir.ID)
-		l.writer.Configure(k.group)
-		l.writer.SetMastersOutage(l.res.copies.outage())
+		k, changed := od.res.journalConfig(od.Dir.ID)
+		od.writer.Configure(k.group)
+		od.writer.SetMastersOutage(od.res.copies.outage())
 		select {
 		case <-changed:
 		case <-ctx.Done():

@@ -189,7 +189,7 @@ func TestSiteIsNeverDisconnected(t *testing.T) {
 	at := sitetest.Start(t, "east")
 	s, _ := with(t, at, func(d *Deps) { d.JournalBytesMax, d.Timeouts.LagGrace = 96<<20, 100*time.Millisecond })
 	d := acquire(t, s)
-	noted := lifeTurns(t, at)
+	noted := lifecycleEvents(t, at)
 	create(t, d, "disk0", 32<<20)
 	begin := d.opened.Tail.Marks().Logged
 	for _, site := range []string{"west", "north"} {

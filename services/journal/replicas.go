@@ -136,24 +136,24 @@ func (c *lagMonitor) observe(ctx context.Context) {
 
 // replication describes each site by its best client, because a replica that has moved to another node leaves a silent
 // client entry.
-func (l *openDirectory) replication(clients []events.PositionCommitted, head events.Mark) api.Replication {
-	peers, pool, now := l.res.clients.Peers, l.Dir.Name.Pool, time.Now()
+func (od *openDirectory) replication(clients []events.PositionCommitted, head events.Mark) api.Replication {
+	peers, pool, now := od.res.clients.Peers, od.Dir.Name.Pool, time.Now()
 	if !peers.Enabled(pool) {
 		return api.Replication{}
 	}
 	var all []api.Replica
 	for _, f := range clients {
 		if peer, ok := peers.Find(pool, f.Site); ok {
-			v, _ := l.roster.stats(f.Client, now)
-			v = v.seenAt(l.Heads.Journal().Heard(f.Client))
-			r := v.classify(f, head, now, l.timeouts().ReplicaSilence)
+			v, _ := od.roster.stats(f.Client, now)
+			v = v.seenAt(od.Heads.Journal().Heard(f.Client))
+			r := v.classify(f, head, now, od.timeouts().ReplicaSilence)
 			r.Site, r.SameSite = peer.Site, peer.SameSite
-			if r.Unheard == 0 || !l.res.peerCopies.lacksCopy(f.Site, v.lastSeen) { // otherwise it was removed there, and could not unregister
+			if r.Unheard == 0 || !od.res.peerCopies.lacksCopy(f.Site, v.lastSeen) { // otherwise it was removed there, and could not unregister
 				all = append(all, r)
 			}
 		}
 	}
-	return api.Replication{Mirrored: !l.Dir.Drill, Replicas: bestOfEachSite(all)}
+	return api.Replication{Mirrored: !od.Dir.Drill, Replicas: bestOfEachSite(all)}
 }
 
 func bestOfEachSite(all []api.Replica) []api.Replica {
@@ -165,15 +165,15 @@ func bestOfEachSite(all []api.Replica) []api.Replica {
 }
 
 // lastSeen returns when a client of the journal last made contact; zero if it never did.
-func (l *openDirectory) lastSeen(client string, now time.Time) time.Time {
-	v, _ := l.roster.stats(client, now)
-	return v.seenAt(l.Heads.Journal().Heard(client)).lastSeen
+func (od *openDirectory) lastSeen(client string, now time.Time) time.Time {
+	v, _ := od.roster.stats(client, now)
+	return v.seenAt(od.Heads.Journal().Heard(client)).lastSeen
 }
 
 // siteIsCurrent reports whether a site is following the journal now, and has all its safe entries.
-func (l *openDirectory) siteIsCurrent(site string) bool {
-	d, safe := l.res, l.Tail.Marks().Safe.Position
-	return l.Heads.Journal().FeedsSite(site) &&
+func (od *openDirectory) siteIsCurrent(site string) bool {
+	d, safe := od.res, od.Tail.Marks().Safe.Position
+	return od.Heads.Journal().FeedsSite(site) &&
 		!slices.ContainsFunc(d.clients.Others(d.dir.ID), func(f events.PositionCommitted) bool {
 			return f.Site == site && f.State != events.ClientRemoved && f.Mark.Position < safe
 		})

@@ -10,7 +10,7 @@ import (
 	"tidemark/internal/proto/api"
 )
 
-func TestPrimaryJudgesAReplica(t *testing.T) {
+func TestPrimaryClassifiesAReplica(t *testing.T) {
 	now := time.Now()
 	ago := func(seconds time.Duration) time.Time { return now.Add(-seconds * time.Second) }
 	head := events.Mark{Position: events.At(5, 9)}
@@ -40,7 +40,7 @@ func TestPrimaryJudgesAReplica(t *testing.T) {
 	}
 }
 
-// The client that a replica left behind at another node raises no alarm.
+// The client entry that a replica has left at another node raises no alarm.
 func TestSiteCountsByItsBestCopy(t *testing.T) {
 	left, moved := api.Replica{Site: "west", State: api.ReplicaUnheard}, api.Replica{Site: "west", State: api.ReplicaFollowing}
 	other := api.Replica{Site: "north", State: api.ReplicaDisconnected}
@@ -58,7 +58,7 @@ func TestAnswerOfNoCopyIsOutdatedByALaterWord(t *testing.T) {
 	}
 }
 
-// Nobody looks at a replica that is level. The first write after that does not make it hours behind.
+// An up-to-date replica is not checked. The first write after a long pause must not make it lag by hours.
 func TestLevelReplicaIsNotLateAfterARest(t *testing.T) {
 	now := time.Now()
 	looked := now.Add(-time.Hour)

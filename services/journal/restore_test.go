@@ -154,7 +154,7 @@ func TestSnapshotsMadeSinceOutlastARestore(t *testing.T) {
 	r.snap("", "more")
 }
 
-func TestRestoreGoesBackBehindJobs(t *testing.T) {
+func TestRestoreGoesBackBeforeJobs(t *testing.T) {
 	t.Parallel()
 	for name, job := range map[string]func(*jobRig){
 		"pivot": func(r *jobRig) { r.ends(r.say(r.ready(api.CommitRequest{}), events.JobPivot), events.JobPivoted) },

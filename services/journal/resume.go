@@ -64,10 +64,10 @@ func newResumable(ctx context.Context, b *binding, name events.ImageName) *resum
 	set, timeout := &b.opened.res.resumables, b.opened.timeouts().Acquire
 	r := &resumable{set: set, bound: b, ended: make(chan struct{}), final: make(chan struct{})}
 	r.makeFinal = sync.OnceFunc(func() { close(r.final) })
-	r.reopen = func(l *openDirectory, old *binding) (*binding, error) {
+	r.reopen = func(od *openDirectory, old *binding) (*binding, error) {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), timeout)
 		defer cancel()
-		return old.reopen(ctx, l, name)
+		return old.reopen(ctx, od, name)
 	}
 	set.all.Store(r, b.opened.Dir.ID)
 	go r.watch(b)
@@ -87,9 +87,9 @@ func (s *resumables) of(id events.DirectoryID) iter.Seq[*resumable] {
 
 // resumeSessions resumes the sessions that lost the directory with the node's lease. It runs before any client is
 // admitted, so no client can observe that a logged but unacknowledged write is executed twice.
-func (l *openDirectory) resumeSessions() {
+func (od *openDirectory) resumeSessions() {
 	resumed := map[*resumable]*binding{}
-	for r := range l.res.resumables.of(l.Dir.ID) {
+	for r := range od.res.resumables.of(od.Dir.ID) {
 		r.mu.Lock()
 		old := r.bound
 		waits := old.lost() && !r.resuming && !wait.Fired(r.ended) && !wait.Fired(r.final)
@@ -98,9 +98,9 @@ func (l *openDirectory) resumeSessions() {
 		if !waits {
 			continue
 		}
-		b, err := r.reopen(l, old)
+		b, err := r.reopen(od, old)
 		if err != nil {
-			l.Dir.Log.Warn("a session cannot go on", "image", old.image.Name(), "error", err)
+			od.Dir.Log.Warn("a session cannot go on", "image", old.image.Name(), "error", err)
 			r.end()
 			continue
 		}
@@ -125,7 +125,7 @@ func (l *openDirectory) resumeSessions() {
 		}
 	}
 	if len(resumed) > 0 {
-		l.Dir.Log.Info("sessions go on", "count", len(resumed))
+		od.Dir.Log.Info("sessions go on", "count", len(resumed))
 	}
 }
 
@@ -147,12 +147,12 @@ func continues(tags []events.TagClaimed, claim *events.TagClaimed, logged events
 }
 
 // reopen returns the same export in a later opening, with the right to write if it had that.
-func (b *binding) reopen(ctx context.Context, l *openDirectory, name events.ImageName) (*binding, error) {
-	image, ok := l.Replica.Image(b.image.ID())
-	if !ok || !continues(l.Replica.Tags(), b.opened.claim.Load(), b.opened.Tail.Marks().Logged.Position) {
+func (b *binding) reopen(ctx context.Context, od *openDirectory, name events.ImageName) (*binding, error) {
+	image, ok := od.Replica.Image(b.image.ID())
+	if !ok || !continues(od.Replica.Tags(), b.opened.claim.Load(), b.opened.Tail.Marks().Logged.Position) {
 		return nil, fault.New(fault.Fenced, "the directory was changed meanwhile")
 	}
-	if l.clientServer.Recovering() {
+	if od.clientServer.Recovering() {
 		return nil, fault.New(fault.Fenced, "the directory is being recovered")
 	}
 	right := b.session.Right()
@@ -160,7 +160,7 @@ func (b *binding) reopen(ctx context.Context, l *openDirectory, name events.Imag
 		return nil, fault.New(fault.Fenced, "it had handed the image over to another writer")
 	}
 	name.Image = image.Name()
-	next, err := newBinding(ctx, l, name)
+	next, err := newBinding(ctx, od, name)
 	switch {
 	case err != nil:
 		return nil, err

@@ -17,17 +17,17 @@ import (
 	"tidemark/internal/nbd/nbdclient"
 )
 
-// leaseAnew ends the service's lease, as a revocation does, and gives it one that outlasts the test.
-func leaseAnew(s *Service) {
+// replaceLease ends the service's lease, as a revocation does, and gives it one that outlasts the test.
+func replaceLease(s *Service) {
 	if old := s.lease.Load(); old != nil {
 		old.End()
 	}
-	l := lease.New()
-	l.Renewed(time.Now().Add(sitetest.Distant))
-	s.Leased(l)
+	od := lease.New()
+	od.Renewed(time.Now().Add(sitetest.Distant))
+	s.Leased(od)
 }
 
-func TestSessionGoesOnOnlyIfNobodyElseWrote(t *testing.T) {
+func TestSessionGoesOnOnlyIfNoOtherNodeWrote(t *testing.T) {
 	t.Parallel()
 	const image = "vms/prod/disk0"
 	before, held, foreign := pattern(1, 4096), pattern(2, 4096), pattern(3, 4096)
@@ -44,12 +44,12 @@ func TestSessionGoesOnOnlyIfNobodyElseWrote(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			at := sitetest.Start(t, "east")
 			s, _ := start(t, at)
-			leaseAnew(s)
+			replaceLease(s)
 			d := acquire(t, s)
 			create(t, d, "disk0", 1<<20)
 			dev := open(t, s, image)
 			write(t, dev, before, 0, false)
-			leaseAnew(s)
+			replaceLease(s)
 			release(t, s, d, false)
 			answers := []<-chan error{later(t, dev, pattern(4, 4096), 0, false), later(t, dev, held, 0, true)}
 			if c.abandoned {
@@ -95,7 +95,7 @@ func TestResumedSessionDoesNotRepeatALoggedWrite(t *testing.T) {
 	t.Parallel()
 	at := sitetest.Start(t, "east")
 	s, _ := start(t, at)
-	leaseAnew(s)
+	replaceLease(s)
 	d := acquire(t, s)
 	create(t, d, "disk0", 1<<20)
 	configure(t, at, d, events.JournalSettings{Synchronous: events.AwayWait})
@@ -103,7 +103,7 @@ func TestResumedSessionDoesNotRepeatALoggedWrite(t *testing.T) {
 	first, second, newer := open(t, s, "vms/prod/disk0"), open(t, s, "vms/prod/disk0"), pattern(2, 4096)
 	forced := later(t, first, pattern(1, 4096), 0, true)
 	write(t, second, newer, 0, false)
-	leaseAnew(s)
+	replaceLease(s)
 	release(t, s, d, false)
 	d = acquire(t, s)
 	write(t, second, newer, 4096, false)
@@ -117,22 +117,22 @@ func TestResumedSessionDoesNotRepeatALoggedWrite(t *testing.T) {
 	}
 }
 
-// stuckDevice never answers a write, and does not return from it until it is let go.
+// stuckDevice never answers a write, and does not return from it until it is released.
 type stuckDevice struct {
 	nbd.Device
-	entered, letGo chan struct{}
+	entered, release chan struct{}
 }
 
 func (d stuckDevice) Write(context.Context, []byte, uint64, bool, func(error)) {
 	close(d.entered)
-	<-d.letGo
+	<-d.release
 }
 
 // The NBD server reuses a write's buffer once it is answered.
-func TestBorrowedWriteIsAnsweredWhenNoLifeReadsIt(t *testing.T) {
+func TestBorrowedWriteIsAnsweredWhenNoBindingReadsIt(t *testing.T) {
 	t.Parallel()
 	s, _ := start(t, sitetest.Start(t, "east"))
-	leaseAnew(s)
+	replaceLease(s)
 	d := acquire(t, s)
 	create(t, d, "disk0", 1<<20)
 	dev, _ := open(t, s, "vms/prod/disk0").(*resumable)
@@ -145,12 +145,12 @@ func TestBorrowedWriteIsAnsweredWhenNoLifeReadsIt(t *testing.T) {
 	dev.mu.Unlock()
 	go dev.Write(t.Context(), pattern(2, 4096), 0, false, func(err error) { answer <- err })
 	<-stuck.entered
-	leaseAnew(s)
+	replaceLease(s)
 	release(t, s, d, false)
 	acquire(t, s)
 	write(t, dev, pattern(3, 4096), 4096, false)
 	early := len(answer) > 0
-	close(stuck.letGo)
+	close(stuck.release)
 	if wantNil(t, <-answer); early || !bytes.Equal(read(t, dev, 0, 4096), pattern(2, 4096)) {
 		t.Errorf("wrong content, or answered while the earlier life had the buffer (%t)", early)
 	}
@@ -165,15 +165,15 @@ func BenchmarkNBDWrite(b *testing.B) {
 				at := sitetest.Start(b, "east")
 				s, _ := start(b, at)
 				if resumable {
-					leaseAnew(s)
+					replaceLease(s)
 				}
 				create(b, acquire(b, s), "disk0", 16<<20)
-				l, err := new(net.ListenConfig).Listen(b.Context(), "tcp", "127.0.0.1:0")
+				od, err := new(net.ListenConfig).Listen(b.Context(), "tcp", "127.0.0.1:0")
 				wantNil(b, err)
 				sitetest.Run(b, func(ctx context.Context) error {
-					return nbd.New(nbd.Config{Exports: s.Exports(), Log: at.Log}).Serve(ctx, l)
+					return nbd.New(nbd.Config{Exports: s.Exports(), Log: at.Log}).Serve(ctx, od)
 				})
-				conn, err := nbdclient.Dial(b.Context(), "tcp", l.Addr().String(), "vms/prod/disk0")
+				conn, err := nbdclient.Dial(b.Context(), "tcp", od.Addr().String(), "vms/prod/disk0")
 				wantNil(b, err)
 				block := pattern(1, size)
 				b.ReportAllocs()

@@ -19,8 +19,8 @@ const runBytes = 3 << 20 // a write of so many takes 12 entries, two of which fi
 
 const largestRequest = 32 << 20 // of an NBD client, where nothing else is said
 
-// breakAt makes the log refuse the n-th message from when it is armed on, and all
-// behind it while it is; refused is called at the first.
+// breakAt makes the log refuse the n-th message after it is armed, and all later ones while it stays armed. refused is
+// called at the first.
 type breakAt struct {
 	n, seen atomic.Int64
 	refused func()
@@ -89,7 +89,7 @@ func cutRun(t *testing.T, n int64) (complete bool) {
 	if got := read(t, dev, 4096, runBytes); !bytes.Equal(got, want) {
 		t.Errorf("complete %v: %d of %d bytes are wrong", complete, differing(got, want), runBytes)
 	}
-	// Positions and versions behind it are right.
+	// Later positions and versions are correct.
 	write(t, dev, after, 8192, true)
 	stop()
 	s, _ = start(t, at)
@@ -110,8 +110,8 @@ func differing(a, b []byte) int {
 	return n
 }
 
-// If the log fills up in the middle of a run, the logged part is void, readers never see it, and
-// the directory goes on. Requests behind a refused message get its error, in order; no others do.
+// If the log fills up in the middle of a run, the logged part is void, readers never see it, and the directory
+// continues. Requests after a refused message get its error, in order; no others do.
 func TestRunRefusedInTheMiddle(t *testing.T) {
 	t.Parallel()
 	at := sitetest.Start(t, "east")
@@ -236,7 +236,7 @@ func TestLargestWrite(t *testing.T) {
 
 // What was logged of a large write before the log was full does not keep the next one
 // waiting for its room.
-func TestLargeWriteBehindABrokenOne(t *testing.T) {
+func TestLargeWriteAfterABrokenOne(t *testing.T) {
 	t.Parallel()
 	at := sitetest.Start(t, "east")
 	cut := &breakAt{refused: func() {}}
@@ -274,12 +274,12 @@ func TestLogEndsInsideARun(t *testing.T) {
 	if err := dev.Close(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	l, err := d.current()
+	od, err := d.current()
 	if err != nil {
 		t.Fatal(err)
 	}
-	image, _ := l.Replica.Image(1)
-	tag, end, log, seq := l.claim.Load().Tag, l.Tail.Marks().Logged, l.Journal, l.Tail.LastSequence()
+	image, _ := od.Replica.Image(1)
+	tag, end, log, seq := od.claim.Load().Tag, od.Tail.Marks().Logged, od.Journal, od.Tail.LastSequence()
 	subject := events.EntriesSubject("east", d.dir.ID)
 	version := image.ObjectVersion(0)
 	stop()
@@ -337,14 +337,14 @@ func TestRunThatCouldNotBeApplied(t *testing.T) {
 	s, _ := start(t, at)
 	d := acquire(t, s)
 	create(t, d, "disk0", 64<<20)
-	l, err := d.current()
+	od, err := d.current()
 	if err != nil {
 		t.Fatal(err)
 	}
-	image, _ := l.Replica.Image(1)
-	before, done := l.Tail.Marks().Logged, make(chan error, 1)
-	l.writer.Write(context.Background(), image, 0, make([]byte, applier.RunBytesMax), false, func(err error) { done <- err })
-	if err := <-done; err == nil || l.Tail.Marks().Logged != before {
-		t.Errorf("%v, and the log goes from %v to %v", err, before.Position, l.Tail.Marks().Logged.Position)
+	image, _ := od.Replica.Image(1)
+	before, done := od.Tail.Marks().Logged, make(chan error, 1)
+	od.writer.Write(context.Background(), image, 0, make([]byte, applier.RunBytesMax), false, func(err error) { done <- err })
+	if err := <-done; err == nil || od.Tail.Marks().Logged != before {
+		t.Errorf("%v, and the log goes from %v to %v", err, before.Position, od.Tail.Marks().Logged.Position)
 	}
 }

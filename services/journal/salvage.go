@@ -30,17 +30,17 @@ func (d *directory) awaitReopen(ctx context.Context, delay time.Duration, why er
 		wait.Sleep(ctx, delay)
 		return false
 	}
-	t, given := newRecoveryLock(), make(chan struct{})
+	lock, given := newRecoveryLock(), make(chan struct{})
 	stop, err := d.dir.Serve(ctx,
 		rpc.OnLong(api.HostSubject(d.dir.ID, api.JournalLoss), func(ctx context.Context, _ api.Nothing, _ func(rpc.Progress)) (lost api.JournalLost, err error) {
-			err = t.do(ctx, func() (bool, error) {
+			err = lock.do(ctx, func() (bool, error) {
 				lost, err = d.salvage(ctx, d.openClosed)
 				return false, d.refuse(err)
 			})
 			return lost, err
 		}),
 		rpc.OnLong(api.HostSubject(d.dir.ID, api.JournalReset), func(ctx context.Context, r api.JournalResetRequest, _ func(rpc.Progress)) (reply api.JournalResetReply, err error) {
-			err = t.do(ctx, func() (bool, error) {
+			err = lock.do(ctx, func() (bool, error) {
 				if reply, err = d.giveUpJournal(ctx, r.Discard); err != nil {
 					return false, fmt.Errorf("reset the journal of %s: %w", d.dir.Name, err)
 				}
@@ -50,7 +50,7 @@ func (d *directory) awaitReopen(ctx context.Context, delay time.Duration, why er
 			return reply, err
 		}))
 	if err != nil {
-		d.dir.Log.Warn("a reset of the journal cannot be asked for", "error", err)
+		d.dir.Log.Warn("requests to reset the journal cannot be served", "error", err)
 		wait.Sleep(ctx, delay)
 		return false
 	}
@@ -60,7 +60,7 @@ func (d *directory) awaitReopen(ctx context.Context, delay time.Duration, why er
 	case <-time.After(delay):
 	case <-ctx.Done():
 	}
-	return <-t
+	return <-lock
 }
 
 // recoveryLock serializes work on the copy and the journal of a closed directory. While it is unlocked, the channel
@@ -68,22 +68,22 @@ func (d *directory) awaitReopen(ctx context.Context, delay time.Duration, why er
 type recoveryLock chan bool
 
 func newRecoveryLock() recoveryLock {
-	t := make(recoveryLock, 1)
-	t <- false
-	return t
+	lock := make(recoveryLock, 1)
+	lock <- false
+	return lock
 }
 
 // do calls work under the lock. work returns whether it has given the journal up. Once the directory is being reopened,
 // the lock cannot be taken any more.
-func (t recoveryLock) do(ctx context.Context, work func() (given bool, err error)) error {
+func (lock recoveryLock) do(ctx context.Context, work func() (given bool, err error)) error {
 	select {
-	case given := <-t:
+	case given := <-lock:
 		if given {
-			t <- true
+			lock <- true
 			return fault.New(fault.NotReady, "the directory is being opened")
 		}
 		given, err := work()
-		t <- given
+		lock <- given
 		return err
 	case <-ctx.Done():
 		return fault.New(fault.NotReady, "the directory is being opened: %w", ctx.Err())
@@ -181,7 +181,7 @@ func (d *dirResources) replayPart(ctx context.Context, c offlineCopy, part journ
 		err = why
 	}
 	applied = t.Marks().Applied.Position
-	d.dir.Log.Info("the journal was carried into the copy as far as it goes", "position", applied.String(), "ends", why)
+	d.dir.Log.Info("the journal was replayed into the copy as far as possible", "position", applied.String(), "ends", why)
 	return applied, err
 }
 
@@ -265,7 +265,7 @@ func (d *dirResources) giveUpJournal(ctx context.Context, discard bool) (reply a
 		return reply, err
 	}
 	mark, _ := c.store.Committed()
-	what := fmt.Sprintf("what was written behind %v was given up; the journal had reached %v", lost.After, lost.Until)
+	what := fmt.Sprintf("what was written after %v was given up; the journal had reached %v", lost.After, lost.Until)
 	if !lost.Lost {
 		what = fmt.Sprintf("the images have all that was written up to %v", mark.Position)
 	}

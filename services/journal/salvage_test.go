@@ -232,8 +232,8 @@ func TestCopyWithoutMetadataIsKept(t *testing.T) {
 	stop()
 
 	dir := at.Node.ReplicaDir(d.dir.ID)
-	meta, aside := filepath.Join(dir, "meta.db"), filepath.Join(t.TempDir(), "meta.db")
-	wantNil(t, os.Rename(meta, aside))
+	meta, moved := filepath.Join(dir, "meta.db"), filepath.Join(t.TempDir(), "meta.db")
+	wantNil(t, os.Rename(meta, moved))
 	s, stop = start(t, at)
 	request := &events.AcquireRequested{
 		Assignment: events.Assignment{Directory: d.dir.ID, Role: events.Master}, Pool: d.dir.Name.Pool, Path: d.dir.Name.Path,
@@ -256,7 +256,7 @@ func TestCopyWithoutMetadataIsKept(t *testing.T) {
 		t.Errorf("%d layers are left, %v", len(layers), err)
 	}
 
-	wantNil(t, os.Rename(aside, meta))
+	wantNil(t, os.Rename(moved, meta))
 	s, _ = start(t, at)
 	if d = acquire(t, s); len(d.opened.Replica.Images()) != 1 {
 		t.Error("the image is gone")
@@ -287,9 +287,9 @@ func TestResetKeepsWhatFits(t *testing.T) {
 	d = s.start(asMaster())
 	var lost api.JournalLost
 	sitetest.Eventually(t, "reset", func() bool {
-		l, err := call[api.JournalLost](t, at, d, api.JournalLoss, api.Nothing{})
+		od, err := call[api.JournalLost](t, at, d, api.JournalLoss, api.Nothing{})
 		if err == nil {
-			lost = l
+			lost = od
 			_, err = call[api.JournalResetReply](t, at, d, api.JournalReset, api.JournalResetRequest{})
 		}
 		return err == nil
@@ -328,7 +328,7 @@ func TestHistoryIsNoPartOfTheJournal(t *testing.T) {
 	wantNil(t, err)
 }
 
-// Several who reset a journal at once do not mix what is kept for them.
+// Concurrent resets of a journal do not mix their saved files.
 func TestResetsAtOnce(t *testing.T) {
 	t.Parallel()
 	at, s, d, _ := owning(t, 1<<20)

@@ -161,9 +161,9 @@ func (s *Service) Acquire(ctx context.Context, r *events.AcquireRequested) (even
 	}
 	s.endFenced(r.Directory)
 	d := s.start(r)
-	l, err := d.awaitReady(ctx, State.broken)
+	od, err := d.awaitReady(ctx, State.broken)
 	if err == nil {
-		return l.claim.Load().Mark, nil
+		return od.claim.Load().Mark, nil
 	}
 	if !resettable(err) || r.Promote != "" { // otherwise it stays, so that an operator can reset the journal
 		_ = s.release(d) // the error of the opening is more useful
@@ -252,7 +252,7 @@ func (s *Service) checkEmpty(ctx context.Context, id events.DirectoryID, name ev
 	}).countImages(ctx)
 	switch {
 	case err != nil:
-		return fmt.Errorf("look whether %s is empty: %w", name, err)
+		return fmt.Errorf("check whether %s is empty: %w", name, err)
 	case images > 0:
 		return fault.New(fault.Busy, "it holds %d images: remove them first", images)
 	}
@@ -295,8 +295,8 @@ func (s *Service) handOver(d *directory) {
 		if d.closeErr != nil {
 			d.dir.Log.Warn("the copy here was not closed in order; the journal has all that was acknowledged", "error", d.closeErr)
 		}
-	} else if l := d.health.open.Load(); l != nil {
-		l.end()
-		applier.Monitor{Applier: l.Tail}.Abandon(writer.ErrClosed)
+	} else if od := d.health.open.Load(); od != nil {
+		od.end()
+		applier.Monitor{Applier: od.Tail}.Abandon(writer.ErrClosed)
 	}
 }

@@ -46,11 +46,11 @@ func acquire(t testing.TB, s *Service) *directory {
 
 func create(t testing.TB, d *directory, name string, size uint64) {
 	t.Helper()
-	l, err := d.current()
+	od, err := d.current()
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := l.images.Create(t.Context(), api.ImageCreateRequest{Image: name, Size: size}); err != nil {
+	if err := od.images.Create(t.Context(), api.ImageCreateRequest{Image: name, Size: size}); err != nil {
 		t.Fatalf("create image: %v", err)
 	}
 }
@@ -125,15 +125,15 @@ func TestWriteIsReadBackAtOnceAndAfterRestart(t *testing.T) {
 	}
 }
 
-// overtake has another writer claim the next tag behind a directory's back.
+// overtake has another writer claim the next tag, unnoticed by the directory.
 func overtake(t *testing.T, at *sitetest.Site, d *directory) {
 	t.Helper()
-	l := d.opened
-	tag, err := l.claim.Load().Tag.Next(at.Node.Site.Number)
+	od := d.opened
+	tag, err := od.claim.Load().Tag.Next(at.Node.Site.Number)
 	wantNil(t, err)
-	claim := events.TagClaimed{Tag: tag, Reason: events.TagOpened, Site: at.Node.Site.UUID, Predecessor: l.Tail.Marks().Logged}
+	claim := events.TagClaimed{Tag: tag, Reason: events.TagOpened, Site: at.Node.Site.UUID, Predecessor: od.Tail.Marks().Logged}
 	msg, _ := claim.Encode(1)
-	_, err = l.Journal.Append(t.Context(), events.TagSubject("east", d.dir.ID), msg, l.Tail.LastSequence())
+	_, err = od.Journal.Append(t.Context(), events.TagSubject("east", d.dir.ID), msg, od.Tail.LastSequence())
 	wantNil(t, err)
 }
 
@@ -165,18 +165,18 @@ func TestOvertakenWriterIsFenced(t *testing.T) {
 func TestImageOperations(t *testing.T) {
 	t.Parallel()
 	_, s, d, _ := owning(t, 8<<20)
-	l := d.opened
+	od := d.opened
 	ctx := t.Context()
 	dev := open(t, s, "vms/prod/disk0")
 	write(t, dev, pattern(1, 8192), 6<<20, false)
 
-	if err := l.images.Create(ctx, api.ImageCreateRequest{Image: "disk0", Size: 1 << 20}); fault.CodeOf(err) != fault.Exists {
+	if err := od.images.Create(ctx, api.ImageCreateRequest{Image: "disk0", Size: 1 << 20}); fault.CodeOf(err) != fault.Exists {
 		t.Errorf("create twice: %v", err)
 	}
-	if err := l.images.Resize(ctx, api.ImageResizeRequest{Image: "disk0", Size: 5 << 20}); fault.CodeOf(err) != fault.Busy {
+	if err := od.images.Resize(ctx, api.ImageResizeRequest{Image: "disk0", Size: 5 << 20}); fault.CodeOf(err) != fault.Busy {
 		t.Errorf("shrink unasked: %v", err)
 	}
-	if err := l.images.Resize(ctx, api.ImageResizeRequest{Image: "disk0", Size: 6<<20 + 4096, AllowShrink: true}); err != nil {
+	if err := od.images.Resize(ctx, api.ImageResizeRequest{Image: "disk0", Size: 6<<20 + 4096, AllowShrink: true}); err != nil {
 		t.Errorf("shrink: %v", err)
 	}
 	done := make(chan error, 1)
@@ -196,11 +196,11 @@ func TestImageOperations(t *testing.T) {
 	if _, err := dev.Extents(ctx, 6<<20, 1<<20); nbd.Errno(err) != wire.EINVAL {
 		t.Errorf("block status beyond the new end: %v", err)
 	}
-	if err := l.images.Resize(ctx, api.ImageResizeRequest{Image: "disk0", Size: 16 << 20}); err != nil {
+	if err := od.images.Resize(ctx, api.ImageResizeRequest{Image: "disk0", Size: 16 << 20}); err != nil {
 		t.Errorf("grow: %v", err)
 	}
 	remove := api.ImageRequest{Image: "disk0"}
-	if err := l.images.Remove(ctx, remove); fault.CodeOf(err) != fault.Busy {
+	if err := od.images.Remove(ctx, remove); fault.CodeOf(err) != fault.Busy {
 		t.Errorf("remove while open: %v", err)
 	}
 	if err := dev.Close(ctx); err != nil {
@@ -212,10 +212,10 @@ func TestImageOperations(t *testing.T) {
 		t.Error("after shrinking and growing the lost part does not read as zeroes")
 	}
 	_ = dev.Close(ctx)
-	if err := l.images.Remove(ctx, remove); err != nil {
+	if err := od.images.Remove(ctx, remove); err != nil {
 		t.Errorf("remove: %v", err)
 	}
-	if err := l.images.Remove(ctx, remove); fault.CodeOf(err) != fault.NotFound {
+	if err := od.images.Remove(ctx, remove); fault.CodeOf(err) != fault.NotFound {
 		t.Errorf("remove twice: %v", err)
 	}
 }
@@ -238,7 +238,7 @@ func TestFullJournalRefusesAndRecovers(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	noted := lifeTurns(t, at)
+	noted := lifecycleEvents(t, at)
 	room := &spaceMonitor{Copy: d.opened.Copy, copies: d.copies, shortage: d}
 	told := func(what events.Lifecycle) {
 		t.Helper()

@@ -145,7 +145,7 @@ func BenchmarkSnapshotUnderLoad(b *testing.B) {
 				begun := time.Now()
 				must[[]api.Snapshot](b, at, d, api.SnapCreate, snapRequest("disk0", name))
 				times = append(times, time.Since(begun))
-				wantNil(b, d.opened.operations.Settled(ctx)) // nobody takes snapshots without a pause
+				wantNil(b, d.opened.operations.Settled(ctx)) // real clients pause between snapshots
 			}
 			took := time.Since(started)
 			halt()

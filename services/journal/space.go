@@ -75,45 +75,45 @@ func (d *directory) shortageReported() bool {
 }
 
 // run checks periodically until ctx ends.
-func (r *spaceMonitor) run(ctx context.Context) error {
-	if r.copies.severalMasters() && !wait.Sleep(ctx, spaceCheckInterval) { // a take-over of many directories loads the log enough
+func (m *spaceMonitor) run(ctx context.Context) error {
+	if m.copies.severalMasters() && !wait.Sleep(ctx, spaceCheckInterval) { // a take-over of many directories loads the log enough
 		return nil
 	}
-	r.filling = r.Dir.Lasts(ctx, "", events.JournalFilling)
-	if r.Dir.Lasts(ctx, "", events.JournalFull) { // published by an earlier owner
-		r.shortage.inheritShortage()
+	m.filling = m.Dir.Lasts(ctx, "", events.JournalFilling)
+	if m.Dir.Lasts(ctx, "", events.JournalFull) { // published by an earlier owner
+		m.shortage.inheritShortage()
 	}
-	for poller := r.Dir.Stir.Poller(); ; {
-		err := r.check(ctx)
+	for poller := m.Dir.Stir.Poller(); ; {
+		err := m.check(ctx)
 		if err != nil && ctx.Err() == nil {
-			r.Dir.Log.Debug("how full the journal is could not be asked", "error", err)
+			m.Dir.Log.Debug("the journal's size could not be queried", "error", err)
 		}
-		if !poller.Next(ctx, spaceCheckInterval, err == nil && !r.filling && !r.shortage.shortageReported()) {
+		if !poller.Next(ctx, spaceCheckInterval, err == nil && !m.filling && !m.shortage.shortageReported()) {
 			return nil
 		}
 	}
 }
 
-func (r *spaceMonitor) check(ctx context.Context) error {
-	r.shortage.endShortage(r.grace)
-	head := r.Tail.Marks().Logged.Position
-	if _, bound := r.Journal.Size(); head == r.seen && bound == r.bound && !r.filling {
+func (m *spaceMonitor) check(ctx context.Context) error {
+	m.shortage.endShortage(m.grace)
+	head := m.Tail.Marks().Logged.Position
+	if _, bound := m.Journal.Size(); head == m.seen && bound == m.bound && !m.filling {
 		return nil // neither its size nor its limit has changed
 	}
-	if _, err := r.Journal.State(ctx); err != nil {
+	if _, err := m.Journal.State(ctx); err != nil {
 		return err
 	}
-	r.seen = head
-	was := r.filling
-	held, bound := r.Journal.Size()
-	r.bound = bound
-	r.filling = nearlyFull(held, bound, was)
+	m.seen = head
+	was := m.filling
+	held, bound := m.Journal.Size()
+	m.bound = bound
+	m.filling = nearlyFull(held, bound, was)
 	switch {
-	case r.filling && !was:
-		r.Dir.Log.Warn("journal is nearly full", "bytes", held, "bound", bound)
-		r.Dir.NoteAt("", events.JournalFilling, r.Tail.Marks().Logged, mebibytes(held)+" of "+mebibytes(bound))
-	case was && !r.filling:
-		r.Dir.NoteAt("", events.JournalDrained, r.Tail.Marks().Logged, mebibytes(held)+" of "+mebibytes(bound))
+	case m.filling && !was:
+		m.Dir.Log.Warn("journal is nearly full", "bytes", held, "bound", bound)
+		m.Dir.NoteAt("", events.JournalFilling, m.Tail.Marks().Logged, mebibytes(held)+" of "+mebibytes(bound))
+	case was && !m.filling:
+		m.Dir.NoteAt("", events.JournalDrained, m.Tail.Marks().Logged, mebibytes(held)+" of "+mebibytes(bound))
 	}
 	return nil
 }
@@ -133,12 +133,12 @@ func (d *directory) endShortage(grace time.Duration) {
 const pressInterval = time.Second
 
 // shouldPress reports whether the next head requests a commit. It does so periodically while the journal is half full.
-func (l *openDirectory) shouldPress() bool {
-	held, bound := l.Journal.Size()
-	if bound == 0 || held < bound/2 || time.Since(l.lastPressed) < pressInterval {
+func (od *openDirectory) shouldPress() bool {
+	held, bound := od.Journal.Size()
+	if bound == 0 || held < bound/2 || time.Since(od.lastPressed) < pressInterval {
 		return false
 	}
-	l.lastPressed = time.Now()
+	od.lastPressed = time.Now()
 	return true
 }
 

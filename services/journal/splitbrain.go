@@ -120,7 +120,7 @@ func (w *splitBrainWatch) surveys(ctx context.Context) []survey {
 func (w *splitBrainWatch) needQuery(ctx context.Context, directories []*directory, peer events.PeerAdded) []*directory {
 	var unfed []*directory
 	for _, d := range directories {
-		if l, err := d.current(); err != nil || !l.siteIsCurrent(peer.Peer) {
+		if od, err := d.current(); err != nil || !od.siteIsCurrent(peer.Peer) {
 			unfed = append(unfed, d)
 			delete(w.settled, d)
 			continue
@@ -198,11 +198,11 @@ func (w *splitBrainWatch) queryPeer(ctx context.Context, conn *nats.Conn, s surv
 
 // compareWithPeer compares the directory's history with that of a peer's copy.
 func (d *directory) compareWithPeer(ctx context.Context, at host.Holding, primary bool) error {
-	l, err := d.current()
+	od, err := d.current()
 	if err != nil {
 		return err
 	}
-	theirs, fullDisk, err := at.HistoryAndDisk(ctx, host.HistoryOf(l.Replica))
+	theirs, fullDisk, err := at.HistoryAndDisk(ctx, host.HistoryOf(od.Replica))
 	if err != nil { // a failed copy reports only its status
 		status, failed := rpc.Call[api.Status](ctx, at.Conn, api.HostSubject(at.Directory, api.DirectoryStatus), api.Nothing{})
 		if failed == nil {
@@ -214,8 +214,8 @@ func (d *directory) compareWithPeer(ctx context.Context, at host.Holding, primar
 	d.peerCopies.setFullDisk(at.Peer.Peer, fullDisk)
 	self := d.deps.Node.Site
 	divergence := host.Parting{
-		Self: d.deps.Node, Others: d.peerCopies.withCopy(), Name: d.dir.Name, Replica: l.Replica, Journal: l.Journal, Primary: true,
-		Ours: host.HistoryOf(l.Replica), Theirs: theirs, TheirsPrimary: primary && host.Owns(theirs, at.Peer.Peer),
+		Self: d.deps.Node, Others: d.peerCopies.withCopy(), Name: d.dir.Name, Replica: od.Replica, Journal: od.Journal, Primary: true,
+		Ours: host.HistoryOf(od.Replica), Theirs: theirs, TheirsPrimary: primary && host.Owns(theirs, at.Peer.Peer),
 	}
 	divergence.Relation = lineage.Compare(divergence.Ours, theirs)
 	d.peerCopies.setHasCopy(at.Peer, divergence.Relation.Kind != lineage.OtherLife)

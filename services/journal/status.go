@@ -23,13 +23,13 @@ import (
 
 // status describes the directory. It also queries the log, which refreshes the journal's size.
 func (d *directory) status(ctx context.Context) (api.Status, error) {
-	l, err := d.current()
-	if err != nil || l.writer.LogOutage() != nil {
+	od, err := d.current()
+	if err != nil || od.writer.LogOutage() != nil {
 		return d.localStatus(), nil // the status includes the reason
 	}
 	ctx, cancel := d.withAnnounceTimeout(ctx)
 	defer cancel()
-	if _, err = l.Journal.State(ctx); err != nil && !d.replicated() {
+	if _, err = od.Journal.State(ctx); err != nil && !d.replicated() {
 		return api.Status{}, err
 	}
 	s := d.localStatus()
@@ -45,7 +45,7 @@ func (d *directory) localStatus() api.Status {
 	s.Primary = d.dir.Service.Node.Site.Name
 	s.Owner = s.Primary
 	d.mu.Lock()
-	l, full := d.opened, d.full
+	od, full := d.opened, d.full
 	s.State = string(d.state)
 	if d.err != nil {
 		s.Error, s.FullDisk = d.err.Error(), diskspace.FullDisk(d.err)
@@ -55,29 +55,29 @@ func (d *directory) localStatus() api.Status {
 		return s
 	}
 	s.Split = d.peerCopies.split()
-	l.describe(&s, &d.health)
-	if frozen := l.Journal.Frozen(); full == nil && !errors.Is(frozen, bus.ErrNoQuorum) {
+	od.describe(&s, &d.health)
+	if frozen := od.Journal.Frozen(); full == nil && !errors.Is(frozen, bus.ErrNoQuorum) {
 		full = cmp.Or(frozen, d.deps.Bus.Room(diskspace.Data)) // no write has run into it yet
 	}
 	if full != nil {
 		s.State, s.Error = "full", explainFull(full, s.Clients)
 		s.FullDisk = diskspace.FullDisk(full)
 	}
-	if why := l.writer.QuorumLost(); why != nil {
+	if why := od.writer.QuorumLost(); why != nil {
 		s.State, s.Error = string(fault.NoQuorum), why.Error()
 	}
 	return s
 }
 
 // describe adds the fields that are known only while the directory serves requests.
-func (l *openDirectory) describe(s *api.Status, h *health) {
-	l.Describe(s)
-	s.Tag, s.Jobs = l.claim.Load().Tag, l.jobs.API().Open()
-	clients := l.consumers()
-	s.Clients = l.res.describeClients(clients, s.Position)
-	s.Replication = l.replication(clients, s.Position)
-	s.Synchronous, s.Attendance = l.syncMirror.Describe(), l.clientServer.Status()
-	if err := cmp.Or(h.faultError(), l.local.problem(), duplicated(clients)); err != nil && s.Error == "" {
+func (od *openDirectory) describe(s *api.Status, h *health) {
+	od.Describe(s)
+	s.Tag, s.Jobs = od.claim.Load().Tag, od.jobs.API().Open()
+	clients := od.consumers()
+	s.Clients = od.res.describeClients(clients, s.Position)
+	s.Replication = od.replication(clients, s.Position)
+	s.Synchronous, s.Attendance = od.syncMirror.Describe(), od.clientServer.Status()
+	if err := cmp.Or(h.faultError(), od.local.problem(), duplicated(clients)); err != nil && s.Error == "" {
 		s.Error = err.Error()
 	}
 }
@@ -97,13 +97,13 @@ func (d *dirResources) describeClients(known []events.PositionCommitted, head ev
 }
 
 // describeJournal returns the object that answers queries about the directory's journal.
-func (l *openDirectory) describeJournal() *host.Journal {
-	deps := l.res.deps
+func (od *openDirectory) describeJournal() *host.Journal {
+	deps := od.res.deps
 	settings, lag := deps.Settings, deps.Lag.For(deps.JournalBytesMax)
 	return &host.Journal{
-		Log: l.Journal,
+		Log: od.Journal,
 		Info: api.Journal{
-			Subject: events.JournalSubject(deps.Node.Site.Name, l.Dir.ID), Durability: deps.Durability,
+			Subject: events.JournalSubject(deps.Node.Site.Name, od.Dir.ID), Durability: deps.Durability,
 			BytesLimit: uint64(max(deps.JournalBytesMax, 0)),
 			FlushBytes: uint64(settings.FlushBytes), FlushSeconds: settings.FlushAge.Seconds(),
 			FlushEntries: uint64(settings.FlushEntries), Writethrough: settings.WritethroughUntilFlush,
@@ -111,10 +111,10 @@ func (l *openDirectory) describeJournal() *host.Journal {
 			LagBytes: uint64(lag.Bytes), LagSeconds: lag.Age.Seconds(),
 		},
 		Condition: func() host.Condition {
-			state, cause := l.state.stateAndError()
+			state, cause := od.state.stateAndError()
 			return host.Condition{
-				State: string(state), Cause: cause, Head: l.Tail.Marks().Logged,
-				Clients: l.consumers(),
+				State: string(state), Cause: cause, Head: od.Tail.Marks().Logged,
+				Clients: od.consumers(),
 			}
 		},
 	}
@@ -122,23 +122,23 @@ func (l *openDirectory) describeJournal() *host.Journal {
 
 // withCurrentSettings amends the replies about the journal with its current configuration. By themselves the handlers
 // report the settings that the node was started with.
-func (l *openDirectory) withCurrentSettings(handlers []rpc.Handler) []rpc.Handler {
-	s, id := l.res, l.Dir.ID
+func (od *openDirectory) withCurrentSettings(handlers []rpc.Handler) []rpc.Handler {
+	s, id := od.res, od.Dir.ID
 	handlers = rpc.Amended(handlers, api.HostSubject(id, api.JournalInfo), func(j *api.Journal) {
 		k, _ := s.journalConfig(id)
-		_, limit := l.Journal.Size()
-		j.BytesLimit, j.FrontLog = limit, l.front.describe()
+		_, limit := od.Journal.Size()
+		j.BytesLimit, j.FrontLog = limit, od.front.describe()
 		j.FlushBytes, j.FlushEntries, j.FlushSeconds = uint64(k.group.FlushBytes), uint64(k.group.FlushEntries), k.group.FlushAge.Seconds()
 		j.Writethrough = k.group.WritethroughUntilFlush
 		j.LagBytes, j.LagSeconds = uint64(k.lag.Bytes), k.lag.Age.Seconds()
 		if k.override.At == 0 {
 			return
 		}
-		has := l.limit.state.Load()
+		has := od.limit.state.Load()
 		j.Settling, j.LimitRefused = has.bytes != k.bytesMax, has.refused
 		// The journal does not wait for a site that is no longer a peer, nor for another site of the same name.
 		k.override.NeverDisconnect = maps.Clone(k.override.NeverDisconnect)
-		maps.DeleteFunc(k.override.NeverDisconnect, func(site, _ string) bool { return !s.clients.Peers.Has(l.Dir.Name.Pool, site) })
+		maps.DeleteFunc(k.override.NeverDisconnect, func(site, _ string) bool { return !s.clients.Peers.Has(od.Dir.Name.Pool, site) })
 		set := api.JournalSettingsOf(k.override)
 		j.Set = &set
 	})
@@ -167,7 +167,7 @@ func explainFull(why error, clients []api.Client) string {
 	if last == "" {
 		return "the journal is full: writers wait until it is trimmed"
 	}
-	return fmt.Sprintf("the journal is full: writers wait until %s, which is %s behind, has caught up or is removed", last, mebibytes(lag))
+	return fmt.Sprintf("the journal is full: writers wait until %s, which lags by %s, has caught up or is removed", last, mebibytes(lag))
 }
 
 // metrics collects the metrics of the directories at each scrape.
@@ -239,20 +239,20 @@ func (m *metrics) Collect(ch chan<- prometheus.Metric) {
 	for _, d := range m.directories() {
 		before := m.written[d.dir.ID]
 		held[d.dir.ID] = before
-		l, err := d.current()
+		od, err := d.current()
 		if err != nil {
 			ch <- prometheus.MustNewConstMetric(m.ready, prometheus.GaugeValue, 0, host.Labels(d.dir.Name)...)
 			continue
 		}
 		ch <- prometheus.MustNewConstMetric(m.ready, prometheus.GaugeValue, 1, host.Labels(d.dir.Name)...)
-		held[d.dir.ID] = m.collect(ch, d, l, before)
-		m.collectClients(ch, d.dir.Name, l.clientServer)
+		held[d.dir.ID] = m.collect(ch, d, od, before)
+		m.collectClients(ch, d.dir.Name, od.clientServer)
 	}
 	m.written = held // drop the counters of released directories
 }
 
-func (m *metrics) collect(ch chan<- prometheus.Metric, d *directory, l *openDirectory, before written) written {
-	marks, labels := l.Tail.Marks(), host.Labels(d.dir.Name)
+func (m *metrics) collect(ch chan<- prometheus.Metric, d *directory, od *openDirectory, before written) written {
+	marks, labels := od.Tail.Marks(), host.Labels(d.dir.Name)
 	sum := before.next(marks.Logged)
 	ch <- prometheus.MustNewConstMetric(m.entries, prometheus.CounterValue, float64(sum.entries), labels...)
 	ch <- prometheus.MustNewConstMetric(m.bytes, prometheus.CounterValue, float64(sum.bytes), labels...)

@@ -29,16 +29,16 @@ const (
 
 // serveTrash serves requests about the trash until ctx ends. The trash retains the images that were removed while this
 // site was a replica.
-func (l *openDirectory) serveTrash(ctx context.Context) error {
-	d := l.res
-	trash := host.NewTrash(l.catalog(), d.dir.Folder(), d.dir.Damage())
-	restorer := newRestorer(l)
+func (od *openDirectory) serveTrash(ctx context.Context) error {
+	d := od.res
+	trash := host.NewTrash(od.catalog(), d.dir.Folder(), d.dir.Damage())
+	restorer := newRestorer(od)
 	restore := rpc.OnLong(api.HostSubject(d.dir.ID, api.TrashRestore),
 		func(ctx context.Context, r api.TrashRestoreRequest, progress func(rpc.Progress)) (api.Image, error) {
 			if err := restorer.restore(ctx, restorer.find(trash, r), r.NewName, progress); err != nil {
 				return api.Image{}, d.refuse(err)
 			}
-			return l.catalog().Image(r.NewName)
+			return od.catalog().Image(r.NewName)
 		})
 	stop, err := d.dir.Serve(ctx, append(trash.Handlers(), restore)...)
 	if err != nil {
@@ -74,10 +74,10 @@ type restorer struct {
 	ready   func() error // returns why the directory serves no requests
 }
 
-func newRestorer(l *openDirectory) *restorer {
+func newRestorer(od *openDirectory) *restorer {
 	return &restorer{
-		here: l.Dir.ID, bus: l.res.deps.Bus, store: l.Replica, images: l.images, use: l.openSession, ready: l.state.checkServing,
-		timeout: l.timeouts().TrashRead,
+		here: od.Dir.ID, bus: od.res.deps.Bus, store: od.Replica, images: od.images, use: od.openSession, ready: od.state.checkServing,
+		timeout: od.timeouts().TrashRead,
 	}
 }
 
@@ -178,7 +178,7 @@ func (from trashedImage) copyTo(ctx context.Context, s *export.Session, offset, 
 			return err
 		}
 		if piece.Next <= offset || piece.Next > end {
-			return fault.New(fault.Corrupt, "what is kept of the image has nothing behind byte %d", offset)
+			return fault.New(fault.Corrupt, "the image in the trash has no data after byte %d", offset)
 		}
 		written := make(chan error, 1)
 		s.Write(ctx, piece.Data, piece.Offset, false, func(err error) { written <- err })

@@ -17,16 +17,16 @@ import (
 )
 
 // List describes the known clients, sorted by name.
-func (r *Server) List() []api.KnownClient {
-	table, waitingFor, all := r.table.All(), r.window.waitingFor(), []api.KnownClient{}
+func (srv *Server) List() []api.KnownClient {
+	table, waitingFor, all := srv.table.All(), srv.window.waitingFor(), []api.KnownClient{}
 	keepFor := clienttable.Effective(table.Policy).KeepFor
 	for id, c := range table.Clients {
-		away, isAway := r.away(id)
+		away, isAway := srv.away(id)
 		gap, recovering := c.Gap, slices.Contains(waitingFor, id)
-		if a := r.connOf(id); !isAway && a != nil && !a.serving.Load() {
-			gap, recovering = a.gap, true
+		if cc := srv.connOf(id); !isAway && cc != nil && !cc.serving.Load() {
+			gap, recovering = cc.gap, true
 		} else if recovering {
-			gap = r.window.after
+			gap = srv.window.after
 		}
 		known := api.KnownClient{
 			ID: id, Name: c.Name, State: clientState(c, recovering, isAway, away, keepFor), LastCommitted: c.Position, LastRequest: c.Last,
@@ -36,12 +36,12 @@ func (r *Server) List() []api.KnownClient {
 			known.Gap = &api.Gap{After: gap, FromRequest: c.Last + 1}
 		}
 		for _, h := range c.Holds {
-			known.Open = append(known.Open, api.OpenImage{Image: ops.SubjectName(r.cfg.Copy, h.Subject), Mode: h.Mode.String()})
+			known.Open = append(known.Open, api.OpenImage{Image: ops.SubjectName(srv.cfg.Copy, h.Subject), Mode: h.Mode.String()})
 		}
 		all = append(all, known)
 	}
-	slices.SortFunc(all, func(a, b api.KnownClient) int {
-		return cmp.Or(strings.Compare(a.Name, b.Name), cmp.Compare(a.ID, b.ID))
+	slices.SortFunc(all, func(cc, b api.KnownClient) int {
+		return cmp.Or(strings.Compare(cc.Name, b.Name), cmp.Compare(cc.ID, b.ID))
 	})
 	return all
 }
@@ -62,17 +62,17 @@ func clientState(c *clienttable.Client, recovering, isAway bool, away, keepFor t
 }
 
 // Status describes the recovery and the absent clients. It omits clients that were disconnected only a moment ago.
-func (r *Server) Status() (s api.Attendance) {
-	if w := r.window; w.isOpen.Load() {
+func (srv *Server) Status() (s api.Attendance) {
+	if w := srv.window; w.isOpen.Load() {
 		left := func(t time.Time) float64 { return max(0, time.Until(t).Round(time.Millisecond).Seconds()) }
 		s.Recovery = &api.Recovery{After: w.after, SecondsLeft: left(w.softDeadline), SecondsAtMost: left(w.hardDeadline), WaitingFor: []api.KnownClient{}}
 	}
-	waitingFor := r.window.waitingFor()
-	for _, c := range r.List() {
+	waitingFor := srv.window.waitingFor()
+	for _, c := range srv.List() {
 		switch {
 		case s.Recovery != nil && slices.Contains(waitingFor, c.ID):
 			s.Recovery.WaitingFor = append(s.Recovery.WaitingFor, c)
-		case c.State == api.ClientEvicted || c.SecondsAway >= r.cfg.AwayTimeout.Seconds() || c.Gap != nil && c.State == api.ClientDelayed:
+		case c.State == api.ClientEvicted || c.SecondsAway >= srv.cfg.AwayTimeout.Seconds() || c.Gap != nil && c.State == api.ClientDelayed:
 			s.AbsentClients = append(s.AbsentClients, c)
 		}
 	}
@@ -80,8 +80,8 @@ func (r *Server) Status() (s api.Attendance) {
 }
 
 // selectClients returns the client with the ID or name which. If which is empty, it returns all that match otherwise.
-func (r *Server) selectClients(which string, otherwise func(api.KnownClient) bool) ([]api.KnownClient, error) {
-	all := slices.DeleteFunc(r.List(), func(c api.KnownClient) bool {
+func (srv *Server) selectClients(which string, otherwise func(api.KnownClient) bool) ([]api.KnownClient, error) {
+	all := slices.DeleteFunc(srv.List(), func(c api.KnownClient) bool {
 		if which == "" {
 			return !otherwise(c)
 		}
@@ -91,53 +91,53 @@ func (r *Server) selectClients(which string, otherwise func(api.KnownClient) boo
 	case which == "" || len(all) == 1:
 		return all, nil
 	case len(all) == 0:
-		return nil, fault.New(fault.NotFound, "there is no client %.100q: see `%s`", which, hints.Command("client", "list", r.cfg.Dir.Name.String()))
+		return nil, fault.New(fault.NotFound, "there is no client %.100q: see `%s`", which, hints.Command("client", "list", srv.cfg.Dir.Name.String()))
 	}
 	return nil, fault.New(fault.Usage, "%d clients are called %q: name one by its id", len(all), which)
 }
 
 // remove disconnects the chosen clients and logs the notice n for each. It returns their previous state.
-func (r *Server) remove(ctx context.Context, n events.Notice, choose func() ([]api.KnownClient, error)) ([]api.KnownClient, error) {
+func (srv *Server) remove(ctx context.Context, n events.Notice, choose func() ([]api.KnownClient, error)) ([]api.KnownClient, error) {
 	var clients []api.KnownClient
-	err := r.withLock(ctx, func(openCtx context.Context) (err error) {
+	err := srv.withLock(ctx, func(openCtx context.Context) (err error) {
 		if clients, err = choose(); err != nil {
 			return err
 		}
 		for _, c := range clients {
 			n.Client = c.ID
-			if err := r.disconnect(openCtx, c.ID); err != nil {
+			if err := srv.disconnect(openCtx, c.ID); err != nil {
 				return err
 			}
-			if err := r.logNotices(n); err != nil {
+			if err := srv.logNotices(n); err != nil {
 				return err
 			}
-			r.window.finish(c.ID)
+			srv.window.finish(c.ID)
 		}
 		return nil
 	})
 	if err != nil {
 		return nil, err
 	}
-	r.removeOrphans(ctx)
+	srv.removeOrphans(ctx)
 	return clients, nil
 }
 
 // Evict ends all holds of a client, or of all clients that are away.
-func (r *Server) Evict(ctx context.Context, req api.ClientRequest) ([]api.KnownClient, error) {
-	return r.remove(ctx, events.Notice{What: events.ClientEvicted, Text: "an operator has evicted it"}, func() ([]api.KnownClient, error) {
-		return r.selectClients(req.Client, func(c api.KnownClient) bool {
-			_, isAway := r.away(c.ID)
+func (srv *Server) Evict(ctx context.Context, req api.ClientRequest) ([]api.KnownClient, error) {
+	return srv.remove(ctx, events.Notice{What: events.ClientEvicted, Text: "an operator has evicted it"}, func() ([]api.KnownClient, error) {
+		return srv.selectClients(req.Client, func(c api.KnownClient) bool {
+			_, isAway := srv.away(c.ID)
 			return isAway && c.State != api.ClientEvicted
 		})
 	})
 }
 
 // Clear removes from the table a client that is away or evicted, or all clients that are stale or evicted.
-func (r *Server) Clear(ctx context.Context, req api.ClientRequest) ([]api.KnownClient, error) {
-	return r.remove(ctx, events.Notice{What: events.ClientLeft}, func() ([]api.KnownClient, error) {
-		clients, err := r.selectClients(req.Client, func(c api.KnownClient) bool { return c.State == api.ClientStale || c.State == api.ClientEvicted })
+func (srv *Server) Clear(ctx context.Context, req api.ClientRequest) ([]api.KnownClient, error) {
+	return srv.remove(ctx, events.Notice{What: events.ClientLeft}, func() ([]api.KnownClient, error) {
+		clients, err := srv.selectClients(req.Client, func(c api.KnownClient) bool { return c.State == api.ClientStale || c.State == api.ClientEvicted })
 		for _, c := range clients {
-			if _, isAway := r.away(c.ID); !isAway && c.State != api.ClientEvicted {
+			if _, isAway := srv.away(c.ID); !isAway && c.State != api.ClientEvicted {
 				return nil, fault.New(fault.Busy, "client %v is connected: stop it, or evict it first", c.ID)
 			}
 		}
@@ -151,8 +151,8 @@ func expiredClients(all []api.KnownClient, p events.ClientPolicy, awayAfter time
 	away := slices.DeleteFunc(all, func(c api.KnownClient) bool {
 		return c.SecondsAway < awayAfter.Seconds() || c.State == api.ClientRecovering
 	})
-	slices.SortFunc(away, func(a, b api.KnownClient) int {
-		return cmp.Or(cmp.Compare(b.SecondsAway, a.SecondsAway), cmp.Compare(a.LastCommitted, b.LastCommitted))
+	slices.SortFunc(away, func(cc, b api.KnownClient) int {
+		return cmp.Or(cmp.Compare(b.SecondsAway, cc.SecondsAway), cmp.Compare(cc.LastCommitted, b.LastCommitted))
 	})
 	n := max(0, len(away)-int(p.KeepMost))
 	for n < len(away) && away[n].SecondsAway > p.KeepFor.Seconds() {
@@ -162,12 +162,12 @@ func expiredClients(all []api.KnownClient, p events.ClientPolicy, awayAfter time
 }
 
 // pruneClients removes expired clients before a new one joins. The caller holds the operation lock.
-func (r *Server) pruneClients() error {
-	all := r.List()
+func (srv *Server) pruneClients() error {
+	all := srv.List()
 	known := len(all)
-	for _, c := range expiredClients(all, r.table.Policy(), r.cfg.AwayTimeout) {
+	for _, c := range expiredClients(all, srv.table.Policy(), srv.cfg.AwayTimeout) {
 		evicted := events.Notice{What: events.ClientEvicted, Client: c.ID, Text: "it was away for too long, or too many were"}
-		if err := r.logNotices(evicted, events.Notice{What: events.ClientLeft, Client: c.ID}); err != nil {
+		if err := srv.logNotices(evicted, events.Notice{What: events.ClientLeft, Client: c.ID}); err != nil {
 			return err
 		}
 		known--
@@ -175,11 +175,11 @@ func (r *Server) pruneClients() error {
 	if known >= clientsMax {
 		return fault.New(fault.NoSpace, "the directory has %d clients, the most it can", known)
 	}
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	for id, a := range r.conns {
-		if wait.Fired(a.ended) && r.table.Get(id) == nil {
-			delete(r.conns, id)
+	srv.mu.Lock()
+	defer srv.mu.Unlock()
+	for id, cc := range srv.conns {
+		if wait.Fired(cc.ended) && srv.table.Get(id) == nil {
+			delete(srv.conns, id)
 		}
 	}
 	return nil
@@ -201,17 +201,18 @@ func updatedPolicy(p events.ClientPolicy, req api.ClientSetRequest) (events.Clie
 	}, nil
 }
 
-func (r *Server) Configure(ctx context.Context, req api.ClientSetRequest) (api.ClientSettings, error) {
-	err := r.withLock(ctx, func(context.Context) error {
-		was := r.table.All().Policy
+// Configure applies a request to the directory's client policy, and returns the resulting settings.
+func (srv *Server) Configure(ctx context.Context, req api.ClientSetRequest) (api.ClientSettings, error) {
+	err := srv.withLock(ctx, func(context.Context) error {
+		was := srv.table.All().Policy
 		p, err := updatedPolicy(was, req)
 		if err == nil && p != was {
-			err = r.logNotices(events.Notice{What: events.ClientsConfigured, Policy: p})
+			err = srv.logNotices(events.Notice{What: events.ClientsConfigured, Policy: p})
 		}
-		r.commitOnSharing.Store(r.table.Policy().CommitOnSharing)
+		srv.commitOnSharing.Store(srv.table.Policy().CommitOnSharing)
 		return err
 	})
-	p := r.table.Policy()
+	p := srv.table.Policy()
 	s := api.ClientSettings{Reads: "strict", CommitOnSharing: p.CommitOnSharing, WindowSeconds: p.Window.Seconds(), KeepForSeconds: p.KeepFor.Seconds(), KeepMost: p.KeepMost}
 	if p.Lenient {
 		s.Reads = "lenient"

@@ -17,9 +17,9 @@ import (
 )
 
 // runBarrier executes a request that is not a change of data, and replies when it is safe.
-func (a *clientConn) runBarrier(ctx context.Context, e events.Entry) {
-	r := a.server
-	err := a.executeBarrier(ctx, e)
+func (cc *clientConn) runBarrier(ctx context.Context, e events.Entry) {
+	srv := cc.server
+	err := cc.executeBarrier(ctx, e)
 	if e.Version != 0 && (isRefusal(err) || fault.CodeOf(err) == fault.Denied) {
 		var about clienttable.Subject
 		if e.Notice != nil {
@@ -27,59 +27,59 @@ func (a *clientConn) runBarrier(ctx context.Context, e events.Entry) {
 		}
 		text := fmt.Sprintf("request %d, first carried out at %v, is refused: %v", e.Request.Number, e.Version, err)
 		e.Request.Refused = true
-		err = r.withLock(ctx, func(context.Context) error { return a.logRefusal(about, text, e.Request) })
+		err = srv.withLock(ctx, func(context.Context) error { return cc.logRefusal(about, text, e.Request) })
 	}
 	if err == nil {
-		r.removeOrphans(ctx)
+		srv.removeOrphans(ctx)
 	}
-	c := r.table.Get(a.id)
+	c := srv.table.Get(cc.id)
 	if err == nil && (c == nil || c.Last != e.Request.Number) {
 		err = writer.ErrClosed // the client was cleared meanwhile
 	}
-	a.barrier.Store(false)
+	cc.barrier.Store(false)
 	if err != nil {
-		a.sendFailed(e.Request.Number, ops.InDirectory(r.cfg.Dir.Name, err), true)
+		cc.sendFailed(e.Request.Number, ops.InDirectory(srv.cfg.Dir.Name, err), true)
 		return
 	}
 	if e.Notice != nil && e.Notice.Mode == events.Caching {
-		r.rights.sendLeases(a) // before the reply, so that the writes that wait for it find the lease
+		srv.rights.sendLeases(cc) // before the reply, so that the writes that wait for it find the lease
 	}
-	a.sendDone(c.Outcomes[len(c.Outcomes)-1], c.Position, true)
+	cc.sendDone(c.Outcomes[len(c.Outcomes)-1], c.Position, true)
 }
 
-func (a *clientConn) executeBarrier(ctx context.Context, e events.Entry) error {
-	r := a.server
+func (cc *clientConn) executeBarrier(ctx context.Context, e events.Entry) error {
+	srv := cc.server
 	if e.Version != 0 {
-		if err := r.checkReplayVersion(e); err != nil {
+		if err := srv.checkReplayVersion(e); err != nil {
 			return err
 		}
-		if c := r.table.Get(a.id); c != nil && c.Evicted && c.EvictedAt >= r.history().ancestry(e.Version) &&
+		if c := srv.table.Get(cc.id); c != nil && c.Evicted && c.EvictedAt >= srv.history().ancestry(e.Version) &&
 			(e.Notice == nil || e.Notice.Mode != events.Unheld) {
 			return fault.New(fault.VersionMismatch, "the client was evicted")
 		}
 	}
 	if e.Notice != nil {
-		return r.withLock(ctx, func(openCtx context.Context) error { return a.hold(openCtx, e) })
+		return srv.withLock(ctx, func(openCtx context.Context) error { return cc.hold(openCtx, e) })
 	}
-	l := &r.cfg
+	cfg := &srv.cfg
 	request := e // unlink adds a notice if it creates an orphan
 	op := ops.Operation{Isolation: ops.Shared, Recovers: e.Version != 0, Client: &request}
 	op.Intend = func() (events.Event, error) {
-		intent, err := a.intend(&request)
+		intent, err := cc.intend(&request)
 		switch {
 		case err != nil:
 			return intent, err
 		case !op.Recovers:
-			return intent, r.checkNotShrinking(request, op.Destroys)
+			return intent, srv.checkNotShrinking(request, op.Destroys)
 		}
-		if err = r.checkNoLaterWrites(intent, &request); err == nil && op.Frees {
-			err = a.endHoldsForReplay(intent, request)
+		if err = srv.checkNoLaterWrites(intent, &request); err == nil && op.Frees {
+			err = cc.endHoldsForReplay(intent, request)
 		}
 		return intent, err
 	}
 	switch intent := e.Event.(type) {
 	case events.ImageResized:
-		image, ok := l.Replica.Image(intent.Image)
+		image, ok := cfg.Replica.Image(intent.Image)
 		shrinks := ok && intent.Size < image.Size()
 		op.Isolation, op.Destroys, op.Frees = ops.Exclusive, shrinks, shrinks
 	case events.ImageUnlinked:
@@ -88,20 +88,20 @@ func (a *clientConn) executeBarrier(ctx context.Context, e events.Entry) error {
 		op.Isolation = ops.Ordered
 		op.Recalls = func(id events.ImageID) bool { return intent.Group || slices.Contains(intent.Images, id) }
 	}
-	if _, err := l.Ops.Run(ctx, op); err != nil {
+	if _, err := cfg.Ops.Run(ctx, op); err != nil {
 		return err
 	}
-	if err := l.Ops.Settled(ctx); err != nil || op.Recovers {
+	if err := cfg.Ops.Settled(ctx); err != nil || op.Recovers {
 		return err
 	}
-	return l.Confirmed(ctx, nil)
+	return cfg.Confirmed(ctx, nil)
 }
 
 // checkNotShrinking refuses a resize that would shrink the image only because the image has grown since the client sent
 // the request. The caller holds the operation lock.
-func (r *Server) checkNotShrinking(e events.Entry, destroys bool) error {
+func (srv *Server) checkNotShrinking(e events.Entry, destroys bool) error {
 	f, _ := e.Event.(events.ImageResized)
-	if image, ok := r.cfg.Replica.Image(f.Image); ok && f.Size < image.Size() && (!destroys || len(e.Before) > 0 && e.Before[0] != image.Version()) {
+	if image, ok := srv.cfg.Replica.Image(f.Image); ok && f.Size < image.Size() && (!destroys || len(e.Before) > 0 && e.Before[0] != image.Version()) {
 		return fault.New(fault.Busy, "image %q has grown meanwhile, and would shrink from %d to %d bytes", image.Name(), image.Size(), f.Size)
 	}
 	return nil
@@ -109,10 +109,10 @@ func (r *Server) checkNotShrinking(e events.Entry, destroys bool) error {
 
 // checkNoLaterWrites refuses to replay an operation that would destroy or snapshot data written after it. The image's
 // version cannot show that, because writes do not change it. The caller holds the operation lock.
-func (r *Server) checkNoLaterWrites(intent events.Event, e *events.Entry) error {
-	l := &r.cfg
+func (srv *Server) checkNoLaterWrites(intent events.Event, e *events.Entry) error {
+	cfg := &srv.cfg
 	for _, id := range store.ImagesOf(intent) {
-		image, ok := l.Replica.Image(id)
+		image, ok := cfg.Replica.Image(id)
 		takes := e.Notice != nil // it creates an orphan
 		switch f := intent.(type) {
 		case events.ImageRemoved, events.SnapshotsCreated:
@@ -123,7 +123,7 @@ func (r *Server) checkNoLaterWrites(intent events.Event, e *events.Entry) error 
 		if !ok || !takes {
 			continue
 		}
-		if err := l.Tail.Drain(l.Ops.Context()); err != nil {
+		if err := cfg.Tail.Drain(cfg.Ops.Context()); err != nil {
 			return err
 		}
 		if image.HasLater(e.Version) {
@@ -134,44 +134,44 @@ func (r *Server) checkNoLaterWrites(intent events.Event, e *events.Entry) error 
 }
 
 // endHoldsForReplay calls [clientConn.endOlderHolds] for a removal or a shrink that is about to be replayed.
-func (a *clientConn) endHoldsForReplay(intent events.Event, e events.Entry) error {
+func (cc *clientConn) endHoldsForReplay(intent events.Event, e events.Entry) error {
 	switch intent.(type) {
 	case events.ImageRemoved, events.ImageResized:
-		if before, err := a.server.cfg.Replica.Check(intent); err == nil && slices.Equal(before, e.Before) {
-			return a.endOlderHolds(store.ImagesOf(intent)[0], e.Version, events.Reading, events.Unheld)
+		if before, err := cc.server.cfg.Replica.Check(intent); err == nil && slices.Equal(before, e.Before) {
+			return cc.endOlderHolds(store.ImagesOf(intent)[0], e.Version, events.Reading, events.Unheld)
 		}
 	}
 	return nil
 }
 
 // intend returns the intent of a client's operation. It assigns the IDs of new images and snapshots.
-func (a *clientConn) intend(e *events.Entry) (events.Event, error) {
-	r := a.server.cfg.Replica
+func (cc *clientConn) intend(e *events.Entry) (events.Event, error) {
+	srv := cc.server.cfg.Replica
 	switch f := e.Event.(type) {
 	case events.ImageCreated: // a replay keeps its ID if that is still free
-		if next := r.NextImageID(); e.Version == 0 || f.Image < next || f.Image > next+ops.ImagesMax {
+		if next := srv.NextImageID(); e.Version == 0 || f.Image < next || f.Image > next+ops.ImagesMax {
 			f.Image = next
 		}
 		f.ObjectSize = cmp.Or(f.ObjectSize, store.ObjectSizeDefault)
-		return f, cmp.Or(ops.CheckImage(f.Name, f.Size, f.ObjectSize), ops.CheckNewName(r, f.Name))
+		return f, cmp.Or(ops.CheckImage(f.Name, f.Size, f.ObjectSize), ops.CheckNewName(srv, f.Name))
 	case events.ImageResized:
 		return f, ops.CheckSize(f.Size)
 	case events.ImageRenamed:
-		return f, ops.CheckDistinctName(r, f.To, f.Image)
+		return f, ops.CheckDistinctName(srv, f.To, f.Image)
 	case events.ImageLinked:
-		return f, ops.CheckDistinctName(r, f.Name, 0)
+		return f, ops.CheckDistinctName(srv, f.Name, 0)
 	case events.ImageUnlinked:
-		return a.unlink(e, f), nil
+		return cc.unlink(e, f), nil
 	case events.SnapshotsCreated:
 		name := ""
 		if !f.Group && len(f.Images) == 1 {
-			image, _, err := ops.FindSubject(a.server.cfg.Copy, clienttable.Subject{Image: f.Images[0]})
+			image, _, err := ops.FindSubject(cc.server.cfg.Copy, clienttable.Subject{Image: f.Images[0]})
 			if err != nil {
 				return nil, err
 			}
 			name = image.Name()
 		}
-		intent, _, err := a.server.cfg.Snapshots.Intend(name, f.Name)
+		intent, _, err := cc.server.cfg.Snapshots.Intend(name, f.Name)
 		return intent, cmp.Or(ops.CheckName(f.Name), err)
 	}
 	return nil, fault.New(fault.Usage, "a client cannot ask for %T", e.Event)
@@ -182,34 +182,34 @@ func orphanSuffix(id events.ImageID) string { return ".orphan-" + strconv.Itoa(i
 
 // unlink returns the intent for removing one name of an image. Removing the last name removes the image, unless only
 // this client has it open: then it becomes an orphan.
-func (a *clientConn) unlink(e *events.Entry, f events.ImageUnlinked) events.Event {
-	l := &a.server.cfg
-	image, ok := l.Replica.Image(f.Image)
+func (cc *clientConn) unlink(e *events.Entry, f events.ImageUnlinked) events.Event {
+	cfg := &cc.server.cfg
+	image, ok := cfg.Replica.Image(f.Image)
 	if !ok || !slices.Equal(image.Names(), []string{f.Name}) {
 		return f
 	}
-	open := l.Sessions.Count(func(k ops.SessionKey) bool { return k.Image == f.Image })
-	holders := a.server.table.Holders(func(h clienttable.Hold) bool { return h.Image == f.Image })
-	if open != 1 || len(holders) != 1 || holders[0].Client != a.id || len(image.Snapshots()) > 0 {
+	open := cfg.Sessions.Count(func(k ops.SessionKey) bool { return k.Image == f.Image })
+	holders := cc.server.table.Holders(func(h clienttable.Hold) bool { return h.Image == f.Image })
+	if open != 1 || len(holders) != 1 || holders[0].Client != cc.id || len(image.Snapshots()) > 0 {
 		return events.ImageRemoved{Image: f.Image}
 	}
-	e.Notice = &events.Notice{What: events.ImageOrphaned, Client: a.id, Image: f.Image}
+	e.Notice = &events.Notice{What: events.ImageOrphaned, Client: cc.id, Image: f.Image}
 	return events.ImageRenamed{Image: f.Image, From: f.Name, To: events.DeriveName(f.Name, orphanSuffix(f.Image))}
 }
 
 // removeOrphans removes the orphans that no client holds any more, except those that were given another name.
-func (r *Server) removeOrphans(ctx context.Context) {
-	l := &r.cfg
-	for _, id := range r.table.Orphans() {
-		image, ok := l.Replica.Image(id)
+func (srv *Server) removeOrphans(ctx context.Context) {
+	cfg := &srv.cfg
+	for _, id := range srv.table.Orphans() {
+		image, ok := cfg.Replica.Image(id)
 		if !ok || len(image.Names()) > 1 || !strings.HasSuffix(image.Name(), orphanSuffix(id)) ||
-			len(r.table.Holders(func(h clienttable.Hold) bool { return h.Image == id })) > 0 {
+			len(srv.table.Holders(func(h clienttable.Hold) bool { return h.Image == id })) > 0 {
 			continue
 		}
 		op := ops.Operation{Isolation: ops.Exclusive, Destroys: true, Frees: true, Recovers: true}
 		op.Intend = func() (events.Event, error) { return events.ImageRemoved{Image: id}, nil }
-		if _, err := l.Ops.Run(ctx, op); err != nil && ctx.Err() == nil {
-			l.Dir.Log.Warn("an orphan cannot be removed yet", "image", image.Name(), "error", err)
+		if _, err := cfg.Ops.Run(ctx, op); err != nil && ctx.Err() == nil {
+			cfg.Dir.Log.Warn("an orphan cannot be removed yet", "image", image.Name(), "error", err)
 		}
 	}
 }

@@ -60,47 +60,47 @@ type clientConn struct {
 	own     map[events.Position]struct{} // see [clientConn.newestForeign]
 }
 
-func newClientConn(r *Server, req api.AttachRequest, c *clienttable.Client) *clientConn {
+func newClientConn(srv *Server, req api.AttachRequest, c *clienttable.Client) *clientConn {
 	return &clientConn{
-		server: r, id: c.ID, incarnation: req.Incarnation, known: req.Standing.Images, last: c.Last, ended: make(chan struct{}),
+		server: srv, id: c.ID, incarnation: req.Incarnation, known: req.Standing.Images, last: c.Last, ended: make(chan struct{}),
 		conflicts: map[events.ImageID]*store.Image{}, handles: map[clienttable.Subject]*handle{}, own: map[events.Position]struct{}{},
 	}
 }
 
-func (a *clientConn) serve(ctx context.Context, offered *transport.Offered) {
-	accepting, cancel := context.WithTimeout(ctx, a.server.cfg.AcceptTimeout)
+func (cc *clientConn) serve(ctx context.Context, offered *transport.Offered) {
+	accepting, cancel := context.WithTimeout(ctx, cc.server.cfg.AcceptTimeout)
 	conn, err := offered.Accept(accepting)
 	cancel()
 	if err == nil {
-		a.conn = conn
+		cc.conn = conn
 		context.AfterFunc(ctx, conn.Close)
-		err = a.read(ctx)
+		err = cc.read(ctx)
 	}
-	a.cancel()
-	a.working.Wait()
-	a.closeHandles()
-	a.server.window.leave(a.id)
-	a.server.cfg.Dir.Log.Debug("a client's pipe has ended", "client", a.id.String(), "error", err)
-	if a.endedAt = time.Now(); errors.Is(err, transport.ErrSilent) {
-		a.endedAt = a.endedAt.Add(-transport.SilenceTime)
+	cc.cancel()
+	cc.working.Wait()
+	cc.closeHandles()
+	cc.server.window.leave(cc.id)
+	cc.server.cfg.Dir.Log.Debug("a client's connection has ended", "client", cc.id.String(), "error", err)
+	if cc.endedAt = time.Now(); errors.Is(err, transport.ErrSilent) {
+		cc.endedAt = cc.endedAt.Add(-transport.SilenceTime)
 	}
-	close(a.ended)
+	close(cc.ended)
 }
 
-func (a *clientConn) read(ctx context.Context) error {
+func (cc *clientConn) read(ctx context.Context) error {
 	for {
-		frame, err := a.conn.Next()
+		frame, err := cc.conn.Next()
 		if err = cmp.Or(err, ctx.Err()); err != nil {
 			return err
 		}
-		a.more.Store(a.conn.More())
+		cc.more.Store(cc.conn.More())
 		switch kind, body := frame[0], frame[1:]; kind {
 		case clientproto.KindRequest:
-			err = a.request(ctx, body)
+			err = cc.request(ctx, body)
 		case clientproto.KindSoft:
-			err = a.softWrite(ctx, body)
+			err = cc.softWrite(ctx, body)
 		case clientproto.KindCall:
-			err = a.call(ctx, body)
+			err = cc.call(ctx, body)
 		default:
 			err = clientproto.ErrMalformed
 		}
@@ -111,59 +111,59 @@ func (a *clientConn) read(ctx context.Context) error {
 }
 
 // decodeRequest decodes a request and checks that it is in sequence. The entry is valid until the next frame is read.
-func (a *clientConn) decodeRequest(body []byte) (events.Entry, error) {
+func (cc *clientConn) decodeRequest(body []byte) (events.Entry, error) {
 	e, err := events.DecodeEntry(body)
 	switch {
 	case err != nil:
 		return e, err
-	case e.Request.Number <= a.last || e.Request.Answered >= e.Request.Number || a.barrier.Load(),
-		a.inFlight.Load() > clienttable.OutcomesMax:
+	case e.Request.Number <= cc.last || e.Request.Answered >= e.Request.Number || cc.barrier.Load(),
+		cc.inFlight.Load() > clienttable.OutcomesMax:
 		return e, clientproto.ErrMalformed
 	}
-	a.last, a.hadRequest = e.Request.Number, true
-	e.Request.Client, e.Request.Refused, e.Part = a.id, false, events.Part{}
+	cc.last, cc.hadRequest = e.Request.Number, true
+	e.Request.Client, e.Request.Refused, e.Part = cc.id, false, events.Part{}
 	return e, nil
 }
 
 // request executes a numbered request. An error ends the connection.
-func (a *clientConn) request(ctx context.Context, body []byte) error {
-	e, err := a.decodeRequest(body)
-	if err != nil || a.stopped.Load() {
+func (cc *clientConn) request(ctx context.Context, body []byte) error {
+	e, err := cc.decodeRequest(body)
+	if err != nil || cc.stopped.Load() {
 		return err
 	}
-	if !a.serving.Load() {
-		if err := a.server.window.awaitOrder(ctx, a.id, e.Version); err != nil {
+	if !cc.serving.Load() {
+		if err := cc.server.window.awaitOrder(ctx, cc.id, e.Version); err != nil {
 			return err
 		}
 	}
 	switch e.Event.(type) {
 	case events.Written, events.Discarded, events.Zeroed:
-		a.change(ctx, e)
+		cc.change(ctx, e)
 	default:
-		a.barrier.Store(true)
-		a.working.Go(func() { a.runBarrier(ctx, e) })
+		cc.barrier.Store(true)
+		cc.working.Go(func() { cc.runBarrier(ctx, e) })
 	}
 	return nil
 }
 
 // sendDone reports to the client that a request is logged. idle is set if no other reply is about to follow.
-func (a *clientConn) sendDone(o clienttable.Outcome, position events.Position, idle bool) {
+func (cc *clientConn) sendDone(o clienttable.Outcome, position events.Position, idle bool) {
 	if o.Version != position {
-		a.server.window.markRestored(o.Version)
+		cc.server.window.markRestored(o.Version)
 	}
-	d := clientproto.Done{Outcome: o, Position: position, Safe: a.server.cfg.Tail.Marks().Safe.Position}
-	a.conn.Send(idle, d.Append)
+	d := clientproto.Done{Outcome: o, Position: position, Safe: cc.server.cfg.Tail.Marks().Safe.Position}
+	cc.conn.Send(idle, d.Append)
 }
 
 // sendFailed reports to the client that a request has failed. The connection ends, unless the request was certainly the
 // last one in flight and changed nothing. The next connection starts from what the journal contains.
-func (a *clientConn) sendFailed(number uint64, err error, last bool) {
-	if err = toClientError(err); (!last || clientproto.Passing(err)) && a.stopped.Swap(true) {
+func (cc *clientConn) sendFailed(number uint64, err error, last bool) {
+	if err = toClientError(err); (!last || clientproto.Passing(err)) && cc.stopped.Swap(true) {
 		return
 	}
-	a.conn.Send(true, clientproto.Failed{Number: number, Err: err}.Append)
-	if a.stopped.Load() {
-		a.conn.Finish()
+	cc.conn.Send(true, clientproto.Failed{Number: number, Err: err}.Append)
+	if cc.stopped.Load() {
+		cc.conn.Finish()
 	}
 }
 
@@ -182,51 +182,51 @@ const extentsMax = 8192
 var readBuffers = sync.Pool{New: func() any { return new([]byte) }}
 
 // call starts to answer a call. An error ends the connection.
-func (a *clientConn) call(ctx context.Context, body []byte) error {
+func (cc *clientConn) call(ctx context.Context, body []byte) error {
 	c, err := clientproto.DecodeCall(body)
 	switch {
 	case err != nil:
 		return err
 	case c.Verb == clientproto.Returned:
-		a.recallAcked.Store(c.ID)
-		a.server.rights.changed.Notify()
+		cc.recallAcked.Store(c.ID)
+		cc.server.rights.changed.Notify()
 		return nil
-	case a.calls.Add(1) > clientproto.CallsMax:
+	case cc.calls.Add(1) > clientproto.CallsMax:
 		return clientproto.ErrMalformed
 	}
-	h := a.handle(c.Subject)
+	h := cc.handle(c.Subject)
 	switch {
 	case h == nil && c.Verb <= clientproto.Claim:
-		a.answer(ctx, clientproto.Answer{ID: c.ID, Err: fault.New(fault.VersionMismatch, "the client does not have the image open any more")})
+		cc.answer(ctx, clientproto.Answer{ID: c.ID, Err: fault.New(fault.VersionMismatch, "the client does not have the image open any more")})
 	case c.Verb == clientproto.Flush:
 		h.activity.flush()
-		h.device.Flush(ctx, func(err error) { a.answer(ctx, clientproto.Answer{ID: c.ID, Err: toClientError(err)}) })
+		h.device.Flush(ctx, func(err error) { cc.answer(ctx, clientproto.Answer{ID: c.ID, Err: toClientError(err)}) })
 	case c.Verb == clientproto.Read:
-		a.working.Go(func() { a.answerRead(ctx, h, c) })
+		cc.working.Go(func() { cc.answerRead(ctx, h, c) })
 	default:
 		c.Body = bytes.Clone(c.Body)
-		a.working.Go(func() {
-			reply, err := a.respond(ctx, h, c)
+		cc.working.Go(func() {
+			reply, err := cc.respond(ctx, h, c)
 			answer := clientproto.Answer{ID: c.ID, Err: err}
 			if err == nil {
 				answer.Body, answer.Err = json.Marshal(reply)
 			}
-			a.answer(ctx, answer)
+			cc.answer(ctx, answer)
 		})
 	}
 	return nil
 }
 
-func (a *clientConn) answer(ctx context.Context, answer clientproto.Answer) {
-	if answer.Err != nil && (ctx.Err() != nil || wait.Fired(a.server.cfg.Ended())) {
+func (cc *clientConn) answer(ctx context.Context, answer clientproto.Answer) {
+	if answer.Err != nil && (ctx.Err() != nil || wait.Fired(cc.server.cfg.Ended())) {
 		answer.Err = writer.ErrClosed
 	}
-	a.conn.Send(a.calls.Add(-1) == 0, answer.Append)
+	cc.conn.Send(cc.calls.Add(-1) == 0, answer.Append)
 }
 
 // answerRead answers a read, with the versions of the objects read. It takes the versions after the data: they may be
 // too new, which makes the client stricter than necessary, but they are never too old.
-func (a *clientConn) answerRead(ctx context.Context, h *handle, c clientproto.Call) {
+func (cc *clientConn) answerRead(ctx context.Context, h *handle, c clientproto.Call) {
 	answer := clientproto.Answer{ID: c.ID, Err: checkCallRange(h, c, clientproto.ReadMax)}
 	buffer, _ := readBuffers.Get().(*[]byte)
 	defer readBuffers.Put(buffer)
@@ -241,26 +241,26 @@ func (a *clientConn) answerRead(ctx context.Context, h *handle, c clientproto.Ca
 		for index := range count {
 			answer.Versions = append(answer.Versions, h.image.ShownVersion(first+index))
 		}
-		if a.server.commitOnSharing.Load() {
-			answer.Err = toClientError(a.server.cfg.Tail.AwaitApplied(ctx, a.newestForeign(answer.Versions)))
+		if cc.server.commitOnSharing.Load() {
+			answer.Err = toClientError(cc.server.cfg.Tail.AwaitApplied(ctx, cc.newestForeign(answer.Versions)))
 		}
 	}
 	if answer.Err == nil {
 		answer.Body = (*buffer)[:c.Length]
 	}
-	a.answer(ctx, answer)
+	cc.answer(ctx, answer)
 }
 
 func checkCallRange(h *handle, c clientproto.Call, limit uint64) error {
 	if size := h.device.Info().Size; c.Length == 0 || c.Length > limit || c.Offset > size || c.Length > size-c.Offset {
-		return fault.New(fault.Usage, "%d bytes at %d cannot be asked for of an image of %d", c.Length, c.Offset, size)
+		return fault.New(fault.Usage, "%d bytes at %d are not a valid range in an image of %d bytes", c.Length, c.Offset, size)
 	}
 	return nil
 }
 
 // respond answers the calls whose bodies are JSON.
-func (a *clientConn) respond(ctx context.Context, h *handle, c clientproto.Call) (any, error) {
-	r := a.server
+func (cc *clientConn) respond(ctx context.Context, h *handle, c clientproto.Call) (any, error) {
+	srv := cc.server
 	switch c.Verb {
 	case clientproto.Extents:
 		return withBody(c, func(bitmap string) ([]nbd.Extent, error) { return extentsFor(ctx, h, c, bitmap) })
@@ -274,16 +274,16 @@ func (a *clientConn) respond(ctx context.Context, h *handle, c clientproto.Call)
 		}
 		return names, nil
 	case clientproto.Claim:
-		return withBody(c, func(req clientproto.ClaimRequest) (clientproto.ClaimReply, error) { return a.claim(ctx, h, req) })
+		return withBody(c, func(req clientproto.ClaimRequest) (clientproto.ClaimReply, error) { return cc.claim(ctx, h, req) })
 	case clientproto.Lookup:
 		return withBody(c, func(name clientproto.Name) (clientproto.Opened, error) {
-			d, err := a.lookUp(ctx, c.Subject, name)
-			return clientproto.Opened{Description: d, Shared: h != nil && h.image.Shared(), Cleared: r.table.Cleared(d.Image)}, err
+			d, err := cc.lookUp(ctx, c.Subject, name)
+			return clientproto.Opened{Description: d, Shared: h != nil && h.image.Shared(), Cleared: srv.table.Cleared(d.Image)}, err
 		})
 	case clientproto.Recovered:
-		return withBody(c, func(report clientproto.Recovery) (clientproto.Verdict, error) { return a.recovered(ctx, report) })
+		return withBody(c, func(report clientproto.Recovery) (clientproto.Verdict, error) { return cc.recovered(ctx, report) })
 	case clientproto.Leave:
-		return nil, toClientError(r.withLock(ctx, a.leave))
+		return nil, toClientError(srv.withLock(ctx, cc.leave))
 	default:
 		return nil, fault.New(fault.Usage, "there is no call %d", c.Verb)
 	}
@@ -291,14 +291,14 @@ func (a *clientConn) respond(ctx context.Context, h *handle, c clientproto.Call)
 
 // claim waits until no other writer has the image. It lets the client try again if the other writer is idle and has
 // flushed, because that may be the source of a live migration.
-func (a *clientConn) claim(ctx context.Context, h *handle, req clientproto.ClaimRequest) (clientproto.ClaimReply, error) {
+func (cc *clientConn) claim(ctx context.Context, h *handle, req clientproto.ClaimRequest) (clientproto.ClaimReply, error) {
 	if req.Yielded != 0 {
-		if err := a.server.rights.checkUnchangedSince(ctx, h.image, req.Yielded); err != nil {
+		if err := cc.server.rights.checkUnchangedSince(ctx, h.image, req.Yielded); err != nil {
 			return clientproto.ClaimReply{}, toClientError(err)
 		}
 	}
 	before := h.activity.changes.Load()
-	err := a.server.rights.awaitWritable(ctx, h.image, a.id)
+	err := cc.server.rights.awaitWritable(ctx, h.image, cc.id)
 	if req.Patient && fault.CodeOf(err) == fault.Busy && h.activity.idleSince(before) {
 		return clientproto.ClaimReply{Again: true}, nil
 	}
@@ -332,62 +332,62 @@ func extentsFor(ctx context.Context, h *handle, c clientproto.Call, bitmap strin
 // lookUp describes the image or snapshot of a name. Without a name it describes the subject s, which the client has
 // just opened and which must therefore show the cached writes of other clients. With neither, it only confirms that the
 // directory is served.
-func (a *clientConn) lookUp(ctx context.Context, s clienttable.Subject, name clientproto.Name) (clientproto.Description, error) {
-	l := &a.server.cfg
-	if err := l.Ops.Settled(ctx); err != nil {
+func (cc *clientConn) lookUp(ctx context.Context, s clienttable.Subject, name clientproto.Name) (clientproto.Description, error) {
+	cfg := &cc.server.cfg
+	if err := cfg.Ops.Settled(ctx); err != nil {
 		return clientproto.Description{}, toClientError(err)
 	}
 	if name.Image == "" && s.Image == 0 {
 		return clientproto.Description{}, nil
 	}
 	if name.Image == "" {
-		if h := a.handle(s); h != nil && s.Snapshot == 0 {
-			a.server.rights.flushLeaseOnOpen(ctx, h.image, a.id)
+		if h := cc.handle(s); h != nil && s.Snapshot == 0 {
+			cc.server.rights.flushLeaseOnOpen(ctx, h.image, cc.id)
 		}
-		return a.describe(s)
+		return cc.describe(s)
 	}
-	image, err := ops.FindImage(l.Replica, name.Image)
+	image, err := ops.FindImage(cfg.Replica, name.Image)
 	if err != nil {
-		return clientproto.Description{}, ops.InDirectory(l.Dir.Name, err)
+		return clientproto.Description{}, ops.InDirectory(cfg.Dir.Name, err)
 	}
 	s = clienttable.Subject{Image: image.ID()}
 	if name.Snapshot != "" {
 		snapshot, err := ops.FindSnapshot(image, name.Snapshot)
 		if err != nil {
-			return clientproto.Description{}, ops.InDirectory(l.Dir.Name, err)
+			return clientproto.Description{}, ops.InDirectory(cfg.Dir.Name, err)
 		}
 		s.Snapshot = snapshot.ID()
 	}
-	return a.describe(s)
+	return cc.describe(s)
 }
 
 // leave removes the client from the table, unless an operator still has to see its eviction. The caller holds the
 // operation lock.
-func (a *clientConn) leave(openCtx context.Context) error {
-	r := a.server
-	if c := r.table.Get(a.id); c == nil || c.Evicted && len(c.Holds) == 0 || r.connOf(a.id) != a {
+func (cc *clientConn) leave(openCtx context.Context) error {
+	srv := cc.server
+	if c := srv.table.Get(cc.id); c == nil || c.Evicted && len(c.Holds) == 0 || srv.connOf(cc.id) != cc {
 		return nil
 	}
-	defer a.refreshHandles()
-	err := r.logNotices(events.Notice{What: events.ClientLeft, Client: a.id})
+	defer cc.refreshHandles()
+	err := srv.logNotices(events.Notice{What: events.ClientLeft, Client: cc.id})
 	if fault.CodeOf(err) == fault.NoSpace { // the client does not retry
-		r.mu.Lock()
-		defer r.mu.Unlock()
-		if !r.closed {
-			r.running.Go(func() { a.leaveWhenSpace(openCtx) })
+		srv.mu.Lock()
+		defer srv.mu.Unlock()
+		if !srv.closed {
+			srv.running.Go(func() { cc.leaveWhenSpace(openCtx) })
 		}
 	}
 	return err
 }
 
 // leaveWhenSpace retries leave as soon as the log has space.
-func (a *clientConn) leaveWhenSpace(openCtx context.Context) {
-	r := a.server
+func (cc *clientConn) leaveWhenSpace(openCtx context.Context) {
+	srv := cc.server
 	for wait.Sleep(openCtx, spacePollInterval) {
-		if r.cfg.Journal.Room(diskspace.Placed, 0) != nil {
+		if srv.cfg.Journal.Room(diskspace.Placed, 0) != nil {
 			continue
 		}
-		if err := r.withLock(openCtx, a.leave); err == nil || fault.CodeOf(err) == fault.NoSpace { // after NoSpace, leave has started another retry
+		if err := srv.withLock(openCtx, cc.leave); err == nil || fault.CodeOf(err) == fault.NoSpace { // after NoSpace, leave has started another retry
 			return
 		}
 	}

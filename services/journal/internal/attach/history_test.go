@@ -26,7 +26,7 @@ func TestWhatAClientHasInCommonWithAHistory(t *testing.T) {
 	}
 	tidied := reset(west)
 	tidied.tags[2].Reason = events.TagReset
-	// with returns the standing of a client that has been at the end of a history.
+	// with returns the state of a client that has seen the end of a history.
 	with := func(h history) api.ClientStanding { return h.stateForClient(h.end) }
 	tidiedEast := reset(east)
 	tidiedEast.tags[2].Reason = events.TagReset

@@ -23,18 +23,18 @@ type handle struct {
 	activity *activity
 }
 
-func (a *clientConn) handle(s clienttable.Subject) *handle {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	return a.handles[s]
+func (cc *clientConn) handle(s clienttable.Subject) *handle {
+	cc.mu.Lock()
+	defer cc.mu.Unlock()
+	return cc.handles[s]
 }
 
-func (a *clientConn) describe(s clienttable.Subject) (clientproto.Description, error) {
-	image, name, err := ops.FindSubject(a.server.cfg.Copy, s)
+func (cc *clientConn) describe(s clienttable.Subject) (clientproto.Description, error) {
+	image, name, err := ops.FindSubject(cc.server.cfg.Copy, s)
 	if err != nil {
 		return clientproto.Description{}, err
 	}
-	engaged := a.server.cfg.BlockedByJob(s.Image)
+	engaged := cc.server.cfg.BlockedByJob(s.Image)
 	d := clientproto.Description{
 		Subject: s, Name: name.Image, Size: image.Size(), ObjectSize: image.ObjectSize(), Version: image.Version(),
 		ReadOnly: image.ReadOnly() || image.Aside() != nil || engaged,
@@ -46,16 +46,16 @@ func (a *clientConn) describe(s clienttable.Subject) (clientproto.Description, e
 }
 
 // open opens the subject of a hold, as for an NBD client.
-func (a *clientConn) open(ctx context.Context, hold clienttable.Hold) (*handle, error) {
-	l := &a.server.cfg
-	image, name, err := ops.FindSubject(a.server.cfg.Copy, hold.Subject)
+func (cc *clientConn) open(ctx context.Context, hold clienttable.Hold) (*handle, error) {
+	cfg := &cc.server.cfg
+	image, name, err := ops.FindSubject(cc.server.cfg.Copy, hold.Subject)
 	switch {
 	case err != nil:
 		return nil, err
 	case hold.Snapshot != 0 && hold.Mode > events.Reading:
 		return nil, fault.New(fault.ReadOnly, "%s is a snapshot", name)
 	case hold.Snapshot != 0:
-		device, err := l.OpenSnapshot(ctx, image, name)
+		device, err := cfg.OpenSnapshot(ctx, image, name)
 		return &handle{hold, image, device, func() { _ = device.Close(ctx) }, &activity{}}, err // a snapshot has nothing to sync
 	case image.Local():
 		return nil, fault.New(fault.Denied, "image %s has the feature %s: it is served only by the NBD server of its node", name, events.FeatureLocal)
@@ -63,80 +63,80 @@ func (a *clientConn) open(ctx context.Context, hold clienttable.Hold) (*handle, 
 	if err := image.Shown(); err != nil {
 		return nil, fault.New(fault.Denied, "%w", err)
 	}
-	device, release, err := l.OpenImage(ctx, image, name.String(), hold.Mode == events.Reading)
+	device, release, err := cfg.OpenImage(ctx, image, name.String(), hold.Mode == events.Reading)
 	if err != nil {
 		return nil, err
 	}
-	return &handle{hold, image, device, release, a.server.rights.activityOf(image.ID())}, nil
+	return &handle{hold, image, device, release, cc.server.rights.activityOf(image.ID())}, nil
 }
 
 // openHolds opens the client's holds as the table lists them. A hold that cannot be opened ends when the client's
 // recovery concludes.
-func (a *clientConn) openHolds(ctx context.Context) {
-	for _, hold := range a.server.table.Get(a.id).Holds {
-		h, err := a.open(ctx, hold)
+func (cc *clientConn) openHolds(ctx context.Context) {
+	for _, hold := range cc.server.table.Get(cc.id).Holds {
+		h, err := cc.open(ctx, hold)
 		if err != nil {
-			a.server.cfg.Dir.Log.Warn("what a client holds cannot be opened", "client", a.id.String(), "error", err)
+			cc.server.cfg.Dir.Log.Warn("an image that a client holds cannot be opened", "client", cc.id.String(), "error", err)
 			continue
 		}
-		a.handles[hold.Subject] = h
+		cc.handles[hold.Subject] = h
 	}
 }
 
 // refreshHandles installs the opened handles, and then updates or closes each handle to match the table. It opens
 // nothing itself. The caller holds the operation lock.
-func (a *clientConn) refreshHandles(opened ...*handle) {
+func (cc *clientConn) refreshHandles(opened ...*handle) {
 	var holds []clienttable.Hold
-	if c := a.server.table.Get(a.id); c != nil {
+	if c := cc.server.table.Get(cc.id); c != nil {
 		holds = c.Holds
 	}
-	a.mu.Lock()
-	defer a.mu.Unlock()
+	cc.mu.Lock()
+	defer cc.mu.Unlock()
 	for _, h := range opened {
-		if a.handles == nil { // the connection ended while the request was running
+		if cc.handles == nil { // the connection ended while the request was running
 			h.close()
 			continue
 		}
-		if before := a.handles[h.Subject]; before != nil {
+		if before := cc.handles[h.Subject]; before != nil {
 			before.close()
 		}
-		a.handles[h.Subject] = h
+		cc.handles[h.Subject] = h
 	}
-	for subject, h := range a.handles {
+	for subject, h := range cc.handles {
 		if i := slices.IndexFunc(holds, func(hold clienttable.Hold) bool { return hold.Subject == subject }); i >= 0 {
-			a.handles[subject] = &handle{holds[i], h.image, h.device, h.close, h.activity}
+			cc.handles[subject] = &handle{holds[i], h.image, h.device, h.close, h.activity}
 		} else {
 			h.close()
-			delete(a.handles, subject)
+			delete(cc.handles, subject)
 		}
 	}
 }
 
-func (a *clientConn) closeHandles() {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	for _, h := range a.handles {
+func (cc *clientConn) closeHandles() {
+	cc.mu.Lock()
+	defer cc.mu.Unlock()
+	for _, h := range cc.handles {
 		h.close()
 	}
-	a.handles = nil
+	cc.handles = nil
 }
 
 // hold executes a request to open or close a subject, or for the right to write. The caller holds the operation lock.
-func (a *clientConn) hold(ctx context.Context, e events.Entry) (err error) {
-	r := a.server
-	n := events.Notice{What: events.ImageHeld, Client: a.id, Image: e.Notice.Image, Snapshot: e.Notice.Snapshot, Mode: min(e.Notice.Mode, events.Caching)}
+func (cc *clientConn) hold(ctx context.Context, e events.Entry) (err error) {
+	srv := cc.server
+	n := events.Notice{What: events.ImageHeld, Client: cc.id, Image: e.Notice.Image, Snapshot: e.Notice.Snapshot, Mode: min(e.Notice.Mode, events.Caching)}
 	subject := clienttable.Subject{Image: n.Image, Snapshot: n.Snapshot}
 	if e.Version != 0 && n.Mode != events.Unheld {
-		if err := a.checkHoldReplay(ctx, &n, e); err != nil {
+		if err := cc.checkHoldReplay(ctx, &n, e); err != nil {
 			return err
 		}
 	}
 	var opened []*handle
 	var base []events.Position
-	switch held := a.handle(subject); {
+	switch held := cc.handle(subject); {
 	case n.Mode == events.Unheld:
 	case n.Mode < events.Writing:
-		h, err := a.open(ctx, clienttable.Hold{Subject: subject, Mode: n.Mode})
+		h, err := cc.open(ctx, clienttable.Hold{Subject: subject, Mode: n.Mode})
 		if err != nil {
 			return err
 		}
@@ -148,35 +148,35 @@ func (a *clientConn) hold(ctx context.Context, e events.Entry) (err error) {
 		if held.image.Shared() {
 			least, left = events.Caching, events.Writing
 		}
-		if err := a.endOlderHolds(n.Image, e.Version, least, left); err != nil {
+		if err := cc.endOlderHolds(n.Image, e.Version, least, left); err != nil {
 			return err
 		}
-		defer r.rights.endTake()
-		if n.Mode, err = r.rights.take(held.image, a.id, n.Mode); err != nil {
+		defer srv.rights.endTake()
+		if n.Mode, err = srv.rights.take(held.image, cc.id, n.Mode); err != nil {
 			return err
 		}
-		if base, err = r.baseVersion(ctx, held.image, e); err != nil {
+		if base, err = srv.baseVersion(ctx, held.image, e); err != nil {
 			return err
 		}
 	}
 	logged := events.Entry{Version: e.Version, Event: events.Flushed{}, Request: e.Request, Notice: &n}
-	if image, ok := r.cfg.Replica.Image(n.Image); ok {
+	if image, ok := srv.cfg.Replica.Image(n.Image); ok {
 		logged.Before = append([]events.Position{image.Version()}, base...)
 	}
-	if err = r.logEntry(logged); n.Mode == events.Unheld && fault.CodeOf(err) == fault.NoSpace {
-		go a.closeWhenSpace() // the client does not retry
+	if err = srv.logEntry(logged); n.Mode == events.Unheld && fault.CodeOf(err) == fault.NoSpace {
+		go cc.closeWhenSpace() // the client does not retry
 	}
-	a.refreshHandles(opened...)
+	cc.refreshHandles(opened...)
 	return err
 }
 
 // baseVersion returns the content version on which a writer builds, or nothing for a shared image. It refuses the right
 // to write to a client that has built on other content. The caller holds the operation lock.
-func (r *Server) baseVersion(ctx context.Context, image *store.Image, e events.Entry) ([]events.Position, error) {
+func (srv *Server) baseVersion(ctx context.Context, image *store.Image, e events.Entry) ([]events.Position, error) {
 	if image.Shared() {
 		return nil, nil
 	}
-	if err := r.cfg.Writer.Drain(ctx); err != nil {
+	if err := srv.cfg.Writer.Drain(ctx); err != nil {
 		return nil, err
 	}
 	content := image.ContentVersion()
@@ -193,19 +193,19 @@ func (r *Server) baseVersion(ctx context.Context, image *store.Image, e events.E
 // request succeeded originally, older holds of such a mode must have been ended or lowered to left. If the owner did
 // that, no client's log has it, so it is repeated here. Once the recovery window has closed the holds remain, because
 // their clients may have used them since. The caller holds the operation lock.
-func (a *clientConn) endOlderHolds(image events.ImageID, version events.Position, least, left events.HoldMode) error {
-	r := a.server
-	if !r.window.isOpen.Load() {
+func (cc *clientConn) endOlderHolds(image events.ImageID, version events.Position, least, left events.HoldMode) error {
+	srv := cc.server
+	if !srv.window.isOpen.Load() {
 		return nil
 	}
-	for _, h := range r.table.Holders(func(h clienttable.Hold) bool { return h.Image == image && h.Mode >= least && h.Since < version }) {
-		if h.Client == a.id && least >= events.Writing {
+	for _, h := range srv.table.Holders(func(h clienttable.Hold) bool { return h.Image == image && h.Mode >= least && h.Since < version }) {
+		if h.Client == cc.id && least >= events.Writing {
 			continue
 		}
-		if err := r.logNotices(events.Notice{What: events.ImageHeld, Client: h.Client, Image: image, Snapshot: h.Snapshot, Mode: left}); err != nil {
+		if err := srv.logNotices(events.Notice{What: events.ImageHeld, Client: h.Client, Image: image, Snapshot: h.Snapshot, Mode: left}); err != nil {
 			return err
 		}
-		if other := r.connOf(h.Client); other != nil {
+		if other := srv.connOf(h.Client); other != nil {
 			other.refreshHandles()
 		}
 	}
@@ -215,17 +215,17 @@ func (a *clientConn) endOlderHolds(image events.ImageID, version events.Position
 // checkHoldReplay refuses to replay a hold if the image's ID may belong to another image by now, or if the image has
 // had another writer since. On a shared image another writer only costs the lease. A permanently lost operation on the
 // image does not count, unless the image itself was created in the lost part of the history.
-func (a *clientConn) checkHoldReplay(ctx context.Context, n *events.Notice, e events.Entry) error {
-	r := a.server
-	image, name, err := ops.FindSubject(a.server.cfg.Copy, clienttable.Subject{Image: n.Image})
-	if err = cmp.Or(err, r.cfg.Writer.Drain(ctx)); err != nil {
+func (cc *clientConn) checkHoldReplay(ctx context.Context, n *events.Notice, e events.Entry) error {
+	srv := cc.server
+	image, name, err := ops.FindSubject(cc.server.cfg.Copy, clienttable.Subject{Image: n.Image})
+	if err = cmp.Or(err, srv.cfg.Writer.Drain(ctx)); err != nil {
 		return err
 	}
 	overtaken := n.Mode >= events.Writing && image.HasLater(e.Version)
 	if overtaken && image.Shared() {
 		n.Mode, overtaken = events.Writing, false
 	}
-	same := len(e.Before) > 0 && e.Before[0] == image.Version() || image.Version() < e.Version && r.history().has(image.Version())
+	same := len(e.Before) > 0 && e.Before[0] == image.Version() || image.Version() < e.Version && srv.history().has(image.Version())
 	if !same || overtaken {
 		return fault.New(fault.VersionMismatch, "image %s is not what it was at %v", name.Image, e.Version)
 	}

@@ -40,53 +40,54 @@ func ThisBoot() string {
 	return strings.TrimSpace(string(id))
 }
 
-func (r *Server) BootMarkPath() string { return filepath.Join(r.cfg.Dir.Folder(), bootMark) }
+// BootMarkPath returns the path of the file that detects a power loss; see [bootMark].
+func (srv *Server) BootMarkPath() string { return filepath.Join(srv.cfg.Dir.Folder(), bootMark) }
 
 // markBoot writes the boot mark, before anything is acknowledged to a client. The caller holds the operation lock.
-func (r *Server) markBoot() error {
-	boot := r.cfg.Boot
+func (srv *Server) markBoot() error {
+	boot := srv.cfg.Boot
 	switch {
-	case r.bootMarked:
+	case srv.bootMarked:
 		return nil
-	case r.recoveryUnlogged:
+	case srv.recoveryUnlogged:
 		boot = ""
-	case r.cfg.Durable:
+	case srv.cfg.Durable:
 		return nil
 	}
-	err := vfs.WriteWhole(r.cfg.Dir.Service.FS, r.BootMarkPath(), []byte(boot))
-	r.bootMarked = err == nil
+	err := vfs.WriteWhole(srv.cfg.Dir.Service.FS, srv.BootMarkPath(), []byte(boot))
+	srv.bootMarked = err == nil
 	return err
 }
 
 // UnmarkBoot removes the boot mark, once all acknowledged writes are safe. A leftover mark only costs an unnecessary
 // recovery window. It does nothing on a nil Server.
-func (r *Server) UnmarkBoot() {
-	if r != nil && r.bootMarked && !r.recoveryUnlogged {
-		_ = r.cfg.Dir.Service.FS.Remove(r.BootMarkPath())
+func (srv *Server) UnmarkBoot() {
+	if srv != nil && srv.bootMarked && !srv.recoveryUnlogged {
+		_ = srv.cfg.Dir.Service.FS.Remove(srv.BootMarkPath())
 	}
 }
 
 // BeginRecovery opens the recovery window if the journal may lack acknowledged requests.
-func (r *Server) BeginRecovery(ctx context.Context) error {
-	l := &r.cfg
-	fsys, claim, table := l.Dir.Service.FS, l.Claim(), r.table.All()
-	boot, err := vfs.ReadWhole(fsys, r.BootMarkPath())
-	powerLost := claim.Reason == events.TagOpened && !errors.Is(err, fs.ErrNotExist) && string(boot) != l.Boot
-	if table.Recovering || len(r.awaitedClients()) > 0 && (powerLost || claim.Reason == events.TagForced || claim.Reason == events.TagLost) {
-		if err := r.withLock(ctx, func(context.Context) error { return r.openWindow() }); err != nil {
+func (srv *Server) BeginRecovery(ctx context.Context) error {
+	cfg := &srv.cfg
+	fsys, claim, table := cfg.Dir.Service.FS, cfg.Claim(), srv.table.All()
+	boot, err := vfs.ReadWhole(fsys, srv.BootMarkPath())
+	powerLost := claim.Reason == events.TagOpened && !errors.Is(err, fs.ErrNotExist) && string(boot) != cfg.Boot
+	if table.Recovering || len(srv.awaitedClients()) > 0 && (powerLost || claim.Reason == events.TagForced || claim.Reason == events.TagLost) {
+		if err := srv.withLock(ctx, func(context.Context) error { return srv.openWindow() }); err != nil {
 			return err
 		}
 	}
-	if err == nil && !r.recoveryUnlogged {
-		_ = fsys.Remove(r.BootMarkPath()) // from here on the journal records whether a recovery is due
+	if err == nil && !srv.recoveryUnlogged {
+		_ = fsys.Remove(srv.BootMarkPath()) // from here on the journal records whether a recovery is due
 	}
 	return nil
 }
 
 // awaitedClients returns the clients that a recovery would wait for.
-func (r *Server) awaitedClients() (ids []events.ClientID) {
-	for id, c := range r.table.All().Clients {
-		if _, isAway := r.away(id); isAway && c.Gap == 0 && (!c.Evicted || len(c.Holds) > 0) {
+func (srv *Server) awaitedClients() (ids []events.ClientID) {
+	for id, c := range srv.table.All().Clients {
+		if _, isAway := srv.away(id); isAway && c.Gap == 0 && (!c.Evicted || len(c.Holds) > 0) {
 			ids = append(ids, id)
 		}
 	}
@@ -94,25 +95,25 @@ func (r *Server) awaitedClients() (ids []events.ClientID) {
 }
 
 // openWindow begins a recovery, unless there has been one. The caller holds the operation lock.
-func (r *Server) openWindow() error {
-	if wait.Fired(r.window.opened) {
+func (srv *Server) openWindow() error {
+	if wait.Fired(srv.window.opened) {
 		return nil
 	}
-	l, expected, length := &r.cfg, r.awaitedClients(), r.table.Policy().Window
-	after := l.Claim().Predecessor
-	r.window.open(after.Position, length, expected)
+	cfg, expected, length := &srv.cfg, srv.awaitedClients(), srv.table.Policy().Window
+	after := cfg.Claim().Predecessor
+	srv.window.open(after.Position, length, expected)
 	detail := fmt.Sprintf("the journal ended at %v; clients that are away are waited for %v: %v", after.Position, length, expected)
-	l.Dir.Log.Warn("a recovery begins", "detail", detail)
-	l.Dir.NoteAt("", events.Recovering, after, detail)
+	cfg.Dir.Log.Warn("a recovery begins", "detail", detail)
+	cfg.Dir.NoteAt("", events.Recovering, after, detail)
 	began := events.Notice{What: events.RecoveryBegan}
-	err := l.Journal.Room(diskspace.Placed, 0)
+	err := cfg.Journal.Room(diskspace.Placed, 0)
 	if err == nil {
-		err = r.logNotices(began)
+		err = srv.logNotices(began)
 	}
 	if errors.Is(err, bus.ErrFull) { // the directory must still open for reads
-		l.Writer.LogLater(began.Entry())
-		r.bootMarked, r.recoveryUnlogged = false, true
-		_ = r.markBoot() // each attach retries
+		cfg.Writer.LogLater(began.Entry())
+		srv.bootMarked, srv.recoveryUnlogged = false, true
+		_ = srv.markBoot() // each attach retries
 		return nil
 	}
 	return err
@@ -120,38 +121,38 @@ func (r *Server) openWindow() error {
 
 // suspectLoss opens the window because a client has seen lost entries after a position. It does so only if the loss
 // precedes this opening's claim, and other clients may still be reconnecting. The caller holds the operation lock.
-func (r *Server) suspectLoss(after events.Position) error {
-	if after != r.cfg.Claim().Predecessor.Position || time.Since(r.started) > r.table.Policy().Window {
+func (srv *Server) suspectLoss(after events.Position) error {
+	if after != srv.cfg.Claim().Predecessor.Position || time.Since(srv.started) > srv.table.Policy().Window {
 		return nil
 	}
-	return errors.Join(r.openWindow(), r.markBoot()) // an unlogged window needs another boot mark
+	return errors.Join(srv.openWindow(), srv.markBoot()) // an unlogged window needs another boot mark
 }
 
 // finishRecovery waits for the recovery window, if one opens before ctx ends, and then logs its end and closes it.
-func (r *Server) finishRecovery(ctx context.Context) {
+func (srv *Server) finishRecovery(ctx context.Context) {
 	select {
-	case <-r.window.opened:
+	case <-srv.window.opened:
 	case <-ctx.Done():
 		return
 	}
-	if r.window.awaitReplays(ctx); ctx.Err() != nil {
+	if srv.window.awaitReplays(ctx); ctx.Err() != nil {
 		return
 	}
-	defer r.window.close()
-	err := r.withLock(ctx, func(context.Context) error {
+	defer srv.window.close()
+	err := srv.withLock(ctx, func(context.Context) error {
 		var missed []events.Notice
-		for _, id := range r.awaitedClients() {
-			if a := r.connOf(id); a == nil || !a.replayed.Load() {
-				missed = append(missed, events.Notice{What: events.ClientMissed, Client: id, Gap: r.window.after})
+		for _, id := range srv.awaitedClients() {
+			if cc := srv.connOf(id); cc == nil || !cc.replayed.Load() {
+				missed = append(missed, events.Notice{What: events.ClientMissed, Client: id, Gap: srv.window.after})
 			}
 		}
 		detail := fmt.Sprintf("%d clients did not come, and may recover later", len(missed))
-		r.cfg.Dir.Log.Info("the recovery has ended", "detail", detail)
-		r.cfg.Dir.Note(events.Recovered, detail)
-		return r.logNotices(append(missed, events.Notice{What: events.RecoveryEnded})...)
+		srv.cfg.Dir.Log.Info("the recovery has ended", "detail", detail)
+		srv.cfg.Dir.Note(events.Recovered, detail)
+		return srv.logNotices(append(missed, events.Notice{What: events.RecoveryEnded})...)
 	})
 	if err != nil && ctx.Err() == nil {
-		r.cfg.Dir.Log.Warn("the end of the recovery is not logged: the next opening waits again", "error", err)
+		srv.cfg.Dir.Log.Warn("the end of the recovery is not logged: the next opening waits again", "error", err)
 	}
 }
 
@@ -161,22 +162,22 @@ const tagsMissedMax = 1 << 24
 // claimAbove claims a tag above a tag from the lost part of the history, unless the current one is above it. Replayed
 // versions must precede their new positions, and a site may have missed more tags than [ForcedLead]. The caller holds
 // the operation lock.
-func (r *Server) claimAbove(lost events.Tag) error {
-	l := &r.cfg
-	if tag := l.Claim().Tag; lost <= tag || lost-tag > tagsMissedMax || !r.window.isOpen.Load() {
+func (srv *Server) claimAbove(lost events.Tag) error {
+	cfg := &srv.cfg
+	if tag := cfg.Claim().Tag; lost <= tag || lost-tag > tagsMissedMax || !srv.window.isOpen.Load() {
 		return nil
 	}
-	if err := l.Writer.ClaimNext(events.TagOpened, lost); err != nil {
+	if err := cfg.Writer.ClaimNext(events.TagOpened, lost); err != nil {
 		return err
 	}
-	return l.Tail.Drain(l.Ops.Context())
+	return cfg.Tail.Drain(cfg.Ops.Context())
 }
 
 // checkReplayVersion keeps versions increasing. It refuses a replayed request whose version is not after the versions
 // that it builds on, or not before everything that was done without it.
-func (r *Server) checkReplayVersion(e events.Entry) error {
-	claim := r.cfg.Claim().Mark.Position
-	overtaken := !r.window.isOpen.Load() && r.history().ancestry(e.Version) < e.Version
+func (srv *Server) checkReplayVersion(e events.Entry) error {
+	claim := srv.cfg.Claim().Mark.Position
+	overtaken := !srv.window.isOpen.Load() && srv.history().ancestry(e.Version) < e.Version
 	if e.Version >= claim || overtaken || len(e.Before) > 0 && slices.Max(e.Before) >= e.Version {
 		return fault.New(fault.VersionMismatch, "its version %v does not fit into the history before %v", e.Version, claim)
 	}
@@ -184,79 +185,79 @@ func (r *Server) checkReplayVersion(e events.Entry) error {
 }
 
 // Recovering reports whether the recovery window is open.
-func (r *Server) Recovering() bool { return r.window.isOpen.Load() }
+func (srv *Server) Recovering() bool { return srv.window.isOpen.Load() }
 
 // HasRecovery reports whether a recovery has begun during this opening, whether or not it has ended.
-func (r *Server) HasRecovery() bool { return wait.Fired(r.window.opened) }
+func (srv *Server) HasRecovery() bool { return wait.Fired(srv.window.opened) }
 
 // AwaitRecovery returns when the recovery window is not open.
-func (r *Server) AwaitRecovery(ctx context.Context) error { return r.window.await(ctx) }
+func (srv *Server) AwaitRecovery(ctx context.Context) error { return srv.window.await(ctx) }
 
 // spacePollInterval is how often a full log is checked for space to record what a client has closed.
 const spacePollInterval = time.Second
 
 // recovered ends a client's replay. Its recovery concludes only after the other clients have replayed too, since they
 // may bring back data that this one has read.
-func (a *clientConn) recovered(ctx context.Context, report clientproto.Recovery) (clientproto.Verdict, error) {
-	r := a.server
-	a.replayed.Store(true)
-	r.window.finish(a.id)
+func (cc *clientConn) recovered(ctx context.Context, report clientproto.Recovery) (clientproto.Verdict, error) {
+	srv := cc.server
+	cc.replayed.Store(true)
+	srv.window.finish(cc.id)
 	var result clientproto.Verdict
-	err := r.window.await(ctx)
+	err := srv.window.await(ctx)
 	if err == nil {
-		err = r.withLock(ctx, func(openCtx context.Context) (err error) {
-			result, err = a.concludeRecovery(openCtx, report)
+		err = srv.withLock(ctx, func(openCtx context.Context) (err error) {
+			result, err = cc.concludeRecovery(openCtx, report)
 			return err
 		})
 	}
 	if err != nil {
 		return clientproto.Verdict{}, toClientError(err)
 	}
-	r.removeOrphans(ctx)
-	a.serving.Store(true)
-	r.rights.sendLeases(a)
+	srv.removeOrphans(ctx)
+	cc.serving.Store(true)
+	srv.rights.sendLeases(cc)
 	return result, nil
 }
 
 // concludeRecovery decides and logs which holds a client keeps. The caller holds the operation lock.
-func (a *clientConn) concludeRecovery(ctx context.Context, report clientproto.Recovery) (clientproto.Verdict, error) {
-	r := a.server
-	if err := ctx.Err(); err != nil || r.connOf(a.id) != a || r.table.Get(a.id) == nil {
+func (cc *clientConn) concludeRecovery(ctx context.Context, report clientproto.Recovery) (clientproto.Verdict, error) {
+	srv := cc.server
+	if err := ctx.Err(); err != nil || srv.connOf(cc.id) != cc || srv.table.Get(cc.id) == nil {
 		return clientproto.Verdict{}, writer.ErrClosed
 	}
-	if err := r.cfg.Tail.Drain(ctx); err != nil { // after the reply the client may leave, and drop its log
+	if err := srv.cfg.Tail.Drain(ctx); err != nil { // after the reply the client may leave, and drop its log
 		return clientproto.Verdict{}, err
 	}
 	stale := map[events.ImageID]string{}
-	if len(report.Read) > 0 && !r.table.Policy().Lenient {
-		if err := r.cfg.Writer.Drain(ctx); err != nil { // the last replays of other clients may still be in flight
+	if len(report.Read) > 0 && !srv.table.Policy().Lenient {
+		if err := srv.cfg.Writer.Drain(ctx); err != nil { // the last replays of other clients may still be in flight
 			return clientproto.Verdict{}, err
 		}
-		here := r.history()
+		here := srv.history()
 		for _, seen := range report.Read {
-			if a.readIsLost(here, seen) {
+			if cc.readIsLost(here, seen) {
 				stale[seen.Image] = fmt.Sprintf("it has read version %v of object %d of image %s, which is lost",
-					events.Position(seen.Version), seen.Object, a.describeAsKnown(seen.Image).Name)
+					events.Position(seen.Version), seen.Object, cc.describeAsKnown(seen.Image).Name)
 			}
 		}
 	}
-	for _, h := range r.table.Get(a.id).Holds {
+	for _, h := range srv.table.Get(cc.id).Holds {
 		if h.HandedOver && !report.Yields {
-			stale[h.Image] = fmt.Sprintf("image %s was handed over", a.describeAsKnown(h.Image).Name)
+			stale[h.Image] = fmt.Sprintf("image %s was handed over", cc.describeAsKnown(h.Image).Name)
 		}
 	}
-	notices := recoveryNotices(r.table.Get(a.id), report.Open, stale)
-	err := r.logNotices(notices...)
+	notices := recoveryNotices(srv.table.Get(cc.id), report.Open, stale)
+	err := srv.logNotices(notices...)
 	if fault.CodeOf(err) == fault.NoSpace && !slices.ContainsFunc(notices, func(n events.Notice) bool { return n.What != events.ImageHeld }) {
 		err = nil // reads must continue
-		go a.closeWhenSpace()
+		go cc.closeWhenSpace()
 	}
-	a.refreshHandles()
-	c := r.table.Get(a.id)
-	result := clientproto.Verdict{Holds: slices.DeleteFunc(c.Holds, func(h clienttable.Hold) bool { return a.handle(h.Subject) == nil })}
+	cc.refreshHandles()
+	c := srv.table.Get(cc.id)
+	result := clientproto.Verdict{Holds: slices.DeleteFunc(c.Holds, func(h clienttable.Hold) bool { return cc.handle(h.Subject) == nil })}
 	result.Cleared = map[events.ImageID]events.Position{}
 	for _, s := range report.Open {
-		if at := r.table.Cleared(s.Image); at != 0 {
+		if at := srv.table.Cleared(s.Image); at != 0 {
 			result.Cleared[s.Image] = at
 		}
 	}
@@ -268,16 +269,16 @@ func (a *clientConn) concludeRecovery(ctx context.Context, report clientproto.Re
 
 // closeWhenSpace closes the connection as soon as the log has space for holds whose end could not be logged. The
 // recovery of the next connection logs them.
-func (a *clientConn) closeWhenSpace() {
+func (cc *clientConn) closeWhenSpace() {
 	tick := time.NewTicker(spacePollInterval)
 	defer tick.Stop()
 	for {
 		select {
-		case <-a.conn.Done():
+		case <-cc.conn.Done():
 			return
 		case <-tick.C:
-			if a.server.cfg.Journal.Room(diskspace.Placed, 0) == nil {
-				a.conn.Close()
+			if cc.server.cfg.Journal.Room(diskspace.Placed, 0) == nil {
+				cc.conn.Close()
 			}
 		}
 	}
@@ -316,9 +317,9 @@ func recoveryNotices(c *clienttable.Client, open []clienttable.Subject, stale ma
 }
 
 // readIsLost reports whether a version that a client has read is lost, and was not replayed.
-func (a *clientConn) readIsLost(here history, seen clientproto.Seen) bool {
-	version, h := events.Position(seen.Version), a.handle(clienttable.Subject{Image: seen.Image})
-	if h == nil || here.has(version) || a.server.window.hasRestored(version) {
+func (cc *clientConn) readIsLost(here history, seen clientproto.Seen) bool {
+	version, h := events.Position(seen.Version), cc.handle(clienttable.Subject{Image: seen.Image})
+	if h == nil || here.has(version) || cc.server.window.hasRestored(version) {
 		return false
 	}
 	if soleWriter := h.Mode == events.Caching || h.Mode == events.Writing && !h.image.Shared(); soleWriter && version > h.Since {
@@ -329,7 +330,7 @@ func (a *clientConn) readIsLost(here history, seen clientproto.Seen) bool {
 	return now < version || now.Tag() != version.Tag()
 }
 
-func (r *Server) history() history {
-	l := &r.cfg
-	return history{l.Replica.Identity().History, l.Replica.Tags(), l.Tail.Marks().Logged.Position}
+func (srv *Server) history() history {
+	cfg := &srv.cfg
+	return history{cfg.Replica.Identity().History, cfg.Replica.Tags(), cfg.Tail.Marks().Logged.Position}
 }

@@ -59,54 +59,54 @@ type clientSet interface {
 }
 
 // otherWriters returns the clients whose holds keep the client of from writing to an image.
-func (s *rights) otherWriters(image *store.Image, of events.ClientID) []clienttable.Holder {
+func (r *rights) otherWriters(image *store.Image, of events.ClientID) []clienttable.Holder {
 	least := events.Writing
 	if image.Shared() {
 		least = events.Caching
 	}
-	all := s.table.Holders(func(h clienttable.Hold) bool { return h.Image == image.ID() && h.Mode >= least })
+	all := r.table.Holders(func(h clienttable.Hold) bool { return h.Image == image.ID() && h.Mode >= least })
 	return slices.DeleteFunc(all, func(h clienttable.Holder) bool { return h.Client == of })
 }
 
-func (s *rights) errTaken(image *store.Image, rivals []clienttable.Holder) error {
+func (r *rights) errTaken(image *store.Image, rivals []clienttable.Holder) error {
 	by := directWriter
 	if len(rivals) > 0 {
 		by = fmt.Sprintf("client %v (%s)", rivals[0].Client, rivals[0].Name)
 	}
-	name := s.copy.Dir.Name.Join(image.Name())
+	name := r.copy.Dir.Name.Join(image.Name())
 	return fault.New(fault.Busy, "image %s is being written by %s: end that first, pass its right on with `%s`, or allow several writers with `%s`", image.Name(), by,
 		hints.Command("client", "hand-over", name),
 		hints.Command("image", "feature", "enable", name, events.FeatureShared))
 }
 
 // conflict returns why a client cannot write to an image now, or nil. The caller holds mu.
-func (s *rights) conflict(image *store.Image, id events.ClientID) error {
-	rivals := s.otherWriters(image, id)
-	if len(rivals) > 0 || id == directClient && s.taking == image.ID() || id != directClient && len(s.direct[image.ID()]) > 0 && !image.Shared() {
-		return s.errTaken(image, rivals)
+func (r *rights) conflict(image *store.Image, id events.ClientID) error {
+	rivals := r.otherWriters(image, id)
+	if len(rivals) > 0 || id == directClient && r.taking == image.ID() || id != directClient && len(r.direct[image.ID()]) > 0 && !image.Shared() {
+		return r.errTaken(image, rivals)
 	}
 	return nil
 }
 
 // take returns the mode in which a client gets the right to write. Until [rights.endTake], no session of the node can
 // begin to write. The caller holds the operation lock.
-func (s *rights) take(image *store.Image, id events.ClientID, mode events.HoldMode) (events.HoldMode, error) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.taking = image.ID()
+func (r *rights) take(image *store.Image, id events.ClientID, mode events.HoldMode) (events.HoldMode, error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.taking = image.ID()
 	if image.Shared() { // no lease if others have it open: they would not see the cached writes
-		holders := s.table.Holders(func(h clienttable.Hold) bool { return h.Subject == clienttable.Subject{Image: image.ID()} })
-		if len(holders) > 1 || s.sessions.Count(func(k ops.SessionKey) bool { return k.Image == image.ID() && k.Snapshot == 0 }) > 1 {
+		holders := r.table.Holders(func(h clienttable.Hold) bool { return h.Subject == clienttable.Subject{Image: image.ID()} })
+		if len(holders) > 1 || r.sessions.Count(func(k ops.SessionKey) bool { return k.Image == image.ID() && k.Snapshot == 0 }) > 1 {
 			mode = events.Writing
 		}
 	}
-	return mode, s.conflict(image, id)
+	return mode, r.conflict(image, id)
 }
 
-func (s *rights) endTake() {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.taking = 0
+func (r *rights) endTake() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.taking = 0
 }
 
 // activity distinguishes an idle writer of an image from a busy one.
@@ -128,33 +128,33 @@ func (a *activity) idleSince(changes uint64) bool {
 	return a.changes.Load() == changes && a.flushed.Load() == changes
 }
 
-func (s *rights) activityOf(image events.ImageID) *activity {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.activity[image] == nil {
-		s.activity[image] = &activity{}
+func (r *rights) activityOf(image events.ImageID) *activity {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.activity[image] == nil {
+		r.activity[image] = &activity{}
 	}
-	return s.activity[image]
+	return r.activity[image]
 }
 
 // awaitWritable returns when no other writer blocks the client id: the others have closed the image, have returned
 // their lease, or are away and have been evicted.
-func (s *rights) awaitWritable(ctx context.Context, image *store.Image, id events.ClientID) error {
+func (r *rights) awaitWritable(ctx context.Context, image *store.Image, id events.ClientID) error {
 	for began := time.Now(); ; {
-		s.mu.Lock()
-		conflict := s.conflict(image, id)
-		s.mu.Unlock()
+		r.mu.Lock()
+		conflict := r.conflict(image, id)
+		r.mu.Unlock()
 		if conflict == nil {
 			return nil
 		}
 		there := true
-		for _, rival := range s.otherWriters(image, id) {
+		for _, rival := range r.otherWriters(image, id) {
 			var err error
-			switch away, isAway := s.clients.away(rival.Client); {
-			case away >= s.awayTimeout:
-				err = s.evictAbsent(ctx, image, rival.Client)
+			switch away, isAway := r.clients.away(rival.Client); {
+			case away >= r.awayTimeout:
+				err = r.evictAbsent(ctx, image, rival.Client)
 			case !isAway && image.Shared():
-				err = s.endLease(ctx, image)
+				err = r.endLease(ctx, image)
 			case !isAway:
 				continue
 			}
@@ -162,7 +162,7 @@ func (s *rights) awaitWritable(ctx context.Context, image *store.Image, id event
 				return err
 			}
 		}
-		if waited := time.Since(began); there && waited >= s.awayTimeout || waited >= 3*s.awayTimeout {
+		if waited := time.Since(began); there && waited >= r.awayTimeout || waited >= 3*r.awayTimeout {
 			return conflict
 		}
 		if !wait.Sleep(ctx, rightsPollInterval) {
@@ -172,29 +172,29 @@ func (s *rights) awaitWritable(ctx context.Context, image *store.Image, id event
 }
 
 // evictAbsent ends the right of a writer that is away, unless it has reconnected.
-func (s *rights) evictAbsent(ctx context.Context, image *store.Image, id events.ClientID) error {
-	r := s.clients
-	return r.withLock(ctx, func(context.Context) error {
-		held := slices.ContainsFunc(s.otherWriters(image, directClient), func(h clienttable.Holder) bool { return h.Client == id })
-		if away, _ := r.away(id); away < s.awayTimeout || !held {
+func (r *rights) evictAbsent(ctx context.Context, image *store.Image, id events.ClientID) error {
+	srv := r.clients
+	return srv.withLock(ctx, func(context.Context) error {
+		held := slices.ContainsFunc(r.otherWriters(image, directClient), func(h clienttable.Holder) bool { return h.Client == id })
+		if away, _ := srv.away(id); away < r.awayTimeout || !held {
 			return nil
 		}
 		why := fmt.Sprintf("another writer opened image %s while it was away", image.Name())
-		return r.logNotices(events.Notice{What: events.ClientEvicted, Client: id, Image: image.ID(), Text: why})
+		return srv.logNotices(events.Notice{What: events.ClientEvicted, Client: id, Image: image.ID(), Text: why})
 	})
 }
 
 // endLease makes the writer of a shared image continue without its lease.
-func (s *rights) endLease(ctx context.Context, image *store.Image) error {
-	r, of := s.clients, func(h clienttable.Holder) bool { return h.Image == image.ID() }
-	release, err := s.recallLeases(ctx, of)
+func (r *rights) endLease(ctx context.Context, image *store.Image) error {
+	srv, of := r.clients, func(h clienttable.Holder) bool { return h.Image == image.ID() }
+	release, err := r.recallLeases(ctx, of)
 	if err != nil {
 		return err
 	}
 	defer release()
-	return r.withLock(ctx, func(context.Context) error {
-		for _, h := range s.leases(of) {
-			if err := r.logNotices(events.Notice{What: events.ImageHeld, Client: h.Client, Image: h.Image, Mode: events.Writing}); err != nil {
+	return srv.withLock(ctx, func(context.Context) error {
+		for _, h := range r.leases(of) {
+			if err := srv.logNotices(events.Notice{What: events.ImageHeld, Client: h.Client, Image: h.Image, Mode: events.Writing}); err != nil {
 				return err
 			}
 		}
@@ -204,44 +204,44 @@ func (s *rights) endLease(ctx context.Context, image *store.Image) error {
 
 // flushLeaseOnOpen makes another client deliver its cached writes, so that the client that opens the image sees them. A
 // lessee that does not respond does not block reading.
-func (s *rights) flushLeaseOnOpen(ctx context.Context, image *store.Image, by events.ClientID) {
+func (r *rights) flushLeaseOnOpen(ctx context.Context, image *store.Image, by events.ClientID) {
 	of := func(h clienttable.Holder) bool { return h.Image == image.ID() }
-	leases := s.leases(of)
+	leases := r.leases(of)
 	if len(leases) == 0 || leases[0].Client == by {
 		return
 	}
-	if _, isAway := s.clients.away(leases[0].Client); isAway {
+	if _, isAway := r.clients.away(leases[0].Client); isAway {
 		return
 	}
 	if image.Shared() {
-		_ = s.endLease(ctx, image) // a writer retries it
-	} else if release, err := s.recallLeases(ctx, of); err == nil {
+		_ = r.endLease(ctx, image) // a writer retries it
+	} else if release, err := r.recallLeases(ctx, of); err == nil {
 		release()
 	}
 }
 
-func (s *rights) leases(of func(clienttable.Holder) bool) []clienttable.Holder {
-	all := s.table.Holders(func(h clienttable.Hold) bool { return h.Mode == events.Caching })
+func (r *rights) leases(of func(clienttable.Holder) bool) []clienttable.Holder {
+	all := r.table.Holders(func(h clienttable.Hold) bool { return h.Mode == events.Caching })
 	return slices.DeleteFunc(all, func(h clienttable.Holder) bool { return !of(h) })
 }
 
 // recallLeases returns when the journal has every write that clients have cached under the selected leases. Until
 // release is called, no client caches writes.
-func (s *rights) recallLeases(ctx context.Context, of func(clienttable.Holder) bool) (release func(), err error) {
-	recall := s.changeRecalls(1)
-	release = func() { s.changeRecalls(-1) }
+func (r *rights) recallLeases(ctx context.Context, of func(clienttable.Holder) bool) (release func(), err error) {
+	recall := r.changeRecalls(1)
+	release = func() { r.changeRecalls(-1) }
 	for began := time.Now(); ; {
-		changed := s.changed.Watch()
-		pending := slices.DeleteFunc(s.leases(of), func(h clienttable.Holder) bool {
-			a := s.clients.connOf(h.Client)
-			return a != nil && a.recallAcked.Load() >= recall
+		changed := r.changed.Watch()
+		pending := slices.DeleteFunc(r.leases(of), func(h clienttable.Holder) bool {
+			cc := r.clients.connOf(h.Client)
+			return cc != nil && cc.recallAcked.Load() >= recall
 		})
 		if len(pending) == 0 {
 			return release, nil
 		}
-		if away, _ := s.clients.away(pending[0].Client); ctx.Err() != nil || max(away, time.Since(began)/2) >= s.awayTimeout {
+		if away, _ := r.clients.away(pending[0].Client); ctx.Err() != nil || max(away, time.Since(began)/2) >= r.awayTimeout {
 			release()
-			return nil, ops.ErrHeld(s.copy, pending[0], "may have answered writes to %s that it has not delivered")
+			return nil, ops.ErrHeld(r.copy, pending[0], "may have answered writes to %s that it has not delivered")
 		}
 		select {
 		case <-changed:
@@ -250,59 +250,59 @@ func (s *rights) recallLeases(ctx context.Context, of func(clienttable.Holder) b
 	}
 }
 
-func (s *rights) changeRecalls(by int) (recall uint64) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.recalls += by; by > 0 {
-		s.lastRecall++
+func (r *rights) changeRecalls(by int) (recall uint64) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.recalls += by; by > 0 {
+		r.lastRecall++
 	}
 	previous := directClient
-	for _, h := range s.leases(func(clienttable.Holder) bool { return true }) {
-		if a := s.clients.connOf(h.Client); a != nil && h.Client != previous {
-			s.sendLeasesLocked(a)
+	for _, h := range r.leases(func(clienttable.Holder) bool { return true }) {
+		if cc := r.clients.connOf(h.Client); cc != nil && h.Client != previous {
+			r.sendLeasesLocked(cc)
 		}
 		previous = h.Client
 	}
-	return s.lastRecall
+	return r.lastRecall
 }
 
 // sendLeases sends a client its current leases.
-func (s *rights) sendLeases(a *clientConn) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.sendLeasesLocked(a)
+func (r *rights) sendLeases(cc *clientConn) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.sendLeasesLocked(cc)
 }
 
-func (s *rights) sendLeasesLocked(a *clientConn) {
-	if !a.serving.Load() { // it gets them after its recovery
+func (r *rights) sendLeasesLocked(cc *clientConn) {
+	if !cc.serving.Load() { // it gets them after its recovery
 		return
 	}
-	leases := clientproto.Leases{Recall: s.lastRecall}
-	if c := s.table.Get(a.id); c != nil && s.recalls == 0 {
+	leases := clientproto.Leases{Recall: r.lastRecall}
+	if c := r.table.Get(cc.id); c != nil && r.recalls == 0 {
 		for _, h := range c.Holds {
-			if image, ok := s.copy.Replica.Image(h.Image); ok && h.Mode == events.Caching && !h.Spoiled && !image.ReadOnly() {
+			if image, ok := r.copy.Replica.Image(h.Image); ok && h.Mode == events.Caching && !h.Spoiled && !image.ReadOnly() {
 				leases.Images = append(leases.Images, h.Image)
 			}
 		}
 	}
-	a.conn.Send(true, leases.Append)
+	cc.conn.Send(true, leases.Append)
 }
 
 // BeforeOperation is the [ops.Hooks] function Before. It waits for a recovery, and recalls the leases that op selects.
-func (r *Server) BeforeOperation(ctx context.Context, op ops.Operation) (after func(), err error) {
+func (srv *Server) BeforeOperation(ctx context.Context, op ops.Operation) (after func(), err error) {
 	if op.Recovers {
 		return func() {}, nil
 	}
-	if err := r.window.await(ctx); err != nil || op.Recalls == nil {
+	if err := srv.window.await(ctx); err != nil || op.Recalls == nil {
 		return func() {}, err
 	}
-	return r.rights.recallLeases(ctx, func(h clienttable.Holder) bool { return op.Recalls(h.Image) })
+	return srv.rights.recallLeases(ctx, func(h clienttable.Holder) bool { return op.Recalls(h.Image) })
 }
 
 // RecallConnected recalls the leases of all connected clients, until release is called.
-func (r *Server) RecallConnected(ctx context.Context) (release func(), err error) {
-	return r.rights.recallLeases(ctx, func(h clienttable.Holder) bool {
-		_, isAway := r.away(h.Client)
+func (srv *Server) RecallConnected(ctx context.Context) (release func(), err error) {
+	return srv.rights.recallLeases(ctx, func(h clienttable.Holder) bool {
+		_, isAway := srv.away(h.Client)
 		return !isAway
 	})
 }
@@ -322,11 +322,11 @@ type DirectRight struct {
 }
 
 // whenFree calls f under mu, once no gateway or program blocks the node's sessions.
-func (s *rights) whenFree(ctx context.Context, image *store.Image, f func()) error {
+func (r *rights) whenFree(ctx context.Context, image *store.Image, f func()) error {
 	try := func() error {
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		err := s.conflict(image, directClient)
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		err := r.conflict(image, directClient)
 		if err == nil {
 			f()
 		}
@@ -335,16 +335,16 @@ func (s *rights) whenFree(ctx context.Context, image *store.Image, f func()) err
 	if try() == nil {
 		return nil
 	}
-	if err := s.awaitWritable(ctx, image, directClient); err != nil {
+	if err := r.awaitWritable(ctx, image, directClient); err != nil {
 		return err
 	}
 	return try()
 }
 
-func (s *rights) acquireDirect(ctx context.Context, image *store.Image) (*DirectRight, error) {
-	d := &DirectRight{rights: s, image: image, activity: s.activityOf(image.ID())}
-	err := s.whenFree(ctx, image, func() {
-		all := s.direct[image.ID()]
+func (r *rights) acquireDirect(ctx context.Context, image *store.Image) (*DirectRight, error) {
+	d := &DirectRight{rights: r, image: image, activity: r.activityOf(image.ID())}
+	err := r.whenFree(ctx, image, func() {
+		all := r.direct[image.ID()]
 		if i := slices.IndexFunc(all, func(d *DirectRight) bool { return d.handedOverAt.Load() == 0 }); i >= 0 {
 			d = all[i]
 		} else {
@@ -367,6 +367,7 @@ func (d *DirectRight) remove() {
 	}
 }
 
+// Release gives up one session's share of the right. The right ends with the last one.
 func (d *DirectRight) Release() {
 	d.rights.mu.Lock()
 	defer d.rights.mu.Unlock()
@@ -440,14 +441,14 @@ func (d *DirectRight) CheckRead(offset, length uint64) error {
 }
 
 // AcquireDirect gives an NBD session of this node the right to write to an image, until [DirectRight.Release].
-func (r *Server) AcquireDirect(ctx context.Context, image *store.Image) (*DirectRight, error) {
-	return r.rights.acquireDirect(ctx, image)
+func (srv *Server) AcquireDirect(ctx context.Context, image *store.Image) (*DirectRight, error) {
+	return srv.rights.acquireDirect(ctx, image)
 }
 
 // OpenedDirect is called when an NBD session of this node opens an image. It has the client with the lease deliver its
 // cached writes.
-func (r *Server) OpenedDirect(ctx context.Context, image *store.Image) {
-	r.rights.flushLeaseOnOpen(ctx, image, directClient)
+func (srv *Server) OpenedDirect(ctx context.Context, image *store.Image) {
+	srv.rights.flushLeaseOnOpen(ctx, image, directClient)
 }
 
 // EndChange follows a successful [DirectRight.BeginChange], once the change is submitted.
@@ -460,39 +461,39 @@ func (d *DirectRight) Flushed() { d.activity.flush() }
 func (d *DirectRight) HandedOver() bool { return d.handedOverAt.Load() != 0 }
 
 // HandOver ends the right of an image's writer, once all its writes are safe. The writer keeps the image open.
-func (r *Server) HandOver(ctx context.Context, req api.ImageRequest) (reply api.HandOver, err error) {
-	image, err := ops.FindImage(r.cfg.Replica, req.Image)
+func (srv *Server) HandOver(ctx context.Context, req api.ImageRequest) (reply api.HandOver, err error) {
+	image, err := ops.FindImage(srv.cfg.Replica, req.Image)
 	if err != nil {
 		return reply, err
 	}
-	reply.Image = r.cfg.Dir.Name.Join(req.Image)
+	reply.Image = srv.cfg.Dir.Name.Join(req.Image)
 	if image.Shared() {
 		return reply, fault.New(fault.Usage, "image %s is shared, so no writer keeps another out", reply.Image)
 	}
-	release, err := r.BeforeOperation(ctx, ops.Operation{Recalls: ops.ImageNamed(r.cfg.Replica, req.Image)})
+	release, err := srv.BeforeOperation(ctx, ops.Operation{Recalls: ops.ImageNamed(srv.cfg.Replica, req.Image)})
 	if err != nil {
 		return reply, err
 	}
 	defer release()
-	r.rights.mu.Lock()
-	direct := slices.Clone(r.rights.direct[image.ID()])
-	r.rights.mu.Unlock()
+	srv.rights.mu.Lock()
+	direct := slices.Clone(srv.rights.direct[image.ID()])
+	srv.rights.mu.Unlock()
 	for _, d := range direct {
 		reply.From, err = directWriter, errors.Join(err, d.handOver(ctx))
 	}
 	if len(direct) > 0 { // any client that has the right by now is the next writer
 		return reply, err
 	}
-	err = r.withLock(ctx, func(openCtx context.Context) error {
-		for _, h := range r.rights.otherWriters(image, directClient) {
-			if err := r.disconnect(openCtx, h.Client); err != nil { // it reconnects at once, and its recovery reports the hand-over
+	err = srv.withLock(ctx, func(openCtx context.Context) error {
+		for _, h := range srv.rights.otherWriters(image, directClient) {
+			if err := srv.disconnect(openCtx, h.Client); err != nil { // it reconnects at once, and its recovery reports the hand-over
 				return err
 			}
 			n := events.Notice{What: events.ImageHeld, Client: h.Client, Image: h.Image, Mode: events.Reserving}
 			if h.Spoiled {
-				n = events.Notice{What: events.ClientEvicted, Client: h.Client, Image: h.Image, Text: r.table.Get(h.Client).Reason}
+				n = events.Notice{What: events.ClientEvicted, Client: h.Client, Image: h.Image, Text: srv.table.Get(h.Client).Reason}
 			}
-			if err := r.logNotices(n); err != nil {
+			if err := srv.logNotices(n); err != nil {
 				return err
 			}
 			reply.From = h.Name
@@ -503,8 +504,8 @@ func (r *Server) HandOver(ctx context.Context, req api.ImageRequest) (reply api.
 }
 
 // checkUnchangedSince refuses a writer that handed an image over at a position, if another client has written since.
-func (s *rights) checkUnchangedSince(ctx context.Context, image *store.Image, yielded events.Position) error {
-	if err := s.writer.Drain(ctx); err != nil {
+func (r *rights) checkUnchangedSince(ctx context.Context, image *store.Image, yielded events.Position) error {
+	if err := r.writer.Drain(ctx); err != nil {
 		return err
 	}
 	if image.ContentVersion() > yielded {
@@ -515,18 +516,18 @@ func (s *rights) checkUnchangedSince(ctx context.Context, image *store.Image, yi
 
 // ClearImage logs that an operator accepts the losses of an image. Gateways and soft masters receive that when they
 // open the image, so it also reaches the ones that are away now.
-func (r *Server) ClearImage(ctx context.Context, req api.ImageRequest) (api.Nothing, error) {
-	return api.Nothing{}, r.withLock(ctx, func(openCtx context.Context) error {
-		image, err := ops.FindImage(r.cfg.Replica, req.Image)
+func (srv *Server) ClearImage(ctx context.Context, req api.ImageRequest) (api.Nothing, error) {
+	return api.Nothing{}, srv.withLock(ctx, func(openCtx context.Context) error {
+		image, err := ops.FindImage(srv.cfg.Replica, req.Image)
 		if err != nil {
 			return err
 		}
 		// A gateway may keep the image open for a guest whose connection broke. Its next recovery ends that.
-		for _, h := range r.table.Holders(func(h clienttable.Hold) bool { return h.Image == image.ID() }) {
-			if err := r.disconnect(openCtx, h.Client); err != nil {
+		for _, h := range srv.table.Holders(func(h clienttable.Hold) bool { return h.Image == image.ID() }) {
+			if err := srv.disconnect(openCtx, h.Client); err != nil {
 				return err
 			}
 		}
-		return r.logNotices(events.Notice{What: events.ImageCleared, Image: image.ID()})
+		return srv.logNotices(events.Notice{What: events.ImageCleared, Image: image.ID()})
 	})
 }

@@ -33,7 +33,7 @@ const (
 
 // Server serves the gateways and programs of a directory while it is open.
 type Server struct {
-	cfg       AttachConfig
+	cfg       Config
 	table     *store.Clients
 	rights    *rights
 	window    *recoveryWindow
@@ -52,8 +52,8 @@ type Server struct {
 	running sync.WaitGroup
 }
 
-// AttachConfig is what a [Server] needs from an open directory.
-type AttachConfig struct {
+// Config is what a [Server] needs from an open directory.
+type Config struct {
 	*host.Copy
 	Writer    *writer.Writer
 	Ops       *ops.Runner
@@ -79,107 +79,107 @@ type AttachConfig struct {
 }
 
 // NewServer returns a server that admits no client until [Server.Listen] is called.
-func NewServer(cfg AttachConfig) *Server {
-	r := &Server{
+func NewServer(cfg Config) *Server {
+	srv := &Server{
 		cfg: cfg, table: store.Table(cfg.Replica), window: newRecoveryWindow(), started: time.Now(),
 		lockSlots: make(chan struct{}, lockWaitersMax), conns: map[events.ClientID]*clientConn{},
 	}
-	r.rights = &rights{
-		clients: r, table: r.table, copy: cfg.Copy, writer: cfg.Writer, sessions: cfg.Sessions, awayTimeout: cfg.AwayTimeout,
+	srv.rights = &rights{
+		clients: srv, table: srv.table, copy: cfg.Copy, writer: cfg.Writer, sessions: cfg.Sessions, awayTimeout: cfg.AwayTimeout,
 		direct: map[events.ImageID][]*DirectRight{}, activity: map[events.ImageID]*activity{},
 	}
-	r.commitOnSharing.Store(r.table.Policy().CommitOnSharing)
-	return r
+	srv.commitOnSharing.Store(srv.table.Policy().CommitOnSharing)
+	return srv
 }
 
 // Listen starts to accept clients, after [Server.BeginRecovery]. The returned function serves them until ctx ends.
-func (r *Server) Listen(ctx context.Context) (run func() error, err error) {
+func (srv *Server) Listen(ctx context.Context) (run func() error, err error) {
 	// Served separately, so that clients that wait for the operation lock do not delay other requests.
-	stop, err := r.cfg.Dir.Serve(ctx, rpc.On(api.HostSubject(r.cfg.Dir.ID, api.ClientAttach), r.attach))
+	stop, err := srv.cfg.Dir.Serve(ctx, rpc.On(api.HostSubject(srv.cfg.Dir.ID, api.ClientAttach), srv.attach))
 	if err != nil {
 		return nil, err
 	}
 	return func() error {
-		r.removeOrphans(ctx)
-		r.finishRecovery(ctx)
+		srv.removeOrphans(ctx)
+		srv.finishRecovery(ctx)
 		<-ctx.Done()
 		stop()
-		r.mu.Lock()
-		r.closed = true
-		r.mu.Unlock()
-		r.running.Wait()
+		srv.mu.Lock()
+		srv.closed = true
+		srv.mu.Unlock()
+		srv.running.Wait()
 		return nil
 	}, nil
 }
 
 // withLock is [ops.Runner.WithLock] with a bound on the waiting clients.
-func (r *Server) withLock(ctx context.Context, f func(context.Context) error) error {
+func (srv *Server) withLock(ctx context.Context, f func(context.Context) error) error {
 	select {
-	case r.lockSlots <- struct{}{}:
-		defer func() { <-r.lockSlots }()
+	case srv.lockSlots <- struct{}{}:
+		defer func() { <-srv.lockSlots }()
 	case <-ctx.Done():
 		return fault.New(fault.Timeout, "too many clients wait for the directory: %w", ctx.Err())
 	}
-	return r.cfg.Ops.WithLock(ctx, f)
+	return srv.cfg.Ops.WithLock(ctx, f)
 }
 
 // logNotices logs notices, and returns when the table shows them. The caller holds the operation lock.
-func (r *Server) logNotices(notices ...events.Notice) error {
+func (srv *Server) logNotices(notices ...events.Notice) error {
 	for _, n := range notices {
-		if err := r.logEntry(n.Entry()); err != nil {
+		if err := srv.logEntry(n.Entry()); err != nil {
 			return err
 		}
 		if n.What == events.ClientEvicted {
-			r.cfg.Dir.Log.Warn("a client is evicted", "client", n.Client.String(), "why", n.Text)
-			r.cfg.Dir.NoteWith(n.Client.String(), events.Evicted, n.Text)
+			srv.cfg.Dir.Log.Warn("a client is evicted", "client", n.Client.String(), "why", n.Text)
+			srv.cfg.Dir.NoteWith(n.Client.String(), events.Evicted, n.Text)
 		}
 	}
 	return nil
 }
 
-func (r *Server) logEntry(e events.Entry) error {
-	logged, err := r.cfg.Writer.LogSafe(e)
+func (srv *Server) logEntry(e events.Entry) error {
+	logged, err := srv.cfg.Writer.LogSafe(e)
 	if err != nil {
 		return err
 	}
-	return r.cfg.Ops.AwaitApplied(logged.Position)
+	return srv.cfg.Ops.AwaitApplied(logged.Position)
 }
 
 // connOf returns a client's latest connection, or nil.
-func (r *Server) connOf(id events.ClientID) *clientConn {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	return r.conns[id]
+func (srv *Server) connOf(id events.ClientID) *clientConn {
+	srv.mu.Lock()
+	defer srv.mu.Unlock()
+	return srv.conns[id]
 }
 
 // away returns how long a client has been disconnected, at most since the server was created.
-func (r *Server) away(id events.ClientID) (_ time.Duration, isAway bool) {
-	a := r.connOf(id)
+func (srv *Server) away(id events.ClientID) (_ time.Duration, isAway bool) {
+	cc := srv.connOf(id)
 	switch {
-	case a == nil:
-		return time.Since(r.started), true
-	case wait.Fired(a.ended):
-		return time.Since(a.endedAt), true
+	case cc == nil:
+		return time.Since(srv.started), true
+	case wait.Fired(cc.ended):
+		return time.Since(cc.endedAt), true
 	}
 	return 0, false
 }
 
 // disconnect ends a client's connection. Afterwards none of its requests is placed any more, and the table shows all
 // that were. The caller holds the operation lock.
-func (r *Server) disconnect(ctx context.Context, id events.ClientID) error {
-	a := r.connOf(id)
-	if a == nil {
+func (srv *Server) disconnect(ctx context.Context, id events.ClientID) error {
+	cc := srv.connOf(id)
+	if cc == nil {
 		return nil
 	}
-	a.cancel()
-	<-a.ended
-	if !a.hadRequest {
+	cc.cancel()
+	<-cc.ended
+	if !cc.hadRequest {
 		return nil
 	}
-	if err := r.cfg.Writer.Drain(ctx); err != nil {
+	if err := srv.cfg.Writer.Drain(ctx); err != nil {
 		return err
 	}
-	a.hadRequest = false
+	cc.hadRequest = false
 	return nil
 }
 
@@ -188,95 +188,95 @@ func checkAttach(req api.AttachRequest) error {
 	case req.Protocol != clientproto.Protocol:
 		return fault.New(fault.Usage, "the client speaks protocol %d and this node %d: update the older one", req.Protocol, clientproto.Protocol)
 	case req.Client == 0 || req.Standing.Line == 0 || len(req.Name) > clientNameMax:
-		return fault.New(fault.Usage, "a client has an id, a line, and a name of at most %d bytes", clientNameMax)
+		return fault.New(fault.Usage, "a client has an id, an epoch, and a name of at most %d bytes", clientNameMax)
 	case !strings.HasPrefix(req.Inbox, "_INBOX.") || strings.ContainsAny(req.Inbox, " \t\r\n*>"):
 		return fault.New(fault.Usage, "%.100q is no inbox", req.Inbox)
 	}
 	return nil
 }
 
-func (r *Server) attach(ctx context.Context, req api.AttachRequest) (api.AttachReply, error) {
+func (srv *Server) attach(ctx context.Context, req api.AttachRequest) (api.AttachReply, error) {
 	if req.Probe {
-		return r.history().probe(req.Standing)
+		return srv.history().probe(req.Standing)
 	}
 	if err := checkAttach(req); err != nil {
 		return api.AttachReply{}, err
 	}
-	if err := r.cfg.Writer.LogOutage(); err != nil {
-		return api.AttachReply{}, ops.InDirectory(r.cfg.Dir.Name, err)
+	if err := srv.cfg.Writer.LogOutage(); err != nil {
+		return api.AttachReply{}, ops.InDirectory(srv.cfg.Dir.Name, err)
 	}
 	var reply api.AttachReply
-	err := r.withLock(ctx, func(openCtx context.Context) (err error) {
-		reply, err = r.admit(openCtx, req)
+	err := srv.withLock(ctx, func(openCtx context.Context) (err error) {
+		reply, err = srv.admit(openCtx, req)
 		return err
 	})
 	if err != nil {
-		return api.AttachReply{}, ops.InDirectory(r.cfg.Dir.Name, err)
+		return api.AttachReply{}, ops.InDirectory(srv.cfg.Dir.Name, err)
 	}
 	return reply, nil
 }
 
 // admit admits a client. ctx ends when the directory closes. The caller holds the operation lock.
-func (r *Server) admit(ctx context.Context, req api.AttachRequest) (reply api.AttachReply, err error) {
-	l := &r.cfg
-	here := r.history()
+func (srv *Server) admit(ctx context.Context, req api.AttachRequest) (reply api.AttachReply, err error) {
+	cfg := &srv.cfg
+	here := srv.history()
 	if reply.Common, err = here.common(req.Standing); err != nil {
 		return reply, err
 	}
-	if r.idInUse(req) {
+	if srv.idInUse(req) {
 		return reply, fault.New(fault.Busy, "another process is connected as client %v: each needs a data folder of its own, and no copy", req.Client)
 	}
-	if err := errors.Join(r.disconnect(ctx, req.Client), r.markBoot()); err != nil {
+	if err := errors.Join(srv.disconnect(ctx, req.Client), srv.markBoot()); err != nil {
 		return reply, err
 	}
-	c, err := r.register(req, here)
+	c, err := srv.register(req, here)
 	if err != nil {
 		return reply, err
 	}
-	a := newClientConn(r, req, c)
+	cc := newClientConn(srv, req, c)
 	if reply.Common < req.Standing.Seen {
-		a.gap = reply.Common
-		if err := errors.Join(r.suspectLoss(a.gap), r.claimAbove(req.Standing.Seen.Tag())); err != nil {
+		cc.gap = reply.Common
+		if err := errors.Join(srv.suspectLoss(cc.gap), srv.claimAbove(req.Standing.Seen.Tag())); err != nil {
 			return reply, err
 		}
 	}
-	offered, err := transport.Make(ctx, l.Dir.Service.Bus.Conn(), api.HostSubject(l.Dir.ID, api.ClientPipe), req.Inbox, l.NATS)
+	offered, err := transport.Make(ctx, cfg.Dir.Service.Bus.Conn(), api.HostSubject(cfg.Dir.ID, api.ClientPipe), req.Inbox, cfg.NATS)
 	if err != nil {
 		return reply, err
 	}
 	reply.Offer, reply.Last, reply.Outcomes = offered.Offer, c.Last, c.Outcomes
-	a.admitted = l.Tail.Marks().Logged.Position
-	reply.Standing = here.stateForClient(a.admitted)
+	cc.admitted = cfg.Tail.Marks().Logged.Position
+	reply.Standing = here.stateForClient(cc.admitted)
 	reply.Standing.Line, reply.Standing.Joined = c.Line, c.Joined
-	r.start(ctx, a, offered)
+	srv.start(ctx, cc, offered)
 	return reply, nil
 }
 
 // idInUse reports whether another process is connected under a client's ID. A connection that replays during the
 // recovery window may be blocked by the replay order, and then cannot detect that its process has died. It yields to a
 // process with the same client log, which, unlike an older copy of that log, has recorded the admission.
-func (r *Server) idInUse(req api.AttachRequest) bool {
-	a, c := r.connOf(req.Client), r.table.Get(req.Client)
-	if a == nil || a.incarnation == req.Incarnation || wait.Fired(a.ended) {
+func (srv *Server) idInUse(req api.AttachRequest) bool {
+	cc, c := srv.connOf(req.Client), srv.table.Get(req.Client)
+	if cc == nil || cc.incarnation == req.Incarnation || wait.Fired(cc.ended) {
 		return false
 	}
-	return !r.window.isOpen.Load() || a.replayed.Load() || c == nil || c.Line != req.Standing.Line || req.Standing.Seen < a.admitted
+	return !srv.window.isOpen.Load() || cc.replayed.Load() || c == nil || c.Line != req.Standing.Line || req.Standing.Seen < cc.admitted
 }
 
 // register returns a client's record, and creates one if necessary.
-func (r *Server) register(req api.AttachRequest, here history) (*clienttable.Client, error) {
-	c := r.table.Get(req.Client)
+func (srv *Server) register(req api.AttachRequest, here history) (*clienttable.Client, error) {
+	c := srv.table.Get(req.Client)
 	var notices []events.Notice
 	evict := func(why string) {
 		notices = append(notices, events.Notice{What: events.ClientEvicted, Client: req.Client, Text: why})
 	}
 	switch {
 	case c != nil && c.Line == req.Standing.Line:
-		if c.Last < req.Floor && (c.EvictedAt < r.cfg.Claim().Mark.Position || !c.Evicted || len(c.Holds) > 0) {
+		if c.Last < req.Floor && (c.EvictedAt < srv.cfg.Claim().Mark.Position || !c.Evicted || len(c.Holds) > 0) {
 			evict(lostBeyondReplay(c.Last, req.Floor))
 		}
 	default:
-		if err := r.pruneClients(); err != nil {
+		if err := srv.pruneClients(); err != nil {
 			return nil, err
 		}
 		notices = append(notices, events.Notice{What: events.ClientJoined, Client: req.Client, Line: req.Standing.Line, Text: printable(req.Name)})
@@ -287,23 +287,23 @@ func (r *Server) register(req api.AttachRequest, here history) (*clienttable.Cli
 			evict(lostBeyondReplay(0, req.Floor))
 		}
 	}
-	if err := r.logNotices(notices...); err != nil {
+	if err := srv.logNotices(notices...); err != nil {
 		return nil, err
 	}
-	return r.table.Get(req.Client), nil
+	return srv.table.Get(req.Client), nil
 }
 
 // start serves a client until its connection or ctx ends.
-func (r *Server) start(ctx context.Context, a *clientConn, offered *transport.Offered) {
-	ctx, a.cancel = context.WithCancel(ctx)
-	a.openHolds(ctx)
-	r.window.join(a.id)
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.conns[a.id] = a
-	if r.closed { // ctx has ended, so this does not block
-		a.serve(ctx, offered)
+func (srv *Server) start(ctx context.Context, cc *clientConn, offered *transport.Offered) {
+	ctx, cc.cancel = context.WithCancel(ctx)
+	cc.openHolds(ctx)
+	srv.window.join(cc.id)
+	srv.mu.Lock()
+	defer srv.mu.Unlock()
+	srv.conns[cc.id] = cc
+	if srv.closed { // ctx has ended, so this does not block
+		cc.serve(ctx, offered)
 		return
 	}
-	r.running.Go(func() { a.serve(ctx, offered) })
+	srv.running.Go(func() { cc.serve(ctx, offered) })
 }

@@ -42,22 +42,22 @@ type placement struct {
 }
 
 // change submits a change of data. If the change is refused, it may be saved in a conflict image.
-func (a *clientConn) change(ctx context.Context, e events.Entry) {
-	image, err := a.writableImage(e)
+func (cc *clientConn) change(ctx context.Context, e events.Entry) {
+	image, err := cc.writableImage(e)
 	if err == nil {
-		err = a.submit(ctx, image, e, e.Version != 0)
+		err = cc.submit(ctx, image, e, e.Version != 0)
 	}
-	a.handleUnplaced(ctx, e, err, e.Version != 0 || len(e.Before) > 0)
+	cc.handleUnplaced(ctx, e, err, e.Version != 0 || len(e.Before) > 0)
 }
 
 // handleUnplaced handles the result of submitting a change. A change that was already acknowledged to a guest must not
 // be dropped, so it goes to a conflict image.
-func (a *clientConn) handleUnplaced(ctx context.Context, e events.Entry, err error, answered bool) {
+func (cc *clientConn) handleUnplaced(ctx context.Context, e events.Entry, err error, answered bool) {
 	if errors.Is(err, errNoRight) || answered && isRefusal(err) {
-		err = a.saveRefused(ctx, e, err)
+		err = cc.saveRefused(ctx, e, err)
 	}
 	if err != nil {
-		a.sendFailed(e.Request.Number, err, false)
+		cc.sendFailed(e.Request.Number, err, false)
 	}
 }
 
@@ -74,16 +74,16 @@ func isRefusal(err error) bool {
 // writableImage returns the image of a change if the client has the right to make it. Under an unbroken lease every
 // object has a version from before the lease or from the client's own requests, so the request need only name the
 // lease.
-func (a *clientConn) writableImage(e events.Entry) (*store.Image, error) {
+func (cc *clientConn) writableImage(e events.Entry) (*store.Image, error) {
 	id, _, _, _ := events.Range(e.Event)
-	h, replayed := a.handle(clienttable.Subject{Image: id}), e.Version != 0
+	h, replayed := cc.handle(clienttable.Subject{Image: id}), e.Version != 0
 	switch {
 	case h == nil || h.Mode < events.Writing:
 		return nil, errNoRight
 	case h.Spoiled && !h.image.Shared(): // an earlier write was refused, and this one may depend on it
 		return nil, errNoRight
 	case replayed:
-		return h.image, a.server.checkReplayVersion(e)
+		return h.image, cc.server.checkReplayVersion(e)
 	case h.Spoiled || len(e.Before) > 0 && (h.Mode != events.Caching || e.Before[0] != h.Since):
 		return nil, errNoRight
 	}
@@ -93,10 +93,10 @@ func (a *clientConn) writableImage(e events.Entry) (*store.Image, error) {
 
 // submit places a change in the log, or returns why it could not. If exact is set, the objects must have the versions
 // in e.Before.
-func (a *clientConn) submit(ctx context.Context, image *store.Image, e events.Entry, exact bool) error {
-	p := &placement{from: a, request: e.Request, exact: exact}
+func (cc *clientConn) submit(ctx context.Context, image *store.Image, e events.Entry, exact bool) error {
+	p := &placement{from: cc, request: e.Request, exact: exact}
 	p.outcome = clienttable.Outcome{Number: e.Request.Number, Version: e.Version, Before: e.Before, Refused: e.Request.Refused}
-	c := writer.Change{Image: image, Event: e.Event, Guard: p, Safe: a.soft != nil}
+	c := writer.Change{Image: image, Event: e.Event, Guard: p, Safe: cc.soft != nil}
 	_, c.Offset, c.Length, _ = events.Range(e.Event)
 	if written, ok := e.Event.(events.Written); ok {
 		c.Bytes = len(written.Data)
@@ -105,7 +105,7 @@ func (a *clientConn) submit(ctx context.Context, image *store.Image, e events.En
 		return err
 	}
 	p.first, _ = store.Objects(c.Offset, c.Length, image.ObjectSize())
-	w := a.server.cfg.Writer
+	w := cc.server.cfg.Writer
 	if w.Submit(ctx, c, p.done); !errors.Is(p.unplaced, errUnsafe) {
 		return p.unplaced
 	}
@@ -114,7 +114,7 @@ func (a *clientConn) submit(ctx context.Context, image *store.Image, e events.En
 		return err
 	}
 	defer w.Resume()
-	if err := a.server.cfg.Tail.Sync(ctx); err != nil {
+	if err := cc.server.cfg.Tail.Sync(ctx); err != nil {
 		return err
 	}
 	p.unplaced = nil
@@ -133,21 +133,21 @@ func checkRange(c *writer.Change) error {
 
 // Admit implements [Writer.Guard].
 func (p *placement) Admit(position events.Position, versions []events.Position) error {
-	a, o := p.from, &p.outcome
+	cc, o := p.from, &p.outcome
 	switch {
-	case a.stopped.Load():
+	case cc.stopped.Load():
 		return writer.ErrClosed
 	case p.exact && !slices.Equal(versions, o.Before):
 		return mismatch(p.first, o.Before, versions)
-	case a.server.commitOnSharing.Load() && !p.exact:
-		if a.newestForeign(versions) != 0 {
+	case cc.server.commitOnSharing.Load() && !p.exact:
+		if cc.newestForeign(versions) != 0 {
 			return errUnsafe
 		}
-		a.recordOwn(position)
+		cc.recordOwn(position)
 	}
 	p.position, o.Version, o.Before = position, cmp.Or(o.Version, position), slices.Clone(versions)
-	a.placed = position
-	a.inFlight.Add(1)
+	cc.placed = position
+	cc.inFlight.Add(1)
 	return nil
 }
 
@@ -170,38 +170,38 @@ func (p *placement) done(err error) {
 		p.unplaced = err
 		return
 	}
-	a := p.from
-	idle := a.inFlight.Add(-1) == 0 && !a.more.Load()
+	cc := p.from
+	idle := cc.inFlight.Add(-1) == 0 && !cc.more.Load()
 	if err != nil {
-		a.sendFailed(p.request.Number, err, false)
+		cc.sendFailed(p.request.Number, err, false)
 		return
 	}
-	a.sendDone(p.outcome, p.position, idle)
+	cc.sendDone(p.outcome, p.position, idle)
 }
 
 // newestForeign returns the newest of the versions that is neither safe nor the client's own, or zero.
-func (a *clientConn) newestForeign(versions []events.Position) (newest events.Position) {
-	safe := a.server.cfg.Tail.Marks().Safe.Position
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if len(a.own) > ownMax {
-		maps.DeleteFunc(a.own, func(p events.Position, _ struct{}) bool { return p <= safe })
+func (cc *clientConn) newestForeign(versions []events.Position) (newest events.Position) {
+	safe := cc.server.cfg.Tail.Marks().Safe.Position
+	cc.mu.Lock()
+	defer cc.mu.Unlock()
+	if len(cc.own) > ownMax {
+		maps.DeleteFunc(cc.own, func(p events.Position, _ struct{}) bool { return p <= safe })
 	}
 	for _, v := range versions {
-		if _, own := a.own[v]; v > safe && !own {
+		if _, own := cc.own[v]; v > safe && !own {
 			newest = max(newest, v)
 		}
 	}
 	return newest
 }
 
-func (a *clientConn) recordOwn(p events.Position) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	a.own[p] = struct{}{}
+func (cc *clientConn) recordOwn(p events.Position) {
+	cc.mu.Lock()
+	defer cc.mu.Unlock()
+	cc.own[p] = struct{}{}
 }
 
-var errBaseRefused = fault.New(fault.VersionMismatch, "it stands on a write that was refused")
+var errBaseRefused = fault.New(fault.VersionMismatch, "it depends on a write that was refused")
 
 // softWrites records the versions of the latest requests of a soft master, indexed by request number modulo the size.
 type softWrites struct {
@@ -228,13 +228,13 @@ func (s *softWrites) resolve(e events.Entry) error {
 }
 
 // softWrite validates and submits a write of a soft master. An error ends the connection.
-func (a *clientConn) softWrite(ctx context.Context, body []byte) error {
+func (cc *clientConn) softWrite(ctx context.Context, body []byte) error {
 	write, err := clientproto.DecodeSoft(body)
 	if err != nil {
 		return err
 	}
-	e, err := a.decodeRequest(write.Request)
-	if err != nil || a.stopped.Load() {
+	e, err := cc.decodeRequest(write.Request)
+	if err != nil || cc.stopped.Load() {
 		return err
 	}
 	switch e.Event.(type) {
@@ -242,35 +242,35 @@ func (a *clientConn) softWrite(ctx context.Context, body []byte) error {
 	default:
 		return clientproto.ErrMalformed
 	}
-	if e.Version != 0 || !a.replayed.Load() {
+	if e.Version != 0 || !cc.replayed.Load() {
 		return clientproto.ErrMalformed
 	}
-	if a.soft == nil {
-		a.soft = &softWrites{}
+	if cc.soft == nil {
+		cc.soft = &softWrites{}
 	}
 	id, _, _, _ := events.Range(e.Event)
-	if err = a.placeSoft(ctx, id, write, e); err != nil {
-		a.known = []clientproto.Description{{Subject: clienttable.Subject{Image: id}, Name: write.Name, Size: write.Size, ObjectSize: write.ObjectSize}}
-		a.handleUnplaced(ctx, e, err, true)
+	if err = cc.placeSoft(ctx, id, write, e); err != nil {
+		cc.known = []clientproto.Description{{Subject: clienttable.Subject{Image: id}, Name: write.Name, Size: write.Size, ObjectSize: write.ObjectSize}}
+		cc.handleUnplaced(ctx, e, err, true)
 		return nil
 	}
-	taken := &a.soft.taken[e.Request.Number%clienttable.OutcomesMax]
-	taken.number, taken.version = e.Request.Number, a.placed
+	taken := &cc.soft.taken[e.Request.Number%clienttable.OutcomesMax]
+	taken.number, taken.version = e.Request.Number, cc.placed
 	return nil
 }
 
 // placeSoft places a soft master's write in the log, or returns why it could not.
-func (a *clientConn) placeSoft(ctx context.Context, id events.ImageID, write clientproto.Soft, e events.Entry) error {
-	r := a.server
-	if err := a.soft.resolve(e); err != nil {
+func (cc *clientConn) placeSoft(ctx context.Context, id events.ImageID, write clientproto.Soft, e events.Entry) error {
+	srv := cc.server
+	if err := cc.soft.resolve(e); err != nil {
 		return err
 	}
 	// An unwritten object has the same version in every image, and a history that has lost this image may have given its
 	// ID to another one.
-	if here := r.history(); write.ImageVersion.Tag() >= here.tags[0].Tag && !here.has(write.ImageVersion) {
+	if here := srv.history(); write.ImageVersion.Tag() >= here.tags[0].Tag && !here.has(write.ImageVersion) {
 		return fault.New(fault.VersionMismatch, "the image was at version %v, which is lost", write.ImageVersion)
 	}
-	h, err := a.open(ctx, clienttable.Hold{Subject: clienttable.Subject{Image: id}, Mode: events.Reserving})
+	h, err := cc.open(ctx, clienttable.Hold{Subject: clienttable.Subject{Image: id}, Mode: events.Reserving})
 	if fault.CodeOf(err) == fault.Denied {
 		return fault.New(fault.ReadOnly, "%w", err)
 	} else if err != nil {
@@ -278,94 +278,94 @@ func (a *clientConn) placeSoft(ctx context.Context, id events.ImageID, write cli
 	}
 	defer h.close()
 	if h.image.Shared() {
-		r.rights.flushLeaseOnOpen(ctx, h.image, a.id) // this ends another client's lease
+		srv.rights.flushLeaseOnOpen(ctx, h.image, cc.id) // this ends another client's lease
 	}
-	r.rights.mu.Lock()
-	err = r.rights.conflict(h.image, a.id)
-	r.rights.mu.Unlock()
+	srv.rights.mu.Lock()
+	err = srv.rights.conflict(h.image, cc.id)
+	srv.rights.mu.Unlock()
 	if err != nil {
 		return err
 	}
-	return a.submit(ctx, h.image, e, true)
+	return cc.submit(ctx, h.image, e, true)
 }
 
 // saveRefused logs a refused change as a change of a conflict image. That is an ordinary image of the target's size,
 // empty except for such writes. It is mirrored, and stays until an operator removes it.
-func (a *clientConn) saveRefused(ctx context.Context, e events.Entry, why error) error {
+func (cc *clientConn) saveRefused(ctx context.Context, e events.Entry, why error) error {
 	id, offset, length, _ := events.Range(e.Event)
-	conflict := a.conflicts[id]
-	create := conflict == nil || a.server.cfg.Writer.Removed(conflict) || conflict.ReadOnly() || offset+length > conflict.Size()
+	conflict := cc.conflicts[id]
+	create := conflict == nil || cc.server.cfg.Writer.Removed(conflict) || conflict.ReadOnly() || offset+length > conflict.Size()
 	// The last refusal spoiled only the hold of that time, and the client may have reopened the image since.
-	if h := a.handle(clienttable.Subject{Image: id}); create || h != nil && !h.Spoiled {
-		target := a.describeAsKnown(id)
+	if h := cc.handle(clienttable.Subject{Image: id}); create || h != nil && !h.Spoiled {
+		target := cc.describeAsKnown(id)
 		target.Size = max(target.Size, (offset+length+ops.SectorBytes-1)/ops.SectorBytes*ops.SectorBytes)
 		if create {
 			var err error
-			if conflict, err = a.createConflictImage(ctx, target); err != nil {
+			if conflict, err = cc.createConflictImage(ctx, target); err != nil {
 				return err
 			}
 		}
 		text := fmt.Sprintf("request %d to image %s is refused: %v; refused writes are kept in %s", e.Request.Number, target.Name, why, conflict.Name())
-		if err := a.server.withLock(ctx, func(context.Context) error {
-			return a.logRefusal(clienttable.Subject{Image: id}, text, events.Request{})
+		if err := cc.server.withLock(ctx, func(context.Context) error {
+			return cc.logRefusal(clienttable.Subject{Image: id}, text, events.Request{})
 		}); err != nil {
 			return err
 		}
-		a.conflicts[id] = conflict
+		cc.conflicts[id] = conflict
 	}
 	e.Request.Refused = true
-	return a.submit(ctx, conflict, events.Entry{Request: e.Request, Event: events.About(e.Event, func(events.ImageID) events.ImageID { return conflict.ID() })}, false)
+	return cc.submit(ctx, conflict, events.Entry{Request: e.Request, Event: events.About(e.Event, func(events.ImageID) events.ImageID { return conflict.ID() })}, false)
 }
 
 // logRefusal logs and publishes why a request was refused. request is zero unless the notice is the only record of the
 // request. The caller holds the operation lock.
-func (a *clientConn) logRefusal(about clienttable.Subject, text string, request events.Request) error {
-	r := a.server
-	e := events.Notice{What: events.RequestRefused, Client: a.id, Image: about.Image, Snapshot: about.Snapshot, Text: text}.Entry()
+func (cc *clientConn) logRefusal(about clienttable.Subject, text string, request events.Request) error {
+	srv := cc.server
+	e := events.Notice{What: events.RequestRefused, Client: cc.id, Image: about.Image, Snapshot: about.Snapshot, Text: text}.Entry()
 	e.Request = request
-	if err := r.logEntry(e); err != nil {
+	if err := srv.logEntry(e); err != nil {
 		return err
 	}
-	r.cfg.Dir.Log.Error("a client's request is refused", "client", a.id.String(), "why", text)
-	r.cfg.Dir.NoteWith(a.id.String(), events.WritesKept, text)
-	a.refreshHandles()
+	srv.cfg.Dir.Log.Error("a client's request is refused", "client", cc.id.String(), "why", text)
+	srv.cfg.Dir.NoteWith(cc.id.String(), events.WritesKept, text)
+	cc.refreshHandles()
 	return nil
 }
 
 // describeAsKnown describes an image as the client knew it. Its ID may be unused by now, or belong to another image.
-func (a *clientConn) describeAsKnown(id events.ImageID) clientproto.Description {
+func (cc *clientConn) describeAsKnown(id events.ImageID) clientproto.Description {
 	subject := clienttable.Subject{Image: id}
-	i := slices.IndexFunc(a.known, func(d clientproto.Description) bool { return d.Subject == subject })
-	if i >= 0 && ops.CheckImage(a.known[i].Name, a.known[i].Size, a.known[i].ObjectSize) == nil {
-		return a.known[i]
+	i := slices.IndexFunc(cc.known, func(d clientproto.Description) bool { return d.Subject == subject })
+	if i >= 0 && ops.CheckImage(cc.known[i].Name, cc.known[i].Size, cc.known[i].ObjectSize) == nil {
+		return cc.known[i]
 	}
-	d, _ := a.describe(subject)
+	d, _ := cc.describe(subject)
 	d.Name, d.ObjectSize = cmp.Or(d.Name, fmt.Sprintf("image-%d", id)), cmp.Or(d.ObjectSize, store.ObjectSizeDefault)
 	return d
 }
 
-func (a *clientConn) createConflictImage(ctx context.Context, target clientproto.Description) (*store.Image, error) {
-	l := &a.server.cfg
+func (cc *clientConn) createConflictImage(ctx context.Context, target clientproto.Description) (*store.Image, error) {
+	cfg := &cc.server.cfg
 	var created events.ImageCreated
 	intents := []func() (events.Event, error){
 		func() (events.Event, error) {
-			name := host.ConflictName(target.Name, l.Tail.Marks().Logged.Position)
-			created = events.ImageCreated{Image: l.Replica.NextImageID(), Name: name, Size: target.Size, ObjectSize: target.ObjectSize}
-			return created, cmp.Or(ops.CheckSize(target.Size), ops.CheckImageLimit(l.Replica))
+			name := host.ConflictName(target.Name, cfg.Tail.Marks().Logged.Position)
+			created = events.ImageCreated{Image: cfg.Replica.NextImageID(), Name: name, Size: target.Size, ObjectSize: target.ObjectSize}
+			return created, cmp.Or(ops.CheckSize(target.Size), ops.CheckImageLimit(cfg.Replica))
 		},
 		func() (events.Event, error) {
 			return events.MetadataSet{Image: created.Image, Key: host.ConflictOfKey, Value: target.Name}, nil
 		},
 		func() (events.Event, error) {
-			return events.MetadataSet{Image: created.Image, Key: host.ConflictClientKey, Value: a.id.String()}, nil
+			return events.MetadataSet{Image: created.Image, Key: host.ConflictClientKey, Value: cc.id.String()}, nil
 		},
 	}
 	for _, intend := range intents {
-		if _, err := l.Ops.Run(ctx, ops.Operation{Isolation: ops.Shared, Recovers: true, Intend: intend}); err != nil {
+		if _, err := cfg.Ops.Run(ctx, ops.Operation{Isolation: ops.Shared, Recovers: true, Intend: intend}); err != nil {
 			return nil, err
 		}
 	}
-	return ops.FindImage(l.Replica, created.Name)
+	return ops.FindImage(cfg.Replica, created.Name)
 }
 
 // printable replaces the unprintable characters of a client's name, which appears in tables and logs.

@@ -1,3 +1,6 @@
+// Package export presents an image that this node owns as a block device. A [Session] turns writes and flushes into
+// changes for the journal's writer, in order of arrival, and reads from the store. NBD clients, gateways, and commands
+// that write as a client would all use sessions.
 package export
 
 import (
@@ -32,8 +35,8 @@ type Session struct {
 	right   atomic.Pointer[attach.DirectRight] // nil before the first write
 }
 
-// SessionConfig describes a [Session].
-type SessionConfig struct {
+// Config describes a [Session].
+type Config struct {
 	Name  string // of the export
 	Image *store.Image
 	// Copy and Writer are those of the journal that has the image's content. The session ends with Copy.
@@ -44,7 +47,7 @@ type SessionConfig struct {
 }
 
 // NewSession returns a session that writes without asking for the right to; see [Session.Arbitrate].
-func NewSession(cfg SessionConfig) *Session {
+func NewSession(cfg Config) *Session {
 	return &Session{
 		View:  host.View{Name: cfg.Name, Content: cfg.Image, Gone: cfg.Copy.Ended()},
 		image: cfg.Image, copy: cfg.Copy, writer: cfg.Writer, sync: cfg.Sync, onRelease: cfg.OnRelease,

@@ -1,3 +1,9 @@
+// Package jobs runs a directory's long operations at its owner: commit, active commit, flatten and restore.
+//
+// Every step of a job is an operation (package ops). A request logs JobCreated, and a verb JobChanged or JobDecided.
+// The job's worker does the work of each state at the job's bandwidth, and logs JobBecameReady, JobDecided and
+// JobConcluded. It reads its job from the store, never from a request, so the next opening, at any site, continues the
+// job without a recovery step. The states and verbs are defined in package events.
 package jobs
 
 import (
@@ -19,7 +25,7 @@ import (
 // Manager runs the jobs of a directory while it is open. Each open job has a worker. Operators' verbs are logged as
 // entries, which the worker sees once they are applied.
 type Manager struct {
-	cfg   JobsConfig
+	cfg   Config
 	store *store.Store
 	dir   *host.Directory
 
@@ -30,8 +36,8 @@ type Manager struct {
 	workers map[events.Position]*worker
 }
 
-// JobsConfig is what a [Manager] needs from an open directory.
-type JobsConfig struct {
+// Config is what a [Manager] needs from an open directory.
+type Config struct {
 	Copy     *host.Copy
 	Catalog  host.Catalog
 	Writer   *writer.Writer
@@ -44,7 +50,7 @@ type JobsConfig struct {
 }
 
 // NewManager returns a manager that starts no worker until [Manager.Run] runs.
-func NewManager(cfg JobsConfig) *Manager {
+func NewManager(cfg Config) *Manager {
 	return &Manager{cfg: cfg, store: cfg.Copy.Replica, dir: cfg.Copy.Dir, workers: map[events.Position]*worker{}}
 }
 

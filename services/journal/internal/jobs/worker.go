@@ -230,7 +230,7 @@ func truncateError(text string) string {
 
 // handleError applies the job's error policy. A job whose ending is decided can only retry.
 func (w *worker) handleError(ctx context.Context, job store.Job, cause error, failures int) {
-	w.dir.Log.Warn("a job has met an error", "job", string(job.Intent.Type), "image", job.Name, "error", cause)
+	w.dir.Log.Warn("a job has hit an error", "job", string(job.Intent.Type), "image", job.Name, "error", cause)
 	if event := failureEvent(job, cause, failures); event != nil {
 		err := w.advance(ctx, job, ops.Shared, func(now store.Job) (events.Event, error) { return failureEvent(now, cause, failures), nil })
 		if err == nil || errors.Is(err, errJobChanged) {
@@ -271,7 +271,7 @@ func (w *worker) freeCopies(ctx context.Context) error {
 	for more := true; more && disks.Room(diskspace.Recovery) == nil; {
 		var err error
 		if more, err = w.store.Compactor().GiveBack(ctx); err != nil && ctx.Err() == nil {
-			w.dir.Log.Warn("what a job has copied is given back later", "error", err)
+			w.dir.Log.Warn("the data that a job has copied will be freed later", "error", err)
 		}
 	}
 	return ctx.Err()

@@ -13,7 +13,7 @@ import (
 )
 
 // Scenario 22.
-func TestPacerWaitsForWhatIsOwed(t *testing.T) {
+func TestPacerWaitsForItsBacklog(t *testing.T) {
 	t.Parallel()
 	const ms = time.Millisecond
 	var p pacer
@@ -68,15 +68,15 @@ func TestRetryGivesUp(t *testing.T) {
 	t.Parallel()
 	job := store.Job{Intent: events.JobCreated{OnError: events.OnErrorRetry}}
 	cause := errors.New("x" + strings.Repeat("ä", errorBytesMax))
-	if verdict := failureEvent(job, cause, attemptsMax-1); verdict != nil {
-		t.Errorf("before the last try: %+v", verdict)
+	if event := failureEvent(job, cause, attemptsMax-1); event != nil {
+		t.Errorf("before the last try: %+v", event)
 	}
-	verdict, _ := failureEvent(job, cause, attemptsMax).(events.JobDecided)
-	if verdict.Ending != events.JobFailed || len(verdict.Error) > errorBytesMax || !utf8.ValidString(verdict.Error) {
-		t.Errorf("after it: %+v", verdict)
+	event, _ := failureEvent(job, cause, attemptsMax).(events.JobDecided)
+	if event.Ending != events.JobFailed || len(event.Error) > errorBytesMax || !utf8.ValidString(event.Error) {
+		t.Errorf("after it: %+v", event)
 	}
 	job.Ending = events.JobCancelled
-	if verdict := failureEvent(job, cause, attemptsMax); verdict != nil {
-		t.Errorf("of one that is decided: %+v", verdict)
+	if event := failureEvent(job, cause, attemptsMax); event != nil {
+		t.Errorf("of one that is decided: %+v", event)
 	}
 }

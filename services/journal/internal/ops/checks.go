@@ -184,6 +184,7 @@ func FindSubject(l *host.Copy, s clienttable.Subject) (*store.Image, events.Imag
 	return image, name, nil
 }
 
+// SubjectName returns the name of a subject, as IMAGE or IMAGE@SNAPSHOT.
 func SubjectName(c *host.Copy, s clienttable.Subject) string {
 	_, name, _ := FindSubject(c, s) // the table has no holds on removed images
 	if name.Snapshot != "" {
@@ -230,6 +231,7 @@ type Sessions struct {
 	open map[SessionKey]int
 }
 
+// NewSessions returns an empty set of sessions.
 func NewSessions() *Sessions { return &Sessions{open: map[SessionKey]int{}} }
 
 // Add registers a session. The returned function unregisters it, and may be called more than once.

@@ -11,6 +11,8 @@ import (
 	"tidemark/internal/store"
 )
 
+// This file supports directories with a copy at release 0.1.0, which cannot read the entries of jobs.
+
 // FlattenWithoutJob flattens a clone in a single operation, for a directory with a copy that cannot read the entries of
 // jobs. If the directory closes during the copying, the next opening only detaches the clone from its parent.
 func (o *Images) FlattenWithoutJob(ctx context.Context, r api.ImageRequest, progress func(rpc.Progress)) error {

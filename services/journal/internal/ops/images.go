@@ -21,6 +21,7 @@ const (
 	ImagesMax     = 4096
 )
 
+// CheckImage validates the name and the sizes of a new image.
 func CheckImage(name string, size, objectSize uint64) error {
 	if err := CheckName(name); err != nil {
 		return err
@@ -31,6 +32,7 @@ func CheckImage(name string, size, objectSize uint64) error {
 	return CheckSize(size)
 }
 
+// CheckName validates the name of an image, a snapshot or a mark.
 func CheckName(name string) error {
 	if err := events.CheckName(name); err != nil {
 		return fault.New(fault.Usage, "%w", err)
@@ -38,6 +40,7 @@ func CheckName(name string) error {
 	return nil
 }
 
+// CheckSize validates the size of an image.
 func CheckSize(size uint64) error {
 	if size == 0 || size > ImageBytesMax || size%SectorBytes != 0 {
 		return fault.New(fault.Usage, "an image's size is a multiple of %d bytes up to 1 PiB, not %d", SectorBytes, size)
@@ -45,6 +48,7 @@ func CheckSize(size uint64) error {
 	return nil
 }
 
+// FindImage returns the named image, or an error with the code [fault.NotFound].
 func FindImage(r *store.Store, name string) (*store.Image, error) {
 	image, ok := r.Lookup(name)
 	if !ok {
@@ -102,6 +106,7 @@ func NewImages(r *Runner, local LocalImages) *Images {
 	return &Images{store: r.copy.Replica, conflicts: r.copy.Conflicts, runner: r, local: local}
 }
 
+// Create creates an empty image.
 func (o *Images) Create(ctx context.Context, r api.ImageCreateRequest) error {
 	if r.ObjectSize == 0 {
 		r.ObjectSize = store.ObjectSizeDefault
@@ -115,6 +120,7 @@ func (o *Images) Create(ctx context.Context, r api.ImageCreateRequest) error {
 	return err
 }
 
+// Clone creates a clone of a snapshot.
 func (o *Images) Clone(ctx context.Context, r api.ImageCloneRequest) error {
 	if err := CheckName(r.NewName); err != nil {
 		return err
@@ -129,6 +135,7 @@ func (o *Images) Clone(ctx context.Context, r api.ImageCloneRequest) error {
 	return err
 }
 
+// Resize changes the size of an image. It shrinks one only if the request allows that.
 func (o *Images) Resize(ctx context.Context, r api.ImageResizeRequest) error {
 	if err := CheckSize(r.Size); err != nil {
 		return err
@@ -163,6 +170,7 @@ func (o *Images) Remove(ctx context.Context, r api.ImageRequest) error {
 	return err
 }
 
+// Rename replaces one name of an image.
 func (o *Images) Rename(ctx context.Context, r api.ImageNameRequest) error {
 	if err := CheckName(r.NewName); err != nil {
 		return err
@@ -173,6 +181,7 @@ func (o *Images) Rename(ctx context.Context, r api.ImageNameRequest) error {
 	return err
 }
 
+// Link gives an image an additional name.
 func (o *Images) Link(ctx context.Context, r api.ImageNameRequest) error {
 	if err := CheckName(r.NewName); err != nil {
 		return err
@@ -183,6 +192,7 @@ func (o *Images) Link(ctx context.Context, r api.ImageNameRequest) error {
 	return err
 }
 
+// ChangeFeature enables or disables a feature of an image.
 func (o *Images) ChangeFeature(ctx context.Context, r api.ImageFeatureRequest, progress func(rpc.Progress)) error {
 	if r.Feature == events.FeatureLocal {
 		return o.local.SetLocal(ctx, r, progress)
@@ -196,6 +206,7 @@ func (o *Images) ChangeFeature(ctx context.Context, r api.ImageFeatureRequest, p
 	return err
 }
 
+// SetMetadata sets a metadata key of an image.
 func (o *Images) SetMetadata(ctx context.Context, r api.MetadataRequest) error {
 	_, err := o.runner.OnImage(ctx, Operation{Isolation: Shared}, r.Image, func(image *store.Image) (events.Event, error) {
 		return events.MetadataSet{Image: image.ID(), Key: r.Key, Value: r.Value}, nil
@@ -203,6 +214,7 @@ func (o *Images) SetMetadata(ctx context.Context, r api.MetadataRequest) error {
 	return err
 }
 
+// UnsetMetadata removes a metadata key of an image.
 func (o *Images) UnsetMetadata(ctx context.Context, r api.MetadataRequest) error {
 	_, err := o.runner.OnImage(ctx, Operation{Isolation: Shared}, r.Image, func(image *store.Image) (events.Event, error) {
 		return events.MetadataRemoved{Image: image.ID(), Key: r.Key}, nil

@@ -43,9 +43,9 @@ type importResult struct {
 // Import executes events exported from a journal, in order, as new requests to this one: data events as changes, and
 // facts as operations. All other writers wait meanwhile. The import stops at the first event that fails, which the
 // reply reports.
-func (o *Runner) Import(ctx context.Context, entries []api.ImportEntry, cfg ImportConfig) (api.JournalImportReply, error) {
-	i := &importer{ImportConfig: cfg, copy: o.copy, writer: o.writer, runner: o, results: make([]importResult, len(entries))}
-	if err := o.WithLock(ctx, func(ctx context.Context) error { return i.run(ctx, entries) }); err != nil {
+func (r *Runner) Import(ctx context.Context, entries []api.ImportEntry, cfg ImportConfig) (api.JournalImportReply, error) {
+	i := &importer{ImportConfig: cfg, copy: r.copy, writer: r.writer, runner: r, results: make([]importResult, len(entries))}
+	if err := r.WithLock(ctx, func(ctx context.Context) error { return i.run(ctx, entries) }); err != nil {
 		return api.JournalImportReply{}, err
 	}
 	return i.reply(), nil

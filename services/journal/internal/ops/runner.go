@@ -22,6 +22,7 @@ import (
 // QueueMax bounds the operations of a directory that wait for the lock, hold it, or do their own work.
 const QueueMax = 64
 
+// ErrQueueFull refuses an operation beyond [QueueMax]. A retry may succeed.
 var ErrQueueFull = fault.New(fault.Busy, "%d operations on the directory wait already", QueueMax)
 
 // checkpointDelay is the time from an operation to its checkpoint. Operations that follow closely share the checkpoint,
@@ -107,36 +108,36 @@ func NewRunner(ctx context.Context, c *host.Copy, w *writer.Writer, hooks Hooks)
 }
 
 // Context returns the context that operations run under. It ends when the directory stops serving.
-func (o *Runner) Context() context.Context { return o.ctx }
+func (r *Runner) Context() context.Context { return r.ctx }
 
 // Queued returns the number of operations that wait for the lock, hold it, or do their own work.
-func (o *Runner) Queued() int { return len(o.queue) }
+func (r *Runner) Queued() int { return len(r.queue) }
 
 // SetAllow replaces Hooks.Allow, which lets tests intercept intents. No operation may be running.
-func (o *Runner) SetAllow(allow func(intent events.Event) error) { o.hooks.Allow = allow }
+func (r *Runner) SetAllow(allow func(intent events.Event) error) { r.hooks.Allow = allow }
 
 // Run executes an operation under the lock. It returns when the operation is safe and, unless it is Ordered, applied.
 // If ctx ends first, an operation that has begun continues. An invalid intent gets the error of [store.Store.Check].
-func (o *Runner) Run(ctx context.Context, op Operation) (Outcome, error) {
+func (r *Runner) Run(ctx context.Context, op Operation) (Outcome, error) {
 	use := diskspace.Data
 	if op.Frees {
 		use = diskspace.Release
 	}
-	if err := o.writer.AwaitSpace(ctx, use); err != nil { // before taking the lock, which others need to free space
+	if err := r.writer.AwaitSpace(ctx, use); err != nil { // before taking the lock, which others need to free space
 		return Outcome{}, err
 	}
-	ctx, stop := o.writer.UntilLogTimeout(ctx)
+	ctx, stop := r.writer.UntilLogTimeout(ctx)
 	defer stop()
-	if o.hooks.Before != nil {
-		after, err := o.hooks.Before(ctx, op)
+	if r.hooks.Before != nil {
+		after, err := r.hooks.Before(ctx, op)
 		if err != nil {
 			return Outcome{}, err
 		}
 		defer after()
 	}
 	var out Outcome
-	err := o.WithLock(ctx, func(context.Context) (err error) {
-		if out, err = o.Execute(op); op.OnEnd != nil {
+	err := r.WithLock(ctx, func(context.Context) (err error) {
+		if out, err = r.Execute(op); op.OnEnd != nil {
 			op.OnEnd()
 		}
 		return err
@@ -151,28 +152,28 @@ func (o *Runner) Run(ctx context.Context, op Operation) (Outcome, error) {
 }
 
 // OnImage runs an operation on the named image. intend is called with the image under the lock.
-func (o *Runner) OnImage(ctx context.Context, op Operation, name string, intend func(*store.Image) (events.Event, error)) (Outcome, error) {
+func (r *Runner) OnImage(ctx context.Context, op Operation, name string, intend func(*store.Image) (events.Event, error)) (Outcome, error) {
 	op.Intend = func() (events.Event, error) {
-		image, err := FindImage(o.copy.Replica, name)
+		image, err := FindImage(r.copy.Replica, name)
 		if err != nil {
 			return nil, err
 		}
 		return intend(image)
 	}
-	return o.Run(ctx, op)
+	return r.Run(ctx, op)
 }
 
 // WithLock calls f under the operation lock, with the runner's context. If ctx ends first, f continues.
-func (o *Runner) WithLock(ctx context.Context, f func(context.Context) error) error {
-	leave, err := o.acquireLock(ctx)
+func (r *Runner) WithLock(ctx context.Context, f func(context.Context) error) error {
+	leave, err := r.acquireLock(ctx)
 	if err != nil {
 		return err
 	}
 	done := make(chan error, 1)
-	o.running.Go(func() {
-		err := f(o.ctx)
-		if o.hooks.After != nil {
-			o.hooks.After(o.ctx)
+	r.running.Go(func() {
+		err := f(r.ctx)
+		if r.hooks.After != nil {
+			r.hooks.After(r.ctx)
 		}
 		leave() // before the reply, so that the caller's next operation finds a free slot
 		done <- err
@@ -182,59 +183,59 @@ func (o *Runner) WithLock(ctx context.Context, f func(context.Context) error) er
 		return err
 	case <-ctx.Done():
 	}
-	if o.ctx.Err() != nil {
+	if r.ctx.Err() != nil {
 		return writer.ErrClosed
 	}
-	return fault.New(fault.Timeout, "it goes on, though nobody waits for it: %w", ctx.Err())
+	return fault.New(fault.Timeout, "the operation continues in the background: %w", ctx.Err())
 }
 
 // acquireLock waits for the operation lock. leave releases it.
-func (o *Runner) acquireLock(ctx context.Context) (leave func(), err error) {
+func (r *Runner) acquireLock(ctx context.Context) (leave func(), err error) {
 	select {
-	case o.queue <- struct{}{}:
+	case r.queue <- struct{}{}:
 	default:
 		return nil, ErrQueueFull
 	}
 	select {
-	case o.lock <- struct{}{}:
-		return func() { <-o.lock; <-o.queue }, nil
+	case r.lock <- struct{}{}:
+		return func() { <-r.lock; <-r.queue }, nil
 	case <-ctx.Done():
-		<-o.queue
+		<-r.queue
 		return nil, fault.New(fault.Timeout, "another operation on the directory is under way: %w", ctx.Err())
-	case <-o.ctx.Done():
-		<-o.queue
+	case <-r.ctx.Done():
+		<-r.queue
 		return nil, writer.ErrClosed
 	}
 }
 
 // WithoutLock releases the caller's operation lock while work runs with the runner's context. It returns with the lock
 // held again and, unless there is an error, with the intervening operations applied.
-func (o *Runner) WithoutLock(work func(context.Context) error) error {
-	<-o.lock
-	err := work(o.ctx)
-	o.lock <- struct{}{} // cannot block forever: every owner of the lock releases it when the context ends
+func (r *Runner) WithoutLock(work func(context.Context) error) error {
+	<-r.lock
+	err := work(r.ctx)
+	r.lock <- struct{}{} // cannot block forever: every owner of the lock releases it when the context ends
 	if err != nil {
 		return err
 	}
-	return o.Settled(o.ctx)
+	return r.Settled(r.ctx)
 }
 
 // Wait returns when no operation is running.
-func (o *Runner) Wait() { o.running.Wait() }
+func (r *Runner) Wait() { r.running.Wait() }
 
 // Settled returns when the store shows the effect of every acknowledged operation.
-func (o *Runner) Settled(ctx context.Context) error {
-	return o.copy.Tail.AwaitApplied(ctx, events.Position(o.lastFinish.Load()))
+func (r *Runner) Settled(ctx context.Context) error {
+	return r.copy.Tail.AwaitApplied(ctx, events.Position(r.lastFinish.Load()))
 }
 
 // Execute executes an operation. The caller holds the lock, or is the runner's only user.
-func (o *Runner) Execute(op Operation) (Outcome, error) {
-	w := o.writer
-	if err := o.Settled(o.ctx); err != nil {
+func (r *Runner) Execute(op Operation) (Outcome, error) {
+	w := r.writer
+	if err := r.Settled(r.ctx); err != nil {
 		return Outcome{}, err
 	}
 	if op.Destroys { // before the pause, because the sync can take long
-		if _, err := o.copy.Tail.Commit(o.ctx); err != nil {
+		if _, err := r.copy.Tail.Commit(r.ctx); err != nil {
 			return Outcome{}, err
 		}
 	}
@@ -245,7 +246,7 @@ func (o *Runner) Execute(op Operation) (Outcome, error) {
 		defer w.Resume()
 	}
 	if op.Isolation == Exclusive {
-		if err := o.copy.Tail.Drain(o.ctx); err != nil {
+		if err := r.copy.Tail.Drain(r.ctx); err != nil {
 			return Outcome{}, err
 		}
 	}
@@ -253,12 +254,12 @@ func (o *Runner) Execute(op Operation) (Outcome, error) {
 	if err != nil {
 		return Outcome{}, err
 	}
-	if !op.OfJob && o.hooks.Allow != nil {
-		if err := o.hooks.Allow(intent); err != nil {
+	if !op.OfJob && r.hooks.Allow != nil {
+		if err := r.hooks.Allow(intent); err != nil {
 			return Outcome{}, err
 		}
 	}
-	before, err := o.copy.Replica.Check(intent)
+	before, err := r.copy.Replica.Check(intent)
 	if err != nil {
 		return Outcome{}, err
 	}
@@ -269,87 +270,87 @@ func (o *Runner) Execute(op Operation) (Outcome, error) {
 		}
 	}
 	if op.Isolation == Ordered {
-		return o.executeAtOnce(start, intent, before)
+		return r.executeAtOnce(start, intent, before)
 	}
-	return o.executeInSteps(start, intent, op.Work)
+	return r.executeInSteps(start, intent, op.Work)
 }
 
 // executeInSteps logs the start, runs the operation's work if it has any, and logs the finish.
-func (o *Runner) executeInSteps(start events.Entry, intent events.Event, work func(context.Context) error) (out Outcome, err error) {
-	started, err := o.writer.LogSafe(start)
+func (r *Runner) executeInSteps(start events.Entry, intent events.Event, work func(context.Context) error) (out Outcome, err error) {
+	started, err := r.writer.LogSafe(start)
 	if err != nil {
 		return Outcome{}, err
 	}
 	if work != nil {
-		err = o.WithoutLock(work)
+		err = r.WithoutLock(work)
 	}
 	if err == nil {
-		out, err = o.finish(started.Position, intent, start.Version)
+		out, err = r.finish(started.Position, intent, start.Version)
 	}
 	if err == nil {
-		err = o.AwaitApplied(out.Position)
+		err = r.AwaitApplied(out.Position)
 	}
-	o.logFailureLater(started.Position, err)
+	r.logFailureLater(started.Position, err)
 	return out, err
 }
 
 // executeAtOnce logs the start and the finish together, without pausing the writer. The start need not be safe first:
 // only the finish changes the store, and it cannot become safe before the start.
-func (o *Runner) executeAtOnce(start events.Entry, intent events.Event, before []events.Position) (Outcome, error) {
-	started, finish, err := o.writer.LogPair(start, func(started events.Position) events.Entry {
+func (r *Runner) executeAtOnce(start events.Entry, intent events.Event, before []events.Position) (Outcome, error) {
+	started, finish, err := r.writer.LogPair(start, func(started events.Position) events.Entry {
 		return events.Entry{Version: start.Version, Before: before, Event: events.OperationFinished{Started: started}}
 	})
 	if err != nil {
-		o.logFailureLater(started.Position, err)
+		r.logFailureLater(started.Position, err)
 		return Outcome{}, err
 	}
-	o.recordFinish(finish)
+	r.recordFinish(finish)
 	return Outcome{intent, finish.Position, finish.At}, nil
 }
 
-func (o *Runner) recordFinish(finish writer.LoggedEntry) {
-	o.lastFinish.Store(uint64(finish.Position))
-	notify.Send(o.checkpointDue)
+func (r *Runner) recordFinish(finish writer.LoggedEntry) {
+	r.lastFinish.Store(uint64(finish.Position))
+	notify.Send(r.checkpointDue)
 }
 
 // finish logs the finish of an operation, which makes it take effect. version is that of [events.Entry].
-func (o *Runner) finish(started events.Position, intent events.Event, version events.Position) (Outcome, error) {
-	before, err := o.copy.Replica.Check(intent)
+func (r *Runner) finish(started events.Position, intent events.Event, version events.Position) (Outcome, error) {
+	before, err := r.copy.Replica.Check(intent)
 	if err != nil {
 		return Outcome{}, err
 	}
-	finish, err := o.writer.LogSafe(events.Entry{Version: version, Before: before, Event: events.OperationFinished{Started: started}})
+	finish, err := r.writer.LogSafe(events.Entry{Version: version, Before: before, Event: events.OperationFinished{Started: started}})
 	if err != nil {
 		return Outcome{}, err
 	}
-	o.recordFinish(finish)
+	r.recordFinish(finish)
 	return Outcome{intent, finish.Position, finish.At}, nil
 }
 
 // AwaitApplied returns when the entry at a position is applied. If that fails, the writer rejects all further changes:
 // until a replay, they would be checked against a state that lacks the entry.
-func (o *Runner) AwaitApplied(position events.Position) error {
-	err := o.copy.Tail.AwaitApplied(context.WithoutCancel(o.ctx), position)
+func (r *Runner) AwaitApplied(position events.Position) error {
+	err := r.copy.Tail.AwaitApplied(context.WithoutCancel(r.ctx), position)
 	if err != nil {
-		o.writer.Reject(err)
+		r.writer.Reject(err)
 	}
 	return err
 }
 
 // RunCheckpoints takes a checkpoint soon after each operation, until ctx ends. A replay after a crash then rarely
 // starts much before the last operation.
-func (o *Runner) RunCheckpoints(ctx context.Context) error {
+func (r *Runner) RunCheckpoints(ctx context.Context) error {
 	for {
 		select {
-		case <-o.checkpointDue:
+		case <-r.checkpointDue:
 		case <-ctx.Done():
 			return nil
 		}
 		wait.Sleep(ctx, checkpointDelay)
-		if err := o.Settled(ctx); err != nil {
+		if err := r.Settled(ctx); err != nil {
 			return nil //nolint:nilerr // the tail reports its failure itself
 		}
-		if _, err := o.copy.Tail.Commit(ctx); err != nil {
+		if _, err := r.copy.Tail.Commit(ctx); err != nil {
 			return nil //nolint:nilerr // the same
 		}
 	}
@@ -366,26 +367,26 @@ func ImageNamed(r *store.Store, name string) func(events.ImageID) bool {
 
 // needsFailureEntry reports whether a started operation needs a finish that records its failure. If the writer has
 // ended, the next opening recovers the operation instead.
-func (o *Runner) needsFailureEntry(started events.Position, err error) bool {
-	return started != 0 && err != nil && o.writer.Accepting()
+func (r *Runner) needsFailureEntry(started events.Position, err error) bool {
+	return started != 0 && err != nil && r.writer.Accepting()
 }
 
 // logFailureLater logs an operation's failure, if it failed, before any later entry. A caller that gets the error and
 // carries on must not find the operation done after a restart.
-func (o *Runner) logFailureLater(started events.Position, err error) {
-	ending := o.ctx.Err() != nil && !errors.Is(err, bus.ErrFull)
-	if o.needsFailureEntry(started, err) && !ending {
-		o.writer.LogLater(failureEntry(started, err))
+func (r *Runner) logFailureLater(started events.Position, err error) {
+	ending := r.ctx.Err() != nil && !errors.Is(err, bus.ErrFull)
+	if r.needsFailureEntry(started, err) && !ending {
+		r.writer.LogLater(failureEntry(started, err))
 	}
 }
 
 // logFailure logs an operation's failure, and returns when that is safe. It retries while the log is full.
-func (o *Runner) logFailure(started events.Position, cause error) {
-	for o.ctx.Err() == nil {
-		if _, err := o.writer.LogSafe(failureEntry(started, cause)); !errors.Is(err, bus.ErrFull) {
+func (r *Runner) logFailure(started events.Position, cause error) {
+	for r.ctx.Err() == nil {
+		if _, err := r.writer.LogSafe(failureEntry(started, cause)); !errors.Is(err, bus.ErrFull) {
 			return // logged, or the writer has ended
 		}
-		wait.Sleep(o.ctx, writer.FullRetryInterval)
+		wait.Sleep(r.ctx, writer.FullRetryInterval)
 	}
 }
 
@@ -396,34 +397,34 @@ func failureEntry(started events.Position, cause error) events.Entry {
 
 // Recover finishes the operations that an earlier opening has left unfinished, oldest first. They take effect if they
 // still can, because their start was durable and a caller may rely on that.
-func (o *Runner) Recover(ctx context.Context) error {
-	for _, left := range o.copy.Replica.Unfinished() {
-		if err := o.recoverOne(ctx, left.Started, left.Intent); err != nil {
+func (r *Runner) Recover(ctx context.Context) error {
+	for _, left := range r.copy.Replica.Unfinished() {
+		if err := r.recoverOne(ctx, left.Started, left.Intent); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (o *Runner) recoverOne(ctx context.Context, started events.Position, intent events.Event) error {
+func (r *Runner) recoverOne(ctx context.Context, started events.Position, intent events.Event) error {
 	var version events.Position
-	for _, c := range store.Table(o.copy.Replica).All().Clients {
+	for _, c := range store.Table(r.copy.Replica).All().Clients {
 		if c.Begun != nil && c.Begun.Started == started {
 			version = c.Begun.Version
 		}
 	}
 	for {
-		out, err := o.finish(started, intent, version)
+		out, err := r.finish(started, intent, version)
 		switch {
 		case err == nil:
-			return o.AwaitApplied(out.Position)
+			return r.AwaitApplied(out.Position)
 		case errors.Is(err, bus.ErrFull):
 			wait.Sleep(ctx, writer.FullRetryInterval)
 			if ctx.Err() != nil {
 				return ctx.Err()
 			}
-		case o.needsFailureEntry(started, err):
-			o.logFailure(started, err)
+		case r.needsFailureEntry(started, err):
+			r.logFailure(started, err)
 			return ctx.Err()
 		default:
 			return err
@@ -433,10 +434,10 @@ func (o *Runner) recoverOne(ctx context.Context, started events.Position, intent
 
 // AwaitQuorum waits for a quorum without a timeout, until ctx or the writer ends. It is for background work. Afterwards
 // the store shows all changes whose outcome was undecided, so the work does not resume from a stale state.
-func (o *Runner) AwaitQuorum(ctx context.Context) {
-	w := o.writer
+func (r *Runner) AwaitQuorum(ctx context.Context) {
+	w := r.writer
 	for wait.Sleep(ctx, writer.FullRetryInterval) && w.Accepting() {
-		if !w.Blocked() && o.WithLock(ctx, w.Drain) == nil {
+		if !w.Blocked() && r.WithLock(ctx, w.Drain) == nil {
 			return
 		}
 	}

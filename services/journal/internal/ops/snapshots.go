@@ -11,6 +11,7 @@ import (
 	"tidemark/internal/store"
 )
 
+// FindSnapshot returns the named snapshot, or an error with the code [fault.NotFound].
 func FindSnapshot(image *store.Image, name string) (*store.Snapshot, error) {
 	snapshot, ok := image.Snapshot(name)
 	if !ok {
@@ -101,7 +102,7 @@ func (o *Snapshots) selectImages(name string) ([]*store.Image, error) {
 		}
 	}
 	if len(images) == 0 {
-		return nil, fault.New(fault.NotFound, "the directory has no image to take a snapshot of: those that are local or set aside are left out")
+		return nil, fault.New(fault.NotFound, "the directory has no image to take a snapshot of: those that are local or quarantined are left out")
 	}
 	return images, nil
 }
@@ -152,6 +153,7 @@ func (o *Snapshots) imagesWithSnapshot(ctx context.Context, snapshot string) ([]
 	return names, nil
 }
 
+// Remove removes a snapshot.
 func (o *Snapshots) Remove(ctx context.Context, r api.SnapRequest) error {
 	_, err := o.onSnapshots(ctx, r, Operation{Isolation: Shared, Frees: true}, func(image *store.Image, s *store.Snapshot) (events.Event, error) {
 		return events.SnapshotRemoved{Image: image.ID(), Snapshot: s.ID()}, nil
@@ -159,6 +161,7 @@ func (o *Snapshots) Remove(ctx context.Context, r api.SnapRequest) error {
 	return err
 }
 
+// Rename renames a snapshot, and returns the names of the affected images.
 func (o *Snapshots) Rename(ctx context.Context, r api.SnapRequest, name string) ([]string, error) {
 	if err := CheckName(name); err != nil {
 		return nil, err
@@ -168,12 +171,14 @@ func (o *Snapshots) Rename(ctx context.Context, r api.SnapRequest, name string) 
 	})
 }
 
+// Protect protects a snapshot from removal, and returns the names of the affected images.
 func (o *Snapshots) Protect(ctx context.Context, r api.SnapRequest) ([]string, error) {
 	return o.onSnapshots(ctx, r, Operation{Isolation: Shared}, func(image *store.Image, s *store.Snapshot) (events.Event, error) {
 		return events.SnapshotProtected{Image: image.ID(), Snapshot: s.ID()}, nil
 	})
 }
 
+// Unprotect reverses [Snapshots.Protect].
 func (o *Snapshots) Unprotect(ctx context.Context, r api.SnapRequest) ([]string, error) {
 	return o.onSnapshots(ctx, r, Operation{Isolation: Shared, Frees: true}, func(image *store.Image, s *store.Snapshot) (events.Event, error) {
 		return events.SnapshotUnprotected{Image: image.ID(), Snapshot: s.ID()}, nil
@@ -198,6 +203,7 @@ func (o *Snapshots) Rollback(ctx context.Context, r api.SnapRequest) error {
 	return err
 }
 
+// Limit sets how many snapshots an image may have; 0 selects the maximum.
 func (o *Snapshots) Limit(ctx context.Context, r api.SnapLimitRequest) error {
 	limit := r.Limit
 	if limit == 0 {

@@ -35,7 +35,7 @@ func (s *story) flush(p events.Position) {
 	}
 }
 
-// pass lets time go by, and settles only when the debts have asked for it.
+// pass lets time go by, and advances the state only at its deadlines.
 func (s *story) pass(d time.Duration) {
 	end := s.now.Add(d)
 	for next := s.state.nextDeadline(); !next.IsZero() && !next.After(end); next = s.state.nextDeadline() {
@@ -57,7 +57,7 @@ func (s *story) is(p phase, answered events.Position) {
 	}
 }
 
-func TestDebts(t *testing.T) {
+func TestPhases(t *testing.T) {
 	const awayAfter = 4 * time.Second // the default of the service
 	progress := func(name string, w events.WhenAway, f func(*story)) {
 		t.Run(name, func(t *testing.T) {

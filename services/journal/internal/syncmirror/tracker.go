@@ -1,3 +1,10 @@
+// Package syncmirror makes the flushes of a synchronous directory wait for another site.
+//
+// Heads ask followers to confirm how far their own journals are safe. A flush, a FUA write and the close of a session
+// that has written are first made safe here. They are then held until a client at another site has confirmed a mark of
+// this history at or after them. An operation waits likewise, but outside the operation lock. Flushes that are still
+// held when the directory closes fail. Of the state (see [phase]) only the alarm is stored, which the next opening
+// resumes. Local images are not affected.
 package syncmirror
 
 import (
@@ -25,7 +32,7 @@ const marksMax = 4096
 // Tracker holds the flushes of an open directory until a follower at another site has confirmed them. Enabled, Hold and
 // Await may be called on a nil Tracker, which holds nothing.
 type Tracker struct {
-	cfg  SyncConfig
+	cfg  Config
 	wake chan struct{} // the phase or the next deadline may have changed
 
 	mu          sync.Mutex
@@ -36,8 +43,8 @@ type Tracker struct {
 	unfit       map[string]api.Unfitness // from each client's latest confirmation
 }
 
-// SyncConfig is what a [Tracker] needs from an open directory.
-type SyncConfig struct {
+// Config is what a [Tracker] needs from an open directory.
+type Config struct {
 	*host.Copy
 	// Prompt is that of the copy's applier. The tracker sets it while the directory is synchronous.
 	Prompt *applier.Prompt
@@ -54,10 +61,11 @@ type SyncConfig struct {
 type Setting func() (events.JournalConfigured, <-chan struct{})
 
 // NewTracker returns a tracker that holds no flush until [Tracker.LoadSetting] is called.
-func NewTracker(cfg SyncConfig) *Tracker {
+func NewTracker(cfg Config) *Tracker {
 	return &Tracker{cfg: cfg, state: syncState{awayTimeout: cfg.AwayTimeout}, wake: make(chan struct{}, 1), unfit: map[string]api.Unfitness{}}
 }
 
+// Enabled reports whether the directory is set to be synchronous.
 func (t *Tracker) Enabled() bool { return t != nil && t.cfg.Prompt.On() }
 
 // update calls f under the lock, and then completes the flushes that it returns.
@@ -362,13 +370,13 @@ func explainClient(f events.PositionCommitted, inContact, confirms bool, unfit a
 	case unfit == api.UnfitRelaxed:
 		return "has durability relaxed, so nothing is safe there"
 	case unfit == api.UnfitAside:
-		return "has set an image aside"
+		return "has quarantined an image"
 	case unfit == api.UnfitRestoring:
 		return "has not applied a restore yet, which it may be unable to follow: end its delay, if it has one"
 	case unfit != "", f.Copying && !confirms:
 		return "has not ended its first sync or resync"
 	case confirms:
-		return "is behind"
+		return "is lagging"
 	case f.Reads == 0:
 		return "runs the first release, which cannot confirm: update it"
 	}

@@ -159,6 +159,7 @@ func (w *Writer) CompareAndWrite(ctx context.Context, image *store.Image, offset
 	}
 }
 
+// Compare returns an error with the code [fault.VersionMismatch] unless the image contains want at offset.
 func Compare(image *store.Image, offset uint64, want []byte) error {
 	found := make([]byte, len(want))
 	if _, err := image.ReadAt(found, int64(offset)); err != nil {
@@ -177,26 +178,27 @@ type Group struct {
 }
 
 // Add returns the completion callback for one more change.
-func (u *Group) Add() (done func(error)) {
-	u.pending.Add(1)
+func (g *Group) Add() (done func(error)) {
+	g.pending.Add(1)
 	return func(err error) {
 		if err != nil {
-			u.failure.CompareAndSwap(nil, &err)
+			g.failure.CompareAndSwap(nil, &err)
 		}
-		u.pending.Done()
+		g.pending.Done()
 	}
 }
 
-func (u *Group) Wait() error {
-	u.pending.Wait()
-	if err := u.failure.Load(); err != nil {
+// Wait returns when all changes have completed, with the first error.
+func (g *Group) Wait() error {
+	g.pending.Wait()
+	if err := g.failure.Load(); err != nil {
 		return *err
 	}
 	return nil
 }
 
 // Failed reports whether a change has failed so far.
-func (u *Group) Failed() bool { return u.failure.Load() != nil }
+func (g *Group) Failed() bool { return g.failure.Load() != nil }
 
 // Change is one data event on a range of an image. It becomes one entry.
 type Change struct {

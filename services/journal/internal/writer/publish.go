@@ -16,6 +16,7 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
+// FullRetryInterval is the time between attempts while the log or a disk is full.
 const FullRetryInterval = 200 * time.Millisecond
 
 // Run publishes batches until ctx has ended and the queue is empty, or until an append fails. Every later change gets
@@ -93,6 +94,7 @@ func (w *Writer) due() (bool, time.Duration) {
 	return w.settings.due(b.builder.Count(), b.builder.Size(), w.now().Sub(b.opened))
 }
 
+// ErrClosed is the error of requests that arrive after the directory has begun to close.
 var ErrClosed = fault.New(fault.NotReady, "the directory is closing")
 
 // stop rejects further changes, and reports whether none is left to publish.

@@ -25,17 +25,17 @@ type Outage struct {
 }
 
 // causeAfter returns the cause if the outage has lasted at least d. It returns nil for a nil outage.
-func (w *Outage) causeAfter(d time.Duration) error {
-	if w == nil || time.Since(w.Since) < d {
+func (o *Outage) causeAfter(d time.Duration) error {
+	if o == nil || time.Since(o.Since) < d {
 		return nil
 	}
-	return w.Cause
+	return o.Cause
 }
 
 // quorumGate blocks changes while there is no quorum. All changes share one deadline, Timeouts.Quorum after the quorum
 // was lost. From then on they fail at once, until the quorum returns.
 type quorumGate struct {
-	timeouts   WriterTimeouts
+	timeouts   Timeouts
 	logger     *slog.Logger
 	replicated bool // the log needs a quorum
 	// masters is the outage of the directory's copies, and log that of the servers that store its log. Nil means none.

@@ -33,6 +33,7 @@ type Settings struct {
 	CheckpointBytes uint64
 }
 
+// Limits of the settings.
 const (
 	PayloadBytesMin = 512
 	flushDelayMax   = api.FlushAgeMax

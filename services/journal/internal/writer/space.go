@@ -122,25 +122,25 @@ func (w *Writer) waitForSpace(ctx context.Context, u diskspace.Use, n int, arriv
 
 // effectiveClass returns the class under which a change of class u requests space. After a refusal data needs more free
 // space, so that the gate does not close again after the next change.
-func (i *spaceGate) effectiveClass(u diskspace.Use) diskspace.Use {
-	i.mu.Lock()
-	defer i.mu.Unlock()
-	if u == diskspace.Data && !i.since[u].IsZero() {
+func (g *spaceGate) effectiveClass(u diskspace.Use) diskspace.Use {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if u == diskspace.Data && !g.since[u].IsZero() {
 		return diskspace.Again
 	}
 	return u
 }
 
 // block records that a change of n bytes is blocked, and returns since when its class has been.
-func (i *spaceGate) block(u diskspace.Use, n int, now time.Time) time.Time {
-	i.mu.Lock()
-	defer i.mu.Unlock()
-	i.largest = max(i.largest, n)
-	if i.since[u].IsZero() {
-		i.since[u] = now
-		notify.Send(i.blocked)
+func (g *spaceGate) block(u diskspace.Use, n int, now time.Time) time.Time {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.largest = max(g.largest, n)
+	if g.since[u].IsZero() {
+		g.since[u] = now
+		notify.Send(g.blocked)
 	}
-	return i.since[u]
+	return g.since[u]
 }
 
 // largestFits reports whether there is space for the largest change that was blocked.

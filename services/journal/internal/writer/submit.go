@@ -197,6 +197,7 @@ func (w *Writer) placeChange(c *Change, part events.Part, size int, done complet
 	w.place(e, size, done).growth += c.growth
 }
 
+// Removed reports whether an image is no longer in the store.
 func (w *Writer) Removed(image *store.Image) bool {
 	now, ok := w.store.Image(image.ID())
 	return !ok || now != image

@@ -107,14 +107,14 @@ type completion struct {
 	isChange bool
 }
 
-// WriterConfig is what a [Writer] needs.
-type WriterConfig struct {
+// Config is what a [Writer] needs.
+type Config struct {
 	Store    *store.Store
 	Log      *bus.Log
 	Applier  *applier.Applier // of Log and Store; it must report each applied message to [Writer.Applied]
 	Subject  string           // of the messages with entries
 	Settings Settings
-	Timeouts WriterTimeouts
+	Timeouts Timeouts
 	Logger   *slog.Logger
 	// Replicated is set if several servers store the log, so that an append needs a quorum.
 	Replicated bool
@@ -127,16 +127,16 @@ type WriterConfig struct {
 	OnFull func(cause error)
 }
 
-// WriterTimeouts are the time limits of a [Writer].
-type WriterTimeouts struct {
+// Timeouts are the time limits of a [Writer].
+type Timeouts struct {
 	Full     time.Duration // how long changes wait for space
 	Append   time.Duration // how long a batch waits for a single server
 	Quorum   time.Duration // how long changes wait for a quorum
 	Election time.Duration // how long a replicated log may be unresponsive before its quorum counts as lost
 }
 
-// NewWriter returns a writer for the tag that was just claimed at the mark claim. It logs nothing until [Writer.Run] runs.
-func NewWriter(cfg WriterConfig, claim events.Mark) *Writer {
+// New returns a writer for the tag that was just claimed at the mark claim. It logs nothing until [Writer.Run] runs.
+func New(cfg Config, claim events.Mark) *Writer {
 	w := &Writer{
 		store: cfg.Store, log: cfg.Log, applier: cfg.Applier, subject: cfg.Subject, settings: cfg.Settings,
 		front: cfg.Front, frontEnabled: cfg.FrontEnabled, claim: cfg.Claim, onFull: cfg.OnFull,
@@ -181,7 +181,8 @@ func (w *Writer) Configure(s Settings) {
 
 var (
 	errFeatureReadOnly = fault.New(fault.ReadOnly, "the image has the feature %s", events.FeatureReadOnly)
-	ErrBeyondEnd       = fault.New(fault.NoSpace, "the range ends beyond the image")
+	// ErrBeyondEnd refuses a change that does not lie within its image.
+	ErrBeyondEnd = fault.New(fault.NoSpace, "the range ends beyond the image")
 )
 
 // runBytesMax bounds the entries of a run, in bytes. Their message buffers take up to a third more.
@@ -190,7 +191,7 @@ const runBytesMax = applier.RunBytesMax / 4 * 3
 // batchOverhead is the size of a message without its entries, in bytes.
 const batchOverhead = 128
 
-var errPredecessorFailed = fault.New(fault.Busy, "what was to come before it was refused")
+var errPredecessorFailed = fault.New(fault.Busy, "an earlier change was refused")
 
 // Accepting reports whether the writer accepts changes, now or after a pause.
 func (w *Writer) Accepting() bool { return w.Err() == nil }
@@ -231,6 +232,7 @@ func (w *Writer) Pause() error {
 	return nil
 }
 
+// Resume ends a successful [Writer.Pause].
 func (w *Writer) Resume() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
