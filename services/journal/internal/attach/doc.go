@@ -5,7 +5,7 @@
 //	writes.go                changes of data, also from soft masters, which hold nothing; conflict images
 //	holds.go, barriers.go    opening and closing images; operations and orphans
 //	rights.go                one writer for each image, also among the node's NBD sessions; leases; hand-over
-//	recovery.go, window.go   when others wait for the clients' replays, their order, and evictions
+//	recovery.go              when others wait for the clients' replays, their order, and evictions
 //	admin.go                 operators' requests; how long absent clients are remembered
 //
 // All state that outlasts an opening is in the store's client table (package clienttable). A client is admitted, and a

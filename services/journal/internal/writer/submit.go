@@ -7,6 +7,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/store"
+	"tidemark/internal/store/applier"
 	"tidemark/services/journal/internal/notify"
 )
 
@@ -235,3 +236,13 @@ func (w *Writer) wake() {
 		notify.Send(w.kick)
 	}
 }
+
+var errFeatureReadOnly = fault.New(fault.ReadOnly, "the image has the feature %s", events.FeatureReadOnly)
+
+// ErrBeyondEnd refuses a change that does not lie within its image.
+var ErrBeyondEnd = fault.New(fault.NoSpace, "the range ends beyond the image")
+
+var errPredecessorFailed = fault.New(fault.Busy, "an earlier change was refused")
+
+// runBytesMax bounds the entries of a run, in bytes. Their message buffers take up to a third more.
+const runBytesMax = applier.RunBytesMax / 4 * 3
