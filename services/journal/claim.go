@@ -314,8 +314,7 @@ func (d *directory) demote(ctx context.Context) (events.Mark, error) {
 	return mark, err
 }
 
-// countImages returns the number of images at the end of the log, including the conflict images that a resync has
-// retained here.
+// countImages returns the number of images at the end of the log, including conflict images retained by a resync.
 func (d *directory) countImages(ctx context.Context) (images int, err error) {
 	od, err := d.open(ctx, events.TagDemoted)
 	if err != nil {

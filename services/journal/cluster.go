@@ -41,7 +41,6 @@ func (c cluster) evolve(fact events.Fact, now time.Time) cluster {
 	return c
 }
 
-// evolveCluster applies a fact about the cluster of a directory.
 func (c *overrides) evolveCluster(id events.DirectoryID, fact events.Fact) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

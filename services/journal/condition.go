@@ -169,7 +169,6 @@ func (h *health) watch(ctx context.Context) {
 	}
 }
 
-// examine checks an open copy once.
 func (h *health) examine(od *openDirectory, p *diskProbe) {
 	use := diskspace.Data
 	if p.full >= fullChecks {

@@ -30,8 +30,7 @@ const (
 	reopenBackoffMax   = 30 * time.Second
 )
 
-// directory is a directory that this node has acquired. It is opened, and reopened after each failure, until it is
-// released.
+// directory is a directory that this node has acquired. It is reopened after each failure, until it is released.
 type directory struct {
 	*dirResources
 	reason events.TagReason // of the first claim
@@ -135,7 +134,6 @@ func takenOver(err error) bool {
 	return errors.Is(err, bus.ErrOvertaken) || errors.Is(err, applier.ErrFenced)
 }
 
-// enterFenced records that another writer has the directory.
 func (d *directory) enterFenced(err error) {
 	if !errors.Is(err, applier.ErrFenced) {
 		err = fault.New(fault.Fenced, "another writer has taken the directory over: %w", err)
@@ -144,7 +142,6 @@ func (d *directory) enterFenced(err error) {
 	d.dir.NoteFenced(err)
 }
 
-// enterFailed records that an opening has ended with an error.
 func (d *directory) enterFailed(err error, state State, delay time.Duration) {
 	d.enter(state, err)
 	d.dir.Log.Error("directory failed; it will be opened again", "error", err, "wait", delay)
@@ -186,7 +183,6 @@ func (d *directory) pendingFailure() error {
 	return d.err
 }
 
-// stateAndError returns the state, and the error of the last opening.
 func (d *directory) stateAndError() (State, error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -313,7 +309,6 @@ func (d *directory) setFull(why error) {
 	}
 }
 
-// wrap prefixes an error with the directory's name.
 func (d *directory) wrap(err error) error {
 	if err == nil {
 		return nil

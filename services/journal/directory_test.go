@@ -65,7 +65,7 @@ func TestOperationKeepsTheDirectoryUntilItIsApplied(t *testing.T) {
 	operated, wrote := make(chan error, 1), make(chan error, 1)
 	g.gate.Lock()
 	go func() {
-		_, err := od.operations.OnImage(ctx, ops.Operation{Isolation: ops.Exclusive}, "disk0", func(image *store.Image) (events.Event, error) {
+		err := od.operations.OnImage(ctx, ops.Operation{Isolation: ops.Exclusive}, "disk0", func(image *store.Image) (events.Event, error) {
 			defer giveUp()
 			return events.ImageResized{Image: image.ID(), Size: 5 << 20}, nil
 		})

@@ -39,8 +39,8 @@
 //
 // The content of an image with the feature local is in a second journal, which never leaves the site (localjournal.go).
 // A session writes to one journal or the other. local.go aligns the local journal with the main one, decides which node
-// has the content, and gives up damaged content. It also moves the content when the feature changes. A failed local journal is reopened
-// by itself, and delays no other image. One that finds another writer fences the directory.
+// has the content, and gives up damaged content. It also moves the content when the feature changes. A failed local
+// journal is reopened by itself, and delays no other image. One that finds another writer fences the directory.
 //
 // # In a cluster
 //

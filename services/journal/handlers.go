@@ -135,7 +135,6 @@ func (od *openDirectory) historyHandlers(c host.Catalog) []rpc.Handler {
 	return append(o.past.Handlers(c), onChangeWithReply(od, api.PastSet, o.set), onChangeWithReply(od, api.MarkSet, o.mark), onChangeWithReply(od, api.MarkRemove, unmark))
 }
 
-// shownSnapshot describes one snapshot.
 func shownSnapshot(c host.Catalog, image, name string) (api.Snapshot, error) {
 	all, err := c.Snapshots(image)
 	if err != nil {

@@ -104,7 +104,6 @@ func (c *lagMonitor) settled() bool {
 		})
 }
 
-// check checks every client once.
 func (c *lagMonitor) check(ctx context.Context) error {
 	d := c.res
 	clients, bus := d.clients, d.deps.Bus
@@ -168,7 +167,6 @@ func (c *lagMonitor) trackReconnect(f events.PositionCommitted) {
 	c.disconnected[f.Client] = gone
 }
 
-// act carries out the decision about a client.
 func (c *lagMonitor) act(ctx context.Context, f events.PositionCommitted, action lagAction, why string) error {
 	d := c.res
 	switch action {
@@ -204,7 +202,6 @@ func (c *lagMonitor) disconnect(ctx context.Context, f events.PositionCommitted)
 	return err
 }
 
-// lag measures a client's lag.
 func (c *lagMonitor) lag(ctx context.Context, f events.PositionCommitted) (clientLag, error) {
 	head, now := c.Tail.Marks().Logged, c.now()
 	lag := clientLag{PositionCommitted: f, neverDisconnect: c.waitsFor(f.Site) || c.needed(f)}
@@ -338,8 +335,7 @@ const (
 	stretchDelay = 2 * pressInterval
 )
 
-// For resolves the defaults for a journal of journalBytes, which is 0 if it has no limit. In the result, zero means no
-// limit.
+// For resolves the defaults for a journal of journalBytes (0 for no limit). In the result, zero means no limit.
 func (l LagLimits) For(journalBytes int64) LagLimits {
 	if l.Bytes == 0 {
 		l.Bytes = journalBytes / 4 * 3

@@ -408,8 +408,7 @@ type strandedContent struct {
 	abandoned bool
 }
 
-// abandoned records that the content served under a tag is unavailable, and reports whether an operator has abandoned
-// it.
+// abandoned records that the content served under a tag is unavailable, and reports whether an operator gave it up.
 func (s *stranded) abandoned(id events.DirectoryID, tag events.Tag) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -19,8 +19,7 @@ import (
 	"tidemark/services/journal/internal/writer"
 )
 
-// localBytesMax limits a local journal. It has no followers, so it contains little more than the entries between two
-// checkpoints.
+// localBytesMax limits a local journal. Without followers, it needs little more than the entries between checkpoints.
 const localBytesMax = 2 * applier.CheckpointBytes
 
 // localJournal is one opening of a directory's second history, which never leaves the site. Like the main one, it
@@ -68,7 +67,6 @@ func (d *dirResources) openLocal(ctx context.Context, failed func()) (*localJour
 	return j, nil
 }
 
-// openClosedLocal opens the store and the log of the local journal.
 func (d *dirResources) openClosedLocal(ctx context.Context) (offlineCopy, error) {
 	deps, at := d.deps, d.dir.Local()
 	r, err := store.Open(deps.FS, at.Folder)

@@ -85,7 +85,6 @@ func (d *directory) openAndServe(ctx context.Context, reason events.TagReason) (
 	return d.runOpened(ctx, od, reason)
 }
 
-// close closes the local journal, the front log and the copy.
 func (od *openDirectory) close() error {
 	err := od.local.close()
 	if err != nil { // keep only the text: the remedies for the main journal do not apply
@@ -414,8 +413,7 @@ func (f *frontLog) describe() *api.FrontLog {
 	return &api.FrontLog{Mode: string(mode), InUse: inUse, Frames: counts.Frames, Early: counts.Early, Flushes: counts.Flushes}
 }
 
-// settle verifies that the journal has all entries of a ring that an earlier opening did not close, and forgets the
-// ring.
+// settle verifies that the journal has all entries of a ring that an earlier opening left open, and forgets the ring.
 func (f *frontLog) settle() error {
 	c := offlineCopy{f.copy.Replica, f.copy.Journal}
 	if err := f.env.checkFrontSettled(c); err != nil {

@@ -226,7 +226,7 @@ func TestOperationsWaitInABoundedQueue(t *testing.T) {
 	begun, release := make(chan struct{}), make(chan struct{})
 	var running sync.WaitGroup
 	running.Go(func() {
-		_, err := od.operations.OnImage(t.Context(), ops.Operation{Isolation: ops.Shared}, "disk0", func(image *store.Image) (events.Event, error) {
+		err := od.operations.OnImage(t.Context(), ops.Operation{Isolation: ops.Shared}, "disk0", func(image *store.Image) (events.Event, error) {
 			close(begun)
 			<-release
 			return events.MetadataSet{Image: image.ID(), Key: "k", Value: "first"}, nil

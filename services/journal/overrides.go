@@ -127,8 +127,7 @@ type journalConfig struct {
 	override events.JournalConfigured
 }
 
-// journalConfig returns the current configuration of a directory's journal, and a channel that is closed when it may
-// have changed.
+// journalConfig returns a journal's current configuration, and a channel that is closed when it may have changed.
 func (e *environment) journalConfig(id events.DirectoryID) (journalConfig, <-chan struct{}) {
 	c := e.overrides
 	c.mu.Lock()

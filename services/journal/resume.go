@@ -37,8 +37,7 @@ type binding struct {
 	replaced chan struct{}     // closed when the session continues in a later opening
 }
 
-// lost reports whether the node is known to have been presumed dead since it acquired the directory. Once true, it
-// stays so.
+// lost reports whether the node is known to have been presumed dead since it acquired the directory. That is final.
 func (b *binding) lost() bool {
 	d := b.opened.res
 	return wait.Fired(d.lease.Ended()) || d.dir.Tenure.Over()

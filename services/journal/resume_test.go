@@ -22,9 +22,9 @@ func replaceLease(s *Service) {
 	if old := s.lease.Load(); old != nil {
 		old.End()
 	}
-	od := lease.New()
-	od.Renewed(time.Now().Add(sitetest.Distant))
-	s.Leased(od)
+	l := lease.New()
+	l.Renewed(time.Now().Add(sitetest.Distant))
+	s.Leased(l)
 }
 
 func TestSessionGoesOnOnlyIfNoOtherNodeWrote(t *testing.T) {

@@ -18,8 +18,7 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// resettable reports whether a directory that failed to open would open without its journal, because the damage is in
-// the journal.
+// resettable reports whether the error of an opening lies in the journal, so that the copy would open without it.
 func resettable(err error) bool { return applier.InJournal(err) || frontLost(err) }
 
 // awaitReopen waits out the backoff after an opening that failed with why. If a reset of the journal would help, it
@@ -148,8 +147,7 @@ type journalPart struct{ sure, until events.Position }
 
 const endOfJournal = events.Position(math.MaxUint64)
 
-// without returns the part to try next, after a message following applied has failed. It returns false if there is
-// none.
+// without returns the part to try next if a message after applied has failed. It returns false if there is none.
 func (p journalPart) without(applied events.Position) (journalPart, bool) {
 	if p.sure == endOfJournal {
 		return journalPart{applied, endOfJournal}, true

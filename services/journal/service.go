@@ -278,8 +278,7 @@ func (s *Service) Servers() lease.Servers { return s.deps.Servers }
 // Leased implements [agent.Leasing].
 func (s *Service) Leased(l *lease.Lease) { s.lease.Store(l) }
 
-// CheckCreation validates a request to create an image, without regard to any directory. The error has the code
-// [fault.Usage].
+// CheckCreation validates a request to create an image, in any directory. The error has the code [fault.Usage].
 func CheckCreation(r api.ImageCreateRequest) error {
 	return ops.CheckImage(r.Image, r.Size, cmp.Or(r.ObjectSize, store.ObjectSizeDefault))
 }

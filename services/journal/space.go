@@ -74,7 +74,6 @@ func (d *directory) shortageReported() bool {
 	return d.shortage.reported
 }
 
-// run checks periodically until ctx ends.
 func (m *spaceMonitor) run(ctx context.Context) error {
 	if m.copies.severalMasters() && !wait.Sleep(ctx, spaceCheckInterval) { // a take-over of many directories loads the log enough
 		return nil

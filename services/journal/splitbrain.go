@@ -40,7 +40,6 @@ type splitBrainWatch struct {
 	settled map[*directory]<-chan struct{}
 }
 
-// run polls the peers until ctx ends.
 func (w *splitBrainWatch) run(ctx context.Context) error {
 	defer w.close(func(string) bool { return true })
 	for {
@@ -316,7 +315,6 @@ func (p *peerCopies) keepOnly(keep func(peer string) bool) {
 	maps.DeleteFunc(p.copies, func(peer string, _ events.PeerAdded) bool { return !keep(peer) })
 }
 
-// setHasCopy records whether another site has a copy.
 func (p *peerCopies) setHasCopy(peer events.PeerAdded, has bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -363,7 +361,6 @@ func (p *peerCopies) setFullDisk(site, disk string) {
 	p.fullDisks[site] = disk
 }
 
-// fullDiskAt returns the full disk that a site has reported, if any.
 func (p *peerCopies) fullDiskAt(site string) string {
 	p.mu.Lock()
 	defer p.mu.Unlock()

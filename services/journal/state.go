@@ -23,51 +23,26 @@ const (
 	Fenced     State = "fenced"     // another writer has taken the directory over
 )
 
-// transition is an allowed change of state.
-type transition struct{ from, to State }
-
-// transitions lists the allowed changes of state. doc.go has a diagram.
-func transitions() []transition {
-	return []transition{
-		{Closed, Opening},
-		{Opening, Replaying},
-		{Opening, Restarting},
-		{Opening, Failed},
-		{Opening, Fenced},
-		{Opening, Closing},
-		{Replaying, Flushing},
-		{Replaying, Restarting},
-		{Replaying, Failed},
-		{Replaying, Fenced},
-		{Replaying, Closing},
-		{Flushing, Ready},
-		{Flushing, Restarting},
-		{Flushing, Failed},
-		{Flushing, Fenced},
-		{Flushing, Closing},
-		{Ready, Importing},
-		{Ready, Stopping},
-		{Ready, Restarting},
-		{Ready, Failed},
-		{Ready, Fenced},
-		{Importing, Ready},
-		{Importing, Stopping},
-		{Importing, Restarting},
-		{Importing, Failed},
-		{Importing, Fenced},
-		{Stopping, Closing},
-		{Closing, Closed},
-		{Restarting, Opening},
-		{Restarting, Closing},
-		{Failed, Opening},
-		{Failed, Closing},
-		{Fenced, Closing},
+// transitions lists the states that may follow each state. doc.go has a diagram.
+func transitions() map[State][]State {
+	return map[State][]State{
+		Closed:     {Opening},
+		Opening:    {Replaying, Restarting, Failed, Fenced, Closing},
+		Replaying:  {Flushing, Restarting, Failed, Fenced, Closing},
+		Flushing:   {Ready, Restarting, Failed, Fenced, Closing},
+		Ready:      {Importing, Stopping, Restarting, Failed, Fenced},
+		Importing:  {Ready, Stopping, Restarting, Failed, Fenced},
+		Stopping:   {Closing},
+		Closing:    {Closed},
+		Restarting: {Opening, Closing},
+		Failed:     {Opening, Closing},
+		Fenced:     {Closing},
 	}
 }
 
 // next returns to if the transition is allowed. Any other transition is a bug.
 func next(from, to State) (State, error) {
-	if slices.Contains(transitions(), transition{from, to}) {
+	if slices.Contains(transitions()[from], to) {
 		return to, nil
 	}
 	return from, fmt.Errorf("a directory cannot go from %s to %s", from, to)

@@ -198,7 +198,6 @@ func (w written) next(mark events.Mark) written {
 	return w
 }
 
-// shownStates returns all states that a status can show.
 func shownStates() []string {
 	all := []string{"full", string(fault.NoQuorum)}
 	for _, s := range []State{Closed, Opening, Replaying, Flushing, Ready, Importing, Stopping, Closing, Restarting, Failed, Fenced} {
@@ -376,7 +375,6 @@ func (v replicaStats) seenAt(at time.Time) replicaStats {
 	return v
 }
 
-// observe brings the roster up to date.
 func (c *lagMonitor) observe(ctx context.Context) {
 	now := time.Now()
 	head := c.Tail.Marks().Logged
@@ -402,8 +400,7 @@ func (c *lagMonitor) observe(ctx context.Context) {
 	c.roster.replace(all)
 }
 
-// replication describes each site by its best client, because a replica that has moved to another node leaves a silent
-// client entry.
+// replication describes each site by its best client, because a replica that moves to another node leaves a silent one.
 func (od *openDirectory) replication(clients []events.PositionCommitted, head events.Mark) api.Replication {
 	peers, pool, now := od.res.clients.Peers, od.Dir.Name.Pool, time.Now()
 	if !peers.Enabled(pool) {

@@ -40,8 +40,8 @@ func (srv *Server) List() []api.KnownClient {
 		}
 		all = append(all, known)
 	}
-	slices.SortFunc(all, func(cc, b api.KnownClient) int {
-		return cmp.Or(strings.Compare(cc.Name, b.Name), cmp.Compare(cc.ID, b.ID))
+	slices.SortFunc(all, func(a, b api.KnownClient) int {
+		return cmp.Or(strings.Compare(a.Name, b.Name), cmp.Compare(a.ID, b.ID))
 	})
 	return all
 }
@@ -151,8 +151,8 @@ func expiredClients(all []api.KnownClient, p events.ClientPolicy, awayAfter time
 	away := slices.DeleteFunc(all, func(c api.KnownClient) bool {
 		return c.SecondsAway < awayAfter.Seconds() || c.State == api.ClientRecovering
 	})
-	slices.SortFunc(away, func(cc, b api.KnownClient) int {
-		return cmp.Or(cmp.Compare(b.SecondsAway, cc.SecondsAway), cmp.Compare(cc.LastCommitted, b.LastCommitted))
+	slices.SortFunc(away, func(a, b api.KnownClient) int {
+		return cmp.Or(cmp.Compare(b.SecondsAway, a.SecondsAway), cmp.Compare(a.LastCommitted, b.LastCommitted))
 	})
 	n := max(0, len(away)-int(p.KeepMost))
 	for n < len(away) && away[n].SecondsAway > p.KeepFor.Seconds() {

@@ -178,7 +178,7 @@ func toClientError(err error) error {
 // extentsMax bounds the extents in one reply. The client requests the rest.
 const extentsMax = 8192
 
-//nolint:gochecknoglobals // memory that belongs to nobody
+//nolint:gochecknoglobals // a pool of buffers that all connections share
 var readBuffers = sync.Pool{New: func() any { return new([]byte) }}
 
 // call starts to answer a call. An error ends the connection.
@@ -361,8 +361,7 @@ func (cc *clientConn) lookUp(ctx context.Context, s clienttable.Subject, name cl
 	return cc.describe(s)
 }
 
-// leave removes the client from the table, unless an operator still has to see its eviction. The caller holds the
-// operation lock.
+// leave removes the client from the table, unless its eviction must stay visible. The caller holds the operation lock.
 func (cc *clientConn) leave(openCtx context.Context) error {
 	srv := cc.server
 	if c := srv.table.Get(cc.id); c == nil || c.Evicted && len(c.Holds) == 0 || srv.connOf(cc.id) != cc {

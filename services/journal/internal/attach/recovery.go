@@ -33,8 +33,7 @@ import (
 // one, only the process died, which loses nothing.
 const bootMark = "answering"
 
-// ThisBoot returns an ID for this boot of the machine. If the system has none, each start of the process counts as a
-// boot.
+// ThisBoot returns an ID for this boot of the machine. If the system has none, each process start counts as a boot.
 func ThisBoot() string {
 	id, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
 	if err != nil {
@@ -361,8 +360,7 @@ func (o *replayOrder) due(id events.ClientID) bool {
 	return replays && len(o.awaited) == 0
 }
 
-// offer records a client's next request. If the replay has passed its version, the client waits until the window
-// closes.
+// offer records a client's next request. If the replay has passed its version, the client waits for the window's end.
 func (o *replayOrder) offer(id events.ClientID, version events.Position) {
 	if _, replays := o.heads[id]; replays && version >= o.passed {
 		o.heads[id] = version

@@ -445,8 +445,7 @@ func (srv *Server) AcquireDirect(ctx context.Context, image *store.Image) (*Dire
 	return srv.rights.acquireDirect(ctx, image)
 }
 
-// OpenedDirect is called when an NBD session of this node opens an image. It has the client with the lease deliver its
-// cached writes.
+// OpenedDirect makes an image's lessee deliver its cached writes, because an NBD session of this node has opened it.
 func (srv *Server) OpenedDirect(ctx context.Context, image *store.Image) {
 	srv.rights.flushLeaseOnOpen(ctx, image, directClient)
 }

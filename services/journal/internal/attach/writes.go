@@ -29,7 +29,7 @@ var (
 	errUnsafe  = errors.New("another client's change is not safe yet")
 )
 
-// placement is a client's change on its way into the log. It implements [Writer.Guard].
+// placement is a client's change on its way into the log. It implements [writer.Guard].
 type placement struct {
 	from *clientConn
 	// outcome starts with the Version and Before that a replayed request demands.
@@ -91,8 +91,7 @@ func (cc *clientConn) writableImage(e events.Entry) (*store.Image, error) {
 	return h.image, nil
 }
 
-// submit places a change in the log, or returns why it could not. If exact is set, the objects must have the versions
-// in e.Before.
+// submit places a change, or returns why it could not. If exact is set, its objects must have the versions e.Before.
 func (cc *clientConn) submit(ctx context.Context, image *store.Image, e events.Entry, exact bool) error {
 	p := &placement{from: cc, request: e.Request, exact: exact}
 	p.outcome = clienttable.Outcome{Number: e.Request.Number, Version: e.Version, Before: e.Before, Refused: e.Request.Refused}
@@ -131,7 +130,7 @@ func checkRange(c *writer.Change) error {
 	return fault.New(fault.Usage, "%d bytes at %d are no change that one entry holds", c.Length, c.Offset)
 }
 
-// Admit implements [Writer.Guard].
+// Admit implements [writer.Guard].
 func (p *placement) Admit(position events.Position, versions []events.Position) error {
 	cc, o := p.from, &p.outcome
 	switch {
@@ -151,7 +150,7 @@ func (p *placement) Admit(position events.Position, versions []events.Position) 
 	return nil
 }
 
-// Admitted implements [Writer.Guard].
+// Admitted implements [writer.Guard].
 func (p *placement) Admitted() (events.Request, events.Position, []events.Position) {
 	return p.request, p.outcome.Version, p.outcome.Before
 }

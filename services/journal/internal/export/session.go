@@ -309,7 +309,7 @@ type RangeWriter struct {
 	runner       *ops.Runner
 	clients      *attach.Server
 	open         OpenFunc
-	payloadBytes int // see [Writer.Settings]
+	payloadBytes int // see [writer.Settings]
 }
 
 // NewRangeWriter returns a RangeWriter for the images of st, which it opens with use.

@@ -19,8 +19,7 @@ import (
 )
 
 const (
-	// attemptsMax is how many errors in a row make a job with the policy retry fail. The backoffs between them add up to
-	// about a minute.
+	// attemptsMax is how many errors in a row fail a job with the policy retry. The backoffs add up to about a minute.
 	attemptsMax       = 8
 	retryBackoffFirst = 500 * time.Millisecond
 	retryBackoffMax   = 30 * time.Second
@@ -320,8 +319,7 @@ func (m *meter) read() (done, left uint64, known bool) {
 	return m.done, m.left, m.known
 }
 
-// pacer spaces the steps of a job according to its current bandwidth limit. It waits before each step, so there is no
-// initial burst.
+// pacer keeps a job within its current bandwidth limit. It waits before each step, so there is no initial burst.
 type pacer struct {
 	copy   *host.Copy
 	writer *writer.Writer

@@ -152,8 +152,7 @@ func (c *Checks) NotHeld(uses func(SessionKey) bool) error {
 	return nil
 }
 
-// sharable refuses to enable the feature shared while a known copy is too old for it, and to disable it while clients
-// rely on it.
+// sharable refuses to enable the feature shared while a known copy is too old, and to disable it while it is in use.
 func (c *Checks) sharable(intent events.Event) error {
 	e, ok := intent.(events.FeatureChanged)
 	if !ok || e.Feature != events.FeatureShared {
@@ -193,8 +192,7 @@ func SubjectName(c *host.Copy, s clienttable.Subject) string {
 	return name.Image
 }
 
-// ErrHeld returns the error for a request that a client's hold blocks. what describes the hold, with a %s for the
-// image.
+// ErrHeld returns the error for a request that a client's hold blocks. what describes the hold, with %s for the image.
 func ErrHeld(c *host.Copy, h clienttable.Holder, what string) error {
 	return fault.New(fault.Busy, "client %v (%s) %s: have it close the image, or end its right with `%s`", h.Client, h.Name,
 		fmt.Sprintf(what, SubjectName(c, h.Subject)), hints.Command("client", "evict", c.Dir.Name.String(), h.Client.String()))

@@ -44,9 +44,8 @@ func (o *Images) FlattenWithoutJob(ctx context.Context, r api.ImageRequest, prog
 			progress(rpc.Progress{Objects: total - left, ObjectsTotal: total})
 		}
 	}}
-	_, err := o.runner.OnImage(ctx, op, r.Image, func(image *store.Image) (events.Event, error) {
+	return o.runner.OnImage(ctx, op, r.Image, func(image *store.Image) (events.Event, error) {
 		id = image.ID()
 		return events.ImageFlattened{Image: id}, nil
 	})
-	return err
 }

@@ -125,14 +125,13 @@ func (o *Images) Clone(ctx context.Context, r api.ImageCloneRequest) error {
 	if err := CheckName(r.NewName); err != nil {
 		return err
 	}
-	_, err := o.runner.OnImage(ctx, Operation{Isolation: Shared, Recalls: ImageNamed(o.store, r.Image)}, r.Image, func(parent *store.Image) (events.Event, error) {
+	return o.runner.OnImage(ctx, Operation{Isolation: Shared, Recalls: ImageNamed(o.store, r.Image)}, r.Image, func(parent *store.Image) (events.Event, error) {
 		snapshot, err := FindSnapshot(parent, r.Snapshot)
 		if err != nil {
 			return nil, err
 		}
 		return events.ImageCloned{Image: o.store.NextImageID(), Name: r.NewName, Parent: parent.ID(), Snapshot: snapshot.ID()}, CheckNewName(o.store, r.NewName)
 	})
-	return err
 }
 
 // Resize changes the size of an image. It shrinks one only if the request allows that.
@@ -141,7 +140,7 @@ func (o *Images) Resize(ctx context.Context, r api.ImageResizeRequest) error {
 		return err
 	}
 	op := Operation{Isolation: Exclusive, Destroys: r.AllowShrink, Frees: r.AllowShrink}
-	_, err := o.runner.OnImage(ctx, op, r.Image, func(image *store.Image) (events.Event, error) {
+	return o.runner.OnImage(ctx, op, r.Image, func(image *store.Image) (events.Event, error) {
 		if r.Size < image.Size() && !r.AllowShrink {
 			return nil, fault.New(fault.Busy,
 				"image %q would shrink from %d to %d bytes and lose what lies beyond; say --allow-shrink to do so",
@@ -149,7 +148,6 @@ func (o *Images) Resize(ctx context.Context, r api.ImageResizeRequest) error {
 		}
 		return events.ImageResized{Image: image.ID(), Size: r.Size}, nil
 	})
-	return err
 }
 
 // Remove removes one name of an image. With its last name it removes the image, which no client may have open.
@@ -158,7 +156,7 @@ func (o *Images) Remove(ctx context.Context, r api.ImageRequest) error {
 		return o.conflicts.Remove(r.Image) // it is not part of the history
 	}
 	op := Operation{Isolation: Exclusive, Destroys: true, Frees: true}
-	_, err := o.runner.OnImage(ctx, op, r.Image, func(image *store.Image) (events.Event, error) {
+	return o.runner.OnImage(ctx, op, r.Image, func(image *store.Image) (events.Event, error) {
 		if len(image.Names()) > 1 {
 			if host.NameOf(image, r.Image) != r.Image {
 				return nil, fault.New(fault.Usage, "image %s has the names %q: remove each", r.Image, image.Names())
@@ -167,7 +165,6 @@ func (o *Images) Remove(ctx context.Context, r api.ImageRequest) error {
 		}
 		return events.ImageRemoved{Image: image.ID()}, nil
 	})
-	return err
 }
 
 // Rename replaces one name of an image.
@@ -175,10 +172,9 @@ func (o *Images) Rename(ctx context.Context, r api.ImageNameRequest) error {
 	if err := CheckName(r.NewName); err != nil {
 		return err
 	}
-	_, err := o.runner.OnImage(ctx, Operation{Isolation: Shared}, r.Image, func(image *store.Image) (events.Event, error) {
+	return o.runner.OnImage(ctx, Operation{Isolation: Shared}, r.Image, func(image *store.Image) (events.Event, error) {
 		return events.ImageRenamed{Image: image.ID(), From: host.NameOf(image, r.Image), To: r.NewName}, CheckDistinctName(o.store, r.NewName, image.ID())
 	})
-	return err
 }
 
 // Link gives an image an additional name.
@@ -186,10 +182,9 @@ func (o *Images) Link(ctx context.Context, r api.ImageNameRequest) error {
 	if err := CheckName(r.NewName); err != nil {
 		return err
 	}
-	_, err := o.runner.OnImage(ctx, Operation{Isolation: Shared}, r.Image, func(image *store.Image) (events.Event, error) {
+	return o.runner.OnImage(ctx, Operation{Isolation: Shared}, r.Image, func(image *store.Image) (events.Event, error) {
 		return events.ImageLinked{Image: image.ID(), Name: r.NewName}, CheckDistinctName(o.store, r.NewName, 0)
 	})
-	return err
 }
 
 // ChangeFeature enables or disables a feature of an image.
@@ -200,24 +195,21 @@ func (o *Images) ChangeFeature(ctx context.Context, r api.ImageFeatureRequest, p
 	if !slices.Contains(events.Features(), r.Feature) {
 		return fault.New(fault.Usage, "there is no feature %q; there are %s", r.Feature, strings.Join(events.Features(), ", "))
 	}
-	_, err := o.runner.OnImage(ctx, Operation{Isolation: Exclusive, Recalls: ImageNamed(o.store, r.Image)}, r.Image, func(image *store.Image) (events.Event, error) {
+	return o.runner.OnImage(ctx, Operation{Isolation: Exclusive, Recalls: ImageNamed(o.store, r.Image)}, r.Image, func(image *store.Image) (events.Event, error) {
 		return events.FeatureChanged{Image: image.ID(), Feature: r.Feature, Enabled: r.Enabled}, nil
 	})
-	return err
 }
 
 // SetMetadata sets a metadata key of an image.
 func (o *Images) SetMetadata(ctx context.Context, r api.MetadataRequest) error {
-	_, err := o.runner.OnImage(ctx, Operation{Isolation: Shared}, r.Image, func(image *store.Image) (events.Event, error) {
+	return o.runner.OnImage(ctx, Operation{Isolation: Shared}, r.Image, func(image *store.Image) (events.Event, error) {
 		return events.MetadataSet{Image: image.ID(), Key: r.Key, Value: r.Value}, nil
 	})
-	return err
 }
 
 // UnsetMetadata removes a metadata key of an image.
 func (o *Images) UnsetMetadata(ctx context.Context, r api.MetadataRequest) error {
-	_, err := o.runner.OnImage(ctx, Operation{Isolation: Shared}, r.Image, func(image *store.Image) (events.Event, error) {
+	return o.runner.OnImage(ctx, Operation{Isolation: Shared}, r.Image, func(image *store.Image) (events.Event, error) {
 		return events.MetadataRemoved{Image: image.ID(), Key: r.Key}, nil
 	})
-	return err
 }

@@ -269,24 +269,13 @@ func (t translator) translateSnapshots(e api.ImportEntry, f events.SnapshotsCrea
 	return f, CheckName(f.Name)
 }
 
-// translateImageFact translates a fact about the image that was found under name. It returns nil for a fact about a
-// snapshot.
+// translateImageFact translates a fact about the image found under name. It returns nil for a fact about a snapshot.
 func translateImageFact(image *store.Image, name string, fact events.Event) events.Event {
 	switch f := fact.(type) {
-	case events.ImageResized:
-		f.Image = image.ID()
-		return f
-	case events.ImageRemoved:
-		f.Image = image.ID()
-		return f
+	case events.ImageResized, events.ImageRemoved, events.ImageLinked, events.ImageUnlinked:
+		return events.About(f, func(events.ImageID) events.ImageID { return image.ID() })
 	case events.ImageRenamed:
 		f.Image, f.From = image.ID(), name
-		return f
-	case events.ImageLinked:
-		f.Image = image.ID()
-		return f
-	case events.ImageUnlinked:
-		f.Image = image.ID()
 		return f
 	case events.ImageFlattened:
 		f.Image = image.ID()
@@ -307,7 +296,6 @@ func translateImageFact(image *store.Image, name string, fact events.Event) even
 	return nil
 }
 
-// translateSnapshotFact translates a fact about a snapshot.
 func (t translator) translateSnapshotFact(image *store.Image, snapshot *store.Snapshot, fact events.Event) (events.Event, error) {
 	switch f := fact.(type) {
 	case events.ImageCloned:

@@ -35,8 +35,7 @@ type Isolation uint8
 const (
 	// Shared lets changes continue, because the operation does not affect them.
 	Shared Isolation = iota + 1
-	// Ordered allows no entry between the start and the finish. Both are placed at once, since there is no work between
-	// them.
+	// Ordered allows no entry between the start and the finish. It has no work, so both are placed at once.
 	Ordered
 	// Exclusive waits until all earlier changes are applied, and blocks new ones until the operation is applied, because
 	// it changes the versions of data.
@@ -152,7 +151,7 @@ func (r *Runner) Run(ctx context.Context, op Operation) (Outcome, error) {
 }
 
 // OnImage runs an operation on the named image. intend is called with the image under the lock.
-func (r *Runner) OnImage(ctx context.Context, op Operation, name string, intend func(*store.Image) (events.Event, error)) (Outcome, error) {
+func (r *Runner) OnImage(ctx context.Context, op Operation, name string, intend func(*store.Image) (events.Event, error)) error {
 	op.Intend = func() (events.Event, error) {
 		image, err := FindImage(r.copy.Replica, name)
 		if err != nil {
@@ -160,7 +159,8 @@ func (r *Runner) OnImage(ctx context.Context, op Operation, name string, intend 
 		}
 		return intend(image)
 	}
-	return r.Run(ctx, op)
+	_, err := r.Run(ctx, op)
+	return err
 }
 
 // WithLock calls f under the operation lock, with the runner's context. If ctx ends first, f continues.
@@ -348,7 +348,7 @@ func (r *Runner) RunCheckpoints(ctx context.Context) error {
 		}
 		wait.Sleep(ctx, checkpointDelay)
 		if err := r.Settled(ctx); err != nil {
-			return nil //nolint:nilerr // the tail reports its failure itself
+			return nil //nolint:nilerr // the applier reports its failure itself
 		}
 		if _, err := r.copy.Tail.Commit(ctx); err != nil {
 			return nil //nolint:nilerr // the same
@@ -390,7 +390,6 @@ func (r *Runner) logFailure(started events.Position, cause error) {
 	}
 }
 
-// failureEntry returns the finish of a failed operation.
 func failureEntry(started events.Position, cause error) events.Entry {
 	return events.Entry{Event: events.OperationFinished{Started: started, Failure: string(fault.CodeOf(cause))}}
 }

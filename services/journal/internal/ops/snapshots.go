@@ -118,7 +118,7 @@ func (o *Snapshots) onSnapshots(ctx context.Context, r api.SnapRequest, op Opera
 		}
 	}
 	for _, name := range names {
-		_, err := o.runner.OnImage(ctx, op, name, func(image *store.Image) (events.Event, error) {
+		err := o.runner.OnImage(ctx, op, name, func(image *store.Image) (events.Event, error) {
 			snapshot, err := FindSnapshot(image, r.Snapshot)
 			if err != nil {
 				return nil, err
@@ -209,8 +209,7 @@ func (o *Snapshots) Limit(ctx context.Context, r api.SnapLimitRequest) error {
 	if limit == 0 {
 		limit = events.SnapshotsMax
 	}
-	_, err := o.runner.OnImage(ctx, Operation{Isolation: Shared}, r.Image, func(image *store.Image) (events.Event, error) {
+	return o.runner.OnImage(ctx, Operation{Isolation: Shared}, r.Image, func(image *store.Image) (events.Event, error) {
 		return events.SnapshotLimitChanged{Image: image.ID(), Limit: limit}, nil
 	})
-	return err
 }

@@ -61,8 +61,7 @@ type syncState struct {
 	// acknowledged is the last position that may have been flushed without a confirmation. confirmed is the last position
 	// that another site has.
 	acknowledged, confirmed events.Position
-	// penalty is the latest penalty, which lasts until penaltyEnd. recovered is when the directory last ceased to be
-	// degraded.
+	// penalty is the latest penalty, which lasts until penaltyEnd. recovered is when the last degradation ended.
 	penalty               time.Duration
 	penaltyEnd, recovered time.Time
 }

@@ -25,8 +25,7 @@ import (
 	"tidemark/services/journal/internal/writer"
 )
 
-// marksMax is roughly how many message ends are cached to validate confirmations. Older ones are looked up in the
-// journal.
+// marksMax is roughly how many message ends are cached to validate confirmations. Older ones are read from the log.
 const marksMax = 4096
 
 // Tracker holds the flushes of an open directory until a follower at another site has confirmed them. Enabled, Hold and
@@ -51,7 +50,7 @@ type Config struct {
 	// AwayTimeout is how long a flush waits before the other site counts as away.
 	AwayTimeout time.Duration
 	Setting     Setting
-	// Unapplied is [Writer.Writer.Unapplied]. It is called only after [Tracker.LoadSetting].
+	// Unapplied is [writer.Writer.Unapplied]. It is called only after [Tracker.LoadSetting].
 	Unapplied func(events.Mark) bool
 	// LastSeen returns when a client of the journal last made contact; zero if it never did.
 	LastSeen func(client string, now time.Time) time.Time
@@ -185,7 +184,7 @@ func (t *Tracker) Await(ctx context.Context) error {
 	return <-done
 }
 
-// Applied records the end of an applied message. It must be called before [Writer.Writer.Applied].
+// Applied records the end of an applied message. It must be called before [writer.Writer.Applied].
 func (t *Tracker) Applied(m events.JournalMessage) {
 	if !t.Enabled() {
 		return

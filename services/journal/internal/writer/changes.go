@@ -11,8 +11,7 @@ import (
 	"tidemark/internal/store"
 )
 
-// splitWrite splits a write into entries. They exceed the configured payload size if a run would otherwise have too
-// many parts.
+// splitWrite splits a write into entries. They exceed the payload size if the run would otherwise have too many parts.
 func (w *Writer) splitWrite(image *store.Image, offset uint64, data []byte, safe bool) []Change {
 	partBytes := max(w.settings.PayloadBytes, (len(data)+events.PartsMax-1)/events.PartsMax)
 	parts := make([]Change, 0, (len(data)+partBytes-1)/partBytes)
@@ -24,7 +23,6 @@ func (w *Writer) splitWrite(image *store.Image, offset uint64, data []byte, safe
 	return parts
 }
 
-// writeChange returns the change for a write that fits one entry.
 func writeChange(image *store.Image, offset uint64, data []byte, safe bool) Change {
 	return Change{
 		Image:  image,
@@ -33,8 +31,7 @@ func writeChange(image *store.Image, offset uint64, data []byte, safe bool) Chan
 	}
 }
 
-// SplitZero splits the discarding or zeroing of a range into entries, each of at most [events.ObjectsPerEntryMax]
-// objects.
+// SplitZero splits a discard or a zeroing into entries, each of at most [events.ObjectsPerEntryMax] objects.
 func SplitZero(image *store.Image, offset, length uint64, discard, safe bool) []Change {
 	step := events.ObjectsPerEntryMax * image.ObjectSize()
 	parts := make([]Change, 0, (offset%step+length+step-1)/step)

@@ -159,8 +159,7 @@ func (w *Writer) placeOverdue() time.Duration {
 	return -1
 }
 
-// queueClaim queues the claim of the next tag that is also higher than above, after all placed entries. The caller
-// holds w.mu.
+// queueClaim queues the claim of the next tag higher than above, after all placed entries. The caller holds w.mu.
 func (w *Writer) queueClaim(reason events.TagReason, above events.Tag, c completion) error {
 	tag, err := max(w.tag, above).Next(w.tag.Site())
 	if err != nil {
@@ -176,8 +175,7 @@ func (w *Writer) queueClaim(reason events.TagReason, above events.Tag, c complet
 	return nil
 }
 
-// ClaimNext claims the next tag that is also higher than above, after all placed entries. It returns when the claim is
-// safe.
+// ClaimNext claims the next tag higher than above, after all placed entries. It returns when the claim is safe.
 func (w *Writer) ClaimNext(reason events.TagReason, above events.Tag) error {
 	done := make(chan error, 1)
 	w.mu.Lock()

@@ -19,8 +19,7 @@ import (
 // FullRetryInterval is the time between attempts while the log or a disk is full.
 const FullRetryInterval = 200 * time.Millisecond
 
-// Run publishes batches until ctx has ended and the queue is empty, or until an append fails. Every later change gets
-// that error.
+// Run publishes batches until ctx has ended and the queue is empty, or an append fails. Later changes get that error.
 func (w *Writer) Run(ctx context.Context) error {
 	later := time.NewTimer(time.Hour)
 	defer later.Stop()
@@ -269,8 +268,7 @@ func (w *Writer) Applied(m events.JournalMessage) {
 	w.buffers.put(buf)
 }
 
-// dropPending removes an applied entry's versions from pending, unless later changes replaced them. The caller holds
-// w.mu.
+// dropPending removes an applied entry's versions from pending, unless they were replaced. The caller holds w.mu.
 func (w *Writer) dropPending(version events.Position, e events.Entry) {
 	image, offset, length, ok := events.Range(e.Event)
 	if !ok {

@@ -34,19 +34,16 @@ type Writer struct {
 	subject      string
 	settings     Settings
 	now          func() time.Time
-	// claim is Config.Claim.
-	claim     func(ctx context.Context, tag events.Tag, reason events.TagReason) (events.Mark, error)
-	spaceGate spaceGate
-	gate      quorumGate
-	// onFull is Config.OnFull.
-	onFull      func(why error)
-	fullTimeout atomic.Int64 // a time.Duration; see SetFullTimeout
+	claim        func(ctx context.Context, tag events.Tag, reason events.TagReason) (events.Mark, error)
+	spaceGate    spaceGate
+	gate         quorumGate
+	onFull       func(why error)
+	fullTimeout  atomic.Int64 // a time.Duration; see SetFullTimeout
 	// maxEntry is the highest entry number in a tag.
 	maxEntry uint32
 
 	mu sync.Mutex
-	// queue contains the batches that wait to be published, oldest first. New entries go into the last one, unless cut is
-	// set.
+	// queue contains the unpublished batches, oldest first. New entries go into the last one, unless cut is set.
 	queue []*openBatch
 	cut   bool
 	// tag and next are the position of the next entry. next may be maxEntry+1.
@@ -75,8 +72,7 @@ type Writer struct {
 
 // endState describes the end of the log. Only the current [publisher] uses it.
 type endState struct {
-	// mark is the end of the log, and inRun is set if it lies inside a run. fullSince is when the log became full, or
-	// zero.
+	// mark is the end of the log; inRun is set if it lies inside a run. fullSince is when the log became full, or zero.
 	mark      events.Mark
 	inRun     bool
 	fullSince time.Time
