@@ -105,7 +105,7 @@ func TestLaggyClientIsDisconnected(t *testing.T) {
 		return len(noted(events.Lagging)) > 0 && len(noted(events.Disconnected)) > 0
 	})
 	alarms, ends := noted(events.Lagging), noted(events.Disconnected)
-	if len(alarms) != 1 || len(ends) != 1 || !strings.HasPrefix(alarms[0].Detail, "east.slow is ") || ends[0].Mark != begin {
+	if len(alarms) != 1 || len(ends) != 1 || !strings.HasPrefix(alarms[0].Detail, "east.slow lags by ") || ends[0].Mark != begin {
 		t.Errorf("alarms %+v, ends %+v", alarms, ends)
 	}
 	sitetest.Eventually(t, "trimmed past the client", func() bool {
