@@ -2,7 +2,6 @@ package replayer
 
 import (
 	"cmp"
-	"context"
 	"errors"
 	"fmt"
 	"sync"
@@ -10,7 +9,6 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/diskspace"
-	"tidemark/internal/base/wait"
 	"tidemark/internal/store"
 	"tidemark/internal/store/applier"
 )
@@ -26,9 +24,8 @@ const (
 )
 
 var (
-	errSlow     = errors.New("it does not keep up with what is written")
-	errDropped  = errors.New("it has fallen so far behind that the journal does not wait for it")
-	errResynced = errors.New("it is being resynced")
+	errSlow    = errors.New("it does not keep up with what is written")
+	errDropped = errors.New("it has fallen so far behind that the journal does not wait for it")
 )
 
 // verdict is the condition of a copy, and why it is faulty.
@@ -115,62 +112,4 @@ func awaited(was bool, condition events.Condition, keeps, limit uint64) bool {
 		return was || keeps <= limit/4
 	}
 	return was && keeps <= limit/2
-}
-
-// verdict returns the condition of the follower's own copy; none while it is just being opened. Only one that is being
-// filled is asked whether it is complete: that waits for a write which hangs.
-func (f *follower) verdict() verdict {
-	own, failure := f.standing.copy(), f.standing.failure()
-	switch stuck := f.pulse.stuck(own); {
-	case stuck != nil:
-		return verdict{events.CopyFaulty, stuck}
-	case own != nil && own.filling.Load() && !own.Replica.Complete(), own == nil && f.noCopyYet.Load():
-		return verdict{condition: events.CopyAbsent}
-	case own != nil:
-		return judgeOpen(own.Replica, f.standing.shortage())
-	case f.standing.isIn(Errored) && failure != nil:
-		return verdict{events.CopyFaulty, failure}
-	case f.standing.isIn(Resyncing) || failure != nil && broken(failure):
-		return verdict{events.CopyFaulty, errResynced}
-	}
-	return verdict{}
-}
-
-// reportCondition says in which condition the follower's own copy is, if the directory has copies.
-func (f *follower) reportCondition(ctx context.Context) error {
-	v := f.verdict()
-	if v.condition == "" || !f.dir.configured.clustered(f.dir.ID) {
-		return nil
-	}
-	return f.dir.Report(ctx, v.condition, v.cause)
-}
-
-// tendCopies does for a directory with copies what its owner has to, until ctx ends: it reports its own condition,
-// and stops waiting for a copy that would let the journal run full.
-func (f *follower) tendCopies(ctx context.Context) {
-	clustered, stop := f.dir.until(ctx, func(Settings) bool { return f.dir.configured.clustered(f.dir.ID) })
-	<-clustered.Done()
-	stop()
-	for ok := ctx.Err() == nil; ok; ok = wait.Sleep(ctx, wait.Until(conditionAge)) {
-		f.pulse.feel(f.standing.copy())
-		if err := errors.Join(f.reportCondition(ctx), f.disconnectCopies(ctx)); err != nil && ctx.Err() == nil && !f.dir.Tenure.Over() {
-			f.dir.Log.Warn("the copies of the directory were not looked after", "error", err)
-		}
-	}
-}
-
-func (f *follower) disconnectCopies(ctx context.Context) (err error) {
-	own, s := f.standing.copy(), f.dir.Service
-	if own == nil || f.dir.Tenure.Over() {
-		return nil
-	}
-	_, limit := own.Journal.Size()
-	committed := own.Tail.Marks().Committed.Bytes // not the head: a delay holds back all of them alike
-	for _, c := range s.Clients.Copies(f.dir.ID) {
-		if c.State == events.ClientConnected && committed > c.Mark.Bytes+cmp.Or(limit, unboundBytes)/2 {
-			_, failed := s.Clients.Disconnect(ctx, s.Bus, f.dir.ID, c.Client)
-			err = errors.Join(err, failed)
-		}
-	}
-	return err
 }

@@ -65,9 +65,6 @@ func (d *directory) until(ctx context.Context, holds func(Settings) bool) (conte
 	return ctx, cancel
 }
 
-// forever is longer than any delay.
-const forever = 100 * 365 * 24 * time.Hour
-
 // delay returns how long after it was written at the source a message is applied here, and
 // what is closed when that may have changed.
 func (d *directory) delay() (time.Duration, <-chan struct{}) {
@@ -79,13 +76,6 @@ func (d *directory) delay() (time.Duration, <-chan struct{}) {
 func (d *directory) ownersDelay() (time.Duration, <-chan struct{}) {
 	changed := d.configured.changes()
 	return d.configured.ownersSettings(d.ID).holdsBack(), changed
-}
-
-func (s Settings) holdsBack() time.Duration {
-	if s.Paused { // what was received and is held back stays so
-		return forever
-	}
-	return s.Delay
 }
 
 // lagAllowed is how far this copy may be behind by its settings.
@@ -134,18 +124,4 @@ func (d *directory) openBeside() (*store.Store, error) {
 		return nil, fmt.Errorf("%w: %w", err, errStartOver)
 	}
 	return fresh, err
-}
-
-// background runs work that may outlive its directory. Context ends with the service, which waits for that work.
-type background interface {
-	Context() context.Context
-	Go(work func())
-}
-
-// signal wakes who waits at a channel with room for one, now or next.
-func signal(c chan<- struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
 }

@@ -55,9 +55,6 @@ func (f *follower) resyncsItself(ctx context.Context, own *ownCopy) error {
 // errNotAgain says why a copy is not resynced by itself.
 var errNotAgain = fmt.Errorf("its resync was cancelled: %w", errPoorer)
 
-// resyncs reports whether a disconnected copy is to resync by itself now.
-func (s Settings) resyncs() bool { return s.AutoResync && !s.Paused }
-
 // resyncUnasked resyncs a disconnected copy as soon as that is allowed, and for as long. It returns
 // errPoorer if it cannot be done without a loss or was cancelled, and nil if ctx ends.
 func (f *follower) resyncUnasked(ctx context.Context, own *ownCopy) error {

@@ -1,6 +1,8 @@
 package replayer
 
 import (
+	"errors"
+	"fmt"
 	"slices"
 
 	"tidemark/events"
@@ -72,3 +74,17 @@ func (d *donor) shown(w wanted) (store.ObjectCopy, error) {
 	object.Data = slices.Clip(object.Data)
 	return object, err
 }
+
+// losesNothing returns errNotCovered if a copy that nobody has given up has something that another history lacks.
+func (d *donor) losesNothing(other lineage.History) error {
+	if !d.unasked || other.Covers(host.HistoryOf(d.replica)) {
+		return nil
+	}
+	return errNotCovered
+}
+
+// errNotCovered says why a copy is not resynced by itself.
+var errNotCovered = fmt.Errorf("it is not resynced by itself, because it may hold what its primary lacks: %w", errPoorer)
+
+// errPoorer says that a new copy lacks an image that the old one shows.
+var errPoorer = errors.New("the old copy stays")

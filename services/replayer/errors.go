@@ -5,11 +5,13 @@ import (
 	"math/rand/v2"
 	"time"
 
+	"tidemark/internal/base/fault"
 	"tidemark/internal/host"
 	"tidemark/internal/mirror/feed"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
 	"tidemark/internal/store/applier"
+	"tidemark/internal/stream/bus"
 )
 
 // errLookAgain ends a following that must be set up anew, without anything being wrong.
@@ -58,10 +60,20 @@ func useless(err error) bool {
 // Back-off between tries to follow, doubling from the first to the last: replay is to go on
 // soon after a link is back.
 const (
-	retryFirst = 250 * time.Millisecond
-	retryLast  = 750 * time.Millisecond
+	retryLast = 750 * time.Millisecond
 )
 
 // jittered returns a duration between half of d and d, so that many who wait for the same do not
 // all come at once.
 func jittered(d time.Duration) time.Duration { return d/2 + rand.N(d/2+1) }
+
+// broken reports whether a copy failed in a way that opening it again does not help.
+func broken(err error) bool {
+	var diverged *store.DivergedError
+	var mismatch *store.MismatchError
+	return errors.Is(err, applier.ErrLostTail) || errors.Is(err, applier.ErrDiverged) || errors.Is(err, bus.ErrRolledBack) ||
+		errors.Is(err, store.ErrNoRestorePoint) || errors.As(err, &diverged) || errors.As(err, &mismatch) || fault.CodeOf(err) == fault.Corrupt
+}
+
+// errLevel ends a following that has come as far as it is to go.
+var errLevel = errors.New("the copy is level with its source")

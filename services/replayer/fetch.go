@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/binary"
 	"fmt"
+	"slices"
 	"time"
 
 	"tidemark/events"
@@ -163,4 +164,26 @@ func bytesOf(blocks []uint64) []byte {
 		b = binary.LittleEndian.AppendUint64(b, word)
 	}
 	return b
+}
+
+// content asks for blocks of an object.
+func (s *source) content(ctx context.Context, r api.VerifyContentRequest) (store.ObjectCopy, error) {
+	content, err := s.fetch(ctx, api.VerifyContent, r, objectID{}, store.ObjectSizeMax, func(int) {})
+	if err == nil && !slices.Equal(content.Blocks, r.Blocks) {
+		err = fault.New(fault.Corrupt, "site %s sent other blocks of object %d than it was asked for", s.site, r.Index)
+	}
+	return content, err
+}
+
+// outline asks for everything that the source has besides data.
+func (s *source) outline(ctx context.Context, site string) (store.Outline, error) {
+	var outline store.Outline
+	copied, err := s.fetch(ctx, api.VerifyOutline, api.VerifyOutlineRequest{Site: site}, objectID{}, startBytesMax, func(int) {})
+	if err == nil {
+		outline, err = store.DecodeOutline(copied.Data)
+	}
+	if err != nil {
+		return outline, fmt.Errorf("ask what site %s has: %w", s.site, err)
+	}
+	return outline, nil
 }

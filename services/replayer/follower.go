@@ -315,15 +315,17 @@ func (f *follower) finish(ctx context.Context, own *ownCopy) error {
 	return own.Tail.Sync(ctx)
 }
 
-// keepReceived keeps also what the source has not reported safe.
-func (f *follower) keepReceived(ctx context.Context, own *ownCopy) error {
+// awaitStuck returns the follower's copy once that is found to hang, and why; nil if the follower ends first.
+func (f *follower) awaitStuck() (*ownCopy, error) {
 	for {
-		r, ok := own.inbox.oldest()
-		if !ok {
-			return nil
+		own := f.standing.copy()
+		if stuck := f.pulse.stuck(own); stuck != nil {
+			return own, stuck
 		}
-		if err := own.keep(ctx, r, f.standing.whileFull); err != nil {
-			return err
+		select {
+		case <-f.dir.Ended():
+			return nil, nil
+		case <-time.After(f.dir.timeouts.Close):
 		}
 	}
 }

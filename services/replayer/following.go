@@ -146,27 +146,6 @@ func (f *following) carry(ctx context.Context, read func(context.Context) error)
 // errMoved says that a source's journal does not go on where it was followed last.
 var errMoved = fmt.Errorf("the journal there is another than before: %w", errLookAgain)
 
-// read takes the messages of a source's journal. The first one may be what was kept last: it is
-// read again to see that the journal is still the same, which takes no round trip of its own.
-func (f *following) read(ctx context.Context, from uint64) error {
-	again := from == f.src.from.sequence
-	err := f.src.journal.Follow(ctx, from, func(m bus.Message) error {
-		if !again {
-			return f.receive(ctx, m)
-		}
-		again = false
-		if message, err := events.DecodeJournal(m.Data); err != nil || !message.Ends().Same(f.src.from.ends) {
-			return errMoved
-		}
-		return nil
-	})
-	var gap *bus.GapError
-	if again && errors.As(err, &gap) {
-		return errMoved
-	}
-	return err
-}
-
 // isPrefix reports whether a source's journal, of which why says that it is shorter, ends where
 // another one goes on. Only then is a copy that is ahead of a source not parted from it.
 func isPrefix(ctx context.Context, why error, src *source, long *bus.Log) bool {

@@ -99,3 +99,17 @@ func TestAlarmsAreRaisedOnce(t *testing.T) {
 		}
 	}
 }
+
+// What time it is for messages is told by the clock that writes them, whatever this site's says.
+func TestPrimaryTime(t *testing.T) {
+	const ahead, ago = 48 * time.Hour, time.Minute
+	now := time.Now()
+	h := &hearing{heard: heard{headAt: now.Add(-ago)}}
+	if got := h.primaryTime(); got.Sub(now).Abs() > time.Hour {
+		t.Errorf("before it was heard it is %s there", got)
+	}
+	h.heard.head = &events.HeadAdvanced{At: events.InstantOf(now.Add(ahead))}
+	if got := h.primaryTime().Sub(now); got < ahead+ago || got > ahead+time.Hour {
+		t.Errorf("a minute after it said that it is %s later it is %s later", ahead, got)
+	}
+}

@@ -301,13 +301,3 @@ func newest(ctx context.Context, b *bus.Bus, id events.DirectoryID) (ticket, err
 	}
 	return at, nil
 }
-
-// awaitClosed waits until a channel is closed, or returns ctx's error if that ends first.
-func awaitClosed(ctx context.Context, closed <-chan struct{}) error {
-	select {
-	case <-closed:
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
-	}
-}

@@ -57,20 +57,3 @@ func TestCopyIsMeasured(t *testing.T) {
 		t.Errorf("%+v", m)
 	}
 }
-
-func TestMeasureRestsOnlyIfTimeChangesNothing(t *testing.T) {
-	type measure = events.DirectoryMeasured
-	for name, c := range map[string]struct {
-		now, told measure
-		want      bool
-	}{
-		"as it was told":            {measure{Complete: true}, measure{Complete: true}, true},
-		"not complete":              {measure{}, measure{}, false},
-		"grown since a moment ago":  {measure{Complete: true, Bytes: 1 << 30}, measure{Complete: true}, false},
-		"its rate is going to fade": {measure{Complete: true, Rate: 1 << 20}, measure{Complete: true, Rate: 1 << 20}, false},
-	} {
-		if got := staysUntold(c.now, &c.told); got != c.want {
-			t.Errorf("%s: %v", name, got)
-		}
-	}
-}

@@ -88,3 +88,16 @@ func (o *ownCopy) received() events.Mark {
 func (o *ownCopy) unsynced() bool { return unsynced(o.Replica) }
 
 func unsynced(r *store.Store) bool { return r.Applied() == (events.Mark{}) || r.Syncing() }
+
+// keepReceived keeps also what the source has not reported safe.
+func (f *follower) keepReceived(ctx context.Context, own *ownCopy) error {
+	for {
+		r, ok := own.inbox.oldest()
+		if !ok {
+			return nil
+		}
+		if err := own.keep(ctx, r, f.standing.whileFull); err != nil {
+			return err
+		}
+	}
+}

@@ -10,7 +10,6 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/status/hints"
 	"tidemark/internal/store"
-	"tidemark/internal/store/applier"
 	"tidemark/internal/stream/bus"
 )
 
@@ -110,14 +109,6 @@ func (f *follower) resyncFailed(ctx context.Context, cause error, old *donor) bo
 
 // errNotKept says why a resync does not begin.
 var errNotKept = errors.New("the copy here failed and cannot be kept as conflict images; ask for a resync without --keep-refused")
-
-// broken reports whether a copy failed in a way that opening it again does not help.
-func broken(err error) bool {
-	var diverged *store.DivergedError
-	var mismatch *store.MismatchError
-	return errors.Is(err, applier.ErrLostTail) || errors.Is(err, applier.ErrDiverged) || errors.Is(err, bus.ErrRolledBack) ||
-		errors.Is(err, store.ErrNoRestorePoint) || errors.As(err, &diverged) || errors.As(err, &mismatch) || fault.CodeOf(err) == fault.Corrupt
-}
 
 // remedied says with an error of a copy what mends it, where that is known.
 func (f *follower) remedied(err error) error {

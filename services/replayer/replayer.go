@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"golang.org/x/sync/errgroup"
@@ -241,21 +240,6 @@ func (s *Service) stopFollower(f *follower, r *events.ReleaseRequested) {
 		s.followers.Stop(f)
 	} else if !s.followers.StopWithin(f, s.deps.Timeouts.Close) {
 		applier.Monitor{Applier: own.Tail}.Abandon(stuck)
-	}
-}
-
-// awaitStuck returns the follower's copy once that is found to hang, and why; nil if the follower ends first.
-func (f *follower) awaitStuck() (*ownCopy, error) {
-	for {
-		own := f.standing.copy()
-		if stuck := f.pulse.stuck(own); stuck != nil {
-			return own, stuck
-		}
-		select {
-		case <-f.dir.Ended():
-			return nil, nil
-		case <-time.After(f.dir.timeouts.Close):
-		}
 	}
 }
 

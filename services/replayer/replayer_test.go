@@ -347,15 +347,6 @@ func TestFirstSyncGoesOnOnlyInItsHistory(t *testing.T) {
 	}
 }
 
-func TestTransitions(t *testing.T) {
-	if _, err := next(SplitBrain, Replaying); err == nil {
-		t.Error("a split brain ends without being looked at again")
-	}
-	if to, err := next(Syncing, Replaying); err != nil || to != Replaying {
-		t.Errorf("syncing to replaying: %v", err)
-	}
-}
-
 // random writes, discards and zeroes ranges of all images.
 func (s *script) random(n int) {
 	s.t.Helper()

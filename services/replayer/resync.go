@@ -28,9 +28,6 @@ type resync struct {
 // errReplaced ends a life whose copy is to be replaced by the one beside it.
 var errReplaced = errors.New("another copy takes the place of this one")
 
-// errLevel ends a following that has come as far as it is to go.
-var errLevel = errors.New("the copy is level with its source")
-
 // run prepares a new copy from the directory's primary beside the old one until it can
 // take the place of that: errReplaced. It goes on until ctx ends.
 func (r *resync) run(ctx context.Context) error {

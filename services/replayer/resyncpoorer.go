@@ -1,17 +1,12 @@
 package replayer
 
 import (
-	"context"
 	"errors"
 	"fmt"
 
 	"tidemark/internal/host"
 	"tidemark/internal/store"
-	"tidemark/internal/store/lineage"
 )
-
-// errPoorer says that a new copy lacks an image that the old one shows.
-var errPoorer = errors.New("the old copy stays")
 
 // replaceable returns an error if a copy that was prepared lacks an image that the old one shows,
 // and otherwise which images the old one had set aside.
@@ -43,27 +38,4 @@ func (r *resync) keepOld(why error) error {
 		return errors.Join(why, err)
 	}
 	return errReplaced // by itself
-}
-
-// errNotCovered says why a copy is not resynced by itself.
-var errNotCovered = fmt.Errorf("it is not resynced by itself, because it may hold what its primary lacks: %w", errPoorer)
-
-// losesNothing returns errNotCovered if a copy that nobody has given up has something that another history lacks.
-func (d *donor) losesNothing(other lineage.History) error {
-	if !d.unasked || other.Covers(host.HistoryOf(d.replica)) {
-		return nil
-	}
-	return errNotCovered
-}
-
-// mayResync is losesNothing for the history of a source.
-func (d *donor) mayResync(ctx context.Context, src *remote) error {
-	if !d.unasked {
-		return nil
-	}
-	theirs, err := src.askHistory(ctx, host.HistoryOf(d.replica))
-	if err != nil {
-		return err
-	}
-	return d.losesNothing(theirs)
 }

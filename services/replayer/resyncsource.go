@@ -77,3 +77,15 @@ func (r *resync) goesOn(ctx context.Context, fresh *store.Store, src *remote) er
 	}
 	return nil
 }
+
+// mayResync is losesNothing for the history of a source.
+func (d *donor) mayResync(ctx context.Context, src *remote) error {
+	if !d.unasked {
+		return nil
+	}
+	theirs, err := src.askHistory(ctx, host.HistoryOf(d.replica))
+	if err != nil {
+		return err
+	}
+	return d.losesNothing(theirs)
+}

@@ -178,3 +178,16 @@ func (c *configured) changes() <-chan struct{} {
 	defer c.mu.Unlock()
 	return c.changed
 }
+
+func (s Settings) holdsBack() time.Duration {
+	if s.Paused { // what was received and is held back stays so
+		return forever
+	}
+	return s.Delay
+}
+
+// resyncs reports whether a disconnected copy is to resync by itself now.
+func (s Settings) resyncs() bool { return s.AutoResync && !s.Paused }
+
+// forever is longer than any delay.
+const forever = 100 * 365 * 24 * time.Hour

@@ -7,8 +7,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/nats-io/nats.go"
-
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/host"
@@ -100,14 +98,6 @@ func (s *source) register(ctx context.Context, committed events.Mark, copying bo
 	return nil
 }
 
-// openOldJournal opens the journal of a source of the first release, which does not feed.
-func (s *source) openOldJournal(ctx context.Context) error {
-	if s.begin.Feeds {
-		return nil
-	}
-	return s.openJournal(ctx)
-}
-
 // openJournal opens the journal that a source has named.
 func (s *source) openJournal(ctx context.Context) (err error) {
 	if s.journal == nil || s.journal.Name() != s.begin.Stream {
@@ -129,11 +119,6 @@ func (s *source) askFeed(ctx context.Context, r api.FeedRequest, begun feed.Part
 	return s.link.Feeds.Open(ctx, r, begun, func(ctx context.Context, r api.FeedRequest) (api.FeedReply, error) {
 		return askSource[api.FeedReply](ctx, s, api.SyncFeed, r)
 	})
-}
-
-// subscribeHeads listens to a source that does not feed.
-func (s *source) subscribeHeads(heads chan *nats.Msg) (*nats.Subscription, error) {
-	return s.link.Talk.Conn().ChanSubscribe(events.HeadSubject(s.directory), heads)
 }
 
 // holds renews a hold, and reports whether the source has held its layers together ever since it gave that.

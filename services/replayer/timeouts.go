@@ -86,3 +86,5 @@ func DefaultTimeouts() Timeouts {
 		Level:         10 * time.Second,
 	}
 }
+
+const retryFirst = 250 * time.Millisecond

@@ -15,7 +15,6 @@ import (
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
-	"tidemark/internal/store"
 )
 
 // verify compares a follower's copy with its source; tell may be nil.
@@ -407,15 +406,5 @@ func TestVerifyOverALinkThatFails(t *testing.T) {
 			l.stop()
 			l.west.sameAs(l.east)
 		})
-	}
-}
-
-// A source that describes more blocks than an object has is no reason to repair anything, nor
-// to fail altogether.
-func TestRepairOfBlocksThatAreNone(t *testing.T) {
-	m := meeting{met: true, mine: store.ObjectDigest{Blocks: make([]store.Digest, 1)}}
-	m.theirs.Blocks = make([]store.Digest, 200)
-	if err := (&comparison{}).overwrite(t.Context(), 0, m); fault.CodeOf(err) != fault.Corrupt {
-		t.Errorf("repaired by a source that cannot be: %v", err)
 	}
 }

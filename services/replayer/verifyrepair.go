@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
@@ -132,13 +131,4 @@ func (c *comparison) overwriteAt(ctx context.Context, index uint64, content stor
 		return true, fmt.Errorf("version %v never came: %w", content.Version, store.ErrNotRepairable)
 	}
 	return false, nil
-}
-
-// content asks for blocks of an object.
-func (s *source) content(ctx context.Context, r api.VerifyContentRequest) (store.ObjectCopy, error) {
-	content, err := s.fetch(ctx, api.VerifyContent, r, objectID{}, store.ObjectSizeMax, func(int) {})
-	if err == nil && !slices.Equal(content.Blocks, r.Blocks) {
-		err = fault.New(fault.Corrupt, "site %s sent other blocks of object %d than it was asked for", s.site, r.Index)
-	}
-	return content, err
 }

@@ -3,7 +3,6 @@ package replayer
 import (
 	"context"
 	"errors"
-	"fmt"
 	"time"
 
 	"tidemark/events"
@@ -137,19 +136,6 @@ func (v *verification) await(ctx context.Context, done <-chan struct{}, upTo eve
 			return false, ctx.Err()
 		}
 	}
-}
-
-// outline asks for everything that the source has besides data.
-func (s *source) outline(ctx context.Context, site string) (store.Outline, error) {
-	var outline store.Outline
-	copied, err := s.fetch(ctx, api.VerifyOutline, api.VerifyOutlineRequest{Site: site}, objectID{}, startBytesMax, func(int) {})
-	if err == nil {
-		outline, err = store.DecodeOutline(copied.Data)
-	}
-	if err != nil {
-		return outline, fmt.Errorf("ask what site %s has: %w", s.site, err)
-	}
-	return outline, nil
 }
 
 // askVerify asks for digests.
