@@ -105,10 +105,15 @@ func (st *standing) progressed() progressed {
 	if own := st.copy(); own != nil && own.received().Position <= p.applied { // else there is something to apply
 		p.came = st.came()
 	}
-	st.mu.Lock()
-	defer st.mu.Unlock()
-	if st.progress != nil {
-		p.copied = st.progress.progress(time.Now()).Bytes
+	if copied := st.Progress(time.Now()); copied != nil {
+		p.copied = copied.Bytes
 	}
 	return p
+}
+
+// Stalled reports whether the stall alarm is raised.
+func (st *standing) Stalled() bool {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	return st.raised.stalled
 }

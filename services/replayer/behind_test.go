@@ -68,9 +68,9 @@ func TestClaimsThatAreHeldBackAreNotGivenUp(t *testing.T) {
 	}
 	f := c.north.follower.followers.Get(northID)
 	made, _ := f.standing.copy().Journal.Opened()
-	source := f.finder.last.Load()
+	source := f.finder.Last()
 	source.close()
-	sitetest.Eventually(t, "north follows again", func() bool { return f.standing.copy() != nil && f.finder.last.Load() != source })
+	sitetest.Eventually(t, "north follows again", func() bool { return f.standing.copy() != nil && f.finder.Last() != source })
 	if now, _ := f.standing.copy().Journal.Opened(); !now.Equal(made) {
 		t.Error("north has given up what west has")
 	}

@@ -16,7 +16,7 @@ func (f *finder) seekBetter(ctx context.Context, src *remote) error {
 		}
 		if now.primary {
 			f.dir.Log.Info("the site that is followed has become primary", "site", src.site)
-			src.owner.Store(true)
+			src.SetPrimary()
 			continue
 		}
 		if f.anyBeats(ctx, src, now) {

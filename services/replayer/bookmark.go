@@ -20,3 +20,6 @@ type bookmark struct {
 	aheadSince time.Time   // since when the source's heads name a tag whose claim has not come
 	missed     atomic.Bool // such a claim did not come in time
 }
+
+// Sequence returns the sequence, in the source's journal, of the last message that the copy has. Zero means unknown.
+func (b *bookmark) Sequence() uint64 { return b.kept.sequence }

@@ -57,7 +57,7 @@ func newChain(t *testing.T) *chain {
 	return c
 }
 
-func (p *party) lastSource() *remote { return p.follower.followers.Get(p.id).finder.last.Load() }
+func (p *party) lastSource() *remote { return p.follower.followers.Get(p.id).finder.Last() }
 
 func (p *party) lag() api.Lag { return must[api.Status](p, api.DirectoryStatus, api.Nothing{}).Lag }
 
@@ -180,7 +180,7 @@ func TestSourceThatLetsGo(t *testing.T) {
 	sitetest.Eventually(t, "north is level", func() bool { return c.north.status().State == string(Replaying) })
 	c.west.letGo()
 	sitetest.Eventually(t, "north is told so", func() bool {
-		return f.standing.hearing.snapshot().feed == nil
+		return !f.standing.hearing.HasFeed()
 	})
 	if s := c.north.status(); s.State == string(Replaying) {
 		t.Errorf("north goes on to be %s, %d entries behind", s.State, s.Lag.Entries)

@@ -131,7 +131,7 @@ func (b *bookmark) whereIn(ctx context.Context, src *source, mark events.Mark) (
 		return src.from.sequence, nil // which read finds out
 	}
 	src.from = place{}
-	if at := b.kept; at.sequence > 0 && at.siteID == src.siteID && at.stream == src.begin.Stream && at.ends.Same(mark) && at.in(ctx, src.journal) {
+	if at := b.kept; at.sequence > 0 && at.siteID == src.siteID && at.stream == src.begin.Stream && at.ends.Same(mark) && journalHas(ctx, src.journal, at.sequence, at.ends) {
 		return at.sequence + 1, nil // where the copying began
 	}
 	return applier.Find(ctx, src.journal, mark)

@@ -37,10 +37,10 @@ type verdict struct {
 // judgeOpen returns the condition of a complete copy that is open. shortage is why it has no room, if so.
 func judgeOpen(r *store.Store, shortage error) verdict {
 	if diskspace.FullDisk(shortage) != "" {
-		return verdict{events.CopyFaulty, shortage}
+		return verdict{condition: events.CopyFaulty, cause: shortage}
 	}
 	if why := damageOf(r); why != nil {
-		return verdict{events.CopyFaulty, why}
+		return verdict{condition: events.CopyFaulty, cause: why}
 	}
 	return verdict{condition: events.CopySound}
 }

@@ -33,16 +33,11 @@ func (n *nudge) received() chan struct{} {
 	return n.c
 }
 
-func (n *nudge) send() {
-	select {
-	case n.received() <- struct{}{}:
-	default:
-	}
-}
+func (n *nudge) send() { signal(n.received()) }
 
 // confirming reports whether the source holds flushes until it hears from a copy like this one.
 func (f *following) confirming() bool {
-	head := f.head.Load()
+	head := f.Head()
 	return head != nil && head.Confirm && !f.own.Borrowed() && f.src.siteID != f.dir.Service.Node.Site.UUID
 }
 
@@ -51,7 +46,7 @@ func (f *following) syncForSource() {
 	if !f.confirming() {
 		return
 	}
-	if next, more := f.own.inbox.oldest(); !more || next.Decoded.Ends().Position > f.head.Load().Safe.Position {
+	if next, more := f.own.inbox.oldest(); !more || next.Decoded.Ends().Position > f.Head().Safe.Position {
 		f.own.Tail.WhenSafe(func(error) {}) // a failure ends the copy
 	}
 }

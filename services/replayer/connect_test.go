@@ -121,13 +121,13 @@ func TestSourceRefusesOnce(t *testing.T) {
 	s, _, _ := west(t, t.TempDir(), o)
 	sitetest.Eventually(t, "west is level", s.level(o.mark()))
 	f := s.followers.Get(westID)
-	source := f.finder.last.Load()
+	source := f.finder.Last()
 	refusal := error(fault.New(fault.NotReady, "stopping"))
 	o.admitOnce.Store(&refusal)
 	sitetest.Eventually(t, "it is refused", func() bool { return o.admitOnce.Load() == nil })
 	asked := o.admitted.Load()
 	sitetest.Eventually(t, "it is asked again", func() bool { return o.admitted.Load() > asked })
-	if !f.standing.isIn(Replaying) || f.finder.last.Load() != source {
+	if !f.standing.isIn(Replaying) || f.finder.Last() != source {
 		t.Errorf("it does not go on after one refusal: %v", f.standing.failure())
 	}
 	o.forbid(refusal)

@@ -17,15 +17,15 @@ func (f *follower) verdict() verdict {
 	own, failure := f.standing.copy(), f.standing.failure()
 	switch stuck := f.pulse.stuck(own); {
 	case stuck != nil:
-		return verdict{events.CopyFaulty, stuck}
+		return verdict{condition: events.CopyFaulty, cause: stuck}
 	case own != nil && own.filling.Load() && !own.Replica.Complete(), own == nil && f.noCopyYet.Load():
 		return verdict{condition: events.CopyAbsent}
 	case own != nil:
 		return judgeOpen(own.Replica, f.standing.shortage())
 	case f.standing.isIn(Errored) && failure != nil:
-		return verdict{events.CopyFaulty, failure}
+		return verdict{condition: events.CopyFaulty, cause: failure}
 	case f.standing.isIn(Resyncing) || failure != nil && broken(failure):
-		return verdict{events.CopyFaulty, errResynced}
+		return verdict{condition: events.CopyFaulty, cause: errResynced}
 	}
 	return verdict{}
 }

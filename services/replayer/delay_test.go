@@ -150,7 +150,7 @@ func TestDelayedFirstSync(t *testing.T) {
 	west.awaitDelayed(east, applied)
 	verified := make(chan api.Verified, 1)
 	go func() { verified <- west.sound(nil) }() // waits until this copy is where the source was
-	sitetest.Eventually(t, "the comparison has begun", func() bool { return west.follower.followers.Get(west.id).verifier.busy.Load() })
+	sitetest.Eventually(t, "the comparison has begun", func() bool { return west.follower.followers.Get(west.id).verifier.Running() })
 	select {
 	case v := <-verified:
 		t.Errorf("compared ahead of time: %+v", v)

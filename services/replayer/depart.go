@@ -62,10 +62,17 @@ func (d *departures) stop(id events.DirectoryID, peer string) {
 	}
 }
 
+// Len returns the number of pending departures.
+func (d *departures) Len() int {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return len(d.of)
+}
+
 // depart tells the last source that this node needs nothing of it any more. What is
 // to be promoted does not wait for that: its source may be gone.
 func (f *finder) depart(ctx context.Context, wait bool) {
-	last := f.last.Load()
+	last := f.Last()
 	if last == nil || f.dir.Service.Clients.Peers.Succeeded(last.peer) {
 		return
 	}
@@ -120,7 +127,7 @@ func (f *finder) moveOn(from *remote) {
 				return
 			}
 			f.dir.Log.Debug("the former source was not told that another is followed", "site", from.site, "error", err)
-			wait.Sleep(ctx, jittered(moveOnWait))
+			wait.Sleep(ctx, wait.Jitter(moveOnWait))
 		}
 	})
 }

@@ -52,14 +52,10 @@ func TestDepartureEndsNoLaterRegistration(t *testing.T) {
 	t.Parallel()
 	o, s, _, _ := levelWest(t, 4<<20, 20)
 	f := s.followers.Get(westID)
-	last := f.finder.last.Load()
+	last := f.finder.Last()
 	s.release(t, false)
 	sitetest.Eventually(t, "west is no client", func() bool { return o.lastWord().State == events.ClientRemoved })
-	sitetest.Eventually(t, "the departure has ended", func() bool {
-		s.departures.mu.Lock()
-		defer s.departures.mu.Unlock()
-		return len(s.departures.of) == 0
-	})
+	sitetest.Eventually(t, "the departure has ended", func() bool { return s.departures.Len() == 0 })
 
 	pending, end := s.departures.begin(context.WithoutCancel(t.Context()), westID, last.peer.Peer)
 	defer end()
@@ -72,7 +68,7 @@ func TestDepartureEndsNoLaterRegistration(t *testing.T) {
 		t.Fatal(err)
 	}
 	s.acquire(t)
-	sitetest.Eventually(t, "west follows again", func() bool { return s.followers.Get(westID).finder.last.Load() != nil })
+	sitetest.Eventually(t, "west follows again", func() bool { return s.followers.Get(westID).finder.Last() != nil })
 	if !errors.Is(context.Cause(pending), errFollowsAgain) || elsewhere.Err() != nil {
 		t.Errorf("pending %v, elsewhere %v", context.Cause(pending), elsewhere.Err())
 	}
@@ -95,7 +91,7 @@ func TestDepartureWaitsForItsTurn(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
 	o, s, _, _ := levelWest(t, 4<<20, 20)
-	link := s.followers.Get(westID).finder.last.Load().link
+	link := s.followers.Get(westID).finder.Last().link
 	busy, cancel := context.WithTimeout(t.Context(), time.Second)
 	defer cancel()
 	var ends []func()

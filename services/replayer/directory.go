@@ -34,6 +34,23 @@ type request struct {
 	history   string // that of the directory which is meant; empty: not known
 }
 
+// Parts are the objects that exist for as long as this node hosts a directory. All its sessions share them.
+type Parts struct {
+	dir      *directory
+	standing *standing
+	reporter *reporter // nil for a standby, which reports to its own site only
+	slot     *slot
+}
+
+// NewParts returns the parts of a directory that follows another site. Its first syncs and resyncs wait in queue.
+func NewParts(dir *directory, queue *line, background background) Parts {
+	status := newStanding(dir, queue)
+	return Parts{
+		dir: dir, standing: status, reporter: &reporter{dir: dir, standing: status},
+		slot: &slot{dir: dir, standing: status, line: queue, background: background},
+	}
+}
+
 // resyncDue reports whether a resync was asked for that this copy has not seen. One that is
 // empty, or whose first sync has not ended, has nothing to give up: see resyncEmpty.
 func (d *directory) resyncDue(r *store.Store) bool { return d.asked.number > r.Resynced() }

@@ -12,7 +12,7 @@ import (
 // disconnect stops following until the directory is released, unless the copy resyncs by itself. This site remembers it, in
 // POSITIONS, across restarts; an operator has the way out. It returns an error if another copy takes the place of this one.
 func (f *follower) disconnect(ctx context.Context, own *ownCopy, why error) error {
-	f.reporter.disconnected.Store(true)
+	f.reporter.SetDisconnected()
 	// Stored before it is shown, so that a restart does not undo what an operator has seen.
 	if err := f.reporter.committed(ctx, own.Tail.Marks().Committed); err != nil {
 		f.dir.Log.Warn("commit position not published", "error", err)
@@ -48,8 +48,7 @@ func (f *follower) resyncsItself(ctx context.Context, own *ownCopy) error {
 	if !src.primary { // only the owner's word is final
 		return errNotCovered
 	}
-	old := &donor{replica: own.Replica, unasked: true}
-	return old.mayResync(ctx, src)
+	return src.checkCovers(ctx, &donor{replica: own.Replica, unasked: true})
 }
 
 // errNotAgain says why a copy is not resynced by itself.

@@ -2,7 +2,6 @@ package replayer
 
 import (
 	"errors"
-	"math/rand/v2"
 	"time"
 
 	"tidemark/internal/base/fault"
@@ -62,10 +61,6 @@ func useless(err error) bool {
 const (
 	retryLast = 750 * time.Millisecond
 )
-
-// jittered returns a duration between half of d and d, so that many who wait for the same do not
-// all come at once.
-func jittered(d time.Duration) time.Duration { return d/2 + rand.N(d/2+1) }
 
 // broken reports whether a copy failed in a way that opening it again does not help.
 func broken(err error) bool {

@@ -139,7 +139,7 @@ func (f *following) takeMessages(ctx context.Context, journal *feed.Feed) error 
 			}
 			return err
 		}
-		if head := f.head.Load(); head != nil { // which may have come before the message
+		if head := f.Head(); head != nil { // which may have come before the message
 			f.own.inbox.allow(head.Safe.Position)
 		}
 	}

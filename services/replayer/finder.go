@@ -16,10 +16,8 @@ import (
 
 // finder chooses a directory's source among the peers of its pool, registers there, and leaves the one before.
 type finder struct {
-	dir        *directory
-	standing   *standing
-	reporter   *reporter
-	slot       *slot
+	Parts
+
 	rate       *rate
 	links      *link.Links
 	departures *departures
@@ -28,6 +26,9 @@ type finder struct {
 	last     atomic.Pointer[remote] // the source that was followed last
 	bookmark bookmark
 }
+
+// Last returns the source that was followed last, or nil.
+func (f *finder) Last() *remote { return f.last.Load() }
 
 // find asks the pool's peers for the directory and connects to its primary.
 // While there is none, it connects to another follower: that may hold more of the
@@ -75,8 +76,7 @@ func (f *finder) adopt(own *ownCopy, src *remote) *following {
 	f.last.Store(src)
 	f.standing.hearing.setSource(src.source)
 	return &following{
-		dir: f.dir, standing: f.standing, reporter: f.reporter, slot: f.slot, bookmark: &f.bookmark,
-		own: own, src: src.source,
+		Parts: f.Parts, bookmark: &f.bookmark, own: own, src: src.source,
 		terms: terms{
 			whileWanted: func(ctx context.Context) error { return f.keepPeer(ctx, src) },
 			whileBest:   func(ctx context.Context) error { return f.seekBetter(ctx, src) },
@@ -151,7 +151,7 @@ func (f *finder) askAll(ctx context.Context, own *ownCopy, of binding, peers []e
 		asking.Go(func() {
 			src, err := f.ask(ctx, own, of, peer)
 			if err != nil {
-				err = siteError{peer, err}
+				err = siteError{peer: peer, err: err}
 			}
 			answers <- answer{src, err}
 		})

@@ -12,6 +12,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/wait"
+	"tidemark/internal/mirror/link"
 	"tidemark/internal/store"
 	"tidemark/internal/store/applier"
 )
@@ -19,10 +20,8 @@ import (
 // follower holds one directory: it opens the node's copy, has it follow one source after the other, and decides
 // what comes after each failure.
 type follower struct {
-	dir      *directory
-	standing *standing
-	reporter *reporter
-	slot     *slot
+	Parts
+
 	finder   *finder
 	verifier *verifier
 	rate     *rate // of what is taken from sources
@@ -34,6 +33,36 @@ type follower struct {
 	opened          chan struct{} // closed when the node's own copy was opened
 	closeErr        error         // why the copy was not closed in order; known once ended
 }
+
+// Config is what the followers of a node share.
+type mirrorConfig struct {
+	Links           *link.Links
+	Queue           *line
+	Departures      *departures
+	Background      background
+	JournalBytesMax int64 // of each journal at this site; zero means no limit
+}
+
+// NewFollower returns the follower of a directory that was assigned to this node in epoch.
+func NewFollower(dir *directory, epoch uint64, c mirrorConfig) *follower {
+	parts, limiter := NewParts(dir, c.Queue, c.Background), newRate(0)
+	dir.Mark = func() events.Mark { return parts.standing.marks().Applied }
+	parts.slot.SetEpoch(epoch)
+	return &follower{
+		Parts: parts, rate: limiter, verifier: NewVerifier(dir, parts.standing),
+		finder:          &finder{Parts: parts, rate: limiter, links: c.Links, departures: c.Departures, background: c.Background},
+		journalBytesMax: c.JournalBytesMax, opened: make(chan struct{}),
+	}
+}
+
+// Opened returns a channel that is closed when the node's copy has been opened for the first time.
+func (f *follower) Opened() <-chan struct{} { return f.opened }
+
+// SetKeepAll sets whether the follower, when it stops, also stores the messages that the source has not reported safe.
+func (f *follower) SetKeepAll(keepAll bool) { f.keepAll.Store(keepAll) }
+
+// CloseErr returns why the copy was not closed cleanly, or nil. It is valid once the follower has stopped.
+func (f *follower) CloseErr() error { return f.closeErr }
 
 // Run follows until ctx ends. A copy that fails is opened again from its last
 // checkpoint; one that never opened ends the follower, and policy asks again.
@@ -66,7 +95,7 @@ func (f *follower) Run(ctx context.Context) {
 
 // keepOpen has the copy live one life after the other, and decides what comes between them.
 func (f *follower) keepOpen(ctx context.Context) {
-	delay := retryFirst
+	backoff := wait.Backoff{First: retryFirst, Max: f.dir.timeouts.ReopenBackoff}
 	for ctx.Err() == nil {
 		err := f.live(ctx)
 		f.noCopyYet.Store(errors.Is(err, errNoCopyYet))
@@ -109,8 +138,7 @@ func (f *follower) keepOpen(ctx context.Context) {
 		if !f.everOpened() || ctx.Err() != nil {
 			break
 		}
-		wait.Sleep(ctx, delay)
-		delay = min(2*delay, f.dir.timeouts.ReopenBackoff)
+		wait.Sleep(ctx, backoff.Next())
 		f.standing.enter(Stopped, err)
 	}
 }
@@ -213,7 +241,7 @@ func (f *follower) followAll(ctx context.Context, own *ownCopy) error {
 	if f.reporter.remainsDisconnected(own) {
 		return f.disconnect(ctx, own, errDisconnected)
 	}
-	delay := retryFirst
+	backoff := wait.Backoff{First: retryFirst, Max: retryLast}
 	for ctx.Err() == nil {
 		started := time.Now()
 		err := f.follow(ctx, own)
@@ -240,11 +268,10 @@ func (f *follower) followAll(ctx context.Context, own *ownCopy) error {
 			return f.disconnect(ctx, own, err)
 		}
 		if time.Since(started) > retryLast {
-			delay = retryFirst
+			backoff.Reset()
 		}
 		if !errors.Is(err, errLookAgain) {
-			wait.Sleep(ctx, jittered(f.standing.classify(ctx, err, delay)))
-			delay = min(2*delay, retryLast)
+			wait.Sleep(ctx, wait.Jitter(f.standing.classify(ctx, err, backoff.Next())))
 		}
 		f.standing.enter(Stopped, err)
 	}
@@ -253,10 +280,8 @@ func (f *follower) followAll(ctx context.Context, own *ownCopy) error {
 
 // follow follows one source until ctx ends, the link is lost, or the histories part.
 func (f *follower) follow(ctx context.Context, own *ownCopy) error {
-	if own.unsure {
-		if err := own.findEnd(ctx); err != nil {
-			return err
-		}
+	if err := own.findEnd(ctx); err != nil {
+		return err
 	}
 	src, err := f.finder.find(ctx, own)
 	if err != nil {
@@ -308,7 +333,7 @@ func (f *follower) finish(ctx context.Context, own *ownCopy) error {
 	ctx, cancel := context.WithTimeout(ctx, f.dir.timeouts.Drain)
 	defer cancel()
 	if f.keepAll.Load() {
-		if err := f.keepReceived(ctx, own); err != nil {
+		if err := own.keepReceived(ctx, f.standing.whileFull); err != nil {
 			return err
 		}
 	}

@@ -25,10 +25,8 @@ const behindWait = 500 * time.Millisecond
 // following is one copy that follows one source. It ends with the first failure. It does not know where the
 // source is, or how it was chosen.
 type following struct {
-	dir      *directory
-	standing *standing
-	reporter *reporter
-	slot     *slot
+	Parts
+
 	bookmark *bookmark
 
 	own   *ownCopy
@@ -47,6 +45,9 @@ type terms struct {
 	whileWanted func(ctx context.Context) error // runs all the time
 	whileBest   func(ctx context.Context) error // runs while the journal is read, so it interrupts no first sync
 }
+
+// Head returns the newest head of the source, or nil if none has arrived.
+func (f *following) Head() *events.HeadAdvanced { return f.head.Load() }
 
 // run follows until ctx ends, the source is lost, or the histories part.
 //
@@ -125,7 +126,7 @@ func (f *following) carry(ctx context.Context, read func(context.Context) error)
 	f.awaitHead(ctx)
 	f.own.inbox.reset(f.own.Tail.Marks().Logged)
 	f.reading.Store(true)
-	if head := f.head.Load(); head != nil {
+	if head := f.Head(); head != nil {
 		f.own.inbox.begin(head.Safe.Position)
 	}
 	group, inner := errgroup.WithContext(ctx)

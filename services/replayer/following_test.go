@@ -30,7 +30,7 @@ func TestFollowingASourceOfItsOwnSite(t *testing.T) {
 	east.write("disk0", []byte("then followed"), 8)
 	end := east.status().Position
 	sitetest.Eventually(t, "the copy is level, and has heard so", func() bool {
-		head := f.head.Load()
+		head := f.Head()
 		return f.own.Tail.Marks().Applied.Same(end) && head != nil && head.Logged.Same(end)
 	})
 
@@ -59,7 +59,7 @@ func secondCopy(t *testing.T, at *sitetest.Site) *following {
 	node.Name = "second"
 	service := host.NewService(events.ServiceReplayer, at.Bus, node, vfs.OS(), at.Log)
 	t.Cleanup(service.Feeds.Close)
-	dir := &directory{timeouts: new(sitetest.Timeouts(t, DefaultTimeouts())), configured: newConfigured(), Directory: host.NewDirectory(service, &events.AcquireRequested{
+	dir := &directory{timeouts: new(sitetest.Timeouts(t, DefaultTimeouts())), configured: newConfigured(nil), Directory: host.NewDirectory(service, &events.AcquireRequested{
 		Assignment: events.Assignment{Directory: eastID, Role: events.Slave, Epoch: 1}, Pool: "vms", Path: "/prod",
 	})}
 
@@ -74,14 +74,13 @@ func secondCopy(t *testing.T, at *sitetest.Site) *following {
 	}
 	t.Cleanup(func() { _ = r.Close() })
 
-	standing := newStanding(dir, nil)
-	reporter := &reporter{dir: dir, standing: standing}
+	parts := NewParts(dir, nil, nil)
 	announce := func(ctx context.Context, mark events.Mark) error {
-		return dir.Tenure.Announce(ctx, reporter.position(mark))
+		return dir.Tenure.Announce(ctx, parts.reporter.position(mark))
 	}
 	always := func(context.Context) error { return nil }
 	return &following{
-		dir: dir, standing: standing, reporter: reporter, slot: &slot{}, bookmark: &bookmark{},
-		own: &ownCopy{Copy: host.Borrow(dir.Directory, r, src.journal, announce)}, src: src, terms: terms{always, always},
+		Parts: parts, bookmark: &bookmark{},
+		own: &ownCopy{Copy: host.Borrow(dir.Directory, r, src.journal, announce)}, src: src, terms: terms{whileWanted: always, whileBest: always},
 	}
 }

@@ -2,7 +2,6 @@ package replayer
 
 import (
 	"crypto/rand"
-	"errors"
 	"os"
 	"path/filepath"
 	"slices"
@@ -132,10 +131,7 @@ func TestFullDiskHoldsUpNoOtherFirstSync(t *testing.T) {
 	west.limit(0)
 	f := west.follower.followers.Get(west.id)
 	sitetest.Eventually(t, "it waits for room, and nobody for it", func() bool {
-		f.standing.mu.Lock()
-		full := f.standing.full != nil
-		f.standing.mu.Unlock()
-		return full && len(west.follower.line.inOrder()) == 0
+		return f.standing.WaitsForSpace() && west.follower.line.Len() == 0
 	})
 	disk.on.Store(false)
 	west.sameAs(east)
@@ -171,9 +167,7 @@ func TestResyncOnAFullDisk(t *testing.T) {
 	west.limit(0)
 	f := west.follower.followers.Get(west.id)
 	sitetest.Eventually(t, "it waits for room", func() bool {
-		f.standing.mu.Lock()
-		defer f.standing.mu.Unlock()
-		return f.standing.full != nil
+		return f.standing.WaitsForSpace()
 	})
 	disk.on.Store(false)
 	west.sameAs(east)
@@ -196,10 +190,7 @@ func TestFirstSyncWaitsWhenLessThanAnObjectFits(t *testing.T) {
 	west.follow()
 	f := west.follower.followers.Get(west.id)
 	sitetest.Eventually(t, "it waits for room without a slot", func() bool {
-		f.standing.mu.Lock()
-		full := f.standing.full != nil
-		f.standing.mu.Unlock()
-		return full && len(west.follower.line.inOrder()) == 0
+		return f.standing.WaitsForSpace() && west.follower.line.Len() == 0
 	})
 	disk.on.Store(false)
 	west.sameAs(east)
@@ -237,39 +228,3 @@ func TestFirstSyncGivesWayToWriters(t *testing.T) {
 	disk.on.Store(false)
 	west.sameAs(east)
 }
-
-func TestFillRoom(t *testing.T) {
-	t.Parallel()
-	const held = 100 << 20
-	var free uint64 // MiB, of which 48 are the reserve, and 72 are kept from background work
-	disks := diskspace.WatchBy(func(string) (uint64, uint64, error) { return free << 20, 960 << 20, nil }, "/the/disk")
-	var room fillRoom
-	for _, step := range []struct {
-		second int64
-		free   uint64
-		want   error
-	}{
-		{0, 80, nil},
-		{1, 60, diskspace.ErrFull},
-		{60, 60, diskspace.ErrFull}, // writers have room, so it may wait for ever
-		{61, 40, diskspace.ErrFull},
-		{65, 60, diskspace.ErrFull},
-		{72, 40, diskspace.ErrFull}, // they have had some in between
-		{82, 40, errStartOver},
-		{83, 140, diskspace.ErrFull}, // it would end the same way
-		{84, 172, nil},
-		{85, 80, nil},
-	} {
-		free = step.free
-		disks.Freed()
-		err := room.check(checked{disks}, func() uint64 { return held }, 10*time.Second, time.Unix(step.second, 0))
-		if !errors.Is(err, step.want) || errors.Is(err, errStartOver) != errors.Is(step.want, errStartOver) {
-			t.Errorf("second %d: %v, want %v", step.second, err, step.want)
-		}
-	}
-}
-
-// checked makes disks a fillDisk.
-type checked struct{ *diskspace.Disks }
-
-func (c checked) Room(u diskspace.Use) error { return c.Check(u) }

@@ -127,7 +127,7 @@ func TestPausedFirstSyncGoesOnWhereItWas(t *testing.T) {
 	sitetest.Eventually(t, "some objects are copied", func() bool { return objects() >= 2 })
 	west.set(events.DirectoryConfigured{SyncRate: slowRate / 2, Paused: true})
 	sitetest.Eventually(t, "west is paused", west.standsStill)
-	if west.follower.followers.Get(westID).slot.has {
+	if west.follower.followers.Get(westID).slot.Granted() {
 		t.Error("a paused copy has a turn")
 	}
 	west.set(events.DirectoryConfigured{})

@@ -34,7 +34,7 @@ func (f *following) awaitHead(ctx context.Context) {
 	if !f.bookmark.missed.Swap(false) {
 		return
 	}
-	for ctx.Err() == nil && f.head.Load() == nil {
+	for ctx.Err() == nil && f.Head() == nil {
 		wait.Sleep(ctx, headWait)
 	}
 }

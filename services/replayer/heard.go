@@ -106,14 +106,6 @@ func (h *heard) headFrom() string {
 	return h.headOf
 }
 
-// headSince returns what is known of the source, if it was heard since a moment; nil: not yet.
-func (h *heard) headSince(moment time.Time) *events.HeadAdvanced {
-	if h.lastSaid().Before(moment) {
-		return nil
-	}
-	return h.head
-}
-
 // atAll reports whether the primary was heard since this follower began: not only by an
 // earlier one.
 func (h *heard) atAll() bool { return h.head != nil && h.head.At != 0 }

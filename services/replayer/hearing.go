@@ -54,6 +54,23 @@ func (h *hearing) setFeed(heads *feed.Feed) {
 	}
 }
 
+// HasFeed reports whether a feed of heads is open.
+func (h *hearing) HasFeed() bool { return h.snapshot().feed != nil }
+
+// Site returns the name of the primary's site according to the current source. It is empty if that is unknown.
+func (h *hearing) Site() string {
+	heard := h.snapshot()
+	return heard.primary()
+}
+
+// HeadSince returns the primary's head if the primary was seen at or after t, and otherwise nil.
+func (h *hearing) HeadSince(t time.Time) *events.HeadAdvanced {
+	if heard := h.snapshot(); !heard.lastSaid().Before(t) {
+		return heard.head
+	}
+	return nil
+}
+
 // noteHead takes a head of the source, which came at a time.
 func (h *hearing) noteHead(own *ownCopy, head *events.HeadAdvanced, at time.Time) {
 	applied := own.Tail.Marks().Applied.Position

@@ -50,9 +50,8 @@ func interrupt(t *testing.T, o *origin) *sitetest.Site {
 	s, stop := follow(t, at)
 	f := s.followers.Get(westID)
 	sitetest.Eventually(t, "some objects are copied", func() bool {
-		f.standing.mu.Lock()
-		defer f.standing.mu.Unlock()
-		return f.standing.progress != nil && f.standing.progress.progress(time.Now()).Objects >= 2
+		copied := f.standing.Progress(time.Now())
+		return copied != nil && copied.Objects >= 2
 	})
 	stop()
 	rate(0)

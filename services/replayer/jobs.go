@@ -235,10 +235,7 @@ func (j *jobs) store(ctx context.Context) error {
 	j.show()
 	err := j.dir.RecordCopyJobs(ctx, j.record)
 	if err != nil {
-		select {
-		case j.unstored <- struct{}{}:
-		default:
-		}
+		signal(j.unstored)
 	}
 	return err
 }

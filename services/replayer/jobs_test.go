@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
@@ -257,8 +258,12 @@ func TestVerificationIsAJob(t *testing.T) {
 	// A process that is killed records and notes nothing more.
 	f := west.follower.followers.Get(west.id)
 	west.letGo()
-	f.standing.jobs.begin(events.JobVerify)
-	if err := f.dir.Tenure.Publish(t.Context(), f.standing.jobs.record); err != nil {
+	record, err := f.dir.RecallCopyJobs(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	record.Begin(events.JobVerify, events.InstantOf(time.Now()))
+	if err := f.dir.Tenure.Publish(t.Context(), record); err != nil {
 		t.Fatal(err)
 	}
 	for range 2 {

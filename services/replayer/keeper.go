@@ -15,6 +15,7 @@ import (
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/host"
+	"tidemark/internal/mirror/link"
 	"tidemark/internal/store"
 	"tidemark/internal/store/applier"
 )
@@ -50,6 +51,42 @@ type keeper struct {
 	role     atomic.Pointer[events.Role]
 }
 
+// Config is what the standbys of a node share.
+type standbyConfig struct {
+	Links *link.Links
+	Lanes lanes
+	Soft  *softMasters
+	Lost  LostJournals // may be nil
+}
+
+// New returns the standby of a directory.
+func newKeeper(dir *directory, role events.Role, c standbyConfig) *keeper {
+	status, heads := newStanding(dir, nil), newOwnerHeads(dir)
+	k := &keeper{dir: dir, standing: status, heads: heads, soft: c.Soft, lost: c.Lost}
+	k.mender = &mender{dir: dir, standing: status, heads: heads, links: c.Links, lanes: c.Lanes}
+	k.health = &health{
+		dir: dir, standing: status, heads: heads, filling: &k.mender.filling,
+		changed: make(chan struct{}, 1), reported: make(chan struct{}),
+	}
+	k.SetRole(role)
+	return k
+}
+
+// SetRole sets the role of the copy's seat, which may change while the standby runs.
+func (k *keeper) SetRole(role events.Role) { k.role.Store(&role) }
+
+// Reported returns a channel that is closed once the copy's condition has been published.
+func (k *keeper) Reported() <-chan struct{} { return k.health.reported }
+
+// Condition returns the condition that the last attempt to open the copy found.
+func (k *keeper) Condition() verdict { return k.health.last() }
+
+// ProbeDisk samples the disk's progress ahead of schedule, and has the resulting condition published.
+func (k *keeper) ProbeDisk() {
+	k.health.pulse.feel(k.standing.copy())
+	signal(k.health.changed)
+}
+
 // Directory implements [host.Runner].
 func (k *keeper) Directory() *host.Directory { return k.dir.Directory }
 
@@ -80,7 +117,8 @@ func (k *keeper) Run(ctx context.Context) {
 
 // keepOpen has the copy live one life after the other, and mended in between if it has to be.
 func (k *keeper) keepOpen(ctx context.Context) {
-	delay, failures, locked := retryFirst, 0, 0
+	backoff := wait.Backoff{First: retryFirst, Max: k.dir.timeouts.ReopenBackoff}
+	failures, locked := 0, 0
 	var err error
 	for ctx.Err() == nil && !k.dir.Tenure.Over() {
 		began, before := time.Now(), err
@@ -91,7 +129,8 @@ func (k *keeper) keepOpen(ctx context.Context) {
 			return
 		}
 		if time.Since(began) > k.dir.timeouts.ReopenBackoff {
-			delay, failures = retryFirst, 0
+			backoff.Reset()
+			failures = 0
 		}
 		if errors.Is(err, vfs.ErrLocked) && locked < lockedTries {
 			locked++
@@ -123,8 +162,7 @@ func (k *keeper) keepOpen(ctx context.Context) {
 				wait.Sleep(ctx, k.dir.timeouts.StuckBackoff)
 			}
 		}
-		k.rest(ctx, delay, waits)
-		delay = min(2*delay, k.dir.timeouts.ReopenBackoff)
+		k.rest(ctx, backoff.Next(), waits)
 	}
 }
 
@@ -140,13 +178,13 @@ func isFull(err error) bool { return diskspace.FullDisk(diskspace.Named(err, "")
 
 // rest waits before the next try. One who waits for an owner goes on as soon as one is heard.
 func (k *keeper) rest(ctx context.Context, delay time.Duration, forOwner bool) {
-	wait.Sleep(ctx, jittered(retryFirst))
+	wait.Sleep(ctx, wait.Jitter(retryFirst))
 	var heard <-chan struct{}
 	if forOwner {
 		heard = k.heads.news
 	}
 	select {
-	case <-time.After(jittered(delay - retryFirst)):
+	case <-time.After(wait.Jitter(delay - retryFirst)):
 	case <-heard:
 	case <-ctx.Done():
 	}

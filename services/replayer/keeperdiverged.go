@@ -105,7 +105,8 @@ func keepSurplus(ctx context.Context, dir *directory, old *store.Store) (string,
 }
 
 // removeSpare deletes the files of a copy that has lost its seat, except what only they have.
-func removeSpare(ctx context.Context, dir *directory) error {
+func removeSpare(ctx context.Context, dir *directory, lost LostJournals) error {
+	salvage(ctx, dir, lost)
 	if err := dir.Service.Replace(dir.ID, dir.Name); err != nil {
 		return err
 	}

@@ -150,7 +150,7 @@ func (h *ownerHeads) locate(ctx context.Context, r *store.Store, hint uint64) (*
 	ctx, cancel := context.WithTimeout(ctx, h.dir.timeouts.Request)
 	defer cancel()
 	mark, sequence := r.Committed()
-	if sequence = max(sequence, hint); sequence == 0 || !(place{sequence: sequence, ends: mark}).in(ctx, journal) {
+	if sequence = max(sequence, hint); sequence == 0 || !journalHas(ctx, journal, sequence, mark) {
 		if sequence, err = h.find(ctx, journal, mark, sequence); err != nil {
 			return nil, blame(err)
 		}

@@ -38,7 +38,7 @@ type health struct {
 func (h *health) set(condition events.Condition, cause error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.opened, h.waits = verdict{condition, cause}, nil
+	h.opened, h.waits = verdict{condition: condition, cause: cause}, nil
 	signal(h.changed)
 }
 
@@ -81,7 +81,7 @@ func (h *health) vote(files verdict) verdict {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if files.condition == events.CopySound && h.dropped {
-		return verdict{events.CopyFaulty, errDropped}
+		return verdict{condition: events.CopyFaulty, cause: errDropped}
 	}
 	return files
 }
@@ -105,9 +105,9 @@ func (h *health) judge(now time.Time) verdict {
 	switch stuck := h.pulse.stuck(own); {
 	case v.cause != nil:
 	case stuck != nil:
-		return verdict{events.CopyFaulty, stuck}
+		return verdict{condition: events.CopyFaulty, cause: stuck}
 	case h.pace.slow:
-		return verdict{events.CopyFaulty, errSlow}
+		return verdict{condition: events.CopyFaulty, cause: errSlow}
 	}
 	return v
 }

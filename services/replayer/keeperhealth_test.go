@@ -82,10 +82,9 @@ func hangingCopy(t *testing.T, kind vfs.OpKind) (n1, n2 *party, mend func()) {
 func TestCopyWhoseDiskHangsIsFaulty(t *testing.T) {
 	t.Parallel()
 	n1, n2, mend := hangingCopy(t, vfs.OpWrite)
-	health := n2.follower.keepers.Get(n2.id).health
+	k := n2.follower.keepers.Get(n2.id)
 	sitetest.Eventually(t, "the copy is faulty", func() bool {
-		health.pulse.feel(health.standing.copy())
-		signal(health.changed)
+		k.ProbeDisk()
 		return strings.Contains(n2.condition().Error, "too slow or hangs")
 	})
 	mend()
@@ -203,7 +202,7 @@ func TestFilesThatTheirNodeStillClosesAreNoFault(t *testing.T) {
 		n2.unseat(false)
 		refusals.Store(tries)
 		n2.seat(events.Master)
-		if got := n2.follower.keepers.Get(n2.id).health.last(); got.condition != want {
+		if got := n2.follower.keepers.Get(n2.id).Condition(); got.condition != want {
 			t.Errorf("locked for %d tries: %s (%v), want %s", tries, got.condition, got.cause, want)
 		}
 		refusals.Store(0)

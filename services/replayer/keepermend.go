@@ -233,12 +233,12 @@ func (m *mender) fill(ctx context.Context, fresh *store.Store, src *source, old 
 	defer m.standing.setProgress(nil)
 	if next.unsynced() {
 		m.dir.Log.Info("this node's copy is filled from the owner", "anew", old.replica != nil)
-		copier := &following{dir: m.dir, standing: m.standing, slot: &slot{}, bookmark: &m.bookmark, own: next, src: src}
+		copier := &following{Parts: Parts{dir: m.dir, standing: m.standing, slot: &slot{}}, bookmark: &m.bookmark, own: next, src: src}
 		if _, err := copier.fill(ctx, old); err != nil {
 			return err
 		}
 	}
-	if _, err := m.heads.locate(ctx, fresh, m.bookmark.kept.sequence); err != nil {
+	if _, err := m.heads.locate(ctx, fresh, m.bookmark.Sequence()); err != nil {
 		return err
 	}
 	next.Tail.Rebase()

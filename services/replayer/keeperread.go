@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"tidemark/events"
+	"tidemark/internal/base/wait"
 	"tidemark/internal/host"
 	"tidemark/internal/store/applier"
 	"tidemark/internal/stream/bus"
@@ -38,7 +39,7 @@ type reader struct {
 
 // run reads until ctx ends. errMoved: the journal does not go on where it did.
 func (r *reader) run(ctx context.Context) error {
-	for wait := retryFirst; ctx.Err() == nil; {
+	for backoff := (wait.Backoff{First: retryFirst, Max: readIdle}); ctx.Err() == nil; {
 		head, _ := r.heads.newest()
 		logged := r.own.Tail.Marks().Logged
 		r.own.Tail.Expect(head.Safe)
@@ -54,10 +55,10 @@ func (r *reader) run(ctx context.Context) error {
 				return err
 			}
 			if r.own.Tail.Marks().Logged != logged {
-				wait = retryFirst
+				backoff.Reset()
 				continue
 			}
-			err, again, wait = r.check(ctx, logged), time.After(jittered(wait)), min(2*wait, readIdle)
+			err, again = r.check(ctx, logged), time.After(wait.Jitter(backoff.Next()))
 		case head.Logged != (events.Mark{}) && head.Logged.Position <= logged.Position && !head.Logged.Same(logged):
 			err = r.check(ctx, logged) // the head is late, or the owner was rewound or resynced
 		}

@@ -43,9 +43,7 @@ func (k *keeper) status(context.Context) (api.Status, error) {
 	default:
 		s.State = string(Replaying)
 	}
-	k.standing.mu.Lock()
-	s.Progress = k.standing.progress.progress(now)
-	k.standing.mu.Unlock()
+	s.Progress = k.standing.Progress(now)
 	marks := k.standing.marks()
 	s.Position, s.Safe, s.Applied, s.Committed = marks.Logged, marks.Safe, marks.Applied, marks.Committed
 	if own != nil {
@@ -61,7 +59,7 @@ func (k *keeper) status(context.Context) (api.Status, error) {
 	if head.At != 0 {
 		said = head.At + events.Instant(now.Sub(at))
 	}
-	s.Lag = view{known: true, head: head.Logged, said: said, heard: now, level: level, applied: s.Applied}.lag(now)
+	s.Lag = StandbyLag(head.Logged, s.Applied, said, level, now)
 	return s, nil
 }
 
@@ -130,7 +128,7 @@ func (k *keeper) Export(ctx context.Context, name events.ImageName) (nbd.Device,
 		return nil, fault.New(fault.NotPrimary, "image %s has the feature %s, and no content at a copy: read it at the owner's node", name, events.FeatureLocal)
 	}
 	export, err := host.OpenReadOnly(own.Replica, name, own.Ended(), func() {})
-	if image, ok := export.Content.(*store.Image); ok && err == nil && role == events.SoftMaster && k.soft.wanted(k.dir.ID) {
+	if image, ok := export.Content.(*store.Image); ok && err == nil && role == events.SoftMaster && k.dir.configured.writtenAt(k.dir.ID, k.dir.Service.Node.Name) {
 		return k.soft.export(ctx, k.dir.ID, export.Info(), image, own.Replica)
 	}
 	return export, err

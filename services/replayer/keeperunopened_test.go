@@ -30,7 +30,7 @@ func TestCopyThatCannotBeOpenedIsNotRebuilt(t *testing.T) {
 	n2.awaitCondition(events.CopyFaulty)
 	k := n2.follower.keepers.Get(n2.id)
 	// The keeper itself gets here only after several seconds of failures, so this is a mender of the test's.
-	m := &mender{dir: k.mender.dir, standing: k.mender.standing, heads: k.mender.heads, links: k.mender.links, lanes: newLanes()}
+	m := newKeeper(k.dir, events.Master, standbyConfig{Links: n2.follower.links, Lanes: newLanes()}).mender
 	if err := m.mend(n2.patiently()); !errors.Is(err, syscall.EACCES) && !errors.Is(err, vfs.ErrLocked) {
 		t.Errorf("the repair ends with %v", err)
 	}

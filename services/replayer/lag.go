@@ -51,6 +51,12 @@ func (v view) lag(now time.Time) api.Lag {
 	return l
 }
 
+// StandbyLag returns the lag of a copy whose owner has logged up to head and counts as reachable. ownerNow is the time
+// on the owner's clock, and caughtUp is when the copy last had applied everything.
+func StandbyLag(head, applied events.Mark, ownerNow events.Instant, caughtUp, now time.Time) api.Lag {
+	return view{known: true, head: head, said: ownerNow, heard: now, level: caughtUp, applied: applied}.lag(now)
+}
+
 // heardOf returns what a head says of the primary: of itself, if it is the primary's own or
 // there is none, else as its sender has heard last.
 func heardOf(head *events.HeadAdvanced, now time.Time) (origin *events.HeadAdvanced, heard time.Time) {

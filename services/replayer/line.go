@@ -1,6 +1,7 @@
 package replayer
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"log/slog"
@@ -149,15 +150,7 @@ func (l *line) part(s events.SyncStanding) *[]spot {
 	return &l.waits
 }
 
-func bySequence(s spot, sequence uint64) int {
-	switch {
-	case s.sequence < sequence:
-		return -1
-	case s.sequence > sequence:
-		return 1
-	}
-	return 0
-}
+func bySequence(s spot, sequence uint64) int { return cmp.Compare(s.sequence, sequence) }
 
 // wakeFirst wakes those whose slot comes near.
 func (l *line) wakeFirst() {
@@ -193,6 +186,13 @@ func (l *line) ahead(id events.DirectoryID) int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return max(0, l.before(id)-l.most)
+}
+
+// Len returns how many directories are in the queue, with or without a slot.
+func (l *line) Len() int {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return len(l.claims) + len(l.waits)
 }
 
 // look returns a directory's place, how many are before it, and what is closed when that may have changed.

@@ -58,7 +58,7 @@ func (f *finder) compare(ctx context.Context, own *ownCopy, src *remote) error {
 			Self: f.dir.Service.Node, Others: f.othersThan(src), Name: f.dir.Name, Replica: own.Replica, Journal: own.Journal,
 			Ours: ours, Theirs: theirs, TheirsPrimary: src.primary, Relation: relation,
 		}
-		return &splitError{parting.Describe(asking, at)}
+		return &splitError{split: parting.Describe(asking, at)}
 	case lineage.Forgotten:
 		if !src.primary { // only the owner's word is final
 			return errJournalTooShort
@@ -81,8 +81,7 @@ func (f *finder) compare(ctx context.Context, own *ownCopy, src *remote) error {
 // othersThan are the sites besides a source that have a copy, as far as they are known here: who
 // follows this one, and the primary that the source follows.
 func (f *finder) othersThan(src *remote) []events.PeerAdded {
-	heard := f.standing.hearing.snapshot()
-	primary := heard.primary()
+	primary := f.standing.hearing.Site()
 	clients := f.dir.Service.Clients.Others(f.dir.ID)
 	return slices.DeleteFunc(f.dir.peers(), func(p events.PeerAdded) bool {
 		follows := slices.ContainsFunc(clients, func(c events.PositionCommitted) bool { return c.Site == p.Peer })

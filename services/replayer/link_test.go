@@ -145,8 +145,8 @@ func TestJournalMovesWhileTheLinkIsDown(t *testing.T) {
 			o.settle()
 			sitetest.Eventually(t, "west is level", s.level(o.mark()))
 			move(o)
-			s.followers.Get(westID).finder.last.Load().link.Bulk.Close()
-			sitetest.Eventually(t, "the source is followed anew", func() bool { return s.followers.Get(westID).finder.last.Load().ended.Err() == nil })
+			s.followers.Get(westID).finder.Last().link.Bulk.Close()
+			sitetest.Eventually(t, "the source is followed anew", func() bool { return s.followers.Get(westID).finder.Last().ended.Err() == nil })
 			o.random(20)
 			o.settle()
 			sitetest.Eventually(t, "west follows", s.level(o.mark()))
@@ -213,12 +213,12 @@ func TestSlowLinkIsNotTakenForADeadOne(t *testing.T) {
 		return own != nil && own.complete() && own.Replica.Applied() != (events.Mark{})
 	})
 	t.Logf("first sync of 6 MiB: %s", time.Since(began).Round(time.Millisecond))
-	first := f.finder.last.Load()
+	first := f.finder.Last()
 	l.keepWriting(t)
 	l.east.write("disk0", noise(6<<20), 0) // the backlog of a few seconds
 	want := must[api.Status](l.east, api.DirectoryStatus, api.Nothing{}).Position.Position
 	sitetest.Eventually(t, "west has caught up", func() bool { return f.standing.marks().Applied.Position >= want })
-	if got := f.finder.last.Load(); got != first {
+	if got := f.finder.Last(); got != first {
 		t.Error("the source was dialled anew")
 	}
 	l.stop()
@@ -355,8 +355,6 @@ func TestStandstillWhileMoreComes(t *testing.T) {
 	sitetest.Eventually(t, "west is stalled", func() bool {
 		east.write("disk0", []byte("more"), 1<<20)
 		<-time.After(100 * time.Millisecond)
-		f.standing.mu.Lock()
-		defer f.standing.mu.Unlock()
-		return f.standing.raised.stalled
+		return f.standing.Stalled()
 	})
 }

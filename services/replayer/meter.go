@@ -40,6 +40,9 @@ func newMeter(done, objects, bytes uint64, now time.Time) *meter {
 	}
 }
 
+// NewJobMeter returns a meter that tracks only how much of a job of size bytes is done.
+func NewJobMeter(size uint64) *meter { return &meter{size: size} }
+
 // add counts more that was copied.
 func (m *meter) add(objects, bytes uint64, now time.Time) {
 	m.mu.Lock()

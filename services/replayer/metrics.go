@@ -63,7 +63,7 @@ func (m *metrics) Collect(ch chan<- prometheus.Metric) {
 
 func (m *metrics) collect(ch chan<- prometheus.Metric, f *follower) {
 	l, settings, labels := f.standing.behind(time.Now()), f.dir.settings(), host.Labels(f.dir.Name)
-	last := f.verifier.last.Load()
+	last := f.verifier.Last()
 	gauge := func(d *prometheus.Desc, v float64) {
 		ch <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, v, labels...)
 	}

@@ -2,7 +2,6 @@ package replayer
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 
@@ -54,22 +53,6 @@ func (f *finder) isOurs(ctx context.Context, src *remote) bool {
 	}
 	theirs, ours := src.identify(ctx, f.dir.Log), own.Replica.Identity().History
 	return theirs == "" || ours == "" || theirs == ours
-}
-
-// awayError says that a site did not answer which may have the directory.
-type awayError struct{ error }
-
-// Unwrap returns what the sites said.
-func (e awayError) Unwrap() error { return e.error }
-
-// unfound joins why each peer is none to follow. That one has another directory of the name counts for
-// nothing while one is away that may have the right one.
-func unfound(errs []error) error {
-	isOther := func(err error) bool { return errors.Is(err, errOtherLife) }
-	if !slices.ContainsFunc(errs, func(err error) bool { return !isOther(err) && fault.CodeOf(err) != fault.NotFound }) {
-		return errors.Join(errs...)
-	}
-	return awayError{errors.Join(slices.DeleteFunc(errs, isOther)...)}
 }
 
 // another says that a site has another directory of the name, and what follows that one.

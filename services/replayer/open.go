@@ -5,6 +5,7 @@ import (
 	"errors"
 
 	"tidemark/events"
+	"tidemark/internal/base/wait"
 	"tidemark/internal/host"
 	"tidemark/internal/store"
 	"tidemark/internal/store/applier"
@@ -112,14 +113,7 @@ func (f *follower) becameOpen() {
 
 // everOpened reports whether this node's copy was opened once: then it is opened again
 // for as long as it takes, because policy, which was told so, does not ask again.
-func (f *follower) everOpened() bool {
-	select {
-	case <-f.opened:
-		return true
-	default:
-		return false
-	}
-}
+func (f *follower) everOpened() bool { return wait.Fired(f.opened) }
 
 // awaitOpen waits for a copy that is being opened for the first time, and for its replay. It does
 // not wait for a first sync, which can take days.

@@ -53,6 +53,9 @@ func (o *ownCopy) keep(ctx context.Context, oldest host.Message, whileFull host.
 // findEnd hands the tail what the journal has stored without an answer, as when a lost link cut an append short.
 // The next source may go on with another message, for which the journal has no place then.
 func (o *ownCopy) findEnd(ctx context.Context) error {
+	if !o.unsure {
+		return nil
+	}
 	if err := o.Dir.Tenure.Check(ctx); err != nil { // what is there may be another node's
 		return err
 	}
@@ -90,13 +93,13 @@ func (o *ownCopy) unsynced() bool { return unsynced(o.Replica) }
 func unsynced(r *store.Store) bool { return r.Applied() == (events.Mark{}) || r.Syncing() }
 
 // keepReceived keeps also what the source has not reported safe.
-func (f *follower) keepReceived(ctx context.Context, own *ownCopy) error {
+func (o *ownCopy) keepReceived(ctx context.Context, whileFull host.WhileFull) error {
 	for {
-		r, ok := own.inbox.oldest()
+		r, ok := o.inbox.oldest()
 		if !ok {
 			return nil
 		}
-		if err := own.keep(ctx, r, f.standing.whileFull); err != nil {
+		if err := o.keep(ctx, r, whileFull); err != nil {
 			return err
 		}
 	}

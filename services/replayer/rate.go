@@ -38,6 +38,9 @@ func (r *rate) set(perSecond uint64) {
 	r.bucket.SetLimit(limiter.Limit(perSecond))
 }
 
+// Limit returns the current rate in bytes per second.
+func (r *rate) Limit() float64 { return float64(r.bucket.Limit()) }
+
 // slow reports whether objects are better copied one after the other: several at a time
 // would all take so long that a cut link costs much.
 func (r *rate) slow() bool { return r != nil && r.bucket.Limit() < slowRate }

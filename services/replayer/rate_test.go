@@ -115,8 +115,8 @@ func TestRateFollowsItsSetting(t *testing.T) {
 // keepsTo waits until a site's rate is what its settings have.
 func (p *party) keepsTo(perSecond float64) {
 	p.t.Helper()
-	bucket := p.follower.followers.Get(p.id).rate.bucket
-	sitetest.Eventually(p.t, "the rate is followed", func() bool { return float64(bucket.Limit()) == perSecond })
+	rate := p.follower.followers.Get(p.id).rate
+	sitetest.Eventually(p.t, "the rate is followed", func() bool { return rate.Limit() == perSecond })
 }
 
 // The limit of a verification is that of all objects that are compared at a time.

@@ -33,7 +33,7 @@ func (f *finder) join(ctx context.Context, own *ownCopy, src *remote) error {
 	if err == nil {
 		err = src.openOldJournal(ctx)
 	}
-	if previous := f.last.Load(); err == nil && previous != nil && previous.siteID != src.siteID {
+	if previous := f.Last(); err == nil && previous != nil && previous.siteID != src.siteID {
 		f.moveOn(previous)
 	}
 	return err
@@ -49,7 +49,7 @@ type resumed struct {
 // end of this copy's, which it is left to judge: so the questions of how it stands and whether
 // it may be followed take one round trip together. nil: they have to be asked one by one.
 func (f *finder) resume(ctx context.Context, own *ownCopy, src *remote) *resumed {
-	last := f.last.Load()
+	last := f.Last()
 	if own == nil || own.unsynced() || last == nil || last.siteID != src.siteID {
 		return nil
 	}
@@ -58,8 +58,7 @@ func (f *finder) resume(ctx context.Context, own *ownCopy, src *remote) *resumed
 		return nil
 	}
 	f.departures.stop(f.dir.ID, src.siteID)
-	at := &source{link: src.link, timeouts: src.timeouts, ended: src.ended, directory: last.directory}
-	begin, err := askSource[host.SyncBeginReply](ctx, at, api.SyncBegin, api.SyncBeginRequest{
+	begin, err := askSource[host.SyncBeginReply](ctx, src.OnSameLink(last.directory), api.SyncBegin, api.SyncBeginRequest{
 		Client: src.client, Site: src.clientSite, Mark: own.Tail.Marks().Committed, Tip: tip,
 	})
 	if err != nil || !begin.Linked || begin.Disconnected {

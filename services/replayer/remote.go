@@ -63,7 +63,7 @@ func (r *remote) appraise(ctx context.Context, name events.DirectoryName) error 
 	}
 	r.directory, r.candidate = at.ID, candidate{primary: at.Role == events.Master}
 	if r.candidate.primary {
-		r.owner.Store(true)
+		r.SetPrimary()
 		return nil
 	}
 	// One that does not tell is as good as one that hears nobody.
@@ -77,7 +77,7 @@ func (r *remote) appraise(ctx context.Context, name events.DirectoryName) error 
 
 // appraiseAgain asks a source that is followed how it stands now.
 func (r *remote) appraiseAgain(ctx context.Context, name events.DirectoryName) (candidate, error) {
-	again := &remote{source: &source{link: r.link, timeouts: r.timeouts, ended: r.ended}, peer: r.peer}
+	again := &remote{source: r.OnSameLink(""), peer: r.peer}
 	err := again.appraise(ctx, name)
 	return again.candidate, err
 }
@@ -112,7 +112,7 @@ func (r *remote) unless(err error) (*remote, error) {
 		return r, nil
 	}
 	r.close()
-	return nil, siteError{r.peer, err}
+	return nil, siteError{peer: r.peer, err: err}
 }
 
 // close leaves the source; one that is none has none.
@@ -120,4 +120,16 @@ func (r *remote) close() {
 	if r != nil {
 		r.leave()
 	}
+}
+
+// checkCovers is [follow.Donor.CheckCoveredBy] for the source's history.
+func (r *remote) checkCovers(ctx context.Context, old *donor) error {
+	if !old.unasked {
+		return nil
+	}
+	theirs, err := r.askHistory(ctx, host.HistoryOf(old.replica))
+	if err != nil {
+		return err
+	}
+	return old.losesNothing(theirs)
 }

@@ -13,8 +13,9 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
+// NewResync returns a resync that replaces the copy old.
 func (f *follower) newResync(old *donor) *resync {
-	return &resync{dir: f.dir, standing: f.standing, reporter: f.reporter, slot: f.slot, finder: f.finder, old: old}
+	return &resync{Parts: f.Parts, finder: f.finder, old: old}
 }
 
 // resyncHealthy is a resync whose old copy is in order. It stays open and is served while

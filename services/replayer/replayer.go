@@ -54,7 +54,7 @@ type Service struct {
 	followers host.Directories[*follower]
 	keepers   host.Directories[*keeper]
 
-	lanes      lanes
+	standby    standbyConfig
 	departures departures
 	configured *configured
 	line       *line
@@ -76,15 +76,14 @@ func New(deps Deps) *Service {
 		links:   link.New("tidemark replayer of "+deps.Node.Site.Name, deps.Dialer, deps.Log),
 		started: make(chan struct{}),
 
-		lanes:      newLanes(),
-		configured: newConfigured(),
-		line:       newLine(),
+		line: newLine(),
 	}
-	s.soft = &softMasters{
-		shared: shared, configured: s.configured, limit: cmp.Or(deps.JournalBytesMax, softBytes), background: &s.keepers,
-		served: s.servedCopy, timeouts: &s.deps.Timeouts, running: map[events.DirectoryID]*softMaster{},
-	}
-	s.configured.forgotten = s.line.forget
+	s.configured = newConfigured(s.line.forget)
+	soft := newSoftMasters(softConfig{
+		shared: shared, configured: s.configured, limit: deps.JournalBytesMax, background: &s.keepers,
+		served: s.servedCopy, timeouts: &s.deps.Timeouts,
+	})
+	s.soft, s.standby = soft, standbyConfig{Links: s.links, Lanes: newLanes(), Soft: soft, Lost: deps.Lost}
 	s.shared.Standings, s.shared.Needed, s.shared.SoftLogs = s.standings, s.needed, s.softLogs
 	s.metrics = newMetrics(deps.Metrics, s)
 	return s
@@ -120,7 +119,7 @@ func (s *Service) Run(ctx context.Context) error {
 	group.Go(func() error { return s.line.follow(inner, s.deps.Bus, s.deps.Log) })
 	group.Go(func() error {
 		select {
-		case <-s.configured.known:
+		case <-s.configured.Loaded():
 		case <-inner.Done():
 			return nil
 		}
@@ -145,9 +144,9 @@ func (s *Service) Acquire(ctx context.Context, r *events.AcquireRequested) (even
 	s.stopKeeper(r.Directory)
 	s.endOutdated(r)
 	f := s.followers.Start(r.Assignment, func() *follower { return s.newFollower(r) })
-	f.slot.epoch.Store(r.Epoch)
+	f.slot.SetEpoch(r.Epoch)
 	select {
-	case <-f.opened:
+	case <-f.Opened():
 		return f.standing.marks().Applied, f.reportCondition(ctx)
 	case <-f.dir.Ended():
 		s.followers.Stop(f)
@@ -159,26 +158,16 @@ func (s *Service) Acquire(ctx context.Context, r *events.AcquireRequested) (even
 
 // newFollower puts together the parts that live as long as a directory is held.
 func (s *Service) newFollower(r *events.AcquireRequested) *follower {
-	dir := &directory{host.NewDirectory(s.shared, r), request{r.Resync, r.KeepRefused, r.Elsewhere, r.History}, s.configured, &s.deps.Timeouts}
-	standing := newStanding(dir, s.line)
-	dir.Mark = func() events.Mark { return standing.marks().Applied }
-	f := &follower{
-		dir:      dir,
-		standing: standing,
-		reporter: &reporter{dir: dir, standing: standing},
-		slot:     &slot{dir: dir, standing: standing, line: s.line, background: &s.followers},
-		verifier: &verifier{dir: dir, standing: standing},
-		rate:     newRate(0),
+	dir := s.directory(host.NewDirectory(s.shared, r))
+	dir.asked = request{number: r.Resync, keep: r.KeepRefused, elsewhere: r.Elsewhere, history: r.History}
+	return NewFollower(dir, r.Epoch, mirrorConfig{
+		Links: s.links, Queue: s.line, Departures: &s.departures, Background: &s.followers, JournalBytesMax: s.deps.JournalBytesMax,
+	})
+}
 
-		journalBytesMax: s.deps.JournalBytesMax,
-		opened:          make(chan struct{}),
-	}
-	f.finder = &finder{
-		dir: dir, standing: standing, reporter: f.reporter, slot: f.slot, rate: f.rate,
-		links: s.links, departures: &s.departures, background: &s.followers,
-	}
-	f.slot.epoch.Store(r.Epoch)
-	return f
+// directory adds the service's settings and timeouts to dir.
+func (s *Service) directory(dir *host.Directory) *directory {
+	return &directory{Directory: dir, configured: s.configured, timeouts: &s.deps.Timeouts}
 }
 
 // endOutdated ends a follower that was not told of a resync which is asked for, or that was
@@ -210,15 +199,15 @@ func (s *Service) Release(ctx context.Context, r *events.ReleaseRequested) (even
 	f := s.followers.Get(r.Directory)
 	var mark events.Mark
 	if f != nil {
-		f.keepAll.Store(r.KeepAll)
+		f.SetKeepAll(r.KeepAll)
 		s.stopFollower(f, r)
 		mark = f.standing.marks().Logged
 		if r.Remove {
 			f.standing.jobs.endCopying(ctx, events.JobCancelled, errors.New("the replica was removed"))
 		}
 		f.finder.depart(ctx, r.Remove)
-		if f.closeErr != nil && r.KeepAll {
-			return mark, true, fmt.Errorf("directory %s: %w", f.dir.Name, f.closeErr)
+		if f.CloseErr() != nil && r.KeepAll {
+			return mark, true, fmt.Errorf("directory %s: %w", f.dir.Name, f.CloseErr())
 		}
 	}
 	if !r.Remove {

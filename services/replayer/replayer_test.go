@@ -251,9 +251,7 @@ func TestDivergedHistoryIsNeverApplied(t *testing.T) {
 	s, _ = follow(t, at)
 	sitetest.Eventually(t, "the divergence is noticed", func() bool {
 		f := s.followers.Get(westID)
-		f.standing.mu.Lock()
-		defer f.standing.mu.Unlock()
-		return f.standing.state == SplitBrain
+		return f.standing.isIn(SplitBrain)
 	})
 	if !bytes.Equal(content(t, s, "disk0", 4<<20), before) {
 		t.Fatal("another history was applied")

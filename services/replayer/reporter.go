@@ -21,6 +21,9 @@ type reporter struct {
 	starts atomic.Pointer[events.HistoryStarts]
 }
 
+// SetDisconnected makes all further reports show the copy as disconnected.
+func (r *reporter) SetDisconnected() { r.disconnected.Store(true) }
+
 // committed announces the copy's commit position at both sites. The source is told on
 // a best effort: it learns the next one; and only if this site's log has taken it, so that
 // a node which was fenced tells it nothing more. [applier.ErrFenced] says that this one was.

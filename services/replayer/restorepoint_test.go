@@ -179,5 +179,5 @@ func TestCopyConfirmsAgainBehindARestoreThatItHasApplied(t *testing.T) {
 // confirmation returns what the site's copy would tell a synchronous primary now.
 func (p *party) confirmation() api.Confirmation {
 	f := p.follower.followers.Get(p.id)
-	return (&following{dir: f.dir, own: f.standing.copy(), src: &source{}}).confirmation(true)
+	return (&following{Parts: f.Parts, own: f.standing.copy(), src: &source{}}).confirmation(true)
 }

@@ -17,12 +17,10 @@ import (
 
 // resync prepares a new copy beside an old one. It lives until the new one takes the place, or is given up.
 type resync struct {
-	dir      *directory
-	standing *standing
-	reporter *reporter
-	slot     *slot
-	finder   *finder
-	old      *donor
+	Parts
+
+	finder *finder
+	old    *donor
 }
 
 // errReplaced ends a life whose copy is to be replaced by the one beside it.
@@ -66,7 +64,7 @@ func (r *resync) run(ctx context.Context) error {
 		}
 		r.standing.enter(Resyncing, err)
 		wait.Sleep(ctx, delay)
-		delay = min(2*delay, retryLast)
+		delay = wait.Delay(delay, retryLast, 1)
 	}
 	return nil
 }
@@ -151,8 +149,7 @@ func (r *resync) awaitLevel(ctx context.Context, next *ownCopy, since time.Time)
 		if err := r.slot.checkRoom(next.Replica); errors.Is(err, errStartOver) { // the replay waits for room by itself
 			return err
 		}
-		heard := r.standing.hearing.snapshot()
-		if head := heard.headSince(since); head != nil {
+		if head := r.standing.hearing.HeadSince(since); head != nil {
 			if reach == 0 {
 				reach = head.Safe.Position
 			}

@@ -26,7 +26,7 @@ func (r *resync) findGood(ctx context.Context, fresh *store.Store) (*remote, err
 	if err != nil {
 		return nil, fmt.Errorf("the resync waits for a primary: %w", err)
 	}
-	if err = r.old.mayResync(ctx, src); err != nil {
+	if err = src.checkCovers(ctx, r.old); err != nil {
 		return src.unless(err)
 	}
 	r.finder.departures.stop(r.dir.ID, src.siteID)
@@ -76,16 +76,4 @@ func (r *resync) goesOn(ctx context.Context, fresh *store.Store, src *remote) er
 		return fmt.Errorf("%s has another primary than when its copy was left: %w", r.dir.Name, errStartOver)
 	}
 	return nil
-}
-
-// mayResync is losesNothing for the history of a source.
-func (d *donor) mayResync(ctx context.Context, src *remote) error {
-	if !d.unasked {
-		return nil
-	}
-	theirs, err := src.askHistory(ctx, host.HistoryOf(d.replica))
-	if err != nil {
-		return err
-	}
-	return d.losesNothing(theirs)
 }

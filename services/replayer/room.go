@@ -42,6 +42,13 @@ func (st *standing) setFull(why error) {
 	st.full = why
 }
 
+// WaitsForSpace reports whether a call of [Status.WhileFull] is waiting.
+func (st *standing) WaitsForSpace() bool {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	return st.full != nil
+}
+
 // shortage says why nothing more can be followed for want of room here; nil when it can, or would
 // if anything came.
 func (st *standing) shortage() error {

@@ -26,35 +26,20 @@ func (s *Service) acquireCopy(ctx context.Context, r *events.AcquireRequested) (
 	if k := s.keepers.Get(r.Directory); k != nil && k.dir.Tenure.Over() {
 		s.keepers.Stop(k)
 	}
-	k := s.keepers.Start(r.Assignment, func() *keeper { return s.newKeeper(r) })
-	role := r.Role
-	if k.role.Store(&role); role == events.SoftMaster {
+	k := s.keepers.Start(r.Assignment, func() *keeper { return newKeeper(s.directory(host.NewDirectory(s.shared, r)), r.Role, s.standby) })
+	if k.SetRole(r.Role); r.Role == events.SoftMaster {
 		s.soft.start(r.Directory)
 	}
 	select {
-	case <-k.health.reported:
+	case <-k.Reported():
 		return k.standing.marks().Applied, nil
 	case <-k.dir.Ended():
 		s.keepers.Stop(k)
-		why := errors.Join(k.dir.Tenure.Check(ctx), k.health.last().cause)
+		why := errors.Join(k.dir.Tenure.Check(ctx), k.Condition().cause)
 		return events.Mark{}, fault.New(fault.CodeOf(why), "the copy of %s has ended: %v", k.dir.Name, why)
 	case <-ctx.Done():
 		return events.Mark{}, ctx.Err()
 	}
-}
-
-// newKeeper puts together the parts that live as long as the seat of a copy is held.
-func (s *Service) newKeeper(r *events.AcquireRequested) *keeper {
-	dir := &directory{Directory: host.NewDirectory(s.shared, r), configured: s.configured, timeouts: &s.deps.Timeouts}
-	standing, heads, role := newStanding(dir, s.line), newOwnerHeads(dir), r.Role
-	k := &keeper{dir: dir, standing: standing, heads: heads, soft: s.soft, lost: s.deps.Lost}
-	k.mender = &mender{dir: dir, standing: standing, heads: heads, links: s.links, lanes: s.lanes}
-	k.health = &health{
-		dir: dir, standing: standing, heads: heads, filling: &k.mender.filling,
-		changed: make(chan struct{}, 1), reported: make(chan struct{}),
-	}
-	k.role.Store(&role)
-	return k
 }
 
 // stopKeeper lets go of the seat of a copy, if the node has one, and returns how far that has come. It waits for
@@ -82,9 +67,7 @@ func (s *Service) releaseCopy(ctx context.Context, r *events.ReleaseRequested) (
 	if s.followers.Get(r.Directory) != nil {
 		return mark, fault.New(fault.Busy, "the files of %s here are the owner's now", dir.Name)
 	}
-	spare := &directory{Directory: dir, configured: s.configured, timeouts: &s.deps.Timeouts}
-	salvage(ctx, spare, s.deps.Lost)
-	if err := removeSpare(ctx, spare); err != nil {
+	if err := removeSpare(ctx, s.directory(dir), s.deps.Lost); err != nil {
 		return mark, err
 	}
 	position := dir.Position(events.Slave, events.Mark{})
@@ -101,7 +84,7 @@ func (s *Service) releaseCopy(ctx context.Context, r *events.ReleaseRequested) (
 
 // tendVacated dismisses copies until ctx ends. Any node may, because a directory can be left without any.
 func (s *Service) tendVacated(ctx context.Context) error {
-	for wait.Sleep(ctx, jittered(s.deps.Timeouts.Vacant)) {
+	for wait.Sleep(ctx, wait.Jitter(s.deps.Timeouts.Vacant)) {
 		s.dismissVacated(ctx, time.Now())
 	}
 	return nil
@@ -119,11 +102,16 @@ func (s *Service) dismissVacated(ctx context.Context, now time.Time) {
 }
 
 // servedCopy returns the files in the seat of a copy, while they are served.
-func (s *Service) servedCopy(id events.DirectoryID) (*ownCopy, error) {
-	if k := s.keepers.Get(id); k != nil {
-		return k.served()
+func (s *Service) servedCopy(id events.DirectoryID) (*host.Copy, error) {
+	k := s.keepers.Get(id)
+	if k == nil {
+		return nil, fault.New(fault.NotReady, "this node has not been given its copy again")
 	}
-	return nil, fault.New(fault.NotReady, "this node has not been given its copy again")
+	own, err := k.served()
+	if err != nil {
+		return nil, err
+	}
+	return own.Copy, nil
 }
 
 // softLogs describes those of the node, by name where it has a copy.

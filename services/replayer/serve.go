@@ -89,7 +89,7 @@ func (f *follower) tendTrash(ctx context.Context, own *ownCopy) error {
 	}
 	defer stop()
 	select {
-	case <-f.dir.configured.known: // else nothing would seem to be kept
+	case <-f.dir.configured.Loaded(): // else nothing would seem to be kept
 		trash.Run(ctx)
 	case <-ctx.Done():
 	}

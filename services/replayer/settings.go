@@ -39,10 +39,11 @@ type seating struct {
 	softMaster string // the node that is to have it
 }
 
-func newConfigured() *configured {
+// NewDirectories returns an empty table. It calls forgotten for each directory that is removed from the site.
+func newConfigured(forgotten func(events.DirectoryID)) *configured {
 	return &configured{
 		known: make(chan struct{}), of: map[events.DirectoryID]Settings{}, changed: make(chan struct{}),
-		seated: map[events.DirectoryID]seating{}, vacated: map[events.SeatID]time.Time{}, forgotten: func(events.DirectoryID) {},
+		seated: map[events.DirectoryID]seating{}, vacated: map[events.SeatID]time.Time{}, forgotten: forgotten,
 	}
 }
 
@@ -53,6 +54,9 @@ func (c *configured) follow(ctx context.Context, b *bus.Bus) error {
 		return nil
 	})
 }
+
+// Loaded returns a channel that is closed once the stream has been read to its end.
+func (c *configured) Loaded() <-chan struct{} { return c.known }
 
 func (c *configured) evolve(fact events.Fact) {
 	var id events.DirectoryID

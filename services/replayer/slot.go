@@ -29,6 +29,12 @@ type slot struct {
 	left       chan struct{} // closed when the last slot was given back; nil: there was none
 }
 
+// SetEpoch sets the epoch of the directory's assignment, which its records in the queue carry.
+func (s *slot) SetEpoch(epoch uint64) { s.epoch.Store(epoch) }
+
+// Granted reports whether the directory has a slot.
+func (s *slot) Granted() bool { return s.has }
+
 // await waits until a copy may be filled, if it has to be. A source was found by then, and is not told yet:
 // it would keep its journal for as long as the line takes, and what has no source is in nobody's way.
 func (s *slot) await(ctx context.Context, src *source, r *store.Store) error {

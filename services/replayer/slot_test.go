@@ -53,10 +53,5 @@ func TestFirstSyncWaitsForASlot(t *testing.T) {
 	sitetest.Eventually(t, "the next resync waits", west.shows(Resyncing, api.InLine(1)))
 	west.says(events.StreamDirectories, &events.DirectoryForgotten{Directory: otherID, Pool: "vms"})
 	west.sameAs(east)
-	sitetest.Eventually(t, "nobody is in the line", func() bool {
-		l := west.follower.line
-		l.mu.Lock()
-		defer l.mu.Unlock()
-		return len(l.order()) == 0
-	})
+	sitetest.Eventually(t, "nobody is in the line", func() bool { return west.follower.line.Len() == 0 })
 }

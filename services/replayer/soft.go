@@ -1,6 +1,7 @@
 package replayer
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"io/fs"
@@ -27,21 +28,33 @@ const (
 
 // softMasters are the logs that this node keeps as the soft master of directories, or kept and still delivers.
 type softMasters struct {
-	shared     *host.Service
-	configured *configured
-	timeouts   *Timeouts
-	limit      int64 // bytes of each
-	background background
-	served     func(events.DirectoryID) (*ownCopy, error)
+	cfg *softConfig
 
 	mu       sync.Mutex
 	running  map[events.DirectoryID]*softMaster
-	unlisted error // why it is not known which there are
+	unlisted error // why the logs on disk could not be listed
+}
+
+// Config is what a [Manager] needs.
+type softConfig struct {
+	shared     *host.Service
+	configured *configured
+	timeouts   *Timeouts
+	limit      int64 // of each log; zero means a default
+	background background
+	// Served returns the node's copy of a directory, or why it is not served.
+	served func(events.DirectoryID) (*host.Copy, error)
+}
+
+// New returns a manager that has no log open yet.
+func newSoftMasters(c softConfig) *softMasters {
+	c.limit = cmp.Or(c.limit, softBytes)
+	return &softMasters{cfg: &c, running: map[events.DirectoryID]*softMaster{}}
 }
 
 // softMaster looks after the log of one directory.
 type softMaster struct {
-	all     *softMasters
+	cfg     *softConfig
 	id      events.DirectoryID
 	log     *slog.Logger
 	settled chan struct{} // signalled when outcomes were stored
@@ -52,20 +65,21 @@ type softMaster struct {
 	refused uint64
 }
 
-func (s *softMasters) wanted(id events.DirectoryID) bool {
-	return s.configured.writtenAt(id, s.shared.Node.Name)
+// wanted reports whether this node is the directory's soft master.
+func (c *softConfig) wanted(id events.DirectoryID) bool {
+	return c.configured.writtenAt(id, c.shared.Node.Name)
 }
 
 // resume takes up the logs that the data folder has. A disk that fails now is asked again, and stops nothing else.
 func (s *softMasters) resume(ctx context.Context) {
-	names, err := s.shared.FS.ReadDir(s.shared.Node.SoftDir(""))
+	names, err := s.cfg.shared.FS.ReadDir(s.cfg.shared.Node.SoftDir(""))
 	if errors.Is(err, fs.ErrNotExist) {
 		err = nil
 	}
 	if err != nil {
-		s.shared.Log.Error("the logs of soft masters cannot be listed, and are not delivered meanwhile", "error", err)
-		s.background.Go(func() {
-			if wait.Sleep(ctx, s.timeouts.ReopenBackoff) {
+		s.cfg.shared.Log.Error("the logs of soft masters cannot be listed, and are not delivered meanwhile", "error", err)
+		s.cfg.background.Go(func() {
+			if wait.Sleep(ctx, s.cfg.timeouts.ReopenBackoff) {
 				s.resume(ctx)
 			}
 		})
@@ -85,9 +99,9 @@ func (s *softMasters) start(id events.DirectoryID) *softMaster {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.running[id] == nil {
-		m := &softMaster{all: s, id: id, log: s.shared.Log.With("soft_log", s.shared.Node.SoftDir(id)), settled: make(chan struct{}, 1)}
+		m := &softMaster{cfg: s.cfg, id: id, log: s.cfg.shared.Log.With("soft_log", s.cfg.shared.Node.SoftDir(id)), settled: make(chan struct{}, 1)}
 		s.running[id] = m
-		s.background.Go(func() { m.run(s.background.Context()) })
+		s.cfg.background.Go(func() { m.run(s.cfg.background.Context(), s.forget) })
 	}
 	return s.running[id]
 }
@@ -96,7 +110,7 @@ func (s *softMasters) start(id events.DirectoryID) *softMaster {
 func (s *softMasters) forget(id events.DirectoryID) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.wanted(id) {
+	if s.cfg.wanted(id) {
 		return false
 	}
 	delete(s.running, id)
@@ -104,18 +118,18 @@ func (s *softMasters) forget(id events.DirectoryID) bool {
 }
 
 // run keeps the log open and delivers it, until ctx ends or nothing is left to do.
-func (m *softMaster) run(ctx context.Context) {
-	shared := m.all.shared
+func (m *softMaster) run(ctx context.Context, forget func(events.DirectoryID) bool) {
+	shared := m.cfg.shared
 	for ctx.Err() == nil {
-		l, err := softlog.Open(shared.FS, shared.Node.SoftDir(m.id), m.all.limit, m.log)
+		l, err := softlog.Open(shared.FS, shared.Node.SoftDir(m.id), m.cfg.limit, m.log)
 		if err != nil {
 			m.trouble(err)
-			wait.Sleep(ctx, m.all.timeouts.ReopenBackoff)
+			wait.Sleep(ctx, m.cfg.timeouts.ReopenBackoff)
 			continue
 		}
 		m.live(ctx, l)
 		// A session may have come between the last look and the closing.
-		if writes, _ := l.Undelivered(); writes == 0 && m.all.forget(m.id) {
+		if writes, _ := l.Undelivered(); writes == 0 && forget(m.id) {
 			return
 		}
 	}
@@ -139,8 +153,8 @@ func (m *softMaster) live(ctx context.Context, l *softlog.Log) {
 // retire has the log give up what the copy shows, until ctx ends or the log is empty and not wanted.
 func (m *softMaster) retire(ctx context.Context, l *softlog.Log) {
 	for ctx.Err() == nil {
-		changed := m.all.configured.changes()
-		if !m.all.wanted(m.id) {
+		changed := m.cfg.configured.changes()
+		if !m.cfg.wanted(m.id) {
 			l.EndSessions()
 			writes, _ := l.Undelivered()
 			if l.Retire(applier.Everything); writes == 0 {
@@ -165,7 +179,7 @@ func (m *softMaster) retire(ctx context.Context, l *softlog.Log) {
 func (m *softMaster) awaitApplied(ctx context.Context, position events.Position) events.Position {
 	ctx, cancel := context.WithTimeout(ctx, softRetry)
 	defer cancel()
-	own, err := m.all.served(m.id)
+	own, err := m.cfg.served(m.id)
 	if err == nil && own.Tail.AwaitApplied(ctx, position) == nil {
 		return own.Replica.Applied().Position
 	}
@@ -198,7 +212,7 @@ func (m *softMaster) opened() (*softlog.Log, error) {
 func (m *softMaster) status() api.SoftLog {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	node := m.all.shared.Node
+	node := m.cfg.shared.Node
 	s := api.SoftLog{Directory: m.id, Folder: node.SoftDir(m.id), Node: node.Name, Unknown: m.open == nil, Refused: m.refused}
 	if m.open != nil {
 		s.Writes, s.Bytes = m.open.Undelivered()
@@ -216,7 +230,7 @@ func (s *softMasters) logs() (all []api.SoftLog) {
 	for _, id := range slices.Sorted(maps.Keys(s.running)) {
 		all = append(all, s.running[id].status())
 	}
-	if node := s.shared.Node; s.unlisted != nil {
+	if node := s.cfg.shared.Node; s.unlisted != nil {
 		all = append(all, api.SoftLog{Folder: node.SoftDir(""), Node: node.Name, Unknown: true, Error: s.unlisted.Error()})
 	}
 	return all

@@ -19,11 +19,11 @@ var errOrphan = errors.New("the site does not have their directory any more")
 
 // deliver hands the log's writes to whoever owns the directory, until ctx ends.
 func (m *softMaster) deliver(ctx context.Context, l *softlog.Log) {
-	node, id := m.all.shared.Node, fnv.New64a()
+	node, id := m.cfg.shared.Node, fnv.New64a()
 	_, _ = id.Write([]byte(node.Name + " " + node.DataID)) // a hash takes everything
 	delay := retryFirst
 	courier := softlog.Courier{
-		Log: l, Conn: m.all.shared.Bus.Conn(), Directory: m.id,
+		Log: l, Conn: m.cfg.shared.Bus.Conn(), Directory: m.id,
 		Request: api.AttachRequest{Client: events.ClientID(id.Sum64() | 1), Name: "soft master at " + node.Name, Incarnation: node.Incarnation},
 		Settled: func(refused bool) {
 			m.mu.Lock()
@@ -42,16 +42,16 @@ func (m *softMaster) deliver(ctx context.Context, l *softlog.Log) {
 			continue
 		}
 		if writes, _ := l.Undelivered(); writes > 0 && ctx.Err() == nil {
-			if !m.all.configured.clustered(m.id) {
+			if !m.cfg.configured.clustered(m.id) {
 				err = errOrphan
 			}
 			m.trouble(err)
-		} else if !m.all.wanted(m.id) {
+		} else if !m.cfg.wanted(m.id) {
 			l.AwaitUndelivered(ctx)
 		}
-		if delay = min(2*delay, softRetry); !m.all.configured.clustered(m.id) {
+		if delay = wait.Delay(delay, softRetry, 1); !m.cfg.configured.clustered(m.id) {
 			delay = orphanRetry
 		}
-		wait.Sleep(ctx, jittered(delay))
+		wait.Sleep(ctx, wait.Jitter(delay))
 	}
 }

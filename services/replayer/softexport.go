@@ -23,7 +23,7 @@ func (s *softMasters) export(ctx context.Context, id events.DirectoryID, info nb
 		switch l, err := s.start(id).opened(); {
 		case l != nil:
 			info.ReadOnly = image.ReadOnly()
-			device, err := l.Export(info, image, softImage{s, id, image.ID(), l}, r.Applied().Position, store.Table(r).Cleared(image.ID()))
+			device, err := l.Export(info, image, softImage{s.cfg, id, image.ID(), l}, r.Applied().Position, store.Table(r).Cleared(image.ID()))
 			if !errors.Is(err, softlog.ErrLagging) || !wait.Sleep(ctx, softLook) {
 				return device, err
 			}
@@ -37,7 +37,7 @@ func (s *softMasters) export(ctx context.Context, id events.DirectoryID, info nb
 
 // softImage is an image in whichever opening of the node's copy is served.
 type softImage struct {
-	all       *softMasters
+	cfg       *softConfig
 	directory events.DirectoryID
 	id        events.ImageID
 	log       *softlog.Log
@@ -46,16 +46,16 @@ type softImage struct {
 // Use implements [softlog.Image].
 func (i softImage) Use(ctx context.Context, f func(softlog.Base) error) error {
 	for began := time.Now(); ; {
-		if !i.all.wanted(i.directory) {
+		if !i.cfg.wanted(i.directory) {
 			return softlog.ErrTakenBack
 		}
-		own, err := i.all.served(i.directory)
+		own, err := i.cfg.served(i.directory)
 		if err == nil {
-			if err = i.useIn(own.Replica, f); err == nil || !hasEnded(own) {
+			if err = i.useIn(own.Replica, f); err == nil || !wait.Fired(own.Ended()) {
 				return err
 			}
 		}
-		if time.Since(began) > i.all.timeouts.Reseat || !wait.Sleep(ctx, softLook) {
+		if time.Since(began) > i.cfg.timeouts.Reseat || !wait.Sleep(ctx, softLook) {
 			return err
 		}
 	}
@@ -73,21 +73,12 @@ func (i softImage) useIn(r *store.Store, f func(softlog.Base) error) error {
 	return f(image)
 }
 
-func hasEnded(own *ownCopy) bool {
-	select {
-	case <-own.Ended():
-		return true
-	default:
-		return false
-	}
-}
-
 // Admits implements [softlog.Image]. The log leaves the disk's reserve to the NATS server and the copies.
 func (i softImage) Admits(base softlog.Base) error {
 	if base.ReadOnly() {
 		return fault.New(fault.ReadOnly, "the image has the feature %s", events.FeatureReadOnly)
 	}
-	if err := i.all.shared.Bus.Room(diskspace.Data); err != nil {
+	if err := i.cfg.shared.Bus.Room(diskspace.Data); err != nil {
 		return fault.New(fault.NoSpace, "%w", err)
 	}
 	return nil

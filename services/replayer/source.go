@@ -62,6 +62,11 @@ func joinSource(ctx context.Context, links *link.Links, peer events.PeerAdded, r
 	return s, nil
 }
 
+// OnSameLink returns a source for single requests about a directory over the link of s. It needs no Leave.
+func (s *source) OnSameLink(directory events.DirectoryID) *source {
+	return &source{link: s.link, timeouts: s.timeouts, ended: s.ended, directory: directory}
+}
+
 // place is where a message stands in a source's journal.
 type place struct {
 	siteID, stream string
@@ -71,17 +76,20 @@ type place struct {
 }
 
 // in reports whether a journal has the place.
-func (p place) in(ctx context.Context, journal *bus.Log) bool {
-	m, err := journal.Get(ctx, p.sequence)
+func journalHas(ctx context.Context, journal *bus.Log, sequence uint64, ends events.Mark) bool {
+	m, err := journal.Get(ctx, sequence)
 	if err != nil {
 		return false
 	}
 	message, err := events.DecodeJournal(m.Data)
-	return err == nil && message.Ends().Same(p.ends)
+	return err == nil && message.Ends().Same(ends)
 }
 
 // owns reports whether the source is the directory's primary, now.
 func (s *source) owns() bool { return s.owner.Load() }
+
+// SetPrimary records that the source is the directory's primary.
+func (s *source) SetPrimary() { s.owner.Store(true) }
 
 // register makes this site known to the source, which then trims nothing that it needs.
 func (s *source) register(ctx context.Context, committed events.Mark, copying bool) (err error) {

@@ -321,7 +321,7 @@ func TestAlarmIsToldOnce(t *testing.T) {
 	f := p.follower.newFollower(&events.AcquireRequested{
 		Assignment: events.Assignment{Directory: eastID, Role: events.Slave}, Pool: "vms", Path: "/prod",
 	})
-	parted := &splitError{&api.Split{Peer: "east", Ours: api.SplitSide{Site: "west"}, Theirs: api.SplitSide{Site: "east"}}}
+	parted := &splitError{split: &api.Split{Peer: "east", Ours: api.SplitSide{Site: "west"}, Theirs: api.SplitSide{Site: "east"}}}
 	try := func(times int, err error) {
 		for range times {
 			f.standing.classify(t.Context(), err, time.Second)

@@ -10,6 +10,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/host"
 	"tidemark/internal/mirror/feed"
+	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store/applier"
 )
 
@@ -185,6 +186,13 @@ func (st *standing) setProgress(m *meter) {
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	st.progress = m
+}
+
+// Progress returns the progress of the object copy that is running, or nil.
+func (st *standing) Progress(now time.Time) *rpc.Progress {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	return st.progress.progress(now)
 }
 
 func (st *standing) setComing(journal *feed.Feed) {

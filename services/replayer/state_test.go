@@ -1,9 +1,12 @@
 package replayer
 
 import (
+	"errors"
 	"testing"
+	"time"
 
 	"tidemark/events"
+	"tidemark/internal/base/diskspace"
 )
 
 func TestTransitions(t *testing.T) {
@@ -31,3 +34,39 @@ func TestMeasureRestsOnlyIfTimeChangesNothing(t *testing.T) {
 		}
 	}
 }
+
+func TestFillRoom(t *testing.T) {
+	t.Parallel()
+	const held = 100 << 20
+	var free uint64 // MiB, of which 48 are the reserve, and 72 are kept from background work
+	disks := diskspace.WatchBy(func(string) (uint64, uint64, error) { return free << 20, 960 << 20, nil }, "/the/disk")
+	var room fillRoom
+	for _, step := range []struct {
+		second int64
+		free   uint64
+		want   error
+	}{
+		{0, 80, nil},
+		{1, 60, diskspace.ErrFull},
+		{60, 60, diskspace.ErrFull}, // writers have room, so it may wait for ever
+		{61, 40, diskspace.ErrFull},
+		{65, 60, diskspace.ErrFull},
+		{72, 40, diskspace.ErrFull}, // they have had some in between
+		{82, 40, errStartOver},
+		{83, 140, diskspace.ErrFull}, // it would end the same way
+		{84, 172, nil},
+		{85, 80, nil},
+	} {
+		free = step.free
+		disks.Freed()
+		err := room.check(checked{disks}, func() uint64 { return held }, 10*time.Second, time.Unix(step.second, 0))
+		if !errors.Is(err, step.want) || errors.Is(err, errStartOver) != errors.Is(step.want, errStartOver) {
+			t.Errorf("second %d: %v, want %v", step.second, err, step.want)
+		}
+	}
+}
+
+// checked makes disks a fillDisk.
+type checked struct{ *diskspace.Disks }
+
+func (c checked) Room(u diskspace.Use) error { return c.Check(u) }

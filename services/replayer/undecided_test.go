@@ -29,7 +29,7 @@ func TestMessageThatIsStoredWithoutAnAnswerCounts(t *testing.T) {
 			o.random(1)
 			sitetest.Eventually(t, "west has received it", s.received(o.mark()))
 			store(o, at, f.standing.copy())
-			f.finder.last.Load().link.Bulk.Close()
+			f.finder.Last().link.Bulk.Close()
 			o.restore(before)
 			o.settle()
 			sitetest.Eventually(t, "west says that it has what its source has not", func() bool {
@@ -53,7 +53,7 @@ func TestPromotionGoesOnBehindAMessageWithoutAnAnswer(t *testing.T) {
 	o.random(1)
 	sitetest.Eventually(t, "west has received more", s.received(o.mark()))
 	o.stopServing()
-	f.finder.last.Load().link.Bulk.Close()
+	f.finder.Last().link.Bulk.Close()
 	sitetest.Eventually(t, "west applies what its journal has", s.level(unanswered))
 
 	_, quiesced, err := s.Release(t.Context(), &events.ReleaseRequested{

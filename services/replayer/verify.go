@@ -34,6 +34,17 @@ type verified struct {
 	bytes      uint64 // in those
 }
 
+// New returns the verifier of a directory.
+func NewVerifier(dir *directory, status *standing) *verifier {
+	return &verifier{dir: dir, standing: status}
+}
+
+// Running reports whether a verification is running.
+func (vr *verifier) Running() bool { return vr.busy.Load() }
+
+// Last returns the result of the last verification, or nil if none has completed since this node acquired the directory.
+func (vr *verifier) Last() *verified { return vr.last.Load() }
+
 // verify compares the copy with its source, one comparison at a time.
 func (vr *verifier) verify(ctx context.Context, own *ownCopy, r api.VerifyRequest, tell func(rpc.Progress)) (api.Verified, error) {
 	if !vr.busy.CompareAndSwap(false, true) {
@@ -144,10 +155,11 @@ func (v *verification) run(ctx context.Context) error {
 		v.images[img.ID] = img
 	}
 	v.found.Position, v.found.Images, v.found.Snapshots = outline.Mark.Position, len(outline.Images), len(outline.Snapshots)
-	v.meter = &meter{}
-	if v.total, v.meter.size, err = v.count(ctx, views); err != nil {
+	objects, bytes, err := v.count(ctx, views)
+	if err != nil {
 		return err
 	}
+	v.total, v.meter = objects, NewJobMeter(bytes)
 	v.standing.jobs.progress.Store(v.meter)
 	names := map[events.SnapshotID]string{}
 	for _, s := range outline.Snapshots {
