@@ -1,6 +1,7 @@
 package replayer
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"slices"
@@ -88,3 +89,47 @@ var errNotCovered = fmt.Errorf("it is not resynced by itself, because it may hol
 
 // errPoorer says that a new copy lacks an image that the old one shows.
 var errPoorer = errors.New("the old copy stays")
+
+// CheckReplacement returns [ErrIncomplete] if staging lacks an image that the donor shows, or, in an automatic resync,
+// a part of the donor's history.
+func (d *donor) CheckReplacement(staging *store.Store) error {
+	if d.replica == nil {
+		return nil
+	}
+	if err := staging.MayReplace(d.replica); err != nil {
+		return fmt.Errorf("%w: %w", err, errPoorer)
+	}
+	return d.losesNothing(host.HistoryOf(staging))
+}
+
+// Rebuild replaces the node's copy with a staging copy that is filled from a source. A resync and the rebuild of a
+// standby are both such a procedure, and differ in these steps.
+type Rebuild struct {
+	// Open opens or creates the staging copy.
+	Open func() (*store.Store, error)
+	// Connect registers with a source, and returns a session that replicates from it into the staging copy.
+	Connect func(ctx context.Context, staging *store.Store) (*following, error)
+	// CatchUp fills the staging copy and replays the journal into it. It returns [ErrCaughtUp] once the copy may be
+	// swapped in. Any other result ends the attempt.
+	CatchUp func(ctx context.Context, s *following) error
+	// Swap durably marks the staging copy as the replacement. The folders are exchanged at the next opening.
+	Swap func(ctx context.Context, s *following) error
+}
+
+// Run makes one attempt. After a failure the staging copy stays on disk, so that the next attempt can resume it.
+func (r Rebuild) Run(ctx context.Context) (err error) {
+	staging, err := r.Open()
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, staging.Close()) }()
+	s, err := r.Connect(ctx, staging)
+	if err != nil {
+		return err
+	}
+	defer s.src.leave()
+	if err := r.CatchUp(ctx, s); !errors.Is(err, errLevel) {
+		return err
+	}
+	return r.Swap(ctx, s)
+}

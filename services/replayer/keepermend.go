@@ -1,6 +1,7 @@
 package replayer
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -128,23 +129,18 @@ func (m *mender) prepare(ctx context.Context) (err error) {
 	if _, err := surplusOf(ctx, m.dir, old.replica); err != nil {
 		return err
 	}
-	fresh, err := m.openBeside()
-	if err != nil {
+	return Rebuild{
+		Open:    m.openBeside,
+		Connect: m.register,
+		CatchUp: func(ctx context.Context, s *following) error { return cmp.Or(m.fill(ctx, s, old), errLevel) },
+		Swap:    func(ctx context.Context, s *following) error { return m.swap(ctx, s.own.Replica, old) },
+	}.Run(ctx)
+}
+
+// swap marks the staging copy as the replacement of old, whose files are kept if they have writes that the owner lacks.
+func (m *mender) swap(ctx context.Context, fresh *store.Store, old *donor) error {
+	if err := old.CheckReplacement(fresh); err != nil {
 		return err
-	}
-	defer func() { err = errors.Join(err, fresh.Close()) }()
-	src, err := m.register(ctx, fresh)
-	if err != nil {
-		return err
-	}
-	defer src.leave()
-	if err := m.fill(ctx, fresh, src, old); err != nil {
-		return err
-	}
-	if old.replica != nil {
-		if err := fresh.MayReplace(old.replica); err != nil {
-			return fmt.Errorf("%w: %w", err, errPoorer)
-		}
 	}
 	if err := m.dir.Tenure.Check(ctx); err != nil {
 		return err
@@ -207,7 +203,7 @@ func (m *mender) openBeside() (*store.Store, error) {
 
 // register has the owner keep its journal, and hold its layers together, for a copy that is filled. Objects come
 // over connections of their own, so that they hold up nothing else of this node.
-func (m *mender) register(ctx context.Context, fresh *store.Store) (*source, error) {
+func (m *mender) register(ctx context.Context, fresh *store.Store) (*following, error) {
 	s := m.dir.Service
 	src, err := joinSource(ctx, m.links, events.PeerAdded{Peer: s.Node.Site.UUID, Site: s.Node.Site.Name, SameSite: true}, nil, m.dir.timeouts)
 	if err != nil {
@@ -217,7 +213,10 @@ func (m *mender) register(ctx context.Context, fresh *store.Store) (*source, err
 	committed, _ := fresh.Committed()
 	if err = src.register(ctx, committed, unsynced(fresh)); err == nil {
 		if src.journal, err = m.heads.openJournal(ctx); err == nil {
-			return src, nil
+			return &following{
+				Parts: Parts{dir: m.dir, standing: m.standing, slot: &slot{}}, bookmark: &m.bookmark,
+				own: &ownCopy{Copy: host.Borrow(m.dir.Directory, fresh, src.journal, nil)}, src: src,
+			}, nil
 		}
 	}
 	src.leave()
@@ -228,13 +227,12 @@ func (m *mender) register(ctx context.Context, fresh *store.Store) (*source, err
 }
 
 // fill copies the owner's objects, and replays just as far as makes them one disk: the rest may not be due.
-func (m *mender) fill(ctx context.Context, fresh *store.Store, src *source, old *donor) error {
-	next := &ownCopy{Copy: host.Borrow(m.dir.Directory, fresh, src.journal, nil)}
+func (m *mender) fill(ctx context.Context, s *following, old *donor) error {
+	next, fresh := s.own, s.own.Replica
 	defer m.standing.setProgress(nil)
 	if next.unsynced() {
 		m.dir.Log.Info("this node's copy is filled from the owner", "anew", old.replica != nil)
-		copier := &following{Parts: Parts{dir: m.dir, standing: m.standing, slot: &slot{}}, bookmark: &m.bookmark, own: next, src: src}
-		if _, err := copier.fill(ctx, old); err != nil {
+		if _, err := s.fill(ctx, old); err != nil {
 			return err
 		}
 	}

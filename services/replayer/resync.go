@@ -70,41 +70,42 @@ func (r *resync) run(ctx context.Context) error {
 }
 
 // try goes on with the new copy from one source, as far as that leads.
-func (r *resync) try(ctx context.Context) (err error) {
-	fresh, err := r.dir.openBeside()
-	if err != nil {
-		return err
-	}
-	defer func() { err = errors.Join(err, fresh.Close()) }()
-	src, err := r.findGood(ctx, fresh)
-	if err != nil {
-		return err
-	}
-	defer src.close()
+func (r *resync) try(ctx context.Context) error {
+	var src *remote
+	return Rebuild{
+		Open: r.dir.openBeside,
+		Connect: func(ctx context.Context, staging *store.Store) (_ *following, err error) {
+			if src, err = r.findGood(ctx, staging); err != nil {
+				return nil, err
+			}
+			return r.newSession(staging, src), nil
+		},
+		CatchUp: func(ctx context.Context, s *following) error {
+			return s.own.Tail.While(ctx, func(ctx context.Context) error {
+				return s.attend(ctx, func(ctx context.Context) error { return r.prepare(ctx, s, src) })
+			})
+		},
+		Swap: r.takePlace,
+	}.Run(ctx)
+}
+
+// newSession returns the session that replicates from src into the staging copy, which borrows the source's journal.
+func (r *resync) newSession(fresh *store.Store, src *remote) *following {
 	next := &ownCopy{Copy: host.Borrow(r.dir.Directory, fresh, src.journal, func(ctx context.Context, mark events.Mark) error {
 		if err := r.dir.Tenure.Check(ctx); err != nil {
 			return err
 		}
-		if err := r.reporter.report(ctx, src.source, r.reporter.position(mark)); err != nil { // it learns the next one
+		if err := r.reporter.report(ctx, src.source, r.reporter.position(mark)); err != nil { // the next report makes up for it
 			r.dir.Log.Debug("commit position of the new copy not published", "error", err)
 		}
 		return nil
 	})}
-	following := r.finder.adopt(next, src)
+	s := r.finder.adopt(next, src)
 	r.standing.enter(Resyncing, nil)
 	if mark, sequence := fresh.Committed(); sequence > 0 {
-		following.startAt(sequence, mark)
+		s.startAt(sequence, mark)
 	}
-	err = next.Tail.While(ctx, func(ctx context.Context) error {
-		return following.attend(ctx, func(ctx context.Context) error { return r.prepare(ctx, following, src) })
-	})
-	if !errors.Is(err, errLevel) {
-		return err
-	}
-	if err := r.dir.Tenure.Check(ctx); err != nil { // another may hold the directory by now
-		return err
-	}
-	return r.takePlace(ctx, fresh, src)
+	return s
 }
 
 // prepare fills the new copy and has it follow the source's journal, without one of its own:
@@ -170,10 +171,17 @@ func (r *resync) awaitLevel(ctx context.Context, next *ownCopy, since time.Time)
 
 // takePlace decides that the new copy takes the old one's place: from here on a crash does
 // not stop it. The rest is done when the copy is opened anew.
-func (r *resync) takePlace(ctx context.Context, fresh *store.Store, src *remote) error {
-	before, err := replaceable(r.old, fresh)
-	if err != nil {
+func (r *resync) takePlace(ctx context.Context, s *following) error {
+	if err := r.dir.Tenure.Check(ctx); err != nil { // another node may host the directory by now
 		return err
+	}
+	fresh := s.own.Replica
+	if err := r.old.CheckReplacement(fresh); err != nil {
+		return err
+	}
+	var before []store.AsideImage
+	if r.old.replica != nil {
+		before = r.old.replica.AsideImages()
 	}
 	keep, err := r.keepRefused(fresh)
 	if err != nil {
@@ -187,7 +195,7 @@ func (r *resync) takePlace(ctx context.Context, fresh *store.Store, src *remote)
 	}
 	r.standing.jobs.endCopying(ctx, events.JobCompleted, nil)
 	r.standing.setProgress(nil)
-	detail := fmt.Sprintf("%s: %d bytes travelled", r.askedBy(), src.travelled())
+	detail := fmt.Sprintf("%s: %d bytes travelled", r.askedBy(), s.src.travelled())
 	if keep != "" {
 		detail += "; what is given up is kept in images named NAME.conflict-" + keep
 	}

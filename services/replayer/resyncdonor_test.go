@@ -2,9 +2,12 @@ package replayer
 
 import (
 	"bytes"
+	"errors"
 	"testing"
+	"time"
 
 	"tidemark/events"
+	"tidemark/internal/base/vfs"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
 )
@@ -13,13 +16,9 @@ import (
 // compaction changes the one and not the other.
 func TestDonorHasTheVerySameOnly(t *testing.T) {
 	t.Parallel()
-	o := newOrigin(t)
-	o.create("disk0", 8<<20)
 	data := bytes.Repeat([]byte{1}, 8192)
-	o.entry(o.images[0], events.Written{Image: 1, Data: data}, 0, data)
-	o.publish()
-	o.settle()
-	mine, err := o.replica.Reader().ImprintObject(1, 0)
+	old := storeWith(t, data)
+	mine, err := old.Reader().ImprintObject(1, 0)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -28,7 +27,7 @@ func TestDonorHasTheVerySameOnly(t *testing.T) {
 	page := func(version events.Position, bitmaps []byte) api.SyncObjectsReply {
 		return api.SyncObjectsReply{Objects: []uint64{0}, Versions: []uint64{uint64(version)}, Bitmaps: bitmaps}
 	}
-	whole := &donor{replica: o.replica, whole: true, common: mine.Version}
+	whole := &donor{replica: old, whole: true, common: mine.Version}
 	for _, c := range []struct {
 		name string
 		from *donor
@@ -42,8 +41,8 @@ func TestDonorHasTheVerySameOnly(t *testing.T) {
 		{"a source that says nothing of it", whole, objectID{1, 0}, api.SyncObjectsReply{Objects: []uint64{0}}, false},
 		{"an object that it has not", whole, objectID{1, 1}, page(0, mine.Bitmaps[:]), false},
 		{"a layer that it has not", whole, objectID{2, 0}, page(mine.Version, mine.Bitmaps[:]), false},
-		{"behind what is common", &donor{replica: o.replica, whole: true, common: mine.Version - 1}, objectID{1, 0}, page(mine.Version, mine.Bitmaps[:]), false},
-		{"a donor that failed", &donor{replica: o.replica, common: mine.Version}, objectID{1, 0}, page(mine.Version, mine.Bitmaps[:]), false},
+		{"behind what is common", &donor{replica: old, whole: true, common: mine.Version - 1}, objectID{1, 0}, page(mine.Version, mine.Bitmaps[:]), false},
+		{"a donor that failed", &donor{replica: old, common: mine.Version}, objectID{1, 0}, page(mine.Version, mine.Bitmaps[:]), false},
 		{"no donor", nil, objectID{1, 0}, page(mine.Version, mine.Bitmaps[:]), false},
 	} {
 		if got := c.from.has(c.id, c.page, 0); got != c.want {
@@ -58,4 +57,35 @@ func TestDonorHasTheVerySameOnly(t *testing.T) {
 	if err != nil || !bytes.Equal(shown.Data, data) {
 		t.Errorf("shown of an unknown layer of a known image: %d bytes, %v", len(shown.Data), err)
 	}
+}
+
+// storeWith returns a checkpointed store with one image, which begins with data.
+func storeWith(t *testing.T, data []byte) *store.Store {
+	t.Helper()
+	r, err := store.Create(vfs.OS(), t.TempDir()+"/east", store.Identity{Directory: eastID, History: "h"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = r.Close() })
+	now := events.InstantOf(time.Now())
+	tag, _ := events.Tag(0).Next(7)
+	claim := events.TagClaimed{Tag: tag, Reason: events.TagOpened, Site: "east"}
+	_, claim.Mark = claim.Encode(now)
+	entries := events.NewBatchBuilder(nil)
+	entries.Append(events.Entry{Before: []events.Position{0}, Event: events.ImageCreated{
+		Image: 1, Name: "disk0", Size: 8 << 20, ObjectSize: store.ObjectSizeDefault,
+	}})
+	entries.Append(events.Entry{Before: []events.Position{0}, Event: events.Written{Image: 1, Data: data}})
+	msg, _ := entries.Seal(tag, claim.Mark, 0, now)
+	batch, err := events.DecodeBatch(msg)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := errors.Join(r.Apply(&claim, 0), r.Apply(batch, 0)); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := r.Checkpoint(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	return r
 }
