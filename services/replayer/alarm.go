@@ -10,100 +10,99 @@ import (
 )
 
 const (
-	// watchAge is how often alarms are looked at, and watchCalm how often at most while the copy is level.
-	watchAge  = time.Second
-	watchCalm = 3 * time.Second
+	// alarmInterval is how often alarms are evaluated, and alarmIdleInterval how often at most while the copy has no lag.
+	alarmInterval     = time.Second
+	alarmIdleInterval = 3 * time.Second
 )
 
-// alarms are those that were raised and not taken back.
+// alarms records which alarms are raised.
 type alarms struct{ rpo, stalled bool }
 
-// signs are what alarms are raised from.
-type signs struct {
-	lag      api.Lag
-	still    time.Duration // since the copy last moved, or had nothing to do
-	settings Settings
+// alarmInput is the sample that alarms are evaluated from.
+type alarmInput struct {
+	lag        api.Lag
+	noProgress time.Duration // since the copy last made progress or had nothing to do
+	settings   Settings
 }
 
-// turn is one change of an alarm.
-type turn struct {
-	what   events.Lifecycle
+// alarmEvent is the raising or clearing of an alarm.
+type alarmEvent struct {
+	kind   events.Lifecycle
 	detail string
 }
 
-// next decides which alarms there are now, and what listeners are told: each excess once,
-// and once that it is over. A copy that is held back on purpose may be so long behind, and
-// stand still for so long, without that being one.
-func (a alarms) next(s signs, stall time.Duration) (alarms, []turn) {
-	var turns []turn
+// next returns the new alarms and the events to publish: one when an alarm is raised, and one when it clears. The
+// configured delay counts neither as lag nor as a stall.
+func (a alarms) next(s alarmInput, stall time.Duration) (alarms, []alarmEvent) {
+	var changes []alarmEvent
 	late := s.lag.Seconds - s.settings.Delay.Seconds()
 	over := s.settings.TargetRPO > 0 && late > s.settings.TargetRPO.Seconds()
-	switch detail := fmt.Sprintf("%.1f s behind, %d entries, %d bytes; the target is %s",
+	switch detail := fmt.Sprintf("%.1f s of lag, %d entries, %d bytes; the target is %s",
 		s.lag.Seconds, s.lag.Entries, s.lag.Bytes, s.settings.TargetRPO); {
 	case over && !a.rpo:
-		turns = append(turns, turn{events.RPOExceeded, detail})
+		changes = append(changes, alarmEvent{events.RPOExceeded, detail})
 	case !over && a.rpo:
-		turns = append(turns, turn{events.RPORestored, detail})
+		changes = append(changes, alarmEvent{events.RPORestored, detail})
 	}
-	unheard := time.Duration(s.lag.Unheard * float64(time.Second))
-	stalled := unheard > stall || s.lag.Entries > 0 && s.still > stall+s.settings.Delay
+	silence := time.Duration(s.lag.Unheard * float64(time.Second))
+	stalled := silence > stall || s.lag.Entries > 0 && s.noProgress > stall+s.settings.Delay
 	switch {
-	case stalled && !a.stalled && unheard > stall:
-		turns = append(turns, turn{events.Stalled, fmt.Sprintf("the primary was not heard for %s", unheard.Round(time.Second))})
+	case stalled && !a.stalled && silence > stall:
+		changes = append(changes, alarmEvent{events.Stalled, fmt.Sprintf("the primary was not heard for %s", silence.Round(time.Second))})
 	case stalled && !a.stalled:
-		turns = append(turns, turn{events.Stalled, fmt.Sprintf("%d entries behind, and nothing was applied for %s", s.lag.Entries, s.still.Round(time.Second))})
+		changes = append(changes, alarmEvent{events.Stalled, fmt.Sprintf("it lags by %d entries, and nothing was applied for %s", s.lag.Entries, s.noProgress.Round(time.Second))})
 	case !stalled && a.stalled:
-		turns = append(turns, turn{events.Resumed, ""})
+		changes = append(changes, alarmEvent{events.Resumed, ""})
 	}
-	return alarms{over, stalled}, turns
+	return alarms{over, stalled}, changes
 }
 
-// watch raises alarms and takes them back until ctx ends. It needs nothing from the source:
-// one that says nothing is what it is for.
-func (st *standing) watch(ctx context.Context) {
-	// An earlier process may have raised some.
+// RunAlarms raises and clears alarms until ctx ends. It needs nothing from the source, because it has to detect a
+// silent one.
+func (st *Status) RunAlarms(ctx context.Context) {
+	// An earlier process may have raised alarms.
 	raised := alarms{rpo: st.dir.Lasts(ctx, "", events.RPOExceeded), stalled: st.dir.Lasts(ctx, "", events.Stalled)}
-	var done progressed
+	var done progressSample
 	moved := time.Now()
-	for looks, age, settled := st.dir.Stir.Poller(), watchAge, false; looks.Next(ctx, age, settled); {
+	for poller, interval, idle := st.dir.Stir.Poller(), alarmInterval, false; poller.Next(ctx, interval, idle); {
 		now := time.Now()
-		s := signs{lag: st.behind(now), settings: st.dir.settings()}
-		if is := st.progressed(); is != done || settled || s.lag.Entries == 0 || st.isHalted() {
+		s := alarmInput{lag: st.Lag(now), settings: st.dir.Settings()}
+		if is := st.sampleProgress(); is != done || idle || s.lag.Entries == 0 || st.IsHalted() {
 			done, moved = is, now
 		}
-		if ctx.Err() != nil { // a disk that hung has held the look up, and another node tells by now
+		if ctx.Err() != nil { // a hung disk delayed the sample, and another node reports by now
 			return
 		}
-		s.still = now.Sub(moved)
-		var turns []turn
-		raised, turns = raised.next(s, st.dir.timeouts.Stall)
-		age, settled = watchAge, false
+		s.noProgress = now.Sub(moved)
+		var changes []alarmEvent
+		raised, changes = raised.next(s, st.dir.Timeouts.Stall)
+		interval, idle = alarmInterval, false
 		if raised == (alarms{}) && s.lag == (api.Lag{}) {
-			age, settled = watchCalm, st.settled()
+			interval, idle = alarmIdleInterval, st.idle()
 		}
-		for _, t := range turns {
-			st.dir.Log.Warn("replication alarm", "what", string(t.what), "detail", t.detail)
-			st.dir.Note(t.what, t.detail)
+		for _, t := range changes {
+			st.dir.Log.Warn("replication alarm", "what", string(t.kind), "detail", t.detail)
+			st.dir.Note(t.kind, t.detail)
 		}
-		came := st.came()
+		received := st.receivedBytes()
 		st.mu.Lock()
-		st.caught.note(came, s.lag.Bytes, now)
+		st.catchUp.sample(received, s.lag.Bytes, now)
 		st.raised = raised
 		st.mu.Unlock()
 	}
 }
 
-// progressed is what changes while a copy moves.
-type progressed struct {
-	applied events.Position
-	came    uint64 // bytes of the history
-	copied  uint64 // and of objects
+// progressSample holds the counters that change while a copy makes progress.
+type progressSample struct {
+	applied  events.Position
+	received uint64 // bytes of the journal
+	copied   uint64 // bytes of objects
 }
 
-func (st *standing) progressed() progressed {
-	p := progressed{applied: st.marks().Applied.Position}
-	if own := st.copy(); own != nil && own.received().Position <= p.applied { // else there is something to apply
-		p.came = st.came()
+func (st *Status) sampleProgress() progressSample {
+	p := progressSample{applied: st.Marks().Applied.Position}
+	if own := st.Copy(); own != nil && own.received().Position <= p.applied { // receiving is no progress while there is something to apply
+		p.received = st.receivedBytes()
 	}
 	if copied := st.Progress(time.Now()); copied != nil {
 		p.copied = copied.Bytes
@@ -112,7 +111,7 @@ func (st *standing) progressed() progressed {
 }
 
 // Stalled reports whether the stall alarm is raised.
-func (st *standing) Stalled() bool {
+func (st *Status) Stalled() bool {
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	return st.raised.stalled

@@ -45,12 +45,12 @@ func (p *party) followOn(fsys vfs.FS) {
 func (p *party) awaitDemotion() {
 	p.t.Helper()
 	sitetest.Eventually(p.t, p.at.Node.Site.Name+" has the demotion", func() bool {
-		own := p.follower.followers.Get(p.id).standing.copy()
+		own := p.follower.followers.Get(p.id).Status.Copy()
 		return own != nil && own.Replica.Tag().Reason == events.TagDemoted
 	})
 }
 
-func (p *party) aside() []string {
+func (p *party) quarantined() []string {
 	var names []string
 	for _, a := range must[api.Status](p, api.DirectoryStatus, api.Nothing{}).Aside {
 		names = append(names, a.Image)
@@ -58,9 +58,9 @@ func (p *party) aside() []string {
 	return names
 }
 
-// What a replica's disk can never hold sets one image aside: it shows what it held, the
-// others follow, nobody takes it for whole, and a resync brings it back once it can be held.
-func TestAnImageIsSetAsideAtAReplica(t *testing.T) {
+// A write that a replica's disk can never store quarantines one image. The image shows its previous content, the others
+// continue, the copy is not reported intact, and a resync restores the image once the disk can store it.
+func TestAnImageIsQuarantinedAtAReplica(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
 	east, west := newPair(t)
@@ -82,7 +82,7 @@ func TestAnImageIsSetAsideAtAReplica(t *testing.T) {
 	sitetest.Eventually(t, "the other image follows", func() bool {
 		return bytes.Equal(west.read("vms/prod/disk1"), east.read("vms/prod/disk1"))
 	})
-	if got := west.aside(); len(got) != 1 || got[0] != "disk0" {
+	if got := west.quarantined(); len(got) != 1 || got[0] != "disk0" {
 		t.Fatalf("set aside: %v", got)
 	}
 	if !bytes.Equal(west.read("vms/prod/disk0"), good) {
@@ -92,7 +92,7 @@ func TestAnImageIsSetAsideAtAReplica(t *testing.T) {
 		t.Errorf("%+v", info)
 	}
 	sitetest.Eventually(t, "listeners are told", func() bool { return len(west.notes(events.ImageAside)) == 1 })
-	if _, err := west.follower.followers.Get(west.id).standing.copy().Replica.SyncStart(); fault.CodeOf(err) != fault.NotReady || !strings.Contains(err.Error(), "disk0") {
+	if _, err := west.follower.followers.Get(west.id).Status.Copy().Replica.SyncStart(); fault.CodeOf(err) != fault.NotReady || !strings.Contains(err.Error(), "disk0") {
 		t.Errorf("it is a source of a first sync: %v", err)
 	}
 
@@ -106,13 +106,13 @@ func TestAnImageIsSetAsideAtAReplica(t *testing.T) {
 	sitetest.Eventually(t, "the other image follows again", func() bool {
 		return west.shows(Replaying, "")() && bytes.Equal(west.read("vms/prod/disk1"), east.read("vms/prod/disk1"))
 	})
-	if got := west.aside(); len(got) != 1 || !bytes.Equal(west.read("vms/prod/disk0"), good) {
+	if got := west.quarantined(); len(got) != 1 || !bytes.Equal(west.read("vms/prod/disk0"), good) {
 		t.Errorf("set aside: %v, or it shows something else", got)
 	}
 	bad.on.Store(false)
 	west.resync(2, false)
 	west.sameAs(east)
-	if got := west.aside(); len(got) != 0 {
+	if got := west.quarantined(); len(got) != 0 {
 		t.Errorf("set aside after the resync: %v", got)
 	}
 	if n := len(west.notes(events.ImageWhole)); n != 1 {
@@ -121,7 +121,7 @@ func TestAnImageIsSetAsideAtAReplica(t *testing.T) {
 }
 
 // A copy that lacks an image is promoted only by force, and goes on with the others.
-func TestPromotionWithoutAnImageThatWasSetAside(t *testing.T) {
+func TestPromotionWithoutAQuarantinedImage(t *testing.T) {
 	t.Parallel()
 	east, west := newPair(t)
 	bad := &badFile{file: "1.img"}
@@ -134,7 +134,7 @@ func TestPromotionWithoutAnImageThatWasSetAside(t *testing.T) {
 	west.sameAs(east)
 	bad.on.Store(true)
 	east.write("disk0", []byte("never"), 0)
-	sitetest.Eventually(t, "it is set aside", func() bool { return len(west.aside()) == 1 })
+	sitetest.Eventually(t, "it is set aside", func() bool { return len(west.quarantined()) == 1 })
 	bad.on.Store(false)
 	east.release()
 	east.follow()
@@ -164,7 +164,7 @@ func TestPromotionWithoutAnImageThatWasSetAside(t *testing.T) {
 
 // The same at a primary: the image takes no writes any more, whatever has it open; its replicas,
 // which can hold it, have everything that was acknowledged.
-func TestAnImageIsSetAsideAtThePrimary(t *testing.T) {
+func TestAnImageIsQuarantinedAtThePrimary(t *testing.T) {
 	t.Parallel()
 	east, west := newPair(t)
 	bad := &badFile{file: "1.img"}
@@ -183,7 +183,7 @@ func TestAnImageIsSetAsideAtThePrimary(t *testing.T) {
 	defer func() { _ = dev.Close(context.Background()) }()
 	bad.on.Store(true)
 	east.write("disk0", []byte("acknowledged"), 4<<20)
-	sitetest.Eventually(t, "it is set aside", func() bool { return len(east.aside()) == 1 })
+	sitetest.Eventually(t, "it is set aside", func() bool { return len(east.quarantined()) == 1 })
 	refused := make(chan error, 1)
 	dev.Write(t.Context(), []byte("x"), 0, false, func(err error) { refused <- err })
 	if err := <-refused; fault.CodeOf(err) != fault.ReadOnly {
@@ -196,9 +196,9 @@ func TestAnImageIsSetAsideAtThePrimary(t *testing.T) {
 		t.Errorf("a new session reads %q", got[:8])
 	}
 	east.write("disk1", []byte("goes on"), 0)
-	made := must[[]api.Snapshot](east, api.SnapCreate, api.SnapRequest{Snapshot: "s"})
-	if len(made) != 1 || made[0].Image != "disk1" {
-		t.Errorf("snapshots %+v", made)
+	created := must[[]api.Snapshot](east, api.SnapCreate, api.SnapRequest{Snapshot: "s"})
+	if len(created) != 1 || created[0].Image != "disk1" {
+		t.Errorf("snapshots %+v", created)
 	}
 	if _, err := ask[api.Image](east, api.ImageResize, api.ImageResizeRequest{Image: "disk0", Size: 16 << 20}); fault.CodeOf(err) != fault.ReadOnly {
 		t.Errorf("a resize of it: %v", err)
@@ -211,17 +211,17 @@ func TestAnImageIsSetAsideAtThePrimary(t *testing.T) {
 		t.Errorf("a comparison with what was set aside finds %+v", v.Mismatches)
 	}
 
-	// The way back that status names: the other site takes over, and this copy is made anew from it.
+	// The remedy that the status names: the other site takes over, and this copy is resynced from it.
 	bad.on.Store(false)
 	east.release()
 	east.follow()
 	west.awaitDemotion()
 	west.release()
 	west.own(events.TagPromoted)
-	sitetest.Eventually(t, "east follows, and lacks the image still", func() bool { return east.shows(Replaying, "")() && len(east.aside()) == 1 })
+	sitetest.Eventually(t, "east follows, and lacks the image still", func() bool { return east.shows(Replaying, "")() && len(east.quarantined()) == 1 })
 	east.resync(1, false)
 	east.sameAs(west)
-	if got := east.aside(); len(got) != 0 {
+	if got := east.quarantined(); len(got) != 0 {
 		t.Errorf("set aside after the resync: %v", got)
 	}
 }

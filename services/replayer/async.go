@@ -2,22 +2,22 @@ package replayer
 
 import "context"
 
-// background runs work that may outlive its directory. Context ends with the service, which waits for that work.
-type background interface {
+// Background runs work that may outlive its directory. Context ends with the service, which waits for that work.
+type Background interface {
 	Context() context.Context
 	Go(work func())
 }
 
-// signal wakes who waits at a channel with room for one, now or next.
-func signal(c chan<- struct{}) {
+// Signal sends on a channel of capacity one without blocking, which wakes its current or next receiver.
+func Signal(c chan<- struct{}) {
 	select {
 	case c <- struct{}{}:
 	default:
 	}
 }
 
-// awaitClosed waits until a channel is closed, or returns ctx's error if that ends first.
-func awaitClosed(ctx context.Context, closed <-chan struct{}) error {
+// AwaitClosed waits until a channel is closed, or returns ctx's error if ctx ends first.
+func AwaitClosed(ctx context.Context, closed <-chan struct{}) error {
 	select {
 	case <-closed:
 		return nil

@@ -11,7 +11,7 @@ import (
 	"tidemark/internal/proto/api"
 )
 
-// disconnectedWest starts a pair whose follower is behind, and was disconnected.
+// disconnectedWest starts a pair whose follower lags and was disconnected.
 func disconnectedWest(t *testing.T) (east, west *party) {
 	t.Helper()
 	const size = 4 << 20
@@ -37,7 +37,7 @@ func TestDisconnectedCopyResyncsByItself(t *testing.T) {
 	east, west := disconnectedWest(t)
 	west.set(events.DirectoryConfigured{Paused: true, AutoResync: true})
 	sitetest.Eventually(t, "west is paused", west.standsStill)
-	west.letGo()
+	west.stopFollowing()
 	west.restartFollower()
 	west.acquire(0, false)
 	sitetest.Eventually(t, "west is paused after a restart", west.standsStill)
@@ -89,7 +89,7 @@ func TestCopyWithMoreThanItsPrimaryIsNotResyncedByItself(t *testing.T) {
 	c.north.own(events.TagForced)
 	want := c.west.read("vms/prod/disk0")
 	c.west.set(events.DirectoryConfigured{AutoResync: true})
-	sitetest.Eventually(t, "west says why it stays", c.west.shows(Disconnected, errNotCovered.Error()))
+	sitetest.Eventually(t, "west says why it stays", c.west.shows(Disconnected, ErrNotCovered.Error()))
 	if !bytes.Equal(c.west.read("vms/prod/disk0"), want) {
 		t.Error("the copy changed")
 	}
@@ -106,7 +106,7 @@ func TestDisconnectedFirstSyncStartsOverByItself(t *testing.T) {
 	if _, err := at.Bus.Publish(t.Context(), events.StreamDirectories, fact); err != nil {
 		t.Fatal(err)
 	}
-	s, _ := follow(t, at)
+	s, _ := startFollower(t, at)
 	sitetest.Eventually(t, "west is level", s.level(o.mark()))
-	same(t, o.replica, s.followers.Get(westID).standing.copy().Replica)
+	same(t, o.replica, s.followers.Get(westID).Status.Copy().Replica)
 }

@@ -9,9 +9,9 @@ import (
 	"tidemark/internal/harness/sitetest"
 )
 
-// A site that holds less is looked at while the primary is out of reach, and is not followed: it is
-// not made to keep its journal for who goes on elsewhere a moment later.
-func TestSiteThatIsBehindIsNotMadeToWait(t *testing.T) {
+// A site with less history is queried while the primary is unreachable, but not followed. So it does not retain its
+// journal for a client that continues elsewhere a moment later.
+func TestLaggingSiteIsNotMadeToWait(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
 	c := newChain(t)
@@ -20,9 +20,9 @@ func TestSiteThatIsBehindIsNotMadeToWait(t *testing.T) {
 	fromWest.Cut() // north hears west, and west does not hear north
 	toEast := sitetest.NewLink(t, c.east.at.Server.URL())
 	befriend(t, c.east, c.north, toEast.URL, c.north.at.Server.URL())
-	sitetest.Eventually(t, "north follows the primary itself", func() bool { return c.north.lastSource().peer.Site == "east" })
+	sitetest.Eventually(t, "north follows the primary itself", func() bool { return c.north.lastSource().Peer.Site == "east" })
 	free := func() bool {
-		return c.west.waitsFor() > c.west.follower.followers.Get(westID).standing.marks().Logged.Position
+		return c.west.waitsFor() > c.west.follower.followers.Get(westID).Status.Marks().Logged.Position
 	}
 	sitetest.Eventually(t, "west does not wait for north any more", free)
 	c.toEast.Cut()
@@ -32,7 +32,7 @@ func TestSiteThatIsBehindIsNotMadeToWait(t *testing.T) {
 	sitetest.Eventually(t, "north misses the primary", func() bool { return c.north.lag().Unheard > 0 })
 	// The status names the outage, and no longer what the last try has met.
 	north := c.north.follower.followers.Get(northID)
-	sitetest.Eventually(t, "north has looked at west", func() bool { return errors.Is(north.standing.failure(), errLookAgain) })
+	sitetest.Eventually(t, "north has looked at west", func() bool { return errors.Is(north.Status.Err(), ErrReconnect) })
 	toEast.Heal()
 	c.east.write("disk0", noise(8<<10), 2<<20)
 	c.north.sameAs(c.east)
@@ -41,8 +41,8 @@ func TestSiteThatIsBehindIsNotMadeToWait(t *testing.T) {
 	}
 }
 
-// Claims that a site holds back are in its journal, and come: who follows it has not parted from
-// it, and gives up nothing.
+// Claims that a site delays are in its journal and will arrive. Its follower has not diverged from it, and drops
+// nothing.
 func TestClaimsThatAreHeldBackAreNotGivenUp(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
@@ -54,7 +54,7 @@ func TestClaimsThatAreHeldBackAreNotGivenUp(t *testing.T) {
 	south.sameAs(c.east)
 	before := c.west.status().Applied
 	c.west.configure(time.Hour)
-	own := c.west.follower.followers.Get(westID).standing.copy()
+	own := c.west.follower.followers.Get(westID).Status.Copy()
 	sitetest.Eventually(t, "west holds back", func() bool { _, noted := own.Replica.Notes().NotedDue(); return noted })
 	c.toEast.Cut()
 	c.east.stopOwner() // it is gone for good
@@ -67,11 +67,11 @@ func TestClaimsThatAreHeldBackAreNotGivenUp(t *testing.T) {
 		t.Fatalf("west has applied %v", applied.Position)
 	}
 	f := c.north.follower.followers.Get(northID)
-	made, _ := f.standing.copy().Journal.Opened()
-	source := f.finder.Last()
-	source.close()
-	sitetest.Eventually(t, "north follows again", func() bool { return f.standing.copy() != nil && f.finder.Last() != source })
-	if now, _ := f.standing.copy().Journal.Opened(); !now.Equal(made) {
+	created, _ := f.Status.Copy().Journal.Opened()
+	source := f.Selector.Last()
+	source.Close()
+	sitetest.Eventually(t, "north follows again", func() bool { return f.Status.Copy() != nil && f.Selector.Last() != source })
+	if now, _ := f.Status.Copy().Journal.Opened(); !now.Equal(created) {
 		t.Error("north has given up what west has")
 	}
 }

@@ -6,43 +6,42 @@ import (
 	"tidemark/internal/base/wait"
 )
 
-// seekBetter ends a following when there is a site that is better followed. It notices a
-// source that has become primary, which is followed as before.
-func (f *finder) seekBetter(ctx context.Context, src *remote) error {
-	for !src.owns() && wait.Sleep(ctx, wait.Until(f.dir.timeouts.SourceSearch)) {
-		now, err := src.appraiseAgain(ctx, f.dir.Name)
+// watchForBetter ends a session when another site is a better source. If the source becomes primary, the session
+// continues.
+func (s *Selector) watchForBetter(ctx context.Context, src *Remote) error {
+	for !src.IsPrimary() && wait.Sleep(ctx, wait.Until(s.Dir.Timeouts.SourceSearch)) {
+		now, err := src.currentState(ctx, s.Dir.Name)
 		if err != nil {
-			continue // whether it is there at all is for hear to say
+			continue // the reader of heads detects a source that is down
 		}
 		if now.primary {
-			f.dir.Log.Info("the site that is followed has become primary", "site", src.site)
+			s.Dir.Log.Info("the site that is followed has become primary", "site", src.Site)
 			src.SetPrimary()
 			continue
 		}
-		if f.anyBeats(ctx, src, now) {
-			return errLookAgain
+		if s.hasBetterPeer(ctx, src, now) {
+			return ErrReconnect
 		}
 	}
 	return nil
 }
 
-// anyBeats reports whether one of the other peers is better followed than what is. To hold
-// more of a history is a reason only where it does not come by itself: sites that follow
-// each other wait for what a third one has, for ever.
-func (f *finder) anyBeats(ctx context.Context, src *remote, now candidate) bool {
-	others := f.dir.peers()
+// hasBetterPeer reports whether another peer is a better source than src. A longer history counts only if src is cut
+// off from the primary: sites that follow each other would wait forever for entries that a third site has.
+func (s *Selector) hasBetterPeer(ctx context.Context, src *Remote, now candidate) bool {
+	others := s.Dir.Peers()
 	for _, peer := range others {
-		if peer.Peer == src.siteID {
+		if peer.Peer == src.SiteID {
 			continue
 		}
-		other, err := f.reach(ctx, peer)
+		other, err := s.dial(ctx, peer)
 		if err != nil {
 			continue
 		}
-		err = other.appraise(ctx, f.dir.Name)
+		err = other.queryState(ctx, s.Dir.Name)
 		is := other.candidate
-		beats := err == nil && (is.primary || !now.hears && is.beats(now)) && f.isOurs(ctx, other)
-		other.close()
+		beats := err == nil && (is.primary || !now.inContact && is.beats(now)) && s.sameDirectory(ctx, other)
+		other.Close()
 		if beats {
 			return true
 		}

@@ -10,9 +10,9 @@ func TestWhichSiteIsBetterFollowed(t *testing.T) {
 	holding := func(p events.Position, entries uint64) events.Mark { return events.Mark{Position: p, Entries: entries} }
 	order := []candidate{
 		{primary: true},
-		{hears: true, applied: holding(7, 3)},
-		{hears: true, applied: holding(5, 3)},
-		{hears: true, applied: holding(8, 2)}, // later claims, and fewer entries
+		{inContact: true, applied: holding(7, 3)},
+		{inContact: true, applied: holding(5, 3)},
+		{inContact: true, applied: holding(8, 2)}, // later claims, and fewer entries
 		{applied: holding(9, 9)},
 		{applied: holding(8, 9)},
 	}

@@ -6,32 +6,31 @@ import (
 	"tidemark/internal/proto/api"
 )
 
-// catchUpMin is how many bytes a copy must be behind for its rate to say anything: below that
-// it has what there is a moment later.
-const catchUpMin = 1 << 20
+// catchUpBytesMin is the backlog below which no rate is reported, because the copy catches up almost at once.
+const catchUpBytesMin = 1 << 20
 
-// catchUp measures how fast a copy works off what it is behind.
+// catchUp measures how fast a copy works off its backlog.
 type catchUp struct {
-	meter *meter // nil: it is not far behind
-	last  uint64 // bytes that had come in all
+	meter *Meter // nil while the backlog is small
+	last  uint64 // total bytes received at the last sample
 }
 
-// note takes a reading of how many bytes of the history have come, and how many are not applied.
-func (c *catchUp) note(came, behind uint64, now time.Time) {
+// sample records the total bytes received and the bytes not applied yet.
+func (c *catchUp) sample(received, backlog uint64, now time.Time) {
 	switch {
-	case behind < catchUpMin:
+	case backlog < catchUpBytesMin:
 		c.meter = nil
 	case c.meter == nil:
 		c.meter = newMeter(0, 0, 0, now)
 	default:
-		c.meter.add(0, came-min(c.last, came), now)
+		c.meter.add(0, received-min(c.last, received), now)
 	}
-	c.last = came
+	c.last = received
 }
 
-// lag adds to a lag how fast it is worked off, and how long the rest takes.
-func (c *catchUp) lag(l api.Lag, now time.Time) api.Lag {
-	if c.meter == nil || l.Bytes < catchUpMin {
+// annotate adds the catch-up rate and the estimated remaining time to l.
+func (c *catchUp) annotate(l api.Lag, now time.Time) api.Lag {
+	if c.meter == nil || l.Bytes < catchUpBytesMin {
 		return l
 	}
 	if l.Rate = c.meter.progress(now).Rate; l.Rate > 0 {

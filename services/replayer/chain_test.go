@@ -57,13 +57,13 @@ func newChain(t *testing.T) *chain {
 	return c
 }
 
-func (p *party) lastSource() *remote { return p.follower.followers.Get(p.id).finder.Last() }
+func (p *party) lastSource() *Remote { return p.follower.followers.Get(p.id).Selector.Last() }
 
 func (p *party) lag() api.Lag { return must[api.Status](p, api.DirectoryStatus, api.Nothing{}).Lag }
 
-// waitsFor returns the position that a follower's journal waits for, of its own followers.
+// setBlocked returns the position that a follower's journal waits for, of its own followers.
 func (p *party) waitsFor() events.Position {
-	return p.follower.shared.Clients.Needed(p.id, "vms", p.follower.followers.Get(p.id).standing.hearing.primaryID())
+	return p.follower.shared.Clients.Needed(p.id, "vms", p.follower.followers.Get(p.id).Status.Primary.SiteID())
 }
 
 // A follower of a follower goes on following it as long as there is nothing better, over a
@@ -85,12 +85,12 @@ func TestChainOfSites(t *testing.T) {
 	if c.north.lastSource() != source {
 		t.Error("north has set up anew what it followed")
 	}
-	committed := c.north.follower.followers.Get(northID).standing.marks().Committed.Position
-	if needed := c.west.waitsFor(); needed > c.north.follower.followers.Get(northID).standing.marks().Applied.Position || needed == 0 {
+	committed := c.north.follower.followers.Get(northID).Status.Marks().Committed.Position
+	if needed := c.west.waitsFor(); needed > c.north.follower.followers.Get(northID).Status.Marks().Applied.Position || needed == 0 {
 		t.Errorf("west's journal waits for %v, north has committed %v", needed, committed)
 	}
 
-	c.toEast.BlackHole() // north hears west, and west hears nobody
+	c.toEast.BlackHole() // north is in contact with west, and west with no primary
 	sitetest.Eventually(t, "north knows that the primary is not heard", func() bool { return c.north.lag().Unheard > 0 })
 	c.east.write("disk0", noise(8<<10), 2<<20)
 	c.toEast.Heal()
@@ -98,7 +98,7 @@ func TestChainOfSites(t *testing.T) {
 	sitetest.Eventually(t, "the primary is heard again", func() bool { return c.north.lag() == (api.Lag{}) })
 
 	c.east.release()
-	c.east.follow() // and so be who west gets the demotion from
+	c.east.follow() // so that west gets the demotion from this site
 	sawDemotion(t, c.west, c.east)
 	sawDemotion(t, c.north, c.east)
 	c.west.release()
@@ -112,8 +112,8 @@ func TestChainOfSites(t *testing.T) {
 	c.east.sameAs(c.west)
 }
 
-// A site whose journal begins anew after a resync says so to who follows it, whose resync then
-// takes from it: there is no primary in reach.
+// A site whose journal is recreated by a resync reports that to its follower, whose resync then copies from it because
+// no primary is reachable.
 func TestResyncAlongAChain(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
@@ -129,7 +129,7 @@ func TestResyncAlongAChain(t *testing.T) {
 	c.east.write("disk0", noise(8<<10), 1<<20)
 	c.west.resync(1, false)
 	c.west.sameAs(c.east)
-	sitetest.Eventually(t, "north says why it does not follow", c.north.shows(Errored, "its journal begins behind"))
+	sitetest.Eventually(t, "north says why it does not follow", c.north.shows(Errored, "its journal begins after"))
 	c.north.resync(1, false)
 	c.north.sameAs(c.east)
 	c.east.write("disk0", noise(8<<10), 2<<20)
@@ -142,12 +142,12 @@ func TestPeersComeAndGo(t *testing.T) {
 	t.Parallel()
 	c := newChain(t)
 	befriend(t, c.east, c.north, c.east.at.Server.URL(), c.north.at.Server.URL()) // later
-	sitetest.Eventually(t, "north follows the primary itself", func() bool { return c.north.lastSource().peer.Site == "east" })
+	sitetest.Eventually(t, "north follows the primary itself", func() bool { return c.north.lastSource().Peer.Site == "east" })
 	c.east.write("disk0", noise(8<<10), 1<<20)
 	c.north.sameAs(c.east)
 	c.west.sameAs(c.east)
 	sitetest.Eventually(t, "west does not wait for north any more", func() bool {
-		return c.west.waitsFor() > c.west.follower.followers.Get(westID).standing.marks().Logged.Position
+		return c.west.waitsFor() > c.west.follower.followers.Get(westID).Status.Marks().Logged.Position
 	})
 
 	c.toEast.Cut()
@@ -157,13 +157,13 @@ func TestPeersComeAndGo(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	behind := c.west.follower.followers.Get(westID).standing.marks().Committed.Position
+	lagging := c.west.follower.followers.Get(westID).Status.Marks().Committed.Position
 	c.east.write("disk0", noise(8<<10), 2<<20)
 	c.north.sameAs(c.east)
 	sitetest.Eventually(t, "east does not wait for west any more", func() bool {
 		clients := must[api.Status](c.east, api.DirectoryStatus, api.Nothing{}).Clients
 		for _, client := range clients {
-			if client.ID == "west.node" && client.Position <= behind {
+			if client.ID == "west.node" && client.Position <= lagging {
 				return false
 			}
 		}
@@ -171,16 +171,16 @@ func TestPeersComeAndGo(t *testing.T) {
 	})
 }
 
-// A replica does not call itself level while nobody at its source has the directory: another process there may
-// have logged more already.
-func TestSourceThatLetsGo(t *testing.T) {
+// A replica does not report zero lag while the directory has no host at its source: another process there may have
+// logged more already.
+func TestSourceThatReleasesTheDirectory(t *testing.T) {
 	t.Parallel()
 	c := newChain(t)
 	f := c.north.follower.followers.Get(c.north.id)
 	sitetest.Eventually(t, "north is level", func() bool { return c.north.status().State == string(Replaying) })
-	c.west.letGo()
+	c.west.stopFollowing()
 	sitetest.Eventually(t, "north is told so", func() bool {
-		return !f.standing.hearing.HasFeed()
+		return !f.Status.Primary.HasFeed()
 	})
 	if s := c.north.status(); s.State == string(Replaying) {
 		t.Errorf("north goes on to be %s, %d entries behind", s.State, s.Lag.Entries)
@@ -195,12 +195,12 @@ func TestFollowersOfEachOther(t *testing.T) {
 	sitetest.SetTimeouts(t, func(to *Timeouts) { to.SourceSearch = searchInterval })
 	c := newChain(t)
 	befriend(t, c.east, c.north, c.east.at.Server.URL(), c.north.at.Server.URL())
-	sitetest.Eventually(t, "north follows the primary itself", func() bool { return c.north.lastSource().peer.Site == "east" })
+	sitetest.Eventually(t, "north follows the primary itself", func() bool { return c.north.lastSource().Peer.Site == "east" })
 	c.toEast.Cut() // west follows north now
-	sitetest.Eventually(t, "west follows north", func() bool { return c.west.lastSource().peer.Site == "north" })
+	sitetest.Eventually(t, "west follows north", func() bool { return c.west.lastSource().Peer.Site == "north" })
 	c.east.write("disk0", noise(8<<10), 1<<20)
 	c.west.sameAs(c.east)
-	c.east.release() // nobody is primary
+	c.east.release() // no site is primary
 	c.east.follow()
 	sawDemotion(t, c.north, c.east)
 	sawDemotion(t, c.west, c.east)
@@ -218,13 +218,12 @@ func TestFollowersOfEachOther(t *testing.T) {
 	c.west.sameAs(c.east)
 	c.north.sameAs(c.east)
 	for _, p := range []*party{c.west, c.north} {
-		sitetest.Eventually(t, p.at.Node.Site.Name+" follows the primary", func() bool { return p.lastSource().peer.Site == "east" })
+		sitetest.Eventually(t, p.at.Node.Site.Name+" follows the primary", func() bool { return p.lastSource().Peer.Site == "east" })
 	}
 }
 
-// Two sites follow each other while nobody is primary. A third one was primary meanwhile, for so
-// short a time that they did not hear of it: they come to hold its demotion too, without which
-// none of them can be promoted.
+// Two sites follow each other while no site is primary. A third one was primary meanwhile, too briefly for them to
+// notice. They receive its demotion too, without which neither can be promoted.
 func TestShortPrimary(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
@@ -240,7 +239,7 @@ func TestShortPrimary(t *testing.T) {
 	for p, site := range map[*party]string{c.east: "west", c.west: "east"} {
 		sitetest.Eventually(t, "it follows "+site, func() bool {
 			source := p.lastSource()
-			return source != nil && source.peer.Site == site
+			return source != nil && source.Peer.Site == site
 		})
 	}
 	c.north.release()

@@ -182,7 +182,7 @@ func TestReplicaHoldsWhatItsOwnerHolds(t *testing.T) {
 	for range 2 { // over, and back
 		before := west.sameAs(east)
 		east.release()
-		east.follow() // and so be who west gets the demotion from
+		east.follow() // so that west gets the demotion from this site
 		sawDemotion(t, west, east)
 		west.release()
 		west.own(events.TagPromoted)
@@ -201,7 +201,7 @@ func TestReplicaHoldsWhatItsOwnerHolds(t *testing.T) {
 func sawDemotion(t *testing.T, follower, owner *party) {
 	t.Helper()
 	sitetest.Eventually(t, "the demotion arrives", func() bool {
-		own := follower.follower.followers.Get(follower.id).standing.copy()
+		own := follower.follower.followers.Get(follower.id).Status.Copy()
 		if own == nil {
 			return false
 		}

@@ -26,9 +26,8 @@ func (p *party) awaitClaim(owner *party) {
 	})
 }
 
-// A promotion by force that is taken back before anything was written: the sites behind the one
-// that was promoted hold its claims, which nobody needs. They give them up as it does, whether the
-// primary has written meanwhile, has only been opened again, or has done nothing.
+// A forced promotion is undone before any write. The followers of the promoted site have its unused claims. They drop
+// them as it does, whether the primary has meanwhile written, been reopened, or done nothing.
 func TestClaimsAreGivenUpAlongAChain(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
@@ -75,19 +74,19 @@ func TestSourceGivesUpClaimsAfterTheComparison(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), sitetest.Patience)
 			defer cancel()
 			f := c.north.follower.followers.Get(northID)
-			own := f.standing.copy()
-			src, err := f.finder.find(ctx, own)
+			own := f.Status.Copy()
+			src, err := f.Selector.Find(ctx, own)
 			if err != nil {
 				t.Fatal(err)
 			}
-			defer src.close()
+			defer src.Close()
 
 			meanwhile(c)
 			c.west.release()
 			c.west.follow()
 			c.west.sameAs(c.east)
-			err = f.finder.adopt(own, src).run(ctx)
-			if _, _, isStuck := stuck(err); isStuck || !errors.Is(err, errLookAgain) {
+			err = f.Selector.NewSession(own, src).Run(ctx)
+			if _, _, isStuck := NeedsOperator(err); isStuck || !errors.Is(err, ErrReconnect) {
 				t.Fatalf("north stopped following with: %v", err)
 			}
 			c.north.set(events.DirectoryConfigured{})
@@ -114,8 +113,8 @@ func TestClaimsAreGivenUpByAnotherFollower(t *testing.T) {
 	c.north.undisturbed()
 }
 
-// While there is no primary, of copies that have parted by claims alone those follow that hold
-// less, and all of them end with one history.
+// While there is no primary, among copies that differ only by claims those with less history follow, and all end with
+// one history.
 func TestClaimsAreGivenUpWithoutAPrimary(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
@@ -147,8 +146,8 @@ func TestClaimsAreGivenUpWithoutAPrimary(t *testing.T) {
 	}
 }
 
-// Who holds entries that a primary lacks has parted from it, even if the primary itself has
-// only claimed tags: what they hold would be lost.
+// A copy with entries that the primary lacks has diverged, even if the primary itself has only claimed tags: those
+// entries would be lost.
 func TestEntriesAreNeverGivenUpForClaims(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()

@@ -14,39 +14,39 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// claimWait is how long heads may name a tag whose claim has not come, before the source's
-// journal is looked at anew: it may have lost what was read of it and gone on otherwise.
-const claimWait = time.Second
+// claimTimeout is how long heads may name a tag whose claim has not arrived. Then the source's journal is located
+// again: it may have lost messages that were already read, and continued differently.
+const claimTimeout = time.Second
 
-// hear takes the heads of a source of the first release, which sends one of each directory every
-// second: how far it is logged, for the lag, and how far it is safe, which allows applying.
-func (f *following) hear(ctx context.Context) error {
+// receiveHeadsV010 processes the heads of a source of release 0.1.0, which publishes one per directory every second.
+// The logged mark gives the lag, and the safe mark allows messages to be applied.
+func (s *Session) receiveHeadsV010(ctx context.Context) error {
 	heads := make(chan *nats.Msg, 64)
-	sub, err := f.src.subscribeHeads(heads)
+	sub, err := s.Source.subscribeHeads(heads)
 	if err != nil {
 		return fmt.Errorf("listen to heads: %w", err)
 	}
 	defer func() { _ = sub.Unsubscribe() }() // fails only with the connection
-	quiet := time.NewTimer(f.src.patience(f.src.timeouts.SourceSilence))
+	quiet := time.NewTimer(s.Source.timeout(s.Source.Timeouts.SourceSilence))
 	defer quiet.Stop()
 	for {
 		select {
 		case msg := <-heads:
-			quiet.Reset(f.src.patience(f.src.timeouts.SourceSilence))
-			if err := f.takeHead(msg.Data); err != nil {
+			quiet.Reset(s.Source.timeout(s.Source.Timeouts.SourceSilence))
+			if err := s.handleHeadV010(msg.Data); err != nil {
 				return err
 			}
 		case <-quiet.C:
-			return fmt.Errorf("nothing was heard from site %s for %s: %w", f.src.site, f.src.timeouts.SourceSilence, errLost)
-		case <-f.src.ended.Done():
-			return fmt.Errorf("site %s: %w", f.src.site, errLost)
+			return fmt.Errorf("nothing was heard from site %s for %s: %w", s.Source.Site, s.Source.Timeouts.SourceSilence, errLost)
+		case <-s.Source.Ended.Done():
+			return fmt.Errorf("site %s: %w", s.Source.Site, errLost)
 		case <-ctx.Done():
 			return nil
 		}
 	}
 }
 
-func (f *following) takeHead(data []byte) error {
+func (s *Session) handleHeadV010(data []byte) error {
 	fact, err := events.Unmarshal(data)
 	if err != nil {
 		return fmt.Errorf("head of the source: %w", err)
@@ -55,84 +55,85 @@ func (f *following) takeHead(data []byte) error {
 	if !ok {
 		return fault.New(fault.Corrupt, "the source sent a %s for a head", fact.Kind())
 	}
-	if err := f.heardHead(head, time.Now()); err != nil {
+	if err := s.handleHead(head, time.Now()); err != nil {
 		return err
 	}
-	if !f.reading.Load() || !f.own.inbox.allow(head.Safe.Position) {
-		f.bookmark.aheadSince = time.Time{}
+	if !s.reading.Load() || !s.Copy.Inbox.markSafe(head.Safe.Position) {
+		s.Bookmark.claimAwaitedSince = time.Time{}
 		return nil
 	}
-	if f.bookmark.aheadSince.IsZero() {
-		f.bookmark.aheadSince = time.Now()
+	if s.Bookmark.claimAwaitedSince.IsZero() {
+		s.Bookmark.claimAwaitedSince = time.Now()
 	}
-	if time.Since(f.bookmark.aheadSince) > claimWait {
-		f.bookmark.aheadSince = time.Time{}
-		f.bookmark.missed.Store(true)
-		return errLookAgain
+	if time.Since(s.Bookmark.claimAwaitedSince) > claimTimeout {
+		s.Bookmark.claimAwaitedSince = time.Time{}
+		s.Bookmark.claimMissed.Store(true)
+		return ErrReconnect
 	}
 	return nil
 }
 
-// read takes the messages of a source's journal. The first one may be what was kept last: it is
-// read again to see that the journal is still the same, which takes no round trip of its own.
-func (f *following) read(ctx context.Context, from uint64) error {
-	again := from == f.src.from.sequence
-	err := f.src.journal.Follow(ctx, from, func(m bus.Message) error {
+// readJournal receives the source's journal through JetStream. The first message may be the one stored last: reading it
+// again verifies that the journal is still the same, without an extra round trip.
+func (s *Session) readJournal(ctx context.Context, from uint64) error {
+	again := from == s.Source.resumeAt.sequence
+	err := s.Source.Journal.Follow(ctx, from, func(m bus.Message) error {
 		if !again {
-			return f.receive(ctx, m)
+			return s.receive(ctx, m)
 		}
 		again = false
-		if message, err := events.DecodeJournal(m.Data); err != nil || !message.Ends().Same(f.src.from.ends) {
-			return errMoved
+		if message, err := events.DecodeJournal(m.Data); err != nil || !message.Ends().Same(s.Source.resumeAt.ends) {
+			return ErrJournalChanged
 		}
 		return nil
 	})
 	var gap *bus.GapError
 	if again && errors.As(err, &gap) {
-		return errMoved
+		return ErrJournalChanged
 	}
 	return err
 }
 
-// subscribeHeads listens to a source that does not feed.
-func (s *source) subscribeHeads(heads chan *nats.Msg) (*nats.Subscription, error) {
-	return s.link.Talk.Conn().ChanSubscribe(events.HeadSubject(s.directory), heads)
+// subscribeHeads subscribes to the heads of a source without feeds.
+func (s *Source) subscribeHeads(heads chan *nats.Msg) (*nats.Subscription, error) {
+	return s.Link.Talk.Conn().ChanSubscribe(events.HeadSubject(s.Directory), heads)
 }
 
-// openOldJournal opens the journal of a source of the first release, which does not feed.
-func (s *source) openOldJournal(ctx context.Context) error {
-	if s.begin.Feeds {
+// OpenJournalV010 opens the journal of a source of release 0.1.0, which has no feeds. It does nothing for later
+// releases.
+func (s *Source) OpenJournalV010(ctx context.Context) error {
+	if s.Registration.Feeds {
 		return nil
 	}
-	return s.openJournal(ctx)
+	return s.OpenJournal(ctx)
 }
 
-// expect opens the journal that was followed last, while the source is asked how it stands:
-// over a link each question takes a round trip.
-func (b *bookmark) expect(ctx context.Context, src *source) {
-	at := b.kept
-	if at.siteID != src.siteID || at.made.IsZero() { // or it was fed
+// Preopen opens the journal that was followed last. It runs in parallel with the request for the source's state, which
+// saves a round trip.
+func (b *Bookmark) Preopen(ctx context.Context, src *Source) {
+	at := b.stored
+	if at.siteID != src.SiteID || at.created.IsZero() { // zero: the journal came by a feed
 		return
 	}
 	journal, err := src.existingLog(ctx, at.stream)
 	if err != nil {
-		return // it will be met again, if it matters
+		return // the error recurs if it matters
 	}
-	src.journal = journal
-	if made, last := journal.Opened(); made.Equal(at.made) && last >= at.sequence {
-		src.from = at
+	src.Journal = journal
+	if created, last := journal.Opened(); created.Equal(at.created) && last >= at.sequence {
+		src.resumeAt = at
 	}
 }
 
-// whereIn returns the sequence of the message at a source that continues a history which
-// ends at mark, or where the one that ends there was when it was kept.
-func (b *bookmark) whereIn(ctx context.Context, src *source, mark events.Mark) (uint64, error) {
-	if src.from.stream == src.begin.Stream && src.from.ends.Same(mark) && mark != (events.Mark{}) {
-		return src.from.sequence, nil // which read finds out
+// resumeSequence returns where to start reading the source's journal for a copy that ends at mark: at the message after
+// mark, or at the last known sequence of the message that ends at mark.
+func (b *Bookmark) resumeSequence(ctx context.Context, src *Source, mark events.Mark) (uint64, error) {
+	if src.resumeAt.stream == src.Registration.Stream && src.resumeAt.ends.Same(mark) && mark != (events.Mark{}) {
+		return src.resumeAt.sequence, nil // readJournal checks that the message is still there
 	}
-	src.from = place{}
-	if at := b.kept; at.sequence > 0 && at.siteID == src.siteID && at.stream == src.begin.Stream && at.ends.Same(mark) && journalHas(ctx, src.journal, at.sequence, at.ends) {
-		return at.sequence + 1, nil // where the copying began
+	src.resumeAt = location{}
+	if at := b.stored; at.sequence > 0 && at.siteID == src.SiteID && at.stream == src.Registration.Stream && at.ends.Same(mark) && JournalHas(ctx, src.Journal, at.sequence, at.ends) {
+		return at.sequence + 1, nil // where the object copy began
 	}
-	return applier.Find(ctx, src.journal, mark)
+	return applier.Find(ctx, src.Journal, mark)
 }

@@ -14,41 +14,42 @@ import (
 )
 
 const (
-	// conditionAge is how often the condition of a copy is looked at, which asks nobody.
-	conditionAge = 2 * time.Second
-	// A copy is too slow when it has been behind by more than farBytes, or a quarter of the journal's limit, for
-	// Timeouts.Slow, or is by half of that limit; it is so until it is within a quarter of the first.
+	// ConditionInterval is how often a copy's condition is evaluated, which takes no request.
+	ConditionInterval = 2 * time.Second
+	// A copy becomes slow when its backlog has exceeded farBytes or a quarter of the journal's limit, whichever is less,
+	// for Timeouts.Slow, or at once when it exceeds half of the limit. It stays slow until the backlog is down to a
+	// quarter of the first threshold.
 	farBytes = 256 << 20
-	// unboundBytes stands for the limit of a journal that has none.
-	unboundBytes = 4 << 30
+	// UnlimitedBytes is assumed as the limit of a journal that has none.
+	UnlimitedBytes = 4 << 30
 )
 
 var (
-	errSlow    = errors.New("it does not keep up with what is written")
-	errDropped = errors.New("it has fallen so far behind that the journal does not wait for it")
+	ErrSlow    = errors.New("it does not keep up with what is written")
+	ErrDropped = errors.New("it lags so far that the journal does not wait for it")
 )
 
-// verdict is the condition of a copy, and why it is faulty.
-type verdict struct {
-	condition events.Condition
-	cause     error
+// Health is the condition of a copy, with the cause if it is faulty.
+type Health struct {
+	Condition events.Condition
+	Cause     error
 }
 
-// judgeOpen returns the condition of a complete copy that is open. shortage is why it has no room, if so.
-func judgeOpen(r *store.Store, shortage error) verdict {
+// HealthOf returns the health of a complete, open copy. shortage is the result of [Status.Shortage].
+func HealthOf(r *store.Store, shortage error) Health {
 	if diskspace.FullDisk(shortage) != "" {
-		return verdict{condition: events.CopyFaulty, cause: shortage}
+		return Health{Condition: events.CopyFaulty, Cause: shortage}
 	}
-	if why := damageOf(r); why != nil {
-		return verdict{condition: events.CopyFaulty, cause: why}
+	if why := DamageOf(r); why != nil {
+		return Health{Condition: events.CopyFaulty, Cause: why}
 	}
-	return verdict{condition: events.CopySound}
+	return Health{Condition: events.CopySound}
 }
 
-// damageOf returns the first thing that files cannot take or give; nil if there is none.
-func damageOf(r *store.Store) error {
-	if aside := r.AsideImages(); len(aside) > 0 {
-		return fmt.Errorf("image %s was set aside: %s", aside[0].Name, aside[0].Cause)
+// DamageOf returns an error for the first image that is quarantined or unreadable, or nil.
+func DamageOf(r *store.Store) error {
+	if quarantined := r.AsideImages(); len(quarantined) > 0 {
+		return fmt.Errorf("image %s is quarantined: %s", quarantined[0].Name, quarantined[0].Cause)
 	}
 	if places := r.Reader().Unreadable(); len(places) > 0 {
 		return fmt.Errorf("image %s cannot be read: %s", places[0].Image, places[0].Cause)
@@ -56,60 +57,61 @@ func damageOf(r *store.Store) error {
 	return nil
 }
 
-// pace says whether a copy keeps up.
-type pace struct {
-	farSince time.Time // zero: it is not far behind
-	slow     bool
+// Pace tracks whether a copy keeps up with the journal.
+type Pace struct {
+	farSince time.Time // zero while the backlog is below the threshold
+	Slow     bool
 }
 
-// next returns the pace of a copy that is behind by so many bytes now, in a journal with a limit.
-func (p pace) next(behind, limit uint64, now time.Time, timeout time.Duration) pace {
+// Next returns the pace of a copy with a backlog of that many bytes, in a journal of at most limit bytes.
+func (p Pace) Next(backlog, limit uint64, now time.Time, timeout time.Duration) Pace {
 	far := min(limit/4, farBytes)
 	switch {
-	case behind <= far/4:
-		return pace{}
-	case behind <= far:
-		return pace{slow: p.slow}
+	case backlog <= far/4:
+		return Pace{}
+	case backlog <= far:
+		return Pace{Slow: p.Slow}
 	}
 	since := cmp.Or(p.farSince, now)
-	return pace{since, p.slow || now.Sub(since) >= timeout || behind > limit/2}
+	return Pace{since, p.Slow || now.Sub(since) >= timeout || backlog > limit/2}
 }
 
-// pulse says whether a disk keeps up with what was taken, however little that is.
-type pulse struct {
-	mu    sync.Mutex
-	of    *ownCopy
-	looks applier.Pulse
-	why   error
+// DiskProbe detects a disk that does not keep up with the received messages, however few they are.
+type DiskProbe struct {
+	mu      sync.Mutex
+	sampled *Copy
+	monitor applier.Pulse
+	err     error
 }
 
-// feel looks once at a copy, which is nil while none is open.
-func (p *pulse) feel(own *ownCopy) {
+// Sample takes one sample of own, which is nil while no copy is open.
+func (p *DiskProbe) Sample(own *Copy) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if own != p.of {
-		p.of, p.looks, p.why = own, applier.Pulse{}, nil
+	if own != p.sampled {
+		p.sampled, p.monitor, p.err = own, applier.Pulse{}, nil
 	}
-	if own != nil && !own.filling.Load() { // a first sync applies nothing until it has all objects
-		p.why = p.looks.Take(applier.Monitor{Applier: own.Tail}.Signs())
+	if own != nil && !own.Filling.Load() { // a first sync applies nothing until it has all objects
+		p.err = p.monitor.Take(applier.Monitor{Applier: own.Tail}.Signs())
 	}
 }
 
-// stuck returns why the disk did not keep up with a copy when it was felt last; nil if it did.
-func (p *pulse) stuck(own *ownCopy) error {
+// Err returns why the disk did not keep up with own at the last sample, or nil.
+func (p *DiskProbe) Err(own *Copy) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if own != p.of {
+	if own != p.sampled {
 		return nil
 	}
-	return p.why
+	return p.err
 }
 
-// awaited returns whether the journal is to wait for a copy that would have it keep so many bytes. One that is not
-// sound lets go at half of the limit, before any writer waits; it is mended by a resync if the journal moves on.
-func awaited(was bool, condition events.Condition, keeps, limit uint64) bool {
+// JournalShouldWait reports whether the journal should wait for a copy that makes it retain that many bytes. was is the
+// current setting. An unhealthy copy releases the journal at half of the limit, before any writer blocks; it is rebuilt
+// if the journal is then trimmed past it.
+func JournalShouldWait(was bool, condition events.Condition, retained, limit uint64) bool {
 	if condition == events.CopySound {
-		return was || keeps <= limit/4
+		return was || retained <= limit/4
 	}
-	return was && keeps <= limit/2
+	return was && retained <= limit/2
 }

@@ -10,12 +10,12 @@ import (
 func TestPaceHasHysteresis(t *testing.T) {
 	t.Parallel()
 	const limit, far = 64 << 20, 16 << 20
-	var p pace
+	var p Pace
 	now := time.Unix(1, 0)
 	for i, step := range []struct {
-		after  time.Duration
-		behind uint64
-		slow   bool
+		after   time.Duration
+		backlog uint64
+		slow    bool
 	}{
 		{0, far + 1, false},
 		{DefaultTimeouts().Slow - 1, far + 1, false},
@@ -27,13 +27,13 @@ func TestPaceHasHysteresis(t *testing.T) {
 		{0, limit/2 + 1, true},
 	} {
 		now = now.Add(step.after)
-		if p = p.next(step.behind, limit, now, DefaultTimeouts().Slow); p.slow != step.slow {
-			t.Errorf("step %d: slow is %v", i, p.slow)
+		if p = p.Next(step.backlog, limit, now, DefaultTimeouts().Slow); p.Slow != step.slow {
+			t.Errorf("step %d: slow is %v", i, p.Slow)
 		}
 	}
 }
 
-func TestWhomTheJournalAwaits(t *testing.T) {
+func TestWhichCopiesTheJournalAwaits(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
 		was       bool
@@ -49,7 +49,7 @@ func TestWhomTheJournalAwaits(t *testing.T) {
 		{false, events.CopyFaulty, 0, false},
 		{true, events.CopyAbsent, 51, false},
 	} {
-		if got := awaited(c.was, c.condition, c.keeps, 100); got != c.want {
+		if got := JournalShouldWait(c.was, c.condition, c.keeps, 100); got != c.want {
 			t.Errorf("%+v: %v", c, got)
 		}
 	}

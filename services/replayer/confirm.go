@@ -16,58 +16,59 @@ import (
 )
 
 const (
-	// confirmRest is the pause before an unanswered confirmation is repeated.
-	confirmRest = 100 * time.Millisecond
-	// confirmsMax may be under way: one that waited for the answer to the last would cost a second round trip.
+	// confirmRetryDelay is the pause before an unanswered confirmation is repeated.
+	confirmRetryDelay = 100 * time.Millisecond
+	// confirmsMax limits the confirmations in flight. Waiting for the previous reply would cost a second round trip.
 	confirmsMax = 16
 )
 
-// nudge wakes one goroutine. Its zero value is ready.
-type nudge struct {
+// notifier wakes one goroutine. Its zero value is ready to use.
+type notifier struct {
 	once sync.Once
 	c    chan struct{}
 }
 
-func (n *nudge) received() chan struct{} {
+func (n *notifier) channel() chan struct{} {
 	n.once.Do(func() { n.c = make(chan struct{}, 1) })
 	return n.c
 }
 
-func (n *nudge) send() { signal(n.received()) }
+func (n *notifier) notify() { Signal(n.channel()) }
 
-// confirming reports whether the source holds flushes until it hears from a copy like this one.
-func (f *following) confirming() bool {
-	head := f.Head()
-	return head != nil && head.Confirm && !f.own.Borrowed() && f.src.siteID != f.dir.Service.Node.Site.UUID
+// confirming reports whether the source blocks flushes until a copy like this one confirms them.
+func (s *Session) confirming() bool {
+	head := s.Head()
+	return head != nil && head.Confirm && !s.Copy.Borrowed() && s.Source.SiteID != s.Dir.Service.Node.Site.UUID
 }
 
-// syncForSource has the journal synced at once if flushes wait for it, and it holds all that may be kept.
-func (f *following) syncForSource() {
-	if !f.confirming() {
+// syncForSource starts a sync of the journal if flushes wait for it and all safe messages are stored.
+func (s *Session) syncForSource() {
+	if !s.confirming() {
 		return
 	}
-	if next, more := f.own.inbox.oldest(); !more || next.Decoded.Ends().Position > f.Head().Safe.Position {
-		f.own.Tail.WhenSafe(func(error) {}) // a failure ends the copy
+	if next, more := s.Copy.Inbox.Oldest(); !more || next.Decoded.Ends().Position > s.Head().Safe.Position {
+		s.Copy.Tail.WhenSafe(func(error) {}) // a failure ends the copy
 	}
 }
 
-// confirm tells the source how far the journal here is safe, whenever that moves and is asked for, until ctx ends.
-func (f *following) confirm(ctx context.Context) error {
+// runConfirmations sends the source this journal's safe mark whenever it advances while heads request that, until ctx
+// ends.
+func (s *Session) runConfirmations(ctx context.Context) error {
 	var sending errgroup.Group
 	sending.SetLimit(confirmsMax)
 	defer func() { _ = sending.Wait() }() // none returns an error
-	var said api.Confirmation
-	var lost nudge
+	var sent api.Confirmation
+	var lost notifier
 	for complete := false; ; {
 		var moved <-chan struct{}
-		if f.confirming() {
-			moved = f.own.Tail.Changed()
-			complete = complete || f.own.Replica.Complete() // asked no more than needed: it waits for what is being applied
-			if word := f.confirmation(complete); word != said {
-				said = word
+		if s.confirming() {
+			moved = s.Copy.Tail.Changed()
+			complete = complete || s.Copy.Replica.Complete() // called only until true: it blocks while a message is applied
+			if confirmation := s.Confirmation(complete); confirmation != sent {
+				sent = confirmation
 				sending.Go(func() error {
-					if f.src.confirm(ctx, word) != nil && wait.Sleep(ctx, confirmRest) {
-						lost.send()
+					if s.Source.confirm(ctx, confirmation) != nil && wait.Sleep(ctx, confirmRetryDelay) {
+						lost.notify()
 					}
 					return nil
 				})
@@ -75,38 +76,38 @@ func (f *following) confirm(ctx context.Context) error {
 		}
 		select {
 		case <-moved:
-		case <-f.asked.received():
-		case <-lost.received():
-			said = api.Confirmation{}
+		case <-s.confirmRequested.channel():
+		case <-lost.channel():
+			sent = api.Confirmation{}
 		case <-ctx.Done():
 			return nil
 		}
 	}
 }
 
-// confirmation returns what this copy can promise. A promotion applies all that a delay holds back, unless that is a
-// restore which the copy cannot follow.
-func (f *following) confirmation(complete bool) api.Confirmation {
-	word := api.Confirmation{Client: f.src.client, Site: f.src.clientSite}
-	switch safe, sure := (applier.Monitor{Applier: f.own.Tail}).Sure(); {
-	case f.dir.Service.Durability == bus.Relaxed:
-		word.Unfit = api.UnfitRelaxed
+// Confirmation returns what this copy can guarantee. Messages that a delay holds back count, because a promotion
+// applies them, unless they include a restore that the copy cannot apply.
+func (s *Session) Confirmation(complete bool) api.Confirmation {
+	confirmation := api.Confirmation{Client: s.Source.Client, Site: s.Source.ClientSite}
+	switch safe, sure := (applier.Monitor{Applier: s.Copy.Tail}).Sure(); {
+	case s.Dir.Service.Durability == bus.Relaxed:
+		confirmation.Unfit = api.UnfitRelaxed
 	case !complete:
-		word.Unfit = api.UnfitIncomplete
-	case f.own.Replica.Whole() != nil:
-		word.Unfit = api.UnfitAside
+		confirmation.Unfit = api.UnfitIncomplete
+	case s.Copy.Replica.Whole() != nil:
+		confirmation.Unfit = api.UnfitAside
 	case !sure:
-		word.Unfit = api.UnfitRestoring
+		confirmation.Unfit = api.UnfitRestoring
 	default:
-		word.Safe = safe
+		confirmation.Safe = safe
 	}
-	return word
+	return confirmation
 }
 
-// confirm sends a confirmation. It does not stand in line with the link's questions: a client waits for it.
-func (s *source) confirm(ctx context.Context, word api.Confirmation) error {
-	ctx, cancel := context.WithTimeout(ctx, s.patience(s.timeouts.Confirm))
+// confirm sends a confirmation. It bypasses the link's request queue, because a client's flush waits for it.
+func (s *Source) confirm(ctx context.Context, confirmation api.Confirmation) error {
+	ctx, cancel := context.WithTimeout(ctx, s.timeout(s.Timeouts.Confirm))
 	defer cancel()
-	_, err := rpc.CallReading[api.Nothing](ctx, s.link.Talk.Conn(), api.HostSubject(s.directory, api.SyncConfirm), events.RevisionNewest, word)
+	_, err := rpc.CallReading[api.Nothing](ctx, s.Link.Talk.Conn(), api.HostSubject(s.Directory, api.SyncConfirm), events.RevisionNewest, confirmation)
 	return err
 }

@@ -78,7 +78,7 @@ func TestResyncKeepsWhatIsRefused(t *testing.T) {
 	if !bytes.Equal(west.read("vms/prod/"+disk1+"@noon"), snapshot) {
 		t.Error("a snapshot of what is kept differs")
 	}
-	west.letGo()
+	west.stopFollowing()
 	west.restartFollower()
 	west.acquire(1, true)
 	check("after a restart")
@@ -89,7 +89,7 @@ func TestResyncKeepsWhatIsRefused(t *testing.T) {
 	east.release()
 	east.follow() // its journal holds the demotion
 	sitetest.Eventually(t, "west has the demotion", func() bool {
-		tag := west.follower.followers.Get(westID).standing.copy().Replica.Tag()
+		tag := west.follower.followers.Get(westID).Status.Copy().Replica.Tag()
 		return tag != nil && tag.Reason == events.TagDemoted
 	})
 	west.release()

@@ -63,7 +63,7 @@ func TestOwnJournalMissing(t *testing.T) {
 	}
 }
 
-// The copy is gone, and the source still knows the client: it is copied anew.
+// The copy is gone and the source still has the client's registration. The copy is synced again.
 func TestCopyIsGone(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
@@ -99,7 +99,7 @@ func TestSourceRefuses(t *testing.T) {
 	} {
 		stop()
 		o.forbid(refusal)
-		s, again := follow(t, at)
+		s, again := startFollower(t, at)
 		stop = again
 		sitetest.Eventually(t, "the reason is shown", s.is(t, Errored, refusal.Error()))
 		o.forbid(nil)
@@ -121,22 +121,22 @@ func TestSourceRefusesOnce(t *testing.T) {
 	s, _, _ := west(t, t.TempDir(), o)
 	sitetest.Eventually(t, "west is level", s.level(o.mark()))
 	f := s.followers.Get(westID)
-	source := f.finder.Last()
+	source := f.Selector.Last()
 	refusal := error(fault.New(fault.NotReady, "stopping"))
 	o.admitOnce.Store(&refusal)
 	sitetest.Eventually(t, "it is refused", func() bool { return o.admitOnce.Load() == nil })
 	asked := o.admitted.Load()
 	sitetest.Eventually(t, "it is asked again", func() bool { return o.admitted.Load() > asked })
-	if !f.standing.isIn(Replaying) || f.finder.Last() != source {
-		t.Errorf("it does not go on after one refusal: %v", f.standing.failure())
+	if !f.Status.IsIn(Replaying) || f.Selector.Last() != source {
+		t.Errorf("it does not go on after one refusal: %v", f.Status.Err())
 	}
 	o.forbid(refusal)
 	sitetest.Eventually(t, "the reason is shown", s.is(t, Errored, refusal.Error()))
 }
 
-// The source's directory was removed, and another was created under its name. What is here is of
-// the former: nothing is applied, it is no split brain, and a copy made anew follows.
-func TestOtherLifeIsNoSplitBrain(t *testing.T) {
+// The source's directory was removed, and another was created under its name. The copy here belongs to the former:
+// nothing is applied, it is no split brain, and a rebuilt copy follows.
+func TestOtherDirectoryIsNoSplitBrain(t *testing.T) {
 	t.Parallel()
 	o, s, at, stop := levelWest(t, 4<<20, 20)
 	before := content(t, s, "disk0", 4<<20)
@@ -147,15 +147,15 @@ func TestOtherLifeIsNoSplitBrain(t *testing.T) {
 	o.create("disk0", 4<<20)
 	o.random(50)
 	o.settle()
-	s, stop = follow(t, at)
+	s, stop = startFollower(t, at)
 	sitetest.Eventually(t, "west does not follow", s.is(t, Disconnected, "another directory of this name"))
-	sitetest.Eventually(t, "west shows what it has", func() bool { _, err := s.followers.Get(westID).served(); return err == nil })
+	sitetest.Eventually(t, "west shows what it has", func() bool { _, err := s.followers.Get(westID).ServedCopy(); return err == nil })
 	if string(content(t, s, "disk0", 4<<20)) != string(before) {
 		t.Error("something of the other directory was applied")
 	}
 	s.release(t, true)
 	stop()
-	s, _ = follow(t, at)
+	s, _ = startFollower(t, at)
 	sitetest.Eventually(t, "west holds the new directory", s.level(o.mark()))
 }
 
@@ -167,9 +167,9 @@ func TestSourceJournalMissing(t *testing.T) {
 	if err := o.site.Bus.RemoveLog(t.Context(), o.stream().Name); err != nil {
 		t.Fatal(err)
 	}
-	s, _ := follow(t, at)
+	s, _ := startFollower(t, at)
 	sitetest.Eventually(t, "west says what is missing", s.is(t, Errored, o.stream().Name))
-	if got := s.followers.Get(westID).standing.marks().Logged; !got.Same(o.mark()) {
+	if got := s.followers.Get(westID).Status.Marks().Logged; !got.Same(o.mark()) {
 		t.Errorf("west stands at %v", got.Position)
 	}
 }
@@ -177,7 +177,7 @@ func TestSourceJournalMissing(t *testing.T) {
 // A release while the source is being asked, which never answers, ends at once.
 func TestStoppedWhileConnecting(t *testing.T) {
 	t.Parallel()
-	listener, err := net.Listen("tcp", "127.0.0.1:0") // a black hole: nobody accepts
+	listener, err := net.Listen("tcp", "127.0.0.1:0") // a black hole: no connection is accepted
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -190,8 +190,8 @@ func TestStoppedWhileConnecting(t *testing.T) {
 	sitetest.Prompt(t, "a release", started, 2*DefaultTimeouts().Request)
 }
 
-// The source's journal was reset: the history that the copy lacks is gone. That is no split brain;
-// a copy made anew follows.
+// The source's journal was reset, so the history that the copy lacks is gone. That is no split brain, and a rebuilt
+// copy follows.
 func TestResetIsNoSplitBrain(t *testing.T) {
 	t.Parallel()
 	east, west := levelPair(t)

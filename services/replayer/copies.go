@@ -11,58 +11,58 @@ import (
 
 var errResynced = errors.New("it is being resynced")
 
-// verdict returns the condition of the follower's own copy; none while it is just being opened. Only one that is being
-// filled is asked whether it is complete: that waits for a write which hangs.
-func (f *follower) verdict() verdict {
-	own, failure := f.standing.copy(), f.standing.failure()
-	switch stuck := f.pulse.stuck(own); {
+// health returns the health of the follower's copy, or the zero value while the copy is being opened. It calls Complete
+// only on a copy that is being filled, because that call blocks on a hung write.
+func (f *Follower) health() Health {
+	own, failure := f.Status.Copy(), f.Status.Err()
+	switch stuck := f.DiskProbe.Err(own); {
 	case stuck != nil:
-		return verdict{condition: events.CopyFaulty, cause: stuck}
-	case own != nil && own.filling.Load() && !own.Replica.Complete(), own == nil && f.noCopyYet.Load():
-		return verdict{condition: events.CopyAbsent}
+		return Health{Condition: events.CopyFaulty, Cause: stuck}
+	case own != nil && own.Filling.Load() && !own.Replica.Complete(), own == nil && f.noCopyYet.Load():
+		return Health{Condition: events.CopyAbsent}
 	case own != nil:
-		return judgeOpen(own.Replica, f.standing.shortage())
-	case f.standing.isIn(Errored) && failure != nil:
-		return verdict{condition: events.CopyFaulty, cause: failure}
-	case f.standing.isIn(Resyncing) || failure != nil && broken(failure):
-		return verdict{condition: events.CopyFaulty, cause: errResynced}
+		return HealthOf(own.Replica, f.Status.Shortage())
+	case f.Status.IsIn(Errored) && failure != nil:
+		return Health{Condition: events.CopyFaulty, Cause: failure}
+	case f.Status.IsIn(Resyncing) || failure != nil && IsBroken(failure):
+		return Health{Condition: events.CopyFaulty, Cause: errResynced}
 	}
-	return verdict{}
+	return Health{}
 }
 
-// reportCondition says in which condition the follower's own copy is, if the directory has copies.
-func (f *follower) reportCondition(ctx context.Context) error {
-	v := f.verdict()
-	if v.condition == "" || !f.dir.configured.clustered(f.dir.ID) {
+// ReportCondition publishes the condition of the follower's copy, if the directory has copies.
+func (f *Follower) ReportCondition(ctx context.Context) error {
+	v := f.health()
+	if v.Condition == "" || !f.Dir.Config.Clustered(f.Dir.ID) {
 		return nil
 	}
-	return f.dir.Report(ctx, v.condition, v.cause)
+	return f.Dir.Report(ctx, v.Condition, v.Cause)
 }
 
-// tendCopies does for a directory with copies what its owner has to, until ctx ends: it reports its own condition,
-// and stops waiting for a copy that would let the journal run full.
-func (f *follower) tendCopies(ctx context.Context) {
-	clustered, stop := f.dir.until(ctx, func(Settings) bool { return f.dir.configured.clustered(f.dir.ID) })
+// monitorCopies performs the owner's duties for a directory with copies until ctx ends: it reports its own condition,
+// and disconnects a copy that would fill up the journal.
+func (f *Follower) monitorCopies(ctx context.Context) {
+	clustered, stop := f.Dir.Until(ctx, func(Settings) bool { return f.Dir.Config.Clustered(f.Dir.ID) })
 	<-clustered.Done()
 	stop()
-	for ok := ctx.Err() == nil; ok; ok = wait.Sleep(ctx, wait.Until(conditionAge)) {
-		f.pulse.feel(f.standing.copy())
-		if err := errors.Join(f.reportCondition(ctx), f.disconnectCopies(ctx)); err != nil && ctx.Err() == nil && !f.dir.Tenure.Over() {
-			f.dir.Log.Warn("the copies of the directory were not looked after", "error", err)
+	for ok := ctx.Err() == nil; ok; ok = wait.Sleep(ctx, wait.Until(ConditionInterval)) {
+		f.DiskProbe.Sample(f.Status.Copy())
+		if err := errors.Join(f.ReportCondition(ctx), f.disconnectCopies(ctx)); err != nil && ctx.Err() == nil && !f.Dir.Tenure.Over() {
+			f.Dir.Log.Warn("monitoring the directory's copies failed", "error", err)
 		}
 	}
 }
 
-func (f *follower) disconnectCopies(ctx context.Context) (err error) {
-	own, s := f.standing.copy(), f.dir.Service
-	if own == nil || f.dir.Tenure.Over() {
+func (f *Follower) disconnectCopies(ctx context.Context) (err error) {
+	own, s := f.Status.Copy(), f.Dir.Service
+	if own == nil || f.Dir.Tenure.Over() {
 		return nil
 	}
 	_, limit := own.Journal.Size()
-	committed := own.Tail.Marks().Committed.Bytes // not the head: a delay holds back all of them alike
-	for _, c := range s.Clients.Copies(f.dir.ID) {
-		if c.State == events.ClientConnected && committed > c.Mark.Bytes+cmp.Or(limit, unboundBytes)/2 {
-			_, failed := s.Clients.Disconnect(ctx, s.Bus, f.dir.ID, c.Client)
+	committed := own.Tail.Marks().Committed.Bytes // not the head: a delay holds back all copies alike
+	for _, c := range s.Clients.Copies(f.Dir.ID) {
+		if c.State == events.ClientConnected && committed > c.Mark.Bytes+cmp.Or(limit, UnlimitedBytes)/2 {
+			_, failed := s.Clients.Disconnect(ctx, s.Bus, f.Dir.ID, c.Client)
 			err = errors.Join(err, failed)
 		}
 	}

@@ -16,58 +16,55 @@ import (
 )
 
 const (
-	// copiesAtOnce is how many objects a first sync copies at a time.
-	copiesAtOnce = 8
-	// syncCheckpoint is how often a first sync saves what it has copied: a kill costs
-	// at most that much.
-	syncCheckpoint = 2 * time.Second
-	// holdRenewed is how often a source is asked to go on holding its layers together, which
-	// it does for a minute: nothing else may be asked of it for long while a resync takes
-	// objects from the copy here.
-	holdRenewed = 15 * time.Second
+	// copyConcurrency is how many objects a first sync copies at a time.
+	copyConcurrency = 8
+	// syncCheckpointInterval is how often a first sync saves its progress, which bounds the work lost in a crash.
+	syncCheckpointInterval = 2 * time.Second
+	// holdRenewInterval is how often the hold on the source's layers is renewed. A hold lasts a minute, and a resync that
+	// takes objects from the old copy may send no other request for longer than that.
+	holdRenewInterval = 15 * time.Second
 )
 
-// copying is one run of a first sync, or of a resync.
-type copying struct {
-	replica *store.Store
-	source  *source
-	donor   *donor   // nil for a first sync
-	disks   *bus.Bus // knows the room at this node
-	meter   *meter
-	alone   sync.Mutex // held by the one object that is copied at a slow rate
+// objectCopier copies the objects in one attempt at a first sync or resync.
+type objectCopier struct {
+	store  *store.Store
+	source *Source
+	donor  *Donor   // nil for a first sync
+	disks  *bus.Bus // accounts for this node's free space
+	meter  *Meter
+	serial sync.Mutex // serializes the objects while the rate limit is low
 }
 
-// wanted is an object that is to be copied.
-type wanted struct {
+// missingObject is an object that has to be copied.
+type missingObject struct {
 	objectID
-	like store.LayerRecord // of its layer
-	// here is not zero if the donor has the very same: all entries up to here are in it
-	// that changed it.
-	here events.Position
-	size uint64 // in bytes; 1 where the source does not tell
+	layerRecord store.LayerRecord // the object's layer
+	// donorAt is nonzero if the donor has an identical object. That object includes all changes up to this position.
+	donorAt events.Position
+	size    uint64 // in bytes; 1 if the source does not report it
 }
 
-// all copies every object of layers that this copy does not have, several at a time, and
-// saves what it has now and then. show is given its meter.
-func (s *copying) all(ctx context.Context, layers []store.LayerRecord, show func(*meter)) error {
-	missing, err := s.list(ctx, layers)
+// run copies all objects of layers that this copy lacks, several at a time, with periodic checkpoints. It passes its
+// meter to show.
+func (c *objectCopier) run(ctx context.Context, layers []store.LayerRecord, show func(*Meter)) error {
+	missing, err := c.list(ctx, layers)
 	if err != nil {
 		return err
 	}
-	show(s.meter)
+	show(c.meter)
 	saving, stop := context.WithCancel(ctx)
 	saved := make(chan error, 1)
-	go func() { saved <- s.save(saving) }()
+	go func() { saved <- c.checkpointLoop(saving) }()
 	var renewing sync.WaitGroup
-	renewing.Go(func() { s.renewHold(saving, holdRenewed) })
+	renewing.Go(func() { c.renewHold(saving, holdRenewInterval) })
 	defer renewing.Wait()
 	group, inner := errgroup.WithContext(ctx)
-	group.SetLimit(copiesAtOnce)
+	group.SetLimit(copyConcurrency)
 	for _, id := range missing {
 		if inner.Err() != nil {
 			break
 		}
-		group.Go(func() error { return s.copy(inner, id) })
+		group.Go(func() error { return c.copy(inner, id) })
 	}
 	err = group.Wait()
 	stop()
@@ -77,47 +74,47 @@ func (s *copying) all(ctx context.Context, layers []store.LayerRecord, show func
 	return err
 }
 
-// renewHold keeps the source holding its layers together until ctx ends. One that does not
-// answer, or has let go, will say so when it is asked for an object.
-func (s *copying) renewHold(ctx context.Context, every time.Duration) {
-	tick := time.NewTicker(every)
+// renewHold renews the hold on the source's layers until ctx ends. It ignores errors: a source that is down or has
+// dropped the hold fails the next request for an object.
+func (c *objectCopier) renewHold(ctx context.Context, interval time.Duration) {
+	tick := time.NewTicker(interval)
 	defer tick.Stop()
 	for {
 		select {
 		case <-tick.C:
-			s.source.holds(ctx, s.source.begin.Hold)
+			c.source.renewHold(ctx, c.source.Registration.Hold)
 		case <-ctx.Done():
 			return
 		}
 	}
 }
 
-// list returns the objects of layers that this copy lacks. One that was dropped meanwhile
-// has none: replay drops it here too.
-func (s *copying) list(ctx context.Context, layers []store.LayerRecord) ([]wanted, error) {
-	var missing []wanted
+// list returns the objects of layers that this copy lacks. It skips a layer that the source has dropped meanwhile,
+// because replay drops it here too.
+func (c *objectCopier) list(ctx context.Context, layers []store.LayerRecord) ([]missingObject, error) {
+	var missing []missingObject
 	var have, bytes, done, size uint64
 	for _, layer := range layers {
-		if !s.replica.Wants(layer.ID) {
+		if !c.store.Wants(layer.ID) {
 			continue
 		}
-		err := s.pages(ctx, layer.ID, func(page api.SyncObjectsReply) {
+		err := c.pages(ctx, layer.ID, func(page api.SyncObjectsReply) {
 			for i, index := range page.Objects {
-				object := wanted{objectID: objectID{layer.ID, index}, like: layer, size: 1}
+				object := missingObject{objectID: objectID{layer.ID, index}, layerRecord: layer, size: 1}
 				if i < len(page.Bytes) {
 					object.size = page.Bytes[i]
 				}
 				size += object.size
-				if _, synced := s.replica.Synced(layer.ID, index); synced {
+				if _, synced := c.store.Synced(layer.ID, index); synced {
 					have++
 					done += object.size
 					continue
 				}
-				if s.donor.has(object.objectID, page, i) {
-					object.here = page.AtLeast
+				if c.donor.has(object.objectID, page, i) {
+					object.donorAt = page.AtLeast
 				}
 				missing = append(missing, object)
-				if object.here == 0 && i < len(page.Bytes) {
+				if object.donorAt == 0 && i < len(page.Bytes) {
 					bytes += page.Bytes[i]
 				}
 			}
@@ -126,16 +123,16 @@ func (s *copying) list(ctx context.Context, layers []store.LayerRecord) ([]wante
 			return nil, fmt.Errorf("list objects of layer %d: %w", layer.ID, err)
 		}
 	}
-	s.meter = newMeter(have, uint64(len(missing)), bytes, time.Now())
-	s.meter.done, s.meter.size = done, size
+	c.meter = newMeter(have, uint64(len(missing)), bytes, time.Now())
+	c.meter.done, c.meter.size = done, size
 	return missing, nil
 }
 
-// pages gives take every page of the list of objects that a layer of the source has.
-func (s *copying) pages(ctx context.Context, layer store.LayerID, take func(api.SyncObjectsReply)) error {
+// pages calls take with each page of the source's list of the layer's objects.
+func (c *objectCopier) pages(ctx context.Context, layer store.LayerID, take func(api.SyncObjectsReply)) error {
 	for from := uint64(0); ; {
-		page, err := askSource[api.SyncObjectsReply](ctx, s.source, api.SyncObjects, api.SyncObjectsRequest{
-			Hold: s.source.begin.Hold, Layer: uint32(layer), From: from, Imprints: s.donor.exact(), Most: s.source.objectsListed(),
+		page, err := Call[api.SyncObjectsReply](ctx, c.source, api.SyncObjects, api.SyncObjectsRequest{
+			Hold: c.source.Registration.Hold, Layer: uint32(layer), From: from, Imprints: c.donor.VersionsReliable(), Most: c.source.objectsPerPage(),
 		})
 		if err != nil {
 			return err
@@ -148,61 +145,61 @@ func (s *copying) pages(ctx context.Context, layer store.LayerID, take func(api.
 	}
 }
 
-func (s *copying) copy(ctx context.Context, id wanted) error {
-	if !s.replica.Wants(id.layer) { // it was set aside meanwhile
+func (c *objectCopier) copy(ctx context.Context, id missingObject) error {
+	if !c.store.Wants(id.layer) { // its image was quarantined meanwhile
 		return nil
 	}
-	object, err := s.fetch(ctx, id)
+	object, err := c.fetch(ctx, id)
 	if fault.CodeOf(err) == fault.NotFound {
-		return nil // dropped meanwhile; so will it be here
+		return nil // dropped meanwhile; replay drops it here too
 	}
 	if err != nil {
 		return fmt.Errorf("copy object %d of layer %d: %w", id.index, id.layer, err)
 	}
-	// The same test as that of the wait for room (fillRoom.check), so the last object may go beyond the limit. With a
-	// stricter one the wait would end at once, and the same objects would be fetched and refused again and again.
-	if err := s.disks.FitsBackground(0); err != nil {
+	// This is the same test as in SpaceGuard.Check, so the last object may exceed the limit. With a stricter test here,
+	// the wait for space would end at once, and the same objects would be fetched and refused again and again.
+	if err := c.disks.FitsBackground(0); err != nil {
 		return err
 	}
-	s.disks.Wrote(len(object.Data))
-	if err := s.replica.InstallObject(id.layer, id.index, object); err != nil {
+	c.disks.Wrote(len(object.Data))
+	if err := c.store.InstallObject(id.layer, id.index, object); err != nil {
 		return err
 	}
-	s.meter.add(1, 0, time.Now())
-	s.meter.finished(id.size)
+	c.meter.add(1, 0, time.Now())
+	c.meter.AddDone(id.size)
 	return nil
 }
 
-// fetch returns an object as the source has it, from the donor as far as that has the same.
-func (s *copying) fetch(ctx context.Context, id wanted) (store.ObjectCopy, error) {
-	if id.here != 0 {
-		if object, err := s.donor.take(id); err == nil {
+// fetch returns the source's content of an object. It reads identical blocks from the donor.
+func (c *objectCopier) fetch(ctx context.Context, id missingObject) (store.ObjectCopy, error) {
+	if id.donorAt != 0 {
+		if object, err := c.donor.read(id); err == nil {
 			return object, nil
 		}
 	}
-	have, err := s.donor.shown(id)
+	have, err := c.donor.closestMatch(id)
 	if err != nil {
-		have = store.ObjectCopy{} // what the old copy cannot give comes from the source
+		have = store.ObjectCopy{} // fetch the whole object from the source
 	}
-	if s.source.rate.slow() {
-		s.alone.Lock()
-		defer s.alone.Unlock()
+	if c.source.rate.slow() {
+		c.serial.Lock()
+		defer c.serial.Unlock()
 	}
-	object, err := s.source.object(ctx, id.objectID, have, func(bytes int) { s.meter.add(0, uint64(bytes), time.Now()) })
+	object, err := c.source.fetchObject(ctx, id.objectID, have, func(bytes int) { c.meter.add(0, uint64(bytes), time.Now()) })
 	if err == nil {
 		err = object.PutBack(have)
 	}
 	return object, err
 }
 
-// save checkpoints what was copied until ctx ends.
-func (s *copying) save(ctx context.Context) error {
-	tick := time.NewTicker(syncCheckpoint)
+// checkpointLoop checkpoints the copied objects periodically until ctx ends.
+func (c *objectCopier) checkpointLoop(ctx context.Context) error {
+	tick := time.NewTicker(syncCheckpointInterval)
 	defer tick.Stop()
 	for {
 		select {
 		case <-tick.C:
-			if _, err := s.replica.Checkpoint(ctx); err != nil && ctx.Err() == nil {
+			if _, err := c.store.Checkpoint(ctx); err != nil && ctx.Err() == nil {
 				return fmt.Errorf("save the first sync: %w", err)
 			}
 		case <-ctx.Done():

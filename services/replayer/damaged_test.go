@@ -11,7 +11,7 @@ import (
 	"tidemark/internal/harness/sitetest"
 )
 
-// damageMetadata overwrites most of the metadata of a copy that nobody has open.
+// damageMetadata overwrites most of the metadata of a closed copy.
 func (p *party) damageMetadata() {
 	p.t.Helper()
 	name := filepath.Join(p.at.Node.ReplicaDir(p.id), "meta.db")
@@ -29,7 +29,7 @@ func (p *party) damageMetadata() {
 	}
 }
 
-// refuses demands that a copy is not opened, for a reason that names what mends it.
+// refuses checks that a copy fails to open, with an error that names the remedy.
 func (p *party) refuses(resync uint64, keep bool, why string) {
 	p.t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), sitetest.Patience)
@@ -43,14 +43,14 @@ func (p *party) refuses(resync uint64, keep bool, why string) {
 	}
 }
 
-// A copy whose metadata are damaged is not opened, and says which command mends that; asked
-// for, it does, and nothing is made anew by itself, not even by a request from before.
-func TestResyncMendsDamagedMetadata(t *testing.T) {
+// A copy with damaged metadata is not opened, and its error names the command that repairs it. That command works.
+// Nothing is rebuilt automatically, not even for an earlier request.
+func TestResyncRepairsDamagedMetadata(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
 	east, west := levelPair(t)
 	for asked := range uint64(2) {
-		west.letGo()
+		west.stopFollowing()
 		west.damageMetadata()
 		west.refuses(asked, false, "metadata")
 		west.restartFollower()
@@ -60,7 +60,7 @@ func TestResyncMendsDamagedMetadata(t *testing.T) {
 		west.sameAs(east)
 		east.write("disk0", []byte("goes on"), 2<<20)
 		west.sameAs(east)
-		west.letGo()
+		west.stopFollowing()
 		west.acquire(asked+1, false) // it was carried out
 		west.sameAs(east)
 		if n := len(west.notes(events.ResyncEnded)); n != int(asked)+1 {

@@ -20,7 +20,7 @@ func (p *party) configure(delay time.Duration) {
 	if err != nil {
 		p.t.Fatal(err)
 	}
-	sitetest.Eventually(p.t, "the delay is known", func() bool { return p.follower.configured.settings(p.id).Delay == delay })
+	sitetest.Eventually(p.t, "the delay is known", func() bool { return p.follower.directories.Settings(p.id).Delay == delay })
 }
 
 // awaitDelayed waits until a follower has stored all that its owner has logged, and checks that it
@@ -46,7 +46,7 @@ func delayedPair(t *testing.T) (east, west *party, level events.Mark) {
 	west.follow()
 	west.sameAs(east)
 	west.configure(time.Hour)
-	own := west.follower.followers.Get(west.id).standing.copy()
+	own := west.follower.followers.Get(west.id).Status.Copy()
 	sitetest.Eventually(t, "west holds back", func() bool { _, noted := own.Replica.Notes().NotedDue(); return noted })
 	return east, west, own.Tail.Marks().Applied
 }
@@ -150,7 +150,7 @@ func TestDelayedFirstSync(t *testing.T) {
 	west.awaitDelayed(east, applied)
 	verified := make(chan api.Verified, 1)
 	go func() { verified <- west.sound(nil) }() // waits until this copy is where the source was
-	sitetest.Eventually(t, "the comparison has begun", func() bool { return west.follower.followers.Get(west.id).verifier.Running() })
+	sitetest.Eventually(t, "the comparison has begun", func() bool { return west.follower.followers.Get(west.id).Verifier.Running() })
 	select {
 	case v := <-verified:
 		t.Errorf("compared ahead of time: %+v", v)
@@ -178,7 +178,7 @@ func TestDelayedFollowerWithAFullJournal(t *testing.T) {
 	west.follow()
 	west.sameAs(east)
 	west.configure(time.Hour)
-	own := west.follower.followers.Get(west.id).standing.copy()
+	own := west.follower.followers.Get(west.id).Status.Copy()
 	sitetest.Eventually(t, "west holds back", func() bool { _, noted := own.Replica.Notes().NotedDue(); return noted })
 	before := west.status().Applied
 	for i := range uint64(96) {
@@ -192,20 +192,20 @@ func TestDelayedFollowerWithAFullJournal(t *testing.T) {
 	west.sameAs(east)
 }
 
-// A delay is of the site that has it, not of those behind it: what its journal holds they get at
-// once, also when they connect while it holds back, and they are never behind for it.
+// A delay applies to its own site, not to that site's followers. They get its journal's messages at once, even if they
+// connect during the delay, and it causes them no lag.
 func TestDelayedSiteInAChain(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
 	c := newChain(t)
 	c.west.configure(time.Hour)
-	own := c.west.follower.followers.Get(c.west.id).standing.copy()
+	own := c.west.follower.followers.Get(c.west.id).Status.Copy()
 	sitetest.Eventually(t, "west holds back", func() bool { _, noted := own.Replica.Notes().NotedDue(); return noted })
 	before := own.Tail.Marks().Applied
 	for round := range 2 {
 		c.east.write("disk0", bytes.Repeat([]byte{byte(2 + round)}, 4096), 4096)
 		c.west.awaitDelayed(c.east, before)
-		c.north.sameAs(c.east) // the last write too, behind which nothing comes
+		c.north.sameAs(c.east) // the last write too, after which nothing arrives
 		if lag := c.north.lag(); lag.Entries != 0 {
 			t.Errorf("north is behind: %+v", lag)
 		}

@@ -10,127 +10,127 @@ import (
 	"tidemark/internal/base/wait"
 )
 
-// errFollowsAgain says that a source need not be told any more that this site left.
-var errFollowsAgain = errors.New("the directory is followed there again")
+// ErrFollowsAgain cancels a departure because the directory registers at that source again.
+var ErrFollowsAgain = errors.New("the directory is followed there again")
 
-// departures are the sources that are being told that this node needs nothing of them any
-// more. That may take as long as it likes, so it must never be said of a registration that
-// comes later: registering anew stops what was not said yet, and what was is said over the
-// source's last word on this client as it was before (see [source.sayRemoved]).
-type departures struct {
-	mu sync.Mutex
-	of map[departure]*leaving
+// Departures tracks the pending requests that unregister this node at former sources. Such a request may take
+// arbitrarily long, and must never remove a later registration. So registering again cancels a request that was not
+// sent yet, and a request that was sent is conditional on the source's last record of this client (see
+// [startFollower.Source.Unregister]).
+type Departures struct {
+	mu      sync.Mutex
+	pending map[departureKey]*departure
 }
 
-// departure names a directory of this site and the site that it was followed at, by UUID.
-type departure struct {
+// departureKey is a directory of this site and the UUID of the site where it was followed.
+type departureKey struct {
 	directory events.DirectoryID
 	peer      string
 }
 
-type leaving struct{ cancel context.CancelCauseFunc }
+type departure struct{ cancel context.CancelCauseFunc }
 
-// begin returns a context that ends when the directory is about to be followed there again.
-func (d *departures) begin(ctx context.Context, id events.DirectoryID, peer string) (inner context.Context, end func()) {
+// Begin records a departure. The returned context ends when the directory is about to register at peer again.
+func (d *Departures) Begin(ctx context.Context, id events.DirectoryID, peer string) (inner context.Context, end func()) {
 	inner, cancel := context.WithCancelCause(ctx)
-	key, l := departure{id, peer}, &leaving{cancel}
+	key, l := departureKey{id, peer}, &departure{cancel}
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.of == nil {
-		d.of = map[departure]*leaving{}
+	if d.pending == nil {
+		d.pending = map[departureKey]*departure{}
 	}
-	if before := d.of[key]; before != nil {
-		before.cancel(errFollowsAgain) // or it would speak of a later registration
+	if before := d.pending[key]; before != nil {
+		before.cancel(ErrFollowsAgain) // or it could remove a later registration
 	}
-	d.of[key] = l
+	d.pending[key] = l
 	return inner, func() {
 		cancel(nil)
 		d.mu.Lock()
 		defer d.mu.Unlock()
-		if d.of[key] == l {
-			delete(d.of, key)
+		if d.pending[key] == l {
+			delete(d.pending, key)
 		}
 	}
 }
 
-// stop ends a departure, if there is one.
-func (d *departures) stop(id events.DirectoryID, peer string) {
+// cancel ends a pending departure, if there is one.
+func (d *Departures) cancel(id events.DirectoryID, peer string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if l := d.of[departure{id, peer}]; l != nil {
-		l.cancel(errFollowsAgain)
+	if l := d.pending[departureKey{id, peer}]; l != nil {
+		l.cancel(ErrFollowsAgain)
 	}
 }
 
 // Len returns the number of pending departures.
-func (d *departures) Len() int {
+func (d *Departures) Len() int {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return len(d.of)
+	return len(d.pending)
 }
 
-// depart tells the last source that this node needs nothing of it any more. What is
-// to be promoted does not wait for that: its source may be gone.
-func (f *finder) depart(ctx context.Context, wait bool) {
-	last := f.Last()
-	if last == nil || f.dir.Service.Clients.Peers.Succeeded(last.peer) {
+// Depart unregisters this node at the last source, in the background unless wait is set. A copy that is being promoted
+// does not wait, because its source may be gone.
+func (s *Selector) Depart(ctx context.Context, wait bool) {
+	last := s.Last()
+	if last == nil || s.Dir.Service.Clients.Peers.Succeeded(last.Peer) {
 		return
 	}
 	if !wait {
-		ctx = f.background.Context()
+		ctx = s.background.Context()
 	}
-	ctx, end := f.departures.begin(ctx, f.dir.ID, last.siteID)
+	ctx, end := s.departures.Begin(ctx, s.Dir.ID, last.SiteID)
 	leave := func() {
 		defer end()
-		f.leave(ctx, last)
+		s.Leave(ctx, last)
 	}
 	if wait {
 		leave()
 		return
 	}
-	f.background.Go(leave)
+	s.background.Go(leave)
 }
 
-// leave tells a source that this client is gone.
-func (f *finder) leave(ctx context.Context, last *remote) {
-	err := f.sayLeft(ctx, last)
-	if err != nil && !errors.Is(context.Cause(ctx), errFollowsAgain) {
-		f.dir.Log.Warn("the source was not told that this site stopped following; its journal waits for this site until the peer is removed there",
-			"site", last.site, "error", err)
+// Leave unregisters this node at a source, and logs a failure.
+func (s *Selector) Leave(ctx context.Context, last *Remote) {
+	err := s.unregister(ctx, last)
+	if err != nil && !errors.Is(context.Cause(ctx), ErrFollowsAgain) {
+		s.Dir.Log.Warn("unregistering at the source failed; its journal waits for this site until the peer is removed there",
+			"site", last.Site, "error", err)
 	}
 }
 
-// sayLeft does so once.
-func (f *finder) sayLeft(ctx context.Context, last *remote) error {
-	src, err := f.reach(ctx, last.peer)
+// unregister makes one attempt to unregister this node at a source.
+func (s *Selector) unregister(ctx context.Context, last *Remote) error {
+	src, err := s.dial(ctx, last.Peer)
 	if err != nil {
 		return err
 	}
-	defer src.close()
-	src.directory = last.directory
-	return src.sayRemoved(ctx)
+	defer src.Close()
+	src.Directory = last.Directory
+	return src.Unregister(ctx)
 }
 
-// moveOn tells a site that was followed, and is no more, that it need not wait for this one:
-// again and again, because it may be out of reach.
-func (f *finder) moveOn(from *remote) {
-	ctx, end := f.departures.begin(f.background.Context(), f.dir.ID, from.siteID)
-	f.background.Go(func() {
+// leaveFormer unregisters this node at the previous source in the background. It retries, because that site may be
+// unreachable.
+func (s *Selector) leaveFormer(from *Remote) {
+	ctx, end := s.departures.Begin(s.background.Context(), s.Dir.ID, from.SiteID)
+	s.background.Go(func() {
 		defer end()
-		// The search for a source has just registered there again, without awaiting the answer
-		// (see resume). That may arrive after the first departure, so the loop repeats it.
-		_ = f.sayLeft(ctx, from)
-		wait.Sleep(ctx, f.dir.timeouts.OtherPeers)
-		for ctx.Err() == nil && f.dir.Service.Clients.Peers.Has(f.dir.Name.Pool, from.siteID) {
-			err := f.sayLeft(ctx, from)
-			if err == nil || errors.Is(context.Cause(ctx), errFollowsAgain) {
+		// The search for a source has just registered there again, without waiting for the reply (see resume). That
+		// registration may arrive after the first departure, so the loop repeats the departure.
+		_ = s.unregister(ctx, from)
+		wait.Sleep(ctx, s.Dir.Timeouts.OtherPeers)
+		for ctx.Err() == nil && s.Dir.Service.Clients.Peers.Has(s.Dir.Name.Pool, from.SiteID) {
+			err := s.unregister(ctx, from)
+			if err == nil || errors.Is(context.Cause(ctx), ErrFollowsAgain) {
 				return
 			}
-			f.dir.Log.Debug("the former source was not told that another is followed", "site", from.site, "error", err)
-			wait.Sleep(ctx, wait.Jitter(moveOnWait))
+			s.Dir.Log.Debug("unregistering at the former source failed", "site", from.Site, "error", err)
+			wait.Sleep(ctx, wait.Jitter(leaveRetryInterval))
 		}
 	})
 }
 
-// moveOnWait is how long is waited between tries to tell a former source.
-const moveOnWait = 20 * time.Second
+// leaveRetryInterval is the pause between attempts to unregister at a former source.
+const leaveRetryInterval = 20 * time.Second

@@ -11,7 +11,7 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// lastWord returns what the origin's site knows of west.
+// LastRecord returns what the origin's site knows of west.
 func (o *origin) lastWord() *events.PositionCommitted {
 	o.t.Helper()
 	m, err := o.site.Bus.Last(o.t.Context(), events.StreamPositions, events.PositionSubject(eastID, "west.node"))
@@ -52,31 +52,31 @@ func TestDepartureEndsNoLaterRegistration(t *testing.T) {
 	t.Parallel()
 	o, s, _, _ := levelWest(t, 4<<20, 20)
 	f := s.followers.Get(westID)
-	last := f.finder.Last()
+	last := f.Selector.Last()
 	s.release(t, false)
 	sitetest.Eventually(t, "west is no client", func() bool { return o.lastWord().State == events.ClientRemoved })
 	sitetest.Eventually(t, "the departure has ended", func() bool { return s.departures.Len() == 0 })
 
-	pending, end := s.departures.begin(context.WithoutCancel(t.Context()), westID, last.peer.Peer)
+	pending, end := s.departures.Begin(context.WithoutCancel(t.Context()), westID, last.Peer.Peer)
 	defer end()
-	elsewhere, end := s.departures.begin(t.Context(), westID, "another peer")
+	elsewhere, end := s.departures.Begin(t.Context(), westID, "another peer")
 	defer end()
 	east := sourceAt(o.site)
-	east.client, east.clientSite = last.client, last.clientSite
-	over, err := east.lastWord(pending)
+	east.Client, east.ClientSite = last.Client, last.ClientSite
+	over, err := east.LastRecord(pending)
 	if err != nil {
 		t.Fatal(err)
 	}
 	s.acquire(t)
-	sitetest.Eventually(t, "west follows again", func() bool { return s.followers.Get(westID).finder.Last() != nil })
-	if !errors.Is(context.Cause(pending), errFollowsAgain) || elsewhere.Err() != nil {
+	sitetest.Eventually(t, "west follows again", func() bool { return s.followers.Get(westID).Selector.Last() != nil })
+	if !errors.Is(context.Cause(pending), ErrFollowsAgain) || elsewhere.Err() != nil {
 		t.Errorf("pending %v, elsewhere %v", context.Cause(pending), elsewhere.Err())
 	}
-	f.finder.leave(pending, last)
+	f.Selector.Leave(pending, last)
 	if got := o.lastWord().State; got != events.ClientConnected {
 		t.Errorf("west follows and is %s", got)
 	}
-	if err := east.removeOver(t.Context(), over); !errors.Is(err, bus.ErrOvertaken) {
+	if err := east.UnregisterAt(t.Context(), over); !errors.Is(err, bus.ErrOvertaken) {
 		t.Errorf("a word that was sent before west registered is heard: %v", err)
 	}
 	if got := o.lastWord().State; got != events.ClientConnected {
@@ -86,12 +86,12 @@ func TestDepartureEndsNoLaterRegistration(t *testing.T) {
 	sitetest.Eventually(t, "west is no client", func() bool { return o.lastWord().State == events.ClientRemoved })
 }
 
-// Many who leave wait for their turn to say so over a link, for longer than one question takes.
+// When many directories leave, a departure waits in the link's request queue for longer than one request's timeout.
 func TestDepartureWaitsForItsTurn(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
 	o, s, _, _ := levelWest(t, 4<<20, 20)
-	link := s.followers.Get(westID).finder.Last().link
+	link := s.followers.Get(westID).Selector.Last().Link
 	busy, cancel := context.WithTimeout(t.Context(), time.Second)
 	defer cancel()
 	var ends []func()

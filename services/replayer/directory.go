@@ -15,54 +15,54 @@ import (
 	"tidemark/internal/store"
 )
 
-// directory is a directory that this node was told to follow, with what an operator asks of it.
-type directory struct {
+// Directory is a directory that this node follows or has a copy of, with the operator's settings for it.
+type Directory struct {
 	*host.Directory
-	asked      request // the newest resync that is in force
-	configured *configured
-	timeouts   *Timeouts
+	Resync   ResyncRequest // the newest request in force
+	Config   *Directories
+	Timeouts *Timeouts
 }
 
-// request is what an operator asked for: that this site gives up what only it has. They are
-// numbered; one that is not above the number that the copy knows was carried out.
-type request struct {
-	number uint64
-	keep   bool // what is given up, as conflict images
-	// elsewhere: another node has held the directory too, so that a copy which does not fit the
-	// journal is an old one.
-	elsewhere bool
-	history   string // that of the directory which is meant; empty: not known
+// ResyncRequest is an operator's request to discard the history that only this site has. Requests are numbered. A
+// request is done if its number is not above the one that the copy has recorded.
+type ResyncRequest struct {
+	Number uint64
+	Keep   bool // retain the discarded data as conflict images
+	// HostedElsewhere is set if another node has hosted the directory too. A copy that does not match the journal is then
+	// merely outdated.
+	HostedElsewhere bool
+	History         string // the history ID of the intended directory; empty if unknown
 }
 
 // Parts are the objects that exist for as long as this node hosts a directory. All its sessions share them.
 type Parts struct {
-	dir      *directory
-	standing *standing
-	reporter *reporter // nil for a standby, which reports to its own site only
-	slot     *slot
+	Dir      *Directory
+	Status   *Status
+	Reporter *Reporter // nil for a standby, which reports to its own site only
+	Slot     *Slot
 }
 
 // NewParts returns the parts of a directory that follows another site. Its first syncs and resyncs wait in queue.
-func NewParts(dir *directory, queue *line, background background) Parts {
-	status := newStanding(dir, queue)
+func NewParts(dir *Directory, queue *Queue, background Background) Parts {
+	status := NewStatus(dir, queue)
 	return Parts{
-		dir: dir, standing: status, reporter: &reporter{dir: dir, standing: status},
-		slot: &slot{dir: dir, standing: status, line: queue, background: background},
+		Dir: dir, Status: status, Reporter: &Reporter{dir: dir, status: status},
+		Slot: &Slot{dir: dir, status: status, queue: queue, background: background},
 	}
 }
 
-// resyncDue reports whether a resync was asked for that this copy has not seen. One that is
-// empty, or whose first sync has not ended, has nothing to give up: see resyncEmpty.
-func (d *directory) resyncDue(r *store.Store) bool { return d.asked.number > r.Resynced() }
+// ResyncDue reports whether a resync was requested that r has not carried out. If r is empty or in its first sync, it
+// has nothing to discard, and the follower only records the request.
+func (d *Directory) ResyncDue(r *store.Store) bool { return d.Resync.Number > r.Resynced() }
 
-// settings returns how the directory is to be followed now.
-func (d *directory) settings() Settings { return d.configured.settings(d.ID) }
+// Settings returns the directory's current settings.
+func (d *Directory) Settings() Settings { return d.Config.Settings(d.ID) }
 
-// until returns a context that ends as soon as something holds of the directory's settings.
-func (d *directory) until(ctx context.Context, holds func(Settings) bool) (context.Context, context.CancelFunc) {
+// Until returns a context that ends as soon as cond is true of the directory's settings.
+func (d *Directory) Until(ctx context.Context, cond func(Settings) bool) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(ctx)
-	changed := d.configured.changes()
-	if holds(d.settings()) {
+	changed := d.Config.Changed()
+	if cond(d.Settings()) {
 		cancel()
 		return ctx, cancel
 	}
@@ -73,8 +73,8 @@ func (d *directory) until(ctx context.Context, holds func(Settings) bool) (conte
 			case <-ctx.Done():
 				return
 			}
-			changed = d.configured.changes()
-			if holds(d.settings()) {
+			changed = d.Config.Changed()
+			if cond(d.Settings()) {
 				cancel()
 			}
 		}
@@ -82,44 +82,44 @@ func (d *directory) until(ctx context.Context, holds func(Settings) bool) (conte
 	return ctx, cancel
 }
 
-// delay returns how long after it was written at the source a message is applied here, and
-// what is closed when that may have changed.
-func (d *directory) delay() (time.Duration, <-chan struct{}) {
-	changed := d.configured.changes()
-	return d.settings().holdsBack(), changed
+// Delay returns how long after its write at the source a message is applied here, and a channel that is closed when
+// that may have changed.
+func (d *Directory) Delay() (time.Duration, <-chan struct{}) {
+	changed := d.Config.Changed()
+	return d.Settings().ApplyDelay(), changed
 }
 
-// ownersDelay is delay for a seated copy, which holds back what the owner does.
-func (d *directory) ownersDelay() (time.Duration, <-chan struct{}) {
-	changed := d.configured.changes()
-	return d.configured.ownersSettings(d.ID).holdsBack(), changed
+// OwnerDelay is Delay for a standby, which uses the delay of the directory's owner.
+func (d *Directory) OwnerDelay() (time.Duration, <-chan struct{}) {
+	changed := d.Config.Changed()
+	return d.Config.OwnerSettings(d.ID).ApplyDelay(), changed
 }
 
-// lagAllowed is how far this copy may be behind by its settings.
-func (d *directory) lagAllowed() time.Duration {
-	s := d.settings()
+// lagAllowed returns how much lag the settings permit.
+func (d *Directory) lagAllowed() time.Duration {
+	s := d.Settings()
 	return s.Delay + cmp.Or(s.TargetRPO, overview.DefaultRPO)
 }
 
-// peers returns the sites that the directory's pool receives from.
-func (d *directory) peers() []events.PeerAdded {
+// Peers returns the sites that the directory's pool receives from.
+func (d *Directory) Peers() []events.PeerAdded {
 	return d.Service.Clients.Peers.Receivable(d.Name.Pool)
 }
 
-// followsOwnSite reports whether the copy is of another pool of this site. What the site has claimed, or has
-// passed on, is then none of its own doing.
-func (d *directory) followsOwnSite() bool {
+// followsOwnSite reports whether the directory mirrors another pool of this site. Claims and relayed heads that carry
+// this site's UUID then do not come from this directory.
+func (d *Directory) followsOwnSite() bool {
 	return d.Service.Clients.Peers.CopyOf(d.Name.Pool) != ""
 }
 
-// here is this site, for advice.
-func (d *directory) here() hints.Place {
+// Here returns this site, for use in hints.
+func (d *Directory) Here() hints.Place {
 	node := d.Service.Node
 	return hints.Place{Site: node.Site.Name, URL: node.URL}
 }
 
-// dropLocal gives the space back that local images took while this site was primary, once another has been.
-func (d *directory) dropLocal(ctx context.Context, r *store.Store) error {
+// DropLocal frees the space of the local images from this site's time as primary, once another site has been primary.
+func (d *Directory) DropLocal(ctx context.Context, r *store.Store) error {
 	if tag := r.Tag(); tag == nil || tag.Site == d.Service.Node.Site.UUID {
 		return nil
 	}
@@ -130,15 +130,15 @@ func (d *directory) dropLocal(ctx context.Context, r *store.Store) error {
 	return local.GiveUp(ctx, host.AnotherPrimary)
 }
 
-// openBeside opens the copy that is prepared, an empty one if there is none.
-func (d *directory) openBeside() (*store.Store, error) {
+// OpenStaging opens the staging copy, and creates an empty one if there is none.
+func (d *Directory) OpenStaging() (*store.Store, error) {
 	fsys, dir := d.Service.FS, store.Beside(d.Folder())
-	fresh, err := store.Open(fsys, dir)
+	staging, err := store.Open(fsys, dir)
 	switch {
 	case errors.Is(err, store.ErrNotFound):
 		return store.Create(fsys, dir, store.Identity{Directory: d.ID, Name: d.Name})
 	case fault.CodeOf(err) == fault.Corrupt:
-		return nil, fmt.Errorf("%w: %w", err, errStartOver)
+		return nil, fmt.Errorf("%w: %w", err, ErrStartOver)
 	}
-	return fresh, err
+	return staging, err
 }

@@ -16,35 +16,35 @@ import (
 	"tidemark/internal/store/lineage"
 )
 
-// discard deletes the copy of a directory that this node kept when the directory left it, and
-// answers with why not where anything of it could be needed. All of this must hold:
+// discard deletes the old copy that this node retained when the directory moved away. If any of its data could still be
+// needed, it returns the reason instead. All of this must be true:
 //
-//   - nobody at this node has the copy open;
-//   - nothing is kept beside it that is this node's alone: no side that a resync gave up, and no image that was
-//     removed whose time is not over;
-//   - a follower at another node of the site holds the directory, follows its primary, has a
-//     complete copy, and goes on with all of the history that this copy has.
+//   - The copy is not open at this node.
+//   - It has no data that exists only here: no conflict images from a resync, and no removed image within its
+//     retention.
+//   - A follower at another node of the site hosts the directory, follows its primary, has a complete copy, and its
+//     history includes all of this copy's.
 //
-// So there are two others at least that have every byte of it. The site's journal is left alone.
-// The first step of deleting takes the metadata, without which a folder is no copy: a crash
-// leaves the whole copy, or what is deleted when this is asked again, or the directory comes.
+// So at least two other copies have every byte. The site's journal is not touched. The metadata are deleted first, and
+// without them a folder is not a copy. So a crash leaves either the whole copy, or remnants that the next discard or
+// acquire deletes.
 func (s *Service) discard(ctx context.Context, id events.DirectoryID, name events.DirectoryName) error {
 	fsys, dir := s.deps.FS, s.deps.Node.ReplicaDir(id)
-	if !s.follows(id) {
-		if err := s.shared.Replace(id, name); err != nil { // what was decided before comes first
+	if !s.hosts(id) {
+		if err := s.shared.Replace(id, name); err != nil { // finish a pending swap first
 			return err
 		}
 	}
-	ours, err := s.spared(id)
+	ours, err := s.unusedHistory(id)
 	if errors.Is(err, store.ErrNotFound) {
-		return errors.Join(s.erased(id), store.DropAll(fsys, dir)) // an earlier one was cut short
+		return errors.Join(s.removeRemnants(id), store.DropAll(fsys, dir)) // an earlier discard was interrupted
 	}
 	if err != nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, s.deps.Timeouts.Discard)
 	defer cancel()
-	if err := s.heldWhole(ctx, id, ours); err != nil {
+	if err := s.checkHostCovers(ctx, id, ours); err != nil {
 		return err
 	}
 	if err := errors.Join(store.Destroy(fsys, dir), store.DropAll(fsys, dir)); err != nil {
@@ -54,10 +54,10 @@ func (s *Service) discard(ctx context.Context, id events.DirectoryID, name event
 	return nil
 }
 
-// needed returns why discard would not delete a copy now; nil if it would. Who takes the directory
-// over at that moment finds the copy in use, and tries again.
-func (s *Service) needed(ctx context.Context, r api.OldCopyRequest) error {
-	ours, err := s.spared(r.ID)
+// checkDiscard returns why discard would refuse to delete a copy now, or nil. It opens the copy, so a concurrent
+// acquire finds it in use and retries.
+func (s *Service) checkDiscard(ctx context.Context, r api.OldCopyRequest) error {
+	ours, err := s.unusedHistory(r.ID)
 	if errors.Is(err, store.ErrNotFound) {
 		return nil
 	}
@@ -66,15 +66,15 @@ func (s *Service) needed(ctx context.Context, r api.OldCopyRequest) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, s.deps.Timeouts.Discard)
 	defer cancel()
-	return s.heldWhole(ctx, r.ID, ours)
+	return s.checkHostCovers(ctx, r.ID, ours)
 }
 
-func (s *Service) follows(id events.DirectoryID) bool {
-	return s.followers.Get(id) != nil || s.keepers.Get(id) != nil
+func (s *Service) hosts(id events.DirectoryID) bool {
+	return s.followers.Get(id) != nil || s.standbys.Get(id) != nil
 }
 
-// erased deletes what an interrupted deletion has left of a copy.
-func (s *Service) erased(id events.DirectoryID) error {
+// removeRemnants deletes the files that an interrupted deletion has left.
+func (s *Service) removeRemnants(id events.DirectoryID) error {
 	dir := s.deps.Node.ReplicaDir(id)
 	if there, err := s.deps.FS.Exists(dir); err != nil || !there {
 		return err
@@ -82,11 +82,11 @@ func (s *Service) erased(id events.DirectoryID) error {
 	return store.Destroy(s.deps.FS, dir)
 }
 
-// spared returns the history of a copy that nobody at this node needs; [store.ErrNotFound] if
-// there is none.
-func (s *Service) spared(id events.DirectoryID) (lineage.History, error) {
+// unusedHistory returns the history of the node's copy, or an error if this node still needs the copy. It returns
+// [store.ErrNotFound] if there is no copy.
+func (s *Service) unusedHistory(id events.DirectoryID) (lineage.History, error) {
 	dir := s.deps.Node.ReplicaDir(id)
-	if s.follows(id) {
+	if s.hosts(id) {
 		return lineage.History{}, fault.New(fault.Busy, "it is in use there")
 	}
 	refused, err := store.RefusedFolders(s.deps.FS, dir)
@@ -94,7 +94,7 @@ func (s *Service) spared(id events.DirectoryID) (lineage.History, error) {
 		return lineage.History{}, err
 	}
 	for _, folder := range refused {
-		if err := s.givenUp(folder); err != nil {
+		if err := s.checkReplacedCopy(folder); err != nil {
 			return lineage.History{}, err
 		}
 	}
@@ -103,16 +103,16 @@ func (s *Service) spared(id events.DirectoryID) (lineage.History, error) {
 		return lineage.History{}, err
 	}
 	ours := host.HistoryOf(r)
-	return ours, errors.Join(trashKept(r), r.Close())
+	return ours, errors.Join(checkTrashExpired(r), r.Close())
 }
 
-// heldWhole returns an error unless a follower at another node of the site has all of a history,
-// and its primary can be heard.
-func (s *Service) heldWhole(ctx context.Context, id events.DirectoryID, ours lineage.History) error {
+// checkHostCovers returns an error unless a follower at another node of the site has all of the history ours, and is in
+// contact with its primary.
+func (s *Service) checkHostCovers(ctx context.Context, id events.DirectoryID, ours lineage.History) error {
 	conn := s.deps.Bus.Conn()
 	status, err := rpc.Call[api.Status](ctx, conn, api.HostSubject(id, api.DirectoryStatus), api.Nothing{})
 	if err != nil {
-		return fault.New(fault.NotReady, "whoever holds the directory now does not answer: %w", err)
+		return fault.New(fault.NotReady, "the directory's current host does not answer: %w", err)
 	}
 	if status.Node == s.deps.Node.Name || status.Role != events.Slave || status.State != string(Replaying) {
 		return fault.New(fault.NotReady, "node %s, which has the directory as a %s, does not follow its primary now (%s)", status.Node, overview.RoleName(status.Role), status.State)
@@ -131,9 +131,9 @@ func (s *Service) heldWhole(ctx context.Context, id events.DirectoryID, ours lin
 	return nil
 }
 
-// trashKept returns an error while a copy that nobody holds has an image that was removed and is still to be
-// kept. Nobody gives up there what is over.
-func trashKept(r *store.Store) error {
+// checkTrashExpired returns an error while a closed copy has a removed image within its retention. It compares the
+// times itself, because nothing purges the trash of a closed copy.
+func checkTrashExpired(r *store.Store) error {
 	keep, until := r.Trash().KeepsRemoved(), time.Now()
 	for _, t := range r.Trash().Images() {
 		if end := t.Since.Time().Add(keep); end.After(until) {
@@ -146,11 +146,11 @@ func trashKept(r *store.Store) error {
 	return fault.New(fault.Busy, "images that were removed at the primary are kept in it until %s", until.Format(time.RFC3339))
 }
 
-// givenUp returns an error if something is still to be kept of a copy whose place was taken.
-func (s *Service) givenUp(folder string) error {
+// checkReplacedCopy returns an error if the replaced copy in folder still has data to retain.
+func (s *Service) checkReplacedCopy(folder string) error {
 	r, err := store.Open(s.deps.FS, folder)
 	if err == nil && len(r.Images()) == 0 {
-		return errors.Join(trashKept(r), r.Close())
+		return errors.Join(checkTrashExpired(r), r.Close())
 	}
 	if err == nil {
 		_ = r.Close() // it was only read

@@ -37,7 +37,7 @@ func newMoved(t *testing.T) *moved {
 	m.origin.settle()
 	m.link = sitetest.NewLink(t, m.origin.site.Server.URL())
 	addPeer(t, m.at, m.origin.site.Node.Site, m.link.URL)
-	first, stop := follow(t, m.at)
+	first, stop := startFollower(t, m.at)
 	sitetest.Eventually(t, "the first node is level", first.level(m.origin.mark()))
 	stop()
 	m.dir = m.at.Node.ReplicaDir(westID)
@@ -53,7 +53,7 @@ func (m *moved) goOn() {
 	other.Node.Name, other.Node.Data, other.Node.Incarnation = "n2", m.t.TempDir(), "inc-2"
 	m.origin.random(50)
 	m.origin.settle()
-	m.holder, m.release = follow(m.t, &other)
+	m.holder, m.release = startFollower(m.t, &other)
 	sitetest.Eventually(m.t, "the second node is level", m.holder.level(m.origin.mark()))
 	m.heard()
 }
@@ -66,7 +66,7 @@ func (m *moved) heard() {
 		if err := m.origin.site.Bus.Send(&head); err != nil {
 			m.t.Fatal(err)
 		}
-		return m.holder.followers.Get(westID).standing.described().State == string(Replaying)
+		return m.holder.followers.Get(westID).Status.Describe().State == string(Replaying)
 	})
 }
 
@@ -83,7 +83,7 @@ func (m *moved) discard(fsys vfs.FS) error {
 // needed asks the first node why its copy stays.
 func (m *moved) needed() error {
 	old := New(Deps{Bus: m.at.Bus, Node: m.at.Node, Log: m.at.Log, Timeouts: sitetest.Timeouts(m.t, DefaultTimeouts())})
-	return old.needed(m.t.Context(), api.OldCopyRequest{ID: westID})
+	return old.checkDiscard(m.t.Context(), api.OldCopyRequest{ID: westID})
 }
 
 // discardHeard is discard while the primary is heard: between two heads of the script it may
@@ -141,13 +141,13 @@ func TestOldCopyStaysWhileItMayBeNeeded(t *testing.T) {
 	m.link.Cut()
 	other := *m.at
 	other.Node.Name, other.Node.Data, other.Node.Incarnation = "n2", t.TempDir(), "inc-2"
-	_, stop := follow(t, &other)
+	_, stop := startFollower(t, &other)
 	m.refused("the other node has no copy yet", fault.NotReady)
 	stop()
 	m.link.Heal()
 	m.goOn()
 	m.link.Cut()
-	sitetest.Eventually(t, "the primary is not heard", func() bool { return m.holder.followers.Get(westID).standing.described().State != string(Replaying) })
+	sitetest.Eventually(t, "the primary is not heard", func() bool { return m.holder.followers.Get(westID).Status.Describe().State != string(Replaying) })
 	m.refused("the other node does not hear the primary", fault.NotReady)
 	m.link.Heal()
 	m.heard()
@@ -174,7 +174,7 @@ func TestOldCopyStaysWhileItMayBeNeeded(t *testing.T) {
 	old := New(Deps{Bus: m.at.Bus, Node: m.at.Node, Log: m.at.Log, Timeouts: sitetest.Timeouts(t, DefaultTimeouts())})
 	sitetest.Eventually(t, "it has an entry that the holder lacks", func() bool {
 		m.heard()
-		return fault.CodeOf(old.heldWhole(t.Context(), westID, ours)) == fault.Busy
+		return fault.CodeOf(old.checkHostCovers(t.Context(), westID, ours)) == fault.Busy
 	})
 	if err := m.holder.discard(t.Context(), westID, events.DirectoryName{Pool: "vms", Path: "/prod"}); fault.CodeOf(err) != fault.Busy {
 		t.Errorf("the copy in use: %v", err)
@@ -193,9 +193,9 @@ func TestOldCopyStaysForItsTrash(t *testing.T) {
 	if _, err := m.at.Bus.Publish(t.Context(), events.StreamDirectories, configured); err != nil {
 		t.Fatal(err)
 	}
-	first, stop := follow(t, m.at)
+	first, stop := startFollower(t, m.at)
 	sitetest.Eventually(t, "removed images are kept", func() bool {
-		own := first.followers.Get(westID).standing.copy()
+		own := first.followers.Get(westID).Status.Copy()
 		return own != nil && own.Replica.Trash().KeepsRemoved() > 0
 	})
 	m.origin.settle()
@@ -237,7 +237,7 @@ func TestOldCopyStaysForItsTrash(t *testing.T) {
 	}
 }
 
-// refusedOpen asks while somebody has the copy open.
+// refusedOpen requests a discard while the copy is open.
 func (m *moved) refusedOpen() {
 	m.t.Helper()
 	if err := m.discard(vfs.OS()); fault.CodeOf(err) != fault.Busy {

@@ -9,88 +9,88 @@ import (
 	"tidemark/internal/status/hints"
 )
 
-// disconnect stops following until the directory is released, unless the copy resyncs by itself. This site remembers it, in
-// POSITIONS, across restarts; an operator has the way out. It returns an error if another copy takes the place of this one.
-func (f *follower) disconnect(ctx context.Context, own *ownCopy, why error) error {
-	f.reporter.SetDisconnected()
-	// Stored before it is shown, so that a restart does not undo what an operator has seen.
-	if err := f.reporter.committed(ctx, own.Tail.Marks().Committed); err != nil {
-		f.dir.Log.Warn("commit position not published", "error", err)
+// disconnect stops following until the directory is released or an automatic resync runs. POSITIONS records the state
+// across restarts, and an operator ends it with a resync. It returns an error if the copy is to be replaced.
+func (f *Follower) disconnect(ctx context.Context, own *Copy, why error) error {
+	f.Reporter.SetDisconnected()
+	// Store the state before showing it, so that a restart does not undo what an operator has seen.
+	if err := f.Reporter.Committed(ctx, own.Tail.Marks().Committed); err != nil {
+		f.Dir.Log.Warn("commit position not published", "error", err)
 	}
-	f.standing.failed(why)
-	err := fmt.Errorf("%w; `%s` brings it back", why, hints.Resync(f.dir.Name, f.dir.here(), f.standing.hearing.lastPrimary()))
-	f.standing.enter(Disconnected, err)
-	f.dir.Log.Error("not following any more", "error", err)
-	f.dir.NoteWith(f.dir.Service.Clients.Self(), events.Disconnected, err.Error())
-	ended := f.resyncUnasked(ctx, own)
-	if errors.Is(ended, errPoorer) {
-		f.staysDisconnected(ctx, err, ended)
+	f.Status.CountFailure(why)
+	err := fmt.Errorf("%w; `%s` brings it back", why, hints.Resync(f.Dir.Name, f.Dir.Here(), f.Status.Primary.LastSite()))
+	f.Status.Enter(Disconnected, err)
+	f.Dir.Log.Error("not following any more", "error", err)
+	f.Dir.NoteWith(f.Dir.Service.Clients.Self(), events.Disconnected, err.Error())
+	ended := f.autoResync(ctx, own)
+	if errors.Is(ended, ErrIncomplete) {
+		f.stayDisconnected(ctx, err, ended)
 		ended = nil
 	}
-	f.standing.enter(Stopped, nil)
+	f.Status.Enter(Stopped, nil)
 	return ended
 }
 
-// A copy that was disconnected may be set to resync by itself. Nobody is asked then what is given up, so that must
-// be nothing: its primary goes on with all of its history, which is looked at before anything is copied, and
-// once more before the new copy takes the old one's place.
+// A disconnected copy may be configured to resync automatically. No operator approves a loss then, so there must be
+// none: the primary's history must include all of the copy's. That is checked before any object is copied, and again
+// before the swap.
 
-// resyncsItself returns nil if a copy whose source has cut off what it needs may be resynced by itself.
-func (f *follower) resyncsItself(ctx context.Context, own *ownCopy) error {
-	if !f.dir.settings().resyncs() {
-		return errNotCovered
+// checkAutoResync returns nil if a copy whose source has trimmed messages that it needs may resync automatically.
+func (f *Follower) checkAutoResync(ctx context.Context, own *Copy) error {
+	if !f.Dir.Settings().MayAutoResync() {
+		return ErrNotCovered
 	}
-	src, err := f.finder.look(ctx, own, f.finder.binds(own))
+	src, err := f.Selector.Connect(ctx, own, f.Selector.bindingOf(own))
 	if err != nil {
 		return err
 	}
-	defer src.close()
-	if !src.primary { // only the owner's word is final
-		return errNotCovered
+	defer src.Close()
+	if !src.primary { // only the primary's answer is final
+		return ErrNotCovered
 	}
-	return src.checkCovers(ctx, &donor{replica: own.Replica, unasked: true})
+	return src.checkCovers(ctx, &Donor{Store: own.Replica, Automatic: true})
 }
 
-// errNotAgain says why a copy is not resynced by itself.
-var errNotAgain = fmt.Errorf("its resync was cancelled: %w", errPoorer)
+// errResyncCancelled is why a copy does not resync automatically after a cancel.
+var errResyncCancelled = fmt.Errorf("its resync was cancelled: %w", ErrIncomplete)
 
-// resyncUnasked resyncs a disconnected copy as soon as that is allowed, and for as long. It returns
-// errPoorer if it cannot be done without a loss or was cancelled, and nil if ctx ends.
-func (f *follower) resyncUnasked(ctx context.Context, own *ownCopy) error {
+// autoResync resyncs a disconnected copy whenever the settings allow it. It returns [startFollower.ErrIncomplete] if that
+// would lose data or was cancelled, and nil when ctx ends.
+func (f *Follower) autoResync(ctx context.Context, own *Copy) error {
 	for ctx.Err() == nil {
-		allowed, stop := f.dir.until(ctx, Settings.resyncs)
+		allowed, stop := f.Dir.Until(ctx, Settings.MayAutoResync)
 		<-allowed.Done()
 		stop()
 		if ctx.Err() != nil {
 			break
 		}
-		if f.standing.resyncCancelled(own) {
-			return errNotAgain
+		if f.Status.ResyncCancelled(own) {
+			return errResyncCancelled
 		}
-		f.standing.enter(Stopped, nil)
-		f.dir.Log.Warn("the copy is resynced by itself: its source has cut off what it needs")
-		if own.unsynced() { // it has nothing that could be lost, or be of use
-			return fmt.Errorf("%w: %w", errDisconnected, errStartOver)
+		f.Status.Enter(Stopped, nil)
+		f.Dir.Log.Warn("the copy is resynced by itself: its source has cut off what it needs")
+		if own.Unsynced() { // it has nothing to lose or to reuse
+			return fmt.Errorf("%w: %w", ErrDisconnected, ErrStartOver)
 		}
-		while, stop := f.dir.until(ctx, func(s Settings) bool { return !s.resyncs() })
-		err := f.resyncHealthy(while, own)
+		resyncCtx, stop := f.Dir.Until(ctx, func(s Settings) bool { return !s.MayAutoResync() })
+		err := f.resyncHealthy(resyncCtx, own)
 		stop()
 		if err != nil {
 			return err
 		}
-		if !f.dir.settings().AutoResync {
-			f.standing.jobs.end(ctx, events.JobCancelled, errors.New("the copy is not to resync by itself any more"), events.JobResync)
+		if !f.Dir.Settings().AutoResync {
+			f.Status.Jobs.End(ctx, events.JobCancelled, errors.New("the copy is not to resync by itself any more"), events.JobResync)
 		}
-		f.standing.enter(Stopped, nil)
-		f.standing.enter(Disconnected, errDisconnected)
+		f.Status.Enter(Stopped, nil)
+		f.Status.Enter(Disconnected, ErrDisconnected)
 	}
 	return nil //nolint:nilerr // the end of ctx is how it ends
 }
 
-// staysDisconnected shows why a copy is not resynced by itself, until ctx ends.
-func (f *follower) staysDisconnected(ctx context.Context, disconnected, why error) {
-	f.dir.Log.Error("the copy stays disconnected", "error", why)
-	f.standing.enter(Stopped, nil)
-	f.standing.enter(Disconnected, fmt.Errorf("%w; %w", disconnected, why))
+// stayDisconnected shows why the copy does not resync automatically, and blocks until ctx ends.
+func (f *Follower) stayDisconnected(ctx context.Context, disconnected, why error) {
+	f.Dir.Log.Error("the copy stays disconnected", "error", why)
+	f.Status.Enter(Stopped, nil)
+	f.Status.Enter(Disconnected, fmt.Errorf("%w; %w", disconnected, why))
 	<-ctx.Done()
 }

@@ -12,7 +12,7 @@ import (
 // is reports whether the followed directory's status names a state, and why.
 func (s *Service) is(t *testing.T, state State, why string) func() bool {
 	return func() bool {
-		status, err := s.followers.Get(westID).standing.status(t.Context())
+		status, err := s.followers.Get(westID).Status.Query(t.Context())
 		return err == nil && status.State == string(state) && strings.Contains(status.Error, why)
 	}
 }
@@ -35,22 +35,22 @@ func TestDisconnectedFollowerStopsUntilItIsSyncedAgain(t *testing.T) {
 
 	o.disconnected.Store(false) // the owner forgets; this site does not
 	stop()
-	s, stop = follow(t, at)
+	s, stop = startFollower(t, at)
 	sitetest.Eventually(t, "west stays disconnected", s.is(t, Disconnected, "mirror resync --keep east --keep-refused vms/prod"))
-	if got := s.followers.Get(westID).standing.marks().Logged; !got.Same(kept) {
+	if got := s.followers.Get(westID).Status.Marks().Logged; !got.Same(kept) {
 		t.Fatalf("west went on to %v", got.Position)
 	}
 	content(t, s, "disk0", 4<<20) // what it has it still shows
 
 	s.release(t, true)
 	stop()
-	s, stop = follow(t, at)
+	s, stop = startFollower(t, at)
 	sitetest.Eventually(t, "west is synced anew", s.level(o.mark()))
 	o.random(20)
 	o.settle()
 	sitetest.Eventually(t, "west follows", s.level(o.mark()))
 	stop()
-	s, _ = follow(t, at)
+	s, _ = startFollower(t, at)
 	o.random(20)
 	o.settle()
 	sitetest.Eventually(t, "west goes on after a restart", s.level(o.mark()))
@@ -68,12 +68,12 @@ func TestFollowerIsToldThatItWasDisconnectedWhileAway(t *testing.T) {
 	o.silence() // no head tells it
 	o.disconnected.Store(true)
 	o.random(20)
-	s, _ := follow(t, at)
-	sitetest.Eventually(t, "west is disconnected", s.is(t, Disconnected, errDisconnected.Error()))
-	if got := s.followers.Get(westID).standing.marks().Logged; !got.Same(kept) {
+	s, _ := startFollower(t, at)
+	sitetest.Eventually(t, "west is disconnected", s.is(t, Disconnected, ErrDisconnected.Error()))
+	if got := s.followers.Get(westID).Status.Marks().Logged; !got.Same(kept) {
 		t.Fatalf("west went on to %v", got.Position)
 	}
-	if got := s.followers.Get(westID).reporter.position(kept).State; got != events.ClientDisconnected {
+	if got := s.followers.Get(westID).Reporter.Position(kept).State; got != events.ClientDisconnected {
 		t.Errorf("west calls itself %s", got)
 	}
 }

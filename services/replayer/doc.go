@@ -154,7 +154,7 @@
 // A commit position is published here first, under the tenure of the assignment (package
 // holder). When the log refuses it, because this node was taken for dead and fenced, nothing
 // is applied, trimmed or told to the source any more, and the directory stays down until the
-// agent has let go of it; see follower.fenced.
+// agent has let go of it; see Follower.fenced.
 //
 // # Links
 //
@@ -212,7 +212,7 @@
 // A keeper holds the seat of a copy. Its files are the node's ordinary folder of the directory, with the marks and
 // sequences of the site's journal, so an owner opens them as they are, and the reverse. It only reads that journal.
 //
-//		owner ──heads──> ownerHeads ──safe so far──> reader ──> tail ──> files ──> health ──> POSITIONS
+//		owner ──heads──> OwnerHeads ──safe so far──> reader ──> tail ──> files ──> health ──> POSITIONS
 //		  │ writes                                     ^                   ^
 //		  ├──────────────> the site's journal ─────────┘                   │ takes their place
 //		  └──objects that differ──> mender ──> a copy beside ──────────────┘

@@ -29,7 +29,7 @@ func TestReplicaComesBackToANode(t *testing.T) {
 	other.Node.Name, other.Node.Data, other.Node.Incarnation = "n2", t.TempDir(), "inc-2"
 	o.random(100)
 	o.settle()
-	s2, stop2 := follow(t, &other)
+	s2, stop2 := startFollower(t, &other)
 	sitetest.Eventually(t, "the second node is level", s2.level(o.mark()))
 	o.random(50)
 	o.settle()
@@ -95,7 +95,7 @@ func keepCopyWhileMoving(t *testing.T, followed bool) {
 	at := sitetest.Start(t, "west")
 	link := sitetest.NewLink(t, o.site.Server.URL())
 	addPeer(t, at, o.site.Node.Site, link.URL)
-	s, stop := follow(t, at)
+	s, stop := startFollower(t, at)
 	sitetest.Eventually(t, "the first node is level", s.level(o.mark()))
 	if followed {
 		o.random(50)

@@ -13,62 +13,61 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// errLookAgain ends a following that must be set up anew, without anything being wrong.
-var errLookAgain = errors.New("the source is to be looked for again")
+// ErrReconnect ends a session that has to be set up again although nothing has failed.
+var ErrReconnect = errors.New("the source has to be selected again")
 
-// errLost says that the link to a source is gone, or that it says nothing any more.
+// errLost means that the link to a source is down or the source is silent.
 var errLost = feed.ErrLost
 
-// errPaused says why there is no source to ask.
-var errPaused = errors.New("the copy is paused, and follows nobody")
+// ErrPaused means that there is no source because the copy is paused.
+var ErrPaused = errors.New("the copy is paused, and follows no source")
 
-// errUnwanted says why a resync ends that nobody has cancelled.
-var errUnwanted = errors.New("the copy here goes on without it")
+// ErrResyncObsolete ends a resync job that is no longer needed.
+var ErrResyncObsolete = errors.New("the copy here goes on without it")
 
-// errSwitchedOff says that an operator turned mirroring of the pool off at this site.
-var errSwitchedOff = errors.New("mirroring is off at this site")
+// ErrMirroringOff means that an operator has disabled mirroring of the pool at this site.
+var ErrMirroringOff = errors.New("mirroring is off at this site")
 
-// errDisconnected says that the owner's journal no longer waits for this copy: what the
-// copy lacks may be gone there, so it stops for good rather than when it finds out.
-var errDisconnected = errors.New("the primary's journal no longer waits for this copy, which was too far behind or was disconnected by an operator")
+// ErrDisconnected means that the owner's journal no longer waits for this copy. Messages that the copy lacks may be
+// trimmed there, so it stops at once and does not wait to find the gap.
+var ErrDisconnected = errors.New("the primary's journal no longer waits for this copy, which lagged too far or was disconnected by an operator")
 
-// errStartOver says that what was copied so far may not belong to the source's history.
-var errStartOver = errors.New("what was copied so far is dropped")
+// ErrStartOver means that the data copied so far may not belong to the source's history.
+var ErrStartOver = errors.New("what was copied so far is dropped")
 
-// errOtherLife says that a source has another directory of the same name.
-var errOtherLife = errors.New("it has another directory of this name, not the one that this copy is of")
+// ErrOtherDirectory means that a source has a different directory of the same name.
+var ErrOtherDirectory = errors.New("it has another directory of this name, not the one that this copy is of")
 
-// splitError is a history that has parted from its source's, and how.
-type splitError struct{ split *api.Split }
+// SplitError describes how the copy's history has diverged from the source's.
+type SplitError struct{ Split *api.Split }
 
 // Error implements error.
-func (e *splitError) Error() string { return host.Summary(e.split) }
+func (e *SplitError) Error() string { return host.Summary(e.Split) }
 
 // Is matches [applier.ErrDiverged].
-func (e *splitError) Is(target error) bool { return target == applier.ErrDiverged }
+func (e *SplitError) Is(target error) bool { return target == applier.ErrDiverged }
 
-// useless reports whether an error means that what was prepared is of no history that could
-// be gone on with.
-func useless(err error) bool {
+// MustStartOver reports whether err means that a partly filled copy belongs to no history that can be continued.
+func MustStartOver(err error) bool {
 	var diverged *store.DivergedError
 	var mismatch *store.MismatchError
-	return errors.Is(err, errStartOver) || errors.Is(err, store.ErrAstray) || errors.Is(err, errDisconnected) || errors.Is(err, applier.ErrTrimmed) ||
+	return errors.Is(err, ErrStartOver) || errors.Is(err, store.ErrAstray) || errors.Is(err, ErrDisconnected) || errors.Is(err, applier.ErrTrimmed) ||
 		errors.Is(err, store.ErrNoRestorePoint) || errors.Is(err, applier.ErrDiverged) || errors.As(err, &diverged) || errors.As(err, &mismatch)
 }
 
-// Back-off between tries to follow, doubling from the first to the last: replay is to go on
-// soon after a link is back.
+// The backoff between attempts to follow doubles from RetryBackoffMin to RetryBackoffMax. It is short so that replay
+// resumes soon after a link returns.
 const (
-	retryLast = 750 * time.Millisecond
+	RetryBackoffMax = 750 * time.Millisecond
 )
 
-// broken reports whether a copy failed in a way that opening it again does not help.
-func broken(err error) bool {
+// IsBroken reports whether a copy has failed in a way that reopening does not fix.
+func IsBroken(err error) bool {
 	var diverged *store.DivergedError
 	var mismatch *store.MismatchError
 	return errors.Is(err, applier.ErrLostTail) || errors.Is(err, applier.ErrDiverged) || errors.Is(err, bus.ErrRolledBack) ||
 		errors.Is(err, store.ErrNoRestorePoint) || errors.As(err, &diverged) || errors.As(err, &mismatch) || fault.CodeOf(err) == fault.Corrupt
 }
 
-// errLevel ends a following that has come as far as it is to go.
-var errLevel = errors.New("the copy is level with its source")
+// ErrCaughtUp ends a replay that has reached its target.
+var ErrCaughtUp = errors.New("the copy is level with its source")

@@ -10,7 +10,7 @@ import (
 func TestClientWaitsForTheReplay(t *testing.T) {
 	t.Parallel()
 	east, west := levelPair(t)
-	west.letGo()
+	west.stopFollowing()
 	dir, checkpoint := west.at.Node.ReplicaDir(west.id), t.TempDir()
 	if err := os.CopyFS(checkpoint, os.DirFS(dir)); err != nil {
 		t.Fatal(err)
@@ -19,7 +19,7 @@ func TestClientWaitsForTheReplay(t *testing.T) {
 	written := bytes.Repeat([]byte("replayed"), 1<<20)
 	east.write("disk0", written, 0)
 	west.sameAs(east)
-	west.letGo()
+	west.stopFollowing()
 	if err := os.RemoveAll(dir); err != nil {
 		t.Fatal(err)
 	}

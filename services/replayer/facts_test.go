@@ -171,13 +171,13 @@ func TestFirstSyncCopiesLayers(t *testing.T) {
 			turns(20)
 			stop()
 			turns(20)
-			s, _ := follow(t, at)
+			s, _ := startFollower(t, at)
 			turns(40)
 			for kind, n := range done {
 				t.Logf("%s: %d", kind, n)
 			}
 			sitetest.Eventually(t, "west is level", s.level(o.mark()))
-			same(t, o.replica, s.followers.Get(westID).standing.copy().Replica)
+			same(t, o.replica, s.followers.Get(westID).Status.Copy().Replica)
 		})
 	}
 }
@@ -201,5 +201,5 @@ func TestFirstSyncCopiesWhatALayerHides(t *testing.T) {
 	if !bytes.Equal(content(t, s, "disk0", 4<<20), o.want("disk0")) {
 		t.Error("the image differs")
 	}
-	same(t, o.replica, s.followers.Get(westID).standing.copy().Replica)
+	same(t, o.replica, s.followers.Get(westID).Status.Copy().Replica)
 }

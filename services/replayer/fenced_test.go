@@ -20,15 +20,15 @@ func TestFencedFollower(t *testing.T) {
 	o.random(50)
 	o.settle()
 	sitetest.Eventually(t, "west is fenced", func() bool {
-		if own := f.standing.copy(); own != nil {
+		if own := f.Status.Copy(); own != nil {
 			own.Tail.Hurry()
 		}
-		return f.dir.Tenure.Over() && f.standing.copy() == nil
+		return f.Dir.Tenure.Over() && f.Status.Copy() == nil
 	})
-	stood, there := f.standing.marks(), o.lastWord()
+	stood, there := f.Status.Marks(), o.lastWord()
 	o.random(100)
 	o.settle()
-	if err := f.standing.failure(); !errors.Is(err, applier.ErrFenced) {
+	if err := f.Status.Err(); !errors.Is(err, applier.ErrFenced) {
 		t.Errorf("it says %v", err)
 	}
 	r := &events.AcquireRequested{
@@ -37,7 +37,7 @@ func TestFencedFollower(t *testing.T) {
 	if _, err := s.Acquire(t.Context(), r); fault.CodeOf(err) != fault.Fenced {
 		t.Errorf("acquired in a fenced epoch: %v", err)
 	}
-	if now := f.standing.marks(); now != stood || f.standing.copy() != nil {
+	if now := f.Status.Marks(); now != stood || f.Status.Copy() != nil {
 		t.Errorf("a fenced follower went on from %+v to %+v", stood, now)
 	}
 	if said := o.lastWord(); *said != *there {
@@ -58,8 +58,8 @@ func TestFencedFollower(t *testing.T) {
 	sitetest.Eventually(t, "west goes on", s.level(o.mark()))
 }
 
-// The same where a copy took another's place, so that the site's journal is to begin anew: a
-// follower that is fenced after it has opened the copy leaves the journal to its successor.
+// The same after a swap, when the site's journal is to be recreated: a follower that is fenced after it has opened the
+// copy leaves the journal to its successor.
 func TestFencedFollowerDropsNoJournal(t *testing.T) {
 	o, s, at, stop := levelWest(t, 4<<20, 0)
 	o.random(5)
@@ -70,7 +70,7 @@ func TestFencedFollowerDropsNoJournal(t *testing.T) {
 	f := s.newFollower(&events.AcquireRequested{
 		Assignment: events.Assignment{Directory: westID, Role: events.Slave, Epoch: 1}, Pool: "vms", Path: "/prod",
 	})
-	r, err := f.openReplica(t.Context())
+	r, err := f.OpenStore(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -79,7 +79,7 @@ func TestFencedFollowerDropsNoJournal(t *testing.T) {
 		t.Fatal(err)
 	}
 	at.Fence(t, westID, 1)
-	if _, err := f.openJournal(t.Context(), r); !errors.Is(err, applier.ErrFenced) {
+	if _, err := f.OpenJournal(t.Context(), r); !errors.Is(err, applier.ErrFenced) {
 		t.Errorf("a fenced follower: %v", err)
 	}
 	name := events.JournalStream(events.DirectoryName{Pool: "vms", Path: "/prod"}, westID)

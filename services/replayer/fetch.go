@@ -15,79 +15,79 @@ import (
 	"tidemark/internal/store"
 )
 
-// startBytesMax bounds what a first sync begins with: every image, snapshot and layer.
-const startBytesMax = 256 << 20
+// metadataBytesMax limits the encoded list of a source's images, snapshots and layers.
+const metadataBytesMax = 256 << 20
 
 type objectID struct {
 	layer store.LayerID
 	index uint64
 }
 
-// start asks for where the source stands.
-func (s *source) start(ctx context.Context) (store.SyncStart, error) {
+// fetchStart requests the source's position and metadata, from which a first sync starts.
+func (s *Source) fetchStart(ctx context.Context) (store.SyncStart, error) {
 	var start store.SyncStart
-	copied, err := s.fetch(ctx, api.SyncStart, api.SyncStartRequest{Hold: s.begin.Hold, PartBytes: s.partBytes()}, objectID{}, startBytesMax, func(int) {})
+	copied, err := s.fetch(ctx, api.SyncStart, api.SyncStartRequest{Hold: s.Registration.Hold, PartBytes: s.partBytes()}, objectID{}, metadataBytesMax, func(int) {})
 	if err == nil {
 		start, err = store.DecodeSyncStart(copied.Data)
 	}
 	if err != nil {
-		return start, fmt.Errorf("ask where site %s stands: %w", s.site, err)
+		return start, fmt.Errorf("request the position of site %s: %w", s.Site, err)
 	}
 	return start, nil
 }
 
-// object asks for one object, but for those blocks of it that are the same in have. got is
-// told of every part that comes, in bytes.
-func (s *source) object(ctx context.Context, id objectID, have store.ObjectCopy, got func(bytes int)) (store.ObjectCopy, error) {
-	request := api.SyncObjectRequest{Hold: s.begin.Hold, Layer: uint32(id.layer), Index: id.index, PartBytes: s.partBytes()}
+// fetchObject requests one object, except the blocks that are identical in have. It calls got with the size of each
+// part that arrives.
+func (s *Source) fetchObject(ctx context.Context, id objectID, have store.ObjectCopy, got func(bytes int)) (store.ObjectCopy, error) {
+	request := api.SyncObjectRequest{Hold: s.Registration.Hold, Layer: uint32(id.layer), Index: id.index, PartBytes: s.partBytes()}
 	if len(have.Data) > 0 {
-		request.Have, request.Digests = bytesOf(have.Blocks), store.AppendDigests(nil, have.Data)
+		request.Have, request.Digests = encodeBitmap(have.Blocks), store.AppendDigests(nil, have.Data)
 	}
 	return s.fetch(ctx, api.SyncObject, request, id, store.ObjectSizeMax, got)
 }
 
-// partBytes is how large the parts of an object are to be: eight of them fill what may be under way.
-// Zero leaves that to a source that cannot be told.
-func (s *source) partBytes() int {
-	if !s.begin.Feeds {
+// partBytes returns the size of object parts to request, an eighth of the link's window. It returns zero for a source
+// of release 0.1.0, which chooses the size itself.
+func (s *Source) partBytes() int {
+	if !s.Registration.Feeds {
 		return 0
 	}
-	return int(min(s.link.Window.Limit()/8, events.ObjectPartBytesMax))
+	return int(min(s.Link.Window.Limit()/8, events.ObjectPartBytesMax))
 }
 
-// objectsListed is how many objects are asked for at a time, as in partBytes: each takes about 20 bytes.
-func (s *source) objectsListed() int { return s.partBytes() / 20 }
+// objectsPerPage returns how many list entries, of about 20 bytes each, fit into partBytes.
+func (s *Source) objectsPerPage() int { return s.partBytes() / 20 }
 
-// partTime is how long a part of an object may be on its way: a slow link is given its time.
-func (s *source) partTime() time.Duration {
-	wait := s.patience(s.timeouts.Fetch)
-	if rate := s.link.Window.Rate(); rate > 0 {
+// partTimeout returns how long one part may take to arrive. It grows on a slow link.
+func (s *Source) partTimeout() time.Duration {
+	wait := s.timeout(s.Timeouts.Fetch)
+	if rate := s.Link.Window.Rate(); rate > 0 {
 		wait += time.Duration(4 * events.ObjectPartBytesMax / rate * float64(time.Second))
 	}
 	return wait
 }
 
-// partsAhead is how many parts of an object may be on their way, as far as the link allows them.
-const partsAhead = 16
+// partsInFlightMax limits the outstanding parts of one object. The link's window may limit them further.
+const partsInFlightMax = 16
 
-// fetch asks for one object, of at most a number of bytes, and puts its parts together.
-// They are asked for as the rate and the link allow it.
-func (s *source) fetch(ctx context.Context, kind string, request any, id objectID, bytesMax int, got func(bytes int)) (store.ObjectCopy, error) {
+// fetch requests one object of at most bytesMax bytes and assembles its parts. It requests them as fast as the rate
+// limit and the link's window allow.
+func (s *Source) fetch(ctx context.Context, kind string, request any, id objectID, bytesMax int, got func(bytes int)) (store.ObjectCopy, error) {
 	var object store.ObjectCopy
-	ctx, cancel := s.while(ctx)
+	ctx, cancel := s.bind(ctx)
 	defer cancel()
-	window, size := s.link.Window, int64(cmp.Or(s.partBytes(), events.ObjectPartBytesMax))
+	window, size := s.Link.Window, int64(cmp.Or(s.partBytes(), events.ObjectPartBytesMax))
 	if err := window.Take(ctx, size); err != nil {
 		return object, err
 	}
-	parts, err := rpc.CallSeries(s.link.Bulk.Conn(), api.HostSubject(s.directory, kind), request)
+	parts, err := rpc.CallSeries(s.Link.Bulk.Conn(), api.HostSubject(s.Directory, kind), request)
 	if err != nil {
 		window.Give(size)
 		return object, err
 	}
 	defer func() { parts.Close(); window.Give(size * int64(parts.Asked())) }()
 	for next := uint32(0); ; next++ {
-		part, err := nextPart(ctx, parts, s.partTime())
+		part, err := nextPart(ctx, parts, s.partTimeout())
 		window.Give(size)
 		switch {
 		case err != nil:
@@ -98,7 +98,7 @@ func (s *source) fetch(ctx context.Context, kind string, request any, id objectI
 		if next == 0 {
 			object = store.ObjectCopy{
 				Version: part.Version, AtLeast: part.AtLeast, AtMost: part.AtMost,
-				Blocks: words(part.Blocks), Hidden: words(part.Hidden), Same: words(part.Same),
+				Blocks: decodeBitmap(part.Blocks), Hidden: decodeBitmap(part.Hidden), Same: decodeBitmap(part.Same),
 			}
 		}
 		object.Data = append(object.Data, part.Data...)
@@ -112,17 +112,17 @@ func (s *source) fetch(ctx context.Context, kind string, request any, id objectI
 		if next+1 == part.Parts {
 			return object, nil
 		}
-		if err := s.askOn(ctx, parts, int(part.Parts-next-1), size); err != nil {
+		if err := s.requestParts(ctx, parts, int(part.Parts-next-1), size); err != nil {
 			return object, err
 		}
 	}
 }
 
-// askOn asks for parts of size bytes, of which so many have not come: for one when none is on its way,
-// and for more as long as the link has room. What has a rate comes one by one.
-func (s *source) askOn(ctx context.Context, parts *rpc.Series, left int, size int64) error {
-	window, ahead := s.link.Window, partsAhead
-	if s.rate.bound() {
+// requestParts requests more of the left remaining parts: at least one if none is outstanding, and more while the
+// link's window has capacity. Under a rate limit it requests one at a time.
+func (s *Source) requestParts(ctx context.Context, parts *rpc.Series, left int, size int64) error {
+	window, ahead := s.Link.Window, partsInFlightMax
+	if s.rate.limited() {
 		ahead = 1
 	}
 	for parts.Asked() < min(left, ahead) {
@@ -140,8 +140,8 @@ func (s *source) askOn(ctx context.Context, parts *rpc.Series, left int, size in
 	return nil
 }
 
-func nextPart(ctx context.Context, parts *rpc.Series, patience time.Duration) (*events.ObjectPart, error) {
-	ctx, cancel := context.WithTimeout(ctx, patience)
+func nextPart(ctx context.Context, parts *rpc.Series, timeout time.Duration) (*events.ObjectPart, error) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	data, err := parts.Next(ctx)
 	if err != nil {
@@ -150,7 +150,7 @@ func nextPart(ctx context.Context, parts *rpc.Series, patience time.Duration) (*
 	return events.DecodeObjectPart(data)
 }
 
-func words(blocks []byte) []uint64 {
+func decodeBitmap(blocks []byte) []uint64 {
 	var out []uint64
 	for ; len(blocks) >= 8; blocks = blocks[8:] {
 		out = append(out, binary.LittleEndian.Uint64(blocks))
@@ -158,7 +158,7 @@ func words(blocks []byte) []uint64 {
 	return out
 }
 
-func bytesOf(blocks []uint64) []byte {
+func encodeBitmap(blocks []uint64) []byte {
 	b := make([]byte, 0, 8*len(blocks))
 	for _, word := range blocks {
 		b = binary.LittleEndian.AppendUint64(b, word)
@@ -166,24 +166,24 @@ func bytesOf(blocks []uint64) []byte {
 	return b
 }
 
-// content asks for blocks of an object.
-func (s *source) content(ctx context.Context, r api.VerifyContentRequest) (store.ObjectCopy, error) {
+// FetchBlocks requests blocks of an object, for a repair.
+func (s *Source) FetchBlocks(ctx context.Context, r api.VerifyContentRequest) (store.ObjectCopy, error) {
 	content, err := s.fetch(ctx, api.VerifyContent, r, objectID{}, store.ObjectSizeMax, func(int) {})
 	if err == nil && !slices.Equal(content.Blocks, r.Blocks) {
-		err = fault.New(fault.Corrupt, "site %s sent other blocks of object %d than it was asked for", s.site, r.Index)
+		err = fault.New(fault.Corrupt, "site %s sent other blocks of object %d than it was asked for", s.Site, r.Index)
 	}
 	return content, err
 }
 
-// outline asks for everything that the source has besides data.
-func (s *source) outline(ctx context.Context, site string) (store.Outline, error) {
+// FetchOutline requests the source's metadata, for a verification.
+func (s *Source) FetchOutline(ctx context.Context, site string) (store.Outline, error) {
 	var outline store.Outline
-	copied, err := s.fetch(ctx, api.VerifyOutline, api.VerifyOutlineRequest{Site: site}, objectID{}, startBytesMax, func(int) {})
+	copied, err := s.fetch(ctx, api.VerifyOutline, api.VerifyOutlineRequest{Site: site}, objectID{}, metadataBytesMax, func(int) {})
 	if err == nil {
 		outline, err = store.DecodeOutline(copied.Data)
 	}
 	if err != nil {
-		return outline, fmt.Errorf("ask what site %s has: %w", s.site, err)
+		return outline, fmt.Errorf("request the metadata of site %s: %w", s.Site, err)
 	}
 	return outline, nil
 }

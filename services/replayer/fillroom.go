@@ -8,43 +8,43 @@ import (
 	"tidemark/internal/base/diskspace"
 )
 
-// fillDisk is the disk that a copy is filled on: a [*bus.Bus].
+// fillDisk is the disk on which a copy is filled. [*bus.Bus] implements it.
 type fillDisk interface {
 	Room(u diskspace.Use) error
 	FitsBackground(bytes uint64) error
 }
 
-// fillRoom decides what becomes of a first sync or a resync that does not fit. It stops above the reserve and keeps
-// what it has copied, to go on when there is room. If writers run out of room meanwhile, the unfinished copy is
-// dropped, and begins again only when the disk has room for more than that. One goroutine at a time uses it.
-type fillRoom struct {
-	crowded time.Time // since when writers have no room; zero: they have
-	dropped uint64    // bytes that the copy had when it was dropped, until there is room for them
+// SpaceGuard handles a first sync or resync that does not fit on the disk. Copying stops above the reserve, and resumes
+// when there is space. If writers run out of space meanwhile, the unfinished copy is dropped, and starts again only
+// when the disk has space for more than was dropped. It is not safe for concurrent use.
+type SpaceGuard struct {
+	shortSince time.Time // since when writers lack space; zero if they have some
+	dropped    uint64    // size of the dropped copy, until that much space is free
 }
 
-// check returns nil if filling may go on, [bus.ErrFull] if it has to wait, and errStartOver if the copy has to be
-// dropped. held returns how many bytes that has.
-func (f *fillRoom) check(disk fillDisk, held func() uint64, patience time.Duration, now time.Time) error {
-	err := disk.FitsBackground(f.dropped)
+// Check returns nil if copying may continue, [bus.ErrFull] if it has to wait, and [ErrStartOver] if the copy has to be
+// dropped because writers have lacked space for timeout. used returns the copy's size.
+func (g *SpaceGuard) Check(disk fillDisk, used func() uint64, timeout time.Duration, now time.Time) error {
+	err := disk.FitsBackground(g.dropped)
 	if err == nil {
-		*f = fillRoom{}
+		*g = SpaceGuard{}
 		return nil
 	}
 	var full *diskspace.FullError
-	if !errors.As(err, &full) || full.Says != "" || disk.Room(diskspace.Data) == nil { // dropping frees only bytes
-		f.crowded = time.Time{}
+	if !errors.As(err, &full) || full.Says != "" || disk.Room(diskspace.Data) == nil { // dropping helps only if bytes are short
+		g.shortSince = time.Time{}
 		return err
 	}
-	if f.crowded.IsZero() {
-		f.crowded = now
+	if g.shortSince.IsZero() {
+		g.shortSince = now
 	}
-	if now.Sub(f.crowded) < patience {
+	if now.Sub(g.shortSince) < timeout {
 		return err
 	}
-	bytes := held()
+	bytes := used()
 	if bytes == 0 {
 		return err
 	}
-	*f = fillRoom{dropped: bytes}
-	return fmt.Errorf("%w, and writers need the room: %w", full, errStartOver)
+	*g = SpaceGuard{dropped: bytes}
+	return fmt.Errorf("%w, and writers need the space: %w", full, ErrStartOver)
 }

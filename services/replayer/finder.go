@@ -14,158 +14,158 @@ import (
 	"tidemark/internal/mirror/link"
 )
 
-// finder chooses a directory's source among the peers of its pool, registers there, and leaves the one before.
-type finder struct {
+// Selector chooses a directory's source among the peers of its pool, registers there, and unregisters at the previous
+// one.
+type Selector struct {
 	Parts
 
-	rate       *rate
+	rate       *RateLimiter
 	links      *link.Links
-	departures *departures
-	background background
+	departures *Departures
+	background Background
 
-	last     atomic.Pointer[remote] // the source that was followed last
-	bookmark bookmark
+	last     atomic.Pointer[Remote] // the source that was followed last
+	bookmark Bookmark
 }
 
 // Last returns the source that was followed last, or nil.
-func (f *finder) Last() *remote { return f.last.Load() }
+func (s *Selector) Last() *Remote { return s.last.Load() }
 
-// find asks the pool's peers for the directory and connects to its primary.
-// While there is none, it connects to another follower: that may hold more of the
-// history than this site, above all the demotion of the last primary. Of several primaries
-// it connects to one whose history this copy's is of, if there is one; else the copy gives up
-// claims for one for which that is enough (errRewound).
-func (f *finder) find(ctx context.Context, own *ownCopy) (*remote, error) {
-	of := f.binds(own)
-	src, err := f.look(ctx, own, of)
-	var parted []string // the UUIDs of those that cannot be followed
+// Find queries the pool's peers for the directory and registers at its primary. While there is no primary it registers
+// at another follower, which may have more of the history than this site, above all the last primary's demotion. Among
+// several primaries it prefers one that continues this copy's history. Failing that, it rewinds the copy if dropping
+// claims makes one of them followable (errRewound).
+func (s *Selector) Find(ctx context.Context, own *Copy) (*Remote, error) {
+	binding := s.bindingOf(own)
+	src, err := s.Connect(ctx, own, binding)
+	var rejected []string // UUIDs of the sites that cannot be followed
 	var why, other error
-	var claims *claimsError // what can be given up for one of them
-	for ; err == nil && (src.primary || why == nil); src, err = f.look(ctx, own, of, parted...) {
-		peer := src.siteID
-		if src, err = src.unless(f.join(ctx, own, src)); err == nil {
+	var claims *claimsError // the claims to drop in order to follow one of them
+	for ; err == nil && (src.primary || why == nil); src, err = s.Connect(ctx, own, binding, rejected...) {
+		peer := src.SiteID
+		if src, err = src.closeOnError(s.join(ctx, own, src)); err == nil {
 			return src, nil
 		}
 		if claims == nil {
 			errors.As(err, &claims)
 		}
-		if _, _, isStuck := stuck(err); !isStuck && claims == nil {
+		if _, _, isStuck := NeedsOperator(err); !isStuck && claims == nil {
 			return nil, err
 		}
-		if errors.Is(err, errOtherLife) {
-			other = err // the right one may be at another site
+		if errors.Is(err, ErrOtherDirectory) {
+			other = err // the right directory may be at another site
 		} else if why == nil {
 			why = err
 		}
-		parted = append(parted, peer)
+		rejected = append(rejected, peer)
 	}
-	src.close()
+	src.Close()
 	switch {
 	case claims != nil:
-		return nil, f.rewind(ctx, own, claims.behind)
+		return nil, s.rewind(ctx, own, claims.after)
 	case why != nil:
 		return nil, why
-	case other != nil && !errors.As(err, new(awayError)):
+	case other != nil && !errors.As(err, new(UnreachableError)):
 		return nil, other
 	}
 	return nil, err
 }
 
-// adopt makes a source the one that is followed, for as long as its site is a peer and no other is better.
-func (f *finder) adopt(own *ownCopy, src *remote) *following {
-	f.last.Store(src)
-	f.standing.hearing.setSource(src.source)
-	return &following{
-		Parts: f.Parts, bookmark: &f.bookmark, own: own, src: src.source,
-		terms: terms{
-			whileWanted: func(ctx context.Context) error { return f.keepPeer(ctx, src) },
-			whileBest:   func(ctx context.Context) error { return f.seekBetter(ctx, src) },
+// NewSession makes src the current source. The session ends when src stops being a peer or another site is better.
+func (s *Selector) NewSession(own *Copy, src *Remote) *Session {
+	s.last.Store(src)
+	s.Status.Primary.SetSource(src.Source)
+	return &Session{
+		Parts: s.Parts, Bookmark: &s.bookmark, Copy: own, Source: src.Source,
+		Guards: Guards{
+			WhileWanted: func(ctx context.Context) error { return s.watchPeer(ctx, src) },
+			WhileBest:   func(ctx context.Context) error { return s.watchForBetter(ctx, src) },
 		},
 	}
 }
 
-// keepPeer ends a following that is not wanted here any more.
-func (f *finder) keepPeer(ctx context.Context, src *remote) error {
-	for looks := f.dir.Stir.Poller(); ; {
-		if !f.dir.Service.Clients.Peers.Has(f.dir.Name.Pool, src.siteID) {
-			return fault.New(fault.NotReady, "site %s is no peer of pool %s any more", src.site, f.dir.Name.Pool)
+// watchPeer ends a session when its source is no longer a peer or mirroring is disabled.
+func (s *Selector) watchPeer(ctx context.Context, src *Remote) error {
+	for poller := s.Dir.Stir.Poller(); ; {
+		if !s.Dir.Service.Clients.Peers.Has(s.Dir.Name.Pool, src.SiteID) {
+			return fault.New(fault.NotReady, "site %s is no peer of pool %s any more", src.Site, s.Dir.Name.Pool)
 		}
-		if err := f.mirrored(binding{}); err != nil {
+		if err := s.checkMirrored(Binding{}); err != nil {
 			return err
 		}
-		if !looks.Next(ctx, admitAge, true) {
+		if !poller.Next(ctx, AdmissionInterval, true) {
 			return nil
 		}
 	}
 }
 
-// look connects to the site that is best followed, but to none of some. The one that was
-// followed last is asked to go on at once, if there is a copy that may.
-func (f *finder) look(ctx context.Context, own *ownCopy, of binding, not ...string) (*remote, error) {
-	if err := f.mirrored(of); err != nil {
+// Connect connects to the best source among the peers, except those whose UUIDs are in not. If own can resume, it
+// registers at the previous source in the same round trip.
+func (s *Selector) Connect(ctx context.Context, own *Copy, binding Binding, not ...string) (*Remote, error) {
+	if err := s.checkMirrored(binding); err != nil {
 		return nil, err
 	}
-	peers := slices.DeleteFunc(f.dir.peers(), func(p events.PeerAdded) bool {
+	peers := slices.DeleteFunc(s.Dir.Peers(), func(p events.PeerAdded) bool {
 		return slices.Contains(not, p.Peer)
 	})
 	if len(peers) == 0 {
-		return nil, fault.New(fault.NotReady, "pool %s has no peer to follow; %s", f.dir.Name.Pool, f.alone(of))
+		return nil, fault.New(fault.NotReady, "pool %s has no peer to follow; %s", s.Dir.Name.Pool, s.noPeerHint(binding))
 	}
-	return f.askAll(ctx, own, of, peers)
+	return s.queryAll(ctx, own, binding, peers)
 }
 
-// mirrored returns an error while the pool is not mirrored here.
-func (f *finder) mirrored(of binding) error {
-	if f.dir.Service.Clients.Peers.Enabled(f.dir.Name.Pool) {
+// checkMirrored returns an error while mirroring of the pool is disabled at this site.
+func (s *Selector) checkMirrored(binding Binding) error {
+	if s.Dir.Service.Clients.Peers.Enabled(s.Dir.Name.Pool) {
 		return nil
 	}
-	if len(f.dir.peers()) == 0 {
-		return fault.New(fault.NotReady, "%w; %s", errSwitchedOff, f.alone(of))
+	if len(s.Dir.Peers()) == 0 {
+		return fault.New(fault.NotReady, "%w; %s", ErrMirroringOff, s.noPeerHint(binding))
 	}
-	return fault.New(fault.NotReady, "%w; `%s` turns it on", errSwitchedOff, f.dir.here().Says("mirror", "enable", f.dir.Name.Pool))
+	return fault.New(fault.NotReady, "%w; `%s` turns it on", ErrMirroringOff, s.Dir.Here().Says("mirror", "enable", s.Dir.Name.Pool))
 }
 
-// alone says what helps a replica that nobody else has: it was demoted, or a rescue left it without a copy.
-func (f *finder) alone(b binding) string {
-	if of := f.dir.Service.Clients.Peers.CopyOf(f.dir.Name.Pool); of != "" {
-		return fmt.Sprintf("import a new token of the pool %s, or remove this copy", of)
+// noPeerHint returns the hint for a replica without peers: it was demoted, or a rescue left it without a copy.
+func (s *Selector) noPeerHint(b Binding) string {
+	if binding := s.Dir.Service.Clients.Peers.CopyOf(s.Dir.Name.Pool); binding != "" {
+		return fmt.Sprintf("import a new token of the pool %s, or remove this copy", binding)
 	}
 	if b.empty {
-		return fmt.Sprintf("there is no complete copy here: add a peer that has one, or give the directory up with `%s`", f.dir.here().Says("mirror", "remove", f.dir.Name.String()))
+		return fmt.Sprintf("there is no complete copy here: add a peer that has one, or give the directory up with `%s`", s.Dir.Here().Says("mirror", "remove", s.Dir.Name.String()))
 	}
-	return fmt.Sprintf("`%s` makes this site its primary", f.dir.here().Says("mirror", "promote", f.dir.Name.String()))
+	return fmt.Sprintf("`%s` makes this site its primary", s.Dir.Here().Says("mirror", "promote", s.Dir.Name.String()))
 }
 
-// askAll asks all peers at a time, so that one that is out of reach holds up nothing. It
-// returns the first primary that answers, else another that has the directory, else why
-// there is none. Where nothing says yet which directory is meant, it hears the others out.
-func (f *finder) askAll(ctx context.Context, own *ownCopy, of binding, peers []events.PeerAdded) (found *remote, err error) {
+// queryAll queries all peers concurrently, so that an unreachable one delays nothing. It returns the first primary that
+// replies, otherwise the best other site that has the directory, otherwise the errors. If the binding does not identify
+// the directory yet, it also waits for the other peers after a primary has replied.
+func (s *Selector) queryAll(ctx context.Context, own *Copy, binding Binding, peers []events.PeerAdded) (found *Remote, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	type answer struct {
-		source *remote
+		source *Remote
 		err    error
 	}
 	answers := make(chan answer, len(peers))
-	var asking sync.WaitGroup
+	var queries sync.WaitGroup
 	for _, peer := range peers {
-		asking.Go(func() {
-			src, err := f.ask(ctx, own, of, peer)
+		queries.Go(func() {
+			src, err := s.query(ctx, own, binding, peer)
 			if err != nil {
-				err = siteError{peer: peer, err: err}
+				err = SiteError{Peer: peer, Err: err}
 			}
 			answers <- answer{src, err}
 		})
 	}
 	defer func() {
 		cancel()
-		asking.Wait()
+		queries.Wait()
 		close(answers)
 		for late := range answers {
-			late.source.close()
+			late.source.Close()
 		}
 	}()
 	var enough <-chan time.Time
-	var heard []namesake
+	var histories []siteHistory
 	var errs []error
 	for range peers {
 		select {
@@ -174,71 +174,71 @@ func (f *finder) askAll(ctx context.Context, own *ownCopy, of binding, peers []e
 				errs = append(errs, a.err)
 				continue
 			}
-			heard = append(heard, namesake{a.source.site, a.source.history})
+			histories = append(histories, siteHistory{a.source.Site, a.source.history})
 			found, a.source = better(found, a.source)
-			a.source.close()
-			if found.primary && (!of.filling || of.history != "") {
+			a.source.Close()
+			if found.primary && (!binding.filling || binding.history != "") {
 				return found, nil
 			}
 			if enough == nil {
-				enough = time.After(f.dir.timeouts.OtherPeers)
+				enough = time.After(s.Dir.Timeouts.OtherPeers)
 			}
 		case <-enough:
-			return f.only(found, of, heard)
+			return s.unambiguous(found, binding, histories)
 		}
 	}
 	if found == nil {
-		return nil, unfound(errs)
+		return nil, JoinSiteErrors(errs)
 	}
-	return f.only(found, of, heard)
+	return s.unambiguous(found, binding, histories)
 }
 
-// better returns which of two sources is to be followed, and the other one.
-func better(a, b *remote) (follow, leave *remote) {
+// better returns the source to follow and the one to leave.
+func better(a, b *Remote) (follow, leave *Remote) {
 	if a == nil || b.beats(a.candidate) {
 		return b, a
 	}
 	return a, b
 }
 
-// ask connects to a peer that has the directory.
-func (f *finder) ask(ctx context.Context, own *ownCopy, of binding, peer events.PeerAdded) (*remote, error) {
-	src, err := f.reach(ctx, peer)
+// query connects to one peer. It fails unless the peer has the directory.
+func (s *Selector) query(ctx context.Context, own *Copy, binding Binding, peer events.PeerAdded) (*Remote, error) {
+	src, err := s.dial(ctx, peer)
 	if err != nil {
 		return nil, err
 	}
 	var going sync.WaitGroup
-	going.Go(func() { f.bookmark.expect(ctx, src.source) })
+	going.Go(func() { s.bookmark.Preopen(ctx, src.Source) })
 	again := make(chan *resumed, 1)
 	inner, cancel := context.WithCancel(ctx)
 	defer cancel()
-	going.Go(func() { again <- f.resume(inner, own, src) })
-	if err = src.appraise(ctx, f.dir.Name); err != nil {
+	going.Go(func() { again <- s.resume(inner, own, src) })
+	if err = src.queryState(ctx, s.Dir.Name); err != nil {
 		cancel()
 	}
 	going.Wait()
-	if err == nil && of.filling {
-		src.history = src.identify(ctx, f.dir.Log)
-		if of.excludes(src.history) {
-			err = f.another(peer.Site)
+	if err == nil && binding.filling {
+		src.history = src.fetchHistoryID(ctx, s.Dir.Log)
+		if binding.excludes(src.history) {
+			err = s.otherDirectoryError(peer.Site)
 		}
 	}
 	if err != nil {
-		src.close()
+		src.Close()
 		return nil, err
 	}
-	if r := <-again; r != nil && r.directory == src.directory {
-		src.begun, src.begin = true, r.begin
+	if r := <-again; r != nil && r.directory == src.Directory {
+		src.registered, src.Registration = true, r.begin
 	}
 	return src, nil
 }
 
-// reach joins the link to a peer. What it returns is to be closed.
-func (f *finder) reach(ctx context.Context, peer events.PeerAdded) (*remote, error) {
-	s, err := joinSource(ctx, f.links, peer, f.rate, f.dir.timeouts)
+// dial joins the link to a peer. The caller must close the result.
+func (s *Selector) dial(ctx context.Context, peer events.PeerAdded) (*Remote, error) {
+	src, err := Dial(ctx, s.links, peer, s.rate, s.Dir.Timeouts)
 	if err != nil {
 		return nil, err
 	}
-	s.client, s.clientSite = f.dir.Service.Clients.As(peer)
-	return &remote{source: s, peer: peer}, nil
+	src.Client, src.ClientSite = s.Dir.Service.Clients.As(peer)
+	return &Remote{Source: src, Peer: peer}, nil
 }

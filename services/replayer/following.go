@@ -18,143 +18,143 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// behindWait is how long a source that is behind this copy is given to catch up before
-// the peers are asked again.
-const behindWait = 500 * time.Millisecond
+// LaggingSourceDelay is how long a source that lags this copy gets to catch up before the peers are queried again.
+const LaggingSourceDelay = 500 * time.Millisecond
 
-// following is one copy that follows one source. It ends with the first failure. It does not know where the
-// source is, or how it was chosen.
-type following struct {
+// Session replicates from one source into one copy, and ends at the first failure. It is independent of where the
+// source is and how it was chosen.
+type Session struct {
 	Parts
 
-	bookmark *bookmark
+	Bookmark *Bookmark
 
-	own   *ownCopy
-	src   *source // where the copy is registered
-	terms terms
+	Copy   *Copy
+	Source *Source // the copy is already registered there
+	Guards Guards
 
-	// reading is set once the source's journal is read, after what had to be copied: only then may a head allow
-	// what is in the inbox. carry sets it and then loads head; hearing does the reverse. So no head is missed.
-	reading atomic.Bool
-	head    atomic.Pointer[events.HeadAdvanced] // the source's newest; nil: none has come
-	asked   nudge                               // a head asks for confirmations, and the one before did not
+	// reading is set once the objects are copied and the journal is being read. Only then may a head mark messages in the
+	// inbox safe. Replicate sets it and then loads head, and the receiver of heads does the reverse, so no head is missed.
+	reading          atomic.Bool
+	head             atomic.Pointer[events.HeadAdvanced] // the source's newest; nil before the first
+	confirmRequested notifier                            // notified when heads begin to request confirmations
 }
 
-// terms let whoever chose a source end its following, by returning an error. Both return when ctx ends, if not before.
-type terms struct {
-	whileWanted func(ctx context.Context) error // runs all the time
-	whileBest   func(ctx context.Context) error // runs while the journal is read, so it interrupts no first sync
+// Guards let the creator of a session end it, by returning an error. Both must return when ctx ends.
+type Guards struct {
+	WhileWanted func(ctx context.Context) error // runs during the whole session
+	WhileBest   func(ctx context.Context) error // runs only while the journal is read, so it never interrupts a first sync
 }
 
 // Head returns the newest head of the source, or nil if none has arrived.
-func (f *following) Head() *events.HeadAdvanced { return f.head.Load() }
+func (s *Session) Head() *events.HeadAdvanced { return s.head.Load() }
 
-// run follows until ctx ends, the source is lost, or the histories part.
+// Run follows until ctx ends, the source is lost, or the histories diverge.
 //
-// A journal that does not continue the copy proves no split brain at first: the source may have given up claims, and
-// begun a new journal, after the finder compared the histories. So the finder compares them once more.
-func (f *following) run(ctx context.Context) error {
-	err := f.attend(ctx, f.copyAndRead)
+// A journal that does not continue the copy is at first no proof of a split brain: the source may have dropped claims
+// and started a new journal after the histories were compared. So the first mismatch returns [ErrReconnect], and the
+// caller compares them again.
+func (s *Session) Run(ctx context.Context) error {
+	err := s.Supervise(ctx, s.syncAndReplicate)
 	if !errors.Is(err, applier.ErrDiverged) {
-		f.bookmark.mismatch = events.Mark{}
-	} else if end := f.own.Tail.Marks().Logged; !end.Same(f.bookmark.mismatch) {
-		f.bookmark.mismatch = end
-		return fmt.Errorf("%w: %s", errLookAgain, err.Error())
+		s.Bookmark.mismatch = events.Mark{}
+	} else if end := s.Copy.Tail.Marks().Logged; !end.Same(s.Bookmark.mismatch) {
+		s.Bookmark.mismatch = end
+		return fmt.Errorf("%w: %s", ErrReconnect, err.Error())
 	}
 	return err
 }
 
-// attend hears the source, and watches over the connections to it, while the copy takes from it.
-func (f *following) attend(ctx context.Context, take func(context.Context) error) error {
+// Supervise runs work while it receives the source's heads and checks that the source may still be followed.
+func (s *Session) Supervise(ctx context.Context, work func(context.Context) error) error {
 	group, inner := errgroup.WithContext(ctx)
-	// What waits for an answer of the source, over a link that may be dead, ends with it.
-	defer context.AfterFunc(inner, f.src.leave)()
-	if f.src.begin.Feeds {
-		group.Go(func() error { return f.hearFeed(inner) })
+	// Leaving the source cancels the requests that wait on a link that may be dead.
+	defer context.AfterFunc(inner, s.Source.Leave)()
+	if s.Source.Registration.Feeds {
+		group.Go(func() error { return s.receiveHeads(inner) })
 	} else {
-		group.Go(func() error { return f.hear(inner) })
+		group.Go(func() error { return s.receiveHeadsV010(inner) })
 	}
-	group.Go(func() error { return f.keepAsking(inner) })
-	group.Go(func() error { return f.terms.whileWanted(inner) })
-	group.Go(func() error { return f.standing.hearing.keepHead(inner) })
-	group.Go(func() error { return take(inner) })
+	group.Go(func() error { return s.pollAdmission(inner) })
+	group.Go(func() error { return s.Guards.WhileWanted(inner) })
+	group.Go(func() error { return s.Status.Primary.saveHeads(inner) })
+	group.Go(func() error { return work(inner) })
 	return group.Wait()
 }
 
-// copyAndRead makes the copy complete, and then follows the source's journal.
-func (f *following) copyAndRead(ctx context.Context) error {
-	if err := f.firstSync(ctx); err != nil {
-		return fmt.Errorf("first sync from site %s: %w", f.src.site, err)
+// syncAndReplicate completes the copy, and then follows the source's journal.
+func (s *Session) syncAndReplicate(ctx context.Context) error {
+	if err := s.firstSync(ctx); err != nil {
+		return fmt.Errorf("first sync from site %s: %w", s.Source.Site, err)
 	}
-	read, err := f.reader(ctx)
-	if errors.Is(err, applier.ErrAhead) && !f.src.owns() && isPrefix(ctx, err, f.src, f.own.Journal) {
-		wait.Sleep(ctx, behindWait) // it has to catch up with us, not we with it
-		return errLookAgain
+	read, err := s.OpenReader(ctx)
+	if errors.Is(err, applier.ErrAhead) && !s.Source.IsPrimary() && isPrefix(ctx, err, s.Source, s.Copy.Journal) {
+		wait.Sleep(ctx, LaggingSourceDelay) // the source has to catch up with this copy
+		return ErrReconnect
 	}
 	if err != nil {
-		return fmt.Errorf("journal at site %s: %w", f.src.site, err)
+		return fmt.Errorf("journal at site %s: %w", s.Source.Site, err)
 	}
-	if f.dir.settings().AutoResync { // what a resync by itself had prepared is not wanted any more
-		if !f.own.filling.Load() {
-			f.standing.jobs.end(ctx, events.JobCancelled, errUnwanted, events.JobResync)
+	if s.Dir.Settings().AutoResync { // the staging copy of an automatic resync is no longer needed
+		if !s.Copy.Filling.Load() {
+			s.Status.Jobs.End(ctx, events.JobCancelled, ErrResyncObsolete, events.JobResync)
 		}
-		if err := store.Drop(f.dir.Service.FS, f.dir.Folder()); err != nil {
+		if err := store.Drop(s.Dir.Service.FS, s.Dir.Folder()); err != nil {
 			return err
 		}
 	}
-	f.standing.enter(Replaying, nil)
-	f.standing.resolved(ctx, f.src.site)
-	f.dir.Log.Info("following", "site", f.src.site, "position", f.own.Tail.Marks().Logged.Position.String())
-	return f.carry(ctx, read)
+	s.Status.Enter(Replaying, nil)
+	s.Status.Resolved(ctx, s.Source.Site)
+	s.Dir.Log.Info("following", "site", s.Source.Site, "position", s.Copy.Tail.Marks().Logged.Position.String())
+	return s.Replicate(ctx, read)
 }
 
-// reader finds where a source's journal continues this copy's, and returns what reads it from
-// there. Errors are those of [applier.Find].
-func (f *following) reader(ctx context.Context) (func(context.Context) error, error) {
-	mark := f.own.Tail.Marks().Logged
-	if f.src.begin.Feeds {
-		journal, err := f.openJournalFeed(ctx, mark)
-		return func(ctx context.Context) error { return f.readFeed(ctx, journal) }, err
+// OpenReader finds where the source's journal continues this copy's, and returns a function that reads from there. It
+// returns the errors of [applier.Find].
+func (s *Session) OpenReader(ctx context.Context) (func(context.Context) error, error) {
+	mark := s.Copy.Tail.Marks().Logged
+	if s.Source.Registration.Feeds {
+		journal, err := s.openJournalFeed(ctx, mark)
+		return func(ctx context.Context) error { return s.readFeed(ctx, journal) }, err
 	}
-	from, err := f.bookmark.whereIn(ctx, f.src, mark)
-	return func(ctx context.Context) error { return f.read(ctx, from) }, err
+	from, err := s.Bookmark.resumeSequence(ctx, s.Source, mark)
+	return func(ctx context.Context) error { return s.readJournal(ctx, from) }, err
 }
 
-// carry takes what a source's journal holds from a message on, and what comes, until ctx
-// ends, the link is lost, or the histories part.
-func (f *following) carry(ctx context.Context, read func(context.Context) error) error {
-	f.awaitHead(ctx)
-	f.own.inbox.reset(f.own.Tail.Marks().Logged)
-	f.reading.Store(true)
-	if head := f.Head(); head != nil {
-		f.own.inbox.begin(head.Safe.Position)
+// Replicate runs read and stores the messages that it receives, until ctx ends, the link is lost, or the histories
+// diverge.
+func (s *Session) Replicate(ctx context.Context, read func(context.Context) error) error {
+	s.awaitHead(ctx)
+	s.Copy.Inbox.reset(s.Copy.Tail.Marks().Logged)
+	s.reading.Store(true)
+	if head := s.Head(); head != nil {
+		s.Copy.Inbox.begin(head.Safe.Position)
 	}
 	group, inner := errgroup.WithContext(ctx)
-	group.Go(func() error { return f.keepSafe(inner) })
-	group.Go(func() error { return f.terms.whileBest(inner) })
-	if !f.own.Borrowed() {
-		group.Go(func() error { return f.reporter.keepTold(inner, f.own, f.src) })
-		group.Go(func() error { return f.confirm(inner) })
+	group.Go(func() error { return s.storeSafe(inner) })
+	group.Go(func() error { return s.Guards.WhileBest(inner) })
+	if !s.Copy.Borrowed() {
+		group.Go(func() error { return s.Reporter.reportChanges(inner, s.Copy, s.Source) })
+		group.Go(func() error { return s.runConfirmations(inner) })
 	}
 	group.Go(func() error { return read(inner) })
 	err := group.Wait()
-	if errors.Is(err, errMoved) {
-		f.bookmark.kept = place{}
+	if errors.Is(err, ErrJournalChanged) {
+		s.Bookmark.stored = location{}
 	}
 	return err
 }
 
-// errMoved says that a source's journal does not go on where it was followed last.
-var errMoved = fmt.Errorf("the journal there is another than before: %w", errLookAgain)
+// ErrJournalChanged means that a source's journal does not continue where it was last read.
+var ErrJournalChanged = fmt.Errorf("the journal there is another than before: %w", ErrReconnect)
 
-// isPrefix reports whether a source's journal, of which why says that it is shorter, ends where
-// another one goes on. Only then is a copy that is ahead of a source not parted from it.
-func isPrefix(ctx context.Context, why error, src *source, long *bus.Log) bool {
+// isPrefix reports whether the source's journal, which why reports as shorter, is a prefix of long. Only then has a
+// copy that is ahead of its source not diverged from it.
+func isPrefix(ctx context.Context, why error, src *Source, long *bus.Log) bool {
 	if shorter := (*shorterError)(nil); errors.As(why, &shorter) {
 		_, err := applier.Find(ctx, long, shorter.theirs)
 		return err == nil
 	}
-	short := src.journal
+	short := src.Journal
 	state, err := short.State(ctx)
 	if err != nil || state.Last < state.First {
 		return false
@@ -171,35 +171,35 @@ func isPrefix(ctx context.Context, why error, src *source, long *bus.Log) bool {
 	return err == nil
 }
 
-// keepAsking asks the source now and then whether this site may still follow, until it
-// may not. A source that does not answer is left to hear. One that is not ready is asked once
-// more: it may only be ending, and another holder of the directory follows it. One that feeds says itself
-// when that changes, and is asked only in case its word was lost.
-func (f *following) keepAsking(ctx context.Context) error {
-	calm := admitAge
-	if f.src.begin.Feeds {
-		calm = admitCalm
+// pollAdmission periodically checks that the source still admits this site, and returns an error when it does not. It
+// ignores timeouts, which the receiver of heads handles. It retries once if the source is not ready, because the
+// directory may be moving to another host. A source with feeds reports changes itself, and is polled rarely, in case a
+// report was lost.
+func (s *Session) pollAdmission(ctx context.Context) error {
+	normal := AdmissionInterval
+	if s.Source.Registration.Feeds {
+		normal = admissionFeedInterval
 	}
-	for age, again := admitAge, false; ; {
-		wait.Sleep(ctx, wait.Until(age))
+	for interval, again := AdmissionInterval, false; ; {
+		wait.Sleep(ctx, wait.Until(interval))
 		if ctx.Err() != nil {
 			return nil //nolint:nilerr // the end of ctx is how it ends
 		}
-		check, err := askSource[api.SyncCheckReply](ctx, f.src, api.SyncCheck,
-			api.SyncCheckRequest{Client: f.src.client, Site: f.src.clientSite})
-		if check.Disconnected && f.src.begin.Feeds {
-			return errLookAgain // as when a head says so
+		check, err := Call[api.SyncCheckReply](ctx, s.Source, api.SyncCheck,
+			api.SyncCheckRequest{Client: s.Source.Client, Site: s.Source.ClientSite})
+		if check.Disconnected && s.Source.Registration.Feeds {
+			return ErrReconnect // as for a head that lists this copy as disconnected
 		}
 		if check.Disconnected {
-			return fmt.Errorf("site %s: %w", f.src.site, errDisconnected)
+			return fmt.Errorf("site %s: %w", s.Source.Site, ErrDisconnected)
 		}
 		switch code := fault.CodeOf(err); {
 		case code == fault.NotReady && !again:
-			age, again = behindWait, true
-		case err != nil && code != fault.Timeout && !(code == fault.NotReady && f.src.begin.Feeds):
-			return fmt.Errorf("site %s: %w", f.src.site, err)
+			interval, again = LaggingSourceDelay, true
+		case err != nil && code != fault.Timeout && !(code == fault.NotReady && s.Source.Registration.Feeds):
+			return fmt.Errorf("site %s: %w", s.Source.Site, err)
 		default:
-			age, again = calm, false
+			interval, again = normal, false
 		}
 	}
 }

@@ -25,17 +25,22 @@ func TestFollowingASourceOfItsOwnSite(t *testing.T) {
 	east.write("disk0", []byte("copied, "), 0)
 
 	f := secondCopy(t, east.at)
-	sitetest.Run(t, func(ctx context.Context) error { return ignoreEnd(ctx, f.own.Tail.While(ctx, f.run)) })
-	sitetest.Eventually(t, "the first sync has ended", func() bool { return f.standing.isIn(Replaying) })
+	sitetest.Run(t, func(ctx context.Context) error {
+		if err := f.Copy.Tail.While(ctx, f.Run); ctx.Err() == nil {
+			return err
+		}
+		return nil
+	})
+	sitetest.Eventually(t, "the first sync has ended", func() bool { return f.Status.IsIn(Replaying) })
 	east.write("disk0", []byte("then followed"), 8)
 	end := east.status().Position
 	sitetest.Eventually(t, "the copy is level, and has heard so", func() bool {
 		head := f.Head()
-		return f.own.Tail.Marks().Applied.Same(end) && head != nil && head.Logged.Same(end)
+		return f.Copy.Tail.Marks().Applied.Same(end) && head != nil && head.Logged.Same(end)
 	})
 
 	const want = "copied, then followed"
-	dev, err := host.OpenReadOnly(f.own.Replica, events.ImageName{Image: "disk0"}, f.own.Ended(), func() {})
+	dev, err := host.OpenReadOnly(f.Copy.Replica, events.ImageName{Image: "disk0"}, f.Copy.Ended(), func() {})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -44,28 +49,28 @@ func TestFollowingASourceOfItsOwnSite(t *testing.T) {
 	if err := dev.ReadAt(t.Context(), got, 0); err != nil || string(got) != want {
 		t.Errorf("the copy holds %q: %v", got, err)
 	}
-	if _, err := f.own.Tail.Commit(t.Context()); err != nil {
+	if _, err := f.Copy.Tail.Commit(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	sitetest.Eventually(t, "the owner knows the copy's position", func() bool {
-		return slices.ContainsFunc(east.status().Clients, func(c api.Client) bool { return c.ID == f.src.client && c.Position == end.Position })
+		return slices.ContainsFunc(east.status().Clients, func(c api.Client) bool { return c.ID == f.Source.Client && c.Position == end.Position })
 	})
 }
 
 // secondCopy returns the following of an empty copy at another node of a site, registered with the holder there.
-func secondCopy(t *testing.T, at *sitetest.Site) *following {
+func secondCopy(t *testing.T, at *sitetest.Site) *Session {
 	t.Helper()
 	node := at.Node
 	node.Name = "second"
 	service := host.NewService(events.ServiceReplayer, at.Bus, node, vfs.OS(), at.Log)
 	t.Cleanup(service.Feeds.Close)
-	dir := &directory{timeouts: new(sitetest.Timeouts(t, DefaultTimeouts())), configured: newConfigured(nil), Directory: host.NewDirectory(service, &events.AcquireRequested{
+	dir := &Directory{Timeouts: new(sitetest.Timeouts(t, DefaultTimeouts())), Config: NewDirectories(nil), Directory: host.NewDirectory(service, &events.AcquireRequested{
 		Assignment: events.Assignment{Directory: eastID, Role: events.Slave, Epoch: 1}, Pool: "vms", Path: "/prod",
 	})}
 
 	src := fedSourceAt(t, at)
-	src.client, src.clientSite = service.Clients.Self(), node.Site.UUID
-	if err := errors.Join(src.register(t.Context(), events.Mark{}, true), src.openJournal(t.Context())); err != nil {
+	src.Client, src.ClientSite = service.Clients.Self(), node.Site.UUID
+	if err := errors.Join(src.Register(t.Context(), events.Mark{}, true), src.OpenJournal(t.Context())); err != nil {
 		t.Fatal(err)
 	}
 	r, err := store.Create(vfs.OS(), filepath.Join(t.TempDir(), "copy"), store.Identity{Directory: dir.ID, Name: dir.Name})
@@ -76,11 +81,11 @@ func secondCopy(t *testing.T, at *sitetest.Site) *following {
 
 	parts := NewParts(dir, nil, nil)
 	announce := func(ctx context.Context, mark events.Mark) error {
-		return dir.Tenure.Announce(ctx, parts.reporter.position(mark))
+		return dir.Tenure.Announce(ctx, parts.Reporter.Position(mark))
 	}
 	always := func(context.Context) error { return nil }
-	return &following{
-		Parts: parts, bookmark: &bookmark{},
-		own: &ownCopy{Copy: host.Borrow(dir.Directory, r, src.journal, announce)}, src: src, terms: terms{whileWanted: always, whileBest: always},
+	return &Session{
+		Parts: parts, Bookmark: &Bookmark{},
+		Copy: &Copy{Copy: host.Borrow(dir.Directory, r, src.Journal, announce)}, Source: src, Guards: Guards{WhileWanted: always, WhileBest: always},
 	}
 }

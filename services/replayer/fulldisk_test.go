@@ -20,7 +20,7 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// fullDisk is a disk with images that has no room while it is on.
+// FullDisk is a disk with images that has no room while it is on.
 type fullDisk struct{ on atomic.Bool }
 
 func (d *fullDisk) fs() vfs.FS {
@@ -32,8 +32,8 @@ func (d *fullDisk) fs() vfs.FS {
 	})
 }
 
-// A replica whose disk is full, to the surprise of whoever counts what is free, says which disk
-// that is, at its site and at the primary. It goes on by itself when there is room.
+// A replica whose disk is full, although the space accounting did not expect it, names that disk at its site and at the
+// primary. It continues by itself when there is space.
 func TestReplicaOnAFullDisk(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
@@ -131,7 +131,7 @@ func TestFullDiskHoldsUpNoOtherFirstSync(t *testing.T) {
 	west.limit(0)
 	f := west.follower.followers.Get(west.id)
 	sitetest.Eventually(t, "it waits for room, and nobody for it", func() bool {
-		return f.standing.WaitsForSpace() && west.follower.line.Len() == 0
+		return f.Status.WaitsForSpace() && west.follower.queue.Len() == 0
 	})
 	disk.on.Store(false)
 	west.sameAs(east)
@@ -151,14 +151,14 @@ func TestResyncOnAFullDisk(t *testing.T) {
 	east.write("disk0", content, 0)
 	west.follow()
 	west.sameAs(east)
-	west.letGo()
+	west.stopFollowing()
 	if err := os.Remove(filepath.Join(west.at.Node.ReplicaDir(west.id), "meta.db")); err != nil { // nothing is taken from it
 		t.Fatal(err)
 	}
 
 	west.refuses(0, false, "metadata of the copy are missing")
 
-	disk.spare.Store(15 << 20) // the objects are copied: only the replay behind them has no room
+	disk.spare.Store(15 << 20) // the objects are copied: only the replay after them lacks space
 	disk.on.Store(true)
 	west.limit(4 << 20)
 	west.acquire(1, false)
@@ -167,7 +167,7 @@ func TestResyncOnAFullDisk(t *testing.T) {
 	west.limit(0)
 	f := west.follower.followers.Get(west.id)
 	sitetest.Eventually(t, "it waits for room", func() bool {
-		return f.standing.WaitsForSpace()
+		return f.Status.WaitsForSpace()
 	})
 	disk.on.Store(false)
 	west.sameAs(east)
@@ -190,14 +190,14 @@ func TestFirstSyncWaitsWhenLessThanAnObjectFits(t *testing.T) {
 	west.follow()
 	f := west.follower.followers.Get(west.id)
 	sitetest.Eventually(t, "it waits for room without a slot", func() bool {
-		return f.standing.WaitsForSpace() && west.follower.line.Len() == 0
+		return f.Status.WaitsForSpace() && west.follower.queue.Len() == 0
 	})
 	disk.on.Store(false)
 	west.sameAs(east)
 }
 
-// A first sync that does not fit keeps its copy while that harms nobody. It drops it for writers, and does not
-// begin again before there is room for it.
+// A first sync that does not fit retains its copy while that does no harm. It drops the copy for writers, and does not
+// restart before there is space for it.
 func TestFirstSyncGivesWayToWriters(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()

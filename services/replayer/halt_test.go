@@ -22,8 +22,8 @@ func (p *party) set(f events.DirectoryConfigured) {
 // standsStill reports whether the copy does, and shows no fault.
 func (p *party) standsStill() bool {
 	f := p.follower.followers.Get(p.id)
-	status := f.standing.described()
-	return f.standing.isHalted() && status.State == string(Stopped) && status.Error == "" && status.Lag.Unheard == 0
+	status := f.Status.Describe()
+	return f.Status.IsHalted() && status.State == string(Stopped) && status.Error == "" && status.Lag.Unheard == 0
 }
 
 // A paused copy keeps what it has, over a restart too, and goes on when it is resumed. What it shows is no fault.
@@ -84,7 +84,7 @@ func TestPausedCopyAppliesNothingThatBecomesDue(t *testing.T) {
 	west.follow()
 	west.sameAs(east)
 	west.set(events.DirectoryConfigured{Delay: time.Hour})
-	sitetest.Eventually(t, "west holds back", func() bool { d, _ := west.follower.followers.Get(westID).dir.delay(); return d == time.Hour })
+	sitetest.Eventually(t, "west holds back", func() bool { d, _ := west.follower.followers.Get(westID).Dir.Delay(); return d == time.Hour })
 	applied := west.status().Applied
 	east.write("disk0", []byte("held"), 0)
 	sitetest.Eventually(t, "west has received it", func() bool { return west.status().Position.Same(east.status().Position) })
@@ -94,7 +94,7 @@ func TestPausedCopyAppliesNothingThatBecomesDue(t *testing.T) {
 	west.set(events.DirectoryConfigured{Delay: time.Hour, Paused: true})
 	sitetest.Eventually(t, "west is paused", west.standsStill)
 	west.set(events.DirectoryConfigured{Paused: true}) // all of it would be due
-	changed := west.follower.configured.changes()
+	changed := west.follower.directories.Changed()
 	west.set(events.DirectoryConfigured{Paused: true, SyncRate: 1 << 30})
 	await(t, changed)
 	if got := west.status().Applied; !got.Same(applied) {
@@ -115,7 +115,7 @@ func TestPausedFirstSyncGoesOnWhereItWas(t *testing.T) {
 	for off := uint64(0); off < size; off += 1 << 20 {
 		east.write("disk0", bytes.Repeat([]byte{byte(off>>20 + 1)}, 1<<20), off)
 	}
-	west.set(events.DirectoryConfigured{SyncRate: slowRate / 2})
+	west.set(events.DirectoryConfigured{SyncRate: SlowRate / 2})
 	west.follow()
 	objects := func() uint64 {
 		status := west.status()
@@ -125,9 +125,9 @@ func TestPausedFirstSyncGoesOnWhereItWas(t *testing.T) {
 		return status.Progress.Objects
 	}
 	sitetest.Eventually(t, "some objects are copied", func() bool { return objects() >= 2 })
-	west.set(events.DirectoryConfigured{SyncRate: slowRate / 2, Paused: true})
+	west.set(events.DirectoryConfigured{SyncRate: SlowRate / 2, Paused: true})
 	sitetest.Eventually(t, "west is paused", west.standsStill)
-	if west.follower.followers.Get(westID).slot.Granted() {
+	if west.follower.followers.Get(westID).Slot.Granted() {
 		t.Error("a paused copy has a turn")
 	}
 	west.set(events.DirectoryConfigured{})

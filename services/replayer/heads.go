@@ -9,32 +9,32 @@ import (
 	"tidemark/internal/base/wait"
 )
 
-// headWait is how often a first head is looked for; a source sends one every second.
-const headWait = 20 * time.Millisecond
+// headPollInterval is how often awaitHead checks for the first head. A source sends one every second.
+const headPollInterval = 20 * time.Millisecond
 
-// heardHead takes what a head says of lag, and of this copy.
-func (f *following) heardHead(head *events.HeadAdvanced, at time.Time) error {
-	f.standing.hearing.noteHead(f.own, head, at)
-	if before := f.head.Swap(head); head.Confirm && (before == nil || !before.Confirm) {
-		f.asked.send()
+// handleHead records a head for the lag, and acts on what it reports about this copy.
+func (s *Session) handleHead(head *events.HeadAdvanced, at time.Time) error {
+	s.Status.Primary.recordHead(s.Copy, head, at)
+	if before := s.head.Swap(head); head.Confirm && (before == nil || !before.Confirm) {
+		s.confirmRequested.notify()
 	}
-	f.own.Tail.Expect(head.Safe)
+	s.Copy.Tail.Expect(head.Safe)
 	if head.Pressed {
-		f.own.Tail.Hurry()
+		s.Copy.Tail.Hurry()
 	}
-	if slices.Contains(head.Disconnected, f.src.client) {
-		return errLookAgain // and be told so when registering, unless that has changed
+	if slices.Contains(head.Disconnected, s.Source.Client) {
+		return ErrReconnect // registering again returns ErrDisconnected, unless that has changed
 	}
 	return nil
 }
 
-// awaitHead waits for the first head of a source if the last reading ended because a claim
-// did not come: of what stands before that, begin must know that it is safe.
-func (f *following) awaitHead(ctx context.Context) {
-	if !f.bookmark.missed.Swap(false) {
+// awaitHead waits for the source's first head if the last session ended because a claim did not arrive. [Inbox.begin]
+// needs that head to treat the messages before the claim as safe.
+func (s *Session) awaitHead(ctx context.Context) {
+	if !s.Bookmark.claimMissed.Swap(false) {
 		return
 	}
-	for ctx.Err() == nil && f.Head() == nil {
-		wait.Sleep(ctx, headWait)
+	for ctx.Err() == nil && s.Head() == nil {
+		wait.Sleep(ctx, headPollInterval)
 	}
 }

@@ -8,46 +8,46 @@ import (
 	"tidemark/internal/mirror/feed"
 )
 
-// heard is what is known of a source, and through it of the primary. Its heads are replaced, never changed.
-type heard struct {
-	source   *source              // nil while there is none
-	lastSite string               // that of the source which was followed last
-	feed     *feed.Feed           // tells heads while the source feeds
-	newest   *events.HeadAdvanced // the last head of that source
-	toldAt   time.Time            // when it came
-	echo     bool                 // it has of the primary only what this site has said
+// primaryState is the last known state of the source and, through it, of the primary. Its heads are immutable.
+type primaryState struct {
+	source   *Source              // nil while there is none
+	lastSite string               // the site of the source that was followed last
+	feed     *feed.Feed           // the open feed of heads, if any
+	newest   *events.HeadAdvanced // the last head from that source
+	newestAt time.Time            // when it arrived
+	echo     bool                 // that head only repeats what this site relayed about the primary
 
-	head   *events.HeadAdvanced // the primary's
-	headAt time.Time            // when the primary was heard last, perhaps by an earlier process; else began
-	headOf string               // the site that told it
-	named  string               // the primary that a relay named last: one that has lost it names none
-	level  time.Time            // when this copy was last seen to be level with its source
-	began  time.Time            // when this process began to follow
+	head         *events.HeadAdvanced // the primary's
+	headAt       time.Time            // when the primary was last seen, perhaps by an earlier process; initially began
+	headSite     string               // the site that sent head
+	namedPrimary string               // the last primary that a relay named; a relay that has lost contact names none
+	caughtUp     time.Time            // when this copy was last known to have caught up
+	began        time.Time            // when this process began to follow
 }
 
-// note takes a head that came at a time, when the copy had applied up to a position.
-func (h *heard) note(head *events.HeadAdvanced, at time.Time, applied events.Position, echo bool) {
-	if h.head != nil && applied >= h.head.Logged.Position { // and was as long as nothing else was told
-		h.level = later(h.level, h.lastSaid())
+// record processes a head that arrived at a time when the copy had applied up to applied.
+func (p *primaryState) record(head *events.HeadAdvanced, at time.Time, applied events.Position, echo bool) {
+	if p.head != nil && applied >= p.head.Logged.Position { // it stayed caught up for as long as the previous head was current
+		p.caughtUp = later(p.caughtUp, p.lastSeen())
 	}
 	if echo {
-		h.keepStill()
+		p.freeze()
 	}
-	h.toldAt, h.newest, h.echo = at, head, echo
+	p.newestAt, p.newest, p.echo = at, head, echo
 	if echo {
 		return
 	}
-	origin, said := heardOf(head, at)
-	if h.head != nil && said.Before(h.headAt) && h.head.At != 0 {
-		return // it was heard later from another site
+	origin, seenAt := PrimaryHead(head, at)
+	if p.head != nil && seenAt.Before(p.headAt) && p.head.At != 0 {
+		return // another site has relayed a more recent head
 	}
-	h.head, h.headAt = origin, said
-	if h.source != nil {
-		h.headOf = h.source.site
-		h.named = cmp.Or(h.primary(), h.named)
+	p.head, p.headAt = origin, seenAt
+	if p.source != nil {
+		p.headSite = p.source.Site
+		p.namedPrimary = cmp.Or(p.primary(), p.namedPrimary)
 	}
 	if applied >= origin.Logged.Position {
-		h.level = said
+		p.caughtUp = seenAt
 	}
 }
 
@@ -58,73 +58,72 @@ func later(a, b time.Time) time.Time {
 	return b
 }
 
-// lastSaid returns when the primary was heard last. A source that feeds says only what is new: as
-// long as it is heard, all is as it was told.
-func (h *heard) lastSaid() time.Time { return h.headAt.Add(h.still()) }
+// lastSeen returns when the primary was last seen. A feed sends only changes, so the last head stays current for as
+// long as the feed is alive.
+func (p *primaryState) lastSeen() time.Time { return p.headAt.Add(p.confirmedFor()) }
 
-// still returns for how long that has been so.
-func (h *heard) still() time.Duration {
-	if !h.fed() {
+// confirmedFor returns how long the feed has been alive since the last head.
+func (p *primaryState) confirmedFor() time.Duration {
+	if !p.fed() {
 		return 0
 	}
-	return max(0, h.feed.Heard().Sub(h.toldAt))
+	return max(0, p.feed.Heard().Sub(p.newestAt))
 }
 
-// fed reports whether a feed vouches for what is known of the primary. Then the directory stirs when that
-// changes, and when the source falls silent.
-func (h *heard) fed() bool { return h.feed != nil && !h.toldAt.IsZero() && !h.echo }
+// fed reports whether a feed keeps the primary's head current. The directory is then notified when the head changes and
+// when the source falls silent.
+func (p *primaryState) fed() bool { return p.feed != nil && !p.newestAt.IsZero() && !p.echo }
 
-// keepStill keeps when the primary was heard last, before what was told of it counts no more.
-func (h *heard) keepStill() {
-	still := h.still()
-	h.headAt = h.headAt.Add(still)
-	if h.head != nil && h.head.At != 0 {
-		head := *h.head
-		head.At += events.Instant(still)
-		h.head = &head
+// freeze adds confirmedFor to the head's times. It is called before the feed stops vouching for that head.
+func (p *primaryState) freeze() {
+	confirmed := p.confirmedFor()
+	p.headAt = p.headAt.Add(confirmed)
+	if p.head != nil && p.head.At != 0 {
+		head := *p.head
+		head.At += events.Instant(confirmed)
+		p.head = &head
 	}
 }
 
-// primary names the site that owns the directory, as far as the source knows.
-func (h *heard) primary() string {
+// primary returns the name of the primary's site according to the source.
+func (p *primaryState) primary() string {
 	switch {
-	case h.source == nil:
+	case p.source == nil:
 		return ""
-	case h.source.owns():
-		return h.source.site
-	case h.newest != nil && h.newest.Origin != nil && !h.echo:
-		return h.newest.Origin.Site
+	case p.source.IsPrimary():
+		return p.source.Site
+	case p.newest != nil && p.newest.Origin != nil && !p.echo:
+		return p.newest.Origin.Site
 	}
 	return ""
 }
 
-// headFrom names the site that logged the newest head; empty if a relay never said.
-func (h *heard) headFrom() string {
-	if h.head != nil && h.head.Origin != nil {
-		return cmp.Or(h.head.Origin.Site, h.named)
+// headOrigin returns the site that logged the newest head. It is empty if a relay never named it.
+func (p *primaryState) headOrigin() string {
+	if p.head != nil && p.head.Origin != nil {
+		return cmp.Or(p.head.Origin.Site, p.namedPrimary)
 	}
-	return h.headOf
+	return p.headSite
 }
 
-// atAll reports whether the primary was heard since this follower began: not only by an
-// earlier one.
-func (h *heard) atAll() bool { return h.head != nil && h.head.At != 0 }
+// seen reports whether this follower, and not just an earlier process, has received a head of the primary.
+func (p *primaryState) seen() bool { return p.head != nil && p.head.At != 0 }
 
-// untold reports whether nobody at the source says how far it is: a process has let go of the directory there,
-// and another one may have logged more already.
-func (h *heard) untold() bool {
-	return h.source != nil && h.source.begin.Feeds && (h.feed == nil || h.toldAt.IsZero())
+// headStale reports whether the source's position is unknown because its feed has ended or sent no head yet. A process
+// there may have released the directory, and another may have logged more already.
+func (p *primaryState) headStale() bool {
+	return p.source != nil && p.source.Registration.Feeds && (p.feed == nil || p.newestAt.IsZero())
 }
 
-// view takes a reading.
-func (h *heard) view(applied events.Mark) view {
-	v := view{heard: h.lastSaid(), level: h.level, applied: applied, began: h.began}
-	if h.head != nil {
-		v.known, v.head, v.said = true, h.head.Logged, h.head.At
-		if v.said == 0 { // it was heard by an earlier process
-			v.said = v.head.Time
+// lagSample returns the input for computing the lag.
+func (p *primaryState) lagSample(applied events.Mark) lagSample {
+	v := lagSample{seenAt: p.lastSeen(), caughtUp: p.caughtUp, applied: applied, began: p.began}
+	if p.head != nil {
+		v.known, v.head, v.headTime = true, p.head.Logged, p.head.At
+		if v.headTime == 0 { // an earlier process received the head
+			v.headTime = v.head.Time
 		} else {
-			v.said += events.Instant(h.still())
+			v.headTime += events.Instant(p.confirmedFor())
 		}
 	}
 	return v

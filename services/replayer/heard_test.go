@@ -9,8 +9,8 @@ import (
 	"tidemark/internal/proto/api"
 )
 
-// What a forced promotion would lose is the last head that was heard against what was received. It
-// is known after a restart too, when the source is gone; who never heard anything says so.
+// The loss of a forced promotion is the difference between the last head and the received messages. It is known after a
+// restart too, when the source is gone. A copy that never got a head reports it as unknown.
 func TestWhatAForcedPromotionLoses(t *testing.T) {
 	t.Parallel()
 	o := newOrigin(t)
@@ -20,7 +20,7 @@ func TestWhatAForcedPromotionLoses(t *testing.T) {
 	s, at, stop := west(t, t.TempDir(), o)
 	ahead := func() *api.Ahead {
 		t.Helper()
-		status, err := s.followers.Get(westID).standing.status(t.Context())
+		status, err := s.followers.Get(westID).Status.Query(t.Context())
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -49,7 +49,7 @@ func TestWhatAForcedPromotionLoses(t *testing.T) {
 	}
 	stop()
 	o.site.Server.Stop()
-	s, _ = follow(t, at)
+	s, _ = startFollower(t, at)
 	now := ahead()
 	if now.Entries != 7 || now.Bytes != 7000 || now.Site != "east" || !now.Known || now.Heard < was.Heard {
 		t.Errorf("after a restart %+v, before it %+v", now, was)

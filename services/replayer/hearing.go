@@ -13,144 +13,144 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// hearing keeps what is heard of a directory's primary, across sources and restarts.
-type hearing struct {
-	dir *directory
+// PrimaryTracker tracks the last known state of a directory's primary, across sources and restarts.
+type PrimaryTracker struct {
+	dir *Directory
 
 	mu    sync.Mutex
-	heard heard
+	state primaryState
 }
 
-func newHearing(dir *directory) *hearing {
+func newPrimaryTracker(dir *Directory) *PrimaryTracker {
 	now := time.Now()
-	return &hearing{dir: dir, heard: heard{began: now, headAt: now}}
+	return &PrimaryTracker{dir: dir, state: primaryState{began: now, headAt: now}}
 }
 
-// snapshot returns what was heard so far.
-func (h *hearing) snapshot() heard {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	return h.heard
+// snapshot returns a copy of the current state.
+func (t *PrimaryTracker) snapshot() primaryState {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.state
 }
 
-// setSource says who is followed; nil: nobody any more.
-func (h *hearing) setSource(s *source) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	h.heard.source = s
+// SetSource sets the current source, or nil if there is none.
+func (t *PrimaryTracker) SetSource(s *Source) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.state.source = s
 	if s != nil {
-		h.heard.lastSite, h.heard.newest = s.site, nil
+		t.state.lastSite, t.state.newest = s.Site, nil
 	}
 }
 
-// setFeed says who tells heads; nil: nobody does any more.
-func (h *hearing) setFeed(heads *feed.Feed) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	h.heard.keepStill()
-	h.heard.feed, h.heard.toldAt = heads, time.Time{}
-	if h.dir.Stir.Notify(); heads != nil {
-		heads.StirWhenQuiet(h.dir.Stir)
+// setFeed sets the current feed of heads, or nil if there is none.
+func (t *PrimaryTracker) setFeed(heads *feed.Feed) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.state.freeze()
+	t.state.feed, t.state.newestAt = heads, time.Time{}
+	if t.dir.Stir.Notify(); heads != nil {
+		heads.StirWhenQuiet(t.dir.Stir)
 	}
 }
 
 // HasFeed reports whether a feed of heads is open.
-func (h *hearing) HasFeed() bool { return h.snapshot().feed != nil }
+func (t *PrimaryTracker) HasFeed() bool { return t.snapshot().feed != nil }
 
 // Site returns the name of the primary's site according to the current source. It is empty if that is unknown.
-func (h *hearing) Site() string {
-	heard := h.snapshot()
-	return heard.primary()
+func (t *PrimaryTracker) Site() string {
+	state := t.snapshot()
+	return state.primary()
 }
 
 // HeadSince returns the primary's head if the primary was seen at or after t, and otherwise nil.
-func (h *hearing) HeadSince(t time.Time) *events.HeadAdvanced {
-	if heard := h.snapshot(); !heard.lastSaid().Before(t) {
-		return heard.head
+func (t *PrimaryTracker) HeadSince(since time.Time) *events.HeadAdvanced {
+	if state := t.snapshot(); !state.lastSeen().Before(since) {
+		return state.head
 	}
 	return nil
 }
 
-// noteHead takes a head of the source, which came at a time.
-func (h *hearing) noteHead(own *ownCopy, head *events.HeadAdvanced, at time.Time) {
+// recordHead processes a head of the source that arrived at the given time.
+func (t *PrimaryTracker) recordHead(own *Copy, head *events.HeadAdvanced, at time.Time) {
 	applied := own.Tail.Marks().Applied.Position
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	h.heard.note(head, at, applied, h.isEcho(head))
-	h.dir.Stir.Notify()
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.state.record(head, at, applied, t.isEcho(head))
+	t.dir.Stir.Notify()
 }
 
-// isEcho reports whether a head says of the primary only what this site has said itself: sites that follow
-// each other would hear it for ever.
-func (h *hearing) isEcho(head *events.HeadAdvanced) bool {
-	return head.Origin != nil && slices.Contains(head.Origin.Through, h.dir.Service.Node.Site.UUID) && !h.dir.followsOwnSite()
+// isEcho reports whether a head only repeats what this site relayed about the primary. Without this check, sites that
+// follow each other would consider the primary alive forever.
+func (t *PrimaryTracker) isEcho(head *events.HeadAdvanced) bool {
+	return head.Origin != nil && slices.Contains(head.Origin.Through, t.dir.Service.Node.Site.UUID) && !t.dir.followsOwnSite()
 }
 
-// origin returns what a follower passes on of the primary, nil when there is none: its
-// history ends with a demotion.
-func (h *hearing) origin(own *ownCopy, now time.Time) *events.Origin {
+// Origin returns the primary's state for a follower to relay in its heads. It returns nil if there is no primary
+// because the history ends with a demotion.
+func (t *PrimaryTracker) Origin(own *Copy, now time.Time) *events.Origin {
 	if tag := own.Replica.Tag(); tag != nil && tag.Reason == events.TagDemoted {
 		return nil
 	}
-	heard := h.snapshot()
-	o := &events.Origin{Age: now.Sub(heard.lastSaid()), Site: heard.primary(), Through: []string{h.dir.Service.Node.Site.UUID}}
-	if heard.newest != nil && heard.newest.Origin != nil && !heard.echo {
-		o.Through = append(o.Through, heard.newest.Origin.Through...)
+	state := t.snapshot()
+	o := &events.Origin{Age: now.Sub(state.lastSeen()), Site: state.primary(), Through: []string{t.dir.Service.Node.Site.UUID}}
+	if state.newest != nil && state.newest.Origin != nil && !state.echo {
+		o.Through = append(o.Through, state.newest.Origin.Through...)
 	}
-	if heard.head != nil {
-		o.Logged, o.At = heard.head.Logged, heard.head.At
+	if state.head != nil {
+		o.Logged, o.At = state.head.Logged, state.head.At
 	}
 	if o.At != 0 {
-		o.At += events.Instant(heard.still())
+		o.At += events.Instant(state.confirmedFor())
 	}
 	return o
 }
 
-// primaryTime returns what the primary's clock says, which writes the time into messages: as it was
-// heard last, and what has passed since. So neither a clock that differs here, nor one that is set,
-// changes a delay. Before the primary was heard this site's clock has to do.
-func (h *hearing) primaryTime() time.Time {
-	heard := h.snapshot()
-	if !heard.atAll() {
+// Now estimates the time on the primary's clock, which stamps the messages: its last reported time plus the time
+// elapsed since. So neither clock skew nor a clock step here changes a delay. Before the first head it uses the local
+// clock.
+func (t *PrimaryTracker) Now() time.Time {
+	state := t.snapshot()
+	if !state.seen() {
 		return time.Now()
 	}
-	return heard.head.At.Time().Add(time.Since(heard.headAt))
+	return state.head.At.Time().Add(time.Since(state.headAt))
 }
 
-// primaryID returns the UUID of the source's site if that is the primary; else it is empty.
-func (h *hearing) primaryID() string {
-	if src := h.snapshot().source; src != nil && src.owns() {
-		return src.siteID
+// SiteID returns the UUID of the source's site if that is the primary, and is otherwise empty.
+func (t *PrimaryTracker) SiteID() string {
+	if src := t.snapshot().source; src != nil && src.IsPrimary() {
+		return src.SiteID
 	}
 	return ""
 }
 
-// lastPrimary names the site that owned the directory when that was last heard, else the only one
-// that may; empty if several may.
-func (h *hearing) lastPrimary() string {
-	heard := h.snapshot()
-	if heard.head != nil && heard.head.Origin != nil && heard.head.Origin.Site != "" {
-		return heard.head.Origin.Site
+// LastSite returns the name of the last known primary's site, or else of the only peer. It is empty if several sites
+// could be primary.
+func (t *PrimaryTracker) LastSite() string {
+	state := t.snapshot()
+	if state.head != nil && state.head.Origin != nil && state.head.Origin.Site != "" {
+		return state.head.Origin.Site
 	}
-	if peers := h.dir.peers(); heard.headOf == "" && len(peers) == 1 {
+	if peers := t.dir.Peers(); state.headSite == "" && len(peers) == 1 {
 		return peers[0].Site
 	}
-	return heard.headOf
+	return state.headSite
 }
 
-// headKept is how often the source's head is kept, if it has moved.
-const headKept = 5 * time.Second
+// headSaveInterval is how often the source's head is saved while it advances.
+const headSaveInterval = 5 * time.Second
 
-// keepHead keeps what is heard of the source for whoever asks after a restart what it had.
-func (h *hearing) keepHead(ctx context.Context) error {
-	var kept events.Position
-	for looks, first := h.dir.Stir.Poller(), true; ; first = false {
-		ended := !looks.Next(ctx, headKept, !first)
-		fact := h.lastHeard()
-		if fact.Head.Position != kept || ended && fact.Head.Position != 0 { // an idle primary is heard too
-			kept = fact.Head.Position
-			if err := h.publishHead(ctx, fact); err != nil {
-				h.dir.Log.Warn("what was heard of the source is not kept", "error", err)
+// saveHeads saves the source's head until ctx ends, so that its last position is known after a restart.
+func (t *PrimaryTracker) saveHeads(ctx context.Context) error {
+	var saved events.Position
+	for poller, first := t.dir.Stir.Poller(), true; ; first = false {
+		ended := !poller.Next(ctx, headSaveInterval, !first)
+		fact := t.headFact()
+		if fact.Head.Position != saved || ended && fact.Head.Position != 0 { // also save when an idle primary was last seen
+			saved = fact.Head.Position
+			if err := t.publishHead(ctx, fact); err != nil {
+				t.dir.Log.Warn("saving the source's head failed", "error", err)
 			}
 		}
 		if ended {
@@ -159,48 +159,48 @@ func (h *hearing) keepHead(ctx context.Context) error {
 	}
 }
 
-func (h *hearing) lastHeard() events.HeadHeard {
-	heard := h.snapshot()
-	fact := events.HeadHeard{Directory: h.dir.ID, Client: h.dir.Service.Clients.Self(), Source: heard.headOf, At: events.InstantOf(heard.lastSaid())}
-	if heard.head != nil {
-		fact.Head = heard.head.Logged
-		if heard.head.Origin != nil {
-			fact.Primary = cmp.Or(heard.head.Origin.Site, heard.named)
+func (t *PrimaryTracker) headFact() events.HeadHeard {
+	state := t.snapshot()
+	fact := events.HeadHeard{Directory: t.dir.ID, Client: t.dir.Service.Clients.Self(), Source: state.headSite, At: events.InstantOf(state.lastSeen())}
+	if state.head != nil {
+		fact.Head = state.head.Logged
+		if state.head.Origin != nil {
+			fact.Primary = cmp.Or(state.head.Origin.Site, state.namedPrimary)
 		}
 	}
 	return fact
 }
 
-// publishHead keeps a head, also when the following has just ended.
-func (h *hearing) publishHead(ctx context.Context, fact events.HeadHeard) error {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), h.dir.timeouts.Request)
+// publishHead saves a head, even if the session has just ended.
+func (t *PrimaryTracker) publishHead(ctx context.Context, fact events.HeadHeard) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), t.dir.Timeouts.Request)
 	defer cancel()
-	return h.dir.Tenure.Publish(ctx, &fact)
+	return t.dir.Tenure.Publish(ctx, &fact)
 }
 
-// recallHead brings back what an earlier process has heard of the source.
-func (h *hearing) recallHead(ctx context.Context) {
-	subject := events.HeardSubject(h.dir.ID, h.dir.Service.Clients.Self())
-	m, err := h.dir.Service.Bus.Last(ctx, events.StreamPositions, subject)
+// Load restores the head that an earlier process has saved.
+func (t *PrimaryTracker) Load(ctx context.Context) {
+	subject := events.HeardSubject(t.dir.ID, t.dir.Service.Clients.Self())
+	m, err := t.dir.Service.Bus.Last(ctx, events.StreamPositions, subject)
 	if err != nil {
 		if !errors.Is(err, bus.ErrNotFound) {
-			h.dir.Log.Warn("what was heard of the source is not known", "error", err)
+			t.dir.Log.Warn("loading the source's saved head failed", "error", err)
 		}
 		return
 	}
 	fact, err := events.Unmarshal(m.Data)
-	kept, ok := fact.(*events.HeadHeard)
+	saved, ok := fact.(*events.HeadHeard)
 	if err != nil || !ok {
-		h.dir.Log.Warn("what was heard of the source cannot be read", "error", err)
+		t.dir.Log.Warn("the saved head of the source cannot be decoded", "error", err)
 		return
 	}
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	if h.heard.head == nil {
-		h.heard.head, h.heard.headAt = &events.HeadAdvanced{Directory: h.dir.ID, Logged: kept.Head}, kept.At.Time()
-		if kept.Primary != "" {
-			h.heard.head.Origin = &events.Origin{Site: kept.Primary}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.state.head == nil {
+		t.state.head, t.state.headAt = &events.HeadAdvanced{Directory: t.dir.ID, Logged: saved.Head}, saved.At.Time()
+		if saved.Primary != "" {
+			t.state.head.Origin = &events.Origin{Site: saved.Primary}
 		}
-		h.heard.headOf, h.heard.named = kept.Source, kept.Primary
+		t.state.headSite, t.state.namedPrimary = saved.Source, saved.Primary
 	}
 }

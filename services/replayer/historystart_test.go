@@ -69,7 +69,7 @@ func TestThinningKeepsWhereLaterReplicasBegin(t *testing.T) {
 			}
 			must[api.Job](east, api.PastRestore, api.RestoreRequest{At: moments[west]})
 			east.job(events.JobRestore, events.JobIsConcluded)
-			west.letGo() // what the primary was told must outlast that, and its own restart
+			west.stopFollowing() // what the primary was told must outlast that, and its own restart
 			sitetest.Eventually(t, "west has left", func() bool { return len(east.follower.shared.Clients.Others(eastID)) == 0 })
 			east.restartOwner()
 			east.own("")

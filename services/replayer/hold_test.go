@@ -29,8 +29,8 @@ func TestHoldIsRenewedWhileNothingIsAskedFor(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer stop()
-	run := &copying{source: sourceAt(at)}
-	run.source.begin.Hold = 7
+	run := &objectCopier{source: sourceAt(at)}
+	run.source.Registration.Hold = 7
 	ctx, cancel := context.WithCancel(t.Context())
 	ended := make(chan struct{})
 	go func() {

@@ -9,61 +9,59 @@ import (
 	"tidemark/internal/host"
 )
 
-// inboxBytesMax bounds what is received and not kept yet, in bytes. A single message
-// that is larger is let in when there is no other.
+// inboxBytesMax limits the bytes that are received and not yet stored. An empty inbox admits a larger message.
 const inboxBytesMax = 32 << 20
 
-// inbox holds the messages of a source that it has not reported safe: it may still lose
-// them in a power failure and go on otherwise, and a copy that had kept them would have
-// parted from it for nothing. They are kept (stored in this site's journal) when the
-// source reports them safe, or when the copy is promoted without the source.
-type inbox struct {
-	mu       sync.Mutex
-	messages []host.Message
-	bytes    int
-	end      events.Mark     // of the last message received
-	safe     events.Position // at the source
-	settled  events.Tag      // what is read of earlier tags is safe; zero: not known of any
-	heard    events.Tag      // of what the source has reported safe last
-	// changed is closed when any of that changes; nil while nobody waits.
+// Inbox buffers the messages that the source has not reported safe. The source may still lose them in a power failure
+// and continue differently, and a copy that had stored them would diverge needlessly. They are stored in this site's
+// journal when the source reports them safe, or when the copy is promoted without the source.
+type Inbox struct {
+	mu         sync.Mutex
+	messages   []host.Message
+	bytes      int
+	end        events.Mark     // of the last message received
+	safe       events.Position // at the source
+	safeBefore events.Tag      // all messages of earlier tags are safe; zero if unknown
+	safeTag    events.Tag      // of the source's last safe position
+	// changed is closed when any of the above changes. It is nil while no goroutine waits.
 	changed chan struct{}
 }
 
-// reset empties the inbox: what follows continues mark.
-func (b *inbox) reset(mark events.Mark) {
+// reset empties the inbox. The next message must continue mark.
+func (b *Inbox) reset(mark events.Mark) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.messages, b.bytes, b.end, b.safe, b.settled, b.heard = nil, 0, mark, mark.Position, 0, 0
-	b.announce()
+	b.messages, b.bytes, b.end, b.safe, b.safeBefore, b.safeTag = nil, 0, mark, mark.Position, 0, 0
+	b.broadcast()
 }
 
-// begin says up to where the source was safe before anything was read. If that is in a later
-// tag, its claim is safe and so is all that stands before it: what is read of it can be lost
-// no more. A backlog of earlier tags can be larger than the inbox.
-func (b *inbox) begin(p events.Position) {
+// begin sets the source's safe position from before the first message was read. If that is in a later tag, then that
+// tag's claim is safe and so is every message before it. Those messages must be released without the claim, because a
+// backlog of earlier tags can be larger than the inbox.
+func (b *Inbox) begin(p events.Position) {
 	b.mu.Lock()
 	later := p.Tag() > b.end.Position.Tag()
 	if later {
-		b.settled, b.safe = p.Tag(), events.At(p.Tag(), 0)-1
-		b.announce()
+		b.safeBefore, b.safe = p.Tag(), events.At(p.Tag(), 0)-1
+		b.broadcast()
 	}
 	b.mu.Unlock()
 	if !later {
-		b.allow(p)
+		b.markSafe(p)
 	}
 }
 
-// errNoRoomForClaim says that the inbox is full of what only a later tag's claim makes safe, which
-// stands behind it. When it is read anew, that tag is known before.
-var errNoRoomForClaim = fmt.Errorf("the claim that settles what was received has no room: %w", errLookAgain)
+// errClaimBlocked means that the inbox is full of messages that only a later claim, which does not fit, makes safe. The
+// next session knows that claim's tag before it reads.
+var errClaimBlocked = fmt.Errorf("the inbox has no space for the claim that makes its messages safe: %w", ErrReconnect)
 
 // put adds a message that continues the last one. It waits while the inbox is full.
-func (b *inbox) put(ctx context.Context, r host.Message) error {
-	never := false
+func (b *Inbox) put(ctx context.Context, r host.Message) error {
+	blocked := false
 	err := b.wait(ctx, func() bool {
 		if b.bytes > 0 && b.bytes+len(r.Data) > inboxBytesMax {
-			never = b.ahead(b.heard) && b.messages[0].Decoded.Ends().Position > b.safe
-			return never
+			blocked = b.claimPending(b.safeTag) && b.messages[0].Decoded.Ends().Position > b.safe
+			return blocked
 		}
 		b.messages = append(b.messages, r)
 		b.bytes += len(r.Data)
@@ -71,42 +69,43 @@ func (b *inbox) put(ctx context.Context, r host.Message) error {
 		if batch, ok := r.Decoded.(*events.Batch); ok {
 			b.safe = max(b.safe, batch.Safe)
 		}
-		b.announce()
+		b.broadcast()
 		return true
 	})
-	if never {
-		return errNoRoomForClaim
+	if blocked {
+		return errClaimBlocked
 	}
 	return err
 }
 
-// ahead reports whether a tag's claim has not come, and was not safe before anything was read. It is
-// called under the lock.
-func (b *inbox) ahead(tag events.Tag) bool { return tag > b.end.Position.Tag() && tag > b.settled }
+// claimPending reports whether a tag's claim has neither arrived nor was safe before reading began. The caller holds
+// mu.
+func (b *Inbox) claimPending(tag events.Tag) bool {
+	return tag > b.end.Position.Tag() && tag > b.safeBefore
+}
 
-// allow says that the source has reported everything up to a position safe. Positions
-// of different tags cannot be compared before the chain has brought the later tag's
-// claim: the source may have lost what was received of the earlier one. Then nothing is
-// allowed, and ahead is true, unless that claim was safe before anything was read.
-func (b *inbox) allow(p events.Position) (ahead bool) {
+// markSafe records that the source has reported everything up to p safe. A position in a later tag means nothing until
+// that tag's claim has arrived in the chain, because the source may have lost received messages of the earlier tag. In
+// that case it marks nothing, and returns true unless the claim was safe before reading began.
+func (b *Inbox) markSafe(p events.Position) (ahead bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.heard != p.Tag() {
-		b.heard = p.Tag()
-		b.announce()
+	if b.safeTag != p.Tag() {
+		b.safeTag = p.Tag()
+		b.broadcast()
 	}
 	if p.Tag() > b.end.Position.Tag() {
-		return b.ahead(p.Tag())
+		return b.claimPending(p.Tag())
 	}
 	if p > b.safe {
 		b.safe = p
-		b.announce()
+		b.broadcast()
 	}
 	return false
 }
 
-// first waits for the oldest message to be safe, and returns it. It stays until dropped.
-func (b *inbox) first(ctx context.Context) (r host.Message, err error) {
+// awaitSafe waits until the oldest message is safe and returns it. The message stays until drop is called.
+func (b *Inbox) awaitSafe(ctx context.Context) (r host.Message, err error) {
 	err = b.wait(ctx, func() bool {
 		if len(b.messages) == 0 || b.messages[0].Decoded.Ends().Position > b.safe {
 			return false
@@ -117,18 +116,18 @@ func (b *inbox) first(ctx context.Context) (r host.Message, err error) {
 	return r, err
 }
 
-// drop removes the oldest message: it was kept.
-func (b *inbox) drop() {
+// drop removes the oldest message, after it was stored.
+func (b *Inbox) drop() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.bytes -= len(b.messages[0].Data)
 	b.messages[0] = host.Message{}
 	b.messages = b.messages[1:]
-	b.announce()
+	b.broadcast()
 }
 
-// oldest returns the oldest message, safe or not.
-func (b *inbox) oldest() (r host.Message, ok bool) {
+// Oldest returns the oldest message, safe or not.
+func (b *Inbox) Oldest() (r host.Message, ok bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if len(b.messages) == 0 {
@@ -137,15 +136,15 @@ func (b *inbox) oldest() (r host.Message, ok bool) {
 	return b.messages[0], true
 }
 
-// last returns the mark of what was received last.
-func (b *inbox) last() events.Mark {
+// Last returns the mark of the last message received.
+func (b *Inbox) Last() events.Mark {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.end
 }
 
 // wait returns when done, which is called under the lock, is true.
-func (b *inbox) wait(ctx context.Context, done func() bool) error {
+func (b *Inbox) wait(ctx context.Context, done func() bool) error {
 	for {
 		b.mu.Lock()
 		if done() {
@@ -165,8 +164,8 @@ func (b *inbox) wait(ctx context.Context, done func() bool) error {
 	}
 }
 
-// announce wakes all who wait. It is called under the lock.
-func (b *inbox) announce() {
+// broadcast wakes all waiting goroutines. The caller holds mu.
+func (b *Inbox) broadcast() {
 	if b.changed != nil {
 		close(b.changed)
 		b.changed = nil

@@ -22,22 +22,22 @@ func TestInboxOfABacklogBeforeALaterTag(t *testing.T) {
 				Data:    make([]byte, inboxBytesMax),
 			}
 		}
-		var b inbox // each message fills it
+		var b Inbox // each message fills it
 		b.reset(events.Mark{Position: events.At(5, 7)})
 		b.begin(events.At(9, 3))
 		for entry := uint32(8); entry < 12; entry++ {
 			if err := b.put(t.Context(), earlier(entry)); err != nil {
 				t.Fatal(err)
 			}
-			if _, err := b.first(t.Context()); err != nil {
+			if _, err := b.awaitSafe(t.Context()); err != nil {
 				t.Fatal(err)
 			}
 			b.drop()
 		}
-		if b.allow(events.At(9, 4)) {
+		if b.markSafe(events.At(9, 4)) {
 			t.Error("a claim that was safe before anything was read is missed")
 		}
-		if !b.allow(events.At(13, 1)) {
+		if !b.markSafe(events.At(13, 1)) {
 			t.Error("a claim that came while it was read is not waited for")
 		}
 	})
@@ -59,17 +59,17 @@ func TestInboxWithoutRoomForTheClaim(t *testing.T) {
 			safe events.Position // by the message that fills the inbox
 			want error
 		}{
-			{events.At(5, 7), errLookAgain},
+			{events.At(5, 7), ErrReconnect},
 			{events.At(5, 8), context.DeadlineExceeded}, // it can be kept, and is waited for
 		} {
-			var b inbox
+			var b Inbox
 			b.reset(events.Mark{Position: events.At(5, 7)})
 			if err := b.put(ctx, message(8, c.safe)); err != nil {
 				t.Fatal(err)
 			}
 			go func() {
 				time.Sleep(time.Second)
-				b.allow(events.At(9, 3))
+				b.markSafe(events.At(9, 3))
 			}()
 			if err := b.put(ctx, message(9, 0)); !errors.Is(err, c.want) {
 				t.Errorf("%v is safe: %v, want %v", c.safe, err, c.want)
@@ -80,8 +80,8 @@ func TestInboxWithoutRoomForTheClaim(t *testing.T) {
 
 // Status shows it as the reason why the copy has stopped.
 func TestNoRoomForTheClaimIsSaidInWords(t *testing.T) {
-	const want = "the claim that settles what was received has no room: the source is to be looked for again"
-	if got := errNoRoomForClaim.Error(); got != want {
+	const want = "the inbox has no space for the claim that makes its messages safe: the source has to be selected again"
+	if got := errClaimBlocked.Error(); got != want {
 		t.Errorf("it says %q", got)
 	}
 }

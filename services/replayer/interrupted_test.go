@@ -46,11 +46,11 @@ func interrupt(t *testing.T, o *origin) *sitetest.Site {
 			t.Fatal(err)
 		}
 	}
-	rate(slowRate / 2)
-	s, stop := follow(t, at)
+	rate(SlowRate / 2)
+	s, stop := startFollower(t, at)
 	f := s.followers.Get(westID)
 	sitetest.Eventually(t, "some objects are copied", func() bool {
-		copied := f.standing.Progress(time.Now())
+		copied := f.Status.Progress(time.Now())
 		return copied != nil && copied.Objects >= 2
 	})
 	stop()
@@ -58,8 +58,8 @@ func interrupt(t *testing.T, o *origin) *sitetest.Site {
 	return at
 }
 
-// letGo ends what holds the origin's layers together.
-func (o *origin) letGo() {
+// stopFollowing ends what holds the origin's layers together.
+func (o *origin) release() {
 	o.t.Helper()
 	ctx, cancel := context.WithCancel(o.t.Context())
 	cancel()
@@ -96,13 +96,13 @@ func TestInterruptedFirstSyncGoesOn(t *testing.T) {
 	t.Parallel()
 	o := large(t)
 	at := interrupt(t, o)
-	o.letGo()
+	o.release()
 	o.random(20)
 	o.settle()
-	s, _ := follow(t, at)
+	s, _ := startFollower(t, at)
 	sitetest.Eventually(t, "west is level", s.level(o.mark()))
 	sitetest.Eventually(t, "the end is noted", func() bool { _, bytes := synced(t, at); return bytes > 0 })
-	same(t, o.replica, s.followers.Get(westID).standing.copy().Replica)
+	same(t, o.replica, s.followers.Get(westID).Status.Copy().Replica)
 	if begun, bytes := synced(t, at); begun != 2 || bytes >= 32<<20 {
 		t.Errorf("begun %d times, the last one copied %d bytes", begun, bytes)
 	}
@@ -119,10 +119,10 @@ func TestResyncDuringFirstSync(t *testing.T) {
 		o.disconnected.Store(disconnected)
 		o.random(20)
 		o.settle()
-		s, _ := followAsked(t, at, 1)
+		s, _ := startFollowerWithResync(t, at, 1)
 		sitetest.Eventually(t, "west is level", s.level(o.mark()))
 		sitetest.Eventually(t, "the end is noted", func() bool { _, bytes := synced(t, at); return bytes > 0 })
-		west := s.followers.Get(westID).standing.copy().Replica
+		west := s.followers.Get(westID).Status.Copy().Replica
 		same(t, o.replica, west)
 		if begun, bytes := synced(t, at); begun != 2 || (bytes >= 32<<20) != disconnected {
 			t.Errorf("disconnected %v: begun %d times, the last one copied %d bytes", disconnected, begun, bytes)
@@ -133,13 +133,13 @@ func TestResyncDuringFirstSync(t *testing.T) {
 	}
 }
 
-// One whose source has merged a layer meanwhile starts over: nobody could tell it into what.
+// A first sync whose source has merged a layer meanwhile starts over, because the target of the merge is unknown.
 func TestInterruptedFirstSyncStartsOverWhenALayerIsGone(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
 	o := large(t)
 	at := interrupt(t, o)
-	o.letGo()
+	o.release()
 	if !o.fact(events.SnapshotsCreated{Name: "one", First: 2, Images: []events.ImageID{1}}) ||
 		!o.fact(events.SnapshotRemoved{Image: 1, Snapshot: 2}) {
 		t.Fatal("no snapshot, or it stays")
@@ -157,10 +157,10 @@ func TestInterruptedFirstSyncStartsOverWhenALayerIsGone(t *testing.T) {
 	}
 	o.random(20)
 	o.settle()
-	s, _ := follow(t, at)
+	s, _ := startFollower(t, at)
 	sitetest.Eventually(t, "west is level", s.level(o.mark()))
 	sitetest.Eventually(t, "the end is noted", func() bool { _, bytes := synced(t, at); return bytes > 0 })
-	same(t, o.replica, s.followers.Get(westID).standing.copy().Replica)
+	same(t, o.replica, s.followers.Get(westID).Status.Copy().Replica)
 	if begun, bytes := synced(t, at); begun != 2 || bytes < 32<<20 {
 		t.Errorf("begun %d times, the last one copied %d bytes", begun, bytes)
 	}

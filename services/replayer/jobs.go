@@ -13,30 +13,30 @@ import (
 	"tidemark/internal/proto/api"
 )
 
-// errCancelled ends the work of a job that is not to go on.
-var errCancelled = errors.New("its job was cancelled")
+// ErrCancelled ends the work of a cancelled job.
+var ErrCancelled = errors.New("its job was cancelled")
 
-// jobs keeps the record of the copy's first syncs, resyncs and verifications, of which one goes on at a time.
-// The work does not wait for a log that takes nothing: the record is stored later then.
-type jobs struct {
-	dir      *directory
-	progress atomic.Pointer[meter]   // of the running job; nil: it has not begun to work in this process
-	shown    atomic.Pointer[api.Job] // the newest, for a status, which does not wait for the log
-	unstored chan struct{}           // holds a token while the log may lack something
+// Jobs maintains the record of the copy's first syncs, resyncs and verifications, of which one runs at a time. If the
+// log rejects the record, the work continues and the record is stored later.
+type Jobs struct {
+	dir      *Directory
+	Meter    atomic.Pointer[Meter]   // of the running job; nil until it starts working in this process
+	latest   atomic.Pointer[api.Job] // the newest job, so that a status need not wait for the log
+	unstored chan struct{}           // signalled when storing the record has failed
 
-	mu     sync.Mutex               // is held while the record is stored
-	record *events.CopyJobsRecorded // nil before recall
-	// endVerification ends the verification that runs; nil while none does.
+	mu     sync.Mutex               // also held while the record is stored
+	record *events.CopyJobsRecorded // nil before Load
+	// endVerification cancels the running verification. It is nil while there is none.
 	endVerification func()
-	// giveUp has the copy opened anew, which ends its resync, and returns where it stands. It is nil while
-	// none is open.
-	giveUp func() events.Position
+	// abortResync makes the follower reopen the copy, which ends its resync, and returns the copy's position. It is nil
+	// while no copy is open.
+	abortResync func() events.Position
 }
 
-func newJobs(dir *directory) *jobs { return &jobs{dir: dir, unstored: make(chan struct{}, 1)} }
+func newJobs(dir *Directory) *Jobs { return &Jobs{dir: dir, unstored: make(chan struct{}, 1)} }
 
-// recall reads, once, what earlier holders have recorded. All other methods come after it.
-func (j *jobs) recall(ctx context.Context) error {
+// Load reads the record of earlier hosts, once. It must be called before any job is started or listed.
+func (j *Jobs) Load(ctx context.Context) error {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	if j.record != nil {
@@ -47,18 +47,18 @@ func (j *jobs) recall(ctx context.Context) error {
 		return err
 	}
 	j.record = record
-	j.show()
+	j.updateLatest()
 	j.dir.NoteCopyJobs(record)
 	if job := record.Running(); job != nil && job.Type == events.JobVerify {
-		// What it had found is gone, and so is who waited for that.
+		// Its findings are lost, and so is the client that waited for them.
 		j.conclude(events.JobFailed, errors.New("the process that verified has ended: verify again"))
-		j.storeSoon(ctx)
+		j.storeOrRetry(ctx)
 	}
 	return nil
 }
 
-// running returns the job that goes on; it has no type if there is none.
-func (j *jobs) running() events.CopyJob {
+// Running returns the running job, or a job without a type if there is none.
+func (j *Jobs) Running() events.CopyJob {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	if j.record == nil || j.record.Running() == nil {
@@ -67,24 +67,24 @@ func (j *jobs) running() events.CopyJob {
 	return *j.record.Running()
 }
 
-// cancelled returns the newest request for a resync that was cancelled, and where the copy stood.
-func (j *jobs) cancelled() (request uint64, at events.Position) {
+// Cancelled returns the newest resync request that was cancelled, and the copy's position at that time.
+func (j *Jobs) Cancelled() (request uint64, at events.Position) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	return j.record.CancelledRequest, j.record.CancelledAt
 }
 
-// beginCopying begins a first sync or a resync. If either goes on, that is the job: both end in a complete
-// copy, and which way leads there depends on what the node has.
-func (j *jobs) beginCopying(ctx context.Context, t events.JobType, lacksPoint bool) {
+// BeginCopying starts the job of a first sync or resync. If either is running, that job continues: both end in a
+// complete copy, and which of them is needed depends on the node's files.
+func (j *Jobs) BeginCopying(ctx context.Context, t events.JobType, lacksPoint bool) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	if ctx.Err() != nil { // perhaps by a cancel, which must not be followed by a new job
+	if ctx.Err() != nil { // perhaps ended by a cancel, which must not start a new job
 		return
 	}
 	if job := j.record.Running(); job != nil && job.Type == events.JobVerify {
 		j.endVerification()
-		j.conclude(events.JobFailed, errors.New("the copy is made anew"))
+		j.conclude(events.JobFailed, errors.New("the copy is being rebuilt"))
 	}
 	job := j.record.Running()
 	switch {
@@ -95,11 +95,11 @@ func (j *jobs) beginCopying(ctx context.Context, t events.JobType, lacksPoint bo
 		return
 	}
 	job.LacksPoint, job.Decided = lacksPoint, false
-	j.storeSoon(ctx)
+	j.storeOrRetry(ctx)
 }
 
-// beginVerifying begins a verification that end cuts off, unless another job goes on.
-func (j *jobs) beginVerifying(ctx context.Context, end func()) error {
+// BeginVerifying starts the job of a verification, unless another job is running. end cancels the verification.
+func (j *Jobs) BeginVerifying(ctx context.Context, end func()) error {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	if j.record.Running() != nil {
@@ -107,45 +107,46 @@ func (j *jobs) beginVerifying(ctx context.Context, end func()) error {
 	}
 	j.begin(events.JobVerify)
 	j.endVerification = end
-	j.storeSoon(ctx)
+	j.storeOrRetry(ctx)
 	return nil
 }
 
-// setDecided records whether the new copy takes the old one's place, before it does. No cancel is taken then.
-func (j *jobs) setDecided(ctx context.Context, decided bool) error {
+// SetDecided records, before the swap, whether the staging copy replaces the old one. A decided job cannot be
+// cancelled.
+func (j *Jobs) SetDecided(ctx context.Context, decided bool) error {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	job := j.record.Running()
 	if job == nil {
-		return errCancelled
+		return ErrCancelled
 	}
 	job.Decided = decided
-	j.storeSoon(ctx)
+	j.storeOrRetry(ctx)
 	return nil
 }
 
-// end ends the job that goes on, if it is of one of the types. why may be nil.
-func (j *jobs) end(ctx context.Context, ending events.JobEnding, why error, types ...events.JobType) {
+// End ends the running job if it has one of the types. why may be nil.
+func (j *Jobs) End(ctx context.Context, ending events.JobEnding, why error, types ...events.JobType) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	for _, t := range types {
 		if j.record != nil && j.record.Running() != nil && j.record.Running().Type == t {
 			j.conclude(ending, why)
-			j.storeSoon(ctx)
+			j.storeOrRetry(ctx)
 		}
 	}
 }
 
-// endCopying ends the first sync or resync that goes on, if one does.
-func (j *jobs) endCopying(ctx context.Context, ending events.JobEnding, why error) {
-	j.end(ctx, ending, why, events.JobFirstSync, events.JobResync)
+// EndCopying ends the running first sync or resync, if there is one.
+func (j *Jobs) EndCopying(ctx context.Context, ending events.JobEnding, why error) {
+	j.End(ctx, ending, why, events.JobFirstSync, events.JobResync)
 }
 
-// cancel ends the job with an id, and its work. usable says that there is a complete copy.
-func (j *jobs) cancel(ctx context.Context, id string, usable bool) (api.Job, error) {
+// Cancel ends the job id and its work. usable reports whether there is a complete copy to fall back to.
+func (j *Jobs) Cancel(ctx context.Context, id string, usable bool) (api.Job, error) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	job, here, name := j.newest(), j.dir.here(), j.dir.Name.String()
+	job, here, name := j.newest(), j.dir.Here(), j.dir.Name.String()
 	if job.ID != id {
 		return api.Job{}, fault.New(fault.Busy, "job %s of %s has ended", id, name)
 	}
@@ -155,31 +156,31 @@ func (j *jobs) cancel(ctx context.Context, id string, usable bool) (api.Job, err
 	switch {
 	case job.Type == events.JobVerify:
 		j.endVerification()
-	case !usable || j.giveUp == nil:
+	case !usable || j.abortResync == nil:
 		return api.Job{}, fault.New(fault.Busy, "job %s of %s cannot be cancelled, because no copy here could go on without it: `%s` gives the replica up",
 			job.Type, name, here.Says("mirror", "remove", name))
 	default:
-		j.record.CancelledRequest, j.record.CancelledAt = j.dir.asked.number, j.giveUp()
+		j.record.CancelledRequest, j.record.CancelledAt = j.dir.Resync.Number, j.abortResync()
 	}
 	j.conclude(events.JobCancelled, nil)
-	return j.newest(), j.store(ctx)
+	return j.newest(), j.Store(ctx)
 }
 
-func (j *jobs) setGiveUp(giveUp func() events.Position) {
+func (j *Jobs) SetAbortResync(abort func() events.Position) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	j.giveUp = giveUp
+	j.abortResync = abort
 }
 
-// described returns the jobs as they are recorded.
-func (j *jobs) described() []api.Job {
+// List returns the recorded jobs.
+func (j *Jobs) List() []api.Job {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	return j.dir.DescribeCopyJobs(j.record)
 }
 
-// keepStored stores what the log has not taken, until ctx ends.
-func (j *jobs) keepStored(ctx context.Context) {
+// RetryStore stores the record again after each failure, until ctx ends.
+func (j *Jobs) RetryStore(ctx context.Context) {
 	for {
 		select {
 		case <-j.unstored:
@@ -188,7 +189,7 @@ func (j *jobs) keepStored(ctx context.Context) {
 		}
 		wait.Sleep(ctx, time.Second)
 		j.mu.Lock()
-		j.storeSoon(ctx)
+		j.storeOrRetry(ctx)
 		j.mu.Unlock()
 		if ctx.Err() != nil || j.dir.Tenure.Over() {
 			return
@@ -196,9 +197,9 @@ func (j *jobs) keepStored(ctx context.Context) {
 	}
 }
 
-// What follows is called under the lock.
+// The caller of the following methods holds mu.
 
-func (j *jobs) newest() api.Job {
+func (j *Jobs) newest() api.Job {
 	all := j.dir.DescribeCopyJobs(j.record)
 	if len(all) == 0 {
 		return api.Job{}
@@ -206,19 +207,19 @@ func (j *jobs) newest() api.Job {
 	return all[len(all)-1]
 }
 
-func (j *jobs) show() {
+func (j *Jobs) updateLatest() {
 	job := j.newest()
-	j.shown.Store(&job)
+	j.latest.Store(&job)
 }
 
-func (j *jobs) begin(t events.JobType) {
-	j.progress.Store(nil)
+func (j *Jobs) begin(t events.JobType) {
+	j.Meter.Store(nil)
 	j.record.Begin(t, events.InstantOf(time.Now()))
 }
 
-func (j *jobs) conclude(ending events.JobEnding, why error) {
+func (j *Jobs) conclude(ending events.JobEnding, why error) {
 	job, reason := j.record.Running(), ""
-	_, job.Bytes = j.progress.Load().extent()
+	_, job.Bytes = j.Meter.Load().Extent()
 	if why != nil {
 		reason = why.Error()
 	}
@@ -228,20 +229,20 @@ func (j *jobs) conclude(ending events.JobEnding, why error) {
 	j.record.End(ending, reason, events.InstantOf(time.Now()))
 }
 
-// store stores the record, also when the work has just ended. If that fails it is tried again.
-func (j *jobs) store(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), j.dir.timeouts.Request)
+// Store stores the record, even if the work has just ended. RetryStore repeats it after a failure.
+func (j *Jobs) Store(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), j.dir.Timeouts.Request)
 	defer cancel()
-	j.show()
+	j.updateLatest()
 	err := j.dir.RecordCopyJobs(ctx, j.record)
 	if err != nil {
-		signal(j.unstored)
+		Signal(j.unstored)
 	}
 	return err
 }
 
-func (j *jobs) storeSoon(ctx context.Context) {
-	if err := j.store(ctx); err != nil {
+func (j *Jobs) storeOrRetry(ctx context.Context) {
+	if err := j.Store(ctx); err != nil {
 		j.dir.Log.Debug("the jobs are recorded later", "error", err)
 	}
 }

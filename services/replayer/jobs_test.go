@@ -93,7 +93,7 @@ func slowResync(t *testing.T) (east, west *party, job api.Job) {
 	east, west = written(t)
 	west.follow()
 	west.sameAs(east)
-	west.letGo()
+	west.stopFollowing()
 	east.overwrite(2)
 	west.limit(crawl)
 	west.restart(1)
@@ -144,8 +144,8 @@ func TestResyncThatDiedWhileItWasDecided(t *testing.T) {
 	t.Parallel()
 	east, west, job := slowResync(t)
 	dieDecided := func() {
-		dir := west.follower.followers.Get(west.id).dir
-		west.letGo()
+		dir := west.follower.followers.Get(west.id).Dir
+		west.stopFollowing()
 		record, err := dir.RecallCopyJobs(t.Context())
 		if err != nil {
 			t.Fatal(err)
@@ -226,7 +226,7 @@ func TestVerificationIsAJob(t *testing.T) {
 	answer := make(chan error, 1)
 	start := func() api.Job {
 		west.limit(crawl)
-		sitetest.Eventually(t, "the rate is known", func() bool { return west.follower.configured.settings(west.id).SyncRate == crawl })
+		sitetest.Eventually(t, "the rate is known", func() bool { return west.follower.directories.Settings(west.id).SyncRate == crawl })
 		go func() {
 			_, err := west.verify(false, nil)
 			answer <- err
@@ -257,13 +257,13 @@ func TestVerificationIsAJob(t *testing.T) {
 
 	// A process that is killed records and notes nothing more.
 	f := west.follower.followers.Get(west.id)
-	west.letGo()
-	record, err := f.dir.RecallCopyJobs(t.Context())
+	west.stopFollowing()
+	record, err := f.Dir.RecallCopyJobs(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
 	record.Begin(events.JobVerify, events.InstantOf(time.Now()))
-	if err := f.dir.Tenure.Publish(t.Context(), record); err != nil {
+	if err := f.Dir.Tenure.Publish(t.Context(), record); err != nil {
 		t.Fatal(err)
 	}
 	for range 2 {
@@ -281,7 +281,7 @@ func TestFirstSyncIsOneJobOverAChangeOfNode(t *testing.T) {
 	west.limit(crawl)
 	west.restart(0)
 	job := west.job(events.JobFirstSync, events.JobIsRunning)
-	west.letGo()
+	west.stopFollowing()
 	west.at.Node.Name, west.at.Node.Data, west.at.Node.Incarnation = "n2", t.TempDir(), "inc-2"
 	west.limit(0)
 	west.restartFollower()

@@ -21,206 +21,206 @@ import (
 )
 
 const (
-	// replayPatience is how long a copy that is opened for the first time may replay before it is called sound
-	// all the same: an acquire waits for that word.
-	replayPatience = time.Second
-	// reopenTries is how often in a row files may fail before they are made anew.
-	reopenTries = 6
-	// lockedTries is how often files may be found locked before that is a fault. An owner that was taken for dead
-	// gets the seat of a copy while it still closes them.
+	// replayGrace is how long a copy may replay at its first opening before it is presumed healthy. An acquire waits for
+	// that report.
+	replayGrace = time.Second
+	// failuresMax is how many times in a row a copy may fail before it is rebuilt.
+	failuresMax = 6
+	// lockedTries is how often the files may be found locked before that is a fault. An owner that was presumed dead gets
+	// the seat of a copy while it is still closing them.
 	lockedTries = 3
 )
 
 var (
-	// errAbsent says that a node has nothing complete of a directory.
+	// errAbsent means that the node has no complete copy of the directory.
 	errAbsent = errors.New("its first sync has not ended")
-	// errAway says that the journal or the owner cannot be asked now, which is no fault of the copy.
-	errAway = errors.New("the copy waits")
+	// errUnavailable means that the journal or the owner is unreachable, which is not a fault of the copy.
+	errUnavailable = errors.New("the copy waits")
 )
 
-// keeper holds the seat of a copy: it keeps the node's files of a directory up from the journal that the owner
-// writes at this site, and has them mended whenever that does not continue them.
-type keeper struct {
-	dir      *directory
-	standing *standing
-	heads    *ownerHeads
-	health   *health
-	mender   *mender
-	soft     *softMasters
+// Standby occupies the seat of a copy. It updates the node's files from the journal that the owner writes at this site,
+// and has them rebuilt whenever the journal does not continue them.
+type Standby struct {
+	Dir      *Directory
+	Status   *Status
+	Heads    *OwnerHeads
+	health   *healthReporter
+	Repairer *Repairer
+	soft     *Manager
 	lost     LostJournals
 	role     atomic.Pointer[events.Role]
 }
 
 // Config is what the standbys of a node share.
-type standbyConfig struct {
+type StandbyConfig struct {
 	Links *link.Links
-	Lanes lanes
-	Soft  *softMasters
+	Lanes Lanes
+	Soft  *Manager
 	Lost  LostJournals // may be nil
 }
 
 // New returns the standby of a directory.
-func newKeeper(dir *directory, role events.Role, c standbyConfig) *keeper {
-	status, heads := newStanding(dir, nil), newOwnerHeads(dir)
-	k := &keeper{dir: dir, standing: status, heads: heads, soft: c.Soft, lost: c.Lost}
-	k.mender = &mender{dir: dir, standing: status, heads: heads, links: c.Links, lanes: c.Lanes}
-	k.health = &health{
-		dir: dir, standing: status, heads: heads, filling: &k.mender.filling,
+func NewStandby(dir *Directory, role events.Role, c StandbyConfig) *Standby {
+	status, heads := NewStatus(dir, nil), newOwnerHeads(dir)
+	sb := &Standby{Dir: dir, Status: status, Heads: heads, soft: c.Soft, lost: c.Lost}
+	sb.Repairer = &Repairer{dir: dir, status: status, heads: heads, links: c.Links, lanes: c.Lanes}
+	sb.health = &healthReporter{
+		dir: dir, status: status, heads: heads, filling: &sb.Repairer.filling,
 		changed: make(chan struct{}, 1), reported: make(chan struct{}),
 	}
-	k.SetRole(role)
-	return k
+	sb.SetRole(role)
+	return sb
 }
 
 // SetRole sets the role of the copy's seat, which may change while the standby runs.
-func (k *keeper) SetRole(role events.Role) { k.role.Store(&role) }
+func (sb *Standby) SetRole(role events.Role) { sb.role.Store(&role) }
 
 // Reported returns a channel that is closed once the copy's condition has been published.
-func (k *keeper) Reported() <-chan struct{} { return k.health.reported }
+func (sb *Standby) Reported() <-chan struct{} { return sb.health.reported }
 
 // Condition returns the condition that the last attempt to open the copy found.
-func (k *keeper) Condition() verdict { return k.health.last() }
+func (sb *Standby) Condition() Health { return sb.health.last() }
 
 // ProbeDisk samples the disk's progress ahead of schedule, and has the resulting condition published.
-func (k *keeper) ProbeDisk() {
-	k.health.pulse.feel(k.standing.copy())
-	signal(k.health.changed)
+func (sb *Standby) ProbeDisk() {
+	sb.health.probe.Sample(sb.Status.Copy())
+	Signal(sb.health.changed)
 }
 
 // Directory implements [host.Runner].
-func (k *keeper) Directory() *host.Directory { return k.dir.Directory }
+func (sb *Standby) Directory() *host.Directory { return sb.Dir.Directory }
 
-// Run keeps the copy until ctx ends, or the seat is fenced.
-func (k *keeper) Run(ctx context.Context) {
-	stopHeads, err := k.heads.listen()
+// Run maintains the copy until ctx ends or the seat is fenced.
+func (sb *Standby) Run(ctx context.Context) {
+	stopHeads, err := sb.Heads.listen()
 	if err != nil {
-		k.health.set(events.CopyFaulty, err)
+		sb.health.set(events.CopyFaulty, err)
 		return
 	}
 	defer stopHeads()
-	stopStatus, err := k.dir.Serve(ctx, k.handlers()...)
+	stopStatus, err := sb.Dir.Serve(ctx, sb.handlers()...)
 	if err != nil {
-		k.health.set(events.CopyFaulty, err)
+		sb.health.set(events.CopyFaulty, err)
 		return
 	}
 	defer stopStatus()
-	var telling sync.WaitGroup
-	telling.Go(func() { k.health.tell(ctx) })
-	salvage(ctx, k.dir, k.lost)
-	k.keepOpen(ctx)
-	k.dir.Cancel()
-	telling.Wait()
-	if k.dir.Tenure.Over() {
-		k.dir.Log.Error("the seat of this node's copy was fenced")
+	var reporting sync.WaitGroup
+	reporting.Go(func() { sb.health.run(ctx) })
+	salvage(ctx, sb.Dir, sb.lost)
+	sb.keepOpen(ctx)
+	sb.Dir.Cancel()
+	reporting.Wait()
+	if sb.Dir.Tenure.Over() {
+		sb.Dir.Log.Error("the seat of this node's copy was fenced")
 	}
 }
 
-// keepOpen has the copy live one life after the other, and mended in between if it has to be.
-func (k *keeper) keepOpen(ctx context.Context) {
-	backoff := wait.Backoff{First: retryFirst, Max: k.dir.timeouts.ReopenBackoff}
+// keepOpen opens the copy and follows the journal with it, and reopens or rebuilds it after each failure.
+func (sb *Standby) keepOpen(ctx context.Context) {
+	backoff := wait.Backoff{First: RetryBackoffMin, Max: sb.Dir.Timeouts.ReopenBackoff}
 	failures, locked := 0, 0
 	var err error
-	for ctx.Err() == nil && !k.dir.Tenure.Over() {
+	for ctx.Err() == nil && !sb.Dir.Tenure.Over() {
 		began, before := time.Now(), err
-		if !errors.Is(before, errDamaged) { // opened again, the files would not remember what cannot be read
-			err = k.live(ctx)
+		if !errors.Is(before, errDamaged) { // reopening would forget which blocks are unreadable
+			err = sb.openAndServe(ctx)
 		}
-		if ctx.Err() != nil || k.dir.Tenure.Over() {
+		if ctx.Err() != nil || sb.Dir.Tenure.Over() {
 			return
 		}
-		if time.Since(began) > k.dir.timeouts.ReopenBackoff {
+		if time.Since(began) > sb.Dir.Timeouts.ReopenBackoff {
 			backoff.Reset()
 			failures = 0
 		}
 		if errors.Is(err, vfs.ErrLocked) && locked < lockedTries {
 			locked++
-			err = fmt.Errorf("%w: %w", errAway, err)
+			err = fmt.Errorf("%w: %w", errUnavailable, err)
 		}
-		waits := errors.Is(err, errAway)
+		waits := errors.Is(err, errUnavailable)
 		switch {
-		case errors.Is(err, errMoved):
-			k.heads.forget()
-		case waits, errors.Is(err, applier.ErrAhead) && !errors.Is(before, applier.ErrAhead): // a server may answer with the past
-			k.health.waitsFor(err)
+		case errors.Is(err, ErrJournalChanged):
+			sb.Heads.forget()
+		case waits, errors.Is(err, applier.ErrAhead) && !errors.Is(before, applier.ErrAhead): // a server may reply with stale state
+			sb.health.setBlocked(err)
 		default:
 			failures++
-			k.health.failed(diskspace.Named(err, k.dir.Folder()))
-			if !needsMending(err, failures) {
+			sb.health.failed(diskspace.Named(err, sb.Dir.Folder()))
+			if !needsRebuild(err, failures) {
 				break
 			}
-			why := k.mender.mend(ctx)
-			if why == nil || errors.Is(why, errPoorer) {
+			why := sb.Repairer.Rebuild(ctx)
+			if why == nil || errors.Is(why, ErrIncomplete) {
 				err, failures = nil, 0
 			}
 			if why == nil {
 				continue
 			}
-			k.health.waitsFor(why)
-			waits = errors.Is(why, errAway)
-			if errors.Is(why, errNoRoomForBoth) { // each try fills the disk for a moment
-				k.health.set(events.CopyFaulty, why)
-				wait.Sleep(ctx, k.dir.timeouts.StuckBackoff)
+			sb.health.setBlocked(why)
+			waits = errors.Is(why, errUnavailable)
+			if errors.Is(why, ErrNoSpaceForBoth) { // each attempt briefly fills the disk
+				sb.health.set(events.CopyFaulty, why)
+				wait.Sleep(ctx, sb.Dir.Timeouts.StuckBackoff)
 			}
 		}
-		k.rest(ctx, backoff.Next(), waits)
+		sb.sleep(ctx, backoff.Next(), waits)
 	}
 }
 
-// needsMending reports whether opening a copy again does not help, after it has failed so many times in a row.
-func needsMending(err error, failures int) bool {
-	if errors.Is(err, errAbsent) || errors.Is(err, errDamaged) || errors.Is(err, errGivenUp) || errors.Is(err, store.ErrAstray) {
+// needsRebuild reports whether reopening will not help a copy that has failed that many times in a row.
+func needsRebuild(err error, failures int) bool {
+	if errors.Is(err, errAbsent) || errors.Is(err, errDamaged) || errors.Is(err, errJournalLost) || errors.Is(err, store.ErrAstray) {
 		return true
 	}
-	return applier.InJournal(err) || broken(err) || failures >= reopenTries && !errors.Is(err, vfs.ErrLocked) && !isFull(err)
+	return applier.InJournal(err) || IsBroken(err) || failures >= failuresMax && !errors.Is(err, vfs.ErrLocked) && !isFull(err)
 }
 
 func isFull(err error) bool { return diskspace.FullDisk(diskspace.Named(err, "")) != "" }
 
-// rest waits before the next try. One who waits for an owner goes on as soon as one is heard.
-func (k *keeper) rest(ctx context.Context, delay time.Duration, forOwner bool) {
-	wait.Sleep(ctx, wait.Jitter(retryFirst))
-	var heard <-chan struct{}
+// sleep waits before the next attempt. With forOwner, it returns early when a head arrives.
+func (sb *Standby) sleep(ctx context.Context, delay time.Duration, forOwner bool) {
+	wait.Sleep(ctx, wait.Jitter(RetryBackoffMin))
+	var headArrived <-chan struct{}
 	if forOwner {
-		heard = k.heads.news
+		headArrived = sb.Heads.arrived
 	}
 	select {
-	case <-time.After(wait.Jitter(delay - retryFirst)):
-	case <-heard:
+	case <-time.After(wait.Jitter(delay - RetryBackoffMin)):
+	case <-headArrived:
 	case <-ctx.Done():
 	}
 }
 
-// live opens the files, follows the journal with them, and closes them.
-func (k *keeper) live(ctx context.Context) (err error) {
-	r, err := k.openReplica()
+// openAndServe opens the files, follows the journal with them, and closes them.
+func (sb *Standby) openAndServe(ctx context.Context) (err error) {
+	r, err := sb.openStore()
 	if err != nil {
 		return err
 	}
 	_, believed := r.Committed()
-	journal, err := k.heads.locate(ctx, r, 0)
+	journal, err := sb.Heads.locate(ctx, r, 0)
 	if err != nil {
 		return errors.Join(err, r.Close())
 	}
-	noted, _ := notedAhead(r)
+	safe, _ := safeAfterCheckpoint(r)
 	_, found := r.Committed()
-	own := &ownCopy{Copy: host.BorrowAsSeated(k.dir.Directory, r, journal, applier.Config{
-		Delay: k.dir.ownersDelay, Clock: k.heads.primaryTime,
+	own := &Copy{Copy: host.BorrowAsSeated(sb.Dir.Directory, r, journal, applier.Config{
+		Delay: sb.Dir.OwnerDelay, Clock: sb.Heads.primaryTime,
 		OnCommit: func(inner context.Context, mark events.Mark) error {
-			if ctx.Err() != nil { // a take-over may be waiting, and an older position only keeps more
+			if ctx.Err() != nil { // a take-over may be waiting, and an older position only makes the journal retain more
 				return nil //nolint:nilerr // the end of ctx is no failure
 			}
-			return k.health.committed(inner, mark)
+			return sb.health.committed(inner, mark)
 		},
 	})}
 	own.OpenConflicts()
 	defer func() { err = errors.Join(err, own.Close()) }()
-	k.standing.became(own)
-	defer k.standing.putDown(false)
+	sb.Status.Opened(own)
+	defer sb.Status.Closed(false)
 	defer own.End()
-	var ended error // what the tail fails of comes first: the rest may be a consequence
+	var ended error // the applier's error takes precedence, because this one may be its consequence
 	if err := own.Tail.While(ctx, func(ctx context.Context) error {
-		if ended = k.recover(ctx, own, noted); ended == nil {
-			ended = k.serve(ctx, own, found != believed)
+		if ended = sb.recover(ctx, own, safe); ended == nil {
+			ended = sb.serve(ctx, own, found != believed)
 		}
 		return nil
 	}); err != nil {
@@ -229,40 +229,40 @@ func (k *keeper) live(ctx context.Context) (err error) {
 	return ended
 }
 
-// openReplica opens the node's files, if they have been complete.
-func (k *keeper) openReplica() (*store.Store, error) {
-	if err := k.dir.Service.Replace(k.dir.ID, k.dir.Name); err != nil {
+// openStore opens the node's files. It returns errAbsent unless their first sync has ended.
+func (sb *Standby) openStore() (*store.Store, error) {
+	if err := sb.Dir.Service.Replace(sb.Dir.ID, sb.Dir.Name); err != nil {
 		return nil, err
 	}
-	r, err := store.Open(k.dir.Service.FS, k.dir.Folder())
+	r, err := store.Open(sb.Dir.Service.FS, sb.Dir.Folder())
 	switch {
 	case errors.Is(err, store.ErrNotFound):
 		return nil, errAbsent
 	case err != nil:
 		return nil, err
-	case unsynced(r):
+	case Unsynced(r):
 		return nil, errors.Join(errAbsent, r.Close())
 	}
-	if err := store.DropFork(k.dir.Service.FS, k.dir.Folder()); err != nil { // as an owner's restore leaves it
+	if err := store.DropFork(sb.Dir.Service.FS, sb.Dir.Folder()); err != nil { // left by a restore at a former owner
 		return nil, errors.Join(err, r.Close())
 	}
 	return r, nil
 }
 
-// recover applies again whatever the files may hold parts of, at least up to noted, and saves that: files that
-// take it are sound.
-func (k *keeper) recover(ctx context.Context, own *ownCopy, noted events.Mark) error {
+// recover replays every message that the files may contain in part, at least up to safe, and checkpoints. If that
+// succeeds, the copy is healthy.
+func (sb *Standby) recover(ctx context.Context, own *Copy, safe events.Mark) error {
 	if own.Replica.Complete() {
-		defer time.AfterFunc(replayPatience, k.health.presumeSound).Stop()
+		defer time.AfterFunc(replayGrace, sb.health.presumeHealthy).Stop()
 	}
-	if err := k.health.join(ctx, own.Tail.Marks().Committed); err != nil {
-		return fmt.Errorf("%w: %w", errAway, err)
+	if err := sb.health.join(ctx, own.Tail.Marks().Committed); err != nil {
+		return fmt.Errorf("%w: %w", errUnavailable, err)
 	}
 	if err := replayTo(ctx, own, applier.Everything); err != nil {
 		return err
 	}
-	if own.Tail.Marks().Logged.Position < noted.Position {
-		return fmt.Errorf("%w: the journal was not read to its end", errAway)
+	if own.Tail.Marks().Logged.Position < safe.Position {
+		return fmt.Errorf("%w: the journal was not read to its end", errUnavailable)
 	}
 	if err := own.Tail.AwaitReplayed(ctx); err != nil {
 		return err
@@ -270,27 +270,27 @@ func (k *keeper) recover(ctx context.Context, own *ownCopy, noted events.Mark) e
 	if !own.Replica.Complete() {
 		return errAbsent
 	}
-	own.replayed.Store(true)
+	own.Replayed.Store(true)
 	if _, err := own.Tail.Commit(ctx); err != nil {
 		return err
 	}
-	k.health.set(events.CopySound, nil)
+	sb.health.set(events.CopySound, nil)
 	return nil
 }
 
-// serve follows the journal, and looks after the files, until ctx ends or something fails.
-func (k *keeper) serve(ctx context.Context, own *ownCopy, rejoined bool) error {
+// serve follows the journal, and compacts, repairs and purges the files, until ctx ends or a task fails.
+func (sb *Standby) serve(ctx context.Context, own *Copy, rejoined bool) error {
 	group, inner := errgroup.WithContext(ctx)
-	reader := &reader{own: own, heads: k.heads, whileFull: k.standing.whileFull}
+	reader := &reader{own: own, heads: sb.Heads, whileFull: sb.Status.WhileFull}
 	group.Go(func() error { return reader.run(inner) })
 	group.Go(func() error { return own.Compaction.Run(inner) })
-	group.Go(func() error { return k.mender.tend(inner, own, rejoined) })
+	group.Go(func() error { return sb.Repairer.run(inner, own, rejoined) })
 	group.Go(func() error {
-		silent := host.DamageWatch{Log: k.dir.Log, Note: func(string, events.Lifecycle, string) {}, Stir: k.dir.Stir} // the owner tells
-		trash := host.NewTrash(own.Catalog(), k.dir.Folder(), silent)
+		silent := host.DamageWatch{Log: sb.Dir.Log, Note: func(string, events.Lifecycle, string) {}, Stir: sb.Dir.Stir} // the owner publishes these events
+		trash := host.NewTrash(own.Catalog(), sb.Dir.Folder(), silent)
 		trash.Keep = func() (time.Duration, <-chan struct{}) {
-			changed := k.dir.configured.changes()
-			return k.dir.configured.ownersSettings(k.dir.ID).KeepRemoved, changed
+			changed := sb.Dir.Config.Changed()
+			return sb.Dir.Config.OwnerSettings(sb.Dir.ID).KeepRemoved, changed
 		}
 		trash.Run(inner)
 		return nil

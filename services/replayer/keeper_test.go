@@ -77,7 +77,7 @@ func (p *party) unseat(remove bool) {
 	}
 }
 
-// handOver has an owner let go without a demotion.
+// handOver releases an owner without a demotion.
 func (p *party) handOver() {
 	p.t.Helper()
 	p.owns.Store(false)
@@ -192,8 +192,8 @@ func takeTurns(t *testing.T, n1, n2, n3 *party) {
 	n1.scribble(rng, "disk0", seatedImageSize, 40)
 	n2.copyOf(n1)
 	n3.copyOf(n1)
-	held := n2.follower.keepers.Get(n2.id)
-	if n2.seat(events.Master); n2.follower.keepers.Get(n2.id) != held || n2.seatStatus().Role != events.Master {
+	held := n2.follower.standbys.Get(n2.id)
+	if n2.seat(events.Master); n2.follower.standbys.Get(n2.id) != held || n2.seatStatus().Role != events.Master {
 		t.Error("another role is no renewal")
 	}
 	for i := range byte(5) {
@@ -221,7 +221,7 @@ func takeTurns(t *testing.T, n1, n2, n3 *party) {
 	n1.seat(events.Master)
 	n1.copyOf(n2)
 	n3.copyOf(n2)
-	if !n1.follower.keepers.Get(n1.id).mender.mended.IsZero() {
+	if !n1.follower.standbys.Get(n1.id).Repairer.RebuiltAt.IsZero() {
 		t.Error("a former owner was resynced, although the journal continues it")
 	}
 
@@ -270,15 +270,15 @@ func TestCopyOutlivesItsJournal(t *testing.T) {
 	level.copyOf(n1)
 	level.awaitClient(events.ClientConnected)
 
-	probe, err := joinSource(t.Context(), away.follower.links, events.PeerAdded{Peer: n1.at.Node.Site.UUID, SameSite: true}, nil, &away.follower.deps.Timeouts)
+	probe, err := Dial(t.Context(), away.follower.links, events.PeerAdded{Peer: n1.at.Node.Site.UUID, SameSite: true}, nil, &away.follower.deps.Timeouts)
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer probe.leave()
+	defer probe.Leave()
 	away.seat(events.Master)
 	away.copyOf(n1)
-	if used := must[[]api.Image](n1, api.ImageList, api.Nothing{})[0].UsedBytes; probe.travelled() == 0 || probe.travelled() > used/2 {
-		t.Errorf("%d bytes travelled to mend a copy of %d", probe.travelled(), used)
+	if used := must[[]api.Image](n1, api.ImageList, api.Nothing{})[0].UsedBytes; probe.Transferred() == 0 || probe.Transferred() > used/2 {
+		t.Errorf("%d bytes travelled to mend a copy of %d", probe.Transferred(), used)
 	}
 	want := n1.contents()
 	for _, next := range []*party{level, away} {
@@ -292,7 +292,7 @@ func TestCopyOutlivesItsJournal(t *testing.T) {
 	}
 }
 
-func TestFaultyCopyIsMended(t *testing.T) {
+func TestFaultyCopyIsRepaired(t *testing.T) {
 	sitetest.Medium(t)
 	t.Parallel()
 	var failure atomic.Pointer[syscall.Errno]
@@ -307,7 +307,7 @@ func TestFaultyCopyIsMended(t *testing.T) {
 	n2.followOn(disk)
 	n2.seat(events.Master)
 	n2.copyOf(n1)
-	for _, errno := range []syscall.Errno{syscall.ENOSPC, syscall.EFBIG} { // the files fail; the image is set aside
+	for _, errno := range []syscall.Errno{syscall.ENOSPC, syscall.EFBIG} { // the files fail, and the image is quarantined
 		n2.unseat(false)
 		n2.seat(events.Master)
 		failure.Store(&errno)
@@ -344,7 +344,7 @@ func TestCopyIsCompactedKeptAndRemoved(t *testing.T) {
 	n1.scribble(rng, "disk0", seatedImageSize, 3)
 	n2.copyOf(n1)
 	must[api.Nothing](n1, api.SnapRemove, api.SnapRequest{Snapshot: "s"})
-	files, err := n2.follower.keepers.Get(n2.id).Served()
+	files, err := n2.follower.standbys.Get(n2.id).Served()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -359,7 +359,7 @@ func TestCopyIsCompactedKeptAndRemoved(t *testing.T) {
 	if _, _, err := n2.follower.Release(t.Context(), &events.ReleaseRequested{Assignment: n2.assignment(events.Slave, false), Discard: true}); fault.CodeOf(err) != fault.Busy {
 		t.Errorf("the discard of a seated copy: %v", err)
 	}
-	if len(n2.follower.standings()) > 0 || len(n1.status().Replicas) > 0 {
+	if len(n2.follower.statuses()) > 0 || len(n1.status().Replicas) > 0 {
 		t.Error("a copy is shown as a directory, or as a replica at another site")
 	}
 	n2.unseat(true)
@@ -377,14 +377,14 @@ func TestCopyIsCompactedKeptAndRemoved(t *testing.T) {
 		t.Fatal(err)
 	}
 	n1.write("disk0", []byte("behind the fence"), 0)
-	fenced := n2.follower.keepers.Get(n2.id)
+	fenced := n2.follower.standbys.Get(n2.id)
 	sitetest.Eventually(t, "a fenced copy lets go", func() bool {
-		if own := fenced.standing.copy(); own != nil {
+		if own := fenced.Status.Copy(); own != nil {
 			own.Tail.Hurry()
 		}
 		select {
-		case <-fenced.dir.Ended():
-			return errors.Is(fenced.dir.Tenure.Check(t.Context()), applier.ErrFenced)
+		case <-fenced.Dir.Ended():
+			return errors.Is(fenced.Dir.Tenure.Check(t.Context()), applier.ErrFenced)
 		default:
 			return false
 		}
@@ -449,8 +449,8 @@ func TestCopiesAtASiteThatMirrors(t *testing.T) {
 	shown := w2.contents()
 	west.set(events.DirectoryConfigured{Delay: time.Hour})
 	sitetest.Eventually(t, "both hold back", func() bool {
-		_, follower := west.follower.followers.Get(west.id).standing.copy().Replica.Notes().NotedDue()
-		_, seated := w2.follower.keepers.Get(w2.id).standing.copy().Replica.Notes().NotedDue()
+		_, follower := west.follower.followers.Get(west.id).Status.Copy().Replica.Notes().NotedDue()
+		_, seated := w2.follower.standbys.Get(w2.id).Status.Copy().Replica.Notes().NotedDue()
 		return follower && seated
 	})
 	east.scribble(rng, "disk0", seatedImageSize, 5)
@@ -462,13 +462,13 @@ func TestCopiesAtASiteThatMirrors(t *testing.T) {
 	west.sameAs(east)
 	w2.copyOf(west)
 
-	west.restart(1) // a resync begins the site's journal anew
+	west.restart(1) // a resync recreates the site's journal
 	west.ends(west.job(events.JobResync, events.JobIsConcluded), events.JobCompleted)
 	east.scribble(rng, "disk0", seatedImageSize, 5)
 	west.sameAs(east)
 	w2.copyOf(west)
 	sitetest.Eventually(t, "the copy knows of the resync", func() bool {
-		files, err := w2.follower.keepers.Get(w2.id).Served()
+		files, err := w2.follower.standbys.Get(w2.id).Served()
 		return err == nil && files.Resynced() == 1
 	})
 

@@ -14,22 +14,22 @@ import (
 	"tidemark/internal/store/lineage"
 )
 
-// histories holds what decides whether a seated copy has writes that its owner lacks.
+// histories holds the inputs for deciding whether a standby has writes that its owner lacks.
 type histories struct {
 	ours, theirs lineage.History
 	// applied is how far the files may have been written after their last checkpoint; zero if no further.
 	applied events.Mark
 	// logged is the end of the owner's journal, which the owner may not have applied yet.
 	logged events.Position
-	// resynced says that the owner has carried out a resync that the copy does not know of.
+	// resynced is set if the owner has carried out a resync that the copy has not recorded.
 	resynced bool
 	site     string // UUID
 }
 
-// surplus is what only a copy has. The zero value is nothing.
+// surplus describes the writes that only this copy has. The zero value means none.
 type surplus struct {
 	exists bool
-	// ahead says that the owner's history ends inside the copy's, so the owner may still get the rest.
+	// ahead is set if the owner's history is a prefix of the copy's, so the owner may still get the rest.
 	ahead           bool
 	common, applied events.Position
 }
@@ -47,7 +47,7 @@ func (c histories) surplus() surplus {
 			s.exists, s.applied = true, c.applied.Position
 		}
 	}
-	// A resync gives writes up for another site's history, never for one that this site went on with.
+	// A resync discards writes in favor of another site's history, never of one that this site continued.
 	if c.resynced && (r.Kind == lineage.OtherLife || len(r.Theirs.Tags) == 0 || r.Theirs.Tags[0].Site != c.site) {
 		return surplus{}
 	}
@@ -63,40 +63,40 @@ func openOld(dir *host.Directory) (*store.Store, error) {
 	return r, nil
 }
 
-// surplusOf compares files, which may be nil, with the owner. It returns an error while they must stay as they are.
-func surplusOf(ctx context.Context, dir *directory, old *store.Store) (surplus, error) {
+// surplusOf compares old, which may be nil, with the owner. It returns an error while the files must not be touched.
+func surplusOf(ctx context.Context, dir *Directory, old *store.Store) (surplus, error) {
 	if old == nil || !old.Complete() || old.Applied() == (events.Mark{}) {
 		return surplus{}, nil
 	}
-	owner, err := newOwnerHeads(dir).ask(ctx)
+	owner, err := newOwnerHeads(dir).queryOwner(ctx)
 	if err != nil {
 		return surplus{}, err
 	}
-	resynced, err := ownersResyncs(ctx, dir)
+	resynced, err := ownerResyncNumber(ctx, dir)
 	if err != nil {
 		return surplus{}, err
 	}
 	c := histories{ours: host.HistoryOf(old), logged: owner.Position.Position, resynced: resynced > old.Resynced(), site: dir.Service.Node.Site.UUID}
-	ctx, cancel := context.WithTimeout(ctx, dir.timeouts.Request)
+	ctx, cancel := context.WithTimeout(ctx, dir.Timeouts.Request)
 	defer cancel()
 	if c.theirs, err = ownerOf(dir).History(ctx, c.ours); err != nil {
 		return surplus{}, noOwner(err)
 	}
-	c.applied, _ = notedAhead(old)
+	c.applied, _ = safeAfterCheckpoint(old)
 	s := c.surplus()
-	// An owner that had neither files nor a journal has begun the history again: the copy may be all that is left.
+	// An owner that had neither files nor a journal has restarted the history. This copy may be all that is left.
 	if r := lineage.Compare(c.ours, c.theirs); owner.Role == events.Master && r.Kind == lineage.Diverged && r.Common.Position == 0 && c.ours.End.Entries > 0 {
 		return s, fault.New(fault.Busy, "the owner at node %s has none of this copy's history, so the copy is left as it is; move %s away to give it up",
 			owner.Node, dir.Folder())
 	}
 	if s.ahead {
-		return s, fmt.Errorf("%w for the owner at node %s, which has not reached the copy's position %v", errAway, owner.Node, c.ours.End.Position)
+		return s, fmt.Errorf("%w for the owner at node %s, which has not reached the copy's position %v", errUnavailable, owner.Node, c.ours.End.Position)
 	}
 	return s, nil
 }
 
-// keepSurplus returns the name under which files are to be kept; empty if the owner has all that they hold.
-func keepSurplus(ctx context.Context, dir *directory, old *store.Store) (string, error) {
+// keepSurplus returns the name under which old is to be retained. It is empty if the owner has all of its writes.
+func keepSurplus(ctx context.Context, dir *Directory, old *store.Store) (string, error) {
 	s, err := surplusOf(ctx, dir, old)
 	if err != nil || !s.exists {
 		return "", err
@@ -104,8 +104,8 @@ func keepSurplus(ctx context.Context, dir *directory, old *store.Store) (string,
 	return dir.NoteDiverged(old, s.common, s.applied)
 }
 
-// removeSpare deletes the files of a copy that has lost its seat, except what only they have.
-func removeSpare(ctx context.Context, dir *directory, lost LostJournals) error {
+// Remove deletes the files of a copy that has lost its seat, but retains writes that exist only there or in lost.
+func RemoveStandby(ctx context.Context, dir *Directory, lost LostJournals) error {
 	salvage(ctx, dir, lost)
 	if err := dir.Service.Replace(dir.ID, dir.Name); err != nil {
 		return err
@@ -124,15 +124,15 @@ func removeSpare(ctx context.Context, dir *directory, lost LostJournals) error {
 	return dir.RemoveSpare(keep)
 }
 
-// ownerOf is the directory at the owner's seat.
-func ownerOf(dir *directory) host.Holding {
+// ownerOf returns a client for the directory at its owner.
+func ownerOf(dir *Directory) host.Holding {
 	s := dir.Service
 	return host.Holding{Conn: s.Bus.Conn(), Directory: dir.ID, Peer: events.PeerAdded{Site: s.Node.Site.Name}, Self: s.Node.Site.UUID}
 }
 
-// ownersResyncs returns the number of the last resync that the owner has carried out.
-func ownersResyncs(ctx context.Context, dir *directory) (uint64, error) {
-	ctx, cancel := context.WithTimeout(ctx, dir.timeouts.OwnerRequest)
+// ownerResyncNumber returns the number of the last resync that the owner has carried out.
+func ownerResyncNumber(ctx context.Context, dir *Directory) (uint64, error) {
+	ctx, cancel := context.WithTimeout(ctx, dir.Timeouts.OwnerRequest)
 	defer cancel()
 	s := dir.Service
 	owner, err := rpc.Call[api.SyncCheckReply](ctx, s.Bus.Conn(), api.HostSubject(dir.ID, api.SyncCheck),

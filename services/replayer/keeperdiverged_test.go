@@ -53,7 +53,7 @@ func (p *party) journalNow() (putBack func()) {
 }
 
 // lostWrite returns an owner whose files and journal went back in time, a node without a seat whose copy has a write
-// that they have lost, and the image with that write. leave has that node let go of its copy.
+// that they have lost, and the image with that write. leave makes that node release its copy.
 func lostWrite(t *testing.T, leave func(n2 *party, write func())) (n1, n2 *party, lost []byte) {
 	t.Helper()
 	n1, _ = ownerWithImage(t, newParty(t, "east", eastID))
@@ -100,13 +100,13 @@ func (p *party) awaitKept(owner *party) string {
 	if p.digest("vms/prod/disk0") != owner.digest("vms/prod/disk0") {
 		p.t.Error("the new copy differs from the owner's")
 	}
-	reports, worries := p.alarms()
-	if len(worries) == 0 || !worries[0].Rank.Critical() || len(reports.Diverged) != 1 {
-		p.t.Fatalf("alarms: %+v", worries)
+	reports, warnings := p.alarms()
+	if len(warnings) == 0 || !warnings[0].Rank.Critical() || len(reports.Diverged) != 1 {
+		p.t.Fatalf("alarms: %+v", warnings)
 	}
 	export := "vms/prod/" + reports.Diverged[0].Images[0]
-	if !strings.Contains(worries[0].Do, "image remove "+export) {
-		p.t.Errorf("advice: %s", worries[0].Do)
+	if !strings.Contains(warnings[0].Do, "image remove "+export) {
+		p.t.Errorf("advice: %s", warnings[0].Do)
 	}
 	return export
 }
@@ -120,8 +120,8 @@ func TestDivergedCopyIsKept(t *testing.T) {
 	if !bytes.Equal(n2.read(export), lost) {
 		t.Errorf("%s lacks the lost write", export)
 	}
-	if _, worries := n2.alarms(); len(worries) != 1 {
-		t.Errorf("an image that has not changed is reported: %+v", worries)
+	if _, warnings := n2.alarms(); len(warnings) != 1 {
+		t.Errorf("an image that has not changed is reported: %+v", warnings)
 	}
 
 	n2.unseat(true)
@@ -138,8 +138,8 @@ func TestDivergedCopyIsKept(t *testing.T) {
 		t.Fatal(err)
 	}
 	n2.copyOf(n1)
-	if _, worries := n2.alarms(); len(worries) > 0 {
-		t.Errorf("after its removal: %+v", worries)
+	if _, warnings := n2.alarms(); len(warnings) > 0 {
+		t.Errorf("after its removal: %+v", warnings)
 	}
 }
 
@@ -167,7 +167,7 @@ func TestKilledDivergedCopyIsKept(t *testing.T) {
 				n2.unseat(false)
 				n2.seat(events.Master)
 				write()
-				own := n2.follower.keepers.Get(n2.id).standing.copy()
+				own := n2.follower.standbys.Get(n2.id).Status.Copy()
 				for sequence := own.Tail.LastSequence(); sequence > 0; sequence-- {
 					if m, err := own.Journal.Get(t.Context(), sequence); err == nil { // the oldest are trimmed
 						held[sequence] = m.Data
@@ -196,8 +196,8 @@ func TestDivergedCopyOutlivesItsSeat(t *testing.T) {
 	t.Parallel()
 	n1, n2, lost := lostWrite(t, inOrder)
 	n2.unseat(true)
-	if _, worries := n2.alarms(); len(worries) != 1 {
-		t.Fatalf("alarms: %+v", worries)
+	if _, warnings := n2.alarms(); len(warnings) != 1 {
+		t.Fatalf("alarms: %+v", warnings)
 	}
 	n2.seat(events.SoftSlave)
 	if !bytes.Equal(n2.read(n2.awaitKept(n1)), lost) {
@@ -217,7 +217,7 @@ func TestDivergedCopyStaysWithoutRoomForBoth(t *testing.T) {
 		return nil
 	}))
 	n2.seat(events.Master)
-	sitetest.Eventually(t, "the copy says why it stays", func() bool { return strings.Contains(n2.seatStatus().Error, errNoRoomForBoth.Error()) })
+	sitetest.Eventually(t, "the copy says why it stays", func() bool { return strings.Contains(n2.seatStatus().Error, ErrNoSpaceForBoth.Error()) })
 	n2.awaitCondition(events.CopyFaulty)
 	n2.followOn(vfs.OS())
 	n2.seat(events.Master)

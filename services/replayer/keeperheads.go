@@ -18,29 +18,29 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// ownerHeads is what a copy knows of how far the site's journal reaches. Whoever has the owner's seat says so at
-// the directory's subject when it is news, so a copy follows a new owner without looking for it.
-type ownerHeads struct {
-	dir   *directory
-	news  chan struct{} // signalled by each head; one waits for it at a time
-	limit atomic.Uint64 // of the journal when it was opened last, in bytes; zero: none, or not known
+// OwnerHeads tracks how far the site's journal reaches. The current owner publishes each change on the directory's
+// subject, so a standby follows a new owner without searching for it.
+type OwnerHeads struct {
+	dir          *Directory
+	arrived      chan struct{} // signalled by each head; it has one receiver at a time
+	JournalLimit atomic.Uint64 // in bytes, as of the last opening; zero if unlimited or unknown
 
-	mu     sync.Mutex
-	head   events.HeadAdvanced // the newest; zero: none
-	at     time.Time           // when it came
-	hinted events.Position     // the commit position of another that the owner was last asked about
+	mu         sync.Mutex
+	head       events.HeadAdvanced // the newest; zero if none
+	at         time.Time           // when it arrived
+	queriedFor events.Position     // the commit position of another copy that last caused a query to the owner
 }
 
-func newOwnerHeads(dir *directory) *ownerHeads {
-	return &ownerHeads{dir: dir, news: make(chan struct{}, 1)}
+func newOwnerHeads(dir *Directory) *OwnerHeads {
+	return &OwnerHeads{dir: dir, arrived: make(chan struct{}, 1)}
 }
 
-// listen takes heads until stop is called.
-func (h *ownerHeads) listen() (stop func(), err error) {
+// listen receives heads until stop is called.
+func (h *OwnerHeads) listen() (stop func(), err error) {
 	sub, err := h.dir.Service.Bus.Conn().Subscribe(events.HeadSubject(h.dir.ID), func(msg *nats.Msg) {
-		fact, _ := events.Unmarshal(msg.Data) // one that cannot be read is as good as lost
+		fact, _ := events.Unmarshal(msg.Data) // treat an undecodable head as lost
 		if head, ok := fact.(*events.HeadAdvanced); ok {
-			h.note(*head, true)
+			h.record(*head, true)
 		}
 	})
 	if err != nil {
@@ -49,39 +49,39 @@ func (h *ownerHeads) listen() (stop func(), err error) {
 	return func() { _ = sub.Unsubscribe() }, nil // fails only with the connection
 }
 
-// note takes a head. One that is not known to be the newest counts only if it reaches further.
-func (h *ownerHeads) note(head events.HeadAdvanced, newest bool) {
+// record stores a head. Unless it is known to be the newest, it counts only if it reaches further.
+func (h *OwnerHeads) record(head events.HeadAdvanced, newest bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if newest || head.Safe.Position > h.head.Safe.Position {
 		h.head, h.at = head, time.Now()
-		signal(h.news)
+		Signal(h.arrived)
 	}
 }
 
-// forget drops what was heard: it may be of a journal that is gone.
-func (h *ownerHeads) forget() { h.note(events.HeadAdvanced{}, true) }
+// forget drops the head, which may describe a journal that no longer exists.
+func (h *OwnerHeads) forget() { h.record(events.HeadAdvanced{}, true) }
 
-// newest returns the newest head and when it came.
-func (h *ownerHeads) newest() (events.HeadAdvanced, time.Time) {
+// newest returns the newest head and when it arrived.
+func (h *OwnerHeads) newest() (events.HeadAdvanced, time.Time) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return h.head, h.at
 }
 
-// primaryTime is [hearing.primaryTime] for a copy.
-func (h *ownerHeads) primaryTime() time.Time {
+// Now is [startFollower.PrimaryTracker.Now] for a standby.
+func (h *OwnerHeads) primaryTime() time.Time {
 	head, at := h.newest()
-	origin, heard := heardOf(&head, at)
+	origin, seenAt := PrimaryHead(&head, at)
 	if origin.At == 0 {
 		return time.Now()
 	}
-	return origin.At.Time().Add(time.Since(heard))
+	return origin.At.Time().Add(time.Since(seenAt))
 }
 
-// ask asks the owner how it stands, which is as good as a head.
-func (h *ownerHeads) ask(ctx context.Context) (api.Status, error) {
-	ctx, cancel := context.WithTimeout(ctx, h.dir.timeouts.OwnerRequest)
+// queryOwner requests the owner's status, and records it as a head.
+func (h *OwnerHeads) queryOwner(ctx context.Context) (api.Status, error) {
+	ctx, cancel := context.WithTimeout(ctx, h.dir.Timeouts.OwnerRequest)
 	defer cancel()
 	status, err := rpc.Call[api.Status](ctx, h.dir.Service.Bus.Conn(), api.HostSubject(h.dir.ID, api.DirectoryStatus), api.Nothing{})
 	if err == nil && status.Position == (events.Mark{}) {
@@ -90,16 +90,16 @@ func (h *ownerHeads) ask(ctx context.Context) (api.Status, error) {
 	if err != nil {
 		return status, noOwner(err)
 	}
-	h.note(events.HeadAdvanced{Logged: status.Position, Safe: status.Safe}, false)
+	h.record(events.HeadAdvanced{Logged: status.Position, Safe: status.Safe}, false)
 	return status, nil
 }
 
-// noOwner is [errAway] with the words of why the owner has not answered: their code says nothing about the copy.
-func noOwner(why error) error { return fmt.Errorf("%w for the owner: %s", errAway, why.Error()) }
+// noOwner returns [errUnavailable] with the text of why. It drops the code of why, which does not describe the copy.
+func noOwner(why error) error { return fmt.Errorf("%w for the owner: %s", errUnavailable, why.Error()) }
 
-// makeUp asks the owner if a head was lost. That shows when another node has committed more than was heard of,
-// so an idle directory asks nothing.
-func (h *ownerHeads) makeUp(ctx context.Context, taken events.Position) {
+// recoverLostHead queries the owner if a head was lost. That shows when another node has committed beyond the newest
+// head, so an idle directory causes no requests.
+func (h *OwnerHeads) recoverLostHead(ctx context.Context, taken events.Position) {
 	var newest events.PositionCommitted
 	for _, f := range h.dir.Service.Clients.Copies(h.dir.ID) {
 		if f.Mark.Position > newest.Mark.Position {
@@ -107,89 +107,90 @@ func (h *ownerHeads) makeUp(ctx context.Context, taken events.Position) {
 		}
 	}
 	h.mu.Lock()
-	lost := newest.Mark.Position > max(taken, h.head.Safe.Position) && newest.Mark.Position != h.hinted
+	lost := newest.Mark.Position > max(taken, h.head.Safe.Position) && newest.Mark.Position != h.queriedFor
 	h.mu.Unlock()
 	if !lost {
 		return
 	}
-	if _, err := h.ask(ctx); err == nil {
+	if _, err := h.queryOwner(ctx); err == nil {
 		h.mu.Lock()
 		defer h.mu.Unlock()
-		h.hinted = newest.Mark.Position
+		h.queriedFor = newest.Mark.Position
 	}
 }
 
-// openJournal opens the site's journal as it is.
-func (h *ownerHeads) openJournal(ctx context.Context) (*bus.Log, error) {
-	ctx, cancel := context.WithTimeout(ctx, h.dir.timeouts.OwnerRequest)
+// OpenJournal opens the site's existing journal.
+func (h *OwnerHeads) openJournal(ctx context.Context) (*bus.Log, error) {
+	ctx, cancel := context.WithTimeout(ctx, h.dir.Timeouts.OwnerRequest)
 	defer cancel()
 	journal, err := h.dir.Service.Bus.ExistingLog(ctx, h.dir.Stream(0).Name)
 	if err != nil {
-		return nil, blame(err)
+		return nil, classifyReadError(err)
 	}
 	_, limit := journal.Size()
-	h.limit.Store(limit)
+	h.JournalLimit.Store(limit)
 	return journal, nil
 }
 
-// blame makes an error of reading the journal [errAway], unless it is about what the journal holds.
-func blame(err error) error {
-	if err == nil || applier.InJournal(err) || errors.Is(err, errGivenUp) {
+// classifyReadError turns an error of reading the journal into [errUnavailable], unless it concerns the journal's
+// content.
+func classifyReadError(err error) error {
+	if err == nil || applier.InJournal(err) || errors.Is(err, errJournalLost) {
 		return err
 	}
-	return fmt.Errorf("%w for the journal: %s", errAway, err.Error())
+	return fmt.Errorf("%w for the journal: %s", errUnavailable, err.Error())
 }
 
-// locate opens the site's journal, and has files that were just opened stand where it continues them: it may have
-// begun anew since they were written. hint is where that is likely to be, if they do not know.
-func (h *ownerHeads) locate(ctx context.Context, r *store.Store, hint uint64) (*bus.Log, error) {
+// locate opens the site's journal, and sets the sequence at which it continues the newly opened r: the journal may have
+// been recreated since r was written. hint is the likely sequence if r has none.
+func (h *OwnerHeads) locate(ctx context.Context, r *store.Store, hint uint64) (*bus.Log, error) {
 	journal, err := h.openJournal(ctx)
 	if err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, h.dir.timeouts.Request)
+	ctx, cancel := context.WithTimeout(ctx, h.dir.Timeouts.Request)
 	defer cancel()
 	mark, sequence := r.Committed()
-	if sequence = max(sequence, hint); sequence == 0 || !journalHas(ctx, journal, sequence, mark) {
+	if sequence = max(sequence, hint); sequence == 0 || !JournalHas(ctx, journal, sequence, mark) {
 		if sequence, err = h.find(ctx, journal, mark, sequence); err != nil {
-			return nil, blame(err)
+			return nil, classifyReadError(err)
 		}
 	}
-	if noted, ok := notedAhead(r); ok { // the files may hold parts of it
-		if _, err := applier.Find(ctx, journal, noted); err != nil {
-			return nil, blame(err)
+	if safe, ok := safeAfterCheckpoint(r); ok { // the files may contain parts of the messages up to it
+		if _, err := applier.Find(ctx, journal, safe); err != nil {
+			return nil, classifyReadError(err)
 		}
 	}
 	return journal, r.ContinueIn(sequence)
 }
 
-// find returns the sequence behind which the journal continues a mark; believed is where it did.
-func (h *ownerHeads) find(ctx context.Context, journal *bus.Log, mark events.Mark, believed uint64) (uint64, error) {
+// find returns the sequence after which the journal continues mark. believed is the previously known sequence.
+func (h *OwnerHeads) find(ctx context.Context, journal *bus.Log, mark events.Mark, believed uint64) (uint64, error) {
 	next, err := applier.Find(ctx, journal, mark)
 	if _, last := journal.Opened(); err != nil || last > 0 {
 		return max(next, 1) - 1, err
 	}
-	// A journal that has held nothing contradicts nobody: only its owner knows where it begins.
-	owner, err := h.ask(ctx)
+	// A journal that never had a message matches any mark. Only its owner knows where it begins.
+	owner, err := h.queryOwner(ctx)
 	switch {
 	case err != nil && believed == 0:
 		return 0, nil
 	case err != nil:
-		return 0, fmt.Errorf("the journal has begun anew, and no owner says where: %w", applier.ErrLostTail)
+		return 0, fmt.Errorf("the journal was recreated, and no owner reports where it begins: %w", applier.ErrLostTail)
 	case !owner.Position.Same(mark):
 		if state, err := journal.State(ctx); err != nil || state.Last > 0 {
 			return 0, errors.New("it has just begun")
 		}
-		return 0, fmt.Errorf("the journal begins anew at %v, and the copy is at %v: %w", owner.Position.Position, mark.Position, applier.ErrDiverged)
+		return 0, fmt.Errorf("the recreated journal begins at %v, and the copy is at %v: %w", owner.Position.Position, mark.Position, applier.ErrDiverged)
 	}
 	return 0, nil
 }
 
-// notedAhead returns how far the journal was safe, if that lies behind the last checkpoint.
-func notedAhead(r *store.Store) (events.Mark, bool) {
+// safeAfterCheckpoint returns the recorded safe mark, if it is later than the last checkpoint.
+func safeAfterCheckpoint(r *store.Store) (events.Mark, bool) {
 	_, committed := r.Committed()
-	if noted, sequence := r.Notes().NotedSafe(); sequence > committed && !r.NewJournal() {
-		return noted, true
+	if safe, sequence := r.Notes().NotedSafe(); sequence > committed && !r.NewJournal() {
+		return safe, true
 	}
 	return events.Mark{}, false
 }

@@ -13,114 +13,115 @@ import (
 	"tidemark/internal/store/applier"
 )
 
-// health is what a seated copy says of itself in POSITIONS: its condition, how far it has committed, and whether
-// the journal is to wait for it.
-type health struct {
-	dir      *directory
-	standing *standing
-	heads    *ownerHeads
-	filling  *atomic.Bool // the owner has registered the copy, and speaks for it
-	pulse    pulse
+// healthReporter publishes a standby's state in POSITIONS: its condition, its commit position, and whether the journal
+// should wait for it.
+type healthReporter struct {
+	dir     *Directory
+	status  *Status
+	heads   *OwnerHeads
+	filling *atomic.Bool // during a rebuild the owner maintains the copy's registration
+	probe   DiskProbe
 
-	changed  chan struct{} // signalled when there may be something to tell
+	changed  chan struct{} // signalled when there may be something to publish
 	reported chan struct{} // closed when a condition was published
 
-	mu     sync.Mutex
-	opened verdict // as the last opening has ended, or gone; zero before the first
-	waits  error   // what keeps the copy from going on besides
-	pace   pace
-	level  time.Time // when the copy was last seen to have applied all
-	// dropped is set from when the journal does not wait for the copy until it does again, and continues the files.
+	mu        sync.Mutex
+	opened    Health // the result of the last opening; zero before the first
+	blockedBy error  // any other error that blocks the copy
+	pace      Pace
+	caughtUp  time.Time // when the copy last had applied everything
+	// dropped is set when the journal stops waiting for the copy, and cleared when it waits again and continues the files.
 	dropped bool
 }
 
-// set notes what an opening of the files has shown.
-func (h *health) set(condition events.Condition, cause error) {
+// set records the result of opening the files.
+func (h *healthReporter) set(condition events.Condition, cause error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.opened, h.waits = verdict{condition: condition, cause: cause}, nil
-	signal(h.changed)
+	h.opened, h.blockedBy = Health{Condition: condition, Cause: cause}, nil
+	Signal(h.changed)
 }
 
-// presumeSound is set for files of which nothing is known yet.
-func (h *health) presumeSound() {
+// presumeHealthy sets the condition to healthy if none is known yet.
+func (h *healthReporter) presumeHealthy() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.opened.condition = cmp.Or(h.opened.condition, events.CopySound)
-	signal(h.changed)
+	h.opened.Condition = cmp.Or(h.opened.Condition, events.CopySound)
+	Signal(h.changed)
 }
 
-// failed notes why the files are of no use as they are. The first cause stands until they are sound again: what
-// fails of each try is only shown.
-func (h *health) failed(err error) {
+// failed records why the files are unusable. The first cause stays until they are healthy again. The errors of later
+// attempts appear only in the status.
+func (h *healthReporter) failed(err error) {
 	switch was := h.last(); {
 	case errors.Is(err, errAbsent):
 		h.set(events.CopyAbsent, nil)
-	case was.condition == events.CopyFaulty:
-		h.waitsFor(err)
+	case was.Condition == events.CopyFaulty:
+		h.setBlocked(err)
 	default:
 		h.dir.Log.Error("this node's copy failed", "error", err)
 		h.set(events.CopyFaulty, err)
 	}
 }
 
-func (h *health) waitsFor(err error) {
+func (h *healthReporter) setBlocked(err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.waits = err
+	h.blockedBy = err
 }
 
-func (h *health) last() verdict {
+func (h *healthReporter) last() Health {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return h.opened
 }
 
-// vote returns what files in a condition are good for. Those that the journal may leave behind could not take over.
-func (h *health) vote(files verdict) verdict {
+// effective returns the health to publish for files. A copy that the journal does not wait for is faulty, because it
+// could not take over.
+func (h *healthReporter) effective(files Health) Health {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if files.condition == events.CopySound && h.dropped {
-		return verdict{condition: events.CopyFaulty, cause: errDropped}
+	if files.Condition == events.CopySound && h.dropped {
+		return Health{Condition: events.CopyFaulty, Cause: ErrDropped}
 	}
 	return files
 }
 
-// judge returns the condition of the files now.
-func (h *health) judge(now time.Time) verdict {
-	own := h.standing.copy()
+// evaluate returns the current health of the files.
+func (h *healthReporter) evaluate(now time.Time) Health {
+	own := h.status.Copy()
 	head, _ := h.heads.newest()
 	v := h.last()
-	if own == nil || v.condition != events.CopySound {
+	if own == nil || v.Condition != events.CopySound {
 		return v
 	}
-	v, marks := judgeOpen(own.Replica, h.standing.shortage()), own.Tail.Marks()
+	v, marks := HealthOf(own.Replica, h.status.Shortage()), own.Tail.Marks()
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if marks.Applied.Position >= max(head.Logged.Position, marks.Logged.Position) {
-		h.level = now
+		h.caughtUp = now
 	}
-	// What was taken counts, not what was applied: that may be held back on purpose.
-	h.pace = h.pace.next(head.Safe.Bytes-min(head.Safe.Bytes, marks.Logged.Bytes), cmp.Or(h.heads.limit.Load(), unboundBytes), now, h.dir.timeouts.Slow)
-	switch stuck := h.pulse.stuck(own); {
-	case v.cause != nil:
+	// Compare with the logged mark, not the applied one, which a delay may hold back.
+	h.pace = h.pace.Next(head.Safe.Bytes-min(head.Safe.Bytes, marks.Logged.Bytes), cmp.Or(h.heads.JournalLimit.Load(), UnlimitedBytes), now, h.dir.Timeouts.Slow)
+	switch stuck := h.probe.Err(own); {
+	case v.Cause != nil:
 	case stuck != nil:
-		return verdict{condition: events.CopyFaulty, cause: stuck}
-	case h.pace.slow:
-		return verdict{condition: events.CopyFaulty, cause: errSlow}
+		return Health{Condition: events.CopyFaulty, Cause: stuck}
+	case h.pace.Slow:
+		return Health{Condition: events.CopyFaulty, Cause: ErrSlow}
 	}
 	return v
 }
 
-// tell publishes what changes until ctx ends. It ends the keeper when the seat is fenced.
-func (h *health) tell(ctx context.Context) {
+// run publishes changes until ctx ends. It stops the standby when the seat is fenced.
+func (h *healthReporter) run(ctx context.Context) {
 	reported := sync.OnceFunc(func() { close(h.reported) })
 	for ctx.Err() == nil {
-		again := wait.After(conditionAge)
-		if v := h.judge(time.Now()); v.condition != "" {
-			err := h.spareJournal(ctx, v.condition)
-			if v = h.vote(v); err == nil {
-				err = h.dir.Report(ctx, v.condition, v.cause)
+		again := wait.After(ConditionInterval)
+		if v := h.evaluate(time.Now()); v.Condition != "" {
+			err := h.updateRegistration(ctx, v.Condition)
+			if v = h.effective(v); err == nil {
+				err = h.dir.Report(ctx, v.Condition, v.Cause)
 			}
 			if err == nil {
 				reported()
@@ -134,29 +135,29 @@ func (h *health) tell(ctx context.Context) {
 		select {
 		case <-h.changed:
 		case <-again:
-			h.pulse.feel(h.standing.copy())
+			h.probe.Sample(h.status.Copy())
 		case <-ctx.Done():
 		}
 	}
 }
 
-// spareJournal says that the journal is to wait for the copy no more, or again.
-func (h *health) spareJournal(ctx context.Context, condition events.Condition) error {
+// updateRegistration disconnects the copy from the journal or reconnects it, as [startFollower.JournalShouldWait] decides.
+func (h *healthReporter) updateRegistration(ctx context.Context, condition events.Condition) error {
 	if h.filling.Load() {
 		return nil
 	}
-	said, known := h.dir.Service.Clients.Own(h.dir.ID)
-	own, was := h.standing.copy(), known && said.State == events.ClientConnected
+	record, known := h.dir.Service.Clients.Own(h.dir.ID)
+	own, was := h.status.Copy(), known && record.State == events.ClientConnected
 	head, _ := h.heads.newest()
-	mark, reached := said.Mark, head.Logged.Bytes
+	mark, reached := record.Mark, head.Logged.Bytes
 	if own != nil {
 		marks := own.Tail.Marks()
 		mark = marks.Committed
-		if delay, _ := h.dir.ownersDelay(); delay > 0 { // the owner keeps as much for itself
+		if delay, _ := h.dir.OwnerDelay(); delay > 0 { // the owner retains the delayed messages anyway
 			reached -= min(reached, marks.Logged.Bytes-marks.Applied.Bytes)
 		}
 	}
-	wanted := (was || own != nil) && awaited(was, condition, reached-min(reached, mark.Bytes), cmp.Or(h.heads.limit.Load(), unboundBytes))
+	wanted := (was || own != nil) && JournalShouldWait(was, condition, reached-min(reached, mark.Bytes), cmp.Or(h.heads.JournalLimit.Load(), UnlimitedBytes))
 	if wanted != was {
 		if err := h.announce(ctx, mark, wanted, wanted); err != nil {
 			return err
@@ -166,7 +167,7 @@ func (h *health) spareJournal(ctx context.Context, condition events.Condition) e
 	dropped := h.dropped || known && !was || !wanted && condition != events.CopyAbsent
 	h.mu.Unlock()
 	if dropped && wanted && own != nil {
-		dropped = !journalContinues(ctx, own, mark, h.dir.timeouts.OwnerRequest)
+		dropped = !journalContinues(ctx, own, mark, h.dir.Timeouts.OwnerRequest)
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -174,35 +175,35 @@ func (h *health) spareJournal(ctx context.Context, condition events.Condition) e
 	return nil
 }
 
-// journalContinues reports whether the journal is known to go on from a mark of a copy.
-func journalContinues(ctx context.Context, own *ownCopy, mark events.Mark, timeout time.Duration) bool {
+// journalContinues reports whether the journal is known to continue mark.
+func journalContinues(ctx context.Context, own *Copy, mark events.Mark, timeout time.Duration) bool {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	_, err := applier.Find(ctx, own.Journal, mark)
 	return err == nil
 }
 
-// join makes the copy a client of the journal, unless it is one.
-func (h *health) join(ctx context.Context, committed events.Mark) error {
-	said, known := h.dir.Service.Clients.Own(h.dir.ID)
+// join registers the copy as a client of the journal, or updates its registration.
+func (h *healthReporter) join(ctx context.Context, committed events.Mark) error {
+	record, known := h.dir.Service.Clients.Own(h.dir.ID)
 	if !known {
 		return h.announce(ctx, committed, true, true)
 	}
-	if said.Mark.Same(committed) && said.Role == events.Slave && !said.Copying {
+	if record.Mark.Same(committed) && record.Role == events.Slave && !record.Copying {
 		return nil
 	}
 	return h.committed(ctx, committed)
 }
 
 // committed announces a commit position.
-func (h *health) committed(ctx context.Context, mark events.Mark) error {
+func (h *healthReporter) committed(ctx context.Context, mark events.Mark) error {
 	return h.announce(ctx, mark, !h.dir.Service.Disconnected(h.dir.ID, h.dir.Service.Clients.Self()), false)
 }
 
-// announce publishes a position. anew lets a client in again that the journal did not wait for.
-func (h *health) announce(ctx context.Context, mark events.Mark, connected, anew bool) error {
+// announce publishes a position. register readmits a client that the journal had stopped waiting for.
+func (h *healthReporter) announce(ctx context.Context, mark events.Mark, connected, register bool) error {
 	position := h.dir.Position(events.Slave, mark)
-	if position.Registered = anew; !connected {
+	if position.Registered = register; !connected {
 		position.State = events.ClientDisconnected
 	}
 	return h.dir.Tenure.Announce(ctx, position)

@@ -20,21 +20,21 @@ import (
 )
 
 // hangingDisk returns a disk at which one kind of operation on images hangs from when hang is called until mend is.
-func hangingDisk(t *testing.T, kind vfs.OpKind) (disk vfs.FS, hang, mend func()) {
+func hangingDisk(t *testing.T, kind vfs.OpKind) (disk vfs.FS, hang, repair func()) {
 	var hangs atomic.Bool
-	mended := make(chan struct{})
-	mend = sync.OnceFunc(func() { close(mended) })
-	context.AfterFunc(t.Context(), mend) // before any cleanup waits for it
+	repaired := make(chan struct{})
+	repair = sync.OnceFunc(func() { close(repaired) })
+	context.AfterFunc(t.Context(), repair) // before any cleanup waits for it
 	rule := func(op vfs.Op) error {
 		if hangs.Load() && op.Kind == kind && filepath.Ext(op.Name) == ".img" {
-			<-mended
+			<-repaired
 		}
 		return nil
 	}
 	if disk = vfs.NewFaulty(vfs.OS(), rule); kind == vfs.OpSync {
 		disk = syncRuled{vfs.OS(), rule}
 	}
-	return disk, func() { hangs.Store(true) }, mend
+	return disk, func() { hangs.Store(true) }, repair
 }
 
 // syncRuled asks a rule before each sync. In a [vfs.Faulty], one that hangs would hold up all other operations
@@ -64,41 +64,41 @@ func (d syncRuled) ruled(open func(string) (vfs.File, error), name string) (vfs.
 
 // hangingCopy returns an owner, and a copy that has been level with it, at whose disk one kind of operation on
 // images hangs until mend is called. Something was written since.
-func hangingCopy(t *testing.T, kind vfs.OpKind) (n1, n2 *party, mend func()) {
+func hangingCopy(t *testing.T, kind vfs.OpKind) (n1, n2 *party, repair func()) {
 	t.Helper()
 	n1, rng := ownerWithImage(t, newParty(t, "east", eastID))
 	n2 = n1.neighbour("n2")
-	disk, hang, mend := hangingDisk(t, kind)
+	disk, hang, repair := hangingDisk(t, kind)
 	n2.followOn(disk)
 	n2.seat(events.Master)
 	n2.copyOf(n1)
 	hang()
 	n1.scribble(rng, "disk0", seatedImageSize, 3)
 	n1.write("disk0", make([]byte, 1<<20), 0)
-	return n1, n2, mend
+	return n1, n2, repair
 }
 
 // However little is written.
 func TestCopyWhoseDiskHangsIsFaulty(t *testing.T) {
 	t.Parallel()
-	n1, n2, mend := hangingCopy(t, vfs.OpWrite)
-	k := n2.follower.keepers.Get(n2.id)
+	n1, n2, repair := hangingCopy(t, vfs.OpWrite)
+	k := n2.follower.standbys.Get(n2.id)
 	sitetest.Eventually(t, "the copy is faulty", func() bool {
 		k.ProbeDisk()
 		return strings.Contains(n2.condition().Error, "too slow or hangs")
 	})
-	mend()
+	repair()
 	n2.copyOf(n1)
 }
 
 // hangingFollower returns a primary, and two masters at a site that mirrors it. The disk of the first, which follows,
 // hangs in a write until mend is called.
-func hangingFollower(t *testing.T) (east, west, w2 *party, mend func()) {
+func hangingFollower(t *testing.T) (east, west, w2 *party, repair func()) {
 	t.Helper()
 	east, west = newPair(t)
 	ownerWithImage(t, east)
 	w2 = west.secondMaster()
-	disk, hang, mend := hangingDisk(t, vfs.OpWrite)
+	disk, hang, repair := hangingDisk(t, vfs.OpWrite)
 	west.followOn(disk)
 	west.follow()
 	w2.seat(events.Master)
@@ -106,15 +106,15 @@ func hangingFollower(t *testing.T) (east, west, w2 *party, mend func()) {
 	w2.copyOf(west)
 	hang()
 	east.write("disk0", bytes.Repeat([]byte{1}, 1<<20), 0)
-	return east, west, w2, mend
+	return east, west, w2, repair
 }
 
 // awaitFaulty feels the pulse of a party's follower until that has reported its disk.
-func (p *party) awaitFaulty(f *follower) {
+func (p *party) awaitFaulty(f *Follower) {
 	p.t.Helper()
 	sitetest.Eventually(p.t, "the follower is faulty", func() bool {
-		f.pulse.feel(f.standing.copy())
-		return f.reportCondition(p.t.Context()) == nil && strings.Contains(p.condition().Error, "too slow or hangs")
+		f.DiskProbe.Sample(f.Status.Copy())
+		return f.ReportCondition(p.t.Context()) == nil && strings.Contains(p.condition().Error, "too slow or hangs")
 	})
 }
 
@@ -126,7 +126,7 @@ func (p *party) releaseSeat(ctx context.Context) error {
 // At a site that holds the replica, the owner is a follower.
 func TestFollowerWhoseDiskHangsHandsOver(t *testing.T) {
 	t.Parallel()
-	east, west, w2, mend := hangingFollower(t)
+	east, west, w2, repair := hangingFollower(t)
 	west.awaitFaulty(west.follower.followers.Get(west.id))
 	if err := west.releaseSeat(west.patiently()); err != nil {
 		t.Fatal(err)
@@ -134,27 +134,27 @@ func TestFollowerWhoseDiskHangsHandsOver(t *testing.T) {
 	w2.follow()
 	east.write("disk0", bytes.Repeat([]byte{2}, 1<<20), 4096)
 	w2.sameAs(east)
-	mend()
+	repair()
 	west.seat(events.Master)
 	west.copyOf(w2)
 }
 
-// Nobody fences a node that lives. What it said late would be taken for the word of the directory's owner.
-func TestFollowerThatWasLeftBehindPublishesNothing(t *testing.T) {
+// A live node is not fenced. Its late records would be taken for those of the directory's owner.
+func TestAbandonedFollowerPublishesNothing(t *testing.T) {
 	t.Parallel()
-	_, west, _, mend := hangingFollower(t)
+	_, west, _, repair := hangingFollower(t)
 	hanging := west.follower.followers.Get(west.id)
 	west.awaitFaulty(hanging)
 	if err := west.releaseSeat(west.patiently()); err != nil {
 		t.Fatal(err)
 	}
 	before := measuredAt(t, west.at)
-	mend()
-	<-hanging.dir.Ended()
+	repair()
+	<-hanging.Dir.Ended()
 	if after := measuredAt(t, west.at); !reflect.DeepEqual(before, after) {
 		t.Errorf("it has told %+v after %+v", after, before)
 	}
-	if err := hanging.standing.jobs.store(t.Context()); err == nil { // as a verification does that has waited for the disk
+	if err := hanging.Status.Jobs.Store(t.Context()); err == nil { // as a verification does that has waited for the disk
 		t.Error("it has recorded its jobs over those of its successor")
 	}
 }
@@ -164,7 +164,7 @@ func TestFollowerIsFoundToHangDuringItsRelease(t *testing.T) {
 	t.Parallel()
 	_, west, _, _ := hangingFollower(t)
 	hanging := west.follower.followers.Get(west.id)
-	own := hanging.standing.copy()
+	own := hanging.Status.Copy()
 	sitetest.Eventually(t, "the write is safe and not applied", func() bool {
 		signs := applier.Monitor{Applier: own.Tail}.Signs()
 		return signs.Busy && own.Tail.Marks().Safe.Position == signs.Due && signs.Applied < signs.Due
@@ -202,8 +202,8 @@ func TestFilesThatTheirNodeStillClosesAreNoFault(t *testing.T) {
 		n2.unseat(false)
 		refusals.Store(tries)
 		n2.seat(events.Master)
-		if got := n2.follower.keepers.Get(n2.id).Condition(); got.condition != want {
-			t.Errorf("locked for %d tries: %s (%v), want %s", tries, got.condition, got.cause, want)
+		if got := n2.follower.standbys.Get(n2.id).Condition(); got.Condition != want {
+			t.Errorf("locked for %d tries: %s (%v), want %s", tries, got.Condition, got.Cause, want)
 		}
 		refusals.Store(0)
 		n2.copyOf(n1)
@@ -214,16 +214,16 @@ func TestFilesThatTheirNodeStillClosesAreNoFault(t *testing.T) {
 func TestCopyThatIsNotAwaitedHasNoVote(t *testing.T) {
 	sitetest.Medium(t)
 	t.Parallel()
-	n1, n2, mend := hangingCopy(t, vfs.OpSync)
+	n1, n2, repair := hangingCopy(t, vfs.OpSync)
 	sitetest.Eventually(t, "the copy has it all", func() bool { return n2.seatStatus().Safe.Same(n1.status().Position) })
-	k, shared := n2.follower.keepers.Get(n2.id), n1.follower.shared
-	k.heads.limit.Store(1 << 20)
+	k, shared := n2.follower.standbys.Get(n2.id), n1.follower.shared
+	k.Heads.JournalLimit.Store(1 << 20)
 	if _, err := shared.Clients.Disconnect(t.Context(), shared.Bus, n2.id, "east.n2"); err != nil {
 		t.Fatal(err)
 	}
 	n2.awaitCondition(events.CopyFaulty)
-	mend()
-	k.standing.copy().Tail.Hurry()
+	repair()
+	k.Status.Copy().Tail.Hurry()
 	n2.awaitCondition(events.CopySound)
 	n2.awaitClient(events.ClientConnected)
 }
@@ -240,9 +240,9 @@ func TestCopyWithoutASeatIsNoClientAnyMore(t *testing.T) {
 	gone.unseat(false)
 	s := n1.follower
 	sitetest.Eventually(t, "both are known", func() bool { return len(s.shared.Clients.Copies(n1.id)) == 2 })
-	s.configured.evolve(&events.CopyUnmapped{Directory: n1.id, Node: "gone"})
-	s.configured.evolve(&events.CopyUnmapped{Directory: n1.id, Node: "back"})
-	s.configured.evolve(&events.CopyMapped{Directory: n1.id, Node: "back"})
+	s.directories.Apply(&events.CopyUnmapped{Directory: n1.id, Node: "gone"})
+	s.directories.Apply(&events.CopyUnmapped{Directory: n1.id, Node: "back"})
+	s.directories.Apply(&events.CopyMapped{Directory: n1.id, Node: "back"})
 	for _, step := range []struct {
 		after time.Duration
 		left  int

@@ -66,7 +66,7 @@ func TestJobsAndHistoryGoOnAfterATakeOver(t *testing.T) {
 	if _, err := early.follower.Acquire(early.patiently(), fork); err != nil {
 		t.Fatal(err)
 	}
-	sitetest.Eventually(t, "the cloned directory has a copy", func() bool { _, err := early.follower.keepers.Get(forkID).Served(); return err == nil })
+	sitetest.Eventually(t, "the cloned directory has a copy", func() bool { _, err := early.follower.standbys.Get(forkID).Served(); return err == nil })
 	if !bytes.Equal(late.read("vms/fork/disk0"), then) || !bytes.Equal(early.read("vms/fork/disk0"), then) {
 		t.Error("the clone of a moment from before the take-over is not that moment")
 	}
@@ -98,7 +98,7 @@ func TestFaultyCopyLetsTheJournalMoveOn(t *testing.T) {
 		n1.write("disk0", bytes.Repeat([]byte{byte(i + 1)}, seatedImageSize), 0)
 	}
 	n2.awaitCondition(events.CopyFaulty)
-	tries := func() bool { return n2.follower.keepers.Get(n2.id).standing.jobs.progress.Load() != nil }
+	tries := func() bool { return n2.follower.standbys.Get(n2.id).Status.Jobs.Meter.Load() != nil }
 	sitetest.Eventually(t, "a resync has failed", func() bool { return tries() && n2.seatStatus().State == string(Errored) })
 	if _, err := os.Stat(n2.at.Node.ReplicaDir(n2.id)); err != nil {
 		t.Errorf("the old files are given up for a resync that stores nothing: %v", err)

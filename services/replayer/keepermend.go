@@ -19,33 +19,33 @@ import (
 )
 
 const (
-	// A node fills so many copies at a time. Those of directories to which no more than smallBytes were ever
-	// written have a lane of their own, so that they never wait for a large one.
-	largeAtOnce = 2
-	smallAtOnce = 8
-	smallBytes  = 16 << 20
-	// damageAge is how often files are looked at for damage, and mendRest how long after they were made anew that
-	// is not done again: what is wrong with the disk may last.
-	damageAge = 2 * time.Second
-	mendRest  = time.Minute
+	// A node fills at most this many copies at a time. Directories with at most smallBytes ever written have their own
+	// lane, so that they never wait for a large one.
+	largeConcurrency = 2
+	smallConcurrency = 8
+	smallBytes       = 16 << 20
+	// damageCheckInterval is how often the files are checked for damage. rebuildIntervalMin is how long after a rebuild
+	// damage causes no further one, because the disk's fault may persist.
+	damageCheckInterval = 2 * time.Second
+	rebuildIntervalMin  = time.Minute
 )
 
-// errDamaged says that files lack something which only a resync brings.
+// errDamaged means that the files have damage that only a rebuild repairs.
 var errDamaged = errors.New("the copy is damaged")
 
-// errNoRoomForBoth says why a diverged copy is not replaced.
-var errNoRoomForBoth = errors.New("it has writes that the directory has lost, so it stays until the disk has room for a second copy")
+// ErrNoSpaceForBoth is why a diverged copy is not replaced.
+var ErrNoSpaceForBoth = errors.New("it has writes that the directory has lost, so it stays until the disk has space for a second copy")
 
-// lanes bound the copies that a node fills at a time. They cross no link between sites, so they do not wait in the
-// site's line.
-type lanes struct{ large, small chan struct{} }
+// Lanes limit how many copies a node fills at a time. These transfers stay inside the site, so they do not wait in its
+// sync queue.
+type Lanes struct{ large, small chan struct{} }
 
-func newLanes() lanes {
-	return lanes{large: make(chan struct{}, largeAtOnce), small: make(chan struct{}, smallAtOnce)}
+func NewLanes() Lanes {
+	return Lanes{large: make(chan struct{}, largeConcurrency), small: make(chan struct{}, smallConcurrency)}
 }
 
-// enter waits until a copy may be filled of a directory that stands at a mark.
-func (l lanes) enter(ctx context.Context, at events.Mark) (leave func(), err error) {
+// enter waits for a place in the lane of a directory whose journal ends at the given mark.
+func (l Lanes) enter(ctx context.Context, at events.Mark) (leave func(), err error) {
 	lane := l.large
 	if at.Bytes <= smallBytes {
 		lane = l.small
@@ -58,189 +58,190 @@ func (l lanes) enter(ctx context.Context, at events.Mark) (leave func(), err err
 	}
 }
 
-// mender brings from the owner what the journal cannot give a copy. A first sync and a resync are the same: a copy
-// is filled beside the node's folder and takes its place when it is complete, so whoever opens that folder never
-// finds half of one.
-type mender struct {
-	dir      *directory
-	standing *standing
-	heads    *ownerHeads
-	links    *link.Links
-	lanes    lanes
+// Repairer fetches from the owner the data that the journal cannot provide. A first sync and a rebuild are the same
+// procedure: a staging copy is filled and replaces the node's folder when it is complete, so that folder never contains
+// a partial copy.
+type Repairer struct {
+	dir    *Directory
+	status *Status
+	heads  *OwnerHeads
+	links  *link.Links
+	lanes  Lanes
 
-	filling  atomic.Bool
-	bookmark bookmark
-	room     fillRoom
-	ours     bool      // what lies beside the folder was begun by this mender
-	mended   time.Time // when a copy was filled last
+	filling     atomic.Bool
+	bookmark    Bookmark
+	space       SpaceGuard
+	ownsStaging bool      // this repairer started the staging copy
+	RebuiltAt   time.Time // when the last rebuild ended
 }
 
-// mend is one try to make the copy anew. It takes of the old one whatever has the digest of the owner's.
-func (m *mender) mend(ctx context.Context) error {
-	owner, err := m.heads.ask(ctx)
+// Rebuild makes one attempt to rebuild the copy. It reuses the old blocks whose digests match the owner's.
+func (rp *Repairer) Rebuild(ctx context.Context) error {
+	owner, err := rp.heads.queryOwner(ctx)
 	if err != nil {
 		return err
 	}
-	if err := m.checkRoom(); err != nil {
+	if err := rp.checkSpace(); err != nil {
 		return err
 	}
-	leave, err := m.lanes.enter(ctx, owner.Position)
+	leave, err := rp.lanes.enter(ctx, owner.Position)
 	if err != nil {
 		return err
 	}
 	defer leave()
-	m.filling.Store(true)
-	defer m.filling.Store(false)
-	fsys, folder := m.dir.Service.FS, m.dir.Folder()
-	m.standing.jobs.progress.Store(nil)
-	err = m.prepare(ctx)
+	rp.filling.Store(true)
+	defer rp.filling.Store(false)
+	fsys, folder := rp.dir.Service.FS, rp.dir.Folder()
+	rp.status.Jobs.Meter.Store(nil)
+	err = rp.replace(ctx)
 	switch {
-	case err == nil, errors.Is(err, errPoorer):
-		m.mended = time.Now()
+	case err == nil, errors.Is(err, ErrIncomplete):
+		rp.RebuiltAt = time.Now()
 	case ctx.Err() != nil:
 		return err
-	case isFull(err) && m.stored():
-		err = errors.Join(m.makeRoom(ctx), err)
+	case isFull(err) && rp.madeProgress():
+		err = errors.Join(rp.freeSpace(ctx), err)
 	}
-	if errors.Is(err, applier.ErrAhead) { // a server may answer with the past
+	if errors.Is(err, applier.ErrAhead) { // a server may reply with stale state
 		return err
 	}
-	if useless(err) || applier.InJournal(err) || errors.Is(err, errPoorer) || errors.Is(err, errGivenUp) || fault.CodeOf(err) == fault.Corrupt {
+	if MustStartOver(err) || applier.InJournal(err) || errors.Is(err, ErrIncomplete) || errors.Is(err, errJournalLost) || fault.CodeOf(err) == fault.Corrupt {
 		err = errors.Join(err, store.Drop(fsys, folder))
 	}
 	return err
 }
 
-// stored reports whether the last filling has stored anything.
-func (m *mender) stored() bool {
-	done, _ := m.standing.jobs.progress.Load().extent()
+// madeProgress reports whether the last attempt stored any object.
+func (rp *Repairer) madeProgress() bool {
+	done, _ := rp.status.Jobs.Meter.Load().Extent()
 	return done > 0
 }
 
-// prepare fills the copy beside the folder, and decides that it takes its place.
-func (m *mender) prepare(ctx context.Context) (err error) {
-	old := &donor{}
-	if old.replica, err = openOld(m.dir.Directory); err != nil {
+// replace fills the staging copy and marks it as the replacement of the old files.
+func (rp *Repairer) replace(ctx context.Context) (err error) {
+	old := &Donor{}
+	if old.Store, err = openOld(rp.dir.Directory); err != nil {
 		return err
 	}
-	if old.replica != nil { // else all of it travels
-		defer func() { _ = old.replica.Close() }() // it was only read
+	if old.Store != nil { // otherwise all data is transferred
+		defer func() { _ = old.Store.Close() }() // it was only read
 	}
-	if _, err := surplusOf(ctx, m.dir, old.replica); err != nil {
+	if _, err := surplusOf(ctx, rp.dir, old.Store); err != nil {
 		return err
 	}
 	return Rebuild{
-		Open:    m.openBeside,
-		Connect: m.register,
-		CatchUp: func(ctx context.Context, s *following) error { return cmp.Or(m.fill(ctx, s, old), errLevel) },
-		Swap:    func(ctx context.Context, s *following) error { return m.swap(ctx, s.own.Replica, old) },
+		Open:    rp.openStaging,
+		Connect: rp.connect,
+		CatchUp: func(ctx context.Context, s *Session) error { return cmp.Or(rp.fill(ctx, s, old), ErrCaughtUp) },
+		Swap:    func(ctx context.Context, s *Session) error { return rp.swap(ctx, s.Copy.Replica, old) },
 	}.Run(ctx)
 }
 
 // swap marks the staging copy as the replacement of old, whose files are kept if they have writes that the owner lacks.
-func (m *mender) swap(ctx context.Context, fresh *store.Store, old *donor) error {
-	if err := old.CheckReplacement(fresh); err != nil {
+func (rp *Repairer) swap(ctx context.Context, staging *store.Store, old *Donor) error {
+	if err := old.CheckReplacement(staging); err != nil {
 		return err
 	}
-	if err := m.dir.Tenure.Check(ctx); err != nil {
+	if err := rp.dir.Tenure.Check(ctx); err != nil {
 		return err
 	}
-	if err := m.learnResyncs(ctx, fresh); err != nil {
+	if err := rp.copyResyncNumber(ctx, staging); err != nil {
 		return err
 	}
-	keep, err := keepSurplus(ctx, m.dir, old.replica) // the owner may be another by now
+	keep, err := keepSurplus(ctx, rp.dir, old.Store) // compare again: the owner may have changed
 	if err != nil {
 		return err
 	}
-	return fresh.TakePlaceInJournal(keep)
+	return staging.TakePlaceInJournal(keep)
 }
 
-// makeRoom deletes the old files of a copy for which the disk has no room twice, if the owner has all that they hold.
-func (m *mender) makeRoom(ctx context.Context) error {
-	old, err := openOld(m.dir.Directory)
+// freeSpace deletes the old files when the disk has no space for two copies, provided that the owner has all their
+// writes.
+func (rp *Repairer) freeSpace(ctx context.Context) error {
+	old, err := openOld(rp.dir.Directory)
 	if err != nil {
 		return err
 	}
-	s, err := surplusOf(ctx, m.dir, old)
+	s, err := surplusOf(ctx, rp.dir, old)
 	if old != nil {
 		err = errors.Join(err, old.Close())
 	}
 	switch {
 	case err != nil:
 		return err
-	case s.exists: // half a new copy would only keep the disk full
-		return errors.Join(errNoRoomForBoth, store.Drop(m.dir.Service.FS, m.dir.Folder()))
+	case s.exists: // a partial staging copy would only keep the disk full
+		return errors.Join(ErrNoSpaceForBoth, store.Drop(rp.dir.Service.FS, rp.dir.Folder()))
 	}
-	if err := store.Destroy(m.dir.Service.FS, m.dir.Folder()); !errors.Is(err, store.ErrNotFound) {
+	if err := store.Destroy(rp.dir.Service.FS, rp.dir.Folder()); !errors.Is(err, store.ErrNotFound) {
 		return err
 	}
 	return nil
 }
 
-// learnResyncs has a copy count the resyncs as carried out that its owner has. Else it would carry the last one
-// out again when it takes over, and give up what nobody has asked it to.
-func (m *mender) learnResyncs(ctx context.Context, r *store.Store) error {
-	number, err := ownersResyncs(ctx, m.dir)
+// copyResyncNumber records the owner's last resync as done in r. Otherwise the copy would repeat that resync when it
+// takes over, and discard data without a request.
+func (rp *Repairer) copyResyncNumber(ctx context.Context, r *store.Store) error {
+	number, err := ownerResyncNumber(ctx, rp.dir)
 	if err != nil {
 		return err
 	}
 	return r.SetResynced(number)
 }
 
-// openBeside opens the copy that is prepared. One that another has begun to replay is dropped: its files may hold
-// parts of what this site's journal never had.
-func (m *mender) openBeside() (*store.Store, error) {
-	fresh, err := m.dir.openBeside()
-	if err == nil && !m.ours && !unsynced(fresh) {
-		if err = errors.Join(fresh.Close(), store.Drop(m.dir.Service.FS, m.dir.Folder())); err != nil {
+// openStaging opens the staging copy. It drops one that this repairer did not start and whose replay has begun: its
+// files may contain parts of messages that this site's journal never had.
+func (rp *Repairer) openStaging() (*store.Store, error) {
+	staging, err := rp.dir.OpenStaging()
+	if err == nil && !rp.ownsStaging && !Unsynced(staging) {
+		if err = errors.Join(staging.Close(), store.Drop(rp.dir.Service.FS, rp.dir.Folder())); err != nil {
 			return nil, err
 		}
-		fresh, err = m.dir.openBeside()
+		staging, err = rp.dir.OpenStaging()
 	}
-	m.ours = m.ours || err == nil
-	return fresh, err
+	rp.ownsStaging = rp.ownsStaging || err == nil
+	return staging, err
 }
 
-// register has the owner keep its journal, and hold its layers together, for a copy that is filled. Objects come
-// over connections of their own, so that they hold up nothing else of this node.
-func (m *mender) register(ctx context.Context, fresh *store.Store) (*following, error) {
-	s := m.dir.Service
-	src, err := joinSource(ctx, m.links, events.PeerAdded{Peer: s.Node.Site.UUID, Site: s.Node.Site.Name, SameSite: true}, nil, m.dir.timeouts)
+// connect registers the staging copy with the owner, which then retains its journal and holds its layers. Objects use
+// separate connections, so that they delay no other traffic of this node.
+func (rp *Repairer) connect(ctx context.Context, staging *store.Store) (*Session, error) {
+	s := rp.dir.Service
+	src, err := Dial(ctx, rp.links, events.PeerAdded{Peer: s.Node.Site.UUID, Site: s.Node.Site.Name, SameSite: true}, nil, rp.dir.Timeouts)
 	if err != nil {
 		return nil, err
 	}
-	src.directory, src.client, src.clientSite = m.dir.ID, s.Clients.Self(), s.Node.Site.UUID
-	committed, _ := fresh.Committed()
-	if err = src.register(ctx, committed, unsynced(fresh)); err == nil {
-		if src.journal, err = m.heads.openJournal(ctx); err == nil {
-			return &following{
-				Parts: Parts{dir: m.dir, standing: m.standing, slot: &slot{}}, bookmark: &m.bookmark,
-				own: &ownCopy{Copy: host.Borrow(m.dir.Directory, fresh, src.journal, nil)}, src: src,
+	src.Directory, src.Client, src.ClientSite = rp.dir.ID, s.Clients.Self(), s.Node.Site.UUID
+	committed, _ := staging.Committed()
+	if err = src.Register(ctx, committed, Unsynced(staging)); err == nil {
+		if src.Journal, err = rp.heads.openJournal(ctx); err == nil {
+			return &Session{
+				Parts: Parts{Dir: rp.dir, Status: rp.status, Slot: &Slot{}}, Bookmark: &rp.bookmark,
+				Copy: &Copy{Copy: host.Borrow(rp.dir.Directory, staging, src.Journal, nil)}, Source: src,
 			}, nil
 		}
 	}
-	src.leave()
-	if errors.Is(err, errDisconnected) {
+	src.Leave()
+	if errors.Is(err, ErrDisconnected) {
 		return nil, err
 	}
 	return nil, noOwner(err)
 }
 
-// fill copies the owner's objects, and replays just as far as makes them one disk: the rest may not be due.
-func (m *mender) fill(ctx context.Context, s *following, old *donor) error {
-	next, fresh := s.own, s.own.Replica
-	defer m.standing.setProgress(nil)
-	if next.unsynced() {
-		m.dir.Log.Info("this node's copy is filled from the owner", "anew", old.replica != nil)
-		if _, err := s.fill(ctx, old); err != nil {
+// fill copies the owner's objects, and replays only until they are consistent, because a delay may hold back the rest.
+func (rp *Repairer) fill(ctx context.Context, s *Session, old *Donor) error {
+	next, staging := s.Copy, s.Copy.Replica
+	defer rp.status.SetProgress(nil)
+	if next.Unsynced() {
+		rp.dir.Log.Info("this node's copy is filled from the owner", "anew", old.Store != nil)
+		if _, err := s.Fill(ctx, old); err != nil {
 			return err
 		}
 	}
-	if _, err := m.heads.locate(ctx, fresh, m.bookmark.Sequence()); err != nil {
+	if _, err := rp.heads.locate(ctx, staging, rp.bookmark.Sequence()); err != nil {
 		return err
 	}
 	next.Tail.Rebase()
-	if reach := fresh.Reach(); reach != 0 {
+	if reach := staging.Reach(); reach != 0 {
 		err := next.Tail.While(ctx, func(ctx context.Context) error {
 			if err := replayTo(ctx, next, reach); err != nil {
 				return err
@@ -251,39 +252,39 @@ func (m *mender) fill(ctx context.Context, s *following, old *donor) error {
 			return err
 		}
 	}
-	if delay, _ := m.dir.ownersDelay(); delay > 0 {
-		return fresh.Notes().NoteDue(next.Tail.LastSequence())
+	if delay, _ := rp.dir.OwnerDelay(); delay > 0 {
+		return staging.Notes().NoteDue(next.Tail.LastSequence())
 	}
 	return nil
 }
 
-// tend repairs what an open copy cannot read, until ctx ends. errDamaged: that does not do, and there is an owner
-// to resync from. rejoined: the journal has begun anew under the copy, as it does after a resync of the owner.
-func (m *mender) tend(ctx context.Context, own *ownCopy, rejoined bool) error {
-	learnt := !rejoined || m.learnResyncs(ctx, own.Replica) == nil
-	for wait.Sleep(ctx, wait.Until(damageAge)) {
-		learnt = learnt || m.learnResyncs(ctx, own.Replica) == nil
-		m.heads.makeUp(ctx, own.Tail.Marks().Logged.Position)
-		if damageOf(own.Replica) == nil {
+// run repairs the unreadable blocks of an open copy until ctx ends. It returns errDamaged if that fails and there is an
+// owner to rebuild from. rejoined means that the journal was recreated, as it is after a resync of the owner.
+func (rp *Repairer) run(ctx context.Context, own *Copy, rejoined bool) error {
+	copied := !rejoined || rp.copyResyncNumber(ctx, own.Replica) == nil
+	for wait.Sleep(ctx, wait.Until(damageCheckInterval)) {
+		copied = copied || rp.copyResyncNumber(ctx, own.Replica) == nil
+		rp.heads.recoverLostHead(ctx, own.Tail.Marks().Logged.Position)
+		if DamageOf(own.Replica) == nil {
 			continue
 		}
-		if _, err := m.heads.ask(ctx); err != nil {
+		if _, err := rp.heads.queryOwner(ctx); err != nil {
 			own.Replica.Reader().ReadAgain()
 			continue
 		}
-		m.repair(ctx, own.Replica)
-		if why := damageOf(own.Replica); why != nil {
-			if time.Since(m.mended) > mendRest {
+		rp.repair(ctx, own.Replica)
+		if why := DamageOf(own.Replica); why != nil {
+			if time.Since(rp.RebuiltAt) > rebuildIntervalMin {
 				return fmt.Errorf("%w: %w", errDamaged, why)
 			}
-			wait.Sleep(ctx, m.dir.timeouts.StuckBackoff)
+			wait.Sleep(ctx, rp.dir.Timeouts.StuckBackoff)
 		}
 	}
 	return nil
 }
 
-// repair overwrites with the owner's what cannot be read.
-func (m *mender) repair(ctx context.Context, r *store.Store) {
+// repair overwrites unreadable blocks with the owner's.
+func (rp *Repairer) repair(ctx context.Context, r *store.Store) {
 	tried := map[string]bool{}
 	for _, place := range r.Reader().Unreadable() {
 		image, ok := r.Lookup(place.Image)
@@ -291,26 +292,26 @@ func (m *mender) repair(ctx context.Context, r *store.Store) {
 			continue
 		}
 		tried[place.Image] = true
-		done, err := host.Repair{Replica: r, Others: []host.Holding{ownerOf(m.dir)}}.Image(ctx, image, func(rpc.Progress) {})
-		m.dir.Log.Warn("what this node's copy cannot read was asked of the owner", "image", place.Image, "repaired", done.Repaired, "left", len(done.Left), "error", err)
+		done, err := host.Repair{Replica: r, Others: []host.Holding{ownerOf(rp.dir)}}.Image(ctx, image, func(rpc.Progress) {})
+		rp.dir.Log.Warn("unreadable blocks of this node's copy were requested from the owner", "image", place.Image, "repaired", done.Repaired, "left", len(done.Left), "error", err)
 	}
 }
 
-// checkRoom is [fillRoom.check] for the copy beside the folder, and drops that if writers need its room.
-func (m *mender) checkRoom() error {
-	fsys, folder := m.dir.Service.FS, m.dir.Folder()
-	err := m.room.check(m.dir.Service.Bus, func() uint64 {
-		fresh, err := store.Open(fsys, store.Beside(folder))
+// checkSpace calls [startFollower.SpaceGuard.Check] for the staging copy, and drops that copy if writers need its space.
+func (rp *Repairer) checkSpace() error {
+	fsys, folder := rp.dir.Service.FS, rp.dir.Folder()
+	err := rp.space.Check(rp.dir.Service.Bus, func() uint64 {
+		staging, err := store.Open(fsys, store.Beside(folder))
 		if err != nil {
 			return 0
 		}
-		defer func() { _ = fresh.Close() }() // it was only read
-		if fresh.Complete() {                // it may be taking the old one's place
+		defer func() { _ = staging.Close() }() // it was only read
+		if staging.Complete() {                // a swap may be in progress
 			return 0
 		}
-		return fresh.Compactor().Used()
-	}, m.dir.timeouts.Crowded, time.Now())
-	if errors.Is(err, errStartOver) {
+		return staging.Compactor().Used()
+	}, rp.dir.Timeouts.Crowded, time.Now())
+	if errors.Is(err, ErrStartOver) {
 		err = errors.Join(err, store.Drop(fsys, folder))
 	}
 	return err

@@ -14,32 +14,32 @@ import (
 )
 
 const (
-	// singlyMax messages are asked for one by one within readIdle, and none if more than singlyBytes are waiting.
-	// For more a consumer is worth its making, which in a cluster takes the servers' agreement.
-	singlyMax   = 16
-	singlyBytes = 1 << 20
-	// readIdle is how long a consumer is kept that brings nothing, and readBytes how far it reads ahead.
-	readIdle  = 2 * time.Second
-	readBytes = 4 << 20
+	// Up to singleReadsMax messages per readIdleTimeout are fetched one by one, unless the backlog exceeds
+	// singleReadBytesMax. Beyond that a consumer is worth creating, which in a cluster needs the servers' consensus.
+	singleReadsMax     = 16
+	singleReadBytesMax = 1 << 20
+	// readIdleTimeout is how long an idle consumer is retained, and readAheadBytes how far it reads ahead.
+	readIdleTimeout = 2 * time.Second
+	readAheadBytes  = 4 << 20
 )
 
-// errGivenUp says that the owner's files may differ from what the journal makes of a copy.
-var errGivenUp = errors.New("the owner has given up what its journal had lost, and its images may hold parts of that")
+// errJournalLost means that the owner's files may differ from the result of replaying the journal.
+var errJournalLost = errors.New("the owner has given up what its journal had lost, and its images may hold parts of that")
 
-// reader takes the site's journal into a copy, as far as the owner says that it is safe. While nothing is written
-// it asks nothing and has no consumer.
+// reader feeds the site's journal into a copy, up to the owner's safe mark. While the directory is idle it sends no
+// requests and has no consumer.
 type reader struct {
-	own       *ownCopy
-	heads     *ownerHeads
+	own       *Copy
+	heads     *OwnerHeads
 	whileFull host.WhileFull
 
-	singly int       // how many messages were asked for one by one
-	since  time.Time // since when
+	singleReads int       // messages fetched one by one
+	since       time.Time // when that count began
 }
 
-// run reads until ctx ends. errMoved: the journal does not go on where it did.
+// run reads until ctx ends. It returns [startFollower.ErrJournalChanged] if the journal no longer continues the copy.
 func (r *reader) run(ctx context.Context) error {
-	for backoff := (wait.Backoff{First: retryFirst, Max: readIdle}); ctx.Err() == nil; {
+	for backoff := (wait.Backoff{First: RetryBackoffMin, Max: readIdleTimeout}); ctx.Err() == nil; {
 		head, _ := r.heads.newest()
 		logged := r.own.Tail.Marks().Logged
 		r.own.Tail.Expect(head.Safe)
@@ -51,7 +51,7 @@ func (r *reader) run(ctx context.Context) error {
 		switch {
 		case head.Safe.Position > logged.Position:
 			err = r.read(ctx, head.Safe)
-			if errors.Is(err, errMoved) || errors.Is(err, errGivenUp) || errors.Is(err, events.ErrCorrupt) {
+			if errors.Is(err, ErrJournalChanged) || errors.Is(err, errJournalLost) || errors.Is(err, events.ErrCorrupt) {
 				return err
 			}
 			if r.own.Tail.Marks().Logged != logged {
@@ -60,13 +60,13 @@ func (r *reader) run(ctx context.Context) error {
 			}
 			err, again = r.check(ctx, logged), time.After(wait.Jitter(backoff.Next()))
 		case head.Logged != (events.Mark{}) && head.Logged.Position <= logged.Position && !head.Logged.Same(logged):
-			err = r.check(ctx, logged) // the head is late, or the owner was rewound or resynced
+			err = r.check(ctx, logged) // the head is stale, or the owner was rewound or resynced
 		}
 		if err != nil {
 			return err
 		}
 		select {
-		case <-r.heads.news:
+		case <-r.heads.arrived:
 		case <-again:
 		case <-ctx.Done():
 		}
@@ -74,76 +74,77 @@ func (r *reader) run(ctx context.Context) error {
 	return nil
 }
 
-// check returns errMoved if the journal is known not to continue a mark. That it ends earlier proves nothing:
-// a server may answer with the past.
+// check returns [startFollower.ErrJournalChanged] if the journal is known not to continue logged. A journal that ends earlier
+// proves nothing, because a server may reply with stale state.
 func (r *reader) check(ctx context.Context, logged events.Mark) error {
 	now, err := r.heads.openJournal(ctx)
 	if err == nil {
-		made, _ := r.own.Journal.Opened()
-		if again, _ := now.Opened(); !again.Equal(made) {
-			return errMoved
+		created, _ := r.own.Journal.Opened()
+		if again, _ := now.Opened(); !again.Equal(created) {
+			return ErrJournalChanged
 		}
-		ctx, cancel := context.WithTimeout(ctx, r.heads.dir.timeouts.OwnerRequest)
+		ctx, cancel := context.WithTimeout(ctx, r.heads.dir.Timeouts.OwnerRequest)
 		defer cancel()
 		var next uint64
 		if next, err = applier.Find(ctx, now, logged); err == nil && max(next, 1) != r.own.Tail.LastSequence()+1 {
-			return errMoved
+			return ErrJournalChanged
 		}
 	}
 	if applier.InJournal(err) && !errors.Is(err, applier.ErrAhead) {
-		return errMoved
+		return ErrJournalChanged
 	}
 	return nil
 }
 
-// read takes one message at least, of a journal that is safe up to a mark.
+// read reads at least one message of a journal that is safe up to safe.
 func (r *reader) read(ctx context.Context, safe events.Mark) error {
-	if time.Since(r.since) > readIdle {
-		r.singly, r.since = 0, time.Now()
+	if time.Since(r.since) > readIdleTimeout {
+		r.singleReads, r.since = 0, time.Now()
 	}
 	next := r.own.Tail.LastSequence() + 1
-	if r.singly++; r.singly > singlyMax || safe.Bytes > r.own.Tail.Marks().Logged.Bytes+singlyBytes {
-		return r.follow(ctx, next, safe.Position)
+	if r.singleReads++; r.singleReads > singleReadsMax || safe.Bytes > r.own.Tail.Marks().Logged.Bytes+singleReadBytesMax {
+		return r.consume(ctx, next, safe.Position)
 	}
-	asking, cancel := context.WithTimeout(ctx, r.heads.dir.timeouts.OwnerRequest)
+	reqCtx, cancel := context.WithTimeout(ctx, r.heads.dir.Timeouts.OwnerRequest)
 	defer cancel()
-	m, err := r.own.Journal.Get(asking, next)
+	m, err := r.own.Journal.Get(reqCtx, next)
 	if err != nil {
 		return err
 	}
-	message, err := r.admit(asking, m, safe.Position)
+	message, err := r.admit(reqCtx, m, safe.Position)
 	if err != nil {
 		return err
 	}
 	return r.own.Take(ctx, message, r.whileFull)
 }
 
-// follow takes messages from a sequence on, until none has come, or become safe, for a while.
-func (r *reader) follow(ctx context.Context, from uint64, safe events.Position) error {
+// consume reads messages from a sequence on, until none has arrived or become safe for a while.
+func (r *reader) consume(ctx context.Context, from uint64, safe events.Position) error {
 	reading, cancel := context.WithCancel(ctx)
 	defer cancel()
-	idle := time.AfterFunc(r.heads.dir.timeouts.Request, cancel)
+	idle := time.AfterFunc(r.heads.dir.Timeouts.Request, cancel)
 	defer idle.Stop()
-	return r.own.Journal.FollowBy(reading, from, readBytes, func(m bus.Message) error {
+	return r.own.Journal.FollowBy(reading, from, readAheadBytes, func(m bus.Message) error {
 		message, err := r.admit(reading, m, safe)
 		if err != nil {
 			return err
 		}
 		idle.Stop()
-		defer idle.Reset(readIdle)
+		defer idle.Reset(readIdleTimeout)
 		return r.own.Take(ctx, message, r.whileFull)
 	})
 }
 
-// admit returns a message once it is safe. safe is how far the journal was before the message was read. Behind that
-// only the owner who wrote it can vouch for it: the journal may have lost it before another one came.
+// admit returns a message once it is safe. safe is the journal's safe position from before the message was read. For a
+// later message only a head of the same tag counts: the journal may have lost the message before another owner took
+// over.
 func (r *reader) admit(ctx context.Context, m bus.Message, safe events.Position) (host.Message, error) {
 	message, err := events.DecodeJournal(m.Data)
 	if err != nil {
 		return host.Message{}, fmt.Errorf("message %d: %w", m.Sequence, err)
 	}
 	if !message.Follows(r.own.Tail.Marks().Logged) {
-		return host.Message{}, errMoved
+		return host.Message{}, ErrJournalChanged
 	}
 	for end := message.Ends().Position; end > safe; {
 		head, _ := r.heads.newest()
@@ -151,33 +152,33 @@ func (r *reader) admit(ctx context.Context, m bus.Message, safe events.Position)
 			r.own.Tail.Hurry()
 		}
 		if head.Safe.Position.Tag() > end.Tag() {
-			return host.Message{}, errLookAgain
+			return host.Message{}, ErrReconnect
 		}
 		if head.Safe.Position >= end {
 			break
 		}
 		select {
-		case <-r.heads.news:
+		case <-r.heads.arrived:
 		case <-ctx.Done():
 			return host.Message{}, ctx.Err()
 		}
 	}
-	return host.Message{Decoded: message, Data: m.Data, Sequence: m.Sequence}, givenUp(message)
+	return host.Message{Decoded: message, Data: m.Data, Sequence: m.Sequence}, checkNotLost(message)
 }
 
-func givenUp(m events.JournalMessage) error {
+func checkNotLost(m events.JournalMessage) error {
 	if claim, ok := m.(*events.TagClaimed); ok && claim.Reason == events.TagLost {
-		return errGivenUp
+		return errJournalLost
 	}
 	return nil
 }
 
-// replayTo hands the tail what the journal holds now, up to a position. That needs no owner: the tail has the
-// journal synced before it applies any of it.
-func replayTo(ctx context.Context, own *ownCopy, to events.Position) error {
+// replayTo passes the journal's current messages up to a position to the applier. That needs no owner, because the
+// applier syncs the journal before it applies any of them.
+func replayTo(ctx context.Context, own *Copy, to events.Position) error {
 	err := own.Tail.Salvage(ctx, func(end events.Position) error {
 		if own.Tail.Marks().Logged.Position >= to {
-			return errLevel
+			return ErrCaughtUp
 		}
 		if err := own.RoomToFill(); err != nil {
 			return err
@@ -193,13 +194,13 @@ func replayTo(ctx context.Context, own *ownCopy, to events.Position) error {
 		if err != nil {
 			return err
 		}
-		return givenUp(claim)
+		return checkNotLost(claim)
 	})
-	if errors.Is(err, errLevel) {
+	if errors.Is(err, ErrCaughtUp) {
 		return nil
 	}
 	if isFull(err) {
 		return err
 	}
-	return blame(err)
+	return classifyReadError(err)
 }

@@ -8,17 +8,17 @@ import (
 	"tidemark/internal/store"
 )
 
-// LostJournals are this node's replicas of journals from before the site lost some of their messages.
+// LostJournals gives access to this node's NATS replicas of journals from before the site lost some of their messages.
 type LostJournals interface {
 	Has(stream string) bool
-	// Read calls f with messages from a sequence on. A sequence may come more than once.
+	// Read calls f with the messages from a sequence on. A sequence may occur more than once.
 	Read(stream string, from uint64, f func(sequence uint64, data []byte) error) error
 }
 
-// salvage applies to a closed copy what continues it in a lost journal. A copy shows only its last checkpoint, and the
-// site's journal cannot replay what it has lost. If that lacks any of the messages, the copy is then found diverged,
-// and kept with them. A failure leaves them in the lost journal.
-func salvage(ctx context.Context, dir *directory, lost LostJournals) {
+// salvage applies to a closed copy the messages that continue it in a lost journal. A copy shows only its last
+// checkpoint, and the site's journal cannot replay messages that it has lost. If the site's journal lacks any of them,
+// the copy is later found diverged and retained with them. After a failure they remain in the lost journal.
+func salvage(ctx context.Context, dir *Directory, lost LostJournals) {
 	if lost == nil || !lost.Has(dir.Stream(0).Name) {
 		return
 	}
@@ -46,7 +46,7 @@ func applyLost(ctx context.Context, r *store.Store, stream string, lost LostJour
 		if err != nil || !m.Follows(mark) {
 			return err
 		}
-		if err := errors.Join(ctx.Err(), givenUp(m)); err != nil {
+		if err := errors.Join(ctx.Err(), checkNotLost(m)); err != nil {
 			return err
 		}
 		mark, run = m.Ends(), append(run, m)

@@ -17,110 +17,110 @@ import (
 	"tidemark/internal/store"
 )
 
-// openedWait is how often an export checks whether the copy is open yet.
-const openedWait = 20 * time.Millisecond
+// openPollInterval is how often an export checks whether the copy is open yet.
+const openPollInterval = 20 * time.Millisecond
 
-// status describes the copy. It asks nobody.
-func (k *keeper) status(context.Context) (api.Status, error) {
-	s, now := k.dir.Status(*k.role.Load()), time.Now()
-	v := k.health.vote(k.health.judge(now))
-	k.health.mu.Lock()
-	waits, level := k.health.waits, k.health.level
-	k.health.mu.Unlock()
-	if why := cmp.Or(waits, v.cause); why != nil {
+// describe returns the copy's status. It sends no request.
+func (sb *Standby) describe(context.Context) (api.Status, error) {
+	s, now := sb.Dir.Status(*sb.role.Load()), time.Now()
+	v := sb.health.effective(sb.health.evaluate(now))
+	sb.health.mu.Lock()
+	blocked, caughtUp := sb.health.blockedBy, sb.health.caughtUp
+	sb.health.mu.Unlock()
+	if why := cmp.Or(blocked, v.Cause); why != nil {
 		s.Error = why.Error()
 	}
-	own := k.standing.copy()
-	switch filling := k.mender.filling.Load(); {
-	case v.condition == events.CopyAbsent:
+	own := sb.Status.Copy()
+	switch filling := sb.Repairer.filling.Load(); {
+	case v.Condition == events.CopyAbsent:
 		s.State = string(Syncing)
 	case filling:
 		s.State = string(Resyncing)
-	case v.condition == events.CopyFaulty:
+	case v.Condition == events.CopyFaulty:
 		s.State = string(Errored)
-	case own == nil || !own.complete():
+	case own == nil || !own.Consistent():
 		s.State = string(Stopped)
 	default:
 		s.State = string(Replaying)
 	}
-	s.Progress = k.standing.Progress(now)
-	marks := k.standing.marks()
+	s.Progress = sb.Status.Progress(now)
+	marks := sb.Status.Marks()
 	s.Position, s.Safe, s.Applied, s.Committed = marks.Logged, marks.Safe, marks.Applied, marks.Committed
 	if own != nil {
 		own.Describe(&s)
 	}
-	s.Tag, s.FullDisk = s.Applied.Position.Tag(), diskspace.FullDisk(k.standing.shortage())
-	head, at := k.heads.newest()
+	s.Tag, s.FullDisk = s.Applied.Position.Tag(), diskspace.FullDisk(sb.Status.Shortage())
+	head, at := sb.Heads.newest()
 	if s.Position.Position > head.Logged.Position {
 		head.Logged = s.Position
 	}
-	// An owner that is silent writes nothing, so only what it has said counts.
-	said := events.InstantOf(now)
+	// A silent owner writes nothing, so its last head counts as current.
+	ownerNow := events.InstantOf(now)
 	if head.At != 0 {
-		said = head.At + events.Instant(now.Sub(at))
+		ownerNow = head.At + events.Instant(now.Sub(at))
 	}
-	s.Lag = StandbyLag(head.Logged, s.Applied, said, level, now)
+	s.Lag = StandbyLag(head.Logged, s.Applied, ownerNow, caughtUp, now)
 	return s, nil
 }
 
 // Served implements [host.Held].
-func (k *keeper) Served() (*store.Store, error) {
-	own, err := k.served()
+func (sb *Standby) Served() (*store.Store, error) {
+	own, err := sb.ServedCopy()
 	if err != nil {
 		return nil, err
 	}
 	return own.Replica, nil
 }
 
-func (k *keeper) served() (*ownCopy, error) {
-	if own := k.standing.copy(); own != nil && own.complete() {
+func (sb *Standby) ServedCopy() (*Copy, error) {
+	if own := sb.Status.Copy(); own != nil && own.Consistent() {
 		return own, nil
 	}
-	switch v := k.health.last(); v.condition {
+	switch v := sb.health.last(); v.Condition {
 	case events.CopyAbsent:
-		return nil, errors.Join(fault.New(fault.NotReady, "the copy of %s here is not complete yet: %w", k.dir.Name, errAbsent), nbd.ErrWithheld)
+		return nil, errors.Join(fault.New(fault.NotReady, "the copy of %s here is not complete yet: %w", sb.Dir.Name, errAbsent), nbd.ErrWithheld)
 	case events.CopyFaulty:
-		return nil, fault.New(fault.NotReady, "the copy of %s here is being mended; read at another node: %s", k.dir.Name, v.cause.Error())
+		return nil, fault.New(fault.NotReady, "the copy of %s here is being repaired; read at another node: %s", sb.Dir.Name, v.Cause.Error())
 	default:
-		return nil, fault.New(fault.NotReady, "the copy of %s here is not open yet", k.dir.Name)
+		return nil, fault.New(fault.NotReady, "the copy of %s here is not open yet", sb.Dir.Name)
 	}
 }
 
 // Kept implements [host.Held].
-func (k *keeper) Kept() *host.Conflicts {
-	if own := k.standing.copy(); own != nil {
+func (sb *Standby) Kept() *host.Conflicts {
+	if own := sb.Status.Copy(); own != nil {
 		return own.Conflicts
 	}
 	return nil
 }
 
-// handlers answer at the seat.
-func (k *keeper) handlers() []rpc.Handler {
+// handlers returns the request handlers of the seat.
+func (sb *Standby) handlers() []rpc.Handler {
 	return []rpc.Handler{
-		rpc.On(api.HostSubject(k.dir.ID, api.DirectoryStatus), func(ctx context.Context, _ api.Nothing) (api.Status, error) { return k.status(ctx) }),
-		rpc.On(api.HostSubject(k.dir.ID, api.ImageRemove), func(_ context.Context, r api.ImageRequest) (api.Nothing, error) {
-			if kept := k.Kept(); kept != nil {
+		rpc.On(api.HostSubject(sb.Dir.ID, api.DirectoryStatus), func(ctx context.Context, _ api.Nothing) (api.Status, error) { return sb.describe(ctx) }),
+		rpc.On(api.HostSubject(sb.Dir.ID, api.ImageRemove), func(_ context.Context, r api.ImageRequest) (api.Nothing, error) {
+			if kept := sb.Kept(); kept != nil {
 				return api.Nothing{}, kept.Remove(r.Image)
 			}
-			return api.Nothing{}, fault.New(fault.NotReady, "the copy of %s at node %s is not open: try again later", k.dir.Name, k.dir.Service.Node.Name)
+			return api.Nothing{}, fault.New(fault.NotReady, "the copy of %s at node %s is not open: try again later", sb.Dir.Name, sb.Dir.Service.Node.Name)
 		}),
 	}
 }
 
 // Export implements [host.Held].
-func (k *keeper) Export(ctx context.Context, name events.ImageName) (nbd.Device, error) {
-	ctx, cancel := context.WithTimeout(ctx, k.dir.timeouts.Export)
+func (sb *Standby) Export(ctx context.Context, name events.ImageName) (nbd.Device, error) {
+	ctx, cancel := context.WithTimeout(ctx, sb.Dir.Timeouts.Export)
 	defer cancel()
-	own, err := k.served()
-	for err != nil && k.opening() && wait.Sleep(ctx, openedWait) {
-		own, err = k.served()
+	own, err := sb.ServedCopy()
+	for err != nil && sb.opening() && wait.Sleep(ctx, openPollInterval) {
+		own, err = sb.ServedCopy()
 	}
 	if err != nil {
 		return nil, err
 	}
-	role := *k.role.Load()
+	role := *sb.role.Load()
 	if !role.Soft() {
-		if err := k.awaitLevel(ctx, own); err != nil {
+		if err := sb.awaitCaughtUp(ctx, own); err != nil {
 			return nil, err
 		}
 	}
@@ -128,22 +128,22 @@ func (k *keeper) Export(ctx context.Context, name events.ImageName) (nbd.Device,
 		return nil, fault.New(fault.NotPrimary, "image %s has the feature %s, and no content at a copy: read it at the owner's node", name, events.FeatureLocal)
 	}
 	export, err := host.OpenReadOnly(own.Replica, name, own.Ended(), func() {})
-	if image, ok := export.Content.(*store.Image); ok && err == nil && role == events.SoftMaster && k.dir.configured.writtenAt(k.dir.ID, k.dir.Service.Node.Name) {
-		return k.soft.export(ctx, k.dir.ID, export.Info(), image, own.Replica)
+	if image, ok := export.Content.(*store.Image); ok && err == nil && role == events.SoftMaster && sb.Dir.Config.IsSoftMaster(sb.Dir.ID, sb.Dir.Service.Node.Name) {
+		return sb.soft.Export(ctx, sb.Dir.ID, export.Info(), image, own.Replica)
 	}
 	return export, err
 }
 
-// opening reports whether files that are not served are about to be.
-func (k *keeper) opening() bool {
-	condition := k.health.last().condition
-	return !k.dir.Tenure.Over() && (condition == "" || condition == events.CopySound)
+// opening reports whether a copy that is not served is about to be.
+func (sb *Standby) opening() bool {
+	condition := sb.health.last().Condition
+	return !sb.Dir.Tenure.Over() && (condition == "" || condition == events.CopySound)
 }
 
-// awaitLevel waits until the copy shows what the owner does now. Without an owner nothing is acknowledged, and the
+// awaitCaughtUp waits until the copy shows what the owner shows now. Without an owner no write is acknowledged, so the
 // copy is read as it is.
-func (k *keeper) awaitLevel(ctx context.Context, own *ownCopy) error {
-	owner, err := k.heads.ask(ctx)
+func (sb *Standby) awaitCaughtUp(ctx context.Context, own *Copy) error {
+	owner, err := sb.Heads.queryOwner(ctx)
 	if err != nil {
 		return nil //nolint:nilerr // see above
 	}
@@ -153,7 +153,7 @@ func (k *keeper) awaitLevel(ctx context.Context, own *ownCopy) error {
 	}
 	if err := own.Tail.AwaitApplied(ctx, shown); err != nil {
 		return fault.New(fault.NotReady, "the copy of %s here is at %v, and its owner at %v: try again, or read at node %s",
-			k.dir.Name, own.Tail.Marks().Applied.Position, shown, owner.Node)
+			sb.Dir.Name, own.Tail.Marks().Applied.Position, shown, owner.Node)
 	}
 	return nil
 }

@@ -11,7 +11,7 @@ import (
 	"tidemark/internal/store"
 )
 
-// Nobody knows what such a copy holds, so it cannot be compared with the owner's.
+// The content of such a copy is unknown, so it cannot be compared with the owner's.
 func TestCopyThatCannotBeOpenedIsNotRebuilt(t *testing.T) {
 	t.Parallel()
 	n1, _ := ownerWithImage(t, newParty(t, "east", eastID))
@@ -28,10 +28,10 @@ func TestCopyThatCannotBeOpenedIsNotRebuilt(t *testing.T) {
 	}))
 	n2.seat(events.Master)
 	n2.awaitCondition(events.CopyFaulty)
-	k := n2.follower.keepers.Get(n2.id)
-	// The keeper itself gets here only after several seconds of failures, so this is a mender of the test's.
-	m := newKeeper(k.dir, events.Master, standbyConfig{Links: n2.follower.links, Lanes: newLanes()}).mender
-	if err := m.mend(n2.patiently()); !errors.Is(err, syscall.EACCES) && !errors.Is(err, vfs.ErrLocked) {
+	k := n2.follower.standbys.Get(n2.id)
+	// The standby itself gets here only after several seconds of failures, so the test uses a repairer of its own.
+	m := NewStandby(k.Dir, events.Master, StandbyConfig{Links: n2.follower.links, Lanes: NewLanes()}).Repairer
+	if err := m.Rebuild(n2.patiently()); !errors.Is(err, syscall.EACCES) && !errors.Is(err, vfs.ErrLocked) {
 		t.Errorf("the repair ends with %v", err)
 	}
 	if begun, err := vfs.OS().Exists(store.Beside(folder)); begun || err != nil {

@@ -7,29 +7,28 @@ import (
 	"tidemark/internal/proto/api"
 )
 
-// headsMissing is how long a primary may not be heard, which says every second how far it
-// is, before that is told. Over a chain of sites its word is late by a second at each.
-const headsMissing = 3500 * time.Millisecond
+// silenceGrace is how long the primary may be silent before the status reports it. The primary reports every second,
+// and each relaying site adds up to a second.
+const silenceGrace = 3500 * time.Millisecond
 
-// view is one reading of how a copy and the primary that it follows stand, directly or
-// through other followers.
-type view struct {
-	known   bool           // the primary was ever heard
-	head    events.Mark    // how far it was logged then
-	said    events.Instant // when that was, by its clock
-	heard   time.Time      // and by ours; when the following began, if it never was
-	level   time.Time      // when the copy was last seen to have all that the primary had; may be zero
-	applied events.Mark    // by the copy; zero while it is not complete
-	began   time.Time      // when this process began to follow
+// lagSample is one sample of the positions of a copy and its primary, which it follows directly or through relays.
+type lagSample struct {
+	known    bool           // a head of the primary is known
+	head     events.Mark    // its logged mark
+	headTime events.Instant // the time of that head, by the primary's clock
+	seenAt   time.Time      // the same by the local clock; without a head, when following began
+	caughtUp time.Time      // when the copy last had all of the primary's entries; may be zero
+	applied  events.Mark    // by the copy; zero while it is not complete
+	began    time.Time      // when this process began to follow
 }
 
-// lag returns how far the copy is behind: what it lacks of what was heard, and for how long
-// it has. Clocks of two sites are never compared. While the primary is not heard, time
-// passes all the same: it may have gone on. An idle one that is heard is never ahead.
-func (v view) lag(now time.Time) api.Lag {
+// lag returns how much the copy lacks of the primary's last head, and for how long. It never compares the clocks of two
+// sites. The lag grows while the primary is silent, because it may have written more. An idle primary that is in
+// contact causes no lag.
+func (v lagSample) lag(now time.Time) api.Lag {
 	var l api.Lag
-	quiet := max(0, now.Sub(v.heard))
-	if quiet > headsMissing {
+	quiet := max(0, now.Sub(v.seenAt))
+	if quiet > silenceGrace {
 		l.Unheard = quiet.Seconds()
 	}
 	if !v.known || v.applied.Position >= v.head.Position {
@@ -38,28 +37,28 @@ func (v view) lag(now time.Time) api.Lag {
 	}
 	l.Entries = v.head.Entries - min(v.applied.Entries, v.head.Entries)
 	l.Bytes = v.head.Bytes - min(v.applied.Bytes, v.head.Bytes)
-	behind := quiet
+	age := quiet
 	if v.applied.Time != 0 {
-		behind += max(0, v.said.Sub(v.applied.Time))
-	} else if !v.began.IsZero() { // it has nothing yet, and lacks it for as long as it is filled
-		behind = max(behind, now.Sub(v.began))
+		age += max(0, v.headTime.Sub(v.applied.Time))
+	} else if !v.began.IsZero() { // an incomplete copy has lagged since it began to be filled
+		age = max(age, now.Sub(v.began))
 	}
-	if !v.level.IsZero() { // what it lacks was written later than that
-		behind = min(behind, now.Sub(v.level))
+	if !v.caughtUp.IsZero() { // the missing entries were written after that time
+		age = min(age, now.Sub(v.caughtUp))
 	}
-	l.Seconds = max(0, behind.Seconds(), l.Unheard)
+	l.Seconds = max(0, age.Seconds(), l.Unheard)
 	return l
 }
 
 // StandbyLag returns the lag of a copy whose owner has logged up to head and counts as reachable. ownerNow is the time
 // on the owner's clock, and caughtUp is when the copy last had applied everything.
 func StandbyLag(head, applied events.Mark, ownerNow events.Instant, caughtUp, now time.Time) api.Lag {
-	return view{known: true, head: head, said: ownerNow, heard: now, level: caughtUp, applied: applied}.lag(now)
+	return lagSample{known: true, head: head, headTime: ownerNow, seenAt: now, caughtUp: caughtUp, applied: applied}.lag(now)
 }
 
-// heardOf returns what a head says of the primary: of itself, if it is the primary's own or
-// there is none, else as its sender has heard last.
-func heardOf(head *events.HeadAdvanced, now time.Time) (origin *events.HeadAdvanced, heard time.Time) {
+// PrimaryHead returns the primary's head and when the primary was last seen. That is head itself if it comes from the
+// primary or there is no primary, and otherwise the state that the sender relays.
+func PrimaryHead(head *events.HeadAdvanced, now time.Time) (origin *events.HeadAdvanced, seenAt time.Time) {
 	if head.Origin == nil {
 		return head, now
 	}

@@ -16,9 +16,8 @@ import (
 // directory takes.
 const steadyRate = 4000
 
-// BenchmarkSteadyLag measures how long it takes from the acknowledgement of a write at the
-// owner until a follower in the same process has applied it, under a steady load of writes
-// of 4 KiB that nobody flushes.
+// BenchmarkSteadyLag measures the time from the acknowledgement of a write at the owner until a follower in the same
+// process has applied it, under a steady load of 4 KiB writes without flushes.
 //
 //	go test ./services/replayer -run '^$' -bench SteadyLag -benchtime 1x
 func BenchmarkSteadyLag(b *testing.B) {
@@ -76,7 +75,7 @@ func steadyLag(b *testing.B, east, west *party, during time.Duration) []time.Dur
 		}
 	})
 	var lags []time.Duration
-	own := west.follower.followers.Get(west.id).standing.copy()
+	own := west.follower.followers.Get(west.id).Status.Copy()
 	for s := range samples {
 		for {
 			changed := own.Tail.Changed()

@@ -9,8 +9,8 @@ import (
 	"tidemark/internal/proto/api"
 )
 
-// TestSmallFiles follows and resyncs on a file system of which each file holds 64 KiB: images lie in
-// many files. One for which 4096 of them are too few is set aside, and the others go on.
+// TestSmallFiles follows and resyncs on a file system whose files hold at most 64 KiB, so images span many files. An
+// image that needs more than 4096 of them is quarantined, and the others continue.
 func TestSmallFiles(t *testing.T) {
 	t.Parallel()
 	east, west := newPair(t)
@@ -26,7 +26,7 @@ func TestSmallFiles(t *testing.T) {
 		sitetest.Eventually(t, when+" the other image follows", func() bool {
 			return west.shows(Replaying, "")() && bytes.Equal(west.read("vms/prod/disk0"), east.read("vms/prod/disk0"))
 		})
-		if got := west.aside(); len(got) != 1 || got[0] != "large" {
+		if got := west.quarantined(); len(got) != 1 || got[0] != "large" {
 			t.Errorf("%s %q are set aside", when, got)
 		}
 	}

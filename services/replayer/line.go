@@ -16,209 +16,209 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// line is who is copied whole in this site, by a first sync or a resync, and who waits for that: a fold
-// of what the holders of directories say in POSITIONS. All nodes read it in the same order, so they agree
-// on who has a slot without asking each other.
+// Queue tracks the directories of this site that run or wait for a first sync or resync. It is a fold of the records
+// that their hosts publish in POSITIONS. All nodes read them in the same order, so they agree on which directories have
+// a slot without further communication.
 //
-//	claim a slot        wait for one
+//	claimed a slot      waiting
 //	1 2 3 4 5 ┊ 6   │   7 8 9 …
-//	 copied   ┊ next
+//	 syncing  ┊ next
 //
-// Who waits claims a slot when it comes near, and is copied once the claim can be read by all and fewer
-// than the bound are before it. From then on they only become fewer: so never more are copied than the
-// bound allows, and nobody who has begun is stopped. What was copied in part claims a slot at once, because
-// its source keeps its journal for it.
-type line struct {
-	positions, bound known
+// A waiting directory claims a slot when it nears the head of the queue. Its sync starts once every node can read the
+// claim and fewer than the limit of claims precede it. That number can only fall, so the limit is never exceeded and no
+// running sync is preempted. A partly copied directory claims a slot at once, because its source retains its journal
+// for it.
+type Queue struct {
+	positionsLoaded, limitLoaded latch
 
-	mu     sync.Mutex
-	places map[events.DirectoryID]ticket
-	// claims and waits are those in the line, in the order of their words.
-	claims, waits []spot
-	most          int
-	wakes         map[events.DirectoryID]chan struct{} // of who waits here for a change of its place
+	mu      sync.Mutex
+	entries map[events.DirectoryID]entry
+	// claims and waiting are the queued directories, in the order of their records.
+	claims, waiting []item
+	limit           int
+	waiters         map[events.DirectoryID]chan struct{} // closed when the place of a local directory may have changed
 }
 
-// claimAhead is how many times the bound may have claimed a slot, so that the next one begins as soon as one ends.
-const claimAhead = 2
+// claimFactor times the limit may claim a slot, so that the next sync starts as soon as one ends.
+const claimFactor = 2
 
-// known is closed when a stream was read to its end once.
-type known struct {
+// latch is closed when a stream has been read to its end.
+type latch struct {
 	once sync.Once
 	done chan struct{}
 }
 
-func (k *known) close() { k.once.Do(func() { close(k.done) }) }
+func (k *latch) close() { k.once.Do(func() { close(k.done) }) }
 
-// ticket is what was said last of a directory.
-type ticket struct {
-	sequence uint64 // of the word in the stream; zero: there is none
-	epoch    uint64
-	standing events.SyncStanding
-	since    uint64 // words of an earlier epoch do not count: who said them is fenced
-	gone     bool   // the directory was forgotten
+// entry is the last record of a directory.
+type entry struct {
+	sequence  uint64 // of the record in the stream; zero if there is none
+	epoch     uint64
+	state     events.SyncStanding
+	epochMin  uint64 // records of earlier epochs are from fenced hosts, and do not count
+	forgotten bool   // the directory was forgotten
 }
 
-// spot is one place in the line.
-type spot struct {
+// item is one place in the queue.
+type item struct {
 	sequence  uint64
 	directory events.DirectoryID
 }
 
-func newLine() *line {
-	return &line{
-		positions: known{done: make(chan struct{})}, bound: known{done: make(chan struct{})},
-		places: map[events.DirectoryID]ticket{}, most: events.FirstSyncsDefault, wakes: map[events.DirectoryID]chan struct{}{},
+func NewQueue() *Queue {
+	return &Queue{
+		positionsLoaded: latch{done: make(chan struct{})}, limitLoaded: latch{done: make(chan struct{})},
+		entries: map[events.DirectoryID]entry{}, limit: events.FirstSyncsDefault, waiters: map[events.DirectoryID]chan struct{}{},
 	}
 }
 
-// stands reports whether the directory is in the line.
-func (p ticket) stands() bool {
-	return (p.standing == events.SyncWaits || p.standing == events.SyncClaims) && p.epoch >= p.since && !p.gone
+// queued reports whether the directory is in the queue.
+func (e entry) queued() bool {
+	return (e.state == events.SyncWaits || e.state == events.SyncClaims) && e.epoch >= e.epochMin && !e.forgotten
 }
 
-// follow keeps the fold up to date until ctx ends.
-func (l *line) follow(ctx context.Context, b *bus.Bus, log *slog.Logger) error {
+// Watch keeps the fold up to date until ctx ends.
+func (q *Queue) Watch(ctx context.Context, b *bus.Bus, log *slog.Logger) error {
 	group, ctx := errgroup.WithContext(ctx)
-	watch := func(stream, subject string, k *known) {
+	watch := func(stream, subject string, k *latch) {
 		group.Go(func() error {
 			for ctx.Err() == nil {
-				err := b.Watch(ctx, stream, subject, k.close, func(seq uint64, fact events.Fact) error { l.evolve(seq, fact); return nil })
+				err := b.Watch(ctx, stream, subject, k.close, func(seq uint64, fact events.Fact) error { q.apply(seq, fact); return nil })
 				if ctx.Err() == nil {
-					log.Warn("reading the line of first syncs again", "stream", stream, "error", err)
+					log.Warn("reading the queue of first syncs again", "stream", stream, "error", err)
 					wait.Sleep(ctx, time.Second)
 				}
 			}
 			return nil
 		})
 	}
-	watch(events.StreamPositions, events.SyncLineSubject, &l.positions)
-	watch(events.StreamPools, (&events.FirstSyncsBounded{}).Subject(), &l.bound)
+	watch(events.StreamPositions, events.SyncLineSubject, &q.positionsLoaded)
+	watch(events.StreamPools, (&events.FirstSyncsBounded{}).Subject(), &q.limitLoaded)
 	return group.Wait()
 }
 
-func (l *line) evolve(seq uint64, fact events.Fact) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
+func (q *Queue) apply(seq uint64, fact events.Fact) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
 	switch f := fact.(type) {
 	case *events.SyncQueued:
-		if p := l.places[f.Directory]; seq > p.sequence {
-			l.move(f.Directory, ticket{seq, f.Epoch, f.Standing, p.since, p.gone})
+		if e := q.entries[f.Directory]; seq > e.sequence {
+			q.move(f.Directory, entry{seq, f.Epoch, f.Standing, e.epochMin, e.forgotten})
 		}
 	case *events.PositionsFenced:
-		if p := l.places[f.Directory]; f.Node == "" { // only owners stand in the line
-			p.since = max(p.since, f.Epoch+1)
-			l.move(f.Directory, p)
+		if e := q.entries[f.Directory]; f.Node == "" { // only owners queue
+			e.epochMin = max(e.epochMin, f.Epoch+1)
+			q.move(f.Directory, e)
 		}
 	case *events.FirstSyncsBounded:
-		l.most = max(f.Most, 1)
-		l.wakeFirst()
+		q.limit = max(f.Most, 1)
+		q.wakeFront()
 	}
 }
 
-// forget takes a directory out of the line for good: its holder may be gone, and nobody else comes.
-func (l *line) forget(id events.DirectoryID) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	p := l.places[id]
-	p.gone = true
-	l.move(id, p)
+// Forget removes a deleted directory from the queue for good. Its host may be gone, and no other will do it.
+func (q *Queue) Forget(id events.DirectoryID) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	e := q.entries[id]
+	e.forgotten = true
+	q.move(id, e)
 }
 
-// move changes a directory's place. It is called under the lock, as what follows.
-func (l *line) move(id events.DirectoryID, to ticket) {
-	if from := l.places[id]; from.stands() {
-		part := l.part(from.standing)
-		if i, found := slices.BinarySearchFunc(*part, from.sequence, bySequence); found {
-			*part = slices.Delete(*part, i, i+1)
+// move replaces a directory's entry. The caller holds mu, as for the following methods up to countBefore.
+func (q *Queue) move(id events.DirectoryID, to entry) {
+	if from := q.entries[id]; from.queued() {
+		list := q.list(from.state)
+		if i, found := slices.BinarySearchFunc(*list, from.sequence, bySequence); found {
+			*list = slices.Delete(*list, i, i+1)
 		}
 	}
-	l.places[id] = to
-	if to.stands() {
-		part := l.part(to.standing)
-		i, _ := slices.BinarySearchFunc(*part, to.sequence, bySequence)
-		*part = slices.Insert(*part, i, spot{to.sequence, id})
+	q.entries[id] = to
+	if to.queued() {
+		list := q.list(to.state)
+		i, _ := slices.BinarySearchFunc(*list, to.sequence, bySequence)
+		*list = slices.Insert(*list, i, item{to.sequence, id})
 	}
-	l.wake(id)
-	l.wakeFirst()
+	q.wake(id)
+	q.wakeFront()
 }
 
-func (l *line) part(s events.SyncStanding) *[]spot {
+func (q *Queue) list(s events.SyncStanding) *[]item {
 	if s == events.SyncClaims {
-		return &l.claims
+		return &q.claims
 	}
-	return &l.waits
+	return &q.waiting
 }
 
-func bySequence(s spot, sequence uint64) int { return cmp.Compare(s.sequence, sequence) }
+func bySequence(s item, sequence uint64) int { return cmp.Compare(s.sequence, sequence) }
 
-// wakeFirst wakes those whose slot comes near.
-func (l *line) wakeFirst() {
-	for i := range min(claimAhead*l.most, len(l.claims)+len(l.waits)) {
-		if i < len(l.claims) {
-			l.wake(l.claims[i].directory)
+// wakeFront wakes the directories that are near enough to the head to claim a slot.
+func (q *Queue) wakeFront() {
+	for i := range min(claimFactor*q.limit, len(q.claims)+len(q.waiting)) {
+		if i < len(q.claims) {
+			q.wake(q.claims[i].directory)
 		} else {
-			l.wake(l.waits[i-len(l.claims)].directory)
+			q.wake(q.waiting[i-len(q.claims)].directory)
 		}
 	}
 }
 
-func (l *line) wake(id events.DirectoryID) {
-	if w := l.wakes[id]; w != nil {
+func (q *Queue) wake(id events.DirectoryID) {
+	if w := q.waiters[id]; w != nil {
 		close(w)
-		delete(l.wakes, id)
+		delete(q.waiters, id)
 	}
 }
 
-// before returns how many are before a directory in the line.
-func (l *line) before(id events.DirectoryID) int {
-	p := l.places[id]
-	i, _ := slices.BinarySearchFunc(*l.part(p.standing), p.sequence, bySequence)
-	if p.standing != events.SyncClaims {
-		i += len(l.claims)
+// countBefore returns how many directories precede id in the queue.
+func (q *Queue) countBefore(id events.DirectoryID) int {
+	e := q.entries[id]
+	i, _ := slices.BinarySearchFunc(*q.list(e.state), e.sequence, bySequence)
+	if e.state != events.SyncClaims {
+		i += len(q.claims)
 	}
 	return i
 }
 
-// ahead returns how many wait or are copied before a directory, beyond those that may be copied at a time:
-// 0 is the next one.
-func (l *line) ahead(id events.DirectoryID) int {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return max(0, l.before(id)-l.most)
+// Ahead returns how many directories without a slot precede id. Zero means that it is next.
+func (q *Queue) Ahead(id events.DirectoryID) int {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return max(0, q.countBefore(id)-q.limit)
 }
 
 // Len returns how many directories are in the queue, with or without a slot.
-func (l *line) Len() int {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return len(l.claims) + len(l.waits)
+func (q *Queue) Len() int {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return len(q.claims) + len(q.waiting)
 }
 
-// look returns a directory's place, how many are before it, and what is closed when that may have changed.
-func (l *line) look(id events.DirectoryID) (p ticket, before int, changed <-chan struct{}) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.wakes[id] == nil {
-		l.wakes[id] = make(chan struct{})
+// watchEntry returns a directory's entry, how many precede it, and a channel that is closed when either may have
+// changed.
+func (q *Queue) watchEntry(id events.DirectoryID) (e entry, before int, changed <-chan struct{}) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if q.waiters[id] == nil {
+		q.waiters[id] = make(chan struct{})
 	}
-	return l.places[id], l.before(id), l.wakes[id]
+	return q.entries[id], q.countBefore(id), q.waiters[id]
 }
 
-// bounded returns how many may be copied at a time.
-func (l *line) bounded() int {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.most
+// currentLimit returns how many syncs may run at a time.
+func (q *Queue) currentLimit() int {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return q.limit
 }
 
-// errSucceeded ends the waiting of a holder who has not heard yet that it is none: each would speak over the other.
-var errSucceeded = errors.New("another node holds the directory by now")
+// errSuperseded ends the wait of a host that has a successor. Otherwise each would overwrite the other's records.
+var errSuperseded = errors.New("another node holds the directory by now")
 
-// join has a directory stand in the line, and returns when it may be copied. begun: it was, in part.
-func (l *line) join(ctx context.Context, b *bus.Bus, f events.SyncQueued, begun bool) error {
-	for _, k := range []*known{&l.positions, &l.bound} {
-		if err := awaitClosed(ctx, k.done); err != nil {
+// Join adds a directory to the queue, and returns when it has a slot. begun means that it is partly copied.
+func (q *Queue) Join(ctx context.Context, b *bus.Bus, f events.SyncQueued, begun bool) error {
+	for _, k := range []*latch{&q.positionsLoaded, &q.limitLoaded} {
+		if err := AwaitClosed(ctx, k.done); err != nil {
 			return err
 		}
 	}
@@ -226,77 +226,77 @@ func (l *line) join(ctx context.Context, b *bus.Bus, f events.SyncQueued, begun 
 	if begun {
 		f.Standing = events.SyncClaims
 	}
-	mine, err := l.say(ctx, b, f)
+	mine, err := q.publish(ctx, b, f)
 	for err == nil {
-		p, before, changed := l.look(f.Directory)
-		most := l.bounded()
+		e, before, changed := q.watchEntry(f.Directory)
+		limit := q.currentLimit()
 		switch {
-		case p.sequence != mine && p.epoch > f.Epoch:
-			err = errSucceeded
-		case p.sequence != mine: // an earlier holder had not heard yet that it is none
-			mine, err = l.say(ctx, b, f)
-		case p.standing == events.SyncClaims && before < most:
+		case e.sequence != mine && e.epoch > f.Epoch:
+			err = errSuperseded
+		case e.sequence != mine: // a replaced host has overwritten the record
+			mine, err = q.publish(ctx, b, f)
+		case e.state == events.SyncClaims && before < limit:
 			return nil
-		case p.standing == events.SyncWaits && before < claimAhead*most:
+		case e.state == events.SyncWaits && before < claimFactor*limit:
 			f.Standing = events.SyncClaims
-			mine, err = l.say(ctx, b, f)
+			mine, err = q.publish(ctx, b, f)
 		default:
-			err = awaitClosed(ctx, changed)
+			err = AwaitClosed(ctx, changed)
 		}
 	}
 	return err
 }
 
-// say puts a word over the last one of its directory, and returns its sequence once it is in the fold.
-func (l *line) say(ctx context.Context, b *bus.Bus, f events.SyncQueued) (uint64, error) {
-	last, _, _ := l.look(f.Directory)
+// publish replaces the directory's record, and returns the new sequence once the fold includes it.
+func (q *Queue) publish(ctx context.Context, b *bus.Bus, f events.SyncQueued) (uint64, error) {
+	last, _, _ := q.watchEntry(f.Directory)
 	f.At = events.InstantOf(time.Now())
 	seq, err := b.PublishOver(ctx, events.StreamPositions, last.sequence, &f)
 	for errors.Is(err, bus.ErrOvertaken) {
-		if last, err = newest(ctx, b, f.Directory); err == nil {
+		if last, err = readEntry(ctx, b, f.Directory); err == nil {
 			seq, err = b.PublishOver(ctx, events.StreamPositions, last.sequence, &f)
 		}
 	}
 	for err == nil {
-		p, _, changed := l.look(f.Directory)
-		if p.sequence >= seq {
+		e, _, changed := q.watchEntry(f.Directory)
+		if e.sequence >= seq {
 			return seq, nil
 		}
-		err = awaitClosed(ctx, changed)
+		err = AwaitClosed(ctx, changed)
 	}
 	return 0, err
 }
 
-// leave says that a directory is not in the line any more, unless another holder has said something since. A word
-// of its own may still be on its way, because join was broken off: it is refused once this one is there.
-func (l *line) leave(ctx context.Context, b *bus.Bus, f events.SyncQueued) error {
+// Leave removes a directory from the queue, unless a later host has published a record. A record from an interrupted
+// Join may still be in flight; the log rejects it after this one.
+func (q *Queue) Leave(ctx context.Context, b *bus.Bus, f events.SyncQueued) error {
 	f.Standing, f.At = events.SyncLeft, events.InstantOf(time.Now())
-	last, _, _ := l.look(f.Directory)
+	last, _, _ := q.watchEntry(f.Directory)
 	for last.epoch <= f.Epoch {
 		_, err := b.PublishOver(ctx, events.StreamPositions, last.sequence, &f)
 		if !errors.Is(err, bus.ErrOvertaken) {
 			return err
 		}
-		if last, err = newest(ctx, b, f.Directory); err != nil {
+		if last, err = readEntry(ctx, b, f.Directory); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// newest reads the last word of a directory, which the fold may not have yet.
-func newest(ctx context.Context, b *bus.Bus, id events.DirectoryID) (ticket, error) {
+// readEntry reads the directory's last record from the stream, which may be ahead of the fold.
+func readEntry(ctx context.Context, b *bus.Bus, id events.DirectoryID) (entry, error) {
 	m, err := b.Last(ctx, events.StreamPositions, events.SyncSubject(id))
 	if errors.Is(err, bus.ErrNotFound) {
-		return ticket{}, nil
+		return entry{}, nil
 	}
 	if err != nil {
-		return ticket{}, err
+		return entry{}, err
 	}
-	at := ticket{sequence: m.Sequence}
+	at := entry{sequence: m.Sequence}
 	if fact, err := events.Unmarshal(m.Data); err == nil {
 		if f, ok := fact.(*events.SyncQueued); ok {
-			at.epoch, at.standing = f.Epoch, f.Standing
+			at.epoch, at.state = f.Epoch, f.Standing
 		}
 	}
 	return at, nil

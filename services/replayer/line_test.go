@@ -14,54 +14,55 @@ import (
 	"tidemark/internal/harness/sitetest"
 )
 
-func joins(id events.DirectoryID, standing events.SyncStanding) *events.SyncQueued {
-	return &events.SyncQueued{Directory: id, Epoch: 1, Standing: standing}
+func joins(id events.DirectoryID, state events.SyncStanding) *events.SyncQueued {
+	return &events.SyncQueued{Directory: id, Epoch: 1, Standing: state}
 }
 
 // order returns the directories that stand in a line.
-func (l *line) order() (all []events.DirectoryID) {
-	for _, s := range slices.Concat(l.claims, l.waits) {
+func (q *Queue) order() (all []events.DirectoryID) {
+	for _, s := range slices.Concat(q.claims, q.waiting) {
 		all = append(all, s.directory)
 	}
 	return all
 }
 
-// Who claims a turn comes before who waits for one, each in the order of its word. Who left, is fenced or is forgotten
-// stands in nobody's way, and a word that comes late changes nothing.
+// Claims precede waiting directories, each in the order of their records. A directory that has left, is fenced or is
+// forgotten blocks no other, and a late record changes nothing.
 func TestLine(t *testing.T) {
-	l := newLine()
+	q := NewQueue()
 	for i, f := range []events.Fact{
 		joins("a", events.SyncWaits), joins("b", events.SyncWaits), joins("c", events.SyncWaits), joins("d", events.SyncWaits),
 		joins("c", events.SyncClaims), joins("e", events.SyncClaims), joins("a", events.SyncClaims),
 	} {
-		l.evolve(uint64(i+1), f)
+		q.apply(uint64(i+1), f)
 	}
 	check := func(want ...events.DirectoryID) {
 		t.Helper()
-		if got := l.order(); !slices.Equal(got, want) {
+		if got := q.order(); !slices.Equal(got, want) {
 			t.Errorf("the line is %v, want %v", got, want)
 		}
 	}
 	check("c", "e", "a", "b", "d")
-	l.evolve(2, joins("c", events.SyncLeft))
+	q.apply(2, joins("c", events.SyncLeft))
 	check("c", "e", "a", "b", "d")
-	l.evolve(8, joins("c", events.SyncLeft))
-	l.evolve(9, &events.PositionsFenced{Directory: "a", Epoch: 1})
-	l.evolve(9, &events.PositionsFenced{Directory: "b", Node: "other", Epoch: 1}) // of a copy
+	q.apply(8, joins("c", events.SyncLeft))
+	q.apply(9, &events.PositionsFenced{Directory: "a", Epoch: 1})
+	q.apply(9, &events.PositionsFenced{Directory: "b", Node: "other", Epoch: 1}) // of a copy
 	check("e", "b", "d")
-	l.forget("b")
-	l.evolve(10, &events.SyncQueued{Directory: "a", Epoch: 2, Standing: events.SyncWaits})
+	q.Forget("b")
+	q.apply(10, &events.SyncQueued{Directory: "a", Epoch: 2, Standing: events.SyncWaits})
 	check("e", "d", "a")
-	l.evolve(11, &events.FirstSyncsBounded{Most: 1})
-	if _, before, _ := l.look("e"); before != 0 {
+	q.apply(11, &events.FirstSyncsBounded{Most: 1})
+	if _, before, _ := q.watchEntry("e"); before != 0 {
 		t.Errorf("%d are before the first one", before)
 	}
-	if _, before, _ := l.look("a"); before != 2 || l.ahead("d") != 0 || l.ahead("a") != 1 {
-		t.Errorf("%d are before the third one; %d and %d wait before the last two", before, l.ahead("d"), l.ahead("a"))
+	if _, before, _ := q.watchEntry("a"); before != 2 || q.Ahead("d") != 0 || q.Ahead("a") != 1 {
+		t.Errorf("%d are before the third one; %d and %d wait before the last two", before, q.Ahead("d"), q.Ahead("a"))
 	}
 }
 
-// However many nodes a site has, and whoever is killed: never more are copied than the bound allows, and each has its turn.
+// However many nodes a site has, and whichever is killed, the running syncs never exceed the limit, and each directory
+// gets a slot.
 func TestNodesKeepTheBoundTogether(t *testing.T) {
 	t.Parallel()
 	at := sitetest.Start(t, "west")
@@ -69,10 +70,10 @@ func TestNodesKeepTheBoundTogether(t *testing.T) {
 	if _, err := at.Bus.Publish(t.Context(), events.StreamPools, &events.FirstSyncsBounded{Most: most}); err != nil {
 		t.Fatal(err)
 	}
-	lines := make([]*line, nodes)
+	lines := make([]*Queue, nodes)
 	for i := range lines {
-		lines[i] = newLine()
-		sitetest.Run(t, func(ctx context.Context) error { return lines[i].follow(ctx, at.Bus, at.Log) })
+		lines[i] = NewQueue()
+		sitetest.Run(t, func(ctx context.Context) error { return lines[i].Watch(ctx, at.Bus, at.Log) })
 	}
 	var running, largest atomic.Int64
 	var all sync.WaitGroup
@@ -81,8 +82,8 @@ func TestNodesKeepTheBoundTogether(t *testing.T) {
 			rng := rand.New(rand.NewPCG(uint64(i), 1))
 			f := events.SyncQueued{Directory: events.DirectoryID(fmt.Sprintf("%016x", i)), Epoch: 1}
 			for round, begun := range []bool{false, true, false} {
-				l := lines[(i+round)%nodes]
-				if err := l.join(t.Context(), at.Bus, f, begun); err != nil {
+				q := lines[(i+round)%nodes]
+				if err := q.Join(t.Context(), at.Bus, f, begun); err != nil {
 					t.Error(err)
 					return
 				}
@@ -91,7 +92,7 @@ func TestNodesKeepTheBoundTogether(t *testing.T) {
 				}
 				var err error
 				if running.Add(-1); rng.IntN(2) == 0 {
-					err = l.leave(t.Context(), at.Bus, f)
+					err = q.Leave(t.Context(), at.Bus, f)
 				} else { // its node is killed, and another one takes it
 					_, err = at.Bus.Publish(t.Context(), events.StreamPositions, &events.PositionsFenced{Directory: f.Directory, Epoch: f.Epoch})
 					f.Epoch++
@@ -108,30 +109,31 @@ func TestNodesKeepTheBoundTogether(t *testing.T) {
 	}
 }
 
-// Who stops waiting while its word is on its way still leaves the line: a word that nobody takes back would keep others waiting for ever.
+// A directory that stops waiting while its record is in flight still leaves the queue. A record that stayed would block
+// the others forever.
 func TestWordOnItsWayIsTakenBack(t *testing.T) {
 	t.Parallel()
 	at := sitetest.Start(t, "west")
-	l := newLine() // it hears nothing, so the word is still on its way
-	l.positions.close()
-	l.bound.close()
+	q := NewQueue() // it hears nothing, so the word is still on its way
+	q.positionsLoaded.close()
+	q.limitLoaded.close()
 	ctx, cancel := context.WithCancel(t.Context())
 	f := events.SyncQueued{Directory: "a", Epoch: 1}
 	joined := make(chan error, 1)
-	go func() { joined <- l.join(ctx, at.Bus, f, true) }()
+	go func() { joined <- q.Join(ctx, at.Bus, f, true) }()
 	last := func() events.SyncStanding {
-		at, err := newest(t.Context(), at.Bus, f.Directory)
+		at, err := readEntry(t.Context(), at.Bus, f.Directory)
 		if err != nil {
 			t.Fatal(err)
 		}
-		return at.standing
+		return at.state
 	}
 	sitetest.Eventually(t, "it has claimed a turn", func() bool { return last() == events.SyncClaims })
 	cancel()
 	if err := <-joined; err == nil {
 		t.Fatal("it has a turn")
 	}
-	if err := l.leave(t.Context(), at.Bus, f); err != nil {
+	if err := q.Leave(t.Context(), at.Bus, f); err != nil {
 		t.Fatal(err)
 	}
 	if got := last(); got != events.SyncLeft {
@@ -143,20 +145,20 @@ func TestWordOnItsWayIsTakenBack(t *testing.T) {
 func TestFormerHolderLeavesTheLineToTheNewOne(t *testing.T) {
 	t.Parallel()
 	at := sitetest.Start(t, "west")
-	l := newLine()
-	sitetest.Run(t, func(ctx context.Context) error { return l.follow(ctx, at.Bus, at.Log) })
+	q := NewQueue()
+	sitetest.Run(t, func(ctx context.Context) error { return q.Watch(ctx, at.Bus, at.Log) })
 	say := func(f events.Fact) {
 		t.Helper()
 		if _, err := at.Bus.Publish(t.Context(), events.StreamPositions, f); err != nil {
 			t.Fatal(err)
 		}
 	}
-	for i := range claimAhead * events.FirstSyncsDefault {
+	for i := range claimFactor * events.FirstSyncsDefault {
 		say(joins(events.DirectoryID(fmt.Sprintf("%016x", i)), events.SyncClaims))
 	}
 	joined := make(chan error, 1)
-	go func() { joined <- l.join(t.Context(), at.Bus, *joins("a", ""), false) }()
-	sitetest.Eventually(t, "it waits", func() bool { return l.ahead("a") > 0 && slices.Contains(l.inOrder(), "a") })
+	go func() { joined <- q.Join(t.Context(), at.Bus, *joins("a", ""), false) }()
+	sitetest.Eventually(t, "it waits", func() bool { return q.Ahead("a") > 0 && slices.Contains(q.inOrder(), "a") })
 	now := &events.SyncQueued{Directory: "a", Epoch: 2, Standing: events.SyncWaits}
 	say(now)
 	select {
@@ -167,16 +169,16 @@ func TestFormerHolderLeavesTheLineToTheNewOne(t *testing.T) {
 	case <-time.After(sitetest.Patience):
 		t.Fatal("it speaks over the new holder")
 	}
-	if err := l.leave(t.Context(), at.Bus, *joins("a", "")); err != nil {
+	if err := q.Leave(t.Context(), at.Bus, *joins("a", "")); err != nil {
 		t.Fatal(err)
 	}
-	if got, err := newest(t.Context(), at.Bus, "a"); err != nil || got.epoch != 2 || got.standing != events.SyncWaits {
+	if got, err := readEntry(t.Context(), at.Bus, "a"); err != nil || got.epoch != 2 || got.state != events.SyncWaits {
 		t.Errorf("the new holder's word is %+v, %v", got, err)
 	}
 }
 
-func (l *line) inOrder() []events.DirectoryID {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.order()
+func (q *Queue) inOrder() []events.DirectoryID {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return q.order()
 }

@@ -14,33 +14,31 @@ import (
 	"tidemark/internal/store/lineage"
 )
 
-// errRewound says that the copy has given up claims that nobody needs, and is to be opened
-// again with an empty journal.
+// errRewound means that the copy has dropped unused claims, and must be reopened with an empty journal.
 var errRewound = errors.New("the copy was rewound")
 
-// claimsError says that a copy can follow a source only if it gives up the claims behind a
-// mark, which no entry follows.
-type claimsError struct{ behind events.Mark }
+// claimsError means that a copy can follow a source only if it drops its claims after a mark. No entry follows them.
+type claimsError struct{ after events.Mark }
 
 // Error implements error.
 func (e *claimsError) Error() string {
-	return fmt.Sprintf("tags that this copy has behind %v, and that no entry follows, are not of its history", e.behind.Position)
+	return fmt.Sprintf("tags that this copy has after %v, and that no entry follows, are not of its history", e.after.Position)
 }
 
-// compare asks a source for its history before it is followed, and says what stands against
-// that: a [*splitError], a [*claimsError], [applier.ErrTrimmed] or errOtherLife. A history that is not known to have parted is for the journal to check,
-// message by message.
-func (f *finder) compare(ctx context.Context, own *ownCopy, src *remote) error {
-	if own.unsynced() {
+// compare requests a source's history and returns what prevents following it: a [*startFollower.SplitError], a [*claimsError],
+// [applier.ErrTrimmed] or [startFollower.ErrOtherDirectory]. If the histories are not known to have diverged, the session
+// checks them message by message.
+func (s *Selector) compare(ctx context.Context, own *Copy, src *Remote) error {
+	if own.Unsynced() {
 		return nil
 	}
 	at := src.holding()
-	asking, cancel := src.during(ctx, f.dir.timeouts.Request)
+	reqCtx, cancel := src.RequestContext(ctx, s.Dir.Timeouts.Request)
 	defer cancel()
 	ours := host.HistoryOf(own.Replica)
-	theirs, err := at.History(asking, ours)
+	theirs, err := at.History(reqCtx, ours)
 	switch {
-	case rpc.Nobody(err): // nobody holds it there: registering will tell
+	case rpc.Nobody(err): // the directory has no host there, which registering reports
 		return nil
 	case err != nil:
 		return err
@@ -54,72 +52,71 @@ func (f *finder) compare(ctx context.Context, own *ownCopy, src *remote) error {
 		}
 		return claims
 	case lineage.Parted:
-		parting := host.Parting{
-			Self: f.dir.Service.Node, Others: f.othersThan(src), Name: f.dir.Name, Replica: own.Replica, Journal: own.Journal,
+		divergence := host.Parting{
+			Self: s.Dir.Service.Node, Others: s.otherSites(src), Name: s.Dir.Name, Replica: own.Replica, Journal: own.Journal,
 			Ours: ours, Theirs: theirs, TheirsPrimary: src.primary, Relation: relation,
 		}
-		return &splitError{split: parting.Describe(asking, at)}
+		return &SplitError{Split: divergence.Describe(reqCtx, at)}
 	case lineage.Forgotten:
-		if !src.primary { // only the owner's word is final
+		if !src.primary { // only the primary's answer is final
 			return errJournalTooShort
 		}
 		return fmt.Errorf("site %s keeps too little of its history to tell whether this copy, at %v, is of it: %w",
-			src.site, ours.End.Position, applier.ErrTrimmed)
+			src.Site, ours.End.Position, applier.ErrTrimmed)
 	case lineage.Foreign:
-		return f.another(src.site)
+		return s.otherDirectoryError(src.Site)
 	case lineage.Await:
 		if relation.Kind == lineage.Ahead {
 			return errAhead
 		}
-		wait.Sleep(ctx, behindWait)
-		return errLookAgain
+		wait.Sleep(ctx, LaggingSourceDelay)
+		return ErrReconnect
 	case lineage.Follow:
 	}
 	return nil
 }
 
-// othersThan are the sites besides a source that have a copy, as far as they are known here: who
-// follows this one, and the primary that the source follows.
-func (f *finder) othersThan(src *remote) []events.PeerAdded {
-	primary := f.standing.hearing.Site()
-	clients := f.dir.Service.Clients.Others(f.dir.ID)
-	return slices.DeleteFunc(f.dir.peers(), func(p events.PeerAdded) bool {
+// otherSites returns the known sites other than src that have a copy: the followers of this site, and the source's
+// primary.
+func (s *Selector) otherSites(src *Remote) []events.PeerAdded {
+	primary := s.Status.Primary.Site()
+	clients := s.Dir.Service.Clients.Others(s.Dir.ID)
+	return slices.DeleteFunc(s.Dir.Peers(), func(p events.PeerAdded) bool {
 		follows := slices.ContainsFunc(clients, func(c events.PositionCommitted) bool { return c.Site == p.Peer })
-		return p.Peer == src.siteID || !follows && p.Site != primary
+		return p.Peer == src.SiteID || !follows && p.Site != primary
 	})
 }
 
-// errAhead says that a source has applied less of this copy's history than this copy.
+// errAhead means that a source has applied less of the shared history than this copy.
 var errAhead = errors.New("the source has to catch up")
 
-// awaitSource says what becomes of a source that has applied less than this copy (why), and whose
-// journal goes no further. It is not told that it is followed: it has to catch up, and is given a
-// moment, or it never gets the claims that this copy has (a [*claimsError]).
+// awaitSource handles a source that has applied less than this copy (why) and whose journal reaches no further. The
+// copy does not register there. It returns a [*claimsError] if the source will never get this copy's claims, and
+// otherwise gives the source some time to catch up.
 func awaitSource(ctx context.Context, why error) error {
 	if claims := (*claimsError)(nil); errors.As(why, &claims) {
 		return claims
 	}
-	wait.Sleep(ctx, behindWait)
-	return errLookAgain
+	wait.Sleep(ctx, LaggingSourceDelay)
+	return ErrReconnect
 }
 
-// goesFurther reports whether a source's journal has all that this copy's has, also what the
-// source holds back.
-func (f *finder) goesFurther(ctx context.Context, own *ownCopy, src *remote) bool {
-	asking, cancel := src.during(ctx, f.dir.timeouts.Request)
+// journalCovers reports whether a source's journal has all messages of this copy's, counting those that it has not
+// applied.
+func (s *Selector) journalCovers(ctx context.Context, own *Copy, src *Remote) bool {
+	reqCtx, cancel := src.RequestContext(ctx, s.Dir.Timeouts.Request)
 	defer cancel()
-	journal, err := src.link.Bulk.ExistingLog(asking, events.JournalStream(src.peer.There(f.dir.Name), src.directory))
+	journal, err := src.Link.Bulk.ExistingLog(reqCtx, events.JournalStream(src.Peer.There(s.Dir.Name), src.Directory))
 	if err != nil {
 		return false
 	}
-	last, err := applier.Ending(asking, journal, own.Tail.Marks().Logged)
+	last, err := applier.Ending(reqCtx, journal, own.Tail.Marks().Logged)
 	return err == nil && last != nil
 }
 
-// rewind gives up the claims of this site behind a common mark: no entry followed them, so
-// nothing is lost. A mark inside of a change that spans messages is none to rewind to,
-// because what was claimed has made that change void.
-func (f *finder) rewind(ctx context.Context, own *ownCopy, to events.Mark) error {
+// rewind drops this site's claims after the common mark to. No entry follows them, so nothing is lost. It refuses a
+// mark inside a change that spans messages, because the claim has voided that change.
+func (s *Selector) rewind(ctx context.Context, own *Copy, to events.Mark) error {
 	if err := own.Tail.Drain(ctx); err != nil {
 		return err
 	}
@@ -134,7 +131,7 @@ func (f *finder) rewind(ctx context.Context, own *ownCopy, to events.Mark) error
 		return fmt.Errorf("a change was interrupted at %v: %w", to.Position, applier.ErrDiverged)
 	}
 	if last != nil {
-		to = last.Ends() // with its time
+		to = last.Ends() // the same mark, with its time
 	}
 	if _, err := own.Tail.Commit(ctx); err != nil {
 		return err
@@ -142,6 +139,6 @@ func (f *finder) rewind(ctx context.Context, own *ownCopy, to events.Mark) error
 	if err := own.Replica.Rewind(to); err != nil {
 		return err
 	}
-	f.dir.Log.Info("claims without entries are given up, to follow the primary", "position", to.Position.String())
+	s.Dir.Log.Info("claims without entries are given up, to follow the primary", "position", to.Position.String())
 	return errRewound
 }

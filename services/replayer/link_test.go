@@ -71,10 +71,10 @@ func (l *linked) keepWriting(t *testing.T) {
 func (l *linked) resumes(t *testing.T, heal func()) (began time.Time) {
 	t.Helper()
 	f := l.west.follower.followers.Get(westID)
-	had := f.standing.marks().Applied.Position
+	had := f.Status.Marks().Applied.Position
 	heal()
 	began = time.Now()
-	sitetest.Eventually(t, "west goes on", func() bool { return f.standing.marks().Applied.Position > had })
+	sitetest.Eventually(t, "west goes on", func() bool { return f.Status.Marks().Applied.Position > had })
 	return began
 }
 
@@ -131,7 +131,7 @@ func TestJournalMovesWhileTheLinkIsDown(t *testing.T) {
 				t.Fatal(err)
 			}
 		},
-		"begun anew": (*origin).beginJournalAnew,
+		"begun anew": (*origin).recreateJournal,
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -145,20 +145,20 @@ func TestJournalMovesWhileTheLinkIsDown(t *testing.T) {
 			o.settle()
 			sitetest.Eventually(t, "west is level", s.level(o.mark()))
 			move(o)
-			s.followers.Get(westID).finder.Last().link.Bulk.Close()
-			sitetest.Eventually(t, "the source is followed anew", func() bool { return s.followers.Get(westID).finder.Last().ended.Err() == nil })
+			s.followers.Get(westID).Selector.Last().Link.Bulk.Close()
+			sitetest.Eventually(t, "the source is followed anew", func() bool { return s.followers.Get(westID).Selector.Last().Ended.Err() == nil })
 			o.random(20)
 			o.settle()
 			sitetest.Eventually(t, "west follows", s.level(o.mark()))
-			if status := s.followers.Get(westID).standing.described(); status.Split != nil || status.State == string(SplitBrain) {
+			if status := s.followers.Get(westID).Status.Describe(); status.Split != nil || status.State == string(SplitBrain) {
 				t.Errorf("%+v", status)
 			}
 		})
 	}
 }
 
-// beginJournalAnew replaces the journal by an empty one, which goes on where it ended.
-func (o *origin) beginJournalAnew() {
+// recreateJournal replaces the journal by an empty one, which goes on where it ended.
+func (o *origin) recreateJournal() {
 	o.t.Helper()
 	if err := o.site.Bus.RemoveLog(context.Background(), o.stream().Name); err != nil {
 		o.t.Fatal(err)
@@ -170,7 +170,7 @@ func (o *origin) beginJournalAnew() {
 	o.log, o.seq = log, 0
 }
 
-// A link that fails again and again leaves nothing behind that waits.
+// A link that fails repeatedly leaks no waiting goroutine.
 func TestReplayGoesOnAfterALinkThatFlaps(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
@@ -209,16 +209,16 @@ func TestSlowLinkIsNotTakenForADeadOne(t *testing.T) {
 	l.west.follow()
 	f := l.west.follower.followers.Get(westID)
 	sitetest.Eventually(t, "the first sync is over", func() bool {
-		own := f.standing.copy()
-		return own != nil && own.complete() && own.Replica.Applied() != (events.Mark{})
+		own := f.Status.Copy()
+		return own != nil && own.Consistent() && own.Replica.Applied() != (events.Mark{})
 	})
 	t.Logf("first sync of 6 MiB: %s", time.Since(began).Round(time.Millisecond))
-	first := f.finder.Last()
+	first := f.Selector.Last()
 	l.keepWriting(t)
 	l.east.write("disk0", noise(6<<20), 0) // the backlog of a few seconds
 	want := must[api.Status](l.east, api.DirectoryStatus, api.Nothing{}).Position.Position
-	sitetest.Eventually(t, "west has caught up", func() bool { return f.standing.marks().Applied.Position >= want })
-	if got := f.finder.Last(); got != first {
+	sitetest.Eventually(t, "west has caught up", func() bool { return f.Status.Marks().Applied.Position >= want })
+	if got := f.Selector.Last(); got != first {
 		t.Error("the source was dialled anew")
 	}
 	l.stop()
@@ -273,7 +273,7 @@ func TestLagGrowsWhileTheLinkIsDead(t *testing.T) {
 	l.west.sameAs(l.east)
 	lag := func() api.Lag { return must[api.Status](l.west, api.DirectoryStatus, api.Nothing{}).Lag }
 	idle := time.Now()
-	for time.Since(idle) < 5*time.Second { // an idle image is never behind
+	for time.Since(idle) < 5*time.Second { // an idle image never lags
 		if got := lag(); got.Unheard == 0 && got != (api.Lag{}) { // a busy machine may hear nothing for a while
 			t.Fatalf("idle and level, and the lag is %+v", got)
 		}
@@ -319,7 +319,7 @@ func TestSlowLinkIsNoStandstill(t *testing.T) {
 	west.sameAs(east)
 	const rate = 400 * faultlink.Kbit
 	line.Become(faultlink.Line{Rate: rate})
-	for range 8 { // 18 s each: it is far behind for as long as the test may take
+	for range 8 { // 18 s each: it lags far for as long as the test may take
 		east.write("disk0", noise(900<<10), 8<<20)
 	}
 	// The rate is that of the last seconds, in which a busy machine may have held up the link.
@@ -350,11 +350,11 @@ func TestStandstillWhileMoreComes(t *testing.T) {
 	sitetest.SetTimeouts(t, func(to *Timeouts) { to.Stall = 2 * time.Second })
 	east, west := levelPair(t)
 	f := west.follower.followers.Get(westID)
-	_, release := f.standing.copy().Replica.PauseApply()
+	_, release := f.Status.Copy().Replica.PauseApply()
 	defer release()
 	sitetest.Eventually(t, "west is stalled", func() bool {
 		east.write("disk0", []byte("more"), 1<<20)
 		<-time.After(100 * time.Millisecond)
-		return f.standing.Stalled()
+		return f.Status.Stalled()
 	})
 }

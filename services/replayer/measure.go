@@ -11,73 +11,72 @@ import (
 )
 
 const (
-	// measureAge is how often a copy is measured, and unfinishedAge how often one is looked at
-	// that is to become complete: until that is told, nobody relies on it.
-	measureAge    = 5 * time.Second
-	unfinishedAge = time.Second
-	// objectBytes is what an object of a copy counts for: most have this size.
+	// usageInterval is how often a complete copy is measured, and usageSyncingInterval how often an incomplete one is: it
+	// cannot be relied on until it is reported complete.
+	usageInterval        = 5 * time.Second
+	usageSyncingInterval = time.Second
+	// objectBytes is the assumed size of an object. Most have this size.
 	objectBytes = 4 << 20
 )
 
-// measure tells until ctx ends what the copy amounts to, for whoever spreads directories over
-// nodes: seldom, and only what has changed by much. What it was at the end is told too, because
-// the copy may stay here when the directory leaves.
-func (st *standing) measure(ctx context.Context) {
-	looks, age, settled := st.dir.Stir.Poller(), unfinishedAge, false
-	var told, last *events.DirectoryMeasured
-	var counted, written uint64 // bytes of the history, now and when that was told
-	var since time.Time         // when it was
+// ReportUsage publishes the copy's size and write rate until ctx ends, for balancing directories over nodes. It
+// publishes rarely, and only significant changes. It also publishes the final state, because the copy may stay here
+// when the directory moves.
+func (st *Status) ReportUsage(ctx context.Context) {
+	poller, interval, idle := st.dir.Stir.Poller(), usageSyncingInterval, false
+	var reported, last *events.DirectoryMeasured
+	var counted, written uint64 // bytes of the history, now and at the last report
+	var since time.Time         // the time of the last report
 	for ended := false; !ended; {
-		ended = !looks.Next(ctx, age, settled)
-		age, settled = unfinishedAge, st.settled()
-		if now, at := st.measured(); now != nil {
+		ended = !poller.Next(ctx, interval, idle)
+		interval, idle = usageSyncingInterval, st.idle()
+		if now, at := st.usage(); now != nil {
 			last, counted = now, at
 		} else {
-			settled = false
+			idle = false
 		}
 		if last == nil {
 			continue
 		}
 		if last.Complete {
-			age = measureAge
+			interval = usageInterval
 		}
-		before := told
-		if ended && told != nil { // however short ago that was
-			undated := *told
+		before := reported
+		if ended && reported != nil { // however recent the last report is
+			undated := *reported
 			undated.At, before = 0, &undated
 		}
-		if told != nil && counted > written {
+		if reported != nil && counted > written {
 			last.Rate = uint64(float64(counted-written) / time.Since(since).Seconds())
 		}
-		if (last.Worth(before) || ended && last.Applied != told.Applied) && st.dir.tell(ctx, last) {
-			told, written, since = last, counted, time.Now()
+		if (last.Worth(before) || ended && last.Applied != reported.Applied) && st.dir.publishUsage(ctx, last) {
+			reported, written, since = last, counted, time.Now()
 		}
-		settled = settled && staysUntold(*last, told)
+		idle = idle && usageStable(*last, reported)
 	}
 }
 
-// staysUntold reports whether a whole copy's measure will not be worth telling however long nothing is written.
-func staysUntold(m events.DirectoryMeasured, told *events.DirectoryMeasured) bool {
+// usageStable reports whether a complete copy needs no further report for as long as nothing is written.
+func usageStable(m events.DirectoryMeasured, reported *events.DirectoryMeasured) bool {
 	m.At += events.Instant(events.MeasureEvery)
 	faded := m
 	faded.Rate = 0
-	return m.Complete && m.Aside == 0 && !m.Worth(told) && !faded.Worth(told)
+	return m.Complete && m.Aside == 0 && !m.Worth(reported) && !faded.Worth(reported)
 }
 
-// measured returns what the copy amounts to, and how many bytes its history has. A copy that is
-// not open is not measured, but for one whose successor is being prepared: that is not complete.
-// Nor is a complete one before it is known whether its primary is heard: what was told of that
-// before is still to be believed. At the end it is what the copy was when it was closed.
-func (st *standing) measured() (m *events.DirectoryMeasured, written uint64) {
+// usage measures the copy, and returns the bytes of its history too. A copy that is not open is measured only during a
+// resync, as incomplete. A complete copy is not measured until it is known whether its primary is reachable, so that
+// the previous report stays valid. After the final close it returns the last measurement.
+func (st *Status) usage() (m *events.DirectoryMeasured, written uint64) {
 	now := time.Now()
-	unheard, known := st.unheard(now)
+	silent, known := st.primarySilent(now)
 	st.mu.Lock()
-	own, preparing, copied, closed := st.own, st.state == Resyncing, st.progress.progress(now), st.closedAs
-	written = st.left.Applied.Bytes
+	own, preparing, copied, closed := st.own, st.state == Resyncing, st.progress.progress(now), st.closedUsage
+	written = st.closedMarks.Applied.Bytes
 	st.mu.Unlock()
 	m = &events.DirectoryMeasured{
 		Directory: st.dir.ID, Client: st.dir.Service.Clients.Self(), Node: st.dir.Service.Node.Name, At: events.InstantOf(now),
-		Unheard: unheard && known, History: st.dir.asked.history,
+		Unheard: silent && known, History: st.dir.Resync.History,
 	}
 	switch {
 	case own != nil && own.Replica.Complete() && !known:
@@ -96,36 +95,36 @@ func (st *standing) measured() (m *events.DirectoryMeasured, written uint64) {
 	return closed, written
 }
 
-// tellUnfinished says that this node has no complete copy, before anybody hears that it holds the
-// directory: what was told of an earlier copy here is not to be believed of this one.
-func (d *directory) tellUnfinished(ctx context.Context) {
-	d.tell(ctx, &events.DirectoryMeasured{
+// ReportIncomplete publishes that this node has no complete copy. It is called before the acquire is acknowledged, so
+// that the report of an earlier copy here is not taken for this one's.
+func (d *Directory) ReportIncomplete(ctx context.Context) {
+	d.publishUsage(ctx, &events.DirectoryMeasured{
 		Directory: d.ID, Client: d.Service.Clients.Self(), Node: d.Service.Node.Name, At: events.InstantOf(time.Now()),
-		History: d.asked.history,
+		History: d.Resync.History,
 	})
 }
 
-// tell publishes a measure, also when the following has just ended.
-func (d *directory) tell(ctx context.Context, m *events.DirectoryMeasured) bool {
-	within, cancel := context.WithTimeout(context.WithoutCancel(ctx), d.timeouts.Request)
+// publishUsage publishes a measurement, even if following has just ended. It reports whether that succeeded.
+func (d *Directory) publishUsage(ctx context.Context, m *events.DirectoryMeasured) bool {
+	within, cancel := context.WithTimeout(context.WithoutCancel(ctx), d.Timeouts.Request)
 	defer cancel()
 	err := d.Tenure.Publish(within, m)
 	if err != nil && ctx.Err() == nil && !errors.Is(err, applier.ErrFenced) {
-		d.Log.Warn("what the copy amounts to is not told", "error", err)
+		d.Log.Warn("publishing the copy's usage failed", "error", err)
 	}
 	return err == nil
 }
 
-// unheard reports whether the primary has fallen silent, and whether that is known: who has just
-// begun to follow may not have heard it yet.
-func (st *standing) unheard(now time.Time) (silent, known bool) {
-	silent = st.behind(now).Unheard > st.dir.timeouts.Stall.Seconds()
+// primarySilent reports whether the primary is silent, and whether that is known: a follower that has just started may
+// not have received a head yet.
+func (st *Status) primarySilent(now time.Time) (silent, known bool) {
+	silent = st.Lag(now).Unheard > st.dir.Timeouts.Stall.Seconds()
 	st.mu.Lock()
 	defer st.mu.Unlock()
-	if st.halted() { // while it is paused no other node could get a copy; one that waits for its turn gets one
+	if st.halted() { // while paused, no other node could get a copy; a directory that waits for a slot will get one
 		return st.paused, st.paused
 	}
-	h := st.hearing.snapshot()
-	heard := h.atAll() || h.lastSite != ""
-	return silent || !heard, heard || now.Sub(h.began) > st.dir.timeouts.Stall
+	h := st.Primary.snapshot()
+	seen := h.seen() || h.lastSite != ""
+	return silent || !seen, seen || now.Sub(h.began) > st.dir.Timeouts.Stall
 }

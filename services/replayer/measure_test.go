@@ -26,8 +26,8 @@ func measuredAt(t *testing.T, at *sitetest.Site) *events.DirectoryMeasured {
 	return fact.(*events.DirectoryMeasured)
 }
 
-// A copy that is let go of as soon as it is complete is known to be, and how far it has come: a
-// forced promotion finds it by that.
+// A copy that is released as soon as it is complete is reported complete, with its position. A forced promotion finds
+// it by that report.
 func TestCopyIsMeasuredWhenItIsClosed(t *testing.T) {
 	o := newOrigin(t)
 	o.create("disk0", 1<<20)
@@ -40,7 +40,7 @@ func TestCopyIsMeasuredWhenItIsClosed(t *testing.T) {
 	}
 }
 
-// Who spreads directories over nodes learns what a copy amounts to, and that it is complete.
+// The balancing of directories over nodes gets a copy's size, and that it is complete.
 func TestCopyIsMeasured(t *testing.T) {
 	t.Parallel()
 	o := newOrigin(t)

@@ -8,67 +8,66 @@ import (
 )
 
 const (
-	// meterWindow is the time over which a rate is taken, meterStep the least between two
-	// readings of it.
+	// meterWindow is the period over which a rate is averaged, and meterStep the least time between two samples.
 	meterWindow = 5 * time.Second
 	meterStep   = 250 * time.Millisecond
 )
 
-// meter counts what is copied, and how fast that goes.
-type meter struct {
+// Meter measures the progress and the rate of a transfer.
+type Meter struct {
 	mu      sync.Mutex
-	counted rpc.Progress // without what progress computes
+	counted rpc.Progress // without the fields that progress computes
 	began   time.Time
-	// readings are of the last meterWindow, oldest first.
-	readings []reading
-	// done and size are those of the job, in bytes: with what was here before, and what need not travel.
+	// samples cover the last meterWindow, oldest first.
+	samples []meterSample
+	// done and size are the job's bytes, including data that was already here or needs no transfer.
 	done, size uint64
 }
 
-// reading says how much was copied at a time.
-type reading struct {
+// meterSample is the number of bytes copied up to a time.
+type meterSample struct {
 	at    time.Time
 	bytes uint64
 }
 
-// newMeter returns a meter of a copying of so much, of which done objects are here already.
-func newMeter(done, objects, bytes uint64, now time.Time) *meter {
-	return &meter{
-		counted:  rpc.Progress{Objects: done, ObjectsTotal: done + objects, BytesTotal: bytes},
-		began:    now,
-		readings: []reading{{now, 0}},
+// newMeter returns a meter for a transfer of that many objects and bytes. done further objects are already here.
+func newMeter(done, objects, bytes uint64, now time.Time) *Meter {
+	return &Meter{
+		counted: rpc.Progress{Objects: done, ObjectsTotal: done + objects, BytesTotal: bytes},
+		began:   now,
+		samples: []meterSample{{now, 0}},
 	}
 }
 
 // NewJobMeter returns a meter that tracks only how much of a job of size bytes is done.
-func NewJobMeter(size uint64) *meter { return &meter{size: size} }
+func NewJobMeter(size uint64) *Meter { return &Meter{size: size} }
 
-// add counts more that was copied.
-func (m *meter) add(objects, bytes uint64, now time.Time) {
+// add counts copied objects and bytes.
+func (m *Meter) add(objects, bytes uint64, now time.Time) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.counted.Objects += objects
 	m.counted.Bytes += bytes
-	last := &m.readings[len(m.readings)-1]
-	if len(m.readings) > 1 && now.Sub(last.at) < meterStep {
+	last := &m.samples[len(m.samples)-1]
+	if len(m.samples) > 1 && now.Sub(last.at) < meterStep {
 		last.bytes = m.counted.Bytes
 		return
 	}
-	m.readings = append(m.readings, reading{now, m.counted.Bytes})
-	for len(m.readings) > 2 && now.Sub(m.readings[1].at) > meterWindow {
-		m.readings = m.readings[1:]
+	m.samples = append(m.samples, meterSample{now, m.counted.Bytes})
+	for len(m.samples) > 2 && now.Sub(m.samples[1].at) > meterWindow {
+		m.samples = m.samples[1:]
 	}
 }
 
-// finished counts bytes of the job that need no more work.
-func (m *meter) finished(bytes uint64) {
+// AddDone counts bytes of the job as done.
+func (m *Meter) AddDone(bytes uint64) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.done += bytes
 }
 
-// extent returns how much of a job is done, and its size. A nil meter knows neither.
-func (m *meter) extent() (done, size uint64) {
+// Extent returns how many bytes of the job are done, and its size. Both are zero for a nil meter.
+func (m *Meter) Extent() (done, size uint64) {
 	if m == nil {
 		return 0, 0
 	}
@@ -77,17 +76,16 @@ func (m *meter) extent() (done, size uint64) {
 	return m.done, m.size
 }
 
-// progress tells how far the copying has come. Time that passes without anything lowers
-// the rate.
-func (m *meter) progress(now time.Time) *rpc.Progress {
+// progress returns the progress of the transfer. Idle time lowers the rate.
+func (m *Meter) progress(now time.Time) *rpc.Progress {
 	if m == nil {
 		return nil
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	p := m.counted
-	first := m.readings[0]
-	for _, r := range m.readings[1:] {
+	first := m.samples[0]
+	for _, r := range m.samples[1:] {
 		if now.Sub(r.at) > meterWindow {
 			first = r
 		}

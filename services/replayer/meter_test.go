@@ -36,7 +36,7 @@ func TestMeterTellsRateAndTimeLeft(t *testing.T) {
 	if got := m.progress(at(60 + 3600)); got.Rate > 0.01*(1<<20) {
 		t.Errorf("nothing came for an hour, and the rate is %g", got.Rate)
 	}
-	if (*meter)(nil).progress(start) != nil {
+	if (*Meter)(nil).progress(start) != nil {
 		t.Error("nothing is copied, and there is progress")
 	}
 }

@@ -9,7 +9,7 @@ import (
 	"tidemark/internal/host"
 )
 
-// metrics are read from the followers when they are asked for.
+// metrics reads the followers' state on each scrape.
 type metrics struct {
 	service                                         *Service
 	seconds, bytes, entries, unheard, target, delay *prometheus.Desc
@@ -20,11 +20,11 @@ func newMetrics(reg prometheus.Registerer, s *Service) *metrics {
 	desc := func(name, help string) *prometheus.Desc { return host.Desc(name, help, events.Slave) }
 	m := &metrics{
 		service: s,
-		seconds: desc("tidemark_replication_lag_seconds", "How long this copy has been behind its primary; it grows while the primary is not heard."),
+		seconds: desc("tidemark_replication_lag_seconds", "How long this copy has lagged its primary; it grows while the primary is silent."),
 		bytes:   desc("tidemark_replication_backlog_bytes", "Bytes of entries that the primary had when it was heard last and this copy lacks."),
 		entries: desc("tidemark_replication_backlog_entries", "Entries that the primary had when it was heard last and this copy lacks."),
 		unheard: desc("tidemark_replication_unheard_seconds", "For how long the primary was not heard, if that is longer than it should be; else 0."),
-		target:  desc("tidemark_target_rpo_seconds", "How far behind this copy may be; 0: no target is set."),
+		target:  desc("tidemark_target_rpo_seconds", "How far this copy may lag; 0: no target is set."),
 		delay:   desc("tidemark_replication_delay_seconds", "How far this copy is held back on purpose."),
 		mismatches: desc("tidemark_verify_mismatches",
 			"Objects, and things other than data, that the last comparison with the source found to differ and did not repair."),
@@ -33,13 +33,13 @@ func newMetrics(reg prometheus.Registerer, s *Service) *metrics {
 		verifiedTime: desc("tidemark_verify_timestamp_seconds", "When this copy was last compared with its source."),
 	}
 	if reg != nil {
-		reg.MustRegister(m, host.NewMetrics(events.Slave, shownStates(), s.standings))
+		reg.MustRegister(m, host.NewMetrics(events.Slave, stateLabels(), s.statuses))
 	}
 	return m
 }
 
-// shownStates are the states that status shows, for metrics.
-func shownStates() []string {
+// stateLabels returns the states that a status can show.
+func stateLabels() []string {
 	all := []string{"stalled"}
 	for _, s := range []State{Syncing, Replaying, Stopped, Errored, SplitBrain, Disconnected, Resyncing} {
 		all = append(all, string(s))
@@ -61,16 +61,16 @@ func (m *metrics) Collect(ch chan<- prometheus.Metric) {
 	}
 }
 
-func (m *metrics) collect(ch chan<- prometheus.Metric, f *follower) {
-	l, settings, labels := f.standing.behind(time.Now()), f.dir.settings(), host.Labels(f.dir.Name)
-	last := f.verifier.Last()
+func (m *metrics) collect(ch chan<- prometheus.Metric, f *Follower) {
+	l, settings, labels := f.Status.Lag(time.Now()), f.Dir.Settings(), host.Labels(f.Dir.Name)
+	last := f.Verifier.Last()
 	gauge := func(d *prometheus.Desc, v float64) {
 		ch <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, v, labels...)
 	}
 	if last != nil {
-		gauge(m.mismatches, float64(last.mismatches))
-		gauge(m.damaged, float64(last.bytes))
-		gauge(m.verifiedTime, float64(last.at.UnixMilli())/1000)
+		gauge(m.mismatches, float64(last.Mismatches))
+		gauge(m.damaged, float64(last.Bytes))
+		gauge(m.verifiedTime, float64(last.At.UnixMilli())/1000)
 	}
 	gauge(m.seconds, l.Seconds)
 	gauge(m.bytes, float64(l.Bytes))

@@ -9,67 +9,67 @@ import (
 	"tidemark/internal/store"
 )
 
-// A directory's name does not say which one it is: each site may have one of its own. What binds a
-// copy is its history. One that holds data is compared with each source (lineage.go); what follows is
-// for one that is to be filled, from whose place an operator may have everything given up.
+// A name does not identify a directory, because each site may have created its own. The history ID does. A copy that
+// has data is compared with each source (see compare). The following code is for a copy that is to be filled, where an
+// operator may be discarding everything that was there before.
 
-// binding says which directory a copy is to be filled from.
-type binding struct {
-	filling bool   // false: the copy holds data
+// Binding identifies the directory from which a copy is to be filled.
+type Binding struct {
+	filling bool   // false if the copy has data
 	empty   bool   // there is no complete copy that could be promoted
-	history string // empty: of any, as long as all sites that answer have the same one
+	history string // empty means any, provided that all sites that reply have the same
 }
 
-// excludes reports whether a history is that of another directory than the copy is bound to.
-func (b binding) excludes(history string) bool {
+// excludes reports whether history belongs to a different directory than the one bound.
+func (b Binding) excludes(history string) bool {
 	return b.history != "" && history != "" && history != b.history
 }
 
-// bound returns what binds a copy to be filled; that which it replaces, if there is one, is old.
-func (f *finder) bound(old *store.Store) binding {
-	b := binding{filling: true, empty: old == nil || unsynced(old), history: f.dir.asked.history}
+// fillBinding returns the binding of a copy that is to be filled. old is the copy that it replaces, or nil.
+func (s *Selector) fillBinding(old *store.Store) Binding {
+	b := Binding{filling: true, empty: old == nil || Unsynced(old), history: s.Dir.Resync.History}
 	if b.history == "" && old != nil {
 		b.history = old.Identity().History
 	}
 	return b
 }
 
-// binds returns what binds a copy that is open.
-func (f *finder) binds(own *ownCopy) binding {
-	if !own.unsynced() {
-		return binding{}
+// bindingOf returns the binding of an open copy.
+func (s *Selector) bindingOf(own *Copy) Binding {
+	if !own.Unsynced() {
+		return Binding{}
 	}
-	return f.bound(own.Replica)
+	return s.fillBinding(own.Replica)
 }
 
-// namesake is a directory of the name that is followed, at another site.
-type namesake struct{ site, history string }
+// siteHistory is the history ID of the directory with the followed name at another site.
+type siteHistory struct{ site, history string }
 
-// isOurs reports whether a source has the directory that the copy here is of, as far as is known.
-func (f *finder) isOurs(ctx context.Context, src *remote) bool {
-	own := f.standing.copy()
+// sameDirectory reports whether src has the same directory as this copy, or either ID is unknown.
+func (s *Selector) sameDirectory(ctx context.Context, src *Remote) bool {
+	own := s.Status.Copy()
 	if own == nil {
 		return true
 	}
-	theirs, ours := src.identify(ctx, f.dir.Log), own.Replica.Identity().History
+	theirs, ours := src.fetchHistoryID(ctx, s.Dir.Log), own.Replica.Identity().History
 	return theirs == "" || ours == "" || theirs == ours
 }
 
-// another says that a site has another directory of the name, and what follows that one.
-func (f *finder) another(site string) error {
+// otherDirectoryError reports that site has a different directory of this name, with the command to follow that one.
+func (s *Selector) otherDirectoryError(site string) error {
 	return fmt.Errorf("%w; `%s` follows the one at site %s instead, and keeps what is here",
-		errOtherLife, f.dir.here().Says("mirror", "resync", "--from", site, f.dir.Name.String()), site)
+		ErrOtherDirectory, s.Dir.Here().Says("mirror", "resync", "--from", site, s.Dir.Name.String()), site)
 }
 
-// only returns the source that was chosen, but an error if sites have different directories of the
-// name, and nothing says which of them is meant.
-func (f *finder) only(chosen *remote, b binding, heard []namesake) (*remote, error) {
-	heard = slices.DeleteFunc(heard, func(n namesake) bool { return n.history == "" })
-	i := slices.IndexFunc(heard, func(n namesake) bool { return n.history != heard[0].history })
+// unambiguous returns chosen, or an error if the sites have different directories of this name and b does not select
+// one.
+func (s *Selector) unambiguous(chosen *Remote, b Binding, histories []siteHistory) (*Remote, error) {
+	histories = slices.DeleteFunc(histories, func(n siteHistory) bool { return n.history == "" })
+	i := slices.IndexFunc(histories, func(n siteHistory) bool { return n.history != histories[0].history })
 	if b.history != "" || i < 0 {
 		return chosen, nil
 	}
-	chosen.close()
+	chosen.Close()
 	return nil, fault.New(fault.Busy, "sites %s and %s have different directories of this name; `%s` follows the one at site %s",
-		heard[0].site, heard[i].site, f.dir.here().Says("mirror", "resync", "--from", heard[0].site, f.dir.Name.String()), heard[0].site)
+		histories[0].site, histories[i].site, s.Dir.Here().Says("mirror", "resync", "--from", histories[0].site, s.Dir.Name.String()), histories[0].site)
 }

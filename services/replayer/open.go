@@ -12,29 +12,29 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// open opens this node's copy, an empty one if there is none, and its journal.
-func (f *follower) open(ctx context.Context) (_ *ownCopy, err error) {
-	if err := f.dir.Tenure.Check(ctx); err != nil {
+// open opens the node's copy and its journal. It creates an empty copy if there is none.
+func (f *Follower) open(ctx context.Context) (_ *Copy, err error) {
+	if err := f.Dir.Tenure.Check(ctx); err != nil {
 		return nil, err
 	}
-	if err := f.standing.jobs.recall(ctx); err != nil {
+	if err := f.Status.Jobs.Load(ctx); err != nil {
 		return nil, err
 	}
-	own := &ownCopy{}
-	own.Copy, err = host.Open(ctx, f.dir.Directory, host.Opening{
-		Replica: f.openReplica,
-		Journal: f.openJournal,
+	own := &Copy{}
+	own.Copy, err = host.Open(ctx, f.Dir.Directory, host.Opening{
+		Replica: f.OpenStore,
+		Journal: f.OpenJournal,
 		Tail: applier.Config{
-			Gathered: true, Delay: f.dir.delay, Clock: f.standing.hearing.primaryTime,
+			Gathered: true, Delay: f.Dir.Delay, Clock: f.Status.Primary.Now,
 			OnCommit: func(ctx context.Context, mark events.Mark) error {
-				if f.dir.Left() {
+				if f.Dir.Left() {
 					return nil
 				}
-				return errors.Join(f.reporter.committed(ctx, mark), f.dir.dropLocal(ctx, own.Replica))
+				return errors.Join(f.Reporter.Committed(ctx, mark), f.Dir.DropLocal(ctx, own.Replica))
 			},
 		},
-		Primary:     f.standing.hearing.primaryID,
-		Compactable: own.complete,
+		Primary:     f.Status.Primary.SiteID,
+		Compactable: own.Consistent,
 	})
 	if err != nil {
 		return nil, err
@@ -43,22 +43,22 @@ func (f *follower) open(ctx context.Context) (_ *ownCopy, err error) {
 	return own, nil
 }
 
-// openReplica opens this node's copy. An empty one has nothing to give up.
-func (f *follower) openReplica(ctx context.Context) (*store.Store, error) {
-	if err := f.dir.Service.Clients.AwaitNobody(ctx, f.dir.Service.Bus, f.dir.ID); err != nil {
+// OpenStore opens or creates the node's store. A new one has nothing to discard, so any resync request counts as done.
+func (f *Follower) OpenStore(ctx context.Context) (*store.Store, error) {
+	if err := f.Dir.Service.Clients.AwaitNobody(ctx, f.Dir.Service.Bus, f.Dir.ID); err != nil {
 		return nil, err
 	}
-	f.standing.hearing.recallHead(ctx) // also for who is told what mends a copy that cannot be opened
-	fsys, dir := f.dir.Service.FS, f.dir.Folder()
+	f.Status.Primary.Load(ctx) // first, because the hint for a copy that fails to open names the primary
+	fsys, dir := f.Dir.Service.FS, f.Dir.Folder()
 	r, err := store.Open(fsys, dir)
 	if errors.Is(err, store.ErrNotFound) {
-		r, err = store.Create(fsys, dir, store.Identity{Directory: f.dir.ID, Name: f.dir.Name})
+		r, err = store.Create(fsys, dir, store.Identity{Directory: f.Dir.ID, Name: f.Dir.Name})
 		if err == nil {
-			err = r.SetResynced(f.dir.asked.number)
+			err = r.SetResynced(f.Dir.Resync.Number)
 		}
 	}
 	if err == nil {
-		err = store.NameFrontLog(r, 0) // another has owned the directory since
+		err = store.NameFrontLog(r, 0) // another node has owned the directory since
 	}
 	if err != nil && r != nil {
 		err = errors.Join(err, r.Close())
@@ -66,28 +66,28 @@ func (f *follower) openReplica(ctx context.Context) (*store.Store, error) {
 	return r, err
 }
 
-// errNoCopyYet says that this node has no copy, and that the site's journal is of one that has
-// been: another node's, or one that lies on a volume which is not mounted. That copy may be the
-// only complete one of the site, and goes on from this journal, until there is one here.
+// errNoCopyYet means that this node has no copy, and that the site's journal belongs to an existing one: another
+// node's, or one on a volume that is not mounted. That copy may be the site's only complete one, and needs this journal
+// until there is a copy here.
 var errNoCopyYet = errors.New("there is no copy here yet")
 
-// openJournal opens this site's journal of the directory. A copy that is empty has no use for a
-// journal that begins behind the beginning, but another copy may, and for one that holds nothing
-// since the copy of another node was filled: errNoCopyYet.
-func (f *follower) openJournal(ctx context.Context, r *store.Store) (*bus.Log, error) {
-	log, err := f.dir.Tenure.OpenJournal(ctx, r, f.dir.Stream(f.journalBytesMax))
+// OpenJournal opens this site's journal of the directory. For an empty copy it returns errNoCopyYet if the journal may
+// belong to another copy: if it starts in the middle of the history, or is empty although another node has hosted the
+// directory.
+func (f *Follower) OpenJournal(ctx context.Context, r *store.Store) (*bus.Log, error) {
+	log, err := f.Dir.Tenure.OpenJournal(ctx, r, f.Dir.Stream(f.journalBytesMax))
 	if err != nil || r.Syncing() || r.Applied() != (events.Mark{}) {
 		return log, err
 	}
-	empty, begins, err := beginning(ctx, log)
-	if begins || empty && !f.dir.asked.elsewhere || err != nil {
+	empty, begins, err := inspectStart(ctx, log)
+	if begins || empty && !f.Dir.Resync.HostedElsewhere || err != nil {
 		return log, err
 	}
 	return nil, errNoCopyYet
 }
 
-// beginning reports whether a log is empty, or begins with the claim that begins a history.
-func beginning(ctx context.Context, log *bus.Log) (empty, begins bool, err error) {
+// inspectStart reports whether a log is empty, and whether it starts with the first claim of a history.
+func inspectStart(ctx context.Context, log *bus.Log) (empty, begins bool, err error) {
 	state, err := log.State(ctx)
 	if err != nil || state.Last < state.First {
 		return err == nil, false, err
@@ -104,26 +104,26 @@ func beginning(ctx context.Context, log *bus.Log) (empty, begins bool, err error
 	return false, position == 0, nil
 }
 
-// becameOpen says that there is a copy here: policy need not ask again. Only one goroutine at a time calls it.
-func (f *follower) becameOpen() {
+// markOpened records that the node has a copy, which completes the acquire. It is not safe for concurrent use.
+func (f *Follower) markOpened() {
 	if !f.everOpened() {
 		close(f.opened)
 	}
 }
 
-// everOpened reports whether this node's copy was opened once: then it is opened again
-// for as long as it takes, because policy, which was told so, does not ask again.
-func (f *follower) everOpened() bool { return wait.Fired(f.opened) }
+// everOpened reports whether the copy has been opened once. From then on the follower reopens it indefinitely, because
+// the acquire was acknowledged and policy does not repeat it.
+func (f *Follower) everOpened() bool { return wait.Fired(f.opened) }
 
-// awaitOpen waits for a copy that is being opened for the first time, and for its replay. It does
-// not wait for a first sync, which can take days.
-func (f *follower) awaitOpen(ctx context.Context) {
+// AwaitOpen waits until the copy has been opened for the first time and has replayed its journal. It does not wait for
+// a first sync, which can take days.
+func (f *Follower) AwaitOpen(ctx context.Context) {
 	select {
 	case <-f.opened:
-	case <-f.dir.Ended():
+	case <-f.Dir.Ended():
 	case <-ctx.Done():
 	}
-	if own := f.standing.copy(); own != nil && own.Replica.Complete() && !own.replayed.Load() {
-		_ = own.replay(ctx) // a failure ends the copy, which reports it
+	if own := f.Status.Copy(); own != nil && own.Replica.Complete() && !own.Replayed.Load() {
+		_ = own.AwaitReplay(ctx) // a failure ends the copy, which reports it
 	}
 }

@@ -17,7 +17,7 @@ import (
 // A site that refuses is an error and one that is silent an outage; the primary counts before other peers.
 func TestOutage(t *testing.T) {
 	at := func(site string, err error) error {
-		return siteError{events.PeerAdded{Site: site, URL: "nats://" + site}, err}
+		return SiteError{events.PeerAdded{Site: site, URL: "nats://" + site}, err}
 	}
 	dead, denied := fault.New(fault.Timeout, "%w", &net.OpError{Op: "dial", Err: syscall.ECONNREFUSED}), fault.New(fault.Denied, "no peer")
 	for name, c := range map[string]struct {
@@ -29,10 +29,10 @@ func TestOutage(t *testing.T) {
 		"a frozen primary":           {nil, true, &api.Outage{Site: "east"}},
 		"the link to the relay ends": {errLost, false, &api.Outage{Site: "relay"}},
 		"a timeout of this site":     {context.DeadlineExceeded, false, nil},
-		"mirroring is off":           {errSwitchedOff, true, nil},
-		"a dead primary":             {unfound([]error{at("alpha", dead), at("east", dead)}), false, &api.Outage{Site: "east", Cause: "nats://east: connection refused"}},
-		"a frozen relay":             {unfound([]error{at("alpha", dead), at("relay", context.DeadlineExceeded)}), true, &api.Outage{Site: "relay", Cause: "nats://relay: no answer"}},
-		"the primary refuses, and another peer is dead": {unfound([]error{at("alpha", dead), at("east", denied)}), true, nil},
+		"mirroring is off":           {ErrMirroringOff, true, nil},
+		"a dead primary":             {JoinSiteErrors([]error{at("alpha", dead), at("east", dead)}), false, &api.Outage{Site: "east", Cause: "nats://east: connection refused"}},
+		"a frozen relay":             {JoinSiteErrors([]error{at("alpha", dead), at("relay", context.DeadlineExceeded)}), true, &api.Outage{Site: "relay", Cause: "nats://relay: no answer"}},
+		"the primary refuses, and another peer is dead": {JoinSiteErrors([]error{at("alpha", dead), at("east", denied)}), true, nil},
 	} {
 		if got := outageOf(c.err, c.unheard, "east", "relay"); !reflect.DeepEqual(got, c.want) {
 			t.Errorf("%s: %+v, want %+v", name, got, c.want)
@@ -43,11 +43,11 @@ func TestOutage(t *testing.T) {
 // A replica that its primary refuses does not change its state with each retry.
 func TestRefusalIsShownDuringARetry(t *testing.T) {
 	for _, state := range []State{Errored, Disconnected} {
-		st := &standing{state: state}
-		st.enter(Stopped, siteError{events.PeerAdded{Site: "east"}, fault.New(fault.Denied, "no peer")})
+		st := &Status{state: state}
+		st.Enter(Stopped, SiteError{events.PeerAdded{Site: "east"}, fault.New(fault.Denied, "no peer")})
 		for waited, want := range map[time.Duration]string{time.Second: string(state), time.Minute: overview.Stalled} {
 			s := api.Status{State: string(st.retry.shown(st.state, st.retry.began.Add(waited))), Lag: api.Lag{Unheard: 60}}
-			if st.describeOutage(&heard{}, &s); s.State != want {
+			if st.describeOutage(&primaryState{}, &s); s.State != want {
 				t.Errorf("%s into a retry: state %s, want %s", waited, s.State, want)
 			}
 		}

@@ -12,27 +12,24 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// ownCopy is this node's copy while it is open: from its last checkpoint to the end of
-// what was received.
-type ownCopy struct {
+// Copy is this node's copy while it is open: its store, its journal and the received messages that are not stored yet.
+type Copy struct {
 	*host.Copy
-	inbox inbox
-	// unsure is set while the journal may hold more than the tail knows.
-	unsure bool
-	// replayed is set when all is applied again that the copy may have applied before a
-	// crash, and that its files may hold parts of.
-	replayed atomic.Bool
-	// filling is set from the opening of a copy that is not complete until its job has ended.
-	filling atomic.Bool
+	Inbox Inbox
+	// endUnknown is set while the journal may have messages that the applier has not seen.
+	endUnknown bool
+	// Replayed is set once all messages are applied again that the files may contain in part after a crash.
+	Replayed atomic.Bool
+	// Filling is set from the opening of an incomplete copy until its job has ended.
+	Filling atomic.Bool
 	filled  sync.Once // ends that job
 }
 
-// replay waits until everything is applied again that may have been applied before the copy
-// was opened.
-func (o *ownCopy) replay(ctx context.Context) error {
-	err := o.Tail.AwaitReplayed(ctx)
+// AwaitReplay waits until all messages are applied again that may have been applied before the copy was opened.
+func (c *Copy) AwaitReplay(ctx context.Context) error {
+	err := c.Tail.AwaitReplayed(ctx)
 	if err == nil {
-		o.replayed.Store(true)
+		c.Replayed.Store(true)
 	}
 	if ctx.Err() != nil {
 		return nil //nolint:nilerr // the end of ctx is how it ends
@@ -40,66 +37,67 @@ func (o *ownCopy) replay(ctx context.Context) error {
 	return err
 }
 
-// keep stores the inbox's oldest message in the journal.
-func (o *ownCopy) keep(ctx context.Context, oldest host.Message, whileFull host.WhileFull) error {
-	if err := o.Take(ctx, oldest, whileFull); err != nil {
-		o.unsure = errors.Is(err, bus.ErrUndecided) || errors.Is(err, bus.ErrOvertaken) // perhaps by an earlier try
+// storeOldest moves the inbox's oldest message into the journal.
+func (c *Copy) storeOldest(ctx context.Context, oldest host.Message, whileFull host.WhileFull) error {
+	if err := c.Take(ctx, oldest, whileFull); err != nil {
+		c.endUnknown = errors.Is(err, bus.ErrUndecided) || errors.Is(err, bus.ErrOvertaken) // perhaps overtaken by an earlier attempt
 		return err
 	}
-	o.inbox.drop()
+	c.Inbox.drop()
 	return nil
 }
 
-// findEnd hands the tail what the journal has stored without an answer, as when a lost link cut an append short.
-// The next source may go on with another message, for which the journal has no place then.
-func (o *ownCopy) findEnd(ctx context.Context) error {
-	if !o.unsure {
+// RecoverEnd passes the applier any message that the journal stored without acknowledging it, as when a lost link
+// interrupts an append. Otherwise the next source might send a different message for a place that is taken. It does
+// nothing if the last append had a definite result.
+func (c *Copy) RecoverEnd(ctx context.Context) error {
+	if !c.endUnknown {
 		return nil
 	}
-	if err := o.Dir.Tenure.Check(ctx); err != nil { // what is there may be another node's
+	if err := c.Dir.Tenure.Check(ctx); err != nil { // another node may have appended those messages
 		return err
 	}
-	before := o.Tail.Marks().Logged
-	err := o.Tail.Salvage(ctx, func(events.Position) error { return nil })
-	o.unsure = err != nil
-	end := o.Tail.Marks().Logged
+	before := c.Tail.Marks().Logged
+	err := c.Tail.Salvage(ctx, func(events.Position) error { return nil })
+	c.endUnknown = err != nil
+	end := c.Tail.Marks().Logged
 	if end.Same(before) {
 		return err
 	}
-	if oldest, ok := o.inbox.oldest(); ok && oldest.Decoded.Ends().Same(end) {
-		o.inbox.drop() // a promotion keeps the rest
+	if oldest, ok := c.Inbox.Oldest(); ok && oldest.Decoded.Ends().Same(end) {
+		c.Inbox.drop() // a promotion stores the rest
 	} else {
-		o.inbox.reset(end)
+		c.Inbox.reset(end)
 	}
-	return errors.Join(err, o.Tail.AwaitReplayed(ctx)) // histories are compared by what is applied
+	return errors.Join(err, c.Tail.AwaitReplayed(ctx)) // histories are compared by their applied marks
 }
 
-// complete reports whether the copy is a disk that once was: its first sync has ended,
-// and what a crash may have left half-applied beyond the checkpoint was applied again.
-func (o *ownCopy) complete() bool { return o.Replica.Complete() && o.replayed.Load() }
+// Consistent reports whether the copy shows a state that the disk once had: its first sync has ended, and messages that
+// a crash may have left half applied were applied again.
+func (c *Copy) Consistent() bool { return c.Replica.Complete() && c.Replayed.Load() }
 
-// received returns how far this copy would reach if it were promoted now.
-func (o *ownCopy) received() events.Mark {
-	logged, last := o.Tail.Marks().Logged, o.inbox.last()
+// received returns the mark that the copy would reach if it were promoted now.
+func (c *Copy) received() events.Mark {
+	logged, last := c.Tail.Marks().Logged, c.Inbox.Last()
 	if last.Position > logged.Position {
 		return last
 	}
 	return logged
 }
 
-// unsynced reports whether the copy is empty, or its first sync has not ended.
-func (o *ownCopy) unsynced() bool { return unsynced(o.Replica) }
+// Unsynced reports whether the copy is empty or its first sync has not ended.
+func (c *Copy) Unsynced() bool { return Unsynced(c.Replica) }
 
-func unsynced(r *store.Store) bool { return r.Applied() == (events.Mark{}) || r.Syncing() }
+func Unsynced(r *store.Store) bool { return r.Applied() == (events.Mark{}) || r.Syncing() }
 
-// keepReceived keeps also what the source has not reported safe.
-func (o *ownCopy) keepReceived(ctx context.Context, whileFull host.WhileFull) error {
+// StoreInbox stores all received messages in the journal, including those that the source has not reported safe.
+func (c *Copy) StoreInbox(ctx context.Context, whileFull host.WhileFull) error {
 	for {
-		r, ok := o.inbox.oldest()
+		r, ok := c.Inbox.Oldest()
 		if !ok {
 			return nil
 		}
-		if err := o.keep(ctx, r, whileFull); err != nil {
+		if err := c.storeOldest(ctx, r, whileFull); err != nil {
 			return err
 		}
 	}

@@ -121,7 +121,7 @@ func (p *party) follow() {
 	}
 }
 
-// release has the site let go: an owner by a demotion, a follower with all that it received.
+// release releases the directory: an owner by a demotion, a follower with all messages that it received.
 func (p *party) release() {
 	p.t.Helper()
 	r := &events.ReleaseRequested{
@@ -256,7 +256,7 @@ func (p *party) sameAs(owner *party) inventory {
 		return at.Applied.Same(at.Position) && here.Applied.Same(at.Position) && here.State == string(Replaying)
 	})
 	for _, f := range p.follower.followers.All() {
-		f.awaitOpen(p.t.Context()) // a list of exports does not wait
+		f.AwaitOpen(p.t.Context()) // a list of exports does not wait
 	}
 	want, got := owner.inventory(), p.inventory()
 	if diff := cmp.Diff(want, got); diff != "" {

@@ -79,13 +79,13 @@ func begunFrom(t *testing.T, o *origin, at *sitetest.Site, start store.SyncStart
 	}
 }
 
-// goesOn lets a site go on with a first sync and compares the copies.
+// CheckResumable lets a site go on with a first sync and compares the copies.
 func goesOn(t *testing.T, o *origin, at *sitetest.Site) {
 	t.Helper()
 	addPeer(t, at, o.site.Node.Site, o.site.Server.URL())
-	s, _ := follow(t, at)
+	s, _ := startFollower(t, at)
 	sitetest.Eventually(t, "west is level", s.level(o.mark()))
-	same(t, o.replica, s.followers.Get(westID).standing.copy().Replica)
+	same(t, o.replica, s.followers.Get(westID).Status.Copy().Replica)
 }
 
 // A first sync whose source has merged a part of two layers meanwhile cannot tell what of

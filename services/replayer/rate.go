@@ -10,27 +10,26 @@ import (
 )
 
 const (
-	// rateBurst is how much may come at once, in bytes: no part of an object and no
-	// message of a journal is larger.
-	rateBurst = 1 << 20
-	// slowRate is in bytes per second.
-	slowRate = 8 << 20
-	// rateStep bounds one wait, so that a new rate is soon followed.
+	// RateBurst is the burst size in bytes. No object part and no journal message is larger.
+	RateBurst = 1 << 20
+	// SlowRate is the limit, in bytes per second, below which objects are copied one at a time.
+	SlowRate = 8 << 20
+	// rateStep limits each sleep, so that a new rate takes effect soon.
 	rateStep = 100 * time.Millisecond
 )
 
-// rate bounds what is taken over the link of one directory, objects and journal, in bytes
-// per second: a bucket that fills at that rate. It may be changed at any time.
-type rate struct{ bucket *limiter.Limiter }
+// RateLimiter is a token bucket for the bytes per second that one directory receives, objects and journal together. The
+// rate may change at any time.
+type RateLimiter struct{ bucket *limiter.Limiter }
 
-func newRate(perSecond uint64) *rate {
-	r := &rate{limiter.NewLimiter(limiter.Inf, rateBurst)}
-	r.set(perSecond)
+func NewRateLimiter(perSecond uint64) *RateLimiter {
+	r := &RateLimiter{limiter.NewLimiter(limiter.Inf, RateBurst)}
+	r.Set(perSecond)
 	return r
 }
 
-// set changes the rate; zero is no bound.
-func (r *rate) set(perSecond uint64) {
+// Set changes the rate. Zero means no limit.
+func (r *RateLimiter) Set(perSecond uint64) {
 	if perSecond == 0 {
 		r.bucket.SetLimit(limiter.Inf)
 		return
@@ -39,30 +38,30 @@ func (r *rate) set(perSecond uint64) {
 }
 
 // Limit returns the current rate in bytes per second.
-func (r *rate) Limit() float64 { return float64(r.bucket.Limit()) }
+func (r *RateLimiter) Limit() float64 { return float64(r.bucket.Limit()) }
 
-// slow reports whether objects are better copied one after the other: several at a time
-// would all take so long that a cut link costs much.
-func (r *rate) slow() bool { return r != nil && r.bucket.Limit() < slowRate }
+// slow reports whether objects should be copied one at a time. Several at once would each take so long that a cut link
+// wastes much work.
+func (r *RateLimiter) slow() bool { return r != nil && r.bucket.Limit() < SlowRate }
 
-// room is how many bytes of a journal may wait to be taken: what comes at once must not exceed the
-// rate for long.
-func (r *rate) room() int {
-	if r == nil || r.bucket.Limit() > slowRate {
-		return 2 * slowRate
+// bufferBytes returns how many bytes of a journal feed may be buffered, so that a burst does not exceed the rate for
+// long.
+func (r *RateLimiter) bufferBytes() int {
+	if r == nil || r.bucket.Limit() > SlowRate {
+		return 2 * SlowRate
 	}
 	return int(r.bucket.Limit() / 2)
 }
 
-// bound reports whether there is a bound.
-func (r *rate) bound() bool { return r != nil && r.bucket.Limit() != limiter.Inf }
+// limited reports whether a limit is set.
+func (r *RateLimiter) limited() bool { return r != nil && r.bucket.Limit() != limiter.Inf }
 
-// take waits until n more bytes may come.
-func (r *rate) take(ctx context.Context, n int) error {
+// take waits until n more bytes are allowed.
+func (r *RateLimiter) take(ctx context.Context, n int) error {
 	if r == nil {
 		return ctx.Err()
 	}
-	n = min(n, rateBurst)
+	n = min(n, RateBurst)
 	for !r.bucket.AllowN(time.Now(), n) {
 		missing := float64(n) - r.bucket.Tokens()
 		delay := time.Duration(missing / float64(r.bucket.Limit()) * float64(time.Second))

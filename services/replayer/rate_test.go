@@ -24,8 +24,8 @@ func (l *linked) limit(t *testing.T, perSecond uint64) {
 // once: what fills the bucket, and what is asked for before the rate is looked at. Of a journal that
 // is all that is under way over a fast link until the source hears that it is too much.
 const (
-	objectsAhead = rateBurst + 1<<20
-	journalAhead = rateBurst + 16<<20 + 1<<20
+	objectsAhead = RateBurst + 1<<20
+	journalAhead = RateBurst + 16<<20 + 1<<20
 )
 
 // flow is what comes over a link since a moment.
@@ -100,13 +100,13 @@ func TestRateFollowsItsSetting(t *testing.T) {
 		l.east.write("large", noise(4<<20), off<<22)
 	}
 	l.mustHold(t, 4*time.Second, 1<<20, journalAhead)
-	behind := l.west.lag().Bytes
-	if least := written<<22 - rateBurst - (1<<20)*time.Since(backlog.began).Seconds(); float64(behind) < least {
-		t.Errorf("%d bytes behind at a rate that was far too low, at least %.0f expected", behind, least)
+	lagBytes := l.west.lag().Bytes
+	if least := written<<22 - RateBurst - (1<<20)*time.Since(backlog.began).Seconds(); float64(lagBytes) < least {
+		t.Errorf("%d bytes behind at a rate that was far too low, at least %.0f expected", lagBytes, least)
 	}
 	sitetest.Eventually(t, "the journal comes", func() bool {
 		left := l.west.lag().Bytes
-		return left == 0 || left < behind // a slow machine has had the time to receive all
+		return left == 0 || left < lagBytes // a slow machine has had the time to receive all
 	})
 	l.limit(t, 0)
 	l.west.sameAs(l.east)
@@ -115,7 +115,7 @@ func TestRateFollowsItsSetting(t *testing.T) {
 // keepsTo waits until a site's rate is what its settings have.
 func (p *party) keepsTo(perSecond float64) {
 	p.t.Helper()
-	rate := p.follower.followers.Get(p.id).rate
+	rate := p.follower.followers.Get(p.id).RateLimiter
 	sitetest.Eventually(p.t, "the rate is followed", func() bool { return rate.Limit() == perSecond })
 }
 
@@ -123,7 +123,7 @@ func (p *party) keepsTo(perSecond float64) {
 func TestVerificationKeepsToItsLimit(t *testing.T) {
 	t.Parallel()
 	const objectSize, least = 64 << 10, 500 * time.Millisecond
-	const size = verifyAtOnce * objectSize
+	const size = Concurrency * objectSize
 	east, west := newPair(t)
 	east.own("")
 	must[api.Image](east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: size, ObjectSize: objectSize})

@@ -9,81 +9,81 @@ import (
 	"tidemark/internal/proto/api"
 )
 
-// join makes this site known to a source. One whose history has parted from this copy's is
-// not told that it is followed: it would keep its journal for nothing.
-func (f *finder) join(ctx context.Context, own *ownCopy, src *remote) error {
-	f.departures.stop(f.dir.ID, src.siteID)
-	if src.begun {
-		return src.openOldJournal(ctx)
+// join registers this site at a source. It does not register at one that has diverged from this copy, which would
+// retain its journal for nothing.
+func (s *Selector) join(ctx context.Context, own *Copy, src *Remote) error {
+	s.departures.cancel(s.Dir.ID, src.SiteID)
+	if src.registered {
+		return src.OpenJournalV010(ctx)
 	}
-	err := f.compare(ctx, own, src)
-	behind := errors.Is(err, errAhead)
+	err := s.compare(ctx, own, src)
+	sourceLags := errors.Is(err, errAhead)
 	switch {
-	case behind && !f.goesFurther(ctx, own, src):
+	case sourceLags && !s.journalCovers(ctx, own, src):
 		err = awaitSource(ctx, err)
-	case err == nil, behind:
-		if err = f.slot.await(ctx, src.source, own.Replica); err != nil {
+	case err == nil, sourceLags:
+		if err = s.Slot.Await(ctx, src.Source, own.Replica); err != nil {
 			return err
 		}
-		err = src.register(ctx, own.Tail.Marks().Committed, own.unsynced())
-		if errors.Is(err, errDisconnected) && !own.unsynced() {
-			err = f.registerAnew(ctx, own, src)
+		err = src.Register(ctx, own.Tail.Marks().Committed, own.Unsynced())
+		if errors.Is(err, ErrDisconnected) && !own.Unsynced() {
+			err = s.retryRegister(ctx, own, src)
 		}
 	}
 	if err == nil {
-		err = src.openOldJournal(ctx)
+		err = src.OpenJournalV010(ctx)
 	}
-	if previous := f.Last(); err == nil && previous != nil && previous.siteID != src.siteID {
-		f.moveOn(previous)
+	if previous := s.Last(); err == nil && previous != nil && previous.SiteID != src.SiteID {
+		s.leaveFormer(previous)
 	}
 	return err
 }
 
-// resumed is what a source has answered that is registered with again.
+// resumed is the reply of a source to a repeated registration.
 type resumed struct {
-	directory events.DirectoryID // there
+	directory events.DirectoryID // its ID at the source
 	begin     host.SyncBeginReply
 }
 
-// resume registers with the source that was followed last, as long as its history leads through the
-// end of this copy's, which it is left to judge: so the questions of how it stands and whether
-// it may be followed take one round trip together. nil: they have to be asked one by one.
-func (f *finder) resume(ctx context.Context, own *ownCopy, src *remote) *resumed {
-	last := f.Last()
-	if own == nil || own.unsynced() || last == nil || last.siteID != src.siteID {
+// resume registers at the previous source on condition that its history includes this copy's end, which the source
+// checks. That lets the registration share a round trip with the query for the source's state. It returns nil if the
+// steps have to be taken one by one.
+func (s *Selector) resume(ctx context.Context, own *Copy, src *Remote) *resumed {
+	last := s.Last()
+	if own == nil || own.Unsynced() || last == nil || last.SiteID != src.SiteID {
 		return nil
 	}
 	tip := host.TipOf(own.Replica)
 	if tip == nil {
 		return nil
 	}
-	f.departures.stop(f.dir.ID, src.siteID)
-	begin, err := askSource[host.SyncBeginReply](ctx, src.OnSameLink(last.directory), api.SyncBegin, api.SyncBeginRequest{
-		Client: src.client, Site: src.clientSite, Mark: own.Tail.Marks().Committed, Tip: tip,
+	s.departures.cancel(s.Dir.ID, src.SiteID)
+	begin, err := Call[host.SyncBeginReply](ctx, src.OnSameLink(last.Directory), api.SyncBegin, api.SyncBeginRequest{
+		Client: src.Client, Site: src.ClientSite, Mark: own.Tail.Marks().Committed, Tip: tip,
 	})
 	if err != nil || !begin.Linked || begin.Disconnected {
 		return nil
 	}
-	return &resumed{last.directory, begin}
+	return &resumed{last.Directory, begin}
 }
 
-// registerAnew asks a source again that does not have what this copy needs after its last
-// checkpoint: after another one it may need less. A journal that begins at its site's own
-// first sync can lack what the owner's never did, so only the owner's refusal is final.
-func (f *finder) registerAnew(ctx context.Context, own *ownCopy, src *remote) error {
+// retryRegister checkpoints and registers again at a source that lacks the messages after this copy's last checkpoint,
+// because the copy may then need fewer. A follower's journal starts at its own first sync and can lack messages that
+// the primary has, so only the primary's refusal is final.
+func (s *Selector) retryRegister(ctx context.Context, own *Copy, src *Remote) error {
 	before := own.Tail.Marks().Committed
 	if _, err := own.Tail.Commit(ctx); err != nil {
 		return err
 	}
-	err := errDisconnected
+	err := ErrDisconnected
 	if after := own.Tail.Marks().Committed; after != before {
-		err = src.register(ctx, after, false)
+		err = src.Register(ctx, after, false)
 	}
-	if errors.Is(err, errDisconnected) && !src.primary {
+	if errors.Is(err, ErrDisconnected) && !src.primary {
 		return errJournalTooShort
 	}
 	return err
 }
 
-// errJournalTooShort says that a site which follows itself cannot be followed from here.
-var errJournalTooShort = errors.New("its journal begins behind what this copy needs, and it is not the primary")
+// errJournalTooShort means that a site which is itself a follower lacks messages that this copy needs.
+var errJournalTooShort = errors.New("its journal begins after the messages that this copy needs, and it is not the primary")

@@ -9,15 +9,15 @@ import (
 	"tidemark/internal/proto/api"
 )
 
-// A client that says where its history ends is made known only where the history leads through
-// there: for nobody else's sake is a journal kept.
+// A client that sends the end of its history is registered only if the source's history includes that end. The journal
+// is retained for no other client.
 func TestMadeKnownOnlyWithACommonHistory(t *testing.T) {
 	t.Parallel()
 	east, west := levelPair(t)
-	own := west.follower.followers.Get(westID).standing.copy()
+	own := west.follower.followers.Get(westID).Status.Copy()
 	right := *host.TipOf(own.Replica)
-	otherLife, otherTag, otherChain, ahead := right, right, right, right
-	otherLife.History = "another"
+	otherDirectory, otherTag, otherChain, ahead := right, right, right, right
+	otherDirectory.History = "another"
 	otherTag.Claim.Mark.Chain++
 	otherChain.End.Chain++
 	ahead.End.Position++
@@ -25,7 +25,7 @@ func TestMadeKnownOnlyWithACommonHistory(t *testing.T) {
 		tip    api.Tip
 		linked bool
 	}{
-		"north.same": {right, true}, "north.life": {otherLife, false}, "north.tag": {otherTag, false},
+		"north.same": {right, true}, "north.life": {otherDirectory, false}, "north.tag": {otherTag, false},
 		"north.chain": {otherChain, false}, "north.ahead": {ahead, false},
 	} {
 		reply := must[host.SyncBeginReply](east, api.SyncBegin, api.SyncBeginRequest{

@@ -8,8 +8,7 @@ import (
 	"tidemark/internal/proto/api"
 )
 
-// releaseMax is how long a follower takes at most to let go of a directory, whatever its
-// source does.
+// releaseMax is the longest that a follower takes to release a directory, whatever its source does.
 const releaseMax = 2 * time.Second
 
 // A first sync is ended in the middle, at once, over a sound link and over one that is dead;

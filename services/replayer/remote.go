@@ -10,126 +10,125 @@ import (
 	"tidemark/internal/store/lineage"
 )
 
-// remote is a source at a peer. It is reached over the link that all directories share which are followed there.
-type remote struct {
-	*source
-	peer      events.PeerAdded
-	candidate      // as it stood when it was chosen
-	begun     bool // it took the registration while it was asked how it stands
+// Remote is a source at a peer site. All directories that are followed there share one link.
+type Remote struct {
+	*Source
+	Peer       events.PeerAdded
+	candidate       // its state when it was chosen
+	registered bool // it accepted the registration during the query (see resume)
 }
 
-// candidate is what is known of a site when one to follow is chosen.
+// candidate is the state of a site by which a source is chosen.
 type candidate struct {
 	primary bool
-	// hears: it hears a primary now, and goes on with what that has. Sites that follow each
-	// other, and no other, do not; nor does one that hears only of who was demoted.
-	hears   bool
-	of      string // the primary's name, if it hears one
-	applied events.Mark
-	history string // that of its directory, if a copy is to be filled from it; empty: not known
+	// inContact is set if the site is in contact with a primary and replicates from it. That is not so for sites that
+	// follow only each other, or whose primary was demoted.
+	inContact   bool
+	primarySite string // the name of that primary's site
+	applied     events.Mark
+	history     string // its directory's history ID, if a copy is to be filled from it; empty if unknown
 }
 
-// authority is what the site speaks for.
+// authority returns the weight of the site's history in [lineage.Decide].
 func (c candidate) authority() lineage.Authority {
 	switch {
 	case c.primary:
 		return lineage.Owns
-	case c.hears:
+	case c.inContact:
 		return lineage.Hears
 	}
 	return lineage.Alone
 }
 
-// beats reports whether a site is to be followed rather than another: the primary, else one
-// that hears the primary, else the one that holds more. Who holds less gives up claims for
-// it, never the other way round ([lineage.Decide]).
+// beats reports whether c is a better source than other: first a primary, then a site in contact with the primary, then
+// the one with more history. The site with less history drops its claims, never the reverse ([lineage.Decide]).
 func (c candidate) beats(other candidate) bool {
 	switch {
 	case c.primary != other.primary:
 		return c.primary
-	case c.hears != other.hears:
-		return c.hears
+	case c.inContact != other.inContact:
+		return c.inContact
 	}
 	return lineage.Less(other.applied, c.applied)
 }
 
-// appraise asks a source how it stands.
-func (r *remote) appraise(ctx context.Context, name events.DirectoryName) error {
-	asking, cancel := r.during(ctx, r.timeouts.Request)
-	at, err := api.ResolveAt(asking, r.link.Talk.Conn(), r.peer, name)
+// queryState requests the source's role and position.
+func (r *Remote) queryState(ctx context.Context, name events.DirectoryName) error {
+	reqCtx, cancel := r.RequestContext(ctx, r.Timeouts.Request)
+	at, err := api.ResolveAt(reqCtx, r.Link.Talk.Conn(), r.Peer, name)
 	cancel()
 	if err != nil {
 		return err
 	}
-	r.directory, r.candidate = at.ID, candidate{primary: at.Role == events.Master}
+	r.Directory, r.candidate = at.ID, candidate{primary: at.Role == events.Master}
 	if r.candidate.primary {
 		r.SetPrimary()
 		return nil
 	}
-	// One that does not tell is as good as one that hears nobody.
-	status, err := askSource[api.Status](ctx, r.source, api.DirectoryStatus, api.Nothing{})
+	// A site that does not reply counts as having no contact with a primary.
+	status, err := Call[api.Status](ctx, r.Source, api.DirectoryStatus, api.Nothing{})
 	if err == nil {
 		r.candidate.applied = status.Applied
-		r.candidate.hears, r.candidate.of = status.Primary != "" && status.Lag.Unheard == 0, status.Primary
+		r.candidate.inContact, r.candidate.primarySite = status.Primary != "" && status.Lag.Unheard == 0, status.Primary
 	}
 	return nil
 }
 
-// appraiseAgain asks a source that is followed how it stands now.
-func (r *remote) appraiseAgain(ctx context.Context, name events.DirectoryName) (candidate, error) {
-	again := &remote{source: r.OnSameLink(""), peer: r.peer}
-	err := again.appraise(ctx, name)
+// currentState requests the state of a source that is being followed, without changing r.
+func (r *Remote) currentState(ctx context.Context, name events.DirectoryName) (candidate, error) {
+	again := &Remote{Source: r.OnSameLink(""), Peer: r.Peer}
+	err := again.queryState(ctx, name)
 	return again.candidate, err
 }
 
-// holding returns the directory at a source, to ask about its history.
-func (r *remote) holding() host.Holding {
-	return host.Holding{Conn: r.link.Talk.Conn(), Directory: r.directory, Peer: r.peer, Self: r.clientSite}
+// holding returns a client for requests about the source's history.
+func (r *Remote) holding() host.Holding {
+	return host.Holding{Conn: r.Link.Talk.Conn(), Directory: r.Directory, Peer: r.Peer, Self: r.ClientSite}
 }
 
-// askHistory asks for as much of the source's history as a comparison with ours needs.
-func (r *remote) askHistory(ctx context.Context, ours lineage.History) (lineage.History, error) {
-	ctx, cancel := r.during(ctx, r.timeouts.Request)
+// fetchHistory requests as much of the source's history as a comparison with ours needs.
+func (r *Remote) fetchHistory(ctx context.Context, ours lineage.History) (lineage.History, error) {
+	ctx, cancel := r.RequestContext(ctx, r.Timeouts.Request)
 	defer cancel()
 	return r.holding().History(ctx, ours)
 }
 
-// identify asks a source which directory it has. One whose copy is not open cannot tell, and is not
-// copied from either.
-func (r *remote) identify(ctx context.Context, log *slog.Logger) (history string) {
-	asking, cancel := r.during(ctx, r.timeouts.Request)
+// fetchHistoryID requests the history ID of the source's directory. It is empty if the source's copy is not open, in
+// which case nothing can be copied from it either.
+func (r *Remote) fetchHistoryID(ctx context.Context, log *slog.Logger) (history string) {
+	reqCtx, cancel := r.RequestContext(ctx, r.Timeouts.Request)
 	defer cancel()
-	history, err := r.holding().Identity(asking)
+	history, err := r.holding().Identity(reqCtx)
 	if err != nil {
-		log.Debug("a source does not tell which directory it has", "site", r.site, "error", err)
+		log.Debug("a source did not report its history ID", "site", r.Site, "error", err)
 	}
 	return history
 }
 
-// unless returns the source, or closes it because of an error.
-func (r *remote) unless(err error) (*remote, error) {
+// closeOnError returns r if err is nil. Otherwise it closes r, and returns err with the site's name.
+func (r *Remote) closeOnError(err error) (*Remote, error) {
 	if err == nil {
 		return r, nil
 	}
-	r.close()
-	return nil, siteError{peer: r.peer, err: err}
+	r.Close()
+	return nil, SiteError{Peer: r.Peer, Err: err}
 }
 
-// close leaves the source; one that is none has none.
-func (r *remote) close() {
+// Close leaves the source. r may be nil.
+func (r *Remote) Close() {
 	if r != nil {
-		r.leave()
+		r.Leave()
 	}
 }
 
-// checkCovers is [follow.Donor.CheckCoveredBy] for the source's history.
-func (r *remote) checkCovers(ctx context.Context, old *donor) error {
-	if !old.unasked {
+// checkCovers is [startFollower.Donor.CheckCoveredBy] for the source's history.
+func (r *Remote) checkCovers(ctx context.Context, old *Donor) error {
+	if !old.Automatic {
 		return nil
 	}
-	theirs, err := r.askHistory(ctx, host.HistoryOf(old.replica))
+	theirs, err := r.fetchHistory(ctx, host.HistoryOf(old.Store))
 	if err != nil {
 		return err
 	}
-	return old.losesNothing(theirs)
+	return old.CheckCoveredBy(theirs)
 }

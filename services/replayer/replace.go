@@ -14,110 +14,109 @@ import (
 )
 
 // NewResync returns a resync that replaces the copy old.
-func (f *follower) newResync(old *donor) *resync {
-	return &resync{Parts: f.Parts, finder: f.finder, old: old}
+func (f *Follower) NewResync(old *Donor) *Resync {
+	return &Resync{Parts: f.Parts, selector: f.Selector, old: old}
 }
 
-// resyncHealthy is a resync whose old copy is in order. It stays open and is served while
-// the new one is prepared; nothing is applied to it any more.
-func (f *follower) resyncHealthy(ctx context.Context, own *ownCopy) error {
-	f.standing.enter(Resyncing, nil)
+// resyncHealthy resyncs a copy that works. The old copy stays open and served while the staging copy is filled, but
+// receives nothing more.
+func (f *Follower) resyncHealthy(ctx context.Context, own *Copy) error {
+	f.Status.Enter(Resyncing, nil)
 	if err := own.Tail.Drain(ctx); err != nil {
-		return ignoreEnd(ctx, err)
+		return ignoreCancel(ctx, err)
 	}
-	// What is given up, and perhaps kept, is what the files hold from here on. A copy that
-	// was kept behind is not any more.
+	// This fixes the content that is discarded, or retained as conflict images. It includes the messages that a delay had
+	// held back.
 	if _, err := own.Tail.Commit(ctx); err != nil {
-		return ignoreEnd(ctx, err)
+		return ignoreCancel(ctx, err)
 	}
 	defer own.Replica.Compactor().PinLayers()()
-	old := &donor{replica: own.Replica, whole: own.Replica.Complete(), unasked: !f.dir.resyncDue(own.Replica)}
-	return f.newResync(old).run(ctx)
+	old := &Donor{Store: own.Replica, Intact: own.Replica.Complete(), Automatic: !f.Dir.ResyncDue(own.Replica)}
+	return f.NewResync(old).run(ctx)
 }
 
-// resyncEmpty carries out a resync of a copy that has no content yet, whose first sync is what
-// a resync would be. One that has begun goes on with what is there, and counts as asked for
-// as soon as it does (see fill); if the source waits for it no more, it starts over.
-func (f *follower) resyncEmpty(_ context.Context, own *ownCopy) error {
+// resyncEmpty handles a resync request for a copy without content, where a first sync does the same work. A first sync
+// that has begun continues, and satisfies the request as soon as it does (see [startFollower.Session.Fill]). If the source no
+// longer waits for it, it starts over.
+func (f *Follower) resyncEmpty(_ context.Context, own *Copy) error {
 	switch {
 	case !own.Replica.Syncing():
-		return own.Replica.SetResynced(f.dir.asked.number)
-	case f.reporter.remainsDisconnected(own):
-		return fmt.Errorf("a resync was asked for: %w", errStartOver)
+		return own.Replica.SetResynced(f.Dir.Resync.Number)
+	case f.Reporter.RemainsDisconnected(own):
+		return fmt.Errorf("a resync was asked for: %w", ErrStartOver)
 	}
 	return nil
 }
 
-func ignoreEnd(ctx context.Context, err error) error {
+func ignoreCancel(ctx context.Context, err error) error {
 	if ctx.Err() != nil {
 		return nil //nolint:nilerr // the end of ctx is how it ends
 	}
 	return err
 }
 
-// outdated reports whether a copy failed because another node went on with the site's
-// journal, or began one anew; or because there is none here yet. Nothing is lost by that.
-func (f *follower) outdated(cause error) bool {
+// outdated reports whether the copy failed because another node continued or recreated the site's journal, or because
+// there is no copy here yet. No data is lost by that.
+func (f *Follower) outdated(cause error) bool {
 	if f.everOpened() {
 		return false
 	}
-	return errors.Is(cause, errNoCopyYet) || f.dir.asked.elsewhere && (broken(cause) || errors.Is(cause, bus.ErrGap))
+	return errors.Is(cause, errNoCopyYet) || f.Dir.Resync.HostedElsewhere && (IsBroken(cause) || errors.Is(cause, bus.ErrGap))
 }
 
-// resyncBroken is a resync whose old copy failed, and cannot be served: the new one is
-// prepared all the same. It returns false if none was asked for, unless the copy is outdated or
-// lacks a restore point.
-func (f *follower) resyncBroken(ctx context.Context, cause error) bool {
+// resyncBroken resyncs a copy that has failed and cannot be served, if a resync was requested, or the copy is outdated
+// or lacks a restore point. It reports whether the copy is to be replaced.
+func (f *Follower) resyncBroken(ctx context.Context, cause error) bool {
 	outdated := f.outdated(cause)
-	if !broken(cause) && !outdated {
+	if !IsBroken(cause) && !outdated {
 		return false
 	}
-	old, err := store.Open(f.dir.Service.FS, f.dir.Folder())
+	old, err := store.Open(f.Dir.Service.FS, f.Dir.Folder())
 	if err != nil {
 		return fault.CodeOf(err) == fault.Corrupt && f.resyncUnreadable(ctx, cause)
 	}
 	defer func() { _ = old.Close() }() // it was only read
-	due, lacksPoint := f.dir.resyncDue(old), errors.Is(cause, store.ErrNoRestorePoint)
+	due, lacksPoint := f.Dir.ResyncDue(old), errors.Is(cause, store.ErrNoRestorePoint)
 	if !due && !outdated && !lacksPoint {
 		return false
 	}
-	return f.resyncFailed(ctx, cause, &donor{replica: old, outdated: outdated, lacksPoint: lacksPoint, unasked: !due && !outdated})
+	return f.resyncFailed(ctx, cause, &Donor{Store: old, Outdated: outdated, LacksRestorePoint: lacksPoint, Automatic: !due && !outdated})
 }
 
-// resyncUnreadable is a resync whose old copy cannot even be opened. What requests it has
-// carried out nobody knows, so only one counts that is asked for after that was noticed.
-func (f *follower) resyncUnreadable(ctx context.Context, cause error) bool {
-	seen, err := store.NoteDamage(f.dir.Service.FS, f.dir.Folder(), f.dir.asked.number)
+// resyncUnreadable resyncs a copy that cannot even be opened. Its last resync number is unknown, so only a request
+// counts that is made after the damage was noticed.
+func (f *Follower) resyncUnreadable(ctx context.Context, cause error) bool {
+	seen, err := store.NoteDamage(f.Dir.Service.FS, f.Dir.Folder(), f.Dir.Resync.Number)
 	if err != nil {
-		f.dir.Log.Error("a resync cannot be asked for", "error", err)
+		f.Dir.Log.Error("a resync cannot be asked for", "error", err)
 		return false
 	}
-	return f.dir.asked.number > seen && f.resyncFailed(ctx, cause, &donor{})
+	return f.Dir.Resync.Number > seen && f.resyncFailed(ctx, cause, &Donor{})
 }
 
-// resyncFailed prepares a new copy beside one that failed.
-func (f *follower) resyncFailed(ctx context.Context, cause error, old *donor) bool {
-	if f.dir.asked.keep && !old.outdated && !old.unasked {
-		f.standing.enter(Errored, errors.Join(cause, errNotKept))
+// resyncFailed fills a staging copy to replace a failed one.
+func (f *Follower) resyncFailed(ctx context.Context, cause error, old *Donor) bool {
+	if f.Dir.Resync.Keep && !old.Outdated && !old.Automatic {
+		f.Status.Enter(Errored, errors.Join(cause, errCannotKeep))
 		return false
 	}
-	f.standing.enter(Stopped, cause)
-	f.standing.jobs.beginCopying(ctx, events.JobResync, old.lacksPoint)
-	f.dir.tellUnfinished(ctx)
-	f.becameOpen()
-	return errors.Is(f.unlessPaused(ctx, f.newResync(old).run), errReplaced)
+	f.Status.Enter(Stopped, cause)
+	f.Status.Jobs.BeginCopying(ctx, events.JobResync, old.LacksRestorePoint)
+	f.Dir.ReportIncomplete(ctx)
+	f.markOpened()
+	return errors.Is(f.unlessPaused(ctx, f.NewResync(old).run), errReplaced)
 }
 
-// errNotKept says why a resync does not begin.
-var errNotKept = errors.New("the copy here failed and cannot be kept as conflict images; ask for a resync without --keep-refused")
+// errCannotKeep is why a resync with keep does not start.
+var errCannotKeep = errors.New("the copy here failed and cannot be kept as conflict images; ask for a resync without --keep-refused")
 
-// remedied says with an error of a copy what mends it, where that is known.
-func (f *follower) remedied(err error) error {
-	err = diskspace.Named(err, f.dir.Folder())
-	if !broken(err) {
+// withHint adds the remedy to a copy's error, if one is known.
+func (f *Follower) withHint(err error) error {
+	err = diskspace.Named(err, f.Dir.Folder())
+	if !IsBroken(err) {
 		return err
 	}
-	at := f.dir.here()
+	at := f.Dir.Here()
 	at.Broken = true
-	return fmt.Errorf("%w; `%s` makes this copy anew", err, hints.Resync(f.dir.Name, at, f.standing.hearing.lastPrimary()))
+	return fmt.Errorf("%w; `%s` rebuilds this copy", err, hints.Resync(f.Dir.Name, at, f.Status.Primary.LastSite()))
 }

@@ -29,7 +29,7 @@ type Deps struct {
 	Node    site.Node
 	Log     *slog.Logger
 	Metrics prometheus.Registerer // may be nil
-	Dialer  peers.Dialer          // how other sites are come in at
+	Dialer  peers.Dialer          // connects to other sites
 	// JournalBytesMax bounds each directory's journal at this site, in bytes; zero is
 	// no bound.
 	JournalBytesMax int64
@@ -37,7 +37,7 @@ type Deps struct {
 	Durability string
 	// FS holds the node's copies; nil is the operating system's.
 	FS vfs.FS
-	// Lost may be nil: there are none.
+	// Lost is nil if the node has no lost journals.
 	Lost LostJournals
 	// Timeouts are the time limits; the zero value is [DefaultTimeouts].
 	Timeouts Timeouts
@@ -51,14 +51,14 @@ type Service struct {
 	links   *link.Links // to peers
 	started chan struct{}
 
-	followers host.Directories[*follower]
-	keepers   host.Directories[*keeper]
+	followers host.Directories[*Follower]
+	standbys  host.Directories[*Standby]
 
-	standby    standbyConfig
-	departures departures
-	configured *configured
-	line       *line
-	soft       *softMasters
+	standbyConfig StandbyConfig
+	departures    Departures
+	directories   *Directories
+	queue         *Queue
+	soft          *Manager
 }
 
 // New returns a service that follows nothing until it runs.
@@ -76,15 +76,15 @@ func New(deps Deps) *Service {
 		links:   link.New("tidemark replayer of "+deps.Node.Site.Name, deps.Dialer, deps.Log),
 		started: make(chan struct{}),
 
-		line: newLine(),
+		queue: NewQueue(),
 	}
-	s.configured = newConfigured(s.line.forget)
-	soft := newSoftMasters(softConfig{
-		shared: shared, configured: s.configured, limit: deps.JournalBytesMax, background: &s.keepers,
-		served: s.servedCopy, timeouts: &s.deps.Timeouts,
+	s.directories = NewDirectories(s.queue.Forget)
+	soft := NewManager(SoftConfig{
+		Service: shared, Directories: s.directories, BytesMax: deps.JournalBytesMax, Background: &s.standbys,
+		Served: s.servedCopy, Timeouts: &s.deps.Timeouts,
 	})
-	s.soft, s.standby = soft, standbyConfig{Links: s.links, Lanes: newLanes(), Soft: soft, Lost: deps.Lost}
-	s.shared.Standings, s.shared.Needed, s.shared.SoftLogs = s.standings, s.needed, s.softLogs
+	s.soft, s.standbyConfig = soft, StandbyConfig{Links: s.links, Lanes: NewLanes(), Soft: soft, Lost: deps.Lost}
+	s.shared.Standings, s.shared.Needed, s.shared.SoftLogs = s.statuses, s.checkDiscard, s.softLogs
 	s.metrics = newMetrics(deps.Metrics, s)
 	return s
 }
@@ -95,17 +95,17 @@ func (s *Service) Fenced() <-chan string { return s.shared.Ended }
 // AwaitClosed implements [agent.Closing].
 func (s *Service) AwaitClosed() {
 	s.followers.AwaitClosed()
-	s.keepers.AwaitClosed()
+	s.standbys.AwaitClosed()
 }
 
-// Ready is closed when the service can be told to acquire directories.
+// Ready is closed when the service can acquire directories.
 func (s *Service) Ready() <-chan struct{} { return s.started }
 
-// Run serves until ctx ends. What was received is safe when it returns.
+// Run serves until ctx ends. All stored messages are safe when it returns.
 //
 //	notifier ──acquire/release──> agent.Run ──> Acquire, Release
 //	                                                   │ one goroutine each
-//	POOLS ──> clients ──> source ──journal, objects──> follower.Run ──> journal here ──> tail
+//	POOLS ──> clients ──> source ──journal, objects──> Follower.Run ──> journal here ──> applier
 //	DIRECTORIES ──> settings ─────────────────────────────┘
 func (s *Service) Run(ctx context.Context) error {
 	group, inner := errgroup.WithContext(ctx)
@@ -113,17 +113,17 @@ func (s *Service) Run(ctx context.Context) error {
 	defer s.links.Close()
 	defer s.shared.Feeds.Close()
 	defer s.followers.Begin(inner)()
-	defer s.keepers.Begin(inner)()
-	group.Go(func() error { return s.configured.follow(inner, s.deps.Bus) })
-	group.Go(func() error { return s.tendVacated(inner) })
-	group.Go(func() error { return s.line.follow(inner, s.deps.Bus, s.deps.Log) })
+	defer s.standbys.Begin(inner)()
+	group.Go(func() error { return s.directories.Watch(inner, s.deps.Bus) })
+	group.Go(func() error { return s.dismissLoop(inner) })
+	group.Go(func() error { return s.queue.Watch(inner, s.deps.Bus, s.deps.Log) })
 	group.Go(func() error {
 		select {
-		case <-s.configured.Loaded():
+		case <-s.directories.Loaded():
 		case <-inner.Done():
 			return nil
 		}
-		s.soft.resume(inner)
+		s.soft.Resume(inner)
 		return s.shared.Run(inner, s, func() { close(s.started) })
 	})
 	if err := group.Wait(); err != nil && ctx.Err() == nil {
@@ -132,8 +132,8 @@ func (s *Service) Run(ctx context.Context) error {
 	return nil
 }
 
-// Acquire implements [agent.Host]: the node follows a directory from now on. It
-// returns when the node's own copy is open; the source may be out of reach.
+// Acquire implements [agent.Host]: the node starts following a directory. It returns when the node's copy is open, even
+// if the source is unreachable.
 func (s *Service) Acquire(ctx context.Context, r *events.AcquireRequested) (events.Mark, error) {
 	if r.Copy {
 		return s.acquireCopy(ctx, r)
@@ -141,51 +141,50 @@ func (s *Service) Acquire(ctx context.Context, r *events.AcquireRequested) (even
 	if r.Role != events.Slave {
 		return events.Mark{}, fault.New(fault.Usage, "the replayer service serves replicas, not the role %s", r.Role)
 	}
-	s.stopKeeper(r.Directory)
-	s.endOutdated(r)
-	f := s.followers.Start(r.Assignment, func() *follower { return s.newFollower(r) })
-	f.slot.SetEpoch(r.Epoch)
+	s.stopStandby(r.Directory)
+	s.stopOutdated(r)
+	f := s.followers.Start(r.Assignment, func() *Follower { return s.newFollower(r) })
+	f.Slot.SetEpoch(r.Epoch)
 	select {
 	case <-f.Opened():
-		return f.standing.marks().Applied, f.reportCondition(ctx)
-	case <-f.dir.Ended():
+		return f.Status.Marks().Applied, f.ReportCondition(ctx)
+	case <-f.Dir.Ended():
 		s.followers.Stop(f)
-		return events.Mark{}, fmt.Errorf("directory %s: %w", f.dir.Name, f.standing.failure())
+		return events.Mark{}, fmt.Errorf("directory %s: %w", f.Dir.Name, f.Status.Err())
 	case <-ctx.Done():
 		return events.Mark{}, ctx.Err()
 	}
 }
 
-// newFollower puts together the parts that live as long as a directory is held.
-func (s *Service) newFollower(r *events.AcquireRequested) *follower {
+func (s *Service) newFollower(r *events.AcquireRequested) *Follower {
 	dir := s.directory(host.NewDirectory(s.shared, r))
-	dir.asked = request{number: r.Resync, keep: r.KeepRefused, elsewhere: r.Elsewhere, history: r.History}
-	return NewFollower(dir, r.Epoch, mirrorConfig{
-		Links: s.links, Queue: s.line, Departures: &s.departures, Background: &s.followers, JournalBytesMax: s.deps.JournalBytesMax,
+	dir.Resync = ResyncRequest{Number: r.Resync, Keep: r.KeepRefused, HostedElsewhere: r.Elsewhere, History: r.History}
+	return NewFollower(dir, r.Epoch, MirrorConfig{
+		Links: s.links, Queue: s.queue, Departures: &s.departures, Background: &s.followers, JournalBytesMax: s.deps.JournalBytesMax,
 	})
 }
 
 // directory adds the service's settings and timeouts to dir.
-func (s *Service) directory(dir *host.Directory) *directory {
-	return &directory{Directory: dir, configured: s.configured, timeouts: &s.deps.Timeouts}
+func (s *Service) directory(dir *host.Directory) *Directory {
+	return &Directory{Directory: dir, Config: s.directories, Timeouts: &s.deps.Timeouts}
 }
 
-// endOutdated ends a follower that was not told of a resync which is asked for, or that was
-// fenced.
-func (s *Service) endOutdated(r *events.AcquireRequested) {
+// stopOutdated stops a follower that predates the resync request in r, or that was fenced.
+func (s *Service) stopOutdated(r *events.AcquireRequested) {
 	f := s.followers.Get(r.Directory)
-	if f == nil || f.dir.asked.number >= r.Resync && !f.dir.Tenure.Over() {
+	if f == nil || f.Dir.Resync.Number >= r.Resync && !f.Dir.Tenure.Over() {
 		return
 	}
 	s.followers.Stop(f)
 }
 
-// Release implements [agent.Host]: the node stops following. What the source has
-// reported safe, or with KeepAll everything that was received, is safe in this site's
-// journal when it returns; with Remove the copy and the journal are
-// deleted and the source is told that it need not wait for this client any more. With KeepAll
-// it fails if that was not so; asked again, it lets go with what the journal has. With
-// Discard nothing is let go of: see discard.
+// Release implements [agent.Host]: the node stops following. When it returns, all messages that the source has reported
+// safe are safe in this site's journal.
+//
+//   - With KeepAll that is true of all received messages. If it is not, Release fails, and a repeated request succeeds
+//     with the messages that the journal has.
+//   - With Remove the copy and the journal are deleted, and this client is unregistered at the source.
+//   - With Discard nothing is released; see discard.
 func (s *Service) Release(ctx context.Context, r *events.ReleaseRequested) (events.Mark, bool, error) {
 	name := events.DirectoryName{Pool: r.Pool, Path: r.Path}
 	if r.Discard {
@@ -201,44 +200,44 @@ func (s *Service) Release(ctx context.Context, r *events.ReleaseRequested) (even
 	if f != nil {
 		f.SetKeepAll(r.KeepAll)
 		s.stopFollower(f, r)
-		mark = f.standing.marks().Logged
+		mark = f.Status.Marks().Logged
 		if r.Remove {
-			f.standing.jobs.endCopying(ctx, events.JobCancelled, errors.New("the replica was removed"))
+			f.Status.Jobs.EndCopying(ctx, events.JobCancelled, errors.New("the replica was removed"))
 		}
-		f.finder.depart(ctx, r.Remove)
+		f.Selector.Depart(ctx, r.Remove)
 		if f.CloseErr() != nil && r.KeepAll {
-			return mark, true, fmt.Errorf("directory %s: %w", f.dir.Name, f.CloseErr())
+			return mark, true, fmt.Errorf("directory %s: %w", f.Dir.Name, f.CloseErr())
 		}
 	}
 	if !r.Remove {
 		return mark, true, nil
 	}
-	s.stopKeeper(r.Directory)
+	s.stopStandby(r.Directory)
 	return mark, true, s.shared.Remove(ctx, r.Directory, name)
 }
 
-// stopFollower ends a follower for a release. One that hangs is left behind, unless the release needs its files or all
-// that it has received: its successor asks the source for whatever the site's journal lacks.
-func (s *Service) stopFollower(f *follower, r *events.ReleaseRequested) {
+// stopFollower stops a follower for a release. It abandons one that hangs, unless the release needs its files or all
+// received messages: the successor fetches from the source whatever the site's journal lacks.
+func (s *Service) stopFollower(f *Follower, r *events.ReleaseRequested) {
 	if r.KeepAll || r.Remove {
 		s.followers.Stop(f)
 		return
 	}
-	f.dir.Cancel()
-	if own, stuck := f.awaitStuck(); stuck == nil {
+	f.Dir.Cancel()
+	if own, stuck := f.AwaitStuck(); stuck == nil {
 		s.followers.Stop(f)
 	} else if !s.followers.StopWithin(f, s.deps.Timeouts.Close) {
 		applier.Monitor{Applier: own.Tail}.Abandon(stuck)
 	}
 }
 
-// standings describes the directories that this node follows, and how they are to be followed.
-func (s *Service) standings() []api.Standing {
+// statuses returns the status and settings of the directories that this node follows.
+func (s *Service) statuses() []api.Standing {
 	held := s.followers.All()
 	all := make([]api.Standing, len(held))
 	for i, f := range held {
-		settings := f.dir.settings()
-		all[i] = api.Standing{Status: f.standing.described(), Following: api.Following{
+		settings := f.Dir.Settings()
+		all[i] = api.Standing{Status: f.Status.Describe(), Following: api.Following{
 			Delay: settings.Delay.Seconds(), TargetRPO: settings.TargetRPO.Seconds(), Limit: settings.SyncRate,
 			Paused: settings.Paused, AutoResync: settings.AutoResync, KeepRemoved: settings.KeepRemoved.Seconds(),
 		}}
@@ -246,6 +245,6 @@ func (s *Service) standings() []api.Standing {
 	return all
 }
 
-// Exports returns the images of the directories that this node follows or has a copy of: read-only, but at a
-// soft master.
-func (s *Service) Exports() nbd.Exports { return host.Exports[host.Held]{Held: s.held} }
+// Exports returns the images of the directories that this node follows or has a copy of. They are read-only, except at
+// a soft master.
+func (s *Service) Exports() nbd.Exports { return host.Exports[host.Held]{Held: s.exported} }

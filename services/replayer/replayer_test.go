@@ -62,7 +62,7 @@ func west(t testing.TB, dir string, o *origin) (*Service, *sitetest.Site, func()
 	t.Helper()
 	at := sitetest.StartIn(t, "west", dir)
 	addPeer(t, at, o.site.Node.Site, o.site.Server.URL())
-	s, stop := follow(t, at)
+	s, stop := startFollower(t, at)
 	return s, at, stop
 }
 
@@ -79,10 +79,12 @@ func levelWest(t testing.TB, size, changes int) (o *origin, s *Service, at *site
 	return o, s, at, stop
 }
 
-func follow(t testing.TB, at *sitetest.Site) (*Service, func()) { return followAsked(t, at, 0) }
+func startFollower(t testing.TB, at *sitetest.Site) (*Service, func()) {
+	return startFollowerWithResync(t, at, 0)
+}
 
-// followAsked is follow by a site that was asked for a resync of a number.
-func followAsked(t testing.TB, at *sitetest.Site, resync uint64) (*Service, func()) {
+// startFollowerWithResync is follow by a site that was asked for a resync of a number.
+func startFollowerWithResync(t testing.TB, at *sitetest.Site, resync uint64) (*Service, func()) {
 	t.Helper()
 	s := New(Deps{Bus: at.Bus, Node: at.Node, Log: at.Log, Timeouts: sitetest.Timeouts(t, DefaultTimeouts()), JournalBytesMax: 1 << 30})
 	stop := sitetest.Run(t, s.Run)
@@ -99,15 +101,15 @@ func followAsked(t testing.TB, at *sitetest.Site, resync uint64) (*Service, func
 
 func (s *Service) level(mark events.Mark) func() bool {
 	return func() bool {
-		own := s.followers.Get(westID).standing.copy()
-		return own != nil && own.Tail.Marks().Applied.Same(mark) && own.complete()
+		own := s.followers.Get(westID).Status.Copy()
+		return own != nil && own.Tail.Marks().Applied.Same(mark) && own.Consistent()
 	}
 }
 
 func (s *Service) received(mark events.Mark) func() bool {
 	return func() bool {
-		own := s.followers.Get(westID).standing.copy()
-		return own != nil && own.inbox.last().Same(mark)
+		own := s.followers.Get(westID).Status.Copy()
+		return own != nil && own.Inbox.Last().Same(mark)
 	}
 }
 
@@ -159,7 +161,7 @@ func TestNothingIsKeptBeforeItsOriginReportsItSafe(t *testing.T) {
 	kept := o.mark()
 	o.random(50) // logged; no head says that it is safe
 	sitetest.Eventually(t, "west has received it", s.received(o.mark()))
-	if got := s.followers.Get(westID).standing.marks().Logged; !got.Same(kept) {
+	if got := s.followers.Get(westID).Status.Marks().Logged; !got.Same(kept) {
 		t.Fatalf("west kept up to %v, which its origin may still lose", got.Position)
 	}
 	o.settle()
@@ -230,7 +232,7 @@ func TestFollowerGoesOnAfterRestart(t *testing.T) {
 	stop()
 	o.random(200)
 	o.settle()
-	s, _ := follow(t, at)
+	s, _ := startFollower(t, at)
 	sitetest.Eventually(t, "west is level again", s.level(o.mark()))
 	if !bytes.Equal(content(t, s, "disk0", 16<<20), o.want("disk0")) {
 		t.Fatal("west differs from east after a restart")
@@ -248,10 +250,10 @@ func TestDivergedHistoryIsNeverApplied(t *testing.T) {
 	o.create("disk0", 4<<20)
 	o.random(500)
 	o.settle()
-	s, _ = follow(t, at)
+	s, _ = startFollower(t, at)
 	sitetest.Eventually(t, "the divergence is noticed", func() bool {
 		f := s.followers.Get(westID)
-		return f.standing.isIn(SplitBrain)
+		return f.Status.IsIn(SplitBrain)
 	})
 	if !bytes.Equal(content(t, s, "disk0", 4<<20), before) {
 		t.Fatal("another history was applied")
@@ -270,7 +272,7 @@ func TestDamagedMessageStopsTheFollower(t *testing.T) {
 		t.Fatal(err)
 	}
 	sitetest.Eventually(t, "west says what is wrong", s.is(t, Errored, "checksum is wrong"))
-	if got := s.followers.Get(westID).standing.marks().Logged; !got.Same(kept) {
+	if got := s.followers.Get(westID).Status.Marks().Logged; !got.Same(kept) {
 		t.Errorf("west went on to %v", got.Position)
 	}
 	if !bytes.Equal(content(t, s, "disk0", 4<<20), o.want("disk0")) {
@@ -305,12 +307,12 @@ func TestFollowerStopsWhenItsSourceSaysSo(t *testing.T) {
 	before := o.mark()
 	o.forbid(fault.New(fault.Denied, "no peer any more"))
 	sitetest.Eventually(t, "west stops and says why", func() bool {
-		status, err := s.followers.Get(westID).standing.status(t.Context())
+		status, err := s.followers.Get(westID).Status.Query(t.Context())
 		return err == nil && status.State != string(Replaying) && strings.Contains(status.Error, "no peer any more")
 	})
 	o.random(20)
 	o.settle()
-	if got := s.followers.Get(westID).standing.marks().Logged; !got.Same(before) {
+	if got := s.followers.Get(westID).Status.Marks().Logged; !got.Same(before) {
 		t.Errorf("west went on to %v", got.Position)
 	}
 	o.forbid(nil)
@@ -336,11 +338,11 @@ func TestFirstSyncGoesOnOnlyInItsHistory(t *testing.T) {
 		{"another history", []events.TagClaimed{tag(2, "east", 8)}, false},
 		{"an older copy", []events.TagClaimed{tag(1, "east", 5)}, false},
 	} {
-		if got := continues(&began, c.tags); got != c.want {
+		if got := CanResumeSync(&began, c.tags); got != c.want {
 			t.Errorf("%s: %v", c.name, got)
 		}
 	}
-	if continues(nil, []events.TagClaimed{began}) {
+	if CanResumeSync(nil, []events.TagClaimed{began}) {
 		t.Error("a copy without a tag goes on")
 	}
 }

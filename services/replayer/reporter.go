@@ -11,39 +11,40 @@ import (
 	"tidemark/internal/store/applier"
 )
 
-// reporter tells the copy's commit position to those that keep a journal for it: this site, and the source.
-type reporter struct {
-	dir      *directory
-	standing *standing
-	// disconnected is set once the owner's journal waits for this copy no more.
+// Reporter publishes the copy's commit position to the two sites that retain a journal for it: this one and the
+// source's.
+type Reporter struct {
+	dir    *Directory
+	status *Status
+	// disconnected is set once the owner's journal no longer waits for this copy.
 	disconnected atomic.Bool
-	// starts go with every report, because two that cross must not undo each other.
+	// starts are sent with every report, so that two concurrent reports cannot undo each other.
 	starts atomic.Pointer[events.HistoryStarts]
 }
 
 // SetDisconnected makes all further reports show the copy as disconnected.
-func (r *reporter) SetDisconnected() { r.disconnected.Store(true) }
+func (r *Reporter) SetDisconnected() { r.disconnected.Store(true) }
 
-// committed announces the copy's commit position at both sites. The source is told on
-// a best effort: it learns the next one; and only if this site's log has taken it, so that
-// a node which was fenced tells it nothing more. [applier.ErrFenced] says that this one was.
-func (r *reporter) committed(ctx context.Context, mark events.Mark) error {
-	position := r.position(mark)
+// Committed publishes the copy's commit position at both sites. The report to the source is best effort, because the
+// next one supersedes it. It is sent after this site's log was written, so that a fenced node reports nothing more; the
+// error is then [applier.ErrFenced].
+func (r *Reporter) Committed(ctx context.Context, mark events.Mark) error {
+	position := r.Position(mark)
 	err := r.dir.Tenure.Announce(ctx, position)
 	if errors.Is(err, applier.ErrFenced) {
 		return err
 	}
-	if src := r.standing.hearing.snapshot().source; src != nil {
+	if src := r.status.Primary.snapshot().source; src != nil {
 		if starts := r.starts.Load(); starts != nil {
 			ctx = rpc.WithHistoryStarts(ctx, *starts)
 		}
-		err = errors.Join(err, r.report(rpc.WithLagAllowed(ctx, r.dir.lagAllowed()), src, position))
+		err = errors.Join(err, r.Report(rpc.WithLagAllowed(ctx, r.dir.lagAllowed()), src, position))
 	}
 	return err
 }
 
-// position is what this copy says of itself to those that keep a journal for it.
-func (r *reporter) position(mark events.Mark) events.PositionCommitted {
+// Position returns the record that reports mark as this copy's commit position.
+func (r *Reporter) Position(mark events.Mark) events.PositionCommitted {
 	position := r.dir.Position(events.Slave, mark)
 	if r.disconnected.Load() {
 		position.State = events.ClientDisconnected
@@ -51,50 +52,48 @@ func (r *reporter) position(mark events.Mark) events.PositionCommitted {
 	return position
 }
 
-// report tells a source how far this copy has come, and hears whether another one does so in its
-// name.
-func (r *reporter) report(ctx context.Context, src *source, position events.PositionCommitted) error {
-	position.Client, position.Site = src.client, src.clientSite
-	twice, err := src.report(ctx, position, r.reads(src))
+// Report sends a position to a source, and records whether another copy reports under the same name.
+func (r *Reporter) Report(ctx context.Context, src *Source, position events.PositionCommitted) error {
+	position.Client, position.Site = src.Client, src.ClientSite
+	twice, err := src.report(ctx, position, r.readRevision(src))
 	if err == nil {
-		r.standing.hearsTwice(twice)
+		r.status.setDuplicated(twice)
 	}
 	return err
 }
 
-// reads returns what this copy and all who follow it understand.
-func (r *reporter) reads(src *source) events.Revision {
-	return r.dir.Service.Clients.Oldest(r.dir.ID, src.siteID).Reads
+// readRevision returns the newest revision that this copy and all its followers can read.
+func (r *Reporter) readRevision(src *Source) events.Revision {
+	return r.dir.Service.Clients.Oldest(r.dir.ID, src.SiteID).Reads
 }
 
-// keepTold announces the commit position to a new source, and again whenever a follower comes or goes that reads
-// less, or the allowed lag or the start of a history changes: the primary must hear of that also while nothing is written.
-func (r *reporter) keepTold(ctx context.Context, own *ownCopy, src *source) error {
-	type news struct {
+// reportChanges reports the commit position to a new source, and again whenever the readable revision, the allowed lag
+// or the start of a history changes. The primary needs those changes even while nothing is written.
+func (r *Reporter) reportChanges(ctx context.Context, own *Copy, src *Source) error {
+	type values struct {
 		reads  events.Revision
 		lag    time.Duration
 		starts events.HistoryStarts
 	}
-	var told *news
-	for looks := r.dir.Stir.Poller(); ; {
-		changed, stop := own.Past.StartedOr(r.dir.configured.changes())
-		now := news{reads: r.reads(src), lag: r.dir.lagAllowed()}
-		now.starts, _ = own.Past.Starts(ctx, src.siteID) // with none, the source keeps those that it has
+	var reported *values
+	for poller := r.dir.Stir.Poller(); ; {
+		changed, stop := own.Past.StartedOr(r.dir.Config.Changed())
+		now := values{reads: r.readRevision(src), lag: r.dir.lagAllowed()}
+		now.starts, _ = own.Past.Starts(ctx, src.SiteID) // after an error it is empty, and the source retains the previous ones
 		var err error
-		if told == nil || now != *told && ctx.Err() == nil {
+		if reported == nil || now != *reported && ctx.Err() == nil {
 			r.starts.Store(&now.starts)
-			told, err = &now, r.committed(ctx, own.Tail.Marks().Committed)
+			reported, err = &now, r.Committed(ctx, own.Tail.Marks().Committed)
 		}
-		goesOn := err == nil && looks.NextOr(ctx, admitAge, true, changed)
-		if stop(); !goesOn {
+		again := err == nil && poller.NextOr(ctx, AdmissionInterval, true, changed)
+		if stop(); !again {
 			return err
 		}
 	}
 }
 
-// remainsDisconnected reports whether this copy was disconnected, and has been neither
-// synced nor promoted since.
-func (r *reporter) remainsDisconnected(own *ownCopy) bool {
+// RemainsDisconnected reports whether this copy was disconnected, and has been neither synced nor promoted since.
+func (r *Reporter) RemainsDisconnected(own *Copy) bool {
 	if own.Replica.Applied() == (events.Mark{}) {
 		return false
 	}
@@ -104,12 +103,11 @@ func (r *reporter) remainsDisconnected(own *ownCopy) bool {
 	return r.disconnected.Load() || r.dir.Service.Disconnected(r.dir.ID, r.dir.Service.Clients.Self())
 }
 
-// reconnected makes this site remember that a copy which is empty was let in again: said
-// before the first sync begins, because a copy that is not empty is believed to be
-// disconnected still.
-func (r *reporter) reconnected(ctx context.Context) error {
+// reconnected records at this site that an empty copy was readmitted. It is called before the first sync begins,
+// because a copy with data would still count as disconnected.
+func (r *Reporter) reconnected(ctx context.Context) error {
 	r.disconnected.Store(false)
-	position := r.position(events.Mark{})
+	position := r.Position(events.Mark{})
 	position.Registered = true
 	return r.dir.Tenure.Announce(ctx, position)
 }

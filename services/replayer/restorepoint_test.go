@@ -29,7 +29,7 @@ func restoredWithoutThePoint(t *testing.T, settings events.DirectoryConfigured) 
 	east.write("disk0", mistake, 0)
 	mistaken = east.read("vms/prod/disk0")
 	west.sameAs(east)
-	old := west.follower.followers.Get(west.id).standing.copy().Replica
+	old := west.follower.followers.Get(west.id).Status.Copy().Replica
 	if err := old.Past().Drop([]events.Position{old.Past().Mark("before").Position}); err != nil {
 		t.Fatal(err)
 	}
@@ -124,8 +124,8 @@ func TestCopyWithoutTheRestorePointFetchesWhatDiffers(t *testing.T) {
 	}
 }
 
-// A new replica's journal begins behind all restore points. The primary sets the next one as soon as the first sync
-// has ended; the delay holds that back.
+// A new replica's journal begins after all restore points. The primary sets the next one as soon as the first sync has
+// ended, and the delay holds that back.
 func TestHistoryOfANewReplicaBeginsWithTheNextRestorePoint(t *testing.T) {
 	t.Parallel()
 	east, west := written(t)
@@ -153,8 +153,8 @@ func TestHistoryOfANewReplicaBeginsWithTheNextRestorePoint(t *testing.T) {
 	})
 }
 
-// A forced promotion gives such a restore up, and all behind it: no flush may be answered on that copy's word.
-func TestCopyConfirmsNothingBehindARestoreThatItHasNotApplied(t *testing.T) {
+// A forced promotion discards such a restore and all later entries, so that copy must not confirm any flush after it.
+func TestCopyConfirmsNothingAfterARestoreThatItHasNotApplied(t *testing.T) {
 	t.Parallel()
 	_, west, _, _ := restoredWithoutThePoint(t, events.DirectoryConfigured{Delay: time.Hour})
 	for _, when := range []string{"received", "opened again"} {
@@ -165,7 +165,7 @@ func TestCopyConfirmsNothingBehindARestoreThatItHasNotApplied(t *testing.T) {
 	}
 }
 
-func TestCopyConfirmsAgainBehindARestoreThatItHasApplied(t *testing.T) {
+func TestCopyConfirmsAgainAfterARestoreThatItHasApplied(t *testing.T) {
 	t.Parallel()
 	east, west := written(t)
 	west.follow()
@@ -179,5 +179,5 @@ func TestCopyConfirmsAgainBehindARestoreThatItHasApplied(t *testing.T) {
 // confirmation returns what the site's copy would tell a synchronous primary now.
 func (p *party) confirmation() api.Confirmation {
 	f := p.follower.followers.Get(p.id)
-	return (&following{Parts: f.Parts, own: f.standing.copy(), src: &source{}}).confirmation(true)
+	return (&Session{Parts: f.Parts, Copy: f.Status.Copy(), Source: &Source{}}).Confirmation(true)
 }

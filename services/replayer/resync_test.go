@@ -17,12 +17,12 @@ import (
 // resync has a site that follows, or is to, give up what only it has.
 func (p *party) resync(number uint64, keep bool) {
 	p.t.Helper()
-	p.letGo()
+	p.stopFollowing()
 	p.acquire(number, keep)
 }
 
-// letGo has a follower let go of the directory, keeping nothing in motion.
-func (p *party) letGo() {
+// stopFollowing releases a follower's directory, without storing the messages that are not safe.
+func (p *party) stopFollowing() {
 	p.t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), sitetest.Patience)
 	defer cancel()
@@ -170,7 +170,7 @@ func TestResyncAfterSplitBrain(t *testing.T) {
 	// It goes on, and it is done once.
 	east.write("disk0", []byte("after"), 12345)
 	west.sameAs(east)
-	west.letGo()
+	west.stopFollowing()
 	west.restartFollower()
 	west.acquire(1, false)
 	east.write("disk0", []byte("later"), 54321)

@@ -27,10 +27,10 @@ func TestDonorHasTheVerySameOnly(t *testing.T) {
 	page := func(version events.Position, bitmaps []byte) api.SyncObjectsReply {
 		return api.SyncObjectsReply{Objects: []uint64{0}, Versions: []uint64{uint64(version)}, Bitmaps: bitmaps}
 	}
-	whole := &donor{replica: old, whole: true, common: mine.Version}
+	whole := &Donor{Store: old, Intact: true, common: mine.Version}
 	for _, c := range []struct {
 		name string
-		from *donor
+		from *Donor
 		id   objectID
 		page api.SyncObjectsReply
 		want bool
@@ -41,19 +41,19 @@ func TestDonorHasTheVerySameOnly(t *testing.T) {
 		{"a source that says nothing of it", whole, objectID{1, 0}, api.SyncObjectsReply{Objects: []uint64{0}}, false},
 		{"an object that it has not", whole, objectID{1, 1}, page(0, mine.Bitmaps[:]), false},
 		{"a layer that it has not", whole, objectID{2, 0}, page(mine.Version, mine.Bitmaps[:]), false},
-		{"behind what is common", &donor{replica: old, whole: true, common: mine.Version - 1}, objectID{1, 0}, page(mine.Version, mine.Bitmaps[:]), false},
-		{"a donor that failed", &donor{replica: old, common: mine.Version}, objectID{1, 0}, page(mine.Version, mine.Bitmaps[:]), false},
+		{"behind what is common", &Donor{Store: old, Intact: true, common: mine.Version - 1}, objectID{1, 0}, page(mine.Version, mine.Bitmaps[:]), false},
+		{"a donor that failed", &Donor{Store: old, common: mine.Version}, objectID{1, 0}, page(mine.Version, mine.Bitmaps[:]), false},
 		{"no donor", nil, objectID{1, 0}, page(mine.Version, mine.Bitmaps[:]), false},
 	} {
 		if got := c.from.has(c.id, c.page, 0); got != c.want {
 			t.Errorf("%s: %v", c.name, got)
 		}
 	}
-	taken, err := whole.take(wanted{objectID: objectID{1, 0}, here: mine.Version + 7})
+	taken, err := whole.read(missingObject{objectID: objectID{1, 0}, donorAt: mine.Version + 7})
 	if err != nil || taken.AtLeast != mine.Version+7 || taken.AtMost < taken.AtLeast || !bytes.Equal(taken.Data, data) {
 		t.Errorf("taken: %+v, %v", taken.Version, err)
 	}
-	shown, err := whole.shown(wanted{objectID: objectID{9, 0}, like: store.LayerRecord{ID: 9, Owner: 1, ObjectSize: store.ObjectSizeDefault}})
+	shown, err := whole.closestMatch(missingObject{objectID: objectID{9, 0}, layerRecord: store.LayerRecord{ID: 9, Owner: 1, ObjectSize: store.ObjectSizeDefault}})
 	if err != nil || !bytes.Equal(shown.Data, data) {
 		t.Errorf("shown of an unknown layer of a known image: %d bytes, %v", len(shown.Data), err)
 	}

@@ -29,17 +29,17 @@ func TestPreparedCopyGoesOnWithItsOwner(t *testing.T) {
 		t.Cleanup(func() { _ = r.Close() })
 		return r
 	}
-	west.letGo()
-	fresh := copied()
+	west.stopFollowing()
+	staging := copied()
 	goesOn := func(p *party) error {
 		t.Helper()
 		f := p.follower.followers.Get(p.id)
-		src, err := f.finder.look(t.Context(), nil, binding{})
+		src, err := f.Selector.Connect(t.Context(), nil, Binding{})
 		if err != nil {
 			t.Fatal(err)
 		}
-		defer src.close()
-		return f.newResync(nil).goesOn(t.Context(), fresh, src)
+		defer src.Close()
+		return f.NewResync(nil).CheckResumable(t.Context(), staging, src)
 	}
 	west.follow()
 	if err := goesOn(west); err != nil {
@@ -50,7 +50,7 @@ func TestPreparedCopyGoesOnWithItsOwner(t *testing.T) {
 	west.own(events.TagForced)
 	east.follow()
 	east.sameAs(west)
-	if err := goesOn(east); !errors.Is(err, errStartOver) {
+	if err := goesOn(east); !errors.Is(err, ErrStartOver) {
 		t.Errorf("another owner is gone on with: %v", err)
 	}
 }

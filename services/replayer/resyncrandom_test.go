@@ -18,9 +18,9 @@ import (
 func (p *party) step(rng *rand.Rand) {
 	p.t.Helper()
 	images := must[[]api.Image](p, api.ImageList, api.Nothing{})
-	fresh := fmt.Sprint("i", rng.IntN(12))
+	staging := fmt.Sprint("i", rng.IntN(12))
 	if len(images) == 0 {
-		must[api.Image](p, api.ImageCreate, api.ImageCreateRequest{Image: fresh, Size: 1 << 20, ObjectSize: 64 << 10})
+		must[api.Image](p, api.ImageCreate, api.ImageCreateRequest{Image: staging, Size: 1 << 20, ObjectSize: 64 << 10})
 		return
 	}
 	image := images[rng.IntN(len(images))].Image
@@ -29,7 +29,7 @@ func (p *party) step(rng *rand.Rand) {
 	var err error
 	switch rng.IntN(12) {
 	case 0:
-		_, err = ask[api.Image](p, api.ImageCreate, api.ImageCreateRequest{Image: fresh, Size: size, ObjectSize: 32 << 10 << rng.IntN(2)})
+		_, err = ask[api.Image](p, api.ImageCreate, api.ImageCreateRequest{Image: staging, Size: size, ObjectSize: 32 << 10 << rng.IntN(2)})
 	case 1:
 		_, err = ask[api.Image](p, api.ImageResize, api.ImageResizeRequest{Image: image, Size: size, AllowShrink: true})
 	case 2:
@@ -42,7 +42,7 @@ func (p *party) step(rng *rand.Rand) {
 		_, err = ask[api.Nothing](p, api.SnapRollback, snap)
 	case 8:
 		if _, err = ask[api.Snapshot](p, api.SnapProtect, snap); err == nil {
-			_, err = ask[api.Image](p, api.ImageClone, api.ImageCloneRequest{Image: image, Snapshot: snap.Snapshot, NewName: fresh})
+			_, err = ask[api.Image](p, api.ImageClone, api.ImageCloneRequest{Image: image, Snapshot: snap.Snapshot, NewName: staging})
 		}
 	default:
 		p.random(rng, image)
@@ -69,9 +69,8 @@ func (p *party) random(rng *rand.Rand, image string) {
 	}
 }
 
-// Whatever two sites do after they parted, while both give space back, the one that gives up
-// holds in the end what the other does: every image and every snapshot. Then the
-// other one gives up.
+// Whatever two sites do after they diverged, while both reclaim space, the one that resyncs ends with every image and
+// snapshot of the other. Then the other one resyncs.
 func TestResyncOfRandomHistories(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
@@ -106,7 +105,7 @@ func TestResyncOfRandomHistories(t *testing.T) {
 				keeps.release()
 				keeps.follow()
 				sitetest.Eventually(t, "the demotion arrives", func() bool {
-					own := gives.follower.followers.Get(gives.id).standing.copy()
+					own := gives.follower.followers.Get(gives.id).Status.Copy()
 					return own != nil && own.Replica.Tag().Reason == events.TagDemoted
 				})
 				gives.release()
@@ -118,8 +117,7 @@ func TestResyncOfRandomHistories(t *testing.T) {
 	}
 }
 
-// The decision that the new copy takes the old one's place holds, whoever opens the directory
-// next: here it is promoted.
+// The decision to swap in the new copy holds whichever role opens the directory next. Here it is promoted.
 func TestPromotionCarriesOutWhatWasDecided(t *testing.T) {
 	t.Parallel()
 	const size = 1 << 20

@@ -62,8 +62,8 @@ func TestResyncWaitsForAPrimary(t *testing.T) {
 	if !bytes.Equal(west.read("vms/prod/disk0"), kept) {
 		t.Error("the old copy changed")
 	}
-	west.letGo()
-	west.restartFollower() // nobody is there to be asked
+	west.stopFollowing()
+	west.restartFollower() // no site can be queried
 	east.release()
 	west.acquire(1, false)
 	sitetest.Eventually(t, "west waits", west.shows(Resyncing, "waits for a primary"))
@@ -130,8 +130,8 @@ func TestResyncWhileWritesGoOn(t *testing.T) {
 	west.sameAs(east)
 }
 
-// What both sides did to images since they parted: the side that gives up shows what the
-// other one has, and nothing else. Numbers and names mean other things there.
+// Both sides have changed their images since they diverged. The side that resyncs shows exactly the other's images,
+// although their numbers and names meant other images there.
 func TestResyncAfterBothSidesChangedEverything(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
@@ -217,12 +217,12 @@ func TestSecondResyncAndRemovalWhileAResyncRuns(t *testing.T) {
 	west.resync(2, false)
 	west.limit(0)
 	west.sameAs(east)
-	if got := west.follower.followers.Get(westID).standing.copy().Replica.Resynced(); got != 2 {
+	if got := west.follower.followers.Get(westID).Status.Copy().Replica.Resynced(); got != 2 {
 		t.Errorf("carried out up to %d", got)
 	}
 	west.limit(256 << 10)
 	east.scribble(rng, "disk0", size, 400)
-	west.letGo()
+	west.stopFollowing()
 	west.acquire(3, false)
 	west.copying()
 	west.follower.release(t, true)
@@ -299,7 +299,7 @@ func TestResyncIsKilledAnywhere(t *testing.T) {
 			}
 			return
 		}
-		west.letGo()
+		west.stopFollowing()
 		east.scribble(rng, "disk1", size, 5)
 	}
 }
@@ -320,7 +320,7 @@ func TestResyncOfADisconnectedReplica(t *testing.T) {
 	must[api.Nothing](east, api.JournalDisconnect, api.JournalClientRequest{Client: "west.node"})
 	sitetest.Eventually(t, "west is disconnected", west.shows(Disconnected, ""))
 	east.scribble(rng, "disk0", size, 20)
-	west.letGo()
+	west.stopFollowing()
 	west.restartFollower()
 	west.acquire(0, false)
 	sitetest.Eventually(t, "west stays disconnected", west.shows(Disconnected, ""))
@@ -332,7 +332,7 @@ func TestResyncOfADisconnectedReplica(t *testing.T) {
 	if names := west.conflicts(); len(names) > 0 {
 		t.Errorf("%v are kept of a copy that was only behind", names)
 	}
-	west.letGo()
+	west.stopFollowing()
 	west.restartFollower()
 	west.acquire(1, true)
 	east.scribble(rng, "disk0", size, 20)
@@ -354,7 +354,7 @@ func TestResyncOfACopyThatFailed(t *testing.T) {
 	west.sameAs(east)
 	east.scribble(rng, "disk0", size, 20)
 	west.sameAs(east)
-	west.letGo()
+	west.stopFollowing()
 	if err := west.at.Bus.RemoveLog(t.Context(), events.JournalStream(events.DirectoryName{Pool: "vms", Path: "/prod"}, westID)); err != nil {
 		t.Fatal(err)
 	}
@@ -372,15 +372,15 @@ func TestResyncOfACopyThatFailed(t *testing.T) {
 	}
 }
 
-// A copy that is gone, while the owner still knows its client, is made anew; the resync that was
-// asked for meanwhile is done with it.
-func TestCopyThatIsGoneIsSyncedAnew(t *testing.T) {
+// A copy that is gone, while the owner still has its registration, is synced again. That also satisfies the resync
+// requested meanwhile.
+func TestCopyThatIsGoneIsSyncedAgain(t *testing.T) {
 	t.Parallel()
 	east, west, rng := splitBrain(t, 1, 1<<20)
 	west.release()
 	west.acquire(1, false)
 	west.sameAs(east)
-	west.letGo()
+	west.stopFollowing()
 	dir := west.at.Node.ReplicaDir(westID)
 	if err := store.Destroy(vfs.OS(), dir); err != nil {
 		t.Fatal(err)
@@ -396,8 +396,8 @@ func TestCopyThatIsGoneIsSyncedAnew(t *testing.T) {
 	}
 }
 
-// A disk that fails while a copy is closed. Who is to be promoted with all that was received is
-// told, once; every other step was done all the same, so the copy opens again and goes on.
+// A disk fails while a copy is closed. The release for a promotion with all received messages fails, once. Every other
+// step was still done, so the copy opens again and continues.
 func TestCopyIsNotClosedInOrder(t *testing.T) {
 	t.Parallel()
 	east, west := newPair(t)

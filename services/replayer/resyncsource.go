@@ -12,68 +12,66 @@ import (
 	"tidemark/internal/store/lineage"
 )
 
-// findGood connects to the directory's primary, and registers with how far the new copy
-// has come. From anybody else nothing is taken, it may be as wrong as this site: but from one
-// who goes on with this copy's own history, or who hears a primary that is no peer here. At the end
-// of a chain there is nobody else. A copy that failed has nothing to set against a history that
-// its last primary ended in order: it is made anew from that, though nobody is primary now.
-func (r *resync) findGood(ctx context.Context, fresh *store.Store) (*remote, error) {
-	src, err := r.finder.look(ctx, nil, r.finder.bound(r.old.replica))
-	if err == nil && !src.primary && !r.old.outdated && !r.old.takesAnySource() && !r.speaksForPrimary(ctx, src) {
-		src.close()
-		err = fault.New(fault.NotReady, "no site that can be reached is primary of %s", r.dir.Name)
+// connect connects to the directory's primary, and registers the staging copy's position there. Another site may be as
+// wrong as this one, so it is accepted only if it continues this copy's own history, or is in contact with a primary
+// that is not a peer here: the end of a chain has no other choice. A failed copy has no claim against a history that
+// its last primary ended by demotion, so it is rebuilt from that even while no site is primary.
+func (r *Resync) connect(ctx context.Context, staging *store.Store) (*Remote, error) {
+	src, err := r.selector.Connect(ctx, nil, r.selector.fillBinding(r.old.Store))
+	if err == nil && !src.primary && !r.old.Outdated && !r.old.AcceptsAnySource() && !r.speaksForPrimary(ctx, src) {
+		src.Close()
+		err = fault.New(fault.NotReady, "no site that can be reached is primary of %s", r.Dir.Name)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("the resync waits for a primary: %w", err)
 	}
 	if err = src.checkCovers(ctx, r.old); err != nil {
-		return src.unless(err)
+		return src.closeOnError(err)
 	}
-	r.finder.departures.stop(r.dir.ID, src.siteID)
-	committed, _ := fresh.Committed()
-	if err = r.slot.await(ctx, src.source, fresh); err == nil {
-		err = src.register(ctx, committed, unsynced(fresh))
+	r.selector.departures.cancel(r.Dir.ID, src.SiteID)
+	committed, _ := staging.Committed()
+	if err = r.Slot.Await(ctx, src.Source, staging); err == nil {
+		err = src.Register(ctx, committed, Unsynced(staging))
 	}
-	if err == nil { // the new copy borrows it
-		err = src.openJournal(ctx)
+	if err == nil { // the staging copy borrows it
+		err = src.OpenJournal(ctx)
 	}
-	return src.unless(err)
+	return src.closeOnError(err)
 }
 
-// speaksForPrimary reports whether a site that hears the primary has all of a copy's history, and
-// more, or has given up what this copy still has, for a primary that cannot be reached from here. A
-// demotion is no more: who was primary may be followed by those who hold the same, or nothing.
-func (r *resync) speaksForPrimary(ctx context.Context, src *remote) bool {
-	if !src.hears && r.old.whole {
+// speaksForPrimary reports whether src may replace the primary as the source. It must be in contact with the primary,
+// and either extend this copy's history, or have discarded that for a primary that is not a peer here. A demotion is no
+// extension: the followers of a former primary may have the same history, or none.
+func (r *Resync) speaksForPrimary(ctx context.Context, src *Remote) bool {
+	if !src.inContact && r.old.Intact {
 		return false
 	}
 	var ours lineage.History
-	if r.old.whole {
-		ours = host.HistoryOf(r.old.replica)
+	if r.old.Intact {
+		ours = host.HistoryOf(r.old.Store)
 	}
-	theirs, err := src.askHistory(ctx, ours)
+	theirs, err := src.fetchHistory(ctx, ours)
 	if err != nil || len(theirs.Tags) == 0 {
 		return false
 	}
-	if demoted := theirs.Tags[len(theirs.Tags)-1].Reason == events.TagDemoted; demoted || !r.old.whole {
-		return demoted && !r.old.whole
+	if demoted := theirs.Tags[len(theirs.Tags)-1].Reason == events.TagDemoted; demoted || !r.old.Intact {
+		return demoted && !r.old.Intact
 	}
-	beyond := !slices.ContainsFunc(r.dir.peers(), func(p events.PeerAdded) bool { return p.Site == src.of })
+	beyond := !slices.ContainsFunc(r.Dir.Peers(), func(p events.PeerAdded) bool { return p.Site == src.primarySite })
 	kind := lineage.Compare(ours, theirs).Kind
-	rebound := kind == lineage.OtherLife && theirs.ID == r.dir.asked.history
+	rebound := kind == lineage.OtherLife && theirs.ID == r.Dir.Resync.History
 	return kind == lineage.Behind || (kind == lineage.Diverged || rebound) && beyond
 }
 
-// goesOn demands, of a new copy that was left while it followed, that its source has all that
-// its files may hold parts of. There is no journal here that has it: whoever owned the
-// directory then does, and nobody else who may have been promoted since.
-func (r *resync) goesOn(ctx context.Context, fresh *store.Store, src *remote) error {
-	theirs, err := src.askHistory(ctx, host.HistoryOf(fresh))
+// CheckResumable checks that src has all messages that an interrupted staging copy may contain in part. No journal here
+// has them. The primary of that time does, but a site that was promoted since may not.
+func (r *Resync) CheckResumable(ctx context.Context, staging *store.Store, src *Remote) error {
+	theirs, err := src.fetchHistory(ctx, host.HistoryOf(staging))
 	if err != nil {
 		return err
 	}
-	if !continues(fresh.Tag(), theirs.Tags) {
-		return fmt.Errorf("%s has another primary than when its copy was left: %w", r.dir.Name, errStartOver)
+	if !CanResumeSync(staging.Tag(), theirs.Tags) {
+		return fmt.Errorf("%s has another primary than when its copy was left: %w", r.Dir.Name, ErrStartOver)
 	}
 	return nil
 }

@@ -7,9 +7,9 @@ import (
 	"tidemark/internal/harness/sitetest"
 )
 
-// A site that is not primary any more waits for no former primary: that one follows whoever is, and would
-// keep this journal for ever.
-func TestFollowerAwaitsNobody(t *testing.T) {
+// A site that is no longer primary waits for no former primary: that one follows the current primary, and would make
+// this journal retain its messages forever.
+func TestFollowerAwaitsNoFormerPrimary(t *testing.T) {
 	t.Parallel()
 	c := newChain(t)
 	befriend(t, c.east, c.north, c.east.at.Server.URL(), c.north.at.Server.URL())

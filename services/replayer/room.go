@@ -11,12 +11,12 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// fullWait is how long a full disk or journal at this site is waited for before it is tried
-// again: a checkpoint may trim the journal meanwhile.
-const fullWait = 500 * time.Millisecond
+// fullRetryInterval is the pause between attempts to write to a full disk or journal. A checkpoint may trim the journal
+// meanwhile.
+const fullRetryInterval = 500 * time.Millisecond
 
-// whileFull calls store again while it finds no room at this site, and has status say so.
-func (st *standing) whileFull(ctx context.Context, store func() error) error {
+// WhileFull retries store for as long as it fails for lack of space at this site, and shows that in the status.
+func (st *Status) WhileFull(ctx context.Context, store func() error) error {
 	for waited := false; ; waited = true {
 		err := store()
 		if !errors.Is(err, bus.ErrFull) || ctx.Err() != nil {
@@ -26,32 +26,32 @@ func (st *standing) whileFull(ctx context.Context, store func() error) error {
 			return err
 		}
 		if !waited {
-			st.dir.Log.Warn("there is no room at this site; following waits", "error", err)
+			st.dir.Log.Warn("there is no space at this site; following waits", "error", err)
 		}
 		st.setFull(err)
-		if own := st.copy(); own != nil {
+		if own := st.Copy(); own != nil {
 			own.Tail.Press()
 		}
-		wait.Sleep(ctx, fullWait)
+		wait.Sleep(ctx, fullRetryInterval)
 	}
 }
 
-func (st *standing) setFull(why error) {
+func (st *Status) setFull(why error) {
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	st.full = why
 }
 
 // WaitsForSpace reports whether a call of [Status.WhileFull] is waiting.
-func (st *standing) WaitsForSpace() bool {
+func (st *Status) WaitsForSpace() bool {
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	return st.full != nil
 }
 
-// shortage says why nothing more can be followed for want of room here; nil when it can, or would
-// if anything came.
-func (st *standing) shortage() error {
+// Shortage returns the lack of space that blocks following, or would block it if a message arrived. It is nil
+// otherwise.
+func (st *Status) Shortage() error {
 	st.mu.Lock()
 	full, own := st.full, st.own
 	if full == nil && diskspace.FullDisk(st.err) != "" {
@@ -64,5 +64,5 @@ func (st *standing) shortage() error {
 	return cmp.Or(full, st.dir.Service.Bus.Room(diskspace.Release))
 }
 
-// fullDisk names the disk here that has no room for what is followed; empty for none.
-func (st *standing) fullDisk() string { return diskspace.FullDisk(st.shortage()) }
+// FullDisk describes the local disk that has no space for received data. It is empty if there is none.
+func (st *Status) FullDisk() string { return diskspace.FullDisk(st.Shortage()) }

@@ -81,13 +81,13 @@ func TestFollowerRestartsInsideARun(t *testing.T) {
 	data := threeParts()
 	o.parts(o.images[0], data, 0, 1)
 	o.head()
-	sitetest.Eventually(t, "west has stored two parts", func() bool { return s.followers.Get(westID).standing.marks().Safe.Same(o.mark()) })
+	sitetest.Eventually(t, "west has stored two parts", func() bool { return s.followers.Get(westID).Status.Marks().Safe.Same(o.mark()) })
 	stop()
-	s, _ = follow(t, at)
+	s, _ = startFollower(t, at)
 	sitetest.Eventually(t, "west goes on", func() bool {
 		f := s.followers.Get(westID)
 		_, err := f.Served()
-		return err == nil && f.standing.marks().Logged.Same(o.mark())
+		return err == nil && f.Status.Marks().Logged.Same(o.mark())
 	})
 	if !bytes.Equal(content(t, s, "disk0", len(before)), before) {
 		t.Fatal("a part of a change is seen")

@@ -25,7 +25,7 @@ type script struct {
 	t          testing.TB
 	at         *sitetest.Site
 	rand       *rand.Rand
-	history    string // whose life the directory is
+	history    string // the directory's history ID
 	log        *bus.Log
 	replica    *store.Store
 	compaction *host.Compaction

@@ -12,100 +12,100 @@ import (
 	"tidemark/internal/store"
 )
 
-// jobHandlers answer for all jobs of the directory, whether its copy is open or not.
-func (f *follower) jobHandlers() []rpc.Handler {
-	closed := host.Catalog{ID: f.dir.ID, Name: f.dir.Name}
-	return host.Jobs{Catalog: closed, Others: f.copyJobs, Say: f.sayToJob, Current: func() host.Catalog {
-		if own := f.standing.copy(); own != nil {
+// jobHandlers returns the handlers for the directory's jobs, which work whether or not the copy is open.
+func (f *Follower) jobHandlers() []rpc.Handler {
+	closed := host.Catalog{ID: f.Dir.ID, Name: f.Dir.Name}
+	return host.Jobs{Catalog: closed, Others: f.copyJobs, Say: f.controlJob, Current: func() host.Catalog {
+		if own := f.Status.Copy(); own != nil {
 			return own.Catalog()
 		}
 		return closed
 	}}.Handlers()
 }
 
-// copyJobs lists the jobs of the copy, with what only this process knows of the one that goes on.
-func (f *follower) copyJobs(ctx context.Context) ([]api.Job, error) {
-	jobs := f.standing.jobs
-	if err := jobs.recall(ctx); err != nil {
+// copyJobs lists the copy's jobs, with the progress of the running one.
+func (f *Follower) copyJobs(ctx context.Context) ([]api.Job, error) {
+	jobs := f.Status.Jobs
+	if err := jobs.Load(ctx); err != nil {
 		return nil, err
 	}
-	if own := f.standing.copy(); own != nil { // the list is never behind the status
-		f.standing.settleFirstSync(ctx, own)
+	if own := f.Status.Copy(); own != nil { // so that the list never lags the status
+		f.Status.FinishFirstSync(ctx, own)
 	}
-	all := jobs.described()
+	all := jobs.List()
 	if n := len(all); n > 0 && all[n-1].Ending == "" {
-		all[n-1] = f.standing.atWork(all[n-1])
+		all[n-1] = f.Status.WithProgress(all[n-1])
 	}
 	return all, nil
 }
 
-// sayToJob carries out a verb that the job takes in its state.
-func (f *follower) sayToJob(ctx context.Context, job api.Job, r api.JobVerbRequest) (api.Job, error) {
+// controlJob applies a verb that the job accepts in its current state.
+func (f *Follower) controlJob(ctx context.Context, job api.Job, r api.JobVerbRequest) (api.Job, error) {
 	switch {
 	case !job.Type.OfCopy():
-		return api.Job{}, fault.New(fault.NotPrimary, "directory %s is not primary at this site: job %s takes %s where it is", f.dir.Name, job.Type, r.Verb)
+		return api.Job{}, fault.New(fault.NotPrimary, "directory %s is not primary at this site: job %s takes %s where it is", f.Dir.Name, job.Type, r.Verb)
 	case r.Verb != events.JobCancel:
-		return api.Job{}, fault.New(fault.Usage, "%s of job %s is a setting of directory %s: send %s", r.Verb, job.Type, f.dir.Name, api.MirrorSet)
+		return api.Job{}, fault.New(fault.Usage, "%s of job %s is a setting of directory %s: send %s", r.Verb, job.Type, f.Dir.Name, api.MirrorSet)
 	}
-	own := f.standing.copy()
-	return f.standing.jobs.cancel(ctx, job.ID, own != nil && !own.filling.Load())
+	own := f.Status.Copy()
+	return f.Status.Jobs.Cancel(ctx, job.ID, own != nil && !own.Filling.Load())
 }
 
-// recoverJob finds out what has become of a resync, once the copy is open. It returns
-// [store.ErrNoRestorePoint] if the copy is known to fail for that, so that what was prepared is gone on with.
-func (f *follower) recoverJob(ctx context.Context, own *ownCopy) error {
-	jobs := f.standing.jobs
-	job := jobs.running()
+// recoverJob determines the outcome of an interrupted resync once the copy is open. It returns
+// [store.ErrNoRestorePoint] if the copy is known to fail for that reason, so that the staging copy is resumed.
+func (f *Follower) recoverJob(ctx context.Context, own *Copy) error {
+	jobs := f.Status.Jobs
+	job := jobs.Running()
 	if job.Decided {
-		// Opening has carried out what the new copy knew to be decided.
-		prepared, err := f.dir.Service.FS.Exists(store.Beside(f.dir.Folder()))
+		// Opening has completed the swap if the staging copy was marked as the replacement.
+		prepared, err := f.Dir.Service.FS.Exists(store.Beside(f.Dir.Folder()))
 		if err != nil {
 			return err
 		}
 		if !prepared {
-			jobs.endCopying(ctx, events.JobCompleted, nil)
+			jobs.EndCopying(ctx, events.JobCompleted, nil)
 			return nil
 		}
-		if err := jobs.setDecided(ctx, false); err != nil {
+		if err := jobs.SetDecided(ctx, false); err != nil {
 			return err
 		}
 	}
-	if job.LacksPoint && !own.unsynced() {
+	if job.LacksPoint && !own.Unsynced() {
 		return fmt.Errorf("its resync has not ended: %w", store.ErrNoRestorePoint)
 	}
-	request, _ := jobs.cancelled()
-	return own.Replica.SetResynced(min(request, f.dir.asked.number))
+	request, _ := jobs.Cancelled()
+	return own.Replica.SetResynced(min(request, f.Dir.Resync.Number))
 }
 
-// beginJob records what a copy that is served needs, also while it is paused or has no source. What was
-// prepared beside it stays only if it is still wanted.
-func (f *follower) beginJob(ctx context.Context, own *ownCopy) error {
-	jobs, due := f.standing.jobs, f.dir.resyncDue(own.Replica)
+// beginJob records the job that an open copy needs, even while it is paused or has no source. It drops a staging copy
+// that is no longer needed.
+func (f *Follower) beginJob(ctx context.Context, own *Copy) error {
+	jobs, due := f.Status.Jobs, f.Dir.ResyncDue(own.Replica)
 	if own.Replica.Complete() {
-		jobs.end(ctx, events.JobCompleted, nil, events.JobFirstSync)
+		jobs.End(ctx, events.JobCompleted, nil, events.JobFirstSync)
 	}
-	unwanted := !due && (!f.dir.settings().AutoResync || f.standing.resyncCancelled(own))
+	unwanted := !due && (!f.Dir.Settings().AutoResync || f.Status.ResyncCancelled(own))
 	switch {
 	case !own.Replica.Complete():
-		own.filling.Store(true)
-		jobs.beginCopying(ctx, events.JobFirstSync, false)
+		own.Filling.Store(true)
+		jobs.BeginCopying(ctx, events.JobFirstSync, false)
 	case due:
-		jobs.beginCopying(ctx, events.JobResync, false)
+		jobs.BeginCopying(ctx, events.JobResync, false)
 	case unwanted:
-		jobs.endCopying(ctx, events.JobCancelled, errUnwanted)
+		jobs.EndCopying(ctx, events.JobCancelled, ErrResyncObsolete)
 	}
 	if !unwanted {
 		return nil
 	}
-	return store.Drop(f.dir.Service.FS, f.dir.Folder())
+	return store.Drop(f.Dir.Service.FS, f.Dir.Folder())
 }
 
-// awaitFirstSync ends the job of a copy that is being filled as soon as that is complete, or returns with ctx.
-func (f *follower) awaitFirstSync(ctx context.Context, own *ownCopy) {
+// awaitFirstSync ends the job of a copy that is being filled as soon as the copy is complete, or returns when ctx ends.
+func (f *Follower) awaitFirstSync(ctx context.Context, own *Copy) {
 	for {
 		changed := own.Tail.Changed()
-		f.standing.settleFirstSync(ctx, own)
-		if !own.filling.Load() || ctx.Err() != nil {
+		f.Status.FinishFirstSync(ctx, own)
+		if !own.Filling.Load() || ctx.Err() != nil {
 			return
 		}
 		select {

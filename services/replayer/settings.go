@@ -9,56 +9,55 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// Settings is how a directory is followed, as [events.DirectoryConfigured] has it.
+// Settings control how a directory is followed. See [events.DirectoryConfigured].
 type Settings struct {
-	Delay     time.Duration // zero: nothing is held back
-	TargetRPO time.Duration // zero: any lag will do
-	SyncRate  uint64        // bytes per second; zero: no bound
-	// Paused: nothing is received or applied. AutoResync: see [events.DirectoryConfigured].
+	Delay     time.Duration // zero means no delay
+	TargetRPO time.Duration // zero means no target
+	SyncRate  uint64        // bytes per second; zero means no limit
+	// While Paused, nothing is received or applied. For AutoResync see [events.DirectoryConfigured].
 	Paused, AutoResync bool
 	KeepRemoved        time.Duration
 }
 
-// configured is a fold of the stream DIRECTORIES: the settings of every directory.
-type configured struct {
-	known chan struct{} // closed when the stream was read to its end once
-	// forgotten is told of each directory that is none any more.
-	forgotten func(events.DirectoryID)
+// Directories is a fold of the stream DIRECTORIES: the settings and seats of every directory.
+type Directories struct {
+	loaded      chan struct{}
+	onForgotten func(events.DirectoryID)
 
 	mu      sync.Mutex
-	of      map[events.DirectoryID]Settings // those that differ from the zero Settings
-	seated  map[events.DirectoryID]seating
-	vacated map[events.SeatID]time.Time // the seats of copies that were taken away, and when that was heard
-	changed chan struct{}               // closed at the next change of any of them
+	byID    map[events.DirectoryID]Settings // only those that differ from the zero Settings
+	members map[events.DirectoryID]membership
+	vacated map[events.SeatID]time.Time // when each removal of a copy's seat was received
+	changed chan struct{}               // closed at the next change
 }
 
-// seating is what matters here of a directory's seats.
-type seating struct {
-	clustered  bool   // it was given copies
-	mirrored   bool   // the owner's seat is a follower's
-	softMaster string // the node that is to have it
+// membership is the part of a directory's seats that the replayer needs.
+type membership struct {
+	clustered  bool   // the directory was given copies
+	mirrored   bool   // its owner is a follower
+	softMaster string // the node assigned as soft master
 }
 
 // NewDirectories returns an empty table. It calls forgotten for each directory that is removed from the site.
-func newConfigured(forgotten func(events.DirectoryID)) *configured {
-	return &configured{
-		known: make(chan struct{}), of: map[events.DirectoryID]Settings{}, changed: make(chan struct{}),
-		seated: map[events.DirectoryID]seating{}, vacated: map[events.SeatID]time.Time{}, forgotten: forgotten,
+func NewDirectories(forgotten func(events.DirectoryID)) *Directories {
+	return &Directories{
+		loaded: make(chan struct{}), byID: map[events.DirectoryID]Settings{}, changed: make(chan struct{}),
+		members: map[events.DirectoryID]membership{}, vacated: map[events.SeatID]time.Time{}, onForgotten: forgotten,
 	}
 }
 
-// follow keeps the fold up to date until ctx ends.
-func (c *configured) follow(ctx context.Context, b *bus.Bus) error {
-	return b.FollowFacts(ctx, events.StreamDirectories, func() { close(c.known) }, func(_ uint64, fact events.Fact) error {
-		c.evolve(fact)
+// Watch keeps the fold up to date until ctx ends.
+func (c *Directories) Watch(ctx context.Context, b *bus.Bus) error {
+	return b.FollowFacts(ctx, events.StreamDirectories, func() { close(c.loaded) }, func(_ uint64, fact events.Fact) error {
+		c.Apply(fact)
 		return nil
 	})
 }
 
 // Loaded returns a channel that is closed once the stream has been read to its end.
-func (c *configured) Loaded() <-chan struct{} { return c.known }
+func (c *Directories) Loaded() <-chan struct{} { return c.loaded }
 
-func (c *configured) evolve(fact events.Fact) {
+func (c *Directories) Apply(fact events.Fact) {
 	var id events.DirectoryID
 	var now Settings
 	switch f := fact.(type) {
@@ -67,64 +66,64 @@ func (c *configured) evolve(fact events.Fact) {
 			Delay: max(f.Delay, 0), TargetRPO: max(f.TargetRPO, 0), SyncRate: f.SyncRate,
 			Paused: f.Paused, AutoResync: f.AutoResync, KeepRemoved: max(f.KeepRemoved, 0),
 		}
-	case *events.DemotionRequested: // what was paused before it was promoted follows its next primary
+	case *events.DemotionRequested: // a directory that was paused before its promotion follows its next primary
 		id = f.Directory
 		c.mu.Lock()
-		now = c.of[id]
+		now = c.byID[id]
 		c.mu.Unlock()
 		now.Paused = false
 	case *events.ClusterConfigured:
-		c.reseat(f.Directory, func(s *seating) { s.clustered, s.softMaster = true, f.SoftMaster })
+		c.updateMembership(f.Directory, func(s *membership) { s.clustered, s.softMaster = true, f.SoftMaster })
 		return
 	case *events.CopyUnmapped:
-		c.vacate(events.SeatID{Directory: f.Directory, Node: f.Node}, true)
+		c.SetVacated(events.SeatID{Directory: f.Directory, Node: f.Node}, true)
 		return
 	case *events.CopyMapped:
-		c.vacate(events.SeatID{Directory: f.Directory, Node: f.Node}, false)
+		c.SetVacated(events.SeatID{Directory: f.Directory, Node: f.Node}, false)
 		return
 	case *events.DirectoryMapped:
-		c.vacate(events.SeatID{Directory: f.Directory, Node: f.Node}, false)
-		c.reseat(f.Directory, func(s *seating) { s.mirrored = f.Role == events.Slave })
+		c.SetVacated(events.SeatID{Directory: f.Directory, Node: f.Node}, false)
+		c.updateMembership(f.Directory, func(s *membership) { s.mirrored = f.Role == events.Slave })
 		return
 	case *events.DirectoryForgotten:
 		id = f.Directory
-		c.reseat(id, func(s *seating) { *s = seating{} })
-		c.forgotten(id)
+		c.updateMembership(id, func(s *membership) { *s = membership{} })
+		c.onForgotten(id)
 	default:
 		return
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.of[id] == now {
+	if c.byID[id] == now {
 		return
 	}
-	c.of[id] = now
+	c.byID[id] = now
 	if now == (Settings{}) {
-		delete(c.of, id)
+		delete(c.byID, id)
 	}
 	close(c.changed)
 	c.changed = make(chan struct{})
 }
 
-// reseat changes the seating of a directory. Everybody wakes for a change, so one is told only if a follower or a
-// copy acts on it.
-func (c *configured) reseat(id events.DirectoryID, change func(*seating)) {
+// updateMembership changes a directory's membership. A notification wakes every directory's goroutines, so it notifies
+// only if a follower or standby acts on the change.
+func (c *Directories) updateMembership(id events.DirectoryID, change func(*membership)) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	was := c.seated[id]
+	was := c.members[id]
 	now := was
 	change(&now)
-	if c.seated[id] = now; now == (seating{}) {
-		delete(c.seated, id)
+	if c.members[id] = now; now == (membership{}) {
+		delete(c.members, id)
 	}
-	if now != was && (c.of[id] != (Settings{}) || now.clustered && now.mirrored || was.softMaster != "" || now.softMaster != "") {
+	if now != was && (c.byID[id] != (Settings{}) || now.clustered && now.mirrored || was.softMaster != "" || now.softMaster != "") {
 		close(c.changed)
 		c.changed = make(chan struct{})
 	}
 }
 
-// vacate notes whether a node has lost its seat, or has one.
-func (c *configured) vacate(seat events.SeatID, lost bool) {
+// SetVacated records that a node has lost its seat, or clears that record.
+func (c *Directories) SetVacated(seat events.SeatID, lost bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if delete(c.vacated, seat); lost {
@@ -132,8 +131,8 @@ func (c *configured) vacate(seat events.SeatID, lost bool) {
 	}
 }
 
-// vacatedBy returns the seats that have been vacated since a time or longer.
-func (c *configured) vacatedBy(t time.Time) (seats []events.SeatID) {
+// VacatedBy returns the seats that were vacated at or before t.
+func (c *Directories) VacatedBy(t time.Time) (seats []events.SeatID) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for seat, since := range c.vacated {
@@ -144,54 +143,54 @@ func (c *configured) vacatedBy(t time.Time) (seats []events.SeatID) {
 	return seats
 }
 
-// clustered reports whether a directory was given copies.
-func (c *configured) clustered(id events.DirectoryID) bool {
+// Clustered reports whether a directory was given copies.
+func (c *Directories) Clustered(id events.DirectoryID) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.seated[id].clustered
+	return c.members[id].clustered
 }
 
-// writtenAt reports whether a node is to take a directory's writes as its soft master. A replica takes none.
-func (c *configured) writtenAt(id events.DirectoryID, node string) bool {
+// IsSoftMaster reports whether node accepts the directory's writes as its soft master. A replica accepts none.
+func (c *Directories) IsSoftMaster(id events.DirectoryID, node string) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.seated[id].softMaster == node && !c.seated[id].mirrored
+	return c.members[id].softMaster == node && !c.members[id].mirrored
 }
 
-// ownersSettings returns the settings by which the owner of a directory goes: a primary has none.
-func (c *configured) ownersSettings(id events.DirectoryID) Settings {
+// OwnerSettings returns the settings that apply to the directory's owner. They are zero for a primary.
+func (c *Directories) OwnerSettings(id events.DirectoryID) Settings {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if !c.seated[id].mirrored {
+	if !c.members[id].mirrored {
 		return Settings{}
 	}
-	return c.of[id]
+	return c.byID[id]
 }
 
-// settings returns how a directory is to be followed now.
-func (c *configured) settings(id events.DirectoryID) Settings {
+// Settings returns the directory's current settings.
+func (c *Directories) Settings(id events.DirectoryID) Settings {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.of[id]
+	return c.byID[id]
 }
 
-// changes returns a channel that is closed at the next change of any directory's
-// settings. Whoever waits for one takes the channel first, and looks at the settings then.
-func (c *configured) changes() <-chan struct{} {
+// Changed returns a channel that is closed at the next change of any directory's settings. To miss no change, call it
+// before reading the settings.
+func (c *Directories) Changed() <-chan struct{} {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.changed
 }
 
-func (s Settings) holdsBack() time.Duration {
-	if s.Paused { // what was received and is held back stays so
+func (s Settings) ApplyDelay() time.Duration {
+	if s.Paused { // received messages that are held back stay unapplied
 		return forever
 	}
 	return s.Delay
 }
 
-// resyncs reports whether a disconnected copy is to resync by itself now.
-func (s Settings) resyncs() bool { return s.AutoResync && !s.Paused }
+// MayAutoResync reports whether a disconnected copy may resync automatically now.
+func (s Settings) MayAutoResync() bool { return s.AutoResync && !s.Paused }
 
 // forever is longer than any delay.
 const forever = 100 * 365 * 24 * time.Hour

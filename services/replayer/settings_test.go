@@ -25,32 +25,32 @@ func TestSettingsAreFollowedLive(t *testing.T) {
 		}
 	}
 	s, stop := run()
-	if got := s.configured.settings(westID); got != (Settings{}) {
+	if got := s.directories.Settings(westID); got != (Settings{}) {
 		t.Errorf("settings of nothing: %+v", got)
 	}
-	changed := s.configured.changes()
+	changed := s.directories.Changed()
 	publish(&events.DirectoryConfigured{Directory: westID, Pool: "vms", Delay: time.Minute, TargetRPO: time.Second, SyncRate: 7})
 	await(t, changed)
 	want := Settings{Delay: time.Minute, TargetRPO: time.Second, SyncRate: 7}
-	if got := s.configured.settings(westID); got != want {
+	if got := s.directories.Settings(westID); got != want {
 		t.Errorf("settings %+v, want %+v", got, want)
 	}
 	stop()
 
 	s, _ = run()
-	if got := s.configured.settings(westID); got != want {
+	if got := s.directories.Settings(westID); got != want {
 		t.Errorf("after a restart: %+v, want %+v", got, want)
 	}
-	changed = s.configured.changes()
+	changed = s.directories.Changed()
 	publish(&events.DirectoryConfigured{Directory: westID, Pool: "vms", Delay: -1, SyncRate: 8})
 	await(t, changed)
-	if got := s.configured.settings(westID); got != (Settings{SyncRate: 8}) {
+	if got := s.directories.Settings(westID); got != (Settings{SyncRate: 8}) {
 		t.Errorf("the newest is not in force: %+v", got)
 	}
-	changed = s.configured.changes()
+	changed = s.directories.Changed()
 	publish(&events.DirectoryForgotten{Directory: westID, Pool: "vms"})
 	await(t, changed)
-	if got := s.configured.settings(westID); got != (Settings{}) {
+	if got := s.directories.Settings(westID); got != (Settings{}) {
 		t.Errorf("settings of a directory that is gone: %+v", got)
 	}
 }

@@ -11,97 +11,96 @@ import (
 	"tidemark/internal/store"
 )
 
-// errSlot says that a copy has got a slot to be filled, after it waited for so long that another source may
-// have to be followed by now.
-var errSlot = fmt.Errorf("this copy has got a slot: %w", errLookAgain)
+// ErrSlotGranted means that a copy got its slot after so long a wait that the source has to be selected again.
+var ErrSlotGranted = fmt.Errorf("this copy has got a slot: %w", ErrReconnect)
 
-// slot is a directory's place in the site's line of first syncs and resyncs. One goroutine at a time awaits or
-// releases it.
-type slot struct {
-	dir        *directory
-	standing   *standing
-	line       *line
-	background background
+// Slot is a directory's place in the site's queue of first syncs and resyncs. Only one goroutine at a time may call
+// Await and Release.
+type Slot struct {
+	dir        *Directory
+	status     *Status
+	queue      *Queue
+	background Background
 
-	epoch      atomic.Uint64 // of the assignment
-	room       fillRoom
-	asked, has bool
-	left       chan struct{} // closed when the last slot was given back; nil: there was none
+	epoch           atomic.Uint64 // of the assignment
+	space           SpaceGuard
+	joined, granted bool
+	released        chan struct{} // closed when the last release has completed; nil before the first
 }
 
 // SetEpoch sets the epoch of the directory's assignment, which its records in the queue carry.
-func (s *slot) SetEpoch(epoch uint64) { s.epoch.Store(epoch) }
+func (s *Slot) SetEpoch(epoch uint64) { s.epoch.Store(epoch) }
 
 // Granted reports whether the directory has a slot.
-func (s *slot) Granted() bool { return s.has }
+func (s *Slot) Granted() bool { return s.granted }
 
-// await waits until a copy may be filled, if it has to be. A source was found by then, and is not told yet:
-// it would keep its journal for as long as the line takes, and what has no source is in nobody's way.
-func (s *slot) await(ctx context.Context, src *source, r *store.Store) error {
-	if s.has || !unsynced(r) {
+// Await waits for a slot if r has to be filled. It is called after a source was found, so that a directory without one
+// blocks no other, and before registering, so that the source does not retain its journal during the wait.
+func (s *Slot) Await(ctx context.Context, src *Source, r *store.Store) error {
+	if s.granted || !Unsynced(r) {
 		return nil
 	}
-	if err := s.dir.Tenure.Check(ctx); err != nil { // it must not speak over who has the directory now
+	if err := s.dir.Tenure.Check(ctx); err != nil { // a fenced node must not overwrite its successor's record
 		return err
 	}
-	if s.left != nil {
-		if err := awaitClosed(ctx, s.left); err != nil {
+	if s.released != nil {
+		if err := AwaitClosed(ctx, s.released); err != nil {
 			return err
 		}
 	}
-	if r.Syncing() || s.room.dropped > 0 { // it may have ended for want of room: others have some at their nodes
-		if err := s.standing.whileFull(ctx, func() error { return s.checkRoom(r) }); err != nil {
+	if r.Syncing() || s.space.dropped > 0 { // it may have stopped for lack of space, which other nodes may have
+		if err := s.status.WhileFull(ctx, func() error { return s.CheckSpace(r) }); err != nil {
 			return err
 		}
 	}
-	s.standing.setWaits(true)
-	defer s.standing.setWaits(false)
-	s.asked = true
+	s.status.setQueued(true)
+	defer s.status.setQueued(false)
+	s.joined = true
 	began := time.Now()
-	while, cancel := src.while(ctx)
+	waiting, cancel := src.bind(ctx)
 	defer cancel()
-	if err := s.line.join(while, s.dir.Service.Bus, s.queued(), r.Syncing()); err != nil {
-		if src.ended.Err() != nil {
+	if err := s.queue.Join(waiting, s.dir.Service.Bus, s.record(), r.Syncing()); err != nil {
+		if src.Ended.Err() != nil {
 			err = errLost
 		}
 		return fmt.Errorf("wait for a slot: %w", err)
 	}
-	s.has = true
-	if time.Since(began) > admitAge {
-		return errSlot
+	s.granted = true
+	if time.Since(began) > AdmissionInterval {
+		return ErrSlotGranted
 	}
 	return nil
 }
 
-// checkRoom is [fillRoom.check] for the copy that is filled.
-func (s *slot) checkRoom(r *store.Store) error {
-	return s.room.check(s.dir.Service.Bus, r.Compactor().Used, s.dir.timeouts.Crowded, time.Now())
+// CheckSpace calls [SpaceGuard.Check] for the copy that is being filled.
+func (s *Slot) CheckSpace(r *store.Store) error {
+	return s.space.Check(s.dir.Service.Bus, r.Compactor().Used, s.dir.Timeouts.Crowded, time.Now())
 }
 
-// release gives a slot back, or a place in the line. That is tried for as long as the service runs: nobody
-// else would.
-func (s *slot) release() {
-	if !s.asked {
+// Release gives up the slot or the place in the queue. It retries in the background for as long as the service runs,
+// because no other node would release it.
+func (s *Slot) Release() {
+	if !s.joined {
 		return
 	}
-	s.asked, s.has = false, false
-	running, word, left := s.background.Context(), s.queued(), make(chan struct{})
-	s.left = left
+	s.joined, s.granted = false, false
+	running, record, released := s.background.Context(), s.record(), make(chan struct{})
+	s.released = released
 	s.background.Go(func() {
-		defer close(left)
+		defer close(released)
 		for {
-			ctx, cancel := context.WithTimeout(context.WithoutCancel(running), s.dir.timeouts.Request)
-			err := s.line.leave(ctx, s.dir.Service.Bus, word)
+			ctx, cancel := context.WithTimeout(context.WithoutCancel(running), s.dir.Timeouts.Request)
+			err := s.queue.Leave(ctx, s.dir.Service.Bus, record)
 			cancel()
 			if err == nil || running.Err() != nil {
 				return
 			}
-			s.dir.Log.Warn("a slot to be copied is not given back yet", "error", err)
+			s.dir.Log.Warn("releasing a sync slot failed; retrying", "error", err)
 			wait.Sleep(running, time.Second)
 		}
 	})
 }
 
-func (s *slot) queued() events.SyncQueued {
+func (s *Slot) record() events.SyncQueued {
 	return events.SyncQueued{Directory: s.dir.ID, Node: s.dir.Service.Node.Name, Epoch: s.epoch.Load()}
 }

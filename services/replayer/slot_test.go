@@ -26,9 +26,9 @@ func TestFirstSyncWaitsForASlot(t *testing.T) {
 	east.own("")
 	must[api.Image](east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: 1 << 20})
 	east.write("disk0", []byte("east"), 0)
-	other := func(epoch uint64, standing events.SyncStanding) {
+	other := func(epoch uint64, state events.SyncStanding) {
 		t.Helper()
-		west.says(events.StreamPositions, &events.SyncQueued{Directory: otherID, Epoch: epoch, Standing: standing})
+		west.says(events.StreamPositions, &events.SyncQueued{Directory: otherID, Epoch: epoch, Standing: state})
 	}
 	west.says(events.StreamPools, &events.FirstSyncsBounded{Most: 1})
 	other(1, events.SyncClaims)
@@ -53,5 +53,5 @@ func TestFirstSyncWaitsForASlot(t *testing.T) {
 	sitetest.Eventually(t, "the next resync waits", west.shows(Resyncing, api.InLine(1)))
 	west.says(events.StreamDirectories, &events.DirectoryForgotten{Directory: otherID, Pool: "vms"})
 	west.sameAs(east)
-	sitetest.Eventually(t, "nobody is in the line", func() bool { return west.follower.line.Len() == 0 })
+	sitetest.Eventually(t, "nobody is in the line", func() bool { return west.follower.queue.Len() == 0 })
 }

@@ -20,166 +20,172 @@ import (
 )
 
 const (
-	// softBytes bounds a soft master's log where journals have no bound.
-	softBytes = 16 << 30
-	// softRetry is how long at most a soft master with undelivered writes waits before it tries the owner again.
-	softRetry = 2 * time.Second
+	// logBytesDefault limits a soft master's log if journals have no limit.
+	logBytesDefault = 16 << 30
+	// retryBackoffMax is the longest pause between attempts to deliver writes to the owner.
+	retryBackoffMax = 2 * time.Second
 )
 
-// softMasters are the logs that this node keeps as the soft master of directories, or kept and still delivers.
-type softMasters struct {
-	cfg *softConfig
+// Manager runs the logs of the directories whose soft master this node is, or was and still has writes to deliver.
+type Manager struct {
+	cfg *SoftConfig
 
-	mu       sync.Mutex
-	running  map[events.DirectoryID]*softMaster
-	unlisted error // why the logs on disk could not be listed
+	mu      sync.Mutex
+	workers map[events.DirectoryID]*worker
+	listErr error // why the logs on disk could not be listed
 }
 
 // Config is what a [Manager] needs.
-type softConfig struct {
-	shared     *host.Service
-	configured *configured
-	timeouts   *Timeouts
-	limit      int64 // of each log; zero means a default
-	background background
+type SoftConfig struct {
+	Service     *host.Service
+	Directories *Directories
+	Timeouts    *Timeouts
+	BytesMax    int64 // of each log; zero means a default
+	Background  Background
 	// Served returns the node's copy of a directory, or why it is not served.
-	served func(events.DirectoryID) (*host.Copy, error)
+	Served func(events.DirectoryID) (*host.Copy, error)
 }
 
 // New returns a manager that has no log open yet.
-func newSoftMasters(c softConfig) *softMasters {
-	c.limit = cmp.Or(c.limit, softBytes)
-	return &softMasters{cfg: &c, running: map[events.DirectoryID]*softMaster{}}
+func NewManager(c SoftConfig) *Manager {
+	c.BytesMax = cmp.Or(c.BytesMax, logBytesDefault)
+	return &Manager{cfg: &c, workers: map[events.DirectoryID]*worker{}}
 }
 
-// softMaster looks after the log of one directory.
-type softMaster struct {
-	cfg     *softConfig
+// worker maintains the log of one directory.
+type worker struct {
+	cfg     *SoftConfig
 	id      events.DirectoryID
 	log     *slog.Logger
 	settled chan struct{} // signalled when outcomes were stored
 
 	mu      sync.Mutex
-	open    *softlog.Log // nil while it is not
-	err     error        // why it is not open, or not delivered
+	open    *softlog.Log // nil while the log is closed
+	err     error        // why the log is not open or not delivered
 	refused uint64
 }
 
-// wanted reports whether this node is the directory's soft master.
-func (c *softConfig) wanted(id events.DirectoryID) bool {
-	return c.configured.writtenAt(id, c.shared.Node.Name)
+// assigned reports whether this node is the directory's soft master.
+func (c *SoftConfig) assigned(id events.DirectoryID) bool {
+	return c.Directories.IsSoftMaster(id, c.Service.Node.Name)
 }
 
-// resume takes up the logs that the data folder has. A disk that fails now is asked again, and stops nothing else.
-func (s *softMasters) resume(ctx context.Context) {
-	names, err := s.cfg.shared.FS.ReadDir(s.cfg.shared.Node.SoftDir(""))
+// Resume starts a worker for each log in the data folder. If the disk fails, it retries in the background and blocks
+// nothing else.
+func (s *Manager) Resume(ctx context.Context) {
+	names, err := s.cfg.Service.FS.ReadDir(s.cfg.Service.Node.SoftDir(""))
 	if errors.Is(err, fs.ErrNotExist) {
 		err = nil
 	}
 	if err != nil {
-		s.cfg.shared.Log.Error("the logs of soft masters cannot be listed, and are not delivered meanwhile", "error", err)
-		s.cfg.background.Go(func() {
-			if wait.Sleep(ctx, s.cfg.timeouts.ReopenBackoff) {
-				s.resume(ctx)
+		s.cfg.Service.Log.Error("the logs of soft masters cannot be listed, and are not delivered meanwhile", "error", err)
+		s.cfg.Background.Go(func() {
+			if wait.Sleep(ctx, s.cfg.Timeouts.ReopenBackoff) {
+				s.Resume(ctx)
 			}
 		})
 	}
 	for _, name := range names {
 		if id := events.DirectoryID(name); events.Token(name) == name {
-			s.start(id)
+			s.worker(id)
 		}
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.unlisted = err
+	s.listErr = err
 }
 
-// start returns who looks after a directory's log, from now on if nobody did.
-func (s *softMasters) start(id events.DirectoryID) *softMaster {
+// Start starts the worker of a directory's log, unless it is running.
+func (s *Manager) Start(id events.DirectoryID) { s.worker(id) }
+
+// worker returns the worker of a directory's log, and starts it if needed.
+func (s *Manager) worker(id events.DirectoryID) *worker {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.running[id] == nil {
-		m := &softMaster{cfg: s.cfg, id: id, log: s.cfg.shared.Log.With("soft_log", s.cfg.shared.Node.SoftDir(id)), settled: make(chan struct{}, 1)}
-		s.running[id] = m
-		s.cfg.background.Go(func() { m.run(s.cfg.background.Context(), s.forget) })
+	if s.workers[id] == nil {
+		w := &worker{cfg: s.cfg, id: id, log: s.cfg.Service.Log.With("soft_log", s.cfg.Service.Node.SoftDir(id)), settled: make(chan struct{}, 1)}
+		s.workers[id] = w
+		s.cfg.Background.Go(func() { w.run(s.cfg.Background.Context(), s.forget) })
 	}
-	return s.running[id]
+	return s.workers[id]
 }
 
-// forget lets go of an empty log, unless it is wanted again.
-func (s *softMasters) forget(id events.DirectoryID) bool {
+// forget removes the worker of an empty log and returns true, unless the node is the soft master again.
+func (s *Manager) forget(id events.DirectoryID) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.cfg.wanted(id) {
+	if s.cfg.assigned(id) {
 		return false
 	}
-	delete(s.running, id)
+	delete(s.workers, id)
 	return true
 }
 
 // run keeps the log open and delivers it, until ctx ends or nothing is left to do.
-func (m *softMaster) run(ctx context.Context, forget func(events.DirectoryID) bool) {
-	shared := m.cfg.shared
+func (w *worker) run(ctx context.Context, forget func(events.DirectoryID) bool) {
+	shared := w.cfg.Service
 	for ctx.Err() == nil {
-		l, err := softlog.Open(shared.FS, shared.Node.SoftDir(m.id), m.cfg.limit, m.log)
+		l, err := softlog.Open(shared.FS, shared.Node.SoftDir(w.id), w.cfg.BytesMax, w.log)
 		if err != nil {
-			m.trouble(err)
-			wait.Sleep(ctx, m.cfg.timeouts.ReopenBackoff)
+			w.recordError(err)
+			wait.Sleep(ctx, w.cfg.Timeouts.ReopenBackoff)
 			continue
 		}
-		m.live(ctx, l)
-		// A session may have come between the last look and the closing.
-		if writes, _ := l.Undelivered(); writes == 0 && forget(m.id) {
+		w.serve(ctx, l)
+		// A session may have written between the last check and the close.
+		if writes, _ := l.Undelivered(); writes == 0 && forget(w.id) {
 			return
 		}
 	}
 }
 
-func (m *softMaster) live(ctx context.Context, l *softlog.Log) {
-	m.became(l)
+func (w *worker) serve(ctx context.Context, l *softlog.Log) {
+	w.setLog(l)
 	delivering, stop := context.WithCancel(ctx)
 	var running sync.WaitGroup
-	running.Go(func() { m.deliver(delivering, l) })
-	m.retire(ctx, l)
-	wait.Sleep(ctx, softRetry) // for the last visit to end: the owner would go on listing a client that is away
+	running.Go(func() { w.deliver(delivering, l) })
+	w.retire(ctx, l)
+	wait.Sleep(ctx, retryBackoffMax) // let the last visit end, or the owner would continue to list this client as away
 	stop()
 	running.Wait()
-	m.became(nil)
+	w.setLog(nil)
 	if err := l.Close(); err != nil {
-		m.trouble(err)
+		w.recordError(err)
 	}
 }
 
-// retire has the log give up what the copy shows, until ctx ends or the log is empty and not wanted.
-func (m *softMaster) retire(ctx context.Context, l *softlog.Log) {
+// retire drops the writes that the copy has applied from the log, until ctx ends, or the log is empty and the node is
+// no longer the soft master.
+func (w *worker) retire(ctx context.Context, l *softlog.Log) {
 	for ctx.Err() == nil {
-		changed := m.cfg.configured.changes()
-		if !m.cfg.wanted(m.id) {
+		changed := w.cfg.Directories.Changed()
+		if !w.cfg.assigned(w.id) {
 			l.EndSessions()
 			writes, _ := l.Undelivered()
 			if l.Retire(applier.Everything); writes == 0 {
 				return
 			}
 		} else if awaited, waits := l.Awaited(); waits {
-			l.Retire(m.awaitApplied(ctx, awaited))
-			signal(m.settled)
+			l.Retire(w.awaitApplied(ctx, awaited))
+			Signal(w.settled)
 		}
 		if err := l.Trim(); err != nil {
-			m.trouble(err)
+			w.recordError(err)
 		}
 		select {
-		case <-m.settled:
+		case <-w.settled:
 		case <-changed:
 		case <-ctx.Done():
 		}
 	}
 }
 
-// awaitApplied returns how far the copy has applied, when that is up to a position or some time has passed.
-func (m *softMaster) awaitApplied(ctx context.Context, position events.Position) events.Position {
-	ctx, cancel := context.WithTimeout(ctx, softRetry)
+// awaitApplied waits until the copy has applied position, and returns its applied position. It returns zero after a
+// timeout.
+func (w *worker) awaitApplied(ctx context.Context, position events.Position) events.Position {
+	ctx, cancel := context.WithTimeout(ctx, retryBackoffMax)
 	defer cancel()
-	own, err := m.cfg.served(m.id)
+	own, err := w.cfg.Served(w.id)
 	if err == nil && own.Tail.AwaitApplied(ctx, position) == nil {
 		return own.Replica.Applied().Position
 	}
@@ -187,51 +193,51 @@ func (m *softMaster) awaitApplied(ctx context.Context, position events.Position)
 	return 0
 }
 
-func (m *softMaster) became(l *softlog.Log) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	m.open, m.err = l, nil
+func (w *worker) setLog(l *softlog.Log) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.open, w.err = l, nil
 }
 
-// trouble notes why the log is not open, or not delivered. The first of a row is logged.
-func (m *softMaster) trouble(err error) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	if m.err == nil {
-		m.log.Warn("the writes of the soft master stay at this node for now", "error", err)
+// recordError records why the log is not open or not delivered. It logs only the first error in a row.
+func (w *worker) recordError(err error) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.err == nil {
+		w.log.Warn("the writes of the soft master stay at this node for now", "error", err)
 	}
-	m.err = err
+	w.err = err
 }
 
-func (m *softMaster) opened() (*softlog.Log, error) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	return m.open, m.err
+func (w *worker) current() (*softlog.Log, error) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.open, w.err
 }
 
-func (m *softMaster) status() api.SoftLog {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	node := m.cfg.shared.Node
-	s := api.SoftLog{Directory: m.id, Folder: node.SoftDir(m.id), Node: node.Name, Unknown: m.open == nil, Refused: m.refused}
-	if m.open != nil {
-		s.Writes, s.Bytes = m.open.Undelivered()
+func (w *worker) status() api.SoftLog {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	node := w.cfg.Service.Node
+	s := api.SoftLog{Directory: w.id, Folder: node.SoftDir(w.id), Node: node.Name, Unknown: w.open == nil, Refused: w.refused}
+	if w.open != nil {
+		s.Writes, s.Bytes = w.open.Undelivered()
 	}
-	if m.err != nil {
-		s.Error = m.err.Error()
+	if w.err != nil {
+		s.Error = w.err.Error()
 	}
 	return s
 }
 
-// logs describes all that the node keeps.
-func (s *softMasters) logs() (all []api.SoftLog) {
+// Logs describes all logs of the node.
+func (s *Manager) Logs() (all []api.SoftLog) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for _, id := range slices.Sorted(maps.Keys(s.running)) {
-		all = append(all, s.running[id].status())
+	for _, id := range slices.Sorted(maps.Keys(s.workers)) {
+		all = append(all, s.workers[id].status())
 	}
-	if node := s.cfg.shared.Node; s.unlisted != nil {
-		all = append(all, api.SoftLog{Folder: node.SoftDir(""), Node: node.Name, Unknown: true, Error: s.unlisted.Error()})
+	if node := s.cfg.Service.Node; s.listErr != nil {
+		all = append(all, api.SoftLog{Folder: node.SoftDir(""), Node: node.Name, Unknown: true, Error: s.listErr.Error()})
 	}
 	return all
 }

@@ -23,9 +23,9 @@ func TestSoftLogsThatCannotBeListedAreUnknownUntilTheyCan(t *testing.T) {
 	if err := os.MkdirAll(at.Node.SoftDir(""), 0o700); err != nil {
 		t.Fatal(err)
 	}
-	var mended atomic.Bool
+	var repaired atomic.Bool
 	s := New(Deps{Bus: at.Bus, Node: at.Node, Log: at.Log, Timeouts: sitetest.Timeouts(t, DefaultTimeouts()), FS: vfs.NewFaulty(vfs.OS(), func(op vfs.Op) error {
-		if op.Kind == vfs.OpReadDir && op.Name == at.Node.SoftDir("") && !mended.Load() {
+		if op.Kind == vfs.OpReadDir && op.Name == at.Node.SoftDir("") && !repaired.Load() {
 			return syscall.EIO
 		}
 		return nil
@@ -33,9 +33,9 @@ func TestSoftLogsThatCannotBeListedAreUnknownUntilTheyCan(t *testing.T) {
 	sitetest.Run(t, s.Run)
 	<-s.Ready()
 	unknown := func(l api.SoftLog) bool { return l.Unknown && strings.Contains(l.Error, syscall.EIO.Error()) }
-	if logs := s.soft.logs(); !slices.ContainsFunc(logs, unknown) {
+	if logs := s.soft.Logs(); !slices.ContainsFunc(logs, unknown) {
 		t.Errorf("the node reports %+v", logs)
 	}
-	mended.Store(true)
-	sitetest.Eventually(t, "the node knows that it has none", func() bool { return len(s.soft.logs()) == 0 })
+	repaired.Store(true)
+	sitetest.Eventually(t, "the node knows that it has none", func() bool { return len(s.soft.Logs()) == 0 })
 }

@@ -12,29 +12,29 @@ import (
 	"tidemark/internal/store/softlog"
 )
 
-// orphanRetry takes the place of softRetry for a directory that the site does not know any more.
-const orphanRetry = time.Minute
+// orphanRetryInterval replaces the backoff for a directory that no longer exists at the site.
+const orphanRetryInterval = time.Minute
 
 var errOrphan = errors.New("the site does not have their directory any more")
 
-// deliver hands the log's writes to whoever owns the directory, until ctx ends.
-func (m *softMaster) deliver(ctx context.Context, l *softlog.Log) {
-	node, id := m.cfg.shared.Node, fnv.New64a()
-	_, _ = id.Write([]byte(node.Name + " " + node.DataID)) // a hash takes everything
-	delay := retryFirst
+// deliver sends the log's writes to the directory's current owner until ctx ends.
+func (w *worker) deliver(ctx context.Context, l *softlog.Log) {
+	node, id := w.cfg.Service.Node, fnv.New64a()
+	_, _ = id.Write([]byte(node.Name + " " + node.DataID)) // writing to a hash never fails
+	delay := RetryBackoffMin
 	courier := softlog.Courier{
-		Log: l, Conn: m.cfg.shared.Bus.Conn(), Directory: m.id,
+		Log: l, Conn: w.cfg.Service.Bus.Conn(), Directory: w.id,
 		Request: api.AttachRequest{Client: events.ClientID(id.Sum64() | 1), Name: "soft master at " + node.Name, Incarnation: node.Incarnation},
 		Settled: func(refused bool) {
-			m.mu.Lock()
-			defer m.mu.Unlock()
-			if m.err, delay = nil, retryFirst; refused {
-				m.refused++
+			w.mu.Lock()
+			defer w.mu.Unlock()
+			if w.err, delay = nil, RetryBackoffMin; refused {
+				w.refused++
 			}
-			signal(m.settled)
+			Signal(w.settled)
 		},
 	}
-	// The first visit is made also with nothing to deliver: the owner may still wait for an earlier process.
+	// Make the first visit even with nothing to deliver: the owner may still wait for an earlier process.
 	for ctx.Err() == nil {
 		err := courier.Visit(ctx)
 		if err == nil {
@@ -42,15 +42,15 @@ func (m *softMaster) deliver(ctx context.Context, l *softlog.Log) {
 			continue
 		}
 		if writes, _ := l.Undelivered(); writes > 0 && ctx.Err() == nil {
-			if !m.cfg.configured.clustered(m.id) {
+			if !w.cfg.Directories.Clustered(w.id) {
 				err = errOrphan
 			}
-			m.trouble(err)
-		} else if !m.cfg.wanted(m.id) {
+			w.recordError(err)
+		} else if !w.cfg.assigned(w.id) {
 			l.AwaitUndelivered(ctx)
 		}
-		if delay = wait.Delay(delay, softRetry, 1); !m.cfg.configured.clustered(m.id) {
-			delay = orphanRetry
+		if delay = wait.Delay(delay, retryBackoffMax, 1); !w.cfg.Directories.Clustered(w.id) {
+			delay = orphanRetryInterval
 		}
 		wait.Sleep(ctx, wait.Jitter(delay))
 	}

@@ -17,66 +17,66 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// tripsMax is how many of the link's present round trips a request may take beyond its timeout.
+// tripsMax is how many of the link's current round trip times are added to a request's timeout.
 const tripsMax = 4
 
-// admitAge is how often a source is asked whether it may still be followed, and admitCalm how often one
-// that feeds is.
+// AdmissionInterval is how often a source is polled for whether it still admits this site. admissionFeedInterval
+// applies to a source with feeds.
 const (
-	admitAge  = 3 * time.Second
-	admitCalm = 30 * time.Minute
+	AdmissionInterval     = 3 * time.Second
+	admissionFeedInterval = 30 * time.Minute
 )
 
-// source is the holder of another copy of a directory, at any site. It gives its journal, heads and objects, and
-// takes positions.
-type source struct {
-	site, siteID       string             // name and UUID of its site
-	directory          events.DirectoryID // there
-	client, clientSite string             // the name, and the site's UUID, by which its journal knows this copy
-	owner              atomic.Bool        // it is the directory's primary
+// Source is the host of another copy of a directory, at any site. It provides its journal, heads and objects, and
+// accepts commit positions.
+type Source struct {
+	Site, SiteID       string             // name and UUID of its site
+	Directory          events.DirectoryID // its ID at the source
+	Client, ClientSite string             // the name and site UUID under which this copy is registered there
+	isPrimary          atomic.Bool        // it is the directory's primary
 
-	link     *link.Link
-	timeouts *Timeouts
-	rate     *rate           // nil: no bound
-	before   uint64          // how many bytes had travelled over the link when it was joined
-	ended    context.Context //nolint:containedctx // ends when it is left, or the link ends
-	leave    func()          // may be called again
+	Link        *link.Link
+	Timeouts    *Timeouts
+	rate        *RateLimiter    // nil means no limit
+	bytesAtDial uint64          // the link's byte count when it was joined
+	Ended       context.Context //nolint:containedctx // ends when it is left, or the link ends
+	Leave       func()          // releases the link; idempotent
 
-	begin   host.SyncBeginReply // its answer to the registration
-	journal *bus.Log
-	from    place     // where its journal goes on that was followed before; zero: not known
-	made    time.Time // when the journal was that is fed; zero: none is yet
+	Registration   host.SyncBeginReply // its reply to the registration
+	Journal        *bus.Log
+	resumeAt       location  // where to resume in the previously followed journal; zero if unknown
+	journalCreated time.Time // creation time of the journal that is fed; zero before the first feed
 }
 
-// joinSource joins the link to a site. What it returns is to be left.
-func joinSource(ctx context.Context, links *link.Links, peer events.PeerAdded, rate *rate, timeouts *Timeouts) (*source, error) {
+// Dial joins the link to a site. The caller must call Leave on the result.
+func Dial(ctx context.Context, links *link.Links, peer events.PeerAdded, rate *RateLimiter, timeouts *Timeouts) (*Source, error) {
 	joined, err := links.Join(ctx, peer)
 	if err != nil {
 		return nil, err
 	}
-	s := &source{site: peer.Site, siteID: peer.Peer, link: joined, rate: rate, timeouts: timeouts}
+	s := &Source{Site: peer.Site, SiteID: peer.Peer, Link: joined, rate: rate, Timeouts: timeouts}
 	var end context.CancelFunc
-	s.ended, end = context.WithCancel(joined.Ended)
-	s.leave = sync.OnceFunc(func() { end(); links.Leave(joined) })
-	s.before = s.onLink()
+	s.Ended, end = context.WithCancel(joined.Ended)
+	s.Leave = sync.OnceFunc(func() { end(); links.Leave(joined) })
+	s.bytesAtDial = s.linkBytes()
 	return s, nil
 }
 
 // OnSameLink returns a source for single requests about a directory over the link of s. It needs no Leave.
-func (s *source) OnSameLink(directory events.DirectoryID) *source {
-	return &source{link: s.link, timeouts: s.timeouts, ended: s.ended, directory: directory}
+func (s *Source) OnSameLink(directory events.DirectoryID) *Source {
+	return &Source{Link: s.Link, Timeouts: s.Timeouts, Ended: s.Ended, Directory: directory}
 }
 
-// place is where a message stands in a source's journal.
-type place struct {
+// location identifies a message in a source's journal.
+type location struct {
 	siteID, stream string
 	sequence       uint64
 	ends           events.Mark
-	made           time.Time // when the stream was; zero: not known
+	created        time.Time // creation time of the stream; zero if unknown
 }
 
-// in reports whether a journal has the place.
-func journalHas(ctx context.Context, journal *bus.Log, sequence uint64, ends events.Mark) bool {
+// JournalHas reports whether the journal's message at sequence ends at the mark ends.
+func JournalHas(ctx context.Context, journal *bus.Log, sequence uint64, ends events.Mark) bool {
 	m, err := journal.Get(ctx, sequence)
 	if err != nil {
 		return false
@@ -85,77 +85,78 @@ func journalHas(ctx context.Context, journal *bus.Log, sequence uint64, ends eve
 	return err == nil && message.Ends().Same(ends)
 }
 
-// owns reports whether the source is the directory's primary, now.
-func (s *source) owns() bool { return s.owner.Load() }
+// IsPrimary reports whether the source is currently the directory's primary.
+func (s *Source) IsPrimary() bool { return s.isPrimary.Load() }
 
 // SetPrimary records that the source is the directory's primary.
-func (s *source) SetPrimary() { s.owner.Store(true) }
+func (s *Source) SetPrimary() { s.isPrimary.Store(true) }
 
-// register makes this site known to the source, which then trims nothing that it needs.
-func (s *source) register(ctx context.Context, committed events.Mark, copying bool) (err error) {
-	ctx, cancel := s.during(ctx, s.timeouts.Request)
+// Register registers this copy at the source, which then trims no message that the copy needs.
+func (s *Source) Register(ctx context.Context, committed events.Mark, copying bool) (err error) {
+	ctx, cancel := s.RequestContext(ctx, s.Timeouts.Request)
 	defer cancel()
-	s.begin, err = askSource[host.SyncBeginReply](ctx, s, api.SyncBegin,
-		api.SyncBeginRequest{Client: s.client, Site: s.clientSite, Mark: committed, Copying: copying})
+	s.Registration, err = Call[host.SyncBeginReply](ctx, s, api.SyncBegin,
+		api.SyncBeginRequest{Client: s.Client, Site: s.ClientSite, Mark: committed, Copying: copying})
 	if err != nil {
 		return err
 	}
-	if s.begin.Disconnected {
-		return errDisconnected
+	if s.Registration.Disconnected {
+		return ErrDisconnected
 	}
 	return nil
 }
 
-// openJournal opens the journal that a source has named.
-func (s *source) openJournal(ctx context.Context) (err error) {
-	if s.journal == nil || s.journal.Name() != s.begin.Stream {
-		s.journal, err = s.existingLog(ctx, s.begin.Stream)
+// OpenJournal opens the journal that the source named in its reply to Register.
+func (s *Source) OpenJournal(ctx context.Context) (err error) {
+	if s.Journal == nil || s.Journal.Name() != s.Registration.Stream {
+		s.Journal, err = s.existingLog(ctx, s.Registration.Stream)
 	}
 	return err
 }
 
 // existingLog opens a journal at the source.
-func (s *source) existingLog(ctx context.Context, stream string) (*bus.Log, error) {
-	ctx, cancel := s.during(ctx, s.timeouts.Request)
+func (s *Source) existingLog(ctx context.Context, stream string) (*bus.Log, error) {
+	ctx, cancel := s.RequestContext(ctx, s.Timeouts.Request)
 	defer cancel()
-	return s.link.Bulk.ExistingLog(ctx, stream)
+	return s.Link.Bulk.ExistingLog(ctx, stream)
 }
 
-// askFeed asks the source's holder to feed this site.
-func (s *source) askFeed(ctx context.Context, r api.FeedRequest, begun feed.Part) (*feed.Feed, api.FeedReply, error) {
-	r.Client, r.Site = s.client, s.clientSite
-	return s.link.Feeds.Open(ctx, r, begun, func(ctx context.Context, r api.FeedRequest) (api.FeedReply, error) {
-		return askSource[api.FeedReply](ctx, s, api.SyncFeed, r)
+// openFeed requests a feed from the source's host.
+func (s *Source) openFeed(ctx context.Context, r api.FeedRequest, begun feed.Part) (*feed.Feed, api.FeedReply, error) {
+	r.Client, r.Site = s.Client, s.ClientSite
+	return s.Link.Feeds.Open(ctx, r, begun, func(ctx context.Context, r api.FeedRequest) (api.FeedReply, error) {
+		return Call[api.FeedReply](ctx, s, api.SyncFeed, r)
 	})
 }
 
-// holds renews a hold, and reports whether the source has held its layers together ever since it gave that.
-func (s *source) holds(ctx context.Context, hold uint64) bool {
+// renewHold renews a hold, and reports whether the source has merged no layers since it granted the hold.
+func (s *Source) renewHold(ctx context.Context, hold uint64) bool {
 	if hold == 0 {
 		return false
 	}
-	_, err := askSource[api.SyncObjectsReply](ctx, s, api.SyncObjects, api.SyncObjectsRequest{Hold: hold})
-	return fault.CodeOf(err) == fault.NotFound // there is no layer zero, but the hold is there
+	_, err := Call[api.SyncObjectsReply](ctx, s, api.SyncObjects, api.SyncObjectsRequest{Hold: hold})
+	return fault.CodeOf(err) == fault.NotFound // layer zero does not exist, but the hold does
 }
 
-// report tells the source how far its client has come. twice: another copy does so in its name.
-func (s *source) report(ctx context.Context, position events.PositionCommitted, reads events.Revision) (twice bool, err error) {
-	reply, err := askReading[api.PositionReportReply](ctx, s, reads, api.PositionReport, api.PositionReportRequest{Position: position})
+// report sends this client's position to the source. twice means that another copy reports under the same name.
+func (s *Source) report(ctx context.Context, position events.PositionCommitted, reads events.Revision) (twice bool, err error) {
+	reply, err := callReading[api.PositionReportReply](ctx, s, reads, api.PositionReport, api.PositionReportRequest{Position: position})
 	return reply.Twice, err
 }
 
-// sayRemoved puts the word that this client is none any more over the last one that the
-// source has on it, as long as ctx lasts. A registration that comes in between stands.
-func (s *source) sayRemoved(ctx context.Context) error {
-	bounded, cancel := s.during(ctx, s.timeouts.Request)
+// Unregister marks this client as removed at the source, on condition that its record there has not changed since it
+// was read. It retries while ctx lasts. The caller cancels ctx before it registers again, so a later registration
+// survives.
+func (s *Source) Unregister(ctx context.Context) error {
+	bounded, cancel := s.RequestContext(ctx, s.Timeouts.Request)
 	defer cancel()
 	for {
-		over, err := s.lastWord(bounded)
+		over, err := s.LastRecord(bounded)
 		if fault.CodeOf(err) == fault.NotFound {
-			return nil // it is none there
+			return nil // it is not registered there
 		}
 		if err == nil {
-			err = s.removeOver(bounded, over)
+			err = s.UnregisterAt(bounded, over)
 		}
 		if !errors.Is(err, bus.ErrOvertaken) {
 			return err
@@ -163,18 +164,18 @@ func (s *source) sayRemoved(ctx context.Context) error {
 	}
 }
 
-// lastWord returns the sequence of the source's last word on this client.
-func (s *source) lastWord(ctx context.Context) (uint64, error) {
-	reply, err := askSource[api.PositionLastReply](ctx, s, api.PositionLast, api.PositionLastRequest{Client: s.client})
+// LastRecord returns the sequence of the source's last record of this client.
+func (s *Source) LastRecord(ctx context.Context) (uint64, error) {
+	reply, err := Call[api.PositionLastReply](ctx, s, api.PositionLast, api.PositionLastRequest{Client: s.Client})
 	return reply.Sequence, err
 }
 
-// removeOver says that this client is none any more, if over is the last word on it;
-// [bus.ErrOvertaken] if it is not.
-func (s *source) removeOver(ctx context.Context, over uint64) error {
-	reply, err := askSource[api.PositionReportReply](ctx, s, api.PositionReport, api.PositionReportRequest{
+// UnregisterAt marks this client as removed if over is the sequence of its last record, and otherwise returns
+// [bus.ErrOvertaken].
+func (s *Source) UnregisterAt(ctx context.Context, over uint64) error {
+	reply, err := Call[api.PositionReportReply](ctx, s, api.PositionReport, api.PositionReportRequest{
 		Position: events.PositionCommitted{
-			Client: s.client, Site: s.clientSite, Role: events.Slave,
+			Client: s.Client, Site: s.ClientSite, Role: events.Slave,
 			State: events.ClientRemoved, At: events.InstantOf(time.Now()),
 		},
 		Over: over,
@@ -185,49 +186,48 @@ func (s *source) removeOver(ctx context.Context, over uint64) error {
 	return err
 }
 
-// patience returns a limit with the time added that a slow or busy link needs.
-func (s *source) patience(limit time.Duration) time.Duration {
-	return limit + tripsMax*s.link.Window.Trip()
+// timeout extends limit by the time that a slow or busy link needs.
+func (s *Source) timeout(limit time.Duration) time.Duration {
+	return limit + tripsMax*s.Link.Window.Trip()
 }
 
-// during returns a context for one question: it ends after limit, or when the source does, whose
-// answer does not come then. A link that is slow, or busy, is given its time.
-func (s *source) during(ctx context.Context, limit time.Duration) (context.Context, context.CancelFunc) {
-	ctx, cancel := s.while(ctx)
-	ctx, done, err := s.link.Ask(ctx)
+// RequestContext waits for a place in the link's request queue and returns the context for one request. It ends after
+// limit, extended for a slow or busy link, or when the source ends.
+func (s *Source) RequestContext(ctx context.Context, limit time.Duration) (context.Context, context.CancelFunc) {
+	ctx, cancel := s.bind(ctx)
+	ctx, done, err := s.Link.Ask(ctx)
 	if err != nil { // ctx has ended
 		return ctx, cancel
 	}
-	ctx, stop := context.WithTimeout(ctx, s.patience(limit))
+	ctx, stop := context.WithTimeout(ctx, s.timeout(limit))
 	return ctx, sync.OnceFunc(func() { stop(); cancel(); done() })
 }
 
-// while returns a context that ends when the source does.
-func (s *source) while(ctx context.Context) (context.Context, context.CancelFunc) {
+// bind returns a context that also ends when the source does.
+func (s *Source) bind(ctx context.Context) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(ctx)
-	stop := context.AfterFunc(s.ended, cancel)
+	stop := context.AfterFunc(s.Ended, cancel)
 	return ctx, func() { stop(); cancel() }
 }
 
-// askSource asks the source's holder of the directory. An answer that does not come in time
-// never will: it is lost when the source ends, and starts again, before it was sent.
-func askSource[Reply any](ctx context.Context, s *source, kind string, request any) (Reply, error) {
-	return askReading[Reply](ctx, s, events.RevisionNewest, kind, request)
+// Call sends a request to the directory's host at the source. It always has a timeout, because a source that restarts
+// before it replies never replies.
+func Call[Reply any](ctx context.Context, s *Source, kind string, request any) (Reply, error) {
+	return callReading[Reply](ctx, s, events.RevisionNewest, kind, request)
 }
 
-// askReading is askSource for a copy that speaks for its followers, too.
-func askReading[Reply any](ctx context.Context, s *source, reads events.Revision, kind string, request any) (Reply, error) {
-	ctx, cancel := s.during(ctx, s.timeouts.Request)
+// callReading is Call with the revision that this copy and its followers can read.
+func callReading[Reply any](ctx context.Context, s *Source, reads events.Revision, kind string, request any) (Reply, error) {
+	ctx, cancel := s.RequestContext(ctx, s.Timeouts.Request)
 	defer cancel()
-	return rpc.CallReading[Reply](ctx, s.link.Talk.Conn(), api.HostSubject(s.directory, kind), reads, request)
+	return rpc.CallReading[Reply](ctx, s.Link.Talk.Conn(), api.HostSubject(s.Directory, kind), reads, request)
 }
 
-// travelled returns how many bytes have come and gone over the link since the source was joined: those of
-// other directories too.
-func (s *source) travelled() (bytes uint64) { return s.onLink() - s.before }
+// Transferred returns the bytes sent and received over the link since Dial, including those of other directories.
+func (s *Source) Transferred() (bytes uint64) { return s.linkBytes() - s.bytesAtDial }
 
-func (s *source) onLink() (bytes uint64) {
-	for _, w := range []*link.Wire{s.link.Talk, s.link.Bulk} {
+func (s *Source) linkBytes() (bytes uint64) {
+	for _, w := range []*link.Wire{s.Link.Talk, s.Link.Bulk} {
 		stats := w.Conn().Stats()
 		bytes += stats.InBytes + stats.OutBytes
 	}

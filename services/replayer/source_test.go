@@ -12,27 +12,8 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/mirror/feed"
-	"tidemark/internal/mirror/link"
 	"tidemark/internal/proto/api"
 )
-
-// sourceAt is the directory at a site that is reached over its own connection.
-func sourceAt(at *sitetest.Site) *source {
-	wire := &link.Wire{Bus: at.Bus}
-	return &source{link: link.Over(wire, wire), ended: context.Background(), leave: func() {}, directory: eastID, timeouts: new(DefaultTimeouts())}
-}
-
-// fedSourceAt is sourceAt of a source that can be asked to feed.
-func fedSourceAt(t *testing.T, at *sitetest.Site) *source {
-	t.Helper()
-	src := sourceAt(at)
-	var err error
-	if src.link.Feeds, err = feed.NewClient(at.Bus.Conn(), src.link.Window, at.Log); err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(src.link.Feeds.Close)
-	return src
-}
 
 // A source that is started again between a request and its answer never answers, and the
 // connection to it goes on: a first sync must not wait for ever.
@@ -47,8 +28,8 @@ func TestLostAnswerEndsTheListingOfObjects(t *testing.T) {
 	defer func() { _ = asked.Unsubscribe() }() // fails only with the connection
 	ctx, cancel := context.WithTimeout(t.Context(), sitetest.Patience)
 	defer cancel()
-	run := &copying{source: sourceAt(at)}
-	run.source.timeouts.Request = 100 * time.Millisecond
+	run := &objectCopier{source: sourceAt(at)}
+	run.source.Timeouts.Request = 100 * time.Millisecond
 	err = run.pages(ctx, 1, func(api.SyncObjectsReply) {})
 	if fault.CodeOf(err) != fault.Timeout || ctx.Err() != nil {
 		t.Errorf("%v; the context: %v", err, ctx.Err())
@@ -60,11 +41,11 @@ func TestFirstHeadMayBeLate(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
 	src := sourceAt(sitetest.Start(t, "east"))
-	src.timeouts.SourceSilence = 100 * time.Millisecond
-	src.link.Window.Fit(feed.Sample{Trip: 500 * time.Millisecond})
+	src.Timeouts.SourceSilence = 100 * time.Millisecond
+	src.Link.Window.Fit(feed.Sample{Trip: 500 * time.Millisecond})
 	began := time.Now()
-	err := (&following{src: src}).hear(t.Context())
-	if waited := time.Since(began); !errors.Is(err, errLost) || waited < src.timeouts.SourceSilence+tripsMax*500*time.Millisecond {
+	err := (&Session{Source: src}).receiveHeadsV010(t.Context())
+	if waited := time.Since(began); !errors.Is(err, errLost) || waited < src.Timeouts.SourceSilence+tripsMax*500*time.Millisecond {
 		t.Errorf("after %s: %v", waited, err)
 	}
 }
@@ -72,13 +53,13 @@ func TestFirstHeadMayBeLate(t *testing.T) {
 // What has come of a message is kept until a source is there that goes on with it.
 func TestBegunMessageOutlivesAFailedRequest(t *testing.T) {
 	t.Parallel()
-	src := fedSourceAt(t, sitetest.Start(t, "west")) // where nobody feeds
-	f := &following{src: src, bookmark: &bookmark{}}
-	f.bookmark.begun = feed.Part{Sequence: 7, Data: []byte("begun")}
+	src := fedSourceAt(t, sitetest.Start(t, "west")) // it has no host that could feed
+	f := &Session{Source: src, Bookmark: &Bookmark{}}
+	f.Bookmark.partial = feed.Part{Sequence: 7, Data: []byte("begun")}
 	if _, err := f.openJournalFeed(t.Context(), events.Mark{}); err == nil {
 		t.Fatal("somebody feeds")
 	}
-	if f.bookmark.begun.Sequence != 7 || string(f.bookmark.begun.Data) != "begun" {
-		t.Errorf("%+v is left", f.bookmark.begun)
+	if f.Bookmark.partial.Sequence != 7 || string(f.Bookmark.partial.Data) != "begun" {
+		t.Errorf("%+v is left", f.Bookmark.partial)
 	}
 }

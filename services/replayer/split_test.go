@@ -45,7 +45,7 @@ func demandSplit(t *testing.T, s *api.Split, common events.Position, ours, their
 	if s == nil {
 		t.Fatal("no split brain")
 	}
-	// West was synced there: its journal begins behind the common position.
+	// West was synced there: its journal begins after the common position.
 	if s.Common != common || !s.CommonExact || (s.CommonTime != 0) != (ours.Site == "east") {
 		t.Errorf("parted at %v (exact %v, %v), want %v", s.Common, s.CommonExact, s.CommonTime.Time(), common)
 	}
@@ -63,8 +63,8 @@ func demandSplit(t *testing.T, s *api.Split, common events.Position, ours, their
 	}
 }
 
-// Both sides wrote after a forced promotion. Both show it with the position where they parted and
-// what each holds since, the demoted one follows nothing, and listeners are told once.
+// Both sides wrote after a forced promotion. Both show the position where they diverged and what each has written
+// since, the demoted one follows nothing, and the event is published once.
 func TestBothSidesWritten(t *testing.T) {
 	sitetest.Medium(t)
 	t.Parallel()
@@ -117,9 +117,8 @@ func TestBothSidesWritten(t *testing.T) {
 	}
 }
 
-// A primary that was promoted over comes back, and nobody has written there that the other did not
-// see: both are primary and show it, and after a demotion the old one follows. Its own claims are
-// given up.
+// A primary returns after another site was promoted by force, and has no write that the other did not see. Both are
+// primary and show it. After a demotion the old one follows, and drops its own claims.
 func TestPromotedOverWithoutLoss(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
@@ -216,8 +215,7 @@ func TestRewindingIsInterrupted(t *testing.T) {
 	east.sameAs(west)
 }
 
-// Twenty rounds of fail-over and fail-back, with writes and without, cause no split brain and
-// leave nothing behind.
+// Twenty rounds of fail-over and fail-back, with and without writes, cause no split brain and leave no remnants.
 func TestTwentyRounds(t *testing.T) {
 	t.Parallel()
 	east, west := levelPair(t)
@@ -263,8 +261,8 @@ func TestDemotedAndPromotedOnTheSameSide(t *testing.T) {
 	}
 }
 
-// Sessions end when the role changes, and a client that connects again gets the new role; the
-// primary's site follows nobody.
+// Sessions end when the role changes, and a client that reconnects gets the new role. The primary's site follows no
+// other.
 func TestSessionsEndWithTheRole(t *testing.T) {
 	t.Parallel()
 	east, west := levelPair(t)
@@ -321,22 +319,22 @@ func TestAlarmIsToldOnce(t *testing.T) {
 	f := p.follower.newFollower(&events.AcquireRequested{
 		Assignment: events.Assignment{Directory: eastID, Role: events.Slave}, Pool: "vms", Path: "/prod",
 	})
-	parted := &splitError{split: &api.Split{Peer: "east", Ours: api.SplitSide{Site: "west"}, Theirs: api.SplitSide{Site: "east"}}}
+	diverged := &SplitError{Split: &api.Split{Peer: "east", Ours: api.SplitSide{Site: "west"}, Theirs: api.SplitSide{Site: "east"}}}
 	try := func(times int, err error) {
 		for range times {
-			f.standing.classify(t.Context(), err, time.Second)
-			f.standing.enter(Stopped, err)
+			f.Status.AttemptFailed(t.Context(), err, time.Second)
+			f.Status.Enter(Stopped, err)
 		}
 	}
-	try(3, parted)
+	try(3, diverged)
 	try(1, fault.New(fault.Timeout, "the link is cut"))
-	try(2, parted)
+	try(2, diverged)
 	if n := p.told(events.Diverged); n != 1 {
 		t.Errorf("told %d times", n)
 	}
-	f.standing.resolved(t.Context(), "east")
-	try(2, parted)
-	try(2, errOtherLife)
+	f.Status.Resolved(t.Context(), "east")
+	try(2, diverged)
+	try(2, ErrOtherDirectory)
 	if n, m := p.told(events.Diverged), p.told(events.Disconnected); n != 2 || m != 1 {
 		t.Errorf("told %d times of a split brain, %d times of another life", n, m)
 	}

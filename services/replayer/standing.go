@@ -14,44 +14,44 @@ import (
 	"tidemark/internal/store/applier"
 )
 
-// standing is what is told of a directory's copy: its state, lag, alarms and tallies. Those who do the work write it;
-// status, metrics and listeners are served from it.
-type standing struct {
-	dir  *directory
-	line *line
-	jobs *jobs // has its own lock, which is never taken under mu
-	// hearing has its own lock. A snapshot that is taken under mu is of one moment with the fields below.
-	hearing *hearing
-	twice   atomic.Bool // another copy follows in this one's name
+// Status is the observable state of a directory's copy: its state, lag, alarms and failure counts. The goroutines that
+// do the work update it. Status replies, metrics and lifecycle events are derived from it.
+type Status struct {
+	dir   *Directory
+	queue *Queue
+	Jobs  *Jobs // has its own lock, which is never taken under mu
+	// Primary has its own lock. A snapshot that is taken under mu is consistent with the fields below.
+	Primary    *PrimaryTracker
+	duplicated atomic.Bool // another copy follows under this one's name
 
-	mu       sync.Mutex
-	own      *ownCopy                  // nil while it is not open
-	left     applier.Marks             // how far the copy had come when it was closed
-	closedAs *events.DirectoryMeasured // what it amounted to when it was closed for good; nil before
-	state    State
-	err      error
-	retry    retry
-	paused   bool  // it stands still
-	waits    bool  // for a slot
-	full     error // why there is no room here for what comes; nil while there is
-	impasse  impasse
-	progress *meter     // of what is being copied, nil while nothing is
-	coming   *feed.Feed // what the journal comes by; nil: by no feed
-	caught   catchUp
-	raised   alarms
-	tally    tally
+	mu          sync.Mutex
+	own         *Copy                     // nil while it is not open
+	closedMarks applier.Marks             // the copy's marks when it was last closed
+	closedUsage *events.DirectoryMeasured // its usage at the final close; nil before
+	state       State
+	err         error
+	retry       retry
+	paused      bool
+	queued      bool
+	full        error // why received data cannot be stored; nil while there is space
+	blockage    blockage
+	progress    *Meter     // of the running object copy; nil if there is none
+	journalFeed *feed.Feed // the feed of the journal; nil if there is none
+	catchUp     catchUp
+	raised      alarms
+	counts      failureCounts
 }
 
-func newStanding(dir *directory, line *line) *standing {
-	return &standing{dir: dir, line: line, jobs: newJobs(dir), hearing: newHearing(dir), state: Stopped}
+func NewStatus(dir *Directory, queue *Queue) *Status {
+	return &Status{dir: dir, queue: queue, Jobs: newJobs(dir), Primary: newPrimaryTracker(dir), state: Stopped}
 }
 
-// enter changes the state.
-func (st *standing) enter(to State, err error) {
+// Enter changes the state. It records err as the cause, but a nil err clears the cause only when work resumes.
+func (st *Status) Enter(to State, err error) {
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	if st.state != to {
-		if _, bad := next(st.state, to); bad != nil {
+		if _, bad := transition(st.state, to); bad != nil {
 			st.dir.Log.Error("impossible transition", "error", bad)
 		}
 	}
@@ -61,64 +61,64 @@ func (st *standing) enter(to State, err error) {
 	}
 	st.state = to
 	if to == Replaying {
-		st.tally.follows()
+		st.counts.succeeded()
 	}
 	if to == Replaying || to == Syncing || to == Resyncing || err != nil {
 		st.err = err
 	}
 }
 
-func (st *standing) isIn(s State) bool {
+func (st *Status) IsIn(s State) bool {
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	return st.state == s
 }
 
-func (st *standing) failure() error {
+func (st *Status) Err() error {
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	return st.err
 }
 
-func (st *standing) failed(err error) {
+func (st *Status) CountFailure(err error) {
 	st.mu.Lock()
 	defer st.mu.Unlock()
-	st.tally.failed(err)
+	st.counts.failed(err)
 }
 
-// became makes a copy the one that is asked about.
-func (st *standing) became(own *ownCopy) {
+// Opened makes own the copy that the status describes.
+func (st *Status) Opened(own *Copy) {
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	st.own = own
 }
 
-// putDown keeps what is known of the copy that has just been closed; for good: it is measured once more.
-func (st *standing) putDown(forGood bool) {
+// Closed retains the marks of the copy that was just closed. If final is set, it also measures the copy once more.
+func (st *Status) Closed(final bool) {
 	var last *events.DirectoryMeasured
-	if forGood {
-		last, _ = st.measured()
+	if final {
+		last, _ = st.usage()
 	}
 	st.mu.Lock()
 	defer st.mu.Unlock()
-	st.closedAs = last
+	st.closedUsage = last
 	if st.own != nil {
-		st.left = st.own.Tail.Marks()
+		st.closedMarks = st.own.Tail.Marks()
 	}
 	st.own = nil
 }
 
-// copy returns this node's copy, nil while it is not open.
-func (st *standing) copy() *ownCopy {
+// Copy returns the node's copy, or nil while it is not open.
+func (st *Status) Copy() *Copy {
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	return st.own
 }
 
-// marks returns how far this copy has come; zero before it was opened.
-func (st *standing) marks() applier.Marks {
+// Marks returns the copy's marks. They are zero before it was opened.
+func (st *Status) Marks() applier.Marks {
 	st.mu.Lock()
-	own, left := st.own, st.left
+	own, left := st.own, st.closedMarks
 	st.mu.Unlock()
 	if own != nil {
 		return own.Tail.Marks()
@@ -126,62 +126,62 @@ func (st *standing) marks() applier.Marks {
 	return left
 }
 
-// followed returns the source that is followed now: one whose history is this copy's.
-func (st *standing) followed() (*source, error) {
+// Source returns the source that is being replayed, whose history matches this copy's, or why there is none.
+func (st *Status) Source() (*Source, error) {
 	st.mu.Lock()
 	defer st.mu.Unlock()
-	src := st.hearing.snapshot().source
+	src := st.Primary.snapshot().source
 	switch {
 	case st.state == SplitBrain:
 		return nil, fault.New(fault.SplitBrain, "there is nothing to compare with: %w", st.err)
 	case st.state == Disconnected:
-		return nil, fault.New(fault.Busy, "the copy follows nobody: %w", st.err)
+		return nil, fault.New(fault.Busy, "the copy follows no source: %w", st.err)
 	case st.paused:
-		return nil, fault.New(fault.Busy, "%w: `%s` first", errPaused, st.dir.here().Says("mirror", "resume", st.dir.Name.String()))
+		return nil, fault.New(fault.Busy, "%w: `%s` first", ErrPaused, st.dir.Here().Says("mirror", "resume", st.dir.Name.String()))
 	case st.state != Replaying || src == nil:
 		return nil, fault.New(fault.NotReady, "no source is followed at the moment")
 	}
 	return src, nil
 }
 
-func (st *standing) setPaused(paused bool) {
+func (st *Status) SetPaused(paused bool) {
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	st.paused = paused
 }
 
-func (st *standing) setWaits(waits bool) {
+func (st *Status) setQueued(queued bool) {
 	st.mu.Lock()
 	defer st.mu.Unlock()
-	st.waits = waits
+	st.queued = queued
 }
 
-func (st *standing) isHalted() bool {
+func (st *Status) IsHalted() bool {
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	return st.halted()
 }
 
-// halted reports whether the copy stands still on purpose. It is called under the lock.
-func (st *standing) halted() bool { return st.paused || st.waits }
+// halted reports whether the copy is paused or waits for a slot. The caller holds mu.
+func (st *Status) halted() bool { return st.paused || st.queued }
 
-// settleFirstSync ends the job of a copy that was being filled, if that is complete.
-func (st *standing) settleFirstSync(ctx context.Context, own *ownCopy) {
-	if own.filling.Load() && own.Replica.Complete() {
-		own.filled.Do(func() { st.jobs.endCopying(ctx, events.JobCompleted, nil) })
-		own.filling.Store(false)
+// FinishFirstSync ends the job of a copy that was being filled, if the copy is complete.
+func (st *Status) FinishFirstSync(ctx context.Context, own *Copy) {
+	if own.Filling.Load() && own.Replica.Complete() {
+		own.filled.Do(func() { st.Jobs.EndCopying(ctx, events.JobCompleted, nil) })
+		own.Filling.Store(false)
 	}
 }
 
-// resyncCancelled reports whether a resync of the copy was cancelled where it stands now.
-func (st *standing) resyncCancelled(own *ownCopy) bool {
-	_, at := st.jobs.cancelled()
+// ResyncCancelled reports whether a resync was cancelled at the copy's current position.
+func (st *Status) ResyncCancelled(own *Copy) bool {
+	_, at := st.Jobs.Cancelled()
 	return at != 0 && at == own.Replica.Applied().Position
 }
 
-func (st *standing) setProgress(m *meter) {
-	if m != nil { // the job goes on after the copying
-		st.jobs.progress.Store(m)
+func (st *Status) SetProgress(m *Meter) {
+	if m != nil { // the job outlasts the object copy
+		st.Jobs.Meter.Store(m)
 	}
 	st.mu.Lock()
 	defer st.mu.Unlock()
@@ -189,38 +189,38 @@ func (st *standing) setProgress(m *meter) {
 }
 
 // Progress returns the progress of the object copy that is running, or nil.
-func (st *standing) Progress(now time.Time) *rpc.Progress {
+func (st *Status) Progress(now time.Time) *rpc.Progress {
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	return st.progress.progress(now)
 }
 
-func (st *standing) setComing(journal *feed.Feed) {
+func (st *Status) setJournalFeed(journal *feed.Feed) {
 	st.mu.Lock()
 	defer st.mu.Unlock()
-	st.coming = journal
+	st.journalFeed = journal
 }
 
-// came returns how many bytes of the history are here, applied or not. Over a slow link the next
-// message can be on its way for a minute.
-func (st *standing) came() uint64 {
+// receivedBytes returns how many bytes of the history have arrived, applied or not. It counts a partly received
+// message, which can take a minute on a slow link.
+func (st *Status) receivedBytes() uint64 {
 	st.mu.Lock()
-	own, coming := st.own, st.coming
+	own, journal := st.own, st.journalFeed
 	st.mu.Unlock()
 	if own == nil {
 		return 0
 	}
 	bytes := own.received().Bytes
-	if coming != nil {
-		bytes += coming.Waiting()
+	if journal != nil {
+		bytes += journal.Waiting()
 	}
 	return bytes
 }
 
-// hearsTwice takes what the source says: whether another running copy reports to it under this
-// node's name. Both go on, and both are told.
-func (st *standing) hearsTwice(twice bool) {
-	if st.twice.Swap(twice) == twice {
+// setDuplicated records whether the source sees another running copy under this node's name, and publishes each change.
+// Both copies continue, and both report it.
+func (st *Status) setDuplicated(twice bool) {
+	if st.duplicated.Swap(twice) == twice {
 		return
 	}
 	self := st.dir.Service.Clients.Self()

@@ -10,16 +10,16 @@ type State string
 
 // The states of a followed directory. They are what mirror status shows.
 const (
-	Stopped      State = "stopped" // looking for a source, or told to stop
+	Stopped      State = "stopped" // searching for a source, or stopped on request
 	Syncing      State = "syncing"
-	Resyncing    State = "resync" // another copy is prepared, or waited for, that takes this one's place
+	Resyncing    State = "resync" // filling, or waiting to fill, a staging copy that replaces this one
 	Replaying    State = "replaying"
 	Errored      State = "error"
 	SplitBrain   State = "split_brain"
-	Disconnected State = "disconnected" // the source no longer has, or keeps, what this copy needs
+	Disconnected State = "disconnected" // the source no longer has or retains the messages that this copy needs
 )
 
-// transitions lists where each state may lead.
+// transitions lists the permitted successors of each state.
 var transitions = map[State][]State{
 	Stopped:      {Syncing, Resyncing, Replaying, Errored, SplitBrain, Disconnected},
 	Syncing:      {Replaying, Errored, Stopped, SplitBrain, Disconnected},
@@ -30,8 +30,8 @@ var transitions = map[State][]State{
 	Disconnected: {Stopped},
 }
 
-// next returns to if a directory may go there from from.
-func next(from, to State) (State, error) {
+// transition returns to, or from and an error if the change is not permitted.
+func transition(from, to State) (State, error) {
 	for _, allowed := range transitions[from] {
 		if allowed == to {
 			return to, nil

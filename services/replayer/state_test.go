@@ -10,10 +10,10 @@ import (
 )
 
 func TestTransitions(t *testing.T) {
-	if _, err := next(SplitBrain, Replaying); err == nil {
+	if _, err := transition(SplitBrain, Replaying); err == nil {
 		t.Error("a split brain ends without being looked at again")
 	}
-	if to, err := next(Syncing, Replaying); err != nil || to != Replaying {
+	if to, err := transition(Syncing, Replaying); err != nil || to != Replaying {
 		t.Errorf("syncing to replaying: %v", err)
 	}
 }
@@ -29,7 +29,7 @@ func TestMeasureRestsOnlyIfTimeChangesNothing(t *testing.T) {
 		"grown since a moment ago":  {measure{Complete: true, Bytes: 1 << 30}, measure{Complete: true}, false},
 		"its rate is going to fade": {measure{Complete: true, Rate: 1 << 20}, measure{Complete: true, Rate: 1 << 20}, false},
 	} {
-		if got := staysUntold(c.now, &c.told); got != c.want {
+		if got := usageStable(c.now, &c.told); got != c.want {
 			t.Errorf("%s: %v", name, got)
 		}
 	}
@@ -40,7 +40,7 @@ func TestFillRoom(t *testing.T) {
 	const held = 100 << 20
 	var free uint64 // MiB, of which 48 are the reserve, and 72 are kept from background work
 	disks := diskspace.WatchBy(func(string) (uint64, uint64, error) { return free << 20, 960 << 20, nil }, "/the/disk")
-	var room fillRoom
+	var room SpaceGuard
 	for _, step := range []struct {
 		second int64
 		free   uint64
@@ -52,15 +52,15 @@ func TestFillRoom(t *testing.T) {
 		{61, 40, diskspace.ErrFull},
 		{65, 60, diskspace.ErrFull},
 		{72, 40, diskspace.ErrFull}, // they have had some in between
-		{82, 40, errStartOver},
+		{82, 40, ErrStartOver},
 		{83, 140, diskspace.ErrFull}, // it would end the same way
 		{84, 172, nil},
 		{85, 80, nil},
 	} {
 		free = step.free
 		disks.Freed()
-		err := room.check(checked{disks}, func() uint64 { return held }, 10*time.Second, time.Unix(step.second, 0))
-		if !errors.Is(err, step.want) || errors.Is(err, errStartOver) != errors.Is(step.want, errStartOver) {
+		err := room.Check(checked{disks}, func() uint64 { return held }, 10*time.Second, time.Unix(step.second, 0))
+		if !errors.Is(err, step.want) || errors.Is(err, ErrStartOver) != errors.Is(step.want, ErrStartOver) {
 			t.Errorf("second %d: %v, want %v", step.second, err, step.want)
 		}
 	}

@@ -15,8 +15,8 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// journalState says how far this site's copy of the journal has come, and who follows it.
-func (st *standing) journalState() host.Condition {
+// JournalCondition returns the state, the end and the clients of this site's journal.
+func (st *Status) JournalCondition() host.Condition {
 	st.mu.Lock()
 	own := st.own
 	now := host.Condition{State: string(st.state), Cause: st.err}
@@ -28,43 +28,43 @@ func (st *standing) journalState() host.Condition {
 	return now
 }
 
-// status describes the directory, and asks for the size of its journal.
-func (st *standing) status(ctx context.Context) (api.Status, error) {
-	if own := st.copy(); own != nil {
-		if _, err := own.Journal.State(ctx); err != nil && !errors.Is(err, bus.ErrNotFound) { // it may just be begun anew
+// Query is Describe after refreshing the journal's size.
+func (st *Status) Query(ctx context.Context) (api.Status, error) {
+	if own := st.Copy(); own != nil {
+		if _, err := own.Journal.State(ctx); err != nil && !errors.Is(err, bus.ErrNotFound) { // the journal may be being recreated
 			return api.Status{}, err
 		}
 	}
-	return st.described(), nil
+	return st.Describe(), nil
 }
 
-// atWork adds to the job that goes on what only this process knows.
-func (st *standing) atWork(job api.Job) api.Job {
-	settings, progress := st.dir.settings(), st.jobs.progress.Load()
-	done, size := progress.extent()
+// WithProgress adds this process's progress and state to the running job.
+func (st *Status) WithProgress(job api.Job) api.Job {
+	settings, progress := st.dir.Settings(), st.Jobs.Meter.Load()
+	done, size := progress.Extent()
 	job.End, job.Bandwidth = max(size, 1), settings.SyncRate
 	job.Cur = min(done, job.End-1)
 	switch {
 	case job.State == events.JobIsFinalizing:
 	case settings.Paused:
 		job.State = events.JobIsPaused
-	case job.Type != events.JobVerify && (progress == nil || st.isHalted()):
+	case job.Type != events.JobVerify && (progress == nil || st.IsHalted()):
 		job.State = events.JobIsCreated
 	}
 	return job
 }
 
-// described describes the directory from one reading of its marks.
-func (st *standing) described() api.Status {
+// Describe returns the directory's status, based on one reading of its marks.
+func (st *Status) Describe() api.Status {
 	s := st.dir.Status(events.Slave)
-	if job := st.jobs.shown.Load(); job != nil && job.Type != "" && job.Ending == "" {
-		s.Jobs = []api.Job{st.atWork(*job)}
+	if job := st.Jobs.latest.Load(); job != nil && job.Type != "" && job.Ending == "" {
+		s.Jobs = []api.Job{st.WithProgress(*job)}
 	}
-	full := st.shortage()
+	full := st.Shortage()
 	st.mu.Lock()
 	own := st.own
 	s.State, s.Progress = string(st.retry.shown(st.state, time.Now())), st.progress.progress(time.Now())
-	s.Failures, s.Recoveries = st.tally.failures, st.tally.recoveries
+	s.Failures, s.Recoveries = st.counts.failures, st.counts.recoveries
 	if st.err != nil {
 		s.Error = st.err.Error()
 	}
@@ -72,7 +72,7 @@ func (st *standing) described() api.Status {
 	if s.FullDisk = diskspace.FullDisk(full); full != nil && s.Error == "" {
 		s.Error = cmp.Or(s.FullDisk, "the journal at this site is full: following waits until it can be trimmed")
 	}
-	h := st.hearing.snapshot()
+	h := st.Primary.snapshot()
 	s.Primary = h.primary()
 	s.Owner = s.Primary
 	st.mu.Unlock()
@@ -84,7 +84,7 @@ func (st *standing) described() api.Status {
 	s.Tag = s.Applied.Position.Tag()
 	s.Unpromotable = !own.Replica.Complete() || st.dir.followsOwnSite()
 	applied, tag := s.Applied, own.Replica.Tag()
-	if !own.Replica.Complete() { // it stands nowhere until then
+	if !own.Replica.Complete() { // an incomplete copy has no position
 		applied = events.Mark{}
 		if s.State == string(Replaying) {
 			s.State = string(Syncing)
@@ -92,26 +92,27 @@ func (st *standing) described() api.Status {
 	}
 	st.mu.Lock()
 	defer st.mu.Unlock()
-	h = st.hearing.snapshot()
-	s.Lag = st.caught.lag(st.lag(&h, applied, time.Now()), time.Now())
+	h = st.Primary.snapshot()
+	s.Lag = st.catchUp.annotate(st.lag(&h, applied, time.Now()), time.Now())
 	ahead := st.ahead(&h, own.received())
 	s.Ahead = &ahead
 	if s.Primary == "" {
-		s.LastPrimary = st.primaryBy(&h, tag)
+		s.LastPrimary = st.lastPrimary(&h, tag)
 		s.Demoted = tag != nil && tag.Reason == events.TagDemoted
 	}
-	st.describeTrouble(&h, &s)
+	st.describeProblems(&h, &s)
 	return s
 }
 
-// describeTrouble corrects the state by what is known besides, and says why. It is called under the lock.
-func (st *standing) describeTrouble(h *heard, s *api.Status) {
-	if s.Split = st.impasse.split; s.Split != nil && (s.State == string(Stopped) || s.State == string(Errored)) {
-		s.State = string(SplitBrain) // as long as nobody says otherwise
+// describeProblems overrides the state for a split brain, a stall or an outage, and adds the cause. The caller holds
+// mu.
+func (st *Status) describeProblems(h *primaryState, s *api.Status) {
+	if s.Split = st.blockage.split; s.Split != nil && (s.State == string(Stopped) || s.State == string(Errored)) {
+		s.State = string(SplitBrain) // until an attempt finds otherwise
 		s.Error = host.Summary(s.Split)
 	}
-	if s.State == string(Replaying) && (!h.atAll() || h.untold()) && s.Lag.Unheard == 0 {
-		s.State = string(Stopped) // within a second it is known how far there is to go
+	if s.State == string(Replaying) && (!h.seen() || h.headStale()) && s.Lag.Unheard == 0 {
+		s.State = string(Stopped) // the lag is unknown until a head arrives, within a second
 	}
 	if s.State == string(Replaying) && (st.raised.stalled || s.Lag.Unheard > 0) {
 		s.State = overview.Stalled
@@ -119,38 +120,38 @@ func (st *standing) describeTrouble(h *heard, s *api.Status) {
 	st.describeOutage(h, s)
 	switch {
 	case s.Error != "":
-	case st.twice.Load():
+	case st.duplicated.Load():
 		s.Error = host.Duplicated(st.dir.Service.Clients.Self()).Error()
 	case s.State == overview.Stalled:
-		s.Error = fmt.Sprintf("%d entries behind, and nothing is applied", s.Lag.Entries)
+		s.Error = fmt.Sprintf("it lags by %d entries, and nothing is applied", s.Lag.Entries)
 	}
 }
 
-// describeHalt says of a copy that stands still on purpose why it does. It is called under the lock.
-func (st *standing) describeHalt(s *api.Status) {
+// describeHalt shows that the copy is paused or waits for a slot. The caller holds mu.
+func (st *Status) describeHalt(s *api.Status) {
 	switch {
 	case st.paused:
 		s.State, s.Progress = string(Stopped), nil
-		if st.own != nil { // else it says why it cannot be opened
+		if st.own != nil { // otherwise the error explains why the copy cannot be opened
 			s.Error = ""
 		}
-	case st.waits:
-		s.Place = st.line.ahead(st.dir.ID) + 1
-		s.State, s.Error = string(st.state), api.InLine(s.Place) // a retry that has come so far has succeeded
+	case st.queued:
+		s.Place = st.queue.Ahead(st.dir.ID) + 1
+		s.State, s.Error = string(st.state), api.InLine(s.Place) // a retry that got this far has succeeded
 	}
 }
 
-// ahead is how far the source was ahead of what this copy has received, as it was last
-// heard: what a forced promotion would lose. It is called under the lock.
-func (st *standing) ahead(h *heard, received events.Mark) api.Ahead {
+// ahead returns how far the source's last head is ahead of the received messages, which is what a forced promotion
+// would lose. The caller holds mu.
+func (st *Status) ahead(h *primaryState, received events.Mark) api.Ahead {
 	a := api.Ahead{}
 	switch {
-	case st.impasse.split != nil:
-		a.Entries, a.Bytes, a.Known = st.impasse.split.Theirs.Entries, st.impasse.split.Theirs.Bytes, true
-		a.Site, a.Heard = st.impasse.split.Peer, events.InstantOf(st.impasse.splitAt)
+	case st.blockage.split != nil:
+		a.Entries, a.Bytes, a.Known = st.blockage.split.Theirs.Entries, st.blockage.split.Theirs.Bytes, true
+		a.Site, a.Heard = st.blockage.split.Peer, events.InstantOf(st.blockage.splitAt)
 	case h.head != nil:
 		head := h.head.Logged
-		a.Site, a.Heard, a.Known = cmp.Or(h.headFrom(), h.headOf), events.InstantOf(h.lastSaid()), true
+		a.Site, a.Heard, a.Known = cmp.Or(h.headOrigin(), h.headSite), events.InstantOf(h.lastSeen()), true
 		if head.Position > received.Position {
 			a.Entries = head.Entries - min(received.Entries, head.Entries)
 			a.Bytes = head.Bytes - min(received.Bytes, head.Bytes)
@@ -160,28 +161,27 @@ func (st *standing) ahead(h *heard, received events.Mark) api.Ahead {
 	return a
 }
 
-// behind is how far the copy is behind its primary. One that is not complete stands nowhere.
-func (st *standing) behind(now time.Time) api.Lag {
+// Lag returns the copy's lag relative to its primary. An incomplete copy counts as having applied nothing.
+func (st *Status) Lag(now time.Time) api.Lag {
 	var applied events.Mark
-	if own := st.copy(); own == nil || own.Replica.Complete() {
-		applied = st.marks().Applied
+	if own := st.Copy(); own == nil || own.Replica.Complete() {
+		applied = st.Marks().Applied
 	}
 	st.mu.Lock()
 	defer st.mu.Unlock()
-	h := st.hearing.snapshot()
+	h := st.Primary.snapshot()
 	return st.lag(&h, applied, now)
 }
 
-// settled reports whether the copy is level, and stays so until the directory stirs.
-func (st *standing) settled() bool {
-	h := st.hearing.snapshot()
-	return h.fed() && st.behind(time.Now()) == api.Lag{}
+// idle reports whether the copy has no lag, and a change of that would notify the directory.
+func (st *Status) idle() bool {
+	h := st.Primary.snapshot()
+	return h.fed() && st.Lag(time.Now()) == api.Lag{}
 }
 
-// lag is how far the copy is behind. One that stands still on purpose listens to nobody: that it hears
-// nothing is no news. It is called under the lock.
-func (st *standing) lag(h *heard, applied events.Mark, now time.Time) api.Lag {
-	l := h.view(applied).lag(now)
+// lag computes the lag. A halted copy receives no heads, so the primary does not count as silent. The caller holds mu.
+func (st *Status) lag(h *primaryState, applied events.Mark, now time.Time) api.Lag {
+	l := h.lagSample(applied).lag(now)
 	if st.halted() {
 		l.Unheard = 0
 	}

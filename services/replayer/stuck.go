@@ -12,94 +12,94 @@ import (
 	"tidemark/internal/store/applier"
 )
 
-// impasse is what only an operator can help with, and what listeners know of it.
-type impasse struct {
-	split     *api.Split // how this copy's history and its source's have parted; nil: they have not
-	splitAt   time.Time  // when that was seen last
-	noted     State      // the state that listeners were told of last
-	splitFrom string     // the site that they were told last of a split brain with
-	recalled  bool       // it was looked up what an earlier process told them
+// blockage is a problem that only an operator can resolve, and the events that were published about it.
+type blockage struct {
+	split     *api.Split // how the histories have diverged; nil if they have not
+	splitAt   time.Time  // when that was last observed
+	published State      // the state of the last published event
+	splitFrom string     // the site that the last split brain event named
+	loaded    bool       // the events of an earlier process were looked up
 }
 
-// classify enters the state that an error means, and returns how long to wait. What only an
-// operator can help with is told once, not at each try.
-func (st *standing) classify(ctx context.Context, err error, wait time.Duration) time.Duration {
-	state, turn, isStuck := stuck(err)
-	st.failed(err)
-	if errors.Is(err, errSwitchedOff) {
-		st.enter(Stopped, err)
-		return wait
+// AttemptFailed enters the state that err implies, and returns how long to wait: delay, or longer if only an operator
+// can help. It publishes such a problem once, not at each attempt.
+func (st *Status) AttemptFailed(ctx context.Context, err error, delay time.Duration) time.Duration {
+	state, event, isStuck := NeedsOperator(err)
+	st.CountFailure(err)
+	if errors.Is(err, ErrMirroringOff) {
+		st.Enter(Stopped, err)
+		return delay
 	}
 	if !isStuck {
-		if len(st.dir.peers()) == 0 {
-			st.resolved(ctx, "") // there is nobody to have parted from
+		if len(st.dir.Peers()) == 0 {
+			st.Resolved(ctx, "") // without peers there is no split brain
 		}
-		st.enter(Errored, err)
+		st.Enter(Errored, err)
 		st.dir.Log.Warn("not following", "error", err)
-		return wait
+		return delay
 	}
-	if st.parted(state, err) {
+	if st.setBlocked(state, err) {
 		st.dir.Log.Error("not following", "state", state, "error", err)
-		st.dir.NoteWith(st.partedFrom(turn), turn, err.Error())
+		st.dir.NoteWith(st.eventSubject(event), event, err.Error())
 	}
-	st.enter(state, err)
-	return st.dir.timeouts.StuckBackoff
+	st.Enter(state, err)
+	return st.dir.Timeouts.StuckBackoff
 }
 
-// stuck reports whether an error says that only an operator can help, and with which state.
-func stuck(err error) (State, events.Lifecycle, bool) {
+// NeedsOperator reports whether only an operator can resolve err, and if so its state and lifecycle event.
+func NeedsOperator(err error) (State, events.Lifecycle, bool) {
 	switch {
 	case errors.Is(err, applier.ErrDiverged), fault.CodeOf(err) == fault.SplitBrain:
 		return SplitBrain, events.Diverged, true
-	case errors.Is(err, applier.ErrTrimmed), errors.Is(err, errOtherLife):
+	case errors.Is(err, applier.ErrTrimmed), errors.Is(err, ErrOtherDirectory):
 		return Disconnected, events.Disconnected, true
 	}
 	return "", "", false
 }
 
-// parted remembers why this copy cannot go on, and reports whether that is new.
-func (st *standing) parted(state State, err error) (news bool) {
+// setBlocked records why this copy cannot continue, and reports whether the state is new.
+func (st *Status) setBlocked(state State, err error) (changed bool) {
 	st.mu.Lock()
 	defer st.mu.Unlock()
-	news = st.impasse.noted != state
-	st.impasse.noted, st.impasse.split, st.impasse.splitAt = state, nil, time.Now()
-	var split *splitError
+	changed = st.blockage.published != state
+	st.blockage.published, st.blockage.split, st.blockage.splitAt = state, nil, time.Now()
+	var split *SplitError
 	if errors.As(err, &split) {
-		st.impasse.split = split.split
+		st.blockage.split = split.Split
 	}
-	return news
+	return changed
 }
 
-// partedFrom says whom the turn is about that an operator must help with.
-func (st *standing) partedFrom(turn events.Lifecycle) string {
-	if turn == events.Disconnected {
+// eventSubject returns the client or site that an event about a blockage concerns.
+func (st *Status) eventSubject(event events.Lifecycle) string {
+	if event == events.Disconnected {
 		return st.dir.Service.Clients.Self()
 	}
 	st.mu.Lock()
 	defer st.mu.Unlock()
-	if st.impasse.split != nil {
-		st.impasse.splitFrom = st.impasse.split.Peer
+	if st.blockage.split != nil {
+		st.blockage.splitFrom = st.blockage.split.Peer
 	} else {
-		st.impasse.splitFrom = cmp.Or(st.hearing.snapshot().lastSite, st.impasse.splitFrom)
+		st.blockage.splitFrom = cmp.Or(st.Primary.snapshot().lastSite, st.blockage.splitFrom)
 	}
-	return st.impasse.splitFrom
+	return st.blockage.splitFrom
 }
 
-// resolved forgets a split brain: the source is followed, or there is none. Listeners are
-// told, also if it was an earlier process that told them of the trouble.
-func (st *standing) resolved(ctx context.Context, site string) {
+// Resolved clears a split brain or disconnection, because the source is followed or there is none. It publishes the
+// recovery, even if an earlier process published the problem.
+func (st *Status) Resolved(ctx context.Context, site string) {
 	st.mu.Lock()
-	noted, from, recalled := st.impasse.noted, st.impasse.splitFrom, st.impasse.recalled
-	st.impasse.noted, st.impasse.split, st.impasse.recalled = "", nil, true
+	published, from, loaded := st.blockage.published, st.blockage.splitFrom, st.blockage.loaded
+	st.blockage.published, st.blockage.split, st.blockage.loaded = "", nil, true
 	st.mu.Unlock()
 	self := st.dir.Service.Clients.Self()
-	if !recalled && noted == "" {
+	if !loaded && published == "" {
 		from = site
 	}
-	if noted == SplitBrain || !recalled && st.dir.Lasts(ctx, from, events.Diverged) {
+	if published == SplitBrain || !loaded && st.dir.Lasts(ctx, from, events.Diverged) {
 		st.dir.NoteWith(from, events.Reunited, "")
 	}
-	if noted == Disconnected || !recalled && st.dir.Lasts(ctx, self, events.Disconnected) {
+	if published == Disconnected || !loaded && st.dir.Lasts(ctx, self, events.Disconnected) {
 		st.dir.NoteWith(self, events.Reconnected, "")
 	}
 }

@@ -11,98 +11,97 @@ import (
 	"tidemark/internal/store"
 )
 
-// firstSync fills an empty copy, or goes on filling one that was interrupted. A copy
-// that is complete needs nothing.
-func (f *following) firstSync(ctx context.Context) error {
-	if !f.own.unsynced() {
+// firstSync fills an empty copy, or resumes an interrupted first sync. It does nothing for a complete copy.
+func (s *Session) firstSync(ctx context.Context) error {
+	if !s.Copy.Unsynced() {
 		return nil
 	}
-	f.standing.enter(Syncing, nil)
-	copied, err := f.fill(ctx, nil)
+	s.Status.Enter(Syncing, nil)
+	copied, err := s.Fill(ctx, nil)
 	if err != nil {
 		return err
 	}
-	f.standing.setProgress(nil)
-	f.standing.settleFirstSync(ctx, f.own) // there may be nothing to replay
+	s.Status.SetProgress(nil)
+	s.Status.FinishFirstSync(ctx, s.Copy) // there may be nothing to replay
 	done := copied.progress(time.Now())
-	f.dir.Note(events.SyncEnded, fmt.Sprintf("%d objects, %d bytes", done.Objects, done.Bytes))
+	s.Dir.Note(events.SyncEnded, fmt.Sprintf("%d objects, %d bytes", done.Objects, done.Bytes))
 	return nil
 }
 
-// fill copies every object of a source into a copy that is empty, or was begun to be filled, and returns
-// how much that was. old is nil for a first sync.
-func (f *following) fill(ctx context.Context, old *donor) (*meter, error) {
-	start, err := f.src.start(ctx)
+// Fill copies all of the source's objects into an empty or partly filled copy, and returns the meter of the transfer.
+// old is nil for a first sync.
+func (s *Session) Fill(ctx context.Context, old *Donor) (*Meter, error) {
+	start, err := s.Source.fetchStart(ctx)
 	if err != nil {
 		return nil, err
 	}
-	resumed := f.own.Replica.Syncing()
+	resumed := s.Copy.Replica.Syncing()
 	if !resumed {
-		err = f.beginSync(ctx, start)
-	} else if !continues(f.own.Replica.Tag(), start.Tags) {
-		err = fmt.Errorf("site %s owns %s in another history than the site where its copying began: %w", f.src.site, f.dir.Name, errStartOver)
+		err = s.beginSync(ctx, start)
+	} else if !CanResumeSync(s.Copy.Replica.Tag(), start.Tags) {
+		err = fmt.Errorf("site %s owns %s in another history than the site where its copying began: %w", s.Source.Site, s.Dir.Name, ErrStartOver)
 	}
 	if err != nil {
 		return nil, err
 	}
-	layers := f.own.Replica.Layers()
-	if resumed && !f.src.holds(ctx, f.bookmark.hold) {
+	layers := s.Copy.Replica.Layers()
+	if resumed && !s.Source.renewHold(ctx, s.Bookmark.hold) {
 		if err := start.Continues(layers); err != nil {
-			return nil, fmt.Errorf("site %s, since the copying was interrupted: %w: %w", f.src.site, err, errStartOver)
+			return nil, fmt.Errorf("site %s, since the copying was interrupted: %w: %w", s.Source.Site, err, ErrStartOver)
 		}
 	}
-	if old == nil { // a resync that was asked for meanwhile would be the same
-		if err := f.own.Replica.SetResynced(f.dir.asked.number); err != nil {
+	if old == nil { // this sync also satisfies any resync requested so far
+		if err := s.Copy.Replica.SetResynced(s.Dir.Resync.Number); err != nil {
 			return nil, err
 		}
 	}
-	f.bookmark.hold = f.src.begin.Hold
-	old.trust(host.HistoryOf(f.own.Replica))
+	s.Bookmark.hold = s.Source.Registration.Hold
+	old.setTrustedRange(host.HistoryOf(s.Copy.Replica))
 	if old == nil {
-		f.dir.Note(events.SyncStarted, "from site "+f.src.site)
+		s.Dir.Note(events.SyncStarted, "from site "+s.Source.Site)
 	}
-	run := &copying{replica: f.own.Replica, source: f.src, donor: old, disks: f.dir.Service.Bus}
-	if err := run.all(ctx, layers, f.standing.setProgress); err != nil {
+	run := &objectCopier{store: s.Copy.Replica, source: s.Source, donor: old, disks: s.Dir.Service.Bus}
+	if err := run.run(ctx, layers, s.Status.SetProgress); err != nil {
 		return nil, err
 	}
-	f.slot.release()
-	// Whatever the source dropped while it was copied, it had dropped by now.
-	at, err := askSource[api.Status](ctx, f.src, api.DirectoryStatus, api.Nothing{})
+	s.Slot.Release()
+	// Any layer that the source dropped during the copy was dropped at or before this position.
+	at, err := Call[api.Status](ctx, s.Source, api.DirectoryStatus, api.Nothing{})
 	if err != nil {
 		return nil, err
 	}
-	if err := f.own.Replica.EndSync(at.Applied.Position, at.Position.Position); err != nil {
+	if err := s.Copy.Replica.EndSync(at.Applied.Position, at.Position.Position); err != nil {
 		return nil, err
 	}
-	// A source that does not hear that lets go by itself, later.
-	_, _ = askSource[api.Nothing](ctx, f.src, api.SyncEnd, api.SyncEndRequest{Hold: f.src.begin.Hold})
+	// If this request is lost, the hold expires by itself.
+	_, _ = Call[api.Nothing](ctx, s.Source, api.SyncEnd, api.SyncEndRequest{Hold: s.Source.Registration.Hold})
 	return run.meter, nil
 }
 
-// beginSync makes an empty copy one that waits for the objects of the source's layers.
-func (f *following) beginSync(ctx context.Context, start store.SyncStart) error {
-	if f.reporter != nil { // a seated copy is registered at this very site
-		if err := f.reporter.reconnected(ctx); err != nil {
+// beginSync prepares an empty copy to receive the objects of the source's layers.
+func (s *Session) beginSync(ctx context.Context, start store.SyncStart) error {
+	if s.Reporter != nil { // a standby has already registered at this site
+		if err := s.Reporter.reconnected(ctx); err != nil {
 			return err
 		}
 	}
-	if err := f.own.Replica.BeginSync(start); err != nil {
+	if err := s.Copy.Replica.BeginSync(start); err != nil {
 		return err
 	}
-	f.own.Tail.Rebase()
-	f.startAt(start.Sequence, start.Mark)
+	s.Copy.Tail.Rebase()
+	s.StartAt(start.Sequence, start.Mark)
 	return nil
 }
 
-// startAt notes that the copy ends at a mark, with a message of the source's journal.
-func (f *following) startAt(sequence uint64, ends events.Mark) {
-	f.bookmark.kept = place{siteID: f.src.siteID, stream: f.src.begin.Stream, sequence: sequence, ends: ends}
+// StartAt records that the copy ends at the mark ends, which is at sequence in the source's journal.
+func (s *Session) StartAt(sequence uint64, ends events.Mark) {
+	s.Bookmark.stored = location{siteID: s.Source.SiteID, stream: s.Source.Registration.Stream, sequence: sequence, ends: ends}
 }
 
-// continues reports whether a source with these tags is where a first sync may go on that
-// began in the tag began. What was copied since then is of that tag's owner; if another
-// site has claimed a tag after it, that site may not have had all of it.
-func continues(began *events.TagClaimed, tags []events.TagClaimed) bool {
+// CanResumeSync reports whether a first sync that started in the tag began may resume from a source with these tags.
+// The data copied so far comes from that tag's owner. If another site has claimed a later tag, it may not have had all
+// of that data.
+func CanResumeSync(began *events.TagClaimed, tags []events.TagClaimed) bool {
 	found := false
 	for _, tag := range tags {
 		switch {

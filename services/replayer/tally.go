@@ -6,37 +6,36 @@ import (
 	"tidemark/internal/base/fault"
 )
 
-// failsAfter is how many tries to follow must fail, one after the other, for a directory to
-// have failed: about ten seconds.
-const failsAfter = 10
+// failedAttemptsMax is how many attempts in a row must fail before the directory counts as failed: about ten seconds.
+const failedAttemptsMax = 10
 
-// tally counts how often a directory has failed and recovered since this node holds it. A
-// failure counts once, not at each try.
-type tally struct {
+// failureCounts counts the failures and recoveries of a directory since this node acquired it. A failure counts once,
+// not at each attempt.
+type failureCounts struct {
 	failures, recoveries uint64
 	tries                int // that failed in a row
 	failing              bool
 }
 
-// failed notes that a try to follow failed. What the source asks to wait for is no failure,
-// nor is what an operator turned off; what only an operator can help with is one at once.
-func (t *tally) failed(err error) {
+// failed records a failed attempt. A source that is busy or not ready is not a failure, and neither is disabled
+// mirroring. An error that needs an operator is a failure at once.
+func (c *failureCounts) failed(err error) {
 	code := fault.CodeOf(err)
-	_, _, lasts := stuck(err)
-	lasts = lasts || errors.Is(err, errDisconnected)
-	if t.failing || errors.Is(err, errSwitchedOff) || !lasts && (code == fault.Busy || code == fault.NotReady) {
+	_, _, permanent := NeedsOperator(err)
+	permanent = permanent || errors.Is(err, ErrDisconnected)
+	if c.failing || errors.Is(err, ErrMirroringOff) || !permanent && (code == fault.Busy || code == fault.NotReady) {
 		return
 	}
-	if t.tries++; lasts || t.tries >= failsAfter {
-		t.failing = true
-		t.failures++
+	if c.tries++; permanent || c.tries >= failedAttemptsMax {
+		c.failing = true
+		c.failures++
 	}
 }
 
-// follows notes that the directory is followed.
-func (t *tally) follows() {
-	if t.failing {
-		t.recoveries++
+// succeeded records that the directory is replaying.
+func (c *failureCounts) succeeded() {
+	if c.failing {
+		c.recoveries++
 	}
-	t.tries, t.failing = 0, false
+	c.tries, c.failing = 0, false
 }

@@ -19,21 +19,21 @@ func TestTally(t *testing.T) {
 	}
 	for name, steps := range map[string][]step{
 		"nothing happens":                     {{nil, 1, 0, 0}},
-		"a link that comes back":              {{errLost, failsAfter - 1, 0, 0}, {nil, 1, 0, 0}, {errLost, failsAfter - 1, 0, 0}},
-		"it is not there":                     {{gone, failsAfter - 1, 0, 0}, {gone, 1, 1, 0}, {gone, 100, 1, 0}},
-		"it is there at last":                 {{gone, failsAfter, 1, 0}, {nil, 2, 1, 1}, {gone, failsAfter, 2, 1}, {nil, 1, 2, 2}},
+		"a link that comes back":              {{errLost, failedAttemptsMax - 1, 0, 0}, {nil, 1, 0, 0}, {errLost, failedAttemptsMax - 1, 0, 0}},
+		"it is not there":                     {{gone, failedAttemptsMax - 1, 0, 0}, {gone, 1, 1, 0}, {gone, 100, 1, 0}},
+		"it is there at last":                 {{gone, failedAttemptsMax, 1, 0}, {nil, 2, 1, 1}, {gone, failedAttemptsMax, 2, 1}, {nil, 1, 2, 2}},
 		"the source is busy":                  {{busy, 100, 0, 0}, {nil, 1, 0, 0}},
-		"it is turned off":                    {{errSwitchedOff, 100, 0, 0}},
-		"busy does not hide a failure":        {{gone, failsAfter - 1, 0, 0}, {busy, 5, 0, 0}, {gone, 1, 1, 0}, {busy, 5, 1, 0}},
+		"it is turned off":                    {{ErrMirroringOff, 100, 0, 0}},
+		"busy does not hide a failure":        {{gone, failedAttemptsMax - 1, 0, 0}, {busy, 5, 0, 0}, {gone, 1, 1, 0}, {busy, 5, 1, 0}},
 		"what only an operator can help with": {{diverged, 1, 1, 0}, {diverged, 5, 1, 0}, {nil, 1, 1, 1}},
-		"any other error":                     {{errors.New("no"), failsAfter, 1, 0}},
+		"any other error":                     {{errors.New("no"), failedAttemptsMax, 1, 0}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			var o tally
+			var o failureCounts
 			for i, s := range steps {
 				for range s.times {
 					if s.err == nil {
-						o.follows()
+						o.succeeded()
 					} else {
 						o.failed(s.err)
 					}

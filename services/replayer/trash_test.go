@@ -11,13 +11,13 @@ import (
 	"tidemark/internal/proto/api"
 )
 
-// tend has the trash of a follower's copy looked after until the returned function is called.
-func (p *party) tend() (stop func()) {
+// runTrash runs the trash of a follower's copy until the returned function is called.
+func (p *party) runTrash() (stop func()) {
 	p.t.Helper()
 	f := p.follower.followers.All()[0]
-	var own *ownCopy
-	sitetest.Eventually(p.t, "the copy is open", func() bool { own = f.standing.copy(); return own != nil })
-	stop = sitetest.Run(p.t, func(ctx context.Context) error { return f.tendTrash(ctx, own) })
+	var own *Copy
+	sitetest.Eventually(p.t, "the copy is open", func() bool { own = f.Status.Copy(); return own != nil })
+	stop = sitetest.Run(p.t, func(ctx context.Context) error { return f.RunTrash(ctx, own) })
 	sitetest.Eventually(p.t, "somebody answers for the trash", func() bool {
 		_, err := ask[api.Trash](p, api.TrashList, api.Nothing{})
 		return err == nil
@@ -51,7 +51,7 @@ func TestRemovedImageIsKept(t *testing.T) {
 	east.write("disk0", data, 3<<20)
 	west.follow()
 	west.sameAs(east) // what a first sync has not brought is not kept
-	stop := west.tend()
+	stop := west.runTrash()
 	west.keeps(time.Hour)
 	must[api.Nothing](east, api.ImageRemove, api.ImageRequest{Image: "disk0"})
 	sitetest.Eventually(t, "the image is kept", func() bool { return len(west.trash().Images) == 1 })
@@ -60,7 +60,7 @@ func TestRemovedImageIsKept(t *testing.T) {
 	stop()
 	west.resync(1, false)
 	sitetest.Eventually(t, "the resync has ended", func() bool { return len(west.notes(events.ResyncEnded)) == 1 && west.shows(Replaying, "")() })
-	defer west.tend()()
+	defer west.runTrash()()
 	kept := west.trash()
 	if len(kept.Images) != 1 || kept.Images[0].Name != "vms/prod/disk0" || kept.Images[0].UsedBytes != uint64(len(data)) {
 		t.Fatalf("after a resync it keeps %+v", kept)

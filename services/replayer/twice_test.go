@@ -10,8 +10,8 @@ import (
 	"tidemark/internal/proto/api"
 )
 
-// A site's data folder is copied, and both copies run. The primary keeps its journal for the one that
-// is behind, whoever speaks last, and all three say what has happened.
+// A site's data folder is copied, and both copies run. The primary retains its journal for the lagging one, whichever
+// reports last, and all three report the duplicate.
 func TestOneSiteRunsTwice(t *testing.T) {
 	t.Parallel()
 	east, west := newPair(t)
@@ -30,7 +30,7 @@ func TestOneSiteRunsTwice(t *testing.T) {
 	twin.follow()
 	commit := func(p *party) events.Position {
 		t.Helper()
-		own := p.follower.followers.All()[0].standing.copy()
+		own := p.follower.followers.All()[0].Status.Copy()
 		if own == nil {
 			return 0
 		}
@@ -59,9 +59,9 @@ func TestOneSiteRunsTwice(t *testing.T) {
 			}
 			return clients["west.node"] >= ahead
 		})
-		behind := twin.follower.followers.All()[0].standing.marks().Committed.Position
-		if kept, known := clients["west.node@2"]; !known || kept > behind {
-			t.Errorf("west has committed %v and its twin %v, and the journal is kept for %v", ahead, behind, clients)
+		lagging := twin.follower.followers.All()[0].Status.Marks().Committed.Position
+		if kept, known := clients["west.node@2"]; !known || kept > lagging {
+			t.Errorf("west has committed %v and its twin %v, and the journal is kept for %v", ahead, lagging, clients)
 		}
 	}
 }

@@ -9,14 +9,14 @@ import (
 	"tidemark/internal/harness/sitetest"
 )
 
-// A copy's own journal has stored a message and not said so, and the source goes on without that message.
-// The copy holds it, and says that their histories have parted.
+// A copy's journal has stored a message without acknowledging it, and the source continues without that message. The
+// copy retains it, and reports that the histories have diverged.
 func TestMessageThatIsStoredWithoutAnAnswerCounts(t *testing.T) {
 	t.Parallel()
-	for name, store := range map[string]func(*origin, *sitetest.Site, *ownCopy){
+	for name, store := range map[string]func(*origin, *sitetest.Site, *Copy){
 		"as the link is lost": storeUnanswered,
-		"long after its append has ended": func(o *origin, _ *sitetest.Site, own *ownCopy) {
-			m, _ := own.inbox.oldest()
+		"long after its append has ended": func(o *origin, _ *sitetest.Site, own *Copy) {
+			m, _ := own.Inbox.Oldest()
 			if _, err := own.Journal.Append(o.t.Context(), events.EntriesSubject("west", westID), m.Data, own.Tail.LastSequence()); err != nil {
 				o.t.Fatal(err)
 			}
@@ -28,24 +28,24 @@ func TestMessageThatIsStoredWithoutAnAnswerCounts(t *testing.T) {
 			f, before := s.followers.Get(westID), o.save()
 			o.random(1)
 			sitetest.Eventually(t, "west has received it", s.received(o.mark()))
-			store(o, at, f.standing.copy())
-			f.finder.Last().link.Bulk.Close()
+			store(o, at, f.Status.Copy())
+			f.Selector.Last().Link.Bulk.Close()
 			o.restore(before)
 			o.settle()
 			sitetest.Eventually(t, "west says that it has what its source has not", func() bool {
-				status := f.standing.described()
+				status := f.Status.Describe()
 				return status.State == string(SplitBrain) && status.Applied.Entries > before.end.Entries
 			})
 		})
 	}
 }
 
-// A promotion does not keep such a message once more, and keeps what was received behind it.
-func TestPromotionGoesOnBehindAMessageWithoutAnAnswer(t *testing.T) {
+// A promotion does not store such a message twice, and stores the messages received after it.
+func TestPromotionGoesOnAfterAMessageWithoutAnAnswer(t *testing.T) {
 	t.Parallel()
 	o, s, at, _ := levelWest(t, 4<<20, 20)
 	f := s.followers.Get(westID)
-	own := f.standing.copy()
+	own := f.Status.Copy()
 	had := own.Tail.LastSequence()
 	o.random(1)
 	unanswered := o.mark()
@@ -53,7 +53,7 @@ func TestPromotionGoesOnBehindAMessageWithoutAnAnswer(t *testing.T) {
 	o.random(1)
 	sitetest.Eventually(t, "west has received more", s.received(o.mark()))
 	o.stopServing()
-	f.finder.Last().link.Bulk.Close()
+	f.Selector.Last().Link.Bulk.Close()
 	sitetest.Eventually(t, "west applies what its journal has", s.level(unanswered))
 
 	_, quiesced, err := s.Release(t.Context(), &events.ReleaseRequested{
@@ -68,7 +68,7 @@ func TestPromotionGoesOnBehindAMessageWithoutAnAnswer(t *testing.T) {
 }
 
 // storeUnanswered has the origin report its newest message safe, and the copy's journal store it without an answer.
-func storeUnanswered(o *origin, at *sitetest.Site, own *ownCopy) {
+func storeUnanswered(o *origin, at *sitetest.Site, own *Copy) {
 	o.t.Helper()
 	ctx, had := o.t.Context(), own.Tail.LastSequence()
 	js, err := jetstream.New(at.Bus.Conn())

@@ -16,108 +16,107 @@ import (
 	"tidemark/internal/store"
 )
 
-// mismatchesListed bounds the mismatches that a comparison lists; all are counted.
-const mismatchesListed = 1000
+// mismatchesListedMax limits the mismatches that a verification lists. All are counted.
+const mismatchesListedMax = 1000
 
-// verifier compares a directory's copy with its source on request, and remembers the last result.
-type verifier struct {
-	dir      *directory
-	standing *standing
-	busy     atomic.Bool              // a comparison is under way
-	last     atomic.Pointer[verified] // nil: none has ended since the directory is held
+// Verifier compares a directory's copy with its source on request, and retains the last result.
+type Verifier struct {
+	dir    *Directory
+	status *Status
+	busy   atomic.Bool
+	last   atomic.Pointer[Result]
 }
 
-// verified is what the last comparison of a directory found, for the metrics.
-type verified struct {
-	at         time.Time
-	mismatches uint64 // that were not repaired
-	bytes      uint64 // in those
+// Result summarizes a verification, for the metrics.
+type Result struct {
+	At         time.Time
+	Mismatches uint64 // that were not repaired
+	Bytes      uint64 // in those mismatches
 }
 
 // New returns the verifier of a directory.
-func NewVerifier(dir *directory, status *standing) *verifier {
-	return &verifier{dir: dir, standing: status}
+func NewVerifier(dir *Directory, status *Status) *Verifier {
+	return &Verifier{dir: dir, status: status}
 }
 
 // Running reports whether a verification is running.
-func (vr *verifier) Running() bool { return vr.busy.Load() }
+func (vr *Verifier) Running() bool { return vr.busy.Load() }
 
 // Last returns the result of the last verification, or nil if none has completed since this node acquired the directory.
-func (vr *verifier) Last() *verified { return vr.last.Load() }
+func (vr *Verifier) Last() *Result { return vr.last.Load() }
 
-// verify compares the copy with its source, one comparison at a time.
-func (vr *verifier) verify(ctx context.Context, own *ownCopy, r api.VerifyRequest, tell func(rpc.Progress)) (api.Verified, error) {
+// Verify compares the copy with its source. Only one verification runs at a time.
+func (vr *Verifier) Verify(ctx context.Context, own *Copy, r api.VerifyRequest, progress func(rpc.Progress)) (api.Verified, error) {
 	if !vr.busy.CompareAndSwap(false, true) {
 		return api.Verified{}, fault.New(fault.Busy, "directory %s is being verified already", vr.dir.Name)
 	}
 	defer vr.busy.Store(false)
-	if !own.complete() || vr.standing.isIn(Resyncing) {
+	if !own.Consistent() || vr.status.IsIn(Resyncing) {
 		return api.Verified{}, fault.New(fault.NotReady, "the copy of %s here is not complete yet: verify it when `tidemark mirror status` shows it as replaying", vr.dir.Name)
 	}
-	if _, err := vr.standing.followed(); errors.Is(err, errPaused) {
+	if _, err := vr.status.Source(); errors.Is(err, ErrPaused) {
 		return api.Verified{}, fmt.Errorf("verify %s: %w", vr.dir.Name, err)
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	vr.standing.settleFirstSync(ctx, own)
-	if err := vr.standing.jobs.beginVerifying(ctx, func() { cancel(errCancelled) }); err != nil {
+	vr.status.FinishFirstSync(ctx, own)
+	if err := vr.status.Jobs.BeginVerifying(ctx, func() { cancel(ErrCancelled) }); err != nil {
 		return api.Verified{}, err
 	}
-	go func() { // nothing is held up that ends the copy
+	go func() { // so that a verification never delays closing the copy
 		select {
 		case <-own.Ended():
 			cancel(nil)
 		case <-ctx.Done():
 		}
 	}()
-	v := &verification{dir: vr.dir, standing: vr.standing, own: own, repair: r.Repair, tell: tell}
+	v := &verification{dir: vr.dir, status: vr.status, own: own, repair: r.Repair, progress: progress}
 	v.found.Mismatches = []api.Mismatch{}
 	vr.dir.Note(events.VerifyStarted, "")
 	started := time.Now()
 	err := v.run(ctx)
 	v.found.Seconds = time.Since(started).Seconds()
-	if err != nil && errors.Is(context.Cause(ctx), errCancelled) {
-		err = fault.New(fault.Busy, "%w", errCancelled)
+	if err != nil && errors.Is(context.Cause(ctx), ErrCancelled) {
+		err = fault.New(fault.Busy, "%w", ErrCancelled)
 	}
 	ending, why := v.ending(ctx, err)
-	vr.standing.jobs.end(ctx, ending, why, events.JobVerify)
+	vr.status.Jobs.End(ctx, ending, why, events.JobVerify)
 	vr.dir.Note(events.VerifyEnded, v.summary(err))
 	if err != nil {
 		return api.Verified{}, fmt.Errorf("verify %s: %w", vr.dir.Name, err)
 	}
-	vr.last.Store(&verified{time.Now(), v.found.MismatchesTotal - v.found.Repaired, v.damaged})
+	vr.last.Store(&Result{time.Now(), v.found.MismatchesTotal - v.found.Repaired, v.damaged})
 	return v.found, nil
 }
 
-// verification is one comparison of this copy with what it follows, while both go on.
+// verification is one comparison of this copy with its source, while both continue to change.
 //
-// An object's version says which entry changed it last, so two copies of an object in the
-// same version must hold the same, wherever their replicas stand. The source says how an
-// object is now, and in which version; this copy, which is behind, waits until it has the
-// object in exactly that version, and compares then ([store.Witnesses.DigestAt]). If it
-// turns out to be ahead, because the source's answer took its time, it asks again, and
-// after a few times holds its own replay for as long as it asks. So each comparison ends.
-// What is not data is compared in the same way, at the end of one message.
+// An object's version identifies the entry that last changed it, so two copies of an object with the same version must
+// be equal, whatever the positions of their stores. The source reports an object's current digest and version. This
+// copy, which lags, waits until it has exactly that version, and compares then ([store.Witnesses.DigestAt]). If it is
+// already past that version because the reply was slow, it repeats the request, and after a few attempts pauses its own
+// replay during the request. So every comparison terminates. Metadata are compared in the same way, at the end of one
+// message.
 //
-// Content is compared as images and snapshots show it. Layers are not, because they are
-// merged at another time at every copy.
+// Content is compared as images and snapshots show it. Layers are not compared, because each copy merges them at a
+// different time.
 type verification struct {
-	dir      *directory
-	standing *standing
-	own      *ownCopy
+	dir      *Directory
+	status   *Status
+	own      *Copy
 	repair   bool
-	tell     func(rpc.Progress)
+	progress func(rpc.Progress)
 	images   map[events.ImageID]store.ImageRecord
-	meter    *meter     // of the job
-	pacing   sync.Mutex // is held by who waits for the limit
+	meter    *Meter     // of the job
+	pacing   sync.Mutex // held while waiting for the rate limit
 
-	mu      sync.Mutex // protects what follows
+	mu      sync.Mutex // protects the fields below
 	found   api.Verified
 	damaged uint64 // bytes that differ and were not repaired
-	total   uint64 // objects to be compared, about
+	total   uint64 // estimated number of objects to compare
 }
 
-// ending says how the job has ended. It has failed if it leaves a difference.
+// ending returns the job's outcome. The job has failed if a difference remains.
 func (v *verification) ending(ctx context.Context, err error) (events.JobEnding, error) {
 	switch left := v.found.MismatchesTotal - v.found.Repaired; {
 	case err != nil && ctx.Err() != nil:
@@ -137,11 +136,10 @@ func (v *verification) summary(err error) string {
 	return fmt.Sprintf("%d objects at %v, %d differed, %d repaired", v.found.Objects, v.found.Position, v.found.MismatchesTotal, v.found.Repaired)
 }
 
-// run compares everything: first what is not data, then snapshots, the oldest first, then
-// images. A block that an image shares with a snapshot is thus repaired where the snapshot
-// shows what belongs there.
+// run compares the metadata, then the snapshots from the oldest on, then the images. So a block that an image shares
+// with a snapshot is repaired in the snapshot, which shows its correct content.
 func (v *verification) run(ctx context.Context) error {
-	outline, err := v.outline(ctx)
+	outline, err := v.compareOutline(ctx)
 	if err != nil {
 		return err
 	}
@@ -160,7 +158,7 @@ func (v *verification) run(ctx context.Context) error {
 		return err
 	}
 	v.total, v.meter = objects, NewJobMeter(bytes)
-	v.standing.jobs.progress.Store(v.meter)
+	v.status.Jobs.Meter.Store(v.meter)
 	names := map[events.SnapshotID]string{}
 	for _, s := range outline.Snapshots {
 		names[s.ID] = s.Name
@@ -168,7 +166,7 @@ func (v *verification) run(ctx context.Context) error {
 	for _, view := range views {
 		c := comparison{verification: v, view: view, image: v.images[view.Image], snapshot: names[view.Snapshot]}
 		if image, ok := v.own.Replica.Image(view.Image); ok && image.Aside() != nil {
-			c.unknown("it was set aside here; " + needsResync)
+			c.skip("it is quarantined here; " + needsResync)
 			continue
 		}
 		if err := c.run(ctx); err != nil {
@@ -181,14 +179,14 @@ func (v *verification) run(ctx context.Context) error {
 	return err
 }
 
-// count returns how many objects this copy has, and how many bytes they stand for.
+// count returns the number of objects in views, and the image bytes that they cover.
 func (v *verification) count(ctx context.Context, views []store.View) (objects, bytes uint64, err error) {
 	for _, view := range views {
 		for index := uint64(0); ctx.Err() == nil; index++ {
 			var ok bool
 			index, ok, err = v.own.Replica.Reader().NextObject(view, index)
 			if err != nil || !ok {
-				break // a view that went meanwhile has none
+				break // a view that was removed meanwhile has none
 			}
 			objects++
 			bytes += bytesInObject(v.images[view.Image].ObjectSize, v.images[view.Image].Size, index)
@@ -197,12 +195,12 @@ func (v *verification) count(ctx context.Context, views []store.View) (objects, 
 	return objects, bytes, ctx.Err()
 }
 
-// outline compares what is not data, and returns what both sides have.
-func (v *verification) outline(ctx context.Context) (store.Outline, error) {
+// compareOutline compares the metadata, and returns the images and snapshots that both sides have.
+func (v *verification) compareOutline(ctx context.Context) (store.Outline, error) {
 	for try := 0; ; try++ {
 		var theirs store.Outline
-		release, err := v.ahead(ctx, try, func(ctx context.Context, src *source) (at events.Position, err error) {
-			theirs, err = src.outline(ctx, v.site())
+		release, err := v.queryAhead(ctx, try, func(ctx context.Context, src *Source) (at events.Position, err error) {
+			theirs, err = src.FetchOutline(ctx, v.site())
 			return theirs.Mark.Position, err
 		})
 		if err != nil {
@@ -230,10 +228,10 @@ func (v *verification) outlineDiffers(differences []store.Difference) {
 	}
 }
 
-// needsResync says what to do about a difference that is not one of data.
+// needsResync is the hint for a difference that a repair cannot fix.
 const needsResync = "this cannot be repaired here: see `tidemark mirror resync`"
 
-// common returns the images and snapshots of the first outline that the other has too.
+// common returns the images and snapshots of ours that theirs has too.
 func common(ours, theirs store.Outline) store.Outline {
 	ours.Images = slices.DeleteFunc(ours.Images, func(r store.ImageRecord) bool {
 		return !slices.ContainsFunc(theirs.Images, func(o store.ImageRecord) bool { return o.ID == r.ID && o.ObjectSize == r.ObjectSize })
@@ -245,7 +243,7 @@ func common(ours, theirs store.Outline) store.Outline {
 	return ours
 }
 
-// add counts a mismatch, and lists it as long as there is room.
+// add counts a mismatch, and lists it unless the list is full.
 func (v *verification) add(m api.Mismatch) {
 	v.mu.Lock()
 	first := v.found.MismatchesTotal == 0
@@ -255,7 +253,7 @@ func (v *verification) add(m api.Mismatch) {
 	} else {
 		v.damaged += m.Bytes
 	}
-	if len(v.found.Mismatches) < mismatchesListed {
+	if len(v.found.Mismatches) < mismatchesListedMax {
 		v.found.Mismatches = append(v.found.Mismatches, m)
 	}
 	v.mu.Unlock()
@@ -266,15 +264,15 @@ func (v *verification) add(m api.Mismatch) {
 	}
 }
 
-// compared counts an object, and says how far the comparison has come.
+// compared counts an object and reports the progress.
 func (v *verification) compared(bytes uint64) {
 	v.mu.Lock()
 	v.found.Objects++
 	v.found.Bytes += bytes
 	p := rpc.Progress{Objects: v.found.Objects, ObjectsTotal: max(v.total, v.found.Objects), Bytes: v.found.Bytes}
 	v.mu.Unlock()
-	v.meter.finished(bytes)
-	v.tell(p)
+	v.meter.AddDone(bytes)
+	v.progress(p)
 }
 
 func (v *verification) site() string { return v.dir.Service.Node.Site.UUID }

@@ -18,22 +18,22 @@ import (
 )
 
 // verify compares a follower's copy with its source; tell may be nil.
-func (p *party) verify(repair bool, tell func(rpc.Progress)) (api.Verified, error) {
+func (p *party) verify(repair bool, progress func(rpc.Progress)) (api.Verified, error) {
 	p.t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), sitetest.Patience)
 	defer cancel()
-	if tell == nil {
+	if progress == nil {
 		return rpc.CallLong[api.Verified](ctx, p.at.Bus.Conn(), api.HostSubject(p.id, api.MirrorVerify),
 			api.VerifyRequest{Repair: repair}, time.Minute, func(rpc.Progress) {})
 	}
 	f := p.follower.followers.Get(p.id)
-	return f.verifier.verify(ctx, f.standing.copy(), api.VerifyRequest{Repair: repair}, tell)
+	return f.Verifier.Verify(ctx, f.Status.Copy(), api.VerifyRequest{Repair: repair}, progress)
 }
 
 // sound demands that a comparison finds nothing.
-func (p *party) sound(tell func(rpc.Progress)) api.Verified {
+func (p *party) sound(progress func(rpc.Progress)) api.Verified {
 	p.t.Helper()
-	v, err := p.verify(false, tell)
+	v, err := p.verify(false, progress)
 	if err != nil {
 		p.t.Fatal(err)
 	}
@@ -67,9 +67,9 @@ func (p *party) replaying() {
 	p.t.Helper()
 	sitetest.Eventually(p.t, p.at.Node.Site.Name+" replays", func() bool {
 		f := p.follower.followers.Get(p.id)
-		own := f.standing.copy()
-		_, err := f.standing.followed()
-		return err == nil && own != nil && own.complete()
+		own := f.Status.Copy()
+		_, err := f.Status.Source()
+		return err == nil && own != nil && own.Consistent()
 	})
 }
 
@@ -129,7 +129,7 @@ func TestVerifyOfObjectsThatAlwaysChange(t *testing.T) {
 // flip changes a byte in the replica's files: where content is found, which lies in one place.
 func (p *party) flip(content []byte) {
 	p.t.Helper()
-	own := p.follower.followers.Get(p.id).standing.copy()
+	own := p.follower.followers.Get(p.id).Status.Copy()
 	if _, err := own.Replica.Checkpoint(context.Background()); err != nil {
 		p.t.Fatal(err)
 	}
@@ -211,9 +211,9 @@ func TestVerifyFindsAndRepairs(t *testing.T) {
 		if again, err := west.verify(false, nil); err != nil || again.MismatchesTotal != found.MismatchesTotal {
 			t.Errorf("%s: it was changed by looking: %+v, %v", c.content, again, err)
 		}
-		mended, err := west.verify(true, nil)
-		if err != nil || mended.Repaired != uint64(len(c.where)) || mended.MismatchesTotal != mended.Repaired {
-			t.Fatalf("%s: repaired: %+v, %v", c.content, mended, err)
+		repaired, err := west.verify(true, nil)
+		if err != nil || repaired.Repaired != uint64(len(c.where)) || repaired.MismatchesTotal != repaired.Repaired {
+			t.Fatalf("%s: repaired: %+v, %v", c.content, repaired, err)
 		}
 		west.sound(nil)
 	}
@@ -263,7 +263,7 @@ func (p *party) cut(size int64) {
 	}
 }
 
-// A copy is compared with the one that it follows, whoever that is.
+// A copy is compared with its source, whichever site that is.
 func TestVerifyAlongAChain(t *testing.T) {
 	t.Parallel()
 	c := newChain(t)
@@ -323,8 +323,8 @@ func TestVerifyAcrossInterruptions(t *testing.T) {
 	})
 	t.Run("the connection to the source breaks", func(*testing.T) {
 		west.sound(once(func() {
-			if src, err := west.follower.followers.Get(west.id).standing.followed(); err == nil {
-				src.link.Bulk.Close()
+			if src, err := west.follower.followers.Get(west.id).Status.Source(); err == nil {
+				src.Link.Bulk.Close()
 			}
 		}))
 	})
@@ -366,11 +366,11 @@ func TestVerifyRefused(t *testing.T) {
 	west.follow()
 	west.replaying()
 	f := west.follower.followers.Get(west.id)
-	f.standing.copy().replayed.Store(false) // as while a crash is made good, and a first sync copies
+	f.Status.Copy().Replayed.Store(false) // as while a crash is made good, and a first sync copies
 	if _, err := west.verify(false, nil); fault.CodeOf(err) != fault.NotReady {
 		t.Errorf("of a copy that is not complete: %v", err)
 	}
-	f.standing.copy().replayed.Store(true)
+	f.Status.Copy().Replayed.Store(true)
 	must[api.Image](east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: 1 << 20})
 	east.write("disk0", []byte("x"), 0)
 	west.sameAs(east)
@@ -379,11 +379,11 @@ func TestVerifyRefused(t *testing.T) {
 			t.Errorf("a second one at a time: %v", err)
 		}
 	}))
-	f.standing.enter(Resyncing, nil)
+	f.Status.Enter(Resyncing, nil)
 	if _, err := west.verify(false, nil); fault.CodeOf(err) != fault.NotReady {
 		t.Errorf("in a resync: %v", err)
 	}
-	f.standing.enter(SplitBrain, fault.New(fault.SplitBrain, "the histories have parted"))
+	f.Status.Enter(SplitBrain, fault.New(fault.SplitBrain, "the histories have parted"))
 	if _, err := west.verify(false, nil); fault.CodeOf(err) != fault.SplitBrain {
 		t.Errorf("in a split brain: %v", err)
 	}

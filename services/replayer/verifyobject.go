@@ -14,11 +14,11 @@ import (
 	"tidemark/internal/store"
 )
 
-// verifyAtOnce is how many objects are compared at a time: most of the time of one that is
-// changing is spent waiting for this copy to come to where the source was.
-const verifyAtOnce = 8
+// Concurrency is how many objects are compared at a time. For an object that is changing, most of the time is spent
+// waiting for this copy to reach the source's version.
+const Concurrency = 8
 
-// comparison is that of one image, or of one snapshot.
+// comparison compares one image or one snapshot.
 type comparison struct {
 	*verification
 	view     store.View
@@ -26,23 +26,23 @@ type comparison struct {
 	snapshot string // its name
 }
 
-// run compares all objects that either side has. A view that goes meanwhile is compared no
-// further: what the journal has removed at both sides cannot differ.
+// run compares all objects that either side has. It stops at a view that was removed meanwhile: the journal removes it
+// on both sides, so it cannot differ.
 func (c *comparison) run(ctx context.Context) error {
 	for from := uint64(0); ; {
-		page, err := c.objects(ctx, c.view, from)
+		page, err := c.listDigests(ctx, c.view, from)
 		if err == nil {
 			samples := make(map[uint64]store.ObjectDigest, len(page.Objects))
 			for _, o := range page.Objects {
 				samples[o.Index] = o.ObjectDigest
 			}
-			err = c.page(ctx, from, page.Next, samples)
+			err = c.comparePage(ctx, from, page.Next, samples)
 		}
 		switch {
-		case removed(err):
+		case isRemoved(err):
 			return nil
-		case fault.CodeOf(err) == fault.ReadOnly: // the source has set it aside
-			c.unknown(err.Error())
+		case fault.CodeOf(err) == fault.ReadOnly: // the source has quarantined the image
+			c.skip(err.Error())
 			return nil
 		case err != nil:
 			return fmt.Errorf("image %q: %w", c.image.Name, err)
@@ -53,22 +53,22 @@ func (c *comparison) run(ctx context.Context) error {
 	}
 }
 
-// unknown reports an image or snapshot that cannot be compared as a whole.
-func (c *comparison) unknown(why string) {
+// skip reports an image or snapshot that cannot be compared at all.
+func (c *comparison) skip(why string) {
 	c.add(api.Mismatch{Image: c.image.Name, Snapshot: c.snapshot, Detail: why})
 }
 
-// removed reports whether an error says that what it is about is not there any more.
-func removed(err error) bool {
+// isRemoved reports whether err means that its image or snapshot no longer exists.
+func isRemoved(err error) bool {
 	return errors.Is(err, store.ErrNotFound) || fault.CodeOf(err) == fault.NotFound
 }
 
-// page compares the objects from one index to another; to is zero for the end.
-func (c *comparison) page(ctx context.Context, from, to uint64, theirs map[uint64]store.ObjectDigest) error {
+// comparePage compares the objects with indexes in [from, to). A zero to means up to the end.
+func (c *comparison) comparePage(ctx context.Context, from, to uint64, theirs map[uint64]store.ObjectDigest) error {
 	group, inner := errgroup.WithContext(ctx)
-	group.SetLimit(verifyAtOnce)
+	group.SetLimit(Concurrency)
 	for index, sample := range theirs {
-		group.Go(func() error { return c.object(inner, index, &sample) })
+		group.Go(func() error { return c.compareObject(inner, index, &sample) })
 	}
 	for {
 		index, ok, err := c.own.Replica.Reader().NextObject(c.view, from)
@@ -76,19 +76,19 @@ func (c *comparison) page(ctx context.Context, from, to uint64, theirs map[uint6
 			return errors.Join(err, group.Wait())
 		}
 		if _, asked := theirs[index]; !asked {
-			group.Go(func() error { return c.object(inner, index, nil) })
+			group.Go(func() error { return c.compareObject(inner, index, nil) })
 		}
 		from = index + 1
 	}
 }
 
-// object compares an object. sample is what the source said of it, nil if it said nothing.
-func (c *comparison) object(ctx context.Context, index uint64, sample *store.ObjectDigest) error {
+// compareObject compares one object. sample is the source's digest, or nil if the source did not list the object.
+func (c *comparison) compareObject(ctx context.Context, index uint64, sample *store.ObjectDigest) error {
 	bytes := bytesInObject(c.image.ObjectSize, c.size(), index)
-	if err := c.pace(ctx, bytes); err != nil {
+	if err := c.throttle(ctx, bytes); err != nil {
 		return err
 	}
-	m, err := c.meet(ctx, index, sample)
+	m, err := c.align(ctx, index, sample)
 	if err != nil {
 		return err
 	}
@@ -96,15 +96,15 @@ func (c *comparison) object(ctx context.Context, index uint64, sample *store.Obj
 	if m.equal() {
 		return nil
 	}
-	return c.differs(ctx, index)
+	return c.reportMismatch(ctx, index)
 }
 
-// bytesInObject returns how much of an image lies in one of its objects.
+// bytesInObject returns how many bytes of an image lie in one of its objects.
 func bytesInObject(objectSize, imageSize, index uint64) uint64 {
 	return min(objectSize, imageSize-min(imageSize, index*objectSize))
 }
 
-// size returns how many bytes the image has, as far as it is known.
+// size returns the image's current size, or its size in the outline if it was removed.
 func (c *comparison) size() uint64 {
 	if img, ok := c.own.Replica.Image(c.view.Image); ok {
 		return img.Size()
@@ -112,21 +112,21 @@ func (c *comparison) size() uint64 {
 	return c.image.Size
 }
 
-// meeting is an object as both sides had it in the same version.
-type meeting struct {
+// digestPair holds both sides' digests of an object at the same version.
+type digestPair struct {
 	mine, theirs store.ObjectDigest
-	met          bool // false: this copy went past the source's version and never had it
+	aligned      bool // false if this copy passed the source's version without ever having it
 }
 
-func (m meeting) equal() bool { return m.met && m.mine.Content == m.theirs.Content }
+func (m digestPair) equal() bool { return m.aligned && m.mine.Content == m.theirs.Content }
 
-// meet finds a version of an object that both sides had.
-func (c *comparison) meet(ctx context.Context, index uint64, sample *store.ObjectDigest) (m meeting, err error) {
+// align returns the digests of a version of an object that both sides had.
+func (c *comparison) align(ctx context.Context, index uint64, sample *store.ObjectDigest) (m digestPair, err error) {
 	for try := 0; ; try++ {
 		release := func() {}
 		if sample == nil {
-			release, err = c.ahead(ctx, try, func(ctx context.Context, src *source) (at events.Position, err error) {
-				m.theirs, err = askVerify[store.ObjectDigest](ctx, src, api.VerifyObject, c.request(index))
+			release, err = c.queryAhead(ctx, try, func(ctx context.Context, src *Source) (at events.Position, err error) {
+				m.theirs, err = callVerify[store.ObjectDigest](ctx, src, api.VerifyObject, c.request(index))
 				return m.theirs.AtLeast, err
 			})
 			if err != nil {
@@ -135,24 +135,24 @@ func (c *comparison) meet(ctx context.Context, index uint64, sample *store.Objec
 		} else {
 			m.theirs = *sample
 		}
-		done, err := c.meetAt(ctx, index, &m, release)
+		done, err := c.alignAt(ctx, index, &m, release)
 		if err != nil || done {
 			return m, err
 		}
-		sample = nil // this copy was ahead of it
+		sample = nil // this copy was already past the sample
 	}
 }
 
-// meetAt waits for this copy to have the object as the source had it; done is false when it
-// was ahead of that. release lets the replay here go on.
-func (c *comparison) meetAt(ctx context.Context, index uint64, m *meeting, release func()) (done bool, err error) {
+// alignAt waits until this copy has the object in the source's version. done is false if it was already past that.
+// release resumes the local replay.
+func (c *comparison) alignAt(ctx context.Context, index uint64, m *digestPair, release func()) (done bool, err error) {
 	defer release()
 	m.mine, err = c.own.Replica.Reader().Digest(c.view, index)
 	if err != nil {
 		return false, err
 	}
 	if c.view.Snapshot != 0 || m.mine.Version == m.theirs.Version {
-		m.met = true // a snapshot never changes
+		m.aligned = true // a snapshot never changes
 		return true, nil
 	}
 	w, err := c.own.Replica.Witnesses().DigestAt(c.view.Image, index, m.theirs.Version)
@@ -161,11 +161,11 @@ func (c *comparison) meetAt(ctx context.Context, index uint64, m *meeting, relea
 	}
 	defer w.Stop()
 	release()
-	m.met, err = c.await(ctx, w.Done(), m.theirs.AtMost)
+	m.aligned, err = c.await(ctx, w.Done(), m.theirs.AtMost)
 	if err != nil {
 		return false, err
 	}
-	if m.met {
+	if m.aligned {
 		m.mine = w.Object
 		return true, w.Err()
 	}
@@ -176,16 +176,16 @@ func (c *comparison) request(index uint64) api.VerifyObjectRequest {
 	return api.VerifyObjectRequest{Site: c.site(), Image: c.view.Image, Snapshot: c.view.Snapshot, Index: index}
 }
 
-// pace waits as long as the directory's bound on bytes per second demands, which may change
-// meanwhile, and as long as it is paused. Those who compare wait one after the other: the bound is for all.
-func (c *comparison) pace(ctx context.Context, bytes uint64) error {
+// throttle waits as long as the directory's rate limit requires, which may change meanwhile, and while the directory is
+// paused. Callers wait one after another, because they share the limit.
+func (c *comparison) throttle(ctx context.Context, bytes uint64) error {
 	c.pacing.Lock()
 	defer c.pacing.Unlock()
 	for left := float64(bytes); left > 0; {
-		changed := c.dir.configured.changes()
-		settings := c.dir.settings()
+		changed := c.dir.Config.Changed()
+		settings := c.dir.Settings()
 		if settings.Paused {
-			if err := awaitClosed(ctx, changed); err != nil {
+			if err := AwaitClosed(ctx, changed); err != nil {
 				return err
 			}
 			continue

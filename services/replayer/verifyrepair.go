@@ -11,12 +11,11 @@ import (
 	"tidemark/internal/store"
 )
 
-// repairTries bounds the repairs of one object: what is written to it meanwhile may be
-// damaged too.
+// repairTries limits the repairs of one object. Data that is written to it meanwhile may be damaged too.
 const repairTries = 3
 
 // differing returns the blocks that differ, in order.
-func (m meeting) differing() []uint64 {
+func (m digestPair) differing() []uint64 {
 	var blocks []uint64
 	for i := range max(len(m.mine.Blocks), len(m.theirs.Blocks)) {
 		if i >= len(m.mine.Blocks) || i >= len(m.theirs.Blocks) || m.mine.Blocks[i] != m.theirs.Blocks[i] {
@@ -26,9 +25,9 @@ func (m meeting) differing() []uint64 {
 	return blocks
 }
 
-// differs reports an object that differs, block by block, and repairs it on request.
-func (c *comparison) differs(ctx context.Context, index uint64) error {
-	m, err := c.meet(ctx, index, nil)
+// reportMismatch reports the blocks in which an object differs, and repairs them if that was requested.
+func (c *comparison) reportMismatch(ctx context.Context, index uint64) error {
+	m, err := c.align(ctx, index, nil)
 	if err != nil {
 		return err
 	}
@@ -36,7 +35,7 @@ func (c *comparison) differs(ctx context.Context, index uint64) error {
 	out := api.Mismatch{Image: c.image.Name, Snapshot: c.snapshot, Object: index, Offset: base, Length: c.image.ObjectSize}
 	blocks := m.differing()
 	switch {
-	case !m.met:
+	case !m.aligned:
 		out.Detail = fmt.Sprintf("it has version %v here, and never had the source's version %v; %s", m.mine.Version, m.theirs.Version, needsResync)
 		c.add(out)
 		return nil
@@ -51,7 +50,7 @@ func (c *comparison) differs(ctx context.Context, index uint64) error {
 		out.Detail = m.mine.Failure.Error()
 	}
 	if c.repair {
-		if out.Detail, err = c.mend(ctx, index, m); err != nil {
+		if out.Detail, err = c.repairObject(ctx, index, m); err != nil {
 			return err
 		}
 		out.Repaired = out.Detail == ""
@@ -60,9 +59,8 @@ func (c *comparison) differs(ctx context.Context, index uint64) error {
 	return nil
 }
 
-// mend repairs an object and compares it again, and returns why it still differs; nothing if
-// it does not.
-func (c *comparison) mend(ctx context.Context, index uint64, m meeting) (why string, err error) {
+// repairObject repairs an object and compares it again. It returns why the object still differs, or "" if it does not.
+func (c *comparison) repairObject(ctx context.Context, index uint64, m digestPair) (why string, err error) {
 	for range repairTries {
 		err := c.overwrite(ctx, index, m)
 		if errors.Is(err, store.ErrNotRepairable) {
@@ -71,20 +69,20 @@ func (c *comparison) mend(ctx context.Context, index uint64, m meeting) (why str
 		if err != nil {
 			return "", err
 		}
-		m, err = c.meet(ctx, index, nil)
+		m, err = c.align(ctx, index, nil)
 		if err != nil {
 			return "", err
 		}
-		if m.met && len(m.differing()) == 0 {
+		if m.aligned && len(m.differing()) == 0 {
 			return "", nil
 		}
 	}
 	return "it differs again after each repair", nil
 }
 
-// overwrite puts the source's content into the blocks that differ, when this copy has the
-// object in the version that the content is of.
-func (c *comparison) overwrite(ctx context.Context, index uint64, m meeting) error {
+// overwrite writes the source's content into the differing blocks, when this copy has the object in that content's
+// version.
+func (c *comparison) overwrite(ctx context.Context, index uint64, m digestPair) error {
 	if len(m.mine.Blocks) != len(m.theirs.Blocks) {
 		return fault.New(fault.Corrupt, "the source describes %d blocks of object %d, which has %d here", len(m.theirs.Blocks), index, len(m.mine.Blocks))
 	}
@@ -94,8 +92,8 @@ func (c *comparison) overwrite(ctx context.Context, index uint64, m meeting) err
 	}
 	for try := 0; ; try++ {
 		var content store.ObjectCopy
-		release, err := c.ahead(ctx, try, func(ctx context.Context, src *source) (at events.Position, err error) {
-			content, err = src.content(ctx, api.VerifyContentRequest{VerifyObjectRequest: c.request(index), Blocks: blocks})
+		release, err := c.queryAhead(ctx, try, func(ctx context.Context, src *Source) (at events.Position, err error) {
+			content, err = src.FetchBlocks(ctx, api.VerifyContentRequest{VerifyObjectRequest: c.request(index), Blocks: blocks})
 			return content.AtLeast, err
 		})
 		if err != nil {
@@ -108,8 +106,8 @@ func (c *comparison) overwrite(ctx context.Context, index uint64, m meeting) err
 	}
 }
 
-// overwriteAt waits for this copy to have the object as the source had it; done is false when
-// it was ahead of that.
+// overwriteAt waits until this copy has the object in the content's version, and repairs it. done is false if the copy
+// was already past that.
 func (c *comparison) overwriteAt(ctx context.Context, index uint64, content store.ObjectCopy, release func()) (done bool, err error) {
 	defer release()
 	if c.view.Snapshot != 0 {

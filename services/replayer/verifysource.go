@@ -15,43 +15,41 @@ import (
 )
 
 const (
-	// verifyTries is how often a source is asked while the replay here goes on, before it is
-	// held for as long as the source is asked.
-	verifyTries = 3
-	// verifyHold bounds that time.
-	verifyHold = 5 * time.Second
-	// verifyRetry is the pause before a source is asked again.
-	verifyRetry = 20 * time.Millisecond
+	// unpausedTries is how often the source is queried while the local replay runs. Later queries pause the replay.
+	unpausedTries = 3
+	// pauseTimeout limits that pause.
+	pauseTimeout = 5 * time.Second
+	// retryDelay is the pause before a query is repeated.
+	retryDelay = 20 * time.Millisecond
 )
 
-// question is asked of a source. The answer holds at a position or behind it.
-type question func(ctx context.Context, src *source) (at events.Position, err error)
+// queryFunc sends one request to a source. The reply describes the source's state at or after the returned position.
+type queryFunc func(ctx context.Context, src *Source) (at events.Position, err error)
 
-// ahead asks the source for something that this copy should not have passed. From some try on
-// it makes sure of that: the replay here stands still from before the question is asked until
-// release is called.
-func (v *verification) ahead(ctx context.Context, try int, ask question) (release func(), err error) {
-	if try >= verifyTries {
-		release, err = v.held(ctx, ask)
+// queryAhead queries the source for a state that this copy should not have passed yet. After unpausedTries it ensures
+// that, by pausing the local replay from before the query until release is called.
+func (v *verification) queryAhead(ctx context.Context, try int, send queryFunc) (release func(), err error) {
+	if try >= unpausedTries {
+		release, err = v.queryPaused(ctx, send)
 		if fault.CodeOf(err) != fault.Timeout || ctx.Err() != nil {
 			return release, err
 		}
-		// The source is out of reach; the replay does not wait until it is back.
+		// The source is unreachable. The replay must not wait for it to return.
 	}
-	_, err = v.ask(ctx, ask)
+	_, err = v.query(ctx, send)
 	return func() {}, err
 }
 
-// held asks a source until it is where this copy stands, which is held there. Without an error
-// it is so until release is called.
-func (v *verification) held(ctx context.Context, ask question) (release func(), err error) {
-	ctx, cancel := context.WithTimeout(ctx, verifyHold)
+// queryPaused pauses the local replay, and queries the source until it has reached this copy's position. On success the
+// replay stays paused until release is called.
+func (v *verification) queryPaused(ctx context.Context, send queryFunc) (release func(), err error) {
+	ctx, cancel := context.WithTimeout(ctx, pauseTimeout)
 	defer cancel()
 	at, release := v.own.Replica.PauseApply()
 	for {
-		theirs, err := v.ask(ctx, ask)
+		theirs, err := v.query(ctx, send)
 		if err == nil && theirs < at {
-			err = pauseOrEnd(ctx, verifyRetry)
+			err = pauseOrEnd(ctx, retryDelay)
 			if err == nil {
 				continue
 			}
@@ -69,48 +67,48 @@ func pauseOrEnd(ctx context.Context, d time.Duration) error {
 	return ctx.Err()
 }
 
-// ask asks the source that is followed, again and again while it is out of reach or the copy is paused.
-func (v *verification) ask(ctx context.Context, ask question) (at events.Position, err error) {
+// query queries the current source. It retries while the source is unreachable or the copy is paused.
+func (v *verification) query(ctx context.Context, send queryFunc) (at events.Position, err error) {
 	for started := time.Now(); ; {
-		var src *source
-		if src, err = v.standing.followed(); err == nil {
-			at, err = ask(ctx, src)
+		var src *Source
+		if src, err = v.status.Source(); err == nil {
+			at, err = send(ctx, src)
 		}
 		switch {
 		case err == nil:
 			return at, nil
 		case ctx.Err() != nil:
 			return 0, ctx.Err()
-		case errors.Is(err, errPaused):
+		case errors.Is(err, ErrPaused):
 			started = time.Now()
-		case !passing(err):
+		case !isTransient(err):
 			return 0, err
-		case time.Since(started) > v.dir.timeouts.Verify:
-			return 0, fault.New(fault.Timeout, "the source did not answer for %s: %w", v.dir.timeouts.Verify, err)
+		case time.Since(started) > v.dir.Timeouts.Verify:
+			return 0, fault.New(fault.Timeout, "the source did not answer for %s: %w", v.dir.Timeouts.Verify, err)
 		}
-		wait.Sleep(ctx, 10*verifyRetry)
+		wait.Sleep(ctx, 10*retryDelay)
 	}
 }
 
-// passing reports whether an error may be gone when the source is asked again: its process or
-// the link to it has ended, or it is not ready yet.
-func passing(err error) bool {
+// isTransient reports whether a retry may succeed: the source's process or the link has ended, or the source is not
+// ready.
+func isTransient(err error) bool {
 	var coded *fault.Error
 	switch code := fault.CodeOf(err); code {
 	case fault.Timeout, fault.NotReady:
 		return true
-	case fault.Internal: // the connection was closed; what the source itself says has a code
+	case fault.Internal: // the connection was closed; errors from the source itself have a code
 		return !errors.As(err, &coded)
 	default:
 		return false
 	}
 }
 
-// await waits until done is closed, or this copy has applied everything up to a position:
-// then done never will be, unless it was just now.
+// await waits until done is closed or this copy has applied everything up to upTo, after which done stays open. It
+// reports whether done was closed.
 func (v *verification) await(ctx context.Context, done <-chan struct{}, upTo events.Position) (happened bool, err error) {
-	look := time.NewTicker(time.Second)
-	defer look.Stop()
+	tick := time.NewTicker(time.Second)
+	defer tick.Stop()
 	for listening := time.Now(); ; {
 		changed, passed := v.own.Tail.Changed(), v.own.Tail.Marks().Applied.Position >= upTo
 		select {
@@ -124,12 +122,12 @@ func (v *verification) await(ctx context.Context, done <-chan struct{}, upTo eve
 		select {
 		case <-done:
 		case <-changed:
-		case <-look.C:
-			quiet := time.Duration(v.standing.behind(time.Now()).Unheard * float64(time.Second))
-			if v.standing.isHalted() {
+		case <-tick.C:
+			quiet := time.Duration(v.status.Lag(time.Now()).Unheard * float64(time.Second))
+			if v.status.IsHalted() {
 				listening = time.Now()
 			}
-			if min(quiet, time.Since(listening)) > v.dir.timeouts.Verify {
+			if min(quiet, time.Since(listening)) > v.dir.Timeouts.Verify {
 				return false, fault.New(fault.Timeout, "nothing was heard of the source for %s", quiet.Round(time.Second))
 			}
 		case <-ctx.Done():
@@ -138,22 +136,22 @@ func (v *verification) await(ctx context.Context, done <-chan struct{}, upTo eve
 	}
 }
 
-// askVerify asks for digests.
-func askVerify[Reply any](ctx context.Context, s *source, kind string, request any) (Reply, error) {
-	ctx, cancel := s.during(ctx, s.timeouts.VerifyRequest)
+// callVerify requests digests, over the link's bulk connection.
+func callVerify[Reply any](ctx context.Context, s *Source, kind string, request any) (Reply, error) {
+	ctx, cancel := s.RequestContext(ctx, s.Timeouts.VerifyRequest)
 	defer cancel()
-	return rpc.Call[Reply](ctx, s.link.Bulk.Conn(), api.HostSubject(s.directory, kind), request)
+	return rpc.Call[Reply](ctx, s.Link.Bulk.Conn(), api.HostSubject(s.Directory, kind), request)
 }
 
-// objects asks for the digests of an image's or snapshot's objects from an index on.
-func (v *verification) objects(ctx context.Context, view store.View, from uint64) (page host.VerifyObjectsReply, err error) {
-	_, err = v.ask(ctx, func(ctx context.Context, src *source) (at events.Position, err error) {
-		page, err = askVerify[host.VerifyObjectsReply](ctx, src, api.VerifyObjects,
+// listDigests requests the digests of a view's objects from an index on.
+func (v *verification) listDigests(ctx context.Context, view store.View, from uint64) (page host.VerifyObjectsReply, err error) {
+	_, err = v.query(ctx, func(ctx context.Context, src *Source) (at events.Position, err error) {
+		page, err = callVerify[host.VerifyObjectsReply](ctx, src, api.VerifyObjects,
 			api.VerifyObjectsRequest{Site: v.site(), Image: view.Image, Snapshot: view.Snapshot, From: from})
 		return 0, err
 	})
 	if err == nil && page.Next != 0 && page.Next <= from {
-		err = fault.New(fault.Corrupt, "the source lists objects from %d on behind those from %d on", page.Next, from)
+		err = fault.New(fault.Corrupt, "the source lists objects from %d on after those from %d on", page.Next, from)
 	}
 	return page, err
 }
