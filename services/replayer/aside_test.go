@@ -15,6 +15,7 @@ import (
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
 	"tidemark/services/journal"
+	"tidemark/services/replayer/internal/follow"
 )
 
 // badFile is a disk that takes nothing that is written to one file, while it is on.
@@ -104,7 +105,7 @@ func TestAnImageIsQuarantinedAtAReplica(t *testing.T) {
 	west.resync(1, false)
 	east.write("disk1", []byte("again"), 0)
 	sitetest.Eventually(t, "the other image follows again", func() bool {
-		return west.shows(Replaying, "")() && bytes.Equal(west.read("vms/prod/disk1"), east.read("vms/prod/disk1"))
+		return west.shows(follow.Replaying, "")() && bytes.Equal(west.read("vms/prod/disk1"), east.read("vms/prod/disk1"))
 	})
 	if got := west.quarantined(); len(got) != 1 || !bytes.Equal(west.read("vms/prod/disk0"), good) {
 		t.Errorf("set aside: %v, or it shows something else", got)
@@ -218,7 +219,7 @@ func TestAnImageIsQuarantinedAtThePrimary(t *testing.T) {
 	west.awaitDemotion()
 	west.release()
 	west.own(events.TagPromoted)
-	sitetest.Eventually(t, "east follows, and lacks the image still", func() bool { return east.shows(Replaying, "")() && len(east.quarantined()) == 1 })
+	sitetest.Eventually(t, "east follows, and lacks the image still", func() bool { return east.shows(follow.Replaying, "")() && len(east.quarantined()) == 1 })
 	east.resync(1, false)
 	east.sameAs(west)
 	if got := east.quarantined(); len(got) != 0 {

@@ -9,6 +9,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
+	"tidemark/services/replayer/internal/follow"
 )
 
 // disconnectedWest starts a pair whose follower lags and was disconnected.
@@ -23,7 +24,7 @@ func disconnectedWest(t *testing.T) (east, west *party) {
 	west.follow()
 	west.sameAs(east)
 	must[api.Nothing](east, api.JournalDisconnect, api.JournalClientRequest{Client: "west.node"})
-	sitetest.Eventually(t, "west is disconnected", west.shows(Disconnected, ""))
+	sitetest.Eventually(t, "west is disconnected", west.shows(follow.Disconnected, ""))
 	east.scribble(rng, "disk0", size, 20)
 	return east, west
 }
@@ -68,7 +69,7 @@ func TestSplitBrainIsNotResyncedByItself(t *testing.T) {
 	west.release()
 	west.set(events.DirectoryConfigured{AutoResync: true})
 	west.follow()
-	sitetest.Eventually(t, "the split brain is seen", west.shows(SplitBrain, ""))
+	sitetest.Eventually(t, "the split brain is seen", west.shows(follow.SplitBrain, ""))
 	if got := west.read("vms/prod/disk0"); !bytes.Equal(got, want) || len(west.notes(events.ResyncStarted)) > 0 {
 		t.Error("it was resynced")
 	}
@@ -83,13 +84,13 @@ func TestCopyWithMoreThanItsPrimaryIsNotResyncedByItself(t *testing.T) {
 	c.east.write("disk0", []byte("not at north"), 0)
 	c.west.sameAs(c.east)
 	must[api.Nothing](c.east, api.JournalDisconnect, api.JournalClientRequest{Client: "west.node"})
-	sitetest.Eventually(t, "west is disconnected", c.west.shows(Disconnected, ""))
+	sitetest.Eventually(t, "west is disconnected", c.west.shows(follow.Disconnected, ""))
 	c.toEast.Cut()
 	c.north.release()
 	c.north.own(events.TagForced)
 	want := c.west.read("vms/prod/disk0")
 	c.west.set(events.DirectoryConfigured{AutoResync: true})
-	sitetest.Eventually(t, "west says why it stays", c.west.shows(Disconnected, ErrNotCovered.Error()))
+	sitetest.Eventually(t, "west says why it stays", c.west.shows(follow.Disconnected, follow.ErrNotCovered.Error()))
 	if !bytes.Equal(c.west.read("vms/prod/disk0"), want) {
 		t.Error("the copy changed")
 	}

@@ -7,6 +7,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/services/replayer/internal/follow"
 )
 
 // A site with less history is queried while the primary is unreachable, but not followed. So it does not retain its
@@ -32,7 +33,7 @@ func TestLaggingSiteIsNotMadeToWait(t *testing.T) {
 	sitetest.Eventually(t, "north misses the primary", func() bool { return c.north.lag().Unheard > 0 })
 	// The status names the outage, and no longer what the last try has met.
 	north := c.north.follower.followers.Get(northID)
-	sitetest.Eventually(t, "north has looked at west", func() bool { return errors.Is(north.Status.Err(), ErrReconnect) })
+	sitetest.Eventually(t, "north has looked at west", func() bool { return errors.Is(north.Status.Err(), follow.ErrReconnect) })
 	toEast.Heal()
 	c.east.write("disk0", noise(8<<10), 2<<20)
 	c.north.sameAs(c.east)

@@ -9,6 +9,8 @@ import (
 	"tidemark/internal/cluster/site"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
+	"tidemark/services/replayer/internal/follow"
+	"tidemark/services/replayer/internal/mirror"
 )
 
 // searchInterval is how often followers look for a better source in the tests of that search.
@@ -57,7 +59,7 @@ func newChain(t *testing.T) *chain {
 	return c
 }
 
-func (p *party) lastSource() *Remote { return p.follower.followers.Get(p.id).Selector.Last() }
+func (p *party) lastSource() *mirror.Remote { return p.follower.followers.Get(p.id).Selector.Last() }
 
 func (p *party) lag() api.Lag { return must[api.Status](p, api.DirectoryStatus, api.Nothing{}).Lag }
 
@@ -124,12 +126,12 @@ func TestResyncAlongAChain(t *testing.T) {
 		if err != nil && fault.CodeOf(err) != fault.NotFound {
 			t.Fatal(err)
 		}
-		return c.west.shows(Disconnected, "")()
+		return c.west.shows(follow.Disconnected, "")()
 	})
 	c.east.write("disk0", noise(8<<10), 1<<20)
 	c.west.resync(1, false)
 	c.west.sameAs(c.east)
-	sitetest.Eventually(t, "north says why it does not follow", c.north.shows(Errored, "its journal begins after"))
+	sitetest.Eventually(t, "north says why it does not follow", c.north.shows(follow.Errored, "its journal begins after"))
 	c.north.resync(1, false)
 	c.north.sameAs(c.east)
 	c.east.write("disk0", noise(8<<10), 2<<20)
@@ -177,12 +179,12 @@ func TestSourceThatReleasesTheDirectory(t *testing.T) {
 	t.Parallel()
 	c := newChain(t)
 	f := c.north.follower.followers.Get(c.north.id)
-	sitetest.Eventually(t, "north is level", func() bool { return c.north.status().State == string(Replaying) })
+	sitetest.Eventually(t, "north is level", func() bool { return c.north.status().State == string(follow.Replaying) })
 	c.west.stopFollowing()
 	sitetest.Eventually(t, "north is told so", func() bool {
 		return !f.Status.Primary.HasFeed()
 	})
-	if s := c.north.status(); s.State == string(Replaying) {
+	if s := c.north.status(); s.State == string(follow.Replaying) {
 		t.Errorf("north goes on to be %s, %d entries behind", s.State, s.Lag.Entries)
 	}
 }

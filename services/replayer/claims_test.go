@@ -8,6 +8,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/services/replayer/internal/follow"
 )
 
 // undisturbed demands that listeners at a site were never told of a split brain.
@@ -86,7 +87,7 @@ func TestSourceGivesUpClaimsAfterTheComparison(t *testing.T) {
 			c.west.follow()
 			c.west.sameAs(c.east)
 			err = f.Selector.NewSession(own, src).Run(ctx)
-			if _, _, isStuck := NeedsOperator(err); isStuck || !errors.Is(err, ErrReconnect) {
+			if _, _, isStuck := follow.NeedsOperator(err); isStuck || !errors.Is(err, follow.ErrReconnect) {
 				t.Fatalf("north stopped following with: %v", err)
 			}
 			c.north.set(events.DirectoryConfigured{})
@@ -160,6 +161,6 @@ func TestEntriesAreNeverGivenUpForClaims(t *testing.T) {
 	c.toEast.Cut() // west knows north alone
 	sitetest.Eventually(t, "west shows the split brain", func() bool {
 		s := c.west.status()
-		return s.State == string(SplitBrain) && s.Split != nil && s.Split.Ours.Entries == 1 && s.Split.Theirs.Entries == 0
+		return s.State == string(follow.SplitBrain) && s.Split != nil && s.Split.Ours.Entries == 1 && s.Split.Theirs.Entries == 0
 	})
 }

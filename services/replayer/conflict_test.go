@@ -13,6 +13,7 @@ import (
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
+	"tidemark/services/replayer/internal/follow"
 )
 
 // conflicts returns the conflict images that a site lists, by name.
@@ -40,7 +41,7 @@ func TestResyncKeepsWhatIsRefused(t *testing.T) {
 	snapshot := west.read("vms/prod/disk1@noon")
 	west.release()
 	west.acquire(1, true)
-	sitetest.Eventually(t, "west follows again", func() bool { return west.shows(Replaying, "")() && len(west.conflicts()) > 0 })
+	sitetest.Eventually(t, "west follows again", func() bool { return west.shows(follow.Replaying, "")() && len(west.conflicts()) > 0 })
 	_, ended, _ := strings.Cut(west.conflicts()[0], ".conflict-")
 	if !regexp.MustCompile(`^\d+\.\d+$`).MatchString(ended) {
 		t.Fatalf("%q is no position", ended)
@@ -125,7 +126,7 @@ func (p *party) sameImages(owner *party) {
 	sitetest.Eventually(p.t, p.at.Node.Site.Name+" is level", func() bool {
 		at := must[api.Status](owner, api.DirectoryStatus, api.Nothing{})
 		here, err := ask[api.Status](p, api.DirectoryStatus, api.Nothing{})
-		return err == nil && here.Applied.Same(at.Position) && here.State == string(Replaying)
+		return err == nil && here.Applied.Same(at.Position) && here.State == string(follow.Replaying)
 	})
 	for _, image := range must[[]api.Image](owner, api.ImageList, api.Nothing{}) {
 		if !bytes.Equal(owner.read(image.Name), p.read(image.Name)) {

@@ -13,6 +13,7 @@ import (
 	"tidemark/internal/cluster/site"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
+	"tidemark/services/replayer/internal/follow"
 )
 
 // The owner is demoted while a first sync copies from it. The sync goes on from the demoted copy,
@@ -31,7 +32,7 @@ func TestDemotedDuringFirstSync(t *testing.T) {
 	east.follow()
 	sitetest.Eventually(t, "west holds the demotion", func() bool {
 		at, here := east.status(), west.status()
-		return here.State == string(Replaying) && here.Applied.Same(at.Applied) && at.Applied.Position.Entry() == 0
+		return here.State == string(follow.Replaying) && here.Applied.Same(at.Applied) && at.Applied.Position.Entry() == 0
 	})
 	want := east.read("vms/prod/disk0")
 	west.release()
@@ -101,7 +102,7 @@ func TestSourceRefuses(t *testing.T) {
 		o.forbid(refusal)
 		s, again := startFollower(t, at)
 		stop = again
-		sitetest.Eventually(t, "the reason is shown", s.is(t, Errored, refusal.Error()))
+		sitetest.Eventually(t, "the reason is shown", s.is(t, follow.Errored, refusal.Error()))
 		o.forbid(nil)
 		o.random(5)
 		o.settle()
@@ -127,11 +128,11 @@ func TestSourceRefusesOnce(t *testing.T) {
 	sitetest.Eventually(t, "it is refused", func() bool { return o.admitOnce.Load() == nil })
 	asked := o.admitted.Load()
 	sitetest.Eventually(t, "it is asked again", func() bool { return o.admitted.Load() > asked })
-	if !f.Status.IsIn(Replaying) || f.Selector.Last() != source {
+	if !f.Status.IsIn(follow.Replaying) || f.Selector.Last() != source {
 		t.Errorf("it does not go on after one refusal: %v", f.Status.Err())
 	}
 	o.forbid(refusal)
-	sitetest.Eventually(t, "the reason is shown", s.is(t, Errored, refusal.Error()))
+	sitetest.Eventually(t, "the reason is shown", s.is(t, follow.Errored, refusal.Error()))
 }
 
 // The source's directory was removed, and another was created under its name. The copy here belongs to the former:
@@ -148,7 +149,7 @@ func TestOtherDirectoryIsNoSplitBrain(t *testing.T) {
 	o.random(50)
 	o.settle()
 	s, stop = startFollower(t, at)
-	sitetest.Eventually(t, "west does not follow", s.is(t, Disconnected, "another directory of this name"))
+	sitetest.Eventually(t, "west does not follow", s.is(t, follow.Disconnected, "another directory of this name"))
 	sitetest.Eventually(t, "west shows what it has", func() bool { _, err := s.followers.Get(westID).ServedCopy(); return err == nil })
 	if string(content(t, s, "disk0", 4<<20)) != string(before) {
 		t.Error("something of the other directory was applied")
@@ -168,7 +169,7 @@ func TestSourceJournalMissing(t *testing.T) {
 		t.Fatal(err)
 	}
 	s, _ := startFollower(t, at)
-	sitetest.Eventually(t, "west says what is missing", s.is(t, Errored, o.stream().Name))
+	sitetest.Eventually(t, "west says what is missing", s.is(t, follow.Errored, o.stream().Name))
 	if got := s.followers.Get(westID).Status.Marks().Logged; !got.Same(o.mark()) {
 		t.Errorf("west stands at %v", got.Position)
 	}
@@ -200,7 +201,7 @@ func TestResetIsNoSplitBrain(t *testing.T) {
 	must[api.Nothing](east, api.JournalReset, api.Nothing{})
 	east.write("disk0", []byte("after"), 2<<20)
 	west.follow()
-	sitetest.Eventually(t, "west is disconnected", func() bool { return west.status().State == string(Disconnected) })
+	sitetest.Eventually(t, "west is disconnected", func() bool { return west.status().State == string(follow.Disconnected) })
 	for _, p := range []*party{east, west} {
 		if p.status().Split != nil || p.told(events.Diverged) != 0 {
 			t.Errorf("%s shows a split brain", p.at.Node.Site.Name)

@@ -9,6 +9,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
+	"tidemark/services/replayer/internal/follow"
 )
 
 // configure sets how the directory is followed here.
@@ -29,7 +30,7 @@ func (p *party) awaitDelayed(owner *party, before events.Mark) {
 	p.t.Helper()
 	sitetest.Eventually(p.t, "everything is stored", func() bool {
 		s := p.status() // stopped until the primary is heard
-		return s.Position.Same(owner.status().Position) && s.State == string(Replaying)
+		return s.Position.Same(owner.status().Position) && s.State == string(follow.Replaying)
 	})
 	if s := p.status(); !s.Applied.Same(before) || s.Lag.Entries == 0 || s.Lag.Bytes == 0 ||
 		s.Ahead == nil || !s.Ahead.Known || s.Ahead.Entries != 0 { // a promotion would lose nothing

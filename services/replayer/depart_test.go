@@ -9,6 +9,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/stream/bus"
+	"tidemark/services/replayer/internal/mirror"
 )
 
 // LastRecord returns what the origin's site knows of west.
@@ -69,7 +70,7 @@ func TestDepartureEndsNoLaterRegistration(t *testing.T) {
 	}
 	s.acquire(t)
 	sitetest.Eventually(t, "west follows again", func() bool { return s.followers.Get(westID).Selector.Last() != nil })
-	if !errors.Is(context.Cause(pending), ErrFollowsAgain) || elsewhere.Err() != nil {
+	if !errors.Is(context.Cause(pending), mirror.ErrFollowsAgain) || elsewhere.Err() != nil {
 		t.Errorf("pending %v, elsewhere %v", context.Cause(pending), elsewhere.Err())
 	}
 	f.Selector.Leave(pending, last)

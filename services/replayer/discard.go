@@ -14,6 +14,7 @@ import (
 	"tidemark/internal/status/overview"
 	"tidemark/internal/store"
 	"tidemark/internal/store/lineage"
+	"tidemark/services/replayer/internal/follow"
 )
 
 // discard deletes the old copy that this node retained when the directory moved away. If any of its data could still be
@@ -114,7 +115,7 @@ func (s *Service) checkHostCovers(ctx context.Context, id events.DirectoryID, ou
 	if err != nil {
 		return fault.New(fault.NotReady, "the directory's current host does not answer: %w", err)
 	}
-	if status.Node == s.deps.Node.Name || status.Role != events.Slave || status.State != string(Replaying) {
+	if status.Node == s.deps.Node.Name || status.Role != events.Slave || status.State != string(follow.Replaying) {
 		return fault.New(fault.NotReady, "node %s, which has the directory as a %s, does not follow its primary now (%s)", status.Node, overview.RoleName(status.Role), status.State)
 	}
 	if len(status.Aside)+len(status.Unreadable) > 0 {

@@ -16,6 +16,7 @@ import (
 	"tidemark/internal/host"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
+	"tidemark/services/replayer/internal/follow"
 )
 
 // moved is a site whose replica went from one node to another, which keeps its old copy.
@@ -66,7 +67,7 @@ func (m *moved) heard() {
 		if err := m.origin.site.Bus.Send(&head); err != nil {
 			m.t.Fatal(err)
 		}
-		return m.holder.followers.Get(westID).Status.Describe().State == string(Replaying)
+		return m.holder.followers.Get(westID).Status.Describe().State == string(follow.Replaying)
 	})
 }
 
@@ -147,7 +148,7 @@ func TestOldCopyStaysWhileItMayBeNeeded(t *testing.T) {
 	m.link.Heal()
 	m.goOn()
 	m.link.Cut()
-	sitetest.Eventually(t, "the primary is not heard", func() bool { return m.holder.followers.Get(westID).Status.Describe().State != string(Replaying) })
+	sitetest.Eventually(t, "the primary is not heard", func() bool { return m.holder.followers.Get(westID).Status.Describe().State != string(follow.Replaying) })
 	m.refused("the other node does not hear the primary", fault.NotReady)
 	m.link.Heal()
 	m.heard()

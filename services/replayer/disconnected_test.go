@@ -7,10 +7,11 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/services/replayer/internal/follow"
 )
 
 // is reports whether the followed directory's status names a state, and why.
-func (s *Service) is(t *testing.T, state State, why string) func() bool {
+func (s *Service) is(t *testing.T, state follow.State, why string) func() bool {
 	return func() bool {
 		status, err := s.followers.Get(westID).Status.Query(t.Context())
 		return err == nil && status.State == string(state) && strings.Contains(status.Error, why)
@@ -29,14 +30,14 @@ func TestDisconnectedFollowerStopsUntilItIsSyncedAgain(t *testing.T) {
 	kept := o.mark()
 
 	o.disconnected.Store(true) // and the heads say so
-	sitetest.Eventually(t, "west stops", s.is(t, Disconnected, "mirror resync --keep east --keep-refused vms/prod"))
+	sitetest.Eventually(t, "west stops", s.is(t, follow.Disconnected, "mirror resync --keep east --keep-refused vms/prod"))
 	o.random(20)
 	o.settle()
 
 	o.disconnected.Store(false) // the owner forgets; this site does not
 	stop()
 	s, stop = startFollower(t, at)
-	sitetest.Eventually(t, "west stays disconnected", s.is(t, Disconnected, "mirror resync --keep east --keep-refused vms/prod"))
+	sitetest.Eventually(t, "west stays disconnected", s.is(t, follow.Disconnected, "mirror resync --keep east --keep-refused vms/prod"))
 	if got := s.followers.Get(westID).Status.Marks().Logged; !got.Same(kept) {
 		t.Fatalf("west went on to %v", got.Position)
 	}
@@ -69,7 +70,7 @@ func TestFollowerIsToldThatItWasDisconnectedWhileAway(t *testing.T) {
 	o.disconnected.Store(true)
 	o.random(20)
 	s, _ := startFollower(t, at)
-	sitetest.Eventually(t, "west is disconnected", s.is(t, Disconnected, ErrDisconnected.Error()))
+	sitetest.Eventually(t, "west is disconnected", s.is(t, follow.Disconnected, follow.ErrDisconnected.Error()))
 	if got := s.followers.Get(westID).Status.Marks().Logged; !got.Same(kept) {
 		t.Fatalf("west went on to %v", got.Position)
 	}

@@ -13,6 +13,8 @@ import (
 	"tidemark/internal/host"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
+	"tidemark/services/replayer/internal/config"
+	"tidemark/services/replayer/internal/follow"
 )
 
 // A following needs no peer and no other site. Here a second node of the owner's site is filled from the owner, and
@@ -31,7 +33,7 @@ func TestFollowingASourceOfItsOwnSite(t *testing.T) {
 		}
 		return nil
 	})
-	sitetest.Eventually(t, "the first sync has ended", func() bool { return f.Status.IsIn(Replaying) })
+	sitetest.Eventually(t, "the first sync has ended", func() bool { return f.Status.IsIn(follow.Replaying) })
 	east.write("disk0", []byte("then followed"), 8)
 	end := east.status().Position
 	sitetest.Eventually(t, "the copy is level, and has heard so", func() bool {
@@ -58,13 +60,13 @@ func TestFollowingASourceOfItsOwnSite(t *testing.T) {
 }
 
 // secondCopy returns the following of an empty copy at another node of a site, registered with the holder there.
-func secondCopy(t *testing.T, at *sitetest.Site) *Session {
+func secondCopy(t *testing.T, at *sitetest.Site) *follow.Session {
 	t.Helper()
 	node := at.Node
 	node.Name = "second"
 	service := host.NewService(events.ServiceReplayer, at.Bus, node, vfs.OS(), at.Log)
 	t.Cleanup(service.Feeds.Close)
-	dir := &Directory{Timeouts: new(sitetest.Timeouts(t, DefaultTimeouts())), Config: NewDirectories(nil), Directory: host.NewDirectory(service, &events.AcquireRequested{
+	dir := &follow.Directory{Timeouts: new(sitetest.Timeouts(t, DefaultTimeouts())), Config: config.NewDirectories(nil), Directory: host.NewDirectory(service, &events.AcquireRequested{
 		Assignment: events.Assignment{Directory: eastID, Role: events.Slave, Epoch: 1}, Pool: "vms", Path: "/prod",
 	})}
 
@@ -79,13 +81,13 @@ func secondCopy(t *testing.T, at *sitetest.Site) *Session {
 	}
 	t.Cleanup(func() { _ = r.Close() })
 
-	parts := NewParts(dir, nil, nil)
+	parts := follow.NewParts(dir, nil, nil)
 	announce := func(ctx context.Context, mark events.Mark) error {
 		return dir.Tenure.Announce(ctx, parts.Reporter.Position(mark))
 	}
 	always := func(context.Context) error { return nil }
-	return &Session{
-		Parts: parts, Bookmark: &Bookmark{},
-		Copy: &Copy{Copy: host.Borrow(dir.Directory, r, src.Journal, announce)}, Source: src, Guards: Guards{WhileWanted: always, WhileBest: always},
+	return &follow.Session{
+		Parts: parts, Bookmark: &follow.Bookmark{},
+		Copy: &follow.Copy{Copy: host.Borrow(dir.Directory, r, src.Journal, announce)}, Source: src, Guards: follow.Guards{WhileWanted: always, WhileBest: always},
 	}
 }

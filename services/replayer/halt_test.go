@@ -8,6 +8,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
+	"tidemark/services/replayer/internal/follow"
 )
 
 // set configures how the directory is followed here.
@@ -23,7 +24,7 @@ func (p *party) set(f events.DirectoryConfigured) {
 func (p *party) standsStill() bool {
 	f := p.follower.followers.Get(p.id)
 	status := f.Status.Describe()
-	return f.Status.IsHalted() && status.State == string(Stopped) && status.Error == "" && status.Lag.Unheard == 0
+	return f.Status.IsHalted() && status.State == string(follow.Stopped) && status.Error == "" && status.Lag.Unheard == 0
 }
 
 // A paused copy keeps what it has, over a restart too, and goes on when it is resumed. What it shows is no fault.
@@ -115,7 +116,7 @@ func TestPausedFirstSyncGoesOnWhereItWas(t *testing.T) {
 	for off := uint64(0); off < size; off += 1 << 20 {
 		east.write("disk0", bytes.Repeat([]byte{byte(off>>20 + 1)}, 1<<20), off)
 	}
-	west.set(events.DirectoryConfigured{SyncRate: SlowRate / 2})
+	west.set(events.DirectoryConfigured{SyncRate: follow.SlowRate / 2})
 	west.follow()
 	objects := func() uint64 {
 		status := west.status()
@@ -125,7 +126,7 @@ func TestPausedFirstSyncGoesOnWhereItWas(t *testing.T) {
 		return status.Progress.Objects
 	}
 	sitetest.Eventually(t, "some objects are copied", func() bool { return objects() >= 2 })
-	west.set(events.DirectoryConfigured{SyncRate: SlowRate / 2, Paused: true})
+	west.set(events.DirectoryConfigured{SyncRate: follow.SlowRate / 2, Paused: true})
 	sitetest.Eventually(t, "west is paused", west.standsStill)
 	if west.follower.followers.Get(westID).Slot.Granted() {
 		t.Error("a paused copy has a turn")

@@ -10,6 +10,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/stream/bus"
+	"tidemark/services/replayer/internal/follow"
 )
 
 // large is an origin with an image of 32 MiB whose content lies in two layers, half in each.
@@ -46,7 +47,7 @@ func interrupt(t *testing.T, o *origin) *sitetest.Site {
 			t.Fatal(err)
 		}
 	}
-	rate(SlowRate / 2)
+	rate(follow.SlowRate / 2)
 	s, stop := startFollower(t, at)
 	f := s.followers.Get(westID)
 	sitetest.Eventually(t, "some objects are copied", func() bool {

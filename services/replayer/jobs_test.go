@@ -12,6 +12,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
+	"tidemark/services/replayer/internal/follow"
 )
 
 // crawl is a rate at which nothing that is larger than a burst ends while a test runs.
@@ -200,7 +201,7 @@ func TestCancelledResyncDoesNotComeBackByItself(t *testing.T) {
 	}
 	must[api.Nothing](east, api.JournalDisconnect, api.JournalClientRequest{Client: "west.node"})
 	west.set(events.DirectoryConfigured{AutoResync: true, SyncRate: crawl})
-	sitetest.Eventually(t, "west stays disconnected", west.shows(Disconnected, "its resync was cancelled"))
+	sitetest.Eventually(t, "west stays disconnected", west.shows(follow.Disconnected, "its resync was cancelled"))
 	west.ends(job, events.JobCancelled)
 	west.limit(0)
 	west.resync(1, false)

@@ -23,6 +23,7 @@ import (
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store"
 	"tidemark/internal/store/applier"
+	"tidemark/services/replayer/internal/follow"
 )
 
 const seatedImageSize = 8 << 20
@@ -158,7 +159,7 @@ func (p *party) copyOf(owner *party) {
 	p.t.Helper()
 	sitetest.Eventually(p.t, p.at.Node.Name+" is level with "+owner.at.Node.Name, func() bool {
 		s := p.seatStatus()
-		return s.State == string(Replaying) && s.Applied.Same(owner.status().Position)
+		return s.State == string(follow.Replaying) && s.Applied.Same(owner.status().Position)
 	})
 	p.awaitCondition(events.CopySound)
 	if diff := cmp.Diff(owner.contents(), p.contents()); diff != "" {
@@ -270,7 +271,7 @@ func TestCopyOutlivesItsJournal(t *testing.T) {
 	level.copyOf(n1)
 	level.awaitClient(events.ClientConnected)
 
-	probe, err := Dial(t.Context(), away.follower.links, events.PeerAdded{Peer: n1.at.Node.Site.UUID, SameSite: true}, nil, &away.follower.deps.Timeouts)
+	probe, err := follow.Dial(t.Context(), away.follower.links, events.PeerAdded{Peer: n1.at.Node.Site.UUID, SameSite: true}, nil, &away.follower.deps.Timeouts)
 	if err != nil {
 		t.Fatal(err)
 	}

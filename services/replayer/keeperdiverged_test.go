@@ -16,6 +16,8 @@ import (
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/status/overview"
 	"tidemark/internal/stream/bus"
+	"tidemark/services/replayer/internal/follow"
+	"tidemark/services/replayer/internal/standby"
 )
 
 // journalNow returns what puts the site's journal back as it is now.
@@ -95,7 +97,7 @@ func (p *party) awaitKept(owner *party) string {
 	p.t.Helper()
 	sitetest.Eventually(p.t, "the new copy is level", func() bool {
 		s := p.seatStatus()
-		return s.State == string(Replaying) && s.Applied.Same(owner.status().Position)
+		return s.State == string(follow.Replaying) && s.Applied.Same(owner.status().Position)
 	})
 	if p.digest("vms/prod/disk0") != owner.digest("vms/prod/disk0") {
 		p.t.Error("the new copy differs from the owner's")
@@ -217,7 +219,7 @@ func TestDivergedCopyStaysWithoutRoomForBoth(t *testing.T) {
 		return nil
 	}))
 	n2.seat(events.Master)
-	sitetest.Eventually(t, "the copy says why it stays", func() bool { return strings.Contains(n2.seatStatus().Error, ErrNoSpaceForBoth.Error()) })
+	sitetest.Eventually(t, "the copy says why it stays", func() bool { return strings.Contains(n2.seatStatus().Error, standby.ErrNoSpaceForBoth.Error()) })
 	n2.awaitCondition(events.CopyFaulty)
 	n2.followOn(vfs.OS())
 	n2.seat(events.Master)

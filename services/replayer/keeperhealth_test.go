@@ -17,6 +17,7 @@ import (
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/store/applier"
+	"tidemark/services/replayer/internal/mirror"
 )
 
 // hangingDisk returns a disk at which one kind of operation on images hangs from when hang is called until mend is.
@@ -110,7 +111,7 @@ func hangingFollower(t *testing.T) (east, west, w2 *party, repair func()) {
 }
 
 // awaitFaulty feels the pulse of a party's follower until that has reported its disk.
-func (p *party) awaitFaulty(f *Follower) {
+func (p *party) awaitFaulty(f *mirror.Follower) {
 	p.t.Helper()
 	sitetest.Eventually(p.t, "the follower is faulty", func() bool {
 		f.DiskProbe.Sample(f.Status.Copy())

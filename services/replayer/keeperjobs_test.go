@@ -15,6 +15,7 @@ import (
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
 	"tidemark/services/journal"
+	"tidemark/services/replayer/internal/follow"
 )
 
 func TestJobsAndHistoryGoOnAfterATakeOver(t *testing.T) {
@@ -99,7 +100,7 @@ func TestFaultyCopyLetsTheJournalMoveOn(t *testing.T) {
 	}
 	n2.awaitCondition(events.CopyFaulty)
 	tries := func() bool { return n2.follower.standbys.Get(n2.id).Status.Jobs.Meter.Load() != nil }
-	sitetest.Eventually(t, "a resync has failed", func() bool { return tries() && n2.seatStatus().State == string(Errored) })
+	sitetest.Eventually(t, "a resync has failed", func() bool { return tries() && n2.seatStatus().State == string(follow.Errored) })
 	if _, err := os.Stat(n2.at.Node.ReplicaDir(n2.id)); err != nil {
 		t.Errorf("the old files are given up for a resync that stores nothing: %v", err)
 	}

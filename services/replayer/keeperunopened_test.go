@@ -9,6 +9,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/store"
+	"tidemark/services/replayer/internal/standby"
 )
 
 // The content of such a copy is unknown, so it cannot be compared with the owner's.
@@ -30,7 +31,7 @@ func TestCopyThatCannotBeOpenedIsNotRebuilt(t *testing.T) {
 	n2.awaitCondition(events.CopyFaulty)
 	k := n2.follower.standbys.Get(n2.id)
 	// The standby itself gets here only after several seconds of failures, so the test uses a repairer of its own.
-	m := NewStandby(k.Dir, events.Master, StandbyConfig{Links: n2.follower.links, Lanes: NewLanes()}).Repairer
+	m := standby.NewStandby(k.Dir, events.Master, standby.StandbyConfig{Links: n2.follower.links, Lanes: standby.NewLanes()}).Repairer
 	if err := m.Rebuild(n2.patiently()); !errors.Is(err, syscall.EACCES) && !errors.Is(err, vfs.ErrLocked) {
 		t.Errorf("the repair ends with %v", err)
 	}

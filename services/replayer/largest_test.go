@@ -7,6 +7,7 @@ import (
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
+	"tidemark/services/replayer/internal/follow"
 )
 
 // TestSmallFiles follows and resyncs on a file system whose files hold at most 64 KiB, so images span many files. An
@@ -24,7 +25,7 @@ func TestSmallFiles(t *testing.T) {
 	check := func(when string) {
 		t.Helper()
 		sitetest.Eventually(t, when+" the other image follows", func() bool {
-			return west.shows(Replaying, "")() && bytes.Equal(west.read("vms/prod/disk0"), east.read("vms/prod/disk0"))
+			return west.shows(follow.Replaying, "")() && bytes.Equal(west.read("vms/prod/disk0"), east.read("vms/prod/disk0"))
 		})
 		if got := west.quarantined(); len(got) != 1 || got[0] != "large" {
 			t.Errorf("%s %q are set aside", when, got)

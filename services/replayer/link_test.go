@@ -12,6 +12,7 @@ import (
 	"tidemark/internal/harness/faultlink"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
+	"tidemark/services/replayer/internal/follow"
 )
 
 // resumeMax is how soon after the return of a link replay goes on.
@@ -150,7 +151,7 @@ func TestJournalMovesWhileTheLinkIsDown(t *testing.T) {
 			o.random(20)
 			o.settle()
 			sitetest.Eventually(t, "west follows", s.level(o.mark()))
-			if status := s.followers.Get(westID).Status.Describe(); status.Split != nil || status.State == string(SplitBrain) {
+			if status := s.followers.Get(westID).Status.Describe(); status.Split != nil || status.State == string(follow.SplitBrain) {
 				t.Errorf("%+v", status)
 			}
 		})
@@ -326,7 +327,7 @@ func TestSlowLinkIsNoStandstill(t *testing.T) {
 	for began, right := time.Now(), 0; ; <-time.After(time.Second) {
 		status := must[api.Status](west, api.DirectoryStatus, api.Nothing{})
 		lag, after := status.Lag, time.Since(began)
-		if status.State != string(Replaying) {
+		if status.State != string(follow.Replaying) {
 			t.Fatalf("after %s it is %s: %s", after, status.State, status.Error)
 		}
 		if right++; lag.Rate < rate/2 || lag.Rate > 2*rate || lag.Left == 0 {

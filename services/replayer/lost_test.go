@@ -9,6 +9,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
+	"tidemark/services/replayer/internal/follow"
 )
 
 // loseTail has an owner lose the end of its journal, of which its files hold something that
@@ -60,7 +61,7 @@ func TestLostTailIsNotFollowedByVersion(t *testing.T) {
 	west.release()
 	east.loseTail()
 	west.follow()
-	sitetest.Eventually(t, "west is disconnected", west.shows(Disconnected, ""))
+	sitetest.Eventually(t, "west is disconnected", west.shows(follow.Disconnected, ""))
 	west.resync(1, true)
 	west.sameAs(east)
 	east.write("disk0", []byte("after"), 2<<20)

@@ -7,6 +7,8 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/host"
+	"tidemark/services/replayer/internal/follow"
+	"tidemark/services/replayer/internal/mirror"
 )
 
 // metrics reads the followers' state on each scrape.
@@ -41,7 +43,7 @@ func newMetrics(reg prometheus.Registerer, s *Service) *metrics {
 // stateLabels returns the states that a status can show.
 func stateLabels() []string {
 	all := []string{"stalled"}
-	for _, s := range []State{Syncing, Replaying, Stopped, Errored, SplitBrain, Disconnected, Resyncing} {
+	for _, s := range []follow.State{follow.Syncing, follow.Replaying, follow.Stopped, follow.Errored, follow.SplitBrain, follow.Disconnected, follow.Resyncing} {
 		all = append(all, string(s))
 	}
 	return all
@@ -61,7 +63,7 @@ func (m *metrics) Collect(ch chan<- prometheus.Metric) {
 	}
 }
 
-func (m *metrics) collect(ch chan<- prometheus.Metric, f *Follower) {
+func (m *metrics) collect(ch chan<- prometheus.Metric, f *mirror.Follower) {
 	l, settings, labels := f.Status.Lag(time.Now()), f.Dir.Settings(), host.Labels(f.Dir.Name)
 	last := f.Verifier.Last()
 	gauge := func(d *prometheus.Desc, v float64) {

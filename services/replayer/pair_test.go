@@ -14,6 +14,7 @@ import (
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/services/journal"
+	"tidemark/services/replayer/internal/follow"
 )
 
 // party is a site with both services that hold directories, and one directory. The test
@@ -253,7 +254,7 @@ func (p *party) sameAs(owner *party) inventory {
 	sitetest.Eventually(p.t, p.at.Node.Site.Name+" is level with "+owner.at.Node.Site.Name, func() bool {
 		at = must[api.Status](owner, api.DirectoryStatus, api.Nothing{})
 		here = must[api.Status](p, api.DirectoryStatus, api.Nothing{})
-		return at.Applied.Same(at.Position) && here.Applied.Same(at.Position) && here.State == string(Replaying)
+		return at.Applied.Same(at.Position) && here.Applied.Same(at.Position) && here.State == string(follow.Replaying)
 	})
 	for _, f := range p.follower.followers.All() {
 		f.AwaitOpen(p.t.Context()) // a list of exports does not wait

@@ -9,6 +9,8 @@ import (
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
+	"tidemark/services/replayer/internal/follow"
+	"tidemark/services/replayer/internal/verify"
 )
 
 // limit sets the rate of west, in bytes per second.
@@ -24,8 +26,8 @@ func (l *linked) limit(t *testing.T, perSecond uint64) {
 // once: what fills the bucket, and what is asked for before the rate is looked at. Of a journal that
 // is all that is under way over a fast link until the source hears that it is too much.
 const (
-	objectsAhead = RateBurst + 1<<20
-	journalAhead = RateBurst + 16<<20 + 1<<20
+	objectsAhead = follow.RateBurst + 1<<20
+	journalAhead = follow.RateBurst + 16<<20 + 1<<20
 )
 
 // flow is what comes over a link since a moment.
@@ -101,7 +103,7 @@ func TestRateFollowsItsSetting(t *testing.T) {
 	}
 	l.mustHold(t, 4*time.Second, 1<<20, journalAhead)
 	lagBytes := l.west.lag().Bytes
-	if least := written<<22 - RateBurst - (1<<20)*time.Since(backlog.began).Seconds(); float64(lagBytes) < least {
+	if least := written<<22 - follow.RateBurst - (1<<20)*time.Since(backlog.began).Seconds(); float64(lagBytes) < least {
 		t.Errorf("%d bytes behind at a rate that was far too low, at least %.0f expected", lagBytes, least)
 	}
 	sitetest.Eventually(t, "the journal comes", func() bool {
@@ -123,7 +125,7 @@ func (p *party) keepsTo(perSecond float64) {
 func TestVerificationKeepsToItsLimit(t *testing.T) {
 	t.Parallel()
 	const objectSize, least = 64 << 10, 500 * time.Millisecond
-	const size = Concurrency * objectSize
+	const size = verify.Concurrency * objectSize
 	east, west := newPair(t)
 	east.own("")
 	must[api.Image](east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: size, ObjectSize: objectSize})

@@ -21,6 +21,12 @@ import (
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store/applier"
 	"tidemark/internal/stream/bus"
+	"tidemark/services/replayer/internal/config"
+	"tidemark/services/replayer/internal/follow"
+	"tidemark/services/replayer/internal/mirror"
+	"tidemark/services/replayer/internal/softmaster"
+	"tidemark/services/replayer/internal/standby"
+	"tidemark/services/replayer/internal/syncqueue"
 )
 
 // Deps is what the service needs.
@@ -43,6 +49,15 @@ type Deps struct {
 	Timeouts Timeouts
 }
 
+// Timeouts are the time limits of the service.
+type Timeouts = config.Timeouts
+
+// DefaultTimeouts returns the timeouts of production.
+func DefaultTimeouts() Timeouts { return config.DefaultTimeouts() }
+
+// LostJournals gives access to this node's NATS replicas of journals that the site has lost messages of.
+type LostJournals = standby.LostJournals
+
 // Service is the replayer service of one node.
 type Service struct {
 	deps    Deps
@@ -51,14 +66,14 @@ type Service struct {
 	links   *link.Links // to peers
 	started chan struct{}
 
-	followers host.Directories[*Follower]
-	standbys  host.Directories[*Standby]
+	followers host.Directories[*mirror.Follower]
+	standbys  host.Directories[*standby.Standby]
 
-	standbyConfig StandbyConfig
-	departures    Departures
-	directories   *Directories
-	queue         *Queue
-	soft          *Manager
+	standbyConfig standby.StandbyConfig
+	departures    mirror.Departures
+	directories   *config.Directories
+	queue         *syncqueue.Queue
+	soft          *softmaster.Manager
 }
 
 // New returns a service that follows nothing until it runs.
@@ -76,14 +91,14 @@ func New(deps Deps) *Service {
 		links:   link.New("tidemark replayer of "+deps.Node.Site.Name, deps.Dialer, deps.Log),
 		started: make(chan struct{}),
 
-		queue: NewQueue(),
+		queue: syncqueue.NewQueue(),
 	}
-	s.directories = NewDirectories(s.queue.Forget)
-	soft := NewManager(SoftConfig{
+	s.directories = config.NewDirectories(s.queue.Forget)
+	soft := softmaster.NewManager(softmaster.SoftConfig{
 		Service: shared, Directories: s.directories, BytesMax: deps.JournalBytesMax, Background: &s.standbys,
 		Served: s.servedCopy, Timeouts: &s.deps.Timeouts,
 	})
-	s.soft, s.standbyConfig = soft, StandbyConfig{Links: s.links, Lanes: NewLanes(), Soft: soft, Lost: deps.Lost}
+	s.soft, s.standbyConfig = soft, standby.StandbyConfig{Links: s.links, Lanes: standby.NewLanes(), Soft: soft, Lost: deps.Lost}
 	s.shared.Standings, s.shared.Needed, s.shared.SoftLogs = s.statuses, s.checkDiscard, s.softLogs
 	s.metrics = newMetrics(deps.Metrics, s)
 	return s
@@ -143,7 +158,7 @@ func (s *Service) Acquire(ctx context.Context, r *events.AcquireRequested) (even
 	}
 	s.stopStandby(r.Directory)
 	s.stopOutdated(r)
-	f := s.followers.Start(r.Assignment, func() *Follower { return s.newFollower(r) })
+	f := s.followers.Start(r.Assignment, func() *mirror.Follower { return s.newFollower(r) })
 	f.Slot.SetEpoch(r.Epoch)
 	select {
 	case <-f.Opened():
@@ -156,17 +171,17 @@ func (s *Service) Acquire(ctx context.Context, r *events.AcquireRequested) (even
 	}
 }
 
-func (s *Service) newFollower(r *events.AcquireRequested) *Follower {
+func (s *Service) newFollower(r *events.AcquireRequested) *mirror.Follower {
 	dir := s.directory(host.NewDirectory(s.shared, r))
-	dir.Resync = ResyncRequest{Number: r.Resync, Keep: r.KeepRefused, HostedElsewhere: r.Elsewhere, History: r.History}
-	return NewFollower(dir, r.Epoch, MirrorConfig{
+	dir.Resync = follow.ResyncRequest{Number: r.Resync, Keep: r.KeepRefused, HostedElsewhere: r.Elsewhere, History: r.History}
+	return mirror.NewFollower(dir, r.Epoch, mirror.MirrorConfig{
 		Links: s.links, Queue: s.queue, Departures: &s.departures, Background: &s.followers, JournalBytesMax: s.deps.JournalBytesMax,
 	})
 }
 
 // directory adds the service's settings and timeouts to dir.
-func (s *Service) directory(dir *host.Directory) *Directory {
-	return &Directory{Directory: dir, Config: s.directories, Timeouts: &s.deps.Timeouts}
+func (s *Service) directory(dir *host.Directory) *follow.Directory {
+	return &follow.Directory{Directory: dir, Config: s.directories, Timeouts: &s.deps.Timeouts}
 }
 
 // stopOutdated stops a follower that predates the resync request in r, or that was fenced.
@@ -218,7 +233,7 @@ func (s *Service) Release(ctx context.Context, r *events.ReleaseRequested) (even
 
 // stopFollower stops a follower for a release. It abandons one that hangs, unless the release needs its files or all
 // received messages: the successor fetches from the source whatever the site's journal lacks.
-func (s *Service) stopFollower(f *Follower, r *events.ReleaseRequested) {
+func (s *Service) stopFollower(f *mirror.Follower, r *events.ReleaseRequested) {
 	if r.KeepAll || r.Remove {
 		s.followers.Stop(f)
 		return

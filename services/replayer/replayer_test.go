@@ -15,6 +15,7 @@ import (
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/stream/bus"
+	"tidemark/services/replayer/internal/follow"
 )
 
 const (
@@ -253,7 +254,7 @@ func TestDivergedHistoryIsNeverApplied(t *testing.T) {
 	s, _ = startFollower(t, at)
 	sitetest.Eventually(t, "the divergence is noticed", func() bool {
 		f := s.followers.Get(westID)
-		return f.Status.IsIn(SplitBrain)
+		return f.Status.IsIn(follow.SplitBrain)
 	})
 	if !bytes.Equal(content(t, s, "disk0", 4<<20), before) {
 		t.Fatal("another history was applied")
@@ -271,7 +272,7 @@ func TestDamagedMessageStopsTheFollower(t *testing.T) {
 	if _, err := o.log.Append(t.Context(), events.EntriesSubject("east", eastID), damaged, o.seq); err != nil {
 		t.Fatal(err)
 	}
-	sitetest.Eventually(t, "west says what is wrong", s.is(t, Errored, "checksum is wrong"))
+	sitetest.Eventually(t, "west says what is wrong", s.is(t, follow.Errored, "checksum is wrong"))
 	if got := s.followers.Get(westID).Status.Marks().Logged; !got.Same(kept) {
 		t.Errorf("west went on to %v", got.Position)
 	}
@@ -308,7 +309,7 @@ func TestFollowerStopsWhenItsSourceSaysSo(t *testing.T) {
 	o.forbid(fault.New(fault.Denied, "no peer any more"))
 	sitetest.Eventually(t, "west stops and says why", func() bool {
 		status, err := s.followers.Get(westID).Status.Query(t.Context())
-		return err == nil && status.State != string(Replaying) && strings.Contains(status.Error, "no peer any more")
+		return err == nil && status.State != string(follow.Replaying) && strings.Contains(status.Error, "no peer any more")
 	})
 	o.random(20)
 	o.settle()
@@ -338,11 +339,11 @@ func TestFirstSyncGoesOnOnlyInItsHistory(t *testing.T) {
 		{"another history", []events.TagClaimed{tag(2, "east", 8)}, false},
 		{"an older copy", []events.TagClaimed{tag(1, "east", 5)}, false},
 	} {
-		if got := CanResumeSync(&began, c.tags); got != c.want {
+		if got := follow.CanResumeSync(&began, c.tags); got != c.want {
 			t.Errorf("%s: %v", c.name, got)
 		}
 	}
-	if CanResumeSync(nil, []events.TagClaimed{began}) {
+	if follow.CanResumeSync(nil, []events.TagClaimed{began}) {
 		t.Error("a copy without a tag goes on")
 	}
 }

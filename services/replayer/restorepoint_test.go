@@ -13,6 +13,7 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
+	"tidemark/services/replayer/internal/follow"
 )
 
 // restoredWithoutThePoint returns a pair whose primary has gone back to a restore point that the other site has dropped,
@@ -179,5 +180,5 @@ func TestCopyConfirmsAgainAfterARestoreThatItHasApplied(t *testing.T) {
 // confirmation returns what the site's copy would tell a synchronous primary now.
 func (p *party) confirmation() api.Confirmation {
 	f := p.follower.followers.Get(p.id)
-	return (&Session{Parts: f.Parts, Copy: f.Status.Copy(), Source: &Source{}}).Confirmation(true)
+	return (&follow.Session{Parts: f.Parts, Copy: f.Status.Copy(), Source: &follow.Source{}}).Confirmation(true)
 }

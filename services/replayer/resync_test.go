@@ -12,6 +12,7 @@ import (
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/stream/bus"
+	"tidemark/services/replayer/internal/follow"
 )
 
 // resync has a site that follows, or is to, give up what only it has.
@@ -47,7 +48,7 @@ func (p *party) acquire(number uint64, keep bool) {
 	}
 }
 
-func (p *party) shows(state State, why string) func() bool {
+func (p *party) shows(state follow.State, why string) func() bool {
 	return func() bool {
 		status, err := ask[api.Status](p, api.DirectoryStatus, api.Nothing{})
 		return err == nil && status.State == string(state) && strings.Contains(status.Error, why)
@@ -161,7 +162,7 @@ func TestResyncAfterSplitBrain(t *testing.T) {
 	must[api.Image](east, api.ImageCreate, api.ImageCreateRequest{Image: "onlythere", Size: 1 << 20})
 	west.release()
 	west.follow()
-	sitetest.Eventually(t, "the split brain is seen", west.shows(SplitBrain, ""))
+	sitetest.Eventually(t, "the split brain is seen", west.shows(follow.SplitBrain, ""))
 	west.resync(1, false)
 	west.sameAs(east)
 	if got := west.travelled(); got > size*3/100+findingBytes {

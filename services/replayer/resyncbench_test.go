@@ -8,6 +8,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
+	"tidemark/services/replayer/internal/follow"
 )
 
 // BenchmarkResync is the resync of an image of 4 GiB after a split brain in which random
@@ -29,7 +30,7 @@ func BenchmarkResync(b *testing.B) {
 			east.write("disk0", data, off)
 		}
 		west.follow()
-		west.within(10*time.Minute, func() bool { return west.shows(Replaying, "")() && west.status().Lag == api.Lag{} })
+		west.within(10*time.Minute, func() bool { return west.shows(follow.Replaying, "")() && west.status().Lag == api.Lag{} })
 		west.sameAs(east)
 		west.release()
 		west.own(events.TagForced)
@@ -38,7 +39,7 @@ func BenchmarkResync(b *testing.B) {
 		west.release()
 		b.StartTimer()
 		west.acquire(1, false)
-		west.within(10*time.Minute, func() bool { return len(west.notes(events.ResyncEnded)) > 0 && west.shows(Replaying, "")() })
+		west.within(10*time.Minute, func() bool { return len(west.notes(events.ResyncEnded)) > 0 && west.shows(follow.Replaying, "")() })
 		b.StopTimer()
 		west.sameAs(east)
 		b.ReportMetric(float64(west.travelled())*100/size, "%-travelled")

@@ -9,6 +9,8 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/store"
+	"tidemark/services/replayer/internal/follow"
+	"tidemark/services/replayer/internal/mirror"
 )
 
 // A copy that a resync was preparing, and that was killed while it followed, may have in its
@@ -34,7 +36,7 @@ func TestPreparedCopyGoesOnWithItsOwner(t *testing.T) {
 	goesOn := func(p *party) error {
 		t.Helper()
 		f := p.follower.followers.Get(p.id)
-		src, err := f.Selector.Connect(t.Context(), nil, Binding{})
+		src, err := f.Selector.Connect(t.Context(), nil, mirror.Binding{})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -50,7 +52,7 @@ func TestPreparedCopyGoesOnWithItsOwner(t *testing.T) {
 	west.own(events.TagForced)
 	east.follow()
 	east.sameAs(west)
-	if err := goesOn(east); !errors.Is(err, ErrStartOver) {
+	if err := goesOn(east); !errors.Is(err, follow.ErrStartOver) {
 		t.Errorf("another owner is gone on with: %v", err)
 	}
 }

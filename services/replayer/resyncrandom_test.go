@@ -12,6 +12,7 @@ import (
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
+	"tidemark/services/replayer/internal/follow"
 )
 
 // step does something random to a directory through its owner; what is refused is left out.
@@ -174,7 +175,7 @@ func TestSourceIsStartedAgainDuringAResync(t *testing.T) {
 	west.copying()
 	east.owns.Store(false)
 	east.restartOwner()
-	sitetest.Eventually(t, "west waits", west.shows(Resyncing, "waits for a primary"))
+	sitetest.Eventually(t, "west waits", west.shows(follow.Resyncing, "waits for a primary"))
 	east.own("")
 	east.scribble(rng, "disk0", size, 20)
 	west.limit(0)

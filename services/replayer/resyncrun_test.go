@@ -17,6 +17,7 @@ import (
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
+	"tidemark/services/replayer/internal/follow"
 )
 
 // limit bounds what a site fetches, in bytes per second.
@@ -33,7 +34,7 @@ func (p *party) copying() {
 	p.t.Helper()
 	sitetest.Eventually(p.t, "a resync copies", func() bool {
 		status, err := ask[api.Status](p, api.DirectoryStatus, api.Nothing{})
-		return err == nil && status.State == string(Resyncing) && status.Progress != nil && status.Progress.Objects > 0
+		return err == nil && status.State == string(follow.Resyncing) && status.Progress != nil && status.Progress.Objects > 0
 	})
 }
 
@@ -58,7 +59,7 @@ func TestResyncWaitsForAPrimary(t *testing.T) {
 	east.release()
 	east.follow()
 	west.acquire(1, false)
-	sitetest.Eventually(t, "west says what it waits for", west.shows(Resyncing, "waits for a primary"))
+	sitetest.Eventually(t, "west says what it waits for", west.shows(follow.Resyncing, "waits for a primary"))
 	if !bytes.Equal(west.read("vms/prod/disk0"), kept) {
 		t.Error("the old copy changed")
 	}
@@ -66,7 +67,7 @@ func TestResyncWaitsForAPrimary(t *testing.T) {
 	west.restartFollower() // no site can be queried
 	east.release()
 	west.acquire(1, false)
-	sitetest.Eventually(t, "west waits", west.shows(Resyncing, "waits for a primary"))
+	sitetest.Eventually(t, "west waits", west.shows(follow.Resyncing, "waits for a primary"))
 	if !bytes.Equal(west.read("vms/prod/disk0"), kept) {
 		t.Error("the old copy changed")
 	}
@@ -87,7 +88,7 @@ func TestResyncOfNothing(t *testing.T) {
 	east.write("disk0", bytes.Repeat([]byte{7}, 8<<20), 0)
 	west.limit(1 << 20)
 	west.acquire(1, false)
-	sitetest.Eventually(t, "west is being synced", west.shows(Syncing, ""))
+	sitetest.Eventually(t, "west is being synced", west.shows(follow.Syncing, ""))
 	west.resync(2, false)
 	west.limit(0)
 	west.sameAs(east)
@@ -121,7 +122,7 @@ func TestResyncWhileWritesGoOn(t *testing.T) {
 	west.copying()
 	west.limit(0)
 	sitetest.Eventually(t, "west follows", func() bool {
-		return west.shows(Replaying, "")() && len(west.notes(events.ResyncEnded)) == 1
+		return west.shows(follow.Replaying, "")() && len(west.notes(events.ResyncEnded)) == 1
 	})
 	at := east.status().Position
 	sitetest.Eventually(t, "west has what was written meanwhile", func() bool { return west.status().Applied.Position >= at.Position })
@@ -283,7 +284,7 @@ func TestResyncIsKilledAnywhere(t *testing.T) {
 				return true
 			default:
 			}
-			done = err == nil && west.shows(Replaying, "")()
+			done = err == nil && west.shows(follow.Replaying, "")()
 			return done
 		})
 		west.stop()
@@ -318,12 +319,12 @@ func TestResyncOfADisconnectedReplica(t *testing.T) {
 	west.follow()
 	west.sameAs(east)
 	must[api.Nothing](east, api.JournalDisconnect, api.JournalClientRequest{Client: "west.node"})
-	sitetest.Eventually(t, "west is disconnected", west.shows(Disconnected, ""))
+	sitetest.Eventually(t, "west is disconnected", west.shows(follow.Disconnected, ""))
 	east.scribble(rng, "disk0", size, 20)
 	west.stopFollowing()
 	west.restartFollower()
 	west.acquire(0, false)
-	sitetest.Eventually(t, "west stays disconnected", west.shows(Disconnected, ""))
+	sitetest.Eventually(t, "west stays disconnected", west.shows(follow.Disconnected, ""))
 	west.resync(1, true)
 	west.sameAs(east)
 	if got := west.travelled(); got > size/10 {

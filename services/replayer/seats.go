@@ -12,6 +12,7 @@ import (
 	"tidemark/internal/host"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store/applier"
+	"tidemark/services/replayer/internal/standby"
 )
 
 // acquireCopy starts a standby for the directory. It returns when the copy's condition is published.
@@ -26,8 +27,8 @@ func (s *Service) acquireCopy(ctx context.Context, r *events.AcquireRequested) (
 	if sb := s.standbys.Get(r.Directory); sb != nil && sb.Dir.Tenure.Over() {
 		s.standbys.Stop(sb)
 	}
-	sb := s.standbys.Start(r.Assignment, func() *Standby {
-		return NewStandby(s.directory(host.NewDirectory(s.shared, r)), r.Role, s.standbyConfig)
+	sb := s.standbys.Start(r.Assignment, func() *standby.Standby {
+		return standby.NewStandby(s.directory(host.NewDirectory(s.shared, r)), r.Role, s.standbyConfig)
 	})
 	if sb.SetRole(r.Role); r.Role == events.SoftMaster {
 		s.soft.Start(r.Directory)
@@ -69,7 +70,7 @@ func (s *Service) releaseCopy(ctx context.Context, r *events.ReleaseRequested) (
 	if s.followers.Get(r.Directory) != nil {
 		return mark, fault.New(fault.Busy, "the files of %s here are the owner's now", dir.Name)
 	}
-	if err := RemoveStandby(ctx, s.directory(dir), s.deps.Lost); err != nil {
+	if err := standby.RemoveStandby(ctx, s.directory(dir), s.deps.Lost); err != nil {
 		return mark, err
 	}
 	position := dir.Position(events.Slave, events.Mark{})

@@ -6,6 +6,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/services/replayer/internal/config"
 )
 
 // Settings are followed live, and are known before anything is acquired after a restart.
@@ -25,13 +26,13 @@ func TestSettingsAreFollowedLive(t *testing.T) {
 		}
 	}
 	s, stop := run()
-	if got := s.directories.Settings(westID); got != (Settings{}) {
+	if got := s.directories.Settings(westID); got != (config.Settings{}) {
 		t.Errorf("settings of nothing: %+v", got)
 	}
 	changed := s.directories.Changed()
 	publish(&events.DirectoryConfigured{Directory: westID, Pool: "vms", Delay: time.Minute, TargetRPO: time.Second, SyncRate: 7})
 	await(t, changed)
-	want := Settings{Delay: time.Minute, TargetRPO: time.Second, SyncRate: 7}
+	want := config.Settings{Delay: time.Minute, TargetRPO: time.Second, SyncRate: 7}
 	if got := s.directories.Settings(westID); got != want {
 		t.Errorf("settings %+v, want %+v", got, want)
 	}
@@ -44,13 +45,13 @@ func TestSettingsAreFollowedLive(t *testing.T) {
 	changed = s.directories.Changed()
 	publish(&events.DirectoryConfigured{Directory: westID, Pool: "vms", Delay: -1, SyncRate: 8})
 	await(t, changed)
-	if got := s.directories.Settings(westID); got != (Settings{SyncRate: 8}) {
+	if got := s.directories.Settings(westID); got != (config.Settings{SyncRate: 8}) {
 		t.Errorf("the newest is not in force: %+v", got)
 	}
 	changed = s.directories.Changed()
 	publish(&events.DirectoryForgotten{Directory: westID, Pool: "vms"})
 	await(t, changed)
-	if got := s.directories.Settings(westID); got != (Settings{}) {
+	if got := s.directories.Settings(westID); got != (config.Settings{}) {
 		t.Errorf("settings of a directory that is gone: %+v", got)
 	}
 }

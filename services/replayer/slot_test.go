@@ -6,6 +6,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
+	"tidemark/services/replayer/internal/follow"
 )
 
 const otherID events.DirectoryID = "ffeeddccbbaa9988"
@@ -34,7 +35,7 @@ func TestFirstSyncWaitsForASlot(t *testing.T) {
 	other(1, events.SyncClaims)
 	west.restartFollower()
 	west.follow()
-	sitetest.Eventually(t, "the first sync waits", west.shows(Stopped, api.InLine(1)))
+	sitetest.Eventually(t, "the first sync waits", west.shows(follow.Stopped, api.InLine(1)))
 	if lag := west.lag(); lag.Unheard != 0 {
 		t.Errorf("who waits for its turn misses its primary: %+v", lag)
 	}
@@ -43,14 +44,14 @@ func TestFirstSyncWaitsForASlot(t *testing.T) {
 
 	other(2, events.SyncClaims)
 	west.resync(1, false)
-	sitetest.Eventually(t, "the resync waits", west.shows(Resyncing, api.InLine(1)))
+	sitetest.Eventually(t, "the resync waits", west.shows(follow.Resyncing, api.InLine(1)))
 	west.read("vms/prod/disk0")
 	west.says(events.StreamPositions, &events.PositionsFenced{Directory: otherID, Epoch: 2})
 	west.sameAs(east)
 
 	other(3, events.SyncClaims)
 	west.resync(2, false)
-	sitetest.Eventually(t, "the next resync waits", west.shows(Resyncing, api.InLine(1)))
+	sitetest.Eventually(t, "the next resync waits", west.shows(follow.Resyncing, api.InLine(1)))
 	west.says(events.StreamDirectories, &events.DirectoryForgotten{Directory: otherID, Pool: "vms"})
 	west.sameAs(east)
 	sitetest.Eventually(t, "nobody is in the line", func() bool { return west.follower.queue.Len() == 0 })

@@ -14,6 +14,7 @@ import (
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
+	"tidemark/services/replayer/internal/follow"
 )
 
 func (p *party) status() api.Status {
@@ -94,7 +95,7 @@ func TestBothSidesWritten(t *testing.T) {
 	s := east.status()
 	one.Primary, one.Entries, one.Tags = false, entries+1, make([]api.SplitTag, 1) // the demotion
 	demandSplit(t, s.Split, common, one, two)
-	if s.State != string(SplitBrain) || !strings.Contains(s.Error, "parted at "+common.String()) {
+	if s.State != string(follow.SplitBrain) || !strings.Contains(s.Error, "parted at "+common.String()) {
 		t.Errorf("%s: %s", s.State, s.Error)
 	}
 	if strings.Contains(s.Split.Resolve[0], "promote") || !strings.Contains(s.Split.Resolve[1], "mirror promote --force --keep east vms/prod &&") {
@@ -319,11 +320,11 @@ func TestAlarmIsToldOnce(t *testing.T) {
 	f := p.follower.newFollower(&events.AcquireRequested{
 		Assignment: events.Assignment{Directory: eastID, Role: events.Slave}, Pool: "vms", Path: "/prod",
 	})
-	diverged := &SplitError{Split: &api.Split{Peer: "east", Ours: api.SplitSide{Site: "west"}, Theirs: api.SplitSide{Site: "east"}}}
+	diverged := &follow.SplitError{Split: &api.Split{Peer: "east", Ours: api.SplitSide{Site: "west"}, Theirs: api.SplitSide{Site: "east"}}}
 	try := func(times int, err error) {
 		for range times {
 			f.Status.AttemptFailed(t.Context(), err, time.Second)
-			f.Status.Enter(Stopped, err)
+			f.Status.Enter(follow.Stopped, err)
 		}
 	}
 	try(3, diverged)
@@ -334,7 +335,7 @@ func TestAlarmIsToldOnce(t *testing.T) {
 	}
 	f.Status.Resolved(t.Context(), "east")
 	try(2, diverged)
-	try(2, ErrOtherDirectory)
+	try(2, follow.ErrOtherDirectory)
 	if n, m := p.told(events.Diverged), p.told(events.Disconnected); n != 2 || m != 1 {
 		t.Errorf("told %d times of a split brain, %d times of another life", n, m)
 	}

@@ -9,13 +9,14 @@ import (
 	"tidemark/events"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
+	"tidemark/services/replayer/internal/follow"
 )
 
 // runTrash runs the trash of a follower's copy until the returned function is called.
 func (p *party) runTrash() (stop func()) {
 	p.t.Helper()
 	f := p.follower.followers.All()[0]
-	var own *Copy
+	var own *follow.Copy
 	sitetest.Eventually(p.t, "the copy is open", func() bool { own = f.Status.Copy(); return own != nil })
 	stop = sitetest.Run(p.t, func(ctx context.Context) error { return f.RunTrash(ctx, own) })
 	sitetest.Eventually(p.t, "somebody answers for the trash", func() bool {
@@ -59,7 +60,7 @@ func TestRemovedImageIsKept(t *testing.T) {
 
 	stop()
 	west.resync(1, false)
-	sitetest.Eventually(t, "the resync has ended", func() bool { return len(west.notes(events.ResyncEnded)) == 1 && west.shows(Replaying, "")() })
+	sitetest.Eventually(t, "the resync has ended", func() bool { return len(west.notes(events.ResyncEnded)) == 1 && west.shows(follow.Replaying, "")() })
 	defer west.runTrash()()
 	kept := west.trash()
 	if len(kept.Images) != 1 || kept.Images[0].Name != "vms/prod/disk0" || kept.Images[0].UsedBytes != uint64(len(data)) {

@@ -7,15 +7,16 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/services/replayer/internal/follow"
 )
 
 // A copy's journal has stored a message without acknowledging it, and the source continues without that message. The
 // copy retains it, and reports that the histories have diverged.
 func TestMessageThatIsStoredWithoutAnAnswerCounts(t *testing.T) {
 	t.Parallel()
-	for name, store := range map[string]func(*origin, *sitetest.Site, *Copy){
+	for name, store := range map[string]func(*origin, *sitetest.Site, *follow.Copy){
 		"as the link is lost": storeUnanswered,
-		"long after its append has ended": func(o *origin, _ *sitetest.Site, own *Copy) {
+		"long after its append has ended": func(o *origin, _ *sitetest.Site, own *follow.Copy) {
 			m, _ := own.Inbox.Oldest()
 			if _, err := own.Journal.Append(o.t.Context(), events.EntriesSubject("west", westID), m.Data, own.Tail.LastSequence()); err != nil {
 				o.t.Fatal(err)
@@ -34,7 +35,7 @@ func TestMessageThatIsStoredWithoutAnAnswerCounts(t *testing.T) {
 			o.settle()
 			sitetest.Eventually(t, "west says that it has what its source has not", func() bool {
 				status := f.Status.Describe()
-				return status.State == string(SplitBrain) && status.Applied.Entries > before.end.Entries
+				return status.State == string(follow.SplitBrain) && status.Applied.Entries > before.end.Entries
 			})
 		})
 	}
@@ -68,7 +69,7 @@ func TestPromotionGoesOnAfterAMessageWithoutAnAnswer(t *testing.T) {
 }
 
 // storeUnanswered has the origin report its newest message safe, and the copy's journal store it without an answer.
-func storeUnanswered(o *origin, at *sitetest.Site, own *Copy) {
+func storeUnanswered(o *origin, at *sitetest.Site, own *follow.Copy) {
 	o.t.Helper()
 	ctx, had := o.t.Context(), own.Tail.LastSequence()
 	js, err := jetstream.New(at.Bus.Conn())

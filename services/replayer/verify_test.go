@@ -15,6 +15,7 @@ import (
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
+	"tidemark/services/replayer/internal/follow"
 )
 
 // verify compares a follower's copy with its source; tell may be nil.
@@ -379,11 +380,11 @@ func TestVerifyRefused(t *testing.T) {
 			t.Errorf("a second one at a time: %v", err)
 		}
 	}))
-	f.Status.Enter(Resyncing, nil)
+	f.Status.Enter(follow.Resyncing, nil)
 	if _, err := west.verify(false, nil); fault.CodeOf(err) != fault.NotReady {
 		t.Errorf("in a resync: %v", err)
 	}
-	f.Status.Enter(SplitBrain, fault.New(fault.SplitBrain, "the histories have parted"))
+	f.Status.Enter(follow.SplitBrain, fault.New(fault.SplitBrain, "the histories have parted"))
 	if _, err := west.verify(false, nil); fault.CodeOf(err) != fault.SplitBrain {
 		t.Errorf("in a split brain: %v", err)
 	}

@@ -1,0 +1,196 @@
+package config
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/stream/bus"
+)
+
+// Settings control how a directory is followed. See [events.DirectoryConfigured].
+type Settings struct {
+	Delay     time.Duration // zero means no delay
+	TargetRPO time.Duration // zero means no target
+	SyncRate  uint64        // bytes per second; zero means no limit
+	// While Paused, nothing is received or applied. For AutoResync see [events.DirectoryConfigured].
+	Paused, AutoResync bool
+	KeepRemoved        time.Duration
+}
+
+// Directories is a fold of the stream DIRECTORIES: the settings and seats of every directory.
+type Directories struct {
+	loaded      chan struct{}
+	onForgotten func(events.DirectoryID)
+
+	mu      sync.Mutex
+	byID    map[events.DirectoryID]Settings // only those that differ from the zero Settings
+	members map[events.DirectoryID]membership
+	vacated map[events.SeatID]time.Time // when each removal of a copy's seat was received
+	changed chan struct{}               // closed at the next change
+}
+
+// membership is the part of a directory's seats that the replayer needs.
+type membership struct {
+	clustered  bool   // the directory was given copies
+	mirrored   bool   // its owner is a follower
+	softMaster string // the node assigned as soft master
+}
+
+// NewDirectories returns an empty table. It calls forgotten for each directory that is removed from the site.
+func NewDirectories(forgotten func(events.DirectoryID)) *Directories {
+	return &Directories{
+		loaded: make(chan struct{}), byID: map[events.DirectoryID]Settings{}, changed: make(chan struct{}),
+		members: map[events.DirectoryID]membership{}, vacated: map[events.SeatID]time.Time{}, onForgotten: forgotten,
+	}
+}
+
+// Watch keeps the fold up to date until ctx ends.
+func (c *Directories) Watch(ctx context.Context, b *bus.Bus) error {
+	return b.FollowFacts(ctx, events.StreamDirectories, func() { close(c.loaded) }, func(_ uint64, fact events.Fact) error {
+		c.Apply(fact)
+		return nil
+	})
+}
+
+// Loaded returns a channel that is closed once the stream has been read to its end.
+func (c *Directories) Loaded() <-chan struct{} { return c.loaded }
+
+func (c *Directories) Apply(fact events.Fact) {
+	var id events.DirectoryID
+	var now Settings
+	switch f := fact.(type) {
+	case *events.DirectoryConfigured:
+		id, now = f.Directory, Settings{
+			Delay: max(f.Delay, 0), TargetRPO: max(f.TargetRPO, 0), SyncRate: f.SyncRate,
+			Paused: f.Paused, AutoResync: f.AutoResync, KeepRemoved: max(f.KeepRemoved, 0),
+		}
+	case *events.DemotionRequested: // a directory that was paused before its promotion follows its next primary
+		id = f.Directory
+		c.mu.Lock()
+		now = c.byID[id]
+		c.mu.Unlock()
+		now.Paused = false
+	case *events.ClusterConfigured:
+		c.updateMembership(f.Directory, func(s *membership) { s.clustered, s.softMaster = true, f.SoftMaster })
+		return
+	case *events.CopyUnmapped:
+		c.SetVacated(events.SeatID{Directory: f.Directory, Node: f.Node}, true)
+		return
+	case *events.CopyMapped:
+		c.SetVacated(events.SeatID{Directory: f.Directory, Node: f.Node}, false)
+		return
+	case *events.DirectoryMapped:
+		c.SetVacated(events.SeatID{Directory: f.Directory, Node: f.Node}, false)
+		c.updateMembership(f.Directory, func(s *membership) { s.mirrored = f.Role == events.Slave })
+		return
+	case *events.DirectoryForgotten:
+		id = f.Directory
+		c.updateMembership(id, func(s *membership) { *s = membership{} })
+		c.onForgotten(id)
+	default:
+		return
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.byID[id] == now {
+		return
+	}
+	c.byID[id] = now
+	if now == (Settings{}) {
+		delete(c.byID, id)
+	}
+	close(c.changed)
+	c.changed = make(chan struct{})
+}
+
+// updateMembership changes a directory's membership. A notification wakes every directory's goroutines, so it notifies
+// only if a follower or standby acts on the change.
+func (c *Directories) updateMembership(id events.DirectoryID, change func(*membership)) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	was := c.members[id]
+	now := was
+	change(&now)
+	if c.members[id] = now; now == (membership{}) {
+		delete(c.members, id)
+	}
+	if now != was && (c.byID[id] != (Settings{}) || now.clustered && now.mirrored || was.softMaster != "" || now.softMaster != "") {
+		close(c.changed)
+		c.changed = make(chan struct{})
+	}
+}
+
+// SetVacated records that a node has lost its seat, or clears that record.
+func (c *Directories) SetVacated(seat events.SeatID, lost bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if delete(c.vacated, seat); lost {
+		c.vacated[seat] = time.Now()
+	}
+}
+
+// VacatedBy returns the seats that were vacated at or before t.
+func (c *Directories) VacatedBy(t time.Time) (seats []events.SeatID) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for seat, since := range c.vacated {
+		if !since.After(t) {
+			seats = append(seats, seat)
+		}
+	}
+	return seats
+}
+
+// Clustered reports whether a directory was given copies.
+func (c *Directories) Clustered(id events.DirectoryID) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.members[id].clustered
+}
+
+// IsSoftMaster reports whether node accepts the directory's writes as its soft master. A replica accepts none.
+func (c *Directories) IsSoftMaster(id events.DirectoryID, node string) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.members[id].softMaster == node && !c.members[id].mirrored
+}
+
+// OwnerSettings returns the settings that apply to the directory's owner. They are zero for a primary.
+func (c *Directories) OwnerSettings(id events.DirectoryID) Settings {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if !c.members[id].mirrored {
+		return Settings{}
+	}
+	return c.byID[id]
+}
+
+// Settings returns the directory's current settings.
+func (c *Directories) Settings(id events.DirectoryID) Settings {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.byID[id]
+}
+
+// Changed returns a channel that is closed at the next change of any directory's settings. To miss no change, call it
+// before reading the settings.
+func (c *Directories) Changed() <-chan struct{} {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.changed
+}
+
+func (s Settings) ApplyDelay() time.Duration {
+	if s.Paused { // received messages that are held back stay unapplied
+		return forever
+	}
+	return s.Delay
+}
+
+// MayAutoResync reports whether a disconnected copy may resync automatically now.
+func (s Settings) MayAutoResync() bool { return s.AutoResync && !s.Paused }
+
+// forever is longer than any delay.
+const forever = 100 * 365 * 24 * time.Hour

@@ -1,0 +1,139 @@
+package follow
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/store/applier"
+	"tidemark/internal/stream/bus"
+)
+
+// claimTimeout is how long heads may name a tag whose claim has not arrived. Then the source's journal is located
+// again: it may have lost messages that were already read, and continued differently.
+const claimTimeout = time.Second
+
+// receiveHeadsV010 processes the heads of a source of release 0.1.0, which publishes one per directory every second.
+// The logged mark gives the lag, and the safe mark allows messages to be applied.
+func (s *Session) receiveHeadsV010(ctx context.Context) error {
+	heads := make(chan *nats.Msg, 64)
+	sub, err := s.Source.subscribeHeads(heads)
+	if err != nil {
+		return fmt.Errorf("listen to heads: %w", err)
+	}
+	defer func() { _ = sub.Unsubscribe() }() // fails only with the connection
+	quiet := time.NewTimer(s.Source.timeout(s.Source.Timeouts.SourceSilence))
+	defer quiet.Stop()
+	for {
+		select {
+		case msg := <-heads:
+			quiet.Reset(s.Source.timeout(s.Source.Timeouts.SourceSilence))
+			if err := s.handleHeadV010(msg.Data); err != nil {
+				return err
+			}
+		case <-quiet.C:
+			return fmt.Errorf("nothing was heard from site %s for %s: %w", s.Source.Site, s.Source.Timeouts.SourceSilence, errLost)
+		case <-s.Source.Ended.Done():
+			return fmt.Errorf("site %s: %w", s.Source.Site, errLost)
+		case <-ctx.Done():
+			return nil
+		}
+	}
+}
+
+func (s *Session) handleHeadV010(data []byte) error {
+	fact, err := events.Unmarshal(data)
+	if err != nil {
+		return fmt.Errorf("head of the source: %w", err)
+	}
+	head, ok := fact.(*events.HeadAdvanced)
+	if !ok {
+		return fault.New(fault.Corrupt, "the source sent a %s for a head", fact.Kind())
+	}
+	if err := s.handleHead(head, time.Now()); err != nil {
+		return err
+	}
+	if !s.reading.Load() || !s.Copy.Inbox.markSafe(head.Safe.Position) {
+		s.Bookmark.claimAwaitedSince = time.Time{}
+		return nil
+	}
+	if s.Bookmark.claimAwaitedSince.IsZero() {
+		s.Bookmark.claimAwaitedSince = time.Now()
+	}
+	if time.Since(s.Bookmark.claimAwaitedSince) > claimTimeout {
+		s.Bookmark.claimAwaitedSince = time.Time{}
+		s.Bookmark.claimMissed.Store(true)
+		return ErrReconnect
+	}
+	return nil
+}
+
+// readJournal receives the source's journal through JetStream. The first message may be the one stored last: reading it
+// again verifies that the journal is still the same, without an extra round trip.
+func (s *Session) readJournal(ctx context.Context, from uint64) error {
+	again := from == s.Source.resumeAt.sequence
+	err := s.Source.Journal.Follow(ctx, from, func(m bus.Message) error {
+		if !again {
+			return s.receive(ctx, m)
+		}
+		again = false
+		if message, err := events.DecodeJournal(m.Data); err != nil || !message.Ends().Same(s.Source.resumeAt.ends) {
+			return ErrJournalChanged
+		}
+		return nil
+	})
+	var gap *bus.GapError
+	if again && errors.As(err, &gap) {
+		return ErrJournalChanged
+	}
+	return err
+}
+
+// subscribeHeads subscribes to the heads of a source without feeds.
+func (s *Source) subscribeHeads(heads chan *nats.Msg) (*nats.Subscription, error) {
+	return s.Link.Talk.Conn().ChanSubscribe(events.HeadSubject(s.Directory), heads)
+}
+
+// OpenJournalV010 opens the journal of a source of release 0.1.0, which has no feeds. It does nothing for later
+// releases.
+func (s *Source) OpenJournalV010(ctx context.Context) error {
+	if s.Registration.Feeds {
+		return nil
+	}
+	return s.OpenJournal(ctx)
+}
+
+// Preopen opens the journal that was followed last. It runs in parallel with the request for the source's state, which
+// saves a round trip.
+func (b *Bookmark) Preopen(ctx context.Context, src *Source) {
+	at := b.stored
+	if at.siteID != src.SiteID || at.created.IsZero() { // zero: the journal came by a feed
+		return
+	}
+	journal, err := src.existingLog(ctx, at.stream)
+	if err != nil {
+		return // the error recurs if it matters
+	}
+	src.Journal = journal
+	if created, last := journal.Opened(); created.Equal(at.created) && last >= at.sequence {
+		src.resumeAt = at
+	}
+}
+
+// resumeSequence returns where to start reading the source's journal for a copy that ends at mark: at the message after
+// mark, or at the last known sequence of the message that ends at mark.
+func (b *Bookmark) resumeSequence(ctx context.Context, src *Source, mark events.Mark) (uint64, error) {
+	if src.resumeAt.stream == src.Registration.Stream && src.resumeAt.ends.Same(mark) && mark != (events.Mark{}) {
+		return src.resumeAt.sequence, nil // readJournal checks that the message is still there
+	}
+	src.resumeAt = location{}
+	if at := b.stored; at.sequence > 0 && at.siteID == src.SiteID && at.stream == src.Registration.Stream && at.ends.Same(mark) && JournalHas(ctx, src.Journal, at.sequence, at.ends) {
+		return at.sequence + 1, nil // where the object copy began
+	}
+	return applier.Find(ctx, src.Journal, mark)
+}

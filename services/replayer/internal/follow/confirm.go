@@ -1,0 +1,114 @@
+package follow
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"tidemark/events"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
+	"tidemark/internal/store/applier"
+	"tidemark/internal/stream/bus"
+	"tidemark/services/replayer/internal/async"
+)
+
+const (
+	// confirmRetryDelay is the pause before an unanswered confirmation is repeated.
+	confirmRetryDelay = 100 * time.Millisecond
+	// confirmsMax limits the confirmations in flight. Waiting for the previous reply would cost a second round trip.
+	confirmsMax = 16
+)
+
+// notifier wakes one goroutine. Its zero value is ready to use.
+type notifier struct {
+	once sync.Once
+	c    chan struct{}
+}
+
+func (n *notifier) channel() chan struct{} {
+	n.once.Do(func() { n.c = make(chan struct{}, 1) })
+	return n.c
+}
+
+func (n *notifier) notify() { async.Signal(n.channel()) }
+
+// confirming reports whether the source blocks flushes until a copy like this one confirms them.
+func (s *Session) confirming() bool {
+	head := s.Head()
+	return head != nil && head.Confirm && !s.Copy.Borrowed() && s.Source.SiteID != s.Dir.Service.Node.Site.UUID
+}
+
+// syncForSource starts a sync of the journal if flushes wait for it and all safe messages are stored.
+func (s *Session) syncForSource() {
+	if !s.confirming() {
+		return
+	}
+	if next, more := s.Copy.Inbox.Oldest(); !more || next.Decoded.Ends().Position > s.Head().Safe.Position {
+		s.Copy.Tail.WhenSafe(func(error) {}) // a failure ends the copy
+	}
+}
+
+// runConfirmations sends the source this journal's safe mark whenever it advances while heads request that, until ctx
+// ends.
+func (s *Session) runConfirmations(ctx context.Context) error {
+	var sending errgroup.Group
+	sending.SetLimit(confirmsMax)
+	defer func() { _ = sending.Wait() }() // none returns an error
+	var sent api.Confirmation
+	var lost notifier
+	for complete := false; ; {
+		var moved <-chan struct{}
+		if s.confirming() {
+			moved = s.Copy.Tail.Changed()
+			complete = complete || s.Copy.Replica.Complete() // called only until true: it blocks while a message is applied
+			if confirmation := s.Confirmation(complete); confirmation != sent {
+				sent = confirmation
+				sending.Go(func() error {
+					if s.Source.confirm(ctx, confirmation) != nil && wait.Sleep(ctx, confirmRetryDelay) {
+						lost.notify()
+					}
+					return nil
+				})
+			}
+		}
+		select {
+		case <-moved:
+		case <-s.confirmRequested.channel():
+		case <-lost.channel():
+			sent = api.Confirmation{}
+		case <-ctx.Done():
+			return nil
+		}
+	}
+}
+
+// Confirmation returns what this copy can guarantee. Messages that a delay holds back count, because a promotion
+// applies them, unless they include a restore that the copy cannot apply.
+func (s *Session) Confirmation(complete bool) api.Confirmation {
+	confirmation := api.Confirmation{Client: s.Source.Client, Site: s.Source.ClientSite}
+	switch safe, sure := (applier.Monitor{Applier: s.Copy.Tail}).Sure(); {
+	case s.Dir.Service.Durability == bus.Relaxed:
+		confirmation.Unfit = api.UnfitRelaxed
+	case !complete:
+		confirmation.Unfit = api.UnfitIncomplete
+	case s.Copy.Replica.Whole() != nil:
+		confirmation.Unfit = api.UnfitAside
+	case !sure:
+		confirmation.Unfit = api.UnfitRestoring
+	default:
+		confirmation.Safe = safe
+	}
+	return confirmation
+}
+
+// confirm sends a confirmation. It bypasses the link's request queue, because a client's flush waits for it.
+func (s *Source) confirm(ctx context.Context, confirmation api.Confirmation) error {
+	ctx, cancel := context.WithTimeout(ctx, s.timeout(s.Timeouts.Confirm))
+	defer cancel()
+	_, err := rpc.CallReading[api.Nothing](ctx, s.Link.Talk.Conn(), api.HostSubject(s.Directory, api.SyncConfirm), events.RevisionNewest, confirmation)
+	return err
+}

@@ -1,0 +1,132 @@
+package follow
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"tidemark/events"
+	"tidemark/internal/host"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store"
+	"tidemark/internal/store/lineage"
+)
+
+// Donor is the old copy that a resync replaces. Data that it already has is not transferred. A nil Donor has no data.
+type Donor struct {
+	Store *store.Store // nil if it cannot be opened
+	// Intact is set if the files match their object versions. Otherwise blocks are reused only by digest.
+	Intact bool
+	// Outdated is set if the copy merely missed the progress of another node. No data is discarded on purpose then, so any
+	// source of a first sync will do.
+	Outdated bool
+	// Automatic is set if no operator requested the resync, so the copy must have nothing that its primary lacks.
+	Automatic bool
+	// LacksRestorePoint is set if the copy cannot apply a restore, so that only a resync lets it continue.
+	LacksRestorePoint bool
+	// A version identifies an object's content only if it is after unsure and not after common, the end of the history
+	// that donor and source share.
+	common, unsure events.Position
+}
+
+// setTrustedRange determines which versions identify the same content in the donor and in a source with that history.
+func (d *Donor) setTrustedRange(source lineage.History) {
+	// A quarantined image may contain parts of changes that its versions do not show.
+	if d.VersionsReliable() && d.Store.Whole() == nil {
+		d.unsure, d.common = host.ExactVersions(host.HistoryOf(d.Store), source)
+	}
+}
+
+// AcceptsAnySource reports whether the source need not be primary. That is so if only a later state of the same history
+// is needed, which [Donor.CheckCoveredBy] ensures.
+func (d *Donor) AcceptsAnySource() bool { return d.LacksRestorePoint && d.Automatic }
+
+func (d *Donor) VersionsReliable() bool { return d != nil && d.Store != nil && d.Intact }
+
+// has reports whether the donor's object is identical to the i-th object in the source's page. Within a shared history,
+// equal versions have equal content.
+func (d *Donor) has(id objectID, page api.SyncObjectsReply, i int) bool {
+	if !d.VersionsReliable() || len(page.Versions) != len(page.Objects) || len(page.Bitmaps) != store.DigestSize*len(page.Objects) {
+		return false
+	}
+	mine, err := d.Store.Reader().ImprintObject(id.layer, id.index)
+	return err == nil && d.unsure < mine.Version && mine.Version <= d.common && uint64(mine.Version) == page.Versions[i] &&
+		mine.Bitmaps == store.Digest(page.Bitmaps[store.DigestSize*i:][:store.DigestSize])
+}
+
+// read returns an object that has reported as identical. Nothing is applied to the donor or merged in it after that
+// check.
+func (d *Donor) read(w missingObject) (store.ObjectCopy, error) {
+	object, err := d.Store.Reader().CopyObject(w.layer, w.index, nil)
+	object.AtLeast, object.AtMost = w.donorAt, max(w.donorAt, object.Version)
+	return object, err
+}
+
+// closestMatch returns the donor's content that most likely matches an object.
+func (d *Donor) closestMatch(w missingObject) (store.ObjectCopy, error) {
+	if d == nil || d.Store == nil {
+		return store.ObjectCopy{}, nil
+	}
+	object, err := d.Store.Reader().ShownObject(w.layerRecord, w.index, nil)
+	object.Data = slices.Clip(object.Data)
+	return object, err
+}
+
+// CheckCoveredBy returns [ErrNotCovered] if the resync is automatic and other lacks a part of the donor's history.
+func (d *Donor) CheckCoveredBy(other lineage.History) error {
+	if !d.Automatic || other.Covers(host.HistoryOf(d.Store)) {
+		return nil
+	}
+	return ErrNotCovered
+}
+
+// ErrNotCovered is why a copy does not resync automatically.
+var ErrNotCovered = fmt.Errorf("it is not resynced by itself, because it may hold what its primary lacks: %w", ErrIncomplete)
+
+// ErrIncomplete means that a staging copy lacks data of the old copy, and must not replace it.
+var ErrIncomplete = errors.New("the old copy stays")
+
+// CheckReplacement returns [ErrIncomplete] if staging lacks an image that the donor shows, or, in an automatic resync,
+// a part of the donor's history.
+func (d *Donor) CheckReplacement(staging *store.Store) error {
+	if d.Store == nil {
+		return nil
+	}
+	if err := staging.MayReplace(d.Store); err != nil {
+		return fmt.Errorf("%w: %w", err, ErrIncomplete)
+	}
+	return d.CheckCoveredBy(host.HistoryOf(staging))
+}
+
+// Rebuild replaces the node's copy with a staging copy that is filled from a source. A resync and the rebuild of a
+// standby are both such a procedure, and differ in these steps.
+type Rebuild struct {
+	// Open opens or creates the staging copy.
+	Open func() (*store.Store, error)
+	// Connect registers with a source, and returns a session that replicates from it into the staging copy.
+	Connect func(ctx context.Context, staging *store.Store) (*Session, error)
+	// CatchUp fills the staging copy and replays the journal into it. It returns [ErrCaughtUp] once the copy may be
+	// swapped in. Any other result ends the attempt.
+	CatchUp func(ctx context.Context, s *Session) error
+	// Swap durably marks the staging copy as the replacement. The folders are exchanged at the next opening.
+	Swap func(ctx context.Context, s *Session) error
+}
+
+// Run makes one attempt. After a failure the staging copy stays on disk, so that the next attempt can resume it.
+func (r Rebuild) Run(ctx context.Context) (err error) {
+	staging, err := r.Open()
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, staging.Close()) }()
+	s, err := r.Connect(ctx, staging)
+	if err != nil {
+		return err
+	}
+	defer s.Source.Leave()
+	if err := r.CatchUp(ctx, s); !errors.Is(err, ErrCaughtUp) {
+		return err
+	}
+	return r.Swap(ctx, s)
+}

@@ -1,0 +1,73 @@
+package follow
+
+import (
+	"errors"
+	"time"
+
+	"tidemark/internal/base/fault"
+	"tidemark/internal/host"
+	"tidemark/internal/mirror/feed"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store"
+	"tidemark/internal/store/applier"
+	"tidemark/internal/stream/bus"
+)
+
+// ErrReconnect ends a session that has to be set up again although nothing has failed.
+var ErrReconnect = errors.New("the source has to be selected again")
+
+// errLost means that the link to a source is down or the source is silent.
+var errLost = feed.ErrLost
+
+// ErrPaused means that there is no source because the copy is paused.
+var ErrPaused = errors.New("the copy is paused, and follows no source")
+
+// ErrResyncObsolete ends a resync job that is no longer needed.
+var ErrResyncObsolete = errors.New("the copy here goes on without it")
+
+// ErrMirroringOff means that an operator has disabled mirroring of the pool at this site.
+var ErrMirroringOff = errors.New("mirroring is off at this site")
+
+// ErrDisconnected means that the owner's journal no longer waits for this copy. Messages that the copy lacks may be
+// trimmed there, so it stops at once and does not wait to find the gap.
+var ErrDisconnected = errors.New("the primary's journal no longer waits for this copy, which lagged too far or was disconnected by an operator")
+
+// ErrStartOver means that the data copied so far may not belong to the source's history.
+var ErrStartOver = errors.New("what was copied so far is dropped")
+
+// ErrOtherDirectory means that a source has a different directory of the same name.
+var ErrOtherDirectory = errors.New("it has another directory of this name, not the one that this copy is of")
+
+// SplitError describes how the copy's history has diverged from the source's.
+type SplitError struct{ Split *api.Split }
+
+// Error implements error.
+func (e *SplitError) Error() string { return host.Summary(e.Split) }
+
+// Is matches [applier.ErrDiverged].
+func (e *SplitError) Is(target error) bool { return target == applier.ErrDiverged }
+
+// MustStartOver reports whether err means that a partly filled copy belongs to no history that can be continued.
+func MustStartOver(err error) bool {
+	var diverged *store.DivergedError
+	var mismatch *store.MismatchError
+	return errors.Is(err, ErrStartOver) || errors.Is(err, store.ErrAstray) || errors.Is(err, ErrDisconnected) || errors.Is(err, applier.ErrTrimmed) ||
+		errors.Is(err, store.ErrNoRestorePoint) || errors.Is(err, applier.ErrDiverged) || errors.As(err, &diverged) || errors.As(err, &mismatch)
+}
+
+// The backoff between attempts to follow doubles from RetryBackoffMin to RetryBackoffMax. It is short so that replay
+// resumes soon after a link returns.
+const (
+	RetryBackoffMax = 750 * time.Millisecond
+)
+
+// IsBroken reports whether a copy has failed in a way that reopening does not fix.
+func IsBroken(err error) bool {
+	var diverged *store.DivergedError
+	var mismatch *store.MismatchError
+	return errors.Is(err, applier.ErrLostTail) || errors.Is(err, applier.ErrDiverged) || errors.Is(err, bus.ErrRolledBack) ||
+		errors.Is(err, store.ErrNoRestorePoint) || errors.As(err, &diverged) || errors.As(err, &mismatch) || fault.CodeOf(err) == fault.Corrupt
+}
+
+// ErrCaughtUp ends a replay that has reached its target.
+var ErrCaughtUp = errors.New("the copy is level with its source")

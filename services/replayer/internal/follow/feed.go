@@ -1,0 +1,146 @@
+package follow
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/mirror/feed"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store/applier"
+)
+
+// handoverRetryInterval is the pause between requests for a feed while the source hands the directory over.
+const handoverRetryInterval = 100 * time.Millisecond
+
+// reopenFeed handles the error why that ended a feed. During a handover at the source, it calls open until the new host
+// continues the feed or it is time to select a source again.
+func reopenFeed(ctx context.Context, src *Source, why error, open func() (*feed.Feed, error)) (*feed.Feed, error) {
+	if fault.CodeOf(why) != fault.NotReady || errors.Is(why, ErrReconnect) {
+		return nil, fmt.Errorf("site %s: %w", src.Site, why)
+	}
+	for began := time.Now(); ; wait.Sleep(ctx, handoverRetryInterval) {
+		again, err := open()
+		switch code := fault.CodeOf(err); {
+		case err == nil:
+			return again, nil
+		case ctx.Err() != nil:
+			return nil, ctx.Err()
+		case errors.Is(err, ErrReconnect):
+			return nil, err
+		case code != fault.NotReady && code != fault.Timeout, time.Since(began) > src.Timeouts.Handover, src.Ended.Err() != nil:
+			return nil, fmt.Errorf("site %s: %w: %s", src.Site, ErrReconnect, err.Error()) // the selection classifies the error
+		}
+	}
+}
+
+// receiveHeads processes the heads that arrive by feed.
+func (s *Session) receiveHeads(ctx context.Context) error {
+	open := func() (*feed.Feed, error) {
+		heads, _, err := s.Source.openFeed(ctx, api.FeedRequest{}, feed.Part{})
+		return heads, err
+	}
+	heads, err := open()
+	for err == nil {
+		if err = s.readHeads(ctx, heads); err != nil && ctx.Err() == nil {
+			heads, err = reopenFeed(ctx, s.Source, err, open)
+		}
+	}
+	return err
+}
+
+func (s *Session) readHeads(ctx context.Context, heads *feed.Feed) error {
+	defer heads.Close()
+	s.Status.Primary.setFeed(heads)
+	defer s.Status.Primary.setFeed(nil)
+	for {
+		head, err := heads.NextHead(ctx)
+		if err != nil {
+			return err
+		}
+		if err := s.handleHead(head.HeadAdvanced, head.At); err != nil {
+			return err
+		}
+		if s.reading.Load() {
+			s.Copy.Inbox.markSafe(head.Safe.Position)
+		}
+	}
+}
+
+// openJournalFeed requests the source's journal from the message after mark. It returns the errors of [applier.Find].
+func (s *Session) openJournalFeed(ctx context.Context, mark events.Mark) (*feed.Feed, error) {
+	journal, reply, err := s.Source.openFeed(ctx, api.FeedRequest{Journal: true, Mark: mark}, s.Bookmark.partial)
+	if err != nil {
+		return nil, err
+	}
+	s.Bookmark.partial = feed.Part{}
+	switch reply.Relation {
+	case api.FeedGoesOn:
+		if !s.Source.journalCreated.IsZero() && !reply.Made.Equal(s.Source.journalCreated) {
+			journal.Close()
+			return nil, ErrJournalChanged
+		}
+		if reply.End != (events.Mark{}) {
+			journal.Close()
+			return nil, &shorterError{mark, reply.End}
+		}
+		s.Source.journalCreated = reply.Made
+		return journal, nil
+	case api.FeedShorter:
+		return nil, &shorterError{mark, reply.End}
+	case api.FeedTrimmed:
+		return nil, fmt.Errorf("it begins after %v: %w", mark.Position, applier.ErrTrimmed)
+	case api.FeedParted:
+		return nil, fmt.Errorf("at %v, where this copy ends: %w", mark.Position, applier.ErrDiverged)
+	}
+	return nil, fault.New(fault.Corrupt, "the source says %q of its journal", reply.Relation)
+}
+
+// shorterError means that a source's journal ends before this copy's.
+type shorterError struct{ ours, theirs events.Mark }
+
+// Error implements error.
+func (e *shorterError) Error() string {
+	return fmt.Sprintf("it ends at %v, and this copy at %v", e.theirs.Position, e.ours.Position)
+}
+
+// Is matches [applier.ErrAhead] and [applier.ErrDiverged], like the error of [applier.Find].
+func (e *shorterError) Is(target error) bool {
+	return target == applier.ErrAhead || target == applier.ErrDiverged
+}
+
+// readFeed receives the messages of the source's journal until ctx or the feed ends.
+func (s *Session) readFeed(ctx context.Context, journal *feed.Feed) (err error) {
+	for err == nil {
+		if err = s.readMessages(ctx, journal); err != nil && ctx.Err() == nil {
+			journal, err = reopenFeed(ctx, s.Source, err, func() (*feed.Feed, error) { return s.openJournalFeed(ctx, s.Copy.Inbox.Last()) })
+		}
+	}
+	return err
+}
+
+func (s *Session) readMessages(ctx context.Context, journal *feed.Feed) error {
+	defer func() { s.Bookmark.partial = journal.Close() }()
+	s.Status.setJournalFeed(journal)
+	defer s.Status.setJournalFeed(nil)
+	for {
+		journal.SetRoom(s.Source.rate.bufferBytes())
+		m, err := journal.Next(ctx)
+		if err != nil {
+			return err
+		}
+		if err := s.receive(ctx, m); err != nil {
+			if errors.Is(err, events.ErrCorrupt) { // it may be assembled from parts of two different messages
+				return fmt.Errorf("%w: %w", ErrReconnect, err)
+			}
+			return err
+		}
+		if head := s.Head(); head != nil { // the head may have arrived before the message
+			s.Copy.Inbox.markSafe(head.Safe.Position)
+		}
+	}
+}

@@ -1,0 +1,249 @@
+package follow
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/proto/api"
+	"tidemark/services/replayer/internal/async"
+)
+
+// ErrCancelled ends the work of a cancelled job.
+var ErrCancelled = errors.New("its job was cancelled")
+
+// Jobs maintains the record of the copy's first syncs, resyncs and verifications, of which one runs at a time. If the
+// log rejects the record, the work continues and the record is stored later.
+type Jobs struct {
+	dir      *Directory
+	Meter    atomic.Pointer[Meter]   // of the running job; nil until it starts working in this process
+	latest   atomic.Pointer[api.Job] // the newest job, so that a status need not wait for the log
+	unstored chan struct{}           // signalled when storing the record has failed
+
+	mu     sync.Mutex               // also held while the record is stored
+	record *events.CopyJobsRecorded // nil before Load
+	// endVerification cancels the running verification. It is nil while there is none.
+	endVerification func()
+	// abortResync makes the follower reopen the copy, which ends its resync, and returns the copy's position. It is nil
+	// while no copy is open.
+	abortResync func() events.Position
+}
+
+func newJobs(dir *Directory) *Jobs { return &Jobs{dir: dir, unstored: make(chan struct{}, 1)} }
+
+// Load reads the record of earlier hosts, once. It must be called before any job is started or listed.
+func (j *Jobs) Load(ctx context.Context) error {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	if j.record != nil {
+		return nil
+	}
+	record, err := j.dir.RecallCopyJobs(ctx)
+	if err != nil {
+		return err
+	}
+	j.record = record
+	j.updateLatest()
+	j.dir.NoteCopyJobs(record)
+	if job := record.Running(); job != nil && job.Type == events.JobVerify {
+		// Its findings are lost, and so is the client that waited for them.
+		j.conclude(events.JobFailed, errors.New("the process that verified has ended: verify again"))
+		j.storeOrRetry(ctx)
+	}
+	return nil
+}
+
+// Running returns the running job, or a job without a type if there is none.
+func (j *Jobs) Running() events.CopyJob {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	if j.record == nil || j.record.Running() == nil {
+		return events.CopyJob{}
+	}
+	return *j.record.Running()
+}
+
+// Cancelled returns the newest resync request that was cancelled, and the copy's position at that time.
+func (j *Jobs) Cancelled() (request uint64, at events.Position) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	return j.record.CancelledRequest, j.record.CancelledAt
+}
+
+// BeginCopying starts the job of a first sync or resync. If either is running, that job continues: both end in a
+// complete copy, and which of them is needed depends on the node's files.
+func (j *Jobs) BeginCopying(ctx context.Context, t events.JobType, lacksPoint bool) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	if ctx.Err() != nil { // perhaps ended by a cancel, which must not start a new job
+		return
+	}
+	if job := j.record.Running(); job != nil && job.Type == events.JobVerify {
+		j.endVerification()
+		j.conclude(events.JobFailed, errors.New("the copy is being rebuilt"))
+	}
+	job := j.record.Running()
+	switch {
+	case job == nil:
+		j.begin(t)
+		job, j.record.CancelledAt = j.record.Running(), 0
+	case job.LacksPoint == lacksPoint && !job.Decided:
+		return
+	}
+	job.LacksPoint, job.Decided = lacksPoint, false
+	j.storeOrRetry(ctx)
+}
+
+// BeginVerifying starts the job of a verification, unless another job is running. end cancels the verification.
+func (j *Jobs) BeginVerifying(ctx context.Context, end func()) error {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	if j.record.Running() != nil {
+		return j.newest().Refuse(string(events.JobVerify))
+	}
+	j.begin(events.JobVerify)
+	j.endVerification = end
+	j.storeOrRetry(ctx)
+	return nil
+}
+
+// SetDecided records, before the swap, whether the staging copy replaces the old one. A decided job cannot be
+// cancelled.
+func (j *Jobs) SetDecided(ctx context.Context, decided bool) error {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	job := j.record.Running()
+	if job == nil {
+		return ErrCancelled
+	}
+	job.Decided = decided
+	j.storeOrRetry(ctx)
+	return nil
+}
+
+// End ends the running job if it has one of the types. why may be nil.
+func (j *Jobs) End(ctx context.Context, ending events.JobEnding, why error, types ...events.JobType) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	for _, t := range types {
+		if j.record != nil && j.record.Running() != nil && j.record.Running().Type == t {
+			j.conclude(ending, why)
+			j.storeOrRetry(ctx)
+		}
+	}
+}
+
+// EndCopying ends the running first sync or resync, if there is one.
+func (j *Jobs) EndCopying(ctx context.Context, ending events.JobEnding, why error) {
+	j.End(ctx, ending, why, events.JobFirstSync, events.JobResync)
+}
+
+// Cancel ends the job id and its work. usable reports whether there is a complete copy to fall back to.
+func (j *Jobs) Cancel(ctx context.Context, id string, usable bool) (api.Job, error) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	job, here, name := j.newest(), j.dir.Here(), j.dir.Name.String()
+	if job.ID != id {
+		return api.Job{}, fault.New(fault.Busy, "job %s of %s has ended", id, name)
+	}
+	if err := job.Take(events.JobCancel); err != nil {
+		return api.Job{}, err
+	}
+	switch {
+	case job.Type == events.JobVerify:
+		j.endVerification()
+	case !usable || j.abortResync == nil:
+		return api.Job{}, fault.New(fault.Busy, "job %s of %s cannot be cancelled, because no copy here could go on without it: `%s` gives the replica up",
+			job.Type, name, here.Says("mirror", "remove", name))
+	default:
+		j.record.CancelledRequest, j.record.CancelledAt = j.dir.Resync.Number, j.abortResync()
+	}
+	j.conclude(events.JobCancelled, nil)
+	return j.newest(), j.Store(ctx)
+}
+
+func (j *Jobs) SetAbortResync(abort func() events.Position) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	j.abortResync = abort
+}
+
+// List returns the recorded jobs.
+func (j *Jobs) List() []api.Job {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	return j.dir.DescribeCopyJobs(j.record)
+}
+
+// RetryStore stores the record again after each failure, until ctx ends.
+func (j *Jobs) RetryStore(ctx context.Context) {
+	for {
+		select {
+		case <-j.unstored:
+		case <-ctx.Done():
+			return
+		}
+		wait.Sleep(ctx, time.Second)
+		j.mu.Lock()
+		j.storeOrRetry(ctx)
+		j.mu.Unlock()
+		if ctx.Err() != nil || j.dir.Tenure.Over() {
+			return
+		}
+	}
+}
+
+// The caller of the following methods holds mu.
+
+func (j *Jobs) newest() api.Job {
+	all := j.dir.DescribeCopyJobs(j.record)
+	if len(all) == 0 {
+		return api.Job{}
+	}
+	return all[len(all)-1]
+}
+
+func (j *Jobs) updateLatest() {
+	job := j.newest()
+	j.latest.Store(&job)
+}
+
+func (j *Jobs) begin(t events.JobType) {
+	j.Meter.Store(nil)
+	j.record.Begin(t, events.InstantOf(time.Now()))
+}
+
+func (j *Jobs) conclude(ending events.JobEnding, why error) {
+	job, reason := j.record.Running(), ""
+	_, job.Bytes = j.Meter.Load().Extent()
+	if why != nil {
+		reason = why.Error()
+	}
+	if ending == events.JobFailed {
+		job.Code = string(fault.CodeOf(why))
+	}
+	j.record.End(ending, reason, events.InstantOf(time.Now()))
+}
+
+// Store stores the record, even if the work has just ended. RetryStore repeats it after a failure.
+func (j *Jobs) Store(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), j.dir.Timeouts.Request)
+	defer cancel()
+	j.updateLatest()
+	err := j.dir.RecordCopyJobs(ctx, j.record)
+	if err != nil {
+		async.Signal(j.unstored)
+	}
+	return err
+}
+
+func (j *Jobs) storeOrRetry(ctx context.Context) {
+	if err := j.Store(ctx); err != nil {
+		j.dir.Log.Debug("the jobs are recorded later", "error", err)
+	}
+}

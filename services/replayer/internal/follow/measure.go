@@ -1,0 +1,130 @@
+package follow
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/store/applier"
+)
+
+const (
+	// usageInterval is how often a complete copy is measured, and usageSyncingInterval how often an incomplete one is: it
+	// cannot be relied on until it is reported complete.
+	usageInterval        = 5 * time.Second
+	usageSyncingInterval = time.Second
+	// objectBytes is the assumed size of an object. Most have this size.
+	objectBytes = 4 << 20
+)
+
+// ReportUsage publishes the copy's size and write rate until ctx ends, for balancing directories over nodes. It
+// publishes rarely, and only significant changes. It also publishes the final state, because the copy may stay here
+// when the directory moves.
+func (st *Status) ReportUsage(ctx context.Context) {
+	poller, interval, idle := st.dir.Stir.Poller(), usageSyncingInterval, false
+	var reported, last *events.DirectoryMeasured
+	var counted, written uint64 // bytes of the history, now and at the last report
+	var since time.Time         // the time of the last report
+	for ended := false; !ended; {
+		ended = !poller.Next(ctx, interval, idle)
+		interval, idle = usageSyncingInterval, st.idle()
+		if now, at := st.usage(); now != nil {
+			last, counted = now, at
+		} else {
+			idle = false
+		}
+		if last == nil {
+			continue
+		}
+		if last.Complete {
+			interval = usageInterval
+		}
+		before := reported
+		if ended && reported != nil { // however recent the last report is
+			undated := *reported
+			undated.At, before = 0, &undated
+		}
+		if reported != nil && counted > written {
+			last.Rate = uint64(float64(counted-written) / time.Since(since).Seconds())
+		}
+		if (last.Worth(before) || ended && last.Applied != reported.Applied) && st.dir.publishUsage(ctx, last) {
+			reported, written, since = last, counted, time.Now()
+		}
+		idle = idle && usageStable(*last, reported)
+	}
+}
+
+// usageStable reports whether a complete copy needs no further report for as long as nothing is written.
+func usageStable(m events.DirectoryMeasured, reported *events.DirectoryMeasured) bool {
+	m.At += events.Instant(events.MeasureEvery)
+	faded := m
+	faded.Rate = 0
+	return m.Complete && m.Aside == 0 && !m.Worth(reported) && !faded.Worth(reported)
+}
+
+// usage measures the copy, and returns the bytes of its history too. A copy that is not open is measured only during a
+// resync, as incomplete. A complete copy is not measured until it is known whether its primary is reachable, so that
+// the previous report stays valid. After the final close it returns the last measurement.
+func (st *Status) usage() (m *events.DirectoryMeasured, written uint64) {
+	now := time.Now()
+	silent, known := st.primarySilent(now)
+	st.mu.Lock()
+	own, preparing, copied, closed := st.own, st.state == Resyncing, st.progress.progress(now), st.closedUsage
+	written = st.closedMarks.Applied.Bytes
+	st.mu.Unlock()
+	m = &events.DirectoryMeasured{
+		Directory: st.dir.ID, Client: st.dir.Service.Clients.Self(), Node: st.dir.Service.Node.Name, At: events.InstantOf(now),
+		Unheard: silent && known, History: st.dir.Resync.History,
+	}
+	switch {
+	case own != nil && own.Replica.Complete() && !known:
+	case own != nil:
+		applied := own.Tail.Marks().Applied
+		m.Bytes, m.Complete, m.Applied = own.Replica.ChangedSince(0)*objectBytes, own.Replica.Complete(), applied.Position
+		m.Aside = len(own.Replica.AsideImages())
+		m.History = cmp.Or(own.Replica.Identity().History, m.History)
+		return m, applied.Bytes
+	case preparing:
+		if copied != nil {
+			m.Bytes = copied.Objects * objectBytes
+		}
+		return m, 0
+	}
+	return closed, written
+}
+
+// ReportIncomplete publishes that this node has no complete copy. It is called before the acquire is acknowledged, so
+// that the report of an earlier copy here is not taken for this one's.
+func (d *Directory) ReportIncomplete(ctx context.Context) {
+	d.publishUsage(ctx, &events.DirectoryMeasured{
+		Directory: d.ID, Client: d.Service.Clients.Self(), Node: d.Service.Node.Name, At: events.InstantOf(time.Now()),
+		History: d.Resync.History,
+	})
+}
+
+// publishUsage publishes a measurement, even if following has just ended. It reports whether that succeeded.
+func (d *Directory) publishUsage(ctx context.Context, m *events.DirectoryMeasured) bool {
+	within, cancel := context.WithTimeout(context.WithoutCancel(ctx), d.Timeouts.Request)
+	defer cancel()
+	err := d.Tenure.Publish(within, m)
+	if err != nil && ctx.Err() == nil && !errors.Is(err, applier.ErrFenced) {
+		d.Log.Warn("publishing the copy's usage failed", "error", err)
+	}
+	return err == nil
+}
+
+// primarySilent reports whether the primary is silent, and whether that is known: a follower that has just started may
+// not have received a head yet.
+func (st *Status) primarySilent(now time.Time) (silent, known bool) {
+	silent = st.Lag(now).Unheard > st.dir.Timeouts.Stall.Seconds()
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	if st.halted() { // while paused, no other node could get a copy; a directory that waits for a slot will get one
+		return st.paused, st.paused
+	}
+	h := st.Primary.snapshot()
+	seen := h.seen() || h.lastSite != ""
+	return silent || !seen, seen || now.Sub(h.began) > st.dir.Timeouts.Stall
+}

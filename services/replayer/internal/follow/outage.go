@@ -1,0 +1,135 @@
+package follow
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/redact"
+	"tidemark/internal/mirror/peers"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/overview"
+)
+
+// SiteError is a failure to follow one site.
+type SiteError struct {
+	Peer events.PeerAdded
+	Err  error
+}
+
+// Error names the site and its address, which the cause does not.
+func (e SiteError) Error() string {
+	return fmt.Sprintf("site %s at %s: %v", e.Peer.Site, redact.URL(e.Peer.URL), e.Err)
+}
+
+// Unwrap returns the cause.
+func (e SiteError) Unwrap() error { return e.Err }
+
+// siteErrors returns all SiteErrors in the tree of err.
+func siteErrors(err error) (all []SiteError) {
+	switch e := err.(type) { //nolint:errorlint // it walks the tree, of which errors.As gives one leaf
+	case SiteError:
+		return []SiteError{e}
+	case interface{ Unwrap() error }:
+		return siteErrors(e.Unwrap())
+	case interface{ Unwrap() []error }:
+		for _, one := range e.Unwrap() {
+			all = append(all, siteErrors(one)...)
+		}
+	}
+	return all
+}
+
+// isSilence reports whether err means that a site did not reply, as opposed to a refusal. A request is cancelled when
+// its link ends.
+func isSilence(err error) bool {
+	return fault.CodeOf(err) == fault.Timeout || errors.Is(err, errLost) || errors.Is(err, context.Canceled) || errors.Is(err, nats.ErrConnectionClosed)
+}
+
+// outageOf returns the silent site that blocks a replica, or nil. err is the error of the last attempt to follow.
+// primary and source are the last known sites, or empty. Their errors take precedence over those of other peers, so
+// that no hint suggests taking over from a primary that replies.
+func outageOf(err error, unheard bool, primary, source string) *api.Outage {
+	failed := siteErrors(err)
+	for _, site := range []string{primary, source} {
+		if i := slices.IndexFunc(failed, func(e SiteError) bool { return e.Peer.Site == site }); i >= 0 {
+			failed = failed[i : i+1]
+			break
+		}
+	}
+	slices.SortFunc(failed, func(a, b SiteError) int { return strings.Compare(a.Peer.Site, b.Peer.Site) })
+	for _, e := range failed {
+		if isSilence(e.Err) {
+			return &api.Outage{Site: e.Peer.Site, Cause: redact.URL(e.Peer.URL) + ": " + peers.Cause(e.Err)}
+		}
+	}
+	switch {
+	case len(failed) > 0:
+		return nil
+	case errors.Is(err, errLost), unheard && isSilence(err): // a timeout alone may have a local cause
+		return &api.Outage{Site: cmp.Or(source, primary)}
+	case unheard && (err == nil || errors.Is(err, ErrReconnect)):
+		return &api.Outage{Site: cmp.Or(primary, source)}
+	}
+	return nil
+}
+
+// describeOutage shows a replica as stalled while a site is silent, at every step of the retry loop. The caller holds
+// mu.
+func (st *Status) describeOutage(h *primaryState, s *api.Status) {
+	if st.halted() || s.Split != nil || s.FullDisk != "" || st.state == Disconnected || st.state == SplitBrain {
+		return
+	}
+	primary, source := cmp.Or(s.Primary, s.LastPrimary), cmp.Or(h.lastSite, h.headSite)
+	if s.Outage = outageOf(st.err, s.Lag.Unheard > 0, primary, source); s.Outage == nil {
+		if s.State == string(Stopped) && s.Lag.Unheard > 0 && !errors.Is(st.err, ErrMirroringOff) {
+			s.State = overview.Stalled // the retry after a refusal gets no reply
+		}
+		return
+	}
+	isPrimary := func(p events.PeerAdded) bool { return p.Site == primary }
+	if st.err == nil && h.head != nil && h.head.Origin != nil && !slices.ContainsFunc(st.dir.Peers(), isPrimary) {
+		s.Outage.Site, s.Outage.Relay = primary, source
+	}
+	s.Outage.Since = events.InstantOf(h.lastSeen())
+	if st.state != Resyncing { // programs wait for the end of that state
+		s.State, s.Error = overview.Stalled, overview.OutageText(*s.Outage, time.Now())
+	}
+}
+
+// LastSite returns the last known primary's site for a copy whose newest claim is tag. The caller holds mu.
+func (st *Status) lastPrimary(h *primaryState, tag *events.TagClaimed) string {
+	if st.blockage.split != nil || tag != nil && tag.Reason == events.TagDemoted {
+		return ""
+	}
+	if tag != nil {
+		if peer, ok := st.dir.Service.Clients.Peers.Find(st.dir.Name.Pool, tag.Site); ok {
+			return peer.Site
+		}
+	}
+	return h.headOrigin()
+}
+
+// UnreachableError means that a site which may have the directory did not reply.
+type UnreachableError struct{ error }
+
+// Unwrap returns the errors of the sites.
+func (e UnreachableError) Unwrap() error { return e.error }
+
+// JoinSiteErrors joins the reasons why each peer cannot be followed. It omits [ErrOtherDirectory] while an unreachable
+// peer may have the right directory.
+func JoinSiteErrors(errs []error) error {
+	isOther := func(err error) bool { return errors.Is(err, ErrOtherDirectory) }
+	if !slices.ContainsFunc(errs, func(err error) bool { return !isOther(err) && fault.CodeOf(err) != fault.NotFound }) {
+		return errors.Join(errs...)
+	}
+	return UnreachableError{errors.Join(slices.DeleteFunc(errs, isOther)...)}
+}

@@ -1,0 +1,113 @@
+package follow
+
+import (
+	"context"
+	"errors"
+	"sync/atomic"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/proto/rpc"
+	"tidemark/internal/store/applier"
+)
+
+// Reporter publishes the copy's commit position to the two sites that retain a journal for it: this one and the
+// source's.
+type Reporter struct {
+	dir    *Directory
+	status *Status
+	// disconnected is set once the owner's journal no longer waits for this copy.
+	disconnected atomic.Bool
+	// starts are sent with every report, so that two concurrent reports cannot undo each other.
+	starts atomic.Pointer[events.HistoryStarts]
+}
+
+// SetDisconnected makes all further reports show the copy as disconnected.
+func (r *Reporter) SetDisconnected() { r.disconnected.Store(true) }
+
+// Committed publishes the copy's commit position at both sites. The report to the source is best effort, because the
+// next one supersedes it. It is sent after this site's log was written, so that a fenced node reports nothing more; the
+// error is then [applier.ErrFenced].
+func (r *Reporter) Committed(ctx context.Context, mark events.Mark) error {
+	position := r.Position(mark)
+	err := r.dir.Tenure.Announce(ctx, position)
+	if errors.Is(err, applier.ErrFenced) {
+		return err
+	}
+	if src := r.status.Primary.snapshot().source; src != nil {
+		if starts := r.starts.Load(); starts != nil {
+			ctx = rpc.WithHistoryStarts(ctx, *starts)
+		}
+		err = errors.Join(err, r.Report(rpc.WithLagAllowed(ctx, r.dir.lagAllowed()), src, position))
+	}
+	return err
+}
+
+// Position returns the record that reports mark as this copy's commit position.
+func (r *Reporter) Position(mark events.Mark) events.PositionCommitted {
+	position := r.dir.Position(events.Slave, mark)
+	if r.disconnected.Load() {
+		position.State = events.ClientDisconnected
+	}
+	return position
+}
+
+// Report sends a position to a source, and records whether another copy reports under the same name.
+func (r *Reporter) Report(ctx context.Context, src *Source, position events.PositionCommitted) error {
+	position.Client, position.Site = src.Client, src.ClientSite
+	twice, err := src.report(ctx, position, r.readRevision(src))
+	if err == nil {
+		r.status.setDuplicated(twice)
+	}
+	return err
+}
+
+// readRevision returns the newest revision that this copy and all its followers can read.
+func (r *Reporter) readRevision(src *Source) events.Revision {
+	return r.dir.Service.Clients.Oldest(r.dir.ID, src.SiteID).Reads
+}
+
+// reportChanges reports the commit position to a new source, and again whenever the readable revision, the allowed lag
+// or the start of a history changes. The primary needs those changes even while nothing is written.
+func (r *Reporter) reportChanges(ctx context.Context, own *Copy, src *Source) error {
+	type values struct {
+		reads  events.Revision
+		lag    time.Duration
+		starts events.HistoryStarts
+	}
+	var reported *values
+	for poller := r.dir.Stir.Poller(); ; {
+		changed, stop := own.Past.StartedOr(r.dir.Config.Changed())
+		now := values{reads: r.readRevision(src), lag: r.dir.lagAllowed()}
+		now.starts, _ = own.Past.Starts(ctx, src.SiteID) // after an error it is empty, and the source retains the previous ones
+		var err error
+		if reported == nil || now != *reported && ctx.Err() == nil {
+			r.starts.Store(&now.starts)
+			reported, err = &now, r.Committed(ctx, own.Tail.Marks().Committed)
+		}
+		again := err == nil && poller.NextOr(ctx, AdmissionInterval, true, changed)
+		if stop(); !again {
+			return err
+		}
+	}
+}
+
+// RemainsDisconnected reports whether this copy was disconnected, and has been neither synced nor promoted since.
+func (r *Reporter) RemainsDisconnected(own *Copy) bool {
+	if own.Replica.Applied() == (events.Mark{}) {
+		return false
+	}
+	if tag := own.Replica.Tag(); tag != nil && tag.Site == r.dir.Service.Node.Site.UUID && !r.dir.followsOwnSite() {
+		return false
+	}
+	return r.disconnected.Load() || r.dir.Service.Disconnected(r.dir.ID, r.dir.Service.Clients.Self())
+}
+
+// reconnected records at this site that an empty copy was readmitted. It is called before the first sync begins,
+// because a copy with data would still count as disconnected.
+func (r *Reporter) reconnected(ctx context.Context) error {
+	r.disconnected.Store(false)
+	position := r.Position(events.Mark{})
+	position.Registered = true
+	return r.dir.Tenure.Announce(ctx, position)
+}

@@ -1,0 +1,108 @@
+package follow
+
+import (
+	"context"
+	"fmt"
+	"sync/atomic"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/store"
+	"tidemark/services/replayer/internal/async"
+	"tidemark/services/replayer/internal/syncqueue"
+)
+
+// ErrSlotGranted means that a copy got its slot after so long a wait that the source has to be selected again.
+var ErrSlotGranted = fmt.Errorf("this copy has got a slot: %w", ErrReconnect)
+
+// Slot is a directory's place in the site's queue of first syncs and resyncs. Only one goroutine at a time may call
+// Await and Release.
+type Slot struct {
+	dir        *Directory
+	status     *Status
+	queue      *syncqueue.Queue
+	background async.Background
+
+	epoch           atomic.Uint64 // of the assignment
+	space           SpaceGuard
+	joined, granted bool
+	released        chan struct{} // closed when the last release has completed; nil before the first
+}
+
+// SetEpoch sets the epoch of the directory's assignment, which its records in the queue carry.
+func (s *Slot) SetEpoch(epoch uint64) { s.epoch.Store(epoch) }
+
+// Granted reports whether the directory has a slot.
+func (s *Slot) Granted() bool { return s.granted }
+
+// Await waits for a slot if r has to be filled. It is called after a source was found, so that a directory without one
+// blocks no other, and before registering, so that the source does not retain its journal during the wait.
+func (s *Slot) Await(ctx context.Context, src *Source, r *store.Store) error {
+	if s.granted || !Unsynced(r) {
+		return nil
+	}
+	if err := s.dir.Tenure.Check(ctx); err != nil { // a fenced node must not overwrite its successor's record
+		return err
+	}
+	if s.released != nil {
+		if err := async.AwaitClosed(ctx, s.released); err != nil {
+			return err
+		}
+	}
+	if r.Syncing() || s.space.dropped > 0 { // it may have stopped for lack of space, which other nodes may have
+		if err := s.status.WhileFull(ctx, func() error { return s.CheckSpace(r) }); err != nil {
+			return err
+		}
+	}
+	s.status.setQueued(true)
+	defer s.status.setQueued(false)
+	s.joined = true
+	began := time.Now()
+	waiting, cancel := src.bind(ctx)
+	defer cancel()
+	if err := s.queue.Join(waiting, s.dir.Service.Bus, s.record(), r.Syncing()); err != nil {
+		if src.Ended.Err() != nil {
+			err = errLost
+		}
+		return fmt.Errorf("wait for a slot: %w", err)
+	}
+	s.granted = true
+	if time.Since(began) > AdmissionInterval {
+		return ErrSlotGranted
+	}
+	return nil
+}
+
+// CheckSpace calls [SpaceGuard.Check] for the copy that is being filled.
+func (s *Slot) CheckSpace(r *store.Store) error {
+	return s.space.Check(s.dir.Service.Bus, r.Compactor().Used, s.dir.Timeouts.Crowded, time.Now())
+}
+
+// Release gives up the slot or the place in the queue. It retries in the background for as long as the service runs,
+// because no other node would release it.
+func (s *Slot) Release() {
+	if !s.joined {
+		return
+	}
+	s.joined, s.granted = false, false
+	running, record, released := s.background.Context(), s.record(), make(chan struct{})
+	s.released = released
+	s.background.Go(func() {
+		defer close(released)
+		for {
+			ctx, cancel := context.WithTimeout(context.WithoutCancel(running), s.dir.Timeouts.Request)
+			err := s.queue.Leave(ctx, s.dir.Service.Bus, record)
+			cancel()
+			if err == nil || running.Err() != nil {
+				return
+			}
+			s.dir.Log.Warn("releasing a sync slot failed; retrying", "error", err)
+			wait.Sleep(running, time.Second)
+		}
+	})
+}
+
+func (s *Slot) record() events.SyncQueued {
+	return events.SyncQueued{Directory: s.dir.ID, Node: s.dir.Service.Node.Name, Epoch: s.epoch.Load()}
+}

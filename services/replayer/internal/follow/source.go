@@ -1,0 +1,236 @@
+package follow
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/host"
+	"tidemark/internal/mirror/feed"
+	"tidemark/internal/mirror/link"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
+	"tidemark/internal/stream/bus"
+	"tidemark/services/replayer/internal/config"
+)
+
+// tripsMax is how many of the link's current round trip times are added to a request's timeout.
+const tripsMax = 4
+
+// AdmissionInterval is how often a source is polled for whether it still admits this site. admissionFeedInterval
+// applies to a source with feeds.
+const (
+	AdmissionInterval     = 3 * time.Second
+	admissionFeedInterval = 30 * time.Minute
+)
+
+// Source is the host of another copy of a directory, at any site. It provides its journal, heads and objects, and
+// accepts commit positions.
+type Source struct {
+	Site, SiteID       string             // name and UUID of its site
+	Directory          events.DirectoryID // its ID at the source
+	Client, ClientSite string             // the name and site UUID under which this copy is registered there
+	isPrimary          atomic.Bool        // it is the directory's primary
+
+	Link        *link.Link
+	Timeouts    *config.Timeouts
+	rate        *RateLimiter    // nil means no limit
+	bytesAtDial uint64          // the link's byte count when it was joined
+	Ended       context.Context //nolint:containedctx // ends when it is left, or the link ends
+	Leave       func()          // releases the link; idempotent
+
+	Registration   host.SyncBeginReply // its reply to the registration
+	Journal        *bus.Log
+	resumeAt       location  // where to resume in the previously followed journal; zero if unknown
+	journalCreated time.Time // creation time of the journal that is fed; zero before the first feed
+}
+
+// Dial joins the link to a site. The caller must call Leave on the result.
+func Dial(ctx context.Context, links *link.Links, peer events.PeerAdded, rate *RateLimiter, timeouts *config.Timeouts) (*Source, error) {
+	joined, err := links.Join(ctx, peer)
+	if err != nil {
+		return nil, err
+	}
+	s := &Source{Site: peer.Site, SiteID: peer.Peer, Link: joined, rate: rate, Timeouts: timeouts}
+	var end context.CancelFunc
+	s.Ended, end = context.WithCancel(joined.Ended)
+	s.Leave = sync.OnceFunc(func() { end(); links.Leave(joined) })
+	s.bytesAtDial = s.linkBytes()
+	return s, nil
+}
+
+// OnSameLink returns a source for single requests about a directory over the link of s. It needs no Leave.
+func (s *Source) OnSameLink(directory events.DirectoryID) *Source {
+	return &Source{Link: s.Link, Timeouts: s.Timeouts, Ended: s.Ended, Directory: directory}
+}
+
+// location identifies a message in a source's journal.
+type location struct {
+	siteID, stream string
+	sequence       uint64
+	ends           events.Mark
+	created        time.Time // creation time of the stream; zero if unknown
+}
+
+// JournalHas reports whether the journal's message at sequence ends at the mark ends.
+func JournalHas(ctx context.Context, journal *bus.Log, sequence uint64, ends events.Mark) bool {
+	m, err := journal.Get(ctx, sequence)
+	if err != nil {
+		return false
+	}
+	message, err := events.DecodeJournal(m.Data)
+	return err == nil && message.Ends().Same(ends)
+}
+
+// IsPrimary reports whether the source is currently the directory's primary.
+func (s *Source) IsPrimary() bool { return s.isPrimary.Load() }
+
+// SetPrimary records that the source is the directory's primary.
+func (s *Source) SetPrimary() { s.isPrimary.Store(true) }
+
+// Register registers this copy at the source, which then trims no message that the copy needs.
+func (s *Source) Register(ctx context.Context, committed events.Mark, copying bool) (err error) {
+	ctx, cancel := s.RequestContext(ctx, s.Timeouts.Request)
+	defer cancel()
+	s.Registration, err = Call[host.SyncBeginReply](ctx, s, api.SyncBegin,
+		api.SyncBeginRequest{Client: s.Client, Site: s.ClientSite, Mark: committed, Copying: copying})
+	if err != nil {
+		return err
+	}
+	if s.Registration.Disconnected {
+		return ErrDisconnected
+	}
+	return nil
+}
+
+// OpenJournal opens the journal that the source named in its reply to Register.
+func (s *Source) OpenJournal(ctx context.Context) (err error) {
+	if s.Journal == nil || s.Journal.Name() != s.Registration.Stream {
+		s.Journal, err = s.existingLog(ctx, s.Registration.Stream)
+	}
+	return err
+}
+
+// existingLog opens a journal at the source.
+func (s *Source) existingLog(ctx context.Context, stream string) (*bus.Log, error) {
+	ctx, cancel := s.RequestContext(ctx, s.Timeouts.Request)
+	defer cancel()
+	return s.Link.Bulk.ExistingLog(ctx, stream)
+}
+
+// openFeed requests a feed from the source's host.
+func (s *Source) openFeed(ctx context.Context, r api.FeedRequest, begun feed.Part) (*feed.Feed, api.FeedReply, error) {
+	r.Client, r.Site = s.Client, s.ClientSite
+	return s.Link.Feeds.Open(ctx, r, begun, func(ctx context.Context, r api.FeedRequest) (api.FeedReply, error) {
+		return Call[api.FeedReply](ctx, s, api.SyncFeed, r)
+	})
+}
+
+// renewHold renews a hold, and reports whether the source has merged no layers since it granted the hold.
+func (s *Source) renewHold(ctx context.Context, hold uint64) bool {
+	if hold == 0 {
+		return false
+	}
+	_, err := Call[api.SyncObjectsReply](ctx, s, api.SyncObjects, api.SyncObjectsRequest{Hold: hold})
+	return fault.CodeOf(err) == fault.NotFound // layer zero does not exist, but the hold does
+}
+
+// report sends this client's position to the source. twice means that another copy reports under the same name.
+func (s *Source) report(ctx context.Context, position events.PositionCommitted, reads events.Revision) (twice bool, err error) {
+	reply, err := callReading[api.PositionReportReply](ctx, s, reads, api.PositionReport, api.PositionReportRequest{Position: position})
+	return reply.Twice, err
+}
+
+// Unregister marks this client as removed at the source, on condition that its record there has not changed since it
+// was read. It retries while ctx lasts. The caller cancels ctx before it registers again, so a later registration
+// survives.
+func (s *Source) Unregister(ctx context.Context) error {
+	bounded, cancel := s.RequestContext(ctx, s.Timeouts.Request)
+	defer cancel()
+	for {
+		over, err := s.LastRecord(bounded)
+		if fault.CodeOf(err) == fault.NotFound {
+			return nil // it is not registered there
+		}
+		if err == nil {
+			err = s.UnregisterAt(bounded, over)
+		}
+		if !errors.Is(err, bus.ErrOvertaken) {
+			return err
+		}
+	}
+}
+
+// LastRecord returns the sequence of the source's last record of this client.
+func (s *Source) LastRecord(ctx context.Context) (uint64, error) {
+	reply, err := Call[api.PositionLastReply](ctx, s, api.PositionLast, api.PositionLastRequest{Client: s.Client})
+	return reply.Sequence, err
+}
+
+// UnregisterAt marks this client as removed if over is the sequence of its last record, and otherwise returns
+// [bus.ErrOvertaken].
+func (s *Source) UnregisterAt(ctx context.Context, over uint64) error {
+	reply, err := Call[api.PositionReportReply](ctx, s, api.PositionReport, api.PositionReportRequest{
+		Position: events.PositionCommitted{
+			Client: s.Client, Site: s.ClientSite, Role: events.Slave,
+			State: events.ClientRemoved, At: events.InstantOf(time.Now()),
+		},
+		Over: over,
+	})
+	if reply.Overtaken {
+		return bus.ErrOvertaken
+	}
+	return err
+}
+
+// timeout extends limit by the time that a slow or busy link needs.
+func (s *Source) timeout(limit time.Duration) time.Duration {
+	return limit + tripsMax*s.Link.Window.Trip()
+}
+
+// RequestContext waits for a place in the link's request queue and returns the context for one request. It ends after
+// limit, extended for a slow or busy link, or when the source ends.
+func (s *Source) RequestContext(ctx context.Context, limit time.Duration) (context.Context, context.CancelFunc) {
+	ctx, cancel := s.bind(ctx)
+	ctx, done, err := s.Link.Ask(ctx)
+	if err != nil { // ctx has ended
+		return ctx, cancel
+	}
+	ctx, stop := context.WithTimeout(ctx, s.timeout(limit))
+	return ctx, sync.OnceFunc(func() { stop(); cancel(); done() })
+}
+
+// bind returns a context that also ends when the source does.
+func (s *Source) bind(ctx context.Context) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithCancel(ctx)
+	stop := context.AfterFunc(s.Ended, cancel)
+	return ctx, func() { stop(); cancel() }
+}
+
+// Call sends a request to the directory's host at the source. It always has a timeout, because a source that restarts
+// before it replies never replies.
+func Call[Reply any](ctx context.Context, s *Source, kind string, request any) (Reply, error) {
+	return callReading[Reply](ctx, s, events.RevisionNewest, kind, request)
+}
+
+// callReading is Call with the revision that this copy and its followers can read.
+func callReading[Reply any](ctx context.Context, s *Source, reads events.Revision, kind string, request any) (Reply, error) {
+	ctx, cancel := s.RequestContext(ctx, s.Timeouts.Request)
+	defer cancel()
+	return rpc.CallReading[Reply](ctx, s.Link.Talk.Conn(), api.HostSubject(s.Directory, kind), reads, request)
+}
+
+// Transferred returns the bytes sent and received over the link since Dial, including those of other directories.
+func (s *Source) Transferred() (bytes uint64) { return s.linkBytes() - s.bytesAtDial }
+
+func (s *Source) linkBytes() (bytes uint64) {
+	for _, w := range []*link.Wire{s.Link.Talk, s.Link.Bulk} {
+		stats := w.Conn().Stats()
+		bytes += stats.InBytes + stats.OutBytes
+	}
+	return bytes
+}

@@ -1,0 +1,65 @@
+package follow
+
+import (
+	"context"
+	"errors"
+	"testing"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/mirror/feed"
+	"tidemark/internal/proto/api"
+)
+
+// A source that is started again between a request and its answer never answers, and the
+// connection to it goes on: a first sync must not wait for ever.
+func TestLostAnswerEndsTheListingOfObjects(t *testing.T) {
+	sitetest.Long(t)
+	t.Parallel()
+	at := sitetest.Start(t, "east")
+	asked, err := at.Bus.Conn().Subscribe(api.HostSubject(eastID, api.SyncObjects), func(*nats.Msg) {})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = asked.Unsubscribe() }() // fails only with the connection
+	ctx, cancel := context.WithTimeout(t.Context(), sitetest.Patience)
+	defer cancel()
+	run := &objectCopier{source: sourceAt(at)}
+	run.source.Timeouts.Request = 100 * time.Millisecond
+	err = run.pages(ctx, 1, func(api.SyncObjectsReply) {})
+	if fault.CodeOf(err) != fault.Timeout || ctx.Err() != nil {
+		t.Errorf("%v; the context: %v", err, ctx.Err())
+	}
+}
+
+// The first head of a source of the first release may be as late over a link as each later one.
+func TestFirstHeadMayBeLate(t *testing.T) {
+	sitetest.Long(t)
+	t.Parallel()
+	src := sourceAt(sitetest.Start(t, "east"))
+	src.Timeouts.SourceSilence = 100 * time.Millisecond
+	src.Link.Window.Fit(feed.Sample{Trip: 500 * time.Millisecond})
+	began := time.Now()
+	err := (&Session{Source: src}).receiveHeadsV010(t.Context())
+	if waited := time.Since(began); !errors.Is(err, errLost) || waited < src.Timeouts.SourceSilence+tripsMax*500*time.Millisecond {
+		t.Errorf("after %s: %v", waited, err)
+	}
+}
+
+// What has come of a message is kept until a source is there that goes on with it.
+func TestBegunMessageOutlivesAFailedRequest(t *testing.T) {
+	t.Parallel()
+	src := fedSourceAt(t, sitetest.Start(t, "west")) // it has no host that could feed
+	f := &Session{Source: src, Bookmark: &Bookmark{}}
+	f.Bookmark.partial = feed.Part{Sequence: 7, Data: []byte("begun")}
+	if _, err := f.openJournalFeed(t.Context(), events.Mark{}); err == nil {
+		t.Fatal("somebody feeds")
+	}
+	if f.Bookmark.partial.Sequence != 7 || string(f.Bookmark.partial.Data) != "begun" {
+		t.Errorf("%+v is left", f.Bookmark.partial)
+	}
+}

@@ -1,0 +1,235 @@
+package follow
+
+import (
+	"context"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/host"
+	"tidemark/internal/mirror/feed"
+	"tidemark/internal/proto/rpc"
+	"tidemark/internal/store/applier"
+	"tidemark/services/replayer/internal/syncqueue"
+)
+
+// Status is the observable state of a directory's copy: its state, lag, alarms and failure counts. The goroutines that
+// do the work update it. Status replies, metrics and lifecycle events are derived from it.
+type Status struct {
+	dir   *Directory
+	queue *syncqueue.Queue
+	Jobs  *Jobs // has its own lock, which is never taken under mu
+	// Primary has its own lock. A snapshot that is taken under mu is consistent with the fields below.
+	Primary    *PrimaryTracker
+	duplicated atomic.Bool // another copy follows under this one's name
+
+	mu          sync.Mutex
+	own         *Copy                     // nil while it is not open
+	closedMarks applier.Marks             // the copy's marks when it was last closed
+	closedUsage *events.DirectoryMeasured // its usage at the final close; nil before
+	state       State
+	err         error
+	retry       retry
+	paused      bool
+	queued      bool
+	full        error // why received data cannot be stored; nil while there is space
+	blockage    blockage
+	progress    *Meter     // of the running object copy; nil if there is none
+	journalFeed *feed.Feed // the feed of the journal; nil if there is none
+	catchUp     catchUp
+	raised      alarms
+	counts      failureCounts
+}
+
+func NewStatus(dir *Directory, queue *syncqueue.Queue) *Status {
+	return &Status{dir: dir, queue: queue, Jobs: newJobs(dir), Primary: newPrimaryTracker(dir), state: Stopped}
+}
+
+// Enter changes the state. It records err as the cause, but a nil err clears the cause only when work resumes.
+func (st *Status) Enter(to State, err error) {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	if st.state != to {
+		if _, bad := transition(st.state, to); bad != nil {
+			st.dir.Log.Error("impossible transition", "error", bad)
+		}
+	}
+	st.retry = retry{}
+	if (st.state == Errored || st.state == Disconnected) && to == Stopped && err != nil {
+		st.retry = retry{after: st.state, began: time.Now()}
+	}
+	st.state = to
+	if to == Replaying {
+		st.counts.succeeded()
+	}
+	if to == Replaying || to == Syncing || to == Resyncing || err != nil {
+		st.err = err
+	}
+}
+
+func (st *Status) IsIn(s State) bool {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	return st.state == s
+}
+
+func (st *Status) Err() error {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	return st.err
+}
+
+func (st *Status) CountFailure(err error) {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	st.counts.failed(err)
+}
+
+// Opened makes own the copy that the status describes.
+func (st *Status) Opened(own *Copy) {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	st.own = own
+}
+
+// Closed retains the marks of the copy that was just closed. If final is set, it also measures the copy once more.
+func (st *Status) Closed(final bool) {
+	var last *events.DirectoryMeasured
+	if final {
+		last, _ = st.usage()
+	}
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	st.closedUsage = last
+	if st.own != nil {
+		st.closedMarks = st.own.Tail.Marks()
+	}
+	st.own = nil
+}
+
+// Copy returns the node's copy, or nil while it is not open.
+func (st *Status) Copy() *Copy {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	return st.own
+}
+
+// Marks returns the copy's marks. They are zero before it was opened.
+func (st *Status) Marks() applier.Marks {
+	st.mu.Lock()
+	own, left := st.own, st.closedMarks
+	st.mu.Unlock()
+	if own != nil {
+		return own.Tail.Marks()
+	}
+	return left
+}
+
+// Source returns the source that is being replayed, whose history matches this copy's, or why there is none.
+func (st *Status) Source() (*Source, error) {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	src := st.Primary.snapshot().source
+	switch {
+	case st.state == SplitBrain:
+		return nil, fault.New(fault.SplitBrain, "there is nothing to compare with: %w", st.err)
+	case st.state == Disconnected:
+		return nil, fault.New(fault.Busy, "the copy follows no source: %w", st.err)
+	case st.paused:
+		return nil, fault.New(fault.Busy, "%w: `%s` first", ErrPaused, st.dir.Here().Says("mirror", "resume", st.dir.Name.String()))
+	case st.state != Replaying || src == nil:
+		return nil, fault.New(fault.NotReady, "no source is followed at the moment")
+	}
+	return src, nil
+}
+
+func (st *Status) SetPaused(paused bool) {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	st.paused = paused
+}
+
+func (st *Status) setQueued(queued bool) {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	st.queued = queued
+}
+
+func (st *Status) IsHalted() bool {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	return st.halted()
+}
+
+// halted reports whether the copy is paused or waits for a slot. The caller holds mu.
+func (st *Status) halted() bool { return st.paused || st.queued }
+
+// FinishFirstSync ends the job of a copy that was being filled, if the copy is complete.
+func (st *Status) FinishFirstSync(ctx context.Context, own *Copy) {
+	if own.Filling.Load() && own.Replica.Complete() {
+		own.filled.Do(func() { st.Jobs.EndCopying(ctx, events.JobCompleted, nil) })
+		own.Filling.Store(false)
+	}
+}
+
+// ResyncCancelled reports whether a resync was cancelled at the copy's current position.
+func (st *Status) ResyncCancelled(own *Copy) bool {
+	_, at := st.Jobs.Cancelled()
+	return at != 0 && at == own.Replica.Applied().Position
+}
+
+func (st *Status) SetProgress(m *Meter) {
+	if m != nil { // the job outlasts the object copy
+		st.Jobs.Meter.Store(m)
+	}
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	st.progress = m
+}
+
+// Progress returns the progress of the object copy that is running, or nil.
+func (st *Status) Progress(now time.Time) *rpc.Progress {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	return st.progress.progress(now)
+}
+
+func (st *Status) setJournalFeed(journal *feed.Feed) {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	st.journalFeed = journal
+}
+
+// receivedBytes returns how many bytes of the history have arrived, applied or not. It counts a partly received
+// message, which can take a minute on a slow link.
+func (st *Status) receivedBytes() uint64 {
+	st.mu.Lock()
+	own, journal := st.own, st.journalFeed
+	st.mu.Unlock()
+	if own == nil {
+		return 0
+	}
+	bytes := own.received().Bytes
+	if journal != nil {
+		bytes += journal.Waiting()
+	}
+	return bytes
+}
+
+// setDuplicated records whether the source sees another running copy under this node's name, and publishes each change.
+// Both copies continue, and both report it.
+func (st *Status) setDuplicated(twice bool) {
+	if st.duplicated.Swap(twice) == twice {
+		return
+	}
+	self := st.dir.Service.Clients.Self()
+	if !twice {
+		st.dir.NoteWith(self, events.Unique, "")
+		return
+	}
+	err := host.Duplicated(self)
+	st.dir.Log.Error("this copy follows under a name that another one has", "error", err)
+	st.dir.NoteWith(self, events.Duplicated, err.Error())
+}

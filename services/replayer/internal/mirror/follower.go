@@ -1,0 +1,359 @@
+package mirror
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"tidemark/events"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/mirror/link"
+	"tidemark/internal/store"
+	"tidemark/internal/store/applier"
+	"tidemark/services/replayer/internal/async"
+	"tidemark/services/replayer/internal/config"
+	"tidemark/services/replayer/internal/follow"
+	"tidemark/services/replayer/internal/syncqueue"
+	"tidemark/services/replayer/internal/verify"
+)
+
+// Follower hosts one replica directory. It opens the node's copy, follows one source after another, and handles each
+// failure.
+type Follower struct {
+	follow.Parts
+
+	Selector    *Selector
+	Verifier    *verify.Verifier
+	RateLimiter *follow.RateLimiter // limits the transfer from sources
+	DiskProbe   follow.DiskProbe    // sampled while the directory has copies
+
+	journalBytesMax int64
+	keepAll         atomic.Bool   // store all received messages before stopping
+	noCopyYet       atomic.Bool   // the last attempt to open found a journal but no files
+	opened          chan struct{} // closed when the copy has been opened for the first time
+	closeErr        error
+}
+
+// Config is what the followers of a node share.
+type MirrorConfig struct {
+	Links           *link.Links
+	Queue           *syncqueue.Queue
+	Departures      *Departures
+	Background      async.Background
+	JournalBytesMax int64 // of each journal at this site; zero means no limit
+}
+
+// NewFollower returns the follower of a directory that was assigned to this node in epoch.
+func NewFollower(dir *follow.Directory, epoch uint64, c MirrorConfig) *Follower {
+	parts, limiter := follow.NewParts(dir, c.Queue, c.Background), follow.NewRateLimiter(0)
+	dir.Mark = func() events.Mark { return parts.Status.Marks().Applied }
+	parts.Slot.SetEpoch(epoch)
+	return &Follower{
+		Parts: parts, RateLimiter: limiter, Verifier: verify.NewVerifier(dir, parts.Status),
+		Selector:        &Selector{Parts: parts, rate: limiter, links: c.Links, departures: c.Departures, background: c.Background},
+		journalBytesMax: c.JournalBytesMax, opened: make(chan struct{}),
+	}
+}
+
+// Opened returns a channel that is closed when the node's copy has been opened for the first time.
+func (f *Follower) Opened() <-chan struct{} { return f.opened }
+
+// SetKeepAll sets whether the follower, when it stops, also stores the messages that the source has not reported safe.
+func (f *Follower) SetKeepAll(keepAll bool) { f.keepAll.Store(keepAll) }
+
+// CloseErr returns why the copy was not closed cleanly, or nil. It is valid once the follower has stopped.
+func (f *Follower) CloseErr() error { return f.closeErr }
+
+// Run follows until ctx ends. A copy that fails is reopened from its last checkpoint. If the copy never opened, Run
+// returns and policy repeats the acquire.
+func (f *Follower) Run(ctx context.Context) {
+	stop, err := f.Dir.ServeStatus(ctx, f.Status.Query)
+	if err != nil {
+		f.Status.Enter(follow.Errored, err)
+		return
+	}
+	defer stop()
+	stopJobs, err := f.Dir.Serve(ctx, f.jobHandlers()...)
+	if err != nil {
+		f.Status.Enter(follow.Errored, err)
+		return
+	}
+	defer stopJobs()
+	defer f.Slot.Release()
+	var tasks sync.WaitGroup
+	defer tasks.Wait()
+	taskCtx, end := context.WithCancel(context.WithoutCancel(ctx)) // until the copy is closed
+	defer f.Dir.AlsoWhenLeft(end)()
+	tasks.Go(func() { f.watchRateLimit(taskCtx) })
+	tasks.Go(func() { f.Status.RunAlarms(taskCtx) })
+	tasks.Go(func() { f.Status.ReportUsage(taskCtx) })
+	tasks.Go(func() { f.Status.Jobs.RetryStore(taskCtx) })
+	tasks.Go(func() { f.monitorCopies(taskCtx) })
+	f.keepOpen(ctx)
+	f.Status.Enter(follow.Stopped, nil)
+}
+
+// keepOpen opens the copy and follows with it, and reopens, resyncs or empties it after each failure.
+func (f *Follower) keepOpen(ctx context.Context) {
+	backoff := wait.Backoff{First: config.RetryBackoffMin, Max: f.Dir.Timeouts.ReopenBackoff}
+	for ctx.Err() == nil {
+		err := f.openAndServe(ctx)
+		f.noCopyYet.Store(errors.Is(err, errNoCopyYet))
+		f.Status.Closed(ctx.Err() != nil)
+		if ctx.Err() != nil {
+			f.recordClose(err)
+			break
+		}
+		if errors.Is(err, errRewound) || errors.Is(err, errReplaced) {
+			f.Status.Enter(follow.Stopped, nil)
+			continue
+		}
+		if f.outdated(err) || errors.Is(err, store.ErrNoRestorePoint) {
+			f.Dir.Log.Warn("this node's copy cannot go on with the site's journal; a new one is prepared", "reason", err)
+			if f.resyncBroken(ctx, err) || ctx.Err() != nil {
+				f.Status.Enter(follow.Stopped, nil)
+				continue
+			}
+		}
+		err = f.withHint(err)
+		f.Status.Enter(follow.Errored, err)
+		if f.Dir.Tenure.Over() {
+			f.fenced(ctx, err)
+			break
+		}
+		if errors.Is(err, follow.ErrStartOver) || errors.Is(err, store.ErrAstray) {
+			f.Dir.Log.Warn("the first sync starts over", "error", err)
+			if err := store.Empty(f.Dir.Service.FS, f.Dir.Folder()); err == nil {
+				f.Status.Enter(follow.Stopped, nil)
+				continue
+			}
+		}
+		f.Dir.Log.Error("this node's copy failed", "error", err)
+		f.Status.CountFailure(err)
+		f.Dir.NoteFailed(err)
+		if f.resyncBroken(ctx, err) {
+			f.Status.Enter(follow.Stopped, nil)
+			continue
+		}
+		if !f.everOpened() || ctx.Err() != nil {
+			break
+		}
+		wait.Sleep(ctx, backoff.Next())
+		f.Status.Enter(follow.Stopped, err)
+	}
+}
+
+// fenced shows that another node may host the directory now. This node follows, applies and publishes nothing more, and
+// stays in that state until the agent releases or reacquires the directory.
+func (f *Follower) fenced(ctx context.Context, err error) {
+	f.Status.Enter(follow.Errored, err)
+	f.Dir.NoteFenced(err)
+	if f.everOpened() {
+		<-ctx.Done()
+	}
+}
+
+// recordClose records a failure to close the copy cleanly. The next opening replays the journal.
+func (f *Follower) recordClose(err error) {
+	if err == nil || errors.Is(err, context.Canceled) || errors.Is(err, errRewound) || errors.Is(err, errReplaced) {
+		return
+	}
+	f.closeErr = err
+	f.Dir.Log.Error("this node's copy was not closed in order", "error", err)
+}
+
+// openAndServe opens the node's copy, follows with it, and closes it.
+func (f *Follower) openAndServe(ctx context.Context) (err error) {
+	own, err := f.open(ctx)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, own.Close()) }()
+	if err := f.recoverJob(ctx, own); err != nil {
+		return err
+	}
+	return own.Tail.While(ctx, func(ctx context.Context) error {
+		if err := own.Tail.Replay(ctx); err != nil {
+			return err
+		}
+		return f.serve(ctx, own)
+	})
+}
+
+// serve serves requests for the copy and follows with it until ctx ends. All stored messages are safe when it returns.
+func (f *Follower) serve(ctx context.Context, own *follow.Copy) error {
+	stop, err := f.Dir.Serve(ctx, f.handlers(own)...)
+	if err != nil {
+		return err
+	}
+	defer stop()
+	if err := f.beginJob(ctx, own); err != nil {
+		return err
+	}
+	if !own.Replica.Complete() {
+		f.Dir.ReportIncomplete(ctx)
+	}
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	f.Status.Jobs.SetAbortResync(func() events.Position {
+		cancel(follow.ErrCancelled)
+		return own.Replica.Applied().Position
+	})
+	defer f.Status.Jobs.SetAbortResync(nil)
+	f.Status.Opened(own)
+	f.markOpened()
+	group, inner := errgroup.WithContext(ctx)
+	own.Tend(inner, group, func(head *events.HeadAdvanced, now time.Time) { head.Origin = f.Status.Primary.Origin(own, now) })
+	group.Go(func() error { return own.AwaitReplay(inner) })
+	group.Go(func() error { return f.RunTrash(inner, own) })
+	group.Go(func() error { return own.Past.Run(inner, nil) })
+	group.Go(func() error { f.awaitFirstSync(inner, own); return nil })
+	ended := f.unlessPaused(inner, func(ctx context.Context) error {
+		err := f.followAll(ctx, own)
+		if err == nil {
+			f.Status.Enter(follow.Stopped, nil)
+		}
+		return err
+	})
+	own.End()
+	cancel(nil)
+	if errors.Is(context.Cause(ctx), follow.ErrCancelled) {
+		ended = errReplaced // reopen the same copy
+	}
+	return errors.Join(ended, group.Wait(), f.finish(context.WithoutCancel(ctx), own))
+}
+
+// followAll follows the directory's source, whichever site that is, until ctx ends. It returns an error only if the
+// open copy cannot continue: [startFollower.ErrStartOver], errRewound, errReplaced or a fence.
+func (f *Follower) followAll(ctx context.Context, own *follow.Copy) error {
+	if f.Dir.ResyncDue(own.Replica) {
+		resync := f.resyncHealthy
+		if own.Unsynced() {
+			resync = f.resyncEmpty
+		}
+		if err := resync(ctx, own); err != nil || ctx.Err() != nil {
+			return err
+		}
+	}
+	if f.Reporter.RemainsDisconnected(own) {
+		return f.disconnect(ctx, own, follow.ErrDisconnected)
+	}
+	backoff := wait.Backoff{First: config.RetryBackoffMin, Max: follow.RetryBackoffMax}
+	for ctx.Err() == nil {
+		started := time.Now()
+		err := f.followOne(ctx, own)
+		f.Status.Primary.SetSource(nil)
+		if ctx.Err() != nil || !errors.Is(err, follow.ErrReconnect) {
+			f.Slot.Release()
+		}
+		if errors.Is(err, errRewound) { // the copy must be reopened
+			return err
+		}
+		if ctx.Err() != nil {
+			return nil //nolint:nilerr // the end of ctx is how it ends
+		}
+		if errors.Is(err, follow.ErrStartOver) || f.Dir.Tenure.Over() {
+			return err
+		}
+		if errors.Is(err, follow.ErrSlotGranted) {
+			continue
+		}
+		if f.Dir.ResyncDue(own.Replica) && follow.MustStartOver(err) {
+			return fmt.Errorf("a resync was asked for: %w: %w", err, follow.ErrStartOver)
+		}
+		if errors.Is(err, follow.ErrDisconnected) || errors.Is(err, applier.ErrTrimmed) && f.checkAutoResync(ctx, own) == nil {
+			return f.disconnect(ctx, own, err)
+		}
+		if time.Since(started) > follow.RetryBackoffMax {
+			backoff.Reset()
+		}
+		if !errors.Is(err, follow.ErrReconnect) {
+			wait.Sleep(ctx, wait.Jitter(f.Status.AttemptFailed(ctx, err, backoff.Next())))
+		}
+		f.Status.Enter(follow.Stopped, err)
+	}
+	return nil
+}
+
+// followOne follows one source until ctx ends, the link is lost, or the histories diverge.
+func (f *Follower) followOne(ctx context.Context, own *follow.Copy) error {
+	if err := own.RecoverEnd(ctx); err != nil {
+		return err
+	}
+	src, err := f.Selector.Find(ctx, own)
+	if err != nil {
+		return err
+	}
+	defer src.Close()
+	return f.Selector.NewSession(own, src).Run(ctx)
+}
+
+// unlessPaused calls run whenever the directory is not paused, until ctx ends or run returns by itself. While paused,
+// the copy stays open and served, but has no contact with any source.
+func (f *Follower) unlessPaused(ctx context.Context, run func(context.Context) error) error {
+	for ctx.Err() == nil {
+		active, stop := f.Dir.Until(ctx, func(s config.Settings) bool { return s.Paused })
+		var err error
+		if active.Err() == nil {
+			err = run(active)
+		}
+		paused := active.Err() != nil
+		stop()
+		if err != nil || !paused || ctx.Err() != nil {
+			return err
+		}
+		f.Dir.Log.Info("paused")
+		f.Status.SetPaused(true)
+		resumed, stop := f.Dir.Until(ctx, func(s config.Settings) bool { return !s.Paused })
+		<-resumed.Done()
+		stop()
+		f.Status.SetPaused(false)
+	}
+	return nil
+}
+
+// watchRateLimit applies the configured rate limit until ctx ends.
+func (f *Follower) watchRateLimit(ctx context.Context) {
+	for {
+		changed := f.Dir.Config.Changed()
+		f.RateLimiter.Set(f.Dir.Settings().SyncRate)
+		select {
+		case <-changed:
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// finish makes the stored messages safe.
+func (f *Follower) finish(ctx context.Context, own *follow.Copy) error {
+	ctx, cancel := context.WithTimeout(ctx, f.Dir.Timeouts.Drain)
+	defer cancel()
+	if f.keepAll.Load() {
+		if err := own.StoreInbox(ctx, f.Status.WhileFull); err != nil {
+			return err
+		}
+	}
+	return own.Tail.Sync(ctx)
+}
+
+// AwaitStuck waits until the follower's disk is found to hang, and returns the copy and the cause. It returns nil if
+// the follower ends first.
+func (f *Follower) AwaitStuck() (*follow.Copy, error) {
+	for {
+		own := f.Status.Copy()
+		if stuck := f.DiskProbe.Err(own); stuck != nil {
+			return own, stuck
+		}
+		select {
+		case <-f.Dir.Ended():
+			return nil, nil
+		case <-time.After(f.Dir.Timeouts.Close):
+		}
+	}
+}

@@ -1,0 +1,145 @@
+package mirror
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"tidemark/events"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/host"
+	"tidemark/internal/proto/rpc"
+	"tidemark/internal/store/applier"
+	"tidemark/internal/store/lineage"
+	"tidemark/services/replayer/internal/follow"
+)
+
+// errRewound means that the copy has dropped unused claims, and must be reopened with an empty journal.
+var errRewound = errors.New("the copy was rewound")
+
+// claimsError means that a copy can follow a source only if it drops its claims after a mark. No entry follows them.
+type claimsError struct{ after events.Mark }
+
+// Error implements error.
+func (e *claimsError) Error() string {
+	return fmt.Sprintf("tags that this copy has after %v, and that no entry follows, are not of its history", e.after.Position)
+}
+
+// compare requests a source's history and returns what prevents following it: a [*startFollower.SplitError], a [*claimsError],
+// [applier.ErrTrimmed] or [startFollower.ErrOtherDirectory]. If the histories are not known to have diverged, the session
+// checks them message by message.
+func (s *Selector) compare(ctx context.Context, own *follow.Copy, src *Remote) error {
+	if own.Unsynced() {
+		return nil
+	}
+	at := src.holding()
+	reqCtx, cancel := src.RequestContext(ctx, s.Dir.Timeouts.Request)
+	defer cancel()
+	ours := host.HistoryOf(own.Replica)
+	theirs, err := at.History(reqCtx, ours)
+	switch {
+	case rpc.Nobody(err): // the directory has no host there, which registering reports
+		return nil
+	case err != nil:
+		return err
+	}
+	relation := lineage.Compare(ours, theirs)
+	switch lineage.Decide(ours, theirs, relation, src.authority()) {
+	case lineage.GiveUp:
+		claims := &claimsError{relation.Common}
+		if relation.Kind == lineage.Ahead {
+			return fmt.Errorf("%w: %w", errAhead, claims)
+		}
+		return claims
+	case lineage.Parted:
+		divergence := host.Parting{
+			Self: s.Dir.Service.Node, Others: s.otherSites(src), Name: s.Dir.Name, Replica: own.Replica, Journal: own.Journal,
+			Ours: ours, Theirs: theirs, TheirsPrimary: src.primary, Relation: relation,
+		}
+		return &follow.SplitError{Split: divergence.Describe(reqCtx, at)}
+	case lineage.Forgotten:
+		if !src.primary { // only the primary's answer is final
+			return errJournalTooShort
+		}
+		return fmt.Errorf("site %s keeps too little of its history to tell whether this copy, at %v, is of it: %w",
+			src.Site, ours.End.Position, applier.ErrTrimmed)
+	case lineage.Foreign:
+		return s.otherDirectoryError(src.Site)
+	case lineage.Await:
+		if relation.Kind == lineage.Ahead {
+			return errAhead
+		}
+		wait.Sleep(ctx, follow.LaggingSourceDelay)
+		return follow.ErrReconnect
+	case lineage.Follow:
+	}
+	return nil
+}
+
+// otherSites returns the known sites other than src that have a copy: the followers of this site, and the source's
+// primary.
+func (s *Selector) otherSites(src *Remote) []events.PeerAdded {
+	primary := s.Status.Primary.Site()
+	clients := s.Dir.Service.Clients.Others(s.Dir.ID)
+	return slices.DeleteFunc(s.Dir.Peers(), func(p events.PeerAdded) bool {
+		follows := slices.ContainsFunc(clients, func(c events.PositionCommitted) bool { return c.Site == p.Peer })
+		return p.Peer == src.SiteID || !follows && p.Site != primary
+	})
+}
+
+// errAhead means that a source has applied less of the shared history than this copy.
+var errAhead = errors.New("the source has to catch up")
+
+// awaitSource handles a source that has applied less than this copy (why) and whose journal reaches no further. The
+// copy does not register there. It returns a [*claimsError] if the source will never get this copy's claims, and
+// otherwise gives the source some time to catch up.
+func awaitSource(ctx context.Context, why error) error {
+	if claims := (*claimsError)(nil); errors.As(why, &claims) {
+		return claims
+	}
+	wait.Sleep(ctx, follow.LaggingSourceDelay)
+	return follow.ErrReconnect
+}
+
+// journalCovers reports whether a source's journal has all messages of this copy's, counting those that it has not
+// applied.
+func (s *Selector) journalCovers(ctx context.Context, own *follow.Copy, src *Remote) bool {
+	reqCtx, cancel := src.RequestContext(ctx, s.Dir.Timeouts.Request)
+	defer cancel()
+	journal, err := src.Link.Bulk.ExistingLog(reqCtx, events.JournalStream(src.Peer.There(s.Dir.Name), src.Directory))
+	if err != nil {
+		return false
+	}
+	last, err := applier.Ending(reqCtx, journal, own.Tail.Marks().Logged)
+	return err == nil && last != nil
+}
+
+// rewind drops this site's claims after the common mark to. No entry follows them, so nothing is lost. It refuses a
+// mark inside a change that spans messages, because the claim has voided that change.
+func (s *Selector) rewind(ctx context.Context, own *follow.Copy, to events.Mark) error {
+	if err := own.Tail.Drain(ctx); err != nil {
+		return err
+	}
+	if marks := own.Tail.Marks(); !marks.Applied.Same(marks.Logged) {
+		return fmt.Errorf("a change is incomplete at %v: %w", marks.Logged.Position, applier.ErrDiverged)
+	}
+	last, err := applier.Ending(ctx, own.Journal, to)
+	if err != nil {
+		return fmt.Errorf("look at %v before rewinding: %w", to.Position, err)
+	}
+	if batch, ok := last.(*events.Batch); ok && batch.Open() {
+		return fmt.Errorf("a change was interrupted at %v: %w", to.Position, applier.ErrDiverged)
+	}
+	if last != nil {
+		to = last.Ends() // the same mark, with its time
+	}
+	if _, err := own.Tail.Commit(ctx); err != nil {
+		return err
+	}
+	if err := own.Replica.Rewind(to); err != nil {
+		return err
+	}
+	s.Dir.Log.Info("claims without entries are given up, to follow the primary", "position", to.Position.String())
+	return errRewound
+}

@@ -1,0 +1,135 @@
+package mirror
+
+import (
+	"context"
+	"log/slog"
+
+	"tidemark/events"
+	"tidemark/internal/host"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store/lineage"
+	"tidemark/services/replayer/internal/follow"
+)
+
+// Remote is a source at a peer site. All directories that are followed there share one link.
+type Remote struct {
+	*follow.Source
+	Peer       events.PeerAdded
+	candidate       // its state when it was chosen
+	registered bool // it accepted the registration during the query (see resume)
+}
+
+// candidate is the state of a site by which a source is chosen.
+type candidate struct {
+	primary bool
+	// inContact is set if the site is in contact with a primary and replicates from it. That is not so for sites that
+	// follow only each other, or whose primary was demoted.
+	inContact   bool
+	primarySite string // the name of that primary's site
+	applied     events.Mark
+	history     string // its directory's history ID, if a copy is to be filled from it; empty if unknown
+}
+
+// authority returns the weight of the site's history in [lineage.Decide].
+func (c candidate) authority() lineage.Authority {
+	switch {
+	case c.primary:
+		return lineage.Owns
+	case c.inContact:
+		return lineage.Hears
+	}
+	return lineage.Alone
+}
+
+// beats reports whether c is a better source than other: first a primary, then a site in contact with the primary, then
+// the one with more history. The site with less history drops its claims, never the reverse ([lineage.Decide]).
+func (c candidate) beats(other candidate) bool {
+	switch {
+	case c.primary != other.primary:
+		return c.primary
+	case c.inContact != other.inContact:
+		return c.inContact
+	}
+	return lineage.Less(other.applied, c.applied)
+}
+
+// queryState requests the source's role and position.
+func (r *Remote) queryState(ctx context.Context, name events.DirectoryName) error {
+	reqCtx, cancel := r.RequestContext(ctx, r.Timeouts.Request)
+	at, err := api.ResolveAt(reqCtx, r.Link.Talk.Conn(), r.Peer, name)
+	cancel()
+	if err != nil {
+		return err
+	}
+	r.Directory, r.candidate = at.ID, candidate{primary: at.Role == events.Master}
+	if r.candidate.primary {
+		r.SetPrimary()
+		return nil
+	}
+	// A site that does not reply counts as having no contact with a primary.
+	status, err := follow.Call[api.Status](ctx, r.Source, api.DirectoryStatus, api.Nothing{})
+	if err == nil {
+		r.candidate.applied = status.Applied
+		r.candidate.inContact, r.candidate.primarySite = status.Primary != "" && status.Lag.Unheard == 0, status.Primary
+	}
+	return nil
+}
+
+// currentState requests the state of a source that is being followed, without changing r.
+func (r *Remote) currentState(ctx context.Context, name events.DirectoryName) (candidate, error) {
+	again := &Remote{Source: r.OnSameLink(""), Peer: r.Peer}
+	err := again.queryState(ctx, name)
+	return again.candidate, err
+}
+
+// holding returns a client for requests about the source's history.
+func (r *Remote) holding() host.Holding {
+	return host.Holding{Conn: r.Link.Talk.Conn(), Directory: r.Directory, Peer: r.Peer, Self: r.ClientSite}
+}
+
+// fetchHistory requests as much of the source's history as a comparison with ours needs.
+func (r *Remote) fetchHistory(ctx context.Context, ours lineage.History) (lineage.History, error) {
+	ctx, cancel := r.RequestContext(ctx, r.Timeouts.Request)
+	defer cancel()
+	return r.holding().History(ctx, ours)
+}
+
+// fetchHistoryID requests the history ID of the source's directory. It is empty if the source's copy is not open, in
+// which case nothing can be copied from it either.
+func (r *Remote) fetchHistoryID(ctx context.Context, log *slog.Logger) (history string) {
+	reqCtx, cancel := r.RequestContext(ctx, r.Timeouts.Request)
+	defer cancel()
+	history, err := r.holding().Identity(reqCtx)
+	if err != nil {
+		log.Debug("a source did not report its history ID", "site", r.Site, "error", err)
+	}
+	return history
+}
+
+// closeOnError returns r if err is nil. Otherwise it closes r, and returns err with the site's name.
+func (r *Remote) closeOnError(err error) (*Remote, error) {
+	if err == nil {
+		return r, nil
+	}
+	r.Close()
+	return nil, follow.SiteError{Peer: r.Peer, Err: err}
+}
+
+// Close leaves the source. r may be nil.
+func (r *Remote) Close() {
+	if r != nil {
+		r.Leave()
+	}
+}
+
+// checkCovers is [startFollower.Donor.CheckCoveredBy] for the source's history.
+func (r *Remote) checkCovers(ctx context.Context, old *follow.Donor) error {
+	if !old.Automatic {
+		return nil
+	}
+	theirs, err := r.fetchHistory(ctx, host.HistoryOf(old.Store))
+	if err != nil {
+		return err
+	}
+	return old.CheckCoveredBy(theirs)
+}

@@ -1,0 +1,251 @@
+package mirror
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"tidemark/events"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/host"
+	"tidemark/internal/store"
+	"tidemark/internal/store/lineage"
+	"tidemark/services/replayer/internal/config"
+	"tidemark/services/replayer/internal/follow"
+)
+
+// Resync fills a staging copy to replace an old one. It lasts until the swap, or until it is abandoned.
+type Resync struct {
+	follow.Parts
+
+	selector *Selector
+	old      *follow.Donor
+}
+
+// run fills the staging copy from the directory's primary, and returns errReplaced when it is to replace the old one.
+// It retries until ctx ends.
+func (r *Resync) run(ctx context.Context) error {
+	r.Status.Enter(follow.Resyncing, nil)
+	r.Dir.Note(events.ResyncStarted, r.trigger())
+	delay := config.RetryBackoffMin
+	for ctx.Err() == nil {
+		r.Status.Jobs.BeginCopying(ctx, events.JobResync, r.old.LacksRestorePoint)
+		err := r.attempt(ctx)
+		r.Status.Primary.SetSource(nil)
+		if ctx.Err() != nil || !errors.Is(err, follow.ErrReconnect) {
+			r.Slot.Release()
+		}
+		switch {
+		case errors.Is(err, errReplaced): // the old copy must not be used any more
+			return err
+		case ctx.Err() != nil:
+			return nil //nolint:nilerr // the end of ctx is how it ends
+		case r.Dir.Tenure.Over():
+			return err
+		case errors.Is(err, follow.ErrSlotGranted):
+			continue
+		case errors.Is(err, follow.ErrIncomplete) && r.old.LacksRestorePoint && r.old.Automatic: // the old copy would only fail again
+			r.Dir.Log.Warn("the resync waits", "error", err)
+			delay = r.Dir.Timeouts.StuckBackoff
+		case errors.Is(err, follow.ErrIncomplete):
+			r.Status.Jobs.EndCopying(ctx, events.JobFailed, err)
+			return r.keepOld(err)
+		case follow.MustStartOver(err):
+			r.Dir.Log.Warn("the resync starts over", "error", err)
+			if dropErr := store.Drop(r.Dir.Service.FS, r.Dir.Folder()); dropErr != nil {
+				err = errors.Join(err, dropErr)
+			}
+		default:
+			r.Dir.Log.Warn("the resync waits", "error", err)
+		}
+		r.Status.Enter(follow.Resyncing, err)
+		wait.Sleep(ctx, delay)
+		delay = wait.Delay(delay, follow.RetryBackoffMax, 1)
+	}
+	return nil
+}
+
+// attempt continues the staging copy from one source, up to the swap or the first failure.
+func (r *Resync) attempt(ctx context.Context) error {
+	var src *Remote
+	return follow.Rebuild{
+		Open: r.Dir.OpenStaging,
+		Connect: func(ctx context.Context, staging *store.Store) (_ *follow.Session, err error) {
+			if src, err = r.connect(ctx, staging); err != nil {
+				return nil, err
+			}
+			return r.newSession(staging, src), nil
+		},
+		CatchUp: func(ctx context.Context, s *follow.Session) error {
+			return s.Copy.Tail.While(ctx, func(ctx context.Context) error {
+				return s.Supervise(ctx, func(ctx context.Context) error { return r.catchUp(ctx, s, src) })
+			})
+		},
+		Swap: r.swap,
+	}.Run(ctx)
+}
+
+// newSession returns the session that replicates from src into the staging copy, which borrows the source's journal.
+func (r *Resync) newSession(staging *store.Store, src *Remote) *follow.Session {
+	next := &follow.Copy{Copy: host.Borrow(r.Dir.Directory, staging, src.Journal, func(ctx context.Context, mark events.Mark) error {
+		if err := r.Dir.Tenure.Check(ctx); err != nil {
+			return err
+		}
+		if err := r.Reporter.Report(ctx, src.Source, r.Reporter.Position(mark)); err != nil { // the next report makes up for it
+			r.Dir.Log.Debug("commit position of the new copy not published", "error", err)
+		}
+		return nil
+	})}
+	s := r.selector.NewSession(next, src)
+	r.Status.Enter(follow.Resyncing, nil)
+	if mark, sequence := staging.Committed(); sequence > 0 {
+		s.StartAt(sequence, mark)
+	}
+	return s
+}
+
+// catchUp fills the staging copy and follows the source's journal with it. The copy has no journal of its own: after a
+// crash it replays from the source's, which waits for it. catchUp returns [startFollower.ErrCaughtUp] when the copy has a
+// recent state of the source.
+func (r *Resync) catchUp(ctx context.Context, session *follow.Session, src *Remote) error {
+	next := session.Copy
+	if next.Unsynced() {
+		if _, err := session.Fill(ctx, r.old); err != nil {
+			return fmt.Errorf("resync from site %s: %w", src.Site, err)
+		}
+	} else if err := r.CheckResumable(ctx, next.Replica, src); err != nil {
+		return err
+	}
+	read, err := session.OpenReader(ctx)
+	if err != nil {
+		return fmt.Errorf("journal at site %s: %w", src.Site, err)
+	}
+	started := time.Now()
+	group, inner := errgroup.WithContext(ctx)
+	group.Go(func() error { return session.Replicate(inner, read) })
+	group.Go(func() error { return r.awaitCaughtUp(inner, next, started) })
+	return group.Wait()
+}
+
+// swapBacklogBytesMax is the largest backlog with which a staging copy is swapped in, and swapPollInterval how often
+// that is checked.
+const (
+	swapBacklogBytesMax = 4 << 20
+	swapPollInterval    = 50 * time.Millisecond
+)
+
+// awaitCaughtUp returns [startFollower.ErrCaughtUp] once the staging copy may be swapped in. The copy must have reached the
+// safe mark of the first head after since. By then every message that a crash left half applied is fully applied.
+func (r *Resync) awaitCaughtUp(ctx context.Context, next *follow.Copy, since time.Time) error {
+	tick := time.NewTicker(swapPollInterval)
+	defer tick.Stop()
+	reach := events.Position(0)
+	for {
+		changed := next.Tail.Changed()
+		if err := r.Slot.CheckSpace(next.Replica); errors.Is(err, follow.ErrStartOver) { // the replay itself waits for space
+			return err
+		}
+		if head := r.Status.Primary.HeadSince(since); head != nil {
+			if reach == 0 {
+				reach = head.Safe.Position
+			}
+			applied := next.Tail.Marks().Applied
+			near := applied.Bytes+swapBacklogBytesMax >= head.Logged.Bytes || time.Since(since) > r.Dir.Timeouts.Level
+			if next.Replica.Complete() && applied.Position >= reach && near {
+				return follow.ErrCaughtUp
+			}
+		}
+		select {
+		case <-changed:
+		case <-tick.C: // a new head does not signal changed
+		case <-ctx.Done():
+			return nil
+		}
+	}
+}
+
+// swap marks the staging copy as the replacement, which a crash cannot undo. The next opening exchanges the folders.
+func (r *Resync) swap(ctx context.Context, s *follow.Session) error {
+	if err := r.Dir.Tenure.Check(ctx); err != nil { // another node may host the directory by now
+		return err
+	}
+	staging := s.Copy.Replica
+	if err := r.old.CheckReplacement(staging); err != nil {
+		return err
+	}
+	var before []store.AsideImage
+	if r.old.Store != nil {
+		before = r.old.Store.AsideImages()
+	}
+	keep, err := r.keepConflicts(staging)
+	if err != nil {
+		return fmt.Errorf("keep what is given up: %w", err)
+	}
+	if err := r.Status.Jobs.SetDecided(ctx, true); err != nil {
+		return err
+	}
+	if err := staging.TakePlace(r.Dir.Resync.Number, keep); err != nil {
+		return err
+	}
+	r.Status.Jobs.EndCopying(ctx, events.JobCompleted, nil)
+	r.Status.SetProgress(nil)
+	detail := fmt.Sprintf("%s: %d bytes travelled", r.trigger(), s.Source.Transferred())
+	if keep != "" {
+		detail += "; what is given up is kept in images named NAME.conflict-" + keep
+	}
+	r.Dir.Note(events.ResyncEnded, detail)
+	r.Dir.Damage().Restored(before, staging.AsideImages())
+	return errReplaced
+}
+
+// keepConflicts records which images of the old copy have writes that the new one lacks, and returns the name under
+// which the old copy is retained. The name is empty if that was not requested or there are none. A copy that was never
+// complete has no data that a client could have seen.
+func (r *Resync) keepConflicts(staging *store.Store) (name string, err error) {
+	if r.old.Outdated && r.old.Store != nil && r.old.Store.Complete() && !r.Dir.ResyncDue(r.old.Store) {
+		return r.keepOutdated(staging)
+	}
+	if !r.Dir.Resync.Keep || !r.old.VersionsReliable() {
+		return "", nil
+	}
+	ours := host.HistoryOf(r.old.Store)
+	relation := lineage.Compare(ours, host.HistoryOf(staging))
+	if relation.Kind == lineage.Same || relation.Kind == lineage.Behind {
+		return "", nil
+	}
+	images := r.old.Store.ImagesChangedSince(relation.Common.Position)
+	if len(images) == 0 {
+		return "", nil
+	}
+	name = ours.End.Position.String()
+	// Positions are unique, so a copy already retained under this name has the same content.
+	there, err := r.Dir.Service.FS.Exists(store.Refused(r.Dir.Folder(), name))
+	if err != nil || there {
+		return "", err
+	}
+	return name, host.NoteRefused(r.Dir.Service.FS, r.Dir.Folder(), ours.End.Position, images)
+}
+
+// keepOutdated is keepConflicts for a copy that no operator discarded. It is replaced because another node continued
+// the site's journal, which does not prove that the source has all its writes.
+func (r *Resync) keepOutdated(staging *store.Store) (name string, err error) {
+	relation := lineage.Compare(host.HistoryOf(r.old.Store), host.HistoryOf(staging))
+	if relation.Ours.ClaimsOnly() {
+		return "", nil
+	}
+	return r.Dir.NoteDiverged(r.old.Store, relation.Common.Position, 0)
+}
+
+// trigger describes what started the resync, for lifecycle events.
+func (r *Resync) trigger() string {
+	if r.old.Automatic {
+		return "by itself"
+	}
+	return fmt.Sprintf("request %d", r.Dir.Resync.Number)
+}
+
+// errReplaced closes a copy so that the next opening swaps in the staging copy.
+var errReplaced = errors.New("another copy takes the place of this one")

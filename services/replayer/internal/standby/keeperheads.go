@@ -1,0 +1,198 @@
+package standby
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"tidemark/events"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
+	"tidemark/internal/store"
+	"tidemark/internal/store/applier"
+	"tidemark/internal/stream/bus"
+	"tidemark/services/replayer/internal/async"
+	"tidemark/services/replayer/internal/follow"
+)
+
+// OwnerHeads tracks how far the site's journal reaches. The current owner publishes each change on the directory's
+// subject, so a standby follows a new owner without searching for it.
+type OwnerHeads struct {
+	dir          *follow.Directory
+	arrived      chan struct{} // signalled by each head; it has one receiver at a time
+	JournalLimit atomic.Uint64 // in bytes, as of the last opening; zero if unlimited or unknown
+
+	mu         sync.Mutex
+	head       events.HeadAdvanced // the newest; zero if none
+	at         time.Time           // when it arrived
+	queriedFor events.Position     // the commit position of another copy that last caused a query to the owner
+}
+
+func newOwnerHeads(dir *follow.Directory) *OwnerHeads {
+	return &OwnerHeads{dir: dir, arrived: make(chan struct{}, 1)}
+}
+
+// listen receives heads until stop is called.
+func (h *OwnerHeads) listen() (stop func(), err error) {
+	sub, err := h.dir.Service.Bus.Conn().Subscribe(events.HeadSubject(h.dir.ID), func(msg *nats.Msg) {
+		fact, _ := events.Unmarshal(msg.Data) // treat an undecodable head as lost
+		if head, ok := fact.(*events.HeadAdvanced); ok {
+			h.record(*head, true)
+		}
+	})
+	if err != nil {
+		return nil, fmt.Errorf("listen to heads: %w", err)
+	}
+	return func() { _ = sub.Unsubscribe() }, nil // fails only with the connection
+}
+
+// record stores a head. Unless it is known to be the newest, it counts only if it reaches further.
+func (h *OwnerHeads) record(head events.HeadAdvanced, newest bool) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if newest || head.Safe.Position > h.head.Safe.Position {
+		h.head, h.at = head, time.Now()
+		async.Signal(h.arrived)
+	}
+}
+
+// forget drops the head, which may describe a journal that no longer exists.
+func (h *OwnerHeads) forget() { h.record(events.HeadAdvanced{}, true) }
+
+// newest returns the newest head and when it arrived.
+func (h *OwnerHeads) newest() (events.HeadAdvanced, time.Time) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.head, h.at
+}
+
+// Now is [startFollower.PrimaryTracker.Now] for a standby.
+func (h *OwnerHeads) primaryTime() time.Time {
+	head, at := h.newest()
+	origin, seenAt := follow.PrimaryHead(&head, at)
+	if origin.At == 0 {
+		return time.Now()
+	}
+	return origin.At.Time().Add(time.Since(seenAt))
+}
+
+// queryOwner requests the owner's status, and records it as a head.
+func (h *OwnerHeads) queryOwner(ctx context.Context) (api.Status, error) {
+	ctx, cancel := context.WithTimeout(ctx, h.dir.Timeouts.OwnerRequest)
+	defer cancel()
+	status, err := rpc.Call[api.Status](ctx, h.dir.Service.Bus.Conn(), api.HostSubject(h.dir.ID, api.DirectoryStatus), api.Nothing{})
+	if err == nil && status.Position == (events.Mark{}) {
+		err = errors.New("it has nothing open")
+	}
+	if err != nil {
+		return status, noOwner(err)
+	}
+	h.record(events.HeadAdvanced{Logged: status.Position, Safe: status.Safe}, false)
+	return status, nil
+}
+
+// noOwner returns [errUnavailable] with the text of why. It drops the code of why, which does not describe the copy.
+func noOwner(why error) error { return fmt.Errorf("%w for the owner: %s", errUnavailable, why.Error()) }
+
+// recoverLostHead queries the owner if a head was lost. That shows when another node has committed beyond the newest
+// head, so an idle directory causes no requests.
+func (h *OwnerHeads) recoverLostHead(ctx context.Context, taken events.Position) {
+	var newest events.PositionCommitted
+	for _, f := range h.dir.Service.Clients.Copies(h.dir.ID) {
+		if f.Mark.Position > newest.Mark.Position {
+			newest = f
+		}
+	}
+	h.mu.Lock()
+	lost := newest.Mark.Position > max(taken, h.head.Safe.Position) && newest.Mark.Position != h.queriedFor
+	h.mu.Unlock()
+	if !lost {
+		return
+	}
+	if _, err := h.queryOwner(ctx); err == nil {
+		h.mu.Lock()
+		defer h.mu.Unlock()
+		h.queriedFor = newest.Mark.Position
+	}
+}
+
+// OpenJournal opens the site's existing journal.
+func (h *OwnerHeads) openJournal(ctx context.Context) (*bus.Log, error) {
+	ctx, cancel := context.WithTimeout(ctx, h.dir.Timeouts.OwnerRequest)
+	defer cancel()
+	journal, err := h.dir.Service.Bus.ExistingLog(ctx, h.dir.Stream(0).Name)
+	if err != nil {
+		return nil, classifyReadError(err)
+	}
+	_, limit := journal.Size()
+	h.JournalLimit.Store(limit)
+	return journal, nil
+}
+
+// classifyReadError turns an error of reading the journal into [errUnavailable], unless it concerns the journal's
+// content.
+func classifyReadError(err error) error {
+	if err == nil || applier.InJournal(err) || errors.Is(err, errJournalLost) {
+		return err
+	}
+	return fmt.Errorf("%w for the journal: %s", errUnavailable, err.Error())
+}
+
+// locate opens the site's journal, and sets the sequence at which it continues the newly opened r: the journal may have
+// been recreated since r was written. hint is the likely sequence if r has none.
+func (h *OwnerHeads) locate(ctx context.Context, r *store.Store, hint uint64) (*bus.Log, error) {
+	journal, err := h.openJournal(ctx)
+	if err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, h.dir.Timeouts.Request)
+	defer cancel()
+	mark, sequence := r.Committed()
+	if sequence = max(sequence, hint); sequence == 0 || !follow.JournalHas(ctx, journal, sequence, mark) {
+		if sequence, err = h.find(ctx, journal, mark, sequence); err != nil {
+			return nil, classifyReadError(err)
+		}
+	}
+	if safe, ok := safeAfterCheckpoint(r); ok { // the files may contain parts of the messages up to it
+		if _, err := applier.Find(ctx, journal, safe); err != nil {
+			return nil, classifyReadError(err)
+		}
+	}
+	return journal, r.ContinueIn(sequence)
+}
+
+// find returns the sequence after which the journal continues mark. believed is the previously known sequence.
+func (h *OwnerHeads) find(ctx context.Context, journal *bus.Log, mark events.Mark, believed uint64) (uint64, error) {
+	next, err := applier.Find(ctx, journal, mark)
+	if _, last := journal.Opened(); err != nil || last > 0 {
+		return max(next, 1) - 1, err
+	}
+	// A journal that never had a message matches any mark. Only its owner knows where it begins.
+	owner, err := h.queryOwner(ctx)
+	switch {
+	case err != nil && believed == 0:
+		return 0, nil
+	case err != nil:
+		return 0, fmt.Errorf("the journal was recreated, and no owner reports where it begins: %w", applier.ErrLostTail)
+	case !owner.Position.Same(mark):
+		if state, err := journal.State(ctx); err != nil || state.Last > 0 {
+			return 0, errors.New("it has just begun")
+		}
+		return 0, fmt.Errorf("the recreated journal begins at %v, and the copy is at %v: %w", owner.Position.Position, mark.Position, applier.ErrDiverged)
+	}
+	return 0, nil
+}
+
+// safeAfterCheckpoint returns the recorded safe mark, if it is later than the last checkpoint.
+func safeAfterCheckpoint(r *store.Store) (events.Mark, bool) {
+	_, committed := r.Committed()
+	if safe, sequence := r.Notes().NotedSafe(); sequence > committed && !r.NewJournal() {
+		return safe, true
+	}
+	return events.Mark{}, false
+}

@@ -1,0 +1,212 @@
+package standby
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/store/applier"
+	"tidemark/services/replayer/internal/async"
+	"tidemark/services/replayer/internal/follow"
+)
+
+// healthReporter publishes a standby's state in POSITIONS: its condition, its commit position, and whether the journal
+// should wait for it.
+type healthReporter struct {
+	dir     *follow.Directory
+	status  *follow.Status
+	heads   *OwnerHeads
+	filling *atomic.Bool // during a rebuild the owner maintains the copy's registration
+	probe   follow.DiskProbe
+
+	changed  chan struct{} // signalled when there may be something to publish
+	reported chan struct{} // closed when a condition was published
+
+	mu        sync.Mutex
+	opened    follow.Health // the result of the last opening; zero before the first
+	blockedBy error         // any other error that blocks the copy
+	pace      follow.Pace
+	caughtUp  time.Time // when the copy last had applied everything
+	// dropped is set when the journal stops waiting for the copy, and cleared when it waits again and continues the files.
+	dropped bool
+}
+
+// set records the result of opening the files.
+func (h *healthReporter) set(condition events.Condition, cause error) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.opened, h.blockedBy = follow.Health{Condition: condition, Cause: cause}, nil
+	async.Signal(h.changed)
+}
+
+// presumeHealthy sets the condition to healthy if none is known yet.
+func (h *healthReporter) presumeHealthy() {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.opened.Condition = cmp.Or(h.opened.Condition, events.CopySound)
+	async.Signal(h.changed)
+}
+
+// failed records why the files are unusable. The first cause stays until they are healthy again. The errors of later
+// attempts appear only in the status.
+func (h *healthReporter) failed(err error) {
+	switch was := h.last(); {
+	case errors.Is(err, errAbsent):
+		h.set(events.CopyAbsent, nil)
+	case was.Condition == events.CopyFaulty:
+		h.setBlocked(err)
+	default:
+		h.dir.Log.Error("this node's copy failed", "error", err)
+		h.set(events.CopyFaulty, err)
+	}
+}
+
+func (h *healthReporter) setBlocked(err error) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.blockedBy = err
+}
+
+func (h *healthReporter) last() follow.Health {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.opened
+}
+
+// effective returns the health to publish for files. A copy that the journal does not wait for is faulty, because it
+// could not take over.
+func (h *healthReporter) effective(files follow.Health) follow.Health {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if files.Condition == events.CopySound && h.dropped {
+		return follow.Health{Condition: events.CopyFaulty, Cause: follow.ErrDropped}
+	}
+	return files
+}
+
+// evaluate returns the current health of the files.
+func (h *healthReporter) evaluate(now time.Time) follow.Health {
+	own := h.status.Copy()
+	head, _ := h.heads.newest()
+	v := h.last()
+	if own == nil || v.Condition != events.CopySound {
+		return v
+	}
+	v, marks := follow.HealthOf(own.Replica, h.status.Shortage()), own.Tail.Marks()
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if marks.Applied.Position >= max(head.Logged.Position, marks.Logged.Position) {
+		h.caughtUp = now
+	}
+	// Compare with the logged mark, not the applied one, which a delay may hold back.
+	h.pace = h.pace.Next(head.Safe.Bytes-min(head.Safe.Bytes, marks.Logged.Bytes), cmp.Or(h.heads.JournalLimit.Load(), follow.UnlimitedBytes), now, h.dir.Timeouts.Slow)
+	switch stuck := h.probe.Err(own); {
+	case v.Cause != nil:
+	case stuck != nil:
+		return follow.Health{Condition: events.CopyFaulty, Cause: stuck}
+	case h.pace.Slow:
+		return follow.Health{Condition: events.CopyFaulty, Cause: follow.ErrSlow}
+	}
+	return v
+}
+
+// run publishes changes until ctx ends. It stops the standby when the seat is fenced.
+func (h *healthReporter) run(ctx context.Context) {
+	reported := sync.OnceFunc(func() { close(h.reported) })
+	for ctx.Err() == nil {
+		again := wait.After(follow.ConditionInterval)
+		if v := h.evaluate(time.Now()); v.Condition != "" {
+			err := h.updateRegistration(ctx, v.Condition)
+			if v = h.effective(v); err == nil {
+				err = h.dir.Report(ctx, v.Condition, v.Cause)
+			}
+			if err == nil {
+				reported()
+			}
+			if errors.Is(err, applier.ErrFenced) {
+				h.dir.Cancel()
+			} else if err != nil && ctx.Err() == nil {
+				h.dir.Log.Warn("the condition of this node's copy is not published yet", "error", err)
+			}
+		}
+		select {
+		case <-h.changed:
+		case <-again:
+			h.probe.Sample(h.status.Copy())
+		case <-ctx.Done():
+		}
+	}
+}
+
+// updateRegistration disconnects the copy from the journal or reconnects it, as [startFollower.JournalShouldWait] decides.
+func (h *healthReporter) updateRegistration(ctx context.Context, condition events.Condition) error {
+	if h.filling.Load() {
+		return nil
+	}
+	record, known := h.dir.Service.Clients.Own(h.dir.ID)
+	own, was := h.status.Copy(), known && record.State == events.ClientConnected
+	head, _ := h.heads.newest()
+	mark, reached := record.Mark, head.Logged.Bytes
+	if own != nil {
+		marks := own.Tail.Marks()
+		mark = marks.Committed
+		if delay, _ := h.dir.OwnerDelay(); delay > 0 { // the owner retains the delayed messages anyway
+			reached -= min(reached, marks.Logged.Bytes-marks.Applied.Bytes)
+		}
+	}
+	wanted := (was || own != nil) && follow.JournalShouldWait(was, condition, reached-min(reached, mark.Bytes), cmp.Or(h.heads.JournalLimit.Load(), follow.UnlimitedBytes))
+	if wanted != was {
+		if err := h.announce(ctx, mark, wanted, wanted); err != nil {
+			return err
+		}
+	}
+	h.mu.Lock()
+	dropped := h.dropped || known && !was || !wanted && condition != events.CopyAbsent
+	h.mu.Unlock()
+	if dropped && wanted && own != nil {
+		dropped = !journalContinues(ctx, own, mark, h.dir.Timeouts.OwnerRequest)
+	}
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.dropped = dropped
+	return nil
+}
+
+// journalContinues reports whether the journal is known to continue mark.
+func journalContinues(ctx context.Context, own *follow.Copy, mark events.Mark, timeout time.Duration) bool {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	_, err := applier.Find(ctx, own.Journal, mark)
+	return err == nil
+}
+
+// join registers the copy as a client of the journal, or updates its registration.
+func (h *healthReporter) join(ctx context.Context, committed events.Mark) error {
+	record, known := h.dir.Service.Clients.Own(h.dir.ID)
+	if !known {
+		return h.announce(ctx, committed, true, true)
+	}
+	if record.Mark.Same(committed) && record.Role == events.Slave && !record.Copying {
+		return nil
+	}
+	return h.committed(ctx, committed)
+}
+
+// committed announces a commit position.
+func (h *healthReporter) committed(ctx context.Context, mark events.Mark) error {
+	return h.announce(ctx, mark, !h.dir.Service.Disconnected(h.dir.ID, h.dir.Service.Clients.Self()), false)
+}
+
+// announce publishes a position. register readmits a client that the journal had stopped waiting for.
+func (h *healthReporter) announce(ctx context.Context, mark events.Mark, connected, register bool) error {
+	position := h.dir.Position(events.Slave, mark)
+	if position.Registered = register; !connected {
+		position.State = events.ClientDisconnected
+	}
+	return h.dir.Tenure.Announce(ctx, position)
+}

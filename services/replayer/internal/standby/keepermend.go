@@ -1,0 +1,321 @@
+package standby
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"sync/atomic"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/host"
+	"tidemark/internal/mirror/link"
+	"tidemark/internal/proto/rpc"
+	"tidemark/internal/store"
+	"tidemark/internal/store/applier"
+	"tidemark/services/replayer/internal/follow"
+)
+
+const (
+	// A node fills at most this many copies at a time. Directories with at most smallBytes ever written have their own
+	// lane, so that they never wait for a large one.
+	largeConcurrency = 2
+	smallConcurrency = 8
+	smallBytes       = 16 << 20
+	// damageCheckInterval is how often the files are checked for damage. rebuildIntervalMin is how long after a rebuild
+	// damage causes no further one, because the disk's fault may persist.
+	damageCheckInterval = 2 * time.Second
+	rebuildIntervalMin  = time.Minute
+)
+
+// errDamaged means that the files have damage that only a rebuild repairs.
+var errDamaged = errors.New("the copy is damaged")
+
+// ErrNoSpaceForBoth is why a diverged copy is not replaced.
+var ErrNoSpaceForBoth = errors.New("it has writes that the directory has lost, so it stays until the disk has space for a second copy")
+
+// Lanes limit how many copies a node fills at a time. These transfers stay inside the site, so they do not wait in its
+// sync queue.
+type Lanes struct{ large, small chan struct{} }
+
+func NewLanes() Lanes {
+	return Lanes{large: make(chan struct{}, largeConcurrency), small: make(chan struct{}, smallConcurrency)}
+}
+
+// enter waits for a place in the lane of a directory whose journal ends at the given mark.
+func (l Lanes) enter(ctx context.Context, at events.Mark) (leave func(), err error) {
+	lane := l.large
+	if at.Bytes <= smallBytes {
+		lane = l.small
+	}
+	select {
+	case lane <- struct{}{}:
+		return func() { <-lane }, nil
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+}
+
+// Repairer fetches from the owner the data that the journal cannot provide. A first sync and a rebuild are the same
+// procedure: a staging copy is filled and replaces the node's folder when it is complete, so that folder never contains
+// a partial copy.
+type Repairer struct {
+	dir    *follow.Directory
+	status *follow.Status
+	heads  *OwnerHeads
+	links  *link.Links
+	lanes  Lanes
+
+	filling     atomic.Bool
+	bookmark    follow.Bookmark
+	space       follow.SpaceGuard
+	ownsStaging bool      // this repairer started the staging copy
+	RebuiltAt   time.Time // when the last rebuild ended
+}
+
+// Rebuild makes one attempt to rebuild the copy. It reuses the old blocks whose digests match the owner's.
+func (rp *Repairer) Rebuild(ctx context.Context) error {
+	owner, err := rp.heads.queryOwner(ctx)
+	if err != nil {
+		return err
+	}
+	if err := rp.checkSpace(); err != nil {
+		return err
+	}
+	leave, err := rp.lanes.enter(ctx, owner.Position)
+	if err != nil {
+		return err
+	}
+	defer leave()
+	rp.filling.Store(true)
+	defer rp.filling.Store(false)
+	fsys, folder := rp.dir.Service.FS, rp.dir.Folder()
+	rp.status.Jobs.Meter.Store(nil)
+	err = rp.replace(ctx)
+	switch {
+	case err == nil, errors.Is(err, follow.ErrIncomplete):
+		rp.RebuiltAt = time.Now()
+	case ctx.Err() != nil:
+		return err
+	case isFull(err) && rp.madeProgress():
+		err = errors.Join(rp.freeSpace(ctx), err)
+	}
+	if errors.Is(err, applier.ErrAhead) { // a server may reply with stale state
+		return err
+	}
+	if follow.MustStartOver(err) || applier.InJournal(err) || errors.Is(err, follow.ErrIncomplete) || errors.Is(err, errJournalLost) || fault.CodeOf(err) == fault.Corrupt {
+		err = errors.Join(err, store.Drop(fsys, folder))
+	}
+	return err
+}
+
+// madeProgress reports whether the last attempt stored any object.
+func (rp *Repairer) madeProgress() bool {
+	done, _ := rp.status.Jobs.Meter.Load().Extent()
+	return done > 0
+}
+
+// replace fills the staging copy and marks it as the replacement of the old files.
+func (rp *Repairer) replace(ctx context.Context) (err error) {
+	old := &follow.Donor{}
+	if old.Store, err = openOld(rp.dir.Directory); err != nil {
+		return err
+	}
+	if old.Store != nil { // otherwise all data is transferred
+		defer func() { _ = old.Store.Close() }() // it was only read
+	}
+	if _, err := surplusOf(ctx, rp.dir, old.Store); err != nil {
+		return err
+	}
+	return follow.Rebuild{
+		Open:    rp.openStaging,
+		Connect: rp.connect,
+		CatchUp: func(ctx context.Context, s *follow.Session) error {
+			return cmp.Or(rp.fill(ctx, s, old), follow.ErrCaughtUp)
+		},
+		Swap: func(ctx context.Context, s *follow.Session) error { return rp.swap(ctx, s.Copy.Replica, old) },
+	}.Run(ctx)
+}
+
+// swap marks the staging copy as the replacement of old, whose files are kept if they have writes that the owner lacks.
+func (rp *Repairer) swap(ctx context.Context, staging *store.Store, old *follow.Donor) error {
+	if err := old.CheckReplacement(staging); err != nil {
+		return err
+	}
+	if err := rp.dir.Tenure.Check(ctx); err != nil {
+		return err
+	}
+	if err := rp.copyResyncNumber(ctx, staging); err != nil {
+		return err
+	}
+	keep, err := keepSurplus(ctx, rp.dir, old.Store) // compare again: the owner may have changed
+	if err != nil {
+		return err
+	}
+	return staging.TakePlaceInJournal(keep)
+}
+
+// freeSpace deletes the old files when the disk has no space for two copies, provided that the owner has all their
+// writes.
+func (rp *Repairer) freeSpace(ctx context.Context) error {
+	old, err := openOld(rp.dir.Directory)
+	if err != nil {
+		return err
+	}
+	s, err := surplusOf(ctx, rp.dir, old)
+	if old != nil {
+		err = errors.Join(err, old.Close())
+	}
+	switch {
+	case err != nil:
+		return err
+	case s.exists: // a partial staging copy would only keep the disk full
+		return errors.Join(ErrNoSpaceForBoth, store.Drop(rp.dir.Service.FS, rp.dir.Folder()))
+	}
+	if err := store.Destroy(rp.dir.Service.FS, rp.dir.Folder()); !errors.Is(err, store.ErrNotFound) {
+		return err
+	}
+	return nil
+}
+
+// copyResyncNumber records the owner's last resync as done in r. Otherwise the copy would repeat that resync when it
+// takes over, and discard data without a request.
+func (rp *Repairer) copyResyncNumber(ctx context.Context, r *store.Store) error {
+	number, err := ownerResyncNumber(ctx, rp.dir)
+	if err != nil {
+		return err
+	}
+	return r.SetResynced(number)
+}
+
+// openStaging opens the staging copy. It drops one that this repairer did not start and whose replay has begun: its
+// files may contain parts of messages that this site's journal never had.
+func (rp *Repairer) openStaging() (*store.Store, error) {
+	staging, err := rp.dir.OpenStaging()
+	if err == nil && !rp.ownsStaging && !follow.Unsynced(staging) {
+		if err = errors.Join(staging.Close(), store.Drop(rp.dir.Service.FS, rp.dir.Folder())); err != nil {
+			return nil, err
+		}
+		staging, err = rp.dir.OpenStaging()
+	}
+	rp.ownsStaging = rp.ownsStaging || err == nil
+	return staging, err
+}
+
+// connect registers the staging copy with the owner, which then retains its journal and holds its layers. Objects use
+// separate connections, so that they delay no other traffic of this node.
+func (rp *Repairer) connect(ctx context.Context, staging *store.Store) (*follow.Session, error) {
+	s := rp.dir.Service
+	src, err := follow.Dial(ctx, rp.links, events.PeerAdded{Peer: s.Node.Site.UUID, Site: s.Node.Site.Name, SameSite: true}, nil, rp.dir.Timeouts)
+	if err != nil {
+		return nil, err
+	}
+	src.Directory, src.Client, src.ClientSite = rp.dir.ID, s.Clients.Self(), s.Node.Site.UUID
+	committed, _ := staging.Committed()
+	if err = src.Register(ctx, committed, follow.Unsynced(staging)); err == nil {
+		if src.Journal, err = rp.heads.openJournal(ctx); err == nil {
+			return &follow.Session{
+				Parts: follow.Parts{Dir: rp.dir, Status: rp.status, Slot: &follow.Slot{}}, Bookmark: &rp.bookmark,
+				Copy: &follow.Copy{Copy: host.Borrow(rp.dir.Directory, staging, src.Journal, nil)}, Source: src,
+			}, nil
+		}
+	}
+	src.Leave()
+	if errors.Is(err, follow.ErrDisconnected) {
+		return nil, err
+	}
+	return nil, noOwner(err)
+}
+
+// fill copies the owner's objects, and replays only until they are consistent, because a delay may hold back the rest.
+func (rp *Repairer) fill(ctx context.Context, s *follow.Session, old *follow.Donor) error {
+	next, staging := s.Copy, s.Copy.Replica
+	defer rp.status.SetProgress(nil)
+	if next.Unsynced() {
+		rp.dir.Log.Info("this node's copy is filled from the owner", "anew", old.Store != nil)
+		if _, err := s.Fill(ctx, old); err != nil {
+			return err
+		}
+	}
+	if _, err := rp.heads.locate(ctx, staging, rp.bookmark.Sequence()); err != nil {
+		return err
+	}
+	next.Tail.Rebase()
+	if reach := staging.Reach(); reach != 0 {
+		err := next.Tail.While(ctx, func(ctx context.Context) error {
+			if err := replayTo(ctx, next, reach); err != nil {
+				return err
+			}
+			return next.Tail.Drain(ctx)
+		})
+		if err != nil {
+			return err
+		}
+	}
+	if delay, _ := rp.dir.OwnerDelay(); delay > 0 {
+		return staging.Notes().NoteDue(next.Tail.LastSequence())
+	}
+	return nil
+}
+
+// run repairs the unreadable blocks of an open copy until ctx ends. It returns errDamaged if that fails and there is an
+// owner to rebuild from. rejoined means that the journal was recreated, as it is after a resync of the owner.
+func (rp *Repairer) run(ctx context.Context, own *follow.Copy, rejoined bool) error {
+	copied := !rejoined || rp.copyResyncNumber(ctx, own.Replica) == nil
+	for wait.Sleep(ctx, wait.Until(damageCheckInterval)) {
+		copied = copied || rp.copyResyncNumber(ctx, own.Replica) == nil
+		rp.heads.recoverLostHead(ctx, own.Tail.Marks().Logged.Position)
+		if follow.DamageOf(own.Replica) == nil {
+			continue
+		}
+		if _, err := rp.heads.queryOwner(ctx); err != nil {
+			own.Replica.Reader().ReadAgain()
+			continue
+		}
+		rp.repair(ctx, own.Replica)
+		if why := follow.DamageOf(own.Replica); why != nil {
+			if time.Since(rp.RebuiltAt) > rebuildIntervalMin {
+				return fmt.Errorf("%w: %w", errDamaged, why)
+			}
+			wait.Sleep(ctx, rp.dir.Timeouts.StuckBackoff)
+		}
+	}
+	return nil
+}
+
+// repair overwrites unreadable blocks with the owner's.
+func (rp *Repairer) repair(ctx context.Context, r *store.Store) {
+	tried := map[string]bool{}
+	for _, place := range r.Reader().Unreadable() {
+		image, ok := r.Lookup(place.Image)
+		if !ok || tried[place.Image] {
+			continue
+		}
+		tried[place.Image] = true
+		done, err := host.Repair{Replica: r, Others: []host.Holding{ownerOf(rp.dir)}}.Image(ctx, image, func(rpc.Progress) {})
+		rp.dir.Log.Warn("unreadable blocks of this node's copy were requested from the owner", "image", place.Image, "repaired", done.Repaired, "left", len(done.Left), "error", err)
+	}
+}
+
+// checkSpace calls [startFollower.SpaceGuard.Check] for the staging copy, and drops that copy if writers need its space.
+func (rp *Repairer) checkSpace() error {
+	fsys, folder := rp.dir.Service.FS, rp.dir.Folder()
+	err := rp.space.Check(rp.dir.Service.Bus, func() uint64 {
+		staging, err := store.Open(fsys, store.Beside(folder))
+		if err != nil {
+			return 0
+		}
+		defer func() { _ = staging.Close() }() // it was only read
+		if staging.Complete() {                // a swap may be in progress
+			return 0
+		}
+		return staging.Compactor().Used()
+	}, rp.dir.Timeouts.Crowded, time.Now())
+	if errors.Is(err, follow.ErrStartOver) {
+		err = errors.Join(err, store.Drop(fsys, folder))
+	}
+	return err
+}

@@ -1,0 +1,208 @@
+package standby
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/host"
+	"tidemark/internal/store/applier"
+	"tidemark/internal/stream/bus"
+	"tidemark/services/replayer/internal/config"
+	"tidemark/services/replayer/internal/follow"
+)
+
+const (
+	// Up to singleReadsMax messages per readIdleTimeout are fetched one by one, unless the backlog exceeds
+	// singleReadBytesMax. Beyond that a consumer is worth creating, which in a cluster needs the servers' consensus.
+	singleReadsMax     = 16
+	singleReadBytesMax = 1 << 20
+	// readIdleTimeout is how long an idle consumer is retained, and readAheadBytes how far it reads ahead.
+	readIdleTimeout = 2 * time.Second
+	readAheadBytes  = 4 << 20
+)
+
+// errJournalLost means that the owner's files may differ from the result of replaying the journal.
+var errJournalLost = errors.New("the owner has given up what its journal had lost, and its images may hold parts of that")
+
+// reader feeds the site's journal into a copy, up to the owner's safe mark. While the directory is idle it sends no
+// requests and has no consumer.
+type reader struct {
+	own       *follow.Copy
+	heads     *OwnerHeads
+	whileFull host.WhileFull
+
+	singleReads int       // messages fetched one by one
+	since       time.Time // when that count began
+}
+
+// run reads until ctx ends. It returns [startFollower.ErrJournalChanged] if the journal no longer continues the copy.
+func (r *reader) run(ctx context.Context) error {
+	for backoff := (wait.Backoff{First: config.RetryBackoffMin, Max: readIdleTimeout}); ctx.Err() == nil; {
+		head, _ := r.heads.newest()
+		logged := r.own.Tail.Marks().Logged
+		r.own.Tail.Expect(head.Safe)
+		if head.Pressed {
+			r.own.Tail.Hurry()
+		}
+		var again <-chan time.Time
+		var err error
+		switch {
+		case head.Safe.Position > logged.Position:
+			err = r.read(ctx, head.Safe)
+			if errors.Is(err, follow.ErrJournalChanged) || errors.Is(err, errJournalLost) || errors.Is(err, events.ErrCorrupt) {
+				return err
+			}
+			if r.own.Tail.Marks().Logged != logged {
+				backoff.Reset()
+				continue
+			}
+			err, again = r.check(ctx, logged), time.After(wait.Jitter(backoff.Next()))
+		case head.Logged != (events.Mark{}) && head.Logged.Position <= logged.Position && !head.Logged.Same(logged):
+			err = r.check(ctx, logged) // the head is stale, or the owner was rewound or resynced
+		}
+		if err != nil {
+			return err
+		}
+		select {
+		case <-r.heads.arrived:
+		case <-again:
+		case <-ctx.Done():
+		}
+	}
+	return nil
+}
+
+// check returns [startFollower.ErrJournalChanged] if the journal is known not to continue logged. A journal that ends earlier
+// proves nothing, because a server may reply with stale state.
+func (r *reader) check(ctx context.Context, logged events.Mark) error {
+	now, err := r.heads.openJournal(ctx)
+	if err == nil {
+		created, _ := r.own.Journal.Opened()
+		if again, _ := now.Opened(); !again.Equal(created) {
+			return follow.ErrJournalChanged
+		}
+		ctx, cancel := context.WithTimeout(ctx, r.heads.dir.Timeouts.OwnerRequest)
+		defer cancel()
+		var next uint64
+		if next, err = applier.Find(ctx, now, logged); err == nil && max(next, 1) != r.own.Tail.LastSequence()+1 {
+			return follow.ErrJournalChanged
+		}
+	}
+	if applier.InJournal(err) && !errors.Is(err, applier.ErrAhead) {
+		return follow.ErrJournalChanged
+	}
+	return nil
+}
+
+// read reads at least one message of a journal that is safe up to safe.
+func (r *reader) read(ctx context.Context, safe events.Mark) error {
+	if time.Since(r.since) > readIdleTimeout {
+		r.singleReads, r.since = 0, time.Now()
+	}
+	next := r.own.Tail.LastSequence() + 1
+	if r.singleReads++; r.singleReads > singleReadsMax || safe.Bytes > r.own.Tail.Marks().Logged.Bytes+singleReadBytesMax {
+		return r.consume(ctx, next, safe.Position)
+	}
+	reqCtx, cancel := context.WithTimeout(ctx, r.heads.dir.Timeouts.OwnerRequest)
+	defer cancel()
+	m, err := r.own.Journal.Get(reqCtx, next)
+	if err != nil {
+		return err
+	}
+	message, err := r.admit(reqCtx, m, safe.Position)
+	if err != nil {
+		return err
+	}
+	return r.own.Take(ctx, message, r.whileFull)
+}
+
+// consume reads messages from a sequence on, until none has arrived or become safe for a while.
+func (r *reader) consume(ctx context.Context, from uint64, safe events.Position) error {
+	reading, cancel := context.WithCancel(ctx)
+	defer cancel()
+	idle := time.AfterFunc(r.heads.dir.Timeouts.Request, cancel)
+	defer idle.Stop()
+	return r.own.Journal.FollowBy(reading, from, readAheadBytes, func(m bus.Message) error {
+		message, err := r.admit(reading, m, safe)
+		if err != nil {
+			return err
+		}
+		idle.Stop()
+		defer idle.Reset(readIdleTimeout)
+		return r.own.Take(ctx, message, r.whileFull)
+	})
+}
+
+// admit returns a message once it is safe. safe is the journal's safe position from before the message was read. For a
+// later message only a head of the same tag counts: the journal may have lost the message before another owner took
+// over.
+func (r *reader) admit(ctx context.Context, m bus.Message, safe events.Position) (host.Message, error) {
+	message, err := events.DecodeJournal(m.Data)
+	if err != nil {
+		return host.Message{}, fmt.Errorf("message %d: %w", m.Sequence, err)
+	}
+	if !message.Follows(r.own.Tail.Marks().Logged) {
+		return host.Message{}, follow.ErrJournalChanged
+	}
+	for end := message.Ends().Position; end > safe; {
+		head, _ := r.heads.newest()
+		if head.Pressed {
+			r.own.Tail.Hurry()
+		}
+		if head.Safe.Position.Tag() > end.Tag() {
+			return host.Message{}, follow.ErrReconnect
+		}
+		if head.Safe.Position >= end {
+			break
+		}
+		select {
+		case <-r.heads.arrived:
+		case <-ctx.Done():
+			return host.Message{}, ctx.Err()
+		}
+	}
+	return host.Message{Decoded: message, Data: m.Data, Sequence: m.Sequence}, checkNotLost(message)
+}
+
+func checkNotLost(m events.JournalMessage) error {
+	if claim, ok := m.(*events.TagClaimed); ok && claim.Reason == events.TagLost {
+		return errJournalLost
+	}
+	return nil
+}
+
+// replayTo passes the journal's current messages up to a position to the applier. That needs no owner, because the
+// applier syncs the journal before it applies any of them.
+func replayTo(ctx context.Context, own *follow.Copy, to events.Position) error {
+	err := own.Tail.Salvage(ctx, func(end events.Position) error {
+		if own.Tail.Marks().Logged.Position >= to {
+			return follow.ErrCaughtUp
+		}
+		if err := own.RoomToFill(); err != nil {
+			return err
+		}
+		if end.Entry() != 0 {
+			return nil
+		}
+		m, err := own.Journal.Get(ctx, own.Tail.LastSequence()+1)
+		if err != nil {
+			return err
+		}
+		claim, err := events.DecodeJournal(m.Data)
+		if err != nil {
+			return err
+		}
+		return checkNotLost(claim)
+	})
+	if errors.Is(err, follow.ErrCaughtUp) {
+		return nil
+	}
+	if isFull(err) {
+		return err
+	}
+	return classifyReadError(err)
+}

@@ -1,0 +1,304 @@
+package syncqueue
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"log/slog"
+	"slices"
+	"sync"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"tidemark/events"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/stream/bus"
+	"tidemark/services/replayer/internal/async"
+)
+
+// Queue tracks the directories of this site that run or wait for a first sync or resync. It is a fold of the records
+// that their hosts publish in POSITIONS. All nodes read them in the same order, so they agree on which directories have
+// a slot without further communication.
+//
+//	claimed a slot      waiting
+//	1 2 3 4 5 ┊ 6   │   7 8 9 …
+//	 syncing  ┊ next
+//
+// A waiting directory claims a slot when it nears the head of the queue. Its sync starts once every node can read the
+// claim and fewer than the limit of claims precede it. That number can only fall, so the limit is never exceeded and no
+// running sync is preempted. A partly copied directory claims a slot at once, because its source retains its journal
+// for it.
+type Queue struct {
+	positionsLoaded, limitLoaded latch
+
+	mu      sync.Mutex
+	entries map[events.DirectoryID]entry
+	// claims and waiting are the queued directories, in the order of their records.
+	claims, waiting []item
+	limit           int
+	waiters         map[events.DirectoryID]chan struct{} // closed when the place of a local directory may have changed
+}
+
+// claimFactor times the limit may claim a slot, so that the next sync starts as soon as one ends.
+const claimFactor = 2
+
+// latch is closed when a stream has been read to its end.
+type latch struct {
+	once sync.Once
+	done chan struct{}
+}
+
+func (k *latch) close() { k.once.Do(func() { close(k.done) }) }
+
+// entry is the last record of a directory.
+type entry struct {
+	sequence  uint64 // of the record in the stream; zero if there is none
+	epoch     uint64
+	state     events.SyncStanding
+	epochMin  uint64 // records of earlier epochs are from fenced hosts, and do not count
+	forgotten bool   // the directory was forgotten
+}
+
+// item is one place in the queue.
+type item struct {
+	sequence  uint64
+	directory events.DirectoryID
+}
+
+func NewQueue() *Queue {
+	return &Queue{
+		positionsLoaded: latch{done: make(chan struct{})}, limitLoaded: latch{done: make(chan struct{})},
+		entries: map[events.DirectoryID]entry{}, limit: events.FirstSyncsDefault, waiters: map[events.DirectoryID]chan struct{}{},
+	}
+}
+
+// queued reports whether the directory is in the queue.
+func (e entry) queued() bool {
+	return (e.state == events.SyncWaits || e.state == events.SyncClaims) && e.epoch >= e.epochMin && !e.forgotten
+}
+
+// Watch keeps the fold up to date until ctx ends.
+func (q *Queue) Watch(ctx context.Context, b *bus.Bus, log *slog.Logger) error {
+	group, ctx := errgroup.WithContext(ctx)
+	watch := func(stream, subject string, k *latch) {
+		group.Go(func() error {
+			for ctx.Err() == nil {
+				err := b.Watch(ctx, stream, subject, k.close, func(seq uint64, fact events.Fact) error { q.apply(seq, fact); return nil })
+				if ctx.Err() == nil {
+					log.Warn("reading the queue of first syncs again", "stream", stream, "error", err)
+					wait.Sleep(ctx, time.Second)
+				}
+			}
+			return nil
+		})
+	}
+	watch(events.StreamPositions, events.SyncLineSubject, &q.positionsLoaded)
+	watch(events.StreamPools, (&events.FirstSyncsBounded{}).Subject(), &q.limitLoaded)
+	return group.Wait()
+}
+
+func (q *Queue) apply(seq uint64, fact events.Fact) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	switch f := fact.(type) {
+	case *events.SyncQueued:
+		if e := q.entries[f.Directory]; seq > e.sequence {
+			q.move(f.Directory, entry{seq, f.Epoch, f.Standing, e.epochMin, e.forgotten})
+		}
+	case *events.PositionsFenced:
+		if e := q.entries[f.Directory]; f.Node == "" { // only owners queue
+			e.epochMin = max(e.epochMin, f.Epoch+1)
+			q.move(f.Directory, e)
+		}
+	case *events.FirstSyncsBounded:
+		q.limit = max(f.Most, 1)
+		q.wakeFront()
+	}
+}
+
+// Forget removes a deleted directory from the queue for good. Its host may be gone, and no other will do it.
+func (q *Queue) Forget(id events.DirectoryID) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	e := q.entries[id]
+	e.forgotten = true
+	q.move(id, e)
+}
+
+// move replaces a directory's entry. The caller holds mu, as for the following methods up to countBefore.
+func (q *Queue) move(id events.DirectoryID, to entry) {
+	if from := q.entries[id]; from.queued() {
+		list := q.list(from.state)
+		if i, found := slices.BinarySearchFunc(*list, from.sequence, bySequence); found {
+			*list = slices.Delete(*list, i, i+1)
+		}
+	}
+	q.entries[id] = to
+	if to.queued() {
+		list := q.list(to.state)
+		i, _ := slices.BinarySearchFunc(*list, to.sequence, bySequence)
+		*list = slices.Insert(*list, i, item{to.sequence, id})
+	}
+	q.wake(id)
+	q.wakeFront()
+}
+
+func (q *Queue) list(s events.SyncStanding) *[]item {
+	if s == events.SyncClaims {
+		return &q.claims
+	}
+	return &q.waiting
+}
+
+func bySequence(s item, sequence uint64) int { return cmp.Compare(s.sequence, sequence) }
+
+// wakeFront wakes the directories that are near enough to the head to claim a slot.
+func (q *Queue) wakeFront() {
+	for i := range min(claimFactor*q.limit, len(q.claims)+len(q.waiting)) {
+		if i < len(q.claims) {
+			q.wake(q.claims[i].directory)
+		} else {
+			q.wake(q.waiting[i-len(q.claims)].directory)
+		}
+	}
+}
+
+func (q *Queue) wake(id events.DirectoryID) {
+	if w := q.waiters[id]; w != nil {
+		close(w)
+		delete(q.waiters, id)
+	}
+}
+
+// countBefore returns how many directories precede id in the queue.
+func (q *Queue) countBefore(id events.DirectoryID) int {
+	e := q.entries[id]
+	i, _ := slices.BinarySearchFunc(*q.list(e.state), e.sequence, bySequence)
+	if e.state != events.SyncClaims {
+		i += len(q.claims)
+	}
+	return i
+}
+
+// Ahead returns how many directories without a slot precede id. Zero means that it is next.
+func (q *Queue) Ahead(id events.DirectoryID) int {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return max(0, q.countBefore(id)-q.limit)
+}
+
+// Len returns how many directories are in the queue, with or without a slot.
+func (q *Queue) Len() int {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return len(q.claims) + len(q.waiting)
+}
+
+// watchEntry returns a directory's entry, how many precede it, and a channel that is closed when either may have
+// changed.
+func (q *Queue) watchEntry(id events.DirectoryID) (e entry, before int, changed <-chan struct{}) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if q.waiters[id] == nil {
+		q.waiters[id] = make(chan struct{})
+	}
+	return q.entries[id], q.countBefore(id), q.waiters[id]
+}
+
+// currentLimit returns how many syncs may run at a time.
+func (q *Queue) currentLimit() int {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return q.limit
+}
+
+// errSuperseded ends the wait of a host that has a successor. Otherwise each would overwrite the other's records.
+var errSuperseded = errors.New("another node holds the directory by now")
+
+// Join adds a directory to the queue, and returns when it has a slot. begun means that it is partly copied.
+func (q *Queue) Join(ctx context.Context, b *bus.Bus, f events.SyncQueued, begun bool) error {
+	for _, k := range []*latch{&q.positionsLoaded, &q.limitLoaded} {
+		if err := async.AwaitClosed(ctx, k.done); err != nil {
+			return err
+		}
+	}
+	f.Standing = events.SyncWaits
+	if begun {
+		f.Standing = events.SyncClaims
+	}
+	mine, err := q.publish(ctx, b, f)
+	for err == nil {
+		e, before, changed := q.watchEntry(f.Directory)
+		limit := q.currentLimit()
+		switch {
+		case e.sequence != mine && e.epoch > f.Epoch:
+			err = errSuperseded
+		case e.sequence != mine: // a replaced host has overwritten the record
+			mine, err = q.publish(ctx, b, f)
+		case e.state == events.SyncClaims && before < limit:
+			return nil
+		case e.state == events.SyncWaits && before < claimFactor*limit:
+			f.Standing = events.SyncClaims
+			mine, err = q.publish(ctx, b, f)
+		default:
+			err = async.AwaitClosed(ctx, changed)
+		}
+	}
+	return err
+}
+
+// publish replaces the directory's record, and returns the new sequence once the fold includes it.
+func (q *Queue) publish(ctx context.Context, b *bus.Bus, f events.SyncQueued) (uint64, error) {
+	last, _, _ := q.watchEntry(f.Directory)
+	f.At = events.InstantOf(time.Now())
+	seq, err := b.PublishOver(ctx, events.StreamPositions, last.sequence, &f)
+	for errors.Is(err, bus.ErrOvertaken) {
+		if last, err = readEntry(ctx, b, f.Directory); err == nil {
+			seq, err = b.PublishOver(ctx, events.StreamPositions, last.sequence, &f)
+		}
+	}
+	for err == nil {
+		e, _, changed := q.watchEntry(f.Directory)
+		if e.sequence >= seq {
+			return seq, nil
+		}
+		err = async.AwaitClosed(ctx, changed)
+	}
+	return 0, err
+}
+
+// Leave removes a directory from the queue, unless a later host has published a record. A record from an interrupted
+// Join may still be in flight; the log rejects it after this one.
+func (q *Queue) Leave(ctx context.Context, b *bus.Bus, f events.SyncQueued) error {
+	f.Standing, f.At = events.SyncLeft, events.InstantOf(time.Now())
+	last, _, _ := q.watchEntry(f.Directory)
+	for last.epoch <= f.Epoch {
+		_, err := b.PublishOver(ctx, events.StreamPositions, last.sequence, &f)
+		if !errors.Is(err, bus.ErrOvertaken) {
+			return err
+		}
+		if last, err = readEntry(ctx, b, f.Directory); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// readEntry reads the directory's last record from the stream, which may be ahead of the fold.
+func readEntry(ctx context.Context, b *bus.Bus, id events.DirectoryID) (entry, error) {
+	m, err := b.Last(ctx, events.StreamPositions, events.SyncSubject(id))
+	if errors.Is(err, bus.ErrNotFound) {
+		return entry{}, nil
+	}
+	if err != nil {
+		return entry{}, err
+	}
+	at := entry{sequence: m.Sequence}
+	if fact, err := events.Unmarshal(m.Data); err == nil {
+		if f, ok := fact.(*events.SyncQueued); ok {
+			at.epoch, at.state = f.Epoch, f.Standing
+		}
+	}
+	return at, nil
+}

@@ -1,0 +1,279 @@
+package verify
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
+	"tidemark/internal/store"
+	"tidemark/services/replayer/internal/follow"
+)
+
+// mismatchesListedMax limits the mismatches that a verification lists. All are counted.
+const mismatchesListedMax = 1000
+
+// Verifier compares a directory's copy with its source on request, and retains the last result.
+type Verifier struct {
+	dir    *follow.Directory
+	status *follow.Status
+	busy   atomic.Bool
+	last   atomic.Pointer[Result]
+}
+
+// Result summarizes a verification, for the metrics.
+type Result struct {
+	At         time.Time
+	Mismatches uint64 // that were not repaired
+	Bytes      uint64 // in those mismatches
+}
+
+// New returns the verifier of a directory.
+func NewVerifier(dir *follow.Directory, status *follow.Status) *Verifier {
+	return &Verifier{dir: dir, status: status}
+}
+
+// Running reports whether a verification is running.
+func (vr *Verifier) Running() bool { return vr.busy.Load() }
+
+// Last returns the result of the last verification, or nil if none has completed since this node acquired the directory.
+func (vr *Verifier) Last() *Result { return vr.last.Load() }
+
+// Verify compares the copy with its source. Only one verification runs at a time.
+func (vr *Verifier) Verify(ctx context.Context, own *follow.Copy, r api.VerifyRequest, progress func(rpc.Progress)) (api.Verified, error) {
+	if !vr.busy.CompareAndSwap(false, true) {
+		return api.Verified{}, fault.New(fault.Busy, "directory %s is being verified already", vr.dir.Name)
+	}
+	defer vr.busy.Store(false)
+	if !own.Consistent() || vr.status.IsIn(follow.Resyncing) {
+		return api.Verified{}, fault.New(fault.NotReady, "the copy of %s here is not complete yet: verify it when `tidemark mirror status` shows it as replaying", vr.dir.Name)
+	}
+	if _, err := vr.status.Source(); errors.Is(err, follow.ErrPaused) {
+		return api.Verified{}, fmt.Errorf("verify %s: %w", vr.dir.Name, err)
+	}
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	vr.status.FinishFirstSync(ctx, own)
+	if err := vr.status.Jobs.BeginVerifying(ctx, func() { cancel(follow.ErrCancelled) }); err != nil {
+		return api.Verified{}, err
+	}
+	go func() { // so that a verification never delays closing the copy
+		select {
+		case <-own.Ended():
+			cancel(nil)
+		case <-ctx.Done():
+		}
+	}()
+	v := &verification{dir: vr.dir, status: vr.status, own: own, repair: r.Repair, progress: progress}
+	v.found.Mismatches = []api.Mismatch{}
+	vr.dir.Note(events.VerifyStarted, "")
+	started := time.Now()
+	err := v.run(ctx)
+	v.found.Seconds = time.Since(started).Seconds()
+	if err != nil && errors.Is(context.Cause(ctx), follow.ErrCancelled) {
+		err = fault.New(fault.Busy, "%w", follow.ErrCancelled)
+	}
+	ending, why := v.ending(ctx, err)
+	vr.status.Jobs.End(ctx, ending, why, events.JobVerify)
+	vr.dir.Note(events.VerifyEnded, v.summary(err))
+	if err != nil {
+		return api.Verified{}, fmt.Errorf("verify %s: %w", vr.dir.Name, err)
+	}
+	vr.last.Store(&Result{time.Now(), v.found.MismatchesTotal - v.found.Repaired, v.damaged})
+	return v.found, nil
+}
+
+// verification is one comparison of this copy with its source, while both continue to change.
+//
+// An object's version identifies the entry that last changed it, so two copies of an object with the same version must
+// be equal, whatever the positions of their stores. The source reports an object's current digest and version. This
+// copy, which lags, waits until it has exactly that version, and compares then ([store.Witnesses.DigestAt]). If it is
+// already past that version because the reply was slow, it repeats the request, and after a few attempts pauses its own
+// replay during the request. So every comparison terminates. Metadata are compared in the same way, at the end of one
+// message.
+//
+// Content is compared as images and snapshots show it. Layers are not compared, because each copy merges them at a
+// different time.
+type verification struct {
+	dir      *follow.Directory
+	status   *follow.Status
+	own      *follow.Copy
+	repair   bool
+	progress func(rpc.Progress)
+	images   map[events.ImageID]store.ImageRecord
+	meter    *follow.Meter // of the job
+	pacing   sync.Mutex    // held while waiting for the rate limit
+
+	mu      sync.Mutex // protects the fields below
+	found   api.Verified
+	damaged uint64 // bytes that differ and were not repaired
+	total   uint64 // estimated number of objects to compare
+}
+
+// ending returns the job's outcome. The job has failed if a difference remains.
+func (v *verification) ending(ctx context.Context, err error) (events.JobEnding, error) {
+	switch left := v.found.MismatchesTotal - v.found.Repaired; {
+	case err != nil && ctx.Err() != nil:
+		return events.JobFailed, errors.New("the copy was closed: verify again")
+	case err != nil:
+		return events.JobFailed, err
+	case left > 0:
+		return events.JobFailed, fault.New(fault.Corrupt, "%d of %d differences to the source are left", left, v.found.MismatchesTotal)
+	}
+	return events.JobCompleted, nil
+}
+
+func (v *verification) summary(err error) string {
+	if err != nil {
+		return err.Error()
+	}
+	return fmt.Sprintf("%d objects at %v, %d differed, %d repaired", v.found.Objects, v.found.Position, v.found.MismatchesTotal, v.found.Repaired)
+}
+
+// run compares the metadata, then the snapshots from the oldest on, then the images. So a block that an image shares
+// with a snapshot is repaired in the snapshot, which shows its correct content.
+func (v *verification) run(ctx context.Context) error {
+	outline, err := v.compareOutline(ctx)
+	if err != nil {
+		return err
+	}
+	var views []store.View
+	for _, s := range outline.Snapshots {
+		views = append(views, store.View{Image: s.Image, Snapshot: s.ID})
+	}
+	v.images = make(map[events.ImageID]store.ImageRecord, len(outline.Images))
+	for _, img := range outline.Images {
+		views = append(views, store.View{Image: img.ID})
+		v.images[img.ID] = img
+	}
+	v.found.Position, v.found.Images, v.found.Snapshots = outline.Mark.Position, len(outline.Images), len(outline.Snapshots)
+	objects, bytes, err := v.count(ctx, views)
+	if err != nil {
+		return err
+	}
+	v.total, v.meter = objects, follow.NewJobMeter(bytes)
+	v.status.Jobs.Meter.Store(v.meter)
+	names := map[events.SnapshotID]string{}
+	for _, s := range outline.Snapshots {
+		names[s.ID] = s.Name
+	}
+	for _, view := range views {
+		c := comparison{verification: v, view: view, image: v.images[view.Image], snapshot: names[view.Snapshot]}
+		if image, ok := v.own.Replica.Image(view.Image); ok && image.Aside() != nil {
+			c.skip("it is quarantined here; " + needsResync)
+			continue
+		}
+		if err := c.run(ctx); err != nil {
+			return err
+		}
+	}
+	if v.found.Repaired > 0 {
+		_, err = v.own.Replica.Checkpoint(ctx)
+	}
+	return err
+}
+
+// count returns the number of objects in views, and the image bytes that they cover.
+func (v *verification) count(ctx context.Context, views []store.View) (objects, bytes uint64, err error) {
+	for _, view := range views {
+		for index := uint64(0); ctx.Err() == nil; index++ {
+			var ok bool
+			index, ok, err = v.own.Replica.Reader().NextObject(view, index)
+			if err != nil || !ok {
+				break // a view that was removed meanwhile has none
+			}
+			objects++
+			bytes += bytesInObject(v.images[view.Image].ObjectSize, v.images[view.Image].Size, index)
+		}
+	}
+	return objects, bytes, ctx.Err()
+}
+
+// compareOutline compares the metadata, and returns the images and snapshots that both sides have.
+func (v *verification) compareOutline(ctx context.Context) (store.Outline, error) {
+	for try := 0; ; try++ {
+		var theirs store.Outline
+		release, err := v.queryAhead(ctx, try, func(ctx context.Context, src *follow.Source) (at events.Position, err error) {
+			theirs, err = src.FetchOutline(ctx, v.site())
+			return theirs.Mark.Position, err
+		})
+		if err != nil {
+			return store.Outline{}, err
+		}
+		w, passed := v.own.Replica.Witnesses().OutlineAt(theirs.Mark.Position)
+		release()
+		if passed {
+			continue
+		}
+		reached, err := v.await(ctx, w.Done(), theirs.Mark.Position)
+		switch {
+		case err != nil:
+			return store.Outline{}, err
+		case reached:
+			v.outlineDiffers(w.Outline.Differences(&theirs))
+			return common(w.Outline, theirs), nil
+		}
+	}
+}
+
+func (v *verification) outlineDiffers(differences []store.Difference) {
+	for _, d := range differences {
+		v.add(api.Mismatch{Image: d.Image, Snapshot: d.Snapshot, Detail: d.What + "; " + needsResync})
+	}
+}
+
+// needsResync is the hint for a difference that a repair cannot fix.
+const needsResync = "this cannot be repaired here: see `tidemark mirror resync`"
+
+// common returns the images and snapshots of ours that theirs has too.
+func common(ours, theirs store.Outline) store.Outline {
+	ours.Images = slices.DeleteFunc(ours.Images, func(r store.ImageRecord) bool {
+		return !slices.ContainsFunc(theirs.Images, func(o store.ImageRecord) bool { return o.ID == r.ID && o.ObjectSize == r.ObjectSize })
+	})
+	ours.Snapshots = slices.DeleteFunc(ours.Snapshots, func(r store.SnapshotRecord) bool {
+		there := slices.ContainsFunc(theirs.Snapshots, func(o store.SnapshotRecord) bool { return o.ID == r.ID })
+		return !there || !slices.ContainsFunc(ours.Images, func(o store.ImageRecord) bool { return o.ID == r.Image })
+	})
+	return ours
+}
+
+// add counts a mismatch, and lists it unless the list is full.
+func (v *verification) add(m api.Mismatch) {
+	v.mu.Lock()
+	first := v.found.MismatchesTotal == 0
+	v.found.MismatchesTotal++
+	if m.Repaired {
+		v.found.Repaired++
+	} else {
+		v.damaged += m.Bytes
+	}
+	if len(v.found.Mismatches) < mismatchesListedMax {
+		v.found.Mismatches = append(v.found.Mismatches, m)
+	}
+	v.mu.Unlock()
+	v.dir.Log.Error("the copy differs from its source", "image", m.Image, "snapshot", m.Snapshot,
+		"object", m.Object, "offset", m.Offset, "blocks", m.Blocks, "repaired", m.Repaired, "detail", m.Detail)
+	if first {
+		v.dir.Note(events.VerifyMismatched, fmt.Sprintf("image %q, object %d, %d blocks", m.Image, m.Object, m.Blocks))
+	}
+}
+
+// compared counts an object and reports the progress.
+func (v *verification) compared(bytes uint64) {
+	v.mu.Lock()
+	v.found.Objects++
+	v.found.Bytes += bytes
+	p := rpc.Progress{Objects: v.found.Objects, ObjectsTotal: max(v.total, v.found.Objects), Bytes: v.found.Bytes}
+	v.mu.Unlock()
+	v.meter.AddDone(bytes)
+	v.progress(p)
+}
+
+func (v *verification) site() string { return v.dir.Service.Node.Site.UUID }

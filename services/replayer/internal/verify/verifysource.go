@@ -1,0 +1,158 @@
+package verify
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/host"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
+	"tidemark/internal/store"
+	"tidemark/services/replayer/internal/follow"
+)
+
+const (
+	// unpausedTries is how often the source is queried while the local replay runs. Later queries pause the replay.
+	unpausedTries = 3
+	// pauseTimeout limits that pause.
+	pauseTimeout = 5 * time.Second
+	// retryDelay is the pause before a query is repeated.
+	retryDelay = 20 * time.Millisecond
+)
+
+// queryFunc sends one request to a source. The reply describes the source's state at or after the returned position.
+type queryFunc func(ctx context.Context, src *follow.Source) (at events.Position, err error)
+
+// queryAhead queries the source for a state that this copy should not have passed yet. After unpausedTries it ensures
+// that, by pausing the local replay from before the query until release is called.
+func (v *verification) queryAhead(ctx context.Context, try int, send queryFunc) (release func(), err error) {
+	if try >= unpausedTries {
+		release, err = v.queryPaused(ctx, send)
+		if fault.CodeOf(err) != fault.Timeout || ctx.Err() != nil {
+			return release, err
+		}
+		// The source is unreachable. The replay must not wait for it to return.
+	}
+	_, err = v.query(ctx, send)
+	return func() {}, err
+}
+
+// queryPaused pauses the local replay, and queries the source until it has reached this copy's position. On success the
+// replay stays paused until release is called.
+func (v *verification) queryPaused(ctx context.Context, send queryFunc) (release func(), err error) {
+	ctx, cancel := context.WithTimeout(ctx, pauseTimeout)
+	defer cancel()
+	at, release := v.own.Replica.PauseApply()
+	for {
+		theirs, err := v.query(ctx, send)
+		if err == nil && theirs < at {
+			err = pauseOrEnd(ctx, retryDelay)
+			if err == nil {
+				continue
+			}
+		}
+		if err != nil {
+			release()
+			return func() {}, err
+		}
+		return release, nil
+	}
+}
+
+func pauseOrEnd(ctx context.Context, d time.Duration) error {
+	wait.Sleep(ctx, d)
+	return ctx.Err()
+}
+
+// query queries the current source. It retries while the source is unreachable or the copy is paused.
+func (v *verification) query(ctx context.Context, send queryFunc) (at events.Position, err error) {
+	for started := time.Now(); ; {
+		var src *follow.Source
+		if src, err = v.status.Source(); err == nil {
+			at, err = send(ctx, src)
+		}
+		switch {
+		case err == nil:
+			return at, nil
+		case ctx.Err() != nil:
+			return 0, ctx.Err()
+		case errors.Is(err, follow.ErrPaused):
+			started = time.Now()
+		case !isTransient(err):
+			return 0, err
+		case time.Since(started) > v.dir.Timeouts.Verify:
+			return 0, fault.New(fault.Timeout, "the source did not answer for %s: %w", v.dir.Timeouts.Verify, err)
+		}
+		wait.Sleep(ctx, 10*retryDelay)
+	}
+}
+
+// isTransient reports whether a retry may succeed: the source's process or the link has ended, or the source is not
+// ready.
+func isTransient(err error) bool {
+	var coded *fault.Error
+	switch code := fault.CodeOf(err); code {
+	case fault.Timeout, fault.NotReady:
+		return true
+	case fault.Internal: // the connection was closed; errors from the source itself have a code
+		return !errors.As(err, &coded)
+	default:
+		return false
+	}
+}
+
+// await waits until done is closed or this copy has applied everything up to upTo, after which done stays open. It
+// reports whether done was closed.
+func (v *verification) await(ctx context.Context, done <-chan struct{}, upTo events.Position) (happened bool, err error) {
+	tick := time.NewTicker(time.Second)
+	defer tick.Stop()
+	for listening := time.Now(); ; {
+		changed, passed := v.own.Tail.Changed(), v.own.Tail.Marks().Applied.Position >= upTo
+		select {
+		case <-done:
+			return true, nil
+		default:
+		}
+		if passed {
+			return false, nil
+		}
+		select {
+		case <-done:
+		case <-changed:
+		case <-tick.C:
+			quiet := time.Duration(v.status.Lag(time.Now()).Unheard * float64(time.Second))
+			if v.status.IsHalted() {
+				listening = time.Now()
+			}
+			if min(quiet, time.Since(listening)) > v.dir.Timeouts.Verify {
+				return false, fault.New(fault.Timeout, "nothing was heard of the source for %s", quiet.Round(time.Second))
+			}
+		case <-ctx.Done():
+			return false, ctx.Err()
+		}
+	}
+}
+
+// callVerify requests digests, over the link's bulk connection.
+func callVerify[Reply any](ctx context.Context, s *follow.Source, kind string, request any) (Reply, error) {
+	ctx, cancel := s.RequestContext(ctx, s.Timeouts.VerifyRequest)
+	defer cancel()
+	return rpc.Call[Reply](ctx, s.Link.Bulk.Conn(), api.HostSubject(s.Directory, kind), request)
+}
+
+// listDigests requests the digests of a view's objects from an index on.
+func (v *verification) listDigests(ctx context.Context, view store.View, from uint64) (page host.VerifyObjectsReply, err error) {
+	_, err = v.query(ctx, func(ctx context.Context, src *follow.Source) (at events.Position, err error) {
+		page, err = callVerify[host.VerifyObjectsReply](ctx, src, api.VerifyObjects,
+			api.VerifyObjectsRequest{Site: v.site(), Image: view.Image, Snapshot: view.Snapshot, From: from})
+		return 0, err
+	})
+	if err == nil && page.Next != 0 && page.Next <= from {
+		err = fault.New(fault.Corrupt, "the source lists objects from %d on after those from %d on", page.Next, from)
+	}
+	return page, err
+}
