@@ -2,11 +2,14 @@ package replayer
 
 import (
 	"bytes"
+	"math/rand/v2"
 	"strings"
 	"testing"
+	"time"
 
 	"tidemark/events"
 	"tidemark/internal/harness/sitetest"
+	"tidemark/internal/proto/api"
 	"tidemark/services/replayer/internal/follow"
 )
 
@@ -77,4 +80,104 @@ func TestFollowerIsToldThatItWasDisconnectedWhileAway(t *testing.T) {
 	if got := s.followers.Get(westID).Reporter.Position(kept).State; got != events.ClientDisconnected {
 		t.Errorf("west calls itself %s", got)
 	}
+}
+
+// disconnectedWest starts a pair whose follower lags and was disconnected.
+func disconnectedWest(t *testing.T) (east, west *party) {
+	t.Helper()
+	const size = 4 << 20
+	east, west = newPair(t)
+	east.own("")
+	must[api.Image](east, api.ImageCreate, api.ImageCreateRequest{Image: "disk0", Size: size})
+	rng := rand.New(rand.NewPCG(3, 4))
+	east.scribble(rng, "disk0", size, 500)
+	west.follow()
+	west.sameAs(east)
+	must[api.Nothing](east, api.JournalDisconnect, api.JournalClientRequest{Client: "west.node"})
+	sitetest.Eventually(t, "west is disconnected", west.shows(follow.Disconnected, ""))
+	east.scribble(rng, "disk0", size, 20)
+	return east, west
+}
+
+// A copy that was disconnected and has nothing of its own comes back by itself, if it is told to: also where it was
+// disconnected before that, and not while it is paused. Listeners are told of all of it.
+func TestDisconnectedCopyResyncsByItself(t *testing.T) {
+	sitetest.Long(t)
+	t.Parallel()
+	sitetest.SetTimeouts(t, func(to *Timeouts) { to.StuckBackoff = time.Second })
+	east, west := disconnectedWest(t)
+	west.set(events.DirectoryConfigured{Paused: true, AutoResync: true})
+	sitetest.Eventually(t, "west is paused", west.standsStill)
+	west.stopFollowing()
+	west.restartFollower()
+	west.acquire(0, false)
+	sitetest.Eventually(t, "west is paused after a restart", west.standsStill)
+	if n := len(west.notes(events.ResyncStarted)); n != 0 {
+		t.Errorf("%d resyncs of a paused copy", n)
+	}
+	west.set(events.DirectoryConfigured{AutoResync: true})
+	west.sameAs(east)
+	must[api.Nothing](east, api.JournalDisconnect, api.JournalClientRequest{Client: "west.node"})
+	sitetest.Eventually(t, "the second one has ended", func() bool { return len(west.notes(events.ResyncEnded)) == 2 })
+	west.sameAs(east)
+	if notes := west.notes(events.ResyncStarted); len(notes) != 2 || notes[0] != "by itself" {
+		t.Errorf("resyncs were noted as %q", notes)
+	}
+	if names := west.conflicts(); len(names) > 0 {
+		t.Errorf("%v are kept", names)
+	}
+}
+
+// A split brain is never resolved by itself.
+func TestSplitBrainIsNotResyncedByItself(t *testing.T) {
+	t.Parallel()
+	_, west := disconnectedWest(t)
+	west.release()
+	west.own(events.TagForced)
+	west.write("disk0", []byte("west"), 0)
+	want := west.read("vms/prod/disk0")
+	west.release()
+	west.set(events.DirectoryConfigured{AutoResync: true})
+	west.follow()
+	sitetest.Eventually(t, "the split brain is seen", west.shows(follow.SplitBrain, ""))
+	if got := west.read("vms/prod/disk0"); !bytes.Equal(got, want) || len(west.notes(events.ResyncStarted)) > 0 {
+		t.Error("it was resynced")
+	}
+}
+
+// Nor is a copy that has what its primary lacks, which was promoted without it: it says so, and stays as it is.
+func TestCopyWithMoreThanItsPrimaryIsNotResyncedByItself(t *testing.T) {
+	t.Parallel()
+	c := newChain(t)
+	c.north.set(events.DirectoryConfigured{Paused: true})
+	sitetest.Eventually(t, "north is paused", c.north.standsStill)
+	c.east.write("disk0", []byte("not at north"), 0)
+	c.west.sameAs(c.east)
+	must[api.Nothing](c.east, api.JournalDisconnect, api.JournalClientRequest{Client: "west.node"})
+	sitetest.Eventually(t, "west is disconnected", c.west.shows(follow.Disconnected, ""))
+	c.toEast.Cut()
+	c.north.release()
+	c.north.own(events.TagForced)
+	want := c.west.read("vms/prod/disk0")
+	c.west.set(events.DirectoryConfigured{AutoResync: true})
+	sitetest.Eventually(t, "west says why it stays", c.west.shows(follow.Disconnected, follow.ErrNotCovered.Error()))
+	if !bytes.Equal(c.west.read("vms/prod/disk0"), want) {
+		t.Error("the copy changed")
+	}
+}
+
+// A first sync whose source waits for it no more starts over by itself.
+func TestDisconnectedFirstSyncStartsOverByItself(t *testing.T) {
+	sitetest.Long(t)
+	t.Parallel()
+	o := large(t)
+	at := interrupt(t, o)
+	o.disconnected.Store(true)
+	fact := &events.DirectoryConfigured{Directory: westID, Pool: "vms", AutoResync: true}
+	if _, err := at.Bus.Publish(t.Context(), events.StreamDirectories, fact); err != nil {
+		t.Fatal(err)
+	}
+	s, _ := startFollower(t, at)
+	sitetest.Eventually(t, "west is level", s.level(o.mark()))
+	same(t, o.replica, s.followers.Get(westID).Status.Copy().Replica)
 }

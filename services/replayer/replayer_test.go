@@ -3,10 +3,13 @@ package replayer
 import (
 	"bytes"
 	"context"
+	"fmt"
 	"math/rand/v2"
+	"os"
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
@@ -15,8 +18,16 @@ import (
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/stream/bus"
+	"tidemark/services/replayer/internal/config"
 	"tidemark/services/replayer/internal/follow"
 )
+
+func TestMain(m *testing.M) {
+	if err := sitetest.SideBySide(3); err != nil {
+		panic(err)
+	}
+	os.Exit(m.Run())
+}
 
 const (
 	eastID events.DirectoryID = "00112233aabbccdd"
@@ -374,3 +385,102 @@ func (s *script) random(n int) {
 func seeded() *rand.Rand { return seededWith(7) }
 
 func seededWith(seed uint64) *rand.Rand { return rand.New(rand.NewPCG(seed, 11)) }
+
+// Other tests run with other timeouts, and would not notice a change of those that users rely on.
+func TestDefaultTimeouts(t *testing.T) {
+	t.Parallel()
+	at := sitetest.Start(t, "east")
+	to := New(Deps{Bus: at.Bus, Node: at.Node, Log: at.Log}).deps.Timeouts
+	const want = "{Stall:10s Slow:10s Verify:1m0s Reseat:1m0s Vacant:1m0s Crowded:10s Request:5s Fetch:20s VerifyRequest:30s Confirm:1s " +
+		"SourceSilence:3s Handover:5s OtherPeers:1s OwnerRequest:2s Discard:3s Export:10s Close:1s SourceSearch:5s " +
+		"ReopenBackoff:5s StuckBackoff:10s Drain:10s Level:10s}"
+	if got := fmt.Sprintf("%+v", to); got != want {
+		t.Errorf("the service runs with\n%s, want\n%s", got, want)
+	}
+	if to.Stall <= 2*to.SourceSilence {
+		t.Error("one reconnection must raise no alarm")
+	}
+}
+
+// A client that connects while a replica replays its journal waits, and then reads all of it.
+func TestClientWaitsForTheReplay(t *testing.T) {
+	t.Parallel()
+	east, west := levelPair(t)
+	west.stopFollowing()
+	dir, checkpoint := west.at.Node.ReplicaDir(west.id), t.TempDir()
+	if err := os.CopyFS(checkpoint, os.DirFS(dir)); err != nil {
+		t.Fatal(err)
+	}
+	west.follow()
+	written := bytes.Repeat([]byte("replayed"), 1<<20)
+	east.write("disk0", written, 0)
+	west.sameAs(east)
+	west.stopFollowing()
+	if err := os.RemoveAll(dir); err != nil {
+		t.Fatal(err)
+	}
+	if err := os.Rename(checkpoint, dir); err != nil {
+		t.Fatal(err)
+	}
+
+	west.follow()
+	if !bytes.Equal(content(t, west.follower, "disk0", len(written)), written) {
+		t.Error("the client does not read what the journal holds")
+	}
+}
+
+// Settings are followed live, and are known before anything is acquired after a restart.
+func TestSettingsAreFollowedLive(t *testing.T) {
+	t.Parallel()
+	at := sitetest.Start(t, "west")
+	run := func() (*Service, func()) {
+		s := New(Deps{Bus: at.Bus, Node: at.Node, Log: at.Log, Timeouts: sitetest.Timeouts(t, DefaultTimeouts())})
+		stop := sitetest.Run(t, s.Run)
+		<-s.Ready()
+		return s, stop
+	}
+	publish := func(f events.Fact) {
+		t.Helper()
+		if _, err := at.Bus.Publish(t.Context(), events.StreamDirectories, f); err != nil {
+			t.Fatal(err)
+		}
+	}
+	s, stop := run()
+	if got := s.directories.Settings(westID); got != (config.Settings{}) {
+		t.Errorf("settings of nothing: %+v", got)
+	}
+	changed := s.directories.Changed()
+	publish(&events.DirectoryConfigured{Directory: westID, Pool: "vms", Delay: time.Minute, TargetRPO: time.Second, SyncRate: 7})
+	await(t, changed)
+	want := config.Settings{Delay: time.Minute, TargetRPO: time.Second, SyncRate: 7}
+	if got := s.directories.Settings(westID); got != want {
+		t.Errorf("settings %+v, want %+v", got, want)
+	}
+	stop()
+
+	s, _ = run()
+	if got := s.directories.Settings(westID); got != want {
+		t.Errorf("after a restart: %+v, want %+v", got, want)
+	}
+	changed = s.directories.Changed()
+	publish(&events.DirectoryConfigured{Directory: westID, Pool: "vms", Delay: -1, SyncRate: 8})
+	await(t, changed)
+	if got := s.directories.Settings(westID); got != (config.Settings{SyncRate: 8}) {
+		t.Errorf("the newest is not in force: %+v", got)
+	}
+	changed = s.directories.Changed()
+	publish(&events.DirectoryForgotten{Directory: westID, Pool: "vms"})
+	await(t, changed)
+	if got := s.directories.Settings(westID); got != (config.Settings{}) {
+		t.Errorf("settings of a directory that is gone: %+v", got)
+	}
+}
+
+func await(t *testing.T, happened <-chan struct{}) {
+	t.Helper()
+	select {
+	case <-happened:
+	case <-time.After(sitetest.Patience):
+		t.Fatal("nobody is told of a change")
+	}
+}

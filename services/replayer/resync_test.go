@@ -1,18 +1,25 @@
 package replayer
 
 import (
+	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"math/rand/v2"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
 
 	"tidemark/events"
+	"tidemark/internal/base/vfs"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/store"
 	"tidemark/internal/stream/bus"
 	"tidemark/services/replayer/internal/follow"
+	"tidemark/services/replayer/internal/mirror"
 )
 
 // resync has a site that follows, or is to, give up what only it has.
@@ -178,5 +185,85 @@ func TestResyncAfterSplitBrain(t *testing.T) {
 	west.sameAs(east)
 	if n := len(west.notes(events.ResyncStarted)); n != 1 {
 		t.Errorf("%d resyncs began", n)
+	}
+}
+
+// A copy that a resync was preparing, and that was killed while it followed, may have in its
+// files what only the owner of that time had. It goes on with that owner and no other.
+func TestPreparedCopyGoesOnWithItsOwner(t *testing.T) {
+	t.Parallel()
+	east, west := levelPair(t)
+	left := filepath.Join(t.TempDir(), "left") // as it would be after a kill
+	copied := func() *store.Store {
+		t.Helper()
+		if err := os.CopyFS(left, os.DirFS(west.at.Node.ReplicaDir(westID))); err != nil {
+			t.Fatal(err)
+		}
+		r, err := store.Open(vfs.OS(), left)
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { _ = r.Close() })
+		return r
+	}
+	west.stopFollowing()
+	staging := copied()
+	goesOn := func(p *party) error {
+		t.Helper()
+		f := p.follower.followers.Get(p.id)
+		src, err := f.Selector.Connect(t.Context(), nil, mirror.Binding{})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer src.Close()
+		return f.NewResync(nil).CheckResumable(t.Context(), staging, src)
+	}
+	west.follow()
+	if err := goesOn(west); err != nil {
+		t.Errorf("the owner of that time is refused: %v", err)
+	}
+	west.release()
+	east.release()
+	west.own(events.TagForced)
+	east.follow()
+	east.sameAs(west)
+	if err := goesOn(east); !errors.Is(err, follow.ErrStartOver) {
+		t.Errorf("another owner is gone on with: %v", err)
+	}
+}
+
+// A directory that was created again gives out the same tags, and so the same versions of
+// other content. A resync to it takes nothing by its version from the copy of the former.
+func TestResyncToAnotherDirectory(t *testing.T) {
+	t.Parallel()
+	o := newOrigin(t)
+	write := func(value byte) {
+		data := bytes.Repeat([]byte{value}, 8192)
+		o.create("disk0", 4<<20)
+		o.entry(o.images[0], events.Written{Image: 1, Data: data}, 0, data)
+		o.publish()
+		o.settle()
+	}
+	write(1)
+	s, _, _ := west(t, t.TempDir(), o)
+	sitetest.Eventually(t, "west is level", s.level(o.mark()))
+	former := o.mark()
+	s.release(t, false)
+	o.history, o.tag = "another", 0
+	o.restartHistory()
+	o.serve()
+	write(2)
+	if o.mark().Position != former.Position {
+		t.Fatalf("positions %v and %v: the test is to reuse them", former.Position, o.mark().Position)
+	}
+	if _, err := s.Acquire(t.Context(), &events.AcquireRequested{
+		Assignment: events.Assignment{Operation: "2", Directory: westID, Role: events.Slave, Epoch: 2},
+		Pool:       "vms", Path: "/prod", Resync: 1, History: "another",
+	}); err != nil {
+		t.Fatal(err)
+	}
+	sitetest.Eventually(t, "west holds the new directory", s.level(o.mark()))
+	if !bytes.Equal(content(t, s, "disk0", 4<<20), o.want("disk0")) {
+		t.Error("west holds something of the former directory")
 	}
 }

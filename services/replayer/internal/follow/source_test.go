@@ -12,8 +12,31 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/harness/sitetest"
 	"tidemark/internal/mirror/feed"
+	"tidemark/internal/mirror/link"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
+	"tidemark/services/replayer/internal/config"
 )
+
+// sourceAt is the directory at a site that is reached over its own connection.
+func sourceAt(at *sitetest.Site) *Source {
+	wire := &link.Wire{Bus: at.Bus}
+	return &Source{Link: link.Over(wire, wire), Ended: context.Background(), Leave: func() {}, Directory: eastID, Timeouts: new(config.DefaultTimeouts())}
+}
+
+// fedSourceAt is sourceAt of a source that can be asked to feed.
+func fedSourceAt(t *testing.T, at *sitetest.Site) *Source {
+	t.Helper()
+	src := sourceAt(at)
+	var err error
+	if src.Link.Feeds, err = feed.NewClient(at.Bus.Conn(), src.Link.Window, at.Log); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(src.Link.Feeds.Close)
+	return src
+}
+
+const eastID events.DirectoryID = "00112233aabbccdd"
 
 // A source that is started again between a request and its answer never answers, and the
 // connection to it goes on: a first sync must not wait for ever.
@@ -62,4 +85,39 @@ func TestBegunMessageOutlivesAFailedRequest(t *testing.T) {
 	if f.Bookmark.partial.Sequence != 7 || string(f.Bookmark.partial.Data) != "begun" {
 		t.Errorf("%+v is left", f.Bookmark.partial)
 	}
+}
+
+// While a copying asks its source for nothing, because all is here, it has the source go on
+// holding its layers together.
+func TestHoldIsRenewedWhileNothingIsAskedFor(t *testing.T) {
+	t.Parallel()
+	at := sitetest.Start(t, "east")
+	asked := make(chan uint64)
+	stop, err := rpc.Serve(t.Context(), at.Bus.Conn(), at.Log,
+		rpc.On(api.HostSubject(eastID, api.SyncObjects), func(ctx context.Context, r api.SyncObjectsRequest) (api.SyncObjectsReply, error) {
+			select {
+			case asked <- r.Hold:
+			case <-ctx.Done():
+			}
+			return api.SyncObjectsReply{}, fault.New(fault.NotFound, "there is no such layer")
+		}))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer stop()
+	run := &objectCopier{source: sourceAt(at)}
+	run.source.Registration.Hold = 7
+	ctx, cancel := context.WithCancel(t.Context())
+	ended := make(chan struct{})
+	go func() {
+		defer close(ended)
+		run.renewHold(ctx, time.Millisecond)
+	}()
+	for range 3 {
+		if hold := <-asked; hold != 7 {
+			t.Errorf("hold %d is renewed", hold)
+		}
+	}
+	cancel()
+	<-ended
 }

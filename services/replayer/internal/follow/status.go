@@ -4,186 +4,293 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
+	"sync"
+	"sync/atomic"
 	"time"
 
 	"tidemark/events"
 	"tidemark/internal/base/diskspace"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
 	"tidemark/internal/host"
-	"tidemark/internal/proto/api"
-	"tidemark/internal/status/overview"
+	"tidemark/internal/mirror/feed"
+	"tidemark/internal/proto/rpc"
+	"tidemark/internal/store/applier"
 	"tidemark/internal/stream/bus"
+	"tidemark/services/replayer/internal/syncqueue"
 )
 
-// JournalCondition returns the state, the end and the clients of this site's journal.
-func (st *Status) JournalCondition() host.Condition {
+// Status is the observable state of a directory's copy: its state, lag, alarms and failure counts. The goroutines that
+// do the work update it. Status replies, metrics and lifecycle events are derived from it.
+type Status struct {
+	dir   *Directory
+	queue *syncqueue.Queue
+	Jobs  *Jobs // has its own lock, which is never taken under mu
+	// Primary has its own lock. A snapshot that is taken under mu is consistent with the fields below.
+	Primary    *PrimaryTracker
+	duplicated atomic.Bool // another copy follows under this one's name
+
+	mu          sync.Mutex
+	own         *Copy                     // nil while it is not open
+	closedMarks applier.Marks             // the copy's marks when it was last closed
+	closedUsage *events.DirectoryMeasured // its usage at the final close; nil before
+	state       State
+	err         error
+	retry       retry
+	paused      bool
+	queued      bool
+	full        error // why received data cannot be stored; nil while there is space
+	blockage    blockage
+	progress    *Meter     // of the running object copy; nil if there is none
+	journalFeed *feed.Feed // the feed of the journal; nil if there is none
+	catchUp     catchUp
+	raised      alarms
+	counts      failureCounts
+}
+
+func NewStatus(dir *Directory, queue *syncqueue.Queue) *Status {
+	return &Status{dir: dir, queue: queue, Jobs: newJobs(dir), Primary: newPrimaryTracker(dir), state: Stopped}
+}
+
+// Enter changes the state. It records err as the cause, but a nil err clears the cause only when work resumes.
+func (st *Status) Enter(to State, err error) {
 	st.mu.Lock()
-	own := st.own
-	now := host.Condition{State: string(st.state), Cause: st.err}
+	defer st.mu.Unlock()
+	if st.state != to {
+		if _, bad := transition(st.state, to); bad != nil {
+			st.dir.Log.Error("impossible transition", "error", bad)
+		}
+	}
+	st.retry = retry{}
+	if (st.state == Errored || st.state == Disconnected) && to == Stopped && err != nil {
+		st.retry = retry{after: st.state, began: time.Now()}
+	}
+	st.state = to
+	if to == Replaying {
+		st.counts.succeeded()
+	}
+	if to == Replaying || to == Syncing || to == Resyncing || err != nil {
+		st.err = err
+	}
+}
+
+func (st *Status) IsIn(s State) bool {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	return st.state == s
+}
+
+func (st *Status) Err() error {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	return st.err
+}
+
+func (st *Status) CountFailure(err error) {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	st.counts.failed(err)
+}
+
+// Opened makes own the copy that the status describes.
+func (st *Status) Opened(own *Copy) {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	st.own = own
+}
+
+// Closed retains the marks of the copy that was just closed. If final is set, it also measures the copy once more.
+func (st *Status) Closed(final bool) {
+	var last *events.DirectoryMeasured
+	if final {
+		last, _ = st.usage()
+	}
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	st.closedUsage = last
+	if st.own != nil {
+		st.closedMarks = st.own.Tail.Marks()
+	}
+	st.own = nil
+}
+
+// Copy returns the node's copy, or nil while it is not open.
+func (st *Status) Copy() *Copy {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	return st.own
+}
+
+// Marks returns the copy's marks. They are zero before it was opened.
+func (st *Status) Marks() applier.Marks {
+	st.mu.Lock()
+	own, left := st.own, st.closedMarks
 	st.mu.Unlock()
 	if own != nil {
-		now.Head = own.Tail.Marks().Logged
+		return own.Tail.Marks()
 	}
-	now.Clients = st.dir.Service.Clients.Of(st.dir.ID)
-	return now
+	return left
 }
 
-// Query is Describe after refreshing the journal's size.
-func (st *Status) Query(ctx context.Context) (api.Status, error) {
-	if own := st.Copy(); own != nil {
-		if _, err := own.Journal.State(ctx); err != nil && !errors.Is(err, bus.ErrNotFound) { // the journal may be being recreated
-			return api.Status{}, err
-		}
-	}
-	return st.Describe(), nil
-}
-
-// WithProgress adds this process's progress and state to the running job.
-func (st *Status) WithProgress(job api.Job) api.Job {
-	settings, progress := st.dir.Settings(), st.Jobs.Meter.Load()
-	done, size := progress.Extent()
-	job.End, job.Bandwidth = max(size, 1), settings.SyncRate
-	job.Cur = min(done, job.End-1)
-	switch {
-	case job.State == events.JobIsFinalizing:
-	case settings.Paused:
-		job.State = events.JobIsPaused
-	case job.Type != events.JobVerify && (progress == nil || st.IsHalted()):
-		job.State = events.JobIsCreated
-	}
-	return job
-}
-
-// Describe returns the directory's status, based on one reading of its marks.
-func (st *Status) Describe() api.Status {
-	s := st.dir.Status(events.Slave)
-	if job := st.Jobs.latest.Load(); job != nil && job.Type != "" && job.Ending == "" {
-		s.Jobs = []api.Job{st.WithProgress(*job)}
-	}
-	full := st.Shortage()
+// Source returns the source that is being replayed, whose history matches this copy's, or why there is none.
+func (st *Status) Source() (*Source, error) {
 	st.mu.Lock()
-	own := st.own
-	s.State, s.Progress = string(st.retry.shown(st.state, time.Now())), st.progress.progress(time.Now())
-	s.Failures, s.Recoveries = st.counts.failures, st.counts.recoveries
-	if st.err != nil {
-		s.Error = st.err.Error()
+	defer st.mu.Unlock()
+	src := st.Primary.snapshot().source
+	switch {
+	case st.state == SplitBrain:
+		return nil, fault.New(fault.SplitBrain, "there is nothing to compare with: %w", st.err)
+	case st.state == Disconnected:
+		return nil, fault.New(fault.Busy, "the copy follows no source: %w", st.err)
+	case st.paused:
+		return nil, fault.New(fault.Busy, "%w: `%s` first", ErrPaused, st.dir.Here().Says("mirror", "resume", st.dir.Name.String()))
+	case st.state != Replaying || src == nil:
+		return nil, fault.New(fault.NotReady, "no source is followed at the moment")
 	}
-	st.describeHalt(&s)
-	if s.FullDisk = diskspace.FullDisk(full); full != nil && s.Error == "" {
-		s.Error = cmp.Or(s.FullDisk, "the journal at this site is full: following waits until it can be trimmed")
+	return src, nil
+}
+
+func (st *Status) SetPaused(paused bool) {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	st.paused = paused
+}
+
+func (st *Status) setQueued(queued bool) {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	st.queued = queued
+}
+
+func (st *Status) IsHalted() bool {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	return st.halted()
+}
+
+// halted reports whether the copy is paused or waits for a slot. The caller holds mu.
+func (st *Status) halted() bool { return st.paused || st.queued }
+
+// FinishFirstSync ends the job of a copy that was being filled, if the copy is complete.
+func (st *Status) FinishFirstSync(ctx context.Context, own *Copy) {
+	if own.Filling.Load() && own.Replica.Complete() {
+		own.filled.Do(func() { st.Jobs.EndCopying(ctx, events.JobCompleted, nil) })
+		own.Filling.Store(false)
 	}
-	h := st.Primary.snapshot()
-	s.Primary = h.primary()
-	s.Owner = s.Primary
+}
+
+// ResyncCancelled reports whether a resync was cancelled at the copy's current position.
+func (st *Status) ResyncCancelled(own *Copy) bool {
+	_, at := st.Jobs.Cancelled()
+	return at != 0 && at == own.Replica.Applied().Position
+}
+
+func (st *Status) SetProgress(m *Meter) {
+	if m != nil { // the job outlasts the object copy
+		st.Jobs.Meter.Store(m)
+	}
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	st.progress = m
+}
+
+// Progress returns the progress of the object copy that is running, or nil.
+func (st *Status) Progress(now time.Time) *rpc.Progress {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	return st.progress.progress(now)
+}
+
+func (st *Status) setJournalFeed(journal *feed.Feed) {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	st.journalFeed = journal
+}
+
+// receivedBytes returns how many bytes of the history have arrived, applied or not. It counts a partly received
+// message, which can take a minute on a slow link.
+func (st *Status) receivedBytes() uint64 {
+	st.mu.Lock()
+	own, journal := st.own, st.journalFeed
 	st.mu.Unlock()
 	if own == nil {
-		return s
+		return 0
 	}
-	own.Describe(&s)
-	s.Jobs = append(s.Jobs, host.Jobs{Catalog: own.Catalog()}.Open()...)
-	s.Tag = s.Applied.Position.Tag()
-	s.Unpromotable = !own.Replica.Complete() || st.dir.followsOwnSite()
-	applied, tag := s.Applied, own.Replica.Tag()
-	if !own.Replica.Complete() { // an incomplete copy has no position
-		applied = events.Mark{}
-		if s.State == string(Replaying) {
-			s.State = string(Syncing)
+	bytes := own.received().Bytes
+	if journal != nil {
+		bytes += journal.Waiting()
+	}
+	return bytes
+}
+
+// setDuplicated records whether the source sees another running copy under this node's name, and publishes each change.
+// Both copies continue, and both report it.
+func (st *Status) setDuplicated(twice bool) {
+	if st.duplicated.Swap(twice) == twice {
+		return
+	}
+	self := st.dir.Service.Clients.Self()
+	if !twice {
+		st.dir.NoteWith(self, events.Unique, "")
+		return
+	}
+	err := host.Duplicated(self)
+	st.dir.Log.Error("this copy follows under a name that another one has", "error", err)
+	st.dir.NoteWith(self, events.Duplicated, err.Error())
+}
+
+// fullRetryInterval is the pause between attempts to write to a full disk or journal. A checkpoint may trim the journal
+// meanwhile.
+const fullRetryInterval = 500 * time.Millisecond
+
+// WhileFull retries store for as long as it fails for lack of space at this site, and shows that in the status.
+func (st *Status) WhileFull(ctx context.Context, store func() error) error {
+	for waited := false; ; waited = true {
+		err := store()
+		if !errors.Is(err, bus.ErrFull) || ctx.Err() != nil {
+			if waited {
+				st.setFull(nil)
+			}
+			return err
 		}
+		if !waited {
+			st.dir.Log.Warn("there is no space at this site; following waits", "error", err)
+		}
+		st.setFull(err)
+		if own := st.Copy(); own != nil {
+			own.Tail.Press()
+		}
+		wait.Sleep(ctx, fullRetryInterval)
 	}
+}
+
+func (st *Status) setFull(why error) {
 	st.mu.Lock()
 	defer st.mu.Unlock()
-	h = st.Primary.snapshot()
-	s.Lag = st.catchUp.annotate(st.lag(&h, applied, time.Now()), time.Now())
-	ahead := st.ahead(&h, own.received())
-	s.Ahead = &ahead
-	if s.Primary == "" {
-		s.LastPrimary = st.lastPrimary(&h, tag)
-		s.Demoted = tag != nil && tag.Reason == events.TagDemoted
-	}
-	st.describeProblems(&h, &s)
-	return s
+	st.full = why
 }
 
-// describeProblems overrides the state for a split brain, a stall or an outage, and adds the cause. The caller holds
-// mu.
-func (st *Status) describeProblems(h *primaryState, s *api.Status) {
-	if s.Split = st.blockage.split; s.Split != nil && (s.State == string(Stopped) || s.State == string(Errored)) {
-		s.State = string(SplitBrain) // until an attempt finds otherwise
-		s.Error = host.Summary(s.Split)
-	}
-	if s.State == string(Replaying) && (!h.seen() || h.headStale()) && s.Lag.Unheard == 0 {
-		s.State = string(Stopped) // the lag is unknown until a head arrives, within a second
-	}
-	if s.State == string(Replaying) && (st.raised.stalled || s.Lag.Unheard > 0) {
-		s.State = overview.Stalled
-	}
-	st.describeOutage(h, s)
-	switch {
-	case s.Error != "":
-	case st.duplicated.Load():
-		s.Error = host.Duplicated(st.dir.Service.Clients.Self()).Error()
-	case s.State == overview.Stalled:
-		s.Error = fmt.Sprintf("it lags by %d entries, and nothing is applied", s.Lag.Entries)
-	}
-}
-
-// describeHalt shows that the copy is paused or waits for a slot. The caller holds mu.
-func (st *Status) describeHalt(s *api.Status) {
-	switch {
-	case st.paused:
-		s.State, s.Progress = string(Stopped), nil
-		if st.own != nil { // otherwise the error explains why the copy cannot be opened
-			s.Error = ""
-		}
-	case st.queued:
-		s.Place = st.queue.Ahead(st.dir.ID) + 1
-		s.State, s.Error = string(st.state), api.InLine(s.Place) // a retry that got this far has succeeded
-	}
-}
-
-// ahead returns how far the source's last head is ahead of the received messages, which is what a forced promotion
-// would lose. The caller holds mu.
-func (st *Status) ahead(h *primaryState, received events.Mark) api.Ahead {
-	a := api.Ahead{}
-	switch {
-	case st.blockage.split != nil:
-		a.Entries, a.Bytes, a.Known = st.blockage.split.Theirs.Entries, st.blockage.split.Theirs.Bytes, true
-		a.Site, a.Heard = st.blockage.split.Peer, events.InstantOf(st.blockage.splitAt)
-	case h.head != nil:
-		head := h.head.Logged
-		a.Site, a.Heard, a.Known = cmp.Or(h.headOrigin(), h.headSite), events.InstantOf(h.lastSeen()), true
-		if head.Position > received.Position {
-			a.Entries = head.Entries - min(received.Entries, head.Entries)
-			a.Bytes = head.Bytes - min(received.Bytes, head.Bytes)
-			a.Seconds = max(0, head.Time.Sub(received.Time).Seconds())
-		}
-	}
-	return a
-}
-
-// Lag returns the copy's lag relative to its primary. An incomplete copy counts as having applied nothing.
-func (st *Status) Lag(now time.Time) api.Lag {
-	var applied events.Mark
-	if own := st.Copy(); own == nil || own.Replica.Complete() {
-		applied = st.Marks().Applied
-	}
+// WaitsForSpace reports whether a call of [Status.WhileFull] is waiting.
+func (st *Status) WaitsForSpace() bool {
 	st.mu.Lock()
 	defer st.mu.Unlock()
-	h := st.Primary.snapshot()
-	return st.lag(&h, applied, now)
+	return st.full != nil
 }
 
-// idle reports whether the copy has no lag, and a change of that would notify the directory.
-func (st *Status) idle() bool {
-	h := st.Primary.snapshot()
-	return h.fed() && st.Lag(time.Now()) == api.Lag{}
-}
-
-// lag computes the lag. A halted copy receives no heads, so the primary does not count as silent. The caller holds mu.
-func (st *Status) lag(h *primaryState, applied events.Mark, now time.Time) api.Lag {
-	l := h.lagSample(applied).lag(now)
-	if st.halted() {
-		l.Unheard = 0
+// Shortage returns the lack of space that blocks following, or would block it if a message arrived. It is nil
+// otherwise.
+func (st *Status) Shortage() error {
+	st.mu.Lock()
+	full, own := st.full, st.own
+	if full == nil && diskspace.FullDisk(st.err) != "" {
+		full = st.err
 	}
-	return l
+	st.mu.Unlock()
+	if full == nil && own != nil {
+		full = own.Journal.Frozen()
+	}
+	return cmp.Or(full, st.dir.Service.Bus.Room(diskspace.Release))
 }
+
+// FullDisk describes the local disk that has no space for received data. It is empty if there is none.
+func (st *Status) FullDisk() string { return diskspace.FullDisk(st.Shortage()) }

@@ -3,12 +3,17 @@ package follow
 import (
 	"context"
 	"fmt"
+	"sync"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
 	"tidemark/events"
+	"tidemark/internal/base/fault"
 	"tidemark/internal/host"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
+	"tidemark/internal/stream/bus"
 )
 
 // firstSync fills an empty copy, or resumes an interrupted first sync. It does nothing for a complete copy.
@@ -112,4 +117,197 @@ func CanResumeSync(began *events.TagClaimed, tags []events.TagClaimed) bool {
 		}
 	}
 	return found
+}
+
+const (
+	// copyConcurrency is how many objects a first sync copies at a time.
+	copyConcurrency = 8
+	// syncCheckpointInterval is how often a first sync saves its progress, which bounds the work lost in a crash.
+	syncCheckpointInterval = 2 * time.Second
+	// holdRenewInterval is how often the hold on the source's layers is renewed. A hold lasts a minute, and a resync that
+	// takes objects from the old copy may send no other request for longer than that.
+	holdRenewInterval = 15 * time.Second
+)
+
+// objectCopier copies the objects in one attempt at a first sync or resync.
+type objectCopier struct {
+	store  *store.Store
+	source *Source
+	donor  *Donor   // nil for a first sync
+	disks  *bus.Bus // accounts for this node's free space
+	meter  *Meter
+	serial sync.Mutex // serializes the objects while the rate limit is low
+}
+
+// missingObject is an object that has to be copied.
+type missingObject struct {
+	objectID
+	layerRecord store.LayerRecord // the object's layer
+	// donorAt is nonzero if the donor has an identical object. That object includes all changes up to this position.
+	donorAt events.Position
+	size    uint64 // in bytes; 1 if the source does not report it
+}
+
+// run copies all objects of layers that this copy lacks, several at a time, with periodic checkpoints. It passes its
+// meter to show.
+func (c *objectCopier) run(ctx context.Context, layers []store.LayerRecord, show func(*Meter)) error {
+	missing, err := c.list(ctx, layers)
+	if err != nil {
+		return err
+	}
+	show(c.meter)
+	saving, stop := context.WithCancel(ctx)
+	saved := make(chan error, 1)
+	go func() { saved <- c.checkpointLoop(saving) }()
+	var renewing sync.WaitGroup
+	renewing.Go(func() { c.renewHold(saving, holdRenewInterval) })
+	defer renewing.Wait()
+	group, inner := errgroup.WithContext(ctx)
+	group.SetLimit(copyConcurrency)
+	for _, id := range missing {
+		if inner.Err() != nil {
+			break
+		}
+		group.Go(func() error { return c.copy(inner, id) })
+	}
+	err = group.Wait()
+	stop()
+	if saveErr := <-saved; err == nil {
+		err = saveErr
+	}
+	return err
+}
+
+// renewHold renews the hold on the source's layers until ctx ends. It ignores errors: a source that is down or has
+// dropped the hold fails the next request for an object.
+func (c *objectCopier) renewHold(ctx context.Context, interval time.Duration) {
+	tick := time.NewTicker(interval)
+	defer tick.Stop()
+	for {
+		select {
+		case <-tick.C:
+			c.source.renewHold(ctx, c.source.Registration.Hold)
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// list returns the objects of layers that this copy lacks. It skips a layer that the source has dropped meanwhile,
+// because replay drops it here too.
+func (c *objectCopier) list(ctx context.Context, layers []store.LayerRecord) ([]missingObject, error) {
+	var missing []missingObject
+	var have, bytes, done, size uint64
+	for _, layer := range layers {
+		if !c.store.Wants(layer.ID) {
+			continue
+		}
+		err := c.pages(ctx, layer.ID, func(page api.SyncObjectsReply) {
+			for i, index := range page.Objects {
+				object := missingObject{objectID: objectID{layer.ID, index}, layerRecord: layer, size: 1}
+				if i < len(page.Bytes) {
+					object.size = page.Bytes[i]
+				}
+				size += object.size
+				if _, synced := c.store.Synced(layer.ID, index); synced {
+					have++
+					done += object.size
+					continue
+				}
+				if c.donor.has(object.objectID, page, i) {
+					object.donorAt = page.AtLeast
+				}
+				missing = append(missing, object)
+				if object.donorAt == 0 && i < len(page.Bytes) {
+					bytes += page.Bytes[i]
+				}
+			}
+		})
+		if err != nil && fault.CodeOf(err) != fault.NotFound {
+			return nil, fmt.Errorf("list objects of layer %d: %w", layer.ID, err)
+		}
+	}
+	c.meter = newMeter(have, uint64(len(missing)), bytes, time.Now())
+	c.meter.done, c.meter.size = done, size
+	return missing, nil
+}
+
+// pages calls take with each page of the source's list of the layer's objects.
+func (c *objectCopier) pages(ctx context.Context, layer store.LayerID, take func(api.SyncObjectsReply)) error {
+	for from := uint64(0); ; {
+		page, err := Call[api.SyncObjectsReply](ctx, c.source, api.SyncObjects, api.SyncObjectsRequest{
+			Hold: c.source.Registration.Hold, Layer: uint32(layer), From: from, Imprints: c.donor.VersionsReliable(), Most: c.source.objectsPerPage(),
+		})
+		if err != nil {
+			return err
+		}
+		take(page)
+		if page.Next <= from {
+			return nil
+		}
+		from = page.Next
+	}
+}
+
+func (c *objectCopier) copy(ctx context.Context, id missingObject) error {
+	if !c.store.Wants(id.layer) { // its image was quarantined meanwhile
+		return nil
+	}
+	object, err := c.fetch(ctx, id)
+	if fault.CodeOf(err) == fault.NotFound {
+		return nil // dropped meanwhile; replay drops it here too
+	}
+	if err != nil {
+		return fmt.Errorf("copy object %d of layer %d: %w", id.index, id.layer, err)
+	}
+	// This is the same test as in SpaceGuard.Check, so the last object may exceed the limit. With a stricter test here,
+	// the wait for space would end at once, and the same objects would be fetched and refused again and again.
+	if err := c.disks.FitsBackground(0); err != nil {
+		return err
+	}
+	c.disks.Wrote(len(object.Data))
+	if err := c.store.InstallObject(id.layer, id.index, object); err != nil {
+		return err
+	}
+	c.meter.add(1, 0, time.Now())
+	c.meter.AddDone(id.size)
+	return nil
+}
+
+// fetch returns the source's content of an object. It reads identical blocks from the donor.
+func (c *objectCopier) fetch(ctx context.Context, id missingObject) (store.ObjectCopy, error) {
+	if id.donorAt != 0 {
+		if object, err := c.donor.read(id); err == nil {
+			return object, nil
+		}
+	}
+	have, err := c.donor.closestMatch(id)
+	if err != nil {
+		have = store.ObjectCopy{} // fetch the whole object from the source
+	}
+	if c.source.rate.slow() {
+		c.serial.Lock()
+		defer c.serial.Unlock()
+	}
+	object, err := c.source.fetchObject(ctx, id.objectID, have, func(bytes int) { c.meter.add(0, uint64(bytes), time.Now()) })
+	if err == nil {
+		err = object.PutBack(have)
+	}
+	return object, err
+}
+
+// checkpointLoop checkpoints the copied objects periodically until ctx ends.
+func (c *objectCopier) checkpointLoop(ctx context.Context) error {
+	tick := time.NewTicker(syncCheckpointInterval)
+	defer tick.Stop()
+	for {
+		select {
+		case <-tick.C:
+			if _, err := c.store.Checkpoint(ctx); err != nil && ctx.Err() == nil {
+				return fmt.Errorf("save the first sync: %w", err)
+			}
+		case <-ctx.Done():
+			return nil
+		}
+	}
 }

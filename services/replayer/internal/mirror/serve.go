@@ -1,18 +1,22 @@
 package mirror
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"time"
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
 	"tidemark/internal/host"
 	"tidemark/internal/nbd"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store"
+	"tidemark/services/replayer/internal/config"
 	"tidemark/services/replayer/internal/follow"
 )
 
@@ -94,4 +98,167 @@ func (f *Follower) RunTrash(ctx context.Context, own *follow.Copy) error {
 	case <-ctx.Done():
 	}
 	return nil
+}
+
+// jobHandlers returns the handlers for the directory's jobs, which work whether or not the copy is open.
+func (f *Follower) jobHandlers() []rpc.Handler {
+	closed := host.Catalog{ID: f.Dir.ID, Name: f.Dir.Name}
+	return host.Jobs{Catalog: closed, Others: f.copyJobs, Say: f.controlJob, Current: func() host.Catalog {
+		if own := f.Status.Copy(); own != nil {
+			return own.Catalog()
+		}
+		return closed
+	}}.Handlers()
+}
+
+// copyJobs lists the copy's jobs, with the progress of the running one.
+func (f *Follower) copyJobs(ctx context.Context) ([]api.Job, error) {
+	jobs := f.Status.Jobs
+	if err := jobs.Load(ctx); err != nil {
+		return nil, err
+	}
+	if own := f.Status.Copy(); own != nil { // so that the list never lags the status
+		f.Status.FinishFirstSync(ctx, own)
+	}
+	all := jobs.List()
+	if n := len(all); n > 0 && all[n-1].Ending == "" {
+		all[n-1] = f.Status.WithProgress(all[n-1])
+	}
+	return all, nil
+}
+
+// controlJob applies a verb that the job accepts in its current state.
+func (f *Follower) controlJob(ctx context.Context, job api.Job, r api.JobVerbRequest) (api.Job, error) {
+	switch {
+	case !job.Type.OfCopy():
+		return api.Job{}, fault.New(fault.NotPrimary, "directory %s is not primary at this site: job %s takes %s where it is", f.Dir.Name, job.Type, r.Verb)
+	case r.Verb != events.JobCancel:
+		return api.Job{}, fault.New(fault.Usage, "%s of job %s is a setting of directory %s: send %s", r.Verb, job.Type, f.Dir.Name, api.MirrorSet)
+	}
+	own := f.Status.Copy()
+	return f.Status.Jobs.Cancel(ctx, job.ID, own != nil && !own.Filling.Load())
+}
+
+// recoverJob determines the outcome of an interrupted resync once the copy is open. It returns
+// [store.ErrNoRestorePoint] if the copy is known to fail for that reason, so that the staging copy is resumed.
+func (f *Follower) recoverJob(ctx context.Context, own *follow.Copy) error {
+	jobs := f.Status.Jobs
+	job := jobs.Running()
+	if job.Decided {
+		// Opening has completed the swap if the staging copy was marked as the replacement.
+		prepared, err := f.Dir.Service.FS.Exists(store.Beside(f.Dir.Folder()))
+		if err != nil {
+			return err
+		}
+		if !prepared {
+			jobs.EndCopying(ctx, events.JobCompleted, nil)
+			return nil
+		}
+		if err := jobs.SetDecided(ctx, false); err != nil {
+			return err
+		}
+	}
+	if job.LacksPoint && !own.Unsynced() {
+		return fmt.Errorf("its resync has not ended: %w", store.ErrNoRestorePoint)
+	}
+	request, _ := jobs.Cancelled()
+	return own.Replica.SetResynced(min(request, f.Dir.Resync.Number))
+}
+
+// beginJob records the job that an open copy needs, even while it is paused or has no source. It drops a staging copy
+// that is no longer needed.
+func (f *Follower) beginJob(ctx context.Context, own *follow.Copy) error {
+	jobs, due := f.Status.Jobs, f.Dir.ResyncDue(own.Replica)
+	if own.Replica.Complete() {
+		jobs.End(ctx, events.JobCompleted, nil, events.JobFirstSync)
+	}
+	unwanted := !due && (!f.Dir.Settings().AutoResync || f.Status.ResyncCancelled(own))
+	switch {
+	case !own.Replica.Complete():
+		own.Filling.Store(true)
+		jobs.BeginCopying(ctx, events.JobFirstSync, false)
+	case due:
+		jobs.BeginCopying(ctx, events.JobResync, false)
+	case unwanted:
+		jobs.EndCopying(ctx, events.JobCancelled, follow.ErrResyncObsolete)
+	}
+	if !unwanted {
+		return nil
+	}
+	return store.Drop(f.Dir.Service.FS, f.Dir.Folder())
+}
+
+// awaitFirstSync ends the job of a copy that is being filled as soon as the copy is complete, or returns when ctx ends.
+func (f *Follower) awaitFirstSync(ctx context.Context, own *follow.Copy) {
+	for {
+		changed := own.Tail.Changed()
+		f.Status.FinishFirstSync(ctx, own)
+		if !own.Filling.Load() || ctx.Err() != nil {
+			return
+		}
+		select {
+		case <-changed:
+		case <-ctx.Done():
+		}
+	}
+}
+
+var errResynced = errors.New("it is being resynced")
+
+// health returns the health of the follower's copy, or the zero value while the copy is being opened. It calls Complete
+// only on a copy that is being filled, because that call blocks on a hung write.
+func (f *Follower) health() follow.Health {
+	own, failure := f.Status.Copy(), f.Status.Err()
+	switch stuck := f.DiskProbe.Err(own); {
+	case stuck != nil:
+		return follow.Health{Condition: events.CopyFaulty, Cause: stuck}
+	case own != nil && own.Filling.Load() && !own.Replica.Complete(), own == nil && f.noCopyYet.Load():
+		return follow.Health{Condition: events.CopyAbsent}
+	case own != nil:
+		return follow.HealthOf(own.Replica, f.Status.Shortage())
+	case f.Status.IsIn(follow.Errored) && failure != nil:
+		return follow.Health{Condition: events.CopyFaulty, Cause: failure}
+	case f.Status.IsIn(follow.Resyncing) || failure != nil && follow.IsBroken(failure):
+		return follow.Health{Condition: events.CopyFaulty, Cause: errResynced}
+	}
+	return follow.Health{}
+}
+
+// ReportCondition publishes the condition of the follower's copy, if the directory has copies.
+func (f *Follower) ReportCondition(ctx context.Context) error {
+	v := f.health()
+	if v.Condition == "" || !f.Dir.Config.Clustered(f.Dir.ID) {
+		return nil
+	}
+	return f.Dir.Report(ctx, v.Condition, v.Cause)
+}
+
+// monitorCopies performs the owner's duties for a directory with copies until ctx ends: it reports its own condition,
+// and disconnects a copy that would fill up the journal.
+func (f *Follower) monitorCopies(ctx context.Context) {
+	clustered, stop := f.Dir.Until(ctx, func(config.Settings) bool { return f.Dir.Config.Clustered(f.Dir.ID) })
+	<-clustered.Done()
+	stop()
+	for ok := ctx.Err() == nil; ok; ok = wait.Sleep(ctx, wait.Until(follow.ConditionInterval)) {
+		f.DiskProbe.Sample(f.Status.Copy())
+		if err := errors.Join(f.ReportCondition(ctx), f.disconnectCopies(ctx)); err != nil && ctx.Err() == nil && !f.Dir.Tenure.Over() {
+			f.Dir.Log.Warn("monitoring the directory's copies failed", "error", err)
+		}
+	}
+}
+
+func (f *Follower) disconnectCopies(ctx context.Context) (err error) {
+	own, s := f.Status.Copy(), f.Dir.Service
+	if own == nil || f.Dir.Tenure.Over() {
+		return nil
+	}
+	_, limit := own.Journal.Size()
+	committed := own.Tail.Marks().Committed.Bytes // not the head: a delay holds back all copies alike
+	for _, c := range s.Clients.Copies(f.Dir.ID) {
+		if c.State == events.ClientConnected && committed > c.Mark.Bytes+cmp.Or(limit, follow.UnlimitedBytes)/2 {
+			_, failed := s.Clients.Disconnect(ctx, s.Bus, f.Dir.ID, c.Client)
+			err = errors.Join(err, failed)
+		}
+	}
+	return err
 }

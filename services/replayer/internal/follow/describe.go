@@ -1,0 +1,189 @@
+package follow
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/diskspace"
+	"tidemark/internal/host"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/status/overview"
+	"tidemark/internal/stream/bus"
+)
+
+// JournalCondition returns the state, the end and the clients of this site's journal.
+func (st *Status) JournalCondition() host.Condition {
+	st.mu.Lock()
+	own := st.own
+	now := host.Condition{State: string(st.state), Cause: st.err}
+	st.mu.Unlock()
+	if own != nil {
+		now.Head = own.Tail.Marks().Logged
+	}
+	now.Clients = st.dir.Service.Clients.Of(st.dir.ID)
+	return now
+}
+
+// Query is Describe after refreshing the journal's size.
+func (st *Status) Query(ctx context.Context) (api.Status, error) {
+	if own := st.Copy(); own != nil {
+		if _, err := own.Journal.State(ctx); err != nil && !errors.Is(err, bus.ErrNotFound) { // the journal may be being recreated
+			return api.Status{}, err
+		}
+	}
+	return st.Describe(), nil
+}
+
+// WithProgress adds this process's progress and state to the running job.
+func (st *Status) WithProgress(job api.Job) api.Job {
+	settings, progress := st.dir.Settings(), st.Jobs.Meter.Load()
+	done, size := progress.Extent()
+	job.End, job.Bandwidth = max(size, 1), settings.SyncRate
+	job.Cur = min(done, job.End-1)
+	switch {
+	case job.State == events.JobIsFinalizing:
+	case settings.Paused:
+		job.State = events.JobIsPaused
+	case job.Type != events.JobVerify && (progress == nil || st.IsHalted()):
+		job.State = events.JobIsCreated
+	}
+	return job
+}
+
+// Describe returns the directory's status, based on one reading of its marks.
+func (st *Status) Describe() api.Status {
+	s := st.dir.Status(events.Slave)
+	if job := st.Jobs.latest.Load(); job != nil && job.Type != "" && job.Ending == "" {
+		s.Jobs = []api.Job{st.WithProgress(*job)}
+	}
+	full := st.Shortage()
+	st.mu.Lock()
+	own := st.own
+	s.State, s.Progress = string(st.retry.shown(st.state, time.Now())), st.progress.progress(time.Now())
+	s.Failures, s.Recoveries = st.counts.failures, st.counts.recoveries
+	if st.err != nil {
+		s.Error = st.err.Error()
+	}
+	st.describeHalt(&s)
+	if s.FullDisk = diskspace.FullDisk(full); full != nil && s.Error == "" {
+		s.Error = cmp.Or(s.FullDisk, "the journal at this site is full: following waits until it can be trimmed")
+	}
+	h := st.Primary.snapshot()
+	s.Primary = h.primary()
+	s.Owner = s.Primary
+	st.mu.Unlock()
+	if own == nil {
+		return s
+	}
+	own.Describe(&s)
+	s.Jobs = append(s.Jobs, host.Jobs{Catalog: own.Catalog()}.Open()...)
+	s.Tag = s.Applied.Position.Tag()
+	s.Unpromotable = !own.Replica.Complete() || st.dir.followsOwnSite()
+	applied, tag := s.Applied, own.Replica.Tag()
+	if !own.Replica.Complete() { // an incomplete copy has no position
+		applied = events.Mark{}
+		if s.State == string(Replaying) {
+			s.State = string(Syncing)
+		}
+	}
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	h = st.Primary.snapshot()
+	s.Lag = st.catchUp.annotate(st.lag(&h, applied, time.Now()), time.Now())
+	ahead := st.ahead(&h, own.received())
+	s.Ahead = &ahead
+	if s.Primary == "" {
+		s.LastPrimary = st.lastPrimary(&h, tag)
+		s.Demoted = tag != nil && tag.Reason == events.TagDemoted
+	}
+	st.describeProblems(&h, &s)
+	return s
+}
+
+// describeProblems overrides the state for a split brain, a stall or an outage, and adds the cause. The caller holds
+// mu.
+func (st *Status) describeProblems(h *primaryState, s *api.Status) {
+	if s.Split = st.blockage.split; s.Split != nil && (s.State == string(Stopped) || s.State == string(Errored)) {
+		s.State = string(SplitBrain) // until an attempt finds otherwise
+		s.Error = host.Summary(s.Split)
+	}
+	if s.State == string(Replaying) && (!h.seen() || h.headStale()) && s.Lag.Unheard == 0 {
+		s.State = string(Stopped) // the lag is unknown until a head arrives, within a second
+	}
+	if s.State == string(Replaying) && (st.raised.stalled || s.Lag.Unheard > 0) {
+		s.State = overview.Stalled
+	}
+	st.describeOutage(h, s)
+	switch {
+	case s.Error != "":
+	case st.duplicated.Load():
+		s.Error = host.Duplicated(st.dir.Service.Clients.Self()).Error()
+	case s.State == overview.Stalled:
+		s.Error = fmt.Sprintf("it lags by %d entries, and nothing is applied", s.Lag.Entries)
+	}
+}
+
+// describeHalt shows that the copy is paused or waits for a slot. The caller holds mu.
+func (st *Status) describeHalt(s *api.Status) {
+	switch {
+	case st.paused:
+		s.State, s.Progress = string(Stopped), nil
+		if st.own != nil { // otherwise the error explains why the copy cannot be opened
+			s.Error = ""
+		}
+	case st.queued:
+		s.Place = st.queue.Ahead(st.dir.ID) + 1
+		s.State, s.Error = string(st.state), api.InLine(s.Place) // a retry that got this far has succeeded
+	}
+}
+
+// ahead returns how far the source's last head is ahead of the received messages, which is what a forced promotion
+// would lose. The caller holds mu.
+func (st *Status) ahead(h *primaryState, received events.Mark) api.Ahead {
+	a := api.Ahead{}
+	switch {
+	case st.blockage.split != nil:
+		a.Entries, a.Bytes, a.Known = st.blockage.split.Theirs.Entries, st.blockage.split.Theirs.Bytes, true
+		a.Site, a.Heard = st.blockage.split.Peer, events.InstantOf(st.blockage.splitAt)
+	case h.head != nil:
+		head := h.head.Logged
+		a.Site, a.Heard, a.Known = cmp.Or(h.headOrigin(), h.headSite), events.InstantOf(h.lastSeen()), true
+		if head.Position > received.Position {
+			a.Entries = head.Entries - min(received.Entries, head.Entries)
+			a.Bytes = head.Bytes - min(received.Bytes, head.Bytes)
+			a.Seconds = max(0, head.Time.Sub(received.Time).Seconds())
+		}
+	}
+	return a
+}
+
+// Lag returns the copy's lag relative to its primary. An incomplete copy counts as having applied nothing.
+func (st *Status) Lag(now time.Time) api.Lag {
+	var applied events.Mark
+	if own := st.Copy(); own == nil || own.Replica.Complete() {
+		applied = st.Marks().Applied
+	}
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	h := st.Primary.snapshot()
+	return st.lag(&h, applied, now)
+}
+
+// idle reports whether the copy has no lag, and a change of that would notify the directory.
+func (st *Status) idle() bool {
+	h := st.Primary.snapshot()
+	return h.fed() && st.Lag(time.Now()) == api.Lag{}
+}
+
+// lag computes the lag. A halted copy receives no heads, so the primary does not count as silent. The caller holds mu.
+func (st *Status) lag(h *primaryState, applied events.Mark, now time.Time) api.Lag {
+	l := h.lagSample(applied).lag(now)
+	if st.halted() {
+		l.Unheard = 0
+	}
+	return l
+}

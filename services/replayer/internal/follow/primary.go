@@ -1,0 +1,327 @@
+package follow
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+	"sync"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/mirror/feed"
+	"tidemark/internal/stream/bus"
+)
+
+// PrimaryTracker tracks the last known state of a directory's primary, across sources and restarts.
+type PrimaryTracker struct {
+	dir *Directory
+
+	mu    sync.Mutex
+	state primaryState
+}
+
+func newPrimaryTracker(dir *Directory) *PrimaryTracker {
+	now := time.Now()
+	return &PrimaryTracker{dir: dir, state: primaryState{began: now, headAt: now}}
+}
+
+// snapshot returns a copy of the current state.
+func (t *PrimaryTracker) snapshot() primaryState {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.state
+}
+
+// SetSource sets the current source, or nil if there is none.
+func (t *PrimaryTracker) SetSource(s *Source) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.state.source = s
+	if s != nil {
+		t.state.lastSite, t.state.newest = s.Site, nil
+	}
+}
+
+// setFeed sets the current feed of heads, or nil if there is none.
+func (t *PrimaryTracker) setFeed(heads *feed.Feed) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.state.freeze()
+	t.state.feed, t.state.newestAt = heads, time.Time{}
+	if t.dir.Stir.Notify(); heads != nil {
+		heads.StirWhenQuiet(t.dir.Stir)
+	}
+}
+
+// HasFeed reports whether a feed of heads is open.
+func (t *PrimaryTracker) HasFeed() bool { return t.snapshot().feed != nil }
+
+// Site returns the name of the primary's site according to the current source. It is empty if that is unknown.
+func (t *PrimaryTracker) Site() string {
+	state := t.snapshot()
+	return state.primary()
+}
+
+// HeadSince returns the primary's head if the primary was seen at or after t, and otherwise nil.
+func (t *PrimaryTracker) HeadSince(since time.Time) *events.HeadAdvanced {
+	if state := t.snapshot(); !state.lastSeen().Before(since) {
+		return state.head
+	}
+	return nil
+}
+
+// recordHead processes a head of the source that arrived at the given time.
+func (t *PrimaryTracker) recordHead(own *Copy, head *events.HeadAdvanced, at time.Time) {
+	applied := own.Tail.Marks().Applied.Position
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.state.record(head, at, applied, t.isEcho(head))
+	t.dir.Stir.Notify()
+}
+
+// isEcho reports whether a head only repeats what this site relayed about the primary. Without this check, sites that
+// follow each other would consider the primary alive forever.
+func (t *PrimaryTracker) isEcho(head *events.HeadAdvanced) bool {
+	return head.Origin != nil && slices.Contains(head.Origin.Through, t.dir.Service.Node.Site.UUID) && !t.dir.followsOwnSite()
+}
+
+// Origin returns the primary's state for a follower to relay in its heads. It returns nil if there is no primary
+// because the history ends with a demotion.
+func (t *PrimaryTracker) Origin(own *Copy, now time.Time) *events.Origin {
+	if tag := own.Replica.Tag(); tag != nil && tag.Reason == events.TagDemoted {
+		return nil
+	}
+	state := t.snapshot()
+	o := &events.Origin{Age: now.Sub(state.lastSeen()), Site: state.primary(), Through: []string{t.dir.Service.Node.Site.UUID}}
+	if state.newest != nil && state.newest.Origin != nil && !state.echo {
+		o.Through = append(o.Through, state.newest.Origin.Through...)
+	}
+	if state.head != nil {
+		o.Logged, o.At = state.head.Logged, state.head.At
+	}
+	if o.At != 0 {
+		o.At += events.Instant(state.confirmedFor())
+	}
+	return o
+}
+
+// Now estimates the time on the primary's clock, which stamps the messages: its last reported time plus the time
+// elapsed since. So neither clock skew nor a clock step here changes a delay. Before the first head it uses the local
+// clock.
+func (t *PrimaryTracker) Now() time.Time {
+	state := t.snapshot()
+	if !state.seen() {
+		return time.Now()
+	}
+	return state.head.At.Time().Add(time.Since(state.headAt))
+}
+
+// SiteID returns the UUID of the source's site if that is the primary, and is otherwise empty.
+func (t *PrimaryTracker) SiteID() string {
+	if src := t.snapshot().source; src != nil && src.IsPrimary() {
+		return src.SiteID
+	}
+	return ""
+}
+
+// LastSite returns the name of the last known primary's site, or else of the only peer. It is empty if several sites
+// could be primary.
+func (t *PrimaryTracker) LastSite() string {
+	state := t.snapshot()
+	if state.head != nil && state.head.Origin != nil && state.head.Origin.Site != "" {
+		return state.head.Origin.Site
+	}
+	if peers := t.dir.Peers(); state.headSite == "" && len(peers) == 1 {
+		return peers[0].Site
+	}
+	return state.headSite
+}
+
+// headSaveInterval is how often the source's head is saved while it advances.
+const headSaveInterval = 5 * time.Second
+
+// saveHeads saves the source's head until ctx ends, so that its last position is known after a restart.
+func (t *PrimaryTracker) saveHeads(ctx context.Context) error {
+	var saved events.Position
+	for poller, first := t.dir.Stir.Poller(), true; ; first = false {
+		ended := !poller.Next(ctx, headSaveInterval, !first)
+		fact := t.headFact()
+		if fact.Head.Position != saved || ended && fact.Head.Position != 0 { // also save when an idle primary was last seen
+			saved = fact.Head.Position
+			if err := t.publishHead(ctx, fact); err != nil {
+				t.dir.Log.Warn("saving the source's head failed", "error", err)
+			}
+		}
+		if ended {
+			return nil
+		}
+	}
+}
+
+func (t *PrimaryTracker) headFact() events.HeadHeard {
+	state := t.snapshot()
+	fact := events.HeadHeard{Directory: t.dir.ID, Client: t.dir.Service.Clients.Self(), Source: state.headSite, At: events.InstantOf(state.lastSeen())}
+	if state.head != nil {
+		fact.Head = state.head.Logged
+		if state.head.Origin != nil {
+			fact.Primary = cmp.Or(state.head.Origin.Site, state.namedPrimary)
+		}
+	}
+	return fact
+}
+
+// publishHead saves a head, even if the session has just ended.
+func (t *PrimaryTracker) publishHead(ctx context.Context, fact events.HeadHeard) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), t.dir.Timeouts.Request)
+	defer cancel()
+	return t.dir.Tenure.Publish(ctx, &fact)
+}
+
+// Load restores the head that an earlier process has saved.
+func (t *PrimaryTracker) Load(ctx context.Context) {
+	subject := events.HeardSubject(t.dir.ID, t.dir.Service.Clients.Self())
+	m, err := t.dir.Service.Bus.Last(ctx, events.StreamPositions, subject)
+	if err != nil {
+		if !errors.Is(err, bus.ErrNotFound) {
+			t.dir.Log.Warn("loading the source's saved head failed", "error", err)
+		}
+		return
+	}
+	fact, err := events.Unmarshal(m.Data)
+	saved, ok := fact.(*events.HeadHeard)
+	if err != nil || !ok {
+		t.dir.Log.Warn("the saved head of the source cannot be decoded", "error", err)
+		return
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.state.head == nil {
+		t.state.head, t.state.headAt = &events.HeadAdvanced{Directory: t.dir.ID, Logged: saved.Head}, saved.At.Time()
+		if saved.Primary != "" {
+			t.state.head.Origin = &events.Origin{Site: saved.Primary}
+		}
+		t.state.headSite, t.state.namedPrimary = saved.Source, saved.Primary
+	}
+}
+
+// primaryState is the last known state of the source and, through it, of the primary. Its heads are immutable.
+type primaryState struct {
+	source   *Source              // nil while there is none
+	lastSite string               // the site of the source that was followed last
+	feed     *feed.Feed           // the open feed of heads, if any
+	newest   *events.HeadAdvanced // the last head from that source
+	newestAt time.Time            // when it arrived
+	echo     bool                 // that head only repeats what this site relayed about the primary
+
+	head         *events.HeadAdvanced // the primary's
+	headAt       time.Time            // when the primary was last seen, perhaps by an earlier process; initially began
+	headSite     string               // the site that sent head
+	namedPrimary string               // the last primary that a relay named; a relay that has lost contact names none
+	caughtUp     time.Time            // when this copy was last known to have caught up
+	began        time.Time            // when this process began to follow
+}
+
+// record processes a head that arrived at a time when the copy had applied up to applied.
+func (p *primaryState) record(head *events.HeadAdvanced, at time.Time, applied events.Position, echo bool) {
+	if p.head != nil && applied >= p.head.Logged.Position { // it stayed caught up for as long as the previous head was current
+		p.caughtUp = later(p.caughtUp, p.lastSeen())
+	}
+	if echo {
+		p.freeze()
+	}
+	p.newestAt, p.newest, p.echo = at, head, echo
+	if echo {
+		return
+	}
+	origin, seenAt := PrimaryHead(head, at)
+	if p.head != nil && seenAt.Before(p.headAt) && p.head.At != 0 {
+		return // another site has relayed a more recent head
+	}
+	p.head, p.headAt = origin, seenAt
+	if p.source != nil {
+		p.headSite = p.source.Site
+		p.namedPrimary = cmp.Or(p.primary(), p.namedPrimary)
+	}
+	if applied >= origin.Logged.Position {
+		p.caughtUp = seenAt
+	}
+}
+
+func later(a, b time.Time) time.Time {
+	if a.After(b) {
+		return a
+	}
+	return b
+}
+
+// lastSeen returns when the primary was last seen. A feed sends only changes, so the last head stays current for as
+// long as the feed is alive.
+func (p *primaryState) lastSeen() time.Time { return p.headAt.Add(p.confirmedFor()) }
+
+// confirmedFor returns how long the feed has been alive since the last head.
+func (p *primaryState) confirmedFor() time.Duration {
+	if !p.fed() {
+		return 0
+	}
+	return max(0, p.feed.Heard().Sub(p.newestAt))
+}
+
+// fed reports whether a feed keeps the primary's head current. The directory is then notified when the head changes and
+// when the source falls silent.
+func (p *primaryState) fed() bool { return p.feed != nil && !p.newestAt.IsZero() && !p.echo }
+
+// freeze adds confirmedFor to the head's times. It is called before the feed stops vouching for that head.
+func (p *primaryState) freeze() {
+	confirmed := p.confirmedFor()
+	p.headAt = p.headAt.Add(confirmed)
+	if p.head != nil && p.head.At != 0 {
+		head := *p.head
+		head.At += events.Instant(confirmed)
+		p.head = &head
+	}
+}
+
+// primary returns the name of the primary's site according to the source.
+func (p *primaryState) primary() string {
+	switch {
+	case p.source == nil:
+		return ""
+	case p.source.IsPrimary():
+		return p.source.Site
+	case p.newest != nil && p.newest.Origin != nil && !p.echo:
+		return p.newest.Origin.Site
+	}
+	return ""
+}
+
+// headOrigin returns the site that logged the newest head. It is empty if a relay never named it.
+func (p *primaryState) headOrigin() string {
+	if p.head != nil && p.head.Origin != nil {
+		return cmp.Or(p.head.Origin.Site, p.namedPrimary)
+	}
+	return p.headSite
+}
+
+// seen reports whether this follower, and not just an earlier process, has received a head of the primary.
+func (p *primaryState) seen() bool { return p.head != nil && p.head.At != 0 }
+
+// headStale reports whether the source's position is unknown because its feed has ended or sent no head yet. A process
+// there may have released the directory, and another may have logged more already.
+func (p *primaryState) headStale() bool {
+	return p.source != nil && p.source.Registration.Feeds && (p.feed == nil || p.newestAt.IsZero())
+}
+
+// lagSample returns the input for computing the lag.
+func (p *primaryState) lagSample(applied events.Mark) lagSample {
+	v := lagSample{seenAt: p.lastSeen(), caughtUp: p.caughtUp, applied: applied, began: p.began}
+	if p.head != nil {
+		v.known, v.head, v.headTime = true, p.head.Logged, p.head.At
+		if v.headTime == 0 { // an earlier process received the head
+			v.headTime = v.head.Time
+		} else {
+			v.headTime += events.Instant(p.confirmedFor())
+		}
+	}
+	return v
+}

@@ -1,0 +1,273 @@
+package follow
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/host"
+	"tidemark/internal/mirror/feed"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store"
+	"tidemark/internal/store/applier"
+	"tidemark/internal/stream/bus"
+)
+
+// LaggingSourceDelay is how long a source that lags this copy gets to catch up before the peers are queried again.
+const LaggingSourceDelay = 500 * time.Millisecond
+
+// Session replicates from one source into one copy, and ends at the first failure. It is independent of where the
+// source is and how it was chosen.
+type Session struct {
+	Parts
+
+	Bookmark *Bookmark
+
+	Copy   *Copy
+	Source *Source // the copy is already registered there
+	Guards Guards
+
+	// reading is set once the objects are copied and the journal is being read. Only then may a head mark messages in the
+	// inbox safe. Replicate sets it and then loads head, and the receiver of heads does the reverse, so no head is missed.
+	reading          atomic.Bool
+	head             atomic.Pointer[events.HeadAdvanced] // the source's newest; nil before the first
+	confirmRequested notifier                            // notified when heads begin to request confirmations
+}
+
+// Guards let the creator of a session end it, by returning an error. Both must return when ctx ends.
+type Guards struct {
+	WhileWanted func(ctx context.Context) error // runs during the whole session
+	WhileBest   func(ctx context.Context) error // runs only while the journal is read, so it never interrupts a first sync
+}
+
+// Head returns the newest head of the source, or nil if none has arrived.
+func (s *Session) Head() *events.HeadAdvanced { return s.head.Load() }
+
+// Run follows until ctx ends, the source is lost, or the histories diverge.
+//
+// A journal that does not continue the copy is at first no proof of a split brain: the source may have dropped claims
+// and started a new journal after the histories were compared. So the first mismatch returns [ErrReconnect], and the
+// caller compares them again.
+func (s *Session) Run(ctx context.Context) error {
+	err := s.Supervise(ctx, s.syncAndReplicate)
+	if !errors.Is(err, applier.ErrDiverged) {
+		s.Bookmark.mismatch = events.Mark{}
+	} else if end := s.Copy.Tail.Marks().Logged; !end.Same(s.Bookmark.mismatch) {
+		s.Bookmark.mismatch = end
+		return fmt.Errorf("%w: %s", ErrReconnect, err.Error())
+	}
+	return err
+}
+
+// Supervise runs work while it receives the source's heads and checks that the source may still be followed.
+func (s *Session) Supervise(ctx context.Context, work func(context.Context) error) error {
+	group, inner := errgroup.WithContext(ctx)
+	// Leaving the source cancels the requests that wait on a link that may be dead.
+	defer context.AfterFunc(inner, s.Source.Leave)()
+	if s.Source.Registration.Feeds {
+		group.Go(func() error { return s.receiveHeads(inner) })
+	} else {
+		group.Go(func() error { return s.receiveHeadsV010(inner) })
+	}
+	group.Go(func() error { return s.pollAdmission(inner) })
+	group.Go(func() error { return s.Guards.WhileWanted(inner) })
+	group.Go(func() error { return s.Status.Primary.saveHeads(inner) })
+	group.Go(func() error { return work(inner) })
+	return group.Wait()
+}
+
+// syncAndReplicate completes the copy, and then follows the source's journal.
+func (s *Session) syncAndReplicate(ctx context.Context) error {
+	if err := s.firstSync(ctx); err != nil {
+		return fmt.Errorf("first sync from site %s: %w", s.Source.Site, err)
+	}
+	read, err := s.OpenReader(ctx)
+	if errors.Is(err, applier.ErrAhead) && !s.Source.IsPrimary() && isPrefix(ctx, err, s.Source, s.Copy.Journal) {
+		wait.Sleep(ctx, LaggingSourceDelay) // the source has to catch up with this copy
+		return ErrReconnect
+	}
+	if err != nil {
+		return fmt.Errorf("journal at site %s: %w", s.Source.Site, err)
+	}
+	if s.Dir.Settings().AutoResync { // the staging copy of an automatic resync is no longer needed
+		if !s.Copy.Filling.Load() {
+			s.Status.Jobs.End(ctx, events.JobCancelled, ErrResyncObsolete, events.JobResync)
+		}
+		if err := store.Drop(s.Dir.Service.FS, s.Dir.Folder()); err != nil {
+			return err
+		}
+	}
+	s.Status.Enter(Replaying, nil)
+	s.Status.Resolved(ctx, s.Source.Site)
+	s.Dir.Log.Info("following", "site", s.Source.Site, "position", s.Copy.Tail.Marks().Logged.Position.String())
+	return s.Replicate(ctx, read)
+}
+
+// OpenReader finds where the source's journal continues this copy's, and returns a function that reads from there. It
+// returns the errors of [applier.Find].
+func (s *Session) OpenReader(ctx context.Context) (func(context.Context) error, error) {
+	mark := s.Copy.Tail.Marks().Logged
+	if s.Source.Registration.Feeds {
+		journal, err := s.openJournalFeed(ctx, mark)
+		return func(ctx context.Context) error { return s.readFeed(ctx, journal) }, err
+	}
+	from, err := s.Bookmark.resumeSequence(ctx, s.Source, mark)
+	return func(ctx context.Context) error { return s.readJournal(ctx, from) }, err
+}
+
+// Replicate runs read and stores the messages that it receives, until ctx ends, the link is lost, or the histories
+// diverge.
+func (s *Session) Replicate(ctx context.Context, read func(context.Context) error) error {
+	s.awaitHead(ctx)
+	s.Copy.Inbox.reset(s.Copy.Tail.Marks().Logged)
+	s.reading.Store(true)
+	if head := s.Head(); head != nil {
+		s.Copy.Inbox.begin(head.Safe.Position)
+	}
+	group, inner := errgroup.WithContext(ctx)
+	group.Go(func() error { return s.storeSafe(inner) })
+	group.Go(func() error { return s.Guards.WhileBest(inner) })
+	if !s.Copy.Borrowed() {
+		group.Go(func() error { return s.Reporter.reportChanges(inner, s.Copy, s.Source) })
+		group.Go(func() error { return s.runConfirmations(inner) })
+	}
+	group.Go(func() error { return read(inner) })
+	err := group.Wait()
+	if errors.Is(err, ErrJournalChanged) {
+		s.Bookmark.stored = location{}
+	}
+	return err
+}
+
+// ErrJournalChanged means that a source's journal does not continue where it was last read.
+var ErrJournalChanged = fmt.Errorf("the journal there is another than before: %w", ErrReconnect)
+
+// isPrefix reports whether the source's journal, which why reports as shorter, is a prefix of long. Only then has a
+// copy that is ahead of its source not diverged from it.
+func isPrefix(ctx context.Context, why error, src *Source, long *bus.Log) bool {
+	if shorter := (*shorterError)(nil); errors.As(why, &shorter) {
+		_, err := applier.Find(ctx, long, shorter.theirs)
+		return err == nil
+	}
+	short := src.Journal
+	state, err := short.State(ctx)
+	if err != nil || state.Last < state.First {
+		return false
+	}
+	last, err := short.Get(ctx, state.Last)
+	if err != nil {
+		return false
+	}
+	message, err := events.DecodeJournal(last.Data)
+	if err != nil {
+		return false
+	}
+	_, err = applier.Find(ctx, long, message.Ends())
+	return err == nil
+}
+
+// pollAdmission periodically checks that the source still admits this site, and returns an error when it does not. It
+// ignores timeouts, which the receiver of heads handles. It retries once if the source is not ready, because the
+// directory may be moving to another host. A source with feeds reports changes itself, and is polled rarely, in case a
+// report was lost.
+func (s *Session) pollAdmission(ctx context.Context) error {
+	normal := AdmissionInterval
+	if s.Source.Registration.Feeds {
+		normal = admissionFeedInterval
+	}
+	for interval, again := AdmissionInterval, false; ; {
+		wait.Sleep(ctx, wait.Until(interval))
+		if ctx.Err() != nil {
+			return nil //nolint:nilerr // the end of ctx is how it ends
+		}
+		check, err := Call[api.SyncCheckReply](ctx, s.Source, api.SyncCheck,
+			api.SyncCheckRequest{Client: s.Source.Client, Site: s.Source.ClientSite})
+		if check.Disconnected && s.Source.Registration.Feeds {
+			return ErrReconnect // as for a head that lists this copy as disconnected
+		}
+		if check.Disconnected {
+			return fmt.Errorf("site %s: %w", s.Source.Site, ErrDisconnected)
+		}
+		switch code := fault.CodeOf(err); {
+		case code == fault.NotReady && !again:
+			interval, again = LaggingSourceDelay, true
+		case err != nil && code != fault.Timeout && !(code == fault.NotReady && s.Source.Registration.Feeds):
+			return fmt.Errorf("site %s: %w", s.Source.Site, err)
+		default:
+			interval, again = normal, false
+		}
+	}
+}
+
+// receive puts a message of the source into the inbox, if it continues the previous one.
+func (s *Session) receive(ctx context.Context, m bus.Message) error {
+	message, err := events.DecodeJournal(m.Data)
+	if err != nil {
+		return fmt.Errorf("message %d: %w", m.Sequence, err)
+	}
+	last := s.Copy.Inbox.Last()
+	switch {
+	case message.Follows(last):
+	case last.Same(s.Copy.Tail.Marks().Logged):
+		return fmt.Errorf("message %d does not continue %v: %w", m.Sequence, last.Position, applier.ErrDiverged)
+	default: // the source may have lost messages that are still in the inbox
+		return ErrReconnect
+	}
+	if claim, ok := message.(*events.TagClaimed); ok && claim.Reason == events.TagLost {
+		return fmt.Errorf("the primary has given up what its journal had lost, and its images may hold parts of that: %w", ErrDisconnected)
+	}
+	if err := s.Source.rate.take(ctx, len(m.Data)); err != nil {
+		return err
+	}
+	err = s.Copy.Inbox.put(ctx, host.Message{Decoded: message, Data: m.Data, Sequence: m.Sequence})
+	if errors.Is(err, errClaimBlocked) {
+		s.Bookmark.claimMissed.Store(true)
+	}
+	return err
+}
+
+// storeSafe stores messages as the source reports them safe, until the source is demoted.
+func (s *Session) storeSafe(ctx context.Context) error {
+	var created time.Time
+	if s.Source.Journal != nil {
+		created, _ = s.Source.Journal.Opened()
+	}
+	for {
+		r, err := s.Copy.Inbox.awaitSafe(ctx)
+		if err != nil {
+			return err
+		}
+		if err := s.Copy.storeOldest(ctx, r, s.Status.WhileFull); err != nil {
+			return err
+		}
+		s.Bookmark.stored = location{s.Source.SiteID, s.Source.Registration.Stream, r.Sequence, r.Decoded.Ends(), created}
+		s.syncForSource()
+		claim, isClaim := r.Decoded.(*events.TagClaimed)
+		if isClaim && claim.Reason == events.TagDemoted && s.Source.IsPrimary() {
+			return ErrReconnect
+		}
+	}
+}
+
+// Bookmark carries state from one session to the next, so that reconnecting is cheap. It needs no lock: a directory has
+// one session at a time, whose goroutines share only claimMissed.
+type Bookmark struct {
+	stored  location  // the last message stored from a source's journal
+	partial feed.Part // the received part of a message whose feed ended
+	hold    uint64    // the hold on the source's layers during the last object copy; zero if unknown
+
+	mismatch events.Mark // the copy's end, if the last session found that the journal does not continue it
+
+	claimAwaitedSince time.Time   // since when the source's heads name a tag whose claim has not arrived
+	claimMissed       atomic.Bool // such a claim did not arrive in time
+}
+
+// Sequence returns the sequence, in the source's journal, of the last message that the copy has. Zero means unknown.
+func (b *Bookmark) Sequence() uint64 { return b.stored.sequence }

@@ -1,0 +1,212 @@
+package mirror
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/host"
+	"tidemark/internal/proto/rpc"
+	"tidemark/internal/store"
+	"tidemark/internal/store/applier"
+	"tidemark/internal/store/lineage"
+	"tidemark/services/replayer/internal/follow"
+)
+
+// errRewound means that the copy has dropped unused claims, and must be reopened with an empty journal.
+var errRewound = errors.New("the copy was rewound")
+
+// claimsError means that a copy can follow a source only if it drops its claims after a mark. No entry follows them.
+type claimsError struct{ after events.Mark }
+
+// Error implements error.
+func (e *claimsError) Error() string {
+	return fmt.Sprintf("tags that this copy has after %v, and that no entry follows, are not of its history", e.after.Position)
+}
+
+// compare requests a source's history and returns what prevents following it: a [*startFollower.SplitError], a [*claimsError],
+// [applier.ErrTrimmed] or [startFollower.ErrOtherDirectory]. If the histories are not known to have diverged, the session
+// checks them message by message.
+func (s *Selector) compare(ctx context.Context, own *follow.Copy, src *Remote) error {
+	if own.Unsynced() {
+		return nil
+	}
+	at := src.holding()
+	reqCtx, cancel := src.RequestContext(ctx, s.Dir.Timeouts.Request)
+	defer cancel()
+	ours := host.HistoryOf(own.Replica)
+	theirs, err := at.History(reqCtx, ours)
+	switch {
+	case rpc.Nobody(err): // the directory has no host there, which registering reports
+		return nil
+	case err != nil:
+		return err
+	}
+	relation := lineage.Compare(ours, theirs)
+	switch lineage.Decide(ours, theirs, relation, src.authority()) {
+	case lineage.GiveUp:
+		claims := &claimsError{relation.Common}
+		if relation.Kind == lineage.Ahead {
+			return fmt.Errorf("%w: %w", errAhead, claims)
+		}
+		return claims
+	case lineage.Parted:
+		divergence := host.Parting{
+			Self: s.Dir.Service.Node, Others: s.otherSites(src), Name: s.Dir.Name, Replica: own.Replica, Journal: own.Journal,
+			Ours: ours, Theirs: theirs, TheirsPrimary: src.primary, Relation: relation,
+		}
+		return &follow.SplitError{Split: divergence.Describe(reqCtx, at)}
+	case lineage.Forgotten:
+		if !src.primary { // only the primary's answer is final
+			return errJournalTooShort
+		}
+		return fmt.Errorf("site %s keeps too little of its history to tell whether this copy, at %v, is of it: %w",
+			src.Site, ours.End.Position, applier.ErrTrimmed)
+	case lineage.Foreign:
+		return s.otherDirectoryError(src.Site)
+	case lineage.Await:
+		if relation.Kind == lineage.Ahead {
+			return errAhead
+		}
+		wait.Sleep(ctx, follow.LaggingSourceDelay)
+		return follow.ErrReconnect
+	case lineage.Follow:
+	}
+	return nil
+}
+
+// otherSites returns the known sites other than src that have a copy: the followers of this site, and the source's
+// primary.
+func (s *Selector) otherSites(src *Remote) []events.PeerAdded {
+	primary := s.Status.Primary.Site()
+	clients := s.Dir.Service.Clients.Others(s.Dir.ID)
+	return slices.DeleteFunc(s.Dir.Peers(), func(p events.PeerAdded) bool {
+		follows := slices.ContainsFunc(clients, func(c events.PositionCommitted) bool { return c.Site == p.Peer })
+		return p.Peer == src.SiteID || !follows && p.Site != primary
+	})
+}
+
+// errAhead means that a source has applied less of the shared history than this copy.
+var errAhead = errors.New("the source has to catch up")
+
+// awaitSource handles a source that has applied less than this copy (why) and whose journal reaches no further. The
+// copy does not register there. It returns a [*claimsError] if the source will never get this copy's claims, and
+// otherwise gives the source some time to catch up.
+func awaitSource(ctx context.Context, why error) error {
+	if claims := (*claimsError)(nil); errors.As(why, &claims) {
+		return claims
+	}
+	wait.Sleep(ctx, follow.LaggingSourceDelay)
+	return follow.ErrReconnect
+}
+
+// journalCovers reports whether a source's journal has all messages of this copy's, counting those that it has not
+// applied.
+func (s *Selector) journalCovers(ctx context.Context, own *follow.Copy, src *Remote) bool {
+	reqCtx, cancel := src.RequestContext(ctx, s.Dir.Timeouts.Request)
+	defer cancel()
+	journal, err := src.Link.Bulk.ExistingLog(reqCtx, events.JournalStream(src.Peer.There(s.Dir.Name), src.Directory))
+	if err != nil {
+		return false
+	}
+	last, err := applier.Ending(reqCtx, journal, own.Tail.Marks().Logged)
+	return err == nil && last != nil
+}
+
+// rewind drops this site's claims after the common mark to. No entry follows them, so nothing is lost. It refuses a
+// mark inside a change that spans messages, because the claim has voided that change.
+func (s *Selector) rewind(ctx context.Context, own *follow.Copy, to events.Mark) error {
+	if err := own.Tail.Drain(ctx); err != nil {
+		return err
+	}
+	if marks := own.Tail.Marks(); !marks.Applied.Same(marks.Logged) {
+		return fmt.Errorf("a change is incomplete at %v: %w", marks.Logged.Position, applier.ErrDiverged)
+	}
+	last, err := applier.Ending(ctx, own.Journal, to)
+	if err != nil {
+		return fmt.Errorf("look at %v before rewinding: %w", to.Position, err)
+	}
+	if batch, ok := last.(*events.Batch); ok && batch.Open() {
+		return fmt.Errorf("a change was interrupted at %v: %w", to.Position, applier.ErrDiverged)
+	}
+	if last != nil {
+		to = last.Ends() // the same mark, with its time
+	}
+	if _, err := own.Tail.Commit(ctx); err != nil {
+		return err
+	}
+	if err := own.Replica.Rewind(to); err != nil {
+		return err
+	}
+	s.Dir.Log.Info("claims without entries are given up, to follow the primary", "position", to.Position.String())
+	return errRewound
+}
+
+// A name does not identify a directory, because each site may have created its own. The history ID does. A copy that
+// has data is compared with each source (see compare). The following code is for a copy that is to be filled, where an
+// operator may be discarding everything that was there before.
+
+// Binding identifies the directory from which a copy is to be filled.
+type Binding struct {
+	filling bool   // false if the copy has data
+	empty   bool   // there is no complete copy that could be promoted
+	history string // empty means any, provided that all sites that reply have the same
+}
+
+// excludes reports whether history belongs to a different directory than the one bound.
+func (b Binding) excludes(history string) bool {
+	return b.history != "" && history != "" && history != b.history
+}
+
+// fillBinding returns the binding of a copy that is to be filled. old is the copy that it replaces, or nil.
+func (s *Selector) fillBinding(old *store.Store) Binding {
+	b := Binding{filling: true, empty: old == nil || follow.Unsynced(old), history: s.Dir.Resync.History}
+	if b.history == "" && old != nil {
+		b.history = old.Identity().History
+	}
+	return b
+}
+
+// bindingOf returns the binding of an open copy.
+func (s *Selector) bindingOf(own *follow.Copy) Binding {
+	if !own.Unsynced() {
+		return Binding{}
+	}
+	return s.fillBinding(own.Replica)
+}
+
+// siteHistory is the history ID of the directory with the followed name at another site.
+type siteHistory struct{ site, history string }
+
+// sameDirectory reports whether src has the same directory as this copy, or either ID is unknown.
+func (s *Selector) sameDirectory(ctx context.Context, src *Remote) bool {
+	own := s.Status.Copy()
+	if own == nil {
+		return true
+	}
+	theirs, ours := src.fetchHistoryID(ctx, s.Dir.Log), own.Replica.Identity().History
+	return theirs == "" || ours == "" || theirs == ours
+}
+
+// otherDirectoryError reports that site has a different directory of this name, with the command to follow that one.
+func (s *Selector) otherDirectoryError(site string) error {
+	return fmt.Errorf("%w; `%s` follows the one at site %s instead, and keeps what is here",
+		follow.ErrOtherDirectory, s.Dir.Here().Says("mirror", "resync", "--from", site, s.Dir.Name.String()), site)
+}
+
+// unambiguous returns chosen, or an error if the sites have different directories of this name and b does not select
+// one.
+func (s *Selector) unambiguous(chosen *Remote, b Binding, histories []siteHistory) (*Remote, error) {
+	histories = slices.DeleteFunc(histories, func(n siteHistory) bool { return n.history == "" })
+	i := slices.IndexFunc(histories, func(n siteHistory) bool { return n.history != histories[0].history })
+	if b.history != "" || i < 0 {
+		return chosen, nil
+	}
+	chosen.Close()
+	return nil, fault.New(fault.Busy, "sites %s and %s have different directories of this name; `%s` follows the one at site %s",
+		histories[0].site, histories[i].site, s.Dir.Here().Says("mirror", "resync", "--from", histories[0].site, s.Dir.Name.String()), histories[0].site)
+}

@@ -1,0 +1,210 @@
+package mirror
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"tidemark/events"
+	"tidemark/internal/base/diskspace"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/status/hints"
+	"tidemark/internal/store"
+	"tidemark/internal/stream/bus"
+	"tidemark/services/replayer/internal/config"
+	"tidemark/services/replayer/internal/follow"
+)
+
+// NewResync returns a resync that replaces the copy old.
+func (f *Follower) NewResync(old *follow.Donor) *Resync {
+	return &Resync{Parts: f.Parts, selector: f.Selector, old: old}
+}
+
+// resyncHealthy resyncs a copy that works. The old copy stays open and served while the staging copy is filled, but
+// receives nothing more.
+func (f *Follower) resyncHealthy(ctx context.Context, own *follow.Copy) error {
+	f.Status.Enter(follow.Resyncing, nil)
+	if err := own.Tail.Drain(ctx); err != nil {
+		return ignoreCancel(ctx, err)
+	}
+	// This fixes the content that is discarded, or retained as conflict images. It includes the messages that a delay had
+	// held back.
+	if _, err := own.Tail.Commit(ctx); err != nil {
+		return ignoreCancel(ctx, err)
+	}
+	defer own.Replica.Compactor().PinLayers()()
+	old := &follow.Donor{Store: own.Replica, Intact: own.Replica.Complete(), Automatic: !f.Dir.ResyncDue(own.Replica)}
+	return f.NewResync(old).run(ctx)
+}
+
+// resyncEmpty handles a resync request for a copy without content, where a first sync does the same work. A first sync
+// that has begun continues, and satisfies the request as soon as it does (see [startFollower.Session.Fill]). If the source no
+// longer waits for it, it starts over.
+func (f *Follower) resyncEmpty(_ context.Context, own *follow.Copy) error {
+	switch {
+	case !own.Replica.Syncing():
+		return own.Replica.SetResynced(f.Dir.Resync.Number)
+	case f.Reporter.RemainsDisconnected(own):
+		return fmt.Errorf("a resync was asked for: %w", follow.ErrStartOver)
+	}
+	return nil
+}
+
+func ignoreCancel(ctx context.Context, err error) error {
+	if ctx.Err() != nil {
+		return nil //nolint:nilerr // the end of ctx is how it ends
+	}
+	return err
+}
+
+// outdated reports whether the copy failed because another node continued or recreated the site's journal, or because
+// there is no copy here yet. No data is lost by that.
+func (f *Follower) outdated(cause error) bool {
+	if f.everOpened() {
+		return false
+	}
+	return errors.Is(cause, errNoCopyYet) || f.Dir.Resync.HostedElsewhere && (follow.IsBroken(cause) || errors.Is(cause, bus.ErrGap))
+}
+
+// resyncBroken resyncs a copy that has failed and cannot be served, if a resync was requested, or the copy is outdated
+// or lacks a restore point. It reports whether the copy is to be replaced.
+func (f *Follower) resyncBroken(ctx context.Context, cause error) bool {
+	outdated := f.outdated(cause)
+	if !follow.IsBroken(cause) && !outdated {
+		return false
+	}
+	old, err := store.Open(f.Dir.Service.FS, f.Dir.Folder())
+	if err != nil {
+		return fault.CodeOf(err) == fault.Corrupt && f.resyncUnreadable(ctx, cause)
+	}
+	defer func() { _ = old.Close() }() // it was only read
+	due, lacksPoint := f.Dir.ResyncDue(old), errors.Is(cause, store.ErrNoRestorePoint)
+	if !due && !outdated && !lacksPoint {
+		return false
+	}
+	return f.resyncFailed(ctx, cause, &follow.Donor{Store: old, Outdated: outdated, LacksRestorePoint: lacksPoint, Automatic: !due && !outdated})
+}
+
+// resyncUnreadable resyncs a copy that cannot even be opened. Its last resync number is unknown, so only a request
+// counts that is made after the damage was noticed.
+func (f *Follower) resyncUnreadable(ctx context.Context, cause error) bool {
+	seen, err := store.NoteDamage(f.Dir.Service.FS, f.Dir.Folder(), f.Dir.Resync.Number)
+	if err != nil {
+		f.Dir.Log.Error("a resync cannot be asked for", "error", err)
+		return false
+	}
+	return f.Dir.Resync.Number > seen && f.resyncFailed(ctx, cause, &follow.Donor{})
+}
+
+// resyncFailed fills a staging copy to replace a failed one.
+func (f *Follower) resyncFailed(ctx context.Context, cause error, old *follow.Donor) bool {
+	if f.Dir.Resync.Keep && !old.Outdated && !old.Automatic {
+		f.Status.Enter(follow.Errored, errors.Join(cause, errCannotKeep))
+		return false
+	}
+	f.Status.Enter(follow.Stopped, cause)
+	f.Status.Jobs.BeginCopying(ctx, events.JobResync, old.LacksRestorePoint)
+	f.Dir.ReportIncomplete(ctx)
+	f.markOpened()
+	return errors.Is(f.unlessPaused(ctx, f.NewResync(old).run), errReplaced)
+}
+
+// errCannotKeep is why a resync with keep does not start.
+var errCannotKeep = errors.New("the copy here failed and cannot be kept as conflict images; ask for a resync without --keep-refused")
+
+// withHint adds the remedy to a copy's error, if one is known.
+func (f *Follower) withHint(err error) error {
+	err = diskspace.Named(err, f.Dir.Folder())
+	if !follow.IsBroken(err) {
+		return err
+	}
+	at := f.Dir.Here()
+	at.Broken = true
+	return fmt.Errorf("%w; `%s` rebuilds this copy", err, hints.Resync(f.Dir.Name, at, f.Status.Primary.LastSite()))
+}
+
+// disconnect stops following until the directory is released or an automatic resync runs. POSITIONS records the state
+// across restarts, and an operator ends it with a resync. It returns an error if the copy is to be replaced.
+func (f *Follower) disconnect(ctx context.Context, own *follow.Copy, why error) error {
+	f.Reporter.SetDisconnected()
+	// Store the state before showing it, so that a restart does not undo what an operator has seen.
+	if err := f.Reporter.Committed(ctx, own.Tail.Marks().Committed); err != nil {
+		f.Dir.Log.Warn("commit position not published", "error", err)
+	}
+	f.Status.CountFailure(why)
+	err := fmt.Errorf("%w; `%s` brings it back", why, hints.Resync(f.Dir.Name, f.Dir.Here(), f.Status.Primary.LastSite()))
+	f.Status.Enter(follow.Disconnected, err)
+	f.Dir.Log.Error("not following any more", "error", err)
+	f.Dir.NoteWith(f.Dir.Service.Clients.Self(), events.Disconnected, err.Error())
+	ended := f.autoResync(ctx, own)
+	if errors.Is(ended, follow.ErrIncomplete) {
+		f.stayDisconnected(ctx, err, ended)
+		ended = nil
+	}
+	f.Status.Enter(follow.Stopped, nil)
+	return ended
+}
+
+// A disconnected copy may be configured to resync automatically. No operator approves a loss then, so there must be
+// none: the primary's history must include all of the copy's. That is checked before any object is copied, and again
+// before the swap.
+
+// checkAutoResync returns nil if a copy whose source has trimmed messages that it needs may resync automatically.
+func (f *Follower) checkAutoResync(ctx context.Context, own *follow.Copy) error {
+	if !f.Dir.Settings().MayAutoResync() {
+		return follow.ErrNotCovered
+	}
+	src, err := f.Selector.Connect(ctx, own, f.Selector.bindingOf(own))
+	if err != nil {
+		return err
+	}
+	defer src.Close()
+	if !src.primary { // only the primary's answer is final
+		return follow.ErrNotCovered
+	}
+	return src.checkCovers(ctx, &follow.Donor{Store: own.Replica, Automatic: true})
+}
+
+// errResyncCancelled is why a copy does not resync automatically after a cancel.
+var errResyncCancelled = fmt.Errorf("its resync was cancelled: %w", follow.ErrIncomplete)
+
+// autoResync resyncs a disconnected copy whenever the settings allow it. It returns [startFollower.ErrIncomplete] if that
+// would lose data or was cancelled, and nil when ctx ends.
+func (f *Follower) autoResync(ctx context.Context, own *follow.Copy) error {
+	for ctx.Err() == nil {
+		allowed, stop := f.Dir.Until(ctx, config.Settings.MayAutoResync)
+		<-allowed.Done()
+		stop()
+		if ctx.Err() != nil {
+			break
+		}
+		if f.Status.ResyncCancelled(own) {
+			return errResyncCancelled
+		}
+		f.Status.Enter(follow.Stopped, nil)
+		f.Dir.Log.Warn("the copy is resynced by itself: its source has cut off what it needs")
+		if own.Unsynced() { // it has nothing to lose or to reuse
+			return fmt.Errorf("%w: %w", follow.ErrDisconnected, follow.ErrStartOver)
+		}
+		resyncCtx, stop := f.Dir.Until(ctx, func(s config.Settings) bool { return !s.MayAutoResync() })
+		err := f.resyncHealthy(resyncCtx, own)
+		stop()
+		if err != nil {
+			return err
+		}
+		if !f.Dir.Settings().AutoResync {
+			f.Status.Jobs.End(ctx, events.JobCancelled, errors.New("the copy is not to resync by itself any more"), events.JobResync)
+		}
+		f.Status.Enter(follow.Stopped, nil)
+		f.Status.Enter(follow.Disconnected, follow.ErrDisconnected)
+	}
+	return nil //nolint:nilerr // the end of ctx is how it ends
+}
+
+// stayDisconnected shows why the copy does not resync automatically, and blocks until ctx ends.
+func (f *Follower) stayDisconnected(ctx context.Context, disconnected, why error) {
+	f.Dir.Log.Error("the copy stays disconnected", "error", why)
+	f.Status.Enter(follow.Stopped, nil)
+	f.Status.Enter(follow.Disconnected, fmt.Errorf("%w; %w", disconnected, why))
+	<-ctx.Done()
+}

@@ -1,0 +1,364 @@
+package softmaster
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"hash/fnv"
+	"io/fs"
+	"log/slog"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"tidemark/events"
+	"tidemark/internal/base/diskspace"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/host"
+	"tidemark/internal/nbd"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/store"
+	"tidemark/internal/store/applier"
+	"tidemark/internal/store/softlog"
+	"tidemark/services/replayer/internal/async"
+	"tidemark/services/replayer/internal/config"
+)
+
+const (
+	// logBytesDefault limits a soft master's log if journals have no limit.
+	logBytesDefault = 16 << 30
+	// retryBackoffMax is the longest pause between attempts to deliver writes to the owner.
+	retryBackoffMax = 2 * time.Second
+)
+
+// Manager runs the logs of the directories whose soft master this node is, or was and still has writes to deliver.
+type Manager struct {
+	cfg *SoftConfig
+
+	mu      sync.Mutex
+	workers map[events.DirectoryID]*worker
+	listErr error // why the logs on disk could not be listed
+}
+
+// Config is what a [Manager] needs.
+type SoftConfig struct {
+	Service     *host.Service
+	Directories *config.Directories
+	Timeouts    *config.Timeouts
+	BytesMax    int64 // of each log; zero means a default
+	Background  async.Background
+	// Served returns the node's copy of a directory, or why it is not served.
+	Served func(events.DirectoryID) (*host.Copy, error)
+}
+
+// New returns a manager that has no log open yet.
+func NewManager(c SoftConfig) *Manager {
+	c.BytesMax = cmp.Or(c.BytesMax, logBytesDefault)
+	return &Manager{cfg: &c, workers: map[events.DirectoryID]*worker{}}
+}
+
+// worker maintains the log of one directory.
+type worker struct {
+	cfg     *SoftConfig
+	id      events.DirectoryID
+	log     *slog.Logger
+	settled chan struct{} // signalled when outcomes were stored
+
+	mu      sync.Mutex
+	open    *softlog.Log // nil while the log is closed
+	err     error        // why the log is not open or not delivered
+	refused uint64
+}
+
+// assigned reports whether this node is the directory's soft master.
+func (c *SoftConfig) assigned(id events.DirectoryID) bool {
+	return c.Directories.IsSoftMaster(id, c.Service.Node.Name)
+}
+
+// Resume starts a worker for each log in the data folder. If the disk fails, it retries in the background and blocks
+// nothing else.
+func (s *Manager) Resume(ctx context.Context) {
+	names, err := s.cfg.Service.FS.ReadDir(s.cfg.Service.Node.SoftDir(""))
+	if errors.Is(err, fs.ErrNotExist) {
+		err = nil
+	}
+	if err != nil {
+		s.cfg.Service.Log.Error("the logs of soft masters cannot be listed, and are not delivered meanwhile", "error", err)
+		s.cfg.Background.Go(func() {
+			if wait.Sleep(ctx, s.cfg.Timeouts.ReopenBackoff) {
+				s.Resume(ctx)
+			}
+		})
+	}
+	for _, name := range names {
+		if id := events.DirectoryID(name); events.Token(name) == name {
+			s.worker(id)
+		}
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.listErr = err
+}
+
+// Start starts the worker of a directory's log, unless it is running.
+func (s *Manager) Start(id events.DirectoryID) { s.worker(id) }
+
+// worker returns the worker of a directory's log, and starts it if needed.
+func (s *Manager) worker(id events.DirectoryID) *worker {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.workers[id] == nil {
+		w := &worker{cfg: s.cfg, id: id, log: s.cfg.Service.Log.With("soft_log", s.cfg.Service.Node.SoftDir(id)), settled: make(chan struct{}, 1)}
+		s.workers[id] = w
+		s.cfg.Background.Go(func() { w.run(s.cfg.Background.Context(), s.forget) })
+	}
+	return s.workers[id]
+}
+
+// forget removes the worker of an empty log and returns true, unless the node is the soft master again.
+func (s *Manager) forget(id events.DirectoryID) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.cfg.assigned(id) {
+		return false
+	}
+	delete(s.workers, id)
+	return true
+}
+
+// run keeps the log open and delivers it, until ctx ends or nothing is left to do.
+func (w *worker) run(ctx context.Context, forget func(events.DirectoryID) bool) {
+	shared := w.cfg.Service
+	for ctx.Err() == nil {
+		l, err := softlog.Open(shared.FS, shared.Node.SoftDir(w.id), w.cfg.BytesMax, w.log)
+		if err != nil {
+			w.recordError(err)
+			wait.Sleep(ctx, w.cfg.Timeouts.ReopenBackoff)
+			continue
+		}
+		w.serve(ctx, l)
+		// A session may have written between the last check and the close.
+		if writes, _ := l.Undelivered(); writes == 0 && forget(w.id) {
+			return
+		}
+	}
+}
+
+func (w *worker) serve(ctx context.Context, l *softlog.Log) {
+	w.setLog(l)
+	delivering, stop := context.WithCancel(ctx)
+	var running sync.WaitGroup
+	running.Go(func() { w.deliver(delivering, l) })
+	w.retire(ctx, l)
+	wait.Sleep(ctx, retryBackoffMax) // let the last visit end, or the owner would continue to list this client as away
+	stop()
+	running.Wait()
+	w.setLog(nil)
+	if err := l.Close(); err != nil {
+		w.recordError(err)
+	}
+}
+
+// retire drops the writes that the copy has applied from the log, until ctx ends, or the log is empty and the node is
+// no longer the soft master.
+func (w *worker) retire(ctx context.Context, l *softlog.Log) {
+	for ctx.Err() == nil {
+		changed := w.cfg.Directories.Changed()
+		if !w.cfg.assigned(w.id) {
+			l.EndSessions()
+			writes, _ := l.Undelivered()
+			if l.Retire(applier.Everything); writes == 0 {
+				return
+			}
+		} else if awaited, waits := l.Awaited(); waits {
+			l.Retire(w.awaitApplied(ctx, awaited))
+			async.Signal(w.settled)
+		}
+		if err := l.Trim(); err != nil {
+			w.recordError(err)
+		}
+		select {
+		case <-w.settled:
+		case <-changed:
+		case <-ctx.Done():
+		}
+	}
+}
+
+// awaitApplied waits until the copy has applied position, and returns its applied position. It returns zero after a
+// timeout.
+func (w *worker) awaitApplied(ctx context.Context, position events.Position) events.Position {
+	ctx, cancel := context.WithTimeout(ctx, retryBackoffMax)
+	defer cancel()
+	own, err := w.cfg.Served(w.id)
+	if err == nil && own.Tail.AwaitApplied(ctx, position) == nil {
+		return own.Replica.Applied().Position
+	}
+	<-ctx.Done()
+	return 0
+}
+
+func (w *worker) setLog(l *softlog.Log) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.open, w.err = l, nil
+}
+
+// recordError records why the log is not open or not delivered. It logs only the first error in a row.
+func (w *worker) recordError(err error) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.err == nil {
+		w.log.Warn("the writes of the soft master stay at this node for now", "error", err)
+	}
+	w.err = err
+}
+
+func (w *worker) current() (*softlog.Log, error) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.open, w.err
+}
+
+func (w *worker) status() api.SoftLog {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	node := w.cfg.Service.Node
+	s := api.SoftLog{Directory: w.id, Folder: node.SoftDir(w.id), Node: node.Name, Unknown: w.open == nil, Refused: w.refused}
+	if w.open != nil {
+		s.Writes, s.Bytes = w.open.Undelivered()
+	}
+	if w.err != nil {
+		s.Error = w.err.Error()
+	}
+	return s
+}
+
+// Logs describes all logs of the node.
+func (s *Manager) Logs() (all []api.SoftLog) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, id := range slices.Sorted(maps.Keys(s.workers)) {
+		all = append(all, s.workers[id].status())
+	}
+	if node := s.cfg.Service.Node; s.listErr != nil {
+		all = append(all, api.SoftLog{Folder: node.SoftDir(""), Node: node.Name, Unknown: true, Error: s.listErr.Error()})
+	}
+	return all
+}
+
+// orphanRetryInterval replaces the backoff for a directory that no longer exists at the site.
+const orphanRetryInterval = time.Minute
+
+var errOrphan = errors.New("the site does not have their directory any more")
+
+// deliver sends the log's writes to the directory's current owner until ctx ends.
+func (w *worker) deliver(ctx context.Context, l *softlog.Log) {
+	node, id := w.cfg.Service.Node, fnv.New64a()
+	_, _ = id.Write([]byte(node.Name + " " + node.DataID)) // writing to a hash never fails
+	delay := config.RetryBackoffMin
+	courier := softlog.Courier{
+		Log: l, Conn: w.cfg.Service.Bus.Conn(), Directory: w.id,
+		Request: api.AttachRequest{Client: events.ClientID(id.Sum64() | 1), Name: "soft master at " + node.Name, Incarnation: node.Incarnation},
+		Settled: func(refused bool) {
+			w.mu.Lock()
+			defer w.mu.Unlock()
+			if w.err, delay = nil, config.RetryBackoffMin; refused {
+				w.refused++
+			}
+			async.Signal(w.settled)
+		},
+	}
+	// Make the first visit even with nothing to deliver: the owner may still wait for an earlier process.
+	for ctx.Err() == nil {
+		err := courier.Visit(ctx)
+		if err == nil {
+			l.AwaitUndelivered(ctx)
+			continue
+		}
+		if writes, _ := l.Undelivered(); writes > 0 && ctx.Err() == nil {
+			if !w.cfg.Directories.Clustered(w.id) {
+				err = errOrphan
+			}
+			w.recordError(err)
+		} else if !w.cfg.assigned(w.id) {
+			l.AwaitUndelivered(ctx)
+		}
+		if delay = wait.Delay(delay, retryBackoffMax, 1); !w.cfg.Directories.Clustered(w.id) {
+			delay = orphanRetryInterval
+		}
+		wait.Sleep(ctx, wait.Jitter(delay))
+	}
+}
+
+// pollInterval is how often a waiting request checks whether the copy is served again.
+const pollInterval = 20 * time.Millisecond
+
+// Export opens a device for image whose writes go to the directory's log.
+func (s *Manager) Export(ctx context.Context, id events.DirectoryID, info nbd.Info, image *store.Image, r *store.Store) (nbd.Device, error) {
+	for {
+		switch l, err := s.worker(id).current(); {
+		case l != nil:
+			info.ReadOnly = image.ReadOnly()
+			device, err := l.Export(info, image, baseImage{s.cfg, id, image.ID(), l}, r.Applied().Position, store.Table(r).Cleared(image.ID()))
+			if !errors.Is(err, softlog.ErrLagging) || !wait.Sleep(ctx, pollInterval) {
+				return device, err
+			}
+		case err != nil: // the copy alone would lack acknowledged writes
+			return nil, errors.Join(fault.New(fault.NotReady, "image %s is not served at its soft master: %v", info.Name, err), nbd.ErrWithheld)
+		case !wait.Sleep(ctx, pollInterval):
+			return nil, fault.New(fault.NotReady, "the soft master's log of %s is being opened", info.Name)
+		}
+	}
+}
+
+// baseImage resolves an image in the currently served copy, so that a session survives a reopening.
+type baseImage struct {
+	cfg       *SoftConfig
+	directory events.DirectoryID
+	id        events.ImageID
+	log       *softlog.Log
+}
+
+// Use implements [softlog.Image].
+func (i baseImage) Use(ctx context.Context, f func(softlog.Base) error) error {
+	for began := time.Now(); ; {
+		if !i.cfg.assigned(i.directory) {
+			return softlog.ErrTakenBack
+		}
+		own, err := i.cfg.Served(i.directory)
+		if err == nil {
+			if err = i.useIn(own.Replica, f); err == nil || !wait.Fired(own.Ended()) {
+				return err
+			}
+		}
+		if time.Since(began) > i.cfg.Timeouts.Reseat || !wait.Sleep(ctx, pollInterval) {
+			return err
+		}
+	}
+}
+
+func (i baseImage) useIn(r *store.Store, f func(softlog.Base) error) error {
+	image, ok := r.Image(i.id)
+	if !ok {
+		return fault.New(fault.NotFound, "the image was removed")
+	}
+	if err := image.Shown(); err != nil {
+		return err
+	}
+	i.log.Retire(r.Applied().Position) // otherwise the log could hide later writes of other clients
+	return f(image)
+}
+
+// Admits implements [softlog.Image]. The log leaves the disk's reserve to the NATS server and the copies.
+func (i baseImage) Admits(base softlog.Base) error {
+	if base.ReadOnly() {
+		return fault.New(fault.ReadOnly, "the image has the feature %s", events.FeatureReadOnly)
+	}
+	if err := i.cfg.Service.Bus.Room(diskspace.Data); err != nil {
+		return fault.New(fault.NoSpace, "%w", err)
+	}
+	return nil
+}

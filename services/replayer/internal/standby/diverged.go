@@ -1,0 +1,197 @@
+package standby
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/host"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
+	"tidemark/internal/store"
+	"tidemark/internal/store/lineage"
+	"tidemark/services/replayer/internal/follow"
+)
+
+// histories holds the inputs for deciding whether a standby has writes that its owner lacks.
+type histories struct {
+	ours, theirs lineage.History
+	// applied is how far the files may have been written after their last checkpoint; zero if no further.
+	applied events.Mark
+	// logged is the end of the owner's journal, which the owner may not have applied yet.
+	logged events.Position
+	// resynced is set if the owner has carried out a resync that the copy has not recorded.
+	resynced bool
+	site     string // UUID
+}
+
+// surplus describes the writes that only this copy has. The zero value means none.
+type surplus struct {
+	exists bool
+	// ahead is set if the owner's history is a prefix of the copy's, so the owner may still get the rest.
+	ahead           bool
+	common, applied events.Position
+}
+
+// surplus counts a history that cannot be compared as diverged: only proof allows a deletion.
+func (c histories) surplus() surplus {
+	r := lineage.Compare(c.ours, c.theirs)
+	lost := !r.Ours.ClaimsOnly()
+	if r.Kind == lineage.Ahead {
+		lost = lost && c.logged < c.ours.End.Position
+	}
+	s := surplus{exists: lost, ahead: lost && r.Kind == lineage.Ahead, common: r.Common.Position}
+	if c.applied != (events.Mark{}) {
+		if lineage.Compare(lineage.History{ID: c.ours.ID, Tags: c.ours.Tags, End: c.applied}, c.theirs).Kind == lineage.Diverged {
+			s.exists, s.applied = true, c.applied.Position
+		}
+	}
+	// A resync discards writes in favor of another site's history, never of one that this site continued.
+	if c.resynced && (r.Kind == lineage.OtherLife || len(r.Theirs.Tags) == 0 || r.Theirs.Tags[0].Site != c.site) {
+		return surplus{}
+	}
+	return s
+}
+
+// openOld opens the files that are to be replaced or deleted. It returns nil if there are none, or they are damaged.
+func openOld(dir *host.Directory) (*store.Store, error) {
+	r, err := store.Open(dir.Service.FS, dir.Folder())
+	if store.Unavailable(err) {
+		return nil, fmt.Errorf("%w; the copy may be whole, so it is not replaced: remove the cause, or move its folder away", err)
+	}
+	return r, nil
+}
+
+// surplusOf compares old, which may be nil, with the owner. It returns an error while the files must not be touched.
+func surplusOf(ctx context.Context, dir *follow.Directory, old *store.Store) (surplus, error) {
+	if old == nil || !old.Complete() || old.Applied() == (events.Mark{}) {
+		return surplus{}, nil
+	}
+	owner, err := newOwnerHeads(dir).queryOwner(ctx)
+	if err != nil {
+		return surplus{}, err
+	}
+	resynced, err := ownerResyncNumber(ctx, dir)
+	if err != nil {
+		return surplus{}, err
+	}
+	c := histories{ours: host.HistoryOf(old), logged: owner.Position.Position, resynced: resynced > old.Resynced(), site: dir.Service.Node.Site.UUID}
+	ctx, cancel := context.WithTimeout(ctx, dir.Timeouts.Request)
+	defer cancel()
+	if c.theirs, err = ownerOf(dir).History(ctx, c.ours); err != nil {
+		return surplus{}, noOwner(err)
+	}
+	c.applied, _ = safeAfterCheckpoint(old)
+	s := c.surplus()
+	// An owner that had neither files nor a journal has restarted the history. This copy may be all that is left.
+	if r := lineage.Compare(c.ours, c.theirs); owner.Role == events.Master && r.Kind == lineage.Diverged && r.Common.Position == 0 && c.ours.End.Entries > 0 {
+		return s, fault.New(fault.Busy, "the owner at node %s has none of this copy's history, so the copy is left as it is; move %s away to give it up",
+			owner.Node, dir.Folder())
+	}
+	if s.ahead {
+		return s, fmt.Errorf("%w for the owner at node %s, which has not reached the copy's position %v", errUnavailable, owner.Node, c.ours.End.Position)
+	}
+	return s, nil
+}
+
+// keepSurplus returns the name under which old is to be retained. It is empty if the owner has all of its writes.
+func keepSurplus(ctx context.Context, dir *follow.Directory, old *store.Store) (string, error) {
+	s, err := surplusOf(ctx, dir, old)
+	if err != nil || !s.exists {
+		return "", err
+	}
+	return dir.NoteDiverged(old, s.common, s.applied)
+}
+
+// Remove deletes the files of a copy that has lost its seat, but retains writes that exist only there or in lost.
+func RemoveStandby(ctx context.Context, dir *follow.Directory, lost LostJournals) error {
+	salvage(ctx, dir, lost)
+	if err := dir.Service.Replace(dir.ID, dir.Name); err != nil {
+		return err
+	}
+	old, err := openOld(dir.Directory)
+	if err != nil {
+		return err
+	}
+	keep, err := keepSurplus(ctx, dir, old)
+	if old != nil {
+		err = errors.Join(err, old.Close())
+	}
+	if err != nil {
+		return fault.New(fault.NotReady, "the copy of %s here is not deleted yet: %s", dir.Name, err.Error())
+	}
+	return dir.RemoveSpare(keep)
+}
+
+// ownerOf returns a client for the directory at its owner.
+func ownerOf(dir *follow.Directory) host.Holding {
+	s := dir.Service
+	return host.Holding{Conn: s.Bus.Conn(), Directory: dir.ID, Peer: events.PeerAdded{Site: s.Node.Site.Name}, Self: s.Node.Site.UUID}
+}
+
+// ownerResyncNumber returns the number of the last resync that the owner has carried out.
+func ownerResyncNumber(ctx context.Context, dir *follow.Directory) (uint64, error) {
+	ctx, cancel := context.WithTimeout(ctx, dir.Timeouts.OwnerRequest)
+	defer cancel()
+	s := dir.Service
+	owner, err := rpc.Call[api.SyncCheckReply](ctx, s.Bus.Conn(), api.HostSubject(dir.ID, api.SyncCheck),
+		api.SyncCheckRequest{Client: s.Clients.Self(), Site: s.Node.Site.UUID})
+	if err != nil {
+		return 0, noOwner(err)
+	}
+	return owner.Resynced, nil
+}
+
+// LostJournals gives access to this node's NATS replicas of journals from before the site lost some of their messages.
+type LostJournals interface {
+	Has(stream string) bool
+	// Read calls f with the messages from a sequence on. A sequence may occur more than once.
+	Read(stream string, from uint64, f func(sequence uint64, data []byte) error) error
+}
+
+// salvage applies to a closed copy the messages that continue it in a lost journal. A copy shows only its last
+// checkpoint, and the site's journal cannot replay messages that it has lost. If the site's journal lacks any of them,
+// the copy is later found diverged and retained with them. After a failure they remain in the lost journal.
+func salvage(ctx context.Context, dir *follow.Directory, lost LostJournals) {
+	if lost == nil || !lost.Has(dir.Stream(0).Name) {
+		return
+	}
+	var r *store.Store
+	err := dir.Service.Replace(dir.ID, dir.Name)
+	if err == nil {
+		r, err = openOld(dir.Directory)
+	}
+	if r != nil {
+		err = errors.Join(applyLost(ctx, r, dir.Stream(0).Name, lost), r.Close())
+	}
+	if err != nil {
+		dir.Log.Warn("the writes in this node's diverged NATS store could not be applied to its copy", "error", err)
+	}
+}
+
+func applyLost(ctx context.Context, r *store.Store, stream string, lost LostJournals) error {
+	if _, delayed := r.Notes().NotedDue(); delayed || !r.Complete() {
+		return nil
+	}
+	mark, committed := r.Committed()
+	var run []events.JournalMessage // the parts of one change
+	err := lost.Read(stream, committed+1, func(sequence uint64, data []byte) error {
+		m, err := events.DecodeJournal(data)
+		if err != nil || !m.Follows(mark) {
+			return err
+		}
+		if err := errors.Join(ctx.Err(), checkNotLost(m)); err != nil {
+			return err
+		}
+		mark, run = m.Ends(), append(run, m)
+		if batch, ok := m.(*events.Batch); ok && batch.Open() {
+			return nil
+		}
+		err, run = r.ApplyRun(run, sequence), nil
+		return err
+	})
+	_, saving := r.Checkpoint(context.WithoutCancel(ctx))
+	return errors.Join(err, saving)
+}

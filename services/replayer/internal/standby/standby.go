@@ -1,0 +1,449 @@
+package standby
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"tidemark/events"
+	"tidemark/internal/base/diskspace"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/vfs"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/host"
+	"tidemark/internal/mirror/link"
+	"tidemark/internal/nbd"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
+	"tidemark/internal/store"
+	"tidemark/internal/store/applier"
+	"tidemark/services/replayer/internal/async"
+	"tidemark/services/replayer/internal/config"
+	"tidemark/services/replayer/internal/follow"
+	"tidemark/services/replayer/internal/softmaster"
+)
+
+const (
+	// replayGrace is how long a copy may replay at its first opening before it is presumed healthy. An acquire waits for
+	// that report.
+	replayGrace = time.Second
+	// failuresMax is how many times in a row a copy may fail before it is rebuilt.
+	failuresMax = 6
+	// lockedTries is how often the files may be found locked before that is a fault. An owner that was presumed dead gets
+	// the seat of a copy while it is still closing them.
+	lockedTries = 3
+)
+
+var (
+	// errAbsent means that the node has no complete copy of the directory.
+	errAbsent = errors.New("its first sync has not ended")
+	// errUnavailable means that the journal or the owner is unreachable, which is not a fault of the copy.
+	errUnavailable = errors.New("the copy waits")
+)
+
+// Standby occupies the seat of a copy. It updates the node's files from the journal that the owner writes at this site,
+// and has them rebuilt whenever the journal does not continue them.
+type Standby struct {
+	Dir      *follow.Directory
+	Status   *follow.Status
+	Heads    *OwnerHeads
+	health   *healthReporter
+	Repairer *Repairer
+	soft     *softmaster.Manager
+	lost     LostJournals
+	role     atomic.Pointer[events.Role]
+}
+
+// Config is what the standbys of a node share.
+type StandbyConfig struct {
+	Links *link.Links
+	Lanes Lanes
+	Soft  *softmaster.Manager
+	Lost  LostJournals // may be nil
+}
+
+// New returns the standby of a directory.
+func NewStandby(dir *follow.Directory, role events.Role, c StandbyConfig) *Standby {
+	status, heads := follow.NewStatus(dir, nil), newOwnerHeads(dir)
+	sb := &Standby{Dir: dir, Status: status, Heads: heads, soft: c.Soft, lost: c.Lost}
+	sb.Repairer = &Repairer{dir: dir, status: status, heads: heads, links: c.Links, lanes: c.Lanes}
+	sb.health = &healthReporter{
+		dir: dir, status: status, heads: heads, filling: &sb.Repairer.filling,
+		changed: make(chan struct{}, 1), reported: make(chan struct{}),
+	}
+	sb.SetRole(role)
+	return sb
+}
+
+// SetRole sets the role of the copy's seat, which may change while the standby runs.
+func (sb *Standby) SetRole(role events.Role) { sb.role.Store(&role) }
+
+// Reported returns a channel that is closed once the copy's condition has been published.
+func (sb *Standby) Reported() <-chan struct{} { return sb.health.reported }
+
+// Condition returns the condition that the last attempt to open the copy found.
+func (sb *Standby) Condition() follow.Health { return sb.health.last() }
+
+// ProbeDisk samples the disk's progress ahead of schedule, and has the resulting condition published.
+func (sb *Standby) ProbeDisk() {
+	sb.health.probe.Sample(sb.Status.Copy())
+	async.Signal(sb.health.changed)
+}
+
+// Directory implements [host.Runner].
+func (sb *Standby) Directory() *host.Directory { return sb.Dir.Directory }
+
+// Run maintains the copy until ctx ends or the seat is fenced.
+func (sb *Standby) Run(ctx context.Context) {
+	stopHeads, err := sb.Heads.listen()
+	if err != nil {
+		sb.health.set(events.CopyFaulty, err)
+		return
+	}
+	defer stopHeads()
+	stopStatus, err := sb.Dir.Serve(ctx, sb.handlers()...)
+	if err != nil {
+		sb.health.set(events.CopyFaulty, err)
+		return
+	}
+	defer stopStatus()
+	var reporting sync.WaitGroup
+	reporting.Go(func() { sb.health.run(ctx) })
+	salvage(ctx, sb.Dir, sb.lost)
+	sb.keepOpen(ctx)
+	sb.Dir.Cancel()
+	reporting.Wait()
+	if sb.Dir.Tenure.Over() {
+		sb.Dir.Log.Error("the seat of this node's copy was fenced")
+	}
+}
+
+// keepOpen opens the copy and follows the journal with it, and reopens or rebuilds it after each failure.
+func (sb *Standby) keepOpen(ctx context.Context) {
+	backoff := wait.Backoff{First: config.RetryBackoffMin, Max: sb.Dir.Timeouts.ReopenBackoff}
+	failures, locked := 0, 0
+	var err error
+	for ctx.Err() == nil && !sb.Dir.Tenure.Over() {
+		began, before := time.Now(), err
+		if !errors.Is(before, errDamaged) { // reopening would forget which blocks are unreadable
+			err = sb.openAndServe(ctx)
+		}
+		if ctx.Err() != nil || sb.Dir.Tenure.Over() {
+			return
+		}
+		if time.Since(began) > sb.Dir.Timeouts.ReopenBackoff {
+			backoff.Reset()
+			failures = 0
+		}
+		if errors.Is(err, vfs.ErrLocked) && locked < lockedTries {
+			locked++
+			err = fmt.Errorf("%w: %w", errUnavailable, err)
+		}
+		waits := errors.Is(err, errUnavailable)
+		switch {
+		case errors.Is(err, follow.ErrJournalChanged):
+			sb.Heads.forget()
+		case waits, errors.Is(err, applier.ErrAhead) && !errors.Is(before, applier.ErrAhead): // a server may reply with stale state
+			sb.health.setBlocked(err)
+		default:
+			failures++
+			sb.health.failed(diskspace.Named(err, sb.Dir.Folder()))
+			if !needsRebuild(err, failures) {
+				break
+			}
+			why := sb.Repairer.Rebuild(ctx)
+			if why == nil || errors.Is(why, follow.ErrIncomplete) {
+				err, failures = nil, 0
+			}
+			if why == nil {
+				continue
+			}
+			sb.health.setBlocked(why)
+			waits = errors.Is(why, errUnavailable)
+			if errors.Is(why, ErrNoSpaceForBoth) { // each attempt briefly fills the disk
+				sb.health.set(events.CopyFaulty, why)
+				wait.Sleep(ctx, sb.Dir.Timeouts.StuckBackoff)
+			}
+		}
+		sb.sleep(ctx, backoff.Next(), waits)
+	}
+}
+
+// needsRebuild reports whether reopening will not help a copy that has failed that many times in a row.
+func needsRebuild(err error, failures int) bool {
+	if errors.Is(err, errAbsent) || errors.Is(err, errDamaged) || errors.Is(err, errJournalLost) || errors.Is(err, store.ErrAstray) {
+		return true
+	}
+	return applier.InJournal(err) || follow.IsBroken(err) || failures >= failuresMax && !errors.Is(err, vfs.ErrLocked) && !isFull(err)
+}
+
+func isFull(err error) bool { return diskspace.FullDisk(diskspace.Named(err, "")) != "" }
+
+// sleep waits before the next attempt. With forOwner, it returns early when a head arrives.
+func (sb *Standby) sleep(ctx context.Context, delay time.Duration, forOwner bool) {
+	wait.Sleep(ctx, wait.Jitter(config.RetryBackoffMin))
+	var headArrived <-chan struct{}
+	if forOwner {
+		headArrived = sb.Heads.arrived
+	}
+	select {
+	case <-time.After(wait.Jitter(delay - config.RetryBackoffMin)):
+	case <-headArrived:
+	case <-ctx.Done():
+	}
+}
+
+// openAndServe opens the files, follows the journal with them, and closes them.
+func (sb *Standby) openAndServe(ctx context.Context) (err error) {
+	r, err := sb.openStore()
+	if err != nil {
+		return err
+	}
+	_, believed := r.Committed()
+	journal, err := sb.Heads.locate(ctx, r, 0)
+	if err != nil {
+		return errors.Join(err, r.Close())
+	}
+	safe, _ := safeAfterCheckpoint(r)
+	_, found := r.Committed()
+	own := &follow.Copy{Copy: host.BorrowAsSeated(sb.Dir.Directory, r, journal, applier.Config{
+		Delay: sb.Dir.OwnerDelay, Clock: sb.Heads.primaryTime,
+		OnCommit: func(inner context.Context, mark events.Mark) error {
+			if ctx.Err() != nil { // a take-over may be waiting, and an older position only makes the journal retain more
+				return nil //nolint:nilerr // the end of ctx is no failure
+			}
+			return sb.health.committed(inner, mark)
+		},
+	})}
+	own.OpenConflicts()
+	defer func() { err = errors.Join(err, own.Close()) }()
+	sb.Status.Opened(own)
+	defer sb.Status.Closed(false)
+	defer own.End()
+	var ended error // the applier's error takes precedence, because this one may be its consequence
+	if err := own.Tail.While(ctx, func(ctx context.Context) error {
+		if ended = sb.recover(ctx, own, safe); ended == nil {
+			ended = sb.serve(ctx, own, found != believed)
+		}
+		return nil
+	}); err != nil {
+		return err
+	}
+	return ended
+}
+
+// openStore opens the node's files. It returns errAbsent unless their first sync has ended.
+func (sb *Standby) openStore() (*store.Store, error) {
+	if err := sb.Dir.Service.Replace(sb.Dir.ID, sb.Dir.Name); err != nil {
+		return nil, err
+	}
+	r, err := store.Open(sb.Dir.Service.FS, sb.Dir.Folder())
+	switch {
+	case errors.Is(err, store.ErrNotFound):
+		return nil, errAbsent
+	case err != nil:
+		return nil, err
+	case follow.Unsynced(r):
+		return nil, errors.Join(errAbsent, r.Close())
+	}
+	if err := store.DropFork(sb.Dir.Service.FS, sb.Dir.Folder()); err != nil { // left by a restore at a former owner
+		return nil, errors.Join(err, r.Close())
+	}
+	return r, nil
+}
+
+// recover replays every message that the files may contain in part, at least up to safe, and checkpoints. If that
+// succeeds, the copy is healthy.
+func (sb *Standby) recover(ctx context.Context, own *follow.Copy, safe events.Mark) error {
+	if own.Replica.Complete() {
+		defer time.AfterFunc(replayGrace, sb.health.presumeHealthy).Stop()
+	}
+	if err := sb.health.join(ctx, own.Tail.Marks().Committed); err != nil {
+		return fmt.Errorf("%w: %w", errUnavailable, err)
+	}
+	if err := replayTo(ctx, own, applier.Everything); err != nil {
+		return err
+	}
+	if own.Tail.Marks().Logged.Position < safe.Position {
+		return fmt.Errorf("%w: the journal was not read to its end", errUnavailable)
+	}
+	if err := own.Tail.AwaitReplayed(ctx); err != nil {
+		return err
+	}
+	if !own.Replica.Complete() {
+		return errAbsent
+	}
+	own.Replayed.Store(true)
+	if _, err := own.Tail.Commit(ctx); err != nil {
+		return err
+	}
+	sb.health.set(events.CopySound, nil)
+	return nil
+}
+
+// serve follows the journal, and compacts, repairs and purges the files, until ctx ends or a task fails.
+func (sb *Standby) serve(ctx context.Context, own *follow.Copy, rejoined bool) error {
+	group, inner := errgroup.WithContext(ctx)
+	reader := &reader{own: own, heads: sb.Heads, whileFull: sb.Status.WhileFull}
+	group.Go(func() error { return reader.run(inner) })
+	group.Go(func() error { return own.Compaction.Run(inner) })
+	group.Go(func() error { return sb.Repairer.run(inner, own, rejoined) })
+	group.Go(func() error {
+		silent := host.DamageWatch{Log: sb.Dir.Log, Note: func(string, events.Lifecycle, string) {}, Stir: sb.Dir.Stir} // the owner publishes these events
+		trash := host.NewTrash(own.Catalog(), sb.Dir.Folder(), silent)
+		trash.Keep = func() (time.Duration, <-chan struct{}) {
+			changed := sb.Dir.Config.Changed()
+			return sb.Dir.Config.OwnerSettings(sb.Dir.ID).KeepRemoved, changed
+		}
+		trash.Run(inner)
+		return nil
+	})
+	return group.Wait()
+}
+
+// openPollInterval is how often an export checks whether the copy is open yet.
+const openPollInterval = 20 * time.Millisecond
+
+// describe returns the copy's status. It sends no request.
+func (sb *Standby) describe(context.Context) (api.Status, error) {
+	s, now := sb.Dir.Status(*sb.role.Load()), time.Now()
+	v := sb.health.effective(sb.health.evaluate(now))
+	sb.health.mu.Lock()
+	blocked, caughtUp := sb.health.blockedBy, sb.health.caughtUp
+	sb.health.mu.Unlock()
+	if why := cmp.Or(blocked, v.Cause); why != nil {
+		s.Error = why.Error()
+	}
+	own := sb.Status.Copy()
+	switch filling := sb.Repairer.filling.Load(); {
+	case v.Condition == events.CopyAbsent:
+		s.State = string(follow.Syncing)
+	case filling:
+		s.State = string(follow.Resyncing)
+	case v.Condition == events.CopyFaulty:
+		s.State = string(follow.Errored)
+	case own == nil || !own.Consistent():
+		s.State = string(follow.Stopped)
+	default:
+		s.State = string(follow.Replaying)
+	}
+	s.Progress = sb.Status.Progress(now)
+	marks := sb.Status.Marks()
+	s.Position, s.Safe, s.Applied, s.Committed = marks.Logged, marks.Safe, marks.Applied, marks.Committed
+	if own != nil {
+		own.Describe(&s)
+	}
+	s.Tag, s.FullDisk = s.Applied.Position.Tag(), diskspace.FullDisk(sb.Status.Shortage())
+	head, at := sb.Heads.newest()
+	if s.Position.Position > head.Logged.Position {
+		head.Logged = s.Position
+	}
+	// A silent owner writes nothing, so its last head counts as current.
+	ownerNow := events.InstantOf(now)
+	if head.At != 0 {
+		ownerNow = head.At + events.Instant(now.Sub(at))
+	}
+	s.Lag = follow.StandbyLag(head.Logged, s.Applied, ownerNow, caughtUp, now)
+	return s, nil
+}
+
+// Served implements [host.Held].
+func (sb *Standby) Served() (*store.Store, error) {
+	own, err := sb.ServedCopy()
+	if err != nil {
+		return nil, err
+	}
+	return own.Replica, nil
+}
+
+func (sb *Standby) ServedCopy() (*follow.Copy, error) {
+	if own := sb.Status.Copy(); own != nil && own.Consistent() {
+		return own, nil
+	}
+	switch v := sb.health.last(); v.Condition {
+	case events.CopyAbsent:
+		return nil, errors.Join(fault.New(fault.NotReady, "the copy of %s here is not complete yet: %w", sb.Dir.Name, errAbsent), nbd.ErrWithheld)
+	case events.CopyFaulty:
+		return nil, fault.New(fault.NotReady, "the copy of %s here is being repaired; read at another node: %s", sb.Dir.Name, v.Cause.Error())
+	default:
+		return nil, fault.New(fault.NotReady, "the copy of %s here is not open yet", sb.Dir.Name)
+	}
+}
+
+// Kept implements [host.Held].
+func (sb *Standby) Kept() *host.Conflicts {
+	if own := sb.Status.Copy(); own != nil {
+		return own.Conflicts
+	}
+	return nil
+}
+
+// handlers returns the request handlers of the seat.
+func (sb *Standby) handlers() []rpc.Handler {
+	return []rpc.Handler{
+		rpc.On(api.HostSubject(sb.Dir.ID, api.DirectoryStatus), func(ctx context.Context, _ api.Nothing) (api.Status, error) { return sb.describe(ctx) }),
+		rpc.On(api.HostSubject(sb.Dir.ID, api.ImageRemove), func(_ context.Context, r api.ImageRequest) (api.Nothing, error) {
+			if kept := sb.Kept(); kept != nil {
+				return api.Nothing{}, kept.Remove(r.Image)
+			}
+			return api.Nothing{}, fault.New(fault.NotReady, "the copy of %s at node %s is not open: try again later", sb.Dir.Name, sb.Dir.Service.Node.Name)
+		}),
+	}
+}
+
+// Export implements [host.Held].
+func (sb *Standby) Export(ctx context.Context, name events.ImageName) (nbd.Device, error) {
+	ctx, cancel := context.WithTimeout(ctx, sb.Dir.Timeouts.Export)
+	defer cancel()
+	own, err := sb.ServedCopy()
+	for err != nil && sb.opening() && wait.Sleep(ctx, openPollInterval) {
+		own, err = sb.ServedCopy()
+	}
+	if err != nil {
+		return nil, err
+	}
+	role := *sb.role.Load()
+	if !role.Soft() {
+		if err := sb.awaitCaughtUp(ctx, own); err != nil {
+			return nil, err
+		}
+	}
+	if image, ok := own.Replica.Lookup(name.Image); ok && image.Local() {
+		return nil, fault.New(fault.NotPrimary, "image %s has the feature %s, and no content at a copy: read it at the owner's node", name, events.FeatureLocal)
+	}
+	export, err := host.OpenReadOnly(own.Replica, name, own.Ended(), func() {})
+	if image, ok := export.Content.(*store.Image); ok && err == nil && role == events.SoftMaster && sb.Dir.Config.IsSoftMaster(sb.Dir.ID, sb.Dir.Service.Node.Name) {
+		return sb.soft.Export(ctx, sb.Dir.ID, export.Info(), image, own.Replica)
+	}
+	return export, err
+}
+
+// opening reports whether a copy that is not served is about to be.
+func (sb *Standby) opening() bool {
+	condition := sb.health.last().Condition
+	return !sb.Dir.Tenure.Over() && (condition == "" || condition == events.CopySound)
+}
+
+// awaitCaughtUp waits until the copy shows what the owner shows now. Without an owner no write is acknowledged, so the
+// copy is read as it is.
+func (sb *Standby) awaitCaughtUp(ctx context.Context, own *follow.Copy) error {
+	owner, err := sb.Heads.queryOwner(ctx)
+	if err != nil {
+		return nil //nolint:nilerr // see above
+	}
+	shown := owner.Position.Position
+	if owner.Role != events.Master { // a follower shows what it has applied, perhaps with a delay
+		shown = owner.Applied.Position
+	}
+	if err := own.Tail.AwaitApplied(ctx, shown); err != nil {
+		return fault.New(fault.NotReady, "the copy of %s here is at %v, and its owner at %v: try again, or read at node %s",
+			sb.Dir.Name, own.Tail.Marks().Applied.Position, shown, owner.Node)
+	}
+	return nil
+}
