@@ -69,7 +69,7 @@ type Service struct {
 	followers host.Directories[*mirror.Follower]
 	standbys  host.Directories[*standby.Standby]
 
-	standbyConfig standby.StandbyConfig
+	standbyConfig standby.Config
 	departures    mirror.Departures
 	directories   *config.Directories
 	queue         *syncqueue.Queue
@@ -91,14 +91,14 @@ func New(deps Deps) *Service {
 		links:   link.New("tidemark replayer of "+deps.Node.Site.Name, deps.Dialer, deps.Log),
 		started: make(chan struct{}),
 
-		queue: syncqueue.NewQueue(),
+		queue: syncqueue.New(),
 	}
 	s.directories = config.NewDirectories(s.queue.Forget)
-	soft := softmaster.NewManager(softmaster.SoftConfig{
+	soft := softmaster.New(softmaster.Config{
 		Service: shared, Directories: s.directories, BytesMax: deps.JournalBytesMax, Background: &s.standbys,
 		Served: s.servedCopy, Timeouts: &s.deps.Timeouts,
 	})
-	s.soft, s.standbyConfig = soft, standby.StandbyConfig{Links: s.links, Lanes: standby.NewLanes(), Soft: soft, Lost: deps.Lost}
+	s.soft, s.standbyConfig = soft, standby.Config{Links: s.links, Lanes: standby.NewLanes(), Soft: soft, Lost: deps.Lost}
 	s.shared.Standings, s.shared.Needed, s.shared.SoftLogs = s.statuses, s.checkDiscard, s.softLogs
 	s.metrics = newMetrics(deps.Metrics, s)
 	return s
@@ -174,7 +174,7 @@ func (s *Service) Acquire(ctx context.Context, r *events.AcquireRequested) (even
 func (s *Service) newFollower(r *events.AcquireRequested) *mirror.Follower {
 	dir := s.directory(host.NewDirectory(s.shared, r))
 	dir.Resync = follow.ResyncRequest{Number: r.Resync, Keep: r.KeepRefused, HostedElsewhere: r.Elsewhere, History: r.History}
-	return mirror.NewFollower(dir, r.Epoch, mirror.MirrorConfig{
+	return mirror.NewFollower(dir, r.Epoch, mirror.Config{
 		Links: s.links, Queue: s.queue, Departures: &s.departures, Background: &s.followers, JournalBytesMax: s.deps.JournalBytesMax,
 	})
 }

@@ -28,7 +28,7 @@ func (s *Service) acquireCopy(ctx context.Context, r *events.AcquireRequested) (
 		s.standbys.Stop(sb)
 	}
 	sb := s.standbys.Start(r.Assignment, func() *standby.Standby {
-		return standby.NewStandby(s.directory(host.NewDirectory(s.shared, r)), r.Role, s.standbyConfig)
+		return standby.New(s.directory(host.NewDirectory(s.shared, r)), r.Role, s.standbyConfig)
 	})
 	if sb.SetRole(r.Role); r.Role == events.SoftMaster {
 		s.soft.Start(r.Directory)
@@ -70,7 +70,7 @@ func (s *Service) releaseCopy(ctx context.Context, r *events.ReleaseRequested) (
 	if s.followers.Get(r.Directory) != nil {
 		return mark, fault.New(fault.Busy, "the files of %s here are the owner's now", dir.Name)
 	}
-	if err := standby.RemoveStandby(ctx, s.directory(dir), s.deps.Lost); err != nil {
+	if err := standby.Remove(ctx, s.directory(dir), s.deps.Lost); err != nil {
 		return mark, err
 	}
 	position := dir.Position(events.Slave, events.Mark{})

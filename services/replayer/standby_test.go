@@ -595,7 +595,7 @@ func TestCopyThatCannotBeOpenedIsNotRebuilt(t *testing.T) {
 	n2.awaitCondition(events.CopyFaulty)
 	k := n2.follower.standbys.Get(n2.id)
 	// The standby itself gets here only after several seconds of failures, so the test uses a repairer of its own.
-	m := standby.NewStandby(k.Dir, events.Master, standby.StandbyConfig{Links: n2.follower.links, Lanes: standby.NewLanes()}).Repairer
+	m := standby.New(k.Dir, events.Master, standby.Config{Links: n2.follower.links, Lanes: standby.NewLanes()}).Repairer
 	if err := m.Rebuild(n2.patiently()); !errors.Is(err, syscall.EACCES) && !errors.Is(err, vfs.ErrLocked) {
 		t.Errorf("the repair ends with %v", err)
 	}

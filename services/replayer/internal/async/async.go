@@ -1,3 +1,4 @@
+// Package async has the helpers for goroutines that the replayer's packages share.
 package async
 
 import "context"

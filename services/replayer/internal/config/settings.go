@@ -1,3 +1,4 @@
+// Package config holds the replayer's timeouts, and the settings that operators give each directory.
 package config
 
 import (
@@ -57,6 +58,7 @@ func (c *Directories) Watch(ctx context.Context, b *bus.Bus) error {
 // Loaded returns a channel that is closed once the stream has been read to its end.
 func (c *Directories) Loaded() <-chan struct{} { return c.loaded }
 
+// Apply folds one fact of the stream into the table.
 func (c *Directories) Apply(fact events.Fact) {
 	var id events.DirectoryID
 	var now Settings
@@ -182,6 +184,7 @@ func (c *Directories) Changed() <-chan struct{} {
 	return c.changed
 }
 
+// ApplyDelay returns how long a message is held back before it is applied.
 func (s Settings) ApplyDelay() time.Duration {
 	if s.Paused { // received messages that are held back stay unapplied
 		return forever

@@ -89,6 +89,7 @@ func (c *Copy) received() events.Mark {
 // Unsynced reports whether the copy is empty or its first sync has not ended.
 func (c *Copy) Unsynced() bool { return Unsynced(c.Replica) }
 
+// Unsynced reports whether r is empty or its first sync has not ended.
 func Unsynced(r *store.Store) bool { return r.Applied() == (events.Mark{}) || r.Syncing() }
 
 // StoreInbox stores all received messages in the journal, including those that the source has not reported safe.

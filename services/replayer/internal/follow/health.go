@@ -24,6 +24,7 @@ const (
 	UnlimitedBytes = 4 << 30
 )
 
+// Causes for which a copy is faulty.
 var (
 	ErrSlow    = errors.New("it does not keep up with what is written")
 	ErrDropped = errors.New("it lags so far that the journal does not wait for it")

@@ -167,6 +167,7 @@ func (j *Jobs) Cancel(ctx context.Context, id string, usable bool) (api.Job, err
 	return j.newest(), j.Store(ctx)
 }
 
+// SetAbortResync sets the function with which Cancel ends a resync. It is nil while no copy is open.
 func (j *Jobs) SetAbortResync(abort func() events.Position) {
 	j.mu.Lock()
 	defer j.mu.Unlock()

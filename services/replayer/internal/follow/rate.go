@@ -25,6 +25,7 @@ const (
 // rate may change at any time.
 type RateLimiter struct{ bucket *limiter.Limiter }
 
+// NewRateLimiter returns a limiter with the given rate. Zero means no limit.
 func NewRateLimiter(perSecond uint64) *RateLimiter {
 	r := &RateLimiter{limiter.NewLimiter(limiter.Inf, RateBurst)}
 	r.Set(perSecond)

@@ -42,6 +42,7 @@ func (d *Donor) setTrustedRange(source lineage.History) {
 // is needed, which [Donor.CheckCoveredBy] ensures.
 func (d *Donor) AcceptsAnySource() bool { return d.LacksRestorePoint && d.Automatic }
 
+// VersionsReliable reports whether the donor is open and its files match their object versions.
 func (d *Donor) VersionsReliable() bool { return d != nil && d.Store != nil && d.Intact }
 
 // has reports whether the donor's object is identical to the i-th object in the source's page. Within a shared history,

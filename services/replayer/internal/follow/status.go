@@ -48,6 +48,7 @@ type Status struct {
 	counts      failureCounts
 }
 
+// NewStatus returns the status of a stopped directory. queue may be nil if the directory never waits for a slot.
 func NewStatus(dir *Directory, queue *syncqueue.Queue) *Status {
 	return &Status{dir: dir, queue: queue, Jobs: newJobs(dir), Primary: newPrimaryTracker(dir), state: Stopped}
 }
@@ -74,18 +75,21 @@ func (st *Status) Enter(to State, err error) {
 	}
 }
 
+// IsIn reports whether the current state is s.
 func (st *Status) IsIn(s State) bool {
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	return st.state == s
 }
 
+// Err returns the cause that Enter last recorded, or nil.
 func (st *Status) Err() error {
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	return st.err
 }
 
+// CountFailure counts a failed attempt to follow.
 func (st *Status) CountFailure(err error) {
 	st.mu.Lock()
 	defer st.mu.Unlock()
@@ -150,6 +154,7 @@ func (st *Status) Source() (*Source, error) {
 	return src, nil
 }
 
+// SetPaused records whether the copy is paused.
 func (st *Status) SetPaused(paused bool) {
 	st.mu.Lock()
 	defer st.mu.Unlock()
@@ -162,6 +167,7 @@ func (st *Status) setQueued(queued bool) {
 	st.queued = queued
 }
 
+// IsHalted reports whether the copy is paused or waits for a slot.
 func (st *Status) IsHalted() bool {
 	st.mu.Lock()
 	defer st.mu.Unlock()
@@ -185,6 +191,7 @@ func (st *Status) ResyncCancelled(own *Copy) bool {
 	return at != 0 && at == own.Replica.Applied().Position
 }
 
+// SetProgress sets the meter of the running object copy, or nil when that has ended.
 func (st *Status) SetProgress(m *Meter) {
 	if m != nil { // the job outlasts the object copy
 		st.Jobs.Meter.Store(m)

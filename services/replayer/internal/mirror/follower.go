@@ -42,7 +42,7 @@ type Follower struct {
 }
 
 // Config is what the followers of a node share.
-type MirrorConfig struct {
+type Config struct {
 	Links           *link.Links
 	Queue           *syncqueue.Queue
 	Departures      *Departures
@@ -51,12 +51,12 @@ type MirrorConfig struct {
 }
 
 // NewFollower returns the follower of a directory that was assigned to this node in epoch.
-func NewFollower(dir *follow.Directory, epoch uint64, c MirrorConfig) *Follower {
+func NewFollower(dir *follow.Directory, epoch uint64, c Config) *Follower {
 	parts, limiter := follow.NewParts(dir, c.Queue, c.Background), follow.NewRateLimiter(0)
 	dir.Mark = func() events.Mark { return parts.Status.Marks().Applied }
 	parts.Slot.SetEpoch(epoch)
 	return &Follower{
-		Parts: parts, RateLimiter: limiter, Verifier: verify.NewVerifier(dir, parts.Status),
+		Parts: parts, RateLimiter: limiter, Verifier: verify.New(dir, parts.Status),
 		Selector:        &Selector{Parts: parts, rate: limiter, links: c.Links, departures: c.Departures, background: c.Background},
 		journalBytesMax: c.JournalBytesMax, opened: make(chan struct{}),
 	}

@@ -46,6 +46,7 @@ func (f *Follower) Served() (*store.Store, error) {
 	return own.Replica, nil
 }
 
+// ServedCopy returns the copy if clients may read it, and otherwise the reason.
 func (f *Follower) ServedCopy() (*follow.Copy, error) {
 	own := f.Status.Copy()
 	switch {

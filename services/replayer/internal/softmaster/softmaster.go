@@ -1,3 +1,9 @@
+// Package softmaster runs soft masters: standbys whose exports accept writes into a log (package softlog), from which
+// the writes are delivered to the owner.
+//
+// The log belongs to the service, not to the seat. A node that was cut off is presumed dead and gets its seat again,
+// and its sessions wait for that. A node that is no longer the soft master delivers the remaining writes, even after a
+// restart, and then deletes the log.
 package softmaster
 
 import (
@@ -35,7 +41,7 @@ const (
 
 // Manager runs the logs of the directories whose soft master this node is, or was and still has writes to deliver.
 type Manager struct {
-	cfg *SoftConfig
+	cfg *Config
 
 	mu      sync.Mutex
 	workers map[events.DirectoryID]*worker
@@ -43,7 +49,7 @@ type Manager struct {
 }
 
 // Config is what a [Manager] needs.
-type SoftConfig struct {
+type Config struct {
 	Service     *host.Service
 	Directories *config.Directories
 	Timeouts    *config.Timeouts
@@ -54,14 +60,14 @@ type SoftConfig struct {
 }
 
 // New returns a manager that has no log open yet.
-func NewManager(c SoftConfig) *Manager {
+func New(c Config) *Manager {
 	c.BytesMax = cmp.Or(c.BytesMax, logBytesDefault)
 	return &Manager{cfg: &c, workers: map[events.DirectoryID]*worker{}}
 }
 
 // worker maintains the log of one directory.
 type worker struct {
-	cfg     *SoftConfig
+	cfg     *Config
 	id      events.DirectoryID
 	log     *slog.Logger
 	settled chan struct{} // signalled when outcomes were stored
@@ -73,7 +79,7 @@ type worker struct {
 }
 
 // assigned reports whether this node is the directory's soft master.
-func (c *SoftConfig) assigned(id events.DirectoryID) bool {
+func (c *Config) assigned(id events.DirectoryID) bool {
 	return c.Directories.IsSoftMaster(id, c.Service.Node.Name)
 }
 
@@ -316,7 +322,7 @@ func (s *Manager) Export(ctx context.Context, id events.DirectoryID, info nbd.In
 
 // baseImage resolves an image in the currently served copy, so that a session survives a reopening.
 type baseImage struct {
-	cfg       *SoftConfig
+	cfg       *Config
 	directory events.DirectoryID
 	id        events.ImageID
 	log       *softlog.Log

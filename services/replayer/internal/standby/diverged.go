@@ -106,7 +106,7 @@ func keepSurplus(ctx context.Context, dir *follow.Directory, old *store.Store) (
 }
 
 // Remove deletes the files of a copy that has lost its seat, but retains writes that exist only there or in lost.
-func RemoveStandby(ctx context.Context, dir *follow.Directory, lost LostJournals) error {
+func Remove(ctx context.Context, dir *follow.Directory, lost LostJournals) error {
 	salvage(ctx, dir, lost)
 	if err := dir.Service.Replace(dir.ID, dir.Name); err != nil {
 		return err

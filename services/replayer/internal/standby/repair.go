@@ -41,6 +41,7 @@ var ErrNoSpaceForBoth = errors.New("it has writes that the directory has lost, s
 // sync queue.
 type Lanes struct{ large, small chan struct{} }
 
+// NewLanes returns empty lanes.
 func NewLanes() Lanes {
 	return Lanes{large: make(chan struct{}, largeConcurrency), small: make(chan struct{}, smallConcurrency)}
 }

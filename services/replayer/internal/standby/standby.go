@@ -61,7 +61,7 @@ type Standby struct {
 }
 
 // Config is what the standbys of a node share.
-type StandbyConfig struct {
+type Config struct {
 	Links *link.Links
 	Lanes Lanes
 	Soft  *softmaster.Manager
@@ -69,7 +69,7 @@ type StandbyConfig struct {
 }
 
 // New returns the standby of a directory.
-func NewStandby(dir *follow.Directory, role events.Role, c StandbyConfig) *Standby {
+func New(dir *follow.Directory, role events.Role, c Config) *Standby {
 	status, heads := follow.NewStatus(dir, nil), newOwnerHeads(dir)
 	sb := &Standby{Dir: dir, Status: status, Heads: heads, soft: c.Soft, lost: c.Lost}
 	sb.Repairer = &Repairer{dir: dir, status: status, heads: heads, links: c.Links, lanes: c.Lanes}
@@ -362,6 +362,7 @@ func (sb *Standby) Served() (*store.Store, error) {
 	return own.Replica, nil
 }
 
+// ServedCopy returns the copy if clients may read it, and otherwise the reason.
 func (sb *Standby) ServedCopy() (*follow.Copy, error) {
 	if own := sb.Status.Copy(); own != nil && own.Consistent() {
 		return own, nil

@@ -1,3 +1,4 @@
+// Package syncqueue limits how many first syncs and resyncs run in a site at a time.
 package syncqueue
 
 import (
@@ -66,7 +67,8 @@ type item struct {
 	directory events.DirectoryID
 }
 
-func NewQueue() *Queue {
+// New returns an empty queue. Join blocks until Watch has read the streams.
+func New() *Queue {
 	return &Queue{
 		positionsLoaded: latch{done: make(chan struct{})}, limitLoaded: latch{done: make(chan struct{})},
 		entries: map[events.DirectoryID]entry{}, limit: events.FirstSyncsDefault, waiters: map[events.DirectoryID]chan struct{}{},

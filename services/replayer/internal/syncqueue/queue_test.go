@@ -29,7 +29,7 @@ func (q *Queue) order() (all []events.DirectoryID) {
 // Claims precede waiting directories, each in the order of their records. A directory that has left, is fenced or is
 // forgotten blocks no other, and a late record changes nothing.
 func TestLine(t *testing.T) {
-	q := NewQueue()
+	q := New()
 	for i, f := range []events.Fact{
 		joins("a", events.SyncWaits), joins("b", events.SyncWaits), joins("c", events.SyncWaits), joins("d", events.SyncWaits),
 		joins("c", events.SyncClaims), joins("e", events.SyncClaims), joins("a", events.SyncClaims),
@@ -72,7 +72,7 @@ func TestNodesKeepTheBoundTogether(t *testing.T) {
 	}
 	lines := make([]*Queue, nodes)
 	for i := range lines {
-		lines[i] = NewQueue()
+		lines[i] = New()
 		sitetest.Run(t, func(ctx context.Context) error { return lines[i].Watch(ctx, at.Bus, at.Log) })
 	}
 	var running, largest atomic.Int64
@@ -114,7 +114,7 @@ func TestNodesKeepTheBoundTogether(t *testing.T) {
 func TestWordOnItsWayIsTakenBack(t *testing.T) {
 	t.Parallel()
 	at := sitetest.Start(t, "west")
-	q := NewQueue() // it hears nothing, so the word is still on its way
+	q := New() // it hears nothing, so the word is still on its way
 	q.positionsLoaded.close()
 	q.limitLoaded.close()
 	ctx, cancel := context.WithCancel(t.Context())
@@ -145,7 +145,7 @@ func TestWordOnItsWayIsTakenBack(t *testing.T) {
 func TestFormerHolderLeavesTheLineToTheNewOne(t *testing.T) {
 	t.Parallel()
 	at := sitetest.Start(t, "west")
-	q := NewQueue()
+	q := New()
 	sitetest.Run(t, func(ctx context.Context) error { return q.Watch(ctx, at.Bus, at.Log) })
 	say := func(f events.Fact) {
 		t.Helper()

@@ -1,3 +1,6 @@
+// Package verify compares a replica with its source on request, while both continue to change: each object in exactly
+// one version of both sides, and the metadata at the end of one message. It reports the differences and, if requested,
+// overwrites them with the source's data.
 package verify
 
 import (
@@ -36,7 +39,7 @@ type Result struct {
 }
 
 // New returns the verifier of a directory.
-func NewVerifier(dir *follow.Directory, status *follow.Status) *Verifier {
+func New(dir *follow.Directory, status *follow.Status) *Verifier {
 	return &Verifier{dir: dir, status: status}
 }
 
