@@ -64,7 +64,7 @@ func (p *party) lastSource() *mirror.Remote { return p.follower.followers.Get(p.
 
 func (p *party) lag() api.Lag { return must[api.Status](p, api.DirectoryStatus, api.Nothing{}).Lag }
 
-// setBlocked returns the position that a follower's journal waits for, of its own followers.
+// waitsFor returns the position that a follower's journal waits for, of its own followers.
 func (p *party) waitsFor() events.Position {
 	return p.follower.shared.Clients.Needed(p.id, "vms", p.follower.followers.Get(p.id).Status.Primary.SiteID())
 }

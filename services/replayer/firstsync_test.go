@@ -111,7 +111,7 @@ func interrupt(t *testing.T, o *origin) *sitetest.Site {
 	return at
 }
 
-// stopFollowing ends what holds the origin's layers together.
+// release ends what holds the origin's layers together.
 func (o *origin) release() {
 	o.t.Helper()
 	ctx, cancel := context.WithCancel(o.t.Context())
@@ -286,7 +286,7 @@ func begunFrom(t *testing.T, o *origin, at *sitetest.Site, start store.SyncStart
 	}
 }
 
-// CheckResumable lets a site go on with a first sync and compares the copies.
+// goesOn lets a site go on with a first sync and compares the copies.
 func goesOn(t *testing.T, o *origin, at *sitetest.Site) {
 	t.Helper()
 	addPeer(t, at, o.site.Node.Site, o.site.Server.URL())

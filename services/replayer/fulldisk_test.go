@@ -20,7 +20,7 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// FullDisk is a disk with images that has no room while it is on.
+// fullDisk is a disk with images that has no room while it is on.
 type fullDisk struct{ on atomic.Bool }
 
 func (d *fullDisk) fs() vfs.FS {

@@ -13,7 +13,7 @@ import (
 
 // metrics reads the followers' state on each scrape.
 type metrics struct {
-	service                                         *Service
+	followers                                       func() []*mirror.Follower
 	seconds, bytes, entries, unheard, target, delay *prometheus.Desc
 	mismatches, damaged, verifiedTime               *prometheus.Desc
 }
@@ -21,13 +21,13 @@ type metrics struct {
 func newMetrics(reg prometheus.Registerer, s *Service) *metrics {
 	desc := func(name, help string) *prometheus.Desc { return host.Desc(name, help, events.Slave) }
 	m := &metrics{
-		service: s,
-		seconds: desc("tidemark_replication_lag_seconds", "How long this copy has lagged its primary; it grows while the primary is silent."),
-		bytes:   desc("tidemark_replication_backlog_bytes", "Bytes of entries that the primary had when it was heard last and this copy lacks."),
-		entries: desc("tidemark_replication_backlog_entries", "Entries that the primary had when it was heard last and this copy lacks."),
-		unheard: desc("tidemark_replication_unheard_seconds", "For how long the primary was not heard, if that is longer than it should be; else 0."),
-		target:  desc("tidemark_target_rpo_seconds", "How far this copy may lag; 0: no target is set."),
-		delay:   desc("tidemark_replication_delay_seconds", "How far this copy is held back on purpose."),
+		followers: s.followers.All,
+		seconds:   desc("tidemark_replication_lag_seconds", "How long this copy has lagged its primary; it grows while the primary is silent."),
+		bytes:     desc("tidemark_replication_backlog_bytes", "Bytes of entries that the primary had when it was heard last and this copy lacks."),
+		entries:   desc("tidemark_replication_backlog_entries", "Entries that the primary had when it was heard last and this copy lacks."),
+		unheard:   desc("tidemark_replication_unheard_seconds", "For how long the primary was not heard, if that is longer than it should be; else 0."),
+		target:    desc("tidemark_target_rpo_seconds", "How far this copy may lag; 0: no target is set."),
+		delay:     desc("tidemark_replication_delay_seconds", "How far this copy is held back on purpose."),
 		mismatches: desc("tidemark_verify_mismatches",
 			"Objects, and things other than data, that the last comparison with the source found to differ and did not repair."),
 		damaged: desc("tidemark_verify_mismatched_bytes",
@@ -58,7 +58,7 @@ func (m *metrics) Describe(ch chan<- *prometheus.Desc) {
 
 // Collect implements [prometheus.Collector].
 func (m *metrics) Collect(ch chan<- prometheus.Metric) {
-	for _, f := range m.service.followers.All() {
+	for _, f := range m.followers() {
 		m.collect(ch, f)
 	}
 }

@@ -49,7 +49,7 @@ func TestMadeKnownOnlyWithACommonHistory(t *testing.T) {
 	}
 }
 
-// LastRecord returns what the origin's site knows of west.
+// lastWord returns what the origin's site knows of west.
 func (o *origin) lastWord() *events.PositionCommitted {
 	o.t.Helper()
 	m, err := o.site.Bus.Last(o.t.Context(), events.StreamPositions, events.PositionSubject(eastID, "west.node"))

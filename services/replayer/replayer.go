@@ -90,15 +90,14 @@ func New(deps Deps) *Service {
 		shared:  shared,
 		links:   link.New("tidemark replayer of "+deps.Node.Site.Name, deps.Dialer, deps.Log),
 		started: make(chan struct{}),
-
-		queue: syncqueue.New(),
+		queue:   syncqueue.New(),
 	}
 	s.directories = config.NewDirectories(s.queue.Forget)
-	soft := softmaster.New(softmaster.Config{
+	s.soft = softmaster.New(softmaster.Config{
 		Service: shared, Directories: s.directories, BytesMax: deps.JournalBytesMax, Background: &s.standbys,
 		Served: s.servedCopy, Timeouts: &s.deps.Timeouts,
 	})
-	s.soft, s.standbyConfig = soft, standby.Config{Links: s.links, Lanes: standby.NewLanes(), Soft: soft, Lost: deps.Lost}
+	s.standbyConfig = standby.Config{Links: s.links, Lanes: standby.NewLanes(), Soft: s.soft, Lost: deps.Lost}
 	s.shared.Standings, s.shared.Needed, s.shared.SoftLogs = s.statuses, s.checkDiscard, s.softLogs
 	s.metrics = newMetrics(deps.Metrics, s)
 	return s

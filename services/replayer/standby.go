@@ -105,7 +105,7 @@ func (s *Service) dismissVacated(ctx context.Context, now time.Time) {
 	}
 }
 
-// ServedCopy returns the copy of the directory's standby, while it is served.
+// servedCopy returns the copy of the directory's standby, while it is served.
 func (s *Service) servedCopy(id events.DirectoryID) (*host.Copy, error) {
 	sb := s.standbys.Get(id)
 	if sb == nil {

@@ -86,4 +86,9 @@ func DefaultTimeouts() Timeouts {
 	}
 }
 
-const RetryBackoffMin = 250 * time.Millisecond
+// The backoff between attempts to follow doubles from RetryBackoffMin to RetryBackoffMax. It is short so that replay
+// resumes soon after a link returns.
+const (
+	RetryBackoffMin = 250 * time.Millisecond
+	RetryBackoffMax = 750 * time.Millisecond
+)

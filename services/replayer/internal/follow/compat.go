@@ -14,6 +14,9 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
+// This file supports sources of release 0.1.0, which have no feeds. JetStream delivers their journals over the same
+// link, each up to 4 MiB at a time, and they publish a head of each directory every second.
+
 // claimTimeout is how long heads may name a tag whose claim has not arrived. Then the source's journal is located
 // again: it may have lost messages that were already read, and continued differently.
 const claimTimeout = time.Second

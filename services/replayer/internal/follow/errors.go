@@ -2,7 +2,6 @@ package follow
 
 import (
 	"errors"
-	"time"
 
 	"tidemark/internal/base/fault"
 	"tidemark/internal/host"
@@ -54,12 +53,6 @@ func MustStartOver(err error) bool {
 	return errors.Is(err, ErrStartOver) || errors.Is(err, store.ErrAstray) || errors.Is(err, ErrDisconnected) || errors.Is(err, applier.ErrTrimmed) ||
 		errors.Is(err, store.ErrNoRestorePoint) || errors.Is(err, applier.ErrDiverged) || errors.As(err, &diverged) || errors.As(err, &mismatch)
 }
-
-// The backoff between attempts to follow doubles from RetryBackoffMin to RetryBackoffMax. It is short so that replay
-// resumes soon after a link returns.
-const (
-	RetryBackoffMax = 750 * time.Millisecond
-)
 
 // IsBroken reports whether a copy has failed in a way that reopening does not fix.
 func IsBroken(err error) bool {

@@ -105,7 +105,7 @@ func (st *Status) describeOutage(h *primaryState, s *api.Status) {
 	}
 }
 
-// LastSite returns the last known primary's site for a copy whose newest claim is tag. The caller holds mu.
+// lastPrimary returns the last known primary's site for a copy whose newest claim is tag. The caller holds mu.
 func (st *Status) lastPrimary(h *primaryState, tag *events.TagClaimed) string {
 	if st.blockage.split != nil || tag != nil && tag.Reason == events.TagDemoted {
 		return ""

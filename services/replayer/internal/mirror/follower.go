@@ -231,7 +231,7 @@ func (f *Follower) serve(ctx context.Context, own *follow.Copy) error {
 }
 
 // followAll follows the directory's source, whichever site that is, until ctx ends. It returns an error only if the
-// open copy cannot continue: [startFollower.ErrStartOver], errRewound, errReplaced or a fence.
+// open copy cannot continue: [follow.ErrStartOver], errRewound, errReplaced or a fence.
 func (f *Follower) followAll(ctx context.Context, own *follow.Copy) error {
 	if f.Dir.ResyncDue(own.Replica) {
 		resync := f.resyncHealthy
@@ -245,7 +245,7 @@ func (f *Follower) followAll(ctx context.Context, own *follow.Copy) error {
 	if f.Reporter.RemainsDisconnected(own) {
 		return f.disconnect(ctx, own, follow.ErrDisconnected)
 	}
-	backoff := wait.Backoff{First: config.RetryBackoffMin, Max: follow.RetryBackoffMax}
+	backoff := wait.Backoff{First: config.RetryBackoffMin, Max: config.RetryBackoffMax}
 	for ctx.Err() == nil {
 		started := time.Now()
 		err := f.followOne(ctx, own)
@@ -271,7 +271,7 @@ func (f *Follower) followAll(ctx context.Context, own *follow.Copy) error {
 		if errors.Is(err, follow.ErrDisconnected) || errors.Is(err, applier.ErrTrimmed) && f.checkAutoResync(ctx, own) == nil {
 			return f.disconnect(ctx, own, err)
 		}
-		if time.Since(started) > follow.RetryBackoffMax {
+		if time.Since(started) > config.RetryBackoffMax {
 			backoff.Reset()
 		}
 		if !errors.Is(err, follow.ErrReconnect) {

@@ -28,8 +28,8 @@ func (e *claimsError) Error() string {
 	return fmt.Sprintf("tags that this copy has after %v, and that no entry follows, are not of its history", e.after.Position)
 }
 
-// compare requests a source's history and returns what prevents following it: a [*startFollower.SplitError], a [*claimsError],
-// [applier.ErrTrimmed] or [startFollower.ErrOtherDirectory]. If the histories are not known to have diverged, the session
+// compare requests a source's history and returns what prevents following it: a [*follow.SplitError], a [*claimsError],
+// [applier.ErrTrimmed] or [follow.ErrOtherDirectory]. If the histories are not known to have diverged, the session
 // checks them message by message.
 func (s *Selector) compare(ctx context.Context, own *follow.Copy, src *Remote) error {
 	if own.Unsynced() {

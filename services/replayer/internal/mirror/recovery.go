@@ -38,7 +38,7 @@ func (f *Follower) resyncHealthy(ctx context.Context, own *follow.Copy) error {
 }
 
 // resyncEmpty handles a resync request for a copy without content, where a first sync does the same work. A first sync
-// that has begun continues, and satisfies the request as soon as it does (see [startFollower.Session.Fill]). If the source no
+// that has begun continues, and satisfies the request as soon as it does (see [follow.Session.Fill]). If the source no
 // longer waits for it, it starts over.
 func (f *Follower) resyncEmpty(_ context.Context, own *follow.Copy) error {
 	switch {
@@ -168,7 +168,7 @@ func (f *Follower) checkAutoResync(ctx context.Context, own *follow.Copy) error 
 // errResyncCancelled is why a copy does not resync automatically after a cancel.
 var errResyncCancelled = fmt.Errorf("its resync was cancelled: %w", follow.ErrIncomplete)
 
-// autoResync resyncs a disconnected copy whenever the settings allow it. It returns [startFollower.ErrIncomplete] if that
+// autoResync resyncs a disconnected copy whenever the settings allow it. It returns [follow.ErrIncomplete] if that
 // would lose data or was cancelled, and nil when ctx ends.
 func (f *Follower) autoResync(ctx context.Context, own *follow.Copy) error {
 	for ctx.Err() == nil {

@@ -98,7 +98,7 @@ var ErrFollowsAgain = errors.New("the directory is followed there again")
 // Departures tracks the pending requests that unregister this node at former sources. Such a request may take
 // arbitrarily long, and must never remove a later registration. So registering again cancels a request that was not
 // sent yet, and a request that was sent is conditional on the source's last record of this client (see
-// [startFollower.Source.Unregister]).
+// [follow.Source.Unregister]).
 type Departures struct {
 	mu      sync.Mutex
 	pending map[departureKey]*departure

@@ -122,7 +122,7 @@ func (r *Remote) Close() {
 	}
 }
 
-// checkCovers is [startFollower.Donor.CheckCoveredBy] for the source's history.
+// checkCovers is [follow.Donor.CheckCoveredBy] for the source's history.
 func (r *Remote) checkCovers(ctx context.Context, old *follow.Donor) error {
 	if !old.Automatic {
 		return nil

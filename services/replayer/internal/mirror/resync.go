@@ -65,7 +65,7 @@ func (r *Resync) run(ctx context.Context) error {
 		}
 		r.Status.Enter(follow.Resyncing, err)
 		wait.Sleep(ctx, delay)
-		delay = wait.Delay(delay, follow.RetryBackoffMax, 1)
+		delay = wait.Delay(delay, config.RetryBackoffMax, 1)
 	}
 	return nil
 }
@@ -110,7 +110,7 @@ func (r *Resync) newSession(staging *store.Store, src *Remote) *follow.Session {
 }
 
 // catchUp fills the staging copy and follows the source's journal with it. The copy has no journal of its own: after a
-// crash it replays from the source's, which waits for it. catchUp returns [startFollower.ErrCaughtUp] when the copy has a
+// crash it replays from the source's, which waits for it. catchUp returns [follow.ErrCaughtUp] when the copy has a
 // recent state of the source.
 func (r *Resync) catchUp(ctx context.Context, session *follow.Session, src *Remote) error {
 	next := session.Copy
@@ -139,7 +139,7 @@ const (
 	swapPollInterval    = 50 * time.Millisecond
 )
 
-// awaitCaughtUp returns [startFollower.ErrCaughtUp] once the staging copy may be swapped in. The copy must have reached the
+// awaitCaughtUp returns [follow.ErrCaughtUp] once the staging copy may be swapped in. The copy must have reached the
 // safe mark of the first head after since. By then every message that a crash left half applied is fully applied.
 func (r *Resync) awaitCaughtUp(ctx context.Context, next *follow.Copy, since time.Time) error {
 	tick := time.NewTicker(swapPollInterval)

@@ -71,7 +71,7 @@ func (h *OwnerHeads) newest() (events.HeadAdvanced, time.Time) {
 	return h.head, h.at
 }
 
-// Now is [startFollower.PrimaryTracker.Now] for a standby.
+// primaryTime is [follow.PrimaryTracker.Now] for a standby.
 func (h *OwnerHeads) primaryTime() time.Time {
 	head, at := h.newest()
 	origin, seenAt := follow.PrimaryHead(&head, at)
@@ -121,7 +121,7 @@ func (h *OwnerHeads) recoverLostHead(ctx context.Context, taken events.Position)
 	}
 }
 
-// OpenJournal opens the site's existing journal.
+// openJournal opens the site's existing journal.
 func (h *OwnerHeads) openJournal(ctx context.Context) (*bus.Log, error) {
 	ctx, cancel := context.WithTimeout(ctx, h.dir.Timeouts.OwnerRequest)
 	defer cancel()

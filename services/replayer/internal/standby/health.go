@@ -143,7 +143,7 @@ func (h *healthReporter) run(ctx context.Context) {
 	}
 }
 
-// updateRegistration disconnects the copy from the journal or reconnects it, as [startFollower.JournalShouldWait] decides.
+// updateRegistration disconnects the copy from the journal or reconnects it, as [follow.JournalShouldWait] decides.
 func (h *healthReporter) updateRegistration(ctx context.Context, condition events.Condition) error {
 	if h.filling.Load() {
 		return nil

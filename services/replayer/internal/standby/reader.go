@@ -39,7 +39,7 @@ type reader struct {
 	since       time.Time // when that count began
 }
 
-// run reads until ctx ends. It returns [startFollower.ErrJournalChanged] if the journal no longer continues the copy.
+// run reads until ctx ends. It returns [follow.ErrJournalChanged] if the journal no longer continues the copy.
 func (r *reader) run(ctx context.Context) error {
 	for backoff := (wait.Backoff{First: config.RetryBackoffMin, Max: readIdleTimeout}); ctx.Err() == nil; {
 		head, _ := r.heads.newest()
@@ -76,7 +76,7 @@ func (r *reader) run(ctx context.Context) error {
 	return nil
 }
 
-// check returns [startFollower.ErrJournalChanged] if the journal is known not to continue logged. A journal that ends earlier
+// check returns [follow.ErrJournalChanged] if the journal is known not to continue logged. A journal that ends earlier
 // proves nothing, because a server may reply with stale state.
 func (r *reader) check(ctx context.Context, logged events.Mark) error {
 	now, err := r.heads.openJournal(ctx)

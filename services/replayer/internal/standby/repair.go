@@ -301,7 +301,7 @@ func (rp *Repairer) repair(ctx context.Context, r *store.Store) {
 	}
 }
 
-// checkSpace calls [startFollower.SpaceGuard.Check] for the staging copy, and drops that copy if writers need its space.
+// checkSpace calls [follow.SpaceGuard.Check] for the staging copy, and drops that copy if writers need its space.
 func (rp *Repairer) checkSpace() error {
 	fsys, folder := rp.dir.Service.FS, rp.dir.Folder()
 	err := rp.space.Check(rp.dir.Service.Bus, func() uint64 {
