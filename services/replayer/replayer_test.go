@@ -95,7 +95,7 @@ func startFollower(t testing.TB, at *sitetest.Site) (*Service, func()) {
 	return startFollowerWithResync(t, at, 0)
 }
 
-// startFollowerWithResync is follow by a site that was asked for a resync of a number.
+// startFollowerWithResync is startFollower with a resync request of that number.
 func startFollowerWithResync(t testing.TB, at *sitetest.Site, resync uint64) (*Service, func()) {
 	t.Helper()
 	s := New(Deps{Bus: at.Bus, Node: at.Node, Log: at.Log, Timeouts: sitetest.Timeouts(t, DefaultTimeouts()), JournalBytesMax: 1 << 30})
