@@ -6,8 +6,7 @@ import (
 	"tidemark/events"
 )
 
-// applier carries out the steps of [Store.ApplyRun]: it plans and writes changes of data, and hands
-// tags, facts and operations to the parts that keep them. core.applying is held throughout.
+// applier executes the steps of [Store.ApplyRun].
 type applier struct {
 	core       *core
 	failed     *failedFiles
@@ -21,12 +20,12 @@ type applier struct {
 	verdicts []decision
 	plan     plan
 	shares   []share
-	writers  []*spanWriter // one for each goroutine that has written
+	writers  []*spanWriter // one per writing goroutine
 }
 
 func (a *applier) applyMessages(ms []events.JournalMessage) error {
 	defer func() { a.progress.passed = 0 }()
-	whole := 0 // entries from here on that belong to a run which is complete
+	whole := 0 // number of upcoming entries that belong to a complete run
 	for i, m := range ms {
 		var err error
 		switch m := m.(type) {
@@ -40,7 +39,7 @@ func (a *applier) applyMessages(ms []events.JournalMessage) error {
 		switch {
 		case err == nil:
 		case i > 0 && refusal(err):
-			return a.core.fail(err) // messages before it were applied
+			return a.core.fail(err) // earlier messages were already applied
 		default:
 			return err
 		}
@@ -51,9 +50,8 @@ func (a *applier) applyMessages(ms []events.JournalMessage) error {
 	return a.carryOut()
 }
 
-// pass notes that a message was dealt with; between says that no run goes on behind it.
-// From where catching up ends versions are exact, and nothing may be missing. Who waits for
-// a message's end is told of it.
+// finishMessage records that a message was processed. between is true if no run continues after it. Once catching up
+// ends, versions are exact and no object may be missing. Waiters for the message's end are notified.
 func (a *applier) pass(end events.Mark, between bool) error {
 	was := a.progress.catchingUp()
 	a.progress.passed = end.Position
@@ -76,8 +74,7 @@ func (a *applier) pass(end events.Mark, between bool) error {
 	return nil
 }
 
-// checkCaughtUp demands, when replay has reached all that was installed, that nothing
-// is missing any more.
+// checkCaughtUp fails the store if an object is still missing although replay has reached every installed object.
 func (a *applier) checkCaughtUp() error {
 	if a.layers.lost == 0 || a.progress.catchingUp() {
 		return nil
@@ -97,9 +94,8 @@ func (a *applier) checkCaughtUp() error {
 	return nil
 }
 
-// applyBatch applies a batch, of which the first whole entries are known to belong to a
-// complete run; it returns how many of the next batch do. untouched says that nothing was
-// applied before it.
+// applyBatch applies a batch. Its first whole entries are known to belong to a complete run, and it returns the same
+// number for the next batch. untouched is true if the step has applied nothing yet.
 func (a *applier) applyBatch(b *events.Batch, next []events.JournalMessage, whole int, untouched bool) (int, error) {
 	for i := range b.Entries {
 		e := &b.Entries[i]
@@ -128,8 +124,7 @@ func (a *applier) applyBatch(b *events.Batch, next []events.JournalMessage, whol
 	return whole, nil
 }
 
-// complete reports whether the run that begins with the first of entries ends, in them or
-// in the messages that follow.
+// runComplete reports whether the run that begins with entries[0] ends within entries or the following messages.
 func complete(entries []events.Entry, next []events.JournalMessage) bool {
 	last, rest := entries[0].Part, entries[1:]
 	for !last.Last() {
@@ -139,7 +134,7 @@ func complete(entries []events.Entry, next []events.JournalMessage) bool {
 			}
 			b, ok := next[0].(*events.Batch)
 			if !ok {
-				return false // a tag breaks it off
+				return false // a tag interrupts the run
 			}
 			rest, next = b.Entries, next[1:]
 		}
@@ -151,7 +146,7 @@ func complete(entries []events.Entry, next []events.JournalMessage) bool {
 	return true
 }
 
-// void takes away what was staged of an entry that changes nothing.
+// discardVoid unstages an entry of an incomplete run.
 func (a *applier) void(e *events.Entry, position events.Position) {
 	c, ok := changeOf(e.Event)
 	if !ok || !c.sound() {

@@ -2,22 +2,22 @@ package store
 
 import "tidemark/events"
 
-// verdict is what is to be done with one object of an entry.
+// action is what applying an entry does to one of its objects.
 type verdict uint8
 
 const (
 	apply verdict = iota + 1
-	skip          // the entry is in the object already
+	skip          // the object already includes the entry
 	lack          // the object's content was never installed: see missing
 )
 
-// decision is a verdict about an object of the plan.
+// decision pairs an action with an index into plan.objects.
 type decision struct {
 	verdict verdict
 	object  int
 }
 
-// checkChange decides for each object of a change what to do, before any is touched.
+// checkChange decides the action for each object of a change, before any object is modified.
 func (a *applier) checkChange(c *change, at stamp, before []events.Position) (*Image, error) {
 	img := a.catalogue.images[c.image]
 	if img == nil {
@@ -43,17 +43,16 @@ func (a *applier) checkChange(c *change, at stamp, before []events.Position) (*I
 	return img, nil
 }
 
-// decide compares the version that an object will have with those of an entry.
+// decide compares an object's planned version with the version that an entry expects and the one that it assigns.
 func (a *applier) decide(o *plannedObject, at stamp, want events.Position) (verdict, error) {
 	have := o.version
 	if have == at.version {
 		return skip, nil
 	}
 	if a.progress.catchingUp() {
-		// Objects were copied at various later positions of this history, and a
-		// version only ever grows along a history: one at or above the entry's has
-		// the entry in it. One below what the entry wants was not brought: what shows
-		// is what lay below it.
+		// The first sync copied objects at various later positions of this history, and versions only grow along a history.
+		// So an object at or above the entry's version includes the entry. An object below the expected version was never
+		// copied, and shows the layer below.
 		switch {
 		case have > at.version:
 			return skip, nil
@@ -67,7 +66,7 @@ func (a *applier) decide(o *plannedObject, at stamp, want events.Position) (verd
 	return apply, nil
 }
 
-// planChange checks a change against what will be, and plans it.
+// planChange checks a change against the planned state and adds it to the plan.
 func (a *applier) planChange(c *change, at stamp, before []events.Position) error {
 	if a.catalogue.images[c.image].passes(c, at) {
 		return nil
@@ -80,21 +79,20 @@ func (a *applier) planChange(c *change, at stamp, before []events.Position) erro
 	for i, d := range a.verdicts {
 		a.plan.add(d.object, plannedSpan{change: *c, span: c.span(first+uint64(i), img.objectSize), verdict: d.verdict, stamp: at})
 	}
-	if a.witnesses.waiting.Load() > 0 { // for what this entry makes, perhaps
+	if a.witnesses.waiting.Load() > 0 { // a waiter may need exactly the version that this entry assigns
 		return a.carryOut()
 	}
 	return nil
 }
 
-// patternRoom is how many bytes of copies of a pattern are written at once, at least.
+// patternBufferBytes is the minimum size of the buffer into which a pattern is expanded for writing.
 const patternRoom = 64 << 10
 
-// holes gathers adjoining freed ranges of a file, so that they are punched at once.
-// Readers do not look at freed blocks, so this may come later, but not after they are
-// written again.
+// holes merges adjacent freed ranges of a file into one punch. Readers never read freed blocks, so the punch can be
+// deferred, but it must precede the next write to them.
 type holes struct{ from, to uint64 }
 
-// add takes the whole blocks of a range.
+// add adds the whole blocks of a range.
 func (h *holes) add(l *layer, from, to uint64) error {
 	from, to = (from+BlockSize-1)/BlockSize*BlockSize, to/BlockSize*BlockSize
 	if from >= to {

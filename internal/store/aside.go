@@ -12,14 +12,14 @@ import (
 	"tidemark/internal/base/fault"
 )
 
-// Aside returns why the image was set aside; nil if it was not.
+// Quarantine returns why the image is quarantined, or nil if it is not.
 func (img *Image) Aside() *Aside { return img.attributesNow().aside }
 
-// ErrAside is the error of what an image that was set aside cannot give or take.
+// ErrQuarantined is returned for a request that a quarantined image cannot serve.
 var ErrAside = errors.New("it was set aside here")
 
-// setAside has nothing more applied to an image. The first cause stays, but what is absent
-// becomes so. applying is held.
+// setQuarantine stops applying changes to an image. An image that is already quarantined keeps its first cause, but can
+// become absent. applying is held.
 func (img *Image) setAside(a Aside) {
 	a.Cause = strings.ToValidUTF8(a.Cause[:min(len(a.Cause), causeMax)], "")
 	if before := img.aside; before != nil {
@@ -30,8 +30,7 @@ func (img *Image) setAside(a Aside) {
 	img.change(func(attributes *attributes) { attributes.aside = &a })
 }
 
-// setAsideAbove sets everything aside that shows a layer: nothing of it can be relied on.
-// applying is held.
+// quarantineDependents quarantines, as absent, every image that depends on a damaged layer. applying is held.
 func (cat *catalogue) setAsideAbove(bad *layer, a Aside) {
 	a.Absent = true
 	cat.past.spoil()
@@ -43,19 +42,18 @@ func (cat *catalogue) setAsideAbove(bad *layer, a Aside) {
 	}
 }
 
-// standsOn reports whether an image, or a snapshot of it, shows a layer. applying is held.
+// dependsOn reports whether a layer is in the chain of the image or of one of its snapshots. applying is held.
 func (img *Image) standsOn(below *layer) bool {
 	return img.active.above(below) || slices.ContainsFunc(img.snapshots, func(s *Snapshot) bool { return s.layer.above(below) })
 }
 
-// lacks reports whether a snapshot was taken of what its image did not have. applying is held.
+// lacksContent reports whether a snapshot covers entries that its quarantined image lacks. applying is held.
 func (s *Snapshot) lacks() bool {
 	a := s.image.aside
 	return a != nil && (a.Absent || s.position >= a.From)
 }
 
-// Shown returns an error if a snapshot holds nothing that could be shown: it was taken of an
-// image that had been set aside.
+// CheckContent returns an error if the snapshot has no content here, because it was taken of a quarantined image.
 func (s *Snapshot) Shown() error {
 	s.catalogue.core.mu.RLock()
 	a := s.image.aside
@@ -66,7 +64,7 @@ func (s *Snapshot) Shown() error {
 	return fault.New(fault.NotReady, "snapshot %q has no content here: its image lacks what was written from %v on: %w: %s", s.Name(), a.From, ErrAside, a.Cause)
 }
 
-// Shown returns an error if nothing of an image is here that could be shown.
+// CheckContent returns an error if this store has none of the image's content.
 func (img *Image) Shown() error {
 	if a := img.shown().Aside(); a != nil && a.Absent {
 		return fault.New(fault.NotReady, "image %q has no content here: %w: %s", img.Name(), ErrAside, a.Cause)
@@ -74,8 +72,8 @@ func (img *Image) Shown() error {
 	return nil
 }
 
-// loadAside reads which images were set aside. One that is not there yet was made behind the
-// checkpoint: replay comes to it, and to its trouble, again.
+// loadQuarantine reads which images are quarantined. An unknown image was created after the checkpoint: replay creates
+// it again, and meets the same error.
 func (cat *catalogue) loadAside(tx *bbolt.Tx) error {
 	if tx.Bucket([]byte(bucketReplica)).Get([]byte(keyAside)) == nil {
 		return nil
@@ -96,7 +94,7 @@ func (cat *catalogue) loadAside(tx *bbolt.Tx) error {
 	return nil
 }
 
-// asideImages is [Store.AsideImages].
+// quarantinedImages is [Store.QuarantinedImages].
 func (cat *catalogue) asideImages() []AsideImage {
 	cat.core.mu.RLock()
 	defer cat.core.mu.RUnlock()
@@ -110,8 +108,8 @@ func (cat *catalogue) asideImages() []AsideImage {
 	return all
 }
 
-// setAsideFailed sets the images aside whose files have failed too often. Such an image is as of the
-// last checkpoint: of what was written behind it parts may be there.
+// quarantineFailed quarantines the images whose files have failed too often. Such an image is as of the last
+// checkpoint, plus possibly parts of later writes.
 func (cat *catalogue) setAsideFailed(files map[uint32]unsaved) {
 	for _, l := range cat.layers.byID {
 		u := files[l.number]

@@ -7,19 +7,19 @@ import (
 	"tidemark/events"
 )
 
-// attributes are what an image has besides data. The slices and the map are replaced,
-// never changed, so a copy of the struct may be read without a lock.
+// attributes are an image's properties other than its data. The slices and the map are replaced, never modified, so a
+// copy of the struct may be read without a lock.
 type attributes struct {
 	names     []string // oldest first; at least one unless the image was removed
 	features  []string // sorted
 	metadata  map[string]string
-	limit     uint32      // of snapshots
+	limit     uint32      // maximum number of snapshots
 	snapshots []*Snapshot // by position
-	parent    *Snapshot   // that a clone stands on
-	// grafted says that a commit or a restore has put it on layers that were made for others. Unlike a flattened
-	// clone it is not to copy them.
+	parent    *Snapshot   // the snapshot that a clone is based on
+	// grafted is set if a commit or a restore has put the image on layers that were created for other images. Compaction
+	// does not copy those, as it would for a flattened clone.
 	grafted bool
-	aside   *Aside // nil: all that was applied is in it
+	aside   *Aside // nil if the image includes all applied entries
 }
 
 func (img *Image) attributesNow() attributes {
@@ -28,7 +28,7 @@ func (img *Image) attributesNow() attributes {
 	return img.attributes
 }
 
-// change changes the attributes, which the next checkpoint records.
+// change modifies the attributes and marks them for the next checkpoint.
 func (img *Image) change(f func(a *attributes)) {
 	img.core.mu.Lock()
 	defer img.core.mu.Unlock()
@@ -42,7 +42,7 @@ func (img *Image) Name() string { return img.attributesNow().names[0] }
 // Names returns the image's names, sorted.
 func (img *Image) Names() []string { return slices.Sorted(slices.Values(img.attributesNow().names)) }
 
-// Metadata returns a copy of what the image's users keep with it.
+// Metadata returns a copy of the image's user metadata.
 func (img *Image) Metadata() map[string]string {
 	if m := img.attributesNow().metadata; m != nil {
 		return maps.Clone(m)
@@ -53,8 +53,7 @@ func (img *Image) Metadata() map[string]string {
 // Features returns the features that are turned on, sorted.
 func (img *Image) Features() []string { return slices.Clone(img.attributesNow().features) }
 
-// ReadOnly reports whether the image has [events.FeatureReadOnly]. Apply does not look at
-// it: the owner refuses writes.
+// ReadOnly reports whether the image has [events.FeatureReadOnly]. The owner enforces it; Apply does not.
 func (img *Image) ReadOnly() bool {
 	a := img.attributesNow()
 	return a.has(events.FeatureReadOnly)
@@ -66,8 +65,7 @@ func (img *Image) Shared() bool {
 	return a.has(events.FeatureShared)
 }
 
-// Local reports whether the image has [events.FeatureLocal]. Apply does not look at that either: the owner
-// keeps the content elsewhere.
+// Local reports whether the image has [events.FeatureLocal]. Apply ignores it: the owner stores the content elsewhere.
 func (img *Image) Local() bool {
 	a := img.attributesNow()
 	return a.has(events.FeatureLocal)
@@ -84,8 +82,7 @@ func (a *attributes) has(feature string) bool {
 // SnapshotLimit returns how many snapshots the image may have.
 func (img *Image) SnapshotLimit() uint32 { return img.attributesNow().limit }
 
-// Parent returns the snapshot that a clone stands on; ok is false for an image that is no
-// clone, or was flattened.
+// Parent returns the snapshot that a clone is based on. ok is false if the image is not a clone, or was flattened.
 func (img *Image) Parent() (image events.ImageID, snapshot events.SnapshotID, ok bool) {
 	parent := img.attributesNow().parent
 	if parent == nil {
@@ -106,8 +103,7 @@ func (img *Image) Snapshots() []SnapshotInfo {
 	return out
 }
 
-// Snapshot returns a snapshot of the image by its name.
-// Its [Snapshot.UUID] stands for a name.
+// Snapshot returns a snapshot of the image by its name or its [Snapshot.UUID].
 func (img *Image) Snapshot(name string) (*Snapshot, bool) {
 	img.core.mu.RLock()
 	defer img.core.mu.RUnlock()

@@ -6,30 +6,30 @@ import (
 	"sync"
 )
 
-// unreadableMax bounds the places that are remembered; more are only counted.
+// unreadableMax bounds the failed ranges that are remembered. Further failures are only counted.
 const unreadableMax = 64
 
-// badReads remembers which reads of a copy's files have failed.
+// badReads records the failed reads of a store's files.
 type badReads struct {
 	mu     sync.Mutex
 	count  uint64
 	places map[badPlace]badRange
-	noted  func() // see [Reader.WhenUnreadable]
+	noted  func() // see [Reader.OnReadError]
 }
 
-// badPlace is an object of a layer.
+// badPlace identifies an object of a layer.
 type badPlace struct {
 	layer *layer
 	index uint64
 }
 
-// badRange is what could not be read of it, in bytes of the file.
+// badRange is the unreadable part of an object, in file offsets.
 type badRange struct {
 	from, to uint64
 	cause    error
 }
 
-// note remembers a read that has failed, and returns why. A file that was closed is none.
+// record remembers a failed read and returns cause. It ignores reads of a closed file.
 func (b *badReads) note(l *layer, off, length uint64, cause error) error {
 	if errors.Is(cause, fs.ErrClosed) {
 		return cause
@@ -37,7 +37,7 @@ func (b *badReads) note(l *layer, off, length uint64, cause error) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.count++; b.noted != nil {
-		b.noted() // who looks because of it waits for the lock
+		b.noted() // a goroutine that this wakes blocks on mu until the range is recorded
 	}
 	place := badPlace{l, off / l.objectSize}
 	known, again := b.places[place]

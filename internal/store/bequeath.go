@@ -11,13 +11,13 @@ import (
 	"tidemark/internal/base/vfs"
 )
 
-// bequeathedName begins the name under which the trash of a copy is kept whose place was taken; the
-// position where the copy ended follows.
+// trashCopyPrefix begins the name under which a replaced store is retained for its trash. The store's last position
+// follows.
 const bequeathedName = "removed-"
 
-// bequeath prepares a copy in dir for another to take its place: the other one goes on keeping what is
-// removed, and, unless the old copy is kept as it is, its trash stays beside it. An old copy that
-// is damaged gives nothing to keep: a resync is what it is given up for. One that is [Unavailable] stays.
+// preserveTrash prepares the store in dir to be replaced by fresh, which inherits the trash retention. Unless the old
+// store is retained whole, it is reduced to its trash and moved away. A damaged old store is ignored, because the
+// resync is meant to discard it. One that is [Unavailable] is an error, and stays.
 func bequeath(fsys vfs.FS, dir string, fresh *Store) error {
 	old, err := Open(fsys, dir)
 	if Unavailable(err) {
@@ -27,7 +27,7 @@ func bequeath(fsys vfs.FS, dir string, fresh *Store) error {
 	}
 	keep := old.trash.KeepsRemoved()
 	if keep > 0 && fresh.trash.KeepsRemoved() == 0 {
-		_ = fresh.trash.KeepRemoved(keep) // on a full disk it is told again by whoever holds the copy
+		_ = fresh.trash.KeepRemoved(keep) // if the disk is full, the host sets it again later
 	}
 	left := false
 	if fresh.progress.resync.keep == "" && (keep > 0 || old.trash.Any()) {
@@ -44,7 +44,7 @@ func bequeath(fsys vfs.FS, dir string, fresh *Store) error {
 	return setBeside(fsys, dir, name)
 }
 
-// setBeside gives a copy that is kept a name that is free.
+// moveToRefused renames a store to an unused [RefusedDir] name.
 func setBeside(fsys vfs.FS, dir, name string) error {
 	for n, free := 1, name; ; n++ {
 		there, err := fsys.Exists(Refused(dir, free))
@@ -61,8 +61,8 @@ func setBeside(fsys vfs.FS, dir, name string) error {
 	}
 }
 
-// trashMissing removes the images that a newer copy of the same directory lacks: their removal is in a
-// part of the journal that this copy was never given.
+// trashMissing moves to the trash the images that a newer copy of the same directory lacks. Their removal is in a part
+// of the journal that this store never received.
 func (r *Store) trashMissing(newer *Store) {
 	r.core.applying.Lock()
 	defer r.core.applying.Unlock()
@@ -81,8 +81,8 @@ func (r *Store) trashMissing(newer *Store) {
 	}
 }
 
-// KeepOnlyTrash gives up, durably, all of a copy that nobody follows a journal with any more but the
-// images that were removed and are kept, and reports whether there is one.
+// KeepOnlyTrash durably drops everything but the trash from a store that no longer follows a journal. It reports
+// whether the trash has an image.
 func (r *Store) KeepOnlyTrash() (left bool, err error) {
 	if !r.trash.Any() {
 		return false, nil

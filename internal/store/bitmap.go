@@ -5,8 +5,7 @@ import (
 	"slices"
 )
 
-// bitmap is a set of an object's blocks: those that are allocated, or that hide what
-// lies below.
+// bitmap is a set of an object's blocks: the allocated ones, or the hidden ones.
 type bitmap struct {
 	count int // bits set
 	words []uint64
@@ -48,7 +47,7 @@ func (b *bitmap) clear(from, to uint64) (removed int) {
 	return removed
 }
 
-// recount counts the bits of words that were changed from outside.
+// recount updates count after words were modified directly.
 func (b *bitmap) recount() {
 	b.count = 0
 	for _, w := range b.words {
@@ -61,8 +60,8 @@ func (b *bitmap) has(block uint64) bool {
 	return b != nil && b.words[block/64]>>(block%64)&1 == 1
 }
 
-// run returns whether the blocks from from on are allocated, and the end of the run of
-// those that are alike, at most limit. A nil bitmap has none. from is below limit.
+// run reports whether block from is set, and returns the end of the run of blocks in the same state, at most limit. A
+// nil bitmap is empty. from is below limit.
 func (b *bitmap) run(from, limit uint64) (allocated bool, end uint64) {
 	if b == nil {
 		return false, limit
@@ -72,7 +71,7 @@ func (b *bitmap) run(from, limit uint64) (allocated bool, end uint64) {
 		word := b.words[at/64] >> (at % 64)
 		if allocated {
 			word = ^word
-			if at%64 != 0 { // the zeroes that the shift let in are no blocks
+			if at%64 != 0 { // the zeroes that were shifted in are not blocks
 				word &= ^uint64(0) >> (at % 64)
 			}
 		}
@@ -83,8 +82,8 @@ func (b *bitmap) run(from, limit uint64) (allocated bool, end uint64) {
 	return allocated, limit
 }
 
-// checkedBitmap counts the bits of words; nil when there are other words, or other
-// blocks, than full has.
+// checkedBitmap wraps words in a bitmap. It returns nil if their number differs from full's, or if they set a block
+// that full lacks.
 func checkedBitmap(words []uint64, full *bitmap) *bitmap {
 	if len(words) != len(full.words) {
 		return nil
@@ -99,7 +98,7 @@ func checkedBitmap(words []uint64, full *bitmap) *bitmap {
 	return b
 }
 
-// meets reports whether two bitmaps, which may be nil, have a block in common.
+// intersects reports whether two bitmaps, which may be nil, have a block in common.
 func (b *bitmap) meets(o *bitmap) bool {
 	if b == nil || o == nil {
 		return false

@@ -7,10 +7,10 @@ import (
 	"sync/atomic"
 )
 
-// carryOut does what is planned. Readers see each block change once, from what was staged
-// or applied before to what the last change in the plan leaves there. Where nothing was
-// staged (a follower), a reader would see a later change of one object before an earlier
-// one of another: there all of the plan shows at once.
+// executePlan writes the planned changes. Readers see each block change once, from its staged or applied content to the
+// result of the plan's last change. If the changes were not staged (on a follower), a reader could see a later change
+// of one object before an earlier change of another. So all images are then locked, and the whole plan becomes visible
+// at once.
 func (a *applier) carryOut() error {
 	p := &a.plan
 	if len(p.spans) == 0 {
@@ -41,7 +41,7 @@ func (a *applier) carryOut() error {
 	return nil
 }
 
-// share is what is planned for one image, and what became of it.
+// imageWork is one image's part of the plan, and its result.
 type share struct {
 	image   *Image
 	objects []plannedObject
@@ -49,7 +49,7 @@ type share struct {
 	err     error
 }
 
-// share divides the plan by images.
+// splitByImage divides the plan by image.
 func (a *applier) share() []share {
 	a.shares = a.shares[:0]
 	for img, objects := range a.plan.images {
@@ -59,20 +59,20 @@ func (a *applier) share() []share {
 }
 
 const (
-	// writerBytes is how much data make another goroutine worth waking.
+	// writerBytes is the amount of data that justifies another goroutine.
 	writerBytes = 256 << 10
 	// writersMax is how many files of a directory are written to at a time.
 	writersMax = 8
 )
 
-// writerCount returns how many goroutines write a number of bytes to some images. One file has one: the kernel
-// lets one write at a time into it, and a second writer would only spin on its lock.
+// writerCount returns how many goroutines to use for writing bytes to some images. A file gets at most one: the kernel
+// serialises writes to a file, so a second writer would only spin on its lock.
 func writerCount(images int, bytes uint64, processors int) int {
 	return max(1, min(images, processors, writersMax, int(bytes/writerBytes)))
 }
 
-// write carries the shares out, several at a time if that pays. A share has its image's active layer to
-// itself; what they have in common, closed layers, changes only under the lock of the chain.
+// writeImages executes each image's work, in parallel if there is enough of it. Each goroutine has its image's active
+// layer to itself. Closed layers are shared, but change only under core.chain.
 func (a *applier) write(shares []share, locked bool) {
 	count := 1
 	if len(shares) > 1 {
@@ -95,32 +95,32 @@ func (a *applier) write(shares []share, locked bool) {
 	others.Wait()
 }
 
-// spanWriter carries out what is planned for the objects of one layer.
+// spanWriter executes the planned changes of one layer's objects.
 type spanWriter struct {
 	witnesses *Witnesses
 
 	layer    *layer
-	writes   segments // of the object at hand, not in the file yet
+	writes   segments // pending writes of the current object
 	pieces   [][]byte
 	scatter  scatter
 	holes    holes
-	expanded []byte // room for copies of a pattern
+	expanded []byte // buffer for copies of a pattern
 	lost     int    // objects that have become missing
 }
 
-// share carries out one image's share.
+// writeImage executes one image's work.
 func (w *spanWriter) share(p *plan, s *share, locked bool) {
 	w.layer = s.image.active
 	if s.err = w.carryOut(p, s.objects, locked); s.err != nil {
 		w.forget()
-		w.holes = holes{} // what was freed keeps its space
+		w.holes = holes{} // the freed blocks stay unpunched
 	}
 	s.lost, w.lost = w.lost, 0
 }
 
-// carryOut changes objects in the order of their indices, but for the one that is written
-// farthest into the file: if no file can be so large, nothing else was changed before that is
-// known. locked says that their stripes are held.
+// writeObjects changes objects in index order, except that the one written farthest into the file goes first. If the
+// filesystem cannot hold a file that large, this fails before anything else has changed. locked is true if the caller
+// holds the objects' stripes.
 func (w *spanWriter) carryOut(p *plan, objects []plannedObject, locked bool) error {
 	farthest := p.farthest(objects)
 	for _, rest := range [...][]plannedObject{objects[farthest : farthest+1], objects[:farthest], objects[farthest+1:]} {
@@ -138,8 +138,7 @@ func (w *spanWriter) carryOut(p *plan, objects []plannedObject, locked bool) err
 	return nil
 }
 
-// farthest returns the last of an image's objects that data are written to; the first if there
-// is none.
+// farthest returns the index of the last object that receives data, or 0 if none does.
 func (p *plan) farthest(objects []plannedObject) int {
 	for i := len(objects) - 1; i > 0; i-- {
 		for s := objects[i].first; s >= 0; s = p.spans[s].next {
@@ -151,7 +150,7 @@ func (p *plan) farthest(objects []plannedObject) int {
 	return 0
 }
 
-// object changes one object by itself. Its stripe is held.
+// writeObject changes a single object. Its stripe is held.
 func (w *spanWriter) object(p *plan, planned *plannedObject) error {
 	if planned.changes {
 		if err := w.change(w.layer.objects.make(planned.index), p, planned); err != nil {
@@ -163,8 +162,8 @@ func (w *spanWriter) object(p *plan, planned *plannedObject) error {
 	return nil
 }
 
-// finish gives an object whose data were changed its version, and lets what was staged of it go: all
-// three under its lock, so that no reader sees neither.
+// finish sets the version of an object whose data have changed, and unstages it. All three happen under the object's
+// lock, so a reader always sees either the staged or the applied data.
 func (w *spanWriter) finish(p *plan, planned *plannedObject) {
 	if planned.changes {
 		o := w.layer.objects.make(planned.index)
@@ -184,7 +183,7 @@ func (w *spanWriter) change(o *object, p *plan, planned *plannedObject) error {
 	for i := planned.first; i >= 0; i = p.spans[i].next {
 		s := &p.spans[i]
 		if s.verdict != apply {
-			continue // its content is there already, or never was
+			continue // the content is already there, or was never installed
 		}
 		if s.change.kind == writing {
 			w.writes = w.writes.insert(s.change.segment(s.span, s.stamp.position))
@@ -200,7 +199,7 @@ func (w *spanWriter) change(o *object, p *plan, planned *plannedObject) error {
 	return w.flush(o, planned.index)
 }
 
-// flush writes what is gathered of an object, as few writes as its gaps allow.
+// flush writes an object's pending writes, with one call per contiguous run.
 func (w *spanWriter) flush(o *object, index uint64) error {
 	if len(w.writes) == 0 {
 		return nil
@@ -218,18 +217,18 @@ func (w *spanWriter) flush(o *object, index uint64) error {
 	return nil
 }
 
-// forget lets the memory of messages go.
+// reset drops the references to message memory.
 func (w *spanWriter) forget() {
 	clear(w.writes)
 	clear(w.pieces)
 	w.writes = w.writes[:0]
 }
 
-// apart makes a change that is not gathered.
+// applyNonWrite applies a discard, a zeroing or a pattern. Unlike writes, these are not merged.
 func (w *spanWriter) apart(o *object, img *Image, s *plannedSpan) error {
 	l, from, to := w.layer, s.span.from, s.span.to
 	if s.change.kind == discarding {
-		if s.span.base+to == img.Size() { // nothing lies behind it in the last block
+		if s.span.base+to == img.Size() { // the last block has no data after the image's end
 			to = blockEnd(to)
 		}
 		if err := l.discard(o, s.span.index, from, to); err != nil {

@@ -11,8 +11,8 @@ import (
 	"tidemark/internal/base/fault"
 )
 
-// catalogue is the images of a copy with their names and snapshots. It checks facts and makes them
-// true, and drops the layers that nothing stands on any more.
+// catalogue holds a store's images with their names and snapshots. It validates and applies facts, and drops layers
+// that are no longer referenced.
 type catalogue struct {
 	core     *core
 	progress *progress
@@ -28,14 +28,14 @@ type catalogue struct {
 	snapshots     map[events.SnapshotID]*Snapshot
 	nextImage     events.ImageID
 	nextSnapshot  events.SnapshotID
-	goneImages    []events.ImageID    // that the next checkpoint forgets
+	goneImages    []events.ImageID    // to be deleted by the next checkpoint
 	goneSnapshots []events.SnapshotID // likewise
 }
 
 // View names content that can be read: that of an image, or of one of its snapshots.
 type View struct {
 	Image    events.ImageID    `json:"image"`
-	Snapshot events.SnapshotID `json:"snapshot"` // 0: what the image holds now
+	Snapshot events.SnapshotID `json:"snapshot"` // 0: the image's current content
 }
 
 // String names the view in an error.
@@ -46,7 +46,7 @@ func (v View) String() string {
 	return fmt.Sprintf("snapshot %d of image %d", v.Snapshot, v.Image)
 }
 
-// view finds what a view names; snapshot is nil for an image's own content.
+// view resolves a view. The snapshot is nil for an image's own content.
 func (cat *catalogue) view(v View) (*Image, *Snapshot, error) {
 	cat.core.mu.RLock()
 	defer cat.core.mu.RUnlock()
@@ -76,8 +76,7 @@ func (cat *catalogue) children() map[*Snapshot]int {
 	return out
 }
 
-// references counts what stands on each layer: other layers, images, snapshots, what is kept of
-// images that were removed, restore points.
+// references counts the references to each layer from other layers, images, snapshots, the trash and restore points.
 func (cat *catalogue) references() map[*layer]int {
 	refs := make(map[*layer]int, len(cat.layers.byID))
 	for _, l := range cat.layers.byID {
@@ -100,8 +99,8 @@ func (cat *catalogue) references() map[*layer]int {
 	return refs
 }
 
-// sweep drops layers that nothing refers to, and then those below them of which the same
-// becomes true. Readers cannot come to any of them: chain is held.
+// sweep drops the given layers if they are unreferenced, and then any ancestors that this leaves unreferenced. chain is
+// held, so no reader can reach them.
 func (cat *catalogue) sweep(layers ...*layer) {
 	refs := cat.references()
 	for _, l := range layers {
@@ -113,7 +112,7 @@ func (cat *catalogue) sweep(layers ...*layer) {
 	}
 }
 
-// layerSet holds layers together with all that they stand on.
+// layerSet is a set of layers that includes their ancestors.
 type layerSet map[*layer]bool
 
 func (s layerSet) add(l *layer) {
@@ -122,7 +121,7 @@ func (s layerSet) add(l *layer) {
 	}
 }
 
-// live returns the layers that an image or a snapshot shows.
+// live returns the layers in the chain of an image or a snapshot.
 func (cat *catalogue) live() layerSet {
 	live := make(layerSet, len(cat.layers.byID))
 	for _, img := range cat.images {
@@ -134,7 +133,7 @@ func (cat *catalogue) live() layerSet {
 	return live
 }
 
-// liveWithPast adds those that a restore point shows.
+// liveWithRestorePoints is live plus the chains of restore points.
 func (cat *catalogue) liveWithPast() layerSet {
 	live := cat.live()
 	for id := range cat.past.held {
@@ -152,8 +151,8 @@ func (cat *catalogue) snapshotted() map[*layer]bool {
 	return closed
 }
 
-// stretch returns a layer of an image, and those below that only restore points keep apart from it: to a user
-// they are one.
+// layerGroup returns a layer of an image and the layers below it that only restore points prevent from being merged
+// into it. Users see them as one layer.
 func (cat *catalogue) stretch(img *Image, l *layer) []*layer {
 	all := []*layer{l}
 	for l = l.parent; l != nil && l.owner == img.id && cat.past.held[l.id] > 0; l = l.parent {
@@ -165,7 +164,8 @@ func (cat *catalogue) stretch(img *Image, l *layer) []*layer {
 	return all
 }
 
-// usage returns how many objects of a stretch hold data, and how many bytes; at most, if it has several layers.
+// usage returns how many objects of a layer group hold data, and how many bytes. For several layers these are upper
+// bounds.
 func (cat *catalogue) usage(img *Image, top *layer) (objects, bytes uint64) {
 	for _, l := range cat.stretch(img, top) {
 		objects, bytes = objects+l.filled, bytes+l.used*BlockSize
@@ -173,7 +173,7 @@ func (cat *catalogue) usage(img *Image, top *layer) (objects, bytes uint64) {
 	return min(objects, top.objects.count), min(bytes, blockEnd(top.size))
 }
 
-// layerRecords leaves out what is only kept here.
+// layerRecords returns the records of all layers by number, except those that only the local trash references.
 func (cat *catalogue) layerRecords() []LayerRecord {
 	out := make([]LayerRecord, 0, len(cat.layers.byID))
 	for l := range cat.liveWithPast() {
@@ -183,7 +183,7 @@ func (cat *catalogue) layerRecords() []LayerRecord {
 	return out
 }
 
-// records returns those of all images and snapshots, by number.
+// records returns the records of all images and snapshots, by number.
 func (cat *catalogue) records() (images []ImageRecord, snapshots []SnapshotRecord) {
 	for _, img := range cat.images {
 		images = append(images, img.record())
@@ -196,8 +196,8 @@ func (cat *catalogue) records() (images []ImageRecord, snapshots []SnapshotRecor
 	return images, snapshots
 }
 
-// lockLayer protects all of a layer, and what stands on what, from readers until the
-// returned function is called. applying is held.
+// lockLayer blocks readers of a layer, and of the links between layers, until the returned function is called. applying
+// is held.
 func (cat *catalogue) lockLayer(l *layer) (unlock func()) {
 	img := cat.images[l.owner]
 	if img == nil || img.active != l {
@@ -212,8 +212,7 @@ func (cat *catalogue) lockLayer(l *layer) (unlock func()) {
 	}
 }
 
-// lockObject protects an object of a layer from readers until the returned function is
-// called: applying is held.
+// lockObject blocks readers of one object of a layer until the returned function is called. applying is held.
 func (cat *catalogue) lockObject(l *layer, index uint64) (unlock func()) {
 	var s *stripe
 	if img := cat.images[l.owner]; img != nil && img.active == l {
@@ -229,7 +228,7 @@ func (cat *catalogue) lockObject(l *layer, index uint64) (unlock func()) {
 	}
 }
 
-// gatherRecords takes the records of images and snapshots that differ from the metadata.
+// gatherRecords adds the changed images and snapshots to a checkpoint.
 func (cat *catalogue) gatherRecords(c *commit) {
 	for _, img := range cat.images {
 		if img.stale {
@@ -267,7 +266,7 @@ func (s *Snapshot) record() SnapshotRecord {
 	}
 }
 
-// load reads images, snapshots and layers, and puts them together.
+// load reads images, snapshots and layers, and links them.
 func (cat *catalogue) load(tx *bbolt.Tx, s state) error {
 	rs, layers, err := readRecords(tx, s)
 	if err != nil {
@@ -291,8 +290,7 @@ func (cat *catalogue) load(tx *bbolt.Tx, s state) error {
 	return nil
 }
 
-// arrange makes images and snapshots as checked records describe them. The layers are
-// there already.
+// build creates images and snapshots from validated records. Their layers must exist.
 func (cat *catalogue) arrange(rs *records) {
 	for _, record := range rs.images {
 		img := cat.newImage(record.ID, record.ObjectSize, record.Size, record.Version)

@@ -2,9 +2,9 @@ package store
 
 import "tidemark/events"
 
-// Each block of an object is, in one layer, one of: allocated (it lies in the file),
-// hidden (it reads as zeroes), or neither: then the layer below says what it shows, as
-// far as the overlap reaches; behind it, and where there is no layer below, zeroes.
+// In a layer, each block of an object is allocated (stored in the file), hidden (reads as zeroes), or neither. In the
+// last case it shows the parent's block, if it is within the overlap. Beyond the overlap, or without a parent, it reads
+// as zeroes.
 //
 //	active     [ A A . . h . | . . ]     A allocated  h hidden  . neither  | overlap
 //	             |   |   |
@@ -13,10 +13,9 @@ import "tidemark/events"
 //	base       [ A x A A A A ]
 //	shows        A A A A 0 A   0 0
 //
-// Whoever walks a chain holds core.chain, or is the applier.
+// Walking a chain requires core.chain or core.applying.
 
-// shownBlocks returns how many blocks of an object may show what lies below, from its
-// first on.
+// overlapBlocks returns how many leading blocks of an object are within the overlap, and so may show the parent.
 func (l *layer) shownBlocks(index uint64) uint64 {
 	base := index * l.objectSize
 	if l.parent == nil || base >= l.overlap {
@@ -25,7 +24,7 @@ func (l *layer) shownBlocks(index uint64) uint64 {
 	return min(l.overlap-base, l.objectSize) / BlockSize
 }
 
-// shows reports whether a block shows data of a layer below. o may be nil.
+// showsParent reports whether a block shows data of a lower layer. o may be nil.
 func (l *layer) shows(o *object, index, block uint64) bool {
 	for block < l.shownBlocks(index) {
 		if o != nil && (o.blocks.has(block) || o.hidden.has(block)) {
@@ -80,7 +79,7 @@ func (l *layer) read(index, from uint64, p []byte) error {
 	}
 }
 
-// readMixed reads from an object that has some of its blocks.
+// readMixed reads from an object in which only some blocks are allocated or hidden.
 func (l *layer) readMixed(o *object, index, from uint64, p []byte) error {
 	to := from + uint64(len(p))
 	shown := l.shownBlocks(index)
@@ -112,13 +111,13 @@ func (l *layer) readMixed(o *object, index, from uint64, p []byte) error {
 	return nil
 }
 
-// visible sets in words a bit for each block of an object that a layer shows allocated,
-// its own or from below. words are zero, and enough for an object.
+// visible returns the blocks of an object that show data, from this layer or a lower one. The result uses words, which
+// must be zero and large enough for an object.
 func (l *layer) visible(index uint64, words []uint64) *bitmap {
 	return l.visibleAbove(nil, index, words)
 }
 
-// visibleAbove is visible of the layers above one of the chain; nil: of all.
+// visibleAbove is visible for only the layers above end, or for all if end is nil.
 func (l *layer) visibleAbove(end *layer, index uint64, words []uint64) *bitmap {
 	var covered [ObjectSizeMax / BlockSize / 64]uint64
 	l.cover(end, index, words, covered[:len(words)])
@@ -127,8 +126,8 @@ func (l *layer) visibleAbove(end *layer, index uint64, words []uint64) *bitmap {
 	return out
 }
 
-// cover looks at an object in the layers from l down to, and without, one of its chain or nil. It sets in
-// data the blocks that l shows allocated in those, and in covered the ones that do not show through them.
+// cover examines an object in the layers from l down to end, exclusive; end may be nil. It sets in data the blocks that
+// show data of those layers, and in covered the blocks through which nothing lower shows.
 func (l *layer) cover(end *layer, index uint64, data, covered []uint64) {
 	for blocks := l.objectSize / BlockSize; l != end; l = l.parent {
 		if o := l.objects.get(index); o != nil {
@@ -152,7 +151,7 @@ func (l *layer) cover(end *layer, index uint64, data, covered []uint64) {
 	}
 }
 
-// above reports whether a layer is another, or stands on it.
+// above reports whether l is the other layer or one of its descendants.
 func (l *layer) above(below *layer) bool {
 	for l != nil && l != below {
 		l = l.parent
@@ -160,7 +159,7 @@ func (l *layer) above(below *layer) bool {
 	return l != nil
 }
 
-// borrowedBlocks returns the blocks of an object that a layer shows from those below it and above end.
+// borrowedBlocks returns the blocks of an object that l shows from its ancestors above end.
 func (l *layer) borrowedBlocks(end *layer, index uint64) *bitmap {
 	shown := l.visibleAbove(end, index, make([]uint64, len(l.objects.full.words)))
 	if o := l.objects.get(index); o != nil {
@@ -169,7 +168,7 @@ func (l *layer) borrowedBlocks(end *layer, index uint64) *bitmap {
 	return shown
 }
 
-// borrowed returns how many bytes those are of all objects.
+// borrowed returns the total size of borrowedBlocks over all objects, in bytes.
 func (l *layer) borrowed(end *layer) (bytes uint64) {
 	for index := uint64(0); index < l.objects.count && l.shownBlocks(index) > 0; index = l.after(index) {
 		bytes += uint64(l.borrowedBlocks(end, index).count) * BlockSize
@@ -177,8 +176,8 @@ func (l *layer) borrowed(end *layer) (bytes uint64) {
 	return bytes
 }
 
-// after returns the index behind one at which the next object may be that was changed in a layer
-// or in one below that it shows; that of the end if there is none.
+// after returns the next index at which an object may have been changed, in l or in a visible ancestor. It returns the
+// object count if there is none.
 func (l *layer) after(index uint64) uint64 {
 	next := l.objects.after(index)
 	for l.shownBlocks(index+1) > 0 {

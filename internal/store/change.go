@@ -24,7 +24,7 @@ const (
 	repeating
 )
 
-// changeOf returns the IO event that an event is, if it is one.
+// changeOf converts an event to a change, if it changes data.
 func changeOf(e events.Event) (change, bool) {
 	switch e := e.(type) {
 	case events.Written:
@@ -41,8 +41,8 @@ func changeOf(e events.Event) (change, bool) {
 	return change{}, false
 }
 
-// sound reports whether a change has the form that its event demands: a range, and of a
-// pattern whole copies.
+// valid reports whether a change is well-formed: its range is not empty and does not overflow, and a pattern fits it a
+// whole number of times.
 func (c *change) sound() bool {
 	if c.length == 0 || c.offset+c.length < c.offset {
 		return false
@@ -53,8 +53,8 @@ func (c *change) sound() bool {
 // span is the part of a change that lies in one object.
 type span struct {
 	index    uint64
-	base     uint64 // where the object begins in the image
-	from, to uint64 // bytes of the object
+	base     uint64 // offset of the object in the image
+	from, to uint64 // offsets in the object
 }
 
 // span returns the part of the change in an object that it touches.
@@ -80,7 +80,7 @@ func (c *change) segment(s span, position events.Position) segment {
 	return g
 }
 
-// phase returns which byte of a pattern lies at a byte of the image.
+// phase returns the index in the pattern of the byte at an image offset.
 func (c *change) phase(at uint64) uint64 { return (at - c.offset) % uint64(len(c.data)) }
 
 // part returns the data that a write has for a span.
@@ -107,7 +107,7 @@ func (img *Image) stage(c *change, position events.Position) {
 	}
 }
 
-// unstage takes away all that an entry staged, which is void.
+// unstage removes everything that a void entry has staged.
 func (img *Image) unstage(c *change, position events.Position) {
 	if c.offset+c.length > ObjectsMax*img.objectSize {
 		return
@@ -121,8 +121,7 @@ func (img *Image) unstage(c *change, position events.Position) {
 	}
 }
 
-// unstageTo takes away what entries up to a position staged of an object. The stripe is
-// held.
+// unstageTo removes an object's segments that were staged up to a position. The stripe is held.
 func (s *stripe) unstageTo(index uint64, position events.Position) {
 	segs, ok := s.staged[index]
 	if !ok {
@@ -136,7 +135,7 @@ func (s *stripe) unstageTo(index uint64, position events.Position) {
 	}
 }
 
-// unstage takes away what the entry at position staged in a span. The stripe is held.
+// unstage removes the segments that the entry at position staged in a span. The stripe is held.
 func (s *stripe) unstage(p span, position events.Position) {
 	segs, ok := s.staged[p.index]
 	if !ok {

@@ -6,7 +6,7 @@ import (
 	"tidemark/internal/base/fault"
 )
 
-// Stretch is a run of bytes that have all changed since a snapshot, or of which none has.
+// ChangeRun is a run of bytes that are all changed, or all unchanged, since a snapshot.
 type Stretch struct {
 	Length  uint64 // bytes
 	Changed bool
@@ -21,16 +21,16 @@ func (img *Image) Bases() []*Snapshot {
 	return slices.Clone(img.attributesNow().snapshots)
 }
 
-// Bases returns those of the snapshot's image, itself and later ones among them.
+// Bases returns the bases of the snapshot's image, including this snapshot and later ones.
 func (s *Snapshot) Bases() []*Snapshot { return s.imageNow().Bases() }
 
-// Changed says which blocks of a range may read otherwise than in a snapshot, which counts as zeroes behind
-// its end. Those are the blocks that either of them has written since they parted, and those that only one
-// has given back or cut off; whatever is staged counts, too. No data is read, so a block that was written
-// with what it held has changed.
+// Changed reports which blocks of a range may differ from a snapshot, which counts as zeroes beyond its end. These are
+// the blocks that either side has written since their chains diverged, and those that only one side has discarded or
+// cut off. Staged changes count too. No data is read, so a block that was overwritten with the same content counts as
+// changed.
 //
-// The stretches adjoin and begin at offset; they end early when there would be more than most. It fails
-// with [ErrRange] when the range ends beyond the image, and with [ErrNotFound] once since was removed.
+// The runs are contiguous and begin at offset. They end early if there would be more than most. Changed fails with
+// [ErrRange] if the range ends beyond the image, and with [ErrNotFound] once since was removed.
 func (img *Image) Changed(since *Snapshot, offset, length uint64, most int) ([]Stretch, error) {
 	return gatherChanges(since, offset, length, most, func(index uint64, changed *bitmap) error {
 		shown := img.shown()
@@ -63,7 +63,7 @@ func (s *Snapshot) Changed(since *Snapshot, offset, length uint64, most int) ([]
 	})
 }
 
-// gatherChanges returns the stretches of a range; mark sets the blocks of one object that have changed.
+// gatherChanges returns the runs of a range. mark sets the changed blocks of one object.
 func gatherChanges(since *Snapshot, offset, length uint64, most int, mark func(index uint64, changed *bitmap) error) ([]Stretch, error) {
 	if err := since.Shown(); err != nil {
 		return nil, err
@@ -87,7 +87,7 @@ func gatherChanges(since *Snapshot, offset, length uint64, most int, mark func(i
 	return out[:min(len(out), most)], nil
 }
 
-// appendStretches appends the stretches of bytes [from, to) of an object.
+// appendChangeRuns appends the runs of bytes [from, to) of an object.
 func appendStretches(out []Stretch, blocks *bitmap, from, to uint64) []Stretch {
 	for from < to {
 		changed, end := blocks.run(from/BlockSize, blockEnd(to)/BlockSize)
@@ -101,9 +101,8 @@ func appendStretches(out []Stretch, blocks *bitmap, from, to uint64) []Stretch {
 	return out
 }
 
-// markDifferences sets the blocks of an object that two layers do not show from the same place, unless
-// both show a hole. The layer where they meet is looked for each time, because a merge may replace it
-// whenever chain is not held.
+// markDifferences sets the blocks of an object that two layers read from different places, unless both show a hole. It
+// searches for the common ancestor on each call, because a merge may replace that whenever chain is not held.
 func markDifferences(changed *bitmap, a, b *layer, index uint64) {
 	common := commonLayer(a, b)
 	var room [3][ObjectSizeMax / BlockSize / 64]uint64
@@ -121,7 +120,8 @@ func markDifferences(changed *bitmap, a, b *layer, index uint64) {
 
 // commonLayer returns the uppermost layer that is in the chains of both, nil if there is none.
 func commonLayer(a, b *layer) *layer {
-	// Each goes on with the other's chain at the end of its own, so both have come equally far where they meet.
+	// At the end of its own chain each pointer continues with the other chain, so both have walked equally far when they
+	// meet.
 	x, y := a, b
 	for x != y {
 		x, y = x.belowOr(b), y.belowOr(a)
@@ -129,7 +129,7 @@ func commonLayer(a, b *layer) *layer {
 	return x
 }
 
-// belowOr returns a layer's parent, and other for the nil that ends a chain.
+// belowOr returns l's parent, or other if l is nil.
 func (l *layer) belowOr(other *layer) *layer {
 	if l == nil {
 		return other

@@ -8,7 +8,7 @@ import (
 	"tidemark/internal/base/fault"
 )
 
-// Bounds of what an image has.
+// Limits of an image's attributes.
 const (
 	// NamesMax is the most names that an image can have.
 	NamesMax = 64
@@ -16,8 +16,8 @@ const (
 	MetadataMax = 256
 )
 
-// versions returns the versions that the entry names which makes a fact true: zero for
-// what is not there.
+// versions returns the versions that an entry must expect in order to apply a fact: zero for an image that does not
+// exist.
 func (cat *catalogue) versions(fact events.Event) []events.Position {
 	switch e := fact.(type) {
 	case events.ImageCreated:
@@ -42,7 +42,7 @@ func (img *Image) versionOrZero() events.Position {
 	return img.Version()
 }
 
-// imageOfFact returns the image that a fact is about, of those about one that is there.
+// imageOfFact returns the existing image that a fact changes, if it changes exactly one.
 func imageOfFact(fact events.Event) (image events.ImageID, ok bool) {
 	switch e := fact.(type) {
 	case events.ImageResized:
@@ -70,7 +70,7 @@ func imageOfFact(fact events.Event) (image events.ImageID, ok bool) {
 	return image, ok
 }
 
-// ImagesOf returns the images that are there and that a fact changes, or whose snapshots it does.
+// ImagesOf returns the existing images that a fact changes, directly or through their snapshots.
 func ImagesOf(fact events.Event) []events.ImageID {
 	if e, ok := fact.(events.SnapshotsCreated); ok {
 		return e.Images
@@ -81,8 +81,7 @@ func ImagesOf(fact events.Event) []events.ImageID {
 	return nil
 }
 
-// snapshotOfFact returns the snapshot that a fact is about, of those about one that is
-// there, and its image.
+// snapshotOfFact returns the existing snapshot that a fact concerns, and its image.
 func snapshotOfFact(fact events.Event) (image events.ImageID, snapshot events.SnapshotID, ok bool) {
 	switch e := fact.(type) {
 	case events.SnapshotRemoved:
@@ -126,10 +125,10 @@ func (cat *catalogue) check(fact events.Event) error {
 	return img.check(fact)
 }
 
-// checkNew reports whether there could be a new image.
+// checkNew checks that an image with this number and name can be created.
 func (cat *catalogue) checkNew(id events.ImageID, name string) error {
 	switch {
-	case id == math.MaxUint32: // there has to be a next one
+	case id == math.MaxUint32: // nextImage must not overflow
 		return fault.New(fault.NoSpace, "the directory has no numbers for images left")
 	case id < cat.nextImage:
 		return fault.New(fault.Exists, "image number %d was used before, the next is %d: it %w", id, cat.nextImage, ErrExists)
@@ -137,7 +136,7 @@ func (cat *catalogue) checkNew(id events.ImageID, name string) error {
 	return cat.checkName(name)
 }
 
-// checkName reports whether a name is free.
+// checkName checks that a name is valid and free.
 func (cat *catalogue) checkName(name string) error {
 	if err := events.CheckName(name); err != nil {
 		return fault.New(fault.Usage, "%w", err)
@@ -159,7 +158,7 @@ func (cat *catalogue) checkClone(e events.ImageCloned) error {
 	return cat.checkNew(e.Image, e.Name)
 }
 
-// check reports whether a fact about an image could be made true.
+// check checks that a fact about an image can be applied.
 func (img *Image) check(fact events.Event) error {
 	cat, a := img.catalogue, &img.attributes
 	switch e := fact.(type) {
@@ -219,7 +218,7 @@ func (img *Image) readOnly() error {
 	return fault.New(fault.ReadOnly, "image %q is read-only", img.names[0])
 }
 
-// checkOwn reports whether a name is one of the image's.
+// checkHasName checks that the image has a name.
 func (img *Image) checkOwn(name string) error {
 	if !slices.Contains(img.names, name) {
 		return fault.New(fault.NotFound, "image %q has no name %.40q: %w", img.names[0], name, ErrNotFound)

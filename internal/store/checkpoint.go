@@ -10,8 +10,7 @@ import (
 	"tidemark/events"
 )
 
-// checkpointer makes what was applied durable: it gathers from each part what differs from the
-// metadata, syncs the data, and commits.
+// checkpointer takes checkpoints.
 type checkpointer struct {
 	core       *core
 	meta       *metadata
@@ -38,7 +37,7 @@ func (cp *checkpointer) checkpoint() (events.Mark, error) {
 	return cp.save()
 }
 
-// save is a checkpoint whose sync has the disk to itself. checkpointing is held.
+// syncAndCommit takes a checkpoint without writing back first. checkpointing is held.
 func (cp *checkpointer) save() (events.Mark, error) {
 	cp.core.applying.Lock()
 	snap, err := cp.gather()
@@ -55,7 +54,7 @@ func (cp *checkpointer) save() (events.Mark, error) {
 	return mark, cp.layers.punchFreed(snap.freed)
 }
 
-// commit makes changes durable; none at all is fine too. checkpointing is held.
+// commitCheckpoint makes gathered changes durable. snap may be nil. checkpointing is held.
 func (cp *checkpointer) commit(snap *changes) (events.Mark, error) {
 	if snap == nil {
 		mark, _ := cp.progress.committedNow()
@@ -80,8 +79,8 @@ func (cp *checkpointer) commit(snap *changes) (events.Mark, error) {
 	return snap.commit.state.commit.mark, nil
 }
 
-// syncsMax is how many files of a directory are synced at a time: syncs that come together share the
-// filesystem's commit and the flush of the disk's cache.
+// syncsMax is how many files of a directory are synced at a time. Concurrent syncs share the filesystem's commit and
+// the flush of the disk's cache.
 const syncsMax = 8
 
 func (cp *checkpointer) syncData(snap *changes) error {
@@ -95,7 +94,7 @@ func (cp *checkpointer) syncData(snap *changes) error {
 		})
 	}
 	if syncs.Wait() != nil {
-		// One file is blamed at a time, so that a disk which is away for a while does not cost all images at once.
+		// Only one file is blamed, so that a temporary outage of the disk does not quarantine all images at once.
 		i := slices.IndexFunc(errs, func(err error) bool { return err != nil })
 		l := snap.files[i]
 		return fmt.Errorf("sync layer %d: %w", l.id, cp.failed.noteUnsaved(l.number, cp.progress.appliedNow().Position, errs[i]))
@@ -104,8 +103,8 @@ func (cp *checkpointer) syncData(snap *changes) error {
 	return cp.files.syncNames(snap.fresh)
 }
 
-// gather takes everything that differs from the metadata, as of the end of the last
-// message applied; nil when nothing does. applying is held.
+// gatherCheckpoint collects everything that differs from the metadata, as of the last applied message. It returns nil
+// if nothing does. applying is held.
 func (cp *checkpointer) gather() (*changes, error) {
 	if err := cp.core.usable(); err != nil {
 		return nil, err
@@ -113,7 +112,7 @@ func (cp *checkpointer) gather() (*changes, error) {
 	if !cp.differs() {
 		return nil, nil
 	}
-	snap := cp.layers.gather(cp.past.used) // first: it may find that records differ
+	snap := cp.layers.gather(cp.past.used) // first, because it may set metaDirty
 	c := &snap.commit
 	if cp.core.altered {
 		cp.catalogue.gatherRecords(c)
@@ -139,8 +138,8 @@ func (cp *checkpointer) state(objects uint64) state {
 	}
 }
 
-// differs reports whether a checkpoint would change the metadata. Without objects that
-// changed there is no data to sync either.
+// needsCheckpoint reports whether a checkpoint would change the metadata. If no object has changed, there is no data to
+// sync either.
 func (cp *checkpointer) differs() bool {
 	if cp.core.altered || cp.progress.committed != (commitPoint{cp.progress.applied, cp.progress.seq}) {
 		return true

@@ -9,8 +9,7 @@ import (
 	"tidemark/events"
 )
 
-// records are images, snapshots and layers as the metadata or a source of a first sync
-// describe them.
+// records are the images, snapshots and layers as read from the metadata or received in a first sync.
 type records struct {
 	images    []ImageRecord
 	snapshots []SnapshotRecord
@@ -22,7 +21,7 @@ type records struct {
 	}
 }
 
-// check refuses records that contradict themselves or each other.
+// check rejects inconsistent records.
 func (rs *records) check() error {
 	layers, err := rs.checkLayers()
 	if err != nil {
@@ -38,8 +37,7 @@ func (rs *records) check() error {
 	return rs.checkParents()
 }
 
-// checkLayers demands that each layer stands on one that was made before it: so there is
-// no circle.
+// checkLayers requires each layer's parent to be older than the layer, which rules out cycles.
 func (rs *records) checkLayers() (map[LayerID]*LayerRecord, error) {
 	layers := make(map[LayerID]*LayerRecord, len(rs.layers))
 	for i := range rs.layers {
@@ -70,7 +68,7 @@ func (rs *records) checkImages(layers map[LayerID]*LayerRecord) (map[events.Imag
 	images, names := make(map[events.ImageID]*ImageRecord, len(rs.images)), make(map[string]bool)
 	active := make(map[LayerID]bool, len(rs.images))
 	for _, l := range rs.layers {
-		active[l.Parent] = true // no image's own: something stands on it
+		active[l.Parent] = true // a parent cannot be an image's active layer
 	}
 	for i := range rs.images {
 		img := &rs.images[i]
@@ -78,7 +76,7 @@ func (rs *records) checkImages(layers map[LayerID]*LayerRecord) (map[events.Imag
 		if img.ID == 0 || img.ID >= rs.next.image || images[img.ID] != nil || l == nil || active[img.Layer] {
 			return nil, corrupt("image %d contradicts others", img.ID)
 		}
-		if l.Size != img.Size || l.ObjectSize != img.ObjectSize || l.Owner != img.ID { // the owner's locks protect it
+		if l.Size != img.Size || l.ObjectSize != img.ObjectSize || l.Owner != img.ID { // the owning image's stripes protect an active layer
 			return nil, corrupt("image %d of %d bytes has a layer of %d, made for image %d", img.ID, img.Size, l.Size, l.Owner)
 		}
 		if err := img.check(names); err != nil {
@@ -89,7 +87,7 @@ func (rs *records) checkImages(layers map[LayerID]*LayerRecord) (map[events.Imag
 	return images, nil
 }
 
-// check refuses attributes that no entry can have given an image; names are those taken.
+// check rejects attributes that no entry can have produced. names are the names taken so far.
 func (img *ImageRecord) check(names map[string]bool) error {
 	if len(img.Links) >= NamesMax || len(img.Metadata) > MetadataMax || img.SnapshotLimit > events.SnapshotsMax {
 		return corrupt("image %d has too much of something", img.ID)
@@ -142,7 +140,7 @@ func (rs *records) checkSnapshots(images map[events.ImageID]*ImageRecord, layers
 	return nil
 }
 
-// checkParents demands that clones stand on protected snapshots.
+// checkParents requires the parent of each clone to be a protected snapshot.
 func (rs *records) checkParents() error {
 	protected := make(map[events.SnapshotID]bool)
 	for _, s := range rs.snapshots {
@@ -156,7 +154,7 @@ func (rs *records) checkParents() error {
 	return nil
 }
 
-// readRecords reads images, snapshots and layers, and what else is known of the layers here.
+// readRecords reads images, snapshots and layers. It also returns the layers with their local file details.
 func readRecords(tx *bbolt.Tx, s state) (rs records, layers []layerRecord, err error) {
 	rs.next.image, rs.next.snapshot, rs.next.layer = s.nextImage, s.nextSnapshot, s.nextLayer
 	err = each(tx, bucketImages, 4, s.images, func(key []byte, d *decoder) error {
@@ -188,8 +186,8 @@ func readRecords(tx *bbolt.Tx, s state) (rs records, layers []layerRecord, err e
 	return rs, layers, err
 }
 
-// misplaced returns an error for a record that lies under another's key. Of one that could
-// not be read each says so.
+// checkKey returns an error for a record that is stored under the wrong key. It leaves undecodable records to the
+// function each.
 func misplaced(d *decoder, key []byte, id uint32) error {
 	if !d.failed && id != binary.BigEndian.Uint32(key) {
 		return corrupt("record %d in the metadata lies under %x", id, key)

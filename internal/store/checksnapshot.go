@@ -7,7 +7,7 @@ import (
 	"tidemark/internal/base/fault"
 )
 
-// checkSnapshots reports whether images could have a new snapshot.
+// checkSnapshots checks that the images can get a new snapshot.
 func (cat *catalogue) checkSnapshots(e events.SnapshotsCreated) error {
 	if err := checkSnapshotName(e.Name); err != nil {
 		return err
@@ -47,7 +47,7 @@ func checkSnapshotName(name string) error {
 	return nil
 }
 
-// checkSnapshot reports whether a fact about a snapshot could be made true.
+// checkSnapshot checks that a fact about a snapshot can be applied.
 func (cat *catalogue) checkSnapshot(img *Image, id events.SnapshotID, fact events.Event) error {
 	s := cat.snapshots[id]
 	if s == nil || s.image != img {

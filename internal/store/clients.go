@@ -10,11 +10,11 @@ import (
 	"tidemark/internal/proto/clienttable"
 )
 
-// keyClients is the record of the client table, in JSON. It is missing where no client ever came.
+// keyClients is the record of the client table, in JSON. It is missing if the directory never had a client.
 const keyClients = "clients"
 
-// Clients keeps the client table as of the entries applied. It has a lock of its own, so that looking at it does
-// not wait for a step.
+// Clients holds the client table as of the applied entries. It has its own lock, so reading it does not wait for a
+// step.
 type Clients struct {
 	catalogue *catalogue
 
@@ -44,28 +44,28 @@ func (cs *Clients) Holders(of func(clienttable.Hold) bool) []clienttable.Holder 
 	return cs.table.Holders(of)
 }
 
-// Orphans returns the images that go once nobody holds them.
+// Orphans returns the images that are to be removed when their last hold ends.
 func (cs *Clients) Orphans() []events.ImageID {
 	cs.mu.Lock()
 	defer cs.mu.Unlock()
 	return slices.Clone(cs.table.Orphans)
 }
 
-// Cleared returns the position at which an operator has last accepted the losses of an image, or zero.
+// Cleared returns the position at which an operator last accepted an image's lost writes, or zero.
 func (cs *Clients) Cleared(image events.ImageID) events.Position {
 	cs.mu.Lock()
 	defer cs.mu.Unlock()
 	return cs.table.Cleared[image]
 }
 
-// Policy returns how clients are treated, with the defaults.
+// Policy returns the client policy, with defaults filled in.
 func (cs *Clients) Policy() events.ClientPolicy {
 	cs.mu.Lock()
 	defer cs.mu.Unlock()
 	return clienttable.Effective(cs.table.Policy)
 }
 
-// fold takes an entry that was applied. applying is held.
+// fold updates the table with an applied entry. applying is held.
 func (cs *Clients) fold(e *events.Entry, position events.Position) {
 	if !clienttable.Concerns(e) {
 		return
@@ -85,7 +85,7 @@ func (cs *Clients) fold(e *events.Entry, position events.Position) {
 	}
 }
 
-// given returns the images to which a replayed entry has given its version.
+// versionedBy returns the images to which a replayed entry has assigned its version.
 func (cs *Clients) given(e *events.Entry) (images []events.ImageID) {
 	if image, _, _, changes := events.Range(e.Event); changes {
 		return []events.ImageID{image}

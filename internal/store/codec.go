@@ -8,25 +8,25 @@ import (
 	"tidemark/events"
 )
 
-// A record of the metadata is
+// A metadata record has the layout
 //
 //	offset  bytes  field
 //	     0      1  record version
-//	     1      …  payload: numbers as varints, strings with their length before them
+//	     1      …  payload: numbers as varints, strings prefixed with their length
 //	  end-4      4  CRC32C over bucket, key, and everything before it; big endian
 //
-// so that a record that is damaged, or lies under another's key, is noticed.
+// The checksum detects both a damaged record and one that is stored under the wrong key.
 const (
-	recordVersion = 2 // 1 knew one layer for each image
-	// frontLogVersion is that of the identity while the metadata name a front log. A program that knows none refuses
-	// it, instead of going on without the writes that may be there.
+	recordVersion = 2 // version 1 had one layer per image
+	// frontLogVersion is the version of the identity record while the metadata name a front log. A release without front
+	// logs refuses it, instead of continuing without the writes that the front log may hold.
 	frontLogVersion = 3
 	recordCRCSize   = 4
 	stringMax       = 4096 // bytes; no string in a record is longer
 )
 
 func recordCRC(bucket, key, body []byte) uint32 {
-	table := crc32.MakeTable(crc32.Castagnoli) // made once by the library
+	table := crc32.MakeTable(crc32.Castagnoli) // cached by the library
 	crc := crc32.Update(0, table, bucket)
 	crc = crc32.Update(crc, table, key)
 	return crc32.Update(crc, table, body)
@@ -135,8 +135,7 @@ func (d *decoder) identity() Identity {
 	}
 }
 
-// state is the one record that a checkpoint always writes. Its counts are those of the
-// other records: one that vanished is noticed.
+// state is the one record that every checkpoint writes. It counts the other records, so that a missing one is detected.
 type state struct {
 	commit       commitPoint
 	nextImage    events.ImageID
@@ -152,8 +151,9 @@ type state struct {
 	operations   uint64
 	objects      uint64
 
-	// ledger says that a job is open, or that restore points were ever kept. The record is longer then, so that a
-	// version which knows neither refuses it: that would merge kept layers, and write to shared files.
+	// extended is set if a job is open, or if restore points were ever retained. The record is then longer, so that
+	// release 0.1.0, which supports neither, refuses it. That release would merge retained layers and write to shared
+	// files.
 	ledger bool
 	points uint64
 }
@@ -208,8 +208,8 @@ const (
 	blocksNone = 0
 	blocksFull = 1
 	blocksSome = 2 // a word of eight bytes for every 64 blocks follows
-	// blocksFew: their count follows, and how far each lies behind the one before. The layers of restore points
-	// have little of many objects. The first release does not know it: see state.ledger.
+	// blocksFew is followed by the number of blocks, and for each the gap from the previous one. It suits the layers of
+	// restore points, which have few blocks in many objects. Release 0.1.0 cannot read it: see state.extended.
 	blocksFew = 3
 )
 

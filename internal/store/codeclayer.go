@@ -13,7 +13,7 @@ import (
 type layerRecord struct {
 	LayerRecord
 	number uint32     // of its file
-	layout vfs.Layout // of its file: not in the record of one that lies in one
+	layout vfs.Layout // of its file; omitted from the record if the layer has a single file
 }
 
 // appendImage writes an image. Its metadata's keys are sorted.
@@ -51,8 +51,8 @@ func (d *decoder) image() ImageRecord {
 	return record
 }
 
-// appendGraftedImage is appendImage at the end of a record, where there is room for what the first release did
-// not know.
+// appendGraftedImage is appendImage for an image at the end of a record, where the Grafted flag can follow. Release
+// 0.1.0 does not have that flag.
 func appendGraftedImage(b []byte, record ImageRecord) []byte {
 	if b = appendImage(b, record); record.Grafted {
 		b = binary.AppendUvarint(b, number(true))
@@ -82,7 +82,7 @@ func (d *decoder) strings() []string {
 	return list
 }
 
-// count reads how many elements follow, each of which takes a byte at least.
+// count reads the length of a list whose elements take at least one byte each.
 func (d *decoder) count() int {
 	n := d.uint()
 	if n > uint64(len(d.b)) {
@@ -117,7 +117,7 @@ func appendLayer(b []byte, record layerRecord) []byte {
 	} {
 		b = binary.AppendUvarint(b, v)
 	}
-	if record.layout != (vfs.Layout{}) { // what does not know of them must not take one file for all
+	if record.layout != (vfs.Layout{}) { // a release without split layers must refuse the record, not read just the first file
 		b = binary.AppendUvarint(binary.AppendUvarint(b, record.layout.Span), uint64(record.layout.Files))
 	}
 	return b
@@ -135,7 +135,7 @@ func (d *decoder) layer() (record layerRecord) {
 	return record
 }
 
-// appendOperation writes an unfinished operation: its start, as a journal holds it.
+// appendOperation writes an unfinished operation as its start entry, in the journal's encoding.
 func appendOperation(b []byte, o Operation) []byte {
 	return append(b, events.EncodeEntry(events.Entry{Event: events.OperationStarted{Intent: o.Intent}})...)
 }
@@ -144,7 +144,7 @@ func (d *decoder) operation(started events.Position) (Operation, error) {
 	// Nothing may alias the mapped file.
 	e, err := events.DecodeEntry(slices.Clone(d.bytes(uint64(len(d.b)))))
 	if err != nil {
-		return Operation{}, corrupt("operation %v in the metadata: %v", started, err) // not wrapped: it is no damage of a journal
+		return Operation{}, corrupt("operation %v in the metadata: %v", started, err) // not wrapped: it must not match as a damaged journal
 	}
 	start, ok := e.Event.(events.OperationStarted)
 	if !ok {
@@ -153,7 +153,7 @@ func (d *decoder) operation(started events.Position) (Operation, error) {
 	return Operation{started, start.Intent}, nil
 }
 
-// appendAside writes the notes of images that were set aside.
+// appendQuarantined writes the list of quarantined images.
 func appendAside(b []byte, all []AsideImage) []byte {
 	b = binary.AppendUvarint(b, uint64(len(all)))
 	for _, a := range all {

@@ -27,8 +27,8 @@ type commit struct {
 	goneTags       []events.Tag
 	newJournal     bool
 	aside          []AsideImage
-	trash          []byte                // its record; nil: as it was
-	ledger         func(*bbolt.Tx) error // stores jobs and restore points; nil: as they were
+	trash          []byte                // the encoded record; nil: unchanged
+	ledger         func(*bbolt.Tx) error // stores jobs and restore points; nil: unchanged
 	clients        func(*bbolt.Tx) error // the same for the client table
 	unsaved        map[uint32]unsaved
 	goneFiles      []uint32
@@ -78,7 +78,7 @@ func (m *metadata) store(c *commit) error {
 	})
 }
 
-// storeGone deletes the records of what is no more.
+// storeGone deletes the records of removed images, snapshots and layers, and of finished operations.
 func (c *commit) storeGone(tx *bbolt.Tx) error {
 	if err := deleteNumbers(tx, bucketImages, c.goneImages); err != nil {
 		return err
@@ -106,7 +106,7 @@ func deleteNumbers[N ~uint32](tx *bbolt.Tx, bucket string, numbers []N) error {
 	return nil
 }
 
-// storeRecords writes what is new or changed of everything but objects.
+// storeRecords writes all new or changed records except those of objects.
 func (c *commit) storeRecords(tx *bbolt.Tx) error {
 	for _, t := range c.tags {
 		msg, _ := t.Encode(t.Mark.Time)
@@ -137,7 +137,8 @@ func (c *commit) storeRecords(tx *bbolt.Tx) error {
 	return nil
 }
 
-// bulkObjects at once are a layer's first, or a fork's: they come in order, so pages need no room between them.
+// bulkObjects is the number of object records from which a commit is taken for the initial fill of a layer or a fork.
+// Those arrive in key order, so pages need little space for later insertions.
 const bulkObjects = 16 << 10
 
 func (c *commit) storeObjects(b *bbolt.Bucket) error {
@@ -147,7 +148,7 @@ func (c *commit) storeObjects(b *bbolt.Bucket) error {
 	for _, file := range c.goneFiles {
 		prefix := keyOfNumber(file)
 		cursor := b.Cursor()
-		// Deleting moves a cursor in ways of its own, so it looks again each time.
+		// Delete leaves the cursor in an unreliable place, so seek again each time.
 		for k, _ := cursor.Seek(prefix); bytes.HasPrefix(k, prefix); k, _ = cursor.Seek(prefix) {
 			if err := cursor.Delete(); err != nil {
 				return err
@@ -167,11 +168,10 @@ func (c *commit) storeObjects(b *bbolt.Bucket) error {
 	return nil
 }
 
-// keyNewJournal is set while the journal that a replica had is to be replaced by an empty
-// one; see [Store.Rewind].
+// keyNewJournal is set while the store's journal is to be replaced by an empty one. See [Store.Rewind].
 const keyNewJournal = "new_journal"
 
-// storeHistory stores what a rewinding changed.
+// storeHistory stores the changes made by [Store.Rewind].
 func (c *commit) storeHistory(tx *bbolt.Tx) error {
 	if err := deleteNumbers(tx, bucketTags, c.goneTags); err != nil {
 		return err
@@ -182,11 +182,10 @@ func (c *commit) storeHistory(tx *bbolt.Tx) error {
 	return put(tx, bucketReplica, []byte(keyNewJournal), []byte{recordVersion})
 }
 
-// keyAside is the record of the images that were set aside. It is missing while there are
-// none, and in what the first release made.
+// keyQuarantine is the record of the quarantined images. It is missing while there are none, and in stores of release
+// 0.1.0.
 const keyAside = "aside"
 
-// storeAside stores which images were set aside.
 func (c *commit) storeAside(tx *bbolt.Tx) error {
 	if len(c.aside) == 0 {
 		return tx.Bucket([]byte(bucketReplica)).Delete([]byte(keyAside))
@@ -194,8 +193,7 @@ func (c *commit) storeAside(tx *bbolt.Tx) error {
 	return put(tx, bucketReplica, []byte(keyAside), appendAside([]byte{recordVersion}, c.aside))
 }
 
-// keyTrash is the record of the images that are kept though they were removed. It is missing in
-// what the first release made, and where nothing was ever to be kept.
+// keyTrash is the record of the trash. It is missing if the trash was never enabled, and in stores of release 0.1.0.
 const keyTrash = "trash"
 
 func (c *commit) storeTrash(tx *bbolt.Tx) error {
@@ -205,8 +203,8 @@ func (c *commit) storeTrash(tx *bbolt.Tx) error {
 	return put(tx, bucketReplica, []byte(keyTrash), c.trash)
 }
 
-// keyUnsaved is the record of the files that their disk has failed. It is missing while there
-// are none, and in what the first release made.
+// keyFileFailures is the record of the files with failed writes or syncs. It is missing while there are none, and in
+// stores of release 0.1.0.
 const keyUnsaved = "unsaved"
 
 func (m *metadata) storeUnsaved(all map[uint32]unsaved) error {

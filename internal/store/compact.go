@@ -13,7 +13,7 @@ import (
 // StepBytes is about how much a step of [Compactor.Compact] or [Compactor.Pull] copies at most.
 const StepBytes = 4 << 20
 
-// stepSize bounds a step of compaction: the applier waits meanwhile.
+// stepSize bounds a step of compaction, because the step blocks the applier.
 type stepSize struct {
 	bytes   uint64 // copied, about
 	objects int    // moved
@@ -21,7 +21,7 @@ type stepSize struct {
 
 func defaultStep() stepSize { return stepSize{bytes: StepBytes, objects: 1024} }
 
-// Compactor merges a replica's layers and cuts clones from their parents, a bounded step at a time.
+// Compactor merges a store's layers and detaches clones from their parents, in bounded steps.
 type Compactor struct {
 	core         *core
 	progress     *progress
@@ -32,28 +32,27 @@ type Compactor struct {
 	past         *Past
 	checkpointer *checkpointer
 
-	disk  Disk // nil has room for everything
+	disk  Disk // nil: unlimited space
 	step  stepSize
-	holds int // calls of PinLayers in force; guarded by core.applying
+	holds int // unreleased calls of PinLayers; guarded by core.applying
 
 	// Guarded by core.compacting.
-	copied  uint64 // bytes, ever
-	saved   work   // what was worked on after the last checkpoint that was taken here
-	savedAt uint64 // copied then
-	weighed work   // the pair that covered is about
+	copied  uint64 // total bytes
+	saved   work   // the work in progress since the compactor's last checkpoint
+	savedAt uint64 // the value of copied at that checkpoint
+	weighed work   // the pair for which covered was computed
 	covered bool
 	swept   sweep
-	buffers sync.Pool // of copyBlocks: an idle directory keeps none
+	buffers sync.Pool // for copyBlocks; pooled so that an idle directory retains none
 }
 
-// Compact takes one bounded step of giving back the space that removed snapshots and
-// cut-off parents hold, and reports whether there is more to do at once; what is left may have
-// to wait for a moment with fewer writes. It changes no content and
-// no version, is local and not logged, and writes go on between two steps. It does
-// nothing while a first sync runs or has not caught up, nor while [Compactor.PinLayers]
-// is in force. It makes checkpoints, the last of which removes the files that were merged away.
+// Compact takes one bounded step towards freeing the space that removed snapshots and the former parents of flattened
+// clones occupy. It reports whether more can be done at once; other work may have to wait until there are fewer writes.
+// It changes no content and no version, is local and not logged, and writes continue between steps. It does nothing
+// while a first sync runs or has not caught up, or while layers are pinned ([Compactor.PinLayers]). It takes
+// checkpoints, the last of which removes the files of merged layers.
 //
-// A step that fails for want of space or by an error of the file has changed nothing.
+// A step that fails for lack of space or with a file error has changed nothing.
 func (c *Compactor) Compact(ctx context.Context) (more bool, err error) {
 	if more, err := c.GiveBack(ctx); more || err != nil {
 		return more, err
@@ -63,11 +62,11 @@ func (c *Compactor) Compact(ctx context.Context) (more bool, err error) {
 	return c.advance(ctx, false, c.nextWork)
 }
 
-// unsavedBytes is how much a job copies between two checkpoints at most: copying stands still during each.
+// unsavedBytes is the most that a job copies between two checkpoints. Copying pauses during each checkpoint.
 const unsavedBytes = 1 << 30
 
-// advance takes a step of the work that next finds. One in a hurry takes no checkpoint while it goes on with the
-// same layers and the disk has room to spare. compacting is held.
+// advance takes one step of the work that next returns. With hurry it skips the checkpoint as long as it works on the
+// same layers and the disk has spare space. compacting is held.
 func (c *Compactor) advance(ctx context.Context, hurry bool, next func(room) (work, error)) (more bool, err error) {
 	if err := ctx.Err(); err != nil {
 		return false, err
@@ -77,13 +76,13 @@ func (c *Compactor) advance(ctx context.Context, hurry bool, next func(room) (wo
 	w, err := next(room)
 	doomed := len(c.layers.doomed) > 0 || len(c.layers.freed) > 0
 	c.core.applying.Unlock()
-	if err == nil && w == (work{}) && doomed { // a copy to which nothing is applied takes no other checkpoint
+	if err == nil && w == (work{}) && doomed { // an idle store takes no other checkpoint
 		_, err = c.checkpointer.checkpoint()
 	}
 	if err != nil || w == (work{}) {
 		return false, err
 	}
-	// What merges is in the metadata before a byte moves, and so are most objects.
+	// The checkpoint puts the layers to be merged, and most of their objects, into the metadata before any data moves.
 	if !hurry || w != c.saved || c.copied-c.savedAt >= unsavedBytes || room.spare < StepBytes {
 		if _, err := c.checkpointer.checkpoint(); err != nil {
 			return false, err
@@ -97,7 +96,7 @@ func (c *Compactor) advance(ctx context.Context, hurry bool, next func(room) (wo
 	if again, err := next(room); err != nil || again != w {
 		return err == nil, err
 	}
-	if before := c.copied; !hurry && c.disk != nil && w.grows() { // a job counts for itself
+	if before := c.copied; !hurry && c.disk != nil && w.grows() { // a job does its own accounting
 		defer func() { c.disk.Wrote(int(c.copied - before)) }()
 	}
 	if w.lower == nil {
@@ -108,22 +107,21 @@ func (c *Compactor) advance(ctx context.Context, hurry bool, next func(room) (wo
 		more, err = c.mergeStep(w.lower, w.upper)
 	}
 	if hurry && err != nil {
-		return false, err // the job tells of it
+		return false, err // the job reports it
 	}
 	return c.putOff(w, more, err)
 }
 
-// Pull takes one bounded step of copying into a clone's own layers what it still reads
-// from its parent's, whether it was flattened or is about to be, and returns how many
-// objects are left to be looked at. It changes no content and no version. It fails with
-// the code not_ready while compaction may not run: see [Compactor.Compact].
+// Pull takes one bounded step of copying into a clone's own layers the data that it still reads from its parent's. The
+// clone has been flattened or is about to be. Pull returns how many objects remain to be examined. It changes no
+// content and no version. It fails with the code not_ready while compaction may not run: see [Compactor.Compact].
 func (c *Compactor) Pull(ctx context.Context, image events.ImageID) (left uint64, err error) {
 	_, left, err = c.PullBytes(ctx, image, StepBytes)
 	return left, err
 }
 
-// PullBytes is Pull of about most bytes, and says how many it has copied. A layer that is shared with another
-// directory stays as it is: compaction pulls it when it is shared no more.
+// PullBytes is Pull of about most bytes, and also returns how many it copied. It skips a layer that is shared with
+// another directory: compaction pulls that once it is no longer shared.
 func (c *Compactor) PullBytes(ctx context.Context, image events.ImageID, most uint64) (bytes, left uint64, err error) {
 	err = c.copying(ctx, func() (err error) {
 		img := c.catalogue.images[image]
@@ -139,7 +137,7 @@ func (c *Compactor) PullBytes(ctx context.Context, image events.ImageID, most ui
 	return bytes, left, err
 }
 
-// copying calls step, which copies blocks to where a layer has none, while nothing is applied.
+// copyStep calls step with applying held. step copies data into unallocated blocks of a layer.
 func (c *Compactor) copying(ctx context.Context, step func() error) error {
 	c.core.compacting.Lock()
 	defer c.core.compacting.Unlock()
@@ -160,10 +158,10 @@ func (c *Compactor) copying(ctx context.Context, step func() error) error {
 	return step()
 }
 
-// saveRaised takes a checkpoint if the last one has objects in layers from which they were
-// moved up since: what is pulled would be written over them. So it does when much was copied. compacting is held.
+// checkpointBeforeCopy takes a checkpoint if objects were moved up since the last one, because the metadata still point
+// to their old blocks, which a pull would overwrite. It also takes one after unsavedBytes. compacting is held.
 func (c *Compactor) saveRaised() error {
-	c.core.checkpointing.Lock() // one that is under way has not saved anything yet
+	c.core.checkpointing.Lock() // wait for a running checkpoint, which has not committed yet
 	c.core.applying.Lock()
 	raised := c.layers.raised
 	c.core.applying.Unlock()
@@ -176,8 +174,8 @@ func (c *Compactor) saveRaised() error {
 	return err
 }
 
-// PinLayers keeps layers from being merged until release is called, once or more: a
-// source of a first sync holds it from [Store.SyncStart] until the last object is copied.
+// PinLayers prevents layers from being merged until release is called, which may be done repeatedly. The source of a
+// first sync pins them from [Store.SyncStart] until the last object is copied.
 func (c *Compactor) PinLayers() (release func()) {
 	c.core.applying.Lock()
 	defer c.core.applying.Unlock()
@@ -192,20 +190,20 @@ func (c *Compactor) PinLayers() (release func()) {
 	}
 }
 
-// held reports whether layers have to stay as they are.
+// pinned reports whether layers must stay unchanged.
 func (c *Compactor) held() bool { return c.holds > 0 || !c.progress.consistent() }
 
-// work is what compaction does next: it merges two layers, or pulls into the upper one what
-// it shows of those below it.
+// work is a task of compaction: merging two layers or, if lower is nil, pulling into upper the data that it shows of
+// its ancestors.
 type work struct{ lower, upper *layer }
 
-// nextWork finds the lowest pair of layers that are to become one, else a layer that is to
-// be cut from those of another image, of those that there is room for. applying is held.
+// nextWork returns the lowest pair of layers to merge, or else a layer to detach from another image's layers. It
+// considers only work that fits the budget. applying is held.
 func (c *Compactor) nextWork(r room) (work, error) {
 	if err := c.core.usable(); err != nil || c.held() {
 		return work{}, err
 	}
-	left := layerSet{} // to the job that merges them at its pace
+	left := layerSet{} // left to a job, which merges them at its own rate
 	for _, j := range c.jobs.open() {
 		if img := c.catalogue.images[j.Intent.Image]; img != nil && j.State() == events.JobIsFinalizing {
 			left.add(img.active)
@@ -231,12 +229,12 @@ func (c *Compactor) nextWork(r room) (work, error) {
 	return found, nil
 }
 
-// copiedOutPart is the part of a layer's size up to which a shared one below it is merged into it.
+// copiedOutPart limits merges out of a shared layer: it may be at most 1/copiedOutPart of the layer above.
 const copiedOutPart = 4
 
-// mergeable returns what reports whether a layer and the one below it are to become one. A file that is shared
-// with another directory is copied out of only if it is by far the smaller one: each merge makes the next layer
-// below the smaller one, and a clone that is only looked at would come to cost its source's size.
+// mergeable returns a function that reports whether a layer should be merged with its parent. Data are copied out of a
+// file shared with another directory only if it is by far the smaller one. Otherwise each merge would make the next
+// layer down the smaller one, and a clone that is only read would grow to the size of its source.
 func (c *Compactor) mergeable() func(upper *layer) bool {
 	kept, children := c.catalogue.snapshotted(), make(map[*layer]int, len(c.layers.byID))
 	for _, l := range c.layers.byID {
@@ -254,7 +252,7 @@ func (c *Compactor) mergeable() func(upper *layer) bool {
 	}
 }
 
-// root returns the lowest layer that is the image's own: a clone's stands on its parent's.
+// root returns the lowest layer that belongs to the image. In a clone, its parent belongs to another image.
 func (img *Image) root() *layer {
 	l := img.active
 	for l.parent != nil && l.parent.owner == img.id {
@@ -263,10 +261,9 @@ func (img *Image) root() *layer {
 	return l
 }
 
-// putOff decides what becomes of a step of compaction that has failed, and so has changed
-// nothing. Compaction only gives space back: a file that cannot be read or written is no reason
-// to stop serving what can. Its layers stay as they are until the copy is opened anew; where
-// there is no space, the same step is tried again later. applying is held.
+// handleStepError classifies the error of a compaction step, which has changed nothing. Compaction only frees space, so
+// a failing file is no reason to stop serving the others. After a permanent error the layers are left alone until the
+// store is reopened. After a lack of space the step is retried later. applying is held.
 func (c *Compactor) putOff(w work, more bool, err error) (bool, error) {
 	switch {
 	case err == nil || c.core.usable() != nil:

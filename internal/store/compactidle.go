@@ -1,7 +1,7 @@
 package store
 
-// Idle reports whether only another entry can give [Compactor.Compact] something to do. It does not while anything
-// else stands in the way of a merge: that may end unannounced, like another directory's share of a file.
+// Idle reports whether only another entry can create work for [Compactor.Compact]. It is false while anything else
+// blocks a merge, because such an obstacle, like a file shared with another directory, can disappear without notice.
 func (c *Compactor) Idle() bool {
 	c.core.applying.Lock()
 	defer c.core.applying.Unlock()

@@ -8,23 +8,22 @@ import (
 	"tidemark/internal/base/fault"
 )
 
-// liftedMax is how much a commit lifts although sinking would copy less, in bytes: about a second of a disk's
-// time is worth it that the job can be cancelled.
+// liftedMax is how many bytes a commit lifts even if merging downwards would copy less. A lift can be cancelled, which
+// is worth about a second of disk time.
 const liftedMax = 256 << 20
 
-// Commit is what an intermediate commit would do to an image's layers as they are here.
+// Commit is the plan of an intermediate commit for an image's layers in this store.
 type Commit struct {
 	Base, Top events.SnapshotID
-	Going     []SnapshotInfo // from the base up to, and without, the top
-	// Lifts says that the top layer is first given all that it shows of the others ([Compactor.Lift]), which
-	// changes nothing that anybody sees. Otherwise the snapshots go first, and the smaller layers are moved into
-	// the larger.
+	Going     []SnapshotInfo // the snapshots from the base up to, but excluding, the top
+	// Lifts is true if the top layer first receives all data that it shows of the others ([Compactor.Lift]), which has no
+	// visible effect. Otherwise the snapshots are removed first, and the smaller layers are merged into the larger.
 	Lifts bool
 	Bytes uint64 // about how much is copied
 }
 
-// PlanCommit says what it takes to merge the layers of an image from the one that the snapshot base has closed to
-// the one that top has. Without a base that is the lowest, or, if shallow, the next below the top.
+// PlanCommit plans the merge of an image's layers from that of the snapshot base to that of top. Without a base it
+// starts at the lowest snapshot or, if shallow is set, at the one directly below top.
 func (c *Compactor) PlanCommit(image events.ImageID, top, base events.SnapshotID, shallow bool) (Commit, error) {
 	c.core.applying.Lock()
 	defer c.core.applying.Unlock()
@@ -57,7 +56,7 @@ func (c *Compactor) PlanCommit(image events.ImageID, top, base events.SnapshotID
 	return plan, c.catalogue.checkAlone(upper.layer, below)
 }
 
-// snapshotsBelow returns the snapshots of an image that a layer stands on, from the top down.
+// snapshotsBelow returns the image's snapshots whose layers are ancestors of l, from the top down.
 func (img *Image) snapshotsBelow(l *layer) (below []*Snapshot) {
 	closed := make(map[*layer]*Snapshot, len(img.snapshots))
 	for _, s := range img.snapshots {
@@ -71,7 +70,7 @@ func (img *Image) snapshotsBelow(l *layer) (below []*Snapshot) {
 	return below
 }
 
-// checkAlone refuses a commit of layers that something else stands on: they could not become one.
+// checkUnbranched rejects a commit of layers from which another chain branches off, because they cannot be merged.
 func (cat *catalogue) checkAlone(top *layer, going []*Snapshot) error {
 	lowest := going[len(going)-1]
 	beside := func(l *layer) bool { return l.above(lowest.layer) && !l.above(top) }
@@ -88,7 +87,7 @@ func (cat *catalogue) checkAlone(top *layer, going []*Snapshot) error {
 	return nil
 }
 
-// cost says whether the layers from top down to lowest are merged by lifting, and how many bytes that copies.
+// cost reports whether to merge the layers from top down to lowest by lifting, and how many bytes the merge copies.
 func (c *Compactor) cost(top, lowest *layer) (lifts bool, bytes uint64) {
 	all, largest, alone := top.used, top.used, !top.shared()
 	for l := top; l != lowest; {
@@ -102,8 +101,8 @@ func (c *Compactor) cost(top, lowest *layer) (lifts bool, bytes uint64) {
 	return false, sunk
 }
 
-// Lift copies into the top layer of a commit about most bytes of what it shows of those down to the base, from
-// the object at an index on. It returns how much it has copied, where to go on, and whether anything is left. It
+// Lift copies into a commit's top layer about most bytes of the data that it shows of the layers down to the base,
+// starting at object index. It returns the bytes copied, the index to continue at, and whether anything is left. It
 // changes no content and no version. Errors are those of [Compactor.Pull].
 func (c *Compactor) Lift(ctx context.Context, commit Commit, index, most uint64) (bytes, next uint64, more bool, err error) {
 	next = index
@@ -152,8 +151,8 @@ func (c *Compactor) ToMerge(image events.ImageID) (bytes uint64) {
 	return bytes
 }
 
-// Merge is [Compactor.Compact] for the chain of one image, which that leaves alone while a job is finalizing. It
-// returns how much it has copied, too. It takes fewer checkpoints, so space returns later.
+// Merge is [Compactor.Compact] for the chain of one image, which Compact skips while a job is finalizing. It also
+// returns the bytes copied. It takes fewer checkpoints, so space is freed later.
 func (c *Compactor) Merge(ctx context.Context, image events.ImageID) (bytes uint64, more bool, err error) {
 	c.core.compacting.Lock()
 	defer c.core.compacting.Unlock()
@@ -174,8 +173,8 @@ func (c *Compactor) Merge(ctx context.Context, image events.ImageID) (bytes uint
 	return c.copied - before, more, err
 }
 
-// chainWork returns the pairs in an image's chain that are to become one, from the top down, so that what was
-// lifted is not copied again. That with the active layer comes last: a writer may keep it from ending.
+// chainWork returns the pairs to merge in an image's chain, from the top down, so that lifted data are not copied
+// again. The pair with the active layer comes last, because continuous writes may prevent it from finishing.
 func (c *Compactor) chainWork(image events.ImageID) (all []work) {
 	img := c.catalogue.images[image]
 	if img == nil {
@@ -193,8 +192,8 @@ func (c *Compactor) chainWork(image events.ImageID) (all []work) {
 	return all
 }
 
-// WrittenApart reports whether an image holds something that its clone does not stand on, or has gone back
-// behind the clone's snapshot, and about how many bytes of data.
+// DivergedFrom reports whether an image has changes that its clone is not based on, or was rolled back to before the
+// clone's snapshot. It also estimates the size of those changes.
 func (img *Image) WrittenApart(clone *Image) (bytes uint64, differs bool) {
 	img.core.applying.Lock()
 	defer img.core.applying.Unlock()

@@ -8,30 +8,31 @@ import (
 	"tidemark/events"
 )
 
-// unpunchedBytes is about how much is given back between two checkpoints. The space returns with each, and a crash
-// right after one leaves at most so much unpunched.
+// unpunchedBytes is roughly how much is freed between two checkpoints. Each checkpoint punches the freed blocks, so a
+// crash right after one leaves at most this much unpunched.
 const unpunchedBytes = 64 << 20
 
-// sweep is how far the first surplus was given back. It starts over after an opening, and when the layer is another.
+// sweep is the progress of freeing the first surplus layer. It restarts when the store is opened or the layer changes.
 type sweep struct {
 	layer *layer
 	next  uint64 // object
-	freed uint64 // bytes, since the last checkpoint that it took
+	freed uint64 // bytes since the sweep's last checkpoint
 }
 
-// AbandonPull has compaction give back what [Compactor.Pull] has copied into a clone. The end of a job does so by itself.
+// AbandonPull makes compaction free the data that [Compactor.Pull] has copied into a clone. An aborted job does this
+// automatically.
 func (c *Compactor) AbandonPull(image events.ImageID) {
 	c.core.applying.Lock()
 	defer c.core.applying.Unlock()
 	c.jobs.noteSurplus(surplus{Image: image})
 }
 
-// GiveBack takes one bounded step of freeing what cancelled and failed jobs have copied, and reports whether there
-// is more to do at once. It changes no content and no version. [Compactor.Compact] does the same before all else,
-// and goes on when a first sync no longer holds the layers.
+// FreeSurplus takes one bounded step of freeing the data that cancelled and failed jobs have copied, and reports
+// whether more can be done at once. It changes no content and no version. [Compactor.Compact] calls it first, and so
+// resumes it once a first sync no longer pins the layers.
 //
-// No record says which blocks a job has copied and which a guest has written since. A block is freed if the layers
-// below show the same bytes in its place, which is right whoever wrote it, at any copy and after any crash.
+// Nothing records which blocks a job has copied and which a guest has written since. A block is freed if the layers
+// below show the same bytes. That is correct regardless of its writer, in any copy and after any crash.
 func (c *Compactor) GiveBack(ctx context.Context) (more bool, err error) {
 	c.core.compacting.Lock()
 	defer c.core.compacting.Unlock()
@@ -46,12 +47,12 @@ func (c *Compactor) GiveBack(ctx context.Context) (more bool, err error) {
 	return more && err == nil, err
 }
 
-// sweepStep frees some blocks; save says that a checkpoint is due, which punches them. compacting is held.
+// sweepStep frees some blocks. save is true if a checkpoint is due, which punches them. compacting is held.
 func (c *Compactor) sweepStep() (more, save bool, err error) {
 	if !c.hasSurplus() {
 		return false, false, nil
 	}
-	// A checkpoint that is under way would punch blocks that are freed now, and that its metadata still have.
+	// A running checkpoint would punch blocks that are freed now, although its metadata still list them.
 	c.core.checkpointing.Lock()
 	defer c.core.checkpointing.Unlock()
 	c.core.applying.Lock()
@@ -90,13 +91,13 @@ func (c *Compactor) layerOf(s surplus) *layer {
 	return nil
 }
 
-// sweepObjects goes on with a layer for one step, and reports whether it has come to the end.
+// sweepObjects sweeps a layer for one step, and reports whether it reached the end.
 func (c *Compactor) sweepObjects(l *layer) (done bool, err error) {
 	end := min(objectCount(l.overlap, l.objectSize), l.objects.count)
 	buffer := make([]byte, 2*copiedBlocks*BlockSize)
 	for read, objects := uint64(0), 0; c.swept.next < end && read < c.step.bytes && objects < c.step.objects; objects++ {
 		bytes, err := c.sweepObject(l, c.swept.next, buffer)
-		if err != nil && !lasting(err) { // what cannot be read stays
+		if err != nil && !lasting(err) { // unreadable blocks stay allocated
 			return false, err
 		}
 		read, c.swept.next = read+bytes, l.after(c.swept.next)
@@ -111,7 +112,7 @@ func (c *Compactor) sweepObject(l *layer, index uint64, buffer []byte) (read uin
 	if below.count == 0 {
 		return 0, nil
 	}
-	// All that is not allocated is punched: a step that failed, or that a crash undid, has left data there.
+	// Punch all unallocated blocks: a step that failed, or that a crash undid, has left data there.
 	c.layers.freed, c.core.altered = append(c.layers.freed, hole{l, index, 0, shown}), true
 	o := l.objects.get(index)
 	if o == nil || o.blocks == nil {
@@ -136,7 +137,7 @@ func (c *Compactor) sweepObject(l *layer, index uint64, buffer []byte) (read uin
 	l.pulled, l.plan = min(l.pulled, index), pullPlan{}
 	c.swept.freed += uint64(same.count) * BlockSize
 	defer c.catalogue.lockObject(l, index)()
-	_ = same.runs(shown, func(from, to uint64) error { // fails only where f does
+	_ = same.runs(shown, func(from, to uint64) error { // the callback never fails
 		l.free(o, from, to)
 		return nil
 	})
@@ -144,8 +145,8 @@ func (c *Compactor) sweepObject(l *layer, index uint64, buffer []byte) (read uin
 	return read, err
 }
 
-// markSame reads allocated blocks of an object, from one on, into own and what lies below them into below, and
-// sets in same those that are equal.
+// markSame reads allocated blocks of an object, starting at first, into own, and the parent's blocks into below. It
+// sets the equal ones in same.
 func (l *layer) markSame(index, first uint64, own, below []byte, same *bitmap) error {
 	if err := l.readFile(index*l.objectSize+first*BlockSize, own); err != nil {
 		return err

@@ -5,7 +5,7 @@ import (
 	"sync"
 )
 
-// Names in a replica's folder.
+// Names in a store's folder.
 const (
 	lockName     = "lock"
 	metaName     = "meta.db"
@@ -14,43 +14,40 @@ const (
 	layerSuffix  = ".img"
 )
 
-// core is what all parts of a replica share: its locks, whether it has failed, and whether it has
-// something for the next checkpoint. The parts have no locks of their own for what an entry changes,
-// because a message changes all of them in one step.
+// core is the state that all parts of a store share: the locks, the failure, and the dirty flag for the next
+// checkpoint. The parts have no locks of their own for state that entries change, because a message changes all of them
+// in one step.
 //
-// Locks are taken in the order gate, compacting, checkpointing, applying, stripes of an image by
-// number, chain, mu.
+// The lock order is gate, compacting, checkpointing, applying, an image's stripes by number, chain, mu.
 type core struct {
 	// gate is held while messages are applied, and by [Store.PauseApply].
 	gate sync.Mutex
-	// compacting makes steps of compaction serial.
+	// compacting serialises steps of compaction.
 	compacting sync.Mutex
-	// checkpointing makes checkpoints serial.
+	// checkpointing serialises checkpoints.
 	checkpointing sync.Mutex
 
-	// applying makes what changes the replica serial: between two holders of it the
-	// replica is between two messages.
+	// applying serialises all changes to the store. While it is free, the store is between two messages.
 	applying sync.Mutex
 	altered  bool // something other than objects differs from the metadata; guarded by applying
 
-	// chain protects the layers below active ones: their tables, and what stands on what.
-	// Only holders of applying change them.
+	// chain protects the closed layers: their tables and their parent links. Changing them also requires applying.
 	chain sync.RWMutex
 
-	// mu protects what is read without applying. Only holders of applying or checkpointing change that.
+	// mu protects state that is read without applying. Changing it also requires applying or checkpointing.
 	mu      sync.RWMutex
 	failure error // why nothing can be applied or committed any more; guarded by mu
 }
 
-// usable returns why the replica cannot be changed, nil when it can.
+// usable returns an error if the store can no longer be changed.
 func (c *core) usable() error {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
 	return c.failure
 }
 
-// fail makes a failure final: files and memory may differ from now on, so only
-// reopening and replaying helps. The first one stays.
+// fail fails the store permanently and returns err. Files and memory may differ from now on, so it must be reopened and
+// replayed. Only the first failure is recorded.
 func (c *core) fail(err error) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()

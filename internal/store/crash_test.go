@@ -20,7 +20,7 @@ import (
 type crasher struct {
 	t      *testing.T
 	rng    *rand.Rand
-	dir    string // of the replica
+	dir    string // of the store
 	crash  *vfs.Crash
 	r      *Store
 	images []crashImage

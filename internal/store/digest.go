@@ -7,8 +7,8 @@ import (
 	"fmt"
 )
 
-// Digest identifies content: the first 16 bytes of its SHA-256. That of a block of zeroes
-// is the zero Digest, whether it was written or is a hole.
+// Digest identifies content by the first 16 bytes of its SHA-256. A block of zeroes has the zero Digest, whether it was
+// written or is a hole.
 type Digest [16]byte
 
 // MarshalText writes the digest in hexadecimal.

@@ -1,26 +1,25 @@
-// Package store is one node's copy of a directory: images with their snapshots and
-// clones, the versions of their objects, the operations that have begun and not ended,
-// and the position that the copy has come to. The owner's own copy is a replica like any
-// other; there is one way to change one, [Store.ApplyRun].
+// Package store is one node's copy of a directory: its images with their snapshots and clones, the versions of their
+// objects, the unfinished operations, and the position that the copy has reached. The owner uses the same store as
+// every follower, and there is one way to change a store: [Store.ApplyRun].
 //
 // # On disk
 //
-//	DIR/lock            held while the replica is open
+//	DIR/lock            held while the store is open
 //	DIR/meta.db         bbolt, format 2: identity, state, tags, images, snapshots, layers,
-//	                    unfinished operations, objects; jobs and restore points (ledger.go); clients;
-//	                    format 3 while it names a front log (frontlog.go)
-//	DIR/safe            how far the journal was known to be safe; see notes.go
-//	DIR/due             how far a journal was due that is applied with a delay
-//	DIR/damaged         which resyncs had been asked for when meta.db was found damaged
-//	DIR/layers/N.img    a sparse file of data for each layer; a byte of the image lies
-//	                    at the same offset of the file. N is never used again.
-//	DIR/layers/N.img.1  and so on: what lies behind the largest file that the filesystem
-//	                    holds, of a layer that has something there; see vfs.Large
+//	                    unfinished operations, objects, jobs, restore points, clients;
+//	                    format 3 while it names a front log
+//	DIR/safe            how far the journal is known to be safe; see markers.go
+//	DIR/due             how far a journal that is applied with a delay was due
+//	DIR/damaged         the last resync request when meta.db was found damaged
+//	DIR/layers/N.img    a sparse data file for each layer; a byte of the image is stored
+//	                    at the same offset of the file. N is never reused.
+//	DIR/layers/N.img.1  and so on: data beyond the filesystem's largest file size;
+//	                    see vfs.Large
 //
-// A layer's record names its parent, its file, and what it shows of the parent; an image's
-// and a snapshot's name their layer. Objects are filed under the layer's file, so that a
-// layer can take another's place without touching their records. What refers to a layer is
-// counted when it is needed, never stored. Format 1, one layer for each image, is refused.
+// A layer's record names its parent, its file, and how much of the parent shows through. The record of an image or
+// snapshot names its layer. Objects are keyed by the layer's file, so that one layer can replace another without
+// rewriting them. References to a layer are counted on demand, never stored. Format 1, with one layer per image, is
+// refused.
 //
 // # In memory
 //
@@ -30,13 +29,12 @@
 //	     v                          v                    1 sync layers/N.img
 //	+---------+   covers   +------------------+          2 commit meta.db:
 //	| staged  | ---------> | objects, N.img   | ------->   versions, blocks, structure, mark
-//	+---------+            +------------------+          3 remove and punch what it forgot
+//	+---------+            +------------------+          3 remove and punch what was freed
 //	     ^                          ^
 //	     +--------- ReadAt ---------+
 //
-// An image is divided into objects, an object into blocks of 4 KiB. Of each object a layer
-// knows its version (the position of the entry that changed it last there), which blocks
-// are allocated, and which are hidden.
+// An image is divided into objects, and an object into blocks of 4 KiB. For each object a layer records a version (the
+// position of the last entry that changed it in this layer), the allocated blocks, and the hidden blocks.
 //
 // # Layers
 //
@@ -46,234 +44,202 @@
 //	                              ^
 //	                              +------------ layer 5 (active) - image b, a clone of s2
 //
-// Only active layers are written to. A snapshot closes the active layer and puts an empty
-// one on top; a clone's first layer stands on the snapshot's; a rollback puts a new active
-// layer on the snapshot's and drops the old one. All three take the same time whatever the
-// image's size. Layers are numbered in the order in which entries made them, so the numbers
-// are the same on every replica.
+// Entries write only to active layers. A snapshot closes the active layer and puts an empty one on top. A clone's first
+// layer has the snapshot's layer as its parent. A rollback puts a new active layer on the snapshot's and drops the old
+// one. All three take constant time. Layers are numbered in the order in which entries create them, so the numbers are
+// the same in every copy.
 //
-// What a block shows is said at [layer] and in chain.go: allocated, hidden, or what lies
-// below, as far as the overlap reaches. The overlap shrinks with the image and never grows
-// again: what was cut off does not come back. A block that is written in part is first
-// filled with what it showed, and one that is discarded hides what lies below.
+// A block is allocated, is hidden, or shows the parent's block as far as the overlap reaches (layer.go). The overlap
+// shrinks with the image and never grows again, so data that were cut off do not return. A partly written block is
+// first filled with its previous content, and a discarded block hides the parent's.
 //
-// The version of an object is that of the first layer from the top in which it was touched.
-// A layer with a floor ends the search: a clone's objects have the version of the clone, a
-// rolled back image's that of the rollback, until they are changed. So versions never go
-// back, except that what a shrink cuts off begins at zero again.
+// An object's version comes from the uppermost layer in which it was changed. A layer with a floor ends that search:
+// until they are changed, a clone's objects have the version of the clone, and a rolled back image's that of the
+// rollback. So versions never decrease, except that objects cut off by a shrink restart at zero.
 //
 // # Steps
 //
-// What is applied at once is planned first: every entry is checked against the versions that
-// the ones before it will leave, and its parts are put to the objects that they touch. Only
-// then the objects are changed, a group at a time in the order in which they lie in the file: writes
-// that adjoin become one, blocks that a later write covers are not written, and the whole blocks of
-// a group go into the file by one system call (scatter.go). Versions order
-// what happens to one object; nothing orders different objects, until something that is no
-// change of data (an operation, a fact, a tag, a flush) or the step's end has all that was
-// planned carried out. The result is that of one entry after the other, and a reader cannot
-// tell either: see carryOut. Several images are written side by side, each by one goroutine: the
-// kernel lets one write at a time into a file.
+// A step is one call of ApplyRun. It is planned first: each entry is checked against the versions that its predecessors
+// will leave, and is split into spans by object. Then the objects are changed, a group at a time in file order.
+// Adjacent writes are merged, blocks that a later write covers are skipped, and a group's whole blocks are written with
+// one system call (spanwriter.go). Versions order the changes of one object. Different objects are unordered until the
+// plan is executed, which an operation, a fact, a tag, a flush or the end of the step forces. The result equals
+// applying the entries one by one, also for a reader: see executePlan. Several images are written in parallel, each by
+// one goroutine, because the kernel serialises writes to a file.
 //
-// What was written goes to the disk in pieces, of several objects and files at a time (writeback.go): when
-// [Store.WriteBack] asks for it, and what is left before a checkpoint syncs its files, side by side too.
+// Written data are flushed to the disk in bounded pieces (checkpoint.go): on [Store.WriteBack], and before a checkpoint
+// syncs its files, which it also does in parallel.
 //
 // # Facts and operations
 //
-// [Store.Check] says whether a fact could be made true, and with which versions. The
-// owner decides by it before it logs, recovery before it finishes what a dead owner began,
-// and Apply before it changes anything: an entry that it refuses cannot be in a history that
-// this copy has followed, and is corrupt. The start of an operation changes only the list of
-// unfinished ones; its finish makes the intent true at the finish's position. Both the list
-// and the facts are in the checkpoint, so one may fall between them.
+// [Store.Check] reports whether a fact can be applied, and with which versions. The owner calls it before logging, and
+// recovery before finishing a dead owner's operations. Apply makes the same check before it changes anything: an entry
+// that fails it cannot be part of this copy's history, and is corrupt. The start of an operation only adds it to the
+// unfinished ones. Its finish applies the intent at the finish's position. A checkpoint stores the unfinished
+// operations too, so it may fall between the two.
 //
-// Entries that are parts of one change are applied when all of them are there, in one step
-// with the messages that hold them; a run that breaks off is void, and what was staged of
-// it disappears.
+// The entries of a run, which are parts of one change, are applied only when all are present, in one step. An
+// incomplete run is void, and its staged data are removed.
 //
 // # Invariants
 //
-//   - A block that is not allocated is never read from the file, whatever that holds. So
-//     what a crash leaves in the file behind the last checkpoint is never seen: where it
-//     lies in unallocated blocks it is overwritten whole, and where it lies in allocated
-//     ones the entries that put it there are replayed, in order, before the copy is used.
-//   - The metadata name a state that is in the files at least: data is synced before the
-//     transaction that speaks of it. They name the end of a message, never its middle, nor
-//     a place inside a run.
-//   - An object changes only from exactly the version that an entry names, all objects
-//     of an entry are checked before one is changed, and the version is set after the
-//     data, under the lock that readers and copiers of the object take. It may be ahead of
-//     [Store.Applied] within a step, never of where the step ends.
-//   - A reader of a block sees either what an entry staged, or what the same entry
-//     applied, or what came later: both change hands under the object's lock. A reader of a
-//     snapshot sees what was applied up to its position, and nothing else, ever.
-//   - A closed layer shows the same for as long as anything stands on it.
-//   - Behind the end of an image its last block holds zeroes, so overlaps are whole blocks.
-//   - A layer's file is removed only after the transaction that forgets the layer. What such a
-//     removal or a crash left is removed when the replica is opened, if that is certain: a file
-//     lies beside a mark, N.img.new, until a checkpoint that names it is complete, and numbers
-//     below the next one were given out. Any other file that the metadata do not name is put
-//     aside, as N.img.stray: the metadata may be an old backup. One that is restored right after
-//     a crash between a commit and the end of its checkpoint loses that checkpoint's new files.
-//   - A layer stands on one that was made before it: there are no circles.
+//   - An unallocated block is never read from the file. So data written after the last checkpoint are never seen after
+//     a crash: unallocated blocks are overwritten whole before use, and for allocated blocks the same entries are
+//     replayed, in order, before the copy is used.
+//   - The files contain at least the state that the metadata describe, because data are synced before the transaction.
+//     That state is at the end of a message, and never inside a run.
+//   - An object changes only from exactly the version that an entry expects. All objects of an entry are checked before
+//     any is changed. The version is set after the data, under the lock that readers of the object take. Within a step
+//     it may be ahead of [Store.Applied], but never of the step's end.
+//   - A reader of a block sees an entry's staged data, the same entry's applied data, or later data, because the switch
+//     happens under the object's lock. A reader of a snapshot always sees exactly the entries up to its position.
+//   - A closed layer shows the same content for as long as it is referenced.
+//   - The last block of an image holds zeroes after the image's end, so overlaps are whole blocks.
+//   - A layer's file is removed only after the transaction that deletes the layer. Open removes a leftover file only if
+//     it is certainly unused: it still has the marker N.img.new, which exists until a checkpoint that names the file is
+//     complete, or its number is below the next one. Any other unknown file is renamed to N.img.stray, because the
+//     metadata may be an old backup. If a backup is restored right after a crash between a commit and the end of its
+//     checkpoint, that checkpoint's new files are lost.
+//   - A layer's parent is older than the layer, so there are no cycles.
 //
 // # Compaction
 //
-// When a snapshot goes, nothing can tell its layer from the one above it any more, if that
-// is the only one. [Compactor.Compact] makes one of the two, some objects at a time: those
-// are moved into the other that take less copying. First the upper layer is made to show all of the
-// lower one (what it did not show is dropped, and its floor handed down), so that it makes
-// no difference in which of them an object is; what was moved last decides which layer is
-// dropped, and the upper one's number stays. A flattened image has no parent from its
-// finish on; its lowest layer stands on the parent's until [Compactor.Pull], or Compact, has
-// copied what it shows of that.
+// When a snapshot is removed and its layer has a single child, the two layers can be merged. [Compactor.Compact] does
+// that a few objects at a time, in the direction that copies less. It first aligns them, so that the upper layer shows
+// all of the lower one: invisible data are dropped, and the floor is moved down. From then on it does not matter which
+// of the two holds an object. The emptied layer is dropped, and the result has the upper layer's number. A flattened
+// image has no parent once the operation finishes, but its lowest layer stays on the parent's layer until
+// [Compactor.Pull] or Compact has copied the visible data.
 //
-// Compaction is neither logged nor replayed, so a crash must leave nothing of it but what
-// the metadata know:
+// Compaction is neither logged nor replayed, so after a crash only its checkpointed effects may be visible:
 //
-//   - Upwards, data go where the upper layer has nothing allocated.
-//   - Downwards, data overwrite blocks that the upper layer covers, as the last checkpoint
-//     has it too: an object that was changed since then has to wait for the next one.
-//   - What a merge has moved up stays where it was until the next checkpoint: Pull, which
-//     writes to a clone's lowest layer where nothing is allocated, takes that first.
-//   - What is freed is punched after the checkpoint that has it freed, unless it was
-//     allocated again.
+//   - Moving up writes only to blocks that are unallocated in the upper layer.
+//   - Moving down overwrites only blocks that the upper layer covers, also according to the last checkpoint. An object
+//     that has changed since then waits for the next one.
+//   - Data that were moved up stay in their old blocks until the next checkpoint. Pull writes to unallocated blocks of
+//     a clone's lowest layer, so it takes that checkpoint first.
+//   - Freed blocks are punched after the checkpoint that records them as free, unless they were allocated again.
 //
-// A merge punches what it has moved, so it needs room for one step, and may use half of the disk's reserve: it is
-// how a removed snapshot frees space. Work that adds to the disk for good (a pull, a merge out of a shared file)
-// begins only if it fits above the reserve (compactroom.go). What a job has copied before it was cancelled or failed
-// is freed again by [Compactor.GiveBack], at every copy.
+// A merge punches the blocks that it has moved, so it needs space for only one step. It may use half of the disk's
+// reserve, because it is how a removed snapshot frees space. Work that adds data permanently (a pull, or a merge out of
+// a shared file) begins only if it fits above the reserve. In every copy, [Compactor.FreeSurplus] frees the data that a
+// cancelled or failed job has copied.
 //
-// It holds still while a first sync runs here, or is served ([Compactor.PinLayers]), and leaves the
-// chain of an image to a job that is finalizing ([Compactor.Merge]).
+// Compaction pauses while this store receives or serves a first sync ([Compactor.PinLayers]). It leaves an image's
+// chain to a job that is finalizing ([Compactor.Merge]).
 //
 // # Jobs, restore points and forks
 //
-// [Jobs] and [Past] are folded from entries like images are, and are part of checkpoints and of a first
-// sync. A restore point keeps closed layers as a snapshot does, by their numbers. A [Fork] links their
-// files into another folder:
+// [Jobs] and [RestorePoints] are derived from entries like images, and are part of checkpoints and of a first sync.
+// Like a snapshot, a restore point retains closed layers, which it names by number. A [Fork] links their files into
+// another folder:
 //
 //	DIR/layers/7.img  =  NEW.fork/layers/1.img     one file, two names; NEW.fork becomes NEW
 //
-// A file with two names is neither written nor punched, by entries (its layer is closed in a checkpoint
-// before it is linked), by compaction or by a repair. A copy that has dropped a restore point by itself
-// cannot follow a restore to it: [ErrNoRestorePoint].
+// A file with two names is never written or punched: not by entries (a checkpoint has closed its layer before it is
+// linked), nor by compaction or a repair. A copy that has dropped a restore point locally cannot follow a restore to
+// it: [ErrNoRestorePoint].
 //
-// # Failure at each stage
+// # When a step fails
 //
-//   - Between Apply and Checkpoint: files hold any mixture of what was written. [Open]
-//     returns to the last checkpoint and the journal is replayed from there.
-//   - Between the sync and the commit: the same; the files are merely further ahead.
-//   - In the commit: bbolt leaves the old or the new state.
-//   - Between the commit and the removal of files: Open removes them. Holes that were not
-//     punched keep their space until the blocks are used again.
-//   - In a step of compaction: the structure of the last checkpoint, with the same content.
-//     A copy that fails (no space, an error of the file) leaves the replica as it is.
-//   - A write of an entry that the file refuses for good: the image is set aside, see below.
-//   - Any other failed write of an entry, writeback, sync or commit: the replica has failed for good; objects
-//     may be as of different entries of the last step. It is not tried again, because the
-//     kernel may report an error once and then forget the pages.
+//   - Crash between Apply and Checkpoint: the files hold any mixture of the writes. [Open] returns to the last
+//     checkpoint, and the journal is replayed from there.
+//   - Between the sync and the commit: the same, with the files further ahead.
+//   - During the commit: bbolt leaves the old or the new state.
+//   - Between the commit and the removal of files: Open removes them. Unpunched holes occupy space until the blocks are
+//     reused.
+//   - During a step of compaction: the layers are as of the last checkpoint, with the same content. A failure to copy
+//     (no space, a file error) leaves the store unchanged.
+//   - A file permanently rejects an entry's write: the image is quarantined, see below.
+//   - Any other failed write of an entry, writeback, sync or commit: the store has failed permanently, and objects may
+//     reflect different entries of the last step. Nothing is retried, because the kernel may report an error once and
+//     then drop the pages.
 //
-// # Images that are set aside
+// # Quarantined images
 //
-// An entry is in the journal for good; a file may be unable to take it, for good. Then one
-// image stands still, and the others go on ([Aside]):
+// An entry cannot be taken out of the journal, but a file may be permanently unable to store it. Then that one image
+// stops changing, and the others continue ([Quarantine]):
 //
-//	from    to      who                 when
-//	whole   aside   Apply               its file refuses a change, with an error that lasts; an
-//	                                    I/O error does once some openings in a row have met it
-//	whole   aside   Open                its file could not be synced, each time in as many
-//	any     absent  InstallObject       a first sync cannot store an object of it
-//	whole   absent  Apply               the same as the first, before a first sync has caught up
-//	-       absent  Apply               it is a clone of a snapshot that has no content here
-//	any     gone    Apply               it is removed
-//	aside   whole   TakePlace           only as another copy, made anew: [Store.MayReplace]
+//	from         to           by              when
+//	intact       quarantined  Apply           its file rejects a change with a permanent error; an I/O
+//	                                          error is one after several openings in a row have met it
+//	intact       quarantined  Open            its file could not be synced in as many openings
+//	any          absent       InstallObject   a first sync cannot store one of its objects
+//	intact       absent       Apply           as in the first row, before a first sync has caught up
+//	-            absent       Apply           it is a clone of a snapshot that has no content here
+//	any          gone         Apply           it is removed
+//	quarantined  intact       Replace         only in a new copy: [Store.CheckReplaces]
 //
-//	whole   everything up to [Store.Applied] is in it
-//	aside   it shows everything before [Aside].From, and of what followed up to the next flush
-//	        perhaps parts, like a disk that lost power there; snapshots taken later have no content
-//	absent  nothing of it can be shown
+//	intact       it includes everything up to [Store.Applied]
+//	quarantined  it includes everything before [Quarantine].From, and possibly parts of the writes up to
+//	             the next flush, like a disk that lost power there; later snapshots have no content
+//	absent       it has no readable content
 //
-// The object that lies farthest in the file goes first in a step, and when it refuses, the image's changes
-// are made again one entry after the other: so nothing behind the first that fails is there,
-// if the file was merely too large. Entries about data of such an image are passed over;
-// its names, metadata and snapshots go on, because other images' depend on them. The notes are part
-// of each checkpoint: a crash before it replays the entries, and finds the same again. The
-// mark goes on, so the journal may be cut past what the image lacks: it comes only
-// from another copy. [Store.SyncStart] is refused meanwhile, and of a donor nothing is
-// taken by its versions.
+// A step writes the object farthest into the file first. If that fails, the image's changes are repeated entry by
+// entry. So if the file was merely too large, nothing after the first failing entry is written. Later data entries of
+// the image are skipped. Its names, metadata and snapshots are still updated, because other images depend on them. Each
+// checkpoint records the quarantine; after a crash before it, replay meets the same error. The store's mark keeps
+// advancing, so the journal may be trimmed past the missing entries, and only another copy can restore the image.
+// Meanwhile [Store.SyncStart] is refused, and a resync does not trust this copy's versions.
 //
-// # Images that were removed
+// # Trash
 //
-// A copy can be told to keep the images that entries remove, for a time ([Trash.KeepRemoved]). Such an
-// image is in nobody's way: its name is free, no record of it is left but in [Trash.Images], who copies or
-// compares the directory does not meet it. Its layers stay, as if it had left a snapshot behind, so keeping
-// it costs nothing but their space. The note of it is part of the checkpoint that has the image removed: a
-// crash before that applies the removal again. Not kept is what is not whole: an image that was set aside,
-// or that a first sync had not brought.
+// A store can retain removed images for a while ([Trash.SetRetention]). Such an image is listed only by [Trash.Images]:
+// its name is free, and copying or comparing the directory ignores it. Its layers stay as if a snapshot referenced
+// them, so it costs only their space. The checkpoint that records the removal also records the trash entry; after a
+// crash before it, the removal is applied again. Incomplete images are not retained: quarantined ones, and those that a
+// first sync had not finished.
 //
-// When another copy takes this one's place, what is kept stays beside that, as DIR.refused-removed-POSITION:
-// the old copy without its images. Those that the new copy lacks are kept, too: their removal is in a part of
-// the journal that this one was never given. See bequeath.go.
+// When another copy replaces this one, the old copy is reduced to its trash and stays as DIR.refused-removed-POSITION.
+// Images that the new copy lacks go to that trash too, because their removal is in a part of the journal that the old
+// copy never received. See preserveTrash.
 //
 // # First sync
 //
-// A follower that has nothing adopts the source's mark S with the images, snapshots, layers
-// and unfinished operations ([Store.BeginSync]), installs the objects of each layer,
-// copied one by one in any order while the source goes on, and then replays from S. An
-// object of a layer that was active was copied at some position after S, so replay finds it
-// too new; versions only grow along a history, therefore an object at or above an entry's
-// version has the entry in it and is skipped, object by object. A history that goes on without
-// the newest entry that was copied is refused ([ErrAstray]): the source was lost with it. Closed layers are copied as
-// they are. This ends when replay has reached the newest copy; from there versions are
-// exact.
+// An empty follower adopts the source's mark S with its images, snapshots, layers and unfinished operations
+// ([Store.BeginSync]). It then installs the objects of each layer, copied in any order while the source keeps running,
+// and finally replays from S. Closed layers are copied exactly. An object of an active layer was copied at some
+// position after S, so replay finds it too new. Versions only grow along a history, so an object at or above an entry's
+// version includes the entry, and is skipped. This catching up ends when replay reaches the newest copied object, and
+// versions are exact from there. A history that continues without the newest copied entry is refused
+// ([ErrSyncDiverged]): that entry was lost with the source.
 //
-// An object that the source had and dropped again (a shrink, a rollback, a removal) before
-// it could be copied was never installed: it shows an older version than entries want, they
-// are skipped too, and it is held against the replica until replay comes to the drop.
+// The source may drop an object (by a shrink, a rollback or a removal) before it is copied. The object then has an
+// older version than entries expect. These entries are skipped too, and the object is flagged as missing until replay
+// reaches the entry that drops it.
 //
-// # Taking another's place
+// # Replacing a copy
 //
-//	DIR                the copy
-//	DIR.resync         one that is prepared to take its place
-//	DIR.refused-NAME   one whose place was taken, and that is kept
+//	DIR                the store
+//	DIR.resync         the staging copy that is to replace it
+//	DIR.refused-NAME   a replaced store that is retained
 //
-// A resync fills DIR.resync as a first sync fills a copy, and has it apply the source's
-// journal. [Store.TakePlace] decides, in one transaction of the new copy's metadata: its
-// number is that of the request, its journal begins anew, and whether the old copy is kept.
-// [Replace] then moves or destroys DIR, and renames DIR.resync. Each step looks at what is
-// there, so it is repeated after a crash; the flag that the journal begins anew
-// ([Store.NewJournal]) outlasts the renaming, so the old copy's journal is never taken for
-// the new one's. [Imprint] says whether two copies have the same of an object,
-// [ObjectCopy.LeaveOut] and [ObjectCopy.PutBack] leave blocks out of what travels. A copy that follows a journal
-// which another one writes keeps that journal ([Store.TakePlaceInJournal], [Store.ContinueIn]).
+// A resync fills DIR.resync like a first sync, and applies the source's journal to it. [Store.BecomeReplacement]
+// records the decision in one transaction of the staging copy's metadata: the request's number, that its journal starts
+// empty, and whether the old copy is retained. [Replace] then moves or destroys DIR, and renames DIR.resync. Each step
+// checks what exists, so it can be repeated after a crash. The flag [Store.NewJournal] survives the rename, so the old
+// copy's journal is never mistaken for the new one's. A [Fingerprint] shows whether two copies have the same object,
+// and [ObjectCopy.OmitKnown] and [ObjectCopy.RestoreOmitted] avoid transferring equal blocks. A copy that follows a
+// journal written by another copy keeps that journal ([Store.BecomeReplacementInJournal], [Store.ContinueIn]).
 //
 // # Cost
 //
-// A layer costs a file, a record, 8 KiB of memory and as much again for each 256
-// neighbouring objects of which one was touched. How many of the files are open at a time is
-// the filesystem's business: see vfs.Bounded. Reading through 200 layers of which none has the
-// object costs about 2 µs, and so does [Image.ObjectVersion]; see BenchmarkDeepChain.
+// A layer costs a file, a record, 8 KiB of memory, and another 8 KiB for each 256 neighbouring objects of which one was
+// changed. The filesystem layer limits how many files are open: see vfs.Bounded. Reading through 200 layers of which
+// none has the object takes about 2 µs, and so does [Image.ObjectVersion]; see BenchmarkDeepChain.
 //
 // # Files
 //
-// A [Store] is made of parts, each of which keeps one kind of state and is handed the parts that it works
-// with (see assemble). None knows the Replica. They share its locks, whose order is in core.go. Those that other
-// packages work with are handed out (parts.go).
+// A [Store] applies entries and takes checkpoints itself. Its parts each hold one kind of state, and receive the parts
+// that they need (see newStore). All share the locks in core.go.
 //
-//	the replica     replica.go open.go presence.go peek.go run.go images.go growth.go history.go
-//	                sync*.go resync.go rejoin.go bequeath.go parts.go fork.go frontlog.go
-//	applying        applier.go apply.go plan.go carryout.go scatter.go salvage.go
-//	compaction      compact*.go merge.go
-//	checkpoints     checkpoint.go writeback.go
-//	witnesses       witness.go
-//	reading         reader.go view.go changed.go imprint.go unreadable.go
-//	operations      operation.go clients.go
-//	the catalogue   catalogue.go check.go checksnapshot.go checkrecords.go fact*.go trash.go aside.go
-//	                image.go attributes.go snapshot.go change.go extents.go outline.go repair.go
-//	                jobs.go jobcommit.go jobsurplus.go past.go ledger.go uuid.go
-//	layers          layer*.go chain.go badreads.go unsaved.go
-//	positions       progress.go note*.go
-//	metadata        metadata.go commit.go codec*.go pages.go records.go
-//	basics          core.go errors.go object*.go bitmap.go staged.go digest.go
+//	the store       store.go open.go apply.go spanwriter.go checkpoint.go sync.go resync.go fork.go
+//	compaction      compact.go compactjob.go merge.go
+//	reading         reader.go extents.go waiter.go
+//	the catalogue   catalogue.go check.go fact.go image.go staged.go clients.go jobs.go restorepoints.go
+//	                trash.go quarantine.go
+//	layers          layer.go layerstore.go
+//	positions       progress.go markers.go
+//	metadata        metadata.go codec.go records.go
+//	basics          core.go errors.go objects.go objectcopy.go
 package store

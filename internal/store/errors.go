@@ -10,12 +10,11 @@ import (
 	"tidemark/internal/base/vfs"
 )
 
-// What a replica refuses.
+// Errors of a store.
 var (
-	// ErrNotFound is returned where there is no replica, or no image.
+	// ErrNotFound is returned for a store or an image that does not exist.
 	ErrNotFound = errors.New("not found")
-	// ErrExists is returned by [Create] where there is a replica, and by
-	// [Store.BeginSync] on one that holds something.
+	// ErrExists is returned by [Create] if a store exists, and by [Store.BeginSync] if the store is not empty.
 	ErrExists = errors.New("already exists")
 	// ErrGap is matched by a [*GapError].
 	ErrGap = errors.New("does not continue the history")
@@ -27,26 +26,25 @@ var (
 	ErrSyncing = errors.New("the first sync has not ended")
 	// ErrNotSyncing is returned by the calls of a first sync when none runs.
 	ErrNotSyncing = errors.New("no first sync runs")
-	// ErrStale is returned by [Store.InstallObject] for a copy older than the state
-	// that the sync began with: copy the object again, when its source has caught up.
+	// ErrStale is returned by [Store.InstallObject] for an object copy that is older than the start of the sync. Copy the
+	// object again once its source has caught up.
 	ErrStale = errors.New("the copy is older than the start of the sync")
-	// ErrAstray is returned by [Store.Apply] when the history goes on without entries that
-	// objects include which a first sync has copied: only its former owner had them. The
-	// copy was never consistent, and is to be made anew.
+	// ErrSyncDiverged is returned by [Store.Apply] when the history continues without entries that a first sync has
+	// already copied as part of objects. Only the former owner had those entries. The store was never consistent, and must
+	// be rebuilt.
 	ErrAstray = errors.New("the history goes on without what was copied")
-	// ErrClosed is returned by what changes a replica after [Store.Close].
+	// ErrClosed is returned by methods that change a store after [Store.Close].
 	ErrClosed = errors.New("the replica is closed")
 )
 
-// GapError says that a message does not follow what was applied: something between is
-// missing, or the message was applied already.
+// GapError reports that a message does not directly follow the applied ones: messages are missing in between, or it was
+// already applied.
 type GapError struct {
 	Applied events.Mark
 	Message events.Mark // where the message ends
 }
 
-// Behind reports whether everything in the message was applied before, so that it can
-// be skipped.
+// AlreadyApplied reports whether the whole message was applied before, so that it can be skipped.
 func (e *GapError) Behind() bool { return e.Message.Position <= e.Applied.Position }
 
 // Error implements error.
@@ -57,7 +55,7 @@ func (e *GapError) Error() string {
 // Is matches [ErrGap].
 func (e *GapError) Is(target error) bool { return target == ErrGap }
 
-// DivergedError says that a message belongs to another history than what was applied.
+// DivergedError reports that a message belongs to another history than the applied ones.
 type DivergedError struct {
 	Applied events.Mark
 	Message events.Mark // where the message ends
@@ -75,12 +73,12 @@ func (e *DivergedError) Is(target error) bool { return target == ErrDiverged }
 // As offers the error as a [*fault.Error] with the code [fault.SplitBrain].
 func (e *DivergedError) As(target any) bool { return asFault(target, fault.SplitBrain, e) }
 
-// MismatchError says that an object does not have the version that an entry demands.
+// MismatchError reports that an object does not have the version that an entry expects.
 type MismatchError struct {
 	Position events.Position // of the entry
 	Image    events.ImageID
 	Object   uint64 // index; meaningless when Record is set
-	Record   bool   // the image itself, or its name, was meant and not an object
+	Record   bool   // the mismatch concerns the image itself or its name, not an object
 	Want     events.Position
 	Have     events.Position
 }
@@ -105,31 +103,30 @@ func asFault(target any, code fault.Code, err error) bool {
 	return ok
 }
 
-// corrupt returns an error for bytes, on disk or in a journal, that cannot be.
+// corrupt returns an error for invalid data on disk or in a journal.
 func corrupt(format string, args ...any) error { return fault.New(fault.Corrupt, format, args...) }
 
 // Unavailable reports whether an error of [Open] or [Peek] proves neither damage nor absence, like EACCES, EIO or
-// EMFILE. Such a copy may be whole, so nothing may delete or rebuild it.
+// EMFILE. Such a store may be intact, so it must not be deleted or rebuilt.
 func Unavailable(err error) bool {
 	return err != nil && !errors.Is(err, ErrNotFound) && fault.CodeOf(err) != fault.Corrupt
 }
 
-// refusal reports whether an error says that an entry must not be applied, rather
-// than that applying it went wrong.
+// isRejection reports whether an error means that an entry must not be applied, rather than that applying it failed.
 func refusal(err error) bool {
 	var mismatch *MismatchError
 	return errors.As(err, &mismatch) || fault.CodeOf(err) == fault.Corrupt
 }
 
-// lasting reports whether an error says that the file at hand cannot take something, now and
-// later. What passes by (no space, no memory, too many open files, an interruption) does not,
-// nor does what is unknown: the copy is opened again then, and the journal replayed.
+// isPermanent reports whether an error means that a file cannot take a write, now or later. Transient errors (no space,
+// no memory, too many open files, an interruption) and unknown ones are not permanent: the store is then reopened and
+// the journal replayed.
 func lasting(err error) bool {
 	return errors.Is(err, vfs.ErrTooLarge) || errors.Is(err, syscall.EFBIG) || errors.Is(err, syscall.EIO) ||
-		fault.CodeOf(err) == fault.Corrupt // a block that is written in part cannot be read
+		fault.CodeOf(err) == fault.Corrupt // a partly written block cannot be read
 }
 
-// plain says why a file cannot take something, without the way on which that was found out.
+// describeCause returns the text of a permanent error, simplified if the file would be too large.
 func plain(err error) string {
 	if errors.Is(err, vfs.ErrTooLarge) || errors.Is(err, syscall.EFBIG) {
 		return "the file system here lets no file be as large as that needs"
@@ -137,7 +134,7 @@ func plain(err error) string {
 	return err.Error()
 }
 
-// errHeld refuses what would change layers while a first sync copies them.
+// errPinned rejects a change to layers while a first sync copies them.
 func errHeld() error {
 	return fault.New(fault.NotReady, "layers are being copied, and stay as they are until then")
 }

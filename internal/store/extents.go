@@ -1,18 +1,18 @@
 package store
 
-// Extent is a run of bytes that are alike.
+// Extent is a run of bytes with the same allocation state.
 type Extent struct {
 	Length uint64 // bytes
 	Hole   bool   // takes no space
-	Zero   bool   // reads as zeroes; false says nothing
+	Zero   bool   // reads as zeroes; false means unknown
 }
 
 // ExtentsMax is the most extents that one call returns.
 const ExtentsMax = 64 << 10
 
-// Extents says which parts of a range are allocated, staged changes included. The
-// extents adjoin and begin at offset; they end early when there would be more than
-// [ExtentsMax]. It fails with [ErrRange] when the range ends beyond the image.
+// Extents reports which parts of a range are allocated, including staged changes. The extents are contiguous and begin
+// at offset. They end early if there would be more than [ExtentsMax]. It fails with [ErrRange] if the range ends beyond
+// the image.
 func (img *Image) Extents(offset, length uint64) ([]Extent, error) {
 	img = img.shown()
 	if err := img.checkRange(offset, length); err != nil {
@@ -50,8 +50,8 @@ func (img *Image) objectExtents(out []Extent, index, from, to uint64) []Extent {
 	return appendObjectExtents(out, blocks, from, to)
 }
 
-// allocation returns the allocation of an object as a layer shows it, nil for none. words
-// are room for it, used where there is no bitmap to share or when it is to be changed.
+// allocation returns the blocks of an object that show data, or nil for none. It builds the result in words if there is
+// no bitmap to share, or if changed announces that the caller will modify it.
 func (l *layer) allocation(index uint64, words []uint64, changed bool) *bitmap {
 	if l.parent != nil || changed {
 		return l.visible(index, words)
@@ -73,7 +73,7 @@ func appendObjectExtents(out []Extent, blocks *bitmap, from, to uint64) []Extent
 	return out
 }
 
-// over changes the allocation of an object to what it is once its segments are applied.
+// applyTo updates an object's allocation with the effect of the segments.
 func (s segments) over(out *bitmap) {
 	for i := range s {
 		from, to := uint64(s[i].from), uint64(s[i].to)

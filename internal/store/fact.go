@@ -6,8 +6,7 @@ import (
 	"tidemark/events"
 )
 
-// stamp says where an entry stands: its position, the version that what it touches gets,
-// and when its message was published.
+// stamp locates an entry: its position, the version that it assigns, and when its message was published.
 type stamp struct {
 	position events.Position
 	version  events.Position
@@ -15,7 +14,7 @@ type stamp struct {
 	bytes    uint64 // of the history, up to the end of its message
 }
 
-// applyFact makes a fact true, once: an entry that was applied before changes nothing.
+// applyFact validates and applies a fact. It is idempotent: an entry that was applied before changes nothing.
 func (cat *catalogue) applyFact(fact events.Event, at stamp, before []events.Position) error {
 	if cat.isTrue(fact, at.version) {
 		return nil
@@ -26,7 +25,7 @@ func (cat *catalogue) applyFact(fact events.Event, at stamp, before []events.Pos
 	}
 	image, about := imageOfFact(fact)
 	for i, want := range before {
-		// What is about to come to be must not be there, whatever the entry names.
+		// An image that the fact creates must not exist, whatever version the entry expects.
 		if have[i] != want || !about && have[i] != 0 && !isSnapshots(fact) {
 			return &MismatchError{Position: at.position, Image: imageAt(fact, i, image), Record: true, Want: want, Have: have[i]}
 		}
@@ -45,7 +44,7 @@ func isSnapshots(fact events.Event) bool {
 	return ok
 }
 
-// imageAt returns the image that the i-th version of a fact's entry is of.
+// imageAt returns the image to which the i-th version of a fact's entry refers.
 func imageAt(fact events.Event, i int, image events.ImageID) events.ImageID {
 	switch e := fact.(type) {
 	case events.ImageCreated:
@@ -58,7 +57,7 @@ func imageAt(fact events.Event, i int, image events.ImageID) events.ImageID {
 	return image
 }
 
-// isTrue reports whether a fact was made true by an entry of this version.
+// alreadyApplied reports whether an entry of this version has applied the fact.
 func (cat *catalogue) isTrue(fact events.Event, version events.Position) bool {
 	is := func(id events.ImageID) bool { return cat.images[id].versionOrZero() == version }
 	switch e := fact.(type) {
@@ -73,7 +72,7 @@ func (cat *catalogue) isTrue(fact events.Event, version events.Position) bool {
 	return is(id)
 }
 
-// makeTrue carries out a fact that was checked.
+// execute applies a validated fact.
 func (cat *catalogue) makeTrue(fact events.Event, at stamp) error {
 	switch e := fact.(type) {
 	case events.ImageCreated:

@@ -18,8 +18,8 @@ func (cat *catalogue) createImage(e events.ImageCreated, at stamp) error {
 	return nil
 }
 
-// cloneImage makes an image whose layer stands on a snapshot's. What it never touched has
-// the version of the clone, not those that the parent's entries gave.
+// cloneImage creates an image on top of a snapshot's layer. Its unchanged objects have the version of the clone, not
+// those of the parent.
 func (cat *catalogue) cloneImage(e events.ImageCloned, at stamp) error {
 	s := cat.snapshots[e.Snapshot]
 	img := cat.newImage(e.Image, s.image.objectSize, s.size, at.version)
@@ -43,7 +43,7 @@ func (cat *catalogue) newImage(id events.ImageID, objectSize, size uint64, versi
 	return img
 }
 
-// addImage makes an image known.
+// addImage registers an image.
 func (cat *catalogue) addImage(img *Image, active *layer, a attributes) {
 	img.active, img.attributes = active, a
 	img.stale, cat.core.altered = true, true
@@ -56,12 +56,12 @@ func (cat *catalogue) addImage(img *Image, active *layer, a attributes) {
 	}
 }
 
-// changeImage carries out a fact about an image.
+// changeImage applies a fact about an image.
 func (cat *catalogue) changeImage(img *Image, fact events.Event, at stamp) error {
 	switch e := fact.(type) {
 	case events.ImageResized:
 		if img.aside != nil {
-			return nil // it stays what it was
+			return nil // a quarantined image keeps its size
 		}
 		return cat.resizeImage(img, e.Size, at)
 	case events.ImageRemoved:
@@ -78,7 +78,7 @@ func (cat *catalogue) changeImage(img *Image, fact events.Event, at stamp) error
 	return nil
 }
 
-// apply carries out a fact that concerns nothing but attributes.
+// apply applies a fact that changes only attributes.
 func (a *attributes) apply(fact events.Event) {
 	switch e := fact.(type) {
 	case events.ImageFlattened:
@@ -105,7 +105,7 @@ func (a *attributes) apply(fact events.Event) {
 	}
 }
 
-// rename replaces a name by another; an empty one is none.
+// rename replaces a name. An empty from adds a name, and an empty to removes one.
 func (img *Image) rename(from, to string) {
 	img.change(func(a *attributes) {
 		names := slices.Clone(a.names)
@@ -144,8 +144,8 @@ func (cat *catalogue) resizeImage(img *Image, size uint64, at stamp) error {
 	return nil
 }
 
-// shrink drops what lies beyond the new end. The file keeps its size, so that what the
-// last checkpoint calls allocated can be read after a crash. All stripes are held.
+// shrink drops the data beyond the new end. The file keeps its size, so that blocks which the last checkpoint lists as
+// allocated can be read after a crash. All stripes are held.
 func (cat *catalogue) shrink(img *Image, from, to uint64, at stamp) error {
 	l := img.active
 	count := objectCount(to, img.objectSize)
@@ -153,7 +153,7 @@ func (cat *catalogue) shrink(img *Image, from, to uint64, at stamp) error {
 	punchFrom := count * img.objectSize
 	if index, ok := Boundary(from, to, img.objectSize); ok {
 		o := l.objects.make(index)
-		// A copy made after this entry has its effect, and perhaps what came after.
+		// An object that a first sync copied after this entry already includes it, and possibly later ones.
 		if !cat.progress.catchingUp() || o.version < at.position {
 			if err := l.discard(o, index, to-index*img.objectSize, img.objectSize); err != nil {
 				return err
@@ -166,7 +166,7 @@ func (cat *catalogue) shrink(img *Image, from, to uint64, at stamp) error {
 	return l.punch(punchFrom, objectCount(from, img.objectSize)*img.objectSize)
 }
 
-// removeImage forgets an image. If it is kept, its layers stay.
+// removeImage removes an image. If kept is set, it goes to the trash and its layers stay.
 func (cat *catalogue) removeImage(img *Image, at stamp, kept bool) {
 	img.lockAll()
 	defer img.unlockAll()
@@ -180,7 +180,7 @@ func (cat *catalogue) removeImage(img *Image, at stamp, kept bool) {
 	cat.core.mu.Lock()
 	delete(cat.images, img.id)
 	for _, name := range img.names {
-		if cat.names[name] == img { // else its heir has it
+		if cat.names[name] == img { // otherwise a pivot has given the name to the clone
 			delete(cat.names, name)
 		}
 	}

@@ -7,7 +7,7 @@ import (
 	"tidemark/internal/base/fault"
 )
 
-// checkRestored reports whether an image could be put back as an entry says.
+// checkRestored checks that an image can be restored as an entry describes.
 func (cat *catalogue) checkRestored(e events.ImageRestored) error {
 	if err := CheckImage(e.Size, e.ObjectSize); err != nil {
 		return err
@@ -35,8 +35,8 @@ func (cat *catalogue) checkRestored(e events.ImageRestored) error {
 	return nil
 }
 
-// restoreImage puts an image on a layer again, and brings it back first if it was removed. Its snapshots and
-// metadata stay.
+// restoreImage rebases an image onto a layer, and first recreates it if it was removed. Its snapshots and metadata
+// stay.
 func (cat *catalogue) restoreImage(e events.ImageRestored, below *layer, at stamp) error {
 	img := cat.images[e.Image]
 	if img == nil {

@@ -6,8 +6,7 @@ import (
 	"tidemark/events"
 )
 
-// createSnapshots closes the active layer of each image and gives it a new one on top:
-// whatever the image's size, that is all there is to do.
+// createSnapshots closes the active layer of each image and puts a new one on top, in constant time.
 func (cat *catalogue) createSnapshots(e events.SnapshotsCreated, at stamp) error {
 	for i, id := range e.Images {
 		img := cat.images[id]
@@ -27,7 +26,7 @@ func (cat *catalogue) createSnapshots(e events.SnapshotsCreated, at stamp) error
 	return nil
 }
 
-// closeLayer gives an image an empty layer on top of its active one, and returns that.
+// closeLayer puts an empty layer on top of an image's active layer, and returns the closed one.
 func (cat *catalogue) closeLayer(img *Image) (closed *layer, err error) {
 	closed = img.active
 	active, err := cat.layers.create(img.id, img.objectSize, closed.size, closed)
@@ -37,8 +36,8 @@ func (cat *catalogue) closeLayer(img *Image) (closed *layer, err error) {
 	return closed, err
 }
 
-// activate gives an image another active layer, which is at least as large as what is
-// staged over it is checked against.
+// activate makes l the image's active layer. The image's size, against which reads of staged data are checked, changes
+// under the same locks.
 func (img *Image) activate(l *layer) {
 	img.lockAll()
 	defer img.unlockAll()
@@ -49,7 +48,7 @@ func (img *Image) activate(l *layer) {
 	img.stale = true
 }
 
-// changeSnapshot carries out a fact about a snapshot.
+// changeSnapshot applies a fact about a snapshot.
 func (cat *catalogue) changeSnapshot(s *Snapshot, fact events.Event, at stamp) error {
 	switch e := fact.(type) {
 	case events.SnapshotRemoved:
@@ -66,8 +65,8 @@ func (cat *catalogue) changeSnapshot(s *Snapshot, fact events.Event, at stamp) e
 	return nil
 }
 
-// removeSnapshot forgets a snapshot. Its layer stays as long as something stands on it;
-// the space that nothing sees any more comes back with Compact.
+// removeSnapshot removes a snapshot. Its layer stays while it is referenced, and Compact frees the data that are no
+// longer visible.
 func (cat *catalogue) removeSnapshot(s *Snapshot) {
 	if s.recorded {
 		cat.goneSnapshots = append(cat.goneSnapshots, s.id)
@@ -82,11 +81,11 @@ func (cat *catalogue) removeSnapshot(s *Snapshot) {
 	cat.sweep(s.layer)
 }
 
-// standOn puts an empty layer in place of an image's active one, on another of which overlap bytes
-// show. Every object has the entry's version from now on: versions never go back.
+// rebase replaces an image's active layer with an empty one on top of below, of which overlap bytes show. Every object
+// gets the entry's version, because versions must never decrease.
 func (cat *catalogue) standOn(img *Image, below *layer, size, overlap uint64, at stamp) error {
 	if img.aside != nil {
-		cat.layers.next++ // as on every replica; what the image shows stays
+		cat.layers.next++ // number layers like every other copy, but leave the content
 		return nil
 	}
 	old := img.active

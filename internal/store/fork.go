@@ -19,34 +19,33 @@ import (
 // forkStepBytes is about how much of a journal a fork applies at once.
 const forkStepBytes = 8 << 20
 
-// Forked returns the folder in which a [Fork] is made for the replica in dir: to become it, or to restore it.
+// ForkDir returns the folder in which a [Fork] is built that is to become, or to restore, the store in dir.
 func Forked(dir string) string { return dir + ".fork" }
 
-// DropFork destroys what there is of a fork for the replica in dir.
+// DropFork destroys the fork for the store in dir, if there is one.
 func DropFork(fsys vfs.FS, dir string) error { return destroyAny(fsys, Forked(dir)) }
 
-// Fork is a directory as it was at one position. It stands on the layers of a restore point, whose files it
-// shares by hard links, and has the entries from there to the position in layers of its own. It is used by one
-// goroutine: [Fork.Replay], [Fork.Arrive], and then [Fork.Settle], or [Fork.Images] and [Fork.Changes].
+// Fork is a directory as it was at one position. It shares the layer files of a restore point by hard links, and holds
+// the entries from there to the position in layers of its own. One goroutine uses it: [Fork.Replay],
+// [Fork.FinishReplay], and then either [Fork.Install], or [Fork.Images] and [Fork.Changes].
 type Fork struct {
-	// Admit is asked before a step of the replay adds about so many bytes to the disk; its error ends the replay.
-	// It may be nil.
+	// Admit is called before a step of the replay adds about bytes to the disk. Its error ends the replay. It may be nil.
 	Admit func(bytes uint64) error
 
 	replica *Store
 	fsys    vfs.FS
-	dir     string // that it is for
+	dir     string // the folder of the store that the fork is for
 	from    events.Position
 	until   events.Position
 	own     LayerID // the first of its own layers
 
 	pending []events.JournalMessage
 	bytes   uint64 // of the history, where the last message ended
-	takes   uint64 // bytes of the disk that pending needs, about
+	takes   uint64 // estimated disk space that pending needs
 }
 
-// Fork begins a fork for the replica in dir, which lies on the same filesystem, at a restore point. It is to
-// come to the position until.
+// Fork starts a fork at the restore point from, to be replayed up to until. It is for the store in dir, which must be
+// on the same filesystem.
 func (r *Store) Fork(dir string, id Identity, from, until events.Position) (_ *Fork, err error) {
 	fsys := r.files.FS
 	if err := DropFork(fsys, dir); err != nil {
@@ -62,8 +61,8 @@ func (r *Store) Fork(dir string, id Identity, from, until events.Position) (_ *F
 	return f, nil
 }
 
-// begin makes the fork's replica what the source was at the restore point. Nobody else knows it yet, so it is
-// changed without its locks.
+// begin gives the fork's store the source's state at the restore point. No other goroutine can reach that store yet, so
+// its locks are not taken.
 func (f *Fork) begin(source *Store) error {
 	source.core.compacting.Lock() // closed layers stay as they are
 	defer source.core.compacting.Unlock()
@@ -74,7 +73,7 @@ func (f *Fork) begin(source *Store) error {
 	if !source.Consistent() {
 		return fault.New(fault.NotReady, "%w", ErrSyncing)
 	}
-	// After a crash the source must not find a layer active, and write to it again, that is shared by then.
+	// Checkpoint first, so that after a crash the source cannot find a shared layer active and write to it.
 	if _, err := source.checkpointer.checkpoint(); err != nil {
 		return err
 	}
@@ -94,8 +93,8 @@ func (f *Fork) begin(source *Store) error {
 	return r.jobs.adopt(point.Jobs)
 }
 
-// share gives the fork a layer of the source, and returns the one that this stands on. Until arrange, a parent is
-// only its number.
+// share links a layer of the source into the fork, and returns the number of its parent. Until arrange, the parent is a
+// placeholder with only that number.
 func (f *Fork) share(source *Store, id LayerID) (parent LayerID, err error) {
 	source.core.applying.Lock()
 	defer source.core.applying.Unlock()
@@ -125,7 +124,7 @@ func (f *Fork) share(source *Store, id LayerID) (parent LayerID, err error) {
 	return record.Parent, nil
 }
 
-// arrange puts the shared layers on each other, and the images of a restore point on top.
+// arrange links the shared layers to their parents, and puts the restore point's images on top.
 func (f *Fork) arrange(point *RestorePoint) error {
 	r := f.replica
 	for _, l := range r.layers.byID {
@@ -152,8 +151,8 @@ func (f *Fork) arrange(point *RestorePoint) error {
 	return nil
 }
 
-// Replay takes the next message of the source's journal, from the one that holds the restore point on. The caller
-// has checked that each continues the one before. What lies outside of the fork's stretch is left out.
+// Replay takes the next message of the source's journal, starting with the one that holds the restore point. The caller
+// has checked that each continues the one before. Entries outside the fork's range are skipped.
 func (f *Fork) Replay(m events.JournalMessage) error {
 	b, ok := m.(*events.Batch)
 	if !ok || b.End.Position <= f.from || b.Position(0) > f.until {
@@ -200,8 +199,8 @@ func (f *Fork) errRestoring() error {
 	return fault.New(fault.NotFound, "at %v the directory was being restored: choose a moment before or after that", f.until)
 }
 
-// Arrive ends the replay. A change of several entries that the position cuts is not there. Jobs and clients are the
-// source's business: a parent that showed its clone is a copy of it.
+// FinishReplay ends the replay. A run that the fork's position cuts is not applied. Jobs and clients belong to the
+// source and are dropped: a parent that mirrored its clone becomes a copy of it.
 func (f *Fork) Arrive() error {
 	if err := f.step(); err != nil {
 		return err
@@ -225,9 +224,9 @@ func (f *Fork) Arrive() error {
 	return errors.Join(r.clients.adopt(clienttable.Table{}), r.Whole())
 }
 
-// Settle makes the fork, durably, the replica that it is for, and closes it. Its history begins at the fork's
-// position, so that the versions in shared layers lie before all that it gives out. No journal leads there from
-// nothing: a node without these files cannot take the directory for an empty one.
+// Install durably turns the fork into the store that it is for, and closes it. Its history begins at the fork's
+// position, so the versions in shared layers precede all that it assigns. No journal leads there from an empty state,
+// so a node without these files cannot mistake the directory for an empty one.
 func (f *Fork) Settle(ctx context.Context, at events.Instant) error {
 	r := f.replica
 	r.progress.applied = events.Mark{Position: f.until, Chain: events.Chain(xxhash.Sum64String(r.Identity().History)), Time: at}
@@ -235,7 +234,7 @@ func (f *Fork) Settle(ctx context.Context, at events.Instant) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
-	if _, err := r.checkpointer.save(); err != nil { // somebody waits, and it is no more than one replay has written
+	if _, err := r.checkpointer.save(); err != nil { // no gradual writeback: the caller waits, and only one replay's data are dirty
 		return err
 	}
 	if err := r.Close(); err != nil {
@@ -247,14 +246,14 @@ func (f *Fork) Settle(ctx context.Context, at events.Instant) error {
 	return f.fsys.SyncDir(filepath.Dir(f.dir))
 }
 
-// Discard closes the fork and destroys it, unless it is settled.
+// Discard closes the fork and destroys it, unless it was installed.
 func (f *Fork) Discard() error { return errors.Join(f.replica.Close(), DropFork(f.fsys, f.dir)) }
 
-// ForkedImage is an image of a fork, and the entry that puts the source's on the layer that it stands on.
+// ForkedImage is an image of a fork, with the entry that rebases the source's image onto the same restore point layer.
 type ForkedImage struct {
 	ImageRecord
 	Restored events.ImageRestored
-	Bytes    uint64 // about how much [Fork.Changes] has
+	Bytes    uint64 // estimated size of [Fork.Changes]
 }
 
 // Images returns the fork's images, by number.
@@ -272,7 +271,7 @@ func (f *Fork) Images() []ForkedImage {
 		}
 		if l != nil {
 			e.Layer = uint32(l.id)
-			if img.Size < l.size { // the block in which it was cut off is among the changes, and must not be filled from below
+			if img.Size < l.size { // the block with the new end is among the changes, and must not be filled from below
 				e.Overlap = min(e.Overlap, img.Size/BlockSize*BlockSize)
 			}
 		}
@@ -281,9 +280,9 @@ func (f *Fork) Images() []ForkedImage {
 	return all
 }
 
-// Changes calls each with what an image of the fork has above the restore point's layer, in order: writes of at
-// most [events.PayloadMax], whose data are used again afterwards, zeroes and discards. A block is named once,
-// however often it was written.
+// Changes calls each, in order, with the changes that an image of the fork has above the restore point's layer: zeroes,
+// discards, and writes of at most [events.PayloadMax], whose buffer is reused. Each block appears once, however often
+// it was written.
 func (f *Fork) Changes(image events.ImageID, each func(events.Event) error) error {
 	top := f.replica.catalogue.images[image].active
 	touched := map[uint64]*bitmap{}

@@ -8,7 +8,7 @@ import (
 	"go.etcd.io/bbolt"
 )
 
-// FrontLog returns the number of the ring that the metadata name; zero: none.
+// FrontLog returns the number of the front log ring that the metadata name, or zero for none.
 func FrontLog(r *Store) (number uint64, err error) {
 	err = r.meta.view(func(tx *bbolt.Tx) error {
 		if !namesFrontLog(tx) {
@@ -26,7 +26,8 @@ func FrontLog(r *Store) (number uint64, err error) {
 	return number, err
 }
 
-// NameFrontLog has the metadata name a ring, or none with zero, durably. It may be called beside everything else.
+// NameFrontLog durably records the number of a front log ring, or zero for none. It may be called concurrently with any
+// other method.
 func NameFrontLog(r *Store, number uint64) error {
 	if err := r.core.usable(); err != nil {
 		return err

@@ -2,8 +2,8 @@ package store
 
 import "tidemark/events"
 
-// Growth returns by how many bytes the files of images may grow with what entries fill or zero
-// and do not carry: a few bytes of the log can fill a disk. It is exact but for what is staged.
+// Growth returns how many bytes zeroing and pattern entries may add to the images' files: a few bytes of log can fill a
+// disk. It is exact except that it ignores staged changes.
 func (r *Store) Growth(entries ...events.Entry) int {
 	grows := uint64(0)
 	for _, e := range entries {
@@ -20,7 +20,7 @@ func (r *Store) Growth(entries ...events.Entry) int {
 	return int(grows)
 }
 
-// vacant returns at most how many bytes of a range have no space in the image's file yet.
+// unallocatedBytes returns an upper bound for the bytes of a range that have no space in the image's file yet.
 func (img *Image) vacant(offset, length uint64) uint64 {
 	if img.Aside() != nil {
 		return 0 // nothing is written to it
@@ -34,7 +34,7 @@ func (img *Image) vacant(offset, length uint64) uint64 {
 	return vacant
 }
 
-// filled returns how many bytes of an object have space in the image's file.
+// allocatedBytes returns how many bytes of an object have space in the image's file.
 func (img *Image) filled(index uint64) uint64 {
 	s := img.stripe(index)
 	s.mu.RLock()

@@ -7,23 +7,21 @@ import (
 	"tidemark/events"
 )
 
-// History returns all that tells this copy's history from another: its identity, its tags,
-// oldest first, and its end, as they are between two messages.
+// History returns what distinguishes this copy's history from others: its identifier, its tags, oldest first, and its
+// end, all as of a message boundary.
 func (r *Store) History() (id string, tags []events.TagClaimed, end events.Mark) {
 	r.core.mu.RLock()
 	defer r.core.mu.RUnlock()
 	tags = slices.Clone(r.progress.tags)
 	for len(tags) > 0 && tags[len(tags)-1].Mark.Position > r.progress.applied.Position {
-		tags = tags[:len(tags)-1] // it is just being applied
+		tags = tags[:len(tags)-1] // the current step is applying it
 	}
 	return r.progress.identity.History, tags, r.progress.applied
 }
 
-// Rewind gives up the claims behind a mark of this history, none of which was followed by
-// an entry: the images are what they were there. From then on the replica stands at the
-// mark, durably, and its journal is to be replaced by an empty one: [Store.NewJournal] is
-// true until [Store.JournalReplaced]. It is refused ([fault.NotReady]) where entries would
-// be lost.
+// Rewind durably drops the claims after a mark of this history. No entry may follow the mark, so the images do not
+// change; otherwise it fails with [fault.NotReady]. Afterwards the store is at the mark, and its journal must be
+// replaced by an empty one: [Store.NewJournal] is true until [Store.JournalReplaced].
 func (r *Store) Rewind(to events.Mark) error {
 	if err := r.progress.rewind(to); err != nil {
 		return err
@@ -32,18 +30,18 @@ func (r *Store) Rewind(to events.Mark) error {
 	return err
 }
 
-// NewJournal reports whether the journal's stream holds nothing of this copy's any more:
-// it is to be emptied before anything is read from it.
+// NewJournal reports whether the journal's stream no longer belongs to this copy, and must be emptied before it is
+// read.
 func (r *Store) NewJournal() bool {
 	r.core.applying.Lock()
 	defer r.core.applying.Unlock()
 	return r.progress.newJournal
 }
 
-// JournalReplaced says, durably, that the journal's stream is empty. Nothing was noted to be
-// safe in it: that comes first, so that a crash in between has the stream replaced again.
+// JournalReplaced durably records that the journal's stream is empty. It resets the safe marker first, so that after a
+// crash in between the stream is replaced again.
 func (r *Store) JournalReplaced() error {
-	noted, _ := r.notes.NotedSafe() // its position stays, as in ContinueBehind
+	noted, _ := r.notes.NotedSafe() // its position stays, as in ContinueAfter
 	if err := r.notes.renote(noted, 0); err != nil {
 		return err
 	}
@@ -54,11 +52,10 @@ func (r *Store) JournalReplaced() error {
 	return err
 }
 
-// ContinueBehind makes the replica one whose journal goes on behind the message with a
-// sequence, durably: what the journal held between the last checkpoint and there is given
-// up. The note keeps its position, because a tag that was given out must not be given out
-// again. It is behind the checkpoint at least, which says that something was given up until
-// something else is noted.
+// ContinueAfter durably records that the journal continues after the message at sequence. The messages between the last
+// checkpoint and there are abandoned. The safe marker keeps its position, because a tag must never be claimed twice.
+// That position is at least after the checkpoint, which shows until the next marker is written that messages were
+// abandoned.
 func (r *Store) ContinueBehind(sequence uint64) error {
 	r.core.applying.Lock()
 	r.core.mu.Lock()

@@ -13,8 +13,8 @@ import (
 // stripeCount is how many locks the objects of an image share.
 const stripeCount = 64
 
-// stripe protects the objects whose index has its number modulo stripeCount: their
-// entries in the table, their blocks in the file and what is staged over them.
+// stripe protects the objects whose index modulo stripeCount is its number: their table entries, their blocks in the
+// file, and their staged changes.
 type stripe struct {
 	mu     sync.RWMutex
 	staged map[uint64]segments // by object index; nil until needed
@@ -39,13 +39,13 @@ type Image struct {
 	removed atomic.Bool
 	active  *layer // read with a stripe held
 
-	// mirror is the clone that readers are shown in its place, while an active commit is ready; else nil.
+	// mirror is the clone that serves this image's reads while an active commit is ready, and nil otherwise.
 	mirror atomic.Pointer[Image]
 
 	attributes // guarded by core.mu; only the applier changes them
 
-	stale    bool // its record differs from the metadata; the applier's
-	recorded bool // the metadata hold a record of the image; the applier's
+	stale    bool // its record differs from the metadata; guarded by core.applying
+	recorded bool // the metadata have a record of it; guarded by core.applying
 }
 
 // ImageInfo describes an image.
@@ -64,9 +64,9 @@ type ImageInfo struct {
 	SnapshotLimit uint32            `json:"snapshot_limit"` // how many it may have
 	Metadata      int               `json:"metadata"`       // how many keys it has
 	Parent        events.ImageID    `json:"parent"`         // of a clone; 0: none
-	Snapshot      events.SnapshotID `json:"snapshot"`       // of the parent that it stands on
-	Layer         LayerID           `json:"layer"`          // that writes go to
-	Aside         *Aside            `json:"aside"`          // nil: it was not set aside
+	Snapshot      events.SnapshotID `json:"snapshot"`       // the parent's snapshot that it is based on
+	Layer         LayerID           `json:"layer"`          // the active layer
+	Aside         *Aside            `json:"aside"`          // nil: not quarantined
 }
 
 // ID returns the image's number, which no other image of the directory ever has.
@@ -102,8 +102,8 @@ func (img *Image) info() ImageInfo {
 	return info
 }
 
-// shown returns the image whose content the readers of this one get. The parent of a clone that was committed
-// and pivoted may lead on, if the same has happened to that.
+// readTarget returns the image that serves this image's reads. Mirrors can form a chain: a pivoted parent points to its
+// clone, which may have been committed and pivoted in turn.
 func (img *Image) shown() *Image {
 	for clone := img.mirror.Load(); clone != nil; clone = img.mirror.Load() {
 		img = clone
@@ -125,7 +125,7 @@ func (img *Image) unlockAll() {
 	}
 }
 
-// checkRange reports whether a range lies within the image.
+// checkRange checks that the image exists and contains a range.
 func (img *Image) checkRange(offset, length uint64) error {
 	if img.removed.Load() {
 		return fmt.Errorf("image %q was removed: %w", img.Name(), ErrNotFound)
@@ -136,15 +136,13 @@ func (img *Image) checkRange(offset, length uint64) error {
 	return nil
 }
 
-// ReadAt fills p with what the image holds at off, staged changes included. Each block
-// is read as of one moment; blocks of one call may be of different moments, but a staged
-// entry shows in all of them or in none. Unlike
-// other readers it fails with [ErrRange], having read nothing, when the range ends
-// beyond the image.
+// ReadAt fills p with the image's content at off, including staged changes. Each block is read atomically. Different
+// blocks may be read at different times, but a staged entry is visible in all of them or in none. Unlike other
+// implementations of io.ReaderAt, it reads nothing and fails with [ErrRange] if the range ends beyond the image.
 func (img *Image) ReadAt(p []byte, off int64) (int, error) {
 	for {
 		shown := img.shown()
-		// Once it is another, what was read may be of a later moment than this one has ever shown.
+		// If the target has changed, the data may be newer than anything that this image has ever contained.
 		if n, err := shown.readAt(p, off); shown == img.shown() {
 			return n, err
 		}
@@ -176,7 +174,7 @@ func (img *Image) readAt(p []byte, off int64) (int, error) {
 	return done, nil
 }
 
-// readObject reads a part of one object, what is staged over what is applied.
+// readObject reads a part of one object, with staged data on top of applied data.
 func (img *Image) readObject(index, from uint64, p []byte) error {
 	s := img.stripe(index)
 	s.mu.RLock()
@@ -207,7 +205,7 @@ func (img *Image) readObject(index, from uint64, p []byte) error {
 	return img.readApplied(index, from, p)
 }
 
-// readApplied reads a part of one object, leaving out what is staged. The stripe is held.
+// readApplied reads a part of one object, without staged data. The stripe is held.
 func (img *Image) readApplied(index, from uint64, p []byte) error {
 	if img.active.parent != nil {
 		img.core.chain.RLock()
@@ -225,7 +223,7 @@ func (img *Image) ObjectVersion(index uint64) events.Position {
 	return img.versionOf(index)
 }
 
-// ShownVersion is [Image.ObjectVersion] of what readers see: a staged entry counts, with its position.
+// VisibleVersion is [Image.ObjectVersion] as readers see it: a staged entry counts, with its position.
 func (img *Image) ShownVersion(index uint64) events.Position {
 	s := img.stripe(index)
 	s.mu.RLock()
@@ -237,7 +235,7 @@ func (img *Image) ShownVersion(index uint64) events.Position {
 	return version
 }
 
-// versionOf is ObjectVersion for who holds the object's stripe.
+// versionOf is ObjectVersion for a caller that holds the object's stripe.
 func (img *Image) versionOf(index uint64) events.Position {
 	l := img.active
 	if index >= l.objects.count {

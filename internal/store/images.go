@@ -29,8 +29,7 @@ func (r *Store) Image(id events.ImageID) (*Image, bool) {
 	return img, ok
 }
 
-// Lookup returns an image by its name.
-// Its [Identity.ImageUUID] stands for a name.
+// Lookup returns an image by its name or its [Identity.ImageUUID].
 func (r *Store) Lookup(name string) (*Image, bool) {
 	r.core.mu.RLock()
 	defer r.core.mu.RUnlock()
@@ -72,13 +71,12 @@ func (r *Store) Unfinished() []Operation {
 	return slices.Clone(r.operations.unfinished)
 }
 
-// Check reports whether what an operation intends could be made true now, as of the
-// messages applied, and returns the versions that the entry names which makes it true. It
-// looks at metadata, and at what the filesystem can hold, and changes nothing. The owner decides by it, recovery does, and
-// so does Apply. An error has one of the codes exists, not_found, busy, usage, read_only
-// and no_space.
+// Check validates an operation's intent against the applied messages, and returns the versions that its entry must
+// expect. It reads only metadata and the filesystem's size limit, and changes nothing. The owner and recovery decide by
+// it, and Apply makes the same check. An error has one of the codes exists, not_found, busy, usage, read_only and
+// no_space.
 //
-// A number that the intent gives out is demanded to be new, but need not be the next one.
+// A number that the intent assigns must be new, but need not be the next one.
 func (r *Store) Check(intent events.Event) (before []events.Position, err error) {
 	r.core.applying.Lock()
 	defer r.core.applying.Unlock()
@@ -103,8 +101,8 @@ func (r *Store) Check(intent events.Event) (before []events.Position, err error)
 	return r.catalogue.versions(intent), nil
 }
 
-// Outline returns the replica's outline as of the last message applied. It fails with
-// [ErrSyncing] while the replica is not consistent.
+// Outline returns the store's outline as of the last applied message. It fails with [ErrSyncing] while the store is not
+// consistent.
 func (r *Store) Outline() (Outline, error) {
 	r.core.applying.Lock()
 	defer r.core.applying.Unlock()
@@ -114,7 +112,7 @@ func (r *Store) Outline() (Outline, error) {
 	return r.catalogue.outline(r.operations.unfinished), nil
 }
 
-// ChangedSince counts the objects of images that changed behind a position of this history.
+// ChangedSince counts the objects of images that changed after a position of this history.
 func (r *Store) ChangedSince(p events.Position) (objects uint64) {
 	r.core.applying.Lock()
 	defer r.core.applying.Unlock()
@@ -133,7 +131,7 @@ func (r *Store) ChangedSince(p events.Position) (objects uint64) {
 	return objects
 }
 
-// HasLater reports whether the image, or an object of it, has a version behind a position.
+// HasLater reports whether the image, or one of its objects, has a version after a position.
 func (img *Image) HasLater(p events.Position) bool {
 	img.core.applying.Lock()
 	defer img.core.applying.Unlock()
@@ -157,8 +155,7 @@ func (img *Image) ContentVersion() events.Position {
 	return newest
 }
 
-// ImagesChangedSince returns the images, by number, that have something which was not there
-// at a position of this history.
+// ImagesChangedSince returns the images, by number, that changed after a position of this history.
 func (r *Store) ImagesChangedSince(p events.Position) []events.ImageID {
 	r.core.applying.Lock()
 	defer r.core.applying.Unlock()
@@ -185,11 +182,11 @@ func (l *layer) changedSince(p events.Position) (changed bool) {
 	return changed
 }
 
-// AsideImages returns the images that were set aside, by number.
+// QuarantinedImages returns the quarantined images, by number.
 func (r *Store) AsideImages() []AsideImage { return r.catalogue.asideImages() }
 
-// Whole returns an error that names the images which were set aside, if there are any: a copy
-// without them is no source for another.
+// CheckIntact returns an error that names the quarantined images, if there are any. Such a copy cannot be a source for
+// another.
 func (r *Store) Whole() error {
 	all := r.AsideImages()
 	if len(all) == 0 {
@@ -202,8 +199,8 @@ func (r *Store) Whole() error {
 	return fault.New(fault.NotReady, "image %s: %w: %s", strings.Join(names, ", "), ErrAside, all[0].Cause)
 }
 
-// MayReplace returns an error if this copy lacks an image that another one shows whole, or the
-// last that is left of one: it must not take the place of that.
+// CheckReplaces returns an error if this copy must not replace old: it has quarantined an image that is intact in old,
+// or lacks one of which old has the last readable content.
 func (r *Store) MayReplace(old *Store) error {
 	for _, a := range r.AsideImages() {
 		img, there := old.Image(a.ID)
@@ -214,8 +211,8 @@ func (r *Store) MayReplace(old *Store) error {
 	return nil
 }
 
-// RepairSnapshot is [Witnesses.RepairAt] for a snapshot, whose content never changes. Blocks
-// that an earlier snapshot reads as well are [ErrNotRepairable].
+// RepairSnapshot is [Waiters.RepairAt] for a snapshot, whose content never changes. It fails with [ErrNotRepairable]
+// for blocks that an earlier snapshot also reads.
 func (r *Store) RepairSnapshot(v View, index uint64, repair ObjectCopy) error {
 	r.core.applying.Lock()
 	defer r.core.applying.Unlock()

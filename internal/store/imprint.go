@@ -7,19 +7,17 @@ import (
 	"tidemark/internal/base/fault"
 )
 
-// Imprint is what tells whether two copies have the same of an object in a layer.
+// Fingerprint shows whether two copies have the same content in one object of a layer.
 type Imprint struct {
-	// Version, and therefore the entries that the object includes. Tags are unique, so
-	// there are no two contents of one version.
+	// Version determines the entries that the object includes. Tags are unique, so one version never has two contents.
 	Version events.Position
-	// Bitmaps is a digest of which blocks the layer itself has and hides: compaction moves
-	// blocks between layers and changes no version.
+	// Bitmaps is a digest of the layer's own allocated and hidden blocks. It is needed because compaction moves blocks
+	// between layers without changing versions.
 	Bitmaps Digest
 }
 
-// ImprintObject describes one object of a layer, as [Reader.CopyObject] copies it. A layer
-// that is not there is [ErrNotFound]; an object that the layer does not have has the version
-// zero.
+// FingerprintObject describes one object of a layer, as [Reader.CopyObject] would copy it. It fails with [ErrNotFound]
+// for an unknown layer. An object that the layer does not have has version zero.
 func (r *Reader) ImprintObject(id LayerID, index uint64) (Imprint, error) {
 	var out Imprint
 	ok, err := r.withObject(id, index, func(l *layer, o *object) error {
@@ -49,11 +47,10 @@ func (t *table) digest(o *object) Digest {
 	return digestOf(b)
 }
 
-// ShownObject returns the blocks that a layer shows of an object, its own and those from
-// below, in the form of [ObjectCopy] and without versions. Where there is no such layer of
-// that object size, the image's active one is looked at instead, and if there is none nothing
-// is shown. Data uses the room of buf if it suffices. What is shown is good for comparing by
-// digests, whatever state the replica is in.
+// VisibleObject returns the blocks that a layer shows of an object, its own and its ancestors', as an [ObjectCopy]
+// without versions. If there is no such layer with that object size, it uses the image's active layer, and without that
+// it returns no blocks. Data reuses buf if it is large enough. The result is suitable for comparing digests in any
+// state of the store.
 func (r *Reader) ShownObject(like LayerRecord, index uint64, buf []byte) (ObjectCopy, error) {
 	out := ObjectCopy{Data: buf[:0]}
 	id, ok := r.layerLike(like)
@@ -74,7 +71,7 @@ func (r *Reader) ShownObject(like LayerRecord, index uint64, buf []byte) (Object
 	return out, err
 }
 
-// layerLike returns the layer that most likely shows what a layer of another replica does.
+// layerLike returns the layer that most likely has the same content as a layer of another copy.
 func (r *Reader) layerLike(like LayerRecord) (LayerID, bool) {
 	r.core.applying.Lock()
 	defer r.core.applying.Unlock()

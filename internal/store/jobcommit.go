@@ -16,8 +16,9 @@ import (
 //	stopped    parent: ... [b] <- []            clone: ... [b] <- [c]
 //	pivoted    the parent is gone, and the clone has its names and snapshots
 //
-// While it is ready, readers of the parent are shown the clone ([Image.shown]). Its layers, which copies compare
-// and a first sync brings, stay as of ready: that is what an abandoned job leaves.
+// While the job is ready, the clone serves the parent's reads ([Image.readTarget]). The parent's own layers, which
+// copies compare and a first sync transfers, stay as they were when the job became ready. An abandoned job leaves that
+// state.
 
 // pair returns the images of an active commit.
 func (js *Jobs) pair(j Job) (clone, parent *Image, err error) {
@@ -28,7 +29,7 @@ func (js *Jobs) pair(j Job) (clone, parent *Image, err error) {
 	return clone, parent, nil
 }
 
-// checkHeir reports whether a clone could have its parent's snapshots beside its own, and some more.
+// checkInherit checks that a clone can take over its parent's snapshots, plus more additional ones.
 func checkHeir(clone, parent *Image, more int) error {
 	names := make(map[string]bool, len(parent.snapshots))
 	for _, s := range parent.snapshots {
@@ -106,10 +107,10 @@ func (js *Jobs) becomeReady(j Job, e events.JobBecameReady, at stamp) error {
 	return js.catalogue.copyImage(parent, clone, at)
 }
 
-// decide makes true what an ending means.
+// decide applies the effects of a job's ending.
 func (js *Jobs) decide(j Job, e events.JobDecided, at stamp) (err error) {
 	cat := js.catalogue
-	clone, parent, _ := js.pair(j) // where there is one, it was checked
+	clone, parent, _ := js.pair(j) // validated for the endings that use the pair
 	switch e.Ending {
 	case events.JobCompleted:
 		if j.Intent.Type == events.JobFlatten {
@@ -118,7 +119,7 @@ func (js *Jobs) decide(j Job, e events.JobDecided, at stamp) (err error) {
 	case events.JobPivoted:
 		cat.inherit(clone, parent, at)
 	case events.JobStopped:
-		if clone.aside != nil { // the parent stays as of ready
+		if clone.aside != nil { // the parent stays as it was when the job became ready
 			parent.setAside(lacking(clone, j.Ready.Position+1, j.Ready.Time))
 		}
 		err = cat.copyImage(parent, clone, at)
@@ -149,12 +150,12 @@ func (cat *catalogue) copyImage(to, from *Image, at stamp) error {
 	return cat.standOn(to, closed, closed.size, blockEnd(closed.size), at)
 }
 
-// lacking returns why the parent of a clone that was set aside stands still.
+// inheritedQuarantine returns the quarantine for the parent of a quarantined clone.
 func lacking(clone *Image, from events.Position, since events.Instant) Aside {
 	return Aside{From: from, Since: since, Cause: "what was committed into it is not here: " + clone.aside.Cause}
 }
 
-// inherit has a clone take the place of its parent. Who still reads the parent goes on being shown the clone.
+// inherit makes a clone replace its parent. The clone keeps serving the parent's remaining readers.
 func (cat *catalogue) inherit(heir, parent *Image, at stamp) {
 	was := parent.attributes
 	if slices.ContainsFunc(was.snapshots, (*Snapshot).lacks) {
@@ -180,7 +181,7 @@ func (cat *catalogue) inherit(heir, parent *Image, at stamp) {
 	cat.removeImage(parent, at, false)
 }
 
-// inheritedMetadata returns the heir's metadata, and as much of the parent's as fits beside it.
+// inheritedMetadata returns the clone's metadata, plus as much of the parent's as fits.
 func inheritedMetadata(parent, heir map[string]string) map[string]string {
 	if len(parent) == 0 {
 		return heir

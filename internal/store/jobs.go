@@ -8,22 +8,22 @@ import (
 	"tidemark/internal/base/fault"
 )
 
-// jobsMax is how many jobs are kept; with one more the oldest that has ended goes.
+// jobsMax is how many jobs are retained. Beyond it, the oldest concluded job is dropped.
 const jobsMax = 1024
 
-// Turn is the entry with which something happened to a job; zero: it has not.
+// JobTransition locates the entry with which a job changed state. It is zero if that has not happened.
 type Turn struct {
 	Position events.Position `json:"position"`
 	Time     events.Instant  `json:"time"`
 }
 
-// Job is what the entries about one job add up to.
+// Job is the state of one job, as derived from its entries.
 type Job struct {
-	Intent events.JobCreated `json:"intent"` // with the bandwidth that is in force
-	Parent events.ImageID    `json:"parent"` // that an active commit goes into
+	Intent events.JobCreated `json:"intent"` // with the current bandwidth
+	Parent events.ImageID    `json:"parent"` // the target of an active commit
 
-	// Name, Base and Top are what the image and the layers were called when it was created. The base of an
-	// active commit is the parent.
+	// Name, Base and Top are the names of the image and the layers when the job was created. The base of an active commit
+	// is the parent.
 	Name string `json:"name"`
 	Base string `json:"base"`
 	Top  string `json:"top"`
@@ -36,7 +36,7 @@ type Job struct {
 	Done   uint64           `json:"done"` // bytes, once it is concluded
 
 	Created   Turn `json:"created"`
-	Stopped   Turn `json:"stopped"` // by an error, last
+	Stopped   Turn `json:"stopped"` // the last time that an error paused it
 	Ready     Turn `json:"ready"`
 	Concluded Turn `json:"concluded"`
 }
@@ -44,7 +44,7 @@ type Job struct {
 // ID returns the job's number.
 func (j Job) ID() events.Position { return j.Created.Position }
 
-// State returns where the job stands.
+// State returns the job's current state.
 func (j Job) State() events.JobState {
 	switch {
 	case !j.Open():
@@ -66,18 +66,18 @@ func (j Job) State() events.JobState {
 // Open reports whether the job is not concluded.
 func (j Job) Open() bool { return j.Concluded == Turn{} }
 
-// Mirrors reports whether the job has a parent show what its clone does.
+// Mirrors reports whether the job makes a clone serve its parent's reads.
 func (j Job) Mirrors() bool { return j.Ready != Turn{} && j.Ending == "" }
 
-// Restores reports whether the job keeps the directory between two moments.
+// Restores reports whether the job is an unfinished restore, during which the directory is between two points in time.
 func (j Job) Restores() bool { return j.Open() && j.Intent.Type == events.JobRestore }
 
-// About reports whether the job is about an image. A restore is about all.
+// Involves reports whether the job involves an image. A restore involves all images.
 func (j Job) About(image events.ImageID) bool {
 	return j.Intent.Type == events.JobRestore || j.Intent.Image == image || j.Parent == image
 }
 
-// endings returns how the job can be decided now.
+// endings returns the endings that the job's state allows.
 func (j Job) endings() []events.JobEnding {
 	switch {
 	case j.Ending != "":
@@ -90,23 +90,23 @@ func (j Job) endings() []events.JobEnding {
 	return []events.JobEnding{events.JobCompleted, events.JobCancelled, events.JobFailed}
 }
 
-// Jobs are the jobs in a copy's history, as of the messages applied. What each decision does to images is in
-// jobcommit.go; the work between the entries is the owner's.
+// Jobs holds the jobs of a store's history, as of the applied messages, and applies their decisions to images. The
+// owner does the work between the entries.
 type Jobs struct {
 	core      *core
 	catalogue *catalogue
 	past      *Past
 
-	// Guarded by core.mu; only holders of applying change them. all is replaced, never changed.
+	// Guarded by core.mu; changing them also requires applying. all is replaced, never modified.
 	all     []Job // by number
 	changed chan struct{}
 
-	// The applier's.
+	// Guarded by core.applying.
 	surplus []surplus // replaced, never changed
-	stale   bool      // the metadata have something else
+	stale   bool      // differs from the metadata
 }
 
-// All returns the jobs, oldest first, and what is closed when they change. The caller must not change them.
+// All returns the jobs, oldest first, and a channel that is closed when they change. The caller must not modify them.
 func (js *Jobs) All() ([]Job, <-chan struct{}) {
 	js.core.mu.RLock()
 	defer js.core.mu.RUnlock()
@@ -144,7 +144,7 @@ func (js *Jobs) set(all []Job) {
 	js.stale, js.core.altered = true, true
 }
 
-// adopt takes the jobs of the metadata or of a source. The images are there already.
+// adopt installs the jobs from the metadata or from a source. Their images must exist.
 func (js *Jobs) adopt(all []Job) error {
 	for _, j := range all {
 		if !j.Mirrors() {
@@ -160,7 +160,7 @@ func (js *Jobs) adopt(all []Job) error {
 	return nil
 }
 
-// put notes what has become of a job, and forgets those that have ended long ago.
+// put stores a job's new state, and drops jobs that concluded long ago.
 func (js *Jobs) put(j Job, now events.Instant) {
 	all := slices.DeleteFunc(slices.Clone(js.all), func(o Job) bool {
 		return o.ID() == j.ID() || !o.Open() && now.Sub(o.Concluded.Time) > events.JobsKept
@@ -188,7 +188,7 @@ func jobOf(fact events.Event) (id events.Position, ok bool) {
 	return 0, false
 }
 
-// check reports whether a fact of [events.RevisionJobs] could be made true. applying is held.
+// check checks that a fact of [events.RevisionJobs] can be applied. applying is held.
 func (js *Jobs) check(fact events.Event) error {
 	if e, ok := fact.(events.JobCreated); ok {
 		return js.checkNew(e)
@@ -243,7 +243,7 @@ func (js *Jobs) checkNew(e events.JobCreated) error {
 	}
 }
 
-// apply makes a fact of [events.RevisionJobs] true.
+// apply applies a fact of [events.RevisionJobs].
 func (js *Jobs) apply(fact events.Event, at stamp) error {
 	if err := js.check(fact); err != nil {
 		return corrupt("entry %v cannot be applied: %w", at.position, err)
@@ -281,7 +281,7 @@ func (js *Jobs) apply(fact events.Event, at stamp) error {
 	return err
 }
 
-// create notes a job. A restore begins with a restore point of what it undoes, which has the job's number.
+// create adds a job. A restore first sets a restore point, with the job's number, for the state that it replaces.
 func (js *Jobs) create(e events.JobCreated, at stamp) error {
 	j, cat := Job{Intent: e, Created: Turn{at.position, at.time}}, js.catalogue
 	if e.Type == events.JobRestore {

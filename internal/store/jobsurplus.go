@@ -6,15 +6,16 @@ import (
 	"tidemark/events"
 )
 
-// surplus names a layer with copies of what lies below it, made for work that was given up: the top layer of a
-// commit, else the lowest layer of a clone. It is a note of one copy, and no part of the history.
+// surplus names a layer into which an aborted job has copied data of its ancestors: the top layer of a commit, or else
+// the lowest layer of a clone. It is local state, not part of the history.
 type surplus struct {
 	Image events.ImageID    `json:"image"`
 	Top   events.SnapshotID `json:"top"`
 }
 
-// trackSurplus follows a job that an entry has changed. Every copy notes what a job has left, because any may have
-// been the owner, or have copied the owner's layers. A new job wants the same blocks again. applying is held.
+// trackSurplus updates the surplus list after an entry has changed a job. Every copy tracks it, because any may have
+// been the owner, or have copied the owner's layers. A new job needs the same blocks again, and so cancels the sweep.
+// applying is held.
 func (js *Jobs) trackSurplus(j Job) {
 	if j.Intent.Type != events.JobFlatten && j.Intent.Type != events.JobCommit {
 		return
@@ -27,7 +28,7 @@ func (js *Jobs) trackSurplus(j Job) {
 	}
 }
 
-// noteSurplus adds a layer to those that compaction has to sweep. applying is held.
+// addSurplus adds a layer to those that compaction must sweep. applying is held.
 func (js *Jobs) noteSurplus(s surplus) {
 	if !slices.Contains(js.surplus, s) {
 		js.setSurplus(append(slices.Clone(js.surplus), s))

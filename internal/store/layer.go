@@ -11,52 +11,49 @@ import (
 	"tidemark/internal/base/vfs"
 )
 
-// layer is one file of data with the table of its objects, standing on another layer or
-// on nothing. Only an image's active layer is written to. What a layer does not have is
-// read from the one below it: see chain.go.
+// layer is one data file with the table of its objects, on top of an optional parent. Entries write only to an image's
+// active layer. Blocks that a layer lacks are read from its parent.
 //
-// A byte of the image lies at the same offset of the file. The bitmap rules: a block
-// that is not allocated is not read, and may hold anything in the file (what a crash
-// left, what a punch has not reached yet), so a write that fills it in part writes
-// around it what the block showed before. A block that is allocated lies in the file with
-// its whole length. Behind the end of an image its last block holds zeroes.
+// A byte of the image is stored at the same offset of the file. The bitmap is authoritative: an unallocated block is
+// never read, and the file may hold anything there (left by a crash, or not punched yet). So a write that covers such a
+// block in part also writes the block's previous content around it. An allocated block is in the file in full. The last
+// block of an image holds zeroes after the image's end.
 type layer struct {
 	id         LayerID
 	number     uint32         // of its file
-	owner      events.ImageID // the image that it was made for
+	owner      events.ImageID // the image that it was created for
 	objectSize uint64
 	file       *vfs.Large
 	zeroes     []byte // one block of zeroes, never written
 	bad        *badReads
 
-	// What follows is changed with core.chain held and, of an active layer, all
-	// stripes of its image.
+	// Changing these fields requires core.chain and, in an active layer, all stripes of its image.
 	parent   *layer
 	size     uint64          // bytes, of the image or snapshot that it holds
 	overlap  uint64          // bytes of the parent that show through, in whole blocks; never grows
 	floor    events.Position // version of objects that are not touched here; 0: the parent's
-	floorEnd uint64          // bytes: where the floor ends to hold
+	floorEnd uint64          // offset at which the floor stops applying
 	objects  *table
 
-	// What follows is the applier's (core.applying).
+	// Guarded by core.applying.
 	used     uint64     // blocks allocated
 	filled   uint64     // objects that have blocks
 	records  uint64     // objects that the metadata hold
-	changed  []uint64   // indices of objects that are dirty, some perhaps no more
+	changed  []uint64   // indices of dirty objects; may include some that are clean again
 	gone     []uint64   // indices of recorded objects that were dropped
 	unsynced bool       // the file changed since it was last synced
-	layout   vfs.Layout // of the file, as the metadata have it
+	layout   vfs.Layout // of the file, as recorded in the metadata
 	stale    bool       // its own record differs from the metadata
 	recorded bool       // the metadata hold a record of it
-	buffer   []byte     // one block, made when first needed
-	stuck    bool       // compaction cannot go on with it: see putOff
+	buffer   []byte     // one block, allocated on first use
+	stuck    bool       // compaction skips it: see handleStepError
 	pulled   uint64     // objects before this one show nothing from below: see pullStep
 	plan     pullPlan   // see fitsPull
 }
 
-// pullPlan is what compaction knows about pulling into a layer.
+// pullPlan is the state of compaction's pull into a layer.
 type pullPlan struct {
-	bytes           uint64 // that it takes, at most
+	bytes           uint64 // upper bound of the space needed
 	measured, begun bool
 }
 
@@ -64,8 +61,8 @@ func layerPath(dir string, number uint32) string {
 	return filepath.Join(dir, layersFolder, strconv.FormatUint(uint64(number), 10)+layerSuffix)
 }
 
-// shared reports whether another directory may stand on the layer's file, which is then neither written nor
-// punched. The file's names are all that says so: no record can be out of date.
+// shared reports whether another directory may use the layer's file, which must then be neither written nor punched. It
+// relies on the file's link count, which unlike a record cannot be out of date.
 func (l *layer) shared() bool {
 	linked, err := l.file.Linked()
 	return linked || err != nil
@@ -89,8 +86,8 @@ func (l *layer) writeFile(off uint64, p []byte) error {
 	return nil
 }
 
-// write puts pieces of data, one behind the other, at bytes [from, to) of an object. The
-// stripe is held for writing, as it is for zero and discard.
+// write writes consecutive pieces of data to bytes [from, to) of an object. The stripe is held for writing, as for zero
+// and discard.
 func (l *layer) write(o *object, index, from, to uint64, pieces [][]byte) error {
 	first, last := from/BlockSize, (to-1)/BlockSize
 	l.unsynced = true
@@ -99,7 +96,7 @@ func (l *layer) write(o *object, index, from, to uint64, pieces [][]byte) error 
 		if err := l.fill(o, index, first, pad, 0); err != nil {
 			return err
 		}
-		headDone = first == last && l.shows(o, index, first) // the whole block is there
+		headDone = first == last && l.shows(o, index, first) // fill has written the whole block
 	}
 	if pad := (last+1)*BlockSize - to; pad != 0 && !headDone && !o.blocks.has(last) {
 		if err := l.fill(o, index, last, 0, pad); err != nil {
@@ -123,8 +120,8 @@ func (l *layer) writePieces(off, length uint64, pieces [][]byte) error {
 	return nil
 }
 
-// fill prepares a block that is about to be allocated and written in part: it puts there
-// what the block shows, or zeroes into its first head and last tail bytes.
+// fill prepares a block that is about to be allocated and partly written. It copies in the parent's data if the block
+// shows any, and otherwise zeroes its first head or last tail bytes.
 func (l *layer) fill(o *object, index, block, head, tail uint64) error {
 	at := index*l.objectSize + block*BlockSize
 	if l.shows(o, index, block) {
@@ -210,7 +207,7 @@ func (l *layer) zeroPart(o *object, index, from, to uint64) error {
 	return l.writeFile(index*l.objectSize+from, l.zeroes[:to-from])
 }
 
-// punch gives the space of blocks in the file back.
+// punch releases the disk space of a range of the file.
 func (l *layer) punch(from, to uint64) error {
 	if from >= to {
 		return nil
@@ -239,7 +236,7 @@ func (l *layer) free(o *object, from, to uint64) {
 	}
 }
 
-// replace gives an object other bitmaps, which become its own.
+// replace gives an object new bitmaps, and takes ownership of them.
 func (l *layer) replace(o *object, blocks, hidden *bitmap) {
 	l.free(o, 0, uint64(l.objects.full.count))
 	o.blocks, o.hidden = l.objects.compact(blocks), l.objects.compact(hidden)
@@ -258,11 +255,10 @@ func (l *layer) forget(o *object, index uint64) {
 	*o = object{}
 }
 
-// touch notes that an object must be recorded by the next checkpoint, and that any of it may have to be
-// written back.
+// touch marks an object for the next checkpoint, and all of it for writeback.
 func (l *layer) touch(o *object, index uint64) { l.touchWritten(o, index, l.objectSize) }
 
-// touchWritten is touch for one who knows the load of what was written.
+// touchWritten is touch for a caller that knows the load of its writes.
 func (l *layer) touchWritten(o *object, index, load uint64) {
 	o.unwritten = uint32(min(uint64(o.unwritten)+load, l.objectSize))
 	if o.flags&dirty == 0 {
@@ -271,8 +267,8 @@ func (l *layer) touchWritten(o *object, index, load uint64) {
 	}
 }
 
-// drop forgets the objects from index first on; lost counts those that were missing.
-// All stripes are held.
+// drop forgets the objects from index first on, and returns how many of them were flagged missing. All stripes are
+// held.
 func (l *layer) drop(first uint64) (lost int) {
 	l.objects.touched(first, func(index uint64, o *object) bool {
 		if o.flags&missing != 0 {

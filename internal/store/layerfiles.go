@@ -15,24 +15,24 @@ import (
 )
 
 const (
-	// freshSuffix is that of an empty file that lies beside a layer's file until the first
-	// checkpoint that names it is complete.
+	// freshSuffix names an empty marker file that accompanies a layer's file until the first checkpoint that names the
+	// file is complete.
 	freshSuffix = ".new"
-	// straySuffix is that of files that were put aside: see [Store.Strays].
+	// straySuffix is added to the names of unknown files: see [Store.Strays].
 	straySuffix = ".stray"
 )
 
-// layerFiles is the filesystem on which layers make their files. It marks each as one that the
-// metadata do not know yet. What proves that a file is of no use lies beside it, because the
-// metadata cannot: they may be a backup that is older than the file.
+// layerFiles is the filesystem in which layers create their files. It gives each new file a marker, which shows that
+// the metadata do not name it yet. The metadata alone cannot prove that a file is unused, because they may be a backup
+// that is older than the file.
 type layerFiles struct {
 	vfs.FS
-	dir    string   // of the replica
+	dir    string   // of the store
 	next   uint32   // number of the next file; guarded by core.applying
 	strays []string // see [Store.Strays]; never changed once opened
 
 	mu    sync.Mutex
-	fresh []string // marks; guarded by mu
+	fresh []string // marker files; guarded by mu
 }
 
 // Create implements [vfs.FS].
@@ -50,7 +50,7 @@ func (f *layerFiles) Create(name string) (vfs.File, error) {
 	return f.FS.Create(name)
 }
 
-// take returns the marks of the files that were made since it was called last.
+// takeFresh returns the markers created since its last call.
 func (f *layerFiles) take() []string {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -59,8 +59,8 @@ func (f *layerFiles) take() []string {
 	return fresh
 }
 
-// settle takes marks away for good. It comes after the metadata name their files, or a kill in between
-// would leave strays.
+// clearMarkers durably removes markers. It must run after the metadata name their files, or a crash in between would
+// leave strays.
 func (f *layerFiles) settle(fresh []string) error {
 	for _, mark := range fresh {
 		if err := f.Remove(mark); err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -70,7 +70,7 @@ func (f *layerFiles) settle(fresh []string) error {
 	return f.syncNames(fresh)
 }
 
-// syncNames makes durable which files there are, if any is new.
+// syncNames syncs the layers' folder if any file is new.
 func (f *layerFiles) syncNames(fresh []string) error {
 	if len(fresh) == 0 {
 		return nil
@@ -91,16 +91,15 @@ func fileNumber(name string) uint32 {
 	return uint32(number)
 }
 
-// folder is what lies in the layers' folder when a replica is opened.
+// folder is the content of the layers' folder when a store is opened.
 type folder struct {
 	names []string
 	known map[string]bool // the files that the metadata name
-	next  uint32          // the number that they give out next
+	next  uint32          // the next file number according to the metadata
 }
 
-// leftover reports whether a file that the metadata do not name is of no use, for certain: no
-// complete checkpoint ever named it, or they have forgotten the layer. That holds for later
-// metadata too, because a number is given out once.
+// leftover reports whether a file that the metadata do not name is certainly unused: no complete checkpoint ever named
+// it, or its layer was deleted. That also holds for newer metadata, because numbers are never reused.
 func (f folder) leftover(name string) bool {
 	if slices.Contains(f.names, name+freshSuffix) {
 		return true
@@ -109,8 +108,8 @@ func (f folder) leftover(name string) bool {
 	return number > 0 && number < f.next && !f.known[strconv.FormatUint(uint64(number), 10)+layerSuffix]
 }
 
-// tidy removes the files that are left over from a crash, and puts aside what else the
-// metadata do not name. No new file gets the number of one that is aside.
+// cleanUp removes the files left over from a crash, and renames other unknown files to strays. No new file gets the
+// number of a stray.
 func (f *layerFiles) tidy(layers map[LayerID]*layer) error {
 	dir := filepath.Join(f.dir, layersFolder)
 	names, err := f.ReadDir(dir)
@@ -128,7 +127,7 @@ func (f *layerFiles) tidy(layers map[LayerID]*layer) error {
 		switch {
 		case found.known[name]:
 		case strings.HasSuffix(name, freshSuffix):
-			marks = append(marks, filepath.Join(dir, name)) // they go last: without one its file would be kept
+			marks = append(marks, filepath.Join(dir, name)) // removed last: without its marker a file would be kept
 		case strings.HasSuffix(name, straySuffix):
 			f.strays = append(f.strays, name)
 		case found.leftover(name):
@@ -147,8 +146,8 @@ func (f *layerFiles) tidy(layers map[LayerID]*layer) error {
 	return f.settle(marks)
 }
 
-// putAside gives a file the name of a stray. One that has that name gives way: the newest is
-// the one that is taken back.
+// renameToStray gives a file the stray suffix. An existing stray of that name gets a further suffix, so that openLarge
+// restores the newest.
 func (f *layerFiles) putAside(path string) error {
 	aside := path + straySuffix
 	there, err := f.Exists(aside)
@@ -161,8 +160,7 @@ func (f *layerFiles) putAside(path string) error {
 	return f.Rename(path, aside)
 }
 
-// openLarge opens the file of a layer. What of it was put aside, because the metadata were
-// older for a while, is taken back.
+// openLarge opens a layer's file. It restores parts that were renamed to strays while older metadata were in use.
 func (f *layerFiles) openLarge(record layerRecord) (*vfs.Large, error) {
 	path := layerPath(f.dir, record.number)
 	file, err := vfs.OpenLarge(f, path, record.layout)
@@ -177,8 +175,8 @@ func (f *layerFiles) openLarge(record layerRecord) (*vfs.Large, error) {
 	return file, err
 }
 
-// bury removes the files of layers that are committed as forgotten. What cannot be
-// removed now is no layer's any more, and goes when the replica is opened.
+// removeFiles removes the files of layers whose deletion is committed. Errors are ignored, because Open removes
+// leftover files.
 func (f *layerFiles) bury(doomed []*layer) {
 	for _, l := range doomed {
 		_ = l.file.Close()
@@ -188,8 +186,8 @@ func (f *layerFiles) bury(doomed []*layer) {
 	}
 }
 
-// checkLargest reports whether the filesystem could hold an image of a size if it were full of
-// data. An entry is not checked by it: other copies may have what this one cannot.
+// checkLargest checks that the filesystem could hold a fully written image of a size. Entries are not checked with it,
+// because other copies may have a higher limit.
 func (f *layerFiles) checkLargest(size uint64) error {
 	if err := vfs.CheckLarge(f.FS, f.dir, size); err != nil {
 		return fault.New(fault.NoSpace, "an image of %d bytes: %w", size, err)

@@ -12,23 +12,23 @@ import (
 	"tidemark/internal/base/vfs"
 )
 
-// layerStore holds the layers of a copy, from the making of each until the checkpoint that forgets
-// it. It does not know which images and snapshots stand on them.
+// layerStore holds a store's layers, from their creation until the checkpoint that deletes them. It is independent of
+// the images and snapshots that reference them.
 type layerStore struct {
 	core   *core
 	files  *layerFiles
-	bad    *badReads // where layers note the reads that fail
+	bad    *badReads // where layers record failed reads
 	zeroes []byte    // one block, never written
 
 	byID map[LayerID]*layer // guarded by core.mu
 
 	// Guarded by core.applying.
 	next   LayerID
-	lost   int       // objects that are missing
-	raised bool      // compaction has moved objects up that the metadata have further down
-	gone   []LayerID // that the next checkpoint forgets
-	doomed []*layer  // dropped ones, whose files it removes
-	freed  []hole    // of closed layers, which it punches
+	lost   int       // number of objects flagged missing
+	raised bool      // compaction has moved up objects that the metadata list in a lower layer
+	gone   []LayerID // to be deleted by the next checkpoint
+	doomed []*layer  // the next checkpoint removes their files
+	freed  []hole    // in closed layers; the next checkpoint punches them
 }
 
 // create makes an empty layer with a file for an image. Its number is the next one.
@@ -44,7 +44,7 @@ func (ls *layerStore) create(owner events.ImageID, objectSize, size uint64, pare
 	return l, nil
 }
 
-// add gives a layer a file and a table, and makes it known.
+// add gives a layer a file and a table, and registers it.
 func (ls *layerStore) add(l *layer) error {
 	l.number = ls.files.next
 	path := layerPath(ls.files.dir, l.number)
@@ -68,7 +68,7 @@ func (ls *layerStore) prepare(l *layer) {
 	l.objects = newTable(objectCount(l.size, l.objectSize), l.objectSize/BlockSize)
 }
 
-// drop forgets a layer. Its file is removed after the checkpoint that forgets it.
+// drop removes a layer. Its file is removed after the next checkpoint.
 func (ls *layerStore) drop(l *layer) {
 	ls.lost -= l.drop(0)
 	l.objects = l.objects.resized(0)
@@ -82,7 +82,7 @@ func (ls *layerStore) drop(l *layer) {
 	delete(ls.byID, l.id)
 }
 
-// forgiveMissing no longer waits for the objects of an image that a first sync has not brought.
+// clearMissing clears the missing flags of an image's objects, so that catching up can end without them.
 func (ls *layerStore) forgiveMissing(image events.ImageID) {
 	for _, l := range ls.byID {
 		if l.owner != image {
@@ -99,17 +99,17 @@ func (ls *layerStore) forgiveMissing(image events.ImageID) {
 	}
 }
 
-// changes is what one checkpoint makes durable.
+// checkpointData is everything that one checkpoint makes durable.
 type changes struct {
 	commit commit
 	files  []*layer // to sync
-	fresh  []string // marks of new files, to settle
+	fresh  []string // markers of new files, to remove
 	doomed []*layer // to remove once committed
 	freed  []hole   // to punch once committed
 }
 
-// gather begins a checkpoint with the files and objects that have changed; few is that of appendObject.
-// applying is held.
+// gather starts a checkpoint's data with the changed files and objects. few is passed to appendObject. applying is
+// held.
 func (ls *layerStore) gather(few bool) *changes {
 	ls.noteLayouts()
 	snap := &changes{fresh: ls.files.take(), doomed: ls.doomed, freed: ls.freed}
@@ -131,8 +131,7 @@ func (ls *layerStore) gather(few bool) *changes {
 	return snap
 }
 
-// noteLayouts has the next checkpoint record the files that were added to layers. applying is
-// held.
+// updateLayouts marks the layers that have gained files for the next checkpoint. applying is held.
 func (ls *layerStore) noteLayouts() {
 	for _, l := range ls.byID {
 		if now := l.file.Layout(); now != l.layout {
@@ -171,11 +170,11 @@ func (c *commit) addObjects(l *layer, few bool) {
 const (
 	// objectRecordMax bounds an object's record: its bitmaps, and what is around them.
 	objectRecordMax = 2*ObjectSizeMax/BlockSize/8 + 64
-	// arenaSize is how much room for records is made at once; nothing moves once made.
+	// arenaSize is the size of each buffer for object records. A buffer never grows, so records do not move.
 	arenaSize = 64 << 10
 )
 
-// gatherRecords takes the records of layers that differ from the metadata.
+// gatherRecords adds the changed layers to a checkpoint.
 func (ls *layerStore) gatherRecords(c *commit) {
 	for _, l := range ls.byID {
 		if l.stale {
@@ -196,19 +195,18 @@ func (l *layer) record() LayerRecord {
 	return record
 }
 
-// hole is a range of blocks of an object that are not allocated any more. Unlike what an
-// entry frees, which its replay frees again, they may be punched only when the metadata
-// have forgotten them.
+// hole is a range of an object's blocks that compaction has freed. Replay would not free them again, as it does the
+// blocks that an entry frees, so they may be punched only once the metadata record them as free.
 type hole struct {
 	layer    *layer
 	index    uint64
 	from, to uint64 // blocks
 }
 
-// punchFreed punches what compaction freed before the checkpoint that was just made, as
-// far as it was not allocated again. checkpointing and applying are held.
+// punchFreed punches the blocks that compaction freed before the checkpoint just taken, unless they were allocated
+// again. checkpointing and applying are held.
 func (ls *layerStore) punchFreed(freed []hole) error {
-	own := map[*layer]bool{} // its file is there, and nobody else's
+	own := map[*layer]bool{} // the layer still exists, and its file is not shared
 	for _, h := range freed {
 		l := h.layer
 		if _, asked := own[l]; !asked {
@@ -235,7 +233,7 @@ func (ls *layerStore) punchFreed(freed []hole) error {
 	return nil
 }
 
-// load opens the layers that checked records describe, and puts each on its parent.
+// load opens the layers of validated records, and links each to its parent.
 func (ls *layerStore) load(layers []layerRecord, s state) error {
 	ls.next, ls.files.next = s.nextLayer, s.nextFile
 	for _, record := range layers {

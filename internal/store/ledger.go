@@ -10,8 +10,8 @@ import (
 	"tidemark/events"
 )
 
-// Jobs and restore points are few, and are stored as a first sync carries them, in JSON. All of it is missing
-// in what the first release made.
+// Jobs and restore points are few, so they are stored in JSON, as a first sync transfers them. Stores of release 0.1.0
+// have none of these records.
 const (
 	keyJobs      = "jobs"
 	keySurplus   = "surplus" // missing while there is none; earlier releases ignore it
@@ -19,16 +19,16 @@ const (
 	bucketPoints = "points" // position, 8 bytes
 )
 
-// ledgerChanges is what a checkpoint stores of jobs and restore points.
+// jobsAndPoints holds a checkpoint's changes to jobs and restore points.
 type ledgerChanges struct {
-	jobs       *[]Job    // nil: as they were
+	jobs       *[]Job    // nil: unchanged
 	surplus    []surplus // stored with the jobs
 	history    *events.HistoryConfigured
 	points     []*RestorePoint
 	gonePoints []events.Position
 }
 
-// gatherLedger takes what differs from the metadata. applying is held.
+// gatherJobsAndPoints collects what differs from the metadata. applying is held.
 func gatherLedger(js *Jobs, p *Past) (c ledgerChanges) {
 	if all := js.all; js.stale {
 		c.jobs, c.surplus, js.stale = &all, js.surplus, false
@@ -90,7 +90,7 @@ func putJSON(tx *bbolt.Tx, bucket string, key []byte, v any) error {
 // json reads the rest of a record into v.
 func (d *decoder) json(v any) error {
 	if err := json.Unmarshal(d.bytes(uint64(len(d.b))), v); err != nil {
-		return corrupt("a record in the metadata: %v", err) // not wrapped: it is no damage of a journal
+		return corrupt("a record in the metadata: %v", err) // not wrapped: it must not match as a damaged journal
 	}
 	return nil
 }
@@ -103,7 +103,7 @@ func readJSON(tx *bbolt.Tx, key string, v any) error {
 	return d.json(v)
 }
 
-// load reads the jobs. The images are there already.
+// load reads the jobs. The images must be loaded.
 func (js *Jobs) load(tx *bbolt.Tx) error {
 	if tx.Bucket([]byte(bucketReplica)).Get([]byte(keyJobs)) == nil {
 		return nil
@@ -121,7 +121,7 @@ func (js *Jobs) load(tx *bbolt.Tx) error {
 	return js.adopt(all)
 }
 
-// load reads the restore points. Layers and images are there already.
+// load reads the restore points. Layers and images must be loaded.
 func (p *Past) load(tx *bbolt.Tx, s state) error {
 	if tx.Bucket([]byte(bucketPoints)) == nil {
 		if s.points > 0 {

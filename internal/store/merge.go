@@ -2,11 +2,11 @@ package store
 
 import "fmt"
 
-// mergeStep moves some objects of two layers that are to become one: those of the smaller
-// into the larger. The lower one is seen by nothing but the upper. again says that the next
-// step can go on at once; otherwise all that is left was changed since the last checkpoint.
+// mergeStep moves some objects between two layers that are being merged, in the direction that copies less. Only upper
+// references lower. again is true if the next step can follow at once. Otherwise all remaining objects have changed
+// since the last checkpoint.
 func (c *Compactor) mergeStep(lower, upper *layer) (again bool, err error) {
-	upper.pulled, upper.plan = 0, pullPlan{} // what was pulled may go down again
+	upper.pulled, upper.plan = 0, pullPlan{} // pulled data may move down again
 	if !aligned(lower, upper) {
 		c.align(lower, upper)
 	}
@@ -22,9 +22,8 @@ func (c *Compactor) mergeStep(lower, upper *layer) (again bool, err error) {
 	if err != nil || !done {
 		return err == nil, err
 	}
-	// What is left is dirty. If it is little, nothing is applied until it is moved too; else
-	// it has to wait for a later checkpoint. One for each step would be in vain for as long
-	// as as much is written in the meantime.
+	// The remaining objects are dirty. If they are small, checkpoint and move them while applying is blocked. Otherwise
+	// wait for a later checkpoint: taking one per step is useless while as much is written in between.
 	if upper.used*BlockSize > c.step.bytes {
 		return false, nil
 	}
@@ -47,13 +46,13 @@ func (c *Compactor) mergeStep(lower, upper *layer) (again bool, err error) {
 	return true, nil
 }
 
-// raises reports whether the lower layer of a pair is moved up: that copies less, because it is the smaller one
-// or because the upper one covers most of it.
+// movesUp reports whether to merge the lower layer into the upper. That copies less if the lower one is smaller, or
+// mostly covered.
 func (c *Compactor) raises(w work) bool {
 	if w.lower.used <= w.upper.used {
 		return true
 	}
-	if c.weighed != w { // it takes a look at every object
+	if c.weighed != w { // cached, because it visits every object
 		c.weighed, c.covered = w, w.uncovered() < w.upper.used
 	}
 	return c.covered && !w.upper.shared()
@@ -74,9 +73,8 @@ func (w work) uncovered() (blocks uint64) {
 	return blocks
 }
 
-// moveObjects calls move with the objects of a
-// layer until a step is full, but for those with one of the flags in but. done says that it
-// came to the end.
+// moveObjects calls move for a layer's objects until a step is full, skipping those with a flag in but. done is true if
+// it reached the end.
 func (c *Compactor) moveObjects(l *layer, but objectFlags, move func(index uint64, o *object) error) (done bool, err error) {
 	until, moved := c.copied+c.step.bytes, 0
 	done = true
@@ -92,14 +90,14 @@ func (c *Compactor) moveObjects(l *layer, but objectFlags, move func(index uint6
 	return done, err
 }
 
-// aligned reports whether the upper layer shows all of the lower one as it is, so that it
-// makes no difference in which of them an object is.
+// aligned reports whether the upper layer shows all of the lower one unchanged, so that it does not matter which of
+// them holds an object.
 func aligned(lower, upper *layer) bool {
 	return upper.overlap == blockEnd(upper.size) && upper.floor == 0 && lower.size == upper.size
 }
 
-// align takes from the lower layer what the upper one does not show of it, and gives it
-// the upper one's floor and size.
+// align drops the data of the lower layer that the upper one does not show, and gives it the upper one's floor and
+// size.
 func (c *Compactor) align(lower, upper *layer) {
 	defer c.catalogue.lockLayer(upper)()
 	blocks := lower.objectSize / BlockSize
@@ -139,9 +137,8 @@ func (c *Compactor) align(lower, upper *layer) {
 	lower.stale, upper.stale, c.core.altered = true, true, true
 }
 
-// sink moves an object from the upper layer down. Its data overwrite only what the upper
-// layer covers, and the object is as the last checkpoint has it: so whatever a crash
-// leaves of it in the lower file is not seen.
+// moveDown moves an object from the upper layer to the lower. It overwrites only blocks that the upper layer covers,
+// and the object is unchanged since the last checkpoint. So nothing that a crash leaves in the lower file is visible.
 func (c *Compactor) sink(lower, upper *layer, index uint64, o *object) error {
 	if err := c.moveBlocks(lower, upper, index, o.blocks); err != nil {
 		return err
@@ -149,7 +146,7 @@ func (c *Compactor) sink(lower, upper *layer, index uint64, o *object) error {
 	defer c.catalogue.lockObject(upper, index)()
 	below := lower.objects.make(index)
 	all := uint64(lower.objects.full.count)
-	_ = o.blocks.runs(all, func(from, to uint64) error { // fails only where f does
+	_ = o.blocks.runs(all, func(from, to uint64) error { // the callback never fails
 		lower.allocate(below, from, to)
 		c.layers.freed = append(c.layers.freed, hole{upper, index, from, to})
 		return nil
@@ -168,9 +165,8 @@ func (c *Compactor) sink(lower, upper *layer, index uint64, o *object) error {
 	return nil
 }
 
-// raise moves an object from the lower layer up: those blocks that show. They go to where
-// nothing is allocated, so a crash leaves nothing that is seen. Until the next checkpoint
-// their old places must stay as they are: see saveRaised.
+// moveUp moves an object's visible blocks from the lower layer to the upper. They go to unallocated blocks, so a crash
+// leaves nothing visible. Their old blocks must stay unchanged until the next checkpoint: see checkpointBeforeCopy.
 func (c *Compactor) raise(lower, upper *layer, index uint64, o *object) error {
 	above := upper.objects.make(index)
 	shown := o.blocks.except(above.blocks, above.hidden)
@@ -180,7 +176,7 @@ func (c *Compactor) raise(lower, upper *layer, index uint64, o *object) error {
 	defer c.catalogue.lockObject(upper, index)()
 	all := uint64(upper.objects.full.count)
 	hidden := o.hidden.except(above.blocks, above.hidden)
-	_ = shown.runs(all, func(from, to uint64) error { // fails only where f does
+	_ = shown.runs(all, func(from, to uint64) error { // the callback never fails
 		upper.allocate(above, from, to)
 		return nil
 	})
@@ -192,7 +188,7 @@ func (c *Compactor) raise(lower, upper *layer, index uint64, o *object) error {
 		above.version = o.version
 	}
 	upper.touch(above, index)
-	if o.blocks != nil { // so a merge needs room for one step, not for the whole layer
+	if o.blocks != nil { // so a merge needs space for one step, not for the whole layer
 		c.layers.freed = append(c.layers.freed, hole{lower, index, 0, all})
 	}
 	lower.forget(o, index)
@@ -200,11 +196,11 @@ func (c *Compactor) raise(lower, upper *layer, index uint64, o *object) error {
 	return nil
 }
 
-// copiedBlocks is how many blocks are copied at a time: they stay in the processor's cache in between.
+// copiedBlocks is how many blocks are copied at a time: few enough to stay in the processor's cache.
 const copiedBlocks = 64
 
-// copyBlocks copies blocks of an object into a layer's file. read fills p with what belongs at a byte of the
-// object. The disk is set to work at once, so that the next checkpoint has little to wait for.
+// copyBlocks copies blocks of an object into a layer's file. read fills p with the data for an offset in the object.
+// Writeback starts at once, so that the next checkpoint has little to wait for.
 func (c *Compactor) copyBlocks(to *layer, index uint64, blocks *bitmap, read func(from uint64, p []byte) error) error {
 	base, before := index*to.objectSize, c.copied
 	buffer, _ := c.buffers.Get().(*[copiedBlocks * BlockSize]byte)
@@ -241,7 +237,7 @@ func (c *Compactor) moveBlocks(to, from *layer, index uint64, blocks *bitmap) er
 	return nil
 }
 
-// dissolve takes an emptied layer out from under the one that it was raised into.
+// dropLower removes the emptied lower layer after a merge upwards.
 func (c *Compactor) dissolve(lower, upper *layer) {
 	defer c.catalogue.lockLayer(upper)()
 	upper.parent, upper.overlap = lower.parent, lower.overlap
@@ -250,10 +246,10 @@ func (c *Compactor) dissolve(lower, upper *layer) {
 	c.layers.drop(lower)
 }
 
-// replaceBy puts a layer in the place of the emptied one above it, whose number and
-// viewers it takes over.
+// dropUpper removes the emptied upper layer after a merge downwards. The lower layer takes over its number and
+// references.
 func (c *Compactor) replaceBy(lower, upper *layer) {
-	// Readers look whether an image's own layer stands on another before they hold the chain.
+	// Readers read the active layer's parent before they take chain.
 	for _, img := range c.catalogue.images {
 		if img.active.parent == upper {
 			img.lockAll()
@@ -265,7 +261,7 @@ func (c *Compactor) replaceBy(lower, upper *layer) {
 		c.layers.gone = append(c.layers.gone, lower.id)
 	}
 	gone, recorded := lower.id, upper.recorded
-	upper.recorded = false // its record is the lower one's now
+	upper.recorded = false // the lower layer takes over its record
 	c.layers.drop(upper)
 	c.core.mu.Lock()
 	delete(c.layers.byID, gone)
@@ -292,9 +288,8 @@ func (c *Compactor) replaceBy(lower, upper *layer) {
 	}
 }
 
-// pullStep copies into a layer some of what it shows of those below it, which others may
-// show too, and returns how many objects are still to be looked at. With the last one the
-// layer stands on nothing any more.
+// pullStep copies into a layer some of the data that it shows of its ancestors, which other images may use too. It
+// returns how many objects remain to be examined. After the last one it detaches the layer from its parent.
 func (c *Compactor) pullStep(l *layer, most uint64) (left uint64, err error) {
 	end := min(objectCount(l.overlap, l.objectSize), l.objects.count)
 	for until := c.copied + min(most, c.step.bytes); l.pulled < end && c.copied < until; {
@@ -317,8 +312,8 @@ func (c *Compactor) pullStep(l *layer, most uint64) (left uint64, err error) {
 	return 0, nil
 }
 
-// pullVersion gives an object the version that it shows from below. A layer's floor does that, unless a merge that
-// did not end has handed it down.
+// pullVersion copies an object's version from the ancestors. The layer's floor normally provides the version, unless an
+// unfinished merge has moved the floor down.
 func (c *Compactor) pullVersion(l *layer, index uint64) {
 	floored := l.floor != 0 && index*l.objectSize < l.floorEnd
 	if version := l.version(index); version != 0 && !floored && l.objects.version(index) == 0 {
@@ -329,8 +324,8 @@ func (c *Compactor) pullVersion(l *layer, index uint64) {
 	}
 }
 
-// pullObject copies into a layer about most bytes of what it shows of an object from those below it and above end.
-// whole says that this was all.
+// pullObject copies into a layer about most bytes of the data that an object shows of the ancestors above end. whole is
+// true if nothing remains.
 func (c *Compactor) pullObject(l *layer, index uint64, end *layer, most uint64) (whole bool, err error) {
 	shown := l.borrowedBlocks(end, index)
 	if whole = shown.keepFirst(blockEnd(most) / BlockSize); shown.count == 0 {
@@ -343,7 +338,7 @@ func (c *Compactor) pullObject(l *layer, index uint64, end *layer, most uint64) 
 	version := l.version(index)
 	defer c.catalogue.lockObject(l, index)()
 	o := l.objects.make(index)
-	_ = shown.runs(uint64(l.objects.full.count), func(from, to uint64) error { // fails only where f does
+	_ = shown.runs(uint64(l.objects.full.count), func(from, to uint64) error { // the callback never fails
 		l.allocate(o, from, to)
 		return nil
 	})

@@ -40,17 +40,16 @@ func buckets() []string {
 
 const (
 	metadataMode = 0o640
-	// metadataMin is what bbolt makes a new file of: four pages. It never shrinks.
+	// metadataMin is the size of a new bbolt file: four pages. The file never shrinks.
 	metadataMin = 4 * 4096
-	// lockWait bounds the wait for bbolt's own lock. The replica's lock is held, so
-	// only a stranger can have it.
+	// lockTimeout bounds the wait for bbolt's own lock. The store's lock is held, so only another program can have it.
 	lockWait = time.Second
 )
 
-// metadata is the store of everything but data. A commit is one transaction.
+// metadata is the database of everything but image data. A commit is one transaction.
 type metadata struct{ db *bbolt.DB }
 
-// objectKey is the key of an object's record; their order is that of the keys.
+// objectKey is the key of an object's record. Keys sort by file, then by index.
 type objectKey [12]byte
 
 func keyOfObject(file uint32, index uint64) (k objectKey) {
@@ -63,8 +62,8 @@ func keyOfNumber(n uint32) []byte { return binary.BigEndian.AppendUint32(nil, n)
 
 func keyOfPosition(p events.Position) []byte { return binary.BigEndian.AppendUint64(nil, uint64(p)) }
 
-// guarded runs f and turns a panic, or a fault in the mapped file, into an error: that
-// is how bbolt meets pages that cannot be.
+// catchCorruption runs f, and turns a panic or a fault in the mapped file into an error. That is how bbolt fails on
+// damaged pages.
 func guarded(what string, f func() error) (err error) {
 	old := debug.SetPanicOnFault(true)
 	defer debug.SetPanicOnFault(old)
@@ -80,8 +79,8 @@ func openBolt(path string) (*metadata, error) {
 	var db *bbolt.DB
 	var file *os.File
 	err := guarded("open metadata "+path, func() (err error) {
-		// The list of free pages stays in the file: to find them bbolt walks all pages in
-		// a goroutine of its own, where a damaged one would end the process.
+		// The freelist stays in the file. To rebuild it, bbolt would walk all pages in a goroutine of its own, where a
+		// damaged page would crash the process.
 		db, err = bbolt.Open(path, metadataMode, &bbolt.Options{
 			Timeout: lockWait, FreelistType: bbolt.FreelistMapType, NoStatistics: true,
 			OpenFile: func(name string, flag int, mode os.FileMode) (f *os.File, err error) {
@@ -92,7 +91,7 @@ func openBolt(path string) (*metadata, error) {
 		return err
 	})
 	if err != nil && file != nil {
-		// After a panic the mapping stays, and with it the lock, unless it is given up.
+		// After a panic the mapping remains, and would retain the lock unless it is released explicitly.
 		_ = unix.Flock(int(file.Fd()), unix.LOCK_UN)
 		_ = file.Close()
 	}
@@ -105,8 +104,8 @@ func openBolt(path string) (*metadata, error) {
 	return &metadata{db}, nil
 }
 
-// createMetadata makes the metadata of an empty replica, durably; newJournal is what
-// [Store.NewJournal] returns, and nextFile the number of its first file.
+// createMetadata durably creates the metadata of an empty store. newJournal is the value for [Store.NewJournal], and
+// nextFile the number of the first layer file.
 func createMetadata(path string, id Identity, newJournal bool, nextFile uint32) error {
 	m, err := openBolt(path)
 	if err != nil {
@@ -136,13 +135,13 @@ func createMetadata(path string, id Identity, newJournal bool, nextFile uint32) 
 	return nil
 }
 
-// openMetadata opens metadata that must be there.
+// openMetadata opens existing metadata.
 func openMetadata(path string) (*metadata, error) {
 	info, err := os.Stat(path)
 	if err != nil {
 		return nil, fmt.Errorf("open metadata: %w", err)
 	}
-	if info.Size() < metadataMin { // nothing at all bbolt would take for new
+	if info.Size() < metadataMin { // bbolt would treat an empty file as new
 		return nil, corrupt("metadata %s have only %d bytes", path, info.Size())
 	}
 	if err := checkPages(path); err != nil {
@@ -172,7 +171,7 @@ func (m *metadata) view(f func(tx *bbolt.Tx) error) error {
 	})
 }
 
-// record reads one record that must be there.
+// record reads one required record.
 func record(tx *bbolt.Tx, bucket, key string) (*decoder, error) {
 	value := tx.Bucket([]byte(bucket)).Get([]byte(key))
 	if value == nil {
@@ -181,8 +180,7 @@ func record(tx *bbolt.Tx, bucket, key string) (*decoder, error) {
 	return openRecord([]byte(bucket), []byte(key), value)
 }
 
-// each calls f with every record of a bucket, whose keys have keySize bytes, and
-// demands that there are count of them in order.
+// each calls f with every record of a bucket. It requires count records, with ascending keys of keySize bytes.
 func each(tx *bbolt.Tx, bucket string, keySize int, count uint64, f func(key []byte, d *decoder) error) error {
 	var last []byte
 	found := uint64(0)

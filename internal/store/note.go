@@ -10,15 +10,14 @@ import (
 	"tidemark/internal/base/vfs"
 )
 
-// note is a small file beside the metadata that is overwritten in place: some numbers and their
-// XXH64 checksum, eight bytes each, little endian. A note that is torn says nothing.
+// markerFile is a small file next to the metadata that is overwritten in place. It holds some numbers and their XXH64
+// checksum, eight bytes each, little endian. A torn marker counts as missing.
 type note struct {
 	fs        vfs.FS
 	dir, name string
 	file      vfs.File // nil until it is opened or created
 }
 
-// encodeNote returns the bytes of a note.
 func encodeNote(numbers ...uint64) []byte {
 	b := make([]byte, 0, noteSize(len(numbers)))
 	for _, v := range numbers {
@@ -42,7 +41,7 @@ func (n *note) open() error {
 	return err
 }
 
-// create opens the file unless it is open, and makes it if there is none.
+// create opens the file unless it is open, and creates it if necessary.
 func (n *note) create() error {
 	if n.file != nil {
 		return nil
@@ -54,7 +53,7 @@ func (n *note) create() error {
 	return err
 }
 
-// read sets numbers to what the note says, if it is open and whole.
+// read decodes the marker into numbers, if it is open and intact.
 func (n *note) read(numbers ...*uint64) (whole bool, err error) {
 	if n.file == nil {
 		return false, nil
@@ -75,7 +74,7 @@ func (n *note) read(numbers ...*uint64) (whole bool, err error) {
 	return true, nil
 }
 
-// write overwrites the note in the page cache.
+// write overwrites the marker in the page cache.
 func (n *note) write(b []byte) error {
 	if err := n.create(); err != nil {
 		return err
@@ -84,7 +83,7 @@ func (n *note) write(b []byte) error {
 	return err
 }
 
-// store overwrites the note durably. It syncs the folder too if it has to create the file.
+// store overwrites the marker durably. It also syncs the folder if it has to create the file.
 func (n *note) store(b []byte) error {
 	made := n.file == nil
 	err := n.write(b)

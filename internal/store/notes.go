@@ -10,27 +10,24 @@ import (
 	"tidemark/internal/base/vfs"
 )
 
-// Names of the notes in a replica's folder, and their numbers.
+// Names of the marker files in a store's folder, and the numbers that they hold.
 const (
 	safeName   = "safe"    // sequence, position, chain
 	dueName    = "due"     // sequence
-	damageName = "damaged" // number of a request: damaged metadata do not tell which were carried out
+	damageName = "damaged" // number of a resync request: damaged metadata cannot show which were completed
 )
 
-// Notes are what a replica knows of its journal between two checkpoints: how far that is safe,
-// and how far it is due.
+// Markers record, between checkpoints, how far a store's journal is safe and how far it is due.
 type Notes struct {
-	// safe is what the journal must reach at least when the replica is opened again. It is synced
-	// only when the journal begins anew, so after power loss it may be older, and is never newer
-	// than a log that keeps what it has synced.
+	// safe is how far the journal must reach when the store is reopened. It is synced only when the journal is reset. So
+	// after a power loss it may be older, but it is never ahead of a log that retains what it has synced.
 	safe         note
 	safeMark     events.Mark
 	safeSequence uint64
 
-	mu sync.Mutex // taken last; protects what follows
-	// due is how far a journal may have been applied that is applied with a delay. Without the note
-	// anything may have been that the journal holds. A copy that was not closed in order is whole
-	// only once that is applied again, due or not.
+	mu sync.Mutex // taken last; protects the fields below
+	// due is how far a delayed journal may have been applied. Without this marker, anything in the journal may have been.
+	// After an unclean shutdown the store is consistent only once that much is applied again, whether it is due or not.
 	due         note
 	dueNoted    bool
 	dueSequence uint64
@@ -40,7 +37,7 @@ func newNotes(fsys vfs.FS, dir string) *Notes {
 	return &Notes{safe: note{fs: fsys, dir: dir, name: safeName}, due: note{fs: fsys, dir: dir, name: dueName}}
 }
 
-// load reads the notes of an earlier life.
+// load reads the markers from disk.
 func (n *Notes) load() (err error) {
 	if err := n.safe.open(); err != nil {
 		return err
@@ -61,9 +58,8 @@ func (n *Notes) load() (err error) {
 
 func (n *Notes) close() error { return errors.Join(n.safe.close(), n.due.close()) }
 
-// NoteSafe notes that the journal is safe up to a mark, which ends the message with a
-// sequence in its stream. It costs a write into the page cache. It is called by one at a
-// time.
+// RecordSafe records that the journal is safe up to a mark, which ends the message at sequence. It costs one write to
+// the page cache. Calls must not be concurrent.
 func (n *Notes) NoteSafe(mark events.Mark, sequence uint64) error {
 	if err := n.safe.write(encodeNote(sequence, uint64(mark.Position), uint64(mark.Chain))); err != nil {
 		return fmt.Errorf("note how far the journal is safe: %w", err)
@@ -72,31 +68,30 @@ func (n *Notes) NoteSafe(mark events.Mark, sequence uint64) error {
 	return nil
 }
 
-// NotedSafe returns what was noted last, position and chain of the mark alone, before
-// this replica was opened or since; zero if there is no note, or none that is whole. It
-// is called by who calls [Notes.NoteSafe].
+// RecordedSafe returns the last safe marker, which may be from before the store was opened. The mark has only a
+// position and a chain. Both results are zero without an intact marker. It must not be called concurrently with
+// [Markers.RecordSafe].
 func (n *Notes) NotedSafe() (mark events.Mark, sequence uint64) { return n.safeMark, n.safeSequence }
 
-// NoteDue notes, durably, that nothing behind the message with a sequence in the journal's
-// stream is applied before the next call: it comes before such messages are applied.
+// RecordDue durably records that no message after sequence is applied until the next call. Call it before applying the
+// messages up to sequence.
 func (n *Notes) NoteDue(sequence uint64) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return n.storeDue(sequence, true)
 }
 
-// ForgetDue takes the note back, durably: from then on anything may be applied.
+// ClearDue durably removes the due marker, so that any message may be applied.
 func (n *Notes) ForgetDue() error { return n.changeDue(0, false) }
 
-// NotedDue returns what was noted last, before this replica was opened or since; ok is
-// false without a note.
+// RecordedDue returns the last due marker, which may be from before the store was opened. ok is false without one.
 func (n *Notes) NotedDue() (sequence uint64, ok bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return n.dueSequence, n.dueNoted
 }
 
-// changeDue is storeDue if there is a note, and does nothing otherwise.
+// changeDue is storeDue if there is a due marker, and does nothing otherwise.
 func (n *Notes) changeDue(sequence uint64, noted bool) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -106,7 +101,7 @@ func (n *Notes) changeDue(sequence uint64, noted bool) error {
 	return n.storeDue(sequence, noted)
 }
 
-// storeDue sets, durably, what NotedDue returns. mu is held.
+// storeDue durably sets the results of RecordedDue. mu is held.
 func (n *Notes) storeDue(sequence uint64, noted bool) error {
 	b := encodeNote(sequence)
 	if !noted {
@@ -119,8 +114,8 @@ func (n *Notes) storeDue(sequence uint64, noted bool) error {
 	return nil
 }
 
-// renote changes both notes, durably: what is on the disk of them otherwise is about a
-// journal that is longer than the one which begins now.
+// reset durably rewrites both markers. Otherwise the disk could retain markers of the old journal, which is longer than
+// the one that begins now.
 func (n *Notes) renote(noted events.Mark, sequence uint64) error {
 	if err := n.changeDue(sequence, true); err != nil {
 		return err
@@ -134,13 +129,13 @@ func (n *Notes) renote(noted events.Mark, sequence uint64) error {
 	return nil
 }
 
-// NoteDamage returns up to which number resyncs had been asked for when a replica's metadata
-// were first found damaged: those above were asked for because of that. If nobody has noted
-// it yet, that is asked, which is noted durably. The note goes with the folder.
+// RecordDamage returns the number of the last resync request at the time when a store's metadata were first found
+// damaged. Later requests were made because of the damage. The first call durably records requested as that number. The
+// marker is removed with the folder.
 func NoteDamage(fsys vfs.FS, dir string, asked uint64) (seen uint64, err error) {
 	n := note{fs: fsys, dir: dir, name: damageName}
 	if err = n.create(); err == nil {
-		if whole, _ := n.read(&seen); !whole { // one that cannot be read is written anew
+		if whole, _ := n.read(&seen); !whole { // an unreadable marker is rewritten
 			seen, err = asked, n.store(encodeNote(asked))
 		}
 	}

@@ -10,24 +10,22 @@ import (
 // ObjectCopy is one object's content and version.
 type ObjectCopy struct {
 	Version events.Position `json:"version"`
-	// AtLeast and AtMost bound the entries in the content: all up to AtLeast, none
-	// behind AtMost.
+	// AtLeast and AtMost bound the entries in the content: all up to AtLeast, and none after AtMost.
 	AtLeast events.Position `json:"at_least"`
 	AtMost  events.Position `json:"at_most"`
-	// Blocks has a bit for each block of [BlockSize] bytes, the lowest of the first
-	// word being the first, and set when it is allocated. Nil: none is.
+	// Blocks has a bit for each block of [BlockSize] bytes, starting with the lowest bit of the first word. It is set if
+	// the block is allocated. Nil means none.
 	Blocks []uint64 `json:"blocks"`
-	// Hidden has a bit, like Blocks, for each block that reads as zeroes whatever the
-	// layer below holds. Nil: none does.
+	// Hidden marks, like Blocks, the blocks that read as zeroes regardless of the layer below. Nil means none.
 	Hidden []uint64 `json:"hidden"`
-	// Data holds the allocated blocks one behind the other, but those in Same.
+	// Data holds the allocated blocks in order, except those in Same.
 	Data []byte `json:"data"`
-	// Same has a bit, like Blocks, for each block that was left out because whoever asked
-	// has it: see [ObjectCopy.LeaveOut]. Nil: none was.
+	// Same marks, like Blocks, the blocks that were omitted because the receiver has them: see [ObjectCopy.OmitKnown]. Nil
+	// means none.
 	Same []uint64 `json:"same,omitempty"`
 }
 
-// check returns the copy's bitmaps.
+// check validates the copy and returns its bitmaps.
 func (c *ObjectCopy) check(start events.Position, full *bitmap) (blocks, hidden *bitmap, err error) {
 	if c.AtLeast < start {
 		return nil, nil, fault.New(fault.NotReady, "copy of %v, sync from %v: %w", c.AtLeast, start, ErrStale)
@@ -40,7 +38,7 @@ func (c *ObjectCopy) check(start events.Position, full *bitmap) (blocks, hidden 
 	return blocks, hidden, nil
 }
 
-// copiedBitmap returns the bitmap that a copy carries, nil when it cannot be.
+// copiedBitmap converts the words of an object copy to a bitmap. It returns nil if they are invalid.
 func copiedBitmap(words []uint64, full *bitmap) *bitmap {
 	if words == nil {
 		return &bitmap{words: make([]uint64, len(full.words))}
@@ -51,7 +49,7 @@ func copiedBitmap(words []uint64, full *bitmap) *bitmap {
 // DigestSize is the length of a [Digest] in bytes.
 const DigestSize = len(Digest{})
 
-// AppendDigests appends the digests of whole blocks, one behind the other.
+// AppendDigests appends the digest of each whole block.
 func AppendDigests(digests, blocks []byte) []byte {
 	for ; len(blocks) >= BlockSize; blocks = blocks[BlockSize:] {
 		d := digestOf(blocks[:BlockSize])
@@ -60,8 +58,8 @@ func AppendDigests(digests, blocks []byte) []byte {
 	return digests
 }
 
-// LeaveOut takes those blocks out of a copy that the asker has: have marks blocks, like
-// Blocks, and digests are theirs, one behind the other. What was taken out is in Same.
+// OmitKnown removes the blocks that the receiver already has, and marks them in Same. have marks the receiver's blocks,
+// like Blocks, and digests holds their digests in order.
 func (c *ObjectCopy) LeaveOut(have []uint64, digests []byte) {
 	if len(have) != len(c.Blocks) {
 		return
@@ -95,8 +93,8 @@ func (c *ObjectCopy) LeaveOut(have []uint64, digests []byte) {
 	}
 }
 
-// PutBack puts the blocks into a copy that were left out of it, from what the asker has.
-// A copy that lacks other blocks than the asker has has the code [fault.Corrupt].
+// RestoreOmitted fills in the omitted blocks from the receiver's own copy. It fails with [fault.Corrupt] if that lacks
+// one of them.
 func (c *ObjectCopy) PutBack(from ObjectCopy) error {
 	if c.Same == nil {
 		return nil

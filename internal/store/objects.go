@@ -9,8 +9,7 @@ import (
 	"tidemark/internal/base/fault"
 )
 
-// Bounds of images. A block is what allocation and the atomicity of reads are counted
-// in.
+// Limits of images. A block is the unit of allocation and of atomic reads.
 const (
 	BlockSize         = 4 << 10 // bytes
 	ObjectSizeDefault = 4 << 20 // bytes
@@ -42,22 +41,20 @@ func Objects(offset, length, objectSize uint64) (first, count uint64) {
 	return first, (offset+length-1)/objectSize - first + 1
 }
 
-// Boundary returns the object that a shrink from one size to another changes besides
-// the image itself: the one that the new end lies in, whether it holds data or not.
-// Its version becomes the position of the entry. Objects wholly beyond the new end are
-// dropped, their versions become zero. There is none when the image grows or the new
-// end lies between objects.
+// Boundary returns the object that contains the new end when an image shrinks. The entry becomes that object's version,
+// whether it holds data or not. Objects wholly beyond the new end are dropped, and their versions become zero. ok is
+// false if the image grows, or if the new end is between two objects.
 func Boundary(from, to, objectSize uint64) (index uint64, ok bool) {
 	return to / objectSize, to < from && to%objectSize != 0
 }
 
-// object is what is known of one object of a layer.
+// object is the state of one object in a layer.
 type object struct {
 	version events.Position // of the last entry that changed it; 0: never
 	blocks  *bitmap         // allocated; nil: none
 	hidden  *bitmap         // zeroes that hide what lies below, none of them allocated; nil: none
 	flags   objectFlags
-	// unwritten is the load of what was changed since it was last written back; see writeLoad.
+	// unwritten is the load of the changes since the last writeback; see writeLoad.
 	unwritten uint32
 }
 
@@ -68,14 +65,12 @@ const (
 	dirty objectFlags = 1 << iota
 	// recorded: the metadata hold a record of it.
 	recorded
-	// missing: an entry that the first sync's catching up came across expects content
-	// that was never installed, because its source had dropped the object by then. The
-	// entry was skipped, so the object must be dropped before catching up ends.
+	// missing: while catching up after a first sync, an entry expected content that was never installed, because the
+	// source had dropped the object by then. The entry was skipped, so the object must be dropped before catching up ends.
 	missing
 )
 
-// objectsPerPage is how many neighbours a table allocates together, pagesPerGroup how many
-// pages' places.
+// A table allocates objects in pages of objectsPerPage, and page pointers in groups of pagesPerGroup.
 const (
 	objectsPerPage = 256
 	pagesPerGroup  = 256
@@ -86,10 +81,10 @@ type (
 	group [pagesPerGroup]atomic.Pointer[page]
 )
 
-// table holds the objects of a layer. Its pages are made when first needed. Only
-// the applier makes pages and replaces the table; an object is protected by its stripe.
+// table holds the objects of a layer. Pages are allocated on first use. Allocating a page or replacing the table
+// requires core.applying. An object is protected by its stripe.
 type table struct {
-	full   *bitmap // what all objects share that have every block
+	full   *bitmap // shared by all objects that have every block
 	groups []atomic.Pointer[group]
 	count  uint64
 }
@@ -103,8 +98,8 @@ func newGroups(count uint64) []atomic.Pointer[group] {
 	return make([]atomic.Pointer[group], (count+objects-1)/objects)
 }
 
-// resized returns a table of another count that shares the pages. Objects that a smaller
-// one leaves out have been forgotten before.
+// resized returns a table for another object count that shares the pages. Before shrinking, the caller must have
+// forgotten the excess objects.
 func (t *table) resized(count uint64) *table {
 	out := &table{full: t.full, groups: newGroups(count), count: count}
 	for i := range min(len(out.groups), len(t.groups)) {
@@ -155,8 +150,7 @@ func (t *table) any() (found bool) {
 	return found
 }
 
-// after returns the index behind one at which the next object may be that was touched;
-// the same index at the end of the table.
+// after returns the next index at which a touched object may be, or count at the end of the table.
 func (t *table) after(index uint64) uint64 {
 	step := uint64(1)
 	switch {
@@ -169,7 +163,7 @@ func (t *table) after(index uint64) uint64 {
 	return min(t.count, (index/step+1)*step)
 }
 
-// make returns an object, with a page of its own if need be. index is below count.
+// make returns an object, and allocates its page if necessary. index is below count.
 func (t *table) make(index uint64) *object {
 	at := &t.groups[index/objectsPerPage/pagesPerGroup]
 	g := at.Load()
@@ -267,7 +261,7 @@ func (t *table) compact(b *bitmap) *bitmap {
 	return b
 }
 
-// copyOf returns a bitmap of another table of the same object size, which may be nil, for this one.
+// copyOf copies a bitmap, which may be nil, from another table with the same object size.
 func (t *table) copyOf(b *bitmap) *bitmap {
 	if compact := t.compact(b); compact == nil || compact == t.full {
 		return compact

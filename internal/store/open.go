@@ -13,9 +13,8 @@ import (
 	"tidemark/internal/base/vfs"
 )
 
-// Create makes the folder dir with an empty replica in it. It fails with [ErrExists]
-// where there is one and with [vfs.ErrLocked] when somebody uses it. A crash leaves
-// either nothing that [Open] finds or the whole.
+// Create creates an empty store in the folder dir. It fails with [ErrExists] if there is one, and with [vfs.ErrLocked]
+// if it is in use. After a crash, [Open] finds either no store or a complete one.
 func Create(fsys vfs.FS, dir string, id Identity) (*Store, error) {
 	r, err := create(fsys, dir, id)
 	if err != nil {
@@ -52,7 +51,7 @@ func initialise(fsys vfs.FS, dir string, id Identity) error {
 	if err := absent(fsys, dir); err != nil {
 		return err
 	}
-	// What a crash of an earlier attempt left is of no use, or of a removal.
+	// Remove what an interrupted creation or removal has left.
 	if err := wipe(fsys, dir); err != nil {
 		return err
 	}
@@ -83,12 +82,10 @@ func takeLock(fsys vfs.FS, dir string) (io.Closer, error) {
 	return lock, err
 }
 
-// Open opens the replica in the folder dir as its last checkpoint left it; what was
-// applied later must be applied again. After a crash the files may hold parts of that
-// already: content is what [Store.Applied] names only from where the replica had come
-// before. It fails with [ErrNotFound] where there is none,
-// with [vfs.ErrLocked] when somebody uses it, and with [fault.Corrupt] when what is
-// there cannot be: with [ErrLost] when its metadata are missing.
+// Open opens the store in the folder dir as of its last checkpoint. Later messages must be applied again. After a crash
+// the files may already hold parts of those, so the content matches [Store.Applied] only once replay has reached the
+// position before the crash. Open fails with [ErrNotFound] if there is no store, with [vfs.ErrLocked] if it is in use,
+// and with [fault.Corrupt] if it is damaged, which includes [ErrLost] if its metadata are missing.
 func Open(fsys vfs.FS, dir string) (*Store, error) {
 	r, err := open(fsys, dir)
 	if err != nil {
@@ -108,7 +105,7 @@ func open(fsys vfs.FS, dir string) (*Store, error) {
 	return openLocked(fsys, dir, lock)
 }
 
-// openLocked loads a replica; lock is its, or closed on failure.
+// openLocked loads a store, which takes over lock. It closes lock on failure.
 func openLocked(fsys vfs.FS, dir string, lock io.Closer) (*Store, error) {
 	path := filepath.Join(dir, metaName)
 	meta, err := openMetadata(path)
@@ -159,8 +156,8 @@ func (r *Store) load() error {
 	})
 }
 
-// Close closes the replica and gives its lock up. It makes no checkpoint: what was
-// applied since the last one must be applied again.
+// Close closes the store and releases its lock. It takes no checkpoint, so messages applied since the last one must be
+// applied again.
 func (r *Store) Close() error {
 	r.core.checkpointing.Lock()
 	defer r.core.checkpointing.Unlock()
@@ -183,9 +180,8 @@ func (r *Store) closeFiles() error {
 	return errors.Join(r.layers.close(), r.notes.close(), r.meta.close(), r.lock.Close())
 }
 
-// Destroy removes a replica and everything in its folder. It fails with [ErrNotFound]
-// when there is no folder and with [vfs.ErrLocked] when somebody uses it; one that a
-// crash left half removed is finished.
+// Destroy removes a store and everything in its folder, and completes a removal that a crash interrupted. It fails with
+// [ErrNotFound] if there is no folder, and with [vfs.ErrLocked] if the store is in use.
 func Destroy(fsys vfs.FS, dir string) error {
 	lock, err := takeLock(fsys, dir)
 	if err != nil {

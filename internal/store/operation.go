@@ -10,8 +10,7 @@ import (
 	"tidemark/events"
 )
 
-// operations are those that have started and not finished. A finish makes the intent true in the
-// catalogue.
+// operations tracks the operations that have started and not finished. A finish applies the intent to the catalogue.
 type operations struct {
 	core      *core
 	catalogue *catalogue
@@ -23,7 +22,7 @@ type operations struct {
 	ended      []events.Position // likewise
 }
 
-// start notes an operation that has begun. Nothing else changes.
+// start records an operation as unfinished. Nothing else changes.
 func (ops *operations) start(e events.OperationStarted, at stamp) error {
 	if e.Intent == nil {
 		return corrupt("entry %v starts no operation", at.position)
@@ -35,8 +34,8 @@ func (ops *operations) start(e events.OperationStarted, at stamp) error {
 	return nil
 }
 
-// finish makes the intent of an operation true, or forgets it when it failed. One
-// whose start is not known changes nothing.
+// finish applies an operation's intent, or just drops the operation if it failed. The finish of an unknown operation
+// changes nothing.
 func (ops *operations) finish(e events.OperationFinished, at stamp, before []events.Position) error {
 	i, found := slices.BinarySearchFunc(ops.unfinished, e.Started, func(o Operation, at events.Position) int {
 		return cmp.Compare(o.Started, at)
@@ -44,7 +43,7 @@ func (ops *operations) finish(e events.OperationFinished, at stamp, before []eve
 	if !found {
 		return nil
 	}
-	// First: a restore point notes the operations that are unfinished behind it.
+	// Remove it first, because a restore point records the operations that remain unfinished after it.
 	intent, was := ops.unfinished[i].Intent, ops.unfinished
 	ops.unfinished = slices.Delete(slices.Clone(was), i, i+1)
 	if e.Failure == "" {
@@ -65,7 +64,7 @@ func (ops *operations) makeTrue(intent events.Event, at stamp, before []events.P
 	return ops.catalogue.applyFact(intent, at, before)
 }
 
-// gatherRecords takes the operations that have begun or ended since the last checkpoint.
+// gatherRecords adds to a checkpoint the operations that have started or finished since the last one.
 func (ops *operations) gatherRecords(c *commit) {
 	c.operations = slices.DeleteFunc(ops.started, func(o Operation) bool {
 		return slices.Contains(ops.ended, o.Started)

@@ -10,8 +10,8 @@ import (
 	"tidemark/events"
 )
 
-// Outline is everything that a directory has besides data, between two messages. It is the
-// same on every replica at the same mark: how a replica keeps it in layers is left out.
+// Outline is a directory's state other than data, at a message boundary. It omits layers, so it is the same in every
+// copy at the same mark.
 type Outline struct {
 	History      string            `json:"history"`
 	Mark         events.Mark       `json:"mark"`
@@ -22,7 +22,7 @@ type Outline struct {
 	NextSnapshot events.SnapshotID `json:"next_snapshot"`
 }
 
-// outline is [Store.Outline] for the holder of applying.
+// outline is [Store.Outline] for a caller that holds applying.
 func (cat *catalogue) outline(unfinished []Operation) Outline {
 	o := Outline{
 		History: cat.progress.identityNow().History, Mark: cat.progress.appliedNow(), Unfinished: slices.Clone(unfinished),
@@ -46,14 +46,14 @@ func (cat *catalogue) outline(unfinished []Operation) Outline {
 	return o
 }
 
-// Difference is what two outlines do not agree about.
+// Difference is one mismatch between two outlines.
 type Difference struct {
 	Image    string // by name; empty: the directory
 	Snapshot string // by name; empty: the image itself
 	What     string
 }
 
-// Differences compares the outlines of a copy and its source, which are of one mark.
+// Differences compares the outlines of a copy and its source at the same mark.
 func (o *Outline) Differences(source *Outline) []Difference {
 	var out []Difference
 	if o.History != source.History {
@@ -80,7 +80,7 @@ func (o *Outline) Differences(source *Outline) []Difference {
 	return out
 }
 
-// sameImage compares records as a source sends them: what is empty may be nil.
+// sameImage compares two records, and treats nil and empty alike, because a source may send either.
 func sameImage(a, b ImageRecord) bool {
 	if !slices.Equal(a.Links, b.Links) || !slices.Equal(a.Features, b.Features) || !maps.Equal(a.Metadata, b.Metadata) {
 		return false
@@ -94,7 +94,7 @@ type unequalPair[T any] struct {
 	what string
 }
 
-// unequal returns what two lists of records differ in, by the records' numbers.
+// unequal returns the differences between two lists of records, which it matches by id.
 func unequal[T any, ID comparable](here, there []T, id func(T) ID, same func(a, b T) bool) []unequalPair[T] {
 	known := make(map[ID]T, len(here))
 	for _, one := range here {

@@ -12,32 +12,30 @@ import (
 	"tidemark/internal/base/vfs"
 )
 
-// The format of a bbolt file, as far as it is walked here: pages of a header and
-// elements, a header's length each, whose keys and values lie behind them at offsets
-// that are counted from the element.
+// The parts of bbolt's file format that pageFile checks. A page has a header, followed by elements of the same size.
+// Keys and values come after those, at offsets relative to their element.
 const (
 	pageHeader    = 16
 	pageBranch    = 0x01
 	pageLeaf      = 0x02
-	leafBucket    = 0x01 // of a leaf's element: its value is a bucket
+	leafBucket    = 0x01 // flag of a leaf element whose value is a bucket
 	bucketHeader  = 16   // root page, sequence; a bucket without a root page is inline
 	metaLength    = 64
 	metaMagic     = 0xed0cdaed
-	pageOverflows = 1 << 20 // pages that one element can span, far beyond ours
+	pageOverflows = 1 << 20 // most pages that one element may span, far more than ours do
 )
 
-// pageFile walks the pages of a bbolt file. bbolt trusts the offsets in them: a wrong one
-// in an inline bucket, which it copies to the heap, becomes a pointer to nowhere that ends
-// the process when the collector meets it. No recover helps against that.
+// pageFile walks the pages of a bbolt file. bbolt trusts the offsets in them. It copies an inline bucket to the heap,
+// where a wrong offset becomes an invalid pointer that crashes the garbage collector. recover cannot catch that.
 type pageFile struct {
 	file  io.ReaderAt
 	size  uint64 // of a page, in bytes
-	pages uint64 // that there are
+	pages uint64 // in the file
 	seen  map[uint64]bool
 }
 
-// checkPages refuses a file whose pages point outside of themselves. A file without a
-// valid head is left to bbolt, which says so.
+// checkPages rejects a file with out-of-range offsets in its pages. It leaves a file without a valid meta page for
+// bbolt to reject.
 func checkPages(path string) error {
 	file, err := os.Open(path)
 	if err != nil {
@@ -57,8 +55,8 @@ func checkPages(path string) error {
 	return p.page(root)
 }
 
-// confirmDamage replaces an error that calls the metadata at path damaged by the error of reading them, if there is
-// one. bbolt maps the file, so a failing disk and a wild offset both look like a memory fault.
+// confirmDamage rereads the metadata at path if err reports them as corrupt, and returns the read error instead if
+// there is one. bbolt maps the file, so a failing disk and an invalid offset both appear as a memory fault.
 func confirmDamage(path string, err error) error {
 	if fault.CodeOf(err) != fault.Corrupt {
 		return err
@@ -74,7 +72,7 @@ func confirmDamage(path string, err error) error {
 	return err
 }
 
-// root returns the root page of the newest valid head.
+// root returns the root page of the newest valid meta page.
 func (p *pageFile) root() (root uint64, ok bool, err error) {
 	newest := uint64(0)
 	for number := range uint64(2) {
@@ -85,7 +83,7 @@ func (p *pageFile) root() (root uint64, ok bool, err error) {
 			return 0, false, fmt.Errorf("read page %d of the metadata: %w", number, err)
 		}
 		sum := fnv.New64a()
-		_, _ = sum.Write(meta[:metaLength-8]) // a hash takes everything
+		_, _ = sum.Write(meta[:metaLength-8]) // never fails
 		word := func(at int) uint64 { return binary.LittleEndian.Uint64(meta[at:]) }
 		valid := binary.LittleEndian.Uint32(meta) == metaMagic && sum.Sum64() == word(56)
 		if tx := word(48); valid && (!ok || tx > newest) {

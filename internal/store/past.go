@@ -12,8 +12,8 @@ import (
 // MarksMax is the most marks that a directory can have: each is a layer of every image.
 const MarksMax = 256
 
-// ErrNoRestorePoint is returned for a restore point that this copy has dropped, or lacks content of. From
-// [Store.Apply] it means that the copy can go on only by a resync.
+// ErrNoRestorePoint is returned for a restore point that this copy has dropped, or whose content it lacks. From
+// [Store.Apply] it means that the copy needs a resync.
 var ErrNoRestorePoint = errors.New("this copy does not have the restore point")
 
 // RestorePoint is a directory as it was at one position.
@@ -22,9 +22,10 @@ type RestorePoint struct {
 	Time     events.Instant  `json:"time"`
 	Bytes    uint64          `json:"bytes"` // of the history up to the end of its message
 	Name     string          `json:"name"`  // of a mark
-	// Restored says that a restore ended here: no earlier restore point leads to it by replay.
+	// Restored is set if a restore ended here. Replay from an earlier restore point cannot reach it.
 	Restored bool `json:"restored"`
-	// Partial says that an image lacks content in it. It is of no use then, but numbers layers as elsewhere.
+	// Partial is set if an image lacks content. Such a point is unusable, but keeps layer numbers the same as in other
+	// copies.
 	Partial bool `json:"partial"`
 
 	Images       []ImageRecord     `json:"images"` // each with the layer that was closed
@@ -35,7 +36,7 @@ type RestorePoint struct {
 	NextSnapshot events.SnapshotID `json:"next_snapshot"`
 }
 
-// layers returns the layers that the point keeps as they are. Merging leaves such a layer its number.
+// layers returns the layers that the point retains. A merge preserves the number of such a layer.
 func (p *RestorePoint) layers() []LayerID {
 	ids := make([]LayerID, 0, len(p.Images)+len(p.Snapshots))
 	for _, img := range p.Images {
@@ -47,30 +48,30 @@ func (p *RestorePoint) layers() []LayerID {
 	return ids
 }
 
-// Past is the restore points of a copy, and for how long its history is to be kept. Entries set and drop them,
-// so that all copies have the same; a copy that is short of space may drop some earlier ([Past.Drop]).
+// RestorePoints holds a store's restore points and the retention of its history. Entries set and drop the points, so
+// all copies have the same ones. A copy that is short of space may drop some earlier ([RestorePoints.Drop]).
 type Past struct {
 	core       *core
 	layers     *layerStore
 	catalogue  *catalogue
 	jobs       *Jobs
 	unfinished func() []Operation
-	pinned     func() bool // layers have to stay as they are
+	pinned     func() bool // reports whether layers must stay unchanged
 
-	// Guarded by core.mu; only holders of applying change them. points is replaced, never changed.
+	// Guarded by core.mu; changing them also requires applying. points is replaced, never modified.
 	keep    events.HistoryConfigured
 	points  []*RestorePoint // by position
 	changed chan struct{}
 
 	// Guarded by core.applying.
-	held    map[LayerID]int // how many points keep a layer
-	saved   []*RestorePoint // as the metadata have them
-	used    bool            // files may be shared: see state.ledger
-	passing bool            // of a [Fork]: it keeps no past
+	held    map[LayerID]int // how many points reference each layer
+	saved   []*RestorePoint // as recorded in the metadata
+	used    bool            // files may be shared: see state.extended
+	passing bool            // in a [Fork], which retains no restore points
 }
 
-// Points returns how long the history is to be kept, its restore points, oldest first, and what is closed when
-// either changes. The caller must not change them.
+// Points returns the history's retention, its restore points, oldest first, and a channel that is closed when either
+// changes. The caller must not modify the points.
 func (p *Past) Points() (events.HistoryConfigured, []*RestorePoint, <-chan struct{}) {
 	p.core.mu.RLock()
 	defer p.core.mu.RUnlock()
@@ -101,8 +102,7 @@ func (p *Past) usable(at events.Position) (*RestorePoint, error) {
 	return nil, fault.New(fault.NotFound, "%w %v", ErrNoRestorePoint, at)
 }
 
-// replace puts other points in the place of all, and drops the layers that only the old ones kept. applying is
-// held.
+// replace replaces all points, and drops the layers that only the old ones referenced. applying is held.
 func (p *Past) replace(keep events.HistoryConfigured, points []*RestorePoint) {
 	was := p.held
 	p.held = make(map[LayerID]int, len(was))
@@ -128,7 +128,7 @@ func (p *Past) replace(keep events.HistoryConfigured, points []*RestorePoint) {
 	p.catalogue.sweep(freed...)
 }
 
-// adopt takes the past of the metadata or of a source. Layers and images are there already.
+// adopt installs the restore points from the metadata or from a source. Layers and images must exist.
 func (p *Past) adopt(keep events.HistoryConfigured, points []*RestorePoint) error {
 	active := make(map[*layer]bool, len(p.catalogue.images))
 	for _, img := range p.catalogue.images {
@@ -148,7 +148,7 @@ func (p *Past) adopt(keep events.HistoryConfigured, points []*RestorePoint) erro
 	return nil
 }
 
-// spoil notes that a closed layer lacks content. applying is held.
+// markPartial marks all points as partial, because a closed layer lacks content. applying is held.
 func (p *Past) spoil() {
 	points := slices.Clone(p.points)
 	for i, point := range points {
@@ -160,8 +160,8 @@ func (p *Past) spoil() {
 	p.points, p.core.altered = points, true
 }
 
-// check reports whether a fact about the past could be made true. Whether this copy still has a restore point
-// is not asked: others may.
+// check checks that a fact about restore points can be applied. It ignores whether this copy still has a point, because
+// other copies may.
 func (p *Past) check(fact events.Event) error {
 	switch e := fact.(type) {
 	case events.HistoryConfigured, events.RestorePointsDropped:
@@ -183,7 +183,7 @@ func (p *Past) check(fact events.Event) error {
 	return fault.New(fault.Usage, "%T is no operation", fact)
 }
 
-// apply makes a fact about the past true that was checked.
+// apply applies a validated fact about restore points.
 func (p *Past) apply(fact events.Event, at stamp) error {
 	switch e := fact.(type) {
 	case events.HistoryConfigured:
@@ -204,7 +204,7 @@ func (p *Past) apply(fact events.Event, at stamp) error {
 	return nil
 }
 
-// set closes the layer of every image, and keeps all as a restore point.
+// set closes the active layer of every image, and records them as a restore point.
 func (p *Past) set(point RestorePoint, at stamp) error {
 	if p.passing {
 		return nil
@@ -214,7 +214,7 @@ func (p *Past) set(point RestorePoint, at stamp) error {
 	point.Images, point.Snapshots = cat.records()
 	point.NextImage, point.NextSnapshot, point.Jobs = cat.nextImage, cat.nextSnapshot, p.jobs.open()
 	point.Unfinished = p.unfinished()
-	for _, record := range point.Images { // by number: so are the new layers, on every replica
+	for _, record := range point.Images { // sorted by number, so the new layers get the same numbers in every copy
 		img := cat.images[record.ID]
 		if _, err := cat.closeLayer(img); err != nil {
 			return err
@@ -231,8 +231,8 @@ func (p *Past) drop(positions []events.Position) {
 	}))
 }
 
-// Drop gives up restore points at this copy alone; the next checkpoint has that. It fails with the code not_ready
-// while layers have to stay as they are: who copies them would not learn that some are gone.
+// Drop drops restore points in this copy only. The next checkpoint records that. It fails with the code not_ready while
+// layers are pinned, because a first sync would not notice that some are gone.
 func (p *Past) Drop(positions []events.Position) error {
 	p.core.applying.Lock()
 	defer p.core.applying.Unlock()
@@ -246,7 +246,7 @@ func (p *Past) Drop(positions []events.Position) error {
 	return nil
 }
 
-// layerOf returns the layer that a restored image stands on, nil for none.
+// layerOf returns the layer onto which a restored image is rebased, or nil for none.
 func (p *Past) layerOf(e events.ImageRestored) (*layer, error) {
 	if e.Layer == 0 {
 		return nil, nil
@@ -263,8 +263,8 @@ func (p *Past) layerOf(e events.ImageRestored) (*layer, error) {
 	return l, nil
 }
 
-// Bytes returns about how much the layers take that would go, or be merged away, without the restore points that
-// have no name. It takes all that was written over such a point for overwritten.
+// Bytes estimates the space that dropping all unnamed restore points would free. It assumes that every write after such
+// a point overwrote existing data.
 func (p *Past) Bytes() uint64 {
 	p.core.applying.Lock()
 	defer p.core.applying.Unlock()
@@ -286,7 +286,8 @@ func (p *Past) Bytes() uint64 {
 	return blocks * BlockSize
 }
 
-// Outlived reports whether a restore point keeps a snapshot that is gone, or a layer that nothing shows any more.
+// RetainsGarbage reports whether a restore point retains a removed snapshot, or a layer that no image or snapshot uses
+// any more.
 func (p *Past) Outlived(point *RestorePoint) bool {
 	p.core.applying.Lock()
 	defer p.core.applying.Unlock()

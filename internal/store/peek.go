@@ -11,29 +11,29 @@ import (
 	"tidemark/internal/base/vfs"
 )
 
-// Summary is what a replica's last checkpoint and its notes say.
+// Summary is a store's state according to its last checkpoint and its markers.
 type Summary struct {
 	Identity Identity
 	Tags     []events.TagClaimed
 	// Committed is the checkpoint, and Sequence that of its message in the journal.
 	Committed events.Mark
 	Sequence  uint64
-	// Safe and SafeSequence are those of [Notes.NotedSafe].
+	// Safe and SafeSequence are the results of [Markers.RecordedSafe].
 	Safe         events.Mark
 	SafeSequence uint64
-	// Syncing is set during a first sync. After one, the replica is consistent only from Reach on.
+	// Syncing is set during a first sync. After one, the store is consistent only from Reach on.
 	Syncing bool
 	Reach   events.Position
 }
 
-// Peek returns whose copy the replica in a folder is, and the tags of its history as of its last
-// checkpoint, without opening or changing it. Its errors are those of [Open].
+// Peek returns the identity of the store in a folder and its tags as of the last checkpoint, without opening or
+// changing it. Its errors are those of [Open].
 func Peek(fsys vfs.FS, dir string) (id Identity, tags []events.TagClaimed, err error) {
 	s, err := Summarize(fsys, dir)
 	return s.Identity, s.Tags, err
 }
 
-// Summarize is [Peek], and also says where the replica stands in its journal.
+// Summarize is [Peek], and also returns the store's place in its journal.
 func Summarize(fsys vfs.FS, dir string) (Summary, error) {
 	s, err := peek(fsys, dir)
 	if err != nil {

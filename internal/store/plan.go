@@ -7,15 +7,14 @@ import (
 	"tidemark/events"
 )
 
-// plannedMax is how many spans are planned before they are carried out, about: it bounds
-// the memory that a plan of tiny changes takes.
+// plannedMax is roughly how many spans are planned before the plan is executed. It bounds the memory that a plan of
+// tiny changes takes.
 const plannedMax = 16 << 10
 
-// plan is the changes of a step that were checked and are not carried out yet, by object.
-// Changes of different objects are independent: versions order those of one object, and
-// what orders all of them (an operation, a fact, a tag, a flush, the end of the step) has
-// the plan carried out first. So the objects are changed in the order in which they lie in
-// their files, and what an object's later changes overwrite is never written.
+// plan holds the validated changes of a step that are not yet executed, by object. Changes to different objects are
+// independent: versions order the changes of one object, and anything that orders all of them (an operation, a fact, a
+// tag, a flush, the end of the step) executes the plan first. So objects can be changed in file order, and data that a
+// later change overwrites are never written.
 type plan struct {
 	objects []plannedObject
 	spans   []plannedSpan
@@ -29,14 +28,14 @@ type plannedPlace struct {
 	index uint64
 }
 
-// plannedObject is what an object will be.
+// plannedObject is an object's state after the planned changes.
 type plannedObject struct {
 	plannedPlace
 	version     events.Position
-	absent      bool   // it will be marked as missing
-	changes     bool   // it will not be what it is
-	mixed       bool   // something other than whole blocks of data is to be put there
-	load        uint64 // what its changes give the disk to do: see writeLoad
+	absent      bool   // it will be flagged missing
+	changes     bool   // at least one span is not skipped
+	mixed       bool   // some change is not a write of whole blocks
+	load        uint64 // the disk load of its changes: see writeLoad
 	first, last int    // in spans; -1: none
 }
 
@@ -49,8 +48,7 @@ type plannedSpan struct {
 	next    int // the object's next one in spans; -1: none
 }
 
-// object returns the place in the plan of an object: as it is, before anything is planned
-// for it.
+// object returns an object's index in the plan, and adds it with its current state if it is new.
 func (p *plan) object(img *Image, index uint64) int {
 	place := plannedPlace{img, index}
 	if i, ok := p.places[place]; ok {
@@ -90,8 +88,7 @@ func (p *plan) add(object int, s plannedSpan) {
 	}
 }
 
-// arrange brings the objects into the order in which they lie in the files. Nothing can
-// be added after it.
+// sortByFile sorts the objects into file order. Nothing can be added afterwards.
 func (p *plan) arrange() {
 	clear(p.places)
 	slices.SortFunc(p.objects, func(a, b plannedObject) int {
@@ -99,7 +96,7 @@ func (p *plan) arrange() {
 	})
 }
 
-// images yields the objects of each image in turn, once they are arranged.
+// images yields the objects of each image. The plan must be sorted.
 func (p *plan) images(yield func(*Image, []plannedObject) bool) {
 	for rest := p.objects; len(rest) > 0; {
 		img, n := rest[0].image, 1
@@ -113,7 +110,7 @@ func (p *plan) images(yield func(*Image, []plannedObject) bool) {
 	}
 }
 
-// reset empties the plan and lets the memory of messages go.
+// reset empties the plan and drops its references to message memory.
 func (p *plan) reset() {
 	clear(p.places)
 	clear(p.objects)

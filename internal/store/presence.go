@@ -10,19 +10,18 @@ import (
 	"tidemark/internal/base/vfs"
 )
 
-// removedName marks the folder of a replica that is being removed. It stands there, durably,
-// before anything goes, and goes after all else.
+// removedName marks the folder of a store that is being removed. It is created durably before anything is deleted, and
+// is deleted last.
 const removedName = "removed"
 
-// ErrLost is matched by the error about a folder that holds what only a replica leaves there,
-// and not the replica's metadata: they were lost, not yet restored, or lie on a volume that is
-// not mounted. Nothing in such a folder is changed but by [Destroy].
+// ErrLost is matched by the error for a folder that has a store's files but not its metadata. These were lost, are not
+// yet restored, or are on a volume that is not mounted. Only [Destroy] changes such a folder.
 var ErrLost = errors.New("the metadata of the copy are missing")
 
-// absent says what a folder without metadata is. Nil: no replica was ever usable there, or it
-// is being removed, so whatever is left may go. [Create] makes the metadata durable before
-// there can be a layer's file or a note, and [Destroy] marks the folder before it takes any of
-// them; so with one of those, and without the mark, the metadata were lost.
+// checkNotLost classifies a folder without metadata. It returns nil if the folder never held a usable store, or if that
+// is being removed, so that any remaining files may be deleted. [Create] makes the metadata durable before a layer file
+// or a marker can exist, and [Destroy] creates removedName before it deletes any. So if such a file exists without
+// removedName, the metadata were lost.
 func absent(fsys vfs.FS, dir string) error {
 	removed, err := fsys.Exists(filepath.Join(dir, removedName))
 	if err != nil || removed {
@@ -47,7 +46,7 @@ func absent(fsys vfs.FS, dir string) error {
 	return nil
 }
 
-// demandReplica returns an error unless a folder holds a replica: [ErrNotFound], or [ErrLost].
+// requireStore returns [ErrNotFound] or [ErrLost] unless a folder holds a store.
 func demandReplica(fsys vfs.FS, dir string) error {
 	there, err := fsys.Exists(filepath.Join(dir, metaName))
 	if err != nil || there {
@@ -59,8 +58,8 @@ func demandReplica(fsys vfs.FS, dir string) error {
 	return fault.New(fault.NotFound, "no replica there: %w", ErrNotFound)
 }
 
-// wipe removes everything from the folder of a replica but its lock. A crash leaves the
-// replica as it was, or a folder that is marked, or an empty one.
+// wipe removes everything but the lock from a store's folder. A crash leaves the unchanged store, a folder marked as
+// removed, or an empty one.
 func wipe(fsys vfs.FS, dir string) error {
 	names, err := fsys.ReadDir(dir)
 	if err != nil || len(names) == 1 && names[0] == lockName {
@@ -77,7 +76,7 @@ func wipe(fsys vfs.FS, dir string) error {
 			return err
 		}
 	}
-	if err := fsys.SyncDir(dir); err != nil { // nothing else may outlast the mark
+	if err := fsys.SyncDir(dir); err != nil { // no other file may outlast removedName
 		return err
 	}
 	if err := fsys.Remove(filepath.Join(dir, removedName)); err != nil {
@@ -86,9 +85,8 @@ func wipe(fsys vfs.FS, dir string) error {
 	return fsys.SyncDir(dir)
 }
 
-// Empty makes the replica in dir an empty one, in one durable step, whose journal is to be
-// replaced ([Store.NewJournal]): what it holds was never of use to anybody. Files that are
-// left over go when it is opened.
+// Empty resets the store in dir to an empty one whose journal must be replaced ([Store.NewJournal]), in one durable
+// step. It is for a store whose content was never usable. The next Open removes the leftover files.
 func Empty(fsys vfs.FS, dir string) error {
 	if err := empty(fsys, dir); err != nil {
 		return fmt.Errorf("empty the replica in %s: %w", dir, err)
@@ -101,8 +99,8 @@ func empty(fsys vfs.FS, dir string) (err error) {
 	if err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, r.Close()) }() // it is not written to any more
-	// The notes are about the journal that goes.
+	defer func() { err = errors.Join(err, r.Close()) }() // it is not written to again
+	// The markers describe the old journal.
 	for _, note := range []string{safeName, dueName, metaNewName} {
 		if err := fsys.RemoveAll(filepath.Join(dir, note)); err != nil {
 			return err
@@ -112,7 +110,7 @@ func empty(fsys vfs.FS, dir string) (err error) {
 		return err
 	}
 	id := r.Identity()
-	id.History = "" // that of its next source
+	id.History = "" // it adopts that of its next source
 	fresh := filepath.Join(dir, metaNewName)
 	if err := createMetadata(fresh, id, true, r.files.next); err != nil {
 		return err
@@ -123,11 +121,11 @@ func empty(fsys vfs.FS, dir string) (err error) {
 	return fsys.SyncDir(dir)
 }
 
-// markRemoved says, durably, that a replica is being removed. From here on there is none.
+// markRemoved durably marks a store as being removed. From then on it no longer exists.
 func markRemoved(fsys vfs.FS, dir string) error {
 	marked := filepath.Join(dir, removedName)
 	err := fsys.Rename(filepath.Join(dir, metaName), marked)
-	if errors.Is(err, fs.ErrNotExist) { // they are lost, or this was begun before
+	if errors.Is(err, fs.ErrNotExist) { // the metadata are lost, or an earlier removal was interrupted
 		var file vfs.File
 		if file, err = fsys.Create(marked); err == nil {
 			err = file.Close()

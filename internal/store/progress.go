@@ -12,64 +12,64 @@ import (
 	"tidemark/internal/base/fault"
 )
 
-// progress is which history a copy follows, and how far it has come in it.
+// progress records which history a store follows, and how far it has come.
 type progress struct {
 	core *core
 
 	// Guarded by core.applying.
-	passed     events.Position // within a step: where the last message ends that was dealt with
+	passed     events.Position // within a step: the end of the last processed message
 	reach      events.Position // the last position that an installed object may include
 	syncing    bool
 	resync     resync
 	newJournal bool // see [Store.Rewind]
 	tagsSaved  int
-	goneTags   []events.Tag // that the next checkpoint forgets
+	goneTags   []events.Tag // to be deleted by the next checkpoint
 
 	// Guarded by core.mu.
 	identity  Identity
 	tags      []events.TagClaimed
-	begun     events.Position // where the step ends that is being applied, or was
-	staged    events.Position // where the last message ends that was staged
+	begun     events.Position // the end of the current or last step
+	staged    events.Position // the end of the last staged message
 	applied   events.Mark
 	seq       uint64
 	committed commitPoint
 }
 
-// identityNow is [Store.Identity].
+// currentIdentity is [Store.Identity].
 func (p *progress) identityNow() Identity {
 	p.core.mu.RLock()
 	defer p.core.mu.RUnlock()
 	return p.identity
 }
 
-// shown returns how far entries were staged.
+// stagedEnd returns how far entries were staged.
 func (p *progress) shown() events.Position {
 	p.core.mu.RLock()
 	defer p.core.mu.RUnlock()
 	return p.staged
 }
 
-// appliedNow is [Store.Applied].
+// currentApplied is [Store.Applied].
 func (p *progress) appliedNow() events.Mark {
 	p.core.mu.RLock()
 	defer p.core.mu.RUnlock()
 	return p.applied
 }
 
-// committedNow is [Store.Committed].
+// currentCommitted is [Store.Committed].
 func (p *progress) committedNow() (mark events.Mark, seq uint64) {
 	p.core.mu.RLock()
 	defer p.core.mu.RUnlock()
 	return p.committed.mark, p.committed.seq
 }
 
-// catchingUp reports whether objects may include entries behind what was applied.
+// catchingUp reports whether objects may include entries after the applied ones.
 func (p *progress) catchingUp() bool { return max(p.applied.Position, p.passed) < p.reach }
 
-// consistent is [Store.Consistent] for the holder of applying.
+// consistent is [Store.Consistent] for a caller that holds applying.
 func (p *progress) consistent() bool { return !p.syncing && !p.catchingUp() }
 
-// follows reports whether a message continues the history up to a mark.
+// checkContinues checks that a message continues the history that ends at applied.
 func (p *progress) follows(m events.JournalMessage, applied events.Mark) error {
 	end := m.Ends()
 	if m.Follows(applied) {
@@ -89,14 +89,13 @@ func (p *progress) follows(m events.JournalMessage, applied events.Mark) error {
 	}
 	switch m := m.(type) {
 	case *events.Batch:
-		// A writer's messages end where they end: one that begins at or before what
-		// was applied, and ends beyond it, is another writer's.
+		// One writer's messages never overlap. A message that begins at or before the applied position, and ends after it, is
+		// another writer's.
 		if m.Tag == at.Tag() && m.First <= at.Entry()+1 {
 			return diverged
 		}
 	case *events.TagClaimed:
-		// The new owner continues a history that lacks what was applied here, or
-		// holds something else there.
+		// The new owner continues a history that lacks entries applied here, or has different ones.
 		if m.Predecessor.Position <= at {
 			return diverged
 		}
@@ -104,16 +103,15 @@ func (p *progress) follows(m events.JournalMessage, applied events.Mark) error {
 	return gap
 }
 
-// ours reports whether the end of a message at or before what was applied lies in the
-// history that led here, as far as the tags kept can tell: in one of them, and not
-// behind the entry that the next one continues.
+// inHistory reports whether the end of a message at or before the applied position belongs to this history, as far as
+// the known tags show. It must be in one of them, and not after the entry that the next tag continues.
 func (p *progress) ours(end events.Mark) bool {
 	i, found := slices.BinarySearchFunc(p.tags, end.Position.Tag(), func(t events.TagClaimed, tag events.Tag) int {
 		return cmp.Compare(t.Tag, tag)
 	})
 	switch {
 	case !found:
-		return i == 0 // older than any tag that we know
+		return i == 0 // older than any known tag
 	case end.Position == p.tags[i].Mark.Position && end.Chain != p.tags[i].Mark.Chain:
 		return false
 	case i+1 < len(p.tags):
@@ -166,7 +164,7 @@ func (p *progress) rewind(to events.Mark) error {
 	p.tags = slices.Clone(p.tags[:keep])
 	p.tagsSaved = min(p.tagsSaved, keep)
 	p.begun, p.applied, p.seq = to.Position, to, 0
-	p.reach = min(p.reach, to.Position) // it was passed
+	p.reach = min(p.reach, to.Position) // replay has already passed it
 	p.newJournal, p.core.altered = true, true
 	return nil
 }
@@ -200,7 +198,7 @@ func (p *progress) endSync(reached, logged events.Position) error {
 	return nil
 }
 
-// takePlace is [Store.TakePlace] up to its checkpoint.
+// becomeReplacement is [Store.BecomeReplacement] up to its checkpoint.
 func (p *progress) takePlace(number uint64, keep string) error {
 	p.core.applying.Lock()
 	defer p.core.applying.Unlock()
@@ -228,7 +226,7 @@ func (p *progress) gather(c *commit) {
 	p.tagsSaved, p.goneTags = len(p.tags), nil
 }
 
-// load reads where the last checkpoint left the copy, and returns its state record.
+// load reads the store's position as of the last checkpoint, and returns the state record.
 func (p *progress) load(tx *bbolt.Tx) (s state, err error) {
 	d, err := record(tx, bucketReplica, keyIdentity)
 	if err != nil {
@@ -258,7 +256,7 @@ func (p *progress) loadTags(tx *bbolt.Tx, count uint64) error {
 	err := each(tx, bucketTags, 4, count, func(key []byte, d *decoder) error {
 		t, err := events.DecodeTagClaimed(d.bytes(uint64(len(d.b))))
 		if err != nil {
-			return corrupt("tag %x in the metadata: %v", key, err) // not wrapped: it is no damage of a journal
+			return corrupt("tag %x in the metadata: %v", key, err) // not wrapped: it must not match as a damaged journal
 		}
 		if uint32(t.Tag) != binary.BigEndian.Uint32(key) {
 			return corrupt("tag %d in the metadata lies under %x", t.Tag, key)

@@ -8,8 +8,8 @@ import (
 	"tidemark/internal/base/fault"
 )
 
-// Reader reads a replica object by object for whoever copies or compares it, while entries are
-// applied. It remembers which reads of the files have failed, also those of images and snapshots.
+// Reader reads a store object by object, for copying or comparing, while entries are applied. It also records all
+// failed reads of the files, including those through images and snapshots.
 type Reader struct {
 	core      *core
 	progress  *progress
@@ -19,8 +19,8 @@ type Reader struct {
 	bad badReads
 }
 
-// withObject calls f with an object of a layer, nil if it was never touched, which does
-// not change meanwhile. ok is false when there is no such layer.
+// withObject calls f with a locked object of a layer, or with nil if the object was never touched. ok is false if there
+// is no such layer.
 func (r *Reader) withObject(id LayerID, index uint64, f func(l *layer, o *object) error) (ok bool, err error) {
 	r.core.mu.RLock()
 	l := r.layers.byID[id]
@@ -48,10 +48,9 @@ func (r *Reader) withObject(id LayerID, index uint64, f func(l *layer, o *object
 	return true, f(l, l.objects.get(index))
 }
 
-// LayerObjects yields the indices of all objects that a layer itself has, ascending, and
-// how many bytes of data each holds. An
-// object that comes to be meanwhile may be missed. A layer that is not there is
-// [ErrNotFound]; one that goes meanwhile ends the sequence.
+// LayerObjects yields the index and data size of each object that a layer itself has, in ascending order. It may miss
+// an object that is created meanwhile. It fails with [ErrNotFound] for an unknown layer. If the layer is dropped
+// meanwhile, the sequence ends.
 func (r *Reader) LayerObjects(id LayerID) (iter.Seq2[uint64, uint64], error) {
 	r.core.mu.RLock()
 	l := r.layers.byID[id]
@@ -62,7 +61,7 @@ func (r *Reader) LayerObjects(id LayerID) (iter.Seq2[uint64, uint64], error) {
 	return func(yield func(uint64, uint64) bool) {
 		for index, more := uint64(0), true; more; {
 			found, next, bytes := false, index, uint64(0)
-			// Nothing in here fails; a layer that is gone leaves more false.
+			// The callback never fails. If the layer is gone, more is false.
 			more, _ = r.withObject(id, index, func(l *layer, o *object) error {
 				found, next = o != nil && o.version != 0, l.objects.after(index)
 				if found && o.blocks != nil {
@@ -78,13 +77,12 @@ func (r *Reader) LayerObjects(id LayerID) (iter.Seq2[uint64, uint64], error) {
 	}, nil
 }
 
-// CopyObject returns one object of a layer as it is: what was applied to it, never what is
-// only staged, and its version, both of one moment. Data uses the room of buf if it
-// suffices. A layer that is not there is [ErrNotFound]; an object that the layer does not
+// CopyObject atomically reads the version and the applied data of one object of a layer, without staged data. Data
+// reuses buf if it is large enough. It fails with [ErrNotFound] for an unknown layer. An object that the layer does not
 // have has version 0 and no data.
 //
-// After a crash files may be ahead of versions, so a replica is no source until it has
-// replayed what it had applied before.
+// After a crash the files may be ahead of the versions, so a store cannot be a source until it has replayed everything
+// that it had applied before.
 func (r *Reader) CopyObject(id LayerID, index uint64, buf []byte) (ObjectCopy, error) {
 	out := ObjectCopy{AtLeast: r.progress.appliedNow().Position, Data: buf[:0]}
 	ok, err := r.withObject(id, index, func(l *layer, o *object) error {

@@ -8,17 +8,16 @@ import (
 	"tidemark/internal/base/fault"
 )
 
-// Identity says whose copy a replica is.
+// Identity names the directory of which a store is a copy.
 type Identity struct {
 	Directory events.DirectoryID   `json:"directory"`
 	Name      events.DirectoryName `json:"name"`
-	// History identifies the history that the copy follows, whatever its position:
-	// two copies of different histories have nothing in common. A follower learns it
-	// from its source when the first sync begins.
+	// History identifies the history that the copy follows, at any position. Copies of different histories have nothing in
+	// common. A follower adopts it from its source when the first sync begins.
 	History string `json:"history"`
 }
 
-// check refuses what the metadata could not hold.
+// check rejects an identity that is too long for the metadata.
 func (id Identity) check() error {
 	for _, s := range []string{string(id.Directory), id.Name.Pool, id.Name.Path, id.History} {
 		if len(s) > stringMax {
@@ -41,11 +40,11 @@ type ImageRecord struct {
 	ObjectSize    uint64            `json:"object_size"` // bytes
 	Version       events.Position   `json:"version"`
 	Links         []string          `json:"links"` // its other names, oldest first
-	Layer         LayerID           `json:"layer"` // that writes go to
+	Layer         LayerID           `json:"layer"` // the active layer
 	Features      []string          `json:"features"`
 	Metadata      map[string]string `json:"metadata"`
 	SnapshotLimit uint32            `json:"snapshot_limit"`
-	Parent        events.SnapshotID `json:"parent"`            // that a clone stands on; 0: none
+	Parent        events.SnapshotID `json:"parent"`            // the snapshot that a clone is based on; 0: none
 	Grafted       bool              `json:"grafted,omitempty"` // see attributes
 }
 
@@ -62,20 +61,20 @@ type SnapshotRecord struct {
 	Layer     LayerID           `json:"layer"`
 }
 
-// LayerID numbers a layer within its directory, from 1, in the order in which operations
-// made them. It is the same on every replica, and never used again.
+// LayerID numbers a layer within its directory, from 1, in the order of creation. It is the same in every copy, and
+// never reused.
 type LayerID uint32
 
 // LayerRecord is a layer as a first sync carries it.
 type LayerRecord struct {
 	ID         LayerID         `json:"id"`
-	Parent     LayerID         `json:"parent"`      // the layer that it stands on; 0: none
-	Owner      events.ImageID  `json:"owner"`       // the image that it was made for
+	Parent     LayerID         `json:"parent"`      // 0: none
+	Owner      events.ImageID  `json:"owner"`       // the image that it was created for
 	ObjectSize uint64          `json:"object_size"` // bytes
 	Size       uint64          `json:"size"`        // bytes: of the image or snapshot that it holds
 	Overlap    uint64          `json:"overlap"`     // bytes of the parent that show through
 	Floor      events.Position `json:"floor"`       // version of objects that it does not have; 0: the parent's
-	FloorEnd   uint64          `json:"floor_end"`   // bytes: where Floor ends to hold
+	FloorEnd   uint64          `json:"floor_end"`   // offset at which Floor stops applying
 }
 
 // layerObjectName names an object in an error.
@@ -86,7 +85,7 @@ func layerObjectName(id LayerID, index uint64) string {
 // Operation is an operation that was started and has not finished.
 type Operation struct {
 	Started events.Position // the position of its start, which is its number
-	Intent  events.Event    // what its finish makes true
+	Intent  events.Event    // the fact that its finish applies
 }
 
 type jsonOperation struct {
@@ -118,39 +117,38 @@ func (o *Operation) UnmarshalJSON(b []byte) error {
 	return nil
 }
 
-// causeMax bounds what is kept of a cause, in bytes.
+// causeMax bounds the stored text of a cause, in bytes.
 const causeMax = 512
 
-// Aside says of an image that was set aside why, and what it shows. See the package's
-// documentation.
+// Quarantine describes why an image is quarantined, and which content it still has. See the package comment.
 type Aside struct {
-	// From is the first entry that the image lacks. It shows everything before that, and of
-	// what its clients wrote next perhaps parts, like a disk whose power was cut there.
+	// From is the first entry that the image lacks. It includes everything before that, and possibly parts of the next
+	// writes, like a disk that lost power there.
 	From  events.Position `json:"from"`
 	Since events.Instant  `json:"since"` // when that entry was published
 	Cause string          `json:"cause"`
-	// Absent: nothing of the image is here that could be shown, nor of its snapshots.
+	// Absent is set if neither the image nor its snapshots have readable content here.
 	Absent bool `json:"absent,omitempty"`
 }
 
-// AsideImage is an image that was set aside.
+// QuarantinedImage is an image with its quarantine.
 type AsideImage struct {
 	ID   events.ImageID `json:"id"`
 	Name string         `json:"name"`
 	Aside
 }
 
-// resync is what a replica knows of the requests to give its changes up.
+// resync is a store's record of resync requests.
 type resync struct {
-	number uint64 // of the last one that was carried out
-	// replaces: the copy takes the place of the one beside which it was made. It stays so.
+	number uint64 // of the last completed request
+	// replaces is set once this staging copy is to replace the main store. It is never cleared.
 	replaces bool
-	keep     string // under which name the other one is kept; empty: it is not
+	keep     string // the name under which the replaced store is retained; empty: it is destroyed
 }
 
-// unsaved is what is known of a layer's file that could not be written or synced.
+// fileFailure records the failed writes or syncs of a layer's file.
 type unsaved struct {
 	times uint64          // in a row
-	until events.Position // of entries: a checkpoint that reaches it shows that the trouble has passed
+	until events.Position // a checkpoint that reaches this position shows that the file works again
 	cause string
 }

@@ -6,16 +6,16 @@ import (
 	"tidemark/internal/base/fault"
 )
 
-// ContinueIn says, durably, that the message behind a sequence continues the last checkpoint, in a journal that
-// another copy writes: the caller has found it there. So that journal is not to be replaced ([Store.NewJournal]).
-// Nothing may have been applied since that checkpoint.
+// ContinueIn durably records that the message after sequence continues the last checkpoint, in a journal that another
+// copy writes. The caller has verified that. The journal then need not be replaced ([Store.NewJournal]). Nothing may
+// have been applied since the checkpoint.
 func (r *Store) ContinueIn(sequence uint64) error {
 	mark, before := r.Committed()
 	if sequence == before && !r.NewJournal() {
 		return nil
 	}
 	due, _ := r.notes.NotedDue()
-	if r.NewJournal() { // the notes are about a journal that is gone
+	if r.NewJournal() { // the markers describe a journal that is gone
 		due = before
 	}
 	if err := r.notes.renote(mark, sequence); err != nil {
@@ -36,8 +36,8 @@ func (r *Store) ContinueIn(sequence uint64) error {
 	return nil
 }
 
-// TakePlaceInJournal is [Store.TakePlace] for a copy that goes on in the journal which it has followed. The
-// other copy is kept under a name, or, if that is empty, destroyed.
+// BecomeReplacementInJournal is [Store.BecomeReplacement] for a copy that continues in the journal that it has
+// followed. The old copy is retained under the name keep, or destroyed if that is empty.
 func (r *Store) TakePlaceInJournal(keep string) error {
 	r.core.applying.Lock()
 	consistent := r.progress.consistent()

@@ -5,12 +5,12 @@ import (
 	"fmt"
 )
 
-// ErrNotRepairable is returned for blocks whose content cannot be put right where it lies,
-// because it lies where it should not: what is known of them is wrong, not what they hold.
+// ErrNotRepairable is returned for blocks that cannot be repaired in place, because their allocation is wrong rather
+// than their content.
 var ErrNotRepairable = errors.New("the metadata of this copy differ from the source's")
 
-// repair overwrites blocks that a layer shows, unless a snapshot that has a say reads them
-// too. applying, chain and the object's stripe are held.
+// repair overwrites blocks that a layer shows, unless a snapshot for which protects is true reads them too. applying,
+// chain and the object's stripe are held.
 func (cat *catalogue) repair(l *layer, index uint64, repair ObjectCopy, hasSay func(*Snapshot) bool) error {
 	which := checkedBitmap(repair.Blocks, l.objects.full)
 	if which == nil || index >= l.objects.count || which.count*BlockSize != len(repair.Data) {
@@ -38,18 +38,17 @@ func (cat *catalogue) repair(l *layer, index uint64, repair ObjectCopy, hasSay f
 		target.unsynced = true
 		err := target.writeFile(index*l.objectSize+blocks[i]*BlockSize, repair.Data[i*BlockSize:][:BlockSize])
 		if err != nil && lasting(err) {
-			return err // it is no worse than before
+			return err // the block is no worse than before
 		}
 		if err != nil {
 			return cat.core.fail(err)
 		}
 	}
-	cat.core.altered = true // so that the next checkpoint syncs it, whatever else there is
+	cat.core.altered = true // so that the next checkpoint syncs it, even if nothing else has changed
 	return nil
 }
 
-// layerOf returns the layer in whose file a block lies that l shows; nil if it reads as
-// zeroes because it lies in none.
+// layerOf returns the layer whose file stores a block that l shows, or nil if the block is a hole.
 func (l *layer) layerOf(index, block uint64) *layer {
 	for {
 		if o := l.objects.get(index); o != nil {
@@ -67,7 +66,7 @@ func (l *layer) layerOf(index, block uint64) *layer {
 	}
 }
 
-// readElsewhere reports whether a snapshot that has a say reads a block from the same layer.
+// readElsewhere reports whether a snapshot for which protects is true reads a block from target.
 func (cat *catalogue) readElsewhere(target *layer, index, block uint64, hasSay func(*Snapshot) bool) bool {
 	for _, s := range cat.snapshots {
 		if hasSay(s) && index < s.layer.objects.count && s.layer.objectSize == target.objectSize && s.layer.layerOf(index, block) == target {

@@ -8,9 +8,8 @@ import (
 	"tidemark/internal/base/vfs"
 )
 
-// Store is one node's copy of a directory. Its methods and those of its parts may be called
-// concurrently, but [Store.ApplyRun] by one goroutine, the applier, and [Store.Stage] in the order
-// of the journal.
+// Store is one node's copy of a directory. Its methods and those of its parts may be called concurrently. However, only
+// one goroutine, the applier, may call [Store.ApplyRun], and [Store.Stage] must be called in journal order.
 type Store struct {
 	dir  string
 	lock io.Closer
@@ -35,7 +34,7 @@ type Store struct {
 	applier      *applier
 }
 
-// assemble makes the parts of a replica, empty, and hands each those that it works with.
+// newStore creates the empty parts of a store and connects them.
 func assemble(fsys vfs.FS, dir string, lock io.Closer, meta *metadata) *Store {
 	r := &Store{dir: dir, lock: lock, meta: meta, core: &core{}, notes: newNotes(fsys, dir)}
 	r.files = &layerFiles{FS: fsys, dir: dir}
@@ -68,13 +67,13 @@ func assemble(fsys vfs.FS, dir string, lock io.Closer, meta *metadata) *Store {
 		core: r.core, failed: r.failed, progress: r.progress, layers: r.layers, catalogue: r.catalogue,
 		operations: r.operations, witnesses: r.witnesses, clients: r.clients,
 	}
-	// These lead to a part that is made later.
+	// These point to parts that are created later.
 	r.layers.bad, r.catalogue.trash, r.trash.checkpoint = &r.reader.bad, r.trash, r.checkpointer.checkpoint
 	r.catalogue.past, r.operations.jobs, r.past.jobs, r.past.pinned = r.past, r.jobs, r.jobs, r.compactor.held
 	return r
 }
 
-// Identity returns whose copy this is.
+// Identity returns which directory and history the store is a copy of.
 func (r *Store) Identity() Identity { return r.progress.identityNow() }
 
 // Committed returns the mark of the last checkpoint, from which replay starts after
@@ -103,8 +102,7 @@ func (r *Store) Tags() []events.TagClaimed {
 	return slices.Clone(r.progress.tags)
 }
 
-// Strays returns the names of files in the layers' folder that the metadata do not know, and
-// that may yet be the newest data of images: the metadata are older than they, or power was
-// lost in the moment before a checkpoint named them. They are kept until somebody deletes
-// them, or puts the metadata back that name them.
+// Strays returns the files in the layers' folder that the metadata do not name, but that may hold the newest data of
+// images. Either the metadata are older than the files, or power was lost just before a checkpoint named them. They
+// stay until an operator deletes them, or restores metadata that name them.
 func (r *Store) Strays() []string { return slices.Clone(r.files.strays) }

@@ -11,37 +11,35 @@ import (
 	"tidemark/internal/base/vfs"
 )
 
-// Names beside a replica's folder: of the copy that is to take its place, and of those
-// whose place was taken and that are kept, with the position where each ended.
+// Suffixes of a store's sibling folders: the staging copy that is to replace it, and replaced copies that are retained,
+// whose names end in their last position.
 const (
 	besideSuffix  = ".resync"
 	refusedSuffix = ".refused-"
 )
 
-// Beside returns the folder in which a copy is prepared that is to take the place of the
-// replica in dir.
+// StagingDir returns the folder in which a copy is prepared to replace the store in dir.
 func Beside(dir string) string { return dir + besideSuffix }
 
-// Local returns the folder of the replica that holds the content of the local images of the one in dir.
+// LocalDir returns the folder of the store that holds the content of the local images of the store in dir.
 func Local(dir string) string { return dir + ".local" }
 
-// Refused returns the folder in which the replica of dir is kept once another has taken
-// its place; name tells it from others that are kept.
+// RefusedDir returns the folder in which the store in dir is retained after it is replaced. name distinguishes it from
+// other retained copies.
 func Refused(dir, name string) string { return dir + refusedSuffix + name }
 
-// IsRefused reports whether a name in the folder of all replicas is one from [Refused].
+// IsRefused reports whether a folder name comes from [RefusedDir].
 func IsRefused(name string) bool { return strings.Contains(name, refusedSuffix) }
 
-// Resynced returns the number of the last request to give changes up that was carried out;
-// zero if there was none.
+// Resynced returns the number of the last completed resync request, or zero.
 func (r *Store) Resynced() uint64 {
 	r.core.applying.Lock()
 	defer r.core.applying.Unlock()
 	return r.progress.resync.number
 }
 
-// SetResynced notes, durably, that all requests up to a number are carried out, or are void.
-// A smaller number than is known changes nothing.
+// SetResynced durably records that all resync requests up to a number are completed or void. The number never
+// decreases.
 func (r *Store) SetResynced(number uint64) error {
 	r.core.applying.Lock()
 	known := number <= r.progress.resync.number
@@ -58,11 +56,10 @@ func (r *Store) SetResynced(number uint64) error {
 	return nil
 }
 
-// TakePlace makes this copy, durably, the one that takes the place of the replica beside
-// which it was made ([Beside]), to carry out the request of a number: [Replace] does it. Its
-// journal is another from here on, which begins at its mark ([Store.NewJournal]). The other
-// copy is kept under a name, or, if that is empty, destroyed. A copy that is not consistent is
-// refused with [ErrSyncing].
+// BecomeReplacement durably records that this staging copy ([StagingDir]) is to replace the main store, completing
+// resync request number. [Replace] then does the replacing. The copy needs a new journal, which begins at its mark
+// ([Store.NewJournal]). The old copy is retained under the name keep, or destroyed if that is empty. It fails with
+// [ErrSyncing] if this copy is not consistent.
 func (r *Store) TakePlace(number uint64, keep string) error {
 	if err := r.progress.takePlace(number, keep); err != nil {
 		return fmt.Errorf("take the place of another copy: %w", err)
@@ -73,10 +70,9 @@ func (r *Store) TakePlace(number uint64, keep string) error {
 	return nil
 }
 
-// Replace carries out what [Store.TakePlace] decided: the copy beside dir takes the place
-// of the one in dir. A crash at any moment leaves what another call goes on with. done is
-// false if there is no copy beside dir, or if it has not been decided that it takes the
-// place: it stays as it is then. Images that were removed and are kept outlast the copy: see bequeath.
+// Replace replaces the store in dir with its staging copy, as decided by [Store.BecomeReplacement]. After a crash at
+// any point, another call completes it. done is false, and nothing changes, if there is no staging copy or no such
+// decision. The old copy's trash survives: see preserveTrash.
 func Replace(fsys vfs.FS, dir string) (done bool, err error) {
 	state, err := besideState(fsys, dir)
 	if err != nil || !state.replaces {
@@ -88,10 +84,9 @@ func Replace(fsys vfs.FS, dir string) (done bool, err error) {
 	return true, nil
 }
 
-// besideState returns what the copy beside dir knows of resyncs; nothing if there is none. If that is
-// to take the place of the one in dir, both are prepared for it. One
-// that cannot be read is in nobody's way while the copy in dir is there: what may have been
-// decided has not begun then.
+// prepareReplacement returns the resync record of dir's staging copy, or zero if there is none. If that copy is to
+// replace the store in dir, it prepares both. A corrupt staging copy is ignored while the store in dir exists, because
+// no replacement has begun then.
 func besideState(fsys vfs.FS, dir string) (resync, error) {
 	r, err := Open(fsys, Beside(dir))
 	if errors.Is(err, ErrNotFound) {
@@ -120,7 +115,7 @@ func replace(fsys vfs.FS, dir, keep string) error {
 	switch {
 	case there && keep != "":
 		err = fsys.Rename(dir, Refused(dir, keep))
-		if err == nil { // it must not be lost to the one that takes its name
+		if err == nil { // the rename must be durable before the staging copy takes the name
 			err = fsys.SyncDir(filepath.Dir(dir))
 		}
 	case there:
@@ -135,10 +130,10 @@ func replace(fsys vfs.FS, dir, keep string) error {
 	return fsys.SyncDir(filepath.Dir(dir))
 }
 
-// Drop destroys the copy beside dir, whatever there is of it; none is no error.
+// DropStaging destroys dir's staging copy, if there is one.
 func Drop(fsys vfs.FS, dir string) error { return destroyAny(fsys, Beside(dir)) }
 
-// DropLocal is [Drop] for the replica of the local images.
+// DropLocal destroys the store of dir's local images, if there is one.
 func DropLocal(fsys vfs.FS, dir string) error { return destroyAny(fsys, Local(dir)) }
 
 func destroyAny(fsys vfs.FS, dir string) error {
@@ -149,7 +144,7 @@ func destroyAny(fsys vfs.FS, dir string) error {
 	return err
 }
 
-// RefusedFolders returns the folders of the replicas that are kept beside dir, in order.
+// RefusedFolders returns the folders of dir's retained copies, in order.
 func RefusedFolders(fsys vfs.FS, dir string) ([]string, error) {
 	names, err := fsys.ReadDir(filepath.Dir(dir))
 	if errors.Is(err, fs.ErrNotExist) {
@@ -167,8 +162,8 @@ func RefusedFolders(fsys vfs.FS, dir string) ([]string, error) {
 	return folders, nil
 }
 
-// Retire keeps the replica in dir under a name, or, if that is empty, destroys it. It destroys those beside it, except
-// the ones that are kept.
+// Retire retains the store in dir under the name keep, or destroys it if that is empty. It destroys the sibling stores,
+// except retained ones.
 func Retire(fsys vfs.FS, dir, keep string) (err error) {
 	if keep == "" {
 		err = destroyAny(fsys, dir)
@@ -181,8 +176,7 @@ func Retire(fsys vfs.FS, dir, keep string) (err error) {
 	return errors.Join(Drop(fsys, dir), DropLocal(fsys, dir), DropFork(fsys, dir))
 }
 
-// DropAll destroys all replicas beside dir: the one that was prepared, that of the local images,
-// a fork, and those that are kept.
+// DropAll destroys all sibling stores of dir: the staging copy, the store of local images, a fork, and retained copies.
 func DropAll(fsys vfs.FS, dir string) error {
 	folders, err := RefusedFolders(fsys, dir)
 	errs := []error{err, Drop(fsys, dir), DropLocal(fsys, dir), DropFork(fsys, dir)}

@@ -9,32 +9,26 @@ import (
 	"tidemark/internal/base/fault"
 )
 
-// Apply applies a safe message of the journal that continues [Store.Applied]. seq is
-// its sequence in the journal's stream, kept by the next checkpoint. What
-// [Store.Stage] made visible of the message gives way to what is applied. A run of parts
-// that the message cuts is void: use [Store.ApplyRun].
+// Apply applies a safe message of the journal that continues [Store.Applied]. seq is its sequence in the journal's
+// stream, which the next checkpoint stores. The applied data replace what [Store.Stage] made visible of the message. A
+// run that extends beyond the message is void: use [Store.ApplyRun].
 //
-// A message that does not continue what was applied is a [*GapError] or, when it
-// belongs to another history, a [*DivergedError]. An entry that meets an object of the
-// wrong version is a [*MismatchError], and one that cannot be (it ends beyond its
-// image, is about an image that is not there, or makes a fact true that [Store.Check]
-// refuses) has the code [fault.Corrupt]; nothing of such an entry is changed. While a
-// first sync runs it is [ErrSyncing].
+// A message that does not continue the applied ones is a [*GapError] or, if it belongs to another history, a
+// [*DivergedError]. An entry that finds an object with the wrong version is a [*MismatchError]. An invalid entry (one
+// that ends beyond its image, names an unknown image, or has a fact that [Store.Check] rejects) has the code
+// [fault.Corrupt]. Such entries change nothing. During a first sync Apply fails with [ErrSyncing].
 //
-// When entries before the wrong one were applied, or the files could not be changed,
-// the replica has failed: it can still be read, but this and every later Apply and
-// Checkpoint returns the error. Open it again and replay.
+// If entries before the rejected one were applied, or if the files could not be changed, the store has failed. It can
+// still be read, but every later Apply and Checkpoint returns the error. Reopen it and replay.
 func (r *Store) Apply(m events.JournalMessage, seq uint64) error {
 	return r.ApplyRun([]events.JournalMessage{m}, seq)
 }
 
-// ApplyRun applies consecutive messages as one step: no checkpoint falls between them. It
-// is what a change of several entries needs that spans messages, and it is cheaper than as
-// many calls of Apply: what lies side by side is written at once, what is overwritten in
-// the same step is not written. The parts of a change that is not complete within ms are
-// void: they change nothing, and what was staged of them disappears. seq is the sequence
-// of the last message. Errors are those of [Store.Apply], which is ApplyRun of one
-// message; of a step that fails the messages before the wrong one may be applied or not.
+// ApplyRun applies consecutive messages as one step: no checkpoint falls between them. A run that spans messages
+// requires this. It is also cheaper than separate calls of Apply, because adjacent writes are merged and overwritten
+// data are skipped. A run that is incomplete within ms is void: it changes nothing, and its staged data are removed.
+// seq is the sequence of the last message. Errors are those of [Store.Apply], which is ApplyRun of one message. If a
+// step fails, the messages before the failing one may or may not be applied.
 func (r *Store) ApplyRun(ms []events.JournalMessage, seq uint64) error {
 	r.core.gate.Lock()
 	defer r.core.gate.Unlock()
@@ -68,26 +62,23 @@ func (r *Store) ApplyRun(ms []events.JournalMessage, seq uint64) error {
 	return r.applier.checkCaughtUp()
 }
 
-// PauseApply keeps messages from being applied until release is called, and returns the
-// position between two messages at which the replica stands.
+// PauseApply blocks the applying of messages until release is called, and returns the applied position.
 func (r *Store) PauseApply() (at events.Position, release func()) {
 	r.core.gate.Lock()
 	return r.Applied().Position, sync.OnceFunc(r.core.gate.Unlock)
 }
 
-// Stage makes the IO entries of a logged batch visible to reads before they may be
-// applied: they are logged, but not yet safe. Nothing but memory is touched. The
-// batch's memory is read until [Store.Apply] of the same batch returned nil, or
-// until [Store.Close]. Batches are staged in the journal's order; one that was
-// applied is left out. Entries of images that do not exist yet, and whatever lies beyond an
-// image's end, show only when applied.
+// Stage makes the IO entries of a batch visible to reads while they are logged but not yet safe, and so may not be
+// applied. It changes only memory. The store reads the batch's memory until [Store.Apply] of the same batch has
+// returned nil, or until [Store.Close]. Batches must be staged in journal order. One that is already applied is
+// ignored. Entries for images that do not exist yet, and data beyond an image's end, become visible only when applied.
 func (r *Store) Stage(b *events.Batch) {
 	r.core.mu.Lock()
 	applied := r.progress.applied.Position
 	r.progress.staged = b.End.Position
 	r.core.mu.Unlock()
 	if b.End.Position <= applied {
-		return // nothing would take it away again
+		return // nothing would ever unstage it
 	}
 	for i := range b.Entries {
 		c, ok := changeOf(b.Entries[i].Event)
@@ -100,13 +91,13 @@ func (r *Store) Stage(b *events.Batch) {
 	}
 }
 
-// Checkpoint makes what was applied durable and returns the mark that a replica opened
-// after a crash has: first the data is written back and synced, then versions, allocation and the mark
-// are committed in one transaction. Apply and reads go on meanwhile. Without changes it
-// does nothing. ctx is looked at before it begins; a sync cannot be stopped.
+// Checkpoint makes the applied messages durable, and returns the mark at which the store would reopen after a crash. It
+// first writes back and syncs the data, and then commits versions, allocation and the mark in one transaction. Apply
+// and reads continue meanwhile. Without changes it does nothing. ctx is checked only at the start, because a sync
+// cannot be cancelled.
 //
-// After a failure of a sync or of the transaction nothing is known about the disk, and
-// the kernel may have dropped what it could not write: the replica has failed for good.
+// After a failed sync or transaction the state of the disk is unknown, and the kernel may have dropped the pages that
+// it could not write. The store has then failed permanently.
 func (r *Store) Checkpoint(ctx context.Context) (events.Mark, error) {
 	if err := ctx.Err(); err != nil {
 		return events.Mark{}, fmt.Errorf("checkpoint: %w", err)
@@ -114,9 +105,9 @@ func (r *Store) Checkpoint(ctx context.Context) (events.Mark, error) {
 	return r.checkpointer.checkpoint()
 }
 
-// WriteBack has the disk write what was applied and gains nothing by waiting, a bounded amount at a time,
-// so that the next checkpoint finds less to do. It makes nothing durable. Apply and reads go on meanwhile.
-// A failure is one of [Store.Checkpoint]: the system may not report it again.
+// WriteBack writes to disk, in bounded pieces, the applied data that gain nothing by waiting, so that the next
+// checkpoint has less to do. It makes nothing durable. Apply and reads continue meanwhile. An error fails the store as
+// in [Store.Checkpoint], because the kernel may not report it again.
 func (r *Store) WriteBack() error {
 	r.core.checkpointing.Lock()
 	defer r.core.checkpointing.Unlock()

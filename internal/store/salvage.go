@@ -8,10 +8,9 @@ import (
 	"tidemark/events"
 )
 
-// salvage deals with the planned changes of an image of which its file has refused one. They
-// are made again, one entry after the other, as far as that goes: so the image holds all
-// entries before the first that cannot be applied. From there on it is set aside, and the
-// other images go on. It returns an error that concerns all of them.
+// salvage handles an image whose file has rejected a planned change. It repeats the changes entry by entry, so that the
+// image includes all entries before the first that fails. It quarantines the image from there on, and the other images
+// continue. An error that it returns concerns the whole store.
 func (a *applier) salvage(img *Image, objects []plannedObject, locked bool, cause error) error {
 	if !lasting(cause) {
 		return cause
@@ -22,7 +21,7 @@ func (a *applier) salvage(img *Image, objects []plannedObject, locked bool, caus
 		if a.failed.forgives(img.active.number, p.firstOf(img).position, p.last, cause) {
 			return cause
 		}
-		// Its objects were copied at different moments: they show none of them.
+		// Its objects were copied at different positions, so together they show no consistent state.
 		a.catalogue.setAsideAbove(img.active, Aside{From: p.firstOf(img).position, Since: p.firstOf(img).time, Cause: plain(cause)})
 	} else if refused, err := w.inOrder(p, img, objects, locked); err != nil {
 		if !lasting(err) || a.failed.forgives(img.active.number, refused.position, p.last, err) {
@@ -41,9 +40,9 @@ func (p *plan) firstOf(img *Image) stamp {
 	return p.spans[slices.IndexFunc(p.spans, func(s plannedSpan) bool { return s.change.image == img.id })].stamp
 }
 
-// inOrder makes the planned changes of an image in the order of the log, until one is refused:
-// it returns which, and why. Of an entry's objects the last one goes first: what lies beyond the
-// largest file is refused before anything of the entry is there.
+// applyInLogOrder applies an image's planned changes in log order until one fails, and returns its stamp and error.
+// Within an entry the last object goes first, so that an entry beyond the largest file size fails before any of it is
+// written.
 func (w *spanWriter) inOrder(p *plan, img *Image, objects []plannedObject, locked bool) (refused stamp, err error) {
 	for first, end := 0, 0; first < len(p.spans); first = end {
 		for end = first + 1; end < len(p.spans) && p.spans[end].stamp.position == p.spans[first].stamp.position; {
@@ -60,7 +59,7 @@ func (w *spanWriter) inOrder(p *plan, img *Image, objects []plannedObject, locke
 	return stamp{}, nil
 }
 
-// one makes a single change of an object.
+// applySpan applies a single change to an object.
 func (w *spanWriter) one(planned *plannedObject, s *plannedSpan, locked bool) error {
 	if s.verdict != apply {
 		return nil // it is there already
@@ -85,8 +84,7 @@ func (w *spanWriter) one(planned *plannedObject, s *plannedSpan, locked bool) er
 	return nil
 }
 
-// unstage lets go of what was staged of an object up to a position, once that is
-// applied or never will be.
+// unstage removes an object's staged data up to a position, once they are applied or never will be.
 func (w *spanWriter) unstage(img *Image, index uint64, to events.Position, locked bool) {
 	s := img.stripe(index)
 	if !locked {
@@ -97,8 +95,7 @@ func (w *spanWriter) unstage(img *Image, index uint64, to events.Position, locke
 	w.witnesses.changed(img, index)
 }
 
-// passes reports whether an entry's change of an image is passed over, because the image was set
-// aside, and takes away what was staged of it.
+// skipIfQuarantined reports whether a change is skipped because the image is quarantined, and unstages it if so.
 func (img *Image) passes(c *change, at stamp) bool {
 	if img == nil || img.aside == nil {
 		return false

@@ -7,9 +7,9 @@ import (
 	"tidemark/internal/base/vfs"
 )
 
-// Objects are changed in groups, because a step of scattered writes has one or two for each object, and a
-// system call for each would take a third of the time. A group's locks are held together, against readers
-// and against who stages, so it is small.
+// Objects are changed in groups, because a step of scattered writes has only one or two per object, and a system call
+// for each would take a third of the time. A group is small, because its locks are held together and block readers and
+// Stage.
 const (
 	groupObjects = 16
 	groupLoad    = 512 << 10 // see writeLoad; one object may have more
@@ -24,7 +24,7 @@ func groupSize(objects []plannedObject) int {
 	return n
 }
 
-// scatter is writes of whole blocks to several objects of a layer, not in the file yet.
+// scatter holds pending writes of whole blocks to several objects of a layer.
 type scatter struct {
 	writes []vfs.Write
 	pieces [][]byte // of all of them
@@ -37,8 +37,9 @@ type scattered struct {
 	from, to uint64
 }
 
-// group changes some objects of an image under their locks; locked says that those are held. Objects that get
-// nothing but whole blocks get them together, and only when all are in the file are they allocated.
+// writeGroup changes some objects of an image under their stripes. locked is true if the caller holds those. Objects
+// that receive only whole blocks are written together, and their blocks are allocated only after all writes have
+// succeeded.
 func (w *spanWriter) group(p *plan, objects []plannedObject, locked bool) error {
 	if !locked {
 		img, stripes := objects[0].image, stripesOf(objects)
@@ -64,7 +65,7 @@ func (w *spanWriter) group(p *plan, objects []plannedObject, locked bool) error 
 	return nil
 }
 
-// gather adds what the writes of an object leave of each other.
+// gather adds an object's writes to the scatter, without the parts that later writes cover.
 func (w *spanWriter) gather(p *plan, planned *plannedObject) {
 	defer w.forget()
 	for i := planned.first; i >= 0; i = p.spans[i].next {
@@ -99,7 +100,7 @@ func (w *spanWriter) writeGathered() error {
 	return nil
 }
 
-// forget lets the memory of messages go.
+// reset drops the references to message memory.
 func (s *scatter) forget() {
 	clear(s.writes)
 	clear(s.pieces)
@@ -119,7 +120,7 @@ func stripesOf(objects []plannedObject) (set stripeSet) {
 	return set
 }
 
-// each goes through the stripes in the order in which they are locked.
+// each visits the stripes in lock order.
 func (set stripeSet) each(img *Image, do func(*stripe)) {
 	for ; set != 0; set &= set - 1 {
 		do(&img.stripes[bits.TrailingZeros64(uint64(set))])

@@ -11,16 +11,16 @@ type SnapshotInfo struct {
 	ID        events.SnapshotID `json:"id"`
 	Name      string            `json:"name"`
 	Size      uint64            `json:"size"`       // bytes
-	Position  events.Position   `json:"position"`   // what it holds: all up to there
+	Position  events.Position   `json:"position"`   // it includes all entries up to here
 	Created   events.Instant    `json:"created"`    // when its entry was published
 	Protected bool              `json:"protected"`  // cannot be removed, may have clones
 	Group     bool              `json:"group"`      // was taken of the whole directory
-	Children  int               `json:"children"`   // clones that stand on it
+	Children  int               `json:"children"`   // number of clones based on it
 	UsedBytes uint64            `json:"used_bytes"` // of its own layer, in whole blocks
 }
 
-// Snapshot is an image as it was at one position: a layer that is written to no more. Its
-// methods may be called concurrently, and fail with [ErrNotFound] once it was removed.
+// Snapshot is an image as it was at one position: a closed layer. Its methods may be called concurrently, and fail with
+// [ErrNotFound] once it was removed.
 type Snapshot struct {
 	catalogue  *catalogue
 	objectSize uint64
@@ -34,12 +34,12 @@ type Snapshot struct {
 	layer *layer // guarded by core.chain; only the applier and Compact change it
 
 	// Guarded by core.mu; only the applier changes them.
-	image     *Image // a pivot gives it another
+	image     *Image // changes with a pivot
 	name      string
 	protected bool
 
-	stale    bool // its record differs from the metadata; the applier's
-	recorded bool // the metadata hold a record of it; the applier's
+	stale    bool // its record differs from the metadata; guarded by core.applying
+	recorded bool // the metadata have a record of it; guarded by core.applying
 }
 
 // ID returns the snapshot's number, which no other snapshot of the directory ever has.
@@ -76,8 +76,7 @@ func (s *Snapshot) info(children int) SnapshotInfo {
 	}
 }
 
-// change changes what a snapshot is called and whether it is protected; the next
-// checkpoint records it.
+// change modifies a snapshot's name or protection, and marks it for the next checkpoint.
 func (s *Snapshot) change(f func()) {
 	s.catalogue.core.mu.Lock()
 	defer s.catalogue.core.mu.Unlock()
@@ -88,7 +87,7 @@ func (s *Snapshot) change(f func()) {
 // Removed is closed when the snapshot is gone: its export ends then.
 func (s *Snapshot) Removed() <-chan struct{} { return s.removed }
 
-// usable reports whether a range of the snapshot can be read. chain is held.
+// usable checks that a range of the snapshot can be read. chain is held.
 func (s *Snapshot) usable(offset, length uint64) error {
 	select {
 	case <-s.removed:
@@ -124,7 +123,7 @@ func (s *Snapshot) ReadAt(p []byte, off int64) (int, error) {
 	return len(p), nil
 }
 
-// locked calls f with the layers kept as they are, if a range can be read.
+// locked calls f with chain held for reading, if a range can be read.
 func (s *Snapshot) locked(offset, length uint64, f func(l *layer) error) error {
 	s.catalogue.core.chain.RLock()
 	defer s.catalogue.core.chain.RUnlock()
@@ -134,8 +133,7 @@ func (s *Snapshot) locked(offset, length uint64, f func(l *layer) error) error {
 	return f(s.layer)
 }
 
-// Extents says which parts of a range are allocated. Errors and bounds are those of
-// [Image.Extents].
+// Extents reports which parts of a range are allocated. Errors and bounds are those of [Image.Extents].
 func (s *Snapshot) Extents(offset, length uint64) (out []Extent, err error) {
 	err = s.locked(offset, length, func(l *layer) error {
 		out = gatherExtents(offset, length, l.objectSize, func(out []Extent, index, from, to uint64) []Extent {

@@ -10,11 +10,10 @@ import (
 // the object's start.
 type segment struct {
 	from, to uint32
-	hole     bool            // given back; false with nil data: zeroes
+	hole     bool            // discarded; false with nil data: zeroes
 	position events.Position // of the entry that staged it
 	data     []byte          // to-from bytes that the batch owns, or nil
-	// repeats says that data is a pattern of any length, of which byte number phase comes
-	// first.
+	// repeats is set if data is a pattern of any length, which starts at index phase.
 	repeats bool
 	phase   uint32
 }
@@ -23,7 +22,7 @@ type segment struct {
 // wins.
 type segments []segment
 
-// search returns the index of the first segment that ends behind at.
+// search returns the index of the first segment that ends after at.
 func (s segments) search(at uint32) int {
 	lo, hi := 0, len(s)
 	for lo < hi {
@@ -64,7 +63,7 @@ func (g *segment) read(p []byte, at uint32) {
 func repeat(p, pattern []byte, phase uint64) {
 	n := copy(p, pattern[phase:])
 	n += copy(p[n:], pattern[:phase])
-	for n < len(p) { // what is there begins at the same phase
+	for n < len(p) { // whole copies end at the same phase
 		n += copy(p[n:], p[:n/len(pattern)*len(pattern)])
 	}
 }
@@ -91,7 +90,7 @@ func (s segments) insert(g segment) segments {
 	return slices.Replace(s, first, last, around[:n]...)
 }
 
-// runs yields the segments that adjoin, together.
+// runs yields each group of adjacent segments.
 func (s segments) runs(yield func(segments) bool) {
 	for len(s) > 0 {
 		n := 1
@@ -113,14 +112,13 @@ func (s segments) appendData(pieces [][]byte) [][]byte {
 	return pieces
 }
 
-// remove takes away what the entry at position staged within [from, to) and is still
-// visible.
+// remove removes the segments within [from, to) that the entry at position staged.
 func (s segments) remove(from, to uint32, position events.Position) segments {
 	first := s.search(from)
 	if first == 0 && len(s) > 0 && s[0].to <= to && s[0].position == position &&
 		(len(s) == 1 || s[1].from >= to) {
 		s[0].data = nil
-		return s[1:] // in order, as sequential writes are applied
+		return s[1:] // fast path: sequential writes are applied in order
 	}
 	out := first
 	i := first

@@ -11,7 +11,7 @@ import (
 	"tidemark/internal/proto/clienttable"
 )
 
-// SyncStart is what a first sync begins with: the source between two messages.
+// SyncStart is the source's state at the message boundary where a first sync begins.
 type SyncStart struct {
 	History   string              `json:"history"`
 	Mark      events.Mark         `json:"mark"`
@@ -24,7 +24,7 @@ type SyncStart struct {
 	Unfinished   []Operation       `json:"unfinished"`
 	NextSnapshot events.SnapshotID `json:"next_snapshot"`
 	NextLayer    LayerID           `json:"next_layer"`
-	// The first release knows none of these four.
+	// Release 0.1.0 has none of these four.
 	Jobs    []Job                    `json:"jobs,omitempty"`
 	Keep    events.HistoryConfigured `json:"keep,omitzero"`
 	Points  []*RestorePoint          `json:"points,omitempty"`
@@ -34,10 +34,9 @@ type SyncStart struct {
 	Sequence uint64 `json:"sequence,omitempty"`
 }
 
-// SyncStart returns what a follower begins a first sync from this replica with. It
-// then copies the objects of all layers in any order, and afterwards replays from the
-// mark. Until they are copied [Compactor.PinLayers] should be in force. It fails
-// with [ErrSyncing] while this replica is not consistent itself.
+// SyncStart returns the state with which a follower begins a first sync from this store. The follower then copies the
+// objects of all layers in any order, and replays from the mark. The caller should pin the layers
+// ([Compactor.PinLayers]) until they are copied. It fails with [ErrSyncing] while this store is not consistent itself.
 func (r *Store) SyncStart() (SyncStart, error) {
 	r.core.applying.Lock()
 	defer r.core.applying.Unlock()
@@ -57,11 +56,10 @@ func (r *Store) SyncStart() (SyncStart, error) {
 	return s, nil
 }
 
-// BeginSync makes an empty replica one that is being synced: it adopts the source's
-// history, mark, tags, images, snapshots, layers and unfinished operations, durably, and
-// waits for the objects. An image that the filesystem could not hold is set aside. It fails with
-// [ErrExists] when the replica is not empty, also when a sync began before: that one
-// goes on where it was.
+// BeginSync starts a first sync in an empty store. It durably adopts the source's history, mark, tags, images,
+// snapshots, layers and unfinished operations; the objects follow. An image that is too large for the filesystem is
+// quarantined. It fails with [ErrExists] if the store is not empty, which includes an interrupted sync: resume that
+// instead.
 func (r *Store) BeginSync(start SyncStart) error {
 	if err := r.adopt(start); err != nil {
 		return fmt.Errorf("begin the first sync: %w", err)
@@ -113,7 +111,7 @@ func (r *Store) adopt(start SyncStart) error {
 	return nil
 }
 
-// check refuses a start that no source can have sent.
+// check rejects a start that no correct source can have sent.
 func (s *SyncStart) check() (*records, error) {
 	rs := &records{images: slices.Clone(s.Images), snapshots: slices.Clone(s.Snapshots), layers: slices.Clone(s.Layers)}
 	rs.next.image, rs.next.snapshot, rs.next.layer = s.NextImage, s.NextSnapshot, s.NextLayer
@@ -140,7 +138,7 @@ func (s *SyncStart) check() (*records, error) {
 	return rs, checkUnderWay(s.Unfinished, s.Jobs, s.Mark.Position)
 }
 
-// checkUnderWay refuses operations and jobs that a source cannot have had at a position.
+// checkUnfinished rejects operations and jobs that a source cannot have had at a position.
 func checkUnderWay(unfinished []Operation, jobs []Job, at events.Position) error {
 	for i, o := range unfinished {
 		if o.Intent == nil || o.Started > at || i > 0 && o.Started <= unfinished[i-1].Started {
@@ -155,8 +153,8 @@ func checkUnderWay(unfinished []Operation, jobs []Job, at events.Position) error
 	return nil
 }
 
-// Wants reports whether a first sync is to copy the objects of a layer: not if nothing that stands
-// on it can be shown, because it was set aside.
+// NeedsLayer reports whether a first sync must copy a layer's objects. It need not if all images that depend on the
+// layer are quarantined as absent.
 func (r *Store) Wants(id LayerID) bool {
 	r.core.applying.Lock()
 	defer r.core.applying.Unlock()
@@ -172,10 +170,9 @@ func (r *Store) Wants(id LayerID) bool {
 	return false
 }
 
-// InstallObject puts a copy of a layer's object in place of what is there; the next
-// checkpoint makes it durable. An object that lies beyond the image's end as of the
-// sync's start is left out, because replay makes it. A copy that is older than the
-// sync's start is [ErrStale], one that contradicts itself has the code [fault.Corrupt].
+// InstallObject replaces an object of a layer with a copy. The next checkpoint makes it durable. An object beyond the
+// image's end as of the sync's start is ignored, because replay creates it. A copy older than the sync's start is
+// [ErrStale], and an inconsistent one has the code [fault.Corrupt].
 func (r *Store) InstallObject(layer LayerID, index uint64, c ObjectCopy) error {
 	r.core.applying.Lock()
 	defer r.core.applying.Unlock()
@@ -198,7 +195,7 @@ func (r *Store) InstallObject(layer LayerID, index uint64, c ObjectCopy) error {
 	}
 	defer r.catalogue.lockObject(l, index)()
 	err = l.install(index, c, blocks, hidden)
-	if err != nil && lasting(err) { // does it?
+	if err != nil && lasting(err) { // retry once, to confirm that the error is permanent
 		err = l.install(index, c, blocks, hidden)
 	}
 	if err != nil {
@@ -245,10 +242,9 @@ func (l *layer) install(index uint64, c ObjectCopy, blocks, hidden *bitmap) erro
 	return nil
 }
 
-// Synced reports whether a first sync has installed an object, and in which version:
-// after [Open] the last checkpoint says which, so that a sync that was killed copies
-// only the others. An object that the source never touched is not told apart from one
-// that is still to come.
+// Synced reports whether a first sync has installed an object, and its version. After [Open] this reflects the last
+// checkpoint, so an interrupted sync need copy only the other objects. An object that the source never touched counts
+// as not installed.
 func (r *Store) Synced(layer LayerID, index uint64) (version events.Position, ok bool) {
 	r.core.applying.Lock()
 	defer r.core.applying.Unlock()
@@ -267,25 +263,22 @@ func (r *Store) Syncing() bool {
 	return r.progress.syncing
 }
 
-// Consistent reports whether the replica holds exactly what [Store.Applied] names:
-// no first sync runs, and replay has gone as far as the newest copy that it installed.
-// It knows nothing of what a crash interrupted: see [Open].
+// Consistent reports whether the store holds exactly the state at [Store.Applied]: no first sync runs, and replay has
+// reached the newest installed object. It does not account for writes that a crash interrupted: see [Open].
 func (r *Store) Consistent() bool {
 	r.core.applying.Lock()
 	defer r.core.applying.Unlock()
 	return r.progress.consistent()
 }
 
-// Complete reports whether the replica is a disk that once was. One that waits for its first
-// sync is [Store.Consistent], and holds nothing. Its mark is read first, because a sync may begin in between.
+// Complete reports whether the store holds a state that the directory really had. A store that waits for its first sync
+// is [Store.Consistent] but empty. The mark is read first, because a sync may begin in between.
 func (r *Store) Complete() bool { return r.Applied() != (events.Mark{}) && r.Consistent() }
 
-// EndSync ends a first sync, durably: all objects are installed, and replay may begin.
-// reached is where the source had come ([Store.Applied] there) once its objects had
-// been listed; an object that it dropped before is not in the list, and replay from
-// the start needs it no longer from there on. logged is how far the source's journal
-// reached then. A copy that claims to hold what lies behind that would be waited for for
-// ever: it has the code [fault.Corrupt].
+// EndSync durably ends a first sync: all objects are installed, and replay may begin. reached is the source's
+// [Store.Applied] after its objects were listed. An object that it dropped earlier is not in the list, and replay no
+// longer needs it from that position on. logged is the end of the source's journal at that time. If an installed object
+// claims a later position, replay would wait for it forever, so EndSync fails with [fault.Corrupt].
 func (r *Store) EndSync(reached, logged events.Position) error {
 	if err := r.progress.endSync(reached, logged); err != nil {
 		return fmt.Errorf("end the first sync: %w", err)
@@ -296,8 +289,7 @@ func (r *Store) EndSync(reached, logged events.Position) error {
 	return nil
 }
 
-// Reach returns the position that replay must have passed before a copy that was synced is
-// consistent; zero once it is.
+// Reach returns the position that replay must reach before a synced copy is consistent, or zero once it is.
 func (r *Store) Reach() events.Position {
 	r.core.applying.Lock()
 	defer r.core.applying.Unlock()
@@ -307,24 +299,22 @@ func (r *Store) Reach() events.Position {
 	return r.progress.reach
 }
 
-// Layers returns all layers, parents before their children, as they are between two
-// messages. A first sync copies the objects of each: [Reader.LayerObjects] lists them at
-// the source, [Reader.CopyObject] reads one there, [Store.InstallObject] puts it here.
+// Layers returns all layers at a message boundary, parents before their children. A first sync copies the objects of
+// each: at the source [Reader.LayerObjects] lists them and [Reader.CopyObject] reads one, and [Store.InstallObject]
+// stores it here.
 //
-// A layer that the source no longer has was dropped by an entry behind the sync's start,
-// which replay comes to: its objects are left out. That is so while the source holds its
-// layers together ([Compactor.PinLayers]). A sync that was interrupted, so that it may
-// not have, goes on only if [SyncStart.Continues] says so.
+// If the source no longer has a layer, an entry after the sync's start has dropped it. Replay reaches that entry, so
+// its objects are skipped. This holds only while the source's layers are pinned ([Compactor.PinLayers]). An interrupted
+// sync loses the pin, and may resume only if [SyncStart.Continues] allows it.
 func (r *Store) Layers() []LayerRecord {
 	r.core.applying.Lock()
 	defer r.core.applying.Unlock()
 	return r.catalogue.layerRecords()
 }
 
-// Continues reports whether the layers of a source are those that a first sync waits for,
-// begun from other layers, so that what was copied of them counts: none was merged into
-// another, none was taken apart again (the source was killed before it had saved a merge),
-// and none may be merged in part, for that nothing would show.
+// Continues checks that an interrupted first sync, which began with the layers in waiting, can resume from this start
+// and keep the objects that it has copied. No layer may have been merged, none may have been split again (the source
+// was killed before it saved a merge), and none may be partly merged, which would be undetectable.
 func (s *SyncStart) Continues(waiting []LayerRecord) error {
 	now, known, last := make(map[LayerID]LayerRecord, len(s.Layers)), make(map[LayerID]bool, len(waiting)), LayerID(0)
 	for _, l := range s.Layers {

@@ -6,7 +6,7 @@ import (
 	"fmt"
 )
 
-// Bounds of what another site says that a directory has, before anything is made for it.
+// Limits for a directory listing from another site, checked before anything is allocated for it.
 const (
 	// listedMax bounds the images, the snapshots, the layers, the tags and the unfinished
 	// operations, each: a layer takes an open file, and no process has more.
@@ -15,8 +15,8 @@ const (
 	tokensMax = 1 << 24
 )
 
-// DecodeSyncStart decodes a [SyncStart] that another site has sent. One that lists more than
-// any directory has is corrupt, and is not taken apart.
+// DecodeSyncStart decodes a [SyncStart] from another site. One that lists more than any directory can have is rejected
+// as corrupt before it is decoded.
 func DecodeSyncStart(data []byte) (SyncStart, error) {
 	var start SyncStart
 	err := decodeListing(data, &start)
@@ -40,8 +40,8 @@ func decodeListing(data []byte, out any) error {
 	return nil
 }
 
-// checkListing counts what the lists of a JSON object hold, without keeping any of it, and
-// refuses more than most names, values and brackets.
+// checkListing counts the elements of a JSON object's lists without retaining them. It rejects a list longer than
+// listedMax, and more than most tokens in all.
 func checkListing(data []byte, most int) error {
 	dec := json.NewDecoder(bytes.NewReader(data))
 	dec.UseNumber()
@@ -65,7 +65,7 @@ func checkListing(data []byte, most int) error {
 		switch {
 		case depth <= 1:
 			listed = 0
-		case depth == 3 && opens || depth == 2 && delim == 0: // one more of the list
+		case depth == 3 && opens || depth == 2 && delim == 0: // a new element of the list
 			if listed++; listed > listedMax {
 				return corrupt("a site says that it has more than any directory: more than %d of a kind", listedMax)
 			}

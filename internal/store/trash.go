@@ -10,23 +10,22 @@ import (
 	"tidemark/events"
 )
 
-// trashMax is how many images are kept; with one more the oldest goes.
+// trashMax is how many images the trash retains. Beyond it, the oldest is dropped.
 const trashMax = 4096
 
-// Trashed is an image that was removed and is kept.
+// Trashed is a removed image in the trash.
 type Trashed struct {
 	Image   ImageRecord     // as it was
 	At      events.Position // of the entry that removed it
 	Removed events.Instant  // when that was published
-	Since   events.Instant  // since when it is kept here
-	// UsedBytes is what goes with it: the blocks of layers on which nothing else stands.
+	Since   events.Instant  // when it entered this store's trash
+	// UsedBytes is the space that dropping it frees: the blocks of layers that nothing else references.
 	UsedBytes uint64
 	Content   *Snapshot // what it held when it was removed
 }
 
-// Trash is what a copy keeps of images that were removed: their layers stay, and are compacted,
-// as if each had left a snapshot behind. Checkpoints hold it, so a removal and what is kept of it
-// are one step.
+// Trash holds the removed images that a store retains. Their layers stay, and are compacted, as if a snapshot
+// referenced each. The trash is part of checkpoints, so removing an image and retaining it are atomic.
 type Trash struct {
 	core       *core
 	progress   *progress
@@ -34,19 +33,19 @@ type Trash struct {
 	catalogue  *catalogue
 	checkpoint func() (events.Mark, error)
 
-	// Guarded by core.mu; only holders of applying change them.
-	keep   time.Duration // how long images are to be kept; 0: none is taken
-	closed bool          // none is taken: it is the owner that removes them
+	// Guarded by core.mu; changing them also requires applying.
+	keep   time.Duration // 0: no image is retained
+	closed bool          // no further image is retained, because the owner itself removes them
 	images []*Trashed    // oldest first
 
-	stale bool // the metadata have something else; the applier's
+	stale bool // differs from the metadata; guarded by core.applying
 }
 
-// KeepRemoved has images kept from now on that entries remove, durably. How long they are to be kept
-// is only noted: what is over goes with [Trash.Drop].
+// SetRetention durably enables the trash for images that are removed from now on. The retention is only recorded: the
+// caller drops expired images with [Trash.Drop].
 func (tr *Trash) KeepRemoved(keep time.Duration) error { return tr.set(keep, false) }
 
-// KeepNoMore has images go at once that are removed from now on, durably. Those that are kept stay.
+// StopRetaining durably disables the trash for images that are removed from now on. Those already in it stay.
 func (tr *Trash) KeepNoMore() error { return tr.set(tr.KeepsRemoved(), true) }
 
 func (tr *Trash) set(keep time.Duration, closed bool) error {
@@ -66,21 +65,21 @@ func (tr *Trash) set(keep time.Duration, closed bool) error {
 	return err
 }
 
-// KeepsRemoved returns how long images that were removed are to be kept.
+// Retention returns how long removed images are to be retained.
 func (tr *Trash) KeepsRemoved() time.Duration {
 	tr.core.mu.RLock()
 	defer tr.core.mu.RUnlock()
 	return tr.keep
 }
 
-// Any reports whether an image is kept that was removed.
+// Any reports whether the trash has an image.
 func (tr *Trash) Any() bool {
 	tr.core.mu.RLock()
 	defer tr.core.mu.RUnlock()
 	return len(tr.images) > 0
 }
 
-// Images returns the images that were removed and are kept, oldest first.
+// Images returns the images in the trash, oldest first.
 func (tr *Trash) Images() []Trashed {
 	if !tr.Any() {
 		return nil
@@ -98,7 +97,7 @@ func (tr *Trash) Images() []Trashed {
 	return all
 }
 
-// Drop gives up, durably, those of the images that are kept which match.
+// Drop durably drops the matching images from the trash.
 func (tr *Trash) Drop(match func(*Trashed) bool) error {
 	tr.core.applying.Lock()
 	if err := tr.core.usable(); err != nil {
@@ -117,19 +116,19 @@ func (tr *Trash) Drop(match func(*Trashed) bool) error {
 	return err
 }
 
-// mayKeep reports whether an image is whole, so that it is worth keeping when it goes. applying is
+// mayRetain reports whether the trash has a retention, and an image is complete and so worth retaining. applying is
 // held.
 func (tr *Trash) mayKeep(img *Image) bool {
 	return tr.keep > 0 && img.aside == nil && !img.has(events.FeatureLocal) && tr.progress.consistent()
 }
 
-// take keeps an image that was just removed. applying and chain are held.
+// retain puts an image that was just removed into the trash. applying and chain are held.
 func (tr *Trash) take(img *Image, at stamp) {
 	record := img.record()
-	record.Parent = 0 // it can be removed now
+	record.Parent = 0 // the parent snapshot may now be removed
 	tr.add(img, Trashed{
 		Image: record, At: at.position, Removed: at.time,
-		Since: events.InstantOf(time.Now()), // that of the removal may be long ago: the copy was away, or is delayed
+		Since: events.InstantOf(time.Now()), // the removal may be long ago, if the copy was offline or is delayed
 	})
 	if len(tr.images) > trashMax {
 		tr.forget(tr.images[0])
@@ -137,7 +136,7 @@ func (tr *Trash) take(img *Image, at stamp) {
 	tr.stale, tr.core.altered = true, true
 }
 
-// add gives an image that is kept its content.
+// add appends a trash entry, with a snapshot of the image's content.
 func (tr *Trash) add(img *Image, t Trashed) {
 	t.Content = &Snapshot{
 		catalogue: tr.catalogue, objectSize: img.objectSize, image: img, name: t.Image.Name, size: img.Size(), position: t.At, created: t.Removed,
@@ -148,7 +147,7 @@ func (tr *Trash) add(img *Image, t Trashed) {
 	tr.images = append(tr.images, &t)
 }
 
-// forget gives up an image that is kept. applying and chain are held.
+// forget drops an image from the trash. applying and chain are held.
 func (tr *Trash) forget(gone *Trashed) {
 	tr.core.mu.Lock()
 	tr.images = slices.DeleteFunc(slices.Clone(tr.images), func(t *Trashed) bool { return t == gone })
@@ -158,8 +157,7 @@ func (tr *Trash) forget(gone *Trashed) {
 	tr.catalogue.sweep(gone.Content.layer)
 }
 
-// record returns the record of what is kept, nil if the metadata have it already. applying is
-// held.
+// record returns the trash's record, or nil if the metadata are up to date. applying is held.
 func (tr *Trash) record() []byte {
 	if !tr.stale {
 		return nil
@@ -177,7 +175,7 @@ func (tr *Trash) record() []byte {
 	return b
 }
 
-// load reads which images are kept though they were removed.
+// load reads the trash.
 func (tr *Trash) load(tx *bbolt.Tx) error {
 	if tx.Bucket([]byte(bucketReplica)).Get([]byte(keyTrash)) == nil {
 		return nil

@@ -5,7 +5,7 @@ import (
 	"slices"
 )
 
-// Unreadable is a place of an image that could not be read when it was last tried.
+// Unreadable is a range of an image whose last read failed.
 type Unreadable struct {
 	Image  string // by name; empty: snapshots or clones of one that was removed
 	Offset uint64 // bytes
@@ -20,8 +20,7 @@ func (r *Reader) ReadErrors() uint64 {
 	return r.bad.count
 }
 
-// Unreadable returns the places that could not be read when that was last tried, by image: the
-// first ones, if there are many.
+// Unreadable returns the ranges whose last read failed, by image. If there are many, it returns only the first ones.
 func (r *Reader) Unreadable() []Unreadable {
 	r.bad.mu.Lock()
 	places := make(map[badPlace]badRange, len(r.bad.places))
@@ -45,8 +44,8 @@ func (r *Reader) Unreadable() []Unreadable {
 	return all
 }
 
-// ReadAgain tries again what could not be read, and forgets what can be now, or is not needed
-// any more. It holds nobody up: a failing disk may take long to say so.
+// RetryUnreadable rereads the unreadable ranges, and forgets those that are readable again or no longer in use. It
+// holds no lock while it reads, because a failing disk may be slow to return an error.
 func (r *Reader) ReadAgain() {
 	r.bad.mu.Lock()
 	places := make([]badPlace, 0, len(r.bad.places))
@@ -63,11 +62,11 @@ func (r *Reader) ReadAgain() {
 	}
 }
 
-// readable reports whether all that an object has in a layer can be read.
+// readable reports whether all allocated blocks of an object can be read.
 func (r *Reader) readable(p badPlace) bool {
 	base, blocks := p.index*p.layer.objectSize, p.layer.objectSize/BlockSize
 	var needed *bitmap
-	there, _ := r.withObject(p.layer.id, p.index, func(l *layer, o *object) error { // fails only where f does
+	there, _ := r.withObject(p.layer.id, p.index, func(l *layer, o *object) error { // the callback never fails
 		if l == p.layer && o != nil && o.blocks != nil {
 			needed = &bitmap{words: slices.Clone(o.blocks.words), count: o.blocks.count}
 		}
@@ -87,7 +86,7 @@ func (r *Reader) readable(p badPlace) bool {
 	}) == nil
 }
 
-// WhenUnreadable has f called whenever a read of the copy's files has failed. It must not wait.
+// OnReadError sets a function to be called after each failed read of the store's files. It must not block.
 func (r *Reader) WhenUnreadable(f func()) {
 	r.bad.mu.Lock()
 	defer r.bad.mu.Unlock()

@@ -10,31 +10,29 @@ import (
 	"tidemark/events"
 )
 
-// forgiven is how often in a row a disk may fail a file. The system may have dropped what it could
-// not write, so the copy is opened again each time, and the journal replayed: that cures what has
-// passed. If the disk fails the file once more, its image is set aside, and the journal no longer
-// kept for it. Whoever opens the copy waits longer each time, several seconds in all: a disk
-// that was away for a moment costs no image.
+// failuresTolerated is how many consecutive failures of a file are tolerated. The kernel may have dropped the pages
+// that it could not write, so each time the store is reopened and the journal replayed, which repairs a transient
+// failure. After one more failure the image is quarantined, and the journal is no longer retained for it. The host
+// backs off between openings, for several seconds in all, so a brief outage of the disk costs no image.
 const forgiven = 5
 
-// failedFiles counts how often in a row the disk has failed each file of a layer, across openings.
+// failedFiles counts the consecutive failures of each layer file, across openings.
 type failedFiles struct {
 	meta    *metadata
 	unsaved map[uint32]unsaved // by number; guarded by core.checkpointing
-	before  map[uint32]unsaved // unsaved as it was at the opening; never changed
+	before  map[uint32]unsaved // failures as loaded at the opening; never changed
 	refused *failedWrite       // guarded by core.applying
 }
 
-// failedWrite is a write that the disk has failed, to be noted when the copy is closed.
+// failedWrite is a failed write, to be recorded when the store is closed.
 type failedWrite struct {
 	number uint32 // of the file
 	until  events.Position
 	cause  error
 }
 
-// forgives reports whether an error of an image's file may pass: the copy fails then, and has to
-// be opened again. entry is the one that could not be applied, last the last one planned.
-// applying is held.
+// tolerates reports whether an error of an image's file may be transient. The store then fails and must be reopened.
+// entry is the entry that failed, and last the last one planned. applying is held.
 func (f *failedFiles) forgives(number uint32, entry, last events.Position, cause error) bool {
 	before := f.before[number]
 	if !errors.Is(cause, syscall.EIO) || before.times >= forgiven && entry <= before.until {
@@ -44,16 +42,15 @@ func (f *failedFiles) forgives(number uint32, entry, last events.Position, cause
 	return true
 }
 
-// noteRefused notes the write because of which the copy has failed. Both checkpointing and
-// applying are held.
+// recordFailedWrite records the write that has failed the store. checkpointing and applying are held.
 func (f *failedFiles) noteRefused() {
 	if f.refused != nil {
-		_ = f.noteUnsaved(f.refused.number, f.refused.until, f.refused.cause) // else it is forgiven once more
+		_ = f.noteUnsaved(f.refused.number, f.refused.until, f.refused.cause) // on error, one more failure is tolerated
 	}
 }
 
-// noteUnsaved notes that the disk has failed a file, and returns why. checkpointing is held. What
-// cannot be noted either is no matter of one file.
+// recordFailure durably counts a failure of a file, and returns cause. If the count cannot be stored either, the
+// problem is not confined to one file. checkpointing is held.
 func (f *failedFiles) noteUnsaved(number uint32, until events.Position, cause error) error {
 	if !lasting(cause) {
 		return cause
@@ -63,7 +60,7 @@ func (f *failedFiles) noteUnsaved(number uint32, until events.Position, cause er
 	return errors.Join(cause, f.meta.storeUnsaved(f.unsaved))
 }
 
-// saved forgets what a checkpoint at a position shows to have passed. checkpointing is held.
+// clearUpTo forgets the failures that a checkpoint at a position proves to be over. checkpointing is held.
 func (f *failedFiles) saved(at events.Position) {
 	maps.DeleteFunc(f.unsaved, func(_ uint32, u unsaved) bool { return u.until <= at })
 }

@@ -9,24 +9,21 @@ import (
 	"tidemark/internal/base/fault"
 )
 
-// ObjectDigest is an object as a view shows it at one moment.
+// ObjectDigest holds the digests of an object as a view shows it at one instant.
 type ObjectDigest struct {
 	Version events.Position `json:"version"`
-	// AtLeast and AtMost bound the entries in the content: all up to AtLeast, none
-	// behind AtMost.
+	// AtLeast and AtMost bound the entries in the content: all up to AtLeast, and none after AtMost.
 	AtLeast events.Position `json:"at_least"`
 	AtMost  events.Position `json:"at_most"`
 	Content Digest          `json:"content"` // [ContentDigest] of Blocks
 	Blocks  []Digest        `json:"blocks,omitempty"`
-	// Failure is why some blocks could not be read, nil if all could. The digest of those
-	// is that of no content.
+	// Failure is why some blocks could not be read, or nil. Those blocks have a digest that matches no content.
 	Failure error `json:"-"`
 }
 
-// Digest returns the digests of an object as a view shows it, and its version, both of one
-// moment: what was applied, never what is only staged. An object behind the view's end has
-// version 0 and reads as zeroes. A view that is not there is [ErrNotFound]. What was said of
-// crashes at [Reader.CopyObject] holds here too.
+// Digest atomically reads an object's version and the digests of its applied data as a view shows them, without staged
+// data. An object beyond the view's end has version 0 and reads as zeroes. It fails with [ErrNotFound] for an unknown
+// view. The caveat about crashes at [Reader.CopyObject] applies here too.
 func (r *Reader) Digest(v View, index uint64) (ObjectDigest, error) {
 	out := ObjectDigest{AtLeast: r.progress.appliedNow().Position}
 	err := r.withView(v, index, func(l *layer) error {
@@ -41,8 +38,7 @@ func (r *Reader) Digest(v View, index uint64) (ObjectDigest, error) {
 	return out, nil
 }
 
-// withView calls f with the uppermost layer of a view, of which an object does not change
-// meanwhile.
+// withView calls f with the uppermost layer of a view, while one of its objects is locked.
 func (r *Reader) withView(v View, index uint64, f func(l *layer) error) error {
 	img, snapshot, err := r.catalogue.view(v)
 	if err != nil {
@@ -62,7 +58,7 @@ func (r *Reader) withView(v View, index uint64, f func(l *layer) error) error {
 	return f(img.active)
 }
 
-// digestRoom is how many bytes of content are read at a time for its digests.
+// digestBufferBytes is how much content is read at a time for computing digests.
 const digestRoom = 256 << 10
 
 // digest adds an object's version and digests as a layer shows them.
@@ -95,7 +91,7 @@ func (l *layer) digest(index uint64, out *ObjectDigest) error {
 	return nil
 }
 
-// digestPiece adds the digests of as many blocks as piece, which is room for their content, has.
+// digestPiece adds the digests of as many blocks as fit the buffer piece.
 func (l *layer) digestPiece(index, from uint64, piece []byte, out *ObjectDigest) error {
 	if l.read(index, from*BlockSize, piece) == nil {
 		BlockDigests(out.Blocks[from:from], piece)
@@ -134,9 +130,8 @@ func (d *ObjectDigest) Unread() []uint64 {
 	return blocks
 }
 
-// ReadBlocks returns the content of an object's blocks, of which wanted has a bit each, as a
-// view shows them, and the object's version, both of one moment. Bounds and errors are those
-// of [Reader.Digest]; blocks that no object of the view has are [fault.Usage].
+// ReadBlocks atomically reads an object's version and the blocks that are set in wanted, as a view shows them. Bounds
+// and errors are those of [Reader.Digest]. Blocks outside the view are [fault.Usage].
 func (r *Reader) ReadBlocks(v View, index uint64, wanted []uint64) (ObjectCopy, error) {
 	out := ObjectCopy{AtLeast: r.progress.appliedNow().Position, Blocks: wanted}
 	err := r.withView(v, index, func(l *layer) error {
@@ -161,10 +156,9 @@ func (r *Reader) ReadBlocks(v View, index uint64, wanted []uint64) (ObjectCopy, 
 	return out, nil
 }
 
-// NextObject returns the first object of a view from an index on that was ever changed, in any of
-// the layers that the view shows; ok is false when there is none. The others read as zeroes,
-// whatever version a clone or a rollback has given them, and cost nothing. One that comes to be
-// meanwhile may be missed. A view that is not there is [ErrNotFound].
+// NextObject returns the first object of a view, from index on, that was ever changed in any layer that the view shows.
+// ok is false if there is none. Skipped objects read as zeroes, whatever version a clone or a rollback has given them.
+// It may miss an object that is created meanwhile. It fails with [ErrNotFound] for an unknown view.
 func (r *Reader) NextObject(v View, index uint64) (next uint64, ok bool, err error) {
 	for end := false; !end && !ok && err == nil; {
 		err = r.withView(v, index, func(l *layer) error {

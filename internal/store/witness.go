@@ -8,9 +8,8 @@ import (
 	"tidemark/events"
 )
 
-// Witnesses are those who wait for a moment of the replay: that in which an object has
-// exactly a version, or the replica exactly a position. Apply calls them at that moment,
-// before the next change. While there are none it looks at one number.
+// Waiters holds the callers that wait for an object to have an exact version, or for the store to be at an exact
+// position. Apply serves them at that point, before the next change. Without waiters this costs it one atomic load.
 type Witnesses struct {
 	core       *core
 	progress   *progress
@@ -19,7 +18,7 @@ type Witnesses struct {
 
 	waiting atomic.Int64
 
-	// mu protects what follows. It is taken last.
+	// mu protects the fields below. It is taken last.
 	mu       sync.Mutex
 	objects  map[witnessed][]*Witness
 	outlines []*OutlineWitness
@@ -30,28 +29,28 @@ type witnessed struct {
 	index uint64
 }
 
-// Witness waits for an object of an image to have exactly a version.
+// Waiter waits for an object of an image to have an exact version.
 type Witness struct {
 	among   *Witnesses
 	of      witnessed
 	version events.Position
 	act     func(l *layer) error // called once; the object's stripe is held for writing
 
-	// Since is a position at or behind which the object had not changed since the witness
-	// was asked: it misses no version that the object gets later.
+	// Since is the applied position when the waiter was registered. The waiter misses no version that the object gets
+	// after it.
 	Since events.Position
 
 	done chan struct{} // closed after act
 	err  error         // of act
 }
 
-// Done is closed when the moment has come and what was wanted of it is there.
+// Done is closed when the object has reached the version and the waiter's action has run.
 func (w *Witness) Done() <-chan struct{} { return w.done }
 
-// Err returns what went wrong at the moment. It is called once Done is closed.
+// Err returns the error of the waiter's action. Call it after Done is closed.
 func (w *Witness) Err() error { return w.err }
 
-// Stop ends the waiting.
+// Stop cancels the waiter.
 func (w *Witness) Stop() {
 	ws := w.among
 	ws.mu.Lock()
@@ -59,7 +58,7 @@ func (w *Witness) Stop() {
 	ws.drop(w)
 }
 
-// drop takes a witness away. mu is held.
+// drop removes a waiter. mu is held.
 func (ws *Witnesses) drop(w *Witness) {
 	left := slices.DeleteFunc(ws.objects[w.of], func(o *Witness) bool { return o == w })
 	ws.waiting.Add(int64(len(left) - len(ws.objects[w.of])))
@@ -70,8 +69,8 @@ func (ws *Witnesses) drop(w *Witness) {
 	ws.objects[w.of] = left
 }
 
-// witness has act called at the moment when an object has a version: at once if it has it
-// now. An image that is not there is [ErrNotFound].
+// add arranges for act to be called when an object has a version, immediately if it has it now. It fails with
+// [ErrNotFound] for an unknown image.
 func (ws *Witnesses) witness(image events.ImageID, index uint64, version events.Position, act func(l *layer) error) (*Witness, error) {
 	ws.core.applying.Lock()
 	defer ws.core.applying.Unlock()
@@ -101,13 +100,13 @@ func (ws *Witnesses) witness(image events.ImageID, index uint64, version events.
 	return w, nil
 }
 
-// testify calls what is to be done at the moment, which is now. The stripe is held.
+// fire runs the waiter's action. The stripe is held.
 func (w *Witness) testify(img *Image) {
 	w.err = w.act(img.active)
 	close(w.done)
 }
 
-// changed tells the witnesses that an object has changed. Its stripe is held for writing.
+// objectChanged fires the waiters for an object's new version. Its stripe is held for writing.
 func (ws *Witnesses) changed(img *Image, index uint64) {
 	if ws.waiting.Load() == 0 {
 		return
@@ -133,8 +132,7 @@ func (ws *Witnesses) changed(img *Image, index uint64) {
 	}
 }
 
-// rearranged tells the witnesses that anything may have changed but data that was written.
-// applying is held, and no stripe.
+// structureChanged rechecks all waiters after an entry other than a data change. applying is held, and no stripe.
 func (ws *Witnesses) rearranged() {
 	if ws.waiting.Load() == 0 {
 		return
@@ -157,15 +155,15 @@ func (ws *Witnesses) rearranged() {
 	}
 }
 
-// DigestWitness waits for the digests of an object in exactly a version.
+// DigestWaiter waits for the digests of an object at an exact version.
 type DigestWitness struct {
 	*Witness
 	Object ObjectDigest // once Done is closed, without error
 }
 
-// DigestAt returns the digests of an image's object when it has exactly a version, as soon as
-// it has. A version that it had before and has no more, or never gets, is waited for until
-// the witness is stopped. An image that is not there is [ErrNotFound].
+// DigestAt returns a waiter that computes an object's digests as soon as it has exactly a version. If the object is
+// past that version, or never gets it, the waiter waits until it is stopped. It fails with [ErrNotFound] for an unknown
+// image.
 func (ws *Witnesses) DigestAt(image events.ImageID, index uint64, version events.Position) (*DigestWitness, error) {
 	w := &DigestWitness{}
 	var err error
@@ -177,14 +175,13 @@ func (ws *Witnesses) DigestAt(image events.ImageID, index uint64, version events
 	return w, err
 }
 
-// RepairAt overwrites blocks of an image's object with other content when the object has
-// exactly a version, as soon as it has: never otherwise. repair names the blocks and holds
-// what belongs there at that version. Nothing but data changes: each block is written to
-// the layer that a read of it comes to. Where that is none, or one from which snapshots read
-// the same block, it fails with [ErrNotRepairable] and nothing is written: snapshots are
-// repaired first, and what they share with the image is right then.
+// RepairAt overwrites blocks of an image's object as soon as, and only if, the object has exactly repair's version.
+// repair names the blocks and holds their correct content at that version. Only data change: each block is written to
+// the layer from which it is read. If there is no such layer, or a snapshot reads the same block, it fails with
+// [ErrNotRepairable] and writes nothing. Repair snapshots first, which also repairs the blocks that they share with the
+// image.
 //
-// The next checkpoint makes it durable. Waiting is as at [Witnesses.DigestAt].
+// The next checkpoint makes the repair durable. It waits like [Waiters.DigestAt].
 func (ws *Witnesses) RepairAt(image events.ImageID, index uint64, repair ObjectCopy) (*Witness, error) {
 	return ws.witness(image, index, repair.Version, func(l *layer) error {
 		ws.core.chain.Lock()
@@ -193,7 +190,7 @@ func (ws *Witnesses) RepairAt(image events.ImageID, index uint64, repair ObjectC
 	})
 }
 
-// OutlineWitness waits for the outline of the replica at exactly a position.
+// OutlineWaiter waits for the store's outline at an exact position.
 type OutlineWitness struct {
 	at      events.Position
 	done    chan struct{}
@@ -203,8 +200,8 @@ type OutlineWitness struct {
 // Done is closed when the position is reached.
 func (w *OutlineWitness) Done() <-chan struct{} { return w.done }
 
-// OutlineAt returns the replica's outline when it comes to a position, at which a message
-// ends. passed is true when it is behind that already: then nothing comes.
+// OutlineAt returns a waiter for the store's outline at a position, which must end a message. passed is true if the
+// store is already past it. The waiter then never completes.
 func (ws *Witnesses) OutlineAt(at events.Position) (w *OutlineWitness, passed bool) {
 	ws.core.applying.Lock()
 	defer ws.core.applying.Unlock()
@@ -224,7 +221,7 @@ func (ws *Witnesses) OutlineAt(at events.Position) (w *OutlineWitness, passed bo
 	return w, false
 }
 
-// arrived tells the witnesses that a message was applied. applying is held.
+// messageApplied serves the outline waiters after a message was applied. applying is held.
 func (ws *Witnesses) arrived(at events.Position) {
 	if ws.waiting.Load() == 0 {
 		return

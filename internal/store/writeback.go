@@ -6,32 +6,32 @@ import (
 	"slices"
 )
 
-// A checkpoint's sync would put all that is dirty into the disk's queue at once, and hold up
-// whoever else syncs meanwhile: the log, and with it each flush and operation. So a
-// checkpoint first has the layers written back, a bounded amount at a time, until little is
-// left for the sync.
+// A checkpoint's sync would put all dirty data into the disk's queue at once, and delay every other sync. That includes
+// the log's, and with it each flush and operation. So a checkpoint first writes the layers back in bounded pieces,
+// until little is left for the sync.
 const (
-	// pieceLoad is how much is written back by one call, and writebackLoad how much is under way when
-	// the next piece is begun: enough to keep a disk busy, whichever objects and files it lies in.
+	// pieceLoad is how much one call writes back, and writebackLoad how much may be in flight when the next piece starts.
+	// That keeps a disk busy, however the data are spread over objects and files.
 	pieceLoad     = 2 << 20
 	writebackLoad = 2 << 20
-	// writebackPasses bounds how often a checkpoint goes through what was written meanwhile.
+	// writebackPasses bounds how often a checkpoint repeats the writeback for data written meanwhile.
 	writebackPasses = 3
 )
 
-// writeLoad returns what a write of some bytes gives the disk to do, as bytes of a long write.
+// writeLoad returns the disk cost of a write, expressed in bytes of a sequential write.
 func writeLoad(bytes uint64) uint64 { return bytes + BlockSize }
 
-// sparsePart of an object, as a load, is so little that its blocks will hardly find neighbours.
+// sparsePart defines a sparse object: with a load of at most 1/sparsePart of its size, its blocks are unlikely to gain
+// neighbours.
 const sparsePart = 64
 
-// ripe reports whether an object with a load loses nothing by being written back before the checkpoint: it
-// was written all over, or hardly at all. In between, blocks that wait are joined by neighbours, and written
-// early they would give the disk twice as many writes, which costs more than the overlap gains.
+// worthEarlyWriteback reports whether an object loses nothing by being written back before the checkpoint: it is either
+// fully or very sparsely written. In between, waiting blocks gain neighbours. Writing them early would double the
+// number of disk writes, which costs more than the overlap gains.
 func ripe(load, objectSize uint64) bool { return load >= objectSize || load <= objectSize/sparsePart }
 
-// writeBackMost writes back what was changed, and what is changed meanwhile until that is no more than
-// would be under way anyhow. checkpointing is held.
+// writeBackMost writes back the dirty data, and repeats that for new writes until no more remains than would be in
+// flight anyway. checkpointing is held.
 func (cp *checkpointer) writeBackMost() error {
 	for range writebackPasses {
 		pieces := cp.unwritten(func(_, _ uint64) bool { return true })
@@ -56,7 +56,8 @@ func loadOf(ranges []dirtyRange) (load uint64) {
 	return load
 }
 
-// unwritten takes what was changed since it was last written back, of the objects that are wanted, in pieces.
+// takeUnwritten returns, in pieces, the wanted objects that have changed since their last writeback, and resets their
+// load.
 func (cp *checkpointer) unwritten(wanted func(load, objectSize uint64) bool) []dirtyRange {
 	var objects []dirtyRange
 	cp.core.applying.Lock()
@@ -80,8 +81,8 @@ func (cp *checkpointer) unwritten(wanted func(load, objectSize uint64) bool) []d
 	return inPieces(objects)
 }
 
-// inPieces arranges objects as they lie in their files, joins those that have little to write, with what
-// lies between them, and divides those that have much. One without a load is to wait: no piece reaches over it.
+// inPieces sorts objects into file order, joins those with little load, including the gaps between them, and splits
+// those with much. An object without load is to wait, so no piece spans it.
 func inPieces(objects []dirtyRange) (pieces []dirtyRange) {
 	slices.SortFunc(objects, func(a, b dirtyRange) int {
 		return cmp.Or(cmp.Compare(a.layer.number, b.layer.number), cmp.Compare(a.from, b.from))
@@ -105,7 +106,7 @@ func inPieces(objects []dirtyRange) (pieces []dirtyRange) {
 	return pieces
 }
 
-// writeBack writes pieces back, the next ones while the oldest is waited for. checkpointing is held.
+// writeBackPieces writes pieces back, and starts the next ones while it waits for the oldest. checkpointing is held.
 func (cp *checkpointer) writeBack(pieces []dirtyRange) error {
 	if err := cp.core.usable(); err != nil {
 		return err

@@ -7,8 +7,8 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// Ending returns the message that a history up to mark ends with; nil if the log begins
-// right behind it. Errors are those of [Find].
+// MessageEndingAt returns the message that ends at mark, or nil if the log begins right after it. Errors are those of
+// [Find].
 func Ending(ctx context.Context, log *bus.Log, mark events.Mark) (events.JournalMessage, error) {
 	seq, err := Find(ctx, log, mark)
 	if err != nil {

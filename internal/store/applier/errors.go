@@ -14,13 +14,13 @@ import (
 var (
 	// ErrLostTail is returned when the log ends before what it had acknowledged.
 	ErrLostTail = errors.New("the journal has lost messages that it had acknowledged")
-	// ErrDiverged is returned when the log's history is not the replica's.
+	// ErrDiverged is returned when the log's history is not the store's.
 	ErrDiverged = errors.New("the journal holds another history")
-	// ErrUnfit is returned when the log holds an entry that cannot be one of the replica's history.
+	// ErrInapplicable is returned when the log holds an entry that cannot be part of the store's history.
 	ErrUnfit = errors.New("the journal does not fit the copy")
 )
 
-// unfit matches [ErrUnfit] with an error that is about an entry, not about the files that it changes.
+// wrapInapplicable wraps an error in [ErrInapplicable] if the entry caused it, rather than the files that it changes.
 func unfit(err error) error {
 	var mismatch *store.MismatchError
 	if errors.As(err, &mismatch) || errors.Is(err, store.ErrNoRestorePoint) || fault.CodeOf(err) == fault.Corrupt {
@@ -29,8 +29,7 @@ func unfit(err error) error {
 	return err
 }
 
-// InJournal reports whether an error is about what a journal holds, or lacks: the copy that it belongs to
-// can do without.
+// IsJournalError reports whether an error concerns a journal's content, so that the store itself is still usable.
 func InJournal(err error) bool {
 	return slices.ContainsFunc([]error{
 		ErrLostTail, ErrDiverged, ErrUnfit, ErrTrimmed, bus.ErrRolledBack, bus.ErrGap, bus.ErrNotFound,

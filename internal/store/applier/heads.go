@@ -8,12 +8,12 @@ import (
 	"tidemark/internal/base/wait"
 )
 
-// headGap is the time between two heads at least.
+// headInterval is the minimum time between two heads.
 const headGap = 5 * time.Millisecond
 
-// Heads calls send whenever a mark that followers care about has moved, and as long after the last
-// call as that has said, until ctx ends. A head that is lost is made up for by the next. If it says zero
-// although nothing has moved, it is not called again before [Config.Stir] rings.
+// PublishHeads calls send whenever the safe or the applied mark moves, until ctx ends. It also calls send again after
+// the delay that the last call returned, so the next head makes up for a lost one. If send returns zero although
+// nothing has moved, it is not repeated until [Config.Signal] is notified.
 func (t *Applier) Heads(ctx context.Context, send func(marks Marks, moved bool) (again time.Duration)) error {
 	var sent Marks
 	var stirred <-chan struct{}
@@ -48,13 +48,14 @@ func (t *Applier) Heads(ctx context.Context, send func(marks Marks, moved bool) 
 	}
 }
 
-// Prompt is on while somebody waits for what followers do about a head. A change is a reason for a head.
+// Urgency is on while a caller waits for followers to act on a head, so that no head may be delayed. Switching it also
+// triggers a head.
 type Prompt struct {
 	on      atomic.Bool
 	changed chan struct{}
 }
 
-// NewPrompt returns one that is off.
+// NewUrgency returns an Urgency that is off.
 func NewPrompt() *Prompt { return &Prompt{changed: make(chan struct{}, 1)} }
 
 // Set turns it on or off.
@@ -64,7 +65,7 @@ func (p *Prompt) Set(on bool) {
 	}
 }
 
-// On is false for nil.
+// On reports whether it is on. It is false for nil.
 func (p *Prompt) On() bool { return p != nil && p.on.Load() }
 
 func (p *Prompt) changes() <-chan struct{} {

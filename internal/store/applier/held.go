@@ -10,40 +10,39 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// A follower may be told to apply each message some time after it was written. Messages are
-// logged, synced and counted as ever, but those that are not due are not kept in memory:
+// A follower can be configured to apply each message some time after it was written. Messages are logged, synced and
+// counted as usual, but those that are not yet due are not kept in memory:
 //
 //	Logged ──> log ┄┄ due ┄┄> read again ──> queue ──Apply──> …
 //
-// What is due is noted durably before it is queued ([store.Notes.NoteDue]): so it is known
-// after a crash what the files may hold parts of, and nothing else is applied early. While
-// there is no delay nothing is noted, and messages go to the queue at once.
+// Messages are durably recorded as due before they are queued ([store.Markers.RecordDue]). So after a crash it is known
+// which of them the files may partly contain, and no others are applied early. Without a delay nothing is recorded, and
+// messages are queued at once.
 
 const (
-	// heldStep is how long after a message is due it is read at the latest: what has become
-	// due by then is read, noted and queued together.
+	// dueBatchDelay is the longest that a due message waits to be read. All messages that become due meanwhile are read,
+	// recorded and queued together.
 	heldStep = 100 * time.Millisecond
-	// heldBytes is how much is noted and queued at a time, in bytes.
+	// dueBatchBytes is how much is recorded and queued at a time.
 	heldBytes = 4 << 20
-	// heldLook is how often it is asked what time it is, which may change by more than what has
-	// passed.
+	// clockCheckInterval is how often the clock is read again, because it may jump.
 	heldLook = 10 * time.Second
 )
 
-// errNotDue ends the reading of what is held back.
+// errNotDue ends the reading of delayed messages.
 var errNotDue = errors.New("the rest is not due yet")
 
-// holding is what is held back.
+// delayState tracks the messages that a delay holds back.
 type holding struct {
-	on   bool   // what is logged is held back, until it is read from the log
+	on   bool   // logged messages are not queued, but read from the log later
 	next uint64 // sequence of the first message that was not queued
-	due  uint64 // up to this sequence messages are due whatever their time
+	due  uint64 // messages up to this sequence are due regardless of their time
 }
 
 // delayLoop holds messages back as long as there is a delay, and queues them when they are due.
 func (t *Applier) delayLoop(ctx context.Context) error {
 	select {
-	case <-t.replayed: // the log was checked to its end, and what must be replayed is known
+	case <-t.replayed: // the log was checked to its end, and replayTo is set
 	case <-ctx.Done():
 		return nil
 	}
@@ -70,7 +69,7 @@ func (t *Applier) delayLoop(ctx context.Context) error {
 	return nil
 }
 
-// await returns when a timer, which may be nil, or one of the channels says so, or ctx ends.
+// await blocks until timer, which may be nil, or one of up to two signals fires, or ctx ends.
 func await(ctx context.Context, timer <-chan time.Time, signals ...<-chan struct{}) {
 	first, second := signals[0], signals[len(signals)-1]
 	select {
@@ -87,8 +86,8 @@ func (t *Applier) held() holding {
 	return t.holding
 }
 
-// beginDelay begins to hold back: what is queued already is applied, nothing else is before it is
-// noted.
+// beginDelay starts holding messages back. Queued messages are still applied, and later ones only after they are
+// recorded as due.
 func (t *Applier) beginDelay() error {
 	t.mu.Lock()
 	t.holding = holding{on: true, next: t.lastSeq + 1, due: t.lastSeq}
@@ -97,7 +96,7 @@ func (t *Applier) beginDelay() error {
 	return t.cfg.Replica.Notes().NoteDue(noted)
 }
 
-// endDelay ends it, unless something is held back.
+// endDelay stops holding messages back, unless some are still waiting in the log.
 func (t *Applier) endDelay() error {
 	if err := t.cfg.Replica.Notes().ForgetDue(); err != nil {
 		return err
@@ -108,7 +107,7 @@ func (t *Applier) endDelay() error {
 	return nil
 }
 
-// releaseAll makes everything due that was logged so far, and returns its last sequence.
+// releaseAll makes all messages logged so far due, and returns the last sequence.
 func (t *Applier) releaseAll() uint64 {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -117,7 +116,7 @@ func (t *Applier) releaseAll() uint64 {
 	return t.lastSeq
 }
 
-// noteReplayed notes that the log was read to its end.
+// finishReplay records that the log was read to its end.
 func (t *Applier) noteReplayed() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -138,8 +137,7 @@ func (t *Applier) replayedTo() uint64 {
 	return t.replayTo
 }
 
-// queueDue waits until the first message that is held back is due, and queues it and what is
-// due behind it.
+// queueDue waits until the first delayed message is due, and queues it with all due messages after it.
 func (t *Applier) queueDue(ctx context.Context, delay time.Duration, changed <-chan struct{}) error {
 	h := release{tail: t, delay: delay, reach: t.cfg.Replica.Reach()}
 	from := t.held().next
@@ -165,18 +163,17 @@ func (t *Applier) queueDue(ctx context.Context, delay time.Duration, changed <-c
 	return err
 }
 
-// release is one reading of what is due.
+// dueReader is one pass over the due messages in the log.
 type release struct {
 	tail  *Applier
 	delay time.Duration
-	// reach is how far a first sync has to be replayed before the copy can be used: that far
-	// everything is due.
+	// reach is how far a first sync must be replayed before the store is usable. All messages up to there are due.
 	reach events.Position
 	items []item // read, and not queued yet
-	bytes int    // of those; room for them is reserved
+	bytes int    // of items; this much is reserved
 }
 
-// wait returns how long it is until a message is due. The source's clock wrote the time.
+// untilDue returns the time until a message is due. The message's time is from the source's clock.
 func (h *release) wait(m events.JournalMessage, seq uint64) time.Duration {
 	if seq <= h.tail.held().due || begins(m) <= h.reach {
 		return 0
@@ -184,7 +181,7 @@ func (h *release) wait(m events.JournalMessage, seq uint64) time.Duration {
 	return m.Ends().Time.Time().Add(h.delay).Sub(h.tail.cfg.Clock())
 }
 
-// begins returns the position of a message's first entry.
+// firstPosition returns the position of a message's first entry.
 func begins(m events.JournalMessage) events.Position {
 	if b, ok := m.(*events.Batch); ok {
 		return b.Position(0)
@@ -192,7 +189,7 @@ func begins(m events.JournalMessage) events.Position {
 	return m.Ends().Position
 }
 
-// take takes a message that is due.
+// add adds a message to the batch, or returns errNotDue.
 func (h *release) take(ctx context.Context, m bus.Message) error {
 	message, err := events.DecodeJournal(m.Data)
 	if err != nil {
@@ -213,7 +210,7 @@ func (h *release) take(ctx context.Context, m bus.Message) error {
 	return nil
 }
 
-// queue notes and queues what was read: from here on it may be applied.
+// queue records the batch as due and queues it, so that it may be applied.
 func (h *release) queue() error {
 	if len(h.items) == 0 {
 		return nil
@@ -233,7 +230,7 @@ func (h *release) queue() error {
 	return nil
 }
 
-// giveBack gives back the room that was reserved.
+// release releases the batch's reservation.
 func (h *release) giveBack() {
 	if h.bytes > 0 {
 		h.tail.Return(h.bytes)

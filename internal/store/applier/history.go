@@ -9,7 +9,7 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// wish is what [Config.Keep] has said.
+// retention is a result of [Config.History].
 type wish struct {
 	from events.Position
 	room uint64
@@ -29,13 +29,13 @@ func (t *trimmer) wished() wish {
 	}
 }
 
-// guessed reports whether it was not found out yet, since the log was opened, how much of it is history.
+// historyEstimated reports whether the size of the history is still only estimated, as it is after the log is opened.
 func (t *trimmer) guessed() bool { return t.log.Kept() > 0 && t.log.KeptBelow() == 0 }
 
-// trimHistory finds out how much of the log is history, and cuts what is not wished for or has no room.
+// trimHistory determines how much of the log is history, and trims the part that is not wanted or does not fit.
 //
-// What was history once stays so when a client returns that needs it: it is not cut then, but writers do
-// not wait because of it either, as they would not if it had been trimmed.
+// History stays history when a client that needs it returns. It is then not trimmed, but it does not make writers wait
+// either, just as if it had been trimmed.
 func (t *trimmer) trimHistory(ctx context.Context, state bus.State, unneeded func(uint64, events.Mark) bool) error {
 	if state.Last < state.First {
 		return t.log.Keep(ctx, 0, 0)
@@ -70,7 +70,7 @@ func (t *trimmer) trimHistory(ctx context.Context, state bus.State, unneeded fun
 			cut = further
 		}
 	}
-	// The guess stands until the clients are known, and while one needs what must have been history.
+	// The estimate remains until the clients are known, and while one needs messages that must have been history.
 	_, limit := t.log.Size()
 	stands := t.guessed() && t.log.Kept() > has && (t.needed == 0 || limit > 0 && state.Bytes-has > limit)
 	if cut.seq > state.First {
@@ -85,7 +85,7 @@ func (t *trimmer) trimHistory(ctx context.Context, state bus.State, unneeded fun
 	return t.log.Keep(ctx, end.seq, has-s.before(cut))
 }
 
-// historyEnd returns the place where a log would begin that keeps no history.
+// historyEnd returns where the log would begin if it retained no history.
 func (t *trimmer) historyEnd(ctx context.Context, state bus.State, unneeded func(uint64, events.Mark) bool) (place, error) {
 	known := min(max(state.First, t.log.KeptBelow()), state.Last+1)
 	end, err := t.search(ctx, known, state.Last+1, nearEnd, unneeded)
@@ -95,12 +95,12 @@ func (t *trimmer) historyEnd(ctx context.Context, state bus.State, unneeded func
 	return end, err
 }
 
-// scale tells the bytes of a log from marks, which count only entries: the rest is about the same for
-// each message.
+// sizeEstimator derives sizes in the log from marks, which count only the bytes of entries. The overhead is about the
+// same for each message.
 type scale struct {
 	state bus.State
 	last  events.Mark
-	rest  float64 // bytes of one message
+	rest  float64 // bytes per message
 }
 
 func (t *trimmer) scale(ctx context.Context, state bus.State) (scale, error) {

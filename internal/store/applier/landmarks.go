@@ -7,15 +7,15 @@ import (
 	"tidemark/events"
 )
 
-// A landmark is noted for every landmarkBytes of entries, and landmarksMax of them are kept.
+// A landmark is recorded for every landmarkBytes of entries, and landmarksMax of them are retained.
 const (
 	landmarkBytes = 512 << 10
 	landmarksMax  = 8 << 10
 )
 
-// landmarks remember where some of the messages end that were applied lately. For each message that a search
-// looks at the server reads a whole block, and a trim after each checkpoint would look at some twenty. They only
-// say where to look: what is cut is decided by the log's own messages.
+// landmarks is a sparse index of recently applied messages. The server reads a whole block for each message that a
+// search probes, and the trim after each checkpoint would probe some twenty. Landmarks only narrow the search: the
+// log's own messages decide where to trim.
 type landmarks struct {
 	mu  sync.Mutex
 	all []landmark // in the log's order; guarded by mu
@@ -26,7 +26,7 @@ type landmark struct {
 	ends events.Mark
 }
 
-// note is told of messages in the log's order.
+// record must be called with messages in log order.
 func (l *landmarks) note(seq uint64, ends events.Mark) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -36,8 +36,8 @@ func (l *landmarks) note(seq uint64, ends events.Mark) {
 	l.all = append(l.all[max(0, len(l.all)+1-landmarksMax):], landmark{seq, ends})
 }
 
-// narrow returns a part of the sequences [first, end) in which a search finds the same as in all of them.
-// What lies before first is forgotten.
+// narrow returns a subrange of the sequences [first, end) in which a search has the same result. It drops the landmarks
+// before first.
 func (l *landmarks) narrow(first, end uint64, before func(seq uint64, ends events.Mark) bool) (uint64, uint64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

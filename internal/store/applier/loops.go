@@ -10,8 +10,8 @@ import (
 	"tidemark/internal/base/wait"
 )
 
-// syncLoop syncs the log when somebody waits for it, and otherwise a while after the first
-// message that is not safe. One sync serves everybody who came before it.
+// syncLoop syncs the log when a caller waits for that, and otherwise shortly after the first unsafe message. One sync
+// serves all callers that came before it.
 func (t *Applier) syncLoop(ctx context.Context) error {
 	var took time.Duration
 	for {
@@ -39,16 +39,15 @@ func (t *Applier) syncLoop(ctx context.Context) error {
 	}
 }
 
-// syncAge returns how long a message may stay unsafe when nobody flushes, after a sync that
-// took so long: followers apply nothing before it is safe, so soon, but not so often that
-// syncing takes more than a tenth of the time, or half of it where the disk is slow.
+// syncDelay returns how long a message may stay unsafe without a flush, given how long the last sync took. It is short,
+// because followers apply only safe messages. But syncing should take at most a tenth of the time, or half on a slow
+// disk.
 func syncAge(took time.Duration) time.Duration {
 	return min(max(syncRest*took, SyncAgeMin), max(SyncAgeMax, took))
 }
 
-// syncAge returns how long a message may stay unsafe here when nobody flushes. It is called
-// under the lock. What comes gathered has waited for a sync at its source already, and waits
-// only as long again as the last sync took, unless there is a backlog to be worked off.
+// syncDelay returns the sync delay for this applier. Batched messages have already waited for a sync at their source,
+// so they wait only as long as the last sync took, unless there is a backlog. mu is held.
 func (t *Applier) syncAge(took time.Duration) time.Duration {
 	if t.cfg.Gathered && t.unapplied < backlogBytes {
 		return took
@@ -56,9 +55,8 @@ func (t *Applier) syncAge(took time.Duration) time.Duration {
 	return syncAge(took)
 }
 
-// syncRestMax bounds how long the log rests because its last sync took long: that may also
-// have been this process standing still, stopped or with its machine, and the disk is as fast
-// as ever.
+// syncDelayLimit bounds the delay after a slow sync. The process or its machine may just have been paused, while the
+// disk is as fast as ever.
 const syncRestMax = time.Second
 
 // awaitSyncDue returns when a sync is due.
@@ -143,8 +141,8 @@ func (t *Applier) applyLoop(ctx context.Context) error {
 	}
 }
 
-// applicable returns what is to be applied next, at once: nothing while that is not known
-// or not safe.
+// applicable returns the messages to apply next in one call. It returns none while the next step is incomplete or not
+// safe.
 func (t *Applier) applicable() ([]item, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -156,7 +154,7 @@ func (t *Applier) applicable() ([]item, error) {
 	return t.queue[:n:n], err
 }
 
-// applied takes the items at the head of the queue away.
+// applied removes applied items from the head of the queue.
 func (t *Applier) applied(items []item) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -180,11 +178,10 @@ func (t *Applier) applied(items []item) {
 	t.announce()
 }
 
-// checkpointLoop takes a checkpoint CheckpointAge after the first message applied since
-// the last one (later while it is replayed), or sooner when there is much to save, or when
-// nothing follows what there is, and trims the log: then, and
-// whenever its clients have moved on. A full log takes no message, so a trim must not
-// wait for one.
+// checkpointLoop takes a checkpoint CheckpointInterval after the first message applied since the last one. It takes it
+// later during a replay, and sooner if there is much to save or the log has gone idle. It trims the log after each
+// checkpoint, and also whenever the clients have advanced: a full log accepts no message, so a trim must not wait for
+// one.
 func (t *Applier) checkpointLoop(ctx context.Context) error {
 	calm := clientsAge
 	clients := time.NewTimer(calm)
@@ -226,8 +223,7 @@ func (t *Applier) checkpointLoop(ctx context.Context) error {
 	}
 }
 
-// awaitCheckpointDue returns when what was applied just now is to be checkpointed. Until then it writes a
-// backlog back.
+// awaitCheckpointDue blocks until a checkpoint is due. Meanwhile it writes back any backlog.
 func (t *Applier) awaitCheckpointDue(ctx context.Context) error {
 	age, idle := time.NewTicker(t.cfg.CheckpointAge), time.NewTicker(idleAge)
 	defer age.Stop()
@@ -237,7 +233,7 @@ func (t *Applier) awaitCheckpointDue(ctx context.Context) error {
 		select {
 		case <-idle.C:
 			marks := t.Marks()
-			if t.cfg.Keep != nil && t.cfg.Log.Crowded() { // a small disk is full before the checkpoint is due
+			if t.cfg.Keep != nil && t.cfg.Log.Crowded() { // a small disk would fill up before the checkpoint is due
 				t.trim(ctx, marks.Committed)
 			}
 			quiet := marks.Applied == before && marks.Applied == marks.Logged
@@ -250,7 +246,7 @@ func (t *Applier) awaitCheckpointDue(ctx context.Context) error {
 				continue
 			}
 			return nil
-		case <-t.hurry: // perhaps of what the last checkpoint has dealt with
+		case <-t.hurry: // the signal may be stale
 			switch t.takeChore() {
 			case checkpointChore:
 				return nil
@@ -289,8 +285,8 @@ func (t *Applier) checkpoint(ctx context.Context) error {
 	return nil
 }
 
-// tell hands a checkpoint's mark to OnCommit. If that fails it is tried again a checkpoint's
-// age later, or when the tail ends, also if nothing was applied meanwhile.
+// publishCommit passes a checkpoint's mark to OnCommit. After a failure it is retried one CheckpointInterval later, or
+// when the applier ends, even if nothing was applied meanwhile.
 func (t *Applier) tell(ctx context.Context, mark events.Mark) error {
 	if t.cfg.OnCommit != nil {
 		err := t.cfg.OnCommit(ctx, mark)
@@ -317,7 +313,7 @@ func (t *Applier) trim(ctx context.Context, committed events.Mark) {
 		step = trimStepPressed
 	}
 	if err := t.trimmer.trim(ctx, committed, step); err != nil && ctx.Err() == nil {
-		t.trimmer.needed, t.trimmer.wish = 0, wish{} // look again
+		t.trimmer.needed, t.trimmer.wish = 0, wish{} // force another attempt
 		t.cfg.Logger.Warn("journal not trimmed", "error", err)
 	}
 }

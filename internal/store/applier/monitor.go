@@ -6,17 +6,18 @@ import (
 	"tidemark/events"
 )
 
-// Monitor is a tail as seen by one who judges what its copy is good for. It never waits for the disk, which may hang.
+// Monitor observes an applier's health. It never waits for the disk, which may hang.
 type Monitor struct{ Applier *Applier }
 
-// Signs are what one look at a tail finds.
+// Progress is a sample of an applier's progress.
 type Signs struct {
-	Due, Applied, Committed events.Position // Due is what is logged and not held back
-	// Busy says that something waits for the disk, to be made safe or applied. A run that the log ends in does not.
+	Due, Applied, Committed events.Position // Due is the last position that is logged and not delayed
+	// Busy is set if messages wait for the disk, to be synced or applied. An incomplete run at the log's end does not
+	// count.
 	Busy bool
 }
 
-// Signs looks once.
+// Progress returns the current progress. It never waits for the disk, which may hang.
 func (m Monitor) Signs() Signs {
 	t := m.Applier
 	next, _ := t.applicable()
@@ -30,22 +31,23 @@ func (m Monitor) Signs() Signs {
 	return s
 }
 
-// Abandon answers all who wait for the tail, and all who come later, with an error.
+// Abandon fails all present and future waiters with err. It never waits for the disk.
 func (m Monitor) Abandon(err error) { m.Applier.fail(err) }
 
-// In looks, a second or two apart. They are counted instead of timed: a process that was stopped has no slow disk.
+// Stall limits, in polls, which are a second or two apart. Polls are counted instead of timed, so that a paused process
+// is not mistaken for a slow disk.
 const (
-	applyLooks      = 10 // for what is due to be applied
-	checkpointLooks = 60 // for what is applied to be in a checkpoint, beside the time between two
+	applyLooks      = 10 // until due messages must be applied
+	checkpointLooks = 60 // until applied messages must be in a checkpoint, on top of the checkpoint interval
 )
 
-// Pulse finds out from one look after another that a disk does not keep up.
+// StallDetector detects from successive samples that a disk does not keep up.
 type Pulse struct {
-	CheckpointAge        int // in looks
+	CheckpointAge        int // the checkpoint interval, in polls
 	applying, committing chase
 }
 
-// chase counts the looks for which one mark has not reached where another one was.
+// lagCounter counts the polls for which one mark has not reached an earlier position of another.
 type chase struct {
 	target events.Position
 	looks  int
@@ -58,7 +60,7 @@ func (c *chase) look(follower, leader events.Position, runs bool) int {
 	return c.looks
 }
 
-// Take returns why the disk does not keep up, after one more look; nil: it does.
+// Check takes the next sample, and returns an error if the disk does not keep up.
 func (p *Pulse) Take(s Signs) error {
 	applying := p.applying.look(s.Applied, s.Due, s.Busy)
 	committing := p.committing.look(s.Committed, s.Applied, true)

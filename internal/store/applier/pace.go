@@ -2,26 +2,27 @@ package applier
 
 import "tidemark/events"
 
-// backlogPart of CheckpointBytes that wait at a source are a backlog, and writebackPart of them are worth
-// writing back while one is worked off.
+// A source that is ahead by 1/backlogPart of CheckpointBytes has a backlog. During a backlog, each 1/writebackPart of
+// CheckpointBytes is written back.
 const (
 	backlogPart   = 8
 	writebackPart = 16
 )
 
-// pace is what decides, besides time, when the disk is given what was applied.
+// pacer decides, apart from the checkpoint interval, when applied data are written to disk.
 //
-// While a tail keeps up, that is put off until the checkpoint: blocks that are written again cost nothing, and
-// neighbours go together. A backlog is only worked off when it is committed, and the disk would be idle until
-// then, and the processors after it. So as much of it as gains nothing by waiting is written back while it is applied.
+// While the applier keeps up, that waits for the checkpoint: overwritten blocks then cost nothing, and neighbours are
+// written together. But a backlog is cleared only once it is committed, and the disk would be idle until the
+// checkpoint, and the processors during it. So the part that gains nothing by waiting is written back while the backlog
+// is applied.
 type pace struct {
-	asked       bool            // for a checkpoint
+	asked       bool            // a checkpoint was requested
 	replaying   bool            // a restart replays the log
-	backlogEnd  events.Position // of the last backlog that was heard of
-	writtenBack uint64          // the bytes of the mark that was applied when a writeback began last
+	backlogEnd  events.Position // end of the last backlog announced
+	writtenBack uint64          // Bytes of the applied mark when the last writeback began
 }
 
-// chore is what is to be done with what was applied.
+// diskTask is what to do next with applied data.
 type chore uint8
 
 const (
@@ -30,7 +31,7 @@ const (
 	checkpointChore
 )
 
-// next returns what is due now, where bound bytes may be in no checkpoint.
+// next returns the task that is due. bound is how many bytes may be applied without a checkpoint.
 func (p pace) next(marks Marks, bound uint64) chore {
 	applied, committed := marks.Applied, marks.Committed
 	behind := p.replaying || applied.Position < p.backlogEnd
@@ -43,7 +44,7 @@ func (p pace) next(marks Marks, bound uint64) chore {
 	return noChore
 }
 
-// Hurry asks for a checkpoint now.
+// RequestCheckpoint requests an immediate checkpoint.
 func (t *Applier) Hurry() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -51,8 +52,8 @@ func (t *Applier) Hurry() {
 	signal(t.hurry)
 }
 
-// Expect says how far the source of a follower is safe. If that is far ahead, what lies between is written
-// back while it is applied, and checkpointed as soon as it is. What a delay holds back is no backlog.
+// SetSourceHead reports how far a follower's source is safe. If that is far ahead, the backlog is written back while it
+// is applied, and checkpointed as soon as it is applied. Delayed messages are not a backlog.
 func (t *Applier) Expect(head events.Mark) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -61,7 +62,7 @@ func (t *Applier) Expect(head events.Mark) {
 	}
 }
 
-// takeChore returns what is due, to one who will do it.
+// takeTask returns the task that is due, which the caller must run.
 func (t *Applier) takeChore() chore {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -12,8 +12,8 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// Positions is what the clients of this site's journals have committed: a fold of the
-// stream POSITIONS. What it says holds for clients that count; see [Positions.Needed].
+// Positions holds the commit positions of the clients of this site's journals, as read from the stream POSITIONS. Not
+// every client holds back trimming: see [Positions.Needed].
 type Positions struct {
 	mu    sync.Mutex
 	known chan struct{} // closed when the stream was read to its end once
@@ -21,31 +21,31 @@ type Positions struct {
 	stirs map[events.DirectoryID]*wait.Signal
 }
 
-// client is the newest word about one client of a directory's journal.
+// client is the latest state of one client of a directory's journal.
 type client struct {
 	fact events.PositionCommitted
-	seq  uint64 // of fact in the stream; zero: nothing was said yet
-	// ruled is the sequence of the newest ruling.
+	seq  uint64 // of fact in the stream; zero: no fact yet
+	// stateSeq is the sequence of the newest fact that sets the client's state.
 	ruled uint64
-	// overruled says that the client's own word is that it is connected, which it is
-	// not: the stream should say so again, for whoever folds it from the start.
+	// overruled is set if the client reports itself connected although it was disconnected or removed. The state should
+	// then be published again, for readers of the stream that start later.
 	overruled bool
-	// held counts those who let the client in just now, from what position on.
+	// pins counts the admissions in progress, which need the log after since.
 	held  int
 	since events.Position
-	// voices are those who speak in the client's name from other sites; see voices.go.
+	// reporters are the connections that report in the client's name from other sites.
 	voices voices
 }
 
-// Everything is the position below which all of a log may be trimmed: nobody needs it.
+// Everything is the trim limit of a log that no client needs.
 const Everything = ^events.Position(0)
 
-// NewPositions returns an empty fold.
+// NewPositions returns an empty Positions.
 func NewPositions() *Positions {
 	return &Positions{known: make(chan struct{}), of: map[events.DirectoryID]map[string]*client{}, stirs: map[events.DirectoryID]*wait.Signal{}}
 }
 
-// Stir returns a directory's bell, which is rung here when something was said of a client.
+// Signal returns a directory's signal, which Positions notifies on each fact about one of its clients.
 func (p *Positions) Stir(id events.DirectoryID) *wait.Signal {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -55,7 +55,7 @@ func (p *Positions) Stir(id events.DirectoryID) *wait.Signal {
 	return p.stirs[id]
 }
 
-// StirAll rings the bells of all directories.
+// NotifyAll notifies the signals of all directories.
 func (p *Positions) StirAll() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -64,10 +64,10 @@ func (p *Positions) StirAll() {
 	}
 }
 
-// Known is closed when everything that clients said before is in the fold.
+// Known returns a channel that is closed once the stream has been read to its end.
 func (p *Positions) Known() <-chan struct{} { return p.known }
 
-// Follow keeps the fold up to date until ctx ends.
+// Follow reads the stream until ctx ends.
 func (p *Positions) Follow(ctx context.Context, b *bus.Bus) error {
 	return b.Watch(ctx, events.StreamPositions, "tidemark.position.>", func() { close(p.known) }, func(seq uint64, f events.Fact) error {
 		if committed, ok := f.(*events.PositionCommitted); ok {
@@ -77,14 +77,14 @@ func (p *Positions) Follow(ctx context.Context, b *bus.Bus) error {
 	})
 }
 
-// Note takes what the stream says of a client at a sequence.
+// Record processes the fact about a client that the stream has at seq.
 //
-// A client that was disconnected or removed stays so, whatever it says itself, until
-// the owner of the directory lets it in again.
+// A client that was disconnected or removed stays so, whatever it reports itself, until the directory's owner admits it
+// again.
 //
-// A word that comes after a newer one changes nothing, unless it is the newest ruling. The stream
-// keeps one word of a client, so a report can replace a ruling unread: the fold then
-// has it only from its publisher, and late.
+// A fact that arrives after a newer one is ignored, unless it is the newest that sets the state. The stream retains one
+// fact per client, so a position report can replace such a fact before it is read. Positions then receives it only from
+// its publisher, and late.
 func (p *Positions) Note(seq uint64, f events.PositionCommitted) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -106,12 +106,12 @@ func (p *Positions) Note(seq uint64, f events.PositionCommitted) {
 	}
 }
 
-// isRuling reports whether a word decides a client's state, which a report of its position does not.
+// setsState reports whether a fact sets a client's state, which a position report does not.
 func isRuling(f events.PositionCommitted) bool {
 	return f.Registered || f.State != events.ClientConnected
 }
 
-// stays reports whether a client's state outlasts a word that says another.
+// statePersists reports whether a client keeps its state despite a fact that has another.
 func stays(was events.ClientState, f events.PositionCommitted) bool {
 	switch {
 	case f.Registered || f.State == was:
@@ -122,7 +122,7 @@ func stays(was events.ClientState, f events.PositionCommitted) bool {
 	return was == events.ClientRemoved
 }
 
-// client is called under the lock.
+// client returns a client's entry, and creates it if necessary. mu is held.
 func (p *Positions) client(id events.DirectoryID, name string) *client {
 	if p.of[id] == nil {
 		p.of[id] = map[string]*client{}
@@ -133,8 +133,8 @@ func (p *Positions) client(id events.DirectoryID, name string) *client {
 	return p.of[id][name]
 }
 
-// Pin counts a client as one that needs everything behind a position, whatever is
-// said of it, until release is called: it is being let in.
+// Pin retains the log after a position for a client that is being admitted, regardless of its state, until release is
+// called.
 func (p *Positions) Pin(id events.DirectoryID, name string, since events.Position) (release func()) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -150,10 +150,9 @@ func (p *Positions) Pin(id events.DirectoryID, name string, since events.Positio
 	})
 }
 
-// Needed returns the least position that a client of a directory's journal has
-// committed, among those that counts says count. Disconnected clients do not, nor does
-// the owner, whose checkpoint the trimmer knows. Without clients nothing is needed; until
-// it is known which there are, everything is.
+// Needed returns the lowest position committed by a client of a directory's journal for which counts is true. It
+// ignores disconnected clients, and the owner, whose checkpoint the trimmer has. Without clients nothing is needed.
+// Until the clients are known, everything is.
 func (p *Positions) Needed(id events.DirectoryID, owner string, counts func(events.PositionCommitted) bool) events.Position {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -174,7 +173,7 @@ func (p *Positions) Needed(id events.DirectoryID, owner string, counts func(even
 	return least
 }
 
-// Last returns the newest word about a client, and its sequence in the stream; zero: there is none.
+// Last returns the newest fact about a client and its sequence in the stream, or zero if there is none.
 func (p *Positions) Last(id events.DirectoryID, name string) (events.PositionCommitted, uint64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -189,8 +188,7 @@ func (c *client) waitedFor() bool {
 	return c.seq > 0 && c.fact.State != events.ClientDisconnected && c.fact.State != events.ClientRemoved
 }
 
-// Clients returns what is known of a directory's clients, by name. Those that were
-// removed are none.
+// Clients returns the state of a directory's clients, by name, without removed ones.
 func (p *Positions) Clients(id events.DirectoryID) []events.PositionCommitted {
 	return p.list(id, func(c *client) bool { return c.fact.State != events.ClientRemoved })
 }
@@ -205,8 +203,8 @@ func (p *Positions) Disconnected(id events.DirectoryID) []string {
 	return names
 }
 
-// Overruled returns what the stream should say again of a directory's clients: they call
-// themselves connected and are not.
+// Overruled returns the facts that should be published again, because their clients report themselves connected and are
+// not.
 func (p *Positions) Overruled(id events.DirectoryID) []events.PositionCommitted {
 	return p.list(id, func(c *client) bool { return c.overruled })
 }

@@ -8,11 +8,9 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// Replay reads the log from the last checkpoint to its present end and hands every
-// message to the tail, which demands that each continues the one before. It returns
-// when the last one is handed over. A log that does not hold the checkpoint's own
-// message any more (trimmed exactly there) is fine; one that ends before it, or before
-// what the replica has noted to be safe, has lost what it acknowledged, and is refused.
+// Replay reads the log from the last checkpoint to its current end, and queues every message. Each must continue the
+// one before. It returns when the last one is queued. The log may have been trimmed exactly up to the checkpoint. A log
+// that ends before the checkpoint, or before the store's safe marker, has lost acknowledged messages and is rejected.
 func (t *Applier) Replay(ctx context.Context) error {
 	state, err := t.cfg.Log.State(ctx)
 	if err != nil {
@@ -37,9 +35,9 @@ func (t *Applier) Replay(ctx context.Context) error {
 	return nil
 }
 
-// Salvage is Replay for a log that lacks something, or holds what does not belong there: it hands over
-// what continues the last checkpoint, and returns why there is no more of it before the log ends. next is
-// told where each message ends before that is handed over; its error ends it.
+// Salvage is Replay for a log that lacks messages or holds foreign ones. It queues the messages that continue the last
+// checkpoint, and returns the error that stopped it before the log's end. It calls next with the end of each message
+// before queueing it, and stops if that fails.
 func (t *Applier) Salvage(ctx context.Context, next func(end events.Position) error) error {
 	state, err := t.cfg.Log.State(ctx)
 	if err != nil {
@@ -49,7 +47,7 @@ func (t *Applier) Salvage(ctx context.Context, next func(end events.Position) er
 	return t.handOver(ctx, state.Last, next)
 }
 
-// handOver hands over what the log holds behind the last checkpoint, up to a sequence, or an error of next.
+// replayUpTo queues the log's messages after the last checkpoint, up to the sequence last or an error of next.
 func (t *Applier) handOver(ctx context.Context, last uint64, next func(end events.Position) error) error {
 	t.setReplaying(true)
 	defer t.setReplaying(false)
@@ -71,7 +69,7 @@ func (t *Applier) isReplaying() bool {
 	return t.pace.replaying
 }
 
-// replayer returns what takes the messages that continue previous, in order, unless next has an error.
+// replayer returns a callback that queues the messages that continue previous, in order, until next fails.
 func (t *Applier) replayer(ctx context.Context, previous events.Mark, next func(end events.Position) error) func(bus.Message) error {
 	return func(m bus.Message) error {
 		message, err := events.DecodeJournal(m.Data)
@@ -95,11 +93,10 @@ func (t *Applier) replayer(ctx context.Context, previous events.Mark, next func(
 	}
 }
 
-// repair says what to do first about a journal that is not the one that a copy is of. Whoever holds
-// the copy knows what else there is to choose from.
+// repairHint is the first remedy for a journal that does not match its store. The host adds the alternatives.
 const repair = "bring back the newer files of the journal"
 
-// lostTail says what a log lacks that ends before something else says that it reached.
+// lostTail returns the error for a log that ends before a mark that it is known to have reached.
 func (t *trimmer) lostTail(ctx context.Context, state bus.State, said string, until events.Mark, sequence uint64) error {
 	ends := "is empty"
 	if state.Last >= state.First {
@@ -111,9 +108,8 @@ func (t *trimmer) lostTail(ctx context.Context, state bus.State, said string, un
 		t.log.Name(), ends, state.Last, said, until.Position, sequence, ErrLostTail, repair)
 }
 
-// checkReplayed refuses a log whose message at seq, where it still holds one, is not
-// the one that ends at mark: it was rolled back and went on otherwise. A replica that
-// was filled by a first sync has no message yet.
+// checkReplayed rejects a log whose message at seq, if it still has one, does not end at mark: the log was rolled back
+// and continued differently. A store that was filled by a first sync has no message yet.
 func (t *trimmer) checkReplayed(ctx context.Context, state bus.State, seq uint64, mark events.Mark) error {
 	if seq == 0 || seq < state.First {
 		return nil

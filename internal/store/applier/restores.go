@@ -2,7 +2,7 @@ package applier
 
 import "tidemark/events"
 
-// restores is where the newest restore of an image that was logged has started, and where the newest has finished.
+// restores holds the positions of the newest logged start and finish of an image restore.
 type restores struct{ started, finished events.Position }
 
 func (r *restores) note(m events.JournalMessage) {
@@ -24,8 +24,8 @@ func (r *restores) note(m events.JournalMessage) {
 	}
 }
 
-// Sure returns how far the log of a follower is safe, and whether the replica can be brought there. That is not
-// known while a restore is still to be applied: the replica may lack its restore point by then.
+// SafeReachable returns how far a follower's log is safe, and whether the store is certain to get there. That is
+// uncertain while a restore is still to be applied, because the store may lack its restore point by then.
 func (m Monitor) Sure() (safe events.Mark, sure bool) {
 	t := m.Applier
 	t.mu.Lock()

@@ -8,14 +8,13 @@ import (
 	"tidemark/internal/store"
 )
 
-// roomWaiter is one who waits for room.
+// reservation is a waiting call of Reserve.
 type roomWaiter struct{ bytes int } // not empty, so that each has its own address
 
-// Room waits until n bytes more may become unapplied, and promises them to the caller,
-// who gives the promise back with [Applier.Return] after handing the bytes over (or giving
-// them up). Who came first is served first. A single request larger than the bound is let
-// through when nothing else is under way. For a run the promise is asked for as a whole,
-// before its first part is logged.
+// Reserve waits until n more bytes may be unapplied, and reserves them. The caller calls [Applier.Release] after
+// passing the bytes to Logged, or abandoning them. Callers are served in order of arrival. A single request larger than
+// the bound is granted when nothing else is unapplied or reserved. A run must be reserved as a whole, before its first
+// part is logged.
 func (t *Applier) Room(ctx context.Context, n int) error {
 	t.mu.Lock()
 	if t.failure == nil && len(t.line) == 0 && t.hasRoom(n) {
@@ -41,9 +40,8 @@ func (t *Applier) Room(ctx context.Context, n int) error {
 	})
 }
 
-// RoomAhead is [Applier.Room] for one who keeps all others from handing over what they were
-// promised: it neither stands in line behind them nor counts what they hold, which would
-// be to wait for itself.
+// ReserveAhead is [Applier.Reserve] for a caller that blocks all other writers from using their reservations. It
+// neither queues after them nor counts their reservations, because it would then wait for itself.
 func (t *Applier) RoomAhead(ctx context.Context, n int) error {
 	return t.wait(ctx, func() bool {
 		if t.unapplied > 0 && t.unapplied+n > UnappliedBytesMax {
@@ -56,7 +54,7 @@ func (t *Applier) RoomAhead(ctx context.Context, n int) error {
 	})
 }
 
-// leave takes somebody out of the line; the next one looks whether there is room.
+// dequeue removes a waiting reservation, and wakes the next.
 func (t *Applier) leave(me *roomWaiter) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -64,26 +62,26 @@ func (t *Applier) leave(me *roomWaiter) {
 	t.announce()
 }
 
-// hasRoom is called under the lock.
+// fits reports whether n more bytes can be reserved. mu is held.
 func (t *Applier) hasRoom(n int) bool {
 	used := t.unapplied + t.reserved
 	return used+n <= UnappliedBytesMax || used == 0
 }
 
-// reserve is called under the lock.
+// addReserved changes the reserved bytes by n. mu is held.
 func (t *Applier) reserve(n int) {
 	t.reserved += n
 	t.tellUnderway()
 }
 
-// Promised returns how many bytes Room has promised that were not given back.
+// Reserved returns how many bytes are reserved and not yet released.
 func (t *Applier) Promised() int {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.reserved
 }
 
-// Press asks for room in the log: a checkpoint now, and a trim of whatever can go.
+// RequestTrim asks for space in the log: an immediate checkpoint, and a trim of everything that is not needed.
 func (t *Applier) Press() {
 	t.pressed.Store(true)
 	signal(t.trimDue)
@@ -91,14 +89,14 @@ func (t *Applier) Press() {
 }
 
 const (
-	// edgeBytes is what an entry may take in an image's file beside its data: the blocks at
-	// its ends are written whole.
+	// edgeBytes is the space that an entry may take in an image's file beyond its data, because the blocks at its ends are
+	// written whole.
 	edgeBytes = store.BlockSize
 	// recordBytes is what an entry may cost the next checkpoint.
 	recordBytes = 1 << 10
 )
 
-// enqueue queues messages that are to be applied. It is called under the lock.
+// enqueue queues messages to be applied. mu is held.
 func (t *Applier) enqueue(items ...item) {
 	t.queue = append(t.queue, items...)
 	for _, it := range items {
@@ -108,7 +106,7 @@ func (t *Applier) enqueue(items ...item) {
 	t.tellUnderway()
 }
 
-// inFiles returns what the entries of a message may take in files beside their data.
+// fileOverhead returns the space that a message's entries may take in files beyond their data.
 func (t *Applier) inFiles(m events.JournalMessage) int {
 	if b, ok := m.(*events.Batch); ok {
 		return len(b.Entries)*edgeBytes + t.cfg.Replica.Growth(b.Entries...)
@@ -116,8 +114,8 @@ func (t *Applier) inFiles(m events.JournalMessage) int {
 	return 0
 }
 
-// Grow says that images' files are to grow by n bytes with what is on its way to the log; what is
-// negative takes that back, once it is logged or given up.
+// AddGrowth accounts for n bytes by which images' files will grow because of entries on their way to the log. A
+// negative n undoes that, once the entries are logged or abandoned.
 func (t *Applier) Grow(n int) {
 	if n == 0 {
 		return
@@ -128,9 +126,9 @@ func (t *Applier) Grow(n int) {
 	t.tellUnderway()
 }
 
-// tellUnderway says how much this directory has still to write: what was promised to the log
-// and to an image, what was logged to an image, and what was applied to the next checkpoint.
-// When the tail has ended that is nothing. It is called under the lock.
+// updateAccount reports how much this directory has yet to write: reserved bytes to the log and to an image, logged
+// bytes to an image, and the records of applied entries to the next checkpoint. After the applier has ended, that is
+// zero. mu is held.
 func (t *Applier) tellUnderway() {
 	if t.failure != nil {
 		t.account.Set(0)
@@ -140,7 +138,7 @@ func (t *Applier) tellUnderway() {
 	t.account.Set(int64(2*t.reserved+t.unapplied+t.files) + int64(records))
 }
 
-// Return gives back what Room promised.
+// Release releases n bytes of a reservation.
 func (t *Applier) Return(n int) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -9,26 +9,25 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// near says at which end of a log a search begins. The server reads a whole block for each message that
-// is looked at, so the middle of a long history is left alone unless what is sought lies there.
+// near selects the end of the log at which a search begins. The server reads a whole block for each probed message, so
+// the search avoids the middle of a long history unless the target is there.
 type near bool
 
 const (
 	nearFirst near = false
 	nearEnd   near = true
-	// stride is by how much each step from that end is longer than the one before.
+	// stride is the factor by which the steps from that end grow.
 	stride = 16
 )
 
-// place lies before the message with a sequence.
+// place is the boundary before the message at a sequence.
 type place struct {
 	seq uint64
-	// behind is where the message before it ends; zero if that was not among those that were searched.
+	// previous is the end of the message before it, or zero if that was outside the searched range.
 	behind events.Mark
 }
 
-// search returns the place before the first message from first on, and below end, that does not lie
-// before what is sought; end if all do.
+// search returns the place before the first message in [first, end) for which before is false, or end if there is none.
 func (t *trimmer) search(ctx context.Context, first, end uint64, from near, before func(seq uint64, ends events.Mark) bool) (place, error) {
 	at := place{seq: first}
 	for reach := uint64(1); at.seq < end; reach = min(reach*stride, end) {
@@ -50,7 +49,7 @@ func (t *trimmer) search(ctx context.Context, first, end uint64, from near, befo
 	return at, nil
 }
 
-// lookUp calls find with the state of the log, and again if that was trimmed under its hands.
+// lookUp calls find with the log's state, and retries if the log was trimmed meanwhile.
 func (t *trimmer) lookUp(ctx context.Context, find func(bus.State) (uint64, error)) (uint64, error) {
 	for {
 		state, err := t.log.State(ctx)
@@ -70,8 +69,8 @@ func (t *trimmer) lookUp(ctx context.Context, find func(bus.State) (uint64, erro
 
 // Locate returns the sequence of the message that holds the entry at a position.
 //
-// [ErrTrimmed]: the log begins behind it. [ErrAhead]: it ends before. [ErrDiverged]: there is no such
-// entry, because its tag ended earlier or was never claimed.
+// It fails with [ErrTrimmed] if the log begins after the position, and with [ErrAhead] if it ends before. It fails with
+// [ErrDiverged] if there is no such entry, because its tag ended earlier or was never claimed.
 func Locate(ctx context.Context, log *bus.Log, position events.Position) (sequence uint64, err error) {
 	t := &trimmer{log: log}
 	return t.lookUp(ctx, func(state bus.State) (uint64, error) {
@@ -97,9 +96,9 @@ func Locate(ctx context.Context, log *bus.Log, position events.Position) (sequen
 	})
 }
 
-// LocateTime returns the sequence of the last message that was published at or before a time, by its
-// writer's clock; [ErrTrimmed] if there is none. Where that clock was set back across the time, it is one
-// that a later message follows.
+// LocateTime returns the sequence of the last message that was published at or before a time, by its writer's clock, or
+// [ErrTrimmed] if there is none. If that clock was set back across the time, the result is one of several such
+// boundaries.
 func LocateTime(ctx context.Context, log *bus.Log, when events.Instant) (sequence uint64, err error) {
 	t := &trimmer{log: log}
 	return t.lookUp(ctx, func(state bus.State) (uint64, error) {

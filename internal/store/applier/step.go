@@ -5,31 +5,28 @@ import (
 	"tidemark/internal/base/fault"
 )
 
-// RunBytesMax bounds the messages of one run, in bytes: the largest request of a client
-// is 32 MiB, the rest is what is around its data and in the buffers that hold it. A run
-// is applied only when it is complete, so it must leave room for its own end: RunBytesMax
-// is less than [UnappliedBytesMax] by far more than a message.
+// RunBytesMax bounds the messages of one run, in bytes. A client's largest request is 32 MiB, and the rest covers
+// framing and buffer overhead. A run is applied only when it is complete, so its end must always fit: RunBytesMax is
+// below [UnappliedBytesMax] by far more than a message.
 const RunBytesMax = 48 << 20
 
-// How much is applied at once, in bytes: steps are added until they reach it. More together
-// cost less (what lies side by side is written at once, what is overwritten is not), but
-// keep their memory, and hold up whoever asks the replica something meanwhile, such as an
-// operation.
+// How many bytes are applied at once: steps are added until they reach this. Larger amounts are cheaper, because
+// adjacent writes are merged and overwritten ones skipped. But they retain their memory longer, and block other users
+// of the store, such as an operation.
 const (
 	stepsBytes        = 8 << 20
-	stepsBytesServing = 1 << 20 // while clients are served from the replica
+	stepsBytesServing = 1 << 20 // while the store serves clients
 )
 
-// nextSteps returns how many messages at the head of a queue can be applied now: those of
-// the steps that are decided by messages up to safe, until they have a number of bytes, but
-// one step at least.
+// nextSteps returns how many messages at the head of a queue can be applied now. It takes the steps decided by messages
+// up to safe until they have enough bytes, and at least one.
 func nextSteps(queue []item, safe uint64, enough int) (int, error) {
 	n, bytes := 0, 0
 	for n < len(queue) && bytes < enough {
 		next, err := nextStep(queue[n:])
 		switch {
 		case err != nil && n > 0:
-			return n, nil // the error is met again when it has come to the head
+			return n, nil // the error recurs when that step reaches the head
 		case err != nil:
 			return 0, err
 		case next.decided == 0 || next.decided > safe:
@@ -47,19 +44,18 @@ func nextSteps(queue []item, safe uint64, enough int) (int, error) {
 // itself, or those of a run that spans messages.
 type step struct {
 	messages int
-	// decided is the sequence of the message that decides about the step, and must be
-	// safe before it is taken: its last one, or the one that breaks its run off. Zero
-	// while there is none yet.
+	// decided is the sequence of the message that must be safe before the step is applied: its last one, or the one that
+	// interrupts its run. It is zero while there is none yet.
 	decided uint64
 }
 
-// nextStep finds the step at the head of a queue that is not empty. A run that is longer
-// than [RunBytesMax] is no writer's of ours ([fault.Corrupt]).
+// nextStep returns the step at the head of a non-empty queue. No correct writer logs a run longer than [RunBytesMax],
+// so that is [fault.Corrupt].
 func nextStep(queue []item) (step, error) {
 	bytes := 0
 	for i, it := range queue {
 		if i > 0 && !continues(queue[i-1].message, it.message) {
-			return step{i, it.seq}, nil // the run broke off
+			return step{i, it.seq}, nil // the run was interrupted
 		}
 		if !open(it.message) {
 			return step{i + 1, it.seq}, nil
@@ -71,13 +67,13 @@ func nextStep(queue []item) (step, error) {
 	return step{messages: len(queue)}, nil
 }
 
-// open reports whether a message ends inside a run.
+// endsInRun reports whether a message ends inside a run.
 func open(m events.JournalMessage) bool {
 	b, ok := m.(*events.Batch)
 	return ok && b.Open()
 }
 
-// continues reports whether a message goes on with the run that the one before it ended in.
+// continuesRun reports whether m continues the run in which the previous message ended.
 func continues(before, m events.JournalMessage) bool {
 	b, ok := before.(*events.Batch)
 	next, isBatch := m.(*events.Batch)

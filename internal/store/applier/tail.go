@@ -18,92 +18,88 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// Bounds of a tail; see [Config].
+// Limits and defaults of an applier; see [Config].
 const (
 	// UnappliedBytesMax bounds the memory of logged messages that are not applied yet.
 	UnappliedBytesMax = 64 << 20
-	// SyncAgeMin and SyncAgeMax bound how long a logged message may stay unsafe when nobody
-	// flushes, until the sync that makes it safe begins: syncRest times as long as the last
-	// sync took.
+	// SyncDelayMin and SyncDelayMax bound how long a logged message waits for a sync to begin if no flush requests one.
+	// Within them, the delay is syncDelayFactor times the duration of the last sync.
 	SyncAgeMin = 10 * time.Millisecond
 	SyncAgeMax = 25 * time.Millisecond
 	syncRest   = 9
-	// backlogBytes not applied are a backlog: working it off counts, not how soon each
-	// message is applied. About 20 ms of it are worked off between two syncs.
+	// backlogBytes of unapplied messages are a backlog, for which throughput matters more than latency. About 20 ms of it
+	// are applied between two syncs.
 	backlogBytes = 4 << 20
-	// CheckpointAge is how long an applied message may stay without a checkpoint, and
-	// CheckpointBytes how much may, where [Config] does not say otherwise. Together they bound
-	// what a restart replays. A checkpoint competes with the log for the disk, and blocks that
-	// are written again before it cost nothing: often is not better.
+	// CheckpointInterval and CheckpointBytes are the defaults for how long, and how much, applied messages may stay
+	// without a checkpoint. Together they bound what a restart replays. More frequent checkpoints are not better: they
+	// compete with the log for the disk, and blocks that are overwritten before one cost nothing.
 	CheckpointAge   = 5 * time.Second
 	CheckpointBytes = 512 << 20
-	// A part of CheckpointBytes is worth a checkpoint at once when nothing has followed for
-	// idleAge: a backlog is worked off, or a client has paused, and the disk is idle.
+	// If 1/idlePart of CheckpointBytes is uncommitted and no message has arrived for idleTimeout, a checkpoint is taken at
+	// once: a backlog is cleared or a client has paused, and the disk is idle.
 	idlePart = 16
 	idleAge  = 200 * time.Millisecond
-	// clientsAge is how soon the clients of a quiet log are looked at for trimming, and clientsAgeMax
-	// how often in the end, when they lack something and do not move.
+	// clientsPollInterval is how soon the clients of an idle log are checked for trimming. It doubles up to
+	// clientsPollIntervalMax while they lag and do not advance.
 	clientsAge    = time.Second
 	clientsAgeMax = 8 * time.Second
 )
 
-// Config says what a tail connects.
+// Config configures an [Applier].
 type Config struct {
 	Replica *store.Store
 	Log     *bus.Log
 	Logger  *slog.Logger
-	// Sync makes the log safe up to a sequence; nil: that of Log, which has all that was handed over.
+	// Sync makes the log safe up to a sequence. If it is nil, Log is synced, which must then have all messages passed to
+	// Logged.
 	Sync func(ctx context.Context, sequence uint64) error
-	// Stage makes logged writes visible to readers at once: for an owner, whose clients
-	// must see what was acknowledged. A follower shows only what is applied, and what a
-	// restart replays shows only then, too: await [Applier.Drain] before anybody reads.
+	// Stage makes logged writes visible to readers at once. An owner sets it, because its clients must see acknowledged
+	// writes. A follower shows only applied writes. Messages replayed after a restart are not staged either, so wait for
+	// [Applier.Drain] before serving reads.
 	Stage bool
-	// NoteSafe: the replica notes how far the log is safe, so that a log which ends before
-	// that is noticed, whatever was checkpointed. Not for a log that may lose what it
-	// calls safe.
+	// RecordSafe makes the store record how far the log is safe, so that a shorter log is detected regardless of
+	// checkpoints. Do not set it for a log that may lose safe messages.
 	NoteSafe bool
-	// Gathered: messages come as often as their source syncs them, so there is no need to
-	// wait for more of them before a sync. For a follower.
+	// Batched is set for a follower, whose messages arrive as often as their source syncs them. There is then no need to
+	// wait for more before a sync.
 	Gathered bool
-	// CheckpointAge and CheckpointBytes bound what is applied and in no checkpoint; 0: the
-	// constants of these names.
+	// CheckpointInterval and CheckpointBytes bound the applied messages that are in no checkpoint. Zero selects the
+	// constant of the same name.
 	CheckpointAge   time.Duration
 	CheckpointBytes uint64
-	// OnApplied is called with each message after it was applied, and perhaps others behind
-	// it, in order, before its memory may be used again. It may be nil.
+	// OnApplied is called in order with each applied message, before its memory may be reused. Later messages may be
+	// applied already. It may be nil.
 	OnApplied func(m events.JournalMessage)
-	// OnCommit is called after each checkpoint, before the log is trimmed. [ErrFenced] ends
-	// the tail: it applies and trims nothing more. It may be nil.
+	// OnCommit is called after each checkpoint, before the log is trimmed. If it returns [ErrFenced], the applier ends
+	// without applying or trimming more. It may be nil.
 	OnCommit func(ctx context.Context, committed events.Mark) error
 	// TrimBelow returns the greatest position that no consumer needs any more. It may
 	// be nil: nothing is trimmed.
 	TrimBelow func() events.Position
-	// Keep returns from which entry on the log is kept as history although no consumer needs it, zero
-	// for not at all, and how many bytes that may take, zero for as many as the disk can spare. Beyond
-	// that the oldest messages go all the same. It is asked from the moment that the tail runs, and may
-	// be nil. See history.go.
+	// History returns from which entry on the log is retained although no consumer needs it, or zero for no history. It
+	// also returns how many bytes that may take, or zero for as many as the disk can spare. Beyond that the oldest
+	// messages are trimmed anyway. It is called as soon as the applier runs, and may be nil. See trimHistory.
 	Keep func() (from events.Position, room uint64)
-	// Delay returns how long after it was written a message is applied, zero for at once,
-	// and a channel that is closed when that may have changed. It may be nil: never a
-	// delay. See held.go.
+	// Delay returns how long after it was written a message is applied, and a channel that is closed when that may have
+	// changed. It may be nil, for no delay. See delay.go.
 	Delay func() (delay time.Duration, changed <-chan struct{})
-	// Prompt says when no head may be put off; nil: any may.
+	// Urgency is on while no head may be delayed. It may be nil.
 	Prompt *Prompt
-	// Stir is rung when a mark moves. It may be nil.
+	// Signal is notified when a mark moves. It may be nil.
 	Stir *wait.Signal
-	// Account is told what is under way to disks; nil: that of Log.
+	// Account tracks the bytes that are yet to be written to disk. If it is nil, that of Log is used.
 	Account *diskspace.Account
-	// Clock says what time it is by the clock that wrote the messages; nil: by this machine's.
+	// Clock returns the time by the clock that stamped the messages. If it is nil, the local clock is used.
 	Clock func() time.Time
 }
 
-// Applier is the way of one directory's messages from the log to the replica.
+// Applier moves one directory's messages from the log to the store.
 type Applier struct {
 	cfg Config
-	// trimming is held from the moment that a trim asks what may go until that is gone.
+	// trimming is held from when a trim computes its limit until the log is trimmed.
 	trimming sync.Mutex
 	trimmer  trimmer
-	// pressed says that somebody waits for room in the log.
+	// trimRequested is set while a writer waits for space in the log.
 	pressed atomic.Bool
 	// unstaged is the run that the log ends in, which readers do not see yet. Only
 	// Logged uses it.
@@ -114,34 +110,33 @@ type Applier struct {
 	marks Marks
 	// lastSeq and safeSeq are the log sequences of marks.Logged and marks.Safe.
 	lastSeq, safeSeq uint64
-	// unapplied is the bytes in queue; reserved those that Room has promised.
+	// unapplied is the bytes in queue, and reserved those granted by Reserve.
 	unapplied, reserved int
-	// account is told what of that is still to be written; see underway.
+	// account tracks how much of that is yet to be written; see updateAccount.
 	account *diskspace.Account
-	files   int // bytes that images' files may take beside those of messages
-	// line is those who wait for room, the first of whom is served next: else a large
-	// request would never find any while small ones come.
+	files   int // bytes that images' files may take beyond those of the messages
+	// reservations are the waiting calls of Reserve. They are served in order, or small requests would starve a large one.
 	line []*roomWaiter
 	pace pace
-	// replayed is closed when Replay has ended; what may have been applied before the
-	// replica was opened lies at or before the sequence replayTo.
+	// replayed is closed when Replay has ended. replayTo is the last sequence that may have been applied before the store
+	// was opened.
 	replayed chan struct{}
 	replayTo uint64
 	holding  holding
-	restores restores    // of what comes gathered
-	told     events.Mark // the last committed mark that OnCommit took
-	// wanted is the sequence that somebody waits to be safe.
+	restores restores    // tracked only with Config.Batched
+	told     events.Mark // the last committed mark that OnCommit accepted
+	// wanted is the sequence up to which a caller waits for a sync.
 	wanted  uint64
 	waiters []waiter
 	failure error
 
 	// Each is signalled, never blocking, when the state it is named for changed.
 	syncWanted, applyReady, checkpointDue, hurry, trimDue, heldMore chan struct{}
-	// changed is closed when room or marks change; nil while nobody waits for that.
+	// changed is closed when reservations or marks change. It is nil while there is no waiter.
 	changed chan struct{}
 }
 
-// Marks are the stations of a directory's messages, each at or behind the one before.
+// Marks are the stages of a directory's messages. No mark is ahead of the one before it.
 type Marks struct {
 	Logged, Safe, Applied, Committed events.Mark
 }
@@ -150,16 +145,16 @@ type item struct {
 	message events.JournalMessage
 	seq     uint64
 	bytes   int
-	files   int // bytes that it may take in images' files beside its own
+	files   int // bytes that it may take in images' files beyond its own
 }
 
-// waiter is told when a sequence is safe.
+// waiter is a callback that runs when a sequence is safe.
 type waiter struct {
 	seq  uint64
 	done func(error)
 }
 
-// New returns a tail that stands at the replica's last checkpoint.
+// New returns an applier that starts at the store's last checkpoint.
 func New(cfg Config) *Applier {
 	if cfg.Clock == nil {
 		cfg.Clock = time.Now
@@ -192,8 +187,7 @@ func New(cfg Config) *Applier {
 	return t
 }
 
-// Rebase makes the tail stand at the replica's checkpoint again, after a first sync has
-// begun there. Nothing may be queued.
+// Rebase resets the applier to the store's checkpoint, after a first sync has begun there. The queue must be empty.
 func (t *Applier) Rebase() {
 	committed, seq := t.cfg.Replica.Committed()
 	t.mu.Lock()
@@ -205,11 +199,10 @@ func (t *Applier) Rebase() {
 	t.announce()
 }
 
-// Run syncs, applies and checkpoints until ctx ends or a step fails, and returns ctx's cause
-// or what failed, as everybody does who waits. When ctx ends what is applied is checkpointed
-// once more.
+// Run syncs, applies and checkpoints until ctx ends or a step fails. It returns ctx's cause or the failure, and so do
+// all waiters. When ctx ends, it takes a final checkpoint.
 func (t *Applier) Run(ctx context.Context) error {
-	if t.cfg.Delay == nil { // then nothing is noted before it is applied
+	if t.cfg.Delay == nil { // messages will be applied without being recorded as due
 		if err := t.cfg.Replica.Notes().ForgetDue(); err != nil {
 			t.fail(err)
 			return err
@@ -233,8 +226,7 @@ func (t *Applier) Run(ctx context.Context) error {
 	return err
 }
 
-// While runs the tail while f does, and a little longer: what is applied is
-// checkpointed when it returns.
+// RunWhile runs the applier while f runs, and takes a final checkpoint before it returns.
 func (t *Applier) While(ctx context.Context, f func(context.Context) error) error {
 	tailCtx, stopTail := context.WithCancel(context.WithoutCancel(ctx))
 	defer stopTail()
@@ -248,16 +240,15 @@ func (t *Applier) While(ctx context.Context, f func(context.Context) error) erro
 	}()
 	err := f(ctx)
 	stopTail()
-	if tailErr := <-tailEnded; !errors.Is(tailErr, context.Canceled) && !errors.Is(err, tailErr) { // who waited for the tail has its error
+	if tailErr := <-tailEnded; !errors.Is(tailErr, context.Canceled) && !errors.Is(err, tailErr) { // f already has that error if it waited for the applier
 		err = errors.Join(err, tailErr)
 	}
 	return err
 }
 
-// Logged hands over a message that the log has acknowledged under a sequence: the one
-// after [Applier.LastSequence]. bytes is the memory that it holds, which the tail owns until
-// it is applied; while messages are held back it keeps none of it. It is called by one at
-// a time.
+// Logged queues a message that the log has acknowledged at seq, which must follow [Applier.LastSequence]. bytes is the
+// message's memory, which the applier owns until the message is applied. While messages are delayed it retains none of
+// it. Calls must not be concurrent.
 func (t *Applier) Logged(m events.JournalMessage, seq uint64, bytes int) {
 	if t.cfg.Stage {
 		t.stage(m)
@@ -274,17 +265,16 @@ func (t *Applier) Logged(m events.JournalMessage, seq uint64, bytes int) {
 	} else {
 		t.enqueue(item{m, seq, bytes, files})
 	}
-	if t.safeSeq == t.lastSeq { // else its time is running already
+	if t.safeSeq == t.lastSeq { // otherwise the sync timer is already running
 		signal(t.syncWanted)
 		t.cfg.Stir.Notify() // the sync may hang
 	}
-	// Nobody waits for this mark: waking them for each message would be in vain.
+	// No waiter depends on this mark, so none is woken.
 	t.marks.Logged, t.lastSeq = m.Ends(), seq
 }
 
-// stage makes a message visible to readers; one that belongs to a run that spans messages
-// not before the run is complete. One that breaks off is never seen. What a restart replays
-// is seen when it is applied: nobody reads before that.
+// stage makes a message visible to readers. A run that spans messages is staged only when it is complete, and an
+// interrupted run never. Replayed messages are not staged, because there are no readers before they are applied.
 func (t *Applier) stage(m events.JournalMessage) {
 	batch, ok := m.(*events.Batch)
 	if n := len(t.unstaged); n > 0 && !continues(t.unstaged[n-1], m) {
@@ -307,29 +297,28 @@ func (t *Applier) stage(m events.JournalMessage) {
 	}
 }
 
-// LastSequence returns the log's sequence of the last message handed over.
+// LastSequence returns the log sequence of the last message passed to Logged.
 func (t *Applier) LastSequence() uint64 {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.lastSeq
 }
 
-// Marks returns how far each station has come.
+// Marks returns how far each stage has come.
 func (t *Applier) Marks() Marks {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.marks
 }
 
-// Changed returns a channel that is closed when a mark other than Logged moves or the
-// tail fails.
+// Changed returns a channel that is closed when a mark other than Logged moves or the applier fails.
 func (t *Applier) Changed() <-chan struct{} {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.change()
 }
 
-// change returns what announce closes next. It is called under the lock.
+// changedChan returns the channel that broadcast closes next. mu is held.
 func (t *Applier) change() <-chan struct{} {
 	if t.changed == nil {
 		t.changed = make(chan struct{})

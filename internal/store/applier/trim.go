@@ -14,38 +14,37 @@ import (
 // trimmed again: a purge unlinks whole blocks, smaller steps free nothing.
 const trimStep = 16 << 20
 
-// trimStepPressed is trimStep while somebody waits for room in the log.
+// trimStepUrgent is trimStep while a writer waits for space in the log.
 const trimStepPressed = 1 << 20
 
-// trimmer drops the head of the log. The log's own messages are the only index: the
-// cut is found by bisection, between the nearest landmarks.
+// trimmer drops the oldest messages of the log. The messages themselves are the only index, so it finds the cut by
+// bisection between the nearest landmarks.
 type trimmer struct {
 	log   *bus.Log
 	below func() events.Position
 	keep  func() (from events.Position, room uint64)
-	// bytes is the history's byte count at the last cut, or where that would have been if nothing were kept.
+	// bytes is the history's byte count at the last cut, or where that cut would have been without retained history.
 	bytes uint64
-	// needed is what the clients needed at the last look, and wish what was to be kept.
+	// needed is what the clients needed at the last check, and retention the history that was wanted then.
 	needed events.Position
 	wish   wish
 
 	landmarks landmarks
 }
 
-// moved reports whether the clients need less than at the last look, or history is to be another.
+// moved reports whether, since the last check, the clients need less or the history must change.
 func (t *trimmer) moved() bool {
 	return t.below != nil && (t.below() > t.needed || t.wished() != t.wish || t.log.Crowded())
 }
 
-// settled reports whether nothing more can go before the next checkpoint: no client has held the last trim back,
-// and there is no history, which time and the disk have a say in.
+// settled reports whether nothing more can be trimmed before the next checkpoint: no client limited the last trim, and
+// there is no history, which also depends on time and disk space.
 func (t *trimmer) settled(committed events.Mark) bool {
 	return t.below == nil || t.needed >= committed.Position && t.wish == wish{} && t.log.Kept() == 0
 }
 
-// trim drops what lies below every consumer's commit position, and at least
-// [natsd.TrimSlack] behind this replica's own checkpoint, if that is a step at least, and is
-// not kept as history.
+// trim drops the messages that are below every consumer's commit position, are at least [natsd.TrimSlack] before this
+// store's checkpoint, and are not retained as history. It trims only if that frees at least step bytes.
 func (t *trimmer) trim(ctx context.Context, committed events.Mark, step uint64) error {
 	if t.below == nil {
 		return nil
@@ -77,12 +76,11 @@ func (t *trimmer) trim(ctx context.Context, committed events.Mark, step uint64) 
 		return err
 	}
 	t.bytes = cut.behind.Bytes
-	return t.log.Keep(ctx, 0, 0) // room that it may still have for history
+	return t.log.Keep(ctx, 0, 0) // release any space still granted for history
 }
 
-// BetweenTrims calls f while the log is not trimmed, with the position behind which the
-// log holds everything, and returns its error: a consumer that f makes known at or behind
-// that position is heeded by the next trim.
+// BetweenTrims calls f while no trim runs, with the position after which the log is complete, and returns f's error. If
+// f registers a consumer at or after that position, the next trim respects it.
 func (t *Applier) BetweenTrims(ctx context.Context, f func(begins events.Position) error) error {
 	t.trimming.Lock()
 	defer t.trimming.Unlock()
@@ -93,14 +91,14 @@ func (t *Applier) BetweenTrims(ctx context.Context, f func(begins events.Positio
 	return f(begins)
 }
 
-// Begins returns the position behind which the log holds everything.
+// LogStart returns the position after which the log is complete.
 func (t *Applier) Begins(ctx context.Context) (events.Position, error) {
 	t.trimming.Lock()
 	defer t.trimming.Unlock()
 	return t.begins(ctx)
 }
 
-// begins is called between trims.
+// logStart is LogStart for a caller that holds trimming.
 func (t *Applier) begins(ctx context.Context) (events.Position, error) {
 	logged := t.Marks().Logged.Position
 	state, err := t.cfg.Log.State(ctx)
@@ -135,11 +133,11 @@ func (t *trimmer) markAt(ctx context.Context, seq uint64) (events.Mark, error) {
 	return message.Ends(), nil
 }
 
-// Find returns the sequence of the message that continues a history which ends at mark. A
-// sequence one behind the log's end means that the log ends at mark.
+// Find returns the sequence of the message that continues a history which ends at mark. If the log ends at mark, that
+// is one past its last sequence.
 //
-// [ErrTrimmed]: the log begins later. [ErrDiverged]: it holds another history, or, with
-// [ErrAhead], one that may be the same and is shorter.
+// It fails with [ErrTrimmed] if the log begins later, and with [ErrDiverged] if it holds another history. The latter
+// also matches [ErrAhead] if the log is shorter, and so may hold the same history.
 func Find(ctx context.Context, log *bus.Log, mark events.Mark) (uint64, error) {
 	t := &trimmer{log: log}
 	return t.lookUp(ctx, func(state bus.State) (uint64, error) {
@@ -198,12 +196,11 @@ func (t *trimmer) connects(ctx context.Context, state bus.State, seq uint64, mar
 	return fmt.Errorf("the log begins at message %d with another history than the copy at %v: %w", seq, mark.Position, ErrDiverged)
 }
 
-// ErrAhead is returned when a log ends before a mark. Whether that is of the same history,
-// only the log that the mark is from can tell.
+// ErrAhead is returned when a log ends before a mark. Only the log that the mark comes from can show whether both have
+// the same history.
 var ErrAhead = errors.New("the other copy is ahead of the journal")
 
-// ErrFenced is returned where the log does not take the word of who held a directory any
-// more: another may hold it now.
+// ErrFenced is returned when the log rejects a node that had the directory open, because another node may have it now.
 var ErrFenced = errors.New("another node may hold the directory")
 
 // ErrTrimmed is returned when a log no longer holds what would continue a history.

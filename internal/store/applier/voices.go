@@ -10,39 +10,38 @@ import (
 )
 
 const (
-	// voiceKept is how long the log is kept for a copy after its last word, when another
-	// connection speaks in the client's name: a copy that follows says something every few
-	// seconds while there is something to say. Who begins behind what the client had committed
-	// is no process that was started again, and is given voiceBehindKept.
+	// reporterGrace is how long the log is retained for a copy after its last report, once another connection reports in
+	// the same client's name. A following copy reports every few seconds while it advances. A connection that starts
+	// before the client's commit position is not a restarted process, and gets laggingReporterGrace.
 	voiceKept       = 10 * time.Second
 	voiceBehindKept = time.Minute
-	// A connection is forgotten that said nothing for voiceSilence, and while the others said
-	// voiceMissed things.
+	// A connection is forgotten once it has been silent for reporterTimeout, during which the others sent
+	// reporterMissedMax reports.
 	voiceSilence = 10 * time.Minute
 	voiceMissed  = 10
-	// voiceReturns is how often each of two connections must have spoken again, after another one
-	// had, before they are two copies. What was under way when a link broke may arrive late: so
-	// one that is dialled anew may speak between two that are gone, and come back twice.
+	// reporterReturns is how often each of two connections must report again after another one before they count as two
+	// copies. Reports in flight when a link broke may arrive late, so a new connection may report between two dead ones,
+	// and return twice.
 	voiceReturns = 3
 	voicesMax    = 16
 )
 
-// voice is a connection by which somebody speaks in a client's name.
+// reporter is a connection that reports positions in a client's name.
 type voice struct {
 	connection string
-	mark       events.Mark // that it has said last
-	heard      time.Time   // when that was
+	mark       events.Mark // of its last report
+	heard      time.Time   // time of that report
 	kept       time.Duration
-	returns    int // how often it has spoken again after another one
-	missed     int // what others have said since
+	returns    int // how often it has reported again after another connection
+	missed     int // reports of other connections since its last
 }
 
-// voices are those who speak in a client's name, the last one at the end. A process that is
-// started again, or dials anew, is another voice than before, and the old one falls silent. When
-// both go on, the client's data folder was copied and both copies run.
+// reporters are the connections that report in a client's name, the most recent last. A process that restarts or
+// reconnects is a new reporter, and the old one falls silent. If both continue, the client's data folder was copied and
+// both copies run.
 type voices []voice
 
-// said returns the voices after another word.
+// withReport returns the reporters after another report.
 func (v voices) said(connection string, mark events.Mark, now time.Time) voices {
 	s := voice{connection: connection, kept: voiceKept}
 	if last := len(v) - 1; last >= 0 && mark.Position < v[last].mark.Position {
@@ -67,7 +66,7 @@ func (v voices) said(connection string, mark events.Mark, now time.Time) voices 
 	return append(rest[max(0, len(rest)+1-voicesMax):], s)
 }
 
-// twice reports whether two copies speak.
+// duplicated reports whether two copies are reporting.
 func (v voices) twice() bool {
 	returning := 0
 	for _, s := range v {
@@ -78,7 +77,7 @@ func (v voices) twice() bool {
 	return returning > 1
 }
 
-// marks returns what those have said that may still run, lowest first.
+// marks returns the marks of the reporters that may still be running, lowest first.
 func (v voices) marks(now time.Time) []events.Mark {
 	var marks []events.Mark
 	twice := v.twice()
@@ -91,28 +90,26 @@ func (v voices) marks(now time.Time) []events.Mark {
 	return marks
 }
 
-// secondMark ends the name of a client that stands for the copy that is behind, of two that
-// speak in one name. No client can call itself so.
+// duplicateSuffix ends the client name that represents the lagging one of two copies with the same name. No real client
+// can have such a name.
 const secondMark = "@2"
 
-// SecondOf returns the name under which a client's second copy is kept.
+// DuplicateName returns the name under which a client's second copy is tracked.
 func SecondOf(client string) string { return client + secondMark }
 
-// FirstOf returns the client that a second copy's name is of; false: it is none.
+// OriginalName reverses [DuplicateName]. It returns false for any other name.
 func FirstOf(client string) (string, bool) { return strings.CutSuffix(client, secondMark) }
 
-// Twins is what is known of a client in whose name more than one copy may speak.
+// Duplicates describes a client in whose name more than one copy may report.
 type Twins struct {
-	// Twice is set once it is certain that two do.
+	// Confirmed is set once it is certain that two copies report.
 	Twice bool
-	// Least and Most are what the copy that is furthest behind has committed, and the one that is
-	// furthest ahead.
+	// Least and Most are the lowest and the highest mark that those copies have committed.
 	Least, Most events.Mark
 }
 
-// Said notes that somebody says by a connection that a client has committed a mark. From then on
-// nothing is trimmed that this copy, or another one which speaks in the client's name, may need.
-// Nobody is told apart who says it over no connection.
+// RecordReport records that a connection reports a client's committed mark. From then on nothing is trimmed that this
+// copy, or another with the client's name, may need. Reports without a connection are ignored.
 func (p *Positions) Said(id events.DirectoryID, name, connection string, mark events.Mark) Twins {
 	if connection == "" {
 		return Twins{}
@@ -126,8 +123,8 @@ func (p *Positions) Said(id events.DirectoryID, name, connection string, mark ev
 	return Twins{c.voices.twice(), marks[0], marks[len(marks)-1]}
 }
 
-// unsaid returns the position that a copy may need which speaks in a client's name, and which
-// the stream does not have: nobody knows yet that there are two. It is called under the lock.
+// unpublishedNeed returns the position that a possible second copy of a client may need. The stream does not have it
+// until the duplicate is confirmed and published. mu is held.
 func (p *Positions) unsaid(id events.DirectoryID, name string, now time.Time) events.Position {
 	c := p.of[id][name]
 	second := p.of[id][SecondOf(name)]
@@ -137,7 +134,7 @@ func (p *Positions) unsaid(id events.DirectoryID, name string, now time.Time) ev
 	return c.voices.marks(now)[0].Position
 }
 
-// Twice reports whether two copies speak in a client's name.
+// Duplicated reports whether two copies report in a client's name.
 func (p *Positions) Twice(id events.DirectoryID, name string) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -6,10 +6,10 @@ import (
 	"tidemark/events"
 )
 
-// WhenSafe calls done once everything logged so far is safe, or the tail has failed.
+// WhenSafe calls done once everything logged so far is safe, or the applier has failed.
 func (t *Applier) WhenSafe(done func(error)) {
 	t.mu.Lock()
-	if t.safeSeq >= t.lastSeq { // whatever has become of the tail
+	if t.safeSeq >= t.lastSeq { // even if the applier has failed since
 		t.mu.Unlock()
 		done(nil)
 		return
@@ -38,17 +38,15 @@ func (t *Applier) Sync(ctx context.Context) error {
 	}
 }
 
-// Drain returns when everything logged so far is safe and applied, what is held back too, but
-// for a run that the log ends in: whether that is a change at all, only the next message tells.
+// Drain returns when everything logged so far is safe and applied, including delayed messages. It does not wait for an
+// incomplete run at the log's end, because only the next message decides whether that is void.
 func (t *Applier) Drain(ctx context.Context) error { return t.drain(ctx, t.releaseAll()) }
 
-// AwaitReplayed returns when everything is applied again that may have been applied before
-// the replica was opened. What is held back since then is not waited for. It is called once
-// [Applier.Replay] has returned.
+// AwaitReplayed returns when everything that may have been applied before the store was opened is applied again. It
+// does not wait for later delayed messages. Call it after [Applier.Replay] has returned.
 func (t *Applier) AwaitReplayed(ctx context.Context) error { return t.drain(ctx, t.replayedTo()) }
 
-// drain returns when what was logged up to a sequence is applied, but for a run that the log
-// ends in.
+// drain returns when the messages up to a sequence are applied, except for an incomplete run at the log's end.
 func (t *Applier) drain(ctx context.Context, seq uint64) error {
 	if err := t.Sync(ctx); err != nil {
 		return err
@@ -84,7 +82,7 @@ func (t *Applier) Commit(ctx context.Context) (events.Mark, error) {
 	if marks.Committed == marks.Applied {
 		return marks.Committed, nil
 	}
-	// What was applied before this is in the checkpoint that the request leads to.
+	// The requested checkpoint includes everything applied so far.
 	t.Hurry()
 	var committed events.Mark
 	err := t.wait(ctx, func() bool {
@@ -114,7 +112,7 @@ func (t *Applier) wait(ctx context.Context, ok func() bool) error {
 	}
 }
 
-// announce wakes all who wait for a change. It is called under the lock.
+// broadcast wakes all goroutines that wait for a change. mu is held.
 func (t *Applier) announce() {
 	t.cfg.Stir.Notify()
 	if t.changed != nil {
@@ -123,7 +121,7 @@ func (t *Applier) announce() {
 	}
 }
 
-// fail ends the tail: every waiter, present and future, gets the error.
+// fail ends the applier: every present and future waiter gets the error.
 func (t *Applier) fail(err error) {
 	if err == nil {
 		err = context.Canceled

@@ -6,9 +6,9 @@ import (
 	"tidemark/events"
 )
 
-// History is what one side knows of a directory's history.
+// History is one side's knowledge of a directory's history.
 type History struct {
-	// ID tells the lives of directories of one name apart; empty: not known.
+	// ID distinguishes directories that had the same name at different times. It is empty if unknown.
 	ID string
 	// Tags are the claims, oldest first. The oldest may be forgotten; none is left out
 	// between the first and the last.
@@ -17,40 +17,40 @@ type History struct {
 	End events.Mark
 }
 
-// Kind says how two histories are related.
+// Kind is how two histories are related.
 type Kind string
 
-// The kinds of relations, from the side that is called ours.
+// The kinds of relations, as seen from ours.
 const (
 	Same     Kind = "same"
 	Behind   Kind = "behind"   // theirs continues ours
 	Ahead    Kind = "ahead"    // ours continues theirs
 	Diverged Kind = "diverged" // each holds what the other lacks
-	// Unknown: what would tell was forgotten. That is no split brain, but who lacks
-	// something has to be synced anew.
+	// Unknown means that the deciding tags are forgotten. That is not a split brain, but a side that lacks entries must be
+	// synced again.
 	Unknown   Kind = "unknown"
-	OtherLife Kind = "other_life" // two directories of one name: nothing is common
+	OtherLife Kind = "other_life" // two directories with the same name and nothing in common
 )
 
-// Relation is what [Compare] finds.
+// Relation is the result of [Compare].
 type Relation struct {
 	Kind Kind
-	// Common is the last mark that both hold. Of diverged histories it is exact, or else
-	// a mark at or before it (zero: none is known).
+	// Common is the last mark that both histories contain. For diverged histories without Exact it is only a mark at or
+	// before that, or zero if none is known.
 	Common events.Mark
 	Exact  bool
-	// Ours and Theirs are what each side holds behind Common.
+	// Ours and Theirs are each side's part after Common.
 	Ours, Theirs Rest
 }
 
-// Rest is the part of a history that the other one lacks.
+// Suffix is the part of a history that the other one lacks.
 type Rest struct {
 	Tags []events.TagClaimed // as far as they are known, oldest first
-	// Entries and Bytes are what journals count: claims are no entries.
+	// Entries and Bytes are counted as journals do: claims are not entries.
 	Entries, Bytes uint64
 }
 
-// Compare says how ours is related to theirs.
+// Compare returns how ours is related to theirs.
 func Compare(ours, theirs History) Relation {
 	empty := ours.End == (events.Mark{}) || theirs.End == (events.Mark{})
 	if !empty && ours.ID != "" && theirs.ID != "" && ours.ID != theirs.ID {
@@ -71,7 +71,7 @@ func Compare(ours, theirs History) Relation {
 	return relation(Unknown, ours, theirs, events.Mark{}, false)
 }
 
-// Covers reports whether a history is known to go on with all of another, or to be the same.
+// Covers reports whether h is known to contain all of other.
 func (h History) Covers(other History) bool {
 	kind := Compare(other, h).Kind
 	return kind == Same || kind == Behind
@@ -81,14 +81,13 @@ func relation(kind Kind, ours, theirs History, common events.Mark, exact bool) R
 	return Relation{kind, common, exact, ours.behind(common), theirs.behind(common)}
 }
 
-// ClaimsOnly reports whether the rest has no entries, and the images are what they were
-// before it.
+// ClaimsOnly reports whether the suffix has no entries, so that it leaves the images unchanged.
 func (r Rest) ClaimsOnly() bool {
 	lost := slices.ContainsFunc(r.Tags, func(t events.TagClaimed) bool { return t.Reason == events.TagLost })
 	return r.Entries == 0 && r.Bytes == 0 && !lost
 }
 
-// answer is what can be said about a history of which a part may be forgotten.
+// answer is a three-valued result, because part of a history may be forgotten.
 type answer uint8
 
 const (
@@ -110,9 +109,9 @@ func (h History) end() point {
 	return point{mark: h.End}
 }
 
-// contains reports whether a history leads through a point. A claim's chain stands for all
-// that was before it, and a tag has one writer, whose entries follow each other: so two
-// histories with the same claim hold the same entries of it, each as far as it goes.
+// contains reports whether a history passes through a point. A claim's chain covers everything before it, and a tag has
+// one writer, whose entries are sequential. So two histories with the same claim have the same entries in that tag, as
+// far as both go.
 func (h History) contains(p point) answer {
 	at := p.mark.Position
 	if p.mark == (events.Mark{}) {
@@ -139,8 +138,8 @@ func (h History) contains(p point) answer {
 	return unknown
 }
 
-// forgotten reports whether a mark lies before the first tag that is known. Tags only grow,
-// so nothing of the history lies between that tag and the mark that it continues.
+// containsForgotten is contains for a mark whose tag precedes the first known one. Tags only grow, so the history has
+// nothing between that first tag and the mark that it continues.
 func (h History) forgotten(m events.Mark) answer {
 	last := h.End
 	if len(h.Tags) > 0 {
@@ -169,7 +168,7 @@ func (h History) exit(i int) events.Mark {
 	return h.End
 }
 
-// behind returns what a history holds behind a mark of it.
+// after returns the part of a history after one of its marks.
 func (h History) behind(m events.Mark) Rest {
 	i, _ := h.find(m.Position.Tag() + 1)
 	return Rest{
@@ -179,7 +178,7 @@ func (h History) behind(m events.Mark) Rest {
 	}
 }
 
-// parting returns the last mark that two diverged histories have in common.
+// divergencePoint returns the last mark that two diverged histories have in common.
 func parting(ours, theirs History) (common events.Mark, exact bool) {
 	for i := len(ours.Tags) - 1; i >= 0; i-- {
 		j, found := theirs.find(ours.Tags[i].Tag)
@@ -195,7 +194,7 @@ func parting(ours, theirs History) (common events.Mark, exact bool) {
 		case a.Same(b):
 			return a, true
 		}
-		return ours.Tags[i].Mark, false // one tag with two histories: no writer of ours
+		return ours.Tags[i].Mark, false // one tag with two histories, which no correct writer produces
 	}
 	if m, ok := leaves(ours, theirs); ok {
 		return m, true
@@ -203,8 +202,8 @@ func parting(ours, theirs History) (common events.Mark, exact bool) {
 	return leaves(theirs, ours)
 }
 
-// leaves returns the mark that the first known tag of one history continues, if another
-// history holds that mark and goes on otherwise.
+// branchesOff returns the mark that h's first known tag continues, if other contains that mark and continues
+// differently.
 func leaves(h, other History) (events.Mark, bool) {
 	if len(h.Tags) == 0 {
 		return events.Mark{}, false

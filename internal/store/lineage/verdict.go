@@ -2,37 +2,36 @@ package lineage
 
 import "tidemark/events"
 
-// Verdict is what a copy does about a source that it would follow.
+// Decision is what a copy does about a source that it is to follow.
 type Verdict string
 
-// The verdicts, from the side of the copy, which is called ours.
+// The decisions, as seen from the copy, which is called ours.
 const (
 	Follow Verdict = "follow"
-	// GiveUp: the copy first gives up what it holds behind the common mark. That is claims
-	// alone: its images are at that mark what they are now.
+	// Rewind means that the copy first drops its history after the common mark. That consists only of claims, so its
+	// images do not change.
 	GiveUp    Verdict = "give_up"
-	Await     Verdict = "await" // the source has to come to what the copy has first
+	Await     Verdict = "await" // the source must first catch up with the copy
 	Parted    Verdict = "parted"
-	Forgotten Verdict = "forgotten" // what would tell was
+	Forgotten Verdict = "forgotten" // the tags that would decide are forgotten
 	Foreign   Verdict = "foreign"   // it is another directory of that name
 )
 
-// Authority is what a source speaks for.
+// Authority is a source's relation to the primary.
 type Authority uint8
 
 // The authorities of sources.
 const (
-	Alone Authority = iota // it hears of no primary: nobody needs what it has claimed
-	Hears                  // it follows the primary, and holds what that has, as far as it came
+	Alone Authority = iota // it has no contact with a primary, so no site depends on its claims
+	Hears                  // it follows the primary, and holds a prefix of its history
 	Owns                   // it is the primary
 )
 
-// Decide says what ours does about theirs, which is not said by messages but by tags and ends.
+// Decide returns what ours does about theirs, based on tags and ends rather than messages.
 //
-// Only entries can be lost, never claims that no entry follows. So of histories that have
-// parted by claims alone a primary's stays, else the one with more entries, else the one with
-// later claims. That is an order of all histories ([Less]): copies that follow each other end
-// with one of them, and none goes back and forth.
+// Only entries can be lost, never claims that no entry follows. So if two histories have diverged by claims alone, a
+// primary's wins, else the one with more entries, else the one with later claims. That is a total order of histories
+// ([Less]), so copies that follow each other converge on one, and none oscillates.
 func Decide(ours, theirs History, r Relation, source Authority) Verdict {
 	switch r.Kind {
 	case Same, Behind:
@@ -48,8 +47,8 @@ func Decide(ours, theirs History, r Relation, source Authority) Verdict {
 	return Forgotten
 }
 
-// ahead decides about a source whose history ends in ours. What its owner has gone on with it
-// may get, or apply, in a moment. What another site claimed over that owner it never gets.
+// ahead decides about a source whose history is a prefix of ours. It may soon receive, or apply, what its owner has
+// added since. It never receives claims that another site made over that owner.
 func ahead(theirs History, r Relation, source Authority) Verdict {
 	owner := theirs.owner()
 	switch {
@@ -76,7 +75,7 @@ func diverged(ours, theirs History, r Relation, source Authority) Verdict {
 // startsElsewhere reports whether the first of the tags was claimed by another site.
 func (r Rest) startsElsewhere(site string) bool { return len(r.Tags) > 0 && r.Tags[0].Site != site }
 
-// owner returns the site that claimed a history's last tag; empty if nobody owns it.
+// owner returns the site that claimed a history's last tag, or "" if that was a demotion.
 func (h History) owner() string {
 	if n := len(h.Tags); n > 0 && h.Tags[n-1].Reason != events.TagDemoted {
 		return h.Tags[n-1].Site
@@ -84,8 +83,8 @@ func (h History) owner() string {
 	return ""
 }
 
-// Less reports whether a copy that ends at a holds less than one that ends at b. Of one history
-// that is the earlier end.
+// Less reports whether a copy that ends at a holds less than one that ends at b. Within one history, that is the
+// earlier end.
 func Less(a, b events.Mark) bool {
 	if a.Entries != b.Entries {
 		return a.Entries < b.Entries

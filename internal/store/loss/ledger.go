@@ -1,9 +1,9 @@
-// Package loss tells guests that their image has lost writes which a gateway or soft master had answered.
+// Package loss reports to guests that their image has lost writes which a gateway or soft master had acknowledged.
 //
-// Only an error tells: a client whose connection is closed connects again and goes on. So a loss is stored, and
-// every session of the image fails with EIO, also after a restart. New sessions work again when
+// Only an error reaches the guest, because a client whose connection is closed just reconnects and continues. So a loss
+// is stored, and every session of the image fails with EIO, even after a restart. New sessions work again when
 //
-//   - no session remains, and one that got an error has disconnected in order, or
+//   - no session remains, and one that got an error has disconnected cleanly, or
 //   - an operator has cleared the image, which the directory's journal records.
 package loss
 
@@ -22,9 +22,9 @@ import (
 	"tidemark/internal/base/vfs"
 )
 
-// Image identifies an image. Its name would not: that can pass to another one.
+// Image identifies an image. A name would not, because it can pass to another image.
 type Image struct {
-	History string         `json:"history,omitempty"` // empty in a ledger of one directory
+	History string         `json:"history,omitempty"` // empty if the tracker is for one directory
 	ID      events.ImageID `json:"image"`
 }
 
@@ -35,14 +35,14 @@ type record struct {
 	Reason string          `json:"reason"`
 }
 
-// group is the sessions of an image that have begun since its last loss ended. They fail together, and for good.
+// group is the sessions of an image that have begun since its last loss ended. They fail together, and permanently.
 type group struct {
 	loss     atomic.Pointer[record]
 	sessions int
 	told     bool
 }
 
-// Ledger keeps the losses that guests have yet to be told of. Its methods may be called concurrently.
+// Tracker stores the losses that are yet to be reported to guests. Its methods may be called concurrently.
 type Ledger struct {
 	fs   vfs.FS
 	file string
@@ -53,7 +53,7 @@ type Ledger struct {
 	unsaved bool
 }
 
-// Open reads the ledger of a folder. It has a file only while there are losses.
+// Open loads the tracker of a folder. Its file exists only while there are losses.
 func Open(fsys vfs.FS, folder string, log *slog.Logger) (*Ledger, error) {
 	l := &Ledger{fs: fsys, file: filepath.Join(folder, "losses.json"), log: log, groups: map[Image]*group{}}
 	var all []record
@@ -77,8 +77,8 @@ func (l *Ledger) groupOf(image Image) *group {
 	return l.groups[image]
 }
 
-// Record makes the sessions of an image fail, also if it returns an error because it cannot store that.
-// at is the journal's position when the loss happened.
+// Record makes the sessions of an image fail, even if it returns an error because it cannot store the loss. at is the
+// journal's position at the time of the loss.
 func (l *Ledger) Record(image Image, at events.Position, reason string) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -89,7 +89,7 @@ func (l *Ledger) Record(image Image, at events.Position, reason string) error {
 	return l.save()
 }
 
-// join counts a session in. cleared is the position of the image's last clear.
+// join registers a session. cleared is the position of the image's last clear.
 func (l *Ledger) join(image Image, cleared events.Position) *group {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -103,14 +103,14 @@ func (l *Ledger) join(image Image, cleared events.Position) *group {
 	return g
 }
 
-// leave counts a session out.
+// leave unregisters a session.
 func (l *Ledger) leave(image Image, g *group, gotError, broken bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	switch g.sessions--; {
 	case gotError && !broken:
 		g.told = true
-	case broken && !gotError: // its client knows nothing, and may come back
+	case broken && !gotError: // its client has not seen the error, and may reconnect
 		g.told = false
 	}
 	if lost := g.loss.Load() != nil; g.sessions == 0 && l.groups[image] == g && (g.told || !lost) {

@@ -24,7 +24,7 @@ func (l *Ledger) Guard(device nbd.Device, image Image, cleared events.Position) 
 	return &session{Device: device, ledger: l, image: image, group: l.join(image, cleared)}
 }
 
-// result returns what the client is answered: the loss if there is one, else err.
+// result returns the error for the client: the loss if there is one, else err.
 func (s *session) result(err error) error {
 	r := s.group.loss.Load()
 	if r == nil {
@@ -38,7 +38,7 @@ func (s *session) result(err error) error {
 		name, r.Reason, hints.Command("client", "clear", name))
 }
 
-// start begins a request unless there is a loss. One that is found while the request waits fails it too.
+// start begins a request unless there is a loss. A loss that is recorded while the request is in flight fails it too.
 func (s *session) start(done func(error), begin func(done func(error))) {
 	if err := s.result(nil); err != nil {
 		done(err)

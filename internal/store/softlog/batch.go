@@ -9,11 +9,11 @@ import (
 	"tidemark/internal/proto/clienttable"
 )
 
-// batchBytes bounds the data that is under way to the owner.
+// batchBytes bounds the data in flight to the owner.
 const batchBytes = 4 << 20
 
-// AwaitUndelivered returns true when the log has something to deliver, false when ctx ends first. One goroutine
-// calls it.
+// AwaitUndelivered returns true when the log has a write to deliver, and false if ctx ends first. Only one goroutine
+// may call it.
 func (l *Log) AwaitUndelivered(ctx context.Context) bool {
 	for {
 		if writes, _ := l.Undelivered(); writes > 0 {
@@ -37,8 +37,8 @@ func (l *Log) oldest() *write {
 	return l.writes[l.settled]
 }
 
-// batch returns the oldest undelivered writes of a line, as many as an owner keeps outcomes of. They are synced,
-// and so are the outcomes of all before them.
+// batch returns the oldest undelivered writes of an epoch, at most as many as an owner retains outcomes for. It syncs
+// them, and the outcomes of all earlier writes.
 func (l *Log) batch(line uint64) ([]*write, error) {
 	l.mu.RLock()
 	all, n, bytes := l.writes[l.settled:], 0, uint64(0)
@@ -50,8 +50,8 @@ func (l *Log) batch(line uint64) ([]*write, error) {
 	return all, l.Sync()
 }
 
-// request returns an undelivered write as the owner is told it; data is room for that. The outcomes up to answered
-// are known, so what it names of later writes is left to the owner.
+// request encodes an undelivered write for the owner, with data as the buffer. The outcomes up to answered are known.
+// The owner resolves references to later writes.
 func (w *write) request(answered uint64, data []byte) (clientproto.Soft, error) {
 	e := events.Entry{Request: events.Request{Number: w.Number, Answered: answered}, Before: make([]events.Position, len(w.before))}
 	for i, b := range w.before {

@@ -18,31 +18,32 @@ import (
 )
 
 const (
-	// lingerTime is how long a visit waits for further writes. Then it leaves, so that an idle soft master costs
-	// nothing, and is nobody whom a recovery would wait for.
+	// lingerTimeout is how long a connection waits for further writes. Then it leaves, so that an idle soft master costs
+	// nothing, and no recovery waits for it.
 	lingerTime = time.Second
-	// attachTime bounds an attach that an owner has taken up: it may have to wait for its journal.
+	// attachTimeout bounds an attach that an owner has accepted, which may have to wait for its journal.
 	attachTime = 10 * time.Second
 )
 
-// Courier delivers the writes of a log to the directory's owner, as one of its clients.
+// Deliverer delivers the writes of a log to the directory's owner, as one of its clients.
 type Courier struct {
 	Log       *Log
 	Conn      *nats.Conn
 	Directory events.DirectoryID
-	Request   api.AttachRequest // says who the client is
+	Request   api.AttachRequest // identifies the client
 	// Settled is called when an outcome is stored.
 	Settled func(refused bool)
 }
 
-// Visit is the life of one pipe: it delivers the oldest line of the log, and leaves when nothing more comes.
+// Deliver runs one connection to the owner. It delivers the writes of the log's oldest epoch, and leaves when no more
+// arrive.
 func (c *Courier) Visit(ctx context.Context) error {
 	l, req := c.Log, c.Request
 	req.Protocol, req.Standing.Line = clientproto.Protocol, l.line
 	if w := l.oldest(); w != nil {
 		req.Standing.Line = w.Line
 	}
-	if err := l.Sync(); err != nil { // another line makes the owner forget the last one's outcomes
+	if err := l.Sync(); err != nil { // a new epoch makes the owner forget the last one's outcomes
 		return err
 	}
 	conn, reply, err := c.dial(ctx, req)
@@ -54,7 +55,7 @@ func (c *Courier) Visit(ctx context.Context) error {
 	if err := c.settle(req.Standing.Line, reply.Last, reply.Outcomes, reply.Standing.Seen); err != nil {
 		return err
 	}
-	if err := call(conn, clientproto.Recovered); err != nil { // it has nothing to replay, and others go first
+	if err := call(conn, clientproto.Recovered); err != nil { // it has nothing to replay, and other clients go first
 		return err
 	}
 	data := make([]byte, events.PayloadMax)
@@ -93,10 +94,10 @@ func (c *Courier) dial(ctx context.Context, req api.AttachRequest) (conn *transp
 	return conn, reply, err
 }
 
-// settle stores the outcomes of a line's writes up to a number, which the owner has at a position.
+// settle stores the outcomes of an epoch's writes up to the number last. at is the owner's position.
 func (c *Courier) settle(line, last uint64, outcomes []clienttable.Outcome, at events.Position) error {
 	for w := c.Log.oldest(); w != nil && w.Line == line && w.Number <= last; w = c.Log.oldest() {
-		version := never // an outcome that the owner was told to forget: this log is from a backup
+		version := never // the owner was allowed to forget the outcome: this log is from a backup
 		i := slices.IndexFunc(outcomes, func(o clienttable.Outcome) bool { return o.Number == w.Number })
 		if i >= 0 && !outcomes[i].Refused {
 			version = outcomes[i].Version
@@ -144,7 +145,7 @@ func call(conn *transport.Conn, verb clientproto.Verb) error {
 	return cmp.Or(err, answer.Err)
 }
 
-// await returns what follows the kind in the next frame of that kind, or why a request has failed.
+// await returns the body of the next frame of a kind, or the error of a failed request.
 func await(conn *transport.Conn, kind byte) ([]byte, error) {
 	for {
 		frame, err := conn.Next()

@@ -10,10 +10,10 @@ import (
 
 // Image is an image of the node's copy, which may be closed and opened again while a session lasts.
 type Image interface {
-	// Use calls f with the image as the copy has it now. It may wait for the copy, and call f again if that
-	// has failed because the copy was closed meanwhile.
+	// Use calls f with the image in the currently open copy. It may wait for the copy, and calls f again if that failed
+	// because the copy was closed meanwhile.
 	Use(ctx context.Context, f func(Base) error) error
-	// Admits returns why no change is taken now.
+	// Admits returns an error if the image accepts no changes now.
 	Admits(Base) error
 }
 
@@ -23,11 +23,11 @@ type device struct {
 	info     nbd.Info
 	image    Image
 	sessions *sessions
-	since    events.Position // how far the copy was when it began
+	since    events.Position // the copy's applied position when the session began
 }
 
-// Export begins a session on an image, which base is at present, in a copy that has applied so far. cleared is
-// the position of the image's last clear.
+// Export begins a session on an image. base is the image's current state, in a copy that has reached applied. cleared
+// is the position of the image's last clear.
 func (l *Log) Export(info nbd.Info, base Base, image Image, applied, cleared events.Position) (nbd.Device, error) {
 	l.Retire(applied)
 	s, err := l.join(base.ID())
@@ -69,12 +69,12 @@ func (d *device) change(ctx context.Context, k kind, offset, length uint64, data
 	d.Flush(ctx, done)
 }
 
-// Flush implements [nbd.Device]. The session goes on meanwhile, so one sync serves many.
+// Flush implements [nbd.Device]. The session continues meanwhile, so one sync serves many flushes.
 func (d *device) Flush(_ context.Context, done func(error)) {
 	go func() { done(d.log.Sync()) }()
 }
 
-// look calls f while no write is retired: the copy may not have had it when f began.
+// view calls f while no write can be retired, because f may have read the copy before that had the write.
 func (d *device) look(ctx context.Context, f func(Base) error) error {
 	return d.image.Use(ctx, func(base Base) error {
 		d.log.mu.RLock()

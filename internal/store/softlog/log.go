@@ -18,12 +18,12 @@ import (
 const (
 	// WritesMax bounds the writes of a log, and so its memory: each takes about 300 bytes.
 	WritesMax = 1 << 19
-	// segmentBytes is from which size on a file is followed by the next.
+	// segmentBytes is the size at which a new file is started.
 	segmentBytes = 8 << 20
 )
 
 var (
-	// ErrTakenBack ends the sessions of a log that takes no writes any more.
+	// ErrRevoked ends the sessions of a log that no longer accepts writes.
 	ErrTakenBack = fault.New(fault.NotReady, "this node is the soft master no longer")
 	// ErrLagging refuses a new session while the log shows a refused write, which would vanish under it.
 	ErrLagging   = fault.New(fault.NotReady, "the soft master's copy has yet to apply the writes before a refused one")
@@ -56,8 +56,8 @@ type Log struct {
 
 	mu       sync.RWMutex
 	segments []*segment // oldest first
-	files    uint64     // the number of the last one that was made
-	// writes are those that are not retired, with consecutive numbers up to last; the first so many are settled.
+	files    uint64     // the number of the newest file
+	// writes are the unretired writes, with consecutive numbers up to last. The first settled of them are settled.
 	writes      []*write
 	last        uint64
 	settled     int
@@ -69,13 +69,13 @@ type Log struct {
 	buf         []byte
 }
 
-// sessions are those that have begun since the last were ended.
+// sessions is the shared state of the sessions that have begun since the last EndSessions.
 type sessions struct {
 	ended chan struct{}
 	why   error
 }
 
-// join returns what a new session belongs to.
+// join returns the shared state for a new session.
 func (l *Log) join(image events.ImageID) (*sessions, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -91,7 +91,7 @@ func (l *Log) join(image events.ImageID) (*sessions, error) {
 	return l.sessions, nil
 }
 
-// EndSessions ends all that there are. Nothing more is written by them when it returns.
+// EndSessions ends all sessions. They write nothing more once it returns.
 func (l *Log) EndSessions() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -105,7 +105,7 @@ func (l *Log) endSessions() {
 	}
 }
 
-// change adds a change of a range, as writes that an entry each can hold.
+// change logs a change of a range, split into writes that each fit one entry.
 func (l *Log) change(by *sessions, since events.Position, base Base, k kind, offset, length uint64, data []byte) error {
 	h := head{Kind: k, Image: base.ID(), ImageVersion: base.Version(), Size: base.Size(), ObjectSize: base.ObjectSize()}
 	step := (events.ObjectsPerEntryMax - 1) * h.ObjectSize
@@ -138,7 +138,8 @@ func (l *Log) change(by *sessions, since events.Position, base Base, k kind, off
 	return nil
 }
 
-// add appends one write, with what its writer can see of each object. Its session began when the copy was at since.
+// add appends one write, with the state of each object that its writer can see. since is the copy's position when the
+// session began.
 func (l *Log) add(h head, base Base, since events.Position, data []byte) error {
 	w := &write{head: h, name: base.Name()}
 	w.Number, w.Line, w.NameBytes = l.last+1, l.line, uint16(len(w.name))
@@ -172,7 +173,7 @@ func (l *Log) add(h head, base Base, since events.Position, data []byte) error {
 	return nil
 }
 
-// hold takes a write that lies in a file.
+// track adds a write that is in a file to the in-memory state.
 func (l *Log) hold(w *write, s *segment, end int64) {
 	w.segment, w.end, s.last = s, end, w.Number
 	for i := range w.before {

@@ -16,8 +16,8 @@ import (
 	"tidemark/internal/store/loss"
 )
 
-// Open opens the log in a folder, or begins one. It takes writes up to limit bytes. A torn end is cut off, and kept
-// beside its file; any other damage is [fault.Corrupt], and changes nothing.
+// Open opens or creates the log in a folder, which accepts writes up to limit bytes. A torn end is cut off and saved
+// next to its file. Any other damage is [fault.Corrupt], and changes nothing.
 func Open(fsys vfs.FS, folder string, limit int64, log *slog.Logger) (*Log, error) {
 	parent := filepath.Dir(folder)
 	if err := errors.Join(fsys.MkdirAll(folder), fsys.SyncDir(parent), fsys.SyncDir(filepath.Dir(parent))); err != nil {
@@ -78,7 +78,7 @@ func (l *Log) load(log *slog.Logger) error {
 	return l.cut(torn, log)
 }
 
-// replay takes a record over.
+// replay loads one record.
 func (l *Log) replay(record []byte, s *segment, end int64, gone map[uint64]events.Position) error {
 	if kind(record[0]) != settled {
 		w, err := decodeWrite(record)
@@ -103,8 +103,8 @@ func (l *Log) replay(record []byte, s *segment, end int64, gone map[uint64]event
 	return nil
 }
 
-// cut ends the last file behind its records, and syncs them: a killed process may not have. What follows them was
-// not flushed, unless the disk has altered it; so it is kept.
+// cut truncates the last file after its records and syncs them, which a killed process may not have done. The torn rest
+// was never flushed, unless the disk has damaged it, so it is saved in a separate file.
 func (l *Log) cut(torn []byte, log *slog.Logger) error {
 	s := l.newest()
 	if len(torn) > 0 {
@@ -132,7 +132,7 @@ func (l *Log) Close() error {
 	if s := l.newest(); s != nil {
 		err = errors.Join(err, s.sync())
 	} else {
-		_ = l.fs.Remove(l.folder) // it stays for losses, and what was put aside
+		_ = l.fs.Remove(l.folder) // fails if it still holds losses or torn ends
 	}
 	return errors.Join(err, l.closeFiles())
 }

@@ -7,7 +7,7 @@ import (
 	"tidemark/events"
 )
 
-// overlay is what the writes of a log show, by object.
+// overlay holds the visible parts of a log's writes, by object.
 type overlay map[objectKey]*object
 
 type objectKey struct {
@@ -26,12 +26,12 @@ type piece struct {
 	of       *write
 }
 
-// behind returns the index of the first piece that ends behind an offset.
+// search returns the index of the first piece that ends after an offset.
 func (o *object) behind(offset uint64) int {
 	return sort.Search(len(o.pieces), func(i int) bool { return o.pieces[i].to > offset })
 }
 
-// add lays a write over all that is there.
+// add puts a write on top of the earlier ones.
 func (v overlay) add(w *write) {
 	first, count := w.objects()
 	for index := first; index < first+count; index++ {
@@ -55,7 +55,7 @@ func (o *object) cover(p piece) {
 	o.last, o.pieces = p.of, slices.Replace(o.pieces, first, last, with...)
 }
 
-// remove takes the oldest write away.
+// remove removes w, which must be the oldest write.
 func (v overlay) remove(w *write) {
 	first, count := w.objects()
 	for index := first; index < first+count; index++ {
@@ -68,7 +68,7 @@ func (v overlay) remove(w *write) {
 	}
 }
 
-// read lays what is shown of an image over p, which holds the copy's bytes from an offset on.
+// read copies the overlay's data over p, which holds the copy's bytes from offset on.
 func (v overlay) read(image events.ImageID, objectSize uint64, p []byte, offset uint64) error {
 	end := offset + uint64(len(p))
 	for index := offset / objectSize; index*objectSize < end; index++ {

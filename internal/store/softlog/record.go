@@ -9,7 +9,7 @@ import (
 	"tidemark/internal/store"
 )
 
-// kind is the first byte of a record. Numbers are only ever added.
+// kind is the first byte of a record. Existing values must never change.
 type kind uint8
 
 const (
@@ -24,12 +24,12 @@ const never = events.Position(math.MaxUint64)
 
 var errRecord = errors.New("a record is of no known form")
 
-// head is how the record of a write begins. The versions before follow, the image's name, and the data.
+// head begins the record of a write. The expected versions, the image's name and the data follow.
 type head struct {
 	Kind   kind
 	Number uint64 // in the log
-	Line   uint64 // tells the opening of the log that took it from others
-	// The image is described as it was, because a refused write is kept also when that is gone.
+	Line   uint64 // identifies the opening of the log that accepted it
+	// The record describes the image, because a refused write is retained even if the image is gone.
 	Image            events.ImageID
 	ImageVersion     events.Position
 	Size, ObjectSize uint64
@@ -37,10 +37,10 @@ type head struct {
 	NameBytes        uint16
 }
 
-// before is what a write has seen of one object.
+// before is the state of one object that a write expects.
 type before struct {
 	Version events.Position
-	Earlier uint64 // the number of a write whose version it is instead; 0: none
+	Earlier uint64 // if not 0, the number of an earlier write, whose version is meant instead
 }
 
 // outcome is the record that settles a write.
@@ -50,14 +50,14 @@ type outcome struct {
 	Version events.Position
 }
 
-// write is one that the log holds.
+// write is a write in the log.
 type write struct {
 	head
 	name   string
 	before []before
 	// version is zero while it is undelivered.
 	version events.Position
-	// waiting are the versions before of later writes that name this one.
+	// waiting are the expected versions of later writes that refer to this one.
 	waiting []*before
 	segment *segment
 	end     int64 // of its record, and so of its data
@@ -85,7 +85,7 @@ func (w *write) read(p []byte, offset uint64) error {
 	return err
 }
 
-// framed returns a record of some parts behind room for its frame, in the room of buf.
+// framed encodes parts into buf, after space for the frame header.
 func framed(buf []byte, parts ...any) []byte {
 	buf = append(buf[:0], make([]byte, frameBytes)...)
 	for _, part := range parts {

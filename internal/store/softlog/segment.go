@@ -25,14 +25,14 @@ type segment struct {
 	end  atomic.Int64 // of its records
 	last uint64       // the number of the log's last write when this one was appended to
 
-	// syncing lets one sync serve all who wait, and keeps a second one from missing the error of the first.
+	// syncing lets one sync serve all waiting callers, and keeps a second sync from missing the first one's error.
 	syncing sync.Mutex
 	synced  int64
 	failure atomic.Pointer[error]
 }
 
-// append adds a record, which begins with room for its frame. What a failure leaves behind the end is overwritten
-// by the next one.
+// append adds a record, which begins with space for its frame header. The next append overwrites whatever a failed one
+// has left.
 func (s *segment) append(framed []byte) error {
 	if err := s.failure.Load(); err != nil {
 		return *err
@@ -47,7 +47,8 @@ func (s *segment) append(framed []byte) error {
 	return nil
 }
 
-// sync makes what was appended durable. A failure is for good: the kernel may have dropped what it could not write.
+// sync makes the appended records durable. A failure is permanent, because the kernel may have dropped the pages that
+// it could not write.
 func (s *segment) sync() error {
 	wanted := s.end.Load()
 	s.syncing.Lock()
@@ -68,7 +69,7 @@ func (s *segment) sync() error {
 	return nil
 }
 
-// seal cuts off what is no record, durably.
+// seal durably truncates the file after its last record.
 func (s *segment) seal() error {
 	if err := s.file.Truncate(s.end.Load()); err != nil {
 		return err
@@ -79,7 +80,7 @@ func (s *segment) seal() error {
 	return s.sync()
 }
 
-// scan hands over each record with the offset of its end, and returns what follows the last sound one.
+// scan calls take with each record and its end offset, and returns the bytes after the last valid one.
 func (s *segment) scan(take func(record []byte, end int64) error) (rest []byte, err error) {
 	size, err := s.file.Size()
 	if err != nil || size == 0 {

@@ -9,14 +9,13 @@ import (
 	"tidemark/internal/store/loss"
 )
 
-// idleBytes is how much the last file may hold of retired writes: to make one anew for each write would cost two
-// syncs of the folder.
+// idleBytes is how many bytes of retired writes the last file may hold. Creating a new file for each write would cost
+// two syncs of the folder.
 const idleBytes = 1 << 20
 
 const refusal = "the owner has refused writes to it, and keeps them in a conflict image"
 
-// settle stores the outcome of the oldest undelivered write: the version that it got, or never. at is how far the
-// journal has come.
+// settle stores the outcome of the oldest undelivered write: its version, or never. at is the journal's position.
 func (l *Log) settle(number uint64, version, at events.Position) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -59,7 +58,7 @@ func (l *Log) Awaited() (events.Position, bool) {
 	return 0, true
 }
 
-// Retire stops showing what was refused, and what a copy has that has applied so far.
+// Retire removes from the overlay the refused writes, and those that the copy includes at applied.
 func (l *Log) Retire(applied events.Position) {
 	if awaited, waits := l.Awaited(); !waits || awaited > applied {
 		return
@@ -84,14 +83,14 @@ func (l *Log) Trim() error {
 	return l.trim(min(idleBytes, l.limit/4))
 }
 
-// trim leaves the last file while it has less than so many bytes.
+// trim is Trim, and keeps the last file while it is smaller than idle.
 func (l *Log) trim(idle int64) error {
 	for len(l.segments) > 0 {
 		s := l.segments[0]
 		if s.last > l.last-uint64(len(l.writes)) || s == l.newest() && s.end.Load() < idle {
 			break
 		}
-		// Later writes need the outcomes of these. Nor may an older file outlast a newer one.
+		// Later writes need the outcomes of these writes. Also, files must disappear durably oldest first.
 		if err := l.newest().sync(); err != nil {
 			return err
 		}
