@@ -1,5 +1,11 @@
 package store
 
+import (
+	"slices"
+
+	"tidemark/internal/base/fault"
+)
+
 // Extent is a run of bytes with the same allocation state.
 type Extent struct {
 	Length uint64 // bytes
@@ -91,4 +97,135 @@ func appendExtent(out []Extent, e Extent) []Extent {
 		return out
 	}
 	return append(out, e)
+}
+
+// ChangeRun is a run of bytes that are all changed, or all unchanged, since a snapshot.
+type Stretch struct {
+	Length  uint64 // bytes
+	Changed bool
+}
+
+// Bases returns the snapshots that [Image.Changed] can compare with, by position. A local image has
+// none: its content is not in these layers.
+func (img *Image) Bases() []*Snapshot {
+	if img.Local() {
+		return nil
+	}
+	return slices.Clone(img.attributesNow().snapshots)
+}
+
+// Bases returns the bases of the snapshot's image, including this snapshot and later ones.
+func (s *Snapshot) Bases() []*Snapshot { return s.imageNow().Bases() }
+
+// Changed reports which blocks of a range may differ from a snapshot, which counts as zeroes beyond its end. These are
+// the blocks that either side has written since their chains diverged, and those that only one side has discarded or
+// cut off. Staged changes count too. No data is read, so a block that was overwritten with the same content counts as
+// changed.
+//
+// The runs are contiguous and begin at offset. They end early if there would be more than most. Changed fails with
+// [ErrRange] if the range ends beyond the image, and with [ErrNotFound] once since was removed.
+func (img *Image) Changed(since *Snapshot, offset, length uint64, most int) ([]Stretch, error) {
+	return gatherChanges(since, offset, length, most, func(index uint64, changed *bitmap) error {
+		shown := img.shown()
+		s := shown.stripe(index)
+		s.mu.RLock()
+		defer s.mu.RUnlock()
+		if err := shown.checkRange(offset, length); err != nil {
+			return err
+		}
+		for _, g := range s.staged[index] {
+			changed.set(uint64(g.from)/BlockSize, blockEnd(uint64(g.to))/BlockSize)
+		}
+		return since.locked(0, 0, func(base *layer) error {
+			markDifferences(changed, shown.active, base, index)
+			return nil
+		})
+	})
+}
+
+// Changed is [Image.Changed] for what the snapshot holds.
+func (s *Snapshot) Changed(since *Snapshot, offset, length uint64, most int) ([]Stretch, error) {
+	return gatherChanges(since, offset, length, most, func(index uint64, changed *bitmap) error {
+		return s.locked(offset, length, func(top *layer) error {
+			if err := since.usable(0, 0); err != nil {
+				return err
+			}
+			markDifferences(changed, top, since.layer, index)
+			return nil
+		})
+	})
+}
+
+// gatherChanges returns the runs of a range. mark sets the changed blocks of one object.
+func gatherChanges(since *Snapshot, offset, length uint64, most int, mark func(index uint64, changed *bitmap) error) ([]Stretch, error) {
+	if err := since.Shown(); err != nil {
+		return nil, err
+	}
+	if img := since.imageNow(); img.Local() {
+		return nil, fault.New(fault.NotReady, "image %q has become local: its changes are not tracked", img.Name())
+	}
+	objectSize := since.objectSize
+	changed := &bitmap{words: make([]uint64, wordsFor(objectSize/BlockSize))}
+	var out []Stretch
+	for length > 0 && len(out) <= most {
+		from := offset % objectSize
+		n := min(length, objectSize-from)
+		clear(changed.words)
+		if err := mark(offset/objectSize, changed); err != nil {
+			return nil, err
+		}
+		out = appendStretches(out, changed, from, from+n)
+		offset, length = offset+n, length-n
+	}
+	return out[:min(len(out), most)], nil
+}
+
+// appendChangeRuns appends the runs of bytes [from, to) of an object.
+func appendStretches(out []Stretch, blocks *bitmap, from, to uint64) []Stretch {
+	for from < to {
+		changed, end := blocks.run(from/BlockSize, blockEnd(to)/BlockSize)
+		next := min(to, end*BlockSize)
+		if len(out) == 0 || out[len(out)-1].Changed != changed {
+			out = append(out, Stretch{Changed: changed})
+		}
+		out[len(out)-1].Length += next - from
+		from = next
+	}
+	return out
+}
+
+// markDifferences sets the blocks of an object that two layers read from different places, unless both show a hole. It
+// searches for the common ancestor on each call, because a merge may replace that whenever chain is not held.
+func markDifferences(changed *bitmap, a, b *layer, index uint64) {
+	common := commonLayer(a, b)
+	var room [3][ObjectSizeMax / BlockSize / 64]uint64
+	n := len(changed.words)
+	coveredA, coveredB := room[0][:n], room[1][:n]
+	a.cover(common, index, changed.words, coveredA)
+	b.cover(common, index, changed.words, coveredB)
+	if common != nil {
+		for i, shared := range common.visible(index, room[2][:n]).words {
+			changed.words[i] |= shared & (coveredA[i] ^ coveredB[i])
+		}
+	}
+	changed.recount()
+}
+
+// commonLayer returns the uppermost layer that is in the chains of both, nil if there is none.
+func commonLayer(a, b *layer) *layer {
+	// At the end of its own chain each pointer continues with the other chain, so both have walked equally far when they
+	// meet.
+	x, y := a, b
+	for x != y {
+		x, y = x.belowOr(b), y.belowOr(a)
+	}
+	return x
+}
+
+// belowOr returns l's parent, or other if l is nil.
+func (l *layer) belowOr(other *layer) *layer {
+	if l == nil {
+		return other
+	}
+	return l.parent
 }

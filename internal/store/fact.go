@@ -1,10 +1,88 @@
 package store
 
 import (
+	"cmp"
+	"encoding/binary"
 	"fmt"
+	"maps"
+	"slices"
+
+	"go.etcd.io/bbolt"
 
 	"tidemark/events"
+	"tidemark/internal/base/fault"
 )
+
+// operations tracks the operations that have started and not finished. A finish applies the intent to the catalogue.
+type operations struct {
+	core      *core
+	catalogue *catalogue
+	jobs      *Jobs
+
+	// Guarded by core.applying.
+	unfinished []Operation       // by start
+	started    []Operation       // since the last checkpoint
+	ended      []events.Position // likewise
+}
+
+// start records an operation as unfinished. Nothing else changes.
+func (ops *operations) start(e events.OperationStarted, at stamp) error {
+	if e.Intent == nil {
+		return corrupt("entry %v starts no operation", at.position)
+	}
+	o := Operation{at.position, e.Intent}
+	ops.unfinished = append(ops.unfinished, o)
+	ops.started = append(ops.started, o)
+	ops.core.altered = true
+	return nil
+}
+
+// finish applies an operation's intent, or just drops the operation if it failed. The finish of an unknown operation
+// changes nothing.
+func (ops *operations) finish(e events.OperationFinished, at stamp, before []events.Position) error {
+	i, found := slices.BinarySearchFunc(ops.unfinished, e.Started, func(o Operation, at events.Position) int {
+		return cmp.Compare(o.Started, at)
+	})
+	if !found {
+		return nil
+	}
+	// Remove it first, because a restore point records the operations that remain unfinished after it.
+	intent, was := ops.unfinished[i].Intent, ops.unfinished
+	ops.unfinished = slices.Delete(slices.Clone(was), i, i+1)
+	if e.Failure == "" {
+		if err := ops.makeTrue(intent, at, before); err != nil {
+			ops.unfinished = was
+			return err
+		}
+	}
+	ops.ended = append(ops.ended, e.Started)
+	ops.core.altered = true
+	return nil
+}
+
+func (ops *operations) makeTrue(intent events.Event, at stamp, before []events.Position) error {
+	if events.RevisionOf(intent) == events.RevisionJobs {
+		return ops.jobs.apply(intent, at)
+	}
+	return ops.catalogue.applyFact(intent, at, before)
+}
+
+// gatherRecords adds to a checkpoint the operations that have started or finished since the last one.
+func (ops *operations) gatherRecords(c *commit) {
+	c.operations = slices.DeleteFunc(ops.started, func(o Operation) bool {
+		return slices.Contains(ops.ended, o.Started)
+	})
+	c.goneOperations = ops.ended
+	ops.ended, ops.started = nil, nil
+}
+
+func (ops *operations) load(tx *bbolt.Tx, count uint64) error {
+	return each(tx, bucketOperations, 8, count, func(key []byte, d *decoder) error {
+		o, err := d.operation(events.Position(binary.BigEndian.Uint64(key)))
+		ops.unfinished = append(ops.unfinished, o)
+		return err
+	})
+}
 
 // stamp locates an entry: its position, the version that it assigns, and when its message was published.
 type stamp struct {
@@ -93,4 +171,336 @@ func (cat *catalogue) makeTrue(fact events.Event, at stamp) error {
 	img.version.Store(uint64(at.version))
 	img.stale, cat.core.altered = true, true
 	return err
+}
+
+func (cat *catalogue) createImage(e events.ImageCreated, at stamp) error {
+	img := cat.newImage(e.Image, e.ObjectSize, e.Size, at.version)
+	l, err := cat.layers.create(img.id, img.objectSize, e.Size, nil)
+	if err != nil {
+		return err
+	}
+	cat.addImage(img, l, attributes{names: []string{e.Name}, limit: events.SnapshotsMax})
+	return nil
+}
+
+// cloneImage creates an image on top of a snapshot's layer. Its unchanged objects have the version of the clone, not
+// those of the parent.
+func (cat *catalogue) cloneImage(e events.ImageCloned, at stamp) error {
+	s := cat.snapshots[e.Snapshot]
+	img := cat.newImage(e.Image, s.image.objectSize, s.size, at.version)
+	l, err := cat.layers.create(img.id, img.objectSize, s.size, s.layer)
+	if err != nil {
+		return err
+	}
+	l.floor, l.floorEnd = at.version, l.overlap
+	cat.addImage(img, l, attributes{names: []string{e.Name}, limit: events.SnapshotsMax, parent: s})
+	if s.lacks() {
+		img.setAside(Aside{From: at.position, Since: at.time, Absent: true, Cause: "what it is a clone of is not here: " + s.image.aside.Cause})
+	}
+	return nil
+}
+
+// newImage returns an image that has no layer yet.
+func (cat *catalogue) newImage(id events.ImageID, objectSize, size uint64, version events.Position) *Image {
+	img := &Image{core: cat.core, catalogue: cat, id: id, objectSize: objectSize}
+	img.size.Store(size)
+	img.version.Store(uint64(version))
+	return img
+}
+
+// addImage registers an image.
+func (cat *catalogue) addImage(img *Image, active *layer, a attributes) {
+	img.active, img.attributes = active, a
+	img.stale, cat.core.altered = true, true
+	cat.nextImage = max(cat.nextImage, img.id+1)
+	cat.core.mu.Lock()
+	defer cat.core.mu.Unlock()
+	cat.images[img.id] = img
+	for _, name := range a.names {
+		cat.names[name] = img
+	}
+}
+
+// changeImage applies a fact about an image.
+func (cat *catalogue) changeImage(img *Image, fact events.Event, at stamp) error {
+	switch e := fact.(type) {
+	case events.ImageResized:
+		if img.aside != nil {
+			return nil // a quarantined image keeps its size
+		}
+		return cat.resizeImage(img, e.Size, at)
+	case events.ImageRemoved:
+		cat.removeImage(img, at, cat.trash.mayKeep(img) && !cat.trash.closed)
+	case events.ImageRenamed:
+		img.rename(e.From, e.To)
+	case events.ImageLinked:
+		img.rename("", e.Name)
+	case events.ImageUnlinked:
+		img.rename(e.Name, "")
+	default:
+		img.change(func(a *attributes) { a.apply(fact) })
+	}
+	return nil
+}
+
+// apply applies a fact that changes only attributes.
+func (a *attributes) apply(fact events.Event) {
+	switch e := fact.(type) {
+	case events.ImageFlattened:
+		a.parent, a.grafted = nil, false
+	case events.FeatureChanged:
+		features := slices.DeleteFunc(slices.Clone(a.features), func(f string) bool { return f == e.Feature })
+		if e.Enabled {
+			features = append(features, e.Feature)
+			slices.Sort(features)
+		}
+		a.features = features
+	case events.MetadataSet:
+		metadata := maps.Clone(a.metadata)
+		if metadata == nil {
+			metadata = make(map[string]string)
+		}
+		metadata[e.Key] = e.Value
+		a.metadata = metadata
+	case events.MetadataRemoved:
+		a.metadata = maps.Clone(a.metadata)
+		delete(a.metadata, e.Key)
+	case events.SnapshotLimitChanged:
+		a.limit = e.Limit
+	}
+}
+
+// rename replaces a name. An empty from adds a name, and an empty to removes one.
+func (img *Image) rename(from, to string) {
+	img.change(func(a *attributes) {
+		names := slices.Clone(a.names)
+		i := slices.Index(names, from)
+		switch {
+		case i < 0:
+			names = append(names, to)
+		case to == "":
+			names = slices.Delete(names, i, i+1)
+		default:
+			names[i] = to
+		}
+		a.names = names
+		delete(img.catalogue.names, from)
+		if to != "" {
+			img.catalogue.names[to] = img
+		}
+	})
+}
+
+func (cat *catalogue) resizeImage(img *Image, size uint64, at stamp) error {
+	img.lockAll()
+	defer img.unlockAll()
+	l := img.active
+	from := l.size
+	if size < from {
+		if err := cat.shrink(img, from, size, at); err != nil {
+			return fmt.Errorf("shrink image %d: %w", img.id, err)
+		}
+	}
+	cat.core.chain.Lock()
+	defer cat.core.chain.Unlock()
+	l.objects = l.objects.resized(objectCount(size, img.objectSize))
+	l.size, l.overlap, l.floorEnd, l.stale = size, min(l.overlap, blockEnd(size)), min(l.floorEnd, blockEnd(size)), true
+	img.size.Store(size)
+	return nil
+}
+
+// shrink drops the data beyond the new end. The file keeps its size, so that blocks which the last checkpoint lists as
+// allocated can be read after a crash. All stripes are held.
+func (cat *catalogue) shrink(img *Image, from, to uint64, at stamp) error {
+	l := img.active
+	count := objectCount(to, img.objectSize)
+	cat.layers.lost -= l.drop(count)
+	punchFrom := count * img.objectSize
+	if index, ok := Boundary(from, to, img.objectSize); ok {
+		o := l.objects.make(index)
+		// An object that a first sync copied after this entry already includes it, and possibly later ones.
+		if !cat.progress.catchingUp() || o.version < at.position {
+			if err := l.discard(o, index, to-index*img.objectSize, img.objectSize); err != nil {
+				return err
+			}
+			o.version = at.position
+			l.touch(o, index)
+			punchFrom = blockEnd(to)
+		}
+	}
+	return l.punch(punchFrom, objectCount(from, img.objectSize)*img.objectSize)
+}
+
+// removeImage removes an image. If kept is set, it goes to the trash and its layers stay.
+func (cat *catalogue) removeImage(img *Image, at stamp, kept bool) {
+	img.lockAll()
+	defer img.unlockAll()
+	img.removed.Store(true)
+	for i := range img.stripes {
+		img.stripes[i].staged = nil
+	}
+	if img.recorded {
+		cat.goneImages = append(cat.goneImages, img.id)
+	}
+	cat.core.mu.Lock()
+	delete(cat.images, img.id)
+	for _, name := range img.names {
+		if cat.names[name] == img { // otherwise a pivot has given the name to the clone
+			delete(cat.names, name)
+		}
+	}
+	cat.core.mu.Unlock()
+	cat.core.chain.Lock()
+	defer cat.core.chain.Unlock()
+	if kept {
+		cat.trash.take(img, at)
+		return
+	}
+	cat.sweep(img.active)
+}
+
+// createSnapshots closes the active layer of each image and puts a new one on top, in constant time.
+func (cat *catalogue) createSnapshots(e events.SnapshotsCreated, at stamp) error {
+	for i, id := range e.Images {
+		img := cat.images[id]
+		closed, err := cat.closeLayer(img)
+		if err != nil {
+			return err
+		}
+		s := &Snapshot{
+			catalogue: cat, objectSize: img.objectSize, image: img, id: e.First + events.SnapshotID(i), name: e.Name, size: closed.size, position: at.version,
+			created: at.time, group: e.Group, layer: closed, removed: make(chan struct{}), stale: true,
+		}
+		cat.snapshots[s.id] = s
+		cat.nextSnapshot = max(cat.nextSnapshot, s.id+1)
+		img.version.Store(uint64(at.version))
+		img.change(func(a *attributes) { a.snapshots = append(slices.Clone(a.snapshots), s) })
+	}
+	return nil
+}
+
+// closeLayer puts an empty layer on top of an image's active layer, and returns the closed one.
+func (cat *catalogue) closeLayer(img *Image) (closed *layer, err error) {
+	closed = img.active
+	active, err := cat.layers.create(img.id, img.objectSize, closed.size, closed)
+	if err == nil {
+		img.activate(active)
+	}
+	return closed, err
+}
+
+// activate makes l the image's active layer. The image's size, against which reads of staged data are checked, changes
+// under the same locks.
+func (img *Image) activate(l *layer) {
+	img.lockAll()
+	defer img.unlockAll()
+	img.core.chain.Lock()
+	defer img.core.chain.Unlock()
+	img.active = l
+	img.size.Store(l.size)
+	img.stale = true
+}
+
+// changeSnapshot applies a fact about a snapshot.
+func (cat *catalogue) changeSnapshot(s *Snapshot, fact events.Event, at stamp) error {
+	switch e := fact.(type) {
+	case events.SnapshotRemoved:
+		cat.removeSnapshot(s)
+	case events.SnapshotRenamed:
+		s.change(func() { s.name = e.Name })
+	case events.SnapshotProtected:
+		s.change(func() { s.protected = true })
+	case events.SnapshotUnprotected:
+		s.change(func() { s.protected = false })
+	case events.SnapshotRolledBack:
+		return cat.standOn(s.image, s.layer, s.size, blockEnd(s.size), at)
+	}
+	return nil
+}
+
+// removeSnapshot removes a snapshot. Its layer stays while it is referenced, and Compact frees the data that are no
+// longer visible.
+func (cat *catalogue) removeSnapshot(s *Snapshot) {
+	if s.recorded {
+		cat.goneSnapshots = append(cat.goneSnapshots, s.id)
+	}
+	delete(cat.snapshots, s.id)
+	s.image.change(func(a *attributes) {
+		a.snapshots = slices.DeleteFunc(slices.Clone(a.snapshots), func(o *Snapshot) bool { return o == s })
+	})
+	cat.core.chain.Lock()
+	defer cat.core.chain.Unlock()
+	close(s.removed)
+	cat.sweep(s.layer)
+}
+
+// rebase replaces an image's active layer with an empty one on top of below, of which overlap bytes show. Every object
+// gets the entry's version, because versions must never decrease.
+func (cat *catalogue) standOn(img *Image, below *layer, size, overlap uint64, at stamp) error {
+	if img.aside != nil {
+		cat.layers.next++ // number layers like every other copy, but leave the content
+		return nil
+	}
+	old := img.active
+	l, err := cat.layers.create(img.id, img.objectSize, size, below)
+	if err != nil {
+		return err
+	}
+	l.overlap, l.floor, l.floorEnd = overlap, at.version, blockEnd(size)
+	img.activate(l)
+	cat.core.chain.Lock()
+	defer cat.core.chain.Unlock()
+	cat.sweep(old)
+	return nil
+}
+
+// checkRestored checks that an image can be restored as an entry describes.
+func (cat *catalogue) checkRestored(e events.ImageRestored) error {
+	if err := CheckImage(e.Size, e.ObjectSize); err != nil {
+		return err
+	}
+	img, parent := cat.images[e.Image], cat.snapshots[e.Parent]
+	switch {
+	case e.Image == 0 || e.Image >= cat.nextImage || img != nil && img.objectSize != e.ObjectSize:
+		return fault.New(fault.NotFound, "there never was such an image %d: %w", e.Image, ErrNotFound)
+	case len(e.Names) == 0 || len(e.Names) > NamesMax || e.Overlap%BlockSize != 0 || e.Overlap > blockEnd(e.Size) || e.Layer == 0 && e.Overlap != 0:
+		return fault.New(fault.Usage, "image %d cannot have %d names and show %d bytes of layer %d", e.Image, len(e.Names), e.Overlap, e.Layer)
+	case e.Parent != 0 && (parent == nil || !parent.protected || parent.image == img):
+		return fault.New(fault.NotFound, "image %d cannot be a clone of snapshot %d: %w", e.Image, e.Parent, ErrNotFound)
+	}
+	for i, name := range e.Names {
+		if slices.Contains(e.Names[:i], name) {
+			return fault.New(fault.Usage, "the name %.40q is given twice", name)
+		}
+		if img != nil && cat.names[name] == img {
+			continue
+		}
+		if err := cat.checkName(name); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// restoreImage rebases an image onto a layer, and first recreates it if it was removed. Its snapshots and metadata
+// stay.
+func (cat *catalogue) restoreImage(e events.ImageRestored, below *layer, at stamp) error {
+	img := cat.images[e.Image]
+	if img == nil {
+		if err := cat.createImage(events.ImageCreated{Image: e.Image, Name: e.Names[0], Size: e.Size, ObjectSize: e.ObjectSize}, at); err != nil {
+			return err
+		}
+		img = cat.images[e.Image]
+	}
+	img.version.Store(uint64(at.version))
+	img.change(func(a *attributes) {
+		for _, name := range a.names {
+			delete(cat.names, name)
+		}
+		for _, name := range e.Names {
+			cat.names[name] = img
+		}
+		a.names, a.features, a.parent, a.grafted = slices.Clone(e.Names), nil, cat.snapshots[e.Parent], true
+	})
+	return cat.standOn(img, below, e.Size, e.Overlap, at)
 }

@@ -1,8 +1,10 @@
 package store
 
 import (
+	"crypto/sha256"
 	"fmt"
 	"iter"
+	"maps"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -286,4 +288,289 @@ func (img *Image) nextObject(index uint64) (uint64, bool) {
 		}
 		s.mu.RUnlock()
 	}
+}
+
+// attributes are an image's properties other than its data. The slices and the map are replaced, never modified, so a
+// copy of the struct may be read without a lock.
+type attributes struct {
+	names     []string // oldest first; at least one unless the image was removed
+	features  []string // sorted
+	metadata  map[string]string
+	limit     uint32      // maximum number of snapshots
+	snapshots []*Snapshot // by position
+	parent    *Snapshot   // the snapshot that a clone is based on
+	// grafted is set if a commit or a restore has put the image on layers that were created for other images. Compaction
+	// does not copy those, as it would for a flattened clone.
+	grafted bool
+	aside   *Aside // nil if the image includes all applied entries
+}
+
+func (img *Image) attributesNow() attributes {
+	img.core.mu.RLock()
+	defer img.core.mu.RUnlock()
+	return img.attributes
+}
+
+// change modifies the attributes and marks them for the next checkpoint.
+func (img *Image) change(f func(a *attributes)) {
+	img.core.mu.Lock()
+	defer img.core.mu.Unlock()
+	f(&img.attributes)
+	img.stale, img.core.altered = true, true
+}
+
+// Name returns the image's oldest name.
+func (img *Image) Name() string { return img.attributesNow().names[0] }
+
+// Names returns the image's names, sorted.
+func (img *Image) Names() []string { return slices.Sorted(slices.Values(img.attributesNow().names)) }
+
+// Metadata returns a copy of the image's user metadata.
+func (img *Image) Metadata() map[string]string {
+	if m := img.attributesNow().metadata; m != nil {
+		return maps.Clone(m)
+	}
+	return map[string]string{}
+}
+
+// Features returns the features that are turned on, sorted.
+func (img *Image) Features() []string { return slices.Clone(img.attributesNow().features) }
+
+// ReadOnly reports whether the image has [events.FeatureReadOnly]. The owner enforces it; Apply does not.
+func (img *Image) ReadOnly() bool {
+	a := img.attributesNow()
+	return a.has(events.FeatureReadOnly)
+}
+
+// Shared reports whether the image has [events.FeatureShared].
+func (img *Image) Shared() bool {
+	a := img.attributesNow()
+	return a.has(events.FeatureShared)
+}
+
+// Local reports whether the image has [events.FeatureLocal]. Apply ignores it: the owner stores the content elsewhere.
+func (img *Image) Local() bool {
+	a := img.attributesNow()
+	return a.has(events.FeatureLocal)
+}
+
+// Local reports whether the image has [events.FeatureLocal].
+func (i ImageInfo) Local() bool { return slices.Contains(i.Features, events.FeatureLocal) }
+
+func (a *attributes) has(feature string) bool {
+	_, found := slices.BinarySearch(a.features, feature)
+	return found
+}
+
+// SnapshotLimit returns how many snapshots the image may have.
+func (img *Image) SnapshotLimit() uint32 { return img.attributesNow().limit }
+
+// Parent returns the snapshot that a clone is based on. ok is false if the image is not a clone, or was flattened.
+func (img *Image) Parent() (image events.ImageID, snapshot events.SnapshotID, ok bool) {
+	parent := img.attributesNow().parent
+	if parent == nil {
+		return 0, 0, false
+	}
+	return parent.imageNow().id, parent.id, true
+}
+
+// Snapshots describes the image's snapshots, by position, as they are between two messages.
+func (img *Image) Snapshots() []SnapshotInfo {
+	img.core.applying.Lock()
+	defer img.core.applying.Unlock()
+	children := img.catalogue.children()
+	out := make([]SnapshotInfo, 0, len(img.snapshots))
+	for _, s := range img.snapshots {
+		out = append(out, s.info(children[s]))
+	}
+	return out
+}
+
+// Snapshot returns a snapshot of the image by its name or its [Snapshot.UUID].
+func (img *Image) Snapshot(name string) (*Snapshot, bool) {
+	img.core.mu.RLock()
+	defer img.core.mu.RUnlock()
+	s, ok := img.attributes.snapshot(name)
+	if !ok && len(name) == uuidLength {
+		for _, s := range img.attributes.snapshots {
+			if s.UUID() == name {
+				return s, true
+			}
+		}
+	}
+	return s, ok
+}
+
+func (a *attributes) snapshot(name string) (*Snapshot, bool) {
+	for _, s := range a.snapshots {
+		if s.name == name {
+			return s, true
+		}
+	}
+	return nil, false
+}
+
+// SnapshotInfo describes a snapshot.
+type SnapshotInfo struct {
+	ID        events.SnapshotID `json:"id"`
+	Name      string            `json:"name"`
+	Size      uint64            `json:"size"`       // bytes
+	Position  events.Position   `json:"position"`   // it includes all entries up to here
+	Created   events.Instant    `json:"created"`    // when its entry was published
+	Protected bool              `json:"protected"`  // cannot be removed, may have clones
+	Group     bool              `json:"group"`      // was taken of the whole directory
+	Children  int               `json:"children"`   // number of clones based on it
+	UsedBytes uint64            `json:"used_bytes"` // of its own layer, in whole blocks
+}
+
+// Snapshot is an image as it was at one position: a closed layer. Its methods may be called concurrently, and fail with
+// [ErrNotFound] once it was removed.
+type Snapshot struct {
+	catalogue  *catalogue
+	objectSize uint64
+	id         events.SnapshotID
+	size       uint64 // bytes
+	position   events.Position
+	created    events.Instant
+	group      bool
+	removed    chan struct{} // closed with core.chain held
+
+	layer *layer // guarded by core.chain; only the applier and Compact change it
+
+	// Guarded by core.mu; only the applier changes them.
+	image     *Image // changes with a pivot
+	name      string
+	protected bool
+
+	stale    bool // its record differs from the metadata; guarded by core.applying
+	recorded bool // the metadata have a record of it; guarded by core.applying
+}
+
+// ID returns the snapshot's number, which no other snapshot of the directory ever has.
+func (s *Snapshot) ID() events.SnapshotID { return s.id }
+
+// Name returns the snapshot's name.
+func (s *Snapshot) Name() string {
+	s.catalogue.core.mu.RLock()
+	defer s.catalogue.core.mu.RUnlock()
+	return s.name
+}
+
+func (s *Snapshot) imageNow() *Image {
+	s.catalogue.core.mu.RLock()
+	defer s.catalogue.core.mu.RUnlock()
+	return s.image
+}
+
+// Size returns the snapshot's size in bytes.
+func (s *Snapshot) Size() uint64 { return s.size }
+
+// Info describes the snapshot as it is between two messages.
+func (s *Snapshot) Info() SnapshotInfo {
+	s.catalogue.core.applying.Lock()
+	defer s.catalogue.core.applying.Unlock()
+	return s.info(s.catalogue.children()[s])
+}
+
+func (s *Snapshot) info(children int) SnapshotInfo {
+	_, used := s.catalogue.usage(s.image, s.layer)
+	return SnapshotInfo{
+		ID: s.id, Name: s.name, Size: s.size, Position: s.position, Created: s.created,
+		Protected: s.protected, Group: s.group, Children: children, UsedBytes: used,
+	}
+}
+
+// change modifies a snapshot's name or protection, and marks it for the next checkpoint.
+func (s *Snapshot) change(f func()) {
+	s.catalogue.core.mu.Lock()
+	defer s.catalogue.core.mu.Unlock()
+	f()
+	s.stale, s.catalogue.core.altered = true, true
+}
+
+// Removed is closed when the snapshot is gone: its export ends then.
+func (s *Snapshot) Removed() <-chan struct{} { return s.removed }
+
+// usable checks that a range of the snapshot can be read. chain is held.
+func (s *Snapshot) usable(offset, length uint64) error {
+	select {
+	case <-s.removed:
+		return fmt.Errorf("snapshot %q was removed: %w", s.Name(), ErrNotFound)
+	default:
+	}
+	if offset > s.size || length > s.size-offset {
+		return fmt.Errorf("%d bytes at %d of snapshot %q, which has %d: %w", length, offset, s.Name(), s.size, ErrRange)
+	}
+	return nil
+}
+
+// ReadAt fills p with what the snapshot holds at off. Like [Image.ReadAt] it fails with
+// [ErrRange], having read nothing, when the range ends beyond the snapshot.
+func (s *Snapshot) ReadAt(p []byte, off int64) (int, error) {
+	if off < 0 {
+		return 0, fmt.Errorf("read at %d: %w", off, ErrRange)
+	}
+	if err := s.locked(uint64(off), uint64(len(p)), func(*layer) error { return nil }); err != nil {
+		return 0, err
+	}
+	objectSize := s.objectSize
+	for done := 0; done < len(p); {
+		at := uint64(off) + uint64(done)
+		index, from := at/objectSize, at%objectSize
+		piece := p[done:][:min(uint64(len(p)-done), objectSize-from)]
+		err := s.locked(at, uint64(len(piece)), func(l *layer) error { return l.read(index, from, piece) })
+		if err != nil {
+			return done, err
+		}
+		done += len(piece)
+	}
+	return len(p), nil
+}
+
+// locked calls f with chain held for reading, if a range can be read.
+func (s *Snapshot) locked(offset, length uint64, f func(l *layer) error) error {
+	s.catalogue.core.chain.RLock()
+	defer s.catalogue.core.chain.RUnlock()
+	if err := s.usable(offset, length); err != nil {
+		return err
+	}
+	return f(s.layer)
+}
+
+// Extents reports which parts of a range are allocated. Errors and bounds are those of [Image.Extents].
+func (s *Snapshot) Extents(offset, length uint64) (out []Extent, err error) {
+	err = s.locked(offset, length, func(l *layer) error {
+		out = gatherExtents(offset, length, l.objectSize, func(out []Extent, index, from, to uint64) []Extent {
+			var words [ObjectSizeMax / BlockSize / 64]uint64
+			blocks := l.allocation(index, words[:wordsFor(l.objectSize/BlockSize)], false)
+			return appendObjectExtents(out, blocks, from, to)
+		})
+		return nil
+	})
+	return out, err
+}
+
+// uuidLength is that of a UUID's text.
+const uuidLength = 36
+
+// deriveUUID hashes values that all copies store alike into a UUID of version 8 (RFC 9562), so stores of every release
+// have UUIDs. Backups record them, so the hashed input must never change.
+func deriveUUID(format string, parts ...any) string {
+	b := sha256.Sum256(fmt.Appendf(nil, format, parts...))
+	b[6], b[8] = b[6]&0x0f|0x80, b[8]&0x3f|0x80
+	return fmt.Sprintf("%x-%x-%x-%x-%x", b[:4], b[4:6], b[6:8], b[8:10], b[10:16])
+}
+
+// SnapshotUUID identifies a snapshot, and so its content. Numbers and even positions can repeat after a history has
+// split or lost its end, but the creation time in nanoseconds does not.
+func SnapshotUUID(id events.SnapshotID, position events.Position, created events.Instant) string {
+	return deriveUUID("snapshot %d %d %d", uint64(id), uint64(position), int64(created))
+}
+
+// UUID returns the snapshot's [SnapshotUUID].
+func (s *Snapshot) UUID() string { return SnapshotUUID(s.id, s.position, s.created) }
+
+// ImageUUID identifies an image within a history. Images that the two sides of a split have created can have the same.
+func (id Identity) ImageUUID(image events.ImageID) string {
+	return deriveUUID("image %s %d", id.History, uint64(image))
 }

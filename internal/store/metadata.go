@@ -5,6 +5,8 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"hash/fnv"
+	"io"
 	"os"
 	"runtime/debug"
 	"time"
@@ -14,6 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"tidemark/events"
+	"tidemark/internal/base/fault"
 	"tidemark/internal/base/vfs"
 )
 
@@ -218,4 +221,370 @@ func putIdentity(tx *bbolt.Tx, id Identity) error {
 		version = frontLogVersion
 	}
 	return put(tx, bucketReplica, []byte(keyIdentity), appendIdentity([]byte{version}, id))
+}
+
+// commit is what a checkpoint stores, in one transaction.
+type commit struct {
+	state          state
+	identity       Identity
+	resync         resync
+	tags           []events.TagClaimed // new ones
+	images         []ImageRecord
+	snapshots      []SnapshotRecord
+	layers         []layerRecord
+	operations     []Operation // new ones
+	goneImages     []events.ImageID
+	goneSnapshots  []events.SnapshotID
+	goneLayers     []LayerID
+	goneOperations []events.Position
+	goneTags       []events.Tag
+	newJournal     bool
+	aside          []AsideImage
+	trash          []byte                // the encoded record; nil: unchanged
+	ledger         func(*bbolt.Tx) error // stores jobs and restore points; nil: unchanged
+	clients        func(*bbolt.Tx) error // the same for the client table
+	unsaved        map[uint32]unsaved
+	goneFiles      []uint32
+	goneObjects    []objectKey
+	objects        []objectRecord // sorted by key
+}
+
+type objectRecord struct {
+	key    objectKey
+	record []byte // sealed
+}
+
+func (m *metadata) store(c *commit) error {
+	return guarded("write metadata", func() error {
+		return m.db.Update(func(tx *bbolt.Tx) error {
+			if err := c.storeObjects(tx.Bucket([]byte(bucketObjects))); err != nil {
+				return err
+			}
+			if err := c.storeGone(tx); err != nil {
+				return err
+			}
+			if err := c.storeHistory(tx); err != nil {
+				return err
+			}
+			for _, store := range []func(*bbolt.Tx) error{c.ledger, c.clients} {
+				if store == nil {
+					continue
+				}
+				if err := store(tx); err != nil {
+					return err
+				}
+			}
+			if err := c.storeRecords(tx); err != nil {
+				return err
+			}
+			if err := errors.Join(c.storeAside(tx), c.storeTrash(tx), putUnsaved(tx, c.unsaved)); err != nil {
+				return err
+			}
+			if err := putIdentity(tx, c.identity); err != nil {
+				return err
+			}
+			if err := put(tx, bucketReplica, []byte(keyResync), appendResync([]byte{recordVersion}, c.resync)); err != nil {
+				return err
+			}
+			return put(tx, bucketReplica, []byte(keyState), appendState([]byte{recordVersion}, c.state))
+		})
+	})
+}
+
+// storeGone deletes the records of removed images, snapshots and layers, and of finished operations.
+func (c *commit) storeGone(tx *bbolt.Tx) error {
+	if err := deleteNumbers(tx, bucketImages, c.goneImages); err != nil {
+		return err
+	}
+	if err := deleteNumbers(tx, bucketSnapshots, c.goneSnapshots); err != nil {
+		return err
+	}
+	if err := deleteNumbers(tx, bucketLayers, c.goneLayers); err != nil {
+		return err
+	}
+	for _, started := range c.goneOperations {
+		if err := tx.Bucket([]byte(bucketOperations)).Delete(keyOfPosition(started)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func deleteNumbers[N ~uint32](tx *bbolt.Tx, bucket string, numbers []N) error {
+	for _, n := range numbers {
+		if err := tx.Bucket([]byte(bucket)).Delete(keyOfNumber(uint32(n))); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// storeRecords writes all new or changed records except those of objects.
+func (c *commit) storeRecords(tx *bbolt.Tx) error {
+	for _, t := range c.tags {
+		msg, _ := t.Encode(t.Mark.Time)
+		if err := put(tx, bucketTags, keyOfNumber(uint32(t.Tag)), append([]byte{recordVersion}, msg...)); err != nil {
+			return err
+		}
+	}
+	for _, img := range c.images {
+		if err := put(tx, bucketImages, keyOfNumber(uint32(img.ID)), appendGraftedImage([]byte{recordVersion}, img)); err != nil {
+			return err
+		}
+	}
+	for _, s := range c.snapshots {
+		if err := put(tx, bucketSnapshots, keyOfNumber(uint32(s.ID)), appendSnapshot([]byte{recordVersion}, s)); err != nil {
+			return err
+		}
+	}
+	for _, l := range c.layers {
+		if err := put(tx, bucketLayers, keyOfNumber(uint32(l.ID)), appendLayer([]byte{recordVersion}, l)); err != nil {
+			return err
+		}
+	}
+	for _, o := range c.operations {
+		if err := put(tx, bucketOperations, keyOfPosition(o.Started), appendOperation([]byte{recordVersion}, o)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// bulkObjects is the number of object records from which a commit is taken for the initial fill of a layer or a fork.
+// Those arrive in key order, so pages need little space for later insertions.
+const bulkObjects = 16 << 10
+
+func (c *commit) storeObjects(b *bbolt.Bucket) error {
+	if len(c.objects) >= bulkObjects {
+		b.FillPercent = 0.9
+	}
+	for _, file := range c.goneFiles {
+		prefix := keyOfNumber(file)
+		cursor := b.Cursor()
+		// Delete leaves the cursor in an unreliable place, so seek again each time.
+		for k, _ := cursor.Seek(prefix); bytes.HasPrefix(k, prefix); k, _ = cursor.Seek(prefix) {
+			if err := cursor.Delete(); err != nil {
+				return err
+			}
+		}
+	}
+	for _, key := range c.goneObjects {
+		if err := b.Delete(key[:]); err != nil {
+			return err
+		}
+	}
+	for i := range c.objects {
+		if err := b.Put(c.objects[i].key[:], c.objects[i].record); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// keyNewJournal is set while the store's journal is to be replaced by an empty one. See [Store.Rewind].
+const keyNewJournal = "new_journal"
+
+// storeHistory stores the changes made by [Store.Rewind].
+func (c *commit) storeHistory(tx *bbolt.Tx) error {
+	if err := deleteNumbers(tx, bucketTags, c.goneTags); err != nil {
+		return err
+	}
+	if !c.newJournal {
+		return tx.Bucket([]byte(bucketReplica)).Delete([]byte(keyNewJournal))
+	}
+	return put(tx, bucketReplica, []byte(keyNewJournal), []byte{recordVersion})
+}
+
+// keyQuarantine is the record of the quarantined images. It is missing while there are none, and in stores of release
+// 0.1.0.
+const keyAside = "aside"
+
+func (c *commit) storeAside(tx *bbolt.Tx) error {
+	if len(c.aside) == 0 {
+		return tx.Bucket([]byte(bucketReplica)).Delete([]byte(keyAside))
+	}
+	return put(tx, bucketReplica, []byte(keyAside), appendAside([]byte{recordVersion}, c.aside))
+}
+
+// keyTrash is the record of the trash. It is missing if the trash was never enabled, and in stores of release 0.1.0.
+const keyTrash = "trash"
+
+func (c *commit) storeTrash(tx *bbolt.Tx) error {
+	if c.trash == nil {
+		return nil
+	}
+	return put(tx, bucketReplica, []byte(keyTrash), c.trash)
+}
+
+// keyFileFailures is the record of the files with failed writes or syncs. It is missing while there are none, and in
+// stores of release 0.1.0.
+const keyUnsaved = "unsaved"
+
+func (m *metadata) storeUnsaved(all map[uint32]unsaved) error {
+	return guarded("write metadata", func() error {
+		return m.db.Update(func(tx *bbolt.Tx) error { return putUnsaved(tx, all) })
+	})
+}
+
+func putUnsaved(tx *bbolt.Tx, all map[uint32]unsaved) error {
+	if len(all) == 0 {
+		return tx.Bucket([]byte(bucketReplica)).Delete([]byte(keyUnsaved))
+	}
+	b := binary.AppendUvarint([]byte{recordVersion}, uint64(len(all)))
+	for number, u := range all {
+		for _, v := range []uint64{uint64(number), u.times, uint64(u.until)} {
+			b = binary.AppendUvarint(b, v)
+		}
+		b = appendString(b, u.cause)
+	}
+	return put(tx, bucketReplica, []byte(keyUnsaved), b)
+}
+
+// The parts of bbolt's file format that pageFile checks. A page has a header, followed by elements of the same size.
+// Keys and values come after those, at offsets relative to their element.
+const (
+	pageHeader    = 16
+	pageBranch    = 0x01
+	pageLeaf      = 0x02
+	leafBucket    = 0x01 // flag of a leaf element whose value is a bucket
+	bucketHeader  = 16   // root page, sequence; a bucket without a root page is inline
+	metaLength    = 64
+	metaMagic     = 0xed0cdaed
+	pageOverflows = 1 << 20 // most pages that one element may span, far more than ours do
+)
+
+// pageFile walks the pages of a bbolt file. bbolt trusts the offsets in them. It copies an inline bucket to the heap,
+// where a wrong offset becomes an invalid pointer that crashes the garbage collector. recover cannot catch that.
+type pageFile struct {
+	file  io.ReaderAt
+	size  uint64 // of a page, in bytes
+	pages uint64 // in the file
+	seen  map[uint64]bool
+}
+
+// checkPages rejects a file with out-of-range offsets in its pages. It leaves a file without a valid meta page for
+// bbolt to reject.
+func checkPages(path string) error {
+	file, err := os.Open(path)
+	if err != nil {
+		return fmt.Errorf("open metadata: %w", vfs.Scarce(err))
+	}
+	defer func() { _ = file.Close() }() // it was only read
+	info, err := file.Stat()
+	if err != nil {
+		return fmt.Errorf("open metadata: %w", err)
+	}
+	p := &pageFile{file: file, size: uint64(os.Getpagesize()), seen: map[uint64]bool{}}
+	p.pages = uint64(info.Size()) / p.size
+	root, ok, err := p.root()
+	if !ok {
+		return err
+	}
+	return p.page(root)
+}
+
+// confirmDamage rereads the metadata at path if err reports them as corrupt, and returns the read error instead if
+// there is one. bbolt maps the file, so a failing disk and an invalid offset both appear as a memory fault.
+func confirmDamage(path string, err error) error {
+	if fault.CodeOf(err) != fault.Corrupt {
+		return err
+	}
+	file, failed := os.Open(path)
+	if failed == nil {
+		_, failed = io.Copy(io.Discard, file)
+		_ = file.Close() // it was only read
+	}
+	if failed != nil {
+		return fmt.Errorf("read metadata: %w", vfs.Scarce(failed))
+	}
+	return err
+}
+
+// root returns the root page of the newest valid meta page.
+func (p *pageFile) root() (root uint64, ok bool, err error) {
+	newest := uint64(0)
+	for number := range uint64(2) {
+		meta := make([]byte, metaLength)
+		if _, err := p.file.ReadAt(meta, int64(number*p.size+pageHeader)); errors.Is(err, io.EOF) {
+			continue
+		} else if err != nil { // bbolt would call the file invalid
+			return 0, false, fmt.Errorf("read page %d of the metadata: %w", number, err)
+		}
+		sum := fnv.New64a()
+		_, _ = sum.Write(meta[:metaLength-8]) // never fails
+		word := func(at int) uint64 { return binary.LittleEndian.Uint64(meta[at:]) }
+		valid := binary.LittleEndian.Uint32(meta) == metaMagic && sum.Sum64() == word(56)
+		if tx := word(48); valid && (!ok || tx > newest) {
+			root, newest, ok = word(16), tx, true
+		}
+	}
+	return root, ok, nil
+}
+
+// page checks a page and everything below it.
+func (p *pageFile) page(number uint64) error {
+	if number < 2 || number >= p.pages || p.seen[number] {
+		return corrupt("page %d of the metadata cannot be where it is named", number)
+	}
+	p.seen[number] = true
+	head := make([]byte, pageHeader)
+	if _, err := p.file.ReadAt(head, int64(number*p.size)); err != nil {
+		return fmt.Errorf("read page %d of the metadata: %w", number, err)
+	}
+	overflow := uint64(binary.LittleEndian.Uint32(head[12:]))
+	if overflow > pageOverflows || number+overflow >= p.pages || binary.LittleEndian.Uint64(head) != number {
+		return corrupt("page %d of the metadata contradicts itself", number)
+	}
+	content := make([]byte, (overflow+1)*p.size)
+	if _, err := p.file.ReadAt(content, int64(number*p.size)); err != nil {
+		return fmt.Errorf("read page %d of the metadata: %w", number, err)
+	}
+	return p.elements(number, content)
+}
+
+// elements checks a page's elements, or those of an inline bucket.
+func (p *pageFile) elements(number uint64, content []byte) error {
+	flags := binary.LittleEndian.Uint16(content[8:])
+	count := uint64(binary.LittleEndian.Uint16(content[10:]))
+	if flags != pageBranch && flags != pageLeaf || pageHeader*(count+1) > uint64(len(content)) {
+		return corrupt("page %d of the metadata has no elements where they should be", number)
+	}
+	for i := range count {
+		element := content[pageHeader*(i+1):]
+		word := func(n int) uint64 { return uint64(binary.LittleEndian.Uint32(element[4*n:])) }
+		if flags == pageBranch {
+			if word(0)+word(1) > uint64(len(element)) {
+				return corrupt("page %d of the metadata points outside of itself", number)
+			}
+			if err := p.page(binary.LittleEndian.Uint64(element[8:])); err != nil {
+				return err
+			}
+			continue
+		}
+		value := word(1) + word(2)
+		if value+word(3) > uint64(len(element)) {
+			return corrupt("page %d of the metadata points outside of itself", number)
+		}
+		if word(0)&leafBucket == 0 {
+			continue
+		}
+		if err := p.bucket(number, element[value:value+word(3)]); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (p *pageFile) bucket(number uint64, value []byte) error {
+	if len(value) < bucketHeader {
+		return corrupt("page %d of the metadata holds half a bucket", number)
+	}
+	if root := binary.LittleEndian.Uint64(value); root != 0 {
+		return p.page(root)
+	}
+	inline := value[bucketHeader:]
+	if len(inline) < pageHeader || binary.LittleEndian.Uint16(inline[8:]) != pageLeaf {
+		return corrupt("page %d of the metadata holds half a bucket", number)
+	}
+	return p.elements(number, inline)
 }

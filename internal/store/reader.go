@@ -1,10 +1,15 @@
 package store
 
 import (
+	"cmp"
+	"encoding/binary"
+	"errors"
 	"fmt"
+	"io/fs"
 	"iter"
 	"slices"
 
+	"tidemark/events"
 	"tidemark/internal/base/fault"
 )
 
@@ -119,4 +124,342 @@ func (l *layer) copyTo(out *ObjectCopy, o *object, index uint64) error {
 		out.Data = out.Data[:have+int(to-from)*BlockSize]
 		return l.readFile(index*l.objectSize+from*BlockSize, out.Data[have:])
 	})
+}
+
+// ObjectDigest holds the digests of an object as a view shows it at one instant.
+type ObjectDigest struct {
+	Version events.Position `json:"version"`
+	// AtLeast and AtMost bound the entries in the content: all up to AtLeast, and none after AtMost.
+	AtLeast events.Position `json:"at_least"`
+	AtMost  events.Position `json:"at_most"`
+	Content Digest          `json:"content"` // [ContentDigest] of Blocks
+	Blocks  []Digest        `json:"blocks,omitempty"`
+	// Failure is why some blocks could not be read, or nil. Those blocks have a digest that matches no content.
+	Failure error `json:"-"`
+}
+
+// Digest atomically reads an object's version and the digests of its applied data as a view shows them, without staged
+// data. An object beyond the view's end has version 0 and reads as zeroes. It fails with [ErrNotFound] for an unknown
+// view. The caveat about crashes at [Reader.CopyObject] applies here too.
+func (r *Reader) Digest(v View, index uint64) (ObjectDigest, error) {
+	out := ObjectDigest{AtLeast: r.progress.appliedNow().Position}
+	err := r.withView(v, index, func(l *layer) error {
+		r.core.mu.RLock()
+		out.AtMost = r.progress.begun
+		r.core.mu.RUnlock()
+		return l.digest(index, &out)
+	})
+	if err != nil {
+		return ObjectDigest{}, fmt.Errorf("digest of object %d of %v: %w", index, v, err)
+	}
+	return out, nil
+}
+
+// withView calls f with the uppermost layer of a view, while one of its objects is locked.
+func (r *Reader) withView(v View, index uint64, f func(l *layer) error) error {
+	img, snapshot, err := r.catalogue.view(v)
+	if err != nil {
+		return err
+	}
+	if snapshot != nil {
+		return snapshot.locked(0, 0, f)
+	}
+	s := img.stripe(index)
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	if err := img.checkRange(0, 0); err != nil {
+		return err
+	}
+	r.core.chain.RLock()
+	defer r.core.chain.RUnlock()
+	return f(img.active)
+}
+
+// digestBufferBytes is how much content is read at a time for computing digests.
+const digestRoom = 256 << 10
+
+// digest adds an object's version and digests as a layer shows them.
+func (l *layer) digest(index uint64, out *ObjectDigest) error {
+	blocks := l.objectSize / BlockSize
+	out.Blocks = make([]Digest, blocks)
+	if index >= l.objects.count {
+		return nil
+	}
+	out.Version = l.version(index)
+	var words [ObjectSizeMax / BlockSize / 64]uint64
+	var room []byte
+	err := l.visible(index, words[:wordsFor(blocks)]).runs(blocks, func(from, to uint64) error {
+		if room == nil {
+			room = make([]byte, min(digestRoom, l.objectSize))
+		}
+		for from < to {
+			piece := room[:min(uint64(len(room)), (to-from)*BlockSize)]
+			if err := l.digestPiece(index, from, piece, out); err != nil {
+				return err
+			}
+			from += uint64(len(piece)) / BlockSize
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	out.Content = ContentDigest(out.Blocks)
+	return nil
+}
+
+// digestPiece adds the digests of as many blocks as fit the buffer piece.
+func (l *layer) digestPiece(index, from uint64, piece []byte, out *ObjectDigest) error {
+	if l.read(index, from*BlockSize, piece) == nil {
+		BlockDigests(out.Blocks[from:from], piece)
+		return nil
+	}
+	for block := range uint64(len(piece)) / BlockSize {
+		one := piece[:BlockSize]
+		switch err := l.read(index, (from+block)*BlockSize, one); {
+		case errors.Is(err, fs.ErrClosed):
+			return err
+		case err != nil:
+			out.Blocks[from+block], out.Failure = unreadable(), err
+		default:
+			out.Blocks[from+block] = digestOf(one)
+		}
+	}
+	return nil
+}
+
+// unreadable returns the digest of a block that cannot be read.
+func unreadable() (d Digest) {
+	for i := range d {
+		d[i] = 0xff
+	}
+	return d
+}
+
+// Unread returns the blocks that could not be read, in order.
+func (d *ObjectDigest) Unread() []uint64 {
+	var blocks []uint64
+	for i, block := range d.Blocks {
+		if block == unreadable() {
+			blocks = append(blocks, uint64(i))
+		}
+	}
+	return blocks
+}
+
+// ReadBlocks atomically reads an object's version and the blocks that are set in wanted, as a view shows them. Bounds
+// and errors are those of [Reader.Digest]. Blocks outside the view are [fault.Usage].
+func (r *Reader) ReadBlocks(v View, index uint64, wanted []uint64) (ObjectCopy, error) {
+	out := ObjectCopy{AtLeast: r.progress.appliedNow().Position, Blocks: wanted}
+	err := r.withView(v, index, func(l *layer) error {
+		r.core.mu.RLock()
+		out.AtMost = r.progress.begun
+		r.core.mu.RUnlock()
+		which := checkedBitmap(wanted, l.objects.full)
+		if which == nil || index >= l.objects.count {
+			return fault.New(fault.Usage, "it has no such blocks")
+		}
+		out.Version = l.version(index)
+		out.Data = make([]byte, 0, which.count*BlockSize)
+		return which.runs(l.objectSize/BlockSize, func(from, to uint64) error {
+			have := len(out.Data)
+			out.Data = out.Data[:have+int(to-from)*BlockSize]
+			return l.read(index, from*BlockSize, out.Data[have:])
+		})
+	})
+	if err != nil {
+		return ObjectCopy{}, fmt.Errorf("read object %d of %v: %w", index, v, err)
+	}
+	return out, nil
+}
+
+// NextObject returns the first object of a view, from index on, that was ever changed in any layer that the view shows.
+// ok is false if there is none. Skipped objects read as zeroes, whatever version a clone or a rollback has given them.
+// It may miss an object that is created meanwhile. It fails with [ErrNotFound] for an unknown view.
+func (r *Reader) NextObject(v View, index uint64) (next uint64, ok bool, err error) {
+	for end := false; !end && !ok && err == nil; {
+		err = r.withView(v, index, func(l *layer) error {
+			next, ok = index, l.everChanged(index)
+			index = l.after(index)
+			end = index >= l.objects.count
+			return nil
+		})
+	}
+	return next, ok, err
+}
+
+// everChanged reports whether an object was changed in a layer or in one below that it shows.
+func (l *layer) everChanged(index uint64) bool {
+	for l.objects.version(index) == 0 {
+		if l.shownBlocks(index) == 0 {
+			return false
+		}
+		l = l.parent
+	}
+	return true
+}
+
+// Fingerprint shows whether two copies have the same content in one object of a layer.
+type Imprint struct {
+	// Version determines the entries that the object includes. Tags are unique, so one version never has two contents.
+	Version events.Position
+	// Bitmaps is a digest of the layer's own allocated and hidden blocks. It is needed because compaction moves blocks
+	// between layers without changing versions.
+	Bitmaps Digest
+}
+
+// FingerprintObject describes one object of a layer, as [Reader.CopyObject] would copy it. It fails with [ErrNotFound]
+// for an unknown layer. An object that the layer does not have has version zero.
+func (r *Reader) ImprintObject(id LayerID, index uint64) (Imprint, error) {
+	var out Imprint
+	ok, err := r.withObject(id, index, func(l *layer, o *object) error {
+		if o != nil {
+			out = Imprint{o.version, l.objects.digest(o)}
+		}
+		return nil
+	})
+	if err == nil && !ok {
+		err = fault.New(fault.NotFound, "look at %s: %w", layerObjectName(id, index), ErrNotFound)
+	}
+	return out, err
+}
+
+// digest returns the digest of an object's bitmaps.
+func (t *table) digest(o *object) Digest {
+	size := 8 * len(t.full.words)
+	b := make([]byte, 2*size)
+	for half, bits := range []*bitmap{o.blocks, o.hidden} {
+		if bits == nil {
+			continue
+		}
+		for i, w := range bits.words {
+			binary.LittleEndian.PutUint64(b[half*size+8*i:], w)
+		}
+	}
+	return digestOf(b)
+}
+
+// VisibleObject returns the blocks that a layer shows of an object, its own and its ancestors', as an [ObjectCopy]
+// without versions. If there is no such layer with that object size, it uses the image's active layer, and without that
+// it returns no blocks. Data reuses buf if it is large enough. The result is suitable for comparing digests in any
+// state of the store.
+func (r *Reader) ShownObject(like LayerRecord, index uint64, buf []byte) (ObjectCopy, error) {
+	out := ObjectCopy{Data: buf[:0]}
+	id, ok := r.layerLike(like)
+	if !ok {
+		return out, nil
+	}
+	_, err := r.withObject(id, index, func(l *layer, _ *object) error {
+		if index >= l.objects.count {
+			return nil
+		}
+		out.Blocks = make([]uint64, len(l.objects.full.words))
+		return l.visible(index, out.Blocks).runs(l.objectSize/BlockSize, func(from, to uint64) error {
+			have := len(out.Data)
+			out.Data = append(out.Data, make([]byte, (to-from)*BlockSize)...)
+			return l.read(index, from*BlockSize, out.Data[have:])
+		})
+	})
+	return out, err
+}
+
+// layerLike returns the layer that most likely has the same content as a layer of another copy.
+func (r *Reader) layerLike(like LayerRecord) (LayerID, bool) {
+	r.core.applying.Lock()
+	defer r.core.applying.Unlock()
+	if l := r.layers.byID[like.ID]; l != nil && l.owner == like.Owner && l.objectSize == like.ObjectSize {
+		return l.id, true
+	}
+	if img := r.catalogue.images[like.Owner]; img != nil && img.objectSize == like.ObjectSize {
+		return img.active.id, true
+	}
+	return 0, false
+}
+
+// Unreadable is a range of an image whose last read failed.
+type Unreadable struct {
+	Image  string // by name; empty: snapshots or clones of one that was removed
+	Offset uint64 // bytes
+	Length uint64 // bytes
+	Cause  string
+}
+
+// ReadErrors returns how many reads of this copy's files have failed since it was opened.
+func (r *Reader) ReadErrors() uint64 {
+	r.bad.mu.Lock()
+	defer r.bad.mu.Unlock()
+	return r.bad.count
+}
+
+// Unreadable returns the ranges whose last read failed, by image. If there are many, it returns only the first ones.
+func (r *Reader) Unreadable() []Unreadable {
+	r.bad.mu.Lock()
+	places := make(map[badPlace]badRange, len(r.bad.places))
+	for place, bad := range r.bad.places {
+		places[place] = bad
+	}
+	r.bad.mu.Unlock()
+	r.core.mu.RLock()
+	defer r.core.mu.RUnlock()
+	var all []Unreadable
+	for place, bad := range places {
+		u := Unreadable{Offset: bad.from, Length: bad.to - bad.from, Cause: bad.cause.Error()}
+		if img := r.catalogue.images[place.layer.owner]; img != nil {
+			u.Image = img.names[0]
+		}
+		all = append(all, u)
+	}
+	slices.SortFunc(all, func(a, b Unreadable) int {
+		return cmp.Or(cmp.Compare(a.Image, b.Image), cmp.Compare(a.Offset, b.Offset))
+	})
+	return all
+}
+
+// RetryUnreadable rereads the unreadable ranges, and forgets those that are readable again or no longer in use. It
+// holds no lock while it reads, because a failing disk may be slow to return an error.
+func (r *Reader) ReadAgain() {
+	r.bad.mu.Lock()
+	places := make([]badPlace, 0, len(r.bad.places))
+	for place := range r.bad.places {
+		places = append(places, place)
+	}
+	r.bad.mu.Unlock()
+	for _, place := range places {
+		if r.readable(place) {
+			r.bad.mu.Lock()
+			delete(r.bad.places, place)
+			r.bad.mu.Unlock()
+		}
+	}
+}
+
+// readable reports whether all allocated blocks of an object can be read.
+func (r *Reader) readable(p badPlace) bool {
+	base, blocks := p.index*p.layer.objectSize, p.layer.objectSize/BlockSize
+	var needed *bitmap
+	there, _ := r.withObject(p.layer.id, p.index, func(l *layer, o *object) error { // the callback never fails
+		if l == p.layer && o != nil && o.blocks != nil {
+			needed = &bitmap{words: slices.Clone(o.blocks.words), count: o.blocks.count}
+		}
+		return nil
+	})
+	if !there || needed == nil {
+		return true
+	}
+	room := make([]byte, digestRoom)
+	return needed.runs(blocks, func(from, to uint64) error {
+		for at, end := base+from*BlockSize, base+to*BlockSize; at < end; at += uint64(len(room)) {
+			if _, err := p.layer.file.ReadAt(room[:min(uint64(len(room)), end-at)], int64(at)); err != nil {
+				return err
+			}
+		}
+		return nil
+	}) == nil
+}
+
+// OnReadError sets a function to be called after each failed read of the store's files. It must not block.
+func (r *Reader) WhenUnreadable(f func()) {
+	r.bad.mu.Lock()
+	defer r.bad.mu.Unlock()
+	r.bad.noted = f
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"tidemark/events"
+	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
 )
 
@@ -316,4 +317,151 @@ func (t *Applier) trim(ctx context.Context, committed events.Mark) {
 		t.trimmer.needed, t.trimmer.wish = 0, wish{} // force another attempt
 		t.cfg.Logger.Warn("journal not trimmed", "error", err)
 	}
+}
+
+// RunBytesMax bounds the messages of one run, in bytes. A client's largest request is 32 MiB, and the rest covers
+// framing and buffer overhead. A run is applied only when it is complete, so its end must always fit: RunBytesMax is
+// below [UnappliedBytesMax] by far more than a message.
+const RunBytesMax = 48 << 20
+
+// How many bytes are applied at once: steps are added until they reach this. Larger amounts are cheaper, because
+// adjacent writes are merged and overwritten ones skipped. But they retain their memory longer, and block other users
+// of the store, such as an operation.
+const (
+	stepsBytes        = 8 << 20
+	stepsBytesServing = 1 << 20 // while the store serves clients
+)
+
+// nextSteps returns how many messages at the head of a queue can be applied now. It takes the steps decided by messages
+// up to safe until they have enough bytes, and at least one.
+func nextSteps(queue []item, safe uint64, enough int) (int, error) {
+	n, bytes := 0, 0
+	for n < len(queue) && bytes < enough {
+		next, err := nextStep(queue[n:])
+		switch {
+		case err != nil && n > 0:
+			return n, nil // the error recurs when that step reaches the head
+		case err != nil:
+			return 0, err
+		case next.decided == 0 || next.decided > safe:
+			return n, nil
+		}
+		for _, it := range queue[n : n+next.messages] {
+			bytes += it.bytes
+		}
+		n += next.messages
+	}
+	return n, nil
+}
+
+// step is the messages at the head of a queue that are applied as one: a message by
+// itself, or those of a run that spans messages.
+type step struct {
+	messages int
+	// decided is the sequence of the message that must be safe before the step is applied: its last one, or the one that
+	// interrupts its run. It is zero while there is none yet.
+	decided uint64
+}
+
+// nextStep returns the step at the head of a non-empty queue. No correct writer logs a run longer than [RunBytesMax],
+// so that is [fault.Corrupt].
+func nextStep(queue []item) (step, error) {
+	bytes := 0
+	for i, it := range queue {
+		if i > 0 && !continues(queue[i-1].message, it.message) {
+			return step{i, it.seq}, nil // the run was interrupted
+		}
+		if !open(it.message) {
+			return step{i + 1, it.seq}, nil
+		}
+		if bytes += it.bytes; bytes > RunBytesMax {
+			return step{}, fault.New(fault.Corrupt, "a change that begins in message %d takes more than %d bytes", queue[0].seq, RunBytesMax)
+		}
+	}
+	return step{messages: len(queue)}, nil
+}
+
+// endsInRun reports whether a message ends inside a run.
+func open(m events.JournalMessage) bool {
+	b, ok := m.(*events.Batch)
+	return ok && b.Open()
+}
+
+// continuesRun reports whether m continues the run in which the previous message ended.
+func continues(before, m events.JournalMessage) bool {
+	b, ok := before.(*events.Batch)
+	next, isBatch := m.(*events.Batch)
+	return ok && isBatch && next.Tag == b.Tag &&
+		next.Entries[0].Part.Continues(b.Entries[len(b.Entries)-1].Part)
+}
+
+// A source that is ahead by 1/backlogPart of CheckpointBytes has a backlog. During a backlog, each 1/writebackPart of
+// CheckpointBytes is written back.
+const (
+	backlogPart   = 8
+	writebackPart = 16
+)
+
+// pacer decides, apart from the checkpoint interval, when applied data are written to disk.
+//
+// While the applier keeps up, that waits for the checkpoint: overwritten blocks then cost nothing, and neighbours are
+// written together. But a backlog is cleared only once it is committed, and the disk would be idle until the
+// checkpoint, and the processors during it. So the part that gains nothing by waiting is written back while the backlog
+// is applied.
+type pace struct {
+	asked       bool            // a checkpoint was requested
+	replaying   bool            // a restart replays the log
+	backlogEnd  events.Position // end of the last backlog announced
+	writtenBack uint64          // Bytes of the applied mark when the last writeback began
+}
+
+// diskTask is what to do next with applied data.
+type chore uint8
+
+const (
+	noChore chore = iota
+	writebackChore
+	checkpointChore
+)
+
+// next returns the task that is due. bound is how many bytes may be applied without a checkpoint.
+func (p pace) next(marks Marks, bound uint64) chore {
+	applied, committed := marks.Applied, marks.Committed
+	behind := p.replaying || applied.Position < p.backlogEnd
+	switch {
+	case p.asked, applied.Bytes-committed.Bytes >= bound, !behind && committed.Position < p.backlogEnd:
+		return checkpointChore
+	case behind && applied.Bytes > max(committed.Bytes, p.writtenBack)+bound/writebackPart:
+		return writebackChore
+	}
+	return noChore
+}
+
+// RequestCheckpoint requests an immediate checkpoint.
+func (t *Applier) Hurry() {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.pace.asked = true
+	signal(t.hurry)
+}
+
+// SetSourceHead reports how far a follower's source is safe. If that is far ahead, the backlog is written back while it
+// is applied, and checkpointed as soon as it is applied. Delayed messages are not a backlog.
+func (t *Applier) Expect(head events.Mark) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if !t.holding.on && head.Bytes > t.marks.Applied.Bytes+t.cfg.CheckpointBytes/backlogPart {
+		t.pace.backlogEnd = head.Position
+	}
+}
+
+// takeTask returns the task that is due, which the caller must run.
+func (t *Applier) takeChore() chore {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	due := t.pace.next(t.marks, t.cfg.CheckpointBytes)
+	if due != noChore {
+		t.pace.asked, t.pace.writtenBack = false, t.marks.Applied.Bytes
+	}
+	return due
 }

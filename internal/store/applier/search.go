@@ -112,3 +112,104 @@ func LocateTime(ctx context.Context, log *bus.Log, when events.Instant) (sequenc
 		return at.seq - 1, nil
 	})
 }
+
+// Find returns the sequence of the message that continues a history which ends at mark. If the log ends at mark, that
+// is one past its last sequence.
+//
+// It fails with [ErrTrimmed] if the log begins later, and with [ErrDiverged] if it holds another history. The latter
+// also matches [ErrAhead] if the log is shorter, and so may hold the same history.
+func Find(ctx context.Context, log *bus.Log, mark events.Mark) (uint64, error) {
+	t := &trimmer{log: log}
+	return t.lookUp(ctx, func(state bus.State) (uint64, error) {
+		next, err := t.search(ctx, state.First, state.Last+1, nearEnd, func(_ uint64, m events.Mark) bool { return m.Position <= mark.Position })
+		if err != nil {
+			return 0, err
+		}
+		return next.seq, t.connects(ctx, state, next.seq, mark)
+	})
+}
+
+// FirstAfter returns the message that continues a history which ends at mark: see
+// [Find]. It is an error if there is none yet.
+func FirstAfter(ctx context.Context, log *bus.Log, mark events.Mark) (events.JournalMessage, error) {
+	seq, err := Find(ctx, log, mark)
+	if err != nil {
+		return nil, err
+	}
+	m, err := log.Get(ctx, seq)
+	if err != nil {
+		return nil, err
+	}
+	return events.DecodeJournal(m.Data)
+}
+
+func (t *trimmer) connects(ctx context.Context, state bus.State, seq uint64, mark events.Mark) error {
+	if seq > state.First {
+		found, err := t.markAt(ctx, seq-1)
+		switch {
+		case err != nil:
+			return err
+		case found.Position < mark.Position && seq > state.Last:
+			return fmt.Errorf("the log ends at %v, the other copy at %v: %w: %w", found.Position, mark.Position, ErrAhead, ErrDiverged)
+		case !found.Same(mark):
+			return fmt.Errorf("at %v, where the other copy ends: %w", mark.Position, ErrDiverged)
+		}
+		return nil
+	}
+	if seq > state.Last {
+		return nil // an empty log: nothing contradicts
+	}
+	m, err := t.log.Get(ctx, seq)
+	if err != nil {
+		return err
+	}
+	message, err := events.DecodeJournal(m.Data)
+	if err != nil {
+		return err
+	}
+	if message.Follows(mark) {
+		return nil
+	}
+	if from, _ := message.Continues(); from > mark.Position {
+		return fmt.Errorf("the log begins at message %d, behind %v: %w", seq, mark.Position, ErrTrimmed)
+	}
+	return fmt.Errorf("the log begins at message %d with another history than the copy at %v: %w", seq, mark.Position, ErrDiverged)
+}
+
+func (t *trimmer) messageAt(ctx context.Context, seq uint64) (events.JournalMessage, error) {
+	m, err := t.log.Get(ctx, seq)
+	if err != nil {
+		return nil, err
+	}
+	message, err := events.DecodeJournal(m.Data)
+	if err != nil {
+		return nil, fmt.Errorf("message %d: %w", seq, err)
+	}
+	return message, nil
+}
+
+func (t *trimmer) markAt(ctx context.Context, seq uint64) (events.Mark, error) {
+	message, err := t.messageAt(ctx, seq)
+	if err != nil {
+		return events.Mark{}, err
+	}
+	return message.Ends(), nil
+}
+
+// MessageEndingAt returns the message that ends at mark, or nil if the log begins right after it. Errors are those of
+// [Find].
+func Ending(ctx context.Context, log *bus.Log, mark events.Mark) (events.JournalMessage, error) {
+	seq, err := Find(ctx, log, mark)
+	if err != nil {
+		return nil, err
+	}
+	state, err := log.State(ctx)
+	if err != nil || seq <= state.First {
+		return nil, err
+	}
+	m, err := log.Get(ctx, seq-1)
+	if err != nil {
+		return nil, err
+	}
+	return events.DecodeJournal(m.Data)
+}

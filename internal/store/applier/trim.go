@@ -2,8 +2,10 @@ package applier
 
 import (
 	"context"
-	"errors"
 	"fmt"
+	"math"
+	"slices"
+	"sync"
 
 	"tidemark/events"
 	"tidemark/internal/stream/bus"
@@ -113,95 +115,163 @@ func (t *Applier) begins(ctx context.Context) (events.Position, error) {
 	return begins, nil
 }
 
-func (t *trimmer) messageAt(ctx context.Context, seq uint64) (events.JournalMessage, error) {
-	m, err := t.log.Get(ctx, seq)
-	if err != nil {
-		return nil, err
-	}
-	message, err := events.DecodeJournal(m.Data)
-	if err != nil {
-		return nil, fmt.Errorf("message %d: %w", seq, err)
-	}
-	return message, nil
+// retention is a result of [Config.History].
+type wish struct {
+	from events.Position
+	room uint64
 }
 
-func (t *trimmer) markAt(ctx context.Context, seq uint64) (events.Mark, error) {
-	message, err := t.messageAt(ctx, seq)
-	if err != nil {
-		return events.Mark{}, err
+func (t *trimmer) wished() wish {
+	if t.keep == nil {
+		return wish{}
 	}
-	return message.Ends(), nil
+	switch from, room := t.keep(); {
+	case from == 0:
+		return wish{}
+	case room == 0:
+		return wish{from, math.MaxUint64}
+	default:
+		return wish{from, room}
+	}
 }
 
-// Find returns the sequence of the message that continues a history which ends at mark. If the log ends at mark, that
-// is one past its last sequence.
+// historyEstimated reports whether the size of the history is still only estimated, as it is after the log is opened.
+func (t *trimmer) guessed() bool { return t.log.Kept() > 0 && t.log.KeptBelow() == 0 }
+
+// trimHistory determines how much of the log is history, and trims the part that is not wanted or does not fit.
 //
-// It fails with [ErrTrimmed] if the log begins later, and with [ErrDiverged] if it holds another history. The latter
-// also matches [ErrAhead] if the log is shorter, and so may hold the same history.
-func Find(ctx context.Context, log *bus.Log, mark events.Mark) (uint64, error) {
-	t := &trimmer{log: log}
-	return t.lookUp(ctx, func(state bus.State) (uint64, error) {
-		next, err := t.search(ctx, state.First, state.Last+1, nearEnd, func(_ uint64, m events.Mark) bool { return m.Position <= mark.Position })
-		if err != nil {
-			return 0, err
-		}
-		return next.seq, t.connects(ctx, state, next.seq, mark)
+// History stays history when a client that needs it returns. It is then not trimmed, but it does not make writers wait
+// either, just as if it had been trimmed.
+func (t *trimmer) trimHistory(ctx context.Context, state bus.State, unneeded func(uint64, events.Mark) bool) error {
+	if state.Last < state.First {
+		return t.log.Keep(ctx, 0, 0)
+	}
+	s, err := t.scale(ctx, state)
+	if err != nil {
+		return err
+	}
+	end, err := t.historyEnd(ctx, state, unneeded)
+	if err != nil {
+		return err
+	}
+	has := s.before(end)
+	cut, err := t.search(ctx, state.First, end.seq, nearFirst, func(seq uint64, m events.Mark) bool {
+		return unneeded(seq, m) && (t.wish.from == 0 || m.Position < t.wish.from)
 	})
-}
-
-// FirstAfter returns the message that continues a history which ends at mark: see
-// [Find]. It is an error if there is none yet.
-func FirstAfter(ctx context.Context, log *bus.Log, mark events.Mark) (events.JournalMessage, error) {
-	seq, err := Find(ctx, log, mark)
 	if err != nil {
-		return nil, err
+		return err
 	}
-	m, err := log.Get(ctx, seq)
+	room, err := t.log.Grant(ctx, has, min(has-s.before(cut), t.wish.room))
 	if err != nil {
-		return nil, err
+		return err
 	}
-	return events.DecodeJournal(m.Data)
-}
-
-func (t *trimmer) connects(ctx context.Context, state bus.State, seq uint64, mark events.Mark) error {
-	if seq > state.First {
-		found, err := t.markAt(ctx, seq-1)
-		switch {
-		case err != nil:
+	if has-s.before(cut) > room {
+		further, err := t.search(ctx, cut.seq, end.seq, nearFirst, func(seq uint64, m events.Mark) bool {
+			return unneeded(seq, m) && has-s.before(place{seq + 1, m})+events.MessageBytesMax > room
+		})
+		if err != nil {
 			return err
-		case found.Position < mark.Position && seq > state.Last:
-			return fmt.Errorf("the log ends at %v, the other copy at %v: %w: %w", found.Position, mark.Position, ErrAhead, ErrDiverged)
-		case !found.Same(mark):
-			return fmt.Errorf("at %v, where the other copy ends: %w", mark.Position, ErrDiverged)
 		}
+		if further.seq > cut.seq {
+			cut = further
+		}
+	}
+	// The estimate remains until the clients are known, and while one needs messages that must have been history.
+	_, limit := t.log.Size()
+	stands := t.guessed() && t.log.Kept() > has && (t.needed == 0 || limit > 0 && state.Bytes-has > limit)
+	if cut.seq > state.First {
+		if err := t.log.Trim(ctx, cut.seq); err != nil {
+			return err
+		}
+	}
+	if stands {
 		return nil
 	}
-	if seq > state.Last {
-		return nil // an empty log: nothing contradicts
-	}
-	m, err := t.log.Get(ctx, seq)
-	if err != nil {
-		return err
-	}
-	message, err := events.DecodeJournal(m.Data)
-	if err != nil {
-		return err
-	}
-	if message.Follows(mark) {
-		return nil
-	}
-	if from, _ := message.Continues(); from > mark.Position {
-		return fmt.Errorf("the log begins at message %d, behind %v: %w", seq, mark.Position, ErrTrimmed)
-	}
-	return fmt.Errorf("the log begins at message %d with another history than the copy at %v: %w", seq, mark.Position, ErrDiverged)
+	t.bytes = max(t.bytes, end.behind.Bytes)
+	return t.log.Keep(ctx, end.seq, has-s.before(cut))
 }
 
-// ErrAhead is returned when a log ends before a mark. Only the log that the mark comes from can show whether both have
-// the same history.
-var ErrAhead = errors.New("the other copy is ahead of the journal")
+// historyEnd returns where the log would begin if it retained no history.
+func (t *trimmer) historyEnd(ctx context.Context, state bus.State, unneeded func(uint64, events.Mark) bool) (place, error) {
+	known := min(max(state.First, t.log.KeptBelow()), state.Last+1)
+	end, err := t.search(ctx, known, state.Last+1, nearEnd, unneeded)
+	if err == nil && end.seq == known && known > state.First {
+		end.behind, err = t.markAt(ctx, known-1)
+	}
+	return end, err
+}
 
-// ErrFenced is returned when the log rejects a node that had the directory open, because another node may have it now.
-var ErrFenced = errors.New("another node may hold the directory")
+// sizeEstimator derives sizes in the log from marks, which count only the bytes of entries. The overhead is about the
+// same for each message.
+type scale struct {
+	state bus.State
+	last  events.Mark
+	rest  float64 // bytes per message
+}
 
-// ErrTrimmed is returned when a log no longer holds what would continue a history.
-var ErrTrimmed = errors.New("the journal was trimmed past that position")
+func (t *trimmer) scale(ctx context.Context, state bus.State) (scale, error) {
+	m, err := t.log.Get(ctx, state.First)
+	if err != nil {
+		return scale{}, err
+	}
+	first, err := events.DecodeJournal(m.Data)
+	if err != nil {
+		return scale{}, fmt.Errorf("message %d: %w", state.First, err)
+	}
+	last, err := t.markAt(ctx, state.Last)
+	rest := state.Bytes - min(state.Bytes, uint64(len(m.Data))+last.Bytes-first.Ends().Bytes)
+	return scale{state, last, float64(rest) / float64(state.Last+1-state.First)}, err
+}
+
+// before returns how many bytes of the log lie before a place.
+func (s scale) before(p place) uint64 {
+	if p.seq <= s.state.First {
+		return 0
+	}
+	after := s.last.Bytes - p.behind.Bytes + uint64(s.rest*float64(s.state.Last+1-p.seq))
+	return s.state.Bytes - min(s.state.Bytes, after)
+}
+
+// A landmark is recorded for every landmarkBytes of entries, and landmarksMax of them are retained.
+const (
+	landmarkBytes = 512 << 10
+	landmarksMax  = 8 << 10
+)
+
+// landmarks is a sparse index of recently applied messages. The server reads a whole block for each message that a
+// search probes, and the trim after each checkpoint would probe some twenty. Landmarks only narrow the search: the
+// log's own messages decide where to trim.
+type landmarks struct {
+	mu  sync.Mutex
+	all []landmark // in the log's order; guarded by mu
+}
+
+type landmark struct {
+	seq  uint64
+	ends events.Mark
+}
+
+// record must be called with messages in log order.
+func (l *landmarks) note(seq uint64, ends events.Mark) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if n := len(l.all); n > 0 && ends.Bytes < l.all[n-1].ends.Bytes+landmarkBytes {
+		return
+	}
+	l.all = append(l.all[max(0, len(l.all)+1-landmarksMax):], landmark{seq, ends})
+}
+
+// narrow returns a subrange of the sequences [first, end) in which a search has the same result. It drops the landmarks
+// before first.
+func (l *landmarks) narrow(first, end uint64, before func(seq uint64, ends events.Mark) bool) (uint64, uint64) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.all = slices.DeleteFunc(l.all, func(m landmark) bool { return m.seq < first })
+	for _, m := range l.all {
+		if m.seq >= end || !before(m.seq, m.ends) {
+			return first, min(m.seq, end)
+		}
+		first = m.seq
+	}
+	return first, end
+}

@@ -1,0 +1,232 @@
+// Package loss reports to guests that their image has lost writes which a gateway or soft master had acknowledged.
+//
+// Only an error reaches the guest, because a client whose connection is closed just reconnects and continues. So a loss
+// is stored, and every session of the image fails with EIO, even after a restart. New sessions work again when
+//
+//   - no session remains, and one that got an error has disconnected cleanly, or
+//   - an operator has cleared the image, which the directory's journal records.
+package loss
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"path/filepath"
+	"sync"
+	"sync/atomic"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/vfs"
+	"tidemark/internal/nbd"
+	"tidemark/internal/status/hints"
+)
+
+// Image identifies an image. A name would not, because it can pass to another image.
+type Image struct {
+	History string         `json:"history,omitempty"` // empty if the tracker is for one directory
+	ID      events.ImageID `json:"image"`
+}
+
+// record is a loss as it is stored.
+type record struct {
+	Image
+	At     events.Position `json:"at"` // a clear after this position ends it
+	Reason string          `json:"reason"`
+}
+
+// group is the sessions of an image that have begun since its last loss ended. They fail together, and permanently.
+type group struct {
+	loss     atomic.Pointer[record]
+	sessions int
+	told     bool
+}
+
+// Tracker stores the losses that are yet to be reported to guests. Its methods may be called concurrently.
+type Ledger struct {
+	fs   vfs.FS
+	file string
+	log  *slog.Logger
+
+	mu      sync.Mutex
+	groups  map[Image]*group
+	unsaved bool
+}
+
+// Open loads the tracker of a folder. Its file exists only while there are losses.
+func Open(fsys vfs.FS, folder string, log *slog.Logger) (*Ledger, error) {
+	l := &Ledger{fs: fsys, file: filepath.Join(folder, "losses.json"), log: log, groups: map[Image]*group{}}
+	var all []record
+	switch text, err := vfs.ReadWhole(fsys, l.file); {
+	case errors.Is(err, fs.ErrNotExist):
+	case err != nil:
+		return nil, err
+	case json.Unmarshal(text, &all) != nil:
+		return nil, fault.New(fault.Corrupt, "%s is damaged, and named images that have lost writes: shut this host's guests down, then remove the file", l.file)
+	}
+	for _, r := range all {
+		l.groupOf(r.Image).loss.Store(&r)
+	}
+	return l, nil
+}
+
+func (l *Ledger) groupOf(image Image) *group {
+	if l.groups[image] == nil {
+		l.groups[image] = &group{}
+	}
+	return l.groups[image]
+}
+
+// Record makes the sessions of an image fail, even if it returns an error because it cannot store the loss. at is the
+// journal's position at the time of the loss.
+func (l *Ledger) Record(image Image, at events.Position, reason string) error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.groupOf(image).loss.CompareAndSwap(nil, &record{image, at, reason}) {
+		l.log.Error("an image gives errors until its guest has been told of a loss", "image_id", image.ID, "reason", reason)
+		l.unsaved = true
+	}
+	return l.save()
+}
+
+// join registers a session. cleared is the position of the image's last clear.
+func (l *Ledger) join(image Image, cleared events.Position) *group {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if r := l.groupOf(image).loss.Load(); r != nil && cleared > r.At {
+		delete(l.groups, image)
+		l.unsaved = true
+	}
+	l.trySave()
+	g := l.groupOf(image)
+	g.sessions++
+	return g
+}
+
+// leave unregisters a session.
+func (l *Ledger) leave(image Image, g *group, gotError, broken bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	switch g.sessions--; {
+	case gotError && !broken:
+		g.told = true
+	case broken && !gotError: // its client has not seen the error, and may reconnect
+		g.told = false
+	}
+	if lost := g.loss.Load() != nil; g.sessions == 0 && l.groups[image] == g && (g.told || !lost) {
+		delete(l.groups, image)
+		l.unsaved = l.unsaved || lost
+	}
+	l.trySave()
+}
+
+func (l *Ledger) trySave() {
+	if err := l.save(); err != nil {
+		l.log.Error("the stored losses are out of date", "error", err)
+	}
+}
+
+func (l *Ledger) save() (err error) {
+	if !l.unsaved {
+		return nil
+	}
+	var all []*record
+	for _, g := range l.groups {
+		if r := g.loss.Load(); r != nil {
+			all = append(all, r)
+		}
+	}
+	if len(all) == 0 {
+		err = errors.Join(l.fs.RemoveAll(l.file), l.fs.SyncDir(filepath.Dir(l.file)))
+	} else {
+		text, _ := json.Marshal(all) // plain data always encode
+		err = vfs.WriteWhole(l.fs, l.file, text)
+	}
+	if l.unsaved = err != nil; l.unsaved {
+		return fmt.Errorf("store losses: %w", err)
+	}
+	return nil
+}
+
+// session is a device that fails once its image has a loss.
+type session struct {
+	nbd.Device
+	ledger           *Ledger
+	image            Image
+	group            *group
+	gotError, broken atomic.Bool
+}
+
+// Guard makes a session on an image fail after a loss. cleared is the position of the image's last clear, or zero.
+func (l *Ledger) Guard(device nbd.Device, image Image, cleared events.Position) nbd.Device {
+	return &session{Device: device, ledger: l, image: image, group: l.join(image, cleared)}
+}
+
+// result returns the error for the client: the loss if there is one, else err.
+func (s *session) result(err error) error {
+	r := s.group.loss.Load()
+	if r == nil {
+		return err
+	}
+	if !s.broken.Load() {
+		s.gotError.Store(true)
+	}
+	name := s.Info().Name
+	return fault.New(fault.VersionMismatch, "image %s is in error: %s; shut its guest down, or run `%s`, and open it again",
+		name, r.Reason, hints.Command("client", "clear", name))
+}
+
+// start begins a request unless there is a loss. A loss that is recorded while the request is in flight fails it too.
+func (s *session) start(done func(error), begin func(done func(error))) {
+	if err := s.result(nil); err != nil {
+		done(err)
+		return
+	}
+	begin(func(err error) { done(s.result(err)) })
+}
+
+// Write implements [nbd.Device].
+func (s *session) Write(ctx context.Context, p []byte, off uint64, fua bool, done func(error)) {
+	s.start(done, func(done func(error)) { s.Device.Write(ctx, p, off, fua, done) })
+}
+
+// Zero implements [nbd.Device].
+func (s *session) Zero(ctx context.Context, z nbd.ZeroRequest, done func(error)) {
+	s.start(done, func(done func(error)) { s.Device.Zero(ctx, z, done) })
+}
+
+// Flush implements [nbd.Device].
+func (s *session) Flush(ctx context.Context, done func(error)) {
+	s.start(done, func(done func(error)) { s.Device.Flush(ctx, done) })
+}
+
+// ReadAt implements [nbd.Device].
+func (s *session) ReadAt(ctx context.Context, p []byte, off uint64) error {
+	if err := s.result(nil); err != nil {
+		return err
+	}
+	return s.result(s.Device.ReadAt(ctx, p, off))
+}
+
+// Extents implements [nbd.Device].
+func (s *session) Extents(ctx context.Context, off, length uint64) ([]nbd.Extent, error) {
+	extents, err := s.Device.Extents(ctx, off, length)
+	return extents, s.result(err)
+}
+
+// Abandon implements [nbd.Abandoner].
+func (s *session) Abandon() {
+	s.broken.Store(true)
+	if a, ok := s.Device.(nbd.Abandoner); ok {
+		a.Abandon()
+	}
+}
+
+// Close implements [nbd.Device].
+func (s *session) Close(ctx context.Context) error {
+	s.ledger.leave(s.image, s.group, s.gotError.Load(), s.broken.Load()) // first: the client may open the image again at once
+	return s.Device.Close(ctx)
+}

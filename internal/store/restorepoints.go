@@ -1,0 +1,434 @@
+package store
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+
+	"go.etcd.io/bbolt"
+
+	"tidemark/events"
+	"tidemark/internal/base/fault"
+)
+
+// MarksMax is the most marks that a directory can have: each is a layer of every image.
+const MarksMax = 256
+
+// ErrNoRestorePoint is returned for a restore point that this copy has dropped, or whose content it lacks. From
+// [Store.Apply] it means that the copy needs a resync.
+var ErrNoRestorePoint = errors.New("this copy does not have the restore point")
+
+// RestorePoint is a directory as it was at one position.
+type RestorePoint struct {
+	Position events.Position `json:"position"`
+	Time     events.Instant  `json:"time"`
+	Bytes    uint64          `json:"bytes"` // of the history up to the end of its message
+	Name     string          `json:"name"`  // of a mark
+	// Restored is set if a restore ended here. Replay from an earlier restore point cannot reach it.
+	Restored bool `json:"restored"`
+	// Partial is set if an image lacks content. Such a point is unusable, but keeps layer numbers the same as in other
+	// copies.
+	Partial bool `json:"partial"`
+
+	Images       []ImageRecord     `json:"images"` // each with the layer that was closed
+	Snapshots    []SnapshotRecord  `json:"snapshots"`
+	Unfinished   []Operation       `json:"unfinished"`
+	Jobs         []Job             `json:"jobs"` // that were open
+	NextImage    events.ImageID    `json:"next_image"`
+	NextSnapshot events.SnapshotID `json:"next_snapshot"`
+}
+
+// layers returns the layers that the point retains. A merge preserves the number of such a layer.
+func (p *RestorePoint) layers() []LayerID {
+	ids := make([]LayerID, 0, len(p.Images)+len(p.Snapshots))
+	for _, img := range p.Images {
+		ids = append(ids, img.Layer)
+	}
+	for _, s := range p.Snapshots {
+		ids = append(ids, s.Layer)
+	}
+	return ids
+}
+
+// RestorePoints holds a store's restore points and the retention of its history. Entries set and drop the points, so
+// all copies have the same ones. A copy that is short of space may drop some earlier ([RestorePoints.Drop]).
+type Past struct {
+	core       *core
+	layers     *layerStore
+	catalogue  *catalogue
+	jobs       *Jobs
+	unfinished func() []Operation
+	pinned     func() bool // reports whether layers must stay unchanged
+
+	// Guarded by core.mu; changing them also requires applying. points is replaced, never modified.
+	keep    events.HistoryConfigured
+	points  []*RestorePoint // by position
+	changed chan struct{}
+
+	// Guarded by core.applying.
+	held    map[LayerID]int // how many points reference each layer
+	saved   []*RestorePoint // as recorded in the metadata
+	used    bool            // files may be shared: see state.extended
+	passing bool            // in a [Fork], which retains no restore points
+}
+
+// Points returns the history's retention, its restore points, oldest first, and a channel that is closed when either
+// changes. The caller must not modify the points.
+func (p *Past) Points() (events.HistoryConfigured, []*RestorePoint, <-chan struct{}) {
+	p.core.mu.RLock()
+	defer p.core.mu.RUnlock()
+	return p.keep, p.points, p.changed
+}
+
+// Find returns the newest restore point that matches, nil if there is none.
+func (p *Past) Find(match func(*RestorePoint) bool) *RestorePoint {
+	_, points, _ := p.Points()
+	for _, point := range slices.Backward(points) {
+		if match(point) {
+			return point
+		}
+	}
+	return nil
+}
+
+// Mark returns the restore point of a name, nil if there is none.
+func (p *Past) Mark(name string) *RestorePoint {
+	return p.Find(func(point *RestorePoint) bool { return name != "" && point.Name == name })
+}
+
+// usable returns the restore point at a position.
+func (p *Past) usable(at events.Position) (*RestorePoint, error) {
+	if point := p.Find(func(point *RestorePoint) bool { return point.Position == at && !point.Partial }); point != nil {
+		return point, nil
+	}
+	return nil, fault.New(fault.NotFound, "%w %v", ErrNoRestorePoint, at)
+}
+
+// replace replaces all points, and drops the layers that only the old ones referenced. applying is held.
+func (p *Past) replace(keep events.HistoryConfigured, points []*RestorePoint) {
+	was := p.held
+	p.held = make(map[LayerID]int, len(was))
+	for _, point := range points {
+		for _, id := range point.layers() {
+			p.held[id]++
+		}
+	}
+	p.core.mu.Lock()
+	close(p.changed)
+	p.keep, p.points, p.changed = keep, points, make(chan struct{})
+	p.core.mu.Unlock()
+	p.used, p.core.altered = p.used || len(points) > 0 || keep != events.HistoryConfigured{}, true
+
+	var freed []*layer
+	for id := range was {
+		if p.held[id] == 0 {
+			freed = append(freed, p.layers.byID[id])
+		}
+	}
+	p.core.chain.Lock()
+	defer p.core.chain.Unlock()
+	p.catalogue.sweep(freed...)
+}
+
+// adopt installs the restore points from the metadata or from a source. Layers and images must exist.
+func (p *Past) adopt(keep events.HistoryConfigured, points []*RestorePoint) error {
+	active := make(map[*layer]bool, len(p.catalogue.images))
+	for _, img := range p.catalogue.images {
+		active[img.active] = true
+	}
+	for i, point := range points {
+		if point == nil || i > 0 && point.Position <= points[i-1].Position {
+			return corrupt("the restore points are out of order")
+		}
+		for _, id := range point.layers() {
+			if l := p.layers.byID[id]; l == nil || active[l] {
+				return corrupt("restore point %v cannot have layer %d", point.Position, id)
+			}
+		}
+	}
+	p.replace(keep, slices.Clone(points))
+	return nil
+}
+
+// markPartial marks all points as partial, because a closed layer lacks content. applying is held.
+func (p *Past) spoil() {
+	points := slices.Clone(p.points)
+	for i, point := range points {
+		partial := *point
+		partial.Partial, points[i] = true, &partial
+	}
+	p.core.mu.Lock()
+	defer p.core.mu.Unlock()
+	p.points, p.core.altered = points, true
+}
+
+// check checks that a fact about restore points can be applied. It ignores whether this copy still has a point, because
+// other copies may.
+func (p *Past) check(fact events.Event) error {
+	switch e := fact.(type) {
+	case events.HistoryConfigured, events.RestorePointsDropped:
+		return nil
+	case events.RestorePointSet:
+		if e.Name == "" {
+			return nil
+		}
+		if err := events.CheckName(e.Name); err != nil {
+			return fault.New(fault.Usage, "mark: %w", err)
+		}
+		if p.Mark(e.Name) != nil {
+			return fault.New(fault.Exists, "mark %q %w", e.Name, ErrExists)
+		}
+		return nil
+	case events.ImageRestored:
+		return p.catalogue.checkRestored(e)
+	}
+	return fault.New(fault.Usage, "%T is no operation", fact)
+}
+
+// apply applies a validated fact about restore points.
+func (p *Past) apply(fact events.Event, at stamp) error {
+	switch e := fact.(type) {
+	case events.HistoryConfigured:
+		if !p.passing {
+			p.replace(e, p.points)
+		}
+	case events.RestorePointSet:
+		return p.set(RestorePoint{Name: e.Name}, at)
+	case events.RestorePointsDropped:
+		p.drop(e.Points)
+	case events.ImageRestored:
+		below, err := p.layerOf(e)
+		if err != nil {
+			return fmt.Errorf("apply entry %v: %w", at.position, err)
+		}
+		return p.catalogue.restoreImage(e, below, at)
+	}
+	return nil
+}
+
+// set closes the active layer of every image, and records them as a restore point.
+func (p *Past) set(point RestorePoint, at stamp) error {
+	if p.passing {
+		return nil
+	}
+	cat := p.catalogue
+	point.Position, point.Time, point.Bytes = at.position, at.time, at.bytes
+	point.Images, point.Snapshots = cat.records()
+	point.NextImage, point.NextSnapshot, point.Jobs = cat.nextImage, cat.nextSnapshot, p.jobs.open()
+	point.Unfinished = p.unfinished()
+	for _, record := range point.Images { // sorted by number, so the new layers get the same numbers in every copy
+		img := cat.images[record.ID]
+		if _, err := cat.closeLayer(img); err != nil {
+			return err
+		}
+		point.Partial = point.Partial || img.aside != nil
+	}
+	p.replace(p.keep, append(slices.Clone(p.points), &point))
+	return nil
+}
+
+func (p *Past) drop(positions []events.Position) {
+	p.replace(p.keep, slices.DeleteFunc(slices.Clone(p.points), func(point *RestorePoint) bool {
+		return slices.Contains(positions, point.Position)
+	}))
+}
+
+// Drop drops restore points in this copy only. The next checkpoint records that. It fails with the code not_ready while
+// layers are pinned, because a first sync would not notice that some are gone.
+func (p *Past) Drop(positions []events.Position) error {
+	p.core.applying.Lock()
+	defer p.core.applying.Unlock()
+	if err := p.core.usable(); err != nil {
+		return err
+	}
+	if p.pinned() {
+		return errHeld()
+	}
+	p.drop(positions)
+	return nil
+}
+
+// layerOf returns the layer onto which a restored image is rebased, or nil for none.
+func (p *Past) layerOf(e events.ImageRestored) (*layer, error) {
+	if e.Layer == 0 {
+		return nil, nil
+	}
+	point, err := p.usable(e.Point)
+	if err != nil {
+		return nil, err
+	}
+	l := p.layers.byID[LayerID(e.Layer)]
+	if !slices.Contains(point.layers(), LayerID(e.Layer)) || l.objectSize != e.ObjectSize ||
+		e.Overlap > blockEnd(l.size) || min(e.Overlap, l.size) > e.Size {
+		return nil, corrupt("image %d cannot stand on layer %d of restore point %v", e.Image, e.Layer, e.Point)
+	}
+	return l, nil
+}
+
+// Bytes estimates the space that dropping all unnamed restore points would free. It assumes that every write after such
+// a point overwrote existing data.
+func (p *Past) Bytes() uint64 {
+	p.core.applying.Lock()
+	defer p.core.applying.Unlock()
+	wanted := p.catalogue.snapshotted()
+	for _, point := range p.points {
+		for _, id := range point.layers() {
+			wanted[p.layers.byID[id]] = wanted[p.layers.byID[id]] || point.Name != ""
+		}
+	}
+	live, blocks := p.catalogue.live(), uint64(0)
+	for l := range p.catalogue.liveWithPast() {
+		switch {
+		case !live[l] && !wanted[l]:
+			blocks += l.used
+		case l.parent != nil && p.held[l.parent.id] > 0 && !wanted[l.parent]:
+			blocks += l.used
+		}
+	}
+	return blocks * BlockSize
+}
+
+// RetainsGarbage reports whether a restore point retains a removed snapshot, or a layer that no image or snapshot uses
+// any more.
+func (p *Past) Outlived(point *RestorePoint) bool {
+	p.core.applying.Lock()
+	defer p.core.applying.Unlock()
+	live := p.catalogue.live()
+	return slices.ContainsFunc(point.Images, func(img ImageRecord) bool { return !live[p.layers.byID[img.Layer]] }) ||
+		slices.ContainsFunc(point.Snapshots, func(s SnapshotRecord) bool { return p.catalogue.snapshots[s.ID] == nil })
+}
+
+// Jobs and restore points are few, so they are stored in JSON, as a first sync transfers them. Stores of release 0.1.0
+// have none of these records.
+const (
+	keyJobs      = "jobs"
+	keySurplus   = "surplus" // missing while there is none; earlier releases ignore it
+	keyHistory   = "history"
+	bucketPoints = "points" // position, 8 bytes
+)
+
+// jobsAndPoints holds a checkpoint's changes to jobs and restore points.
+type ledgerChanges struct {
+	jobs       *[]Job    // nil: unchanged
+	surplus    []surplus // stored with the jobs
+	history    *events.HistoryConfigured
+	points     []*RestorePoint
+	gonePoints []events.Position
+}
+
+// gatherJobsAndPoints collects what differs from the metadata. applying is held.
+func gatherLedger(js *Jobs, p *Past) (c ledgerChanges) {
+	if all := js.all; js.stale {
+		c.jobs, c.surplus, js.stale = &all, js.surplus, false
+	}
+	if keep := p.keep; p.used {
+		c.history = &keep
+	}
+	for _, point := range p.saved {
+		if !slices.Contains(p.points, point) {
+			c.gonePoints = append(c.gonePoints, point.Position)
+		}
+	}
+	c.points = slices.DeleteFunc(slices.Clone(p.points), func(point *RestorePoint) bool { return slices.Contains(p.saved, point) })
+	p.saved = p.points
+	return c
+}
+
+func (c ledgerChanges) store(tx *bbolt.Tx) error {
+	if c.jobs != nil {
+		if err := errors.Join(putJSON(tx, bucketReplica, []byte(keyJobs), *c.jobs), c.storeSurplus(tx)); err != nil {
+			return err
+		}
+	}
+	if c.history == nil {
+		return nil
+	}
+	points, err := tx.CreateBucketIfNotExists([]byte(bucketPoints))
+	if err != nil {
+		return err
+	}
+	for _, position := range c.gonePoints {
+		if err := points.Delete(keyOfPosition(position)); err != nil {
+			return err
+		}
+	}
+	for _, point := range c.points {
+		if err := putJSON(tx, bucketPoints, keyOfPosition(point.Position), point); err != nil {
+			return err
+		}
+	}
+	return putJSON(tx, bucketReplica, []byte(keyHistory), c.history)
+}
+
+func (c ledgerChanges) storeSurplus(tx *bbolt.Tx) error {
+	if len(c.surplus) == 0 {
+		return tx.Bucket([]byte(bucketReplica)).Delete([]byte(keySurplus))
+	}
+	return putJSON(tx, bucketReplica, []byte(keySurplus), c.surplus)
+}
+
+func putJSON(tx *bbolt.Tx, bucket string, key []byte, v any) error {
+	data, err := json.Marshal(v)
+	if err != nil {
+		return err
+	}
+	return put(tx, bucket, key, append([]byte{recordVersion}, data...))
+}
+
+// json reads the rest of a record into v.
+func (d *decoder) json(v any) error {
+	if err := json.Unmarshal(d.bytes(uint64(len(d.b))), v); err != nil {
+		return corrupt("a record in the metadata: %v", err) // not wrapped: it must not match as a damaged journal
+	}
+	return nil
+}
+
+func readJSON(tx *bbolt.Tx, key string, v any) error {
+	d, err := record(tx, bucketReplica, key)
+	if err != nil {
+		return err
+	}
+	return d.json(v)
+}
+
+// load reads the jobs. The images must be loaded.
+func (js *Jobs) load(tx *bbolt.Tx) error {
+	if tx.Bucket([]byte(bucketReplica)).Get([]byte(keyJobs)) == nil {
+		return nil
+	}
+	var all []Job
+	if err := readJSON(tx, keyJobs, &all); err != nil {
+		return err
+	}
+	if tx.Bucket([]byte(bucketReplica)).Get([]byte(keySurplus)) != nil {
+		if err := readJSON(tx, keySurplus, &js.surplus); err != nil {
+			return err
+		}
+	}
+	defer func() { js.stale, js.core.altered = false, false }()
+	return js.adopt(all)
+}
+
+// load reads the restore points. Layers and images must be loaded.
+func (p *Past) load(tx *bbolt.Tx, s state) error {
+	if tx.Bucket([]byte(bucketPoints)) == nil {
+		if s.points > 0 {
+			return corrupt("the metadata have no bucket %q", bucketPoints)
+		}
+		return nil
+	}
+	var keep events.HistoryConfigured
+	if err := readJSON(tx, keyHistory, &keep); err != nil {
+		return err
+	}
+	err := each(tx, bucketPoints, 8, s.points, func(_ []byte, d *decoder) error {
+		p.saved = append(p.saved, new(RestorePoint))
+		return d.json(p.saved[len(p.saved)-1])
+	})
+	if err != nil {
+		return err
+	}
+	defer func() { p.used, p.core.altered = true, false }()
+	return p.adopt(keep, p.saved)
+}

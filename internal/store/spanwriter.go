@@ -1,0 +1,497 @@
+package store
+
+import (
+	"cmp"
+	"fmt"
+	"math/bits"
+	"slices"
+
+	"tidemark/events"
+	"tidemark/internal/base/vfs"
+)
+
+// plannedMax is roughly how many spans are planned before the plan is executed. It bounds the memory that a plan of
+// tiny changes takes.
+const plannedMax = 16 << 10
+
+// plan holds the validated changes of a step that are not yet executed, by object. Changes to different objects are
+// independent: versions order the changes of one object, and anything that orders all of them (an operation, a fact, a
+// tag, a flush, the end of the step) executes the plan first. So objects can be changed in file order, and data that a
+// later change overwrites are never written.
+type plan struct {
+	objects []plannedObject
+	spans   []plannedSpan
+	places  map[plannedPlace]int // in objects
+	last    events.Position      // of the last change
+	bytes   uint64               // of data to be written
+}
+
+type plannedPlace struct {
+	image *Image
+	index uint64
+}
+
+// plannedObject is an object's state after the planned changes.
+type plannedObject struct {
+	plannedPlace
+	version     events.Position
+	absent      bool   // it will be flagged missing
+	changes     bool   // at least one span is not skipped
+	mixed       bool   // some change is not a write of whole blocks
+	load        uint64 // the disk load of its changes: see writeLoad
+	first, last int    // in spans; -1: none
+}
+
+// plannedSpan is the part of a change that lies in one object.
+type plannedSpan struct {
+	change  change
+	span    span
+	verdict verdict
+	stamp   stamp
+	next    int // the object's next one in spans; -1: none
+}
+
+// object returns an object's index in the plan, and adds it with its current state if it is new.
+func (p *plan) object(img *Image, index uint64) int {
+	place := plannedPlace{img, index}
+	if i, ok := p.places[place]; ok {
+		return i
+	}
+	if p.places == nil {
+		p.places = make(map[plannedPlace]int)
+	}
+	l, i := img.active, len(p.objects)
+	p.objects = append(p.objects, plannedObject{
+		plannedPlace: place, version: l.version(index), absent: l.objects.isMissing(index), first: -1, last: -1,
+	})
+	p.places[place] = i
+	return i
+}
+
+// add plans a span of an object.
+func (p *plan) add(object int, s plannedSpan) {
+	o, at := &p.objects[object], len(p.spans)
+	s.next = -1
+	p.spans = append(p.spans, s)
+	if o.last < 0 {
+		o.first = at
+	} else {
+		p.spans[o.last].next = at
+	}
+	o.last, p.last = at, s.stamp.position
+	if s.verdict != skip {
+		o.version, o.changes = s.stamp.version, true
+		o.absent = o.absent || s.verdict == lack
+	}
+	if s.verdict == apply {
+		length := s.span.to - s.span.from
+		o.load += writeLoad(length)
+		o.mixed = o.mixed || s.change.kind != writing || (s.span.from|s.span.to)%BlockSize != 0
+		p.bytes += min(length, uint64(len(s.change.data)))
+	}
+}
+
+// sortByFile sorts the objects into file order. Nothing can be added afterwards.
+func (p *plan) arrange() {
+	clear(p.places)
+	slices.SortFunc(p.objects, func(a, b plannedObject) int {
+		return cmp.Or(cmp.Compare(a.image.id, b.image.id), cmp.Compare(a.index, b.index))
+	})
+}
+
+// images yields the objects of each image. The plan must be sorted.
+func (p *plan) images(yield func(*Image, []plannedObject) bool) {
+	for rest := p.objects; len(rest) > 0; {
+		img, n := rest[0].image, 1
+		for n < len(rest) && rest[n].image == img {
+			n++
+		}
+		if !yield(img, rest[:n]) {
+			return
+		}
+		rest = rest[n:]
+	}
+}
+
+// reset empties the plan and drops its references to message memory.
+func (p *plan) reset() {
+	clear(p.places)
+	clear(p.objects)
+	clear(p.spans)
+	p.objects, p.spans, p.last, p.bytes = p.objects[:0], p.spans[:0], 0, 0
+}
+
+// spanWriter executes the planned changes of one layer's objects.
+type spanWriter struct {
+	witnesses *Witnesses
+
+	layer    *layer
+	writes   segments // pending writes of the current object
+	pieces   [][]byte
+	scatter  scatter
+	holes    holes
+	expanded []byte // buffer for copies of a pattern
+	lost     int    // objects that have become missing
+}
+
+// writeImage executes one image's work.
+func (w *spanWriter) share(p *plan, s *share, locked bool) {
+	w.layer = s.image.active
+	if s.err = w.carryOut(p, s.objects, locked); s.err != nil {
+		w.forget()
+		w.holes = holes{} // the freed blocks stay unpunched
+	}
+	s.lost, w.lost = w.lost, 0
+}
+
+// writeObjects changes objects in index order, except that the one written farthest into the file goes first. If the
+// filesystem cannot hold a file that large, this fails before anything else has changed. locked is true if the caller
+// holds the objects' stripes.
+func (w *spanWriter) carryOut(p *plan, objects []plannedObject, locked bool) error {
+	farthest := p.farthest(objects)
+	for _, rest := range [...][]plannedObject{objects[farthest : farthest+1], objects[:farthest], objects[farthest+1:]} {
+		for len(rest) > 0 {
+			n := groupSize(rest)
+			if err := w.group(p, rest[:n], locked); err != nil {
+				return err
+			}
+			rest = rest[n:]
+		}
+	}
+	if err := w.holes.punch(w.layer); err != nil {
+		return fmt.Errorf("apply changes up to entry %v: %w", p.last, err)
+	}
+	return nil
+}
+
+// farthest returns the index of the last object that receives data, or 0 if none does.
+func (p *plan) farthest(objects []plannedObject) int {
+	for i := len(objects) - 1; i > 0; i-- {
+		for s := objects[i].first; s >= 0; s = p.spans[s].next {
+			if p.spans[s].verdict == apply && p.spans[s].change.kind != discarding {
+				return i
+			}
+		}
+	}
+	return 0
+}
+
+// writeObject changes a single object. Its stripe is held.
+func (w *spanWriter) object(p *plan, planned *plannedObject) error {
+	if planned.changes {
+		if err := w.change(w.layer.objects.make(planned.index), p, planned); err != nil {
+			return fmt.Errorf("apply changes up to entry %v to %s: %w",
+				p.spans[planned.last].stamp.position, objectName(planned.image.id, planned.index), err)
+		}
+	}
+	w.finish(p, planned)
+	return nil
+}
+
+// finish sets the version of an object whose data have changed, and unstages it. All three happen under the object's
+// lock, so a reader always sees either the staged or the applied data.
+func (w *spanWriter) finish(p *plan, planned *plannedObject) {
+	if planned.changes {
+		o := w.layer.objects.make(planned.index)
+		if planned.absent && o.flags&missing == 0 {
+			o.flags |= missing
+			w.lost++
+		}
+		o.version = planned.version
+		w.layer.touchWritten(o, planned.index, planned.load)
+	}
+	planned.image.stripe(planned.index).unstageTo(planned.index, p.last)
+	w.witnesses.changed(planned.image, planned.index)
+}
+
+// change changes an object's data and allocation.
+func (w *spanWriter) change(o *object, p *plan, planned *plannedObject) error {
+	for i := planned.first; i >= 0; i = p.spans[i].next {
+		s := &p.spans[i]
+		if s.verdict != apply {
+			continue // the content is already there, or was never installed
+		}
+		if s.change.kind == writing {
+			w.writes = w.writes.insert(s.change.segment(s.span, s.stamp.position))
+			continue
+		}
+		if err := w.flush(o, planned.index); err != nil {
+			return err
+		}
+		if err := w.apart(o, planned.image, s); err != nil {
+			return err
+		}
+	}
+	return w.flush(o, planned.index)
+}
+
+// flush writes an object's pending writes, with one call per contiguous run.
+func (w *spanWriter) flush(o *object, index uint64) error {
+	if len(w.writes) == 0 {
+		return nil
+	}
+	defer w.forget()
+	if err := w.holes.punch(w.layer); err != nil {
+		return err
+	}
+	for run := range w.writes.runs {
+		w.pieces = run.appendData(w.pieces[:0])
+		if err := w.layer.write(o, index, uint64(run[0].from), uint64(run[len(run)-1].to), w.pieces); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// reset drops the references to message memory.
+func (w *spanWriter) forget() {
+	clear(w.writes)
+	clear(w.pieces)
+	w.writes = w.writes[:0]
+}
+
+// applyNonWrite applies a discard, a zeroing or a pattern. Unlike writes, these are not merged.
+func (w *spanWriter) apart(o *object, img *Image, s *plannedSpan) error {
+	l, from, to := w.layer, s.span.from, s.span.to
+	if s.change.kind == discarding {
+		if s.span.base+to == img.Size() { // the last block has no data after the image's end
+			to = blockEnd(to)
+		}
+		if err := l.discard(o, s.span.index, from, to); err != nil {
+			return err
+		}
+		return w.holes.add(l, s.span.base+from, s.span.base+to)
+	}
+	if err := w.holes.punch(l); err != nil {
+		return err
+	}
+	if s.change.kind == zeroing {
+		return l.zero(o, s.span.index, from, to)
+	}
+	return w.writePattern(o, &s.change, s.span)
+}
+
+// writePattern writes copies of a pattern, a bounded number of bytes at a time.
+func (w *spanWriter) writePattern(o *object, c *change, p span) error {
+	for from := p.from; from < p.to; {
+		room := min(p.to-from, max(patternRoom, uint64(len(c.data))))
+		if uint64(len(w.expanded)) < room {
+			w.expanded = make([]byte, room)
+		}
+		piece := w.expanded[:room]
+		repeat(piece, c.data, c.phase(p.base+from))
+		if err := w.layer.write(o, p.index, from, from+room, [][]byte{piece}); err != nil {
+			return err
+		}
+		from += room
+	}
+	return nil
+}
+
+// firstOf returns the stamp of the first planned change of an image.
+func (p *plan) firstOf(img *Image) stamp {
+	return p.spans[slices.IndexFunc(p.spans, func(s plannedSpan) bool { return s.change.image == img.id })].stamp
+}
+
+// applyInLogOrder applies an image's planned changes in log order until one fails, and returns its stamp and error.
+// Within an entry the last object goes first, so that an entry beyond the largest file size fails before any of it is
+// written.
+func (w *spanWriter) inOrder(p *plan, img *Image, objects []plannedObject, locked bool) (refused stamp, err error) {
+	for first, end := 0, 0; first < len(p.spans); first = end {
+		for end = first + 1; end < len(p.spans) && p.spans[end].stamp.position == p.spans[first].stamp.position; {
+			end++
+		}
+		for i := end - 1; i >= first && p.spans[i].change.image == img.id; i-- {
+			s := &p.spans[i]
+			at, _ := slices.BinarySearchFunc(objects, s.span.index, func(o plannedObject, index uint64) int { return cmp.Compare(o.index, index) })
+			if err := w.one(&objects[at], s, locked); err != nil {
+				return s.stamp, fmt.Errorf("a change at byte %d: %w", s.span.base+s.span.from, err)
+			}
+		}
+	}
+	return stamp{}, nil
+}
+
+// applySpan applies a single change to an object.
+func (w *spanWriter) one(planned *plannedObject, s *plannedSpan, locked bool) error {
+	if s.verdict != apply {
+		return nil // it is there already
+	}
+	if !locked {
+		stripe := planned.image.stripe(planned.index)
+		stripe.mu.Lock()
+		defer stripe.mu.Unlock()
+	}
+	defer func() { w.holes = holes{} }()
+	o := w.layer.objects.make(planned.index)
+	if s.change.kind == writing {
+		w.writes = w.writes.insert(s.change.segment(s.span, s.stamp.position))
+		if err := w.flush(o, planned.index); err != nil {
+			return err
+		}
+	} else if err := w.apart(o, planned.image, s); err != nil {
+		return err
+	}
+	o.version = s.stamp.version
+	w.layer.touch(o, planned.index)
+	return nil
+}
+
+// unstage removes an object's staged data up to a position, once they are applied or never will be.
+func (w *spanWriter) unstage(img *Image, index uint64, to events.Position, locked bool) {
+	s := img.stripe(index)
+	if !locked {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+	}
+	s.unstageTo(index, to)
+	w.witnesses.changed(img, index)
+}
+
+// holes merges adjacent freed ranges of a file into one punch. Readers never read freed blocks, so the punch can be
+// deferred, but it must precede the next write to them.
+type holes struct{ from, to uint64 }
+
+// add adds the whole blocks of a range.
+func (h *holes) add(l *layer, from, to uint64) error {
+	from, to = (from+BlockSize-1)/BlockSize*BlockSize, to/BlockSize*BlockSize
+	if from >= to {
+		return nil
+	}
+	if from == h.to {
+		h.to = to
+		return nil
+	}
+	err := h.punch(l)
+	h.from, h.to = from, to
+	return err
+}
+
+func (h *holes) punch(l *layer) error {
+	err := l.punch(h.from, h.to)
+	*h = holes{}
+	return err
+}
+
+// patternBufferBytes is the minimum size of the buffer into which a pattern is expanded for writing.
+const patternRoom = 64 << 10
+
+// Objects are changed in groups, because a step of scattered writes has only one or two per object, and a system call
+// for each would take a third of the time. A group is small, because its locks are held together and block readers and
+// Stage.
+const (
+	groupObjects = 16
+	groupLoad    = 512 << 10 // see writeLoad; one object may have more
+)
+
+// groupSize returns how many of some objects, from the first on, are changed together.
+func groupSize(objects []plannedObject) int {
+	n, load := 1, objects[0].load
+	for n < min(len(objects), groupObjects) && load+objects[n].load <= groupLoad {
+		n, load = n+1, load+objects[n].load
+	}
+	return n
+}
+
+// scatter holds pending writes of whole blocks to several objects of a layer.
+type scatter struct {
+	writes []vfs.Write
+	pieces [][]byte // of all of them
+	blocks []scattered
+}
+
+// scattered is the blocks [from, to) of an object that a write fills.
+type scattered struct {
+	object   *object
+	from, to uint64
+}
+
+// writeGroup changes some objects of an image under their stripes. locked is true if the caller holds those. Objects
+// that receive only whole blocks are written together, and their blocks are allocated only after all writes have
+// succeeded.
+func (w *spanWriter) group(p *plan, objects []plannedObject, locked bool) error {
+	if !locked {
+		img, stripes := objects[0].image, stripesOf(objects)
+		stripes.each(img, func(s *stripe) { s.mu.Lock() })
+		defer stripes.each(img, func(s *stripe) { s.mu.Unlock() })
+	}
+	defer w.scatter.forget()
+	for i := range objects {
+		if !objects[i].mixed {
+			w.gather(p, &objects[i])
+		} else if err := w.object(p, &objects[i]); err != nil {
+			return err
+		}
+	}
+	if err := w.writeGathered(); err != nil {
+		return fmt.Errorf("apply changes up to entry %v from %s on: %w", p.last, objectName(objects[0].image.id, objects[0].index), err)
+	}
+	for i := range objects {
+		if !objects[i].mixed {
+			w.finish(p, &objects[i])
+		}
+	}
+	return nil
+}
+
+// gather adds an object's writes to the scatter, without the parts that later writes cover.
+func (w *spanWriter) gather(p *plan, planned *plannedObject) {
+	defer w.forget()
+	for i := planned.first; i >= 0; i = p.spans[i].next {
+		if s := &p.spans[i]; s.verdict == apply {
+			w.writes = w.writes.insert(s.change.segment(s.span, s.stamp.position))
+		}
+	}
+	l, s := w.layer, &w.scatter
+	for run := range w.writes.runs {
+		from, to := uint64(run[0].from), uint64(run[len(run)-1].to)
+		s.pieces = run.appendData(s.pieces)
+		s.writes = append(s.writes, vfs.Write{Off: int64(planned.index*l.objectSize + from), Pieces: s.pieces[len(s.pieces)-len(run):]})
+		s.blocks = append(s.blocks, scattered{l.objects.make(planned.index), from / BlockSize, to / BlockSize})
+	}
+}
+
+func (w *spanWriter) writeGathered() error {
+	l, s := w.layer, &w.scatter
+	if len(s.writes) == 0 {
+		return nil
+	}
+	if err := w.holes.punch(l); err != nil { // their space may be needed
+		return err
+	}
+	l.unsynced = true
+	if err := l.file.WriteScattered(s.writes); err != nil {
+		return fmt.Errorf("write to layer %d: %w", l.id, err)
+	}
+	for _, b := range s.blocks {
+		l.allocate(b.object, b.from, b.to)
+	}
+	return nil
+}
+
+// reset drops the references to message memory.
+func (s *scatter) forget() {
+	clear(s.writes)
+	clear(s.pieces)
+	clear(s.blocks)
+	s.writes, s.pieces, s.blocks = s.writes[:0], s.pieces[:0], s.blocks[:0]
+}
+
+// stripeSet has a bit for each of an image's stripes.
+type stripeSet uint64
+
+const _ stripeSet = 1 << (stripeCount - 1) // all of them fit
+
+func stripesOf(objects []plannedObject) (set stripeSet) {
+	for i := range objects {
+		set |= 1 << (objects[i].index % stripeCount)
+	}
+	return set
+}
+
+// each visits the stripes in lock order.
+func (set stripeSet) each(img *Image, do func(*stripe)) {
+	for ; set != 0; set &= set - 1 {
+		do(&img.stripes[bits.TrailingZeros64(uint64(set))])
+	}
+}

@@ -1,0 +1,318 @@
+package store
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"sync/atomic"
+
+	"tidemark/events"
+)
+
+// Waiters holds the callers that wait for an object to have an exact version, or for the store to be at an exact
+// position. Apply serves them at that point, before the next change. Without waiters this costs it one atomic load.
+type Witnesses struct {
+	core       *core
+	progress   *progress
+	catalogue  *catalogue
+	operations *operations
+
+	waiting atomic.Int64
+
+	// mu protects the fields below. It is taken last.
+	mu       sync.Mutex
+	objects  map[witnessed][]*Witness
+	outlines []*OutlineWitness
+}
+
+type witnessed struct {
+	image events.ImageID
+	index uint64
+}
+
+// Waiter waits for an object of an image to have an exact version.
+type Witness struct {
+	among   *Witnesses
+	of      witnessed
+	version events.Position
+	act     func(l *layer) error // called once; the object's stripe is held for writing
+
+	// Since is the applied position when the waiter was registered. The waiter misses no version that the object gets
+	// after it.
+	Since events.Position
+
+	done chan struct{} // closed after act
+	err  error         // of act
+}
+
+// Done is closed when the object has reached the version and the waiter's action has run.
+func (w *Witness) Done() <-chan struct{} { return w.done }
+
+// Err returns the error of the waiter's action. Call it after Done is closed.
+func (w *Witness) Err() error { return w.err }
+
+// Stop cancels the waiter.
+func (w *Witness) Stop() {
+	ws := w.among
+	ws.mu.Lock()
+	defer ws.mu.Unlock()
+	ws.drop(w)
+}
+
+// drop removes a waiter. mu is held.
+func (ws *Witnesses) drop(w *Witness) {
+	left := slices.DeleteFunc(ws.objects[w.of], func(o *Witness) bool { return o == w })
+	ws.waiting.Add(int64(len(left) - len(ws.objects[w.of])))
+	if len(left) == 0 {
+		delete(ws.objects, w.of)
+		return
+	}
+	ws.objects[w.of] = left
+}
+
+// add arranges for act to be called when an object has a version, immediately if it has it now. It fails with
+// [ErrNotFound] for an unknown image.
+func (ws *Witnesses) witness(image events.ImageID, index uint64, version events.Position, act func(l *layer) error) (*Witness, error) {
+	ws.core.applying.Lock()
+	defer ws.core.applying.Unlock()
+	if err := ws.core.usable(); err != nil {
+		return nil, err
+	}
+	img, _, err := ws.catalogue.view(View{Image: image})
+	if err != nil {
+		return nil, err
+	}
+	since := ws.progress.appliedNow().Position
+	w := &Witness{among: ws, of: witnessed{image, index}, version: version, act: act, done: make(chan struct{}), Since: since}
+	s := img.stripe(index)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if img.versionOf(index) == version {
+		w.testify(img)
+		return w, nil
+	}
+	ws.mu.Lock()
+	defer ws.mu.Unlock()
+	if ws.objects == nil {
+		ws.objects = make(map[witnessed][]*Witness)
+	}
+	ws.objects[w.of] = append(ws.objects[w.of], w)
+	ws.waiting.Add(1)
+	return w, nil
+}
+
+// fire runs the waiter's action. The stripe is held.
+func (w *Witness) testify(img *Image) {
+	w.err = w.act(img.active)
+	close(w.done)
+}
+
+// objectChanged fires the waiters for an object's new version. Its stripe is held for writing.
+func (ws *Witnesses) changed(img *Image, index uint64) {
+	if ws.waiting.Load() == 0 {
+		return
+	}
+	ws.mu.Lock()
+	waiting := slices.Clone(ws.objects[witnessed{img.id, index}])
+	ws.mu.Unlock()
+	if len(waiting) == 0 {
+		return
+	}
+	version := img.versionOf(index)
+	for _, w := range waiting {
+		if w.version != version {
+			continue
+		}
+		ws.mu.Lock()
+		stopped := !slices.Contains(ws.objects[w.of], w)
+		ws.drop(w)
+		ws.mu.Unlock()
+		if !stopped {
+			w.testify(img)
+		}
+	}
+}
+
+// structureChanged rechecks all waiters after an entry other than a data change. applying is held, and no stripe.
+func (ws *Witnesses) rearranged() {
+	if ws.waiting.Load() == 0 {
+		return
+	}
+	ws.mu.Lock()
+	objects := make([]witnessed, 0, len(ws.objects))
+	for of := range ws.objects {
+		objects = append(objects, of)
+	}
+	ws.mu.Unlock()
+	for _, of := range objects {
+		img, _, err := ws.catalogue.view(View{Image: of.image})
+		if err != nil {
+			continue // removed: the version never comes
+		}
+		s := img.stripe(of.index)
+		s.mu.Lock()
+		ws.changed(img, of.index)
+		s.mu.Unlock()
+	}
+}
+
+// DigestWaiter waits for the digests of an object at an exact version.
+type DigestWitness struct {
+	*Witness
+	Object ObjectDigest // once Done is closed, without error
+}
+
+// DigestAt returns a waiter that computes an object's digests as soon as it has exactly a version. If the object is
+// past that version, or never gets it, the waiter waits until it is stopped. It fails with [ErrNotFound] for an unknown
+// image.
+func (ws *Witnesses) DigestAt(image events.ImageID, index uint64, version events.Position) (*DigestWitness, error) {
+	w := &DigestWitness{}
+	var err error
+	w.Witness, err = ws.witness(image, index, version, func(l *layer) error {
+		ws.core.chain.RLock()
+		defer ws.core.chain.RUnlock()
+		return l.digest(index, &w.Object)
+	})
+	return w, err
+}
+
+// RepairAt overwrites blocks of an image's object as soon as, and only if, the object has exactly repair's version.
+// repair names the blocks and holds their correct content at that version. Only data change: each block is written to
+// the layer from which it is read. If there is no such layer, or a snapshot reads the same block, it fails with
+// [ErrNotRepairable] and writes nothing. Repair snapshots first, which also repairs the blocks that they share with the
+// image.
+//
+// The next checkpoint makes the repair durable. It waits like [Waiters.DigestAt].
+func (ws *Witnesses) RepairAt(image events.ImageID, index uint64, repair ObjectCopy) (*Witness, error) {
+	return ws.witness(image, index, repair.Version, func(l *layer) error {
+		ws.core.chain.Lock()
+		defer ws.core.chain.Unlock()
+		return ws.catalogue.repair(l, index, repair, func(*Snapshot) bool { return true })
+	})
+}
+
+// OutlineWaiter waits for the store's outline at an exact position.
+type OutlineWitness struct {
+	at      events.Position
+	done    chan struct{}
+	Outline Outline // once Done is closed
+}
+
+// Done is closed when the position is reached.
+func (w *OutlineWitness) Done() <-chan struct{} { return w.done }
+
+// OutlineAt returns a waiter for the store's outline at a position, which must end a message. passed is true if the
+// store is already past it. The waiter then never completes.
+func (ws *Witnesses) OutlineAt(at events.Position) (w *OutlineWitness, passed bool) {
+	ws.core.applying.Lock()
+	defer ws.core.applying.Unlock()
+	w = &OutlineWitness{at: at, done: make(chan struct{})}
+	switch now := ws.progress.appliedNow().Position; {
+	case now > at:
+		return w, true
+	case now == at:
+		w.Outline = ws.catalogue.outline(ws.operations.unfinished)
+		close(w.done)
+		return w, false
+	}
+	ws.mu.Lock()
+	defer ws.mu.Unlock()
+	ws.outlines = append(ws.outlines, w)
+	ws.waiting.Add(1)
+	return w, false
+}
+
+// messageApplied serves the outline waiters after a message was applied. applying is held.
+func (ws *Witnesses) arrived(at events.Position) {
+	if ws.waiting.Load() == 0 {
+		return
+	}
+	ws.mu.Lock()
+	defer ws.mu.Unlock()
+	left := ws.outlines[:0]
+	for _, w := range ws.outlines {
+		switch {
+		case w.at > at:
+			left = append(left, w)
+			continue
+		case w.at == at:
+			w.Outline = ws.catalogue.outline(ws.operations.unfinished)
+			close(w.done)
+		}
+		ws.waiting.Add(-1) // it was reached, or never will be
+	}
+	clear(ws.outlines[len(left):])
+	ws.outlines = left
+}
+
+// ErrNotRepairable is returned for blocks that cannot be repaired in place, because their allocation is wrong rather
+// than their content.
+var ErrNotRepairable = errors.New("the metadata of this copy differ from the source's")
+
+// repair overwrites blocks that a layer shows, unless a snapshot for which protects is true reads them too. applying,
+// chain and the object's stripe are held.
+func (cat *catalogue) repair(l *layer, index uint64, repair ObjectCopy, hasSay func(*Snapshot) bool) error {
+	which := checkedBitmap(repair.Blocks, l.objects.full)
+	if which == nil || index >= l.objects.count || which.count*BlockSize != len(repair.Data) {
+		return corrupt("a repair of object %d with %d bytes contradicts itself", index, len(repair.Data))
+	}
+	targets := make([]*layer, 0, which.count)
+	var blocks []uint64
+	err := which.runs(l.objectSize/BlockSize, func(from, to uint64) error {
+		for block := from; block < to; block++ {
+			target := l.layerOf(index, block)
+			if target == nil || cat.readElsewhere(target, index, block, hasSay) {
+				return fmt.Errorf("block %d of object %d: %w", block, index, ErrNotRepairable)
+			}
+			if target.shared() {
+				return fmt.Errorf("block %d of object %d lies in a file that a clone of the directory shares: %w", block, index, ErrNotRepairable)
+			}
+			targets, blocks = append(targets, target), append(blocks, block)
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	for i, target := range targets {
+		target.unsynced = true
+		err := target.writeFile(index*l.objectSize+blocks[i]*BlockSize, repair.Data[i*BlockSize:][:BlockSize])
+		if err != nil && lasting(err) {
+			return err // the block is no worse than before
+		}
+		if err != nil {
+			return cat.core.fail(err)
+		}
+	}
+	cat.core.altered = true // so that the next checkpoint syncs it, even if nothing else has changed
+	return nil
+}
+
+// layerOf returns the layer whose file stores a block that l shows, or nil if the block is a hole.
+func (l *layer) layerOf(index, block uint64) *layer {
+	for {
+		if o := l.objects.get(index); o != nil {
+			switch {
+			case o.blocks.has(block):
+				return l
+			case o.hidden.has(block):
+				return nil
+			}
+		}
+		if block >= l.shownBlocks(index) {
+			return nil
+		}
+		l = l.parent
+	}
+}
+
+// readElsewhere reports whether a snapshot for which protects is true reads a block from target.
+func (cat *catalogue) readElsewhere(target *layer, index, block uint64, hasSay func(*Snapshot) bool) bool {
+	for _, s := range cat.snapshots {
+		if hasSay(s) && index < s.layer.objects.count && s.layer.objectSize == target.objectSize && s.layer.layerOf(index, block) == target {
+			return true
+		}
+	}
+	return false
+}
