@@ -1,7 +1,6 @@
 package store
 
 import (
-	"context"
 	"fmt"
 	"runtime"
 	"sync"
@@ -53,15 +52,15 @@ func (r *Store) ApplyRun(ms []events.JournalMessage, seq uint64) error {
 	r.core.mu.Lock()
 	r.progress.begun = end.Position
 	r.core.mu.Unlock()
-	if err := r.applier.applyMessages(ms); err != nil {
-		r.applier.plan.reset()
+	if err := r.applyMessages(ms); err != nil {
+		r.plan.reset()
 		return err
 	}
 	r.core.mu.Lock()
 	r.progress.applied, r.progress.seq = end, seq
 	r.core.mu.Unlock()
 	r.witnesses.arrived(end.Position)
-	return r.applier.checkCaughtUp()
+	return r.checkCaughtUp()
 }
 
 // PauseApply blocks the applying of messages until release is called, and returns the applied position.
@@ -91,29 +90,6 @@ func (r *Store) Stage(b *events.Batch) {
 			img.stage(&c, b.Position(i))
 		}
 	}
-}
-
-// Checkpoint makes the applied messages durable, and returns the mark at which the store would reopen after a crash. It
-// first writes back and syncs the data, and then commits versions, allocation and the mark in one transaction. Apply
-// and reads continue meanwhile. Without changes it does nothing. ctx is checked only at the start, because a sync
-// cannot be cancelled.
-//
-// After a failed sync or transaction the state of the disk is unknown, and the kernel may have dropped the pages that
-// it could not write. The store has then failed permanently.
-func (r *Store) Checkpoint(ctx context.Context) (events.Mark, error) {
-	if err := ctx.Err(); err != nil {
-		return events.Mark{}, fmt.Errorf("checkpoint: %w", err)
-	}
-	return r.checkpointer.checkpoint()
-}
-
-// WriteBack writes to disk, in bounded pieces, the applied data that gain nothing by waiting, so that the next
-// checkpoint has less to do. It makes nothing durable. Apply and reads continue meanwhile. An error fails the store as
-// in [Store.Checkpoint], because the kernel may not report it again.
-func (r *Store) WriteBack() error {
-	r.core.checkpointing.Lock()
-	defer r.core.checkpointing.Unlock()
-	return r.checkpointer.writeBack(r.checkpointer.unwritten(ripe))
 }
 
 // Growth returns how many bytes zeroing and pattern entries may add to the images' files: a few bytes of log can fill a
@@ -159,89 +135,72 @@ func (img *Image) filled(index uint64) uint64 {
 	return 0
 }
 
-// applier executes the steps of [Store.ApplyRun].
-type applier struct {
-	core       *core
-	failed     *failedFiles
-	progress   *progress
-	layers     *layerStore
-	catalogue  *catalogue
-	operations *operations
-	witnesses  *Witnesses
-	clients    *Clients
-
-	verdicts []decision
-	plan     plan
-	shares   []share
-	writers  []*spanWriter // one per writing goroutine
-}
-
-func (a *applier) applyMessages(ms []events.JournalMessage) error {
-	defer func() { a.progress.passed = 0 }()
+func (r *Store) applyMessages(ms []events.JournalMessage) error {
+	defer func() { r.progress.passed = 0 }()
 	whole := 0 // number of upcoming entries that belong to a complete run
 	for i, m := range ms {
 		var err error
 		switch m := m.(type) {
 		case *events.Batch:
-			whole, err = a.applyBatch(m, ms[i+1:], whole, i == 0)
+			whole, err = r.applyBatch(m, ms[i+1:], whole, i == 0)
 		case *events.TagClaimed:
-			if err = a.carryOut(); err == nil {
-				err = a.progress.applyTag(m)
+			if err = r.carryOut(); err == nil {
+				err = r.progress.applyTag(m)
 			}
 		}
 		switch {
 		case err == nil:
 		case i > 0 && refusal(err):
-			return a.core.fail(err) // earlier messages were already applied
+			return r.core.fail(err) // earlier messages were already applied
 		default:
 			return err
 		}
-		if err := a.pass(m.Ends(), whole == 0); err != nil {
+		if err := r.pass(m.Ends(), whole == 0); err != nil {
 			return err
 		}
 	}
-	return a.carryOut()
+	return r.carryOut()
 }
 
 // finishMessage records that a message was processed. between is true if no run continues after it. Once catching up
 // ends, versions are exact and no object may be missing. Waiters for the message's end are notified.
-func (a *applier) pass(end events.Mark, between bool) error {
-	was := a.progress.catchingUp()
-	a.progress.passed = end.Position
-	caughtUp := was && !a.progress.catchingUp()
-	witnessed := between && a.witnesses.waiting.Load() > 0
-	if caughtUp || witnessed || between && len(a.plan.spans) >= plannedMax {
-		if err := a.carryOut(); err != nil {
+func (r *Store) pass(end events.Mark, between bool) error {
+	was := r.progress.catchingUp()
+	r.progress.passed = end.Position
+	caughtUp := was && !r.progress.catchingUp()
+	witnessed := between && r.witnesses.waiting.Load() > 0
+	if caughtUp || witnessed || between && len(r.plan.spans) >= plannedMax {
+		if err := r.carryOut(); err != nil {
 			return err
 		}
 	}
 	if witnessed {
-		a.core.mu.Lock()
-		a.progress.applied = end
-		a.core.mu.Unlock()
-		a.witnesses.arrived(end.Position)
+		r.core.mu.Lock()
+		r.progress.applied = end
+		r.core.mu.Unlock()
+		r.witnesses.arrived(end.Position)
 	}
 	if caughtUp {
-		return a.checkCaughtUp()
+		return r.checkCaughtUp()
 	}
 	return nil
 }
 
 // checkCaughtUp fails the store if an object is still missing although replay has reached every installed object.
-func (a *applier) checkCaughtUp() error {
-	if a.layers.lost == 0 || a.progress.catchingUp() {
+func (r *Store) checkCaughtUp() error {
+	if r.layers.lost == 0 || r.progress.catchingUp() {
 		return nil
 	}
-	for _, l := range a.layers.byID {
+	for _, l := range r.layers.byID {
 		var err error
 		l.objects.touched(0, func(index uint64, o *object) bool {
 			if o.flags&missing != 0 {
-				err = &MismatchError{Position: a.progress.applied.Position, Image: l.owner, Object: index, Want: o.version}
+				err = &MismatchError{Position: r.progress.applied.Position, Image: l.owner, Object: index, Want: o.version}
 			}
 			return err == nil
 		})
 		if err != nil {
-			return a.core.fail(fmt.Errorf("the first sync did not bring an object: %w", err))
+			return r.core.fail(fmt.Errorf("the first sync did not bring an object: %w", err))
 		}
 	}
 	return nil
@@ -249,7 +208,7 @@ func (a *applier) checkCaughtUp() error {
 
 // applyBatch applies a batch. Its first whole entries are known to belong to a complete run, and it returns the same
 // number for the next batch. untouched is true if the step has applied nothing yet.
-func (a *applier) applyBatch(b *events.Batch, next []events.JournalMessage, whole int, untouched bool) (int, error) {
+func (r *Store) applyBatch(b *events.Batch, next []events.JournalMessage, whole int, untouched bool) (int, error) {
 	for i := range b.Entries {
 		e := &b.Entries[i]
 		at := stamp{position: b.Position(i), version: e.Version, time: b.End.Time, bytes: b.End.Bytes}
@@ -258,20 +217,20 @@ func (a *applier) applyBatch(b *events.Batch, next []events.JournalMessage, whol
 		}
 		if whole == 0 && e.Part.Count != 0 {
 			if e.Part.Index != 0 || !complete(b.Entries[i:], next) {
-				a.void(e, at.position)
+				r.void(e, at.position)
 				continue
 			}
 			whole = int(e.Part.Count)
 		}
 		whole = max(0, whole-1)
-		err := a.applyEntry(e, at)
+		err := r.applyEntry(e, at)
 		switch {
 		case err == nil:
-			a.clients.fold(e, at.position)
+			r.clients.fold(e, at.position)
 		case i == 0 && untouched && refusal(err):
 			return 0, err // nothing was changed
 		default:
-			return 0, a.core.fail(err)
+			return 0, r.core.fail(err)
 		}
 	}
 	return whole, nil
@@ -300,33 +259,33 @@ func complete(entries []events.Entry, next []events.JournalMessage) bool {
 }
 
 // discardVoid unstages an entry of an incomplete run.
-func (a *applier) void(e *events.Entry, position events.Position) {
+func (r *Store) void(e *events.Entry, position events.Position) {
 	c, ok := changeOf(e.Event)
 	if !ok || !c.sound() {
 		return
 	}
-	if img := a.catalogue.images[c.image]; img != nil {
+	if img := r.catalogue.images[c.image]; img != nil {
 		img.unstage(&c, position)
 	}
 }
 
-func (a *applier) applyEntry(e *events.Entry, at stamp) error {
+func (r *Store) applyEntry(e *events.Entry, at stamp) error {
 	if c, ok := changeOf(e.Event); ok {
-		return a.planChange(&c, at, e.Before)
+		return r.planChange(&c, at, e.Before)
 	}
-	if err := a.carryOut(); err != nil {
+	if err := r.carryOut(); err != nil {
 		return err
 	}
-	defer a.witnesses.rearranged()
+	defer r.witnesses.rearranged()
 	switch ev := e.Event.(type) {
 	case events.Flushed:
 		return nil
 	case events.OperationStarted:
-		return a.operations.start(ev, at)
+		return r.operations.start(ev, at)
 	case events.OperationFinished:
-		return a.operations.finish(ev, at, e.Before)
+		return r.operations.finish(ev, at, e.Before)
 	}
-	return a.catalogue.applyFact(e.Event, at, e.Before)
+	return r.catalogue.applyFact(e.Event, at, e.Before)
 }
 
 // action is what applying an entry does to one of its objects.
@@ -345,8 +304,8 @@ type decision struct {
 }
 
 // checkChange decides the action for each object of a change, before any object is modified.
-func (a *applier) checkChange(c *change, at stamp, before []events.Position) (*Image, error) {
-	img := a.catalogue.images[c.image]
+func (r *Store) checkChange(c *change, at stamp, before []events.Position) (*Image, error) {
+	img := r.catalogue.images[c.image]
 	if img == nil {
 		return nil, corrupt("entry %v: there is no image %d", at.position, c.image)
 	}
@@ -358,25 +317,25 @@ func (a *applier) checkChange(c *change, at stamp, before []events.Position) (*I
 	if uint64(len(before)) != count {
 		return nil, corrupt("entry %v carries %d versions for %d objects", at.position, len(before), count)
 	}
-	a.verdicts = a.verdicts[:0]
+	r.verdicts = r.verdicts[:0]
 	for i, want := range before {
-		object := a.plan.object(img, first+uint64(i))
-		v, err := a.decide(&a.plan.objects[object], at, want)
+		object := r.plan.object(img, first+uint64(i))
+		v, err := r.decide(&r.plan.objects[object], at, want)
 		if err != nil {
 			return nil, err
 		}
-		a.verdicts = append(a.verdicts, decision{v, object})
+		r.verdicts = append(r.verdicts, decision{v, object})
 	}
 	return img, nil
 }
 
 // decide compares an object's planned version with the version that an entry expects and the one that it assigns.
-func (a *applier) decide(o *plannedObject, at stamp, want events.Position) (verdict, error) {
+func (r *Store) decide(o *plannedObject, at stamp, want events.Position) (verdict, error) {
 	have := o.version
 	if have == at.version {
 		return skip, nil
 	}
-	if a.progress.catchingUp() {
+	if r.progress.catchingUp() {
 		// The first sync copied objects at various later positions of this history, and versions only grow along a history.
 		// So an object at or above the entry's version includes the entry. An object below the expected version was never
 		// copied, and shows the layer below.
@@ -394,20 +353,20 @@ func (a *applier) decide(o *plannedObject, at stamp, want events.Position) (verd
 }
 
 // planChange checks a change against the planned state and adds it to the plan.
-func (a *applier) planChange(c *change, at stamp, before []events.Position) error {
-	if a.catalogue.images[c.image].passes(c, at) {
+func (r *Store) planChange(c *change, at stamp, before []events.Position) error {
+	if r.catalogue.images[c.image].passes(c, at) {
 		return nil
 	}
-	img, err := a.checkChange(c, at, before)
+	img, err := r.checkChange(c, at, before)
 	if err != nil {
 		return err
 	}
 	first, _ := Objects(c.offset, c.length, img.objectSize)
-	for i, d := range a.verdicts {
-		a.plan.add(d.object, plannedSpan{change: *c, span: c.span(first+uint64(i), img.objectSize), verdict: d.verdict, stamp: at})
+	for i, d := range r.verdicts {
+		r.plan.add(d.object, plannedSpan{change: *c, span: c.span(first+uint64(i), img.objectSize), verdict: d.verdict, stamp: at})
 	}
-	if a.witnesses.waiting.Load() > 0 { // a waiter may need exactly the version that this entry assigns
-		return a.carryOut()
+	if r.witnesses.waiting.Load() > 0 { // a waiter may need exactly the version that this entry assigns
+		return r.carryOut()
 	}
 	return nil
 }
@@ -416,14 +375,14 @@ func (a *applier) planChange(c *change, at stamp, before []events.Position) erro
 // result of the plan's last change. If the changes were not staged (on a follower), a reader could see a later change
 // of one object before an earlier change of another. So all images are then locked, and the whole plan becomes visible
 // at once.
-func (a *applier) carryOut() error {
-	p := &a.plan
+func (r *Store) carryOut() error {
+	p := &r.plan
 	if len(p.spans) == 0 {
 		p.reset()
 		return nil
 	}
 	p.arrange()
-	together := p.last > a.progress.shown()
+	together := p.last > r.progress.shown()
 	if together {
 		for img := range p.images {
 			img.lockAll()
@@ -431,16 +390,16 @@ func (a *applier) carryOut() error {
 		}
 	}
 	defer p.reset()
-	shares := a.share()
+	shares := r.share()
 	defer clear(shares)
-	a.write(shares, together)
+	r.write(shares, together)
 	for _, s := range shares {
-		a.layers.lost += s.lost
+		r.layers.lost += s.lost
 		if s.err == nil {
 			continue
 		}
-		if err := a.salvage(s.image, s.objects, together, s.err); err != nil {
-			return a.core.fail(err)
+		if err := r.salvage(s.image, s.objects, together, s.err); err != nil {
+			return r.core.fail(err)
 		}
 	}
 	return nil
@@ -455,12 +414,12 @@ type share struct {
 }
 
 // splitByImage divides the plan by image.
-func (a *applier) share() []share {
-	a.shares = a.shares[:0]
-	for img, objects := range a.plan.images {
-		a.shares = append(a.shares, share{image: img, objects: objects})
+func (r *Store) share() []share {
+	r.shares = r.shares[:0]
+	for img, objects := range r.plan.images {
+		r.shares = append(r.shares, share{image: img, objects: objects})
 	}
-	return a.shares
+	return r.shares
 }
 
 const (
@@ -478,45 +437,45 @@ func writerCount(images int, bytes uint64, processors int) int {
 
 // writeImages executes each image's work, in parallel if there is enough of it. Each goroutine has its image's active
 // layer to itself. Closed layers are shared, but change only under core.chain.
-func (a *applier) write(shares []share, locked bool) {
+func (r *Store) write(shares []share, locked bool) {
 	count := 1
 	if len(shares) > 1 {
-		count = writerCount(len(shares), a.plan.bytes, runtime.GOMAXPROCS(0))
+		count = writerCount(len(shares), r.plan.bytes, runtime.GOMAXPROCS(0))
 	}
-	for len(a.writers) < count {
-		a.writers = append(a.writers, &spanWriter{witnesses: a.witnesses})
+	for len(r.writers) < count {
+		r.writers = append(r.writers, &spanWriter{witnesses: r.witnesses})
 	}
 	var next atomic.Int64
 	work := func(w *spanWriter) {
 		for i := int(next.Add(1)) - 1; i < len(shares); i = int(next.Add(1)) - 1 {
-			w.share(&a.plan, &shares[i], locked)
+			w.share(&r.plan, &shares[i], locked)
 		}
 	}
 	var others sync.WaitGroup
-	for _, w := range a.writers[1:count] {
+	for _, w := range r.writers[1:count] {
 		others.Go(func() { work(w) })
 	}
-	work(a.writers[0])
+	work(r.writers[0])
 	others.Wait()
 }
 
 // salvage handles an image whose file has rejected a planned change. It repeats the changes entry by entry, so that the
 // image includes all entries before the first that fails. It quarantines the image from there on, and the other images
 // continue. An error that it returns concerns the whole store.
-func (a *applier) salvage(img *Image, objects []plannedObject, locked bool, cause error) error {
+func (r *Store) salvage(img *Image, objects []plannedObject, locked bool, cause error) error {
 	if !lasting(cause) {
 		return cause
 	}
-	p, w := &a.plan, a.writers[0]
+	p, w := &r.plan, r.writers[0]
 	w.layer = img.active
-	if a.progress.catchingUp() {
-		if a.failed.forgives(img.active.number, p.firstOf(img).position, p.last, cause) {
+	if r.progress.catchingUp() {
+		if r.failed.forgives(img.active.number, p.firstOf(img).position, p.last, cause) {
 			return cause
 		}
 		// Its objects were copied at different positions, so together they show no consistent state.
-		a.catalogue.setAsideAbove(img.active, Aside{From: p.firstOf(img).position, Since: p.firstOf(img).time, Cause: plain(cause)})
+		r.catalogue.setAsideAbove(img.active, Aside{From: p.firstOf(img).position, Since: p.firstOf(img).time, Cause: plain(cause)})
 	} else if refused, err := w.inOrder(p, img, objects, locked); err != nil {
-		if !lasting(err) || a.failed.forgives(img.active.number, refused.position, p.last, err) {
+		if !lasting(err) || r.failed.forgives(img.active.number, refused.position, p.last, err) {
 			return err
 		}
 		img.setAside(Aside{From: refused.position, Since: refused.time, Cause: plain(err)})

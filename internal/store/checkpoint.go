@@ -3,6 +3,7 @@ package store
 import (
 	"bytes"
 	"cmp"
+	"context"
 	"fmt"
 	"slices"
 
@@ -11,72 +12,55 @@ import (
 	"tidemark/events"
 )
 
-// checkpointer takes checkpoints.
-type checkpointer struct {
-	core       *core
-	meta       *metadata
-	files      *layerFiles
-	failed     *failedFiles
-	progress   *progress
-	layers     *layerStore
-	catalogue  *catalogue
-	trash      *Trash
-	operations *operations
-	jobs       *Jobs
-	past       *Past
-	clients    *Clients
-	syncs      int // files at a time
-}
-
 // checkpoint is [Store.Checkpoint] without a context.
-func (cp *checkpointer) checkpoint() (events.Mark, error) {
-	cp.core.checkpointing.Lock()
-	defer cp.core.checkpointing.Unlock()
-	if err := cp.writeBackMost(); err != nil {
+func (r *Store) checkpoint() (events.Mark, error) {
+	r.core.checkpointing.Lock()
+	defer r.core.checkpointing.Unlock()
+	if err := r.writeBackMost(); err != nil {
 		return events.Mark{}, err
 	}
-	return cp.save()
+	return r.syncAndCommit()
 }
 
 // syncAndCommit takes a checkpoint without writing back first. checkpointing is held.
-func (cp *checkpointer) save() (events.Mark, error) {
-	cp.core.applying.Lock()
-	snap, err := cp.gather()
-	cp.core.applying.Unlock()
+func (r *Store) syncAndCommit() (events.Mark, error) {
+	r.core.applying.Lock()
+	snap, err := r.gatherCheckpoint()
+	r.core.applying.Unlock()
 	if err != nil {
 		return events.Mark{}, err
 	}
-	mark, err := cp.commit(snap)
+	mark, err := r.commitCheckpoint(snap)
 	if err != nil || snap == nil || len(snap.freed) == 0 {
 		return mark, err
 	}
-	cp.core.applying.Lock()
-	defer cp.core.applying.Unlock()
-	return mark, cp.layers.punchFreed(snap.freed)
+	r.core.applying.Lock()
+	defer r.core.applying.Unlock()
+	return mark, r.layers.punchFreed(snap.freed)
 }
 
 // commitCheckpoint makes gathered changes durable. snap may be nil. checkpointing is held.
-func (cp *checkpointer) commit(snap *changes) (events.Mark, error) {
+func (r *Store) commitCheckpoint(snap *changes) (events.Mark, error) {
 	if snap == nil {
-		mark, _ := cp.progress.committedNow()
+		mark, _ := r.progress.committedNow()
 		return mark, nil
 	}
-	if err := cp.syncData(snap); err != nil {
-		return events.Mark{}, cp.core.fail(fmt.Errorf("checkpoint %v: %w", snap.commit.state.commit.mark.Position, err))
+	if err := r.syncData(snap); err != nil {
+		return events.Mark{}, r.core.fail(fmt.Errorf("checkpoint %v: %w", snap.commit.state.commit.mark.Position, err))
 	}
 	slices.SortFunc(snap.commit.objects, func(a, b objectRecord) int { return bytes.Compare(a.key[:], b.key[:]) })
-	snap.commit.aside, snap.commit.unsaved = cp.catalogue.asideImages(), cp.failed.unsaved
+	snap.commit.aside, snap.commit.unsaved = r.catalogue.asideImages(), r.failed.unsaved
 	// The commit point: before it a crash leaves the last checkpoint, after it this one.
-	if err := cp.meta.store(&snap.commit); err != nil {
-		return events.Mark{}, cp.core.fail(fmt.Errorf("checkpoint %v: commit: %w", snap.commit.state.commit.mark.Position, err))
+	if err := r.meta.store(&snap.commit); err != nil {
+		return events.Mark{}, r.core.fail(fmt.Errorf("checkpoint %v: commit: %w", snap.commit.state.commit.mark.Position, err))
 	}
-	cp.core.mu.Lock()
-	cp.progress.committed = snap.commit.state.commit
-	cp.core.mu.Unlock()
-	if err := cp.files.settle(snap.fresh); err != nil {
-		return events.Mark{}, cp.core.fail(fmt.Errorf("checkpoint %v: %w", snap.commit.state.commit.mark.Position, err))
+	r.core.mu.Lock()
+	r.progress.committed = snap.commit.state.commit
+	r.core.mu.Unlock()
+	if err := r.files.settle(snap.fresh); err != nil {
+		return events.Mark{}, r.core.fail(fmt.Errorf("checkpoint %v: %w", snap.commit.state.commit.mark.Position, err))
 	}
-	cp.files.bury(snap.doomed)
+	r.files.bury(snap.doomed)
 	return snap.commit.state.commit.mark, nil
 }
 
@@ -84,10 +68,10 @@ func (cp *checkpointer) commit(snap *changes) (events.Mark, error) {
 // the flush of the disk's cache.
 const syncsMax = 8
 
-func (cp *checkpointer) syncData(snap *changes) error {
+func (r *Store) syncData(snap *changes) error {
 	errs := make([]error, len(snap.files))
 	var syncs errgroup.Group
-	syncs.SetLimit(cp.syncs)
+	syncs.SetLimit(r.syncs)
 	for i, l := range snap.files {
 		syncs.Go(func() error {
 			errs[i] = l.file.Sync()
@@ -98,54 +82,54 @@ func (cp *checkpointer) syncData(snap *changes) error {
 		// Only one file is blamed, so that a temporary outage of the disk does not quarantine all images at once.
 		i := slices.IndexFunc(errs, func(err error) bool { return err != nil })
 		l := snap.files[i]
-		return fmt.Errorf("sync layer %d: %w", l.id, cp.failed.noteUnsaved(l.number, cp.progress.appliedNow().Position, errs[i]))
+		return fmt.Errorf("sync layer %d: %w", l.id, r.failed.noteUnsaved(l.number, r.progress.appliedNow().Position, errs[i]))
 	}
-	cp.failed.saved(snap.commit.state.commit.mark.Position)
-	return cp.files.syncNames(snap.fresh)
+	r.failed.saved(snap.commit.state.commit.mark.Position)
+	return r.files.syncNames(snap.fresh)
 }
 
 // gatherCheckpoint collects everything that differs from the metadata, as of the last applied message. It returns nil
 // if nothing does. applying is held.
-func (cp *checkpointer) gather() (*changes, error) {
-	if err := cp.core.usable(); err != nil {
+func (r *Store) gatherCheckpoint() (*changes, error) {
+	if err := r.core.usable(); err != nil {
 		return nil, err
 	}
-	if !cp.differs() {
+	if !r.needsCheckpoint() {
 		return nil, nil
 	}
-	snap := cp.layers.gather(cp.past.used) // first, because it may set metaDirty
+	snap := r.layers.gather(r.past.used) // first, because it may set metaDirty
 	c := &snap.commit
-	if cp.core.altered {
-		cp.catalogue.gatherRecords(c)
-		cp.layers.gatherRecords(c)
-		cp.operations.gatherRecords(c)
-		c.ledger = gatherLedger(cp.jobs, cp.past).store
+	if r.core.altered {
+		r.catalogue.gatherRecords(c)
+		r.layers.gatherRecords(c)
+		r.operations.gatherRecords(c)
+		c.ledger = gatherLedger(r.jobs, r.past).store
 	}
-	cp.progress.gather(c)
-	cp.clients.gather(c)
-	c.trash = cp.trash.record()
-	c.state = cp.state(c.state.objects)
-	cp.core.altered = false
+	r.progress.gather(c)
+	r.clients.gather(c)
+	c.trash = r.trash.record()
+	c.state = r.stateRecord(c.state.objects)
+	r.core.altered = false
 	return snap, nil
 }
 
-func (cp *checkpointer) state(objects uint64) state {
+func (r *Store) stateRecord(objects uint64) state {
 	return state{
-		commit: commitPoint{cp.progress.applied, cp.progress.seq}, reach: cp.progress.reach, syncing: cp.progress.syncing,
-		nextImage: cp.catalogue.nextImage, nextSnapshot: cp.catalogue.nextSnapshot, nextLayer: cp.layers.next, nextFile: cp.files.next,
-		tags: uint64(len(cp.progress.tags)), images: uint64(len(cp.catalogue.images)), snapshots: uint64(len(cp.catalogue.snapshots)),
-		layers: uint64(len(cp.layers.byID)), operations: uint64(len(cp.operations.unfinished)), objects: objects,
-		ledger: cp.past.used || len(cp.jobs.open()) > 0, points: uint64(len(cp.past.points)),
+		commit: commitPoint{r.progress.applied, r.progress.seq}, reach: r.progress.reach, syncing: r.progress.syncing,
+		nextImage: r.catalogue.nextImage, nextSnapshot: r.catalogue.nextSnapshot, nextLayer: r.layers.next, nextFile: r.files.next,
+		tags: uint64(len(r.progress.tags)), images: uint64(len(r.catalogue.images)), snapshots: uint64(len(r.catalogue.snapshots)),
+		layers: uint64(len(r.layers.byID)), operations: uint64(len(r.operations.unfinished)), objects: objects,
+		ledger: r.past.used || len(r.jobs.open()) > 0, points: uint64(len(r.past.points)),
 	}
 }
 
 // needsCheckpoint reports whether a checkpoint would change the metadata. If no object has changed, there is no data to
 // sync either.
-func (cp *checkpointer) differs() bool {
-	if cp.core.altered || cp.progress.committed != (commitPoint{cp.progress.applied, cp.progress.seq}) {
+func (r *Store) needsCheckpoint() bool {
+	if r.core.altered || r.progress.committed != (commitPoint{r.progress.applied, r.progress.seq}) {
 		return true
 	}
-	for _, l := range cp.layers.byID {
+	for _, l := range r.layers.byID {
 		if len(l.changed) > 0 || len(l.gone) > 0 {
 			return true
 		}
@@ -179,10 +163,10 @@ func ripe(load, objectSize uint64) bool { return load >= objectSize || load <= o
 
 // writeBackMost writes back the dirty data, and repeats that for new writes until no more remains than would be in
 // flight anyway. checkpointing is held.
-func (cp *checkpointer) writeBackMost() error {
+func (r *Store) writeBackMost() error {
 	for range writebackPasses {
-		pieces := cp.unwritten(func(_, _ uint64) bool { return true })
-		if err := cp.writeBack(pieces); err != nil || loadOf(pieces) <= pieceLoad+writebackLoad {
+		pieces := r.takeUnwritten(func(_, _ uint64) bool { return true })
+		if err := r.writeBackPieces(pieces); err != nil || loadOf(pieces) <= pieceLoad+writebackLoad {
 			return err
 		}
 	}
@@ -205,10 +189,10 @@ func loadOf(ranges []dirtyRange) (load uint64) {
 
 // takeUnwritten returns, in pieces, the wanted objects that have changed since their last writeback, and resets their
 // load.
-func (cp *checkpointer) unwritten(wanted func(load, objectSize uint64) bool) []dirtyRange {
+func (r *Store) takeUnwritten(wanted func(load, objectSize uint64) bool) []dirtyRange {
 	var objects []dirtyRange
-	cp.core.applying.Lock()
-	for _, l := range cp.layers.byID {
+	r.core.applying.Lock()
+	for _, l := range r.layers.byID {
 		if !l.unsynced {
 			continue
 		}
@@ -217,14 +201,14 @@ func (cp *checkpointer) unwritten(wanted func(load, objectSize uint64) bool) []d
 			if o == nil || o.unwritten == 0 {
 				continue
 			}
-			r := dirtyRange{layer: l, from: index * l.objectSize, to: (index + 1) * l.objectSize}
+			changed := dirtyRange{layer: l, from: index * l.objectSize, to: (index + 1) * l.objectSize}
 			if wanted(uint64(o.unwritten), l.objectSize) {
-				r.load, o.unwritten = uint64(o.unwritten), 0
+				changed.load, o.unwritten = uint64(o.unwritten), 0
 			}
-			objects = append(objects, r)
+			objects = append(objects, changed)
 		}
 	}
-	cp.core.applying.Unlock()
+	r.core.applying.Unlock()
 	return inPieces(objects)
 }
 
@@ -254,8 +238,8 @@ func inPieces(objects []dirtyRange) (pieces []dirtyRange) {
 }
 
 // writeBackPieces writes pieces back, and starts the next ones while it waits for the oldest. checkpointing is held.
-func (cp *checkpointer) writeBack(pieces []dirtyRange) error {
-	if err := cp.core.usable(); err != nil {
+func (r *Store) writeBackPieces(pieces []dirtyRange) error {
+	if err := r.core.usable(); err != nil {
 		return err
 	}
 	begun, underWay := 0, uint64(0)
@@ -266,10 +250,33 @@ func (cp *checkpointer) writeBack(pieces []dirtyRange) error {
 			underWay += p.load
 		}
 		if err := oldest.layer.file.AwaitWriteback(int64(oldest.from), int64(oldest.to-oldest.from)); err != nil {
-			err = cp.failed.noteUnsaved(oldest.layer.number, cp.progress.appliedNow().Position, err)
-			return cp.core.fail(fmt.Errorf("write back layer %d: %w", oldest.layer.id, err))
+			err = r.failed.noteUnsaved(oldest.layer.number, r.progress.appliedNow().Position, err)
+			return r.core.fail(fmt.Errorf("write back layer %d: %w", oldest.layer.id, err))
 		}
 		underWay -= oldest.load
 	}
 	return nil
+}
+
+// Checkpoint makes the applied messages durable, and returns the mark at which the store would reopen after a crash. It
+// first writes back and syncs the data, and then commits versions, allocation and the mark in one transaction. Apply
+// and reads continue meanwhile. Without changes it does nothing. ctx is checked only at the start, because a sync
+// cannot be cancelled.
+//
+// After a failed sync or transaction the state of the disk is unknown, and the kernel may have dropped the pages that
+// it could not write. The store has then failed permanently.
+func (r *Store) Checkpoint(ctx context.Context) (events.Mark, error) {
+	if err := ctx.Err(); err != nil {
+		return events.Mark{}, fmt.Errorf("checkpoint: %w", err)
+	}
+	return r.checkpoint()
+}
+
+// WriteBack writes to disk, in bounded pieces, the applied data that gain nothing by waiting, so that the next
+// checkpoint has less to do. It makes nothing durable. Apply and reads continue meanwhile. An error fails the store as
+// in [Store.Checkpoint], because the kernel may not report it again.
+func (r *Store) WriteBack() error {
+	r.core.checkpointing.Lock()
+	defer r.core.checkpointing.Unlock()
+	return r.writeBackPieces(r.takeUnwritten(ripe))
 }

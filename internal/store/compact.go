@@ -23,6 +23,13 @@ type stepSize struct {
 
 func defaultStep() stepSize { return stepSize{bytes: StepBytes, objects: 1024} }
 
+// checkpointer is the part of a [Store] that compaction needs to make its work durable.
+type checkpointer interface {
+	checkpoint() (events.Mark, error)
+	gatherCheckpoint() (*changes, error)
+	commitCheckpoint(snap *changes) (events.Mark, error)
+}
+
 // Compactor merges a store's layers and detaches clones from their parents, in bounded steps.
 type Compactor struct {
 	core         *core
@@ -32,7 +39,7 @@ type Compactor struct {
 	trash        *Trash
 	jobs         *Jobs
 	past         *Past
-	checkpointer *checkpointer
+	checkpointer checkpointer
 
 	disk  Disk // nil: unlimited space
 	step  stepSize

@@ -36,7 +36,7 @@ type crashImage struct {
 
 // inTurn has a replica sync one file after the other, so that where it crashes follows from the seed.
 func inTurn(r *Store) *Store {
-	r.checkpointer.syncs = 1
+	r.syncs = 1
 	return r
 }
 

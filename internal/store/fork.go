@@ -74,7 +74,7 @@ func (f *Fork) begin(source *Store) error {
 		return fault.New(fault.NotReady, "%w", ErrSyncing)
 	}
 	// Checkpoint first, so that after a crash the source cannot find a shared layer active and write to it.
-	if _, err := source.checkpointer.checkpoint(); err != nil {
+	if _, err := source.checkpoint(); err != nil {
 		return err
 	}
 	r := f.replica
@@ -186,7 +186,7 @@ func (f *Fork) step() error {
 	r := f.replica
 	r.core.applying.Lock()
 	defer r.core.applying.Unlock()
-	err := r.applier.applyMessages(f.pending)
+	err := r.applyMessages(f.pending)
 	clear(f.pending)
 	f.pending = f.pending[:0]
 	if errors.Is(err, ErrNoRestorePoint) {
@@ -234,7 +234,7 @@ func (f *Fork) Settle(ctx context.Context, at events.Instant) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
-	if _, err := r.checkpointer.save(); err != nil { // no gradual writeback: the caller waits, and only one replay's data are dirty
+	if _, err := r.syncAndCommit(); err != nil { // no gradual writeback: the caller waits, and only one replay's data are dirty
 		return err
 	}
 	if err := r.Close(); err != nil {

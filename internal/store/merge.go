@@ -28,11 +28,11 @@ func (c *Compactor) mergeStep(lower, upper *layer) (again bool, err error) {
 		return false, nil
 	}
 	if upper.objects.any() {
-		snap, err := c.checkpointer.gather()
+		snap, err := c.checkpointer.gatherCheckpoint()
 		if err != nil {
 			return false, err
 		}
-		if _, err := c.checkpointer.commit(snap); err != nil {
+		if _, err := c.checkpointer.commitCheckpoint(snap); err != nil {
 			return false, err
 		}
 		if snap != nil {

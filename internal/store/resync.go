@@ -53,7 +53,7 @@ func (r *Store) SetResynced(number uint64) error {
 	if known {
 		return nil
 	}
-	if _, err := r.checkpointer.checkpoint(); err != nil {
+	if _, err := r.checkpoint(); err != nil {
 		return fmt.Errorf("note resync %d: %w", number, err)
 	}
 	return nil
@@ -67,7 +67,7 @@ func (r *Store) TakePlace(number uint64, keep string) error {
 	if err := r.progress.takePlace(number, keep); err != nil {
 		return fmt.Errorf("take the place of another copy: %w", err)
 	}
-	if _, err := r.checkpointer.checkpoint(); err != nil {
+	if _, err := r.checkpoint(); err != nil {
 		return fmt.Errorf("take the place of another copy: %w", err)
 	}
 	return nil
@@ -201,7 +201,7 @@ func (r *Store) TakePlaceInJournal(keep string) error {
 	if !consistent {
 		return fault.New(fault.NotReady, "take the place of another copy: %w", ErrSyncing)
 	}
-	if _, err := r.checkpointer.checkpoint(); err != nil {
+	if _, err := r.checkpoint(); err != nil {
 		return fmt.Errorf("take the place of another copy: %w", err)
 	}
 	return nil
@@ -293,6 +293,6 @@ func (r *Store) KeepOnlyTrash() (left bool, err error) {
 	r.jobs.set(nil)
 	r.past.replace(events.HistoryConfigured{}, nil)
 	r.core.applying.Unlock()
-	_, err = r.checkpointer.checkpoint()
+	_, err = r.checkpoint()
 	return true, err
 }

@@ -29,7 +29,7 @@ func twoCopies(t *testing.T) (dir string, old, fresh events.Mark) {
 			j.random(6)
 			mustApply(t, r, j.messages[len(j.messages)-1])
 		}
-		if _, err := r.checkpointer.checkpoint(); err != nil {
+		if _, err := r.checkpoint(); err != nil {
 			t.Fatal(err)
 		}
 		if err := r.Close(); err != nil {

@@ -24,27 +24,33 @@ type Store struct {
 	meta *metadata
 	core *core
 
-	notes        *Notes
-	files        *layerFiles
-	failed       *failedFiles
-	progress     *progress
-	layers       *layerStore
-	catalogue    *catalogue
-	trash        *Trash
-	operations   *operations
-	jobs         *Jobs
-	past         *Past
-	clients      *Clients
-	reader       *Reader
-	witnesses    *Witnesses
-	checkpointer *checkpointer
-	compactor    *Compactor
-	applier      *applier
+	notes      *Notes
+	files      *layerFiles
+	failed     *failedFiles
+	progress   *progress
+	layers     *layerStore
+	catalogue  *catalogue
+	trash      *Trash
+	operations *operations
+	jobs       *Jobs
+	past       *Past
+	clients    *Clients
+	reader     *Reader
+	witnesses  *Witnesses
+	compactor  *Compactor
+
+	syncs int // how many files a checkpoint syncs at a time
+
+	// Buffers of the current step, guarded by core.applying.
+	plan     plan
+	verdicts []decision
+	shares   []share
+	writers  []*spanWriter // one per writing goroutine
 }
 
 // newStore creates the empty parts of a store and connects them.
 func assemble(fsys vfs.FS, dir string, lock io.Closer, meta *metadata) *Store {
-	r := &Store{dir: dir, lock: lock, meta: meta, core: &core{}, notes: newNotes(fsys, dir)}
+	r := &Store{dir: dir, lock: lock, meta: meta, core: &core{}, notes: newNotes(fsys, dir), syncs: syncsMax}
 	r.files = &layerFiles{FS: fsys, dir: dir}
 	r.failed = &failedFiles{meta: meta}
 	r.progress = &progress{core: r.core}
@@ -53,7 +59,7 @@ func assemble(fsys vfs.FS, dir string, lock io.Closer, meta *metadata) *Store {
 		core: r.core, progress: r.progress, layers: r.layers,
 		images: make(map[events.ImageID]*Image), names: make(map[string]*Image), snapshots: make(map[events.SnapshotID]*Snapshot),
 	}
-	r.trash = &Trash{core: r.core, progress: r.progress, layers: r.layers, catalogue: r.catalogue}
+	r.trash = &Trash{core: r.core, progress: r.progress, layers: r.layers, catalogue: r.catalogue, checkpoint: r.checkpoint}
 	r.operations = &operations{core: r.core, catalogue: r.catalogue}
 	r.past = &Past{
 		core: r.core, layers: r.layers, catalogue: r.catalogue, changed: make(chan struct{}),
@@ -63,20 +69,12 @@ func assemble(fsys vfs.FS, dir string, lock io.Closer, meta *metadata) *Store {
 	r.clients = &Clients{catalogue: r.catalogue}
 	r.reader = &Reader{core: r.core, progress: r.progress, layers: r.layers, catalogue: r.catalogue}
 	r.witnesses = &Witnesses{core: r.core, progress: r.progress, catalogue: r.catalogue, operations: r.operations}
-	r.checkpointer = &checkpointer{
-		core: r.core, meta: meta, files: r.files, failed: r.failed, progress: r.progress, layers: r.layers,
-		catalogue: r.catalogue, trash: r.trash, operations: r.operations, jobs: r.jobs, past: r.past, clients: r.clients, syncs: syncsMax,
-	}
 	r.compactor = &Compactor{
 		core: r.core, progress: r.progress, layers: r.layers, catalogue: r.catalogue, trash: r.trash,
-		jobs: r.jobs, past: r.past, checkpointer: r.checkpointer, step: defaultStep(),
-	}
-	r.applier = &applier{
-		core: r.core, failed: r.failed, progress: r.progress, layers: r.layers, catalogue: r.catalogue,
-		operations: r.operations, witnesses: r.witnesses, clients: r.clients,
+		jobs: r.jobs, past: r.past, checkpointer: r, step: defaultStep(),
 	}
 	// These point to parts that are created later.
-	r.layers.bad, r.catalogue.trash, r.trash.checkpoint = &r.reader.bad, r.trash, r.checkpointer.checkpoint
+	r.layers.bad, r.catalogue.trash = &r.reader.bad, r.trash
 	r.catalogue.past, r.operations.jobs, r.past.jobs, r.past.pinned = r.past, r.jobs, r.jobs, r.compactor.held
 	return r
 }
@@ -158,7 +156,7 @@ func (r *Store) Rewind(to events.Mark) error {
 	if err := r.progress.rewind(to); err != nil {
 		return err
 	}
-	_, err := r.checkpointer.checkpoint()
+	_, err := r.checkpoint()
 	return err
 }
 
@@ -180,7 +178,7 @@ func (r *Store) JournalReplaced() error {
 	r.core.applying.Lock()
 	r.progress.newJournal, r.core.altered = false, true
 	r.core.applying.Unlock()
-	_, err := r.checkpointer.checkpoint()
+	_, err := r.checkpoint()
 	return err
 }
 
@@ -195,7 +193,7 @@ func (r *Store) ContinueBehind(sequence uint64) error {
 	r.core.mu.Unlock()
 	r.core.altered = true
 	r.core.applying.Unlock()
-	mark, err := r.checkpointer.checkpoint()
+	mark, err := r.checkpoint()
 	if err != nil {
 		return fmt.Errorf("continue behind message %d: %w", sequence, err)
 	}
@@ -230,7 +228,7 @@ func (r *Store) ContinueIn(sequence uint64) error {
 	r.core.mu.Unlock()
 	r.progress.newJournal, r.core.altered = false, true
 	r.core.applying.Unlock()
-	if _, err := r.checkpointer.checkpoint(); err != nil {
+	if _, err := r.checkpoint(); err != nil {
 		return fmt.Errorf("continue behind message %d: %w", sequence, err)
 	}
 	return nil

@@ -66,7 +66,7 @@ func (r *Store) BeginSync(start SyncStart) error {
 	if err := r.adopt(start); err != nil {
 		return fmt.Errorf("begin the first sync: %w", err)
 	}
-	if _, err := r.checkpointer.checkpoint(); err != nil {
+	if _, err := r.checkpoint(); err != nil {
 		return fmt.Errorf("begin the first sync: %w", err)
 	}
 	return nil
@@ -285,7 +285,7 @@ func (r *Store) EndSync(reached, logged events.Position) error {
 	if err := r.progress.endSync(reached, logged); err != nil {
 		return fmt.Errorf("end the first sync: %w", err)
 	}
-	if _, err := r.checkpointer.checkpoint(); err != nil {
+	if _, err := r.checkpoint(); err != nil {
 		return fmt.Errorf("end the first sync: %w", err)
 	}
 	return nil
