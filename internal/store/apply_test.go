@@ -70,7 +70,7 @@ func TestGapAndDivergence(t *testing.T) {
 				t.Errorf("%s: %v", c.name, err)
 			case c.diverged && fault.CodeOf(err) != fault.SplitBrain:
 				t.Errorf("%s: code %s", c.name, fault.CodeOf(err))
-			case !c.diverged && (!errors.As(err, &gap) || gap.Behind() != c.behind):
+			case !c.diverged && (!errors.As(err, &gap) || gap.AlreadyApplied() != c.behind):
 				t.Errorf("%s: %v", c.name, err)
 			}
 		}

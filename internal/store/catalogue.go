@@ -16,11 +16,11 @@ import (
 // catalogue holds a store's images with their names and snapshots. It validates and applies facts, and drops layers
 // that are no longer referenced.
 type catalogue struct {
-	core     *core
-	progress *progress
-	layers   *layerStore
-	trash    *Trash
-	past     *Past
+	core          *core
+	progress      *progress
+	layers        *layerStore
+	trash         *Trash
+	restorePoints *RestorePoints
 
 	// Guarded by core.mu.
 	images map[events.ImageID]*Image
@@ -95,7 +95,7 @@ func (cat *catalogue) references() map[*layer]int {
 	for _, t := range cat.trash.images {
 		refs[t.Content.layer]++
 	}
-	for id, n := range cat.past.held {
+	for id, n := range cat.restorePoints.layerRefs {
 		refs[cat.layers.byID[id]] += n
 	}
 	return refs
@@ -136,9 +136,9 @@ func (cat *catalogue) live() layerSet {
 }
 
 // liveWithRestorePoints is live plus the chains of restore points.
-func (cat *catalogue) liveWithPast() layerSet {
+func (cat *catalogue) liveWithRestorePoints() layerSet {
 	live := cat.live()
-	for id := range cat.past.held {
+	for id := range cat.restorePoints.layerRefs {
 		live.add(cat.layers.byID[id])
 	}
 	return live
@@ -155,9 +155,9 @@ func (cat *catalogue) snapshotted() map[*layer]bool {
 
 // layerGroup returns a layer of an image and the layers below it that only restore points prevent from being merged
 // into it. Users see them as one layer.
-func (cat *catalogue) stretch(img *Image, l *layer) []*layer {
+func (cat *catalogue) layerGroup(img *Image, l *layer) []*layer {
 	all := []*layer{l}
-	for l = l.parent; l != nil && l.owner == img.id && cat.past.held[l.id] > 0; l = l.parent {
+	for l = l.parent; l != nil && l.owner == img.id && cat.restorePoints.layerRefs[l.id] > 0; l = l.parent {
 		if slices.ContainsFunc(img.snapshots, func(s *Snapshot) bool { return s.layer == l }) {
 			break
 		}
@@ -169,7 +169,7 @@ func (cat *catalogue) stretch(img *Image, l *layer) []*layer {
 // usage returns how many objects of a layer group hold data, and how many bytes. For several layers these are upper
 // bounds.
 func (cat *catalogue) usage(img *Image, top *layer) (objects, bytes uint64) {
-	for _, l := range cat.stretch(img, top) {
+	for _, l := range cat.layerGroup(img, top) {
 		objects, bytes = objects+l.filled, bytes+l.used*BlockSize
 	}
 	return min(objects, top.objects.count), min(bytes, blockEnd(top.size))
@@ -178,7 +178,7 @@ func (cat *catalogue) usage(img *Image, top *layer) (objects, bytes uint64) {
 // layerRecords returns the records of all layers by number, except those that only the local trash references.
 func (cat *catalogue) layerRecords() []LayerRecord {
 	out := make([]LayerRecord, 0, len(cat.layers.byID))
-	for l := range cat.liveWithPast() {
+	for l := range cat.liveWithRestorePoints() {
 		out = append(out, l.record())
 	}
 	slices.SortFunc(out, func(a, b LayerRecord) int { return cmp.Compare(a.ID, b.ID) })
@@ -281,8 +281,8 @@ func (cat *catalogue) load(tx *bbolt.Tx, s state) error {
 		return err
 	}
 	cat.nextImage, cat.nextSnapshot = s.nextImage, s.nextSnapshot
-	cat.arrange(&rs)
-	cat.core.altered = false
+	cat.build(&rs)
+	cat.core.metaDirty = false
 	for _, img := range cat.images {
 		img.stale, img.recorded = false, true
 	}
@@ -293,7 +293,7 @@ func (cat *catalogue) load(tx *bbolt.Tx, s state) error {
 }
 
 // build creates images and snapshots from validated records. Their layers must exist.
-func (cat *catalogue) arrange(rs *records) {
+func (cat *catalogue) build(rs *records) {
 	for _, record := range rs.images {
 		img := cat.newImage(record.ID, record.ObjectSize, record.Size, record.Version)
 		cat.addImage(img, cat.layers.byID[record.Layer], attributes{
@@ -334,7 +334,7 @@ type Outline struct {
 // outline is [Store.Outline] for a caller that holds applying.
 func (cat *catalogue) outline(unfinished []Operation) Outline {
 	o := Outline{
-		History: cat.progress.identityNow().History, Mark: cat.progress.appliedNow(), Unfinished: slices.Clone(unfinished),
+		History: cat.progress.currentIdentity().History, Mark: cat.progress.currentApplied(), Unfinished: slices.Clone(unfinished),
 		NextImage: cat.nextImage, NextSnapshot: cat.nextSnapshot,
 	}
 	for _, img := range cat.images {

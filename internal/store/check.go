@@ -174,11 +174,11 @@ func (img *Image) check(fact events.Event) error {
 		if n := len(a.snapshots); n > 0 {
 			return fault.New(fault.Busy, "image %q has %d snapshots", a.names[0], n)
 		}
-		if j, ok := cat.past.jobs.Find(func(j Job) bool { return j.Mirrors() && j.About(img.id) }); ok {
+		if j, ok := cat.restorePoints.jobs.Find(func(j Job) bool { return j.Mirrors() && j.About(img.id) }); ok {
 			return fault.New(fault.Busy, "image %q is in job %v, which is ready", a.names[0], j.ID())
 		}
 	case events.ImageRenamed:
-		if err := img.checkOwn(e.From); err != nil {
+		if err := img.checkHasName(e.From); err != nil {
 			return err
 		}
 		return cat.checkName(e.To)
@@ -188,7 +188,7 @@ func (img *Image) check(fact events.Event) error {
 		}
 		return cat.checkName(e.Name)
 	case events.ImageUnlinked:
-		if err := img.checkOwn(e.Name); err != nil {
+		if err := img.checkHasName(e.Name); err != nil {
 			return err
 		}
 		if len(a.names) == 1 {
@@ -222,7 +222,7 @@ func (img *Image) readOnly() error {
 }
 
 // checkHasName checks that the image has a name.
-func (img *Image) checkOwn(name string) error {
+func (img *Image) checkHasName(name string) error {
 	if !slices.Contains(img.names, name) {
 		return fault.New(fault.NotFound, "image %q has no name %.40q: %w", img.names[0], name, ErrNotFound)
 	}
@@ -468,7 +468,7 @@ func readRecords(tx *bbolt.Tx, s state) (rs records, layers []layerRecord, err e
 	err = each(tx, bucketImages, 4, s.images, func(key []byte, d *decoder) error {
 		record := d.graftedImage()
 		rs.images = append(rs.images, record)
-		return misplaced(d, key, uint32(record.ID))
+		return checkKey(d, key, uint32(record.ID))
 	})
 	if err != nil {
 		return rs, nil, err
@@ -476,7 +476,7 @@ func readRecords(tx *bbolt.Tx, s state) (rs records, layers []layerRecord, err e
 	err = each(tx, bucketSnapshots, 4, s.snapshots, func(key []byte, d *decoder) error {
 		record := d.snapshot()
 		rs.snapshots = append(rs.snapshots, record)
-		return misplaced(d, key, uint32(record.ID))
+		return checkKey(d, key, uint32(record.ID))
 	})
 	if err != nil {
 		return rs, nil, err
@@ -489,14 +489,14 @@ func readRecords(tx *bbolt.Tx, s state) (rs records, layers []layerRecord, err e
 		}
 		taken[record.number] = true
 		rs.layers, layers = append(rs.layers, record.LayerRecord), append(layers, record)
-		return misplaced(d, key, uint32(record.ID))
+		return checkKey(d, key, uint32(record.ID))
 	})
 	return rs, layers, err
 }
 
 // checkKey returns an error for a record that is stored under the wrong key. It leaves undecodable records to the
 // function each.
-func misplaced(d *decoder, key []byte, id uint32) error {
+func checkKey(d *decoder, key []byte, id uint32) error {
 	if !d.failed && id != binary.BigEndian.Uint32(key) {
 		return corrupt("record %d in the metadata lies under %x", id, key)
 	}

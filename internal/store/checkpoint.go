@@ -13,54 +13,54 @@ import (
 )
 
 // checkpoint is [Store.Checkpoint] without a context.
-func (r *Store) checkpoint() (events.Mark, error) {
-	r.core.checkpointing.Lock()
-	defer r.core.checkpointing.Unlock()
-	if err := r.writeBackMost(); err != nil {
+func (st *Store) checkpoint() (events.Mark, error) {
+	st.core.checkpointing.Lock()
+	defer st.core.checkpointing.Unlock()
+	if err := st.writeBackMost(); err != nil {
 		return events.Mark{}, err
 	}
-	return r.syncAndCommit()
+	return st.syncAndCommit()
 }
 
 // syncAndCommit takes a checkpoint without writing back first. checkpointing is held.
-func (r *Store) syncAndCommit() (events.Mark, error) {
-	r.core.applying.Lock()
-	snap, err := r.gatherCheckpoint()
-	r.core.applying.Unlock()
+func (st *Store) syncAndCommit() (events.Mark, error) {
+	st.core.applying.Lock()
+	snap, err := st.gatherCheckpoint()
+	st.core.applying.Unlock()
 	if err != nil {
 		return events.Mark{}, err
 	}
-	mark, err := r.commitCheckpoint(snap)
+	mark, err := st.commitCheckpoint(snap)
 	if err != nil || snap == nil || len(snap.freed) == 0 {
 		return mark, err
 	}
-	r.core.applying.Lock()
-	defer r.core.applying.Unlock()
-	return mark, r.layers.punchFreed(snap.freed)
+	st.core.applying.Lock()
+	defer st.core.applying.Unlock()
+	return mark, st.layers.punchFreed(snap.freed)
 }
 
 // commitCheckpoint makes gathered changes durable. snap may be nil. checkpointing is held.
-func (r *Store) commitCheckpoint(snap *changes) (events.Mark, error) {
+func (st *Store) commitCheckpoint(snap *checkpointData) (events.Mark, error) {
 	if snap == nil {
-		mark, _ := r.progress.committedNow()
+		mark, _ := st.progress.currentCommitted()
 		return mark, nil
 	}
-	if err := r.syncData(snap); err != nil {
-		return events.Mark{}, r.core.fail(fmt.Errorf("checkpoint %v: %w", snap.commit.state.commit.mark.Position, err))
+	if err := st.syncData(snap); err != nil {
+		return events.Mark{}, st.core.fail(fmt.Errorf("checkpoint %v: %w", snap.commit.state.commit.mark.Position, err))
 	}
 	slices.SortFunc(snap.commit.objects, func(a, b objectRecord) int { return bytes.Compare(a.key[:], b.key[:]) })
-	snap.commit.aside, snap.commit.unsaved = r.catalogue.asideImages(), r.failed.unsaved
+	snap.commit.quarantined, snap.commit.fileFailures = st.catalogue.quarantinedImages(), st.failed.failures
 	// The commit point: before it a crash leaves the last checkpoint, after it this one.
-	if err := r.meta.store(&snap.commit); err != nil {
-		return events.Mark{}, r.core.fail(fmt.Errorf("checkpoint %v: commit: %w", snap.commit.state.commit.mark.Position, err))
+	if err := st.meta.store(&snap.commit); err != nil {
+		return events.Mark{}, st.core.fail(fmt.Errorf("checkpoint %v: commit: %w", snap.commit.state.commit.mark.Position, err))
 	}
-	r.core.mu.Lock()
-	r.progress.committed = snap.commit.state.commit
-	r.core.mu.Unlock()
-	if err := r.files.settle(snap.fresh); err != nil {
-		return events.Mark{}, r.core.fail(fmt.Errorf("checkpoint %v: %w", snap.commit.state.commit.mark.Position, err))
+	st.core.mu.Lock()
+	st.progress.committed = snap.commit.state.commit
+	st.core.mu.Unlock()
+	if err := st.files.clearMarkers(snap.fresh); err != nil {
+		return events.Mark{}, st.core.fail(fmt.Errorf("checkpoint %v: %w", snap.commit.state.commit.mark.Position, err))
 	}
-	r.files.bury(snap.doomed)
+	st.files.removeFiles(snap.dropped)
 	return snap.commit.state.commit.mark, nil
 }
 
@@ -68,10 +68,10 @@ func (r *Store) commitCheckpoint(snap *changes) (events.Mark, error) {
 // the flush of the disk's cache.
 const syncsMax = 8
 
-func (r *Store) syncData(snap *changes) error {
+func (st *Store) syncData(snap *checkpointData) error {
 	errs := make([]error, len(snap.files))
 	var syncs errgroup.Group
-	syncs.SetLimit(r.syncs)
+	syncs.SetLimit(st.syncs)
 	for i, l := range snap.files {
 		syncs.Go(func() error {
 			errs[i] = l.file.Sync()
@@ -82,54 +82,54 @@ func (r *Store) syncData(snap *changes) error {
 		// Only one file is blamed, so that a temporary outage of the disk does not quarantine all images at once.
 		i := slices.IndexFunc(errs, func(err error) bool { return err != nil })
 		l := snap.files[i]
-		return fmt.Errorf("sync layer %d: %w", l.id, r.failed.noteUnsaved(l.number, r.progress.appliedNow().Position, errs[i]))
+		return fmt.Errorf("sync layer %d: %w", l.id, st.failed.recordFailure(l.number, st.progress.currentApplied().Position, errs[i]))
 	}
-	r.failed.saved(snap.commit.state.commit.mark.Position)
-	return r.files.syncNames(snap.fresh)
+	st.failed.clearUpTo(snap.commit.state.commit.mark.Position)
+	return st.files.syncNames(snap.fresh)
 }
 
 // gatherCheckpoint collects everything that differs from the metadata, as of the last applied message. It returns nil
 // if nothing does. applying is held.
-func (r *Store) gatherCheckpoint() (*changes, error) {
-	if err := r.core.usable(); err != nil {
+func (st *Store) gatherCheckpoint() (*checkpointData, error) {
+	if err := st.core.usable(); err != nil {
 		return nil, err
 	}
-	if !r.needsCheckpoint() {
+	if !st.needsCheckpoint() {
 		return nil, nil
 	}
-	snap := r.layers.gather(r.past.used) // first, because it may set metaDirty
+	snap := st.layers.gather(st.restorePoints.used) // first, because it may set metaDirty
 	c := &snap.commit
-	if r.core.altered {
-		r.catalogue.gatherRecords(c)
-		r.layers.gatherRecords(c)
-		r.operations.gatherRecords(c)
-		c.ledger = gatherLedger(r.jobs, r.past).store
+	if st.core.metaDirty {
+		st.catalogue.gatherRecords(c)
+		st.layers.gatherRecords(c)
+		st.operations.gatherRecords(c)
+		c.jobsAndPoints = gatherJobsAndPoints(st.jobs, st.restorePoints).store
 	}
-	r.progress.gather(c)
-	r.clients.gather(c)
-	c.trash = r.trash.record()
-	c.state = r.stateRecord(c.state.objects)
-	r.core.altered = false
+	st.progress.gather(c)
+	st.clients.gather(c)
+	c.trash = st.trash.record()
+	c.state = st.stateRecord(c.state.objects)
+	st.core.metaDirty = false
 	return snap, nil
 }
 
-func (r *Store) stateRecord(objects uint64) state {
+func (st *Store) stateRecord(objects uint64) state {
 	return state{
-		commit: commitPoint{r.progress.applied, r.progress.seq}, reach: r.progress.reach, syncing: r.progress.syncing,
-		nextImage: r.catalogue.nextImage, nextSnapshot: r.catalogue.nextSnapshot, nextLayer: r.layers.next, nextFile: r.files.next,
-		tags: uint64(len(r.progress.tags)), images: uint64(len(r.catalogue.images)), snapshots: uint64(len(r.catalogue.snapshots)),
-		layers: uint64(len(r.layers.byID)), operations: uint64(len(r.operations.unfinished)), objects: objects,
-		ledger: r.past.used || len(r.jobs.open()) > 0, points: uint64(len(r.past.points)),
+		commit: commitPoint{st.progress.applied, st.progress.seq}, reach: st.progress.reach, syncing: st.progress.syncing,
+		nextImage: st.catalogue.nextImage, nextSnapshot: st.catalogue.nextSnapshot, nextLayer: st.layers.next, nextFile: st.files.next,
+		tags: uint64(len(st.progress.tags)), images: uint64(len(st.catalogue.images)), snapshots: uint64(len(st.catalogue.snapshots)),
+		layers: uint64(len(st.layers.byID)), operations: uint64(len(st.operations.unfinished)), objects: objects,
+		extended: st.restorePoints.used || len(st.jobs.open()) > 0, points: uint64(len(st.restorePoints.points)),
 	}
 }
 
 // needsCheckpoint reports whether a checkpoint would change the metadata. If no object has changed, there is no data to
 // sync either.
-func (r *Store) needsCheckpoint() bool {
-	if r.core.altered || r.progress.committed != (commitPoint{r.progress.applied, r.progress.seq}) {
+func (st *Store) needsCheckpoint() bool {
+	if st.core.metaDirty || st.progress.committed != (commitPoint{st.progress.applied, st.progress.seq}) {
 		return true
 	}
-	for _, l := range r.layers.byID {
+	for _, l := range st.layers.byID {
 		if len(l.changed) > 0 || len(l.gone) > 0 {
 			return true
 		}
@@ -159,14 +159,16 @@ const sparsePart = 64
 // worthEarlyWriteback reports whether an object loses nothing by being written back before the checkpoint: it is either
 // fully or very sparsely written. In between, waiting blocks gain neighbours. Writing them early would double the
 // number of disk writes, which costs more than the overlap gains.
-func ripe(load, objectSize uint64) bool { return load >= objectSize || load <= objectSize/sparsePart }
+func worthEarlyWriteback(load, objectSize uint64) bool {
+	return load >= objectSize || load <= objectSize/sparsePart
+}
 
 // writeBackMost writes back the dirty data, and repeats that for new writes until no more remains than would be in
 // flight anyway. checkpointing is held.
-func (r *Store) writeBackMost() error {
+func (st *Store) writeBackMost() error {
 	for range writebackPasses {
-		pieces := r.takeUnwritten(func(_, _ uint64) bool { return true })
-		if err := r.writeBackPieces(pieces); err != nil || loadOf(pieces) <= pieceLoad+writebackLoad {
+		pieces := st.takeUnwritten(func(_, _ uint64) bool { return true })
+		if err := st.writeBackPieces(pieces); err != nil || loadOf(pieces) <= pieceLoad+writebackLoad {
 			return err
 		}
 	}
@@ -189,10 +191,10 @@ func loadOf(ranges []dirtyRange) (load uint64) {
 
 // takeUnwritten returns, in pieces, the wanted objects that have changed since their last writeback, and resets their
 // load.
-func (r *Store) takeUnwritten(wanted func(load, objectSize uint64) bool) []dirtyRange {
+func (st *Store) takeUnwritten(wanted func(load, objectSize uint64) bool) []dirtyRange {
 	var objects []dirtyRange
-	r.core.applying.Lock()
-	for _, l := range r.layers.byID {
+	st.core.applying.Lock()
+	for _, l := range st.layers.byID {
 		if !l.unsynced {
 			continue
 		}
@@ -208,7 +210,7 @@ func (r *Store) takeUnwritten(wanted func(load, objectSize uint64) bool) []dirty
 			objects = append(objects, changed)
 		}
 	}
-	r.core.applying.Unlock()
+	st.core.applying.Unlock()
 	return inPieces(objects)
 }
 
@@ -238,22 +240,22 @@ func inPieces(objects []dirtyRange) (pieces []dirtyRange) {
 }
 
 // writeBackPieces writes pieces back, and starts the next ones while it waits for the oldest. checkpointing is held.
-func (r *Store) writeBackPieces(pieces []dirtyRange) error {
-	if err := r.core.usable(); err != nil {
+func (st *Store) writeBackPieces(pieces []dirtyRange) error {
+	if err := st.core.usable(); err != nil {
 		return err
 	}
-	begun, underWay := 0, uint64(0)
+	begun, inFlight := 0, uint64(0)
 	for _, oldest := range pieces {
-		for ; begun < len(pieces) && underWay <= writebackLoad; begun++ {
+		for ; begun < len(pieces) && inFlight <= writebackLoad; begun++ {
 			p := pieces[begun]
 			p.layer.file.StartWriteback(int64(p.from), int64(p.to-p.from))
-			underWay += p.load
+			inFlight += p.load
 		}
 		if err := oldest.layer.file.AwaitWriteback(int64(oldest.from), int64(oldest.to-oldest.from)); err != nil {
-			err = r.failed.noteUnsaved(oldest.layer.number, r.progress.appliedNow().Position, err)
-			return r.core.fail(fmt.Errorf("write back layer %d: %w", oldest.layer.id, err))
+			err = st.failed.recordFailure(oldest.layer.number, st.progress.currentApplied().Position, err)
+			return st.core.fail(fmt.Errorf("write back layer %d: %w", oldest.layer.id, err))
 		}
-		underWay -= oldest.load
+		inFlight -= oldest.load
 	}
 	return nil
 }
@@ -265,18 +267,18 @@ func (r *Store) writeBackPieces(pieces []dirtyRange) error {
 //
 // After a failed sync or transaction the state of the disk is unknown, and the kernel may have dropped the pages that
 // it could not write. The store has then failed permanently.
-func (r *Store) Checkpoint(ctx context.Context) (events.Mark, error) {
+func (st *Store) Checkpoint(ctx context.Context) (events.Mark, error) {
 	if err := ctx.Err(); err != nil {
 		return events.Mark{}, fmt.Errorf("checkpoint: %w", err)
 	}
-	return r.checkpoint()
+	return st.checkpoint()
 }
 
 // WriteBack writes to disk, in bounded pieces, the applied data that gain nothing by waiting, so that the next
 // checkpoint has less to do. It makes nothing durable. Apply and reads continue meanwhile. An error fails the store as
 // in [Store.Checkpoint], because the kernel may not report it again.
-func (r *Store) WriteBack() error {
-	r.core.checkpointing.Lock()
-	defer r.core.checkpointing.Unlock()
-	return r.writeBackPieces(r.takeUnwritten(ripe))
+func (st *Store) WriteBack() error {
+	st.core.checkpointing.Lock()
+	defer st.core.checkpointing.Unlock()
+	return st.writeBackPieces(st.takeUnwritten(worthEarlyWriteback))
 }

@@ -40,7 +40,7 @@ func TestInPieces(t *testing.T) {
 func TestRipe(t *testing.T) {
 	const size = ObjectSizeDefault
 	for load, want := range map[uint64]bool{writeLoad(BlockSize): true, size / sparsePart: true, size/sparsePart + 1: false, size - 1: false, size: true} {
-		if got := ripe(load, size); got != want {
+		if got := worthEarlyWriteback(load, size); got != want {
 			t.Errorf("a load of %d: %v", load, got)
 		}
 	}

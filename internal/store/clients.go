@@ -78,7 +78,7 @@ func (cs *Clients) fold(e *events.Entry, position events.Position) {
 	cs.table.Fold(e, position)
 	cs.stale = true
 	if e.Version != 0 {
-		cs.table.Replay(position, cs.given(e)...)
+		cs.table.Replay(position, cs.versionedBy(e)...)
 	}
 	if _, finish := e.Event.(events.OperationFinished); finish {
 		cs.table.Prune(func(id events.ImageID) bool { return cs.catalogue.images[id] != nil })
@@ -86,7 +86,7 @@ func (cs *Clients) fold(e *events.Entry, position events.Position) {
 }
 
 // versionedBy returns the images to which a replayed entry has assigned its version.
-func (cs *Clients) given(e *events.Entry) (images []events.ImageID) {
+func (cs *Clients) versionedBy(e *events.Entry) (images []events.ImageID) {
 	if image, _, _, changes := events.Range(e.Event); changes {
 		return []events.ImageID{image}
 	}
@@ -115,12 +115,12 @@ func (cs *Clients) gather(c *commit) {
 	defer cs.mu.Unlock()
 	if cs.stale {
 		table := cs.table.Clone()
-		c.clients, cs.stale = func(tx *bbolt.Tx) error { return putJSON(tx, bucketReplica, []byte(keyClients), table) }, false
+		c.clients, cs.stale = func(tx *bbolt.Tx) error { return putJSON(tx, bucketMain, []byte(keyClients), table) }, false
 	}
 }
 
 func (cs *Clients) load(tx *bbolt.Tx) error {
-	if tx.Bucket([]byte(bucketReplica)).Get([]byte(keyClients)) == nil {
+	if tx.Bucket([]byte(bucketMain)).Get([]byte(keyClients)) == nil {
 		return nil
 	}
 	var t clienttable.Table

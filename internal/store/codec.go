@@ -157,20 +157,20 @@ type state struct {
 	// extended is set if a job is open, or if restore points were ever retained. The record is then longer, so that
 	// release 0.1.0, which supports neither, refuses it. That release would merge retained layers and write to shared
 	// files.
-	ledger bool
-	points uint64
+	extended bool
+	points   uint64
 }
 
 func appendState(b []byte, s state) []byte {
 	b = appendMark(b, s.commit.mark)
 	b = binary.AppendUvarint(b, s.commit.seq)
 	for _, v := range []uint64{
-		uint64(s.nextImage), uint64(s.nextSnapshot), uint64(s.nextLayer), uint64(s.nextFile), uint64(s.reach), number(s.syncing),
+		uint64(s.nextImage), uint64(s.nextSnapshot), uint64(s.nextLayer), uint64(s.nextFile), uint64(s.reach), boolToUint(s.syncing),
 		s.tags, s.images, s.snapshots, s.layers, s.operations, s.objects,
 	} {
 		b = binary.AppendUvarint(b, v)
 	}
-	if s.ledger {
+	if s.extended {
 		b = binary.AppendUvarint(b, s.points)
 	}
 	return b
@@ -188,12 +188,12 @@ func (d *decoder) state() state {
 		tags:         d.uint(), images: d.uint(), snapshots: d.uint(), layers: d.uint(), operations: d.uint(), objects: d.uint(),
 	}
 	if len(d.b) > 0 {
-		s.ledger, s.points = true, d.uint()
+		s.extended, s.points = true, d.uint()
 	}
 	return s
 }
 
-func number(v bool) uint64 {
+func boolToUint(v bool) uint64 {
 	if v {
 		return 1
 	}
@@ -253,7 +253,7 @@ func (d *decoder) object(o *object, t *table) {
 	o.version = events.Position(d.uint())
 	o.flags = objectFlags(d.uint())&missing | recorded
 	o.blocks, o.hidden = d.blocks(t), d.blocks(t)
-	d.failed = d.failed || o.blocks.meets(o.hidden)
+	d.failed = d.failed || o.blocks.intersects(o.hidden)
 }
 
 func (d *decoder) blocks(t *table) *bitmap {
@@ -303,7 +303,7 @@ func bitmapOf(raw []byte, full *bitmap) *bitmap {
 
 func appendResync(b []byte, s resync) []byte {
 	b = binary.AppendUvarint(b, s.number)
-	b = binary.AppendUvarint(b, number(s.replaces))
+	b = binary.AppendUvarint(b, boolToUint(s.replaces))
 	return appendString(b, s.keep)
 }
 
@@ -355,7 +355,7 @@ func (d *decoder) image() ImageRecord {
 // 0.1.0 does not have that flag.
 func appendGraftedImage(b []byte, record ImageRecord) []byte {
 	if b = appendImage(b, record); record.Grafted {
-		b = binary.AppendUvarint(b, number(true))
+		b = binary.AppendUvarint(b, boolToUint(true))
 	}
 	return b
 }
@@ -395,7 +395,7 @@ func (d *decoder) count() int {
 func appendSnapshot(b []byte, record SnapshotRecord) []byte {
 	for _, v := range []uint64{
 		uint64(record.ID), uint64(record.Image), record.Size, uint64(record.Position), uint64(record.Created),
-		number(record.Protected), number(record.Group), uint64(record.Layer),
+		boolToUint(record.Protected), boolToUint(record.Group), uint64(record.Layer),
 	} {
 		b = binary.AppendUvarint(b, v)
 	}
@@ -454,10 +454,10 @@ func (d *decoder) operation(started events.Position) (Operation, error) {
 }
 
 // appendQuarantined writes the list of quarantined images.
-func appendAside(b []byte, all []AsideImage) []byte {
+func appendQuarantined(b []byte, all []AsideImage) []byte {
 	b = binary.AppendUvarint(b, uint64(len(all)))
 	for _, a := range all {
-		for _, v := range []uint64{uint64(a.ID), uint64(a.From), uint64(a.Since), number(a.Absent)} {
+		for _, v := range []uint64{uint64(a.ID), uint64(a.From), uint64(a.Since), boolToUint(a.Absent)} {
 			b = binary.AppendUvarint(b, v)
 		}
 		b = appendString(b, a.Cause)
@@ -465,7 +465,7 @@ func appendAside(b []byte, all []AsideImage) []byte {
 	return b
 }
 
-func (d *decoder) aside() []AsideImage {
+func (d *decoder) quarantined() []AsideImage {
 	var all []AsideImage
 	for range d.count() {
 		a := AsideImage{ID: events.ImageID(d.uint32())}

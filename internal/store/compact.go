@@ -26,33 +26,33 @@ func defaultStep() stepSize { return stepSize{bytes: StepBytes, objects: 1024} }
 // checkpointer is the part of a [Store] that compaction needs to make its work durable.
 type checkpointer interface {
 	checkpoint() (events.Mark, error)
-	gatherCheckpoint() (*changes, error)
-	commitCheckpoint(snap *changes) (events.Mark, error)
+	gatherCheckpoint() (*checkpointData, error)
+	commitCheckpoint(snap *checkpointData) (events.Mark, error)
 }
 
 // Compactor merges a store's layers and detaches clones from their parents, in bounded steps.
 type Compactor struct {
-	core         *core
-	progress     *progress
-	layers       *layerStore
-	catalogue    *catalogue
-	trash        *Trash
-	jobs         *Jobs
-	past         *Past
-	checkpointer checkpointer
+	core          *core
+	progress      *progress
+	layers        *layerStore
+	catalogue     *catalogue
+	trash         *Trash
+	jobs          *Jobs
+	restorePoints *RestorePoints
+	checkpointer  checkpointer
 
-	disk  Disk // nil: unlimited space
-	step  stepSize
-	holds int // unreleased calls of PinLayers; guarded by core.applying
+	disk Disk // nil: unlimited space
+	step stepSize
+	pins int // unreleased calls of PinLayers; guarded by core.applying
 
 	// Guarded by core.compacting.
-	copied  uint64 // total bytes
-	saved   work   // the work in progress since the compactor's last checkpoint
-	savedAt uint64 // the value of copied at that checkpoint
-	weighed work   // the pair for which covered was computed
-	covered bool
-	swept   sweep
-	buffers sync.Pool // for copyBlocks; pooled so that an idle directory retains none
+	copied   uint64 // total bytes
+	saved    work   // the work in progress since the compactor's last checkpoint
+	savedAt  uint64 // the value of copied at that checkpoint
+	measured work   // the pair for which covered was computed
+	covered  bool
+	swept    sweep
+	buffers  sync.Pool // for copyBlocks; pooled so that an idle directory retains none
 }
 
 // Compact takes one bounded step towards freeing the space that removed snapshots and the former parents of flattened
@@ -76,23 +76,23 @@ const unsavedBytes = 1 << 30
 
 // advance takes one step of the work that next returns. With hurry it skips the checkpoint as long as it works on the
 // same layers and the disk has spare space. compacting is held.
-func (c *Compactor) advance(ctx context.Context, hurry bool, next func(room) (work, error)) (more bool, err error) {
+func (c *Compactor) advance(ctx context.Context, hurry bool, next func(spaceBudget) (work, error)) (more bool, err error) {
 	if err := ctx.Err(); err != nil {
 		return false, err
 	}
-	room := c.room()
+	budget := c.budget()
 	c.core.applying.Lock()
-	w, err := next(room)
-	doomed := len(c.layers.doomed) > 0 || len(c.layers.freed) > 0
+	w, err := next(budget)
+	reclaimable := len(c.layers.dropped) > 0 || len(c.layers.freed) > 0
 	c.core.applying.Unlock()
-	if err == nil && w == (work{}) && doomed { // an idle store takes no other checkpoint
+	if err == nil && w == (work{}) && reclaimable { // an idle store takes no other checkpoint
 		_, err = c.checkpointer.checkpoint()
 	}
 	if err != nil || w == (work{}) {
 		return false, err
 	}
 	// The checkpoint puts the layers to be merged, and most of their objects, into the metadata before any data moves.
-	if !hurry || w != c.saved || c.copied-c.savedAt >= unsavedBytes || room.spare < StepBytes {
+	if !hurry || w != c.saved || c.copied-c.savedAt >= unsavedBytes || budget.spare < StepBytes {
 		if _, err := c.checkpointer.checkpoint(); err != nil {
 			return false, err
 		}
@@ -102,7 +102,7 @@ func (c *Compactor) advance(ctx context.Context, hurry bool, next func(room) (wo
 	defer c.core.checkpointing.Unlock()
 	c.core.applying.Lock()
 	defer c.core.applying.Unlock()
-	if again, err := next(room); err != nil || again != w {
+	if again, err := next(budget); err != nil || again != w {
 		return err == nil, err
 	}
 	if before := c.copied; !hurry && c.disk != nil && w.grows() { // a job does its own accounting
@@ -118,7 +118,7 @@ func (c *Compactor) advance(ctx context.Context, hurry bool, next func(room) (wo
 	if hurry && err != nil {
 		return false, err // the job reports it
 	}
-	return c.putOff(w, more, err)
+	return c.handleStepError(w, more, err)
 }
 
 // Pull takes one bounded step of copying into a clone's own layers the data that it still reads from its parent's. The
@@ -132,7 +132,7 @@ func (c *Compactor) Pull(ctx context.Context, image events.ImageID) (left uint64
 // PullBytes is Pull of about most bytes, and also returns how many it copied. It skips a layer that is shared with
 // another directory: compaction pulls that once it is no longer shared.
 func (c *Compactor) PullBytes(ctx context.Context, image events.ImageID, most uint64) (bytes, left uint64, err error) {
-	err = c.copying(ctx, func() (err error) {
+	err = c.copyStep(ctx, func() (err error) {
 		img := c.catalogue.images[image]
 		if img == nil {
 			return fault.New(fault.NotFound, "pull image %d: %w", image, ErrNotFound)
@@ -147,13 +147,13 @@ func (c *Compactor) PullBytes(ctx context.Context, image events.ImageID, most ui
 }
 
 // copyStep calls step with applying held. step copies data into unallocated blocks of a layer.
-func (c *Compactor) copying(ctx context.Context, step func() error) error {
+func (c *Compactor) copyStep(ctx context.Context, step func() error) error {
 	c.core.compacting.Lock()
 	defer c.core.compacting.Unlock()
 	if err := ctx.Err(); err != nil {
 		return err
 	}
-	if err := c.saveRaised(); err != nil {
+	if err := c.checkpointBeforeCopy(); err != nil {
 		return err
 	}
 	c.core.applying.Lock()
@@ -161,18 +161,18 @@ func (c *Compactor) copying(ctx context.Context, step func() error) error {
 	if err := c.core.usable(); err != nil {
 		return err
 	}
-	if c.held() {
-		return errHeld()
+	if c.pinned() {
+		return errPinned()
 	}
 	return step()
 }
 
 // checkpointBeforeCopy takes a checkpoint if objects were moved up since the last one, because the metadata still point
 // to their old blocks, which a pull would overwrite. It also takes one after unsavedBytes. compacting is held.
-func (c *Compactor) saveRaised() error {
+func (c *Compactor) checkpointBeforeCopy() error {
 	c.core.checkpointing.Lock() // wait for a running checkpoint, which has not committed yet
 	c.core.applying.Lock()
-	raised := c.layers.raised
+	raised := c.layers.movedUp
 	c.core.applying.Unlock()
 	c.core.checkpointing.Unlock()
 	if !raised && c.copied-c.savedAt < unsavedBytes {
@@ -188,19 +188,19 @@ func (c *Compactor) saveRaised() error {
 func (c *Compactor) PinLayers() (release func()) {
 	c.core.applying.Lock()
 	defer c.core.applying.Unlock()
-	c.holds++
+	c.pins++
 	var once sync.Once
 	return func() {
 		once.Do(func() {
 			c.core.applying.Lock()
 			defer c.core.applying.Unlock()
-			c.holds--
+			c.pins--
 		})
 	}
 }
 
 // pinned reports whether layers must stay unchanged.
-func (c *Compactor) held() bool { return c.holds > 0 || !c.progress.consistent() }
+func (c *Compactor) pinned() bool { return c.pins > 0 || !c.progress.consistent() }
 
 // work is a task of compaction: merging two layers or, if lower is nil, pulling into upper the data that it shows of
 // its ancestors.
@@ -208,8 +208,8 @@ type work struct{ lower, upper *layer }
 
 // nextWork returns the lowest pair of layers to merge, or else a layer to detach from another image's layers. It
 // considers only work that fits the budget. applying is held.
-func (c *Compactor) nextWork(r room) (work, error) {
-	if err := c.core.usable(); err != nil || c.held() {
+func (c *Compactor) nextWork(budget spaceBudget) (work, error) {
+	if err := c.core.usable(); err != nil || c.pinned() {
 		return work{}, err
 	}
 	left := layerSet{} // left to a job, which merges them at its own rate
@@ -221,7 +221,7 @@ func (c *Compactor) nextWork(r room) (work, error) {
 	var found work
 	mergeable := c.mergeable()
 	for _, l := range c.layers.byID {
-		if p := l.parent; p != nil && !left[l] && (found.lower == nil || p.id < found.lower.id) && mergeable(l) && r.fitsMerge(work{p, l}) {
+		if p := l.parent; p != nil && !left[l] && (found.lower == nil || p.id < found.lower.id) && mergeable(l) && budget.fitsMerge(work{p, l}) {
 			found = work{p, l}
 		}
 	}
@@ -231,7 +231,7 @@ func (c *Compactor) nextWork(r room) (work, error) {
 	for _, img := range c.catalogue.images {
 		l := img.root()
 		cut := img.parent == nil && !img.grafted && l.parent != nil && !l.stuck
-		if cut && (found.upper == nil || l.id < found.upper.id) && !l.shared() && c.fitsPull(img, r) {
+		if cut && (found.upper == nil || l.id < found.upper.id) && !l.shared() && c.fitsPull(img, budget) {
 			found.upper = l
 		}
 	}
@@ -252,7 +252,7 @@ func (c *Compactor) mergeable() func(upper *layer) bool {
 	return func(upper *layer) bool {
 		lower := upper.parent
 		switch {
-		case lower == nil || upper.stuck || kept[lower] || c.past.held[lower.id] > 0 || children[lower] != 1:
+		case lower == nil || upper.stuck || kept[lower] || c.restorePoints.layerRefs[lower.id] > 0 || children[lower] != 1:
 			return false
 		case lower.used <= upper.used:
 			return !upper.shared() && (lower.used <= upper.used/copiedOutPart || !lower.shared())
@@ -273,11 +273,11 @@ func (img *Image) root() *layer {
 // handleStepError classifies the error of a compaction step, which has changed nothing. Compaction only frees space, so
 // a failing file is no reason to stop serving the others. After a permanent error the layers are left alone until the
 // store is reopened. After a lack of space the step is retried later. applying is held.
-func (c *Compactor) putOff(w work, more bool, err error) (bool, error) {
+func (c *Compactor) handleStepError(w work, more bool, err error) (bool, error) {
 	switch {
 	case err == nil || c.core.usable() != nil:
 		return more, err
-	case lasting(err):
+	case isPermanent(err):
 		w.upper.stuck = true
 		return true, nil
 	case errors.Is(err, syscall.ENOSPC), errors.Is(err, syscall.EDQUOT):
@@ -291,7 +291,7 @@ func (c *Compactor) putOff(w work, more bool, err error) (bool, error) {
 func (c *Compactor) Idle() bool {
 	c.core.applying.Lock()
 	defer c.core.applying.Unlock()
-	if c.held() || len(c.layers.doomed) > 0 || len(c.trash.images) > 0 || len(c.jobs.surplus) > 0 {
+	if c.pinned() || len(c.layers.dropped) > 0 || len(c.trash.images) > 0 || len(c.jobs.surplus) > 0 {
 		return false
 	}
 	kept := c.catalogue.snapshotted()
@@ -322,17 +322,17 @@ type Disk interface {
 func (c *Compactor) KeepWithin(disk Disk) { c.disk = disk }
 
 // spaceBudget is the disk space available to one step of compaction.
-type room struct {
+type spaceBudget struct {
 	spare  uint64 // bytes that may be added permanently
 	merges bool   // a merge that frees what it copies may take a step
 }
 
 // budget queries the disk. That can block, so applying is not held.
-func (c *Compactor) room() room {
+func (c *Compactor) budget() spaceBudget {
 	if c.disk == nil {
-		return room{math.MaxUint64, true}
+		return spaceBudget{math.MaxUint64, true}
 	}
-	return room{c.disk.SpareBackground(), c.disk.Room(diskspace.Release) == nil}
+	return spaceBudget{c.disk.SpareBackground(), c.disk.Room(diskspace.Release) == nil}
 }
 
 // grows reports whether the work permanently adds the copied data to the disk. Nothing is freed in a file that is
@@ -340,24 +340,24 @@ func (c *Compactor) room() room {
 func (w work) grows() bool { return w.lower == nil || w.lower.shared() || w.upper.shared() }
 
 // fitsMerge reports whether a merge may take a step. A merge that grows must fit entirely, because it cannot be undone.
-func (r room) fitsMerge(w work) bool {
-	return r.merges && (!w.grows() || min(w.lower.used, w.upper.used)*BlockSize <= r.spare)
+func (b spaceBudget) fitsMerge(w work) bool {
+	return b.merges && (!w.grows() || min(w.lower.used, w.upper.used)*BlockSize <= b.spare)
 }
 
 // fitsPull reports whether compaction may pull a step into the lowest layer of a flattened image. The pull is not
 // urgent, so it begins only if all of it fits, and is undone if other writers use up the space meanwhile. applying is
 // held.
-func (c *Compactor) fitsPull(img *Image, r room) bool {
+func (c *Compactor) fitsPull(img *Image, budget spaceBudget) bool {
 	l := img.root()
 	if !l.plan.measured { // only once, because it visits every object
 		l.plan = pullPlan{bytes: l.borrowed(nil), measured: true}
 	}
 	switch {
 	case !l.plan.begun:
-		return l.plan.bytes <= r.spare
-	case r.spare == 0:
+		return l.plan.bytes <= budget.spare
+	case budget.spare == 0:
 		l.plan = pullPlan{}
-		c.jobs.noteSurplus(surplus{Image: img.id})
+		c.jobs.addSurplus(surplus{Image: img.id})
 		return false
 	}
 	return true

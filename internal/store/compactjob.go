@@ -54,7 +54,7 @@ func (c *Compactor) PlanCommit(image events.ImageID, top, base events.SnapshotID
 		plan.Going = append(plan.Going, s.info(clones[s]))
 	}
 	plan.Lifts, plan.Bytes = c.cost(upper.layer, lowest.layer)
-	return plan, c.catalogue.checkAlone(upper.layer, below)
+	return plan, c.catalogue.checkUnbranched(upper.layer, below)
 }
 
 // snapshotsBelow returns the image's snapshots whose layers are ancestors of l, from the top down.
@@ -72,16 +72,16 @@ func (img *Image) snapshotsBelow(l *layer) (below []*Snapshot) {
 }
 
 // checkUnbranched rejects a commit of layers from which another chain branches off, because they cannot be merged.
-func (cat *catalogue) checkAlone(top *layer, going []*Snapshot) error {
-	lowest := going[len(going)-1]
-	beside := func(l *layer) bool { return l.above(lowest.layer) && !l.above(top) }
+func (cat *catalogue) checkUnbranched(top *layer, removed []*Snapshot) error {
+	lowest := removed[len(removed)-1]
+	branchesOff := func(l *layer) bool { return l.above(lowest.layer) && !l.above(top) }
 	for _, img := range cat.images {
-		if beside(img.active) {
+		if branchesOff(img.active) {
 			return fault.New(fault.Busy, "image %q stands on the layers below the top, too", img.names[0])
 		}
 	}
 	for _, s := range cat.snapshots {
-		if beside(s.layer) && !slices.Contains(going, s) {
+		if branchesOff(s.layer) && !slices.Contains(removed, s) {
 			return fault.New(fault.Busy, "snapshot %q of image %q stands on the layers below the top, too", s.name, s.image.names[0])
 		}
 	}
@@ -93,7 +93,7 @@ func (c *Compactor) cost(top, lowest *layer) (lifts bool, bytes uint64) {
 	all, largest, alone := top.used, top.used, !top.shared()
 	for l := top; l != lowest; {
 		l = l.parent
-		all, largest, alone = all+l.used, max(largest, l.used), alone && c.past.held[l.id] == 0
+		all, largest, alone = all+l.used, max(largest, l.used), alone && c.restorePoints.layerRefs[l.id] == 0
 	}
 	sunk, lifted := (all-largest)*BlockSize, top.borrowed(lowest.parent)
 	if alone && lifted <= max(sunk, liftedMax) {
@@ -107,7 +107,7 @@ func (c *Compactor) cost(top, lowest *layer) (lifts bool, bytes uint64) {
 // changes no content and no version. Errors are those of [Compactor.Pull].
 func (c *Compactor) Lift(ctx context.Context, commit Commit, index, most uint64) (bytes, next uint64, more bool, err error) {
 	next = index
-	err = c.copying(ctx, func() error {
+	err = c.copyStep(ctx, func() error {
 		top, base := c.catalogue.snapshots[commit.Top], c.catalogue.snapshots[commit.Base]
 		if top == nil || base == nil {
 			return fault.New(fault.NotFound, "the snapshots of the commit are gone: %w", ErrNotFound)
@@ -158,15 +158,15 @@ func (c *Compactor) Merge(ctx context.Context, image events.ImageID) (bytes uint
 	c.core.compacting.Lock()
 	defer c.core.compacting.Unlock()
 	before := c.copied
-	more, err = c.advance(ctx, true, func(r room) (work, error) {
+	more, err = c.advance(ctx, true, func(budget spaceBudget) (work, error) {
 		if err := c.core.usable(); err != nil {
 			return work{}, err
 		}
-		if c.held() {
-			return work{}, errHeld()
+		if c.pinned() {
+			return work{}, errPinned()
 		}
 		all := c.chainWork(image)
-		if i := slices.IndexFunc(all, r.fitsMerge); i >= 0 {
+		if i := slices.IndexFunc(all, budget.fitsMerge); i >= 0 {
 			return all[i], nil
 		}
 		return work{}, nil
@@ -227,7 +227,7 @@ type sweep struct {
 func (c *Compactor) AbandonPull(image events.ImageID) {
 	c.core.applying.Lock()
 	defer c.core.applying.Unlock()
-	c.jobs.noteSurplus(surplus{Image: image})
+	c.jobs.addSurplus(surplus{Image: image})
 }
 
 // FreeSurplus takes one bounded step of freeing the data that cancelled and failed jobs have copied, and reports
@@ -260,7 +260,7 @@ func (c *Compactor) sweepStep() (more, save bool, err error) {
 	defer c.core.checkpointing.Unlock()
 	c.core.applying.Lock()
 	defer c.core.applying.Unlock()
-	if err := c.core.usable(); err != nil || c.held() || len(c.jobs.surplus) == 0 {
+	if err := c.core.usable(); err != nil || c.pinned() || len(c.jobs.surplus) == 0 {
 		return false, false, err
 	}
 	first := c.jobs.surplus[0]
@@ -300,7 +300,7 @@ func (c *Compactor) sweepObjects(l *layer) (done bool, err error) {
 	buffer := make([]byte, 2*copiedBlocks*BlockSize)
 	for read, objects := uint64(0), 0; c.swept.next < end && read < c.step.bytes && objects < c.step.objects; objects++ {
 		bytes, err := c.sweepObject(l, c.swept.next, buffer)
-		if err != nil && !lasting(err) { // unreadable blocks stay allocated
+		if err != nil && !isPermanent(err) { // unreadable blocks stay allocated
 			return false, err
 		}
 		read, c.swept.next = read+bytes, l.after(c.swept.next)
@@ -310,13 +310,13 @@ func (c *Compactor) sweepObjects(l *layer) (done bool, err error) {
 
 // sweepObject frees the blocks of an object that the layers below show as well, and returns how many bytes it compared.
 func (c *Compactor) sweepObject(l *layer, index uint64, buffer []byte) (read uint64, err error) {
-	shown := l.shownBlocks(index)
+	shown := l.overlapBlocks(index)
 	below := l.parent.visible(index, make([]uint64, len(l.objects.full.words)))
 	if below.count == 0 {
 		return 0, nil
 	}
 	// Punch all unallocated blocks: a step that failed, or that a crash undid, has left data there.
-	c.layers.freed, c.core.altered = append(c.layers.freed, hole{l, index, 0, shown}), true
+	c.layers.freed, c.core.metaDirty = append(c.layers.freed, hole{l, index, 0, shown}), true
 	o := l.objects.get(index)
 	if o == nil || o.blocks == nil {
 		return 0, nil

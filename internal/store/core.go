@@ -28,8 +28,8 @@ type core struct {
 	checkpointing sync.Mutex
 
 	// applying serialises all changes to the store. While it is free, the store is between two messages.
-	applying sync.Mutex
-	altered  bool // something other than objects differs from the metadata; guarded by applying
+	applying  sync.Mutex
+	metaDirty bool // something other than objects differs from the metadata; guarded by applying
 
 	// chain protects the closed layers: their tables and their parent links. Changing them also requires applying.
 	chain sync.RWMutex

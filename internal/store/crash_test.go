@@ -119,7 +119,7 @@ func (c *crasher) run(messages []events.JournalMessage) error {
 // compact takes a few steps of compaction, now and then.
 func (c *crasher) compact() error {
 	for c.rng.IntN(3) == 0 {
-		if c.r.past.used && c.rng.IntN(2) == 0 {
+		if c.r.restorePoints.used && c.rng.IntN(2) == 0 {
 			if err := workLikeJobs(c.t, c.r, c.rng); err != nil {
 				return err
 			}

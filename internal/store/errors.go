@@ -45,7 +45,7 @@ type GapError struct {
 }
 
 // AlreadyApplied reports whether the whole message was applied before, so that it can be skipped.
-func (e *GapError) Behind() bool { return e.Message.Position <= e.Applied.Position }
+func (e *GapError) AlreadyApplied() bool { return e.Message.Position <= e.Applied.Position }
 
 // Error implements error.
 func (e *GapError) Error() string {
@@ -113,7 +113,7 @@ func Unavailable(err error) bool {
 }
 
 // isRejection reports whether an error means that an entry must not be applied, rather than that applying it failed.
-func refusal(err error) bool {
+func isRejection(err error) bool {
 	var mismatch *MismatchError
 	return errors.As(err, &mismatch) || fault.CodeOf(err) == fault.Corrupt
 }
@@ -121,13 +121,13 @@ func refusal(err error) bool {
 // isPermanent reports whether an error means that a file cannot take a write, now or later. Transient errors (no space,
 // no memory, too many open files, an interruption) and unknown ones are not permanent: the store is then reopened and
 // the journal replayed.
-func lasting(err error) bool {
+func isPermanent(err error) bool {
 	return errors.Is(err, vfs.ErrTooLarge) || errors.Is(err, syscall.EFBIG) || errors.Is(err, syscall.EIO) ||
 		fault.CodeOf(err) == fault.Corrupt // a partly written block cannot be read
 }
 
 // describeCause returns the text of a permanent error, simplified if the file would be too large.
-func plain(err error) string {
+func describeCause(err error) string {
 	if errors.Is(err, vfs.ErrTooLarge) || errors.Is(err, syscall.EFBIG) {
 		return "the file system here lets no file be as large as that needs"
 	}
@@ -135,6 +135,6 @@ func plain(err error) string {
 }
 
 // errPinned rejects a change to layers while a first sync copies them.
-func errHeld() error {
+func errPinned() error {
 	return fault.New(fault.NotReady, "layers are being copied, and stay as they are until then")
 }

@@ -20,7 +20,7 @@ const ExtentsMax = 64 << 10
 // at offset. They end early if there would be more than [ExtentsMax]. It fails with [ErrRange] if the range ends beyond
 // the image.
 func (img *Image) Extents(offset, length uint64) ([]Extent, error) {
-	img = img.shown()
+	img = img.readTarget()
 	if err := img.checkRange(offset, length); err != nil {
 		return nil, err
 	}
@@ -52,7 +52,7 @@ func (img *Image) objectExtents(out []Extent, index, from, to uint64) []Extent {
 	segs := s.staged[index]
 	var words [ObjectSizeMax / BlockSize / 64]uint64
 	blocks := l.allocation(index, words[:wordsFor(img.objectSize/BlockSize)], len(segs) > 0)
-	segs.over(blocks)
+	segs.applyTo(blocks)
 	return appendObjectExtents(out, blocks, from, to)
 }
 
@@ -80,7 +80,7 @@ func appendObjectExtents(out []Extent, blocks *bitmap, from, to uint64) []Extent
 }
 
 // applyTo updates an object's allocation with the effect of the segments.
-func (s segments) over(out *bitmap) {
+func (s segments) applyTo(out *bitmap) {
 	for i := range s {
 		from, to := uint64(s[i].from), uint64(s[i].to)
 		if !s[i].hole {
@@ -111,11 +111,11 @@ func (img *Image) Bases() []*Snapshot {
 	if img.Local() {
 		return nil
 	}
-	return slices.Clone(img.attributesNow().snapshots)
+	return slices.Clone(img.currentAttributes().snapshots)
 }
 
 // Bases returns the bases of the snapshot's image, including this snapshot and later ones.
-func (s *Snapshot) Bases() []*Snapshot { return s.imageNow().Bases() }
+func (s *Snapshot) Bases() []*Snapshot { return s.currentImage().Bases() }
 
 // Changed reports which blocks of a range may differ from a snapshot, which counts as zeroes beyond its end. These are
 // the blocks that either side has written since their chains diverged, and those that only one side has discarded or
@@ -126,7 +126,7 @@ func (s *Snapshot) Bases() []*Snapshot { return s.imageNow().Bases() }
 // [ErrRange] if the range ends beyond the image, and with [ErrNotFound] once since was removed.
 func (img *Image) Changed(since *Snapshot, offset, length uint64, most int) ([]Stretch, error) {
 	return gatherChanges(since, offset, length, most, func(index uint64, changed *bitmap) error {
-		shown := img.shown()
+		shown := img.readTarget()
 		s := shown.stripe(index)
 		s.mu.RLock()
 		defer s.mu.RUnlock()
@@ -161,7 +161,7 @@ func gatherChanges(since *Snapshot, offset, length uint64, most int, mark func(i
 	if err := since.Shown(); err != nil {
 		return nil, err
 	}
-	if img := since.imageNow(); img.Local() {
+	if img := since.currentImage(); img.Local() {
 		return nil, fault.New(fault.NotReady, "image %q has become local: its changes are not tracked", img.Name())
 	}
 	objectSize := since.objectSize
@@ -174,14 +174,14 @@ func gatherChanges(since *Snapshot, offset, length uint64, most int, mark func(i
 		if err := mark(offset/objectSize, changed); err != nil {
 			return nil, err
 		}
-		out = appendStretches(out, changed, from, from+n)
+		out = appendChangeRuns(out, changed, from, from+n)
 		offset, length = offset+n, length-n
 	}
 	return out[:min(len(out), most)], nil
 }
 
 // appendChangeRuns appends the runs of bytes [from, to) of an object.
-func appendStretches(out []Stretch, blocks *bitmap, from, to uint64) []Stretch {
+func appendChangeRuns(out []Stretch, blocks *bitmap, from, to uint64) []Stretch {
 	for from < to {
 		changed, end := blocks.run(from/BlockSize, blockEnd(to)/BlockSize)
 		next := min(to, end*BlockSize)
@@ -198,13 +198,13 @@ func appendStretches(out []Stretch, blocks *bitmap, from, to uint64) []Stretch {
 // searches for the common ancestor on each call, because a merge may replace that whenever chain is not held.
 func markDifferences(changed *bitmap, a, b *layer, index uint64) {
 	common := commonLayer(a, b)
-	var room [3][ObjectSizeMax / BlockSize / 64]uint64
+	var scratch [3][ObjectSizeMax / BlockSize / 64]uint64
 	n := len(changed.words)
-	coveredA, coveredB := room[0][:n], room[1][:n]
+	coveredA, coveredB := scratch[0][:n], scratch[1][:n]
 	a.cover(common, index, changed.words, coveredA)
 	b.cover(common, index, changed.words, coveredB)
 	if common != nil {
-		for i, shared := range common.visible(index, room[2][:n]).words {
+		for i, shared := range common.visible(index, scratch[2][:n]).words {
 			changed.words[i] |= shared & (coveredA[i] ^ coveredB[i])
 		}
 	}

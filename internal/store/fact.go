@@ -33,7 +33,7 @@ func (ops *operations) start(e events.OperationStarted, at stamp) error {
 	o := Operation{at.position, e.Intent}
 	ops.unfinished = append(ops.unfinished, o)
 	ops.started = append(ops.started, o)
-	ops.core.altered = true
+	ops.core.metaDirty = true
 	return nil
 }
 
@@ -50,17 +50,17 @@ func (ops *operations) finish(e events.OperationFinished, at stamp, before []eve
 	intent, was := ops.unfinished[i].Intent, ops.unfinished
 	ops.unfinished = slices.Delete(slices.Clone(was), i, i+1)
 	if e.Failure == "" {
-		if err := ops.makeTrue(intent, at, before); err != nil {
+		if err := ops.execute(intent, at, before); err != nil {
 			ops.unfinished = was
 			return err
 		}
 	}
 	ops.ended = append(ops.ended, e.Started)
-	ops.core.altered = true
+	ops.core.metaDirty = true
 	return nil
 }
 
-func (ops *operations) makeTrue(intent events.Event, at stamp, before []events.Position) error {
+func (ops *operations) execute(intent events.Event, at stamp, before []events.Position) error {
 	if events.RevisionOf(intent) == events.RevisionJobs {
 		return ops.jobs.apply(intent, at)
 	}
@@ -94,7 +94,7 @@ type stamp struct {
 
 // applyFact validates and applies a fact. It is idempotent: an entry that was applied before changes nothing.
 func (cat *catalogue) applyFact(fact events.Event, at stamp, before []events.Position) error {
-	if cat.isTrue(fact, at.version) {
+	if cat.alreadyApplied(fact, at.version) {
 		return nil
 	}
 	have := cat.versions(fact)
@@ -111,7 +111,7 @@ func (cat *catalogue) applyFact(fact events.Event, at stamp, before []events.Pos
 	if err := cat.check(fact); err != nil {
 		return corrupt("entry %v cannot be applied: %w", at.position, err)
 	}
-	if err := cat.makeTrue(fact, at); err != nil {
+	if err := cat.execute(fact, at); err != nil {
 		return fmt.Errorf("apply entry %v: %w", at.position, err)
 	}
 	return nil
@@ -136,7 +136,7 @@ func imageAt(fact events.Event, i int, image events.ImageID) events.ImageID {
 }
 
 // alreadyApplied reports whether an entry of this version has applied the fact.
-func (cat *catalogue) isTrue(fact events.Event, version events.Position) bool {
+func (cat *catalogue) alreadyApplied(fact events.Event, version events.Position) bool {
 	is := func(id events.ImageID) bool { return cat.images[id].versionOrZero() == version }
 	switch e := fact.(type) {
 	case events.ImageCreated:
@@ -151,7 +151,7 @@ func (cat *catalogue) isTrue(fact events.Event, version events.Position) bool {
 }
 
 // execute applies a validated fact.
-func (cat *catalogue) makeTrue(fact events.Event, at stamp) error {
+func (cat *catalogue) execute(fact events.Event, at stamp) error {
 	switch e := fact.(type) {
 	case events.ImageCreated:
 		return cat.createImage(e, at)
@@ -169,7 +169,7 @@ func (cat *catalogue) makeTrue(fact events.Event, at stamp) error {
 		err = cat.changeImage(img, fact, at)
 	}
 	img.version.Store(uint64(at.version))
-	img.stale, cat.core.altered = true, true
+	img.stale, cat.core.metaDirty = true, true
 	return err
 }
 
@@ -194,8 +194,8 @@ func (cat *catalogue) cloneImage(e events.ImageCloned, at stamp) error {
 	}
 	l.floor, l.floorEnd = at.version, l.overlap
 	cat.addImage(img, l, attributes{names: []string{e.Name}, limit: events.SnapshotsMax, parent: s})
-	if s.lacks() {
-		img.setAside(Aside{From: at.position, Since: at.time, Absent: true, Cause: "what it is a clone of is not here: " + s.image.aside.Cause})
+	if s.lacksContent() {
+		img.setQuarantine(Aside{From: at.position, Since: at.time, Absent: true, Cause: "what it is a clone of is not here: " + s.image.quarantine.Cause})
 	}
 	return nil
 }
@@ -211,7 +211,7 @@ func (cat *catalogue) newImage(id events.ImageID, objectSize, size uint64, versi
 // addImage registers an image.
 func (cat *catalogue) addImage(img *Image, active *layer, a attributes) {
 	img.active, img.attributes = active, a
-	img.stale, cat.core.altered = true, true
+	img.stale, cat.core.metaDirty = true, true
 	cat.nextImage = max(cat.nextImage, img.id+1)
 	cat.core.mu.Lock()
 	defer cat.core.mu.Unlock()
@@ -225,12 +225,12 @@ func (cat *catalogue) addImage(img *Image, active *layer, a attributes) {
 func (cat *catalogue) changeImage(img *Image, fact events.Event, at stamp) error {
 	switch e := fact.(type) {
 	case events.ImageResized:
-		if img.aside != nil {
+		if img.quarantine != nil {
 			return nil // a quarantined image keeps its size
 		}
 		return cat.resizeImage(img, e.Size, at)
 	case events.ImageRemoved:
-		cat.removeImage(img, at, cat.trash.mayKeep(img) && !cat.trash.closed)
+		cat.removeImage(img, at, cat.trash.mayRetain(img) && !cat.trash.closed)
 	case events.ImageRenamed:
 		img.rename(e.From, e.To)
 	case events.ImageLinked:
@@ -314,7 +314,7 @@ func (cat *catalogue) resizeImage(img *Image, size uint64, at stamp) error {
 func (cat *catalogue) shrink(img *Image, from, to uint64, at stamp) error {
 	l := img.active
 	count := objectCount(to, img.objectSize)
-	cat.layers.lost -= l.drop(count)
+	cat.layers.missing -= l.drop(count)
 	punchFrom := count * img.objectSize
 	if index, ok := Boundary(from, to, img.objectSize); ok {
 		o := l.objects.make(index)
@@ -353,7 +353,7 @@ func (cat *catalogue) removeImage(img *Image, at stamp, kept bool) {
 	cat.core.chain.Lock()
 	defer cat.core.chain.Unlock()
 	if kept {
-		cat.trash.take(img, at)
+		cat.trash.retain(img, at)
 		return
 	}
 	cat.sweep(img.active)
@@ -413,7 +413,7 @@ func (cat *catalogue) changeSnapshot(s *Snapshot, fact events.Event, at stamp) e
 	case events.SnapshotUnprotected:
 		s.change(func() { s.protected = false })
 	case events.SnapshotRolledBack:
-		return cat.standOn(s.image, s.layer, s.size, blockEnd(s.size), at)
+		return cat.rebase(s.image, s.layer, s.size, blockEnd(s.size), at)
 	}
 	return nil
 }
@@ -436,8 +436,8 @@ func (cat *catalogue) removeSnapshot(s *Snapshot) {
 
 // rebase replaces an image's active layer with an empty one on top of below, of which overlap bytes show. Every object
 // gets the entry's version, because versions must never decrease.
-func (cat *catalogue) standOn(img *Image, below *layer, size, overlap uint64, at stamp) error {
-	if img.aside != nil {
+func (cat *catalogue) rebase(img *Image, below *layer, size, overlap uint64, at stamp) error {
+	if img.quarantine != nil {
 		cat.layers.next++ // number layers like every other copy, but leave the content
 		return nil
 	}
@@ -502,5 +502,5 @@ func (cat *catalogue) restoreImage(e events.ImageRestored, below *layer, at stam
 		}
 		a.names, a.features, a.parent, a.grafted = slices.Clone(e.Names), nil, cat.snapshots[e.Parent], true
 	})
-	return cat.standOn(img, below, e.Size, e.Overlap, at)
+	return cat.rebase(img, below, e.Size, e.Overlap, at)
 }

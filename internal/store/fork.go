@@ -20,10 +20,10 @@ import (
 const forkStepBytes = 8 << 20
 
 // ForkDir returns the folder in which a [Fork] is built that is to become, or to restore, the store in dir.
-func Forked(dir string) string { return dir + ".fork" }
+func ForkDir(dir string) string { return dir + ".fork" }
 
 // DropFork destroys the fork for the store in dir, if there is one.
-func DropFork(fsys vfs.FS, dir string) error { return destroyAny(fsys, Forked(dir)) }
+func DropFork(fsys vfs.FS, dir string) error { return destroyAny(fsys, ForkDir(dir)) }
 
 // Fork is a directory as it was at one position. It shares the layer files of a restore point by hard links, and holds
 // the entries from there to the position in layers of its own. One goroutine uses it: [Fork.Replay],
@@ -32,30 +32,30 @@ type Fork struct {
 	// Admit is called before a step of the replay adds about bytes to the disk. Its error ends the replay. It may be nil.
 	Admit func(bytes uint64) error
 
-	replica *Store
-	fsys    vfs.FS
-	dir     string // the folder of the store that the fork is for
-	from    events.Position
-	until   events.Position
-	own     LayerID // the first of its own layers
+	store *Store
+	fsys  vfs.FS
+	dir   string // the folder of the store that the fork is for
+	from  events.Position
+	until events.Position
+	own   LayerID // the first of its own layers
 
-	pending []events.JournalMessage
-	bytes   uint64 // of the history, where the last message ended
-	takes   uint64 // estimated disk space that pending needs
+	pending      []events.JournalMessage
+	bytes        uint64 // of the history, where the last message ended
+	pendingBytes uint64 // estimated disk space that pending needs
 }
 
 // Fork starts a fork at the restore point from, to be replayed up to until. It is for the store in dir, which must be
 // on the same filesystem.
-func (r *Store) Fork(dir string, id Identity, from, until events.Position) (_ *Fork, err error) {
-	fsys := r.files.FS
+func (st *Store) Fork(dir string, id Identity, from, until events.Position) (_ *Fork, err error) {
+	fsys := st.files.FS
 	if err := DropFork(fsys, dir); err != nil {
 		return nil, err
 	}
 	f := &Fork{fsys: fsys, dir: dir, from: from, until: until}
-	if f.replica, err = Create(fsys, Forked(dir), id); err != nil {
+	if f.store, err = Create(fsys, ForkDir(dir), id); err != nil {
 		return nil, err
 	}
-	if err := f.begin(r); err != nil {
+	if err := f.begin(st); err != nil {
 		return nil, errors.Join(fmt.Errorf("go back to restore point %v: %w", from, err), f.Discard())
 	}
 	return f, nil
@@ -66,7 +66,7 @@ func (r *Store) Fork(dir string, id Identity, from, until events.Position) (_ *F
 func (f *Fork) begin(source *Store) error {
 	source.core.compacting.Lock() // closed layers stay as they are
 	defer source.core.compacting.Unlock()
-	point, err := source.past.usable(f.from)
+	point, err := source.restorePoints.usable(f.from)
 	if err != nil {
 		return err
 	}
@@ -77,20 +77,20 @@ func (f *Fork) begin(source *Store) error {
 	if _, err := source.checkpoint(); err != nil {
 		return err
 	}
-	r := f.replica
+	st := f.store
 	for _, id := range point.layers() {
-		for id != 0 && r.layers.byID[id] == nil {
+		for id != 0 && st.layers.byID[id] == nil {
 			if id, err = f.share(source, id); err != nil {
 				return err
 			}
 		}
 	}
-	f.own, f.bytes, r.past.passing, r.past.used = r.layers.next, point.Bytes, true, true
-	r.operations.unfinished = slices.Clone(point.Unfinished)
+	f.own, f.bytes, st.restorePoints.transient, st.restorePoints.used = st.layers.next, point.Bytes, true, true
+	st.operations.unfinished = slices.Clone(point.Unfinished)
 	if err := f.arrange(point); err != nil {
 		return err
 	}
-	return r.jobs.adopt(point.Jobs)
+	return st.jobs.adopt(point.Jobs)
 }
 
 // share links a layer of the source into the fork, and returns the number of its parent. Until arrange, the parent is a
@@ -98,10 +98,10 @@ func (f *Fork) begin(source *Store) error {
 func (f *Fork) share(source *Store, id LayerID) (parent LayerID, err error) {
 	source.core.applying.Lock()
 	defer source.core.applying.Unlock()
-	if _, err := source.past.usable(f.from); err != nil { // it may have been dropped meanwhile
+	if _, err := source.restorePoints.usable(f.from); err != nil { // it may have been dropped meanwhile
 		return 0, err
 	}
-	from, ls := source.layers.byID[id], f.replica.layers
+	from, ls := source.layers.byID[id], f.store.layers
 	record := layerRecord{from.record(), ls.files.next, from.file.Layout()}
 	if err := from.file.Link(layerPath(ls.files.dir, record.number)); err != nil {
 		return 0, err
@@ -126,28 +126,28 @@ func (f *Fork) share(source *Store, id LayerID) (parent LayerID, err error) {
 
 // arrange links the shared layers to their parents, and puts the restore point's images on top.
 func (f *Fork) arrange(point *RestorePoint) error {
-	r := f.replica
-	for _, l := range r.layers.byID {
-		l.parent = r.layers.byID[l.parent.id]
+	st := f.store
+	for _, l := range st.layers.byID {
+		l.parent = st.layers.byID[l.parent.id]
 	}
 	rs := &records{images: slices.Clone(point.Images), snapshots: slices.Clone(point.Snapshots)}
 	for i, img := range rs.images {
-		closed := r.layers.byID[img.Layer]
-		l, err := r.layers.create(img.ID, closed.objectSize, closed.size, closed)
+		closed := st.layers.byID[img.Layer]
+		l, err := st.layers.create(img.ID, closed.objectSize, closed.size, closed)
 		if err != nil {
 			return err
 		}
 		rs.images[i].Layer = l.id
 	}
-	for _, l := range r.layers.byID {
+	for _, l := range st.layers.byID {
 		rs.layers = append(rs.layers, l.record())
 	}
-	rs.next.image, rs.next.snapshot, rs.next.layer = point.NextImage, point.NextSnapshot, r.layers.next
+	rs.next.image, rs.next.snapshot, rs.next.layer = point.NextImage, point.NextSnapshot, st.layers.next
 	if err := rs.check(); err != nil {
 		return err
 	}
-	r.catalogue.arrange(rs)
-	r.catalogue.nextImage, r.catalogue.nextSnapshot = point.NextImage, point.NextSnapshot
+	st.catalogue.build(rs)
+	st.catalogue.nextImage, st.catalogue.nextSnapshot = point.NextImage, point.NextSnapshot
 	return nil
 }
 
@@ -169,24 +169,24 @@ func (f *Fork) Replay(m events.JournalMessage) error {
 		return nil
 	}
 	f.pending = append(f.pending, &part)
-	f.takes, f.bytes = f.takes+b.End.Bytes-f.bytes+uint64(f.replica.Growth(part.Entries...)), b.End.Bytes
-	if part.Open() || f.takes < forkStepBytes {
+	f.pendingBytes, f.bytes = f.pendingBytes+b.End.Bytes-f.bytes+uint64(f.store.Growth(part.Entries...)), b.End.Bytes
+	if part.Open() || f.pendingBytes < forkStepBytes {
 		return nil
 	}
 	return f.step()
 }
 
 func (f *Fork) step() error {
-	if f.Admit != nil && f.takes > 0 {
-		if err := f.Admit(f.takes); err != nil {
+	if f.Admit != nil && f.pendingBytes > 0 {
+		if err := f.Admit(f.pendingBytes); err != nil {
 			return err
 		}
 	}
-	f.takes = 0
-	r := f.replica
-	r.core.applying.Lock()
-	defer r.core.applying.Unlock()
-	err := r.applyMessages(f.pending)
+	f.pendingBytes = 0
+	st := f.store
+	st.core.applying.Lock()
+	defer st.core.applying.Unlock()
+	err := st.applyMessages(f.pending)
 	clear(f.pending)
 	f.pending = f.pending[:0]
 	if errors.Is(err, ErrNoRestorePoint) {
@@ -205,49 +205,49 @@ func (f *Fork) Arrive() error {
 	if err := f.step(); err != nil {
 		return err
 	}
-	r := f.replica
-	r.core.applying.Lock()
-	defer r.core.applying.Unlock()
-	for _, j := range r.jobs.open() {
+	st := f.store
+	st.core.applying.Lock()
+	defer st.core.applying.Unlock()
+	for _, j := range st.jobs.open() {
 		if j.Restores() && j.ID() != f.until {
 			return f.errRestoring()
 		}
 		if !j.Mirrors() {
 			continue
 		}
-		if err := r.jobs.decide(j, events.JobDecided{Ending: events.JobStopped}, stamp{position: f.until, version: f.until}); err != nil {
+		if err := st.jobs.decide(j, events.JobDecided{Ending: events.JobStopped}, stamp{position: f.until, version: f.until}); err != nil {
 			return err
 		}
 	}
-	r.jobs.set(nil)
-	r.operations.unfinished, r.operations.started = nil, nil
-	return errors.Join(r.clients.adopt(clienttable.Table{}), r.Whole())
+	st.jobs.set(nil)
+	st.operations.unfinished, st.operations.started = nil, nil
+	return errors.Join(st.clients.adopt(clienttable.Table{}), st.Whole())
 }
 
 // Install durably turns the fork into the store that it is for, and closes it. Its history begins at the fork's
 // position, so the versions in shared layers precede all that it assigns. No journal leads there from an empty state,
 // so a node without these files cannot mistake the directory for an empty one.
 func (f *Fork) Settle(ctx context.Context, at events.Instant) error {
-	r := f.replica
-	r.progress.applied = events.Mark{Position: f.until, Chain: events.Chain(xxhash.Sum64String(r.Identity().History)), Time: at}
-	r.core.altered = true
+	st := f.store
+	st.progress.applied = events.Mark{Position: f.until, Chain: events.Chain(xxhash.Sum64String(st.Identity().History)), Time: at}
+	st.core.metaDirty = true
 	if err := ctx.Err(); err != nil {
 		return err
 	}
-	if _, err := r.syncAndCommit(); err != nil { // no gradual writeback: the caller waits, and only one replay's data are dirty
+	if _, err := st.syncAndCommit(); err != nil { // no gradual writeback: the caller waits, and only one replay's data are dirty
 		return err
 	}
-	if err := r.Close(); err != nil {
+	if err := st.Close(); err != nil {
 		return err
 	}
-	if err := f.fsys.Rename(Forked(f.dir), f.dir); err != nil {
+	if err := f.fsys.Rename(ForkDir(f.dir), f.dir); err != nil {
 		return err
 	}
 	return f.fsys.SyncDir(filepath.Dir(f.dir))
 }
 
 // Discard closes the fork and destroys it, unless it was installed.
-func (f *Fork) Discard() error { return errors.Join(f.replica.Close(), DropFork(f.fsys, f.dir)) }
+func (f *Fork) Discard() error { return errors.Join(f.store.Close(), DropFork(f.fsys, f.dir)) }
 
 // ForkedImage is an image of a fork, with the entry that rebases the source's image onto the same restore point layer.
 type ForkedImage struct {
@@ -258,14 +258,14 @@ type ForkedImage struct {
 
 // Images returns the fork's images, by number.
 func (f *Fork) Images() []ForkedImage {
-	records, _ := f.replica.catalogue.records()
+	records, _ := f.store.catalogue.records()
 	all := make([]ForkedImage, len(records))
 	for i, img := range records {
 		e := events.ImageRestored{
 			Point: f.from, Image: img.ID, Size: img.Size, ObjectSize: img.ObjectSize, Overlap: blockEnd(img.Size),
 			Names: append([]string{img.Name}, img.Links...), Parent: img.Parent,
 		}
-		l, blocks := f.replica.layers.byID[img.Layer], uint64(0)
+		l, blocks := f.store.layers.byID[img.Layer], uint64(0)
 		for ; l != nil && l.id >= f.own; l = l.parent {
 			e.Overlap, blocks = min(e.Overlap, l.overlap), blocks+l.used
 		}
@@ -284,7 +284,7 @@ func (f *Fork) Images() []ForkedImage {
 // discards, and writes of at most [events.PayloadMax], whose buffer is reused. Each block appears once, however often
 // it was written.
 func (f *Fork) Changes(image events.ImageID, each func(events.Event) error) error {
-	top := f.replica.catalogue.images[image].active
+	top := f.store.catalogue.images[image].active
 	touched := map[uint64]*bitmap{}
 	for l := top; l != nil && l.id >= f.own; l = l.parent {
 		l.objects.touched(0, func(index uint64, o *object) bool {

@@ -91,11 +91,11 @@ func (img *Image) Info() ImageInfo {
 }
 
 func (img *Image) info() ImageInfo {
-	a, l := img.attributesNow(), img.active
+	a, l := img.currentAttributes(), img.active
 	info := ImageInfo{
 		ID: img.id, Name: a.names[0], Size: img.Size(), ObjectSize: img.objectSize, Version: img.Version(),
 		Names: slices.Sorted(slices.Values(a.names)), Features: slices.Clone(a.features),
-		Snapshots: len(a.snapshots), SnapshotLimit: a.limit, Metadata: len(a.metadata), Layer: l.id, Aside: a.aside,
+		Snapshots: len(a.snapshots), SnapshotLimit: a.limit, Metadata: len(a.metadata), Layer: l.id, Aside: a.quarantine,
 	}
 	info.Objects, info.UsedBytes = img.catalogue.usage(img, l)
 	if a.parent != nil {
@@ -106,7 +106,7 @@ func (img *Image) info() ImageInfo {
 
 // readTarget returns the image that serves this image's reads. Mirrors can form a chain: a pivoted parent points to its
 // clone, which may have been committed and pivoted in turn.
-func (img *Image) shown() *Image {
+func (img *Image) readTarget() *Image {
 	for clone := img.mirror.Load(); clone != nil; clone = img.mirror.Load() {
 		img = clone
 	}
@@ -143,9 +143,9 @@ func (img *Image) checkRange(offset, length uint64) error {
 // implementations of io.ReaderAt, it reads nothing and fails with [ErrRange] if the range ends beyond the image.
 func (img *Image) ReadAt(p []byte, off int64) (int, error) {
 	for {
-		shown := img.shown()
+		shown := img.readTarget()
 		// If the target has changed, the data may be newer than anything that this image has ever contained.
-		if n, err := shown.readAt(p, off); shown == img.shown() {
+		if n, err := shown.readAt(p, off); shown == img.readTarget() {
 			return n, err
 		}
 	}
@@ -301,11 +301,11 @@ type attributes struct {
 	parent    *Snapshot   // the snapshot that a clone is based on
 	// grafted is set if a commit or a restore has put the image on layers that were created for other images. Compaction
 	// does not copy those, as it would for a flattened clone.
-	grafted bool
-	aside   *Aside // nil if the image includes all applied entries
+	grafted    bool
+	quarantine *Aside // nil if the image includes all applied entries
 }
 
-func (img *Image) attributesNow() attributes {
+func (img *Image) currentAttributes() attributes {
 	img.core.mu.RLock()
 	defer img.core.mu.RUnlock()
 	return img.attributes
@@ -316,41 +316,43 @@ func (img *Image) change(f func(a *attributes)) {
 	img.core.mu.Lock()
 	defer img.core.mu.Unlock()
 	f(&img.attributes)
-	img.stale, img.core.altered = true, true
+	img.stale, img.core.metaDirty = true, true
 }
 
 // Name returns the image's oldest name.
-func (img *Image) Name() string { return img.attributesNow().names[0] }
+func (img *Image) Name() string { return img.currentAttributes().names[0] }
 
 // Names returns the image's names, sorted.
-func (img *Image) Names() []string { return slices.Sorted(slices.Values(img.attributesNow().names)) }
+func (img *Image) Names() []string {
+	return slices.Sorted(slices.Values(img.currentAttributes().names))
+}
 
 // Metadata returns a copy of the image's user metadata.
 func (img *Image) Metadata() map[string]string {
-	if m := img.attributesNow().metadata; m != nil {
+	if m := img.currentAttributes().metadata; m != nil {
 		return maps.Clone(m)
 	}
 	return map[string]string{}
 }
 
 // Features returns the features that are turned on, sorted.
-func (img *Image) Features() []string { return slices.Clone(img.attributesNow().features) }
+func (img *Image) Features() []string { return slices.Clone(img.currentAttributes().features) }
 
 // ReadOnly reports whether the image has [events.FeatureReadOnly]. The owner enforces it; Apply does not.
 func (img *Image) ReadOnly() bool {
-	a := img.attributesNow()
+	a := img.currentAttributes()
 	return a.has(events.FeatureReadOnly)
 }
 
 // Shared reports whether the image has [events.FeatureShared].
 func (img *Image) Shared() bool {
-	a := img.attributesNow()
+	a := img.currentAttributes()
 	return a.has(events.FeatureShared)
 }
 
 // Local reports whether the image has [events.FeatureLocal]. Apply ignores it: the owner stores the content elsewhere.
 func (img *Image) Local() bool {
-	a := img.attributesNow()
+	a := img.currentAttributes()
 	return a.has(events.FeatureLocal)
 }
 
@@ -363,15 +365,15 @@ func (a *attributes) has(feature string) bool {
 }
 
 // SnapshotLimit returns how many snapshots the image may have.
-func (img *Image) SnapshotLimit() uint32 { return img.attributesNow().limit }
+func (img *Image) SnapshotLimit() uint32 { return img.currentAttributes().limit }
 
 // Parent returns the snapshot that a clone is based on. ok is false if the image is not a clone, or was flattened.
 func (img *Image) Parent() (image events.ImageID, snapshot events.SnapshotID, ok bool) {
-	parent := img.attributesNow().parent
+	parent := img.currentAttributes().parent
 	if parent == nil {
 		return 0, 0, false
 	}
-	return parent.imageNow().id, parent.id, true
+	return parent.currentImage().id, parent.id, true
 }
 
 // Snapshots describes the image's snapshots, by position, as they are between two messages.
@@ -456,7 +458,7 @@ func (s *Snapshot) Name() string {
 	return s.name
 }
 
-func (s *Snapshot) imageNow() *Image {
+func (s *Snapshot) currentImage() *Image {
 	s.catalogue.core.mu.RLock()
 	defer s.catalogue.core.mu.RUnlock()
 	return s.image
@@ -485,7 +487,7 @@ func (s *Snapshot) change(f func()) {
 	s.catalogue.core.mu.Lock()
 	defer s.catalogue.core.mu.Unlock()
 	f()
-	s.stale, s.catalogue.core.altered = true, true
+	s.stale, s.catalogue.core.metaDirty = true, true
 }
 
 // Removed is closed when the snapshot is gone: its export ends then.

@@ -94,9 +94,9 @@ func (j Job) endings() []events.JobEnding {
 // Jobs holds the jobs of a store's history, as of the applied messages, and applies their decisions to images. The
 // owner does the work between the entries.
 type Jobs struct {
-	core      *core
-	catalogue *catalogue
-	past      *Past
+	core          *core
+	catalogue     *catalogue
+	restorePoints *RestorePoints
 
 	// Guarded by core.mu; changing them also requires applying. all is replaced, never modified.
 	all     []Job // by number
@@ -142,7 +142,7 @@ func (js *Jobs) set(all []Job) {
 	defer js.core.mu.Unlock()
 	close(js.changed)
 	js.all, js.changed = all, make(chan struct{})
-	js.stale, js.core.altered = true, true
+	js.stale, js.core.metaDirty = true, true
 }
 
 // adopt installs the jobs from the metadata or from a source. Their images must exist.
@@ -196,7 +196,7 @@ func (js *Jobs) check(fact events.Event) error {
 	}
 	id, ok := jobOf(fact)
 	if !ok {
-		return js.past.check(fact)
+		return js.restorePoints.check(fact)
 	}
 	j, ok := js.Get(id)
 	if !ok {
@@ -238,7 +238,7 @@ func (js *Jobs) checkNew(e events.JobCreated) error {
 		if img.parent == nil || img.parent.image == img {
 			return fault.New(fault.Usage, "image %q has no parent", img.names[0])
 		}
-		return checkHeir(img, img.parent.image, 0)
+		return checkInherit(img, img.parent.image, 0)
 	default:
 		return fault.New(fault.Usage, "there is no job %.40q on images", e.Type)
 	}
@@ -254,30 +254,30 @@ func (js *Jobs) apply(fact events.Event, at stamp) error {
 	}
 	id, ok := jobOf(fact)
 	if !ok {
-		return js.past.apply(fact, at)
+		return js.restorePoints.apply(fact, at)
 	}
 	j, _ := js.Get(id)
-	turn := Turn{at.position, at.time}
+	transition := Turn{at.position, at.time}
 	var err error
 	switch e := fact.(type) {
 	case events.JobChanged:
 		if e.Paused && !j.Paused && e.Error != "" {
-			j.Stopped = turn
+			j.Stopped = transition
 		}
 		j.Paused, j.Intent.Bandwidth, j.Code, j.Error = e.Paused, e.Bandwidth, fault.Code(e.Code), e.Error
 	case events.JobBecameReady:
-		j.Ready, j.Kept = turn, e.Keep
+		j.Ready, j.Kept = transition, e.Keep
 		err = js.becomeReady(j, e, at)
 	case events.JobDecided:
 		j.Ending, j.Paused, j.Code, j.Error = e.Ending, false, fault.Code(e.Code), e.Error
 		err = js.decide(j, e, at)
 	case events.JobConcluded:
-		j.Concluded, j.Done = turn, e.Bytes
+		j.Concluded, j.Done = transition, e.Bytes
 	}
 	js.put(j, at.time)
 	js.trackSurplus(j)
 	if err == nil && !j.Open() && j.Intent.Type == events.JobRestore {
-		err = js.past.set(RestorePoint{Restored: true}, at)
+		err = js.restorePoints.set(RestorePoint{Restored: true}, at)
 	}
 	return err
 }
@@ -286,7 +286,7 @@ func (js *Jobs) apply(fact events.Event, at stamp) error {
 func (js *Jobs) create(e events.JobCreated, at stamp) error {
 	j, cat := Job{Intent: e, Created: Turn{at.position, at.time}}, js.catalogue
 	if e.Type == events.JobRestore {
-		if err := js.past.set(RestorePoint{}, at); err != nil {
+		if err := js.restorePoints.set(RestorePoint{}, at); err != nil {
 			return err
 		}
 	} else {
@@ -326,7 +326,7 @@ func (js *Jobs) pair(j Job) (clone, parent *Image, err error) {
 }
 
 // checkInherit checks that a clone can take over its parent's snapshots, plus more additional ones.
-func checkHeir(clone, parent *Image, more int) error {
+func checkInherit(clone, parent *Image, more int) error {
 	names := make(map[string]bool, len(parent.snapshots))
 	for _, s := range parent.snapshots {
 		names[s.name] = true
@@ -357,28 +357,28 @@ func (js *Jobs) checkReady(j Job, e events.JobBecameReady) error {
 	if _, taken := clone.attributes.snapshot(e.Keep); taken {
 		return fault.New(fault.Exists, "snapshot %q of image %q %w", e.Keep, clone.names[0], ErrExists)
 	}
-	return cmp.Or(js.catalogue.checkSnapshots(keptSnapshot(j, e)), checkHeir(clone, parent, 1))
+	return cmp.Or(js.catalogue.checkSnapshots(keptSnapshot(j, e)), checkInherit(clone, parent, 1))
 }
 
 func (js *Jobs) checkDecision(j Job, e events.JobDecided) error {
-	heir := j.Intent.Image
+	clone := j.Intent.Image
 	if j.Mirrors() {
 		clone, parent, err := js.pair(j)
 		if err == nil && e.Ending == events.JobPivoted {
-			err = checkHeir(clone, parent, 0)
+			err = checkInherit(clone, parent, 0)
 		}
 		if err != nil {
 			return err
 		}
 	}
 	if j.Intent.Type == events.JobFlatten && e.Ending == events.JobCompleted {
-		if err := js.catalogue.check(events.ImageFlattened{Image: heir}); err != nil {
+		if err := js.catalogue.check(events.ImageFlattened{Image: clone}); err != nil {
 			return err
 		}
 	}
 	clones := js.catalogue.children()
 	if e.Ending == events.JobPivoted {
-		clones[js.catalogue.images[heir].parent]--
+		clones[js.catalogue.images[clone].parent]--
 	}
 	for i, id := range e.Remove {
 		s := js.catalogue.snapshots[id]
@@ -410,13 +410,13 @@ func (js *Jobs) decide(j Job, e events.JobDecided, at stamp) (err error) {
 	switch e.Ending {
 	case events.JobCompleted:
 		if j.Intent.Type == events.JobFlatten {
-			err = cat.makeTrue(events.ImageFlattened{Image: j.Intent.Image}, at)
+			err = cat.execute(events.ImageFlattened{Image: j.Intent.Image}, at)
 		}
 	case events.JobPivoted:
 		cat.inherit(clone, parent, at)
 	case events.JobStopped:
-		if clone.aside != nil { // the parent stays as it was when the job became ready
-			parent.setAside(lacking(clone, j.Ready.Position+1, j.Ready.Time))
+		if clone.quarantine != nil { // the parent stays as it was when the job became ready
+			parent.setQuarantine(inheritedQuarantine(clone, j.Ready.Position+1, j.Ready.Time))
 		}
 		err = cat.copyImage(parent, clone, at)
 		parent.mirror.Store(nil)
@@ -438,34 +438,34 @@ func (cat *catalogue) copyImage(to, from *Image, at stamp) error {
 	if err != nil {
 		return err
 	}
-	if from.aside != nil {
-		to.setAside(lacking(from, at.position, at.time))
+	if from.quarantine != nil {
+		to.setQuarantine(inheritedQuarantine(from, at.position, at.time))
 	}
 	to.version.Store(uint64(at.version))
 	to.change(func(a *attributes) { a.grafted = true })
-	return cat.standOn(to, closed, closed.size, blockEnd(closed.size), at)
+	return cat.rebase(to, closed, closed.size, blockEnd(closed.size), at)
 }
 
 // inheritedQuarantine returns the quarantine for the parent of a quarantined clone.
-func lacking(clone *Image, from events.Position, since events.Instant) Aside {
-	return Aside{From: from, Since: since, Cause: "what was committed into it is not here: " + clone.aside.Cause}
+func inheritedQuarantine(clone *Image, from events.Position, since events.Instant) Aside {
+	return Aside{From: from, Since: since, Cause: "what was committed into it is not here: " + clone.quarantine.Cause}
 }
 
 // inherit makes a clone replace its parent. The clone keeps serving the parent's remaining readers.
-func (cat *catalogue) inherit(heir, parent *Image, at stamp) {
+func (cat *catalogue) inherit(clone, parent *Image, at stamp) {
 	was := parent.attributes
-	if slices.ContainsFunc(was.snapshots, (*Snapshot).lacks) {
-		heir.setAside(Aside{From: at.position, Since: at.time, Absent: true, Cause: "its parent was not whole here: " + was.aside.Cause})
+	if slices.ContainsFunc(was.snapshots, (*Snapshot).lacksContent) {
+		clone.setQuarantine(Aside{From: at.position, Since: at.time, Absent: true, Cause: "its parent was not whole here: " + was.quarantine.Cause})
 	}
-	heir.change(func(a *attributes) {
+	clone.change(func(a *attributes) {
 		for _, name := range a.names {
 			delete(cat.names, name)
 		}
 		for _, name := range was.names {
-			cat.names[name] = heir
+			cat.names[name] = clone
 		}
 		for _, s := range was.snapshots {
-			s.image, s.stale = heir, true
+			s.image, s.stale = clone, true
 		}
 		a.names, a.parent, a.grafted = was.names, was.parent, true
 		a.snapshots = slices.SortedFunc(slices.Values(slices.Concat(was.snapshots, a.snapshots)), func(a, b *Snapshot) int { return cmp.Compare(a.id, b.id) })
@@ -473,17 +473,17 @@ func (cat *catalogue) inherit(heir, parent *Image, at stamp) {
 		a.metadata = inheritedMetadata(was.metadata, a.metadata)
 		parent.snapshots = nil
 	})
-	heir.version.Store(uint64(at.version))
+	clone.version.Store(uint64(at.version))
 	cat.removeImage(parent, at, false)
 }
 
 // inheritedMetadata returns the clone's metadata, plus as much of the parent's as fits.
-func inheritedMetadata(parent, heir map[string]string) map[string]string {
+func inheritedMetadata(parent, clone map[string]string) map[string]string {
 	if len(parent) == 0 {
-		return heir
+		return clone
 	}
 	all := make(map[string]string)
-	maps.Copy(all, heir)
+	maps.Copy(all, clone)
 	for _, key := range slices.Sorted(maps.Keys(parent)) {
 		if _, own := all[key]; !own && len(all) < MetadataMax {
 			all[key] = parent[key]
@@ -508,14 +508,14 @@ func (js *Jobs) trackSurplus(j Job) {
 	}
 	s := surplus{j.Intent.Image, j.Intent.Top}
 	if j.State() == events.JobIsAborting {
-		js.noteSurplus(s)
+		js.addSurplus(s)
 	} else if j.Ending == "" {
 		js.forgetSurplus(s)
 	}
 }
 
 // addSurplus adds a layer to those that compaction must sweep. applying is held.
-func (js *Jobs) noteSurplus(s surplus) {
+func (js *Jobs) addSurplus(s surplus) {
 	if !slices.Contains(js.surplus, s) {
 		js.setSurplus(append(slices.Clone(js.surplus), s))
 	}
@@ -525,4 +525,4 @@ func (js *Jobs) forgetSurplus(s surplus) {
 	js.setSurplus(slices.DeleteFunc(slices.Clone(js.surplus), func(o surplus) bool { return o == s }))
 }
 
-func (js *Jobs) setSurplus(all []surplus) { js.surplus, js.stale, js.core.altered = all, true, true }
+func (js *Jobs) setSurplus(all []surplus) { js.surplus, js.stale, js.core.metaDirty = all, true, true }

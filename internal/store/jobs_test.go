@@ -91,7 +91,7 @@ func TestParentThatWentBackBehindTheClonesSnapshotIsWrittenApart(t *testing.T) {
 func TestParentOfAnAbsentCloneShowsNothingWhileReady(t *testing.T) {
 	o := ownerOfClone(t)
 	o.commitClone()
-	imageNamed(t, o.r, "c").setAside(Aside{Absent: true, Cause: "lost"})
+	imageNamed(t, o.r, "c").setQuarantine(Aside{Absent: true, Cause: "lost"})
 	if err := imageNamed(t, o.r, "a").Shown(); !errors.Is(err, ErrAside) {
 		t.Errorf("the parent is shown: %v", err)
 	}
@@ -102,7 +102,7 @@ func TestParentThatCannotBeGivenItsCloneStandsStillAtReady(t *testing.T) {
 	job := o.commitClone()
 	ready := o.j.mark.Position
 	o.write(fillBlocks(2, 0, 1, 1))
-	imageNamed(t, o.r, "c").setAside(Aside{From: o.j.mark.Position + 1, Cause: "full"})
+	imageNamed(t, o.r, "c").setQuarantine(Aside{From: o.j.mark.Position + 1, Cause: "full"})
 	o.log(events.JobDecided{Job: job, Ending: events.JobStopped})
 	if a := imageNamed(t, o.r, "a").Aside(); a == nil || a.From != ready+1 {
 		t.Errorf("the parent is as of %v, and says %+v", ready, a)
@@ -246,7 +246,7 @@ func firstReleaseReads(t *testing.T, r *Store) (reads bool) {
 	t.Helper()
 	mustCheckpoint(t, r)
 	err := r.meta.view(func(tx *bbolt.Tx) error {
-		d, err := record(tx, bucketReplica, keyState)
+		d, err := record(tx, bucketMain, keyState)
 		if err != nil {
 			return err
 		}

@@ -76,9 +76,9 @@ func (l *layer) readFile(off uint64, p []byte) error {
 	case n == len(p):
 		return nil
 	case errors.Is(err, io.EOF):
-		return l.bad.note(l, off, uint64(len(p)), corrupt("layer %d ends at byte %d, inside of allocated blocks", l.id, off+uint64(n)))
+		return l.bad.record(l, off, uint64(len(p)), corrupt("layer %d ends at byte %d, inside of allocated blocks", l.id, off+uint64(n)))
 	}
-	return l.bad.note(l, off, uint64(len(p)), fmt.Errorf("read %d bytes at %d of layer %d: %w", len(p), off, l.id, err))
+	return l.bad.record(l, off, uint64(len(p)), fmt.Errorf("read %d bytes at %d of layer %d: %w", len(p), off, l.id, err))
 }
 
 func (l *layer) writeFile(off uint64, p []byte) error {
@@ -98,7 +98,7 @@ func (l *layer) write(o *object, index, from, to uint64, pieces [][]byte) error 
 		if err := l.fill(o, index, first, pad, 0); err != nil {
 			return err
 		}
-		headDone = first == last && l.shows(o, index, first) // fill has written the whole block
+		headDone = first == last && l.showsParent(o, index, first) // fill has written the whole block
 	}
 	if pad := (last+1)*BlockSize - to; pad != 0 && !headDone && !o.blocks.has(last) {
 		if err := l.fill(o, index, last, 0, pad); err != nil {
@@ -126,7 +126,7 @@ func (l *layer) writePieces(off, length uint64, pieces [][]byte) error {
 // shows any, and otherwise zeroes its first head or last tail bytes.
 func (l *layer) fill(o *object, index, block, head, tail uint64) error {
 	at := index*l.objectSize + block*BlockSize
-	if l.shows(o, index, block) {
+	if l.showsParent(o, index, block) {
 		if l.buffer == nil {
 			l.buffer = make([]byte, BlockSize)
 		}
@@ -147,14 +147,14 @@ func (l *layer) zero(o *object, index, from, to uint64) error {
 	first, last := from/BlockSize, (to-1)/BlockSize
 	l.unsynced = true
 	head, tail := from%BlockSize != 0, to%BlockSize != 0
-	if head && l.shows(o, index, first) {
+	if head && l.showsParent(o, index, first) {
 		if err := l.fill(o, index, first, 0, 0); err != nil {
 			return err
 		}
 	} else if !o.blocks.has(first) {
 		from = first * BlockSize
 	}
-	if tail && l.shows(o, index, last) {
+	if tail && l.showsParent(o, index, last) {
 		if !head || first != last {
 			if err := l.fill(o, index, last, 0, 0); err != nil {
 				return err
@@ -186,7 +186,7 @@ func (l *layer) discard(o *object, index, from, to uint64) error {
 	}
 	if first < end {
 		l.free(o, first, end)
-		if shown := l.shownBlocks(index); first < shown {
+		if shown := l.overlapBlocks(index); first < shown {
 			l.objects.hide(o, first, min(end, shown))
 		}
 	}
@@ -197,7 +197,7 @@ func (l *layer) discard(o *object, index, from, to uint64) error {
 func (l *layer) zeroPart(o *object, index, from, to uint64) error {
 	block := from / BlockSize
 	if !o.blocks.has(block) {
-		if !l.shows(o, index, block) {
+		if !l.showsParent(o, index, block) {
 			return nil
 		}
 		if err := l.fill(o, index, block, 0, 0); err != nil {
@@ -296,7 +296,7 @@ func (l *layer) drop(first uint64) (lost int) {
 // Walking a chain requires core.chain or core.applying.
 
 // overlapBlocks returns how many leading blocks of an object are within the overlap, and so may show the parent.
-func (l *layer) shownBlocks(index uint64) uint64 {
+func (l *layer) overlapBlocks(index uint64) uint64 {
 	base := index * l.objectSize
 	if l.parent == nil || base >= l.overlap {
 		return 0
@@ -305,8 +305,8 @@ func (l *layer) shownBlocks(index uint64) uint64 {
 }
 
 // showsParent reports whether a block shows data of a lower layer. o may be nil.
-func (l *layer) shows(o *object, index, block uint64) bool {
-	for block < l.shownBlocks(index) {
+func (l *layer) showsParent(o *object, index, block uint64) bool {
+	for block < l.overlapBlocks(index) {
 		if o != nil && (o.blocks.has(block) || o.hidden.has(block)) {
 			return false
 		}
@@ -346,7 +346,7 @@ func (l *layer) read(index, from uint64, p []byte) error {
 		case o != nil && (o.blocks != nil || o.hidden != nil):
 			return l.readMixed(o, index, from, p)
 		}
-		shown := l.shownBlocks(index) * BlockSize
+		shown := l.overlapBlocks(index) * BlockSize
 		if shown < from+uint64(len(p)) {
 			rest := max(shown, from) - from
 			clear(p[rest:])
@@ -362,7 +362,7 @@ func (l *layer) read(index, from uint64, p []byte) error {
 // readMixed reads from an object in which only some blocks are allocated or hidden.
 func (l *layer) readMixed(o *object, index, from uint64, p []byte) error {
 	to := from + uint64(len(p))
-	shown := l.shownBlocks(index)
+	shown := l.overlapBlocks(index)
 	for at := from; at < to; {
 		block, limit := at/BlockSize, (to+BlockSize-1)/BlockSize
 		allocated, end := o.blocks.run(block, limit)
@@ -421,7 +421,7 @@ func (l *layer) cover(end *layer, index uint64, data, covered []uint64) {
 				}
 			}
 		}
-		shown := l.shownBlocks(index)
+		shown := l.overlapBlocks(index)
 		for w := shown / 64; shown < blocks && w*64 < blocks; w++ {
 			covered[w] |= mask(w, shown, blocks)
 		}
@@ -450,7 +450,7 @@ func (l *layer) borrowedBlocks(end *layer, index uint64) *bitmap {
 
 // borrowed returns the total size of borrowedBlocks over all objects, in bytes.
 func (l *layer) borrowed(end *layer) (bytes uint64) {
-	for index := uint64(0); index < l.objects.count && l.shownBlocks(index) > 0; index = l.after(index) {
+	for index := uint64(0); index < l.objects.count && l.overlapBlocks(index) > 0; index = l.after(index) {
 		bytes += uint64(l.borrowedBlocks(end, index).count) * BlockSize
 	}
 	return bytes
@@ -460,7 +460,7 @@ func (l *layer) borrowed(end *layer) (bytes uint64) {
 // object count if there is none.
 func (l *layer) after(index uint64) uint64 {
 	next := l.objects.after(index)
-	for l.shownBlocks(index+1) > 0 {
+	for l.overlapBlocks(index+1) > 0 {
 		l = l.parent
 		if index+1 < l.objects.count {
 			next = min(next, l.objects.after(index))
@@ -474,10 +474,10 @@ const unreadableMax = 64
 
 // badReads records the failed reads of a store's files.
 type badReads struct {
-	mu     sync.Mutex
-	count  uint64
-	places map[badPlace]badRange
-	noted  func() // see [Reader.OnReadError]
+	mu      sync.Mutex
+	count   uint64
+	places  map[badPlace]badRange
+	onError func() // see [Reader.OnReadError]
 }
 
 // badPlace identifies an object of a layer.
@@ -493,14 +493,14 @@ type badRange struct {
 }
 
 // record remembers a failed read and returns cause. It ignores reads of a closed file.
-func (b *badReads) note(l *layer, off, length uint64, cause error) error {
+func (b *badReads) record(l *layer, off, length uint64, cause error) error {
 	if errors.Is(cause, fs.ErrClosed) {
 		return cause
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.count++; b.noted != nil {
-		b.noted() // a goroutine that this wakes blocks on mu until the range is recorded
+	if b.count++; b.onError != nil {
+		b.onError() // a goroutine that this wakes blocks on mu until the range is recorded
 	}
 	place := badPlace{l, off / l.objectSize}
 	known, again := b.places[place]

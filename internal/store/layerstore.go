@@ -29,12 +29,12 @@ type layerStore struct {
 	byID map[LayerID]*layer // guarded by core.mu
 
 	// Guarded by core.applying.
-	next   LayerID
-	lost   int       // number of objects flagged missing
-	raised bool      // compaction has moved up objects that the metadata list in a lower layer
-	gone   []LayerID // to be deleted by the next checkpoint
-	doomed []*layer  // the next checkpoint removes their files
-	freed  []hole    // in closed layers; the next checkpoint punches them
+	next    LayerID
+	missing int       // number of objects flagged missing
+	movedUp bool      // compaction has moved up objects that the metadata list in a lower layer
+	gone    []LayerID // to be deleted by the next checkpoint
+	dropped []*layer  // the next checkpoint removes their files
+	freed   []hole    // in closed layers; the next checkpoint punches them
 }
 
 // create makes an empty layer with a file for an image. Its number is the next one.
@@ -61,7 +61,7 @@ func (ls *layerStore) add(l *layer) error {
 	l.file, l.unsynced, l.stale = file, true, true
 	ls.prepare(l)
 	ls.files.next++
-	ls.core.altered = true
+	ls.core.metaDirty = true
 	ls.core.mu.Lock()
 	defer ls.core.mu.Unlock()
 	ls.byID[l.id] = l
@@ -76,20 +76,20 @@ func (ls *layerStore) prepare(l *layer) {
 
 // drop removes a layer. Its file is removed after the next checkpoint.
 func (ls *layerStore) drop(l *layer) {
-	ls.lost -= l.drop(0)
+	ls.missing -= l.drop(0)
 	l.objects = l.objects.resized(0)
 	if l.recorded {
 		ls.gone = append(ls.gone, l.id)
 	}
-	ls.doomed = append(ls.doomed, l)
-	ls.core.altered = true
+	ls.dropped = append(ls.dropped, l)
+	ls.core.metaDirty = true
 	ls.core.mu.Lock()
 	defer ls.core.mu.Unlock()
 	delete(ls.byID, l.id)
 }
 
 // clearMissing clears the missing flags of an image's objects, so that catching up can end without them.
-func (ls *layerStore) forgiveMissing(image events.ImageID) {
+func (ls *layerStore) clearMissing(image events.ImageID) {
 	for _, l := range ls.byID {
 		if l.owner != image {
 			continue
@@ -98,7 +98,7 @@ func (ls *layerStore) forgiveMissing(image events.ImageID) {
 			if o.flags&missing != 0 {
 				o.flags &^= missing
 				l.touch(o, index)
-				ls.lost--
+				ls.missing--
 			}
 			return true
 		})
@@ -106,19 +106,19 @@ func (ls *layerStore) forgiveMissing(image events.ImageID) {
 }
 
 // checkpointData is everything that one checkpoint makes durable.
-type changes struct {
-	commit commit
-	files  []*layer // to sync
-	fresh  []string // markers of new files, to remove
-	doomed []*layer // to remove once committed
-	freed  []hole   // to punch once committed
+type checkpointData struct {
+	commit  commit
+	files   []*layer // to sync
+	fresh   []string // markers of new files, to remove
+	dropped []*layer // to remove once committed
+	freed   []hole   // to punch once committed
 }
 
 // gather starts a checkpoint's data with the changed files and objects. few is passed to appendObject. applying is
 // held.
-func (ls *layerStore) gather(few bool) *changes {
-	ls.noteLayouts()
-	snap := &changes{fresh: ls.files.take(), doomed: ls.doomed, freed: ls.freed}
+func (ls *layerStore) gather(few bool) *checkpointData {
+	ls.updateLayouts()
+	snap := &checkpointData{fresh: ls.files.takeFresh(), dropped: ls.dropped, freed: ls.freed}
 	c := &snap.commit
 	for _, l := range ls.byID {
 		if l.unsynced {
@@ -128,20 +128,20 @@ func (ls *layerStore) gather(few bool) *changes {
 		c.addObjects(l, few)
 		c.state.objects += l.records
 	}
-	for _, l := range ls.doomed {
+	for _, l := range ls.dropped {
 		if l.records > 0 {
 			c.goneFiles = append(c.goneFiles, l.number)
 		}
 	}
-	ls.doomed, ls.freed, ls.raised = nil, nil, false
+	ls.dropped, ls.freed, ls.movedUp = nil, nil, false
 	return snap
 }
 
 // updateLayouts marks the layers that have gained files for the next checkpoint. applying is held.
-func (ls *layerStore) noteLayouts() {
+func (ls *layerStore) updateLayouts() {
 	for _, l := range ls.byID {
 		if now := l.file.Layout(); now != l.layout {
-			l.layout, l.stale, ls.core.altered = now, true, true
+			l.layout, l.stale, ls.core.metaDirty = now, true, true
 		}
 	}
 }
@@ -215,7 +215,7 @@ func (ls *layerStore) punchFreed(freed []hole) error {
 	own := map[*layer]bool{} // the layer still exists, and its file is not shared
 	for _, h := range freed {
 		l := h.layer
-		if _, asked := own[l]; !asked {
+		if _, checked := own[l]; !checked {
 			own[l] = ls.byID[l.id] == l && !l.shared()
 		}
 		if !own[l] {
@@ -294,7 +294,7 @@ func (ls *layerStore) loadObjects(tx *bbolt.Tx, count uint64) error {
 			l.used += uint64(o.blocks.count)
 		}
 		if o.flags&missing != 0 {
-			ls.lost++
+			ls.missing++
 		}
 		l.records++
 		return nil
@@ -306,7 +306,7 @@ func (ls *layerStore) close() error {
 	for _, l := range ls.byID {
 		errs = append(errs, l.file.Close())
 	}
-	for _, l := range ls.doomed {
+	for _, l := range ls.dropped {
 		errs = append(errs, l.file.Close())
 	}
 	return errors.Join(errs...)
@@ -335,9 +335,9 @@ type layerFiles struct {
 
 // Create implements [vfs.FS].
 func (f *layerFiles) Create(name string) (vfs.File, error) {
-	mark, err := f.FS.Create(name + freshSuffix)
+	marker, err := f.FS.Create(name + freshSuffix)
 	if err == nil {
-		err = mark.Close()
+		err = marker.Close()
 	}
 	if err != nil {
 		return nil, err
@@ -349,7 +349,7 @@ func (f *layerFiles) Create(name string) (vfs.File, error) {
 }
 
 // takeFresh returns the markers created since its last call.
-func (f *layerFiles) take() []string {
+func (f *layerFiles) takeFresh() []string {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	fresh := f.fresh
@@ -359,9 +359,9 @@ func (f *layerFiles) take() []string {
 
 // clearMarkers durably removes markers. It must run after the metadata name their files, or a crash in between would
 // leave strays.
-func (f *layerFiles) settle(fresh []string) error {
-	for _, mark := range fresh {
-		if err := f.Remove(mark); err != nil && !errors.Is(err, fs.ErrNotExist) {
+func (f *layerFiles) clearMarkers(fresh []string) error {
+	for _, marker := range fresh {
+		if err := f.Remove(marker); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return fmt.Errorf("settle a new file of a layer: %w", err)
 		}
 	}
@@ -408,7 +408,7 @@ func (f folder) leftover(name string) bool {
 
 // cleanUp removes the files left over from a crash, and renames other unknown files to strays. No new file gets the
 // number of a stray.
-func (f *layerFiles) tidy(layers map[LayerID]*layer) error {
+func (f *layerFiles) cleanUp(layers map[LayerID]*layer) error {
 	dir := filepath.Join(f.dir, layersFolder)
 	names, err := f.ReadDir(dir)
 	if err != nil {
@@ -420,18 +420,18 @@ func (f *layerFiles) tidy(layers map[LayerID]*layer) error {
 			found.known[filepath.Base(name)] = true
 		}
 	}
-	var marks []string
+	var markers []string
 	for _, name := range names {
 		switch {
 		case found.known[name]:
 		case strings.HasSuffix(name, freshSuffix):
-			marks = append(marks, filepath.Join(dir, name)) // removed last: without its marker a file would be kept
+			markers = append(markers, filepath.Join(dir, name)) // removed last: without its marker a file would be kept
 		case strings.HasSuffix(name, straySuffix):
 			f.strays = append(f.strays, name)
 		case found.leftover(name):
 			err = f.Remove(filepath.Join(dir, name))
 		default:
-			err = f.putAside(filepath.Join(dir, name))
+			err = f.renameToStray(filepath.Join(dir, name))
 			f.strays = append(f.strays, name+straySuffix)
 		}
 		if err != nil {
@@ -441,21 +441,21 @@ func (f *layerFiles) tidy(layers map[LayerID]*layer) error {
 	for _, name := range f.strays {
 		f.next = max(f.next, fileNumber(name)+1)
 	}
-	return f.settle(marks)
+	return f.clearMarkers(markers)
 }
 
 // renameToStray gives a file the stray suffix. An existing stray of that name gets a further suffix, so that openLarge
 // restores the newest.
-func (f *layerFiles) putAside(path string) error {
-	aside := path + straySuffix
-	there, err := f.Exists(aside)
+func (f *layerFiles) renameToStray(path string) error {
+	stray := path + straySuffix
+	there, err := f.Exists(stray)
 	if err == nil && there {
-		err = f.putAside(aside)
+		err = f.renameToStray(stray)
 	}
 	if err != nil {
 		return err
 	}
-	return f.Rename(path, aside)
+	return f.Rename(path, stray)
 }
 
 // openLarge opens a layer's file. It restores parts that were renamed to strays while older metadata were in use.
@@ -475,8 +475,8 @@ func (f *layerFiles) openLarge(record layerRecord) (*vfs.Large, error) {
 
 // removeFiles removes the files of layers whose deletion is committed. Errors are ignored, because Open removes
 // leftover files.
-func (f *layerFiles) bury(doomed []*layer) {
-	for _, l := range doomed {
+func (f *layerFiles) removeFiles(dropped []*layer) {
+	for _, l := range dropped {
 		_ = l.file.Close()
 		for _, name := range l.file.Names() {
 			_ = f.Remove(name)

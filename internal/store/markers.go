@@ -23,112 +23,112 @@ const (
 )
 
 // Markers record, between checkpoints, how far a store's journal is safe and how far it is due.
-type Notes struct {
+type Markers struct {
 	// safe is how far the journal must reach when the store is reopened. It is synced only when the journal is reset. So
 	// after a power loss it may be older, but it is never ahead of a log that retains what it has synced.
-	safe         note
+	safe         markerFile
 	safeMark     events.Mark
 	safeSequence uint64
 
 	mu sync.Mutex // taken last; protects the fields below
 	// due is how far a delayed journal may have been applied. Without this marker, anything in the journal may have been.
 	// After an unclean shutdown the store is consistent only once that much is applied again, whether it is due or not.
-	due         note
-	dueNoted    bool
+	due         markerFile
+	hasDue      bool
 	dueSequence uint64
 }
 
-func newNotes(fsys vfs.FS, dir string) *Notes {
-	return &Notes{safe: note{fs: fsys, dir: dir, name: safeName}, due: note{fs: fsys, dir: dir, name: dueName}}
+func newMarkers(fsys vfs.FS, dir string) *Markers {
+	return &Markers{safe: markerFile{fs: fsys, dir: dir, name: safeName}, due: markerFile{fs: fsys, dir: dir, name: dueName}}
 }
 
 // load reads the markers from disk.
-func (n *Notes) load() (err error) {
-	if err := n.safe.open(); err != nil {
+func (m *Markers) load() (err error) {
+	if err := m.safe.open(); err != nil {
 		return err
 	}
 	var position, chain uint64
-	if _, err := n.safe.read(&n.safeSequence, &position, &chain); err != nil {
+	if _, err := m.safe.read(&m.safeSequence, &position, &chain); err != nil {
 		return fmt.Errorf("read how far the journal was safe: %w", err)
 	}
-	n.safeMark = events.Mark{Position: events.Position(position), Chain: events.Chain(chain)}
-	if err := n.due.open(); err != nil {
+	m.safeMark = events.Mark{Position: events.Position(position), Chain: events.Chain(chain)}
+	if err := m.due.open(); err != nil {
 		return err
 	}
-	if n.dueNoted, err = n.due.read(&n.dueSequence); err != nil {
+	if m.hasDue, err = m.due.read(&m.dueSequence); err != nil {
 		return fmt.Errorf("read how far the journal was due: %w", err)
 	}
 	return nil
 }
 
-func (n *Notes) close() error { return errors.Join(n.safe.close(), n.due.close()) }
+func (m *Markers) close() error { return errors.Join(m.safe.close(), m.due.close()) }
 
 // RecordSafe records that the journal is safe up to a mark, which ends the message at sequence. It costs one write to
 // the page cache. Calls must not be concurrent.
-func (n *Notes) NoteSafe(mark events.Mark, sequence uint64) error {
-	if err := n.safe.write(encodeNote(sequence, uint64(mark.Position), uint64(mark.Chain))); err != nil {
+func (m *Markers) RecordSafe(mark events.Mark, sequence uint64) error {
+	if err := m.safe.write(encodeMarker(sequence, uint64(mark.Position), uint64(mark.Chain))); err != nil {
 		return fmt.Errorf("note how far the journal is safe: %w", err)
 	}
-	n.safeMark, n.safeSequence = mark, sequence
+	m.safeMark, m.safeSequence = mark, sequence
 	return nil
 }
 
 // RecordedSafe returns the last safe marker, which may be from before the store was opened. The mark has only a
 // position and a chain. Both results are zero without an intact marker. It must not be called concurrently with
 // [Markers.RecordSafe].
-func (n *Notes) NotedSafe() (mark events.Mark, sequence uint64) { return n.safeMark, n.safeSequence }
+func (m *Markers) NotedSafe() (mark events.Mark, sequence uint64) { return m.safeMark, m.safeSequence }
 
 // RecordDue durably records that no message after sequence is applied until the next call. Call it before applying the
 // messages up to sequence.
-func (n *Notes) NoteDue(sequence uint64) error {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	return n.storeDue(sequence, true)
+func (m *Markers) NoteDue(sequence uint64) error {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.storeDue(sequence, true)
 }
 
 // ClearDue durably removes the due marker, so that any message may be applied.
-func (n *Notes) ForgetDue() error { return n.changeDue(0, false) }
+func (m *Markers) ClearDue() error { return m.changeDue(0, false) }
 
 // RecordedDue returns the last due marker, which may be from before the store was opened. ok is false without one.
-func (n *Notes) NotedDue() (sequence uint64, ok bool) {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	return n.dueSequence, n.dueNoted
+func (m *Markers) NotedDue() (sequence uint64, ok bool) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.dueSequence, m.hasDue
 }
 
 // changeDue is storeDue if there is a due marker, and does nothing otherwise.
-func (n *Notes) changeDue(sequence uint64, noted bool) error {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	if !n.dueNoted {
+func (m *Markers) changeDue(sequence uint64, set bool) error {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if !m.hasDue {
 		return nil
 	}
-	return n.storeDue(sequence, noted)
+	return m.storeDue(sequence, set)
 }
 
 // storeDue durably sets the results of RecordedDue. mu is held.
-func (n *Notes) storeDue(sequence uint64, noted bool) error {
-	b := encodeNote(sequence)
-	if !noted {
+func (m *Markers) storeDue(sequence uint64, set bool) error {
+	b := encodeMarker(sequence)
+	if !set {
 		clear(b) // zeroes fail the checksum
 	}
-	if err := n.due.store(b); err != nil {
+	if err := m.due.store(b); err != nil {
 		return fmt.Errorf("note how far the journal is due: %w", err)
 	}
-	n.dueSequence, n.dueNoted = sequence, noted
+	m.dueSequence, m.hasDue = sequence, set
 	return nil
 }
 
 // reset durably rewrites both markers. Otherwise the disk could retain markers of the old journal, which is longer than
 // the one that begins now.
-func (n *Notes) renote(noted events.Mark, sequence uint64) error {
-	if err := n.changeDue(sequence, true); err != nil {
+func (m *Markers) reset(safe events.Mark, sequence uint64) error {
+	if err := m.changeDue(sequence, true); err != nil {
 		return err
 	}
-	if err := n.NoteSafe(noted, sequence); err != nil {
+	if err := m.RecordSafe(safe, sequence); err != nil {
 		return err
 	}
-	if err := n.safe.file.Sync(); err != nil {
+	if err := m.safe.file.Sync(); err != nil {
 		return fmt.Errorf("note that the journal goes on behind message %d: %w", sequence, err)
 	}
 	return nil
@@ -137,14 +137,14 @@ func (n *Notes) renote(noted events.Mark, sequence uint64) error {
 // RecordDamage returns the number of the last resync request at the time when a store's metadata were first found
 // damaged. Later requests were made because of the damage. The first call durably records requested as that number. The
 // marker is removed with the folder.
-func NoteDamage(fsys vfs.FS, dir string, asked uint64) (seen uint64, err error) {
-	n := note{fs: fsys, dir: dir, name: damageName}
-	if err = n.create(); err == nil {
-		if whole, _ := n.read(&seen); !whole { // an unreadable marker is rewritten
-			seen, err = asked, n.store(encodeNote(asked))
+func NoteDamage(fsys vfs.FS, dir string, requested uint64) (seen uint64, err error) {
+	f := markerFile{fs: fsys, dir: dir, name: damageName}
+	if err = f.create(); err == nil {
+		if whole, _ := f.read(&seen); !whole { // an unreadable marker is rewritten
+			seen, err = requested, f.store(encodeMarker(requested))
 		}
 	}
-	if err = cmp.Or(err, n.close()); err == nil {
+	if err = cmp.Or(err, f.close()); err == nil {
 		err = fsys.SyncDir(dir)
 	}
 	if err != nil {
@@ -155,54 +155,54 @@ func NoteDamage(fsys vfs.FS, dir string, asked uint64) (seen uint64, err error) 
 
 // markerFile is a small file next to the metadata that is overwritten in place. It holds some numbers and their XXH64
 // checksum, eight bytes each, little endian. A torn marker counts as missing.
-type note struct {
+type markerFile struct {
 	fs        vfs.FS
 	dir, name string
 	file      vfs.File // nil until it is opened or created
 }
 
-func encodeNote(numbers ...uint64) []byte {
-	b := make([]byte, 0, noteSize(len(numbers)))
+func encodeMarker(numbers ...uint64) []byte {
+	b := make([]byte, 0, markerSize(len(numbers)))
 	for _, v := range numbers {
 		b = binary.LittleEndian.AppendUint64(b, v)
 	}
 	return binary.LittleEndian.AppendUint64(b, xxhash.Sum64(b))
 }
 
-func noteSize(numbers int) int { return 8 * (numbers + 1) }
+func markerSize(numbers int) int { return 8 * (numbers + 1) }
 
 // open opens the file, if there is one.
-func (n *note) open() error {
-	path := filepath.Join(n.dir, n.name)
-	if there, err := n.fs.Exists(path); err != nil || !there {
+func (f *markerFile) open() error {
+	path := filepath.Join(f.dir, f.name)
+	if there, err := f.fs.Exists(path); err != nil || !there {
 		return err
 	}
-	file, err := n.fs.Open(path)
+	file, err := f.fs.Open(path)
 	if err == nil {
-		n.file = file
+		f.file = file
 	}
 	return err
 }
 
 // create opens the file unless it is open, and creates it if necessary.
-func (n *note) create() error {
-	if n.file != nil {
+func (f *markerFile) create() error {
+	if f.file != nil {
 		return nil
 	}
-	file, err := n.fs.Create(filepath.Join(n.dir, n.name))
+	file, err := f.fs.Create(filepath.Join(f.dir, f.name))
 	if err == nil {
-		n.file = file
+		f.file = file
 	}
 	return err
 }
 
 // read decodes the marker into numbers, if it is open and intact.
-func (n *note) read(numbers ...*uint64) (whole bool, err error) {
-	if n.file == nil {
+func (f *markerFile) read(numbers ...*uint64) (whole bool, err error) {
+	if f.file == nil {
 		return false, nil
 	}
-	b := make([]byte, noteSize(len(numbers)))
-	if got, err := n.file.ReadAt(b, 0); got < len(b) {
+	b := make([]byte, markerSize(len(numbers)))
+	if got, err := f.file.ReadAt(b, 0); got < len(b) {
 		if err == io.EOF { //nolint:errorlint // ReaderAt returns it bare
 			err = nil
 		}
@@ -218,30 +218,30 @@ func (n *note) read(numbers ...*uint64) (whole bool, err error) {
 }
 
 // write overwrites the marker in the page cache.
-func (n *note) write(b []byte) error {
-	if err := n.create(); err != nil {
+func (f *markerFile) write(b []byte) error {
+	if err := f.create(); err != nil {
 		return err
 	}
-	_, err := n.file.WriteAt(b, 0)
+	_, err := f.file.WriteAt(b, 0)
 	return err
 }
 
 // store overwrites the marker durably. It also syncs the folder if it has to create the file.
-func (n *note) store(b []byte) error {
-	made := n.file == nil
-	err := n.write(b)
+func (f *markerFile) store(b []byte) error {
+	made := f.file == nil
+	err := f.write(b)
 	if err == nil {
-		err = n.file.Sync()
+		err = f.file.Sync()
 	}
 	if err == nil && made {
-		err = n.fs.SyncDir(n.dir)
+		err = f.fs.SyncDir(f.dir)
 	}
 	return err
 }
 
-func (n *note) close() error {
-	if n.file == nil {
+func (f *markerFile) close() error {
+	if f.file == nil {
 		return nil
 	}
-	return n.file.Close()
+	return f.file.Close()
 }

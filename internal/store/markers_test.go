@@ -44,13 +44,13 @@ func TestNotesKeepTheirBytesAndSyncs(t *testing.T) {
 		return err
 	}
 	mark := events.Mark{Position: 1<<32 | 2, Chain: 0xabcdef}
-	did(r.Notes().NoteSafe(mark, 3), "safe", "create safe, write safe", "03000000000000000200000001000000efcdab0000000000e2da0fb114156cba")
-	did(r.Notes().NoteSafe(mark, 4), "safe", "write safe", "04000000000000000200000001000000efcdab0000000000e45939a91ee00fde")
+	did(r.Notes().RecordSafe(mark, 3), "safe", "create safe, write safe", "03000000000000000200000001000000efcdab0000000000e2da0fb114156cba")
+	did(r.Notes().RecordSafe(mark, 4), "safe", "write safe", "04000000000000000200000001000000efcdab0000000000e45939a91ee00fde")
 	did(r.Notes().NoteDue(5), "due", "create due, write due, sync due, syncdir r", "05000000000000003d59c2d52d0bbe89")
 	did(r.Notes().NoteDue(6), "due", "write due, sync due", "06000000000000000349a011341eed9a")
 	did(r.ContinueBehind(7), "safe", "write due, sync due, write safe, sync safe", "07000000000000000200000001000000efcdab0000000000cdca4b5e088cbebc")
-	did(r.Notes().ForgetDue(), "due", "write due, sync due", "00000000000000000000000000000000")
-	did(r.Notes().ForgetDue(), "due", "", "00000000000000000000000000000000")
+	did(r.Notes().ClearDue(), "due", "write due, sync due", "00000000000000000000000000000000")
+	did(r.Notes().ClearDue(), "due", "", "00000000000000000000000000000000")
 	did(damage(8, 8), "damaged", "create damaged, read damaged, write damaged, sync damaged, syncdir r", "08000000000000004e24ac59698cb4f2")
 	did(damage(9, 8), "damaged", "create damaged, read damaged, syncdir r", "08000000000000004e24ac59698cb4f2")
 	if err := os.Truncate(filepath.Join(dir, "damaged"), 15); err != nil {
@@ -91,7 +91,7 @@ func TestDueNoteSurvivesPowerLoss(t *testing.T) {
 			t.Fatal(err)
 		}
 		cut(3, true)
-		if err := r.Notes().ForgetDue(); err != nil {
+		if err := r.Notes().ClearDue(); err != nil {
 			t.Fatal(err)
 		}
 		cut(0, false)
@@ -108,7 +108,7 @@ func TestDamagedDueNoteIsNone(t *testing.T) {
 	if err := r.Notes().NoteDue(7); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := r.notes.due.file.WriteAt([]byte{8}, 0); err != nil {
+	if _, err := r.markers.due.file.WriteAt([]byte{8}, 0); err != nil {
 		t.Fatal(err)
 	}
 	if err := r.Close(); err != nil {
@@ -174,10 +174,10 @@ func noteGoesWithItsJournal(t *testing.T, seed uint64, always bool, giveUp func(
 		t.Fatal(err)
 	}
 	mustCheckpoint(t, r)
-	if err := r.Notes().NoteSafe(j.mark, 100); err != nil {
+	if err := r.Notes().RecordSafe(j.mark, 100); err != nil {
 		t.Fatal(err)
 	}
-	if err := r.notes.safe.file.Sync(); err != nil { // the kernel has written it back by itself
+	if err := r.markers.safe.file.Sync(); err != nil { // the kernel has written it back by itself
 		t.Fatal(err)
 	}
 	if err := fsys.SyncDir(dir); err != nil {

@@ -10,14 +10,14 @@ func (c *Compactor) mergeStep(lower, upper *layer) (again bool, err error) {
 	if !aligned(lower, upper) {
 		c.align(lower, upper)
 	}
-	if c.raises(work{lower, upper}) {
-		done, err := c.moveObjects(lower, 0, func(index uint64, o *object) error { return c.raise(lower, upper, index, o) })
+	if c.movesUp(work{lower, upper}) {
+		done, err := c.moveObjects(lower, 0, func(index uint64, o *object) error { return c.moveUp(lower, upper, index, o) })
 		if err == nil && done {
-			c.dissolve(lower, upper)
+			c.dropLower(lower, upper)
 		}
 		return err == nil, err
 	}
-	sink := func(index uint64, o *object) error { return c.sink(lower, upper, index, o) }
+	sink := func(index uint64, o *object) error { return c.moveDown(lower, upper, index, o) }
 	done, err := c.moveObjects(upper, dirty, sink)
 	if err != nil || !done {
 		return err == nil, err
@@ -42,18 +42,18 @@ func (c *Compactor) mergeStep(lower, upper *layer) (again bool, err error) {
 			return err == nil, err
 		}
 	}
-	c.replaceBy(lower, upper)
+	c.dropUpper(lower, upper)
 	return true, nil
 }
 
 // movesUp reports whether to merge the lower layer into the upper. That copies less if the lower one is smaller, or
 // mostly covered.
-func (c *Compactor) raises(w work) bool {
+func (c *Compactor) movesUp(w work) bool {
 	if w.lower.used <= w.upper.used {
 		return true
 	}
-	if c.weighed != w { // cached, because it visits every object
-		c.weighed, c.covered = w, w.uncovered() < w.upper.used
+	if c.measured != w { // cached, because it visits every object
+		c.measured, c.covered = w, w.uncovered() < w.upper.used
 	}
 	return c.covered && !w.upper.shared()
 }
@@ -102,7 +102,7 @@ func (c *Compactor) align(lower, upper *layer) {
 	defer c.catalogue.lockLayer(upper)()
 	blocks := lower.objectSize / BlockSize
 	lower.objects.touched(0, func(index uint64, o *object) bool {
-		shown := upper.shownBlocks(index)
+		shown := upper.overlapBlocks(index)
 		if o.version == 0 {
 			return true
 		}
@@ -134,12 +134,12 @@ func (c *Compactor) align(lower, upper *layer) {
 	lower.overlap, lower.size = min(lower.overlap, upper.overlap), upper.size
 	lower.objects = lower.objects.resized(objectCount(upper.size, upper.objectSize))
 	upper.overlap, upper.floor, upper.floorEnd = blockEnd(upper.size), 0, 0
-	lower.stale, upper.stale, c.core.altered = true, true, true
+	lower.stale, upper.stale, c.core.metaDirty = true, true, true
 }
 
 // moveDown moves an object from the upper layer to the lower. It overwrites only blocks that the upper layer covers,
 // and the object is unchanged since the last checkpoint. So nothing that a crash leaves in the lower file is visible.
-func (c *Compactor) sink(lower, upper *layer, index uint64, o *object) error {
+func (c *Compactor) moveDown(lower, upper *layer, index uint64, o *object) error {
 	if err := c.moveBlocks(lower, upper, index, o.blocks); err != nil {
 		return err
 	}
@@ -153,7 +153,7 @@ func (c *Compactor) sink(lower, upper *layer, index uint64, o *object) error {
 	})
 	_ = o.hidden.runs(all, func(from, to uint64) error {
 		lower.free(below, from, to)
-		if shown := lower.shownBlocks(index); from < shown {
+		if shown := lower.overlapBlocks(index); from < shown {
 			lower.objects.hide(below, from, min(to, shown))
 		}
 		c.layers.freed = append(c.layers.freed, hole{lower, index, from, to})
@@ -167,7 +167,7 @@ func (c *Compactor) sink(lower, upper *layer, index uint64, o *object) error {
 
 // moveUp moves an object's visible blocks from the lower layer to the upper. They go to unallocated blocks, so a crash
 // leaves nothing visible. Their old blocks must stay unchanged until the next checkpoint: see checkpointBeforeCopy.
-func (c *Compactor) raise(lower, upper *layer, index uint64, o *object) error {
+func (c *Compactor) moveUp(lower, upper *layer, index uint64, o *object) error {
 	above := upper.objects.make(index)
 	shown := o.blocks.except(above.blocks, above.hidden)
 	if err := c.moveBlocks(upper, lower, index, shown); err != nil {
@@ -192,7 +192,7 @@ func (c *Compactor) raise(lower, upper *layer, index uint64, o *object) error {
 		c.layers.freed = append(c.layers.freed, hole{lower, index, 0, all})
 	}
 	lower.forget(o, index)
-	c.layers.raised = true
+	c.layers.movedUp = true
 	return nil
 }
 
@@ -238,7 +238,7 @@ func (c *Compactor) moveBlocks(to, from *layer, index uint64, blocks *bitmap) er
 }
 
 // dropLower removes the emptied lower layer after a merge upwards.
-func (c *Compactor) dissolve(lower, upper *layer) {
+func (c *Compactor) dropLower(lower, upper *layer) {
 	defer c.catalogue.lockLayer(upper)()
 	upper.parent, upper.overlap = lower.parent, lower.overlap
 	upper.floor, upper.floorEnd = lower.floor, lower.floorEnd
@@ -248,7 +248,7 @@ func (c *Compactor) dissolve(lower, upper *layer) {
 
 // dropUpper removes the emptied upper layer after a merge downwards. The lower layer takes over its number and
 // references.
-func (c *Compactor) replaceBy(lower, upper *layer) {
+func (c *Compactor) dropUpper(lower, upper *layer) {
 	// Readers read the active layer's parent before they take chain.
 	for _, img := range c.catalogue.images {
 		if img.active.parent == upper {
@@ -307,7 +307,7 @@ func (c *Compactor) pullStep(l *layer, most uint64) (left uint64, err error) {
 	}
 	defer c.catalogue.lockLayer(l)()
 	parent := l.parent
-	l.parent, l.overlap, l.stale, c.core.altered = nil, 0, true, true
+	l.parent, l.overlap, l.stale, c.core.metaDirty = nil, 0, true, true
 	c.catalogue.sweep(parent)
 	return 0, nil
 }

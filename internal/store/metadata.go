@@ -22,7 +22,7 @@ import (
 
 // Buckets and keys of the metadata.
 const (
-	bucketReplica    = "replica"    // keyIdentity, keyState, keyResync, keyFrontLog
+	bucketMain       = "replica"    // keyIdentity, keyState, keyResync, keyFrontLog
 	bucketTags       = "tags"       // tag, 4 bytes: the claim as the journal holds it
 	bucketImages     = "images"     // image, 4 bytes
 	bucketSnapshots  = "snapshots"  // snapshot, 4 bytes
@@ -37,7 +37,7 @@ const (
 
 func buckets() []string {
 	return []string{
-		bucketReplica, bucketTags, bucketImages, bucketSnapshots, bucketLayers, bucketOperations, bucketObjects,
+		bucketMain, bucketTags, bucketImages, bucketSnapshots, bucketLayers, bucketOperations, bucketObjects,
 	}
 }
 
@@ -46,7 +46,7 @@ const (
 	// metadataMin is the size of a new bbolt file: four pages. The file never shrinks.
 	metadataMin = 4 * 4096
 	// lockTimeout bounds the wait for bbolt's own lock. The store's lock is held, so only another program can have it.
-	lockWait = time.Second
+	lockTimeout = time.Second
 )
 
 // metadata is the database of everything but image data. A commit is one transaction.
@@ -67,7 +67,7 @@ func keyOfPosition(p events.Position) []byte { return binary.BigEndian.AppendUin
 
 // catchCorruption runs f, and turns a panic or a fault in the mapped file into an error. That is how bbolt fails on
 // damaged pages.
-func guarded(what string, f func() error) (err error) {
+func catchCorruption(what string, f func() error) (err error) {
 	old := debug.SetPanicOnFault(true)
 	defer debug.SetPanicOnFault(old)
 	defer func() {
@@ -81,11 +81,11 @@ func guarded(what string, f func() error) (err error) {
 func openBolt(path string) (*metadata, error) {
 	var db *bbolt.DB
 	var file *os.File
-	err := guarded("open metadata "+path, func() (err error) {
+	err := catchCorruption("open metadata "+path, func() (err error) {
 		// The freelist stays in the file. To rebuild it, bbolt would walk all pages in a goroutine of its own, where a
 		// damaged page would crash the process.
 		db, err = bbolt.Open(path, metadataMode, &bbolt.Options{
-			Timeout: lockWait, FreelistType: bbolt.FreelistMapType, NoStatistics: true,
+			Timeout: lockTimeout, FreelistType: bbolt.FreelistMapType, NoStatistics: true,
 			OpenFile: func(name string, flag int, mode os.FileMode) (f *os.File, err error) {
 				file, err = os.OpenFile(name, flag, mode)
 				return file, vfs.Scarce(err)
@@ -124,11 +124,11 @@ func createMetadata(path string, id Identity, newJournal bool, nextFile uint32) 
 			return err
 		}
 		if newJournal {
-			if err := put(tx, bucketReplica, []byte(keyNewJournal), []byte{recordVersion}); err != nil {
+			if err := put(tx, bucketMain, []byte(keyNewJournal), []byte{recordVersion}); err != nil {
 				return err
 			}
 		}
-		return put(tx, bucketReplica, []byte(keyState), appendState([]byte{recordVersion}, state{
+		return put(tx, bucketMain, []byte(keyState), appendState([]byte{recordVersion}, state{
 			nextImage: 1, nextSnapshot: 1, nextLayer: 1, nextFile: nextFile,
 		}))
 	})
@@ -153,7 +153,7 @@ func openMetadata(path string) (*metadata, error) {
 	return openBolt(path)
 }
 
-func (m *metadata) close() error { return guarded("close metadata", m.db.Close) }
+func (m *metadata) close() error { return catchCorruption("close metadata", m.db.Close) }
 
 // put seals and stores a record.
 func put(tx *bbolt.Tx, bucket string, key, record []byte) error {
@@ -162,7 +162,7 @@ func put(tx *bbolt.Tx, bucket string, key, record []byte) error {
 
 // view runs f over the metadata, checking that all buckets are there.
 func (m *metadata) view(f func(tx *bbolt.Tx) error) error {
-	return guarded("read metadata", func() error {
+	return catchCorruption("read metadata", func() error {
 		return m.db.View(func(tx *bbolt.Tx) error {
 			for _, name := range buckets() {
 				if tx.Bucket([]byte(name)) == nil {
@@ -212,7 +212,7 @@ func each(tx *bbolt.Tx, bucket string, keySize int, count uint64, f func(key []b
 }
 
 func namesFrontLog(tx *bbolt.Tx) bool {
-	return tx.Bucket([]byte(bucketReplica)).Get([]byte(keyFrontLog)) != nil
+	return tx.Bucket([]byte(bucketMain)).Get([]byte(keyFrontLog)) != nil
 }
 
 func putIdentity(tx *bbolt.Tx, id Identity) error {
@@ -220,7 +220,7 @@ func putIdentity(tx *bbolt.Tx, id Identity) error {
 	if namesFrontLog(tx) {
 		version = frontLogVersion
 	}
-	return put(tx, bucketReplica, []byte(keyIdentity), appendIdentity([]byte{version}, id))
+	return put(tx, bucketMain, []byte(keyIdentity), appendIdentity([]byte{version}, id))
 }
 
 // commit is what a checkpoint stores, in one transaction.
@@ -239,11 +239,11 @@ type commit struct {
 	goneOperations []events.Position
 	goneTags       []events.Tag
 	newJournal     bool
-	aside          []AsideImage
+	quarantined    []AsideImage
 	trash          []byte                // the encoded record; nil: unchanged
-	ledger         func(*bbolt.Tx) error // stores jobs and restore points; nil: unchanged
+	jobsAndPoints  func(*bbolt.Tx) error // stores jobs and restore points; nil: unchanged
 	clients        func(*bbolt.Tx) error // the same for the client table
-	unsaved        map[uint32]unsaved
+	fileFailures   map[uint32]fileFailure
 	goneFiles      []uint32
 	goneObjects    []objectKey
 	objects        []objectRecord // sorted by key
@@ -255,7 +255,7 @@ type objectRecord struct {
 }
 
 func (m *metadata) store(c *commit) error {
-	return guarded("write metadata", func() error {
+	return catchCorruption("write metadata", func() error {
 		return m.db.Update(func(tx *bbolt.Tx) error {
 			if err := c.storeObjects(tx.Bucket([]byte(bucketObjects))); err != nil {
 				return err
@@ -266,7 +266,7 @@ func (m *metadata) store(c *commit) error {
 			if err := c.storeHistory(tx); err != nil {
 				return err
 			}
-			for _, store := range []func(*bbolt.Tx) error{c.ledger, c.clients} {
+			for _, store := range []func(*bbolt.Tx) error{c.jobsAndPoints, c.clients} {
 				if store == nil {
 					continue
 				}
@@ -277,16 +277,16 @@ func (m *metadata) store(c *commit) error {
 			if err := c.storeRecords(tx); err != nil {
 				return err
 			}
-			if err := errors.Join(c.storeAside(tx), c.storeTrash(tx), putUnsaved(tx, c.unsaved)); err != nil {
+			if err := errors.Join(c.storeQuarantine(tx), c.storeTrash(tx), putFileFailures(tx, c.fileFailures)); err != nil {
 				return err
 			}
 			if err := putIdentity(tx, c.identity); err != nil {
 				return err
 			}
-			if err := put(tx, bucketReplica, []byte(keyResync), appendResync([]byte{recordVersion}, c.resync)); err != nil {
+			if err := put(tx, bucketMain, []byte(keyResync), appendResync([]byte{recordVersion}, c.resync)); err != nil {
 				return err
 			}
-			return put(tx, bucketReplica, []byte(keyState), appendState([]byte{recordVersion}, c.state))
+			return put(tx, bucketMain, []byte(keyState), appendState([]byte{recordVersion}, c.state))
 		})
 	})
 }
@@ -390,20 +390,20 @@ func (c *commit) storeHistory(tx *bbolt.Tx) error {
 		return err
 	}
 	if !c.newJournal {
-		return tx.Bucket([]byte(bucketReplica)).Delete([]byte(keyNewJournal))
+		return tx.Bucket([]byte(bucketMain)).Delete([]byte(keyNewJournal))
 	}
-	return put(tx, bucketReplica, []byte(keyNewJournal), []byte{recordVersion})
+	return put(tx, bucketMain, []byte(keyNewJournal), []byte{recordVersion})
 }
 
 // keyQuarantine is the record of the quarantined images. It is missing while there are none, and in stores of release
 // 0.1.0.
-const keyAside = "aside"
+const keyQuarantine = "aside"
 
-func (c *commit) storeAside(tx *bbolt.Tx) error {
-	if len(c.aside) == 0 {
-		return tx.Bucket([]byte(bucketReplica)).Delete([]byte(keyAside))
+func (c *commit) storeQuarantine(tx *bbolt.Tx) error {
+	if len(c.quarantined) == 0 {
+		return tx.Bucket([]byte(bucketMain)).Delete([]byte(keyQuarantine))
 	}
-	return put(tx, bucketReplica, []byte(keyAside), appendAside([]byte{recordVersion}, c.aside))
+	return put(tx, bucketMain, []byte(keyQuarantine), appendQuarantined([]byte{recordVersion}, c.quarantined))
 }
 
 // keyTrash is the record of the trash. It is missing if the trash was never enabled, and in stores of release 0.1.0.
@@ -413,31 +413,31 @@ func (c *commit) storeTrash(tx *bbolt.Tx) error {
 	if c.trash == nil {
 		return nil
 	}
-	return put(tx, bucketReplica, []byte(keyTrash), c.trash)
+	return put(tx, bucketMain, []byte(keyTrash), c.trash)
 }
 
 // keyFileFailures is the record of the files with failed writes or syncs. It is missing while there are none, and in
 // stores of release 0.1.0.
-const keyUnsaved = "unsaved"
+const keyFileFailures = "unsaved"
 
-func (m *metadata) storeUnsaved(all map[uint32]unsaved) error {
-	return guarded("write metadata", func() error {
-		return m.db.Update(func(tx *bbolt.Tx) error { return putUnsaved(tx, all) })
+func (m *metadata) storeFileFailures(all map[uint32]fileFailure) error {
+	return catchCorruption("write metadata", func() error {
+		return m.db.Update(func(tx *bbolt.Tx) error { return putFileFailures(tx, all) })
 	})
 }
 
-func putUnsaved(tx *bbolt.Tx, all map[uint32]unsaved) error {
+func putFileFailures(tx *bbolt.Tx, all map[uint32]fileFailure) error {
 	if len(all) == 0 {
-		return tx.Bucket([]byte(bucketReplica)).Delete([]byte(keyUnsaved))
+		return tx.Bucket([]byte(bucketMain)).Delete([]byte(keyFileFailures))
 	}
 	b := binary.AppendUvarint([]byte{recordVersion}, uint64(len(all)))
 	for number, u := range all {
-		for _, v := range []uint64{uint64(number), u.times, uint64(u.until)} {
+		for _, v := range []uint64{uint64(number), u.count, uint64(u.until)} {
 			b = binary.AppendUvarint(b, v)
 		}
 		b = appendString(b, u.cause)
 	}
-	return put(tx, bucketReplica, []byte(keyUnsaved), b)
+	return put(tx, bucketMain, []byte(keyFileFailures), b)
 }
 
 // The parts of bbolt's file format that pageFile checks. A page has a header, followed by elements of the same size.

@@ -61,7 +61,7 @@ func TestCorruptRecords(t *testing.T) {
 	}
 	for _, bucket := range buckets() {
 		for what, damage := range damages {
-			if bucket == bucketReplica && what == "foreign" {
+			if bucket == bucketMain && what == "foreign" {
 				continue // records of other names are left to newer programs
 			}
 			t.Run(bucket+"/"+what, func(t *testing.T) {
@@ -355,7 +355,7 @@ func TestContradictionsOnDisk(t *testing.T) {
 func TestUnknownRecordVersion(t *testing.T) {
 	dir, _ := sample(t)
 	path := filepath.Join(dir, metaName)
-	damageRecords(t, path, bucketReplica, func(name string, b *bbolt.Bucket, k, v []byte) error {
+	damageRecords(t, path, bucketMain, func(name string, b *bbolt.Bucket, k, v []byte) error {
 		return b.Put(k, resealed(name, k, v, 0, 1))
 	})
 	_, err := Open(vfs.OS(), dir)

@@ -35,7 +35,7 @@ func (c *ObjectCopy) check(start events.Position, full *bitmap) (blocks, hidden 
 		return nil, nil, fault.New(fault.NotReady, "copy of %v, sync from %v: %w", c.AtLeast, start, ErrStale)
 	}
 	blocks, hidden = copiedBitmap(c.Blocks, full), copiedBitmap(c.Hidden, full)
-	if blocks == nil || hidden == nil || c.Same != nil || blocks.meets(hidden) || blocks.count*BlockSize != len(c.Data) ||
+	if blocks == nil || hidden == nil || c.Same != nil || blocks.intersects(hidden) || blocks.count*BlockSize != len(c.Data) ||
 		c.Version == 0 && blocks.count+hidden.count > 0 || max(c.Version, c.AtLeast) > c.AtMost {
 		return nil, nil, corrupt("a copy with %d bytes contradicts itself", len(c.Data))
 	}
@@ -72,19 +72,19 @@ func (c *ObjectCopy) LeaveOut(have []uint64, digests []byte) {
 	same := make([]uint64, len(have))
 	rest, data, found := c.Data[:0], c.Data, false
 	for block := range uint64(64 * len(have)) {
-		var asked []byte
+		var theirDigest []byte
 		if theirs.has(block) {
 			if len(digests) < DigestSize {
 				break
 			}
-			asked, digests = digests[:DigestSize], digests[DigestSize:]
+			theirDigest, digests = digests[:DigestSize], digests[DigestSize:]
 		}
 		if !mine.has(block) {
 			continue
 		}
 		d := data[:BlockSize]
 		data = data[BlockSize:]
-		if asked != nil && digestOf(d) == Digest(asked) {
+		if theirDigest != nil && digestOf(d) == Digest(theirDigest) {
 			same[block/64] |= 1 << (block % 64)
 			found = true
 			continue

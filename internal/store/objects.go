@@ -374,7 +374,7 @@ func checkedBitmap(words []uint64, full *bitmap) *bitmap {
 }
 
 // intersects reports whether two bitmaps, which may be nil, have a block in common.
-func (b *bitmap) meets(o *bitmap) bool {
+func (b *bitmap) intersects(o *bitmap) bool {
 	if b == nil || o == nil {
 		return false
 	}

@@ -17,11 +17,11 @@ import (
 // Create creates an empty store in the folder dir. It fails with [ErrExists] if there is one, and with [vfs.ErrLocked]
 // if it is in use. After a crash, [Open] finds either no store or a complete one.
 func Create(fsys vfs.FS, dir string, id Identity) (*Store, error) {
-	r, err := create(fsys, dir, id)
+	st, err := create(fsys, dir, id)
 	if err != nil {
 		return nil, fmt.Errorf("create replica of %v in %s: %w", id.Name, dir, err)
 	}
-	return r, nil
+	return st, nil
 }
 
 func create(fsys vfs.FS, dir string, id Identity) (*Store, error) {
@@ -49,7 +49,7 @@ func initialise(fsys vfs.FS, dir string, id Identity) error {
 	if there {
 		return fault.New(fault.Exists, "replica %w", ErrExists)
 	}
-	if err := absent(fsys, dir); err != nil {
+	if err := checkNotLost(fsys, dir); err != nil {
 		return err
 	}
 	// Remove what an interrupted creation or removal has left.
@@ -88,15 +88,15 @@ func takeLock(fsys vfs.FS, dir string) (io.Closer, error) {
 // position before the crash. Open fails with [ErrNotFound] if there is no store, with [vfs.ErrLocked] if it is in use,
 // and with [fault.Corrupt] if it is damaged, which includes [ErrLost] if its metadata are missing.
 func Open(fsys vfs.FS, dir string) (*Store, error) {
-	r, err := open(fsys, dir)
+	st, err := open(fsys, dir)
 	if err != nil {
 		return nil, fmt.Errorf("open replica in %s: %w", dir, err)
 	}
-	return r, nil
+	return st, nil
 }
 
 func open(fsys vfs.FS, dir string) (*Store, error) {
-	if err := demandReplica(fsys, dir); err != nil {
+	if err := requireStore(fsys, dir); err != nil {
 		return nil, err
 	}
 	lock, err := takeLock(fsys, dir)
@@ -113,72 +113,72 @@ func openLocked(fsys vfs.FS, dir string, lock io.Closer) (*Store, error) {
 	if err != nil {
 		return nil, errors.Join(confirmDamage(path, err), lock.Close())
 	}
-	r := assemble(fsys, dir, lock, meta)
-	err = confirmDamage(path, r.load())
+	st := newStore(fsys, dir, lock, meta)
+	err = confirmDamage(path, st.load())
 	if err == nil {
-		err = r.notes.load()
+		err = st.markers.load()
 	}
 	if err == nil {
-		err = r.files.tidy(r.layers.byID)
+		err = st.files.cleanUp(st.layers.byID)
 	}
 	if err != nil {
-		return nil, errors.Join(err, r.closeFiles())
+		return nil, errors.Join(err, st.closeFiles())
 	}
-	return r, nil
+	return st, nil
 }
 
 // load reads the metadata into memory and opens the layers.
-func (r *Store) load() error {
-	return r.meta.view(func(tx *bbolt.Tx) error {
-		s, err := r.progress.load(tx)
+func (st *Store) load() error {
+	return st.meta.view(func(tx *bbolt.Tx) error {
+		s, err := st.progress.load(tx)
 		if err != nil {
 			return err
 		}
-		if err := r.operations.load(tx, s.operations); err != nil {
+		if err := st.operations.load(tx, s.operations); err != nil {
 			return err
 		}
-		if err := r.catalogue.load(tx, s); err != nil {
+		if err := st.catalogue.load(tx, s); err != nil {
 			return err
 		}
-		if err := r.layers.loadObjects(tx, s.objects); err != nil {
+		if err := st.layers.loadObjects(tx, s.objects); err != nil {
 			return err
 		}
-		if err := errors.Join(r.trash.load(tx), r.jobs.load(tx), r.past.load(tx, s), r.clients.load(tx)); err != nil {
+		if err := errors.Join(st.trash.load(tx), st.jobs.load(tx), st.restorePoints.load(tx, s), st.clients.load(tx)); err != nil {
 			return err
 		}
-		if err := r.catalogue.loadAside(tx); err != nil {
+		if err := st.catalogue.loadQuarantine(tx); err != nil {
 			return err
 		}
-		if err := r.failed.load(tx); err != nil {
+		if err := st.failed.load(tx); err != nil {
 			return err
 		}
-		r.catalogue.setAsideFailed(r.failed.unsaved)
+		st.catalogue.quarantineFailed(st.failed.failures)
 		return nil
 	})
 }
 
 // Close closes the store and releases its lock. It takes no checkpoint, so messages applied since the last one must be
 // applied again.
-func (r *Store) Close() error {
-	r.core.checkpointing.Lock()
-	defer r.core.checkpointing.Unlock()
-	r.core.applying.Lock()
-	defer r.core.applying.Unlock()
-	if errors.Is(r.core.usable(), ErrClosed) {
+func (st *Store) Close() error {
+	st.core.checkpointing.Lock()
+	defer st.core.checkpointing.Unlock()
+	st.core.applying.Lock()
+	defer st.core.applying.Unlock()
+	if errors.Is(st.core.usable(), ErrClosed) {
 		return nil
 	}
-	r.failed.noteRefused()
-	r.core.mu.Lock()
-	r.core.failure = fmt.Errorf("replica of %v: %w", r.progress.identity.Name, ErrClosed)
-	r.core.mu.Unlock()
-	if err := r.closeFiles(); err != nil {
-		return fmt.Errorf("close replica in %s: %w", r.dir, err)
+	st.failed.recordFailedWrite()
+	st.core.mu.Lock()
+	st.core.failure = fmt.Errorf("replica of %v: %w", st.progress.identity.Name, ErrClosed)
+	st.core.mu.Unlock()
+	if err := st.closeFiles(); err != nil {
+		return fmt.Errorf("close replica in %s: %w", st.dir, err)
 	}
 	return nil
 }
 
-func (r *Store) closeFiles() error {
-	return errors.Join(r.layers.close(), r.notes.close(), r.meta.close(), r.lock.Close())
+func (st *Store) closeFiles() error {
+	return errors.Join(st.layers.close(), st.markers.close(), st.meta.close(), st.lock.Close())
 }
 
 // Destroy removes a store and everything in its folder, and completes a removal that a crash interrupted. It fails with
@@ -216,7 +216,7 @@ var ErrLost = errors.New("the metadata of the copy are missing")
 // is being removed, so that any remaining files may be deleted. [Create] makes the metadata durable before a layer file
 // or a marker can exist, and [Destroy] creates removedName before it deletes any. So if such a file exists without
 // removedName, the metadata were lost.
-func absent(fsys vfs.FS, dir string) error {
+func checkNotLost(fsys vfs.FS, dir string) error {
 	removed, err := fsys.Exists(filepath.Join(dir, removedName))
 	if err != nil || removed {
 		return err
@@ -226,8 +226,8 @@ func absent(fsys vfs.FS, dir string) error {
 		return err
 	}
 	left := len(layers) > 0
-	for _, note := range []string{safeName, dueName, damageName} {
-		there, err := fsys.Exists(filepath.Join(dir, note))
+	for _, marker := range []string{safeName, dueName, damageName} {
+		there, err := fsys.Exists(filepath.Join(dir, marker))
 		if err != nil {
 			return err
 		}
@@ -241,12 +241,12 @@ func absent(fsys vfs.FS, dir string) error {
 }
 
 // requireStore returns [ErrNotFound] or [ErrLost] unless a folder holds a store.
-func demandReplica(fsys vfs.FS, dir string) error {
+func requireStore(fsys vfs.FS, dir string) error {
 	there, err := fsys.Exists(filepath.Join(dir, metaName))
 	if err != nil || there {
 		return err
 	}
-	if err := absent(fsys, dir); err != nil {
+	if err := checkNotLost(fsys, dir); err != nil {
 		return err
 	}
 	return fault.New(fault.NotFound, "no replica there: %w", ErrNotFound)
@@ -289,24 +289,24 @@ func Empty(fsys vfs.FS, dir string) error {
 }
 
 func empty(fsys vfs.FS, dir string) (err error) {
-	r, err := Open(fsys, dir)
+	st, err := Open(fsys, dir)
 	if err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, r.Close()) }() // it is not written to again
+	defer func() { err = errors.Join(err, st.Close()) }() // it is not written to again
 	// The markers describe the old journal.
-	for _, note := range []string{safeName, dueName, metaNewName} {
-		if err := fsys.RemoveAll(filepath.Join(dir, note)); err != nil {
+	for _, marker := range []string{safeName, dueName, metaNewName} {
+		if err := fsys.RemoveAll(filepath.Join(dir, marker)); err != nil {
 			return err
 		}
 	}
 	if err := fsys.SyncDir(dir); err != nil {
 		return err
 	}
-	id := r.Identity()
+	id := st.Identity()
 	id.History = "" // it adopts that of its next source
 	fresh := filepath.Join(dir, metaNewName)
-	if err := createMetadata(fresh, id, true, r.files.next); err != nil {
+	if err := createMetadata(fresh, id, true, st.files.next); err != nil {
 		return err
 	}
 	if err := fsys.Rename(fresh, filepath.Join(dir, metaName)); err != nil {
@@ -363,7 +363,7 @@ func Summarize(fsys vfs.FS, dir string) (Summary, error) {
 }
 
 func peek(fsys vfs.FS, dir string) (s Summary, err error) {
-	if err := demandReplica(fsys, dir); err != nil {
+	if err := requireStore(fsys, dir); err != nil {
 		return s, err
 	}
 	lock, err := takeLock(fsys, dir)
@@ -380,14 +380,14 @@ func peek(fsys vfs.FS, dir string) (s Summary, err error) {
 	defer func() { err = errors.Join(err, meta.close()) }()
 	var p progress
 	err = meta.view(func(tx *bbolt.Tx) error {
-		d, err := record(tx, bucketReplica, keyIdentity)
+		d, err := record(tx, bucketMain, keyIdentity)
 		if err != nil {
 			return err
 		}
 		if s.Identity = d.identity(); !d.finish() {
 			return corrupt("the identity in the metadata is damaged")
 		}
-		if d, err = record(tx, bucketReplica, keyState); err != nil {
+		if d, err = record(tx, bucketMain, keyState); err != nil {
 			return err
 		}
 		state := d.state()
@@ -397,7 +397,7 @@ func peek(fsys vfs.FS, dir string) (s Summary, err error) {
 	if s.Tags = p.tags; err != nil {
 		return s, err
 	}
-	notes := newNotes(fsys, dir)
+	notes := newMarkers(fsys, dir)
 	err = notes.load()
 	s.Safe, s.SafeSequence = notes.NotedSafe()
 	return s, errors.Join(err, notes.close())

@@ -258,7 +258,7 @@ func (o *owner) fork(r *Store, dir string, from, until events.Position) (*Fork, 
 	}
 	o.must(f.Arrive())
 	want := o.j.at(o.first, until).forked(until)
-	if err := want.differs(f.replica); err != nil {
+	if err := want.differs(f.store); err != nil {
 		o.t.Fatalf("the fork from %v at %v: %v", from, until, err)
 	}
 	return f, want

@@ -17,7 +17,7 @@ type progress struct {
 	core *core
 
 	// Guarded by core.applying.
-	passed     events.Position // within a step: the end of the last processed message
+	processed  events.Position // within a step: the end of the last processed message
 	reach      events.Position // the last position that an installed object may include
 	syncing    bool
 	resync     resync
@@ -28,7 +28,7 @@ type progress struct {
 	// Guarded by core.mu.
 	identity  Identity
 	tags      []events.TagClaimed
-	begun     events.Position // the end of the current or last step
+	stepEnd   events.Position // the end of the current or last step
 	staged    events.Position // the end of the last staged message
 	applied   events.Mark
 	seq       uint64
@@ -36,41 +36,41 @@ type progress struct {
 }
 
 // currentIdentity is [Store.Identity].
-func (p *progress) identityNow() Identity {
+func (p *progress) currentIdentity() Identity {
 	p.core.mu.RLock()
 	defer p.core.mu.RUnlock()
 	return p.identity
 }
 
 // stagedEnd returns how far entries were staged.
-func (p *progress) shown() events.Position {
+func (p *progress) stagedEnd() events.Position {
 	p.core.mu.RLock()
 	defer p.core.mu.RUnlock()
 	return p.staged
 }
 
 // currentApplied is [Store.Applied].
-func (p *progress) appliedNow() events.Mark {
+func (p *progress) currentApplied() events.Mark {
 	p.core.mu.RLock()
 	defer p.core.mu.RUnlock()
 	return p.applied
 }
 
 // currentCommitted is [Store.Committed].
-func (p *progress) committedNow() (mark events.Mark, seq uint64) {
+func (p *progress) currentCommitted() (mark events.Mark, seq uint64) {
 	p.core.mu.RLock()
 	defer p.core.mu.RUnlock()
 	return p.committed.mark, p.committed.seq
 }
 
 // catchingUp reports whether objects may include entries after the applied ones.
-func (p *progress) catchingUp() bool { return max(p.applied.Position, p.passed) < p.reach }
+func (p *progress) catchingUp() bool { return max(p.applied.Position, p.processed) < p.reach }
 
 // consistent is [Store.Consistent] for a caller that holds applying.
 func (p *progress) consistent() bool { return !p.syncing && !p.catchingUp() }
 
 // checkContinues checks that a message continues the history that ends at applied.
-func (p *progress) follows(m events.JournalMessage, applied events.Mark) error {
+func (p *progress) checkContinues(m events.JournalMessage, applied events.Mark) error {
 	end := m.Ends()
 	if m.Follows(applied) {
 		return nil
@@ -82,7 +82,7 @@ func (p *progress) follows(m events.JournalMessage, applied events.Mark) error {
 		return diverged
 	}
 	if end.Position <= at {
-		if p.ours(end) {
+		if p.inHistory(end) {
 			return gap
 		}
 		return diverged
@@ -105,7 +105,7 @@ func (p *progress) follows(m events.JournalMessage, applied events.Mark) error {
 
 // inHistory reports whether the end of a message at or before the applied position belongs to this history, as far as
 // the known tags show. It must be in one of them, and not after the entry that the next tag continues.
-func (p *progress) ours(end events.Mark) bool {
+func (p *progress) inHistory(end events.Mark) bool {
 	i, found := slices.BinarySearchFunc(p.tags, end.Position.Tag(), func(t events.TagClaimed, tag events.Tag) int {
 		return cmp.Compare(t.Tag, tag)
 	})
@@ -163,18 +163,18 @@ func (p *progress) rewind(to events.Mark) error {
 	defer p.core.mu.Unlock()
 	p.tags = slices.Clone(p.tags[:keep])
 	p.tagsSaved = min(p.tagsSaved, keep)
-	p.begun, p.applied, p.seq = to.Position, to, 0
+	p.stepEnd, p.applied, p.seq = to.Position, to, 0
 	p.reach = min(p.reach, to.Position) // replay has already passed it
-	p.newJournal, p.core.altered = true, true
+	p.newJournal, p.core.metaDirty = true, true
 	return nil
 }
 
 // beginSync adopts a source's history up to a mark. applying is held.
 func (p *progress) beginSync(identity Identity, mark events.Mark, tags []events.TagClaimed) {
-	p.syncing, p.core.altered, p.reach = true, true, mark.Position
+	p.syncing, p.core.metaDirty, p.reach = true, true, mark.Position
 	p.core.mu.Lock()
 	defer p.core.mu.Unlock()
-	p.identity, p.applied, p.begun = identity, mark, mark.Position
+	p.identity, p.applied, p.stepEnd = identity, mark, mark.Position
 	p.tags = slices.Clone(tags)
 }
 
@@ -194,12 +194,12 @@ func (p *progress) endSync(reached, logged events.Position) error {
 	if max(p.reach, reached) > logged {
 		return corrupt("copies up to %v of a source at %v whose journal ends at %v", p.reach, reached, logged)
 	}
-	p.syncing, p.core.altered, p.reach = false, true, max(p.reach, reached)
+	p.syncing, p.core.metaDirty, p.reach = false, true, max(p.reach, reached)
 	return nil
 }
 
 // becomeReplacement is [Store.BecomeReplacement] up to its checkpoint.
-func (p *progress) takePlace(number uint64, keep string) error {
+func (p *progress) becomeReplacement(number uint64, keep string) error {
 	p.core.applying.Lock()
 	defer p.core.applying.Unlock()
 	if err := p.core.usable(); err != nil {
@@ -212,7 +212,7 @@ func (p *progress) takePlace(number uint64, keep string) error {
 		return fault.New(fault.Usage, "a name of %d bytes", len(keep))
 	}
 	p.resync = resync{max(number, p.resync.number), true, keep}
-	p.newJournal, p.core.altered = true, true
+	p.newJournal, p.core.metaDirty = true, true
 	p.core.mu.Lock()
 	defer p.core.mu.Unlock()
 	p.seq = 0
@@ -228,14 +228,14 @@ func (p *progress) gather(c *commit) {
 
 // load reads the store's position as of the last checkpoint, and returns the state record.
 func (p *progress) load(tx *bbolt.Tx) (s state, err error) {
-	d, err := record(tx, bucketReplica, keyIdentity)
+	d, err := record(tx, bucketMain, keyIdentity)
 	if err != nil {
 		return s, err
 	}
 	if p.identity = d.identity(); !d.finish() {
 		return s, corrupt("the identity in the metadata is damaged")
 	}
-	if d, err = record(tx, bucketReplica, keyState); err != nil {
+	if d, err = record(tx, bucketMain, keyState); err != nil {
 		return s, err
 	}
 	s = d.state()
@@ -243,9 +243,9 @@ func (p *progress) load(tx *bbolt.Tx) (s state, err error) {
 		return s, corrupt("the state in the metadata is damaged")
 	}
 	p.committed, p.applied, p.seq = s.commit, s.commit.mark, s.commit.seq
-	p.begun = s.commit.mark.Position
+	p.stepEnd = s.commit.mark.Position
 	p.reach, p.syncing = s.reach, s.syncing
-	p.newJournal = tx.Bucket([]byte(bucketReplica)).Get([]byte(keyNewJournal)) != nil
+	p.newJournal = tx.Bucket([]byte(bucketMain)).Get([]byte(keyNewJournal)) != nil
 	if err := p.loadResync(tx); err != nil {
 		return s, err
 	}
@@ -271,10 +271,10 @@ func (p *progress) loadTags(tx *bbolt.Tx, count uint64) error {
 
 // loadResync reads the resync record. A copy has none before its first checkpoint.
 func (p *progress) loadResync(tx *bbolt.Tx) error {
-	if tx.Bucket([]byte(bucketReplica)).Get([]byte(keyResync)) == nil {
+	if tx.Bucket([]byte(bucketMain)).Get([]byte(keyResync)) == nil {
 		return nil
 	}
-	d, err := record(tx, bucketReplica, keyResync)
+	d, err := record(tx, bucketMain, keyResync)
 	if err != nil {
 		return err
 	}

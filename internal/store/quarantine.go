@@ -16,50 +16,50 @@ import (
 )
 
 // Quarantine returns why the image is quarantined, or nil if it is not.
-func (img *Image) Aside() *Aside { return img.attributesNow().aside }
+func (img *Image) Aside() *Aside { return img.currentAttributes().quarantine }
 
 // ErrQuarantined is returned for a request that a quarantined image cannot serve.
 var ErrAside = errors.New("it was set aside here")
 
 // setQuarantine stops applying changes to an image. An image that is already quarantined keeps its first cause, but can
 // become absent. applying is held.
-func (img *Image) setAside(a Aside) {
+func (img *Image) setQuarantine(a Aside) {
 	a.Cause = strings.ToValidUTF8(a.Cause[:min(len(a.Cause), causeMax)], "")
-	if before := img.aside; before != nil {
+	if before := img.quarantine; before != nil {
 		absent := before.Absent || a.Absent
 		a, a.From = *before, min(before.From, a.From)
 		a.Absent = absent
 	}
-	img.change(func(attributes *attributes) { attributes.aside = &a })
+	img.change(func(attributes *attributes) { attributes.quarantine = &a })
 }
 
 // quarantineDependents quarantines, as absent, every image that depends on a damaged layer. applying is held.
-func (cat *catalogue) setAsideAbove(bad *layer, a Aside) {
+func (cat *catalogue) quarantineDependents(bad *layer, a Aside) {
 	a.Absent = true
-	cat.past.spoil()
+	cat.restorePoints.markPartial()
 	for _, img := range cat.images {
-		if img.standsOn(bad) {
-			img.setAside(a)
-			cat.layers.forgiveMissing(img.id)
+		if img.dependsOn(bad) {
+			img.setQuarantine(a)
+			cat.layers.clearMissing(img.id)
 		}
 	}
 }
 
 // dependsOn reports whether a layer is in the chain of the image or of one of its snapshots. applying is held.
-func (img *Image) standsOn(below *layer) bool {
+func (img *Image) dependsOn(below *layer) bool {
 	return img.active.above(below) || slices.ContainsFunc(img.snapshots, func(s *Snapshot) bool { return s.layer.above(below) })
 }
 
 // lacksContent reports whether a snapshot covers entries that its quarantined image lacks. applying is held.
-func (s *Snapshot) lacks() bool {
-	a := s.image.aside
+func (s *Snapshot) lacksContent() bool {
+	a := s.image.quarantine
 	return a != nil && (a.Absent || s.position >= a.From)
 }
 
 // CheckContent returns an error if the snapshot has no content here, because it was taken of a quarantined image.
 func (s *Snapshot) Shown() error {
 	s.catalogue.core.mu.RLock()
-	a := s.image.aside
+	a := s.image.quarantine
 	s.catalogue.core.mu.RUnlock()
 	if a == nil || !a.Absent && s.position < a.From {
 		return nil
@@ -69,7 +69,7 @@ func (s *Snapshot) Shown() error {
 
 // CheckContent returns an error if this store has none of the image's content.
 func (img *Image) Shown() error {
-	if a := img.shown().Aside(); a != nil && a.Absent {
+	if a := img.readTarget().Aside(); a != nil && a.Absent {
 		return fault.New(fault.NotReady, "image %q has no content here: %w: %s", img.Name(), ErrAside, a.Cause)
 	}
 	return nil
@@ -77,33 +77,33 @@ func (img *Image) Shown() error {
 
 // loadQuarantine reads which images are quarantined. An unknown image was created after the checkpoint: replay creates
 // it again, and meets the same error.
-func (cat *catalogue) loadAside(tx *bbolt.Tx) error {
-	if tx.Bucket([]byte(bucketReplica)).Get([]byte(keyAside)) == nil {
+func (cat *catalogue) loadQuarantine(tx *bbolt.Tx) error {
+	if tx.Bucket([]byte(bucketMain)).Get([]byte(keyQuarantine)) == nil {
 		return nil
 	}
-	d, err := record(tx, bucketReplica, keyAside)
+	d, err := record(tx, bucketMain, keyQuarantine)
 	if err != nil {
 		return err
 	}
-	all := d.aside()
+	all := d.quarantined()
 	if !d.finish() {
 		return corrupt("what the metadata say of images that were set aside is damaged")
 	}
 	for _, a := range all {
 		if img := cat.images[a.ID]; img != nil {
-			img.aside = &a.Aside
+			img.quarantine = &a.Aside
 		}
 	}
 	return nil
 }
 
 // quarantinedImages is [Store.QuarantinedImages].
-func (cat *catalogue) asideImages() []AsideImage {
+func (cat *catalogue) quarantinedImages() []AsideImage {
 	cat.core.mu.RLock()
 	defer cat.core.mu.RUnlock()
 	var all []AsideImage
 	for _, img := range cat.images {
-		if a := img.attributes.aside; a != nil {
+		if a := img.attributes.quarantine; a != nil {
 			all = append(all, AsideImage{img.id, img.names[0], *a})
 		}
 	}
@@ -113,28 +113,28 @@ func (cat *catalogue) asideImages() []AsideImage {
 
 // quarantineFailed quarantines the images whose files have failed too often. Such an image is as of the last
 // checkpoint, plus possibly parts of later writes.
-func (cat *catalogue) setAsideFailed(files map[uint32]unsaved) {
+func (cat *catalogue) quarantineFailed(files map[uint32]fileFailure) {
 	for _, l := range cat.layers.byID {
 		u := files[l.number]
-		if u.times <= forgiven {
+		if u.count <= failuresTolerated {
 			continue
 		}
 		applied := cat.progress.applied
 		a := Aside{From: applied.Position + 1, Since: applied.Time, Cause: fmt.Sprintf("its file could not be synced: %s", u.cause)}
 		if img := cat.images[l.owner]; img != nil && img.active == l {
-			img.setAside(a)
+			img.setQuarantine(a)
 		} else {
-			cat.setAsideAbove(l, a)
+			cat.quarantineDependents(l, a)
 		}
 	}
 }
 
 // skipIfQuarantined reports whether a change is skipped because the image is quarantined, and unstages it if so.
-func (img *Image) passes(c *change, at stamp) bool {
-	if img == nil || img.aside == nil {
+func (img *Image) skipIfQuarantined(c *change, at stamp) bool {
+	if img == nil || img.quarantine == nil {
 		return false
 	}
-	if c.sound() {
+	if c.valid() {
 		img.unstage(c, at.position)
 	}
 	return true
@@ -144,14 +144,14 @@ func (img *Image) passes(c *change, at stamp) bool {
 // that it could not write, so each time the store is reopened and the journal replayed, which repairs a transient
 // failure. After one more failure the image is quarantined, and the journal is no longer retained for it. The host
 // backs off between openings, for several seconds in all, so a brief outage of the disk costs no image.
-const forgiven = 5
+const failuresTolerated = 5
 
 // failedFiles counts the consecutive failures of each layer file, across openings.
 type failedFiles struct {
-	meta    *metadata
-	unsaved map[uint32]unsaved // by number; guarded by core.checkpointing
-	before  map[uint32]unsaved // failures as loaded at the opening; never changed
-	refused *failedWrite       // guarded by core.applying
+	meta        *metadata
+	failures    map[uint32]fileFailure // by number; guarded by core.checkpointing
+	before      map[uint32]fileFailure // failures as loaded at the opening; never changed
+	failedWrite *failedWrite           // guarded by core.applying
 }
 
 // failedWrite is a failed write, to be recorded when the store is closed.
@@ -163,54 +163,54 @@ type failedWrite struct {
 
 // tolerates reports whether an error of an image's file may be transient. The store then fails and must be reopened.
 // entry is the entry that failed, and last the last one planned. applying is held.
-func (f *failedFiles) forgives(number uint32, entry, last events.Position, cause error) bool {
+func (f *failedFiles) tolerates(number uint32, entry, last events.Position, cause error) bool {
 	before := f.before[number]
-	if !errors.Is(cause, syscall.EIO) || before.times >= forgiven && entry <= before.until {
+	if !errors.Is(cause, syscall.EIO) || before.count >= failuresTolerated && entry <= before.until {
 		return false
 	}
-	f.refused = &failedWrite{number, last, cause}
+	f.failedWrite = &failedWrite{number, last, cause}
 	return true
 }
 
 // recordFailedWrite records the write that has failed the store. checkpointing and applying are held.
-func (f *failedFiles) noteRefused() {
-	if f.refused != nil {
-		_ = f.noteUnsaved(f.refused.number, f.refused.until, f.refused.cause) // on error, one more failure is tolerated
+func (f *failedFiles) recordFailedWrite() {
+	if f.failedWrite != nil {
+		_ = f.recordFailure(f.failedWrite.number, f.failedWrite.until, f.failedWrite.cause) // on error, one more failure is tolerated
 	}
 }
 
 // recordFailure durably counts a failure of a file, and returns cause. If the count cannot be stored either, the
 // problem is not confined to one file. checkpointing is held.
-func (f *failedFiles) noteUnsaved(number uint32, until events.Position, cause error) error {
-	if !lasting(cause) {
+func (f *failedFiles) recordFailure(number uint32, until events.Position, cause error) error {
+	if !isPermanent(cause) {
 		return cause
 	}
-	before := f.unsaved[number]
-	f.unsaved[number] = unsaved{before.times + 1, max(until, before.until), cause.Error()[:min(len(cause.Error()), causeMax)]}
-	return errors.Join(cause, f.meta.storeUnsaved(f.unsaved))
+	before := f.failures[number]
+	f.failures[number] = fileFailure{before.count + 1, max(until, before.until), cause.Error()[:min(len(cause.Error()), causeMax)]}
+	return errors.Join(cause, f.meta.storeFileFailures(f.failures))
 }
 
 // clearUpTo forgets the failures that a checkpoint at a position proves to be over. checkpointing is held.
-func (f *failedFiles) saved(at events.Position) {
-	maps.DeleteFunc(f.unsaved, func(_ uint32, u unsaved) bool { return u.until <= at })
+func (f *failedFiles) clearUpTo(at events.Position) {
+	maps.DeleteFunc(f.failures, func(_ uint32, u fileFailure) bool { return u.until <= at })
 }
 
 // load reads which files could not be synced.
 func (f *failedFiles) load(tx *bbolt.Tx) error {
-	f.unsaved = make(map[uint32]unsaved)
-	if tx.Bucket([]byte(bucketReplica)).Get([]byte(keyUnsaved)) == nil {
+	f.failures = make(map[uint32]fileFailure)
+	if tx.Bucket([]byte(bucketMain)).Get([]byte(keyFileFailures)) == nil {
 		return nil
 	}
-	d, err := record(tx, bucketReplica, keyUnsaved)
+	d, err := record(tx, bucketMain, keyFileFailures)
 	if err != nil {
 		return err
 	}
 	for range d.count() {
-		f.unsaved[d.uint32()] = unsaved{d.uint(), events.Position(d.uint()), d.string()}
+		f.failures[d.uint32()] = fileFailure{d.uint(), events.Position(d.uint()), d.string()}
 	}
 	if !d.finish() {
 		return corrupt("what the metadata say of files that could not be synced is damaged")
 	}
-	f.before = maps.Clone(f.unsaved)
+	f.before = maps.Clone(f.failures)
 	return nil
 }

@@ -89,10 +89,10 @@ func (r *Reader) LayerObjects(id LayerID) (iter.Seq2[uint64, uint64], error) {
 // After a crash the files may be ahead of the versions, so a store cannot be a source until it has replayed everything
 // that it had applied before.
 func (r *Reader) CopyObject(id LayerID, index uint64, buf []byte) (ObjectCopy, error) {
-	out := ObjectCopy{AtLeast: r.progress.appliedNow().Position, Data: buf[:0]}
+	out := ObjectCopy{AtLeast: r.progress.currentApplied().Position, Data: buf[:0]}
 	ok, err := r.withObject(id, index, func(l *layer, o *object) error {
 		r.core.mu.RLock()
-		out.AtMost = r.progress.begun
+		out.AtMost = r.progress.stepEnd
 		r.core.mu.RUnlock()
 		if o == nil {
 			return nil
@@ -142,10 +142,10 @@ type ObjectDigest struct {
 // data. An object beyond the view's end has version 0 and reads as zeroes. It fails with [ErrNotFound] for an unknown
 // view. The caveat about crashes at [Reader.CopyObject] applies here too.
 func (r *Reader) Digest(v View, index uint64) (ObjectDigest, error) {
-	out := ObjectDigest{AtLeast: r.progress.appliedNow().Position}
+	out := ObjectDigest{AtLeast: r.progress.currentApplied().Position}
 	err := r.withView(v, index, func(l *layer) error {
 		r.core.mu.RLock()
-		out.AtMost = r.progress.begun
+		out.AtMost = r.progress.stepEnd
 		r.core.mu.RUnlock()
 		return l.digest(index, &out)
 	})
@@ -176,7 +176,7 @@ func (r *Reader) withView(v View, index uint64, f func(l *layer) error) error {
 }
 
 // digestBufferBytes is how much content is read at a time for computing digests.
-const digestRoom = 256 << 10
+const digestBufferBytes = 256 << 10
 
 // digest adds an object's version and digests as a layer shows them.
 func (l *layer) digest(index uint64, out *ObjectDigest) error {
@@ -187,13 +187,13 @@ func (l *layer) digest(index uint64, out *ObjectDigest) error {
 	}
 	out.Version = l.version(index)
 	var words [ObjectSizeMax / BlockSize / 64]uint64
-	var room []byte
+	var buf []byte
 	err := l.visible(index, words[:wordsFor(blocks)]).runs(blocks, func(from, to uint64) error {
-		if room == nil {
-			room = make([]byte, min(digestRoom, l.objectSize))
+		if buf == nil {
+			buf = make([]byte, min(digestBufferBytes, l.objectSize))
 		}
 		for from < to {
-			piece := room[:min(uint64(len(room)), (to-from)*BlockSize)]
+			piece := buf[:min(uint64(len(buf)), (to-from)*BlockSize)]
 			if err := l.digestPiece(index, from, piece, out); err != nil {
 				return err
 			}
@@ -250,10 +250,10 @@ func (d *ObjectDigest) Unread() []uint64 {
 // ReadBlocks atomically reads an object's version and the blocks that are set in wanted, as a view shows them. Bounds
 // and errors are those of [Reader.Digest]. Blocks outside the view are [fault.Usage].
 func (r *Reader) ReadBlocks(v View, index uint64, wanted []uint64) (ObjectCopy, error) {
-	out := ObjectCopy{AtLeast: r.progress.appliedNow().Position, Blocks: wanted}
+	out := ObjectCopy{AtLeast: r.progress.currentApplied().Position, Blocks: wanted}
 	err := r.withView(v, index, func(l *layer) error {
 		r.core.mu.RLock()
-		out.AtMost = r.progress.begun
+		out.AtMost = r.progress.stepEnd
 		r.core.mu.RUnlock()
 		which := checkedBitmap(wanted, l.objects.full)
 		if which == nil || index >= l.objects.count {
@@ -291,7 +291,7 @@ func (r *Reader) NextObject(v View, index uint64) (next uint64, ok bool, err err
 // everChanged reports whether an object was changed in a layer or in one below that it shows.
 func (l *layer) everChanged(index uint64) bool {
 	for l.objects.version(index) == 0 {
-		if l.shownBlocks(index) == 0 {
+		if l.overlapBlocks(index) == 0 {
 			return false
 		}
 		l = l.parent
@@ -300,7 +300,7 @@ func (l *layer) everChanged(index uint64) bool {
 }
 
 // Fingerprint shows whether two copies have the same content in one object of a layer.
-type Imprint struct {
+type Fingerprint struct {
 	// Version determines the entries that the object includes. Tags are unique, so one version never has two contents.
 	Version events.Position
 	// Bitmaps is a digest of the layer's own allocated and hidden blocks. It is needed because compaction moves blocks
@@ -310,11 +310,11 @@ type Imprint struct {
 
 // FingerprintObject describes one object of a layer, as [Reader.CopyObject] would copy it. It fails with [ErrNotFound]
 // for an unknown layer. An object that the layer does not have has version zero.
-func (r *Reader) ImprintObject(id LayerID, index uint64) (Imprint, error) {
-	var out Imprint
+func (r *Reader) ImprintObject(id LayerID, index uint64) (Fingerprint, error) {
+	var out Fingerprint
 	ok, err := r.withObject(id, index, func(l *layer, o *object) error {
 		if o != nil {
-			out = Imprint{o.version, l.objects.digest(o)}
+			out = Fingerprint{o.version, l.objects.digest(o)}
 		}
 		return nil
 	})
@@ -446,10 +446,10 @@ func (r *Reader) readable(p badPlace) bool {
 	if !there || needed == nil {
 		return true
 	}
-	room := make([]byte, digestRoom)
+	buf := make([]byte, digestBufferBytes)
 	return needed.runs(blocks, func(from, to uint64) error {
-		for at, end := base+from*BlockSize, base+to*BlockSize; at < end; at += uint64(len(room)) {
-			if _, err := p.layer.file.ReadAt(room[:min(uint64(len(room)), end-at)], int64(at)); err != nil {
+		for at, end := base+from*BlockSize, base+to*BlockSize; at < end; at += uint64(len(buf)) {
+			if _, err := p.layer.file.ReadAt(buf[:min(uint64(len(buf)), end-at)], int64(at)); err != nil {
 				return err
 			}
 		}
@@ -461,5 +461,5 @@ func (r *Reader) readable(p badPlace) bool {
 func (r *Reader) WhenUnreadable(f func()) {
 	r.bad.mu.Lock()
 	defer r.bad.mu.Unlock()
-	r.bad.noted = f
+	r.bad.onError = f
 }

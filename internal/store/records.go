@@ -147,8 +147,8 @@ type resync struct {
 }
 
 // fileFailure records the failed writes or syncs of a layer's file.
-type unsaved struct {
-	times uint64          // in a row
+type fileFailure struct {
+	count uint64          // in a row
 	until events.Position // a checkpoint that reaches this position shows that the file works again
 	cause string
 }

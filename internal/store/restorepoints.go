@@ -53,7 +53,7 @@ func (p *RestorePoint) layers() []LayerID {
 
 // RestorePoints holds a store's restore points and the retention of its history. Entries set and drop the points, so
 // all copies have the same ones. A copy that is short of space may drop some earlier ([RestorePoints.Drop]).
-type Past struct {
+type RestorePoints struct {
 	core       *core
 	layers     *layerStore
 	catalogue  *catalogue
@@ -62,27 +62,27 @@ type Past struct {
 	pinned     func() bool // reports whether layers must stay unchanged
 
 	// Guarded by core.mu; changing them also requires applying. points is replaced, never modified.
-	keep    events.HistoryConfigured
-	points  []*RestorePoint // by position
-	changed chan struct{}
+	retention events.HistoryConfigured
+	points    []*RestorePoint // by position
+	changed   chan struct{}
 
 	// Guarded by core.applying.
-	held    map[LayerID]int // how many points reference each layer
-	saved   []*RestorePoint // as recorded in the metadata
-	used    bool            // files may be shared: see state.extended
-	passing bool            // in a [Fork], which retains no restore points
+	layerRefs map[LayerID]int // how many points reference each layer
+	saved     []*RestorePoint // as recorded in the metadata
+	used      bool            // files may be shared: see state.extended
+	transient bool            // in a [Fork], which retains no restore points
 }
 
 // Points returns the history's retention, its restore points, oldest first, and a channel that is closed when either
 // changes. The caller must not modify the points.
-func (p *Past) Points() (events.HistoryConfigured, []*RestorePoint, <-chan struct{}) {
+func (p *RestorePoints) Points() (events.HistoryConfigured, []*RestorePoint, <-chan struct{}) {
 	p.core.mu.RLock()
 	defer p.core.mu.RUnlock()
-	return p.keep, p.points, p.changed
+	return p.retention, p.points, p.changed
 }
 
 // Find returns the newest restore point that matches, nil if there is none.
-func (p *Past) Find(match func(*RestorePoint) bool) *RestorePoint {
+func (p *RestorePoints) Find(match func(*RestorePoint) bool) *RestorePoint {
 	_, points, _ := p.Points()
 	for _, point := range slices.Backward(points) {
 		if match(point) {
@@ -93,12 +93,12 @@ func (p *Past) Find(match func(*RestorePoint) bool) *RestorePoint {
 }
 
 // Mark returns the restore point of a name, nil if there is none.
-func (p *Past) Mark(name string) *RestorePoint {
+func (p *RestorePoints) Mark(name string) *RestorePoint {
 	return p.Find(func(point *RestorePoint) bool { return name != "" && point.Name == name })
 }
 
 // usable returns the restore point at a position.
-func (p *Past) usable(at events.Position) (*RestorePoint, error) {
+func (p *RestorePoints) usable(at events.Position) (*RestorePoint, error) {
 	if point := p.Find(func(point *RestorePoint) bool { return point.Position == at && !point.Partial }); point != nil {
 		return point, nil
 	}
@@ -106,23 +106,23 @@ func (p *Past) usable(at events.Position) (*RestorePoint, error) {
 }
 
 // replace replaces all points, and drops the layers that only the old ones referenced. applying is held.
-func (p *Past) replace(keep events.HistoryConfigured, points []*RestorePoint) {
-	was := p.held
-	p.held = make(map[LayerID]int, len(was))
+func (p *RestorePoints) replace(retention events.HistoryConfigured, points []*RestorePoint) {
+	was := p.layerRefs
+	p.layerRefs = make(map[LayerID]int, len(was))
 	for _, point := range points {
 		for _, id := range point.layers() {
-			p.held[id]++
+			p.layerRefs[id]++
 		}
 	}
 	p.core.mu.Lock()
 	close(p.changed)
-	p.keep, p.points, p.changed = keep, points, make(chan struct{})
+	p.retention, p.points, p.changed = retention, points, make(chan struct{})
 	p.core.mu.Unlock()
-	p.used, p.core.altered = p.used || len(points) > 0 || keep != events.HistoryConfigured{}, true
+	p.used, p.core.metaDirty = p.used || len(points) > 0 || retention != events.HistoryConfigured{}, true
 
 	var freed []*layer
 	for id := range was {
-		if p.held[id] == 0 {
+		if p.layerRefs[id] == 0 {
 			freed = append(freed, p.layers.byID[id])
 		}
 	}
@@ -132,7 +132,7 @@ func (p *Past) replace(keep events.HistoryConfigured, points []*RestorePoint) {
 }
 
 // adopt installs the restore points from the metadata or from a source. Layers and images must exist.
-func (p *Past) adopt(keep events.HistoryConfigured, points []*RestorePoint) error {
+func (p *RestorePoints) adopt(retention events.HistoryConfigured, points []*RestorePoint) error {
 	active := make(map[*layer]bool, len(p.catalogue.images))
 	for _, img := range p.catalogue.images {
 		active[img.active] = true
@@ -147,12 +147,12 @@ func (p *Past) adopt(keep events.HistoryConfigured, points []*RestorePoint) erro
 			}
 		}
 	}
-	p.replace(keep, slices.Clone(points))
+	p.replace(retention, slices.Clone(points))
 	return nil
 }
 
 // markPartial marks all points as partial, because a closed layer lacks content. applying is held.
-func (p *Past) spoil() {
+func (p *RestorePoints) markPartial() {
 	points := slices.Clone(p.points)
 	for i, point := range points {
 		partial := *point
@@ -160,12 +160,12 @@ func (p *Past) spoil() {
 	}
 	p.core.mu.Lock()
 	defer p.core.mu.Unlock()
-	p.points, p.core.altered = points, true
+	p.points, p.core.metaDirty = points, true
 }
 
 // check checks that a fact about restore points can be applied. It ignores whether this copy still has a point, because
 // other copies may.
-func (p *Past) check(fact events.Event) error {
+func (p *RestorePoints) check(fact events.Event) error {
 	switch e := fact.(type) {
 	case events.HistoryConfigured, events.RestorePointsDropped:
 		return nil
@@ -187,10 +187,10 @@ func (p *Past) check(fact events.Event) error {
 }
 
 // apply applies a validated fact about restore points.
-func (p *Past) apply(fact events.Event, at stamp) error {
+func (p *RestorePoints) apply(fact events.Event, at stamp) error {
 	switch e := fact.(type) {
 	case events.HistoryConfigured:
-		if !p.passing {
+		if !p.transient {
 			p.replace(e, p.points)
 		}
 	case events.RestorePointSet:
@@ -208,8 +208,8 @@ func (p *Past) apply(fact events.Event, at stamp) error {
 }
 
 // set closes the active layer of every image, and records them as a restore point.
-func (p *Past) set(point RestorePoint, at stamp) error {
-	if p.passing {
+func (p *RestorePoints) set(point RestorePoint, at stamp) error {
+	if p.transient {
 		return nil
 	}
 	cat := p.catalogue
@@ -222,35 +222,35 @@ func (p *Past) set(point RestorePoint, at stamp) error {
 		if _, err := cat.closeLayer(img); err != nil {
 			return err
 		}
-		point.Partial = point.Partial || img.aside != nil
+		point.Partial = point.Partial || img.quarantine != nil
 	}
-	p.replace(p.keep, append(slices.Clone(p.points), &point))
+	p.replace(p.retention, append(slices.Clone(p.points), &point))
 	return nil
 }
 
-func (p *Past) drop(positions []events.Position) {
-	p.replace(p.keep, slices.DeleteFunc(slices.Clone(p.points), func(point *RestorePoint) bool {
+func (p *RestorePoints) drop(positions []events.Position) {
+	p.replace(p.retention, slices.DeleteFunc(slices.Clone(p.points), func(point *RestorePoint) bool {
 		return slices.Contains(positions, point.Position)
 	}))
 }
 
 // Drop drops restore points in this copy only. The next checkpoint records that. It fails with the code not_ready while
 // layers are pinned, because a first sync would not notice that some are gone.
-func (p *Past) Drop(positions []events.Position) error {
+func (p *RestorePoints) Drop(positions []events.Position) error {
 	p.core.applying.Lock()
 	defer p.core.applying.Unlock()
 	if err := p.core.usable(); err != nil {
 		return err
 	}
 	if p.pinned() {
-		return errHeld()
+		return errPinned()
 	}
 	p.drop(positions)
 	return nil
 }
 
 // layerOf returns the layer onto which a restored image is rebased, or nil for none.
-func (p *Past) layerOf(e events.ImageRestored) (*layer, error) {
+func (p *RestorePoints) layerOf(e events.ImageRestored) (*layer, error) {
 	if e.Layer == 0 {
 		return nil, nil
 	}
@@ -268,7 +268,7 @@ func (p *Past) layerOf(e events.ImageRestored) (*layer, error) {
 
 // Bytes estimates the space that dropping all unnamed restore points would free. It assumes that every write after such
 // a point overwrote existing data.
-func (p *Past) Bytes() uint64 {
+func (p *RestorePoints) Bytes() uint64 {
 	p.core.applying.Lock()
 	defer p.core.applying.Unlock()
 	wanted := p.catalogue.snapshotted()
@@ -278,11 +278,11 @@ func (p *Past) Bytes() uint64 {
 		}
 	}
 	live, blocks := p.catalogue.live(), uint64(0)
-	for l := range p.catalogue.liveWithPast() {
+	for l := range p.catalogue.liveWithRestorePoints() {
 		switch {
 		case !live[l] && !wanted[l]:
 			blocks += l.used
-		case l.parent != nil && p.held[l.parent.id] > 0 && !wanted[l.parent]:
+		case l.parent != nil && p.layerRefs[l.parent.id] > 0 && !wanted[l.parent]:
 			blocks += l.used
 		}
 	}
@@ -291,7 +291,7 @@ func (p *Past) Bytes() uint64 {
 
 // RetainsGarbage reports whether a restore point retains a removed snapshot, or a layer that no image or snapshot uses
 // any more.
-func (p *Past) Outlived(point *RestorePoint) bool {
+func (p *RestorePoints) Outlived(point *RestorePoint) bool {
 	p.core.applying.Lock()
 	defer p.core.applying.Unlock()
 	live := p.catalogue.live()
@@ -309,7 +309,7 @@ const (
 )
 
 // jobsAndPoints holds a checkpoint's changes to jobs and restore points.
-type ledgerChanges struct {
+type jobsAndPoints struct {
 	jobs       *[]Job    // nil: unchanged
 	surplus    []surplus // stored with the jobs
 	history    *events.HistoryConfigured
@@ -318,12 +318,12 @@ type ledgerChanges struct {
 }
 
 // gatherJobsAndPoints collects what differs from the metadata. applying is held.
-func gatherLedger(js *Jobs, p *Past) (c ledgerChanges) {
+func gatherJobsAndPoints(js *Jobs, p *RestorePoints) (c jobsAndPoints) {
 	if all := js.all; js.stale {
 		c.jobs, c.surplus, js.stale = &all, js.surplus, false
 	}
-	if keep := p.keep; p.used {
-		c.history = &keep
+	if retention := p.retention; p.used {
+		c.history = &retention
 	}
 	for _, point := range p.saved {
 		if !slices.Contains(p.points, point) {
@@ -335,9 +335,9 @@ func gatherLedger(js *Jobs, p *Past) (c ledgerChanges) {
 	return c
 }
 
-func (c ledgerChanges) store(tx *bbolt.Tx) error {
+func (c jobsAndPoints) store(tx *bbolt.Tx) error {
 	if c.jobs != nil {
-		if err := errors.Join(putJSON(tx, bucketReplica, []byte(keyJobs), *c.jobs), c.storeSurplus(tx)); err != nil {
+		if err := errors.Join(putJSON(tx, bucketMain, []byte(keyJobs), *c.jobs), c.storeSurplus(tx)); err != nil {
 			return err
 		}
 	}
@@ -358,14 +358,14 @@ func (c ledgerChanges) store(tx *bbolt.Tx) error {
 			return err
 		}
 	}
-	return putJSON(tx, bucketReplica, []byte(keyHistory), c.history)
+	return putJSON(tx, bucketMain, []byte(keyHistory), c.history)
 }
 
-func (c ledgerChanges) storeSurplus(tx *bbolt.Tx) error {
+func (c jobsAndPoints) storeSurplus(tx *bbolt.Tx) error {
 	if len(c.surplus) == 0 {
-		return tx.Bucket([]byte(bucketReplica)).Delete([]byte(keySurplus))
+		return tx.Bucket([]byte(bucketMain)).Delete([]byte(keySurplus))
 	}
-	return putJSON(tx, bucketReplica, []byte(keySurplus), c.surplus)
+	return putJSON(tx, bucketMain, []byte(keySurplus), c.surplus)
 }
 
 func putJSON(tx *bbolt.Tx, bucket string, key []byte, v any) error {
@@ -385,7 +385,7 @@ func (d *decoder) json(v any) error {
 }
 
 func readJSON(tx *bbolt.Tx, key string, v any) error {
-	d, err := record(tx, bucketReplica, key)
+	d, err := record(tx, bucketMain, key)
 	if err != nil {
 		return err
 	}
@@ -394,32 +394,32 @@ func readJSON(tx *bbolt.Tx, key string, v any) error {
 
 // load reads the jobs. The images must be loaded.
 func (js *Jobs) load(tx *bbolt.Tx) error {
-	if tx.Bucket([]byte(bucketReplica)).Get([]byte(keyJobs)) == nil {
+	if tx.Bucket([]byte(bucketMain)).Get([]byte(keyJobs)) == nil {
 		return nil
 	}
 	var all []Job
 	if err := readJSON(tx, keyJobs, &all); err != nil {
 		return err
 	}
-	if tx.Bucket([]byte(bucketReplica)).Get([]byte(keySurplus)) != nil {
+	if tx.Bucket([]byte(bucketMain)).Get([]byte(keySurplus)) != nil {
 		if err := readJSON(tx, keySurplus, &js.surplus); err != nil {
 			return err
 		}
 	}
-	defer func() { js.stale, js.core.altered = false, false }()
+	defer func() { js.stale, js.core.metaDirty = false, false }()
 	return js.adopt(all)
 }
 
 // load reads the restore points. Layers and images must be loaded.
-func (p *Past) load(tx *bbolt.Tx, s state) error {
+func (p *RestorePoints) load(tx *bbolt.Tx, s state) error {
 	if tx.Bucket([]byte(bucketPoints)) == nil {
 		if s.points > 0 {
 			return corrupt("the metadata have no bucket %q", bucketPoints)
 		}
 		return nil
 	}
-	var keep events.HistoryConfigured
-	if err := readJSON(tx, keyHistory, &keep); err != nil {
+	var retention events.HistoryConfigured
+	if err := readJSON(tx, keyHistory, &retention); err != nil {
 		return err
 	}
 	err := each(tx, bucketPoints, 8, s.points, func(_ []byte, d *decoder) error {
@@ -429,6 +429,6 @@ func (p *Past) load(tx *bbolt.Tx, s state) error {
 	if err != nil {
 		return err
 	}
-	defer func() { p.used, p.core.altered = true, false }()
-	return p.adopt(keep, p.saved)
+	defer func() { p.used, p.core.metaDirty = true, false }()
+	return p.adopt(retention, p.saved)
 }

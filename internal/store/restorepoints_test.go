@@ -138,7 +138,7 @@ func TestForksAreMadeWhileTheSourceGoesOn(t *testing.T) {
 			go func() {
 				f, err := o.r.Fork(dir, testIdentity(), at, at)
 				if err == nil {
-					err = errors.Join(f.Arrive(), want.differs(f.replica), f.Discard())
+					err = errors.Join(f.Arrive(), want.differs(f.store), f.Discard())
 				}
 				forked <- err
 			}()
@@ -335,7 +335,7 @@ func (o *owner) follow(follower *Store) bool {
 	if differences := here.Differences(&there); len(differences) > 0 {
 		o.t.Fatal(differences)
 	}
-	if got, want := follower.jobs.all, o.r.jobs.all; !slices.Equal(got, want) || follower.past.keep != o.r.past.keep {
+	if got, want := follower.jobs.all, o.r.jobs.all; !slices.Equal(got, want) || follower.restorePoints.retention != o.r.restorePoints.retention {
 		o.t.Fatalf("the jobs %+v, at the source %+v, or another history", got, want)
 	}
 	return true
@@ -399,7 +399,7 @@ func TestPowerCutAsAForkSettlesLeavesBothWhole(t *testing.T) {
 		dir := filepath.Join(root, "clone")
 		var crash *vfs.Crash
 		crash = vfs.NewCrash(vfs.OS(), func(op vfs.Op) {
-			if op.Kind == vfs.OpRename && op.Name == Forked(dir) {
+			if op.Kind == vfs.OpRename && op.Name == ForkDir(dir) {
 				if err := crash.Image(root, cut, rng); err != nil {
 					t.Error(err)
 				}
@@ -413,7 +413,7 @@ func TestPowerCutAsAForkSettlesLeavesBothWhole(t *testing.T) {
 		from, until, _ := o.moment(o.r)
 		f, want := o.fork(o.r, dir, from, until)
 		o.must(f.Settle(t.Context(), 1))
-		want.check(t, reopen(t, vfs.OS(), Forked(filepath.Join(cut, "clone"))))
+		want.check(t, reopen(t, vfs.OS(), ForkDir(filepath.Join(cut, "clone"))))
 		o.r = reopen(t, vfs.OS(), filepath.Join(cut, "source"))
 		o.apply()
 		o.j.now.check(t, o.r)
@@ -439,9 +439,9 @@ func TestImagesSetAsideDuringJobsAndRestoresShowNothingWrong(t *testing.T) {
 			now := o.j.states[end-1]
 			o.must(now.ledgerDiffers(r))
 			for id, want := range now.images {
-				if img, shown := r.catalogue.images[id], now.shownFor(id); img.Aside() == nil && img.shown().Aside() == nil {
+				if img, shown := r.catalogue.images[id], now.shownFor(id); img.Aside() == nil && img.readTarget().Aside() == nil {
 					checkShown(t, "image "+want.names[0], img, img.Size(), shown.size, shown.data)
-				} else if img.shown().Shown() != nil && img.Shown() == nil {
+				} else if img.readTarget().Shown() != nil && img.Shown() == nil {
 					t.Fatalf("image %d shows a clone that has no content", id)
 				}
 				for _, s := range want.snapshots {

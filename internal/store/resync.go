@@ -17,12 +17,12 @@ import (
 // Suffixes of a store's sibling folders: the staging copy that is to replace it, and replaced copies that are retained,
 // whose names end in their last position.
 const (
-	besideSuffix  = ".resync"
+	stagingSuffix = ".resync"
 	refusedSuffix = ".refused-"
 )
 
 // StagingDir returns the folder in which a copy is prepared to replace the store in dir.
-func Beside(dir string) string { return dir + besideSuffix }
+func Beside(dir string) string { return dir + stagingSuffix }
 
 // LocalDir returns the folder of the store that holds the content of the local images of the store in dir.
 func Local(dir string) string { return dir + ".local" }
@@ -35,25 +35,25 @@ func Refused(dir, name string) string { return dir + refusedSuffix + name }
 func IsRefused(name string) bool { return strings.Contains(name, refusedSuffix) }
 
 // Resynced returns the number of the last completed resync request, or zero.
-func (r *Store) Resynced() uint64 {
-	r.core.applying.Lock()
-	defer r.core.applying.Unlock()
-	return r.progress.resync.number
+func (st *Store) Resynced() uint64 {
+	st.core.applying.Lock()
+	defer st.core.applying.Unlock()
+	return st.progress.resync.number
 }
 
 // SetResynced durably records that all resync requests up to a number are completed or void. The number never
 // decreases.
-func (r *Store) SetResynced(number uint64) error {
-	r.core.applying.Lock()
-	known := number <= r.progress.resync.number
+func (st *Store) SetResynced(number uint64) error {
+	st.core.applying.Lock()
+	known := number <= st.progress.resync.number
 	if !known {
-		r.progress.resync.number, r.core.altered = number, true
+		st.progress.resync.number, st.core.metaDirty = number, true
 	}
-	r.core.applying.Unlock()
+	st.core.applying.Unlock()
 	if known {
 		return nil
 	}
-	if _, err := r.checkpoint(); err != nil {
+	if _, err := st.checkpoint(); err != nil {
 		return fmt.Errorf("note resync %d: %w", number, err)
 	}
 	return nil
@@ -63,11 +63,11 @@ func (r *Store) SetResynced(number uint64) error {
 // resync request number. [Replace] then does the replacing. The copy needs a new journal, which begins at its mark
 // ([Store.NewJournal]). The old copy is retained under the name keep, or destroyed if that is empty. It fails with
 // [ErrSyncing] if this copy is not consistent.
-func (r *Store) TakePlace(number uint64, keep string) error {
-	if err := r.progress.takePlace(number, keep); err != nil {
+func (st *Store) TakePlace(number uint64, keep string) error {
+	if err := st.progress.becomeReplacement(number, keep); err != nil {
 		return fmt.Errorf("take the place of another copy: %w", err)
 	}
-	if _, err := r.checkpoint(); err != nil {
+	if _, err := st.checkpoint(); err != nil {
 		return fmt.Errorf("take the place of another copy: %w", err)
 	}
 	return nil
@@ -77,7 +77,7 @@ func (r *Store) TakePlace(number uint64, keep string) error {
 // any point, another call completes it. done is false, and nothing changes, if there is no staging copy or no such
 // decision. The old copy's trash survives: see preserveTrash.
 func Replace(fsys vfs.FS, dir string) (done bool, err error) {
-	state, err := besideState(fsys, dir)
+	state, err := prepareReplacement(fsys, dir)
 	if err != nil || !state.replaces {
 		return false, err
 	}
@@ -90,8 +90,8 @@ func Replace(fsys vfs.FS, dir string) (done bool, err error) {
 // prepareReplacement returns the resync record of dir's staging copy, or zero if there is none. If that copy is to
 // replace the store in dir, it prepares both. A corrupt staging copy is ignored while the store in dir exists, because
 // no replacement has begun then.
-func besideState(fsys vfs.FS, dir string) (resync, error) {
-	r, err := Open(fsys, Beside(dir))
+func prepareReplacement(fsys vfs.FS, dir string) (resync, error) {
+	st, err := Open(fsys, Beside(dir))
 	if errors.Is(err, ErrNotFound) {
 		return resync{}, nil
 	}
@@ -103,11 +103,11 @@ func besideState(fsys vfs.FS, dir string) (resync, error) {
 	if err != nil {
 		return resync{}, err
 	}
-	state := r.progress.resync
+	state := st.progress.resync
 	if state.replaces {
-		err = bequeath(fsys, dir, r)
+		err = preserveTrash(fsys, dir, st)
 	}
-	return state, errors.Join(err, r.Close())
+	return state, errors.Join(err, st.Close())
 }
 
 func replace(fsys vfs.FS, dir, keep string) error {
@@ -171,7 +171,7 @@ func Retire(fsys vfs.FS, dir, keep string) (err error) {
 	if keep == "" {
 		err = destroyAny(fsys, dir)
 	} else {
-		err = setBeside(fsys, dir, keep)
+		err = moveToRefused(fsys, dir, keep)
 	}
 	if err != nil {
 		return err
@@ -191,17 +191,17 @@ func DropAll(fsys vfs.FS, dir string) error {
 
 // BecomeReplacementInJournal is [Store.BecomeReplacement] for a copy that continues in the journal that it has
 // followed. The old copy is retained under the name keep, or destroyed if that is empty.
-func (r *Store) TakePlaceInJournal(keep string) error {
-	r.core.applying.Lock()
-	consistent := r.progress.consistent()
+func (st *Store) TakePlaceInJournal(keep string) error {
+	st.core.applying.Lock()
+	consistent := st.progress.consistent()
 	if consistent {
-		r.progress.resync.replaces, r.progress.resync.keep, r.core.altered = true, keep, true
+		st.progress.resync.replaces, st.progress.resync.keep, st.core.metaDirty = true, keep, true
 	}
-	r.core.applying.Unlock()
+	st.core.applying.Unlock()
 	if !consistent {
 		return fault.New(fault.NotReady, "take the place of another copy: %w", ErrSyncing)
 	}
-	if _, err := r.checkpoint(); err != nil {
+	if _, err := st.checkpoint(); err != nil {
 		return fmt.Errorf("take the place of another copy: %w", err)
 	}
 	return nil
@@ -209,12 +209,12 @@ func (r *Store) TakePlaceInJournal(keep string) error {
 
 // trashCopyPrefix begins the name under which a replaced store is retained for its trash. The store's last position
 // follows.
-const bequeathedName = "removed-"
+const trashCopyPrefix = "removed-"
 
 // preserveTrash prepares the store in dir to be replaced by fresh, which inherits the trash retention. Unless the old
 // store is retained whole, it is reduced to its trash and moved away. A damaged old store is ignored, because the
 // resync is meant to discard it. One that is [Unavailable] is an error, and stays.
-func bequeath(fsys vfs.FS, dir string, fresh *Store) error {
+func preserveTrash(fsys vfs.FS, dir string, fresh *Store) error {
 	old, err := Open(fsys, dir)
 	if Unavailable(err) {
 		return err
@@ -230,18 +230,18 @@ func bequeath(fsys vfs.FS, dir string, fresh *Store) error {
 		old.trashMissing(fresh)
 		left, err = old.KeepOnlyTrash()
 	}
-	name := bequeathedName + old.Applied().Position.String()
+	name := trashCopyPrefix + old.Applied().Position.String()
 	err = errors.Join(err, old.Close())
 	if left && Unavailable(err) {
 		return fmt.Errorf("keep the removed images of the old copy: %w", err)
 	} else if err != nil || !left {
 		return nil //nolint:nilerr // see above
 	}
-	return setBeside(fsys, dir, name)
+	return moveToRefused(fsys, dir, name)
 }
 
 // moveToRefused renames a store to an unused [RefusedDir] name.
-func setBeside(fsys vfs.FS, dir, name string) error {
+func moveToRefused(fsys vfs.FS, dir, name string) error {
 	for n, free := 1, name; ; n++ {
 		there, err := fsys.Exists(Refused(dir, free))
 		if err != nil {
@@ -259,40 +259,40 @@ func setBeside(fsys vfs.FS, dir, name string) error {
 
 // trashMissing moves to the trash the images that a newer copy of the same directory lacks. Their removal is in a part
 // of the journal that this store never received.
-func (r *Store) trashMissing(newer *Store) {
-	r.core.applying.Lock()
-	defer r.core.applying.Unlock()
-	if r.Identity().History != newer.Identity().History {
+func (st *Store) trashMissing(newer *Store) {
+	st.core.applying.Lock()
+	defer st.core.applying.Unlock()
+	if st.Identity().History != newer.Identity().History {
 		return
 	}
-	at := stamp{position: r.progress.applied.Position, time: r.progress.applied.Time}
-	for _, img := range slices.Collect(maps.Values(r.catalogue.images)) {
-		if _, there := newer.Image(img.id); there || img.id >= newer.NextImageID() || !r.trash.mayKeep(img) {
+	at := stamp{position: st.progress.applied.Position, time: st.progress.applied.Time}
+	for _, img := range slices.Collect(maps.Values(st.catalogue.images)) {
+		if _, there := newer.Image(img.id); there || img.id >= newer.NextImageID() || !st.trash.mayRetain(img) {
 			continue
 		}
 		for _, s := range img.snapshots {
-			r.catalogue.removeSnapshot(s)
+			st.catalogue.removeSnapshot(s)
 		}
-		r.catalogue.removeImage(img, at, true)
+		st.catalogue.removeImage(img, at, true)
 	}
 }
 
 // KeepOnlyTrash durably drops everything but the trash from a store that no longer follows a journal. It reports
 // whether the trash has an image.
-func (r *Store) KeepOnlyTrash() (left bool, err error) {
-	if !r.trash.Any() {
+func (st *Store) KeepOnlyTrash() (left bool, err error) {
+	if !st.trash.Any() {
 		return false, nil
 	}
-	r.core.applying.Lock()
-	for _, s := range slices.Collect(maps.Values(r.catalogue.snapshots)) {
-		r.catalogue.removeSnapshot(s)
+	st.core.applying.Lock()
+	for _, s := range slices.Collect(maps.Values(st.catalogue.snapshots)) {
+		st.catalogue.removeSnapshot(s)
 	}
-	for _, img := range slices.Collect(maps.Values(r.catalogue.images)) {
-		r.catalogue.removeImage(img, stamp{}, false)
+	for _, img := range slices.Collect(maps.Values(st.catalogue.images)) {
+		st.catalogue.removeImage(img, stamp{}, false)
 	}
-	r.jobs.set(nil)
-	r.past.replace(events.HistoryConfigured{}, nil)
-	r.core.applying.Unlock()
-	_, err = r.checkpoint()
+	st.jobs.set(nil)
+	st.restorePoints.replace(events.HistoryConfigured{}, nil)
+	st.core.applying.Unlock()
+	_, err = st.checkpoint()
 	return true, err
 }

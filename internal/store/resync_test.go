@@ -195,7 +195,7 @@ func TestDamagedNoteOfResyncs(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		err = m.db.Update(func(tx *bbolt.Tx) error { return f(tx.Bucket([]byte(bucketReplica))) })
+		err = m.db.Update(func(tx *bbolt.Tx) error { return f(tx.Bucket([]byte(bucketMain))) })
 		if err := errors.Join(err, m.close()); err != nil {
 			t.Fatal(err)
 		}

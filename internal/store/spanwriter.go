@@ -35,7 +35,7 @@ type plannedPlace struct {
 type plannedObject struct {
 	plannedPlace
 	version     events.Position
-	absent      bool   // it will be flagged missing
+	missing     bool   // it will be flagged missing
 	changes     bool   // at least one span is not skipped
 	mixed       bool   // some change is not a write of whole blocks
 	load        uint64 // the disk load of its changes: see writeLoad
@@ -44,11 +44,11 @@ type plannedObject struct {
 
 // plannedSpan is the part of a change that lies in one object.
 type plannedSpan struct {
-	change  change
-	span    span
-	verdict verdict
-	stamp   stamp
-	next    int // the object's next one in spans; -1: none
+	change change
+	span   span
+	action action
+	stamp  stamp
+	next   int // the object's next one in spans; -1: none
 }
 
 // object returns an object's index in the plan, and adds it with its current state if it is new.
@@ -62,7 +62,7 @@ func (p *plan) object(img *Image, index uint64) int {
 	}
 	l, i := img.active, len(p.objects)
 	p.objects = append(p.objects, plannedObject{
-		plannedPlace: place, version: l.version(index), absent: l.objects.isMissing(index), first: -1, last: -1,
+		plannedPlace: place, version: l.version(index), missing: l.objects.isMissing(index), first: -1, last: -1,
 	})
 	p.places[place] = i
 	return i
@@ -79,11 +79,11 @@ func (p *plan) add(object int, s plannedSpan) {
 		p.spans[o.last].next = at
 	}
 	o.last, p.last = at, s.stamp.position
-	if s.verdict != skip {
+	if s.action != actionSkip {
 		o.version, o.changes = s.stamp.version, true
-		o.absent = o.absent || s.verdict == lack
+		o.missing = o.missing || s.action == actionMissing
 	}
-	if s.verdict == apply {
+	if s.action == actionApply {
 		length := s.span.to - s.span.from
 		o.load += writeLoad(length)
 		o.mixed = o.mixed || s.change.kind != writing || (s.span.from|s.span.to)%BlockSize != 0
@@ -92,7 +92,7 @@ func (p *plan) add(object int, s plannedSpan) {
 }
 
 // sortByFile sorts the objects into file order. Nothing can be added afterwards.
-func (p *plan) arrange() {
+func (p *plan) sortByFile() {
 	clear(p.places)
 	slices.SortFunc(p.objects, func(a, b plannedObject) int {
 		return cmp.Or(cmp.Compare(a.image.id, b.image.id), cmp.Compare(a.index, b.index))
@@ -123,7 +123,7 @@ func (p *plan) reset() {
 
 // spanWriter executes the planned changes of one layer's objects.
 type spanWriter struct {
-	witnesses *Witnesses
+	waiters *Waiters
 
 	layer    *layer
 	writes   segments // pending writes of the current object
@@ -131,28 +131,28 @@ type spanWriter struct {
 	scatter  scatter
 	holes    holes
 	expanded []byte // buffer for copies of a pattern
-	lost     int    // objects that have become missing
+	missing  int    // objects that have become missing
 }
 
 // writeImage executes one image's work.
-func (w *spanWriter) share(p *plan, s *share, locked bool) {
+func (w *spanWriter) writeImage(p *plan, s *imageWork, locked bool) {
 	w.layer = s.image.active
-	if s.err = w.carryOut(p, s.objects, locked); s.err != nil {
-		w.forget()
+	if s.err = w.writeObjects(p, s.objects, locked); s.err != nil {
+		w.reset()
 		w.holes = holes{} // the freed blocks stay unpunched
 	}
-	s.lost, w.lost = w.lost, 0
+	s.missing, w.missing = w.missing, 0
 }
 
 // writeObjects changes objects in index order, except that the one written farthest into the file goes first. If the
 // filesystem cannot hold a file that large, this fails before anything else has changed. locked is true if the caller
 // holds the objects' stripes.
-func (w *spanWriter) carryOut(p *plan, objects []plannedObject, locked bool) error {
+func (w *spanWriter) writeObjects(p *plan, objects []plannedObject, locked bool) error {
 	farthest := p.farthest(objects)
 	for _, rest := range [...][]plannedObject{objects[farthest : farthest+1], objects[:farthest], objects[farthest+1:]} {
 		for len(rest) > 0 {
 			n := groupSize(rest)
-			if err := w.group(p, rest[:n], locked); err != nil {
+			if err := w.writeGroup(p, rest[:n], locked); err != nil {
 				return err
 			}
 			rest = rest[n:]
@@ -168,7 +168,7 @@ func (w *spanWriter) carryOut(p *plan, objects []plannedObject, locked bool) err
 func (p *plan) farthest(objects []plannedObject) int {
 	for i := len(objects) - 1; i > 0; i-- {
 		for s := objects[i].first; s >= 0; s = p.spans[s].next {
-			if p.spans[s].verdict == apply && p.spans[s].change.kind != discarding {
+			if p.spans[s].action == actionApply && p.spans[s].change.kind != discarding {
 				return i
 			}
 		}
@@ -177,7 +177,7 @@ func (p *plan) farthest(objects []plannedObject) int {
 }
 
 // writeObject changes a single object. Its stripe is held.
-func (w *spanWriter) object(p *plan, planned *plannedObject) error {
+func (w *spanWriter) writeObject(p *plan, planned *plannedObject) error {
 	if planned.changes {
 		if err := w.change(w.layer.objects.make(planned.index), p, planned); err != nil {
 			return fmt.Errorf("apply changes up to entry %v to %s: %w",
@@ -193,22 +193,22 @@ func (w *spanWriter) object(p *plan, planned *plannedObject) error {
 func (w *spanWriter) finish(p *plan, planned *plannedObject) {
 	if planned.changes {
 		o := w.layer.objects.make(planned.index)
-		if planned.absent && o.flags&missing == 0 {
+		if planned.missing && o.flags&missing == 0 {
 			o.flags |= missing
-			w.lost++
+			w.missing++
 		}
 		o.version = planned.version
 		w.layer.touchWritten(o, planned.index, planned.load)
 	}
 	planned.image.stripe(planned.index).unstageTo(planned.index, p.last)
-	w.witnesses.changed(planned.image, planned.index)
+	w.waiters.objectChanged(planned.image, planned.index)
 }
 
 // change changes an object's data and allocation.
 func (w *spanWriter) change(o *object, p *plan, planned *plannedObject) error {
 	for i := planned.first; i >= 0; i = p.spans[i].next {
 		s := &p.spans[i]
-		if s.verdict != apply {
+		if s.action != actionApply {
 			continue // the content is already there, or was never installed
 		}
 		if s.change.kind == writing {
@@ -218,7 +218,7 @@ func (w *spanWriter) change(o *object, p *plan, planned *plannedObject) error {
 		if err := w.flush(o, planned.index); err != nil {
 			return err
 		}
-		if err := w.apart(o, planned.image, s); err != nil {
+		if err := w.applyNonWrite(o, planned.image, s); err != nil {
 			return err
 		}
 	}
@@ -230,7 +230,7 @@ func (w *spanWriter) flush(o *object, index uint64) error {
 	if len(w.writes) == 0 {
 		return nil
 	}
-	defer w.forget()
+	defer w.reset()
 	if err := w.holes.punch(w.layer); err != nil {
 		return err
 	}
@@ -244,14 +244,14 @@ func (w *spanWriter) flush(o *object, index uint64) error {
 }
 
 // reset drops the references to message memory.
-func (w *spanWriter) forget() {
+func (w *spanWriter) reset() {
 	clear(w.writes)
 	clear(w.pieces)
 	w.writes = w.writes[:0]
 }
 
 // applyNonWrite applies a discard, a zeroing or a pattern. Unlike writes, these are not merged.
-func (w *spanWriter) apart(o *object, img *Image, s *plannedSpan) error {
+func (w *spanWriter) applyNonWrite(o *object, img *Image, s *plannedSpan) error {
 	l, from, to := w.layer, s.span.from, s.span.to
 	if s.change.kind == discarding {
 		if s.span.base+to == img.Size() { // the last block has no data after the image's end
@@ -274,16 +274,16 @@ func (w *spanWriter) apart(o *object, img *Image, s *plannedSpan) error {
 // writePattern writes copies of a pattern, a bounded number of bytes at a time.
 func (w *spanWriter) writePattern(o *object, c *change, p span) error {
 	for from := p.from; from < p.to; {
-		room := min(p.to-from, max(patternRoom, uint64(len(c.data))))
-		if uint64(len(w.expanded)) < room {
-			w.expanded = make([]byte, room)
+		size := min(p.to-from, max(patternBufferBytes, uint64(len(c.data))))
+		if uint64(len(w.expanded)) < size {
+			w.expanded = make([]byte, size)
 		}
-		piece := w.expanded[:room]
+		piece := w.expanded[:size]
 		repeat(piece, c.data, c.phase(p.base+from))
-		if err := w.layer.write(o, p.index, from, from+room, [][]byte{piece}); err != nil {
+		if err := w.layer.write(o, p.index, from, from+size, [][]byte{piece}); err != nil {
 			return err
 		}
-		from += room
+		from += size
 	}
 	return nil
 }
@@ -296,7 +296,7 @@ func (p *plan) firstOf(img *Image) stamp {
 // applyInLogOrder applies an image's planned changes in log order until one fails, and returns its stamp and error.
 // Within an entry the last object goes first, so that an entry beyond the largest file size fails before any of it is
 // written.
-func (w *spanWriter) inOrder(p *plan, img *Image, objects []plannedObject, locked bool) (refused stamp, err error) {
+func (w *spanWriter) applyInLogOrder(p *plan, img *Image, objects []plannedObject, locked bool) (refused stamp, err error) {
 	for first, end := 0, 0; first < len(p.spans); first = end {
 		for end = first + 1; end < len(p.spans) && p.spans[end].stamp.position == p.spans[first].stamp.position; {
 			end++
@@ -304,7 +304,7 @@ func (w *spanWriter) inOrder(p *plan, img *Image, objects []plannedObject, locke
 		for i := end - 1; i >= first && p.spans[i].change.image == img.id; i-- {
 			s := &p.spans[i]
 			at, _ := slices.BinarySearchFunc(objects, s.span.index, func(o plannedObject, index uint64) int { return cmp.Compare(o.index, index) })
-			if err := w.one(&objects[at], s, locked); err != nil {
+			if err := w.applySpan(&objects[at], s, locked); err != nil {
 				return s.stamp, fmt.Errorf("a change at byte %d: %w", s.span.base+s.span.from, err)
 			}
 		}
@@ -313,8 +313,8 @@ func (w *spanWriter) inOrder(p *plan, img *Image, objects []plannedObject, locke
 }
 
 // applySpan applies a single change to an object.
-func (w *spanWriter) one(planned *plannedObject, s *plannedSpan, locked bool) error {
-	if s.verdict != apply {
+func (w *spanWriter) applySpan(planned *plannedObject, s *plannedSpan, locked bool) error {
+	if s.action != actionApply {
 		return nil // it is there already
 	}
 	if !locked {
@@ -329,7 +329,7 @@ func (w *spanWriter) one(planned *plannedObject, s *plannedSpan, locked bool) er
 		if err := w.flush(o, planned.index); err != nil {
 			return err
 		}
-	} else if err := w.apart(o, planned.image, s); err != nil {
+	} else if err := w.applyNonWrite(o, planned.image, s); err != nil {
 		return err
 	}
 	o.version = s.stamp.version
@@ -345,7 +345,7 @@ func (w *spanWriter) unstage(img *Image, index uint64, to events.Position, locke
 		defer s.mu.Unlock()
 	}
 	s.unstageTo(index, to)
-	w.witnesses.changed(img, index)
+	w.waiters.objectChanged(img, index)
 }
 
 // holes merges adjacent freed ranges of a file into one punch. Readers never read freed blocks, so the punch can be
@@ -374,7 +374,7 @@ func (h *holes) punch(l *layer) error {
 }
 
 // patternBufferBytes is the minimum size of the buffer into which a pattern is expanded for writing.
-const patternRoom = 64 << 10
+const patternBufferBytes = 64 << 10
 
 // Objects are changed in groups, because a step of scattered writes has only one or two per object, and a system call
 // for each would take a third of the time. A group is small, because its locks are held together and block readers and
@@ -409,17 +409,17 @@ type scattered struct {
 // writeGroup changes some objects of an image under their stripes. locked is true if the caller holds those. Objects
 // that receive only whole blocks are written together, and their blocks are allocated only after all writes have
 // succeeded.
-func (w *spanWriter) group(p *plan, objects []plannedObject, locked bool) error {
+func (w *spanWriter) writeGroup(p *plan, objects []plannedObject, locked bool) error {
 	if !locked {
 		img, stripes := objects[0].image, stripesOf(objects)
 		stripes.each(img, func(s *stripe) { s.mu.Lock() })
 		defer stripes.each(img, func(s *stripe) { s.mu.Unlock() })
 	}
-	defer w.scatter.forget()
+	defer w.scatter.reset()
 	for i := range objects {
 		if !objects[i].mixed {
 			w.gather(p, &objects[i])
-		} else if err := w.object(p, &objects[i]); err != nil {
+		} else if err := w.writeObject(p, &objects[i]); err != nil {
 			return err
 		}
 	}
@@ -436,9 +436,9 @@ func (w *spanWriter) group(p *plan, objects []plannedObject, locked bool) error 
 
 // gather adds an object's writes to the scatter, without the parts that later writes cover.
 func (w *spanWriter) gather(p *plan, planned *plannedObject) {
-	defer w.forget()
+	defer w.reset()
 	for i := planned.first; i >= 0; i = p.spans[i].next {
-		if s := &p.spans[i]; s.verdict == apply {
+		if s := &p.spans[i]; s.action == actionApply {
 			w.writes = w.writes.insert(s.change.segment(s.span, s.stamp.position))
 		}
 	}
@@ -470,7 +470,7 @@ func (w *spanWriter) writeGathered() error {
 }
 
 // reset drops the references to message memory.
-func (s *scatter) forget() {
+func (s *scatter) reset() {
 	clear(s.writes)
 	clear(s.pieces)
 	clear(s.blocks)

@@ -120,8 +120,8 @@ func (j *journal) applyInSteps(t *testing.T, rng *rand.Rand, most int, staged bo
 		if rng.IntN(10) == 0 {
 			mustCheckpoint(t, r)
 		}
-		if r.layers.lost != 0 || len(r.plan.spans) != 0 {
-			t.Fatalf("%d objects are missing, %d changes were left out", r.layers.lost, len(r.plan.spans))
+		if r.layers.missing != 0 || len(r.plan.spans) != 0 {
+			t.Fatalf("%d objects are missing, %d changes were left out", r.layers.missing, len(r.plan.spans))
 		}
 		next = end
 	}

@@ -43,7 +43,7 @@ func changeOf(e events.Event) (change, bool) {
 
 // valid reports whether a change is well-formed: its range is not empty and does not overflow, and a pattern fits it a
 // whole number of times.
-func (c *change) sound() bool {
+func (c *change) valid() bool {
 	if c.length == 0 || c.offset+c.length < c.offset {
 		return false
 	}

@@ -24,161 +24,161 @@ type Store struct {
 	meta *metadata
 	core *core
 
-	notes      *Notes
-	files      *layerFiles
-	failed     *failedFiles
-	progress   *progress
-	layers     *layerStore
-	catalogue  *catalogue
-	trash      *Trash
-	operations *operations
-	jobs       *Jobs
-	past       *Past
-	clients    *Clients
-	reader     *Reader
-	witnesses  *Witnesses
-	compactor  *Compactor
+	markers       *Markers
+	files         *layerFiles
+	failed        *failedFiles
+	progress      *progress
+	layers        *layerStore
+	catalogue     *catalogue
+	trash         *Trash
+	operations    *operations
+	jobs          *Jobs
+	restorePoints *RestorePoints
+	clients       *Clients
+	reader        *Reader
+	waiters       *Waiters
+	compactor     *Compactor
 
 	syncs int // how many files a checkpoint syncs at a time
 
 	// Buffers of the current step, guarded by core.applying.
-	plan     plan
-	verdicts []decision
-	shares   []share
-	writers  []*spanWriter // one per writing goroutine
+	plan      plan
+	decisions []decision
+	imageWork []imageWork
+	writers   []*spanWriter // one per writing goroutine
 }
 
 // newStore creates the empty parts of a store and connects them.
-func assemble(fsys vfs.FS, dir string, lock io.Closer, meta *metadata) *Store {
-	r := &Store{dir: dir, lock: lock, meta: meta, core: &core{}, notes: newNotes(fsys, dir), syncs: syncsMax}
-	r.files = &layerFiles{FS: fsys, dir: dir}
-	r.failed = &failedFiles{meta: meta}
-	r.progress = &progress{core: r.core}
-	r.layers = &layerStore{core: r.core, files: r.files, zeroes: make([]byte, BlockSize), byID: make(map[LayerID]*layer)}
-	r.catalogue = &catalogue{
-		core: r.core, progress: r.progress, layers: r.layers,
+func newStore(fsys vfs.FS, dir string, lock io.Closer, meta *metadata) *Store {
+	st := &Store{dir: dir, lock: lock, meta: meta, core: &core{}, markers: newMarkers(fsys, dir), syncs: syncsMax}
+	st.files = &layerFiles{FS: fsys, dir: dir}
+	st.failed = &failedFiles{meta: meta}
+	st.progress = &progress{core: st.core}
+	st.layers = &layerStore{core: st.core, files: st.files, zeroes: make([]byte, BlockSize), byID: make(map[LayerID]*layer)}
+	st.catalogue = &catalogue{
+		core: st.core, progress: st.progress, layers: st.layers,
 		images: make(map[events.ImageID]*Image), names: make(map[string]*Image), snapshots: make(map[events.SnapshotID]*Snapshot),
 	}
-	r.trash = &Trash{core: r.core, progress: r.progress, layers: r.layers, catalogue: r.catalogue, checkpoint: r.checkpoint}
-	r.operations = &operations{core: r.core, catalogue: r.catalogue}
-	r.past = &Past{
-		core: r.core, layers: r.layers, catalogue: r.catalogue, changed: make(chan struct{}),
-		unfinished: func() []Operation { return slices.Clone(r.operations.unfinished) },
+	st.trash = &Trash{core: st.core, progress: st.progress, layers: st.layers, catalogue: st.catalogue, checkpoint: st.checkpoint}
+	st.operations = &operations{core: st.core, catalogue: st.catalogue}
+	st.restorePoints = &RestorePoints{
+		core: st.core, layers: st.layers, catalogue: st.catalogue, changed: make(chan struct{}),
+		unfinished: func() []Operation { return slices.Clone(st.operations.unfinished) },
 	}
-	r.jobs = &Jobs{core: r.core, catalogue: r.catalogue, past: r.past, changed: make(chan struct{})}
-	r.clients = &Clients{catalogue: r.catalogue}
-	r.reader = &Reader{core: r.core, progress: r.progress, layers: r.layers, catalogue: r.catalogue}
-	r.witnesses = &Witnesses{core: r.core, progress: r.progress, catalogue: r.catalogue, operations: r.operations}
-	r.compactor = &Compactor{
-		core: r.core, progress: r.progress, layers: r.layers, catalogue: r.catalogue, trash: r.trash,
-		jobs: r.jobs, past: r.past, checkpointer: r, step: defaultStep(),
+	st.jobs = &Jobs{core: st.core, catalogue: st.catalogue, restorePoints: st.restorePoints, changed: make(chan struct{})}
+	st.clients = &Clients{catalogue: st.catalogue}
+	st.reader = &Reader{core: st.core, progress: st.progress, layers: st.layers, catalogue: st.catalogue}
+	st.waiters = &Waiters{core: st.core, progress: st.progress, catalogue: st.catalogue, operations: st.operations}
+	st.compactor = &Compactor{
+		core: st.core, progress: st.progress, layers: st.layers, catalogue: st.catalogue, trash: st.trash,
+		jobs: st.jobs, restorePoints: st.restorePoints, checkpointer: st, step: defaultStep(),
 	}
 	// These point to parts that are created later.
-	r.layers.bad, r.catalogue.trash = &r.reader.bad, r.trash
-	r.catalogue.past, r.operations.jobs, r.past.jobs, r.past.pinned = r.past, r.jobs, r.jobs, r.compactor.held
-	return r
+	st.layers.bad, st.catalogue.trash = &st.reader.bad, st.trash
+	st.catalogue.restorePoints, st.operations.jobs, st.restorePoints.jobs, st.restorePoints.pinned = st.restorePoints, st.jobs, st.jobs, st.compactor.pinned
+	return st
 }
 
 // Identity returns which directory and history the store is a copy of.
-func (r *Store) Identity() Identity { return r.progress.identityNow() }
+func (st *Store) Identity() Identity { return st.progress.currentIdentity() }
 
 // Committed returns the mark of the last checkpoint, from which replay starts after
 // [Open], and the sequence that its message had in the journal's stream: a hint for
 // where to start reading.
-func (r *Store) Committed() (mark events.Mark, seq uint64) { return r.progress.committedNow() }
+func (st *Store) Committed() (mark events.Mark, seq uint64) { return st.progress.currentCommitted() }
 
 // Applied returns the end of the last message applied. It is never before Committed.
-func (r *Store) Applied() events.Mark { return r.progress.appliedNow() }
+func (st *Store) Applied() events.Mark { return st.progress.currentApplied() }
 
 // Tag returns the newest tag applied, nil if there is none.
-func (r *Store) Tag() *events.TagClaimed {
-	r.core.mu.RLock()
-	defer r.core.mu.RUnlock()
-	if len(r.progress.tags) == 0 {
+func (st *Store) Tag() *events.TagClaimed {
+	st.core.mu.RLock()
+	defer st.core.mu.RUnlock()
+	if len(st.progress.tags) == 0 {
 		return nil
 	}
-	t := r.progress.tags[len(r.progress.tags)-1]
+	t := st.progress.tags[len(st.progress.tags)-1]
 	return &t
 }
 
 // Tags returns all tags of the history as far as it was applied here, oldest first.
-func (r *Store) Tags() []events.TagClaimed {
-	r.core.mu.RLock()
-	defer r.core.mu.RUnlock()
-	return slices.Clone(r.progress.tags)
+func (st *Store) Tags() []events.TagClaimed {
+	st.core.mu.RLock()
+	defer st.core.mu.RUnlock()
+	return slices.Clone(st.progress.tags)
 }
 
 // Strays returns the files in the layers' folder that the metadata do not name, but that may hold the newest data of
 // images. Either the metadata are older than the files, or power was lost just before a checkpoint named them. They
 // stay until an operator deletes them, or restores metadata that name them.
-func (r *Store) Strays() []string { return slices.Clone(r.files.strays) }
+func (st *Store) Strays() []string { return slices.Clone(st.files.strays) }
 
 // Markers returns the store's safe and due markers.
-func (r *Store) Notes() *Notes { return r.notes }
+func (st *Store) Notes() *Markers { return st.markers }
 
 // Reader returns the reader of individual objects.
-func (r *Store) Reader() *Reader { return r.reader }
+func (st *Store) Reader() *Reader { return st.reader }
 
 // Waiters returns the means to inspect or repair an object when it reaches a version.
-func (r *Store) Witnesses() *Witnesses { return r.witnesses }
+func (st *Store) Witnesses() *Waiters { return st.waiters }
 
 // Compactor returns the store's compactor.
-func (r *Store) Compactor() *Compactor { return r.compactor }
+func (st *Store) Compactor() *Compactor { return st.compactor }
 
 // Trash returns the removed images that the store retains.
-func (r *Store) Trash() *Trash { return r.trash }
+func (st *Store) Trash() *Trash { return st.trash }
 
 // Jobs returns the jobs of the history.
-func (r *Store) Jobs() *Jobs { return r.jobs }
+func (st *Store) Jobs() *Jobs { return st.jobs }
 
 // RestorePoints returns the restore points.
-func (r *Store) Past() *Past { return r.past }
+func (st *Store) Past() *RestorePoints { return st.restorePoints }
 
 // Clients returns the client table.
 func Table(r *Store) *Clients { return r.clients }
 
 // History returns what distinguishes this copy's history from others: its identifier, its tags, oldest first, and its
 // end, all as of a message boundary.
-func (r *Store) History() (id string, tags []events.TagClaimed, end events.Mark) {
-	r.core.mu.RLock()
-	defer r.core.mu.RUnlock()
-	tags = slices.Clone(r.progress.tags)
-	for len(tags) > 0 && tags[len(tags)-1].Mark.Position > r.progress.applied.Position {
+func (st *Store) History() (id string, tags []events.TagClaimed, end events.Mark) {
+	st.core.mu.RLock()
+	defer st.core.mu.RUnlock()
+	tags = slices.Clone(st.progress.tags)
+	for len(tags) > 0 && tags[len(tags)-1].Mark.Position > st.progress.applied.Position {
 		tags = tags[:len(tags)-1] // the current step is applying it
 	}
-	return r.progress.identity.History, tags, r.progress.applied
+	return st.progress.identity.History, tags, st.progress.applied
 }
 
 // Rewind durably drops the claims after a mark of this history. No entry may follow the mark, so the images do not
 // change; otherwise it fails with [fault.NotReady]. Afterwards the store is at the mark, and its journal must be
 // replaced by an empty one: [Store.NewJournal] is true until [Store.JournalReplaced].
-func (r *Store) Rewind(to events.Mark) error {
-	if err := r.progress.rewind(to); err != nil {
+func (st *Store) Rewind(to events.Mark) error {
+	if err := st.progress.rewind(to); err != nil {
 		return err
 	}
-	_, err := r.checkpoint()
+	_, err := st.checkpoint()
 	return err
 }
 
 // NewJournal reports whether the journal's stream no longer belongs to this copy, and must be emptied before it is
 // read.
-func (r *Store) NewJournal() bool {
-	r.core.applying.Lock()
-	defer r.core.applying.Unlock()
-	return r.progress.newJournal
+func (st *Store) NewJournal() bool {
+	st.core.applying.Lock()
+	defer st.core.applying.Unlock()
+	return st.progress.newJournal
 }
 
 // JournalReplaced durably records that the journal's stream is empty. It resets the safe marker first, so that after a
 // crash in between the stream is replaced again.
-func (r *Store) JournalReplaced() error {
-	noted, _ := r.notes.NotedSafe() // its position stays, as in ContinueAfter
-	if err := r.notes.renote(noted, 0); err != nil {
+func (st *Store) JournalReplaced() error {
+	safe, _ := st.markers.NotedSafe() // its position stays, as in ContinueAfter
+	if err := st.markers.reset(safe, 0); err != nil {
 		return err
 	}
-	r.core.applying.Lock()
-	r.progress.newJournal, r.core.altered = false, true
-	r.core.applying.Unlock()
-	_, err := r.checkpoint()
+	st.core.applying.Lock()
+	st.progress.newJournal, st.core.metaDirty = false, true
+	st.core.applying.Unlock()
+	_, err := st.checkpoint()
 	return err
 }
 
@@ -186,49 +186,49 @@ func (r *Store) JournalReplaced() error {
 // checkpoint and there are abandoned. The safe marker keeps its position, because a tag must never be claimed twice.
 // That position is at least after the checkpoint, which shows until the next marker is written that messages were
 // abandoned.
-func (r *Store) ContinueBehind(sequence uint64) error {
-	r.core.applying.Lock()
-	r.core.mu.Lock()
-	r.progress.seq = sequence
-	r.core.mu.Unlock()
-	r.core.altered = true
-	r.core.applying.Unlock()
-	mark, err := r.checkpoint()
+func (st *Store) ContinueBehind(sequence uint64) error {
+	st.core.applying.Lock()
+	st.core.mu.Lock()
+	st.progress.seq = sequence
+	st.core.mu.Unlock()
+	st.core.metaDirty = true
+	st.core.applying.Unlock()
+	mark, err := st.checkpoint()
 	if err != nil {
 		return fmt.Errorf("continue behind message %d: %w", sequence, err)
 	}
-	noted, _ := r.notes.NotedSafe()
-	if noted.Position <= mark.Position {
-		noted = events.Mark{Position: mark.Position + 1}
+	safe, _ := st.markers.NotedSafe()
+	if safe.Position <= mark.Position {
+		safe = events.Mark{Position: mark.Position + 1}
 	}
-	return r.notes.renote(noted, sequence)
+	return st.markers.reset(safe, sequence)
 }
 
 // ContinueIn durably records that the message after sequence continues the last checkpoint, in a journal that another
 // copy writes. The caller has verified that. The journal then need not be replaced ([Store.NewJournal]). Nothing may
 // have been applied since the checkpoint.
-func (r *Store) ContinueIn(sequence uint64) error {
-	mark, before := r.Committed()
-	if sequence == before && !r.NewJournal() {
+func (st *Store) ContinueIn(sequence uint64) error {
+	mark, before := st.Committed()
+	if sequence == before && !st.NewJournal() {
 		return nil
 	}
-	due, _ := r.notes.NotedDue()
-	if r.NewJournal() { // the markers describe a journal that is gone
+	due, _ := st.markers.NotedDue()
+	if st.NewJournal() { // the markers describe a journal that is gone
 		due = before
 	}
-	if err := r.notes.renote(mark, sequence); err != nil {
+	if err := st.markers.reset(mark, sequence); err != nil {
 		return err
 	}
-	if err := r.notes.changeDue(sequence+due-min(due, before), true); err != nil {
+	if err := st.markers.changeDue(sequence+due-min(due, before), true); err != nil {
 		return err
 	}
-	r.core.applying.Lock()
-	r.core.mu.Lock()
-	r.progress.seq = sequence
-	r.core.mu.Unlock()
-	r.progress.newJournal, r.core.altered = false, true
-	r.core.applying.Unlock()
-	if _, err := r.checkpoint(); err != nil {
+	st.core.applying.Lock()
+	st.core.mu.Lock()
+	st.progress.seq = sequence
+	st.core.mu.Unlock()
+	st.progress.newJournal, st.core.metaDirty = false, true
+	st.core.applying.Unlock()
+	if _, err := st.checkpoint(); err != nil {
 		return fmt.Errorf("continue behind message %d: %w", sequence, err)
 	}
 	return nil
@@ -240,7 +240,7 @@ func FrontLog(r *Store) (number uint64, err error) {
 		if !namesFrontLog(tx) {
 			return nil
 		}
-		d, err := record(tx, bucketReplica, keyFrontLog)
+		d, err := record(tx, bucketMain, keyFrontLog)
 		if err != nil {
 			return err
 		}
@@ -262,17 +262,17 @@ func NameFrontLog(r *Store, number uint64) error {
 	if err != nil || named == number {
 		return err
 	}
-	err = guarded("name the front log", func() error {
+	err = catchCorruption("name the front log", func() error {
 		return r.meta.db.Update(func(tx *bbolt.Tx) error {
-			d, err := record(tx, bucketReplica, keyIdentity)
+			d, err := record(tx, bucketMain, keyIdentity)
 			if err != nil {
 				return err
 			}
 			id := d.identity()
 			if number == 0 {
-				err = tx.Bucket([]byte(bucketReplica)).Delete([]byte(keyFrontLog))
+				err = tx.Bucket([]byte(bucketMain)).Delete([]byte(keyFrontLog))
 			} else {
-				err = put(tx, bucketReplica, []byte(keyFrontLog), binary.AppendUvarint([]byte{recordVersion}, number))
+				err = put(tx, bucketMain, []byte(keyFrontLog), binary.AppendUvarint([]byte{recordVersion}, number))
 			}
 			return errors.Join(err, putIdentity(tx, id))
 		})
@@ -284,11 +284,11 @@ func NameFrontLog(r *Store, number uint64) error {
 }
 
 // Images describes all images, by name, as they are between two messages.
-func (r *Store) Images() []ImageInfo {
-	r.core.applying.Lock()
-	defer r.core.applying.Unlock()
-	out := make([]ImageInfo, 0, len(r.catalogue.images))
-	for _, img := range r.catalogue.images {
+func (st *Store) Images() []ImageInfo {
+	st.core.applying.Lock()
+	defer st.core.applying.Unlock()
+	out := make([]ImageInfo, 0, len(st.catalogue.images))
+	for _, img := range st.catalogue.images {
 		out = append(out, img.info())
 	}
 	slices.SortFunc(out, func(a, b ImageInfo) int { return cmp.Compare(a.Name, b.Name) })
@@ -296,21 +296,21 @@ func (r *Store) Images() []ImageInfo {
 }
 
 // Image returns an image by its number.
-func (r *Store) Image(id events.ImageID) (*Image, bool) {
-	r.core.mu.RLock()
-	defer r.core.mu.RUnlock()
-	img, ok := r.catalogue.images[id]
+func (st *Store) Image(id events.ImageID) (*Image, bool) {
+	st.core.mu.RLock()
+	defer st.core.mu.RUnlock()
+	img, ok := st.catalogue.images[id]
 	return img, ok
 }
 
 // Lookup returns an image by its name or its [Identity.ImageUUID].
-func (r *Store) Lookup(name string) (*Image, bool) {
-	r.core.mu.RLock()
-	defer r.core.mu.RUnlock()
-	img, ok := r.catalogue.names[name]
+func (st *Store) Lookup(name string) (*Image, bool) {
+	st.core.mu.RLock()
+	defer st.core.mu.RUnlock()
+	img, ok := st.catalogue.names[name]
 	if !ok && len(name) == uuidLength {
-		for id, img := range r.catalogue.images {
-			if r.progress.identity.ImageUUID(id) == name {
+		for id, img := range st.catalogue.images {
+			if st.progress.identity.ImageUUID(id) == name {
 				return img, true
 			}
 		}
@@ -319,30 +319,30 @@ func (r *Store) Lookup(name string) (*Image, bool) {
 }
 
 // HasLocal reports whether any image has [events.FeatureLocal].
-func (r *Store) HasLocal() bool { return slices.ContainsFunc(r.Images(), ImageInfo.Local) }
+func (st *Store) HasLocal() bool { return slices.ContainsFunc(st.Images(), ImageInfo.Local) }
 
 // NextImageID returns a number above that of every image there ever was, as of the
 // messages applied.
-func (r *Store) NextImageID() events.ImageID {
-	r.core.applying.Lock()
-	defer r.core.applying.Unlock()
-	return r.catalogue.nextImage
+func (st *Store) NextImageID() events.ImageID {
+	st.core.applying.Lock()
+	defer st.core.applying.Unlock()
+	return st.catalogue.nextImage
 }
 
 // NextSnapshotID returns a number above that of every snapshot there ever was, as of the
 // messages applied.
-func (r *Store) NextSnapshotID() events.SnapshotID {
-	r.core.applying.Lock()
-	defer r.core.applying.Unlock()
-	return r.catalogue.nextSnapshot
+func (st *Store) NextSnapshotID() events.SnapshotID {
+	st.core.applying.Lock()
+	defer st.core.applying.Unlock()
+	return st.catalogue.nextSnapshot
 }
 
 // Unfinished returns the operations that were started and have neither finished nor
 // failed, as of the messages applied, oldest first.
-func (r *Store) Unfinished() []Operation {
-	r.core.applying.Lock()
-	defer r.core.applying.Unlock()
-	return slices.Clone(r.operations.unfinished)
+func (st *Store) Unfinished() []Operation {
+	st.core.applying.Lock()
+	defer st.core.applying.Unlock()
+	return slices.Clone(st.operations.unfinished)
 }
 
 // Check validates an operation's intent against the applied messages, and returns the versions that its entry must
@@ -351,48 +351,48 @@ func (r *Store) Unfinished() []Operation {
 // no_space.
 //
 // A number that the intent assigns must be new, but need not be the next one.
-func (r *Store) Check(intent events.Event) (before []events.Position, err error) {
-	r.core.applying.Lock()
-	defer r.core.applying.Unlock()
+func (st *Store) Check(intent events.Event) (before []events.Position, err error) {
+	st.core.applying.Lock()
+	defer st.core.applying.Unlock()
 	if events.RevisionOf(intent) == events.RevisionJobs {
 		if e, ok := intent.(events.ImageRestored); ok { // another owner may have started it
-			_, err = r.past.layerOf(e)
+			_, err = st.restorePoints.layerOf(e)
 		}
-		return nil, cmp.Or(r.jobs.check(intent), err)
+		return nil, cmp.Or(st.jobs.check(intent), err)
 	}
-	if err := r.catalogue.check(intent); err != nil {
+	if err := st.catalogue.check(intent); err != nil {
 		return nil, err
 	}
 	switch e := intent.(type) {
 	case events.ImageCreated:
-		err = r.files.checkLargest(e.Size)
+		err = st.files.checkLargest(e.Size)
 	case events.ImageResized:
-		err = r.files.checkLargest(e.Size)
+		err = st.files.checkLargest(e.Size)
 	}
 	if err != nil {
 		return nil, err
 	}
-	return r.catalogue.versions(intent), nil
+	return st.catalogue.versions(intent), nil
 }
 
 // Outline returns the store's outline as of the last applied message. It fails with [ErrSyncing] while the store is not
 // consistent.
-func (r *Store) Outline() (Outline, error) {
-	r.core.applying.Lock()
-	defer r.core.applying.Unlock()
-	if !r.progress.consistent() {
+func (st *Store) Outline() (Outline, error) {
+	st.core.applying.Lock()
+	defer st.core.applying.Unlock()
+	if !st.progress.consistent() {
 		return Outline{}, fault.New(fault.NotReady, "describe the directory: %w", ErrSyncing)
 	}
-	return r.catalogue.outline(r.operations.unfinished), nil
+	return st.catalogue.outline(st.operations.unfinished), nil
 }
 
 // ChangedSince counts the objects of images that changed after a position of this history.
-func (r *Store) ChangedSince(p events.Position) (objects uint64) {
-	r.core.applying.Lock()
-	defer r.core.applying.Unlock()
-	for _, img := range r.catalogue.images {
+func (st *Store) ChangedSince(p events.Position) (objects uint64) {
+	st.core.applying.Lock()
+	defer st.core.applying.Unlock()
+	for _, img := range st.catalogue.images {
 		changed := map[uint64]bool{}
-		for _, l := range r.catalogue.stretch(img, img.active) {
+		for _, l := range st.catalogue.layerGroup(img, img.active) {
 			l.objects.touched(0, func(index uint64, o *object) bool {
 				if o.version > p {
 					changed[index] = true
@@ -430,12 +430,12 @@ func (img *Image) ContentVersion() events.Position {
 }
 
 // ImagesChangedSince returns the images, by number, that changed after a position of this history.
-func (r *Store) ImagesChangedSince(p events.Position) []events.ImageID {
-	r.core.applying.Lock()
-	defer r.core.applying.Unlock()
+func (st *Store) ImagesChangedSince(p events.Position) []events.ImageID {
+	st.core.applying.Lock()
+	defer st.core.applying.Unlock()
 	var changed []events.ImageID
-	replayed := r.clients.All().Replayed
-	for id, img := range r.catalogue.images {
+	replayed := st.clients.All().Replayed
+	for id, img := range st.catalogue.images {
 		if img.Version() > p || replayed[id] > p || img.active.changedSince(p) {
 			changed = append(changed, id)
 		}
@@ -457,12 +457,12 @@ func (l *layer) changedSince(p events.Position) (changed bool) {
 }
 
 // QuarantinedImages returns the quarantined images, by number.
-func (r *Store) AsideImages() []AsideImage { return r.catalogue.asideImages() }
+func (st *Store) AsideImages() []AsideImage { return st.catalogue.quarantinedImages() }
 
 // CheckIntact returns an error that names the quarantined images, if there are any. Such a copy cannot be a source for
 // another.
-func (r *Store) Whole() error {
-	all := r.AsideImages()
+func (st *Store) Whole() error {
+	all := st.AsideImages()
 	if len(all) == 0 {
 		return nil
 	}
@@ -475,8 +475,8 @@ func (r *Store) Whole() error {
 
 // CheckReplaces returns an error if this copy must not replace old: it has quarantined an image that is intact in old,
 // or lacks one of which old has the last readable content.
-func (r *Store) MayReplace(old *Store) error {
-	for _, a := range r.AsideImages() {
+func (st *Store) MayReplace(old *Store) error {
+	for _, a := range st.AsideImages() {
 		img, there := old.Image(a.ID)
 		if there && (img.Aside() == nil || a.Absent && img.Shown() == nil) {
 			return fault.New(fault.NotReady, "image %s cannot be made anew here, so the copy that has it stays: %s", a.Name, a.Cause)
@@ -487,20 +487,20 @@ func (r *Store) MayReplace(old *Store) error {
 
 // RepairSnapshot is [Waiters.RepairAt] for a snapshot, whose content never changes. It fails with [ErrNotRepairable]
 // for blocks that an earlier snapshot also reads.
-func (r *Store) RepairSnapshot(v View, index uint64, repair ObjectCopy) error {
-	r.core.applying.Lock()
-	defer r.core.applying.Unlock()
-	if err := r.core.usable(); err != nil {
+func (st *Store) RepairSnapshot(v View, index uint64, repair ObjectCopy) error {
+	st.core.applying.Lock()
+	defer st.core.applying.Unlock()
+	if err := st.core.usable(); err != nil {
 		return err
 	}
-	_, snapshot, err := r.catalogue.view(v)
+	_, snapshot, err := st.catalogue.view(v)
 	switch {
 	case err != nil:
 		return err
 	case snapshot == nil:
 		return fault.New(fault.Usage, "%v is no snapshot", v)
 	}
-	r.core.chain.Lock()
-	defer r.core.chain.Unlock()
-	return r.catalogue.repair(snapshot.layer, index, repair, func(s *Snapshot) bool { return s.position < snapshot.position })
+	st.core.chain.Lock()
+	defer st.core.chain.Unlock()
+	return st.catalogue.repair(snapshot.layer, index, repair, func(s *Snapshot) bool { return s.position < snapshot.position })
 }

@@ -39,22 +39,22 @@ type SyncStart struct {
 // SyncStart returns the state with which a follower begins a first sync from this store. The follower then copies the
 // objects of all layers in any order, and replays from the mark. The caller should pin the layers
 // ([Compactor.PinLayers]) until they are copied. It fails with [ErrSyncing] while this store is not consistent itself.
-func (r *Store) SyncStart() (SyncStart, error) {
-	r.core.applying.Lock()
-	defer r.core.applying.Unlock()
-	if !r.progress.consistent() {
+func (st *Store) SyncStart() (SyncStart, error) {
+	st.core.applying.Lock()
+	defer st.core.applying.Unlock()
+	if !st.progress.consistent() {
 		return SyncStart{}, fault.New(fault.NotReady, "be the source of a sync: %w", ErrSyncing)
 	}
-	if err := r.Whole(); err != nil {
+	if err := st.Whole(); err != nil {
 		return SyncStart{}, fmt.Errorf("be the source of a sync: %w", err)
 	}
 	s := SyncStart{
-		History: r.Identity().History, Mark: r.Applied(), Tags: r.Tags(),
-		Layers: r.catalogue.layerRecords(), Unfinished: slices.Clone(r.operations.unfinished),
-		NextImage: r.catalogue.nextImage, NextSnapshot: r.catalogue.nextSnapshot, NextLayer: r.layers.next, Sequence: r.progress.seq,
+		History: st.Identity().History, Mark: st.Applied(), Tags: st.Tags(),
+		Layers: st.catalogue.layerRecords(), Unfinished: slices.Clone(st.operations.unfinished),
+		NextImage: st.catalogue.nextImage, NextSnapshot: st.catalogue.nextSnapshot, NextLayer: st.layers.next, Sequence: st.progress.seq,
 	}
-	s.Images, s.Snapshots = r.catalogue.records()
-	s.Jobs, s.Keep, s.Points, s.Clients = r.jobs.all, r.past.keep, r.past.points, r.clients.All()
+	s.Images, s.Snapshots = st.catalogue.records()
+	s.Jobs, s.Keep, s.Points, s.Clients = st.jobs.all, st.restorePoints.retention, st.restorePoints.points, st.clients.All()
 	return s, nil
 }
 
@@ -62,54 +62,54 @@ func (r *Store) SyncStart() (SyncStart, error) {
 // snapshots, layers and unfinished operations; the objects follow. An image that is too large for the filesystem is
 // quarantined. It fails with [ErrExists] if the store is not empty, which includes an interrupted sync: resume that
 // instead.
-func (r *Store) BeginSync(start SyncStart) error {
-	if err := r.adopt(start); err != nil {
+func (st *Store) BeginSync(start SyncStart) error {
+	if err := st.adopt(start); err != nil {
 		return fmt.Errorf("begin the first sync: %w", err)
 	}
-	if _, err := r.checkpoint(); err != nil {
+	if _, err := st.checkpoint(); err != nil {
 		return fmt.Errorf("begin the first sync: %w", err)
 	}
 	return nil
 }
 
-func (r *Store) adopt(start SyncStart) error {
-	r.core.applying.Lock()
-	defer r.core.applying.Unlock()
-	if err := r.core.usable(); err != nil {
+func (st *Store) adopt(start SyncStart) error {
+	st.core.applying.Lock()
+	defer st.core.applying.Unlock()
+	if err := st.core.usable(); err != nil {
 		return err
 	}
-	if r.progress.syncing || r.progress.applied != (events.Mark{}) || len(r.layers.byID) > 0 || r.catalogue.nextImage > 1 {
+	if st.progress.syncing || st.progress.applied != (events.Mark{}) || len(st.layers.byID) > 0 || st.catalogue.nextImage > 1 {
 		return fault.New(fault.Exists, "the replica holds something: it %w", ErrExists)
 	}
 	rs, err := start.check()
 	if err != nil {
 		return err
 	}
-	identity := r.progress.identity
+	identity := st.progress.identity
 	identity.History = start.History
 	if err := identity.check(); err != nil {
 		return err
 	}
 	for _, record := range rs.layers {
 		l := newLayerOf(record)
-		l.parent = r.layers.byID[record.Parent]
-		if err := r.layers.add(l); err != nil {
-			return r.core.fail(err)
+		l.parent = st.layers.byID[record.Parent]
+		if err := st.layers.add(l); err != nil {
+			return st.core.fail(err)
 		}
 	}
-	r.catalogue.arrange(rs)
-	if err := errors.Join(r.jobs.adopt(start.Jobs), r.past.adopt(start.Keep, start.Points), r.clients.adopt(start.Clients)); err != nil {
-		return r.core.fail(fmt.Errorf("the source: %w", err))
+	st.catalogue.build(rs)
+	if err := errors.Join(st.jobs.adopt(start.Jobs), st.restorePoints.adopt(start.Keep, start.Points), st.clients.adopt(start.Clients)); err != nil {
+		return st.core.fail(fmt.Errorf("the source: %w", err))
 	}
-	for _, img := range r.catalogue.images {
-		if err := r.files.checkLargest(img.Size()); err != nil {
-			img.setAside(Aside{From: start.Mark.Position, Since: start.Mark.Time, Cause: plain(err), Absent: true})
-			r.past.spoil()
+	for _, img := range st.catalogue.images {
+		if err := st.files.checkLargest(img.Size()); err != nil {
+			img.setQuarantine(Aside{From: start.Mark.Position, Since: start.Mark.Time, Cause: describeCause(err), Absent: true})
+			st.restorePoints.markPartial()
 		}
 	}
-	r.operations.unfinished, r.operations.started = slices.Clone(start.Unfinished), slices.Clone(start.Unfinished)
-	r.catalogue.nextImage, r.catalogue.nextSnapshot, r.layers.next = start.NextImage, start.NextSnapshot, start.NextLayer
-	r.progress.beginSync(identity, start.Mark, start.Tags)
+	st.operations.unfinished, st.operations.started = slices.Clone(start.Unfinished), slices.Clone(start.Unfinished)
+	st.catalogue.nextImage, st.catalogue.nextSnapshot, st.layers.next = start.NextImage, start.NextSnapshot, start.NextLayer
+	st.progress.beginSync(identity, start.Mark, start.Tags)
 	return nil
 }
 
@@ -133,15 +133,15 @@ func (s *SyncStart) check() (*records, error) {
 		if p == nil || p.Position > s.Mark.Position || p.NextImage == 0 || p.NextSnapshot == 0 {
 			return nil, corrupt("the source has a restore point that cannot be")
 		}
-		if err := checkUnderWay(p.Unfinished, p.Jobs, p.Position); err != nil {
+		if err := checkUnfinished(p.Unfinished, p.Jobs, p.Position); err != nil {
 			return nil, err
 		}
 	}
-	return rs, checkUnderWay(s.Unfinished, s.Jobs, s.Mark.Position)
+	return rs, checkUnfinished(s.Unfinished, s.Jobs, s.Mark.Position)
 }
 
 // checkUnfinished rejects operations and jobs that a source cannot have had at a position.
-func checkUnderWay(unfinished []Operation, jobs []Job, at events.Position) error {
+func checkUnfinished(unfinished []Operation, jobs []Job, at events.Position) error {
 	for i, o := range unfinished {
 		if o.Intent == nil || o.Started > at || i > 0 && o.Started <= unfinished[i-1].Started {
 			return corrupt("operation %v of the source contradicts others", o.Started)
@@ -157,15 +157,15 @@ func checkUnderWay(unfinished []Operation, jobs []Job, at events.Position) error
 
 // NeedsLayer reports whether a first sync must copy a layer's objects. It need not if all images that depend on the
 // layer are quarantined as absent.
-func (r *Store) Wants(id LayerID) bool {
-	r.core.applying.Lock()
-	defer r.core.applying.Unlock()
-	l := r.layers.byID[id]
-	if l == nil || r.Whole() == nil {
+func (st *Store) Wants(id LayerID) bool {
+	st.core.applying.Lock()
+	defer st.core.applying.Unlock()
+	l := st.layers.byID[id]
+	if l == nil || st.Whole() == nil {
 		return true
 	}
-	for _, img := range r.catalogue.images {
-		if (img.aside == nil || !img.aside.Absent) && img.standsOn(l) {
+	for _, img := range st.catalogue.images {
+		if (img.quarantine == nil || !img.quarantine.Absent) && img.dependsOn(l) {
 			return true
 		}
 	}
@@ -175,41 +175,41 @@ func (r *Store) Wants(id LayerID) bool {
 // InstallObject replaces an object of a layer with a copy. The next checkpoint makes it durable. An object beyond the
 // image's end as of the sync's start is ignored, because replay creates it. A copy older than the sync's start is
 // [ErrStale], and an inconsistent one has the code [fault.Corrupt].
-func (r *Store) InstallObject(layer LayerID, index uint64, c ObjectCopy) error {
-	r.core.applying.Lock()
-	defer r.core.applying.Unlock()
-	if err := r.core.usable(); err != nil {
+func (st *Store) InstallObject(layer LayerID, index uint64, c ObjectCopy) error {
+	st.core.applying.Lock()
+	defer st.core.applying.Unlock()
+	if err := st.core.usable(); err != nil {
 		return err
 	}
-	if !r.progress.syncing {
+	if !st.progress.syncing {
 		return fault.New(fault.NotReady, "install %s: %w", layerObjectName(layer, index), ErrNotSyncing)
 	}
-	l := r.layers.byID[layer]
+	l := st.layers.byID[layer]
 	if l == nil {
 		return fault.New(fault.NotFound, "install %s: %w", layerObjectName(layer, index), ErrNotFound)
 	}
 	if index >= l.objects.count {
 		return nil
 	}
-	blocks, hidden, err := c.check(r.progress.applied.Position, l.objects.full)
+	blocks, hidden, err := c.check(st.progress.applied.Position, l.objects.full)
 	if err != nil {
 		return fmt.Errorf("install %s: %w", layerObjectName(layer, index), err)
 	}
-	defer r.catalogue.lockObject(l, index)()
+	defer st.catalogue.lockObject(l, index)()
 	err = l.install(index, c, blocks, hidden)
-	if err != nil && lasting(err) { // retry once, to confirm that the error is permanent
+	if err != nil && isPermanent(err) { // retry once, to confirm that the error is permanent
 		err = l.install(index, c, blocks, hidden)
 	}
 	if err != nil {
 		err = fmt.Errorf("install %s: %w", layerObjectName(layer, index), err)
 	}
 	switch {
-	case err != nil && lasting(err):
-		r.catalogue.setAsideAbove(l, Aside{From: r.progress.applied.Position, Since: r.progress.applied.Time, Cause: plain(err)})
+	case err != nil && isPermanent(err):
+		st.catalogue.quarantineDependents(l, Aside{From: st.progress.applied.Position, Since: st.progress.applied.Time, Cause: describeCause(err)})
 	case err != nil:
-		return r.core.fail(err)
+		return st.core.fail(err)
 	}
-	r.progress.reach = max(r.progress.reach, c.AtMost)
+	st.progress.reach = max(st.progress.reach, c.AtMost)
 	return nil
 }
 
@@ -247,10 +247,10 @@ func (l *layer) install(index uint64, c ObjectCopy, blocks, hidden *bitmap) erro
 // Synced reports whether a first sync has installed an object, and its version. After [Open] this reflects the last
 // checkpoint, so an interrupted sync need copy only the other objects. An object that the source never touched counts
 // as not installed.
-func (r *Store) Synced(layer LayerID, index uint64) (version events.Position, ok bool) {
-	r.core.applying.Lock()
-	defer r.core.applying.Unlock()
-	l := r.layers.byID[layer]
+func (st *Store) Synced(layer LayerID, index uint64) (version events.Position, ok bool) {
+	st.core.applying.Lock()
+	defer st.core.applying.Unlock()
+	l := st.layers.byID[layer]
 	if l == nil {
 		return 0, false
 	}
@@ -259,46 +259,46 @@ func (r *Store) Synced(layer LayerID, index uint64) (version events.Position, ok
 }
 
 // Syncing reports whether a first sync has begun and not ended.
-func (r *Store) Syncing() bool {
-	r.core.applying.Lock()
-	defer r.core.applying.Unlock()
-	return r.progress.syncing
+func (st *Store) Syncing() bool {
+	st.core.applying.Lock()
+	defer st.core.applying.Unlock()
+	return st.progress.syncing
 }
 
 // Consistent reports whether the store holds exactly the state at [Store.Applied]: no first sync runs, and replay has
 // reached the newest installed object. It does not account for writes that a crash interrupted: see [Open].
-func (r *Store) Consistent() bool {
-	r.core.applying.Lock()
-	defer r.core.applying.Unlock()
-	return r.progress.consistent()
+func (st *Store) Consistent() bool {
+	st.core.applying.Lock()
+	defer st.core.applying.Unlock()
+	return st.progress.consistent()
 }
 
 // Complete reports whether the store holds a state that the directory really had. A store that waits for its first sync
 // is [Store.Consistent] but empty. The mark is read first, because a sync may begin in between.
-func (r *Store) Complete() bool { return r.Applied() != (events.Mark{}) && r.Consistent() }
+func (st *Store) Complete() bool { return st.Applied() != (events.Mark{}) && st.Consistent() }
 
 // EndSync durably ends a first sync: all objects are installed, and replay may begin. reached is the source's
 // [Store.Applied] after its objects were listed. An object that it dropped earlier is not in the list, and replay no
 // longer needs it from that position on. logged is the end of the source's journal at that time. If an installed object
 // claims a later position, replay would wait for it forever, so EndSync fails with [fault.Corrupt].
-func (r *Store) EndSync(reached, logged events.Position) error {
-	if err := r.progress.endSync(reached, logged); err != nil {
+func (st *Store) EndSync(reached, logged events.Position) error {
+	if err := st.progress.endSync(reached, logged); err != nil {
 		return fmt.Errorf("end the first sync: %w", err)
 	}
-	if _, err := r.checkpoint(); err != nil {
+	if _, err := st.checkpoint(); err != nil {
 		return fmt.Errorf("end the first sync: %w", err)
 	}
 	return nil
 }
 
 // Reach returns the position that replay must reach before a synced copy is consistent, or zero once it is.
-func (r *Store) Reach() events.Position {
-	r.core.applying.Lock()
-	defer r.core.applying.Unlock()
-	if !r.progress.catchingUp() {
+func (st *Store) Reach() events.Position {
+	st.core.applying.Lock()
+	defer st.core.applying.Unlock()
+	if !st.progress.catchingUp() {
 		return 0
 	}
-	return r.progress.reach
+	return st.progress.reach
 }
 
 // Layers returns all layers at a message boundary, parents before their children. A first sync copies the objects of
@@ -308,10 +308,10 @@ func (r *Store) Reach() events.Position {
 // If the source no longer has a layer, an entry after the sync's start has dropped it. Replay reaches that entry, so
 // its objects are skipped. This holds only while the source's layers are pinned ([Compactor.PinLayers]). An interrupted
 // sync loses the pin, and may resume only if [SyncStart.Continues] allows it.
-func (r *Store) Layers() []LayerRecord {
-	r.core.applying.Lock()
-	defer r.core.applying.Unlock()
-	return r.catalogue.layerRecords()
+func (st *Store) Layers() []LayerRecord {
+	st.core.applying.Lock()
+	defer st.core.applying.Unlock()
+	return st.catalogue.layerRecords()
 }
 
 // Continues checks that an interrupted first sync, which began with the layers in waiting, can resume from this start

@@ -34,32 +34,32 @@ type Trash struct {
 	checkpoint func() (events.Mark, error)
 
 	// Guarded by core.mu; changing them also requires applying.
-	keep   time.Duration // 0: no image is retained
-	closed bool          // no further image is retained, because the owner itself removes them
-	images []*Trashed    // oldest first
+	retention time.Duration // 0: no image is retained
+	closed    bool          // no further image is retained, because the owner itself removes them
+	images    []*Trashed    // oldest first
 
 	stale bool // differs from the metadata; guarded by core.applying
 }
 
 // SetRetention durably enables the trash for images that are removed from now on. The retention is only recorded: the
 // caller drops expired images with [Trash.Drop].
-func (tr *Trash) KeepRemoved(keep time.Duration) error { return tr.set(keep, false) }
+func (tr *Trash) KeepRemoved(retention time.Duration) error { return tr.set(retention, false) }
 
 // StopRetaining durably disables the trash for images that are removed from now on. Those already in it stay.
 func (tr *Trash) KeepNoMore() error { return tr.set(tr.KeepsRemoved(), true) }
 
-func (tr *Trash) set(keep time.Duration, closed bool) error {
+func (tr *Trash) set(retention time.Duration, closed bool) error {
 	tr.core.mu.RLock()
-	same := tr.keep == keep && tr.closed == closed || tr.keep == 0 && keep == 0
+	same := tr.retention == retention && tr.closed == closed || tr.retention == 0 && retention == 0
 	tr.core.mu.RUnlock()
 	if same {
 		return nil
 	}
 	tr.core.applying.Lock()
 	tr.core.mu.Lock()
-	tr.keep, tr.closed = keep, closed
+	tr.retention, tr.closed = retention, closed
 	tr.core.mu.Unlock()
-	tr.stale, tr.core.altered = true, true
+	tr.stale, tr.core.metaDirty = true, true
 	tr.core.applying.Unlock()
 	_, err := tr.checkpoint()
 	return err
@@ -69,7 +69,7 @@ func (tr *Trash) set(keep time.Duration, closed bool) error {
 func (tr *Trash) KeepsRemoved() time.Duration {
 	tr.core.mu.RLock()
 	defer tr.core.mu.RUnlock()
-	return tr.keep
+	return tr.retention
 }
 
 // Any reports whether the trash has an image.
@@ -118,12 +118,12 @@ func (tr *Trash) Drop(match func(*Trashed) bool) error {
 
 // mayRetain reports whether the trash has a retention, and an image is complete and so worth retaining. applying is
 // held.
-func (tr *Trash) mayKeep(img *Image) bool {
-	return tr.keep > 0 && img.aside == nil && !img.has(events.FeatureLocal) && tr.progress.consistent()
+func (tr *Trash) mayRetain(img *Image) bool {
+	return tr.retention > 0 && img.quarantine == nil && !img.has(events.FeatureLocal) && tr.progress.consistent()
 }
 
 // retain puts an image that was just removed into the trash. applying and chain are held.
-func (tr *Trash) take(img *Image, at stamp) {
+func (tr *Trash) retain(img *Image, at stamp) {
 	record := img.record()
 	record.Parent = 0 // the parent snapshot may now be removed
 	tr.add(img, Trashed{
@@ -133,7 +133,7 @@ func (tr *Trash) take(img *Image, at stamp) {
 	if len(tr.images) > trashMax {
 		tr.forget(tr.images[0])
 	}
-	tr.stale, tr.core.altered = true, true
+	tr.stale, tr.core.metaDirty = true, true
 }
 
 // add appends a trash entry, with a snapshot of the image's content.
@@ -152,7 +152,7 @@ func (tr *Trash) forget(gone *Trashed) {
 	tr.core.mu.Lock()
 	tr.images = slices.DeleteFunc(slices.Clone(tr.images), func(t *Trashed) bool { return t == gone })
 	tr.core.mu.Unlock()
-	tr.stale, tr.core.altered = true, true
+	tr.stale, tr.core.metaDirty = true, true
 	close(gone.Content.removed)
 	tr.catalogue.sweep(gone.Content.layer)
 }
@@ -163,8 +163,8 @@ func (tr *Trash) record() []byte {
 		return nil
 	}
 	tr.stale = false
-	b := binary.AppendUvarint([]byte{recordVersion}, uint64(tr.keep))
-	b = binary.AppendUvarint(b, number(tr.closed))
+	b := binary.AppendUvarint([]byte{recordVersion}, uint64(tr.retention))
+	b = binary.AppendUvarint(b, boolToUint(tr.closed))
 	b = binary.AppendUvarint(b, uint64(len(tr.images)))
 	for _, one := range tr.images {
 		b = appendImage(b, one.Image)
@@ -177,14 +177,14 @@ func (tr *Trash) record() []byte {
 
 // load reads the trash.
 func (tr *Trash) load(tx *bbolt.Tx) error {
-	if tx.Bucket([]byte(bucketReplica)).Get([]byte(keyTrash)) == nil {
+	if tx.Bucket([]byte(bucketMain)).Get([]byte(keyTrash)) == nil {
 		return nil
 	}
-	d, err := record(tx, bucketReplica, keyTrash)
+	d, err := record(tx, bucketMain, keyTrash)
 	if err != nil {
 		return err
 	}
-	tr.keep, tr.closed = time.Duration(d.uint()), d.bool()
+	tr.retention, tr.closed = time.Duration(d.uint()), d.bool()
 	for range d.count() {
 		t := Trashed{Image: d.image()}
 		t.At, t.Removed, t.Since = events.Position(d.uint()), events.Instant(d.uint()), events.Instant(d.uint())

@@ -12,7 +12,7 @@ import (
 
 // Waiters holds the callers that wait for an object to have an exact version, or for the store to be at an exact
 // position. Apply serves them at that point, before the next change. Without waiters this costs it one atomic load.
-type Witnesses struct {
+type Waiters struct {
 	core       *core
 	progress   *progress
 	catalogue  *catalogue
@@ -22,19 +22,19 @@ type Witnesses struct {
 
 	// mu protects the fields below. It is taken last.
 	mu       sync.Mutex
-	objects  map[witnessed][]*Witness
-	outlines []*OutlineWitness
+	objects  map[objectRef][]*Waiter
+	outlines []*OutlineWaiter
 }
 
-type witnessed struct {
+type objectRef struct {
 	image events.ImageID
 	index uint64
 }
 
 // Waiter waits for an object of an image to have an exact version.
-type Witness struct {
-	among   *Witnesses
-	of      witnessed
+type Waiter struct {
+	waiters *Waiters
+	object  objectRef
 	version events.Position
 	act     func(l *layer) error // called once; the object's stripe is held for writing
 
@@ -47,33 +47,33 @@ type Witness struct {
 }
 
 // Done is closed when the object has reached the version and the waiter's action has run.
-func (w *Witness) Done() <-chan struct{} { return w.done }
+func (w *Waiter) Done() <-chan struct{} { return w.done }
 
 // Err returns the error of the waiter's action. Call it after Done is closed.
-func (w *Witness) Err() error { return w.err }
+func (w *Waiter) Err() error { return w.err }
 
 // Stop cancels the waiter.
-func (w *Witness) Stop() {
-	ws := w.among
+func (w *Waiter) Stop() {
+	ws := w.waiters
 	ws.mu.Lock()
 	defer ws.mu.Unlock()
 	ws.drop(w)
 }
 
 // drop removes a waiter. mu is held.
-func (ws *Witnesses) drop(w *Witness) {
-	left := slices.DeleteFunc(ws.objects[w.of], func(o *Witness) bool { return o == w })
-	ws.waiting.Add(int64(len(left) - len(ws.objects[w.of])))
+func (ws *Waiters) drop(w *Waiter) {
+	left := slices.DeleteFunc(ws.objects[w.object], func(o *Waiter) bool { return o == w })
+	ws.waiting.Add(int64(len(left) - len(ws.objects[w.object])))
 	if len(left) == 0 {
-		delete(ws.objects, w.of)
+		delete(ws.objects, w.object)
 		return
 	}
-	ws.objects[w.of] = left
+	ws.objects[w.object] = left
 }
 
 // add arranges for act to be called when an object has a version, immediately if it has it now. It fails with
 // [ErrNotFound] for an unknown image.
-func (ws *Witnesses) witness(image events.ImageID, index uint64, version events.Position, act func(l *layer) error) (*Witness, error) {
+func (ws *Waiters) add(image events.ImageID, index uint64, version events.Position, act func(l *layer) error) (*Waiter, error) {
 	ws.core.applying.Lock()
 	defer ws.core.applying.Unlock()
 	if err := ws.core.usable(); err != nil {
@@ -83,38 +83,38 @@ func (ws *Witnesses) witness(image events.ImageID, index uint64, version events.
 	if err != nil {
 		return nil, err
 	}
-	since := ws.progress.appliedNow().Position
-	w := &Witness{among: ws, of: witnessed{image, index}, version: version, act: act, done: make(chan struct{}), Since: since}
+	since := ws.progress.currentApplied().Position
+	w := &Waiter{waiters: ws, object: objectRef{image, index}, version: version, act: act, done: make(chan struct{}), Since: since}
 	s := img.stripe(index)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if img.versionOf(index) == version {
-		w.testify(img)
+		w.fire(img)
 		return w, nil
 	}
 	ws.mu.Lock()
 	defer ws.mu.Unlock()
 	if ws.objects == nil {
-		ws.objects = make(map[witnessed][]*Witness)
+		ws.objects = make(map[objectRef][]*Waiter)
 	}
-	ws.objects[w.of] = append(ws.objects[w.of], w)
+	ws.objects[w.object] = append(ws.objects[w.object], w)
 	ws.waiting.Add(1)
 	return w, nil
 }
 
 // fire runs the waiter's action. The stripe is held.
-func (w *Witness) testify(img *Image) {
+func (w *Waiter) fire(img *Image) {
 	w.err = w.act(img.active)
 	close(w.done)
 }
 
 // objectChanged fires the waiters for an object's new version. Its stripe is held for writing.
-func (ws *Witnesses) changed(img *Image, index uint64) {
+func (ws *Waiters) objectChanged(img *Image, index uint64) {
 	if ws.waiting.Load() == 0 {
 		return
 	}
 	ws.mu.Lock()
-	waiting := slices.Clone(ws.objects[witnessed{img.id, index}])
+	waiting := slices.Clone(ws.objects[objectRef{img.id, index}])
 	ws.mu.Unlock()
 	if len(waiting) == 0 {
 		return
@@ -125,22 +125,22 @@ func (ws *Witnesses) changed(img *Image, index uint64) {
 			continue
 		}
 		ws.mu.Lock()
-		stopped := !slices.Contains(ws.objects[w.of], w)
+		stopped := !slices.Contains(ws.objects[w.object], w)
 		ws.drop(w)
 		ws.mu.Unlock()
 		if !stopped {
-			w.testify(img)
+			w.fire(img)
 		}
 	}
 }
 
 // structureChanged rechecks all waiters after an entry other than a data change. applying is held, and no stripe.
-func (ws *Witnesses) rearranged() {
+func (ws *Waiters) structureChanged() {
 	if ws.waiting.Load() == 0 {
 		return
 	}
 	ws.mu.Lock()
-	objects := make([]witnessed, 0, len(ws.objects))
+	objects := make([]objectRef, 0, len(ws.objects))
 	for of := range ws.objects {
 		objects = append(objects, of)
 	}
@@ -152,24 +152,24 @@ func (ws *Witnesses) rearranged() {
 		}
 		s := img.stripe(of.index)
 		s.mu.Lock()
-		ws.changed(img, of.index)
+		ws.objectChanged(img, of.index)
 		s.mu.Unlock()
 	}
 }
 
 // DigestWaiter waits for the digests of an object at an exact version.
-type DigestWitness struct {
-	*Witness
+type DigestWaiter struct {
+	*Waiter
 	Object ObjectDigest // once Done is closed, without error
 }
 
 // DigestAt returns a waiter that computes an object's digests as soon as it has exactly a version. If the object is
 // past that version, or never gets it, the waiter waits until it is stopped. It fails with [ErrNotFound] for an unknown
 // image.
-func (ws *Witnesses) DigestAt(image events.ImageID, index uint64, version events.Position) (*DigestWitness, error) {
-	w := &DigestWitness{}
+func (ws *Waiters) DigestAt(image events.ImageID, index uint64, version events.Position) (*DigestWaiter, error) {
+	w := &DigestWaiter{}
 	var err error
-	w.Witness, err = ws.witness(image, index, version, func(l *layer) error {
+	w.Waiter, err = ws.add(image, index, version, func(l *layer) error {
 		ws.core.chain.RLock()
 		defer ws.core.chain.RUnlock()
 		return l.digest(index, &w.Object)
@@ -184,8 +184,8 @@ func (ws *Witnesses) DigestAt(image events.ImageID, index uint64, version events
 // image.
 //
 // The next checkpoint makes the repair durable. It waits like [Waiters.DigestAt].
-func (ws *Witnesses) RepairAt(image events.ImageID, index uint64, repair ObjectCopy) (*Witness, error) {
-	return ws.witness(image, index, repair.Version, func(l *layer) error {
+func (ws *Waiters) RepairAt(image events.ImageID, index uint64, repair ObjectCopy) (*Waiter, error) {
+	return ws.add(image, index, repair.Version, func(l *layer) error {
 		ws.core.chain.Lock()
 		defer ws.core.chain.Unlock()
 		return ws.catalogue.repair(l, index, repair, func(*Snapshot) bool { return true })
@@ -193,22 +193,22 @@ func (ws *Witnesses) RepairAt(image events.ImageID, index uint64, repair ObjectC
 }
 
 // OutlineWaiter waits for the store's outline at an exact position.
-type OutlineWitness struct {
+type OutlineWaiter struct {
 	at      events.Position
 	done    chan struct{}
 	Outline Outline // once Done is closed
 }
 
 // Done is closed when the position is reached.
-func (w *OutlineWitness) Done() <-chan struct{} { return w.done }
+func (w *OutlineWaiter) Done() <-chan struct{} { return w.done }
 
 // OutlineAt returns a waiter for the store's outline at a position, which must end a message. passed is true if the
 // store is already past it. The waiter then never completes.
-func (ws *Witnesses) OutlineAt(at events.Position) (w *OutlineWitness, passed bool) {
+func (ws *Waiters) OutlineAt(at events.Position) (w *OutlineWaiter, passed bool) {
 	ws.core.applying.Lock()
 	defer ws.core.applying.Unlock()
-	w = &OutlineWitness{at: at, done: make(chan struct{})}
-	switch now := ws.progress.appliedNow().Position; {
+	w = &OutlineWaiter{at: at, done: make(chan struct{})}
+	switch now := ws.progress.currentApplied().Position; {
 	case now > at:
 		return w, true
 	case now == at:
@@ -224,7 +224,7 @@ func (ws *Witnesses) OutlineAt(at events.Position) (w *OutlineWitness, passed bo
 }
 
 // messageApplied serves the outline waiters after a message was applied. applying is held.
-func (ws *Witnesses) arrived(at events.Position) {
+func (ws *Waiters) messageApplied(at events.Position) {
 	if ws.waiting.Load() == 0 {
 		return
 	}
@@ -252,7 +252,7 @@ var ErrNotRepairable = errors.New("the metadata of this copy differ from the sou
 
 // repair overwrites blocks that a layer shows, unless a snapshot for which protects is true reads them too. applying,
 // chain and the object's stripe are held.
-func (cat *catalogue) repair(l *layer, index uint64, repair ObjectCopy, hasSay func(*Snapshot) bool) error {
+func (cat *catalogue) repair(l *layer, index uint64, repair ObjectCopy, protects func(*Snapshot) bool) error {
 	which := checkedBitmap(repair.Blocks, l.objects.full)
 	if which == nil || index >= l.objects.count || which.count*BlockSize != len(repair.Data) {
 		return corrupt("a repair of object %d with %d bytes contradicts itself", index, len(repair.Data))
@@ -262,7 +262,7 @@ func (cat *catalogue) repair(l *layer, index uint64, repair ObjectCopy, hasSay f
 	err := which.runs(l.objectSize/BlockSize, func(from, to uint64) error {
 		for block := from; block < to; block++ {
 			target := l.layerOf(index, block)
-			if target == nil || cat.readElsewhere(target, index, block, hasSay) {
+			if target == nil || cat.readElsewhere(target, index, block, protects) {
 				return fmt.Errorf("block %d of object %d: %w", block, index, ErrNotRepairable)
 			}
 			if target.shared() {
@@ -278,14 +278,14 @@ func (cat *catalogue) repair(l *layer, index uint64, repair ObjectCopy, hasSay f
 	for i, target := range targets {
 		target.unsynced = true
 		err := target.writeFile(index*l.objectSize+blocks[i]*BlockSize, repair.Data[i*BlockSize:][:BlockSize])
-		if err != nil && lasting(err) {
+		if err != nil && isPermanent(err) {
 			return err // the block is no worse than before
 		}
 		if err != nil {
 			return cat.core.fail(err)
 		}
 	}
-	cat.core.altered = true // so that the next checkpoint syncs it, even if nothing else has changed
+	cat.core.metaDirty = true // so that the next checkpoint syncs it, even if nothing else has changed
 	return nil
 }
 
@@ -300,7 +300,7 @@ func (l *layer) layerOf(index, block uint64) *layer {
 				return nil
 			}
 		}
-		if block >= l.shownBlocks(index) {
+		if block >= l.overlapBlocks(index) {
 			return nil
 		}
 		l = l.parent
@@ -308,9 +308,9 @@ func (l *layer) layerOf(index, block uint64) *layer {
 }
 
 // readElsewhere reports whether a snapshot for which protects is true reads a block from target.
-func (cat *catalogue) readElsewhere(target *layer, index, block uint64, hasSay func(*Snapshot) bool) bool {
+func (cat *catalogue) readElsewhere(target *layer, index, block uint64, protects func(*Snapshot) bool) bool {
 	for _, s := range cat.snapshots {
-		if hasSay(s) && index < s.layer.objects.count && s.layer.objectSize == target.objectSize && s.layer.layerOf(index, block) == target {
+		if protects(s) && index < s.layer.objects.count && s.layer.objectSize == target.objectSize && s.layer.layerOf(index, block) == target {
 			return true
 		}
 	}

@@ -74,7 +74,7 @@ func TestWitnessesSeeWhatTheSourceHad(t *testing.T) {
 			if waited == 0 {
 				t.Error("nothing was ever waited for")
 			}
-			if n := follower.witnesses.waiting.Load(); n != 0 {
+			if n := follower.waiters.waiting.Load(); n != 0 {
 				t.Errorf("%d witnesses are left", n)
 			}
 		})
@@ -93,7 +93,7 @@ func compareAll(t *testing.T, follower, source *Store, samples []sampled, messag
 	if passed {
 		t.Fatal("the follower is ahead")
 	}
-	witnesses := make([]*DigestWitness, len(samples))
+	witnesses := make([]*DigestWaiter, len(samples))
 	for i, s := range samples {
 		w, err := follower.Witnesses().DigestAt(s.image, s.index, s.object.Version)
 		if errors.Is(err, ErrNotFound) {

@@ -27,9 +27,9 @@ const (
 	UnappliedBytesMax = 64 << 20
 	// SyncDelayMin and SyncDelayMax bound how long a logged message waits for a sync to begin if no flush requests one.
 	// Within them, the delay is syncDelayFactor times the duration of the last sync.
-	SyncAgeMin = 10 * time.Millisecond
-	SyncAgeMax = 25 * time.Millisecond
-	syncRest   = 9
+	SyncDelayMin    = 10 * time.Millisecond
+	SyncAgeMax      = 25 * time.Millisecond
+	syncDelayFactor = 9
 	// backlogBytes of unapplied messages are a backlog, for which throughput matters more than latency. About 20 ms of it
 	// are applied between two syncs.
 	backlogBytes = 4 << 20
@@ -40,12 +40,12 @@ const (
 	CheckpointBytes = 512 << 20
 	// If 1/idlePart of CheckpointBytes is uncommitted and no message has arrived for idleTimeout, a checkpoint is taken at
 	// once: a backlog is cleared or a client has paused, and the disk is idle.
-	idlePart = 16
-	idleAge  = 200 * time.Millisecond
+	idlePart    = 16
+	idleTimeout = 200 * time.Millisecond
 	// clientsPollInterval is how soon the clients of an idle log are checked for trimming. It doubles up to
 	// clientsPollIntervalMax while they lag and do not advance.
-	clientsAge    = time.Second
-	clientsAgeMax = 8 * time.Second
+	clientsPollInterval    = time.Second
+	clientsPollIntervalMax = 8 * time.Second
 )
 
 // Config configures an [Applier].
@@ -103,7 +103,7 @@ type Applier struct {
 	trimming sync.Mutex
 	trimmer  trimmer
 	// trimRequested is set while a writer waits for space in the log.
-	pressed atomic.Bool
+	trimRequested atomic.Bool
 	// unstaged is the run that the log ends in, which readers do not see yet. Only
 	// Logged uses it.
 	unstaged []*events.Batch
@@ -119,22 +119,22 @@ type Applier struct {
 	account *diskspace.Account
 	files   int // bytes that images' files may take beyond those of the messages
 	// reservations are the waiting calls of Reserve. They are served in order, or small requests would starve a large one.
-	line []*roomWaiter
-	pace pace
+	reservations []*reservation
+	pacer        pacer
 	// replayed is closed when Replay has ended. replayTo is the last sequence that may have been applied before the store
 	// was opened.
-	replayed chan struct{}
-	replayTo uint64
-	holding  holding
-	restores restores    // tracked only with Config.Batched
-	told     events.Mark // the last committed mark that OnCommit accepted
+	replayed  chan struct{}
+	replayTo  uint64
+	delayed   delayState
+	restores  restores    // tracked only with Config.Batched
+	published events.Mark // the last committed mark that OnCommit accepted
 	// wanted is the sequence up to which a caller waits for a sync.
 	wanted  uint64
 	waiters []waiter
 	failure error
 
 	// Each is signalled, never blocking, when the state it is named for changed.
-	syncWanted, applyReady, checkpointDue, hurry, trimDue, heldMore chan struct{}
+	syncWanted, applyReady, checkpointDue, taskDue, trimDue, moreDelayed chan struct{}
 	// changed is closed when reservations or marks change. It is nil while there is no waiter.
 	changed chan struct{}
 }
@@ -168,83 +168,83 @@ func New(cfg Config) *Applier {
 	cfg.CheckpointAge = cmp.Or(cfg.CheckpointAge, CheckpointAge)
 	cfg.CheckpointBytes = cmp.Or(cfg.CheckpointBytes, CheckpointBytes)
 	committed, seq := cfg.Replica.Committed()
-	t := &Applier{
+	a := &Applier{
 		cfg:           cfg,
 		marks:         Marks{committed, committed, committed, committed},
-		told:          committed,
+		published:     committed,
 		lastSeq:       seq,
 		safeSeq:       seq,
 		syncWanted:    make(chan struct{}, 1),
 		applyReady:    make(chan struct{}, 1),
 		checkpointDue: make(chan struct{}, 1),
-		hurry:         make(chan struct{}, 1),
+		taskDue:       make(chan struct{}, 1),
 		trimDue:       make(chan struct{}, 1),
-		heldMore:      make(chan struct{}, 1),
+		moreDelayed:   make(chan struct{}, 1),
 		replayed:      make(chan struct{}),
 	}
-	if noted, ok := cfg.Replica.Notes().NotedDue(); ok && cfg.Delay != nil {
-		t.holding = holding{on: true, next: seq + 1, due: noted}
+	if due, ok := cfg.Replica.Notes().NotedDue(); ok && cfg.Delay != nil {
+		a.delayed = delayState{on: true, next: seq + 1, due: due}
 	}
-	t.trimmer = trimmer{log: cfg.Log, below: cfg.TrimBelow, keep: cfg.Keep}
-	t.account = cmp.Or(cfg.Account, cfg.Log.Account())
-	return t
+	a.trimmer = trimmer{log: cfg.Log, below: cfg.TrimBelow, history: cfg.Keep}
+	a.account = cmp.Or(cfg.Account, cfg.Log.Account())
+	return a
 }
 
 // Rebase resets the applier to the store's checkpoint, after a first sync has begun there. The queue must be empty.
-func (t *Applier) Rebase() {
-	committed, seq := t.cfg.Replica.Committed()
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.marks = Marks{committed, committed, committed, committed}
-	t.told = committed
-	t.lastSeq, t.safeSeq, t.wanted = seq, seq, seq
-	t.holding.next, t.holding.due = seq+1, seq
-	t.announce()
+func (a *Applier) Rebase() {
+	committed, seq := a.cfg.Replica.Committed()
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.marks = Marks{committed, committed, committed, committed}
+	a.published = committed
+	a.lastSeq, a.safeSeq, a.wanted = seq, seq, seq
+	a.delayed.next, a.delayed.due = seq+1, seq
+	a.broadcast()
 }
 
 // Run syncs, applies and checkpoints until ctx ends or a step fails. It returns ctx's cause or the failure, and so do
 // all waiters. When ctx ends, it takes a final checkpoint.
-func (t *Applier) Run(ctx context.Context) error {
-	if t.cfg.Delay == nil { // messages will be applied without being recorded as due
-		if err := t.cfg.Replica.Notes().ForgetDue(); err != nil {
-			t.fail(err)
+func (a *Applier) Run(ctx context.Context) error {
+	if a.cfg.Delay == nil { // messages will be applied without being recorded as due
+		if err := a.cfg.Replica.Notes().ClearDue(); err != nil {
+			a.fail(err)
 			return err
 		}
 	}
 	group, inner := errgroup.WithContext(ctx)
-	if t.cfg.Delay != nil {
-		group.Go(func() error { return t.delayLoop(inner) })
+	if a.cfg.Delay != nil {
+		group.Go(func() error { return a.delayLoop(inner) })
 	}
-	group.Go(func() error { return t.syncLoop(inner) })
-	group.Go(func() error { return t.applyLoop(inner) })
-	group.Go(func() error { return t.checkpointLoop(inner) })
+	group.Go(func() error { return a.syncLoop(inner) })
+	group.Go(func() error { return a.applyLoop(inner) })
+	group.Go(func() error { return a.checkpointLoop(inner) })
 	err := group.Wait()
 	if ctx.Err() != nil && err == nil {
-		err = t.checkpoint(context.WithoutCancel(ctx))
+		err = a.checkpoint(context.WithoutCancel(ctx))
 	}
 	if err == nil {
 		err = context.Cause(ctx)
 	}
-	t.fail(err)
+	a.fail(err)
 	return err
 }
 
 // RunWhile runs the applier while f runs, and takes a final checkpoint before it returns.
-func (t *Applier) While(ctx context.Context, f func(context.Context) error) error {
-	tailCtx, stopTail := context.WithCancel(context.WithoutCancel(ctx))
-	defer stopTail()
+func (a *Applier) While(ctx context.Context, f func(context.Context) error) error {
+	runCtx, stop := context.WithCancel(context.WithoutCancel(ctx))
+	defer stop()
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	tailEnded := make(chan error, 1)
+	ended := make(chan error, 1)
 	go func() {
-		err := t.Run(tailCtx)
+		err := a.Run(runCtx)
 		cancel(err)
-		tailEnded <- err
+		ended <- err
 	}()
 	err := f(ctx)
-	stopTail()
-	if tailErr := <-tailEnded; !errors.Is(tailErr, context.Canceled) && !errors.Is(err, tailErr) { // f already has that error if it waited for the applier
-		err = errors.Join(err, tailErr)
+	stop()
+	if runErr := <-ended; !errors.Is(runErr, context.Canceled) && !errors.Is(err, runErr) { // f already has that error if it waited for the applier
+		err = errors.Join(err, runErr)
 	}
 	return err
 }
@@ -252,107 +252,107 @@ func (t *Applier) While(ctx context.Context, f func(context.Context) error) erro
 // Logged queues a message that the log has acknowledged at seq, which must follow [Applier.LastSequence]. bytes is the
 // message's memory, which the applier owns until the message is applied. While messages are delayed it retains none of
 // it. Calls must not be concurrent.
-func (t *Applier) Logged(m events.JournalMessage, seq uint64, bytes int) {
-	if t.cfg.Stage {
-		t.stage(m)
+func (a *Applier) Logged(m events.JournalMessage, seq uint64, bytes int) {
+	if a.cfg.Stage {
+		a.stage(m)
 	}
-	t.account.Wrote(bytes)
-	files := t.inFiles(m)
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if t.cfg.Gathered {
-		t.restores.note(m)
+	a.account.Wrote(bytes)
+	files := a.fileOverhead(m)
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.cfg.Gathered {
+		a.restores.record(m)
 	}
-	if t.holding.on {
-		signal(t.heldMore)
+	if a.delayed.on {
+		signal(a.moreDelayed)
 	} else {
-		t.enqueue(item{m, seq, bytes, files})
+		a.enqueue(item{m, seq, bytes, files})
 	}
-	if t.safeSeq == t.lastSeq { // otherwise the sync timer is already running
-		signal(t.syncWanted)
-		t.cfg.Stir.Notify() // the sync may hang
+	if a.safeSeq == a.lastSeq { // otherwise the sync timer is already running
+		signal(a.syncWanted)
+		a.cfg.Stir.Notify() // the sync may hang
 	}
 	// No waiter depends on this mark, so none is woken.
-	t.marks.Logged, t.lastSeq = m.Ends(), seq
+	a.marks.Logged, a.lastSeq = m.Ends(), seq
 }
 
 // stage makes a message visible to readers. A run that spans messages is staged only when it is complete, and an
 // interrupted run never. Replayed messages are not staged, because there are no readers before they are applied.
-func (t *Applier) stage(m events.JournalMessage) {
+func (a *Applier) stage(m events.JournalMessage) {
 	batch, ok := m.(*events.Batch)
-	if n := len(t.unstaged); n > 0 && !continues(t.unstaged[n-1], m) {
-		t.unstaged = nil
+	if n := len(a.unstaged); n > 0 && !continuesRun(a.unstaged[n-1], m) {
+		a.unstaged = nil
 	}
 	switch {
 	case !ok:
 		return
 	case batch.Open():
-		t.unstaged = append(t.unstaged, batch)
+		a.unstaged = append(a.unstaged, batch)
 		return
 	}
-	run := append(t.unstaged, batch)
-	t.unstaged = nil
-	if t.isReplaying() {
+	run := append(a.unstaged, batch)
+	a.unstaged = nil
+	if a.isReplaying() {
 		return
 	}
 	for _, part := range run {
-		t.cfg.Replica.Stage(part)
+		a.cfg.Replica.Stage(part)
 	}
 }
 
 // LastSequence returns the log sequence of the last message passed to Logged.
-func (t *Applier) LastSequence() uint64 {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return t.lastSeq
+func (a *Applier) LastSequence() uint64 {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.lastSeq
 }
 
 // Marks returns how far each stage has come.
-func (t *Applier) Marks() Marks {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return t.marks
+func (a *Applier) Marks() Marks {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.marks
 }
 
 // Changed returns a channel that is closed when a mark other than Logged moves or the applier fails.
-func (t *Applier) Changed() <-chan struct{} {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return t.change()
+func (a *Applier) Changed() <-chan struct{} {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.changedChan()
 }
 
 // changedChan returns the channel that broadcast closes next. mu is held.
-func (t *Applier) change() <-chan struct{} {
-	if t.changed == nil {
-		t.changed = make(chan struct{})
+func (a *Applier) changedChan() <-chan struct{} {
+	if a.changed == nil {
+		a.changed = make(chan struct{})
 	}
-	return t.changed
+	return a.changed
 }
 
 // WhenSafe calls done once everything logged so far is safe, or the applier has failed.
-func (t *Applier) WhenSafe(done func(error)) {
-	t.mu.Lock()
-	if t.safeSeq >= t.lastSeq { // even if the applier has failed since
-		t.mu.Unlock()
+func (a *Applier) WhenSafe(done func(error)) {
+	a.mu.Lock()
+	if a.safeSeq >= a.lastSeq { // even if the applier has failed since
+		a.mu.Unlock()
 		done(nil)
 		return
 	}
-	if t.failure == nil {
-		t.waiters = append(t.waiters, waiter{t.lastSeq, done})
-		t.wanted = t.lastSeq
-		signal(t.syncWanted)
-		t.mu.Unlock()
+	if a.failure == nil {
+		a.waiters = append(a.waiters, waiter{a.lastSeq, done})
+		a.wanted = a.lastSeq
+		signal(a.syncWanted)
+		a.mu.Unlock()
 		return
 	}
-	err := t.failure
-	t.mu.Unlock()
+	err := a.failure
+	a.mu.Unlock()
 	done(err)
 }
 
 // Sync returns when everything logged so far is safe.
-func (t *Applier) Sync(ctx context.Context) error {
+func (a *Applier) Sync(ctx context.Context) error {
 	done := make(chan error, 1)
-	t.WhenSafe(func(err error) { done <- err })
+	a.WhenSafe(func(err error) { done <- err })
 	select {
 	case err := <-done:
 		return err
@@ -363,64 +363,64 @@ func (t *Applier) Sync(ctx context.Context) error {
 
 // Drain returns when everything logged so far is safe and applied, including delayed messages. It does not wait for an
 // incomplete run at the log's end, because only the next message decides whether that is void.
-func (t *Applier) Drain(ctx context.Context) error { return t.drain(ctx, t.releaseAll()) }
+func (a *Applier) Drain(ctx context.Context) error { return a.drain(ctx, a.releaseAll()) }
 
 // AwaitReplayed returns when everything that may have been applied before the store was opened is applied again. It
 // does not wait for later delayed messages. Call it after [Applier.Replay] has returned.
-func (t *Applier) AwaitReplayed(ctx context.Context) error { return t.drain(ctx, t.replayedTo()) }
+func (a *Applier) AwaitReplayed(ctx context.Context) error { return a.drain(ctx, a.replayedTo()) }
 
 // drain returns when the messages up to a sequence are applied, except for an incomplete run at the log's end.
-func (t *Applier) drain(ctx context.Context, seq uint64) error {
-	if err := t.Sync(ctx); err != nil {
+func (a *Applier) drain(ctx context.Context, seq uint64) error {
+	if err := a.Sync(ctx); err != nil {
 		return err
 	}
-	return t.wait(ctx, func() bool {
+	return a.wait(ctx, func() bool {
 		switch {
-		case t.holding.on && t.holding.next <= seq:
+		case a.delayed.on && a.delayed.next <= seq:
 			return false
-		case len(t.queue) == 0 || t.queue[0].seq > seq:
+		case len(a.queue) == 0 || a.queue[0].seq > seq:
 			return true
 		}
-		next, err := nextStep(t.queue)
+		next, err := nextStep(a.queue)
 		return err == nil && next.decided == 0
 	})
 }
 
 // AwaitApplied returns when everything up to a position is applied. A position that is
 // not logged yet is waited for.
-func (t *Applier) AwaitApplied(ctx context.Context, position events.Position) error {
-	return t.wait(ctx, func() bool {
-		if t.marks.Safe.Position < position {
-			t.wanted = t.lastSeq
-			signal(t.syncWanted)
+func (a *Applier) AwaitApplied(ctx context.Context, position events.Position) error {
+	return a.wait(ctx, func() bool {
+		if a.marks.Safe.Position < position {
+			a.wanted = a.lastSeq
+			signal(a.syncWanted)
 		}
-		return t.marks.Applied.Position >= position
+		return a.marks.Applied.Position >= position
 	})
 }
 
 // Commit takes a checkpoint of what is applied now, and returns the mark that is
 // committed then. A checkpoint that is under way and holds all of that will do.
-func (t *Applier) Commit(ctx context.Context) (events.Mark, error) {
-	marks := t.Marks()
+func (a *Applier) Commit(ctx context.Context) (events.Mark, error) {
+	marks := a.Marks()
 	if marks.Committed == marks.Applied {
 		return marks.Committed, nil
 	}
 	// The requested checkpoint includes everything applied so far.
-	t.Hurry()
+	a.Hurry()
 	var committed events.Mark
-	err := t.wait(ctx, func() bool {
-		committed = t.marks.Committed
+	err := a.wait(ctx, func() bool {
+		committed = a.marks.Committed
 		return committed.Position >= marks.Applied.Position
 	})
 	return committed, err
 }
 
 // wait returns when ok, which is called under the lock, is true.
-func (t *Applier) wait(ctx context.Context, ok func() bool) error {
+func (a *Applier) wait(ctx context.Context, ok func() bool) error {
 	for {
-		t.mu.Lock()
-		satisfied, failure, changed := t.failure == nil && ok(), t.failure, t.change()
-		t.mu.Unlock()
+		a.mu.Lock()
+		satisfied, failure, changed := a.failure == nil && ok(), a.failure, a.changedChan()
+		a.mu.Unlock()
 		switch {
 		case failure != nil:
 			return failure
@@ -436,29 +436,29 @@ func (t *Applier) wait(ctx context.Context, ok func() bool) error {
 }
 
 // broadcast wakes all goroutines that wait for a change. mu is held.
-func (t *Applier) announce() {
-	t.cfg.Stir.Notify()
-	if t.changed != nil {
-		close(t.changed)
-		t.changed = nil
+func (a *Applier) broadcast() {
+	a.cfg.Stir.Notify()
+	if a.changed != nil {
+		close(a.changed)
+		a.changed = nil
 	}
 }
 
 // fail ends the applier: every present and future waiter gets the error.
-func (t *Applier) fail(err error) {
+func (a *Applier) fail(err error) {
 	if err == nil {
 		err = context.Canceled
 	}
-	t.mu.Lock()
-	if t.failure == nil {
-		t.failure = err
+	a.mu.Lock()
+	if a.failure == nil {
+		a.failure = err
 	}
-	err = t.failure
-	waiters := t.waiters
-	t.waiters = nil
-	t.tellUnderway()
-	t.announce()
-	t.mu.Unlock()
+	err = a.failure
+	waiters := a.waiters
+	a.waiters = nil
+	a.updateAccount()
+	a.broadcast()
+	a.mu.Unlock()
 	for _, w := range waiters {
 		w.done(err)
 	}
@@ -481,7 +481,7 @@ var (
 )
 
 // wrapInapplicable wraps an error in [ErrInapplicable] if the entry caused it, rather than the files that it changes.
-func unfit(err error) error {
+func wrapInapplicable(err error) error {
 	var mismatch *store.MismatchError
 	if errors.As(err, &mismatch) || errors.Is(err, store.ErrNoRestorePoint) || fault.CodeOf(err) == fault.Corrupt {
 		return fmt.Errorf("%w: %w", ErrUnfit, err)

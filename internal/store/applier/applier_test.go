@@ -324,7 +324,7 @@ func TestRoomReturned(t *testing.T) {
 // TestRoom: many writers, one applier; the bound holds at every moment, all get through.
 func TestRoom(t *testing.T) {
 	seeded.Check(t, func(rt *rapid.T) {
-		tail := &Applier{syncWanted: make(chan struct{}, 1), applyReady: make(chan struct{}, 1), checkpointDue: make(chan struct{}, 1), hurry: make(chan struct{}, 1)}
+		tail := &Applier{syncWanted: make(chan struct{}, 1), applyReady: make(chan struct{}, 1), checkpointDue: make(chan struct{}, 1), taskDue: make(chan struct{}, 1)}
 		writers, each := rapid.IntRange(1, 8).Draw(rt, "writers"), rapid.IntRange(1, 20).Draw(rt, "each")
 		crowd := &crowd{
 			tail: tail, each: each, seed: rapid.Uint64().Draw(rt, "seed"),
@@ -444,9 +444,9 @@ func TestPulse(t *testing.T) {
 		"idle":              {func(uint32) Signs { return at(5, 5, 5) }, 0},
 		"always behind":     {func(n uint32) Signs { return at(n+9, n+6, n) }, 0},
 		"within a run":      {func(uint32) Signs { s := at(9, 5, 5); s.Busy = false; return s }, 0},
-		"applying stands":   {func(n uint32) Signs { return at(5+n, 5, 5) }, 1 + applyLooks},
-		"applying crawls":   {func(n uint32) Signs { return at(1000, n, n) }, 1 + applyLooks},
-		"checkpoints stand": {func(n uint32) Signs { return at(5+n, 5+n, 5) }, 1 + checkpointLooks},
+		"applying stands":   {func(n uint32) Signs { return at(5+n, 5, 5) }, 1 + applyPollsMax},
+		"applying crawls":   {func(n uint32) Signs { return at(1000, n, n) }, 1 + applyPollsMax},
+		"checkpoints stand": {func(n uint32) Signs { return at(5+n, 5+n, 5) }, 1 + checkpointPollsMax},
 	} {
 		var p Pulse
 		var got uint32

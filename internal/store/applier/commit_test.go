@@ -220,7 +220,7 @@ func TestMemoryIsBounded(t *testing.T) {
 func (r *rig) used() (bytes, waiting int) {
 	r.tail.mu.Lock()
 	defer r.tail.mu.Unlock()
-	return r.tail.unapplied + r.tail.reserved, len(r.tail.line)
+	return r.tail.unapplied + r.tail.reserved, len(r.tail.reservations)
 }
 
 // A commit position that could not be published is published later, though nothing is written

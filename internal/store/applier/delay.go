@@ -22,45 +22,45 @@ import (
 const (
 	// dueBatchDelay is the longest that a due message waits to be read. All messages that become due meanwhile are read,
 	// recorded and queued together.
-	heldStep = 100 * time.Millisecond
+	dueBatchDelay = 100 * time.Millisecond
 	// dueBatchBytes is how much is recorded and queued at a time.
-	heldBytes = 4 << 20
+	dueBatchBytes = 4 << 20
 	// clockCheckInterval is how often the clock is read again, because it may jump.
-	heldLook = 10 * time.Second
+	clockCheckInterval = 10 * time.Second
 )
 
 // errNotDue ends the reading of delayed messages.
 var errNotDue = errors.New("the rest is not due yet")
 
 // delayState tracks the messages that a delay holds back.
-type holding struct {
+type delayState struct {
 	on   bool   // logged messages are not queued, but read from the log later
 	next uint64 // sequence of the first message that was not queued
 	due  uint64 // messages up to this sequence are due regardless of their time
 }
 
 // delayLoop holds messages back as long as there is a delay, and queues them when they are due.
-func (t *Applier) delayLoop(ctx context.Context) error {
+func (a *Applier) delayLoop(ctx context.Context) error {
 	select {
-	case <-t.replayed: // the log was checked to its end, and replayTo is set
+	case <-a.replayed: // the log was checked to its end, and replayTo is set
 	case <-ctx.Done():
 		return nil
 	}
 	for ctx.Err() == nil {
-		delay, changed := t.cfg.Delay()
-		held := t.held()
+		delay, changed := a.cfg.Delay()
+		state := a.currentDelay()
 		var err error
 		switch {
-		case !held.on && delay > 0:
-			err = t.beginDelay()
-		case !held.on:
+		case !state.on && delay > 0:
+			err = a.beginDelay()
+		case !state.on:
 			await(ctx, nil, changed)
-		case held.next > t.LastSequence() && delay == 0:
-			err = t.endDelay()
-		case held.next > t.LastSequence():
-			await(ctx, nil, changed, t.heldMore)
+		case state.next > a.LastSequence() && delay == 0:
+			err = a.endDelay()
+		case state.next > a.LastSequence():
+			await(ctx, nil, changed, a.moreDelayed)
 		default:
-			err = t.queueDue(ctx, delay, changed)
+			err = a.queueDue(ctx, delay, changed)
 		}
 		if err != nil && ctx.Err() == nil {
 			return fmt.Errorf("hold back: %w", err)
@@ -80,68 +80,68 @@ func await(ctx context.Context, timer <-chan time.Time, signals ...<-chan struct
 	}
 }
 
-func (t *Applier) held() holding {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return t.holding
+func (a *Applier) currentDelay() delayState {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.delayed
 }
 
 // beginDelay starts holding messages back. Queued messages are still applied, and later ones only after they are
 // recorded as due.
-func (t *Applier) beginDelay() error {
-	t.mu.Lock()
-	t.holding = holding{on: true, next: t.lastSeq + 1, due: t.lastSeq}
-	noted := t.lastSeq
-	t.mu.Unlock()
-	return t.cfg.Replica.Notes().NoteDue(noted)
+func (a *Applier) beginDelay() error {
+	a.mu.Lock()
+	a.delayed = delayState{on: true, next: a.lastSeq + 1, due: a.lastSeq}
+	due := a.lastSeq
+	a.mu.Unlock()
+	return a.cfg.Replica.Notes().NoteDue(due)
 }
 
 // endDelay stops holding messages back, unless some are still waiting in the log.
-func (t *Applier) endDelay() error {
-	if err := t.cfg.Replica.Notes().ForgetDue(); err != nil {
+func (a *Applier) endDelay() error {
+	if err := a.cfg.Replica.Notes().ClearDue(); err != nil {
 		return err
 	}
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.holding.on = t.holding.next <= t.lastSeq
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.delayed.on = a.delayed.next <= a.lastSeq
 	return nil
 }
 
 // releaseAll makes all messages logged so far due, and returns the last sequence.
-func (t *Applier) releaseAll() uint64 {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.holding.due = max(t.holding.due, t.lastSeq)
-	signal(t.heldMore)
-	return t.lastSeq
+func (a *Applier) releaseAll() uint64 {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.delayed.due = max(a.delayed.due, a.lastSeq)
+	signal(a.moreDelayed)
+	return a.lastSeq
 }
 
 // finishReplay records that the log was read to its end.
-func (t *Applier) noteReplayed() {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.replayTo = t.lastSeq
-	if t.holding.on {
-		t.replayTo = min(t.lastSeq, t.holding.due)
+func (a *Applier) finishReplay() {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.replayTo = a.lastSeq
+	if a.delayed.on {
+		a.replayTo = min(a.lastSeq, a.delayed.due)
 	}
 	select {
-	case <-t.replayed:
+	case <-a.replayed:
 	default:
-		close(t.replayed)
+		close(a.replayed)
 	}
 }
 
-func (t *Applier) replayedTo() uint64 {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return t.replayTo
+func (a *Applier) replayedTo() uint64 {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.replayTo
 }
 
 // queueDue waits until the first delayed message is due, and queues it with all due messages after it.
-func (t *Applier) queueDue(ctx context.Context, delay time.Duration, changed <-chan struct{}) error {
-	h := release{tail: t, delay: delay, reach: t.cfg.Replica.Reach()}
-	from := t.held().next
-	m, err := t.cfg.Log.Get(ctx, from)
+func (a *Applier) queueDue(ctx context.Context, delay time.Duration, changed <-chan struct{}) error {
+	d := dueReader{applier: a, delay: delay, reach: a.cfg.Replica.Reach()}
+	from := a.currentDelay().next
+	m, err := a.cfg.Log.Get(ctx, from)
 	if err != nil {
 		return err
 	}
@@ -149,24 +149,24 @@ func (t *Applier) queueDue(ctx context.Context, delay time.Duration, changed <-c
 	if err != nil {
 		return fmt.Errorf("message %d: %w", from, err)
 	}
-	if wait := h.wait(message, from); wait > 0 {
-		timer := time.NewTimer(min(wait, heldLook) + heldStep)
+	if wait := d.untilDue(message, from); wait > 0 {
+		timer := time.NewTimer(min(wait, clockCheckInterval) + dueBatchDelay)
 		defer timer.Stop()
-		await(ctx, timer.C, changed, t.heldMore)
+		await(ctx, timer.C, changed, a.moreDelayed)
 		return nil
 	}
-	err = t.cfg.Log.ReadTo(ctx, from, t.LastSequence(), func(m bus.Message) error { return h.take(ctx, m) })
+	err = a.cfg.Log.ReadTo(ctx, from, a.LastSequence(), func(m bus.Message) error { return d.add(ctx, m) })
 	if err == nil || errors.Is(err, errNotDue) {
-		err = h.queue()
+		err = d.queue()
 	}
-	h.giveBack()
+	d.release()
 	return err
 }
 
 // dueReader is one pass over the due messages in the log.
-type release struct {
-	tail  *Applier
-	delay time.Duration
+type dueReader struct {
+	applier *Applier
+	delay   time.Duration
 	// reach is how far a first sync must be replayed before the store is usable. All messages up to there are due.
 	reach events.Position
 	items []item // read, and not queued yet
@@ -174,15 +174,15 @@ type release struct {
 }
 
 // untilDue returns the time until a message is due. The message's time is from the source's clock.
-func (h *release) wait(m events.JournalMessage, seq uint64) time.Duration {
-	if seq <= h.tail.held().due || begins(m) <= h.reach {
+func (d *dueReader) untilDue(m events.JournalMessage, seq uint64) time.Duration {
+	if seq <= d.applier.currentDelay().due || firstPosition(m) <= d.reach {
 		return 0
 	}
-	return m.Ends().Time.Time().Add(h.delay).Sub(h.tail.cfg.Clock())
+	return m.Ends().Time.Time().Add(d.delay).Sub(d.applier.cfg.Clock())
 }
 
 // firstPosition returns the position of a message's first entry.
-func begins(m events.JournalMessage) events.Position {
+func firstPosition(m events.JournalMessage) events.Position {
 	if b, ok := m.(*events.Batch); ok {
 		return b.Position(0)
 	}
@@ -190,50 +190,50 @@ func begins(m events.JournalMessage) events.Position {
 }
 
 // add adds a message to the batch, or returns errNotDue.
-func (h *release) take(ctx context.Context, m bus.Message) error {
+func (d *dueReader) add(ctx context.Context, m bus.Message) error {
 	message, err := events.DecodeJournal(m.Data)
 	if err != nil {
 		return fmt.Errorf("message %d: %w", m.Sequence, err)
 	}
-	if h.wait(message, m.Sequence) > 0 {
+	if d.untilDue(message, m.Sequence) > 0 {
 		return errNotDue
 	}
-	if h.bytes >= heldBytes {
-		if err := h.queue(); err != nil {
+	if d.bytes >= dueBatchBytes {
+		if err := d.queue(); err != nil {
 			return err
 		}
 	}
-	if err := h.tail.Room(ctx, len(m.Data)); err != nil {
+	if err := d.applier.Room(ctx, len(m.Data)); err != nil {
 		return err
 	}
-	h.items, h.bytes = append(h.items, item{message, m.Sequence, len(m.Data), h.tail.inFiles(message)}), h.bytes+len(m.Data)
+	d.items, d.bytes = append(d.items, item{message, m.Sequence, len(m.Data), d.applier.fileOverhead(message)}), d.bytes+len(m.Data)
 	return nil
 }
 
 // queue records the batch as due and queues it, so that it may be applied.
-func (h *release) queue() error {
-	if len(h.items) == 0 {
+func (d *dueReader) queue() error {
+	if len(d.items) == 0 {
 		return nil
 	}
-	last := h.items[len(h.items)-1].seq
-	if err := h.tail.cfg.Replica.Notes().NoteDue(last); err != nil {
+	last := d.items[len(d.items)-1].seq
+	if err := d.applier.cfg.Replica.Notes().NoteDue(last); err != nil {
 		return err
 	}
-	t := h.tail
-	t.mu.Lock()
-	t.enqueue(h.items...)
-	t.holding.next = last + 1
-	signal(t.applyReady)
-	t.announce()
-	t.mu.Unlock()
-	h.giveBack()
+	a := d.applier
+	a.mu.Lock()
+	a.enqueue(d.items...)
+	a.delayed.next = last + 1
+	signal(a.applyReady)
+	a.broadcast()
+	a.mu.Unlock()
+	d.release()
 	return nil
 }
 
 // release releases the batch's reservation.
-func (h *release) giveBack() {
-	if h.bytes > 0 {
-		h.tail.Return(h.bytes)
+func (d *dueReader) release() {
+	if d.bytes > 0 {
+		d.applier.Return(d.bytes)
 	}
-	h.items, h.bytes = nil, 0
+	d.items, d.bytes = nil, 0
 }

@@ -56,7 +56,7 @@ func (r *rig) replayAll() {
 		r.t.Fatal(err)
 	}
 	if d, _ := r.tail.cfg.Delay(); d > 0 {
-		sitetest.Eventually(r.t, "messages are held back", func() bool { return r.tail.held().on })
+		sitetest.Eventually(r.t, "messages are held back", func() bool { return r.tail.currentDelay().on })
 	}
 }
 
@@ -150,7 +150,7 @@ func TestHeldBackTakesNoMemory(t *testing.T) {
 	}
 	s.set(0) // live
 	r.level("applied", applied)
-	sitetest.Eventually(t, "nothing is held back any more", func() bool { return !r.tail.held().on })
+	sitetest.Eventually(t, "nothing is held back any more", func() bool { return !r.tail.currentDelay().on })
 	if _, noted := r.replica.Notes().NotedDue(); noted {
 		t.Error("the note is left")
 	}
@@ -167,7 +167,7 @@ func TestDelayChangesLive(t *testing.T) {
 	r.begin()
 	r.age = time.Minute
 	s.set(2 * time.Hour)
-	sitetest.Eventually(t, "messages are held back", func() bool { return r.tail.held().on })
+	sitetest.Eventually(t, "messages are held back", func() bool { return r.tail.currentDelay().on })
 	r.put(r.batch(0, written(1, 4096)))
 	held := r.mark
 	r.age = 0
@@ -182,7 +182,7 @@ func TestDelayChangesLive(t *testing.T) {
 		t.Errorf("drained up to %v of %v", got.Position, r.mark.Position)
 	}
 	r.put(r.batch(0, written(3, 4096)))
-	if !r.tail.held().on {
+	if !r.tail.currentDelay().on {
 		t.Error("a drain ended the delay")
 	}
 }
@@ -309,13 +309,13 @@ func TestCatchingUpIsNotHeldBack(t *testing.T) {
 	r := newRig(t)
 	s := delayed(time.Hour)
 	r.start(s)
-	h := release{tail: r.tail, delay: time.Hour, reach: events.At(5, 7)}
+	h := dueReader{applier: r.tail, delay: time.Hour, reach: events.At(5, 7)}
 	m.End.Time = events.InstantOf(time.Now())
-	if wait := h.wait(m, 99); wait != 0 {
+	if wait := h.untilDue(m, 99); wait != 0 {
 		t.Errorf("what the copy may hold a part of waits %s", wait)
 	}
 	m.First = 8
-	if wait := h.wait(m, 99); wait < 59*time.Minute {
+	if wait := h.untilDue(m, 99); wait < 59*time.Minute {
 		t.Errorf("what is behind it waits %s", wait)
 	}
 }

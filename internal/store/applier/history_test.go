@@ -58,9 +58,9 @@ func (r *historyRig) reopen() {
 		r.t.Fatal(err)
 	}
 	r.tail = &Applier{trimmer: trimmer{
-		log:   r.log,
-		below: func() events.Position { return r.needed },
-		keep:  func() (events.Position, uint64) { return r.from, r.room },
+		log:     r.log,
+		below:   func() events.Position { return r.needed },
+		history: func() (events.Position, uint64) { return r.from, r.room },
 	}}
 }
 
@@ -82,7 +82,7 @@ func (r *historyRig) write(mebibytes uint64) {
 
 func (r *historyRig) trim() {
 	r.t.Helper()
-	if err := r.tail.trimmer.trim(r.ctx(), r.mark, trimStepPressed); err != nil {
+	if err := r.tail.trimmer.trim(r.ctx(), r.mark, trimStepUrgent); err != nil {
 		r.t.Fatal(err)
 	}
 }

@@ -13,17 +13,17 @@ import (
 
 // syncLoop syncs the log when a caller waits for that, and otherwise shortly after the first unsafe message. One sync
 // serves all callers that came before it.
-func (t *Applier) syncLoop(ctx context.Context) error {
+func (a *Applier) syncLoop(ctx context.Context) error {
 	var took time.Duration
 	for {
-		if err := t.awaitSyncDue(ctx, took); err != nil {
+		if err := a.awaitSyncDue(ctx, took); err != nil {
 			return nil //nolint:nilerr // the end of ctx is how the loop ends
 		}
-		t.mu.Lock()
-		target, seq := t.marks.Logged, t.lastSeq
-		t.mu.Unlock()
+		a.mu.Lock()
+		target, seq := a.marks.Logged, a.lastSeq
+		a.mu.Unlock()
 		began := time.Now()
-		err := t.cfg.Sync(ctx, seq)
+		err := a.cfg.Sync(ctx, seq)
 		took = time.Since(began)
 		if err != nil {
 			if ctx.Err() != nil {
@@ -31,92 +31,92 @@ func (t *Applier) syncLoop(ctx context.Context) error {
 			}
 			return fmt.Errorf("sync journal: %w", err)
 		}
-		if t.cfg.NoteSafe {
-			if err := t.cfg.Replica.Notes().NoteSafe(target, seq); err != nil {
+		if a.cfg.NoteSafe {
+			if err := a.cfg.Replica.Notes().RecordSafe(target, seq); err != nil {
 				return err
 			}
 		}
-		t.becameSafe(target, seq)
+		a.becameSafe(target, seq)
 	}
 }
 
 // syncDelay returns how long a message may stay unsafe without a flush, given how long the last sync took. It is short,
 // because followers apply only safe messages. But syncing should take at most a tenth of the time, or half on a slow
 // disk.
-func syncAge(took time.Duration) time.Duration {
-	return min(max(syncRest*took, SyncAgeMin), max(SyncAgeMax, took))
+func syncDelay(took time.Duration) time.Duration {
+	return min(max(syncDelayFactor*took, SyncDelayMin), max(SyncAgeMax, took))
 }
 
 // syncDelay returns the sync delay for this applier. Batched messages have already waited for a sync at their source,
 // so they wait only as long as the last sync took, unless there is a backlog. mu is held.
-func (t *Applier) syncAge(took time.Duration) time.Duration {
-	if t.cfg.Gathered && t.unapplied < backlogBytes {
+func (a *Applier) syncDelay(took time.Duration) time.Duration {
+	if a.cfg.Gathered && a.unapplied < backlogBytes {
 		return took
 	}
-	return syncAge(took)
+	return syncDelay(took)
 }
 
 // syncDelayLimit bounds the delay after a slow sync. The process or its machine may just have been paused, while the
 // disk is as fast as ever.
-const syncRestMax = time.Second
+const syncDelayLimit = time.Second
 
 // awaitSyncDue returns when a sync is due.
-func (t *Applier) awaitSyncDue(ctx context.Context, took time.Duration) error {
-	var age <-chan time.Time
+func (a *Applier) awaitSyncDue(ctx context.Context, took time.Duration) error {
+	var timeout <-chan time.Time
 	for {
-		t.mu.Lock()
-		unsafe, wanted, limit := t.safeSeq < t.lastSeq, t.safeSeq < t.wanted, min(t.syncAge(took), syncRestMax)
-		t.mu.Unlock()
+		a.mu.Lock()
+		unsafe, wanted, limit := a.safeSeq < a.lastSeq, a.safeSeq < a.wanted, min(a.syncDelay(took), syncDelayLimit)
+		a.mu.Unlock()
 		if wanted {
 			return ctx.Err()
 		}
-		if unsafe && age == nil {
+		if unsafe && timeout == nil {
 			timer := time.NewTimer(limit)
 			defer timer.Stop()
-			age = timer.C
+			timeout = timer.C
 		}
 		select {
-		case <-age:
+		case <-timeout:
 			return nil
-		case <-t.syncWanted:
+		case <-a.syncWanted:
 		case <-ctx.Done():
 			return ctx.Err()
 		}
 	}
 }
 
-func (t *Applier) becameSafe(mark events.Mark, seq uint64) {
-	t.mu.Lock()
-	t.marks.Safe, t.safeSeq = mark, seq
+func (a *Applier) becameSafe(mark events.Mark, seq uint64) {
+	a.mu.Lock()
+	a.marks.Safe, a.safeSeq = mark, seq
 	var ready []waiter
-	keep := t.waiters[:0]
-	for _, w := range t.waiters {
+	keep := a.waiters[:0]
+	for _, w := range a.waiters {
 		if w.seq <= seq {
 			ready = append(ready, w)
 		} else {
 			keep = append(keep, w)
 		}
 	}
-	t.waiters = keep
-	signal(t.applyReady)
-	t.announce()
-	t.mu.Unlock()
+	a.waiters = keep
+	signal(a.applyReady)
+	a.broadcast()
+	a.mu.Unlock()
 	for _, w := range ready {
 		w.done(nil)
 	}
 }
 
 // applyLoop applies what is safe, in order.
-func (t *Applier) applyLoop(ctx context.Context) error {
+func (a *Applier) applyLoop(ctx context.Context) error {
 	var messages []events.JournalMessage
 	for {
-		next, err := t.applicable()
+		next, err := a.applicable()
 		switch {
 		case err != nil:
 			return err
 		case len(next) == 0:
 			select {
-			case <-t.applyReady:
+			case <-a.applyReady:
 				continue
 			case <-ctx.Done():
 				return nil
@@ -126,15 +126,15 @@ func (t *Applier) applyLoop(ctx context.Context) error {
 		for _, it := range next {
 			messages = append(messages, it.message)
 		}
-		if err := t.cfg.Replica.ApplyRun(messages, next[len(next)-1].seq); err != nil {
-			return fmt.Errorf("apply: %w", unfit(err))
+		if err := a.cfg.Replica.ApplyRun(messages, next[len(next)-1].seq); err != nil {
+			return fmt.Errorf("apply: %w", wrapInapplicable(err))
 		}
-		if t.cfg.OnApplied != nil {
+		if a.cfg.OnApplied != nil {
 			for _, m := range messages {
-				t.cfg.OnApplied(m)
+				a.cfg.OnApplied(m)
 			}
 		}
-		t.applied(next)
+		a.applied(next)
 		clear(messages)
 		if ctx.Err() != nil {
 			return nil //nolint:nilerr // the end of ctx is how it ends
@@ -144,76 +144,76 @@ func (t *Applier) applyLoop(ctx context.Context) error {
 
 // applicable returns the messages to apply next in one call. It returns none while the next step is incomplete or not
 // safe.
-func (t *Applier) applicable() ([]item, error) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
+func (a *Applier) applicable() ([]item, error) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
 	enough := stepsBytes
-	if t.cfg.Stage && !t.pace.replaying {
+	if a.cfg.Stage && !a.pacer.replaying {
 		enough = stepsBytesServing
 	}
-	n, err := nextSteps(t.queue, t.safeSeq, enough)
-	return t.queue[:n:n], err
+	n, err := nextSteps(a.queue, a.safeSeq, enough)
+	return a.queue[:n:n], err
 }
 
 // applied removes applied items from the head of the queue.
-func (t *Applier) applied(items []item) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
+func (a *Applier) applied(items []item) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
 	n := len(items)
 	for _, it := range items {
-		t.unapplied -= it.bytes
-		t.files -= it.files
-		t.account.Wrote(it.bytes + it.files)
-		if t.trimmer.below != nil {
-			t.trimmer.landmarks.note(it.seq, it.message.Ends())
+		a.unapplied -= it.bytes
+		a.files -= it.files
+		a.account.Wrote(it.bytes + it.files)
+		if a.trimmer.below != nil {
+			a.trimmer.landmarks.record(it.seq, it.message.Ends())
 		}
 	}
-	t.marks.Applied = items[n-1].message.Ends()
-	clear(t.queue[:n])
-	t.queue = t.queue[n:]
-	t.tellUnderway()
-	signal(t.checkpointDue)
-	if t.pace.next(t.marks, t.cfg.CheckpointBytes) != noChore {
-		signal(t.hurry)
+	a.marks.Applied = items[n-1].message.Ends()
+	clear(a.queue[:n])
+	a.queue = a.queue[n:]
+	a.updateAccount()
+	signal(a.checkpointDue)
+	if a.pacer.next(a.marks, a.cfg.CheckpointBytes) != noTask {
+		signal(a.taskDue)
 	}
-	t.announce()
+	a.broadcast()
 }
 
 // checkpointLoop takes a checkpoint CheckpointInterval after the first message applied since the last one. It takes it
 // later during a replay, and sooner if there is much to save or the log has gone idle. It trims the log after each
 // checkpoint, and also whenever the clients have advanced: a full log accepts no message, so a trim must not wait for
 // one.
-func (t *Applier) checkpointLoop(ctx context.Context) error {
-	calm := clientsAge
-	clients := time.NewTimer(calm)
+func (a *Applier) checkpointLoop(ctx context.Context) error {
+	interval := clientsPollInterval
+	clients := time.NewTimer(interval)
 	defer clients.Stop()
 	trim := func() {
-		calm = min(2*calm, clientsAgeMax)
-		if t.trimmer.moved() || t.pressed.Load() {
-			t.trim(ctx, t.Marks().Committed)
-			calm = clientsAge
+		interval = min(2*interval, clientsPollIntervalMax)
+		if a.trimmer.moved() || a.trimRequested.Load() {
+			a.trim(ctx, a.Marks().Committed)
+			interval = clientsPollInterval
 		}
-		if !t.trimmer.settled(t.Marks().Committed) {
-			clients.Reset(wait.Until(calm))
+		if !a.trimmer.settled(a.Marks().Committed) {
+			clients.Reset(wait.Until(interval))
 		}
 	}
 	for {
 		select {
-		case <-t.checkpointDue:
+		case <-a.checkpointDue:
 		case <-clients.C:
 			trim()
 			continue
-		case <-t.trimDue:
+		case <-a.trimDue:
 			trim()
 			continue
 		case <-ctx.Done():
 			return nil
 		}
-		calm = clientsAge
-		clients.Reset(calm)
-		err := t.awaitCheckpointDue(ctx)
+		interval = clientsPollInterval
+		clients.Reset(interval)
+		err := a.awaitCheckpointDue(ctx)
 		if err == nil {
-			err = t.checkpoint(ctx)
+			err = a.checkpoint(ctx)
 		}
 		if err != nil {
 			if ctx.Err() != nil {
@@ -225,37 +225,37 @@ func (t *Applier) checkpointLoop(ctx context.Context) error {
 }
 
 // awaitCheckpointDue blocks until a checkpoint is due. Meanwhile it writes back any backlog.
-func (t *Applier) awaitCheckpointDue(ctx context.Context) error {
-	age, idle := time.NewTicker(t.cfg.CheckpointAge), time.NewTicker(idleAge)
-	defer age.Stop()
+func (a *Applier) awaitCheckpointDue(ctx context.Context) error {
+	interval, idle := time.NewTicker(a.cfg.CheckpointAge), time.NewTicker(idleTimeout)
+	defer interval.Stop()
 	defer idle.Stop()
-	before := t.Marks().Applied
+	before := a.Marks().Applied
 	for {
 		select {
 		case <-idle.C:
-			marks := t.Marks()
-			if t.cfg.Keep != nil && t.cfg.Log.Crowded() { // a small disk would fill up before the checkpoint is due
-				t.trim(ctx, marks.Committed)
+			marks := a.Marks()
+			if a.cfg.Keep != nil && a.cfg.Log.Crowded() { // a small disk would fill up before the checkpoint is due
+				a.trim(ctx, marks.Committed)
 			}
 			quiet := marks.Applied == before && marks.Applied == marks.Logged
-			if quiet && marks.Applied.Bytes-marks.Committed.Bytes >= t.cfg.CheckpointBytes/idlePart && !t.isReplaying() {
+			if quiet && marks.Applied.Bytes-marks.Committed.Bytes >= a.cfg.CheckpointBytes/idlePart && !a.isReplaying() {
 				return nil
 			}
 			before = marks.Applied
-		case <-age.C:
-			if t.isReplaying() {
+		case <-interval.C:
+			if a.isReplaying() {
 				continue
 			}
 			return nil
-		case <-t.hurry: // the signal may be stale
-			switch t.takeChore() {
-			case checkpointChore:
+		case <-a.taskDue: // the signal may be stale
+			switch a.takeTask() {
+			case checkpointTask:
 				return nil
-			case writebackChore:
-				if err := t.cfg.Replica.WriteBack(); err != nil {
+			case writebackTask:
+				if err := a.cfg.Replica.WriteBack(); err != nil {
 					return fmt.Errorf("checkpoint: %w", err)
 				}
-			case noChore:
+			case noTask:
 			}
 		case <-ctx.Done():
 			return ctx.Err()
@@ -264,58 +264,58 @@ func (t *Applier) awaitCheckpointDue(ctx context.Context) error {
 }
 
 // checkpoint takes a checkpoint now and trims the log.
-func (t *Applier) checkpoint(ctx context.Context) error {
-	mark, err := t.cfg.Replica.Checkpoint(ctx)
+func (a *Applier) checkpoint(ctx context.Context) error {
+	mark, err := a.cfg.Replica.Checkpoint(ctx)
 	if err != nil {
 		return fmt.Errorf("checkpoint: %w", err)
 	}
-	t.mu.Lock()
-	if t.marks.Committed != mark {
-		t.marks.Committed = mark
-		t.tellUnderway()
-		t.announce()
+	a.mu.Lock()
+	if a.marks.Committed != mark {
+		a.marks.Committed = mark
+		a.updateAccount()
+		a.broadcast()
 	}
-	untold := t.told != mark
-	t.mu.Unlock()
-	if untold {
-		if err := t.tell(ctx, mark); err != nil {
+	unpublished := a.published != mark
+	a.mu.Unlock()
+	if unpublished {
+		if err := a.publishCommit(ctx, mark); err != nil {
 			return err
 		}
 	}
-	t.trim(ctx, mark)
+	a.trim(ctx, mark)
 	return nil
 }
 
 // publishCommit passes a checkpoint's mark to OnCommit. After a failure it is retried one CheckpointInterval later, or
 // when the applier ends, even if nothing was applied meanwhile.
-func (t *Applier) tell(ctx context.Context, mark events.Mark) error {
-	if t.cfg.OnCommit != nil {
-		err := t.cfg.OnCommit(ctx, mark)
+func (a *Applier) publishCommit(ctx context.Context, mark events.Mark) error {
+	if a.cfg.OnCommit != nil {
+		err := a.cfg.OnCommit(ctx, mark)
 		if errors.Is(err, ErrFenced) {
 			return err
 		}
 		if err != nil {
-			t.cfg.Logger.Warn("commit position not published", "error", err)
-			signal(t.checkpointDue)
+			a.cfg.Logger.Warn("commit position not published", "error", err)
+			signal(a.checkpointDue)
 			return nil
 		}
 	}
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.told = mark
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.published = mark
 	return nil
 }
 
-func (t *Applier) trim(ctx context.Context, committed events.Mark) {
-	t.trimming.Lock()
-	defer t.trimming.Unlock()
+func (a *Applier) trim(ctx context.Context, committed events.Mark) {
+	a.trimming.Lock()
+	defer a.trimming.Unlock()
 	step := uint64(trimStep)
-	if t.pressed.Swap(false) {
-		step = trimStepPressed
+	if a.trimRequested.Swap(false) {
+		step = trimStepUrgent
 	}
-	if err := t.trimmer.trim(ctx, committed, step); err != nil && ctx.Err() == nil {
-		t.trimmer.needed, t.trimmer.wish = 0, wish{} // force another attempt
-		t.cfg.Logger.Warn("journal not trimmed", "error", err)
+	if err := a.trimmer.trim(ctx, committed, step); err != nil && ctx.Err() == nil {
+		a.trimmer.needed, a.trimmer.retention = 0, retention{} // force another attempt
+		a.cfg.Logger.Warn("journal not trimmed", "error", err)
 	}
 }
 
@@ -368,10 +368,10 @@ type step struct {
 func nextStep(queue []item) (step, error) {
 	bytes := 0
 	for i, it := range queue {
-		if i > 0 && !continues(queue[i-1].message, it.message) {
+		if i > 0 && !continuesRun(queue[i-1].message, it.message) {
 			return step{i, it.seq}, nil // the run was interrupted
 		}
-		if !open(it.message) {
+		if !endsInRun(it.message) {
 			return step{i + 1, it.seq}, nil
 		}
 		if bytes += it.bytes; bytes > RunBytesMax {
@@ -382,13 +382,13 @@ func nextStep(queue []item) (step, error) {
 }
 
 // endsInRun reports whether a message ends inside a run.
-func open(m events.JournalMessage) bool {
+func endsInRun(m events.JournalMessage) bool {
 	b, ok := m.(*events.Batch)
 	return ok && b.Open()
 }
 
 // continuesRun reports whether m continues the run in which the previous message ended.
-func continues(before, m events.JournalMessage) bool {
+func continuesRun(before, m events.JournalMessage) bool {
 	b, ok := before.(*events.Batch)
 	next, isBatch := m.(*events.Batch)
 	return ok && isBatch && next.Tag == b.Tag &&
@@ -408,60 +408,60 @@ const (
 // written together. But a backlog is cleared only once it is committed, and the disk would be idle until the
 // checkpoint, and the processors during it. So the part that gains nothing by waiting is written back while the backlog
 // is applied.
-type pace struct {
-	asked       bool            // a checkpoint was requested
+type pacer struct {
+	requested   bool            // a checkpoint was requested
 	replaying   bool            // a restart replays the log
 	backlogEnd  events.Position // end of the last backlog announced
 	writtenBack uint64          // Bytes of the applied mark when the last writeback began
 }
 
 // diskTask is what to do next with applied data.
-type chore uint8
+type diskTask uint8
 
 const (
-	noChore chore = iota
-	writebackChore
-	checkpointChore
+	noTask diskTask = iota
+	writebackTask
+	checkpointTask
 )
 
 // next returns the task that is due. bound is how many bytes may be applied without a checkpoint.
-func (p pace) next(marks Marks, bound uint64) chore {
+func (p pacer) next(marks Marks, bound uint64) diskTask {
 	applied, committed := marks.Applied, marks.Committed
-	behind := p.replaying || applied.Position < p.backlogEnd
+	backlog := p.replaying || applied.Position < p.backlogEnd
 	switch {
-	case p.asked, applied.Bytes-committed.Bytes >= bound, !behind && committed.Position < p.backlogEnd:
-		return checkpointChore
-	case behind && applied.Bytes > max(committed.Bytes, p.writtenBack)+bound/writebackPart:
-		return writebackChore
+	case p.requested, applied.Bytes-committed.Bytes >= bound, !backlog && committed.Position < p.backlogEnd:
+		return checkpointTask
+	case backlog && applied.Bytes > max(committed.Bytes, p.writtenBack)+bound/writebackPart:
+		return writebackTask
 	}
-	return noChore
+	return noTask
 }
 
 // RequestCheckpoint requests an immediate checkpoint.
-func (t *Applier) Hurry() {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.pace.asked = true
-	signal(t.hurry)
+func (a *Applier) Hurry() {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.pacer.requested = true
+	signal(a.taskDue)
 }
 
 // SetSourceHead reports how far a follower's source is safe. If that is far ahead, the backlog is written back while it
 // is applied, and checkpointed as soon as it is applied. Delayed messages are not a backlog.
-func (t *Applier) Expect(head events.Mark) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if !t.holding.on && head.Bytes > t.marks.Applied.Bytes+t.cfg.CheckpointBytes/backlogPart {
-		t.pace.backlogEnd = head.Position
+func (a *Applier) Expect(head events.Mark) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if !a.delayed.on && head.Bytes > a.marks.Applied.Bytes+a.cfg.CheckpointBytes/backlogPart {
+		a.pacer.backlogEnd = head.Position
 	}
 }
 
 // takeTask returns the task that is due, which the caller must run.
-func (t *Applier) takeChore() chore {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	due := t.pace.next(t.marks, t.cfg.CheckpointBytes)
-	if due != noChore {
-		t.pace.asked, t.pace.writtenBack = false, t.marks.Applied.Bytes
+func (a *Applier) takeTask() diskTask {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	due := a.pacer.next(a.marks, a.cfg.CheckpointBytes)
+	if due != noTask {
+		a.pacer.requested, a.pacer.writtenBack = false, a.marks.Applied.Bytes
 	}
 	return due
 }

@@ -108,13 +108,13 @@ func TestSteps(t *testing.T) {
 					t.Fatal(err)
 				}
 				if next.decided == 0 {
-					if next.messages != len(queue) || !open(it.message) {
+					if next.messages != len(queue) || !endsInRun(it.message) {
 						t.Fatalf("%v is not decided after message %d", words, i+1)
 					}
 					break
 				}
 				last := queue[next.messages-1]
-				if at := int(last.seq); at < len(all) && open(last.message) && continues(last.message, all[at].message) {
+				if at := int(last.seq); at < len(all) && endsInRun(last.message) && continuesRun(last.message, all[at].message) {
 					t.Fatalf("%v: a step ends inside a run, at message %d", words, at)
 				}
 				queue = queue[next.messages:]
@@ -150,10 +150,10 @@ func TestNextSteps(t *testing.T) {
 
 func TestSyncingTakesATenthOfTheTime(t *testing.T) {
 	for took, want := range map[time.Duration]time.Duration{
-		0: SyncAgeMin, 100 * time.Microsecond: SyncAgeMin, 2 * time.Millisecond: 18 * time.Millisecond,
+		0: SyncDelayMin, 100 * time.Microsecond: SyncDelayMin, 2 * time.Millisecond: 18 * time.Millisecond,
 		6 * time.Millisecond: SyncAgeMax, time.Second: time.Second,
 	} {
-		if got := syncAge(took); got != want {
+		if got := syncDelay(took); got != want {
 			t.Errorf("after a sync of %s: %s, want %s", took, got, want)
 		}
 	}
@@ -166,13 +166,13 @@ func TestGatheredMessagesAreSyncedSoonerUnlessTheyAreABacklog(t *testing.T) {
 		unapplied int
 		want      time.Duration
 	}{
-		{false, 0, SyncAgeMin},
+		{false, 0, SyncDelayMin},
 		{true, 0, took},
 		{true, backlogBytes - 1, took},
-		{true, backlogBytes, SyncAgeMin},
+		{true, backlogBytes, SyncDelayMin},
 	} {
 		tail := &Applier{cfg: Config{Gathered: c.gathered}, unapplied: c.unapplied}
-		if got := tail.syncAge(took); got != c.want {
+		if got := tail.syncDelay(took); got != c.want {
 			t.Errorf("%+v: %s", c, got)
 		}
 	}
@@ -187,7 +187,7 @@ func TestAPauseIsNoSlowSync(t *testing.T) {
 			if err := tail.awaitSyncDue(t.Context(), time.Hour); err != nil {
 				t.Fatal(err)
 			}
-			if waited := time.Since(began); waited > syncRestMax {
+			if waited := time.Since(began); waited > syncDelayLimit {
 				t.Errorf("gathered %v: the next sync waits for %s", gathered, waited)
 			}
 		})
@@ -197,22 +197,22 @@ func TestAPauseIsNoSlowSync(t *testing.T) {
 func TestWhatIsDue(t *testing.T) {
 	const bound, part = 1600, 1600 / writebackPart
 	for name, c := range map[string]struct {
-		pace               pace
+		pace               pacer
 		committed, applied uint64 // bytes, and positions
-		want               chore
+		want               diskTask
 	}{
-		"keeping up":                  {pace{}, 0, bound - 1, noChore},
-		"much":                        {pace{}, 0, bound, checkpointChore},
-		"asked for":                   {pace{asked: true}, 0, 1, checkpointChore},
-		"replayed a little":           {pace{replaying: true}, 0, part, noChore},
-		"replayed some":               {pace{replaying: true}, 0, part + 1, writebackChore},
-		"replayed much":               {pace{replaying: true}, 0, bound, checkpointChore},
-		"some of a backlog":           {pace{backlogEnd: 5000}, 0, part + 1, writebackChore},
-		"which was written back":      {pace{backlogEnd: 5000, writtenBack: 1}, 0, part + 1, noChore},
-		"which was committed":         {pace{backlogEnd: 5000}, 1, part + 1, noChore},
-		"much of a backlog":           {pace{backlogEnd: 5000, writtenBack: bound}, 0, bound, checkpointChore},
-		"the rest of a backlog":       {pace{backlogEnd: 5000}, 4999, 5000, checkpointChore},
-		"behind one that's committed": {pace{backlogEnd: 5000}, 5000, 5001 + part, noChore},
+		"keeping up":                  {pacer{}, 0, bound - 1, noTask},
+		"much":                        {pacer{}, 0, bound, checkpointTask},
+		"asked for":                   {pacer{requested: true}, 0, 1, checkpointTask},
+		"replayed a little":           {pacer{replaying: true}, 0, part, noTask},
+		"replayed some":               {pacer{replaying: true}, 0, part + 1, writebackTask},
+		"replayed much":               {pacer{replaying: true}, 0, bound, checkpointTask},
+		"some of a backlog":           {pacer{backlogEnd: 5000}, 0, part + 1, writebackTask},
+		"which was written back":      {pacer{backlogEnd: 5000, writtenBack: 1}, 0, part + 1, noTask},
+		"which was committed":         {pacer{backlogEnd: 5000}, 1, part + 1, noTask},
+		"much of a backlog":           {pacer{backlogEnd: 5000, writtenBack: bound}, 0, bound, checkpointTask},
+		"the rest of a backlog":       {pacer{backlogEnd: 5000}, 4999, 5000, checkpointTask},
+		"behind one that's committed": {pacer{backlogEnd: 5000}, 5000, 5001 + part, noTask},
 	} {
 		at := func(n uint64) events.Mark { return events.Mark{Position: events.Position(n), Bytes: n} }
 		if got := c.pace.next(Marks{Applied: at(c.applied), Committed: at(c.committed)}, bound); got != c.want {
@@ -227,9 +227,9 @@ func TestWhatIsABacklog(t *testing.T) {
 		ahead         uint64 // bytes
 		held, backlog bool
 	}{{far, false, true}, {far - 1, false, false}, {far, true, false}} {
-		tail := &Applier{cfg: bounded, holding: holding{on: c.held}}
+		tail := &Applier{cfg: bounded, delayed: delayState{on: c.held}}
 		tail.Expect(events.Mark{Position: 7, Bytes: c.ahead})
-		if got := tail.pace.backlogEnd == 7; got != c.backlog {
+		if got := tail.pacer.backlogEnd == 7; got != c.backlog {
 			t.Errorf("%+v: %v", c, got)
 		}
 	}
@@ -238,7 +238,7 @@ func TestWhatIsABacklog(t *testing.T) {
 // What is applied while a checkpoint is taken is still beyond the bound. That is no reason for another.
 func TestOneCheckpointForOneBound(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		tail := &Applier{cfg: bounded, hurry: make(chan struct{}, 1)}
+		tail := &Applier{cfg: bounded, taskDue: make(chan struct{}, 1)}
 		tail.queue = []item{{message: &events.Batch{End: events.Mark{Bytes: CheckpointBytes + 1}}}}
 		tail.applied(tail.queue)
 		tail.marks.Committed.Bytes = CheckpointBytes

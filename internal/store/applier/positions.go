@@ -16,10 +16,10 @@ import (
 // Positions holds the commit positions of the clients of this site's journals, as read from the stream POSITIONS. Not
 // every client holds back trimming: see [Positions.Needed].
 type Positions struct {
-	mu    sync.Mutex
-	known chan struct{} // closed when the stream was read to its end once
-	of    map[events.DirectoryID]map[string]*client
-	stirs map[events.DirectoryID]*wait.Signal
+	mu      sync.Mutex
+	known   chan struct{} // closed when the stream was read to its end once
+	of      map[events.DirectoryID]map[string]*client
+	signals map[events.DirectoryID]*wait.Signal
 }
 
 // client is the latest state of one client of a directory's journal.
@@ -27,15 +27,15 @@ type client struct {
 	fact events.PositionCommitted
 	seq  uint64 // of fact in the stream; zero: no fact yet
 	// stateSeq is the sequence of the newest fact that sets the client's state.
-	ruled uint64
+	stateSeq uint64
 	// overruled is set if the client reports itself connected although it was disconnected or removed. The state should
 	// then be published again, for readers of the stream that start later.
 	overruled bool
 	// pins counts the admissions in progress, which need the log after since.
-	held  int
+	pins  int
 	since events.Position
 	// reporters are the connections that report in the client's name from other sites.
-	voices voices
+	reporters reporters
 }
 
 // Everything is the trim limit of a log that no client needs.
@@ -43,25 +43,25 @@ const Everything = ^events.Position(0)
 
 // NewPositions returns an empty Positions.
 func NewPositions() *Positions {
-	return &Positions{known: make(chan struct{}), of: map[events.DirectoryID]map[string]*client{}, stirs: map[events.DirectoryID]*wait.Signal{}}
+	return &Positions{known: make(chan struct{}), of: map[events.DirectoryID]map[string]*client{}, signals: map[events.DirectoryID]*wait.Signal{}}
 }
 
 // Signal returns a directory's signal, which Positions notifies on each fact about one of its clients.
 func (p *Positions) Stir(id events.DirectoryID) *wait.Signal {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.stirs[id] == nil {
-		p.stirs[id] = new(wait.Signal)
+	if p.signals[id] == nil {
+		p.signals[id] = new(wait.Signal)
 	}
-	return p.stirs[id]
+	return p.signals[id]
 }
 
 // NotifyAll notifies the signals of all directories.
 func (p *Positions) StirAll() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for _, stir := range p.stirs {
-		stir.Notify()
+	for _, sig := range p.signals {
+		sig.Notify()
 	}
 }
 
@@ -89,31 +89,31 @@ func (p *Positions) Follow(ctx context.Context, b *bus.Bus) error {
 func (p *Positions) Note(seq uint64, f events.PositionCommitted) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	defer p.stirs[f.Directory].Notify()
+	defer p.signals[f.Directory].Notify()
 	c := p.client(f.Directory, f.Client)
-	rules := isRuling(f) && seq > c.ruled
-	if rules {
-		c.ruled = seq
+	newestState := setsState(f) && seq > c.stateSeq
+	if newestState {
+		c.stateSeq = seq
 	}
 	switch was := c.fact.State; {
 	case seq > c.seq:
-		c.seq, c.fact, c.overruled = seq, f, stays(was, f)
+		c.seq, c.fact, c.overruled = seq, f, statePersists(was, f)
 		if c.overruled {
 			c.fact.State = was
 		}
-	case rules && !stays(was, f):
+	case newestState && !statePersists(was, f):
 		c.fact.State = f.State
 		c.overruled = !c.waitedFor()
 	}
 }
 
 // setsState reports whether a fact sets a client's state, which a position report does not.
-func isRuling(f events.PositionCommitted) bool {
+func setsState(f events.PositionCommitted) bool {
 	return f.Registered || f.State != events.ClientConnected
 }
 
 // statePersists reports whether a client keeps its state despite a fact that has another.
-func stays(was events.ClientState, f events.PositionCommitted) bool {
+func statePersists(was events.ClientState, f events.PositionCommitted) bool {
 	switch {
 	case f.Registered || f.State == was:
 		return false
@@ -140,14 +140,14 @@ func (p *Positions) Pin(id events.DirectoryID, name string, since events.Positio
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	c := p.client(id, name)
-	if c.held == 0 || since < c.since {
+	if c.pins == 0 || since < c.since {
 		c.since = since
 	}
-	c.held++
+	c.pins++
 	return sync.OnceFunc(func() {
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		c.held--
+		c.pins--
 	})
 }
 
@@ -164,11 +164,11 @@ func (p *Positions) Needed(id events.DirectoryID, owner string, counts func(even
 	}
 	least, now := Everything, time.Now()
 	for name, c := range p.of[id] {
-		if c.held > 0 {
+		if c.pins > 0 {
 			least = min(least, c.since)
 		}
 		if name != owner && c.waitedFor() && counts(c.fact) {
-			least = min(least, c.fact.Mark.Position, p.unsaid(id, name, now))
+			least = min(least, c.fact.Mark.Position, p.unpublishedNeed(id, name, now))
 		}
 	}
 	return least
@@ -240,25 +240,25 @@ const (
 	// reporterGrace is how long the log is retained for a copy after its last report, once another connection reports in
 	// the same client's name. A following copy reports every few seconds while it advances. A connection that starts
 	// before the client's commit position is not a restarted process, and gets laggingReporterGrace.
-	voiceKept       = 10 * time.Second
-	voiceBehindKept = time.Minute
+	reporterGrace        = 10 * time.Second
+	laggingReporterGrace = time.Minute
 	// A connection is forgotten once it has been silent for reporterTimeout, during which the others sent
 	// reporterMissedMax reports.
-	voiceSilence = 10 * time.Minute
-	voiceMissed  = 10
+	reporterTimeout   = 10 * time.Minute
+	reporterMissedMax = 10
 	// reporterReturns is how often each of two connections must report again after another one before they count as two
 	// copies. Reports in flight when a link broke may arrive late, so a new connection may report between two dead ones,
 	// and return twice.
-	voiceReturns = 3
-	voicesMax    = 16
+	reporterReturns = 3
+	reportersMax    = 16
 )
 
 // reporter is a connection that reports positions in a client's name.
-type voice struct {
+type reporter struct {
 	connection string
 	mark       events.Mark // of its last report
-	heard      time.Time   // time of that report
-	kept       time.Duration
+	lastSeen   time.Time   // time of that report
+	grace      time.Duration
 	returns    int // how often it has reported again after another connection
 	missed     int // reports of other connections since its last
 }
@@ -266,38 +266,38 @@ type voice struct {
 // reporters are the connections that report in a client's name, the most recent last. A process that restarts or
 // reconnects is a new reporter, and the old one falls silent. If both continue, the client's data folder was copied and
 // both copies run.
-type voices []voice
+type reporters []reporter
 
 // withReport returns the reporters after another report.
-func (v voices) said(connection string, mark events.Mark, now time.Time) voices {
-	s := voice{connection: connection, kept: voiceKept}
-	if last := len(v) - 1; last >= 0 && mark.Position < v[last].mark.Position {
-		s.kept = voiceBehindKept
+func (rs reporters) withReport(connection string, mark events.Mark, now time.Time) reporters {
+	r := reporter{connection: connection, grace: reporterGrace}
+	if last := len(rs) - 1; last >= 0 && mark.Position < rs[last].mark.Position {
+		r.grace = laggingReporterGrace
 	}
-	rest := make(voices, 0, len(v)+1)
-	for i, other := range v {
+	rest := make(reporters, 0, len(rs)+1)
+	for i, other := range rs {
 		switch {
 		case other.connection == connection:
-			s = other
-			if i < len(v)-1 {
-				s.returns++
+			r = other
+			if i < len(rs)-1 {
+				r.returns++
 			}
 			continue
-		case other.missed >= voiceMissed && now.Sub(other.heard) >= voiceSilence:
+		case other.missed >= reporterMissedMax && now.Sub(other.lastSeen) >= reporterTimeout:
 			continue
 		}
 		other.missed++
 		rest = append(rest, other)
 	}
-	s.mark, s.heard, s.missed = mark, now, 0
-	return append(rest[max(0, len(rest)+1-voicesMax):], s)
+	r.mark, r.lastSeen, r.missed = mark, now, 0
+	return append(rest[max(0, len(rest)+1-reportersMax):], r)
 }
 
 // duplicated reports whether two copies are reporting.
-func (v voices) twice() bool {
+func (rs reporters) duplicated() bool {
 	returning := 0
-	for _, s := range v {
-		if s.returns >= voiceReturns {
+	for _, r := range rs {
+		if r.returns >= reporterReturns {
 			returning++
 		}
 	}
@@ -305,12 +305,12 @@ func (v voices) twice() bool {
 }
 
 // marks returns the marks of the reporters that may still be running, lowest first.
-func (v voices) marks(now time.Time) []events.Mark {
+func (rs reporters) marks(now time.Time) []events.Mark {
 	var marks []events.Mark
-	twice := v.twice()
-	for i, s := range v {
-		if i == len(v)-1 || now.Sub(s.heard) < s.kept || twice && s.returns > 0 {
-			marks = append(marks, s.mark)
+	duplicated := rs.duplicated()
+	for i, r := range rs {
+		if i == len(rs)-1 || now.Sub(r.lastSeen) < r.grace || duplicated && r.returns > 0 {
+			marks = append(marks, r.mark)
 		}
 	}
 	slices.SortFunc(marks, func(a, b events.Mark) int { return cmp.Compare(a.Position, b.Position) })
@@ -319,16 +319,16 @@ func (v voices) marks(now time.Time) []events.Mark {
 
 // duplicateSuffix ends the client name that represents the lagging one of two copies with the same name. No real client
 // can have such a name.
-const secondMark = "@2"
+const duplicateSuffix = "@2"
 
 // DuplicateName returns the name under which a client's second copy is tracked.
-func SecondOf(client string) string { return client + secondMark }
+func SecondOf(client string) string { return client + duplicateSuffix }
 
 // OriginalName reverses [DuplicateName]. It returns false for any other name.
-func FirstOf(client string) (string, bool) { return strings.CutSuffix(client, secondMark) }
+func FirstOf(client string) (string, bool) { return strings.CutSuffix(client, duplicateSuffix) }
 
 // Duplicates describes a client in whose name more than one copy may report.
-type Twins struct {
+type Duplicates struct {
 	// Confirmed is set once it is certain that two copies report.
 	Twice bool
 	// Least and Most are the lowest and the highest mark that those copies have committed.
@@ -337,28 +337,28 @@ type Twins struct {
 
 // RecordReport records that a connection reports a client's committed mark. From then on nothing is trimmed that this
 // copy, or another with the client's name, may need. Reports without a connection are ignored.
-func (p *Positions) Said(id events.DirectoryID, name, connection string, mark events.Mark) Twins {
+func (p *Positions) Said(id events.DirectoryID, name, connection string, mark events.Mark) Duplicates {
 	if connection == "" {
-		return Twins{}
+		return Duplicates{}
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	now := time.Now()
 	c := p.client(id, name)
-	c.voices = c.voices.said(connection, mark, now)
-	marks := c.voices.marks(now)
-	return Twins{c.voices.twice(), marks[0], marks[len(marks)-1]}
+	c.reporters = c.reporters.withReport(connection, mark, now)
+	marks := c.reporters.marks(now)
+	return Duplicates{c.reporters.duplicated(), marks[0], marks[len(marks)-1]}
 }
 
 // unpublishedNeed returns the position that a possible second copy of a client may need. The stream does not have it
 // until the duplicate is confirmed and published. mu is held.
-func (p *Positions) unsaid(id events.DirectoryID, name string, now time.Time) events.Position {
+func (p *Positions) unpublishedNeed(id events.DirectoryID, name string, now time.Time) events.Position {
 	c := p.of[id][name]
 	second := p.of[id][SecondOf(name)]
-	if len(c.voices) < 2 || c.voices.twice() && second != nil && second.seq > 0 && second.fact.State != events.ClientRemoved {
+	if len(c.reporters) < 2 || c.reporters.duplicated() && second != nil && second.seq > 0 && second.fact.State != events.ClientRemoved {
 		return Everything
 	}
-	return c.voices.marks(now)[0].Position
+	return c.reporters.marks(now)[0].Position
 }
 
 // Duplicated reports whether two copies report in a client's name.
@@ -366,5 +366,5 @@ func (p *Positions) Twice(id events.DirectoryID, name string) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	c := p.of[id][name]
-	return c != nil && c.voices.twice()
+	return c != nil && c.reporters.duplicated()
 }

@@ -243,7 +243,7 @@ func TestForgottenState(t *testing.T) {
 }
 
 // heard returns the voices after words like "a100": connection a, entry 100; each second one.
-func heard(words string) (v voices, now time.Time) {
+func heard(words string) (v reporters, now time.Time) {
 	now = time.Now()
 	for _, word := range strings.Fields(words) {
 		now = now.Add(time.Second)
@@ -251,7 +251,7 @@ func heard(words string) (v voices, now time.Time) {
 		if err != nil {
 			panic(err)
 		}
-		v = v.said(word[:1], events.Mark{Position: events.At(1, uint32(entry))}, now)
+		v = v.withReport(word[:1], events.Mark{Position: events.At(1, uint32(entry))}, now)
 	}
 	return v, now
 }
@@ -265,20 +265,20 @@ func TestVoices(t *testing.T) {
 	}{
 		{"one", "a10 a20 a30", false, 0, 30},
 		{"started again", "a10 a20 b20 b30 b40", false, 0, 20},
-		{"started again a while ago", "a10 a20 b20 b30 b40", false, voiceKept, 40},
-		{"dialled again and again", "a10 b10 c10 d10 e10 f20 g20", false, voiceKept, 20},
-		{"a word arrives late, over each link", "a10 b10 a11 b12 c12 b13 c14 d14 c15 d16", false, voiceKept, 16},
+		{"started again a while ago", "a10 a20 b20 b30 b40", false, reporterGrace, 40},
+		{"dialled again and again", "a10 b10 c10 d10 e10 f20 g20", false, reporterGrace, 20},
+		{"a word arrives late, over each link", "a10 b10 a11 b12 c12 b13 c14 d14 c15 d16", false, reporterGrace, 16},
 		{"a copy that is ahead", "a10 b300 a20 b310", false, 0, 20},
-		{"a copy that is behind", "a300 b10 a310", false, voiceKept, 10},
-		{"it may be none", "a300 b10 a310", false, voiceBehindKept, 310},
+		{"a copy that is behind", "a300 b10 a310", false, reporterGrace, 10},
+		{"it may be none", "a300 b10 a310", false, laggingReporterGrace, 310},
 		{"two", "a300 b10 a310 b20 a320 b30 a330 b40", true, 0, 40},
 		{"two, one of them slow", "a300 b10 a310 b20 a320 b30 a330 b30 a340 a350", true, 5 * time.Minute, 30},
 		{"not sure yet", "a300 b10 a310 b20 a320 b30", false, 0, 30},
 		{"two that say the same", "a10 b10 a10 b10 a10 b10 a10 b10", true, 0, 10},
 	} {
 		v, now := heard(c.words)
-		if got := v.marks(now.Add(c.later)); v.twice() != c.twice || got[0].Position.Entry() != c.least {
-			t.Errorf("%s: twice %v, the least is %v", c.name, v.twice(), got[0].Position)
+		if got := v.marks(now.Add(c.later)); v.duplicated() != c.twice || got[0].Position.Entry() != c.least {
+			t.Errorf("%s: twice %v, the least is %v", c.name, v.duplicated(), got[0].Position)
 		}
 	}
 }
@@ -287,20 +287,20 @@ func TestVoices(t *testing.T) {
 // that two copies of a directory that is seldom written to are noticed as well.
 func TestVoicesFallSilent(t *testing.T) {
 	v, now := heard("a300 b10 a310 b20 a320 b30 a330 b40")
-	for i := range 2 * voiceMissed {
-		if i < voiceMissed && !v.twice() {
+	for i := range 2 * reporterMissedMax {
+		if i < reporterMissedMax && !v.duplicated() {
 			t.Fatalf("forgotten after %d words", i)
 		}
-		now = now.Add(voiceSilence)
-		v = v.said("a", events.Mark{Position: events.At(1, 400)}, now)
+		now = now.Add(reporterTimeout)
+		v = v.withReport("a", events.Mark{Position: events.At(1, 400)}, now)
 	}
-	if v.twice() || len(v) != 1 {
+	if v.duplicated() || len(v) != 1 {
 		t.Errorf("%+v", v)
 	}
-	for i := range 10 * voicesMax {
-		v = v.said(fmt.Sprint(i), events.Mark{}, now)
+	for i := range 10 * reportersMax {
+		v = v.withReport(fmt.Sprint(i), events.Mark{}, now)
 	}
-	if len(v) > voicesMax {
+	if len(v) > reportersMax {
 		t.Errorf("%d are remembered", len(v))
 	}
 }
@@ -311,7 +311,7 @@ func TestTheOlderWordHoldsTheLog(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := said()
 		seq := uint64(0)
-		commit := func(connection string, entry uint32) Twins {
+		commit := func(connection string, entry uint32) Duplicates {
 			f := word("west.n", events.ClientConnected, entry)
 			f.Directory = "d"
 			twins := p.Said("d", f.Client, connection, f.Mark)
@@ -320,7 +320,7 @@ func TestTheOlderWordHoldsTheLog(t *testing.T) {
 			return twins
 		}
 		commit("a", 300)
-		var twins Twins
+		var twins Duplicates
 		for i := range uint32(10) {
 			commit("b", 10+i)
 			time.Sleep(5 * time.Second)

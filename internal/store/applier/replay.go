@@ -11,93 +11,93 @@ import (
 // Replay reads the log from the last checkpoint to its current end, and queues every message. Each must continue the
 // one before. It returns when the last one is queued. The log may have been trimmed exactly up to the checkpoint. A log
 // that ends before the checkpoint, or before the store's safe marker, has lost acknowledged messages and is rejected.
-func (t *Applier) Replay(ctx context.Context) error {
-	state, err := t.cfg.Log.State(ctx)
+func (a *Applier) Replay(ctx context.Context) error {
+	state, err := a.cfg.Log.State(ctx)
 	if err != nil {
 		return err
 	}
-	marks := t.Marks()
-	start := t.LastSequence() + 1
-	noted, notedSeq := t.cfg.Replica.Notes().NotedSafe()
+	marks := a.Marks()
+	start := a.LastSequence() + 1
+	safe, safeSeq := a.cfg.Replica.Notes().NotedSafe()
 	switch {
 	case state.Last+1 < start:
-		return t.trimmer.lostTail(ctx, state, "the copy here was checkpointed", marks.Logged, start-1)
-	case state.Last < notedSeq:
-		return t.trimmer.lostTail(ctx, state, "it was known to be safe", noted, notedSeq)
+		return a.trimmer.lostTail(ctx, state, "the copy here was checkpointed", marks.Logged, start-1)
+	case state.Last < safeSeq:
+		return a.trimmer.lostTail(ctx, state, "it was known to be safe", safe, safeSeq)
 	}
-	if err := t.trimmer.checkReplayed(ctx, state, start-1, marks.Logged); err != nil {
+	if err := a.trimmer.checkReplayed(ctx, state, start-1, marks.Logged); err != nil {
 		return err
 	}
-	if err := t.handOver(ctx, state.Last, func(events.Position) error { return nil }); err != nil {
+	if err := a.replayUpTo(ctx, state.Last, func(events.Position) error { return nil }); err != nil {
 		return err
 	}
-	t.noteReplayed()
+	a.finishReplay()
 	return nil
 }
 
 // Salvage is Replay for a log that lacks messages or holds foreign ones. It queues the messages that continue the last
 // checkpoint, and returns the error that stopped it before the log's end. It calls next with the end of each message
 // before queueing it, and stops if that fails.
-func (t *Applier) Salvage(ctx context.Context, next func(end events.Position) error) error {
-	state, err := t.cfg.Log.State(ctx)
+func (a *Applier) Salvage(ctx context.Context, next func(end events.Position) error) error {
+	state, err := a.cfg.Log.State(ctx)
 	if err != nil {
 		return err
 	}
-	defer t.noteReplayed()
-	return t.handOver(ctx, state.Last, next)
+	defer a.finishReplay()
+	return a.replayUpTo(ctx, state.Last, next)
 }
 
 // replayUpTo queues the log's messages after the last checkpoint, up to the sequence last or an error of next.
-func (t *Applier) handOver(ctx context.Context, last uint64, next func(end events.Position) error) error {
-	t.setReplaying(true)
-	defer t.setReplaying(false)
-	if err := t.cfg.Log.ReadTo(ctx, t.LastSequence()+1, last, t.replayer(ctx, t.Marks().Logged, next)); err != nil {
+func (a *Applier) replayUpTo(ctx context.Context, last uint64, next func(end events.Position) error) error {
+	a.setReplaying(true)
+	defer a.setReplaying(false)
+	if err := a.cfg.Log.ReadTo(ctx, a.LastSequence()+1, last, a.replayer(ctx, a.Marks().Logged, next)); err != nil {
 		return fmt.Errorf("replay: %w", err)
 	}
 	return nil
 }
 
-func (t *Applier) setReplaying(now bool) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.pace.replaying = now
+func (a *Applier) setReplaying(now bool) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.pacer.replaying = now
 }
 
-func (t *Applier) isReplaying() bool {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return t.pace.replaying
+func (a *Applier) isReplaying() bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.pacer.replaying
 }
 
 // replayer returns a callback that queues the messages that continue previous, in order, until next fails.
-func (t *Applier) replayer(ctx context.Context, previous events.Mark, next func(end events.Position) error) func(bus.Message) error {
+func (a *Applier) replayer(ctx context.Context, previous events.Mark, next func(end events.Position) error) func(bus.Message) error {
 	return func(m bus.Message) error {
 		message, err := events.DecodeJournal(m.Data)
 		if err != nil {
-			return fmt.Errorf("message %d of journal %s: %w", m.Sequence, t.cfg.Log.Name(), err)
+			return fmt.Errorf("message %d of journal %s: %w", m.Sequence, a.cfg.Log.Name(), err)
 		}
 		if !message.Follows(previous) {
 			return fmt.Errorf("message %d of journal %s does not continue %v: %w",
-				m.Sequence, t.cfg.Log.Name(), previous.Position, ErrDiverged)
+				m.Sequence, a.cfg.Log.Name(), previous.Position, ErrDiverged)
 		}
 		previous = message.Ends()
 		if err := next(previous.Position); err != nil {
 			return err
 		}
-		if err := t.Room(ctx, len(m.Data)); err != nil {
+		if err := a.Room(ctx, len(m.Data)); err != nil {
 			return err
 		}
-		t.Logged(message, m.Sequence, len(m.Data))
-		t.Return(len(m.Data))
+		a.Logged(message, m.Sequence, len(m.Data))
+		a.Return(len(m.Data))
 		return nil
 	}
 }
 
 // repairHint is the first remedy for a journal that does not match its store. The host adds the alternatives.
-const repair = "bring back the newer files of the journal"
+const repairHint = "bring back the newer files of the journal"
 
 // lostTail returns the error for a log that ends before a mark that it is known to have reached.
-func (t *trimmer) lostTail(ctx context.Context, state bus.State, said string, until events.Mark, sequence uint64) error {
+func (t *trimmer) lostTail(ctx context.Context, state bus.State, evidence string, until events.Mark, sequence uint64) error {
 	ends := "is empty"
 	if state.Last >= state.First {
 		if end, err := t.markAt(ctx, state.Last); err == nil {
@@ -105,7 +105,7 @@ func (t *trimmer) lostTail(ctx context.Context, state bus.State, said string, un
 		}
 	}
 	return fmt.Errorf("journal %s %s (message %d), but %s at %v (message %d): %w; %s",
-		t.log.Name(), ends, state.Last, said, until.Position, sequence, ErrLostTail, repair)
+		t.log.Name(), ends, state.Last, evidence, until.Position, sequence, ErrLostTail, repairHint)
 }
 
 // checkReplayed rejects a log whose message at seq, if it still has one, does not end at mark: the log was rolled back
@@ -120,7 +120,7 @@ func (t *trimmer) checkReplayed(ctx context.Context, state bus.State, seq uint64
 		return err
 	case !found.Same(mark):
 		return fmt.Errorf("message %d of journal %s ends at %v (chain %v), where the copy here was checkpointed at %v (chain %v): %w; %s",
-			seq, t.log.Name(), found.Position, found.Chain, mark.Position, mark.Chain, ErrDiverged, repair)
+			seq, t.log.Name(), found.Position, found.Chain, mark.Position, mark.Chain, ErrDiverged, repairHint)
 	}
 	return nil
 }

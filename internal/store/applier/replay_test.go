@@ -324,7 +324,7 @@ func TestLogOlderThanWhatWasSafe(t *testing.T) {
 		t.Fatal(err)
 	}
 	r.open(owner)
-	if err := r.replica.Notes().NoteSafe(events.Mark{Position: r.mark.Position + 1, Chain: 7}, 8); err != nil {
+	if err := r.replica.Notes().RecordSafe(events.Mark{Position: r.mark.Position + 1, Chain: 7}, 8); err != nil {
 		t.Fatal(err)
 	}
 	if err := r.replica.Close(); err != nil {
@@ -358,7 +358,7 @@ func TestIdleCheckpoint(t *testing.T) {
 		{"more to come", much, much + 1, false},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			tail := &Applier{cfg: bounded, hurry: make(chan struct{}, 1)}
+			tail := &Applier{cfg: bounded, taskDue: make(chan struct{}, 1)}
 			tail.marks.Applied.Bytes, tail.marks.Logged.Bytes = c.applied, c.logged
 			began := time.Now()
 			if err := tail.awaitCheckpointDue(t.Context()); err != nil {
@@ -374,7 +374,7 @@ func TestIdleCheckpoint(t *testing.T) {
 // A restart that replays takes no checkpoint because of age, and one soon after.
 func TestNoCheckpointByAgeWhileReplaying(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		tail := &Applier{cfg: bounded, hurry: make(chan struct{}, 1)}
+		tail := &Applier{cfg: bounded, taskDue: make(chan struct{}, 1)}
 		tail.setReplaying(true)
 		due := make(chan error, 1)
 		go func() { due <- tail.awaitCheckpointDue(t.Context()) }()
@@ -405,11 +405,11 @@ func TestCheckpointBounds(t *testing.T) {
 		{true, CheckpointBytes - 1, false},
 		{true, CheckpointBytes, true},
 	} {
-		tail := &Applier{cfg: bounded, pace: pace{replaying: c.replaying}, hurry: make(chan struct{}, 1), checkpointDue: make(chan struct{}, 1)}
+		tail := &Applier{cfg: bounded, pacer: pacer{replaying: c.replaying}, taskDue: make(chan struct{}, 1), checkpointDue: make(chan struct{}, 1)}
 		it := item{message: &events.Batch{End: events.Mark{Bytes: c.bytes}}}
 		tail.queue = []item{it}
 		tail.applied([]item{it})
-		if got := len(tail.hurry) == 1 && tail.takeChore() == checkpointChore; got != c.hurry {
+		if got := len(tail.taskDue) == 1 && tail.takeTask() == checkpointTask; got != c.hurry {
 			t.Errorf("replaying %v, %d bytes: hurry is %v", c.replaying, c.bytes, got)
 		}
 	}

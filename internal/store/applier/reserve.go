@@ -9,83 +9,83 @@ import (
 )
 
 // reservation is a waiting call of Reserve.
-type roomWaiter struct{ bytes int } // not empty, so that each has its own address
+type reservation struct{ bytes int } // not empty, so that each has its own address
 
 // Reserve waits until n more bytes may be unapplied, and reserves them. The caller calls [Applier.Release] after
 // passing the bytes to Logged, or abandoning them. Callers are served in order of arrival. A single request larger than
 // the bound is granted when nothing else is unapplied or reserved. A run must be reserved as a whole, before its first
 // part is logged.
-func (t *Applier) Room(ctx context.Context, n int) error {
-	t.mu.Lock()
-	if t.failure == nil && len(t.line) == 0 && t.hasRoom(n) {
-		t.reserve(n)
-		t.mu.Unlock()
+func (a *Applier) Room(ctx context.Context, n int) error {
+	a.mu.Lock()
+	if a.failure == nil && len(a.reservations) == 0 && a.fits(n) {
+		a.addReserved(n)
+		a.mu.Unlock()
 		return nil
 	}
-	me := &roomWaiter{n}
-	t.line = append(t.line, me)
-	t.mu.Unlock()
-	defer t.leave(me)
-	return t.wait(ctx, func() bool {
+	r := &reservation{n}
+	a.reservations = append(a.reservations, r)
+	a.mu.Unlock()
+	defer a.dequeue(r)
+	return a.wait(ctx, func() bool {
 		switch {
-		case t.line[0] != me:
+		case a.reservations[0] != r:
 			return false
-		case !t.hasRoom(n):
-			t.wanted = t.lastSeq
-			signal(t.syncWanted)
+		case !a.fits(n):
+			a.wanted = a.lastSeq
+			signal(a.syncWanted)
 			return false
 		}
-		t.reserve(n)
+		a.addReserved(n)
 		return true
 	})
 }
 
 // ReserveAhead is [Applier.Reserve] for a caller that blocks all other writers from using their reservations. It
 // neither queues after them nor counts their reservations, because it would then wait for itself.
-func (t *Applier) RoomAhead(ctx context.Context, n int) error {
-	return t.wait(ctx, func() bool {
-		if t.unapplied > 0 && t.unapplied+n > UnappliedBytesMax {
-			t.wanted = t.lastSeq
-			signal(t.syncWanted)
+func (a *Applier) RoomAhead(ctx context.Context, n int) error {
+	return a.wait(ctx, func() bool {
+		if a.unapplied > 0 && a.unapplied+n > UnappliedBytesMax {
+			a.wanted = a.lastSeq
+			signal(a.syncWanted)
 			return false
 		}
-		t.reserve(n)
+		a.addReserved(n)
 		return true
 	})
 }
 
 // dequeue removes a waiting reservation, and wakes the next.
-func (t *Applier) leave(me *roomWaiter) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.line = slices.DeleteFunc(t.line, func(w *roomWaiter) bool { return w == me })
-	t.announce()
+func (a *Applier) dequeue(r *reservation) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.reservations = slices.DeleteFunc(a.reservations, func(w *reservation) bool { return w == r })
+	a.broadcast()
 }
 
 // fits reports whether n more bytes can be reserved. mu is held.
-func (t *Applier) hasRoom(n int) bool {
-	used := t.unapplied + t.reserved
+func (a *Applier) fits(n int) bool {
+	used := a.unapplied + a.reserved
 	return used+n <= UnappliedBytesMax || used == 0
 }
 
 // addReserved changes the reserved bytes by n. mu is held.
-func (t *Applier) reserve(n int) {
-	t.reserved += n
-	t.tellUnderway()
+func (a *Applier) addReserved(n int) {
+	a.reserved += n
+	a.updateAccount()
 }
 
 // Reserved returns how many bytes are reserved and not yet released.
-func (t *Applier) Promised() int {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return t.reserved
+func (a *Applier) Promised() int {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.reserved
 }
 
 // RequestTrim asks for space in the log: an immediate checkpoint, and a trim of everything that is not needed.
-func (t *Applier) Press() {
-	t.pressed.Store(true)
-	signal(t.trimDue)
-	t.Hurry()
+func (a *Applier) Press() {
+	a.trimRequested.Store(true)
+	signal(a.trimDue)
+	a.Hurry()
 }
 
 const (
@@ -97,53 +97,53 @@ const (
 )
 
 // enqueue queues messages to be applied. mu is held.
-func (t *Applier) enqueue(items ...item) {
-	t.queue = append(t.queue, items...)
+func (a *Applier) enqueue(items ...item) {
+	a.queue = append(a.queue, items...)
 	for _, it := range items {
-		t.unapplied += it.bytes
-		t.files += it.files
+		a.unapplied += it.bytes
+		a.files += it.files
 	}
-	t.tellUnderway()
+	a.updateAccount()
 }
 
 // fileOverhead returns the space that a message's entries may take in files beyond their data.
-func (t *Applier) inFiles(m events.JournalMessage) int {
+func (a *Applier) fileOverhead(m events.JournalMessage) int {
 	if b, ok := m.(*events.Batch); ok {
-		return len(b.Entries)*edgeBytes + t.cfg.Replica.Growth(b.Entries...)
+		return len(b.Entries)*edgeBytes + a.cfg.Replica.Growth(b.Entries...)
 	}
 	return 0
 }
 
 // AddGrowth accounts for n bytes by which images' files will grow because of entries on their way to the log. A
 // negative n undoes that, once the entries are logged or abandoned.
-func (t *Applier) Grow(n int) {
+func (a *Applier) Grow(n int) {
 	if n == 0 {
 		return
 	}
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.files += n
-	t.tellUnderway()
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.files += n
+	a.updateAccount()
 }
 
 // updateAccount reports how much this directory has yet to write: reserved bytes to the log and to an image, logged
 // bytes to an image, and the records of applied entries to the next checkpoint. After the applier has ended, that is
 // zero. mu is held.
-func (t *Applier) tellUnderway() {
-	if t.failure != nil {
-		t.account.Set(0)
+func (a *Applier) updateAccount() {
+	if a.failure != nil {
+		a.account.Set(0)
 		return
 	}
-	records := (t.marks.Applied.Entries - min(t.marks.Committed.Entries, t.marks.Applied.Entries)) * recordBytes
-	t.account.Set(int64(2*t.reserved+t.unapplied+t.files) + int64(records))
+	records := (a.marks.Applied.Entries - min(a.marks.Committed.Entries, a.marks.Applied.Entries)) * recordBytes
+	a.account.Set(int64(2*a.reserved+a.unapplied+a.files) + int64(records))
 }
 
 // Release releases n bytes of a reservation.
-func (t *Applier) Return(n int) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.reserve(-n)
-	if len(t.line) > 0 {
-		t.announce()
+func (a *Applier) Return(n int) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.addReserved(-n)
+	if len(a.reservations) > 0 {
+		a.broadcast()
 	}
 }

@@ -234,8 +234,8 @@ func TestLargeRequestIsNotStarved(t *testing.T) {
 	if err := <-large; err != nil {
 		t.Error(err)
 	}
-	if err := tail.Room(impatient, 1); !errors.Is(err, context.Canceled) || len(tail.line) != 0 {
-		t.Errorf("no room is left, %d wait: %v", len(tail.line), err)
+	if err := tail.Room(impatient, 1); !errors.Is(err, context.Canceled) || len(tail.reservations) != 0 {
+		t.Errorf("no room is left, %d wait: %v", len(tail.reservations), err)
 	}
 }
 

@@ -24,7 +24,7 @@ const (
 type place struct {
 	seq uint64
 	// previous is the end of the message before it, or zero if that was outside the searched range.
-	behind events.Mark
+	previous events.Mark
 }
 
 // search returns the place before the first message in [first, end) for which before is false, or end if there is none.

@@ -17,32 +17,32 @@ import (
 const trimStep = 16 << 20
 
 // trimStepUrgent is trimStep while a writer waits for space in the log.
-const trimStepPressed = 1 << 20
+const trimStepUrgent = 1 << 20
 
 // trimmer drops the oldest messages of the log. The messages themselves are the only index, so it finds the cut by
 // bisection between the nearest landmarks.
 type trimmer struct {
-	log   *bus.Log
-	below func() events.Position
-	keep  func() (from events.Position, room uint64)
+	log     *bus.Log
+	below   func() events.Position
+	history func() (from events.Position, room uint64)
 	// bytes is the history's byte count at the last cut, or where that cut would have been without retained history.
 	bytes uint64
 	// needed is what the clients needed at the last check, and retention the history that was wanted then.
-	needed events.Position
-	wish   wish
+	needed    events.Position
+	retention retention
 
 	landmarks landmarks
 }
 
 // moved reports whether, since the last check, the clients need less or the history must change.
 func (t *trimmer) moved() bool {
-	return t.below != nil && (t.below() > t.needed || t.wished() != t.wish || t.log.Crowded())
+	return t.below != nil && (t.below() > t.needed || t.wantedRetention() != t.retention || t.log.Crowded())
 }
 
 // settled reports whether nothing more can be trimmed before the next checkpoint: no client limited the last trim, and
 // there is no history, which also depends on time and disk space.
 func (t *trimmer) settled(committed events.Mark) bool {
-	return t.below == nil || t.needed >= committed.Position && t.wish == wish{} && t.log.Kept() == 0
+	return t.below == nil || t.needed >= committed.Position && t.retention == retention{} && t.log.Kept() == 0
 }
 
 // trim drops the messages that are below every consumer's commit position, are at least [natsd.TrimSlack] before this
@@ -51,10 +51,10 @@ func (t *trimmer) trim(ctx context.Context, committed events.Mark, step uint64) 
 	if t.below == nil {
 		return nil
 	}
-	before := t.wish
-	t.needed, t.wish = t.below(), t.wished()
-	keeps := t.wish.from != 0 || t.log.Kept() > 0
-	urgent := keeps && (t.wish != before || t.wish.from == 0 || t.log.Crowded() || t.guessed())
+	before := t.retention
+	t.needed, t.retention = t.below(), t.wantedRetention()
+	keeps := t.retention.from != 0 || t.log.Kept() > 0
+	urgent := keeps && (t.retention != before || t.retention.from == 0 || t.log.Crowded() || t.historyEstimated())
 	if !urgent && committed.Bytes < t.bytes+natsd.TrimSlack+step {
 		return nil
 	}
@@ -71,22 +71,22 @@ func (t *trimmer) trim(ctx context.Context, committed events.Mark, step uint64) 
 		return t.trimHistory(ctx, state, unneeded)
 	}
 	cut, err := t.search(ctx, first, end, nearEnd, unneeded)
-	if err != nil || cut.behind.Bytes < t.bytes+step {
+	if err != nil || cut.previous.Bytes < t.bytes+step {
 		return err
 	}
 	if err := t.log.Trim(ctx, cut.seq); err != nil {
 		return err
 	}
-	t.bytes = cut.behind.Bytes
+	t.bytes = cut.previous.Bytes
 	return t.log.Keep(ctx, 0, 0) // release any space still granted for history
 }
 
 // BetweenTrims calls f while no trim runs, with the position after which the log is complete, and returns f's error. If
 // f registers a consumer at or after that position, the next trim respects it.
-func (t *Applier) BetweenTrims(ctx context.Context, f func(begins events.Position) error) error {
-	t.trimming.Lock()
-	defer t.trimming.Unlock()
-	begins, err := t.begins(ctx)
+func (a *Applier) BetweenTrims(ctx context.Context, f func(begins events.Position) error) error {
+	a.trimming.Lock()
+	defer a.trimming.Unlock()
+	begins, err := a.logStart(ctx)
 	if err != nil {
 		return err
 	}
@@ -94,20 +94,20 @@ func (t *Applier) BetweenTrims(ctx context.Context, f func(begins events.Positio
 }
 
 // LogStart returns the position after which the log is complete.
-func (t *Applier) Begins(ctx context.Context) (events.Position, error) {
-	t.trimming.Lock()
-	defer t.trimming.Unlock()
-	return t.begins(ctx)
+func (a *Applier) Begins(ctx context.Context) (events.Position, error) {
+	a.trimming.Lock()
+	defer a.trimming.Unlock()
+	return a.logStart(ctx)
 }
 
 // logStart is LogStart for a caller that holds trimming.
-func (t *Applier) begins(ctx context.Context) (events.Position, error) {
-	logged := t.Marks().Logged.Position
-	state, err := t.cfg.Log.State(ctx)
+func (a *Applier) logStart(ctx context.Context) (events.Position, error) {
+	logged := a.Marks().Logged.Position
+	state, err := a.cfg.Log.State(ctx)
 	if err != nil || state.Last < state.First {
 		return logged, err
 	}
-	message, err := t.trimmer.messageAt(ctx, state.First)
+	message, err := a.trimmer.messageAt(ctx, state.First)
 	if err != nil {
 		return 0, err
 	}
@@ -116,27 +116,27 @@ func (t *Applier) begins(ctx context.Context) (events.Position, error) {
 }
 
 // retention is a result of [Config.History].
-type wish struct {
-	from events.Position
-	room uint64
+type retention struct {
+	from  events.Position
+	bytes uint64
 }
 
-func (t *trimmer) wished() wish {
-	if t.keep == nil {
-		return wish{}
+func (t *trimmer) wantedRetention() retention {
+	if t.history == nil {
+		return retention{}
 	}
-	switch from, room := t.keep(); {
+	switch from, bytes := t.history(); {
 	case from == 0:
-		return wish{}
-	case room == 0:
-		return wish{from, math.MaxUint64}
+		return retention{}
+	case bytes == 0:
+		return retention{from, math.MaxUint64}
 	default:
-		return wish{from, room}
+		return retention{from, bytes}
 	}
 }
 
 // historyEstimated reports whether the size of the history is still only estimated, as it is after the log is opened.
-func (t *trimmer) guessed() bool { return t.log.Kept() > 0 && t.log.KeptBelow() == 0 }
+func (t *trimmer) historyEstimated() bool { return t.log.Kept() > 0 && t.log.KeptBelow() == 0 }
 
 // trimHistory determines how much of the log is history, and trims the part that is not wanted or does not fit.
 //
@@ -146,7 +146,7 @@ func (t *trimmer) trimHistory(ctx context.Context, state bus.State, unneeded fun
 	if state.Last < state.First {
 		return t.log.Keep(ctx, 0, 0)
 	}
-	s, err := t.scale(ctx, state)
+	s, err := t.newEstimator(ctx, state)
 	if err != nil {
 		return err
 	}
@@ -156,18 +156,18 @@ func (t *trimmer) trimHistory(ctx context.Context, state bus.State, unneeded fun
 	}
 	has := s.before(end)
 	cut, err := t.search(ctx, state.First, end.seq, nearFirst, func(seq uint64, m events.Mark) bool {
-		return unneeded(seq, m) && (t.wish.from == 0 || m.Position < t.wish.from)
+		return unneeded(seq, m) && (t.retention.from == 0 || m.Position < t.retention.from)
 	})
 	if err != nil {
 		return err
 	}
-	room, err := t.log.Grant(ctx, has, min(has-s.before(cut), t.wish.room))
+	granted, err := t.log.Grant(ctx, has, min(has-s.before(cut), t.retention.bytes))
 	if err != nil {
 		return err
 	}
-	if has-s.before(cut) > room {
+	if has-s.before(cut) > granted {
 		further, err := t.search(ctx, cut.seq, end.seq, nearFirst, func(seq uint64, m events.Mark) bool {
-			return unneeded(seq, m) && has-s.before(place{seq + 1, m})+events.MessageBytesMax > room
+			return unneeded(seq, m) && has-s.before(place{seq + 1, m})+events.MessageBytesMax > granted
 		})
 		if err != nil {
 			return err
@@ -178,16 +178,16 @@ func (t *trimmer) trimHistory(ctx context.Context, state bus.State, unneeded fun
 	}
 	// The estimate remains until the clients are known, and while one needs messages that must have been history.
 	_, limit := t.log.Size()
-	stands := t.guessed() && t.log.Kept() > has && (t.needed == 0 || limit > 0 && state.Bytes-has > limit)
+	keepEstimate := t.historyEstimated() && t.log.Kept() > has && (t.needed == 0 || limit > 0 && state.Bytes-has > limit)
 	if cut.seq > state.First {
 		if err := t.log.Trim(ctx, cut.seq); err != nil {
 			return err
 		}
 	}
-	if stands {
+	if keepEstimate {
 		return nil
 	}
-	t.bytes = max(t.bytes, end.behind.Bytes)
+	t.bytes = max(t.bytes, end.previous.Bytes)
 	return t.log.Keep(ctx, end.seq, has-s.before(cut))
 }
 
@@ -196,39 +196,39 @@ func (t *trimmer) historyEnd(ctx context.Context, state bus.State, unneeded func
 	known := min(max(state.First, t.log.KeptBelow()), state.Last+1)
 	end, err := t.search(ctx, known, state.Last+1, nearEnd, unneeded)
 	if err == nil && end.seq == known && known > state.First {
-		end.behind, err = t.markAt(ctx, known-1)
+		end.previous, err = t.markAt(ctx, known-1)
 	}
 	return end, err
 }
 
 // sizeEstimator derives sizes in the log from marks, which count only the bytes of entries. The overhead is about the
 // same for each message.
-type scale struct {
-	state bus.State
-	last  events.Mark
-	rest  float64 // bytes per message
+type sizeEstimator struct {
+	state    bus.State
+	last     events.Mark
+	overhead float64 // bytes per message
 }
 
-func (t *trimmer) scale(ctx context.Context, state bus.State) (scale, error) {
+func (t *trimmer) newEstimator(ctx context.Context, state bus.State) (sizeEstimator, error) {
 	m, err := t.log.Get(ctx, state.First)
 	if err != nil {
-		return scale{}, err
+		return sizeEstimator{}, err
 	}
 	first, err := events.DecodeJournal(m.Data)
 	if err != nil {
-		return scale{}, fmt.Errorf("message %d: %w", state.First, err)
+		return sizeEstimator{}, fmt.Errorf("message %d: %w", state.First, err)
 	}
 	last, err := t.markAt(ctx, state.Last)
-	rest := state.Bytes - min(state.Bytes, uint64(len(m.Data))+last.Bytes-first.Ends().Bytes)
-	return scale{state, last, float64(rest) / float64(state.Last+1-state.First)}, err
+	overhead := state.Bytes - min(state.Bytes, uint64(len(m.Data))+last.Bytes-first.Ends().Bytes)
+	return sizeEstimator{state, last, float64(overhead) / float64(state.Last+1-state.First)}, err
 }
 
 // before returns how many bytes of the log lie before a place.
-func (s scale) before(p place) uint64 {
+func (s sizeEstimator) before(p place) uint64 {
 	if p.seq <= s.state.First {
 		return 0
 	}
-	after := s.last.Bytes - p.behind.Bytes + uint64(s.rest*float64(s.state.Last+1-p.seq))
+	after := s.last.Bytes - p.previous.Bytes + uint64(s.overhead*float64(s.state.Last+1-p.seq))
 	return s.state.Bytes - min(s.state.Bytes, after)
 }
 
@@ -252,7 +252,7 @@ type landmark struct {
 }
 
 // record must be called with messages in log order.
-func (l *landmarks) note(seq uint64, ends events.Mark) {
+func (l *landmarks) record(seq uint64, ends events.Mark) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if n := len(l.all); n > 0 && ends.Bytes < l.all[n-1].ends.Bytes+landmarkBytes {

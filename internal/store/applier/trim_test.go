@@ -224,7 +224,7 @@ func TestLandmarksNarrowASearch(t *testing.T) {
 	const apart, last = 4, 4 * (landmarksMax + 10) // messages
 	var l landmarks
 	for seq := uint64(1); seq <= last; seq++ {
-		l.note(seq, events.Mark{Position: events.Position(seq), Bytes: seq * landmarkBytes / apart})
+		l.record(seq, events.Mark{Position: events.Position(seq), Bytes: seq * landmarkBytes / apart})
 	}
 	if len(l.all) != landmarksMax {
 		t.Fatalf("%d are kept", len(l.all))

@@ -20,7 +20,7 @@ func writes(from, to *node) (n int) {
 // decide says what a site that stands at a does about a source that stands at b, and checks
 // that against what is so: entries are never given up, and where both sides have some that is always
 // seen.
-func decide(t *testing.T, a, b *node, forgotA, forgotB int, source Authority) Verdict {
+func decide(t *testing.T, a, b *node, forgotA, forgotB int, source Authority) Decision {
 	t.Helper()
 	ours, theirs := history(a, forgotA), history(b, forgotB)
 	got := Decide(ours, theirs, Compare(ours, theirs), source)
@@ -51,7 +51,7 @@ func decide(t *testing.T, a, b *node, forgotA, forgotB int, source Authority) Ve
 // In random trees of histories, entries are never given up, a split brain is always seen, and
 // claims alone are no split brain.
 func TestVerdictsAgainstTree(t *testing.T) {
-	seen := map[Verdict]int{}
+	seen := map[Decision]int{}
 	for seed := range seeded.Each(t, 150) {
 		w := newWorld(seed, 3)
 		for range 150 {
@@ -62,7 +62,7 @@ func TestVerdictsAgainstTree(t *testing.T) {
 			seen[decide(t, a, b, w.rand.IntN(6), w.rand.IntN(6), source)]++
 		}
 	}
-	for _, verdict := range []Verdict{Follow, GiveUp, Await, Parted, Forgotten, Foreign} {
+	for _, verdict := range []Decision{Follow, GiveUp, Await, Parted, Forgotten, Foreign} {
 		if seen[verdict] < 100 {
 			t.Errorf("%s came %d times: the test does not test it", verdict, seen[verdict])
 		}
@@ -132,7 +132,7 @@ func TestClaimsOverALivingOwner(t *testing.T) {
 		name   string
 		claim  func(*world)
 		source Authority
-		want   Verdict
+		want   Decision
 	}{
 		{"by force, over the primary", func(w *world) { w.claim(1, events.TagForced) }, Owns, GiveUp},
 		{"by force, behind a follower of the primary", func(w *world) { w.claim(1, events.TagForced) }, Hears, GiveUp},

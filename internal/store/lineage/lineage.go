@@ -65,7 +65,7 @@ func Compare(ours, theirs History) Relation {
 	case there == yes:
 		return relation(Ahead, ours, theirs, theirs.End, true)
 	case here == no && there == no:
-		common, exact := parting(ours, theirs)
+		common, exact := divergencePoint(ours, theirs)
 		return relation(Diverged, ours, theirs, common, exact)
 	}
 	return relation(Unknown, ours, theirs, events.Mark{}, false)
@@ -78,13 +78,13 @@ func (h History) Covers(other History) bool {
 }
 
 func relation(kind Kind, ours, theirs History, common events.Mark, exact bool) Relation {
-	return Relation{kind, common, exact, ours.behind(common), theirs.behind(common)}
+	return Relation{kind, common, exact, ours.after(common), theirs.after(common)}
 }
 
 // ClaimsOnly reports whether the suffix has no entries, so that it leaves the images unchanged.
-func (r Rest) ClaimsOnly() bool {
-	lost := slices.ContainsFunc(r.Tags, func(t events.TagClaimed) bool { return t.Reason == events.TagLost })
-	return r.Entries == 0 && r.Bytes == 0 && !lost
+func (s Rest) ClaimsOnly() bool {
+	lost := slices.ContainsFunc(s.Tags, func(t events.TagClaimed) bool { return t.Reason == events.TagLost })
+	return s.Entries == 0 && s.Bytes == 0 && !lost
 }
 
 // answer is a three-valued result, because part of a history may be forgotten.
@@ -122,7 +122,7 @@ func (h History) contains(p point) answer {
 		if i > 0 {
 			return no // all tags from the first known one on are known
 		}
-		return h.forgotten(p.mark)
+		return h.containsForgotten(p.mark)
 	}
 	claim, exit := h.Tags[i].Mark, h.exit(i)
 	switch {
@@ -140,7 +140,7 @@ func (h History) contains(p point) answer {
 
 // containsForgotten is contains for a mark whose tag precedes the first known one. Tags only grow, so the history has
 // nothing between that first tag and the mark that it continues.
-func (h History) forgotten(m events.Mark) answer {
+func (h History) containsForgotten(m events.Mark) answer {
 	last := h.End
 	if len(h.Tags) > 0 {
 		last = h.Tags[0].Predecessor
@@ -169,7 +169,7 @@ func (h History) exit(i int) events.Mark {
 }
 
 // after returns the part of a history after one of its marks.
-func (h History) behind(m events.Mark) Rest {
+func (h History) after(m events.Mark) Rest {
 	i, _ := h.find(m.Position.Tag() + 1)
 	return Rest{
 		Tags:    slices.Clone(h.Tags[i:]),
@@ -179,7 +179,7 @@ func (h History) behind(m events.Mark) Rest {
 }
 
 // divergencePoint returns the last mark that two diverged histories have in common.
-func parting(ours, theirs History) (common events.Mark, exact bool) {
+func divergencePoint(ours, theirs History) (common events.Mark, exact bool) {
 	for i := len(ours.Tags) - 1; i >= 0; i-- {
 		j, found := theirs.find(ours.Tags[i].Tag)
 		if !found || !theirs.Tags[j].Mark.Same(ours.Tags[i].Mark) {
@@ -196,15 +196,15 @@ func parting(ours, theirs History) (common events.Mark, exact bool) {
 		}
 		return ours.Tags[i].Mark, false // one tag with two histories, which no correct writer produces
 	}
-	if m, ok := leaves(ours, theirs); ok {
+	if m, ok := branchesOff(ours, theirs); ok {
 		return m, true
 	}
-	return leaves(theirs, ours)
+	return branchesOff(theirs, ours)
 }
 
 // branchesOff returns the mark that h's first known tag continues, if other contains that mark and continues
 // differently.
-func leaves(h, other History) (events.Mark, bool) {
+func branchesOff(h, other History) (events.Mark, bool) {
 	if len(h.Tags) == 0 {
 		return events.Mark{}, false
 	}
@@ -216,18 +216,18 @@ func leaves(h, other History) (events.Mark, bool) {
 }
 
 // Decision is what a copy does about a source that it is to follow.
-type Verdict string
+type Decision string
 
 // The decisions, as seen from the copy, which is called ours.
 const (
-	Follow Verdict = "follow"
+	Follow Decision = "follow"
 	// Rewind means that the copy first drops its history after the common mark. That consists only of claims, so its
 	// images do not change.
-	GiveUp    Verdict = "give_up"
-	Await     Verdict = "await" // the source must first catch up with the copy
-	Parted    Verdict = "parted"
-	Forgotten Verdict = "forgotten" // the tags that would decide are forgotten
-	Foreign   Verdict = "foreign"   // it is another directory of that name
+	GiveUp    Decision = "give_up"
+	Await     Decision = "await" // the source must first catch up with the copy
+	Parted    Decision = "parted"
+	Forgotten Decision = "forgotten" // the tags that would decide are forgotten
+	Foreign   Decision = "foreign"   // it is another directory of that name
 )
 
 // Authority is a source's relation to the primary.
@@ -245,7 +245,7 @@ const (
 // Only entries can be lost, never claims that no entry follows. So if two histories have diverged by claims alone, a
 // primary's wins, else the one with more entries, else the one with later claims. That is a total order of histories
 // ([Less]), so copies that follow each other converge on one, and none oscillates.
-func Decide(ours, theirs History, r Relation, source Authority) Verdict {
+func Decide(ours, theirs History, r Relation, source Authority) Decision {
 	switch r.Kind {
 	case Same, Behind:
 		return Follow
@@ -262,7 +262,7 @@ func Decide(ours, theirs History, r Relation, source Authority) Verdict {
 
 // ahead decides about a source whose history is a prefix of ours. It may soon receive, or apply, what its owner has
 // added since. It never receives claims that another site made over that owner.
-func ahead(theirs History, r Relation, source Authority) Verdict {
+func ahead(theirs History, r Relation, source Authority) Decision {
 	owner := theirs.owner()
 	switch {
 	case source > Alone && owner != "" && r.Ours.ClaimsOnly() && r.Ours.startsElsewhere(owner):
@@ -273,7 +273,7 @@ func ahead(theirs History, r Relation, source Authority) Verdict {
 	return Await
 }
 
-func diverged(ours, theirs History, r Relation, source Authority) Verdict {
+func diverged(ours, theirs History, r Relation, source Authority) Decision {
 	switch {
 	case !r.Exact:
 		return Parted
@@ -286,7 +286,7 @@ func diverged(ours, theirs History, r Relation, source Authority) Verdict {
 }
 
 // startsElsewhere reports whether the first of the tags was claimed by another site.
-func (r Rest) startsElsewhere(site string) bool { return len(r.Tags) > 0 && r.Tags[0].Site != site }
+func (s Rest) startsElsewhere(site string) bool { return len(s.Tags) > 0 && s.Tags[0].Site != site }
 
 // owner returns the site that claimed a history's last tag, or "" if that was a demotion.
 func (h History) owner() string {

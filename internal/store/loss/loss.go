@@ -42,7 +42,7 @@ type record struct {
 type group struct {
 	loss     atomic.Pointer[record]
 	sessions int
-	told     bool
+	reported bool
 }
 
 // Tracker stores the losses that are yet to be reported to guests. Its methods may be called concurrently.
@@ -58,94 +58,94 @@ type Ledger struct {
 
 // Open loads the tracker of a folder. Its file exists only while there are losses.
 func Open(fsys vfs.FS, folder string, log *slog.Logger) (*Ledger, error) {
-	l := &Ledger{fs: fsys, file: filepath.Join(folder, "losses.json"), log: log, groups: map[Image]*group{}}
+	t := &Ledger{fs: fsys, file: filepath.Join(folder, "losses.json"), log: log, groups: map[Image]*group{}}
 	var all []record
-	switch text, err := vfs.ReadWhole(fsys, l.file); {
+	switch text, err := vfs.ReadWhole(fsys, t.file); {
 	case errors.Is(err, fs.ErrNotExist):
 	case err != nil:
 		return nil, err
 	case json.Unmarshal(text, &all) != nil:
-		return nil, fault.New(fault.Corrupt, "%s is damaged, and named images that have lost writes: shut this host's guests down, then remove the file", l.file)
+		return nil, fault.New(fault.Corrupt, "%s is damaged, and named images that have lost writes: shut this host's guests down, then remove the file", t.file)
 	}
 	for _, r := range all {
-		l.groupOf(r.Image).loss.Store(&r)
+		t.groupOf(r.Image).loss.Store(&r)
 	}
-	return l, nil
+	return t, nil
 }
 
-func (l *Ledger) groupOf(image Image) *group {
-	if l.groups[image] == nil {
-		l.groups[image] = &group{}
+func (t *Ledger) groupOf(image Image) *group {
+	if t.groups[image] == nil {
+		t.groups[image] = &group{}
 	}
-	return l.groups[image]
+	return t.groups[image]
 }
 
 // Record makes the sessions of an image fail, even if it returns an error because it cannot store the loss. at is the
 // journal's position at the time of the loss.
-func (l *Ledger) Record(image Image, at events.Position, reason string) error {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.groupOf(image).loss.CompareAndSwap(nil, &record{image, at, reason}) {
-		l.log.Error("an image gives errors until its guest has been told of a loss", "image_id", image.ID, "reason", reason)
-		l.unsaved = true
+func (t *Ledger) Record(image Image, at events.Position, reason string) error {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.groupOf(image).loss.CompareAndSwap(nil, &record{image, at, reason}) {
+		t.log.Error("an image gives errors until its guest has been told of a loss", "image_id", image.ID, "reason", reason)
+		t.unsaved = true
 	}
-	return l.save()
+	return t.save()
 }
 
 // join registers a session. cleared is the position of the image's last clear.
-func (l *Ledger) join(image Image, cleared events.Position) *group {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if r := l.groupOf(image).loss.Load(); r != nil && cleared > r.At {
-		delete(l.groups, image)
-		l.unsaved = true
+func (t *Ledger) join(image Image, cleared events.Position) *group {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if r := t.groupOf(image).loss.Load(); r != nil && cleared > r.At {
+		delete(t.groups, image)
+		t.unsaved = true
 	}
-	l.trySave()
-	g := l.groupOf(image)
+	t.trySave()
+	g := t.groupOf(image)
 	g.sessions++
 	return g
 }
 
 // leave unregisters a session.
-func (l *Ledger) leave(image Image, g *group, gotError, broken bool) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
+func (t *Ledger) leave(image Image, g *group, gotError, broken bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
 	switch g.sessions--; {
 	case gotError && !broken:
-		g.told = true
+		g.reported = true
 	case broken && !gotError: // its client has not seen the error, and may reconnect
-		g.told = false
+		g.reported = false
 	}
-	if lost := g.loss.Load() != nil; g.sessions == 0 && l.groups[image] == g && (g.told || !lost) {
-		delete(l.groups, image)
-		l.unsaved = l.unsaved || lost
+	if lost := g.loss.Load() != nil; g.sessions == 0 && t.groups[image] == g && (g.reported || !lost) {
+		delete(t.groups, image)
+		t.unsaved = t.unsaved || lost
 	}
-	l.trySave()
+	t.trySave()
 }
 
-func (l *Ledger) trySave() {
-	if err := l.save(); err != nil {
-		l.log.Error("the stored losses are out of date", "error", err)
+func (t *Ledger) trySave() {
+	if err := t.save(); err != nil {
+		t.log.Error("the stored losses are out of date", "error", err)
 	}
 }
 
-func (l *Ledger) save() (err error) {
-	if !l.unsaved {
+func (t *Ledger) save() (err error) {
+	if !t.unsaved {
 		return nil
 	}
 	var all []*record
-	for _, g := range l.groups {
+	for _, g := range t.groups {
 		if r := g.loss.Load(); r != nil {
 			all = append(all, r)
 		}
 	}
 	if len(all) == 0 {
-		err = errors.Join(l.fs.RemoveAll(l.file), l.fs.SyncDir(filepath.Dir(l.file)))
+		err = errors.Join(t.fs.RemoveAll(t.file), t.fs.SyncDir(filepath.Dir(t.file)))
 	} else {
 		text, _ := json.Marshal(all) // plain data always encode
-		err = vfs.WriteWhole(l.fs, l.file, text)
+		err = vfs.WriteWhole(t.fs, t.file, text)
 	}
-	if l.unsaved = err != nil; l.unsaved {
+	if t.unsaved = err != nil; t.unsaved {
 		return fmt.Errorf("store losses: %w", err)
 	}
 	return nil
@@ -154,15 +154,15 @@ func (l *Ledger) save() (err error) {
 // session is a device that fails once its image has a loss.
 type session struct {
 	nbd.Device
-	ledger           *Ledger
+	tracker          *Ledger
 	image            Image
 	group            *group
 	gotError, broken atomic.Bool
 }
 
 // Guard makes a session on an image fail after a loss. cleared is the position of the image's last clear, or zero.
-func (l *Ledger) Guard(device nbd.Device, image Image, cleared events.Position) nbd.Device {
-	return &session{Device: device, ledger: l, image: image, group: l.join(image, cleared)}
+func (t *Ledger) Guard(device nbd.Device, image Image, cleared events.Position) nbd.Device {
+	return &session{Device: device, tracker: t, image: image, group: t.join(image, cleared)}
 }
 
 // result returns the error for the client: the loss if there is one, else err.
@@ -227,6 +227,6 @@ func (s *session) Abandon() {
 
 // Close implements [nbd.Device].
 func (s *session) Close(ctx context.Context) error {
-	s.ledger.leave(s.image, s.group, s.gotError.Load(), s.broken.Load()) // first: the client may open the image again at once
+	s.tracker.leave(s.image, s.group, s.gotError.Load(), s.broken.Load()) // first: the client may open the image again at once
 	return s.Device.Close(ctx)
 }

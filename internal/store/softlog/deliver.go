@@ -20,9 +20,9 @@ import (
 const (
 	// lingerTimeout is how long a connection waits for further writes. Then it leaves, so that an idle soft master costs
 	// nothing, and no recovery waits for it.
-	lingerTime = time.Second
+	lingerTimeout = time.Second
 	// attachTimeout bounds an attach that an owner has accepted, which may have to wait for its journal.
-	attachTime = 10 * time.Second
+	attachTimeout = 10 * time.Second
 )
 
 // Deliverer delivers the writes of a log to the directory's owner, as one of its clients.
@@ -37,22 +37,22 @@ type Courier struct {
 
 // Deliver runs one connection to the owner. It delivers the writes of the log's oldest epoch, and leaves when no more
 // arrive.
-func (c *Courier) Visit(ctx context.Context) error {
-	l, req := c.Log, c.Request
-	req.Protocol, req.Standing.Line = clientproto.Protocol, l.line
+func (d *Courier) Visit(ctx context.Context) error {
+	l, req := d.Log, d.Request
+	req.Protocol, req.Standing.Line = clientproto.Protocol, l.epoch
 	if w := l.oldest(); w != nil {
-		req.Standing.Line = w.Line
+		req.Standing.Line = w.Epoch
 	}
 	if err := l.Sync(); err != nil { // a new epoch makes the owner forget the last one's outcomes
 		return err
 	}
-	conn, reply, err := c.dial(ctx, req)
+	conn, reply, err := d.dial(ctx, req)
 	if err != nil {
 		return err
 	}
 	defer conn.Close()
 	defer context.AfterFunc(ctx, conn.Close)()
-	if err := c.settle(req.Standing.Line, reply.Last, reply.Outcomes, reply.Standing.Seen); err != nil {
+	if err := d.settle(req.Standing.Line, reply.Last, reply.Outcomes, reply.Standing.Seen); err != nil {
 		return err
 	}
 	if err := call(conn, clientproto.Recovered); err != nil { // it has nothing to replay, and other clients go first
@@ -60,7 +60,7 @@ func (c *Courier) Visit(ctx context.Context) error {
 	}
 	data := make([]byte, events.PayloadMax)
 	for {
-		lingering, cancel := context.WithTimeout(ctx, lingerTime)
+		lingering, cancel := context.WithTimeout(ctx, lingerTimeout)
 		l.AwaitUndelivered(lingering)
 		cancel()
 		batch, err := l.batch(req.Standing.Line)
@@ -72,7 +72,7 @@ func (c *Courier) Visit(ctx context.Context) error {
 		}
 		outcomes, err := exchange(conn, batch, data)
 		if err == nil {
-			err = c.settle(req.Standing.Line, batch[len(batch)-1].Number, outcomes, outcomes[len(outcomes)-1].Version)
+			err = d.settle(req.Standing.Line, batch[len(batch)-1].Number, outcomes, outcomes[len(outcomes)-1].Version)
 		}
 		if err != nil {
 			return err
@@ -80,12 +80,12 @@ func (c *Courier) Visit(ctx context.Context) error {
 	}
 }
 
-func (c *Courier) dial(ctx context.Context, req api.AttachRequest) (conn *transport.Conn, reply api.AttachReply, err error) {
-	ctx, cancel := context.WithTimeout(ctx, attachTime)
+func (d *Courier) dial(ctx context.Context, req api.AttachRequest) (conn *transport.Conn, reply api.AttachReply, err error) {
+	ctx, cancel := context.WithTimeout(ctx, attachTimeout)
 	defer cancel()
-	conn, err = transport.Dial(ctx, c.Conn, func(inbox string) (_ transport.Offer, err error) {
+	conn, err = transport.Dial(ctx, d.Conn, func(inbox string) (_ transport.Offer, err error) {
 		req.Inbox = inbox
-		reply, err = rpc.CallTaken[api.AttachReply](ctx, c.Conn, api.HostSubject(c.Directory, api.ClientAttach), req)
+		reply, err = rpc.CallTaken[api.AttachReply](ctx, d.Conn, api.HostSubject(d.Directory, api.ClientAttach), req)
 		return reply.Offer, err
 	})
 	if rpc.Nobody(err) {
@@ -95,17 +95,17 @@ func (c *Courier) dial(ctx context.Context, req api.AttachRequest) (conn *transp
 }
 
 // settle stores the outcomes of an epoch's writes up to the number last. at is the owner's position.
-func (c *Courier) settle(line, last uint64, outcomes []clienttable.Outcome, at events.Position) error {
-	for w := c.Log.oldest(); w != nil && w.Line == line && w.Number <= last; w = c.Log.oldest() {
+func (d *Courier) settle(epoch, last uint64, outcomes []clienttable.Outcome, at events.Position) error {
+	for w := d.Log.oldest(); w != nil && w.Epoch == epoch && w.Number <= last; w = d.Log.oldest() {
 		version := never // the owner was allowed to forget the outcome: this log is from a backup
 		i := slices.IndexFunc(outcomes, func(o clienttable.Outcome) bool { return o.Number == w.Number })
 		if i >= 0 && !outcomes[i].Refused {
 			version = outcomes[i].Version
 		}
-		if err := c.Log.settle(w.Number, version, at); err != nil {
+		if err := d.Log.settle(w.Number, version, at); err != nil {
 			return err
 		}
-		c.Settled(i >= 0 && outcomes[i].Refused)
+		d.Settled(i >= 0 && outcomes[i].Refused)
 	}
 	return nil
 }
@@ -172,7 +172,7 @@ func (l *Log) AwaitUndelivered(ctx context.Context) bool {
 			return true
 		}
 		select {
-		case <-l.news:
+		case <-l.wrote:
 		case <-ctx.Done():
 			return false
 		}
@@ -191,10 +191,10 @@ func (l *Log) oldest() *write {
 
 // batch returns the oldest undelivered writes of an epoch, at most as many as an owner retains outcomes for. It syncs
 // them, and the outcomes of all earlier writes.
-func (l *Log) batch(line uint64) ([]*write, error) {
+func (l *Log) batch(epoch uint64) ([]*write, error) {
 	l.mu.RLock()
 	all, n, bytes := l.writes[l.settled:], 0, uint64(0)
-	for ; n < min(len(all), clienttable.OutcomesMax) && all[n].Line == line && bytes < batchBytes; n++ {
+	for ; n < min(len(all), clienttable.OutcomesMax) && all[n].Epoch == epoch && bytes < batchBytes; n++ {
 		bytes += all[n].dataBytes()
 	}
 	all = slices.Clone(all[:n])

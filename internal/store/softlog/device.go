@@ -75,12 +75,12 @@ func (d *device) Flush(_ context.Context, done func(error)) {
 }
 
 // view calls f while no write can be retired, because f may have read the copy before that had the write.
-func (d *device) look(ctx context.Context, f func(Base) error) error {
+func (d *device) view(ctx context.Context, f func(Base) error) error {
 	return d.image.Use(ctx, func(base Base) error {
 		d.log.mu.RLock()
 		defer d.log.mu.RUnlock()
-		if d.sessions.why != nil {
-			return d.sessions.why
+		if d.sessions.err != nil {
+			return d.sessions.err
 		}
 		return f(base)
 	})
@@ -88,7 +88,7 @@ func (d *device) look(ctx context.Context, f func(Base) error) error {
 
 // ReadAt implements [nbd.Device].
 func (d *device) ReadAt(ctx context.Context, p []byte, off uint64) error {
-	return d.look(ctx, func(base Base) error {
+	return d.view(ctx, func(base Base) error {
 		if _, err := base.ReadAt(p, int64(off)); err != nil {
 			return err
 		}
@@ -98,7 +98,7 @@ func (d *device) ReadAt(ctx context.Context, p []byte, off uint64) error {
 
 // Extents implements [nbd.Device].
 func (d *device) Extents(ctx context.Context, off, length uint64) (all []nbd.Extent, err error) {
-	err = d.look(ctx, func(base Base) error {
+	err = d.view(ctx, func(base Base) error {
 		shown := d.log.overlay.next(base.ID(), base.ObjectSize(), off, off+length)
 		if shown.from <= off {
 			all = []nbd.Extent{{Length: min(shown.to-off, length), Hole: shown.of.Kind == discarded, Zero: shown.of.Kind != written}}

@@ -26,9 +26,9 @@ var (
 	// ErrRevoked ends the sessions of a log that no longer accepts writes.
 	ErrTakenBack = fault.New(fault.NotReady, "this node is the soft master no longer")
 	// ErrLagging refuses a new session while the log shows a refused write, which would vanish under it.
-	ErrLagging   = fault.New(fault.NotReady, "the soft master's copy has yet to apply the writes before a refused one")
-	errOvertaken = errors.New("it was changed elsewhere while a session had it open, and is not shared")
-	errBeyond    = fault.New(fault.NoSpace, "the range ends beyond the image")
+	ErrLagging          = fault.New(fault.NotReady, "the soft master's copy has yet to apply the writes before a refused one")
+	errChangedElsewhere = errors.New("it was changed elsewhere while a session had it open, and is not shared")
+	errOutOfRange       = fault.New(fault.NoSpace, "the range ends beyond the image")
 )
 
 // Base is an image of the node's copy: a [*store.Image].
@@ -50,8 +50,8 @@ type Log struct {
 	fs     vfs.FS
 	folder string
 	limit  int64         // bytes
-	line   uint64        // of this opening
-	news   chan struct{} // signalled by each write
+	epoch  uint64        // of this opening
+	wrote  chan struct{} // signalled by each write
 	losses *loss.Ledger
 
 	mu       sync.RWMutex
@@ -72,7 +72,7 @@ type Log struct {
 // sessions is the shared state of the sessions that have begun since the last EndSessions.
 type sessions struct {
 	ended chan struct{}
-	why   error
+	err   error
 }
 
 // join returns the shared state for a new session.
@@ -100,7 +100,7 @@ func (l *Log) EndSessions() {
 
 func (l *Log) endSessions() {
 	if s := l.sessions; s != nil {
-		s.why, l.sessions = ErrTakenBack, nil
+		s.err, l.sessions = ErrTakenBack, nil
 		close(s.ended)
 	}
 }
@@ -115,16 +115,16 @@ func (l *Log) change(by *sessions, since events.Position, base Base, k kind, off
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	switch {
-	case by.why != nil:
-		return by.why
+	case by.err != nil:
+		return by.err
 	case offset+length > h.Size:
-		return errBeyond
+		return errOutOfRange
 	case l.bytes()+int64(len(data)) > l.limit || len(l.writes)+int(length/step) >= WritesMax:
 		return fault.New(fault.NoSpace, "the soft master's log is full, with %d writes in %d bytes: it takes more once the owner has them", len(l.writes), l.bytes())
 	}
 	for end := offset + length; offset < end; offset += h.Length {
 		h.Offset, h.Length = offset, min(end-offset, step)
-		if err := l.add(h, base, since, data[:h.dataBytes()]); errors.Is(err, errOvertaken) {
+		if err := l.add(h, base, since, data[:h.dataBytes()]); errors.Is(err, errChangedElsewhere) {
 			return err
 		} else if err != nil {
 			code := fault.Internal
@@ -142,7 +142,7 @@ func (l *Log) change(by *sessions, since events.Position, base Base, k kind, off
 // session began.
 func (l *Log) add(h head, base Base, since events.Position, data []byte) error {
 	w := &write{head: h, name: base.Name()}
-	w.Number, w.Line, w.NameBytes = l.last+1, l.line, uint16(len(w.name))
+	w.Number, w.Epoch, w.NameBytes = l.last+1, l.epoch, uint16(len(w.name))
 	first, count := w.objects()
 	w.before = make([]before, count)
 	for i := range w.before {
@@ -151,7 +151,7 @@ func (l *Log) add(h head, base Base, since events.Position, data []byte) error {
 		case o == nil:
 			version := base.ObjectVersion(key.index)
 			if version > since && version != l.own[key] && !base.Shared() {
-				return errors.Join(errOvertaken, l.losses.Record(loss.Image{ID: w.Image}, version, errOvertaken.Error()))
+				return errors.Join(errChangedElsewhere, l.losses.Record(loss.Image{ID: w.Image}, version, errChangedElsewhere.Error()))
 			}
 			w.before[i].Version = version
 		case o.last.version != 0:
@@ -165,16 +165,16 @@ func (l *Log) add(h head, base Base, since events.Position, data []byte) error {
 	if err != nil {
 		return err
 	}
-	l.hold(w, s, s.end.Load())
+	l.track(w, s, s.end.Load())
 	select {
-	case l.news <- struct{}{}:
+	case l.wrote <- struct{}{}:
 	default:
 	}
 	return nil
 }
 
 // track adds a write that is in a file to the in-memory state.
-func (l *Log) hold(w *write, s *segment, end int64) {
+func (l *Log) track(w *write, s *segment, end int64) {
 	w.segment, w.end, s.last = s, end, w.Number
 	for i := range w.before {
 		if earlier := l.write(w.before[i].Earlier); earlier != nil {

@@ -269,8 +269,8 @@ func TestARefusedWriteDoesNotVanishUnderALaterSession(t *testing.T) {
 func TestThePiecesOfAFailedWriteAreDelivered(t *testing.T) {
 	r := newRig(t, vfs.NewFaulty(vfs.OS(), vfs.FailNth(vfs.OpWrite, 2, syscall.ENOSPC)), t.TempDir(), 1<<20)
 	err := r.log.change(&sessions{}, 0, large{&r.copy}, zeroed, 0, large{}.Size(), nil)
-	if writes, _ := r.log.Undelivered(); err == nil || writes != 1 || len(r.log.news) == 0 {
-		t.Errorf("%v: %d writes are undelivered, and %d told", err, writes, len(r.log.news))
+	if writes, _ := r.log.Undelivered(); err == nil || writes != 1 || len(r.log.wrote) == 0 {
+		t.Errorf("%v: %d writes are undelivered, and %d told", err, writes, len(r.log.wrote))
 	}
 }
 
@@ -290,7 +290,7 @@ func TestATornEndIsPutAside(t *testing.T) {
 	r.must(r.write(0, "W", false))
 	r.open()
 	r.demand(0, "Whole")
-	if again := r.log.writes[1]; len(r.files()) != 2 || again.Line == torn.Line {
+	if again := r.log.writes[1]; len(r.files()) != 2 || again.Epoch == torn.Epoch {
 		t.Errorf("files %v, and the next write is %+v", r.files(), again.head)
 	}
 }

@@ -28,8 +28,8 @@ func Open(fsys vfs.FS, folder string, limit int64, log *slog.Logger) (*Log, erro
 		return nil, err
 	}
 	l := &Log{
-		fs: fsys, folder: folder, limit: limit, news: make(chan struct{}, 1), overlay: overlay{}, own: map[objectKey]events.Position{},
-		losses: losses, line: rand.Uint64() | 1, //nolint:gosec // it only has to be new
+		fs: fsys, folder: folder, limit: limit, wrote: make(chan struct{}, 1), overlay: overlay{}, own: map[objectKey]events.Position{},
+		losses: losses, epoch: rand.Uint64() | 1, //nolint:gosec // it only has to be new
 	}
 	if err := l.load(log); err != nil {
 		return nil, errors.Join(fmt.Errorf("open the soft master's log in %s: %w", folder, err), l.closeFiles())
@@ -85,7 +85,7 @@ func (l *Log) replay(record []byte, s *segment, end int64, gone map[uint64]event
 		if err != nil || w.Number <= l.last || len(l.writes) > 0 && w.Number != l.last+1 {
 			return fault.New(fault.Corrupt, "%s, before byte %d: %w", s.name, end, errRecord)
 		}
-		l.hold(w, s, end)
+		l.track(w, s, end)
 		return nil
 	}
 	var o outcome

@@ -27,7 +27,7 @@ type piece struct {
 }
 
 // search returns the index of the first piece that ends after an offset.
-func (o *object) behind(offset uint64) int {
+func (o *object) search(offset uint64) int {
 	return sort.Search(len(o.pieces), func(i int) bool { return o.pieces[i].to > offset })
 }
 
@@ -44,7 +44,7 @@ func (v overlay) add(w *write) {
 }
 
 func (o *object) cover(p piece) {
-	first, last := o.behind(p.from), o.behind(p.to)
+	first, last := o.search(p.from), o.search(p.to)
 	with := []piece{p}
 	if first < len(o.pieces) && o.pieces[first].from < p.from {
 		with = []piece{{o.pieces[first].from, p.from, o.pieces[first].of}, p}
@@ -76,7 +76,7 @@ func (v overlay) read(image events.ImageID, objectSize uint64, p []byte, offset 
 		if o == nil {
 			continue
 		}
-		for _, shown := range o.pieces[o.behind(offset):] {
+		for _, shown := range o.pieces[o.search(offset):] {
 			from, to := max(shown.from, offset), min(shown.to, end)
 			if from >= to {
 				break
@@ -93,7 +93,7 @@ func (v overlay) read(image events.ImageID, objectSize uint64, p []byte, offset 
 func (v overlay) next(image events.ImageID, objectSize, offset, end uint64) piece {
 	for index := offset / objectSize; index*objectSize < end; index++ {
 		if o := v[objectKey{image, index}]; o != nil {
-			if i := o.behind(offset); i < len(o.pieces) && o.pieces[i].from < end {
+			if i := o.search(offset); i < len(o.pieces) && o.pieces[i].from < end {
 				return o.pieces[i]
 			}
 		}

@@ -33,7 +33,7 @@ var errRecord = errors.New("a record is of no known form")
 type head struct {
 	Kind   kind
 	Number uint64 // in the log
-	Line   uint64 // identifies the opening of the log that accepted it
+	Epoch  uint64 // identifies the opening of the log that accepted it
 	// The record describes the image, because a refused write is retained even if the image is gone.
 	Image            events.ImageID
 	ImageVersion     events.Position
