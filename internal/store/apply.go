@@ -310,7 +310,7 @@ func (st *Store) checkChange(c *change, at stamp, before []events.Position) (*Im
 		return nil, corrupt("entry %v: there is no image %d", at.position, c.image)
 	}
 	if size := img.Size(); !c.valid() || c.offset > size || c.length > size-c.offset {
-		return nil, corrupt("entry %v: %d bytes at %d do not lie in image %d of %d bytes, or are no whole copies",
+		return nil, corrupt("entry %v: %d bytes at %d do not lie in image %d of %d bytes, or are not whole copies of the pattern",
 			at.position, c.length, c.offset, c.image, size)
 	}
 	first, count := Objects(c.offset, c.length, img.objectSize)

@@ -116,7 +116,7 @@ func (cat *catalogue) check(fact events.Event) error {
 	}
 	id, ok := imageOfFact(fact)
 	if !ok {
-		return fault.New(fault.Usage, "%T is no operation", fact)
+		return fault.New(fault.Usage, "%T is not an operation", fact)
 	}
 	img := cat.images[id]
 	if img == nil {
@@ -366,7 +366,7 @@ func (rs *records) checkLayers() (map[LayerID]*LayerRecord, error) {
 		switch {
 		case l.Parent == 0 && l.Overlap == 0:
 		case l.Parent == 0, parent == nil, parent.ID >= l.ID, parent.ObjectSize != l.ObjectSize:
-			return nil, corrupt("layer %d cannot stand on layer %d", l.ID, l.Parent)
+			return nil, corrupt("layer %d cannot be based on layer %d", l.ID, l.Parent)
 		}
 	}
 	return layers, nil
@@ -398,14 +398,14 @@ func (rs *records) checkImages(layers map[LayerID]*LayerRecord) (map[events.Imag
 // check rejects attributes that no entry can have produced. names are the names taken so far.
 func (img *ImageRecord) check(names map[string]bool) error {
 	if len(img.Links) >= NamesMax || len(img.Metadata) > MetadataMax || img.SnapshotLimit > events.SnapshotsMax {
-		return corrupt("image %d has too much of something", img.ID)
+		return corrupt("image %d exceeds a limit of names, metadata or snapshots", img.ID)
 	}
 	for _, name := range append([]string{img.Name}, img.Links...) {
 		if err := events.CheckName(name); err != nil {
 			return corrupt("image %d: %w", img.ID, err)
 		}
 		if names[name] {
-			return corrupt("image %d has a name of another", img.ID)
+			return corrupt("image %d has the name of another image", img.ID)
 		}
 		names[name] = true
 	}
@@ -456,7 +456,7 @@ func (rs *records) checkParents() error {
 	}
 	for _, img := range rs.images {
 		if img.Parent != 0 && !protected[img.Parent] {
-			return corrupt("image %d is a clone of snapshot %d, which cannot be", img.ID, img.Parent)
+			return corrupt("image %d is a clone of snapshot %d, which is missing or not protected", img.ID, img.Parent)
 		}
 	}
 	return nil

@@ -448,7 +448,7 @@ func (d *decoder) operation(started events.Position) (Operation, error) {
 	}
 	start, ok := e.Event.(events.OperationStarted)
 	if !ok {
-		return Operation{}, corrupt("operation %v in the metadata is none", started)
+		return Operation{}, corrupt("operation %v in the metadata is not the start of an operation", started)
 	}
 	return Operation{started, start.Intent}, nil
 }

@@ -77,12 +77,12 @@ func (cat *catalogue) checkUnbranched(top *layer, removed []*Snapshot) error {
 	branchesOff := func(l *layer) bool { return l.above(lowest.layer) && !l.above(top) }
 	for _, img := range cat.images {
 		if branchesOff(img.active) {
-			return fault.New(fault.Busy, "image %q stands on the layers below the top, too", img.names[0])
+			return fault.New(fault.Busy, "image %q also depends on the layers below the top", img.names[0])
 		}
 	}
 	for _, s := range cat.snapshots {
 		if branchesOff(s.layer) && !slices.Contains(removed, s) {
-			return fault.New(fault.Busy, "snapshot %q of image %q stands on the layers below the top, too", s.name, s.image.names[0])
+			return fault.New(fault.Busy, "snapshot %q of image %q also depends on the layers below the top", s.name, s.image.names[0])
 		}
 	}
 	return nil

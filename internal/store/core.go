@@ -52,7 +52,7 @@ func (c *core) fail(err error) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.failure == nil {
-		c.failure = fmt.Errorf("the replica has failed, reopen it: %w", err)
+		c.failure = fmt.Errorf("the store has failed, reopen it: %w", err)
 	}
 	return err
 }

@@ -32,9 +32,9 @@ var (
 	// ErrSyncDiverged is returned by [Store.Apply] when the history continues without entries that a first sync has
 	// already copied as part of objects. Only the former owner had those entries. The store was never consistent, and must
 	// be rebuilt.
-	ErrAstray = errors.New("the history goes on without what was copied")
+	ErrAstray = errors.New("the history continues without entries that were copied")
 	// ErrClosed is returned by methods that change a store after [Store.Close].
-	ErrClosed = errors.New("the replica is closed")
+	ErrClosed = errors.New("the store is closed")
 )
 
 // GapError reports that a message does not directly follow the applied ones: messages are missing in between, or it was
@@ -129,12 +129,12 @@ func isPermanent(err error) bool {
 // describeCause returns the text of a permanent error, simplified if the file would be too large.
 func describeCause(err error) string {
 	if errors.Is(err, vfs.ErrTooLarge) || errors.Is(err, syscall.EFBIG) {
-		return "the file system here lets no file be as large as that needs"
+		return "the file system here does not allow a file that large"
 	}
 	return err.Error()
 }
 
 // errPinned rejects a change to layers while a first sync copies them.
 func errPinned() error {
-	return fault.New(fault.NotReady, "layers are being copied, and stay as they are until then")
+	return fault.New(fault.NotReady, "layers are being copied, and cannot be changed until that ends")
 }

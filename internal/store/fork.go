@@ -196,7 +196,7 @@ func (f *Fork) step() error {
 }
 
 func (f *Fork) errRestoring() error {
-	return fault.New(fault.NotFound, "at %v the directory was being restored: choose a moment before or after that", f.until)
+	return fault.New(fault.NotFound, "at %v the directory was being restored: choose a point in time before or after that", f.until)
 }
 
 // FinishReplay ends the replay. A run that the fork's position cuts is not applied. Jobs and clients belong to the

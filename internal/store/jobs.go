@@ -448,14 +448,14 @@ func (cat *catalogue) copyImage(to, from *Image, at stamp) error {
 
 // inheritedQuarantine returns the quarantine for the parent of a quarantined clone.
 func inheritedQuarantine(clone *Image, from events.Position, since events.Instant) Aside {
-	return Aside{From: from, Since: since, Cause: "what was committed into it is not here: " + clone.quarantine.Cause}
+	return Aside{From: from, Since: since, Cause: "the clone that was committed into it is not intact here: " + clone.quarantine.Cause}
 }
 
 // inherit makes a clone replace its parent. The clone keeps serving the parent's remaining readers.
 func (cat *catalogue) inherit(clone, parent *Image, at stamp) {
 	was := parent.attributes
 	if slices.ContainsFunc(was.snapshots, (*Snapshot).lacksContent) {
-		clone.setQuarantine(Aside{From: at.position, Since: at.time, Absent: true, Cause: "its parent was not whole here: " + was.quarantine.Cause})
+		clone.setQuarantine(Aside{From: at.position, Since: at.time, Absent: true, Cause: "its parent was not intact here: " + was.quarantine.Cause})
 	}
 	clone.change(func(a *attributes) {
 		for _, name := range a.names {

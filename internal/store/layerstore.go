@@ -362,7 +362,7 @@ func (f *layerFiles) takeFresh() []string {
 func (f *layerFiles) clearMarkers(fresh []string) error {
 	for _, marker := range fresh {
 		if err := f.Remove(marker); err != nil && !errors.Is(err, fs.ErrNotExist) {
-			return fmt.Errorf("settle a new file of a layer: %w", err)
+			return fmt.Errorf("remove the marker of a new layer file: %w", err)
 		}
 	}
 	return f.syncNames(fresh)
@@ -435,7 +435,7 @@ func (f *layerFiles) cleanUp(layers map[LayerID]*layer) error {
 			f.strays = append(f.strays, name+straySuffix)
 		}
 		if err != nil {
-			return fmt.Errorf("tidy the files of layers: %w", err)
+			return fmt.Errorf("clean up the files of layers: %w", err)
 		}
 	}
 	for _, name := range f.strays {

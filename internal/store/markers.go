@@ -67,7 +67,7 @@ func (m *Markers) close() error { return errors.Join(m.safe.close(), m.due.close
 // the page cache. Calls must not be concurrent.
 func (m *Markers) RecordSafe(mark events.Mark, sequence uint64) error {
 	if err := m.safe.write(encodeMarker(sequence, uint64(mark.Position), uint64(mark.Chain))); err != nil {
-		return fmt.Errorf("note how far the journal is safe: %w", err)
+		return fmt.Errorf("record how far the journal is safe: %w", err)
 	}
 	m.safeMark, m.safeSequence = mark, sequence
 	return nil
@@ -113,7 +113,7 @@ func (m *Markers) storeDue(sequence uint64, set bool) error {
 		clear(b) // zeroes fail the checksum
 	}
 	if err := m.due.store(b); err != nil {
-		return fmt.Errorf("note how far the journal is due: %w", err)
+		return fmt.Errorf("record how far the journal is due: %w", err)
 	}
 	m.dueSequence, m.hasDue = sequence, set
 	return nil
@@ -129,7 +129,7 @@ func (m *Markers) reset(safe events.Mark, sequence uint64) error {
 		return err
 	}
 	if err := m.safe.file.Sync(); err != nil {
-		return fmt.Errorf("note that the journal goes on behind message %d: %w", sequence, err)
+		return fmt.Errorf("record that the journal continues after message %d: %w", sequence, err)
 	}
 	return nil
 }
@@ -148,7 +148,7 @@ func NoteDamage(fsys vfs.FS, dir string, requested uint64) (seen uint64, err err
 		err = fsys.SyncDir(dir)
 	}
 	if err != nil {
-		return 0, fmt.Errorf("note that the metadata in %s are damaged: %w", dir, err)
+		return 0, fmt.Errorf("record that the metadata in %s are damaged: %w", dir, err)
 	}
 	return seen, nil
 }

@@ -524,7 +524,7 @@ func (p *pageFile) root() (root uint64, ok bool, err error) {
 // page checks a page and everything below it.
 func (p *pageFile) page(number uint64) error {
 	if number < 2 || number >= p.pages || p.seen[number] {
-		return corrupt("page %d of the metadata cannot be where it is named", number)
+		return corrupt("page %d of the metadata is out of range or referenced twice", number)
 	}
 	p.seen[number] = true
 	head := make([]byte, pageHeader)

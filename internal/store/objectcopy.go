@@ -142,7 +142,7 @@ func (d Digest) MarshalText() ([]byte, error) { return hex.AppendEncode(nil, d[:
 // UnmarshalText reads what MarshalText writes.
 func (d *Digest) UnmarshalText(text []byte) error {
 	if n, err := hex.Decode(d[:], text[:min(len(text), 2*len(d))]); err != nil || n < len(d) || len(text) > 2*len(d) {
-		return fmt.Errorf("%.40q is no digest", text)
+		return fmt.Errorf("%.40q is not a digest", text)
 	}
 	return nil
 }

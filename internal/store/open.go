@@ -19,7 +19,7 @@ import (
 func Create(fsys vfs.FS, dir string, id Identity) (*Store, error) {
 	st, err := create(fsys, dir, id)
 	if err != nil {
-		return nil, fmt.Errorf("create replica of %v in %s: %w", id.Name, dir, err)
+		return nil, fmt.Errorf("create store of %v in %s: %w", id.Name, dir, err)
 	}
 	return st, nil
 }
@@ -47,7 +47,7 @@ func initialise(fsys vfs.FS, dir string, id Identity) error {
 		return err
 	}
 	if there {
-		return fault.New(fault.Exists, "replica %w", ErrExists)
+		return fault.New(fault.Exists, "store %w", ErrExists)
 	}
 	if err := checkNotLost(fsys, dir); err != nil {
 		return err
@@ -76,9 +76,9 @@ func takeLock(fsys vfs.FS, dir string) (io.Closer, error) {
 	lock, err := fsys.Lock(filepath.Join(dir, lockName))
 	switch {
 	case errors.Is(err, vfs.ErrLocked):
-		return nil, fault.New(fault.Busy, "the replica is in use: %w", err)
+		return nil, fault.New(fault.Busy, "the store is in use: %w", err)
 	case errors.Is(err, fs.ErrNotExist):
-		return nil, fault.New(fault.NotFound, "no replica there: %w", ErrNotFound)
+		return nil, fault.New(fault.NotFound, "no store there: %w", ErrNotFound)
 	}
 	return lock, err
 }
@@ -90,7 +90,7 @@ func takeLock(fsys vfs.FS, dir string) (io.Closer, error) {
 func Open(fsys vfs.FS, dir string) (*Store, error) {
 	st, err := open(fsys, dir)
 	if err != nil {
-		return nil, fmt.Errorf("open replica in %s: %w", dir, err)
+		return nil, fmt.Errorf("open store in %s: %w", dir, err)
 	}
 	return st, nil
 }
@@ -169,10 +169,10 @@ func (st *Store) Close() error {
 	}
 	st.failed.recordFailedWrite()
 	st.core.mu.Lock()
-	st.core.failure = fmt.Errorf("replica of %v: %w", st.progress.identity.Name, ErrClosed)
+	st.core.failure = fmt.Errorf("store of %v: %w", st.progress.identity.Name, ErrClosed)
 	st.core.mu.Unlock()
 	if err := st.closeFiles(); err != nil {
-		return fmt.Errorf("close replica in %s: %w", st.dir, err)
+		return fmt.Errorf("close store in %s: %w", st.dir, err)
 	}
 	return nil
 }
@@ -186,10 +186,10 @@ func (st *Store) closeFiles() error {
 func Destroy(fsys vfs.FS, dir string) error {
 	lock, err := takeLock(fsys, dir)
 	if err != nil {
-		return fmt.Errorf("destroy replica in %s: %w", dir, err)
+		return fmt.Errorf("destroy store in %s: %w", dir, err)
 	}
 	if err := errors.Join(erase(fsys, dir), lock.Close()); err != nil {
-		return fmt.Errorf("destroy replica in %s: %w", dir, err)
+		return fmt.Errorf("destroy store in %s: %w", dir, err)
 	}
 	return nil
 }
@@ -249,7 +249,7 @@ func requireStore(fsys vfs.FS, dir string) error {
 	if err := checkNotLost(fsys, dir); err != nil {
 		return err
 	}
-	return fault.New(fault.NotFound, "no replica there: %w", ErrNotFound)
+	return fault.New(fault.NotFound, "no store there: %w", ErrNotFound)
 }
 
 // wipe removes everything but the lock from a store's folder. A crash leaves the unchanged store, a folder marked as
@@ -283,7 +283,7 @@ func wipe(fsys vfs.FS, dir string) error {
 // step. It is for a store whose content was never usable. The next Open removes the leftover files.
 func Empty(fsys vfs.FS, dir string) error {
 	if err := empty(fsys, dir); err != nil {
-		return fmt.Errorf("empty the replica in %s: %w", dir, err)
+		return fmt.Errorf("empty the store in %s: %w", dir, err)
 	}
 	return nil
 }
@@ -357,7 +357,7 @@ func Peek(fsys vfs.FS, dir string) (id Identity, tags []events.TagClaimed, err e
 func Summarize(fsys vfs.FS, dir string) (Summary, error) {
 	s, err := peek(fsys, dir)
 	if err != nil {
-		err = fmt.Errorf("look into the replica in %s: %w", dir, err)
+		err = fmt.Errorf("inspect the store in %s: %w", dir, err)
 	}
 	return s, err
 }

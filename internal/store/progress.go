@@ -151,7 +151,7 @@ func (p *progress) rewind(to events.Mark) error {
 	case keep == len(p.tags) || !p.tags[keep].Predecessor.Same(to):
 		return fault.New(fault.NotReady, "rewind: no tag of this history continues %v", to.Position)
 	case p.applied.Entries != to.Entries || p.applied.Bytes != to.Bytes:
-		return fault.New(fault.NotReady, "rewind: there are entries behind %v", to.Position)
+		return fault.New(fault.NotReady, "rewind: there are entries after %v", to.Position)
 	}
 	if to.Time == 0 { // a predecessor's mark has none
 		to.Time = p.tags[keep].Mark.Time
@@ -279,7 +279,7 @@ func (p *progress) loadResync(tx *bbolt.Tx) error {
 		return err
 	}
 	if p.resync = d.resync(); !d.finish() {
-		return corrupt("what the metadata say of resyncs is damaged")
+		return corrupt("the resync record in the metadata is damaged")
 	}
 	return nil
 }

@@ -19,7 +19,7 @@ import (
 func (img *Image) Aside() *Aside { return img.currentAttributes().quarantine }
 
 // ErrQuarantined is returned for a request that a quarantined image cannot serve.
-var ErrAside = errors.New("it was set aside here")
+var ErrAside = errors.New("it is quarantined here")
 
 // setQuarantine stops applying changes to an image. An image that is already quarantined keeps its first cause, but can
 // become absent. applying is held.
@@ -87,7 +87,7 @@ func (cat *catalogue) loadQuarantine(tx *bbolt.Tx) error {
 	}
 	all := d.quarantined()
 	if !d.finish() {
-		return corrupt("what the metadata say of images that were set aside is damaged")
+		return corrupt("the record of quarantined images in the metadata is damaged")
 	}
 	for _, a := range all {
 		if img := cat.images[a.ID]; img != nil {
@@ -209,7 +209,7 @@ func (f *failedFiles) load(tx *bbolt.Tx) error {
 		f.failures[d.uint32()] = fileFailure{d.uint(), events.Position(d.uint()), d.string()}
 	}
 	if !d.finish() {
-		return corrupt("what the metadata say of files that could not be synced is damaged")
+		return corrupt("the record of failed files in the metadata is damaged")
 	}
 	f.before = maps.Clone(f.failures)
 	return nil

@@ -319,7 +319,7 @@ func (r *Reader) ImprintObject(id LayerID, index uint64) (Fingerprint, error) {
 		return nil
 	})
 	if err == nil && !ok {
-		err = fault.New(fault.NotFound, "look at %s: %w", layerObjectName(id, index), ErrNotFound)
+		err = fault.New(fault.NotFound, "fingerprint %s: %w", layerObjectName(id, index), ErrNotFound)
 	}
 	return out, err
 }

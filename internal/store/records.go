@@ -111,7 +111,7 @@ func (o *Operation) UnmarshalJSON(b []byte) error {
 	}
 	started, ok := e.Event.(events.OperationStarted)
 	if !ok {
-		return fmt.Errorf("operation %v is no start: %w", j.Started, events.ErrCorrupt)
+		return fmt.Errorf("operation %v is not a start: %w", j.Started, events.ErrCorrupt)
 	}
 	o.Started, o.Intent = j.Started, started.Intent
 	return nil

@@ -183,7 +183,7 @@ func (p *RestorePoints) check(fact events.Event) error {
 	case events.ImageRestored:
 		return p.catalogue.checkRestored(e)
 	}
-	return fault.New(fault.Usage, "%T is no operation", fact)
+	return fault.New(fault.Usage, "%T is not an operation", fact)
 }
 
 // apply applies a validated fact about restore points.
@@ -261,7 +261,7 @@ func (p *RestorePoints) layerOf(e events.ImageRestored) (*layer, error) {
 	l := p.layers.byID[LayerID(e.Layer)]
 	if !slices.Contains(point.layers(), LayerID(e.Layer)) || l.objectSize != e.ObjectSize ||
 		e.Overlap > blockEnd(l.size) || min(e.Overlap, l.size) > e.Size {
-		return nil, corrupt("image %d cannot stand on layer %d of restore point %v", e.Image, e.Layer, e.Point)
+		return nil, corrupt("image %d cannot be based on layer %d of restore point %v", e.Image, e.Layer, e.Point)
 	}
 	return l, nil
 }

@@ -54,7 +54,7 @@ func (st *Store) SetResynced(number uint64) error {
 		return nil
 	}
 	if _, err := st.checkpoint(); err != nil {
-		return fmt.Errorf("note resync %d: %w", number, err)
+		return fmt.Errorf("record resync %d: %w", number, err)
 	}
 	return nil
 }
@@ -65,10 +65,10 @@ func (st *Store) SetResynced(number uint64) error {
 // [ErrSyncing] if this copy is not consistent.
 func (st *Store) TakePlace(number uint64, keep string) error {
 	if err := st.progress.becomeReplacement(number, keep); err != nil {
-		return fmt.Errorf("take the place of another copy: %w", err)
+		return fmt.Errorf("replace another copy: %w", err)
 	}
 	if _, err := st.checkpoint(); err != nil {
-		return fmt.Errorf("take the place of another copy: %w", err)
+		return fmt.Errorf("replace another copy: %w", err)
 	}
 	return nil
 }
@@ -199,10 +199,10 @@ func (st *Store) TakePlaceInJournal(keep string) error {
 	}
 	st.core.applying.Unlock()
 	if !consistent {
-		return fault.New(fault.NotReady, "take the place of another copy: %w", ErrSyncing)
+		return fault.New(fault.NotReady, "replace another copy: %w", ErrSyncing)
 	}
 	if _, err := st.checkpoint(); err != nil {
-		return fmt.Errorf("take the place of another copy: %w", err)
+		return fmt.Errorf("replace another copy: %w", err)
 	}
 	return nil
 }

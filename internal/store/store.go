@@ -195,7 +195,7 @@ func (st *Store) ContinueBehind(sequence uint64) error {
 	st.core.applying.Unlock()
 	mark, err := st.checkpoint()
 	if err != nil {
-		return fmt.Errorf("continue behind message %d: %w", sequence, err)
+		return fmt.Errorf("continue after message %d: %w", sequence, err)
 	}
 	safe, _ := st.markers.NotedSafe()
 	if safe.Position <= mark.Position {
@@ -229,7 +229,7 @@ func (st *Store) ContinueIn(sequence uint64) error {
 	st.progress.newJournal, st.core.metaDirty = false, true
 	st.core.applying.Unlock()
 	if _, err := st.checkpoint(); err != nil {
-		return fmt.Errorf("continue behind message %d: %w", sequence, err)
+		return fmt.Errorf("continue after message %d: %w", sequence, err)
 	}
 	return nil
 }
@@ -245,7 +245,7 @@ func FrontLog(r *Store) (number uint64, err error) {
 			return err
 		}
 		if number = d.uint(); !d.finish() {
-			return corrupt("what the metadata say of the front log is damaged")
+			return corrupt("the front log record in the metadata is damaged")
 		}
 		return nil
 	})
@@ -479,7 +479,7 @@ func (st *Store) MayReplace(old *Store) error {
 	for _, a := range st.AsideImages() {
 		img, there := old.Image(a.ID)
 		if there && (img.Aside() == nil || a.Absent && img.Shown() == nil) {
-			return fault.New(fault.NotReady, "image %s cannot be made anew here, so the copy that has it stays: %s", a.Name, a.Cause)
+			return fault.New(fault.NotReady, "image %s cannot be rebuilt here, so the copy that has it stays: %s", a.Name, a.Cause)
 		}
 	}
 	return nil
@@ -498,7 +498,7 @@ func (st *Store) RepairSnapshot(v View, index uint64, repair ObjectCopy) error {
 	case err != nil:
 		return err
 	case snapshot == nil:
-		return fault.New(fault.Usage, "%v is no snapshot", v)
+		return fault.New(fault.Usage, "%v is not a snapshot", v)
 	}
 	st.core.chain.Lock()
 	defer st.core.chain.Unlock()

@@ -79,7 +79,7 @@ func (st *Store) adopt(start SyncStart) error {
 		return err
 	}
 	if st.progress.syncing || st.progress.applied != (events.Mark{}) || len(st.layers.byID) > 0 || st.catalogue.nextImage > 1 {
-		return fault.New(fault.Exists, "the replica holds something: it %w", ErrExists)
+		return fault.New(fault.Exists, "the store is not empty: it %w", ErrExists)
 	}
 	rs, err := start.check()
 	if err != nil {
@@ -131,7 +131,7 @@ func (s *SyncStart) check() (*records, error) {
 	}
 	for _, p := range s.Points {
 		if p == nil || p.Position > s.Mark.Position || p.NextImage == 0 || p.NextSnapshot == 0 {
-			return nil, corrupt("the source has a restore point that cannot be")
+			return nil, corrupt("the source has an invalid restore point")
 		}
 		if err := checkUnfinished(p.Unfinished, p.Jobs, p.Position); err != nil {
 			return nil, err
@@ -325,14 +325,14 @@ func (s *SyncStart) Continues(waiting []LayerRecord) error {
 	for _, l := range waiting {
 		known[l.ID], last = true, max(last, l.ID)
 		if l.Parent != now[l.ID].Parent || now[l.ID].ID == 0 {
-			return fault.New(fault.NotReady, "the source has merged or dropped layer %d, or what it stood on", l.ID)
+			return fault.New(fault.NotReady, "the source has merged or dropped layer %d, or its parent", l.ID)
 		}
 	}
 	children := make(map[LayerID]int, len(s.Layers))
 	for _, l := range s.Layers {
 		children[l.Parent]++
 		if l.ID < last && !known[l.ID] {
-			return fault.New(fault.NotReady, "the source has layer %d apart again", l.ID)
+			return fault.New(fault.NotReady, "the source has layer %d unmerged again", l.ID)
 		}
 	}
 	for _, snapshot := range s.Snapshots {
@@ -340,7 +340,7 @@ func (s *SyncStart) Continues(waiting []LayerRecord) error {
 	}
 	for _, point := range s.Points {
 		if point == nil {
-			return corrupt("the source has a restore point that is none")
+			return corrupt("the source has an empty restore point")
 		}
 		for _, id := range point.layers() {
 			delete(children, id)
@@ -383,7 +383,7 @@ func decodeListing(data []byte, out any) error {
 		return err
 	}
 	if err := json.Unmarshal(data, out); err != nil {
-		return corrupt("what a site says that it has: %w", err)
+		return corrupt("another site's listing: %w", err)
 	}
 	return nil
 }
@@ -398,9 +398,9 @@ func checkListing(data []byte, most int) error {
 		token, err := dec.Token()
 		switch {
 		case err != nil:
-			return corrupt("what a site says that it has: %w", err)
+			return corrupt("another site's listing: %w", err)
 		case tokens > most:
-			return corrupt("a site says that it has more than any directory: more than %d names and values", most)
+			return corrupt("another site's listing is larger than any directory: more than %d names and values", most)
 		}
 		delim, _ := token.(json.Delim)
 		switch delim {
@@ -415,12 +415,12 @@ func checkListing(data []byte, most int) error {
 			listed = 0
 		case depth == 3 && opens || depth == 2 && delim == 0: // a new element of the list
 			if listed++; listed > listedMax {
-				return corrupt("a site says that it has more than any directory: more than %d of a kind", listedMax)
+				return corrupt("another site's listing is larger than any directory: more than %d of a kind", listedMax)
 			}
 		}
 	}
 	if dec.More() {
-		return fmt.Errorf("what a site says that it has: %w", corrupt("something follows it"))
+		return fmt.Errorf("another site's listing: %w", corrupt("something follows it"))
 	}
 	return nil
 }

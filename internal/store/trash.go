@@ -201,7 +201,7 @@ func (tr *Trash) load(tx *bbolt.Tx) error {
 		tr.add(img, t)
 	}
 	if !d.finish() {
-		return corrupt("what the metadata say of images that were removed and are kept is damaged")
+		return corrupt("the trash record in the metadata is damaged")
 	}
 	return nil
 }

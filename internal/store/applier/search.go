@@ -88,7 +88,7 @@ func Locate(ctx context.Context, log *bus.Log, position events.Position) (sequen
 		previous, _ := message.Continues()
 		switch {
 		case position <= previous:
-			return 0, fmt.Errorf("the log begins behind %v: %w", position, ErrTrimmed)
+			return 0, fmt.Errorf("the log begins after %v: %w", position, ErrTrimmed)
 		case position.Tag() != message.Ends().Position.Tag():
 			return 0, fmt.Errorf("there is no entry %v: %w", position, ErrDiverged)
 		}
@@ -171,7 +171,7 @@ func (t *trimmer) connects(ctx context.Context, state bus.State, seq uint64, mar
 		return nil
 	}
 	if from, _ := message.Continues(); from > mark.Position {
-		return fmt.Errorf("the log begins at message %d, behind %v: %w", seq, mark.Position, ErrTrimmed)
+		return fmt.Errorf("the log begins at message %d, after %v: %w", seq, mark.Position, ErrTrimmed)
 	}
 	return fmt.Errorf("the log begins at message %d with another history than the copy at %v: %w", seq, mark.Position, ErrDiverged)
 }

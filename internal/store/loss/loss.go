@@ -86,7 +86,7 @@ func (t *Ledger) Record(image Image, at events.Position, reason string) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.groupOf(image).loss.CompareAndSwap(nil, &record{image, at, reason}) {
-		t.log.Error("an image gives errors until its guest has been told of a loss", "image_id", image.ID, "reason", reason)
+		t.log.Error("an image returns errors until a loss has been reported to its guest", "image_id", image.ID, "reason", reason)
 		t.unsaved = true
 	}
 	return t.save()

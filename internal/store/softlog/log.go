@@ -24,7 +24,7 @@ const (
 
 var (
 	// ErrRevoked ends the sessions of a log that no longer accepts writes.
-	ErrTakenBack = fault.New(fault.NotReady, "this node is the soft master no longer")
+	ErrTakenBack = fault.New(fault.NotReady, "this node is no longer the soft master")
 	// ErrLagging refuses a new session while the log shows a refused write, which would vanish under it.
 	ErrLagging          = fault.New(fault.NotReady, "the soft master's copy has yet to apply the writes before a refused one")
 	errChangedElsewhere = errors.New("it was changed elsewhere while a session had it open, and is not shared")
@@ -261,7 +261,7 @@ func (l *Log) settle(number uint64, version, at events.Position) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.settled == len(l.writes) || l.writes[l.settled].Number != number || version == 0 {
-		return fmt.Errorf("the outcome %v of write %d comes out of turn", version, number)
+		return fmt.Errorf("the outcome %v of write %d is out of order", version, number)
 	}
 	if version == never {
 		if err := l.losses.Record(loss.Image{ID: l.writes[l.settled].Image}, at, refusal); err != nil {

@@ -68,7 +68,7 @@ func (l *Log) load(log *slog.Logger) error {
 			if version, known := gone[b.Earlier]; known {
 				w.before[i] = before{Version: version}
 			} else if b.Earlier != 0 && l.write(b.Earlier) == nil {
-				return fault.New(fault.Corrupt, "write %d stands on write %d, which is missing", w.Number, b.Earlier)
+				return fault.New(fault.Corrupt, "write %d depends on write %d, which is missing", w.Number, b.Earlier)
 			}
 		}
 	}
@@ -117,7 +117,7 @@ func (l *Log) cut(torn []byte, log *slog.Logger) error {
 		if err != nil {
 			return err
 		}
-		log.Warn("the soft master's log ends in a torn write; what follows was put aside", "bytes", len(torn), "file", name)
+		log.Warn("the soft master's log ends in a torn write; the rest was saved to a separate file", "bytes", len(torn), "file", name)
 	}
 	return s.seal()
 }

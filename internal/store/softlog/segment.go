@@ -27,7 +27,7 @@ const (
 // never is the version of a refused write: no object has it.
 const never = events.Position(math.MaxUint64)
 
-var errRecord = errors.New("a record is of no known form")
+var errRecord = errors.New("a record has an unknown format")
 
 // head begins the record of a write. The expected versions, the image's name and the data follow.
 type head struct {
