@@ -50,7 +50,7 @@ func TestGapAndDivergence(t *testing.T) {
 		name     string
 		m        events.JournalMessage
 		diverged bool
-		behind   bool
+		repeated bool
 	}{
 		{"one message is missing", third, false, false},
 		{"the message before the tag is missing", ownTag, false, false},
@@ -70,7 +70,7 @@ func TestGapAndDivergence(t *testing.T) {
 				t.Errorf("%s: %v", c.name, err)
 			case c.diverged && fault.CodeOf(err) != fault.SplitBrain:
 				t.Errorf("%s: code %s", c.name, fault.CodeOf(err))
-			case !c.diverged && (!errors.As(err, &gap) || gap.AlreadyApplied() != c.behind):
+			case !c.diverged && (!errors.As(err, &gap) || gap.AlreadyApplied() != c.repeated):
 				t.Errorf("%s: %v", c.name, err)
 			}
 		}
@@ -85,7 +85,7 @@ func TestGapAndDivergence(t *testing.T) {
 		name     string
 		m        events.JournalMessage
 		diverged bool
-		behind   bool
+		repeated bool
 	}{
 		{"entries that the next tag left out", otherLong, true, false},
 		{"a tag that is not in our history", otherTag, true, false},
@@ -164,7 +164,7 @@ func TestRefusedEntries(t *testing.T) {
 			}
 			j.now.check(t, r)
 			mustApply(t, r, j.batch(events.Written{Image: 1, Data: []byte("d")})) // nothing was changed
-			// Behind an entry that was applied it is final.
+			// After an applied entry, a rejection fails the store.
 			good := events.Entry{Before: []events.Position{0}, Event: events.Written{Image: 2, Offset: 30 << 10, Data: []byte{1}}}
 			if err := r.Apply(j.entries(good, c.e), 1); fault.CodeOf(err) != c.code {
 				t.Fatalf("as second entry: %v, code %s", err, fault.CodeOf(err))
@@ -392,7 +392,7 @@ func parts(data string, count uint32) []events.Entry {
 }
 
 // runs makes messages of entries; those of whole runs change the model.
-func (j *journal) parted(void bool, es ...events.Entry) *events.Batch {
+func (j *journal) batchOfParts(void bool, es ...events.Entry) *events.Batch {
 	b := events.NewBatchBuilder(nil)
 	position := j.mark.Position
 	for _, e := range es {
@@ -416,32 +416,32 @@ func TestRuns(t *testing.T) {
 		make func(j *journal) []events.JournalMessage
 	}{
 		{"in one message", func(j *journal) []events.JournalMessage {
-			return []events.JournalMessage{j.parted(false, append(whole, other)...)}
+			return []events.JournalMessage{j.batchOfParts(false, append(whole, other)...)}
 		}},
 		{"across three messages", func(j *journal) []events.JournalMessage {
 			return []events.JournalMessage{
-				j.parted(false, other, whole[0]), j.parted(false, whole[1], whole[2]), j.parted(false, whole[3], other),
+				j.batchOfParts(false, other, whole[0]), j.batchOfParts(false, whole[1], whole[2]), j.batchOfParts(false, whole[3], other),
 			}
 		}},
 		{"broken off by another entry", func(j *journal) []events.JournalMessage {
-			return []events.JournalMessage{j.parted(true, whole[0], whole[1]), j.parted(false, other)}
+			return []events.JournalMessage{j.batchOfParts(true, whole[0], whole[1]), j.batchOfParts(false, other)}
 		}},
 		{"broken off by a tag", func(j *journal) []events.JournalMessage {
-			first := j.parted(true, whole[:3]...)
+			first := j.batchOfParts(true, whole[:3]...)
 			j.claim(1)
-			return []events.JournalMessage{first, j.messages[len(j.messages)-1], j.parted(true, whole[3])}
+			return []events.JournalMessage{first, j.messages[len(j.messages)-1], j.batchOfParts(true, whole[3])}
 		}},
 		{"broken off by its own beginning", func(j *journal) []events.JournalMessage {
-			return []events.JournalMessage{j.parted(true, whole[0], whole[1]), j.parted(false, whole...)}
+			return []events.JournalMessage{j.batchOfParts(true, whole[0], whole[1]), j.batchOfParts(false, whole...)}
 		}},
 		{"a part left out", func(j *journal) []events.JournalMessage {
-			return []events.JournalMessage{j.parted(true, whole[0], whole[2], whole[3])}
+			return []events.JournalMessage{j.batchOfParts(true, whole[0], whole[2], whole[3])}
 		}},
 		{"parts without a beginning", func(j *journal) []events.JournalMessage {
-			return []events.JournalMessage{j.parted(true, whole[2], whole[3]), j.parted(false, other)}
+			return []events.JournalMessage{j.batchOfParts(true, whole[2], whole[3]), j.batchOfParts(false, other)}
 		}},
 		{"at the end of what is applied", func(j *journal) []events.JournalMessage {
-			return []events.JournalMessage{j.parted(false, other), j.parted(true, whole[:3]...)}
+			return []events.JournalMessage{j.batchOfParts(false, other), j.batchOfParts(true, whole[:3]...)}
 		}},
 	}
 	for _, c := range cases {

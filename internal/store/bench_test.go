@@ -14,9 +14,9 @@ import (
 
 const benchImage = 1 << 30 // bytes
 
-// benchReplica returns a replica in memory with one image that is allocated
+// benchStore returns a store in memory with one image that is allocated
 // throughout when filled is set.
-func benchReplica(b *testing.B, filled bool) (*Store, *journal) {
+func benchStore(b *testing.B, filled bool) (*Store, *journal) {
 	b.Helper()
 	j := newJournal(rand.New(rand.NewPCG(1, 1)).IntN)
 	j.claim(1)
@@ -85,7 +85,7 @@ func writes(b *testing.B, r *Store, j *journal, n int) []*events.Batch {
 func BenchmarkApply4K(b *testing.B) {
 	for _, staged := range []bool{false, true} {
 		b.Run(fmt.Sprintf("staged=%v", staged), func(b *testing.B) {
-			r, j := benchReplica(b, true)
+			r, j := benchStore(b, true)
 			const perRound = 20000
 			b.ResetTimer()
 			for done := 0; done < b.N; done += perRound {
@@ -115,7 +115,7 @@ func BenchmarkApply4K(b *testing.B) {
 	}
 	for _, step := range []int{4, 16, 64} {
 		b.Run(fmt.Sprintf("step=%d", step), func(b *testing.B) {
-			r, j := benchReplica(b, true)
+			r, j := benchStore(b, true)
 			const perRound = 20000
 			b.ResetTimer()
 			for done := 0; done < b.N; done += perRound {
@@ -158,7 +158,7 @@ func BenchmarkApply4K(b *testing.B) {
 }
 
 func BenchmarkReadAt4K(b *testing.B) {
-	r, _ := benchReplica(b, true)
+	r, _ := benchStore(b, true)
 	img, _ := r.Image(1)
 	rng := rand.New(rand.NewPCG(3, 3))
 	p := make([]byte, BlockSize)
@@ -174,7 +174,7 @@ func BenchmarkReadAt4K(b *testing.B) {
 
 // BenchmarkDiscard1G discards an image of 1 GiB of which nothing is allocated any more.
 func BenchmarkDiscard1G(b *testing.B) {
-	r, j := benchReplica(b, false)
+	r, j := benchStore(b, false)
 	img, _ := r.Image(1)
 	for range b.N {
 		e := events.Entry{Event: events.Discarded{Image: 1, Length: benchImage}}
@@ -191,7 +191,7 @@ func BenchmarkDiscard1G(b *testing.B) {
 // in the lowest layer: what a writer asks for each object, and a read.
 func BenchmarkDeepChain(b *testing.B) {
 	for _, depth := range []int{0, 1, 20, 200} {
-		r, j := benchReplica(b, true)
+		r, j := benchStore(b, true)
 		for i := range depth {
 			img, _ := r.Image(1)
 			builder := events.NewBatchBuilder(nil)
@@ -225,7 +225,7 @@ func BenchmarkDeepChain(b *testing.B) {
 
 // BenchmarkSnapshotCreate takes snapshots of an image that is allocated throughout.
 func BenchmarkSnapshotCreate(b *testing.B) {
-	r, j := benchReplica(b, true)
+	r, j := benchStore(b, true)
 	img, _ := r.Image(1)
 	b.ResetTimer()
 	for i := range b.N {

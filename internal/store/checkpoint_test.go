@@ -83,7 +83,7 @@ func TestWriteBack(t *testing.T) {
 	}
 }
 
-// The system may report a page that it could not write once, and to whoever waits first.
+// The kernel may report a page that it could not write only once, to the first caller that waits for it.
 func TestAFailedWriteBackIsNotForgotten(t *testing.T) {
 	t.Parallel()
 	r := create1(t, vfs.NewFaulty(vfs.OS(), vfs.FailNth(vfs.OpWriteback, 2, errInjected)), filepath.Join(memDir(t), "r"))

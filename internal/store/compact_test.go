@@ -61,8 +61,8 @@ func fillBlocks(image events.ImageID, from, n int, value byte) events.Event {
 	return events.Written{Image: image, Offset: uint64(from) * BlockSize, Data: data}
 }
 
-// TestSpaceComesBack removes snapshots from the middle, the end and the start of a chain,
-// and flattens a clone: what nobody sees any more leaves the disk.
+// TestSpaceComesBack removes snapshots from the middle, the end and the start of a chain, and flattens a clone. Data
+// that are no longer visible leave the disk.
 func TestSpaceComesBack(t *testing.T) {
 	j := newJournal(nil)
 	j.claim(1)
@@ -266,7 +266,7 @@ func watchSnapshots(t *testing.T, img *Image, done <-chan struct{}) {
 	}
 }
 
-// TestCompactionWithoutSpace fails the copy of a step: the replica goes on, and a later step
+// TestCompactionWithoutSpace fails the copy of a step: the store goes on, and a later step
 // finds what the failed one left.
 func TestCompactionWithoutSpace(t *testing.T) {
 	j, r := withSnapshots(t)
@@ -292,7 +292,7 @@ func TestCompactionWithoutSpace(t *testing.T) {
 	}
 }
 
-// TestPullAfterAPartOfAMerge kills a replica that has moved an object of a clone's lowest
+// TestPullAfterAPartOfAMerge kills a store that has moved an object of a clone's lowest
 // layer up and then pulled at the same place from the parent's: as the last checkpoint has
 // it the object is still in the lowest layer.
 func TestPullAfterAPartOfAMerge(t *testing.T) {
@@ -368,8 +368,7 @@ func TestMergeUnderWrites(t *testing.T) {
 	j.now.check(t, r)
 }
 
-// TestReadsOfACloneWhileItsLayersMerge: what a clone's own layer stands on is replaced under
-// its readers, who see nothing of it.
+// TestReadsOfACloneWhileItsLayersMerge replaces the parent of a clone's layer during reads, which must not be affected.
 func TestReadsOfACloneWhileItsLayersMerge(t *testing.T) {
 	j, one := newJournal(nil), []events.ImageID{1}
 	j.claim(1)
@@ -413,7 +412,7 @@ func TestReadsOfACloneWhileItsLayersMerge(t *testing.T) {
 	j.now.check(t, r)
 }
 
-// TestIdleCopyLosesItsMergedFiles: where nothing is applied any more, nobody but compaction takes a checkpoint.
+// TestIdleCopyLosesItsMergedFiles: when nothing is applied any more, only compaction takes checkpoints.
 func TestIdleCopyLosesItsMergedFiles(t *testing.T) {
 	j := newJournal(nil)
 	j.claim(1)

@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// check compares a replica with the model as of its mark.
+// check compares a store with the model as of its mark.
 func (m *model) check(t testing.TB, r *Store) {
 	t.Helper()
 	if err := m.differs(r); err != nil {
@@ -62,7 +62,7 @@ func (m *model) differs(r *Store) error {
 			return fmt.Errorf("image %d (objects of %d): %w", info.ID, want.objectSize, err)
 		}
 	}
-	return m.ledgerDiffers(r)
+	return m.jobsAndPointsDiffer(r)
 }
 
 func (m *modelImage) differs(img *Image, info ImageInfo) error {

@@ -16,7 +16,7 @@ import (
 )
 
 // crasher applies a history on a filesystem that takes crash images at chosen
-// operations, each with the mark that the replica had committed then.
+// operations, each with the mark that the store had committed then.
 type crasher struct {
 	t      *testing.T
 	rng    *rand.Rand
@@ -34,7 +34,7 @@ type crashImage struct {
 	at   string
 }
 
-// inTurn has a replica sync one file after the other, so that where it crashes follows from the seed.
+// inTurn has a store sync one file after the other, so that where it crashes follows from the seed.
 func inTurn(r *Store) *Store {
 	r.syncs = 1
 	return r
@@ -64,8 +64,8 @@ func (c *crasher) take(at string) {
 	c.images = append(c.images, crashImage{dir, mark, at})
 }
 
-// run applies the messages behind what was applied, several at once, with checkpoints
-// between and during them. It stops at the first error.
+// run applies the messages after the applied ones, several at once, with checkpoints between and during them. It stops
+// at the first error.
 func (c *crasher) run(messages []events.JournalMessage) error {
 	next := 0
 	step := func() error {
@@ -167,7 +167,7 @@ func crashRounds(t *testing.T, rounds uint64, depth int, on func(fsys vfs.FS, se
 			}
 			dir := filepath.Join(memDir(t), "r")
 			r := create1(t, vfs.OS(), dir)
-			if largestFile(seed) > 1<<30 && seed%2 == 0 { // no image is set aside
+			if largestFile(seed) > 1<<30 && seed%2 == 0 { // no image is quarantined
 				if err := r.Trash().KeepRemoved(time.Hour); err != nil {
 					t.Fatal(err)
 				}
@@ -189,7 +189,7 @@ func largestFile(round uint64) int64 {
 	return int64(round%4+2)*BlockSize + 100
 }
 
-// crashAndReplay opens the replica in dir, on what on makes of the filesystem, replays the
+// crashAndReplay opens the store in dir, on what on makes of the filesystem, replays the
 // journal to its end, and does the same with every crash image taken on the way, depth deep.
 func crashAndReplay(t *testing.T, rng *rand.Rand, j *journal, dir string, on func(vfs.FS) vfs.FS, depth int) {
 	c := &crasher{t: t, rng: rng, dir: dir, every: 60 * (4 - depth)}
@@ -234,7 +234,7 @@ func crashAndReplay(t *testing.T, rng *rand.Rand, j *journal, dir string, on fun
 	}
 }
 
-// checkRecords demands that images and versions are those of the replica's mark, and
+// checkRecords demands that images and versions are those of the store's mark, and
 // that what no later message touches has its content already.
 func (j *journal) checkRecords(t *testing.T, r *Store) {
 	t.Helper()
@@ -326,7 +326,7 @@ func failEach(t *testing.T, kind vfs.OpKind, seed uint64) {
 	}
 }
 
-// checkFailed demands that a replica refuses everything but reads.
+// checkFailed demands that a store refuses everything but reads.
 func checkFailed(t *testing.T, r *Store, j *journal) {
 	t.Helper()
 	if _, err := r.Checkpoint(t.Context()); !errors.Is(err, errInjected) {

@@ -75,7 +75,7 @@ func TestEachEndingOfAnActiveCommitLeavesTheParentsNameOnItsMoment(t *testing.T)
 	}
 }
 
-func TestParentThatWentBackBehindTheClonesSnapshotIsWrittenApart(t *testing.T) {
+func TestParentRolledBackToBeforeTheClonesSnapshotHasDiverged(t *testing.T) {
 	o := ownerOfClone(t)
 	a, c := imageNamed(t, o.r, "a"), imageNamed(t, o.r, "c")
 	o.write(events.SnapshotRolledBack{Image: 1, Snapshot: 2})

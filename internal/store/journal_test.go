@@ -89,8 +89,7 @@ func (j *journal) random(n int) {
 // broken is the first part of a change whose others never come.
 var broken = events.Part{Index: 0, Count: 3}
 
-// entriesOf returns the entries that an event is logged as: sometimes in parts, sometimes
-// behind a part that is void.
+// entriesOf returns the entries that an event is logged as: sometimes in parts, sometimes after a void part.
 func (j *journal) entriesOf(e events.Event) []events.Entry {
 	w, ok := e.(events.Written)
 	if !ok || len(w.Data) < 3 || j.intN(4) > 0 {

@@ -149,8 +149,8 @@ func TestLargerThanAllFiles(t *testing.T) {
 	}
 }
 
-// TestFirstSyncOfTooLargeAnImage copies three images to a filesystem that cannot hold one of them.
-// That one is set aside, nothing is copied for it alone, and the others follow.
+// TestFirstSyncOfTooLargeAnImage copies three images to a filesystem that cannot hold one of them. That one is
+// quarantined, nothing is copied for it alone, and the others follow.
 func TestFirstSyncOfTooLargeAnImage(t *testing.T) {
 	const tooMany = 4097 * BlockSize
 	fsys := vfs.NewLimited(vfs.OS(), BlockSize)
@@ -169,8 +169,8 @@ func TestFirstSyncOfTooLargeAnImage(t *testing.T) {
 	for range 2 {
 		mustApply(t, follower, j.batch(fillBlocks(1, 7, 2, 5), fillBlocks(2, 6, 1, 6), fillBlocks(3, 0, 5, 7)))
 		mustCheckpoint(t, follower)
-		if aside := follower.AsideImages(); len(aside) != 1 || aside[0].Name != "a" || !aside[0].Absent {
-			t.Errorf("set aside: %+v", aside)
+		if quarantined := follower.AsideImages(); len(quarantined) != 1 || quarantined[0].Name != "a" || !quarantined[0].Absent {
+			t.Errorf("quarantined: %+v", quarantined)
 		}
 		if follower.Wants(2) || !follower.Wants(1) { // the layer of what was written to "a" since the snapshot, and what the clone shows
 			t.Error("it wants what nobody can see, or not what somebody can")

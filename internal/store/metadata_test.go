@@ -21,7 +21,7 @@ import (
 	"tidemark/internal/harness/sitetest"
 )
 
-// sample returns a closed replica with something of everything, in a new folder.
+// sample returns a closed store with something of everything, in a new folder.
 func sample(t *testing.T) (dir string, j *journal) {
 	j = newJournal(rand.New(rand.NewPCG(3, 10)).IntN)
 	dir = filepath.Join(memDir(t), "r")
@@ -263,7 +263,7 @@ var contradictions = map[string]func(s *SyncStart){
 	"an operation without an intent": func(s *SyncStart) { s.Unfinished = []Operation{{Started: 1}} },
 }
 
-// startOf returns what a first sync from a replica begins with, as the network carries it.
+// startOf returns what a first sync from a store begins with, as the network carries it.
 func startOf(t *testing.T, r *Store) (s SyncStart) {
 	t.Helper()
 	start, err := r.SyncStart()

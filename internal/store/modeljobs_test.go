@@ -139,8 +139,8 @@ func (m *model) forked(at events.Position) *model {
 	return out
 }
 
-// ledgerDiffers compares the open jobs, and the content of all restore points that the replica still has.
-func (m *model) ledgerDiffers(r *Store) error {
+// jobsAndPointsDiffer compares the open jobs, and the content of all restore points that the store still has.
+func (m *model) jobsAndPointsDiffer(r *Store) error {
 	if got := r.jobs.open(); !slices.EqualFunc(got, m.jobs, func(a Job, b modelJob) bool {
 		return a.ID() == b.id && a.Parent == b.parent && a.Mirrors() == b.mirrors() && a.Ending == b.ending
 	}) {

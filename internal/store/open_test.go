@@ -35,8 +35,7 @@ func filesOf(t *testing.T, dir string) []string {
 	return files
 }
 
-// A copy without its metadata is no new one: nothing of it is deleted, whoever looks, and it
-// goes on when they are back.
+// A copy without its metadata is not a new one: no call deletes any of it, and it works again once they are back.
 func TestLostMetadata(t *testing.T) {
 	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "r")
@@ -48,8 +47,8 @@ func TestLostMetadata(t *testing.T) {
 	if err := r.Close(); err != nil {
 		t.Fatal(err)
 	}
-	meta, aside := filepath.Join(dir, metaName), filepath.Join(t.TempDir(), "aside")
-	if err := os.Rename(meta, aside); err != nil {
+	meta, moved := filepath.Join(dir, metaName), filepath.Join(t.TempDir(), "aside")
+	if err := os.Rename(meta, moved); err != nil {
 		t.Fatal(err)
 	}
 	before := filesOf(t, dir)
@@ -64,7 +63,7 @@ func TestLostMetadata(t *testing.T) {
 	if after := filesOf(t, dir); !slices.Equal(before, after) {
 		t.Errorf("files before: %q, after: %q", before, after)
 	}
-	if err := os.Rename(aside, meta); err != nil {
+	if err := os.Rename(moved, meta); err != nil {
 		t.Fatal(err)
 	}
 	r = reopen(t, vfs.OS(), dir)

@@ -14,7 +14,7 @@ import (
 	"tidemark/internal/base/vfs"
 )
 
-// withSnapshots returns a journal and a replica with image 1 ("a") that has the snapshots 1
+// withSnapshots returns a journal and a store with image 1 ("a") that has the snapshots 1
 // ("s1") and 2 ("s2", protected) with different content, and image 2 ("c"), a clone of s2.
 func withSnapshots(t *testing.T) (*journal, *Store) {
 	j := newJournal(nil)
@@ -261,7 +261,7 @@ func TestLimits(t *testing.T) {
 	j.now.check(t, reopen(t, vfs.OS(), r.dir))
 }
 
-// TestNumbersOfImagesEnd gives out the last number but one: behind it there must be a next.
+// TestNumbersOfImagesEnd assigns the last number but one, because there must always be a next number.
 func TestNumbersOfImagesEnd(t *testing.T) {
 	j, r := withSnapshots(t)
 	const last = math.MaxUint32
@@ -282,7 +282,7 @@ func TestNumbersOfImagesEnd(t *testing.T) {
 	}
 }
 
-// TestRemovedSnapshot reads a snapshot that goes while somebody holds it.
+// TestRemovedSnapshot reads a snapshot that is removed while a reader has it open.
 func TestRemovedSnapshot(t *testing.T) {
 	j, r := withSnapshots(t)
 	img, _ := r.Image(1)

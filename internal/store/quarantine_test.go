@@ -16,7 +16,7 @@ import (
 	"tidemark/internal/harness/sitetest"
 )
 
-// smallFiles is a disk that takes nothing behind some byte of a file.
+// smallFiles is a disk that rejects writes beyond some offset of a file.
 type smallFiles struct {
 	vfs.FS
 	largest int64 // bytes
@@ -64,14 +64,14 @@ func (f smallFile) ZeroRange(off, length int64) error {
 	return f.File.ZeroRange(off, length)
 }
 
-// TestImagesAreSetAside replays histories of all that can happen to images on a disk
+// TestImagesAreQuarantined replays histories of all that can happen to images on a disk
 // that cannot hold all of them, with crashes: the images that it can hold are exactly what they
 // should be, and the others what they were before the first entry that could not be applied.
-func TestImagesAreSetAside(t *testing.T) {
+func TestImagesAreQuarantined(t *testing.T) {
 	var seen atomic.Int64
 	t.Cleanup(func() {
 		if seen.Load() == 0 {
-			t.Error("no image was set aside")
+			t.Error("no image was quarantined")
 		}
 	})
 	for seed := range sitetest.Rounds(uint64(60)) {
@@ -95,7 +95,7 @@ func TestImagesAreSetAside(t *testing.T) {
 				if rng.IntN(3) == 0 {
 					mustCheckpoint(t, r)
 				}
-				j.checkAside(t, r, j.states[end-1])
+				j.checkQuarantine(t, r, j.states[end-1])
 				if rng.IntN(3) == 0 { // killed
 					if err := r.Close(); err != nil {
 						t.Fatal(err)
@@ -104,7 +104,7 @@ func TestImagesAreSetAside(t *testing.T) {
 					if err := replaySteps(r, j.messages[:end], 1+rng.IntN(8)); err != nil {
 						t.Fatal(err)
 					}
-					j.checkAside(t, r, j.states[end-1])
+					j.checkQuarantine(t, r, j.states[end-1])
 				}
 				seen.Add(int64(len(r.AsideImages())))
 			}
@@ -112,8 +112,8 @@ func TestImagesAreSetAside(t *testing.T) {
 	}
 }
 
-// checkAside demands that each image is what it is in now, or what it was before it was set aside.
-func (j *journal) checkAside(t *testing.T, r *Store, now *model) {
+// checkQuarantine requires each image to be up to date, or as it was before it was quarantined.
+func (j *journal) checkQuarantine(t *testing.T, r *Store, now *model) {
 	t.Helper()
 	if len(r.Images()) != len(now.images) {
 		t.Fatalf("%d images, not %d", len(r.Images()), len(now.images))
@@ -165,15 +165,14 @@ func checkShown(t *testing.T, what string, from readable, size, want uint64, dat
 	}
 }
 
-// TestAFileThatFailsForGood has one image's file fail from some moment on, in each way that it
-// can: after some openings that image is set aside, and the others go on. An error that passes
-// sets nothing aside.
+// TestAFileThatFailsForGood makes one image's file fail from some point on, in each possible way. After some openings
+// that image is quarantined, and the others continue. A transient error quarantines nothing.
 func TestAFileThatFailsForGood(t *testing.T) {
 	for name, c := range map[string]struct {
-		kinds []vfs.OpKind
-		err   error
-		lasts int // how many operations fail
-		aside bool
+		kinds       []vfs.OpKind
+		err         error
+		lasts       int // how many operations fail
+		quarantined bool
 	}{
 		"writes":           {[]vfs.OpKind{vfs.OpWrite}, syscall.EIO, 1 << 30, true},
 		"syncs":            {[]vfs.OpKind{vfs.OpSync}, syscall.EIO, 1 << 30, true},
@@ -236,7 +235,7 @@ func TestAFileThatFailsForGood(t *testing.T) {
 			r = reopen(t, fsys, dir)
 			for id, want := range j.now.images {
 				img, _ := r.Image(id)
-				if a := img.Aside(); (a != nil) != (c.aside && id == 1) {
+				if a := img.Aside(); (a != nil) != (c.quarantined && id == 1) {
 					t.Errorf("image %d: %+v", id, a)
 				} else if a == nil {
 					checkShown(t, img.Name(), img, img.Size(), want.size, want.data)

@@ -420,8 +420,8 @@ func TestPowerCutAsAForkSettlesLeavesBothWhole(t *testing.T) {
 	})
 }
 
-// On a disk that cannot hold all images, whatever is shown and not said to be behind is right.
-func TestImagesSetAsideDuringJobsAndRestoresShowNothingWrong(t *testing.T) {
+// On a disk that cannot hold all images, all readable content is correct unless it is reported as quarantined.
+func TestImagesQuarantinedDuringJobsAndRestoresShowNothingWrong(t *testing.T) {
 	eachSeed(t, 24, func(t *testing.T, _ uint64, rng *rand.Rand) {
 		o := ownedHistory(t, rng, 80)
 		r := create1(t, smallFiles{vfs.OS(), 64 << 10}, newDir(t))
@@ -437,7 +437,7 @@ func TestImagesSetAsideDuringJobsAndRestoresShowNothingWrong(t *testing.T) {
 				r = o.reopened(r)
 			}
 			now := o.j.states[end-1]
-			o.must(now.ledgerDiffers(r))
+			o.must(now.jobsAndPointsDiffer(r))
 			for id, want := range now.images {
 				if img, shown := r.catalogue.images[id], now.shownFor(id); img.Aside() == nil && img.readTarget().Aside() == nil {
 					checkShown(t, "image "+want.names[0], img, img.Size(), shown.size, shown.data)

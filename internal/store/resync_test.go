@@ -17,7 +17,7 @@ import (
 	"tidemark/internal/harness/sitetest/seeded"
 )
 
-// twoCopies makes two replicas of different content beside each other: the one beside is
+// twoCopies makes two stores of different content beside each other: the one beside is
 // complete.
 func twoCopies(t *testing.T) (dir string, old, fresh events.Mark) {
 	t.Helper()

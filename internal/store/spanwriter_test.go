@@ -59,7 +59,7 @@ func (j *journal) across() {
 		part := events.Entry{
 			Event: events.Written{Image: id, Offset: offset + at, Data: data}, Part: events.Part{Index: i, Count: 3},
 		}
-		j.parted(void, part)
+		j.batchOfParts(void, part)
 	}
 }
 
@@ -102,7 +102,7 @@ func TestStepsAreSerial(t *testing.T) {
 	}
 }
 
-// applyInSteps applies the journal to a new replica, compares it with the model, and
+// applyInSteps applies the journal to a new store, compares it with the model, and
 // returns what it and its metadata say of the layers.
 func (j *journal) applyInSteps(t *testing.T, rng *rand.Rand, most int, staged bool) string {
 	dir := filepath.Join(memDir(t), "r")
@@ -146,7 +146,7 @@ func (j *journal) applyInSteps(t *testing.T, rng *rand.Rand, most int, staged bo
 	return before
 }
 
-// describeLayers says what a replica knows of its layers' objects.
+// describeLayers says what a store knows of its layers' objects.
 func describeLayers(r *Store) string {
 	var out strings.Builder
 	ids := make([]LayerID, 0, len(r.layers.byID))
@@ -233,7 +233,7 @@ func count(t *testing.T, img *Image, offset int64) uint64 {
 	return binary.LittleEndian.Uint64(p[:])
 }
 
-// TestStepRefused: a step of which a later message is wrong fails the replica, and leaves
+// TestStepRefused: a step of which a later message is wrong fails the store, and leaves
 // nothing of itself that a reopened one would miss.
 func TestStepRefused(t *testing.T) {
 	j := twoImages()
@@ -276,7 +276,7 @@ const (
 	backlogImages     = 3
 	backlogObjectSize = 4 * BlockSize
 	backlogImageSize  = 80 * backlogObjectSize
-	// backlogBegins is the first message behind those that make the images.
+	// backlogBegins is the first message after those that create the images.
 	backlogBegins = 1 + backlogImages
 )
 
@@ -337,9 +337,9 @@ func TestOneOfSeveralFilesRefuses(t *testing.T) {
 	}
 	for id, want := range j.now.images {
 		img, _ := r.Image(id)
-		if aside := img.Aside(); (aside != nil) != (id == 2) {
-			t.Fatalf("image %d: %+v", id, aside)
-		} else if aside == nil {
+		if quarantine := img.Aside(); (quarantine != nil) != (id == 2) {
+			t.Fatalf("image %d: %+v", id, quarantine)
+		} else if quarantine == nil {
 			checkShown(t, img.Name(), img, img.Size(), want.size, want.data)
 		} else if used := img.active.used; used > 20*backlogObjectSize/BlockSize {
 			t.Errorf("20 writes have allocated %d blocks", used)

@@ -90,7 +90,7 @@ func mustCheckpoint(t testing.TB, r *Store) events.Mark {
 	return mark
 }
 
-// replay applies the messages of a journal behind what was applied.
+// replay applies the messages of a journal after the applied ones.
 func replay(r *Store, messages []events.JournalMessage) error {
 	return replaySteps(r, messages, 1)
 }

@@ -46,26 +46,26 @@ func TestOlderMetadata(t *testing.T) {
 	mustApply(t, r, j.batch(events.SnapshotsCreated{Name: "empty", First: 2, Images: one}))
 
 	newer := restart(older)
-	aside := func(want int) {
+	wantStrays := func(want int) {
 		t.Helper()
 		if got := r.Strays(); len(got) != want {
 			t.Errorf("%q are aside, not %d files", got, want)
 		}
 	}
-	aside(6)
+	wantStrays(6)
 	restart(newer)
 	j.now.check(t, r)
-	aside(0)
-	for _, want := range []int{6, 12} { // the second time there is something aside already
+	wantStrays(0)
+	for _, want := range []int{6, 12} { // the second time there are strays already
 		restart(older)
-		aside(want)
+		wantStrays(want)
 		if err := replay(r, j.messages); err != nil {
 			t.Fatal(err)
 		}
 		j.now.check(t, r)
 		restart(nil)
 		j.now.check(t, r)
-		aside(want)
+		wantStrays(want)
 	}
 }
 
@@ -126,8 +126,8 @@ func (f *dyingFS) SyncDir(dir string) error {
 	return err
 }
 
-// TestKilledInACheckpointWithNewLayers stops it right before its commit, and right after: either
-// way the copy opens with nothing aside and no mark left.
+// TestKilledInACheckpointWithNewLayers stops it right before its commit, and right after. Either way the store opens
+// without strays or leftover markers.
 func TestKilledInACheckpointWithNewLayers(t *testing.T) {
 	t.Parallel()
 	for syncs, wantFiles := range []int{0, 1} {

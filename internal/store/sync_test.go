@@ -251,9 +251,8 @@ func TestSyncContinues(t *testing.T) {
 	}
 }
 
-// TestSyncedBeyondTheHistory has a source die whose newest entries nobody else has, just after
-// its objects were copied: the history that goes on without them is not this copy's, whatever
-// its positions.
+// TestSyncedBeyondTheHistory lets a source die just after its objects were copied, with entries that no other node has.
+// The history that continues without them is not this copy's, whatever its positions.
 func TestSyncedBeyondTheHistory(t *testing.T) {
 	for _, has := range []bool{false, true} { // the next owner has the entries
 		j := twoImages()

@@ -42,7 +42,7 @@ func (m *model) checkTrash(t testing.TB, r *Store) {
 	}
 }
 
-// keeping returns a replica in a folder of its own that keeps what is removed.
+// keeping returns a store in a folder of its own that keeps what is removed.
 func keeping(t *testing.T) *Store {
 	t.Helper()
 	r := create1(t, vfs.OS(), filepath.Join(memDir(t), "r"))
@@ -94,7 +94,7 @@ func TestTrashKeepsContent(t *testing.T) {
 	}
 }
 
-// oneRemoved applies a history to a replica at the end of which disk1 is gone and disk2 is there.
+// oneRemoved applies a history to a store at the end of which disk1 is gone and disk2 is there.
 func oneRemoved(t *testing.T, r *Store) *journal {
 	t.Helper()
 	j := newJournal(rand.New(rand.NewPCG(1, 1)).IntN)
@@ -111,7 +111,7 @@ func oneRemoved(t *testing.T, r *Store) *journal {
 	return j
 }
 
-// What is kept is of this copy alone: who copies it gets what the directory has.
+// The trash is local to this copy: a first sync transfers only the directory's images.
 func TestTrashIsNotCopied(t *testing.T) {
 	r := keeping(t)
 	oneRemoved(t, r)
@@ -143,8 +143,8 @@ func TestOwnerKeepsNothingMore(t *testing.T) {
 	}
 }
 
-// A copy whose place is taken leaves its trash behind, with the images that the new one was never given:
-// they were removed while this one heard nothing.
+// A replaced copy leaves its trash, including the images that the new copy never received: they were removed while the
+// old one was disconnected.
 func TestTrashOutlastsItsCopy(t *testing.T) {
 	r := keeping(t)
 	j := oneRemoved(t, r)

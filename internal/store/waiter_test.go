@@ -21,7 +21,7 @@ type sampled struct {
 	object ObjectDigest
 }
 
-// sampling takes samples of a replica's objects until stop is called, which returns them.
+// sampling takes samples of a store's objects until stop is called, which returns them.
 func sampling(r *Store, seed uint64) (stop func() []sampled) {
 	rng := rand.New(rand.NewPCG(seed, 9))
 	var out []sampled
@@ -48,10 +48,10 @@ func sampling(r *Store, seed uint64) (stop func() []sampled) {
 	return func() []sampled { close(stopped); running.Wait(); return out }
 }
 
-// A copy that is behind its source has each object, sooner or later, in exactly the version
-// in which the source was asked for it, with the same content, whatever is written, cut off,
-// rolled back and merged meanwhile; and its outline at the same position is the same.
-func TestWitnessesSeeWhatTheSourceHad(t *testing.T) {
+// A lagging copy sooner or later has each object in exactly the version that was sampled at the source, with the same
+// content, whatever is written, cut off, rolled back and merged meanwhile. Its outline at the same position is the same
+// too.
+func TestWaitersSeeWhatTheSourceHad(t *testing.T) {
 	for seed := range sitetest.Rounds(uint64(20)) {
 		t.Run(strconv.FormatUint(seed, 10), func(t *testing.T) {
 			t.Parallel()
@@ -93,7 +93,7 @@ func compareAll(t *testing.T, follower, source *Store, samples []sampled, messag
 	if passed {
 		t.Fatal("the follower is ahead")
 	}
-	witnesses := make([]*DigestWaiter, len(samples))
+	waiters := make([]*DigestWaiter, len(samples))
 	for i, s := range samples {
 		w, err := follower.Witnesses().DigestAt(s.image, s.index, s.object.Version)
 		if errors.Is(err, ErrNotFound) {
@@ -102,7 +102,7 @@ func compareAll(t *testing.T, follower, source *Store, samples []sampled, messag
 		if err != nil {
 			t.Fatal(err)
 		}
-		witnesses[i] = w
+		waiters[i] = w
 		select {
 		case <-w.Done():
 		default:
@@ -112,7 +112,7 @@ func compareAll(t *testing.T, follower, source *Store, samples []sampled, messag
 	if err := replaySteps(follower, messages, 3); err != nil {
 		t.Fatal(err)
 	}
-	for i, w := range witnesses {
+	for i, w := range waiters {
 		if w == nil {
 			continue
 		}

@@ -34,12 +34,12 @@ func TestStations(t *testing.T) {
 			if safe := r.syncer.safe.Load(); next > safe {
 				t.Errorf("message %d is applied while the log is safe up to %d", next, safe)
 			}
-			if got := r.replica.Applied(); got.Position < m.Ends().Position {
+			if got := r.store.Applied(); got.Position < m.Ends().Position {
 				t.Errorf("message %d ends at %v, the replica at %v", next, m.Ends().Position, got.Position)
 			}
 		}
 		cfg.OnCommit = func(_ context.Context, mark events.Mark) error {
-			if got, _ := r.replica.Committed(); got != mark {
+			if got, _ := r.store.Committed(); got != mark {
 				t.Errorf("%v is announced, %v is committed", mark.Position, got.Position)
 			}
 			announced.Store(uint64(mark.Position))
@@ -52,18 +52,18 @@ func TestStations(t *testing.T) {
 		r.put(r.batch(0, written(i, 1000)))
 		if i%50 == 0 {
 			r.put(r.claim(1))
-			if err := r.tail.Sync(r.ctx()); err != nil {
+			if err := r.applier.Sync(r.ctx()); err != nil {
 				t.Fatal(err)
 			}
 		}
-		if m := r.tail.Marks(); m.Logged.Position < m.Safe.Position || m.Safe.Position < m.Applied.Position || m.Applied.Position < m.Committed.Position {
+		if m := r.applier.Marks(); m.Logged.Position < m.Safe.Position || m.Safe.Position < m.Applied.Position || m.Applied.Position < m.Committed.Position {
 			t.Fatalf("the stations are out of order: %+v", m)
 		}
 	}
-	if err := r.tail.Drain(r.ctx()); err != nil {
+	if err := r.applier.Drain(r.ctx()); err != nil {
 		t.Fatal(err)
 	}
-	if got := r.tail.Marks().Applied; got != r.mark {
+	if got := r.applier.Marks().Applied; got != r.mark {
 		t.Errorf("drained to %v of %v", got, r.mark)
 	}
 	r.level("committed", committed)
@@ -71,8 +71,8 @@ func TestStations(t *testing.T) {
 	if err := stop(); !errors.Is(err, context.Canceled) {
 		t.Errorf("ended with %v", err)
 	}
-	if next != r.tail.LastSequence() {
-		t.Errorf("%d of %d messages were applied", next, r.tail.LastSequence())
+	if next != r.applier.LastSequence() {
+		t.Errorf("%d of %d messages were applied", next, r.applier.LastSequence())
 	}
 }
 
@@ -84,22 +84,22 @@ func TestHeldSync(t *testing.T) {
 	r.open(func(cfg *Config) { cfg.Stage = true })
 	r.run()
 	r.begin()
-	if err := r.tail.Drain(r.ctx()); err != nil {
+	if err := r.applier.Drain(r.ctx()); err != nil {
 		t.Fatal(err)
 	}
 	r.syncer.gate.Lock()
-	before := r.tail.Marks()
+	before := r.applier.Marks()
 	r.put(r.batch(0, written(3, 100)))
 	calls := r.syncer.calls.Load()
 	done := make(chan error, 1)
-	r.tail.WhenSafe(func(err error) { done <- err })
+	r.applier.WhenSafe(func(err error) { done <- err })
 	sitetest.Eventually(t, "a sync", func() bool { return r.syncer.calls.Load() > calls })
-	got := r.tail.Marks()
-	if got.Logged != r.mark || got.Safe != before.Safe || got.Applied != before.Applied || r.replica.Applied() != before.Applied {
+	got := r.applier.Marks()
+	if got.Logged != r.mark || got.Safe != before.Safe || got.Applied != before.Applied || r.store.Applied() != before.Applied {
 		t.Errorf("moved without a sync: %+v", got)
 	}
 	buf := make([]byte, 1)
-	img, _ := r.replica.Image(1)
+	img, _ := r.store.Image(1)
 	if _, err := img.ReadAt(buf, 3*objectSize); err != nil || buf[0] != 3 {
 		t.Errorf("the logged write reads as %d, %v", buf[0], err)
 	}
@@ -110,7 +110,7 @@ func TestHeldSync(t *testing.T) {
 	}
 	impatient, cancel := context.WithCancel(t.Context())
 	cancel()
-	if err := r.tail.Sync(impatient); !errors.Is(err, context.Canceled) {
+	if err := r.applier.Sync(impatient); !errors.Is(err, context.Canceled) {
 		t.Errorf("sync: %v", err)
 	}
 	r.syncer.gate.Unlock()
@@ -120,7 +120,7 @@ func TestHeldSync(t *testing.T) {
 	r.level("applied", applied)
 }
 
-// TestUnflushed: what nobody flushes becomes safe soon all the same.
+// TestUnflushed: a message soon becomes safe without a flush.
 func TestUnflushed(t *testing.T) {
 	t.Parallel()
 	r := newRig(t)
@@ -132,8 +132,7 @@ func TestUnflushed(t *testing.T) {
 	r.level("committed", committed)
 }
 
-// TestFailures: a step that fails ends the tail with its error, and everybody who waits
-// or comes later gets it.
+// TestFailures: a failed step ends the applier with its error, which every present and future waiter gets.
 func TestFailures(t *testing.T) {
 	sitetest.Medium(t)
 	t.Parallel()
@@ -153,24 +152,24 @@ func TestFailures(t *testing.T) {
 			c.wrap(r)
 			r.open(owner)
 			ended := make(chan error, 1)
-			go func() { ended <- r.tail.Run(t.Context()) }()
+			go func() { ended <- r.applier.Run(t.Context()) }()
 			r.begin()
-			if err := r.tail.Drain(r.ctx()); err != nil {
+			if err := r.applier.Drain(r.ctx()); err != nil {
 				t.Fatal(err)
 			}
-			if err := r.tail.Room(r.ctx(), UnappliedBytesMax-1); err != nil {
+			if err := r.applier.Room(r.ctx(), UnappliedBytesMax-1); err != nil {
 				t.Fatal(err)
 			}
 			waiting := make(chan error, 1)
-			go func() { waiting <- r.tail.Room(r.ctx(), UnappliedBytesMax) }()
+			go func() { waiting <- r.applier.Room(r.ctx(), UnappliedBytesMax) }()
 			c.hurt(r)
 			msg := r.batch(0, written(1, 10))
-			seq := r.append(msg, r.tail.LastSequence())
+			seq := r.append(msg, r.applier.LastSequence())
 			m, err := events.DecodeJournal(msg)
 			if err != nil {
 				t.Fatal(err)
 			}
-			r.tail.Logged(m, seq, len(msg))
+			r.applier.Logged(m, seq, len(msg))
 			if err := <-ended; !errors.Is(err, broken) {
 				t.Errorf("ended with %v", err)
 			}
@@ -178,15 +177,15 @@ func TestFailures(t *testing.T) {
 				t.Errorf("room: %v", err)
 			}
 			for what, call := range map[string]func(context.Context) error{
-				"room":  func(ctx context.Context) error { return r.tail.Room(ctx, 1) },
-				"drain": r.tail.Drain,
+				"room":  func(ctx context.Context) error { return r.applier.Room(ctx, 1) },
+				"drain": r.applier.Drain,
 			} {
 				if err := call(r.ctx()); !errors.Is(err, broken) {
 					t.Errorf("%s afterwards: %v", what, err)
 				}
 			}
 			// What was made safe before stays safe.
-			if err := r.tail.Sync(r.ctx()); errors.Is(err, broken) != (c.name == "sync") {
+			if err := r.applier.Sync(r.ctx()); errors.Is(err, broken) != (c.name == "sync") {
 				t.Errorf("sync afterwards: %v", err)
 			}
 		})
@@ -205,7 +204,7 @@ func failing(kind vfs.OpKind, err error) func(*rig) {
 	}
 }
 
-// TestWaitersAreNotForgotten: those who wait for a sync when the tail ends are told.
+// TestWaitersAreNotForgotten: callers that wait for a sync get an error when the applier ends.
 func TestWaitersAreNotForgotten(t *testing.T) {
 	t.Parallel()
 	r := newRig(t)
@@ -216,7 +215,7 @@ func TestWaitersAreNotForgotten(t *testing.T) {
 	r.begin()
 	told := make(chan error, 3)
 	for range 3 {
-		r.tail.WhenSafe(func(err error) { told <- err })
+		r.applier.WhenSafe(func(err error) { told <- err })
 	}
 	sitetest.Eventually(t, "a sync", func() bool { return r.syncer.calls.Load() > calls })
 	ended := make(chan error, 1)
@@ -228,77 +227,77 @@ func TestWaitersAreNotForgotten(t *testing.T) {
 	for range 3 {
 		<-told // safe, or canceled: either is true here
 	}
-	r.tail.WhenSafe(func(err error) { told <- err })
+	r.applier.WhenSafe(func(err error) { told <- err })
 	<-told
 	select {
-	case <-r.tail.Changed():
+	case <-r.applier.Changed():
 		t.Error("changed after the end")
 	default:
 	}
 }
 
-// TestFailureAtTheEnd: a message that the replica refuses is reported also when the
-// tail is told to end at the same time.
+// TestFailureAtTheEnd: a message that the store refuses is reported also when the
+// applier is told to end at the same time.
 func TestFailureAtTheEnd(t *testing.T) {
 	t.Parallel()
 	r := newRig(t)
 	r.open(owner)
 	for _, msg := range [][]byte{r.claim(1), r.claim(1)} {
-		r.append(msg, r.tail.LastSequence())
+		r.append(msg, r.applier.LastSequence())
 		m, err := events.DecodeJournal(msg)
 		if err != nil {
 			t.Fatal(err)
 		}
-		r.tail.Logged(m, r.tail.LastSequence()+1, len(msg))
+		r.applier.Logged(m, r.applier.LastSequence()+1, len(msg))
 	}
-	r.tail.queue[0].message = r.tail.queue[1].message // the first one is missing
-	r.tail.becameSafe(r.mark, 2)
+	r.applier.queue[0].message = r.applier.queue[1].message // the first one is missing
+	r.applier.becameSafe(r.mark, 2)
 	ended, cancel := context.WithCancel(t.Context())
 	cancel()
-	if err := r.tail.Run(ended); !errors.Is(err, store.ErrGap) {
+	if err := r.applier.Run(ended); !errors.Is(err, store.ErrGap) {
 		t.Errorf("ended with %v", err)
 	}
 }
 
-// TestCheckpointAtTheEnd: what is applied when the tail is told to end is committed.
+// TestCheckpointAtTheEnd: what is applied when the applier is told to end is committed.
 func TestCheckpointAtTheEnd(t *testing.T) {
 	t.Parallel()
 	r := newRig(t)
 	r.open(owner)
 	stop := r.run()
 	r.begin()
-	if err := r.tail.Drain(r.ctx()); err != nil {
+	if err := r.applier.Drain(r.ctx()); err != nil {
 		t.Fatal(err)
 	}
 	if err := stop(); !errors.Is(err, context.Canceled) {
 		t.Errorf("ended with %v", err)
 	}
-	if got, seq := r.replica.Committed(); got != r.mark || seq != 2 {
+	if got, seq := r.store.Committed(); got != r.mark || seq != 2 {
 		t.Errorf("committed %v at the end, applied %v", got, r.mark)
 	}
 }
 
-// TestRebase: a tail that begins anew asks for no sync of what it does not have.
+// TestRebase: a rebased applier requests no sync of messages that it does not have.
 func TestRebase(t *testing.T) {
 	t.Parallel()
 	r := newRig(t)
 	r.open(owner)
 	stop := r.run()
 	r.begin()
-	if err := r.tail.Drain(r.ctx()); err != nil {
+	if err := r.applier.Drain(r.ctx()); err != nil {
 		t.Fatal(err)
 	}
 	if err := stop(); !errors.Is(err, context.Canceled) {
 		t.Fatal(err)
 	}
-	r.tail.lastSeq, r.tail.safeSeq, r.tail.wanted = 90, 90, 90 // of another journal
-	r.tail.Rebase()
-	if t2 := r.tail; t2.wanted > t2.safeSeq || t2.LastSequence() != 2 || t2.Marks().Safe != r.mark {
+	r.applier.lastSeq, r.applier.safeSeq, r.applier.wanted = 90, 90, 90 // of another journal
+	r.applier.Rebase()
+	if t2 := r.applier; t2.wanted > t2.safeSeq || t2.LastSequence() != 2 || t2.Marks().Safe != r.mark {
 		t.Errorf("wanted %d, safe %d, %+v", t2.wanted, t2.safeSeq, t2.Marks())
 	}
 }
 
-// TestRoomReturned: room that is given back wakes who waits for it, however much it is.
+// TestRoomReturned: releasing a reservation of any size wakes the waiting callers.
 func TestRoomReturned(t *testing.T) {
 	tail := &Applier{syncWanted: make(chan struct{}, 1)}
 	const part = UnappliedBytesMax * 5 / 8
@@ -407,7 +406,7 @@ func eagerOwner(cfg *Config) {
 	cfg.CheckpointAge = 100 * time.Millisecond
 }
 
-// TestFencedTailEnds: a tail whose commit position the log refuses, because another node may
+// TestFencedTailEnds: an applier whose commit position the log refuses, because another node may
 // hold the directory, ends by itself with that.
 func TestFencedTailEnds(t *testing.T) {
 	t.Parallel()
@@ -420,9 +419,9 @@ func TestFencedTailEnds(t *testing.T) {
 	ctx, cancel := context.WithCancel(r.ctx())
 	defer cancel()
 	ended := make(chan error, 1)
-	go func() { ended <- r.tail.Run(ctx) }()
-	_ = r.tail.Replay(ctx) // the end of the tail may cut it short
-	r.tail.Hurry()
+	go func() { ended <- r.applier.Run(ctx) }()
+	_ = r.applier.Replay(ctx) // the end of the applier may cut it short
+	r.applier.Hurry()
 	select {
 	case err := <-ended:
 		if !errors.Is(err, ErrFenced) {

@@ -81,7 +81,7 @@ func TestCommit(t *testing.T) {
 		}
 	})
 	stop := r.run()
-	if mark, err := r.tail.Commit(r.ctx()); err != nil || mark != (events.Mark{}) {
+	if mark, err := r.applier.Commit(r.ctx()); err != nil || mark != (events.Mark{}) {
 		t.Errorf("with nothing to commit: %v, %v", mark, err)
 	}
 	r.begin()
@@ -90,7 +90,7 @@ func TestCommit(t *testing.T) {
 	first := r.mark
 	results := make(chan events.Mark, 3)
 	commit := func() {
-		mark, err := r.tail.Commit(r.ctx())
+		mark, err := r.applier.Commit(r.ctx())
 		if err != nil {
 			t.Error(err)
 		}
@@ -101,13 +101,13 @@ func TestCommit(t *testing.T) {
 	go commit() // joins the one under way
 	r.put(r.batch(0, written(2, 10)))
 	r.drain()
-	if got := r.tail.Marks(); got.Committed != (events.Mark{}) || announced.Load() != 0 {
+	if got := r.applier.Marks(); got.Committed != (events.Mark{}) || announced.Load() != 0 {
 		t.Errorf("committed %v before the checkpoint", got.Committed.Position)
 	}
 	go commit() // needs another
 	impatient, cancel := context.WithCancel(t.Context())
 	cancel()
-	if _, err := r.tail.Commit(impatient); !errors.Is(err, context.Canceled) {
+	if _, err := r.applier.Commit(impatient); !errors.Is(err, context.Canceled) {
 		t.Errorf("of a caller that is gone: %v", err)
 	}
 	close(disk.pass)
@@ -116,20 +116,20 @@ func TestCommit(t *testing.T) {
 			t.Errorf("committed %v of %v", mark.Position, first.Position)
 		}
 	}
-	if got := r.tail.Marks().Committed; got != r.mark {
+	if got := r.applier.Marks().Committed; got != r.mark {
 		t.Errorf("committed %v of %v", got.Position, r.mark.Position)
 	}
 	sitetest.Eventually(t, "announced", func() bool { return events.Position(announced.Load()) == r.mark.Position })
 	if err := stop(); !errors.Is(err, context.Canceled) {
 		t.Error(err)
 	}
-	r.tail.marks.Applied.Position++
-	if _, err := r.tail.Commit(r.ctx()); !errors.Is(err, context.Canceled) {
+	r.applier.marks.Applied.Position++
+	if _, err := r.applier.Commit(r.ctx()); !errors.Is(err, context.Canceled) {
 		t.Errorf("after the end: %v", err)
 	}
 }
 
-// TestAwaitApplied: who waits for a position does not wait for the sync's own time.
+// TestAwaitApplied: a caller that waits for a position does not wait for the sync delay.
 func TestAwaitApplied(t *testing.T) {
 	t.Parallel()
 	r := newRig(t)
@@ -138,12 +138,12 @@ func TestAwaitApplied(t *testing.T) {
 	r.begin()
 	later := r.mark.Position + 2
 	done := make(chan error, 1)
-	go func() { done <- r.tail.AwaitApplied(r.ctx(), later) }()
+	go func() { done <- r.applier.AwaitApplied(r.ctx(), later) }()
 	for i := range uint64(2) {
-		if err := r.tail.AwaitApplied(r.ctx(), r.mark.Position); err != nil {
+		if err := r.applier.AwaitApplied(r.ctx(), r.mark.Position); err != nil {
 			t.Fatal(err)
 		}
-		if got := r.tail.Marks().Applied; got.Position < r.mark.Position {
+		if got := r.applier.Marks().Applied; got.Position < r.mark.Position {
 			t.Errorf("applied %v of %v", got.Position, r.mark.Position)
 		}
 		select {
@@ -153,13 +153,13 @@ func TestAwaitApplied(t *testing.T) {
 		}
 		r.put(r.batch(0, written(i, 10)))
 	}
-	if err := <-done; err != nil || r.tail.Marks().Applied.Position < later {
-		t.Errorf("applied %v of %v: %v", r.tail.Marks().Applied.Position, later, err)
+	if err := <-done; err != nil || r.applier.Marks().Applied.Position < later {
+		t.Errorf("applied %v of %v: %v", r.applier.Marks().Applied.Position, later, err)
 	}
 	if err := stop(); !errors.Is(err, context.Canceled) {
 		t.Error(err)
 	}
-	if err := r.tail.AwaitApplied(r.ctx(), later+1); !errors.Is(err, context.Canceled) {
+	if err := r.applier.AwaitApplied(r.ctx(), later+1); !errors.Is(err, context.Canceled) {
 		t.Errorf("after the end: %v", err)
 	}
 }
@@ -218,13 +218,13 @@ func TestMemoryIsBounded(t *testing.T) {
 
 // used returns what is unapplied or promised, in bytes, and how many wait for room.
 func (r *rig) used() (bytes, waiting int) {
-	r.tail.mu.Lock()
-	defer r.tail.mu.Unlock()
-	return r.tail.unapplied + r.tail.reserved, len(r.tail.reservations)
+	r.applier.mu.Lock()
+	defer r.applier.mu.Unlock()
+	return r.applier.unapplied + r.applier.reserved, len(r.applier.reservations)
 }
 
 // A commit position that could not be published is published later, though nothing is written
-// meanwhile; one whose publishing the end of the tail interrupts, before the tail has ended.
+// meanwhile; one whose publishing the end of the applier interrupts, before the applier has ended.
 func TestCommitIsToldAgain(t *testing.T) {
 	t.Parallel()
 	r := newRig(t)

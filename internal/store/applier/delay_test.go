@@ -38,7 +38,7 @@ func (s *setting) set(d time.Duration) {
 
 func (s *setting) configure(cfg *Config) { cfg.Delay = s.get }
 
-// start opens and runs a tail whose replica is up to the log, and that holds back from now on.
+// start opens and runs an applier whose store is up to the log, and that holds back from now on.
 func (r *rig) start(s *setting) (stop func() error) {
 	r.t.Helper()
 	r.open(s.configure)
@@ -49,14 +49,14 @@ func (r *rig) start(s *setting) (stop func() error) {
 
 func (r *rig) replayAll() {
 	r.t.Helper()
-	if err := r.tail.Replay(r.ctx()); err != nil {
+	if err := r.applier.Replay(r.ctx()); err != nil {
 		r.t.Fatal(err)
 	}
-	if err := r.tail.AwaitReplayed(r.ctx()); err != nil {
+	if err := r.applier.AwaitReplayed(r.ctx()); err != nil {
 		r.t.Fatal(err)
 	}
-	if d, _ := r.tail.cfg.Delay(); d > 0 {
-		sitetest.Eventually(r.t, "messages are held back", func() bool { return r.tail.currentDelay().on })
+	if d, _ := r.applier.cfg.Delay(); d > 0 {
+		sitetest.Eventually(r.t, "messages are held back", func() bool { return r.applier.currentDelay().on })
 	}
 }
 
@@ -78,11 +78,11 @@ func TestHeldBackUntilDue(t *testing.T) {
 	r.start(s)
 	r.beginHeld()
 	for range 3 {
-		before := r.tail.Marks().Applied
+		before := r.applier.Marks().Applied
 		r.put(r.batch(0, written(1, 4096)))
 		put := time.Now()
 		sitetest.Eventually(t, "it is applied", func() bool {
-			if r.tail.Marks().Applied == before {
+			if r.applier.Marks().Applied == before {
 				return false
 			}
 			if early := 390*time.Millisecond - time.Since(put); early > 0 {
@@ -90,7 +90,7 @@ func TestHeldBackUntilDue(t *testing.T) {
 			}
 			return true
 		})
-		if got := r.tail.Marks(); got.Applied.Position != r.mark.Position || got.Logged.Position != r.mark.Position {
+		if got := r.applier.Marks(); got.Applied.Position != r.mark.Position || got.Logged.Position != r.mark.Position {
 			t.Fatalf("%+v", got)
 		}
 	}
@@ -109,12 +109,12 @@ func TestHeldBackByTheClockOfTheSource(t *testing.T) {
 	r.run()
 	r.replayAll()
 	r.beginHeld()
-	before := r.tail.Marks().Applied
+	before := r.applier.Marks().Applied
 	r.age = 2 * time.Hour
 	ahead.Store(int64(-90 * time.Minute))
 	r.put(r.batch(0, written(1, 4096)))
 	r.level("safe", safe)
-	if got := r.tail.Marks().Applied; got != before {
+	if got := r.applier.Marks().Applied; got != before {
 		t.Errorf("applied %v half an hour after it was written", got.Position)
 	}
 	ahead.Store(0)
@@ -128,11 +128,11 @@ func TestHeldBackTakesNoMemory(t *testing.T) {
 	s := delayed(time.Hour)
 	r.start(s)
 	r.beginHeld()
-	began := r.tail.Marks().Applied
+	began := r.applier.Marks().Applied
 	var before, after runtime.MemStats
 	runtime.GC()
 	runtime.ReadMemStats(&before)
-	const messages = 3 * UnappliedBytesMax / (480 << 10) // would never be let in
+	const messages = 3 * UnappliedBytesMax / (480 << 10) // would never get its reservation
 	for i := range uint64(messages) {
 		r.put(r.batch(0, written(i%200, 240<<10), written(i%200+1, 240<<10)))
 	}
@@ -142,16 +142,16 @@ func TestHeldBackTakesNoMemory(t *testing.T) {
 	if grown := int64(after.HeapAlloc) - int64(before.HeapAlloc); grown > 32<<20 {
 		t.Errorf("the heap grew by %d MiB", grown>>20)
 	}
-	if got := r.tail.Marks(); got.Applied != began {
+	if got := r.applier.Marks(); got.Applied != began {
 		t.Fatalf("applied up to %v, which is not due", got.Applied.Position)
 	}
-	if n := r.tail.LastSequence(); n != messages+2 {
+	if n := r.applier.LastSequence(); n != messages+2 {
 		t.Errorf("message %d is the last one", n)
 	}
 	s.set(0) // live
 	r.level("applied", applied)
-	sitetest.Eventually(t, "nothing is held back any more", func() bool { return !r.tail.currentDelay().on })
-	if _, noted := r.replica.Notes().NotedDue(); noted {
+	sitetest.Eventually(t, "nothing is held back any more", func() bool { return !r.applier.currentDelay().on })
+	if _, noted := r.store.Notes().NotedDue(); noted {
 		t.Error("the note is left")
 	}
 	r.put(r.batch(0, written(7, 4096)))
@@ -167,22 +167,22 @@ func TestDelayChangesLive(t *testing.T) {
 	r.begin()
 	r.age = time.Minute
 	s.set(2 * time.Hour)
-	sitetest.Eventually(t, "messages are held back", func() bool { return r.tail.currentDelay().on })
+	sitetest.Eventually(t, "messages are held back", func() bool { return r.applier.currentDelay().on })
 	r.put(r.batch(0, written(1, 4096)))
 	held := r.mark
 	r.age = 0
 	r.put(r.batch(0, written(2, 4096)))
 	s.set(time.Hour)
 	s.set(30 * time.Second)
-	sitetest.Eventually(t, "the first is due", func() bool { return r.tail.Marks().Applied.Position == held.Position })
-	if err := r.tail.Drain(r.ctx()); err != nil { // as before a promotion
+	sitetest.Eventually(t, "the first is due", func() bool { return r.applier.Marks().Applied.Position == held.Position })
+	if err := r.applier.Drain(r.ctx()); err != nil { // as before a promotion
 		t.Fatal(err)
 	}
-	if got := r.tail.Marks().Applied; got.Position != r.mark.Position {
+	if got := r.applier.Marks().Applied; got.Position != r.mark.Position {
 		t.Errorf("drained up to %v of %v", got.Position, r.mark.Position)
 	}
 	r.put(r.batch(0, written(3, 4096)))
-	if !r.tail.currentDelay().on {
+	if !r.applier.currentDelay().on {
 		t.Error("a drain ended the delay")
 	}
 }
@@ -201,7 +201,7 @@ func TestStopWhileHeldBack(t *testing.T) {
 		t.Error("it ended by itself")
 	}
 	sitetest.Prompt(t, "a stop", started, 3*time.Second)
-	if got, _ := r.replica.Committed(); got.Position != began.Position {
+	if got, _ := r.store.Committed(); got.Position != began.Position {
 		t.Errorf("committed %v, applied %v", got.Position, began.Position)
 	}
 }
@@ -213,7 +213,7 @@ func (r *rig) killed(stop func() error) {
 	dir := filepath.Join(r.t.TempDir(), "killed")
 	copyTree(r.t, dir, r.dir)
 	_ = stop()
-	if err := r.replica.Close(); err != nil {
+	if err := r.store.Close(); err != nil {
 		r.t.Fatal(err)
 	}
 	if err := os.Remove(filepath.Join(dir, "lock")); err != nil {
@@ -229,7 +229,7 @@ func TestKilledWhileHeldBack(t *testing.T) {
 	s := delayed(time.Hour)
 	stop := r.start(s)
 	r.beginHeld()
-	if _, err := r.tail.Commit(r.ctx()); err != nil {
+	if _, err := r.applier.Commit(r.ctx()); err != nil {
 		t.Fatal(err)
 	}
 	r.age = 2 * time.Hour
@@ -243,27 +243,27 @@ func TestKilledWhileHeldBack(t *testing.T) {
 
 	s.set(50 * time.Hour) // by now nothing is due any more
 	stop = r.start(s)
-	if got := r.tail.Marks(); got.Applied.Position != was.Position || got.Logged.Position != r.mark.Position {
+	if got := r.applier.Marks(); got.Applied.Position != was.Position || got.Logged.Position != r.mark.Position {
 		t.Fatalf("applied %v, it was %v before; logged %v of %v", got.Applied.Position, was.Position, got.Logged.Position, r.mark.Position)
 	}
 	if err := stop(); err == nil {
 		t.Error("it ended by itself")
 	}
-	if err := r.replica.Close(); err != nil {
+	if err := r.store.Close(); err != nil {
 		t.Fatal(err)
 	}
 
-	// Whoever opens it without a delay, as an owner does, has everything at once.
+	// Opened without a delay, as by an owner, it applies everything at once.
 	r.open(owner)
 	stop = r.run()
-	if err := r.tail.Replay(r.ctx()); err != nil {
+	if err := r.applier.Replay(r.ctx()); err != nil {
 		t.Fatal(err)
 	}
 	r.drain()
-	if got := r.tail.Marks().Applied; got.Position != r.mark.Position {
+	if got := r.applier.Marks().Applied; got.Position != r.mark.Position {
 		t.Errorf("applied %v of %v", got.Position, r.mark.Position)
 	}
-	if _, noted := r.replica.Notes().NotedDue(); noted {
+	if _, noted := r.store.Notes().NotedDue(); noted {
 		t.Error("the note is left")
 	}
 	r.put(r.batch(0, written(3, 4096)))
@@ -272,7 +272,7 @@ func TestKilledWhileHeldBack(t *testing.T) {
 
 	// Nothing was noted of that, so all of it may be in the files.
 	r.start(s)
-	if got := r.tail.Marks().Applied; got.Position != r.mark.Position {
+	if got := r.applier.Marks().Applied; got.Position != r.mark.Position {
 		t.Errorf("applied %v of %v, all of which may be in the files", got.Position, r.mark.Position)
 	}
 }
@@ -284,13 +284,13 @@ func TestRunHeldBack(t *testing.T) {
 	s := delayed(time.Hour)
 	r.start(s)
 	r.beginHeld()
-	began := r.tail.Marks().Applied
+	began := r.applier.Marks().Applied
 	for _, part := range r.parts(3, 4096) { // written now
 		r.put(part)
 	}
 	r.put(r.batch(0, written(9, 4096)))
 	r.level("safe", safe)
-	if got := r.tail.Marks().Applied; got != began {
+	if got := r.applier.Marks().Applied; got != began {
 		t.Fatalf("applied %v", got.Position)
 	}
 	s.set(0)
@@ -309,7 +309,7 @@ func TestCatchingUpIsNotHeldBack(t *testing.T) {
 	r := newRig(t)
 	s := delayed(time.Hour)
 	r.start(s)
-	h := dueReader{applier: r.tail, delay: time.Hour, reach: events.At(5, 7)}
+	h := dueReader{applier: r.applier, delay: time.Hour, reach: events.At(5, 7)}
 	m.End.Time = events.InstantOf(time.Now())
 	if wait := h.untilDue(m, 99); wait != 0 {
 		t.Errorf("what the copy may hold a part of waits %s", wait)

@@ -57,7 +57,7 @@ func (r *historyRig) reopen() {
 	if r.log, err = b.OpenLog(r.ctx(), events.Stream{Name: name, MaxBytes: historyLimit}); err != nil {
 		r.t.Fatal(err)
 	}
-	r.tail = &Applier{trimmer: trimmer{
+	r.applier = &Applier{trimmer: trimmer{
 		log:     r.log,
 		below:   func() events.Position { return r.needed },
 		history: func() (events.Position, uint64) { return r.from, r.room },
@@ -82,7 +82,7 @@ func (r *historyRig) write(mebibytes uint64) {
 
 func (r *historyRig) trim() {
 	r.t.Helper()
-	if err := r.tail.trimmer.trim(r.ctx(), r.mark, trimStepUrgent); err != nil {
+	if err := r.applier.trimmer.trim(r.ctx(), r.mark, trimStepUrgent); err != nil {
 		r.t.Fatal(err)
 	}
 }
@@ -164,7 +164,7 @@ func TestHistoryGivesWayOnAFullDisk(t *testing.T) {
 	r := newHistoryRig(t)
 	r.write(56)
 	r.others.Store(historyDisk - 3*diskspace.DiskReserve(historyDisk) - 50<<20)
-	sitetest.Eventually(t, "noticed", r.tail.trimmer.moved)
+	sitetest.Eventually(t, "noticed", r.applier.trimmer.moved)
 	r.trim()
 	r.trim()
 	r.demand("6 MiB were lacking", 15, 18)
@@ -193,7 +193,7 @@ func TestIdleTailNoticesThatLessIsKept(t *testing.T) {
 		}
 	}
 	r.level("applied", applied)
-	r.tail.Hurry()
+	r.applier.Hurry()
 	sitetest.Eventually(t, "history is kept", func() bool { return r.log.Kept() > 0 })
 	from.Store(uint64(second))
 	sitetest.Eventually(t, "it is cut", func() bool { return r.state().First == 4 })

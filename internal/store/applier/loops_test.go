@@ -57,7 +57,7 @@ func TestNextStep(t *testing.T) {
 		{"0/3 1/3 0/3", step{2, 3}},                    // by the same change, tried again
 		{"0/3 2/3", step{1, 2}},                        // by a hole
 		{"0/3 1/4", step{1, 2}},                        // by a part of another
-		{"1/3 2/3 w", step{2, 2}},                      // a run whose beginning is missing: void, but for the replica to say
+		{"1/3 2/3 w", step{2, 2}},                      // a run whose beginning is missing: void, but for the store to say
 		{strings.Repeat("0/2 ", 50) + "w", step{1, 2}}, // each breaks the one before
 		{strings.Repeat("w ", 200), step{1, 1}},        // long, but no run
 		{"0/3 T " + strings.Repeat("w ", 50), step{1, 2}},
@@ -93,8 +93,8 @@ func TestEndlessRun(t *testing.T) {
 	}
 }
 
-// TestSteps takes step by step from queues that come message by message: no step ends
-// inside a run that goes on behind it, and what is not taken is an unfinished run.
+// TestSteps takes steps from queues that grow message by message. No step ends inside a run that continues after it,
+// and only an incomplete run is left.
 func TestSteps(t *testing.T) {
 	seeded.Check(t, func(t *rapid.T) {
 		words := rapid.SliceOfN(rapid.SampledFrom([]string{"T", "w", "w,w", "0/2", "1/2", "0/3", "1/3", "2/3", "w,0/2", "1/2,w", "0/2,1/2"}), 1, 12).Draw(t, "words")
@@ -249,8 +249,8 @@ func TestOneCheckpointForOneBound(t *testing.T) {
 	})
 }
 
-// backlogRig has a tail that takes no checkpoint by age, and 12 messages for it that are not logged yet. They
-// are too few for a checkpoint, half of them enough for a writeback, and the last one less than an idle tail commits.
+// backlogRig has an applier that takes no checkpoint by age, and 12 messages for it that are not logged yet. They
+// are too few for a checkpoint, half of them enough for a writeback, and the last one less than an idle applier commits.
 func backlogRig(t *testing.T, rule func(vfs.Op) error) (r *rig, disk *vfs.Faulty, messages [][]byte) {
 	t.Helper()
 	r = newRig(t)
@@ -268,23 +268,23 @@ func TestABacklogIsWrittenBackWhileItComes(t *testing.T) {
 	t.Parallel()
 	r, disk, messages := backlogRig(t, func(vfs.Op) error { return nil })
 	r.run()
-	r.tail.Expect(r.mark)
+	r.applier.Expect(r.mark)
 	last := len(messages) - 1
 	for _, m := range messages[:last] {
 		r.put(m)
 	}
 	sitetest.Eventually(t, "a writeback", func() bool { return disk.Count(vfs.OpWriteback) > 0 })
-	if err := r.tail.Drain(r.ctx()); err != nil {
+	if err := r.applier.Drain(r.ctx()); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := r.tail.Commit(r.ctx()); err != nil {
+	if _, err := r.applier.Commit(r.ctx()); err != nil {
 		t.Fatal(err)
 	}
 	r.put(messages[last])
 	r.level("committed", committed)
 }
 
-// A restart writes back before it has read the log to its end, and a failure of that ends the tail.
+// A restart writes back before it has read the log to its end, and a failure of that ends the applier.
 func TestAReplayIsWrittenBackWhileItGoesOn(t *testing.T) {
 	t.Parallel()
 	errDisk := errors.New("the disk has failed")
@@ -293,13 +293,13 @@ func TestAReplayIsWrittenBackWhileItGoesOn(t *testing.T) {
 		r.append(m, uint64(i))
 	}
 	stop := r.run()
-	_ = r.tail.Salvage(r.ctx(), func(end events.Position) error { // it fails with the tail, or ends before that
+	_ = r.applier.Salvage(r.ctx(), func(end events.Position) error { // it fails with the applier, or ends before that
 		if end == r.mark.Position {
 			sitetest.Eventually(t, "a writeback", func() bool { return disk.Count(vfs.OpWriteback) > 0 })
 		}
 		return nil
 	})
-	if err := stop(); !errors.Is(err, errDisk) || r.tail.Marks().Committed.Position != 0 {
-		t.Errorf("%v, with %v committed", err, r.tail.Marks().Committed.Position)
+	if err := stop(); !errors.Is(err, errDisk) || r.applier.Marks().Committed.Position != 0 {
+		t.Errorf("%v, with %v committed", err, r.applier.Marks().Committed.Position)
 	}
 }

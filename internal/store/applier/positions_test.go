@@ -20,7 +20,7 @@ func TestPositions(t *testing.T) {
 	t.Parallel()
 	site := sitetest.Start(t, "east")
 	p := NewPositions()
-	if p.Needed("d", "east.n", everybody) != 0 {
+	if p.Needed("d", "east.n", allClients) != 0 {
 		t.Error("something may be trimmed before it is known who needs it")
 	}
 	sitetest.Run(t, func(ctx context.Context) error {
@@ -30,7 +30,7 @@ func TestPositions(t *testing.T) {
 		return nil
 	})
 	<-p.Known()
-	if p.Needed("d", "east.n", everybody) != Everything || len(p.Clients("d")) != 0 {
+	if p.Needed("d", "east.n", allClients) != Everything || len(p.Clients("d")) != 0 {
 		t.Error("something is needed without clients")
 	}
 	commit := func(id events.DirectoryID, client string, state events.ClientState, entry uint32) {
@@ -44,7 +44,7 @@ func TestPositions(t *testing.T) {
 	}
 	needed := func(want events.Position) {
 		t.Helper()
-		sitetest.Eventually(t, "needed from "+want.String(), func() bool { return p.Needed("d", "east.n", everybody) == want })
+		sitetest.Eventually(t, "needed from "+want.String(), func() bool { return p.Needed("d", "east.n", allClients) == want })
 	}
 	commit("d", "east.n", events.ClientConnected, 1) // the owner does not count
 	commit("e", "west.n", events.ClientConnected, 2) // nor does another directory's client
@@ -68,7 +68,7 @@ func TestPositions(t *testing.T) {
 	}
 }
 
-func everybody(events.PositionCommitted) bool { return true }
+func allClients(events.PositionCommitted) bool { return true }
 
 // said is a fold to which a client has said these things, one after the other.
 func said(facts ...events.PositionCommitted) *Positions {
@@ -85,7 +85,7 @@ func word(client string, state events.ClientState, entry uint32) events.Position
 	return events.PositionCommitted{Client: client, State: state, Mark: events.Mark{Position: events.At(1, entry)}}
 }
 
-func letIn(client string, entry uint32) events.PositionCommitted {
+func admitted(client string, entry uint32) events.PositionCommitted {
 	f := word(client, events.ClientConnected, entry)
 	f.Registered = true
 	return f
@@ -101,23 +101,23 @@ func TestClientStates(t *testing.T) {
 		needed    events.Position
 		overruled bool
 	}{
-		{"registered", []events.PositionCommitted{letIn("w", 3)}, connected, events.At(1, 3), false},
-		{"it has committed", []events.PositionCommitted{letIn("w", 3), word("w", connected, 9)}, connected, events.At(1, 9), false},
-		{"registered again, further back", []events.PositionCommitted{letIn("w", 9), letIn("w", 3)}, connected, events.At(1, 3), false},
-		{"disconnected", []events.PositionCommitted{letIn("w", 3), word("w", out, 3)}, out, Everything, false},
-		{"disconnected, and goes on regardless", []events.PositionCommitted{letIn("w", 3), word("w", out, 3), word("w", connected, 4)}, out, Everything, true},
+		{"registered", []events.PositionCommitted{admitted("w", 3)}, connected, events.At(1, 3), false},
+		{"it has committed", []events.PositionCommitted{admitted("w", 3), word("w", connected, 9)}, connected, events.At(1, 9), false},
+		{"registered again, further back", []events.PositionCommitted{admitted("w", 9), admitted("w", 3)}, connected, events.At(1, 3), false},
+		{"disconnected", []events.PositionCommitted{admitted("w", 3), word("w", out, 3)}, out, Everything, false},
+		{"disconnected, and goes on regardless", []events.PositionCommitted{admitted("w", 3), word("w", out, 3), word("w", connected, 4)}, out, Everything, true},
 		{"and says that it syncs", []events.PositionCommitted{word("w", out, 3), word("w", events.ClientSyncing, 4)}, out, Everything, true},
 		{"the stream says it again", []events.PositionCommitted{word("w", out, 3), word("w", connected, 4), word("w", out, 4)}, out, Everything, false},
-		{"disconnected, let in again", []events.PositionCommitted{word("w", out, 3), letIn("w", 5)}, connected, events.At(1, 5), false},
-		{"and has committed", []events.PositionCommitted{word("w", out, 3), letIn("w", 5), word("w", connected, 6)}, connected, events.At(1, 6), false},
-		{"removed", []events.PositionCommitted{letIn("w", 3), word("w", removed, 3)}, "", Everything, false},
+		{"disconnected, let in again", []events.PositionCommitted{word("w", out, 3), admitted("w", 5)}, connected, events.At(1, 5), false},
+		{"and has committed", []events.PositionCommitted{word("w", out, 3), admitted("w", 5), word("w", connected, 6)}, connected, events.At(1, 6), false},
+		{"removed", []events.PositionCommitted{admitted("w", 3), word("w", removed, 3)}, "", Everything, false},
 		{"removed, and goes on regardless", []events.PositionCommitted{word("w", removed, 3), word("w", connected, 4)}, "", Everything, true},
-		{"removed, let in again", []events.PositionCommitted{word("w", removed, 3), letIn("w", 5)}, connected, events.At(1, 5), false},
+		{"removed, let in again", []events.PositionCommitted{word("w", removed, 3), admitted("w", 5)}, connected, events.At(1, 5), false},
 		{"disconnected by itself after it was removed", []events.PositionCommitted{word("w", removed, 3), word("w", out, 3)}, "", Everything, true},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			p := said(c.words...)
-			if got := p.Needed("d", "o", everybody); got != c.needed {
+			if got := p.Needed("d", "o", allClients); got != c.needed {
 				t.Errorf("needed from %v, want %v", got, c.needed)
 			}
 			var state events.ClientState
@@ -131,18 +131,18 @@ func TestClientStates(t *testing.T) {
 	}
 }
 
-// TestLateWords: what the owner knows already is not undone by what was said before and
-// is read later; who is being let in holds the journal whatever is said meanwhile.
+// TestLateWords: an older fact that is read late does not undo a newer one. A client that is being admitted pins the
+// journal regardless of the facts meanwhile.
 func TestLateWords(t *testing.T) {
 	p := said()
 	p.Note(5, letIn2("w", 5))
 	p.Note(3, letIn2("w", 90))
 	p.Note(5, letIn2("w", 80))
-	if got := p.Needed("d", "o", everybody); got != events.At(1, 5) {
+	if got := p.Needed("d", "o", allClients); got != events.At(1, 5) {
 		t.Errorf("needed from %v", got)
 	}
 	first, second := p.Pin("d", "x", events.At(1, 2)), p.Pin("d", "x", events.At(1, 4))
-	if got := p.Needed("d", "o", everybody); got != events.At(1, 2) || len(p.Clients("d")) != 1 {
+	if got := p.Needed("d", "o", allClients); got != events.At(1, 2) || len(p.Clients("d")) != 1 {
 		t.Errorf("needed from %v by %v", got, p.Clients("d"))
 	}
 	out := word("x", events.ClientDisconnected, 2)
@@ -150,11 +150,11 @@ func TestLateWords(t *testing.T) {
 	p.Note(6, out)
 	second()
 	second()
-	if got := p.Needed("d", "o", everybody); got != events.At(1, 2) {
+	if got := p.Needed("d", "o", allClients); got != events.At(1, 2) {
 		t.Errorf("who is let in is not waited for: %v", got)
 	}
 	first()
-	if got := p.Needed("d", "o", everybody); got != events.At(1, 5) {
+	if got := p.Needed("d", "o", allClients); got != events.At(1, 5) {
 		t.Errorf("held for good: %v", got)
 	}
 }
@@ -162,7 +162,7 @@ func TestLateWords(t *testing.T) {
 // A word that a report has overtaken counts as if both had come in order.
 func TestOvertakenWords(t *testing.T) {
 	words := []events.PositionCommitted{
-		letIn("w", 1), word("w", events.ClientConnected, 2), word("w", events.ClientDisconnected, 3), word("w", events.ClientRemoved, 4),
+		admitted("w", 1), word("w", events.ClientConnected, 2), word("w", events.ClientDisconnected, 3), word("w", events.ClientRemoved, 4),
 	}
 	report := word("w", events.ClientConnected, 9)
 	for _, first := range words {
@@ -176,7 +176,7 @@ func TestOvertakenWords(t *testing.T) {
 			}
 			got.Note(5, letIn2("w", 10))
 			got.Note(4, late)
-			if needed := got.Needed("d", "o", everybody); needed != events.At(1, 10) {
+			if needed := got.Needed("d", "o", allClients); needed != events.At(1, 10) {
 				t.Errorf("%+v undoes a later registration: needed from %v", late, needed)
 			}
 		}
@@ -184,7 +184,7 @@ func TestOvertakenWords(t *testing.T) {
 }
 
 func letIn2(client string, entry uint32) events.PositionCommitted {
-	f := letIn(client, entry)
+	f := admitted(client, entry)
 	f.Directory = "d"
 	return f
 }
@@ -193,7 +193,7 @@ func letIn2(client string, entry uint32) events.PositionCommitted {
 func TestManyClients(t *testing.T) {
 	var words []events.PositionCommitted
 	for i := range uint32(512) {
-		words = append(words, letIn(fmt.Sprintf("w%03d", 511-i), 10+i))
+		words = append(words, admitted(fmt.Sprintf("w%03d", 511-i), 10+i))
 	}
 	p := said(words...)
 	all := p.Clients("d")
@@ -202,13 +202,13 @@ func TestManyClients(t *testing.T) {
 			t.Fatalf("client %d is %s", i, f.Client)
 		}
 	}
-	if len(all) != 512 || p.Needed("d", "o", everybody) != events.At(1, 10) {
-		t.Errorf("%d clients, needed from %v", len(all), p.Needed("d", "o", everybody))
+	if len(all) != 512 || p.Needed("d", "o", allClients) != events.At(1, 10) {
+		t.Errorf("%d clients, needed from %v", len(all), p.Needed("d", "o", allClients))
 	}
 }
 
-// TestForgottenState: a fold that begins anew knows of a client only its last word. When
-// the owner has said again what it decided, that is still it.
+// TestForgottenState: a new reader of the stream gets only the last fact about a client. Once the owner has published
+// its decision again, that is the last fact.
 func TestForgottenState(t *testing.T) {
 	t.Parallel()
 	site := sitetest.Start(t, "east")
@@ -237,7 +237,7 @@ func TestForgottenState(t *testing.T) {
 	sitetest.Eventually(t, "overruled", func() bool { return len(p.Overruled("d")) == 1 })
 	say(p.Overruled("d")[0])
 	sitetest.Eventually(t, "said again", func() bool { return len(p.Overruled("d")) == 0 })
-	if again := follow(); cmp.Diff(again.Disconnected("d"), []string{"w"}) != "" || again.Needed("d", "o", everybody) != Everything {
+	if again := follow(); cmp.Diff(again.Disconnected("d"), []string{"w"}) != "" || again.Needed("d", "o", allClients) != Everything {
 		t.Errorf("disconnected after a restart: %v", again.Disconnected("d"))
 	}
 }
@@ -305,8 +305,8 @@ func TestVoicesFallSilent(t *testing.T) {
 	}
 }
 
-// Two copies run under one name. The log is never cut below what the one that is behind has
-// committed, whoever spoke last.
+// Two copies run under one name. The log is never trimmed past the lagging one's commit position, whichever reported
+// last.
 func TestTheOlderWordHoldsTheLog(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := said()
@@ -325,7 +325,7 @@ func TestTheOlderWordHoldsTheLog(t *testing.T) {
 			commit("b", 10+i)
 			time.Sleep(5 * time.Second)
 			twins = commit("a", 310+i)
-			if got, want := p.Needed("d", "east.n", everybody), events.At(1, 10+i); got != want {
+			if got, want := p.Needed("d", "east.n", allClients), events.At(1, 10+i); got != want {
 				t.Fatalf("after %d words of each the log may be cut below %v, and %v is needed", i, got, want)
 			}
 			time.Sleep(5 * time.Second)

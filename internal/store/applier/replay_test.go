@@ -13,19 +13,19 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// replayed opens the replica again, replays and drains.
+// replayed opens the store again, replays and drains.
 func (r *rig) replayed() error {
 	r.t.Helper()
 	r.open(owner)
 	stop := r.run()
-	err := r.tail.Replay(r.ctx())
+	err := r.applier.Replay(r.ctx())
 	if err == nil {
-		err = r.tail.Drain(r.ctx())
+		err = r.applier.Drain(r.ctx())
 	}
 	if runErr := stop(); err == nil && !errors.Is(runErr, context.Canceled) {
 		err = runErr
 	}
-	if closeErr := r.replica.Close(); closeErr != nil {
+	if closeErr := r.store.Close(); closeErr != nil {
 		r.t.Error(closeErr)
 	}
 	return err
@@ -41,8 +41,8 @@ func (r *rig) history(n uint64) {
 	}
 }
 
-// Everything behind the position is replayed, nothing when there is nothing, all when there is no
-// position yet. A hole is never passed over.
+// Everything after the position is replayed: nothing if there is nothing, and all if there is no position yet. A gap is
+// never skipped.
 func TestReplay(t *testing.T) {
 	t.Parallel()
 	r := newRig(t)
@@ -50,7 +50,7 @@ func TestReplay(t *testing.T) {
 	if err := r.replayed(); err != nil {
 		t.Fatal(err)
 	}
-	if got, seq := r.replica.Committed(); got != r.mark || seq != 22 {
+	if got, seq := r.store.Committed(); got != r.mark || seq != 22 {
 		t.Errorf("committed %v at message %d", got, seq)
 	}
 	// From the checkpoint: what lies before may be gone, also the checkpoint's own message.
@@ -65,7 +65,7 @@ func TestReplay(t *testing.T) {
 		if err := r.replayed(); err != nil {
 			t.Fatal(err)
 		}
-		if got, seq := r.replica.Committed(); got != r.mark || seq != last {
+		if got, seq := r.store.Committed(); got != r.mark || seq != last {
 			t.Errorf("committed %v at message %d", got, seq)
 		}
 	}
@@ -88,7 +88,7 @@ func TestReplayOfAnEmptyLog(t *testing.T) {
 	}
 }
 
-// TestLostTail restores an older copy of the log's store under a replica that has come
+// TestLostTail restores an older copy of the log's files under a store that has come
 // further.
 func TestLostTail(t *testing.T) {
 	t.Parallel()
@@ -139,7 +139,7 @@ func cloneVersions(v map[uint64]events.Position) map[uint64]events.Position {
 	return out
 }
 
-// again is a rig with its replica and history at another site.
+// again is a rig with its store and history at another site.
 func again(t *testing.T, r *rig, site *sitetest.Site) *rig {
 	t.Helper()
 	n := newRigOn(t, site, r.log.Name())
@@ -148,7 +148,7 @@ func again(t *testing.T, r *rig, site *sitetest.Site) *rig {
 }
 
 // TestReplayRefusesStrangers: a message that does not continue the one before, or is none, is not
-// handed to the replica. A wrong sequence, a hole, a tag that does not begin at its beginning, a
+// handed to the store. A wrong sequence, a hole, a tag that does not begin at its beginning, a
 // duplicate and damage are each refused, not passed over.
 func TestReplayRefusesStrangers(t *testing.T) {
 	t.Parallel()
@@ -177,7 +177,7 @@ func TestReplayRefusesStrangers(t *testing.T) {
 			if err := r.replayed(); !errors.Is(err, c.want) {
 				t.Errorf("got %v", err)
 			}
-			if got, _ := r.replica.Committed(); got.Position > good.Position {
+			if got, _ := r.store.Committed(); got.Position > good.Position {
 				t.Errorf("applied up to %v", got.Position)
 			}
 		})
@@ -199,8 +199,8 @@ func TestReplayOfSeveralTags(t *testing.T) {
 	if err := r.replayed(); err != nil {
 		t.Fatal(err)
 	}
-	if got, seq := r.replica.Committed(); got != r.mark || seq != last || len(r.replica.Tags()) != 7 {
-		t.Errorf("committed %v at message %d, %d tags", got.Position, seq, len(r.replica.Tags()))
+	if got, seq := r.store.Committed(); got != r.mark || seq != last || len(r.store.Tags()) != 7 {
+		t.Errorf("committed %v at message %d, %d tags", got.Position, seq, len(r.store.Tags()))
 	}
 }
 
@@ -291,9 +291,9 @@ func TestFindInAPromotedLog(t *testing.T) {
 	r.mark = east
 	r.append(r.claim(2), 0)
 	r.append(r.batch(0, created()), 1)
-	other, behind, ahead := east, east, east
+	other, earlier, ahead := east, east, east
 	other.Chain++
-	behind.Position--
+	earlier.Position--
 	ahead.Position++
 	for _, c := range []struct {
 		name string
@@ -303,7 +303,7 @@ func TestFindInAPromotedLog(t *testing.T) {
 	}{
 		{"the predecessor", east, 1, nil},
 		{"the predecessor with another chain", other, 1, ErrDiverged},
-		{"behind", behind, 1, ErrTrimmed},
+		{"behind", earlier, 1, ErrTrimmed},
 		{"what the new owner never saw", ahead, 1, ErrDiverged},
 		{"equal", r.mark, 3, nil},
 	} {
@@ -314,7 +314,7 @@ func TestFindInAPromotedLog(t *testing.T) {
 }
 
 // A log that was put back to an older state is noticed even where it still holds all that was
-// checkpointed: the replica has noted how far it was safe.
+// checkpointed: the store has noted how far it was safe.
 func TestLogOlderThanWhatWasSafe(t *testing.T) {
 	t.Parallel()
 	r := newRig(t)
@@ -324,10 +324,10 @@ func TestLogOlderThanWhatWasSafe(t *testing.T) {
 		t.Fatal(err)
 	}
 	r.open(owner)
-	if err := r.replica.Notes().RecordSafe(events.Mark{Position: r.mark.Position + 1, Chain: 7}, 8); err != nil {
+	if err := r.store.Notes().RecordSafe(events.Mark{Position: r.mark.Position + 1, Chain: 7}, 8); err != nil {
 		t.Fatal(err)
 	}
-	if err := r.replica.Close(); err != nil {
+	if err := r.store.Close(); err != nil {
 		t.Fatal(err)
 	}
 	if err := r.replayed(); !errors.Is(err, ErrLostTail) {
@@ -337,7 +337,7 @@ func TestLogOlderThanWhatWasSafe(t *testing.T) {
 	if err := r.replayed(); err != nil {
 		t.Fatalf("replay of a log that reaches what was noted: %v", err)
 	}
-	if noted, seq := r.replica.Notes().NotedSafe(); !noted.Same(r.mark) || seq != 8 {
+	if noted, seq := r.store.Notes().NotedSafe(); !noted.Same(r.mark) || seq != 8 {
 		t.Errorf("noted %v at message %d, safe is %v at message 8", noted, seq, r.mark)
 	}
 }
@@ -415,8 +415,8 @@ func TestCheckpointBounds(t *testing.T) {
 	}
 }
 
-// What a restart replays is read once it is applied, and all of it when the restart has
-// drained; what is logged behind it is read at once, as ever.
+// Replayed messages are readable once they are applied, and all of them after Drain. Messages logged afterwards are
+// readable at once, as usual.
 func TestReplayStagesNothing(t *testing.T) {
 	t.Parallel()
 	r := newRig(t)
@@ -428,7 +428,7 @@ func TestReplayStagesNothing(t *testing.T) {
 	r.open(func(cfg *Config) { cfg.Stage = true })
 	r.syncer.gate.Lock()
 	r.run()
-	if err := r.tail.Replay(r.ctx()); err != nil {
+	if err := r.applier.Replay(r.ctx()); err != nil {
 		t.Fatal(err)
 	}
 	if got := r.reads(3); got != 0 {

@@ -69,7 +69,7 @@ func (s *syncer) Trimmed(ctx context.Context, stream string) error {
 
 func (s *syncer) fail(err error) { s.err.Store(&err) }
 
-// rig is a directory with its log, replica and tail, and a writer of its history.
+// rig is a directory with its log, store and applier, and a writer of its history.
 type rig struct {
 	t       *testing.T
 	site    *sitetest.Site
@@ -77,8 +77,8 @@ type rig struct {
 	log     *bus.Log
 	dir     string
 	fs      vfs.FS
-	replica *store.Store
-	tail    *Applier
+	store   *store.Store
+	applier *Applier
 	cfg     Config
 	// noteSafe is Config.NoteSafe.
 	noteSafe bool
@@ -111,31 +111,31 @@ func newRigOn(t *testing.T, site *sitetest.Site, stream string) *rig {
 	return r
 }
 
-// open opens the replica, which is made the first time, and a tail on it.
+// open opens the store, which is made the first time, and an applier on it.
 func (r *rig) open(edit func(*Config)) {
 	r.t.Helper()
 	var err error
-	r.replica, err = store.Open(r.fs, r.dir)
+	r.store, err = store.Open(r.fs, r.dir)
 	if errors.Is(err, store.ErrNotFound) {
-		r.replica, err = store.Create(r.fs, r.dir, store.Identity{Directory: "d", Name: events.DirectoryName{Pool: "p", Path: "/"}})
+		r.store, err = store.Create(r.fs, r.dir, store.Identity{Directory: "d", Name: events.DirectoryName{Pool: "p", Path: "/"}})
 	}
 	if err != nil {
 		r.t.Fatal(err)
 	}
-	own := r.replica
+	own := r.store
 	r.t.Cleanup(func() { _ = own.Close() })
-	r.cfg = Config{Replica: r.replica, Log: r.log, Logger: r.site.Log, NoteSafe: r.noteSafe}
+	r.cfg = Config{Replica: r.store, Log: r.log, Logger: r.site.Log, NoteSafe: r.noteSafe}
 	edit(&r.cfg)
-	r.tail = New(r.cfg)
+	r.applier = New(r.cfg)
 }
 
 func owner(*Config) {}
 
-// run runs the tail; stop ends it and returns its error.
+// run runs the applier; stop ends it and returns its error.
 func (r *rig) run() (stop func() error) {
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan error, 1)
-	tail := r.tail
+	tail := r.applier
 	go func() { ended <- tail.Run(ctx) }()
 	once := sync.OnceValue(func() error { cancel(); return <-ended })
 	r.t.Cleanup(func() { _ = once() })
@@ -193,19 +193,19 @@ func written(i uint64, n int) events.Event {
 	return events.Written{Image: 1, Offset: i % (imageSize / objectSize) * objectSize, Data: data}
 }
 
-// put appends a message to the log and hands it to the tail, as an owner does.
+// put appends a message to the log and hands it to the applier, as an owner does.
 func (r *rig) put(msg []byte) {
 	r.t.Helper()
-	if err := r.tail.Room(r.ctx(), len(msg)); err != nil {
+	if err := r.applier.Room(r.ctx(), len(msg)); err != nil {
 		r.t.Fatal(err)
 	}
-	seq := r.append(msg, r.tail.LastSequence())
+	seq := r.append(msg, r.applier.LastSequence())
 	m, err := events.DecodeJournal(msg)
 	if err != nil {
 		r.t.Fatal(err)
 	}
-	r.tail.Logged(m, seq, len(msg))
-	r.tail.Return(len(msg))
+	r.applier.Logged(m, seq, len(msg))
+	r.applier.Return(len(msg))
 }
 
 // append stores a message in the log only.
@@ -229,7 +229,7 @@ func (r *rig) begin() {
 func (r *rig) level(what string, station func(Marks) events.Mark) {
 	r.t.Helper()
 	sitetest.Eventually(r.t, fmt.Sprintf("%s at %v", what, r.mark.Position), func() bool {
-		return station(r.tail.Marks()).Position == r.mark.Position
+		return station(r.applier.Marks()).Position == r.mark.Position
 	})
 }
 

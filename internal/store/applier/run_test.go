@@ -30,7 +30,7 @@ func (r *rig) parts(count uint32, n int) [][]byte {
 // reads returns the first byte of an object.
 func (r *rig) reads(object uint64) byte {
 	r.t.Helper()
-	img, ok := r.replica.Image(1)
+	img, ok := r.store.Image(1)
 	if !ok {
 		r.t.Fatal("no image")
 	}
@@ -43,7 +43,7 @@ func (r *rig) reads(object uint64) byte {
 
 func (r *rig) drain() {
 	r.t.Helper()
-	if err := r.tail.Drain(r.ctx()); err != nil {
+	if err := r.applier.Drain(r.ctx()); err != nil {
 		r.t.Fatal(err)
 	}
 }
@@ -69,10 +69,10 @@ func TestRunIsOneStep(t *testing.T) {
 	for i, msg := range run[:3] {
 		r.put(msg)
 		r.drain() // tolerates a log that ends in a run
-		r.tail.Hurry()
-		mark, err := r.tail.Commit(r.ctx())
-		if err != nil || mark != before || r.tail.Marks().Applied != before {
-			t.Fatalf("part %d: committed %v, applied %v, %v", i, mark.Position, r.tail.Marks().Applied.Position, err)
+		r.applier.Hurry()
+		mark, err := r.applier.Commit(r.ctx())
+		if err != nil || mark != before || r.applier.Marks().Applied != before {
+			t.Fatalf("part %d: committed %v, applied %v, %v", i, mark.Position, r.applier.Marks().Applied.Position, err)
 		}
 		if got := r.reads(uint64(1)); got != 0 {
 			t.Fatalf("part %d: a reader sees %d", i, got)
@@ -83,7 +83,7 @@ func TestRunIsOneStep(t *testing.T) {
 		t.Errorf("a change that is logged reads as %d", got)
 	}
 	r.drain()
-	mark, err := r.tail.Commit(r.ctx())
+	mark, err := r.applier.Commit(r.ctx())
 	if err != nil || mark != r.mark {
 		t.Errorf("committed %v of %v, %v", mark.Position, r.mark.Position, err)
 	}
@@ -125,7 +125,7 @@ func TestBrokenRun(t *testing.T) {
 			broken := r.mark
 			r.put(c.next(r))
 			r.drain()
-			if got := r.tail.Marks().Applied.Position; got < broken.Position {
+			if got := r.applier.Marks().Applied.Position; got < broken.Position {
 				t.Errorf("applied up to %v of %v", got, broken.Position)
 			}
 			if got := r.reads(1); got != 0 {
@@ -160,7 +160,7 @@ func TestReplayOfABrokenRun(t *testing.T) {
 		if err := r.replayed(); err != nil {
 			t.Fatal(err)
 		}
-		if got, seq := r.replica.Committed(); got != good || seq != 5 {
+		if got, seq := r.store.Committed(); got != good || seq != 5 {
 			t.Errorf("committed %v at message %d", got.Position, seq)
 		}
 	}
@@ -169,12 +169,12 @@ func TestReplayOfABrokenRun(t *testing.T) {
 	if err := r.replayed(); err != nil {
 		t.Fatal(err)
 	}
-	if got, seq := r.replica.Committed(); got != r.mark || seq != last {
+	if got, seq := r.store.Committed(); got != r.mark || seq != last {
 		t.Errorf("committed %v at message %d", got.Position, seq)
 	}
 }
 
-// TestLargestRun: a run as large as any goes through a tail together with others, and
+// TestLargestRun: a run as large as any goes through an applier together with others, and
 // one by its side does not starve it.
 func TestLargestRun(t *testing.T) {
 	t.Parallel()
@@ -191,17 +191,17 @@ func TestLargestRun(t *testing.T) {
 		if size < 32<<20 || size > RunBytesMax {
 			t.Fatalf("the run takes %d bytes", size)
 		}
-		if err := r.tail.Room(r.ctx(), size); err != nil {
+		if err := r.applier.Room(r.ctx(), size); err != nil {
 			t.Fatal(err)
 		}
 		for _, msg := range run {
-			seq := r.append(msg, r.tail.LastSequence())
+			seq := r.append(msg, r.applier.LastSequence())
 			m, err := events.DecodeJournal(msg)
 			if err != nil {
 				t.Fatal(err)
 			}
-			r.tail.Logged(m, seq, len(msg))
-			r.tail.Return(len(msg))
+			r.applier.Logged(m, seq, len(msg))
+			r.applier.Return(len(msg))
 		}
 		first := r.mark.Position - 129
 		for i := range uint64(130) {
@@ -209,13 +209,12 @@ func TestLargestRun(t *testing.T) {
 		}
 	}
 	r.drain()
-	if got := r.tail.Marks().Applied; got != r.mark {
+	if got := r.applier.Marks().Applied; got != r.mark {
 		t.Errorf("applied %v of %v", got.Position, r.mark.Position)
 	}
 }
 
-// TestLargeRequestIsNotStarved: who asks for much room gets it in turn, though small
-// requests would always find some.
+// TestLargeRequestIsNotStarved: a large reservation is granted in order, although small ones would always fit.
 func TestLargeRequestIsNotStarved(t *testing.T) {
 	tail := &Applier{syncWanted: make(chan struct{}, 1)}
 	if err := tail.Room(t.Context(), UnappliedBytesMax/2+1); err != nil {
@@ -239,8 +238,7 @@ func TestLargeRequestIsNotStarved(t *testing.T) {
 	}
 }
 
-// TestRoomAhead: it neither waits for promises nor for those who stand in line, but for
-// what is not applied yet.
+// TestRoomAhead: it waits neither for granted nor for queued reservations, but for unapplied messages.
 func TestRoomAhead(t *testing.T) {
 	tail := &Applier{syncWanted: make(chan struct{}, 1)}
 	if err := tail.Room(t.Context(), UnappliedBytesMax); err != nil {

@@ -15,7 +15,7 @@ import (
 // disconnected client does not prevent trimming.
 //
 // TestTrim fills a log with more than 100 MiB while a slow client stands at its
-// beginning, somewhere in the middle, and is disconnected. What it or the replica needs
+// beginning, somewhere in the middle, and is disconnected. What it or the store needs
 // is never cut; the log shrinks as soon as they do not, without another write.
 func TestTrim(t *testing.T) {
 	t.Parallel()
@@ -28,7 +28,7 @@ func TestTrim(t *testing.T) {
 		positions.Note(said, events.PositionCommitted{Directory: "d", Client: "west.n", State: state, Mark: events.Mark{Position: p}})
 	}
 	r.open(func(cfg *Config) {
-		cfg.TrimBelow = func() events.Position { return positions.Needed("d", "east.n", everybody) }
+		cfg.TrimBelow = func() events.Position { return positions.Needed("d", "east.n", allClients) }
 	})
 	client(1, events.ClientConnected)
 	r.run()
@@ -37,10 +37,10 @@ func TestTrim(t *testing.T) {
 	marks := map[uint64]events.Mark{}
 	for i := range uint64(messages) {
 		r.put(r.batch(0, written(i, events.PayloadMax), written(i, events.PayloadMax)))
-		marks[r.tail.LastSequence()] = r.mark
+		marks[r.applier.LastSequence()] = r.mark
 	}
 	r.level("committed", committed)
-	end := r.tail.LastSequence()
+	end := r.applier.LastSequence()
 	if st := r.state(); st.First != 1 || st.Bytes < 100<<20 {
 		t.Fatalf("the client that holds the log is not heeded: %+v", st)
 	}
@@ -57,8 +57,8 @@ func TestTrim(t *testing.T) {
 	client(half.Position, events.ClientDisconnected)
 	sitetest.Eventually(t, "trimmed to the checkpoint", func() bool { return r.state().First > st.First })
 	st = r.state()
-	if behind := r.mark.Bytes - marks[st.First-1].Bytes; behind < natsd.TrimSlack || st.Bytes > 2*natsd.TrimSlack {
-		t.Errorf("cut %d bytes behind the checkpoint; %d bytes are left", behind, st.Bytes)
+	if slack := r.mark.Bytes - marks[st.First-1].Bytes; slack < natsd.TrimSlack || st.Bytes > 2*natsd.TrimSlack {
+		t.Errorf("cut %d bytes behind the checkpoint; %d bytes are left", slack, st.Bytes)
 	}
 	// What is left is what a replay needs.
 	if err := r.replayedFrom(end); err != nil {
@@ -86,15 +86,15 @@ func (r *rig) replayedFrom(end uint64) error {
 	return err
 }
 
-// TestNothingToTrim: without somebody to ask nothing is cut.
+// TestNothingToTrim: without Config.TrimBelow nothing is trimmed.
 func TestNothingToTrim(t *testing.T) {
 	t.Parallel()
 	r := newRig(t)
 	r.open(owner)
-	if r.tail.trimmer.moved() {
+	if r.applier.trimmer.moved() {
 		t.Error("somebody moved")
 	}
-	if err := r.tail.trimmer.trim(t.Context(), events.Mark{Bytes: 1 << 40}, trimStep); err != nil {
+	if err := r.applier.trimmer.trim(t.Context(), events.Mark{Bytes: 1 << 40}, trimStep); err != nil {
 		t.Error(err)
 	}
 }
@@ -105,13 +105,13 @@ func (r *rig) mib(n uint64) map[uint64]events.Mark {
 	marks := map[uint64]events.Mark{}
 	for i := range n {
 		r.put(r.batch(0, written(i, events.PayloadMax), written(i, events.PayloadMax), written(i, events.PayloadMax)))
-		marks[r.tail.LastSequence()] = r.mark
+		marks[r.applier.LastSequence()] = r.mark
 	}
 	return marks
 }
 
-// A trim that dies behind the purge, or before what must follow it, is made up for by the next:
-// nothing more goes, and what is left is replayed.
+// A trim that dies after the purge, or before the steps that must follow it, is completed by the next. Nothing more is
+// trimmed, and the rest is replayed.
 func TestTrimIsCutShort(t *testing.T) {
 	t.Parallel()
 	r := newRig(t)
@@ -122,28 +122,28 @@ func TestTrimIsCutShort(t *testing.T) {
 	r.syncer.trimmed.Store(&broken)
 	r.mib(64)
 	r.drain()
-	if _, err := r.tail.Commit(r.ctx()); err != nil {
+	if _, err := r.applier.Commit(r.ctx()); err != nil {
 		t.Fatal(err)
 	}
 	sitetest.Eventually(t, "purged", func() bool { return r.state().First > 1 })
 	if err := stop(); !errors.Is(err, context.Canceled) {
 		t.Fatal(err)
 	}
-	if err := r.replica.Close(); err != nil {
+	if err := r.store.Close(); err != nil {
 		t.Fatal(err)
 	}
 	first := r.state().First
 	r.syncer.trimmed.Store(nil)
 	r.open(func(cfg *Config) { cfg.TrimBelow = r.cfg.TrimBelow })
 	for range 2 {
-		if err := r.tail.trimmer.trim(r.ctx(), r.mark, trimStep); err != nil {
+		if err := r.applier.trimmer.trim(r.ctx(), r.mark, trimStep); err != nil {
 			t.Fatal(err)
 		}
 	}
 	if got := r.state().First; got != first {
 		t.Errorf("the same checkpoint trims up to %d, and again up to %d", first, got)
 	}
-	if err := r.replica.Close(); err != nil {
+	if err := r.store.Close(); err != nil {
 		t.Fatal(err)
 	}
 	if err := r.replayed(); err != nil {
@@ -151,15 +151,15 @@ func TestTrimIsCutShort(t *testing.T) {
 	}
 }
 
-// TestRegistrationAgainstTrim: while the log is trimmed again and again, a client that is
-// let in at the commit position finds what follows it in the log, until it lets go.
+// TestRegistrationAgainstTrim: while the log is trimmed repeatedly, a client that is admitted at the commit position
+// finds the following messages in the log, until it releases its pin.
 func TestRegistrationAgainstTrim(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
 	r := newRig(t)
 	positions := said()
 	r.open(func(cfg *Config) {
-		cfg.TrimBelow = func() events.Position { return positions.Needed("d", "o", everybody) }
+		cfg.TrimBelow = func() events.Position { return positions.Needed("d", "o", allClients) }
 	})
 	r.run()
 	r.begin()
@@ -169,18 +169,18 @@ func TestRegistrationAgainstTrim(t *testing.T) {
 	say := func(f events.PositionCommitted) { f.Directory = "d"; positions.Note(seq.Add(1), f) }
 	for round := range uint64(6) {
 		trimmed := make(chan struct{})
-		mark := r.tail.Marks().Committed
+		mark := r.applier.Marks().Committed
 		go func() {
 			defer close(trimmed)
-			if _, err := r.tail.Commit(r.ctx()); err != nil { // and a trim
+			if _, err := r.applier.Commit(r.ctx()); err != nil { // and a trim
 				t.Error(err)
 			}
 		}()
-		err := r.tail.BetweenTrims(r.ctx(), func(begins events.Position) error {
+		err := r.applier.BetweenTrims(r.ctx(), func(begins events.Position) error {
 			if begins > mark.Position {
 				return ErrTrimmed
 			}
-			f := letIn("w", 0)
+			f := admitted("w", 0)
 			f.Mark = mark
 			say(f)
 			return nil
@@ -188,7 +188,7 @@ func TestRegistrationAgainstTrim(t *testing.T) {
 		<-trimmed
 		r.mib(24) // all of it may go but for the client
 		r.drain()
-		if _, err := r.tail.Commit(r.ctx()); err != nil {
+		if _, err := r.applier.Commit(r.ctx()); err != nil {
 			t.Fatal(err)
 		}
 		if err == nil {
@@ -201,11 +201,11 @@ func TestRegistrationAgainstTrim(t *testing.T) {
 		}
 	}
 	sitetest.Eventually(t, "trimmed", func() bool {
-		begins, err := r.tail.Begins(r.ctx())
+		begins, err := r.applier.Begins(r.ctx())
 		return err == nil && begins > events.At(0x1001, 1) && r.state().Bytes < 4*natsd.TrimSlack
 	})
 	old := events.Position(1)
-	err := r.tail.BetweenTrims(r.ctx(), func(begins events.Position) error {
+	err := r.applier.BetweenTrims(r.ctx(), func(begins events.Position) error {
 		if begins <= old {
 			t.Errorf("the log begins at %v", begins)
 		}

@@ -33,16 +33,16 @@ func decide(t *testing.T, a, b *node, forgotA, forgotB int, source Authority) De
 		return got
 	}
 	here, there := writes(a, common) > 0, writes(b, common) > 0
-	parted := kind == Diverged && here && (there || source > Alone)
+	split := kind == Diverged && here && (there || source > Alone)
 	whole := forgotA == 0 && forgotB == 0
 	switch {
 	case got == GiveUp && here:
 		fail("entries are given up")
-	case parted && got != Parted && got != Forgotten:
+	case split && got != Parted && got != Forgotten:
 		fail("a split brain is not seen")
-	case got == Parted && !parted && whole:
+	case got == Parted && !split && whole:
 		fail("a false split brain")
-	case parted && whole && got != Parted:
+	case split && whole && got != Parted:
 		fail("a split brain is taken for something forgotten")
 	}
 	return got
@@ -50,7 +50,7 @@ func decide(t *testing.T, a, b *node, forgotA, forgotB int, source Authority) De
 
 // In random trees of histories, entries are never given up, a split brain is always seen, and
 // claims alone are no split brain.
-func TestVerdictsAgainstTree(t *testing.T) {
+func TestDecisionsAgainstTree(t *testing.T) {
 	seen := map[Decision]int{}
 	for seed := range seeded.Each(t, 150) {
 		w := newWorld(seed, 3)
@@ -62,16 +62,15 @@ func TestVerdictsAgainstTree(t *testing.T) {
 			seen[decide(t, a, b, w.rand.IntN(6), w.rand.IntN(6), source)]++
 		}
 	}
-	for _, verdict := range []Decision{Follow, GiveUp, Await, Parted, Forgotten, Foreign} {
-		if seen[verdict] < 100 {
-			t.Errorf("%s came %d times: the test does not test it", verdict, seen[verdict])
+	for _, decision := range []Decision{Follow, GiveUp, Await, Parted, Forgotten, Foreign} {
+		if seen[decision] < 100 {
+			t.Errorf("%s came %d times: the test does not test it", decision, seen[decision])
 		}
 	}
 }
 
-// Copies that have parted by claims alone, one of which perhaps has more entries, and that follow each
-// other without a primary, in whatever order they look: all end with the history that had
-// the most, and none shows a split brain.
+// Copies that have diverged by claims alone, one perhaps with more entries, follow each other without a primary. In
+// whatever order they poll, all end with the history that had the most, and none reports a split brain.
 func TestCopiesByThemselvesEndWithOneHistory(t *testing.T) {
 	const sites = 4
 	for seed := range seeded.Each(t, 500) {

@@ -53,7 +53,7 @@ func TestTwentyRoundsAreNoSplitBrain(t *testing.T) {
 				}
 				w.failOver(owner, 1-owner)
 				owner = 1 - owner
-				// The former owner lags behind, as far as it likes.
+				// The former owner lags by any amount.
 				for n := w.at[owner]; n != nil; n = n.parent {
 					if kind := check(t, n, w.at[owner], 0, 0, true); kind != Same && kind != Behind {
 						t.Fatalf("seed %d: %s", seed, kind)
@@ -65,7 +65,7 @@ func TestTwentyRoundsAreNoSplitBrain(t *testing.T) {
 	}
 }
 
-// A copy whose last tag the other side has forgotten is not known to have parted.
+// A copy whose last tag the other side has forgotten is not known to have diverged.
 func TestForgottenIsNotSplitBrain(t *testing.T) {
 	w := newWorld(1, 1)
 	w.claim(0, events.TagOpened)
@@ -108,8 +108,7 @@ func TestSamePositionOtherChain(t *testing.T) {
 	}
 }
 
-// A site that came back and claimed a tag has parted from the one that was promoted over
-// it, but has nothing to lose.
+// A site that came back and claimed a tag has diverged from the one that was promoted over it, but has nothing to lose.
 func TestClaimsOnly(t *testing.T) {
 	w := newWorld(1, 2)
 	w.claim(0, events.TagOpened)
@@ -150,8 +149,7 @@ func TestNonsenseIsNoPanic(*testing.T) {
 	}
 }
 
-// A claim that gives up what a journal had lost is more than a claim: the images behind it may
-// hold parts of that.
+// A claim that abandons what a journal had lost is more than a claim: the images after it may hold parts of that.
 func TestLostTailIsNoMereClaim(t *testing.T) {
 	for reason, want := range map[events.TagReason]bool{events.TagOpened: true, events.TagReset: true, events.TagLost: false} {
 		if r := (Rest{Tags: []events.TagClaimed{{Tag: 1, Reason: reason}}}); r.ClaimsOnly() != want {

@@ -12,7 +12,7 @@ import (
 // node is the end of one message in the tree of all that was ever written.
 type node struct {
 	parent *node
-	life   string
+	id     string
 	claim  *events.TagClaimed // nil for a batch
 	mark   events.Mark
 	depth  int
@@ -22,8 +22,8 @@ type node struct {
 type world struct {
 	rand  *rand.Rand
 	at    []*node // where each site stands; nil: nothing was written
-	owner []bool  // who writes in the tag that it claimed last
-	lives int
+	owner []bool  // whether each site writes in the tag that it claimed last
+	ids   int
 	chain events.Chain
 }
 
@@ -32,7 +32,7 @@ func (w *world) next(parent *node, mark events.Mark, claim *events.TagClaimed) *
 	mark.Chain = w.chain * 0x9e3779b97f4a7c15
 	n := &node{parent: parent, mark: mark, claim: claim}
 	if parent != nil {
-		n.life, n.depth = parent.life, parent.depth+1
+		n.id, n.depth = parent.id, parent.depth+1
 	}
 	if claim != nil {
 		claim.Mark = mark
@@ -40,7 +40,7 @@ func (w *world) next(parent *node, mark events.Mark, claim *events.TagClaimed) *
 	return n
 }
 
-// claim has a site claim a tag behind what it holds, for whatever reason.
+// claim has a site claim a tag after its end, for any reason.
 func (w *world) claim(site int, reason events.TagReason) {
 	claim, before := &events.TagClaimed{Reason: reason, Site: fmt.Sprint(site)}, w.at[site]
 	if before != nil {
@@ -51,8 +51,8 @@ func (w *world) claim(site int, reason events.TagReason) {
 	mark.Position = events.At(claim.Tag, 0)
 	w.at[site] = w.next(before, mark, claim)
 	if before == nil {
-		w.lives++
-		w.at[site].life = fmt.Sprint(w.lives)
+		w.ids++
+		w.at[site].id = fmt.Sprint(w.ids)
 	}
 	w.owner[site] = reason != events.TagDemoted
 }
@@ -111,7 +111,7 @@ func (w *world) step() {
 	case r < 96 && w.at[site] != nil:
 		w.lose(site)
 	case r == 99:
-		w.at[site], w.owner[site] = nil, false // removed, and created or copied anew
+		w.at[site], w.owner[site] = nil, false // removed, and created or copied again
 	}
 }
 
@@ -120,7 +120,7 @@ func history(n *node, forget int) History {
 	if n == nil {
 		return History{}
 	}
-	h := History{ID: n.life, End: n.mark}
+	h := History{ID: n.id, End: n.mark}
 	for at := n; at != nil; at = at.parent {
 		if at.claim != nil {
 			h.Tags = append(h.Tags, *at.claim)
@@ -163,7 +163,7 @@ func truth(a, b *node) (Kind, *node) {
 		return Behind, a
 	case common == b:
 		return Ahead, b
-	case a.life != b.life:
+	case a.id != b.id:
 		return OtherLife, nil
 	}
 	return Diverged, common

@@ -32,7 +32,7 @@ var (
 )
 
 // Base is an image of the node's copy: a [*store.Image].
-type Base interface { //nolint:interfacebloat // it is there so that tests need no replica
+type Base interface { //nolint:interfacebloat // it is there so that tests need no store
 	ID() events.ImageID
 	Name() string
 	ReadOnly() bool

@@ -122,8 +122,8 @@ func (r *rig) demand(offset uint64, want string) {
 	}
 }
 
-// judge has the owner take the oldest undelivered write by its versions, and reports whether it did.
-func (r *rig) judge() bool {
+// decide has the owner accept the oldest undelivered write if its versions match, and reports whether it did.
+func (r *rig) decide() bool {
 	w := r.log.writes[r.log.settled]
 	first, count := w.objects()
 	versions := r.owner.versions[first : first+count]
@@ -169,7 +169,7 @@ func TestOneWriterReadsWhatItWroteAndIsNeverRefused(t *testing.T) {
 			return offset, rapid.Uint64Range(1, imageSize-offset).Draw(t, "length")
 		}
 		deliver := func(*rapid.T) {
-			if writes, _ := r.log.Undelivered(); writes > 0 && !r.judge() {
+			if writes, _ := r.log.Undelivered(); writes > 0 && !r.decide() {
 				t.Fatal("a write was refused")
 			}
 		}
@@ -214,7 +214,7 @@ func TestARefusalTakesWhatStandsOnItAndFailsSessionsUntilOneWasTold(t *testing.T
 	r := newRig(t, vfs.OS(), t.TempDir(), 1<<20)
 	r.must(errors.Join(r.write(0, "mine", false), r.write(objectSize, "apart", false), r.write(8, "on top", false)))
 	r.intrude()
-	if got := []bool{r.judge(), r.judge(), r.judge()}; !slices.Equal(got, []bool{false, true, false}) {
+	if got := []bool{r.decide(), r.decide(), r.decide()}; !slices.Equal(got, []bool{false, true, false}) {
 		t.Errorf("taken: %v", got)
 	}
 	r.follow()
@@ -227,7 +227,7 @@ func TestARefusalTakesWhatStandsOnItAndFailsSessionsUntilOneWasTold(t *testing.T
 	r.must(r.device.Close(t.Context()))
 	r.connect()
 	r.demand(0, "hers\x00\x00\x00\x00\x00")
-	if r.must(r.write(0, "anew", false)); !r.judge() {
+	if r.must(r.write(0, "anew", false)); !r.decide() {
 		t.Error("a write on what the owner has was refused")
 	}
 }
@@ -237,7 +237,7 @@ func TestASessionDoesNotWriteOverWhatAnotherChangedUnderIt(t *testing.T) {
 		r := newRig(t, vfs.OS(), t.TempDir(), 1<<20)
 		r.owner.shared = shared
 		r.must(r.write(0, "mine", false))
-		r.judge()
+		r.decide()
 		r.intrude()
 		r.follow()
 		r.must(r.write(objectSize, "apart", false))
@@ -254,8 +254,8 @@ func TestARefusedWriteDoesNotVanishUnderALaterSession(t *testing.T) {
 	r := newRig(t, vfs.OS(), t.TempDir(), 1<<20)
 	r.must(errors.Join(r.write(objectSize, "apart", false), r.write(0, "mine", false)))
 	r.intrude()
-	r.judge()
-	r.judge()
+	r.decide()
+	r.decide()
 	if _, err := r.log.Export(nbd.Info{}, &r.copy, &r.copy, r.applied, 0); !errors.Is(err, ErrLagging) {
 		t.Errorf("a session while the refused write waits behind one that the copy lacks: %v", err)
 	}
@@ -280,7 +280,7 @@ type large struct{ *memory }
 func (large) Size() uint64                         { return 2 * events.ObjectsPerEntryMax * objectSize }
 func (large) ObjectVersion(uint64) events.Position { return 0 }
 
-func TestATornEndIsPutAside(t *testing.T) {
+func TestATornEndIsSaved(t *testing.T) {
 	r := newRig(t, vfs.OS(), t.TempDir(), 1<<20)
 	r.must(errors.Join(r.write(0, "whole", true), r.write(0, "torn!", false)))
 	torn := r.log.writes[1]
@@ -338,7 +338,7 @@ func TestAPowerCutLeavesAllThatWasFlushed(t *testing.T) {
 		}
 		if begun > 3 {
 			r.must(r.log.Sync())
-			r.judge()
+			r.decide()
 			r.follow()
 		}
 	}
@@ -350,7 +350,7 @@ func TestAFullLogTakesMoreOnceItIsDelivered(t *testing.T) {
 	if err := r.write(0, data, false); fault.CodeOf(err) != fault.NoSpace {
 		t.Fatalf("beyond the bound: %v", err)
 	}
-	r.judge()
+	r.decide()
 	r.follow()
 	r.must(r.write(0, data, false))
 }
