@@ -184,17 +184,17 @@ func (a *Applier) applied(items []item) {
 // checkpoint, and also whenever the clients have advanced: a full log accepts no message, so a trim must not wait for
 // one.
 func (a *Applier) checkpointLoop(ctx context.Context) error {
-	interval := clientsPollInterval
-	clients := time.NewTimer(interval)
+	idlePolls := 0
+	clients := time.NewTimer(clientsPollInterval)
 	defer clients.Stop()
 	trim := func() {
-		interval = min(2*interval, clientsPollIntervalMax)
+		idlePolls++
 		if a.trimmer.moved() || a.trimRequested.Load() {
 			a.trim(ctx, a.Marks().Committed)
-			interval = clientsPollInterval
+			idlePolls = 0
 		}
 		if !a.trimmer.settled(a.Marks().Committed) {
-			clients.Reset(wait.Until(interval))
+			clients.Reset(wait.Until(wait.Delay(clientsPollInterval, clientsPollIntervalMax, idlePolls)))
 		}
 	}
 	for {
@@ -209,8 +209,8 @@ func (a *Applier) checkpointLoop(ctx context.Context) error {
 		case <-ctx.Done():
 			return nil
 		}
-		interval = clientsPollInterval
-		clients.Reset(interval)
+		idlePolls = 0
+		clients.Reset(clientsPollInterval)
 		err := a.awaitCheckpointDue(ctx)
 		if err == nil {
 			err = a.checkpoint(ctx)
