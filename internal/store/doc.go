@@ -235,9 +235,9 @@
 //
 //	the store       store.go open.go apply.go spanwriter.go checkpoint.go sync.go resync.go fork.go
 //	compaction      compact.go compactjob.go merge.go
-//	reading         reader.go extents.go waiter.go
+//	reading         reader.go waiter.go
 //	the catalogue   catalogue.go check.go fact.go image.go staged.go clients.go jobs.go restorepoints.go
-//	                trash.go quarantine.go
+//	                extents.go trash.go quarantine.go
 //	layers          layer.go layerstore.go
 //	positions       progress.go markers.go
 //	metadata        metadata.go codec.go records.go
