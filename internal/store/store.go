@@ -135,7 +135,7 @@ func (st *Store) Jobs() *Jobs { return st.jobs }
 func (st *Store) Past() *RestorePoints { return st.restorePoints }
 
 // Clients returns the client table.
-func Table(r *Store) *Clients { return r.clients }
+func (st *Store) Clients() *Clients { return st.clients }
 
 // History returns what distinguishes this copy's history from others: its identifier, its tags, oldest first, and its
 // end, all as of a message boundary.
@@ -235,8 +235,8 @@ func (st *Store) ContinueIn(sequence uint64) error {
 }
 
 // FrontLog returns the number of the front log ring that the metadata name, or zero for none.
-func FrontLog(r *Store) (number uint64, err error) {
-	err = r.meta.view(func(tx *bbolt.Tx) error {
+func (st *Store) FrontLog() (number uint64, err error) {
+	err = st.meta.view(func(tx *bbolt.Tx) error {
 		if !namesFrontLog(tx) {
 			return nil
 		}
@@ -254,16 +254,16 @@ func FrontLog(r *Store) (number uint64, err error) {
 
 // NameFrontLog durably records the number of a front log ring, or zero for none. It may be called concurrently with any
 // other method.
-func NameFrontLog(r *Store, number uint64) error {
-	if err := r.core.usable(); err != nil {
+func (st *Store) NameFrontLog(number uint64) error {
+	if err := st.core.usable(); err != nil {
 		return err
 	}
-	named, err := FrontLog(r)
+	named, err := st.FrontLog()
 	if err != nil || named == number {
 		return err
 	}
 	err = catchCorruption("name the front log", func() error {
-		return r.meta.db.Update(func(tx *bbolt.Tx) error {
+		return st.meta.db.Update(func(tx *bbolt.Tx) error {
 			d, err := record(tx, bucketMain, keyIdentity)
 			if err != nil {
 				return err
@@ -278,7 +278,7 @@ func NameFrontLog(r *Store, number uint64) error {
 		})
 	})
 	if err != nil {
-		return r.core.fail(fmt.Errorf("name the front log in the metadata: %w", err))
+		return st.core.fail(fmt.Errorf("name the front log in the metadata: %w", err))
 	}
 	return nil
 }

@@ -174,7 +174,7 @@ func (h *health) examine(od *openDirectory, p *diskProbe) {
 	if p.full >= fullChecks {
 		use = diskspace.Again
 	}
-	s := applier.Monitor{Applier: od.Tail}.Signs()
+	s := od.Tail.Signs()
 	cause := p.check(s, od.Dir.Service.Bus.Room(use))
 	if cause == nil { // do not touch a store that may hang
 		cause = damaged(od.Replica)

@@ -16,7 +16,6 @@ import (
 	"tidemark/internal/nbd"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
-	"tidemark/internal/store"
 	"tidemark/internal/stream/bus"
 	"tidemark/internal/stream/frontlog"
 )
@@ -191,7 +190,7 @@ func TestAnsweredWritePassesTheLimit(t *testing.T) {
 	wantNil(t, err)
 	a.shut.Store(false)
 	wantNil(t, a.d.opened.Tail.Drain(t.Context()), a.d.opened.front.close())
-	if number, err := store.FrontLog(a.d.opened.Replica); number != 0 || err != nil {
+	if number, err := a.d.opened.Replica.FrontLog(); number != 0 || err != nil {
 		t.Errorf("the copy names ring %d after it was closed: %v", number, err)
 	}
 }

@@ -394,7 +394,7 @@ type frontLog struct {
 func newFrontLog(od *openDirectory) *frontLog {
 	return &frontLog{copy: od.Copy, env: od.res.environment, copies: od.res.copies, synchronous: od.syncMirror.Enabled, Log: frontlog.New(frontlog.Config{
 		Site: od.res.fronts, Journal: od.Journal, Logger: od.Dir.Log, WhenSafe: od.Tail.WhenSafe,
-		Name: func(number uint64) error { return store.NameFrontLog(od.Replica, number) },
+		Name: func(number uint64) error { return od.Replica.NameFrontLog(number) },
 	})}
 }
 
@@ -435,7 +435,7 @@ func (e *environment) rings() *ring.Folder {
 
 // checkFrontSettled returns [ring.ErrLost] if a copy refers to a ring with entries that its journal may lack.
 func (e *environment) checkFrontSettled(c offlineCopy) error {
-	number, err := store.FrontLog(c.store)
+	number, err := c.store.FrontLog()
 	if err != nil || number == 0 {
 		return err
 	}
@@ -444,7 +444,7 @@ func (e *environment) checkFrontSettled(c offlineCopy) error {
 
 // forgetFront removes a copy's reference to a ring.
 func (e *environment) forgetFront(c offlineCopy) error {
-	if err := store.NameFrontLog(c.store, 0); err != nil {
+	if err := c.store.NameFrontLog(0); err != nil {
 		return err
 	}
 	return e.rings().DropReceipt(c.log.Name())

@@ -22,7 +22,6 @@ import (
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store"
-	"tidemark/internal/store/applier"
 	"tidemark/internal/stream/bus"
 	"tidemark/internal/stream/frontlog"
 	"tidemark/internal/stream/frontlog/ring"
@@ -297,7 +296,7 @@ func (s *Service) handOver(d *directory) {
 		}
 	} else if od := d.health.open.Load(); od != nil {
 		od.end()
-		applier.Monitor{Applier: od.Tail}.Abandon(writer.ErrClosed)
+		od.Tail.Abandon(writer.ErrClosed)
 	}
 }
 

@@ -19,7 +19,6 @@ import (
 	"tidemark/internal/mirror/peers"
 	"tidemark/internal/nbd"
 	"tidemark/internal/proto/api"
-	"tidemark/internal/store/applier"
 	"tidemark/internal/stream/bus"
 	"tidemark/services/replayer/internal/config"
 	"tidemark/services/replayer/internal/follow"
@@ -241,7 +240,7 @@ func (s *Service) stopFollower(f *mirror.Follower, r *events.ReleaseRequested) {
 	if own, stuck := f.AwaitStuck(); stuck == nil {
 		s.followers.Stop(f)
 	} else if !s.followers.StopWithin(f, s.deps.Timeouts.Close) {
-		applier.Monitor{Applier: own.Tail}.Abandon(stuck)
+		own.Tail.Abandon(stuck)
 	}
 }
 

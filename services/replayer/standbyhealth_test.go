@@ -16,7 +16,6 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/harness/sitetest"
-	"tidemark/internal/store/applier"
 	"tidemark/services/replayer/internal/mirror"
 )
 
@@ -167,7 +166,7 @@ func TestFollowerIsFoundToHangDuringItsRelease(t *testing.T) {
 	hanging := west.follower.followers.Get(west.id)
 	own := hanging.Status.Copy()
 	sitetest.Eventually(t, "the write is safe and not applied", func() bool {
-		signs := applier.Monitor{Applier: own.Tail}.Signs()
+		signs := own.Tail.Signs()
 		return signs.Busy && own.Tail.Marks().Safe.Position == signs.Due && signs.Applied < signs.Due
 	})
 	ctx, released := west.patiently(), make(chan error, 1)

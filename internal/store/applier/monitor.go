@@ -77,9 +77,6 @@ func (u *Prompt) changes() <-chan struct{} {
 	return u.changed
 }
 
-// Monitor observes an applier's health. It never waits for the disk, which may hang.
-type Monitor struct{ Applier *Applier }
-
 // Progress is a sample of an applier's progress.
 type Signs struct {
 	Due, Applied, Committed events.Position // Due is the last position that is logged and not delayed
@@ -89,8 +86,7 @@ type Signs struct {
 }
 
 // Progress returns the current progress. It never waits for the disk, which may hang.
-func (m Monitor) Signs() Signs {
-	a := m.Applier
+func (a *Applier) Signs() Signs {
 	next, _ := a.applicable()
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -103,7 +99,7 @@ func (m Monitor) Signs() Signs {
 }
 
 // Abandon fails all present and future waiters with err. It never waits for the disk.
-func (m Monitor) Abandon(err error) { m.Applier.fail(err) }
+func (a *Applier) Abandon(err error) { a.fail(err) }
 
 // Stall limits, in polls, which are a second or two apart. Polls are counted instead of timed, so that a paused process
 // is not mistaken for a slow disk.
@@ -168,8 +164,7 @@ func (r *restores) record(m events.JournalMessage) {
 
 // SafeReachable returns how far a follower's log is safe, and whether the store is certain to get there. That is
 // uncertain while a restore is still to be applied, because the store may lack its restore point by then.
-func (m Monitor) Sure() (safe events.Mark, sure bool) {
-	a := m.Applier
+func (a *Applier) Sure() (safe events.Mark, sure bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.marks.Safe, a.marks.Applied.Position >= a.restores.finished

@@ -81,7 +81,7 @@ type Config struct {
 // NewServer returns a server that admits no client until [Server.Listen] is called.
 func NewServer(cfg Config) *Server {
 	srv := &Server{
-		cfg: cfg, table: store.Table(cfg.Replica), window: newRecoveryWindow(), started: time.Now(),
+		cfg: cfg, table: cfg.Replica.Clients(), window: newRecoveryWindow(), started: time.Now(),
 		lockSlots: make(chan struct{}, lockWaitersMax), conns: map[events.ClientID]*clientConn{},
 	}
 	srv.rights = &rights{

@@ -407,7 +407,7 @@ func (r *Runner) Recover(ctx context.Context) error {
 
 func (r *Runner) recoverOne(ctx context.Context, started events.Position, intent events.Event) error {
 	var version events.Position
-	for _, c := range store.Table(r.copy.Replica).All().Clients {
+	for _, c := range r.copy.Replica.Clients().All().Clients {
 		if c.Begun != nil && c.Begun.Started == started {
 			version = c.Begun.Version
 		}

@@ -11,7 +11,6 @@ import (
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
-	"tidemark/internal/store/applier"
 	"tidemark/internal/stream/bus"
 	"tidemark/services/replayer/internal/async"
 )
@@ -90,7 +89,7 @@ func (s *Session) runConfirmations(ctx context.Context) error {
 // applies them, unless they include a restore that the copy cannot apply.
 func (s *Session) Confirmation(complete bool) api.Confirmation {
 	confirmation := api.Confirmation{Client: s.Source.Client, Site: s.Source.ClientSite}
-	switch safe, sure := (applier.Monitor{Applier: s.Copy.Tail}).Sure(); {
+	switch safe, sure := s.Copy.Tail.Sure(); {
 	case s.Dir.Service.Durability == bus.Relaxed:
 		confirmation.Unfit = api.UnfitRelaxed
 	case !complete:

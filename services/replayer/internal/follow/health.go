@@ -93,7 +93,7 @@ func (p *DiskProbe) Sample(own *Copy) {
 		p.sampled, p.monitor, p.err = own, applier.Pulse{}, nil
 	}
 	if own != nil && !own.Filling.Load() { // a first sync applies nothing until it has all objects
-		p.err = p.monitor.Take(applier.Monitor{Applier: own.Tail}.Signs())
+		p.err = p.monitor.Take(own.Tail.Signs())
 	}
 }
 

@@ -406,7 +406,7 @@ func (f *Follower) OpenStore(ctx context.Context) (*store.Store, error) {
 		}
 	}
 	if err == nil {
-		err = store.NameFrontLog(r, 0) // another node has owned the directory since
+		err = r.NameFrontLog(0) // another node has owned the directory since
 	}
 	if err != nil && r != nil {
 		err = errors.Join(err, r.Close())

@@ -308,7 +308,7 @@ func (s *Manager) Export(ctx context.Context, id events.DirectoryID, info nbd.In
 		switch l, err := s.worker(id).current(); {
 		case l != nil:
 			info.ReadOnly = image.ReadOnly()
-			device, err := l.Export(info, image, baseImage{s.cfg, id, image.ID(), l}, r.Applied().Position, store.Table(r).Cleared(image.ID()))
+			device, err := l.Export(info, image, baseImage{s.cfg, id, image.ID(), l}, r.Applied().Position, r.Clients().Cleared(image.ID()))
 			if !errors.Is(err, softlog.ErrLagging) || !wait.Sleep(ctx, pollInterval) {
 				return device, err
 			}
