@@ -163,7 +163,7 @@ func TestClientThatWaitsLongForItsResultKeepsItsRights(t *testing.T) {
 	s.play("a write n 0 a")
 	s.losePower(point)
 	s.back("a")
-	s.await("a silent pipe would have ended", func() bool { return s.known("b").SecondsAway > 2*transport.SilenceTime.Seconds() })
+	s.await("a silent pipe would have ended", func() bool { return s.known("b").SecondsAway > 2*transport.SilenceTimeout.Seconds() })
 	s.wantRecovered("b a")
 	s.play("a write n 1 b")
 	s.want("n:ab")

@@ -54,7 +54,7 @@ type Client struct{ client *gateway.Client }
 // Open starts a client. It at once begins to deliver the requests that an earlier client left in the folder. No site
 // has to be reachable.
 func Open(cfg Config) (*Client, error) {
-	config := gateway.Config{Data: cfg.Data, Name: cfg.Name, Patience: cfg.Patience, Writeback: cfg.Writeback, Log: cfg.Log}
+	config := gateway.Config{Data: cfg.Data, Name: cfg.Name, Timeout: cfg.Patience, Writeback: cfg.Writeback, Log: cfg.Log}
 	for _, s := range cfg.Sites {
 		config.Sites = append(config.Sites, gateway.Site(s))
 	}

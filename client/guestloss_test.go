@@ -137,11 +137,11 @@ func TestEvictionReachesAGuestAfterAGatewayRestart(t *testing.T) {
 			ask[any](s, api.ClientEvict, api.ClientRequest{Client: "h"})
 			s.play("b write n 1 b; b close n")
 			if c.late {
-				h.config.Patience = brief
+				h.config.Timeout = brief
 				h.start()
 				h.awaitLeft()
 				h.kill()
-				h.config.Patience = 0
+				h.config.Timeout = 0
 			}
 			h.start()
 			c.then(h.connect())

@@ -127,7 +127,7 @@ func TestGuestHasItsOwnWritesOrAnError(t *testing.T) {
 	for round := range 6 {
 		t.Run(strconv.Itoa(round), func(t *testing.T) {
 			t.Parallel()
-			s := newSiteWithin(t, brief, 4*sitetest.Patience).addImage() // forty faults are slow under the race detector
+			s := newSiteWithin(t, brief, 4*sitetest.WaitTimeout).addImage() // forty faults are slow under the race detector
 			g := &traveller{site: s, random: seeded.Rand(t), replica: s.point()}
 			disk := fillable(&g.full, false)
 			g.hosts = [2]*host{s.host("x", gateway.Config{FS: disk}), s.host("y", gateway.Config{FS: disk, Writeback: true})}

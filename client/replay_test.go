@@ -283,8 +283,8 @@ func TestSnapshotThatIsLostOrHasAnotherNumberCostsItsReaderNothingElse(t *testin
 	s.play("b snapshot m lost; a view m@lost; a snapshot n s; a view n@s; a write n 0 b")
 	s.losePower(point)
 	s.wantRecovered("a")
-	s.wantRefused("a read m@lost 0 .", "version_mismatch", "opened anew")
-	s.wantRefused("a read n@s 0 a", "version_mismatch", "opened anew")
+	s.wantRefused("a read m@lost 0 .", "version_mismatch", "must be reopened")
+	s.wantRefused("a read n@s 0 a", "version_mismatch", "must be reopened")
 	s.play("a close n@s; a read n@s 0 a; a write n 1 c")
 	s.want("m n:bc n@s:a")
 }

@@ -155,7 +155,7 @@ func TestLeaseIsCalledIn(t *testing.T) {
 		"snapshot":            {"a create n", func(s *site) { ask[any](s, api.SnapCreate, api.SnapRequest{Image: "n", Snapshot: "s"}) }, "n:abc n@s:abc"},
 		"another's snapshot":  {"b create n", func(s *site) { must(s.t, s.user("b").dir.SnapshotAll(s.ctx, "s")) }, "n:abc n@s:abc"},
 		"mark":                {"a create n", func(s *site) { ask[any](s, api.MarkSet, api.MarkRequest{Name: "m"}) }, "n:abc"},
-		"clone of the moment": {"a create n", func(s *site) { ask[any](s, api.PastFind, api.Moment{}) }, "n:abc"},
+		"clone of the moment": {"a create n", func(s *site) { ask[any](s, api.PastFind, api.PointInTime{}) }, "n:abc"},
 		"reader":              {"b create n", func(s *site) { s.play("b read n 2 c") }, "n:abc"},
 		"second writer":       {"b share n", func(s *site) { s.play("b write n 0 x; a read n 0 x; a write n 1 y; b read n 1 y") }, "n:xyc"},
 		"demotion": {"a create n", func(s *site) {

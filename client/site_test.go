@@ -38,7 +38,7 @@ const (
 )
 
 func TestMain(m *testing.M) {
-	if err := sitetest.SideBySide(12); err != nil {
+	if err := sitetest.SetParallelism(12); err != nil {
 		panic(err)
 	}
 	os.Exit(m.Run())
@@ -85,7 +85,7 @@ type site struct {
 
 func newSite(t testing.TB, window time.Duration) *site {
 	t.Helper()
-	return newSiteWithin(t, window, sitetest.Patience)
+	return newSiteWithin(t, window, sitetest.WaitTimeout)
 }
 
 // newSiteWithin returns a site for a test that may take as long as timeout, all its steps together.

@@ -228,7 +228,7 @@ func TestOperatorEndsTheWaitByEvicting(t *testing.T) {
 	s.wantRecovered("a")
 	s.want("m:a n:c")
 	s.wantRecovered("b!")
-	s.wantRefused("b write m 2 d", "version_mismatch", "opened anew")
+	s.wantRefused("b write m 2 d", "version_mismatch", "must be reopened")
 	s.want("m.conflict:.b m:a n:c")
 }
 
@@ -268,7 +268,7 @@ func TestRefusalNamesObjectVersionsAndWhereWritesAreKept(t *testing.T) {
 	s.losePower(point)
 	s.back("a")
 	s.wantError("check", s.user("a").dir.Check(s.ctx), "version_mismatch", "image n", "object 1", found.String(), expected.String(), "n.conflict-")
-	s.wantRefused("a read n 2 a", "version_mismatch", "opened anew")
+	s.wantRefused("a read n 2 a", "version_mismatch", "must be reopened")
 	if a := s.known("a"); a.State != api.ClientEvicted || a.Refused != 1 {
 		t.Errorf("a is %+v", a)
 	}

@@ -67,7 +67,7 @@ func TestComposedClusterTakesOver(t *testing.T) {
 		if _, err := exec.LookPath("docker-compose"); err == nil {
 			command = []string{"docker-compose"}
 		}
-		ctx, cancel := context.WithTimeout(context.Background(), sitetest.Patience)
+		ctx, cancel := context.WithTimeout(context.Background(), sitetest.WaitTimeout)
 		defer cancel()
 		cmd := exec.CommandContext(ctx, command[0], slices.Concat(command[1:], []string{"-p", project, "-f", "cluster.yaml"}, words)...)
 		cmd.Dir, cmd.Env = folder, append(os.Environ(), "TIDEMARK_SITE=east", "TIDEMARK_IMAGE="+project)

@@ -229,7 +229,7 @@ func anyMatches(patterns []string, subject string) bool {
 // grantsByUser are the grants of all users of a site, as package grants has them.
 func grantsByUser() map[string]grants.Grant {
 	all := map[string]grants.Grant{
-		"operator": grants.Operator("east"), "monitor": grants.Monitor("east"), "gate": grants.Gate("east"), "gateway": grants.Gateway("east"),
+		"operator": grants.Operator("east"), "monitor": grants.Monitor("east"), "gate": grants.UserSync("east"), "gateway": grants.Gateway("east"),
 	}
 	for _, service := range append(grants.Services(), grants.Node) {
 		all[service] = grants.Service("east", service)

@@ -27,7 +27,7 @@ func TestPackagesAreListed(t *testing.T) {
 func TestStatesAreListed(t *testing.T) {
 	text := documents(t)["../docs/ARCHITECTURE.md"]
 	state := regexp.MustCompile(`(?m)^\t\w+ +State = "(\w+)"`)
-	for _, file := range []string{"services/journal/state.go", "services/replayer/state.go"} {
+	for _, file := range []string{"services/journal/state.go", "services/replayer/internal/follow/state.go"} {
 		code, err := os.ReadFile(filepath.Join(root, file))
 		if err != nil {
 			t.Fatal(err)

@@ -56,7 +56,7 @@ func TestTakeOver(t *testing.T) {
 	if owner := c.owner(clusterImage, c.nodes...); owner != second {
 		t.Errorf("%s has replaced %s, which lives", owner.node(), second.node())
 	}
-	sitetest.DemandOneHolder(t, second.jetStream().Conn())
+	sitetest.RequireSingleHost(t, second.jetStream().Conn())
 }
 
 // TestBelowQuorum kills both other nodes. One session goes through it all.

@@ -96,7 +96,7 @@ func TestCrowdTakeOverNumbers(t *testing.T) {
 		for i := range directories {
 			await(t, 20*time.Minute, "three masters", func() error {
 				status, err := rpc.Call[api.Cluster](t.Context(), nc, api.ClusterStatus, name(i))
-				return unless(err == nil && status.Whole(), "%+v, %v", status, err)
+				return unless(err == nil && status.Healthy(), "%+v, %v", status, err)
 			})
 		}
 		t.Logf("%d directories had three masters after %s", directories, seconds(began))

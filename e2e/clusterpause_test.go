@@ -63,7 +63,7 @@ func TestSessionsSurviveAPause(t *testing.T) {
 	w.end()
 	l.demandComplete(owner)
 	owner.refused(exitRefused, "busy", "image", "remove", clusterImage)
-	sitetest.DemandOneHolder(t, owner.jetStream().Conn())
+	sitetest.RequireSingleHost(t, owner.jetStream().Conn())
 }
 
 // TestSessionsEndAfterATakeOver pauses an owner while another master takes over and writes.

@@ -158,7 +158,7 @@ func TestReplacedOwner(t *testing.T) {
 	l.demandComplete(east)
 	awaitLevel(t, east, west, "vms/prod")
 	l.demandComplete(west)
-	sitetest.DemandOneHolder(t, east.jetStream().Conn())
+	sitetest.RequireSingleHost(t, east.jetStream().Conn())
 }
 
 // awaitToldOff waits until all writers of a fenced owner were told.

@@ -37,7 +37,7 @@ func TestRealPowerCut(t *testing.T) {
 		w.abandon()
 		m.start()
 		v := l.look(m.site)
-		result := v.Verdict()
+		result := v.Result()
 		if err := result.Durable(); err != nil {
 			t.Fatalf("after %d power cuts: %v", cuts+1, err)
 		}

@@ -205,9 +205,9 @@ func (l *load) show(s *site, v *workload.Verifier) {
 }
 
 // checkImages reads all images at a site, and returns the result of verifying them.
-func (l *load) checkImages(s *site) workload.Verdict {
+func (l *load) checkImages(s *site) workload.Result {
 	l.t.Helper()
-	return l.look(s).Verdict()
+	return l.look(s).Result()
 }
 
 // demandComplete fails the test unless a site holds everything that was acknowledged.
@@ -222,7 +222,7 @@ func (l *load) demandComplete(s *site) {
 func (l *load) goOn(s *site) {
 	l.t.Helper()
 	v := l.look(s)
-	if err := v.Verdict().Complete(); err != nil {
+	if err := v.Result().Complete(); err != nil {
 		l.t.Fatalf("%s: %v", s.name, err)
 	}
 	l.work.Continue(v)

@@ -31,7 +31,7 @@ var tidemark string
 func TestMain(m *testing.M) { os.Exit(buildAndRun(m)) }
 
 func buildAndRun(m *testing.M) int {
-	if err := errors.Join(sitetest.SideBySide(testsPerProcessor), sitetest.EndAtOnce(), reseedLongCourse()); err != nil {
+	if err := errors.Join(sitetest.SetParallelism(testsPerProcessor), sitetest.DisableRaceExitDelay(), reseedLongCourse()); err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		return 1
 	}

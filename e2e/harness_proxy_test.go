@@ -25,14 +25,14 @@ func newLink(t testing.TB, target string, rate int) *link {
 	config := faultlink.Config{Target: target, PacketBytes: 64 << 10, WindowPackets: 1, FastToTarget: true, Reject: l.isFromOtherSite}
 	await(t, waitTimeout, "a link listens", func() (err error) {
 		config.Address = sitetest.FreeAddress(t)
-		l.Link, err = faultlink.ListenWith(config, faultlink.Line{Rate: rate})
+		l.Link, err = faultlink.ListenWith(config, faultlink.Speed{Rate: rate})
 		return err
 	})
 	t.Cleanup(l.Close)
 	return l
 }
 
-func (l *link) setRate(rate int) { l.Become(faultlink.Line{Rate: rate}) }
+func (l *link) setRate(rate int) { l.SetSpeed(faultlink.Speed{Rate: rate}) }
 
 // totalBytes returns the bytes that the link has carried in both directions.
 func (l *link) totalBytes() int64 {

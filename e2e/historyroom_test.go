@@ -54,8 +54,8 @@ func TestHistoryStaysWithinItsRoom(t *testing.T) {
 	s.put(image, 0, filled(1, piece))
 	s.must("mark", dir, "first")
 	marked := catalogueOf(s, dir)
-	began := query[api.Past](s, "history", "set", dir, "--keep", "1d", "--keep-bytes", strconv.Itoa(room)).Reaches.Position
-	written, past := 0, api.Past{}
+	began := query[api.RetainedHistory](s, "history", "set", dir, "--keep", "1d", "--keep-bytes", strconv.Itoa(room)).Reaches.Position
+	written, past := 0, api.RetainedHistory{}
 	writeUntil := func(what string, ok func() bool) {
 		awaitEvery(t, fastPoll, waitTimeout, what, func() error {
 			if written > 4*room {
@@ -63,7 +63,7 @@ func TestHistoryStaysWithinItsRoom(t *testing.T) {
 			}
 			written += piece
 			s.put(image, 0, filled(byte(2+written/piece%200), piece))
-			past = query[api.Past](s, "history", dir)
+			past = query[api.RetainedHistory](s, "history", dir)
 			return unless(ok(), "%+v", past)
 		})
 	}
@@ -80,14 +80,14 @@ func TestHistoryStaysWithinItsRoom(t *testing.T) {
 		bytes, _ := s.gauge(t, "tidemark_history_bytes")
 		reach, _ := s.gauge(t, "tidemark_history_reach_seconds")
 		ahead, _ := s.gauge(t, "tidemark_history_room_seconds")
-		past = query[api.Past](s, "history", dir) // the metrics may be from before the last writes
+		past = query[api.RetainedHistory](s, "history", dir) // the metrics may be from before the last writes
 		return unless(past.Bytes < room && bytes > room/2 && bytes <= room && reach > 0 && ahead > 0,
 			"%v bytes reach %vs, the room %vs: %+v", bytes, reach, ahead, past)
 	})
 	if e := s.refused(3, "not_found", "clone", dir, "--at", (began + 2).String(), "vms/gone"); !contains(e.Message, "reaches back to") {
 		t.Errorf("it does not say what is left: %s", e.Message)
 	}
-	s.must("clone", dir, "--at", query[api.Past](s, "history", dir).Reaches.Position.String(), "vms/reached")
+	s.must("clone", dir, "--at", query[api.RetainedHistory](s, "history", dir).Reaches.Position.String(), "vms/reached")
 	s.must("dir", "remove", "vms/reached", "--force")
 	if alarms, waits := s.lifecycle("history_nearly_full"), s.lifecycle("journal_full"); len(alarms) != 1 || len(waits) > 0 {
 		t.Errorf("want one alarm and no waiting: %q, %q", alarms, waits)

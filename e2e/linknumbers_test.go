@@ -17,7 +17,7 @@ import (
 func TestLinkNumbers(t *testing.T) {
 	numbersRounds(t)
 	old := firstRelease.program(t)
-	for _, line := range []faultlink.Line{
+	for _, line := range []faultlink.Speed{
 		{Rate: 256 * faultlink.Kbit, RoundTrip: time.Second},
 		{Rate: 512 * faultlink.Kbit, RoundTrip: 100 * time.Millisecond},
 		{Rate: faultlink.Mbit, RoundTrip: 100 * time.Millisecond},
@@ -33,14 +33,14 @@ func TestLinkNumbers(t *testing.T) {
 	}
 }
 
-func measureLink(t *testing.T, line faultlink.Line, binary string) {
+func measureLink(t *testing.T, line faultlink.Speed, binary string) {
 	t.Helper()
 	const directories, seconds = 8, 100 // of the line, for each measurement
 	bytes := line.Rate * seconds
 	east, west, link := slowPairOf(t, binary)
 	dir := func(i int) string { return fmt.Sprintf("vms/d%d", i) }
 	measure := func(what string, of int) {
-		link.Become(line)
+		link.SetSpeed(line)
 		_, before := link.Carried()
 		began := time.Now()
 		err := poll(4*seconds*time.Second, func() error {
@@ -51,7 +51,7 @@ func measureLink(t *testing.T, line faultlink.Line, binary string) {
 			return all
 		})
 		_, after := link.Carried()
-		link.Become(faultlink.Line{})
+		link.SetSpeed(faultlink.Speed{})
 		if err != nil {
 			t.Logf("%s: not within four times the time that the line needs: %v", what, err)
 			return
@@ -80,7 +80,7 @@ func measureLink(t *testing.T, line faultlink.Line, binary string) {
 			east.put(dir(i)+"/disk", uint64(at), fresh(t, min(1<<20, each-at)))
 		}
 	}
-	link.Become(line)
+	link.SetSpeed(line)
 	west.start()
 	measure("catching up", directories)
 }

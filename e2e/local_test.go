@@ -147,7 +147,7 @@ func TestLocalPowerCut(t *testing.T) {
 		w.abandon()
 		east.start()
 		l.show(east.site, v)
-		if err := v.Verdict().Durable(); err != nil {
+		if err := v.Result().Durable(); err != nil {
 			t.Fatalf("after %d power cuts: %v", cut+1, err)
 		}
 		l.work.Continue(v)

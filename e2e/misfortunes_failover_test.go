@@ -74,7 +74,7 @@ func (m *misfortunes) promoteByForce(old, to int, ends map[int]position) {
 		} `json:"lost"`
 	}](s, "mirror", "promote", "--force", misfortuneDir).Lost
 	seen := m.load.look(s)
-	result := seen.Verdict()
+	result := seen.Result()
 	if err := result.Prefix(); err != nil {
 		m.t.Fatalf("%s, promoted by force: %v", s.name, err)
 	}

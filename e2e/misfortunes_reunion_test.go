@@ -144,7 +144,7 @@ func (m *misfortunes) verifyKept(s *site, r *refused) {
 		for i, name := range kept {
 			s.contents(name, func(offset uint64, p []byte) { v.Observe(i, offset, p) })
 		}
-		result := v.Verdict()
+		result := v.Result()
 		if err := result.Prefix(); err != nil || r.whole && result.Missing > 0 {
 			m.t.Errorf("%s has kept what it gave up, without %d writes: %v", s.name, result.Missing, err)
 		}

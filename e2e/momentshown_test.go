@@ -15,7 +15,7 @@ func TestRestoreAndCloneShowTheMomentChosen(t *testing.T) {
 	s := startSite(t, "east")
 	s.createImage("vms/db/disk", "1MiB")
 	s.must("history", "set", "vms/db", "--keep", "48h")
-	mark := query[api.NamedMoment](s, "mark", "vms/db", "then")
+	mark := query[api.NamedPoint](s, "mark", "vms/db", "then")
 	tokyo := time.FixedZone("", 9*60*60)
 	later := time.Now().In(tokyo).Format("2006-01-02 15:04:05.000000")
 	want := fmt.Sprintf("%v (%s)", mark.Position, mark.Time.Time().In(tokyo).Format(time.RFC3339Nano))

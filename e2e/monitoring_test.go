@@ -96,7 +96,7 @@ func TestPrimaryKnowsHowFarAReplicaMayLag(t *testing.T) {
 	east.put("vms/delayed/disk", 0, []byte("held back"))
 	wire.setRate(64 << 10)
 	east.put("vms/slow/disk", 0, incompressible(4<<20))
-	east.awaitCheck(1, "too far behind on vms/slow:")
+	east.awaitCheck(1, "lagging too far on vms/slow:")
 }
 
 func incompressible(n int) []byte {

@@ -27,7 +27,7 @@ func TestFirstSyncBringsRestorePoints(t *testing.T) {
 	west.must("clone", g.dir, "--at", "spoiled", "vms/drill")
 	west.demandCatalogue("vms/drill", g.before)
 	await(t, waitTimeout, "a restore point behind the first sync", func() error {
-		return unless(query[api.Past](west, "history", g.dir).Reaches != nil, "the history reaches nowhere")
+		return unless(query[api.RetainedHistory](west, "history", g.dir).Reaches != nil, "the history reaches nowhere")
 	})
 
 	east.mustUnused("restore", g.dir, "--at", g.before["a"].Metadata["moment"])

@@ -103,7 +103,7 @@ func TestPausedNode(t *testing.T) {
 	second = west.awaitAt("vms/prod", "") // on a machine that is too busy it was moved once more
 	west.site.socket = west.socketOf(second.Node)
 	l.demandComplete(west.site)
-	sitetest.DemandOneHolder(t, west.jetStream().Conn())
+	sitetest.RequireSingleHost(t, west.jetStream().Conn())
 
 	west.parts[second.Node].kill()
 	third := west.awaitAt("vms/prod", second.Node)
@@ -113,5 +113,5 @@ func TestPausedNode(t *testing.T) {
 	awaitLevel(t, east, west.site, "vms/prod")
 	west.site.socket = west.socketOf(third.Node)
 	l.demandComplete(west.site)
-	sitetest.DemandOneHolder(t, west.jetStream().Conn())
+	sitetest.RequireSingleHost(t, west.jetStream().Conn())
 }

@@ -109,7 +109,7 @@ func cutOneSite(t *testing.T, n int, course cutCourse, random *rand.Rand, total 
 		}
 		east.start()
 		l.show(east.site, v)
-		result := v.Verdict()
+		result := v.Result()
 		if err := result.Durable(); err != nil {
 			t.Fatalf("after %d power cuts: %v", total.cuts+1, err)
 		}

@@ -72,7 +72,7 @@ func TestFourProcesses(t *testing.T) {
 		}
 	}
 	for _, q := range []*quartet{west, east} {
-		sitetest.DemandOneHolder(t, q.jetStream().Conn())
+		sitetest.RequireSingleHost(t, q.jetStream().Conn())
 		for _, part := range []string{"replayer", "journal", "notifier", "policy"} {
 			if code := q.parts[part].stop(t); code != 0 {
 				t.Errorf("%s/%s ended with exit code %d", q.name, part, code)

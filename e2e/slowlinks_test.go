@@ -23,7 +23,7 @@ func slowPairOf(t *testing.T, binary string) (east, west *site, line *faultlink.
 	t.Helper()
 	east, west = newSite(t, "east"), newSite(t, "west")
 	east.binary = binary
-	line, err := faultlink.Listen(east.nats, faultlink.Line{})
+	line, err := faultlink.Listen(east.nats, faultlink.Speed{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -75,7 +75,7 @@ func TestManyDirectoriesShareASlowLink(t *testing.T) {
 	for i := range directories + 1 {
 		east.put(dir(i)+"/disk", 0, fresh(t, backlog))
 	}
-	line.Become(faultlink.Line{Rate: 2 * faultlink.Mbit, RoundTrip: 50 * time.Millisecond})
+	line.SetSpeed(faultlink.Speed{Rate: 2 * faultlink.Mbit, RoundTrip: 50 * time.Millisecond})
 	_, before := line.Carried()
 	carried := func() int64 { _, now := line.Carried(); return now - before }
 	began := time.Now()
@@ -105,7 +105,7 @@ func TestFirstSyncOverTheSlowestLink(t *testing.T) {
 	east, west, line := slowPair(t)
 	east.createImage("vms/prod/disk", "8MiB")
 	east.put("vms/prod/disk", 0, fresh(t, size))
-	line.Become(faultlink.Line{Rate: 256 * faultlink.Kbit, RoundTrip: time.Second})
+	line.SetSpeed(faultlink.Speed{Rate: 256 * faultlink.Kbit, RoundTrip: time.Second})
 	_, before := line.Carried()
 	began := time.Now()
 	west.must("mirror", "add", "vms/prod")

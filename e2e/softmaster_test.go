@@ -93,7 +93,7 @@ func awaitDelivered(soft *site, refused uint64) {
 	soft.t.Helper()
 	await(soft.t, waitTimeout, "the soft master has delivered", func() error {
 		status, err := try[api.Cluster](soft, "cluster", "status", clusterDirectory)
-		return unless(err == nil && status.Whole() && len(status.SoftLogs) == 1 && !status.SoftLogs[0].Unknown &&
+		return unless(err == nil && status.Healthy() && len(status.SoftLogs) == 1 && !status.SoftLogs[0].Unknown &&
 			status.SoftLogs[0].Writes == 0 && status.SoftLogs[0].Refused == refused && status.SoftLogs[0].Error == "", "%+v, %v", status, err)
 	})
 }

@@ -93,5 +93,5 @@ func TestKilledAtEachStepOfAnAcquire(t *testing.T) {
 			return nil
 		})
 	}
-	sitetest.DemandOneHolder(t, west.jetStream().Conn())
+	sitetest.RequireSingleHost(t, west.jetStream().Conn())
 }

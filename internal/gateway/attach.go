@@ -85,8 +85,8 @@ func (l *link) runConn(ctx context.Context) error {
 func (l *link) find(ctx context.Context) (conn *transport.Conn, reply api.AttachReply, lost <-chan struct{}, err error) {
 	l.mu.Lock()
 	req := l.hello
-	req.Standing, req.Committed = l.state.ClientStanding, l.committed
-	req.Standing.Images = slices.Clone(req.Standing.Images)
+	req.State, req.Committed = l.state.AttachState, l.committed
+	req.State.Images = slices.Clone(req.State.Images)
 	name, known := l.state.Directory, l.log != nil
 	if known {
 		req.Floor = l.log.floor
@@ -175,14 +175,14 @@ func (l *link) attach(ctx context.Context, at *route, name events.DirectoryName,
 		})
 	}
 	if at.id != "" {
-		if dial(); !rpc.Nobody(err) {
+		if dial(); !rpc.IsNoResponder(err) {
 			return conn, reply, err
 		}
 	}
 	if at.id, err = s.resolve(ctx, nc, name); err != nil {
 		return nil, reply, err
 	}
-	if dial(); rpc.Nobody(err) {
+	if dial(); rpc.IsNoResponder(err) {
 		err = fault.New(fault.NotReady, "no node has %s open, or its version serves no gateways", name)
 	}
 	return conn, reply, err
@@ -194,7 +194,7 @@ func (l *link) reconcile(reply api.AttachReply) error {
 	if reply.Common < l.state.Seen {
 		kept = reply.Common
 	}
-	drop := func(written positions) error { return l.dropLost(reply.Standing, written, kept) }
+	drop := func(written positions) error { return l.dropLost(reply.State, written, kept) }
 	if l.log != nil && reply.Last < l.log.floor {
 		if err := drop(l.state.Written); err != nil {
 			return err
@@ -203,8 +203,8 @@ func (l *link) reconcile(reply api.AttachReply) error {
 	for image, last := range l.state.Written { // replays give them new positions
 		l.state.Written[image] = min(last, kept)
 	}
-	err := l.remember(l.state.Directory, reply.Standing, drop)
-	if err != nil && reply.Standing.Reign == l.state.Reign {
+	err := l.remember(l.state.Directory, reply.State, drop)
+	if err != nil && reply.State.Reign == l.state.Reign {
 		// A gateway with a full disk still follows restarts and take-overs, which lose no flushed write.
 		l.logger.Warn("the directory is served without a record of its new tag", "error", err)
 		return nil
@@ -222,8 +222,8 @@ func (l *link) resume(conn *transport.Conn, reply api.AttachReply) (err error) {
 	if reply.Common < l.state.Seen {
 		l.common = min(reply.Common, cmp.Or(l.common, reply.Common))
 	}
-	reply.Standing.Images = l.state.Images
-	l.state.ClientStanding = reply.Standing
+	reply.State.Images = l.state.Images
+	l.state.AttachState = reply.State
 	if l.log == nil {
 		if l.log, err = createLog(l.fs, filepath.Join(l.data, linksFolder, fmt.Sprintf("%016x", l.state.Line)), l.state); err != nil {
 			return err

@@ -29,7 +29,7 @@ import (
 )
 
 // TimeoutDefault is the default for how long a request waits for an owner.
-const PatienceDefault = 5 * time.Minute
+const TimeoutDefault = 5 * time.Minute
 
 // nameMax bounds a client's name, in bytes.
 const nameMax = 255
@@ -49,7 +49,7 @@ type Config struct {
 	Data      string
 	Name      string // for display; the default is the host name and the folder
 	Sites     []Site
-	Patience  time.Duration // how long a request waits for an owner; zero: [TimeoutDefault]
+	Timeout   time.Duration // how long a request waits for an owner; zero: [TimeoutDefault]
 	Writeback bool          // request leases
 	// Gateway is set if the client serves [Client.Exports] to guests, which outlive their connections and this process.
 	Gateway bool
@@ -102,10 +102,10 @@ func Open(cfg Config) (_ *Client, err error) {
 func (cfg Config) env() (c clientEnv, err error) {
 	c = clientEnv{
 		hello:   api.AttachRequest{Protocol: clientproto.Protocol, Incarnation: rand.Text()},
-		timeout: cmp.Or(cfg.Patience, PatienceDefault), writeback: cfg.Writeback,
+		timeout: cmp.Or(cfg.Timeout, TimeoutDefault), writeback: cfg.Writeback,
 		fs: cmp.Or(cfg.FS, vfs.OS()), logger: cmp.Or(cfg.Log, slog.New(slog.DiscardHandler)),
 	}
-	if cfg.Data == "" || len(cfg.Sites) == 0 || cfg.Patience < 0 || len(cfg.Name) > nameMax {
+	if cfg.Data == "" || len(cfg.Sites) == 0 || cfg.Timeout < 0 || len(cfg.Name) > nameMax {
 		return c, fault.New(fault.Usage, "a client needs a data folder, a site, a timeout above zero, and a name of at most %d bytes", nameMax)
 	}
 	for _, s := range cfg.Sites {
@@ -211,7 +211,7 @@ func (c *Client) Directory(ctx context.Context, name events.DirectoryName) (*Dir
 			return nil, errClosed
 		case l == nil || isClosed(l.ended):
 			unreported := l.unreportedEviction()
-			l = c.startLink(linkState{Directory: name, ClientStanding: api.ClientStanding{Line: randomNumber()}}, func(l *link) { l.users, l.eviction = 1, unreported })
+			l = c.startLink(linkState{Directory: name, AttachState: api.AttachState{Line: randomNumber()}}, func(l *link) { l.users, l.eviction = 1, unreported })
 			c.mu.Unlock()
 			return &Directory{link: l}, nil
 		}

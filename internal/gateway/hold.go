@@ -254,7 +254,7 @@ func (l *link) recordLoss(image events.ImageID, at events.Position, why string) 
 
 // dropLost records a loss for each image in written whose last change is after kept, the last position that the history
 // still has. It removes those images from written.
-func (l *link) dropLost(now api.ClientStanding, written positions, kept events.Position) error {
+func (l *link) dropLost(now api.AttachState, written positions, kept events.Position) error {
 	for image, last := range written {
 		if last <= kept || l.losses == nil {
 			continue

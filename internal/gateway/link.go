@@ -38,7 +38,7 @@ type clientEnv struct {
 	fs        vfs.FS
 	data      string
 	logger    *slog.Logger
-	losses    *loss.Ledger // nil unless it is a gateway
+	losses    *loss.Tracker // nil unless it is a gateway
 }
 
 // link is a client's attachment to one directory. It outlasts connections and owners.

@@ -191,7 +191,7 @@ func (l *link) handleFailed(f clientproto.Failed, err error) error {
 		l.calls.prioritize()
 		l.endOutage()
 		return f.Err
-	case clientproto.Passing(f.Err) || r.cached || r.replay:
+	case clientproto.IsTransient(f.Err) || r.cached || r.replay:
 		return f.Err
 	case fault.CodeOf(f.Err) == fault.NoSpace:
 		l.calls.prioritize()
@@ -211,7 +211,7 @@ func (l *link) handleAnswer(a clientproto.Answer, err error) error {
 	if a.Err == nil && c.done != nil && c.onAnswer != nil {
 		a.Err = c.onAnswer(a)
 	}
-	if clientproto.Passing(a.Err) || a.Err != nil && c.Verb == clientproto.Recovered {
+	if clientproto.IsTransient(a.Err) || a.Err != nil && c.Verb == clientproto.Recovered {
 		return a.Err
 	}
 	if c.Verb != clientproto.Recovered && len(l.requests) == 0 || l.cache.paused() {
@@ -236,7 +236,7 @@ func (l *link) recordRead(h *hold, offset uint64, versions []events.Position) {
 }
 
 // applyRecovery applies the owner's recovery result to the given holds.
-func (l *link) applyRecovery(holds []*hold, result clientproto.Verdict) {
+func (l *link) applyRecovery(holds []*hold, result clientproto.RecoveryResult) {
 	if result.Reason != l.eviction.reason && (result.Reason != "" || !l.eviction.unreported()) {
 		if l.eviction = (eviction{reason: result.Reason}); result.Reason != "" {
 			l.logger.Error("the client was evicted", "directory", l.state.Directory.String(), "why", result.Reason)

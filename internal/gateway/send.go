@@ -244,7 +244,7 @@ func (l *link) sendRecovered() {
 	}
 	c := &call{Call: clientproto.Call{Verb: clientproto.Recovered, Body: asJSON(recovery)(nil)}, waiter: waiter{done: func(error) {}}}
 	c.onAnswer = func(a clientproto.Answer) error {
-		var result clientproto.Verdict
+		var result clientproto.RecoveryResult
 		if err := json.Unmarshal(a.Body, &result); err != nil {
 			return err
 		}

@@ -134,7 +134,7 @@ const otherSitesTimeout = 3 * time.Second
 type candidate struct {
 	url        string
 	err        error // why the site cannot be served
-	state      api.ClientStanding
+	state      api.AttachState
 	promotions []events.Tag // nil from version 0.2.0
 	served     bool         // the client has served this history before
 	// kept is the last position that both the site and the client have, or zero if the site has all that the client has
@@ -143,7 +143,7 @@ type candidate struct {
 }
 
 // replaced reports whether the candidate was promoted over the primary that other came from.
-func (c candidate) replaced(other api.ClientStanding) bool {
+func (c candidate) replaced(other api.AttachState) bool {
 	if c.state.History != other.History || c.state.Promotion <= other.Promotion {
 		return false
 	}
@@ -187,14 +187,14 @@ func (l *link) choose(ctx context.Context, name events.DirectoryName, req api.At
 		return nil, err
 	}
 	// The owner validates a log's state, unless a power cut has rolled that state back.
-	logIsCurrent := hasLog && served[req.Standing.History].Promotion <= req.Standing.Promotion
+	logIsCurrent := hasLog && served[req.State.History].Promotion <= req.State.Promotion
 	if len(l.sites) == 1 && (logIsCurrent || len(served) == 0) {
 		return make([]candidate, 1), nil
 	}
 	all := l.probeAll(ctx, func(ctx context.Context, site int) candidate {
 		c := l.probe(ctx, site, name, req, served)
 		if hasLog {
-			c.served = c.state.History == req.Standing.History
+			c.served = c.state.History == req.State.History
 		}
 		return c
 	})
@@ -232,27 +232,27 @@ func (l *link) probeAll(ctx context.Context, probe func(ctx context.Context, sit
 // probe fetches a site's history, and checks whether it continues the one that the client has served.
 func (l *link) probe(ctx context.Context, site int, name events.DirectoryName, req api.AttachRequest, served histories) candidate {
 	at := route{site: site}
-	query := func(s api.ClientStanding) (api.AttachReply, error) {
-		_, reply, err := l.attach(ctx, &at, name, api.AttachRequest{Probe: true, Standing: s})
+	query := func(s api.AttachState) (api.AttachReply, error) {
+		_, reply, err := l.attach(ctx, &at, name, api.AttachRequest{Probe: true, State: s})
 		if fault.CodeOf(err) != fault.Usage {
 			return reply, err
 		}
 		return l.probeByAttach(ctx, &at, name, req, s)
 	}
-	reply, err := query(api.ClientStanding{})
-	c := candidate{url: redact.URL(l.sites[site].URL), err: err, state: reply.Standing, promotions: reply.Promotions}
+	reply, err := query(api.AttachState{})
+	c := candidate{url: redact.URL(l.sites[site].URL), err: err, state: reply.State, promotions: reply.Promotions}
 	last, ok := served[c.state.History]
 	if err != nil || !ok {
 		return c
 	}
-	reply, err = query(last.ClientStanding)
+	reply, err = query(last.AttachState)
 	if c.served = true; reply.Common < last.Seen {
 		c.kept = reply.Common
 	}
 	switch {
 	case fault.CodeOf(err) != fault.SplitBrain:
 		c.err = err
-	case c.promotions == nil || !c.replaced(last.ClientStanding):
+	case c.promotions == nil || !c.replaced(last.AttachState):
 		c.err = fault.New(fault.SplitBrain, "%s at %s is older than what this client has served (position %v), as after a fail-over or a restored backup; to serve it anyway, run `%s`",
 			name, c.url, last.Seen, l.forgetCommand(name))
 	default:
@@ -263,9 +263,9 @@ func (l *link) probe(ctx context.Context, site int, name events.DirectoryName, r
 
 // newestKept finds the newest written position that a site has, for a site that cannot determine where its history
 // diverged from the client's.
-func newestKept(last history, query func(api.ClientStanding) (api.AttachReply, error)) (events.Position, error) {
+func newestKept(last history, query func(api.AttachState) (api.AttachReply, error)) (events.Position, error) {
 	for _, last.Seen = range slices.Backward(slices.Sorted(maps.Values(last.Written))) {
-		if reply, err := query(last.ClientStanding); fault.CodeOf(err) != fault.SplitBrain {
+		if reply, err := query(last.AttachState); fault.CodeOf(err) != fault.SplitBrain {
 			return max(1, reply.Common), err
 		}
 	}

@@ -12,7 +12,7 @@ import (
 
 func TestElect(t *testing.T) {
 	primary := func(history string, promotions ...events.Tag) candidate {
-		return candidate{state: api.ClientStanding{History: history, Promotion: slices.Max(promotions)}, promotions: promotions}
+		return candidate{state: api.AttachState{History: history, Promotion: slices.Max(promotions)}, promotions: promotions}
 	}
 	served := func(c candidate) candidate {
 		c.served = true

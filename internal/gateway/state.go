@@ -24,7 +24,7 @@ import (
 // linkState is the state that a link stores in its log, along with the requests.
 type linkState struct {
 	Directory events.DirectoryName `json:"directory"`
-	api.ClientStanding
+	api.AttachState
 	Aliases []alias `json:"aliases,omitempty"`
 	// Writing are the images whose right to write a gateway reserves for its guests after a restart.
 	Writing []clientproto.Description `json:"writing,omitempty"`
@@ -125,7 +125,7 @@ func (s *linkState) addImage(d clientproto.Description) {
 type histories map[string]history
 
 type history struct {
-	api.ClientStanding
+	api.AttachState
 	// Written has the positions written by links that have ended. No log can replay those writes.
 	Written positions `json:"written,omitempty"`
 }
@@ -154,7 +154,7 @@ func (env *clientEnv) served(name events.DirectoryName) (histories, error) {
 
 // rememberEnd stores a link's last positions, before its log is deleted.
 func (l *link) rememberEnd() error {
-	return l.remember(l.state.Directory, l.state.ClientStanding, func(written positions) error {
+	return l.remember(l.state.Directory, l.state.AttachState, func(written positions) error {
 		for image, last := range l.state.Written {
 			written[image] = max(written[image], last)
 		}
@@ -163,7 +163,7 @@ func (l *link) rememberEnd() error {
 }
 
 // remember stores a state durably. update may change the written positions.
-func (env *clientEnv) remember(name events.DirectoryName, s api.ClientStanding, update func(positions) error) error {
+func (env *clientEnv) remember(name events.DirectoryName, s api.AttachState, update func(positions) error) error {
 	all, err := env.served(name)
 	if err != nil {
 		return err
@@ -174,7 +174,7 @@ func (env *clientEnv) remember(name events.DirectoryName, s api.ClientStanding, 
 	if err := update(written); err != nil || before.Seen == s.Seen && maps.Equal(written, before.Written) {
 		return err
 	}
-	all[s.History] = history{api.ClientStanding{History: s.History, Promotion: s.Promotion, Reign: s.Reign, Seen: s.Seen}, written}
+	all[s.History] = history{api.AttachState{History: s.History, Promotion: s.Promotion, Reign: s.Reign, Seen: s.Seen}, written}
 	if before.History == "" {
 		err = errors.Join(env.fs.MkdirAll(filepath.Dir(file)), env.fs.SyncDir(env.data))
 	}

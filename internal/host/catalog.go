@@ -17,13 +17,13 @@ import (
 type Catalog struct {
 	ID       events.DirectoryID
 	Name     events.DirectoryName
-	Replica  *store.Store
+	Store    *store.Store
 	ReadOnly bool // the images cannot be written here
 	// Settled blocks until the store shows every change that was acknowledged before. It is nil if the store always does.
 	Settled func(ctx context.Context) error
 	// RecallLeases makes clients deliver their cached writes to the journal, and grants no lease until release is called.
 	// It is set only at an owner.
-	CallIn func(ctx context.Context) (release func(), err error)
+	RecallLeases func(ctx context.Context) (release func(), err error)
 	// Conflicts are listed together with the copy's images. It may be nil.
 	Conflicts *Conflicts
 	// Journal describes the journal that feeds the copy. If it is nil, journal queries are not served.
@@ -71,7 +71,7 @@ func (c Catalog) settle(ctx context.Context) error {
 }
 
 func (c Catalog) lookup(name string) (*store.Image, error) {
-	image, ok := c.Replica.Lookup(name)
+	image, ok := c.Store.Lookup(name)
 	if !ok {
 		return nil, fault.New(fault.NotFound, "there is no image %q", c.Name.Join(name))
 	}
@@ -88,7 +88,7 @@ func NameOf(image *store.Image, requested string) string {
 
 // Images describes all images, by name.
 func (c Catalog) Images() []api.Image {
-	infos := c.Replica.Images()
+	infos := c.Store.Images()
 	slices.SortFunc(infos, func(a, b store.ImageInfo) int { return strings.Compare(a.Name, b.Name) })
 	images := make([]api.Image, len(infos))
 	for i, info := range infos {
@@ -117,7 +117,7 @@ func (c Catalog) describe(i store.ImageInfo) api.Image {
 	if i.Local() && c.Local != nil {
 		if content, ok := c.Local(i.ID); ok {
 			local := content.Info()
-			i.Objects, i.UsedBytes, i.Aside = local.Objects, local.UsedBytes, local.Aside
+			i.Objects, i.UsedBytes, i.Quarantine = local.Objects, local.UsedBytes, local.Quarantine
 		}
 	}
 	limit := i.SnapshotLimit
@@ -129,21 +129,21 @@ func (c Catalog) describe(i store.ImageInfo) api.Image {
 		Objects: i.Objects, UsedBytes: i.UsedBytes, Version: i.Version, Directory: c.ID,
 		ReadOnly: c.ReadOnly || slices.Contains(i.Features, events.FeatureReadOnly),
 		Names:    i.Names, Features: i.Features, Snapshots: i.Snapshots, SnapshotLimit: limit,
-		Parent: c.parentName(i.Parent, i.Snapshot), UUID: c.Replica.Identity().ImageUUID(i.ID),
+		Parent: c.parentName(i.Parent, i.Snapshot), UUID: c.Store.Identity().ImageUUID(i.ID),
 	}
-	if kept, ok := c.Replica.Image(i.ID); ok && strings.Contains(i.Name, conflictInfix) {
+	if kept, ok := c.Store.Image(i.ID); ok && strings.Contains(i.Name, conflictInfix) {
 		image.ConflictOf = kept.Metadata()[ConflictOfKey]
 	}
-	if i.Aside != nil {
-		quarantine := quarantineOf(i.Name, *i.Aside)
-		image.ReadOnly, image.Aside = true, &quarantine
+	if i.Quarantine != nil {
+		quarantine := quarantineOf(i.Name, *i.Quarantine)
+		image.ReadOnly, image.Quarantine = true, &quarantine
 	}
 	return image
 }
 
 // parentName returns the name of the snapshot that a clone is based on.
 func (c Catalog) parentName(id events.ImageID, snapshot events.SnapshotID) string {
-	parent, ok := c.Replica.Image(id)
+	parent, ok := c.Store.Image(id)
 	if !ok {
 		return ""
 	}
@@ -166,8 +166,8 @@ func (c Catalog) Snapshots(name string) ([]api.Snapshot, error) {
 		}
 		return c.appendSnapshots(all, image, NameOf(image, name)), nil
 	}
-	for _, info := range c.Replica.Images() {
-		if image, ok := c.Replica.Image(info.ID); ok {
+	for _, info := range c.Store.Images() {
+		if image, ok := c.Store.Image(info.ID); ok {
 			all = c.appendSnapshots(all, image, info.Name)
 		}
 	}

@@ -42,7 +42,7 @@ func NewClients(node site.Node) *Clients {
 func (c *Clients) Self() string { return clientName(c.node.Site.Name, c.node.Name) }
 
 // IdentityAt returns the client name and site UUID that this node uses when it follows a peer.
-func (c *Clients) As(peer events.PeerAdded) (client, site string) {
+func (c *Clients) IdentityAt(peer events.PeerAdded) (client, site string) {
 	site, name := c.node.Site.UUID, c.node.Site.Name
 	if peer.SameSite {
 		site, name = events.CopyPeer(site, name, peer.Pool)
@@ -57,7 +57,7 @@ func (c *Clients) Follow(ctx context.Context, b *bus.Bus) error {
 	group, inner := errgroup.WithContext(ctx)
 	group.Go(func() error {
 		return b.FollowFacts(inner, events.StreamPools, func() { close(c.poolsRead) }, func(seq uint64, f events.Fact) error {
-			defer c.positions.StirAll()
+			defer c.positions.NotifyAll()
 			defer c.admissions.Notify()
 			return c.Peers.Evolve(seq, f)
 		})
@@ -116,7 +116,7 @@ func (c *Clients) Own(id events.DirectoryID) (events.PositionCommitted, bool) {
 }
 
 // IsFormerPeer reports whether a client belongs to a site that is no longer a peer of the pool.
-func (c *Clients) Stranger(pool string, f events.PositionCommitted) bool {
+func (c *Clients) IsFormerPeer(pool string, f events.PositionCommitted) bool {
 	return f.Site != c.node.Site.UUID && !c.Peers.Has(pool, f.Site)
 }
 
@@ -138,7 +138,7 @@ func (c *Clients) Register(ctx context.Context, b *bus.Bus, f events.PositionCom
 	last, _ := c.positions.Last(f.Directory, f.Client)
 	f.Starts = last.Starts
 	if f.Site != c.node.Site.UUID { // a copy at this site publishes its own position, and its fencing token rules out duplicates
-		c.positions.Said(f.Directory, f.Client, rpc.Caller(ctx), f.Mark)
+		c.positions.RecordReport(f.Directory, f.Client, rpc.Caller(ctx), f.Mark)
 	}
 	if err := c.publish(ctx, b, f, events.ClientConnected); err != nil {
 		return err
@@ -208,7 +208,7 @@ func (c *Clients) Overrule(ctx context.Context, b *bus.Bus, id events.DirectoryI
 
 // RecordIdle records how long a client has committed nothing since it reported f, so that the directory's next owner
 // continues the count. A newer report of the client takes precedence.
-func (c *Clients) KeepIdle(ctx context.Context, b *bus.Bus, f events.PositionCommitted, idle time.Duration) error {
+func (c *Clients) RecordIdle(ctx context.Context, b *bus.Bus, f events.PositionCommitted, idle time.Duration) error {
 	idled := f
 	idled.Idle = idle
 	return c.restate(ctx, b, f, idled)
@@ -228,7 +228,7 @@ func (c *Clients) restate(ctx context.Context, b *bus.Bus, known, f events.Posit
 	if err != nil {
 		return fmt.Errorf("client %s: %w", f.Client, err)
 	}
-	c.positions.Note(seq, f)
+	c.positions.Record(seq, f)
 	return nil
 }
 
@@ -257,20 +257,20 @@ func (c *Clients) publish(ctx context.Context, b *bus.Bus, f events.PositionComm
 	if err != nil {
 		return fmt.Errorf("client %s: %w", f.Client, err)
 	}
-	c.positions.Note(seq, f)
+	c.positions.Record(seq, f)
 	return nil
 }
 
 // Admission admits the followers of one directory, in step with the applier that trims its journal.
-type Gate struct {
+type Admission struct {
 	*Service
-	Tail *applier.Applier
+	Applier *applier.Applier
 }
 
 // Register records a follower at a mark that the journal still continues, with no trim in between. If the journal does
 // not reach back that far, it returns [applier.ErrTrimmed] and retains nothing for the follower.
-func (a Gate) Register(ctx context.Context, f events.PositionCommitted) error {
-	return a.Tail.BetweenTrims(ctx, func(begins events.Position) error {
+func (a Admission) Register(ctx context.Context, f events.PositionCommitted) error {
+	return a.Applier.BetweenTrims(ctx, func(begins events.Position) error {
 		if begins > f.Mark.Position {
 			return fault.New(fault.NotReady, "the journal begins at %v: %w: %v", begins, applier.ErrTrimmed, f.Mark.Position)
 		}
@@ -303,7 +303,7 @@ func (c *Clients) Awaited(f events.PositionCommitted) bool {
 }
 
 // StopAwaiting undoes [Clients.AwaitReturn] when this site is no longer primary.
-func (c *Clients) AwaitNobody(ctx context.Context, b *bus.Bus, id events.DirectoryID) error {
+func (c *Clients) StopAwaiting(ctx context.Context, b *bus.Bus, id events.DirectoryID) error {
 	return c.unregisterAll(ctx, b, id, c.Awaited)
 }
 
@@ -328,7 +328,7 @@ func (c *Clients) unregisterAll(ctx context.Context, b *bus.Bus, id events.Direc
 
 // Copying a data folder, with its keys and names, makes two copies that follow under one client name. While both
 // report, the client's record has the more advanced position, and a second record has the lagging one
-// ([applier.SecondOf]). So the journal is retained for both, either can be disconnected for its own lag, and the next
+// ([applier.DuplicateName]). So the journal is retained for both, either can be disconnected for its own lag, and the next
 // reader of POSITIONS sees both.
 
 // observe records a client's report and the connection that it came on. twice is set if another copy reports under the
@@ -339,10 +339,10 @@ func (c *Clients) observe(ctx context.Context, b *bus.Bus, f *events.PositionCom
 		return false, nil
 	}
 	if f.State != events.ClientConnected {
-		return c.positions.Twice(f.Directory, f.Client), nil
+		return c.positions.Duplicated(f.Directory, f.Client), nil
 	}
-	twins := c.positions.Said(f.Directory, f.Client, connection, f.Mark)
-	if !twins.Twice {
+	twins := c.positions.RecordReport(f.Directory, f.Client, connection, f.Mark)
+	if !twins.Confirmed {
 		return false, nil
 	}
 	f.Mark = twins.Most
@@ -351,7 +351,7 @@ func (c *Clients) observe(ctx context.Context, b *bus.Bus, f *events.PositionCom
 
 // recordSecond publishes the position of the lagging duplicate. A disconnected one stays disconnected.
 func (c *Clients) recordSecond(ctx context.Context, b *bus.Bus, f events.PositionCommitted, least events.Mark) error {
-	f.Client, f.Mark, f.Registered = applier.SecondOf(f.Client), least, true
+	f.Client, f.Mark, f.Registered = applier.DuplicateName(f.Client), least, true
 	last, seq := c.positions.Last(f.Directory, f.Client)
 	if last.State == events.ClientDisconnected || last.State == f.State && last.Mark == least {
 		return nil
@@ -363,19 +363,19 @@ func (c *Clients) recordSecond(ctx context.Context, b *bus.Bus, f events.Positio
 	if err != nil {
 		return fmt.Errorf("client %s: %w", f.Client, err)
 	}
-	c.positions.Note(seq, f)
+	c.positions.Record(seq, f)
 	return nil
 }
 
 // DuplicateError returns the error, with the remedy, for a client of which two copies run.
-func Duplicated(client string) error {
+func DuplicateError(client string) error {
 	return fault.New(fault.Busy, "two running copies call themselves %s: a data folder was copied. Stop one of them; if both are to stay, "+
 		"set that one up again as a site of its own, with an empty folder", client)
 }
 
 // IsDuplicated reports whether two copies report under a client's name.
-func (c *Clients) Twice(id events.DirectoryID, client string) bool {
-	return c.positions.Twice(id, client)
+func (c *Clients) IsDuplicated(id events.DirectoryID, client string) bool {
+	return c.positions.Duplicated(id, client)
 }
 
 // Oldest returns the client of a directory's journal that supports the lowest revision, or a record without a name if
@@ -393,7 +393,7 @@ func (c *Clients) Oldest(id events.DirectoryID, followed string) events.Position
 
 // RequireRevision returns an error if a known copy cannot read the entries of a revision. The error names the copy to
 // update.
-func (d *Directory) Understood(revision events.Revision, what string) error {
+func (d *Directory) RequireRevision(revision events.Revision, what string) error {
 	oldest := d.Service.Clients.Oldest(d.ID, "")
 	if oldest.Reads >= revision {
 		return nil
@@ -405,13 +405,13 @@ func (d *Directory) Understood(revision events.Revision, what string) error {
 
 // logsJobs reports whether entries of [events.RevisionJobs] will be logged without a further command.
 func logsJobs(r *store.Store) bool {
-	keep, points, _ := r.Past().Points()
+	keep, points, _ := r.RestorePoints().Points()
 	_, working := r.Jobs().Find(store.Job.Open)
 	return working || len(points) > 0 || keep.Keep > 0
 }
 
 // AppliedRevision returns a revision that the last owner of a store's history is known to support.
-func Applied(r *store.Store) events.Revision {
+func AppliedRevision(r *store.Store) events.Revision {
 	if slices.ContainsFunc(r.Images(), func(i store.ImageInfo) bool { return slices.Contains(i.Features, events.FeatureShared) }) {
 		return events.RevisionShared
 	}
@@ -465,7 +465,7 @@ func (r Reports) report(ctx context.Context, request api.PositionReportRequest) 
 	if request.Over == 0 {
 		sequence, err := r.Bus.Publish(ctx, events.StreamPositions, &f)
 		if err == nil && f.Starts != known.starts && r.Started != nil {
-			r.Clients.positions.Note(sequence, f) // the fold may not have it yet
+			r.Clients.positions.Record(sequence, f) // the fold may not have it yet
 			r.Started()
 		}
 		return reply, err

@@ -46,7 +46,7 @@ type conflictMarker struct {
 
 // MarkRefused durably records which images of the copy in dir are shown once the copy is replaced. Until then the
 // marker has no effect.
-func NoteRefused(fsys vfs.FS, dir string, ended events.Position, images []events.ImageID) error {
+func MarkRefused(fsys vfs.FS, dir string, ended events.Position, images []events.ImageID) error {
 	return writeMarker(fsys, dir, conflictMarker{Ended: ended, Images: images})
 }
 
@@ -272,7 +272,7 @@ func (c *Conflicts) describe(directory Catalog) []api.Image {
 	defer c.mu.Unlock()
 	var images []api.Image
 	for _, k := range c.all() {
-		from := Catalog{ID: directory.ID, Name: directory.Name, Replica: k.of.store, ReadOnly: true}
+		from := Catalog{ID: directory.ID, Name: directory.Name, Store: k.of.store, ReadOnly: true}
 		image := from.describe(k.image.Info())
 		image.ConflictOf, image.UUID = image.Image, "" // the UUID would resolve to the image that replaced it
 		image.Image, image.Name, image.Names = k.name(), directory.Name.Join(k.name()), []string{k.name()}
@@ -293,7 +293,7 @@ type divergence struct {
 // MarkDiverged marks the node's copy to be preserved, because it has writes after common that the directory's history
 // lacks. It returns the name under which to preserve the copy, or "" if no image has changed. If applied is later than
 // the last checkpoint, any image may have changed.
-func (d *Directory) NoteDiverged(r *store.Store, common, applied events.Position) (name string, err error) {
+func (d *Directory) MarkDiverged(r *store.Store, common, applied events.Position) (name string, err error) {
 	ended := r.Applied().Position
 	marker := conflictMarker{Images: r.ImagesChangedSince(common), Diverged: &divergence{
 		Directory: d.Name, Common: common, Names: map[events.ImageID]string{}, Partial: applied > ended,
@@ -310,7 +310,7 @@ func (d *Directory) NoteDiverged(r *store.Store, common, applied events.Position
 	}
 	// A site that has lost history reuses positions, so an earlier copy may have ended at the same one.
 	for marker.Ended = max(ended, applied); ; marker.Ended++ {
-		folder := store.Refused(d.Folder(), marker.Ended.String())
+		folder := store.RefusedDir(d.Folder(), marker.Ended.String())
 		taken, err := d.Service.FS.Exists(folder)
 		if taken {
 			continue

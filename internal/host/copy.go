@@ -22,14 +22,14 @@ import (
 // used inside [applier.Applier.While] and closed afterwards.
 type Copy struct {
 	Dir     *Directory
-	Replica *store.Store
+	Store   *store.Store
 	Journal *bus.Log
-	Tail    *applier.Applier
+	Applier *applier.Applier
 	// Heads and History are set only by [Open], because other copies have no followers. Compaction is nil for a staging
 	// copy.
 	Heads      *Heads
 	Compaction *Compaction
-	Past       *Past
+	History    *HistoryManager
 	Conflicts  *Conflicts // nil before [Copy.OpenConflicts]
 
 	borrowed bool
@@ -38,11 +38,11 @@ type Copy struct {
 }
 
 // OpenOptions are the parts of [Open] that differ by role.
-type Opening struct {
-	Replica func(context.Context) (*store.Store, error)
+type OpenOptions struct {
+	Store   func(context.Context) (*store.Store, error)
 	Journal func(context.Context, *store.Store) (*bus.Log, error)
 	// Applier is completed as described at [NewCopy], and set to trim what no client of the journal needs.
-	Tail applier.Config
+	Applier applier.Config
 	// Primary returns the UUID of the other site that is primary, if one is known. The journal retains nothing for that
 	// site. It may be nil.
 	Primary func() string
@@ -52,12 +52,12 @@ type Opening struct {
 
 // Open opens the node's copy of a directory with this site's journal, which other copies may follow. If a resync has
 // committed to its staging copy, that first replaces the node's copy.
-func Open(ctx context.Context, d *Directory, o Opening) (*Copy, error) {
+func Open(ctx context.Context, d *Directory, o OpenOptions) (*Copy, error) {
 	s := d.Service
 	if err := s.Replace(d.ID, d.Name); err != nil {
 		return nil, err
 	}
-	r, err := o.Replica(ctx)
+	r, err := o.Store(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -69,25 +69,27 @@ func Open(ctx context.Context, d *Directory, o Opening) (*Copy, error) {
 		return nil, errors.Join(err, r.Close())
 	}
 	primary, compactable := o.Primary, o.Compactable
-	o.Tail.TrimBelow = func() events.Position {
+	o.Applier.TrimBelow = func() events.Position {
 		if primary == nil {
 			return s.Clients.Needed(d.ID, d.Name.Pool, "")
 		}
 		return s.Clients.Needed(d.ID, d.Name.Pool, primary())
 	}
-	o.Tail.Keep = func() (events.Position, uint64) { return keptFrom(r) }
-	c := NewCopy(d, r, journal, o.Tail)
-	c.Past = &Past{copy: c}
+	o.Applier.History = func() (events.Position, uint64) { return keptFrom(r) }
+	c := NewCopy(d, r, journal, o.Applier)
+	c.History = &HistoryManager{copy: c}
 	c.Heads = openHeads(d, journal)
-	c.Compaction = NewCompaction(r.Compactor(), func() bool { return (compactable == nil || compactable()) && s.Bus.Room(diskspace.Recovery) == nil })
-	c.Compaction.wakeup = d.Stir
+	c.Compaction = NewCompaction(r.Compactor(), func() bool {
+		return (compactable == nil || compactable()) && s.Bus.CheckSpace(diskspace.Recovery) == nil
+	})
+	c.Compaction.wakeup = d.Wakeup
 	return c, nil
 }
 
 // NewCopy returns a copy that has its own journal. It fills in the store, journal, logger and wake-up signal of cfg,
 // and whether the safe mark is recorded.
 func NewCopy(d *Directory, r *store.Store, journal *bus.Log, cfg applier.Config) *Copy {
-	cfg.NoteSafe = d.Service.Durability != bus.Relaxed
+	cfg.RecordSafe = d.Service.Durability != bus.Relaxed
 	return assemble(d, r, journal, cfg)
 }
 
@@ -104,19 +106,19 @@ func Borrow(d *Directory, r *store.Store, journal *bus.Log, committed func(conte
 // records the safe mark as an owner does, because an owner may open its files next. cfg is completed as described at
 // [NewCopy].
 func BorrowAsSeated(d *Directory, r *store.Store, journal *bus.Log, cfg applier.Config) *Copy {
-	cfg.Gathered = true
+	cfg.Batched = true
 	c := NewCopy(d, r, journal, cfg)
 	c.borrowed = true
-	c.Compaction = NewCompaction(r.Compactor(), func() bool { return d.Service.Bus.Room(diskspace.Recovery) == nil })
-	c.Compaction.wakeup = d.Stir
+	c.Compaction = NewCompaction(r.Compactor(), func() bool { return d.Service.Bus.CheckSpace(diskspace.Recovery) == nil })
+	c.Compaction.wakeup = d.Wakeup
 	return c
 }
 
 func assemble(d *Directory, r *store.Store, journal *bus.Log, cfg applier.Config) *Copy {
-	cfg.Replica, cfg.Log, cfg.Logger, cfg.Stir = r, journal, d.Log, d.Stir
-	r.Reader().WhenUnreadable(d.Stir.Notify)
+	cfg.Store, cfg.Log, cfg.Logger, cfg.Signal = r, journal, d.Log, d.Wakeup
+	r.Reader().OnReadError(d.Wakeup.Notify)
 	r.Compactor().KeepWithin(d.Service.Bus)
-	return &Copy{Dir: d, Replica: r, Journal: journal, Tail: applier.New(cfg), ended: make(chan struct{})}
+	return &Copy{Dir: d, Store: r, Journal: journal, Applier: applier.New(cfg), ended: make(chan struct{})}
 }
 
 // Borrowed reports whether the journal is another copy's.
@@ -129,31 +131,31 @@ func (c *Copy) OpenConflicts() {
 
 // CatchUp applies the journal to the store, up to its current end.
 func (c *Copy) CatchUp(ctx context.Context) error {
-	if err := c.Tail.Replay(ctx); err != nil {
+	if err := c.Applier.Replay(ctx); err != nil {
 		return err
 	}
-	return c.Tail.Drain(ctx)
+	return c.Applier.Drain(ctx)
 }
 
 // AmendHead adds role-specific fields to a head.
 type AmendHead func(head *events.HeadAdvanced, now time.Time)
 
 // Maintain starts goroutines in group that publish heads, compact and report damage, until ctx ends.
-func (c *Copy) Tend(ctx context.Context, group *errgroup.Group, amend AmendHead) {
+func (c *Copy) Maintain(ctx context.Context, group *errgroup.Group, amend AmendHead) {
 	group.Go(func() error {
-		return c.Tail.Heads(ctx, func(marks applier.Marks, moved bool) time.Duration { return c.sendHead(marks, moved, amend) })
+		return c.Applier.PublishHeads(ctx, func(marks applier.Marks, moved bool) time.Duration { return c.sendHead(marks, moved, amend) })
 	})
 	group.Go(func() error { return c.Compaction.Run(ctx) })
-	group.Go(func() error { return c.Dir.Damage().Run(ctx, c.Replica) })
+	group.Go(func() error { return c.Dir.Damage().Run(ctx, c.Store) })
 }
 
 // SendHead publishes the head once, for a copy on which [Copy.Maintain] does not run.
-func (c *Copy) SendHead(amend AmendHead) { c.sendHead(c.Tail.Marks(), true, amend) }
+func (c *Copy) SendHead(amend AmendHead) { c.sendHead(c.Applier.Marks(), true, amend) }
 
 // sendHead publishes how far the journal is logged and safe. That includes entries that a delayed copy has not applied,
 // because the delay is local to this site.
 func (c *Copy) sendHead(marks applier.Marks, moved bool, amend AmendHead) (again time.Duration) {
-	again, err := c.Heads.publish(c.Tail.LastSequence(), moved, func() *events.HeadAdvanced {
+	again, err := c.Heads.publish(c.Applier.LastSequence(), moved, func() *events.HeadAdvanced {
 		now := time.Now()
 		head := &events.HeadAdvanced{Directory: c.Dir.ID, Logged: marks.Logged, Safe: marks.Safe, At: events.InstantOf(now)}
 		amend(head, now)
@@ -167,7 +169,7 @@ func (c *Copy) sendHead(marks applier.Marks, moved bool, amend AmendHead) (again
 
 // Catalog describes the copy's images and its conflicts.
 func (c *Copy) Catalog() Catalog {
-	return Catalog{ID: c.Dir.ID, Name: c.Dir.Name, Replica: c.Replica, Conflicts: c.Conflicts}
+	return Catalog{ID: c.Dir.ID, Name: c.Dir.Name, Store: c.Store, Conflicts: c.Conflicts}
 }
 
 // Source returns the [SyncSource] that serves the copy's followers. See there for complete.
@@ -175,27 +177,27 @@ func (c *Copy) Source(complete func() bool) SyncSource {
 	s := c.Dir.Service
 	return SyncSource{
 		Catalog: c.Catalog(), Site: s.Node.Site.Name, SiteUUID: s.Node.Site.UUID, Stream: c.Journal.Name(), Complete: complete,
-		Followers: Gate{Service: s, Tail: c.Tail}, Compaction: c.Compaction, Feed: c.Heads.Journal(),
-		OnCopied: c.Past.followerCopied,
+		Followers: Admission{Service: s, Applier: c.Applier}, Compaction: c.Compaction, Feed: c.Heads.Journal(),
+		OnCopied: c.History.followerCopied,
 	}
 }
 
 // Reports returns the receiver of the followers' position reports.
 func (c *Copy) Reports() Reports {
 	s := c.Dir.Service
-	return Reports{Bus: s.Bus, Site: s.Node.Site.UUID, Directory: c.Dir.ID, Clients: s.Clients, Started: c.Past.started.Notify}
+	return Reports{Bus: s.Bus, Site: s.Node.Site.UUID, Directory: c.Dir.ID, Clients: s.Clients, Started: c.History.started.Notify}
 }
 
 // Describe adds the copy and its journal to a status, from one reading of the marks.
 func (c *Copy) Describe(s *api.Status) {
-	marks := c.Tail.Marks()
+	marks := c.Applier.Marks()
 	s.Position, s.Safe, s.Applied, s.Committed = marks.Logged, marks.Safe, marks.Applied, marks.Committed
-	s.Stream, s.History = c.Journal.Name(), c.Replica.Identity().History
+	s.Stream, s.History = c.Journal.Name(), c.Store.Identity().History
 	s.Bytes, s.BytesLimit = c.Journal.Size()
 	s.Since = c.Journal.Since()
-	s.Damage = DamageOf(c.Replica)
-	if c.Past != nil {
-		s.Retained = c.Past.latest.Load()
+	s.Damage = DamageOf(c.Store)
+	if c.History != nil {
+		s.Retained = c.History.latest.Load()
 	}
 }
 
@@ -210,7 +212,7 @@ func (c *Copy) Close() error {
 	if c.Heads != nil {
 		c.Heads.Journal().Close()
 	}
-	return errors.Join(c.Conflicts.Close(), c.Replica.Close())
+	return errors.Join(c.Conflicts.Close(), c.Store.Close())
 }
 
 // Message is a message of another copy's journal.
@@ -226,15 +228,15 @@ type WhileFull func(ctx context.Context, store func() error) error
 // Accept appends a message that continues the copy's history to its journal, and passes it to the applier. This is the
 // commit point of following: from here on the message survives the death of this process. A borrowed journal already
 // has the message.
-func (c *Copy) Take(ctx context.Context, m Message, whileFull WhileFull) error {
-	if err := c.Tail.Room(ctx, len(m.Data)); err != nil {
+func (c *Copy) Accept(ctx context.Context, m Message, whileFull WhileFull) error {
+	if err := c.Applier.Reserve(ctx, len(m.Data)); err != nil {
 		return err
 	}
-	defer c.Tail.Return(len(m.Data))
+	defer c.Applier.Release(len(m.Data))
 	if b, ok := m.Decoded.(*events.Batch); ok {
-		grows := c.Replica.Growth(b.Entries...)
-		c.Tail.Grow(grows)
-		defer c.Tail.Grow(-grows)
+		grows := c.Store.Growth(b.Entries...)
+		c.Applier.AddGrowth(grows)
+		defer c.Applier.AddGrowth(-grows)
 	}
 	if err := c.tryAccept(ctx, m); !errors.Is(err, bus.ErrFull) { // allocates no closure while there is space
 		return err
@@ -244,7 +246,7 @@ func (c *Copy) Take(ctx context.Context, m Message, whileFull WhileFull) error {
 
 // CheckStagingSpace returns [bus.ErrFull] while a staging copy must wait for space. The applier's account already
 // includes the messages passed to it.
-func (c *Copy) RoomToFill() error {
+func (c *Copy) CheckStagingSpace() error {
 	if !c.staging {
 		return nil
 	}
@@ -256,27 +258,27 @@ func (c *Copy) tryAccept(ctx context.Context, m Message) (err error) {
 	sequence := m.Sequence
 	switch {
 	case c.staging && useOf(m.Decoded) == diskspace.Release:
-		err = c.RoomToFill()
+		err = c.CheckStagingSpace()
 	case c.borrowed: // the images need space even without an append
-		err = c.Dir.Service.Bus.Room(useOf(m.Decoded))
+		err = c.Dir.Service.Bus.CheckSpace(useOf(m.Decoded))
 	default:
 		sequence, err = c.append(ctx, m)
 	}
 	if err == nil {
-		c.Tail.Logged(m.Decoded, sequence, len(m.Data))
+		c.Applier.Logged(m.Decoded, sequence, len(m.Data))
 	}
 	return err
 }
 
 func (c *Copy) append(ctx context.Context, m Message) (sequence uint64, err error) {
-	if err := c.Journal.Room(useOf(m.Decoded), c.Tail.Promised()); err != nil {
+	if err := c.Journal.CheckSpace(useOf(m.Decoded), c.Applier.Reserved()); err != nil {
 		return 0, err
 	}
 	subject := events.EntriesSubject
 	if _, isTag := m.Decoded.(*events.TagClaimed); isTag {
 		subject = events.TagSubject
 	}
-	return c.Journal.Append(ctx, subject(c.Dir.Service.Node.Site.Name, c.Dir.ID), m.Data, c.Tail.LastSequence())
+	return c.Journal.Append(ctx, subject(c.Dir.Service.Node.Site.Name, c.Dir.ID), m.Data, c.Applier.LastSequence())
 }
 
 // useOf returns the space class of a replicated message. It may use more of the reserve than it could at its owner: of
@@ -286,7 +288,7 @@ func useOf(m events.JournalMessage) diskspace.Use {
 	if ok && slices.ContainsFunc(batch.Entries, carriesData) {
 		return diskspace.Release
 	}
-	return diskspace.Placed
+	return diskspace.Admitted
 }
 
 func carriesData(e events.Entry) bool {
@@ -310,7 +312,7 @@ type Heads struct {
 // openHeads opens a journal to the followers of a directory.
 func openHeads(d *Directory, log *bus.Log) *Heads {
 	s, pool := d.Service, d.Name.Pool
-	return &Heads{service: s, id: d.ID, journal: s.Feeds.Open(log, d.Stir, func(site string) error { return s.Admit(pool, site) })}
+	return &Heads{service: s, id: d.ID, journal: s.Feeds.Open(log, d.Wakeup, func(site string) error { return s.Admit(pool, site) })}
 }
 
 // Journal returns the source of the followers' feeds.

@@ -28,8 +28,8 @@ const (
 // DamageOf describes a store's quarantined images, unreadable ranges and stray files.
 func DamageOf(r *store.Store) api.Damage {
 	d := api.Damage{ReadErrors: r.Reader().ReadErrors(), StrayFiles: r.Strays()}
-	for _, a := range r.AsideImages() {
-		d.Aside = append(d.Aside, quarantineOf(a.Name, a.Aside))
+	for _, a := range r.QuarantinedImages() {
+		d.Quarantined = append(d.Quarantined, quarantineOf(a.Name, a.Quarantine))
 	}
 	for _, u := range r.Reader().Unreadable() {
 		d.Unreadable = append(d.Unreadable, api.Unreadable(u))
@@ -37,7 +37,7 @@ func DamageOf(r *store.Store) api.Damage {
 	return d
 }
 
-func quarantineOf(name string, a store.Aside) api.Quarantine {
+func quarantineOf(name string, a store.Quarantine) api.Quarantine {
 	return api.Quarantine{Image: name, From: a.From, Since: a.Since, Cause: a.Cause, Absent: a.Absent}
 }
 
@@ -45,9 +45,9 @@ func quarantineOf(name string, a store.Aside) api.Quarantine {
 type DamageWatch struct {
 	Log *slog.Logger
 	// Emit emits a lifecycle event about an image.
-	Note func(image string, what events.Lifecycle, detail string)
+	Emit func(image string, what events.Lifecycle, detail string)
 	// Wakeup is [Directory.Wakeup]. It may be nil.
-	Stir *wait.Signal
+	Wakeup *wait.Signal
 }
 
 // Run monitors an open store until ctx ends.
@@ -55,11 +55,11 @@ func (w DamageWatch) Run(ctx context.Context, r *store.Store) error {
 	if strays := r.Strays(); len(strays) > 0 {
 		w.Log.Warn("layer files that the metadata do not list are preserved", "files", strays)
 	}
-	var quarantined []store.AsideImage
+	var quarantined []store.QuarantinedImage
 	unreadable := map[string]bool{}
-	for poller, checks := w.Stir.Poller(), 1; ; checks++ {
+	for poller, checks := w.Wakeup.Poller(), 1; ; checks++ {
 		consistent := r.Consistent() // a first sync quarantines images without an entry
-		now := r.AsideImages()
+		now := r.QuarantinedImages()
 		w.reportQuarantined(quarantined, now)
 		w.Restored(quarantined, now)
 		quarantined = now
@@ -68,34 +68,34 @@ func (w DamageWatch) Run(ctx context.Context, r *store.Store) error {
 			return nil
 		}
 		if checks%rereadChecks == 0 {
-			r.Reader().ReadAgain()
+			r.Reader().RetryUnreadable()
 		}
 	}
 }
 
 // reportQuarantined reports the newly quarantined images.
-func (w DamageWatch) reportQuarantined(before, now []store.AsideImage) {
+func (w DamageWatch) reportQuarantined(before, now []store.QuarantinedImage) {
 	for _, a := range without(now, before) {
 		w.Log.Error("an image was quarantined", "image", a.Name, "from", a.From.String(), "cause", a.Cause)
-		w.Note(a.Name, events.ImageAside, fmt.Sprintf("it lacks everything from %v on: %s", a.From, a.Cause))
+		w.Emit(a.Name, events.ImageAside, fmt.Sprintf("it lacks everything from %v on: %s", a.From, a.Cause))
 	}
 }
 
 // Restored reports the images that have left quarantine.
-func (w DamageWatch) Restored(before, now []store.AsideImage) {
+func (w DamageWatch) Restored(before, now []store.QuarantinedImage) {
 	for _, a := range without(before, now) {
 		w.Log.Info("an image is no longer quarantined", "image", a.Name)
-		w.Note(a.Name, events.ImageWhole, "")
+		w.Emit(a.Name, events.ImageWhole, "")
 	}
 }
 
 // without returns the images in some that are not in others.
-func without(some, others []store.AsideImage) []store.AsideImage {
+func without(some, others []store.QuarantinedImage) []store.QuarantinedImage {
 	known := make(map[events.ImageID]bool, len(others))
 	for _, o := range others {
 		known[o.ID] = true
 	}
-	var left []store.AsideImage
+	var left []store.QuarantinedImage
 	for _, s := range some {
 		if !known[s.ID] {
 			left = append(left, s)
@@ -111,14 +111,14 @@ func (w DamageWatch) reportUnreadable(before map[string]bool, places []store.Unr
 	for _, p := range places {
 		if !now[p.Image] && !before[p.Image] {
 			w.Log.Error("an image cannot be read", "image", p.Image, "offset", p.Offset, "length", p.Length, "cause", p.Cause)
-			w.Note(p.Image, events.ReadFailed, fmt.Sprintf("%s at %d: %s", overview.Size(p.Length), p.Offset, p.Cause))
+			w.Emit(p.Image, events.ReadFailed, fmt.Sprintf("%s at %d: %s", overview.Size(p.Length), p.Offset, p.Cause))
 		}
 		now[p.Image] = true
 	}
 	for image := range before {
 		if !now[image] {
 			w.Log.Info("an image can be read again", "image", image)
-			w.Note(image, events.ReadRestored, "")
+			w.Emit(image, events.ReadRestored, "")
 		}
 	}
 	return now
@@ -150,8 +150,8 @@ func ExactVersions(ours, theirs lineage.History) (after, upTo events.Position) {
 // Repair replaces unreadable blocks of a primary with content from other sites. It writes only into an object that has
 // exactly the version of that content.
 type Repair struct {
-	Replica *store.Store
-	Others  []Holding // copies of the directory
+	Store  *store.Store
+	Others []RemoteCopy // copies of the directory
 	// Unreached is why some sites could not be contacted, or nil.
 	Unreached error
 }
@@ -166,7 +166,7 @@ func (r Repair) Image(ctx context.Context, image *store.Image, onProgress func(r
 	}
 	for _, view := range append(views, store.View{Image: image.ID()}) {
 		for from := uint64(0); ; {
-			index, ok, err := r.Replica.Reader().NextObject(view, from)
+			index, ok, err := r.Store.Reader().NextObject(view, from)
 			if errors.Is(err, store.ErrNotFound) || err == nil && !ok {
 				break // the view was removed, or has no more objects
 			}
@@ -181,19 +181,19 @@ func (r Repair) Image(ctx context.Context, image *store.Image, onProgress func(r
 			onProgress(rpc.Progress{Objects: out.Objects, ObjectsTotal: max(out.Objects, image.Info().Objects)})
 		}
 	}
-	r.Replica.Reader().ReadAgain()
+	r.Store.Reader().RetryUnreadable()
 	return out, nil
 }
 
 // object repairs one object of a view if necessary, and adds what stays unreadable to out.
 func (r Repair) object(ctx context.Context, image *store.Image, view store.View, index uint64, out *api.Repaired) error {
-	before, err := r.Replica.Reader().Digest(view, index)
+	before, err := r.Store.Reader().Digest(view, index)
 	if err != nil || before.Failure == nil {
 		return ignoreGone(err)
 	}
 	out.Damaged += uint64(len(before.Unread()))
 	why := r.fetch(ctx, view, index)
-	after, err := r.Replica.Reader().Digest(view, index)
+	after, err := r.Store.Reader().Digest(view, index)
 	if err != nil {
 		return ignoreGone(err)
 	}
@@ -231,7 +231,7 @@ func (r Repair) fetch(ctx context.Context, view store.View, index uint64) error 
 				return ctx.Err()
 			}
 		}
-		now, err := r.Replica.Reader().Digest(view, index)
+		now, err := r.Store.Reader().Digest(view, index)
 		if err != nil || now.Failure == nil {
 			return err
 		}
@@ -255,8 +255,8 @@ func (r Repair) fetch(ctx context.Context, view store.View, index uint64) error 
 
 // fetchFrom repairs an object's unreadable blocks from one site. It returns false and no error if the versions
 // differed.
-func (r Repair) fetchFrom(ctx context.Context, other Holding, view store.View, index uint64, now store.ObjectDigest) (done bool, err error) {
-	ours := HistoryOf(r.Replica)
+func (r Repair) fetchFrom(ctx context.Context, other RemoteCopy, view store.View, index uint64, now store.ObjectDigest) (done bool, err error) {
+	ours := HistoryOf(r.Store)
 	theirs, err := other.History(ctx, ours)
 	if err != nil {
 		return false, err
@@ -275,9 +275,9 @@ func (r Repair) fetchFrom(ctx context.Context, other Holding, view store.View, i
 		return false, err
 	}
 	if view.Snapshot != 0 {
-		return true, r.Replica.RepairSnapshot(view, index, content)
+		return true, r.Store.RepairSnapshot(view, index, content)
 	}
-	w, err := r.Replica.Witnesses().RepairAt(view.Image, index, content)
+	w, err := r.Store.Waiters().RepairAt(view.Image, index, content)
 	if err != nil {
 		return true, err
 	}
@@ -291,7 +291,7 @@ func (r Repair) fetchFrom(ctx context.Context, other Holding, view store.View, i
 }
 
 // content fetches blocks of an object, and joins their parts.
-func (rc Holding) content(ctx context.Context, r api.VerifyContentRequest) (store.ObjectCopy, error) {
+func (rc RemoteCopy) content(ctx context.Context, r api.VerifyContentRequest) (store.ObjectCopy, error) {
 	var object store.ObjectCopy
 	parts, err := rpc.CallSeries(rc.Conn, api.HostSubject(rc.Directory, api.VerifyContent), r)
 	if err != nil {

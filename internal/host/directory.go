@@ -27,7 +27,7 @@ type Directory struct {
 	ID      events.DirectoryID // at this site
 	Name    events.DirectoryName
 	Log     *slog.Logger
-	Tenure  *FencingToken
+	Token   *FencingToken
 	// Mark returns the mark for lifecycle events that are emitted without one. It may be nil.
 	Mark func() events.Mark
 	// Cancel stops the directory's [Runner]. [Directories.Start] sets it.
@@ -35,7 +35,7 @@ type Directory struct {
 	// Drill is set for the clone of a replica.
 	Drill bool
 	// Wakeup is notified whenever the directory's background tasks may have work. See the package comment.
-	Stir *wait.Signal
+	Wakeup *wait.Signal
 
 	seat  events.SeatID
 	ended chan struct{}
@@ -54,8 +54,8 @@ func NewDirectory(s *Service, r *events.AcquireRequested) *Directory {
 	abandoned, abandon := context.WithCancel(context.Background())
 	return &Directory{
 		Service: s, ID: r.Directory, Name: name, Log: s.Log.With("directory", name.String()),
-		Tenure: s.FencingToken(r.Assignment), seat: r.Seat(), ended: make(chan struct{}), abandoned: abandoned, abandon: abandon,
-		Drill: r.ClonedFrom != nil && r.ClonedFrom.Drill, Stir: s.Clients.positions.Stir(r.Directory),
+		Token: s.FencingToken(r.Assignment), seat: r.Seat(), ended: make(chan struct{}), abandoned: abandoned, abandon: abandon,
+		Drill: r.ClonedFrom != nil && r.ClonedFrom.Drill, Wakeup: s.Clients.positions.Signal(r.Directory),
 	}
 }
 
@@ -63,10 +63,10 @@ func NewDirectory(s *Service, r *events.AcquireRequested) *Directory {
 func (d *Directory) Ended() <-chan struct{} { return d.ended }
 
 // Abandoned reports whether the [Runner] was abandoned. The node's next seat is then responsible for its files.
-func (d *Directory) Left() bool { return d.abandoned.Err() != nil }
+func (d *Directory) Abandoned() bool { return d.abandoned.Err() != nil }
 
 // AlsoWhenAbandoned wraps stop so that it runs once: when it is called, or when the [Runner] is abandoned.
-func (d *Directory) AlsoWhenLeft(stop func()) func() {
+func (d *Directory) AlsoWhenAbandoned(stop func()) func() {
 	stop = sync.OnceFunc(stop)
 	forget := context.AfterFunc(d.abandoned, stop)
 	return func() {
@@ -105,11 +105,11 @@ func (d *Directory) Status(role events.Role) api.Status {
 // Serve serves requests about the directory, at the subjects of its seat, until stop is called. All handlers must be
 // served through it, so that an abandoned [Runner] does not reply in place of its successor.
 func (d *Directory) Serve(ctx context.Context, handlers ...rpc.Handler) (stop func(), err error) {
-	stop, err = d.Service.Requests.Serve(ctx, d.Log, d.Stir.Notify, api.AtSeat(d.seat, handlers)...)
+	stop, err = d.Service.Requests.Serve(ctx, d.Log, d.Wakeup.Notify, api.AtSeat(d.seat, handlers)...)
 	if err != nil {
 		return nil, err
 	}
-	return d.AlsoWhenLeft(stop), nil
+	return d.AlsoWhenAbandoned(stop), nil
 }
 
 // ServeStatus serves the directory's status, in any state, until stop is called.
@@ -120,25 +120,25 @@ func (d *Directory) ServeStatus(ctx context.Context, status func(context.Context
 }
 
 // Emit emits a lifecycle event of the directory; see [eventlog.Outbox]. Nothing depends on its delivery.
-func (d *Directory) Note(what events.Lifecycle, detail string) { d.NoteWith("", what, detail) }
+func (d *Directory) Emit(what events.Lifecycle, detail string) { d.EmitAbout("", what, detail) }
 
 // EmitAbout is Emit for an event about an image, a client of the journal, or another site.
-func (d *Directory) NoteWith(with string, what events.Lifecycle, detail string) {
+func (d *Directory) EmitAbout(with string, what events.Lifecycle, detail string) {
 	var mark events.Mark
 	if d.Mark != nil {
 		mark = d.Mark()
 	}
-	d.NoteAt(with, what, mark, detail)
+	d.EmitAt(with, what, mark, detail)
 }
 
 // EmitAt is EmitAbout with an explicit mark. stored is closed when the event is stored or dropped.
-func (d *Directory) NoteAt(with string, what events.Lifecycle, mark events.Mark, detail string) (stored <-chan struct{}) {
-	return d.Service.Notes.Note(d.event(with, what, mark, events.InstantOf(time.Now()), detail))
+func (d *Directory) EmitAt(with string, what events.Lifecycle, mark events.Mark, detail string) (stored <-chan struct{}) {
+	return d.Service.Events.Emit(d.event(with, what, mark, events.InstantOf(time.Now()), detail))
 }
 
-// EmitOnce is EmitAt for an event at a given time that may have been emitted before. See [eventlog.Outbox.NoteOnce].
-func (d *Directory) NoteOnce(with string, what events.Lifecycle, mark events.Mark, at events.Instant, detail string) {
-	d.Service.Notes.NoteOnce(d.event(with, what, mark, at, detail))
+// EmitOnce is EmitAt for an event at a given time that may have been emitted before. See [eventlog.Outbox.EmitOnce].
+func (d *Directory) EmitOnce(with string, what events.Lifecycle, mark events.Mark, at events.Instant, detail string) {
+	d.Service.Events.EmitOnce(d.event(with, what, mark, at, detail))
 }
 
 func (d *Directory) event(with string, what events.Lifecycle, mark events.Mark, at events.Instant, detail string) events.LifecycleNoted {
@@ -149,23 +149,23 @@ func (d *Directory) event(with string, what events.Lifecycle, mark events.Mark, 
 }
 
 // EmitFenced logs and emits that another node may have taken over the directory.
-func (d *Directory) NoteFenced(err error) {
+func (d *Directory) EmitFenced(err error) {
 	d.Log.Error("fenced", "error", err)
-	d.Note(events.Fenced, err.Error())
+	d.Emit(events.Fenced, err.Error())
 }
 
 // EmitFailed emits that the copy has failed, and a second event if its journal has lost entries.
-func (d *Directory) NoteFailed(err error) {
-	d.Note(events.Failed, err.Error())
+func (d *Directory) EmitFailed(err error) {
+	d.Emit(events.Failed, err.Error())
 	if errors.Is(err, applier.ErrLostTail) || errors.Is(err, bus.ErrRolledBack) || errors.Is(err, ring.ErrLost) {
-		d.Note(events.LostTail, err.Error())
+		d.Emit(events.LostTail, err.Error())
 	}
 }
 
 // Ongoing reports whether an event was emitted at this site, perhaps by an earlier host, and has not been ended. It
 // reports false if the log cannot be read.
-func (d *Directory) Lasts(ctx context.Context, with string, what events.Lifecycle) bool {
-	ongoing, err := eventlog.Lasts(ctx, d.Service.Bus, events.LifecycleNoted{Directory: d.ID, What: what, With: with})
+func (d *Directory) Ongoing(ctx context.Context, with string, what events.Lifecycle) bool {
+	ongoing, err := eventlog.Ongoing(ctx, d.Service.Bus, events.LifecycleNoted{Directory: d.ID, What: what, With: with})
 	if err != nil && ctx.Err() == nil {
 		d.Service.Log.Warn("cannot determine whether an event is ongoing", "what", string(what), "error", err)
 	}
@@ -174,7 +174,7 @@ func (d *Directory) Lasts(ctx context.Context, with string, what events.Lifecycl
 
 // Damage returns the watch that reports damage to the directory's copy.
 func (d *Directory) Damage() DamageWatch {
-	return DamageWatch{Log: d.Log, Note: d.NoteWith, Stir: d.Stir}
+	return DamageWatch{Log: d.Log, Emit: d.EmitAbout, Wakeup: d.Wakeup}
 }
 
 // reportedCondition is the condition that the host last published for its copy.
@@ -198,7 +198,7 @@ func (d *Directory) Report(ctx context.Context, condition events.Condition, caus
 	if cause != nil {
 		f.Error = cause.Error()
 	}
-	if err := d.Tenure.Publish(ctx, f); err != nil {
+	if err := d.Token.Publish(ctx, f); err != nil {
 		return err
 	}
 	d.reported.condition = condition
@@ -251,7 +251,7 @@ func (s *Directories[R]) Start(a events.Assignment, create func() R) R {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if r, held := s.runners[a.Directory]; held {
-		r.Directory().Tenure.Renew(a)
+		r.Directory().Token.Renew(a)
 		return r
 	}
 	r := create()
@@ -287,7 +287,7 @@ func (s *Directories[R]) StopWithin(r R, timeout time.Duration) (ended bool) {
 	case <-time.After(timeout):
 		d.Log.Error("the copy here does not close, and is abandoned; the journal has all that was acknowledged")
 		d.abandon()
-		d.Tenure.revoke()
+		d.Token.revoke()
 		return false
 	}
 }
@@ -325,7 +325,7 @@ type Local struct {
 
 // Local returns the location of the directory's local images.
 func (d *Directory) Local() Local {
-	return Local{Folder: store.Local(d.Folder()), Stream: events.LocalStream(d.Name, d.ID), dir: d}
+	return Local{Folder: store.LocalDir(d.Folder()), Stream: events.LocalStream(d.Name, d.ID), dir: d}
 }
 
 // Exists reports whether this node has the folder.
@@ -334,7 +334,7 @@ func (l Local) Exists() (bool, error) { return l.dir.Service.FS.Exists(l.Folder)
 // Drop deletes the journal and the store, if they exist. The folder is deleted last, so that after a crash it shows
 // that something is left.
 func (l Local) Drop(ctx context.Context) error {
-	if err := l.dir.Tenure.Check(ctx); err != nil {
+	if err := l.dir.Token.Check(ctx); err != nil {
 		return err
 	}
 	if err := l.dir.Service.Bus.RemoveLog(ctx, l.Stream); err != nil {
@@ -347,12 +347,12 @@ func (l Local) Drop(ctx context.Context) error {
 const AnotherPrimary = "another site has become primary"
 
 // Discard is Drop for content that users may miss. It logs and emits an event if there was any.
-func (l Local) GiveUp(ctx context.Context, why string) error {
+func (l Local) Discard(ctx context.Context, why string) error {
 	there, err := l.Exists()
 	_, noLog := l.dir.Service.Bus.State(ctx, l.Stream)
 	if err = cmp.Or(err, l.Drop(ctx)); err == nil && (there || !errors.Is(noLog, bus.ErrNotFound)) {
 		l.dir.Log.Warn("the content of local images was dropped", "reason", why)
-		l.dir.NoteAt("", events.LocalDropped, events.Mark{}, why)
+		l.dir.EmitAt("", events.LocalDropped, events.Mark{}, why)
 	}
 	return err
 }

@@ -13,7 +13,7 @@ import (
 )
 
 // Hosted is a directory that a service of this node hosts, as NBD clients see it.
-type Held interface {
+type Hosted interface {
 	Directory() *Directory
 	// Served returns the store whose images are currently exported, or an error if there is none.
 	Served() (*store.Store, error)
@@ -24,14 +24,14 @@ type Held interface {
 }
 
 // Exports are the images of the directories that a service hosts.
-type Exports[D Held] struct {
-	Held func() []D
+type Exports[D Hosted] struct {
+	Hosted func() []D
 }
 
 // List implements [nbd.Exports].
 func (e Exports[D]) List(context.Context) ([]string, error) {
 	var names []string
-	for _, d := range e.Held() {
+	for _, d := range e.Hosted() {
 		for _, name := range d.Kept().Names() {
 			names = append(names, d.Directory().Name.Join(name))
 		}
@@ -69,7 +69,7 @@ func (e Exports[D]) Open(ctx context.Context, name string) (nbd.Device, error) {
 	if err != nil {
 		return nil, fault.New(fault.NotFound, "export: %w", err)
 	}
-	for _, d := range e.Held() {
+	for _, d := range e.Hosted() {
 		if d.Directory().Name == image.DirectoryName {
 			if kept := d.Kept(); kept.Has(image.Image) && !serves(d, image.Image) {
 				return kept.Export(image)
@@ -81,7 +81,7 @@ func (e Exports[D]) Open(ctx context.Context, name string) (nbd.Device, error) {
 }
 
 // serves reports whether a directory's copy has the named image.
-func serves(d Held, image string) bool {
+func serves(d Hosted, image string) bool {
 	served, err := d.Served()
 	if err != nil {
 		return false
@@ -103,7 +103,7 @@ type Content interface {
 	ReadAt(p []byte, off int64) (int, error)
 	Extents(offset, length uint64) ([]store.Extent, error)
 	Bases() []*store.Snapshot
-	Changed(since *store.Snapshot, offset, length uint64, most int) ([]store.Stretch, error)
+	Changed(since *store.Snapshot, offset, length uint64, most int) ([]store.ChangeRun, error)
 }
 
 // View is the part common to all sessions on an export: its description and its content.
@@ -214,13 +214,13 @@ func OpenReadOnly(r *store.Store, name events.ImageName, gone <-chan struct{}, c
 	}
 	e := View{Name: name.String(), Content: image, Gone: gone}.Export(closed)
 	if name.Snapshot == "" {
-		return e, image.Shown()
+		return e, image.CheckContent()
 	}
 	snapshot, ok := image.Snapshot(name.Snapshot)
 	if !ok {
 		return ReadOnlyExport{}, fault.New(fault.NotFound, "there is no snapshot %q", name)
 	}
-	if err := snapshot.Shown(); err != nil {
+	if err := snapshot.CheckContent(); err != nil {
 		return ReadOnlyExport{}, err
 	}
 	e.Content = snapshot

@@ -15,15 +15,15 @@ import (
 func change(t *testing.T, c host.Catalog, facts ...events.Event) {
 	t.Helper()
 	for _, fact := range facts {
-		before, err := c.Replica.Check(fact)
+		before, err := c.Store.Check(fact)
 		if err != nil {
 			t.Fatalf("%+v: %v", fact, err)
 		}
-		at := c.Replica.Applied()
+		at := c.Store.Applied()
 		b := events.NewBatchBuilder(nil)
 		b.Append(events.Entry{Before: before, Event: fact})
 		msg, _ := b.Seal(at.Position.Tag(), at, 0, 3)
-		apply(t, c.Replica, msg)
+		apply(t, c.Store, msg)
 	}
 }
 
@@ -64,7 +64,7 @@ func TestSnapshotsOfACopy(t *testing.T) {
 		t.Fatal(err)
 	}
 	closed := false
-	export, err := host.OpenReadOnly(own.Replica, name, gone, func() { closed = true })
+	export, err := host.OpenReadOnly(own.Store, name, gone, func() { closed = true })
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -85,7 +85,7 @@ func TestSnapshotsOfACopy(t *testing.T) {
 	if err := export.Close(t.Context()); err != nil || !closed {
 		t.Errorf("close: %v, told %v", err, closed)
 	}
-	if _, err := host.OpenReadOnly(own.Replica, name, gone, func() {}); fault.CodeOf(err) != fault.NotFound {
+	if _, err := host.OpenReadOnly(own.Store, name, gone, func() {}); fault.CodeOf(err) != fault.NotFound {
 		t.Errorf("open what was removed: %v", err)
 	}
 }

@@ -44,7 +44,7 @@ func (t *FencingToken) Renew(a events.Assignment) {
 }
 
 // Revoked reports whether the token is known to be revoked.
-func (t *FencingToken) Over() bool {
+func (t *FencingToken) Revoked() bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.revoked != nil

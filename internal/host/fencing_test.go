@@ -62,15 +62,15 @@ func TestFenceRevokesToken(t *testing.T) {
 		t.Errorf("said %+v", said)
 	}
 	at.Fence(t, fencedID, 2) // of its predecessor, late
-	if err := old.Announce(t.Context(), clientRecord()); err != nil || old.Over() {
+	if err := old.Announce(t.Context(), clientRecord()); err != nil || old.Revoked() {
 		t.Fatalf("a fence of an earlier epoch ended it: %v", err)
 	}
 	at.Fence(t, fencedID, 3)
 	if err := old.Announce(t.Context(), clientRecord()); !errors.Is(err, applier.ErrFenced) || fault.CodeOf(err) != fault.Fenced {
 		t.Fatalf("a fenced holder was told %v", err)
 	}
-	if name := <-ended; name != "1" || !old.Over() {
-		t.Errorf("told of %q, over %v", name, old.Over())
+	if name := <-ended; name != "1" || !old.Revoked() {
+		t.Errorf("told of %q, over %v", name, old.Revoked())
 	}
 	next := tokenOf(at, "2", 4, ended)
 	if err := next.Announce(t.Context(), clientRecord()); err != nil {
@@ -123,7 +123,7 @@ func TestFencedNodeDropsNoJournal(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer func() { _ = copied.Close() }()
-	if err := copied.TakePlace(1, ""); err != nil {
+	if err := copied.BecomeReplacement(1, ""); err != nil {
 		t.Fatal(err)
 	}
 	held, next := tokenOf(at, "1", 3, nil), tokenOf(at, "2", 4, nil)
@@ -176,7 +176,7 @@ func TestFenceEndsOneSeat(t *testing.T) {
 		all := seated(at)
 		announce := func(wantFenced events.SeatID) {
 			for seat, d := range all {
-				if err := d.Tenure.Announce(t.Context(), clientRecord()); errors.Is(err, applier.ErrFenced) != (seat == wantFenced) || err != nil && seat != wantFenced {
+				if err := d.Token.Announce(t.Context(), clientRecord()); errors.Is(err, applier.ErrFenced) != (seat == wantFenced) || err != nil && seat != wantFenced {
 					t.Errorf("%q is fenced, and %s was told %v", wantFenced.Token(), seat.Token(), err)
 				}
 			}

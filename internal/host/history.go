@@ -28,9 +28,9 @@ type Record func(ctx context.Context, fact events.Event) error
 
 // HistoryManager keeps a copy's history within its age and space limits, and resolves and forks points in time
 // (pointintime.go).
-type Past struct {
+type HistoryManager struct {
 	copy   *Copy
-	latest atomic.Pointer[api.Past] // as of the last check; nil if no history is retained
+	latest atomic.Pointer[api.RetainedHistory] // as of the last check; nil if no history is retained
 	bounds atomic.Pointer[journalBounds]
 	// copied is the position at which a follower last finished copying the layers. It serves as the start of a follower
 	// that reports none.
@@ -50,15 +50,15 @@ type journalBounds struct {
 }
 
 // Handlers returns the handlers of the read-only requests about the history. c describes the same copy.
-func (hm *Past) Handlers(c Catalog) []rpc.Handler {
+func (hm *HistoryManager) Handlers(c Catalog) []rpc.Handler {
 	return []rpc.Handler{
-		rpc.On(api.HostSubject(c.ID, api.PastInfo), func(ctx context.Context, _ api.Nothing) (api.Past, error) {
+		rpc.On(api.HostSubject(c.ID, api.PastInfo), func(ctx context.Context, _ api.Nothing) (api.RetainedHistory, error) {
 			if err := c.settle(ctx); err != nil {
-				return api.Past{}, err
+				return api.RetainedHistory{}, err
 			}
 			return hm.Info(ctx)
 		}),
-		rpc.On(api.HostSubject(c.ID, api.PastFind), func(ctx context.Context, m api.Moment) (api.Reached, error) {
+		rpc.On(api.HostSubject(c.ID, api.PastFind), func(ctx context.Context, m api.PointInTime) (api.ResolvedPoint, error) {
 			return hm.Find(ctx, c, m)
 		}),
 		rpc.OnLong(api.HostSubject(c.ID, api.PastAround), hm.activity),
@@ -67,38 +67,38 @@ func (hm *Past) Handlers(c Catalog) []rpc.Handler {
 }
 
 // Info describes the current history.
-func (hm *Past) Info(ctx context.Context) (api.Past, error) {
+func (hm *HistoryManager) Info(ctx context.Context) (api.RetainedHistory, error) {
 	r, err := hm.retention(ctx)
 	return hm.describe(r), err
 }
 
-func (hm *Past) retention(ctx context.Context) (r retention, err error) {
+func (hm *HistoryManager) retention(ctx context.Context) (r retention, err error) {
 	c := hm.copy
-	copying := !c.Replica.Complete() // read first, because a sync may end in the meantime
-	keep, points, _ := c.Replica.Past().Points()
+	copying := !c.Store.Complete() // read first, because a sync may end in the meantime
+	keep, points, _ := c.Store.RestorePoints().Points()
 	r = retention{
-		copying: copying, keep: keep, points: unnamed(points), head: c.Tail.Marks().Logged, now: events.InstantOf(time.Now()),
-		layers: c.Replica.Past().Bytes(), spare: c.Dir.Service.Bus.Spare(), followers: hm.followerStarts(""),
+		copying: copying, keep: keep, points: unnamed(points), head: c.Applier.Marks().Logged, now: events.InstantOf(time.Now()),
+		layers: c.Store.RestorePoints().Bytes(), spare: c.Dir.Service.Bus.Spare(), followers: hm.followerStarts(""),
 	}
-	r.outlived = len(r.points) > 0 && c.Replica.Past().Outlived(r.points[len(r.points)-1])
+	r.outlived = len(r.points) > 0 && c.Store.RestorePoints().RetainsGarbage(r.points[len(r.points)-1])
 	// Query the log only if either end has changed, because there may be thousands of idle logs.
 	now := journalBounds{head: r.head.Position, since: c.Journal.Since()}
 	if known := hm.bounds.Load(); known != nil && known.head == now.head && known.since == now.since {
 		r.begins = known.begins
 		return r, nil
 	}
-	if r.begins, err = c.Tail.Begins(ctx); err == nil {
+	if r.begins, err = c.Applier.LogStart(ctx); err == nil {
 		now.begins = r.begins
 		hm.bounds.Store(&now)
 	}
 	return r, err
 }
 
-func (hm *Past) describe(r retention) api.Past {
-	_, points, _ := hm.copy.Replica.Past().Points()
-	out := api.Past{
+func (hm *HistoryManager) describe(r retention) api.RetainedHistory {
+	_, points, _ := hm.copy.Store.RestorePoints().Points()
+	out := api.RetainedHistory{
 		Name: hm.copy.Dir.Name.String(), KeepSeconds: r.keep.Keep.Seconds(), KeepBytes: r.keep.KeepBytes,
-		Bytes: r.bytes(), Points: len(points), Marks: []api.NamedMoment{},
+		Bytes: r.bytes(), Points: len(points), Marks: []api.NamedPoint{},
 	}
 	for _, point := range points {
 		if point.Name != "" {
@@ -109,33 +109,33 @@ func (hm *Past) describe(r retention) api.Past {
 	if oldest == nil {
 		return out
 	}
-	out.Reaches = &api.Reached{Time: oldest.Time, Position: oldest.Position}
+	out.Reaches = &api.ResolvedPoint{Time: oldest.Time, Position: oldest.Position}
 	// The rate is measured over the last day, or over the whole history if that is shorter.
 	from := r.points[max(0, slices.IndexFunc(r.points, func(hm *store.RestorePoint) bool { return r.now.Sub(hm.Time) < 24*time.Hour }))]
 	if age := r.now.Sub(from.Time).Seconds(); age > 0 && r.since(from) > bookkeepingBytes {
 		out.Rate = float64(r.bytes()) / float64(max(r.since(oldest), 1)) * float64(r.since(from)) / age
-		out.RoomSeconds = float64(r.capacity()) / max(out.Rate, 1)
+		out.CapacitySeconds = float64(r.capacity()) / max(out.Rate, 1)
 	}
 	return out
 }
 
 // MarkOf describes a restore point that has a name.
-func MarkOf(point *store.RestorePoint) api.NamedMoment {
-	return api.NamedMoment{Name: point.Name, Reached: api.Reached{Time: point.Time, Position: point.Position}}
+func MarkOf(point *store.RestorePoint) api.NamedPoint {
+	return api.NamedPoint{Name: point.Name, ResolvedPoint: api.ResolvedPoint{Time: point.Time, Position: point.Position}}
 }
 
 // Run maintains the history until ctx ends. The owner passes record, to log which restore points are set and dropped.
 // With a nil record the copy follows the log, and drops restore points early only when its own disk is full.
-func (hm *Past) Run(ctx context.Context, record Record) error {
+func (hm *HistoryManager) Run(ctx context.Context, record Record) error {
 	c := hm.copy
 	for ctx.Err() == nil {
-		keep, points, changed := c.Replica.Past().Points()
+		keep, points, changed := c.Store.RestorePoints().Points()
 		started := hm.started.Watch()
 		var written <-chan struct{}
 		var idle <-chan time.Time
 		if keep.Keep > 0 || len(unnamed(points)) > 0 || hm.latest.Load() != nil {
-			written, idle = c.Tail.Changed(), wait.After(historyIdleInterval)
-			if err := hm.Look(ctx, record); err != nil && ctx.Err() == nil {
+			written, idle = c.Applier.Changed(), wait.After(historyIdleInterval)
+			if err := hm.Check(ctx, record); err != nil && ctx.Err() == nil {
 				c.Dir.Log.Warn("history maintenance failed", "error", err)
 			}
 		}
@@ -156,19 +156,19 @@ func (hm *Past) Run(ctx context.Context, record Record) error {
 }
 
 // followerCopied records that a follower has finished its first sync.
-func (hm *Past) followerCopied() {
-	hm.copied.Store(uint64(hm.copy.Tail.Marks().Logged.Position))
+func (hm *HistoryManager) followerCopied() {
+	hm.copied.Store(uint64(hm.copy.Applier.Marks().Logged.Position))
 	hm.started.Notify()
 }
 
 // StartedOr returns a channel that is closed when the followers' starts change or other is closed, until stop is
 // called.
-func (hm *Past) StartedOr(other <-chan struct{}) (either <-chan struct{}, stop func()) {
+func (hm *HistoryManager) StartedOr(other <-chan struct{}) (either <-chan struct{}, stop func()) {
 	return firstClosed(hm.started.Watch(), other)
 }
 
 // followerStarts returns the starts of the copy's followers, except those at one site.
-func (hm *Past) followerStarts(except string) []events.Position {
+func (hm *HistoryManager) followerStarts(except string) []events.Position {
 	all := hm.copy.Dir.Service.Clients.positions.Starts(hm.copy.Dir.ID, except)
 	if copied := hm.copied.Load(); copied != 0 {
 		all = append(all, events.Position(copied))
@@ -178,8 +178,8 @@ func (hm *Past) followerStarts(except string) []events.Position {
 
 // Starts returns the starts that a replica reports to its source. The primary sets and retains a restore point for
 // each, so that the replica and its followers have one to begin with. Without a history there are none.
-func (hm *Past) Starts(ctx context.Context, followed string) (events.HistoryStarts, error) {
-	if keep, _, _ := hm.copy.Replica.Past().Points(); keep.Keep == 0 {
+func (hm *HistoryManager) Starts(ctx context.Context, followed string) (events.HistoryStarts, error) {
+	if keep, _, _ := hm.copy.Store.RestorePoints().Points(); keep.Keep == 0 {
 		return "", nil
 	}
 	r, err := hm.retention(ctx)
@@ -190,12 +190,12 @@ func (hm *Past) Starts(ctx context.Context, followed string) (events.HistoryStar
 }
 
 // Check raises or clears the space alarm, and sets and drops the restore points that are due.
-func (hm *Past) Look(ctx context.Context, record Record) error {
+func (hm *HistoryManager) Check(ctx context.Context, record Record) error {
 	hm.checkMu.Lock()
 	defer hm.checkMu.Unlock()
 	c := hm.copy
 	if !hm.alarmLoaded {
-		hm.alarmed, hm.alarmLoaded = c.Dir.Lasts(ctx, "", events.HistoryFilling), true
+		hm.alarmed, hm.alarmLoaded = c.Dir.Ongoing(ctx, "", events.HistoryFilling), true
 	}
 	r, err := hm.retention(ctx)
 	if err != nil {
@@ -206,15 +206,15 @@ func (hm *Past) Look(ctx context.Context, record Record) error {
 		hm.latest.Store(nil)
 	}
 	hm.alarm(r)
-	if _, restoring := c.Replica.Jobs().Find(store.Job.Restores); restoring || !c.Replica.Consistent() {
+	if _, restoring := c.Store.Jobs().Find(store.Job.Restores); restoring || !c.Store.Consistent() {
 		return nil
 	}
 	if record == nil {
 		if r.keep.KeepBytes = 0; r.overCapacity() == 0 {
 			return nil
 		}
-		defer c.Dir.Stir.Notify() // compaction reclaims their layers
-		return c.Replica.Past().Drop(r.obsolete()[:r.overCapacity()])
+		defer c.Dir.Wakeup.Notify() // compaction reclaims their layers
+		return c.Store.RestorePoints().Drop(r.obsolete()[:r.overCapacity()])
 	}
 	if drop := r.obsolete(); len(drop) > 0 {
 		if err := record(ctx, events.RestorePointsDropped{Points: drop[:min(len(drop), events.ObjectsPerEntryMax)]}); err != nil {
@@ -227,16 +227,16 @@ func (hm *Past) Look(ctx context.Context, record Record) error {
 	return nil
 }
 
-func (hm *Past) alarm(r retention) {
+func (hm *HistoryManager) alarm(r retention) {
 	was, d := hm.alarmed, hm.copy.Dir
 	hm.alarmed = r.filling(was)
 	detail := fmt.Sprintf("the history takes %s of %s", overview.Size(r.bytes()), overview.Size(r.capacity()))
 	switch {
 	case hm.alarmed && !was:
 		d.Log.Warn("the oldest part of the history will be dropped for lack of space", "bytes", r.bytes(), "room", r.capacity())
-		d.NoteAt("", events.HistoryFilling, r.head, detail+": its oldest part will be dropped early")
+		d.EmitAt("", events.HistoryFilling, r.head, detail+": its oldest part will be dropped early")
 	case was && !hm.alarmed:
-		d.NoteAt("", events.HistoryRoom, r.head, detail)
+		d.EmitAt("", events.HistoryRoom, r.head, detail)
 	}
 }
 
@@ -394,7 +394,7 @@ func (r retention) obsolete() (drop []events.Position) {
 // keptFrom returns what a copy's journal must retain for its history; see [applier.Config]. Everything that a running
 // restore needs is retained, without a limit.
 func keptFrom(r *store.Store) (from events.Position, bytesMax uint64) {
-	keep, points, _ := r.Past().Points()
+	keep, points, _ := r.RestorePoints().Points()
 	if i := slices.IndexFunc(points, func(p *store.RestorePoint) bool { return p.Name == "" }); i >= 0 {
 		from = points[i].Position
 	}
@@ -408,5 +408,5 @@ func keptFrom(r *store.Store) (from events.Position, bytesMax uint64) {
 
 // pointBefore returns the restore point from which a position is reached, nil if there is none.
 func pointBefore(r *store.Store, position events.Position) *store.RestorePoint {
-	return r.Past().Find(func(p *store.RestorePoint) bool { return p.Position <= position && !p.Partial })
+	return r.RestorePoints().Find(func(p *store.RestorePoint) bool { return p.Position <= position && !p.Partial })
 }

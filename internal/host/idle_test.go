@@ -37,11 +37,11 @@ func maintainCounted(t *testing.T, f func(t *testing.T, d *Directory, n *looksCo
 	synctest.Test(t, func(t *testing.T) {
 		s := &Service{Bus: at.Bus, Node: at.Node, Log: at.Log, Clients: NewClients(at.Node), Feeds: feed.NewServer(at.Bus.Conn(), at.Log)}
 		d, trash, n := NewDirectory(s, &events.AcquireRequested{}), trashOf(t, "a"), &looksCounted{}
-		c := NewCopy(d, trash.Catalog.Replica, journal, applier.Config{})
+		c := NewCopy(d, trash.Catalog.Store, journal, applier.Config{})
 		c.Heads = openHeads(d, journal)
-		c.Compaction = NewCompaction(c.Replica.Compactor(), func() bool { return n.compaction.Add(1) > 0 })
+		c.Compaction = NewCompaction(c.Store.Compactor(), func() bool { return n.compaction.Add(1) > 0 })
 		trash.Keep = func() (time.Duration, <-chan struct{}) { n.trash.Add(1); return keptRetention, nil }
-		c.Compaction.wakeup, trash.wakeup = d.Stir, d.Stir
+		c.Compaction.wakeup, trash.wakeup = d.Wakeup, d.Wakeup
 		ctx, cancel := context.WithCancel(t.Context())
 		var maintaining sync.WaitGroup
 		defer maintaining.Wait()
@@ -49,7 +49,7 @@ func maintainCounted(t *testing.T, f func(t *testing.T, d *Directory, n *looksCo
 		maintaining.Go(func() { trash.Run(ctx) })
 		maintaining.Go(func() { _ = c.Compaction.Run(ctx) })
 		maintaining.Go(func() {
-			_ = c.Tail.Heads(ctx, func(marks applier.Marks, moved bool) time.Duration {
+			_ = c.Applier.PublishHeads(ctx, func(marks applier.Marks, moved bool) time.Duration {
 				n.heads.Add(1)
 				return c.sendHead(marks, moved, func(*events.HeadAdvanced, time.Time) { n.made.Add(1) })
 			})
@@ -63,7 +63,7 @@ func maintainCounted(t *testing.T, f func(t *testing.T, d *Directory, n *looksCo
 func TestHeadIsRebuiltForFollowerWithoutFeed(t *testing.T) {
 	maintainCounted(t, func(t *testing.T, d *Directory, n *looksCounted) {
 		before := n.made.Load()
-		d.Service.Clients.positions.Note(1, events.PositionCommitted{Client: "west.n", Site: "west", State: events.ClientConnected, Reads: events.RevisionNewest})
+		d.Service.Clients.positions.Record(1, events.PositionCommitted{Client: "west.n", Site: "west", State: events.ClientConnected, Reads: events.RevisionNewest})
 		if n.after(time.Minute); n.made.Load() == before {
 			t.Error("no head was made")
 		}
@@ -82,12 +82,12 @@ func TestIdleCopyIsLeftAlone(t *testing.T) {
 			t.Errorf("in an idle hour: %v looks", poller)
 		}
 		follower := events.PositionCommitted{Client: "west.n", Site: "west", Role: events.Slave, State: events.ClientConnected, Reads: events.RevisionNewest}
-		d.Service.Clients.positions.Note(1, follower)
+		d.Service.Clients.positions.Record(1, follower)
 		if poller := n.after(time.Hour); poller != [3]int64{2, 1, 1} {
 			t.Errorf("in the hour after a follower has come: %v looks", poller)
 		}
 		follower.Reads = 0
-		d.Service.Clients.positions.Note(2, follower)
+		d.Service.Clients.positions.Record(2, follower)
 		n.after(time.Minute)
 		if poller := n.after(time.Minute); poller != [3]int64{60, 0, 0} {
 			t.Errorf("in a minute with a follower of the first release: %v looks", poller)

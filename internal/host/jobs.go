@@ -32,7 +32,7 @@ type Jobs struct {
 	// Others returns the jobs that are not in the journal. It may be nil.
 	Others func(ctx context.Context) ([]api.Job, error)
 	// Control executes a verb that is valid in the job's state.
-	Say func(ctx context.Context, job api.Job, r api.JobVerbRequest) (api.Job, error)
+	Control func(ctx context.Context, job api.Job, r api.JobVerbRequest) (api.Job, error)
 	// Progress returns how many bytes of a job in the journal are done and left. ok is false before its work has begun.
 	// Progress is nil unless this site runs the jobs.
 	Progress func(id events.Position) (done, left uint64, ok bool)
@@ -45,15 +45,15 @@ func (j Jobs) Handlers() []rpc.Handler {
 		rpc.On(api.HostSubject(id, api.JobList), j.list),
 		rpc.On(api.HostSubject(id, api.JobInfo), j.Find),
 		rpc.OnLong(api.HostSubject(id, api.JobWait), j.Wait),
-		rpc.On(api.HostSubject(id, api.JobSay), func(ctx context.Context, r api.JobVerbRequest) (api.Job, error) {
+		rpc.On(api.HostSubject(id, api.JobControl), func(ctx context.Context, r api.JobVerbRequest) (api.Job, error) {
 			if !slices.Contains(events.JobVerbs(), r.Verb) {
 				return api.Job{}, fault.New(fault.Usage, "unknown job verb %.40q", r.Verb)
 			}
 			job, err := j.Find(ctx, r.JobRequest)
-			if err = cmp.Or(err, job.Take(r.Verb)); err != nil {
+			if err = cmp.Or(err, job.CheckVerb(r.Verb)); err != nil {
 				return api.Job{}, err
 			}
-			return j.Say(ctx, job, r)
+			return j.Control(ctx, job, r)
 		}),
 	}
 }
@@ -63,10 +63,10 @@ func (j Jobs) Open() []api.Job { return j.logged(store.Job.Open) }
 
 // logged describes the jobs of the journal that match and are still listed.
 func (j Jobs) logged(match func(store.Job) bool) (described []api.Job) {
-	if j.Catalog.Replica == nil {
+	if j.Catalog.Store == nil {
 		return nil
 	}
-	all, _ := j.Catalog.Replica.Jobs().All()
+	all, _ := j.Catalog.Store.Jobs().All()
 	for _, job := range all {
 		if (job.Open() || time.Since(job.Concluded.Time.Time()) <= events.JobsKept) && match(job) {
 			described = append(described, j.Describe(job))
@@ -90,7 +90,7 @@ func (j Jobs) list(ctx context.Context, r api.ImageRequest) ([]api.Job, error) {
 		slices.SortStableFunc(all, func(a, b api.Job) int { return cmp.Compare(a.Created, b.Created) })
 		return all, err
 	}
-	if j.Catalog.Replica == nil {
+	if j.Catalog.Store == nil {
 		return nil, fault.New(fault.NotReady, "the copy of %s here is not open", j.Catalog.Name)
 	}
 	image, err := j.Catalog.lookup(r.Image)
@@ -98,7 +98,7 @@ func (j Jobs) list(ctx context.Context, r api.ImageRequest) ([]api.Job, error) {
 		if err != nil {
 			return job.Name == r.Image
 		}
-		return job.About(image.ID()) && job.Intent.Type != events.JobRestore
+		return job.Involves(image.ID()) && job.Intent.Type != events.JobRestore
 	})
 	if len(all) > 0 {
 		return all, nil
@@ -139,8 +139,8 @@ func (j Jobs) Find(ctx context.Context, r api.JobRequest) (api.Job, error) {
 func (j Jobs) Wait(ctx context.Context, r api.JobRequest, onProgress func(rpc.Progress)) (api.Job, error) {
 	for reported := (time.Time{}); ; {
 		var changed <-chan struct{}
-		if j.Catalog.Replica != nil {
-			_, changed = j.Catalog.Replica.Jobs().All()
+		if j.Catalog.Store != nil {
+			_, changed = j.Catalog.Store.Jobs().All()
 		}
 		job, err := j.Find(ctx, r)
 		if err != nil || job.State == events.JobIsConcluded || job.State.Takes(events.JobPivot) || job.State.Takes(events.JobResume) {
@@ -169,7 +169,7 @@ func (j Jobs) Describe(job store.Job) api.Job {
 	if job.Name != "" {
 		out.Name = j.Catalog.Name.Join(job.Name)
 	}
-	if job.Ready != (store.Turn{}) {
+	if job.Ready != (store.JobTransition{}) {
 		out.ReadyAt = &job.Ready.Position
 	}
 	if !job.Open() {
@@ -196,7 +196,7 @@ func (j Jobs) Describe(job store.Job) api.Job {
 func (d *Directory) CopyJobs(ctx context.Context) ([]api.Job, error) {
 	d.copyJobs.Lock()
 	defer d.copyJobs.Unlock()
-	record, err := d.RecallCopyJobs(ctx)
+	record, err := d.LoadCopyJobs(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -214,7 +214,7 @@ func (d *Directory) CopyJobs(ctx context.Context) ([]api.Job, error) {
 }
 
 // LoadCopyJobs returns the stored job record of this site's copy.
-func (d *Directory) RecallCopyJobs(ctx context.Context) (*events.CopyJobsRecorded, error) {
+func (d *Directory) LoadCopyJobs(ctx context.Context) (*events.CopyJobsRecorded, error) {
 	m, err := d.Service.Bus.Last(ctx, events.StreamPositions, events.CopyJobsSubject(d.ID))
 	if errors.Is(err, bus.ErrNotFound) {
 		return &events.CopyJobsRecorded{Directory: d.ID}, nil
@@ -233,19 +233,19 @@ func (d *Directory) RecallCopyJobs(ctx context.Context) (*events.CopyJobsRecorde
 
 // RecordCopyJobs stores the job record of this site's copy, and emits its new lifecycle events.
 func (d *Directory) RecordCopyJobs(ctx context.Context, record *events.CopyJobsRecorded) error {
-	if err := d.Tenure.Publish(ctx, record); err != nil {
+	if err := d.Token.Publish(ctx, record); err != nil {
 		return fmt.Errorf("record the jobs of %s: %w", d.Name, err)
 	}
-	d.NoteCopyJobs(record)
+	d.EmitCopyJobEvents(record)
 	return nil
 }
 
 // EmitCopyJobEvents emits the missing lifecycle events of the newest jobs: the process that stored the record may have
 // died before emitting them. One record ends at most one job and begins another.
-func (d *Directory) NoteCopyJobs(record *events.CopyJobsRecorded) {
+func (d *Directory) EmitCopyJobEvents(record *events.CopyJobsRecorded) {
 	jobs := record.Listed(events.InstantOf(time.Now()))
 	for _, job := range jobs[max(0, len(jobs)-2):] {
-		d.NoteOnce("", events.JobBegan, events.Mark{}, job.Created, string(job.Type))
+		d.EmitOnce("", events.JobBegan, events.Mark{}, job.Created, string(job.Type))
 		if job.Ending == "" {
 			continue
 		}
@@ -253,7 +253,7 @@ func (d *Directory) NoteCopyJobs(record *events.CopyJobsRecorded) {
 		if job.Error != "" {
 			detail += ": " + job.Error
 		}
-		d.NoteOnce("", events.JobEnded, events.Mark{}, job.Ended, detail)
+		d.EmitOnce("", events.JobEnded, events.Mark{}, job.Ended, detail)
 	}
 }
 

@@ -24,11 +24,11 @@ type Journal struct {
 	Info api.Journal
 	Log  *bus.Log
 	// Condition returns the journal's current state.
-	Condition func() Condition
+	Condition func() JournalCondition
 }
 
 // JournalCondition is the changing part of a journal's description.
-type Condition struct {
+type JournalCondition struct {
 	State   string                     // of the directory
 	Cause   error                      // of the state, if there is one
 	Head    events.Mark                // how far the journal reaches
@@ -40,14 +40,14 @@ func (j *Journal) handlers(c Catalog) []rpc.Handler {
 	return []rpc.Handler{
 		rpc.On(api.HostSubject(c.ID, api.JournalInfo), func(context.Context, api.Nothing) (api.Journal, error) {
 			info := j.Info
-			info.Directory, info.Name, info.History = c.ID, c.Name.String(), c.Replica.Identity().History
+			info.Directory, info.Name, info.History = c.ID, c.Name.String(), c.Store.Identity().History
 			info.Stream = j.Log.Name()
 			return info, nil
 		}),
 		rpc.On(api.HostSubject(c.ID, api.JournalStatus), func(ctx context.Context, _ api.Nothing) (api.JournalState, error) {
 			return j.status(ctx)
 		}),
-		on(c, api.JournalTags, func(api.Nothing) ([]api.Tag, error) { return describeTags(c.Replica.Tags()), nil }),
+		on(c, api.JournalTags, func(api.Nothing) ([]api.Tag, error) { return describeTags(c.Store.Tags()), nil }),
 	}
 }
 
@@ -117,7 +117,7 @@ func describeTags(tags []events.TagClaimed) []api.Tag {
 
 // JournalArchiver copies a journal that is about to be reset to the directory's stream of kept journals. After a crash
 // the copying restarts under another name. The partial copy can be deleted like any kept journal.
-type Keeping struct {
+type JournalArchiver struct {
 	bus    *bus.Bus
 	log    *bus.Log
 	stream events.Stream // of the kept journals
@@ -131,9 +131,9 @@ type Keeping struct {
 
 // ArchiveJournal starts to archive a journal. With discard it archives nothing. It skips the part that is retained only
 // as history, if its extent is known: the images contain all of it, and it may take most of the disk.
-func (s Service) Keep(ctx context.Context, name events.DirectoryName, id events.DirectoryID, log *bus.Log, discard bool) (*Keeping, error) {
+func (s Service) ArchiveJournal(ctx context.Context, name events.DirectoryName, id events.DirectoryID, log *bus.Log, discard bool) (*JournalArchiver, error) {
 	site := s.Node.Site.Name
-	k := &Keeping{bus: s.Bus, log: log, site: site, id: id}
+	k := &JournalArchiver{bus: s.Bus, log: log, site: site, id: id}
 	k.stream = events.Stream{Name: events.KeptStream(name, id), Subjects: []string{events.KeptSubject(site, id, "*")}}
 	state, err := log.State(ctx)
 	k.last = state.Last
@@ -153,10 +153,10 @@ func (s Service) Keep(ctx context.Context, name events.DirectoryName, id events.
 }
 
 // Refused returns why the journal is not archived, or nil if it is or need not be.
-func (a *Keeping) Refused() error { return a.err }
+func (a *JournalArchiver) Refused() error { return a.err }
 
 // Reply describes what was archived.
-func (a *Keeping) Reply() api.JournalResetReply {
+func (a *JournalArchiver) Reply() api.JournalResetReply {
 	if a.err != nil {
 		a.reply.NotKept = a.err.Error()
 	}
@@ -165,7 +165,7 @@ func (a *Keeping) Reply() api.JournalResetReply {
 
 // CatchUp copies the remaining messages of the journal, as far as they can be read. Lack of space ends the archiving
 // without an error. After any other error the journal must not be dropped.
-func (a *Keeping) CatchUp(ctx context.Context) error {
+func (a *JournalArchiver) CatchUp(ctx context.Context) error {
 	if a.reply.Kept == "" {
 		return nil
 	}
@@ -182,14 +182,14 @@ func (a *Keeping) CatchUp(ctx context.Context) error {
 }
 
 // Abandon is called after a failed reset. It drops the archive if the journal still has the messages.
-func (a *Keeping) Abandon(ctx context.Context) error {
+func (a *JournalArchiver) Abandon(ctx context.Context) error {
 	if state, err := a.log.State(context.WithoutCancel(ctx)); err != nil || state.First > a.last || a.reply.Kept == "" {
 		return err
 	}
 	return a.drop(ctx)
 }
 
-func (a *Keeping) drop(ctx context.Context) error {
+func (a *JournalArchiver) drop(ctx context.Context) error {
 	subject := events.KeptSubject(a.site, a.id, a.reply.Kept)
 	a.reply = api.JournalResetReply{}
 	if err := a.bus.Drop(context.WithoutCancel(ctx), a.stream.Name, subject); !errors.Is(err, bus.ErrNotFound) {

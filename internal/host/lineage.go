@@ -46,7 +46,7 @@ func leadsThrough(h lineage.History, tip api.Tip) bool {
 }
 
 // RemoteCopy is a directory's copy at another site.
-type Holding struct {
+type RemoteCopy struct {
 	Conn      *nats.Conn
 	Directory events.DirectoryID // its id at that site
 	Peer      events.PeerAdded
@@ -54,13 +54,13 @@ type Holding struct {
 }
 
 // History fetches as much of the remote history as a comparison with ours needs.
-func (rc Holding) History(ctx context.Context, ours lineage.History) (lineage.History, error) {
+func (rc RemoteCopy) History(ctx context.Context, ours lineage.History) (lineage.History, error) {
 	theirs, _, err := rc.HistoryAndDisk(ctx, ours)
 	return theirs, err
 }
 
 // HistoryAndDisk is History, and also returns which remote disk is too full to follow, or "".
-func (rc Holding) HistoryAndDisk(ctx context.Context, ours lineage.History) (theirs lineage.History, fullDisk string, err error) {
+func (rc RemoteCopy) HistoryAndDisk(ctx context.Context, ours lineage.History) (theirs lineage.History, fullDisk string, err error) {
 	request := api.HistoryRequest{Site: rc.Self}
 	if n := len(ours.Tags); n > 0 {
 		request.Known = ours.Tags[n-1].Mark
@@ -84,7 +84,7 @@ func (rc Holding) HistoryAndDisk(ctx context.Context, ours lineage.History) (the
 
 // Identity fetches the id of the remote history, because sites may have different directories of one name. It returns
 // "" if the remote copy has no history yet.
-func (rc Holding) Identity(ctx context.Context) (history string, err error) {
+func (rc RemoteCopy) Identity(ctx context.Context) (history string, err error) {
 	reply, err := rc.read(ctx, api.HistoryRequest{Site: rc.Self, Below: 1})
 	return reply.History, err
 }
@@ -97,12 +97,12 @@ func sharesTag(tags []events.TagClaimed, ours lineage.History) bool {
 }
 
 // changed fetches how many remote objects have changed after a position.
-func (rc Holding) changed(ctx context.Context, position events.Position) (uint64, error) {
+func (rc RemoteCopy) changed(ctx context.Context, position events.Position) (uint64, error) {
 	reply, err := rc.read(ctx, api.HistoryRequest{Site: rc.Self, Below: 1, Changed: true, Since: position})
 	return reply.Objects, err
 }
 
-func (rc Holding) read(ctx context.Context, r api.HistoryRequest) (api.History, error) {
+func (rc RemoteCopy) read(ctx context.Context, r api.HistoryRequest) (api.History, error) {
 	return rpc.Call[api.History](ctx, rc.Conn, api.HostSubject(rc.Directory, api.HistoryRead), r)
 }
 
@@ -110,10 +110,10 @@ func (rc Holding) read(ctx context.Context, r api.HistoryRequest) (api.History, 
 const splitTags = 8
 
 // SplitBrain has the inputs for describing a split brain.
-type Parting struct {
+type SplitBrain struct {
 	Self    site.Node
 	Name    events.DirectoryName
-	Replica *store.Store
+	Store   *store.Store
 	Journal *bus.Log // ours
 	Primary bool     // this site is primary
 	Ours    lineage.History
@@ -126,7 +126,7 @@ type Parting struct {
 }
 
 // Describe reports how the two histories have diverged, and how to resolve it. It omits what it cannot determine.
-func (b Parting) Describe(ctx context.Context, at Holding) *api.Split {
+func (b SplitBrain) Describe(ctx context.Context, at RemoteCopy) *api.Split {
 	common := b.Relation.Common
 	s := &api.Split{
 		Peer: at.Peer.Site, Common: common.Position, CommonExact: b.Relation.Exact, CommonTime: b.commonTime(ctx),
@@ -136,14 +136,14 @@ func (b Parting) Describe(ctx context.Context, at Holding) *api.Split {
 	if at.Peer.SameSite {
 		_, s.Ours.Site = events.CopyPeer(b.Self.Site.UUID, b.Self.Site.Name, b.Name.Pool)
 	}
-	s.Ours.Objects = b.Replica.ChangedSince(common.Position)
+	s.Ours.Objects = b.Store.ChangedSince(common.Position)
 	s.Theirs.Objects, _ = at.changed(ctx, common.Position)
 	s.Resolve = b.choices(at.Peer)
 	return s
 }
 
 // choices returns the alternative command lines that resolve a split brain with a peer.
-func (b Parting) choices(peer events.PeerAdded) []string {
+func (b SplitBrain) choices(peer events.PeerAdded) []string {
 	ours := hints.Place{Site: b.Self.Site.Name, URL: b.Self.URL, Primary: b.Primary}
 	if peer.SameSite { // such a copy is never promoted
 		return []string{hints.Resync(b.Name, ours, "") + " # keeps the history of " + peer.There(b.Name).String()}
@@ -158,7 +158,7 @@ func (b Parting) choices(peer events.PeerAdded) []string {
 	}
 	choice := func(keep, giveUp hints.Place) string {
 		line := fmt.Sprintf("%s # keeps the history of %s", hints.Keep(b.Name, keep, append([]hints.Place{giveUp}, others...)...), keep.Site)
-		if b.Replica != nil && b.Replica.HasLocal() {
+		if b.Store != nil && b.Store.HasLocal() {
 			line += ", and deletes the content of local images at " + giveUp.Site
 		}
 		return line
@@ -166,7 +166,7 @@ func (b Parting) choices(peer events.PeerAdded) []string {
 	return []string{choice(theirs, ours), choice(ours, theirs)}
 }
 
-func (b Parting) side(name string, primary bool, end events.Mark, rest lineage.Rest, peer events.PeerAdded) api.SplitSide {
+func (b SplitBrain) side(name string, primary bool, end events.Mark, rest lineage.Suffix, peer events.PeerAdded) api.SplitSide {
 	side := api.SplitSide{
 		Site: name, Primary: primary, End: end.Position, Tags: []api.SplitTag{}, Entries: rest.Entries, Bytes: rest.Bytes,
 	}
@@ -184,14 +184,14 @@ func (b Parting) side(name string, primary bool, end events.Mark, rest lineage.R
 }
 
 // commonTime returns when the common position was written, or zero if our journal no longer has it.
-func (b Parting) commonTime(ctx context.Context) events.Instant {
+func (b SplitBrain) commonTime(ctx context.Context) events.Instant {
 	common := b.Relation.Common
 	for _, t := range b.Ours.Tags {
 		if t.Mark.Same(common) {
 			return t.Mark.Time
 		}
 	}
-	m, err := applier.Ending(ctx, b.Journal, common)
+	m, err := applier.MessageEndingAt(ctx, b.Journal, common)
 	if err != nil || m == nil {
 		return 0
 	}
@@ -199,7 +199,7 @@ func (b Parting) commonTime(ctx context.Context) events.Instant {
 }
 
 // SplitSummary describes a split brain in one line.
-func Summary(s *api.Split) string {
+func SplitSummary(s *api.Split) string {
 	return fmt.Sprintf("the histories of %s and %s have diverged at %v: since then %d entries (%d bytes) here and %d entries (%d bytes) there",
 		s.Ours.Site, s.Theirs.Site, s.Common, s.Ours.Entries, s.Ours.Bytes, s.Theirs.Entries, s.Theirs.Bytes)
 }

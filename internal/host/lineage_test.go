@@ -62,7 +62,7 @@ func TestHistoryOfAnotherSite(t *testing.T) {
 	at := sitetest.Start(t, "east")
 	theirs := newCopy(t)
 	source := SyncSource{
-		Catalog: Catalog{ID: "00112233aabbccdd", Name: events.DirectoryName{Pool: "vms", Path: "/prod"}, Replica: theirs}, Followers: allowing{"stranger"},
+		Catalog: Catalog{ID: "00112233aabbccdd", Name: events.DirectoryName{Pool: "vms", Path: "/prod"}, Store: theirs}, Followers: allowing{"stranger"},
 	}
 	stop, err := rpc.Serve(t.Context(), at.Bus.Conn(), at.Log, rpc.On(api.HostSubject(source.ID, api.HistoryRead), source.history))
 	if err != nil {
@@ -77,8 +77,8 @@ func TestHistoryOfAnotherSite(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	h := Holding{Conn: at.Bus.Conn(), Directory: source.ID, Self: "west"}
-	ctx, cancel := context.WithTimeout(t.Context(), sitetest.Patience)
+	h := RemoteCopy{Conn: at.Bus.Conn(), Directory: source.ID, Self: "west"}
+	ctx, cancel := context.WithTimeout(t.Context(), sitetest.WaitTimeout)
 	defer cancel()
 	for _, c := range []struct {
 		name string
@@ -87,9 +87,9 @@ func TestHistoryOfAnotherSite(t *testing.T) {
 		want lineage.Kind
 	}{
 		{"level", whole, 1, lineage.Same},
-		{"long behind", old, 3*tagsPerPage + 1, lineage.Behind},
+		{"long behind", old, 3*tagsPerPage + 1, lineage.Lagging},
 		{"long parted", claims(t, diverged, 2, 2), 3*tagsPerPage + 10, lineage.Diverged},
-		{"empty", lineage.History{}, 3*tagsPerPage + 10, lineage.Behind},
+		{"empty", lineage.History{}, 3*tagsPerPage + 10, lineage.Lagging},
 	} {
 		got, err := h.History(ctx, c.ours)
 		if err != nil {

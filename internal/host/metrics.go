@@ -15,7 +15,7 @@ import (
 // at each scrape, so those of a released directory disappear.
 type Metrics struct {
 	states   []string
-	statuses func() []api.Standing
+	statuses func() []api.ReportedStatus
 	now      func() time.Time
 	replicas replicaMetrics
 
@@ -51,7 +51,7 @@ func Labels(name events.DirectoryName, more ...string) []string {
 }
 
 // NewMetrics returns the collector for the directories hosted in one role. states lists their possible states.
-func NewMetrics(role events.Role, states []string, statuses func() []api.Standing) *Metrics {
+func NewMetrics(role events.Role, states []string, statuses func() []api.ReportedStatus) *Metrics {
 	return &Metrics{
 		states: states, statuses: statuses, now: time.Now, replicas: newReplicaMetrics(role), failed: map[events.DirectoryID]failedReads{},
 		state: Desc("tidemark_directory_state", "1 for the state that the directory is in at this node, 0 for the others that it could be in.", role, "state"),
@@ -89,7 +89,7 @@ func (m *Metrics) Collect(ch chan<- prometheus.Metric) {
 	m.failed = failed // drops the counts of released directories
 }
 
-func (m *Metrics) collect(ch chan<- prometheus.Metric, s api.Standing, now events.Instant, readErrors uint64) {
+func (m *Metrics) collect(ch chan<- prometheus.Metric, s api.ReportedStatus, now events.Instant, readErrors uint64) {
 	name, err := events.ParseDirectory(s.Name)
 	if err != nil {
 		return // no hosted directory has such a name
@@ -112,14 +112,14 @@ func (m *Metrics) collect(ch chan<- prometheus.Metric, s api.Standing, now event
 		history = max(0, now.Sub(s.Since).Seconds())
 	}
 	gauge(m.journalSpan, history)
-	past, reach := cmp.Or(s.Retained, &api.Past{}), 0.0
+	past, reach := cmp.Or(s.Retained, &api.RetainedHistory{}), 0.0
 	if past.Reaches != nil {
 		reach = max(0, now.Sub(past.Reaches.Time).Seconds())
 	}
 	gauge(m.historyBytes, float64(past.Bytes))
 	gauge(m.historyReach, reach)
-	gauge(m.historyCapacity, past.RoomSeconds)
-	gauge(m.quarantined, float64(len(s.Aside)))
+	gauge(m.historyCapacity, past.CapacitySeconds)
+	gauge(m.quarantined, float64(len(s.Quarantined)))
 	ch <- prometheus.MustNewConstMetric(m.readErrors, prometheus.CounterValue, float64(readErrors), Labels(name)...)
 }
 
@@ -160,7 +160,7 @@ func (m replicaMetrics) collect(of api.Replication, gauge func(*prometheus.Desc,
 		for _, state := range api.ReplicaStates() {
 			gauge(m.state, gaugeOf(state == r.State), r.Site, string(state))
 		}
-		gauge(m.silent, r.Unheard, r.Site)
+		gauge(m.silent, r.SilentFor, r.Site)
 		gauge(m.seconds, r.Seconds, r.Site)
 		gauge(m.bytes, float64(r.Bytes), r.Site)
 	}

@@ -25,32 +25,32 @@ import (
 const clockSkewMax = 5 * time.Second
 
 // Find resolves a point in time to a position, if the copy can reach it. c describes the same copy.
-func (hm *Past) Find(ctx context.Context, c Catalog, m api.Moment) (api.Reached, error) {
-	if m == (api.Moment{}) && c.CallIn != nil {
-		release, err := c.CallIn(ctx)
+func (hm *HistoryManager) Find(ctx context.Context, c Catalog, m api.PointInTime) (api.ResolvedPoint, error) {
+	if m == (api.PointInTime{}) && c.RecallLeases != nil {
+		release, err := c.RecallLeases(ctx)
 		if err != nil {
-			return api.Reached{}, err
+			return api.ResolvedPoint{}, err
 		}
 		defer release()
 	}
 	if err := c.settle(ctx); err != nil {
-		return api.Reached{}, err
+		return api.ResolvedPoint{}, err
 	}
-	if !c.Replica.Complete() {
-		return api.Reached{}, fault.New(fault.NotReady, "the copy of %s here is not complete yet", c.Name)
+	if !c.Store.Complete() {
+		return api.ResolvedPoint{}, fault.New(fault.NotReady, "the copy of %s here is not complete yet", c.Name)
 	}
 	position, err := hm.positionOf(ctx, c, m)
 	if err != nil {
-		return api.Reached{}, err
+		return api.ResolvedPoint{}, err
 	}
 	path, err := hm.pathTo(ctx, position)
-	return api.Reached{Time: path.time, Position: position}, err
+	return api.ResolvedPoint{Time: path.time, Position: position}, err
 }
 
-func (hm *Past) positionOf(ctx context.Context, c Catalog, m api.Moment) (events.Position, error) {
+func (hm *HistoryManager) positionOf(ctx context.Context, c Catalog, m api.PointInTime) (events.Position, error) {
 	switch {
 	case m.Mark != "":
-		if mark := c.Replica.Past().Mark(m.Mark); mark != nil {
+		if mark := c.Store.RestorePoints().Mark(m.Mark); mark != nil {
 			return mark.Position, nil
 		}
 		return 0, fault.New(fault.NotFound, "%s has no mark %.100q", c.Name, m.Mark)
@@ -59,11 +59,11 @@ func (hm *Past) positionOf(ctx context.Context, c Catalog, m api.Moment) (events
 	case time.Until(m.Time.Time()) > clockSkewMax:
 		return 0, fault.New(fault.Usage, "%s lies in the future", m.Time.Time().UTC().Format(time.RFC3339))
 	case m.Time == 0 && c.ReadOnly: // a delayed replica has logged more than it shows
-		return c.Replica.Applied().Position, nil
+		return c.Store.Applied().Position, nil
 	case m.Time == 0:
-		return hm.copy.Tail.Marks().Logged.Position, nil
+		return hm.copy.Applier.Marks().Logged.Position, nil
 	}
-	if err := hm.copy.Tail.Sync(ctx); err != nil { // writes acknowledged from a front log may not be in the stream yet
+	if err := hm.copy.Applier.Sync(ctx); err != nil { // writes acknowledged from a front log may not be in the stream yet
 		return 0, err
 	}
 	sequence, err := applier.LocateTime(ctx, hm.copy.Journal, m.Time)
@@ -77,7 +77,7 @@ func (hm *Past) positionOf(ctx context.Context, c Catalog, m api.Moment) (events
 	return message.Ends().Position, nil
 }
 
-func (hm *Past) message(ctx context.Context, sequence uint64) (events.JournalMessage, error) {
+func (hm *HistoryManager) message(ctx context.Context, sequence uint64) (events.JournalMessage, error) {
 	m, err := hm.copy.Journal.Get(ctx, sequence)
 	if err != nil {
 		return nil, err
@@ -94,15 +94,15 @@ type replayPath struct {
 	bytes       uint64         // approximate size of the messages
 }
 
-func (hm *Past) pathTo(ctx context.Context, position events.Position) (w replayPath, err error) {
+func (hm *HistoryManager) pathTo(ctx context.Context, position events.Position) (w replayPath, err error) {
 	c := hm.copy
-	if w.point = pointBefore(c.Replica, position); w.point == nil {
+	if w.point = pointBefore(c.Store, position); w.point == nil {
 		return w, hm.unreachable(ctx, applier.ErrTrimmed)
 	}
 	if w.time = w.point.Time; w.point.Position == position {
 		return w, nil
 	}
-	if job, ok := c.Replica.Jobs().Find(func(j store.Job) bool {
+	if job, ok := c.Store.Jobs().Find(func(j store.Job) bool {
 		return j.Intent.Type == events.JobRestore && j.ID() < position && (j.Open() || w.point.Position < j.Concluded.Position)
 	}); ok {
 		if !job.Open() && job.Concluded.Position <= position { // the restore point at its end is gone
@@ -110,10 +110,10 @@ func (hm *Past) pathTo(ctx context.Context, position events.Position) (w replayP
 		}
 		return w, fault.New(fault.NotFound, "at %v %s was being restored; %v is the last moment before that", position, c.Dir.Name, job.ID())
 	}
-	if err := c.Tail.Sync(ctx); err != nil { // a position that may still be lost must not be offered
+	if err := c.Applier.Sync(ctx); err != nil { // a position that may still be lost must not be offered
 		return w, err
 	}
-	if position > c.Tail.Marks().Safe.Position {
+	if position > c.Applier.Marks().Safe.Position {
 		return w, hm.unreachable(ctx, applier.ErrAhead)
 	}
 	if w.first, err = applier.Locate(ctx, c.Journal, w.point.Position); err == nil {
@@ -133,11 +133,11 @@ func (hm *Past) pathTo(ctx context.Context, position events.Position) (w replayP
 }
 
 // unreachable returns an error that explains why a point in time is not in the journal, and which ones are.
-func (hm *Past) unreachable(ctx context.Context, why error) error {
+func (hm *HistoryManager) unreachable(ctx context.Context, why error) error {
 	name := hm.copy.Dir.Name
 	switch {
 	case errors.Is(why, applier.ErrAhead):
-		return fault.New(fault.NotFound, "%s has not come so far here: it is at %v", name, hm.copy.Tail.Marks().Logged.Position)
+		return fault.New(fault.NotFound, "%s has not come so far here: it is at %v", name, hm.copy.Applier.Marks().Logged.Position)
 	case errors.Is(why, applier.ErrDiverged):
 		return fault.New(fault.NotFound, "the history of %s has no such position", name)
 	case !errors.Is(why, applier.ErrTrimmed):
@@ -159,12 +159,12 @@ func (hm *Past) unreachable(ctx context.Context, why error) error {
 }
 
 // Fork returns the directory as it was at a position, for a new store in folder. The caller must discard the fork.
-func (hm *Past) Fork(ctx context.Context, position events.Position, folder string, id store.Identity, onProgress func(rpc.Progress)) (*store.Fork, events.Instant, error) {
+func (hm *HistoryManager) Fork(ctx context.Context, position events.Position, folder string, id store.Identity, onProgress func(rpc.Progress)) (*store.Fork, events.Instant, error) {
 	w, err := hm.pathTo(ctx, position)
 	if err != nil {
 		return nil, 0, err
 	}
-	fork, err := hm.copy.Replica.Fork(folder, id, w.point.Position, position)
+	fork, err := hm.copy.Store.Fork(folder, id, w.point.Position, position)
 	if err != nil {
 		return nil, 0, err
 	}
@@ -181,7 +181,7 @@ func (hm *Past) Fork(ctx context.Context, position events.Position, folder strin
 		}
 	}
 	if err == nil {
-		err = fork.Arrive()
+		err = fork.FinishReplay()
 	}
 	if err != nil {
 		return nil, 0, errors.Join(err, fork.Discard())
@@ -190,7 +190,7 @@ func (hm *Past) Fork(ctx context.Context, position events.Position, folder strin
 }
 
 // admitFork prevents the replay of a fork from using the disk's reserve. A fork that is refused is discarded.
-func (hm *Past) admitFork(bytes uint64) error {
+func (hm *HistoryManager) admitFork(bytes uint64) error {
 	disks := hm.copy.Dir.Service.Bus
 	if err := disks.FitsBackground(bytes); err != nil {
 		return fault.New(fault.NoSpace, "there is no room to replay the history of %s: %w", hm.copy.Dir.Name, err)
@@ -200,7 +200,7 @@ func (hm *Past) admitFork(bytes uint64) error {
 }
 
 // read calls each for the journal's messages from first to last, and checks that each continues the previous one.
-func (hm *Past) read(ctx context.Context, first, last uint64, each func(events.JournalMessage) error) error {
+func (hm *HistoryManager) read(ctx context.Context, first, last uint64, each func(events.JournalMessage) error) error {
 	var previous events.Mark
 	next := first
 	return hm.copy.Journal.ReadTo(ctx, first, last, func(stored bus.Message) error {
@@ -219,7 +219,7 @@ func (hm *Past) read(ctx context.Context, first, last uint64, each func(events.J
 }
 
 // clone serves [api.PastClone]. An existing clone is left as it is, because the reply may have been lost.
-func (hm *Past) clone(ctx context.Context, r api.PastCloneRequest, onProgress func(rpc.Progress)) (api.Nothing, error) {
+func (hm *HistoryManager) clone(ctx context.Context, r api.PastCloneRequest, onProgress func(rpc.Progress)) (api.Nothing, error) {
 	d := hm.copy.Dir
 	if ok, _ := regexp.MatchString(`^[0-9a-f]{16}$`, string(r.Into)); !ok { // it names a folder
 		return api.Nothing{}, fault.New(fault.Usage, "%.40q is no id of a directory", r.Into)
@@ -231,14 +231,14 @@ func (hm *Past) clone(ctx context.Context, r api.PastCloneRequest, onProgress fu
 	if there, err := d.Service.FS.Exists(folder); there || err != nil {
 		return api.Nothing{}, err
 	}
-	if err := d.Service.Bus.Room(diskspace.Data); err != nil { // a clone needs files even if nothing is replayed
+	if err := d.Service.Bus.CheckSpace(diskspace.Data); err != nil { // a clone needs files even if nothing is replayed
 		return api.Nothing{}, fault.New(fault.NoSpace, "there is no room for a clone of %s: %w", d.Name, err)
 	}
 	fork, at, err := hm.Fork(ctx, r.Position, folder, store.Identity{Directory: r.Into, Name: r.Name, History: string(r.Into)}, onProgress)
 	if err != nil {
 		return api.Nothing{}, err
 	}
-	return api.Nothing{}, errors.Join(fork.Settle(ctx, at), fork.Discard())
+	return api.Nothing{}, errors.Join(fork.Install(ctx, at), fork.Discard())
 }
 
 const (
@@ -249,14 +249,14 @@ const (
 )
 
 // activity serves [api.PastAround].
-func (hm *Past) activity(ctx context.Context, r api.AroundRequest, onProgress func(rpc.Progress)) (api.Around, error) {
+func (hm *HistoryManager) activity(ctx context.Context, r api.ActivityRequest, onProgress func(rpc.Progress)) (api.Activity, error) {
 	if r.Span <= 0 || r.Span > activitySpanMax {
-		return api.Around{}, fault.New(fault.Usage, "the journal is read up to %v before and after a time, not %v", activitySpanMax, r.Span)
+		return api.Activity{}, fault.New(fault.Usage, "the journal is read up to %v before and after a time, not %v", activitySpanMax, r.Span)
 	}
 	from, log := r.Time-events.Instant(r.Span), hm.copy.Journal
 	last, err := applier.LocateTime(ctx, log, r.Time+events.Instant(r.Span))
 	if err != nil {
-		return api.Around{}, hm.unreachable(ctx, err)
+		return api.Activity{}, hm.unreachable(ctx, err)
 	}
 	first, err := applier.LocateTime(ctx, log, from)
 	if errors.Is(err, applier.ErrTrimmed) {
@@ -264,9 +264,9 @@ func (hm *Past) activity(ctx context.Context, r api.AroundRequest, onProgress fu
 		first, err = state.First, stateErr
 	}
 	if err != nil {
-		return api.Around{}, err
+		return api.Activity{}, err
 	}
-	c := newActivitySummary(hm.copy.Replica)
+	c := newActivitySummary(hm.copy.Store)
 	err = hm.read(ctx, first, last, func(m events.JournalMessage) error {
 		onProgress(rpc.Progress{})
 		if b, ok := m.(*events.Batch); ok {
@@ -277,12 +277,12 @@ func (hm *Past) activity(ctx context.Context, r api.AroundRequest, onProgress fu
 		}
 		return nil
 	})
-	return c.Around, err
+	return c.Activity, err
 }
 
 // activitySummary summarizes journal messages for an operator.
 type activitySummary struct {
-	api.Around
+	api.Activity
 	images    map[events.ImageID]string
 	snapshots map[events.SnapshotID]string
 	jobs      map[events.Position]string
@@ -292,8 +292,8 @@ type activitySummary struct {
 // newActivitySummary collects names from the store's jobs, restore points and current state. The newest name wins.
 func newActivitySummary(r *store.Store) *activitySummary {
 	c := &activitySummary{
-		Around: api.Around{Minutes: []api.Minute{}, Operations: []api.Happened{}},
-		images: map[events.ImageID]string{}, snapshots: map[events.SnapshotID]string{},
+		Activity: api.Activity{Minutes: []api.Minute{}, Operations: []api.Operation{}},
+		images:   map[events.ImageID]string{}, snapshots: map[events.SnapshotID]string{},
 		jobs: map[events.Position]string{}, started: map[events.Position]events.Event{},
 	}
 	collect := func(images []store.ImageRecord, snapshots []store.SnapshotRecord) {
@@ -312,7 +312,7 @@ func newActivitySummary(r *store.Store) *activitySummary {
 			c.images[job.Parent] = job.Base
 		}
 	}
-	_, points, _ := r.Past().Points()
+	_, points, _ := r.RestorePoints().Points()
 	for _, point := range points {
 		collect(point.Images, point.Snapshots)
 	}
@@ -332,8 +332,8 @@ func (a *activitySummary) add(b *events.Batch, counts bool) {
 			intent := a.started[e.Started]
 			delete(a.started, e.Started)
 			if what := a.describe(intent, b.Position(i)); what != "" && e.Failure == "" && counts {
-				at := api.Reached{Time: b.End.Time, Position: b.Position(i)}
-				a.Operations = append(a.Operations, api.Happened{Reached: at, Before: at.Position - 1, What: what})
+				at := api.ResolvedPoint{Time: b.End.Time, Position: b.Position(i)}
+				a.Operations = append(a.Operations, api.Operation{ResolvedPoint: at, Before: at.Position - 1, What: what})
 			}
 		default:
 			if counts {

@@ -30,14 +30,14 @@ type Service struct {
 	Log     *slog.Logger
 	FS      vfs.FS // contains the node's copies
 	Clients *Clients
-	Notes   *eventlog.Outbox
+	Events  *eventlog.Outbox
 	Feeds   *feed.Server
 	// Requests serves the requests about the directories.
 	Requests *rpc.Mux
 	// Durability is that of the journals: "sync", "quorum" or "relaxed".
 	Durability string
 	// Statuses describes the hosted directories, from local state only.
-	Standings func() []api.Standing
+	Statuses func() []api.ReportedStatus
 	// Needed returns why an old copy must stay, or nil if it may be deleted. It is nil in a service without old copies.
 	Needed func(ctx context.Context, r api.OldCopyRequest) error
 	// SoftLogs describes the logs of soft masters, from local state only. It is nil in a service without them.
@@ -50,7 +50,7 @@ type Service struct {
 func NewService(name string, b *bus.Bus, node site.Node, fsys vfs.FS, log *slog.Logger) *Service {
 	s := &Service{
 		Name: name, Bus: b, Node: node, Log: log, FS: fsys, Clients: NewClients(node),
-		Notes: eventlog.NewOutbox(b, log), Feeds: feed.NewServer(b.Conn(), log), Ended: make(chan string, 1),
+		Events: eventlog.NewOutbox(b, log), Feeds: feed.NewServer(b.Conn(), log), Ended: make(chan string, 1),
 		Requests: rpc.NewMux(b.Conn(), log),
 	}
 	s.Feeds.Admissions = &s.Clients.admissions
@@ -66,7 +66,7 @@ func (s Service) Run(ctx context.Context, h agent.Host, ready func(), more ...rp
 		if err := s.Clients.AwaitLoaded(inner); err != nil {
 			return err
 		}
-		stop, err := rpc.Serve(inner, s.Bus.Conn(), s.Log, append(more, Reporting(s.Node.Name, s.Name, s.Standings, s.Needed, s.SoftLogs, s.reportDiverged),
+		stop, err := rpc.Serve(inner, s.Bus.Conn(), s.Log, append(more, Reporting(s.Node.Name, s.Name, s.Statuses, s.Needed, s.SoftLogs, s.reportDiverged),
 			rpc.On(api.JournalDiscard, s.discardJournal))...)
 		if err != nil {
 			return fmt.Errorf("serve reports: %w", err)
@@ -83,7 +83,7 @@ func (s Service) Run(ctx context.Context, h agent.Host, ready func(), more ...rp
 
 // Reporting returns the handler that reports the directories of a node's service: all, or only the unusual ones. It
 // also reports whether an old copy is needed; see [Service].
-func Reporting(node, service string, statuses func() []api.Standing, needed func(context.Context, api.OldCopyRequest) error,
+func Reporting(node, service string, statuses func() []api.ReportedStatus, needed func(context.Context, api.OldCopyRequest) error,
 	softLogs func() []api.SoftLog, more ...func(*api.Report),
 ) rpc.Handler {
 	return rpc.On(api.ReportSubject(node, service), func(ctx context.Context, r api.ReportRequest) (api.Report, error) {
@@ -106,7 +106,7 @@ func Reporting(node, service string, statuses func() []api.Standing, needed func
 			add(&out)
 		}
 		if r.Unusual {
-			out.Directories = slices.DeleteFunc(all, func(d api.Standing) bool { return len(d.Jobs) == 0 && overview.RowOfStatus(d).Well() })
+			out.Directories = slices.DeleteFunc(all, func(d api.ReportedStatus) bool { return len(d.Jobs) == 0 && overview.RowOfStatus(d).Healthy() })
 		}
 		return out, nil
 	})
@@ -165,6 +165,6 @@ func (s Service) Register(ctx context.Context, f events.PositionCommitted) error
 }
 
 // Release notifies followers that this process no longer hosts a directory, so that they find its new host.
-func (s Service) LetGo(id events.DirectoryID, name events.DirectoryName) {
-	s.Feeds.LetGo(events.JournalStream(name, id))
+func (s Service) Release(id events.DirectoryID, name events.DirectoryName) {
+	s.Feeds.Release(events.JournalStream(name, id))
 }

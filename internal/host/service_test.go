@@ -57,12 +57,12 @@ func TestJournalStatusDuringATrim(t *testing.T) {
 		at = next
 	}
 	trimmed := uint64(1)
-	own.Journal = &host.Journal{Log: log, Condition: func() host.Condition {
+	own.Journal = &host.Journal{Log: log, Condition: func() host.JournalCondition {
 		trimmed++
 		if err := log.Trim(t.Context(), trimmed); err != nil {
 			t.Error(err)
 		}
-		return host.Condition{State: "ready", Head: at}
+		return host.JournalCondition{State: "ready", Head: at}
 	}}
 	serve(t, site, slices.Concat(own.Handlers(), own.Refusals()))
 	for n := uint64(1); n < 3; n++ {

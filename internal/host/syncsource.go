@@ -57,7 +57,7 @@ type SyncSource struct {
 	Followers  Followers
 	Compaction *Compaction
 	// OnContact is called for each client that registers or checks whether it may follow. It may be nil.
-	Heard func(client string)
+	OnContact func(client string)
 	// OnCopied is called when a follower has copied all layers. It may be nil.
 	OnCopied func()
 	// FullDisk names a local disk that is too full for the copy to follow. It may be nil.
@@ -100,7 +100,7 @@ func (s SyncSource) Handlers() []rpc.Handler {
 }
 
 func (s SyncSource) feed(ctx context.Context, r api.FeedRequest) (api.FeedReply, error) {
-	return s.Feed.Start(ctx, r, s.Replica.Applied())
+	return s.Feed.Start(ctx, r, s.Store.Applied())
 }
 
 func (s SyncSource) begin(ctx context.Context, r api.SyncBeginRequest) (SyncBeginReply, error) {
@@ -113,7 +113,7 @@ func (s SyncSource) begin(ctx context.Context, r api.SyncBeginRequest) (SyncBegi
 	if err := s.checkRevision(rpc.Reads(ctx)); err != nil {
 		return SyncBeginReply{}, err
 	}
-	if r.Tip != nil && !leadsThrough(HistoryOf(s.Replica), *r.Tip) {
+	if r.Tip != nil && !leadsThrough(HistoryOf(s.Store), *r.Tip) {
 		return SyncBeginReply{Site: s.Site, Stream: s.Stream}, nil
 	}
 	if r.Mark != (events.Mark{}) && s.Followers.Disconnected(s.ID, r.Client) {
@@ -125,7 +125,7 @@ func (s SyncSource) begin(ctx context.Context, r api.SyncBeginRequest) (SyncBegi
 	// The start is at or after this store's commit position, so it is still in the journal when the follower requests it.
 	mark := r.Mark
 	if mark == (events.Mark{}) {
-		mark, _ = s.Replica.Committed()
+		mark, _ = s.Store.Committed()
 	}
 	err := s.Followers.Register(ctx, events.PositionCommitted{
 		Directory: s.ID, Client: r.Client, Site: r.Site, Mark: mark, Reads: rpc.Reads(ctx), Copying: r.Copying,
@@ -136,8 +136,8 @@ func (s SyncSource) begin(ctx context.Context, r api.SyncBeginRequest) (SyncBegi
 	case err != nil:
 		return SyncBeginReply{}, err
 	}
-	if s.Heard != nil {
-		s.Heard(r.Client)
+	if s.OnContact != nil {
+		s.OnContact(r.Client)
 	}
 	reply := SyncBeginReply{Site: s.Site, Stream: s.Stream, Linked: r.Tip != nil, Feeds: s.Feed != nil}
 	if r.Copying {
@@ -152,7 +152,7 @@ func (s SyncSource) start(_ context.Context, r api.SyncStartRequest, send func([
 	if err := s.Compaction.Renew(r.Hold); err != nil {
 		return err
 	}
-	start, err := s.Replica.SyncStart()
+	start, err := s.Store.SyncStart()
 	if err != nil {
 		return err
 	}
@@ -168,12 +168,12 @@ func (s SyncSource) check(_ context.Context, r api.SyncCheckRequest) (api.SyncCh
 	if err := s.Followers.Admit(s.Name.Pool, r.Site); err != nil {
 		return api.SyncCheckReply{}, err
 	}
-	if s.Heard != nil {
-		s.Heard(r.Client)
+	if s.OnContact != nil {
+		s.OnContact(r.Client)
 	}
 	reply := api.SyncCheckReply{Disconnected: s.Followers.Disconnected(s.ID, r.Client)}
 	if r.Site == s.SiteUUID {
-		reply.Resynced = s.Replica.Resynced()
+		reply.Resynced = s.Store.Resynced()
 	}
 	return reply, nil
 }
@@ -182,7 +182,7 @@ func (s SyncSource) objects(_ context.Context, r api.SyncObjectsRequest) (api.Sy
 	if err := s.Compaction.Renew(r.Hold); err != nil {
 		return api.SyncObjectsReply{}, err
 	}
-	objects, err := s.Replica.Reader().LayerObjects(store.LayerID(r.Layer))
+	objects, err := s.Store.Reader().LayerObjects(store.LayerID(r.Layer))
 	if err != nil {
 		return api.SyncObjectsReply{}, err
 	}
@@ -190,7 +190,7 @@ func (s SyncSource) objects(_ context.Context, r api.SyncObjectsRequest) (api.Sy
 	if r.Most > 0 {
 		most = min(r.Most, most)
 	}
-	reply := api.SyncObjectsReply{Objects: []uint64{}, AtLeast: s.Replica.Applied().Position}
+	reply := api.SyncObjectsReply{Objects: []uint64{}, AtLeast: s.Store.Applied().Position}
 	for index, bytes := range objects {
 		if index < r.From {
 			continue
@@ -211,7 +211,7 @@ func (s SyncSource) objects(_ context.Context, r api.SyncObjectsRequest) (api.Sy
 // imprint adds each object's version and bitmap digests to a list of objects.
 func (s SyncSource) imprint(layer store.LayerID, reply *api.SyncObjectsReply) error {
 	for _, index := range reply.Objects {
-		o, err := s.Replica.Reader().ImprintObject(layer, index)
+		o, err := s.Store.Reader().FingerprintObject(layer, index)
 		if err != nil {
 			return err
 		}
@@ -243,7 +243,7 @@ func (s *objectSender) send(ctx context.Context, r api.SyncObjectRequest, send f
 		buf = new([]byte)
 	}
 	defer s.buffers.Put(buf)
-	object, err := s.source.Replica.Reader().CopyObject(store.LayerID(r.Layer), r.Index, *buf)
+	object, err := s.source.Store.Reader().CopyObject(store.LayerID(r.Layer), r.Index, *buf)
 	if errors.Is(err, store.ErrNotFound) {
 		return fault.New(fault.NotFound, "%w", err)
 	}
@@ -252,7 +252,7 @@ func (s *objectSender) send(ctx context.Context, r api.SyncObjectRequest, send f
 	}
 	*buf = object.Data[:0]
 	if len(r.Have) > 0 {
-		object.LeaveOut(wordsOf(r.Have), r.Digests)
+		object.OmitKnown(wordsOf(r.Have), r.Digests)
 	}
 	return sendParts(r, object, func(part []byte) error {
 		_ = s.source.Compaction.Renew(r.Hold) // parts may be far apart; the next request gets the error
@@ -360,8 +360,8 @@ func (v verifier) admit(ctx context.Context, site string) (release func(), err e
 
 // checkQuarantine rejects an image that is quarantined here. It must not serve as a reference or a source.
 func (v verifier) checkQuarantine(id events.ImageID) error {
-	if image, ok := v.source.Replica.Image(id); ok && image.Aside() != nil {
-		return fault.New(fault.ReadOnly, "site %s has quarantined the image: %s", v.source.Site, image.Aside().Cause)
+	if image, ok := v.source.Store.Image(id); ok && image.Quarantine() != nil {
+		return fault.New(fault.ReadOnly, "site %s has quarantined the image: %s", v.source.Site, image.Quarantine().Cause)
 	}
 	return nil
 }
@@ -381,7 +381,7 @@ func (v verifier) outline(ctx context.Context, r api.VerifyOutlineRequest, send 
 		return err
 	}
 	defer release()
-	outline, err := v.source.Replica.Outline()
+	outline, err := v.source.Store.Outline()
 	if err != nil {
 		return err
 	}
@@ -404,7 +404,7 @@ func (v verifier) objects(ctx context.Context, r api.VerifyObjectsRequest) (Veri
 		return reply, err
 	}
 	for from, read := r.From, 0; ; {
-		index, ok, err := v.source.Replica.Reader().NextObject(view, from)
+		index, ok, err := v.source.Store.Reader().NextObject(view, from)
 		switch {
 		case err != nil:
 			return reply, codeNotFound(err)
@@ -438,7 +438,7 @@ func (v verifier) object(ctx context.Context, r api.VerifyObjectRequest) (store.
 
 // digest returns the digests of an object that can be read.
 func (v verifier) digest(view store.View, index uint64) (store.ObjectDigest, error) {
-	object, err := v.source.Replica.Reader().Digest(view, index)
+	object, err := v.source.Store.Reader().Digest(view, index)
 	if err == nil && object.Failure != nil {
 		err = fault.New(fault.Internal, "site %s cannot read object %d of %v: %w", v.source.Site, index, view, object.Failure)
 	}
@@ -454,7 +454,7 @@ func (v verifier) content(ctx context.Context, r api.VerifyContentRequest, send 
 	if err := v.checkQuarantine(r.Image); err != nil {
 		return err
 	}
-	object, err := v.source.Replica.Reader().ReadBlocks(store.View{Image: r.Image, Snapshot: r.Snapshot}, r.Index, r.Blocks)
+	object, err := v.source.Store.Reader().ReadBlocks(store.View{Image: r.Image, Snapshot: r.Snapshot}, r.Index, r.Blocks)
 	if err != nil {
 		return codeNotFound(err)
 	}
@@ -479,13 +479,13 @@ func RefuseVerify(id events.DirectoryID, name events.DirectoryName) rpc.Handler 
 
 // checkRevision rejects a follower that is too old for the directory's entries, and would treat them as damage.
 func (s SyncSource) checkRevision(reads events.Revision) error {
-	if reads < events.RevisionJobs && logsJobs(s.Replica) {
+	if reads < events.RevisionJobs && logsJobs(s.Store) {
 		return fault.New(fault.NotReady, "%s keeps a history or has a job, which this site's version of Tidemark does not understand: update it", s.Name)
 	}
 	if reads >= events.RevisionNewest {
 		return nil
 	}
-	for _, image := range s.Replica.Images() {
+	for _, image := range s.Store.Images() {
 		for _, feature := range image.Features {
 			if reads < events.RevisionOfFeature(feature) {
 				return fault.New(fault.NotReady, "image %s has the feature %s, which this site's version of Tidemark does not understand: update it",
@@ -501,7 +501,7 @@ func (s SyncSource) history(_ context.Context, r api.HistoryRequest) (api.Histor
 	if err := s.Followers.Admit(s.Name.Pool, r.Site); err != nil {
 		return api.History{}, err
 	}
-	id, tags, end := s.Replica.History()
+	id, tags, end := s.Store.History()
 	reply := api.History{History: id, End: end}
 	if s.FullDisk != nil {
 		reply.FullDisk = s.FullDisk()
@@ -513,7 +513,7 @@ func (s SyncSource) history(_ context.Context, r api.HistoryRequest) (api.Histor
 	first := max(0, len(tags)-tagsPerPage)
 	reply.Tags, reply.More = tags[first:], first > 0
 	if r.Changed {
-		reply.Objects = s.Replica.ChangedSince(r.Since)
+		reply.Objects = s.Store.ChangedSince(r.Since)
 	}
 	return reply, nil
 }

@@ -58,7 +58,7 @@ func filled(t *testing.T) (host.Catalog, []byte) {
 	}
 	msg, _ = b.Seal(0x1001, at, 0, 2)
 	apply(t, r, msg)
-	return host.Catalog{ID: id, Name: name, Replica: r, ReadOnly: true}, content
+	return host.Catalog{ID: id, Name: name, Store: r, ReadOnly: true}, content
 }
 
 func apply(t *testing.T, r *store.Store, msg []byte) {
@@ -74,7 +74,7 @@ func apply(t *testing.T, r *store.Store, msg []byte) {
 
 func ask[Reply any](t *testing.T, site *sitetest.Site, request string, body any) (Reply, error) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), sitetest.Patience)
+	ctx, cancel := context.WithTimeout(t.Context(), sitetest.WaitTimeout)
 	defer cancel()
 	return rpc.Call[Reply](ctx, site.Bus.Conn(), api.HostSubject(id, request), body)
 }
@@ -122,7 +122,7 @@ func TestSyncSource(t *testing.T) {
 	known := &followers{marks: map[string]events.Mark{}, gone: map[string]bool{}}
 	serve(t, site, host.SyncSource{
 		Catalog: own, Site: "uuid", Stream: "JOURNAL_x", Complete: func() bool { return true }, Followers: known,
-		Compaction: host.NewCompaction(own.Replica.Compactor(), func() bool { return true }),
+		Compaction: host.NewCompaction(own.Store.Compactor(), func() bool { return true }),
 	}.Handlers())
 
 	mark := events.Mark{Position: events.At(0x1001, 3), Chain: 5}
@@ -144,8 +144,8 @@ func TestSyncSource(t *testing.T) {
 	if err != nil || begin.Hold == 0 {
 		t.Fatalf("begin to copy: %+v, %v", begin, err)
 	}
-	checkStart(t, site, begin.Hold, own.Replica)
-	layer := uint32(own.Replica.Layers()[0].ID)
+	checkStart(t, site, begin.Hold, own.Store)
+	layer := uint32(own.Store.Layers()[0].ID)
 	checkPages(t, site, begin.Hold, layer)
 	for _, index := range []uint64{0, 2, 1} {
 		data := object(t, site, api.SyncObjectRequest{Hold: begin.Hold, Layer: layer, Index: index})
@@ -307,7 +307,7 @@ func series(t *testing.T, site *sitetest.Site, kind string, request any) ([]*eve
 	if err := nc.PublishRequest(api.HostSubject(id, kind), inbox, body); err != nil {
 		t.Fatal(err)
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), sitetest.Patience)
+	ctx, cancel := context.WithTimeout(t.Context(), sitetest.WaitTimeout)
 	defer cancel()
 	var parts []*events.ObjectPart
 	for {

@@ -77,7 +77,7 @@ func (t *Trash) all() []trashed {
 }
 
 func (t *Trash) list() api.Trash {
-	keep := t.Catalog.Replica.Trash().KeepsRemoved()
+	keep := t.Catalog.Store.Trash().Retention()
 	out := api.Trash{Keep: keep.Seconds(), Images: []api.RemovedImage{}}
 	for _, image := range t.all() {
 		out.Images = append(out.Images, t.describe(image, keep))
@@ -105,7 +105,7 @@ func (t *Trash) Info(name string) (api.RemovedImage, error) {
 		return api.RemovedImage{}, err
 	}
 	t.recordRead(name)
-	out := t.describe(image, t.Catalog.Replica.Trash().KeepsRemoved())
+	out := t.describe(image, t.Catalog.Store.Trash().Retention())
 	out.Metadata = image.Image.Metadata
 	return out, nil
 }
@@ -180,15 +180,15 @@ func (t *Trash) Run(ctx context.Context) {
 // applyRetention passes the current retention to the store. changed is closed when the retention may have changed.
 func (t *Trash) applyRetention() (changed <-chan struct{}, err error) {
 	if t.Keep == nil {
-		return nil, t.Catalog.Replica.Trash().KeepNoMore()
+		return nil, t.Catalog.Store.Trash().StopRetaining()
 	}
 	keep, changed := t.Keep()
-	return changed, t.Catalog.Replica.Trash().KeepRemoved(keep)
+	return changed, t.Catalog.Store.Trash().SetRetention(keep)
 }
 
 // expire deletes the images whose retention is over, and further ones while the disk is nearly full.
 func (t *Trash) expire(now time.Time) error {
-	keep := t.Catalog.Replica.Trash().KeepsRemoved()
+	keep := t.Catalog.Store.Trash().Retention()
 	kept := t.all()
 	kept = slices.DeleteFunc(kept, func(image trashed) bool { return t.isRead(image.name(), now) })
 	for len(kept) > 0 {
@@ -242,8 +242,8 @@ func (t *Trash) nearlyFull() (bool, error) {
 
 // NewTrash returns the trash of an open copy in a folder, and includes it in the lookups of the copy's conflicts.
 func NewTrash(c Catalog, folder string, w DamageWatch) *Trash {
-	c.Conflicts.showTrash(c.Replica)
-	return &Trash{Catalog: c, Log: w.Log, Emit: w.Note, wakeup: w.Stir, Free: func() (uint64, uint64, error) { return diskspace.Free(folder) }}
+	c.Conflicts.showTrash(c.Store)
+	return &Trash{Catalog: c, Log: w.Log, Emit: w.Emit, wakeup: w.Wakeup, Free: func() (uint64, uint64, error) { return diskspace.Free(folder) }}
 }
 
 // removedInfix separates an image's name from the position of the entry that removed it.

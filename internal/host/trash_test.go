@@ -51,7 +51,7 @@ func trashOf(t *testing.T, names ...string) *Trash {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = r.Close() })
-	if err := r.Trash().KeepRemoved(time.Hour); err != nil {
+	if err := r.Trash().SetRetention(time.Hour); err != nil {
 		t.Fatal(err)
 	}
 	msg, at := events.TagClaimed{Tag: 0x1001, Site: "s"}.Encode(1)
@@ -76,8 +76,8 @@ func trashOf(t *testing.T, names ...string) *Trash {
 	msg, _ = b.Seal(0x1001, at, 0, 2)
 	apply(msg)
 	log := slog.New(slog.DiscardHandler)
-	c := Catalog{ID: "d", Name: name, Replica: r, Conflicts: OpenConflicts(vfs.OS(), folder, log)}
-	trash := NewTrash(c, folder, DamageWatch{Log: log, Note: func(string, events.Lifecycle, string) {}})
+	c := Catalog{ID: "d", Name: name, Store: r, Conflicts: OpenConflicts(vfs.OS(), folder, log)}
+	trash := NewTrash(c, folder, DamageWatch{Log: log, Emit: func(string, events.Lifecycle, string) {}})
 	trash.Free = func() (uint64, uint64, error) { return 1 << 40, 1 << 40, nil }
 	return trash
 }

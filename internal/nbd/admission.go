@@ -19,8 +19,8 @@ type Limits struct {
 	Connections int
 	// Handshakes limits the concurrent handshakes. A further connection evicts the oldest of them. Default 32.
 	Handshakes int
-	// HandshakeTime is how long a handshake may take. Default 10 s.
-	HandshakeTime time.Duration
+	// HandshakeTimeout is how long a handshake may take. Default 10 s.
+	HandshakeTimeout time.Duration
 	// OptionBytes is the most data that an option may carry. Default 64 KiB.
 	OptionBytes int
 	// RequestsPerConn is how many requests of a connection may be unanswered before
@@ -40,9 +40,9 @@ type Limits struct {
 	// StallTimeout is how long a partly received request, or a reply, may make no progress. It restarts with each MiB of
 	// data. Default 60 s.
 	StallTimeout time.Duration
-	// DrainTime is how long the requests in flight may take when a session ends, and
+	// DrainTimeout is how long the requests in flight may take when a session ends, and
 	// again how long the device may take to close. Default 30 s.
-	DrainTime time.Duration
+	DrainTimeout time.Duration
 }
 
 // ConnectionsDefault is the default of [Limits.Connections].
@@ -57,7 +57,7 @@ const (
 func (l Limits) withDefaults() Limits {
 	l.Connections = cmp.Or(max(l.Connections, 0), ConnectionsDefault)
 	l.Handshakes = cmp.Or(max(l.Handshakes, 0), 32)
-	l.HandshakeTime = cmp.Or(max(l.HandshakeTime, 0), 10*time.Second)
+	l.HandshakeTimeout = cmp.Or(max(l.HandshakeTimeout, 0), 10*time.Second)
 	l.OptionBytes = cmp.Or(max(l.OptionBytes, 0), 64<<10)
 	l.RequestsPerConn = cmp.Or(max(l.RequestsPerConn, 0), 128)
 	l.BytesPerConn = cmp.Or(max(l.BytesPerConn, 0), 64<<20)
@@ -68,7 +68,7 @@ func (l Limits) withDefaults() Limits {
 	l.BytesTotal = cmp.Or(max(l.BytesTotal, 0), 512<<20)
 	l.BytesTotal = max(l.BytesTotal, 2*l.BytesPerConn)
 	l.StallTimeout = cmp.Or(max(l.StallTimeout, 0), time.Minute)
-	l.DrainTime = cmp.Or(max(l.DrainTime, 0), 30*time.Second)
+	l.DrainTimeout = cmp.Or(max(l.DrainTimeout, 0), 30*time.Second)
 	return l
 }
 

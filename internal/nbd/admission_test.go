@@ -15,7 +15,7 @@ import (
 
 func TestHandshakeDeadline(t *testing.T) {
 	t.Parallel()
-	s := serve(t, nbd.Limits{HandshakeTime: time.Second}, newDisk())
+	s := serve(t, nbd.Limits{HandshakeTimeout: time.Second}, newDisk())
 	silent, halfway := s.dial(t), s.dial(t).hello()
 	halfway.send(wire.AppendOption(nil, wire.OptGo, export("disk"))[:20])
 	silent.recv(18)
@@ -47,7 +47,7 @@ func TestHandshakesBeyondTheLimitEvictTheOldest(t *testing.T) {
 }
 
 func TestSilentConnectionsShutOutNoClient(t *testing.T) {
-	s := serve(t, nbd.Limits{HandshakeTime: time.Hour}, newDisk())
+	s := serve(t, nbd.Limits{HandshakeTimeout: time.Hour}, newDisk())
 	stays := s.simple(t)
 	for range 2 {
 		for range 200 {
@@ -98,7 +98,7 @@ func TestEvictionAtTheEndOfAHandshake(t *testing.T) {
 // another has left.
 func TestConnectionsBeyondTheLimitAreToldSo(t *testing.T) {
 	d := newDisk()
-	s := serve(t, nbd.Limits{Connections: 2, HandshakeTime: time.Hour}, d)
+	s := serve(t, nbd.Limits{Connections: 2, HandshakeTimeout: time.Hour}, d)
 	silent, first, second := s.dial(t), s.simple(t), s.simple(t) // a silent connection does not count as a session
 	silent.recv(18)
 	third := s.dial(t).hello()

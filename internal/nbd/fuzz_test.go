@@ -43,7 +43,7 @@ func feed(t *testing.T, input []byte) {
 	s := nbd.New(nbd.Config{
 		Exports: nbdtest.NewExports(d),
 		Log:     slog.New(slog.DiscardHandler),
-		Limits:  nbd.Limits{HandshakeTime: 5 * time.Second, StallTimeout: 5 * time.Second, DrainTime: 5 * time.Second},
+		Limits:  nbd.Limits{HandshakeTimeout: 5 * time.Second, StallTimeout: 5 * time.Second, DrainTimeout: 5 * time.Second},
 	})
 	ours, theirs := net.Pipe()
 	l := &onePipe{conns: make(chan net.Conn, 1)}

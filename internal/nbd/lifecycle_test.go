@@ -188,7 +188,7 @@ func TestShutdownAnswersWhatIsInFlightAndRefusesTheRest(t *testing.T) {
 
 func TestShutdownDoesNotWaitForHalfARequest(t *testing.T) {
 	d := newDisk()
-	s := serve(t, nbd.Limits{DrainTime: time.Hour, StallTimeout: time.Hour}, d)
+	s := serve(t, nbd.Limits{DrainTimeout: time.Hour, StallTimeout: time.Hour}, d)
 	small, large, header, inHandshake := s.simple(t), s.simple(t), s.simple(t), s.dial(t)
 	small.request(write(1, 4), []byte("dat"))
 	large.request(write(1, 200<<10), make([]byte, 1000))
@@ -203,7 +203,7 @@ func TestShutdownDoesNotWaitForHalfARequest(t *testing.T) {
 
 func TestShutdownCancelsWhatDoesNotFinishInTime(t *testing.T) {
 	d := newDisk()
-	s := serve(t, nbd.Limits{DrainTime: time.Second}, d) // also the time that the replies have
+	s := serve(t, nbd.Limits{DrainTimeout: time.Second}, d) // also the time that the replies have
 	c := s.simple(t)
 	defer d.Stall()()
 	c.request(write(1, 4), []byte("data"))

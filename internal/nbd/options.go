@@ -47,13 +47,13 @@ func (h *handshake) openContext(ctx context.Context) (context.Context, context.C
 	if !bounded {
 		return ctx, func() {}
 	}
-	return context.WithDeadline(ctx, deadline.Add(-h.server.limits.HandshakeTime/5))
+	return context.WithDeadline(ctx, deadline.Add(-h.server.limits.HandshakeTimeout/5))
 }
 
 // setDevice replaces h.dev, and closes the previous device.
 func (h *handshake) setDevice(ctx context.Context, dev Device, name string) {
 	if h.dev != nil {
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), h.server.limits.DrainTime)
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), h.server.limits.DrainTimeout)
 		defer cancel()
 		if err := h.dev.Close(ctx); err != nil {
 			h.server.log.Warn("closing an export that was only queried failed", keyExport, h.devName, keyError, err)

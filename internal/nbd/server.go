@@ -102,7 +102,7 @@ func (s *Server) Serve(ctx context.Context, l net.Listener) error {
 			continue
 		}
 		backoff.Reset()
-		handshakeCtx, cancel := context.WithTimeout(ctx, s.limits.HandshakeTime)
+		handshakeCtx, cancel := context.WithTimeout(ctx, s.limits.HandshakeTimeout)
 		c := &clientConn{conn: conn, cancel: cancel}
 		if !s.admit(c) {
 			c.abort()

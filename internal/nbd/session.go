@@ -82,11 +82,11 @@ func (s *session) run(ctx context.Context, log *slog.Logger) {
 	}
 	s.out.finish()
 	// A client that does not read the last replies must not delay closing the device.
-	cut := time.AfterFunc(s.server.limits.DrainTime, func() { _ = s.conn.Close() })
+	cut := time.AfterFunc(s.server.limits.DrainTimeout, func() { _ = s.conn.Close() })
 	helpers.Wait()
 	cut.Stop()
 
-	closing, cancelClosing := context.WithTimeout(context.WithoutCancel(ctx), s.server.limits.DrainTime)
+	closing, cancelClosing := context.WithTimeout(context.WithoutCancel(ctx), s.server.limits.DrainTimeout)
 	defer cancelClosing()
 	if err := s.dev.Close(closing); err != nil {
 		log.Error("closing an export failed: its last writes may not be safe", keyError, err)
@@ -125,7 +125,7 @@ func (s *session) watch(ctx context.Context, left <-chan struct{}, cancel func()
 // drain waits up to DrainTimeout for the requests in flight. Then it cancels the device's calls and waits as long
 // again. It reports whether all were answered.
 func (s *session) drain(cancel func()) bool {
-	bound := s.server.limits.DrainTime
+	bound := s.server.limits.DrainTimeout
 	first := time.AfterFunc(bound, cancel)
 	defer first.Stop()
 	second := time.AfterFunc(2*bound, s.out.abandon)

@@ -112,7 +112,7 @@ func (st *Store) Growth(entries ...events.Entry) int {
 
 // unallocatedBytes returns an upper bound for the bytes of a range that have no space in the image's file yet.
 func (img *Image) unallocatedBytes(offset, length uint64) uint64 {
-	if img.Aside() != nil {
+	if img.Quarantine() != nil {
 		return 0 // nothing is written to it
 	}
 	vacant := uint64(0)
@@ -473,12 +473,12 @@ func (st *Store) salvage(img *Image, objects []plannedObject, locked bool, cause
 			return cause
 		}
 		// Its objects were copied at different positions, so together they show no consistent state.
-		st.catalogue.quarantineDependents(img.active, Aside{From: p.firstOf(img).position, Since: p.firstOf(img).time, Cause: describeCause(cause)})
+		st.catalogue.quarantineDependents(img.active, Quarantine{From: p.firstOf(img).position, Since: p.firstOf(img).time, Cause: describeCause(cause)})
 	} else if refused, err := w.applyInLogOrder(p, img, objects, locked); err != nil {
 		if !isPermanent(err) || st.failed.tolerates(img.active.number, refused.position, p.last, err) {
 			return err
 		}
-		img.setQuarantine(Aside{From: refused.position, Since: refused.time, Cause: describeCause(err)})
+		img.setQuarantine(Quarantine{From: refused.position, Since: refused.time, Cause: describeCause(err)})
 	}
 	for i := range objects {
 		w.unstage(img, objects[i].index, p.last, locked)

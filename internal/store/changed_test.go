@@ -16,7 +16,7 @@ import (
 // comparer is an image or a snapshot.
 type comparer interface {
 	Size() uint64
-	Changed(since *Snapshot, offset, length uint64, most int) ([]Stretch, error)
+	Changed(since *Snapshot, offset, length uint64, most int) ([]ChangeRun, error)
 }
 
 // changedBlocks lists the blocks that have changed, asking for a few stretches at a time.

@@ -38,10 +38,10 @@ func (cs *Clients) Get(id events.ClientID) *clienttable.Client {
 }
 
 // Holders is [clienttable.Table.Holders].
-func (cs *Clients) Holders(of func(clienttable.Hold) bool) []clienttable.Holder {
+func (cs *Clients) Holders(of func(clienttable.Hold) bool) []clienttable.ClientHold {
 	cs.mu.Lock()
 	defer cs.mu.Unlock()
-	return cs.table.Holders(of)
+	return cs.table.Holds(of)
 }
 
 // Orphans returns the images that are to be removed when their last hold ends.
@@ -100,7 +100,7 @@ func (cs *Clients) versionedBy(e *events.Entry) (images []events.ImageID) {
 
 // adopt replaces the table.
 func (cs *Clients) adopt(t clienttable.Table) error {
-	if !t.Sound() {
+	if !t.Valid() {
 		return corrupt("the client table contradicts itself")
 	}
 	cs.mu.Lock()

@@ -430,7 +430,7 @@ func (d *decoder) layer() (record layerRecord) {
 	record.Floor, record.FloorEnd = events.Position(d.uint()), d.uint()
 	if len(d.b) > 0 {
 		record.layout = vfs.Layout{Span: d.uint(), Files: d.uint32()}
-		d.failed = d.failed || record.layout.Span == 0 || !record.layout.Sound()
+		d.failed = d.failed || record.layout.Span == 0 || !record.layout.Valid()
 	}
 	return record
 }
@@ -454,7 +454,7 @@ func (d *decoder) operation(started events.Position) (Operation, error) {
 }
 
 // appendQuarantined writes the list of quarantined images.
-func appendQuarantined(b []byte, all []AsideImage) []byte {
+func appendQuarantined(b []byte, all []QuarantinedImage) []byte {
 	b = binary.AppendUvarint(b, uint64(len(all)))
 	for _, a := range all {
 		for _, v := range []uint64{uint64(a.ID), uint64(a.From), uint64(a.Since), boolToUint(a.Absent)} {
@@ -465,10 +465,10 @@ func appendQuarantined(b []byte, all []AsideImage) []byte {
 	return b
 }
 
-func (d *decoder) quarantined() []AsideImage {
-	var all []AsideImage
+func (d *decoder) quarantined() []QuarantinedImage {
+	var all []QuarantinedImage
 	for range d.count() {
-		a := AsideImage{ID: events.ImageID(d.uint32())}
+		a := QuarantinedImage{ID: events.ImageID(d.uint32())}
 		a.From, a.Since, a.Absent, a.Cause = events.Position(d.uint()), events.Instant(d.uint()), d.bool(), d.string()
 		all = append(all, a)
 	}

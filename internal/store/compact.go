@@ -63,7 +63,7 @@ type Compactor struct {
 //
 // A step that fails for lack of space or with a file error has changed nothing.
 func (c *Compactor) Compact(ctx context.Context) (more bool, err error) {
-	if more, err := c.GiveBack(ctx); more || err != nil {
+	if more, err := c.FreeSurplus(ctx); more || err != nil {
 		return more, err
 	}
 	c.core.compacting.Lock()
@@ -310,8 +310,8 @@ func (c *Compactor) Idle() bool {
 
 // Disk is the space accounting of the disk that holds a store's files.
 type Disk interface {
-	// Room returns an error while no more may be written for a use.
-	Room(u diskspace.Use) error
+	// CheckSpace returns an error while no more may be written for a use.
+	CheckSpace(u diskspace.Use) error
 	// SpareBackground returns how many bytes background work could still add.
 	SpareBackground() uint64
 	// Wrote accounts for added bytes.
@@ -332,7 +332,7 @@ func (c *Compactor) budget() spaceBudget {
 	if c.disk == nil {
 		return spaceBudget{math.MaxUint64, true}
 	}
-	return spaceBudget{c.disk.SpareBackground(), c.disk.Room(diskspace.Release) == nil}
+	return spaceBudget{c.disk.SpareBackground(), c.disk.CheckSpace(diskspace.Release) == nil}
 }
 
 // grows reports whether the work permanently adds the copied data to the disk. Nothing is freed in a file that is

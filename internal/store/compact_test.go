@@ -529,7 +529,7 @@ func TestPowerCutAtEveryStepOfAGiveBackLeavesItsCheckpoint(t *testing.T) {
 	c.r = inTurn(o.r)
 	for more := true; more; mustCheckpoint(t, o.r) {
 		var err error
-		more, err = o.r.Compactor().GiveBack(t.Context())
+		more, err = o.r.Compactor().FreeSurplus(t.Context())
 		o.must(err)
 	}
 	if len(c.images) == 0 {
@@ -549,8 +549,8 @@ type smallDisk struct {
 	blocks int
 }
 
-func (*smallDisk) Room(diskspace.Use) error { return nil }
-func (*smallDisk) Wrote(int)                {}
+func (*smallDisk) CheckSpace(diskspace.Use) error { return nil }
+func (*smallDisk) Wrote(int)                      {}
 
 func (d *smallDisk) SpareBackground() uint64 {
 	return uint64(max(d.blocks-d.owner.blocksOnDisk(), 0)) * BlockSize

@@ -16,7 +16,7 @@ const liftedMax = 256 << 20
 // Commit is the plan of an intermediate commit for an image's layers in this store.
 type Commit struct {
 	Base, Top events.SnapshotID
-	Going     []SnapshotInfo // the snapshots from the base up to, but excluding, the top
+	Removed   []SnapshotInfo // the snapshots from the base up to, but excluding, the top
 	// Lifts is true if the top layer first receives all data that it shows of the others ([Compactor.Lift]), which has no
 	// visible effect. Otherwise the snapshots are removed first, and the smaller layers are merged into the larger.
 	Lifts bool
@@ -51,7 +51,7 @@ func (c *Compactor) PlanCommit(image events.ImageID, top, base events.SnapshotID
 	lowest, clones := below[len(below)-1], c.catalogue.children()
 	plan := Commit{Base: lowest.id, Top: top}
 	for _, s := range slices.Backward(below) {
-		plan.Going = append(plan.Going, s.info(clones[s]))
+		plan.Removed = append(plan.Removed, s.info(clones[s]))
 	}
 	plan.Lifts, plan.Bytes = c.cost(upper.layer, lowest.layer)
 	return plan, c.catalogue.checkUnbranched(upper.layer, below)
@@ -195,7 +195,7 @@ func (c *Compactor) chainWork(image events.ImageID) (all []work) {
 
 // DivergedFrom reports whether an image has changes that its clone is not based on, or was rolled back to before the
 // clone's snapshot. It also estimates the size of those changes.
-func (img *Image) WrittenApart(clone *Image) (bytes uint64, differs bool) {
+func (img *Image) DivergedFrom(clone *Image) (bytes uint64, differs bool) {
 	img.core.applying.Lock()
 	defer img.core.applying.Unlock()
 	common := map[*layer]bool{}
@@ -236,7 +236,7 @@ func (c *Compactor) AbandonPull(image events.ImageID) {
 //
 // Nothing records which blocks a job has copied and which a guest has written since. A block is freed if the layers
 // below show the same bytes. That is correct regardless of its writer, in any copy and after any crash.
-func (c *Compactor) GiveBack(ctx context.Context) (more bool, err error) {
+func (c *Compactor) FreeSurplus(ctx context.Context) (more bool, err error) {
 	c.core.compacting.Lock()
 	defer c.core.compacting.Unlock()
 	if err := ctx.Err(); err != nil {

@@ -168,7 +168,7 @@ func crashRounds(t *testing.T, rounds uint64, depth int, on func(fsys vfs.FS, se
 			dir := filepath.Join(memDir(t), "r")
 			r := create1(t, vfs.OS(), dir)
 			if largestFile(seed) > 1<<30 && seed%2 == 0 { // no image is quarantined
-				if err := r.Trash().KeepRemoved(time.Hour); err != nil {
+				if err := r.Trash().SetRetention(time.Hour); err != nil {
 					t.Fatal(err)
 				}
 			}
@@ -205,7 +205,7 @@ func crashAndReplay(t *testing.T, rng *rand.Rand, j *journal, dir string, on fun
 		t.Fatal(err)
 	}
 	j.now.check(t, r)
-	if r.Trash().KeepsRemoved() > 0 {
+	if r.Trash().Retention() > 0 {
 		j.now.checkTrash(t, r)
 	}
 	mustCheckpoint(t, r)

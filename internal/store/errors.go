@@ -32,7 +32,7 @@ var (
 	// ErrSyncDiverged is returned by [Store.Apply] when the history continues without entries that a first sync has
 	// already copied as part of objects. Only the former owner had those entries. The store was never consistent, and must
 	// be rebuilt.
-	ErrAstray = errors.New("the history continues without entries that were copied")
+	ErrSyncDiverged = errors.New("the history continues without entries that were copied")
 	// ErrClosed is returned by methods that change a store after [Store.Close].
 	ErrClosed = errors.New("the store is closed")
 )

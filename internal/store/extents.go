@@ -100,7 +100,7 @@ func appendExtent(out []Extent, e Extent) []Extent {
 }
 
 // ChangeRun is a run of bytes that are all changed, or all unchanged, since a snapshot.
-type Stretch struct {
+type ChangeRun struct {
 	Length  uint64 // bytes
 	Changed bool
 }
@@ -124,7 +124,7 @@ func (s *Snapshot) Bases() []*Snapshot { return s.currentImage().Bases() }
 //
 // The runs are contiguous and begin at offset. They end early if there would be more than most. Changed fails with
 // [ErrRange] if the range ends beyond the image, and with [ErrNotFound] once since was removed.
-func (img *Image) Changed(since *Snapshot, offset, length uint64, most int) ([]Stretch, error) {
+func (img *Image) Changed(since *Snapshot, offset, length uint64, most int) ([]ChangeRun, error) {
 	return gatherChanges(since, offset, length, most, func(index uint64, changed *bitmap) error {
 		shown := img.readTarget()
 		s := shown.stripe(index)
@@ -144,7 +144,7 @@ func (img *Image) Changed(since *Snapshot, offset, length uint64, most int) ([]S
 }
 
 // Changed is [Image.Changed] for what the snapshot holds.
-func (s *Snapshot) Changed(since *Snapshot, offset, length uint64, most int) ([]Stretch, error) {
+func (s *Snapshot) Changed(since *Snapshot, offset, length uint64, most int) ([]ChangeRun, error) {
 	return gatherChanges(since, offset, length, most, func(index uint64, changed *bitmap) error {
 		return s.locked(offset, length, func(top *layer) error {
 			if err := since.usable(0, 0); err != nil {
@@ -157,8 +157,8 @@ func (s *Snapshot) Changed(since *Snapshot, offset, length uint64, most int) ([]
 }
 
 // gatherChanges returns the runs of a range. mark sets the changed blocks of one object.
-func gatherChanges(since *Snapshot, offset, length uint64, most int, mark func(index uint64, changed *bitmap) error) ([]Stretch, error) {
-	if err := since.Shown(); err != nil {
+func gatherChanges(since *Snapshot, offset, length uint64, most int, mark func(index uint64, changed *bitmap) error) ([]ChangeRun, error) {
+	if err := since.CheckContent(); err != nil {
 		return nil, err
 	}
 	if img := since.currentImage(); img.Local() {
@@ -166,7 +166,7 @@ func gatherChanges(since *Snapshot, offset, length uint64, most int, mark func(i
 	}
 	objectSize := since.objectSize
 	changed := &bitmap{words: make([]uint64, wordsFor(objectSize/BlockSize))}
-	var out []Stretch
+	var out []ChangeRun
 	for length > 0 && len(out) <= most {
 		from := offset % objectSize
 		n := min(length, objectSize-from)
@@ -181,12 +181,12 @@ func gatherChanges(since *Snapshot, offset, length uint64, most int, mark func(i
 }
 
 // appendChangeRuns appends the runs of bytes [from, to) of an object.
-func appendChangeRuns(out []Stretch, blocks *bitmap, from, to uint64) []Stretch {
+func appendChangeRuns(out []ChangeRun, blocks *bitmap, from, to uint64) []ChangeRun {
 	for from < to {
 		changed, end := blocks.run(from/BlockSize, blockEnd(to)/BlockSize)
 		next := min(to, end*BlockSize)
 		if len(out) == 0 || out[len(out)-1].Changed != changed {
-			out = append(out, Stretch{Changed: changed})
+			out = append(out, ChangeRun{Changed: changed})
 		}
 		out[len(out)-1].Length += next - from
 		from = next

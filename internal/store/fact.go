@@ -195,7 +195,7 @@ func (cat *catalogue) cloneImage(e events.ImageCloned, at stamp) error {
 	l.floor, l.floorEnd = at.version, l.overlap
 	cat.addImage(img, l, attributes{names: []string{e.Name}, limit: events.SnapshotsMax, parent: s})
 	if s.lacksContent() {
-		img.setQuarantine(Aside{From: at.position, Since: at.time, Absent: true, Cause: "its parent snapshot has no content here: " + s.image.quarantine.Cause})
+		img.setQuarantine(Quarantine{From: at.position, Since: at.time, Absent: true, Cause: "its parent snapshot has no content here: " + s.image.quarantine.Cause})
 	}
 	return nil
 }

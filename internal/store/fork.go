@@ -201,7 +201,7 @@ func (f *Fork) errRestoring() error {
 
 // FinishReplay ends the replay. A run that the fork's position cuts is not applied. Jobs and clients belong to the
 // source and are dropped: a parent that mirrored its clone becomes a copy of it.
-func (f *Fork) Arrive() error {
+func (f *Fork) FinishReplay() error {
 	if err := f.step(); err != nil {
 		return err
 	}
@@ -221,13 +221,13 @@ func (f *Fork) Arrive() error {
 	}
 	st.jobs.set(nil)
 	st.operations.unfinished, st.operations.started = nil, nil
-	return errors.Join(st.clients.adopt(clienttable.Table{}), st.Whole())
+	return errors.Join(st.clients.adopt(clienttable.Table{}), st.CheckIntact())
 }
 
 // Install durably turns the fork into the store that it is for, and closes it. Its history begins at the fork's
 // position, so the versions in shared layers precede all that it assigns. No journal leads there from an empty state,
 // so a node without these files cannot mistake the directory for an empty one.
-func (f *Fork) Settle(ctx context.Context, at events.Instant) error {
+func (f *Fork) Install(ctx context.Context, at events.Instant) error {
 	st := f.store
 	st.progress.applied = events.Mark{Position: f.until, Chain: events.Chain(xxhash.Sum64String(st.Identity().History)), Time: at}
 	st.core.metaDirty = true

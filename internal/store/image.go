@@ -68,7 +68,7 @@ type ImageInfo struct {
 	Parent        events.ImageID    `json:"parent"`         // of a clone; 0: none
 	Snapshot      events.SnapshotID `json:"snapshot"`       // the parent's snapshot that it is based on
 	Layer         LayerID           `json:"layer"`          // the active layer
-	Aside         *Aside            `json:"aside"`          // nil: not quarantined
+	Quarantine    *Quarantine       `json:"aside"`          // nil: not quarantined
 }
 
 // ID returns the image's number, which no other image of the directory ever has.
@@ -95,7 +95,7 @@ func (img *Image) info() ImageInfo {
 	info := ImageInfo{
 		ID: img.id, Name: a.names[0], Size: img.Size(), ObjectSize: img.objectSize, Version: img.Version(),
 		Names: slices.Sorted(slices.Values(a.names)), Features: slices.Clone(a.features),
-		Snapshots: len(a.snapshots), SnapshotLimit: a.limit, Metadata: len(a.metadata), Layer: l.id, Aside: a.quarantine,
+		Snapshots: len(a.snapshots), SnapshotLimit: a.limit, Metadata: len(a.metadata), Layer: l.id, Quarantine: a.quarantine,
 	}
 	info.Objects, info.UsedBytes = img.catalogue.usage(img, l)
 	if a.parent != nil {
@@ -226,7 +226,7 @@ func (img *Image) ObjectVersion(index uint64) events.Position {
 }
 
 // VisibleVersion is [Image.ObjectVersion] as readers see it: a staged entry counts, with its position.
-func (img *Image) ShownVersion(index uint64) events.Position {
+func (img *Image) VisibleVersion(index uint64) events.Position {
 	s := img.stripe(index)
 	s.mu.RLock()
 	defer s.mu.RUnlock()
@@ -302,7 +302,7 @@ type attributes struct {
 	// grafted is set if a commit or a restore has put the image on layers that were created for other images. Compaction
 	// does not copy those, as it would for a flattened clone.
 	grafted    bool
-	quarantine *Aside // nil if the image includes all applied entries
+	quarantine *Quarantine // nil if the image includes all applied entries
 }
 
 func (img *Image) currentAttributes() attributes {

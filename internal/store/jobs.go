@@ -13,7 +13,7 @@ import (
 const jobsMax = 1024
 
 // JobTransition locates the entry with which a job changed state. It is zero if that has not happened.
-type Turn struct {
+type JobTransition struct {
 	Position events.Position `json:"position"`
 	Time     events.Instant  `json:"time"`
 }
@@ -36,10 +36,10 @@ type Job struct {
 	Error  string           `json:"error"`
 	Done   uint64           `json:"done"` // bytes, once it is concluded
 
-	Created   Turn `json:"created"`
-	Stopped   Turn `json:"stopped"` // the last time that an error paused it
-	Ready     Turn `json:"ready"`
-	Concluded Turn `json:"concluded"`
+	Created   JobTransition `json:"created"`
+	Stopped   JobTransition `json:"stopped"` // the last time that an error paused it
+	Ready     JobTransition `json:"ready"`
+	Concluded JobTransition `json:"concluded"`
 }
 
 // ID returns the job's number.
@@ -65,16 +65,16 @@ func (j Job) State() events.JobState {
 }
 
 // Open reports whether the job is not concluded.
-func (j Job) Open() bool { return j.Concluded == Turn{} }
+func (j Job) Open() bool { return j.Concluded == JobTransition{} }
 
 // Mirrors reports whether the job makes a clone serve its parent's reads.
-func (j Job) Mirrors() bool { return j.Ready != Turn{} && j.Ending == "" }
+func (j Job) Mirrors() bool { return j.Ready != JobTransition{} && j.Ending == "" }
 
 // Restores reports whether the job is an unfinished restore, during which the directory is between two points in time.
 func (j Job) Restores() bool { return j.Open() && j.Intent.Type == events.JobRestore }
 
 // Involves reports whether the job involves an image. A restore involves all images.
-func (j Job) About(image events.ImageID) bool {
+func (j Job) Involves(image events.ImageID) bool {
 	return j.Intent.Type == events.JobRestore || j.Intent.Image == image || j.Parent == image
 }
 
@@ -257,7 +257,7 @@ func (js *Jobs) apply(fact events.Event, at stamp) error {
 		return js.restorePoints.apply(fact, at)
 	}
 	j, _ := js.Get(id)
-	transition := Turn{at.position, at.time}
+	transition := JobTransition{at.position, at.time}
 	var err error
 	switch e := fact.(type) {
 	case events.JobChanged:
@@ -284,7 +284,7 @@ func (js *Jobs) apply(fact events.Event, at stamp) error {
 
 // create adds a job. A restore first sets a restore point, with the job's number, for the state that it replaces.
 func (js *Jobs) create(e events.JobCreated, at stamp) error {
-	j, cat := Job{Intent: e, Created: Turn{at.position, at.time}}, js.catalogue
+	j, cat := Job{Intent: e, Created: JobTransition{at.position, at.time}}, js.catalogue
 	if e.Type == events.JobRestore {
 		if err := js.restorePoints.set(RestorePoint{}, at); err != nil {
 			return err
@@ -383,7 +383,7 @@ func (js *Jobs) checkDecision(j Job, e events.JobDecided) error {
 	for i, id := range e.Remove {
 		s := js.catalogue.snapshots[id]
 		switch {
-		case s == nil || !j.About(s.image.id) || slices.Contains(e.Remove[:i], id):
+		case s == nil || !j.Involves(s.image.id) || slices.Contains(e.Remove[:i], id):
 			return fault.New(fault.NotFound, "there is no snapshot %d: %w", id, ErrNotFound)
 		case clones[s] > 0:
 			return fault.New(fault.Busy, "snapshot %q has %d clones", s.name, clones[s])
@@ -447,15 +447,15 @@ func (cat *catalogue) copyImage(to, from *Image, at stamp) error {
 }
 
 // inheritedQuarantine returns the quarantine for the parent of a quarantined clone.
-func inheritedQuarantine(clone *Image, from events.Position, since events.Instant) Aside {
-	return Aside{From: from, Since: since, Cause: "the clone that was committed into it is not intact here: " + clone.quarantine.Cause}
+func inheritedQuarantine(clone *Image, from events.Position, since events.Instant) Quarantine {
+	return Quarantine{From: from, Since: since, Cause: "the clone that was committed into it is not intact here: " + clone.quarantine.Cause}
 }
 
 // inherit makes a clone replace its parent. The clone keeps serving the parent's remaining readers.
 func (cat *catalogue) inherit(clone, parent *Image, at stamp) {
 	was := parent.attributes
 	if slices.ContainsFunc(was.snapshots, (*Snapshot).lacksContent) {
-		clone.setQuarantine(Aside{From: at.position, Since: at.time, Absent: true, Cause: "its parent was not intact here: " + was.quarantine.Cause})
+		clone.setQuarantine(Quarantine{From: at.position, Since: at.time, Absent: true, Cause: "its parent was not intact here: " + was.quarantine.Cause})
 	}
 	clone.change(func(a *attributes) {
 		for _, name := range a.names {

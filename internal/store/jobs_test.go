@@ -79,11 +79,11 @@ func TestParentRolledBackToBeforeTheClonesSnapshotHasDiverged(t *testing.T) {
 	o := ownerOfClone(t)
 	a, c := imageNamed(t, o.r, "a"), imageNamed(t, o.r, "c")
 	o.write(events.SnapshotRolledBack{Image: 1, Snapshot: 2})
-	if _, differs := a.WrittenApart(c); differs {
+	if _, differs := a.DivergedFrom(c); differs {
 		t.Error("a parent that is its clone's snapshot differs")
 	}
 	o.write(events.SnapshotRolledBack{Image: 1, Snapshot: 1}, events.SnapshotRemoved{Image: 1, Snapshot: 1})
-	if _, differs := a.WrittenApart(c); !differs {
+	if _, differs := a.DivergedFrom(c); !differs {
 		t.Error("nothing but the parent shows s1, and a commit would not keep it")
 	}
 }
@@ -91,8 +91,8 @@ func TestParentRolledBackToBeforeTheClonesSnapshotHasDiverged(t *testing.T) {
 func TestParentOfAnAbsentCloneShowsNothingWhileReady(t *testing.T) {
 	o := ownerOfClone(t)
 	o.commitClone()
-	imageNamed(t, o.r, "c").setQuarantine(Aside{Absent: true, Cause: "lost"})
-	if err := imageNamed(t, o.r, "a").Shown(); !errors.Is(err, ErrAside) {
+	imageNamed(t, o.r, "c").setQuarantine(Quarantine{Absent: true, Cause: "lost"})
+	if err := imageNamed(t, o.r, "a").CheckContent(); !errors.Is(err, ErrQuarantined) {
 		t.Errorf("the parent is shown: %v", err)
 	}
 }
@@ -102,9 +102,9 @@ func TestParentThatCannotBeGivenItsCloneStandsStillAtReady(t *testing.T) {
 	job := o.commitClone()
 	ready := o.j.mark.Position
 	o.write(fillBlocks(2, 0, 1, 1))
-	imageNamed(t, o.r, "c").setQuarantine(Aside{From: o.j.mark.Position + 1, Cause: "full"})
+	imageNamed(t, o.r, "c").setQuarantine(Quarantine{From: o.j.mark.Position + 1, Cause: "full"})
 	o.log(events.JobDecided{Job: job, Ending: events.JobStopped})
-	if a := imageNamed(t, o.r, "a").Aside(); a == nil || a.From != ready+1 {
+	if a := imageNamed(t, o.r, "a").Quarantine(); a == nil || a.From != ready+1 {
 		t.Errorf("the parent is as of %v, and says %+v", ready, a)
 	}
 }
@@ -143,7 +143,7 @@ func readUntil(t *testing.T, of readable, clone *Image, since *Snapshot, begun f
 		_, changedErr := clone.Changed(since, 0, BlockSize, 1)
 		_, extentsErr := since.Extents(0, BlockSize)
 		_, _, _ = clone.Parent()
-		if err := errors.Join(readErr, changedErr, extentsErr, since.Shown()); err != nil || p[0] < last {
+		if err := errors.Join(readErr, changedErr, extentsErr, since.CheckContent()); err != nil || p[0] < last {
 			t.Errorf("read %d after %d: %v", p[0], last, err)
 			return
 		}

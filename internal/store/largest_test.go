@@ -169,10 +169,10 @@ func TestFirstSyncOfTooLargeAnImage(t *testing.T) {
 	for range 2 {
 		mustApply(t, follower, j.batch(fillBlocks(1, 7, 2, 5), fillBlocks(2, 6, 1, 6), fillBlocks(3, 0, 5, 7)))
 		mustCheckpoint(t, follower)
-		if quarantined := follower.AsideImages(); len(quarantined) != 1 || quarantined[0].Name != "a" || !quarantined[0].Absent {
+		if quarantined := follower.QuarantinedImages(); len(quarantined) != 1 || quarantined[0].Name != "a" || !quarantined[0].Absent {
 			t.Errorf("quarantined: %+v", quarantined)
 		}
-		if follower.Wants(2) || !follower.Wants(1) { // the layer of what was written to "a" since the snapshot, and what the clone shows
+		if follower.NeedsLayer(2) || !follower.NeedsLayer(1) { // the layer of what was written to "a" since the snapshot, and what the clone shows
 			t.Error("it wants what nobody can see, or not what somebody can")
 		}
 		for _, id := range []events.ImageID{2, 3} {

@@ -76,11 +76,13 @@ func (m *Markers) RecordSafe(mark events.Mark, sequence uint64) error {
 // RecordedSafe returns the last safe marker, which may be from before the store was opened. The mark has only a
 // position and a chain. Both results are zero without an intact marker. It must not be called concurrently with
 // [Markers.RecordSafe].
-func (m *Markers) NotedSafe() (mark events.Mark, sequence uint64) { return m.safeMark, m.safeSequence }
+func (m *Markers) RecordedSafe() (mark events.Mark, sequence uint64) {
+	return m.safeMark, m.safeSequence
+}
 
 // RecordDue durably records that no message after sequence is applied until the next call. Call it before applying the
 // messages up to sequence.
-func (m *Markers) NoteDue(sequence uint64) error {
+func (m *Markers) RecordDue(sequence uint64) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.storeDue(sequence, true)
@@ -90,7 +92,7 @@ func (m *Markers) NoteDue(sequence uint64) error {
 func (m *Markers) ClearDue() error { return m.changeDue(0, false) }
 
 // RecordedDue returns the last due marker, which may be from before the store was opened. ok is false without one.
-func (m *Markers) NotedDue() (sequence uint64, ok bool) {
+func (m *Markers) RecordedDue() (sequence uint64, ok bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.dueSequence, m.hasDue
@@ -137,7 +139,7 @@ func (m *Markers) reset(safe events.Mark, sequence uint64) error {
 // RecordDamage returns the number of the last resync request at the time when a store's metadata were first found
 // damaged. Later requests were made because of the damage. The first call durably records requested as that number. The
 // marker is removed with the folder.
-func NoteDamage(fsys vfs.FS, dir string, requested uint64) (seen uint64, err error) {
+func RecordDamage(fsys vfs.FS, dir string, requested uint64) (seen uint64, err error) {
 	f := markerFile{fs: fsys, dir: dir, name: damageName}
 	if err = f.create(); err == nil {
 		if whole, _ := f.read(&seen); !whole { // an unreadable marker is rewritten

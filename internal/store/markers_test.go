@@ -37,20 +37,20 @@ func TestNotesKeepTheirBytesAndSyncs(t *testing.T) {
 		ops = nil
 	}
 	damage := func(asked, want uint64) error {
-		seen, err := NoteDamage(fsys, dir, asked)
+		seen, err := RecordDamage(fsys, dir, asked)
 		if seen != want {
 			t.Errorf("the damage was seen at request %d, not %d", seen, want)
 		}
 		return err
 	}
 	mark := events.Mark{Position: 1<<32 | 2, Chain: 0xabcdef}
-	did(r.Notes().RecordSafe(mark, 3), "safe", "create safe, write safe", "03000000000000000200000001000000efcdab0000000000e2da0fb114156cba")
-	did(r.Notes().RecordSafe(mark, 4), "safe", "write safe", "04000000000000000200000001000000efcdab0000000000e45939a91ee00fde")
-	did(r.Notes().NoteDue(5), "due", "create due, write due, sync due, syncdir r", "05000000000000003d59c2d52d0bbe89")
-	did(r.Notes().NoteDue(6), "due", "write due, sync due", "06000000000000000349a011341eed9a")
-	did(r.ContinueBehind(7), "safe", "write due, sync due, write safe, sync safe", "07000000000000000200000001000000efcdab0000000000cdca4b5e088cbebc")
-	did(r.Notes().ClearDue(), "due", "write due, sync due", "00000000000000000000000000000000")
-	did(r.Notes().ClearDue(), "due", "", "00000000000000000000000000000000")
+	did(r.Markers().RecordSafe(mark, 3), "safe", "create safe, write safe", "03000000000000000200000001000000efcdab0000000000e2da0fb114156cba")
+	did(r.Markers().RecordSafe(mark, 4), "safe", "write safe", "04000000000000000200000001000000efcdab0000000000e45939a91ee00fde")
+	did(r.Markers().RecordDue(5), "due", "create due, write due, sync due, syncdir r", "05000000000000003d59c2d52d0bbe89")
+	did(r.Markers().RecordDue(6), "due", "write due, sync due", "06000000000000000349a011341eed9a")
+	did(r.ContinueAfter(7), "safe", "write due, sync due, write safe, sync safe", "07000000000000000200000001000000efcdab0000000000cdca4b5e088cbebc")
+	did(r.Markers().ClearDue(), "due", "write due, sync due", "00000000000000000000000000000000")
+	did(r.Markers().ClearDue(), "due", "", "00000000000000000000000000000000")
 	did(damage(8, 8), "damaged", "create damaged, read damaged, write damaged, sync damaged, syncdir r", "08000000000000004e24ac59698cb4f2")
 	did(damage(9, 8), "damaged", "create damaged, read damaged, syncdir r", "08000000000000004e24ac59698cb4f2")
 	if err := os.Truncate(filepath.Join(dir, "damaged"), 15); err != nil {
@@ -73,7 +73,7 @@ func TestDueNoteSurvivesPowerLoss(t *testing.T) {
 				t.Fatal(err)
 			}
 			opened := reopen(t, vfs.OS(), after)
-			if got, ok := opened.Notes().NotedDue(); got != want || ok != noted {
+			if got, ok := opened.Markers().RecordedDue(); got != want || ok != noted {
 				t.Fatalf("seed %d: after power loss %d, %v; want %d, %v", seed, got, ok, want, noted)
 			}
 			if err := opened.Close(); err != nil {
@@ -82,20 +82,20 @@ func TestDueNoteSurvivesPowerLoss(t *testing.T) {
 		}
 		cut(0, false)
 		for _, sequence := range []uint64{0, 7, 1 << 40} {
-			if err := r.Notes().NoteDue(sequence); err != nil {
+			if err := r.Markers().RecordDue(sequence); err != nil {
 				t.Fatal(err)
 			}
 			cut(sequence, true)
 		}
-		if err := r.ContinueBehind(3); err != nil {
+		if err := r.ContinueAfter(3); err != nil {
 			t.Fatal(err)
 		}
 		cut(3, true)
-		if err := r.Notes().ClearDue(); err != nil {
+		if err := r.Markers().ClearDue(); err != nil {
 			t.Fatal(err)
 		}
 		cut(0, false)
-		if err := r.ContinueBehind(4); err != nil {
+		if err := r.ContinueAfter(4); err != nil {
 			t.Fatal(err)
 		}
 		cut(0, false)
@@ -105,7 +105,7 @@ func TestDueNoteSurvivesPowerLoss(t *testing.T) {
 func TestDamagedDueNoteIsNone(t *testing.T) {
 	dir := filepath.Join(memDir(t), "r")
 	r := create1(t, vfs.OS(), dir)
-	if err := r.Notes().NoteDue(7); err != nil {
+	if err := r.Markers().RecordDue(7); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := r.markers.due.file.WriteAt([]byte{8}, 0); err != nil {
@@ -114,7 +114,7 @@ func TestDamagedDueNoteIsNone(t *testing.T) {
 	if err := r.Close(); err != nil {
 		t.Fatal(err)
 	}
-	if got, ok := reopen(t, vfs.OS(), dir).Notes().NotedDue(); ok {
+	if got, ok := reopen(t, vfs.OS(), dir).Markers().RecordedDue(); ok {
 		t.Errorf("a damaged note of %d counts", got)
 	}
 }
@@ -130,7 +130,7 @@ func TestSafeNoteDoesNotOutliveItsJournal(t *testing.T) {
 			}
 			return r.JournalReplaced()
 		},
-		"given up": func(r *Store, _ events.Mark) error { return r.ContinueBehind(0) },
+		"given up": func(r *Store, _ events.Mark) error { return r.ContinueAfter(0) },
 	}
 	for name, giveUp := range give {
 		t.Run(name, func(t *testing.T) {
@@ -154,7 +154,7 @@ func noteGoesWithItsJournal(t *testing.T, seed uint64, always bool, giveUp func(
 		opened := reopen(t, vfs.OS(), after)
 		_, seq := opened.Committed()
 		again := opened.NewJournal() || !done && !always // or it is asked for again
-		if _, noted := opened.Notes().NotedSafe(); noted > seq && !again {
+		if _, noted := opened.Markers().RecordedSafe(); noted > seq && !again {
 			t.Fatalf("seed %d: the journal goes on behind message %d, and message %d is noted", seed, seq, noted)
 		}
 		if err := opened.Close(); err != nil {
@@ -174,7 +174,7 @@ func noteGoesWithItsJournal(t *testing.T, seed uint64, always bool, giveUp func(
 		t.Fatal(err)
 	}
 	mustCheckpoint(t, r)
-	if err := r.Notes().RecordSafe(j.mark, 100); err != nil {
+	if err := r.Markers().RecordSafe(j.mark, 100); err != nil {
 		t.Fatal(err)
 	}
 	if err := r.markers.safe.file.Sync(); err != nil { // the kernel has written it back by itself

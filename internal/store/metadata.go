@@ -88,7 +88,7 @@ func openBolt(path string) (*metadata, error) {
 			Timeout: lockTimeout, FreelistType: bbolt.FreelistMapType, NoStatistics: true,
 			OpenFile: func(name string, flag int, mode os.FileMode) (f *os.File, err error) {
 				file, err = os.OpenFile(name, flag, mode)
-				return file, vfs.Scarce(err)
+				return file, vfs.ExplainFileLimit(err)
 			},
 		})
 		return err
@@ -239,7 +239,7 @@ type commit struct {
 	goneOperations []events.Position
 	goneTags       []events.Tag
 	newJournal     bool
-	quarantined    []AsideImage
+	quarantined    []QuarantinedImage
 	trash          []byte                // the encoded record; nil: unchanged
 	jobsAndPoints  func(*bbolt.Tx) error // stores jobs and restore points; nil: unchanged
 	clients        func(*bbolt.Tx) error // the same for the client table
@@ -467,7 +467,7 @@ type pageFile struct {
 func checkPages(path string) error {
 	file, err := os.Open(path)
 	if err != nil {
-		return fmt.Errorf("open metadata: %w", vfs.Scarce(err))
+		return fmt.Errorf("open metadata: %w", vfs.ExplainFileLimit(err))
 	}
 	defer func() { _ = file.Close() }() // it was only read
 	info, err := file.Stat()
@@ -495,7 +495,7 @@ func confirmDamage(path string, err error) error {
 		_ = file.Close() // it was only read
 	}
 	if failed != nil {
-		return fmt.Errorf("read metadata: %w", vfs.Scarce(failed))
+		return fmt.Errorf("read metadata: %w", vfs.ExplainFileLimit(failed))
 	}
 	return err
 }

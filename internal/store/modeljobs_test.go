@@ -146,7 +146,7 @@ func (m *model) jobsAndPointsDiffer(r *Store) error {
 	}) {
 		return fmt.Errorf("the jobs %+v where the model has %+v", got, m.jobs)
 	}
-	_, points, _ := r.Past().Points()
+	_, points, _ := r.RestorePoints().Points()
 	for _, point := range points {
 		if err := m.points[point.Position].pointDiffers(r, point); err != nil {
 			return fmt.Errorf("restore point %v: %w", point.Position, err)

@@ -64,7 +64,7 @@ func AppendDigests(digests, blocks []byte) []byte {
 
 // OmitKnown removes the blocks that the receiver already has, and marks them in Same. have marks the receiver's blocks,
 // like Blocks, and digests holds their digests in order.
-func (c *ObjectCopy) LeaveOut(have []uint64, digests []byte) {
+func (c *ObjectCopy) OmitKnown(have []uint64, digests []byte) {
 	if len(have) != len(c.Blocks) {
 		return
 	}
@@ -99,7 +99,7 @@ func (c *ObjectCopy) LeaveOut(have []uint64, digests []byte) {
 
 // RestoreOmitted fills in the omitted blocks from the receiver's own copy. It fails with [fault.Corrupt] if that lacks
 // one of them.
-func (c *ObjectCopy) PutBack(from ObjectCopy) error {
+func (c *ObjectCopy) RestoreOmitted(from ObjectCopy) error {
 	if c.Same == nil {
 		return nil
 	}

@@ -399,6 +399,6 @@ func peek(fsys vfs.FS, dir string) (s Summary, err error) {
 	}
 	notes := newMarkers(fsys, dir)
 	err = notes.load()
-	s.Safe, s.SafeSequence = notes.NotedSafe()
+	s.Safe, s.SafeSequence = notes.RecordedSafe()
 	return s, errors.Join(err, notes.close())
 }

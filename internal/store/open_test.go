@@ -200,7 +200,7 @@ func TestTrashThatCannotBeSavedIsNotErased(t *testing.T) {
 	r := keeping(t)
 	j, dir := oneRemoved(t, r), r.dir
 	mustCheckpoint(t, r)
-	fresh := create1(t, vfs.OS(), Beside(dir))
+	fresh := create1(t, vfs.OS(), StagingDir(dir))
 	if err := replay(fresh, j.messages); err != nil {
 		t.Fatal(err)
 	}

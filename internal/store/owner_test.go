@@ -186,7 +186,7 @@ func (o *owner) advanceJob(job modelJob) {
 		}
 	case job.intent.Type == events.JobCommit:
 		plan, _ := o.r.Compactor().PlanCommit(job.intent.Image, job.intent.Top, job.intent.Base, false)
-		for _, s := range plan.Going {
+		for _, s := range plan.Removed {
 			decided.Remove = append(decided.Remove, s.ID)
 		}
 	}
@@ -198,7 +198,7 @@ func (o *owner) advanceJob(job modelJob) {
 // ready returns the entry that makes an active commit ready, and demands that it loses nothing of the parent.
 func (o *owner) ready(job modelJob) events.Event {
 	e, now := events.JobBecameReady{Job: job.id}, o.j.now
-	if _, differs := o.r.catalogue.images[job.parent].WrittenApart(o.r.catalogue.images[job.intent.Image]); differs {
+	if _, differs := o.r.catalogue.images[job.parent].DivergedFrom(o.r.catalogue.images[job.intent.Image]); differs {
 		e.Keep, e.Snapshot = fmt.Sprint("kept", now.nextSnapshot), now.nextSnapshot
 		return e
 	}
@@ -214,7 +214,7 @@ func (o *owner) ready(job modelJob) events.Event {
 
 // moment returns a random position that a copy can go back to, and the restore point before it.
 func (o *owner) moment(r *Store) (from, until events.Position, ok bool) {
-	_, points, _ := r.Past().Points()
+	_, points, _ := r.RestorePoints().Points()
 	if len(points) == 0 {
 		return 0, 0, false
 	}
@@ -256,7 +256,7 @@ func (o *owner) fork(r *Store, dir string, from, until events.Position) (*Fork, 
 	for _, m := range o.j.messages {
 		o.must(f.Replay(m))
 	}
-	o.must(f.Arrive())
+	o.must(f.FinishReplay())
 	want := o.j.at(o.first, until).forked(until)
 	if err := want.differs(f.store); err != nil {
 		o.t.Fatalf("the fork from %v at %v: %v", from, until, err)
@@ -329,7 +329,7 @@ func workLikeJobs(t *testing.T, r *Store, rng *rand.Rand) (err error) {
 	}
 	img, _ := r.Image(anyOf(rng, images).ID)
 	snapshots, index := img.Snapshots(), uint64(0)
-	_, _, _ = c.ToMerge(img.id), c.ToPull(img.id), r.Past().Bytes()
+	_, _, _ = c.ToMerge(img.id), c.ToPull(img.id), r.RestorePoints().Bytes()
 	roll := rng.IntN(3)
 	if rng.IntN(4) == 0 {
 		c.AbandonPull(img.id)

@@ -122,7 +122,7 @@ func (p *progress) inHistory(end events.Mark) bool {
 
 func (p *progress) applyTag(t *events.TagClaimed) error {
 	if t.Tag > p.reach.Tag() && t.Predecessor.Position < p.reach {
-		return p.core.fail(fmt.Errorf("tag %d continues %v, and objects were copied as of %v: %w", t.Tag, t.Predecessor.Position, p.reach, ErrAstray))
+		return p.core.fail(fmt.Errorf("tag %d continues %v, and objects were copied as of %v: %w", t.Tag, t.Predecessor.Position, p.reach, ErrSyncDiverged))
 	}
 	if _, mark := t.Encode(t.Mark.Time); !mark.Same(t.Mark) {
 		return corrupt("tag %d: its chain is %v where its content gives %v", t.Tag, t.Mark.Chain, mark.Chain)

@@ -16,14 +16,14 @@ import (
 )
 
 // Quarantine returns why the image is quarantined, or nil if it is not.
-func (img *Image) Aside() *Aside { return img.currentAttributes().quarantine }
+func (img *Image) Quarantine() *Quarantine { return img.currentAttributes().quarantine }
 
 // ErrQuarantined is returned for a request that a quarantined image cannot serve.
-var ErrAside = errors.New("it is quarantined here")
+var ErrQuarantined = errors.New("it is quarantined here")
 
 // setQuarantine stops applying changes to an image. An image that is already quarantined keeps its first cause, but can
 // become absent. applying is held.
-func (img *Image) setQuarantine(a Aside) {
+func (img *Image) setQuarantine(a Quarantine) {
 	a.Cause = strings.ToValidUTF8(a.Cause[:min(len(a.Cause), causeMax)], "")
 	if before := img.quarantine; before != nil {
 		absent := before.Absent || a.Absent
@@ -34,7 +34,7 @@ func (img *Image) setQuarantine(a Aside) {
 }
 
 // quarantineDependents quarantines, as absent, every image that depends on a damaged layer. applying is held.
-func (cat *catalogue) quarantineDependents(bad *layer, a Aside) {
+func (cat *catalogue) quarantineDependents(bad *layer, a Quarantine) {
 	a.Absent = true
 	cat.restorePoints.markPartial()
 	for _, img := range cat.images {
@@ -57,20 +57,20 @@ func (s *Snapshot) lacksContent() bool {
 }
 
 // CheckContent returns an error if the snapshot has no content here, because it was taken of a quarantined image.
-func (s *Snapshot) Shown() error {
+func (s *Snapshot) CheckContent() error {
 	s.catalogue.core.mu.RLock()
 	a := s.image.quarantine
 	s.catalogue.core.mu.RUnlock()
 	if a == nil || !a.Absent && s.position < a.From {
 		return nil
 	}
-	return fault.New(fault.NotReady, "snapshot %q has no content here: its image lacks what was written from %v on: %w: %s", s.Name(), a.From, ErrAside, a.Cause)
+	return fault.New(fault.NotReady, "snapshot %q has no content here: its image lacks what was written from %v on: %w: %s", s.Name(), a.From, ErrQuarantined, a.Cause)
 }
 
 // CheckContent returns an error if this store has none of the image's content.
-func (img *Image) Shown() error {
-	if a := img.readTarget().Aside(); a != nil && a.Absent {
-		return fault.New(fault.NotReady, "image %q has no content here: %w: %s", img.Name(), ErrAside, a.Cause)
+func (img *Image) CheckContent() error {
+	if a := img.readTarget().Quarantine(); a != nil && a.Absent {
+		return fault.New(fault.NotReady, "image %q has no content here: %w: %s", img.Name(), ErrQuarantined, a.Cause)
 	}
 	return nil
 }
@@ -91,23 +91,23 @@ func (cat *catalogue) loadQuarantine(tx *bbolt.Tx) error {
 	}
 	for _, a := range all {
 		if img := cat.images[a.ID]; img != nil {
-			img.quarantine = &a.Aside
+			img.quarantine = &a.Quarantine
 		}
 	}
 	return nil
 }
 
 // quarantinedImages is [Store.QuarantinedImages].
-func (cat *catalogue) quarantinedImages() []AsideImage {
+func (cat *catalogue) quarantinedImages() []QuarantinedImage {
 	cat.core.mu.RLock()
 	defer cat.core.mu.RUnlock()
-	var all []AsideImage
+	var all []QuarantinedImage
 	for _, img := range cat.images {
 		if a := img.attributes.quarantine; a != nil {
-			all = append(all, AsideImage{img.id, img.names[0], *a})
+			all = append(all, QuarantinedImage{img.id, img.names[0], *a})
 		}
 	}
-	slices.SortFunc(all, func(a, b AsideImage) int { return cmp.Compare(a.ID, b.ID) })
+	slices.SortFunc(all, func(a, b QuarantinedImage) int { return cmp.Compare(a.ID, b.ID) })
 	return all
 }
 
@@ -120,7 +120,7 @@ func (cat *catalogue) quarantineFailed(files map[uint32]fileFailure) {
 			continue
 		}
 		applied := cat.progress.applied
-		a := Aside{From: applied.Position + 1, Since: applied.Time, Cause: fmt.Sprintf("its file could not be synced: %s", u.cause)}
+		a := Quarantine{From: applied.Position + 1, Since: applied.Time, Cause: fmt.Sprintf("its file could not be synced: %s", u.cause)}
 		if img := cat.images[l.owner]; img != nil && img.active == l {
 			img.setQuarantine(a)
 		} else {

@@ -106,7 +106,7 @@ func TestImagesAreQuarantined(t *testing.T) {
 					}
 					j.checkQuarantine(t, r, j.states[end-1])
 				}
-				seen.Add(int64(len(r.AsideImages())))
+				seen.Add(int64(len(r.QuarantinedImages())))
 			}
 		})
 	}
@@ -123,21 +123,21 @@ func (j *journal) checkQuarantine(t *testing.T, r *Store, now *model) {
 		if !ok || !slices.Equal(img.names, want.names) || img.Version() != want.version {
 			t.Fatalf("image %d at %v: %v", id, r.Applied().Position, ok)
 		}
-		a := img.Aside()
+		a := img.Quarantine()
 		if a != nil {
 			want = j.before(a.From).images[id]
 		}
 		if a == nil || !a.Absent {
 			checkShown(t, fmt.Sprintf("image %d at %v, aside %+v", id, r.Applied().Position, a), img, img.Size(), want.size, want.data)
-		} else if img.Shown() == nil {
+		} else if img.CheckContent() == nil {
 			t.Fatalf("absent image %d is shown", id)
 		}
 		for _, s := range now.images[id].snapshots {
 			got := r.catalogue.snapshots[s.id]
-			if got.Shown() == nil {
+			if got.CheckContent() == nil {
 				checkShown(t, fmt.Sprintf("snapshot %d of image %d", s.id, id), got, got.Size(), s.size, s.data)
 			} else if a == nil || s.at < a.From && !a.Absent {
-				t.Fatalf("snapshot %d of image %d is not shown: %v", s.id, id, got.Shown())
+				t.Fatalf("snapshot %d of image %d is not shown: %v", s.id, id, got.CheckContent())
 			}
 		}
 	}
@@ -235,7 +235,7 @@ func TestAFileThatFailsForGood(t *testing.T) {
 			r = reopen(t, fsys, dir)
 			for id, want := range j.now.images {
 				img, _ := r.Image(id)
-				if a := img.Aside(); (a != nil) != (c.quarantined && id == 1) {
+				if a := img.Quarantine(); (a != nil) != (c.quarantined && id == 1) {
 					t.Errorf("image %d: %+v", id, a)
 				} else if a == nil {
 					checkShown(t, img.Name(), img, img.Size(), want.size, want.data)

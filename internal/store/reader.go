@@ -310,7 +310,7 @@ type Fingerprint struct {
 
 // FingerprintObject describes one object of a layer, as [Reader.CopyObject] would copy it. It fails with [ErrNotFound]
 // for an unknown layer. An object that the layer does not have has version zero.
-func (r *Reader) ImprintObject(id LayerID, index uint64) (Fingerprint, error) {
+func (r *Reader) FingerprintObject(id LayerID, index uint64) (Fingerprint, error) {
 	var out Fingerprint
 	ok, err := r.withObject(id, index, func(l *layer, o *object) error {
 		if o != nil {
@@ -343,7 +343,7 @@ func (t *table) digest(o *object) Digest {
 // without versions. If there is no such layer with that object size, it uses the image's active layer, and without that
 // it returns no blocks. Data reuses buf if it is large enough. The result is suitable for comparing digests in any
 // state of the store.
-func (r *Reader) ShownObject(like LayerRecord, index uint64, buf []byte) (ObjectCopy, error) {
+func (r *Reader) VisibleObject(like LayerRecord, index uint64, buf []byte) (ObjectCopy, error) {
 	out := ObjectCopy{Data: buf[:0]}
 	id, ok := r.layerLike(like)
 	if !ok {
@@ -417,7 +417,7 @@ func (r *Reader) Unreadable() []Unreadable {
 
 // RetryUnreadable rereads the unreadable ranges, and forgets those that are readable again or no longer in use. It
 // holds no lock while it reads, because a failing disk may be slow to return an error.
-func (r *Reader) ReadAgain() {
+func (r *Reader) RetryUnreadable() {
 	r.bad.mu.Lock()
 	places := make([]badPlace, 0, len(r.bad.places))
 	for place := range r.bad.places {
@@ -458,7 +458,7 @@ func (r *Reader) readable(p badPlace) bool {
 }
 
 // OnReadError sets a function to be called after each failed read of the store's files. It must not block.
-func (r *Reader) WhenUnreadable(f func()) {
+func (r *Reader) OnReadError(f func()) {
 	r.bad.mu.Lock()
 	defer r.bad.mu.Unlock()
 	r.bad.onError = f

@@ -121,7 +121,7 @@ func (o *Operation) UnmarshalJSON(b []byte) error {
 const causeMax = 512
 
 // Quarantine describes why an image is quarantined, and which content it still has. See the package comment.
-type Aside struct {
+type Quarantine struct {
 	// From is the first entry that the image lacks. It includes everything before that, and possibly parts of the next
 	// writes, like a disk that lost power there.
 	From  events.Position `json:"from"`
@@ -132,10 +132,10 @@ type Aside struct {
 }
 
 // QuarantinedImage is an image with its quarantine.
-type AsideImage struct {
+type QuarantinedImage struct {
 	ID   events.ImageID `json:"id"`
 	Name string         `json:"name"`
-	Aside
+	Quarantine
 }
 
 // resync is a store's record of resync requests.

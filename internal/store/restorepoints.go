@@ -291,7 +291,7 @@ func (p *RestorePoints) Bytes() uint64 {
 
 // RetainsGarbage reports whether a restore point retains a removed snapshot, or a layer that no image or snapshot uses
 // any more.
-func (p *RestorePoints) Outlived(point *RestorePoint) bool {
+func (p *RestorePoints) RetainsGarbage(point *RestorePoint) bool {
 	p.core.applying.Lock()
 	defer p.core.applying.Unlock()
 	live := p.catalogue.live()

@@ -32,11 +32,11 @@ func TestCopyThatDroppedTheRestorePointCannotFollowARestore(t *testing.T) {
 	follower := create1(t, vfs.OS(), newDir(t))
 	copyAll(t, o.r, follower)
 	release := follower.Compactor().PinLayers()
-	if err := follower.Past().Drop([]events.Position{point}); fault.CodeOf(err) != fault.NotReady {
+	if err := follower.RestorePoints().Drop([]events.Position{point}); fault.CodeOf(err) != fault.NotReady {
 		t.Errorf("a point goes while its layers are copied: %v", err)
 	}
 	release()
-	o.must(follower.Past().Drop([]events.Position{point}))
+	o.must(follower.RestorePoints().Drop([]events.Position{point}))
 	o.restoreTo(point, point)
 	if err := replay(follower, o.j.messages); !errors.Is(err, ErrNoRestorePoint) {
 		t.Error(err)
@@ -53,7 +53,7 @@ func TestNoForkInTheMiddleOfARestore(t *testing.T) {
 	for _, m := range o.j.messages {
 		o.must(f.Replay(m))
 	}
-	if err := f.Arrive(); fault.CodeOf(err) != fault.NotFound {
+	if err := f.FinishReplay(); fault.CodeOf(err) != fault.NotFound {
 		t.Error(err)
 	}
 	o.must(f.Discard())
@@ -138,7 +138,7 @@ func TestForksAreMadeWhileTheSourceGoesOn(t *testing.T) {
 			go func() {
 				f, err := o.r.Fork(dir, testIdentity(), at, at)
 				if err == nil {
-					err = errors.Join(f.Arrive(), want.differs(f.store), f.Discard())
+					err = errors.Join(f.FinishReplay(), want.differs(f.store), f.Discard())
 				}
 				forked <- err
 			}()
@@ -195,15 +195,15 @@ func (o *owner) cloned(r *Store) *owner {
 	}
 	dir := newDir(o.t)
 	f, want := o.fork(r, dir, from, until)
-	o.must(f.Settle(o.t.Context(), 1))
+	o.must(f.Install(o.t.Context(), 1))
 	o.must(f.Discard())
 	return newOwner(o.t, o.rng, reopen(o.t, r.files.FS, dir), want)
 }
 
 // dropLocally has a copy give up one of its restore points.
 func (o *owner) dropLocally(r *Store) {
-	if point := r.Past().Find(func(p *RestorePoint) bool { return p.Name == "" && o.rng.IntN(2) == 0 }); point != nil {
-		if err := r.Past().Drop([]events.Position{point.Position}); err != nil && fault.CodeOf(err) != fault.NotReady {
+	if point := r.RestorePoints().Find(func(p *RestorePoint) bool { return p.Name == "" && o.rng.IntN(2) == 0 }); point != nil {
+		if err := r.RestorePoints().Drop([]events.Position{point.Position}); err != nil && fault.CodeOf(err) != fault.NotReady {
 			o.t.Fatal(err)
 		}
 		mustCheckpoint(o.t, r)
@@ -262,7 +262,7 @@ func TestClonedDirectoriesEqualTheirModels(t *testing.T) {
 	eachSeed(t, 32, func(t *testing.T, seed uint64, rng *rand.Rand) {
 		r := create1(t, vfs.NewLimited(guardingLinks(t), largestFile(seed+1)), newDir(t))
 		all := []*owner{newOwner(t, rng, r, newModel())}
-		all[0].must(r.Trash().KeepRemoved(time.Duration(seed%2) * time.Hour))
+		all[0].must(r.Trash().SetRetention(time.Duration(seed%2) * time.Hour))
 		for range 200 {
 			i := rng.IntN(len(all))
 			o := all[i]
@@ -353,7 +353,7 @@ func TestFollowersOfJobsAndRestoresEqualTheirSource(t *testing.T) {
 		}
 		for range 2 {
 			follower, dropped := o.synced(), false
-			o.must(follower.Trash().KeepRemoved(time.Duration(rng.IntN(2)) * time.Hour))
+			o.must(follower.Trash().SetRetention(time.Duration(rng.IntN(2)) * time.Hour))
 			for round := 0; round < 4; round++ {
 				if !o.follow(follower) {
 					if !dropped {
@@ -387,7 +387,7 @@ func TestPowerCutsDuringJobsAndRestoresLoseNothing(t *testing.T) {
 	eachSeed(t, 8, func(t *testing.T, seed uint64, rng *rand.Rand) {
 		o := ownedHistory(t, rng, 60)
 		r := create1(t, vfs.OS(), newDir(t))
-		o.must(errors.Join(r.Trash().KeepRemoved(time.Duration(seed%2)*time.Hour), r.Close()))
+		o.must(errors.Join(r.Trash().SetRetention(time.Duration(seed%2)*time.Hour), r.Close()))
 		crashAndReplay(t, rng, o.j, r.dir, func(fsys vfs.FS) vfs.FS { return fsys }, 2)
 	})
 }
@@ -412,7 +412,7 @@ func TestPowerCutAsAForkSettlesLeavesBothWhole(t *testing.T) {
 		o.try(events.RestorePointSet{})
 		from, until, _ := o.moment(o.r)
 		f, want := o.fork(o.r, dir, from, until)
-		o.must(f.Settle(t.Context(), 1))
+		o.must(f.Install(t.Context(), 1))
 		want.check(t, reopen(t, vfs.OS(), ForkDir(filepath.Join(cut, "clone"))))
 		o.r = reopen(t, vfs.OS(), filepath.Join(cut, "source"))
 		o.apply()
@@ -428,7 +428,7 @@ func TestImagesQuarantinedDuringJobsAndRestoresShowNothingWrong(t *testing.T) {
 		for end := 0; end < len(o.j.messages); {
 			end = stepEnd(o.j.messages, end, 1+rng.IntN(6))
 			err := replay(r, o.j.messages[:end])
-			if errors.Is(err, ErrNoRestorePoint) && r.Past().Find(func(p *RestorePoint) bool { return p.Partial }) != nil {
+			if errors.Is(err, ErrNoRestorePoint) && r.RestorePoints().Find(func(p *RestorePoint) bool { return p.Partial }) != nil {
 				return
 			}
 			o.must(err)
@@ -439,13 +439,13 @@ func TestImagesQuarantinedDuringJobsAndRestoresShowNothingWrong(t *testing.T) {
 			now := o.j.states[end-1]
 			o.must(now.jobsAndPointsDiffer(r))
 			for id, want := range now.images {
-				if img, shown := r.catalogue.images[id], now.shownFor(id); img.Aside() == nil && img.readTarget().Aside() == nil {
+				if img, shown := r.catalogue.images[id], now.shownFor(id); img.Quarantine() == nil && img.readTarget().Quarantine() == nil {
 					checkShown(t, "image "+want.names[0], img, img.Size(), shown.size, shown.data)
-				} else if img.readTarget().Shown() != nil && img.Shown() == nil {
+				} else if img.readTarget().CheckContent() != nil && img.CheckContent() == nil {
 					t.Fatalf("image %d shows a clone that has no content", id)
 				}
 				for _, s := range want.snapshots {
-					if got := r.catalogue.snapshots[s.id]; got.Shown() == nil {
+					if got := r.catalogue.snapshots[s.id]; got.CheckContent() == nil {
 						checkShown(t, "snapshot "+s.name, got, got.Size(), s.size, s.data)
 					}
 				}

@@ -22,14 +22,14 @@ const (
 )
 
 // StagingDir returns the folder in which a copy is prepared to replace the store in dir.
-func Beside(dir string) string { return dir + stagingSuffix }
+func StagingDir(dir string) string { return dir + stagingSuffix }
 
 // LocalDir returns the folder of the store that holds the content of the local images of the store in dir.
-func Local(dir string) string { return dir + ".local" }
+func LocalDir(dir string) string { return dir + ".local" }
 
 // RefusedDir returns the folder in which the store in dir is retained after it is replaced. name distinguishes it from
 // other retained copies.
-func Refused(dir, name string) string { return dir + refusedSuffix + name }
+func RefusedDir(dir, name string) string { return dir + refusedSuffix + name }
 
 // IsRefused reports whether a folder name comes from [RefusedDir].
 func IsRefused(name string) bool { return strings.Contains(name, refusedSuffix) }
@@ -63,7 +63,7 @@ func (st *Store) SetResynced(number uint64) error {
 // resync request number. [Replace] then does the replacing. The copy needs a new journal, which begins at its mark
 // ([Store.NewJournal]). The old copy is retained under the name keep, or destroyed if that is empty. It fails with
 // [ErrSyncing] if this copy is not consistent.
-func (st *Store) TakePlace(number uint64, keep string) error {
+func (st *Store) BecomeReplacement(number uint64, keep string) error {
 	if err := st.progress.becomeReplacement(number, keep); err != nil {
 		return fmt.Errorf("replace another copy: %w", err)
 	}
@@ -91,7 +91,7 @@ func Replace(fsys vfs.FS, dir string) (done bool, err error) {
 // replace the store in dir, it prepares both. A corrupt staging copy is ignored while the store in dir exists, because
 // no replacement has begun then.
 func prepareReplacement(fsys vfs.FS, dir string) (resync, error) {
-	st, err := Open(fsys, Beside(dir))
+	st, err := Open(fsys, StagingDir(dir))
 	if errors.Is(err, ErrNotFound) {
 		return resync{}, nil
 	}
@@ -117,7 +117,7 @@ func replace(fsys vfs.FS, dir, keep string) error {
 	}
 	switch {
 	case there && keep != "":
-		err = fsys.Rename(dir, Refused(dir, keep))
+		err = fsys.Rename(dir, RefusedDir(dir, keep))
 		if err == nil { // the rename must be durable before the staging copy takes the name
 			err = fsys.SyncDir(filepath.Dir(dir))
 		}
@@ -127,17 +127,17 @@ func replace(fsys vfs.FS, dir, keep string) error {
 	if err != nil {
 		return err
 	}
-	if err := fsys.Rename(Beside(dir), dir); err != nil {
+	if err := fsys.Rename(StagingDir(dir), dir); err != nil {
 		return err
 	}
 	return fsys.SyncDir(filepath.Dir(dir))
 }
 
 // DropStaging destroys dir's staging copy, if there is one.
-func Drop(fsys vfs.FS, dir string) error { return destroyAny(fsys, Beside(dir)) }
+func DropStaging(fsys vfs.FS, dir string) error { return destroyAny(fsys, StagingDir(dir)) }
 
 // DropLocal destroys the store of dir's local images, if there is one.
-func DropLocal(fsys vfs.FS, dir string) error { return destroyAny(fsys, Local(dir)) }
+func DropLocal(fsys vfs.FS, dir string) error { return destroyAny(fsys, LocalDir(dir)) }
 
 func destroyAny(fsys vfs.FS, dir string) error {
 	err := Destroy(fsys, dir)
@@ -176,13 +176,13 @@ func Retire(fsys vfs.FS, dir, keep string) (err error) {
 	if err != nil {
 		return err
 	}
-	return errors.Join(Drop(fsys, dir), DropLocal(fsys, dir), DropFork(fsys, dir))
+	return errors.Join(DropStaging(fsys, dir), DropLocal(fsys, dir), DropFork(fsys, dir))
 }
 
 // DropAll destroys all sibling stores of dir: the staging copy, the store of local images, a fork, and retained copies.
 func DropAll(fsys vfs.FS, dir string) error {
 	folders, err := RefusedFolders(fsys, dir)
-	errs := []error{err, Drop(fsys, dir), DropLocal(fsys, dir), DropFork(fsys, dir)}
+	errs := []error{err, DropStaging(fsys, dir), DropLocal(fsys, dir), DropFork(fsys, dir)}
 	for _, folder := range folders {
 		errs = append(errs, Destroy(fsys, folder))
 	}
@@ -191,7 +191,7 @@ func DropAll(fsys vfs.FS, dir string) error {
 
 // BecomeReplacementInJournal is [Store.BecomeReplacement] for a copy that continues in the journal that it has
 // followed. The old copy is retained under the name keep, or destroyed if that is empty.
-func (st *Store) TakePlaceInJournal(keep string) error {
+func (st *Store) BecomeReplacementInJournal(keep string) error {
 	st.core.applying.Lock()
 	consistent := st.progress.consistent()
 	if consistent {
@@ -221,9 +221,9 @@ func preserveTrash(fsys vfs.FS, dir string, fresh *Store) error {
 	} else if err != nil {
 		return nil //nolint:nilerr // see above
 	}
-	keep := old.trash.KeepsRemoved()
-	if keep > 0 && fresh.trash.KeepsRemoved() == 0 {
-		_ = fresh.trash.KeepRemoved(keep) // if the disk is full, the host sets it again later
+	keep := old.trash.Retention()
+	if keep > 0 && fresh.trash.Retention() == 0 {
+		_ = fresh.trash.SetRetention(keep) // if the disk is full, the host sets it again later
 	}
 	left := false
 	if fresh.progress.resync.keep == "" && (keep > 0 || old.trash.Any()) {
@@ -243,12 +243,12 @@ func preserveTrash(fsys vfs.FS, dir string, fresh *Store) error {
 // moveToRefused renames a store to an unused [RefusedDir] name.
 func moveToRefused(fsys vfs.FS, dir, name string) error {
 	for n, free := 1, name; ; n++ {
-		there, err := fsys.Exists(Refused(dir, free))
+		there, err := fsys.Exists(RefusedDir(dir, free))
 		if err != nil {
 			return err
 		}
 		if !there {
-			if err := fsys.Rename(dir, Refused(dir, free)); err != nil {
+			if err := fsys.Rename(dir, RefusedDir(dir, free)); err != nil {
 				return err
 			}
 			return fsys.SyncDir(filepath.Dir(dir))

@@ -37,14 +37,14 @@ func twoCopies(t *testing.T) (dir string, old, fresh events.Mark) {
 		}
 		return r.Applied()
 	}
-	return dir, fill(dir, 1), fill(Beside(dir), 2)
+	return dir, fill(dir, 1), fill(StagingDir(dir), 2)
 }
 
 // takesPlace decides that the copy beside takes the place.
 func takesPlace(t *testing.T, dir, keep string) {
 	t.Helper()
-	r := reopen(t, vfs.OS(), Beside(dir))
-	if err := errors.Join(r.TakePlace(3, keep), r.Close()); err != nil {
+	r := reopen(t, vfs.OS(), StagingDir(dir))
+	if err := errors.Join(r.BecomeReplacement(3, keep), r.Close()); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -99,10 +99,10 @@ func TestReplaceIsCutShortAnywhere(t *testing.T) {
 			if err != nil || len(folders) != len(keep)/3 {
 				t.Errorf("after step %d: kept %v, %v", step, folders, err)
 			}
-			if keep != "" && !markIn(t, Refused(dir, keep)).Same(old) {
+			if keep != "" && !markIn(t, RefusedDir(dir, keep)).Same(old) {
 				t.Errorf("after step %d: what is kept is not the old copy", step)
 			}
-			if there, err := vfs.OS().Exists(Beside(dir)); there || err != nil {
+			if there, err := vfs.OS().Exists(StagingDir(dir)); there || err != nil {
 				t.Errorf("after step %d: something is left beside: %v", step, err)
 			}
 		}
@@ -124,11 +124,11 @@ func TestNoteOfResyncsOnlyGrows(t *testing.T) {
 	if r = reopen(t, vfs.OS(), dir); r.Resynced() != 4 {
 		t.Errorf("seen up to %d", r.Resynced())
 	}
-	if err := r.TakePlace(2, ""); err != nil || r.Resynced() != 4 {
+	if err := r.BecomeReplacement(2, ""); err != nil || r.Resynced() != 4 {
 		t.Errorf("seen up to %d: %v", r.Resynced(), err)
 	}
 	_ = r.Close()
-	if err := Drop(vfs.OS(), dir); err != nil {
+	if err := DropStaging(vfs.OS(), dir); err != nil {
 		t.Errorf("drop what is not there: %v", err)
 	}
 }
@@ -165,17 +165,17 @@ func TestBlocksThatAreTheSameAreLeftOut(t *testing.T) {
 			}
 		}
 		want := bytes.Clone(source.Data)
-		source.LeaveOut(have.Blocks, AppendDigests(nil, have.Data))
+		source.OmitKnown(have.Blocks, AppendDigests(nil, have.Data))
 		if len(source.Data) != different*BlockSize {
 			t.Fatalf("%d blocks travel, %d differ", len(source.Data)/BlockSize, different)
 		}
 		damaged := source
 		if damaged.Same != nil {
-			if err := damaged.PutBack(ObjectCopy{Blocks: make([]uint64, words)}); err == nil {
+			if err := damaged.RestoreOmitted(ObjectCopy{Blocks: make([]uint64, words)}); err == nil {
 				t.Fatal("blocks came from nowhere")
 			}
 		}
-		if err := source.PutBack(have); err != nil || !bytes.Equal(source.Data, want) || source.Same != nil {
+		if err := source.RestoreOmitted(have); err != nil || !bytes.Equal(source.Data, want) || source.Same != nil {
 			t.Fatalf("the copy differs: %v", err)
 		}
 	}
@@ -239,11 +239,11 @@ func TestImprintsTellMergedLayers(t *testing.T) {
 				t.Fatal(err)
 			}
 			for index := range indices {
-				a, err := merged.Reader().ImprintObject(l.ID, index)
+				a, err := merged.Reader().FingerprintObject(l.ID, index)
 				if err != nil {
 					t.Fatal(err)
 				}
-				b, err := apart.Reader().ImprintObject(l.ID, index)
+				b, err := apart.Reader().FingerprintObject(l.ID, index)
 				if err != nil || a.Version != b.Version {
 					continue
 				}

@@ -337,7 +337,7 @@ func TestOneOfSeveralFilesRefuses(t *testing.T) {
 	}
 	for id, want := range j.now.images {
 		img, _ := r.Image(id)
-		if quarantine := img.Aside(); (quarantine != nil) != (id == 2) {
+		if quarantine := img.Quarantine(); (quarantine != nil) != (id == 2) {
 			t.Fatalf("image %d: %+v", id, quarantine)
 		} else if quarantine == nil {
 			checkShown(t, img.Name(), img, img.Size(), want.size, want.data)

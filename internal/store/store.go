@@ -114,13 +114,13 @@ func (st *Store) Tags() []events.TagClaimed {
 func (st *Store) Strays() []string { return slices.Clone(st.files.strays) }
 
 // Markers returns the store's safe and due markers.
-func (st *Store) Notes() *Markers { return st.markers }
+func (st *Store) Markers() *Markers { return st.markers }
 
 // Reader returns the reader of individual objects.
 func (st *Store) Reader() *Reader { return st.reader }
 
 // Waiters returns the means to inspect or repair an object when it reaches a version.
-func (st *Store) Witnesses() *Waiters { return st.waiters }
+func (st *Store) Waiters() *Waiters { return st.waiters }
 
 // Compactor returns the store's compactor.
 func (st *Store) Compactor() *Compactor { return st.compactor }
@@ -132,7 +132,7 @@ func (st *Store) Trash() *Trash { return st.trash }
 func (st *Store) Jobs() *Jobs { return st.jobs }
 
 // RestorePoints returns the restore points.
-func (st *Store) Past() *RestorePoints { return st.restorePoints }
+func (st *Store) RestorePoints() *RestorePoints { return st.restorePoints }
 
 // Clients returns the client table.
 func (st *Store) Clients() *Clients { return st.clients }
@@ -171,7 +171,7 @@ func (st *Store) NewJournal() bool {
 // JournalReplaced durably records that the journal's stream is empty. It resets the safe marker first, so that after a
 // crash in between the stream is replaced again.
 func (st *Store) JournalReplaced() error {
-	safe, _ := st.markers.NotedSafe() // its position stays, as in ContinueAfter
+	safe, _ := st.markers.RecordedSafe() // its position stays, as in ContinueAfter
 	if err := st.markers.reset(safe, 0); err != nil {
 		return err
 	}
@@ -186,7 +186,7 @@ func (st *Store) JournalReplaced() error {
 // checkpoint and there are abandoned. The safe marker keeps its position, because a tag must never be claimed twice.
 // That position is at least after the checkpoint, which shows until the next marker is written that messages were
 // abandoned.
-func (st *Store) ContinueBehind(sequence uint64) error {
+func (st *Store) ContinueAfter(sequence uint64) error {
 	st.core.applying.Lock()
 	st.core.mu.Lock()
 	st.progress.seq = sequence
@@ -197,7 +197,7 @@ func (st *Store) ContinueBehind(sequence uint64) error {
 	if err != nil {
 		return fmt.Errorf("continue after message %d: %w", sequence, err)
 	}
-	safe, _ := st.markers.NotedSafe()
+	safe, _ := st.markers.RecordedSafe()
 	if safe.Position <= mark.Position {
 		safe = events.Mark{Position: mark.Position + 1}
 	}
@@ -212,7 +212,7 @@ func (st *Store) ContinueIn(sequence uint64) error {
 	if sequence == before && !st.NewJournal() {
 		return nil
 	}
-	due, _ := st.markers.NotedDue()
+	due, _ := st.markers.RecordedDue()
 	if st.NewJournal() { // the markers describe a journal that is gone
 		due = before
 	}
@@ -457,12 +457,12 @@ func (l *layer) changedSince(p events.Position) (changed bool) {
 }
 
 // QuarantinedImages returns the quarantined images, by number.
-func (st *Store) AsideImages() []AsideImage { return st.catalogue.quarantinedImages() }
+func (st *Store) QuarantinedImages() []QuarantinedImage { return st.catalogue.quarantinedImages() }
 
 // CheckIntact returns an error that names the quarantined images, if there are any. Such a copy cannot be a source for
 // another.
-func (st *Store) Whole() error {
-	all := st.AsideImages()
+func (st *Store) CheckIntact() error {
+	all := st.QuarantinedImages()
 	if len(all) == 0 {
 		return nil
 	}
@@ -470,15 +470,15 @@ func (st *Store) Whole() error {
 	for i, a := range all {
 		names[i] = a.Name
 	}
-	return fault.New(fault.NotReady, "image %s: %w: %s", strings.Join(names, ", "), ErrAside, all[0].Cause)
+	return fault.New(fault.NotReady, "image %s: %w: %s", strings.Join(names, ", "), ErrQuarantined, all[0].Cause)
 }
 
 // CheckReplaces returns an error if this copy must not replace old: it has quarantined an image that is intact in old,
 // or lacks one of which old has the last readable content.
-func (st *Store) MayReplace(old *Store) error {
-	for _, a := range st.AsideImages() {
+func (st *Store) CheckReplaces(old *Store) error {
+	for _, a := range st.QuarantinedImages() {
 		img, there := old.Image(a.ID)
-		if there && (img.Aside() == nil || a.Absent && img.Shown() == nil) {
+		if there && (img.Quarantine() == nil || a.Absent && img.CheckContent() == nil) {
 			return fault.New(fault.NotReady, "image %s cannot be rebuilt here, so the copy that has it stays: %s", a.Name, a.Cause)
 		}
 	}

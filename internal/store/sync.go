@@ -45,7 +45,7 @@ func (st *Store) SyncStart() (SyncStart, error) {
 	if !st.progress.consistent() {
 		return SyncStart{}, fault.New(fault.NotReady, "be the source of a sync: %w", ErrSyncing)
 	}
-	if err := st.Whole(); err != nil {
+	if err := st.CheckIntact(); err != nil {
 		return SyncStart{}, fmt.Errorf("be the source of a sync: %w", err)
 	}
 	s := SyncStart{
@@ -103,7 +103,7 @@ func (st *Store) adopt(start SyncStart) error {
 	}
 	for _, img := range st.catalogue.images {
 		if err := st.files.checkLargest(img.Size()); err != nil {
-			img.setQuarantine(Aside{From: start.Mark.Position, Since: start.Mark.Time, Cause: describeCause(err), Absent: true})
+			img.setQuarantine(Quarantine{From: start.Mark.Position, Since: start.Mark.Time, Cause: describeCause(err), Absent: true})
 			st.restorePoints.markPartial()
 		}
 	}
@@ -157,11 +157,11 @@ func checkUnfinished(unfinished []Operation, jobs []Job, at events.Position) err
 
 // NeedsLayer reports whether a first sync must copy a layer's objects. It need not if all images that depend on the
 // layer are quarantined as absent.
-func (st *Store) Wants(id LayerID) bool {
+func (st *Store) NeedsLayer(id LayerID) bool {
 	st.core.applying.Lock()
 	defer st.core.applying.Unlock()
 	l := st.layers.byID[id]
-	if l == nil || st.Whole() == nil {
+	if l == nil || st.CheckIntact() == nil {
 		return true
 	}
 	for _, img := range st.catalogue.images {
@@ -205,7 +205,7 @@ func (st *Store) InstallObject(layer LayerID, index uint64, c ObjectCopy) error 
 	}
 	switch {
 	case err != nil && isPermanent(err):
-		st.catalogue.quarantineDependents(l, Aside{From: st.progress.applied.Position, Since: st.progress.applied.Time, Cause: describeCause(err)})
+		st.catalogue.quarantineDependents(l, Quarantine{From: st.progress.applied.Position, Since: st.progress.applied.Time, Cause: describeCause(err)})
 	case err != nil:
 		return st.core.fail(err)
 	}

@@ -288,7 +288,7 @@ func TestSyncedBeyondTheHistory(t *testing.T) {
 		}
 		next.claim(7)
 		err = replay(follower, next.messages[2:])
-		if has && err != nil || !has && !errors.Is(err, ErrAstray) {
+		if has && err != nil || !has && !errors.Is(err, ErrSyncDiverged) {
 			t.Errorf("the next owner has the entries: %v; %v", has, err)
 		}
 		if has {

@@ -43,10 +43,10 @@ type Trash struct {
 
 // SetRetention durably enables the trash for images that are removed from now on. The retention is only recorded: the
 // caller drops expired images with [Trash.Drop].
-func (tr *Trash) KeepRemoved(retention time.Duration) error { return tr.set(retention, false) }
+func (tr *Trash) SetRetention(retention time.Duration) error { return tr.set(retention, false) }
 
 // StopRetaining durably disables the trash for images that are removed from now on. Those already in it stay.
-func (tr *Trash) KeepNoMore() error { return tr.set(tr.KeepsRemoved(), true) }
+func (tr *Trash) StopRetaining() error { return tr.set(tr.Retention(), true) }
 
 func (tr *Trash) set(retention time.Duration, closed bool) error {
 	tr.core.mu.RLock()
@@ -66,7 +66,7 @@ func (tr *Trash) set(retention time.Duration, closed bool) error {
 }
 
 // Retention returns how long removed images are to be retained.
-func (tr *Trash) KeepsRemoved() time.Duration {
+func (tr *Trash) Retention() time.Duration {
 	tr.core.mu.RLock()
 	defer tr.core.mu.RUnlock()
 	return tr.retention

@@ -46,7 +46,7 @@ func (m *model) checkTrash(t testing.TB, r *Store) {
 func keeping(t *testing.T) *Store {
 	t.Helper()
 	r := create1(t, vfs.OS(), filepath.Join(memDir(t), "r"))
-	if err := r.Trash().KeepRemoved(time.Hour); err != nil {
+	if err := r.Trash().SetRetention(time.Hour); err != nil {
 		t.Fatal(err)
 	}
 	return r
@@ -131,7 +131,7 @@ func TestTrashIsNotCopied(t *testing.T) {
 func TestOwnerKeepsNothingMore(t *testing.T) {
 	r := keeping(t)
 	j := oneRemoved(t, r)
-	if err := r.Trash().KeepNoMore(); err != nil {
+	if err := r.Trash().StopRetaining(); err != nil {
 		t.Fatal(err)
 	}
 	mustApply(t, r, j.batch(events.ImageRemoved{Image: 2}))
@@ -150,7 +150,7 @@ func TestTrashOutlastsItsCopy(t *testing.T) {
 	j := oneRemoved(t, r)
 	dir := r.dir
 	mustCheckpoint(t, r)
-	fresh := create1(t, vfs.OS(), Beside(dir))
+	fresh := create1(t, vfs.OS(), StagingDir(dir))
 	j.batch(events.ImageRemoved{Image: 2})
 	j.batch(events.ImageCreated{Image: 3, Name: "disk3", Size: 4096, ObjectSize: 4096})
 	if err := replay(fresh, j.messages); err != nil {
@@ -164,8 +164,8 @@ func TestTrashOutlastsItsCopy(t *testing.T) {
 	}
 	now := reopen(t, vfs.OS(), dir)
 	j.now.check(t, now)
-	if now.Trash().KeepsRemoved() != time.Hour || now.Trash().Any() {
-		t.Errorf("the new copy keeps %v for %v", now.Trash().Images(), now.Trash().KeepsRemoved())
+	if now.Trash().Retention() != time.Hour || now.Trash().Any() {
+		t.Errorf("the new copy keeps %v for %v", now.Trash().Images(), now.Trash().Retention())
 	}
 	folders, err := RefusedFolders(vfs.OS(), dir)
 	if err != nil || len(folders) != 1 {

@@ -89,13 +89,13 @@ func compareAll(t *testing.T, follower, source *Store, samples []sampled, messag
 	if err != nil {
 		t.Fatal(err)
 	}
-	outline, passed := follower.Witnesses().OutlineAt(theirs.Mark.Position)
+	outline, passed := follower.Waiters().OutlineAt(theirs.Mark.Position)
 	if passed {
 		t.Fatal("the follower is ahead")
 	}
 	waiters := make([]*DigestWaiter, len(samples))
 	for i, s := range samples {
-		w, err := follower.Witnesses().DigestAt(s.image, s.index, s.object.Version)
+		w, err := follower.Waiters().DigestAt(s.image, s.index, s.object.Version)
 		if errors.Is(err, ErrNotFound) {
 			continue // it comes to be later
 		}
@@ -216,10 +216,10 @@ func TestRepair(t *testing.T) {
 			t.Errorf("%v does not differ", v)
 		}
 	}
-	if _, err := follower.Witnesses().RepairAt(1, 0, content(image, blocks(2))); err != nil {
+	if _, err := follower.Waiters().RepairAt(1, 0, content(image, blocks(2))); err != nil {
 		t.Fatal(err)
 	}
-	w, err := follower.Witnesses().RepairAt(1, 0, content(image, blocks(7)))
+	w, err := follower.Waiters().RepairAt(1, 0, content(image, blocks(7)))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -247,7 +247,7 @@ func TestRepair(t *testing.T) {
 	b := j.batch(fillBlocks(1, 5, 1, 9))
 	mustApply(t, source, b)
 	spoil(t, follower, image, 0, 2)
-	w, err = follower.Witnesses().RepairAt(1, 0, content(image, blocks(2)))
+	w, err = follower.Waiters().RepairAt(1, 0, content(image, blocks(2)))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -80,13 +80,13 @@ func startFullOwner(t *testing.T, refused diskspace.Use, writeback bool) (*fullO
 	wantNil(t, err)
 	t.Cleanup(stop)
 	o.gateway, err = gateway.Open(gateway.Config{
-		Gateway: true, Data: t.TempDir(), Sites: []gateway.Site{{URL: at.Server.URL()}}, Writeback: writeback, Patience: sitetest.Patience, Log: at.Log,
+		Gateway: true, Data: t.TempDir(), Sites: []gateway.Site{{URL: at.Server.URL()}}, Writeback: writeback, Timeout: sitetest.WaitTimeout, Log: at.Log,
 	})
 	wantNil(t, err)
 	dev, err := o.gateway.Exports().Open(t.Context(), "vms/prod/disk0")
 	wantNil(t, err)
 	t.Cleanup(func() {
-		ctx, cancel := context.WithTimeout(context.Background(), sitetest.Patience)
+		ctx, cancel := context.WithTimeout(context.Background(), sitetest.WaitTimeout)
 		defer cancel()
 		o.full.Store(false)
 		if !o.closed {
@@ -162,7 +162,7 @@ func TestClosingThatFindsNoRoomIsMadeUpFor(t *testing.T) {
 	for name, writes := range map[string]bool{"on its pipe": false, "on the next, which serves reads": true} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			o, dev := startFullOwner(t, diskspace.Placed, false)
+			o, dev := startFullOwner(t, diskspace.Admitted, false)
 			other, err := o.gateway.Exports().Open(t.Context(), "vms/prod/disk1")
 			wantNil(t, err)
 			o.full.Store(true)
@@ -180,7 +180,7 @@ func TestClosingThatFindsNoRoomIsMadeUpFor(t *testing.T) {
 
 func TestLeavingThatFindsNoRoomIsMadeUpFor(t *testing.T) {
 	t.Parallel()
-	o, dev := startFullOwner(t, diskspace.Placed, false)
+	o, dev := startFullOwner(t, diskspace.Admitted, false)
 	o.full.Store(true)
 	o.closed = true
 	if err := dev.Close(t.Context()); fault.CodeOf(err) != fault.NoSpace {
@@ -193,7 +193,7 @@ func TestLeavingThatFindsNoRoomIsMadeUpFor(t *testing.T) {
 
 func TestRecoveryWithoutRoomLeadsToReads(t *testing.T) {
 	t.Parallel()
-	o, dev := startFullOwner(t, diskspace.Placed, false)
+	o, dev := startFullOwner(t, diskspace.Admitted, false)
 	o.full.Store(true)
 	for _, powerLost := range []bool{true, false} { // one that the journal does not know of is still due
 		if !o.reopen(powerLost) {
@@ -208,7 +208,7 @@ func TestRecoveryWithoutRoomLeadsToReads(t *testing.T) {
 // Without the mark nothing would tell of the next power loss.
 func TestRecoveryWithoutRoomAnswersNoClientWithoutItsMark(t *testing.T) {
 	t.Parallel()
-	o, dev := startFullOwner(t, diskspace.Placed, false)
+	o, dev := startFullOwner(t, diskspace.Admitted, false)
 	o.full.Store(true)
 	wantNil(t, os.Remove(o.mark))
 	wantNil(t, os.MkdirAll(o.mark+"/in the way", 0o700))
@@ -224,12 +224,12 @@ func TestRecoveryWithoutRoomAnswersNoClientWithoutItsMark(t *testing.T) {
 func TestClientThatBeginsARecoveryWithoutRoomIsNotAnsweredWithoutItsMark(t *testing.T) {
 	t.Parallel()
 	at := sitetest.Start(t, "east")
-	o := &fullOwner{Space: guardedSpace(func() error { return nil }), refused: diskspace.Placed}
+	o := &fullOwner{Space: guardedSpace(func() error { return nil }), refused: diskspace.Admitted}
 	withSpace(t, at, o, nil)
 	s, _ := start(t, at)
 	release(t, s, acquire(t, s), false)
 	d := acquire(t, s)
-	must[api.ClientSettings](t, at, d, api.ClientSet, api.ClientSetRequest{Window: new(sitetest.Patience)})
+	must[api.ClientSettings](t, at, d, api.ClientSet, api.ClientSetRequest{Window: new(sitetest.WaitTimeout)})
 	conn, first, err := attachBare(t, at, d, 1, clientproto.Protocol)
 	wantNil(t, err)
 	conn.Close()
@@ -238,8 +238,8 @@ func TestClientThatBeginsARecoveryWithoutRoomIsNotAnsweredWithoutItsMark(t *test
 	defer o.full.Store(false)
 	mark := d.opened.clientServer.BootMarkPath()
 	wantNil(t, os.Remove(mark), os.MkdirAll(mark+"/in the way", 0o700))
-	req := api.AttachRequest{Protocol: clientproto.Protocol, Client: 1, Standing: first.Standing}
-	req.Standing.Seen = d.opened.claim.Load().Predecessor.Position + 1
+	req := api.AttachRequest{Protocol: clientproto.Protocol, Client: 1, State: first.State}
+	req.State.Seen = d.opened.claim.Load().Predecessor.Position + 1
 	if _, _, err := attachWith(t, at, d, req); err == nil || !d.opened.clientServer.HasRecovery() {
 		t.Fatalf("want a recovery and a refusal, which is %v", err)
 	}
@@ -256,7 +256,7 @@ func TestClientThatBeginsARecoveryWithoutRoomIsNotAnsweredWithoutItsMark(t *test
 func TestDirectoryClosesInOrderWhileAnEntryWaitsForRoom(t *testing.T) {
 	t.Parallel()
 	at := sitetest.Start(t, "east")
-	o := &fullOwner{Space: guardedSpace(func() error { return nil }), refused: diskspace.Placed}
+	o := &fullOwner{Space: guardedSpace(func() error { return nil }), refused: diskspace.Admitted}
 	withSpace(t, at, o, nil)
 	s, _ := start(t, at)
 	d := acquire(t, s)
@@ -279,17 +279,17 @@ func (c cutOff) Use(_ context.Context, f func(softlog.Base) error) error { retur
 
 // softMasterOf returns a session on disk0 at a soft master, and the function that delivers its writes. refused lists
 // the outcomes.
-func softMasterOf(t *testing.T, at *sitetest.Site, d *directory, fsys vfs.FS) (_ nbd.Device, _ *softlog.Courier, refused *[]bool) {
+func softMasterOf(t *testing.T, at *sitetest.Site, d *directory, fsys vfs.FS) (_ nbd.Device, _ *softlog.Deliverer, refused *[]bool) {
 	t.Helper()
 	log, err := softlog.Open(fsys, filepath.Join(t.TempDir(), "soft", "d"), 1<<30, at.Log)
 	od, closed := d.current()
 	wantNil(t, err, closed)
 	t.Cleanup(func() { wantNil(t, log.Close()) })
-	image, _ := od.Replica.Lookup("disk0")
+	image, _ := od.Store.Lookup("disk0")
 	dev, err := log.Export(nbd.Info{}, cutOff{image}, cutOff{image}, 0, 0)
 	wantNil(t, err)
 	refused = new([]bool)
-	return dev, &softlog.Courier{
+	return dev, &softlog.Deliverer{
 		Log: log, Request: api.AttachRequest{Client: 7, Name: "soft"}, Settled: func(r bool) { *refused = append(*refused, r) },
 		Conn: at.Bus.Conn(), Directory: d.dir.ID,
 	}, refused
@@ -310,11 +310,11 @@ func TestSoftWritesWhoseOutcomesWereLostAreLoggedOnce(t *testing.T) {
 		write(t, dev, pattern(i, 512), 0, false)
 	}
 	full.Store(true)
-	if err := courier.Visit(t.Context()); !errors.Is(err, syscall.ENOSPC) {
+	if err := courier.Deliver(t.Context()); !errors.Is(err, syscall.ENOSPC) {
 		t.Fatalf("without room for outcomes: %v", err)
 	}
 	full.Store(false)
-	wantNil(t, courier.Visit(t.Context()))
+	wantNil(t, courier.Deliver(t.Context()))
 	logged := slices.DeleteFunc(journalOf(t, at, d), func(e logEntry) bool { return e.Request.Client == 0 })
 	if len(logged) != writes || len(*refused) != writes || slices.Contains(*refused, true) {
 		t.Errorf("%d are logged, with the refusals %v", len(logged), *refused)
@@ -355,7 +355,7 @@ func TestSoftWritesAreCheckedAgainstVersionsAndOtherWriters(t *testing.T) {
 			if c.feature != "" {
 				must[api.Image](t, at, d, api.ImageFeature, api.ImageFeatureRequest{Image: "disk0", Feature: c.feature, Enabled: true})
 			}
-			if wantNil(t, courier.Visit(t.Context())); !slices.Equal(*refused, c.want) {
+			if wantNil(t, courier.Deliver(t.Context())); !slices.Equal(*refused, c.want) {
 				t.Errorf("refused: %v", *refused)
 			}
 			images := must[[]api.Image](t, at, d, api.ImageList, api.Nothing{})
@@ -369,7 +369,7 @@ func TestSoftWritesAreCheckedAgainstVersionsAndOtherWriters(t *testing.T) {
 // attachBare attaches a client that is no line, and so can say what none would.
 func attachBare(t testing.TB, at *sitetest.Site, d *directory, id events.ClientID, protocol int) (*transport.Conn, api.AttachReply, error) {
 	t.Helper()
-	return attachWith(t, at, d, api.AttachRequest{Protocol: protocol, Client: id, Standing: api.ClientStanding{Line: 1}})
+	return attachWith(t, at, d, api.AttachRequest{Protocol: protocol, Client: id, State: api.AttachState{Line: 1}})
 }
 
 func attachWith(t testing.TB, at *sitetest.Site, d *directory, req api.AttachRequest) (*transport.Conn, api.AttachReply, error) {

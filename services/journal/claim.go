@@ -34,13 +34,13 @@ func (od *openDirectory) claimWithRetry(ctx context.Context, reason events.TagRe
 		err := od.claimTag(ctx, reason)
 		switch {
 		case err == nil:
-			return od.Tail.Drain(ctx)
+			return od.Applier.Drain(ctx)
 		case errors.Is(err, bus.ErrFull):
 			od.state.setFull(err)
 			if err := serveFollowers(); err != nil {
 				return err
 			}
-			od.Tail.Press()
+			od.Applier.RequestTrim()
 			wait.Sleep(ctx, writer.FullRetryInterval)
 		case od.res.replicated() && (errors.Is(err, bus.ErrOvertaken) || errors.Is(err, bus.ErrRolledBack)):
 			tries++
@@ -67,19 +67,19 @@ func (od *openDirectory) claimWithRetry(ctx context.Context, reason events.TagRe
 func (od *openDirectory) checkClaim(reason events.TagReason) error {
 	name, self := od.Dir.Name, od.res.deps.Node.Site
 	promoting := reason == events.TagPromoted || reason == events.TagForced
-	if !od.Replica.Consistent() || promoting && !od.Replica.Complete() {
+	if !od.Store.Consistent() || promoting && !od.Store.Complete() {
 		return errIncomplete()
 	}
-	tag := od.Replica.Tag()
+	tag := od.Store.Tag()
 	demoted := tag != nil && tag.Reason == events.TagDemoted
 	// A failed promotion may have logged its claim and nothing else.
-	claimedOnly := tag != nil && tag.Reason == events.TagPromoted && tag.Site == self.UUID && od.Tail.Marks().Logged.Same(tag.Mark)
+	claimedOnly := tag != nil && tag.Reason == events.TagPromoted && tag.Site == self.UUID && od.Applier.Marks().Logged.Same(tag.Mark)
 	switch {
 	case reason == events.TagForced:
 		return nil
-	case reason == events.TagPromoted && od.Replica.Whole() != nil:
+	case reason == events.TagPromoted && od.Store.CheckIntact() != nil:
 		return fault.New(fault.Busy, "the copy of %s here is not whole: %w; promote another site's, or resync this one, or promote with --force and go on without what it lacks",
-			name, od.Replica.Whole())
+			name, od.Store.CheckIntact())
 	case reason == events.TagPromoted && !demoted && !claimedOnly:
 		return fault.New(fault.Busy,
 			"the other site is still primary of %s, or its demotion has not arrived here: demote it first, or promote with --force and lose what has not arrived",
@@ -96,7 +96,7 @@ func (od *openDirectory) checkClaim(reason events.TagReason) error {
 // a resync, so a failure does not stop the promotion.
 func (od *openDirectory) awaitFormerPrimary(ctx context.Context) {
 	d := od.res
-	err := d.clients.AwaitReturn(ctx, d.deps.Bus, d.dir.ID, d.dir.Name.Pool, od.Replica.Tag(), od.Tail.Marks().Logged, host.Applied(od.Replica))
+	err := d.clients.AwaitReturn(ctx, d.deps.Bus, d.dir.ID, d.dir.Name.Pool, od.Store.Tag(), od.Applier.Marks().Logged, host.AppliedRevision(od.Store))
 	if err != nil && ctx.Err() == nil {
 		d.dir.Log.Warn("the journal does not wait for the former primary, which may need a resync when it is back", "error", err)
 	}
@@ -110,7 +110,7 @@ func (od *openDirectory) awaitFormerPrimary(ctx context.Context) {
 //
 // A fenced node therefore never takes a tag from its successor.
 func (od *openDirectory) claimTag(ctx context.Context, reason events.TagReason) error {
-	if err := od.announceCommit(ctx, od.Tail.Marks().Committed); err != nil {
+	if err := od.announceCommit(ctx, od.Applier.Marks().Committed); err != nil {
 		return fmt.Errorf("claim a tag: %w", err)
 	}
 	self, err := site.Current(ctx, od.res.deps.Bus)
@@ -118,8 +118,8 @@ func (od *openDirectory) claimTag(ctx context.Context, reason events.TagReason) 
 		return err
 	}
 	// A tag in a lost tail of the log was still handed out, and must not be reused.
-	noted, _ := od.Replica.Notes().NotedSafe()
-	last := max(od.Tail.Marks().Logged.Position.Tag(), noted.Position.Tag(), od.res.above)
+	noted, _ := od.Store.Markers().RecordedSafe()
+	last := max(od.Applier.Marks().Logged.Position.Tag(), noted.Position.Tag(), od.res.above)
 	if reason == events.TagForced && last < math.MaxUint32/2 { // the upper half is reserved for ordinary claims
 		last += attach.ForcedLead
 	}
@@ -141,21 +141,21 @@ func (od *openDirectory) claimTag(ctx context.Context, reason events.TagReason) 
 // lostSafeEntries reports whether the journal ends before the position that the store recorded as safe. The missing
 // entries were given up, or the journal would not have opened.
 func (od *openDirectory) lostSafeEntries() bool {
-	noted, _ := od.Replica.Notes().NotedSafe()
-	return noted.Position > od.Tail.Marks().Logged.Position
+	noted, _ := od.Store.Markers().RecordedSafe()
+	return noted.Position > od.Applier.Marks().Logged.Position
 }
 
 // logClaim logs a claim after the log's end, which the caller has read or written. It calls logged before the applier
 // receives the claim.
 func (od *openDirectory) logClaim(ctx context.Context, tag events.Tag, reason events.TagReason, logged func(events.Mark)) (events.Mark, error) {
 	d := od.res
-	claim := d.newClaim(tag, reason, od.Tail)
+	claim := d.newClaim(tag, reason, od.Applier)
 	if last := od.claim.Load(); last != nil {
 		claim.PredecessorSite = last.Site
-	} else if previous := od.Replica.Tag(); previous != nil {
+	} else if previous := od.Store.Tag(); previous != nil {
 		claim.PredecessorSite = previous.Site
 	}
-	err := appendClaim(ctx, od.Journal, od.Tail, events.TagSubject(d.deps.Node.Site.Name, d.dir.ID), claim, func() {
+	err := appendClaim(ctx, od.Journal, od.Applier, events.TagSubject(d.deps.Node.Site.Name, d.dir.ID), claim, func() {
 		od.claim.Store(claim)
 		logged(claim.Mark)
 	})
@@ -202,7 +202,7 @@ func (od *openDirectory) newWriter(claim events.Mark) *writer.Writer {
 	cfg.OnFull = func(why error) {
 		od.state.setFull(why)
 		if why != nil {
-			od.Tail.Press()
+			od.Applier.RequestTrim()
 		}
 	}
 	w := writer.New(cfg, claim)
@@ -214,7 +214,7 @@ func (od *openDirectory) newWriter(claim events.Mark) *writer.Writer {
 func (e *environment) writerConfig(c *host.Copy, subject string) writer.Config {
 	t := e.deps.Timeouts
 	return writer.Config{
-		Store: c.Replica, Log: c.Journal, Applier: c.Tail, Subject: subject, Settings: e.deps.Settings, Logger: c.Dir.Log,
+		Store: c.Store, Log: c.Journal, Applier: c.Applier, Subject: subject, Settings: e.deps.Settings, Logger: c.Dir.Log,
 		Timeouts: writer.Timeouts{Full: t.Full, Append: t.Append, Quorum: t.Quorum, Election: t.Election}, Replicated: e.replicated(),
 	}
 }
@@ -248,13 +248,13 @@ func (od *openDirectory) catchUp(ctx context.Context) error {
 // catchUpAfterRefusal follows a claim that a replicated log has refused. It reads until the log shows the entries after
 // the known end, since no claim can succeed before that. Those entries may forbid another claim.
 func (od *openDirectory) catchUpAfterRefusal(ctx context.Context, reason events.TagReason, refused error) error {
-	known := od.Tail.LastSequence()
+	known := od.Applier.LastSequence()
 	for began := time.Now(); ; {
 		if err := od.catchUp(ctx); err != nil {
 			return err
 		}
 		switch {
-		case od.Tail.LastSequence() > known:
+		case od.Applier.LastSequence() > known:
 			return od.checkClaim(reason)
 		case time.Since(began) >= od.timeouts().StaleLeader:
 			return refused
@@ -268,7 +268,7 @@ func (od *openDirectory) catchUpAfterRefusal(ctx context.Context, reason events.
 // get the context that ends with the applier: it must fail with the applier's error, whose code matters, and not with a
 // cancellation.
 func (od *openDirectory) runOffline(ctx context.Context, work func() error) error {
-	err := od.Tail.While(ctx, func(context.Context) error { return work() })
+	err := od.Applier.RunWhile(ctx, func(context.Context) error { return work() })
 	return errors.Join(err, od.close())
 }
 
@@ -281,9 +281,9 @@ func (d *directory) demote(ctx context.Context) (events.Mark, error) {
 	od, err := d.open(ctx, events.TagDemoted)
 	if fault.CodeOf(err) == fault.Corrupt {
 		d.dir.Log.Warn("demoted without a record in the journal, because the copy here cannot be read", "error", err)
-		d.dir.Note(events.Failed, err.Error())
+		d.dir.Emit(events.Failed, err.Error())
 		// A primary accepts no resync request, so any request that the replayer finds was made because of this damage.
-		if _, err := store.NoteDamage(d.deps.FS, d.dir.Folder(), 0); err != nil {
+		if _, err := store.RecordDamage(d.deps.FS, d.dir.Folder(), 0); err != nil {
 			d.dir.Log.Warn("a resync that is requested now may have to be requested again", "error", err)
 		}
 		return events.Mark{}, nil
@@ -293,11 +293,11 @@ func (d *directory) demote(ctx context.Context) (events.Mark, error) {
 	}
 	var mark events.Mark
 	err = od.runOffline(ctx, func() error {
-		defer func() { mark = od.Tail.Marks().Applied }()
+		defer func() { mark = od.Applier.Marks().Applied }()
 		if err := od.catchUp(ctx); err != nil {
 			return err
 		}
-		if tag := od.Replica.Tag(); tag != nil && tag.Reason == events.TagDemoted {
+		if tag := od.Store.Tag(); tag != nil && tag.Reason == events.TagDemoted {
 			return nil
 		}
 		if err := od.finishOperations(ctx); err != nil {
@@ -306,7 +306,7 @@ func (d *directory) demote(ctx context.Context) (events.Mark, error) {
 		if err := od.claimTag(ctx, events.TagDemoted); err != nil {
 			return err
 		}
-		err := od.Tail.Drain(ctx)
+		err := od.Applier.Drain(ctx)
 		jobs.PublishEvents(od.Copy) // no other site publishes events for this site's entries
 		od.SendHead(od.amendHead)   // followers are waiting for the demotion
 		return err
@@ -325,7 +325,7 @@ func (d *directory) countImages(ctx context.Context) (images int, err error) {
 			return err
 		}
 		kept := host.OpenConflicts(d.deps.FS, d.dir.Folder(), d.dir.Log)
-		images = len(od.Replica.Images()) + len(kept.Names())
+		images = len(od.Store.Images()) + len(kept.Names())
 		return kept.Close()
 	})
 	return images, err
@@ -334,13 +334,13 @@ func (d *directory) countImages(ctx context.Context) (images int, err error) {
 // finishOperations finishes the operations that an earlier opening left unfinished, under a tag of its own, so that the
 // next primary inherits none.
 func (od *openDirectory) finishOperations(ctx context.Context) error {
-	if len(od.Replica.Unfinished()) == 0 && !od.lostSafeEntries() {
+	if len(od.Store.Unfinished()) == 0 && !od.lostSafeEntries() {
 		return nil
 	}
 	if err := od.claimTag(ctx, events.TagOpened); err != nil {
 		return err
 	}
-	if err := od.Tail.Drain(ctx); err != nil {
+	if err := od.Applier.Drain(ctx); err != nil {
 		return err
 	}
 	group, inner := errgroup.WithContext(ctx)

@@ -195,7 +195,7 @@ func (e exports) Open(ctx context.Context, name string) (nbd.Device, error) {
 }
 
 func (e exports) holds(name events.DirectoryName) bool {
-	for _, d := range e.Held() {
+	for _, d := range e.Hosted() {
 		if d.dir.Name == name {
 			return true
 		}

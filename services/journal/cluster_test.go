@@ -242,7 +242,7 @@ func TestFaultyOwnerIsReportedAndReleases(t *testing.T) {
 			r.reported(events.CopySound)
 			dev, data, repaired := open(t, r.s, "vms/prod/disk0"), pattern(1, 4096), make(chan struct{})
 			defer close(repaired)
-			wantNil(t, r.d.opened.Tail.Drain(t.Context()), second(r.d.opened.Tail.Commit(t.Context()))) // the disk is at rest
+			wantNil(t, r.d.opened.Applier.Drain(t.Context()), second(r.d.opened.Applier.Commit(t.Context()))) // the disk is at rest
 			r.failBy(func(op vfs.Op) error { return trouble(op, repaired) })
 			write(t, dev, data, 0, false)
 			if name == "reads fail" {
@@ -275,8 +275,8 @@ type fullDisk struct {
 }
 
 func (f *fullDisk) Check(u diskspace.Use) error {
-	if f.full.Load() && (u == diskspace.Data || u == diskspace.Again) {
-		return &diskspace.FullError{Where: "the disk", Says: "is full"}
+	if f.full.Load() && (u == diskspace.Data || u == diskspace.DataAfterRefusal) {
+		return &diskspace.FullError{Where: "the disk", Problem: "is full"}
 	}
 	return nil
 }
@@ -298,7 +298,7 @@ func TestFullOwnerIsFaultyAndMayStillMakeRoom(t *testing.T) {
 func TestDiskMustStayFullToBeFaulty(t *testing.T) {
 	var p diskProbe
 	for look, full := range []error{bus.ErrFull, bus.ErrFull, nil, bus.ErrFull, bus.ErrFull, bus.ErrFull} {
-		if err := p.check(applier.Signs{}, full); (err != nil) != (look == 5) {
+		if err := p.check(applier.Progress{}, full); (err != nil) != (look == 5) {
 			t.Errorf("look %d: %v", look, err)
 		}
 	}
@@ -314,7 +314,7 @@ func TestDeadCopyMakesNoWriterWait(t *testing.T) {
 	r.decide(&events.ClusterConfigured{Directory: r.d.dir.ID, Pool: "vms", Masters: 3})
 	r.reported(events.CopySound)
 	create(t, r.d, "disk0", 32<<20)
-	register(t, s, r.d, "east.n2", r.d.opened.Tail.Marks().Logged)
+	register(t, s, r.d, "east.n2", r.d.opened.Applier.Marks().Logged)
 	r.write("disk0", 0, pattern(1, 17<<20))
 	sitetest.Eventually(t, "the copy is not waited for", func() bool { return stateOf(s, r.d, "east.n2") == events.ClientDisconnected })
 	if replicas := r.d.localStatus().Replicas; len(replicas) > 0 {

@@ -39,7 +39,7 @@ func diagnose(err error) diagnosis {
 	switch {
 	case errors.As(err, new(absentError)):
 		return diagnosis{events.CopyAbsent, err}
-	case applier.InJournal(err), fault.CodeOf(err) == fault.Corrupt, errors.As(err, &file), errors.As(err, &errno):
+	case applier.IsJournalError(err), fault.CodeOf(err) == fault.Corrupt, errors.As(err, &file), errors.As(err, &errno):
 		return faulty(err)
 	}
 	return diagnosis{}
@@ -50,13 +50,13 @@ const fullChecks = 3
 
 // diskProbe detects, over successive checks, that a copy does not keep up or has no space.
 type diskProbe struct {
-	applier.Pulse
+	applier.StallDetector
 	full int // consecutive checks that found the disk full
 }
 
 // check takes one sample, and returns why the copy is faulty, or nil. full is non-nil if the disk is full.
-func (p *diskProbe) check(s applier.Signs, full error) error {
-	slow := p.Take(s)
+func (p *diskProbe) check(s applier.Progress, full error) error {
+	slow := p.Check(s)
 	if p.full++; full == nil {
 		p.full = 0
 	}
@@ -126,7 +126,7 @@ func (h *health) report(ctx context.Context) {
 // reportServing reports the copy of an opening that is about to serve requests.
 func (h *health) reportServing(ctx context.Context, od *openDirectory) {
 	if h.res.copies.configured() {
-		damage := damaged(od.Replica)
+		damage := damaged(od.Store)
 		h.update(func() { h.fault = damage })
 	}
 	h.update(func() { h.served = true })
@@ -154,7 +154,7 @@ func (h *health) watch(ctx context.Context) {
 		if c.configured {
 			if od := h.open.Load(); od != nil {
 				if od != watched {
-					watched, p = od, diskProbe{Pulse: applier.Pulse{CheckpointAge: int(d.deps.Settings.CheckpointAge / interval)}}
+					watched, p = od, diskProbe{StallDetector: applier.StallDetector{CheckpointPolls: int(d.deps.Settings.CheckpointAge / interval)}}
 				}
 				h.examine(od, &p)
 			}
@@ -172,12 +172,12 @@ func (h *health) watch(ctx context.Context) {
 func (h *health) examine(od *openDirectory, p *diskProbe) {
 	use := diskspace.Data
 	if p.full >= fullChecks {
-		use = diskspace.Again
+		use = diskspace.DataAfterRefusal
 	}
-	s := od.Tail.Signs()
-	cause := p.check(s, od.Dir.Service.Bus.Room(use))
+	s := od.Applier.Progress()
+	cause := p.check(s, od.Dir.Service.Bus.CheckSpace(use))
 	if cause == nil { // do not touch a store that may hang
-		cause = damaged(od.Replica)
+		cause = damaged(od.Store)
 	}
 	claim := od.claim.Load()
 	h.update(func() {
@@ -196,7 +196,7 @@ func damaged(r *store.Store) error {
 	if places := r.Reader().Unreadable(); len(places) > 0 {
 		return fmt.Errorf("image %s cannot be read: %s", places[0].Image, places[0].Cause)
 	}
-	return r.Whole()
+	return r.CheckIntact()
 }
 
 // faultError returns why the copy of a serving directory is faulty, for its status.

@@ -139,13 +139,13 @@ func (d *directory) enterFenced(err error) {
 		err = fault.New(fault.Fenced, "another writer has taken the directory over: %w", err)
 	}
 	d.enter(Fenced, err)
-	d.dir.NoteFenced(err)
+	d.dir.EmitFenced(err)
 }
 
 func (d *directory) enterFailed(err error, state State, delay time.Duration) {
 	d.enter(state, err)
 	d.dir.Log.Error("directory failed; it will be opened again", "error", err, "wait", delay)
-	d.dir.NoteFailed(err)
+	d.dir.EmitFailed(err)
 }
 
 // end closes the directory. err is non-nil if the last opening could not make its accepted changes safe. The error of
@@ -290,7 +290,7 @@ func (d *directory) becameReady(od *openDirectory) {
 	d.full = nil
 	d.shortage.update(false, time.Now())
 	d.mu.Unlock()
-	d.dir.NoteAt("", events.Opened, od.claim.Load().Mark, string(od.claim.Load().Reason))
+	d.dir.EmitAt("", events.Opened, od.claim.Load().Mark, string(od.claim.Load().Reason))
 	d.enter(Ready, nil)
 	d.dir.Log.Info("directory is ready", "tag", od.claim.Load().Tag, "position", od.claim.Load().Mark.Position.String())
 }
@@ -303,9 +303,9 @@ func (d *directory) setFull(why error) {
 	report := d.shortage.update(why != nil, time.Now())
 	d.mu.Unlock()
 	if report {
-		d.dir.Stir.Notify()
+		d.dir.Wakeup.Notify()
 		d.dir.Log.Error("journal is full; writers wait", "error", why)
-		d.dir.Note(events.JournalFull, "")
+		d.dir.Emit(events.JournalFull, "")
 	}
 }
 
@@ -325,7 +325,7 @@ func (d *directory) announceClosing() (stored <-chan struct{}) {
 		return nil
 	}
 	if d.closing.opened != d.opened {
-		d.closing = closingEvent{d.opened, d.dir.NoteAt("", events.Closing, d.opened.Tail.Marks().Committed, "")}
+		d.closing = closingEvent{d.opened, d.dir.EmitAt("", events.Closing, d.opened.Applier.Marks().Committed, "")}
 	}
 	return d.closing.stored
 }
@@ -353,7 +353,7 @@ func (d *directory) awaitAnnounced() {
 // announceClosed publishes that the directory is closed, if it was open.
 func (d *directory) announceClosed() {
 	if mark := d.committed(); mark != (events.Mark{}) {
-		d.dir.NoteAt("", events.Closed, mark, "")
+		d.dir.EmitAt("", events.Closed, mark, "")
 	}
 }
 
@@ -364,7 +364,7 @@ func (d *directory) committed() events.Mark {
 	if d.opened == nil {
 		return events.Mark{}
 	}
-	return d.opened.Tail.Marks().Committed
+	return d.opened.Applier.Marks().Committed
 }
 
 // withRemedies adds the known remedies, other than restoring the files, to an error of this node's copy or journal: to
@@ -377,7 +377,7 @@ func (d *dirResources) withRemedies(err error) error {
 	case fault.CodeOf(err) == fault.Corrupt:
 		here.Broken = true
 	default:
-		return diskspace.Named(err, d.dir.Folder())
+		return diskspace.WrapFull(err, d.dir.Folder())
 	}
 	if errors.Is(err, events.ErrFormat) {
 		err = fmt.Errorf("%w; a newer version of Tidemark has written it: start that one", err)

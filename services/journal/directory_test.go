@@ -173,7 +173,7 @@ func TestUsedUpTagIsFollowedByAnother(t *testing.T) {
 		t.Error("the session ended")
 	default:
 	}
-	for _, tag := range d.opened.Replica.Tags()[1:] {
+	for _, tag := range d.opened.Store.Tags()[1:] {
 		if tag.Predecessor.Position.Entry() > 20 {
 			t.Errorf("tag %d follows entry %v", tag.Tag, tag.Predecessor.Position)
 		}
@@ -232,7 +232,7 @@ func TestResyncCountsThatFollowsTheDemotionOfADamagedCopy(t *testing.T) {
 	release(t, s, d, false)
 	wantNil(t, os.WriteFile(filepath.Join(d.dir.Folder(), "meta.db"), []byte("damaged"), 0o600))
 	release(t, s, d, true)
-	if seen, err := store.NoteDamage(s.deps.FS, d.dir.Folder(), 1); seen != 0 || err != nil {
+	if seen, err := store.RecordDamage(s.deps.FS, d.dir.Folder(), 1); seen != 0 || err != nil {
 		t.Errorf("requests up to %d do not count: %v", seen, err)
 	}
 }
@@ -254,7 +254,7 @@ func TestClosingIsTold(t *testing.T) {
 			var turns []events.Lifecycle
 			for _, n := range notes(t, at) {
 				turns = append(turns, n.What)
-				if n.What != events.Opened && n.Mark != d.opened.Tail.Marks().Committed && n.What != events.Closing {
+				if n.What != events.Opened && n.Mark != d.opened.Applier.Marks().Committed && n.What != events.Closing {
 					t.Errorf("%s at %+v", n.What, n.Mark)
 				}
 			}
@@ -371,7 +371,7 @@ func TestDefaultTimeouts(t *testing.T) {
 	if got := fmt.Sprintf("%+v", to); got != want {
 		t.Errorf("the service runs with\n%s, want\n%s", got, want)
 	}
-	if to.LagGrace >= to.Full || to.LagGrace < 2*applier.CheckpointAge {
+	if to.LagGrace >= to.Full || to.LagGrace < 2*applier.CheckpointInterval {
 		t.Error("a lagging follower must get two checkpoints, and be disconnected before writers are refused")
 	}
 	if to.Quorum <= to.Election+events.LeaseWait {

@@ -94,15 +94,15 @@ func TestDiskErrorWhileReplaying(t *testing.T) {
 	data := pattern(1, 300_000)
 	write(t, dev, data, 4096, true)
 	first := d.opened
-	wantNil(t, first.Tail.Drain(t.Context())) // else applying this fails, and the next write is not logged
-	marks := first.Tail.Marks()
+	wantNil(t, first.Applier.Drain(t.Context())) // else applying this fails, and the next write is not logged
+	marks := first.Applier.Marks()
 	b.fail(vfs.OpWrite, 3) // one in this opening, the others during the replay
 	more := pattern(2, 4096)
 	if err := <-later(t, dev, more, 1<<20, false); err != nil {
 		t.Fatalf("a write that was logged: %v", err)
 	}
 	<-dev.Ended()
-	if c, _ := first.Replica.Committed(); c.Position >= first.Tail.Marks().Logged.Position || c.Position > marks.Logged.Position {
+	if c, _ := first.Store.Committed(); c.Position >= first.Applier.Marks().Logged.Position || c.Position > marks.Logged.Position {
 		t.Errorf("committed at %v what could not be applied", c.Position)
 	}
 	sitetest.Eventually(t, "the directory is ready again", func() bool {
@@ -124,7 +124,7 @@ func TestCorruptMessage(t *testing.T) {
 	sitetest.Medium(t)
 	t.Parallel()
 	at, s, d, _ := owning(t, 8<<20)
-	log, last, name := d.opened.Journal, d.opened.Tail.LastSequence(), at.Node.Site.Name
+	log, last, name := d.opened.Journal, d.opened.Applier.LastSequence(), at.Node.Site.Name
 	release(t, s, d, false)
 	if _, err := log.Append(t.Context(), events.EntriesSubject(name, d.dir.ID), []byte("\x9bnot a message"), last); err != nil {
 		t.Fatal(err)
@@ -196,7 +196,7 @@ func TestStopFails(t *testing.T) {
 	s, _ := start(t, at)
 	d := acquire(t, s)
 	create(t, d, "disk0", 8<<20)
-	d.opened.Tail.Hurry()
+	d.opened.Applier.RequestCheckpoint()
 	dev := open(t, s, "vms/prod/disk0")
 	held.gate.Lock()
 	write(t, dev, pattern(1, 4096), 0, false)
@@ -246,7 +246,7 @@ func TestReleaseAfterAFailure(t *testing.T) {
 	syncer.bad.Store(false)
 	sitetest.Eventually(t, "it is ready again", func() bool {
 		od, err := d.current()
-		return err == nil && od.Replica.Applied().Position == od.Tail.Marks().Logged.Position
+		return err == nil && od.Store.Applied().Position == od.Applier.Marks().Logged.Position
 	})
 	release(t, s, d, false)
 }
@@ -325,7 +325,7 @@ func TestLostTailIsTold(t *testing.T) {
 	name := d.opened.Journal.Name()
 	release(t, s, d, false)
 	wantNil(t, at.Bus.RemoveLog(t.Context(), name))
-	ctx, cancel := context.WithTimeout(t.Context(), sitetest.Patience)
+	ctx, cancel := context.WithTimeout(t.Context(), sitetest.WaitTimeout)
 	defer cancel()
 	if _, err := s.Acquire(ctx, asMaster()); err == nil {
 		t.Fatal("opened over a log that is gone")
@@ -363,9 +363,9 @@ func TestDiskThatWasAway(t *testing.T) {
 		if err != nil {
 			return false
 		}
-		image, _ := od.Replica.Lookup("disk0")
+		image, _ := od.Store.Lookup("disk0")
 		_, err = image.ReadAt(got, 0)
-		return err == nil && image.Aside() == nil && bytes.Equal(got, pattern(1, 4096))
+		return err == nil && image.Quarantine() == nil && bytes.Equal(got, pattern(1, 4096))
 	})
 }
 

@@ -19,22 +19,22 @@ import (
 
 // Exports returns the images of the directories that this node owns.
 func (s *Service) Exports() nbd.Exports {
-	return exports{host.Exports[*directory]{Held: s.directories.All}, s.expects, s.deps.Timeouts.Acquire}
+	return exports{host.Exports[*directory]{Hosted: s.directories.All}, s.expects, s.deps.Timeouts.Acquire}
 }
 
-// Directory implements [host.Held].
+// Directory implements [host.Hosted].
 func (d *directory) Directory() *host.Directory { return d.dir }
 
-// Served implements [host.Held].
+// Served implements [host.Hosted].
 func (d *directory) Served() (*store.Store, error) {
 	od, err := d.current()
 	if err != nil {
 		return nil, err
 	}
-	return od.Replica, nil
+	return od.Store, nil
 }
 
-// Kept implements [host.Held].
+// Kept implements [host.Hosted].
 func (d *directory) Kept() *host.Conflicts {
 	od, err := d.current()
 	if err != nil {
@@ -43,7 +43,7 @@ func (d *directory) Kept() *host.Conflicts {
 	return od.Conflicts
 }
 
-// Export implements [host.Held].
+// Export implements [host.Hosted].
 func (d *directory) Export(ctx context.Context, name events.ImageName) (nbd.Device, error) {
 	od, err := d.awaitServing(ctx)
 	if err != nil {
@@ -66,7 +66,7 @@ func newBinding(ctx context.Context, od *openDirectory, name events.ImageName) (
 			return nil, err
 		}
 	}
-	image, ok := od.Replica.Lookup(name.Image)
+	image, ok := od.Store.Lookup(name.Image)
 	if !ok {
 		return nil, fault.New(fault.NotFound, "there is no image %q", name)
 	}
@@ -76,12 +76,12 @@ func newBinding(ctx context.Context, od *openDirectory, name events.ImageName) (
 		b.Device, err = od.openSnapshot(ctx, image, name)
 		return b, err
 	}
-	readOnly := image.ReadOnly() || image.Aside() != nil || od.jobs.Blocks(image.ID())
+	readOnly := image.ReadOnly() || image.Quarantine() != nil || od.jobs.Blocks(image.ID())
 	s, err := od.openSession(ctx, image, name.String(), readOnly)
 	if err != nil {
 		return nil, err
 	}
-	if err := s.Image().Shown(); err != nil {
+	if err := s.Image().CheckContent(); err != nil {
 		s.Release()
 		return nil, err
 	}
@@ -89,7 +89,7 @@ func newBinding(ctx context.Context, od *openDirectory, name events.ImageName) (
 	s.Arbitrate(od.clientServer)
 	od.clientServer.OpenedDirect(ctx, image)
 	b.session, b.Device = s, export.UnderLease(od.res.lease, s)
-	if readOnly || s.Image().Aside() != nil {
+	if readOnly || s.Image().Quarantine() != nil {
 		b.Device = export.UnderLease(od.res.lease, s.Export(s.Release))
 	}
 	return b, nil
@@ -108,7 +108,7 @@ func (od *openDirectory) openSnapshot(ctx context.Context, image *store.Image, n
 		return nil, fault.New(fault.NotFound, "there is no snapshot %q", name)
 	}
 	closed := od.res.sessions.Add(ops.SessionKey{Image: image.ID(), Snapshot: snapshot.ID(), ReadOnly: true, Client: nbd.Client(ctx)})
-	e, err := host.OpenReadOnly(od.Replica, name, od.Ended(), closed)
+	e, err := host.OpenReadOnly(od.Store, name, od.Ended(), closed)
 	if err != nil {
 		closed()
 	}
@@ -119,11 +119,11 @@ func (od *openDirectory) openSnapshot(ctx context.Context, image *store.Image, n
 func (od *openDirectory) listSessions(context.Context, api.Nothing) ([]api.Session, error) {
 	all := []api.Session{}
 	for _, key := range od.res.sessions.Keys() {
-		if image, ok := od.Replica.Image(key.Image); ok && key.Client != "" {
+		if image, ok := od.Store.Image(key.Image); ok && key.Client != "" {
 			all = append(all, api.Session{Image: image.Name(), Client: key.Client})
 		}
 	}
-	for _, h := range od.Replica.Clients().Holders(func(clienttable.Hold) bool { return true }) {
+	for _, h := range od.Store.Clients().Holders(func(clienttable.Hold) bool { return true }) {
 		all = append(all, api.Session{Image: ops.SubjectName(od.Copy, clienttable.Subject{Image: h.Image}), Client: h.Name, Gateway: true})
 	}
 	slices.SortFunc(all, func(a, b api.Session) int {

@@ -108,7 +108,7 @@ func TestFullLogInTheMiddleOfAnOperation(t *testing.T) {
 		cut.arm(0)
 		want := 2 * int(n-1)
 		sitetest.Eventually(t, "a started operation is finished", func() bool { return len(journalOf(t, at, d)) == before+want })
-		sitetest.Eventually(t, "none is unfinished", func() bool { return len(d.opened.Replica.Unfinished()) == 0 })
+		sitetest.Eventually(t, "none is unfinished", func() bool { return len(d.opened.Store.Unfinished()) == 0 })
 		if got := infoOf(t, at, d, "disk0"); got.Size != 8<<20 {
 			t.Errorf("it has %d bytes", got.Size)
 		}

@@ -29,7 +29,7 @@ func TestFencedOwner(t *testing.T) {
 	write(t, dev, pattern(1, 4096), 0, true)
 	at.Fence(t, d.dir.ID, 1)
 	write(t, dev, pattern(2, 4096), 4096, true) // until the next owner claims a tag this is no harm
-	d.opened.Tail.Hurry()
+	d.opened.Applier.RequestCheckpoint()
 	sitetest.Eventually(t, "the owner is fenced", func() bool { state, _ := d.stateAndError(); return state == Fenced })
 	if _, err := d.stateAndError(); !errors.Is(err, applier.ErrFenced) || fault.CodeOf(err) != fault.Fenced {
 		t.Errorf("it says %v", err)
@@ -67,8 +67,8 @@ func TestFencedBeforeItClaims(t *testing.T) {
 	at := sitetest.Start(t, "east")
 	s, _ := start(t, at)
 	d := acquire(t, s)
-	wantNil(t, d.opened.announceCommit(t.Context(), d.opened.Tail.Marks().Committed)) // it knows that there is no fence
-	overtake(t, at, d)                                                                // the successor's claim
+	wantNil(t, d.opened.announceCommit(t.Context(), d.opened.Applier.Marks().Committed)) // it knows that there is no fence
+	overtake(t, at, d)                                                                   // the successor's claim
 	end := logEnd(t, at, d)
 	at.Fence(t, d.dir.ID, 1)
 	if err := d.opened.claimWithRetry(t.Context(), events.TagOpened, nil); !errors.Is(err, applier.ErrFenced) {
@@ -92,9 +92,9 @@ func TestReplacedCopyIsNoOwners(t *testing.T) {
 
 	other := *at
 	other.Node.Name, other.Node.Data = "n2", t.TempDir()
-	fresh, err := store.Create(vfs.OS(), store.Beside(other.Node.ReplicaDir(d.dir.ID)), store.Identity{Directory: d.dir.ID, Name: d.dir.Name})
+	fresh, err := store.Create(vfs.OS(), store.StagingDir(other.Node.ReplicaDir(d.dir.ID)), store.Identity{Directory: d.dir.ID, Name: d.dir.Name})
 	wantNil(t, err)
-	wantNil(t, fresh.TakePlace(1, ""))
+	wantNil(t, fresh.BecomeReplacement(1, ""))
 	wantNil(t, fresh.Close())
 	s, _ = start(t, &other)
 	if _, err := s.Acquire(t.Context(), asMaster()); fault.CodeOf(err) != fault.NotReady {

@@ -34,7 +34,7 @@ func pauseFlatten(t *testing.T, s *Service, at *sitetest.Site, d *directory, con
 	must[[]api.Snapshot](t, at, d, api.SnapCreate, snapRequest("disk0", "safe"))
 	must[api.Snapshot](t, at, d, api.SnapProtect, snapRequest("disk0", "safe"))
 	must[api.Image](t, at, d, api.ImageClone, api.ImageCloneRequest{Image: "disk0", Snapshot: "safe", NewName: "clone"})
-	register(t, s, d, "west.old", d.opened.Tail.Marks().Logged)
+	register(t, s, d, "west.old", d.opened.Applier.Marks().Logged)
 	copies, held, ended := make(chan struct{}), make(chan struct{}), make(chan error, 1)
 	h := pausedFlatten{sync.OnceFunc(func() { close(held) }), ended}
 	t.Cleanup(h.resume)
@@ -74,7 +74,7 @@ func TestOperationsGoOnWhileAFlattenCopies(t *testing.T) {
 	if reply.Refused != nil || reply.Executed != 1 {
 		t.Errorf("an import meanwhile: %+v", reply)
 	}
-	left := d.opened.Replica.Unfinished()
+	left := d.opened.Store.Unfinished()
 	if want := (events.ImageFlattened{Image: 2}); len(left) != 1 || left[0].Intent != want {
 		t.Errorf("unfinished while it copies: %+v", left)
 	}
@@ -85,7 +85,7 @@ func TestOperationsGoOnWhileAFlattenCopies(t *testing.T) {
 		if got := infoOf(t, at, d, "own"); got.Parent != "" {
 			t.Errorf("its parent is still %s", got.Parent)
 		}
-		if left := d.opened.Replica.Unfinished(); len(left) != 0 {
+		if left := d.opened.Store.Unfinished(); len(left) != 0 {
 			t.Errorf("unfinished: %+v", left)
 		}
 		dev := open(t, s, "vms/prod/own@during")
@@ -113,7 +113,7 @@ func TestFlattenOfAnImageThatIsRemovedMeanwhile(t *testing.T) {
 	if err := <-held.ended; fault.CodeOf(err) != fault.NotFound {
 		t.Errorf("the flatten of what was removed: %v", err)
 	}
-	sitetest.Eventually(t, "nothing is unfinished", func() bool { return len(d.opened.Replica.Unfinished()) == 0 })
+	sitetest.Eventually(t, "nothing is unfinished", func() bool { return len(d.opened.Store.Unfinished()) == 0 })
 	recorded := slices.ContainsFunc(journalOf(t, at, d), func(e logEntry) bool {
 		f, ok := e.Event.(events.OperationFinished)
 		return ok && f.Failure == string(fault.NotFound)

@@ -28,7 +28,7 @@ type shutLog struct {
 
 func (s shutLog) CheckLog(u diskspace.Use) error {
 	if u == diskspace.Recovery && s.shut.Load() {
-		return &diskspace.FullError{Where: "the test", Says: "is shut"}
+		return &diskspace.FullError{Where: "the test", Problem: "is shut"}
 	}
 	return nil
 }
@@ -59,13 +59,13 @@ func answerEarly(t *testing.T) answering {
 		write(t, a.dev, pattern(1, 4096), 0, false)
 		return must[api.Journal](t, at, a.d, api.JournalInfo, api.Nothing{}).FrontLog.Early > 0
 	})
-	wantNil(t, a.d.opened.Tail.Drain(t.Context()))
+	wantNil(t, a.d.opened.Applier.Drain(t.Context()))
 	a.shut.Store(true)
 	write(t, a.dev, a.last, 0, true)
 	if !bytes.Equal(read(t, a.dev, 0, len(a.last)), a.last) {
 		t.Fatal("an answered write is not read back")
 	}
-	if marks := a.d.opened.Tail.Marks(); marks.Safe == marks.Logged {
+	if marks := a.d.opened.Applier.Marks(); marks.Safe == marks.Logged {
 		t.Fatal("what only the front log has is called safe")
 	}
 	return a
@@ -113,7 +113,7 @@ type fickleSpace struct {
 
 func (f *fickleSpace) Check(u diskspace.Use) error {
 	if u == diskspace.Data && f.asked.Add(1)%41 == 0 {
-		return &diskspace.FullError{Where: "the test", Says: "is fickle"}
+		return &diskspace.FullError{Where: "the test", Problem: "is fickle"}
 	}
 	return nil
 }
@@ -189,8 +189,8 @@ func TestAnsweredWritePassesTheLimit(t *testing.T) {
 	_, err = m.UpdateStream(t.Context(), cfg)
 	wantNil(t, err)
 	a.shut.Store(false)
-	wantNil(t, a.d.opened.Tail.Drain(t.Context()), a.d.opened.front.close())
-	if number, err := a.d.opened.Replica.FrontLog(); number != 0 || err != nil {
+	wantNil(t, a.d.opened.Applier.Drain(t.Context()), a.d.opened.front.close())
+	if number, err := a.d.opened.Store.FrontLog(); number != 0 || err != nil {
 		t.Errorf("the copy names ring %d after it was closed: %v", number, err)
 	}
 }

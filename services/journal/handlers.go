@@ -21,7 +21,7 @@ import (
 func (od *openDirectory) catalog() host.Catalog {
 	c := od.Catalog()
 	c.Settled, c.Journal, c.Local = od.operations.Settled, od.describeJournal(), od.local.content
-	c.CallIn = func(ctx context.Context) (func(), error) {
+	c.RecallLeases = func(ctx context.Context) (func(), error) {
 		return od.clientServer.BeforeOperation(ctx, ops.Operation{Recalls: ops.EveryImage})
 	}
 	return c
@@ -151,7 +151,7 @@ func shownSnapshot(c host.Catalog, image, name string) (api.Snapshot, error) {
 // sourceHandlers returns the handlers through which followers copy and follow the directory.
 func (od *openDirectory) sourceHandlers(reason events.TagReason) []rpc.Handler {
 	source := od.Source(func() bool { return reason != events.TagLost || od.claimed() }) // the whole log has been replayed by now
-	source.Heard = od.roster.recordContact
+	source.OnContact = od.roster.recordContact
 	confirm := rpc.On(api.HostSubject(od.Dir.ID, api.SyncConfirm), od.syncMirror.Confirm)
 	return append(append(source.Handlers(), confirm), od.Reports().Handlers()...)
 }
@@ -159,7 +159,7 @@ func (od *openDirectory) sourceHandlers(reason events.TagReason) []rpc.Handler {
 // flatten copies into a clone the data that it still reads from its parent, and then detaches it. It runs as a job,
 // unless a known copy is too old to read the entries of jobs.
 func (od *openDirectory) flatten(ctx context.Context, r api.ImageRequest, progress func(rpc.Progress)) error {
-	if od.Dir.Understood(events.RevisionJobs, "jobs") == nil {
+	if od.Dir.RequireRevision(events.RevisionJobs, "jobs") == nil {
 		return od.jobs.Flatten(ctx, r, progress)
 	}
 	return od.images.FlattenWithoutJob(ctx, r, progress)
@@ -233,7 +233,7 @@ func (od *openDirectory) disconnectClient(ctx context.Context, r api.JournalClie
 	}
 	gone, err := d.clients.Disconnect(ctx, d.deps.Bus, d.dir.ID, r.Client)
 	for _, f := range gone {
-		d.dir.NoteAt(f.Client, events.Disconnected, f.Mark, "by request")
+		d.dir.EmitAt(f.Client, events.Disconnected, f.Mark, "by request")
 	}
 	return err
 }
@@ -249,7 +249,7 @@ func (od *openDirectory) resetJournal(ctx context.Context, r api.JournalResetReq
 	if od.justReset() {
 		r.Discard = true
 	}
-	backup, err := od.res.shared.Keep(ctx, od.Dir.Name, od.Dir.ID, od.Journal, r.Discard)
+	backup, err := od.res.shared.ArchiveJournal(ctx, od.Dir.Name, od.Dir.ID, od.Journal, r.Discard)
 	if err == nil { // wait even if ctx ends: the outcome decides whether the saved journal stays
 		err = od.operations.WithLock(context.WithoutCancel(ctx), func(ctx context.Context) error { return od.reset(ctx, backup) })
 	}
@@ -262,18 +262,18 @@ func (od *openDirectory) resetJournal(ctx context.Context, r api.JournalResetReq
 // justReset reports whether the journal contains only its reset.
 func (od *openDirectory) justReset() bool {
 	claim := od.claim.Load()
-	return claim.Reason == events.TagReset && od.Tail.Marks().Logged.Position == claim.Mark.Position
+	return claim.Reason == events.TagReset && od.Applier.Marks().Logged.Position == claim.Mark.Position
 }
 
-func (od *openDirectory) reset(ctx context.Context, backup *host.Keeping) error {
-	if _, err := od.Tail.Commit(ctx); err != nil { // most of the work, before writers are paused
+func (od *openDirectory) reset(ctx context.Context, backup *host.JournalArchiver) error {
+	if _, err := od.Applier.Commit(ctx); err != nil { // most of the work, before writers are paused
 		return err
 	}
 	if err := od.writer.Pause(); err != nil {
 		return err
 	}
 	defer od.writer.Resume()
-	if err := od.Tail.Drain(ctx); err != nil {
+	if err := od.Applier.Drain(ctx); err != nil {
 		return err
 	}
 	if err := backup.CatchUp(ctx); err != nil {
@@ -288,22 +288,22 @@ func (od *openDirectory) reset(ctx context.Context, backup *host.Keeping) error 
 		}
 	}
 	// After this checkpoint, a restart finds the store at the only tag that the trim leaves.
-	if err := od.Tail.Drain(ctx); err != nil {
+	if err := od.Applier.Drain(ctx); err != nil {
 		return err
 	}
-	if _, err := od.Tail.Commit(ctx); err != nil {
+	if _, err := od.Applier.Commit(ctx); err != nil {
 		return err
 	}
-	err := od.Tail.BetweenTrims(ctx, func(events.Position) error { return od.Journal.Trim(ctx, od.Tail.LastSequence()) })
+	err := od.Applier.BetweenTrims(ctx, func(events.Position) error { return od.Journal.Trim(ctx, od.Applier.LastSequence()) })
 	if err == nil {
-		od.Dir.NoteAt("", events.JournalReset, od.claim.Load().Mark, "")
+		od.Dir.EmitAt("", events.JournalReset, od.claim.Load().Mark, "")
 	}
 	return err
 }
 
 // repairImage reads an image, and fetches from other sites what cannot be read here.
 func (od *openDirectory) repairImage(ctx context.Context, r api.ImageRequest, progress func(rpc.Progress)) (api.Repaired, error) {
-	image, err := ops.FindImage(od.Replica, r.Image)
+	image, err := ops.FindImage(od.Store, r.Image)
 	if err != nil {
 		return api.Repaired{}, err
 	}
@@ -313,16 +313,16 @@ func (od *openDirectory) repairImage(ctx context.Context, r api.ImageRequest, pr
 	if image.Local() && len(image.Snapshots()) == 0 {
 		return api.Repaired{}, fault.New(fault.Busy, "image %q is local: no other site has its blocks", r.Image)
 	}
-	if a := image.Aside(); a != nil {
+	if a := image.Quarantine(); a != nil {
 		return api.Repaired{}, fault.New(fault.Busy, "image %q is quarantined, and repairing blocks does not help: %s", r.Image, a.Cause)
 	}
 	others, closeAll, unreached := od.res.connectPeers(ctx)
 	defer closeAll()
-	return host.Repair{Replica: od.Replica, Others: others, Unreached: unreached}.Image(ctx, image, progress)
+	return host.Repair{Store: od.Store, Others: others, Unreached: unreached}.Image(ctx, image, progress)
 }
 
 // connectPeers connects to the sites that may have copies of the directory. It also returns why any were unreachable.
-func (d *dirResources) connectPeers(ctx context.Context) (others []host.Holding, closeAll func(), unreached error) {
+func (d *dirResources) connectPeers(ctx context.Context) (others []host.RemoteCopy, closeAll func(), unreached error) {
 	for _, peer := range d.clients.Peers.Receivable(d.dir.Name.Pool) {
 		at, err := d.connectPeer(ctx, peer)
 		if err != nil {
@@ -339,8 +339,8 @@ func (d *dirResources) connectPeers(ctx context.Context) (others []host.Holding,
 }
 
 // connectPeer connects to a peer and finds the directory there.
-func (d *dirResources) connectPeer(ctx context.Context, peer events.PeerAdded) (host.Holding, error) {
-	at := host.Holding{Peer: peer, Self: d.deps.Node.Site.UUID}
+func (d *dirResources) connectPeer(ctx context.Context, peer events.PeerAdded) (host.RemoteCopy, error) {
+	at := host.RemoteCopy{Peer: peer, Self: d.deps.Node.Site.UUID}
 	options, err := d.deps.Dialer.Options(peer)
 	if err != nil {
 		return at, err

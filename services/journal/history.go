@@ -28,7 +28,7 @@ const (
 type historyOperations struct {
 	store      *store.Store
 	dir        *host.Directory
-	past       *host.Past
+	past       *host.HistoryManager
 	operations *ops.Runner
 	// replicas returns the journal's end and the status of its replicas.
 	replicas func() (events.Mark, []api.Replica)
@@ -44,7 +44,7 @@ func (o *historyOperations) record(ctx context.Context, fact events.Event) error
 // recordMaintenance is record for automatic changes. It logs nothing while a new entry could cause a split brain,
 // unless writers need the space.
 func (o *historyOperations) recordMaintenance(ctx context.Context, fact events.Event) error {
-	full := o.dir.Service.Bus.Room(diskspace.Again) != nil
+	full := o.dir.Service.Bus.CheckSpace(diskspace.DataAfterRefusal) != nil
 	if head, replicas := o.replicas(); !full && mayBeReplaced(head, replicas, time.Now(), o.silence) {
 		return nil
 	}
@@ -59,11 +59,11 @@ func mayBeReplaced(head events.Mark, replicas []api.Replica, now time.Time, sile
 	idle := now.Sub(head.Time.Time())
 	for _, r := range replicas {
 		switch r.State {
-		case api.ReplicaFollowing, api.ReplicaBehind, api.ReplicaSyncing:
+		case api.ReplicaFollowing, api.ReplicaLagging, api.ReplicaSyncing:
 			return false
-		case api.ReplicaAwaited, api.ReplicaUnheard:
+		case api.ReplicaAwaited, api.ReplicaSilent:
 			// The time at which it fell silent is only known to within the silence timeout.
-			quiet := !r.NeverHeard && r.Unheard > 0 && (idle+silence).Seconds() >= r.Unheard
+			quiet := !r.NeverSeen && r.SilentFor > 0 && (idle+silence).Seconds() >= r.SilentFor
 			may = may || r.Entries == 0 || head.Position.Entry() == 0 || quiet
 		case api.ReplicaDisconnected:
 		}
@@ -86,19 +86,19 @@ func (o *historyOperations) runRecalling(ctx context.Context, leases func(events
 }
 
 // set configures the retention of the history. When it returns, a newly enabled history reaches back to the present.
-func (o *historyOperations) set(ctx context.Context, r api.PastSetRequest) (api.Past, error) {
-	if err := o.dir.Understood(events.RevisionJobs, "histories"); err != nil {
-		return api.Past{}, err
+func (o *historyOperations) set(ctx context.Context, r api.PastSetRequest) (api.RetainedHistory, error) {
+	if err := o.dir.RequireRevision(events.RevisionJobs, "histories"); err != nil {
+		return api.RetainedHistory{}, err
 	}
 	_, err := o.run(ctx, func() (events.Event, error) {
-		keep, _, _ := o.store.Past().Points()
+		keep, _, _ := o.store.RestorePoints().Points()
 		return updatedRetention(keep, r)
 	})
 	if err != nil {
-		return api.Past{}, err
+		return api.RetainedHistory{}, err
 	}
-	if err := o.past.Look(ctx, o.record); err != nil {
-		return api.Past{}, err
+	if err := o.past.Check(ctx, o.record); err != nil {
+		return api.RetainedHistory{}, err
 	}
 	return o.past.Info(ctx)
 }
@@ -126,16 +126,16 @@ func updatedRetention(keep events.HistoryConfigured, r api.PastSetRequest) (even
 }
 
 // mark gives the current point in time a name.
-func (o *historyOperations) mark(ctx context.Context, r api.MarkRequest) (api.NamedMoment, error) {
+func (o *historyOperations) mark(ctx context.Context, r api.MarkRequest) (api.NamedPoint, error) {
 	if err := ops.CheckName(r.Name); err != nil {
-		return api.NamedMoment{}, err
+		return api.NamedPoint{}, err
 	}
-	if err := o.dir.Understood(events.RevisionJobs, "marks"); err != nil {
-		return api.NamedMoment{}, err
+	if err := o.dir.RequireRevision(events.RevisionJobs, "marks"); err != nil {
+		return api.NamedPoint{}, err
 	}
 	out, err := o.runRecalling(ctx, ops.EveryImage, func() (events.Event, error) {
 		var names []string
-		_, points, _ := o.store.Past().Points()
+		_, points, _ := o.store.RestorePoints().Points()
 		for _, point := range points {
 			if point.Name != "" {
 				names = append(names, point.Name)
@@ -146,12 +146,12 @@ func (o *historyOperations) mark(ctx context.Context, r api.MarkRequest) (api.Na
 		}
 		return events.RestorePointSet{Name: r.Name}, confusable.Check(r.Name, slices.Values(names))
 	})
-	return api.NamedMoment{Name: r.Name, Reached: api.Reached{Time: out.At, Position: out.Position}}, err
+	return api.NamedPoint{Name: r.Name, ResolvedPoint: api.ResolvedPoint{Time: out.At, Position: out.Position}}, err
 }
 
 func (o *historyOperations) unmark(ctx context.Context, r api.MarkRequest) error {
 	_, err := o.run(ctx, func() (events.Event, error) {
-		mark := o.store.Past().Mark(r.Name)
+		mark := o.store.RestorePoints().Mark(r.Name)
 		if mark == nil {
 			return nil, fault.New(fault.NotFound, "there is no mark %.100q", r.Name)
 		}
@@ -175,7 +175,7 @@ func (d *dirResources) buildClone(ctx context.Context, from *events.Source) erro
 	request := api.PastCloneRequest{Position: from.Position, Into: d.dir.ID, Name: d.dir.Name, Node: d.deps.Node.Name}
 	if _, err := rpc.CallLong[api.Nothing](ctx, d.deps.Bus.Conn(), subject, request, d.deps.Timeouts.CloneSilence, func(rpc.Progress) {}); err != nil {
 		code := fault.CodeOf(err)
-		if code == fault.Corrupt || rpc.Nobody(err) { // the problem is not in this directory
+		if code == fault.Corrupt || rpc.IsNoResponder(err) { // the problem is not in this directory
 			code = fault.NotReady
 		}
 		return fault.New(code, "clone %s as of %v: %s", from.Name, from.Position, err.Error())

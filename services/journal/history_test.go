@@ -18,7 +18,7 @@ import (
 func TestMarkNamesAMomentWithoutAHistory(t *testing.T) {
 	r := newJobRig(t)
 	r.chain()
-	mark, then := must[api.NamedMoment](t, r.at, r.d, api.MarkSet, api.MarkRequest{Name: "safe"}), r.all()
+	mark, then := must[api.NamedPoint](t, r.at, r.d, api.MarkSet, api.MarkRequest{Name: "safe"}), r.all()
 	r.refused(fault.Exists, "safe", api.MarkSet, api.MarkRequest{Name: "safe"})
 	r.refused(fault.Usage, "", api.MarkSet, api.MarkRequest{Name: "a/b"})
 	r.refused(fault.Usage, "", api.MarkSet, api.MarkRequest{})
@@ -26,20 +26,20 @@ func TestMarkNamesAMomentWithoutAHistory(t *testing.T) {
 	unnamed := r.now()
 	r.put("disk0", 1, 8)
 	r.restart()
-	if past := must[api.Past](t, r.at, r.d, api.PastInfo, api.Nothing{}); len(past.Marks) != 1 || past.Marks[0] != mark || past.Reaches != nil {
+	if past := must[api.RetainedHistory](t, r.at, r.d, api.PastInfo, api.Nothing{}); len(past.Marks) != 1 || past.Marks[0] != mark || past.Reaches != nil {
 		t.Errorf("%+v, want %+v", past, mark)
 	}
-	r.refused(fault.NotFound, "has not come so far", api.PastRestore, api.RestoreRequest{At: api.Moment{Position: r.now().Position + 1000}})
-	r.refused(fault.NotFound, "", api.PastRestore, api.RestoreRequest{At: api.Moment{Position: unnamed.Position - 1000}})
+	r.refused(fault.NotFound, "has not come so far", api.PastRestore, api.RestoreRequest{At: api.PointInTime{Position: r.now().Position + 1000}})
+	r.refused(fault.NotFound, "", api.PastRestore, api.RestoreRequest{At: api.PointInTime{Position: unnamed.Position - 1000}})
 	for range 2 {
-		r.restore(api.Moment{Mark: "safe"})
+		r.restore(api.PointInTime{Mark: "safe"})
 		r.shows(then)
 		r.put("disk0", 2, 9)
 	}
 	now := r.all()
 	r.do(api.MarkRemove, api.MarkRequest{Name: "safe"})
 	r.refused(fault.NotFound, "no mark", api.MarkRemove, api.MarkRequest{Name: "safe"})
-	r.refused(fault.NotFound, "no mark", api.PastRestore, api.RestoreRequest{At: api.Moment{Mark: "safe"}})
+	r.refused(fault.NotFound, "no mark", api.PastRestore, api.RestoreRequest{At: api.PointInTime{Mark: "safe"}})
 	r.shows(now)
 }
 
@@ -47,9 +47,9 @@ func TestMarkDoesNotLeadPastARestore(t *testing.T) {
 	r := newJobRig(t)
 	create(t, r.d, "a", piece)
 	r.do(api.MarkSet, api.MarkRequest{Name: "safe"})
-	r.restore(api.Moment{Mark: "safe"})
-	wantNil(t, r.d.opened.Tail.Drain(t.Context())) // the job is concluded before the restore point at its end is set
-	wantNil(t, r.d.opened.Past.Look(t.Context(), r.d.opened.history.record))
+	r.restore(api.PointInTime{Mark: "safe"})
+	wantNil(t, r.d.opened.Applier.Drain(t.Context())) // the job is concluded before the restore point at its end is set
+	wantNil(t, r.d.opened.History.Check(t.Context(), r.d.opened.history.record))
 	r.put("a", 0, 1)
 	r.refused(fault.NotFound, "keeps no history", api.PastFind, r.now())
 }
@@ -61,8 +61,8 @@ func TestRemovedImageLeavesTheHistoryOfAnIdleDirectory(t *testing.T) {
 	r.do(api.PastSet, api.PastSetRequest{Keep: ptr(retentionMin)})
 	r.do(api.ImageRemove, api.ImageRequest{Image: "a"})
 	sitetest.Eventually(t, "its layers are gone", func() bool {
-		wantNil(t, r.d.opened.Past.Look(t.Context(), r.d.opened.history.record))
-		return len(r.d.opened.Replica.Layers()) == 0
+		wantNil(t, r.d.opened.History.Check(t.Context(), r.d.opened.history.record))
+		return len(r.d.opened.Store.Layers()) == 0
 	})
 }
 
@@ -71,7 +71,7 @@ func TestOlderCopyRefusesWhatItCannotRead(t *testing.T) {
 	r.family()
 	r.clone("parent", "origin", "other")
 	want := r.all()
-	register(t, r.s, r.d, "west.old", r.d.opened.Tail.Marks().Logged)
+	register(t, r.s, r.d, "west.old", r.d.opened.Applier.Marks().Logged)
 	for request, body := range map[string]any{
 		api.ImageCommit: api.CommitRequest{Image: "clone", Active: true},
 		api.ImagePull:   api.PullRequest{Image: "clone"},
@@ -107,7 +107,7 @@ func TestOlderFollowerIsRefusedWhileNewEntriesAreToCome(t *testing.T) {
 	defer stop()
 	demand := func(when string, reads events.Revision, refused bool) {
 		t.Helper()
-		ctx, cancel := context.WithTimeout(t.Context(), sitetest.Patience)
+		ctx, cancel := context.WithTimeout(t.Context(), sitetest.WaitTimeout)
 		defer cancel()
 		asking := api.SyncBeginRequest{Client: "west.node", Site: "west", Tip: &api.Tip{History: "another"}} // so it is not made known
 		_, err := rpc.CallReading[host.SyncBeginReply](ctx, r.at.Bus.Conn(), api.HostSubject(source.ID, api.SyncBegin), reads, asking)
@@ -133,8 +133,8 @@ func TestHistoryMakesNoSplitBrain(t *testing.T) {
 		return events.Mark{Position: events.At(2, entry), Time: events.InstantOf(now.Add(-ago))}
 	}
 	opened, written := logged(0, 0), logged(9, 0)
-	lag := []api.Replica{{State: api.ReplicaUnheard, Lag: api.Lag{Entries: 3, Unheard: 60}}}
-	unseen := []api.Replica{{State: api.ReplicaUnheard, NeverHeard: true, Lag: lag[0].Lag}}
+	lag := []api.Replica{{State: api.ReplicaSilent, Lag: api.Lag{Entries: 3, SilentFor: 60}}}
+	unseen := []api.Replica{{State: api.ReplicaSilent, NeverSeen: true, Lag: lag[0].Lag}}
 	for name, c := range map[string]struct {
 		head     events.Mark
 		replicas []api.Replica
@@ -142,11 +142,11 @@ func TestHistoryMakesNoSplitBrain(t *testing.T) {
 	}{
 		"no replica":                 {opened, nil, false},
 		"restarted, none heard yet":  {opened, []api.Replica{{State: api.ReplicaAwaited, Lag: api.Lag{Entries: 3}}}, true},
-		"cut off with nothing new":   {written, []api.Replica{{State: api.ReplicaUnheard}}, true},
+		"cut off with nothing new":   {written, []api.Replica{{State: api.ReplicaSilent}}, true},
 		"cut off, and clients write": {written, lag, false},
 		"cut off before it reported": {logged(9, 58*time.Second), lag, true},
 		"written since a restart":    {logged(9, 58*time.Second), unseen, false},
-		"another one follows":        {opened, []api.Replica{{State: api.ReplicaUnheard}, {State: api.ReplicaFollowing}}, false},
+		"another one follows":        {opened, []api.Replica{{State: api.ReplicaSilent}, {State: api.ReplicaFollowing}}, false},
 		"given up":                   {opened, []api.Replica{{State: api.ReplicaDisconnected}}, false},
 	} {
 		if got := mayBeReplaced(c.head, c.replicas, now, DefaultTimeouts().ReplicaSilence); got != c.want {
@@ -165,11 +165,11 @@ func TestHistoryGivesRoomWhileNoReplicaIsHeard(t *testing.T) {
 	s, _ := start(t, at)
 	d := acquire(t, s)
 	past := *d.opened.history
-	past.replicas = func() (events.Mark, []api.Replica) { return events.Mark{}, []api.Replica{{State: api.ReplicaUnheard}} }
+	past.replicas = func() (events.Mark, []api.Replica) { return events.Mark{}, []api.Replica{{State: api.ReplicaSilent}} }
 	logs := func() bool {
 		// With a name, so that it is told from those that the directory sets by itself.
 		wantNil(t, past.recordMaintenance(t.Context(), events.RestorePointSet{Name: "probe"}))
-		return d.opened.Replica.Past().Find(func(p *store.RestorePoint) bool { return p.Name == "probe" }) != nil
+		return d.opened.Store.RestorePoints().Find(func(p *store.RestorePoint) bool { return p.Name == "probe" }) != nil
 	}
 	disk.free.Store(100)
 	sitetest.Eventually(t, "the disk has nothing to spare for a history", func() bool { return at.Bus.Spare() == 0 })

@@ -126,7 +126,7 @@ func TestImportMakesTheImageWhatItWas(t *testing.T) {
 func TestImportGoesAheadOfWaitingWriters(t *testing.T) {
 	t.Parallel()
 	at, _, d, _ := owning(t, 8<<20)
-	wantNil(t, d.opened.Tail.Room(t.Context(), applier.UnappliedBytesMax))
+	wantNil(t, d.opened.Applier.Reserve(t.Context(), applier.UnappliedBytesMax))
 	reply := must[api.JournalImportReply](t, at, d, api.JournalImport, api.JournalImportRequest{Entries: []api.ImportEntry{
 		importOf(api.ImportEntry{Image: "disk0"}, events.Written{Image: 1, Data: []byte("abc")}),
 	}})
@@ -318,7 +318,7 @@ func TestJournalStatus(t *testing.T) {
 	if after.Entry != before.Entry+10 || after.Entries != before.Entries+10 || after.Tag != before.Tag || after.State != string(Ready) {
 		t.Errorf("%+v after %+v", after, before)
 	}
-	if _, err := d.opened.Tail.Commit(t.Context()); err != nil {
+	if _, err := d.opened.Applier.Commit(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	sitetest.Eventually(t, "the own copy stands at the last write", func() bool {

@@ -62,7 +62,7 @@ func TestCancelWhenReadyLeavesACopy(t *testing.T) {
 			r.say(job, events.JobPause)
 			cancel := verb(job, events.JobCancel)
 			cancel.Force = force
-			r.do(api.JobSay, cancel)
+			r.do(api.JobControl, cancel)
 			r.put("clone", 2, 14)
 			if job = r.ends(job, ending); job.Ready || job.ReadyAt == nil || !infoOf(t, r.at, r.d, "parent").ReadOnly {
 				t.Errorf("%+v", job)

@@ -72,7 +72,7 @@ func (r *jobRig) restart() {
 // failBy has rule asked about all that is done to files from now on. What was written before is applied first.
 func (r *jobRig) failBy(rule func(vfs.Op) error) {
 	r.t.Helper()
-	wantNil(r.t, r.d.opened.Tail.Drain(r.t.Context()))
+	wantNil(r.t, r.d.opened.Applier.Drain(r.t.Context()))
 	r.rule.Store(&rule)
 }
 
@@ -224,14 +224,14 @@ func verb(job api.Job, v events.JobVerb) api.JobVerbRequest {
 // say says a verb to a job; limit lifts its limit.
 func (r *jobRig) say(job api.Job, v events.JobVerb) api.Job {
 	r.t.Helper()
-	return must[api.Job](r.t, r.at, r.d, api.JobSay, verb(job, v))
+	return must[api.Job](r.t, r.at, r.d, api.JobControl, verb(job, v))
 }
 
 func (r *jobRig) wait(job api.Job) (api.Job, error) {
-	ctx, cancel := context.WithTimeout(r.t.Context(), sitetest.Patience)
+	ctx, cancel := context.WithTimeout(r.t.Context(), sitetest.WaitTimeout)
 	defer cancel()
 	subject := api.HostSubject(r.d.dir.ID, api.JobWait)
-	return rpc.CallLong[api.Job](ctx, r.at.Bus.Conn(), subject, api.JobRequest{ID: job.ID}, sitetest.Patience, func(rpc.Progress) {})
+	return rpc.CallLong[api.Job](ctx, r.at.Bus.Conn(), subject, api.JobRequest{ID: job.ID}, sitetest.WaitTimeout, func(rpc.Progress) {})
 }
 
 // reaches demands the state in which a job stops going on by itself.
@@ -303,11 +303,11 @@ func (r *jobRig) keepHistory() {
 }
 
 // now returns the present moment.
-func (r *jobRig) now() api.Moment {
-	return api.Moment{Position: r.d.opened.Tail.Marks().Logged.Position}
+func (r *jobRig) now() api.PointInTime {
+	return api.PointInTime{Position: r.d.opened.Applier.Marks().Logged.Position}
 }
 
-func (r *jobRig) restore(at api.Moment) api.Job {
+func (r *jobRig) restore(at api.PointInTime) api.Job {
 	r.t.Helper()
 	return r.ends(r.begin(api.PastRestore, api.RestoreRequest{At: at}), events.JobCompleted)
 }
@@ -333,7 +333,7 @@ func copyingJobs(size int) map[events.JobType]func(*jobRig) plannedJob {
 		},
 		events.JobFlatten: func(r *jobRig) plannedJob {
 			r.familyOf(size)
-			wantNil(r.t, r.d.opened.Tail.Drain(r.t.Context())) // else the clone's own piece counts as copied
+			wantNil(r.t, r.d.opened.Applier.Drain(r.t.Context())) // else the clone's own piece counts as copied
 			return plannedJob{api.ImagePull, func(p api.Pacing) any { return api.PullRequest{Image: "clone", Pacing: p} }, r.all()}
 		},
 		events.JobRestore: func(r *jobRig) plannedJob {

@@ -63,7 +63,7 @@ func TestCommitsThatAreRefused(t *testing.T) {
 	}
 	r.refused(fault.Usage, "", api.ImageCommit, map[string]any{"image": "clone", "active": true, "bandwidth": -1})
 	r.refused(fault.NotFound, "has no job", api.JobInfo, api.JobRequest{Image: "clone"})
-	r.refused(fault.Usage, "no verb", api.JobSay, api.JobVerbRequest{Verb: "dismiss"})
+	r.refused(fault.Usage, "no verb", api.JobControl, api.JobVerbRequest{Verb: "dismiss"})
 	if jobs := r.jobs(); len(jobs) != 0 || r.now() != before {
 		t.Errorf("something was started: %+v", jobs)
 	}
@@ -84,14 +84,14 @@ func TestIntermediateCommitEndsByItself(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			r := newJobRig(t)
 			r.chain()
-			want, layers := r.all().without(c.gone...), len(r.d.opened.Replica.Layers())
+			want, layers := r.all().without(c.gone...), len(r.d.opened.Store.Layers())
 			c.request.Image, c.request.Delete = "disk0", true
 			job := r.ends(r.begin(api.ImageCommit, c.request), events.JobCompleted)
 			if job.Type != events.JobCommit || job.Name != "vms/prod/disk0" || job.Base != c.base || job.Top != c.request.Top ||
 				job.Cur != job.End || job.End == 0 || job.ReadyAt != nil || job.OnError != events.OnErrorReport || job.Ended < job.Created {
 				t.Errorf("%+v", job)
 			}
-			if left := len(r.d.opened.Replica.Layers()); left != layers-len(c.gone) {
+			if left := len(r.d.opened.Store.Layers()); left != layers-len(c.gone) {
 				t.Errorf("%d of %d layers are left", left, layers)
 			}
 			r.restart()
@@ -114,7 +114,7 @@ func TestMarkOutlastsACommitOfItsLayers(t *testing.T) {
 	r.snap("disk0", "later")
 	r.ends(r.begin(api.ImageCommit, api.CommitRequest{Image: "disk0", Top: "later", Delete: true}), events.JobCompleted)
 	r.do(api.SnapRemove, snapRequest("disk0", "later"))
-	r.restore(api.Moment{Mark: "m"})
+	r.restore(api.PointInTime{Mark: "m"})
 	r.shows(want.without("disk0@top"))
 }
 
@@ -176,7 +176,7 @@ func TestBandwidthHoldsAJobUntilItIsLifted(t *testing.T) {
 		job := r.runs(r.begin(p.request, p.body(api.Pacing{Bandwidth: crawl})))
 		limit := verb(job, events.JobLimit)
 		limit.Bandwidth = 2 * crawl
-		r.do(api.JobSay, limit)
+		r.do(api.JobControl, limit)
 		r.say(job, events.JobPause)
 		if job = r.say(job, events.JobResume); job.Cur != 0 || job.End == 0 || job.Ready || job.Bandwidth != 2*crawl || job.Ending != "" {
 			r.t.Errorf("held: %+v", job)
@@ -220,7 +220,7 @@ func (r *jobRig) refusesByTable(job api.Job, state events.JobState) {
 		if state.Takes(v) {
 			continue
 		}
-		err := r.try(api.JobSay, verb(job, v))
+		err := r.try(api.JobControl, verb(job, v))
 		want := fmt.Sprintf("job %s of %s in state %s cannot take %s", job.Type, job.Name, state, v)
 		if fault.CodeOf(err) != fault.Busy || err.Error() != want {
 			r.t.Errorf("%v; want busy: %s", err, want)
@@ -247,7 +247,7 @@ func TestEachStateRefusesInOneShape(t *testing.T) {
 	r.refusesByTable(r.say(job, events.JobResume), events.JobIsReady)
 	limit := verb(job, events.JobLimit)
 	limit.Bandwidth = crawl
-	r.do(api.JobSay, limit)
+	r.do(api.JobControl, limit)
 	r.say(job, events.JobPause)
 	r.refusesByTable(r.say(job, events.JobPivot), events.JobIsFinalizing)
 	r.ends(r.say(job, events.JobLimit), events.JobPivoted)
@@ -259,7 +259,7 @@ func TestEachStateRefusesInOneShape(t *testing.T) {
 		}
 		return nil
 	})
-	job = r.reaches(r.begin(api.PastRestore, api.RestoreRequest{At: api.Moment{Mark: "m"}, Pacing: api.Pacing{OnError: events.OnErrorStop}}), events.JobIsPaused)
+	job = r.reaches(r.begin(api.PastRestore, api.RestoreRequest{At: api.PointInTime{Mark: "m"}, Pacing: api.Pacing{OnError: events.OnErrorStop}}), events.JobIsPaused)
 	r.refusesByTable(r.say(job, events.JobCancel), events.JobIsAborting)
 	r.repair()
 	r.ends(job, events.JobCancelled)

@@ -107,7 +107,7 @@ func (r *jobRig) drive(p plannedJob) (job api.Job, err error) {
 	}
 	for err == nil && job.State != events.JobIsConcluded {
 		if job, err = r.wait(job); err == nil && job.Ready {
-			job, err = call[api.Job](r.t, r.at, r.d, api.JobSay, verb(job, events.JobPivot))
+			job, err = call[api.Job](r.t, r.at, r.d, api.JobControl, verb(job, events.JobPivot))
 		}
 	}
 	return job, err
@@ -166,7 +166,7 @@ func TestJobGoesOnWhereItsWorkWasInterrupted(t *testing.T) {
 		ended := r.d.opened.Ended()
 		job := r.begin(p.request, p.body(api.Pacing{Bandwidth: crawl}))
 		if p.request != api.PastRestore { // which reads before it waits
-			_ = r.try(api.JobSay, verb(job, events.JobLimit)) // the directory may close before it answers
+			_ = r.try(api.JobControl, verb(job, events.JobLimit)) // the directory may close before it answers
 		}
 		<-ended
 		r.stop()
@@ -174,7 +174,7 @@ func TestJobGoesOnWhereItsWorkWasInterrupted(t *testing.T) {
 			r.leftToCopy()
 		}
 		r.restart()
-		_ = r.try(api.JobSay, verb(job, events.JobLimit)) // it may be over
+		_ = r.try(api.JobControl, verb(job, events.JobLimit)) // it may be over
 		r.ends(job, events.JobCompleted)
 		r.shows(p.after)
 		r.told(events.JobBegan, events.JobEnded)
@@ -272,7 +272,7 @@ func TestJobFailsWhileWritersStillHaveRoom(t *testing.T) {
 			before := r.all()
 			job := r.runs(r.begin(p.request, p.body(api.Pacing{Bandwidth: crawl})))
 			crowd()
-			_ = r.try(api.JobSay, verb(job, events.JobLimit)) // a restore may have failed by now
+			_ = r.try(api.JobControl, verb(job, events.JobLimit)) // a restore may have failed by now
 			if job = r.ends(job, events.JobFailed); job.Code != fault.NoSpace || !strings.Contains(job.Error, "/the/disk") {
 				t.Errorf("%+v", job)
 			}
@@ -285,10 +285,10 @@ func TestJobFailsWhileWritersStillHaveRoom(t *testing.T) {
 func TestCancelledFlattenHasGivenBackWhenItEnds(t *testing.T) {
 	r := newJobRig(t)
 	p := copyingJobs(4 * piece)[events.JobFlatten](r)
-	c := r.d.opened.Replica.Compactor()
+	c := r.d.opened.Store.Compactor()
 	before := c.Used()
 	job := r.runs(r.begin(p.request, p.body(api.Pacing{Bandwidth: crawl})))
-	clone, _ := r.d.opened.Replica.Lookup("clone")
+	clone, _ := r.d.opened.Store.Lookup("clone")
 	if bytes, _, err := c.PullBytes(t.Context(), clone.ID(), piece); err != nil || bytes == 0 {
 		t.Fatalf("%d bytes were pulled: %v", bytes, err)
 	}

@@ -59,7 +59,7 @@ func newLagMonitor(od *openDirectory) *lagMonitor {
 		Copy: od.Copy, res: od.res, limit: od.limit, roster: &od.roster, needed: od.syncMirror.Needs,
 		limits: k.lag, waitsFor: k.waitsFor, now: time.Now,
 		alarmed: map[string]bool{}, disconnected: map[string]bool{}, overSince: map[string]time.Time{}, idle: map[string]*idleClock{}, duplicated: map[string]bool{},
-		lastPosition: map[string]events.Position{}, opened: time.Now(), began: od.Tail.Marks().Logged,
+		lastPosition: map[string]events.Position{}, opened: time.Now(), began: od.Applier.Marks().Logged,
 	}
 }
 
@@ -67,7 +67,7 @@ func newLagMonitor(od *openDirectory) *lagMonitor {
 func (c *lagMonitor) run(ctx context.Context) error {
 	for ctx.Err() == nil {
 		_, configured := c.res.journalConfig(c.Dir.ID)
-		moved, signaled := c.Tail.Changed(), c.Dir.Stir.Watch()
+		moved, signaled := c.Applier.Changed(), c.Dir.Wakeup.Watch()
 		settled := c.settled() // before and after the check: neither a trim nor a reconnect is signaled
 		err := c.check(ctx)
 		if err != nil && ctx.Err() == nil {
@@ -95,11 +95,11 @@ func (c *lagMonitor) run(ctx context.Context) error {
 // settled reports whether the passing of time alone cannot change the result of a check: no connected client lags or is
 // a duplicate, and the journal has its configured limit and is within it.
 func (c *lagMonitor) settled() bool {
-	head := c.Tail.Marks().Logged.Position
+	head := c.Applier.Marks().Logged.Position
 	held, bound := c.Journal.Size()
 	return (bound == 0 || held <= bound) && c.limit.state.Load().refused == "" && c.Dir.Service.Bus.Conn().IsConnected() &&
 		!slices.ContainsFunc(c.Dir.Service.Clients.Others(c.Dir.ID), func(f events.PositionCommitted) bool {
-			_, second := applier.FirstOf(f.Client)
+			_, second := applier.OriginalName(f.Client)
 			return second || f.State != events.ClientDisconnected && f.Mark.Position < head
 		})
 }
@@ -119,7 +119,7 @@ func (c *lagMonitor) check(ctx context.Context) error {
 	held, bound := c.Journal.Size()
 	stretch, slow := false, false
 	for _, f := range clients.Others(d.dir.ID) {
-		if clients.Stranger(d.dir.Name.Pool, f) || c.duplicateEnded(ctx, f) {
+		if clients.IsFormerPeer(d.dir.Name.Pool, f) || c.duplicateEnded(ctx, f) {
 			all = errors.Join(all, clients.Unregister(ctx, bus, d.dir.ID, f.Client))
 			delete(c.alarmed, f.Client)
 			delete(c.disconnected, f.Client)
@@ -154,15 +154,15 @@ func (c *lagMonitor) loadAlarms(ctx context.Context, client string) {
 		return
 	}
 	d := c.res
-	c.alarmed[client] = d.dir.Lasts(ctx, client, events.Lagging)
-	c.disconnected[client] = d.dir.Lasts(ctx, client, events.Disconnected)
+	c.alarmed[client] = d.dir.Ongoing(ctx, client, events.Lagging)
+	c.disconnected[client] = d.dir.Ongoing(ctx, client, events.Disconnected)
 }
 
 // trackReconnect publishes an event when a disconnected client is connected again.
 func (c *lagMonitor) trackReconnect(f events.PositionCommitted) {
 	gone := f.State == events.ClientDisconnected
 	if c.disconnected[f.Client] && !gone {
-		c.Dir.NoteAt(f.Client, events.Reconnected, f.Mark, "")
+		c.Dir.EmitAt(f.Client, events.Reconnected, f.Mark, "")
 	}
 	c.disconnected[f.Client] = gone
 }
@@ -174,18 +174,18 @@ func (c *lagMonitor) act(ctx context.Context, f events.PositionCommitted, action
 	case lagClear:
 		if !c.disconnected[f.Client] { // a disconnected client has not caught up
 			c.alarmed[f.Client] = false
-			d.dir.NoteAt(f.Client, events.CaughtUp, f.Mark, "")
+			d.dir.EmitAt(f.Client, events.CaughtUp, f.Mark, "")
 		}
 	case lagAlarm:
 		c.alarmed[f.Client] = true
 		d.dir.Log.Warn("a client of the journal lags", "client", f.Client, "detail", why)
-		d.dir.NoteAt(f.Client, events.Lagging, f.Mark, why)
+		d.dir.EmitAt(f.Client, events.Lagging, f.Mark, why)
 	case lagDisconnect:
 		if err := c.disconnect(ctx, f); err != nil {
 			return err
 		}
 		d.dir.Log.Error("the journal does not wait for a client any more", "client", f.Client, "detail", why)
-		d.dir.NoteAt(f.Client, events.Disconnected, f.Mark, why)
+		d.dir.EmitAt(f.Client, events.Disconnected, f.Mark, why)
 	}
 	return nil
 }
@@ -203,7 +203,7 @@ func (c *lagMonitor) disconnect(ctx context.Context, f events.PositionCommitted)
 }
 
 func (c *lagMonitor) lag(ctx context.Context, f events.PositionCommitted) (clientLag, error) {
-	head, now := c.Tail.Marks().Logged, c.now()
+	head, now := c.Applier.Marks().Logged, c.now()
 	lag := clientLag{PositionCommitted: f, neverDisconnect: c.waitsFor(f.Site) || c.needed(f)}
 	if f.State != events.ClientDisconnected && f.Mark.Position < head.Position {
 		lag.bytes = head.Bytes - min(head.Bytes, f.Mark.Bytes)
@@ -249,16 +249,16 @@ func (c *lagMonitor) measureIdle(ctx context.Context, lag *clientLag, now time.T
 	}
 	away.stored = away.counted
 	d := c.res
-	return d.clients.KeepIdle(ctx, d.deps.Bus, lag.PositionCommitted, away.counted)
+	return d.clients.RecordIdle(ctx, d.deps.Bus, lag.PositionCommitted, away.counted)
 }
 
 // checkCopy disconnects a copy that has lagged too far for longer than a burst of writes explains. Until then it
 // reports that the journal may exceed its limit.
 func (c *lagMonitor) checkCopy(ctx context.Context, f events.PositionCommitted) (stretch bool, err error) {
-	d, head, now := c.res, c.Tail.Marks().Logged, c.now()
+	d, head, now := c.res, c.Applier.Marks().Logged, c.now()
 	_, bound := c.Journal.Size()
 	lag := copyLag{bytes: head.Bytes - min(head.Bytes, f.Mark.Bytes), bound: bound}
-	lag.diskFull = c.lastPosition[f.Client] == f.Mark.Position && d.deps.Bus.Room(diskspace.Data) != nil
+	lag.diskFull = c.lastPosition[f.Client] == f.Mark.Position && d.deps.Bus.CheckSpace(diskspace.Data) != nil
 	c.lastPosition[f.Client] = f.Mark.Position
 	if f.State == events.ClientDisconnected || !lag.blocksWriters() {
 		delete(c.overSince, f.Client)
@@ -284,16 +284,16 @@ const duplicateGrace = time.Hour
 // duplicateEnded reports whether f is the record of a second copy that ran under another client's name, and only one of
 // the two is left. It publishes events when the duplicate appears and when it ends.
 func (c *lagMonitor) duplicateEnded(ctx context.Context, f events.PositionCommitted) bool {
-	first, second := applier.FirstOf(f.Client)
+	first, second := applier.OriginalName(f.Client)
 	if !second {
 		return false
 	}
 	d := c.res
 	switch {
-	case d.clients.Twice(d.dir.ID, first):
-		if !c.duplicated[first] && !d.dir.Lasts(ctx, first, events.Duplicated) {
+	case d.clients.IsDuplicated(d.dir.ID, first):
+		if !c.duplicated[first] && !d.dir.Ongoing(ctx, first, events.Duplicated) {
 			d.dir.Log.Error("two copies run under one name", "client", first)
-			d.dir.NoteAt(first, events.Duplicated, f.Mark, host.Duplicated(first).Error())
+			d.dir.EmitAt(first, events.Duplicated, f.Mark, host.DuplicateError(first).Error())
 		}
 		c.duplicated[first] = true
 		return false
@@ -301,15 +301,15 @@ func (c *lagMonitor) duplicateEnded(ctx context.Context, f events.PositionCommit
 		return false
 	}
 	delete(c.duplicated, first)
-	d.dir.NoteAt(first, events.Unique, f.Mark, "")
+	d.dir.EmitAt(first, events.Unique, f.Mark, "")
 	return true
 }
 
 // duplicated returns the error for the first client name that two copies use, or nil.
 func duplicated(clients []events.PositionCommitted) error {
 	for _, f := range clients {
-		if first, second := applier.FirstOf(f.Client); second {
-			return host.Duplicated(first)
+		if first, second := applier.OriginalName(f.Client); second {
+			return host.DuplicateError(first)
 		}
 	}
 	return nil

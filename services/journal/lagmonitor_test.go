@@ -57,7 +57,7 @@ func client(d *directory, name, site string, mark events.Mark) events.PositionCo
 
 func register(t *testing.T, s *Service, d *directory, name string, mark events.Mark) {
 	t.Helper()
-	at := host.Gate{Service: s.shared, Tail: d.opened.Tail}
+	at := host.Admission{Service: s.shared, Applier: d.opened.Applier}
 	if err := at.Register(t.Context(), client(d, name, s.deps.Node.Site.UUID, mark)); err != nil {
 		t.Fatal(err)
 	}
@@ -85,14 +85,14 @@ func TestLaggyClientIsDisconnected(t *testing.T) {
 	d := acquire(t, s)
 	noted := lifecycleEvents(t, at)
 	create(t, d, "disk0", 64<<20)
-	begin := d.opened.Tail.Marks().Logged
+	begin := d.opened.Applier.Marks().Logged
 	register(t, s, d, "east.slow", begin)
 	awaitHead := headsNaming(t, at, d, "east.slow")
 	dev := open(t, s, "vms/prod/disk0")
 	data := pattern(1, 1<<20)
 	for i := range uint64(160) { // more than the journal holds: the writer is never refused
 		write(t, dev, data, i%60<<20, false)
-		register(t, s, d, "east.fast", d.opened.Tail.Marks().Logged)
+		register(t, s, d, "east.fast", d.opened.Applier.Marks().Logged)
 		if i == 30 && stateOf(s, d, "east.slow") != events.ClientConnected {
 			t.Fatal("disconnected long before the limit")
 		}
@@ -109,7 +109,7 @@ func TestLaggyClientIsDisconnected(t *testing.T) {
 		t.Errorf("alarms %+v, ends %+v", alarms, ends)
 	}
 	sitetest.Eventually(t, "trimmed past the client", func() bool {
-		begins, err := d.opened.Tail.Begins(t.Context())
+		begins, err := d.opened.Applier.LogStart(t.Context())
 		return err == nil && begins > begin.Position
 	})
 	awaitHead()
@@ -128,7 +128,7 @@ func TestLaggyClientIsDisconnected(t *testing.T) {
 		t.Errorf("after a restart it is %q", got)
 	}
 	// Once it is admitted again, the journal waits for it again.
-	register(t, s, d, "east.slow", d.opened.Tail.Marks().Committed)
+	register(t, s, d, "east.slow", d.opened.Applier.Marks().Committed)
 	if got := stateOf(s, d, "east.slow"); got != events.ClientConnected {
 		t.Errorf("let in again it is %q", got)
 	}
@@ -158,7 +158,7 @@ func headsNaming(t *testing.T, at *sitetest.Site, d *directory, name string) (aw
 func TestAbsenceIsKept(t *testing.T) {
 	t.Parallel()
 	at, s, d, _ := owning(t, 1<<20)
-	begin := d.opened.Tail.Marks().Logged
+	begin := d.opened.Applier.Marks().Logged
 	register(t, s, d, "east.away", begin)
 	register(t, s, d, "east.new", begin)
 	now := time.Now()
@@ -215,7 +215,7 @@ func TestDisconnectAndUnregister(t *testing.T) {
 	if names, code := disconnect(""); len(names) != 0 || code != fault.NotFound {
 		t.Errorf("nobody: %v, %q", names, code)
 	}
-	mark := d.opened.Tail.Marks().Logged
+	mark := d.opened.Applier.Marks().Logged
 	for _, name := range []string{"east.a", "east.b", "east.c"} {
 		register(t, s, d, name, mark)
 	}
@@ -265,7 +265,7 @@ func TestStrangersAreRemoved(t *testing.T) {
 		t.Fatal(err)
 	}
 	sitetest.Eventually(t, "the peer is known", func() bool { return s.clients.Peers.Has("vms", "west-uuid") })
-	if err := s.clients.Register(t.Context(), at.Bus, client(d, "west.n", "west-uuid", d.opened.Tail.Marks().Logged)); err != nil {
+	if err := s.clients.Register(t.Context(), at.Bus, client(d, "west.n", "west-uuid", d.opened.Applier.Marks().Logged)); err != nil {
 		t.Fatal(err)
 	}
 	care := newLagMonitor(d.opened)
@@ -285,7 +285,7 @@ func TestLostTailIsNoted(t *testing.T) {
 	write(t, open(t, s, "vms/prod/disk0"), pattern(1, 512), 0, true)
 	name := d.opened.Journal.Name()
 	stop()
-	lost := d.opened.Tail.Marks().Committed.Position
+	lost := d.opened.Applier.Marks().Committed.Position
 	if err := at.Bus.RemoveLog(t.Context(), name); err != nil {
 		t.Fatal(err)
 	}
@@ -539,7 +539,7 @@ func TestFormerPrimaryIsAwaited(t *testing.T) {
 	for site, direction := range map[string]events.Direction{"west": events.ReceiveAndSend, "north": events.ReceiveOnly} {
 		wantNil(t, s.clients.Peers.Evolve(0, &events.PeerAdded{Pool: d.dir.Name.Pool, Peer: site + "-uuid", Site: site, Direction: direction}))
 	}
-	mark := d.opened.Tail.Marks().Logged
+	mark := d.opened.Applier.Marks().Logged
 	for _, site := range []string{"west-uuid", "north-uuid", "unknown", at.Node.Site.UUID} {
 		last := &events.TagClaimed{Site: site, Node: "n1"}
 		wantNil(t, s.clients.AwaitReturn(t.Context(), at.Bus, d.dir.ID, d.dir.Name.Pool, last, mark, 0))
@@ -555,7 +555,7 @@ func TestFormerPrimaryIsAwaited(t *testing.T) {
 		}
 	}
 	want("west.n1")
-	gate := host.Gate{Service: s.shared, Tail: d.opened.Tail}
+	gate := host.Admission{Service: s.shared, Applier: d.opened.Applier}
 	wantNil(t, gate.Register(t.Context(), client(d, "west.n2", "west-uuid", mark)))
 	want("west.n2")
 	wantNil(t, gate.Register(t.Context(), client(d, "west.n3", "west-uuid", mark))) // both follow
@@ -569,7 +569,7 @@ func TestFormerPrimaryReturnsBeyondTheLimits(t *testing.T) {
 	at, s, d, _ := owning(t, 8<<20)
 	wantNil(t, s.clients.Peers.Evolve(0, &events.MirrorEnabled{Pool: d.dir.Name.Pool}))
 	wantNil(t, s.clients.Peers.Evolve(0, &events.PeerAdded{Pool: d.dir.Name.Pool, Peer: "west-uuid", Site: "west"}))
-	mark := d.opened.Tail.Marks().Logged
+	mark := d.opened.Applier.Marks().Logged
 	last := &events.TagClaimed{Site: "west-uuid", Node: "n1"}
 	wantNil(t, s.clients.AwaitReturn(t.Context(), at.Bus, d.dir.ID, d.dir.Name.Pool, last, mark, 0))
 	for _, f := range s.clients.Others(d.dir.ID) {

@@ -71,7 +71,7 @@ func (s *localImages) setJournal(j *localJournal) {
 // content returns the image in the local journal that has the content of a local image.
 func (s *localImages) content(id events.ImageID) (*store.Image, bool) {
 	if j, _ := s.current(); j != nil {
-		return j.Replica.Lookup(contentName(id))
+		return j.Store.Lookup(contentName(id))
 	}
 	return nil, false
 }
@@ -83,7 +83,7 @@ func (s *localImages) session(id events.ImageID, name string, onRelease func()) 
 		return nil, s.errUnserved(err)
 	}
 	if j != nil {
-		if content, ok := j.Replica.Lookup(contentName(id)); ok {
+		if content, ok := j.Store.Lookup(contentName(id)); ok {
 			return export.NewSession(export.Config{Name: name, Image: content, Copy: j.Copy, Writer: j.writer, OnRelease: onRelease}), nil
 		}
 	}
@@ -93,7 +93,7 @@ func (s *localImages) session(id events.ImageID, name string, onRelease func()) 
 // begin opens the local journal, if there are local images. A failure does not affect the other images.
 func (s *localImages) begin(ctx context.Context) {
 	there, err := s.Dir.Local().Exists()
-	if there || err != nil || s.Replica.HasLocal() {
+	if there || err != nil || s.Store.HasLocal() {
 		_ = s.align(ctx) // keepOpen reports the error
 		notify.Send(s.needsRepair)
 	}
@@ -157,11 +157,11 @@ func (s *localImages) align(ctx context.Context) (err error) {
 // wanted returns the images whose content belongs in the local journal. All other content is deleted. It therefore
 // fails unless the main journal's state is certain, and includes images that an unfinished operation may make local.
 func (s *localImages) wanted(ctx context.Context) ([]store.ImageInfo, error) {
-	if err := cmp.Or(s.Tail.Drain(ctx), s.main.writer.Err()); err != nil {
+	if err := cmp.Or(s.Applier.Drain(ctx), s.main.writer.Err()); err != nil {
 		return nil, err
 	}
-	unfinished := s.Replica.Unfinished()
-	return slices.DeleteFunc(s.Replica.Images(), func(image store.ImageInfo) bool {
+	unfinished := s.Store.Unfinished()
+	return slices.DeleteFunc(s.Store.Images(), func(image store.ImageInfo) bool {
 		enables := func(o store.Operation) bool { return o.Intent == localChanged(image.ID, true) }
 		return !image.Local() && !s.isMoving(image.ID) && !slices.ContainsFunc(unfinished, enables)
 	}), nil
@@ -218,7 +218,7 @@ func nextAlignment(wanted, have []store.ImageInfo, next events.ImageID) events.E
 		switch {
 		case !there:
 			return events.ImageCreated{Image: next, Name: name, Size: image.Size, ObjectSize: image.ObjectSize}
-		case content.Aside != nil: // a quarantined image is not changed
+		case content.Quarantine != nil: // a quarantined image is not changed
 		case content.Size != image.Size && !readOnly(content):
 			return events.ImageResized{Image: content.ID, Size: image.Size}
 		case content.Size != image.Size, readOnly(content) != readOnly(image):
@@ -236,7 +236,7 @@ func nextAlignment(wanted, have []store.ImageInfo, next events.ImageID) events.E
 // align creates, changes and removes images until the local journal has exactly the wanted ones.
 func (j *localJournal) align(wanted []store.ImageInfo) error {
 	for {
-		fact := nextAlignment(wanted, j.Replica.Images(), j.Replica.NextImageID())
+		fact := nextAlignment(wanted, j.Store.Images(), j.Store.NextImageID())
 		if fact == nil {
 			return nil
 		}
@@ -269,9 +269,9 @@ func (s *localImages) problem() error {
 		return nil
 	}
 	const remedy = "no other copy has it: save what it shows, remove it and create it again"
-	switch damage := host.DamageOf(j.Replica); {
-	case len(damage.Aside) > 0:
-		return fmt.Errorf("local image %s is quarantined: %s; %s", s.nameOf(damage.Aside[0].Image), damage.Aside[0].Cause, remedy)
+	switch damage := host.DamageOf(j.Store); {
+	case len(damage.Quarantined) > 0:
+		return fmt.Errorf("local image %s is quarantined: %s; %s", s.nameOf(damage.Quarantined[0].Image), damage.Quarantined[0].Cause, remedy)
 	case len(damage.Unreadable) > 0:
 		return fmt.Errorf("local image %s cannot be read: %s; %s", s.nameOf(damage.Unreadable[0].Image), damage.Unreadable[0].Cause, remedy)
 	}
@@ -283,7 +283,7 @@ func (s *localImages) problem() error {
 
 // SubjectName returns the name of the image that has a [contentName].
 func (s *localImages) nameOf(content string) string {
-	for _, image := range s.Replica.Images() {
+	for _, image := range s.Store.Images() {
 		if contentName(image.ID) == content {
 			return image.Name
 		}
@@ -305,7 +305,7 @@ func (s *localImages) reset(ctx context.Context, _ api.Nothing, _ func(rpc.Progr
 			return err
 		}
 		d.dir.Log.Warn("the local journal was given up", "detail", outcome)
-		d.dir.Note(events.LocalDropped, outcome)
+		d.dir.Emit(events.LocalDropped, outcome)
 		return s.align(ctx)
 	})
 	if err != nil {
@@ -335,7 +335,7 @@ func (d *dirResources) giveUpLocal(ctx context.Context) (outcome string, err err
 	}
 	defer func() { err = errors.Join(err, c.store.Close()) }()
 	state, err := c.log.State(ctx)
-	if err = cmp.Or(err, d.dir.Tenure.Check(ctx)); err != nil {
+	if err = cmp.Or(err, d.dir.Token.Check(ctx)); err != nil {
 		return "", err
 	}
 	return outcome, c.giveUpTo(ctx, state.Last)
@@ -348,10 +348,10 @@ func (d *dirResources) giveUpLocal(ctx context.Context) (outcome string, err err
 // since. A guest that ran there must not find its old swap again, because it might resume from it. This precedes the
 // claim, after which nothing shows that the content is stale.
 func (s *localImages) dropStale(ctx context.Context) error {
-	if tag := s.Replica.Tag(); tag == nil || tag.Site == s.res.deps.Node.Site.UUID {
+	if tag := s.Store.Tag(); tag == nil || tag.Site == s.res.deps.Node.Site.UUID {
 		return nil
 	}
-	return s.Dir.Local().GiveUp(ctx, host.AnotherPrimary)
+	return s.Dir.Local().Discard(ctx, host.AnotherPrimary)
 }
 
 // lastServingTag returns the last tag under which a directory was served. It skips demotions, which any node may claim.
@@ -368,8 +368,8 @@ func lastServingTag(tags []events.TagClaimed) (last events.TagClaimed) {
 // fails, so does the opening, and policy maps the directory back when that node returns. A forced promotion or a rescue
 // gives the content up instead, and a directory with several masters continues without its local images.
 func (s *localImages) takeOver(ctx context.Context, reason events.TagReason, rescued bool) error {
-	d, last := s.res, lastServingTag(s.Replica.Tags())
-	if node := d.deps.Node; last.Site != node.Site.UUID || last.Node == node.Name || !s.Replica.HasLocal() {
+	d, last := s.res, lastServingTag(s.Store.Tags())
+	if node := d.deps.Node; last.Site != node.Site.UUID || last.Node == node.Name || !s.Store.HasLocal() {
 		return nil
 	}
 	log, err := d.deps.Bus.State(ctx, d.dir.Local().Stream)
@@ -383,7 +383,7 @@ func (s *localImages) takeOver(ctx context.Context, reason events.TagReason, res
 	case err == nil, ctx.Err() != nil, takenOver(err):
 		return err
 	case (reason == events.TagForced || rescued) && beyondRepair(err), d.stranded.abandoned(d.dir.ID, last.Tag):
-		return d.dir.Local().GiveUp(ctx, "it was at node "+last.Node)
+		return d.dir.Local().Discard(ctx, "it was at node "+last.Node)
 	case d.copies.severalMasters() && log.Last > 0 && beyondRepair(err):
 		// The other images must not wait for a node that may be dead. The local log is left untouched, and prevents any files
 		// but the right ones from being served.
@@ -440,7 +440,7 @@ func localChanged(image events.ImageID, enabled bool) events.Event {
 // feature, which is the commit point, and then discards the old content.
 func (s *localImages) SetLocal(ctx context.Context, r api.ImageFeatureRequest, progress func(rpc.Progress)) error {
 	return s.main.operations.WithLock(ctx, func(ctx context.Context) error {
-		image, err := ops.FindImage(s.Replica, r.Image)
+		image, err := ops.FindImage(s.Store, r.Image)
 		if err != nil {
 			return err
 		}
@@ -513,14 +513,14 @@ func (s *localImages) checkRevision(toLocal bool) error {
 	if !toLocal {
 		return nil
 	}
-	return s.Dir.Understood(events.RevisionLocal, "the feature "+events.FeatureLocal)
+	return s.Dir.RequireRevision(events.RevisionLocal, "the feature "+events.FeatureLocal)
 }
 
 // emptyMirrored discards the data that local images have in the main journal, and so at all sites.
 func (s *localImages) emptyMirrored(ctx context.Context) error {
-	for _, info := range s.Replica.Images() {
-		image, ok := s.Replica.Image(info.ID)
-		if !ok || !info.Local() || s.isMoving(info.ID) || image.ReadOnly() || info.Aside != nil {
+	for _, info := range s.Store.Images() {
+		image, ok := s.Store.Image(info.ID)
+		if !ok || !info.Local() || s.isMoving(info.ID) || image.ReadOnly() || info.Quarantine != nil {
 			continue
 		}
 		if err := s.main.session(image, info.Name, nil).DiscardAll(ctx); err != nil {
@@ -571,11 +571,11 @@ func (s *localImages) Allow(intent events.Event) error {
 		}
 	}
 	for _, id := range needed {
-		if image, ok := s.Replica.Image(id); ok && image.Local() {
+		if image, ok := s.Store.Image(id); ok && image.Local() {
 			return s.ErrLocal(image)
 		}
 	}
-	if image, ok := s.Replica.Image(changed); ok && s.isMoving(changed) {
+	if image, ok := s.Store.Image(changed); ok && s.isMoving(changed) {
 		return errMoving(image.Name())
 	}
 	return nil

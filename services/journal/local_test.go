@@ -70,8 +70,8 @@ func TestLocalImageFollowsOperations(t *testing.T) {
 
 	wantNil(t, od.images.Resize(ctx, api.ImageResizeRequest{Image: "disk0", Size: 16 << 20}),
 		od.ranges.Fill(ctx, api.ImageFillRequest{Image: "disk0", Offset: 12 << 20, Length: 4096, Pattern: []byte{1}}),
-		od.ranges.Compare(ctx, api.ImageCompareRequest{Image: "disk0", Offset: 12 << 20, Compare: []byte{1}, Data: []byte{2}}), od.Tail.Drain(ctx))
-	if used := od.Replica.Images()[0].UsedBytes; used != 0 {
+		od.ranges.Compare(ctx, api.ImageCompareRequest{Image: "disk0", Offset: 12 << 20, Compare: []byte{1}, Data: []byte{2}}), od.Applier.Drain(ctx))
+	if used := od.Store.Images()[0].UsedBytes; used != 0 {
 		t.Errorf("%d bytes are mirrored", used)
 	}
 	if used := od.catalog().Images()[0].UsedBytes; used < 2<<20 {
@@ -99,7 +99,7 @@ func TestNothingChangesAnImageThatMoves(t *testing.T) {
 	})
 	wantNil(t, od.images.ChangeFeature(ctx, api.ImageFeatureRequest{Image: "disk0", Feature: events.FeatureLocal, Enabled: true}, func(rpc.Progress) { meanwhile() }))
 	demand(s)
-	if len(od.Replica.Images()) != 2 {
+	if len(od.Store.Images()) != 2 {
 		t.Error("nothing was tried during the move")
 	}
 }
@@ -131,7 +131,7 @@ func TestMoveIsCutShort(t *testing.T) {
 			demand(s)
 			local := c.toLocal == c.started
 			sitetest.Eventually(t, "the content is in one place", func() bool {
-				image := d.opened.Replica.Images()[0]
+				image := d.opened.Store.Images()[0]
 				return image.Local() == local && (image.UsedBytes == 0) == local && hasLocalJournal(t, d) == local
 			})
 		})
@@ -228,10 +228,10 @@ func TestPromotionDropsStaleContent(t *testing.T) {
 	wantNil(t, setFeature(t, d, events.FeatureLocal, true))
 	fillDisk(t, s)
 	stop()
-	end := d.opened.Tail.Marks().Logged
+	end := d.opened.Applier.Marks().Logged
 	tag, _ := end.Position.Tag().Next(1)
 	claim, _ := events.TagClaimed{Tag: tag, Reason: events.TagForced, Site: "west", Predecessor: end}.Encode(1)
-	_, err := d.opened.Journal.Append(t.Context(), events.TagSubject("east", d.dir.ID), claim, d.opened.Tail.LastSequence())
+	_, err := d.opened.Journal.Append(t.Context(), events.TagSubject("east", d.dir.ID), claim, d.opened.Applier.LastSequence())
 	wantNil(t, err)
 
 	s, _ = start(t, at)

@@ -49,7 +49,7 @@ func (d *dirResources) openLocal(ctx context.Context, failed func()) (*localJour
 	ctx, j.stop = context.WithCancel(ctx)
 	ready := make(chan struct{})
 	go func() {
-		err := j.Tail.While(ctx, func(ctx context.Context) error { return j.serve(ctx, ready) })
+		err := j.Applier.RunWhile(ctx, func(ctx context.Context) error { return j.serve(ctx, ready) })
 		j.err = errors.Join(err, j.Close())
 		j.End()
 		if ctx.Err() == nil {
@@ -106,7 +106,7 @@ func (j *localJournal) serve(ctx context.Context, ready chan<- struct{}) error {
 	if err := group.Wait(); err != nil {
 		return err
 	}
-	return drainApplier(context.WithoutCancel(ctx), j.Tail, j.res.deps.Timeouts.Drain)
+	return drainApplier(context.WithoutCancel(ctx), j.Applier, j.res.deps.Timeouts.Drain)
 }
 
 // takeOver replays the log and claims a tag after its end, which fences every earlier writer. It checks the fencing
@@ -115,23 +115,23 @@ func (j *localJournal) takeOver(ctx context.Context) error {
 	if err := j.CatchUp(ctx); err != nil {
 		return err
 	}
-	if err := j.Dir.Tenure.Check(ctx); err != nil {
+	if err := j.Dir.Token.Check(ctx); err != nil {
 		return err
 	}
-	tag, err := j.Tail.Marks().Logged.Position.Tag().Next(0) // no other site assigns tags in this history
+	tag, err := j.Applier.Marks().Logged.Position.Tag().Next(0) // no other site assigns tags in this history
 	if err != nil {
 		return err
 	}
 	if _, err := j.claim(ctx, tag, events.TagOpened); err != nil {
 		return err
 	}
-	return j.Tail.Drain(ctx)
+	return j.Applier.Drain(ctx)
 }
 
 // claim logs a claim after the log's end. The first claim creates the writer.
 func (j *localJournal) claim(ctx context.Context, tag events.Tag, reason events.TagReason) (events.Mark, error) {
-	claim := j.res.newClaim(tag, reason, j.Tail)
-	err := appendClaim(ctx, j.Journal, j.Tail, j.res.localSubject(), claim, func() {
+	claim := j.res.newClaim(tag, reason, j.Applier)
+	err := appendClaim(ctx, j.Journal, j.Applier, j.res.localSubject(), claim, func() {
 		if j.writer == nil {
 			cfg := j.res.writerConfig(j.Copy, j.res.localSubject())
 			cfg.Claim, cfg.OnFull = j.claim, j.setFull
@@ -147,7 +147,7 @@ func (j *localJournal) setFull(why error) {
 		return
 	}
 	j.full.Store(&why)
-	j.Tail.Press()
+	j.Applier.RequestTrim()
 }
 
 // contentName returns the name of the image that has a local image's content. It is the image's ID, which unlike a name

@@ -67,7 +67,7 @@ type stateTracker interface {
 // claimed reports whether this opening's claim is applied, so that a copy taken from now on starts after it.
 func (od *openDirectory) claimed() bool {
 	claim := od.claim.Load()
-	return claim != nil && od.Replica.Applied().Position >= claim.Mark.Position
+	return claim != nil && od.Store.Applied().Position >= claim.Mark.Position
 }
 
 // ended reports whether the opening has stopped serving requests. The directory's state follows a little later.
@@ -100,18 +100,18 @@ func (d *directory) open(ctx context.Context, reason events.TagReason) (_ *openD
 		od.syncMirror.Applied(m) // before the writer forgets it
 		od.writer.Applied(m)
 	})
-	cfg.OnCommit, cfg.Prompt = od.checkpointed, applier.NewPrompt()
+	cfg.OnCommit, cfg.Urgency = od.checkpointed, applier.NewUrgency()
 	cfg.Sync = func(ctx context.Context, sequence uint64) error { return od.front.Sync(ctx, sequence) }
-	od.Copy, err = host.Open(ctx, d.dir, host.Opening{
-		Replica: func(ctx context.Context) (*store.Store, error) { return d.openStore(ctx, reason) },
+	od.Copy, err = host.Open(ctx, d.dir, host.OpenOptions{
+		Store:   func(ctx context.Context) (*store.Store, error) { return d.openStore(ctx, reason) },
 		Journal: d.openLog,
-		Tail:    cfg,
+		Applier: cfg,
 	})
 	if err != nil {
 		return nil, err
 	}
 	od.syncMirror = syncmirror.NewTracker(syncmirror.Config{
-		Copy: od.Copy, Prompt: cfg.Prompt, AwayTimeout: d.deps.Timeouts.SiteAway, Setting: d.setting, LastSeen: od.lastSeen,
+		Copy: od.Copy, Prompt: cfg.Urgency, AwayTimeout: d.deps.Timeouts.SiteAway, Setting: d.setting, LastSeen: od.lastSeen,
 		Unapplied: func(mark events.Mark) bool { return od.writer.Unapplied(mark) }, // the first claim creates the writer
 	})
 	od.end, od.front, od.limit = sync.OnceFunc(od.End), newFrontLog(od), newSizeLimit(od.Copy)
@@ -130,10 +130,10 @@ func (d *dirResources) openLog(ctx context.Context, r *store.Store) (*bus.Log, e
 	deps := d.deps
 	k, _ := d.journalConfig(d.dir.ID)
 	stream := d.dir.Stream(k.bytesMax)
-	log, err := d.dir.Tenure.OpenJournal(ctx, r, stream)
+	log, err := d.dir.Token.OpenJournal(ctx, r, stream)
 	if errors.Is(err, bus.ErrFull) && k.bytesMax != deps.JournalBytesMax {
 		stream.MaxBytes = deps.JournalBytesMax
-		log, err = d.dir.Tenure.OpenJournal(ctx, r, stream)
+		log, err = d.dir.Token.OpenJournal(ctx, r, stream)
 	}
 	if err != nil {
 		return log, err
@@ -165,14 +165,14 @@ func (d *dirResources) openStore(ctx context.Context, reason events.TagReason) (
 		}
 		return store.Open(fsys, dir)
 	case errors.Is(err, store.ErrNotFound):
-		if err := store.Drop(fsys, dir); err != nil {
+		if err := store.DropStaging(fsys, dir); err != nil {
 			return nil, err
 		}
 		return store.Create(fsys, dir, store.Identity{Directory: d.dir.ID, Name: d.dir.Name, History: string(d.dir.ID)})
 	case err != nil:
 		return nil, err
 	}
-	staged, err := fsys.Exists(store.Beside(dir))
+	staged, err := fsys.Exists(store.StagingDir(dir))
 	empty := promoting && staged && r.Applied() == (events.Mark{}) // the first sync is still filling the staging copy
 	switch {
 	case err != nil:
@@ -184,10 +184,10 @@ func (d *dirResources) openStore(ctx context.Context, reason events.TagReason) (
 		err = errIncomplete()
 	case r.Applied() == (events.Mark{}):
 		if err = d.copies.checkEmptyStart(ctx); err == nil {
-			err = store.Drop(fsys, dir)
+			err = store.DropStaging(fsys, dir)
 		}
 	default:
-		err = store.Drop(fsys, dir)
+		err = store.DropStaging(fsys, dir)
 	}
 	if err != nil {
 		return nil, errors.Join(err, r.Close())
@@ -198,7 +198,7 @@ func (d *dirResources) openStore(ctx context.Context, reason events.TagReason) (
 // runOpened runs the applier for the whole opening, and the writer while requests are served. The applier outlasts the
 // writer, so that all logged entries are made safe and checkpointed before the end.
 func (d *directory) runOpened(ctx context.Context, od *openDirectory, reason events.TagReason) error {
-	return od.Tail.While(ctx, func(running context.Context) error {
+	return od.Applier.RunWhile(ctx, func(running context.Context) error {
 		err := d.serve(running, od, reason)
 		od.end()
 		closing := ctx.Err() != nil // read once: Closing must not come without Stopping
@@ -206,7 +206,7 @@ func (d *directory) runOpened(ctx context.Context, od *openDirectory, reason eve
 			d.enterStopping()
 		}
 		if err == nil || errors.Is(err, context.Canceled) {
-			if err = drainApplier(context.WithoutCancel(ctx), od.Tail, od.timeouts().Drain); err == nil {
+			if err = drainApplier(context.WithoutCancel(ctx), od.Applier, od.timeouts().Drain); err == nil {
 				od.clientServer.UnmarkBoot()
 			}
 		}
@@ -243,7 +243,7 @@ func (d *directory) serve(ctx context.Context, od *openDirectory, reason events.
 			return err
 		}
 		stopSource = stop
-		od.Tend(inner, group, od.amendHead)
+		od.Maintain(inner, group, od.amendHead)
 		group.Go(func() error { return newLagMonitor(od).run(inner) })
 		space := &spaceMonitor{Copy: od.Copy, copies: d.copies, shortage: d, grace: spaceGrace}
 		group.Go(func() error { return space.run(inner) })
@@ -307,7 +307,7 @@ func (d *directory) serveRequests(ctx context.Context, od *openDirectory) (err e
 		d.health.reportServing(inner, od)
 		d.becameReady(od)
 		group.Go(func() error { return od.jobs.Run(inner) })
-		group.Go(func() error { return od.Past.Run(inner, od.history.recordMaintenance) })
+		group.Go(func() error { return od.History.Run(inner, od.history.recordMaintenance) })
 		return od.local.keepOpen(inner)
 	})
 	return group.Wait()
@@ -333,10 +333,10 @@ func (od *openDirectory) assemble(ctx context.Context) {
 		Boot: deps.Boot, NATS: deps.NATS, Durable: od.res.replicated() && deps.Durability != bus.Relaxed,
 		AcceptTimeout: deps.Timeouts.Accept, AwayTimeout: deps.Timeouts.ClientAway,
 	})
-	od.ranges = export.NewRangeWriter(od.Replica, od.operations, od.clientServer, od.openSession, deps.Settings.PayloadBytes)
-	od.history = &historyOperations{store: od.Replica, dir: od.Dir, past: od.Past, operations: od.operations, silence: deps.Timeouts.ReplicaSilence}
+	od.ranges = export.NewRangeWriter(od.Store, od.operations, od.clientServer, od.openSession, deps.Settings.PayloadBytes)
+	od.history = &historyOperations{store: od.Store, dir: od.Dir, past: od.History, operations: od.operations, silence: deps.Timeouts.ReplicaSilence}
 	od.history.replicas = func() (events.Mark, []api.Replica) {
-		head := od.Tail.Marks().Logged
+		head := od.Applier.Marks().Logged
 		return head, od.replication(od.consumers(), head).Replicas
 	}
 }
@@ -350,12 +350,12 @@ func drainApplier(ctx context.Context, t *applier.Applier, timeout time.Duration
 
 // announceCommit publishes the store's commit position.
 func (od *openDirectory) announceCommit(ctx context.Context, mark events.Mark) error {
-	return od.Dir.Tenure.Announce(ctx, od.Dir.Position(events.Master, mark))
+	return od.Dir.Token.Announce(ctx, od.Dir.Position(events.Master, mark))
 }
 
 // consumers returns the clients of the journal, this copy first. It counts even before it has announced a position.
 func (od *openDirectory) consumers() []events.PositionCommitted {
-	all := []events.PositionCommitted{od.Dir.Position(events.Master, od.Tail.Marks().Committed)}
+	all := []events.PositionCommitted{od.Dir.Position(events.Master, od.Applier.Marks().Committed)}
 	for _, f := range od.res.clients.Of(od.Dir.ID) {
 		if f.Client != all[0].Client {
 			all = append(all, f)
@@ -374,7 +374,7 @@ func (od *openDirectory) timeouts() *Timeouts { return &od.res.deps.Timeouts }
 
 // checkpointed announces a checkpoint, with a timeout, so that a log without a quorum does not delay the next one.
 func (od *openDirectory) checkpointed(ctx context.Context, mark events.Mark) error {
-	if od.res.dir.Left() {
+	if od.res.dir.Abandoned() {
 		return nil
 	}
 	ctx, cancel := od.res.withAnnounceTimeout(ctx)
@@ -393,8 +393,8 @@ type frontLog struct {
 
 func newFrontLog(od *openDirectory) *frontLog {
 	return &frontLog{copy: od.Copy, env: od.res.environment, copies: od.res.copies, synchronous: od.syncMirror.Enabled, Log: frontlog.New(frontlog.Config{
-		Site: od.res.fronts, Journal: od.Journal, Logger: od.Dir.Log, WhenSafe: od.Tail.WhenSafe,
-		Name: func(number uint64) error { return od.Replica.NameFrontLog(number) },
+		Site: od.res.fronts, Journal: od.Journal, Logger: od.Dir.Log, WhenSafe: od.Applier.WhenSafe,
+		Name: func(number uint64) error { return od.Store.NameFrontLog(number) },
 	})}
 }
 
@@ -415,7 +415,7 @@ func (f *frontLog) describe() *api.FrontLog {
 
 // settle verifies that the journal has all entries of a ring that an earlier opening left open, and forgets the ring.
 func (f *frontLog) settle() error {
-	c := offlineCopy{f.copy.Replica, f.copy.Journal}
+	c := offlineCopy{f.copy.Store, f.copy.Journal}
 	if err := f.env.checkFrontSettled(c); err != nil {
 		return err
 	}

@@ -56,7 +56,7 @@ func prepare(t *testing.T, s *Service, at *sitetest.Site, d *directory, was []by
 func (c operationCase) prepare(t *testing.T, s *Service, at *sitetest.Site, d *directory, was []byte) {
 	t.Helper()
 	if prepare(t, s, at, d, was); c.request == api.ImageFlatten {
-		register(t, s, d, "west.old", d.opened.Tail.Marks().Logged)
+		register(t, s, d, "west.old", d.opened.Applier.Marks().Logged)
 	}
 }
 
@@ -122,7 +122,7 @@ func unfinished(t *testing.T, c operationCase, was []byte, demote bool) {
 	stop()
 	s, _ = start(t, at)
 	d = acquire(t, s)
-	if left := d.opened.Replica.Unfinished(); len(left) != 0 {
+	if left := d.opened.Store.Unfinished(); len(left) != 0 {
 		t.Errorf("unfinished: %+v", left)
 	}
 	c.check(t, s, at, d)
@@ -154,7 +154,7 @@ func TestUnfinishedOperationFails(t *testing.T) {
 	if finish.Started != begun.position || finish.Failure != string(fault.Busy) || len(ended.Before) != 0 {
 		t.Errorf("%+v ended by %+v", begun, ended)
 	}
-	if left := d.opened.Replica.Unfinished(); len(left) != 0 {
+	if left := d.opened.Store.Unfinished(); len(left) != 0 {
 		t.Errorf("unfinished: %+v", left)
 	}
 	if got := snapshotsOf(t, at, d, "disk0"); !got["safe"].Protected {
@@ -272,8 +272,8 @@ func TestRefusedOperationStaysRefused(t *testing.T) {
 	cut.arm(0)
 	want := pattern(2, 4096)
 	write(t, open(t, s, "vms/prod/disk0"), want, 0, true)
-	wantNil(t, d.opened.Tail.Drain(t.Context()))
-	if left := d.opened.Replica.Unfinished(); len(left) != 0 {
+	wantNil(t, d.opened.Applier.Drain(t.Context()))
+	if left := d.opened.Store.Unfinished(); len(left) != 0 {
 		t.Errorf("a write went ahead of the end of %+v", left)
 	}
 	stop()
@@ -314,10 +314,10 @@ func TestInterruptedOperationIsLeftToTheNextOpening(t *testing.T) {
 	}
 	s, _ := start(t, at)
 	d = acquire(t, s)
-	if left := d.opened.Replica.Unfinished(); len(left) != 0 {
+	if left := d.opened.Store.Unfinished(); len(left) != 0 {
 		t.Errorf("unfinished: %+v", left)
 	}
-	if image, _ := d.opened.Replica.Lookup("disk0"); image.Metadata()["k"] != "v" {
+	if image, _ := d.opened.Store.Lookup("disk0"); image.Metadata()["k"] != "v" {
 		t.Error("what was started did not come true")
 	}
 }
@@ -485,7 +485,7 @@ func TestNewNamesDoNotLookLikeOthers(t *testing.T) {
 		}
 	}
 	_, err := od.operations.Run(ctx, ops.Operation{Isolation: ops.Shared, Intend: func() (events.Event, error) {
-		return events.ImageCreated{Image: od.Replica.NextImageID(), Name: decomposed, Size: 1 << 20, ObjectSize: 4 << 20}, nil
+		return events.ImageCreated{Image: od.Store.NextImageID(), Name: decomposed, Size: 1 << 20, ObjectSize: 4 << 20}, nil
 	}})
 	if err != nil {
 		t.Fatalf("an entry with such a name: %v", err)

@@ -215,7 +215,7 @@ func (l *sizeLimit) apply(ctx context.Context, bytes int64) error {
 		l.copy.Dir.Log.Warn("the journal does not get the limit that is set", "bytes", bytes, "error", err)
 	}
 	l.state.Store(&now)
-	l.copy.Dir.Stir.Notify()
+	l.copy.Dir.Wakeup.Notify()
 	return nil
 }
 

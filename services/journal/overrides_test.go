@@ -114,7 +114,7 @@ func TestLimitIsSetWhileWritersWait(t *testing.T) {
 	d := acquire(t, s)
 	create(t, d, "disk0", 32<<20)
 	d.opened.writer.SetFullTimeout(time.Hour) // it is the limit that lets them go on
-	begin := d.opened.Tail.Marks().Logged
+	begin := d.opened.Applier.Marks().Logged
 	register(t, s, d, "east.away", begin)
 	waits := fillJournal(t, s, d)
 	configure(t, at, d, events.JournalSettings{LimitBytes: 256 << 20})
@@ -191,7 +191,7 @@ func TestSiteIsNeverDisconnected(t *testing.T) {
 	d := acquire(t, s)
 	noted := lifecycleEvents(t, at)
 	create(t, d, "disk0", 32<<20)
-	begin := d.opened.Tail.Marks().Logged
+	begin := d.opened.Applier.Marks().Logged
 	for _, site := range []string{"west", "north"} {
 		_, err := at.Bus.Publish(t.Context(), events.StreamPools, &events.PeerAdded{Pool: "vms", Peer: site + "-uuid", Site: site})
 		wantNil(t, err)
@@ -237,7 +237,7 @@ func TestLimitBackToDefault(t *testing.T) {
 	s, stop := start()
 	d := acquire(t, s)
 	create(t, d, "disk0", 32<<20)
-	register(t, s, d, "east.away", d.opened.Tail.Marks().Logged)
+	register(t, s, d, "east.away", d.opened.Applier.Marks().Logged)
 	configure(t, at, d, events.JournalSettings{LimitBytes: 256 << 20})
 	dev := open(t, s, "vms/prod/disk0")
 	for i := range uint64(80) {
@@ -248,7 +248,7 @@ func TestLimitBackToDefault(t *testing.T) {
 	_, err := at.Bus.Publish(t.Context(), events.StreamDirectories, f)
 	wantNil(t, err)
 	s, _ = start()
-	ctx, cancel := context.WithTimeout(t.Context(), sitetest.Patience)
+	ctx, cancel := context.WithTimeout(t.Context(), sitetest.WaitTimeout)
 	defer cancel()
 	if _, err = s.Acquire(ctx, asMaster()); err != nil {
 		t.Fatal(err)

@@ -23,15 +23,15 @@ func TestPrimaryClassifiesAReplica(t *testing.T) {
 	}{
 		"idle and level":                {client{Mark: head, LagAllowed: time.Second}, replicaStats{lastSeen: ago(3)}, api.ReplicaFollowing},
 		"just after a restart":          {client{Mark: head}, replicaStats{watched: ago(1)}, api.ReplicaAwaited},
-		"dead before a restart":         {client{Mark: head}, replicaStats{watched: ago(8)}, api.ReplicaUnheard},
-		"level and dead":                {client{Mark: head}, replicaStats{lastSeen: ago(8)}, api.ReplicaUnheard},
+		"dead before a restart":         {client{Mark: head}, replicaStats{watched: ago(8)}, api.ReplicaSilent},
+		"level and dead":                {client{Mark: head}, replicaStats{lastSeen: ago(8)}, api.ReplicaSilent},
 		"the first write after a pause": {client{Mark: old, LagAllowed: time.Second}, replicaStats{lastSeen: now, oldestMissing: ago(6)}, api.ReplicaFollowing},
-		"beyond its target":             {client{Mark: old, LagAllowed: time.Second}, replicaStats{lastSeen: now, oldestMissing: ago(9)}, api.ReplicaBehind},
+		"beyond its target":             {client{Mark: old, LagAllowed: time.Second}, replicaStats{lastSeen: now, oldestMissing: ago(9)}, api.ReplicaLagging},
 		"within its delay":              {client{Mark: old, LagAllowed: time.Hour}, replicaStats{lastSeen: now, oldestMissing: ago(3000)}, api.ReplicaFollowing},
 		"its delay is not known":        {client{Mark: old}, replicaStats{lastSeen: now, oldestMissing: ago(3000)}, api.ReplicaFollowing},
-		"near the journal's limit":      {client{Mark: old}, replicaStats{lastSeen: now, oldestMissing: now, alarmed: true}, api.ReplicaBehind},
+		"near the journal's limit":      {client{Mark: old}, replicaStats{lastSeen: now, oldestMissing: now, alarmed: true}, api.ReplicaLagging},
 		"in its first sync":             {client{Mark: head, Copying: true}, replicaStats{lastSeen: now}, api.ReplicaSyncing},
-		"dead in its first sync":        {client{Mark: head, Copying: true}, replicaStats{lastSeen: ago(8)}, api.ReplicaUnheard},
+		"dead in its first sync":        {client{Mark: head, Copying: true}, replicaStats{lastSeen: ago(8)}, api.ReplicaSilent},
 		"disconnected":                  {client{Mark: old, State: events.ClientDisconnected}, replicaStats{lastSeen: ago(8)}, api.ReplicaDisconnected},
 	} {
 		if got := c.vitals.classify(c.client, head, now, DefaultTimeouts().ReplicaSilence); got.State != c.want {
@@ -42,7 +42,7 @@ func TestPrimaryClassifiesAReplica(t *testing.T) {
 
 // The client entry that a replica has left at another node raises no alarm.
 func TestSiteCountsByItsBestCopy(t *testing.T) {
-	left, moved := api.Replica{Site: "west", State: api.ReplicaUnheard}, api.Replica{Site: "west", State: api.ReplicaFollowing}
+	left, moved := api.Replica{Site: "west", State: api.ReplicaSilent}, api.Replica{Site: "west", State: api.ReplicaFollowing}
 	other := api.Replica{Site: "north", State: api.ReplicaDisconnected}
 	if got := bestOfEachSite([]api.Replica{left, other, moved}); !slices.Equal(got, []api.Replica{other, moved}) {
 		t.Errorf("%+v", got)
@@ -86,7 +86,7 @@ func TestConfirmationsAreChecked(t *testing.T) {
 		wantNil(t, err)
 	}
 	sitetest.Eventually(t, "the peers are known", func() bool { return s.clients.Peers.Has("vms", "west-uuid") })
-	before := d.opened.Tail.Marks().Logged
+	before := d.opened.Applier.Marks().Logged
 	for name, site := range map[string]string{"west.n": "west-uuid", "pool.n": "pool-uuid", "east.copy": own} {
 		wantNil(t, s.clients.Register(t.Context(), at.Bus, client(d, name, site, before)))
 	}
@@ -94,9 +94,9 @@ func TestConfirmationsAreChecked(t *testing.T) {
 	sitetest.Eventually(t, "it waits", func() bool { return d.localStatus().Synchronous != nil })
 	dev, flushed := open(t, s, "vms/prod/disk0"), make(chan error, 1)
 	write(t, dev, pattern(1, 4096), 0, false)
-	end := d.opened.Tail.Marks().Logged
+	end := d.opened.Applier.Marks().Logged
 	dev.Flush(t.Context(), func(err error) { flushed <- err })
-	wantNil(t, d.opened.Tail.Sync(t.Context()))
+	wantNil(t, d.opened.Applier.Sync(t.Context()))
 	diverged, beyond := end, end
 	diverged.Chain++
 	beyond.Position += 100
@@ -120,7 +120,7 @@ func TestConfirmationsAreChecked(t *testing.T) {
 	if needs := d.opened.syncMirror.Needs; !needs(client(d, "west.n", "west-uuid", before)) || needs(client(d, "pool.n", "pool-uuid", before)) {
 		t.Error("the journal must wait for the replica at west, and for no other")
 	}
-	must[api.Nothing](t, at, d, api.SyncConfirm, api.Confirmation{Client: "west.n", Site: "west-uuid", Safe: d.opened.Tail.Marks().Logged})
+	must[api.Nothing](t, at, d, api.SyncConfirm, api.Confirmation{Client: "west.n", Site: "west-uuid", Safe: d.opened.Applier.Marks().Logged})
 	wantNil(t, <-flushed)
 	configure(t, at, d, events.JournalSettings{}) // the session ends without a replica
 }

@@ -14,7 +14,7 @@ import (
 )
 
 // held starts a restore, and returns when it has put the first image back and waits to write to it.
-func (r *jobRig) held(at api.Moment) api.Job {
+func (r *jobRig) held(at api.PointInTime) api.Job {
 	r.t.Helper()
 	before := r.now().Position
 	job := r.begin(api.PastRestore, api.RestoreRequest{At: at, Pacing: api.Pacing{Bandwidth: crawl}})
@@ -90,10 +90,10 @@ func TestRestoreGoesBackAndForth(t *testing.T) {
 			r.restore(moment)
 			r.shows(then)
 			r.put("a", 3, 8)
-			job, _ := r.d.opened.Replica.Jobs().Find(func(store.Job) bool { return true })
+			job, _ := r.d.opened.Store.Jobs().Find(func(store.Job) bool { return true })
 			undone := job.ID()
-			r.refused(fault.NotFound, "was being restored", api.PastFind, api.Moment{Position: undone + 2})
-			r.restore(api.Moment{Position: undone})
+			r.refused(fault.NotFound, "was being restored", api.PastFind, api.PointInTime{Position: undone + 2})
+			r.restore(api.PointInTime{Position: undone})
 			r.restart()
 			r.shows(later)
 		})

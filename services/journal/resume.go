@@ -40,7 +40,7 @@ type binding struct {
 // lost reports whether the node is known to have been presumed dead since it acquired the directory. That is final.
 func (b *binding) lost() bool {
 	d := b.opened.res
-	return wait.Fired(d.lease.Ended()) || d.dir.Tenure.Over()
+	return wait.Fired(d.lease.Ended()) || d.dir.Token.Revoked()
 }
 
 // superseded reports whether another node is known to have opened the directory since, so that waiting is pointless.
@@ -147,8 +147,8 @@ func continues(tags []events.TagClaimed, claim *events.TagClaimed, logged events
 
 // reopen returns the same export in a later opening, with the right to write if it had that.
 func (b *binding) reopen(ctx context.Context, od *openDirectory, name events.ImageName) (*binding, error) {
-	image, ok := od.Replica.Image(b.image.ID())
-	if !ok || !continues(od.Replica.Tags(), b.opened.claim.Load(), b.opened.Tail.Marks().Logged.Position) {
+	image, ok := od.Store.Image(b.image.ID())
+	if !ok || !continues(od.Store.Tags(), b.opened.claim.Load(), b.opened.Applier.Marks().Logged.Position) {
 		return nil, fault.New(fault.Fenced, "the directory was changed meanwhile")
 	}
 	if od.clientServer.Recovering() {

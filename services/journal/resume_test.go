@@ -107,7 +107,7 @@ func TestResumedSessionDoesNotRepeatALoggedWrite(t *testing.T) {
 	release(t, s, d, false)
 	d = acquire(t, s)
 	write(t, second, newer, 4096, false)
-	wantNil(t, d.opened.Tail.Sync(t.Context()))
+	wantNil(t, d.opened.Applier.Sync(t.Context()))
 	if len(forced) > 0 {
 		t.Fatalf("the forced write is answered with %v, although no other site has it", <-forced)
 	}

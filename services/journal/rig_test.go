@@ -19,7 +19,7 @@ import (
 )
 
 func TestMain(m *testing.M) {
-	if err := sitetest.SideBySide(3); err != nil {
+	if err := sitetest.SetParallelism(3); err != nil {
 		panic(err)
 	}
 	os.Exit(m.Run())
@@ -55,7 +55,7 @@ func withSpace(t testing.TB, at *sitetest.Site, disks bus.Space, syncer bus.Sync
 type guardedSpace func() error
 
 func (g guardedSpace) Check(u diskspace.Use) error {
-	if u == diskspace.Placed {
+	if u == diskspace.Admitted {
 		return g()
 	}
 	return nil
@@ -153,7 +153,7 @@ func wantNil(t testing.TB, errs ...error) {
 // call sends a request to the directory as the command line does.
 func call[Reply any](t testing.TB, at *sitetest.Site, d *directory, request string, body any) (Reply, error) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), sitetest.Patience)
+	ctx, cancel := context.WithTimeout(t.Context(), sitetest.WaitTimeout)
 	defer cancel()
 	return rpc.Call[Reply](ctx, at.Bus.Conn(), api.HostSubject(d.dir.ID, request), body)
 }

@@ -144,7 +144,7 @@ func TestRunRefusedInTheMiddle(t *testing.T) {
 	// The positions of what was refused are free again: writes to one object, the second of
 	// which names the first, are applied.
 	a, b := later(t, dev, after[:4096], 2<<20, false), later(t, dev, after[4096:8192], 2<<20, false)
-	wantNil(t, <-a, <-b, d.opened.Tail.Drain(t.Context()))
+	wantNil(t, <-a, <-b, d.opened.Applier.Drain(t.Context()))
 	copy(before[2<<20:], after[4096:8192])
 	void := 0
 	for _, e := range journalOf(t, at, d) {
@@ -174,7 +174,7 @@ func TestRunStandsByItself(t *testing.T) {
 		d.Settings.FlushBytes = 256 << 10
 	})
 	d := acquire(t, s)
-	register(t, s, d, "east.other", d.opened.Tail.Marks().Logged) // or the log is trimmed while it is read
+	register(t, s, d, "east.other", d.opened.Applier.Marks().Logged) // or the log is trimmed while it is read
 	create(t, d, "disk0", 64<<20)
 	dev := open(t, s, "vms/prod/disk0")
 	var results []<-chan error
@@ -226,7 +226,7 @@ func TestLargestWrite(t *testing.T) {
 			dev := open(t, s, "vms/prod/disk0")
 			want := pattern(1, largestRequest)
 			write(t, dev, want, 512, false)
-			wantNil(t, d.opened.Tail.Drain(t.Context()))
+			wantNil(t, d.opened.Applier.Drain(t.Context()))
 			if got := read(t, dev, 512, len(want)); !bytes.Equal(got, want) {
 				t.Errorf("%d bytes differ", differing(got, want))
 			}
@@ -278,8 +278,8 @@ func TestLogEndsInsideARun(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	image, _ := od.Replica.Image(1)
-	tag, end, log, seq := od.claim.Load().Tag, od.Tail.Marks().Logged, od.Journal, od.Tail.LastSequence()
+	image, _ := od.Store.Image(1)
+	tag, end, log, seq := od.claim.Load().Tag, od.Applier.Marks().Logged, od.Journal, od.Applier.LastSequence()
 	subject := events.EntriesSubject("east", d.dir.ID)
 	version := image.ObjectVersion(0)
 	stop()
@@ -341,10 +341,10 @@ func TestRunThatCouldNotBeApplied(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	image, _ := od.Replica.Image(1)
-	before, done := od.Tail.Marks().Logged, make(chan error, 1)
+	image, _ := od.Store.Image(1)
+	before, done := od.Applier.Marks().Logged, make(chan error, 1)
 	od.writer.Write(context.Background(), image, 0, make([]byte, applier.RunBytesMax), false, func(err error) { done <- err })
-	if err := <-done; err == nil || od.Tail.Marks().Logged != before {
-		t.Errorf("%v, and the log goes from %v to %v", err, before.Position, od.Tail.Marks().Logged.Position)
+	if err := <-done; err == nil || od.Applier.Marks().Logged != before {
+		t.Errorf("%v, and the log goes from %v to %v", err, before.Position, od.Applier.Marks().Logged.Position)
 	}
 }

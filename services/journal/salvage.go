@@ -19,7 +19,7 @@ import (
 )
 
 // resettable reports whether the error of an opening lies in the journal, so that the copy would open without it.
-func resettable(err error) bool { return applier.InJournal(err) || frontLost(err) }
+func resettable(err error) bool { return applier.IsJournalError(err) || frontLost(err) }
 
 // awaitReopen waits out the backoff after an opening that failed with why. If a reset of the journal would help, it
 // serves such requests meanwhile, and waits for a running one however long that takes. It reports whether the journal
@@ -100,7 +100,7 @@ func (c offlineCopy) giveUpTo(ctx context.Context, last uint64) error {
 	if err := c.log.Trim(ctx, last+1); err != nil {
 		return err
 	}
-	return c.store.ContinueBehind(last)
+	return c.store.ContinueAfter(last)
 }
 
 func (d *dirResources) openClosed(ctx context.Context) (offlineCopy, error) {
@@ -127,10 +127,10 @@ func (d *dirResources) salvage(ctx context.Context, open func(context.Context) (
 		applied, err := d.replayPart(ctx, c, part)
 		less, smaller := part.without(applied)
 		switch {
-		case err == nil, applier.InJournal(err) && !smaller:
+		case err == nil, applier.IsJournalError(err) && !smaller:
 			lost, err = d.describeLoss(ctx, c)
 			return lost, errors.Join(err, c.store.Close())
-		case !applier.InJournal(err):
+		case !applier.IsJournalError(err):
 			return lost, errors.Join(err, c.store.Close())
 		}
 		if err := c.store.Close(); err != nil {
@@ -157,14 +157,14 @@ func (p journalPart) without(applied events.Position) (journalPart, bool) {
 
 // replayPart applies and checkpoints a part of the journal, and returns the applied position.
 func (d *dirResources) replayPart(ctx context.Context, c offlineCopy, part journalPart) (applied events.Position, err error) {
-	t := applier.New(applier.Config{Replica: c.store, Log: c.log, Logger: d.dir.Log})
+	t := applier.New(applier.Config{Store: c.store, Log: c.log, Logger: d.dir.Log})
 	var why error
 	// Drain and Commit return the applier's error. An error after the checkpoint undoes nothing.
-	_ = t.While(ctx, func(context.Context) error {
+	_ = t.RunWhile(ctx, func(context.Context) error {
 		why = t.Salvage(ctx, func(end events.Position) error {
 			switch {
 			case end > part.until:
-				return applier.ErrUnfit
+				return applier.ErrInapplicable
 			case end > part.sure:
 				return t.Drain(ctx)
 			}
@@ -175,7 +175,7 @@ func (d *dirResources) replayPart(ctx context.Context, c offlineCopy, part journ
 		}
 		return nil
 	})
-	if err == nil && why != nil && !applier.InJournal(why) { // a transient read error is no loss
+	if err == nil && why != nil && !applier.IsJournalError(why) { // a transient read error is no loss
 		err = why
 	}
 	applied = t.Marks().Applied.Position
@@ -190,7 +190,7 @@ func (d *dirResources) describeLoss(ctx context.Context, c offlineCopy) (api.Jou
 		return api.JournalLost{}, err
 	}
 	mark, sequence := c.store.Committed()
-	noted, _ := c.store.Notes().NotedSafe()
+	noted, _ := c.store.Markers().RecordedSafe()
 	until := noted.Position
 	if m, err := c.log.Get(ctx, state.Last); err == nil {
 		if last, err := events.DecodeJournal(m.Data); err == nil {
@@ -236,7 +236,7 @@ func (d *dirResources) giveUpJournal(ctx context.Context, discard bool) (reply a
 	if err != nil {
 		return reply, errors.Join(err, c.store.Close())
 	}
-	backup, err := d.shared.Keep(ctx, d.dir.Name, d.dir.ID, c.log, discard)
+	backup, err := d.shared.ArchiveJournal(ctx, d.dir.Name, d.dir.ID, c.log, discard)
 	defer func() {
 		if err != nil {
 			err = errors.Join(err, backup.Abandon(ctx))
@@ -250,7 +250,7 @@ func (d *dirResources) giveUpJournal(ctx context.Context, discard bool) (reply a
 		return reply, fault.New(fault.NoSpace, "%w; the journal holds what the images lack: make room, or drop it with --discard", why)
 	}
 	// Saving took time, and another node may be writing to the journal by now. Messages after state.Last are not dropped.
-	if err := d.dir.Tenure.Check(ctx); err != nil {
+	if err := d.dir.Token.Check(ctx); err != nil {
 		return reply, err
 	}
 	if err := d.disconnectAll(ctx); err != nil {
@@ -268,7 +268,7 @@ func (d *dirResources) giveUpJournal(ctx context.Context, discard bool) (reply a
 		what = fmt.Sprintf("the images have all that was written up to %v", mark.Position)
 	}
 	d.dir.Log.Warn("the journal was given up", "position", mark.Position.String(), "lost", lost.Lost, "kept", backup.Reply().Kept)
-	d.dir.NoteAt("", events.JournalReset, mark, what)
+	d.dir.EmitAt("", events.JournalReset, mark, what)
 	return backup.Reply(), nil
 }
 

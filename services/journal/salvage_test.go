@@ -70,7 +70,7 @@ func TestResetOfADamagedJournal(t *testing.T) {
 	written := pattern(1, 4096)
 	write(t, open(t, s, "vms/prod/disk0"), written, 0, true)
 	stop()
-	log, last, site := d.opened.Journal, d.opened.Tail.LastSequence(), at.Node.Site.Name
+	log, last, site := d.opened.Journal, d.opened.Applier.LastSequence(), at.Node.Site.Name
 	if _, err := log.Append(t.Context(), events.EntriesSubject(site, d.dir.ID), []byte("\x9bnot a message"), last); err != nil {
 		t.Fatal(err)
 	}
@@ -168,7 +168,7 @@ func TestCloneIsBuiltOnce(t *testing.T) {
 	dev := open(t, s, "vms/prod/disk0")
 	write(t, dev, old, 0, true)
 	wantNil(t, dev.Close(t.Context()))
-	mark := must[api.NamedMoment](t, at, source, api.MarkSet, api.MarkRequest{Name: "then"})
+	mark := must[api.NamedPoint](t, at, source, api.MarkSet, api.MarkRequest{Name: "then"})
 	clone := &events.AcquireRequested{
 		Assignment: events.Assignment{Operation: "2", Directory: "ffeeddccbbaa0011", Role: events.Master, Epoch: 1}, Pool: "vms", Path: "/clone",
 		ClonedFrom: &events.Source{Directory: source.dir.ID, Name: "vms/prod", Position: mark.Position, Node: at.Node.Name},
@@ -238,7 +238,7 @@ func TestCopyWithoutMetadataIsKept(t *testing.T) {
 	request := &events.AcquireRequested{
 		Assignment: events.Assignment{Directory: d.dir.ID, Role: events.Master}, Pool: d.dir.Name.Pool, Path: d.dir.Name.Path,
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), sitetest.Patience)
+	ctx, cancel := context.WithTimeout(t.Context(), sitetest.WaitTimeout)
 	defer cancel()
 	if _, err := s.Acquire(ctx, request); !errors.Is(err, store.ErrLost) || !strings.Contains(err.Error(), dir) {
 		t.Errorf("acquire: %v", err)
@@ -258,7 +258,7 @@ func TestCopyWithoutMetadataIsKept(t *testing.T) {
 
 	wantNil(t, os.Rename(moved, meta))
 	s, _ = start(t, at)
-	if d = acquire(t, s); len(d.opened.Replica.Images()) != 1 {
+	if d = acquire(t, s); len(d.opened.Store.Images()) != 1 {
 		t.Error("the image is gone")
 	}
 }
@@ -271,7 +271,7 @@ func TestResetKeepsWhatFits(t *testing.T) {
 	all := journalOf(t, at, d)
 	last := all[len(all)-1]
 	stop()
-	log, end, sequence := d.opened.Journal, d.opened.Tail.Marks().Logged, d.opened.Tail.LastSequence()
+	log, end, sequence := d.opened.Journal, d.opened.Applier.Marks().Logged, d.opened.Applier.LastSequence()
 	data, version := pattern(2, 4096), last.position
 	for _, before := range []events.Position{version, 12345} { // the second one does not fit
 		b := events.NewBatchBuilder(nil)
@@ -312,12 +312,12 @@ func TestHistoryIsNoPartOfTheJournal(t *testing.T) {
 	history, err := log.State(t.Context())
 	wantNil(t, err)
 	write(t, dev, pattern(2, 4096), 0, true)
-	err = d.opened.Tail.BetweenTrims(t.Context(), func(events.Position) error {
+	err = d.opened.Applier.BetweenTrims(t.Context(), func(events.Position) error {
 		wantNil(t, log.Keep(t.Context(), history.Last+1, history.Bytes))
 		if state := must[api.JournalState](t, at, d, api.JournalStatus, api.Nothing{}); state.Bytes >= 64<<10 {
 			t.Errorf("the journal holds %d bytes", state.Bytes)
 		}
-		keeping, err := s.shared.Keep(t.Context(), d.dir.Name, d.dir.ID, log, false)
+		keeping, err := s.shared.ArchiveJournal(t.Context(), d.dir.Name, d.dir.ID, log, false)
 		wantNil(t, err)
 		kept, err := at.Bus.State(t.Context(), events.KeptStream(d.dir.Name, d.dir.ID))
 		if said := keeping.Reply().Bytes; kept.Bytes < 4096 || kept.Bytes >= 64<<10 || said >= 64<<10 {
@@ -386,7 +386,7 @@ func TestResetOfAFullJournal(t *testing.T) {
 	d := acquire(t, s)
 	create(t, d, "disk0", 32<<20)
 	d.opened.writer.SetFullTimeout(time.Hour)
-	register(t, s, d, "east.away", d.opened.Tail.Marks().Logged)
+	register(t, s, d, "east.away", d.opened.Applier.Marks().Logged)
 	waits := fillJournal(t, s, d)
 	reply := must[api.JournalResetReply](t, at, d, api.JournalReset, api.JournalResetRequest{})
 	if reply.Kept == "" {
@@ -404,7 +404,7 @@ func TestSalvageWithoutTheLog(t *testing.T) {
 	c, err := d.openClosed(t.Context())
 	wantNil(t, err)
 	at.Bus.Close()
-	if _, err := d.replayPart(t.Context(), c, journalPart{endOfJournal, endOfJournal}); err == nil || applier.InJournal(err) {
+	if _, err := d.replayPart(t.Context(), c, journalPart{endOfJournal, endOfJournal}); err == nil || applier.IsJournalError(err) {
 		t.Errorf("carried what cannot be read: %v", err)
 	}
 	wantNil(t, c.store.Close())

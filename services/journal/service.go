@@ -113,7 +113,7 @@ func New(deps Deps) *Service {
 		fronts:     frontlog.NewSite(deps.FrontLog, deps.Rings, deps.Bus),
 		resumables: resumables{timeout: deps.Timeouts.Resume, context: s.directories.Context, owns: s.owns},
 	}
-	s.shared.Standings = s.statuses
+	s.shared.Statuses = s.statuses
 	s.metrics = newMetrics(deps.Metrics, s.directories.All, s.statuses)
 	return s
 }
@@ -137,7 +137,7 @@ func (s *Service) Ready() <-chan struct{} { return s.started }
 //	DIRECTORIES ──> overrides ──> settings of single journals, and their masters' quorum
 //	peers' directories and histories ──> splitBrainWatch ──> split brains in the status
 func (s *Service) Run(ctx context.Context) error {
-	defer s.shared.Notes.Start(ctx)()
+	defer s.shared.Events.Start(ctx)()
 	defer s.shared.Feeds.Close()
 	defer s.fronts.Stop()
 	defer s.directories.Begin(ctx)()
@@ -179,7 +179,7 @@ func (s *Service) start(r *events.AcquireRequested) *directory {
 // endFenced stops a fenced directory that is left from an earlier assignment.
 func (s *Service) endFenced(id events.DirectoryID) {
 	d := s.directories.Get(id)
-	if d != nil && d.dir.Tenure.Over() {
+	if d != nil && d.dir.Token.Revoked() {
 		_ = s.release(d) // its successor has not seen the unsafe changes either
 	}
 }
@@ -204,7 +204,7 @@ func (s *Service) release(d *directory) error {
 // made safe and applied. With Demote the journal records a demotion. With Remove the copy and the journal are deleted.
 func (s *Service) Release(ctx context.Context, r *events.ReleaseRequested) (events.Mark, bool, error) {
 	name := events.DirectoryName{Pool: r.Pool, Path: r.Path}
-	defer s.shared.LetGo(r.Directory, name)
+	defer s.shared.Release(r.Directory, name)
 	d := s.directories.Get(r.Directory)
 	switch {
 	case d == nil:
@@ -260,9 +260,9 @@ func (s *Service) checkEmpty(ctx context.Context, id events.DirectoryID, name ev
 }
 
 // statuses describes the directories that the node has acquired.
-func (s *Service) statuses() []api.Standing {
+func (s *Service) statuses() []api.ReportedStatus {
 	held := s.directories.All()
-	all := make([]api.Standing, len(held))
+	all := make([]api.ReportedStatus, len(held))
 	for i, d := range held {
 		all[i].Status = d.localStatus()
 	}
@@ -296,7 +296,7 @@ func (s *Service) handOver(d *directory) {
 		}
 	} else if od := d.health.open.Load(); od != nil {
 		od.end()
-		od.Tail.Abandon(writer.ErrClosed)
+		od.Applier.Abandon(writer.ErrClosed)
 	}
 }
 

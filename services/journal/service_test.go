@@ -32,7 +32,7 @@ func owning(t testing.TB, size uint64) (at *sitetest.Site, s *Service, d *direct
 
 func acquire(t testing.TB, s *Service) *directory {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), sitetest.Patience)
+	ctx, cancel := context.WithTimeout(context.Background(), sitetest.WaitTimeout)
 	defer cancel()
 	r := &events.AcquireRequested{
 		Assignment: events.Assignment{Operation: "1", Directory: "00112233aabbccdd", Role: events.Master, Epoch: 1},
@@ -131,9 +131,9 @@ func overtake(t *testing.T, at *sitetest.Site, d *directory) {
 	od := d.opened
 	tag, err := od.claim.Load().Tag.Next(at.Node.Site.Number)
 	wantNil(t, err)
-	claim := events.TagClaimed{Tag: tag, Reason: events.TagOpened, Site: at.Node.Site.UUID, Predecessor: od.Tail.Marks().Logged}
+	claim := events.TagClaimed{Tag: tag, Reason: events.TagOpened, Site: at.Node.Site.UUID, Predecessor: od.Applier.Marks().Logged}
 	msg, _ := claim.Encode(1)
-	_, err = od.Journal.Append(t.Context(), events.TagSubject("east", d.dir.ID), msg, od.Tail.LastSequence())
+	_, err = od.Journal.Append(t.Context(), events.TagSubject("east", d.dir.ID), msg, od.Applier.LastSequence())
 	wantNil(t, err)
 }
 

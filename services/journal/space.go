@@ -78,11 +78,11 @@ func (m *spaceMonitor) run(ctx context.Context) error {
 	if m.copies.severalMasters() && !wait.Sleep(ctx, spaceCheckInterval) { // a take-over of many directories loads the log enough
 		return nil
 	}
-	m.filling = m.Dir.Lasts(ctx, "", events.JournalFilling)
-	if m.Dir.Lasts(ctx, "", events.JournalFull) { // published by an earlier owner
+	m.filling = m.Dir.Ongoing(ctx, "", events.JournalFilling)
+	if m.Dir.Ongoing(ctx, "", events.JournalFull) { // published by an earlier owner
 		m.shortage.inheritShortage()
 	}
-	for poller := m.Dir.Stir.Poller(); ; {
+	for poller := m.Dir.Wakeup.Poller(); ; {
 		err := m.check(ctx)
 		if err != nil && ctx.Err() == nil {
 			m.Dir.Log.Debug("the journal's size could not be queried", "error", err)
@@ -95,7 +95,7 @@ func (m *spaceMonitor) run(ctx context.Context) error {
 
 func (m *spaceMonitor) check(ctx context.Context) error {
 	m.shortage.endShortage(m.grace)
-	head := m.Tail.Marks().Logged.Position
+	head := m.Applier.Marks().Logged.Position
 	if _, bound := m.Journal.Size(); head == m.seen && bound == m.bound && !m.filling {
 		return nil // neither its size nor its limit has changed
 	}
@@ -110,9 +110,9 @@ func (m *spaceMonitor) check(ctx context.Context) error {
 	switch {
 	case m.filling && !was:
 		m.Dir.Log.Warn("journal is nearly full", "bytes", held, "bound", bound)
-		m.Dir.NoteAt("", events.JournalFilling, m.Tail.Marks().Logged, mebibytes(held)+" of "+mebibytes(bound))
+		m.Dir.EmitAt("", events.JournalFilling, m.Applier.Marks().Logged, mebibytes(held)+" of "+mebibytes(bound))
 	case was && !m.filling:
-		m.Dir.NoteAt("", events.JournalDrained, m.Tail.Marks().Logged, mebibytes(held)+" of "+mebibytes(bound))
+		m.Dir.EmitAt("", events.JournalDrained, m.Applier.Marks().Logged, mebibytes(held)+" of "+mebibytes(bound))
 	}
 	return nil
 }
@@ -124,7 +124,7 @@ func (d *directory) endShortage(grace time.Duration) {
 	d.mu.Unlock()
 	if over {
 		d.dir.Log.Info("journal has room again")
-		d.dir.Note(events.JournalRoom, "")
+		d.dir.Emit(events.JournalRoom, "")
 	}
 }
 

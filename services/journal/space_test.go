@@ -46,7 +46,7 @@ func TestFullDiskTakesWhatMakesRoom(t *testing.T) {
 	dev, other := open(t, s, "vms/prod/disk0"), open(t, s, "vms/prod/disk0")
 
 	disk.free.Store(30)
-	sitetest.Eventually(t, "it is looked at", func() bool { return d.opened.Journal.Room(diskspace.Data, 0) != nil })
+	sitetest.Eventually(t, "it is looked at", func() bool { return d.opened.Journal.CheckSpace(diskspace.Data, 0) != nil })
 	waiting := make(chan error, 1)
 	go func() { waiting <- <-later(t, other, pattern(2, 4096), 4096, false) }()
 	sitetest.Eventually(t, "the disk is named", func() bool {
@@ -102,7 +102,7 @@ func TestFullDiskRefusesCompareAndWrite(t *testing.T) {
 	request := api.ImageCompareRequest{Image: "disk0", Compare: make([]byte, 512), Data: pattern(1, 512)}
 
 	disk.free.Store(30)
-	sitetest.Eventually(t, "it is looked at", func() bool { return d.opened.Journal.Room(diskspace.Data, 0) != nil })
+	sitetest.Eventually(t, "it is looked at", func() bool { return d.opened.Journal.CheckSpace(diskspace.Data, 0) != nil })
 	if err := d.opened.ranges.Compare(t.Context(), request); fault.CodeOf(err) != fault.NoSpace {
 		t.Errorf("on a full disk: %v", err)
 	}
@@ -138,11 +138,11 @@ func TestFullDiskRefusesWhatFillsIt(t *testing.T) {
 		}
 	}
 	wantNil(t, zero(0, 16<<20))
-	wantNil(t, d.opened.Tail.Drain(t.Context()))
+	wantNil(t, d.opened.Applier.Drain(t.Context()))
 	disk.free.Store(30)
-	sitetest.Eventually(t, "it is looked at", func() bool { return d.opened.Journal.Room(diskspace.Data, 0) != nil })
+	sitetest.Eventually(t, "it is looked at", func() bool { return d.opened.Journal.CheckSpace(diskspace.Data, 0) != nil })
 	disk.free.Store(60)
-	sitetest.Eventually(t, "it is looked at again", func() bool { return d.opened.Journal.Room(diskspace.Again, 0) == nil })
+	sitetest.Eventually(t, "it is looked at again", func() bool { return d.opened.Journal.CheckSpace(diskspace.DataAfterRefusal, 0) == nil })
 	if err := zero(32<<20, 16<<20); fault.CodeOf(err) != fault.NoSpace {
 		t.Errorf("16 MiB are zeroed where 12 are left: %v", err)
 	}

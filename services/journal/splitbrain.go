@@ -93,7 +93,7 @@ func (w *splitBrainWatch) surveys(ctx context.Context) []survey {
 		if signaled, ok := before[d]; ok && !wait.Fired(signaled) {
 			w.settled[d] = signaled
 		} else if state, _ := d.stateAndError(); state.serves() {
-			w.settled[d] = d.dir.Stir.Watch()
+			w.settled[d] = d.dir.Wakeup.Watch()
 			pools[d.dir.Name.Pool] = append(pools[d.dir.Name.Pool], d)
 		}
 	}
@@ -184,7 +184,7 @@ func (w *splitBrainWatch) queryPeer(ctx context.Context, conn *nats.Conn, s surv
 			d.peerCopies.setSplit(ctx, s.peer, nil)
 			continue
 		}
-		at := host.Holding{Conn: conn, Directory: list[i].ID, Peer: s.peer, Self: w.deps.Node.Site.UUID}
+		at := host.RemoteCopy{Conn: conn, Directory: list[i].ID, Peer: s.peer, Self: w.deps.Node.Site.UUID}
 		group.Go(func() error {
 			if err := d.compareWithPeer(ctx, at, list[i].Role == events.Master); err != nil {
 				d.dir.Log.Debug("directory not watched", "site", s.peer.Site, "error", err)
@@ -196,12 +196,12 @@ func (w *splitBrainWatch) queryPeer(ctx context.Context, conn *nats.Conn, s surv
 }
 
 // compareWithPeer compares the directory's history with that of a peer's copy.
-func (d *directory) compareWithPeer(ctx context.Context, at host.Holding, primary bool) error {
+func (d *directory) compareWithPeer(ctx context.Context, at host.RemoteCopy, primary bool) error {
 	od, err := d.current()
 	if err != nil {
 		return err
 	}
-	theirs, fullDisk, err := at.HistoryAndDisk(ctx, host.HistoryOf(od.Replica))
+	theirs, fullDisk, err := at.HistoryAndDisk(ctx, host.HistoryOf(od.Store))
 	if err != nil { // a failed copy reports only its status
 		status, failed := rpc.Call[api.Status](ctx, at.Conn, api.HostSubject(at.Directory, api.DirectoryStatus), api.Nothing{})
 		if failed == nil {
@@ -212,12 +212,12 @@ func (d *directory) compareWithPeer(ctx context.Context, at host.Holding, primar
 	}
 	d.peerCopies.setFullDisk(at.Peer.Peer, fullDisk)
 	self := d.deps.Node.Site
-	divergence := host.Parting{
-		Self: d.deps.Node, Others: d.peerCopies.withCopy(), Name: d.dir.Name, Replica: od.Replica, Journal: od.Journal, Primary: true,
-		Ours: host.HistoryOf(od.Replica), Theirs: theirs, TheirsPrimary: primary && host.Owns(theirs, at.Peer.Peer),
+	divergence := host.SplitBrain{
+		Self: d.deps.Node, Others: d.peerCopies.withCopy(), Name: d.dir.Name, Store: od.Store, Journal: od.Journal, Primary: true,
+		Ours: host.HistoryOf(od.Store), Theirs: theirs, TheirsPrimary: primary && host.Owns(theirs, at.Peer.Peer),
 	}
 	divergence.Relation = lineage.Compare(divergence.Ours, theirs)
-	d.peerCopies.setHasCopy(at.Peer, divergence.Relation.Kind != lineage.OtherLife)
+	d.peerCopies.setHasCopy(at.Peer, divergence.Relation.Kind != lineage.OtherDirectory)
 	if !splitBrain(divergence.Relation, divergence.TheirsPrimary, self.UUID, at.Peer.Peer) {
 		d.peerCopies.setSplit(ctx, at.Peer, nil)
 		return nil
@@ -236,11 +236,11 @@ func splitBrain(r lineage.Relation, primary bool, self, peer string) bool {
 		return primary || !r.Theirs.ClaimsOnly() || !r.Exact
 	case lineage.Ahead:
 		return primary && !handedOver(r.Ours.Tags, peer)
-	case lineage.Behind:
+	case lineage.Lagging:
 		return primary && !handedOver(r.Theirs.Tags, self)
 	case lineage.Unknown:
 		return primary
-	case lineage.Same, lineage.OtherLife:
+	case lineage.Same, lineage.OtherDirectory:
 	}
 	return false
 }
@@ -294,12 +294,12 @@ func (p *peerCopies) setSplit(ctx context.Context, peer events.PeerAdded, split 
 	switch {
 	case was == nil && split != nil:
 		p.dir.Log.Error("split brain", "site", split.Peer, "parted", split.Common.String())
-		p.dir.NoteAt(peer.Site, events.Diverged, events.Mark{Position: split.Common}, host.Summary(split))
+		p.dir.EmitAt(peer.Site, events.Diverged, events.Mark{Position: split.Common}, host.SplitSummary(split))
 	case was != nil && split == nil:
 		p.dir.Log.Info("the split brain is resolved", "site", was.Peer)
-		p.dir.NoteWith(peer.Site, events.Reunited, "")
-	case !seen && p.dir.Lasts(ctx, peer.Site, events.Diverged):
-		p.dir.NoteWith(peer.Site, events.Reunited, "")
+		p.dir.EmitAbout(peer.Site, events.Reunited, "")
+	case !seen && p.dir.Ongoing(ctx, peer.Site, events.Diverged):
+		p.dir.EmitAbout(peer.Site, events.Reunited, "")
 	}
 }
 

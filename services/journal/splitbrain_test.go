@@ -14,7 +14,7 @@ import (
 )
 
 // tags is what a side holds that has only claimed.
-func tags(claims ...events.TagClaimed) lineage.Rest { return lineage.Rest{Tags: claims} }
+func tags(claims ...events.TagClaimed) lineage.Suffix { return lineage.Suffix{Tags: claims} }
 
 func claimed(site string, reason events.TagReason) events.TagClaimed {
 	return events.TagClaimed{Site: site, Reason: reason}
@@ -33,18 +33,18 @@ func TestWhatIsASplitBrain(t *testing.T) {
 	}{
 		{"a follower that is level", lineage.Relation{Kind: lineage.Same}, false, false},
 		{"a follower that lags", lineage.Relation{Kind: lineage.Ahead}, false, false},
-		{"entries that are not of this history", lineage.Relation{Kind: lineage.Diverged, Exact: true, Theirs: lineage.Rest{Entries: 1}}, false, true},
+		{"entries that are not of this history", lineage.Relation{Kind: lineage.Diverged, Exact: true, Theirs: lineage.Suffix{Entries: 1}}, false, true},
 		{"claims that a follower gives up", lineage.Relation{Kind: lineage.Diverged, Exact: true, Theirs: tags(claimed("p", opened))}, false, false},
 		{"claims of another primary", lineage.Relation{Kind: lineage.Diverged, Exact: true, Theirs: tags(claimed("p", opened))}, true, true},
 		{"parted nobody knows where", lineage.Relation{Kind: lineage.Diverged}, false, true},
-		{"promoted over us", lineage.Relation{Kind: lineage.Behind, Theirs: tags(claimed("p", forced))}, true, true},
-		{"promoted after our demotion", lineage.Relation{Kind: lineage.Behind, Theirs: tags(claimed("s", demoted), claimed("p", events.TagPromoted))}, true, false},
-		{"after our demotion, opened before it", lineage.Relation{Kind: lineage.Behind, Theirs: tags(claimed("s", opened), claimed("s", demoted))}, true, false},
+		{"promoted over us", lineage.Relation{Kind: lineage.Lagging, Theirs: tags(claimed("p", forced))}, true, true},
+		{"promoted after our demotion", lineage.Relation{Kind: lineage.Lagging, Theirs: tags(claimed("s", demoted), claimed("p", events.TagPromoted))}, true, false},
+		{"after our demotion, opened before it", lineage.Relation{Kind: lineage.Lagging, Theirs: tags(claimed("s", opened), claimed("s", demoted))}, true, false},
 		{"we were promoted over it", lineage.Relation{Kind: lineage.Ahead, Ours: tags(claimed("s", forced))}, true, true},
 		{"we were promoted after its demotion", lineage.Relation{Kind: lineage.Ahead, Ours: tags(claimed("p", demoted), claimed("s", events.TagPromoted))}, true, false},
 		{"forgotten, and a replica", lineage.Relation{Kind: lineage.Unknown}, false, false},
 		{"forgotten, and primary", lineage.Relation{Kind: lineage.Unknown}, true, true},
-		{"another directory of the name", lineage.Relation{Kind: lineage.OtherLife}, true, false},
+		{"another directory of the name", lineage.Relation{Kind: lineage.OtherDirectory}, true, false},
 	} {
 		if got := splitBrain(c.relation, c.primary, "s", "p"); got != c.want {
 			t.Errorf("%s: %v", c.name, got)
@@ -126,7 +126,7 @@ func TestNothingToPromote(t *testing.T) {
 	// The first copy of a replica that another node had is prepared beside an empty one, and
 	// what there is of it is not lost.
 	dir := at.Node.ReplicaDir(r.Directory)
-	for _, dir := range []string{dir, store.Beside(dir)} {
+	for _, dir := range []string{dir, store.StagingDir(dir)} {
 		c, err := store.Create(vfs.OS(), dir, store.Identity{Directory: r.Directory, Name: events.DirectoryName{Pool: r.Pool, Path: r.Path}})
 		wantNil(t, err)
 		wantNil(t, c.Close())
@@ -134,7 +134,7 @@ func TestNothingToPromote(t *testing.T) {
 	if _, err := s.Acquire(t.Context(), r); fault.CodeOf(err) != fault.NotReady || len(s.directories.All()) != 0 {
 		t.Errorf("%v", err)
 	}
-	if there, err := vfs.OS().Exists(store.Beside(dir)); err != nil || !there {
+	if there, err := vfs.OS().Exists(store.StagingDir(dir)); err != nil || !there {
 		t.Errorf("what was prepared is gone (%v)", err)
 	}
 }

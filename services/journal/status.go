@@ -60,7 +60,7 @@ func (d *directory) localStatus() api.Status {
 	s.Split = d.peerCopies.split()
 	od.describe(&s, &d.health)
 	if frozen := od.Journal.Frozen(); full == nil && !errors.Is(frozen, bus.ErrNoQuorum) {
-		full = cmp.Or(frozen, d.deps.Bus.Room(diskspace.Data)) // no write has run into it yet
+		full = cmp.Or(frozen, d.deps.Bus.CheckSpace(diskspace.Data)) // no write has run into it yet
 	}
 	if full != nil {
 		s.State, s.Error = "full", explainFull(full, s.Clients)
@@ -79,7 +79,7 @@ func (od *openDirectory) describe(s *api.Status, h *health) {
 	clients := od.consumers()
 	s.Clients = od.res.describeClients(clients, s.Position)
 	s.Replication = od.replication(clients, s.Position)
-	s.Synchronous, s.Attendance = od.syncMirror.Describe(), od.clientServer.Status()
+	s.Synchronous, s.ClientsStatus = od.syncMirror.Describe(), od.clientServer.Status()
 	if err := cmp.Or(h.faultError(), od.local.problem(), duplicated(clients)); err != nil && s.Error == "" {
 		s.Error = err.Error()
 	}
@@ -113,10 +113,10 @@ func (od *openDirectory) describeJournal() *host.Journal {
 			InFlight: settings.MaxInFlight, PayloadBytes: uint64(settings.PayloadBytes),
 			LagBytes: uint64(lag.Bytes), LagSeconds: lag.Age.Seconds(),
 		},
-		Condition: func() host.Condition {
+		Condition: func() host.JournalCondition {
 			state, cause := od.state.stateAndError()
-			return host.Condition{
-				State: string(state), Cause: cause, Head: od.Tail.Marks().Logged,
+			return host.JournalCondition{
+				State: string(state), Cause: cause, Head: od.Applier.Marks().Logged,
 				Clients: od.consumers(),
 			}
 		},
@@ -206,7 +206,7 @@ func shownStates() []string {
 	return all
 }
 
-func newMetrics(reg prometheus.Registerer, directories func() []*directory, statuses func() []api.Standing) *metrics {
+func newMetrics(reg prometheus.Registerer, directories func() []*directory, statuses func() []api.ReportedStatus) *metrics {
 	desc := func(name, help string) *prometheus.Desc { return host.Desc(name, help, events.Master) }
 	m := &metrics{
 		directories:    directories,
@@ -254,7 +254,7 @@ func (m *metrics) Collect(ch chan<- prometheus.Metric) {
 }
 
 func (m *metrics) collect(ch chan<- prometheus.Metric, d *directory, od *openDirectory, before written) written {
-	marks, labels := od.Tail.Marks(), host.Labels(d.dir.Name)
+	marks, labels := od.Applier.Marks(), host.Labels(d.dir.Name)
 	sum := before.next(marks.Logged)
 	ch <- prometheus.MustNewConstMetric(m.entries, prometheus.CounterValue, float64(sum.entries), labels...)
 	ch <- prometheus.MustNewConstMetric(m.bytes, prometheus.CounterValue, float64(sum.bytes), labels...)
@@ -281,7 +281,7 @@ func (m *metrics) collectClients(ch chan<- prometheus.Metric, name events.Direct
 }
 
 // commitSlack is the apparent lag of a replica that keeps up, because the primary sees only its checkpoints.
-const commitSlack = applier.CheckpointAge + lagIdleInterval
+const commitSlack = applier.CheckpointInterval + lagIdleInterval
 
 // replicaStats is what the primary has observed about one client of its journal, by its own clock.
 type replicaStats struct {
@@ -296,7 +296,7 @@ type replicaStats struct {
 
 // classify returns the status of a client of a journal that ends at head.
 func (v replicaStats) classify(f events.PositionCommitted, head events.Mark, now time.Time, silence time.Duration) api.Replica {
-	r := api.Replica{State: api.ReplicaFollowing, NeverHeard: v.lastSeen.IsZero()}
+	r := api.Replica{State: api.ReplicaFollowing, NeverSeen: v.lastSeen.IsZero()}
 	var lag time.Duration
 	if f.Mark.Position < head.Position {
 		lag = v.lag(f, now)
@@ -305,19 +305,19 @@ func (v replicaStats) classify(f events.PositionCommitted, head events.Mark, now
 		r.Seconds = lag.Seconds()
 	}
 	if quiet := now.Sub(cmp.Or(v.lastSeen, v.watched)); quiet > silence {
-		r.Unheard = quiet.Seconds()
+		r.SilentFor = quiet.Seconds()
 	}
 	switch {
 	case f.State == events.ClientDisconnected:
 		r.State = api.ReplicaDisconnected
-	case r.Unheard > 0:
-		r.State = api.ReplicaUnheard
-	case r.NeverHeard: // otherwise a restart would report a dead replica as recovered
+	case r.SilentFor > 0:
+		r.State = api.ReplicaSilent
+	case r.NeverSeen: // otherwise a restart would report a dead replica as recovered
 		r.State = api.ReplicaAwaited
 	case f.Copying:
 		r.State = api.ReplicaSyncing
 	case v.alarmed, f.LagAllowed > 0 && lag-commitSlack > f.LagAllowed:
-		r.State = api.ReplicaBehind
+		r.State = api.ReplicaLagging
 	}
 	return r
 }
@@ -377,7 +377,7 @@ func (v replicaStats) seenAt(at time.Time) replicaStats {
 
 func (c *lagMonitor) observe(ctx context.Context) {
 	now := time.Now()
-	head := c.Tail.Marks().Logged
+	head := c.Applier.Marks().Logged
 	all := map[string]replicaStats{}
 	for _, f := range c.res.clients.Others(c.Dir.ID) {
 		if c.res.copies.include(f) {
@@ -395,7 +395,7 @@ func (c *lagMonitor) observe(ctx context.Context) {
 			}
 		}
 		v.alarmed = c.alarmed[f.Client]
-		all[f.Client] = v.seenAt(c.Heads.Journal().Heard(f.Client))
+		all[f.Client] = v.seenAt(c.Heads.Journal().LastSeen(f.Client))
 	}
 	c.roster.replace(all)
 }
@@ -410,10 +410,10 @@ func (od *openDirectory) replication(clients []events.PositionCommitted, head ev
 	for _, f := range clients {
 		if peer, ok := peers.Find(pool, f.Site); ok {
 			v, _ := od.roster.stats(f.Client, now)
-			v = v.seenAt(od.Heads.Journal().Heard(f.Client))
+			v = v.seenAt(od.Heads.Journal().LastSeen(f.Client))
 			r := v.classify(f, head, now, od.timeouts().ReplicaSilence)
 			r.Site, r.SameSite = peer.Site, peer.SameSite
-			if r.Unheard == 0 || !od.res.peerCopies.lacksCopy(f.Site, v.lastSeen) { // otherwise it was removed there, and could not unregister
+			if r.SilentFor == 0 || !od.res.peerCopies.lacksCopy(f.Site, v.lastSeen) { // otherwise it was removed there, and could not unregister
 				all = append(all, r)
 			}
 		}
@@ -424,7 +424,7 @@ func (od *openDirectory) replication(clients []events.PositionCommitted, head ev
 func bestOfEachSite(all []api.Replica) []api.Replica {
 	states := api.ReplicaStates()
 	slices.SortFunc(all, func(a, b api.Replica) int {
-		return cmp.Or(strings.Compare(a.Site, b.Site), slices.Index(states, a.State)-slices.Index(states, b.State), cmp.Compare(a.Unheard, b.Unheard))
+		return cmp.Or(strings.Compare(a.Site, b.Site), slices.Index(states, a.State)-slices.Index(states, b.State), cmp.Compare(a.SilentFor, b.SilentFor))
 	})
 	return slices.CompactFunc(all, func(a, b api.Replica) bool { return a.Site == b.Site })
 }
@@ -432,12 +432,12 @@ func bestOfEachSite(all []api.Replica) []api.Replica {
 // lastSeen returns when a client of the journal last made contact; zero if it never did.
 func (od *openDirectory) lastSeen(client string, now time.Time) time.Time {
 	v, _ := od.roster.stats(client, now)
-	return v.seenAt(od.Heads.Journal().Heard(client)).lastSeen
+	return v.seenAt(od.Heads.Journal().LastSeen(client)).lastSeen
 }
 
 // siteIsCurrent reports whether a site is following the journal now, and has all its safe entries.
 func (od *openDirectory) siteIsCurrent(site string) bool {
-	d, safe := od.res, od.Tail.Marks().Safe.Position
+	d, safe := od.res, od.Applier.Marks().Safe.Position
 	return od.Heads.Journal().FeedsSite(site) &&
 		!slices.ContainsFunc(d.clients.Others(d.dir.ID), func(f events.PositionCommitted) bool {
 			return f.Site == site && f.State != events.ClientRemoved && f.Mark.Position < safe

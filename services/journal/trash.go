@@ -76,7 +76,7 @@ type restorer struct {
 
 func newRestorer(od *openDirectory) *restorer {
 	return &restorer{
-		here: od.Dir.ID, bus: od.res.deps.Bus, store: od.Replica, images: od.images, use: od.openSession, ready: od.state.checkServing,
+		here: od.Dir.ID, bus: od.res.deps.Bus, store: od.Store, images: od.images, use: od.openSession, ready: od.state.checkServing,
 		timeout: od.timeouts().TrashRead,
 	}
 }

@@ -26,7 +26,7 @@ func TestRestoreRemovedImage(t *testing.T) {
 		write(t, dev, data, 3<<20, true)
 		wantNil(t, dev.Close(t.Context()))
 		must[api.Nothing](t, at, d, api.MetadataSet, api.MetadataRequest{Image: "disk1", Key: "os", Value: "plan9"})
-		wantNil(t, d.opened.Replica.Trash().KeepRemoved(time.Hour)) // as a follower does, until an owner looks after it
+		wantNil(t, d.opened.Store.Trash().SetRetention(time.Hour)) // as a follower does, until an owner looks after it
 		must[api.Nothing](t, at, d, api.ImageRemove, api.ImageRequest{Image: "disk1"})
 		kept = must[api.Trash](t, at, d, api.TrashList, api.Nothing{}).Images
 		return len(kept) > 0

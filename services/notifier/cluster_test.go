@@ -80,7 +80,7 @@ func TestLeasesInACluster(t *testing.T) {
 	if cut.lease.Load().Good() {
 		t.Error("it was removed, and its lease is good")
 	}
-	if record, err := lease.Look(t.Context(), sites[0].Bus, "n3", events.ServiceJournal); err != nil || !record.Ended {
+	if record, err := lease.Read(t.Context(), sites[0].Bus, "n3", events.ServiceJournal); err != nil || !record.Ended {
 		t.Errorf("the log has no revocation: %+v, %v", record, err)
 	}
 

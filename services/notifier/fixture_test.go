@@ -20,7 +20,7 @@ import (
 	"tidemark/services/notifier"
 )
 
-const waitTimeout = sitetest.Patience
+const waitTimeout = sitetest.WaitTimeout
 
 // fixture is a NATS server, without a notifier at first.
 type fixture struct {

@@ -215,7 +215,7 @@ func (s *Service) checkReconnects() {
 
 // checkLease reads a lease's record, and revokes the lease if it has expired. After an error, the next tick retries.
 func (s *Service) checkLease(ctx context.Context, k Key, heartbeats *nats.Subscription) {
-	record, err := lease.Look(ctx, s.bus, k.Node, k.Service)
+	record, err := lease.Read(ctx, s.bus, k.Node, k.Service)
 	if err != nil {
 		return
 	}

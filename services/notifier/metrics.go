@@ -63,7 +63,7 @@ func (c silenceCollector) Collect(out chan<- prometheus.Metric) {
 		silent := 0.0
 		switch {
 		case i.Alive:
-		case i.Silent != 0 && now.Sub(i.Silent) < overview.SilenceTold:
+		case i.Silent != 0 && now.Sub(i.Silent) < overview.SilenceRetention:
 			silent = 1
 		default:
 			continue // it left

@@ -12,7 +12,7 @@ import (
 )
 
 func cloneOf(source api.Directory, path string) api.Clone {
-	return api.Clone{DirectoryName: dir("vms", path), Source: source.ID, At: api.Reached{Position: events.At(1, 1), Time: 1}}
+	return api.Clone{DirectoryName: dir("vms", path), Source: source.ID, At: api.ResolvedPoint{Position: events.At(1, 1), Time: 1}}
 }
 
 // withImage answers for a directory that holds an image, which a client has open while open is set.

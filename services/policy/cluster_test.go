@@ -55,7 +55,7 @@ func clusters(t *testing.T, directories int) (*world, map[string]func()) {
 		w.publish(events.StreamDirectories, &events.DirectoryCreated{Directory: id, Pool: "vms", Path: "/" + string(id)})
 		w.publish(events.StreamDirectories, &events.ClusterConfigured{Directory: id, Pool: "vms", Masters: 3})
 	}
-	w.awaitAll("all have their copies", func(d api.Directory) bool { return d.Cluster.Whole() })
+	w.awaitAll("all have their copies", func(d api.Directory) bool { return d.Cluster.Healthy() })
 	return w, stops
 }
 

@@ -225,7 +225,7 @@ func (c *controller) emitStalled(st *state.State, id events.DirectoryID, stalled
 		return
 	}
 	c.unassigned[id] = true
-	c.outbox.NoteWhile(events.LifecycleNoted{
+	c.outbox.EmitWhile(events.LifecycleNoted{
 		Directory: id, Pool: d.Name.Pool, Path: d.Name.Path, What: events.Unassigned, At: statelog.Now(),
 		Detail: st.StallReason(id, statelog.Now()),
 	}, func() bool {
@@ -245,7 +245,7 @@ func (c *controller) emitCondition(st *state.State, f *events.CopyReported) {
 		delete(c.faulty, seat)
 	}
 	if d := st.Directories[f.Directory]; d != nil {
-		c.outbox.NoteOnce(events.LifecycleNoted{
+		c.outbox.EmitOnce(events.LifecycleNoted{
 			Directory: d.ID, Pool: d.Name.Pool, Path: d.Name.Path, Node: f.Node, What: what, With: f.Node, Detail: f.Error, At: f.At,
 		})
 	}

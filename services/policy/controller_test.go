@@ -112,7 +112,7 @@ func overhear(t *testing.T, b *bus.Bus, subject string) *nats.Subscription {
 func firstDecision(t *testing.T, p *Service) events.Fact {
 	published := overhear(t, p.bus, "tidemark.>")
 	sitetest.Run(t, func(ctx context.Context) error { p.controller.run(ctx); return nil })
-	m, err := published.NextMsg(sitetest.Patience)
+	m, err := published.NextMsg(sitetest.WaitTimeout)
 	if err != nil {
 		t.Fatal(err)
 	}

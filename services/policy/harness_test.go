@@ -25,7 +25,7 @@ import (
 )
 
 // waitTimeout bounds every wait of a test.
-const waitTimeout = sitetest.Patience
+const waitTimeout = sitetest.WaitTimeout
 
 func testLog(t testing.TB, site string) *slog.Logger {
 	return slog.New(slog.NewTextHandler(sitetest.NewLog(t, site), nil))
@@ -59,7 +59,7 @@ func newLoggedWorld(t *testing.T, name string, log *slog.Logger) *world {
 	w.bus = w.connect()
 	t.Cleanup(func() { // all that runs has ended by then
 		if w.bus.Conn().IsConnected() { // else the test ended the server
-			sitetest.DemandOneHolder(t, w.bus.Conn())
+			sitetest.RequireSingleHost(t, w.bus.Conn())
 		}
 	})
 	if err := w.bus.EnsureStreams(t.Context(), events.SiteStreams()); err != nil {
@@ -172,7 +172,7 @@ func (w *world) eventually(what string, f func() bool) {
 }
 
 func try[R any](w *world, subject string, request any) (R, error) {
-	ctx, cancel := context.WithTimeout(context.Background(), sitetest.Patience)
+	ctx, cancel := context.WithTimeout(context.Background(), sitetest.WaitTimeout)
 	defer cancel()
 	return rpc.Call[R](ctx, w.bus.Conn(), subject, request)
 }

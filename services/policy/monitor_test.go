@@ -23,7 +23,7 @@ import (
 // door opens another address of a site's NATS.
 func (w *world) door() (url string, shut func()) {
 	w.t.Helper()
-	l, err := faultlink.Listen(strings.TrimPrefix(w.server.URL(), "nats://"), faultlink.Line{})
+	l, err := faultlink.Listen(strings.TrimPrefix(w.server.URL(), "nats://"), faultlink.Speed{})
 	if err != nil {
 		w.t.Fatal(err)
 	}

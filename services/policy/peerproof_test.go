@@ -41,17 +41,17 @@ func TestPeerSpeaksForItselfAlone(t *testing.T) {
 		_, err = try[any](east.world, subject, signed)
 		return err
 	}
-	hello := api.Greeting{Correspondents: correspondents, Address: api.Address{Node: "n", URL: moved.server.URL()}}
+	hello := api.Hello{Correspondents: correspondents, Address: api.Address{Node: "n", URL: moved.server.URL()}}
 	leave := api.Leave{Correspondents: correspondents, Ending: api.Ending{Pool: "vms", Token: "t"}}
 	for _, as := range []string{"north", "nobody"} {
-		if err := send(as, api.SharedGreet("vms"), hello); fault.CodeOf(err) != fault.Denied {
+		if err := send(as, api.SharedHello("vms"), hello); fault.CodeOf(err) != fault.Denied {
 			t.Errorf("%s greets as west: %v", as, err)
 		}
 		if err := send(as, api.SharedLeave("vms"), leave); fault.CodeOf(err) != fault.Denied {
 			t.Errorf("%s leaves as west: %v", as, err)
 		}
 	}
-	if err := send("west", api.SharedGreet("vms"), hello); err != nil { // another site answers there
+	if err := send("west", api.SharedHello("vms"), hello); err != nil { // another site answers there
 		t.Error(err)
 	}
 	for _, p := range east.peers() {
@@ -84,11 +84,11 @@ func TestBadHellos(t *testing.T) {
 		{"vms", `{"from":"` + peer + `","to":"` + self + `","node":"x","url":"http://127.0.0.1:1/"}`, ""},
 		{"vms", `{"from":"` + peer + `","to":"` + self + `","node":"x","url":"nats://a:b@127.0.0.1:1"}`, ""},
 	} {
-		if _, err := try[any](east.world, api.SharedGreet(c.pool), api.Signed{Pool: c.pool, Body: []byte(c.body)}); fault.CodeOf(err) != c.code && (err != nil || c.code != "") {
+		if _, err := try[any](east.world, api.SharedHello(c.pool), api.Signed{Pool: c.pool, Body: []byte(c.body)}); fault.CodeOf(err) != c.code && (err != nil || c.code != "") {
 			t.Errorf("%s: %v", c.body, err)
 		}
 	}
-	east.refused(fault.Denied, api.SharedGreet("vms"), api.Signed{Pool: "db", Body: []byte(`{}`)}, "another pool")
+	east.refused(fault.Denied, api.SharedHello("vms"), api.Signed{Pool: "db", Body: []byte(`{}`)}, "another pool")
 	east.refused(fault.Usage, api.SharedLeave("vms"), api.Signed{Pool: "vms", Body: []byte(`{"pool":"db","to":"` + self + `"}`)})
 	if p := east.peers(); len(p) != 1 || p[0].URL != west.node.URL {
 		t.Errorf("peers of east: %+v", p)

@@ -129,7 +129,7 @@ func TestDiscardGoesToTheNode(t *testing.T) {
 	w.publish(events.StreamPositions, &events.DirectoryMeasured{Directory: id, Client: "west.n1", Node: "n1", Bytes: 1 << 20, Complete: true})
 	w.eventually("the old copy is shown", func() bool {
 		d := w.state(name)
-		return len(d.OldCopies) == 1 && d.OldCopies[0].Node == "n1" && d.OldCopies[0].Lives && d.OldCopies[0].Bytes == 1<<20
+		return len(d.OldCopies) == 1 && d.OldCopies[0].Node == "n1" && d.OldCopies[0].Alive && d.OldCopies[0].Bytes == 1<<20
 	})
 	w.refused(fault.Busy, api.MirrorDiscard, api.Discard{DirectoryName: name, Node: "n2"}, "the one in use")
 	w.refused(fault.NotFound, api.MirrorDiscard, api.Discard{DirectoryName: name, Node: "n3"}, "no copy")

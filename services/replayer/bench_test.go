@@ -80,8 +80,8 @@ func steadyLag(b *testing.B, east, west *party, during time.Duration) []time.Dur
 	own := west.follower.followers.Get(west.id).Status.Copy()
 	for s := range samples {
 		for {
-			changed := own.Tail.Changed()
-			if own.Tail.Marks().Applied.Position >= s.mark {
+			changed := own.Applier.Changed()
+			if own.Applier.Marks().Applied.Position >= s.mark {
 				lags = append(lags, time.Since(s.at))
 				break
 			}

@@ -94,7 +94,7 @@ func TestChainOfSites(t *testing.T) {
 	}
 
 	c.toEast.BlackHole() // north is in contact with west, and west with no primary
-	sitetest.Eventually(t, "north knows that the primary is not heard", func() bool { return c.north.lag().Unheard > 0 })
+	sitetest.Eventually(t, "north knows that the primary is not heard", func() bool { return c.north.lag().SilentFor > 0 })
 	c.east.write("disk0", noise(8<<10), 2<<20)
 	c.toEast.Heal()
 	c.north.sameAs(c.east)
@@ -276,7 +276,7 @@ func TestLaggingSiteIsNotMadeToWait(t *testing.T) {
 	c.east.write("disk0", noise(8<<10), 1<<20)
 	c.north.sameAs(c.east)
 	toEast.Cut()
-	sitetest.Eventually(t, "north misses the primary", func() bool { return c.north.lag().Unheard > 0 })
+	sitetest.Eventually(t, "north misses the primary", func() bool { return c.north.lag().SilentFor > 0 })
 	// The status names the outage, and no longer what the last try has met.
 	north := c.north.follower.followers.Get(northID)
 	sitetest.Eventually(t, "north has looked at west", func() bool { return errors.Is(north.Status.Err(), follow.ErrReconnect) })
@@ -302,14 +302,14 @@ func TestClaimsThatAreHeldBackAreNotGivenUp(t *testing.T) {
 	before := c.west.status().Applied
 	c.west.configure(time.Hour)
 	own := c.west.follower.followers.Get(westID).Status.Copy()
-	sitetest.Eventually(t, "west holds back", func() bool { _, noted := own.Replica.Notes().NotedDue(); return noted })
+	sitetest.Eventually(t, "west holds back", func() bool { _, noted := own.Store.Markers().RecordedDue(); return noted })
 	c.toEast.Cut()
 	c.east.stopOwner() // it is gone for good
 	c.east.owns.Store(false)
 	south.release()
 	south.own(events.TagForced)
 	c.north.awaitClaim(south)
-	sitetest.Eventually(t, "west hears south", func() bool { s := c.west.status(); return s.Primary == "south" && s.Lag.Unheard == 0 })
+	sitetest.Eventually(t, "west hears south", func() bool { s := c.west.status(); return s.Primary == "south" && s.Lag.SilentFor == 0 })
 	if applied := c.west.status().Applied; !applied.Same(before) {
 		t.Fatalf("west has applied %v", applied.Position)
 	}

@@ -205,7 +205,7 @@ func sawDemotion(t *testing.T, follower, owner *party) {
 		if own == nil {
 			return false
 		}
-		tag := own.Replica.Tag()
+		tag := own.Store.Tag()
 		return tag != nil && tag.Reason == events.TagDemoted && tag.Site == owner.at.Node.Site.UUID
 	})
 }

@@ -72,7 +72,7 @@ func TestSourceGivesUpClaimsAfterTheComparison(t *testing.T) {
 			c.north.awaitClaim(c.west)
 			c.north.set(events.DirectoryConfigured{Paused: true}) // so that the test takes the follower's steps
 			sitetest.Eventually(t, "north is paused", c.north.standsStill)
-			ctx, cancel := context.WithTimeout(t.Context(), sitetest.Patience)
+			ctx, cancel := context.WithTimeout(t.Context(), sitetest.WaitTimeout)
 			defer cancel()
 			f := c.north.follower.followers.Get(northID)
 			own := f.Status.Copy()

@@ -90,7 +90,7 @@ func TestResyncKeepsWhatIsRefused(t *testing.T) {
 	east.release()
 	east.follow() // its journal holds the demotion
 	sitetest.Eventually(t, "west has the demotion", func() bool {
-		tag := west.follower.followers.Get(westID).Status.Copy().Replica.Tag()
+		tag := west.follower.followers.Get(westID).Status.Copy().Store.Tag()
 		return tag != nil && tag.Reason == events.TagDemoted
 	})
 	west.release()

@@ -54,7 +54,7 @@ func TestOwnJournalMissing(t *testing.T) {
 	if err := west.at.Bus.RemoveLog(t.Context(), stream); err != nil {
 		t.Fatal(err)
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), sitetest.Patience)
+	ctx, cancel := context.WithTimeout(t.Context(), sitetest.WaitTimeout)
 	defer cancel()
 	_, err := west.follower.Acquire(ctx, &events.AcquireRequested{
 		Assignment: events.Assignment{Operation: "2", Directory: westID, Role: events.Slave}, Pool: "vms", Path: "/prod",
@@ -207,7 +207,7 @@ func TestResetIsNoSplitBrain(t *testing.T) {
 			t.Errorf("%s shows a split brain", p.at.Node.Site.Name)
 		}
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), sitetest.Patience)
+	ctx, cancel := context.WithTimeout(context.Background(), sitetest.WaitTimeout)
 	defer cancel()
 	if _, _, err := west.follower.Release(ctx, &events.ReleaseRequested{
 		Assignment: events.Assignment{Directory: westID, Role: events.Slave}, Pool: "vms", Path: "/prod", Remove: true,

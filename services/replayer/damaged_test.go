@@ -36,7 +36,7 @@ func (p *party) damageMetadata() {
 // refuses checks that a copy fails to open, with an error that names the remedy.
 func (p *party) refuses(resync uint64, keep bool, why string) {
 	p.t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), sitetest.Patience)
+	ctx, cancel := context.WithTimeout(context.Background(), sitetest.WaitTimeout)
 	defer cancel()
 	_, err := p.follower.Acquire(ctx, &events.AcquireRequested{
 		Assignment: events.Assignment{Operation: "5", Directory: p.id, Role: events.Slave, Epoch: 2},

@@ -48,8 +48,8 @@ func delayedPair(t *testing.T) (east, west *party, level events.Mark) {
 	west.sameAs(east)
 	west.configure(time.Hour)
 	own := west.follower.followers.Get(west.id).Status.Copy()
-	sitetest.Eventually(t, "west holds back", func() bool { _, noted := own.Replica.Notes().NotedDue(); return noted })
-	return east, west, own.Tail.Marks().Applied
+	sitetest.Eventually(t, "west holds back", func() bool { _, noted := own.Store.Markers().RecordedDue(); return noted })
+	return east, west, own.Applier.Marks().Applied
 }
 
 // A delayed replica applies late and reports its lag, also after a restart and with a changed
@@ -180,7 +180,7 @@ func TestDelayedFollowerWithAFullJournal(t *testing.T) {
 	west.sameAs(east)
 	west.configure(time.Hour)
 	own := west.follower.followers.Get(west.id).Status.Copy()
-	sitetest.Eventually(t, "west holds back", func() bool { _, noted := own.Replica.Notes().NotedDue(); return noted })
+	sitetest.Eventually(t, "west holds back", func() bool { _, noted := own.Store.Markers().RecordedDue(); return noted })
 	before := west.status().Applied
 	for i := range uint64(96) {
 		east.write("disk0", bytes.Repeat([]byte{byte(i + 1)}, 1<<20), i%64<<20)
@@ -201,8 +201,8 @@ func TestDelayedSiteInAChain(t *testing.T) {
 	c := newChain(t)
 	c.west.configure(time.Hour)
 	own := c.west.follower.followers.Get(c.west.id).Status.Copy()
-	sitetest.Eventually(t, "west holds back", func() bool { _, noted := own.Replica.Notes().NotedDue(); return noted })
-	before := own.Tail.Marks().Applied
+	sitetest.Eventually(t, "west holds back", func() bool { _, noted := own.Store.Markers().RecordedDue(); return noted })
+	before := own.Applier.Marks().Applied
 	for round := range 2 {
 		c.east.write("disk0", bytes.Repeat([]byte{byte(2 + round)}, 4096), 4096)
 		c.west.awaitDelayed(c.east, before)

@@ -118,10 +118,10 @@ func (s *Service) checkHostCovers(ctx context.Context, id events.DirectoryID, ou
 	if status.Node == s.deps.Node.Name || status.Role != events.Slave || status.State != string(follow.Replaying) {
 		return fault.New(fault.NotReady, "node %s, which has the directory as a %s, does not follow its primary now (%s)", status.Node, overview.RoleName(status.Role), status.State)
 	}
-	if len(status.Aside)+len(status.Unreadable) > 0 {
+	if len(status.Quarantined)+len(status.Unreadable) > 0 {
 		return fault.New(fault.Busy, "the copy at node %s lacks something: `tidemark status` tells what", status.Node)
 	}
-	theirs, err := host.Holding{Conn: conn, Directory: id, Self: s.deps.Node.Site.UUID}.History(ctx, ours)
+	theirs, err := host.RemoteCopy{Conn: conn, Directory: id, Self: s.deps.Node.Site.UUID}.History(ctx, ours)
 	if err != nil {
 		return fault.New(fault.NotReady, "how far the copy at node %s reaches is not known: %w", status.Node, err)
 	}
@@ -135,7 +135,7 @@ func (s *Service) checkHostCovers(ctx context.Context, id events.DirectoryID, ou
 // checkTrashExpired returns an error while a closed copy has a removed image within its retention. It compares the
 // times itself, because nothing purges the trash of a closed copy.
 func checkTrashExpired(r *store.Store) error {
-	keep, until := r.Trash().KeepsRemoved(), time.Now()
+	keep, until := r.Trash().Retention(), time.Now()
 	for _, t := range r.Trash().Images() {
 		if end := t.Since.Time().Add(keep); end.After(until) {
 			until = end

@@ -153,7 +153,7 @@ func TestOldCopyStaysWhileItMayBeNeeded(t *testing.T) {
 	m.link.Heal()
 	m.heard()
 
-	kept := store.Refused(m.dir, "x")
+	kept := store.RefusedDir(m.dir, "x")
 	if err := os.CopyFS(kept, os.DirFS(m.backup)); err != nil {
 		t.Fatal(err)
 	}
@@ -197,7 +197,7 @@ func TestOldCopyStaysForItsTrash(t *testing.T) {
 	first, stop := startFollower(t, m.at)
 	sitetest.Eventually(t, "removed images are kept", func() bool {
 		own := first.followers.Get(westID).Status.Copy()
-		return own != nil && own.Replica.Trash().KeepsRemoved() > 0
+		return own != nil && own.Store.Trash().Retention() > 0
 	})
 	m.origin.settle()
 	sitetest.Eventually(t, "the first node has the image", first.level(m.origin.mark()))
@@ -211,7 +211,7 @@ func TestOldCopyStaysForItsTrash(t *testing.T) {
 	m.goOn()
 	m.refused("a removed image is kept in it", fault.Busy)
 
-	beside := store.Refused(m.dir, "removed-x")
+	beside := store.RefusedDir(m.dir, "removed-x")
 	if err := os.CopyFS(beside, os.DirFS(m.dir)); err != nil {
 		t.Fatal(err)
 	}
@@ -225,7 +225,7 @@ func TestOldCopyStaysForItsTrash(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	over := func(r *store.Store) error { return r.Trash().KeepRemoved(1) }
+	over := func(r *store.Store) error { return r.Trash().SetRetention(1) }
 	change(beside, func(r *store.Store) error { _, err := r.KeepOnlyTrash(); return err })
 	change(m.dir, over)
 	m.refused("a removed image is kept beside it", fault.Busy)

@@ -179,5 +179,5 @@ func TestDisconnectedFirstSyncStartsOverByItself(t *testing.T) {
 	}
 	s, _ := startFollower(t, at)
 	sitetest.Eventually(t, "west is level", s.level(o.mark()))
-	same(t, o.replica, s.followers.Get(westID).Status.Copy().Replica)
+	same(t, o.replica, s.followers.Get(westID).Status.Copy().Store)
 }

@@ -34,10 +34,10 @@ func TestOneSiteRunsTwice(t *testing.T) {
 		if own == nil {
 			return 0
 		}
-		if _, err := own.Tail.Commit(t.Context()); err != nil {
+		if _, err := own.Applier.Commit(t.Context()); err != nil {
 			t.Fatal(err)
 		}
-		return own.Tail.Marks().Committed.Position
+		return own.Applier.Marks().Committed.Position
 	}
 	told := func(p *party) bool {
 		return strings.Contains(must[api.Status](p, api.DirectoryStatus, api.Nothing{}).Error, "two running copies call themselves west.node")

@@ -177,7 +177,7 @@ func TestFirstSyncCopiesLayers(t *testing.T) {
 				t.Logf("%s: %d", kind, n)
 			}
 			sitetest.Eventually(t, "west is level", s.level(o.mark()))
-			same(t, o.replica, s.followers.Get(westID).Status.Copy().Replica)
+			same(t, o.replica, s.followers.Get(westID).Status.Copy().Store)
 		})
 	}
 }
@@ -201,5 +201,5 @@ func TestFirstSyncCopiesWhatALayerHides(t *testing.T) {
 	if !bytes.Equal(content(t, s, "disk0", 4<<20), o.want("disk0")) {
 		t.Error("the image differs")
 	}
-	same(t, o.replica, s.followers.Get(westID).Status.Copy().Replica)
+	same(t, o.replica, s.followers.Get(westID).Status.Copy().Store)
 }

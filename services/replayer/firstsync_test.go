@@ -43,8 +43,8 @@ func TestFirstSyncWaitsForASlot(t *testing.T) {
 	other(1, events.SyncClaims)
 	west.restartFollower()
 	west.follow()
-	sitetest.Eventually(t, "the first sync waits", west.shows(follow.Stopped, api.InLine(1)))
-	if lag := west.lag(); lag.Unheard != 0 {
+	sitetest.Eventually(t, "the first sync waits", west.shows(follow.Stopped, api.QueuedText(1)))
+	if lag := west.lag(); lag.SilentFor != 0 {
 		t.Errorf("who waits for its turn misses its primary: %+v", lag)
 	}
 	other(1, events.SyncLeft)
@@ -52,14 +52,14 @@ func TestFirstSyncWaitsForASlot(t *testing.T) {
 
 	other(2, events.SyncClaims)
 	west.resync(1, false)
-	sitetest.Eventually(t, "the resync waits", west.shows(follow.Resyncing, api.InLine(1)))
+	sitetest.Eventually(t, "the resync waits", west.shows(follow.Resyncing, api.QueuedText(1)))
 	west.read("vms/prod/disk0")
 	west.says(events.StreamPositions, &events.PositionsFenced{Directory: otherID, Epoch: 2})
 	west.sameAs(east)
 
 	other(3, events.SyncClaims)
 	west.resync(2, false)
-	sitetest.Eventually(t, "the next resync waits", west.shows(follow.Resyncing, api.InLine(1)))
+	sitetest.Eventually(t, "the next resync waits", west.shows(follow.Resyncing, api.QueuedText(1)))
 	west.says(events.StreamDirectories, &events.DirectoryForgotten{Directory: otherID, Pool: "vms"})
 	west.sameAs(east)
 	sitetest.Eventually(t, "nobody is in the line", func() bool { return west.follower.queue.Len() == 0 })
@@ -155,7 +155,7 @@ func TestInterruptedFirstSyncGoesOn(t *testing.T) {
 	s, _ := startFollower(t, at)
 	sitetest.Eventually(t, "west is level", s.level(o.mark()))
 	sitetest.Eventually(t, "the end is noted", func() bool { _, bytes := synced(t, at); return bytes > 0 })
-	same(t, o.replica, s.followers.Get(westID).Status.Copy().Replica)
+	same(t, o.replica, s.followers.Get(westID).Status.Copy().Store)
 	if begun, bytes := synced(t, at); begun != 2 || bytes >= 32<<20 {
 		t.Errorf("begun %d times, the last one copied %d bytes", begun, bytes)
 	}
@@ -175,7 +175,7 @@ func TestResyncDuringFirstSync(t *testing.T) {
 		s, _ := startFollowerWithResync(t, at, 1)
 		sitetest.Eventually(t, "west is level", s.level(o.mark()))
 		sitetest.Eventually(t, "the end is noted", func() bool { _, bytes := synced(t, at); return bytes > 0 })
-		west := s.followers.Get(westID).Status.Copy().Replica
+		west := s.followers.Get(westID).Status.Copy().Store
 		same(t, o.replica, west)
 		if begun, bytes := synced(t, at); begun != 2 || (bytes >= 32<<20) != disconnected {
 			t.Errorf("disconnected %v: begun %d times, the last one copied %d bytes", disconnected, begun, bytes)
@@ -213,7 +213,7 @@ func TestInterruptedFirstSyncStartsOverWhenALayerIsGone(t *testing.T) {
 	s, _ := startFollower(t, at)
 	sitetest.Eventually(t, "west is level", s.level(o.mark()))
 	sitetest.Eventually(t, "the end is noted", func() bool { _, bytes := synced(t, at); return bytes > 0 })
-	same(t, o.replica, s.followers.Get(westID).Status.Copy().Replica)
+	same(t, o.replica, s.followers.Get(westID).Status.Copy().Store)
 	if begun, bytes := synced(t, at); begun != 2 || bytes < 32<<20 {
 		t.Errorf("begun %d times, the last one copied %d bytes", begun, bytes)
 	}
@@ -292,7 +292,7 @@ func goesOn(t *testing.T, o *origin, at *sitetest.Site) {
 	addPeer(t, at, o.site.Node.Site, o.site.Server.URL())
 	s, _ := startFollower(t, at)
 	sitetest.Eventually(t, "west is level", s.level(o.mark()))
-	same(t, o.replica, s.followers.Get(westID).Status.Copy().Replica)
+	same(t, o.replica, s.followers.Get(westID).Status.Copy().Store)
 }
 
 // A first sync whose source has merged a part of two layers meanwhile cannot tell what of

@@ -12,15 +12,15 @@ import (
 // keepHistory also has the primary thin out its restore points before it returns.
 func (p *party) keepHistory() {
 	keep := 48 * time.Hour
-	must[api.Past](p, api.PastSet, api.PastSetRequest{Keep: &keep})
+	must[api.RetainedHistory](p, api.PastSet, api.PastSetRequest{Keep: &keep})
 }
 
 // awaitPresent returns the present moment, as soon as it can be cloned.
-func (p *party) awaitPresent() (now api.Reached) {
+func (p *party) awaitPresent() (now api.ResolvedPoint) {
 	p.t.Helper()
 	sitetest.Eventually(p.t, "the present can be cloned", func() bool {
 		var err error
-		now, err = ask[api.Reached](p, api.PastFind, api.Moment{})
+		now, err = ask[api.ResolvedPoint](p, api.PastFind, api.PointInTime{})
 		return err == nil
 	})
 	return now
@@ -58,14 +58,14 @@ func TestThinningKeepsWhereLaterReplicasBegin(t *testing.T) {
 			north := newParty(t, "north", northID)
 			befriend(t, west, north, west.at.Server.URL(), north.at.Server.URL())
 			east.keepHistory()
-			moments := map[*party]api.Moment{}
+			moments := map[*party]api.PointInTime{}
 			for _, p := range []*party{west, north}[:replicas] {
 				east.write("disk0", []byte("before it came"), 0)
 				p.follow()
 				p.awaitPresent()
 				east.write("disk0", []byte("since"), 0)
 				p.sameAs(east)
-				moments[p] = api.Moment{Position: p.awaitPresent().Position}
+				moments[p] = api.PointInTime{Position: p.awaitPresent().Position}
 			}
 			must[api.Job](east, api.PastRestore, api.RestoreRequest{At: moments[west]})
 			east.job(events.JobRestore, events.JobIsConcluded)
@@ -79,7 +79,7 @@ func TestThinningKeepsWhereLaterReplicasBegin(t *testing.T) {
 			west.follow()
 			for p, moment := range moments {
 				p.sameAs(east)
-				if _, err := ask[api.Reached](p, api.PastFind, moment); err != nil {
+				if _, err := ask[api.ResolvedPoint](p, api.PastFind, moment); err != nil {
 					t.Errorf("%s: %v", p.at.Node.Site.Name, err)
 				}
 			}

@@ -43,7 +43,7 @@ func (p *party) ends(job api.Job, ending events.JobEnding) api.Job {
 }
 
 func (p *party) say(verb events.JobVerb) error {
-	_, err := ask[api.Job](p, api.JobSay, api.JobVerbRequest{Verb: verb})
+	_, err := ask[api.Job](p, api.JobControl, api.JobVerbRequest{Verb: verb})
 	return err
 }
 
@@ -147,13 +147,13 @@ func TestResyncThatDiedWhileItWasDecided(t *testing.T) {
 	dieDecided := func() {
 		dir := west.follower.followers.Get(west.id).Dir
 		west.stopFollowing()
-		record, err := dir.RecallCopyJobs(t.Context())
+		record, err := dir.LoadCopyJobs(t.Context())
 		if err != nil {
 			t.Fatal(err)
 		}
 		last := &record.Jobs[len(record.Jobs)-1]
 		last.Decided, last.Ending = true, ""
-		if err := dir.Tenure.Publish(t.Context(), record); err != nil {
+		if err := dir.Token.Publish(t.Context(), record); err != nil {
 			t.Fatal(err)
 		}
 		west.restart(1)
@@ -259,12 +259,12 @@ func TestVerificationIsAJob(t *testing.T) {
 	// A process that is killed records and notes nothing more.
 	f := west.follower.followers.Get(west.id)
 	west.stopFollowing()
-	record, err := f.Dir.RecallCopyJobs(t.Context())
+	record, err := f.Dir.LoadCopyJobs(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
 	record.Begin(events.JobVerify, events.InstantOf(time.Now()))
-	if err := f.Dir.Tenure.Publish(t.Context(), record); err != nil {
+	if err := f.Dir.Token.Publish(t.Context(), record); err != nil {
 		t.Fatal(err)
 	}
 	for range 2 {

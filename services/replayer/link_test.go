@@ -211,7 +211,7 @@ func TestSlowLinkIsNotTakenForADeadOne(t *testing.T) {
 	f := l.west.follower.followers.Get(westID)
 	sitetest.Eventually(t, "the first sync is over", func() bool {
 		own := f.Status.Copy()
-		return own != nil && own.Consistent() && own.Replica.Applied() != (events.Mark{})
+		return own != nil && own.Consistent() && own.Store.Applied() != (events.Mark{})
 	})
 	t.Logf("first sync of 6 MiB: %s", time.Since(began).Round(time.Millisecond))
 	first := f.Selector.Last()
@@ -275,7 +275,7 @@ func TestLagGrowsWhileTheLinkIsDead(t *testing.T) {
 	lag := func() api.Lag { return must[api.Status](l.west, api.DirectoryStatus, api.Nothing{}).Lag }
 	idle := time.Now()
 	for time.Since(idle) < 5*time.Second { // an idle image never lags
-		if got := lag(); got.Unheard == 0 && got != (api.Lag{}) { // a busy machine may hear nothing for a while
+		if got := lag(); got.SilentFor == 0 && got != (api.Lag{}) { // a busy machine may hear nothing for a while
 			t.Fatalf("idle and level, and the lag is %+v", got)
 		}
 		<-time.After(100 * time.Millisecond)
@@ -308,7 +308,7 @@ func TestSlowLinkIsNoStandstill(t *testing.T) {
 	t.Parallel()
 	sitetest.ProductionTimeouts(t)
 	east, west := newPair(t)
-	line, err := faultlink.Listen(strings.TrimPrefix(east.at.Server.URL(), "nats://"), faultlink.Line{})
+	line, err := faultlink.Listen(strings.TrimPrefix(east.at.Server.URL(), "nats://"), faultlink.Speed{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -319,7 +319,7 @@ func TestSlowLinkIsNoStandstill(t *testing.T) {
 	west.follow()
 	west.sameAs(east)
 	const rate = 400 * faultlink.Kbit
-	line.Become(faultlink.Line{Rate: rate})
+	line.SetSpeed(faultlink.Speed{Rate: rate})
 	for range 8 { // 18 s each: it lags far for as long as the test may take
 		east.write("disk0", noise(900<<10), 8<<20)
 	}
@@ -336,11 +336,11 @@ func TestSlowLinkIsNoStandstill(t *testing.T) {
 		if after > DefaultTimeouts().Stall+5*time.Second && right >= 3 {
 			break
 		}
-		if after > sitetest.Patience {
+		if after > sitetest.WaitTimeout {
 			t.Fatalf("it catches up with %.0f bytes per second, in %.0f s; the link carries %d", lag.Rate, lag.Left, rate)
 		}
 	}
-	line.Become(faultlink.Line{})
+	line.SetSpeed(faultlink.Speed{})
 	west.sameAs(east)
 }
 
@@ -351,7 +351,7 @@ func TestStandstillWhileMoreComes(t *testing.T) {
 	sitetest.SetTimeouts(t, func(to *Timeouts) { to.Stall = 2 * time.Second })
 	east, west := levelPair(t)
 	f := west.follower.followers.Get(westID)
-	_, release := f.Status.Copy().Replica.PauseApply()
+	_, release := f.Status.Copy().Store.PauseApply()
 	defer release()
 	sitetest.Eventually(t, "west is stalled", func() bool {
 		east.write("disk0", []byte("more"), 1<<20)

@@ -34,7 +34,7 @@ func (p *party) loseTail() {
 	if err := file.Close(); err != nil {
 		p.t.Fatal(err)
 	}
-	ctx, cancel := context.WithTimeout(p.t.Context(), sitetest.Patience)
+	ctx, cancel := context.WithTimeout(p.t.Context(), sitetest.WaitTimeout)
 	defer cancel()
 	if _, err := p.owner.Acquire(ctx, &events.AcquireRequested{
 		Assignment: events.Assignment{Operation: "1", Directory: p.id, Role: events.Master, Epoch: 1}, Pool: "vms", Path: "/prod",

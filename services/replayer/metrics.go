@@ -77,7 +77,7 @@ func (m *metrics) collect(ch chan<- prometheus.Metric, f *mirror.Follower) {
 	gauge(m.seconds, l.Seconds)
 	gauge(m.bytes, float64(l.Bytes))
 	gauge(m.entries, float64(l.Entries))
-	gauge(m.unheard, l.Unheard)
+	gauge(m.unheard, l.SilentFor)
 	gauge(m.target, settings.TargetRPO.Seconds())
 	gauge(m.delay, settings.Delay.Seconds())
 }

@@ -96,7 +96,7 @@ func (p *party) restartFollower() {
 // own makes the site primary.
 func (p *party) own(why events.TagReason) {
 	p.t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), sitetest.Patience)
+	ctx, cancel := context.WithTimeout(context.Background(), sitetest.WaitTimeout)
 	defer cancel()
 	_, err := p.owner.Acquire(ctx, &events.AcquireRequested{
 		Assignment: events.Assignment{Operation: "1", Directory: p.id, Role: events.Master, Epoch: 1},
@@ -111,7 +111,7 @@ func (p *party) own(why events.TagReason) {
 // follow makes the site follow.
 func (p *party) follow() {
 	p.t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), sitetest.Patience)
+	ctx, cancel := context.WithTimeout(context.Background(), sitetest.WaitTimeout)
 	defer cancel()
 	_, err := p.follower.Acquire(ctx, &events.AcquireRequested{
 		Assignment: events.Assignment{Operation: "2", Directory: p.id, Role: events.Slave, Epoch: 2},
@@ -134,7 +134,7 @@ func (p *party) release() {
 		r.Role, r.Demote, r.KeepAll = events.Master, true, false
 		release = p.owner.Release
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), sitetest.Patience)
+	ctx, cancel := context.WithTimeout(context.Background(), sitetest.WaitTimeout)
 	defer cancel()
 	if _, quiesced, err := release(ctx, r); err != nil || !quiesced {
 		p.t.Fatalf("%s: release: quiesced %v, %v", p.at.Node.Site.Name, quiesced, err)
@@ -143,7 +143,7 @@ func (p *party) release() {
 
 // ask sends a request about the directory.
 func ask[Reply any](p *party, kind string, request any) (Reply, error) {
-	ctx, cancel := context.WithTimeout(context.Background(), sitetest.Patience)
+	ctx, cancel := context.WithTimeout(context.Background(), sitetest.WaitTimeout)
 	defer cancel()
 	return rpc.Call[Reply](ctx, p.at.Bus.Conn(), api.HostSubject(p.id, kind), request)
 }

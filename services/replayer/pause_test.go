@@ -24,7 +24,7 @@ func (p *party) set(f events.DirectoryConfigured) {
 func (p *party) standsStill() bool {
 	f := p.follower.followers.Get(p.id)
 	status := f.Status.Describe()
-	return f.Status.IsHalted() && status.State == string(follow.Stopped) && status.Error == "" && status.Lag.Unheard == 0
+	return f.Status.IsHalted() && status.State == string(follow.Stopped) && status.Error == "" && status.Lag.SilentFor == 0
 }
 
 // A paused copy keeps what it has, over a restart too, and goes on when it is resumed. What it shows is no fault.

@@ -28,7 +28,7 @@ func TestWhatAForcedPromotionLoses(t *testing.T) {
 	}
 	sitetest.Eventually(t, "west is level, and knows it", func() bool {
 		a := ahead()
-		return s.level(o.mark())() && a != nil && a.Known && *a == api.Ahead{Site: "east", Heard: a.Heard, Known: true}
+		return s.level(o.mark())() && a != nil && a.Known && *a == api.Ahead{Site: "east", LastSeen: a.LastSeen, Known: true}
 	})
 	o.silence() // of the heads that o repeats
 
@@ -44,14 +44,14 @@ func TestWhatAForcedPromotionLoses(t *testing.T) {
 		return ahead().Entries == 7
 	})
 	was := ahead()
-	if was.Bytes != 7000 || was.Seconds < 2.9 || was.Seconds > 60 || !was.Known || time.Since(was.Heard.Time()) > time.Minute {
+	if was.Bytes != 7000 || was.Seconds < 2.9 || was.Seconds > 60 || !was.Known || time.Since(was.LastSeen.Time()) > time.Minute {
 		t.Errorf("%+v", was)
 	}
 	stop()
 	o.site.Server.Stop()
 	s, _ = startFollower(t, at)
 	now := ahead()
-	if now.Entries != 7 || now.Bytes != 7000 || now.Site != "east" || !now.Known || now.Heard < was.Heard {
+	if now.Entries != 7 || now.Bytes != 7000 || now.Site != "east" || !now.Known || now.LastSeen < was.LastSeen {
 		t.Errorf("after a restart %+v, before it %+v", now, was)
 	}
 }
@@ -60,7 +60,7 @@ func TestNothingHeardIsNothingKnown(t *testing.T) {
 	t.Parallel()
 	p := newParty(t, "west", westID)
 	p.follow() // there is no peer
-	if a := p.status().Ahead; a == nil || a.Known || a.Entries != 0 || a.Heard != 0 {
+	if a := p.status().Ahead; a == nil || a.Known || a.Entries != 0 || a.LastSeen != 0 {
 		t.Errorf("%+v", a)
 	}
 }

@@ -47,13 +47,13 @@ func (p *party) awaitDemotion() {
 	p.t.Helper()
 	sitetest.Eventually(p.t, p.at.Node.Site.Name+" has the demotion", func() bool {
 		own := p.follower.followers.Get(p.id).Status.Copy()
-		return own != nil && own.Replica.Tag().Reason == events.TagDemoted
+		return own != nil && own.Store.Tag().Reason == events.TagDemoted
 	})
 }
 
 func (p *party) quarantined() []string {
 	var names []string
-	for _, a := range must[api.Status](p, api.DirectoryStatus, api.Nothing{}).Aside {
+	for _, a := range must[api.Status](p, api.DirectoryStatus, api.Nothing{}).Quarantined {
 		names = append(names, a.Image)
 	}
 	return names
@@ -89,11 +89,11 @@ func TestAnImageIsQuarantinedAtAReplica(t *testing.T) {
 	if !bytes.Equal(west.read("vms/prod/disk0"), good) {
 		t.Error("the image does not show its last good position")
 	}
-	if info := must[api.Image](west, api.ImageInfo, api.ImageRequest{Image: "disk0"}); info.Aside == nil || !info.ReadOnly {
+	if info := must[api.Image](west, api.ImageInfo, api.ImageRequest{Image: "disk0"}); info.Quarantine == nil || !info.ReadOnly {
 		t.Errorf("%+v", info)
 	}
 	sitetest.Eventually(t, "listeners are told", func() bool { return len(west.notes(events.ImageAside)) == 1 })
-	if _, err := west.follower.followers.Get(west.id).Status.Copy().Replica.SyncStart(); fault.CodeOf(err) != fault.NotReady || !strings.Contains(err.Error(), "disk0") {
+	if _, err := west.follower.followers.Get(west.id).Status.Copy().Store.SyncStart(); fault.CodeOf(err) != fault.NotReady || !strings.Contains(err.Error(), "disk0") {
 		t.Errorf("it is a source of a first sync: %v", err)
 	}
 

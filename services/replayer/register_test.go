@@ -21,7 +21,7 @@ func TestMadeKnownOnlyWithACommonHistory(t *testing.T) {
 	t.Parallel()
 	east, west := levelPair(t)
 	own := west.follower.followers.Get(westID).Status.Copy()
-	right := *host.TipOf(own.Replica)
+	right := *host.TipOf(own.Store)
 	otherDirectory, otherTag, otherChain, ahead := right, right, right, right
 	otherDirectory.History = "another"
 	otherTag.Claim.Mark.Chain++
@@ -134,7 +134,7 @@ func TestDepartureWaitsForItsTurn(t *testing.T) {
 	defer cancel()
 	var ends []func()
 	for {
-		_, done, err := link.Ask(busy)
+		_, done, err := link.AcquireSlot(busy)
 		if err != nil {
 			break
 		}

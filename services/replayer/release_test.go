@@ -80,9 +80,9 @@ func TestFencedFollower(t *testing.T) {
 	o.settle()
 	sitetest.Eventually(t, "west is fenced", func() bool {
 		if own := f.Status.Copy(); own != nil {
-			own.Tail.Hurry()
+			own.Applier.RequestCheckpoint()
 		}
-		return f.Dir.Tenure.Over() && f.Status.Copy() == nil
+		return f.Dir.Token.Revoked() && f.Status.Copy() == nil
 	})
 	stood, there := f.Status.Marks(), o.lastWord()
 	o.random(100)
@@ -134,7 +134,7 @@ func TestFencedFollowerDropsNoJournal(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer func() { _ = r.Close() }()
-	if err := r.TakePlace(1, ""); err != nil {
+	if err := r.BecomeReplacement(1, ""); err != nil {
 		t.Fatal(err)
 	}
 	at.Fence(t, westID, 1)

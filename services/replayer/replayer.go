@@ -97,7 +97,7 @@ func New(deps Deps) *Service {
 		Served: s.servedCopy, Timeouts: &s.deps.Timeouts,
 	})
 	s.standbyConfig = standby.Config{Links: s.links, Lanes: standby.NewLanes(), Soft: s.soft, Lost: deps.Lost}
-	s.shared.Standings, s.shared.Needed, s.shared.SoftLogs = s.statuses, s.checkDiscard, s.softLogs
+	s.shared.Statuses, s.shared.Needed, s.shared.SoftLogs = s.statuses, s.checkDiscard, s.softLogs
 	s.metrics = newMetrics(deps.Metrics, s)
 	return s
 }
@@ -122,7 +122,7 @@ func (s *Service) Ready() <-chan struct{} { return s.started }
 //	DIRECTORIES ──> settings ─────────────────────────────┘
 func (s *Service) Run(ctx context.Context) error {
 	group, inner := errgroup.WithContext(ctx)
-	defer s.shared.Notes.Start(ctx)()
+	defer s.shared.Events.Start(ctx)()
 	defer s.links.Close()
 	defer s.shared.Feeds.Close()
 	defer s.followers.Begin(inner)()
@@ -185,7 +185,7 @@ func (s *Service) directory(dir *host.Directory) *follow.Directory {
 // stopOutdated stops a follower that predates the resync request in r, or that was fenced.
 func (s *Service) stopOutdated(r *events.AcquireRequested) {
 	f := s.followers.Get(r.Directory)
-	if f == nil || f.Dir.Resync.Number >= r.Resync && !f.Dir.Tenure.Over() {
+	if f == nil || f.Dir.Resync.Number >= r.Resync && !f.Dir.Token.Revoked() {
 		return
 	}
 	s.followers.Stop(f)
@@ -207,7 +207,7 @@ func (s *Service) Release(ctx context.Context, r *events.ReleaseRequested) (even
 		mark, err := s.releaseCopy(ctx, r)
 		return mark, true, err
 	}
-	defer s.shared.LetGo(r.Directory, name)
+	defer s.shared.Release(r.Directory, name)
 	f := s.followers.Get(r.Directory)
 	var mark events.Mark
 	if f != nil {
@@ -240,17 +240,17 @@ func (s *Service) stopFollower(f *mirror.Follower, r *events.ReleaseRequested) {
 	if own, stuck := f.AwaitStuck(); stuck == nil {
 		s.followers.Stop(f)
 	} else if !s.followers.StopWithin(f, s.deps.Timeouts.Close) {
-		own.Tail.Abandon(stuck)
+		own.Applier.Abandon(stuck)
 	}
 }
 
 // statuses returns the status and settings of the directories that this node follows.
-func (s *Service) statuses() []api.Standing {
+func (s *Service) statuses() []api.ReportedStatus {
 	held := s.followers.All()
-	all := make([]api.Standing, len(held))
+	all := make([]api.ReportedStatus, len(held))
 	for i, f := range held {
 		settings := f.Dir.Settings()
-		all[i] = api.Standing{Status: f.Status.Describe(), Following: api.Following{
+		all[i] = api.ReportedStatus{Status: f.Status.Describe(), Following: api.Following{
 			Delay: settings.Delay.Seconds(), TargetRPO: settings.TargetRPO.Seconds(), Limit: settings.SyncRate,
 			Paused: settings.Paused, AutoResync: settings.AutoResync, KeepRemoved: settings.KeepRemoved.Seconds(),
 		}}
@@ -260,4 +260,4 @@ func (s *Service) statuses() []api.Standing {
 
 // Exports returns the images of the directories that this node follows or has a copy of. They are read-only, except at
 // a soft master.
-func (s *Service) Exports() nbd.Exports { return host.Exports[host.Held]{Held: s.exported} }
+func (s *Service) Exports() nbd.Exports { return host.Exports[host.Hosted]{Hosted: s.exported} }

@@ -23,7 +23,7 @@ import (
 )
 
 func TestMain(m *testing.M) {
-	if err := sitetest.SideBySide(3); err != nil {
+	if err := sitetest.SetParallelism(3); err != nil {
 		panic(err)
 	}
 	os.Exit(m.Run())
@@ -114,7 +114,7 @@ func startFollowerWithResync(t testing.TB, at *sitetest.Site, resync uint64) (*S
 func (s *Service) level(mark events.Mark) func() bool {
 	return func() bool {
 		own := s.followers.Get(westID).Status.Copy()
-		return own != nil && own.Tail.Marks().Applied.Same(mark) && own.Consistent()
+		return own != nil && own.Applier.Marks().Applied.Same(mark) && own.Consistent()
 	}
 }
 
@@ -480,7 +480,7 @@ func await(t *testing.T, happened <-chan struct{}) {
 	t.Helper()
 	select {
 	case <-happened:
-	case <-time.After(sitetest.Patience):
+	case <-time.After(sitetest.WaitTimeout):
 		t.Fatal("nobody is told of a change")
 	}
 }

@@ -24,14 +24,14 @@ func restoredWithoutThePoint(t *testing.T, settings events.DirectoryConfigured) 
 	west.follow()
 	west.sameAs(east)
 	before = east.read("vms/prod/disk0")
-	must[api.NamedMoment](east, api.MarkSet, api.MarkRequest{Name: "before"})
+	must[api.NamedPoint](east, api.MarkSet, api.MarkRequest{Name: "before"})
 	mistake := make([]byte, jobImageSize/2)
 	_, _ = rand.NewChaCha8([32]byte{9}).Read(mistake)
 	east.write("disk0", mistake, 0)
 	mistaken = east.read("vms/prod/disk0")
 	west.sameAs(east)
-	old := west.follower.followers.Get(west.id).Status.Copy().Replica
-	if err := old.Past().Drop([]events.Position{old.Past().Mark("before").Position}); err != nil {
+	old := west.follower.followers.Get(west.id).Status.Copy().Store
+	if err := old.RestorePoints().Drop([]events.Position{old.RestorePoints().Mark("before").Position}); err != nil {
 		t.Fatal(err)
 	}
 	// Else the layers that the source has gone back to are still there, and a resync has nothing to fetch.
@@ -42,7 +42,7 @@ func restoredWithoutThePoint(t *testing.T, settings events.DirectoryConfigured) 
 	west.set(settings)
 	west.restart(0)
 
-	must[api.Job](east, api.PastRestore, api.RestoreRequest{At: api.Moment{Mark: "before"}})
+	must[api.Job](east, api.PastRestore, api.RestoreRequest{At: api.PointInTime{Mark: "before"}})
 	east.job(events.JobRestore, events.JobIsConcluded)
 	if settings.Delay == 0 {
 		west.job(events.JobResync, events.JobIsRunning)
@@ -131,25 +131,25 @@ func TestHistoryOfANewReplicaBeginsWithTheNextRestorePoint(t *testing.T) {
 	t.Parallel()
 	east, west := written(t)
 	keep := 48 * time.Hour
-	must[api.Past](east, api.PastSet, api.PastSetRequest{Keep: &keep})
+	must[api.RetainedHistory](east, api.PastSet, api.PastSetRequest{Keep: &keep})
 	east.overwrite(2)
 	west.configure(time.Hour)
 	stop := meanwhile(t, func(int) {
-		if past, err := ask[api.Past](west, api.PastInfo, api.Nothing{}); err == nil && past.Reaches != nil {
+		if past, err := ask[api.RetainedHistory](west, api.PastInfo, api.Nothing{}); err == nil && past.Reaches != nil {
 			t.Errorf("the history is said to reach back to %v", past.Reaches.Position)
 		}
 	})
 	west.follow()
 	west.replaying()
 	stop()
-	_, err := ask[api.Reached](west, api.PastFind, api.Moment{})
+	_, err := ask[api.ResolvedPoint](west, api.PastFind, api.PointInTime{})
 	if fault.CodeOf(err) != fault.NotFound || !strings.Contains(err.Error(), "begins with the next restore point here") {
 		t.Errorf("the present, before that point: %v", err)
 	}
 
 	west.configure(0)
 	sitetest.Eventually(t, "the present can be reached", func() bool {
-		_, err := ask[api.Reached](west, api.PastFind, api.Moment{})
+		_, err := ask[api.ResolvedPoint](west, api.PastFind, api.PointInTime{})
 		return err == nil
 	})
 }
@@ -171,8 +171,8 @@ func TestCopyConfirmsAgainAfterARestoreThatItHasApplied(t *testing.T) {
 	east, west := written(t)
 	west.follow()
 	west.sameAs(east)
-	must[api.NamedMoment](east, api.MarkSet, api.MarkRequest{Name: "before"})
-	must[api.Job](east, api.PastRestore, api.RestoreRequest{At: api.Moment{Mark: "before"}})
+	must[api.NamedPoint](east, api.MarkSet, api.MarkRequest{Name: "before"})
+	must[api.Job](east, api.PastRestore, api.RestoreRequest{At: api.PointInTime{Mark: "before"}})
 	east.job(events.JobRestore, events.JobIsConcluded)
 	sitetest.Eventually(t, "all is confirmed", func() bool { return west.confirmation().Safe.Same(east.status().Position) })
 }

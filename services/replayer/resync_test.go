@@ -32,7 +32,7 @@ func (p *party) resync(number uint64, keep bool) {
 // stopFollowing releases a follower's directory, without storing the messages that are not safe.
 func (p *party) stopFollowing() {
 	p.t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), sitetest.Patience)
+	ctx, cancel := context.WithTimeout(context.Background(), sitetest.WaitTimeout)
 	defer cancel()
 	_, quiesced, err := p.follower.Release(ctx, &events.ReleaseRequested{
 		Assignment: events.Assignment{Operation: "4", Directory: p.id, Role: events.Slave, Epoch: 2}, Pool: "vms", Path: "/prod",
@@ -44,7 +44,7 @@ func (p *party) stopFollowing() {
 
 func (p *party) acquire(number uint64, keep bool) {
 	p.t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), sitetest.Patience)
+	ctx, cancel := context.WithTimeout(context.Background(), sitetest.WaitTimeout)
 	defer cancel()
 	_, err := p.follower.Acquire(ctx, &events.AcquireRequested{
 		Assignment: events.Assignment{Operation: "5", Directory: p.id, Role: events.Slave, Epoch: 2},
@@ -66,7 +66,7 @@ func (p *party) shows(state follow.State, why string) func() bool {
 func (p *party) notes(what events.Lifecycle) []string {
 	p.t.Helper()
 	select {
-	case <-p.follower.shared.Notes.Flush(): // what was said is stored
+	case <-p.follower.shared.Events.Flush(): // what was said is stored
 	case <-time.After(3 * time.Second): // the follower does not run
 	}
 	state, err := p.at.Bus.State(p.t.Context(), events.StreamLifecycle)

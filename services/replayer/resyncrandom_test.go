@@ -107,7 +107,7 @@ func TestResyncOfRandomHistories(t *testing.T) {
 				keeps.follow()
 				sitetest.Eventually(t, "the demotion arrives", func() bool {
 					own := gives.follower.followers.Get(gives.id).Status.Copy()
-					return own != nil && own.Replica.Tag().Reason == events.TagDemoted
+					return own != nil && own.Store.Tag().Reason == events.TagDemoted
 				})
 				gives.release()
 				gives.own(events.TagPromoted)

@@ -40,7 +40,7 @@ func (p *party) copying() {
 
 func (p *party) beside() bool {
 	p.t.Helper()
-	there, err := vfs.OS().Exists(store.Beside(p.at.Node.ReplicaDir(p.id)))
+	there, err := vfs.OS().Exists(store.StagingDir(p.at.Node.ReplicaDir(p.id)))
 	if err != nil {
 		p.t.Fatal(err)
 	}
@@ -218,7 +218,7 @@ func TestSecondResyncAndRemovalWhileAResyncRuns(t *testing.T) {
 	west.resync(2, false)
 	west.limit(0)
 	west.sameAs(east)
-	if got := west.follower.followers.Get(westID).Status.Copy().Replica.Resynced(); got != 2 {
+	if got := west.follower.followers.Get(westID).Status.Copy().Store.Resynced(); got != 2 {
 		t.Errorf("carried out up to %d", got)
 	}
 	west.limit(256 << 10)
@@ -228,7 +228,7 @@ func TestSecondResyncAndRemovalWhileAResyncRuns(t *testing.T) {
 	west.copying()
 	west.follower.release(t, true)
 	dir := west.at.Node.ReplicaDir(westID)
-	for _, folder := range []string{dir, store.Beside(dir)} {
+	for _, folder := range []string{dir, store.StagingDir(dir)} {
 		if there, err := vfs.OS().Exists(folder); there || err != nil {
 			t.Errorf("%s is still there: %v", folder, err)
 		}

@@ -297,7 +297,7 @@ func (s *script) want(name string) []byte {
 func (s *script) handlers() []rpc.Handler {
 	source := func() host.SyncSource {
 		return host.SyncSource{
-			Catalog: host.Catalog{ID: eastID, Replica: s.replica}, Site: "east", Stream: s.stream().Name,
+			Catalog: host.Catalog{ID: eastID, Store: s.replica}, Site: "east", Stream: s.stream().Name,
 			Complete: func() bool { return true }, Followers: s,
 			Compaction: s.compaction,
 		}

@@ -30,7 +30,7 @@ func TestFollowingASourceOfItsOwnSite(t *testing.T) {
 
 	f := secondCopy(t, east.at)
 	sitetest.Run(t, func(ctx context.Context) error {
-		if err := f.Copy.Tail.While(ctx, f.Run); ctx.Err() == nil {
+		if err := f.Copy.Applier.RunWhile(ctx, f.Run); ctx.Err() == nil {
 			return err
 		}
 		return nil
@@ -40,11 +40,11 @@ func TestFollowingASourceOfItsOwnSite(t *testing.T) {
 	end := east.status().Position
 	sitetest.Eventually(t, "the copy is level, and has heard so", func() bool {
 		head := f.Head()
-		return f.Copy.Tail.Marks().Applied.Same(end) && head != nil && head.Logged.Same(end)
+		return f.Copy.Applier.Marks().Applied.Same(end) && head != nil && head.Logged.Same(end)
 	})
 
 	const want = "copied, then followed"
-	dev, err := host.OpenReadOnly(f.Copy.Replica, events.ImageName{Image: "disk0"}, f.Copy.Ended(), func() {})
+	dev, err := host.OpenReadOnly(f.Copy.Store, events.ImageName{Image: "disk0"}, f.Copy.Ended(), func() {})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -53,7 +53,7 @@ func TestFollowingASourceOfItsOwnSite(t *testing.T) {
 	if err := dev.ReadAt(t.Context(), got, 0); err != nil || string(got) != want {
 		t.Errorf("the copy holds %q: %v", got, err)
 	}
-	if _, err := f.Copy.Tail.Commit(t.Context()); err != nil {
+	if _, err := f.Copy.Applier.Commit(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	sitetest.Eventually(t, "the owner knows the copy's position", func() bool {
@@ -85,7 +85,7 @@ func secondCopy(t *testing.T, at *sitetest.Site) *follow.Session {
 
 	parts := follow.NewParts(dir, nil, nil)
 	announce := func(ctx context.Context, mark events.Mark) error {
-		return dir.Tenure.Announce(ctx, parts.Reporter.Position(mark))
+		return dir.Token.Announce(ctx, parts.Reporter.Position(mark))
 	}
 	always := func(context.Context) error { return nil }
 	return &follow.Session{

@@ -95,7 +95,7 @@ func TestBothSidesWritten(t *testing.T) {
 	s := east.status()
 	one.Primary, one.Entries, one.Tags = false, entries+1, make([]api.SplitTag, 1) // the demotion
 	demandSplit(t, s.Split, common, one, two)
-	if s.State != string(follow.SplitBrain) || !strings.Contains(s.Error, "parted at "+common.String()) {
+	if s.State != string(follow.SplitBrain) || !strings.Contains(s.Error, "diverged at "+common.String()) {
 		t.Errorf("%s: %s", s.State, s.Error)
 	}
 	if strings.Contains(s.Split.Resolve[0], "promote") || !strings.Contains(s.Split.Resolve[1], "mirror promote --force --keep east vms/prod &&") {
@@ -271,7 +271,7 @@ func TestSessionsEndWithTheRole(t *testing.T) {
 		t.Helper()
 		select {
 		case <-gone:
-		case <-time.After(sitetest.Patience):
+		case <-time.After(sitetest.WaitTimeout):
 			t.Fatalf("the session at %s goes on", name)
 		}
 	}

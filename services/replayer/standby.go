@@ -22,9 +22,9 @@ func (s *Service) acquireCopy(ctx context.Context, r *events.AcquireRequested) (
 	}
 	if f := s.followers.Get(r.Directory); f != nil { // a node has one folder per directory, and so one seat
 		s.followers.Stop(f)
-		s.shared.LetGo(r.Directory, f.Dir.Name)
+		s.shared.Release(r.Directory, f.Dir.Name)
 	}
-	if sb := s.standbys.Get(r.Directory); sb != nil && sb.Dir.Tenure.Over() {
+	if sb := s.standbys.Get(r.Directory); sb != nil && sb.Dir.Token.Revoked() {
 		s.standbys.Stop(sb)
 	}
 	sb := s.standbys.Start(r.Assignment, func() *standby.Standby {
@@ -38,7 +38,7 @@ func (s *Service) acquireCopy(ctx context.Context, r *events.AcquireRequested) (
 		return sb.Status.Marks().Applied, nil
 	case <-sb.Dir.Ended():
 		s.standbys.Stop(sb)
-		why := errors.Join(sb.Dir.Tenure.Check(ctx), sb.Condition().Cause)
+		why := errors.Join(sb.Dir.Token.Check(ctx), sb.Condition().Cause)
 		return events.Mark{}, fault.New(fault.CodeOf(why), "the copy of %s has ended: %v", sb.Dir.Name, why)
 	case <-ctx.Done():
 		return events.Mark{}, ctx.Err()
@@ -75,7 +75,7 @@ func (s *Service) releaseCopy(ctx context.Context, r *events.ReleaseRequested) (
 	}
 	position := dir.Position(events.Slave, events.Mark{})
 	position.State = events.ClientRemoved
-	err := errors.Join(dir.Report(ctx, events.CopyAbsent, nil), dir.Tenure.Announce(ctx, position))
+	err := errors.Join(dir.Report(ctx, events.CopyAbsent, nil), dir.Token.Announce(ctx, position))
 	if errors.Is(err, applier.ErrFenced) { // even from a fenced node: the journal must not wait for deleted files
 		_, err = s.deps.Bus.Publish(ctx, events.StreamPositions, &position)
 	}
@@ -130,7 +130,7 @@ func (s *Service) softLogs() []api.SoftLog {
 }
 
 // exported returns all directories that the node exports.
-func (s *Service) exported() (all []host.Held) {
+func (s *Service) exported() (all []host.Hosted) {
 	for _, f := range s.followers.All() {
 		all = append(all, f)
 	}

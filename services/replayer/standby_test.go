@@ -55,7 +55,7 @@ func (p *party) assignment(role events.Role, seatOfCopy bool) events.Assignment 
 }
 
 func (p *party) patiently() context.Context {
-	ctx, cancel := context.WithTimeout(context.Background(), sitetest.Patience)
+	ctx, cancel := context.WithTimeout(context.Background(), sitetest.WaitTimeout)
 	p.t.Cleanup(cancel)
 	return ctx
 }
@@ -189,7 +189,7 @@ func takeTurns(t *testing.T, n1, n2, n3 *party) {
 	_, rng := ownerWithImage(t, n1)
 	must[[]api.Snapshot](n1, api.SnapCreate, api.SnapRequest{Snapshot: "s"})
 	n1.scribble(rng, "disk0", seatedImageSize, 10)
-	must[api.NamedMoment](n1, api.MarkSet, api.MarkRequest{Name: "before"})
+	must[api.NamedPoint](n1, api.MarkSet, api.MarkRequest{Name: "before"})
 	before := n1.read("vms/prod/disk0")
 	n3.seat(events.Master)
 	n1.scribble(rng, "disk0", seatedImageSize, 40)
@@ -237,7 +237,7 @@ func takeTurns(t *testing.T, n1, n2, n3 *party) {
 	if diff := cmp.Diff(want, n3.contents()); diff != "" {
 		t.Fatalf("after a take-over by a killed copy (-want +got):\n%s", diff)
 	}
-	must[api.Job](n3, api.PastRestore, api.RestoreRequest{At: api.Moment{Mark: "before"}})
+	must[api.Job](n3, api.PastRestore, api.RestoreRequest{At: api.PointInTime{Mark: "before"}})
 	n3.job(events.JobRestore, events.JobIsConcluded)
 	if !bytes.Equal(n3.read("vms/prod/disk0"), before) {
 		t.Error("a moment from before the copy's first sync is not restored")
@@ -383,11 +383,11 @@ func TestCopyIsCompactedKeptAndRemoved(t *testing.T) {
 	fenced := n2.follower.standbys.Get(n2.id)
 	sitetest.Eventually(t, "a fenced copy lets go", func() bool {
 		if own := fenced.Status.Copy(); own != nil {
-			own.Tail.Hurry()
+			own.Applier.RequestCheckpoint()
 		}
 		select {
 		case <-fenced.Dir.Ended():
-			return errors.Is(fenced.Dir.Tenure.Check(t.Context()), applier.ErrFenced)
+			return errors.Is(fenced.Dir.Token.Check(t.Context()), applier.ErrFenced)
 		default:
 			return false
 		}
@@ -452,8 +452,8 @@ func TestCopiesAtASiteThatMirrors(t *testing.T) {
 	shown := w2.contents()
 	west.set(events.DirectoryConfigured{Delay: time.Hour})
 	sitetest.Eventually(t, "both hold back", func() bool {
-		_, follower := west.follower.followers.Get(west.id).Status.Copy().Replica.Notes().NotedDue()
-		_, seated := w2.follower.standbys.Get(w2.id).Status.Copy().Replica.Notes().NotedDue()
+		_, follower := west.follower.followers.Get(west.id).Status.Copy().Store.Markers().RecordedDue()
+		_, seated := w2.follower.standbys.Get(w2.id).Status.Copy().Store.Markers().RecordedDue()
 		return follower && seated
 	})
 	east.scribble(rng, "disk0", seatedImageSize, 5)
@@ -491,7 +491,7 @@ func TestJobsAndHistoryGoOnAfterATakeOver(t *testing.T) {
 	early, late := n1.neighbour("early"), n1.neighbour("late")
 	early.seat(events.Master)
 	early.copyOf(n1)
-	moment, then := must[api.NamedMoment](n1, api.MarkSet, api.MarkRequest{Name: "then"}), n1.read("vms/prod/disk0")
+	moment, then := must[api.NamedPoint](n1, api.MarkSet, api.MarkRequest{Name: "then"}), n1.read("vms/prod/disk0")
 	n1.scribble(rng, "disk0", seatedImageSize, 5)
 	must[[]api.Snapshot](n1, api.SnapCreate, api.SnapRequest{Image: "disk0", Snapshot: "origin"})
 	must[api.Snapshot](n1, api.SnapProtect, api.SnapRequest{Image: "disk0", Snapshot: "origin"})
@@ -511,7 +511,7 @@ func TestJobsAndHistoryGoOnAfterATakeOver(t *testing.T) {
 	if diff := cmp.Diff(want, late.contents()); diff != "" {
 		t.Fatalf("after a take-over (-want +got):\n%s", diff)
 	}
-	if _, err := ask[api.Job](late, api.JobSay, api.JobVerbRequest{JobRequest: api.JobRequest{ID: job.ID}, Verb: events.JobPivot}); err != nil {
+	if _, err := ask[api.Job](late, api.JobControl, api.JobVerbRequest{JobRequest: api.JobRequest{ID: job.ID}, Verb: events.JobPivot}); err != nil {
 		t.Fatal(err)
 	}
 	sitetest.Eventually(t, "the job has pivoted", func() bool {
@@ -599,7 +599,7 @@ func TestCopyThatCannotBeOpenedIsNotRebuilt(t *testing.T) {
 	if err := m.Rebuild(n2.patiently()); !errors.Is(err, syscall.EACCES) && !errors.Is(err, vfs.ErrLocked) {
 		t.Errorf("the repair ends with %v", err)
 	}
-	if begun, err := vfs.OS().Exists(store.Beside(folder)); begun || err != nil {
+	if begun, err := vfs.OS().Exists(store.StagingDir(folder)); begun || err != nil {
 		t.Errorf("a new copy was begun: %v", err)
 	}
 }

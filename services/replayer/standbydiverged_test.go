@@ -88,8 +88,8 @@ func inOrder(n2 *party, write func()) {
 
 // alarms returns what `status` says of the node's report.
 func (p *party) alarms() (overview.Reports, []overview.Warning) {
-	reports := overview.AskHolders(p.patiently(), p.at.Bus.Conn(), []api.Instance{{Node: p.at.Node.Name, Service: events.ServiceReplayer}}, true)
-	return reports, reports.Worries()
+	reports := overview.FetchReports(p.patiently(), p.at.Bus.Conn(), []api.Instance{{Node: p.at.Node.Name, Service: events.ServiceReplayer}}, true)
+	return reports, reports.Warnings()
 }
 
 // awaitKept waits until the node has a new copy, and returns the export that its first alarm names.
@@ -170,7 +170,7 @@ func TestKilledDivergedCopyIsKept(t *testing.T) {
 				n2.seat(events.Master)
 				write()
 				own := n2.follower.standbys.Get(n2.id).Status.Copy()
-				for sequence := own.Tail.LastSequence(); sequence > 0; sequence-- {
+				for sequence := own.Applier.LastSequence(); sequence > 0; sequence-- {
 					if m, err := own.Journal.Get(t.Context(), sequence); err == nil { // the oldest are trimmed
 						held[sequence] = m.Data
 					}

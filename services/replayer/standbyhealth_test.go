@@ -166,8 +166,8 @@ func TestFollowerIsFoundToHangDuringItsRelease(t *testing.T) {
 	hanging := west.follower.followers.Get(west.id)
 	own := hanging.Status.Copy()
 	sitetest.Eventually(t, "the write is safe and not applied", func() bool {
-		signs := own.Tail.Signs()
-		return signs.Busy && own.Tail.Marks().Safe.Position == signs.Due && signs.Applied < signs.Due
+		signs := own.Applier.Progress()
+		return signs.Busy && own.Applier.Marks().Safe.Position == signs.Due && signs.Applied < signs.Due
 	})
 	ctx, released := west.patiently(), make(chan error, 1)
 	go func() { released <- west.releaseSeat(ctx) }()
@@ -223,7 +223,7 @@ func TestCopyThatIsNotAwaitedHasNoVote(t *testing.T) {
 	}
 	n2.awaitCondition(events.CopyFaulty)
 	repair()
-	k.Status.Copy().Tail.Hurry()
+	k.Status.Copy().Applier.RequestCheckpoint()
 	n2.awaitCondition(events.CopySound)
 	n2.awaitClient(events.ClientConnected)
 }

@@ -18,7 +18,7 @@ func TestMessageThatIsStoredWithoutAnAnswerCounts(t *testing.T) {
 		"as the link is lost": storeUnanswered,
 		"long after its append has ended": func(o *origin, _ *sitetest.Site, own *follow.Copy) {
 			m, _ := own.Inbox.Oldest()
-			if _, err := own.Journal.Append(o.t.Context(), events.EntriesSubject("west", westID), m.Data, own.Tail.LastSequence()); err != nil {
+			if _, err := own.Journal.Append(o.t.Context(), events.EntriesSubject("west", westID), m.Data, own.Applier.LastSequence()); err != nil {
 				o.t.Fatal(err)
 			}
 		},
@@ -47,7 +47,7 @@ func TestPromotionGoesOnAfterAMessageWithoutAnAnswer(t *testing.T) {
 	o, s, at, _ := levelWest(t, 4<<20, 20)
 	f := s.followers.Get(westID)
 	own := f.Status.Copy()
-	had := own.Tail.LastSequence()
+	had := own.Applier.LastSequence()
 	o.random(1)
 	unanswered := o.mark()
 	storeUnanswered(o, at, own)
@@ -63,7 +63,7 @@ func TestPromotionGoesOnAfterAMessageWithoutAnAnswer(t *testing.T) {
 	if err != nil || !quiesced {
 		t.Fatalf("release: quiesced %v, %v", quiesced, err)
 	}
-	if end, last := own.Tail.Marks().Logged, own.Tail.LastSequence(); !end.Same(o.mark()) || last != had+2 {
+	if end, last := own.Applier.Marks().Logged, own.Applier.LastSequence(); !end.Same(o.mark()) || last != had+2 {
 		t.Errorf("west's journal ends at %v with message %d, want %v with %d", end.Position, last, o.mark().Position, had+2)
 	}
 }
@@ -71,7 +71,7 @@ func TestPromotionGoesOnAfterAMessageWithoutAnAnswer(t *testing.T) {
 // storeUnanswered has the origin report its newest message safe, and the copy's journal store it without an answer.
 func storeUnanswered(o *origin, at *sitetest.Site, own *follow.Copy) {
 	o.t.Helper()
-	ctx, had := o.t.Context(), own.Tail.LastSequence()
+	ctx, had := o.t.Context(), own.Applier.LastSequence()
 	js, err := jetstream.New(at.Bus.Conn())
 	if err != nil {
 		o.t.Fatal(err)

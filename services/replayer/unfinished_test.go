@@ -108,7 +108,7 @@ func TestDemotionLeavesNothingUnfinished(t *testing.T) {
 	owner := journal.New(journal.Deps{Bus: o.site.Bus, Node: o.site.Node, Log: o.site.Log, Timeouts: sitetest.Timeouts(t, journal.DefaultTimeouts())})
 	sitetest.Run(t, owner.Run)
 	<-owner.Ready()
-	ctx, cancel := context.WithTimeout(t.Context(), sitetest.Patience)
+	ctx, cancel := context.WithTimeout(t.Context(), sitetest.WaitTimeout)
 	defer cancel()
 	if _, _, err := owner.Release(ctx, &events.ReleaseRequested{
 		Assignment: events.Assignment{Directory: eastID, Role: events.Master}, Pool: "vms", Path: "/prod", Demote: true,

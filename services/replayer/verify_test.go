@@ -21,7 +21,7 @@ import (
 // verify compares a follower's copy with its source; tell may be nil.
 func (p *party) verify(repair bool, progress func(rpc.Progress)) (api.Verified, error) {
 	p.t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), sitetest.Patience)
+	ctx, cancel := context.WithTimeout(context.Background(), sitetest.WaitTimeout)
 	defer cancel()
 	if progress == nil {
 		return rpc.CallLong[api.Verified](ctx, p.at.Bus.Conn(), api.HostSubject(p.id, api.MirrorVerify),
@@ -131,7 +131,7 @@ func TestVerifyOfObjectsThatAlwaysChange(t *testing.T) {
 func (p *party) flip(content []byte) {
 	p.t.Helper()
 	own := p.follower.followers.Get(p.id).Status.Copy()
-	if _, err := own.Replica.Checkpoint(context.Background()); err != nil {
+	if _, err := own.Store.Checkpoint(context.Background()); err != nil {
 		p.t.Fatal(err)
 	}
 	names, err := filepath.Glob(filepath.Join(p.at.Node.ReplicaDir(p.id), "layers", "*.img"))

@@ -63,7 +63,7 @@ func (c *Certificate) Config() *tls.Config {
 }
 
 // Validity returns the certificate's validity period.
-func (c *Certificate) Life() Validity { return c.current.Load().validity }
+func (c *Certificate) Validity() Validity { return c.current.Load().validity }
 
 // Reload reads the files again, and reports whether they had changed. After an error the previous content stays in use.
 func (c *Certificate) Reload() (changed bool, err error) {
@@ -143,7 +143,7 @@ const renewalNotice = 30 * 24 * time.Hour
 func (v Validity) Due() time.Time { return v.Until.Add(-min(renewalNotice, v.Until.Sub(v.From)/3)) }
 
 // Problem returns what is wrong with the certificate at a time, or "", and whether clients reject it.
-func (v Validity) Ails(at time.Time) (what string, refused bool) {
+func (v Validity) Problem(at time.Time) (what string, refused bool) {
 	switch {
 	case !at.Before(v.Until):
 		return "it expired on " + day(v.Until), true
@@ -173,7 +173,7 @@ type reloader struct {
 
 // Watch reloads certificates whenever their files change, and logs their problems, until ctx ends. The first check runs
 // at once.
-func Keep(ctx context.Context, log *slog.Logger, all []*Certificate) error {
+func Watch(ctx context.Context, log *slog.Logger, all []*Certificate) error {
 	reloaders := make([]*reloader, len(all))
 	for i, c := range all {
 		reloaders[i] = &reloader{Certificate: c, log: log.With("listener", c.Listener)}
@@ -206,9 +206,9 @@ func (r *reloader) check(now time.Time) {
 	}
 	if changed {
 		r.logged = ""
-		r.log.Info("the certificate was renewed", "expires", r.Life().Until)
+		r.log.Info("the certificate was renewed", "expires", r.Validity().Until)
 	}
-	problem, refused := r.Life().Ails(now)
+	problem, refused := r.Validity().Problem(now)
 	if problem == "" || problem == r.logged && now.Sub(r.loggedAt) < warnInterval {
 		return
 	}
@@ -228,11 +228,11 @@ func Register(r prometheus.Registerer, all []*Certificate) {
 			prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 				Name: "tidemark_certificate_expiry_timestamp_seconds", ConstLabels: labels,
 				Help: "When the certificate that a listener shows expires.",
-			}, func() float64 { return float64(c.Life().Until.Unix()) }),
+			}, func() float64 { return float64(c.Validity().Until.Unix()) }),
 			prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 				Name: "tidemark_certificate_renewal_timestamp_seconds", ConstLabels: labels,
 				Help: "From when on the certificate that a listener shows is to be renewed.",
-			}, func() float64 { return float64(c.Life().Due().Unix()) }),
+			}, func() float64 { return float64(c.Validity().Due().Unix()) }),
 		)
 	}
 }

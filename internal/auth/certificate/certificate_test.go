@@ -37,7 +37,7 @@ func TestValidity(t *testing.T) {
 		{short, 3 * testDay, "", false},
 		{short, 4 * testDay, "it expires on 2026-01-07", false},
 	} {
-		if problem, refused := c.validity.Ails(from.Add(c.after)); problem != c.problem || refused != c.refused {
+		if problem, refused := c.validity.Problem(from.Add(c.after)); problem != c.problem || refused != c.refused {
 			t.Errorf("after %s of %v: %q, refused %t", c.after, c.validity, problem, refused)
 		}
 	}

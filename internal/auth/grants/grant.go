@@ -53,7 +53,7 @@ func Inbox(key string) string { return inboxes + "." + key }
 
 // HelloInbox returns the prefix of the reply subjects for a site's hello requests. A former peer may subscribe only
 // there, so that it receives nothing else.
-func GreetingInbox(key string) string { return Inbox(key) + ".greeting" }
+func HelloInbox(key string) string { return Inbox(key) + ".greeting" }
 
 // User binds a grant to a public key, and adds that key's inbox.
 func (g Grant) User(key string) User {

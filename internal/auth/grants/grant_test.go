@@ -114,20 +114,20 @@ var attempts = []struct {
 	{
 		grants.Monitor("east"),
 		ofHolder(api.JobList, api.JobInfo, api.JobWait, api.PastInfo, api.PastFind, api.PastAround),
-		append(ofHolder(api.JobSay, api.ImageCommit, api.ImagePull, api.PastSet, api.PastClone, api.PastRestore, api.MarkSet, api.MarkRemove),
+		append(ofHolder(api.JobControl, api.ImageCommit, api.ImagePull, api.PastSet, api.PastClone, api.PastRestore, api.MarkSet, api.MarkRemove),
 			api.DirectoryClone, api.DirectoryRemove),
 	},
-	{grants.Monitor("east"), ofHolder(api.ClientList), ofHolder(api.ClientAttach, api.ClientPipe+"x", api.ClientEvict, api.ClientClear, api.ClientSet)},
+	{grants.Monitor("east"), ofHolder(api.ClientList), ofHolder(api.ClientAttach, api.ClientConn+"x", api.ClientEvict, api.ClientClear, api.ClientSet)},
 	{
 		grants.Gateway("east"),
-		append(ofHolder(api.ImageList, api.ClientAttach, api.ClientPipe+"x"), api.DirectoryResolve, api.DirectoryList),
+		append(ofHolder(api.ImageList, api.ClientAttach, api.ClientConn+"x"), api.DirectoryResolve, api.DirectoryList),
 		append(ofHolder(api.ClientList, api.ClientEvict, api.ClientClear, api.ClientSet, api.ImageRemove, api.DirectoryStatus),
 			api.SiteInfo, api.DirectoryCreate, "$JS.API.STREAM.NAMES", "tidemark.journal.east."+mine+".entries", "_INBOX.x.y"),
 	},
-	{grants.Peer("east", "vms", directory(mine, "/prod")), nil, ofHolder(api.ClientAttach, api.ClientPipe+"x", api.ClientList)},
+	{grants.Peer("east", "vms", directory(mine, "/prod")), nil, ofHolder(api.ClientAttach, api.ClientConn+"x", api.ClientList)},
 	{grants.Service("east", grants.Journal), ofHolder(api.PastClone), ofHolder(api.PastRestore, api.PastSet)},
 	{grants.Service("east", grants.Policy), ofHolder(api.SessionList), ofHolder(api.PastClone)},
-	{grants.Peer("east", "vms", directory(mine, "/prod")), nil, ofHolder(api.PastClone, api.PastRestore, api.PastAround, api.JobSay)},
+	{grants.Peer("east", "vms", directory(mine, "/prod")), nil, ofHolder(api.PastClone, api.PastRestore, api.PastAround, api.JobControl)},
 	{
 		grants.Joining("east", "vms"),
 		[]string{"tidemark.api.peer.join"},
@@ -229,7 +229,7 @@ func (v *visitor) isRefused(err error) bool {
 			if strings.Contains(err.Error(), last) {
 				return refused
 			}
-		case <-time.After(sitetest.Patience):
+		case <-time.After(sitetest.WaitTimeout):
 			v.t.Fatalf("the server does not refuse %s", last)
 		}
 	}

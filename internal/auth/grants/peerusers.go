@@ -23,7 +23,7 @@ const formerPeerRetention = 30 * 24 * time.Hour
 
 // PeerUsers are the users admitted from outside: peers and the bearers of open tokens. It is a fold of the streams
 // POOLS and DIRECTORIES, which may interleave in any way.
-type Guests struct {
+type PeerUsers struct {
 	site        string
 	pools       map[string]*poolUsers
 	directories map[events.DirectoryID]events.DirectoryName
@@ -61,12 +61,12 @@ type tokenUser struct {
 }
 
 // NewPeerUsers returns the fold of empty streams.
-func NewGuests(site string) *Guests {
-	return &Guests{site: site, pools: map[string]*poolUsers{}, directories: map[events.DirectoryID]events.DirectoryName{}}
+func NewPeerUsers(site string) *PeerUsers {
+	return &PeerUsers{site: site, pools: map[string]*poolUsers{}, directories: map[events.DirectoryID]events.DirectoryName{}}
 }
 
 // Evolve applies one fact. A fact that is inconsistent, or names no valid key, changes nothing.
-func (u *Guests) Evolve(fact events.Fact) {
+func (u *PeerUsers) Evolve(fact events.Fact) {
 	switch f := fact.(type) {
 	case *events.PoolCreated:
 		if was := u.pools[f.Pool]; events.CheckName(f.Pool) == nil && (was == nil || was.removed) {
@@ -91,7 +91,7 @@ func (u *Guests) Evolve(fact events.Fact) {
 	}
 }
 
-func (u *Guests) evolvePeers(fact events.Fact) {
+func (u *PeerUsers) evolvePeers(fact events.Fact) {
 	change := func(pool string, f func(*poolUsers)) {
 		if p := u.pools[pool]; p != nil && !p.removed {
 			f(p)
@@ -172,7 +172,7 @@ func (g *keyGrants) user(key string) User {
 	slices.SortFunc(all, func(a, b Grant) int { return cmp.Compare(a.Name, b.Name) })
 	joined := Join(all[0].Name, all...)
 	if len(g.grants) == 0 {
-		joined.Name, joined.Subscribe = "former "+joined.Name, []string{GreetingInbox(key) + ".>"}
+		joined.Name, joined.Subscribe = "former "+joined.Name, []string{HelloInbox(key) + ".>"}
 		return User{Grant: joined, Key: key}
 	}
 	u := joined.User(key)
@@ -183,7 +183,7 @@ func (g *keyGrants) user(key string) User {
 }
 
 // Users returns the users admitted at a time, sorted by key. next is when that set changes by expiry, or zero.
-func (u *Guests) Users(now events.Instant) (users []User, next events.Instant) {
+func (u *PeerUsers) Users(now events.Instant) (users []User, next events.Instant) {
 	in := map[string]*keyGrants{}
 	of := func(key string) *keyGrants {
 		if in[key] == nil {
@@ -225,16 +225,16 @@ func (u *Guests) Users(now events.Instant) (users []User, next events.Instant) {
 }
 
 // List returns the peers and the tokens that are open at a time, with or without a key.
-func (u *Guests) List(now events.Instant) []api.Guest {
-	var all []api.Guest
+func (u *PeerUsers) List(now events.Instant) []api.Principal {
+	var all []api.Principal
 	for _, name := range slices.Sorted(maps.Keys(u.pools)) {
 		p := u.pools[name]
 		for _, id := range slices.Sorted(maps.Keys(p.peers)) {
-			all = append(all, api.Guest{Kind: api.KindPeer, Pool: name, Name: p.peers[id].Site, ID: id, Key: p.peers[id].Key})
+			all = append(all, api.Principal{Kind: api.KindPeer, Pool: name, Name: p.peers[id].Site, ID: id, Key: p.peers[id].Key})
 		}
 		for _, id := range slices.Sorted(maps.Keys(p.tokens)) {
 			if t := p.tokens[id]; t.bearer == "" && !t.void && t.expires > now {
-				all = append(all, api.Guest{Kind: api.KindToken, Pool: name, Name: id, Key: t.key})
+				all = append(all, api.Principal{Kind: api.KindToken, Pool: name, Name: id, Key: t.key})
 			}
 		}
 	}
@@ -242,7 +242,7 @@ func (u *Guests) List(now events.Instant) []api.Guest {
 }
 
 // parts adds a peer's grant for each single directory of a pool.
-func (u *Guests) parts(parts map[string]Grant, key, pool string, p *poolUsers) map[string]Grant {
+func (u *PeerUsers) parts(parts map[string]Grant, key, pool string, p *poolUsers) map[string]Grant {
 	if parts == nil {
 		parts = map[string]Grant{}
 	}
@@ -256,7 +256,7 @@ func (u *Guests) parts(parts map[string]Grant, key, pool string, p *poolUsers) m
 }
 
 // peer returns the grant of a pool's peers.
-func (u *Guests) peer(pool string, p *poolUsers) Grant {
+func (u *PeerUsers) peer(pool string, p *poolUsers) Grant {
 	var directories []Directory
 	for id, name := range u.directories {
 		if name.Pool == pool {
@@ -268,7 +268,7 @@ func (u *Guests) peer(pool string, p *poolUsers) Grant {
 
 // share returns the grant of a pool's peers for some directories. While the pool is not mirrored they may send queries,
 // whose replies report that, but may copy and read nothing.
-func (u *Guests) share(pool string, p *poolUsers, directories []Directory) Grant {
+func (u *PeerUsers) share(pool string, p *poolUsers, directories []Directory) Grant {
 	if !p.shared {
 		return peerQueries(pool, directories)
 	}

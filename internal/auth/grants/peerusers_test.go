@@ -16,13 +16,13 @@ const noon = events.Instant(1_800_000_000_000_000_000)
 // stage is a fold of facts in which every key is drawn once, by name.
 type stage struct {
 	t      *testing.T
-	guests *grants.Guests
+	guests *grants.PeerUsers
 	names  map[string]string // by public key
 	keys   map[string]string // by name
 }
 
 func newStage(t *testing.T) *stage {
-	return &stage{t, grants.NewGuests("east"), map[string]string{}, map[string]string{}}
+	return &stage{t, grants.NewPeerUsers("east"), map[string]string{}, map[string]string{}}
 }
 
 func (s *stage) key(name string) string {
@@ -168,7 +168,7 @@ func TestFormerPeers(t *testing.T) {
 	s.demand("later", late, "sink")
 	users, _ := s.guests.Users(late)
 	if u := users[0]; !slices.Equal(u.Publish, []string{"tidemark.api.shared.vms.greet", "tidemark.api.shared.vms.leave"}) ||
-		!slices.Equal(u.Subscribe, []string{grants.GreetingInbox(u.Key) + ".>"}) || !strings.HasPrefix(u.Name, "former") {
+		!slices.Equal(u.Subscribe, []string{grants.HelloInbox(u.Key) + ".>"}) || !strings.HasPrefix(u.Name, "former") {
 		t.Errorf("a former peer may more than greet: %+v", u)
 	}
 	s.say(&events.PeerRemovalTold{Pool: "vms", Peer: "s", At: late})

@@ -32,7 +32,7 @@ func TestNoReplyIsACommand(t *testing.T) {
 	}{
 		{grants.Peer("east", "vms", directory(mine, "/prod")), journal},
 		{grants.Monitor("east"), "POOLS"},
-		{grants.Gate("east"), "DIRECTORIES"},
+		{grants.UserSync("east"), "DIRECTORIES"},
 	} {
 		t.Run(user.grant.Name, func(t *testing.T) {
 			t.Parallel()

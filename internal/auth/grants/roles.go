@@ -99,7 +99,7 @@ func cloning() Grant { return Grant{Publish: []string{api.HostSubject("*", api.P
 // copying returns the grant that a replayer needs to follow a pool of its own site, or to maintain a standby.
 func copying() Grant {
 	g := Grant{Publish: []string{api.SharedResolves}, Subscribe: []string{events.HeadsSubject}}
-	g.Publish = append(g.Publish, api.HostSubject("*", api.ClientAttach), api.HostSubject("*", api.ClientPipe+"*")) // a soft master
+	g.Publish = append(g.Publish, api.HostSubject("*", api.ClientAttach), api.HostSubject("*", api.ClientConn+"*")) // a soft master
 	for _, request := range copyRequests() {
 		g.Publish = append(g.Publish, api.HostSubject("*", request))
 	}
@@ -149,7 +149,7 @@ func notifier() Grant {
 func readOnlyRequests() []string {
 	all := []string{
 		api.SiteInfo, api.PoolList, api.PeerList, api.PeerContacts, api.DirectoryList, api.DirectoryResolve, api.DirectorySummary,
-		api.ServerList, api.MirrorPeers, api.MirrorAvailable, api.ReportSubjectsAll, api.Certificates, api.GuestsCompare, api.WebhookList, api.WebhookDead,
+		api.ServerList, api.MirrorPeers, api.MirrorAvailable, api.ReportSubjectsAll, api.Certificates, api.AccessCompare, api.WebhookList, api.WebhookDead,
 		api.ClusterStatus, api.LogDamaged,
 	}
 	for _, request := range []string{
@@ -188,7 +188,7 @@ func Monitor(string) Grant {
 
 // UserSync returns the grant of the process that keeps the users of an external NATS server up to date (package
 // usersync). It reads the peers of each pool, and publishes no fact.
-func Gate(string) Grant {
+func UserSync(string) Grant {
 	return Grant{
 		Name: "gate", Publish: each(restrictedRead, events.StreamPools, events.StreamDirectories),
 		Subscribe: []string{events.ElectedSubject(events.StreamPools), events.ElectedSubject(events.StreamDirectories)},
@@ -202,7 +202,7 @@ func Gateway(string) Grant {
 		Name: "gateway",
 		Publish: []string{
 			api.DirectoryResolve, api.DirectoryList, api.HostSubject("*", api.ImageList), rpc.PaceSubjects,
-			api.HostSubject("*", api.ClientAttach), api.HostSubject("*", api.ClientPipe+"*"),
+			api.HostSubject("*", api.ClientAttach), api.HostSubject("*", api.ClientConn+"*"),
 		},
 	}
 }
@@ -247,7 +247,7 @@ func peerQueries(pool string, directories []Directory) Grant {
 // hello returns the grant for the messages between sites that share a pool, or once did. Each request proves its
 // sender; see package peers.
 func hello(pool string) Grant {
-	return Grant{Name: "peer of pool " + pool, Publish: []string{api.SharedGreet(pool), api.SharedLeave(pool)}}
+	return Grant{Name: "peer of pool " + pool, Publish: []string{api.SharedHello(pool), api.SharedLeave(pool)}}
 }
 
 // copyRequests returns the requests about a directory that its followers send, besides the queries. The list is

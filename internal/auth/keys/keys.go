@@ -71,7 +71,7 @@ func Load(file string) (*Key, error) {
 
 // LoadOrCreate reads a key from a file, or generates and stores one if the file is missing. Concurrent processes end up
 // with the same key.
-func Keep(file string) (*Key, error) {
+func LoadOrCreate(file string) (*Key, error) {
 	key, err := Load(file)
 	if !errors.Is(err, fs.ErrNotExist) {
 		return key, err

@@ -21,22 +21,22 @@ type FullError struct {
 	Where string // for users, such as "the disk of /data"
 	// Free, InFlight and Reserved are the bytes that are free, the part of them that admitted writes will need, and the
 	// bytes that must stay free.
-	Free, Underway, Kept uint64
-	// Says, if set, follows Where in the message. It is used if the bytes are unknown or another limit was reached.
+	Free, InFlight, Reserved uint64
+	// Problem, if set, follows Where in the message. It is used if the bytes are unknown or another limit was reached.
 	// Reserved is then how many bytes of history would have to be dropped.
-	Says string
+	Problem string
 }
 
 // Error implements error.
 func (e *FullError) Error() string {
-	if e.Says != "" {
-		return e.Where + " " + e.Says
+	if e.Problem != "" {
+		return e.Where + " " + e.Problem
 	}
 	promised := ""
-	if e.Underway>>20 > 0 {
-		promised = fmt.Sprintf(", %d MiB are needed for what is under way", e.Underway>>20)
+	if e.InFlight>>20 > 0 {
+		promised = fmt.Sprintf(", %d MiB are needed for what is under way", e.InFlight>>20)
 	}
-	return fmt.Sprintf("%s is full: %d MiB are free%s, and %d MiB are kept free", e.Where, e.Free>>20, promised, e.Kept>>20)
+	return fmt.Sprintf("%s is full: %d MiB are free%s, and %d MiB are kept free", e.Where, e.Free>>20, promised, e.Reserved>>20)
 }
 
 // Is matches [ErrFull].
@@ -50,22 +50,22 @@ func FullDisk(err error) string {
 	return ""
 }
 
-// Named wraps an out-of-space error of the system, about files in a folder, in a [*FullError] that names the disk.
+// WrapFull wraps an out-of-space error of the system, about files in a folder, in a [*FullError] that names the disk.
 // Other errors are returned unchanged. Such errors occur because another program can fill a disk between two
 // measurements.
-func Named(err error, folder string) error {
-	full := &FullError{Where: "the disk of " + folder, Says: "is full"}
+func WrapFull(err error, folder string) error {
+	full := &FullError{Where: "the disk of " + folder, Problem: "is full"}
 	switch {
 	case err == nil, FullDisk(err) != "":
 		return err
 	case errors.Is(err, syscall.EDQUOT):
-		full.Says += ": a quota is used up"
+		full.Problem += ": a quota is used up"
 	case errors.Is(err, syscall.EFBIG) && fileSizeLimit() != noLimit:
-		full.Says = "cannot be written beyond the file size limit of the process"
+		full.Problem = "cannot be written beyond the file size limit of the process"
 	case !errors.Is(err, syscall.ENOSPC):
 		return err
 	case noInodeFree(folder):
-		full.Says += ": no inode is free"
+		full.Problem += ": no inode is free"
 	}
 	return fmt.Errorf("%w: %w", full, err)
 }

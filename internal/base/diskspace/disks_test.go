@@ -15,7 +15,7 @@ const mib = 1 << 20
 // TestWhichUsesAreAdmitted is the table of the package comment.
 func TestWhichUsesAreAdmitted(t *testing.T) {
 	const reserve = 80
-	uses := []Use{Again, Data, Release, Placed, Recovery}
+	uses := []Use{DataAfterRefusal, Data, Release, Admitted, Recovery}
 	for _, c := range []struct {
 		name           string
 		free, underway uint64
@@ -35,7 +35,7 @@ func TestWhichUsesAreAdmitted(t *testing.T) {
 		{"the reserve is free beside what is under way", 180, 100, 1},
 		{"half of it is free beside what is under way", 140, 100, 2},
 	} {
-		s := Store{Free: c.free, Reserve: reserve, Underway: c.underway}
+		s := Store{Free: c.free, Reserve: reserve, InFlight: c.underway}
 		for i, u := range uses {
 			if got := s.Admits(u); got != (i >= c.refused) {
 				t.Errorf("%s: use %d is admitted: %v", c.name, u, got)
@@ -154,7 +154,7 @@ func TestHistoryGivesWayBeforeData(t *testing.T) {
 	}{{5 << 30, 2 << 30, false}, {2 << 30, 0, true}} {
 		d := WatchBy(func(string) (uint64, uint64, error) { return c.free, total, nil }, "a")
 		d.AddLog("unknown", func() ([]Limit, error) { return []Limit{{Unit: Bytes, Free: math.MaxInt64}}, nil })
-		if d.Spare() != c.spare || (d.Check(History) != nil) != c.refused || d.Check(Again) != nil {
+		if d.Spare() != c.spare || (d.Check(History) != nil) != c.refused || d.Check(DataAfterRefusal) != nil {
 			t.Errorf("%d bytes free: %d to spare, history: %v", c.free, d.Spare(), d.Check(History))
 		}
 	}

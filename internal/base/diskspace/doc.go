@@ -9,10 +9,10 @@
 //
 //	3 times the reserve              [History]    retained history; it is trimmed, and no write waits
 //	1.5 times the reserve            [Background] flattens, commits, restores, clones of directories, syncs
-//	1.125 times the reserve          [Again]      the same as Data, after some of it was refused
+//	1.125 times the reserve          [DataAfterRefusal]      the same as Data, after some of it was refused
 //	the whole reserve                [Data]       writes, new images, snapshots and clones
 //	half of it                       [Release]    discards, removals, resets, merges that free what they copy
-//	a quarter                        [Placed]     writes that were admitted earlier and are in flight
+//	a quarter                        [Admitted]     writes that were admitted earlier and are in flight
 //	an eighth                        [Recovery]   tags, commit positions, the site's own facts
 //	less                             none: existing data still works, and writes wait for space
 //

@@ -10,10 +10,10 @@ type Use uint8
 const (
 	History Use = iota
 	Background
-	Again
+	DataAfterRefusal
 	Data
 	Release
-	Placed
+	Admitted
 	Recovery
 )
 
@@ -24,11 +24,11 @@ func (u Use) freeMin(reserve uint64) uint64 {
 		return 3 * reserve
 	case Background: // writers have half a reserve left while the work frees its space again
 		return reserve + reserve/2
-	case Again:
+	case DataAfterRefusal:
 		return reserve + reserve/8
 	case Release:
 		return reserve / 2
-	case Placed:
+	case Admitted:
 		return reserve / 4
 	case Recovery:
 		return reserve / 8
@@ -41,19 +41,19 @@ func (u Use) freeMin(reserve uint64) uint64 {
 type Store struct {
 	Free    uint64
 	Reserve uint64
-	// Underway is the bytes in flight: admitted, but not written yet.
-	Underway uint64
+	// InFlight is the bytes in flight: admitted, but not written yet.
+	InFlight uint64
 }
 
-// Admits reports whether a use may write. [Placed] and [Recovery] ignore the bytes in flight: they are those bytes, or
+// Admits reports whether a use may write. [Admitted] and [Recovery] ignore the bytes in flight: they are those bytes, or
 // are needed to complete them, and must not wait for themselves.
 func (s Store) Admits(u Use) bool { return s.available(u) >= u.freeMin(s.Reserve) }
 
 func (s Store) available(u Use) uint64 {
-	if u == Placed || u == Recovery {
+	if u == Admitted || u == Recovery {
 		return s.Free
 	}
-	return s.Free - min(s.Underway, s.Free)
+	return s.Free - min(s.InFlight, s.Free)
 }
 
 // Bounds of reserves.
@@ -117,7 +117,7 @@ func (l Limit) store(since load) Store {
 	if l.Unit == Inodes {
 		return Store{Free: l.Free, Reserve: InodeReserve(l.Total)}
 	}
-	return Store{Free: l.Free - min(l.Free, since.written), Reserve: DiskReserve(l.Total), Underway: since.inFlight}
+	return Store{Free: l.Free - min(l.Free, since.written), Reserve: DiskReserve(l.Total), InFlight: since.inFlight}
 }
 
 // admits reports whether the limit leaves space for a use. A unit from a later release limits nothing.
@@ -126,7 +126,7 @@ func (l Limit) admits(u Use, since load) bool {
 	case Bytes, Inodes:
 		return l.store(since).Admits(u)
 	case FileSize: // only an image's file is too large if the journals fit, so a directory can still open
-		return l.Free >= l.Total || u >= Placed && l.Free >= FileSizeMin
+		return l.Free >= l.Total || u >= Admitted && l.Free >= FileSizeMin
 	}
 	return true
 }
@@ -157,13 +157,13 @@ func (l Limit) refusal(where string, u Use, since load) *FullError {
 	switch l.Unit {
 	case Inodes:
 		return &FullError{
-			Where: where, Says: fmt.Sprintf("is full: %d inodes are free, and %d are kept free", s.Free, kept),
-			Kept: (kept - s.Free) * inodeBytes,
+			Where: where, Problem: fmt.Sprintf("is full: %d inodes are free, and %d are kept free", s.Free, kept),
+			Reserved: (kept - s.Free) * inodeBytes,
 		}
 	case FileSize:
-		return &FullError{Where: where, Says: fmt.Sprintf(
+		return &FullError{Where: where, Problem: fmt.Sprintf(
 			"cannot be written: the file size limit of the process is %d bytes, and files there need %d; raise it with prlimit --fsize", l.Free, l.Total)}
 	case Bytes:
 	}
-	return &FullError{Where: where, Free: s.Free, Underway: s.Free - s.available(u), Kept: kept}
+	return &FullError{Where: where, Free: s.Free, InFlight: s.Free - s.available(u), Reserved: kept}
 }

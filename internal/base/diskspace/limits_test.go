@@ -14,7 +14,7 @@ import (
 )
 
 func TestEveryLimitActsLikeAFullDisk(t *testing.T) {
-	uses := []Use{History, Background, Again, Data, Release, Placed, Recovery}
+	uses := []Use{History, Background, DataAfterRefusal, Data, Release, Admitted, Recovery}
 	for _, c := range []struct {
 		limit   Limit
 		refused int // so many uses, of those above
@@ -75,7 +75,7 @@ func TestDefaultQuotaOfXFSDoesNotLimitRoot(t *testing.T) {
 }
 
 func TestQuotaIsNamed(t *testing.T) {
-	if says := FullDisk(Named(fmt.Errorf("write: %w", syscall.EDQUOT), t.TempDir())); !strings.Contains(says, "quota") {
+	if says := FullDisk(WrapFull(fmt.Errorf("write: %w", syscall.EDQUOT), t.TempDir())); !strings.Contains(says, "quota") {
 		t.Errorf("it says %q", says)
 	}
 }

@@ -81,8 +81,8 @@ func partName(name string, i int) string {
 	return name + "." + strconv.Itoa(i)
 }
 
-// Sound reports whether the layout is valid.
-func (l Layout) Sound() bool {
+// Valid reports whether the layout is valid.
+func (l Layout) Valid() bool {
 	if l.Span == 0 {
 		return l.Files == 0
 	}

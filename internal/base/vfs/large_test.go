@@ -58,7 +58,7 @@ func TestLarge(t *testing.T) {
 				err = f.ZeroRange(off, length)
 			default:
 				layout := f.Layout()
-				if !layout.Sound() {
+				if !layout.Valid() {
 					t.Fatalf("%+v", layout)
 				}
 				if err = f.Close(); err == nil {

@@ -48,7 +48,7 @@ func (osFS) Create(name string) (File, error) {
 func openFile(name string, flags int) (File, error) {
 	f, err := os.OpenFile(name, flags, fileMode)
 	if err != nil {
-		return nil, Scarce(err)
+		return nil, ExplainFileLimit(err)
 	}
 	return osFile{f}, nil
 }
@@ -56,7 +56,7 @@ func openFile(name string, flags int) (File, error) {
 func (osFS) ReadDir(dir string) ([]string, error) {
 	entries, err := os.ReadDir(dir)
 	if err != nil {
-		return nil, Scarce(err)
+		return nil, ExplainFileLimit(err)
 	}
 	names := make([]string, len(entries))
 	for i, e := range entries {
@@ -76,7 +76,7 @@ func (osFS) Exists(name string) (bool, error) {
 func (osFS) SyncDir(dir string) error {
 	d, err := os.Open(dir)
 	if err != nil {
-		return Scarce(err)
+		return ExplainFileLimit(err)
 	}
 	return errors.Join(d.Sync(), d.Close())
 }
@@ -84,7 +84,7 @@ func (osFS) SyncDir(dir string) error {
 func (osFS) Lock(name string) (io.Closer, error) {
 	f, err := os.OpenFile(name, os.O_RDWR|os.O_CREATE, fileMode)
 	if err != nil {
-		return nil, Scarce(err)
+		return nil, ExplainFileLimit(err)
 	}
 	err = control(f, func(fd int) error { return unix.Flock(fd, unix.LOCK_EX|unix.LOCK_NB) })
 	if err == nil {
@@ -262,9 +262,9 @@ func SyncData(f File) error {
 	return nil
 }
 
-// Scarce adds to a "too many open files" error the process's limit and how to raise it. It returns any other error
+// ExplainFileLimit adds to a "too many open files" error the process's limit and how to raise it. It returns any other error
 // unchanged.
-func Scarce(err error) error {
+func ExplainFileLimit(err error) error {
 	var limit syscall.Rlimit
 	if !errors.Is(err, syscall.EMFILE) || syscall.Getrlimit(syscall.RLIMIT_NOFILE, &limit) != nil {
 		return err

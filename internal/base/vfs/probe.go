@@ -82,7 +82,7 @@ func Probe(name string) (t Traits, err error) {
 	}
 	plain, err := os.OpenFile(name, os.O_RDWR|os.O_CREATE, fileMode)
 	if err != nil {
-		return t, Scarce(err)
+		return t, ExplainFileLimit(err)
 	}
 	f := osFile{plain}
 	defer func() { err = errors.Join(err, f.Close(), remove()) }()

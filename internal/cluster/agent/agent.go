@@ -155,7 +155,7 @@ func (a *agent) incarnations(ctx context.Context) error {
 
 // runIncarnation runs one incarnation until ctx ends or the incarnation is gone. In the latter case it returns the
 // directories that may still be open.
-func (a *agent) runIncarnation(ctx context.Context, renewer *lease.Keeper, log *slog.Logger) ([]*events.AcquireRequested, error) {
+func (a *agent) runIncarnation(ctx context.Context, renewer *lease.Renewer, log *slog.Logger) ([]*events.AcquireRequested, error) {
 	outer := ctx
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -200,7 +200,7 @@ func (a *agent) runIncarnation(ctx context.Context, renewer *lease.Keeper, log *
 	return nil, nil
 }
 
-func (a *agent) heartbeat(leaving bool, renewer *lease.Keeper, log *slog.Logger) (sent bool) {
+func (a *agent) heartbeat(leaving bool, renewer *lease.Renewer, log *slog.Logger) (sent bool) {
 	err := a.bus.Send(&events.Heartbeat{
 		Node: a.node.Name, Service: a.service, Incarnation: a.node.Incarnation, Data: a.node.DataID,
 		Traits: events.Traits{Zone: a.node.Zone, Seats: true, Soft: true, URL: a.address(), FailureTimeout: a.node.FailureTimeout},
@@ -297,7 +297,7 @@ type Leasing interface {
 
 // takeLease returns once the incarnation has its lease, or with ctx's error. A log on a single server has no leases,
 // and the renewer is nil.
-func (a *agent) takeLease(ctx context.Context, log *slog.Logger) (renewer *lease.Keeper, err error) {
+func (a *agent) takeLease(ctx context.Context, log *slog.Logger) (renewer *lease.Renewer, err error) {
 	if a.bus.Replicas() == 1 {
 		return nil, nil //nolint:nilnil // a nil keeper does nothing
 	}

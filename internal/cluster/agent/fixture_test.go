@@ -18,7 +18,7 @@ import (
 	"tidemark/internal/stream/natsd"
 )
 
-const waitTimeout = sitetest.Patience
+const waitTimeout = sitetest.WaitTimeout
 
 // holder runs what it is told to, and remembers the order.
 type holder struct {

@@ -8,7 +8,7 @@ import (
 )
 
 func TestMain(m *testing.M) {
-	if err := sitetest.SideBySide(3); err != nil {
+	if err := sitetest.SetParallelism(3); err != nil {
 		panic(err)
 	}
 	os.Exit(m.Run())

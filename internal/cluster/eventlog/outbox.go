@@ -56,19 +56,19 @@ func NewOutbox(b *bus.Bus, log *slog.Logger) *Outbox {
 }
 
 // Emit queues an event. The channel is closed when the event is stored or dropped.
-func (o *Outbox) Note(event events.LifecycleNoted) (stored <-chan struct{}) {
-	return o.NoteWhile(event, nil)
+func (o *Outbox) Emit(event events.LifecycleNoted) (stored <-chan struct{}) {
+	return o.EmitWhile(event, nil)
 }
 
 // EmitWhile is Emit for a condition that may end while its event is queued. The event is then not stored, because
 // it would follow the ending event that another process has published.
-func (o *Outbox) NoteWhile(event events.LifecycleNoted, still func() bool) (stored <-chan struct{}) {
+func (o *Outbox) EmitWhile(event events.LifecycleNoted, still func() bool) (stored <-chan struct{}) {
 	return o.enqueue(queued{event: event, still: still, stored: make(chan struct{})})
 }
 
 // EmitOnce is Emit for an event that is derived from durable state, and has the time of that state. It is not
 // stored if its subject has an event that is as new, so a restarted process can safely emit it again.
-func (o *Outbox) NoteOnce(event events.LifecycleNoted) (stored <-chan struct{}) {
+func (o *Outbox) EmitOnce(event events.LifecycleNoted) (stored <-chan struct{}) {
 	return o.enqueue(queued{event: event, once: true, stored: make(chan struct{})})
 }
 
@@ -247,7 +247,7 @@ func last(ctx context.Context, b *bus.Bus, event events.LifecycleNoted) (storedE
 }
 
 // Ongoing reports whether the condition that an event begins was published and has not ended.
-func Lasts(ctx context.Context, b *bus.Bus, event events.LifecycleNoted) (bool, error) {
+func Ongoing(ctx context.Context, b *bus.Bus, event events.LifecycleNoted) (bool, error) {
 	begun, err := last(ctx, b, event)
 	if err != nil || begun.sequence == 0 {
 		return false, err

@@ -41,7 +41,7 @@ func stored(t *testing.T, s *sitetest.Site) []string {
 
 func note(o *eventlog.Outbox, all ...events.LifecycleNoted) {
 	for _, n := range all {
-		o.Note(n)
+		o.Emit(n)
 	}
 }
 
@@ -57,12 +57,12 @@ func TestOutbox(t *testing.T) {
 
 	next := eventlog.NewOutbox(s.Bus, s.Log) // after a restart
 	stop = next.Start(t.Context())
-	if lasts, err := eventlog.Lasts(t.Context(), s.Bus, turn(events.Stalled, 0, "")); !lasts || err != nil {
+	if lasts, err := eventlog.Ongoing(t.Context(), s.Bus, turn(events.Stalled, 0, "")); !lasts || err != nil {
 		t.Errorf("stalled: %v, %v", lasts, err)
 	}
 	note(next, turn(events.Stalled, 7, ""), turn(events.Resumed, 8, ""), turn(events.Resumed, 9, ""), turn(events.CaughtUp, 10, "west.b"))
 	select {
-	case <-next.Note(turn(events.Stalled, 11, "")):
+	case <-next.Emit(turn(events.Stalled, 11, "")):
 	case <-t.Context().Done():
 	}
 	stop()
@@ -73,11 +73,11 @@ func TestOutbox(t *testing.T) {
 		t.Errorf("%q, want %q", got, want)
 	}
 	for with, want := range map[string]bool{"west.a": true, "west.b": false, "west.c": false} {
-		if lasts, err := eventlog.Lasts(t.Context(), s.Bus, turn(events.Lagging, 0, with)); lasts != want || err != nil {
+		if lasts, err := eventlog.Ongoing(t.Context(), s.Bus, turn(events.Lagging, 0, with)); lasts != want || err != nil {
 			t.Errorf("%s lags: %v, %v", with, lasts, err)
 		}
 	}
-	if _, err := eventlog.Lasts(t.Context(), s.Bus, turn(events.Opened, 0, "")); err == nil {
+	if _, err := eventlog.Ongoing(t.Context(), s.Bus, turn(events.Opened, 0, "")); err == nil {
 		t.Error("an opening lasts")
 	}
 }
@@ -86,8 +86,8 @@ func TestOutbox(t *testing.T) {
 func TestTurnThatIsOver(t *testing.T) {
 	s := sitetest.Start(t, "east")
 	o := eventlog.NewOutbox(s.Bus, s.Log)
-	o.NoteWhile(turn(events.Unassigned, 1, ""), func() bool { return false })
-	o.NoteWhile(turn(events.Stalled, 2, ""), func() bool { return true })
+	o.EmitWhile(turn(events.Unassigned, 1, ""), func() bool { return false })
+	o.EmitWhile(turn(events.Stalled, 2, ""), func() bool { return true })
 	o.Start(t.Context())()
 	if got := stored(t, s); !slices.Equal(got, []string{"stalled"}) {
 		t.Errorf("%q", got)
@@ -137,8 +137,8 @@ func TestOutboxOutlastsTheLog(t *testing.T) {
 	}
 	o := eventlog.NewOutbox(s.Bus, s.Log)
 	stop := o.Start(context.Background())
-	o.Note(turn(events.Opened, 1, ""))
-	done := o.Note(turn(events.Failed, 2, ""))
+	o.Emit(turn(events.Opened, 1, ""))
+	done := o.Emit(turn(events.Failed, 2, ""))
 	select {
 	case <-done:
 		t.Fatal("stored in no stream")
@@ -154,7 +154,7 @@ func TestOutboxOutlastsTheLog(t *testing.T) {
 	if err := s.Bus.RemoveLog(t.Context(), events.StreamLifecycle); err != nil {
 		t.Fatal(err)
 	}
-	done = o.Note(turn(events.Closed, 3, ""))
+	done = o.Emit(turn(events.Closed, 3, ""))
 	began := time.Now()
 	stop()
 	<-done

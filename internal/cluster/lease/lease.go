@@ -131,7 +131,7 @@ func (l *Lease) Await(ctx context.Context) error {
 
 // RequestTimeout bounds a request to the log about a lease. A request to a dead leader is never answered, and a retry
 // is harmless.
-const AskTime = 400 * time.Millisecond
+const RequestTimeout = 400 * time.Millisecond
 
 // Record is the message that the subject of a lease holds; zero if there is none.
 type Record struct {
@@ -150,8 +150,8 @@ func (r Record) Supersedes(incarnation string, held uint64) bool {
 }
 
 // Read reads the subject of a lease. A partitioned leader may return a stale record.
-func Look(ctx context.Context, b *bus.Bus, node, service string) (Record, error) {
-	ctx, cancel := context.WithTimeout(ctx, 2*AskTime) // two requests
+func Read(ctx context.Context, b *bus.Bus, node, service string) (Record, error) {
+	ctx, cancel := context.WithTimeout(ctx, 2*RequestTimeout) // two requests
 	defer cancel()
 	m, err := b.Last(ctx, events.StreamPositions, events.LeaseSubject(node, service))
 	if errors.Is(err, bus.ErrNotFound) {
@@ -172,7 +172,7 @@ func Look(ctx context.Context, b *bus.Bus, node, service string) (Record, error)
 
 // Replace stores a fact about a lease on the condition that it follows the record at a sequence.
 func Replace(ctx context.Context, b *bus.Bus, sequence uint64, f events.Fact) (uint64, error) {
-	ctx, cancel := context.WithTimeout(ctx, AskTime)
+	ctx, cancel := context.WithTimeout(ctx, RequestTimeout)
 	defer cancel()
 	return b.PublishOver(ctx, events.StreamPositions, sequence, f)
 }

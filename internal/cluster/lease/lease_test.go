@@ -68,7 +68,7 @@ func TestLateAnswersRenewALease(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	link.Slow(lease.AskTime*3/4, 0) // each way
+	link.Slow(lease.RequestTimeout*3/4, 0) // each way
 	slowed := time.Now()
 	defer k.Keep(t.Context(), func() bool { return true })()
 	sitetest.Eventually(t, "the lease is renewed", func() bool { return k.Lease().GoodAt(slowed.Add(events.LeaseTerm)) })

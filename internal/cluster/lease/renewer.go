@@ -34,7 +34,7 @@ type Config struct {
 }
 
 // Renewer takes the lease of one incarnation, renews it, and gives it back.
-type Keeper struct {
+type Renewer struct {
 	cfg     Config
 	lease   *Lease
 	sent    map[uint64]time.Time // by attempt, while its term lasts
@@ -47,8 +47,8 @@ type Keeper struct {
 // Take returns once the incarnation has the lease, or with ctx's error. It waits for another incarnation's lease to
 // expire, even if that used the same data folder, because a folder can be copied. It calls rival once if that lease is
 // being renewed.
-func Take(ctx context.Context, cfg Config, rival func(incarnation string)) (*Keeper, error) {
-	r := &Keeper{cfg: cfg, lease: New(), sent: map[uint64]time.Time{}, results: make(chan result)}
+func Take(ctx context.Context, cfg Config, rival func(incarnation string)) (*Renewer, error) {
+	r := &Renewer{cfg: cfg, lease: New(), sent: map[uint64]time.Time{}, results: make(chan result)}
 	r.lease.timeout = cfg.FailureTimeout
 	if cfg.Servers != nil {
 		r.state.Route = cfg.Servers.Route(ctx)
@@ -56,7 +56,7 @@ func Take(ctx context.Context, cfg Config, rival func(incarnation string)) (*Kee
 	var seen Record
 	since, reported := time.Now(), false
 	for {
-		record, err := Look(ctx, cfg.Bus, cfg.Node, cfg.Service)
+		record, err := Read(ctx, cfg.Bus, cfg.Node, cfg.Service)
 		vacant := record.Sequence == 0 || record.Ended || record.Incarnation == cfg.Incarnation || cfg.Former != "" && record.Incarnation == cfg.Former
 		if err == nil && record != seen {
 			if !vacant && !reported && record.Incarnation == seen.Incarnation {
@@ -76,7 +76,7 @@ func Take(ctx context.Context, cfg Config, rival func(incarnation string)) (*Kee
 }
 
 // Lease returns the lease; nil for a nil Renewer.
-func (r *Keeper) Lease() *Lease {
+func (r *Renewer) Lease() *Lease {
 	if r == nil {
 		return nil
 	}
@@ -84,7 +84,7 @@ func (r *Keeper) Lease() *Lease {
 }
 
 // State returns the lease state for heartbeats; nil for a nil Renewer.
-func (r *Keeper) State() *events.LeaseState {
+func (r *Renewer) State() *events.LeaseState {
 	if r == nil {
 		return nil
 	}
@@ -94,7 +94,7 @@ func (r *Keeper) State() *events.LeaseState {
 	return &state
 }
 
-func (r *Keeper) change(f func(*events.LeaseState)) {
+func (r *Renewer) change(f func(*events.LeaseState)) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	f(&r.state)
@@ -102,7 +102,7 @@ func (r *Keeper) change(f func(*events.LeaseState)) {
 
 // Keep renews the lease until stop is called, which ends the lease, or until it is found revoked. heartbeat sends a
 // heartbeat with [Renewer.State].
-func (r *Keeper) Keep(ctx context.Context, heartbeat func() (sent bool)) (stop func()) {
+func (r *Renewer) Keep(ctx context.Context, heartbeat func() (sent bool)) (stop func()) {
 	if r == nil {
 		return func() {}
 	}
@@ -116,7 +116,7 @@ func (r *Keeper) Keep(ctx context.Context, heartbeat func() (sent bool)) (stop f
 	}
 }
 
-func (r *Keeper) keep(ctx context.Context, heartbeat func() (sent bool)) {
+func (r *Renewer) keep(ctx context.Context, heartbeat func() (sent bool)) {
 	others := watchOthers(r.cfg)
 	defer others.stop()
 	for pause, lapsed := renewInterval, false; wait.Sleep(ctx, pause); {
@@ -148,7 +148,7 @@ func (r *Keeper) keep(ctx context.Context, heartbeat func() (sent bool)) {
 
 // renew makes one attempt. It calls announce between the start of the term and the publish, so that a notifier that
 // receives the heartbeat has an upper bound for the term's end, even if it cannot read the log just then.
-func (r *Keeper) renew(ctx context.Context, over uint64, announce func()) error {
+func (r *Renewer) renew(ctx context.Context, over uint64, announce func()) error {
 	now := time.Now()
 	maps.DeleteFunc(r.sent, func(_ uint64, sent time.Time) bool { return now.Sub(sent) > events.LeaseTerm })
 	r.change(func(s *events.LeaseState) { s.Attempt++ })
@@ -158,7 +158,7 @@ func (r *Keeper) renew(ctx context.Context, over uint64, announce func()) error 
 	go r.publish(ctx, over, &events.LeaseRenewed{
 		Node: r.cfg.Node, Service: r.cfg.Service, Incarnation: r.cfg.Incarnation, Attempt: attempt, At: events.InstantOf(now),
 	})
-	for due := time.After(AskTime); ; {
+	for due := time.After(RequestTimeout); ; {
 		select {
 		case a := <-r.results:
 			if a.err == nil && (a.attempt == attempt || a.sequence > r.state.Stored) {
@@ -184,7 +184,7 @@ type result struct {
 
 // publish waits for as long as the renewal can be of use, concurrently with later attempts: over a busy link every
 // reply is late.
-func (r *Keeper) publish(ctx context.Context, over uint64, f *events.LeaseRenewed) {
+func (r *Renewer) publish(ctx context.Context, over uint64, f *events.LeaseRenewed) {
 	ctx, cancel := context.WithTimeout(ctx, events.LeaseTerm)
 	defer cancel()
 	sequence, err := r.cfg.Bus.PublishOver(ctx, events.StreamPositions, over, f)
@@ -194,7 +194,7 @@ func (r *Keeper) publish(ctx context.Context, over uint64, f *events.LeaseRenewe
 	}
 }
 
-func (r *Keeper) stored(sequence, attempt uint64) {
+func (r *Renewer) stored(sequence, attempt uint64) {
 	r.change(func(s *events.LeaseState) { s.Stored = sequence })
 	if sent, lasts := r.sent[attempt]; lasts {
 		r.lease.Renewed(sent)
@@ -203,8 +203,8 @@ func (r *Keeper) stored(sequence, attempt uint64) {
 
 // catchUp reads why a renewal was refused: most often because of an earlier one whose reply was lost. It returns false
 // if the lease has ended.
-func (r *Keeper) catchUp(ctx context.Context) bool {
-	record, err := Look(ctx, r.cfg.Bus, r.cfg.Node, r.cfg.Service)
+func (r *Renewer) catchUp(ctx context.Context) bool {
+	record, err := Read(ctx, r.cfg.Bus, r.cfg.Node, r.cfg.Service)
 	switch {
 	case err != nil:
 	case record.Supersedes(r.cfg.Incarnation, r.state.Stored):
@@ -216,7 +216,7 @@ func (r *Keeper) catchUp(ctx context.Context) bool {
 }
 
 // GiveBack records in the log that a stopped lease has ended, so that the next incarnation need not wait.
-func (r *Keeper) GiveBack(ctx context.Context) {
+func (r *Renewer) GiveBack(ctx context.Context) {
 	if r == nil {
 		return
 	}
@@ -274,11 +274,11 @@ func (o *otherRoutes) route(node string) string {
 // extendAlone extends the lease if no other server runs. Then no revocation can be stored, and a notifier on another
 // server restarts its wait when that is back. The notifiers on this server have been waiting all along, so they get a
 // heartbeat first.
-func (r *Keeper) extendAlone(ctx context.Context, others *otherRoutes, heartbeat func() (sent bool)) {
+func (r *Renewer) extendAlone(ctx context.Context, others *otherRoutes, heartbeat func() (sent bool)) {
 	if r.cfg.Servers == nil || !r.lease.Good() {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, AskTime)
+	ctx, cancel := context.WithTimeout(ctx, RequestTimeout)
 	defer cancel()
 	from := time.Now()
 	if !r.cfg.Servers.OthersDown(ctx, others.route) {

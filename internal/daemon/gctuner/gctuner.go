@@ -30,8 +30,8 @@ const (
 	liveMin = 4 << 20
 )
 
-// Steady tunes the collector of this process until ctx ends, unless GOGC is set in the environment.
-func Steady(ctx context.Context) {
+// Run tunes the collector of this process until ctx ends, unless GOGC is set in the environment.
+func Run(ctx context.Context) {
 	if os.Getenv("GOGC") == "" {
 		tune(ctx, goal{percent: 100}, debug.SetGCPercent)
 	}

@@ -41,10 +41,10 @@ type Config struct {
 	Bus *bus.Bus
 	Log *slog.Logger
 	// File is the path of the guestbook. Fallback is the path to use if File is not writable.
-	File, Otherwise string
-	Site, Name      string            // the site's UUID and name
-	Node            string            // this node's name
-	Own             map[string]string // public keys of the site's own users, by name
+	File, Fallback string
+	Site, Name     string            // the site's UUID and name
+	Node           string            // this node's name
+	Own            map[string]string // public keys of the site's own users, by name
 }
 
 // Guard maintains the guestbook, and compares it with the site's log.
@@ -54,7 +54,7 @@ type Guard struct {
 	mu    sync.Mutex // guards the fields below
 	file  string
 	book  guestbook
-	users *grants.Guests
+	users *grants.PeerUsers
 	read  uint64 // the last sequence read from POOLS
 	chain [sha256.Size]byte
 	known bool // POOLS was read up to where it ended at the start
@@ -65,10 +65,10 @@ type Guard struct {
 
 // New loads the guestbook.
 func New(cfg Config) (*Guard, error) {
-	g := &Guard{cfg: cfg, file: cfg.File, users: grants.NewGuests(cfg.Name)}
+	g := &Guard{cfg: cfg, file: cfg.File, users: grants.NewPeerUsers(cfg.Name)}
 	var err error
 	if g.book, err = load(g.file); err == nil && g.book.Site == "" {
-		g.book, err = load(cfg.Otherwise)
+		g.book, err = load(cfg.Fallback)
 	}
 	if g.book.Site != cfg.Site {
 		g.book = guestbook{} // it belongs to an earlier site in this folder
@@ -135,10 +135,10 @@ func (g *Guard) onCaughtUp() {
 }
 
 // admitted lists the users that the site currently admits. The caller holds mu.
-func (g *Guard) admitted() []api.Guest {
+func (g *Guard) admitted() []api.Principal {
 	all := g.users.List(events.InstantOf(time.Now()))
 	for _, name := range slices.Sorted(maps.Keys(g.cfg.Own)) {
-		all = append(all, api.Guest{Kind: api.KindOwnUser, Name: name, Key: g.cfg.Own[name]})
+		all = append(all, api.Principal{Kind: api.KindOwnUser, Name: name, Key: g.cfg.Own[name]})
 	}
 	return all
 }
@@ -146,9 +146,9 @@ func (g *Guard) admitted() []api.Guest {
 // changes returns the differences between the guestbook and the admitted users. It omits an own key that is not among
 // the replaced ones: that is a fresh key, such as an operator must create after a restore, and no outsider has it. The
 // caller holds mu.
-func (g *Guard) changes() []api.GuestChange {
-	return slices.DeleteFunc(Compare(g.book.Guests, g.admitted()), func(c api.GuestChange) bool {
-		return c.Kind == api.KindOwnUser && c.Change == api.GuestRekeyed && !slices.Contains(g.book.Replaced, c.Key)
+func (g *Guard) changes() []api.AccessChange {
+	return slices.DeleteFunc(Compare(g.book.Guests, g.admitted()), func(c api.AccessChange) bool {
+		return c.Kind == api.KindOwnUser && c.Change == api.AccessRekeyed && !slices.Contains(g.book.Replaced, c.Key)
 	})
 }
 
@@ -162,9 +162,9 @@ func (g *Guard) write() {
 	}
 	next.Replaced = slices.DeleteFunc(next.Replaced, func(key string) bool { return slices.Contains(slices.Collect(maps.Values(g.cfg.Own)), key) })
 	err := next.store(g.file)
-	if g.file != g.cfg.Otherwise && (errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.EROFS)) {
+	if g.file != g.cfg.Fallback && (errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.EROFS)) {
 		g.cfg.Log.Info("the admitted users are recorded inside the data folder, so a restore of the whole folder is not noticed; name a file outside with --guestbook", "error", err)
-		g.file = g.cfg.Otherwise
+		g.file = g.cfg.Fallback
 		err = next.store(g.file)
 	}
 	if err != nil {
@@ -176,17 +176,17 @@ func (g *Guard) write() {
 
 // Handlers answer the requests to compare and to accept.
 func (g *Guard) Handlers() []rpc.Handler {
-	return []rpc.Handler{g.handler(api.GuestsCompare), g.handler(api.GuestsAccept)}
+	return []rpc.Handler{g.handler(api.AccessCompare), g.handler(api.AccessAccept)}
 }
 
 func (g *Guard) handler(subject string) rpc.Handler {
-	return rpc.OnEach(subject, func(context.Context, api.Nothing) (api.Guests, error) {
+	return rpc.OnEach(subject, func(context.Context, api.Nothing) (api.AccessReport, error) {
 		g.mu.Lock()
 		defer g.mu.Unlock()
-		if subject == api.GuestsAccept && g.known {
+		if subject == api.AccessAccept && g.known {
 			g.write()
 		}
-		reply := api.Guests{Node: g.cfg.Node, Restored: g.restored, Changes: []api.GuestChange{}}
+		reply := api.AccessReport{Node: g.cfg.Node, Restored: g.restored, Changes: []api.AccessChange{}}
 		if reply.Restored {
 			reply.Changes = g.changes()
 		}
@@ -199,9 +199,9 @@ type guestbook struct {
 	Site string `json:"site"` // UUID
 	// Read is the sequence of the last message of POOLS that the file reflects, and Chain a digest of all messages up to
 	// it.
-	Read   uint64      `json:"read"`
-	Chain  string      `json:"chain"`
-	Guests []api.Guest `json:"guests"`
+	Read   uint64          `json:"read"`
+	Chain  string          `json:"chain"`
+	Guests []api.Principal `json:"guests"`
 	// Replaced are the former keys of the site's own users. If one of them is in use again, it came from a backup.
 	Replaced []string `json:"replaced,omitempty"`
 }
@@ -240,31 +240,31 @@ func (b guestbook) store(file string) error {
 }
 
 // identity returns the fields of a user that stay the same when its key is replaced.
-func identity(g api.Guest) [3]string { return [3]string{g.Kind, g.Pool, cmp.Or(g.ID, g.Name)} }
+func identity(g api.Principal) [3]string { return [3]string{g.Kind, g.Pool, cmp.Or(g.ID, g.Name)} }
 
 // Compare returns the differences between two lists of users, sorted by kind, pool and name.
-func Compare(before, now []api.Guest) []api.GuestChange {
-	known := map[[3]string]api.Guest{}
+func Compare(before, now []api.Principal) []api.AccessChange {
+	known := map[[3]string]api.Principal{}
 	for _, g := range before {
 		known[identity(g)] = g
 	}
-	changes := []api.GuestChange{}
+	changes := []api.AccessChange{}
 	for _, g := range now {
 		was, there := known[identity(g)]
 		delete(known, identity(g))
 		switch {
 		case !there:
-			changes = append(changes, newChange(g, api.GuestAdded))
+			changes = append(changes, newChange(g, api.AccessAdded))
 		case was.Key != g.Key:
-			changes = append(changes, newChange(g, api.GuestRekeyed))
+			changes = append(changes, newChange(g, api.AccessRekeyed))
 		}
 	}
 	for _, g := range known {
 		if g.Kind != api.KindToken { // it may have expired since
-			changes = append(changes, newChange(g, api.GuestMissing))
+			changes = append(changes, newChange(g, api.AccessMissing))
 		}
 	}
-	slices.SortFunc(changes, func(a, b api.GuestChange) int {
+	slices.SortFunc(changes, func(a, b api.AccessChange) int {
 		return cmp.Or(cmp.Compare(a.Kind, b.Kind), cmp.Compare(a.Pool, b.Pool), cmp.Compare(a.Name, b.Name), cmp.Compare(a.ID, b.ID))
 	})
 	return changes
@@ -274,7 +274,7 @@ func Compare(before, now []api.Guest) []api.GuestChange {
 const SiteKey = "site"
 
 // newChange returns a change with a hint on how to undo it.
-func newChange(g api.Guest, change string) api.GuestChange {
+func newChange(g api.Principal, change string) api.AccessChange {
 	var do string
 	switch {
 	case g.Kind == api.KindOwnUser && g.Name == SiteKey:
@@ -283,12 +283,12 @@ func newChange(g api.Guest, change string) api.GuestChange {
 		do = "stop the process, delete the file of the key in its data folder, and start it"
 	case g.Kind == api.KindToken:
 		do = "its bearer can join until it expires: then check " + hints.Command("mirror", "peer", "list", g.Pool)
-	case change == api.GuestAdded:
+	case change == api.AccessAdded:
 		do = hints.Command("mirror", "peer", "remove", g.Pool, g.ID)
-	case change == api.GuestRekeyed:
+	case change == api.AccessRekeyed:
 		do = "remove the peer at both sites, and import a new token"
 	default:
 		do = "import a token again, or leave it out"
 	}
-	return api.GuestChange{Guest: g, Change: change, Do: do}
+	return api.AccessChange{Principal: g, Change: change, Do: do}
 }

@@ -32,7 +32,7 @@ func (l log) messages(t *testing.T) []bus.Message {
 func start(t *testing.T, file string, l log, own string) (*Guard, []string) {
 	t.Helper()
 	g, err := New(Config{
-		Log: slog.New(slog.DiscardHandler), File: file, Otherwise: file + ".inside",
+		Log: slog.New(slog.DiscardHandler), File: file, Fallback: file + ".inside",
 		Site: "uuid", Name: "east", Own: map[string]string{"operator": own},
 	})
 	if err != nil {
@@ -88,12 +88,12 @@ func TestARestoredBackupIsNoticed(t *testing.T) {
 }
 
 func TestRemedies(t *testing.T) {
-	for _, c := range Compare([]api.Guest{{Kind: api.KindOwnUser, Name: SiteKey, Key: "K2"}}, []api.Guest{{Kind: api.KindOwnUser, Name: SiteKey, Key: "K1"}}) {
+	for _, c := range Compare([]api.Principal{{Kind: api.KindOwnUser, Name: SiteKey, Key: "K2"}}, []api.Principal{{Kind: api.KindOwnUser, Name: SiteKey, Key: "K1"}}) {
 		if !strings.Contains(c.Do, "import a new token") {
 			t.Errorf("the site's key: %q", c.Do)
 		}
 	}
-	for _, c := range Compare(nil, []api.Guest{{Kind: api.KindPeer, Pool: "vms", Name: "west", ID: "1234"}}) {
+	for _, c := range Compare(nil, []api.Principal{{Kind: api.KindPeer, Pool: "vms", Name: "west", ID: "1234"}}) {
 		if want := "tidemark mirror peer remove vms 1234"; c.Do != want {
 			t.Errorf("a peer that is back: %q, want %q", c.Do, want)
 		}

@@ -15,7 +15,7 @@
 //     whole journal, until it reports again.
 //   - POOLS, DIRECTORIES: the site's identity, its pools and its directories. Each directory gets the role that its
 //     last tag implies, and is mapped above every epoch found anywhere. These two streams are rebuilt only on an
-//     operator's request ([Site]), because it is impossible to know which peers, tokens and settings were lost, or had
+//     operator's request ([PlanRepair]), because it is impossible to know which peers, tokens and settings were lost, or had
 //     been revoked.
 //
 // [PlanRescue] uses the same survey to turn one node of a cluster into a site. rescue.go collects the node's data, and

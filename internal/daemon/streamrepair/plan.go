@@ -33,9 +33,9 @@ type Plan struct {
 // Empty reports whether there is nothing to do.
 func (p *Plan) Empty() bool { return len(p.refills) == 0 && len(p.moveAway) == 0 }
 
-// Site plans the repair of all damaged or missing streams of a site. data is its data folder. It changes nothing. No
+// PlanRepair plans the repair of all damaged or missing streams of a site. data is its data folder. It changes nothing. No
 // server may be running on the folder.
-func Site(ctx context.Context, cfg natsd.Config, data string) (*Plan, error) {
+func PlanRepair(ctx context.Context, cfg natsd.Config, data string) (*Plan, error) {
 	var plan *Plan
 	err := withPrivateServer(cfg, func(b *bus.Bus) error {
 		s, err := takeSurvey(ctx, b, data)
@@ -48,10 +48,10 @@ func Site(ctx context.Context, cfg natsd.Config, data string) (*Plan, error) {
 	return plan, err
 }
 
-// Restless repairs the damaged streams that need no operator's decision; see the package comment. It returns an error
+// RepairAutomatically repairs the damaged streams that need no operator's decision; see the package comment. It returns an error
 // if damaged names any other stream. No server may be running on the folder.
-func Restless(ctx context.Context, cfg natsd.Config, damaged []string) error {
-	if lasting := Lasting(damaged); len(lasting) > 0 {
+func RepairAutomatically(ctx context.Context, cfg natsd.Config, damaged []string) error {
+	if lasting := NeedOperator(damaged); len(lasting) > 0 {
 		return fault.New(fault.Corrupt, "messages of %s cannot be read", joinNames(lasting))
 	}
 	s := &survey{streams: map[string]remnant{}}
@@ -72,12 +72,12 @@ func Restless(ctx context.Context, cfg natsd.Config, damaged []string) error {
 	if err != nil || plan.Empty() {
 		return err
 	}
-	return plan.CarryOut(ctx, cfg)
+	return plan.Execute(ctx, cfg)
 }
 
-// CarryOut replaces the old streams by the new ones, and keeps the old ones. A crash leaves either the old streams, or
+// Execute replaces the old streams by the new ones, and keeps the old ones. A crash leaves either the old streams, or
 // a replacement that the next start completes.
-func (p *Plan) CarryOut(ctx context.Context, cfg natsd.Config) error {
+func (p *Plan) Execute(ctx context.Context, cfg natsd.Config) error {
 	for _, folder := range p.moveAway {
 		if err := os.Rename(folder, folder+movedSuffix+strconv.FormatInt(time.Now().Unix(), 10)); err != nil {
 			return fmt.Errorf("move a copy away: %w", err)
@@ -219,7 +219,7 @@ func (p *Plan) addLost(format string, args ...any) {
 func (s *survey) planAutomatic(p *Plan, directories map[events.DirectoryID]*directory, begin func(*directory) (events.Mark, error), now events.Instant) (*Plan, error) {
 	for _, stream := range events.SiteStreams() {
 		rem := s.streams[stream.Name]
-		if !rem.damaged && !rem.absent || len(Lasting([]string{rem.Name})) > 0 {
+		if !rem.damaged && !rem.absent || len(NeedOperator([]string{rem.Name})) > 0 {
 			continue
 		}
 		var r rebuiltStream

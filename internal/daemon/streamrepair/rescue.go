@@ -32,7 +32,7 @@ type Rescue struct {
 }
 
 // PlanRescue prepares the streams of the new site in a staging store, and leaves the node's own unchanged. The caller
-// must then call [Rescue.CarryOut] or [Rescue.Discard]. No server may be running on the folder.
+// must then call [Rescue.Execute] or [Rescue.Discard]. No server may be running on the folder.
 func PlanRescue(ctx context.Context, cfg natsd.Config, data string) (*Rescue, error) {
 	if _, err := site.Examine(data); err != nil { // an unmounted folder of copies would look empty
 		return nil, err
@@ -41,7 +41,7 @@ func PlanRescue(ctx context.Context, cfg natsd.Config, data string) (*Rescue, er
 	if err != nil {
 		return nil, err
 	}
-	r := &Rescue{Node: store.Node, Kept: store.Aside, Directories: []RescuedDirectory{}, Warnings: []string{}, store: store}
+	r := &Rescue{Node: store.Node, Kept: store.OldStore, Directories: []RescuedDirectory{}, Warnings: []string{}, store: store}
 	for _, stream := range store.Incomplete {
 		r.Warnings = append(r.Warnings, "the last messages of stream "+stream+" cannot be read")
 	}
@@ -57,7 +57,7 @@ func PlanRescue(ctx context.Context, cfg natsd.Config, data string) (*Rescue, er
 // repairDraft rebuilds the site's streams that are damaged, or that this node, in a cluster of more than three, had no
 // replica of.
 func (r *Rescue) repairDraft(ctx context.Context, data string) error {
-	plan, err := Site(ctx, r.store.Draft, data)
+	plan, err := PlanRepair(ctx, r.store.Draft, data)
 	if err != nil || len(plan.refills) == 0 {
 		return err
 	}
@@ -65,7 +65,7 @@ func (r *Rescue) repairDraft(ctx context.Context, data string) error {
 		r.Warnings = append(r.Warnings, "lost: "+lost)
 	}
 	plan.moveAway = nil // the copies stay until the operator has agreed
-	return plan.CarryOut(ctx, r.store.Draft)
+	return plan.Execute(ctx, r.store.Draft)
 }
 
 // prepare decides the outcome for each directory, and publishes it in the draft.
@@ -169,10 +169,10 @@ func (local *localData) scanJournal(ctx context.Context, b *bus.Bus, d *director
 // Discard leaves the node as it was.
 func (r *Rescue) Discard() error { return r.store.Discard() }
 
-// CarryOut turns the folder into that of a site with one node. After a crash it is either that, or still the cluster's
+// Execute turns the folder into that of a site with one node. After a crash it is either that, or still the cluster's
 // node.
-func (r *Rescue) CarryOut(ctx context.Context) error {
-	if err := (&Plan{moveAway: r.moveAway}).CarryOut(ctx, r.store.Draft); err != nil {
+func (r *Rescue) Execute(ctx context.Context) error {
+	if err := (&Plan{moveAway: r.moveAway}).Execute(ctx, r.store.Draft); err != nil {
 		return err
 	}
 	return r.store.Commit(r.LostNodes)

@@ -217,8 +217,8 @@ func hasUnknownCopy(data string, known map[events.DirectoryID]*directory) (bool,
 	}), nil
 }
 
-// Lasting returns those of the streams that are rebuilt only on an operator's request.
-func Lasting(streams []string) []string {
+// NeedOperator returns those of the streams that are rebuilt only on an operator's request.
+func NeedOperator(streams []string) []string {
 	return slices.DeleteFunc(slices.Clone(streams), func(s string) bool {
 		return s != events.StreamPools && s != events.StreamDirectories
 	})

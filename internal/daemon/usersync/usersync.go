@@ -36,10 +36,10 @@ const (
 // retryDelay is the wait after the server has rejected an update.
 const retryDelay = time.Second
 
-// Keep admits the site's own users at once, and then keeps its peer users in step with the log until ctx ends. A failed
+// Run admits the site's own users at once, and then keeps its peer users in step with the log until ctx ends. A failed
 // update is retried; only a failure of the first is returned.
-func Keep(ctx context.Context, b *bus.Bus, server Server, site string, own []grants.User, log *slog.Logger) error {
-	s := &syncer{server: server, own: own, log: log, peerUsers: grants.NewGuests(site), changed: make(chan struct{}, 1)}
+func Run(ctx context.Context, b *bus.Bus, server Server, site string, own []grants.User, log *slog.Logger) error {
+	s := &syncer{server: server, own: own, log: log, peerUsers: grants.NewPeerUsers(site), changed: make(chan struct{}, 1)}
 	if err := server.SetUsers(own); err != nil {
 		return err
 	}
@@ -65,7 +65,7 @@ type syncer struct {
 	synced  bool          // the server has received the peer users at least once, even if there are none
 
 	mu        sync.Mutex
-	peerUsers *grants.Guests
+	peerUsers *grants.PeerUsers
 }
 
 func (s *syncer) evolve(_ uint64, fact events.Fact) error {

@@ -73,7 +73,7 @@ func TestKeep(t *testing.T) {
 	say(&events.PeerAdded{Pool: "vms", Peer: "w", Key: peer, Direction: events.ReceiveAndSend})
 	d := &door{}
 	own := []grants.User{grants.Operator("east").User(operator)}
-	sitetest.Run(t, func(ctx context.Context) error { return usersync.Keep(ctx, at.Bus, d, "east", own, at.Log) })
+	sitetest.Run(t, func(ctx context.Context) error { return usersync.Run(ctx, at.Bus, d, "east", own, at.Log) })
 	self, west, token := "operator "+operator, "peer of pool vms "+peer, "token of pool vms "+bearer
 	sitetest.Eventually(t, "the peer is let in", d.has(self, west))
 

@@ -1,4 +1,4 @@
-// Package faultlink is a TCP proxy that injects network faults in tests. A [Link] can be slow ([Link.Become]), and it
+// Package faultlink is a TCP proxy that injects network faults in tests. A [Link] can be slow ([Link.SetSpeed]), and it
 // can fail in three ways:
 //
 //	                  open connections                  new connections
@@ -9,7 +9,7 @@
 // Otherwise bytes keep their order and none is lost. The link counts the bytes in each direction, so that a test can
 // compute which share of them was useful.
 //
-//	link, err := faultlink.Listen("127.0.0.1:4222", faultlink.Line{Rate: 2 * faultlink.Mbit, RoundTrip: time.Second})
+//	link, err := faultlink.Listen("127.0.0.1:4222", faultlink.Speed{Rate: 2 * faultlink.Mbit, RoundTrip: time.Second})
 //	...
 //	nats.Connect(link.URL())
 //

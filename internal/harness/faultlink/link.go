@@ -19,8 +19,8 @@ const (
 // queueDelay is the longest that a packet waits in a router's queue, as in a home router.
 const queueDelay = 250 * time.Millisecond
 
-// Line is the rate and the latency of a link. The zero value is as fast as loopback.
-type Line struct {
+// Speed is the rate and the latency of a link. The zero value is as fast as loopback.
+type Speed struct {
 	Rate      int           // bytes per second in each direction; zero: no limit
 	RoundTrip time.Duration // when nothing is queued
 }
@@ -57,7 +57,7 @@ type Link struct {
 	listener           net.Listener
 	dialer             net.Dialer
 	toTarget, toClient direction
-	speed              atomic.Pointer[Line]
+	speed              atomic.Pointer[Speed]
 	closed             chan struct{}
 	serving            sync.WaitGroup
 
@@ -94,15 +94,15 @@ type packet struct {
 }
 
 // Listen opens a link with a router to a target, HOST:PORT. Each connection has a window of 1 MiB.
-func Listen(target string, speed Line) (*Link, error) {
+func Listen(target string, speed Speed) (*Link, error) {
 	return ListenWith(Config{Target: target, PacketBytes: 4 << 10, WindowPackets: 256, Router: true}, speed)
 }
 
 // ListenWith opens a link with any configuration.
-func ListenWith(config Config, speed Line) (*Link, error) {
+func ListenWith(config Config, speed Speed) (*Link, error) {
 	l := &Link{config: config, closed: make(chan struct{}), conns: map[*connection]bool{}}
 	l.changed.L, l.toTarget.unlimited = &l.mu, config.FastToTarget
-	l.Become(speed)
+	l.SetSpeed(speed)
 	if config.Router {
 		l.dialer.Control = shrinkBuffers
 	}
@@ -122,8 +122,8 @@ func (l *Link) Addr() string { return l.listener.Addr().String() }
 // URL returns the same address for a NATS client.
 func (l *Link) URL() string { return "nats://" + l.Addr() }
 
-// Become sets the rate and the latency for all later packets.
-func (l *Link) Become(speed Line) { l.speed.Store(&speed) }
+// SetSpeed sets the rate and the latency for all later packets.
+func (l *Link) SetSpeed(speed Speed) { l.speed.Store(&speed) }
 
 // Carried returns the bytes that have entered the link so far, in each direction.
 func (l *Link) Carried() (toTarget, toClient int64) {

@@ -13,13 +13,13 @@ import (
 )
 
 // echo returns a link with a router to an echo server.
-func echo(t *testing.T, speed Line) *Link {
+func echo(t *testing.T, speed Speed) *Link {
 	t.Helper()
 	return echoBy(t, func(target string) (*Link, error) { return Listen(target, speed) })
 }
 
 // echoWith returns a link with any configuration to an echo server.
-func echoWith(t *testing.T, config Config, speed Line) *Link {
+func echoWith(t *testing.T, config Config, speed Speed) *Link {
 	t.Helper()
 	return echoBy(t, func(target string) (*Link, error) {
 		config.Target, config.PacketBytes, config.WindowPackets = target, 16<<10, 1
@@ -72,7 +72,7 @@ func dial(t *testing.T, link *Link) net.Conn {
 func TestConnectionsShareTheRate(t *testing.T) {
 	t.Parallel()
 	const connections, each = 4, 32 << 10
-	speed := Line{Rate: 2 * Mbit}
+	speed := Speed{Rate: 2 * Mbit}
 	link := echo(t, speed)
 	began := time.Now()
 	var all sync.WaitGroup
@@ -104,7 +104,7 @@ func TestConnectionsShareTheRate(t *testing.T) {
 // TestRoundTrip: an answer takes one, the first one too.
 func TestRoundTrip(t *testing.T) {
 	t.Parallel()
-	speed := Line{RoundTrip: 100 * time.Millisecond}
+	speed := Speed{RoundTrip: 100 * time.Millisecond}
 	conn := dial(t, echo(t, speed))
 	for range 2 {
 		began := time.Now()
@@ -124,7 +124,7 @@ func TestRoundTrip(t *testing.T) {
 func TestSenderIsHeldBack(t *testing.T) {
 	t.Parallel()
 	const most = 1 << 20 // of kernel, queue and line together
-	conn := dial(t, echo(t, Line{Rate: 256 * Kbit}))
+	conn := dial(t, echo(t, Speed{Rate: 256 * Kbit}))
 	if err := conn.SetWriteDeadline(time.Now().Add(time.Second)); err != nil {
 		t.Fatal(err)
 	}
@@ -143,7 +143,7 @@ func TestEndTravels(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer func() { _ = server.Close() }()
-	link, err := Listen(server.Addr().String(), Line{Rate: Mbit, RoundTrip: 20 * time.Millisecond})
+	link, err := Listen(server.Addr().String(), Speed{Rate: Mbit, RoundTrip: 20 * time.Millisecond})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -203,7 +203,7 @@ func TestFaults(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
-			link := echoWith(t, Config{}, Line{})
+			link := echoWith(t, Config{}, Speed{})
 			old := dial(t, link)
 			expect(t, old, "x", "echo", "before the fault")
 			c.fail(link)
@@ -223,7 +223,7 @@ func TestFaults(t *testing.T) {
 
 func TestRejectClosesTheConnection(t *testing.T) {
 	t.Parallel()
-	conn := dial(t, echoWith(t, Config{Reject: func(packet []byte) bool { return string(packet) == "!" }}, Line{}))
+	conn := dial(t, echoWith(t, Config{Reject: func(packet []byte) bool { return string(packet) == "!" }}, Speed{}))
 	expect(t, conn, "x", "echo", "an accepted packet")
 	expect(t, conn, "!", "closed", "a rejected packet")
 }
@@ -231,12 +231,12 @@ func TestRejectClosesTheConnection(t *testing.T) {
 // TestRateWithoutRouter: a slow connection does not delay another one, and FastToTarget limits only the way back.
 func TestRateWithoutRouter(t *testing.T) {
 	t.Parallel()
-	link := echoWith(t, Config{FastToTarget: true}, Line{Rate: 1})
+	link := echoWith(t, Config{FastToTarget: true}, Speed{Rate: 1})
 	slow := dial(t, link)
 	expect(t, slow, strings.Repeat("x", 1000), "silent", "1000 bytes at 1 byte per second")
 	for _, back := link.Carried(); back == 0; _, back = link.Carried() {
 		runtime.Gosched() // until the echo has entered the link
 	}
-	link.Become(Line{})
+	link.SetSpeed(Speed{})
 	expect(t, dial(t, link), "x", "echo", "another connection")
 }

@@ -22,13 +22,13 @@ type Stored struct {
 	Fact     events.Fact
 }
 
-// DemandOneHolder reads a site's control streams, and fails the test if a seat could have had two hosts at a time; see
+// RequireSingleHost reads a site's control streams, and fails the test if a seat could have had two hosts at a time; see
 // [FencingViolations]. Call it at the end of each test that moves a directory.
-func DemandOneHolder(t testing.TB, nc *nats.Conn) {
+func RequireSingleHost(t testing.TB, nc *nats.Conn) {
 	t.Helper()
 	var facts []Stored
 	Eventually(t, "the control streams can be read", func() bool {
-		ctx, cancel := context.WithTimeout(context.Background(), Patience/8) // in a cluster a request can be lost
+		ctx, cancel := context.WithTimeout(context.Background(), WaitTimeout/8) // in a cluster a request can be lost
 		defer cancel()
 		var err error
 		if facts, err = readStored(ctx, nc, events.StreamInstances, events.StreamPositions, events.StreamDirectories, events.StreamNotifications); err != nil {

@@ -21,7 +21,7 @@ func NewLink(t testing.TB, to string) *Link {
 	if err != nil {
 		t.Fatal(err)
 	}
-	link, err := faultlink.ListenWith(faultlink.Config{Target: u.Host, PacketBytes: 16 << 10, WindowPackets: 64}, faultlink.Line{})
+	link, err := faultlink.ListenWith(faultlink.Config{Target: u.Host, PacketBytes: 16 << 10, WindowPackets: 64}, faultlink.Speed{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -31,7 +31,7 @@ func NewLink(t testing.TB, to string) *Link {
 
 // Slow sets the one-way delay, and the bytes per second of each connection; zero is no limit.
 func (l *Link) Slow(delay time.Duration, rate int) {
-	l.Become(faultlink.Line{Rate: rate, RoundTrip: 2 * delay})
+	l.SetSpeed(faultlink.Speed{Rate: rate, RoundTrip: 2 * delay})
 }
 
 // Received returns how many bytes the site has sent into the link.

@@ -43,9 +43,9 @@ func Missing(t testing.TB, what string) {
 }
 
 const (
-	// Patience is the timeout for something that must happen. It expires only if there is a defect, so it is long enough
+	// WaitTimeout is the timeout for something that must happen. It expires only if there is a defect, so it is long enough
 	// for a busy machine.
-	Patience = 2 * time.Minute
+	WaitTimeout = 2 * time.Minute
 	// NumbersVariable requests measurements. Time limits then apply without any allowance.
 	NumbersVariable = "TIDEMARK_NUMBERS"
 	// RaceVariable holds the settings of the race detector.
@@ -68,10 +68,10 @@ func Rounds[N ~int | ~uint64](n N) N {
 	return (n + roundsDivisor - 1) / roundsDivisor
 }
 
-// SideBySide runs that many parallel tests for each processor, unless -parallel is set: tests of sites wait for links,
+// SetParallelism runs that many parallel tests for each processor, unless -parallel is set: tests of sites wait for links,
 // disks and retries far more than they compute. Under the race detector, where they compute more, it runs half as many.
 // TestMain calls it.
-func SideBySide(perProcessor int) error {
+func SetParallelism(perProcessor int) error {
 	flag.Parse()
 	parallel := flag.Lookup("test.parallel")
 	if parallel.Value.String() != parallel.DefValue {
@@ -83,9 +83,9 @@ func SideBySide(perProcessor int) error {
 	return parallel.Value.Set(strconv.Itoa(perProcessor * runtime.GOMAXPROCS(0)))
 }
 
-// EndAtOnce makes the programs that tests start exit as soon as they are done. Under the race detector each would first
+// DisableRaceExitDelay makes the programs that tests start exit as soon as they are done. Under the race detector each would first
 // sleep for a second, to catch goroutines that still run. TestMain calls it.
-func EndAtOnce() error {
+func DisableRaceExitDelay() error {
 	if !RaceDetector {
 		return nil
 	}

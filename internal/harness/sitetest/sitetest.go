@@ -2,7 +2,7 @@
 // server on disk, its streams, a node), a link that fails on demand, waits with a deadline, and a check that no seat
 // ever had two hosts at a time.
 //
-// Nothing here sleeps. A test waits for an observable condition, for at most [Patience]. [Within] and [Prompt] check
+// Nothing here sleeps. A test waits for an observable condition, for at most [WaitTimeout]. [Within] and [Prompt] check
 // durations, and allow for a busy machine.
 package sitetest
 
@@ -37,7 +37,7 @@ func Start(t testing.TB, name string) *Site {
 // StartIn starts a site in a folder, which may hold one already.
 func StartIn(t testing.TB, name, dir string) *Site {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), Patience)
+	ctx, cancel := context.WithTimeout(context.Background(), WaitTimeout)
 	defer cancel()
 	log := slog.New(slog.NewTextHandler(testWriter{t}, &slog.HandlerOptions{Level: slog.LevelInfo}))
 	server, err := natsd.Start(ctx, natsd.Config{
@@ -92,10 +92,10 @@ func Run(t testing.TB, run func(context.Context) error) (stop func()) {
 	return stop
 }
 
-// Eventually waits until ok returns true, and fails the test after [Patience].
+// Eventually waits until ok returns true, and fails the test after [WaitTimeout].
 func Eventually(t testing.TB, what string, ok func() bool) {
 	t.Helper()
-	deadline := time.Now().Add(Patience)
+	deadline := time.Now().Add(WaitTimeout)
 	tick := time.NewTicker(5 * time.Millisecond)
 	defer tick.Stop()
 	for !ok() {

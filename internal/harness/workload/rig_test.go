@@ -106,7 +106,7 @@ func TestContinue(t *testing.T) {
 	for i, image := range kept {
 		v.Observe(i, 0, image)
 	}
-	if err := v.Verdict().Prefix(); err != nil {
+	if err := v.Result().Prefix(); err != nil {
 		t.Fatal(err)
 	}
 	h.load.Continue(v)
@@ -137,10 +137,10 @@ func TestForcedUnitAccess(t *testing.T) {
 	load.AcknowledgeSafe(two, 0)
 	three, _ := load.Begin(0)
 	load.Acknowledge(three, 0)
-	verify := func() workload.Verdict {
+	verify := func() workload.Result {
 		v := load.Verify()
 		v.Observe(0, 0, image)
-		return v.Verdict()
+		return v.Result()
 	}
 	if v := verify(); v.Durable() == nil || v.MissingFlushed != 2 || v.Missing != 3 {
 		t.Errorf("nothing is there: %+v", v)

@@ -86,8 +86,8 @@ func (v *Verifier) known(id blockID, image int, block uint64) bool {
 	return !w.Zeroes && w.Image == image && block >= w.First && block-w.First < uint64(w.Blocks)
 }
 
-// Verdict is the result of verifying all images together.
-type Verdict struct {
+// Result is the result of verifying all images together.
+type Result struct {
 	// Faults describes the first few reasons why the content is not a prefix of the writes, at one position over all
 	// images.
 	Faults     []string
@@ -100,17 +100,17 @@ type Verdict struct {
 	// of zeroes, which may be present without being visible.
 	Missing, MissingData int
 	MissingBytes         int64
-	// MissingTime is from the acknowledgement of the oldest missing write to the last
+	// MissingSpan is from the acknowledgement of the oldest missing write to the last
 	// acknowledgement of all.
-	MissingTime time.Duration
+	MissingSpan time.Duration
 	// MissingFlushed counts the missing writes that a flush had covered.
 	MissingFlushed int
 	// FirstMissing describes one of the missing writes.
 	FirstMissing string
 }
 
-// Verdict verifies the observed content.
-func (v *Verifier) Verdict() Verdict {
+// Result verifies the observed content.
+func (v *Verifier) Result() Result {
 	v.requireAllObserved()
 	all := v.explain(func(r record) bool { return r.acknowledged != 0 })
 	best := all
@@ -131,7 +131,7 @@ func (v *Verifier) Verdict() Verdict {
 // Between verifies the content as a snapshot that was requested and answered at two ticks ([Workload.Tick]). It must
 // contain every write acknowledged before begun, and none submitted after ended. ended is [math.MaxUint64] if the
 // request was never answered.
-func (v *Verifier) Between(begun, ended uint64) Verdict {
+func (v *Verifier) Between(begun, ended uint64) Result {
 	v.requireAllObserved()
 	least := v.explain(func(r record) bool { return r.acknowledged != 0 && r.acknowledged < begun })
 	for i, r := range v.log {
@@ -151,8 +151,8 @@ func (v *Verifier) flushed(r record) bool {
 }
 
 // count counts the writes that an explanation includes and lacks.
-func (v *Verifier) count(e explanation) Verdict {
-	out := Verdict{Submitted: len(v.log)}
+func (v *Verifier) count(e explanation) Result {
+	out := Result{Submitted: len(v.log)}
 	var lastAt time.Duration
 	missingAt := time.Duration(math.MaxInt64)
 	for i, r := range v.log {
@@ -176,7 +176,7 @@ func (v *Verifier) count(e explanation) Verdict {
 		}
 	}
 	if out.Missing > 0 {
-		out.MissingTime = lastAt - missingAt
+		out.MissingSpan = lastAt - missingAt
 	}
 	return out
 }
@@ -194,7 +194,7 @@ func (v *Verifier) requireAllObserved() {
 
 // Prefix returns nil if the content is a prefix of what was written, at one position
 // over all images.
-func (v Verdict) Prefix() error {
+func (v Result) Prefix() error {
 	if v.FaultCount == 0 {
 		return nil
 	}
@@ -206,7 +206,7 @@ func (v Verdict) Prefix() error {
 }
 
 // Complete returns nil if the content is a prefix that holds every acknowledged write.
-func (v Verdict) Complete() error {
+func (v Result) Complete() error {
 	if err := v.Prefix(); err != nil {
 		return err
 	}
@@ -218,7 +218,7 @@ func (v Verdict) Complete() error {
 
 // Durable returns nil if the content is a prefix that holds every write that was
 // flushed.
-func (v Verdict) Durable() error {
+func (v Result) Durable() error {
 	if err := v.Prefix(); err != nil {
 		return err
 	}

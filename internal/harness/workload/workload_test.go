@@ -91,14 +91,14 @@ func (h *history) contents(cut int, skip func(workload.Write) bool) [][]byte {
 	return images
 }
 
-func (h *history) verify(images [][]byte) workload.Verdict {
+func (h *history) verify(images [][]byte) workload.Result {
 	v := h.load.Verify()
 	for i, image := range images {
 		half := uint64(len(image) / 2)
 		v.Observe(i, half, image[half:])
 		v.Observe(i, 0, image[:half])
 	}
-	return v.Verdict()
+	return v.Result()
 }
 
 func TestEveryPrefixOfTheLogPasses(t *testing.T) {
@@ -171,7 +171,7 @@ func settled() (*history, int) {
 	return h, len(h.log) / 2
 }
 
-func mustFail(t *testing.T, v workload.Verdict, want string) {
+func mustFail(t *testing.T, v workload.Result, want string) {
 	t.Helper()
 	err := v.Prefix()
 	if err == nil || !strings.Contains(err.Error(), want) {
@@ -249,7 +249,7 @@ func TestLostAcknowledgedWrites(t *testing.T) {
 	if err := v.Prefix(); err != nil {
 		t.Fatalf("a prefix: %v", err)
 	}
-	if v.Complete() == nil || v.Missing == 0 || v.MissingBytes < int64(v.Missing)*workload.BlockSize || v.MissingTime <= 0 {
+	if v.Complete() == nil || v.Missing == 0 || v.MissingBytes < int64(v.Missing)*workload.BlockSize || v.MissingSpan <= 0 {
 		t.Errorf("half of the writes are lost, the verdict says %+v", v)
 	}
 	if v.MissingFlushed != 0 {
@@ -265,7 +265,7 @@ func TestContentThatWasNotLookedAt(t *testing.T) {
 	h, cut := settled()
 	v := h.load.Verify()
 	v.Observe(0, 0, h.contents(cut, nil)[0])
-	mustFail(t, v.Verdict(), "not looked at")
+	mustFail(t, v.Result(), "not looked at")
 }
 
 func TestWritesInFlightNeverOverlap(t *testing.T) {
@@ -322,13 +322,13 @@ func TestFork(t *testing.T) {
 	apart := h.load.Fork(observe(h.load, here))
 	both := func(when string) {
 		t.Helper()
-		if err := observe(h.load, here).Verdict().Complete(); err != nil {
+		if err := observe(h.load, here).Result().Complete(); err != nil {
 			t.Errorf("%s, what goes on from the prefix: %v", when, err)
 		}
-		if err := observe(apart, there).Verdict().Complete(); err != nil {
+		if err := observe(apart, there).Result().Complete(); err != nil {
 			t.Errorf("%s, what goes on from everything: %v", when, err)
 		}
-		mustFail(t, observe(h.load, there).Verdict(), "foreign")
+		mustFail(t, observe(h.load, there).Result(), "foreign")
 	}
 	both("parted")
 	for range 50 {
@@ -336,14 +336,14 @@ func TestFork(t *testing.T) {
 		write(t, apart, there)
 	}
 	both("written to")
-	mustFail(t, observe(apart, here).Verdict(), "foreign")
+	mustFail(t, observe(apart, here).Result(), "foreign")
 	// What was cut off stays cut off: one lost block that comes back is found.
 	changed := bytes.Clone(here[0])
 	for at := 0; at < len(changed); at += workload.BlockSize {
 		old := h.contents(len(h.log), nil)[0][at : at+workload.BlockSize]
 		if !bytes.Equal(old, here[0][at:at+workload.BlockSize]) {
 			copy(changed[at:], old)
-			mustFail(t, observe(h.load, [][]byte{changed, here[1]}).Verdict(), "")
+			mustFail(t, observe(h.load, [][]byte{changed, here[1]}).Result(), "")
 			return
 		}
 	}

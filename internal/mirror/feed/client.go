@@ -97,7 +97,7 @@ func (c *Client) Close() {
 }
 
 // Open requests a feed. send sends the request to the directory's host; the caller sets only the fields that name the
-// follower and what it wants. A relation other than [api.FeedGoesOn] comes without a feed.
+// follower and what it wants. A relation other than [api.FeedContinues] comes without a feed.
 func (c *Client) Open(ctx context.Context, r api.FeedRequest, part Part,
 	send func(context.Context, api.FeedRequest) (api.FeedReply, error),
 ) (*Feed, api.FeedReply, error) {
@@ -116,7 +116,7 @@ func (c *Client) Open(ctx context.Context, r api.FeedRequest, part Part,
 	r.To, r.Feed, r.Window = c.sub.Subject, f.id, c.window.Left()
 	r.Sequence, r.Offset = part.Sequence, uint32(len(part.Data))
 	reply, err := send(ctx, r)
-	if err == nil && reply.Relation == api.FeedGoesOn {
+	if err == nil && reply.Relation == api.FeedContinues {
 		c.mu.Lock()
 		f.source = c.source(reply.Pace)
 		c.mu.Unlock()
@@ -292,7 +292,7 @@ func (c *Client) keepAlive() {
 		}
 		var all []*sourceState
 		var silent []string
-		delivered := c.window.Came()
+		delivered := c.window.DeliveredUntil()
 		c.mu.Lock()
 		for _, in := range c.sources {
 			if time.Since(in.lastSeen) > 2*heartbeatInterval {

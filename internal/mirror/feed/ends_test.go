@@ -27,7 +27,7 @@ func TestFeedsEndWithTheirHolder(t *testing.T) {
 	j.demand(journal, 0)
 	j.write([]byte("last"))
 	j.Journal.Close()
-	s.server.LetGo(j.log.Name())
+	s.server.Release(j.log.Name())
 	j.demandOne(journal, 1)
 	_, err = journal.Next(within(t))
 	if fault.CodeOf(err) != fault.NotReady {
@@ -101,12 +101,12 @@ func TestLostFrame(t *testing.T) {
 	if m, err := f.Next(within(t)); !errors.Is(err, ErrLost) {
 		t.Errorf("message %d, %v; want %v", m.Sequence, err, ErrLost)
 	}
-	if heard := f.Heard(); heard.IsZero() {
+	if heard := f.LastSeen(); heard.IsZero() {
 		t.Error("it is forgotten when the source was heard")
 	}
 	f.Close()
 	sitetest.Eventually(t, "nobody is fed any more", func() bool { return !j.Followed() })
-	if j.Heard("west.node").IsZero() {
+	if j.LastSeen("west.node").IsZero() {
 		t.Error("it is forgotten when the follower was heard")
 	}
 }
@@ -181,8 +181,8 @@ func TestEmptyJournalSaysWhereItsReplicaStands(t *testing.T) {
 	defer j.Close()
 	applied := events.Mark{Position: events.At(1<<8, 3)}
 	for mark, end := range map[events.Mark]events.Mark{applied: {}, {Position: events.At(2<<8, 0)}: applied} {
-		reply := api.FeedReply{Relation: api.FeedGoesOn}
-		if err := j.find(t.Context(), mark, applied, &reply); err != nil || reply.Relation != api.FeedGoesOn || reply.End != end {
+		reply := api.FeedReply{Relation: api.FeedContinues}
+		if err := j.find(t.Context(), mark, applied, &reply); err != nil || reply.Relation != api.FeedContinues || reply.End != end {
 			t.Errorf("a follower at %v is told %+v, %v", mark.Position, reply, err)
 		}
 	}

@@ -151,7 +151,7 @@ func (f *Feed) signal() {
 }
 
 // SetBufferLimit bounds how many bytes of the journal may be buffered.
-func (f *Feed) SetRoom(bytes int) {
+func (f *Feed) SetBufferLimit(bytes int) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.bufferLimit = min(max(bytes, 1), bufferMax)
@@ -217,11 +217,11 @@ func (f *Feed) wait(ctx context.Context) error {
 }
 
 // LastSeen returns when the source was last seen. Up to then the directory has had no changes but those received.
-func (f *Feed) Heard() time.Time { return f.client.lastSeen(f) }
+func (f *Feed) LastSeen() time.Time { return f.client.lastSeen(f) }
 
 // NotifyWhenQuiet has s notified every second while the source misses its heartbeats, so that the caller need not poll
 // [Feed.LastSeen].
-func (f *Feed) StirWhenQuiet(s *wait.Signal) {
+func (f *Feed) NotifyWhenQuiet(s *wait.Signal) {
 	f.client.mu.Lock()
 	defer f.client.mu.Unlock()
 	f.quiet = s

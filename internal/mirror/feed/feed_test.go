@@ -111,7 +111,7 @@ func (j *journal) mustFollow(c *Client, mark events.Mark, begun Part) *Feed {
 
 func within(t *testing.T) context.Context {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), sitetest.Patience)
+	ctx, cancel := context.WithTimeout(t.Context(), sitetest.WaitTimeout)
 	t.Cleanup(cancel)
 	return ctx
 }
@@ -149,7 +149,7 @@ func TestFeedCarriesEveryByte(t *testing.T) {
 	t.Parallel()
 	s := newSource(t)
 	for name, content := range map[string]func(int) []byte{"noise": noise, "text": text} {
-		line, err := faultlink.Listen(strings.TrimPrefix(s.site.Server.URL(), "nats://"), faultlink.Line{})
+		line, err := faultlink.Listen(strings.TrimPrefix(s.site.Server.URL(), "nats://"), faultlink.Speed{})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -177,13 +177,13 @@ func TestFeedGoesOnInsideAMessage(t *testing.T) {
 	s := newSource(t)
 	j := s.journal("cut")
 	j.write(noise(256 << 10))
-	line, err := faultlink.Listen(strings.TrimPrefix(s.site.Server.URL(), "nats://"), faultlink.Line{})
+	line, err := faultlink.Listen(strings.TrimPrefix(s.site.Server.URL(), "nats://"), faultlink.Speed{})
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(line.Close)
 	first := client(t, line.URL(), NewWindow())
-	line.Become(faultlink.Line{Rate: 64 << 10})
+	line.SetSpeed(faultlink.Speed{Rate: 64 << 10})
 	f := j.mustFollow(first, events.Mark{}, Part{})
 	j.demandOne(f, 0)
 	begun := func() Part {
@@ -197,7 +197,7 @@ func TestFeedGoesOnInsideAMessage(t *testing.T) {
 	if part.Sequence != 2 || !bytes.Equal(part.Data, j.written[1][:len(part.Data)]) {
 		t.Fatalf("%d bytes of message %d are kept, which are others", len(part.Data), part.Sequence)
 	}
-	line.Become(faultlink.Line{})
+	line.SetSpeed(faultlink.Speed{})
 	message, err := events.DecodeJournal(j.written[0])
 	if err != nil {
 		t.Fatal(err)
@@ -239,7 +239,7 @@ func TestSlowDirectoryHoldsNoOther(t *testing.T) {
 	c := client(t, s.site.Server.URL(), NewWindow())
 	slow := s.journal("slow")
 	still := slow.mustFollow(c, events.Mark{}, Part{})
-	still.SetRoom(1 << 20)
+	still.SetBufferLimit(1 << 20)
 	for range 16 {
 		slow.write(noise(256 << 10))
 	}
@@ -329,12 +329,12 @@ func TestFeedRelations(t *testing.T) {
 		mark events.Mark
 		want api.FeedRelation
 	}{
-		{j.mark, api.FeedGoesOn},
-		{other.mark, api.FeedParted},
+		{j.mark, api.FeedContinues},
+		{other.mark, api.FeedDiverged},
 		{events.Mark{Position: j.mark.Position + 5, Chain: 7}, api.FeedShorter},
 	} {
 		f, reply, err := j.follow(c, test.mark, Part{})
-		if err != nil || reply.Relation != test.want || (f != nil) != (test.want == api.FeedGoesOn) {
+		if err != nil || reply.Relation != test.want || (f != nil) != (test.want == api.FeedContinues) {
 			t.Errorf("from %v: %+v, %v; want %s", test.mark, reply, err, test.want)
 		}
 		if test.want == api.FeedShorter && reply.End != before {
@@ -354,7 +354,7 @@ func TestLinkBecomesSlow(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
 	s := newSource(t)
-	line, err := faultlink.Listen(strings.TrimPrefix(s.site.Server.URL(), "nats://"), faultlink.Line{Rate: 50 * faultlink.Mbit})
+	line, err := faultlink.Listen(strings.TrimPrefix(s.site.Server.URL(), "nats://"), faultlink.Speed{Rate: 50 * faultlink.Mbit})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -367,7 +367,7 @@ func TestLinkBecomesSlow(t *testing.T) {
 	j := s.journal("slower")
 	f := j.mustFollow(client(t, line.URL(), window), events.Mark{}, Part{})
 	j.demand(f, 0)
-	line.Become(faultlink.Line{Rate: 500 * faultlink.Kbit})
+	line.SetSpeed(faultlink.Speed{Rate: 500 * faultlink.Kbit})
 	for range 2 {
 		j.write(noise(250 << 10))
 	}

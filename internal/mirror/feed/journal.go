@@ -114,10 +114,10 @@ func (j *Journal) Start(ctx context.Context, r api.FeedRequest, applied events.M
 	if err := j.admit(r.Site); err != nil {
 		return api.FeedReply{}, err
 	}
-	reply := api.FeedReply{Relation: api.FeedGoesOn}
+	reply := api.FeedReply{Relation: api.FeedContinues}
 	reply.Made, _ = j.log.Opened()
 	if r.Journal {
-		if err := j.find(ctx, r.Mark, applied, &reply); err != nil || reply.Relation != api.FeedGoesOn {
+		if err := j.find(ctx, r.Mark, applied, &reply); err != nil || reply.Relation != api.FeedContinues {
 			return reply, err
 		}
 	}
@@ -173,7 +173,7 @@ func (j *Journal) find(ctx context.Context, mark, applied events.Mark, reply *ap
 		reply.End = message.Ends()
 		return nil
 	case errors.Is(err, applier.ErrDiverged):
-		reply.Relation = api.FeedParted
+		reply.Relation = api.FeedDiverged
 		return nil
 	case errors.Is(err, applier.ErrTrimmed):
 		reply.Relation = api.FeedTrimmed
@@ -227,7 +227,7 @@ func (j *Journal) Feeds(client string) bool {
 }
 
 // LastSeen returns when a client was last seen; zero if it had no feed recently.
-func (j *Journal) Heard(client string) (seen time.Time) {
+func (j *Journal) LastSeen(client string) (seen time.Time) {
 	j.mu.Lock()
 	feeds, seen := slices.Collect(maps.Keys(j.feeds)), j.departed[client]
 	j.mu.Unlock()
@@ -322,7 +322,7 @@ func errClosed() *fault.Error {
 
 // Release reports that the directory of a closed journal may now belong to another process, which appends more. A
 // follower must then no longer consider itself caught up, so its feed ends as soon as it has everything.
-func (s *Server) LetGo(stream string) {
+func (s *Server) Release(stream string) {
 	s.mu.Lock()
 	j := s.journals[stream]
 	s.mu.Unlock()

@@ -150,7 +150,7 @@ func (w *Window) Trip() time.Duration {
 }
 
 // DeliveredUntil returns a time before which all that was sent over the link has arrived; zero: none is known.
-func (w *Window) Came() time.Time {
+func (w *Window) DeliveredUntil() time.Time {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.deliveredUntil

@@ -79,7 +79,7 @@ func dial(ctx context.Context, to address) (*Wire, error) {
 		case won := <-attempts.won:
 			return won, nil
 		case err := <-attempts.failed:
-			if failure = peers.Telling(failure, err); attempts.started < len(to.urls) {
+			if failure = peers.MoreInformative(failure, err); attempts.started < len(to.urls) {
 				attempts.begin()
 			} else if underway--; underway == 0 { // all were refused: the caller waits before it retries
 				return nil, peers.Refused(failure, "the key of this site")
@@ -129,7 +129,7 @@ func connect(ctx context.Context, to address, url string) (*Wire, error) {
 	ended, end := context.WithCancel(context.Background())
 	d := &dialer{ctx: ctx, traffic: newTraffic()}
 	b, err := bus.Connect(bus.Config{
-		Name: to.name, URL: url, Log: to.log, PullBytes: pullBytes, Guest: to.peerUser,
+		Name: to.name, URL: url, Log: to.log, PullBytes: pullBytes, PeerUser: to.peerUser,
 		Options: slices.Concat(to.options, []nats.Option{
 			nats.NoReconnect(), nats.Timeout(dialTimeout), d.install,
 			nats.PingInterval(time.Hour), // the link sends its own probes

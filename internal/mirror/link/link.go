@@ -85,7 +85,7 @@ type slotKey struct{}
 
 // AcquireSlot waits for a slot for one request, or for several that are sent one after the other with the returned
 // context; done releases it. Only ctx ends the wait: a request's timeout starts when it has its slot.
-func (k *Link) Ask(ctx context.Context) (slot context.Context, done func(), err error) {
+func (k *Link) AcquireSlot(ctx context.Context) (slot context.Context, done func(), err error) {
 	if ctx.Value(slotKey{}) == k {
 		return ctx, func() {}, nil
 	}

@@ -19,7 +19,7 @@ func TestLinkWithoutWaiters(t *testing.T) {
 	sitetest.Long(t)
 	t.Parallel()
 	site := sitetest.Start(t, "east")
-	line, err := faultlink.Listen(strings.TrimPrefix(site.Server.URL(), "nats://"), faultlink.Line{RoundTrip: 200 * time.Millisecond})
+	line, err := faultlink.Listen(strings.TrimPrefix(site.Server.URL(), "nats://"), faultlink.Speed{RoundTrip: 200 * time.Millisecond})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -42,7 +42,7 @@ func TestUnansweredQuestions(t *testing.T) {
 		k := Over(nil, nil)
 		for range 500 {
 			go func() {
-				_, done, err := k.Ask(t.Context())
+				_, done, err := k.AcquireSlot(t.Context())
 				if err == nil {
 					<-t.Context().Done()
 					done()
@@ -51,7 +51,7 @@ func TestUnansweredQuestions(t *testing.T) {
 		}
 		synctest.Wait()
 		asked := time.Now()
-		_, done, err := k.Ask(t.Context())
+		_, done, err := k.AcquireSlot(t.Context())
 		if err != nil {
 			t.Fatal(err)
 		}

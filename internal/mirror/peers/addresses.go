@@ -79,7 +79,7 @@ func Reach(list string, options ...nats.Option) (*nats.Conn, error) {
 		case <-next:
 		case t := <-ended:
 			if underway--; t.err != nil {
-				failure = Telling(failure, t.err)
+				failure = MoreInformative(failure, t.err)
 				continue
 			}
 			go func(late int) {
@@ -97,7 +97,7 @@ func Reach(list string, options ...nats.Option) (*nats.Conn, error) {
 
 // MoreInformative returns the more informative of two connection errors: a refusal rather than a timeout. before may be
 // nil.
-func Telling(before, now error) error {
+func MoreInformative(before, now error) error {
 	if before != nil && Refused(before, "").Code != fault.Timeout {
 		return before
 	}

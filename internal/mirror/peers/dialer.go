@@ -47,7 +47,7 @@ func (d Dialer) Public() string {
 // Route returns the URL and options for a connection to a peer.
 func (d Dialer) Route(peer events.PeerAdded) (url string, options []nats.Option, err error) {
 	if peer.SameSite {
-		return d.Home.Entrance()
+		return d.Home.ConnectOptions()
 	}
 	options, err = d.Options(peer)
 	return peer.URL, options, err
@@ -123,7 +123,7 @@ func (d Dialer) Visit(ctx context.Context, peer events.PeerAdded, from string) (
 			}
 		}))
 	if peer.Auth {
-		options = append(options, nats.CustomInboxPrefix(grants.GreetingInbox(d.Public())))
+		options = append(options, nats.CustomInboxPrefix(grants.HelloInbox(d.Public())))
 	}
 	if nc, err = Reach(peer.URL, options...); err != nil {
 		end(nil)
@@ -162,7 +162,7 @@ func Cause(err error) string {
 	switch {
 	case errors.Is(err, nats.ErrNoServers): // which nats.go returns in place of that
 		return syscall.ECONNREFUSED.Error()
-	case rpc.Nobody(err):
+	case rpc.IsNoResponder(err):
 		return "its NATS server runs, but no service answers"
 	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, context.Canceled), errors.Is(err, os.ErrDeadlineExceeded), errors.Is(err, nats.ErrTimeout):
 		return "no answer"

@@ -50,7 +50,7 @@ func serve(t testing.TB, disks ...*nbdtest.Disk) (path string, stop func()) {
 		t.Fatal(err)
 	}
 	ctx, cancel := context.WithCancel(context.Background())
-	s := nbd.New(nbd.Config{Exports: nbdtest.NewExports(disks...), Log: slog.New(slog.DiscardHandler), Limits: nbd.Limits{DrainTime: 5 * time.Second}})
+	s := nbd.New(nbd.Config{Exports: nbdtest.NewExports(disks...), Log: slog.New(slog.DiscardHandler), Limits: nbd.Limits{DrainTimeout: 5 * time.Second}})
 	ended := make(chan error, 1)
 	go func() { ended <- s.Serve(ctx, l) }()
 	stop = sync.OnceFunc(func() {

@@ -19,7 +19,7 @@ const (
 	ClientHandOver   = "client.handover"   // ImageRequest -> HandOver
 	ClientClearImage = "client.clearimage" // ImageRequest -> Nothing
 	// ClientConn and one more token form the subject of the owner's end of a connection.
-	ClientPipe = "client.pipe."
+	ClientConn = "client.pipe."
 )
 
 // AttachRequest requests a connection to the owner. It ends the client's previous connection.
@@ -29,7 +29,7 @@ type AttachRequest struct {
 	Name        string          `json:"name"`
 	Incarnation string          `json:"incarnation"`
 	Inbox       string          `json:"inbox"`
-	Standing    ClientStanding  `json:"standing"`
+	State       AttachState     `json:"standing"`
 	// Committed is the number up to which the client's requests were safe. It cannot replay those up to Floor.
 	Committed uint64 `json:"committed"`
 	Floor     uint64 `json:"floor"`
@@ -39,7 +39,7 @@ type AttachRequest struct {
 }
 
 // AttachState is the state that a client stores about a directory, and presents when it attaches.
-type ClientStanding struct {
+type AttachState struct {
 	Line    uint64          `json:"line"`
 	History string          `json:"history,omitempty"`
 	Joined  events.Position `json:"joined,omitzero"`
@@ -56,7 +56,7 @@ type ClientStanding struct {
 // AttachReply reports which requests of a client the journal has. All of them are safe.
 type AttachReply struct {
 	Offer    transport.Offer       `json:"offer"`
-	Standing ClientStanding        `json:"standing"` // without images
+	State    AttachState           `json:"standing"` // without images
 	Last     uint64                `json:"last"`
 	Outcomes []clienttable.Outcome `json:"outcomes"`
 	// Common is the position up to which the history that the client has seen matches this one.
@@ -124,7 +124,7 @@ type Recovery struct {
 }
 
 // ClientsStatus is the part of a primary's status that describes its clients.
-type Attendance struct {
+type ClientsStatus struct {
 	Recovery *Recovery `json:"recovery,omitempty"`
 	// AbsentClients are the delayed, stale and evicted clients.
 	AbsentClients []KnownClient `json:"absent_clients,omitempty"`

@@ -58,9 +58,9 @@ type Cluster struct {
 }
 
 // Healthy reports whether the directory has all its configured copies, and all are healthy.
-func (c *Cluster) Whole() bool {
+func (c *Cluster) Healthy() bool {
 	return c.Outcome == events.OutcomeAgreed && c.Pending == "" &&
-		!slices.ContainsFunc(c.Nodes, func(m Member) bool { return m.State != MemberSound })
+		!slices.ContainsFunc(c.Nodes, func(m Member) bool { return m.State != MemberHealthy })
 }
 
 // Member is a node that has a seat of a directory.
@@ -100,7 +100,7 @@ type MemberState string
 
 // The states of a member.
 const (
-	MemberSound               = MemberState(events.CopySound)
+	MemberHealthy             = MemberState(events.CopySound)
 	MemberAbsent              = MemberState(events.CopyAbsent)
 	MemberFaulty              = MemberState(events.CopyFaulty)
 	MemberPending MemberState = "pending" // its node is alive, but has not taken the seat or not replied yet

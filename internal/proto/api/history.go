@@ -13,48 +13,48 @@ const (
 	// PastFind resolves a point in time to a position, if this copy can reach it.
 	PastFind = "past.find" // Moment -> Reached
 	// PastAround and PastClone read the journal; see [rpc.OnLong].
-	PastAround = "past.around" // AroundRequest -> Around
+	PastAround = "past.around" // ActivityRequest -> Around
 	// PastClone is sent by the journal service that opens a clone for the first time.
 	PastClone   = "past.clone"   // PastCloneRequest -> Nothing
 	PastRestore = "past.restore" // RestoreRequest -> Job
-	MarkSet     = "mark.set"     // MarkRequest -> NamedMoment
+	MarkSet     = "mark.set"     // MarkRequest -> NamedPoint
 	MarkRemove  = "mark.remove"  // MarkRequest -> Nothing
 )
 
 // PointInTime names a point in a directory's history by one of its fields. The zero value is the present.
-type Moment struct {
+type PointInTime struct {
 	Time     events.Instant  `json:"time,omitzero"`
 	Position events.Position `json:"position,omitzero"`
 	Mark     string          `json:"mark,omitempty"`
 }
 
 // ResolvedPoint is a point in time that a copy can show.
-type Reached struct {
+type ResolvedPoint struct {
 	Time     events.Instant  `json:"time"`
 	Position events.Position `json:"position"`
 }
 
 // NamedPoint is a mark: a restore point with a name.
-type NamedMoment struct {
+type NamedPoint struct {
 	Name string `json:"name"`
-	Reached
+	ResolvedPoint
 }
 
 // RetainedHistory describes the history that a copy retains.
-type Past struct {
+type RetainedHistory struct {
 	Name        string  `json:"name"`         // POOL/DIR
 	KeepSeconds float64 `json:"keep_seconds"` // 0: no history is retained
 	KeepBytes   uint64  `json:"keep_bytes"`   // 0: as much as the disk can spare
 	// Reaches is the oldest point from which every position can be shown, or null.
-	Reaches *Reached `json:"reaches"`
+	Reaches *ResolvedPoint `json:"reaches"`
 	// Bytes is the approximate size of the history: its journal, and the blocks that only restore points use.
 	Bytes  uint64 `json:"bytes"`
 	Points int    `json:"restore_points"`
 	// Rate is the history's growth in bytes per second, and CapacitySeconds how much time fits into its space at that
 	// rate. Both are 0 while nothing is written.
-	Rate        float64       `json:"bytes_per_second"`
-	RoomSeconds float64       `json:"room_seconds"`
-	Marks       []NamedMoment `json:"marks"`
+	Rate            float64      `json:"bytes_per_second"`
+	CapacitySeconds float64      `json:"room_seconds"`
+	Marks           []NamedPoint `json:"marks"`
 }
 
 // PastSetRequest changes the settings that are not nil.
@@ -69,15 +69,15 @@ type MarkRequest struct {
 }
 
 // ActivityRequest asks what happened within Span before and after a time.
-type AroundRequest struct {
+type ActivityRequest struct {
 	Time events.Instant `json:"time"`
 	Span time.Duration  `json:"span"` // nanoseconds
 }
 
 // Activity lists what happened in a span of time, oldest first.
-type Around struct {
-	Minutes    []Minute   `json:"minutes"` // those without writes are left out
-	Operations []Happened `json:"operations"`
+type Activity struct {
+	Minutes    []Minute    `json:"minutes"` // those without writes are left out
+	Operations []Operation `json:"operations"`
 }
 
 // Minute counts the changes of data in one minute.
@@ -90,8 +90,8 @@ type Minute struct {
 }
 
 // Operation is a finished operation.
-type Happened struct {
-	Reached
+type Operation struct {
+	ResolvedPoint
 	Before events.Position `json:"before"` // the last position without it
 	What   string          `json:"what"`
 }
@@ -107,6 +107,6 @@ type PastCloneRequest struct {
 
 // RestoreRequest starts a restore job.
 type RestoreRequest struct {
-	At Moment `json:"at"`
+	At PointInTime `json:"at"`
 	Pacing
 }

@@ -107,7 +107,7 @@ type Unreadable struct {
 
 // Damage lists what cannot be written to or read from a copy's files.
 type Damage struct {
-	Aside []Quarantine `json:"images_aside,omitempty"`
+	Quarantined []Quarantine `json:"images_aside,omitempty"`
 	// Unreadable are the first ranges that could not be read at the last attempt.
 	Unreadable []Unreadable `json:"unreadable,omitempty"`
 	// ReadErrors counts reads of the copy's files that have failed since it was opened.
@@ -229,7 +229,7 @@ type Image struct {
 	// ConflictOf is the original name of a conflict image: one from a copy that a resync replaced, or with refused writes.
 	ConflictOf string `json:"conflict_of,omitempty"`
 	// Quarantine is set for an image that is quarantined here.
-	Aside *Quarantine `json:"aside,omitempty"`
+	Quarantine *Quarantine `json:"aside,omitempty"`
 }
 
 // ImageRequest names an image of the directory.

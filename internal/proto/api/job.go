@@ -12,7 +12,7 @@ const (
 	JobInfo = "job.info" // JobRequest -> Job
 	// JobWait is answered when a job is ready, paused or concluded, and reports progress until then; see [rpc.OnLong].
 	JobWait     = "job.wait"     // JobRequest -> Job
-	JobSay      = "job.say"      // JobVerbRequest -> Job
+	JobControl  = "job.say"      // JobVerbRequest -> Job
 	ImageCommit = "image.commit" // CommitRequest -> Job
 	// ImagePull is [ImageFlatten] that does not wait.
 	ImagePull = "image.pull" // PullRequest -> Job
@@ -47,12 +47,12 @@ type Job struct {
 }
 
 // PausedByError reports whether an error has paused the job.
-func (j Job) Troubled() bool {
+func (j Job) PausedByError() bool {
 	return j.Error != "" && (j.State == events.JobIsPaused || j.State == events.JobIsStandby)
 }
 
 // CheckVerb returns an error if the job does not accept a verb in its state.
-func (j Job) Take(verb events.JobVerb) error {
+func (j Job) CheckVerb(verb events.JobVerb) error {
 	if j.State.Takes(verb) {
 		return nil
 	}

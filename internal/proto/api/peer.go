@@ -166,7 +166,7 @@ type Address struct {
 }
 
 // Hello is the body of [SharedHello]. With it a site announces its presence and its address.
-type Greeting struct {
+type Hello struct {
 	Correspondents
 	Address          // without a URL if it only receives
 	Pools   []string `json:"pools"` // that the sender believes it shares with the other site, by their names there
@@ -175,7 +175,7 @@ type Greeting struct {
 }
 
 // HelloReply is the reply to a [Hello].
-type GreetingReply struct {
+type HelloReply struct {
 	Site string `json:"site"` // the UUID of the replying site
 	Address
 	// Back is whether the replying site reaches the sender, and BackURL the address that it tried.

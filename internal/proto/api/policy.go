@@ -66,7 +66,7 @@ func ResolveAt(ctx context.Context, nc *nats.Conn, peer events.PeerAdded, name e
 func SharedList(pool string) string { return shared(events.Token(pool), sharedList) }
 
 // SharedHello returns the subject at which a peer announces its current address.
-func SharedGreet(pool string) string { return shared(events.Token(pool), sharedHello) }
+func SharedHello(pool string) string { return shared(events.Token(pool), sharedHello) }
 
 // SharedLeave returns the subject at which a site announces that it is no longer a peer of a pool.
 func SharedLeave(pool string) string { return shared(events.Token(pool), sharedLeave) }
@@ -75,7 +75,7 @@ func SharedLeave(pool string) string { return shared(events.Token(pool), sharedL
 const (
 	SharedResolves = "tidemark.api.shared.*." + sharedResolve
 	SharedLists    = "tidemark.api.shared.*." + sharedList
-	SharedGreets   = "tidemark.api.shared.*." + sharedHello
+	SharedHellos   = "tidemark.api.shared.*." + sharedHello
 	SharedLeaves   = "tidemark.api.shared.*." + sharedLeave
 )
 
@@ -86,7 +86,7 @@ const Requests = "tidemark.api.>"
 func PolicySubjects() []string {
 	return []string{
 		"tidemark.api.site.*", "tidemark.api.pool.*", "tidemark.api.directory.*",
-		"tidemark.api.mirror.*", "tidemark.api.peer.*", SharedResolves, SharedLists, SharedGreets, SharedLeaves,
+		"tidemark.api.mirror.*", "tidemark.api.peer.*", SharedResolves, SharedLists, SharedHellos, SharedLeaves,
 	}
 }
 
@@ -174,7 +174,7 @@ type Directory struct {
 type Clone struct {
 	events.DirectoryName
 	Source events.DirectoryID `json:"source"`
-	At     Reached            `json:"at"` // see [PastFind]
+	At     ResolvedPoint      `json:"at"` // see [PastFind]
 }
 
 // Removal asks for a directory to be removed. It must hold no images, unless it is a drill.
@@ -190,7 +190,7 @@ type Removal struct {
 // OldCopy is a copy of a directory at a node that no longer hosts it.
 type OldCopy struct {
 	Node  string `json:"node"`
-	Lives bool   `json:"lives"` // the node is alive
+	Alive bool   `json:"lives"` // the node is alive
 	// Bytes is its approximate size as last reported by its node, or zero if never reported.
 	Bytes uint64 `json:"bytes"`
 	// Since is when the map named the node that the directory is at now.
@@ -307,7 +307,7 @@ type Placement struct {
 }
 
 // QueuedText returns the text that a host reports as the error of a copy that is queued for a sync. Places start at 1.
-func InLine(place int) string {
+func QueuedText(place int) string {
 	return fmt.Sprintf("waits for its turn to be copied: place %d in the line", place)
 }
 

@@ -63,30 +63,30 @@ type Certificate struct {
 // Dashboard asks which node serves the dashboard. Nothing -> DashboardAddress
 const Dashboard = "tidemark.api.dashboard"
 
-// DashboardPlace is where the dashboard is served.
-type DashboardPlace struct {
+// DashboardAddress is where the dashboard is served.
+type DashboardAddress struct {
 	Node string `json:"node"`
 	URL  string `json:"url"` // empty: that process serves no HTTP
 }
 
 // AccessCompare asks each process that runs the policy service to compare the users that the site admits with those
 // that it admitted before. Nothing -> AccessReport
-const GuestsCompare = "tidemark.api.site.guests"
+const AccessCompare = "tidemark.api.site.guests"
 
 // AccessAccept confirms the users that the site admits now, which ends the warning. It has its own subject, so that a
 // read-only key cannot send it. Nothing -> AccessReport
-const GuestsAccept = "tidemark.api.site.accept-guests"
+const AccessAccept = "tidemark.api.site.accept-guests"
 
 // AccessReport reports whether a site's state has gone back in time, as after a restore from backup, and how that
 // changes the users that it admits.
-type Guests struct {
-	Node     string        `json:"node"`
-	Restored bool          `json:"restored"`
-	Changes  []GuestChange `json:"changes"`
+type AccessReport struct {
+	Node     string         `json:"node"`
+	Restored bool           `json:"restored"`
+	Changes  []AccessChange `json:"changes"`
 }
 
 // Principal is a user that the site admits: a peer, the bearer of a token, or one of the site's own users.
-type Guest struct {
+type Principal struct {
 	Kind string `json:"kind"` // peer, token or user
 	Pool string `json:"pool,omitempty"`
 	Name string `json:"name"` // a site's, a token's public id, a user's
@@ -96,17 +96,17 @@ type Guest struct {
 
 // The changes and the kinds of a [Principal].
 const (
-	GuestAdded   = "added"   // is admitted, and was not
-	GuestMissing = "missing" // is not admitted, and was
-	GuestRekeyed = "rekeyed" // has a different key than before
-	KindPeer     = "peer"    // another site
-	KindToken    = "token"   // the bearer of a token
-	KindOwnUser  = "user"    // a service or person of the site
+	AccessAdded   = "added"   // is admitted, and was not
+	AccessMissing = "missing" // is not admitted, and was
+	AccessRekeyed = "rekeyed" // has a different key than before
+	KindPeer      = "peer"    // another site
+	KindToken     = "token"   // the bearer of a token
+	KindOwnUser   = "user"    // a service or person of the site
 )
 
 // AccessChange is one change that a restored backup has caused, and how to undo it.
-type GuestChange struct {
-	Guest
+type AccessChange struct {
+	Principal
 	Change string `json:"change"` // added, missing or rekeyed
 	Do     string `json:"do"`
 }
@@ -143,7 +143,7 @@ type DeadLetter struct {
 	Webhook  string                `json:"webhook"`
 	Host     string                `json:"host"`
 	Sequence uint64                `json:"sequence"` // of the event in LIFECYCLE
-	Turn     events.LifecycleNoted `json:"turn"`
+	Event    events.LifecycleNoted `json:"turn"`
 	Tries    uint64                `json:"tries"`
 	Error    string                `json:"error"`
 	At       events.Instant        `json:"at"` // when it was given up

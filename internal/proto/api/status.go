@@ -54,10 +54,10 @@ type OldCopyRequest struct {
 
 // Report describes all directories of a host.
 type Report struct {
-	Node        string     `json:"node"`
-	Service     string     `json:"service"`
-	Held        int        `json:"held"`        // including the healthy ones
-	Directories []Standing `json:"directories"` // in no order
+	Node        string           `json:"node"`
+	Service     string           `json:"service"`
+	Held        int              `json:"held"`        // including the healthy ones
+	Directories []ReportedStatus `json:"directories"` // in no order
 	// WorstLag is the greatest lag of a replica in seconds, including the healthy ones.
 	WorstLag float64 `json:"worst_lag_seconds,omitempty"`
 	// SoftLogs are a replayer's soft logs, including those of directories that it does not host.
@@ -81,7 +81,7 @@ type DivergedCopy struct {
 
 // ReportedStatus is a directory's status together with its settings for following. The journal's size in it is the last
 // known value, not a fresh one.
-type Standing struct {
+type ReportedStatus struct {
 	Status
 	Following
 }
@@ -92,16 +92,16 @@ type ReplicaState string
 // The states of a replica at its primary.
 const (
 	ReplicaFollowing    ReplicaState = "following"
-	ReplicaBehind       ReplicaState = "behind"       // by more than is allowed
+	ReplicaLagging      ReplicaState = "behind"       // by more than is allowed
 	ReplicaSyncing      ReplicaState = "syncing"      // its first sync or resync has not ended
 	ReplicaAwaited      ReplicaState = "awaited"      // the primary has just opened the directory
-	ReplicaUnheard      ReplicaState = "unheard"      // it is down, cut off or paused
+	ReplicaSilent       ReplicaState = "unheard"      // it is down, cut off or paused
 	ReplicaDisconnected ReplicaState = "disconnected" // the journal no longer retains entries for it
 )
 
 // ReplicaStates lists the states, the best first.
 func ReplicaStates() []ReplicaState {
-	return []ReplicaState{ReplicaFollowing, ReplicaBehind, ReplicaSyncing, ReplicaAwaited, ReplicaUnheard, ReplicaDisconnected}
+	return []ReplicaState{ReplicaFollowing, ReplicaLagging, ReplicaSyncing, ReplicaAwaited, ReplicaSilent, ReplicaDisconnected}
 }
 
 // Replica is the best copy of a directory that one site has, as the primary sees it.
@@ -111,7 +111,7 @@ type Replica struct {
 	// SameSite is set for a second copy at the primary's site, which cannot take over.
 	SameSite bool `json:"same_site,omitempty"`
 	// NeverSeen is set if its silence is counted from when the primary opened the directory, and may be longer.
-	NeverHeard bool `json:"never_heard,omitempty"`
+	NeverSeen bool `json:"never_heard,omitempty"`
 	// Lag counts up to the replica's last checkpoint: it may have received more.
 	Lag
 }
@@ -172,19 +172,19 @@ type Status struct {
 	// Place is the copy's place in the queue for syncs, starting at 1, or zero if it is not queued.
 	Place int `json:"place_in_line,omitempty"`
 	// FullDisk names the disk of the host's node that has no space for writes, or is empty.
-	FullDisk   string        `json:"full_disk,omitempty"`
-	Tag        events.Tag    `json:"tag"`
-	Owner      string        `json:"owner"`    // the site that claimed the tag
-	Position   events.Mark   `json:"position"` // how far the journal reaches here
-	Safe       events.Mark   `json:"safe"`
-	Applied    events.Mark   `json:"applied"`
-	Committed  events.Mark   `json:"committed"`
-	Lag        Lag           `json:"lag"` // at a follower: relative to the primary
-	Clients    []Client      `json:"clients"`
-	Durability string        `json:"durability"`
-	Progress   *rpc.Progress `json:"progress,omitempty"` // of a first sync or resync
-	Jobs       []Job         `json:"jobs,omitempty"`     // that are not concluded
-	Retained   *Past         `json:"past,omitempty"`     // as of the last check; nil if no history is retained
+	FullDisk   string           `json:"full_disk,omitempty"`
+	Tag        events.Tag       `json:"tag"`
+	Owner      string           `json:"owner"`    // the site that claimed the tag
+	Position   events.Mark      `json:"position"` // how far the journal reaches here
+	Safe       events.Mark      `json:"safe"`
+	Applied    events.Mark      `json:"applied"`
+	Committed  events.Mark      `json:"committed"`
+	Lag        Lag              `json:"lag"` // at a follower: relative to the primary
+	Clients    []Client         `json:"clients"`
+	Durability string           `json:"durability"`
+	Progress   *rpc.Progress    `json:"progress,omitempty"` // of a first sync or resync
+	Jobs       []Job            `json:"jobs,omitempty"`     // that are not concluded
+	Retained   *RetainedHistory `json:"past,omitempty"`     // as of the last check; nil if no history is retained
 	// Split is set while this history and another site's have diverged, or the other site is primary too.
 	Split *Split `json:"split,omitempty"`
 	// Failures and Recoveries count, at a follower, how often following failed permanently and how often it resumed, since
@@ -200,7 +200,7 @@ type Status struct {
 	Since events.Instant `json:"journal_since,omitempty"`
 	Replication
 	Damage
-	Attendance
+	ClientsStatus
 }
 
 // Lag is the distance to the primary, from one reading.
@@ -210,7 +210,7 @@ type Lag struct {
 	Seconds float64 `json:"seconds_behind"`
 	// SilentFor is the time in seconds since the last contact with the primary, if that is unusually long. Entries and
 	// Bytes date from that contact, while Seconds keeps growing.
-	Unheard float64 `json:"seconds_unheard,omitempty"`
+	SilentFor float64 `json:"seconds_unheard,omitempty"`
 	// Rate is how many bytes of the journal have been applied per second, over the last few
 	// seconds, and Left how many seconds the rest takes at that rate, while a copy catches up.
 	Rate float64 `json:"bytes_per_second,omitempty"`

@@ -28,10 +28,10 @@ type FeedRelation string
 
 // The relations. Only a journal that continues the mark is fed.
 const (
-	FeedGoesOn  FeedRelation = "goes_on"
-	FeedShorter FeedRelation = "shorter" // it ends before, perhaps in the same history
-	FeedParted  FeedRelation = "parted"
-	FeedTrimmed FeedRelation = "trimmed" // it begins later
+	FeedContinues FeedRelation = "goes_on"
+	FeedShorter   FeedRelation = "shorter" // it ends before, perhaps in the same history
+	FeedDiverged  FeedRelation = "parted"
+	FeedTrimmed   FeedRelation = "trimmed" // it begins later
 )
 
 // FeedReply is the reply to a [FeedRequest].
@@ -44,7 +44,7 @@ type FeedReply struct {
 	// Made is when the journal was created. A recreated journal may lack what a follower needs.
 	Made time.Time `json:"made,omitzero"`
 	// End is the source's last mark, if the follower's mark is later. It comes with FeedShorter, or with
-	// FeedGoesOn if the journal is empty.
+	// FeedContinues if the journal is empty.
 	End events.Mark `json:"end,omitzero"`
 }
 
@@ -108,8 +108,8 @@ type Ahead struct {
 	Seconds float64 `json:"seconds"`        // from the last entry received to the last one missing
 	Site    string  `json:"site,omitempty"` // the source
 	// LastSeen is the time of the last contact with the source. Known is false if that is not known.
-	Heard events.Instant `json:"heard"`
-	Known bool           `json:"known"`
+	LastSeen events.Instant `json:"heard"`
+	Known    bool           `json:"known"`
 }
 
 // SplitSide is one side's history after the common position.
@@ -229,10 +229,10 @@ type Unfitness string
 
 // The reasons for confirming nothing.
 const (
-	UnfitRelaxed    Unfitness = "relaxed"    // its site does not sync its journals
-	UnfitIncomplete Unfitness = "incomplete" // its first sync has not ended
-	UnfitAside      Unfitness = "aside"      // it has quarantined an image
-	UnfitRestoring  Unfitness = "restoring"  // it has not applied a restore yet, and may lack the restore point
+	UnfitRelaxed     Unfitness = "relaxed"    // its site does not sync its journals
+	UnfitIncomplete  Unfitness = "incomplete" // its first sync has not ended
+	UnfitQuarantined Unfitness = "aside"      // it has quarantined an image
+	UnfitRestoring   Unfitness = "restoring"  // it has not applied a restore yet, and may lack the restore point
 )
 
 // SynchronyState is whether another site has the flushed writes.

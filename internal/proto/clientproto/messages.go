@@ -83,7 +83,7 @@ type Seen struct {
 }
 
 // RecoveryResult lists the holds that a client still has after its recovery.
-type Verdict struct {
+type RecoveryResult struct {
 	Holds  []clienttable.Hold `json:"holds"`
 	Reason string             `json:"reason,omitempty"` // why the other holds are gone
 	// Cleared is as in [clienttable.Table], for the images that the client uses.

@@ -166,7 +166,7 @@ func DecodeLeases(frame []byte) (Leases, error) {
 }
 
 // IsTransient reports whether an error is caused by the owner's state, not by the request. Such a request is retried.
-func Passing(err error) bool {
+func IsTransient(err error) bool {
 	switch fault.CodeOf(err) {
 	case fault.NotReady, fault.NotPrimary, fault.Fenced, fault.NoQuorum, fault.Timeout:
 		return true

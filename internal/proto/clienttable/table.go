@@ -123,7 +123,7 @@ func (c *Client) Clone() *Client {
 }
 
 // Valid reports whether a table from an untrusted source is safe to fold on.
-func (t *Table) Sound() bool {
+func (t *Table) Valid() bool {
 	for id, c := range t.Clients {
 		if c == nil || c.ID != id || len(c.Outcomes) > OutcomesMax {
 			return false
@@ -133,22 +133,22 @@ func (t *Table) Sound() bool {
 }
 
 // ClientHold is a hold with its client.
-type Holder struct {
+type ClientHold struct {
 	Hold
 	Client events.ClientID
 	Name   string
 }
 
 // Holds returns the holds that match, sorted by client.
-func (t *Table) Holders(of func(Hold) bool) (all []Holder) {
+func (t *Table) Holds(of func(Hold) bool) (all []ClientHold) {
 	for _, c := range t.Clients {
 		for _, h := range c.Holds {
 			if of(h) {
-				all = append(all, Holder{h, c.ID, c.Name})
+				all = append(all, ClientHold{h, c.ID, c.Name})
 			}
 		}
 	}
-	slices.SortStableFunc(all, func(a, b Holder) int { return cmp.Compare(a.Client, b.Client) })
+	slices.SortStableFunc(all, func(a, b ClientHold) int { return cmp.Compare(a.Client, b.Client) })
 	return all
 }
 

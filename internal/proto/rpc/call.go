@@ -139,7 +139,7 @@ func CallEach[Reply any](ctx context.Context, nc *nats.Conn, subject string, req
 	}
 	defer x.close()
 	end, err := x.next(ctx)
-	if err != nil && !Nobody(err) {
+	if err != nil && !IsNoResponder(err) {
 		return nil, unanswered(ctx, nc, subject, body, err)
 	}
 	var all []Reply
@@ -170,7 +170,7 @@ func unanswered(ctx context.Context, nc *nats.Conn, subject string, body []byte,
 
 // IsNoResponder reports whether an error of [Call] means that no service listens for the request. The request was then
 // not delivered, and may be sent again.
-func Nobody(err error) bool { return errors.Is(err, nats.ErrNoResponders) }
+func IsNoResponder(err error) bool { return errors.Is(err, nats.ErrNoResponders) }
 
 // Denials ends calls whose subject the NATS user may not publish to. The server reports that to the
 // connection and sends no reply, so the call would otherwise wait for its deadline.

@@ -88,14 +88,14 @@ func TestLongUnanswered(t *testing.T) {
 	nc := conn(t)
 	onProgress := func(rpc.Progress) {}
 	_, err := rpc.CallLong[answer](within(t), nc, "test.none", question{}, time.Minute, onProgress)
-	if fault.CodeOf(err) != fault.Timeout || !rpc.Nobody(err) {
+	if fault.CodeOf(err) != fault.Timeout || !rpc.IsNoResponder(err) {
 		t.Errorf("no responder: %v", err)
 	}
 	if _, err := nc.SubscribeSync("test.silent"); err != nil {
 		t.Fatal(err)
 	}
 	_, err = rpc.CallLong[answer](within(t), nc, "test.silent", question{}, 20*time.Millisecond, onProgress)
-	if fault.CodeOf(err) != fault.Timeout || rpc.Nobody(err) {
+	if fault.CodeOf(err) != fault.Timeout || rpc.IsNoResponder(err) {
 		t.Errorf("silence: %v", err)
 	}
 	ctx, cancel := context.WithCancel(t.Context())
@@ -128,7 +128,7 @@ func TestAnswersInParts(t *testing.T) {
 	if _, err := rpc.CallParts[[]string](within(t), nc, "test.list", -1); fault.CodeOf(err) != fault.NotFound {
 		t.Errorf("a refusal: %v", err)
 	}
-	if _, err := rpc.CallParts[[]string](within(t), nc, "test.nobody", 1); !rpc.Nobody(err) {
+	if _, err := rpc.CallParts[[]string](within(t), nc, "test.nobody", 1); !rpc.IsNoResponder(err) {
 		t.Errorf("nobody: %v", err)
 	}
 }
@@ -215,7 +215,7 @@ func TestTaken(t *testing.T) {
 		}
 		_, err := rpc.CallTaken[answer](ctx, nc, subject, question{})
 		cancel()
-		if fault.CodeOf(err) != fault.Timeout || errors.Is(err, rpc.ErrTaken) != taken || rpc.Nobody(err) != (subject == "test.nobody") {
+		if fault.CodeOf(err) != fault.Timeout || errors.Is(err, rpc.ErrTaken) != taken || rpc.IsNoResponder(err) != (subject == "test.nobody") {
 			t.Errorf("%s: %v", subject, err)
 		}
 	}

@@ -141,19 +141,19 @@ func CallSeries(nc *nats.Conn, subject string, request any) (*Series, error) {
 }
 
 // Request requests one more message, in addition to the pending ones.
-func (s *Series) Ask() error {
+func (s *Series) Request() error {
 	s.pending++
 	return s.exchange.sendControl(controlNext)
 }
 
 // Pending returns how many messages are requested and not yet received.
-func (s *Series) Asked() int { return s.pending }
+func (s *Series) Pending() int { return s.pending }
 
 // Next waits, until ctx ends, for the next message of the series. It requests one if none is pending. If the series has
 // failed, it returns the error as decoded by [AnsweredError].
 func (s *Series) Next(ctx context.Context) ([]byte, error) {
 	if s.pending == 0 {
-		if err := s.Ask(); err != nil {
+		if err := s.Request(); err != nil {
 			return nil, err
 		}
 	}

@@ -31,7 +31,7 @@ type answer struct {
 
 func within(t testing.TB) context.Context {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), sitetest.Patience)
+	ctx, cancel := context.WithTimeout(t.Context(), sitetest.WaitTimeout)
 	t.Cleanup(cancel)
 	return ctx
 }
@@ -139,7 +139,7 @@ func TestNoResponder(t *testing.T) {
 	t.Parallel()
 	nc := conn(t)
 	_, err := rpc.Call[answer](within(t), nc, "test.none", question{})
-	if fault.CodeOf(err) != fault.Timeout || !rpc.Nobody(err) || fault.ExitCode(err) != 6 {
+	if fault.CodeOf(err) != fault.Timeout || !rpc.IsNoResponder(err) || fault.ExitCode(err) != 6 {
 		t.Errorf("no responder: %v", err)
 	}
 	sub, err := nc.SubscribeSync("test.silent")
@@ -150,7 +150,7 @@ func TestNoResponder(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Millisecond)
 	defer cancel()
 	_, err = rpc.Call[answer](ctx, nc, "test.silent", question{})
-	if fault.CodeOf(err) != fault.Timeout || rpc.Nobody(err) {
+	if fault.CodeOf(err) != fault.Timeout || rpc.IsNoResponder(err) {
 		t.Errorf("silence: %v", err)
 	}
 	if _, err := nc.Subscribe("test.babble", func(m *nats.Msg) { _ = m.Respond([]byte("not JSON")) }); err != nil {
@@ -323,7 +323,7 @@ func restart(t *testing.T, call func(context.Context, *nats.Conn, string, any) (
 					counts[0].Add(1)
 				case fault.CodeOf(err) == fault.NotReady:
 					counts[1].Add(1)
-				case rpc.Nobody(err):
+				case rpc.IsNoResponder(err):
 					counts[2].Add(1)
 				default:
 					t.Error(err)
@@ -361,10 +361,10 @@ func TestServingEndsWithoutALink(t *testing.T) {
 	stop()
 	link.Heal()
 	sitetest.Eventually(t, "the link is back", far.IsConnected)
-	if err := far.FlushTimeout(sitetest.Patience); err != nil { // the server has all that was subscribed to
+	if err := far.FlushTimeout(sitetest.WaitTimeout); err != nil { // the server has all that was subscribed to
 		t.Fatal(err)
 	}
-	if _, err := rpc.Call[answer](within(t), site.Bus.Conn(), "test.work", question{}); !rpc.Nobody(err) {
+	if _, err := rpc.Call[answer](within(t), site.Bus.Conn(), "test.work", question{}); !rpc.IsNoResponder(err) {
 		t.Errorf("somebody listens still: %v", err)
 	}
 	serve(t, far, work)

@@ -38,7 +38,7 @@ func TestSeriesIsSentAsItIsAskedFor(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer stop()
-	ctx, cancel := context.WithTimeout(t.Context(), sitetest.Patience)
+	ctx, cancel := context.WithTimeout(t.Context(), sitetest.WaitTimeout)
 	defer cancel()
 
 	s, err := rpc.CallSeries(at.Bus.Conn(), "test.series", api.Nothing{})

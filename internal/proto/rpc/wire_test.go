@@ -287,7 +287,7 @@ func TestWireAsksForProgress(t *testing.T) {
 		service := play(t, nc, subject)
 		var told []rpc.Progress
 		wait := calling(t, func(ctx context.Context) (string, error) {
-			return rpc.CallLong[string](ctx, nc, subject, api.Nothing{}, sitetest.Patience, func(p rpc.Progress) { told = append(told, p) })
+			return rpc.CallLong[string](ctx, nc, subject, api.Nothing{}, sitetest.WaitTimeout, func(p rpc.Progress) { told = append(told, p) })
 		})
 		inbox := service.expectRequest("progress")
 		service.send(inbox, f.frame("progress", twoOfFive, `{"progress":*}`))

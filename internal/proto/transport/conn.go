@@ -37,7 +37,7 @@ const (
 	heartbeatInterval   = 500 * time.Millisecond
 	missedHeartbeatsMax = 5
 	// SilenceTimeout is the minimum time that this takes.
-	SilenceTime = missedHeartbeatsMax * heartbeatInterval
+	SilenceTimeout = missedHeartbeatsMax * heartbeatInterval
 )
 
 // The reasons why a connection breaks.

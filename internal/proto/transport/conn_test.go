@@ -125,7 +125,7 @@ func TestIdlePipeLastsAndSilentOneBreaks(t *testing.T) {
 		here, there = net.Pipe()
 		go func() { _, _ = io.Copy(io.Discard, there) }()
 		began := time.Now()
-		if _, err := newConn(here).Next(); !errors.Is(err, ErrSilent) || time.Since(began) > SilenceTime+heartbeatInterval {
+		if _, err := newConn(here).Next(); !errors.Is(err, ErrSilent) || time.Since(began) > SilenceTimeout+heartbeatInterval {
 			t.Errorf("after %v: %v", time.Since(began), err)
 		}
 	})

@@ -29,7 +29,7 @@ type Place struct {
 func PlaceOf(p events.PeerAdded) Place { return Place{Site: p.Site, URL: p.URL, Pool: p.RemotePool} }
 
 // NameOf returns a directory's name at the site.
-func (p Place) Calls(name events.DirectoryName) string { return cmp.Or(p.Pool, name.Pool) + name.Path }
+func (p Place) NameOf(name events.DirectoryName) string { return cmp.Or(p.Pool, name.Pool) + name.Path }
 
 // Keep returns, in one line, the commands that replace the content of all other sites with that of keep.
 func Keep(name events.DirectoryName, keep Place, others ...Place) string {
@@ -38,7 +38,7 @@ func Keep(name events.DirectoryName, keep Place, others ...Place) string {
 	case keep.Lost:
 		steps = append(steps, keep.reset(name))
 	case !keep.Primary:
-		steps = append(steps, keep.Says("mirror", "promote", "--force", "--keep", keep.Site, keep.Calls(name)))
+		steps = append(steps, keep.Command("mirror", "promote", "--force", "--keep", keep.Site, keep.NameOf(name)))
 	}
 	for _, p := range others {
 		if p.Lost {
@@ -50,7 +50,7 @@ func Keep(name events.DirectoryName, keep Place, others ...Place) string {
 }
 
 func (p Place) reset(name events.DirectoryName) string {
-	return p.Says("journal", "reset", "--keep", p.Site, p.Calls(name))
+	return p.Command("journal", "reset", "--keep", p.Site, p.NameOf(name))
 }
 
 // Resync returns the command with which a site replaces its own changes with another site's, and preserves them as
@@ -63,7 +63,7 @@ func Resync(name events.DirectoryName, at Place, keep string) string {
 	if !at.Broken {
 		words = append(words, "--keep-refused")
 	}
-	return at.Says(append(words, at.Calls(name))...)
+	return at.Command(append(words, at.NameOf(name))...)
 }
 
 // ResetLocal returns the command that discards a directory's local journal.
@@ -72,14 +72,14 @@ func ResetLocal(name events.DirectoryName) string {
 }
 
 // Command returns a command that names no site. See [WithSite].
-func Command(words ...string) string { return Place{}.Says(words...) }
+func Command(words ...string) string { return Place{}.Command(words...) }
 
 // siteCommand matches the commands that address a site without naming it.
 var siteCommand = regexp.MustCompile(`\btidemark (access compare|clone|cluster(?: rescue)?|dir|events|history|image|job|journal|mark|mirror|pool|restore|snap|status|webhook)\b`)
 
 // WithSite adds the site's URL to the commands in a text, because the operator may have another in TIDEMARK_NATS_URL. A
 // URL with a password is not added.
-func SaidTo(url, text string) string {
+func WithSite(url, text string) string {
 	if url == "" || redact.URL(url) != url {
 		return text
 	}
@@ -92,7 +92,7 @@ func SaidTo(url, text string) string {
 }
 
 // Command returns a command that addresses the site.
-func (p Place) Says(words ...string) string {
+func (p Place) Command(words ...string) string {
 	line := "tidemark"
 	if p.URL != "" {
 		line += " --nats-url " + quoted(redact.URL(p.URL))

@@ -38,7 +38,7 @@ func TestSaidTo(t *testing.T) {
 		{"nats://w:4222", "start a node: tidemark serve", "start a node: tidemark serve"},
 		{"nats://u:secret@w:4222", "tidemark status", "tidemark status"},
 	} {
-		if got := SaidTo(c.url, c.text); got != c.want {
+		if got := WithSite(c.url, c.text); got != c.want {
 			t.Errorf("%s\nwant %s", got, c.want)
 		}
 	}

@@ -26,7 +26,7 @@ func withMembers(known []Copy, c *api.Cluster) []Copy {
 		}
 		state := events.ClientDisconnected
 		switch m.State {
-		case api.MemberSound:
+		case api.MemberHealthy:
 			state = events.ClientConnected
 		case api.MemberAbsent, api.MemberPending:
 			state = events.ClientSyncing
@@ -47,7 +47,7 @@ func (m Mirror) ShownQuorum() string {
 	}
 	voters := 0
 	for _, n := range m.Cluster.Nodes {
-		if n.Role == events.Master && n.State == api.MemberSound {
+		if n.Role == events.Master && n.State == api.MemberHealthy {
 			voters++
 		}
 	}
@@ -55,13 +55,13 @@ func (m Mirror) ShownQuorum() string {
 }
 
 // lacksMasters reports whether a directory with copies has too few that vote.
-func (row Line) lacksMasters() bool {
+func (row Row) lacksMasters() bool {
 	return row.Cluster != nil && row.Cluster.Reason != "" && len(row.Cluster.Nodes) > 1
 }
 
 // clusterWarnings reports problems with the directory's quorum and copies. The warning about a lost node is identical
 // for all its directories, so that it is shown once.
-func (row Line) clusterWarnings() (found []Warning) {
+func (row Row) clusterWarnings() (found []Warning) {
 	c := row.Cluster
 	if c == nil {
 		return nil
@@ -94,7 +94,7 @@ func (row Line) clusterWarnings() (found []Warning) {
 func ClientName(c api.KnownClient) string { return fmt.Sprintf("%v (%s)", c.ID, c.Name) }
 
 // GapText describes which requests of a client the journal may lack, or returns "".
-func Lacking(gap *api.Gap) string {
+func GapText(gap *api.Gap) string {
 	if gap == nil {
 		return ""
 	}
@@ -102,7 +102,7 @@ func Lacking(gap *api.Gap) string {
 }
 
 // OpenImagesText lists the images that a client has open.
-func Opened(open []api.OpenImage) string {
+func OpenImagesText(open []api.OpenImage) string {
 	names := make([]string, len(open))
 	for i, o := range open {
 		names[i] = o.Image + ":" + o.Mode
@@ -115,7 +115,7 @@ const clientsNamed = 5
 
 // clientWarnings reports a recovery and the clients that are not served, with one warning for each group of similar
 // clients. None is critical: a recovery ends on its own, and a client's cached writes are not lost.
-func (row Line) clientWarnings() (found []Warning) {
+func (row Row) clientWarnings() (found []Warning) {
 	if r := row.Recovery; r != nil {
 		found = append(found, row.warning(Busy, "wait"+Or+"go on without those that are away: "+hints.Command("client", "evict", row.Directory),
 			"recovery: requests wait for clients, %s more for those that are away and %s at most: %s",
@@ -173,7 +173,7 @@ func describeClients(clients []api.KnownClient) string {
 			facts = append(facts, "away for "+Seconds(math.Ceil(c.SecondsAway)))
 		}
 		if c.Gap != nil {
-			facts = append(facts, "the journal may lack its "+Lacking(c.Gap))
+			facts = append(facts, "the journal may lack its "+GapText(c.Gap))
 		}
 		if c.State == api.ClientEvicted && c.Reason != "" {
 			facts = append(facts, c.Reason)

@@ -11,11 +11,11 @@ import (
 )
 
 func TestCopiesAreShown(t *testing.T) {
-	line := func(name string) Line {
-		return LineOf(api.Directory{Name: name, State: Mapped, Cluster: &api.Cluster{
+	line := func(name string) Row {
+		return RowOf(api.Directory{Name: name, State: Mapped, Cluster: &api.Cluster{
 			Masters: 3, Owner: "n1", Outcome: events.OutcomeNoQuorum, Reason: "too few",
 			Nodes: []api.Member{
-				{Node: "n1", Client: "east.n1", Role: events.Master, State: api.MemberSound},
+				{Node: "n1", Client: "east.n1", Role: events.Master, State: api.MemberHealthy},
 				{Node: "n2", Client: "east.n2", Role: events.Master, State: api.MemberFaulty, Error: "full"},
 				{Node: "n3", Client: "east.n3", Role: events.Master, State: api.MemberGone},
 			},
@@ -26,7 +26,7 @@ func TestCopiesAreShown(t *testing.T) {
 		t.Errorf("%+v, %s", a.Nodes, a.ShownQuorum())
 	}
 	var got []string
-	for _, w := range Sum(append(a.Worries(), line("p/b").Worries()...)) {
+	for _, w := range Merge(append(a.Warnings(), line("p/b").Warnings()...)) {
 		got = append(got, w.What+": "+w.Message)
 	}
 	if want := []string{
@@ -39,11 +39,11 @@ func TestCopiesAreShown(t *testing.T) {
 
 func TestLostMastersAreToldOnceWithAWayOut(t *testing.T) {
 	for masters, want := range map[int]string{1: "tidemark cluster remove n1", 2: "tidemark cluster set p/a --masters 1"} {
-		line := LineOf(api.Directory{Name: "p/a", State: Mapped, Cluster: &api.Cluster{
+		line := RowOf(api.Directory{Name: "p/a", State: Mapped, Cluster: &api.Cluster{
 			Masters: masters, Owner: "n1", Outcome: events.OutcomeNoQuorum, Reason: "too few", Nodes: make([]api.Member, 2),
 		}}, &api.Status{Role: events.Master})
 		line.State, line.Error = "no_quorum", "too few"
-		if all := line.Worries(); len(all) != 1 || !strings.HasSuffix(all[0].Do, want) {
+		if all := line.Warnings(); len(all) != 1 || !strings.HasSuffix(all[0].Do, want) {
 			t.Errorf("%d masters: %+v", masters, all)
 		}
 	}
@@ -58,7 +58,7 @@ func TestHealthyOwnerIsNotReportedMissing(t *testing.T) {
 func TestALogWithoutQuorumIsToldFirst(t *testing.T) {
 	now := time.Now()
 	m := Map{Site: api.Site{NoQuorum: true, Silent: []api.Instance{{Node: "n2", Since: events.InstantOf(now)}}}}
-	if all := Sum(m.Worries(now)); len(all) != 2 || !strings.HasPrefix(all[0].Message, "it has no quorum") {
+	if all := Merge(m.Warnings(now)); len(all) != 2 || !strings.HasPrefix(all[0].Message, "it has no quorum") {
 		t.Errorf("%+v", all)
 	}
 	if shown := (Mirror{Cluster: &api.Cluster{Masters: 3, Outcome: events.OutcomeNoQuorum}}).ShownQuorum(); shown != "no_quorum" {
@@ -66,17 +66,17 @@ func TestALogWithoutQuorumIsToldFirst(t *testing.T) {
 	}
 }
 
-func attended(a api.Attendance) Line {
-	return RowOfStatus(api.Standing{Status: api.Status{Name: "vms/a", Role: events.Master, State: "ready", Attendance: a}})
+func attended(a api.ClientsStatus) Row {
+	return RowOfStatus(api.ReportedStatus{Status: api.Status{Name: "vms/a", Role: events.Master, State: "ready", ClientsStatus: a}})
 }
 
 func TestRecoveryNamesAwaitedClients(t *testing.T) {
 	gap := &api.Gap{After: 9, FromRequest: 42}
-	line := attended(api.Attendance{Recovery: &api.Recovery{
+	line := attended(api.ClientsStatus{Recovery: &api.Recovery{
 		SecondsLeft: 12, SecondsAtMost: 42, WaitingFor: []api.KnownClient{{ID: 7, Name: "host7", State: api.ClientRecovering, Gap: gap}},
 	}})
-	found := line.Worries()
-	if len(found) != 1 || found[0].Rank != Busy || line.Well() || line.ShownState() != "ready, recovering" {
+	found := line.Warnings()
+	if len(found) != 1 || found[0].Rank != Busy || line.Healthy() || line.ShownState() != "ready, recovering" {
 		t.Fatalf("%s: %+v", line.ShownState(), found)
 	}
 	for _, want := range []string{"12s more", "42s at most", "0000000000000007 (host7)", "requests from 42 after 0.9", "tidemark client evict vms/a"} {
@@ -101,7 +101,7 @@ func TestAbsentClientWarnsOnlyIfSomethingIsAtStake(t *testing.T) {
 		"its writes refused": {api.KnownClient{State: api.ClientEvicted, SecondsAway: 9, Refused: 1}, Lagging, "clear"},
 	} {
 		c.client.ID = 7
-		found := attended(api.Attendance{AbsentClients: []api.KnownClient{c.client}}).Worries()
+		found := attended(api.ClientsStatus{AbsentClients: []api.KnownClient{c.client}}).Warnings()
 		if len(found) != 1 || found[0].Rank != c.rank || found[0].Rank.Critical() || !strings.HasSuffix(found[0].Do, "client "+c.verb+" vms/a 0000000000000007") {
 			t.Errorf("%s: %+v", name, found)
 		}
@@ -113,7 +113,7 @@ func TestClientsThatAreAlikeAreOneLine(t *testing.T) {
 	for id := range events.ClientID(100) {
 		many = append(many, api.KnownClient{ID: id, State: api.ClientDelayed})
 	}
-	found := attended(api.Attendance{AbsentClients: many}).Worries()
+	found := attended(api.ClientsStatus{AbsentClients: many}).Warnings()
 	if len(found) != 1 || !strings.HasPrefix(found[0].Message, "100 clients delayed") || !strings.HasSuffix(found[0].Message, "and 95 more") {
 		t.Errorf("%+v", found)
 	}

@@ -36,7 +36,7 @@ type Map struct {
 }
 
 // FetchOutline fetches the map without its directories.
-func AskOutline(ctx context.Context, nc *nats.Conn) (m Map, err error) {
+func FetchOutline(ctx context.Context, nc *nats.Conn) (m Map, err error) {
 	if m.Site, err = rpc.CallParts[api.Site](ctx, nc, api.SiteInfo, api.Nothing{}); err != nil {
 		return m, err
 	}
@@ -63,16 +63,16 @@ func AskOutline(ctx context.Context, nc *nats.Conn) (m Map, err error) {
 }
 
 // FetchMap fetches the whole map from policy.
-func AskMap(ctx context.Context, nc *nats.Conn) (Map, error) {
-	m, err := AskOutline(ctx, nc)
+func FetchMap(ctx context.Context, nc *nats.Conn) (Map, error) {
+	m, err := FetchOutline(ctx, nc)
 	if err == nil {
-		m.Directories, err = AskDirectories(ctx, nc)
+		m.Directories, err = FetchDirectories(ctx, nc)
 	}
 	return m, err
 }
 
 // FetchDirectories fetches the directories, which [FetchOutline] omits.
-func AskDirectories(ctx context.Context, nc *nats.Conn) ([]api.Directory, error) {
+func FetchDirectories(ctx context.Context, nc *nats.Conn) ([]api.Directory, error) {
 	return rpc.CallParts[[]api.Directory](ctx, nc, api.DirectoryList, api.PoolFilter{})
 }
 
@@ -95,12 +95,12 @@ func PeersOf(pool string, peers []api.Peer) []PoolPeer {
 
 // Reports has the combined reports of a site's hosts, and lists the hosts that did not reply.
 type Reports struct {
-	Standings map[events.DirectoryID]api.Standing
-	Held      map[[2]string]int // how many each has in all, by node and service
-	Silent    []Silence
-	WorstLag  float64 // of any replica, in seconds
-	SoftLogs  []api.SoftLog
-	Diverged  []api.DivergedCopy
+	Statuses map[events.DirectoryID]api.ReportedStatus
+	Held     map[[2]string]int // how many each has in all, by node and service
+	Silent   []Silence
+	WorstLag float64 // of any replica, in seconds
+	SoftLogs []api.SoftLog
+	Diverged []api.DivergedCopy
 }
 
 // Silence is a host that gave no report, and why.
@@ -110,7 +110,7 @@ type Silence struct {
 }
 
 // FetchReports fetches every host's report. unusual omits the healthy directories.
-func AskHolders(ctx context.Context, nc *nats.Conn, instances []api.Instance, unusual bool) Reports {
+func FetchReports(ctx context.Context, nc *nats.Conn, instances []api.Instance, unusual bool) Reports {
 	hosts := slices.DeleteFunc(slices.Clone(instances), func(i api.Instance) bool {
 		return i.Service != events.ServiceJournal && i.Service != events.ServiceReplayer
 	})
@@ -122,7 +122,7 @@ func AskHolders(ctx context.Context, nc *nats.Conn, instances []api.Instance, un
 		subject := api.ReportSubject(hosts[i].Node, hosts[i].Service)
 		reports[i], failures[i] = rpc.CallParts[api.Report](within, nc, subject, api.ReportRequest{Unusual: unusual})
 	})
-	all := Reports{Standings: map[events.DirectoryID]api.Standing{}, Held: map[[2]string]int{}}
+	all := Reports{Statuses: map[events.DirectoryID]api.ReportedStatus{}, Held: map[[2]string]int{}}
 	for i, r := range reports {
 		if failures[i] != nil {
 			all.Silent = append(all.Silent, Silence{hosts[i], failures[i]})
@@ -139,30 +139,30 @@ func AskHolders(ctx context.Context, nc *nats.Conn, instances []api.Instance, un
 }
 
 // add records a directory's status. If two hosts report it while it moves, the later position wins.
-func (r *Reports) add(d api.Standing) {
-	if known, twice := r.Standings[d.ID]; !twice || known.Position.Position <= d.Position.Position {
-		r.Standings[d.ID] = d
+func (r *Reports) add(d api.ReportedStatus) {
+	if known, twice := r.Statuses[d.ID]; !twice || known.Position.Position <= d.Position.Position {
+		r.Statuses[d.ID] = d
 	}
 }
 
 // Rows combines the map and the reports, in the order of the map.
-func (r Reports) Lines(directories []api.Directory) []Line {
-	rows := make([]Line, len(directories))
+func (r Reports) Rows(directories []api.Directory) []Row {
+	rows := make([]Row, len(directories))
 	for i, d := range directories {
-		if s, reported := r.Standings[d.ID]; reported {
-			rows[i] = LineOf(d, &s.Status)
+		if s, reported := r.Statuses[d.ID]; reported {
+			rows[i] = RowOf(d, &s.Status)
 		} else {
-			rows[i] = LineOf(d, nil)
+			rows[i] = RowOf(d, nil)
 		}
 	}
 	return rows
 }
 
 // Warnings reports diverged copies, stuck soft masters, and the hosts that gave no report.
-func (r Reports) Worries() []Warning {
+func (r Reports) Warnings() []Warning {
 	found := append(r.divergedWarnings(), r.softWarnings()...)
 	for _, s := range r.Silent {
-		if !rpc.Nobody(s.Err) {
+		if !rpc.IsNoResponder(s.Err) {
 			found = append(found, Warning{Broken, Attention{
 				s.Node, "its " + s.Service + " service does not report on its directories", "look at node " + s.Node + " and its log",
 			}})
@@ -174,30 +174,30 @@ func (r Reports) Worries() []Warning {
 // Brief describes the directories of a site, without the healthy ones.
 type Brief struct {
 	Reports Reports
-	Lines   []Line // the unusual directories, by name
+	Rows    []Row // the unusual directories, by name
 }
 
 // FetchBrief fetches the unusual directories. complete is false if the hosts have fewer directories than the map
 // assigns to them. Only the full listing then shows which are missing.
-func AskBrief(ctx context.Context, nc *nats.Conn, instances []api.Instance) (b Brief, complete bool, err error) {
+func FetchBrief(ctx context.Context, nc *nats.Conn, instances []api.Instance) (b Brief, complete bool, err error) {
 	reported := make(chan Reports, 1)
-	go func() { reported <- AskHolders(ctx, nc, instances, true) }()
+	go func() { reported <- FetchReports(ctx, nc, instances, true) }()
 	summary, err := rpc.CallParts[api.Summary](ctx, nc, api.DirectorySummary, api.Nothing{})
 	b.Reports = <-reported
 	if err != nil {
 		return b, false, fmt.Errorf("ask for what is unusual: %w", err)
 	}
-	b.Lines = b.Reports.Lines(summary.Unusual)
+	b.Rows = b.Reports.Rows(summary.Unusual)
 	named := map[events.DirectoryID]bool{}
 	for _, d := range summary.Unusual {
 		named[d.ID] = true
 	}
-	for id, s := range b.Reports.Standings {
+	for id, s := range b.Reports.Statuses {
 		if !named[id] {
-			b.Lines = append(b.Lines, RowOfStatus(s))
+			b.Rows = append(b.Rows, RowOfStatus(s))
 		}
 	}
-	sortRows(b.Lines)
+	sortRows(b.Rows)
 	return b, b.Reports.cover(summary), nil
 }
 
@@ -206,7 +206,7 @@ func AskBrief(ctx context.Context, nc *nats.Conn, instances []api.Instance) (b B
 // omits it.
 func (r Reports) cover(s api.Summary) bool {
 	leftOut := slices.ContainsFunc(s.Unusual, func(d api.Directory) bool {
-		_, named := r.Standings[d.ID]
+		_, named := r.Statuses[d.ID]
 		return !named && d.Cluster != nil && d.State == Mapped
 	})
 	return !leftOut && !slices.ContainsFunc(s.Held, func(h api.Held) bool {
@@ -217,7 +217,7 @@ func (r Reports) cover(s api.Summary) bool {
 // Hangs reports whether a host received the request and did not reply in time.
 func (r Reports) Hangs(node, service string) bool {
 	return slices.ContainsFunc(r.Silent, func(s Silence) bool {
-		return s.Node == node && s.Service == service && !rpc.Nobody(s.Err)
+		return s.Node == node && s.Service == service && !rpc.IsNoResponder(s.Err)
 	})
 }
 

@@ -34,7 +34,7 @@ func TestReportsCoverTheMap(t *testing.T) {
 			if got := c.reports.cover(api.Summary{Held: held}); got != c.covers {
 				t.Errorf("covered: %v", got)
 			}
-			if got := c.reports.Worries(); len(got) != c.warnings {
+			if got := c.reports.Warnings(); len(got) != c.warnings {
 				t.Errorf("warnings %+v", got)
 			}
 		})
@@ -43,15 +43,15 @@ func TestReportsCoverTheMap(t *testing.T) {
 
 // While a directory moves two holders may name it: the one that is further counts.
 func TestTheFurtherHolderCounts(t *testing.T) {
-	status := func(node string, entry uint32) api.Standing {
-		return api.Standing{Status: api.Status{ID: "d", Node: node, Position: events.Mark{Position: events.At(1, entry)}}}
+	status := func(node string, entry uint32) api.ReportedStatus {
+		return api.ReportedStatus{Status: api.Status{ID: "d", Node: node, Position: events.Mark{Position: events.At(1, entry)}}}
 	}
-	for _, order := range [][]api.Standing{{status("old", 3), status("new", 5)}, {status("new", 5), status("old", 3)}} {
-		r := Reports{Standings: map[events.DirectoryID]api.Standing{}}
+	for _, order := range [][]api.ReportedStatus{{status("old", 3), status("new", 5)}, {status("new", 5), status("old", 3)}} {
+		r := Reports{Statuses: map[events.DirectoryID]api.ReportedStatus{}}
 		for _, s := range order {
 			r.add(s)
 		}
-		if got := r.Lines([]api.Directory{{ID: "d"}, {ID: "e", State: Stalled, Error: "no node"}}); got[0].Node != "new" || got[1].State != Stalled || got[1].Error != "no node" {
+		if got := r.Rows([]api.Directory{{ID: "d"}, {ID: "e", State: Stalled, Error: "no node"}}); got[0].Node != "new" || got[1].State != Stalled || got[1].Error != "no node" {
 			t.Errorf("%+v", got)
 		}
 	}

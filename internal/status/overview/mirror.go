@@ -52,7 +52,7 @@ type Mirror struct {
 	Unpromotable bool        `json:"unpromotable,omitempty"`
 	api.Replication
 	api.Damage
-	api.Attendance
+	api.ClientsStatus
 }
 
 // Copy is one copy that the directory's host lists.
@@ -81,7 +81,7 @@ const (
 
 // Unreported returns the status of a directory whose host gave no report. noResponder is set if no service received the
 // request.
-func Unheld(d api.Directory, why error, noResponder bool) Mirror {
+func Unreported(d api.Directory, why error, noResponder bool) Mirror {
 	state := Stopped
 	switch {
 	case d.State == Stalled || d.Node == "":
@@ -100,7 +100,7 @@ func untilResumed(directory string) string {
 }
 
 // SettingsText describes the operator's non-numeric settings for a directory's copy here, or returns "".
-func Wishes(d api.Directory) string {
+func SettingsText(d api.Directory) string {
 	var all []string
 	if d.Paused && d.Role == events.Slave {
 		all = append(all, "paused: "+untilResumed(d.Name))
@@ -138,13 +138,13 @@ func (m Mirror) ShownState() string {
 }
 
 // MirrorOf combines a directory's entry in the map with its host's status.
-func Mirrored(d api.Directory, s api.Status) Mirror {
+func MirrorOf(d api.Directory, s api.Status) Mirror {
 	m := Mirror{
 		Directory: d.Name, Role: s.Role, Primary: cmp.Or(s.Primary, s.LastPrimary), State: s.State, Error: s.Error, FullDisk: s.FullDisk,
 		Tag: s.Tag, Owner: cmp.Or(s.Owner, s.LastPrimary), Position: s.Applied.Position, Received: s.Position.Position,
 		Lag: s.Lag, Following: d.Following, Progress: s.Progress, Node: s.Node, Nodes: make([]Copy, 0, len(s.Clients)),
 		Failures: s.Failures, Recoveries: s.Recoveries, Split: s.Split, Ahead: s.Ahead, Damage: s.Damage,
-		Demoted: s.Demoted, Outage: s.Outage, Unpromotable: s.Unpromotable, Replication: s.Replication, Attendance: s.Attendance,
+		Demoted: s.Demoted, Outage: s.Outage, Unpromotable: s.Unpromotable, Replication: s.Replication, ClientsStatus: s.ClientsStatus,
 	}
 	if s.Role == events.Master {
 		m.Description = primaryPrefix + s.State
@@ -192,7 +192,7 @@ func (m Mirror) SynchronyRemark() string {
 }
 
 // synchronyWarnings reports a synchronous directory whose flushes no other site confirms.
-func (row Line) synchronyWarnings() []Warning {
+func (row Row) synchronyWarnings() []Warning {
 	remark := row.SynchronyRemark()
 	if remark == "" || row.Synchronous.Starting {
 		return nil

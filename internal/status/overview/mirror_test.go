@@ -18,17 +18,17 @@ func TestStandsStillOnPurpose(t *testing.T) {
 	}{
 		{"paused", true, "stopped", "", Mirror{State: "stopped", Description: "it stands still until `tidemark mirror resume vms/a`"}, "paused"},
 		{"about to be paused", true, "replaying", "", Mirror{State: "replaying"}, "replaying"},
-		{"a first sync", false, "stopped", api.InLine(12), Mirror{State: "stopped", Description: api.InLine(12), Place: 12}, "waiting"},
-		{"a resync", false, "resync", api.InLine(1), Mirror{State: "resync", Description: api.InLine(1), Place: 1}, "waiting"},
+		{"a first sync", false, "stopped", api.QueuedText(12), Mirror{State: "stopped", Description: api.QueuedText(12), Place: 12}, "waiting"},
+		{"a resync", false, "resync", api.QueuedText(1), Mirror{State: "resync", Description: api.QueuedText(1), Place: 1}, "waiting"},
 		{"an error", false, "error", "no link", Mirror{State: "error", Error: "no link"}, "error"},
 		{"a split brain", true, "split_brain", "parted", Mirror{State: "split_brain", Error: "parted"}, "split_brain"},
 	} {
 		d := api.Directory{Name: "vms/a", Following: api.Following{Paused: c.paused}}
-		got := Mirrored(d, api.Status{Role: events.Slave, State: c.state, Error: c.failed, Place: c.want.Place})
+		got := MirrorOf(d, api.Status{Role: events.Slave, State: c.state, Error: c.failed, Place: c.want.Place})
 		if got.State != c.want.State || got.Description != c.want.Description || got.Error != c.want.Error || got.Place != c.want.Place {
 			t.Errorf("%s: %+v", c.name, got)
 		}
-		if words := (Line{Mirror: got}).ShownState(); words != c.words {
+		if words := (Row{Mirror: got}).ShownState(); words != c.words {
 			t.Errorf("%s is shown as %q", c.name, words)
 		}
 	}

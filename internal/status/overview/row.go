@@ -16,7 +16,7 @@ import (
 )
 
 // Row is one directory as `status` shows it. Its keys are part of the interface.
-type Line struct {
+type Row struct {
 	Mirror
 	Mapping    string `json:"mapping"`
 	Durability string `json:"durability"`
@@ -30,23 +30,23 @@ type Line struct {
 var errNoHost = errors.New("no node hosts it: is the journal or replayer service of a node running?")
 
 // RowOf combines a directory's entry in the map with its host's status. status is nil if no host reported it.
-func LineOf(d api.Directory, status *api.Status) Line {
+func RowOf(d api.Directory, status *api.Status) Row {
 	if status == nil {
 		why := errNoHost
 		if d.Error != "" {
 			why = errors.New(d.Error)
 		}
-		return Line{Mirror: Unheld(d, why, true), Mapping: d.State}
+		return Row{Mirror: Unreported(d, why, true), Mapping: d.State}
 	}
-	return Line{
-		Mirror: Mirrored(d, *status), Mapping: d.State,
+	return Row{
+		Mirror: MirrorOf(d, *status), Mapping: d.State,
 		Durability: status.Durability, Bytes: status.Bytes, BytesLimit: status.BytesLimit, Jobs: status.Jobs,
 	}
 }
 
 // RowOfStatus returns the row of a properly mapped directory, from its host's report alone.
-func RowOfStatus(s api.Standing) Line {
-	return LineOf(api.Directory{
+func RowOfStatus(s api.ReportedStatus) Row {
+	return RowOf(api.Directory{
 		ID: s.ID, Name: s.Name, Role: s.Role, Node: s.Node, State: Mapped, Following: s.Following,
 	}, &s.Status)
 }
@@ -61,9 +61,9 @@ func (m Mirror) Pool() string {
 const DefaultRPO = 10 * time.Second
 
 // Worst returns the rank of a directory's worst problem. wrong is false for a healthy directory.
-func (row Line) Worst() (rank Rank, wrong bool) {
+func (row Row) Worst() (rank Rank, wrong bool) {
 	var ranks []Rank
-	for _, w := range row.Worries() {
+	for _, w := range row.Warnings() {
 		ranks = append(ranks, w.Rank)
 	}
 	for _, t := range row.sharedCauses() {
@@ -76,13 +76,13 @@ func (row Line) Worst() (rank Rank, wrong bool) {
 }
 
 // Healthy reports whether nothing about a directory needs attention.
-func (row Line) Well() bool {
+func (row Row) Healthy() bool {
 	_, wrong := row.Worst()
 	return !wrong
 }
 
 // Warnings returns the warnings specific to this directory. [SharedWarnings] has the rest.
-func (row Line) Worries() []Warning {
+func (row Row) Warnings() []Warning {
 	var found []Warning
 	if w, wrong := row.stateWarning(); wrong {
 		found = append(found, w)
@@ -93,9 +93,9 @@ func (row Line) Worries() []Warning {
 			found = append(found, row.warning(Broken, freeSpaceReplicaHint, "at %s %s", c.Node, c.FullDisk))
 		}
 	}
-	if row.Lag.Seconds > row.LagAllowed() && row.Lag.Unheard == 0 && row.Outage == nil && row.FullDisk == "" && row.Place == 0 && !row.isPaused() {
+	if row.Lag.Seconds > row.LagAllowed() && row.Lag.SilentFor == 0 && row.Outage == nil && row.FullDisk == "" && row.Place == 0 && !row.isPaused() {
 		found = append(found, row.warning(Lagging, hints.Command("mirror", "status", row.Directory),
-			"lagging: %s behind its primary (%s)", Seconds(row.Lag.Seconds), Behind(row.Lag)))
+			"lagging: %s behind its primary (%s)", Seconds(row.Lag.Seconds), LagText(row.Lag)))
 	}
 	if row.BytesLimit > 0 && row.Bytes > row.BytesLimit/10*9 {
 		found = append(found, row.warning(Lagging, "see which client it waits for: "+hints.Command("journal", "status", row.Directory),
@@ -108,10 +108,10 @@ func (row Line) Worries() []Warning {
 }
 
 // jobWarnings reports the jobs that an error has paused, at the site where they can be resumed.
-func (row Line) jobWarnings() []Warning {
+func (row Row) jobWarnings() []Warning {
 	var found []Warning
 	for _, j := range row.Jobs {
-		if !j.Troubled() || row.Role != events.Master {
+		if !j.PausedByError() || row.Role != events.Master {
 			continue
 		}
 		rank := Moving
@@ -133,7 +133,7 @@ const (
 )
 
 // stateWarning returns the warning for a directory's state, if there is one.
-func (row Line) stateWarning() (Warning, bool) {
+func (row Row) stateWarning() (Warning, bool) {
 	switch {
 	case row.Outage != nil: // SharedWarnings reports it once for all directories
 	case string(row.State) == string(events.OutcomeNoQuorum) && row.lacksMasters(): // clusterWarnings reports it
@@ -160,7 +160,7 @@ func (row Line) stateWarning() (Warning, bool) {
 	case row.State == Resync && row.Error != "":
 		return row.warning(Broken, "look at the link to its primary"+Or+"promote it at the site that has what is wanted", "resync: %s", row.Error), true
 	case row.State == Resync:
-		return row.warning(Busy, "nothing: it goes on by itself", "resync: %s", Copied(row.Progress)), true
+		return row.warning(Busy, "nothing: it goes on by itself", "resync: %s", ProgressText(row.Progress)), true
 	case row.Error != "":
 		return row.warning(Broken, remedy(row.Error), "%s: %s", row.ShownState(), row.Error), true
 	case row.Mapping != Mapped:
@@ -181,7 +181,7 @@ func remedy(message string) string {
 }
 
 // retryHint describes how an error is retried, and what to check if it persists.
-func (row Line) retryHint() string {
+func (row Row) retryHint() string {
 	switch row.Role {
 	case events.Slave, events.SoftSlave, events.SoftMaster:
 		return "it is tried again by itself; if it stays, look at what it names and the link"
@@ -192,31 +192,31 @@ func (row Line) retryHint() string {
 }
 
 // splitHint returns the commands that resolve a split brain.
-func (row Line) splitHint() string {
+func (row Row) splitHint() string {
 	if row.Split != nil && len(row.Split.Resolve) > 0 {
 		return strings.Join(row.Split.Resolve, Or)
 	}
 	return "see how: " + hints.Command("mirror", "status", row.Directory)
 }
 
-func (row Line) warning(rank Rank, do, format string, args ...any) Warning {
+func (row Row) warning(rank Rank, do, format string, args ...any) Warning {
 	return Warning{rank, Attention{row.Directory, fmt.Sprintf(format, args...), do}}
 }
 
 // LagAllowed returns the acceptable lag in seconds. A configured delay does not count as lag.
-func (row Line) LagAllowed() float64 {
+func (row Row) LagAllowed() float64 {
 	return row.Delay + cmp.Or(row.TargetRPO, DefaultRPO.Seconds())
 }
 
 // sortRows sorts by name.
-func sortRows(rows []Line) {
-	slices.SortFunc(rows, func(a, b Line) int { return strings.Compare(a.Directory, b.Directory) })
+func sortRows(rows []Row) {
+	slices.SortFunc(rows, func(a, b Row) int { return strings.Compare(a.Directory, b.Directory) })
 }
 
 // damageWarnings reports the quarantined images, unreadable ranges and stray files of a directory's copy.
-func (row Line) damageWarnings() []Warning {
+func (row Row) damageWarnings() []Warning {
 	var found []Warning
-	for _, a := range row.Aside {
+	for _, a := range row.Quarantined {
 		shows := "it shows what was before that"
 		if a.Absent {
 			shows = "nothing of it is here"
@@ -239,7 +239,7 @@ func (row Line) damageWarnings() []Warning {
 }
 
 // quarantineHint returns the steps that restore a quarantined image.
-func (row Line) quarantineHint() string {
+func (row Row) quarantineHint() string {
 	if row.Role == events.Slave {
 		return "fix the cause, then: " + hints.Command("mirror", "resync", row.Directory)
 	}
@@ -248,7 +248,7 @@ func (row Line) quarantineHint() string {
 }
 
 // unreadableHint returns the command that repairs an unreadable range.
-func (row Line) unreadableHint(u api.Unreadable) string {
+func (row Row) unreadableHint(u api.Unreadable) string {
 	if row.Role == events.Slave {
 		return hints.Command("mirror", "verify", "--repair", row.Directory)
 	}
@@ -303,7 +303,7 @@ type Warning struct {
 func (r Rank) Critical() bool { return r <= Broken }
 
 // Merge removes duplicate warnings, which several directories may yield, and stably sorts the worst first.
-func Sum(all []Warning) []Warning {
+func Merge(all []Warning) []Warning {
 	seen := make(map[Warning]bool, len(all))
 	once := slices.DeleteFunc(all, func(w Warning) bool {
 		known := seen[w]

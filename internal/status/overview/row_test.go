@@ -15,12 +15,12 @@ import (
 
 // A line names what needs attention first, and what to do about it.
 func TestAttention(t *testing.T) {
-	line := func(state, failure string) Line {
-		return Line{
+	line := func(state, failure string) Row {
+		return Row{
 			Mirror: Mirror{Directory: "vms/a", Primary: "west", State: state, Error: failure}, Mapping: Mapped,
 		}
 	}
-	with := func(l Line, change func(*Line)) Line {
+	with := func(l Row, change func(*Row)) Row {
 		change(&l)
 		return l
 	}
@@ -29,7 +29,7 @@ func TestAttention(t *testing.T) {
 		message, do string
 	}
 	for name, c := range map[string]struct {
-		line Line
+		line Row
 		want []want
 	}{
 		"a replica that follows": {line("replaying", ""), nil},
@@ -40,11 +40,11 @@ func TestAttention(t *testing.T) {
 		},
 		"an error": {line("error", "the disk is full"), []want{{0, "error: the disk is full", ""}}},
 		"an error of a replica": {
-			with(line("error", "cannot connect"), func(l *Line) { l.Role = events.Slave }),
+			with(line("error", "cannot connect"), func(l *Row) { l.Role = events.Slave }),
 			[]want{{0, "error: cannot connect", "it is tried again by itself; if it stays, look at what it names and the link"}},
 		},
 		"an error for want of room": {
-			with(line("error", "the disk of /data is full: no space left on device"), func(l *Line) { l.FullDisk = "the disk of /data is full" }),
+			with(line("error", "the disk of /data is full: no space left on device"), func(l *Row) { l.FullDisk = "the disk of /data is full" }),
 			[]want{{1, "the disk of /data is full", "make room on that disk, or enlarge it"}},
 		},
 		"disconnected": {line("disconnected", "too old"), []want{{1, "disconnected: too old", "tidemark mirror resync vms/a"}}},
@@ -52,18 +52,18 @@ func TestAttention(t *testing.T) {
 			line("stalled", "not heard for 8s"), []want{{1, "stalled: not heard for 8s", "look at site west and the link to it"}},
 		},
 		"in a chain": {
-			with(line("stalled", "behind, and nothing is applied"), func(l *Line) { l.Primary, l.Ahead = "", &api.Ahead{} }),
+			with(line("stalled", "behind, and nothing is applied"), func(l *Row) { l.Primary, l.Ahead = "", &api.Ahead{} }),
 			[]want{{1, "stalled: behind, and nothing is applied", "look at each site up to the primary, and the links between them"}},
 		},
 		"nobody": {
-			with(line("stalled", ""), func(l *Line) { l.Primary = "" }), []want{{1, "stalled: no node holds it", "start a node with its copy"}},
+			with(line("stalled", ""), func(l *Row) { l.Primary = "" }), []want{{1, "stalled: no node holds it", "start a node with its copy"}},
 		},
 		"a node cannot open it": {
-			with(line("stalled", "directory vms/a: no permission"), func(l *Line) { l.Primary = "" }),
+			with(line("stalled", "directory vms/a: no permission"), func(l *Row) { l.Primary = "" }),
 			[]want{{1, "stalled: directory vms/a: no permission", "it is tried again by itself; if it stays, look at what it names and the log of its node"}},
 		},
 		"damaged, and nobody else has it": {
-			with(line("stalled", "damaged; `tidemark mirror resync vms/prod` makes this copy anew"), func(l *Line) { l.Primary = "" }),
+			with(line("stalled", "damaged; `tidemark mirror resync vms/prod` makes this copy anew"), func(l *Row) { l.Primary = "" }),
 			[]want{{1, "stalled: damaged; `tidemark mirror resync vms/prod` makes this copy anew", "tidemark mirror resync vms/prod"}},
 		},
 		"damaged": {
@@ -71,7 +71,7 @@ func TestAttention(t *testing.T) {
 			[]want{{0, "error: damaged; `tidemark mirror resync vms/prod` makes this copy anew", "tidemark mirror resync vms/prod"}},
 		},
 		"a resync": {
-			with(line("resync", ""), func(l *Line) { l.Progress = &rpc.Progress{Objects: 3, ObjectsTotal: 9, Bytes: 4096} }),
+			with(line("resync", ""), func(l *Row) { l.Progress = &rpc.Progress{Objects: 3, ObjectsTotal: 9, Bytes: 4096} }),
 			[]want{{2, "resync: 3 of 9 objects, 4KiB", "nothing: it goes on by itself"}},
 		},
 		"a resync without a primary": {
@@ -79,52 +79,52 @@ func TestAttention(t *testing.T) {
 			[]want{{1, "resync: the resync waits for a primary", "look at the link to its primary, or promote it at the site that has what is wanted"}},
 		},
 		"on its way": {
-			with(line("replaying", ""), func(l *Line) { l.Mapping = "shuffling" }),
+			with(line("replaying", ""), func(l *Row) { l.Mapping = "shuffling" }),
 			[]want{{3, "it is not where it should be yet: shuffling", ""}},
 		},
 		"lag": {
-			with(line("replaying", ""), func(l *Line) { l.Lag = api.Lag{Entries: 2, Bytes: 512, Seconds: 11} }),
+			with(line("replaying", ""), func(l *Row) { l.Lag = api.Lag{Entries: 2, Bytes: 512, Seconds: 11} }),
 			[]want{{4, "lagging: 11s behind its primary (2 entries, 512B)", "tidemark mirror status vms/a"}},
 		},
 		"no more than the target": {
-			with(line("replaying", ""), func(l *Line) { l.TargetRPO, l.Lag.Seconds = 60, 59 }), nil,
+			with(line("replaying", ""), func(l *Row) { l.TargetRPO, l.Lag.Seconds = 60, 59 }), nil,
 		},
 		"more than the target": {
-			with(line("replaying", ""), func(l *Line) { l.TargetRPO, l.Lag = 1, api.Lag{Entries: 1, Bytes: 1, Seconds: 2} }),
+			with(line("replaying", ""), func(l *Row) { l.TargetRPO, l.Lag = 1, api.Lag{Entries: 1, Bytes: 1, Seconds: 2} }),
 			[]want{{4, "lagging: 2s behind its primary (1 entries, 1B)", "tidemark mirror status vms/a"}},
 		},
 		"a full disk": {
-			with(line("stalled", "5 entries behind, and nothing is applied"), func(l *Line) {
+			with(line("stalled", "5 entries behind, and nothing is applied"), func(l *Row) {
 				l.FullDisk, l.Lag = "the disk of /data is full", api.Lag{Entries: 5, Seconds: 100}
 			}),
 			[]want{{1, "the disk of /data is full", freeSpaceHint}},
 		},
 		"a full disk at a replica's site": {
-			with(line("stopped", ""), func(l *Line) {
+			with(line("stopped", ""), func(l *Row) {
 				l.Nodes = []Copy{{Node: "west.w1", FullDisk: "the disk of /data is full"}, {Node: "north.n1"}}
 			}),
 			[]want{{1, "at west.w1 the disk of /data is full", freeSpaceReplicaHint}},
 		},
 		"paused": {
-			with(line("stopped", ""), func(l *Line) { l.Role, l.Paused, l.Lag.Seconds = events.Slave, true, 600 }), nil,
+			with(line("stopped", ""), func(l *Row) { l.Role, l.Paused, l.Lag.Seconds = events.Slave, true, 600 }), nil,
 		},
 		"paused, and broken": {
-			with(line("stopped", "the disk is broken"), func(l *Line) { l.Role, l.Paused = events.Slave, true }),
+			with(line("stopped", "the disk is broken"), func(l *Row) { l.Role, l.Paused = events.Slave, true }),
 			[]want{{1, "paused: the disk is broken", ""}},
 		},
 		"a first sync in the line": {
-			with(line("stopped", ""), func(l *Line) { l.Role, l.Place, l.Lag.Seconds = events.Slave, 7, 600 }), nil,
+			with(line("stopped", ""), func(l *Row) { l.Role, l.Place, l.Lag.Seconds = events.Slave, 7, 600 }), nil,
 		},
 		"a resync in the line": {
-			with(line("resync", ""), func(l *Line) { l.Role, l.Place, l.Description = events.Slave, 7, "waits for its turn" }),
+			with(line("resync", ""), func(l *Row) { l.Role, l.Place, l.Description = events.Slave, 7, "waits for its turn" }),
 			[]want{{2, "resync: waits for its turn", "nothing: it goes on by itself"}},
 		},
 		"held back on purpose": {
-			with(line("replaying", ""), func(l *Line) { l.Delay, l.Lag.Seconds = 600, 605 }), nil,
+			with(line("replaying", ""), func(l *Row) { l.Delay, l.Lag.Seconds = 600, 605 }), nil,
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			got := c.line.Worries()
+			got := c.line.Warnings()
 			if len(got) != len(c.want) {
 				t.Fatalf("warnings %+v, want %+v", got, c.want)
 			}
@@ -146,14 +146,14 @@ func TestOnlyAJobThatAnErrorHasPausedNeedsAttention(t *testing.T) {
 	want := Warning{Moving, Attention{
 		"vms/a/stuck", "job commit is paused by an error: no room", "tidemark job resume vms/a/stuck, or tidemark job cancel vms/a/stuck",
 	}}
-	if got := RowOfStatus(api.Standing{Status: status}).Worries(); len(got) != 1 || got[0] != want {
+	if got := RowOfStatus(api.ReportedStatus{Status: status}).Warnings(); len(got) != 1 || got[0] != want {
 		t.Errorf("%+v, want %+v", got, want)
 	}
 }
 
 // What a copy's files cannot take or give needs attention, with what helps at that site.
 func TestDamageNeedsAttention(t *testing.T) {
-	quarantined := api.Damage{Aside: []api.Quarantine{{Image: "disk0", From: events.At(4097, 12), Cause: "too large"}}}
+	quarantined := api.Damage{Quarantined: []api.Quarantine{{Image: "disk0", From: events.At(4097, 12), Cause: "too large"}}}
 	unread := api.Damage{Unreadable: []api.Unreadable{{Image: "disk1", Offset: 4096, Length: 8192, Cause: "I/O error"}, {Image: "disk2"}}}
 	for _, c := range []struct {
 		role          events.Role
@@ -171,8 +171,8 @@ func TestDamageNeedsAttention(t *testing.T) {
 		if c.role == events.Slave {
 			state = "replaying"
 		}
-		line := LineOf(api.Directory{Name: "vms/a", State: Mapped}, &api.Status{Role: c.role, State: state, Damage: c.damage})
-		warnings, rank := line.Worries(), Grave
+		line := RowOf(api.Directory{Name: "vms/a", State: Mapped}, &api.Status{Role: c.role, State: state, Damage: c.damage})
+		warnings, rank := line.Warnings(), Grave
 		if len(c.damage.StrayFiles) > 0 {
 			rank = Undelivered
 		}
@@ -188,11 +188,11 @@ func TestDamageNeedsAttention(t *testing.T) {
 func TestTooManyFilesAreToldOnce(t *testing.T) {
 	var found []Warning
 	for _, name := range []string{"vms/a", "vms/b"} {
-		why := vfs.Scarce(fmt.Errorf("open %s/meta.db: %w", name, syscall.EMFILE))
-		found = append(found, LineOf(api.Directory{Name: name, State: Stalled, Error: why.Error() + "; `tidemark x` helps " + name}, nil).Worries()...)
+		why := vfs.ExplainFileLimit(fmt.Errorf("open %s/meta.db: %w", name, syscall.EMFILE))
+		found = append(found, RowOf(api.Directory{Name: name, State: Stalled, Error: why.Error() + "; `tidemark x` helps " + name}, nil).Warnings()...)
 	}
 	other := Warning{Lagging, Attention{What: "vms/c"}}
-	got := Sum(append([]Warning{other}, found...))
+	got := Merge(append([]Warning{other}, found...))
 	if len(got) != 2 || got[0].Rank != Grave || !strings.Contains(got[0].Message, "this process may have") || !strings.Contains(got[0].Do, "LimitNOFILE") || !reflect.DeepEqual(got[1], other) {
 		t.Errorf("%+v", got)
 	}

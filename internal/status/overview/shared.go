@@ -30,7 +30,7 @@ type sharedCause struct {
 
 func (c sharedCause) rank() Rank {
 	switch c.state {
-	case api.ReplicaUnheard, api.ReplicaDisconnected:
+	case api.ReplicaSilent, api.ReplicaDisconnected:
 		return Broken
 	case api.ReplicaSyncing, api.ReplicaAwaited:
 		return Busy
@@ -44,7 +44,7 @@ func (m Mirror) sharedCauses() (all []sharedCause) {
 		return nil
 	}
 	if m.Outage != nil {
-		all = append(all, sharedCause{api.ReplicaUnheard, m.Outage.Site})
+		all = append(all, sharedCause{api.ReplicaSilent, m.Outage.Site})
 	}
 	if m.Demoted && m.State == Replaying {
 		all = append(all, sharedCause{orphaned, m.Pool()})
@@ -62,8 +62,8 @@ func (m Mirror) sharedCauses() (all []sharedCause) {
 
 // SharedWarnings reports each site and pool with a problem once, with the directories that depend on it. rows may omit
 // the healthy directories.
-func SharedWorries(rows []Line, pools []api.Pool, contacts api.Contacts, now time.Time) []Warning {
-	affected := map[sharedCause][]Line{}
+func SharedWarnings(rows []Row, pools []api.Pool, contacts api.Contacts, now time.Time) []Warning {
+	affected := map[sharedCause][]Row{}
 	var causes []sharedCause
 	for _, d := range rows {
 		for _, t := range d.sharedCauses() {
@@ -77,15 +77,15 @@ func SharedWorries(rows []Line, pools []api.Pool, contacts api.Contacts, now tim
 		found = append(found, Warning{t.rank(), t.attention(affected[t], pools, now)})
 	}
 	contacts.Peers = slices.DeleteFunc(slices.Clone(contacts.Peers), func(p api.Contact) bool {
-		return affected[sharedCause{api.ReplicaUnheard, p.Site}] != nil && p.BackError == ""
+		return affected[sharedCause{api.ReplicaSilent, p.Site}] != nil && p.BackError == ""
 	})
-	return append(found, PeerWorries(contacts, now)...)
+	return append(found, PeerWarnings(contacts, now)...)
 }
 
-func (c sharedCause) attention(rows []Line, pools []api.Pool, now time.Time) Attention {
+func (c sharedCause) attention(rows []Row, pools []api.Pool, now time.Time) Attention {
 	site, first := siteName(c.of), rows[0]
 	switch c.state {
-	case api.ReplicaUnheard:
+	case api.ReplicaSilent:
 		return silence(c.of, rows, pools, now)
 	case api.ReplicaDisconnected:
 		return Attention{
@@ -98,10 +98,10 @@ func (c sharedCause) attention(rows []Line, pools []api.Pool, now time.Time) Att
 		return Attention{site, "has not connected yet for " + directories(rows), "wait a few seconds"}
 	case orphaned:
 		return Attention{"pool " + c.of, "no site is primary of " + directories(rows), "run `mirror promote` at the site that is to take writes"}
-	case api.ReplicaBehind:
+	case api.ReplicaLagging:
 		worst := WorstLag(api.Lag{}, replicasAt(c.of, rows))
 		return Attention{
-			site, fmt.Sprintf("lagging too far on %s: up to %s (%s)", directories(rows), Seconds(worst.Seconds), Behind(worst)),
+			site, fmt.Sprintf("lagging too far on %s: up to %s (%s)", directories(rows), Seconds(worst.Seconds), LagText(worst)),
 			"check the link to " + site + ", and its disk",
 		}
 	default:
@@ -113,8 +113,8 @@ func (c sharedCause) attention(rows []Line, pools []api.Pool, now time.Time) Att
 }
 
 // silence describes a silent site.
-func silence(site string, rows []Line, pools []api.Pool, now time.Time) Attention {
-	var stalled, unreplicated []Line
+func silence(site string, rows []Row, pools []api.Pool, now time.Time) Attention {
+	var stalled, unreplicated []Row
 	var outage api.Outage
 	for _, d := range rows {
 		if d.Outage == nil {
@@ -153,7 +153,7 @@ func silence(site string, rows []Line, pools []api.Pool, now time.Time) Attentio
 func lastContact(seen events.Instant, replicas []api.Replica, now time.Time) (_ events.Instant, exact bool) {
 	awaited := events.InstantOf(now)
 	for _, r := range replicas {
-		if at := events.InstantOf(now.Add(-time.Duration(r.Unheard * float64(time.Second)))); r.NeverHeard {
+		if at := events.InstantOf(now.Add(-time.Duration(r.SilentFor * float64(time.Second)))); r.NeverSeen {
 			awaited = min(awaited, at)
 		} else {
 			seen = max(seen, at)
@@ -164,7 +164,7 @@ func lastContact(seen events.Instant, replicas []api.Replica, now time.Time) (_ 
 
 // takeOver returns the commands that promote the replicas of a silent primary. It names a whole pool only if all its
 // directories depend on that site, because the command would also promote the replicas of a live site.
-func takeOver(site string, rows []Line, pools []api.Pool) string {
+func takeOver(site string, rows []Row, pools []api.Pool) string {
 	replicas, covered := map[string][]string{}, map[string]int{}
 	for _, d := range rows {
 		if d.Outage != nil && (site == "" || d.Primary != site && !d.Demoted || d.Outage.Relay != "" || d.Unpromotable) {
@@ -192,7 +192,7 @@ func takeOver(site string, rows []Line, pools []api.Pool) string {
 	return strings.Join(commands, " && ")
 }
 
-func replicasAt(site string, rows []Line) (all []api.Replica) {
+func replicasAt(site string, rows []Row) (all []api.Replica) {
 	for _, d := range rows {
 		for _, r := range d.Replicas {
 			if r.Site == site {
@@ -249,7 +249,7 @@ func siteName(site string) string {
 	return "site " + site
 }
 
-func directories(rows []Line) string {
+func directories(rows []Row) string {
 	names := make([]string, len(rows))
 	for i, d := range rows {
 		names[i] = d.Directory

@@ -10,29 +10,29 @@ import (
 	"tidemark/internal/proto/api"
 )
 
-func stalledBy(site, directory string, since time.Time) Line {
-	return RowOfStatus(api.Standing{Status: api.Status{
+func stalledBy(site, directory string, since time.Time) Row {
+	return RowOfStatus(api.ReportedStatus{Status: api.Status{
 		Name: directory, Role: events.Slave, State: Stalled, Error: "silent", LastPrimary: "east",
-		Lag: api.Lag{Seconds: 60, Unheard: 60}, Outage: &api.Outage{Site: site, Since: events.InstantOf(since)},
+		Lag: api.Lag{Seconds: 60, SilentFor: 60}, Outage: &api.Outage{Site: site, Since: events.InstantOf(since)},
 	}})
 }
 
-func primaryWith(directory string, replicas ...api.Replica) Line {
-	return RowOfStatus(api.Standing{Status: api.Status{
+func primaryWith(directory string, replicas ...api.Replica) Row {
+	return RowOfStatus(api.ReportedStatus{Status: api.Status{
 		Name: directory, Role: events.Master, State: "ready", Replication: api.Replication{Mirrored: true, Replicas: replicas},
 	}})
 }
 
 func TestDeadSiteIsOneLine(t *testing.T) {
 	now := time.Date(2026, 11, 20, 12, 1, 0, 0, time.UTC)
-	rows := []Line{primaryWith("vms/own", api.Replica{Site: "east", State: api.ReplicaUnheard, Lag: api.Lag{Unheard: 62}})}
+	rows := []Row{primaryWith("vms/own", api.Replica{Site: "east", State: api.ReplicaSilent, Lag: api.Lag{SilentFor: 62}})}
 	for i := range 5 {
 		rows = append(rows, stalledBy("east", fmt.Sprint("vms/d", i), now.Add(-time.Minute)))
 	}
 	contacts := api.Contacts{Peers: []api.Contact{{Site: "east", Reach: api.Reach{State: api.Unreachable}}}}
-	got := SharedWorries(rows, []api.Pool{{Pool: "vms", Directories: 6}}, contacts, now)
+	got := SharedWarnings(rows, []api.Pool{{Pool: "vms", Directories: 6}}, contacts, now)
 	for _, d := range rows {
-		if got = append(got, d.Worries()...); d.Well() {
+		if got = append(got, d.Warnings()...); d.Healthy() {
 			t.Errorf("%s is well", d.Directory)
 		}
 	}
@@ -48,18 +48,18 @@ func TestDeadSiteIsOneLine(t *testing.T) {
 
 // The advice promotes nothing whose primary may live, and nothing that cannot be promoted.
 func TestTakeOverNamesOnlyWhatTheSiteOwned(t *testing.T) {
-	of := func(directory string) Line { return stalledBy("east", directory, time.Time{}) }
+	of := func(directory string) Row { return stalledBy("east", directory, time.Time{}) }
 	incomplete, relayed := of("vms/new"), of("vms/far")
 	incomplete.Unpromotable, relayed.Primary = true, "north"
 	for name, c := range map[string]struct {
-		lines []Line
+		lines []Row
 		want  string
 	}{
-		"the whole pool":            {[]Line{of("vms/a"), of("vms/b"), of("vms/c")}, "vms"},
-		"another directory is well": {[]Line{of("vms/a"), of("vms/b")}, "vms/a && vms/b"},
-		"one is incomplete":         {[]Line{of("vms/a"), of("vms/b"), incomplete}, "vms/a && vms/b"},
-		"the site only relays":      {[]Line{relayed}, ""},
-		"the root directory":        {[]Line{of("vms")}, "vms/"},
+		"the whole pool":            {[]Row{of("vms/a"), of("vms/b"), of("vms/c")}, "vms"},
+		"another directory is well": {[]Row{of("vms/a"), of("vms/b")}, "vms/a && vms/b"},
+		"one is incomplete":         {[]Row{of("vms/a"), of("vms/b"), incomplete}, "vms/a && vms/b"},
+		"the site only relays":      {[]Row{relayed}, ""},
+		"the root directory":        {[]Row{of("vms")}, "vms/"},
 	} {
 		got := takeOver("east", c.lines, []api.Pool{{Pool: "vms", Directories: 3}})
 		if strings.ReplaceAll(got, "tidemark mirror promote --force ", "") != c.want {
@@ -70,13 +70,13 @@ func TestTakeOverNamesOnlyWhatTheSiteOwned(t *testing.T) {
 
 func TestPrimaryIsWellOnlyIfItsReplicasFollow(t *testing.T) {
 	following := api.Replica{Site: "north", State: api.ReplicaFollowing}
-	if primaryWith("vms/a").Well() || !primaryWith("vms/a", following).Well() {
+	if primaryWith("vms/a").Healthy() || !primaryWith("vms/a", following).Healthy() {
 		t.Error("a primary is to be well with a replica, and not without")
 	}
 	for state, critical := range map[api.ReplicaState]bool{
-		api.ReplicaBehind: false, api.ReplicaSyncing: false, api.ReplicaUnheard: true, api.ReplicaDisconnected: true,
+		api.ReplicaLagging: false, api.ReplicaSyncing: false, api.ReplicaSilent: true, api.ReplicaDisconnected: true,
 	} {
-		got := SharedWorries([]Line{primaryWith("vms/a", following, api.Replica{Site: "west", State: state})}, nil, api.Contacts{}, time.Now())
+		got := SharedWarnings([]Row{primaryWith("vms/a", following, api.Replica{Site: "west", State: state})}, nil, api.Contacts{}, time.Now())
 		if len(got) != 1 || got[0].What != "site west" || got[0].Rank.Critical() != critical || !strings.Contains(got[0].Message, "vms/a") {
 			t.Errorf("%s: %+v", state, got)
 		}

@@ -17,10 +17,10 @@ import (
 )
 
 // SilenceRetention is how long a silent service is reported, so that one that is gone for good is not reported forever.
-const SilenceTold = 7 * 24 * time.Hour
+const SilenceRetention = 7 * 24 * time.Hour
 
 // Warnings reports a log without a quorum, silent services, and events that no webhook accepted.
-func (m Map) Worries(now time.Time) []Warning {
+func (m Map) Warnings(now time.Time) []Warning {
 	var found []Warning
 	if m.Site.NoQuorum {
 		found = append(found, Warning{Grave, Attention{
@@ -29,7 +29,7 @@ func (m Map) Worries(now time.Time) []Warning {
 		}})
 	}
 	for _, i := range m.Site.Silent {
-		if events.InstantOf(now).Sub(i.Since) < SilenceTold {
+		if events.InstantOf(now).Sub(i.Since) < SilenceRetention {
 			found = append(found, FellSilent(i.Node, i.Service))
 		}
 	}
@@ -97,7 +97,7 @@ func fetchWebhooks(ctx context.Context, nc *nats.Conn) []api.Webhook {
 
 // PeerWarnings reports peers that are unreachable or cannot reach this site, which a fail-over or fail-back would
 // reveal too late. A peer that ended the mirroring is reported for [SilenceRetention].
-func PeerWorries(c api.Contacts, now time.Time) []Warning {
+func PeerWarnings(c api.Contacts, now time.Time) []Warning {
 	var found []Warning
 	for _, p := range c.Peers {
 		warn := func(do, format string, args ...any) {
@@ -118,7 +118,7 @@ func PeerWorries(c api.Contacts, now time.Time) []Warning {
 		}
 	}
 	for _, e := range c.Ended {
-		if events.InstantOf(now).Sub(e.At) < SilenceTold {
+		if events.InstantOf(now).Sub(e.At) < SilenceRetention {
 			found = append(found, Warning{Undelivered, Attention{
 				"pool " + e.Pool, fmt.Sprintf("site %s ended the mirroring with this site at %s", e.Site, e.At.Time().Format(time.RFC3339)),
 				"import a new token to start again" + Or + "take note: " + hints.Command("mirror", "peer", "remove", e.Pool, e.Site),

@@ -36,7 +36,7 @@ func TestSiteWarnings(t *testing.T) {
 			"name it again with serve --webhook, then: tidemark webhook dead retry --all, or tidemark webhook dead discard --all",
 		}},
 	}
-	if got := m.Worries(now); !reflect.DeepEqual(got, want) {
+	if got := m.Warnings(now); !reflect.DeepEqual(got, want) {
 		t.Errorf("%+v", got)
 	}
 }
@@ -51,7 +51,7 @@ func TestPeerWarnings(t *testing.T) {
 	ended := func(pool string, ago time.Duration) api.EndedPeer {
 		return api.EndedPeer{Pool: pool, Peer: "id-east", Site: "east", At: events.InstantOf(now.Add(-ago))}
 	}
-	got := PeerWorries(api.Contacts{
+	got := PeerWarnings(api.Contacts{
 		Peers: []api.Contact{
 			contact("well", api.Reach{State: api.Reachable, Failures: 3, Recoveries: 3}),
 			contact("tried", api.Reach{State: api.ContactUnknown, Error: "refused"}),
@@ -61,7 +61,7 @@ func TestPeerWarnings(t *testing.T) {
 			contact("back", api.Reach{State: api.Reachable, BackURL: "nats://here", BackError: "timeout"}),
 			contact("stranger", api.Reach{State: api.Reachable, BackError: "no peer"}),
 		},
-		Ended: []api.EndedPeer{ended("vms", time.Hour), ended("old", SilenceTold)},
+		Ended: []api.EndedPeer{ended("vms", time.Hour), ended("old", SilenceRetention)},
 	}, now)
 	want := []struct{ what, says, do string }{
 		{"site away", "nats://away: refused", "--advertise"},
@@ -86,7 +86,7 @@ func TestOnlyStuckSoftWritesAreAWorry(t *testing.T) {
 		{Node: "n2", Unknown: true},
 		{Node: "n3", Name: "vms/db", Writes: 2, Bytes: 1 << 20, Error: "no owner"},
 		{Node: "n4", Folder: "/data/soft/d", Unknown: true, Error: "damaged"},
-	}}.Worries()
+	}}.Warnings()
 	if len(found) != 2 || found[0].What != "vms/db" || !strings.Contains(found[0].Message, "n3 cannot deliver what only it has (1MiB, writes: 2): no owner") ||
 		found[1].What != "n4" || !strings.Contains(found[1].Message, "cannot be opened: damaged") || !strings.Contains(found[1].Do, "/data/soft/d") {
 		t.Errorf("%+v", found)

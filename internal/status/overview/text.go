@@ -35,7 +35,7 @@ func Seconds(s float64) string {
 }
 
 // LagText formats a copy's lag.
-func Behind(l api.Lag) string {
+func LagText(l api.Lag) string {
 	if l.Entries == 0 {
 		return "0"
 	}
@@ -58,7 +58,7 @@ func pace(rate, left float64) (text string) {
 }
 
 // ProgressText formats the progress of a first sync or a resync.
-func Copied(p *rpc.Progress) string {
+func ProgressText(p *rpc.Progress) string {
 	if p == nil {
 		return "not begun"
 	}
@@ -70,7 +70,7 @@ func Copied(p *rpc.Progress) string {
 }
 
 // DivergedAt formats where two histories diverged.
-func PartedAt(s *api.Split) string {
+func DivergedAt(s *api.Split) string {
 	at := "at " + s.Common.String()
 	if !s.CommonExact {
 		at = "at or after " + s.Common.String()
@@ -84,7 +84,7 @@ func PartedAt(s *api.Split) string {
 // splitError describes a primary's split brain in one line.
 func splitError(s *api.Split) string {
 	return fmt.Sprintf("split brain with site %s, diverged %s: %d entries since then here, %d there",
-		s.Peer, PartedAt(s), s.Ours.Entries, s.Theirs.Entries)
+		s.Peer, DivergedAt(s), s.Ours.Entries, s.Theirs.Entries)
 }
 
 func oneLine(s string) string { return strings.Join(strings.Fields(s), " ") }

@@ -13,7 +13,7 @@ func TestProgressOfACopying(t *testing.T) {
 		},
 		"0 of 0 objects, 0B": {},
 	} {
-		if got := Copied(&p); got != want {
+		if got := ProgressText(&p); got != want {
 			t.Errorf("%q, want %q", got, want)
 		}
 	}

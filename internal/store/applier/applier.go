@@ -28,7 +28,7 @@ const (
 	// SyncDelayMin and SyncDelayMax bound how long a logged message waits for a sync to begin if no flush requests one.
 	// Within them, the delay is syncDelayFactor times the duration of the last sync.
 	SyncDelayMin    = 10 * time.Millisecond
-	SyncAgeMax      = 25 * time.Millisecond
+	SyncDelayMax    = 25 * time.Millisecond
 	syncDelayFactor = 9
 	// backlogBytes of unapplied messages are a backlog, for which throughput matters more than latency. About 20 ms of it
 	// are applied between two syncs.
@@ -36,8 +36,8 @@ const (
 	// CheckpointInterval and CheckpointBytes are the defaults for how long, and how much, applied messages may stay
 	// without a checkpoint. Together they bound what a restart replays. More frequent checkpoints are not better: they
 	// compete with the log for the disk, and blocks that are overwritten before one cost nothing.
-	CheckpointAge   = 5 * time.Second
-	CheckpointBytes = 512 << 20
+	CheckpointInterval = 5 * time.Second
+	CheckpointBytes    = 512 << 20
 	// If 1/idlePart of CheckpointBytes is uncommitted and no message has arrived for idleTimeout, a checkpoint is taken at
 	// once: a backlog is cleared or a client has paused, and the disk is idle.
 	idlePart    = 16
@@ -50,9 +50,9 @@ const (
 
 // Config configures an [Applier].
 type Config struct {
-	Replica *store.Store
-	Log     *bus.Log
-	Logger  *slog.Logger
+	Store  *store.Store
+	Log    *bus.Log
+	Logger *slog.Logger
 	// Sync makes the log safe up to a sequence. If it is nil, Log is synced, which must then have all messages passed to
 	// Logged.
 	Sync func(ctx context.Context, sequence uint64) error
@@ -62,14 +62,14 @@ type Config struct {
 	Stage bool
 	// RecordSafe makes the store record how far the log is safe, so that a shorter log is detected regardless of
 	// checkpoints. Do not set it for a log that may lose safe messages.
-	NoteSafe bool
+	RecordSafe bool
 	// Batched is set for a follower, whose messages arrive as often as their source syncs them. There is then no need to
 	// wait for more before a sync.
-	Gathered bool
+	Batched bool
 	// CheckpointInterval and CheckpointBytes bound the applied messages that are in no checkpoint. Zero selects the
 	// constant of the same name.
-	CheckpointAge   time.Duration
-	CheckpointBytes uint64
+	CheckpointInterval time.Duration
+	CheckpointBytes    uint64
 	// OnApplied is called in order with each applied message, before its memory may be reused. Later messages may be
 	// applied already. It may be nil.
 	OnApplied func(m events.JournalMessage)
@@ -82,14 +82,14 @@ type Config struct {
 	// History returns from which entry on the log is retained although no consumer needs it, or zero for no history. It
 	// also returns how many bytes that may take, or zero for as many as the disk can spare. Beyond that the oldest
 	// messages are trimmed anyway. It is called as soon as the applier runs, and may be nil. See trimHistory.
-	Keep func() (from events.Position, room uint64)
+	History func() (from events.Position, room uint64)
 	// Delay returns how long after it was written a message is applied, and a channel that is closed when that may have
 	// changed. It may be nil, for no delay. See delay.go.
 	Delay func() (delay time.Duration, changed <-chan struct{})
 	// Urgency is on while no head may be delayed. It may be nil.
-	Prompt *Prompt
+	Urgency *Urgency
 	// Signal is notified when a mark moves. It may be nil.
-	Stir *wait.Signal
+	Signal *wait.Signal
 	// Account tracks the bytes that are yet to be written to disk. If it is nil, that of Log is used.
 	Account *diskspace.Account
 	// Clock returns the time by the clock that stamped the messages. If it is nil, the local clock is used.
@@ -165,9 +165,9 @@ func New(cfg Config) *Applier {
 	if cfg.Sync == nil {
 		cfg.Sync = func(ctx context.Context, _ uint64) error { return cfg.Log.Sync(ctx) }
 	}
-	cfg.CheckpointAge = cmp.Or(cfg.CheckpointAge, CheckpointAge)
+	cfg.CheckpointInterval = cmp.Or(cfg.CheckpointInterval, CheckpointInterval)
 	cfg.CheckpointBytes = cmp.Or(cfg.CheckpointBytes, CheckpointBytes)
-	committed, seq := cfg.Replica.Committed()
+	committed, seq := cfg.Store.Committed()
 	a := &Applier{
 		cfg:           cfg,
 		marks:         Marks{committed, committed, committed, committed},
@@ -182,17 +182,17 @@ func New(cfg Config) *Applier {
 		moreDelayed:   make(chan struct{}, 1),
 		replayed:      make(chan struct{}),
 	}
-	if due, ok := cfg.Replica.Notes().NotedDue(); ok && cfg.Delay != nil {
+	if due, ok := cfg.Store.Markers().RecordedDue(); ok && cfg.Delay != nil {
 		a.delayed = delayState{on: true, next: seq + 1, due: due}
 	}
-	a.trimmer = trimmer{log: cfg.Log, below: cfg.TrimBelow, history: cfg.Keep}
+	a.trimmer = trimmer{log: cfg.Log, below: cfg.TrimBelow, history: cfg.History}
 	a.account = cmp.Or(cfg.Account, cfg.Log.Account())
 	return a
 }
 
 // Rebase resets the applier to the store's checkpoint, after a first sync has begun there. The queue must be empty.
 func (a *Applier) Rebase() {
-	committed, seq := a.cfg.Replica.Committed()
+	committed, seq := a.cfg.Store.Committed()
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.marks = Marks{committed, committed, committed, committed}
@@ -206,7 +206,7 @@ func (a *Applier) Rebase() {
 // all waiters. When ctx ends, it takes a final checkpoint.
 func (a *Applier) Run(ctx context.Context) error {
 	if a.cfg.Delay == nil { // messages will be applied without being recorded as due
-		if err := a.cfg.Replica.Notes().ClearDue(); err != nil {
+		if err := a.cfg.Store.Markers().ClearDue(); err != nil {
 			a.fail(err)
 			return err
 		}
@@ -230,7 +230,7 @@ func (a *Applier) Run(ctx context.Context) error {
 }
 
 // RunWhile runs the applier while f runs, and takes a final checkpoint before it returns.
-func (a *Applier) While(ctx context.Context, f func(context.Context) error) error {
+func (a *Applier) RunWhile(ctx context.Context, f func(context.Context) error) error {
 	runCtx, stop := context.WithCancel(context.WithoutCancel(ctx))
 	defer stop()
 	ctx, cancel := context.WithCancelCause(ctx)
@@ -260,7 +260,7 @@ func (a *Applier) Logged(m events.JournalMessage, seq uint64, bytes int) {
 	files := a.fileOverhead(m)
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.cfg.Gathered {
+	if a.cfg.Batched {
 		a.restores.record(m)
 	}
 	if a.delayed.on {
@@ -270,7 +270,7 @@ func (a *Applier) Logged(m events.JournalMessage, seq uint64, bytes int) {
 	}
 	if a.safeSeq == a.lastSeq { // otherwise the sync timer is already running
 		signal(a.syncWanted)
-		a.cfg.Stir.Notify() // the sync may hang
+		a.cfg.Signal.Notify() // the sync may hang
 	}
 	// No waiter depends on this mark, so none is woken.
 	a.marks.Logged, a.lastSeq = m.Ends(), seq
@@ -296,7 +296,7 @@ func (a *Applier) stage(m events.JournalMessage) {
 		return
 	}
 	for _, part := range run {
-		a.cfg.Replica.Stage(part)
+		a.cfg.Store.Stage(part)
 	}
 }
 
@@ -406,7 +406,7 @@ func (a *Applier) Commit(ctx context.Context) (events.Mark, error) {
 		return marks.Committed, nil
 	}
 	// The requested checkpoint includes everything applied so far.
-	a.Hurry()
+	a.RequestCheckpoint()
 	var committed events.Mark
 	err := a.wait(ctx, func() bool {
 		committed = a.marks.Committed
@@ -437,7 +437,7 @@ func (a *Applier) wait(ctx context.Context, ok func() bool) error {
 
 // broadcast wakes all goroutines that wait for a change. mu is held.
 func (a *Applier) broadcast() {
-	a.cfg.Stir.Notify()
+	a.cfg.Signal.Notify()
 	if a.changed != nil {
 		close(a.changed)
 		a.changed = nil
@@ -477,22 +477,22 @@ var (
 	// ErrDiverged is returned when the log's history is not the store's.
 	ErrDiverged = errors.New("the journal holds another history")
 	// ErrInapplicable is returned when the log holds an entry that cannot be part of the store's history.
-	ErrUnfit = errors.New("the journal does not fit the copy")
+	ErrInapplicable = errors.New("the journal does not fit the copy")
 )
 
 // wrapInapplicable wraps an error in [ErrInapplicable] if the entry caused it, rather than the files that it changes.
 func wrapInapplicable(err error) error {
 	var mismatch *store.MismatchError
 	if errors.As(err, &mismatch) || errors.Is(err, store.ErrNoRestorePoint) || fault.CodeOf(err) == fault.Corrupt {
-		return fmt.Errorf("%w: %w", ErrUnfit, err)
+		return fmt.Errorf("%w: %w", ErrInapplicable, err)
 	}
 	return err
 }
 
 // IsJournalError reports whether an error concerns a journal's content, so that the store itself is still usable.
-func InJournal(err error) bool {
+func IsJournalError(err error) bool {
 	return slices.ContainsFunc([]error{
-		ErrLostTail, ErrDiverged, ErrUnfit, ErrTrimmed, bus.ErrRolledBack, bus.ErrGap, bus.ErrNotFound,
+		ErrLostTail, ErrDiverged, ErrInapplicable, ErrTrimmed, bus.ErrRolledBack, bus.ErrGap, bus.ErrNotFound,
 		events.ErrCorrupt, events.ErrFormat, store.ErrGap, store.ErrDiverged,
 	}, func(known error) bool { return errors.Is(err, known) })
 }

@@ -157,11 +157,11 @@ func TestFailures(t *testing.T) {
 			if err := r.applier.Drain(r.ctx()); err != nil {
 				t.Fatal(err)
 			}
-			if err := r.applier.Room(r.ctx(), UnappliedBytesMax-1); err != nil {
+			if err := r.applier.Reserve(r.ctx(), UnappliedBytesMax-1); err != nil {
 				t.Fatal(err)
 			}
 			waiting := make(chan error, 1)
-			go func() { waiting <- r.applier.Room(r.ctx(), UnappliedBytesMax) }()
+			go func() { waiting <- r.applier.Reserve(r.ctx(), UnappliedBytesMax) }()
 			c.hurt(r)
 			msg := r.batch(0, written(1, 10))
 			seq := r.append(msg, r.applier.LastSequence())
@@ -177,7 +177,7 @@ func TestFailures(t *testing.T) {
 				t.Errorf("room: %v", err)
 			}
 			for what, call := range map[string]func(context.Context) error{
-				"room":  func(ctx context.Context) error { return r.applier.Room(ctx, 1) },
+				"room":  func(ctx context.Context) error { return r.applier.Reserve(ctx, 1) },
 				"drain": r.applier.Drain,
 			} {
 				if err := call(r.ctx()); !errors.Is(err, broken) {
@@ -301,21 +301,21 @@ func TestRebase(t *testing.T) {
 func TestRoomReturned(t *testing.T) {
 	tail := &Applier{syncWanted: make(chan struct{}, 1)}
 	const part = UnappliedBytesMax * 5 / 8
-	if err := tail.Room(t.Context(), part); err != nil {
+	if err := tail.Reserve(t.Context(), part); err != nil {
 		t.Fatal(err)
 	}
 	got := make(chan error, 1)
 	waits := tail.Changed()
-	go func() { got <- tail.Room(t.Context(), part) }()
+	go func() { got <- tail.Reserve(t.Context(), part) }()
 	<-tail.syncWanted // it waits
-	tail.Return(part)
+	tail.Release(part)
 	<-waits
 	select {
 	case err := <-got:
 		if err != nil {
 			t.Error(err)
 		}
-	case <-time.After(sitetest.Patience):
+	case <-time.After(sitetest.WaitTimeout):
 		t.Fatal("nobody was woken")
 	}
 }
@@ -329,7 +329,7 @@ func TestRoom(t *testing.T) {
 			tail: tail, each: each, seed: rapid.Uint64().Draw(rt, "seed"),
 			largest: rapid.SampledFrom([]int{1 << 20, 30 << 20, UnappliedBytesMax, 2 * UnappliedBytesMax}).Draw(rt, "largest"),
 		}
-		ctx, cancel := context.WithTimeout(context.Background(), sitetest.Patience)
+		ctx, cancel := context.WithTimeout(context.Background(), sitetest.WaitTimeout)
 		defer cancel()
 		var all sync.WaitGroup
 		for w := range writers {
@@ -357,7 +357,7 @@ func (c *crowd) write(ctx context.Context, t *rapid.T, w uint64) {
 	rng := rand.New(rand.NewPCG(c.seed, w))
 	for range c.each {
 		n := 1 + rng.IntN(c.largest)
-		if err := c.tail.Room(ctx, n); err != nil {
+		if err := c.tail.Reserve(ctx, n); err != nil {
 			t.Errorf("room for %d: %v", n, err)
 			return
 		}
@@ -371,7 +371,7 @@ func (c *crowd) write(ctx context.Context, t *rapid.T, w uint64) {
 			c.tail.Logged(&events.TagClaimed{}, c.tail.LastSequence()+1, n)
 			c.logging.Unlock()
 		}
-		c.tail.Return(n)
+		c.tail.Release(n)
 	}
 }
 
@@ -403,7 +403,7 @@ func (c *crowd) apply(ended <-chan struct{}) {
 // eagerOwner is [owner] for a test that waits for a checkpoint.
 func eagerOwner(cfg *Config) {
 	owner(cfg)
-	cfg.CheckpointAge = 100 * time.Millisecond
+	cfg.CheckpointInterval = 100 * time.Millisecond
 }
 
 // TestFencedTailEnds: an applier whose commit position the log refuses, because another node may
@@ -421,36 +421,36 @@ func TestFencedTailEnds(t *testing.T) {
 	ended := make(chan error, 1)
 	go func() { ended <- r.applier.Run(ctx) }()
 	_ = r.applier.Replay(ctx) // the end of the applier may cut it short
-	r.applier.Hurry()
+	r.applier.RequestCheckpoint()
 	select {
 	case err := <-ended:
 		if !errors.Is(err, ErrFenced) {
 			t.Errorf("the tail ended with %v", err)
 		}
-	case <-time.After(sitetest.Patience):
+	case <-time.After(sitetest.WaitTimeout):
 		t.Fatal("the tail goes on")
 	}
 }
 
 func TestPulse(t *testing.T) {
-	at := func(due, applied, committed uint32) Signs {
-		return Signs{events.At(1, due), events.At(1, applied), events.At(1, committed), applied < due}
+	at := func(due, applied, committed uint32) Progress {
+		return Progress{events.At(1, due), events.At(1, applied), events.At(1, committed), applied < due}
 	}
 	for name, c := range map[string]struct {
-		signs  func(look uint32) Signs
+		signs  func(look uint32) Progress
 		faulty uint32 // from which look on; 0: never
 	}{
-		"idle":              {func(uint32) Signs { return at(5, 5, 5) }, 0},
-		"always behind":     {func(n uint32) Signs { return at(n+9, n+6, n) }, 0},
-		"within a run":      {func(uint32) Signs { s := at(9, 5, 5); s.Busy = false; return s }, 0},
-		"applying stands":   {func(n uint32) Signs { return at(5+n, 5, 5) }, 1 + applyPollsMax},
-		"applying crawls":   {func(n uint32) Signs { return at(1000, n, n) }, 1 + applyPollsMax},
-		"checkpoints stand": {func(n uint32) Signs { return at(5+n, 5+n, 5) }, 1 + checkpointPollsMax},
+		"idle":              {func(uint32) Progress { return at(5, 5, 5) }, 0},
+		"always behind":     {func(n uint32) Progress { return at(n+9, n+6, n) }, 0},
+		"within a run":      {func(uint32) Progress { s := at(9, 5, 5); s.Busy = false; return s }, 0},
+		"applying stands":   {func(n uint32) Progress { return at(5+n, 5, 5) }, 1 + applyPollsMax},
+		"applying crawls":   {func(n uint32) Progress { return at(1000, n, n) }, 1 + applyPollsMax},
+		"checkpoints stand": {func(n uint32) Progress { return at(5+n, 5+n, 5) }, 1 + checkpointPollsMax},
 	} {
-		var p Pulse
+		var p StallDetector
 		var got uint32
 		for look := uint32(1); look < 100 && got == 0; look++ {
-			if p.Take(c.signs(look)) != nil {
+			if p.Check(c.signs(look)) != nil {
 				got = look
 			}
 		}

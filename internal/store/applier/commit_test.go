@@ -232,7 +232,7 @@ func TestCommitIsToldAgain(t *testing.T) {
 	var interrupted atomic.Bool
 	held := make(chan struct{})
 	r.open(func(cfg *Config) {
-		cfg.CheckpointAge = 10 * time.Millisecond
+		cfg.CheckpointInterval = 10 * time.Millisecond
 		cfg.OnCommit = func(ctx context.Context, mark events.Mark) error {
 			if tries.Add(1) <= 2 {
 				return errors.New("no server")

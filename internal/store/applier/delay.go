@@ -93,12 +93,12 @@ func (a *Applier) beginDelay() error {
 	a.delayed = delayState{on: true, next: a.lastSeq + 1, due: a.lastSeq}
 	due := a.lastSeq
 	a.mu.Unlock()
-	return a.cfg.Replica.Notes().NoteDue(due)
+	return a.cfg.Store.Markers().RecordDue(due)
 }
 
 // endDelay stops holding messages back, unless some are still waiting in the log.
 func (a *Applier) endDelay() error {
-	if err := a.cfg.Replica.Notes().ClearDue(); err != nil {
+	if err := a.cfg.Store.Markers().ClearDue(); err != nil {
 		return err
 	}
 	a.mu.Lock()
@@ -139,7 +139,7 @@ func (a *Applier) replayedTo() uint64 {
 
 // queueDue waits until the first delayed message is due, and queues it with all due messages after it.
 func (a *Applier) queueDue(ctx context.Context, delay time.Duration, changed <-chan struct{}) error {
-	d := dueReader{applier: a, delay: delay, reach: a.cfg.Replica.Reach()}
+	d := dueReader{applier: a, delay: delay, reach: a.cfg.Store.Reach()}
 	from := a.currentDelay().next
 	m, err := a.cfg.Log.Get(ctx, from)
 	if err != nil {
@@ -203,7 +203,7 @@ func (d *dueReader) add(ctx context.Context, m bus.Message) error {
 			return err
 		}
 	}
-	if err := d.applier.Room(ctx, len(m.Data)); err != nil {
+	if err := d.applier.Reserve(ctx, len(m.Data)); err != nil {
 		return err
 	}
 	d.items, d.bytes = append(d.items, item{message, m.Sequence, len(m.Data), d.applier.fileOverhead(message)}), d.bytes+len(m.Data)
@@ -216,7 +216,7 @@ func (d *dueReader) queue() error {
 		return nil
 	}
 	last := d.items[len(d.items)-1].seq
-	if err := d.applier.cfg.Replica.Notes().NoteDue(last); err != nil {
+	if err := d.applier.cfg.Store.Markers().RecordDue(last); err != nil {
 		return err
 	}
 	a := d.applier
@@ -233,7 +233,7 @@ func (d *dueReader) queue() error {
 // release releases the batch's reservation.
 func (d *dueReader) release() {
 	if d.bytes > 0 {
-		d.applier.Return(d.bytes)
+		d.applier.Release(d.bytes)
 	}
 	d.items, d.bytes = nil, 0
 }

@@ -151,7 +151,7 @@ func TestHeldBackTakesNoMemory(t *testing.T) {
 	s.set(0) // live
 	r.level("applied", applied)
 	sitetest.Eventually(t, "nothing is held back any more", func() bool { return !r.applier.currentDelay().on })
-	if _, noted := r.store.Notes().NotedDue(); noted {
+	if _, noted := r.store.Markers().RecordedDue(); noted {
 		t.Error("the note is left")
 	}
 	r.put(r.batch(0, written(7, 4096)))
@@ -263,7 +263,7 @@ func TestKilledWhileHeldBack(t *testing.T) {
 	if got := r.applier.Marks().Applied; got.Position != r.mark.Position {
 		t.Errorf("applied %v of %v", got.Position, r.mark.Position)
 	}
-	if _, noted := r.store.Notes().NotedDue(); noted {
+	if _, noted := r.store.Markers().RecordedDue(); noted {
 		t.Error("the note is left")
 	}
 	r.put(r.batch(0, written(3, 4096)))

@@ -69,7 +69,7 @@ func (r *historyRig) write(mebibytes uint64) {
 	r.t.Helper()
 	for i := range 2 * mebibytes {
 		msg := r.batch(0, written(i, events.PayloadMax), written(i, events.PayloadMax))
-		if err := r.log.Room(diskspace.Data, len(msg)); err != nil {
+		if err := r.log.CheckSpace(diskspace.Data, len(msg)); err != nil {
 			r.t.Fatal(err)
 		}
 		seq := r.append(msg, uint64(len(r.marks)))
@@ -168,7 +168,7 @@ func TestHistoryGivesWayOnAFullDisk(t *testing.T) {
 	r.trim()
 	r.trim()
 	r.demand("6 MiB were lacking", 15, 18)
-	if err := r.log.Room(diskspace.Data, 0); err != nil || r.log.Crowded() {
+	if err := r.log.CheckSpace(diskspace.Data, 0); err != nil || r.log.Crowded() {
 		t.Errorf("there is still no room: %v", err)
 	}
 }
@@ -181,7 +181,7 @@ func TestIdleTailNoticesThatLessIsKept(t *testing.T) {
 	from.Store(1)
 	r.open(func(cfg *Config) {
 		cfg.TrimBelow = func() events.Position { return Everything }
-		cfg.Keep = func() (events.Position, uint64) { return events.Position(from.Load()), 0 }
+		cfg.History = func() (events.Position, uint64) { return events.Position(from.Load()), 0 }
 	})
 	r.run()
 	r.begin()
@@ -193,7 +193,7 @@ func TestIdleTailNoticesThatLessIsKept(t *testing.T) {
 		}
 	}
 	r.level("applied", applied)
-	r.applier.Hurry()
+	r.applier.RequestCheckpoint()
 	sitetest.Eventually(t, "history is kept", func() bool { return r.log.Kept() > 0 })
 	from.Store(uint64(second))
 	sitetest.Eventually(t, "it is cut", func() bool { return r.state().First == 4 })

@@ -31,8 +31,8 @@ func (a *Applier) syncLoop(ctx context.Context) error {
 			}
 			return fmt.Errorf("sync journal: %w", err)
 		}
-		if a.cfg.NoteSafe {
-			if err := a.cfg.Replica.Notes().RecordSafe(target, seq); err != nil {
+		if a.cfg.RecordSafe {
+			if err := a.cfg.Store.Markers().RecordSafe(target, seq); err != nil {
 				return err
 			}
 		}
@@ -44,13 +44,13 @@ func (a *Applier) syncLoop(ctx context.Context) error {
 // because followers apply only safe messages. But syncing should take at most a tenth of the time, or half on a slow
 // disk.
 func syncDelay(took time.Duration) time.Duration {
-	return min(max(syncDelayFactor*took, SyncDelayMin), max(SyncAgeMax, took))
+	return min(max(syncDelayFactor*took, SyncDelayMin), max(SyncDelayMax, took))
 }
 
 // syncDelay returns the sync delay for this applier. Batched messages have already waited for a sync at their source,
 // so they wait only as long as the last sync took, unless there is a backlog. mu is held.
 func (a *Applier) syncDelay(took time.Duration) time.Duration {
-	if a.cfg.Gathered && a.unapplied < backlogBytes {
+	if a.cfg.Batched && a.unapplied < backlogBytes {
 		return took
 	}
 	return syncDelay(took)
@@ -126,7 +126,7 @@ func (a *Applier) applyLoop(ctx context.Context) error {
 		for _, it := range next {
 			messages = append(messages, it.message)
 		}
-		if err := a.cfg.Replica.ApplyRun(messages, next[len(next)-1].seq); err != nil {
+		if err := a.cfg.Store.ApplyRun(messages, next[len(next)-1].seq); err != nil {
 			return fmt.Errorf("apply: %w", wrapInapplicable(err))
 		}
 		if a.cfg.OnApplied != nil {
@@ -226,7 +226,7 @@ func (a *Applier) checkpointLoop(ctx context.Context) error {
 
 // awaitCheckpointDue blocks until a checkpoint is due. Meanwhile it writes back any backlog.
 func (a *Applier) awaitCheckpointDue(ctx context.Context) error {
-	interval, idle := time.NewTicker(a.cfg.CheckpointAge), time.NewTicker(idleTimeout)
+	interval, idle := time.NewTicker(a.cfg.CheckpointInterval), time.NewTicker(idleTimeout)
 	defer interval.Stop()
 	defer idle.Stop()
 	before := a.Marks().Applied
@@ -234,7 +234,7 @@ func (a *Applier) awaitCheckpointDue(ctx context.Context) error {
 		select {
 		case <-idle.C:
 			marks := a.Marks()
-			if a.cfg.Keep != nil && a.cfg.Log.Crowded() { // a small disk would fill up before the checkpoint is due
+			if a.cfg.History != nil && a.cfg.Log.Crowded() { // a small disk would fill up before the checkpoint is due
 				a.trim(ctx, marks.Committed)
 			}
 			quiet := marks.Applied == before && marks.Applied == marks.Logged
@@ -252,7 +252,7 @@ func (a *Applier) awaitCheckpointDue(ctx context.Context) error {
 			case checkpointTask:
 				return nil
 			case writebackTask:
-				if err := a.cfg.Replica.WriteBack(); err != nil {
+				if err := a.cfg.Store.WriteBack(); err != nil {
 					return fmt.Errorf("checkpoint: %w", err)
 				}
 			case noTask:
@@ -265,7 +265,7 @@ func (a *Applier) awaitCheckpointDue(ctx context.Context) error {
 
 // checkpoint takes a checkpoint now and trims the log.
 func (a *Applier) checkpoint(ctx context.Context) error {
-	mark, err := a.cfg.Replica.Checkpoint(ctx)
+	mark, err := a.cfg.Store.Checkpoint(ctx)
 	if err != nil {
 		return fmt.Errorf("checkpoint: %w", err)
 	}
@@ -438,7 +438,7 @@ func (p pacer) next(marks Marks, bound uint64) diskTask {
 }
 
 // RequestCheckpoint requests an immediate checkpoint.
-func (a *Applier) Hurry() {
+func (a *Applier) RequestCheckpoint() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.pacer.requested = true
@@ -447,7 +447,7 @@ func (a *Applier) Hurry() {
 
 // SetSourceHead reports how far a follower's source is safe. If that is far ahead, the backlog is written back while it
 // is applied, and checkpointed as soon as it is applied. Delayed messages are not a backlog.
-func (a *Applier) Expect(head events.Mark) {
+func (a *Applier) SetSourceHead(head events.Mark) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if !a.delayed.on && head.Bytes > a.marks.Applied.Bytes+a.cfg.CheckpointBytes/backlogPart {

@@ -151,7 +151,7 @@ func TestNextSteps(t *testing.T) {
 func TestSyncingTakesATenthOfTheTime(t *testing.T) {
 	for took, want := range map[time.Duration]time.Duration{
 		0: SyncDelayMin, 100 * time.Microsecond: SyncDelayMin, 2 * time.Millisecond: 18 * time.Millisecond,
-		6 * time.Millisecond: SyncAgeMax, time.Second: time.Second,
+		6 * time.Millisecond: SyncDelayMax, time.Second: time.Second,
 	} {
 		if got := syncDelay(took); got != want {
 			t.Errorf("after a sync of %s: %s, want %s", took, got, want)
@@ -171,7 +171,7 @@ func TestGatheredMessagesAreSyncedSoonerUnlessTheyAreABacklog(t *testing.T) {
 		{true, backlogBytes - 1, took},
 		{true, backlogBytes, SyncDelayMin},
 	} {
-		tail := &Applier{cfg: Config{Gathered: c.gathered}, unapplied: c.unapplied}
+		tail := &Applier{cfg: Config{Batched: c.gathered}, unapplied: c.unapplied}
 		if got := tail.syncDelay(took); got != c.want {
 			t.Errorf("%+v: %s", c, got)
 		}
@@ -182,7 +182,7 @@ func TestGatheredMessagesAreSyncedSoonerUnlessTheyAreABacklog(t *testing.T) {
 func TestAPauseIsNoSlowSync(t *testing.T) {
 	for _, gathered := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
-			tail := &Applier{cfg: Config{Gathered: gathered}, lastSeq: 1}
+			tail := &Applier{cfg: Config{Batched: gathered}, lastSeq: 1}
 			began := time.Now()
 			if err := tail.awaitSyncDue(t.Context(), time.Hour); err != nil {
 				t.Fatal(err)
@@ -228,7 +228,7 @@ func TestWhatIsABacklog(t *testing.T) {
 		held, backlog bool
 	}{{far, false, true}, {far - 1, false, false}, {far, true, false}} {
 		tail := &Applier{cfg: bounded, delayed: delayState{on: c.held}}
-		tail.Expect(events.Mark{Position: 7, Bytes: c.ahead})
+		tail.SetSourceHead(events.Mark{Position: 7, Bytes: c.ahead})
 		if got := tail.pacer.backlogEnd == 7; got != c.backlog {
 			t.Errorf("%+v: %v", c, got)
 		}
@@ -243,7 +243,7 @@ func TestOneCheckpointForOneBound(t *testing.T) {
 		tail.applied(tail.queue)
 		tail.marks.Committed.Bytes = CheckpointBytes
 		began := time.Now()
-		if err := tail.awaitCheckpointDue(t.Context()); err != nil || time.Since(began) < CheckpointAge {
+		if err := tail.awaitCheckpointDue(t.Context()); err != nil || time.Since(began) < CheckpointInterval {
 			t.Errorf("another after %v: %v", time.Since(began), err)
 		}
 	})
@@ -256,7 +256,7 @@ func backlogRig(t *testing.T, rule func(vfs.Op) error) (r *rig, disk *vfs.Faulty
 	r = newRig(t)
 	disk = vfs.NewFaulty(vfs.OS(), rule)
 	r.fs = disk
-	r.open(func(cfg *Config) { cfg.CheckpointAge, cfg.CheckpointBytes = time.Hour, 1<<20 })
+	r.open(func(cfg *Config) { cfg.CheckpointInterval, cfg.CheckpointBytes = time.Hour, 1<<20 })
 	messages = [][]byte{r.claim(1), r.batch(0, created())}
 	for i := range uint64(10) {
 		messages = append(messages, r.batch(0, written(i, 32<<10)))
@@ -268,7 +268,7 @@ func TestABacklogIsWrittenBackWhileItComes(t *testing.T) {
 	t.Parallel()
 	r, disk, messages := backlogRig(t, func(vfs.Op) error { return nil })
 	r.run()
-	r.applier.Expect(r.mark)
+	r.applier.SetSourceHead(r.mark)
 	last := len(messages) - 1
 	for _, m := range messages[:last] {
 		r.put(m)

@@ -16,7 +16,7 @@ const headInterval = 5 * time.Millisecond
 // PublishHeads calls send whenever the safe or the applied mark moves, until ctx ends. It also calls send again after
 // the delay that the last call returned, so the next head makes up for a lost one. If send returns zero although
 // nothing has moved, it is not repeated until [Config.Signal] is notified.
-func (a *Applier) Heads(ctx context.Context, send func(marks Marks, moved bool) (again time.Duration)) error {
+func (a *Applier) PublishHeads(ctx context.Context, send func(marks Marks, moved bool) (again time.Duration)) error {
 	var sent Marks
 	var notified <-chan struct{}
 	repeat := time.NewTimer(0)
@@ -27,19 +27,19 @@ func (a *Applier) Heads(ctx context.Context, send func(marks Marks, moved bool) 
 		if marks.Safe.Position != sent.Safe.Position || marks.Applied.Position != sent.Applied.Position {
 			repeat.Reset(wait.Until(send(marks, true)))
 			sent, notified = marks, nil
-			if !a.cfg.Prompt.On() {
+			if !a.cfg.Urgency.On() {
 				wait.Sleep(ctx, headInterval)
 			}
 		}
 		select {
 		case <-changed:
-		case <-a.cfg.Prompt.changes():
+		case <-a.cfg.Urgency.changes():
 			repeat.Reset(wait.Until(send(a.Marks(), true)))
 		case <-notified:
 			notified = nil
 			repeat.Reset(wait.Until(0))
 		case <-repeat.C:
-			notified = a.cfg.Stir.Watch()
+			notified = a.cfg.Signal.Watch()
 			if again := send(a.Marks(), false); again > 0 {
 				notified = nil
 				repeat.Reset(wait.Until(again))
@@ -52,25 +52,25 @@ func (a *Applier) Heads(ctx context.Context, send func(marks Marks, moved bool) 
 
 // Urgency is on while a caller waits for followers to act on a head, so that no head may be delayed. Switching it also
 // triggers a head.
-type Prompt struct {
+type Urgency struct {
 	on      atomic.Bool
 	changed chan struct{}
 }
 
 // NewUrgency returns an Urgency that is off.
-func NewPrompt() *Prompt { return &Prompt{changed: make(chan struct{}, 1)} }
+func NewUrgency() *Urgency { return &Urgency{changed: make(chan struct{}, 1)} }
 
 // Set turns it on or off.
-func (u *Prompt) Set(on bool) {
+func (u *Urgency) Set(on bool) {
 	if u.on.Swap(on) != on {
 		signal(u.changed)
 	}
 }
 
 // On reports whether it is on. It is false for nil.
-func (u *Prompt) On() bool { return u != nil && u.on.Load() }
+func (u *Urgency) On() bool { return u != nil && u.on.Load() }
 
-func (u *Prompt) changes() <-chan struct{} {
+func (u *Urgency) changes() <-chan struct{} {
 	if u == nil {
 		return nil
 	}
@@ -78,7 +78,7 @@ func (u *Prompt) changes() <-chan struct{} {
 }
 
 // Progress is a sample of an applier's progress.
-type Signs struct {
+type Progress struct {
 	Due, Applied, Committed events.Position // Due is the last position that is logged and not delayed
 	// Busy is set if messages wait for the disk, to be synced or applied. An incomplete run at the log's end does not
 	// count.
@@ -86,11 +86,11 @@ type Signs struct {
 }
 
 // Progress returns the current progress. It never waits for the disk, which may hang.
-func (a *Applier) Signs() Signs {
+func (a *Applier) Progress() Progress {
 	next, _ := a.applicable()
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	p := Signs{Due: a.marks.Applied.Position, Applied: a.marks.Applied.Position, Committed: a.marks.Committed.Position}
+	p := Progress{Due: a.marks.Applied.Position, Applied: a.marks.Applied.Position, Committed: a.marks.Committed.Position}
 	if n := len(a.queue); n > 0 {
 		p.Due = a.queue[n-1].message.Ends().Position
 	}
@@ -109,8 +109,8 @@ const (
 )
 
 // StallDetector detects from successive samples that a disk does not keep up.
-type Pulse struct {
-	CheckpointAge        int // the checkpoint interval, in polls
+type StallDetector struct {
+	CheckpointPolls      int // the checkpoint interval, in polls
 	applying, committing lagCounter
 }
 
@@ -128,13 +128,13 @@ func (c *lagCounter) poll(follower, leader events.Position, runs bool) int {
 }
 
 // Check takes the next sample, and returns an error if the disk does not keep up.
-func (d *Pulse) Take(sample Signs) error {
+func (d *StallDetector) Check(sample Progress) error {
 	applying := d.applying.poll(sample.Applied, sample.Due, sample.Busy)
 	committing := d.committing.poll(sample.Committed, sample.Applied, true)
 	switch {
 	case applying >= applyPollsMax:
 		return fmt.Errorf("its disk is too slow or hangs: entry %v is still not applied", d.applying.target)
-	case committing >= checkpointPollsMax+d.CheckpointAge:
+	case committing >= checkpointPollsMax+d.CheckpointPolls:
 		return fmt.Errorf("its disk is too slow or hangs: entry %v is still in no checkpoint", d.committing.target)
 	}
 	return nil
@@ -164,7 +164,7 @@ func (r *restores) record(m events.JournalMessage) {
 
 // SafeReachable returns how far a follower's log is safe, and whether the store is certain to get there. That is
 // uncertain while a restore is still to be applied, because the store may lack its restore point by then.
-func (a *Applier) Sure() (safe events.Mark, sure bool) {
+func (a *Applier) SafeReachable() (safe events.Mark, sure bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.marks.Safe, a.marks.Applied.Position >= a.restores.finished

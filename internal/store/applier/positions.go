@@ -47,7 +47,7 @@ func NewPositions() *Positions {
 }
 
 // Signal returns a directory's signal, which Positions notifies on each fact about one of its clients.
-func (p *Positions) Stir(id events.DirectoryID) *wait.Signal {
+func (p *Positions) Signal(id events.DirectoryID) *wait.Signal {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.signals[id] == nil {
@@ -57,7 +57,7 @@ func (p *Positions) Stir(id events.DirectoryID) *wait.Signal {
 }
 
 // NotifyAll notifies the signals of all directories.
-func (p *Positions) StirAll() {
+func (p *Positions) NotifyAll() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, sig := range p.signals {
@@ -72,7 +72,7 @@ func (p *Positions) Known() <-chan struct{} { return p.known }
 func (p *Positions) Follow(ctx context.Context, b *bus.Bus) error {
 	return b.Watch(ctx, events.StreamPositions, "tidemark.position.>", func() { close(p.known) }, func(seq uint64, f events.Fact) error {
 		if committed, ok := f.(*events.PositionCommitted); ok {
-			p.Note(seq, *committed)
+			p.Record(seq, *committed)
 		}
 		return nil
 	})
@@ -86,7 +86,7 @@ func (p *Positions) Follow(ctx context.Context, b *bus.Bus) error {
 // A fact that arrives after a newer one is ignored, unless it is the newest that sets the state. The stream retains one
 // fact per client, so a position report can replace such a fact before it is read. Positions then receives it only from
 // its publisher, and late.
-func (p *Positions) Note(seq uint64, f events.PositionCommitted) {
+func (p *Positions) Record(seq uint64, f events.PositionCommitted) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	defer p.signals[f.Directory].Notify()
@@ -322,22 +322,22 @@ func (rs reporters) marks(now time.Time) []events.Mark {
 const duplicateSuffix = "@2"
 
 // DuplicateName returns the name under which a client's second copy is tracked.
-func SecondOf(client string) string { return client + duplicateSuffix }
+func DuplicateName(client string) string { return client + duplicateSuffix }
 
 // OriginalName reverses [DuplicateName]. It returns false for any other name.
-func FirstOf(client string) (string, bool) { return strings.CutSuffix(client, duplicateSuffix) }
+func OriginalName(client string) (string, bool) { return strings.CutSuffix(client, duplicateSuffix) }
 
 // Duplicates describes a client in whose name more than one copy may report.
 type Duplicates struct {
 	// Confirmed is set once it is certain that two copies report.
-	Twice bool
+	Confirmed bool
 	// Least and Most are the lowest and the highest mark that those copies have committed.
 	Least, Most events.Mark
 }
 
 // RecordReport records that a connection reports a client's committed mark. From then on nothing is trimmed that this
 // copy, or another with the client's name, may need. Reports without a connection are ignored.
-func (p *Positions) Said(id events.DirectoryID, name, connection string, mark events.Mark) Duplicates {
+func (p *Positions) RecordReport(id events.DirectoryID, name, connection string, mark events.Mark) Duplicates {
 	if connection == "" {
 		return Duplicates{}
 	}
@@ -354,7 +354,7 @@ func (p *Positions) Said(id events.DirectoryID, name, connection string, mark ev
 // until the duplicate is confirmed and published. mu is held.
 func (p *Positions) unpublishedNeed(id events.DirectoryID, name string, now time.Time) events.Position {
 	c := p.of[id][name]
-	second := p.of[id][SecondOf(name)]
+	second := p.of[id][DuplicateName(name)]
 	if len(c.reporters) < 2 || c.reporters.duplicated() && second != nil && second.seq > 0 && second.fact.State != events.ClientRemoved {
 		return Everything
 	}
@@ -362,7 +362,7 @@ func (p *Positions) unpublishedNeed(id events.DirectoryID, name string, now time
 }
 
 // Duplicated reports whether two copies report in a client's name.
-func (p *Positions) Twice(id events.DirectoryID, name string) bool {
+func (p *Positions) Duplicated(id events.DirectoryID, name string) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	c := p.of[id][name]

@@ -76,7 +76,7 @@ func said(facts ...events.PositionCommitted) *Positions {
 	close(p.known)
 	for i, f := range facts {
 		f.Directory = "d"
-		p.Note(uint64(i)+1, f)
+		p.Record(uint64(i)+1, f)
 	}
 	return p
 }
@@ -135,9 +135,9 @@ func TestClientStates(t *testing.T) {
 // journal regardless of the facts meanwhile.
 func TestLateWords(t *testing.T) {
 	p := said()
-	p.Note(5, letIn2("w", 5))
-	p.Note(3, letIn2("w", 90))
-	p.Note(5, letIn2("w", 80))
+	p.Record(5, letIn2("w", 5))
+	p.Record(3, letIn2("w", 90))
+	p.Record(5, letIn2("w", 80))
 	if got := p.Needed("d", "o", allClients); got != events.At(1, 5) {
 		t.Errorf("needed from %v", got)
 	}
@@ -147,7 +147,7 @@ func TestLateWords(t *testing.T) {
 	}
 	out := word("x", events.ClientDisconnected, 2)
 	out.Directory = "d"
-	p.Note(6, out)
+	p.Record(6, out)
 	second()
 	second()
 	if got := p.Needed("d", "o", allClients); got != events.At(1, 2) {
@@ -169,13 +169,13 @@ func TestOvertakenWords(t *testing.T) {
 		for _, late := range words {
 			report.Directory, late.Directory = "d", "d"
 			want, got := said(first, late, report), said(first)
-			got.Note(3, report)
-			got.Note(2, late)
+			got.Record(3, report)
+			got.Record(2, late)
 			if diff := cmp.Diff(want.Clients("d"), got.Clients("d")) + cmp.Diff(want.Overruled("d"), got.Overruled("d")); diff != "" {
 				t.Errorf("%+v, then %+v:\n%s", first, late, diff)
 			}
-			got.Note(5, letIn2("w", 10))
-			got.Note(4, late)
+			got.Record(5, letIn2("w", 10))
+			got.Record(4, late)
 			if needed := got.Needed("d", "o", allClients); needed != events.At(1, 10) {
 				t.Errorf("%+v undoes a later registration: needed from %v", late, needed)
 			}
@@ -314,9 +314,9 @@ func TestTheOlderWordHoldsTheLog(t *testing.T) {
 		commit := func(connection string, entry uint32) Duplicates {
 			f := word("west.n", events.ClientConnected, entry)
 			f.Directory = "d"
-			twins := p.Said("d", f.Client, connection, f.Mark)
+			twins := p.RecordReport("d", f.Client, connection, f.Mark)
 			seq++
-			p.Note(seq, f)
+			p.Record(seq, f)
 			return twins
 		}
 		commit("a", 300)
@@ -330,7 +330,7 @@ func TestTheOlderWordHoldsTheLog(t *testing.T) {
 			}
 			time.Sleep(5 * time.Second)
 		}
-		if !twins.Twice || !p.Twice("d", "west.n") || twins.Least.Position != events.At(1, 19) || twins.Most.Position != events.At(1, 319) {
+		if !twins.Confirmed || !p.Duplicated("d", "west.n") || twins.Least.Position != events.At(1, 19) || twins.Most.Position != events.At(1, 319) {
 			t.Errorf("%+v", twins)
 		}
 	})

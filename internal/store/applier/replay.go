@@ -18,7 +18,7 @@ func (a *Applier) Replay(ctx context.Context) error {
 	}
 	marks := a.Marks()
 	start := a.LastSequence() + 1
-	safe, safeSeq := a.cfg.Replica.Notes().NotedSafe()
+	safe, safeSeq := a.cfg.Store.Markers().RecordedSafe()
 	switch {
 	case state.Last+1 < start:
 		return a.trimmer.lostTail(ctx, state, "the copy here was checkpointed", marks.Logged, start-1)
@@ -84,11 +84,11 @@ func (a *Applier) replayer(ctx context.Context, previous events.Mark, next func(
 		if err := next(previous.Position); err != nil {
 			return err
 		}
-		if err := a.Room(ctx, len(m.Data)); err != nil {
+		if err := a.Reserve(ctx, len(m.Data)); err != nil {
 			return err
 		}
 		a.Logged(message, m.Sequence, len(m.Data))
-		a.Return(len(m.Data))
+		a.Release(len(m.Data))
 		return nil
 	}
 }

@@ -324,7 +324,7 @@ func TestLogOlderThanWhatWasSafe(t *testing.T) {
 		t.Fatal(err)
 	}
 	r.open(owner)
-	if err := r.store.Notes().RecordSafe(events.Mark{Position: r.mark.Position + 1, Chain: 7}, 8); err != nil {
+	if err := r.store.Markers().RecordSafe(events.Mark{Position: r.mark.Position + 1, Chain: 7}, 8); err != nil {
 		t.Fatal(err)
 	}
 	if err := r.store.Close(); err != nil {
@@ -337,13 +337,13 @@ func TestLogOlderThanWhatWasSafe(t *testing.T) {
 	if err := r.replayed(); err != nil {
 		t.Fatalf("replay of a log that reaches what was noted: %v", err)
 	}
-	if noted, seq := r.store.Notes().NotedSafe(); !noted.Same(r.mark) || seq != 8 {
+	if noted, seq := r.store.Markers().RecordedSafe(); !noted.Same(r.mark) || seq != 8 {
 		t.Errorf("noted %v at message %d, safe is %v at message 8", noted, seq, r.mark)
 	}
 }
 
 // bounded is a configuration with the usual bounds of checkpoints.
-var bounded = Config{CheckpointAge: CheckpointAge, CheckpointBytes: CheckpointBytes}
+var bounded = Config{CheckpointInterval: CheckpointInterval, CheckpointBytes: CheckpointBytes}
 
 // What nothing follows is checkpointed at once, if it is much.
 func TestIdleCheckpoint(t *testing.T) {
@@ -364,7 +364,7 @@ func TestIdleCheckpoint(t *testing.T) {
 			if err := tail.awaitCheckpointDue(t.Context()); err != nil {
 				t.Fatal(err)
 			}
-			if sooner := time.Since(began) < CheckpointAge; sooner != c.sooner {
+			if sooner := time.Since(began) < CheckpointInterval; sooner != c.sooner {
 				t.Errorf("%s: a checkpoint after %v", c.name, time.Since(began))
 			}
 		})
@@ -378,7 +378,7 @@ func TestNoCheckpointByAgeWhileReplaying(t *testing.T) {
 		tail.setReplaying(true)
 		due := make(chan error, 1)
 		go func() { due <- tail.awaitCheckpointDue(t.Context()) }()
-		time.Sleep(10 * CheckpointAge)
+		time.Sleep(10 * CheckpointInterval)
 		synctest.Wait()
 		select {
 		case err := <-due:
@@ -387,7 +387,7 @@ func TestNoCheckpointByAgeWhileReplaying(t *testing.T) {
 		}
 		tail.setReplaying(false)
 		replayed := time.Now()
-		if err := <-due; err != nil || time.Since(replayed) > CheckpointAge {
+		if err := <-due; err != nil || time.Since(replayed) > CheckpointInterval {
 			t.Errorf("%v after %v", err, time.Since(replayed))
 		}
 	})

@@ -15,7 +15,7 @@ type reservation struct{ bytes int } // not empty, so that each has its own addr
 // passing the bytes to Logged, or abandoning them. Callers are served in order of arrival. A single request larger than
 // the bound is granted when nothing else is unapplied or reserved. A run must be reserved as a whole, before its first
 // part is logged.
-func (a *Applier) Room(ctx context.Context, n int) error {
+func (a *Applier) Reserve(ctx context.Context, n int) error {
 	a.mu.Lock()
 	if a.failure == nil && len(a.reservations) == 0 && a.fits(n) {
 		a.addReserved(n)
@@ -42,7 +42,7 @@ func (a *Applier) Room(ctx context.Context, n int) error {
 
 // ReserveAhead is [Applier.Reserve] for a caller that blocks all other writers from using their reservations. It
 // neither queues after them nor counts their reservations, because it would then wait for itself.
-func (a *Applier) RoomAhead(ctx context.Context, n int) error {
+func (a *Applier) ReserveAhead(ctx context.Context, n int) error {
 	return a.wait(ctx, func() bool {
 		if a.unapplied > 0 && a.unapplied+n > UnappliedBytesMax {
 			a.wanted = a.lastSeq
@@ -75,17 +75,17 @@ func (a *Applier) addReserved(n int) {
 }
 
 // Reserved returns how many bytes are reserved and not yet released.
-func (a *Applier) Promised() int {
+func (a *Applier) Reserved() int {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.reserved
 }
 
 // RequestTrim asks for space in the log: an immediate checkpoint, and a trim of everything that is not needed.
-func (a *Applier) Press() {
+func (a *Applier) RequestTrim() {
 	a.trimRequested.Store(true)
 	signal(a.trimDue)
-	a.Hurry()
+	a.RequestCheckpoint()
 }
 
 const (
@@ -109,14 +109,14 @@ func (a *Applier) enqueue(items ...item) {
 // fileOverhead returns the space that a message's entries may take in files beyond their data.
 func (a *Applier) fileOverhead(m events.JournalMessage) int {
 	if b, ok := m.(*events.Batch); ok {
-		return len(b.Entries)*edgeBytes + a.cfg.Replica.Growth(b.Entries...)
+		return len(b.Entries)*edgeBytes + a.cfg.Store.Growth(b.Entries...)
 	}
 	return 0
 }
 
 // AddGrowth accounts for n bytes by which images' files will grow because of entries on their way to the log. A
 // negative n undoes that, once the entries are logged or abandoned.
-func (a *Applier) Grow(n int) {
+func (a *Applier) AddGrowth(n int) {
 	if n == 0 {
 		return
 	}
@@ -139,7 +139,7 @@ func (a *Applier) updateAccount() {
 }
 
 // Release releases n bytes of a reservation.
-func (a *Applier) Return(n int) {
+func (a *Applier) Release(n int) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.addReserved(-n)

@@ -80,7 +80,7 @@ type rig struct {
 	store   *store.Store
 	applier *Applier
 	cfg     Config
-	// noteSafe is Config.NoteSafe.
+	// noteSafe is Config.RecordSafe.
 	noteSafe bool
 	// age is how long ago messages were written.
 	age time.Duration
@@ -124,7 +124,7 @@ func (r *rig) open(edit func(*Config)) {
 	}
 	own := r.store
 	r.t.Cleanup(func() { _ = own.Close() })
-	r.cfg = Config{Replica: r.store, Log: r.log, Logger: r.site.Log, NoteSafe: r.noteSafe}
+	r.cfg = Config{Store: r.store, Log: r.log, Logger: r.site.Log, RecordSafe: r.noteSafe}
 	edit(&r.cfg)
 	r.applier = New(r.cfg)
 }
@@ -144,7 +144,7 @@ func (r *rig) run() (stop func() error) {
 
 func (r *rig) ctx() context.Context {
 	r.t.Helper()
-	ctx, cancel := context.WithTimeout(r.t.Context(), sitetest.Patience)
+	ctx, cancel := context.WithTimeout(r.t.Context(), sitetest.WaitTimeout)
 	r.t.Cleanup(cancel)
 	return ctx
 }
@@ -196,7 +196,7 @@ func written(i uint64, n int) events.Event {
 // put appends a message to the log and hands it to the applier, as an owner does.
 func (r *rig) put(msg []byte) {
 	r.t.Helper()
-	if err := r.applier.Room(r.ctx(), len(msg)); err != nil {
+	if err := r.applier.Reserve(r.ctx(), len(msg)); err != nil {
 		r.t.Fatal(err)
 	}
 	seq := r.append(msg, r.applier.LastSequence())
@@ -205,7 +205,7 @@ func (r *rig) put(msg []byte) {
 		r.t.Fatal(err)
 	}
 	r.applier.Logged(m, seq, len(msg))
-	r.applier.Return(len(msg))
+	r.applier.Release(len(msg))
 }
 
 // append stores a message in the log only.

@@ -69,7 +69,7 @@ func TestRunIsOneStep(t *testing.T) {
 	for i, msg := range run[:3] {
 		r.put(msg)
 		r.drain() // tolerates a log that ends in a run
-		r.applier.Hurry()
+		r.applier.RequestCheckpoint()
 		mark, err := r.applier.Commit(r.ctx())
 		if err != nil || mark != before || r.applier.Marks().Applied != before {
 			t.Fatalf("part %d: committed %v, applied %v, %v", i, mark.Position, r.applier.Marks().Applied.Position, err)
@@ -191,7 +191,7 @@ func TestLargestRun(t *testing.T) {
 		if size < 32<<20 || size > RunBytesMax {
 			t.Fatalf("the run takes %d bytes", size)
 		}
-		if err := r.applier.Room(r.ctx(), size); err != nil {
+		if err := r.applier.Reserve(r.ctx(), size); err != nil {
 			t.Fatal(err)
 		}
 		for _, msg := range run {
@@ -201,7 +201,7 @@ func TestLargestRun(t *testing.T) {
 				t.Fatal(err)
 			}
 			r.applier.Logged(m, seq, len(msg))
-			r.applier.Return(len(msg))
+			r.applier.Release(len(msg))
 		}
 		first := r.mark.Position - 129
 		for i := range uint64(130) {
@@ -217,23 +217,23 @@ func TestLargestRun(t *testing.T) {
 // TestLargeRequestIsNotStarved: a large reservation is granted in order, although small ones would always fit.
 func TestLargeRequestIsNotStarved(t *testing.T) {
 	tail := &Applier{syncWanted: make(chan struct{}, 1)}
-	if err := tail.Room(t.Context(), UnappliedBytesMax/2+1); err != nil {
+	if err := tail.Reserve(t.Context(), UnappliedBytesMax/2+1); err != nil {
 		t.Fatal(err)
 	}
 	large, small := make(chan error, 1), make(chan error, 1)
-	go func() { large <- tail.Room(t.Context(), UnappliedBytesMax/2) }()
+	go func() { large <- tail.Reserve(t.Context(), UnappliedBytesMax/2) }()
 	<-tail.syncWanted
 	impatient, cancel := context.WithCancel(t.Context())
-	go func() { small <- tail.Room(impatient, 1) }()
+	go func() { small <- tail.Reserve(impatient, 1) }()
 	cancel()
 	if err := <-small; !errors.Is(err, context.Canceled) {
 		t.Errorf("a small request went ahead: %v", err)
 	}
-	tail.Return(1)
+	tail.Release(1)
 	if err := <-large; err != nil {
 		t.Error(err)
 	}
-	if err := tail.Room(impatient, 1); !errors.Is(err, context.Canceled) || len(tail.reservations) != 0 {
+	if err := tail.Reserve(impatient, 1); !errors.Is(err, context.Canceled) || len(tail.reservations) != 0 {
 		t.Errorf("no room is left, %d wait: %v", len(tail.reservations), err)
 	}
 }
@@ -241,20 +241,20 @@ func TestLargeRequestIsNotStarved(t *testing.T) {
 // TestRoomAhead: it waits neither for granted nor for queued reservations, but for unapplied messages.
 func TestRoomAhead(t *testing.T) {
 	tail := &Applier{syncWanted: make(chan struct{}, 1)}
-	if err := tail.Room(t.Context(), UnappliedBytesMax); err != nil {
+	if err := tail.Reserve(t.Context(), UnappliedBytesMax); err != nil {
 		t.Fatal(err)
 	}
 	impatient, cancel := context.WithCancel(t.Context())
 	inLine := make(chan error, 1)
-	go func() { inLine <- tail.Room(impatient, 1) }()
+	go func() { inLine <- tail.Reserve(impatient, 1) }()
 	<-tail.syncWanted
-	if err := tail.RoomAhead(t.Context(), UnappliedBytesMax); err != nil {
+	if err := tail.ReserveAhead(t.Context(), UnappliedBytesMax); err != nil {
 		t.Error(err)
 	}
 	cancel()
 	<-inLine
 	tail.unapplied = 2
-	if err := tail.RoomAhead(impatient, UnappliedBytesMax-1); !errors.Is(err, context.Canceled) {
+	if err := tail.ReserveAhead(impatient, UnappliedBytesMax-1); !errors.Is(err, context.Canceled) {
 		t.Errorf("more than may be unapplied: %v", err)
 	}
 }

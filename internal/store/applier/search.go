@@ -198,7 +198,7 @@ func (t *trimmer) markAt(ctx context.Context, seq uint64) (events.Mark, error) {
 
 // MessageEndingAt returns the message that ends at mark, or nil if the log begins right after it. Errors are those of
 // [Find].
-func Ending(ctx context.Context, log *bus.Log, mark events.Mark) (events.JournalMessage, error) {
+func MessageEndingAt(ctx context.Context, log *bus.Log, mark events.Mark) (events.JournalMessage, error) {
 	seq, err := Find(ctx, log, mark)
 	if err != nil {
 		return nil, err

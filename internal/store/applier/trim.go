@@ -94,7 +94,7 @@ func (a *Applier) BetweenTrims(ctx context.Context, f func(begins events.Positio
 }
 
 // LogStart returns the position after which the log is complete.
-func (a *Applier) Begins(ctx context.Context) (events.Position, error) {
+func (a *Applier) LogStart(ctx context.Context) (events.Position, error) {
 	a.trimming.Lock()
 	defer a.trimming.Unlock()
 	return a.logStart(ctx)

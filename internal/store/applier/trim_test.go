@@ -25,7 +25,7 @@ func TestTrim(t *testing.T) {
 	said := uint64(0)
 	client := func(p events.Position, state events.ClientState) {
 		said++
-		positions.Note(said, events.PositionCommitted{Directory: "d", Client: "west.n", State: state, Mark: events.Mark{Position: p}})
+		positions.Record(said, events.PositionCommitted{Directory: "d", Client: "west.n", State: state, Mark: events.Mark{Position: p}})
 	}
 	r.open(func(cfg *Config) {
 		cfg.TrimBelow = func() events.Position { return positions.Needed("d", "east.n", allClients) }
@@ -166,7 +166,7 @@ func TestRegistrationAgainstTrim(t *testing.T) {
 	r.mib(48)
 	r.drain()
 	var seq atomic.Uint64
-	say := func(f events.PositionCommitted) { f.Directory = "d"; positions.Note(seq.Add(1), f) }
+	say := func(f events.PositionCommitted) { f.Directory = "d"; positions.Record(seq.Add(1), f) }
 	for round := range uint64(6) {
 		trimmed := make(chan struct{})
 		mark := r.applier.Marks().Committed
@@ -201,7 +201,7 @@ func TestRegistrationAgainstTrim(t *testing.T) {
 		}
 	}
 	sitetest.Eventually(t, "trimmed", func() bool {
-		begins, err := r.applier.Begins(r.ctx())
+		begins, err := r.applier.LogStart(r.ctx())
 		return err == nil && begins > events.At(0x1001, 1) && r.state().Bytes < 4*natsd.TrimSlack
 	})
 	old := events.Position(1)

@@ -29,20 +29,20 @@ func decide(t *testing.T, a, b *node, forgotA, forgotB int, source Authority) De
 		t.Helper()
 		t.Fatalf("%s: %s of a source of authority %d, which is %s\nours   %+v\ntheirs %+v", what, got, source, kind, ours, theirs)
 	}
-	if kind == OtherLife || kind == Same {
+	if kind == OtherDirectory || kind == Same {
 		return got
 	}
 	here, there := writes(a, common) > 0, writes(b, common) > 0
-	split := kind == Diverged && here && (there || source > Alone)
+	split := kind == Diverged && here && (there || source > Isolated)
 	whole := forgotA == 0 && forgotB == 0
 	switch {
-	case got == GiveUp && here:
+	case got == Rewind && here:
 		fail("entries are given up")
-	case split && got != Parted && got != Forgotten:
+	case split && got != SplitBrain && got != Forgotten:
 		fail("a split brain is not seen")
-	case got == Parted && !split && whole:
+	case got == SplitBrain && !split && whole:
 		fail("a false split brain")
-	case split && whole && got != Parted:
+	case split && whole && got != SplitBrain:
 		fail("a split brain is taken for something forgotten")
 	}
 	return got
@@ -62,7 +62,7 @@ func TestDecisionsAgainstTree(t *testing.T) {
 			seen[decide(t, a, b, w.rand.IntN(6), w.rand.IntN(6), source)]++
 		}
 	}
-	for _, decision := range []Decision{Follow, GiveUp, Await, Parted, Forgotten, Foreign} {
+	for _, decision := range []Decision{Follow, Rewind, Await, SplitBrain, Forgotten, Foreign} {
 		if seen[decision] < 100 {
 			t.Errorf("%s came %d times: the test does not test it", decision, seen[decision])
 		}
@@ -112,12 +112,12 @@ func (w *world) settle(t *testing.T) {
 				best = other
 			}
 		}
-		switch decide(t, w.at[site], w.at[best], 0, 0, Alone) {
-		case GiveUp:
+		switch decide(t, w.at[site], w.at[best], 0, 0, Isolated) {
+		case Rewind:
 			w.at[site] = meet(w.at[site], w.at[best])
 		case Follow:
 			w.at[site] = w.at[best]
-		case Parted, Foreign, Forgotten:
+		case SplitBrain, Foreign, Forgotten:
 			t.Fatal("a split brain by claims alone")
 		case Await:
 		}
@@ -133,14 +133,14 @@ func TestClaimsOverALivingOwner(t *testing.T) {
 		source Authority
 		want   Decision
 	}{
-		{"by force, over the primary", func(w *world) { w.claim(1, events.TagForced) }, Owns, GiveUp},
-		{"by force, behind a follower of the primary", func(w *world) { w.claim(1, events.TagForced) }, Hears, GiveUp},
-		{"by force, and nobody is primary", func(w *world) { w.claim(1, events.TagForced) }, Alone, Await},
-		{"by force, and an entry", func(w *world) { w.claim(1, events.TagForced); w.write(1) }, Hears, Await},
-		{"opened again", func(w *world) { w.claim(0, events.TagOpened); w.at[1] = w.at[0].parent; w.swap() }, Owns, Follow},
-		{"opened again, behind a follower", func(w *world) { w.claim(0, events.TagOpened); w.at[1] = w.at[0].parent; w.swap() }, Hears, Await},
-		{"handed over", func(w *world) { old := w.at[0]; w.failOver(0, 1); w.at[0] = old }, Owns, Follow},
-		{"handed over, behind a follower", func(w *world) { old := w.at[0]; w.failOver(0, 1); w.at[0] = old }, Hears, Await},
+		{"by force, over the primary", func(w *world) { w.claim(1, events.TagForced) }, IsPrimary, Rewind},
+		{"by force, behind a follower of the primary", func(w *world) { w.claim(1, events.TagForced) }, FollowsPrimary, Rewind},
+		{"by force, and nobody is primary", func(w *world) { w.claim(1, events.TagForced) }, Isolated, Await},
+		{"by force, and an entry", func(w *world) { w.claim(1, events.TagForced); w.write(1) }, FollowsPrimary, Await},
+		{"opened again", func(w *world) { w.claim(0, events.TagOpened); w.at[1] = w.at[0].parent; w.swap() }, IsPrimary, Follow},
+		{"opened again, behind a follower", func(w *world) { w.claim(0, events.TagOpened); w.at[1] = w.at[0].parent; w.swap() }, FollowsPrimary, Await},
+		{"handed over", func(w *world) { old := w.at[0]; w.failOver(0, 1); w.at[0] = old }, IsPrimary, Follow},
+		{"handed over, behind a follower", func(w *world) { old := w.at[0]; w.failOver(0, 1); w.at[0] = old }, FollowsPrimary, Await},
 	} {
 		w := newWorld(1, 2)
 		w.claim(0, events.TagOpened)

@@ -23,13 +23,13 @@ type Kind string
 // The kinds of relations, as seen from ours.
 const (
 	Same     Kind = "same"
-	Behind   Kind = "behind"   // theirs continues ours
+	Lagging  Kind = "behind"   // theirs continues ours
 	Ahead    Kind = "ahead"    // ours continues theirs
 	Diverged Kind = "diverged" // each holds what the other lacks
 	// Unknown means that the deciding tags are forgotten. That is not a split brain, but a side that lacks entries must be
 	// synced again.
-	Unknown   Kind = "unknown"
-	OtherLife Kind = "other_life" // two directories with the same name and nothing in common
+	Unknown        Kind = "unknown"
+	OtherDirectory Kind = "other_life" // two directories with the same name and nothing in common
 )
 
 // Relation is the result of [Compare].
@@ -40,11 +40,11 @@ type Relation struct {
 	Common events.Mark
 	Exact  bool
 	// Ours and Theirs are each side's part after Common.
-	Ours, Theirs Rest
+	Ours, Theirs Suffix
 }
 
 // Suffix is the part of a history that the other one lacks.
-type Rest struct {
+type Suffix struct {
 	Tags []events.TagClaimed // as far as they are known, oldest first
 	// Entries and Bytes are counted as journals do: claims are not entries.
 	Entries, Bytes uint64
@@ -54,14 +54,14 @@ type Rest struct {
 func Compare(ours, theirs History) Relation {
 	empty := ours.End == (events.Mark{}) || theirs.End == (events.Mark{})
 	if !empty && ours.ID != "" && theirs.ID != "" && ours.ID != theirs.ID {
-		return relation(OtherLife, ours, theirs, events.Mark{}, true)
+		return relation(OtherDirectory, ours, theirs, events.Mark{}, true)
 	}
 	here, there := theirs.contains(ours.end()), ours.contains(theirs.end())
 	switch {
 	case here == yes && there == yes:
 		return relation(Same, ours, theirs, ours.End, true)
 	case here == yes:
-		return relation(Behind, ours, theirs, ours.End, true)
+		return relation(Lagging, ours, theirs, ours.End, true)
 	case there == yes:
 		return relation(Ahead, ours, theirs, theirs.End, true)
 	case here == no && there == no:
@@ -74,7 +74,7 @@ func Compare(ours, theirs History) Relation {
 // Covers reports whether h is known to contain all of other.
 func (h History) Covers(other History) bool {
 	kind := Compare(other, h).Kind
-	return kind == Same || kind == Behind
+	return kind == Same || kind == Lagging
 }
 
 func relation(kind Kind, ours, theirs History, common events.Mark, exact bool) Relation {
@@ -82,7 +82,7 @@ func relation(kind Kind, ours, theirs History, common events.Mark, exact bool) R
 }
 
 // ClaimsOnly reports whether the suffix has no entries, so that it leaves the images unchanged.
-func (s Rest) ClaimsOnly() bool {
+func (s Suffix) ClaimsOnly() bool {
 	lost := slices.ContainsFunc(s.Tags, func(t events.TagClaimed) bool { return t.Reason == events.TagLost })
 	return s.Entries == 0 && s.Bytes == 0 && !lost
 }
@@ -169,9 +169,9 @@ func (h History) exit(i int) events.Mark {
 }
 
 // after returns the part of a history after one of its marks.
-func (h History) after(m events.Mark) Rest {
+func (h History) after(m events.Mark) Suffix {
 	i, _ := h.find(m.Position.Tag() + 1)
-	return Rest{
+	return Suffix{
 		Tags:    slices.Clone(h.Tags[i:]),
 		Entries: h.End.Entries - min(m.Entries, h.End.Entries),
 		Bytes:   h.End.Bytes - min(m.Bytes, h.End.Bytes),
@@ -223,11 +223,11 @@ const (
 	Follow Decision = "follow"
 	// Rewind means that the copy first drops its history after the common mark. That consists only of claims, so its
 	// images do not change.
-	GiveUp    Decision = "give_up"
-	Await     Decision = "await" // the source must first catch up with the copy
-	Parted    Decision = "parted"
-	Forgotten Decision = "forgotten" // the tags that would decide are forgotten
-	Foreign   Decision = "foreign"   // it is another directory of that name
+	Rewind     Decision = "give_up"
+	Await      Decision = "await" // the source must first catch up with the copy
+	SplitBrain Decision = "parted"
+	Forgotten  Decision = "forgotten" // the tags that would decide are forgotten
+	Foreign    Decision = "foreign"   // it is another directory of that name
 )
 
 // Authority is a source's relation to the primary.
@@ -235,9 +235,9 @@ type Authority uint8
 
 // The authorities of sources.
 const (
-	Alone Authority = iota // it has no contact with a primary, so no site depends on its claims
-	Hears                  // it follows the primary, and holds a prefix of its history
-	Owns                   // it is the primary
+	Isolated       Authority = iota // it has no contact with a primary, so no site depends on its claims
+	FollowsPrimary                  // it follows the primary, and holds a prefix of its history
+	IsPrimary                       // it is the primary
 )
 
 // Decide returns what ours does about theirs, based on tags and ends rather than messages.
@@ -247,13 +247,13 @@ const (
 // ([Less]), so copies that follow each other converge on one, and none oscillates.
 func Decide(ours, theirs History, r Relation, source Authority) Decision {
 	switch r.Kind {
-	case Same, Behind:
+	case Same, Lagging:
 		return Follow
 	case Ahead:
 		return ahead(theirs, r, source)
 	case Diverged:
 		return diverged(ours, theirs, r, source)
-	case OtherLife:
+	case OtherDirectory:
 		return Foreign
 	case Unknown:
 	}
@@ -265,9 +265,9 @@ func Decide(ours, theirs History, r Relation, source Authority) Decision {
 func ahead(theirs History, r Relation, source Authority) Decision {
 	owner := theirs.owner()
 	switch {
-	case source > Alone && owner != "" && r.Ours.ClaimsOnly() && r.Ours.startsElsewhere(owner):
-		return GiveUp
-	case source == Owns:
+	case source > Isolated && owner != "" && r.Ours.ClaimsOnly() && r.Ours.startsElsewhere(owner):
+		return Rewind
+	case source == IsPrimary:
 		return Follow
 	}
 	return Await
@@ -276,17 +276,17 @@ func ahead(theirs History, r Relation, source Authority) Decision {
 func diverged(ours, theirs History, r Relation, source Authority) Decision {
 	switch {
 	case !r.Exact:
-		return Parted
-	case r.Ours.ClaimsOnly() && (source > Alone || !r.Theirs.ClaimsOnly() || Less(ours.End, theirs.End)):
-		return GiveUp
-	case r.Theirs.ClaimsOnly() && source == Alone:
+		return SplitBrain
+	case r.Ours.ClaimsOnly() && (source > Isolated || !r.Theirs.ClaimsOnly() || Less(ours.End, theirs.End)):
+		return Rewind
+	case r.Theirs.ClaimsOnly() && source == Isolated:
 		return Await
 	}
-	return Parted
+	return SplitBrain
 }
 
 // startsElsewhere reports whether the first of the tags was claimed by another site.
-func (s Rest) startsElsewhere(site string) bool { return len(s.Tags) > 0 && s.Tags[0].Site != site }
+func (s Suffix) startsElsewhere(site string) bool { return len(s.Tags) > 0 && s.Tags[0].Site != site }
 
 // owner returns the site that claimed a history's last tag, or "" if that was a demotion.
 func (h History) owner() string {

@@ -24,7 +24,7 @@ func TestRelationsAgainstTree(t *testing.T) {
 			seen[check(t, a, b, w.rand.IntN(6), w.rand.IntN(6), w.rand.IntN(2) == 0)]++
 		}
 	}
-	for _, kind := range []Kind{Same, Behind, Ahead, Diverged, Unknown, OtherLife} {
+	for _, kind := range []Kind{Same, Lagging, Ahead, Diverged, Unknown, OtherDirectory} {
 		if seen[kind] < 100 {
 			t.Errorf("%s came %d times: the test does not test it", kind, seen[kind])
 		}
@@ -55,7 +55,7 @@ func TestTwentyRoundsAreNoSplitBrain(t *testing.T) {
 				owner = 1 - owner
 				// The former owner lags by any amount.
 				for n := w.at[owner]; n != nil; n = n.parent {
-					if kind := check(t, n, w.at[owner], 0, 0, true); kind != Same && kind != Behind {
+					if kind := check(t, n, w.at[owner], 0, 0, true); kind != Same && kind != Lagging {
 						t.Fatalf("seed %d: %s", seed, kind)
 					}
 				}
@@ -79,7 +79,7 @@ func TestForgottenIsNotSplitBrain(t *testing.T) {
 	if kind := check(t, old, w.at[0], 0, 256, true); kind != Unknown {
 		t.Errorf("a copy in a tag that the other has forgotten is %s", kind)
 	}
-	if kind := check(t, old, w.at[0], 0, 0, true); kind != Behind {
+	if kind := check(t, old, w.at[0], 0, 0, true); kind != Lagging {
 		t.Errorf("with all tags it is %s", kind)
 	}
 	if kind := check(t, old, w.at[0], 0, 1, true); kind != Unknown {
@@ -87,7 +87,7 @@ func TestForgottenIsNotSplitBrain(t *testing.T) {
 	}
 	// What was forgotten ends exactly where the copy does: the first tag says so.
 	end := w.at[0].parent.parent
-	if kind := check(t, end, w.at[0], 0, 300, true); kind != Behind {
+	if kind := check(t, end, w.at[0], 0, 300, true); kind != Lagging {
 		t.Errorf("at the mark that the first known tag continues it is %s", kind)
 	}
 }
@@ -103,7 +103,7 @@ func TestSamePositionOtherChain(t *testing.T) {
 	if r.Kind != Diverged || r.Exact || !r.Common.Same(claim.Mark) {
 		t.Errorf("%+v", r)
 	}
-	if v := Decide(History{"", tags, end}, History{"", tags, other}, r, Owns); v != Parted {
+	if v := Decide(History{"", tags, end}, History{"", tags, other}, r, IsPrimary); v != SplitBrain {
 		t.Errorf("entries are held to be none: %s", v)
 	}
 }
@@ -152,7 +152,7 @@ func TestNonsenseIsNoPanic(*testing.T) {
 // A claim that abandons what a journal had lost is more than a claim: the images after it may hold parts of that.
 func TestLostTailIsNoMereClaim(t *testing.T) {
 	for reason, want := range map[events.TagReason]bool{events.TagOpened: true, events.TagReset: true, events.TagLost: false} {
-		if r := (Rest{Tags: []events.TagClaimed{{Tag: 1, Reason: reason}}}); r.ClaimsOnly() != want {
+		if r := (Suffix{Tags: []events.TagClaimed{{Tag: 1, Reason: reason}}}); r.ClaimsOnly() != want {
 			t.Errorf("%s is a mere claim: %v", reason, !want)
 		}
 	}

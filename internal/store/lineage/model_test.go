@@ -160,11 +160,11 @@ func truth(a, b *node) (Kind, *node) {
 	case a == b:
 		return Same, a
 	case common == a:
-		return Behind, a
+		return Lagging, a
 	case common == b:
 		return Ahead, b
 	case a.id != b.id:
-		return OtherLife, nil
+		return OtherDirectory, nil
 	}
 	return Diverged, common
 }
@@ -178,11 +178,11 @@ func check(t *testing.T, a, b *node, forgotA, forgotB int, named bool) Kind {
 	}
 	got := Compare(ours, theirs)
 	want, common := truth(a, b)
-	if want == OtherLife && !named { // all that can be seen is that nothing is common
+	if want == OtherDirectory && !named { // all that can be seen is that nothing is common
 		want = Diverged
 	}
 	whole := forgotA == 0 && forgotB == 0
-	covered, covers := theirs.Covers(ours), want == Same || want == Behind
+	covered, covers := theirs.Covers(ours), want == Same || want == Lagging
 	fail := func(what string) {
 		t.Helper()
 		t.Fatalf("%s: %+v, want %s at %+v\nours   %+v\ntheirs %+v", what, got, want, markOf(common), ours, theirs)
@@ -193,7 +193,7 @@ func check(t *testing.T, a, b *node, forgotA, forgotB int, named bool) Kind {
 	if got.Kind != want && (whole || got.Kind != Unknown) {
 		fail("kind")
 	}
-	if got.Kind == Unknown || got.Kind == OtherLife {
+	if got.Kind == Unknown || got.Kind == OtherDirectory {
 		return got.Kind
 	}
 	if whole && !got.Exact {
@@ -211,7 +211,7 @@ func check(t *testing.T, a, b *node, forgotA, forgotB int, named bool) Kind {
 		fail("a common mark behind the last one")
 	}
 	back := Compare(theirs, ours)
-	if mirror := map[Kind]Kind{Same: Same, Behind: Ahead, Ahead: Behind, Diverged: Diverged}; back.Kind != mirror[got.Kind] || back.Common != got.Common {
+	if mirror := map[Kind]Kind{Same: Same, Lagging: Ahead, Ahead: Lagging, Diverged: Diverged}; back.Kind != mirror[got.Kind] || back.Common != got.Common {
 		fail("not the same from the other side")
 	}
 	return got.Kind

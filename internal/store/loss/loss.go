@@ -46,7 +46,7 @@ type group struct {
 }
 
 // Tracker stores the losses that are yet to be reported to guests. Its methods may be called concurrently.
-type Ledger struct {
+type Tracker struct {
 	fs   vfs.FS
 	file string
 	log  *slog.Logger
@@ -57,8 +57,8 @@ type Ledger struct {
 }
 
 // Open loads the tracker of a folder. Its file exists only while there are losses.
-func Open(fsys vfs.FS, folder string, log *slog.Logger) (*Ledger, error) {
-	t := &Ledger{fs: fsys, file: filepath.Join(folder, "losses.json"), log: log, groups: map[Image]*group{}}
+func Open(fsys vfs.FS, folder string, log *slog.Logger) (*Tracker, error) {
+	t := &Tracker{fs: fsys, file: filepath.Join(folder, "losses.json"), log: log, groups: map[Image]*group{}}
 	var all []record
 	switch text, err := vfs.ReadWhole(fsys, t.file); {
 	case errors.Is(err, fs.ErrNotExist):
@@ -73,7 +73,7 @@ func Open(fsys vfs.FS, folder string, log *slog.Logger) (*Ledger, error) {
 	return t, nil
 }
 
-func (t *Ledger) groupOf(image Image) *group {
+func (t *Tracker) groupOf(image Image) *group {
 	if t.groups[image] == nil {
 		t.groups[image] = &group{}
 	}
@@ -82,7 +82,7 @@ func (t *Ledger) groupOf(image Image) *group {
 
 // Record makes the sessions of an image fail, even if it returns an error because it cannot store the loss. at is the
 // journal's position at the time of the loss.
-func (t *Ledger) Record(image Image, at events.Position, reason string) error {
+func (t *Tracker) Record(image Image, at events.Position, reason string) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.groupOf(image).loss.CompareAndSwap(nil, &record{image, at, reason}) {
@@ -93,7 +93,7 @@ func (t *Ledger) Record(image Image, at events.Position, reason string) error {
 }
 
 // join registers a session. cleared is the position of the image's last clear.
-func (t *Ledger) join(image Image, cleared events.Position) *group {
+func (t *Tracker) join(image Image, cleared events.Position) *group {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if r := t.groupOf(image).loss.Load(); r != nil && cleared > r.At {
@@ -107,7 +107,7 @@ func (t *Ledger) join(image Image, cleared events.Position) *group {
 }
 
 // leave unregisters a session.
-func (t *Ledger) leave(image Image, g *group, gotError, broken bool) {
+func (t *Tracker) leave(image Image, g *group, gotError, broken bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	switch g.sessions--; {
@@ -123,13 +123,13 @@ func (t *Ledger) leave(image Image, g *group, gotError, broken bool) {
 	t.trySave()
 }
 
-func (t *Ledger) trySave() {
+func (t *Tracker) trySave() {
 	if err := t.save(); err != nil {
 		t.log.Error("the stored losses are out of date", "error", err)
 	}
 }
 
-func (t *Ledger) save() (err error) {
+func (t *Tracker) save() (err error) {
 	if !t.unsaved {
 		return nil
 	}
@@ -154,14 +154,14 @@ func (t *Ledger) save() (err error) {
 // session is a device that fails once its image has a loss.
 type session struct {
 	nbd.Device
-	tracker          *Ledger
+	tracker          *Tracker
 	image            Image
 	group            *group
 	gotError, broken atomic.Bool
 }
 
 // Guard makes a session on an image fail after a loss. cleared is the position of the image's last clear, or zero.
-func (t *Ledger) Guard(device nbd.Device, image Image, cleared events.Position) nbd.Device {
+func (t *Tracker) Guard(device nbd.Device, image Image, cleared events.Position) nbd.Device {
 	return &session{Device: device, tracker: t, image: image, group: t.join(image, cleared)}
 }
 

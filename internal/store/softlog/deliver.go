@@ -26,7 +26,7 @@ const (
 )
 
 // Deliverer delivers the writes of a log to the directory's owner, as one of its clients.
-type Courier struct {
+type Deliverer struct {
 	Log       *Log
 	Conn      *nats.Conn
 	Directory events.DirectoryID
@@ -37,11 +37,11 @@ type Courier struct {
 
 // Deliver runs one connection to the owner. It delivers the writes of the log's oldest epoch, and leaves when no more
 // arrive.
-func (d *Courier) Visit(ctx context.Context) error {
+func (d *Deliverer) Deliver(ctx context.Context) error {
 	l, req := d.Log, d.Request
-	req.Protocol, req.Standing.Line = clientproto.Protocol, l.epoch
+	req.Protocol, req.State.Line = clientproto.Protocol, l.epoch
 	if w := l.oldest(); w != nil {
-		req.Standing.Line = w.Epoch
+		req.State.Line = w.Epoch
 	}
 	if err := l.Sync(); err != nil { // a new epoch makes the owner forget the last one's outcomes
 		return err
@@ -52,7 +52,7 @@ func (d *Courier) Visit(ctx context.Context) error {
 	}
 	defer conn.Close()
 	defer context.AfterFunc(ctx, conn.Close)()
-	if err := d.settle(req.Standing.Line, reply.Last, reply.Outcomes, reply.Standing.Seen); err != nil {
+	if err := d.settle(req.State.Line, reply.Last, reply.Outcomes, reply.State.Seen); err != nil {
 		return err
 	}
 	if err := call(conn, clientproto.Recovered); err != nil { // it has nothing to replay, and other clients go first
@@ -63,7 +63,7 @@ func (d *Courier) Visit(ctx context.Context) error {
 		lingering, cancel := context.WithTimeout(ctx, lingerTimeout)
 		l.AwaitUndelivered(lingering)
 		cancel()
-		batch, err := l.batch(req.Standing.Line)
+		batch, err := l.batch(req.State.Line)
 		if err != nil {
 			return err
 		}
@@ -72,7 +72,7 @@ func (d *Courier) Visit(ctx context.Context) error {
 		}
 		outcomes, err := exchange(conn, batch, data)
 		if err == nil {
-			err = d.settle(req.Standing.Line, batch[len(batch)-1].Number, outcomes, outcomes[len(outcomes)-1].Version)
+			err = d.settle(req.State.Line, batch[len(batch)-1].Number, outcomes, outcomes[len(outcomes)-1].Version)
 		}
 		if err != nil {
 			return err
@@ -80,7 +80,7 @@ func (d *Courier) Visit(ctx context.Context) error {
 	}
 }
 
-func (d *Courier) dial(ctx context.Context, req api.AttachRequest) (conn *transport.Conn, reply api.AttachReply, err error) {
+func (d *Deliverer) dial(ctx context.Context, req api.AttachRequest) (conn *transport.Conn, reply api.AttachReply, err error) {
 	ctx, cancel := context.WithTimeout(ctx, attachTimeout)
 	defer cancel()
 	conn, err = transport.Dial(ctx, d.Conn, func(inbox string) (_ transport.Offer, err error) {
@@ -88,14 +88,14 @@ func (d *Courier) dial(ctx context.Context, req api.AttachRequest) (conn *transp
 		reply, err = rpc.CallTaken[api.AttachReply](ctx, d.Conn, api.HostSubject(d.Directory, api.ClientAttach), req)
 		return reply.Offer, err
 	})
-	if rpc.Nobody(err) {
+	if rpc.IsNoResponder(err) {
 		err = fault.New(fault.NotReady, "no node that can be reached has the directory open as a primary")
 	}
 	return conn, reply, err
 }
 
 // settle stores the outcomes of an epoch's writes up to the number last. at is the owner's position.
-func (d *Courier) settle(epoch, last uint64, outcomes []clienttable.Outcome, at events.Position) error {
+func (d *Deliverer) settle(epoch, last uint64, outcomes []clienttable.Outcome, at events.Position) error {
 	for w := d.Log.oldest(); w != nil && w.Epoch == epoch && w.Number <= last; w = d.Log.oldest() {
 		version := never // the owner was allowed to forget the outcome: this log is from a backup
 		i := slices.IndexFunc(outcomes, func(o clienttable.Outcome) bool { return o.Number == w.Number })

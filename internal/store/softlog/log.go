@@ -24,7 +24,7 @@ const (
 
 var (
 	// ErrRevoked ends the sessions of a log that no longer accepts writes.
-	ErrTakenBack = fault.New(fault.NotReady, "this node is no longer the soft master")
+	ErrRevoked = fault.New(fault.NotReady, "this node is no longer the soft master")
 	// ErrLagging refuses a new session while the log shows a refused write, which would vanish under it.
 	ErrLagging          = fault.New(fault.NotReady, "the soft master's copy has yet to apply the writes before a refused one")
 	errChangedElsewhere = errors.New("it was changed elsewhere while a session had it open, and is not shared")
@@ -52,7 +52,7 @@ type Log struct {
 	limit  int64         // bytes
 	epoch  uint64        // of this opening
 	wrote  chan struct{} // signalled by each write
-	losses *loss.Ledger
+	losses *loss.Tracker
 
 	mu       sync.RWMutex
 	segments []*segment // oldest first
@@ -80,7 +80,7 @@ func (l *Log) join(image events.ImageID) (*sessions, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.closed {
-		return nil, ErrTakenBack
+		return nil, ErrRevoked
 	}
 	if slices.ContainsFunc(l.writes[:l.settled], func(w *write) bool { return w.Image == image && w.version == never }) {
 		return nil, ErrLagging
@@ -100,7 +100,7 @@ func (l *Log) EndSessions() {
 
 func (l *Log) endSessions() {
 	if s := l.sessions; s != nil {
-		s.err, l.sessions = ErrTakenBack, nil
+		s.err, l.sessions = ErrRevoked, nil
 		close(s.ended)
 	}
 }
@@ -128,7 +128,7 @@ func (l *Log) change(by *sessions, since events.Position, base Base, k kind, off
 			return err
 		} else if err != nil {
 			code := fault.Internal
-			if err = diskspace.Named(err, l.folder); diskspace.FullDisk(err) != "" {
+			if err = diskspace.WrapFull(err, l.folder); diskspace.FullDisk(err) != "" {
 				code = fault.NoSpace
 			}
 			return fault.New(code, "write to the soft master's log: %w", err)

@@ -70,7 +70,7 @@ type Config struct {
 	// PullBytes is how much a reader of a stream requests at a time; zero is 16 MiB.
 	PullBytes int
 	// PeerUser is set if the server belongs to another site, which does not allow peer users to pull.
-	Guest bool
+	PeerUser bool
 	// Dial opens another connection to an in-process server, for a busy log. It is nil if there is no such server.
 	Dial func() (net.Conn, error)
 	// Replicas is how many servers keep each new stream; zero is one.
@@ -125,7 +125,7 @@ func Connect(cfg Config) (*Bus, error) {
 		nc.Close()
 		return nil, fmt.Errorf("set up JetStream: %w", err)
 	}
-	b := &Bus{nc: nc, syncer: cfg.Syncer, space: cfg.Space, dial: cfg.Dial, key: cfg.Key, log: cfg.Log, pullBytes: pullBytes, peerUser: cfg.Guest, cfg: cfg}
+	b := &Bus{nc: nc, syncer: cfg.Syncer, space: cfg.Space, dial: cfg.Dial, key: cfg.Key, log: cfg.Log, pullBytes: pullBytes, peerUser: cfg.PeerUser, cfg: cfg}
 	b.js = retryingJS{js, b}
 	b.clustered() // check now, while the connection is up
 	if b.syncer == nil {
@@ -158,7 +158,7 @@ func options(cfg Config) ([]nats.Option, error) {
 }
 
 // ConnectOptions returns the URL and options with which another connection reaches the same server as the same user.
-func (b *Bus) Entrance() (url string, options []nats.Option, err error) {
+func (b *Bus) ConnectOptions() (url string, options []nats.Option, err error) {
 	options, err = connectOptions(b.cfg)
 	return b.cfg.URL, options, err
 }

@@ -113,7 +113,7 @@ func readsMuch(t *testing.T, sites []*sitetest.Site) {
 	for i := range uint64(messages) {
 		must(l.Append(within(t), subject, large, i))(t)
 	}
-	for _, b := range []*bus.Bus{sites[1].Bus, connect(t, bus.Config{URL: sites[2].Node.URL, Guest: true})} {
+	for _, b := range []*bus.Bus{sites[1].Bus, connect(t, bus.Config{URL: sites[2].Node.URL, PeerUser: true})} {
 		read := 0
 		err := b.ReadTo(within(t), l.Name(), 1, messages, func(m bus.Message) error {
 			if read++; !bytes.Equal(m.Data, large) || read == 1 && rawInfo(t, sites[0], l.Name()).State.Consumers > 0 {

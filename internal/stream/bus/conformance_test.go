@@ -54,7 +54,7 @@ func overTCP(t testing.TB, s *natsd.Server) *bus.Bus {
 
 // asGuest connects as one that may pull nothing.
 func asGuest(t testing.TB, s *natsd.Server) *bus.Bus {
-	b := connect(t, bus.Config{URL: s.URL(), Guest: true})
+	b := connect(t, bus.Config{URL: s.URL(), PeerUser: true})
 	b.SetSyncer(bus.NewRemoteSyncer(b.Conn()))
 	return b
 }

@@ -119,7 +119,7 @@ func (d *Durable) pull(ctx context.Context) (jetstream.Msg, error) {
 }
 
 // Pending returns how many messages are not done.
-func (d *Durable) Behind(ctx context.Context) (uint64, error) {
+func (d *Durable) Pending(ctx context.Context) (uint64, error) {
 	info, err := retried(ctx, d.bus, d.stream, d.consumer.Info)
 	if err != nil {
 		return 0, fmt.Errorf("read a consumer of stream %s: %w", d.stream, streamError(err))

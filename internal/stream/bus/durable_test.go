@@ -49,7 +49,7 @@ func TestDurable(t *testing.T) {
 	fill(t, l, subject, 3, 3)
 	// The server tells a consumer of what was stored a moment later.
 	await(t, func() bool {
-		n, err := all.Behind(within(t))
+		n, err := all.Pending(within(t))
 		return err == nil && n == 2
 	})
 	if err := m.Again(0); err != nil {
@@ -64,7 +64,7 @@ func TestDurable(t *testing.T) {
 	done(next(again, 2, 3))
 	done(next(again, 3, 1))
 	done(next(late, 3, 1))
-	if n, err := again.Behind(within(t)); err != nil || n != 0 {
+	if n, err := again.Pending(within(t)); err != nil || n != 0 {
 		t.Errorf("%d behind, %v", n, err)
 	}
 	ended, cancel := context.WithCancel(t.Context())
@@ -97,7 +97,7 @@ func TestDurableAfterTheClockWasSetBack(t *testing.T) {
 		if err := m.Again(time.Hour); err != nil {
 			t.Fatal(err)
 		}
-		await(t, func() bool { _, err := d.Behind(within(t)); return err == nil })
+		await(t, func() bool { _, err := d.Pending(within(t)); return err == nil })
 	}
 }
 

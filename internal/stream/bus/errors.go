@@ -94,7 +94,7 @@ func (b *Bus) publishError(err error) error {
 	case codeStoreFull:
 		return fmt.Errorf("%w: %w: %w", ErrFull, ErrBound, err)
 	case codeResourcesExceeded, codeAccountExceeded, codeStorageExceeded:
-		return fmt.Errorf("%w: %w", ErrFull, &diskspace.FullError{Where: b.storeName(), Says: "is full: " + api.Description})
+		return fmt.Errorf("%w: %w", ErrFull, &diskspace.FullError{Where: b.storeName(), Problem: "is full: " + api.Description})
 	}
 	return err
 }

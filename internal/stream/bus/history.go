@@ -55,7 +55,7 @@ func (l *Log) excessHistory() uint64 {
 	if !errors.As(l.bus.space.CheckLog(diskspace.History), &full) {
 		return 0
 	}
-	return full.Kept - min(full.Kept, full.Free-full.Underway)
+	return full.Reserved - min(full.Reserved, full.Free-full.InFlight)
 }
 
 // Grant reserves space for history, of which the log has `has` bytes and wants to keep `wants`. It returns how many

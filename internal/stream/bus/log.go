@@ -177,18 +177,18 @@ func (l *Log) Name() string { return l.name }
 
 // CheckSpace returns [ErrFull] while nothing should be appended for a use, because a disk or the log itself is nearly
 // full. coming is how many bytes were admitted and are not in the log yet, including this request.
-func (l *Log) Room(u diskspace.Use, coming int) error {
-	if err := l.bus.Room(u); err != nil {
+func (l *Log) CheckSpace(u diskspace.Use, coming int) error {
+	if err := l.bus.CheckSpace(u); err != nil {
 		return fmt.Errorf("append to %s: %w", l.name, err)
 	}
 	held, limit := l.Size()
-	if u == diskspace.Placed || u == diskspace.Recovery || limit == 0 {
+	if u == diskspace.Admitted || u == diskspace.Recovery || limit == 0 {
 		return nil // the stream has a limit of its own
 	}
 	if l.stretched.Load() {
 		limit += stretchBytes
 	}
-	s := diskspace.Store{Free: limit - min(held, limit), Reserve: diskspace.JournalReserve(limit), Underway: uint64(coming)}
+	s := diskspace.Store{Free: limit - min(held, limit), Reserve: diskspace.JournalReserve(limit), InFlight: uint64(coming)}
 	if !s.Admits(u) {
 		return fmt.Errorf("append to %s: %w: %w: it holds %d of %d MiB", l.name, ErrFull, ErrBound, held>>20, limit>>20)
 	}
@@ -245,7 +245,7 @@ func (l *Log) Frozen() error {
 		return nil
 	}
 	return fmt.Errorf("append to %s: %w: %w", l.name, ErrFull, &diskspace.FullError{
-		Where: l.bus.serverName(), Says: "answers, and stores nothing: its disk is full, or fails, as its log says; restart it when that is repaired, unless it is embedded and only lacked space",
+		Where: l.bus.serverName(), Problem: "answers, and stores nothing: its disk is full, or fails, as its log says; restart it when that is repaired, unless it is embedded and only lacked space",
 	})
 }
 

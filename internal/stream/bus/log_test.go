@@ -179,7 +179,7 @@ func TestLimitOfALog(t *testing.T) {
 		if _, has := l.Size(); err != nil || has != limit || state.First != 1 || state.Last < count {
 			t.Errorf("%s: a limit of %d, messages %d to %d, %v", what, has, state.First, state.Last, err)
 		}
-		if err := l.Room(diskspace.Data, 0); errors.Is(err, bus.ErrBound) != full {
+		if err := l.CheckSpace(diskspace.Data, 0); errors.Is(err, bus.ErrBound) != full {
 			t.Errorf("%s: room for data: %v", what, err)
 		}
 	}
@@ -250,7 +250,7 @@ func TestHistoryOnASmallServer(t *testing.T) {
 	if l, err = b.OpenLog(ctx, events.Stream{Name: l.Name(), MaxBytes: 3 << 20}); err != nil {
 		t.Fatal(err)
 	}
-	if err := l.Room(diskspace.Data, 1<<20); err != nil || l.Kept() != 10<<20 || l.Crowded() {
+	if err := l.CheckSpace(diskspace.Data, 1<<20); err != nil || l.Kept() != 10<<20 || l.Crowded() {
 		t.Errorf("opened again, %d bytes are history: %v", l.Kept(), err)
 	}
 	if err := l.Limit(ctx, 32<<20); !errors.Is(err, bus.ErrFull) || l.Crowded() {

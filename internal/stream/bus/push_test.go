@@ -113,18 +113,18 @@ func TestGuestTakesWhatIsSlow(t *testing.T) {
 	if _, err := l.Append(within(t), subject, large, 0); err != nil {
 		t.Fatal(err)
 	}
-	line, err := faultlink.Listen(strings.TrimPrefix(s.URL(), "nats://"), faultlink.Line{})
+	line, err := faultlink.Listen(strings.TrimPrefix(s.URL(), "nats://"), faultlink.Speed{})
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(line.Close)
 	// As over a link (package link), which itself sees whether bytes come.
-	b := connect(t, bus.Config{URL: line.URL(), Guest: true, Options: []nats.Option{nats.PingInterval(time.Hour)}})
+	b := connect(t, bus.Config{URL: line.URL(), PeerUser: true, Options: []nats.Option{nats.PingInterval(time.Hour)}})
 	guest, err := b.ExistingLog(within(t), l.Name())
 	if err != nil {
 		t.Fatal(err)
 	}
-	line.Become(faultlink.Line{Rate: 64 << 10}) // seven seconds, of the ten that the server allows
+	line.SetSpeed(faultlink.Speed{Rate: 64 << 10}) // seven seconds, of the ten that the server allows
 	_, before := line.Carried()
 	if err := guest.ReadTo(within(t), 1, 1, func(m bus.Message) error {
 		if !bytes.Equal(m.Data, large) {

@@ -43,7 +43,7 @@ type Sparing interface {
 }
 
 // CheckSpace returns [ErrFull] while the disks that this process watches lack space for a use.
-func (b *Bus) Room(u diskspace.Use) error { return full(b.space.Check(u)) }
+func (b *Bus) CheckSpace(u diskspace.Use) error { return full(b.space.Check(u)) }
 
 // Spare returns how many more bytes history may use on the fullest disk; [math.MaxUint64] if that is not known.
 func (b *Bus) Spare() uint64 { return b.space.Spare() }
@@ -130,7 +130,7 @@ func (s *serverSpace) query(ctx context.Context) ([]diskspace.Limit, error) {
 		return info.Limits, nil
 	case err == nil:
 		return legacyLimits(info), nil
-	case !rpc.Nobody(err):
+	case !rpc.IsNoResponder(err):
 		return nil, err
 	}
 	account, err := s.bus.js.AccountInfo(ctx)

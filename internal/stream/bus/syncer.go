@@ -158,7 +158,7 @@ type RelaxedSyncer struct {
 // CloseFront implements [Fronted].
 func (c RelaxedSyncer) CloseFront(ctx context.Context, stream string) error {
 	_, err := rpc.Call[api.Nothing](ctx, c.Conn, api.LogSync, api.LogSyncRequest{Stream: stream, CloseFront: true})
-	if rpc.Nobody(err) {
+	if rpc.IsNoResponder(err) {
 		return nil
 	}
 	return ignoreUnsupported(err)

@@ -20,7 +20,7 @@ import (
 type Journal interface {
 	Name() string
 	Opened() (made time.Time, last uint64)
-	Room(u diskspace.Use, coming int) error
+	CheckSpace(u diskspace.Use, coming int) error
 	Append(ctx context.Context, subject string, data []byte, last uint64) (uint64, error)
 	Widen(ctx context.Context) error
 	Sync(ctx context.Context) error
@@ -121,7 +121,7 @@ func (l *Log) Answer(subject string, data []byte, last uint64, entries int) (sto
 
 // frameAndQueue puts a message into the ring and the queue, if the journal is certain to have space for it.
 func (l *Log) frameAndQueue(m message) bool {
-	return l.cfg.Journal.Room(diskspace.Data, (queueMax+1)*frameMax) == nil && l.frame(m, true)
+	return l.cfg.Journal.CheckSpace(diskspace.Data, (queueMax+1)*frameMax) == nil && l.frame(m, true)
 }
 
 // choose returns the route of a message, and starts to create a ring when enough messages would have used one.

@@ -96,7 +96,7 @@ type journal struct{ *rig }
 func (journal) Name() string                { return stream }
 func (journal) Opened() (time.Time, uint64) { return time.Unix(1, 0), 0 }
 
-func (j journal) Room(diskspace.Use, int) (err error) {
+func (j journal) CheckSpace(diskspace.Use, int) (err error) {
 	j.with(func() { err = j.noRoom })
 	return err
 }

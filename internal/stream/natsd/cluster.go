@@ -61,7 +61,7 @@ type Cluster struct {
 	// join.
 	Secret string
 	// ExternalStamp is a file outside the data folder, by which an older copy of the folder is detected; empty for none.
-	Witness string
+	ExternalStamp string
 	// FailureTimeout lengthens the timeouts for a silent route and a hanging disk. See also [TimeElections].
 	FailureTimeout events.FailureTimeout
 	// Joined is set if the node has been part of its site, even if it stores no stream.

@@ -64,7 +64,7 @@ const (
 var errDiffers = errors.New("it differs from the single node's stream")
 
 // GrowthDeps are the functions that a growth needs from the packages above this one.
-type GrowthMeans struct {
+type GrowthDeps struct {
 	// StartAlone starts a single server as an ordinary start does, which repairs the effects of a crash.
 	StartAlone func(context.Context, Config) (*Server, error)
 	// Connect returns a Replicator for a server.
@@ -81,14 +81,14 @@ type Replicator interface {
 type grower struct {
 	growth
 	cfg     Config
-	deps    GrowthMeans
+	deps    GrowthDeps
 	cluster *localClient // nil while no clustered server runs
 }
 
 // Grow prepares a store for [Start] with cfg. It brings a single server's store into cfg.Cluster, and waits for that
 // until ctx ends. An interrupted growth is resumed, or aborted if cfg has no cluster. Any other store is left alone. No
 // server may run on the folder.
-func Grow(ctx context.Context, cfg Config, deps GrowthMeans) error {
+func Grow(ctx context.Context, cfg Config, deps GrowthDeps) error {
 	state, err := readGrowth(cfg.Dir)
 	if err != nil {
 		return err

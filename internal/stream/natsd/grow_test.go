@@ -33,8 +33,8 @@ func must[T any](v T, err error) func(*testing.T) T {
 	}
 }
 
-func means() GrowthMeans {
-	return GrowthMeans{StartAlone: Start, Connect: func(s *Server) (Replicator, error) {
+func means() GrowthDeps {
+	return GrowthDeps{StartAlone: Start, Connect: func(s *Server) (Replicator, error) {
 		return bus.Connect(bus.Config{Log: s.cfg.Log, Replicas: Replicas, Options: []nats.Option{s.InProcess()}})
 	}}
 }

@@ -185,5 +185,5 @@ func (s *Server) ReadFailure() error {
 	if w.readFailure == nil {
 		return nil
 	}
-	return fault.New(fault.NotReady, "NATS cannot read its store, which was left unchanged: %w", vfs.Scarce(w.readFailure))
+	return fault.New(fault.NotReady, "NATS cannot read its store, which was left unchanged: %w", vfs.ExplainFileLimit(w.readFailure))
 }

@@ -301,7 +301,7 @@ func BenchmarkAnotherDirectory(b *testing.B) {
 	cfg.Auth = true
 	s := start(b, cfg)
 	key := newKey(b)
-	guests := grants.NewGuests("east")
+	guests := grants.NewPeerUsers("east")
 	share := func(facts ...events.Fact) {
 		for _, f := range facts {
 			guests.Evolve(f)

@@ -34,7 +34,7 @@ type Rescue struct {
 	Node  string // the member's name
 	Draft Config // of the new store, for [Alone]
 	// OldStore is where the member's store is kept after the commit.
-	Aside string
+	OldStore string
 	// Incomplete names the streams whose Raft log could not be replayed to its end.
 	Incomplete []string
 
@@ -69,7 +69,7 @@ func BeginRescue(ctx context.Context, cfg Config) (*Rescue, error) {
 		Era: era{before.Era.Number + 1, rand.Text()[:eraIDBytes]}, Node: member.Node, Removed: slices.Concat(before.Removed, member.Removed),
 		Pending: "cluster-" + time.Now().UTC().Format("20060102T150405Z"),
 	}
-	r.Draft.Dir, r.Aside = filepath.Join(cfg.Dir, draftFolder), filepath.Join(cfg.Dir, quarantineFolder, r.record.Pending)
+	r.Draft.Dir, r.OldStore = filepath.Join(cfg.Dir, draftFolder), filepath.Join(cfg.Dir, quarantineFolder, r.record.Pending)
 	if err := r.Discard(); err != nil { // the draft of an interrupted run
 		return nil, err
 	}
@@ -413,7 +413,7 @@ func StandIn(ctx context.Context, cfg Config) (*Server, error) {
 	}
 	if grownSince(cfg, record.Era) {
 		return nil, fault.New(fault.Fenced, "%s is an older copy, from before node %s grew into a cluster again, and would run as a second site: "+
-			"to join the other nodes, start with an empty --data; if they are lost for good, remove %s", filepath.Dir(cfg.Dir), cfg.Name, cfg.Cluster.Witness)
+			"to join the other nodes, start with an empty --data; if they are lost for good, remove %s", filepath.Dir(cfg.Dir), cfg.Name, cfg.Cluster.ExternalStamp)
 	}
 	cluster := *cfg.Cluster
 	cluster.era = record.Era

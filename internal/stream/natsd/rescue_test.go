@@ -143,7 +143,7 @@ func TestRescuedFolderFromBeforeItsGrowthDoesNotRunAlone(t *testing.T) {
 	t.Parallel()
 	at := clusterAddresses(t, Replicas)
 	cfg := clustered(t.TempDir(), "n1", at[0], at)
-	cfg.Cluster.Witness = filepath.Join(t.TempDir(), "stamp")
+	cfg.Cluster.ExternalStamp = filepath.Join(t.TempDir(), "stamp")
 	record := rescueRecord{Era: era{1, "ID"}, Node: "n1"}
 	if err := errors.Join(record.write(cfg), writeExternalStamp(must(cfg.withEra())(t), 100)); err != nil {
 		t.Fatal(err)

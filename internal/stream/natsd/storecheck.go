@@ -56,7 +56,7 @@ func refuseStore(err error) error {
 	case noSpace(err):
 		hint = "; free some space or inodes on that disk"
 	}
-	return fault.New(fault.NotReady, "the NATS store cannot be used, and was left unchanged: %w%s", vfs.Scarce(err), hint)
+	return fault.New(fault.NotReady, "the NATS store cannot be used, and was left unchanged: %w%s", vfs.ExplainFileLimit(err), hint)
 }
 
 func noSpace(err error) bool { return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) }
@@ -305,7 +305,7 @@ func openPinned(srv *server.Server, cfg Config, open func()) error {
 		return err
 	}
 	if err := restorePins(cfg); err != nil {
-		return fault.New(fault.NotReady, "%w; the next start puts back what NATS has deleted, which fails now: %w", failure, vfs.Scarce(err))
+		return fault.New(fault.NotReady, "%w; the next start puts back what NATS has deleted, which fails now: %w", failure, vfs.ExplainFileLimit(err))
 	}
 	if unprotected != nil {
 		return fault.New(fault.NotReady, "%w; NATS may have deleted it, because it could not be protected: %w", failure, unprotected)

@@ -168,7 +168,7 @@ func TestConnectionForOneDirectory(t *testing.T) {
 	key := newKey(t)
 	cfg.Auth = true
 	s := start(t, cfg)
-	guests := grants.NewGuests("east")
+	guests := grants.NewPeerUsers("east")
 	share := func(facts ...events.Fact) {
 		t.Helper()
 		for _, f := range facts {

@@ -86,7 +86,7 @@ type externalStamp struct {
 // readExternalStamp returns zero if the file has no stamp of this node. It is optional, so that is no error.
 func readExternalStamp(cfg Config) externalStamp {
 	var record externalStamp
-	text, err := os.ReadFile(cfg.Cluster.Witness)
+	text, err := os.ReadFile(cfg.Cluster.ExternalStamp)
 	if err != nil || json.Unmarshal(text, &record) != nil || record.Site != cfg.Cluster.Name || record.Node != cfg.Name {
 		return externalStamp{}
 	}
@@ -99,14 +99,14 @@ func grownSince(cfg Config, e era) bool { return readExternalStamp(cfg).Era == e
 // writeExternalStamp does not sync: a file that is older or torn after a power cut only detects less.
 func writeExternalStamp(cfg Config, s stamp) error {
 	text, err := json.Marshal(externalStamp{Site: cfg.Cluster.Name, Node: cfg.Name, Stamp: s, Era: cfg.Cluster.era})
-	if err != nil || cfg.Cluster.Witness == "" {
+	if err != nil || cfg.Cluster.ExternalStamp == "" {
 		return err
 	}
-	draft := cfg.Cluster.Witness + ".new"
+	draft := cfg.Cluster.ExternalStamp + ".new"
 	if err := os.WriteFile(draft, append(text, '\n'), 0o600); err != nil {
 		return err
 	}
-	return os.Rename(draft, cfg.Cluster.Witness)
+	return os.Rename(draft, cfg.Cluster.ExternalStamp)
 }
 
 // storeStatus is a member's report on its store. Releases up to 0.2.0 send none.

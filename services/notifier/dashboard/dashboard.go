@@ -81,8 +81,8 @@ func New(d Deps) (*Service, error) {
 //	INSTANCES ─► follow ─────────────────────────┘
 func (s *Service) Run(ctx context.Context) error {
 	defer close(s.ended)
-	where := rpc.On(api.Dashboard, func(context.Context, api.Nothing) (api.DashboardPlace, error) {
-		return api.DashboardPlace{Node: s.deps.Node.Name, URL: s.deps.URL}, nil
+	where := rpc.On(api.Dashboard, func(context.Context, api.Nothing) (api.DashboardAddress, error) {
+		return api.DashboardAddress{Node: s.deps.Node.Name, URL: s.deps.URL}, nil
 	})
 	stop, err := rpc.Serve(ctx, s.deps.Bus.Conn(), s.deps.Log, where)
 	if err != nil {
@@ -168,13 +168,13 @@ func (s *Service) fetchSnapshot(ctx context.Context) (Snapshot, error) {
 	if !nc.IsConnected() {
 		return Snapshot{}, errNotConnected
 	}
-	m, err := overview.AskMap(ctx, nc)
+	m, err := overview.FetchMap(ctx, nc)
 	if err != nil {
 		return Snapshot{}, err
 	}
-	reports := overview.AskHolders(ctx, nc, m.Site.Instances, false)
+	reports := overview.FetchReports(ctx, nc, m.Site.Instances, false)
 	contacts, _ := rpc.Call[api.Contacts](ctx, nc, api.PeerContacts, api.Nothing{}) // a policy of release 0.1.0 has none
-	return Snapshot{At: time.Now(), Map: m, Contacts: contacts, Lines: reports.Lines(m.Directories), Reports: reports, URL: s.deps.Node.URL}, nil
+	return Snapshot{At: time.Now(), Map: m, Contacts: contacts, Lines: reports.Rows(m.Directories), Reports: reports, URL: s.deps.Node.URL}, nil
 }
 
 var errNotConnected = errors.New("there is no connection to NATS")
@@ -182,7 +182,7 @@ var errNotConnected = errors.New("there is no connection to NATS")
 // failureText explains to a reader why a poll failed.
 func failureText(err error) string {
 	switch {
-	case rpc.Nobody(err):
+	case rpc.IsNoResponder(err):
 		return "no policy service answers"
 	case errors.Is(err, errNotConnected):
 		return errNotConnected.Error()

@@ -258,26 +258,26 @@ func (s *State) concerns(now time.Time) []Concern {
 			return
 		}
 		added[w] = true
-		all = append(all, ranked{w.Rank, Concern{levelOf(w.Rank), w.What, w.Message, choices(hints.SaidTo(s.last.URL, w.Do)), timestamp(since, now)}})
+		all = append(all, ranked{w.Rank, Concern{levelOf(w.Rank), w.What, w.Message, choices(hints.WithSite(s.last.URL, w.Do)), timestamp(since, now)}})
 	}
 	if len(s.last.Map.Site.Instances) == 0 {
 		add(overview.Warning{Rank: overview.Grave, Attention: overview.Attention{
 			What: "site", Message: "no node is alive", Do: "start a node: tidemark serve",
 		}}, time.Time{})
 	}
-	for _, w := range s.last.Reports.Worries() {
+	for _, w := range s.last.Reports.Warnings() {
 		add(w, time.Time{})
 	}
 	for at, since := range s.silent {
-		if now.Sub(since) < overview.SilenceTold {
+		if now.Sub(since) < overview.SilenceRetention {
 			add(overview.FellSilent(at.Node, at.Service), since)
 		}
 	}
-	for _, w := range append(s.last.Map.DeadLetters(), overview.SharedWorries(s.last.Lines, s.last.Map.Pools, s.last.Contacts, s.last.At)...) {
+	for _, w := range append(s.last.Map.DeadLetters(), overview.SharedWarnings(s.last.Lines, s.last.Map.Pools, s.last.Contacts, s.last.At)...) {
 		add(w, time.Time{})
 	}
 	for _, r := range s.rows[:s.unusual()] {
-		for _, w := range r.Worries() {
+		for _, w := range r.Warnings() {
 			add(w, r.since)
 		}
 	}
@@ -345,7 +345,7 @@ func (s *State) nodes(now time.Time) []NodeRow {
 	}
 	var rows []NodeRow
 	for at, from := range s.silent {
-		if now.Sub(from) < overview.SilenceTold {
+		if now.Sub(from) < overview.SilenceRetention {
 			rows = append(rows, NodeRow{at.Node, at.Service, count(held[at.Node]), Alarm, "silent", timestamp(from, now)})
 		}
 	}

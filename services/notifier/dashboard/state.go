@@ -17,7 +17,7 @@ import (
 type Snapshot struct {
 	At       time.Time
 	Map      overview.Map
-	Lines    []overview.Line
+	Lines    []overview.Row
 	Reports  overview.Reports
 	Contacts api.Contacts
 	URL      string // where commands reach the site
@@ -34,7 +34,7 @@ const healthy overview.Rank = 1 << 10
 
 // row is a directory, and how much attention it needs.
 type row struct {
-	overview.Line
+	overview.Row
 	rank  overview.Rank // of its worst warning, or healthy
 	since time.Time     // when that was first seen
 }
@@ -75,7 +75,7 @@ func (s *State) ApplySnapshot(snapshot Snapshot) {
 	since, lags, worst := map[string]time.Time{}, make(map[string]*series, len(snapshot.Lines)), 0.0
 	s.rows = make([]row, 0, len(snapshot.Lines))
 	for _, l := range snapshot.Lines {
-		r := row{Line: l, rank: healthy}
+		r := row{Row: l, rank: healthy}
 		if rank, wrong := l.Worst(); wrong {
 			r.rank, r.since = rank, snapshot.At
 			if known, ok := s.since[l.Directory]; ok {

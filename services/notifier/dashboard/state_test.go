@@ -20,12 +20,12 @@ import (
 func noon() time.Time { return time.Date(2027, 1, 15, 12, 0, 0, 0, time.UTC) }
 
 // replica is a directory that follows west and is well.
-func replica(name string, change ...func(*api.Status)) overview.Line {
+func replica(name string, change ...func(*api.Status)) overview.Row {
 	s := api.Status{Node: "n1", Role: events.Slave, Primary: "west", State: "replaying", Bytes: 1 << 20, BytesLimit: 1 << 30}
 	for _, c := range change {
 		c(&s)
 	}
-	return overview.LineOf(api.Directory{Name: name, Role: s.Role, Node: s.Node, State: overview.Mapped}, &s)
+	return overview.RowOf(api.Directory{Name: name, Role: s.Role, Node: s.Node, State: overview.Mapped}, &s)
 }
 
 func failing(s *api.Status)   { s.State, s.Error = "error", "the disk is full" }
@@ -38,7 +38,7 @@ func followed(s *api.Status) {
 func at(s int) time.Time           { return noon().Add(time.Duration(s) * time.Second) }
 func instant(s int) events.Instant { return events.InstantOf(at(s)) }
 
-func snapshot(when time.Time, lines ...overview.Line) Snapshot {
+func snapshot(when time.Time, lines ...overview.Row) Snapshot {
 	return Snapshot{
 		At: when, Lines: lines,
 		Map: overview.Map{
@@ -79,7 +79,7 @@ func TestHeadline(t *testing.T) {
 		},
 		"the only replica is dead": {
 			func(s *State) {
-				dead := func(s *api.Status) { s.Replicas[0].State = api.ReplicaUnheard }
+				dead := func(s *api.Status) { s.Replicas[0].State = api.ReplicaSilent }
 				s.ApplySnapshot(snapshot(at(0), replica("vms/a", owned, followed, dead), replica("vms/b", owned, followed, dead)))
 			},
 			Headline{Alarm, "1 thing needs attention", "Of 2 directories, 2 are affected."},
@@ -214,7 +214,7 @@ func TestCharts(t *testing.T) {
 
 func TestListing(t *testing.T) {
 	s := NewState(noon())
-	var lines []overview.Line
+	var lines []overview.Row
 	for i := range 120 {
 		lines = append(lines, replica(fmt.Sprintf("vms/d%03d", i)))
 	}

@@ -125,7 +125,7 @@ func (s *Service) dead(ctx context.Context, _ api.Nothing) ([]api.DeadLetter, er
 
 func shown(d deadLetter) api.DeadLetter {
 	return api.DeadLetter{
-		Webhook: d.Webhook, Host: d.Host, Sequence: d.Sequence, Turn: d.Turn, Tries: d.Tries, Error: d.Error, At: d.At,
+		Webhook: d.Webhook, Host: d.Host, Sequence: d.Sequence, Event: d.Turn, Tries: d.Tries, Error: d.Error, At: d.At,
 	}
 }
 

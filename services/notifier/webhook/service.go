@@ -136,7 +136,7 @@ func (s *Service) webhooks(ctx context.Context) []api.Webhook {
 		if reader == nil {
 			continue
 		}
-		backlog, err := reader.Behind(ctx)
+		backlog, err := reader.Pending(ctx)
 		if err != nil {
 			s.log.Debug("backlog of a webhook not known", "webhook", w.endpoint, "error", err)
 		}

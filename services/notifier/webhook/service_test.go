@@ -148,7 +148,7 @@ func TestDeadLetters(t *testing.T) {
 		return all
 	}
 	dead := letters(1)[0]
-	if dead.Sequence != seq || dead.Tries != 3 || dead.Error != "400 Bad Request" || dead.Turn.Detail != "one" || strings.Contains(dead.Host, "/") {
+	if dead.Sequence != seq || dead.Tries != 3 || dead.Error != "400 Bad Request" || dead.Event.Detail != "one" || strings.Contains(dead.Host, "/") {
 		t.Errorf("%+v", dead)
 	}
 	if n := r.metric("tidemark_webhook_dead_letters"); n != 1 {

@@ -163,7 +163,7 @@ func CallHosts[Reply any](ctx context.Context, c *Client, dirs []api.Directory, 
 // policyError explains why a request to the policy service got no answer. It returns other errors unchanged.
 func (c *Client) policyError(ctx context.Context, request string, err error) error {
 	switch {
-	case rpc.Nobody(err):
+	case rpc.IsNoResponder(err):
 		return noResponderError{fault.New(fault.Timeout, "no service answers %s at %s: is `tidemark serve` with the policy service running there?", request, redact.URL(c.URL()))}
 	case errors.Is(ctx.Err(), context.DeadlineExceeded):
 		return unansweredError(request, err)
@@ -183,7 +183,7 @@ func unansweredError(request string, err error) error {
 // only status requests, so hostError fetches its state, which is more useful than "no responder".
 func (c *Client) hostError(ctx context.Context, d api.Directory, request string, err error) error {
 	b, failed := c.Connect()
-	if !rpc.Nobody(err) || failed != nil {
+	if !rpc.IsNoResponder(err) || failed != nil {
 		return unhostedError(ctx, d, request, err)
 	}
 	if request != api.DirectoryStatus {
@@ -202,13 +202,13 @@ func (c *Client) hostError(ctx context.Context, d api.Directory, request string,
 // unhostedError uses policy's record of a directory to explain why a request got no answer.
 func unhostedError(ctx context.Context, d api.Directory, request string, err error) error {
 	switch {
-	case rpc.Nobody(err) && d.NoQuorum:
+	case rpc.IsNoResponder(err) && d.NoQuorum:
 		return noResponderError{fault.New(fault.NoQuorum, "no node hosts directory %s, and none can take it over: %w", d.Name, bus.ErrNoQuorum)}
-	case rpc.Nobody(err) && d.Error != "" && d.State != overview.Stalled:
+	case rpc.IsNoResponder(err) && d.Error != "" && d.State != overview.Stalled:
 		return noResponderError{fault.New(fault.NotReady, "directory %s has failed, and is tried again: %s", d.Name, strings.TrimPrefix(d.Error, "directory "+d.Name+": "))}
-	case rpc.Nobody(err) && d.Error != "":
+	case rpc.IsNoResponder(err) && d.Error != "":
 		return noResponderError{fault.New(fault.Timeout, "no node hosts directory %s: %s", d.Name, d.Error)}
-	case rpc.Nobody(err):
+	case rpc.IsNoResponder(err):
 		return noResponderError{fault.New(fault.Timeout, "no node hosts directory %s: is the journal or replayer service of a node running?", d.Name)}
 	case err != nil && (errors.Is(ctx.Err(), context.DeadlineExceeded) || errors.Is(err, context.DeadlineExceeded)):
 		return fmt.Errorf("directory %s: %w", d.Name, unansweredError(request, err))

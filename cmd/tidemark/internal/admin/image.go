@@ -56,7 +56,7 @@ func (c *Client) RemoveImage(ctx context.Context, name events.ImageName) error {
 	if err != nil {
 		return err
 	}
-	for _, diverged := range overview.AskHolders(ctx, c.bus.Conn(), site.Instances, true).Diverged {
+	for _, diverged := range overview.FetchReports(ctx, c.bus.Conn(), site.Instances, true).Diverged {
 		if diverged.Name != name.DirectoryName.String() || !slices.Contains(diverged.Images, name.Image) {
 			continue
 		}

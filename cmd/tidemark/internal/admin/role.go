@@ -112,7 +112,7 @@ func (c *Client) PromotionLoss(ctx context.Context, name events.DirectoryName) *
 	ahead := status.Ahead
 	return &Loss{
 		Entries: ahead.Entries, Bytes: ahead.Bytes, Seconds: ahead.Seconds,
-		Heard: max(0, time.Since(ahead.Heard.Time()).Seconds()), Site: ahead.Site, Known: true,
+		Heard: max(0, time.Since(ahead.LastSeen.Time()).Seconds()), Site: ahead.Site, Known: true,
 	}
 }
 
@@ -135,7 +135,7 @@ func (c *Client) DemotionImpact(ctx context.Context, d api.Directory) (notes []s
 	status, err := CallHost[api.Status](ctx, c, d, api.DirectoryStatus, api.Nothing{})
 	if err == nil && status.Stream != "" && status.Split == nil && !hasRemoteReplica(status) {
 		back := hints.Command("mirror", "promote", d.Pool+cmp.Or(d.Path, "/"))
-		notes = append(notes, "no replica follows it at another site, so none can take over and it is read-only everywhere; `"+hints.SaidTo(c.URL(), back)+"` takes it back (with --force while a peer cannot be reached)")
+		notes = append(notes, "no replica follows it at another site, so none can take over and it is read-only everywhere; `"+hints.WithSite(c.URL(), back)+"` takes it back (with --force while a peer cannot be reached)")
 	}
 	return notes
 }
@@ -143,7 +143,7 @@ func (c *Client) DemotionImpact(ctx context.Context, d api.Directory) (notes []s
 // hasRemoteReplica reports whether a primary has a replica at another site that will receive its demotion.
 func hasRemoteReplica(s api.Status) bool {
 	return slices.ContainsFunc(s.Replicas, func(r api.Replica) bool {
-		return !r.SameSite && r.State != api.ReplicaUnheard && r.State != api.ReplicaDisconnected
+		return !r.SameSite && r.State != api.ReplicaSilent && r.State != api.ReplicaDisconnected
 	})
 }
 
@@ -268,7 +268,7 @@ func checkKeptIsPrimary(name events.DirectoryName, role events.Role, keep, follo
 		return nil
 	}
 	there := hints.Place{URL: copies[i].URL, Pool: copies[i].RemotePool}
-	promote := there.Says("mirror", "promote", "--keep", keep, there.Calls(name))
+	promote := there.Command("mirror", "promote", "--keep", keep, there.NameOf(name))
 	return fault.New(fault.Busy, "site %s is not primary of %s, so no site could follow it: `%s` makes it primary", keep, name, promote)
 }
 

@@ -19,7 +19,7 @@ func (c *Client) SiteMap(ctx context.Context) (overview.Map, error) {
 	if err != nil {
 		return overview.Map{}, err
 	}
-	m, err := overview.AskMap(ctx, b.Conn())
+	m, err := overview.FetchMap(ctx, b.Conn())
 	if err != nil {
 		return c.mapWithoutPolicy(ctx, err)
 	}
@@ -88,7 +88,7 @@ func (c *Client) ListDirectories(ctx context.Context, filter api.PoolFilter) ([]
 	switch {
 	case err == nil:
 		return all, nil
-	case !rpc.Nobody(err):
+	case !rpc.IsNoResponder(err):
 		return nil, c.policyError(ctx, api.DirectoryList, err)
 	}
 	state, err := c.readState(ctx, c.policyError(ctx, api.DirectoryList, err))

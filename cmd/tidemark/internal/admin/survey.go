@@ -19,7 +19,7 @@ import (
 // Survey is the state of a whole site.
 type Survey struct {
 	Map          overview.Map
-	Lines        []overview.Line // one for each directory
+	Lines        []overview.Row // one for each directory
 	Certificates []api.Certificate
 	Warnings     []overview.Warning // except those of single Lines
 	WorstLag     float64            // of any replica, in seconds
@@ -34,16 +34,16 @@ func (c *Client) Survey(ctx context.Context, all bool, briefAbove int) (Survey, 
 	if err != nil {
 		return Survey{}, err
 	}
-	m, err := overview.AskOutline(ctx, b.Conn())
+	m, err := overview.FetchOutline(ctx, b.Conn())
 	if err == nil {
 		if !all && m.DirectoryCount() > briefAbove {
-			if brief, complete, err := overview.AskBrief(ctx, b.Conn(), m.Site.Instances); complete && err == nil {
-				survey := c.surveyOf(ctx, m, brief.Lines, brief.Reports)
+			if brief, complete, err := overview.FetchBrief(ctx, b.Conn(), m.Site.Instances); complete && err == nil {
+				survey := c.surveyOf(ctx, m, brief.Rows, brief.Reports)
 				survey.Brief = true
 				return survey, nil
 			}
 		}
-		m.Directories, err = overview.AskDirectories(ctx, b.Conn())
+		m.Directories, err = overview.FetchDirectories(ctx, b.Conn())
 	}
 	if err != nil {
 		if m, err = c.mapWithoutPolicy(ctx, err); err != nil {
@@ -56,11 +56,11 @@ func (c *Client) Survey(ctx context.Context, all bool, briefAbove int) (Survey, 
 	return survey, nil
 }
 
-func (c *Client) surveyOf(ctx context.Context, m overview.Map, lines []overview.Line, reports overview.Reports) Survey {
+func (c *Client) surveyOf(ctx context.Context, m overview.Map, lines []overview.Row, reports overview.Reports) Survey {
 	nodes := c.nodeReports(ctx)
 	now := time.Now()
-	shared := overview.SharedWorries(lines, m.Pools, c.Contacts(ctx), now)
-	warnings := slices.Concat(reports.Worries(), m.Worries(now), shared, nodes.warnings(), c.serverWarnings(ctx), logWarnings(c.logInfo(ctx)))
+	shared := overview.SharedWarnings(lines, m.Pools, c.Contacts(ctx), now)
+	warnings := slices.Concat(reports.Warnings(), m.Warnings(now), shared, nodes.warnings(), c.serverWarnings(ctx), logWarnings(c.logInfo(ctx)))
 	return Survey{Map: m, Lines: lines, Certificates: nodes.certificates, Warnings: warnings, WorstLag: reports.WorstLag, FromLog: c.fromLog}
 }
 
@@ -89,19 +89,19 @@ var errNodeHangs = errors.New("the node that holds it does not answer")
 
 // lines returns the state of each directory from the hosts' reports, and queries the directories that no report covers
 // one by one. Without instances it requests no reports.
-func (c *Client) lines(ctx context.Context, directories []api.Directory, instances []api.Instance) ([]overview.Line, overview.Reports) {
+func (c *Client) lines(ctx context.Context, directories []api.Directory, instances []api.Instance) ([]overview.Row, overview.Reports) {
 	var reports overview.Reports
 	if b, err := c.Connect(); err == nil && len(instances) > 0 {
-		reports = overview.AskHolders(ctx, b.Conn(), instances, false)
+		reports = overview.FetchReports(ctx, b.Conn(), instances, false)
 	}
-	lines := reports.Lines(directories)
+	lines := reports.Rows(directories)
 	var missing []api.Directory
 	var at []int
 	for i, d := range directories {
-		switch _, ok := reports.Standings[d.ID]; {
+		switch _, ok := reports.Statuses[d.ID]; {
 		case ok:
 		case reports.Hangs(d.Node, events.ServiceOf(d.Role)):
-			lines[i].Mirror = overview.Unheld(d, errNodeHangs, false)
+			lines[i].Mirror = overview.Unreported(d, errNodeHangs, false)
 		default:
 			missing, at = append(missing, d), append(at, i)
 		}
@@ -111,20 +111,20 @@ func (c *Client) lines(ctx context.Context, directories []api.Directory, instanc
 			lines[at[i]].Mirror = unhostedState(a.Directory, a.Err)
 			continue
 		}
-		lines[at[i]] = overview.LineOf(a.Directory, &a.Reply)
+		lines[at[i]] = overview.RowOf(a.Directory, &a.Reply)
 	}
 	return lines, reports
 }
 
 // unhostedState returns the state of a directory whose host does not answer.
 func unhostedState(d api.Directory, err error) overview.Mirror {
-	return overview.Unheld(d, err, IsNoResponder(err))
+	return overview.Unreported(d, err, IsNoResponder(err))
 }
 
 // nodeReports holds what the site's processes report about their certificates, restored backups and NATS stores.
 type nodeReports struct {
 	certificates []api.Certificate
-	access       []api.Guests
+	access       []api.AccessReport
 	damaged      []api.DamagedBlocks
 }
 
@@ -143,7 +143,7 @@ func (c *Client) nodeReports(ctx context.Context) (r nodeReports) {
 	}()
 	damaged := make(chan []api.DamagedBlocks, 1)
 	go func() { damaged <- c.damagedBlocks(ctx, b.Conn()) }()
-	r.access, _ = rpc.CallEach[api.Guests](ctx, b.Conn(), api.GuestsCompare, api.Nothing{})
+	r.access, _ = rpc.CallEach[api.AccessReport](ctx, b.Conn(), api.AccessCompare, api.Nothing{})
 	r.certificates, r.damaged = slices.Concat(<-certificates...), <-damaged
 	return r
 }
@@ -172,7 +172,7 @@ func certificateWarnings(all []api.Certificate) []overview.Warning {
 }
 
 // restoreWarnings reports the nodes that have detected a restored backup.
-func restoreWarnings(all []api.Guests) []overview.Warning {
+func restoreWarnings(all []api.AccessReport) []overview.Warning {
 	var found []overview.Warning
 	for _, g := range all {
 		if g.Restored {

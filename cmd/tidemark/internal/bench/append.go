@@ -93,7 +93,7 @@ func newRaw(ctx context.Context, o Options, safe bool) (func(context.Context) (f
 
 // syncOften syncs a log as often as the applier does when clients never flush, until ctx ends.
 func syncOften(ctx context.Context, log *bus.Log) error {
-	tick := time.NewTicker(applier.SyncAgeMax)
+	tick := time.NewTicker(applier.SyncDelayMax)
 	defer tick.Stop()
 	for {
 		select {

@@ -56,7 +56,7 @@ func newAccessKey(c *cli) *cobra.Command {
 		RunE: c.action(func(_ context.Context, files []string) error {
 			var all []userKey
 			for _, file := range files {
-				key, err := keys.Keep(file)
+				key, err := keys.LoadOrCreate(file)
 				if err != nil {
 					return fault.New(fault.Usage, "%w", err)
 				}
@@ -185,11 +185,11 @@ current state.`,
 			if err != nil {
 				return err
 			}
-			subject := api.GuestsCompare
+			subject := api.AccessCompare
 			if accept {
-				subject = api.GuestsAccept
+				subject = api.AccessAccept
 			}
-			all, err := rpc.CallEach[api.Guests](ctx, b.Conn(), subject, api.Nothing{})
+			all, err := rpc.CallEach[api.AccessReport](ctx, b.Conn(), subject, api.Nothing{})
 			if err != nil {
 				return err
 			}
@@ -203,18 +203,18 @@ current state.`,
 	return cmd
 }
 
-func guestRows(t *term.Table, url string, all []api.Guests) {
-	if !slices.ContainsFunc(all, func(g api.Guests) bool { return g.Restored }) {
+func guestRows(t *term.Table, url string, all []api.AccessReport) {
+	if !slices.ContainsFunc(all, func(g api.AccessReport) bool { return g.Restored }) {
 		t.Row("the site is not older than it was")
 		return
 	}
 	t.Row("NODE", "WHO", "NAME", "POOL", "IS", "DO")
 	for _, g := range all {
 		for _, change := range g.Changes {
-			t.Row(g.Node, change.Kind, change.Name, change.Pool, change.Change, hints.SaidTo(url, change.Do))
+			t.Row(g.Node, change.Kind, change.Name, change.Pool, change.Change, hints.WithSite(url, change.Do))
 		}
 		if g.Restored && len(g.Changes) == 0 {
-			t.Row(g.Node, "-", "-", "-", "the same as before", hints.SaidTo(url, "tidemark access compare --accept"))
+			t.Row(g.Node, "-", "-", "-", "the same as before", hints.WithSite(url, "tidemark access compare --accept"))
 		}
 	}
 }
@@ -235,7 +235,7 @@ type followedUsers struct {
 // run updates the file until ctx ends.
 func (u *followedUsers) run(ctx context.Context, c *cli, own []grants.User) error {
 	u.log = c.Logger(slog.LevelInfo)
-	credentials := bus.Config{Name: "tidemark access", URL: c.natsURL, Creds: c.creds, CA: c.natsCA, Log: u.log, Guest: true}
+	credentials := bus.Config{Name: "tidemark access", URL: c.natsURL, Creds: c.creds, CA: c.natsCA, Log: u.log, PeerUser: true}
 	b, err := admin.ConnectRetry(ctx, credentials, c.timeout)
 	if err != nil {
 		return err
@@ -244,7 +244,7 @@ func (u *followedUsers) run(ctx context.Context, c *cli, own []grants.User) erro
 	if err := awaitStreams(ctx, b, u.log, events.StreamPools, events.StreamDirectories); err != nil || ctx.Err() != nil {
 		return err
 	}
-	return usersync.Keep(ctx, b, u, u.site, own, u.log)
+	return usersync.Run(ctx, b, u, u.site, own, u.log)
 }
 
 // awaitStreams waits until the streams exist or ctx ends. The site's first process creates them.

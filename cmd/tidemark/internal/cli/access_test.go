@@ -37,7 +37,7 @@ func TestFollowedUsers(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	own, guest := grants.User{Grant: grants.Gate("east"), Key: "UOWN"}, grants.User{Grant: grants.Joining("east", "vms"), Key: "UGUEST"}
+	own, guest := grants.User{Grant: grants.UserSync("east"), Key: "UOWN"}, grants.User{Grant: grants.Joining("east", "vms"), Key: "UGUEST"}
 	write(u.file, "what was there")
 	set := func(fails bool, users ...grants.User) {
 		t.Helper()

@@ -37,7 +37,7 @@ import (
 // Main runs the command line of this process and exits.
 func Main() {
 	ctx, stop := untilSignal(context.Background())
-	go gctuner.Steady(ctx)
+	go gctuner.Run(ctx)
 	code := runCommand(ctx, os.Args[1:], os.Stdin, os.Stdout, os.Stderr)
 	stop()
 	os.Exit(code)
@@ -261,7 +261,7 @@ func (c *cli) report(err error, args []string) {
 		message = "interrupted"
 	}
 	if fault.CodeOf(err) != fault.Usage { // a usage error is about syntax, not about a site
-		message = hints.SaidTo(c.natsURL, message)
+		message = hints.WithSite(c.natsURL, message)
 	}
 	if c.JSON() || hasJSONFlag(args) {
 		line, _ := json.Marshal(map[string]any{ // strings always encode

@@ -88,7 +88,7 @@ func clientRows(t *term.Table, all []api.KnownClient) {
 		if k.LastCommitted != 0 {
 			committed = k.LastCommitted.String()
 		}
-		t.Row(k.ID, k.Name, k.State, away, committed, overview.Lacking(k.Gap), overview.Opened(k.Open), k.Refused, k.Reason)
+		t.Row(k.ID, k.Name, k.State, away, committed, overview.GapText(k.Gap), overview.OpenImagesText(k.Open), k.Refused, k.Reason)
 	}
 }
 

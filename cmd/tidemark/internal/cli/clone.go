@@ -42,7 +42,7 @@ whole pool leave it out, and 'tidemark dir remove' throws it away.
 		return cloneImage(ctx, c, s, args[0], args[1])
 	})
 	ofDirectory := c.action(func(ctx context.Context, args []string) error {
-		return cloneDirectory(ctx, c, args[0], args[1], at.Moment)
+		return cloneDirectory(ctx, c, args[0], args[1], at.PointInTime)
 	})
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if at.String() != "" {
@@ -77,7 +77,7 @@ func cloneImage(ctx context.Context, c *cli, s *admin.Client, snapshot, newName 
 }
 
 // cloneDirectory creates a directory from a point in time of another, and waits until it accepts writes.
-func cloneDirectory(ctx context.Context, c *cli, from, to string, at api.Moment) error {
+func cloneDirectory(ctx context.Context, c *cli, from, to string, at api.PointInTime) error {
 	if strings.Contains(from, "@") {
 		return fault.New(fault.Usage, "%q names a snapshot, and --at is for a directory: leave out one of the two", from)
 	}
@@ -101,18 +101,18 @@ func cloneDirectory(ctx context.Context, c *cli, from, to string, at api.Moment)
 	if d.State != overview.Mapped {
 		return abandonClone(ctx, c, s, d)
 	}
-	c.Infof("%s is %s as of %s", name, source, chosenText(api.Reached{Time: d.ClonedFrom.Time, Position: d.ClonedFrom.Position}, at))
+	c.Infof("%s is %s as of %s", name, source, chosenText(api.ResolvedPoint{Time: d.ClonedFrom.Time, Position: d.ClonedFrom.Position}, at))
 	return c.Show(d, func(t *term.Table) { directoryRows(t, d) })
 }
 
-func createClone(ctx context.Context, c *cli, s *admin.Client, source, name events.DirectoryName, at api.Moment) (api.Directory, error) {
+func createClone(ctx context.Context, c *cli, s *admin.Client, source, name events.DirectoryName, at api.PointInTime) (api.Directory, error) {
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
 	d, err := s.Resolve(ctx, source)
 	if err != nil {
 		return d, err
 	}
-	found, err := admin.CallHostUnlessStalled[api.Reached](ctx, s, d, api.PastFind, at)
+	found, err := admin.CallHostUnlessStalled[api.ResolvedPoint](ctx, s, d, api.PastFind, at)
 	if err != nil {
 		return d, err
 	}

@@ -105,7 +105,7 @@ made in the background, and a new master votes once its copy is complete.`,
 
 // awaitCopies polls until a directory has all its copies.
 func awaitCopies(ctx context.Context, s *admin.Client, name events.DirectoryName, last api.Cluster) (api.Cluster, error) {
-	for !last.Whole() && wait.Sleep(ctx, copiesPollInterval) {
+	for !last.Healthy() && wait.Sleep(ctx, copiesPollInterval) {
 		now, err := admin.Call[api.Cluster](ctx, s, api.ClusterStatus, name)
 		if err == nil {
 			last = now
@@ -113,7 +113,7 @@ func awaitCopies(ctx context.Context, s *admin.Client, name events.DirectoryName
 			return last, err
 		}
 	}
-	if last.Whole() {
+	if last.Healthy() {
 		return last, nil
 	}
 	return last, fault.New(fault.Timeout, "the copies of %s are set, and not all there yet (%s): `%s` shows how far they are",
@@ -489,7 +489,7 @@ func (c *cli) rescue(ctx context.Context, cfg natsd.Config, data string, yes boo
 			return errors.Join(err, plan.Discard())
 		}
 	}
-	if err := plan.CarryOut(ctx); err != nil {
+	if err := plan.Execute(ctx); err != nil {
 		return fmt.Errorf("the rescue is not complete, and the same command goes on with it: %w", err)
 	}
 	if yes {

@@ -297,6 +297,6 @@ func (n nameSearch) marks(ctx context.Context) []string {
 	if err != nil {
 		return nil
 	}
-	past, _ := admin.CallByName[api.Past](ctx, n.site, name, api.PastInfo, api.Nothing{})
-	return namesOf(past.Marks, func(m api.NamedMoment) string { return m.Name })
+	past, _ := admin.CallByName[api.RetainedHistory](ctx, n.site, name, api.PastInfo, api.Nothing{})
+	return namesOf(past.Marks, func(m api.NamedPoint) string { return m.Name })
 }

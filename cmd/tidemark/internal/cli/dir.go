@@ -132,7 +132,7 @@ func (c *cli) directoryInfo(ctx context.Context, s *admin.Client, name events.Di
 		t.Row("node:", d.Node)
 		t.Row("mapping:", d.State)
 		if from := d.ClonedFrom; from != nil {
-			t.Row("cloned from:", from.Name+" at "+reachedText(api.Reached{Time: from.Time, Position: from.Position}))
+			t.Row("cloned from:", from.Name+" at "+reachedText(api.ResolvedPoint{Time: from.Time, Position: from.Position}))
 		}
 		if d.DrillSince != 0 {
 			t.Row("drill since:", drillSince(d))

@@ -48,7 +48,7 @@ moment. Give a line's BEFORE to --at to get the directory just before it.
 		s := c.client()
 		defer s.Close()
 		if around.String() != "" {
-			return showAround(ctx, c, s, name, around.Moment, span)
+			return showAround(ctx, c, s, name, around.PointInTime, span)
 		}
 		ctx, cancel := context.WithTimeout(ctx, c.timeout)
 		defer cancel()
@@ -88,26 +88,26 @@ space. Settings that are not given stay unchanged.`,
 
 // showHistory sends a request whose reply describes a directory's retained history, and prints that.
 func showHistory(ctx context.Context, c *cli, s *admin.Client, name events.DirectoryName, request string, body any) error {
-	past, err := admin.CallByName[api.Past](ctx, s, name, request, body)
+	past, err := admin.CallByName[api.RetainedHistory](ctx, s, name, request, body)
 	if err != nil {
 		return err
 	}
 	if past.KeepSeconds == 0 && request == api.PastInfo {
-		c.Infof("no history is kept: `%s` begins one", hints.SaidTo(c.natsURL, hints.Command("history", "set", name.String(), "--keep", "48h")))
+		c.Infof("no history is kept: `%s` begins one", hints.WithSite(c.natsURL, hints.Command("history", "set", name.String(), "--keep", "48h")))
 	}
 	past.Marks = term.List(past.Marks)
 	return c.Show(past, func(t *term.Table) { historyRows(t, past) })
 }
 
-func historyRows(t *term.Table, past api.Past) {
+func historyRows(t *term.Table, past api.RetainedHistory) {
 	var reaches, capacity string
 	if past.Reaches != nil {
 		reaches = reachedText(*past.Reaches)
 	}
-	if past.RoomSeconds > 0 {
+	if past.CapacitySeconds > 0 {
 		const day = 24 * 60 * 60
-		if capacity = overview.Seconds(past.RoomSeconds); past.RoomSeconds > 3*day {
-			capacity = fmt.Sprintf("%.0f days", past.RoomSeconds/day)
+		if capacity = overview.Seconds(past.CapacitySeconds); past.CapacitySeconds > 3*day {
+			capacity = fmt.Sprintf("%.0f days", past.CapacitySeconds/day)
 		}
 		capacity += " at today's " + overview.Size(uint64(past.Rate)) + "/s"
 	}
@@ -128,7 +128,7 @@ func historyRows(t *term.Table, past api.Past) {
 }
 
 // showAround prints the activity near a point in time. --timeout bounds the time between the host's progress reports.
-func showAround(ctx context.Context, c *cli, s *admin.Client, name events.DirectoryName, at api.Moment, span time.Duration) error {
+func showAround(ctx context.Context, c *cli, s *admin.Client, name events.DirectoryName, at api.PointInTime, span time.Duration) error {
 	reqCtx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
 	d, err := s.Resolve(reqCtx, name)
@@ -136,14 +136,14 @@ func showAround(ctx context.Context, c *cli, s *admin.Client, name events.Direct
 		return err
 	}
 	if at.Mark != "" || at.Position != 0 {
-		found, err := admin.CallHostRetry[api.Reached](reqCtx, s, d, api.PastFind, at)
+		found, err := admin.CallHostRetry[api.ResolvedPoint](reqCtx, s, d, api.PastFind, at)
 		if err != nil {
 			return err
 		}
 		at.Time = found.Time
 	}
-	request := api.AroundRequest{Time: cmp.Or(at.Time, events.InstantOf(time.Now())), Span: span}
-	around, err := admin.CallLong[api.Around](ctx, s, d, c.timeout, api.PastAround, request, func(rpc.Progress) {})
+	request := api.ActivityRequest{Time: cmp.Or(at.Time, events.InstantOf(time.Now())), Span: span}
+	around, err := admin.CallLong[api.Activity](ctx, s, d, c.timeout, api.PastAround, request, func(rpc.Progress) {})
 	if err != nil {
 		return err
 	}
@@ -152,17 +152,17 @@ func showAround(ctx context.Context, c *cli, s *admin.Client, name events.Direct
 }
 
 // aroundRows writes minutes and operations in the order of their times.
-func aroundRows(t *term.Table, around api.Around) {
-	var lines []api.Happened
+func aroundRows(t *term.Table, around api.Activity) {
+	var lines []api.Operation
 	for _, m := range around.Minutes {
 		what := fmt.Sprintf("writes in this minute: %d, %s", m.Writes, overview.Size(m.Bytes))
 		if m.Discarded > 0 {
 			what += "; " + overview.Size(m.Discarded) + " discarded or zeroed"
 		}
-		lines = append(lines, api.Happened{Reached: api.Reached{Time: m.Time}, Before: m.Before, What: what})
+		lines = append(lines, api.Operation{ResolvedPoint: api.ResolvedPoint{Time: m.Time}, Before: m.Before, What: what})
 	}
 	lines = append(lines, around.Operations...)
-	slices.SortStableFunc(lines, func(a, b api.Happened) int { return cmp.Compare(a.Time, b.Time) })
+	slices.SortStableFunc(lines, func(a, b api.Operation) int { return cmp.Compare(a.Time, b.Time) })
 	t.Row("TIME", "BEFORE", "WHAT")
 	for _, line := range lines {
 		t.Row(line.Time.Time().Format(time.RFC3339), line.Before, line.What)
@@ -185,10 +185,12 @@ func atFlag(cmd *cobra.Command, usage string) *flagvalue.PointInTime {
 func exactTime(i events.Instant) string { return i.Time().Format(time.RFC3339Nano) }
 
 // reachedText formats a position with its time.
-func reachedText(r api.Reached) string { return r.Position.String() + " (" + exactTime(r.Time) + ")" }
+func reachedText(r api.ResolvedPoint) string {
+	return r.Position.String() + " (" + exactTime(r.Time) + ")"
+}
 
 // chosenText formats the point in time that --at has resolved to, in the local zone, in which --at is parsed.
-func chosenText(chosen api.Reached, asked api.Moment) string {
+func chosenText(chosen api.ResolvedPoint, asked api.PointInTime) string {
 	text := chosen.Position.String()
 	if chosen.Time != 0 {
 		text += " (" + chosen.Time.Time().Local().Format(time.RFC3339Nano) + ")"
@@ -221,7 +223,7 @@ removed, and so do the blocks that only it holds. 'tidemark history' lists them.
 				}
 				return c.ShowRemoved(request.Name)
 			}
-			mark, err := admin.CallByName[api.NamedMoment](ctx, s, name, api.MarkSet, request)
+			mark, err := admin.CallByName[api.NamedPoint](ctx, s, name, api.MarkSet, request)
 			if err != nil {
 				return err
 			}
@@ -238,7 +240,7 @@ removed, and so do the blocks that only it holds. 'tidemark history' lists them.
 	return cmd
 }
 
-func markRows(t *term.Table, marks ...api.NamedMoment) {
+func markRows(t *term.Table, marks ...api.NamedPoint) {
 	t.Row("MARK", "POSITION", "TIME")
 	for _, m := range marks {
 		t.Row(m.Name, m.Position, exactTime(m.Time))
@@ -271,11 +273,11 @@ without a progress report, not the total time.
 		}
 		s := c.client()
 		defer s.Close()
-		d, job, err := startJob(ctx, c, s, name, api.PastRestore, api.RestoreRequest{At: at.Moment, Pacing: pacing})
+		d, job, err := startJob(ctx, c, s, name, api.PastRestore, api.RestoreRequest{At: at.PointInTime, Pacing: pacing})
 		if err != nil {
 			return err
 		}
-		c.Infof("restoring %s to %s", name, chosenText(restoreTarget(ctx, c, s, d, job), at.Moment))
+		c.Infof("restoring %s to %s", name, chosenText(restoreTarget(ctx, c, s, d, job), at.PointInTime))
 		if job, err = followJob(ctx, c, s, d, job, events.JobIsConcluded); err != nil {
 			return err
 		}
@@ -289,9 +291,9 @@ without a progress report, not the total time.
 
 // restoreTarget returns the point in time that a restore returns to. The job is already running, so a failed lookup
 // only omits the time.
-func restoreTarget(ctx context.Context, c *cli, s *admin.Client, d api.Directory, job api.Job) api.Reached {
+func restoreTarget(ctx context.Context, c *cli, s *admin.Client, d api.Directory, job api.Job) api.ResolvedPoint {
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
-	found, _ := admin.CallHostRetry[api.Reached](ctx, s, d, api.PastFind, api.Moment{Position: job.Moment})
-	return api.Reached{Time: found.Time, Position: job.Moment}
+	found, _ := admin.CallHostRetry[api.ResolvedPoint](ctx, s, d, api.PastFind, api.PointInTime{Position: job.Moment})
+	return api.ResolvedPoint{Time: found.Time, Position: job.Moment}
 }

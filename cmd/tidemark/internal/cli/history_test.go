@@ -18,12 +18,12 @@ func TestMinutesAndOperationsAreListedInOrder(t *testing.T) {
 	const minute = events.Instant(time.Minute)
 	var text strings.Builder
 	table := term.NewTable(&text, 0)
-	aroundRows(table, api.Around{
+	aroundRows(table, api.Activity{
 		Minutes: []api.Minute{
 			{Time: minute, Before: events.At(1, 1), Writes: 2, Bytes: 1024},
 			{Time: 2 * minute, Before: events.At(1, 5), Discarded: 2048},
 		},
-		Operations: []api.Happened{{Reached: api.Reached{Time: minute * 3 / 2}, Before: events.At(1, 3), What: "image disk removed"}},
+		Operations: []api.Operation{{ResolvedPoint: api.ResolvedPoint{Time: minute * 3 / 2}, Before: events.At(1, 3), What: "image disk removed"}},
 	})
 	if err := table.Flush(); err != nil {
 		t.Fatal(err)
@@ -55,7 +55,7 @@ func TestACloneThatCannotBeBuiltIsRemovedAgain(t *testing.T) {
 		t.Fatal(err)
 	}
 	d, err := admin.Call[api.Directory](t.Context(), s, api.DirectoryClone, api.Clone{
-		DirectoryName: events.DirectoryName{Pool: "vms", Path: "/then"}, Source: source.ID, At: api.Reached{Position: events.At(1<<20, 1)},
+		DirectoryName: events.DirectoryName{Pool: "vms", Path: "/then"}, Source: source.ID, At: api.ResolvedPoint{Position: events.At(1<<20, 1)},
 	})
 	if err == nil {
 		d, err = awaitClone(t.Context(), c, s, d)

@@ -105,7 +105,7 @@ func newImageInfo(c *cli) *cobra.Command {
 				if image.ConflictOf != "" {
 					t.Row("conflict of:", image.ConflictOf)
 				}
-				if a := image.Aside; a != nil {
+				if a := image.Quarantine; a != nil {
 					t.Row("set aside:", "it lacks everything from "+a.From.String()+" on: "+a.Cause)
 				}
 				t.Row("snapshots:", image.Snapshots)
@@ -168,7 +168,7 @@ func imageRows(t *term.Table, images ...api.Image) {
 }
 
 func accessTo(i api.Image) string {
-	if i.Aside != nil {
+	if i.Quarantine != nil {
 		return "set aside"
 	}
 	access := "read-write"

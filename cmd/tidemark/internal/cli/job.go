@@ -211,7 +211,7 @@ func controlJob(ctx context.Context, c *cli, s *admin.Client, d api.Directory, j
 		return controlCopyJob(ctx, s, d, job, request)
 	}
 	request.JobRequest = api.JobRequest{Image: job.Image, ID: job.ID}
-	return admin.CallHostRetry[api.Job](ctx, s, d, api.JobSay, request)
+	return admin.CallHostRetry[api.Job](ctx, s, d, api.JobControl, request)
 }
 
 // endJob pivots or cancels a job, and waits until it is concluded.
@@ -293,7 +293,7 @@ const (
 // controlCopyJob sends a verb to a first sync, a resync or a verification. Pause, resume and limit change the same
 // settings as `mirror pause`, `mirror resume` and `mirror set`, so they outlast the job.
 func controlCopyJob(ctx context.Context, s *admin.Client, d api.Directory, job api.Job, r api.JobVerbRequest) (api.Job, error) {
-	if err := job.Take(r.Verb); err != nil {
+	if err := job.CheckVerb(r.Verb); err != nil {
 		return api.Job{}, err
 	}
 	r.JobRequest = api.JobRequest{ID: job.ID}
@@ -307,7 +307,7 @@ func controlCopyJob(ctx context.Context, s *admin.Client, d api.Directory, job a
 		settings.Limit = &r.Bandwidth
 		arrived = func() bool { return job.Bandwidth == r.Bandwidth }
 	default:
-		return admin.CallHostRetry[api.Job](ctx, s, d, api.JobSay, r)
+		return admin.CallHostRetry[api.Job](ctx, s, d, api.JobControl, r)
 	}
 	if _, err := admin.Call[api.Directory](ctx, s, api.MirrorSet, settings); err != nil {
 		return api.Job{}, err
@@ -395,7 +395,7 @@ func jobError(job api.Job) error {
 	switch {
 	case job.Ending == events.JobFailed:
 		return fault.New(code, "%s has failed: %s", jobTitle(job), job.Error)
-	case job.Troubled():
+	case job.PausedByError():
 		return fault.New(code, "%s is paused by an error: %s; go on with `%s`, or end it with `%s`", jobTitle(job), job.Error,
 			hints.Command("job", "resume", job.Name), hints.Command("job", "cancel", job.Name))
 	}

@@ -23,11 +23,11 @@ import (
 	"tidemark/internal/harness/sitetest"
 )
 
-const testTimeout = sitetest.Patience
+const testTimeout = sitetest.WaitTimeout
 
 // TestMain lets scripts, and the demo, run this test binary as tidemark.
 func TestMain(m *testing.M) {
-	if err := sitetest.EndAtOnce(); err != nil {
+	if err := sitetest.DisableRaceExitDelay(); err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		os.Exit(1)
 	}
@@ -39,7 +39,7 @@ func TestMain(m *testing.M) {
 type sideBySide struct{ m *testing.M }
 
 func (s sideBySide) Run() int {
-	if err := sitetest.SideBySide(3); err != nil {
+	if err := sitetest.SetParallelism(3); err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		return 1
 	}

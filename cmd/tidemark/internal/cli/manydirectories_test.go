@@ -115,8 +115,8 @@ func TestManyDirectoriesAreTold(t *testing.T) {
 		}
 	}
 	look("Everything is safe")
-	large.Change(77, func(s *api.Standing) { s.State, s.Error = "error", "the disk is on fire" })
-	large.Change(78, func(s *api.Standing) { s.Lag = api.Lag{Entries: 9, Bytes: 1 << 20, Seconds: 99} })
+	large.Change(77, func(s *api.ReportedStatus) { s.State, s.Error = "error", "the disk is on fire" })
+	large.Change(78, func(s *api.ReportedStatus) { s.Lag = api.Lag{Entries: 9, Bytes: 1 << 20, Seconds: 99} })
 	out, took = run("status")
 	sitetest.Within(t, "status", took, bound)
 	var told []string
@@ -181,7 +181,7 @@ func statusRequests(t *testing.T, at string) map[string]int {
 			t.Fatal(err)
 		}
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), sitetest.Patience)
+	ctx, cancel := context.WithTimeout(t.Context(), sitetest.WaitTimeout)
 	defer cancel()
 	if _, err := s.Survey(ctx, false, directoriesShown); err != nil {
 		t.Fatal(err)

@@ -67,7 +67,7 @@ func (c *cli) mend(ctx context.Context, data string, yes bool) error {
 		return fault.New(fault.NotReady, "%s is the folder of a node of a cluster, whose streams the other nodes have too. While most of them run, start a new node with an empty --data, "+
 			"then `tidemark cluster remove` this one. If most are lost for good, `%s` makes a site of this folder", data, hints.Command("cluster", "rescue", "--data", data))
 	}
-	plan, err := streamrepair.Site(ctx, cfg, data)
+	plan, err := streamrepair.PlanRepair(ctx, cfg, data)
 	if err != nil {
 		return err
 	}
@@ -86,7 +86,7 @@ func (c *cli) mend(ctx context.Context, data string, yes bool) error {
 			return fault.New(fault.NotReady, "nothing was changed: --yes rebuilds the streams")
 		}
 	}
-	if err := plan.CarryOut(ctx, cfg); err != nil {
+	if err := plan.Execute(ctx, cfg); err != nil {
 		return fmt.Errorf("rebuild streams: %w", err)
 	}
 	result.Done = true

@@ -119,7 +119,7 @@ func (c *cli) follow(ctx context.Context, s *admin.Client, request api.Track) er
 	if err != nil {
 		return err
 	}
-	available := hints.SaidTo(c.natsURL, hints.Command("mirror", "available", request.Pool))
+	available := hints.WithSite(c.natsURL, hints.Command("mirror", "available", request.Pool))
 	if tree.Troubled > 0 {
 		c.Infof("in that tree but not followed: %d (`%s` says why)", tree.Troubled, available)
 	}
@@ -167,7 +167,7 @@ A peer that does not answer is listed with the reason.`,
 				return err
 			}
 			for i := range found.Directories {
-				found.Directories[i].Reason = hints.SaidTo(c.natsURL, found.Directories[i].Reason)
+				found.Directories[i].Reason = hints.WithSite(c.natsURL, found.Directories[i].Reason)
 			}
 			return c.Show(term.List(found.Directories), func(t *term.Table) {
 				t.Row("DIRECTORY", "SITE", "FOLLOWED BY", "HERE")
@@ -233,12 +233,12 @@ A first sync or a resync shows what is copied, how fast, and how long the rest t
 			return c.Show(term.List(states), func(t *term.Table) {
 				t.Row("DIRECTORY", "ROLE", "PRIMARY", "STATE", "POSITION", "BEHIND", "SECONDS", "NODES", "ERROR")
 				for _, m := range states {
-					t.Row(m.Directory, m.Role, m.Primary, m.ShownState(), m.Position, overview.Behind(m.Lag), overview.Seconds(m.Lag.Seconds), len(m.Nodes), hints.SaidTo(s.URL(), remark(m)))
+					t.Row(m.Directory, m.Role, m.Primary, m.ShownState(), m.Position, overview.LagText(m.Lag), overview.Seconds(m.Lag.Seconds), len(m.Nodes), hints.WithSite(s.URL(), remark(m)))
 				}
 				for _, m := range states {
 					if m.Progress != nil {
 						t.Gap()
-						t.Row(m.Directory + ": copied " + overview.Copied(m.Progress))
+						t.Row(m.Directory + ": copied " + overview.ProgressText(m.Progress))
 					}
 					if m.Split != nil {
 						splitRows(t, m.Directory, m.Split)
@@ -260,7 +260,7 @@ func remark(m overview.Mirror) string {
 // splitRows describes a split brain, below the table of directories.
 func splitRows(t *term.Table, directory string, s *api.Split) {
 	t.Gap()
-	t.Row(fmt.Sprintf("%s: split brain with %s, diverged %s", directory, s.Peer, overview.PartedAt(s)))
+	t.Row(fmt.Sprintf("%s: split brain with %s, diverged %s", directory, s.Peer, overview.DivergedAt(s)))
 	t.Row("SITE", "PRIMARY", "STANDS AT", "ENTRIES SINCE", "BYTES SINCE", "OBJECTS CHANGED", "FIRST TAG SINCE")
 	for _, side := range []api.SplitSide{s.Ours, s.Theirs} {
 		t.Row(side.Site, yesNo(side.Primary), side.End, side.Entries, overview.Size(side.Bytes), side.Objects, firstTag(side))
@@ -416,7 +416,7 @@ func (c *cli) awaitSynchrony(ctx context.Context, s *admin.Client, d api.Directo
 	var m overview.Mirror
 	_, err := admin.Retry(ctx, s, func() (api.Status, error) {
 		status, err := admin.CallHost[api.Status](ctx, s, d, api.DirectoryStatus, api.Nothing{})
-		m = overview.Mirrored(d, status)
+		m = overview.MirrorOf(d, status)
 		var now api.Synchrony
 		if status.Synchronous != nil {
 			now = *status.Synchronous

@@ -30,7 +30,7 @@ func TestWholePoolIsFollowed(t *testing.T) {
 	t.Parallel()
 	n := startNamesakes(t)
 	n.must("east", "", "image", "create", "p/a/b/disk", "--size", "1MiB")
-	if got := n.line("p/a/b", "east"); got != "nobody not followed: nobody asked for it" {
+	if got := n.line("p/a/b", "east"); got != "nobody not followed: it was not requested" {
 		t.Errorf("before anything was said: %q", got)
 	}
 	_, out, messages := n.run("west", "", "mirror", "add", "p", "--all")
@@ -214,13 +214,13 @@ func sampleSplit() *api.Split {
 // The primary shows the split brain that it is in, and what is said of it below the table is all
 // that an operator needs.
 func TestSplitBrainIsShown(t *testing.T) {
-	m := overview.Mirrored(api.Directory{Name: "vms/a", State: overview.Mapped}, api.Status{
+	m := overview.MirrorOf(api.Directory{Name: "vms/a", State: overview.Mapped}, api.Status{
 		Role: events.Master, State: "ready", Split: sampleSplit(),
 	})
-	if m.State != overview.SplitBrain || !strings.Contains(m.Error, "split brain with site west, parted at 4097.3") {
+	if m.State != overview.SplitBrain || !strings.Contains(m.Error, "split brain with site west, diverged at 4097.3") {
 		t.Errorf("%s: %s", m.State, m.Error)
 	}
-	if shown := (overview.Line{Mirror: m}).ShownState(); shown != overview.SplitBrain {
+	if shown := (overview.Row{Mirror: m}).ShownState(); shown != overview.SplitBrain {
 		t.Errorf("status shows %s", shown)
 	}
 	var out bytes.Buffer
@@ -241,7 +241,7 @@ tidemark --nats-url nats://127.0.0.1:4222 mirror resync --keep west --keep-refus
 		t.Errorf("shown:\n%s", out.String())
 	}
 	m.Split.CommonExact, m.Split.CommonTime = false, 0
-	if at := overview.PartedAt(m.Split); at != "at or after 4097.3" {
+	if at := overview.DivergedAt(m.Split); at != "at or after 4097.3" {
 		t.Error(at)
 	}
 }

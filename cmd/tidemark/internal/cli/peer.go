@@ -45,7 +45,7 @@ func newPeer(c *cli) *cobra.Command {
 				lines := peerLines(peers, known)
 				return c.Show(lines, func(t *term.Table) {
 					contactRows(t, lines, peers)
-					attentionRows(t, s.URL(), overview.PeerWorries(known.Of(pool.Pool), time.Now()))
+					attentionRows(t, s.URL(), overview.PeerWarnings(known.Of(pool.Pool), time.Now()))
 				})
 			}),
 		},
@@ -108,7 +108,7 @@ func attentionRows(t *term.Table, url string, warnings []overview.Warning) {
 		t.Gap()
 	}
 	for _, w := range warnings {
-		t.Line(hints.SaidTo(url, strings.Join([]string{"ATTENTION", w.What, w.Message, w.Do}, "  ")))
+		t.Line(hints.WithSite(url, strings.Join([]string{"ATTENTION", w.What, w.Message, w.Do}, "  ")))
 	}
 }
 

@@ -42,13 +42,13 @@ func (c *cli) showDirmap(ctx context.Context, s *admin.Client, d api.Directory) 
 
 func dirmapRows(t *term.Table, url string, d api.Directory) {
 	t.Row("DIRECTORY", "ROLE", "NODE", "STATE", "EPOCH", "DELAY", "TARGET RPO", "LIMIT", "SINCE", "REASON")
-	t.Row(d.Name, d.Role, d.MappedTo, d.State, d.Epoch, settingText(d.Delay), settingText(d.TargetRPO), limitOf(d.Following), unixTimeText(d.LastShuffled), hints.SaidTo(url, cmp.Or(d.Reason, d.Error, overview.Wishes(d))))
+	t.Row(d.Name, d.Role, d.MappedTo, d.State, d.Epoch, settingText(d.Delay), settingText(d.TargetRPO), limitOf(d.Following), unixTimeText(d.LastShuffled), hints.WithSite(url, cmp.Or(d.Reason, d.Error, overview.SettingsText(d))))
 	for _, old := range d.OldCopies {
 		state := "old copy"
-		if !old.Lives {
+		if !old.Alive {
 			state += ", node is gone"
 		}
-		discard := hints.SaidTo(url, hints.Command("mirror", "discard", d.Name, "--node", old.Node))
+		discard := hints.WithSite(url, hints.Command("mirror", "discard", d.Name, "--node", old.Node))
 		t.Row(d.Name, "", old.Node, state, "", "", "", "", unixTimeText(old.Since), fmt.Sprintf("%s; %s", sizeOfCopy(old), cmp.Or(old.Needed, "`"+discard+"` deletes it")))
 	}
 }
@@ -297,7 +297,7 @@ is left out.`,
 			if err != nil {
 				return err
 			}
-			daemons := daemonsOf(m, overview.AskHolders(ctx, b.Conn(), m.Site.Instances, false))
+			daemons := daemonsOf(m, overview.FetchReports(ctx, b.Conn(), m.Site.Instances, false))
 			return c.Show(daemons, func(t *term.Table) {
 				t.Row("NODE", "SERVICES", "DIRECTORIES", "FAILURES", "RECOVERIES", "SINCE", "ERROR")
 				for _, d := range daemons {
@@ -340,7 +340,7 @@ type nodePool struct{ node, pool string }
 func countsOf(dirs []api.Directory, reports overview.Reports) map[nodePool]daemonCounts {
 	counts := map[nodePool]daemonCounts{}
 	for _, d := range dirs {
-		s, ok := reports.Standings[d.ID]
+		s, ok := reports.Statuses[d.ID]
 		if !ok {
 			continue
 		}

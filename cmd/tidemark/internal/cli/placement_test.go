@@ -90,11 +90,11 @@ func TestDaemons(t *testing.T) {
 		},
 	}
 	m.Site.Instances = []api.Instance{replayer("n1"), replayer("n2"), replayer("new"), replayer("stuck")}
-	state := func(id events.DirectoryID, node string, failures, recoveries uint64) api.Standing {
-		return api.Standing{Status: api.Status{ID: id, Node: node, Failures: failures, Recoveries: recoveries}}
+	state := func(id events.DirectoryID, node string, failures, recoveries uint64) api.ReportedStatus {
+		return api.ReportedStatus{Status: api.Status{ID: id, Node: node, Failures: failures, Recoveries: recoveries}}
 	}
 	reports := overview.Reports{
-		Standings: map[events.DirectoryID]api.Standing{
+		Statuses: map[events.DirectoryID]api.ReportedStatus{
 			"1": state("1", "n1", 2, 1), "2": state("2", "n1", 1, 1), "3": state("3", "n1", 0, 0), "gone": state("gone", "n1", 9, 9),
 		},
 		Held:   map[[2]string]int{{"n1", events.ServiceReplayer}: 3, {"n2", events.ServiceReplayer}: 0},

@@ -37,7 +37,7 @@ type siteStatus struct {
 	Site        siteName             `json:"site"`
 	Nodes       []nodeStatus         `json:"nodes"`
 	Pools       []api.Pool           `json:"pools"`
-	Directories []overview.Line      `json:"directories"`
+	Directories []overview.Row       `json:"directories"`
 	Jobs        []api.Job            `json:"jobs"` // unfinished jobs
 	Peers       []overview.PoolPeer  `json:"peers"`
 	// Certificates are the TLS certificates of the site's listeners.
@@ -153,7 +153,7 @@ func (s siteStatus) table(t *term.Table) {
 func (s siteStatus) poolRows(t *term.Table) {
 	unusual := map[string]int{}
 	for _, d := range s.Directories {
-		if !d.Well() {
+		if !d.Healthy() {
 			unusual[d.Pool()]++
 		}
 	}
@@ -166,7 +166,7 @@ func (s siteStatus) poolRows(t *term.Table) {
 func (s siteStatus) directoryRows(t *term.Table) {
 	shown := s.Directories
 	if s.brief {
-		shown = slices.DeleteFunc(slices.Clone(shown), overview.Line.Well)
+		shown = slices.DeleteFunc(slices.Clone(shown), overview.Row.Healthy)
 		shown = shown[:min(len(shown), directoriesShown)]
 	}
 	if len(shown) == 0 {
@@ -174,13 +174,13 @@ func (s siteStatus) directoryRows(t *term.Table) {
 	}
 	t.Gap()
 	head := []any{"DIRECTORY", "ROLE", "PRIMARY", "STATE", "POSITION", "BEHIND", "NODE", "DURABILITY", "JOURNAL", "QUORUM"}
-	if !slices.ContainsFunc(shown, func(d overview.Line) bool { return d.Cluster != nil }) {
+	if !slices.ContainsFunc(shown, func(d overview.Row) bool { return d.Cluster != nil }) {
 		head = head[:len(head)-1]
 	}
 	t.Row(head...)
 	for _, d := range shown {
 		cells := []any{
-			d.Directory, d.Role, d.Primary, d.ShownState(), d.Position, overview.Behind(d.Lag), d.Node, d.Durability, overview.Size(d.Bytes), d.ShownQuorum(),
+			d.Directory, d.Role, d.Primary, d.ShownState(), d.Position, overview.LagText(d.Lag), d.Node, d.Durability, overview.Size(d.Bytes), d.ShownQuorum(),
 		}
 		t.Row(cells[:len(head)]...)
 	}
@@ -216,16 +216,16 @@ func (s siteStatus) warnings(found []overview.Warning) []overview.Warning {
 		}})
 	}
 	for _, d := range s.Directories {
-		found = append(found, d.Worries()...)
+		found = append(found, d.Warnings()...)
 	}
-	return overview.Sum(found)
+	return overview.Merge(found)
 }
 
 // setAttention stores and counts the warnings, and points their commands at the site at url.
 func (s *siteStatus) setAttention(warnings []overview.Warning, url string) {
 	s.Attention = make([]overview.Attention, len(warnings))
 	for i, w := range warnings {
-		s.Attention[i] = overview.Attention{What: w.What, Message: hints.SaidTo(url, w.Message), Do: hints.SaidTo(url, w.Do)}
+		s.Attention[i] = overview.Attention{What: w.What, Message: hints.WithSite(url, w.Message), Do: hints.WithSite(url, w.Do)}
 		if w.Rank.Critical() {
 			s.critical++
 		} else if w.Rank == overview.Noted {

@@ -17,24 +17,24 @@ import (
 )
 
 func testSite() siteStatus {
-	primary := overview.Mirrored(api.Directory{Name: "vms/a", State: overview.Mapped, Role: events.Master, Node: "n1"}, api.Status{
+	primary := overview.MirrorOf(api.Directory{Name: "vms/a", State: overview.Mapped, Role: events.Master, Node: "n1"}, api.Status{
 		Node: "n1", Role: events.Master, Primary: "east", State: "ready", Tag: 4097, Owner: "east",
 		Position: events.Mark{Position: events.At(4097, 7)}, Applied: events.Mark{Position: events.At(4097, 5)},
 		Clients: []api.Client{{ID: "west.n2", Role: events.Slave, State: events.ClientConnected, Position: events.At(4097, 3), Entries: 4, Bytes: 4096}},
 	})
-	lagging := overview.Mirrored(api.Directory{Name: "vms/b", State: overview.Mapped, Role: events.Slave, Node: "n1"}, api.Status{
+	lagging := overview.MirrorOf(api.Directory{Name: "vms/b", State: overview.Mapped, Role: events.Slave, Node: "n1"}, api.Status{
 		Node: "n1", Role: events.Slave, Primary: "west", State: "replaying", Tag: 4098, Owner: "west",
 		Position: events.Mark{Position: events.At(4098, 9)}, Applied: events.Mark{Position: events.At(4098, 5)},
 		Lag: api.Lag{Entries: 4, Bytes: 1 << 20, Seconds: 12.34},
 	})
-	unhosted := overview.Unheld(api.Directory{Name: "vms/c", State: overview.Stalled, Role: events.Master},
+	unhosted := overview.Unreported(api.Directory{Name: "vms/c", State: overview.Stalled, Role: events.Master},
 		fault.New(fault.Timeout, "no node hosts directory vms/c"), true)
-	broken := overview.Mirrored(api.Directory{Name: "vms/d", State: overview.Mapped}, api.Status{Role: events.Slave, State: "split_brain", Error: "both sites wrote"})
+	broken := overview.MirrorOf(api.Directory{Name: "vms/d", State: overview.Mapped}, api.Status{Role: events.Slave, State: "split_brain", Error: "both sites wrote"})
 	site := siteStatus{
 		Site:  siteName{"east", "u-u-i-d", 1},
 		Nodes: nodesOf([]api.Instance{{Node: "n2", Service: "journal"}, {Node: "n1", Service: "replayer"}, {Node: "n1", Service: "journal"}}),
 		Pools: []api.Pool{{Pool: "vms", Mirroring: true, Directories: 4, Peers: 1}},
-		Directories: []overview.Line{
+		Directories: []overview.Row{
 			{Mirror: primary, Mapping: overview.Mapped, Durability: "sync", Bytes: 95, BytesLimit: 100},
 			{Mirror: lagging, Mapping: overview.Mapped},
 			{Mirror: unhosted, Mapping: overview.Stalled},
@@ -71,7 +71,7 @@ func TestStatusTable(t *testing.T) {
 	}
 	want := `ATTENTION  vms/d  split_brain: both sites wrote  see how: tidemark mirror status vms/d
 ATTENTION  vms/c  stalled: no node hosts directory vms/c  start a node with its copy
-ATTENTION  vms/a  its journal is almost full: 95B of 100B  see whom it waits for: tidemark journal status vms/a
+ATTENTION  vms/a  its journal is almost full: 95B of 100B  see which client it waits for: tidemark journal status vms/a
 ATTENTION  vms/b  lagging: 12.3s behind its primary (4 entries, 1MiB)  tidemark mirror status vms/b
 
 site:  east

@@ -141,7 +141,7 @@ func ask[Reply any](t *testing.T, b *bus.Bus, subject string, request any) Reply
 	defer cancel()
 	sitetest.Eventually(t, fmt.Sprintf("%s is answered", subject), func() bool {
 		reply, err = rpc.Call[Reply](ctx, b.Conn(), subject, request)
-		return err == nil || !rpc.Nobody(err) && fault.CodeOf(err) != fault.NotReady && fault.CodeOf(err) != fault.Busy
+		return err == nil || !rpc.IsNoResponder(err) && fault.CodeOf(err) != fault.NotReady && fault.CodeOf(err) != fault.Busy
 	})
 	if err != nil {
 		t.Fatalf("%s: %v", subject, err)

@@ -118,10 +118,10 @@ func webhookRows(t *term.Table, hooks []api.Webhook) {
 func letterRows(t *term.Table, letters []api.DeadLetter) {
 	t.Row("LETTER", "HOST", "WHAT", "ABOUT", "TRIES", "GIVEN UP", "ERROR")
 	for _, l := range letters {
-		about := l.Turn.Pool + l.Turn.Path
+		about := l.Event.Pool + l.Event.Path
 		if about == "" {
-			about = l.Turn.Node + "/" + l.Turn.With
+			about = l.Event.Node + "/" + l.Event.With
 		}
-		t.Row(l.Webhook+"/"+strconv.FormatUint(l.Sequence, 10), l.Host, l.Turn.What, about, l.Tries, l.At.Time().Format(time.RFC3339), l.Error)
+		t.Row(l.Webhook+"/"+strconv.FormatUint(l.Sequence, 10), l.Host, l.Event.What, about, l.Tries, l.At.Time().Format(time.RFC3339), l.Error)
 	}
 }

@@ -141,7 +141,7 @@ func (d *clusterDemo) setUp(ctx context.Context, size uint64) error {
 func (d *clusterDemo) awaitMasters(ctx context.Context, s *site) error {
 	for {
 		status, err := admin.Call[api.Cluster](ctx, s.client, api.ClusterStatus, d.image.DirectoryName)
-		if err == nil && status.Whole() {
+		if err == nil && status.Healthy() {
 			return nil
 		}
 		if !wait.Sleep(ctx, pollInterval) {
@@ -254,15 +254,15 @@ func (d *clusterDemo) openWritable(ctx context.Context, s *site) *nbdclient.Conn
 }
 
 // verify reads the image at a node and checks it against the workload.
-func (d *clusterDemo) verify(ctx context.Context, s *site) (workload.Verdict, error) {
+func (d *clusterDemo) verify(ctx context.Context, s *site) (workload.Result, error) {
 	d.progress.Begin("checking " + s.name)
 	conn, err := nbdclient.Dial(ctx, "unix", s.socket(), d.image.String())
 	if err != nil {
-		return workload.Verdict{}, err
+		return workload.Result{}, err
 	}
 	verifier := d.load.Verify()
 	err = errors.Join(d.observe(ctx, verifier, 0, 1, conn), conn.Close(ctx))
-	return verifier.Verdict(), err
+	return verifier.Result(), err
 }
 
 func (r clusterResult) failure() error {

@@ -167,11 +167,11 @@ type dataCheck struct {
 	MissingFlushed      int     `json:"missing_flushed_entries"`
 }
 
-func newDataCheck(v workload.Verdict, err error) dataCheck {
+func newDataCheck(v workload.Result, err error) dataCheck {
 	c := dataCheck{
 		OK: err == nil, PresentWrites: v.Present,
 		MissingEntries: v.Missing, MissingBytes: v.MissingBytes, MissingFlushed: v.MissingFlushed,
-		MissingMilliseconds: float64(v.MissingTime.Microseconds()) / 1000,
+		MissingMilliseconds: float64(v.MissingSpan.Microseconds()) / 1000,
 	}
 	if err != nil {
 		c.Error = err.Error()

@@ -75,7 +75,7 @@ func TestADemoWithAWrongImageFails(t *testing.T) {
 	load.Acknowledge(w, 0)
 	verifier := load.Verify()
 	verifier.Observe(0, 0, make([]byte, 2*workload.BlockSize))
-	v := verifier.Verdict()
+	v := verifier.Result()
 	r := mirrorResult{West: newDataCheck(v, v.Prefix()), East: newDataCheck(v, v.Complete())}
 	if !r.West.OK || r.West.MissingEntries != 1 || r.East.OK {
 		t.Errorf("an empty image after one acknowledged write: %+v", r)

@@ -13,7 +13,7 @@ import (
 
 // TestMain lets the tests run this test binary as tidemark.
 func TestMain(m *testing.M) {
-	if err := sitetest.EndAtOnce(); err != nil {
+	if err := sitetest.DisableRaceExitDelay(); err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		os.Exit(1)
 	}

@@ -404,7 +404,7 @@ func (w *writers) watch(ctx context.Context, bytes uint64, failed <-chan error) 
 
 // verify reads both images of a site and checks them against the workload. opened is when the first image became
 // readable.
-func (d *mirrorDemo) verify(ctx context.Context, s *site, writable bool) (found workload.Verdict, opened time.Time, err error) {
+func (d *mirrorDemo) verify(ctx context.Context, s *site, writable bool) (found workload.Result, opened time.Time, err error) {
 	verifier := d.load.Verify()
 	for i := range demoImages {
 		conn, err := d.dial(ctx, s, i)
@@ -423,5 +423,5 @@ func (d *mirrorDemo) verify(ctx context.Context, s *site, writable bool) (found 
 			return found, opened, fmt.Errorf("read %s at %s: %w", demoImage(i), s.name, err)
 		}
 	}
-	return verifier.Verdict(), opened, nil
+	return verifier.Result(), opened, nil
 }

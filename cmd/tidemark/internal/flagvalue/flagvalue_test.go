@@ -101,8 +101,8 @@ func TestMomentsAsPeopleTypeThem(t *testing.T) {
 		t.Fatal(err)
 	}
 	now := time.Date(2026, 12, 18, 14, 30, 0, 0, berlin)
-	back := func(d time.Duration) api.Moment { return api.Moment{Time: events.InstantOf(now.Add(-d))} }
-	for want, texts := range map[api.Moment][]string{
+	back := func(d time.Duration) api.PointInTime { return api.PointInTime{Time: events.InstantOf(now.Add(-d))} }
+	for want, texts := range map[api.PointInTime][]string{
 		{}: {"now", "NOW"},
 		back(10 * time.Minute): {
 			"10m ago", "10 minutes  ago", "-10m", "14:20", " 14:20:00 ", "today 14:20", "13:20Z", "2026-12-18 14:20", "2026-12-18T14:20:00",

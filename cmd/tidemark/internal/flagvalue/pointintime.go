@@ -16,14 +16,14 @@ import (
 
 // PointInTime is a flag for a point in a directory's history.
 type PointInTime struct {
-	api.Moment
+	api.PointInTime
 	text string // as typed; empty: not given
 }
 
 // Set implements pflag.Value.
 func (p *PointInTime) Set(text string) (err error) {
 	p.text = text
-	p.Moment, err = parsePointInTime(text, time.Now())
+	p.PointInTime, err = parsePointInTime(text, time.Now())
 	return err
 }
 
@@ -34,27 +34,27 @@ func (p *PointInTime) String() string { return p.text }
 func (p *PointInTime) Type() string { return "moment" }
 
 // parsePointInTime parses a mark, a position or a time, also in the form of JSON output. now provides the local zone.
-func parsePointInTime(text string, now time.Time) (api.Moment, error) {
+func parsePointInTime(text string, now time.Time) (api.PointInTime, error) {
 	text = strings.TrimSpace(text)
 	bare := strings.Trim(text, `"`)
 	switch {
 	case strings.EqualFold(bare, "now"):
-		return api.Moment{}, nil
+		return api.PointInTime{}, nil
 	case strings.HasPrefix(bare, "{"), regexp.MustCompile(`^\d+\.\d+$`).MatchString(bare):
 		position, err := parsePosition(bare)
-		return api.Moment{Position: position}, err
+		return api.PointInTime{Position: position}, err
 	case !looksLikeTime(bare):
-		return api.Moment{Mark: text}, events.CheckName(text)
+		return api.PointInTime{Mark: text}, events.CheckName(text)
 	}
 	at, err := parsePastTime(bare, now)
 	if err != nil {
-		return api.Moment{}, err
+		return api.PointInTime{}, err
 	}
 	instant := events.InstantOf(at)
 	if instant <= 0 || !instant.Time().Equal(at) { // zero would mean the present
-		return api.Moment{}, errors.New("the time is out of range")
+		return api.PointInTime{}, errors.New("the time is out of range")
 	}
-	return api.Moment{Time: instant}, nil
+	return api.PointInTime{Time: instant}, nil
 }
 
 // parsePosition reads TAG.ENTRY, or {"tag": TAG, "entry": ENTRY}.

@@ -142,7 +142,7 @@ func openCredentials(cfg *Config) (c credentials, err error) {
 
 func openSiteKey(cfg *Config) (*keys.Key, error) {
 	if cfg.auth.siteKey == "" {
-		return keys.Keep(filepath.Join(cfg.data, siteKey+keyExtension))
+		return keys.LoadOrCreate(filepath.Join(cfg.data, siteKey+keyExtension))
 	}
 	key, err := keys.Load(cfg.auth.siteKey)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -159,7 +159,7 @@ func openSiteKey(cfg *Config) (*keys.Key, error) {
 func ownKeys(data string) (map[string]*keys.Key, error) {
 	own := map[string]*keys.Key{}
 	for _, name := range append(grants.Services(), grants.Node, userOperator, userMonitor, userGateway) {
-		key, err := keys.Keep(filepath.Join(data, name+keyExtension))
+		key, err := keys.LoadOrCreate(filepath.Join(data, name+keyExtension))
 		if err != nil {
 			return nil, fmt.Errorf("key of %s: %w", name, err)
 		}
@@ -202,7 +202,7 @@ func (p *process) syncUsers(ctx context.Context) error {
 		}
 		own = append(own, grant.User(key.Public()))
 	}
-	return usersync.Keep(ctx, p.bus, p.nats, p.node.Site.Name, own, p.log.With("part", "gate"))
+	return usersync.Run(ctx, p.bus, p.nats, p.node.Site.Name, own, p.log.With("part", "gate"))
 }
 
 // The site's own users, besides its services.
@@ -223,7 +223,7 @@ func GrantOf(site, user string) (grants.Grant, error) {
 	case userGateway:
 		return grants.Gateway(site), nil
 	case userGate:
-		return grants.Gate(site), nil
+		return grants.UserSync(site), nil
 	}
 	if names := append(grants.Services(), grants.Node); !slices.Contains(names, user) {
 		names = append(names, userOperator, userMonitor, userGate, userGateway)
@@ -424,7 +424,7 @@ func (p *process) runRestoreGuard(ctx context.Context) error {
 		return err
 	}
 	cfg := restoreguard.Config{
-		Bus: p.bus, Log: p.log.With("part", "guestbook"), File: file, Otherwise: filepath.Join(p.cfg.data, "guests"),
+		Bus: p.bus, Log: p.log.With("part", "guestbook"), File: file, Fallback: filepath.Join(p.cfg.data, "guests"),
 		Site: p.node.Site.UUID, Name: p.node.Site.Name, Node: p.node.Name, Own: own,
 	}
 	guard, err := restoreguard.New(cfg)
@@ -494,9 +494,9 @@ func (p *process) watchCertificates(ctx context.Context) error {
 	stop, err := rpc.Serve(ctx, p.bus.Conn(), log, rpc.OnEach(api.Certificates, func(context.Context, api.Nothing) ([]api.Certificate, error) {
 		var all []api.Certificate
 		for _, c := range p.certificates() {
-			reason, refused := c.Life().Ails(time.Now())
+			reason, refused := c.Validity().Problem(time.Now())
 			all = append(all, api.Certificate{
-				Node: p.node.Name, Listener: c.Listener, Expires: events.InstantOf(c.Life().Until), Reason: reason, Refused: refused,
+				Node: p.node.Name, Listener: c.Listener, Expires: events.InstantOf(c.Validity().Until), Reason: reason, Refused: refused,
 			})
 		}
 		return all, nil
@@ -505,14 +505,14 @@ func (p *process) watchCertificates(ctx context.Context) error {
 		return fmt.Errorf("answer requests about certificates: %w", err)
 	}
 	defer stop()
-	return certificate.Keep(ctx, log, p.certificates())
+	return certificate.Watch(ctx, log, p.certificates())
 }
 
 // refusedCertificates lists the listeners whose certificates clients would reject.
 func (p *process) refusedCertificates() string {
 	var listeners []string
 	for _, c := range p.certificates() {
-		if _, refused := c.Life().Ails(time.Now()); refused {
+		if _, refused := c.Validity().Problem(time.Now()); refused {
 			listeners = append(listeners, c.Listener)
 		}
 	}

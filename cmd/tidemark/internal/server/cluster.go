@@ -146,7 +146,7 @@ func (cfg *Config) natsCluster() *natsd.Cluster {
 	}
 	cluster := &natsd.Cluster{Name: cfg.site, Listen: c.listen, Routes: c.join, Zone: c.zone, Secret: c.secret, FailureTimeout: cfg.failureTimeout()}
 	if book, err := cfg.guestbookFile(); err == nil { // the stamp must also stay out of backups
-		cluster.Witness = book + ".stamp"
+		cluster.ExternalStamp = book + ".stamp"
 	}
 	return cluster
 }

@@ -66,7 +66,7 @@ func externalSyncer(ctx context.Context, cfg Config, b *bus.Bus) (bus.Syncer, er
 		return nil, fault.New(fault.NotReady, "the NATS server at %s does not sync its log (it runs with --durability relaxed): run it with sync, or say --durability relaxed here too", redact.URL(cfg.NATSURL))
 	case err == nil:
 		return bus.NewRemoteSyncer(b.Conn()), nil
-	case !rpc.Nobody(err):
+	case !rpc.IsNoResponder(err):
 		return nil, err
 	}
 	return nil, fault.New(fault.NotReady, "nothing shows that the NATS server at %s syncs its log: run it with `sync_interval: always` and name its monitoring with --nats-monitor http://HOST:8222, or say --durability relaxed", redact.URL(cfg.NATSURL))
@@ -83,7 +83,7 @@ func queryEmbedder(ctx context.Context, b *bus.Bus, timeout time.Duration) (api.
 		if ctx.Err() != nil && previous != nil {
 			return info, previous // the deadline passed during the last attempt
 		}
-		again := rpc.Nobody(err) || fault.CodeOf(err) == fault.NotReady
+		again := rpc.IsNoResponder(err) || fault.CodeOf(err) == fault.NotReady
 		if !again || !wait.Sleep(ctx, embedderRetryDelay) {
 			return info, err
 		}

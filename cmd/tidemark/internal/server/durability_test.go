@@ -55,7 +55,7 @@ func TestEmbedderIsAskedAgain(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer stop()
-	if info, err := queryEmbedder(t.Context(), at.Bus, sitetest.Patience); err != nil || info.Sync != "files" {
+	if info, err := queryEmbedder(t.Context(), at.Bus, sitetest.WaitTimeout); err != nil || info.Sync != "files" {
 		t.Errorf("%+v, %v", info, err)
 	}
 }

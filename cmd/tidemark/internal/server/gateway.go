@@ -52,7 +52,7 @@ func (cfg *Gateway) Register(f *pflag.FlagSet) {
 	f.StringArrayVar(&cfg.nbd, "nbd", nil, "`address` for NBD clients: HOST:PORT or unix:PATH, may be repeated (default: unix:DIR/nbd.sock)")
 	f.StringArrayVar(&cfg.urls, "nats-url", nil, "a site's NATS `URL`, or @FILE that holds it; may be repeated (env TIDEMARK_NATS_URL, default "+admin.DefaultURL+")")
 	f.StringArrayVar(&cfg.creds, "creds", nil, "NATS credentials `file`: one for all sites, or one for each (env TIDEMARK_CREDS)")
-	flagvalue.DurationVar(f, &cfg.ownerTimeout, "patience", gateway.PatienceDefault, "how long a request waits for an owner, or for an idle writer")
+	flagvalue.DurationVar(f, &cfg.ownerTimeout, "patience", gateway.TimeoutDefault, "how long a request waits for an owner, or for an idle writer")
 	f.StringVar(&cfg.cache, "cache", CacheNone, "none, or writeback to answer writes from the front log")
 	f.StringVar(&cfg.level, "log-level", "info", "debug, info, warn or error")
 	cfg.nbdTLS.register(f, listenerNBD)
@@ -86,7 +86,7 @@ func limitProcessors() {
 
 // clientConfig validates the flags, and returns the configuration for connecting to the sites.
 func (cfg *Gateway) clientConfig(defaults admin.Config) (gateway.Config, error) {
-	client := gateway.Config{Gateway: true, Data: cfg.data, Name: cfg.name, Patience: cfg.ownerTimeout, Writeback: strings.EqualFold(cfg.cache, CacheWriteback)}
+	client := gateway.Config{Gateway: true, Data: cfg.data, Name: cfg.name, Timeout: cfg.ownerTimeout, Writeback: strings.EqualFold(cfg.cache, CacheWriteback)}
 	if cfg.urls == nil {
 		cfg.urls = []string{defaults.URL}
 	}
@@ -156,7 +156,7 @@ func (cfg *Gateway) run(ctx context.Context, config gateway.Config, out io.Write
 	}
 	server := nbd.New(nbd.Config{
 		Exports: client.Exports(), Log: config.Log.With("part", "nbd"), TLS: certificate.Config(), HangsUp: true,
-		Limits: nbd.Limits{DrainTime: cfg.timeouts.NBDDrain, HandshakeTime: cfg.timeouts.GatewayOpen, Handshakes: gatewayHandshakesMax},
+		Limits: nbd.Limits{DrainTimeout: cfg.timeouts.NBDDrain, HandshakeTimeout: cfg.timeouts.GatewayOpen, Handshakes: gatewayHandshakesMax},
 	})
 	var actors []actor
 	for _, l := range listeners {

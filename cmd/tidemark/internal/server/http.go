@@ -105,7 +105,7 @@ func (p *process) assembleDashboard() error {
 func (p *process) dashboardLocation(ctx context.Context) string {
 	ctx, cancel := context.WithTimeout(ctx, p.cfg.Timeouts.DashboardLookup)
 	defer cancel()
-	place, err := rpc.Call[api.DashboardPlace](ctx, p.bus.Conn(), api.Dashboard, api.Nothing{})
+	place, err := rpc.Call[api.DashboardAddress](ctx, p.bus.Conn(), api.Dashboard, api.Nothing{})
 	if err != nil {
 		return "The dashboard is served by the process that runs the notifier. None answers now."
 	}

@@ -55,7 +55,7 @@ func (p *process) serveNBD(ctx context.Context) error {
 	server := nbd.New(nbd.Config{
 		Exports: startingExports{started, func() nbd.Exports { return waitingExports{p.exports, p.primariesReady, p.replicasReady} }},
 		Log:     p.log.With("part", "nbd"), Registerer: p.metrics, TLS: p.nbdTLS.Config(),
-		Limits: nbd.Limits{HandshakeTime: p.cfg.Timeouts.NBDHandshake, DrainTime: p.cfg.Timeouts.NBDDrain, Connections: p.cfg.nbdConnections},
+		Limits: nbd.Limits{HandshakeTimeout: p.cfg.Timeouts.NBDHandshake, DrainTimeout: p.cfg.Timeouts.NBDDrain, Connections: p.cfg.nbdConnections},
 	})
 	for _, l := range p.nbd {
 		serving, stop := context.WithCancel(context.WithoutCancel(ctx))

@@ -115,12 +115,12 @@ func startAndRepair(ctx context.Context, cfg natsd.Config, data string) (*natsd.
 		return stopOnError(server, err)
 	}
 	server.Stop()
-	if lasting := streamrepair.Lasting(damaged); len(lasting) > 0 {
+	if lasting := streamrepair.NeedOperator(damaged); len(lasting) > 0 {
 		return nil, fault.New(fault.Corrupt, "messages of the stream %s cannot be read: bring back a backup of all of %s, or see what `%s` can rebuild",
 			strings.Join(lasting, " and "), data, hints.Command("mend", "--data", data))
 	}
 	cfg.Log.Warn("streams with messages that cannot be read are rebuilt", "streams", damaged)
-	if err := streamrepair.Restless(ctx, cfg, damaged); err != nil {
+	if err := streamrepair.RepairAutomatically(ctx, cfg, damaged); err != nil {
 		return nil, err
 	}
 	return natsd.Start(ctx, cfg)
@@ -144,7 +144,7 @@ func growAndStart(ctx context.Context, cfg natsd.Config, data string) (*natsd.Se
 	connect := func(s *natsd.Server) (natsd.Replicator, error) {
 		return bus.Connect(bus.Config{Name: "tidemark growth", Log: cfg.Log, Replicas: natsd.Replicas, Options: []nats.Option{s.InProcess()}})
 	}
-	if err := natsd.Grow(ctx, cfg, natsd.GrowthMeans{StartAlone: start, Connect: connect}); err != nil {
+	if err := natsd.Grow(ctx, cfg, natsd.GrowthDeps{StartAlone: start, Connect: connect}); err != nil {
 		return nil, err
 	}
 	return start(ctx, cfg)

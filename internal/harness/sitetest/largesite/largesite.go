@@ -24,7 +24,7 @@ type Site struct {
 	nodes int
 
 	mu       sync.Mutex
-	statuses map[string][]api.Standing // by node
+	statuses map[string][]api.ReportedStatus // by node
 }
 
 // publishers is how many facts are published at a time: each waits to be synced.
@@ -33,7 +33,7 @@ const publishers = 32
 // New fills a site with directories that follow site "west", spread over nodes.
 func New(t testing.TB, s *sitetest.Site, directories, nodes int) *Site {
 	t.Helper()
-	l := &Site{Pool: "vms", site: s, nodes: nodes, statuses: map[string][]api.Standing{}}
+	l := &Site{Pool: "vms", site: s, nodes: nodes, statuses: map[string][]api.ReportedStatus{}}
 	publish := func(stream string, f events.Fact) {
 		if _, err := s.Bus.Publish(t.Context(), stream, f); err != nil {
 			t.Errorf("publish %s: %v", f.Kind(), err)
@@ -72,9 +72,9 @@ func New(t testing.TB, s *sitetest.Site, directories, nodes int) *Site {
 
 func nodeName(n int) string { return fmt.Sprintf("node%02d", n) }
 
-func statusOf(id events.DirectoryID, name events.DirectoryName, node string) api.Standing {
+func statusOf(id events.DirectoryID, name events.DirectoryName, node string) api.ReportedStatus {
 	at := events.Mark{Position: events.At(4097, 12345), Entries: 12345, Bytes: 1 << 30}
-	return api.Standing{Status: api.Status{
+	return api.ReportedStatus{Status: api.Status{
 		ID: id, Name: name.String(), Node: node, Role: events.Slave, State: "replaying", Primary: "west", Owner: "west",
 		Tag: 4097, Position: at, Safe: at, Applied: at, Committed: at, Clients: []api.Client{}, Durability: "sync",
 		Stream: events.JournalStream(name, id), Bytes: 1 << 20, BytesLimit: 16 << 30, Ahead: &api.Ahead{},
@@ -88,7 +88,7 @@ func (l *Site) run(t testing.TB, node string) {
 	var running sync.WaitGroup
 	var stops []func()
 	for _, service := range []string{events.ServiceJournal, events.ServiceReplayer} {
-		stop, err := rpc.Serve(ctx, l.site.Bus.Conn(), l.site.Log, host.Reporting(node, service, func() []api.Standing {
+		stop, err := rpc.Serve(ctx, l.site.Bus.Conn(), l.site.Log, host.Reporting(node, service, func() []api.ReportedStatus {
 			return l.statusesOf(node, service)
 		}, nil, nil))
 		if err != nil {
@@ -111,17 +111,17 @@ func (l *Site) run(t testing.TB, node string) {
 	})
 }
 
-func (l *Site) statusesOf(node, service string) []api.Standing {
+func (l *Site) statusesOf(node, service string) []api.ReportedStatus {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if service != events.ServiceReplayer {
 		return nil
 	}
-	return append([]api.Standing{}, l.statuses[node]...)
+	return append([]api.ReportedStatus{}, l.statuses[node]...)
 }
 
 // Change changes the status that the host of directory i reports.
-func (l *Site) Change(i int, change func(*api.Standing)) {
+func (l *Site) Change(i int, change func(*api.ReportedStatus)) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	change(&l.statuses[nodeName(i%l.nodes)][i/l.nodes])

@@ -62,7 +62,7 @@ func clientState(c *clienttable.Client, recovering, isAway bool, away, keepFor t
 }
 
 // Status describes the recovery and the absent clients. It omits clients that were disconnected only a moment ago.
-func (srv *Server) Status() (s api.Attendance) {
+func (srv *Server) Status() (s api.ClientsStatus) {
 	if w := srv.window; w.isOpen.Load() {
 		left := func(t time.Time) float64 { return max(0, time.Until(t).Round(time.Millisecond).Seconds()) }
 		s.Recovery = &api.Recovery{After: w.after, SecondsLeft: left(w.softDeadline), SecondsAtMost: left(w.hardDeadline), WaitingFor: []api.KnownClient{}}

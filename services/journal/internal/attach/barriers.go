@@ -79,7 +79,7 @@ func (cc *clientConn) executeBarrier(ctx context.Context, e events.Entry) error 
 	}
 	switch intent := e.Event.(type) {
 	case events.ImageResized:
-		image, ok := cfg.Replica.Image(intent.Image)
+		image, ok := cfg.Store.Image(intent.Image)
 		shrinks := ok && intent.Size < image.Size()
 		op.Isolation, op.Destroys, op.Frees = ops.Exclusive, shrinks, shrinks
 	case events.ImageUnlinked:
@@ -101,7 +101,7 @@ func (cc *clientConn) executeBarrier(ctx context.Context, e events.Entry) error 
 // the request. The caller holds the operation lock.
 func (srv *Server) checkNotShrinking(e events.Entry, destroys bool) error {
 	f, _ := e.Event.(events.ImageResized)
-	if image, ok := srv.cfg.Replica.Image(f.Image); ok && f.Size < image.Size() && (!destroys || len(e.Before) > 0 && e.Before[0] != image.Version()) {
+	if image, ok := srv.cfg.Store.Image(f.Image); ok && f.Size < image.Size() && (!destroys || len(e.Before) > 0 && e.Before[0] != image.Version()) {
 		return fault.New(fault.Busy, "image %q has grown meanwhile, and would shrink from %d to %d bytes", image.Name(), image.Size(), f.Size)
 	}
 	return nil
@@ -112,7 +112,7 @@ func (srv *Server) checkNotShrinking(e events.Entry, destroys bool) error {
 func (srv *Server) checkNoLaterWrites(intent events.Event, e *events.Entry) error {
 	cfg := &srv.cfg
 	for _, id := range store.ImagesOf(intent) {
-		image, ok := cfg.Replica.Image(id)
+		image, ok := cfg.Store.Image(id)
 		takes := e.Notice != nil // it creates an orphan
 		switch f := intent.(type) {
 		case events.ImageRemoved, events.SnapshotsCreated:
@@ -123,7 +123,7 @@ func (srv *Server) checkNoLaterWrites(intent events.Event, e *events.Entry) erro
 		if !ok || !takes {
 			continue
 		}
-		if err := cfg.Tail.Drain(cfg.Ops.Context()); err != nil {
+		if err := cfg.Applier.Drain(cfg.Ops.Context()); err != nil {
 			return err
 		}
 		if image.HasLater(e.Version) {
@@ -137,7 +137,7 @@ func (srv *Server) checkNoLaterWrites(intent events.Event, e *events.Entry) erro
 func (cc *clientConn) endHoldsForReplay(intent events.Event, e events.Entry) error {
 	switch intent.(type) {
 	case events.ImageRemoved, events.ImageResized:
-		if before, err := cc.server.cfg.Replica.Check(intent); err == nil && slices.Equal(before, e.Before) {
+		if before, err := cc.server.cfg.Store.Check(intent); err == nil && slices.Equal(before, e.Before) {
 			return cc.endOlderHolds(store.ImagesOf(intent)[0], e.Version, events.Reading, events.Unheld)
 		}
 	}
@@ -146,7 +146,7 @@ func (cc *clientConn) endHoldsForReplay(intent events.Event, e events.Entry) err
 
 // intend returns the intent of a client's operation. It assigns the IDs of new images and snapshots.
 func (cc *clientConn) intend(e *events.Entry) (events.Event, error) {
-	srv := cc.server.cfg.Replica
+	srv := cc.server.cfg.Store
 	switch f := e.Event.(type) {
 	case events.ImageCreated: // a replay keeps its ID if that is still free
 		if next := srv.NextImageID(); e.Version == 0 || f.Image < next || f.Image > next+ops.ImagesMax {
@@ -184,7 +184,7 @@ func orphanSuffix(id events.ImageID) string { return ".orphan-" + strconv.Itoa(i
 // this client has it open: then it becomes an orphan.
 func (cc *clientConn) unlink(e *events.Entry, f events.ImageUnlinked) events.Event {
 	cfg := &cc.server.cfg
-	image, ok := cfg.Replica.Image(f.Image)
+	image, ok := cfg.Store.Image(f.Image)
 	if !ok || !slices.Equal(image.Names(), []string{f.Name}) {
 		return f
 	}
@@ -201,7 +201,7 @@ func (cc *clientConn) unlink(e *events.Entry, f events.ImageUnlinked) events.Eve
 func (srv *Server) removeOrphans(ctx context.Context) {
 	cfg := &srv.cfg
 	for _, id := range srv.table.Orphans() {
-		image, ok := cfg.Replica.Image(id)
+		image, ok := cfg.Store.Image(id)
 		if !ok || len(image.Names()) > 1 || !strings.HasSuffix(image.Name(), orphanSuffix(id)) ||
 			len(srv.table.Holders(func(h clienttable.Hold) bool { return h.Image == id })) > 0 {
 			continue

@@ -30,7 +30,7 @@ type clientConn struct {
 	server      *Server
 	id          events.ClientID
 	incarnation string
-	known       []clientproto.Description // see [api.ClientStanding]
+	known       []clientproto.Description // see [api.AttachState]
 	admitted    events.Position           // the journal's end at admission, which the client stores before it sends anything
 	gap         events.Position           // the client has seen lost entries after this position; zero if none
 	conn        *transport.Conn
@@ -62,7 +62,7 @@ type clientConn struct {
 
 func newClientConn(srv *Server, req api.AttachRequest, c *clienttable.Client) *clientConn {
 	return &clientConn{
-		server: srv, id: c.ID, incarnation: req.Incarnation, known: req.Standing.Images, last: c.Last, ended: make(chan struct{}),
+		server: srv, id: c.ID, incarnation: req.Incarnation, known: req.State.Images, last: c.Last, ended: make(chan struct{}),
 		conflicts: map[events.ImageID]*store.Image{}, handles: map[clienttable.Subject]*handle{}, own: map[events.Position]struct{}{},
 	}
 }
@@ -82,7 +82,7 @@ func (cc *clientConn) serve(ctx context.Context, offered *transport.Offered) {
 	cc.server.window.leave(cc.id)
 	cc.server.cfg.Dir.Log.Debug("a client's connection has ended", "client", cc.id.String(), "error", err)
 	if cc.endedAt = time.Now(); errors.Is(err, transport.ErrSilent) {
-		cc.endedAt = cc.endedAt.Add(-transport.SilenceTime)
+		cc.endedAt = cc.endedAt.Add(-transport.SilenceTimeout)
 	}
 	close(cc.ended)
 }
@@ -151,14 +151,14 @@ func (cc *clientConn) sendDone(o clienttable.Outcome, position events.Position, 
 	if o.Version != position {
 		cc.server.window.markRestored(o.Version)
 	}
-	d := clientproto.Done{Outcome: o, Position: position, Safe: cc.server.cfg.Tail.Marks().Safe.Position}
+	d := clientproto.Done{Outcome: o, Position: position, Safe: cc.server.cfg.Applier.Marks().Safe.Position}
 	cc.conn.Send(idle, d.Append)
 }
 
 // sendFailed reports to the client that a request has failed. The connection ends, unless the request was certainly the
 // last one in flight and changed nothing. The next connection starts from what the journal contains.
 func (cc *clientConn) sendFailed(number uint64, err error, last bool) {
-	if err = toClientError(err); (!last || clientproto.Passing(err)) && cc.stopped.Swap(true) {
+	if err = toClientError(err); (!last || clientproto.IsTransient(err)) && cc.stopped.Swap(true) {
 		return
 	}
 	cc.conn.Send(true, clientproto.Failed{Number: number, Err: err}.Append)
@@ -239,10 +239,10 @@ func (cc *clientConn) answerRead(ctx context.Context, h *handle, c clientproto.C
 	if answer.Err == nil && h.Snapshot == 0 {
 		first, count := store.Objects(c.Offset, c.Length, h.image.ObjectSize())
 		for index := range count {
-			answer.Versions = append(answer.Versions, h.image.ShownVersion(first+index))
+			answer.Versions = append(answer.Versions, h.image.VisibleVersion(first+index))
 		}
 		if cc.server.commitOnSharing.Load() {
-			answer.Err = toClientError(cc.server.cfg.Tail.AwaitApplied(ctx, cc.newestForeign(answer.Versions)))
+			answer.Err = toClientError(cc.server.cfg.Applier.AwaitApplied(ctx, cc.newestForeign(answer.Versions)))
 		}
 	}
 	if answer.Err == nil {
@@ -281,7 +281,9 @@ func (cc *clientConn) respond(ctx context.Context, h *handle, c clientproto.Call
 			return clientproto.Opened{Description: d, Shared: h != nil && h.image.Shared(), Cleared: srv.table.Cleared(d.Image)}, err
 		})
 	case clientproto.Recovered:
-		return withBody(c, func(report clientproto.Recovery) (clientproto.Verdict, error) { return cc.recovered(ctx, report) })
+		return withBody(c, func(report clientproto.Recovery) (clientproto.RecoveryResult, error) {
+			return cc.recovered(ctx, report)
+		})
 	case clientproto.Leave:
 		return nil, toClientError(srv.withLock(ctx, cc.leave))
 	default:
@@ -346,7 +348,7 @@ func (cc *clientConn) lookUp(ctx context.Context, s clienttable.Subject, name cl
 		}
 		return cc.describe(s)
 	}
-	image, err := ops.FindImage(cfg.Replica, name.Image)
+	image, err := ops.FindImage(cfg.Store, name.Image)
 	if err != nil {
 		return clientproto.Description{}, ops.InDirectory(cfg.Dir.Name, err)
 	}
@@ -383,7 +385,7 @@ func (cc *clientConn) leave(openCtx context.Context) error {
 func (cc *clientConn) leaveWhenSpace(openCtx context.Context) {
 	srv := cc.server
 	for wait.Sleep(openCtx, spacePollInterval) {
-		if srv.cfg.Journal.Room(diskspace.Placed, 0) != nil {
+		if srv.cfg.Journal.CheckSpace(diskspace.Admitted, 0) != nil {
 			continue
 		}
 		if err := srv.withLock(openCtx, cc.leave); err == nil || fault.CodeOf(err) == fault.NoSpace { // after NoSpace, leave has started another retry

@@ -53,9 +53,9 @@ func (h history) latestExcept(skip func(events.TagClaimed) bool) events.TagClaim
 func (h history) currentTerm() events.TagClaimed { return h.latestExcept(routine) }
 
 // stateForClient returns what a client stores about this history when it has seen a position.
-func (h history) stateForClient(seen events.Position) api.ClientStanding {
+func (h history) stateForClient(seen events.Position) api.AttachState {
 	promotion := h.latestExcept(keepsPrimary)
-	return api.ClientStanding{History: h.id, Promotion: rank(promotion), Reign: rank(h.currentTerm()), Seen: seen}
+	return api.AttachState{History: h.id, Promotion: rank(promotion), Reign: rank(h.currentTerm()), Seen: seen}
 }
 
 // rank orders the terms of diverged sites. It is the claim's tag without [ForcedLead].
@@ -69,7 +69,7 @@ func rank(claim events.TagClaimed) events.Tag {
 // divergedFrom returns where this history has continued without the end of a client's history. That happens at a forced
 // promotion, which may also have missed a loss, or at a loss at the client's own site. A loss at another site does not
 // make that site a successor.
-func (h history) divergedFrom(s api.ClientStanding) (end events.Position, diverged bool) {
+func (h history) divergedFrom(s api.AttachState) (end events.Position, diverged bool) {
 	for _, t := range slices.Backward(h.tags) {
 		switch lost := t.Reason == events.TagLost; {
 		case routine(t), lost && t.Tag.Site() != s.Reign.Site():
@@ -93,7 +93,7 @@ func (h history) ancestry(version events.Position) events.Position {
 
 // common returns the last position that a client's history shares with this one. It refuses a client that has used a
 // later primary, which means that this site has returned from before a forced promotion, or from a backup.
-func (h history) common(s api.ClientStanding) (events.Position, error) {
+func (h history) common(s api.AttachState) (events.Position, error) {
 	end, found := h.endOf(s.Seen.Tag())
 	switch {
 	case s.History == "":
@@ -110,8 +110,8 @@ func (h history) common(s api.ClientStanding) (events.Position, error) {
 }
 
 // probe describes this history to a client that chooses among sites, or refuses it as [history.common] does.
-func (h history) probe(s api.ClientStanding) (reply api.AttachReply, err error) {
-	reply.Standing = h.stateForClient(h.end)
+func (h history) probe(s api.AttachState) (reply api.AttachReply, err error) {
+	reply.State = h.stateForClient(h.end)
 	for i, t := range h.tags {
 		if i == 0 || !keepsPrimary(t) {
 			reply.Promotions = append(reply.Promotions, rank(t))

@@ -27,32 +27,32 @@ func TestWhatAClientHasInCommonWithAHistory(t *testing.T) {
 	tidied := reset(west)
 	tidied.tags[2].Reason = events.TagReset
 	// with returns the state of a client that has seen the end of a history.
-	with := func(h history) api.ClientStanding { return h.stateForClient(h.end) }
+	with := func(h history) api.AttachState { return h.stateForClient(h.end) }
 	tidiedEast := reset(east)
 	tidiedEast.tags[2].Reason = events.TagReset
 	first := history{"h", east.tags[:1], at(10, 7)}
 	for name, c := range map[string]struct {
 		here   history
-		client api.ClientStanding
+		client api.AttachState
 		want   events.Position // zero: it is refused
 	}{
-		"a new client has missed nothing":                            {east, api.ClientStanding{}, east.end},
-		"a restart has lost nothing":                                 {east, api.ClientStanding{History: "h", Reign: 10, Promotion: 10, Seen: at(10, 7)}, at(10, 7)},
-		"a power loss has":                                           {east, api.ClientStanding{History: "h", Reign: 10, Promotion: 10, Seen: at(10, 9)}, at(10, 7)},
-		"a forced promotion has missed a tag":                        {west, api.ClientStanding{History: "h", Reign: 10, Promotion: 10, Seen: at(20, 3)}, at(10, 5)},
-		"the former primary is not gone back to":                     {east, api.ClientStanding{History: "h", Reign: 21, Promotion: 21, Seen: at(21, 2)}, 0},
-		"nor is a backup of the present one":                         {west, api.ClientStanding{History: "h", Reign: 21, Promotion: 21, Seen: at(31, 2)}, 0},
-		"nor a site that was forced before its primary was promoted": {drill, api.ClientStanding{History: "h", Reign: 32, Promotion: 32, Seen: at(32, 2)}, 0},
-		"nor the former primary after a reset":                       {reset(east), api.ClientStanding{History: "h", Reign: 21, Promotion: 21, Seen: at(21, 2)}, 0},
-		"nor the forced site after a reset":                          {reset(drill), api.ClientStanding{History: "h", Reign: 32, Promotion: 32, Seen: at(32, 2)}, 0},
-		"a reset of the client's own primary has missed a tag":       {reset(first), api.ClientStanding{History: "h", Reign: 10, Promotion: 10, Seen: at(20, 3)}, at(10, 7)},
-		"a reset does not hide what a forced promotion has missed":   {reset(west), api.ClientStanding{History: "h", Reign: 10, Promotion: 10, Seen: at(20, 3)}, at(10, 5)},
-		"nor does the reset of a sound journal":                      {tidied, api.ClientStanding{History: "h", Reign: 10, Promotion: 10, Seen: at(20, 3)}, at(10, 5)},
+		"a new client has missed nothing":                            {east, api.AttachState{}, east.end},
+		"a restart has lost nothing":                                 {east, api.AttachState{History: "h", Reign: 10, Promotion: 10, Seen: at(10, 7)}, at(10, 7)},
+		"a power loss has":                                           {east, api.AttachState{History: "h", Reign: 10, Promotion: 10, Seen: at(10, 9)}, at(10, 7)},
+		"a forced promotion has missed a tag":                        {west, api.AttachState{History: "h", Reign: 10, Promotion: 10, Seen: at(20, 3)}, at(10, 5)},
+		"the former primary is not gone back to":                     {east, api.AttachState{History: "h", Reign: 21, Promotion: 21, Seen: at(21, 2)}, 0},
+		"nor is a backup of the present one":                         {west, api.AttachState{History: "h", Reign: 21, Promotion: 21, Seen: at(31, 2)}, 0},
+		"nor a site that was forced before its primary was promoted": {drill, api.AttachState{History: "h", Reign: 32, Promotion: 32, Seen: at(32, 2)}, 0},
+		"nor the former primary after a reset":                       {reset(east), api.AttachState{History: "h", Reign: 21, Promotion: 21, Seen: at(21, 2)}, 0},
+		"nor the forced site after a reset":                          {reset(drill), api.AttachState{History: "h", Reign: 32, Promotion: 32, Seen: at(32, 2)}, 0},
+		"a reset of the client's own primary has missed a tag":       {reset(first), api.AttachState{History: "h", Reign: 10, Promotion: 10, Seen: at(20, 3)}, at(10, 7)},
+		"a reset does not hide what a forced promotion has missed":   {reset(west), api.AttachState{History: "h", Reign: 10, Promotion: 10, Seen: at(20, 3)}, at(10, 5)},
+		"nor does the reset of a sound journal":                      {tidied, api.AttachState{History: "h", Reign: 10, Promotion: 10, Seen: at(20, 3)}, at(10, 5)},
 		"a forced promotion has missed a reset":                      {drill, with(reset(east)), at(10, 5)},
 		"or the reset of a sound journal":                            {drill, with(tidiedEast), at(10, 5)},
 		"a backup from before a reset is refused":                    {east, with(reset(east)), 0},
 		"also one of a site that was forced":                         {drill, with(reset(drill)), 0},
-		"another directory of the one name is refused":               {east, api.ClientStanding{History: "other", Reign: 10, Promotion: 10, Seen: at(10, 1)}, 0},
+		"another directory of the one name is refused":               {east, api.AttachState{History: "other", Reign: 10, Promotion: 10, Seen: at(10, 1)}, 0},
 	} {
 		got, err := c.here.common(c.client)
 		if got != c.want || (fault.CodeOf(err) == fault.SplitBrain) != (c.want == 0) {

@@ -37,7 +37,7 @@ func (cc *clientConn) describe(s clienttable.Subject) (clientproto.Description, 
 	engaged := cc.server.cfg.BlockedByJob(s.Image)
 	d := clientproto.Description{
 		Subject: s, Name: name.Image, Size: image.Size(), ObjectSize: image.ObjectSize(), Version: image.Version(),
-		ReadOnly: image.ReadOnly() || image.Aside() != nil || engaged,
+		ReadOnly: image.ReadOnly() || image.Quarantine() != nil || engaged,
 	}
 	if snapshot, ok := image.Snapshot(name.Snapshot); ok {
 		d.Size, d.ReadOnly = snapshot.Size(), true
@@ -60,7 +60,7 @@ func (cc *clientConn) open(ctx context.Context, hold clienttable.Hold) (*handle,
 	case image.Local():
 		return nil, fault.New(fault.Denied, "image %s has the feature %s: it is served only by the NBD server of its node", name, events.FeatureLocal)
 	}
-	if err := image.Shown(); err != nil {
+	if err := image.CheckContent(); err != nil {
 		return nil, fault.New(fault.Denied, "%w", err)
 	}
 	device, release, err := cfg.OpenImage(ctx, image, name.String(), hold.Mode == events.Reading)
@@ -160,7 +160,7 @@ func (cc *clientConn) hold(ctx context.Context, e events.Entry) (err error) {
 		}
 	}
 	logged := events.Entry{Version: e.Version, Event: events.Flushed{}, Request: e.Request, Notice: &n}
-	if image, ok := srv.cfg.Replica.Image(n.Image); ok {
+	if image, ok := srv.cfg.Store.Image(n.Image); ok {
 		logged.Before = append([]events.Position{image.Version()}, base...)
 	}
 	if err = srv.logEntry(logged); n.Mode == events.Unheld && fault.CodeOf(err) == fault.NoSpace {

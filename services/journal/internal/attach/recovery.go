@@ -107,9 +107,9 @@ func (srv *Server) openWindow() error {
 	srv.window.open(after.Position, length, expected)
 	detail := fmt.Sprintf("the journal ended at %v; clients that are away are waited for %v: %v", after.Position, length, expected)
 	cfg.Dir.Log.Warn("a recovery begins", "detail", detail)
-	cfg.Dir.NoteAt("", events.Recovering, after, detail)
+	cfg.Dir.EmitAt("", events.Recovering, after, detail)
 	began := events.Notice{What: events.RecoveryBegan}
-	err := cfg.Journal.Room(diskspace.Placed, 0)
+	err := cfg.Journal.CheckSpace(diskspace.Admitted, 0)
 	if err == nil {
 		err = srv.logNotices(began)
 	}
@@ -151,7 +151,7 @@ func (srv *Server) finishRecovery(ctx context.Context) {
 		}
 		detail := fmt.Sprintf("%d clients did not come, and may recover later", len(missed))
 		srv.cfg.Dir.Log.Info("the recovery has ended", "detail", detail)
-		srv.cfg.Dir.Note(events.Recovered, detail)
+		srv.cfg.Dir.Emit(events.Recovered, detail)
 		return srv.logNotices(append(missed, events.Notice{What: events.RecoveryEnded})...)
 	})
 	if err != nil && ctx.Err() == nil {
@@ -173,7 +173,7 @@ func (srv *Server) claimAbove(lost events.Tag) error {
 	if err := cfg.Writer.ClaimNext(events.TagOpened, lost); err != nil {
 		return err
 	}
-	return cfg.Tail.Drain(cfg.Ops.Context())
+	return cfg.Applier.Drain(cfg.Ops.Context())
 }
 
 // checkReplayVersion keeps versions increasing. It refuses a replayed request whose version is not after the versions
@@ -201,11 +201,11 @@ const spacePollInterval = time.Second
 
 // recovered ends a client's replay. Its recovery concludes only after the other clients have replayed too, since they
 // may bring back data that this one has read.
-func (cc *clientConn) recovered(ctx context.Context, report clientproto.Recovery) (clientproto.Verdict, error) {
+func (cc *clientConn) recovered(ctx context.Context, report clientproto.Recovery) (clientproto.RecoveryResult, error) {
 	srv := cc.server
 	cc.replayed.Store(true)
 	srv.window.finish(cc.id)
-	var result clientproto.Verdict
+	var result clientproto.RecoveryResult
 	err := srv.window.await(ctx)
 	if err == nil {
 		err = srv.withLock(ctx, func(openCtx context.Context) (err error) {
@@ -214,7 +214,7 @@ func (cc *clientConn) recovered(ctx context.Context, report clientproto.Recovery
 		})
 	}
 	if err != nil {
-		return clientproto.Verdict{}, toClientError(err)
+		return clientproto.RecoveryResult{}, toClientError(err)
 	}
 	srv.removeOrphans(ctx)
 	cc.serving.Store(true)
@@ -223,18 +223,18 @@ func (cc *clientConn) recovered(ctx context.Context, report clientproto.Recovery
 }
 
 // concludeRecovery decides and logs which holds a client keeps. The caller holds the operation lock.
-func (cc *clientConn) concludeRecovery(ctx context.Context, report clientproto.Recovery) (clientproto.Verdict, error) {
+func (cc *clientConn) concludeRecovery(ctx context.Context, report clientproto.Recovery) (clientproto.RecoveryResult, error) {
 	srv := cc.server
 	if err := ctx.Err(); err != nil || srv.connOf(cc.id) != cc || srv.table.Get(cc.id) == nil {
-		return clientproto.Verdict{}, writer.ErrClosed
+		return clientproto.RecoveryResult{}, writer.ErrClosed
 	}
-	if err := srv.cfg.Tail.Drain(ctx); err != nil { // after the reply the client may leave, and drop its log
-		return clientproto.Verdict{}, err
+	if err := srv.cfg.Applier.Drain(ctx); err != nil { // after the reply the client may leave, and drop its log
+		return clientproto.RecoveryResult{}, err
 	}
 	stale := map[events.ImageID]string{}
 	if len(report.Read) > 0 && !srv.table.Policy().Lenient {
 		if err := srv.cfg.Writer.Drain(ctx); err != nil { // the last replays of other clients may still be in flight
-			return clientproto.Verdict{}, err
+			return clientproto.RecoveryResult{}, err
 		}
 		here := srv.history()
 		for _, seen := range report.Read {
@@ -257,7 +257,7 @@ func (cc *clientConn) concludeRecovery(ctx context.Context, report clientproto.R
 	}
 	cc.refreshHandles()
 	c := srv.table.Get(cc.id)
-	result := clientproto.Verdict{Holds: slices.DeleteFunc(c.Holds, func(h clienttable.Hold) bool { return cc.handle(h.Subject) == nil })}
+	result := clientproto.RecoveryResult{Holds: slices.DeleteFunc(c.Holds, func(h clienttable.Hold) bool { return cc.handle(h.Subject) == nil })}
 	result.Cleared = map[events.ImageID]events.Position{}
 	for _, s := range report.Open {
 		if at := srv.table.Cleared(s.Image); at != 0 {
@@ -280,7 +280,7 @@ func (cc *clientConn) closeWhenSpace() {
 		case <-cc.conn.Done():
 			return
 		case <-tick.C:
-			if cc.server.cfg.Journal.Room(diskspace.Placed, 0) == nil {
+			if cc.server.cfg.Journal.CheckSpace(diskspace.Admitted, 0) == nil {
 				cc.conn.Close()
 			}
 		}
@@ -335,7 +335,7 @@ func (cc *clientConn) readIsLost(here history, seen clientproto.Seen) bool {
 
 func (srv *Server) history() history {
 	cfg := &srv.cfg
-	return history{cfg.Replica.Identity().History, cfg.Replica.Tags(), cfg.Tail.Marks().Logged.Position}
+	return history{cfg.Store.Identity().History, cfg.Store.Tags(), cfg.Applier.Marks().Logged.Position}
 }
 
 // unplaced is the version by which a request that never had a position is ordered in a replay.

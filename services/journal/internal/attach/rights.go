@@ -59,16 +59,16 @@ type clientSet interface {
 }
 
 // otherWriters returns the clients whose holds keep the client of from writing to an image.
-func (r *rights) otherWriters(image *store.Image, of events.ClientID) []clienttable.Holder {
+func (r *rights) otherWriters(image *store.Image, of events.ClientID) []clienttable.ClientHold {
 	least := events.Writing
 	if image.Shared() {
 		least = events.Caching
 	}
 	all := r.table.Holders(func(h clienttable.Hold) bool { return h.Image == image.ID() && h.Mode >= least })
-	return slices.DeleteFunc(all, func(h clienttable.Holder) bool { return h.Client == of })
+	return slices.DeleteFunc(all, func(h clienttable.ClientHold) bool { return h.Client == of })
 }
 
-func (r *rights) errTaken(image *store.Image, rivals []clienttable.Holder) error {
+func (r *rights) errTaken(image *store.Image, rivals []clienttable.ClientHold) error {
 	by := directWriter
 	if len(rivals) > 0 {
 		by = fmt.Sprintf("client %v (%s)", rivals[0].Client, rivals[0].Name)
@@ -175,7 +175,7 @@ func (r *rights) awaitWritable(ctx context.Context, image *store.Image, id event
 func (r *rights) evictAbsent(ctx context.Context, image *store.Image, id events.ClientID) error {
 	srv := r.clients
 	return srv.withLock(ctx, func(context.Context) error {
-		held := slices.ContainsFunc(r.otherWriters(image, directClient), func(h clienttable.Holder) bool { return h.Client == id })
+		held := slices.ContainsFunc(r.otherWriters(image, directClient), func(h clienttable.ClientHold) bool { return h.Client == id })
 		if away, _ := srv.away(id); away < r.awayTimeout || !held {
 			return nil
 		}
@@ -186,7 +186,7 @@ func (r *rights) evictAbsent(ctx context.Context, image *store.Image, id events.
 
 // endLease makes the writer of a shared image continue without its lease.
 func (r *rights) endLease(ctx context.Context, image *store.Image) error {
-	srv, of := r.clients, func(h clienttable.Holder) bool { return h.Image == image.ID() }
+	srv, of := r.clients, func(h clienttable.ClientHold) bool { return h.Image == image.ID() }
 	release, err := r.recallLeases(ctx, of)
 	if err != nil {
 		return err
@@ -205,7 +205,7 @@ func (r *rights) endLease(ctx context.Context, image *store.Image) error {
 // flushLeaseOnOpen makes another client deliver its cached writes, so that the client that opens the image sees them. A
 // lessee that does not respond does not block reading.
 func (r *rights) flushLeaseOnOpen(ctx context.Context, image *store.Image, by events.ClientID) {
-	of := func(h clienttable.Holder) bool { return h.Image == image.ID() }
+	of := func(h clienttable.ClientHold) bool { return h.Image == image.ID() }
 	leases := r.leases(of)
 	if len(leases) == 0 || leases[0].Client == by {
 		return
@@ -220,19 +220,19 @@ func (r *rights) flushLeaseOnOpen(ctx context.Context, image *store.Image, by ev
 	}
 }
 
-func (r *rights) leases(of func(clienttable.Holder) bool) []clienttable.Holder {
+func (r *rights) leases(of func(clienttable.ClientHold) bool) []clienttable.ClientHold {
 	all := r.table.Holders(func(h clienttable.Hold) bool { return h.Mode == events.Caching })
-	return slices.DeleteFunc(all, func(h clienttable.Holder) bool { return !of(h) })
+	return slices.DeleteFunc(all, func(h clienttable.ClientHold) bool { return !of(h) })
 }
 
 // recallLeases returns when the journal has every write that clients have cached under the selected leases. Until
 // release is called, no client caches writes.
-func (r *rights) recallLeases(ctx context.Context, of func(clienttable.Holder) bool) (release func(), err error) {
+func (r *rights) recallLeases(ctx context.Context, of func(clienttable.ClientHold) bool) (release func(), err error) {
 	recall := r.changeRecalls(1)
 	release = func() { r.changeRecalls(-1) }
 	for began := time.Now(); ; {
 		changed := r.changed.Watch()
-		pending := slices.DeleteFunc(r.leases(of), func(h clienttable.Holder) bool {
+		pending := slices.DeleteFunc(r.leases(of), func(h clienttable.ClientHold) bool {
 			cc := r.clients.connOf(h.Client)
 			return cc != nil && cc.recallAcked.Load() >= recall
 		})
@@ -257,7 +257,7 @@ func (r *rights) changeRecalls(by int) (recall uint64) {
 		r.lastRecall++
 	}
 	previous := directClient
-	for _, h := range r.leases(func(clienttable.Holder) bool { return true }) {
+	for _, h := range r.leases(func(clienttable.ClientHold) bool { return true }) {
 		if cc := r.clients.connOf(h.Client); cc != nil && h.Client != previous {
 			r.sendLeasesLocked(cc)
 		}
@@ -280,7 +280,7 @@ func (r *rights) sendLeasesLocked(cc *clientConn) {
 	leases := clientproto.Leases{Recall: r.lastRecall}
 	if c := r.table.Get(cc.id); c != nil && r.recalls == 0 {
 		for _, h := range c.Holds {
-			if image, ok := r.copy.Replica.Image(h.Image); ok && h.Mode == events.Caching && !h.Spoiled && !image.ReadOnly() {
+			if image, ok := r.copy.Store.Image(h.Image); ok && h.Mode == events.Caching && !h.Spoiled && !image.ReadOnly() {
 				leases.Images = append(leases.Images, h.Image)
 			}
 		}
@@ -296,12 +296,12 @@ func (srv *Server) BeforeOperation(ctx context.Context, op ops.Operation) (after
 	if err := srv.window.await(ctx); err != nil || op.Recalls == nil {
 		return func() {}, err
 	}
-	return srv.rights.recallLeases(ctx, func(h clienttable.Holder) bool { return op.Recalls(h.Image) })
+	return srv.rights.recallLeases(ctx, func(h clienttable.ClientHold) bool { return op.Recalls(h.Image) })
 }
 
 // RecallConnected recalls the leases of all connected clients, until release is called.
 func (srv *Server) RecallConnected(ctx context.Context) (release func(), err error) {
-	return srv.rights.recallLeases(ctx, func(h clienttable.Holder) bool {
+	return srv.rights.recallLeases(ctx, func(h clienttable.ClientHold) bool {
 		_, isAway := srv.away(h.Client)
 		return !isAway
 	})
@@ -400,7 +400,7 @@ func (d *DirectRight) handOver(ctx context.Context) error {
 	}
 	d.rights.mu.Lock()
 	defer d.rights.mu.Unlock()
-	d.handedOverAt.CompareAndSwap(0, uint64(d.rights.copy.Tail.Marks().Logged.Position))
+	d.handedOverAt.CompareAndSwap(0, uint64(d.rights.copy.Applier.Marks().Logged.Position))
 	d.remove()
 	return nil
 }
@@ -433,7 +433,7 @@ func (d *DirectRight) reacquire(ctx context.Context) error {
 func (d *DirectRight) CheckRead(offset, length uint64) error {
 	yielded := events.Position(d.handedOverAt.Load())
 	for first, count := store.Objects(offset, length, d.image.ObjectSize()); yielded != 0 && count > 0; count-- {
-		if d.image.ShownVersion(first+count-1) > yielded {
+		if d.image.VisibleVersion(first+count-1) > yielded {
 			return errHandedOver
 		}
 	}
@@ -461,7 +461,7 @@ func (d *DirectRight) HandedOver() bool { return d.handedOverAt.Load() != 0 }
 
 // HandOver ends the right of an image's writer, once all its writes are safe. The writer keeps the image open.
 func (srv *Server) HandOver(ctx context.Context, req api.ImageRequest) (reply api.HandOver, err error) {
-	image, err := ops.FindImage(srv.cfg.Replica, req.Image)
+	image, err := ops.FindImage(srv.cfg.Store, req.Image)
 	if err != nil {
 		return reply, err
 	}
@@ -469,7 +469,7 @@ func (srv *Server) HandOver(ctx context.Context, req api.ImageRequest) (reply ap
 	if image.Shared() {
 		return reply, fault.New(fault.Usage, "image %s is shared, so no writer keeps another out", reply.Image)
 	}
-	release, err := srv.BeforeOperation(ctx, ops.Operation{Recalls: ops.ImageNamed(srv.cfg.Replica, req.Image)})
+	release, err := srv.BeforeOperation(ctx, ops.Operation{Recalls: ops.ImageNamed(srv.cfg.Store, req.Image)})
 	if err != nil {
 		return reply, err
 	}
@@ -517,7 +517,7 @@ func (r *rights) checkUnchangedSince(ctx context.Context, image *store.Image, yi
 // open the image, so it also reaches the ones that are away now.
 func (srv *Server) ClearImage(ctx context.Context, req api.ImageRequest) (api.Nothing, error) {
 	return api.Nothing{}, srv.withLock(ctx, func(openCtx context.Context) error {
-		image, err := ops.FindImage(srv.cfg.Replica, req.Image)
+		image, err := ops.FindImage(srv.cfg.Store, req.Image)
 		if err != nil {
 			return err
 		}

@@ -81,7 +81,7 @@ type Config struct {
 // NewServer returns a server that admits no client until [Server.Listen] is called.
 func NewServer(cfg Config) *Server {
 	srv := &Server{
-		cfg: cfg, table: cfg.Replica.Clients(), window: newRecoveryWindow(), started: time.Now(),
+		cfg: cfg, table: cfg.Store.Clients(), window: newRecoveryWindow(), started: time.Now(),
 		lockSlots: make(chan struct{}, lockWaitersMax), conns: map[events.ClientID]*clientConn{},
 	}
 	srv.rights = &rights{
@@ -131,7 +131,7 @@ func (srv *Server) logNotices(notices ...events.Notice) error {
 		}
 		if n.What == events.ClientEvicted {
 			srv.cfg.Dir.Log.Warn("a client is evicted", "client", n.Client.String(), "why", n.Text)
-			srv.cfg.Dir.NoteWith(n.Client.String(), events.Evicted, n.Text)
+			srv.cfg.Dir.EmitAbout(n.Client.String(), events.Evicted, n.Text)
 		}
 	}
 	return nil
@@ -187,7 +187,7 @@ func checkAttach(req api.AttachRequest) error {
 	switch {
 	case req.Protocol != clientproto.Protocol:
 		return fault.New(fault.Usage, "the client speaks protocol %d and this node %d: update the older one", req.Protocol, clientproto.Protocol)
-	case req.Client == 0 || req.Standing.Line == 0 || len(req.Name) > clientNameMax:
+	case req.Client == 0 || req.State.Line == 0 || len(req.Name) > clientNameMax:
 		return fault.New(fault.Usage, "a client has an id, an epoch, and a name of at most %d bytes", clientNameMax)
 	case !strings.HasPrefix(req.Inbox, "_INBOX.") || strings.ContainsAny(req.Inbox, " \t\r\n*>"):
 		return fault.New(fault.Usage, "%.100q is no inbox", req.Inbox)
@@ -197,7 +197,7 @@ func checkAttach(req api.AttachRequest) error {
 
 func (srv *Server) attach(ctx context.Context, req api.AttachRequest) (api.AttachReply, error) {
 	if req.Probe {
-		return srv.history().probe(req.Standing)
+		return srv.history().probe(req.State)
 	}
 	if err := checkAttach(req); err != nil {
 		return api.AttachReply{}, err
@@ -220,7 +220,7 @@ func (srv *Server) attach(ctx context.Context, req api.AttachRequest) (api.Attac
 func (srv *Server) admit(ctx context.Context, req api.AttachRequest) (reply api.AttachReply, err error) {
 	cfg := &srv.cfg
 	here := srv.history()
-	if reply.Common, err = here.common(req.Standing); err != nil {
+	if reply.Common, err = here.common(req.State); err != nil {
 		return reply, err
 	}
 	if srv.idInUse(req) {
@@ -234,20 +234,20 @@ func (srv *Server) admit(ctx context.Context, req api.AttachRequest) (reply api.
 		return reply, err
 	}
 	cc := newClientConn(srv, req, c)
-	if reply.Common < req.Standing.Seen {
+	if reply.Common < req.State.Seen {
 		cc.gap = reply.Common
-		if err := errors.Join(srv.suspectLoss(cc.gap), srv.claimAbove(req.Standing.Seen.Tag())); err != nil {
+		if err := errors.Join(srv.suspectLoss(cc.gap), srv.claimAbove(req.State.Seen.Tag())); err != nil {
 			return reply, err
 		}
 	}
-	offered, err := transport.Make(ctx, cfg.Dir.Service.Bus.Conn(), api.HostSubject(cfg.Dir.ID, api.ClientPipe), req.Inbox, cfg.NATS)
+	offered, err := transport.Make(ctx, cfg.Dir.Service.Bus.Conn(), api.HostSubject(cfg.Dir.ID, api.ClientConn), req.Inbox, cfg.NATS)
 	if err != nil {
 		return reply, err
 	}
 	reply.Offer, reply.Last, reply.Outcomes = offered.Offer, c.Last, c.Outcomes
-	cc.admitted = cfg.Tail.Marks().Logged.Position
-	reply.Standing = here.stateForClient(cc.admitted)
-	reply.Standing.Line, reply.Standing.Joined = c.Line, c.Joined
+	cc.admitted = cfg.Applier.Marks().Logged.Position
+	reply.State = here.stateForClient(cc.admitted)
+	reply.State.Line, reply.State.Joined = c.Line, c.Joined
 	srv.start(ctx, cc, offered)
 	return reply, nil
 }
@@ -260,7 +260,7 @@ func (srv *Server) idInUse(req api.AttachRequest) bool {
 	if cc == nil || cc.incarnation == req.Incarnation || wait.Fired(cc.ended) {
 		return false
 	}
-	return !srv.window.isOpen.Load() || cc.replayed.Load() || c == nil || c.Line != req.Standing.Line || req.Standing.Seen < cc.admitted
+	return !srv.window.isOpen.Load() || cc.replayed.Load() || c == nil || c.Line != req.State.Line || req.State.Seen < cc.admitted
 }
 
 // register returns a client's record, and creates one if necessary.
@@ -271,7 +271,7 @@ func (srv *Server) register(req api.AttachRequest, here history) (*clienttable.C
 		notices = append(notices, events.Notice{What: events.ClientEvicted, Client: req.Client, Text: why})
 	}
 	switch {
-	case c != nil && c.Line == req.Standing.Line:
+	case c != nil && c.Line == req.State.Line:
 		if c.Last < req.Floor && (c.EvictedAt < srv.cfg.Claim().Mark.Position || !c.Evicted || len(c.Holds) > 0) {
 			evict(lostBeyondReplay(c.Last, req.Floor))
 		}
@@ -279,8 +279,8 @@ func (srv *Server) register(req api.AttachRequest, here history) (*clienttable.C
 		if err := srv.pruneClients(); err != nil {
 			return nil, err
 		}
-		notices = append(notices, events.Notice{What: events.ClientJoined, Client: req.Client, Line: req.Standing.Line, Text: printable(req.Name)})
-		if here.has(req.Standing.Joined) { // it is no longer known which of its last requests were executed
+		notices = append(notices, events.Notice{What: events.ClientJoined, Client: req.Client, Line: req.State.Line, Text: printable(req.Name)})
+		if here.has(req.State.Joined) { // it is no longer known which of its last requests were executed
 			notices[0].Last = max(req.Committed, req.Floor)
 			evict("it was cleared while it was away")
 		} else if req.Floor > 0 {

@@ -113,7 +113,7 @@ func (cc *clientConn) submit(ctx context.Context, image *store.Image, e events.E
 		return err
 	}
 	defer w.Resume()
-	if err := cc.server.cfg.Tail.Sync(ctx); err != nil {
+	if err := cc.server.cfg.Applier.Sync(ctx); err != nil {
 		return err
 	}
 	p.unplaced = nil
@@ -180,7 +180,7 @@ func (p *placement) done(err error) {
 
 // newestForeign returns the newest of the versions that is neither safe nor the client's own, or zero.
 func (cc *clientConn) newestForeign(versions []events.Position) (newest events.Position) {
-	safe := cc.server.cfg.Tail.Marks().Safe.Position
+	safe := cc.server.cfg.Applier.Marks().Safe.Position
 	cc.mu.Lock()
 	defer cc.mu.Unlock()
 	if len(cc.own) > ownMax {
@@ -326,7 +326,7 @@ func (cc *clientConn) logRefusal(about clienttable.Subject, text string, request
 		return err
 	}
 	srv.cfg.Dir.Log.Error("a client's request is refused", "client", cc.id.String(), "why", text)
-	srv.cfg.Dir.NoteWith(cc.id.String(), events.WritesKept, text)
+	srv.cfg.Dir.EmitAbout(cc.id.String(), events.WritesKept, text)
 	cc.refreshHandles()
 	return nil
 }
@@ -348,9 +348,9 @@ func (cc *clientConn) createConflictImage(ctx context.Context, target clientprot
 	var created events.ImageCreated
 	intents := []func() (events.Event, error){
 		func() (events.Event, error) {
-			name := host.ConflictName(target.Name, cfg.Tail.Marks().Logged.Position)
-			created = events.ImageCreated{Image: cfg.Replica.NextImageID(), Name: name, Size: target.Size, ObjectSize: target.ObjectSize}
-			return created, cmp.Or(ops.CheckSize(target.Size), ops.CheckImageLimit(cfg.Replica))
+			name := host.ConflictName(target.Name, cfg.Applier.Marks().Logged.Position)
+			created = events.ImageCreated{Image: cfg.Store.NextImageID(), Name: name, Size: target.Size, ObjectSize: target.ObjectSize}
+			return created, cmp.Or(ops.CheckSize(target.Size), ops.CheckImageLimit(cfg.Store))
 		},
 		func() (events.Event, error) {
 			return events.MetadataSet{Image: created.Image, Key: host.ConflictOfKey, Value: target.Name}, nil
@@ -364,7 +364,7 @@ func (cc *clientConn) createConflictImage(ctx context.Context, target clientprot
 			return nil, err
 		}
 	}
-	return ops.FindImage(cfg.Replica, created.Name)
+	return ops.FindImage(cfg.Store, created.Name)
 }
 
 // printable replaces the unprintable characters of a client's name, which appears in tables and logs.

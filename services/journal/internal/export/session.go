@@ -134,8 +134,8 @@ func (s *Session) Release() {
 
 // checkIntact returns an error if the image is quarantined.
 func (s *Session) checkIntact() error {
-	if a := s.image.Aside(); a != nil {
-		return fault.New(fault.Internal, "image %s: %w: %s", s.Name, store.ErrAside, a.Cause)
+	if a := s.image.Quarantine(); a != nil {
+		return fault.New(fault.Internal, "image %s: %w: %s", s.Name, store.ErrQuarantined, a.Cause)
 	}
 	return nil
 }
@@ -210,7 +210,7 @@ func (s *Session) Flush(ctx context.Context, done func(error)) {
 // Close implements [nbd.Device]. Afterwards every change acknowledged to the session is safe.
 func (s *Session) Close(ctx context.Context) error {
 	s.Release() // first: the client has gone, and its script's next command may need the image closed
-	if err := s.copy.Tail.Sync(ctx); err != nil || !s.wrote.Load() {
+	if err := s.copy.Applier.Sync(ctx); err != nil || !s.wrote.Load() {
 		return err
 	}
 	return s.sync.Await(ctx)
@@ -264,7 +264,7 @@ func (s *Session) CopyFrom(ctx context.Context, from *Session, awaitSpace func(b
 	if err != nil {
 		return err
 	}
-	return cmp.Or(s.copy.Tail.Drain(ctx), s.checkIntact(), from.checkIntact())
+	return cmp.Or(s.copy.Applier.Drain(ctx), s.checkIntact(), from.checkIntact())
 }
 
 // DiscardAll discards the whole content of the session's image.
@@ -278,14 +278,14 @@ func (s *Session) DiscardAll(ctx context.Context) error {
 // eachAllocated calls f for each allocated range of the session's image, and waits for the changes that f has
 // submitted. Unwritten objects cost nothing.
 func (s *Session) eachAllocated(ctx context.Context, f func(offset, end uint64, changes *writer.Group) error) (err error) {
-	if err := s.copy.Tail.Drain(ctx); err != nil { // staged writes are in no object yet
+	if err := s.copy.Applier.Drain(ctx); err != nil { // staged writes are in no object yet
 		return err
 	}
 	var changes writer.Group
 	defer func() { err = cmp.Or(err, changes.Wait()) }()
 	for index := uint64(0); !changes.Failed(); index++ {
 		var more bool
-		if index, more, err = s.copy.Replica.Reader().NextObject(store.View{Image: s.image.ID()}, index); err != nil || !more {
+		if index, more, err = s.copy.Store.Reader().NextObject(store.View{Image: s.image.ID()}, index); err != nil || !more {
 			return err
 		}
 		offset := index * s.image.ObjectSize()

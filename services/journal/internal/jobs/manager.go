@@ -51,12 +51,12 @@ type Config struct {
 
 // NewManager returns a manager that starts no worker until [Manager.Run] runs.
 func NewManager(cfg Config) *Manager {
-	return &Manager{cfg: cfg, store: cfg.Copy.Replica, dir: cfg.Copy.Dir, workers: map[events.Position]*worker{}}
+	return &Manager{cfg: cfg, store: cfg.Copy.Store, dir: cfg.Copy.Dir, workers: map[events.Position]*worker{}}
 }
 
 // API returns the object that answers requests about the directory's jobs.
 func (m *Manager) API() host.Jobs {
-	return host.Jobs{Catalog: m.cfg.Catalog, Others: m.dir.CopyJobs, Say: m.applyVerb, Progress: m.progress}
+	return host.Jobs{Catalog: m.cfg.Catalog, Others: m.dir.CopyJobs, Control: m.applyVerb, Progress: m.progress}
 }
 
 // Run starts a worker for each open job, and publishes the jobs' lifecycle events, until ctx ends.
@@ -104,7 +104,7 @@ func (m *Manager) progress(id events.Position) (done, left uint64, ok bool) {
 // create logs a new job. Under the operation lock it calls intend, then blocks new sessions that conflict with the job,
 // and then calls admit to check the existing ones. An error from either refuses the job.
 func (m *Manager) create(ctx context.Context, isolation ops.Isolation, intend func() (store.Job, error), admit func() error) (api.Job, error) {
-	if err := m.dir.Understood(events.RevisionJobs, "jobs"); err != nil {
+	if err := m.dir.RequireRevision(events.RevisionJobs, "jobs"); err != nil {
 		return api.Job{}, err
 	}
 	out, err := m.cfg.Ops.Run(ctx, ops.Operation{
@@ -130,7 +130,7 @@ func (m *Manager) CheckNoJob(what events.JobType, images ...events.ImageID) erro
 	other, ok := m.store.Jobs().Find(func(j store.Job) bool {
 		about := len(images) == 0
 		for _, image := range images {
-			about = about || j.About(image)
+			about = about || j.Involves(image)
 		}
 		return j.Open() && about
 	})
@@ -194,7 +194,7 @@ func (m *Manager) applyVerb(ctx context.Context, shown api.Job, r api.JobVerbReq
 		isolation = ops.Exclusive // no later write may reach the parent
 	}
 	err := m.logStep(ctx, job.ID(), isolation, func(job store.Job) (events.Event, error) {
-		if err := m.API().Describe(job).Take(r.Verb); err != nil {
+		if err := m.API().Describe(job).CheckVerb(r.Verb); err != nil {
 			return nil, err
 		}
 		if r.Verb == events.JobPivot {
@@ -262,10 +262,10 @@ func (p *eventPublisher) publish(all []store.Job) {
 	}
 	published := make(map[events.Position]bool, len(p.published))
 	for _, job := range all {
-		publish := func(what events.Lifecycle, step store.Turn, detail ...string) {
+		publish := func(what events.Lifecycle, step store.JobTransition, detail ...string) {
 			fresh := !p.published[step.Position] && (p.published != nil || last[job.Name] == job.ID())
-			if fresh && step != (store.Turn{}) && step.Position.Tag().Site() == p.site {
-				p.dir.NoteOnce(job.Name, what, events.Mark{Position: step.Position, Time: step.Time}, step.Time, strings.TrimSuffix(strings.Join(detail, ": "), ": "))
+			if fresh && step != (store.JobTransition{}) && step.Position.Tag().Site() == p.site {
+				p.dir.EmitOnce(job.Name, what, events.Mark{Position: step.Position, Time: step.Time}, step.Time, strings.TrimSuffix(strings.Join(detail, ": "), ": "))
 			}
 			published[step.Position] = true
 		}
@@ -279,6 +279,6 @@ func (p *eventPublisher) publish(all []store.Job) {
 
 // PublishEvents publishes the lifecycle events of the jobs of a copy that has no running [Manager].
 func PublishEvents(c *host.Copy) {
-	all, _ := c.Replica.Jobs().All()
-	newEventPublisher(c.Dir, c.Replica).publish(all)
+	all, _ := c.Store.Jobs().All()
+	newEventPublisher(c.Dir, c.Store).publish(all)
 }

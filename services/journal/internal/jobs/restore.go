@@ -26,13 +26,13 @@ func (m *Manager) Restore(ctx context.Context, r api.RestoreRequest) (api.Job, e
 		return api.Job{}, err
 	}
 	return m.create(ctx, ops.Exclusive, func() (store.Job, error) { // no restore point is dropped under the lock
-		if err := cmp.Or(m.CheckNoJob(events.JobRestore), m.store.Whole()); err != nil {
+		if err := cmp.Or(m.CheckNoJob(events.JobRestore), m.store.CheckIntact()); err != nil {
 			return job, err
 		}
 		if len(m.store.Unfinished()) > 0 {
 			return job, fault.New(fault.Busy, "another operation on the directory is under way")
 		}
-		moment, err := m.cfg.Copy.Past.Find(ctx, m.cfg.Catalog, r.At)
+		moment, err := m.cfg.Copy.History.Find(ctx, m.cfg.Catalog, r.At)
 		job.Intent.Moment = moment.Position
 		return job, err
 	}, func() error {
@@ -52,7 +52,7 @@ func (m *Manager) Restore(ctx context.Context, r api.RestoreRequest) (api.Job, e
 // restore point and the position into a fork. The journal receives only their net effect, which depends on no snapshot,
 // name or ID that may be gone by now.
 func (w *worker) restoreTo(ctx context.Context, position events.Position) (err error) {
-	fork, _, err := w.cfg.Copy.Past.Fork(ctx, position, w.dir.Folder(), w.store.Identity(), func(rpc.Progress) {})
+	fork, _, err := w.cfg.Copy.History.Fork(ctx, position, w.dir.Folder(), w.store.Identity(), func(rpc.Progress) {})
 	if err != nil {
 		return err
 	}

@@ -126,11 +126,11 @@ func (m *Manager) planIntermediateCommit(job *store.Job, image *store.Image, r a
 	}
 	plan, err := m.store.Compactor().PlanCommit(image.ID(), top.ID(), base, r.Shallow)
 	if err == nil {
-		err = m.checkRemovable(plan.Going)
+		err = m.checkRemovable(plan.Removed)
 	}
 	if err == nil && !r.Delete {
-		names := make([]string, len(plan.Going))
-		for i, s := range plan.Going {
+		names := make([]string, len(plan.Removed))
+		for i, s := range plan.Removed {
 			names[i] = s.Name
 		}
 		err = fault.New(fault.Busy, "the merged layer shows %q, so the snapshots %s would go: say --delete to agree", r.Top, strings.Join(names, ", "))
@@ -175,7 +175,7 @@ func (m *Manager) planActiveCommit(job *store.Job, clone *store.Image, r api.Com
 	if err != nil {
 		return err
 	}
-	if bytes, differs := parent.WrittenApart(clone); differs && !r.Agreed && !r.Delete {
+	if bytes, differs := parent.DivergedFrom(clone); differs && !r.Agreed && !r.Delete {
 		return fault.New(fault.Busy, "the parent %q was changed since its snapshot %q (%s written), and would show the clone instead: say --yes to agree, and what it holds now is kept as a snapshot",
 			parent.Name(), origin, overview.Size(bytes))
 	}
@@ -190,7 +190,7 @@ func (m *Manager) readyEvent(job store.Job) (events.Event, error) {
 	if !there || !thereToo {
 		return e, nil // the store's own check reports it
 	}
-	if _, differs := parent.WrittenApart(clone); differs {
+	if _, differs := parent.DivergedFrom(clone); differs {
 		e.Keep, e.Snapshot = "before-commit-"+job.ID().String(), m.store.NextSnapshotID()
 	}
 	return e, cmp.Or(m.cfg.Checks.Intact(events.ImageFlattened{Image: clone.ID()}), m.cfg.Checks.Intact(events.ImageFlattened{Image: parent.ID()}))

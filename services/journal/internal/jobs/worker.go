@@ -156,10 +156,10 @@ func (w *worker) commitLayers(ctx context.Context, job store.Job) error {
 	}
 	return w.advance(ctx, job, ops.Shared, func(store.Job) (events.Event, error) {
 		decided := events.JobDecided{Job: w.id, Ending: events.JobCompleted}
-		for _, s := range plan.Going {
+		for _, s := range plan.Removed {
 			decided.Remove = append(decided.Remove, s.ID)
 		}
-		return decided, w.checkRemovable(plan.Going)
+		return decided, w.checkRemovable(plan.Removed)
 	})
 }
 
@@ -270,9 +270,9 @@ func failureEvent(job store.Job, cause error, failures int) events.Event {
 // leaves to compaction what cannot be freed now.
 func (w *worker) freeCopies(ctx context.Context) error {
 	disks := w.dir.Service.Bus
-	for more := true; more && disks.Room(diskspace.Recovery) == nil; {
+	for more := true; more && disks.CheckSpace(diskspace.Recovery) == nil; {
 		var err error
-		if more, err = w.store.Compactor().GiveBack(ctx); err != nil && ctx.Err() == nil {
+		if more, err = w.store.Compactor().FreeSurplus(ctx); err != nil && ctx.Err() == nil {
 			w.dir.Log.Warn("the data that a job has copied will be freed later", "error", err)
 		}
 	}
@@ -354,7 +354,7 @@ func (p *pacer) step(ctx context.Context, expected uint64, do func() (uint64, er
 	p.copy.Dir.Service.Bus.Wrote(int(bytes))
 	p.meter.add(bytes)
 	p.backlog += float64(bytes) - float64(expected)
-	head := p.copy.Tail.Marks().Logged.Position
+	head := p.copy.Applier.Marks().Logged.Position
 	if p.pause = 0; p.lastHead != 0 && p.lastHead != head {
 		p.pause = min(pauseFactor*time.Since(began), pauseMax)
 	}
@@ -387,8 +387,8 @@ func (p *pacer) stepLogged(ctx context.Context, bytes uint64, submit func()) err
 // await returns when the backlog is gone and the job is not paused.
 func (p *pacer) await(ctx context.Context) error {
 	for pauseEnd := time.Now().Add(p.pause); ; {
-		_, changed := p.copy.Replica.Jobs().All()
-		job, ok := p.copy.Replica.Jobs().Get(p.id)
+		_, changed := p.copy.Store.Jobs().All()
+		job, ok := p.copy.Store.Jobs().Get(p.id)
 		if !ok || job.Ending != p.ending {
 			return errJobChanged
 		}

@@ -42,7 +42,7 @@ type LocalImages interface {
 
 // NewChecks returns the checks for the copy c.
 func NewChecks(c *host.Copy, local LocalImages, sessions *Sessions) *Checks {
-	return &Checks{store: c.Replica, copy: c, local: local, sessions: sessions, jobs: host.Jobs{Catalog: c.Catalog()}}
+	return &Checks{store: c.Store, copy: c, local: local, sessions: sessions, jobs: host.Jobs{Catalog: c.Catalog()}}
 }
 
 // Allow returns the error of the first check that an intent fails, or nil.
@@ -66,7 +66,7 @@ func (c *Checks) noJobConflict(intent events.Event) error {
 	}
 	job, ok := c.store.Jobs().Find(func(j store.Job) bool {
 		plans := j.Open() && j.Ending == "" && j.Intent.Type != events.JobFlatten
-		return j.Restores() || plans && what != "" && slices.ContainsFunc(store.ImagesOf(intent), j.About)
+		return j.Restores() || plans && what != "" && slices.ContainsFunc(store.ImagesOf(intent), j.Involves)
 	})
 	if ok {
 		return c.jobs.Describe(job).Refuse(cmp.Or(what, "metadata"))
@@ -91,8 +91,8 @@ func (c *Checks) Intact(intent events.Event) error {
 		return c.clonable(e)
 	}
 	for _, id := range images {
-		if image, ok := c.store.Image(id); ok && image.Aside() != nil {
-			return fault.New(fault.ReadOnly, "image %q: %w: %s", image.Name(), store.ErrAside, image.Aside().Cause)
+		if image, ok := c.store.Image(id); ok && image.Quarantine() != nil {
+			return fault.New(fault.ReadOnly, "image %q: %w: %s", image.Name(), store.ErrQuarantined, image.Quarantine().Cause)
 		}
 	}
 	return nil
@@ -106,7 +106,7 @@ func (c *Checks) clonable(e events.ImageCloned) error {
 	}
 	for _, info := range parent.Snapshots() {
 		if snapshot, ok := parent.Snapshot(info.Name); ok && info.ID == e.Snapshot {
-			return snapshot.Shown()
+			return snapshot.CheckContent()
 		}
 	}
 	return nil
@@ -161,12 +161,12 @@ func (c *Checks) sharable(intent events.Event) error {
 	if image, there := c.store.Image(e.Image); there && image.Shared() && !e.Enabled {
 		return c.NotHeld(func(k SessionKey) bool { return k.Writes(e.Image) })
 	}
-	return c.copy.Dir.Understood(events.RevisionShared, "the feature "+events.FeatureShared)
+	return c.copy.Dir.RequireRevision(events.RevisionShared, "the feature "+events.FeatureShared)
 }
 
 // FindSubject returns the image of a subject, and the subject's name.
 func FindSubject(l *host.Copy, s clienttable.Subject) (*store.Image, events.ImageName, error) {
-	image, ok := l.Replica.Image(s.Image)
+	image, ok := l.Store.Image(s.Image)
 	if !ok {
 		return nil, events.ImageName{}, fault.New(fault.NotFound, "the image was removed")
 	}
@@ -193,7 +193,7 @@ func SubjectName(c *host.Copy, s clienttable.Subject) string {
 }
 
 // ErrHeld returns the error for a request that a client's hold blocks. what describes the hold, with %s for the image.
-func ErrHeld(c *host.Copy, h clienttable.Holder, what string) error {
+func ErrHeld(c *host.Copy, h clienttable.ClientHold, what string) error {
 	return fault.New(fault.Busy, "client %v (%s) %s: have it close the image, or end its right with `%s`", h.Client, h.Name,
 		fmt.Sprintf(what, SubjectName(c, h.Subject)), hints.Command("client", "evict", c.Dir.Name.String(), h.Client.String()))
 }

@@ -103,7 +103,7 @@ type Images struct {
 
 // NewImages returns the image operations of a runner's copy, whose conflict images must be open.
 func NewImages(r *Runner, local LocalImages) *Images {
-	return &Images{store: r.copy.Replica, conflicts: r.copy.Conflicts, runner: r, local: local}
+	return &Images{store: r.copy.Store, conflicts: r.copy.Conflicts, runner: r, local: local}
 }
 
 // Create creates an empty image.

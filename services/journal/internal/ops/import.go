@@ -117,10 +117,10 @@ func (i *importer) finish(result *importResult, err error) {
 
 // change submits a change of data, clipped to the image's current size.
 func (i *importer) change(ctx context.Context, result *importResult, name string, event events.Event) {
-	image, err := FindImage(i.copy.Replica, name)
+	image, err := FindImage(i.copy.Store, name)
 	if err == nil {
 		// A client with the right to write relies on being the only writer.
-		writers := i.copy.Replica.Clients().Holders(func(h clienttable.Hold) bool { return h.Image == image.ID() && h.Mode >= events.Writing })
+		writers := i.copy.Store.Clients().Holders(func(h clienttable.Hold) bool { return h.Image == image.ID() && h.Mode >= events.Writing })
 		if err = i.Local.CheckMirrored(image); len(writers) > 0 {
 			err = ErrHeld(i.copy, writers[0], "writes to %s")
 		}
@@ -163,7 +163,7 @@ func (i *importer) executeOperation(e api.ImportEntry, fact events.Event) (ignor
 	isolation := isolationOf(fact)
 	op := Operation{
 		Isolation: isolation, paused: true, Destroys: isolation == Exclusive,
-		Intend: func() (events.Event, error) { return translator{i.copy.Replica}.translate(e, fact) },
+		Intend: func() (events.Event, error) { return translator{i.copy.Store}.translate(e, fact) },
 	}
 	if isolation == 0 {
 		return false, fault.New(fault.Usage, "an import holds changes and facts, not %T", fact)

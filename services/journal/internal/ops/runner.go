@@ -153,7 +153,7 @@ func (r *Runner) Run(ctx context.Context, op Operation) (Outcome, error) {
 // OnImage runs an operation on the named image. intend is called with the image under the lock.
 func (r *Runner) OnImage(ctx context.Context, op Operation, name string, intend func(*store.Image) (events.Event, error)) error {
 	op.Intend = func() (events.Event, error) {
-		image, err := FindImage(r.copy.Replica, name)
+		image, err := FindImage(r.copy.Store, name)
 		if err != nil {
 			return nil, err
 		}
@@ -225,7 +225,7 @@ func (r *Runner) Wait() { r.running.Wait() }
 
 // Settled returns when the store shows the effect of every acknowledged operation.
 func (r *Runner) Settled(ctx context.Context) error {
-	return r.copy.Tail.AwaitApplied(ctx, events.Position(r.lastFinish.Load()))
+	return r.copy.Applier.AwaitApplied(ctx, events.Position(r.lastFinish.Load()))
 }
 
 // Execute executes an operation. The caller holds the lock, or is the runner's only user.
@@ -235,7 +235,7 @@ func (r *Runner) Execute(op Operation) (Outcome, error) {
 		return Outcome{}, err
 	}
 	if op.Destroys { // before the pause, because the sync can take long
-		if _, err := r.copy.Tail.Commit(r.ctx); err != nil {
+		if _, err := r.copy.Applier.Commit(r.ctx); err != nil {
 			return Outcome{}, err
 		}
 	}
@@ -246,7 +246,7 @@ func (r *Runner) Execute(op Operation) (Outcome, error) {
 		defer w.Resume()
 	}
 	if op.Isolation == Exclusive {
-		if err := r.copy.Tail.Drain(r.ctx); err != nil {
+		if err := r.copy.Applier.Drain(r.ctx); err != nil {
 			return Outcome{}, err
 		}
 	}
@@ -259,7 +259,7 @@ func (r *Runner) Execute(op Operation) (Outcome, error) {
 			return Outcome{}, err
 		}
 	}
-	before, err := r.copy.Replica.Check(intent)
+	before, err := r.copy.Store.Check(intent)
 	if err != nil {
 		return Outcome{}, err
 	}
@@ -315,7 +315,7 @@ func (r *Runner) recordFinish(finish writer.LoggedEntry) {
 
 // finish logs the finish of an operation, which makes it take effect. version is that of [events.Entry].
 func (r *Runner) finish(started events.Position, intent events.Event, version events.Position) (Outcome, error) {
-	before, err := r.copy.Replica.Check(intent)
+	before, err := r.copy.Store.Check(intent)
 	if err != nil {
 		return Outcome{}, err
 	}
@@ -330,7 +330,7 @@ func (r *Runner) finish(started events.Position, intent events.Event, version ev
 // AwaitApplied returns when the entry at a position is applied. If that fails, the writer rejects all further changes:
 // until a replay, they would be checked against a state that lacks the entry.
 func (r *Runner) AwaitApplied(position events.Position) error {
-	err := r.copy.Tail.AwaitApplied(context.WithoutCancel(r.ctx), position)
+	err := r.copy.Applier.AwaitApplied(context.WithoutCancel(r.ctx), position)
 	if err != nil {
 		r.writer.Reject(err)
 	}
@@ -350,7 +350,7 @@ func (r *Runner) RunCheckpoints(ctx context.Context) error {
 		if err := r.Settled(ctx); err != nil {
 			return nil //nolint:nilerr // the applier reports its failure itself
 		}
-		if _, err := r.copy.Tail.Commit(ctx); err != nil {
+		if _, err := r.copy.Applier.Commit(ctx); err != nil {
 			return nil //nolint:nilerr // the same
 		}
 	}
@@ -397,7 +397,7 @@ func failureEntry(started events.Position, cause error) events.Entry {
 // Recover finishes the operations that an earlier opening has left unfinished, oldest first. They take effect if they
 // still can, because their start was durable and a caller may rely on that.
 func (r *Runner) Recover(ctx context.Context) error {
-	for _, left := range r.copy.Replica.Unfinished() {
+	for _, left := range r.copy.Store.Unfinished() {
 		if err := r.recoverOne(ctx, left.Started, left.Intent); err != nil {
 			return err
 		}
@@ -407,7 +407,7 @@ func (r *Runner) Recover(ctx context.Context) error {
 
 func (r *Runner) recoverOne(ctx context.Context, started events.Position, intent events.Event) error {
 	var version events.Position
-	for _, c := range r.copy.Replica.Clients().All().Clients {
+	for _, c := range r.copy.Store.Clients().All().Clients {
 		if c.Begun != nil && c.Begun.Started == started {
 			version = c.Begun.Version
 		}

@@ -44,7 +44,7 @@ type Snapshots struct {
 
 // NewSnapshots returns the snapshot operations of a runner's copy. catalog describes the snapshots that it creates.
 func NewSnapshots(r *Runner, catalog host.Catalog, local LocalImages) *Snapshots {
-	return &Snapshots{store: r.copy.Replica, catalog: catalog, runner: r, local: local}
+	return &Snapshots{store: r.copy.Store, catalog: catalog, runner: r, local: local}
 }
 
 // Create takes a snapshot of an image, or of all images at one position. It returns when the snapshot is safe. The
@@ -97,7 +97,7 @@ func (o *Snapshots) selectImages(name string) ([]*store.Image, error) {
 	}
 	var images []*store.Image
 	for _, info := range o.store.Images() {
-		if image, ok := o.store.Image(info.ID); ok && info.Aside == nil && !info.Local() {
+		if image, ok := o.store.Image(info.ID); ok && info.Quarantine == nil && !info.Local() {
 			images = append(images, image)
 		}
 	}

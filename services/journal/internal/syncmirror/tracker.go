@@ -46,7 +46,7 @@ type Tracker struct {
 type Config struct {
 	*host.Copy
 	// Prompt is that of the copy's applier. The tracker sets it while the directory is synchronous.
-	Prompt *applier.Prompt
+	Prompt *applier.Urgency
 	// AwayTimeout is how long a flush waits before the other site counts as away.
 	AwayTimeout time.Duration
 	Setting     Setting
@@ -93,7 +93,7 @@ func (t *Tracker) LoadSetting() <-chan struct{} {
 	}
 	t.cfg.Prompt.Set(whenAway != "") // first, so that no flush after the mark below passes unheld
 	t.update(func(now time.Time) []pendingFlush {
-		return t.state.set(whenAway, t.cfg.Tail.Marks().Logged.Position, now)
+		return t.state.set(whenAway, t.cfg.Applier.Marks().Logged.Position, now)
 	})
 	return changed
 }
@@ -162,7 +162,7 @@ func (t *Tracker) Hold(ctx context.Context, done func(error)) func(error) {
 
 // enqueue calls done when everything that is safe here now is confirmed, or no longer needs to be.
 func (t *Tracker) enqueue(done func(error)) {
-	position := t.cfg.Tail.Marks().Safe.Position
+	position := t.cfg.Applier.Marks().Safe.Position
 	t.mu.Lock()
 	held := t.state.add(pendingFlush{position, time.Now(), done})
 	first, ended := len(t.state.pending) == 1, t.ended
@@ -224,7 +224,7 @@ func (t *Tracker) Confirm(ctx context.Context, c api.Confirmation) (api.Nothing,
 
 // checkMark returns an error unless a mark belongs to this journal's history, or is already confirmed.
 func (t *Tracker) checkMark(ctx context.Context, mark events.Mark) error {
-	end := t.cfg.Tail.Marks().Logged
+	end := t.cfg.Applier.Marks().Logged
 	known := mark.Same(end) || t.Enabled() && t.cfg.Unapplied(mark)
 	t.mu.Lock()
 	known = known || mark.Position <= t.state.confirmed || slices.ContainsFunc(t.marks, mark.Same)
@@ -274,7 +274,7 @@ func (t *Tracker) restoreAlarm(ctx context.Context) events.Lifecycle {
 // alarmedSince returns when an alarm was raised, if it is active. It sends no request for a directory that never had
 // settings of its own.
 func alarmedSince(ctx context.Context, dir *host.Directory, setting Setting, alarm events.Lifecycle) (since time.Time, active bool) {
-	if set, _ := setting(); set.At == 0 || !dir.Lasts(ctx, "", alarm) {
+	if set, _ := setting(); set.At == 0 || !dir.Ongoing(ctx, "", alarm) {
 		return time.Time{}, false
 	}
 	event := events.LifecycleNoted{Directory: dir.ID, What: alarm}
@@ -292,14 +292,14 @@ func EndAlarms(ctx context.Context, dir *host.Directory, setting Setting) {
 	for _, p := range []phase{waiting, degraded} {
 		if _, lasts := alarmedSince(ctx, dir, setting, p.alarm()); lasts {
 			end, _ := p.alarm().EndedBy()
-			dir.Note(end, "it is no longer primary here")
+			dir.Emit(end, "it is no longer primary here")
 		}
 	}
 }
 
 // publishAlarm ends the raised alarm and raises that of phase p, if they differ. It returns the latter.
 func (t *Tracker) publishAlarm(raised events.Lifecycle, p phase) events.Lifecycle {
-	alarm, dir, mark := p.alarm(), t.cfg.Dir, t.cfg.Tail.Marks().Logged
+	alarm, dir, mark := p.alarm(), t.cfg.Dir, t.cfg.Applier.Marks().Logged
 	if alarm == raised {
 		return alarm
 	}
@@ -309,12 +309,12 @@ func (t *Tracker) publishAlarm(raised events.Lifecycle, p phase) events.Lifecycl
 			detail = "it is no longer set to be synchronous"
 		}
 		dir.Log.Info("synchronous mirroring has changed", "detail", detail)
-		dir.NoteAt("", end, mark, detail)
+		dir.EmitAt("", end, mark, detail)
 	}
 	if alarm != "" {
 		why := t.Explain()
 		dir.Log.Error("no other site confirms flushes", "state", string(p.shown()), "detail", why)
-		dir.NoteAt("", alarm, mark, why)
+		dir.EmitAt("", alarm, mark, why)
 	}
 	return alarm
 }
@@ -368,7 +368,7 @@ func explainClient(f events.PositionCommitted, inContact, confirms bool, unfit a
 		return "is not heard"
 	case unfit == api.UnfitRelaxed:
 		return "has durability relaxed, so nothing is safe there"
-	case unfit == api.UnfitAside:
+	case unfit == api.UnfitQuarantined:
 		return "has quarantined an image"
 	case unfit == api.UnfitRestoring:
 		return "has not applied a restore yet, which it may be unable to follow: end its delay, if it has one"

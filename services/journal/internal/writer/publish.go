@@ -233,7 +233,7 @@ func (w *Writer) retryWhileFull(ctx context.Context, store func() error) error {
 
 // append stores a batch's message, on condition that last is the log's last sequence.
 func (w *Writer) append(ctx context.Context, b *openBatch, msg []byte, last uint64) (uint64, error) {
-	if err := w.log.Room(diskspace.Placed, 0); err != nil {
+	if err := w.log.CheckSpace(diskspace.Admitted, 0); err != nil {
 		return 0, err
 	}
 	ctx, stored := w.appendContext(ctx, b)

@@ -81,7 +81,7 @@ func (w *Writer) passQuorumGate(ctx context.Context, u diskspace.Use) error {
 	for w.Blocked() {
 		masters, log := g.masters.Load(), g.log.Load()
 		// The copies' disks fill up together. If that has cost the quorum, only changes that free space can restore it.
-		if log == nil && u == diskspace.Release && diskspace.FullDisk(w.log.Room(diskspace.Again, 0)) != "" {
+		if log == nil && u == diskspace.Release && diskspace.FullDisk(w.log.CheckSpace(diskspace.DataAfterRefusal, 0)) != "" {
 			return nil
 		}
 		if err := cmp.Or(w.Err(), log.causeAfter(g.timeouts.Quorum), masters.causeAfter(g.timeouts.Quorum)); err != nil {
@@ -178,7 +178,7 @@ func (w *Writer) failUndecided(inFlight *openBatch) {
 	}
 	w.changed.Broadcast()
 	w.mu.Unlock()
-	w.applier.Return(reserved) // changes that wait for this memory can then reach the quorum gate
+	w.applier.Release(reserved) // changes that wait for this memory can then reach the quorum gate
 	for _, c := range waiting {
 		c.done(errUndecided)
 	}

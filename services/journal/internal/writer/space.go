@@ -44,8 +44,8 @@ func (w *Writer) growth(c *Change) int { return w.store.Growth(events.Entry{Even
 
 // unreserve releases what reserve has reserved.
 func (w *Writer) unreserve(n, growth int) {
-	w.applier.Return(n)
-	w.applier.Grow(-growth)
+	w.applier.Release(n)
+	w.applier.AddGrowth(-growth)
 }
 
 // reserve waits until there is a quorum, and space for n bytes of entries plus growth bytes in the store's files. It
@@ -59,8 +59,8 @@ func (w *Writer) reserve(ctx context.Context, u diskspace.Use, n, growth int, me
 		if err := memory(ctx, n); err != nil {
 			return err
 		}
-		w.applier.Grow(growth)
-		full := w.log.Room(w.spaceGate.effectiveClass(u), w.applier.Promised())
+		w.applier.AddGrowth(growth)
+		full := w.log.CheckSpace(w.spaceGate.effectiveClass(u), w.applier.Reserved())
 		if full == nil {
 			w.spaceAvailable(u)
 			return nil
@@ -108,7 +108,7 @@ func (w *Writer) waitForSpace(ctx context.Context, u diskspace.Use, n int, arriv
 	if waited >= timeout {
 		return fault.New(fault.NoSpace, "there is no room: %w", full)
 	}
-	w.applier.Press()
+	w.applier.RequestTrim()
 	again := time.NewTimer(FullRetryInterval)
 	defer again.Stop()
 	select {
@@ -126,7 +126,7 @@ func (g *spaceGate) effectiveClass(u diskspace.Use) diskspace.Use {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if u == diskspace.Data && !g.since[u].IsZero() {
-		return diskspace.Again
+		return diskspace.DataAfterRefusal
 	}
 	return u
 }
@@ -148,11 +148,11 @@ func (w *Writer) largestFits(ctx context.Context) bool {
 	w.spaceGate.mu.Lock()
 	n := w.spaceGate.largest
 	w.spaceGate.mu.Unlock()
-	if w.applier.Room(ctx, n) != nil {
+	if w.applier.Reserve(ctx, n) != nil {
 		return false
 	}
-	defer w.applier.Return(n)
-	return w.log.Room(diskspace.Again, w.applier.Promised()) == nil
+	defer w.applier.Release(n)
+	return w.log.CheckSpace(diskspace.DataAfterRefusal, w.applier.Reserved()) == nil
 }
 
 // WatchSpace detects the end of a shortage even if no change is waiting. It runs until ctx ends.
@@ -182,7 +182,7 @@ func (w *Writer) AwaitBackgroundSpace(ctx context.Context, disks *bus.Bus, bytes
 		if w.now().Sub(began) >= time.Duration(w.fullTimeout.Load())/backgroundWaitDivisor {
 			return fault.New(fault.NoSpace, "there is no room to copy more: %s", cmp.Or(diskspace.FullDisk(full), full.Error()))
 		}
-		w.applier.Press()
+		w.applier.RequestTrim()
 		if !wait.Sleep(ctx, FullRetryInterval) {
 			return ctx.Err()
 		}

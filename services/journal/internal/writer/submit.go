@@ -16,7 +16,7 @@ import (
 func (w *Writer) Submit(ctx context.Context, c Change, done func(error)) {
 	size := c.size()
 	c.growth = w.growth(&c)
-	if err := w.reserve(ctx, c.spaceClass(), size, c.growth, w.applier.Room); err != nil {
+	if err := w.reserve(ctx, c.spaceClass(), size, c.growth, w.applier.Reserve); err != nil {
 		done(err)
 		return
 	}
@@ -76,9 +76,9 @@ func (w *Writer) SubmitParts(ctx context.Context, parts []Change, aborted *atomi
 		done(fault.New(fault.Usage, "the request would take %d bytes of the journal; %d are possible", size, runBytesMax))
 		return
 	}
-	memory := w.applier.Room
+	memory := w.applier.Reserve
 	if aborted != nil { // the changes that have reserved the memory are waiting for this caller
-		memory = w.applier.RoomAhead
+		memory = w.applier.ReserveAhead
 	}
 	if err := w.reserve(ctx, parts[0].spaceClass(), size, growth, memory); err != nil {
 		done(err)
@@ -151,8 +151,8 @@ func (w *Writer) admit(c *Change, entries uint32) error {
 		return silent
 	case w.Removed(c.Image):
 		return fault.New(fault.NotFound, "the image was removed")
-	case c.Image.Aside() != nil:
-		return fault.New(fault.ReadOnly, "%w: %s", store.ErrAside, c.Image.Aside().Cause)
+	case c.Image.Quarantine() != nil:
+		return fault.New(fault.ReadOnly, "%w: %s", store.ErrQuarantined, c.Image.Quarantine().Cause)
 	case c.Image.ReadOnly():
 		return errFeatureReadOnly
 	case c.Offset+c.Length > c.Image.Size():

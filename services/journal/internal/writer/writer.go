@@ -274,7 +274,7 @@ const (
 func DefaultSettings() Settings {
 	return Settings{
 		FlushBytes: events.BatchBytesMax, WritethroughUntilFlush: true, MaxInFlight: 1, PayloadBytes: events.PayloadMax,
-		CheckpointAge: applier.CheckpointAge, CheckpointBytes: applier.CheckpointBytes,
+		CheckpointAge: applier.CheckpointInterval, CheckpointBytes: applier.CheckpointBytes,
 	}
 }
 
@@ -314,5 +314,5 @@ func (s Settings) due(entries, bytes int, age time.Duration) (bool, time.Duratio
 
 // ApplierConfig returns the base configuration for the applier of a journal that has a writer.
 func (s Settings) ApplierConfig(applied func(events.JournalMessage)) applier.Config {
-	return applier.Config{Stage: true, CheckpointAge: s.CheckpointAge, CheckpointBytes: s.CheckpointBytes, OnApplied: applied}
+	return applier.Config{Stage: true, CheckpointInterval: s.CheckpointAge, CheckpointBytes: s.CheckpointBytes, OnApplied: applied}
 }

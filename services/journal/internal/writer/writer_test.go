@@ -44,7 +44,7 @@ type fullDisk struct {
 }
 
 func (d fullDisk) Check(u diskspace.Use) error {
-	if u == diskspace.Placed && d.full.Load() {
+	if u == diskspace.Admitted && d.full.Load() {
 		return bus.ErrFull
 	}
 	return nil
@@ -79,10 +79,10 @@ func newRig(t *testing.T) *rig {
 			r.Applied(m)
 		}
 	})
-	cfg.Replica, cfg.Log, cfg.Logger = st, log, at.Log
+	cfg.Store, cfg.Log, cfg.Logger = st, log, at.Log
 	a := applier.New(cfg)
 	sitetest.Run(t, func(ctx context.Context) error {
-		return a.While(ctx, func(ctx context.Context) error { <-ctx.Done(); return nil })
+		return a.RunWhile(ctx, func(ctx context.Context) error { <-ctx.Done(); return nil })
 	})
 	claim := func(ctx context.Context, tag events.Tag, reason events.TagReason) (events.Mark, error) {
 		c := &events.TagClaimed{Tag: tag, Reason: reason, Site: at.Node.Site.UUID, Predecessor: a.Marks().Logged}

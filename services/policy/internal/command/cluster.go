@@ -115,7 +115,7 @@ func withHostStatus(m api.Member, owner bool, status api.Status, err error, logS
 	switch {
 	case err != nil && logSilent:
 		m.State, m.Error = api.MemberGone, "it does not answer"
-	case err != nil && m.State == api.MemberSound:
+	case err != nil && m.State == api.MemberHealthy:
 		m.State, m.Error = api.MemberPending, "it does not answer"
 	case err == nil:
 		m.Position, m.Error = max(m.Position, status.Applied.Position), cmp.Or(m.Error, status.Error)

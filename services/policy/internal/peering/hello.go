@@ -30,8 +30,8 @@ type notPeerError struct{ error }
 
 // sendHello announces this site, with its address if the other site may follow it. It returns an error unless the
 // expected site replies.
-func (m *Monitor) sendHello(ctx context.Context, conn peerConn, answering bool) (reply api.GreetingReply, err error) {
-	hello := api.Greeting{Correspondents: api.Correspondents{From: m.node.Site.UUID, To: conn.relation.Site}, Answering: answering}
+func (m *Monitor) sendHello(ctx context.Context, conn peerConn, answering bool) (reply api.HelloReply, err error) {
+	hello := api.Hello{Correspondents: api.Correspondents{From: m.node.Site.UUID, To: conn.relation.Site}, Answering: answering}
 	for _, pool := range conn.relation.Shared {
 		hello.Pools = append(hello.Pools, conn.relation.RemoteNames[pool])
 	}
@@ -39,11 +39,11 @@ func (m *Monitor) sendHello(ctx context.Context, conn peerConn, answering bool) 
 		hello.Address = m.ownAddress()
 	}
 	pool := conn.relation.RemoteNames[conn.relation.HelloPool]
-	request, err := m.dialer.Sign(api.SharedGreet(pool), pool, hello)
+	request, err := m.dialer.Sign(api.SharedHello(pool), pool, hello)
 	if err != nil {
 		return reply, err
 	}
-	reply, err = rpc.Call[api.GreetingReply](ctx, conn.nc, api.SharedGreet(pool), request)
+	reply, err = rpc.Call[api.HelloReply](ctx, conn.nc, api.SharedHello(pool), request)
 	switch {
 	case fault.CodeOf(err) == fault.Denied:
 		return reply, notPeerError{err}
@@ -62,16 +62,16 @@ func (m *Monitor) ownAddress() api.Address {
 }
 
 // handleHello answers another site's hello.
-func (m *Monitor) handleHello(ctx context.Context, signed api.Signed) (reply api.GreetingReply, err error) {
-	var hello api.Greeting
+func (m *Monitor) handleHello(ctx context.Context, signed api.Signed) (reply api.HelloReply, err error) {
+	var hello api.Hello
 	if err := json.Unmarshal(signed.Body, &hello); err != nil {
 		return reply, fault.New(fault.Usage, "hello: %w", err)
 	}
-	reply = api.GreetingReply{Site: m.node.Site.UUID}
+	reply = api.HelloReply{Site: m.node.Site.UUID}
 	if hello.To != reply.Site {
 		return reply, nil // the sender reached the wrong site, which the reply shows
 	}
-	known, err := m.authenticate(ctx, signed, api.SharedGreet(signed.Pool), hello.From)
+	known, err := m.authenticate(ctx, signed, api.SharedHello(signed.Pool), hello.From)
 	if err == nil && known.Peer == "" {
 		err = fault.New(fault.Denied, "this site is no peer of pool %.64q there", signed.Pool)
 	}
@@ -112,7 +112,7 @@ func (m *Monitor) authenticate(ctx context.Context, r api.Signed, subject, from 
 
 // checkReverse reports whether this site reaches the sender of a hello at its announced address. Unless the sender is
 // known to be reachable, it tries first, with at most one attempt at a time.
-func (m *Monitor) checkReverse(ctx context.Context, r state.Relation, hello api.Greeting) (st api.ContactState, url, why string) {
+func (m *Monitor) checkReverse(ctx context.Context, r state.Relation, hello api.Hello) (st api.ContactState, url, why string) {
 	known := m.contacts
 	if hello.Answering {
 		return known.get(r.Peer).State, r.Peer.URL, known.get(r.Peer).Error

@@ -51,7 +51,7 @@ func (m *Monitor) Handlers() []rpc.Handler {
 	pool := func(r api.Signed) string { return r.Pool }
 	return []rpc.Handler{
 		rpc.On(api.PeerContacts, m.peerContacts),
-		rpc.OnShared(api.SharedGreets, pool, m.handleHello),
+		rpc.OnShared(api.SharedHellos, pool, m.handleHello),
 		rpc.OnShared(api.SharedLeaves, pool, m.handleLeave),
 	}
 }
@@ -157,7 +157,7 @@ var errHelloDenied = errors.New("it denies a hello for this pool")
 func (m *Monitor) exchangeHello(ctx context.Context, conn peerConn, answering bool) error {
 	reply, err := m.sendHello(ctx, conn, answering)
 	update := func(f func(*contact)) { m.contacts.update(conn.relation.Peer, f) }
-	if rpc.Nobody(err) {
+	if rpc.IsNoResponder(err) {
 		update(func(c *contact) { c.unanswered++ })
 		return nil
 	}

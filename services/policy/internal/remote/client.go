@@ -100,7 +100,7 @@ func (a *Client) copyAt(ctx context.Context, peer events.PeerAdded, name events.
 		}
 		c.Role, c.Promoting = d.Role, d.Promoting
 		if history != "" {
-			at := host.Holding{Conn: nc, Directory: d.ID, Peer: peer, Self: a.self}
+			at := host.RemoteCopy{Conn: nc, Directory: d.ID, Peer: peer, Self: a.self}
 			theirs, err := at.Identity(ctx)
 			if c.Other = err == nil && theirs != "" && theirs != history; c.Other {
 				return nil
@@ -137,7 +137,7 @@ func (a *Client) HostStatus(ctx context.Context, nc *nats.Conn, id events.Direct
 			err = fault.New(fault.NotReady, "the copy is not open (%s): %s", status.State, cmp.Or(status.Error, "try again"))
 		case ctx.Err() != nil && before != nil:
 			return status, before // more informative than the timeout
-		case !rpc.Nobody(err) && fault.CodeOf(err) != fault.NotReady: // otherwise the host is starting or stopping
+		case !rpc.IsNoResponder(err) && fault.CodeOf(err) != fault.NotReady: // otherwise the host is starting or stopping
 			return status, err
 		}
 		if time.Now().After(deadline) {
@@ -193,7 +193,7 @@ func (a *Client) identify(ctx context.Context, peer events.PeerAdded, name event
 
 // historyAt returns the history of a directory at a peer.
 func (a *Client) historyAt(ctx context.Context, nc *nats.Conn, peer events.PeerAdded, id events.DirectoryID) (history string, err error) {
-	history, err = host.Holding{Conn: nc, Directory: id, Peer: peer, Self: a.self}.Identity(ctx)
+	history, err = host.RemoteCopy{Conn: nc, Directory: id, Peer: peer, Self: a.self}.Identity(ctx)
 	if err == nil && history == "" {
 		err = fault.New(fault.NotReady, "its copy is empty")
 	}

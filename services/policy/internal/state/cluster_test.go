@@ -184,7 +184,7 @@ func TestCopiesSpreadOverZonesAndNodes(t *testing.T) {
 	for id := range s.state.Directories {
 		c := s.state.clusterOf(id, s.now)
 		for _, m := range c.members {
-			if !c.describe().Whole() || c.countInZone(m.node, c.members) > 0 {
+			if !c.describe().Healthy() || c.countInZone(m.node, c.members) > 0 {
 				t.Fatalf("%+v", c.describe())
 			}
 		}
@@ -281,7 +281,7 @@ func TestAReportEndsWithItsIncarnation(t *testing.T) {
 }
 
 func TestMastersAreNotSyncedBeforeAllAreThere(t *testing.T) {
-	c := api.Cluster{Masters: 3, Nodes: []api.Member{{Node: "x", Role: events.Master, State: api.MemberSound}}}
+	c := api.Cluster{Masters: 3, Nodes: []api.Member{{Node: "x", Role: events.Master, State: api.MemberHealthy}}}
 	if ResolveQuorum(&c); c.Outcome != events.OutcomeAgreed || slices.Contains(c.Flags, quorum.MastersSynced) {
 		t.Errorf("one of three masters: %s, %v", c.Outcome, c.Flags)
 	}

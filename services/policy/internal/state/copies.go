@@ -151,7 +151,7 @@ func (v *view) oldCopies() (all []api.OldCopy) {
 		}
 		_, alive := v.s.Instances[Key{node, events.ServiceReplayer}]
 		old := api.OldCopy{
-			Node: node, Lives: alive, Bytes: v.s.NodeMeasures[v.d.ID][node].Bytes,
+			Node: node, Alive: alive, Bytes: v.s.NodeMeasures[v.d.ID][node].Bytes,
 			Since: api.UnixTime(float64(v.owner.At) / float64(time.Second)),
 		}
 		if err := v.checkDiscard(node); err != nil {

@@ -328,7 +328,7 @@ func TestOldCopies(t *testing.T) {
 		}
 	}
 	d := s.state.Describe("d", s.now)
-	if len(d.OldCopies) != 1 || d.OldCopies[0].Node != "a" || !d.OldCopies[0].Lives || d.OldCopies[0].Bytes != 3<<20 {
+	if len(d.OldCopies) != 1 || d.OldCopies[0].Node != "a" || !d.OldCopies[0].Alive || d.OldCopies[0].Bytes != 3<<20 {
 		t.Errorf("old copies: %+v", d.OldCopies)
 	}
 	check("the holder has told nothing of its copy", "a", fault.NotReady)
@@ -340,7 +340,7 @@ func TestOldCopies(t *testing.T) {
 	check("a node that never had one", "c", fault.NotFound)
 	s.fold(down("a", "3")...)
 	check("its node is gone", "a", fault.NotReady)
-	if d := s.state.Describe("d", s.now); len(d.OldCopies) != 1 || d.OldCopies[0].Lives {
+	if d := s.state.Describe("d", s.now); len(d.OldCopies) != 1 || d.OldCopies[0].Alive {
 		t.Errorf("of a node that is gone: %+v", d.OldCopies)
 	}
 	s.fold(up("a", "4")...)

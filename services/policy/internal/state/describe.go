@@ -252,7 +252,7 @@ func (s *State) Summary(now events.Instant) api.Summary {
 	held := map[Key]int{}
 	for id := range s.Directories {
 		d := s.Describe(id, now)
-		if d.State != "mapped" || d.Error != "" || d.Cluster != nil && !d.Cluster.Whole() {
+		if d.State != "mapped" || d.Error != "" || d.Cluster != nil && !d.Cluster.Healthy() {
 			out.Unusual = append(out.Unusual, d)
 			continue
 		}

@@ -34,7 +34,7 @@ type member struct {
 
 func (m *member) isOwner() bool   { return !m.seat.Copy }
 func (m *member) isMaster() bool  { return m.role == events.Master }
-func (m *member) isHealthy() bool { return m.state == api.MemberSound }
+func (m *member) isHealthy() bool { return m.state == api.MemberHealthy }
 func (m *member) stays() bool     { return !m.leaving }
 func (m *member) isVoter() bool   { return m.isMaster() && m.isHealthy() }
 
@@ -136,7 +136,7 @@ func (c *clusterView) stateOf(seat *seatView) (state api.MemberState, err string
 		return api.MemberPending, "", 0
 	// An owner sends reports only after it has seen the cluster configuration.
 	case seat.Role == events.Master || measure.Complete:
-		return api.MemberSound, "", 0
+		return api.MemberHealthy, "", 0
 	case measured:
 		return api.MemberAbsent, "", 0
 	}

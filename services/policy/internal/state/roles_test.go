@@ -298,7 +298,7 @@ func TestACloneIsBuiltOnlyAtTheNodeOfItsSource(t *testing.T) {
 func TestADrillNeedsAJournalServiceBesideTheReplica(t *testing.T) {
 	s := held(t, tracked())
 	s.fold(up("b", "1")...)
-	at := api.Reached{Position: events.At(1, 7), Time: 5}
+	at := api.ResolvedPoint{Position: events.At(1, 7), Time: 5}
 	want := events.Source{Directory: "d", Name: "p/d", Position: at.Position, Time: 5, Node: "a", Drill: true}
 	if got, err := s.state.CloneSource("d", at); err != nil || *got != want {
 		t.Errorf("%+v, %v", got, err)

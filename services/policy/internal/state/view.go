@@ -229,7 +229,7 @@ func (s *State) ResyncSettled(id events.DirectoryID, number uint64, now events.I
 }
 
 // CloneSource returns the source of a point-in-time clone, or an error if the clone cannot be built now.
-func (s *State) CloneSource(id events.DirectoryID, at api.Reached) (*events.Source, error) {
+func (s *State) CloneSource(id events.DirectoryID, at api.ResolvedPoint) (*events.Source, error) {
 	v := newView(s, id, 0, "")
 	if v == nil || v.d.Removing {
 		return nil, fault.New(fault.NotFound, "the directory to be cloned is not there any more")

@@ -47,7 +47,7 @@ func (s *Session) syncForSource() {
 		return
 	}
 	if next, more := s.Copy.Inbox.Oldest(); !more || next.Decoded.Ends().Position > s.Head().Safe.Position {
-		s.Copy.Tail.WhenSafe(func(error) {}) // a failure ends the copy
+		s.Copy.Applier.WhenSafe(func(error) {}) // a failure ends the copy
 	}
 }
 
@@ -62,8 +62,8 @@ func (s *Session) runConfirmations(ctx context.Context) error {
 	for complete := false; ; {
 		var moved <-chan struct{}
 		if s.confirming() {
-			moved = s.Copy.Tail.Changed()
-			complete = complete || s.Copy.Replica.Complete() // called only until true: it blocks while a message is applied
+			moved = s.Copy.Applier.Changed()
+			complete = complete || s.Copy.Store.Complete() // called only until true: it blocks while a message is applied
 			if confirmation := s.Confirmation(complete); confirmation != sent {
 				sent = confirmation
 				sending.Go(func() error {
@@ -89,13 +89,13 @@ func (s *Session) runConfirmations(ctx context.Context) error {
 // applies them, unless they include a restore that the copy cannot apply.
 func (s *Session) Confirmation(complete bool) api.Confirmation {
 	confirmation := api.Confirmation{Client: s.Source.Client, Site: s.Source.ClientSite}
-	switch safe, sure := s.Copy.Tail.Sure(); {
+	switch safe, sure := s.Copy.Applier.SafeReachable(); {
 	case s.Dir.Service.Durability == bus.Relaxed:
 		confirmation.Unfit = api.UnfitRelaxed
 	case !complete:
 		confirmation.Unfit = api.UnfitIncomplete
-	case s.Copy.Replica.Whole() != nil:
-		confirmation.Unfit = api.UnfitAside
+	case s.Copy.Store.CheckIntact() != nil:
+		confirmation.Unfit = api.UnfitQuarantined
 	case !sure:
 		confirmation.Unfit = api.UnfitRestoring
 	default:

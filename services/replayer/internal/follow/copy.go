@@ -28,7 +28,7 @@ type Copy struct {
 
 // AwaitReplay waits until all messages are applied again that may have been applied before the copy was opened.
 func (c *Copy) AwaitReplay(ctx context.Context) error {
-	err := c.Tail.AwaitReplayed(ctx)
+	err := c.Applier.AwaitReplayed(ctx)
 	if err == nil {
 		c.Replayed.Store(true)
 	}
@@ -40,7 +40,7 @@ func (c *Copy) AwaitReplay(ctx context.Context) error {
 
 // storeOldest moves the inbox's oldest message into the journal.
 func (c *Copy) storeOldest(ctx context.Context, oldest host.Message, whileFull host.WhileFull) error {
-	if err := c.Take(ctx, oldest, whileFull); err != nil {
+	if err := c.Accept(ctx, oldest, whileFull); err != nil {
 		c.endUnknown = errors.Is(err, bus.ErrUndecided) || errors.Is(err, bus.ErrOvertaken) // perhaps overtaken by an earlier attempt
 		return err
 	}
@@ -55,13 +55,13 @@ func (c *Copy) RecoverEnd(ctx context.Context) error {
 	if !c.endUnknown {
 		return nil
 	}
-	if err := c.Dir.Tenure.Check(ctx); err != nil { // another node may have appended those messages
+	if err := c.Dir.Token.Check(ctx); err != nil { // another node may have appended those messages
 		return err
 	}
-	before := c.Tail.Marks().Logged
-	err := c.Tail.Salvage(ctx, func(events.Position) error { return nil })
+	before := c.Applier.Marks().Logged
+	err := c.Applier.Salvage(ctx, func(events.Position) error { return nil })
 	c.endUnknown = err != nil
-	end := c.Tail.Marks().Logged
+	end := c.Applier.Marks().Logged
 	if end.Same(before) {
 		return err
 	}
@@ -70,16 +70,16 @@ func (c *Copy) RecoverEnd(ctx context.Context) error {
 	} else {
 		c.Inbox.reset(end)
 	}
-	return errors.Join(err, c.Tail.AwaitReplayed(ctx)) // histories are compared by their applied marks
+	return errors.Join(err, c.Applier.AwaitReplayed(ctx)) // histories are compared by their applied marks
 }
 
 // Consistent reports whether the copy shows a state that the disk once had: its first sync has ended, and messages that
 // a crash may have left half applied were applied again.
-func (c *Copy) Consistent() bool { return c.Replica.Complete() && c.Replayed.Load() }
+func (c *Copy) Consistent() bool { return c.Store.Complete() && c.Replayed.Load() }
 
 // received returns the mark that the copy would reach if it were promoted now.
 func (c *Copy) received() events.Mark {
-	logged, last := c.Tail.Marks().Logged, c.Inbox.Last()
+	logged, last := c.Applier.Marks().Logged, c.Inbox.Last()
 	if last.Position > logged.Position {
 		return last
 	}
@@ -87,7 +87,7 @@ func (c *Copy) received() events.Mark {
 }
 
 // Unsynced reports whether the copy is empty or its first sync has not ended.
-func (c *Copy) Unsynced() bool { return Unsynced(c.Replica) }
+func (c *Copy) Unsynced() bool { return Unsynced(c.Store) }
 
 // Unsynced reports whether r is empty or its first sync has not ended.
 func Unsynced(r *store.Store) bool { return r.Applied() == (events.Mark{}) || r.Syncing() }

@@ -16,13 +16,13 @@ import (
 )
 
 // JournalCondition returns the state, the end and the clients of this site's journal.
-func (st *Status) JournalCondition() host.Condition {
+func (st *Status) JournalCondition() host.JournalCondition {
 	st.mu.Lock()
 	own := st.own
-	now := host.Condition{State: string(st.state), Cause: st.err}
+	now := host.JournalCondition{State: string(st.state), Cause: st.err}
 	st.mu.Unlock()
 	if own != nil {
-		now.Head = own.Tail.Marks().Logged
+		now.Head = own.Applier.Marks().Logged
 	}
 	now.Clients = st.dir.Service.Clients.Of(st.dir.ID)
 	return now
@@ -82,9 +82,9 @@ func (st *Status) Describe() api.Status {
 	own.Describe(&s)
 	s.Jobs = append(s.Jobs, host.Jobs{Catalog: own.Catalog()}.Open()...)
 	s.Tag = s.Applied.Position.Tag()
-	s.Unpromotable = !own.Replica.Complete() || st.dir.followsOwnSite()
-	applied, tag := s.Applied, own.Replica.Tag()
-	if !own.Replica.Complete() { // an incomplete copy has no position
+	s.Unpromotable = !own.Store.Complete() || st.dir.followsOwnSite()
+	applied, tag := s.Applied, own.Store.Tag()
+	if !own.Store.Complete() { // an incomplete copy has no position
 		applied = events.Mark{}
 		if s.State == string(Replaying) {
 			s.State = string(Syncing)
@@ -109,19 +109,19 @@ func (st *Status) Describe() api.Status {
 func (st *Status) describeProblems(h *primaryState, s *api.Status) {
 	if s.Split = st.blockage.split; s.Split != nil && (s.State == string(Stopped) || s.State == string(Errored)) {
 		s.State = string(SplitBrain) // until an attempt finds otherwise
-		s.Error = host.Summary(s.Split)
+		s.Error = host.SplitSummary(s.Split)
 	}
-	if s.State == string(Replaying) && (!h.seen() || h.headStale()) && s.Lag.Unheard == 0 {
+	if s.State == string(Replaying) && (!h.seen() || h.headStale()) && s.Lag.SilentFor == 0 {
 		s.State = string(Stopped) // the lag is unknown until a head arrives, within a second
 	}
-	if s.State == string(Replaying) && (st.raised.stalled || s.Lag.Unheard > 0) {
+	if s.State == string(Replaying) && (st.raised.stalled || s.Lag.SilentFor > 0) {
 		s.State = overview.Stalled
 	}
 	st.describeOutage(h, s)
 	switch {
 	case s.Error != "":
 	case st.duplicated.Load():
-		s.Error = host.Duplicated(st.dir.Service.Clients.Self()).Error()
+		s.Error = host.DuplicateError(st.dir.Service.Clients.Self()).Error()
 	case s.State == overview.Stalled:
 		s.Error = fmt.Sprintf("it lags by %d entries, and nothing is applied", s.Lag.Entries)
 	}
@@ -137,7 +137,7 @@ func (st *Status) describeHalt(s *api.Status) {
 		}
 	case st.queued:
 		s.Place = st.queue.Ahead(st.dir.ID) + 1
-		s.State, s.Error = string(st.state), api.InLine(s.Place) // a retry that got this far has succeeded
+		s.State, s.Error = string(st.state), api.QueuedText(s.Place) // a retry that got this far has succeeded
 	}
 }
 
@@ -148,10 +148,10 @@ func (st *Status) ahead(h *primaryState, received events.Mark) api.Ahead {
 	switch {
 	case st.blockage.split != nil:
 		a.Entries, a.Bytes, a.Known = st.blockage.split.Theirs.Entries, st.blockage.split.Theirs.Bytes, true
-		a.Site, a.Heard = st.blockage.split.Peer, events.InstantOf(st.blockage.splitAt)
+		a.Site, a.LastSeen = st.blockage.split.Peer, events.InstantOf(st.blockage.splitAt)
 	case h.head != nil:
 		head := h.head.Logged
-		a.Site, a.Heard, a.Known = cmp.Or(h.headOrigin(), h.headSite), events.InstantOf(h.lastSeen()), true
+		a.Site, a.LastSeen, a.Known = cmp.Or(h.headOrigin(), h.headSite), events.InstantOf(h.lastSeen()), true
 		if head.Position > received.Position {
 			a.Entries = head.Entries - min(received.Entries, head.Entries)
 			a.Bytes = head.Bytes - min(received.Bytes, head.Bytes)
@@ -164,7 +164,7 @@ func (st *Status) ahead(h *primaryState, received events.Mark) api.Ahead {
 // Lag returns the copy's lag relative to its primary. An incomplete copy counts as having applied nothing.
 func (st *Status) Lag(now time.Time) api.Lag {
 	var applied events.Mark
-	if own := st.Copy(); own == nil || own.Replica.Complete() {
+	if own := st.Copy(); own == nil || own.Store.Complete() {
 		applied = st.Marks().Applied
 	}
 	st.mu.Lock()
@@ -183,7 +183,7 @@ func (st *Status) idle() bool {
 func (st *Status) lag(h *primaryState, applied events.Mark, now time.Time) api.Lag {
 	l := h.lagSample(applied).lag(now)
 	if st.halted() {
-		l.Unheard = 0
+		l.SilentFor = 0
 	}
 	return l
 }

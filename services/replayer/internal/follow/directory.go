@@ -130,12 +130,12 @@ func (d *Directory) DropLocal(ctx context.Context, r *store.Store) error {
 	if there, err := local.Exists(); !there {
 		return err
 	}
-	return local.GiveUp(ctx, host.AnotherPrimary)
+	return local.Discard(ctx, host.AnotherPrimary)
 }
 
 // OpenStaging opens the staging copy, and creates an empty one if there is none.
 func (d *Directory) OpenStaging() (*store.Store, error) {
-	fsys, dir := d.Service.FS, store.Beside(d.Folder())
+	fsys, dir := d.Service.FS, store.StagingDir(d.Folder())
 	staging, err := store.Open(fsys, dir)
 	switch {
 	case errors.Is(err, store.ErrNotFound):

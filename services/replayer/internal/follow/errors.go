@@ -41,7 +41,7 @@ var ErrOtherDirectory = errors.New("it has another directory of this name, not t
 type SplitError struct{ Split *api.Split }
 
 // Error implements error.
-func (e *SplitError) Error() string { return host.Summary(e.Split) }
+func (e *SplitError) Error() string { return host.SplitSummary(e.Split) }
 
 // Is matches [applier.ErrDiverged].
 func (e *SplitError) Is(target error) bool { return target == applier.ErrDiverged }
@@ -50,7 +50,7 @@ func (e *SplitError) Is(target error) bool { return target == applier.ErrDiverge
 func MustStartOver(err error) bool {
 	var diverged *store.DivergedError
 	var mismatch *store.MismatchError
-	return errors.Is(err, ErrStartOver) || errors.Is(err, store.ErrAstray) || errors.Is(err, ErrDisconnected) || errors.Is(err, applier.ErrTrimmed) ||
+	return errors.Is(err, ErrStartOver) || errors.Is(err, store.ErrSyncDiverged) || errors.Is(err, ErrDisconnected) || errors.Is(err, applier.ErrTrimmed) ||
 		errors.Is(err, store.ErrNoRestorePoint) || errors.Is(err, applier.ErrDiverged) || errors.As(err, &diverged) || errors.As(err, &mismatch)
 }
 

@@ -80,7 +80,7 @@ func (s *Session) openJournalFeed(ctx context.Context, mark events.Mark) (*feed.
 	}
 	s.Bookmark.partial = feed.Part{}
 	switch reply.Relation {
-	case api.FeedGoesOn:
+	case api.FeedContinues:
 		if !s.Source.journalCreated.IsZero() && !reply.Made.Equal(s.Source.journalCreated) {
 			journal.Close()
 			return nil, ErrJournalChanged
@@ -95,7 +95,7 @@ func (s *Session) openJournalFeed(ctx context.Context, mark events.Mark) (*feed.
 		return nil, &shorterError{mark, reply.End}
 	case api.FeedTrimmed:
 		return nil, fmt.Errorf("it begins after %v: %w", mark.Position, applier.ErrTrimmed)
-	case api.FeedParted:
+	case api.FeedDiverged:
 		return nil, fmt.Errorf("at %v, where this copy ends: %w", mark.Position, applier.ErrDiverged)
 	}
 	return nil, fault.New(fault.Corrupt, "the source says %q of its journal", reply.Relation)
@@ -129,7 +129,7 @@ func (s *Session) readMessages(ctx context.Context, journal *feed.Feed) error {
 	s.Status.setJournalFeed(journal)
 	defer s.Status.setJournalFeed(nil)
 	for {
-		journal.SetRoom(s.Source.rate.bufferBytes())
+		journal.SetBufferLimit(s.Source.rate.bufferBytes())
 		m, err := journal.Next(ctx)
 		if err != nil {
 			return err
@@ -155,9 +155,9 @@ func (s *Session) handleHead(head *events.HeadAdvanced, at time.Time) error {
 	if before := s.head.Swap(head); head.Confirm && (before == nil || !before.Confirm) {
 		s.confirmRequested.notify()
 	}
-	s.Copy.Tail.Expect(head.Safe)
+	s.Copy.Applier.SetSourceHead(head.Safe)
 	if head.Pressed {
-		s.Copy.Tail.Hurry()
+		s.Copy.Applier.RequestCheckpoint()
 	}
 	if slices.Contains(head.Disconnected, s.Source.Client) {
 		return ErrReconnect // registering again returns ErrDisconnected, unless that has changed

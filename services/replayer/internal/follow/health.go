@@ -49,7 +49,7 @@ func HealthOf(r *store.Store, shortage error) Health {
 
 // DamageOf returns an error for the first image that is quarantined or unreadable, or nil.
 func DamageOf(r *store.Store) error {
-	if quarantined := r.AsideImages(); len(quarantined) > 0 {
+	if quarantined := r.QuarantinedImages(); len(quarantined) > 0 {
 		return fmt.Errorf("image %s is quarantined: %s", quarantined[0].Name, quarantined[0].Cause)
 	}
 	if places := r.Reader().Unreadable(); len(places) > 0 {
@@ -81,7 +81,7 @@ func (p Pace) Next(backlog, limit uint64, now time.Time, timeout time.Duration) 
 type DiskProbe struct {
 	mu      sync.Mutex
 	sampled *Copy
-	monitor applier.Pulse
+	monitor applier.StallDetector
 	err     error
 }
 
@@ -90,10 +90,10 @@ func (p *DiskProbe) Sample(own *Copy) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if own != p.sampled {
-		p.sampled, p.monitor, p.err = own, applier.Pulse{}, nil
+		p.sampled, p.monitor, p.err = own, applier.StallDetector{}, nil
 	}
 	if own != nil && !own.Filling.Load() { // a first sync applies nothing until it has all objects
-		p.err = p.monitor.Take(own.Tail.Signs())
+		p.err = p.monitor.Check(own.Applier.Progress())
 	}
 }
 

@@ -43,13 +43,13 @@ func (j *Jobs) Load(ctx context.Context) error {
 	if j.record != nil {
 		return nil
 	}
-	record, err := j.dir.RecallCopyJobs(ctx)
+	record, err := j.dir.LoadCopyJobs(ctx)
 	if err != nil {
 		return err
 	}
 	j.record = record
 	j.updateLatest()
-	j.dir.NoteCopyJobs(record)
+	j.dir.EmitCopyJobEvents(record)
 	if job := record.Running(); job != nil && job.Type == events.JobVerify {
 		// Its findings are lost, and so is the client that waited for them.
 		j.conclude(events.JobFailed, errors.New("the process that verified has ended: verify again"))
@@ -151,7 +151,7 @@ func (j *Jobs) Cancel(ctx context.Context, id string, usable bool) (api.Job, err
 	if job.ID != id {
 		return api.Job{}, fault.New(fault.Busy, "job %s of %s has ended", id, name)
 	}
-	if err := job.Take(events.JobCancel); err != nil {
+	if err := job.CheckVerb(events.JobCancel); err != nil {
 		return api.Job{}, err
 	}
 	switch {
@@ -159,7 +159,7 @@ func (j *Jobs) Cancel(ctx context.Context, id string, usable bool) (api.Job, err
 		j.endVerification()
 	case !usable || j.abortResync == nil:
 		return api.Job{}, fault.New(fault.Busy, "job %s of %s cannot be cancelled, because no copy here could go on without it: `%s` gives the replica up",
-			job.Type, name, here.Says("mirror", "remove", name))
+			job.Type, name, here.Command("mirror", "remove", name))
 	default:
 		j.record.CancelledRequest, j.record.CancelledAt = j.dir.Resync.Number, j.abortResync()
 	}
@@ -193,7 +193,7 @@ func (j *Jobs) RetryStore(ctx context.Context) {
 		j.mu.Lock()
 		j.storeOrRetry(ctx)
 		j.mu.Unlock()
-		if ctx.Err() != nil || j.dir.Tenure.Over() {
+		if ctx.Err() != nil || j.dir.Token.Revoked() {
 			return
 		}
 	}

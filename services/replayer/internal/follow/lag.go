@@ -32,10 +32,10 @@ func (v lagSample) lag(now time.Time) api.Lag {
 	var l api.Lag
 	quiet := max(0, now.Sub(v.seenAt))
 	if quiet > silenceGrace {
-		l.Unheard = quiet.Seconds()
+		l.SilentFor = quiet.Seconds()
 	}
 	if !v.known || v.applied.Position >= v.head.Position {
-		l.Seconds = l.Unheard
+		l.Seconds = l.SilentFor
 		return l
 	}
 	l.Entries = v.head.Entries - min(v.applied.Entries, v.head.Entries)
@@ -49,7 +49,7 @@ func (v lagSample) lag(now time.Time) api.Lag {
 	if !v.caughtUp.IsZero() { // the missing entries were written after that time
 		age = min(age, now.Sub(v.caughtUp))
 	}
-	l.Seconds = max(0, age.Seconds(), l.Unheard)
+	l.Seconds = max(0, age.Seconds(), l.SilentFor)
 	return l
 }
 
@@ -105,7 +105,7 @@ func (a alarms) next(s alarmInput, stall time.Duration) (alarms, []alarmEvent) {
 	case !over && a.rpo:
 		changes = append(changes, alarmEvent{events.RPORestored, detail})
 	}
-	silence := time.Duration(s.lag.Unheard * float64(time.Second))
+	silence := time.Duration(s.lag.SilentFor * float64(time.Second))
 	stalled := silence > stall || s.lag.Entries > 0 && s.noProgress > stall+s.settings.Delay
 	switch {
 	case stalled && !a.stalled && silence > stall:
@@ -122,10 +122,10 @@ func (a alarms) next(s alarmInput, stall time.Duration) (alarms, []alarmEvent) {
 // silent one.
 func (st *Status) RunAlarms(ctx context.Context) {
 	// An earlier process may have raised alarms.
-	raised := alarms{rpo: st.dir.Lasts(ctx, "", events.RPOExceeded), stalled: st.dir.Lasts(ctx, "", events.Stalled)}
+	raised := alarms{rpo: st.dir.Ongoing(ctx, "", events.RPOExceeded), stalled: st.dir.Ongoing(ctx, "", events.Stalled)}
 	var done progressSample
 	moved := time.Now()
-	for poller, interval, idle := st.dir.Stir.Poller(), alarmInterval, false; poller.Next(ctx, interval, idle); {
+	for poller, interval, idle := st.dir.Wakeup.Poller(), alarmInterval, false; poller.Next(ctx, interval, idle); {
 		now := time.Now()
 		s := alarmInput{lag: st.Lag(now), settings: st.dir.Settings()}
 		if is := st.sampleProgress(); is != done || idle || s.lag.Entries == 0 || st.IsHalted() {
@@ -143,7 +143,7 @@ func (st *Status) RunAlarms(ctx context.Context) {
 		}
 		for _, t := range changes {
 			st.dir.Log.Warn("replication alarm", "what", string(t.kind), "detail", t.detail)
-			st.dir.Note(t.kind, t.detail)
+			st.dir.Emit(t.kind, t.detail)
 		}
 		received := st.receivedBytes()
 		st.mu.Lock()

@@ -27,9 +27,9 @@ func TestLagOfOneReading(t *testing.T) {
 		"ahead of what was heard":           {lagSample{true, head, said(0.5), ago(0.5), ago(0.5), events.Mark{Position: events.At(5000, 10)}, ago(90)}, api.Lag{}},
 		"behind since it was level":         {lagSample{true, head, said(0.5), ago(0.5), ago(10), applied, ago(90)}, api.Lag{Entries: 2, Bytes: 200, Seconds: 10}},
 		"never level":                       {lagSample{true, head, said(0.5), ago(0.5), time.Time{}, applied, ago(90)}, api.Lag{Entries: 2, Bytes: 200, Seconds: 70}},
-		"level, and then nothing is heard":  {lagSample{true, head, said(60), ago(60), ago(60), head, ago(90)}, api.Lag{Seconds: 60, Unheard: 60}},
-		"behind, and then nothing is heard": {lagSample{true, head, said(60), ago(60), ago(65), applied, ago(90)}, api.Lag{Entries: 2, Bytes: 200, Seconds: 65, Unheard: 60}},
-		"never heard":                       {lagSample{seenAt: ago(7)}, api.Lag{Seconds: 7, Unheard: 7}},
+		"level, and then nothing is heard":  {lagSample{true, head, said(60), ago(60), ago(60), head, ago(90)}, api.Lag{Seconds: 60, SilentFor: 60}},
+		"behind, and then nothing is heard": {lagSample{true, head, said(60), ago(60), ago(65), applied, ago(90)}, api.Lag{Entries: 2, Bytes: 200, Seconds: 65, SilentFor: 60}},
+		"never heard":                       {lagSample{seenAt: ago(7)}, api.Lag{Seconds: 7, SilentFor: 7}},
 		"not heard just yet":                {lagSample{seenAt: ago(1)}, api.Lag{}},
 		"a first sync":                      {lagSample{true, head, said(0), ago(0), time.Time{}, events.Mark{}, ago(90)}, api.Lag{Entries: 109, Bytes: 900, Seconds: 90}},
 		"a clock that went back":            {lagSample{true, head, said(500), now.Add(time.Second), now.Add(time.Second), applied, ago(90)}, api.Lag{Entries: 2, Bytes: 200}},
@@ -75,8 +75,8 @@ func TestAlarmsAreRaisedOnce(t *testing.T) {
 			{alarmInput{lagging(30), 0, config.Settings{}}, []events.Lifecycle{events.Resumed}},
 		},
 		"hears nothing": {
-			{alarmInput{api.Lag{Seconds: 4, Unheard: 4}, time.Hour, target}, nil},
-			{alarmInput{api.Lag{Seconds: 11, Unheard: 11}, time.Hour, target}, []events.Lifecycle{events.RPOExceeded, events.Stalled}},
+			{alarmInput{api.Lag{Seconds: 4, SilentFor: 4}, time.Hour, target}, nil},
+			{alarmInput{api.Lag{Seconds: 11, SilentFor: 11}, time.Hour, target}, []events.Lifecycle{events.RPOExceeded, events.Stalled}},
 			{alarmInput{api.Lag{}, 0, target}, []events.Lifecycle{events.RPORestored, events.Resumed}},
 		},
 		"held back on purpose": {

@@ -89,8 +89,8 @@ func (st *Status) describeOutage(h *primaryState, s *api.Status) {
 		return
 	}
 	primary, source := cmp.Or(s.Primary, s.LastPrimary), cmp.Or(h.lastSite, h.headSite)
-	if s.Outage = outageOf(st.err, s.Lag.Unheard > 0, primary, source); s.Outage == nil {
-		if s.State == string(Stopped) && s.Lag.Unheard > 0 && !errors.Is(st.err, ErrMirroringOff) {
+	if s.Outage = outageOf(st.err, s.Lag.SilentFor > 0, primary, source); s.Outage == nil {
+		if s.State == string(Stopped) && s.Lag.SilentFor > 0 && !errors.Is(st.err, ErrMirroringOff) {
 			s.State = overview.Stalled // the retry after a refusal gets no reply
 		}
 		return

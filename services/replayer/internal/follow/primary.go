@@ -49,8 +49,8 @@ func (t *PrimaryTracker) setFeed(heads *feed.Feed) {
 	defer t.mu.Unlock()
 	t.state.freeze()
 	t.state.feed, t.state.newestAt = heads, time.Time{}
-	if t.dir.Stir.Notify(); heads != nil {
-		heads.StirWhenQuiet(t.dir.Stir)
+	if t.dir.Wakeup.Notify(); heads != nil {
+		heads.NotifyWhenQuiet(t.dir.Wakeup)
 	}
 }
 
@@ -73,11 +73,11 @@ func (t *PrimaryTracker) HeadSince(since time.Time) *events.HeadAdvanced {
 
 // recordHead processes a head of the source that arrived at the given time.
 func (t *PrimaryTracker) recordHead(own *Copy, head *events.HeadAdvanced, at time.Time) {
-	applied := own.Tail.Marks().Applied.Position
+	applied := own.Applier.Marks().Applied.Position
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.state.record(head, at, applied, t.isEcho(head))
-	t.dir.Stir.Notify()
+	t.dir.Wakeup.Notify()
 }
 
 // isEcho reports whether a head only repeats what this site relayed about the primary. Without this check, sites that
@@ -89,7 +89,7 @@ func (t *PrimaryTracker) isEcho(head *events.HeadAdvanced) bool {
 // Origin returns the primary's state for a follower to relay in its heads. It returns nil if there is no primary
 // because the history ends with a demotion.
 func (t *PrimaryTracker) Origin(own *Copy, now time.Time) *events.Origin {
-	if tag := own.Replica.Tag(); tag != nil && tag.Reason == events.TagDemoted {
+	if tag := own.Store.Tag(); tag != nil && tag.Reason == events.TagDemoted {
 		return nil
 	}
 	state := t.snapshot()
@@ -144,7 +144,7 @@ const headSaveInterval = 5 * time.Second
 // saveHeads saves the source's head until ctx ends, so that its last position is known after a restart.
 func (t *PrimaryTracker) saveHeads(ctx context.Context) error {
 	var saved events.Position
-	for poller, first := t.dir.Stir.Poller(), true; ; first = false {
+	for poller, first := t.dir.Wakeup.Poller(), true; ; first = false {
 		ended := !poller.Next(ctx, headSaveInterval, !first)
 		fact := t.headFact()
 		if fact.Head.Position != saved || ended && fact.Head.Position != 0 { // also save when an idle primary was last seen
@@ -175,7 +175,7 @@ func (t *PrimaryTracker) headFact() events.HeadHeard {
 func (t *PrimaryTracker) publishHead(ctx context.Context, fact events.HeadHeard) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), t.dir.Timeouts.Request)
 	defer cancel()
-	return t.dir.Tenure.Publish(ctx, &fact)
+	return t.dir.Token.Publish(ctx, &fact)
 }
 
 // Load restores the head that an earlier process has saved.
@@ -264,7 +264,7 @@ func (p *primaryState) confirmedFor() time.Duration {
 	if !p.fed() {
 		return 0
 	}
-	return max(0, p.feed.Heard().Sub(p.newestAt))
+	return max(0, p.feed.LastSeen().Sub(p.newestAt))
 }
 
 // fed reports whether a feed keeps the primary's head current. The directory is then notified when the head changes and

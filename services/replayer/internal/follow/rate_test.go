@@ -54,7 +54,7 @@ func TestRateChangeEndsAWait(t *testing.T) {
 		if err != nil {
 			t.Error(err)
 		}
-	case <-time.After(sitetest.Patience):
+	case <-time.After(sitetest.WaitTimeout):
 		t.Error("who waits at the old rate waits on")
 	}
 	r.Set(1)

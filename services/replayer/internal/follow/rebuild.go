@@ -33,7 +33,7 @@ type Donor struct {
 // setTrustedRange determines which versions identify the same content in the donor and in a source with that history.
 func (d *Donor) setTrustedRange(source lineage.History) {
 	// A quarantined image may contain parts of changes that its versions do not show.
-	if d.VersionsReliable() && d.Store.Whole() == nil {
+	if d.VersionsReliable() && d.Store.CheckIntact() == nil {
 		d.unsure, d.common = host.ExactVersions(host.HistoryOf(d.Store), source)
 	}
 }
@@ -51,7 +51,7 @@ func (d *Donor) has(id objectID, page api.SyncObjectsReply, i int) bool {
 	if !d.VersionsReliable() || len(page.Versions) != len(page.Objects) || len(page.Bitmaps) != store.DigestSize*len(page.Objects) {
 		return false
 	}
-	mine, err := d.Store.Reader().ImprintObject(id.layer, id.index)
+	mine, err := d.Store.Reader().FingerprintObject(id.layer, id.index)
 	return err == nil && d.unsure < mine.Version && mine.Version <= d.common && uint64(mine.Version) == page.Versions[i] &&
 		mine.Bitmaps == store.Digest(page.Bitmaps[store.DigestSize*i:][:store.DigestSize])
 }
@@ -69,7 +69,7 @@ func (d *Donor) closestMatch(w missingObject) (store.ObjectCopy, error) {
 	if d == nil || d.Store == nil {
 		return store.ObjectCopy{}, nil
 	}
-	object, err := d.Store.Reader().ShownObject(w.layerRecord, w.index, nil)
+	object, err := d.Store.Reader().VisibleObject(w.layerRecord, w.index, nil)
 	object.Data = slices.Clip(object.Data)
 	return object, err
 }
@@ -94,7 +94,7 @@ func (d *Donor) CheckReplacement(staging *store.Store) error {
 	if d.Store == nil {
 		return nil
 	}
-	if err := staging.MayReplace(d.Store); err != nil {
+	if err := staging.CheckReplaces(d.Store); err != nil {
 		return fmt.Errorf("%w: %w", err, ErrIncomplete)
 	}
 	return d.CheckCoveredBy(host.HistoryOf(staging))

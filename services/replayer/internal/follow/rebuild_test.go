@@ -18,7 +18,7 @@ func TestDonorHasTheVerySameOnly(t *testing.T) {
 	t.Parallel()
 	data := bytes.Repeat([]byte{1}, 8192)
 	old := storeWith(t, data)
-	mine, err := old.Reader().ImprintObject(1, 0)
+	mine, err := old.Reader().FingerprintObject(1, 0)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -30,7 +30,7 @@ func (r *Reporter) SetDisconnected() { r.disconnected.Store(true) }
 // error is then [applier.ErrFenced].
 func (r *Reporter) Committed(ctx context.Context, mark events.Mark) error {
 	position := r.Position(mark)
-	err := r.dir.Tenure.Announce(ctx, position)
+	err := r.dir.Token.Announce(ctx, position)
 	if errors.Is(err, applier.ErrFenced) {
 		return err
 	}
@@ -76,14 +76,14 @@ func (r *Reporter) reportChanges(ctx context.Context, own *Copy, src *Source) er
 		starts events.HistoryStarts
 	}
 	var reported *values
-	for poller := r.dir.Stir.Poller(); ; {
-		changed, stop := own.Past.StartedOr(r.dir.Config.Changed())
+	for poller := r.dir.Wakeup.Poller(); ; {
+		changed, stop := own.History.StartedOr(r.dir.Config.Changed())
 		now := values{reads: r.readRevision(src), lag: r.dir.lagAllowed()}
-		now.starts, _ = own.Past.Starts(ctx, src.SiteID) // after an error it is empty, and the source retains the previous ones
+		now.starts, _ = own.History.Starts(ctx, src.SiteID) // after an error it is empty, and the source retains the previous ones
 		var err error
 		if reported == nil || now != *reported && ctx.Err() == nil {
 			r.starts.Store(&now.starts)
-			reported, err = &now, r.Committed(ctx, own.Tail.Marks().Committed)
+			reported, err = &now, r.Committed(ctx, own.Applier.Marks().Committed)
 		}
 		again := err == nil && poller.NextOr(ctx, AdmissionInterval, true, changed)
 		if stop(); !again {
@@ -94,10 +94,10 @@ func (r *Reporter) reportChanges(ctx context.Context, own *Copy, src *Source) er
 
 // RemainsDisconnected reports whether this copy was disconnected, and has been neither synced nor promoted since.
 func (r *Reporter) RemainsDisconnected(own *Copy) bool {
-	if own.Replica.Applied() == (events.Mark{}) {
+	if own.Store.Applied() == (events.Mark{}) {
 		return false
 	}
-	if tag := own.Replica.Tag(); tag != nil && tag.Site == r.dir.Service.Node.Site.UUID && !r.dir.followsOwnSite() {
+	if tag := own.Store.Tag(); tag != nil && tag.Site == r.dir.Service.Node.Site.UUID && !r.dir.followsOwnSite() {
 		return false
 	}
 	return r.disconnected.Load() || r.dir.Service.Disconnected(r.dir.ID, r.dir.Service.Clients.Self())
@@ -109,5 +109,5 @@ func (r *Reporter) reconnected(ctx context.Context) error {
 	r.disconnected.Store(false)
 	position := r.Position(events.Mark{})
 	position.Registered = true
-	return r.dir.Tenure.Announce(ctx, position)
+	return r.dir.Token.Announce(ctx, position)
 }

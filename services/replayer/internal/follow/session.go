@@ -59,7 +59,7 @@ func (s *Session) Run(ctx context.Context) error {
 	err := s.Supervise(ctx, s.syncAndReplicate)
 	if !errors.Is(err, applier.ErrDiverged) {
 		s.Bookmark.mismatch = events.Mark{}
-	} else if end := s.Copy.Tail.Marks().Logged; !end.Same(s.Bookmark.mismatch) {
+	} else if end := s.Copy.Applier.Marks().Logged; !end.Same(s.Bookmark.mismatch) {
 		s.Bookmark.mismatch = end
 		return fmt.Errorf("%w: %s", ErrReconnect, err.Error())
 	}
@@ -100,20 +100,20 @@ func (s *Session) syncAndReplicate(ctx context.Context) error {
 		if !s.Copy.Filling.Load() {
 			s.Status.Jobs.End(ctx, events.JobCancelled, ErrResyncObsolete, events.JobResync)
 		}
-		if err := store.Drop(s.Dir.Service.FS, s.Dir.Folder()); err != nil {
+		if err := store.DropStaging(s.Dir.Service.FS, s.Dir.Folder()); err != nil {
 			return err
 		}
 	}
 	s.Status.Enter(Replaying, nil)
 	s.Status.Resolved(ctx, s.Source.Site)
-	s.Dir.Log.Info("following", "site", s.Source.Site, "position", s.Copy.Tail.Marks().Logged.Position.String())
+	s.Dir.Log.Info("following", "site", s.Source.Site, "position", s.Copy.Applier.Marks().Logged.Position.String())
 	return s.Replicate(ctx, read)
 }
 
 // OpenReader finds where the source's journal continues this copy's, and returns a function that reads from there. It
 // returns the errors of [applier.Find].
 func (s *Session) OpenReader(ctx context.Context) (func(context.Context) error, error) {
-	mark := s.Copy.Tail.Marks().Logged
+	mark := s.Copy.Applier.Marks().Logged
 	if s.Source.Registration.Feeds {
 		journal, err := s.openJournalFeed(ctx, mark)
 		return func(ctx context.Context) error { return s.readFeed(ctx, journal) }, err
@@ -126,7 +126,7 @@ func (s *Session) OpenReader(ctx context.Context) (func(context.Context) error, 
 // diverge.
 func (s *Session) Replicate(ctx context.Context, read func(context.Context) error) error {
 	s.awaitHead(ctx)
-	s.Copy.Inbox.reset(s.Copy.Tail.Marks().Logged)
+	s.Copy.Inbox.reset(s.Copy.Applier.Marks().Logged)
 	s.reading.Store(true)
 	if head := s.Head(); head != nil {
 		s.Copy.Inbox.begin(head.Safe.Position)
@@ -215,7 +215,7 @@ func (s *Session) receive(ctx context.Context, m bus.Message) error {
 	last := s.Copy.Inbox.Last()
 	switch {
 	case message.Follows(last):
-	case last.Same(s.Copy.Tail.Marks().Logged):
+	case last.Same(s.Copy.Applier.Marks().Logged):
 		return fmt.Errorf("message %d does not continue %v: %w", m.Sequence, last.Position, applier.ErrDiverged)
 	default: // the source may have lost messages that are still in the inbox
 		return ErrReconnect

@@ -44,7 +44,7 @@ func (s *Slot) Await(ctx context.Context, src *Source, r *store.Store) error {
 	if s.granted || !Unsynced(r) {
 		return nil
 	}
-	if err := s.dir.Tenure.Check(ctx); err != nil { // a fenced node must not overwrite its successor's record
+	if err := s.dir.Token.Check(ctx); err != nil { // a fenced node must not overwrite its successor's record
 		return err
 	}
 	if s.released != nil {
@@ -111,7 +111,7 @@ func (s *Slot) record() events.SyncQueued {
 
 // fillDisk is the disk on which a copy is filled. [*bus.Bus] implements it.
 type fillDisk interface {
-	Room(u diskspace.Use) error
+	CheckSpace(u diskspace.Use) error
 	FitsBackground(bytes uint64) error
 }
 
@@ -132,7 +132,7 @@ func (g *SpaceGuard) Check(disk fillDisk, used func() uint64, timeout time.Durat
 		return nil
 	}
 	var full *diskspace.FullError
-	if !errors.As(err, &full) || full.Says != "" || disk.Room(diskspace.Data) == nil { // dropping helps only if bytes are short
+	if !errors.As(err, &full) || full.Problem != "" || disk.CheckSpace(diskspace.Data) == nil { // dropping helps only if bytes are short
 		g.shortSince = time.Time{}
 		return err
 	}

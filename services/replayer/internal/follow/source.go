@@ -201,7 +201,7 @@ func (s *Source) timeout(limit time.Duration) time.Duration {
 // limit, extended for a slow or busy link, or when the source ends.
 func (s *Source) RequestContext(ctx context.Context, limit time.Duration) (context.Context, context.CancelFunc) {
 	ctx, cancel := s.bind(ctx)
-	ctx, done, err := s.Link.Ask(ctx)
+	ctx, done, err := s.Link.AcquireSlot(ctx)
 	if err != nil { // ctx has ended
 		return ctx, cancel
 	}
@@ -310,7 +310,7 @@ func (s *Source) fetch(ctx context.Context, kind string, request any, id objectI
 		window.Give(size)
 		return object, err
 	}
-	defer func() { parts.Close(); window.Give(size * int64(parts.Asked())) }()
+	defer func() { parts.Close(); window.Give(size * int64(parts.Pending())) }()
 	for next := uint32(0); ; next++ {
 		part, err := nextPart(ctx, parts, s.partTimeout())
 		window.Give(size)
@@ -350,15 +350,15 @@ func (s *Source) requestParts(ctx context.Context, parts *rpc.Series, left int, 
 	if s.rate.limited() {
 		ahead = 1
 	}
-	for parts.Asked() < min(left, ahead) {
-		if parts.Asked() == 0 {
+	for parts.Pending() < min(left, ahead) {
+		if parts.Pending() == 0 {
 			if err := parts.KeepAlive(func() error { return window.Take(ctx, size) }); err != nil {
 				return err
 			}
 		} else if !window.TryTake(size) {
 			return nil
 		}
-		if err := parts.Ask(); err != nil {
+		if err := parts.Request(); err != nil {
 			return err
 		}
 	}

@@ -49,7 +49,7 @@ func TestLostAnswerEndsTheListingOfObjects(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer func() { _ = asked.Unsubscribe() }() // fails only with the connection
-	ctx, cancel := context.WithTimeout(t.Context(), sitetest.Patience)
+	ctx, cancel := context.WithTimeout(t.Context(), sitetest.WaitTimeout)
 	defer cancel()
 	run := &objectCopier{source: sourceAt(at)}
 	run.source.Timeouts.Request = 100 * time.Millisecond

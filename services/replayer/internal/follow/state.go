@@ -93,7 +93,7 @@ func (st *Status) AttemptFailed(ctx context.Context, err error, delay time.Durat
 	}
 	if st.setBlocked(state, err) {
 		st.dir.Log.Error("not following", "state", state, "error", err)
-		st.dir.NoteWith(st.eventSubject(event), event, err.Error())
+		st.dir.EmitAbout(st.eventSubject(event), event, err.Error())
 	}
 	st.Enter(state, err)
 	return st.dir.Timeouts.StuckBackoff
@@ -149,11 +149,11 @@ func (st *Status) Resolved(ctx context.Context, site string) {
 	if !loaded && published == "" {
 		from = site
 	}
-	if published == SplitBrain || !loaded && st.dir.Lasts(ctx, from, events.Diverged) {
-		st.dir.NoteWith(from, events.Reunited, "")
+	if published == SplitBrain || !loaded && st.dir.Ongoing(ctx, from, events.Diverged) {
+		st.dir.EmitAbout(from, events.Reunited, "")
 	}
-	if published == Disconnected || !loaded && st.dir.Lasts(ctx, self, events.Disconnected) {
-		st.dir.NoteWith(self, events.Reconnected, "")
+	if published == Disconnected || !loaded && st.dir.Ongoing(ctx, self, events.Disconnected) {
+		st.dir.EmitAbout(self, events.Reconnected, "")
 	}
 }
 

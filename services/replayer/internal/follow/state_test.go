@@ -71,7 +71,7 @@ func TestFillRoom(t *testing.T) {
 // checked makes disks a fillDisk.
 type checked struct{ *diskspace.Disks }
 
-func (c checked) Room(u diskspace.Use) error { return c.Check(u) }
+func (c checked) CheckSpace(u diskspace.Use) error { return c.Check(u) }
 
 // A failure counts once, when it lasts, and its end as a recovery; what is waited for is none.
 func TestTally(t *testing.T) {

@@ -113,7 +113,7 @@ func (st *Status) Closed(final bool) {
 	defer st.mu.Unlock()
 	st.closedUsage = last
 	if st.own != nil {
-		st.closedMarks = st.own.Tail.Marks()
+		st.closedMarks = st.own.Applier.Marks()
 	}
 	st.own = nil
 }
@@ -131,7 +131,7 @@ func (st *Status) Marks() applier.Marks {
 	own, left := st.own, st.closedMarks
 	st.mu.Unlock()
 	if own != nil {
-		return own.Tail.Marks()
+		return own.Applier.Marks()
 	}
 	return left
 }
@@ -147,7 +147,7 @@ func (st *Status) Source() (*Source, error) {
 	case st.state == Disconnected:
 		return nil, fault.New(fault.Busy, "the copy follows no source: %w", st.err)
 	case st.paused:
-		return nil, fault.New(fault.Busy, "%w: `%s` first", ErrPaused, st.dir.Here().Says("mirror", "resume", st.dir.Name.String()))
+		return nil, fault.New(fault.Busy, "%w: `%s` first", ErrPaused, st.dir.Here().Command("mirror", "resume", st.dir.Name.String()))
 	case st.state != Replaying || src == nil:
 		return nil, fault.New(fault.NotReady, "no source is followed at the moment")
 	}
@@ -179,7 +179,7 @@ func (st *Status) halted() bool { return st.paused || st.queued }
 
 // FinishFirstSync ends the job of a copy that was being filled, if the copy is complete.
 func (st *Status) FinishFirstSync(ctx context.Context, own *Copy) {
-	if own.Filling.Load() && own.Replica.Complete() {
+	if own.Filling.Load() && own.Store.Complete() {
 		own.filled.Do(func() { st.Jobs.EndCopying(ctx, events.JobCompleted, nil) })
 		own.Filling.Store(false)
 	}
@@ -188,7 +188,7 @@ func (st *Status) FinishFirstSync(ctx context.Context, own *Copy) {
 // ResyncCancelled reports whether a resync was cancelled at the copy's current position.
 func (st *Status) ResyncCancelled(own *Copy) bool {
 	_, at := st.Jobs.Cancelled()
-	return at != 0 && at == own.Replica.Applied().Position
+	return at != 0 && at == own.Store.Applied().Position
 }
 
 // SetProgress sets the meter of the running object copy, or nil when that has ended.
@@ -238,12 +238,12 @@ func (st *Status) setDuplicated(twice bool) {
 	}
 	self := st.dir.Service.Clients.Self()
 	if !twice {
-		st.dir.NoteWith(self, events.Unique, "")
+		st.dir.EmitAbout(self, events.Unique, "")
 		return
 	}
-	err := host.Duplicated(self)
+	err := host.DuplicateError(self)
 	st.dir.Log.Error("this copy follows under a name that another one has", "error", err)
-	st.dir.NoteWith(self, events.Duplicated, err.Error())
+	st.dir.EmitAbout(self, events.Duplicated, err.Error())
 }
 
 // fullRetryInterval is the pause between attempts to write to a full disk or journal. A checkpoint may trim the journal
@@ -265,7 +265,7 @@ func (st *Status) WhileFull(ctx context.Context, store func() error) error {
 		}
 		st.setFull(err)
 		if own := st.Copy(); own != nil {
-			own.Tail.Press()
+			own.Applier.RequestTrim()
 		}
 		wait.Sleep(ctx, fullRetryInterval)
 	}
@@ -296,7 +296,7 @@ func (st *Status) Shortage() error {
 	if full == nil && own != nil {
 		full = own.Journal.Frozen()
 	}
-	return cmp.Or(full, st.dir.Service.Bus.Room(diskspace.Release))
+	return cmp.Or(full, st.dir.Service.Bus.CheckSpace(diskspace.Release))
 }
 
 // FullDisk describes the local disk that has no space for received data. It is empty if there is none.

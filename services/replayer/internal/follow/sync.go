@@ -29,7 +29,7 @@ func (s *Session) firstSync(ctx context.Context) error {
 	s.Status.SetProgress(nil)
 	s.Status.FinishFirstSync(ctx, s.Copy) // there may be nothing to replay
 	done := copied.progress(time.Now())
-	s.Dir.Note(events.SyncEnded, fmt.Sprintf("%d objects, %d bytes", done.Objects, done.Bytes))
+	s.Dir.Emit(events.SyncEnded, fmt.Sprintf("%d objects, %d bytes", done.Objects, done.Bytes))
 	return nil
 }
 
@@ -40,32 +40,32 @@ func (s *Session) Fill(ctx context.Context, old *Donor) (*Meter, error) {
 	if err != nil {
 		return nil, err
 	}
-	resumed := s.Copy.Replica.Syncing()
+	resumed := s.Copy.Store.Syncing()
 	if !resumed {
 		err = s.beginSync(ctx, start)
-	} else if !CanResumeSync(s.Copy.Replica.Tag(), start.Tags) {
+	} else if !CanResumeSync(s.Copy.Store.Tag(), start.Tags) {
 		err = fmt.Errorf("site %s owns %s in another history than the site where its copying began: %w", s.Source.Site, s.Dir.Name, ErrStartOver)
 	}
 	if err != nil {
 		return nil, err
 	}
-	layers := s.Copy.Replica.Layers()
+	layers := s.Copy.Store.Layers()
 	if resumed && !s.Source.renewHold(ctx, s.Bookmark.hold) {
 		if err := start.Continues(layers); err != nil {
 			return nil, fmt.Errorf("site %s, since the copying was interrupted: %w: %w", s.Source.Site, err, ErrStartOver)
 		}
 	}
 	if old == nil { // this sync also satisfies any resync requested so far
-		if err := s.Copy.Replica.SetResynced(s.Dir.Resync.Number); err != nil {
+		if err := s.Copy.Store.SetResynced(s.Dir.Resync.Number); err != nil {
 			return nil, err
 		}
 	}
 	s.Bookmark.hold = s.Source.Registration.Hold
-	old.setTrustedRange(host.HistoryOf(s.Copy.Replica))
+	old.setTrustedRange(host.HistoryOf(s.Copy.Store))
 	if old == nil {
-		s.Dir.Note(events.SyncStarted, "from site "+s.Source.Site)
+		s.Dir.Emit(events.SyncStarted, "from site "+s.Source.Site)
 	}
-	run := &objectCopier{store: s.Copy.Replica, source: s.Source, donor: old, disks: s.Dir.Service.Bus}
+	run := &objectCopier{store: s.Copy.Store, source: s.Source, donor: old, disks: s.Dir.Service.Bus}
 	if err := run.run(ctx, layers, s.Status.SetProgress); err != nil {
 		return nil, err
 	}
@@ -75,7 +75,7 @@ func (s *Session) Fill(ctx context.Context, old *Donor) (*Meter, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := s.Copy.Replica.EndSync(at.Applied.Position, at.Position.Position); err != nil {
+	if err := s.Copy.Store.EndSync(at.Applied.Position, at.Position.Position); err != nil {
 		return nil, err
 	}
 	// If this request is lost, the hold expires by itself.
@@ -90,10 +90,10 @@ func (s *Session) beginSync(ctx context.Context, start store.SyncStart) error {
 			return err
 		}
 	}
-	if err := s.Copy.Replica.BeginSync(start); err != nil {
+	if err := s.Copy.Store.BeginSync(start); err != nil {
 		return err
 	}
-	s.Copy.Tail.Rebase()
+	s.Copy.Applier.Rebase()
 	s.StartAt(start.Sequence, start.Mark)
 	return nil
 }
@@ -199,7 +199,7 @@ func (c *objectCopier) list(ctx context.Context, layers []store.LayerRecord) ([]
 	var missing []missingObject
 	var have, bytes, done, size uint64
 	for _, layer := range layers {
-		if !c.store.Wants(layer.ID) {
+		if !c.store.NeedsLayer(layer.ID) {
 			continue
 		}
 		err := c.pages(ctx, layer.ID, func(page api.SyncObjectsReply) {
@@ -250,7 +250,7 @@ func (c *objectCopier) pages(ctx context.Context, layer store.LayerID, take func
 }
 
 func (c *objectCopier) copy(ctx context.Context, id missingObject) error {
-	if !c.store.Wants(id.layer) { // its image was quarantined meanwhile
+	if !c.store.NeedsLayer(id.layer) { // its image was quarantined meanwhile
 		return nil
 	}
 	object, err := c.fetch(ctx, id)
@@ -291,7 +291,7 @@ func (c *objectCopier) fetch(ctx context.Context, id missingObject) (store.Objec
 	}
 	object, err := c.source.fetchObject(ctx, id.objectID, have, func(bytes int) { c.meter.add(0, uint64(bytes), time.Now()) })
 	if err == nil {
-		err = object.PutBack(have)
+		err = object.RestoreOmitted(have)
 	}
 	return object, err
 }

@@ -23,7 +23,7 @@ const (
 // publishes rarely, and only significant changes. It also publishes the final state, because the copy may stay here
 // when the directory moves.
 func (st *Status) ReportUsage(ctx context.Context) {
-	poller, interval, idle := st.dir.Stir.Poller(), usageSyncingInterval, false
+	poller, interval, idle := st.dir.Wakeup.Poller(), usageSyncingInterval, false
 	var reported, last *events.DirectoryMeasured
 	var counted, written uint64 // bytes of the history, now and at the last report
 	var since time.Time         // the time of the last report
@@ -79,12 +79,12 @@ func (st *Status) usage() (m *events.DirectoryMeasured, written uint64) {
 		Unheard: silent && known, History: st.dir.Resync.History,
 	}
 	switch {
-	case own != nil && own.Replica.Complete() && !known:
+	case own != nil && own.Store.Complete() && !known:
 	case own != nil:
-		applied := own.Tail.Marks().Applied
-		m.Bytes, m.Complete, m.Applied = own.Replica.ChangedSince(0)*objectBytes, own.Replica.Complete(), applied.Position
-		m.Aside = len(own.Replica.AsideImages())
-		m.History = cmp.Or(own.Replica.Identity().History, m.History)
+		applied := own.Applier.Marks().Applied
+		m.Bytes, m.Complete, m.Applied = own.Store.ChangedSince(0)*objectBytes, own.Store.Complete(), applied.Position
+		m.Aside = len(own.Store.QuarantinedImages())
+		m.History = cmp.Or(own.Store.Identity().History, m.History)
 		return m, applied.Bytes
 	case preparing:
 		if copied != nil {
@@ -108,7 +108,7 @@ func (d *Directory) ReportIncomplete(ctx context.Context) {
 func (d *Directory) publishUsage(ctx context.Context, m *events.DirectoryMeasured) bool {
 	within, cancel := context.WithTimeout(context.WithoutCancel(ctx), d.Timeouts.Request)
 	defer cancel()
-	err := d.Tenure.Publish(within, m)
+	err := d.Token.Publish(within, m)
 	if err != nil && ctx.Err() == nil && !errors.Is(err, applier.ErrFenced) {
 		d.Log.Warn("publishing the copy's usage failed", "error", err)
 	}
@@ -118,7 +118,7 @@ func (d *Directory) publishUsage(ctx context.Context, m *events.DirectoryMeasure
 // primarySilent reports whether the primary is silent, and whether that is known: a follower that has just started may
 // not have received a head yet.
 func (st *Status) primarySilent(now time.Time) (silent, known bool) {
-	silent = st.Lag(now).Unheard > st.dir.Timeouts.Stall.Seconds()
+	silent = st.Lag(now).SilentFor > st.dir.Timeouts.Stall.Seconds()
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	if st.halted() { // while paused, no other node could get a copy; a directory that waits for a slot will get one

@@ -90,7 +90,7 @@ func (f *Follower) Run(ctx context.Context) {
 	var tasks sync.WaitGroup
 	defer tasks.Wait()
 	taskCtx, end := context.WithCancel(context.WithoutCancel(ctx)) // until the copy is closed
-	defer f.Dir.AlsoWhenLeft(end)()
+	defer f.Dir.AlsoWhenAbandoned(end)()
 	tasks.Go(func() { f.watchRateLimit(taskCtx) })
 	tasks.Go(func() { f.Status.RunAlarms(taskCtx) })
 	tasks.Go(func() { f.Status.ReportUsage(taskCtx) })
@@ -124,11 +124,11 @@ func (f *Follower) keepOpen(ctx context.Context) {
 		}
 		err = f.withHint(err)
 		f.Status.Enter(follow.Errored, err)
-		if f.Dir.Tenure.Over() {
+		if f.Dir.Token.Revoked() {
 			f.fenced(ctx, err)
 			break
 		}
-		if errors.Is(err, follow.ErrStartOver) || errors.Is(err, store.ErrAstray) {
+		if errors.Is(err, follow.ErrStartOver) || errors.Is(err, store.ErrSyncDiverged) {
 			f.Dir.Log.Warn("the first sync starts over", "error", err)
 			if err := store.Empty(f.Dir.Service.FS, f.Dir.Folder()); err == nil {
 				f.Status.Enter(follow.Stopped, nil)
@@ -137,7 +137,7 @@ func (f *Follower) keepOpen(ctx context.Context) {
 		}
 		f.Dir.Log.Error("this node's copy failed", "error", err)
 		f.Status.CountFailure(err)
-		f.Dir.NoteFailed(err)
+		f.Dir.EmitFailed(err)
 		if f.resyncBroken(ctx, err) {
 			f.Status.Enter(follow.Stopped, nil)
 			continue
@@ -154,7 +154,7 @@ func (f *Follower) keepOpen(ctx context.Context) {
 // stays in that state until the agent releases or reacquires the directory.
 func (f *Follower) fenced(ctx context.Context, err error) {
 	f.Status.Enter(follow.Errored, err)
-	f.Dir.NoteFenced(err)
+	f.Dir.EmitFenced(err)
 	if f.everOpened() {
 		<-ctx.Done()
 	}
@@ -179,8 +179,8 @@ func (f *Follower) openAndServe(ctx context.Context) (err error) {
 	if err := f.recoverJob(ctx, own); err != nil {
 		return err
 	}
-	return own.Tail.While(ctx, func(ctx context.Context) error {
-		if err := own.Tail.Replay(ctx); err != nil {
+	return own.Applier.RunWhile(ctx, func(ctx context.Context) error {
+		if err := own.Applier.Replay(ctx); err != nil {
 			return err
 		}
 		return f.serve(ctx, own)
@@ -197,23 +197,23 @@ func (f *Follower) serve(ctx context.Context, own *follow.Copy) error {
 	if err := f.beginJob(ctx, own); err != nil {
 		return err
 	}
-	if !own.Replica.Complete() {
+	if !own.Store.Complete() {
 		f.Dir.ReportIncomplete(ctx)
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	f.Status.Jobs.SetAbortResync(func() events.Position {
 		cancel(follow.ErrCancelled)
-		return own.Replica.Applied().Position
+		return own.Store.Applied().Position
 	})
 	defer f.Status.Jobs.SetAbortResync(nil)
 	f.Status.Opened(own)
 	f.markOpened()
 	group, inner := errgroup.WithContext(ctx)
-	own.Tend(inner, group, func(head *events.HeadAdvanced, now time.Time) { head.Origin = f.Status.Primary.Origin(own, now) })
+	own.Maintain(inner, group, func(head *events.HeadAdvanced, now time.Time) { head.Origin = f.Status.Primary.Origin(own, now) })
 	group.Go(func() error { return own.AwaitReplay(inner) })
 	group.Go(func() error { return f.RunTrash(inner, own) })
-	group.Go(func() error { return own.Past.Run(inner, nil) })
+	group.Go(func() error { return own.History.Run(inner, nil) })
 	group.Go(func() error { f.awaitFirstSync(inner, own); return nil })
 	ended := f.unlessPaused(inner, func(ctx context.Context) error {
 		err := f.followAll(ctx, own)
@@ -233,7 +233,7 @@ func (f *Follower) serve(ctx context.Context, own *follow.Copy) error {
 // followAll follows the directory's source, whichever site that is, until ctx ends. It returns an error only if the
 // open copy cannot continue: [follow.ErrStartOver], errRewound, errReplaced or a fence.
 func (f *Follower) followAll(ctx context.Context, own *follow.Copy) error {
-	if f.Dir.ResyncDue(own.Replica) {
+	if f.Dir.ResyncDue(own.Store) {
 		resync := f.resyncHealthy
 		if own.Unsynced() {
 			resync = f.resyncEmpty
@@ -259,13 +259,13 @@ func (f *Follower) followAll(ctx context.Context, own *follow.Copy) error {
 		if ctx.Err() != nil {
 			return nil //nolint:nilerr // the end of ctx is how it ends
 		}
-		if errors.Is(err, follow.ErrStartOver) || f.Dir.Tenure.Over() {
+		if errors.Is(err, follow.ErrStartOver) || f.Dir.Token.Revoked() {
 			return err
 		}
 		if errors.Is(err, follow.ErrSlotGranted) {
 			continue
 		}
-		if f.Dir.ResyncDue(own.Replica) && follow.MustStartOver(err) {
+		if f.Dir.ResyncDue(own.Store) && follow.MustStartOver(err) {
 			return fmt.Errorf("a resync was asked for: %w: %w", err, follow.ErrStartOver)
 		}
 		if errors.Is(err, follow.ErrDisconnected) || errors.Is(err, applier.ErrTrimmed) && f.checkAutoResync(ctx, own) == nil {
@@ -341,7 +341,7 @@ func (f *Follower) finish(ctx context.Context, own *follow.Copy) error {
 			return err
 		}
 	}
-	return own.Tail.Sync(ctx)
+	return own.Applier.Sync(ctx)
 }
 
 // AwaitStuck waits until the follower's disk is found to hang, and returns the copy and the cause. It returns nil if
@@ -362,23 +362,23 @@ func (f *Follower) AwaitStuck() (*follow.Copy, error) {
 
 // open opens the node's copy and its journal. It creates an empty copy if there is none.
 func (f *Follower) open(ctx context.Context) (_ *follow.Copy, err error) {
-	if err := f.Dir.Tenure.Check(ctx); err != nil {
+	if err := f.Dir.Token.Check(ctx); err != nil {
 		return nil, err
 	}
 	if err := f.Status.Jobs.Load(ctx); err != nil {
 		return nil, err
 	}
 	own := &follow.Copy{}
-	own.Copy, err = host.Open(ctx, f.Dir.Directory, host.Opening{
-		Replica: f.OpenStore,
+	own.Copy, err = host.Open(ctx, f.Dir.Directory, host.OpenOptions{
+		Store:   f.OpenStore,
 		Journal: f.OpenJournal,
-		Tail: applier.Config{
-			Gathered: true, Delay: f.Dir.Delay, Clock: f.Status.Primary.Now,
+		Applier: applier.Config{
+			Batched: true, Delay: f.Dir.Delay, Clock: f.Status.Primary.Now,
 			OnCommit: func(ctx context.Context, mark events.Mark) error {
-				if f.Dir.Left() {
+				if f.Dir.Abandoned() {
 					return nil
 				}
-				return errors.Join(f.Reporter.Committed(ctx, mark), f.Dir.DropLocal(ctx, own.Replica))
+				return errors.Join(f.Reporter.Committed(ctx, mark), f.Dir.DropLocal(ctx, own.Store))
 			},
 		},
 		Primary:     f.Status.Primary.SiteID,
@@ -393,7 +393,7 @@ func (f *Follower) open(ctx context.Context) (_ *follow.Copy, err error) {
 
 // OpenStore opens or creates the node's store. A new one has nothing to discard, so any resync request counts as done.
 func (f *Follower) OpenStore(ctx context.Context) (*store.Store, error) {
-	if err := f.Dir.Service.Clients.AwaitNobody(ctx, f.Dir.Service.Bus, f.Dir.ID); err != nil {
+	if err := f.Dir.Service.Clients.StopAwaiting(ctx, f.Dir.Service.Bus, f.Dir.ID); err != nil {
 		return nil, err
 	}
 	f.Status.Primary.Load(ctx) // first, because the hint for a copy that fails to open names the primary
@@ -423,7 +423,7 @@ var errNoCopyYet = errors.New("there is no copy here yet")
 // belong to another copy: if it starts in the middle of the history, or is empty although another node has hosted the
 // directory.
 func (f *Follower) OpenJournal(ctx context.Context, r *store.Store) (*bus.Log, error) {
-	log, err := f.Dir.Tenure.OpenJournal(ctx, r, f.Dir.Stream(f.journalBytesMax))
+	log, err := f.Dir.Token.OpenJournal(ctx, r, f.Dir.Stream(f.journalBytesMax))
 	if err != nil || r.Syncing() || r.Applied() != (events.Mark{}) {
 		return log, err
 	}
@@ -471,7 +471,7 @@ func (f *Follower) AwaitOpen(ctx context.Context) {
 	case <-f.Dir.Ended():
 	case <-ctx.Done():
 	}
-	if own := f.Status.Copy(); own != nil && own.Replica.Complete() && !own.Replayed.Load() {
+	if own := f.Status.Copy(); own != nil && own.Store.Complete() && !own.Replayed.Load() {
 		_ = own.AwaitReplay(ctx) // a failure ends the copy, which reports it
 	}
 }

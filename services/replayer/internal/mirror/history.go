@@ -38,25 +38,25 @@ func (s *Selector) compare(ctx context.Context, own *follow.Copy, src *Remote) e
 	at := src.holding()
 	reqCtx, cancel := src.RequestContext(ctx, s.Dir.Timeouts.Request)
 	defer cancel()
-	ours := host.HistoryOf(own.Replica)
+	ours := host.HistoryOf(own.Store)
 	theirs, err := at.History(reqCtx, ours)
 	switch {
-	case rpc.Nobody(err): // the directory has no host there, which registering reports
+	case rpc.IsNoResponder(err): // the directory has no host there, which registering reports
 		return nil
 	case err != nil:
 		return err
 	}
 	relation := lineage.Compare(ours, theirs)
 	switch lineage.Decide(ours, theirs, relation, src.authority()) {
-	case lineage.GiveUp:
+	case lineage.Rewind:
 		claims := &claimsError{relation.Common}
 		if relation.Kind == lineage.Ahead {
 			return fmt.Errorf("%w: %w", errAhead, claims)
 		}
 		return claims
-	case lineage.Parted:
-		divergence := host.Parting{
-			Self: s.Dir.Service.Node, Others: s.otherSites(src), Name: s.Dir.Name, Replica: own.Replica, Journal: own.Journal,
+	case lineage.SplitBrain:
+		divergence := host.SplitBrain{
+			Self: s.Dir.Service.Node, Others: s.otherSites(src), Name: s.Dir.Name, Store: own.Store, Journal: own.Journal,
 			Ours: ours, Theirs: theirs, TheirsPrimary: src.primary, Relation: relation,
 		}
 		return &follow.SplitError{Split: divergence.Describe(reqCtx, at)}
@@ -113,20 +113,20 @@ func (s *Selector) journalCovers(ctx context.Context, own *follow.Copy, src *Rem
 	if err != nil {
 		return false
 	}
-	last, err := applier.Ending(reqCtx, journal, own.Tail.Marks().Logged)
+	last, err := applier.MessageEndingAt(reqCtx, journal, own.Applier.Marks().Logged)
 	return err == nil && last != nil
 }
 
 // rewind drops this site's claims after the common mark to. No entry follows them, so nothing is lost. It refuses a
 // mark inside a change that spans messages, because the claim has voided that change.
 func (s *Selector) rewind(ctx context.Context, own *follow.Copy, to events.Mark) error {
-	if err := own.Tail.Drain(ctx); err != nil {
+	if err := own.Applier.Drain(ctx); err != nil {
 		return err
 	}
-	if marks := own.Tail.Marks(); !marks.Applied.Same(marks.Logged) {
+	if marks := own.Applier.Marks(); !marks.Applied.Same(marks.Logged) {
 		return fmt.Errorf("a change is incomplete at %v: %w", marks.Logged.Position, applier.ErrDiverged)
 	}
-	last, err := applier.Ending(ctx, own.Journal, to)
+	last, err := applier.MessageEndingAt(ctx, own.Journal, to)
 	if err != nil {
 		return fmt.Errorf("look at %v before rewinding: %w", to.Position, err)
 	}
@@ -136,10 +136,10 @@ func (s *Selector) rewind(ctx context.Context, own *follow.Copy, to events.Mark)
 	if last != nil {
 		to = last.Ends() // the same mark, with its time
 	}
-	if _, err := own.Tail.Commit(ctx); err != nil {
+	if _, err := own.Applier.Commit(ctx); err != nil {
 		return err
 	}
-	if err := own.Replica.Rewind(to); err != nil {
+	if err := own.Store.Rewind(to); err != nil {
 		return err
 	}
 	s.Dir.Log.Info("claims without entries are given up, to follow the primary", "position", to.Position.String())
@@ -176,7 +176,7 @@ func (s *Selector) bindingOf(own *follow.Copy) Binding {
 	if !own.Unsynced() {
 		return Binding{}
 	}
-	return s.fillBinding(own.Replica)
+	return s.fillBinding(own.Store)
 }
 
 // siteHistory is the history ID of the directory with the followed name at another site.
@@ -188,14 +188,14 @@ func (s *Selector) sameDirectory(ctx context.Context, src *Remote) bool {
 	if own == nil {
 		return true
 	}
-	theirs, ours := src.fetchHistoryID(ctx, s.Dir.Log), own.Replica.Identity().History
+	theirs, ours := src.fetchHistoryID(ctx, s.Dir.Log), own.Store.Identity().History
 	return theirs == "" || ours == "" || theirs == ours
 }
 
 // otherDirectoryError reports that site has a different directory of this name, with the command to follow that one.
 func (s *Selector) otherDirectoryError(site string) error {
 	return fmt.Errorf("%w; `%s` follows the one at site %s instead, and keeps what is here",
-		follow.ErrOtherDirectory, s.Dir.Here().Says("mirror", "resync", "--from", site, s.Dir.Name.String()), site)
+		follow.ErrOtherDirectory, s.Dir.Here().Command("mirror", "resync", "--from", site, s.Dir.Name.String()), site)
 }
 
 // unambiguous returns chosen, or an error if the sites have different directories of this name and b does not select
@@ -208,5 +208,5 @@ func (s *Selector) unambiguous(chosen *Remote, b Binding, histories []siteHistor
 	}
 	chosen.Close()
 	return nil, fault.New(fault.Busy, "sites %s and %s have different directories of this name; `%s` follows the one at site %s",
-		histories[0].site, histories[i].site, s.Dir.Here().Says("mirror", "resync", "--from", histories[0].site, s.Dir.Name.String()), histories[0].site)
+		histories[0].site, histories[i].site, s.Dir.Here().Command("mirror", "resync", "--from", histories[0].site, s.Dir.Name.String()), histories[0].site)
 }

@@ -24,16 +24,16 @@ func (f *Follower) NewResync(old *follow.Donor) *Resync {
 // receives nothing more.
 func (f *Follower) resyncHealthy(ctx context.Context, own *follow.Copy) error {
 	f.Status.Enter(follow.Resyncing, nil)
-	if err := own.Tail.Drain(ctx); err != nil {
+	if err := own.Applier.Drain(ctx); err != nil {
 		return ignoreCancel(ctx, err)
 	}
 	// This fixes the content that is discarded, or retained as conflict images. It includes the messages that a delay had
 	// held back.
-	if _, err := own.Tail.Commit(ctx); err != nil {
+	if _, err := own.Applier.Commit(ctx); err != nil {
 		return ignoreCancel(ctx, err)
 	}
-	defer own.Replica.Compactor().PinLayers()()
-	old := &follow.Donor{Store: own.Replica, Intact: own.Replica.Complete(), Automatic: !f.Dir.ResyncDue(own.Replica)}
+	defer own.Store.Compactor().PinLayers()()
+	old := &follow.Donor{Store: own.Store, Intact: own.Store.Complete(), Automatic: !f.Dir.ResyncDue(own.Store)}
 	return f.NewResync(old).run(ctx)
 }
 
@@ -42,8 +42,8 @@ func (f *Follower) resyncHealthy(ctx context.Context, own *follow.Copy) error {
 // longer waits for it, it starts over.
 func (f *Follower) resyncEmpty(_ context.Context, own *follow.Copy) error {
 	switch {
-	case !own.Replica.Syncing():
-		return own.Replica.SetResynced(f.Dir.Resync.Number)
+	case !own.Store.Syncing():
+		return own.Store.SetResynced(f.Dir.Resync.Number)
 	case f.Reporter.RemainsDisconnected(own):
 		return fmt.Errorf("a resync was asked for: %w", follow.ErrStartOver)
 	}
@@ -88,7 +88,7 @@ func (f *Follower) resyncBroken(ctx context.Context, cause error) bool {
 // resyncUnreadable resyncs a copy that cannot even be opened. Its last resync number is unknown, so only a request
 // counts that is made after the damage was noticed.
 func (f *Follower) resyncUnreadable(ctx context.Context, cause error) bool {
-	seen, err := store.NoteDamage(f.Dir.Service.FS, f.Dir.Folder(), f.Dir.Resync.Number)
+	seen, err := store.RecordDamage(f.Dir.Service.FS, f.Dir.Folder(), f.Dir.Resync.Number)
 	if err != nil {
 		f.Dir.Log.Error("a resync cannot be asked for", "error", err)
 		return false
@@ -114,7 +114,7 @@ var errCannotKeep = errors.New("the copy here failed and cannot be kept as confl
 
 // withHint adds the remedy to a copy's error, if one is known.
 func (f *Follower) withHint(err error) error {
-	err = diskspace.Named(err, f.Dir.Folder())
+	err = diskspace.WrapFull(err, f.Dir.Folder())
 	if !follow.IsBroken(err) {
 		return err
 	}
@@ -128,14 +128,14 @@ func (f *Follower) withHint(err error) error {
 func (f *Follower) disconnect(ctx context.Context, own *follow.Copy, why error) error {
 	f.Reporter.SetDisconnected()
 	// Store the state before showing it, so that a restart does not undo what an operator has seen.
-	if err := f.Reporter.Committed(ctx, own.Tail.Marks().Committed); err != nil {
+	if err := f.Reporter.Committed(ctx, own.Applier.Marks().Committed); err != nil {
 		f.Dir.Log.Warn("commit position not published", "error", err)
 	}
 	f.Status.CountFailure(why)
 	err := fmt.Errorf("%w; `%s` brings it back", why, hints.Resync(f.Dir.Name, f.Dir.Here(), f.Status.Primary.LastSite()))
 	f.Status.Enter(follow.Disconnected, err)
 	f.Dir.Log.Error("not following any more", "error", err)
-	f.Dir.NoteWith(f.Dir.Service.Clients.Self(), events.Disconnected, err.Error())
+	f.Dir.EmitAbout(f.Dir.Service.Clients.Self(), events.Disconnected, err.Error())
 	ended := f.autoResync(ctx, own)
 	if errors.Is(ended, follow.ErrIncomplete) {
 		f.stayDisconnected(ctx, err, ended)
@@ -162,7 +162,7 @@ func (f *Follower) checkAutoResync(ctx context.Context, own *follow.Copy) error 
 	if !src.primary { // only the primary's answer is final
 		return follow.ErrNotCovered
 	}
-	return src.checkCovers(ctx, &follow.Donor{Store: own.Replica, Automatic: true})
+	return src.checkCovers(ctx, &follow.Donor{Store: own.Store, Automatic: true})
 }
 
 // errResyncCancelled is why a copy does not resync automatically after a cancel.

@@ -26,10 +26,10 @@ func (s *Selector) join(ctx context.Context, own *follow.Copy, src *Remote) erro
 	case sourceLags && !s.journalCovers(ctx, own, src):
 		err = awaitSource(ctx, err)
 	case err == nil, sourceLags:
-		if err = s.Slot.Await(ctx, src.Source, own.Replica); err != nil {
+		if err = s.Slot.Await(ctx, src.Source, own.Store); err != nil {
 			return err
 		}
-		err = src.Register(ctx, own.Tail.Marks().Committed, own.Unsynced())
+		err = src.Register(ctx, own.Applier.Marks().Committed, own.Unsynced())
 		if errors.Is(err, follow.ErrDisconnected) && !own.Unsynced() {
 			err = s.retryRegister(ctx, own, src)
 		}
@@ -57,13 +57,13 @@ func (s *Selector) resume(ctx context.Context, own *follow.Copy, src *Remote) *r
 	if own == nil || own.Unsynced() || last == nil || last.SiteID != src.SiteID {
 		return nil
 	}
-	tip := host.TipOf(own.Replica)
+	tip := host.TipOf(own.Store)
 	if tip == nil {
 		return nil
 	}
 	s.departures.cancel(s.Dir.ID, src.SiteID)
 	begin, err := follow.Call[host.SyncBeginReply](ctx, src.OnSameLink(last.Directory), api.SyncBegin, api.SyncBeginRequest{
-		Client: src.Client, Site: src.ClientSite, Mark: own.Tail.Marks().Committed, Tip: tip,
+		Client: src.Client, Site: src.ClientSite, Mark: own.Applier.Marks().Committed, Tip: tip,
 	})
 	if err != nil || !begin.Linked || begin.Disconnected {
 		return nil
@@ -75,12 +75,12 @@ func (s *Selector) resume(ctx context.Context, own *follow.Copy, src *Remote) *r
 // because the copy may then need fewer. A follower's journal starts at its own first sync and can lack messages that
 // the primary has, so only the primary's refusal is final.
 func (s *Selector) retryRegister(ctx context.Context, own *follow.Copy, src *Remote) error {
-	before := own.Tail.Marks().Committed
-	if _, err := own.Tail.Commit(ctx); err != nil {
+	before := own.Applier.Marks().Committed
+	if _, err := own.Applier.Commit(ctx); err != nil {
 		return err
 	}
 	err := follow.ErrDisconnected
-	if after := own.Tail.Marks().Committed; after != before {
+	if after := own.Applier.Marks().Committed; after != before {
 		err = src.Register(ctx, after, false)
 	}
 	if errors.Is(err, follow.ErrDisconnected) && !src.primary {

@@ -34,11 +34,11 @@ type candidate struct {
 func (c candidate) authority() lineage.Authority {
 	switch {
 	case c.primary:
-		return lineage.Owns
+		return lineage.IsPrimary
 	case c.inContact:
-		return lineage.Hears
+		return lineage.FollowsPrimary
 	}
-	return lineage.Alone
+	return lineage.Isolated
 }
 
 // beats reports whether c is a better source than other: first a primary, then a site in contact with the primary, then
@@ -70,7 +70,7 @@ func (r *Remote) queryState(ctx context.Context, name events.DirectoryName) erro
 	status, err := follow.Call[api.Status](ctx, r.Source, api.DirectoryStatus, api.Nothing{})
 	if err == nil {
 		r.candidate.applied = status.Applied
-		r.candidate.inContact, r.candidate.primarySite = status.Primary != "" && status.Lag.Unheard == 0, status.Primary
+		r.candidate.inContact, r.candidate.primarySite = status.Primary != "" && status.Lag.SilentFor == 0, status.Primary
 	}
 	return nil
 }
@@ -83,8 +83,8 @@ func (r *Remote) currentState(ctx context.Context, name events.DirectoryName) (c
 }
 
 // holding returns a client for requests about the source's history.
-func (r *Remote) holding() host.Holding {
-	return host.Holding{Conn: r.Link.Talk.Conn(), Directory: r.Directory, Peer: r.Peer, Self: r.ClientSite}
+func (r *Remote) holding() host.RemoteCopy {
+	return host.RemoteCopy{Conn: r.Link.Talk.Conn(), Directory: r.Directory, Peer: r.Peer, Self: r.ClientSite}
 }
 
 // fetchHistory requests as much of the source's history as a comparison with ours needs.

@@ -31,7 +31,7 @@ type Resync struct {
 // It retries until ctx ends.
 func (r *Resync) run(ctx context.Context) error {
 	r.Status.Enter(follow.Resyncing, nil)
-	r.Dir.Note(events.ResyncStarted, r.trigger())
+	r.Dir.Emit(events.ResyncStarted, r.trigger())
 	delay := config.RetryBackoffMin
 	for ctx.Err() == nil {
 		r.Status.Jobs.BeginCopying(ctx, events.JobResync, r.old.LacksRestorePoint)
@@ -45,7 +45,7 @@ func (r *Resync) run(ctx context.Context) error {
 			return err
 		case ctx.Err() != nil:
 			return nil //nolint:nilerr // the end of ctx is how it ends
-		case r.Dir.Tenure.Over():
+		case r.Dir.Token.Revoked():
 			return err
 		case errors.Is(err, follow.ErrSlotGranted):
 			continue
@@ -57,7 +57,7 @@ func (r *Resync) run(ctx context.Context) error {
 			return r.keepOld(err)
 		case follow.MustStartOver(err):
 			r.Dir.Log.Warn("the resync starts over", "error", err)
-			if dropErr := store.Drop(r.Dir.Service.FS, r.Dir.Folder()); dropErr != nil {
+			if dropErr := store.DropStaging(r.Dir.Service.FS, r.Dir.Folder()); dropErr != nil {
 				err = errors.Join(err, dropErr)
 			}
 		default:
@@ -82,7 +82,7 @@ func (r *Resync) attempt(ctx context.Context) error {
 			return r.newSession(staging, src), nil
 		},
 		CatchUp: func(ctx context.Context, s *follow.Session) error {
-			return s.Copy.Tail.While(ctx, func(ctx context.Context) error {
+			return s.Copy.Applier.RunWhile(ctx, func(ctx context.Context) error {
 				return s.Supervise(ctx, func(ctx context.Context) error { return r.catchUp(ctx, s, src) })
 			})
 		},
@@ -93,7 +93,7 @@ func (r *Resync) attempt(ctx context.Context) error {
 // newSession returns the session that replicates from src into the staging copy, which borrows the source's journal.
 func (r *Resync) newSession(staging *store.Store, src *Remote) *follow.Session {
 	next := &follow.Copy{Copy: host.Borrow(r.Dir.Directory, staging, src.Journal, func(ctx context.Context, mark events.Mark) error {
-		if err := r.Dir.Tenure.Check(ctx); err != nil {
+		if err := r.Dir.Token.Check(ctx); err != nil {
 			return err
 		}
 		if err := r.Reporter.Report(ctx, src.Source, r.Reporter.Position(mark)); err != nil { // the next report makes up for it
@@ -118,7 +118,7 @@ func (r *Resync) catchUp(ctx context.Context, session *follow.Session, src *Remo
 		if _, err := session.Fill(ctx, r.old); err != nil {
 			return fmt.Errorf("resync from site %s: %w", src.Site, err)
 		}
-	} else if err := r.CheckResumable(ctx, next.Replica, src); err != nil {
+	} else if err := r.CheckResumable(ctx, next.Store, src); err != nil {
 		return err
 	}
 	read, err := session.OpenReader(ctx)
@@ -146,17 +146,17 @@ func (r *Resync) awaitCaughtUp(ctx context.Context, next *follow.Copy, since tim
 	defer tick.Stop()
 	reach := events.Position(0)
 	for {
-		changed := next.Tail.Changed()
-		if err := r.Slot.CheckSpace(next.Replica); errors.Is(err, follow.ErrStartOver) { // the replay itself waits for space
+		changed := next.Applier.Changed()
+		if err := r.Slot.CheckSpace(next.Store); errors.Is(err, follow.ErrStartOver) { // the replay itself waits for space
 			return err
 		}
 		if head := r.Status.Primary.HeadSince(since); head != nil {
 			if reach == 0 {
 				reach = head.Safe.Position
 			}
-			applied := next.Tail.Marks().Applied
+			applied := next.Applier.Marks().Applied
 			near := applied.Bytes+swapBacklogBytesMax >= head.Logged.Bytes || time.Since(since) > r.Dir.Timeouts.Level
-			if next.Replica.Complete() && applied.Position >= reach && near {
+			if next.Store.Complete() && applied.Position >= reach && near {
 				return follow.ErrCaughtUp
 			}
 		}
@@ -171,16 +171,16 @@ func (r *Resync) awaitCaughtUp(ctx context.Context, next *follow.Copy, since tim
 
 // swap marks the staging copy as the replacement, which a crash cannot undo. The next opening exchanges the folders.
 func (r *Resync) swap(ctx context.Context, s *follow.Session) error {
-	if err := r.Dir.Tenure.Check(ctx); err != nil { // another node may host the directory by now
+	if err := r.Dir.Token.Check(ctx); err != nil { // another node may host the directory by now
 		return err
 	}
-	staging := s.Copy.Replica
+	staging := s.Copy.Store
 	if err := r.old.CheckReplacement(staging); err != nil {
 		return err
 	}
-	var before []store.AsideImage
+	var before []store.QuarantinedImage
 	if r.old.Store != nil {
-		before = r.old.Store.AsideImages()
+		before = r.old.Store.QuarantinedImages()
 	}
 	keep, err := r.keepConflicts(staging)
 	if err != nil {
@@ -189,7 +189,7 @@ func (r *Resync) swap(ctx context.Context, s *follow.Session) error {
 	if err := r.Status.Jobs.SetDecided(ctx, true); err != nil {
 		return err
 	}
-	if err := staging.TakePlace(r.Dir.Resync.Number, keep); err != nil {
+	if err := staging.BecomeReplacement(r.Dir.Resync.Number, keep); err != nil {
 		return err
 	}
 	r.Status.Jobs.EndCopying(ctx, events.JobCompleted, nil)
@@ -198,8 +198,8 @@ func (r *Resync) swap(ctx context.Context, s *follow.Session) error {
 	if keep != "" {
 		detail += "; what is given up is kept in images named NAME.conflict-" + keep
 	}
-	r.Dir.Note(events.ResyncEnded, detail)
-	r.Dir.Damage().Restored(before, staging.AsideImages())
+	r.Dir.Emit(events.ResyncEnded, detail)
+	r.Dir.Damage().Restored(before, staging.QuarantinedImages())
 	return errReplaced
 }
 
@@ -215,7 +215,7 @@ func (r *Resync) keepConflicts(staging *store.Store) (name string, err error) {
 	}
 	ours := host.HistoryOf(r.old.Store)
 	relation := lineage.Compare(ours, host.HistoryOf(staging))
-	if relation.Kind == lineage.Same || relation.Kind == lineage.Behind {
+	if relation.Kind == lineage.Same || relation.Kind == lineage.Lagging {
 		return "", nil
 	}
 	images := r.old.Store.ImagesChangedSince(relation.Common.Position)
@@ -224,11 +224,11 @@ func (r *Resync) keepConflicts(staging *store.Store) (name string, err error) {
 	}
 	name = ours.End.Position.String()
 	// Positions are unique, so a copy already retained under this name has the same content.
-	there, err := r.Dir.Service.FS.Exists(store.Refused(r.Dir.Folder(), name))
+	there, err := r.Dir.Service.FS.Exists(store.RefusedDir(r.Dir.Folder(), name))
 	if err != nil || there {
 		return "", err
 	}
-	return name, host.NoteRefused(r.Dir.Service.FS, r.Dir.Folder(), ours.End.Position, images)
+	return name, host.MarkRefused(r.Dir.Service.FS, r.Dir.Folder(), ours.End.Position, images)
 }
 
 // keepOutdated is keepConflicts for a copy that no operator discarded. It is replaced because another node continued
@@ -238,7 +238,7 @@ func (r *Resync) keepOutdated(staging *store.Store) (name string, err error) {
 	if relation.Ours.ClaimsOnly() {
 		return "", nil
 	}
-	return r.Dir.NoteDiverged(r.old.Store, relation.Common.Position, 0)
+	return r.Dir.MarkDiverged(r.old.Store, relation.Common.Position, 0)
 }
 
 // trigger describes what started the resync, for lifecycle events.
@@ -299,8 +299,8 @@ func (r *Resync) speaksForPrimary(ctx context.Context, src *Remote) bool {
 	}
 	beyond := !slices.ContainsFunc(r.Dir.Peers(), func(p events.PeerAdded) bool { return p.Site == src.primarySite })
 	kind := lineage.Compare(ours, theirs).Kind
-	rebound := kind == lineage.OtherLife && theirs.ID == r.Dir.Resync.History
-	return kind == lineage.Behind || (kind == lineage.Diverged || rebound) && beyond
+	rebound := kind == lineage.OtherDirectory && theirs.ID == r.Dir.Resync.History
+	return kind == lineage.Lagging || (kind == lineage.Diverged || rebound) && beyond
 }
 
 // CheckResumable checks that src has all messages that an interrupted staging copy may contain in part. No journal here
@@ -319,7 +319,7 @@ func (r *Resync) CheckResumable(ctx context.Context, staging *store.Store, src *
 // keepOld ends a resync that would lose data: it drops the staging copy, records the request as done, and continues
 // with the old copy. A new request finds out whether the cause was fixed.
 func (r *Resync) keepOld(why error) error {
-	if err := store.Drop(r.Dir.Service.FS, r.Dir.Folder()); err != nil {
+	if err := store.DropStaging(r.Dir.Service.FS, r.Dir.Folder()); err != nil {
 		return errors.Join(why, err)
 	}
 	if r.old.Automatic { // the copy stays disconnected

@@ -89,7 +89,7 @@ func (s *Selector) NewSession(own *follow.Copy, src *Remote) *follow.Session {
 
 // watchPeer ends a session when its source is no longer a peer or mirroring is disabled.
 func (s *Selector) watchPeer(ctx context.Context, src *Remote) error {
-	for poller := s.Dir.Stir.Poller(); ; {
+	for poller := s.Dir.Wakeup.Poller(); ; {
 		if !s.Dir.Service.Clients.Peers.Has(s.Dir.Name.Pool, src.SiteID) {
 			return fault.New(fault.NotReady, "site %s is no peer of pool %s any more", src.Site, s.Dir.Name.Pool)
 		}
@@ -125,7 +125,7 @@ func (s *Selector) checkMirrored(binding Binding) error {
 	if len(s.Dir.Peers()) == 0 {
 		return fault.New(fault.NotReady, "%w; %s", follow.ErrMirroringOff, s.noPeerHint(binding))
 	}
-	return fault.New(fault.NotReady, "%w; `%s` turns it on", follow.ErrMirroringOff, s.Dir.Here().Says("mirror", "enable", s.Dir.Name.Pool))
+	return fault.New(fault.NotReady, "%w; `%s` turns it on", follow.ErrMirroringOff, s.Dir.Here().Command("mirror", "enable", s.Dir.Name.Pool))
 }
 
 // noPeerHint returns the hint for a replica without peers: it was demoted, or a rescue left it without a copy.
@@ -134,9 +134,9 @@ func (s *Selector) noPeerHint(b Binding) string {
 		return fmt.Sprintf("import a new token of the pool %s, or remove this copy", binding)
 	}
 	if b.empty {
-		return fmt.Sprintf("there is no complete copy here: add a peer that has one, or give the directory up with `%s`", s.Dir.Here().Says("mirror", "remove", s.Dir.Name.String()))
+		return fmt.Sprintf("there is no complete copy here: add a peer that has one, or give the directory up with `%s`", s.Dir.Here().Command("mirror", "remove", s.Dir.Name.String()))
 	}
-	return fmt.Sprintf("`%s` makes this site its primary", s.Dir.Here().Says("mirror", "promote", s.Dir.Name.String()))
+	return fmt.Sprintf("`%s` makes this site its primary", s.Dir.Here().Command("mirror", "promote", s.Dir.Name.String()))
 }
 
 // queryAll queries all peers concurrently, so that an unreachable one delays nothing. It returns the first primary that
@@ -242,7 +242,7 @@ func (s *Selector) dial(ctx context.Context, peer events.PeerAdded) (*Remote, er
 	if err != nil {
 		return nil, err
 	}
-	src.Client, src.ClientSite = s.Dir.Service.Clients.As(peer)
+	src.Client, src.ClientSite = s.Dir.Service.Clients.IdentityAt(peer)
 	return &Remote{Source: src, Peer: peer}, nil
 }
 

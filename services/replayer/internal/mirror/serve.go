@@ -31,26 +31,26 @@ func (f *Follower) handlers(own *follow.Copy) []rpc.Handler {
 		func(ctx context.Context, r api.VerifyRequest, progress func(rpc.Progress)) (api.Verified, error) {
 			return f.Verifier.Verify(ctx, own, r, progress)
 		})
-	return slices.Concat(images.Handlers(), images.Refusals(), own.Past.Handlers(images), source.Handlers(), own.Reports().Handlers(), []rpc.Handler{verifyHandler})
+	return slices.Concat(images.Handlers(), images.Refusals(), own.History.Handlers(images), source.Handlers(), own.Reports().Handlers(), []rpc.Handler{verifyHandler})
 }
 
-// Directory implements [host.Held].
+// Directory implements [host.Hosted].
 func (f *Follower) Directory() *host.Directory { return f.Dir.Directory }
 
-// Served implements [host.Held]. A copy whose first sync has not ended is not served, because it is not consistent.
+// Served implements [host.Hosted]. A copy whose first sync has not ended is not served, because it is not consistent.
 func (f *Follower) Served() (*store.Store, error) {
 	own, err := f.ServedCopy()
 	if err != nil {
 		return nil, err
 	}
-	return own.Replica, nil
+	return own.Store, nil
 }
 
 // ServedCopy returns the copy if clients may read it, and otherwise the reason.
 func (f *Follower) ServedCopy() (*follow.Copy, error) {
 	own := f.Status.Copy()
 	switch {
-	case own != nil && !own.Replica.Complete():
+	case own != nil && !own.Store.Complete():
 		err := fault.New(fault.NotReady, "the replica of %s here is not complete yet: its first sync has not ended", f.Dir.Name)
 		return nil, errors.Join(err, nbd.ErrWithheld)
 	case own == nil || !own.Consistent():
@@ -59,7 +59,7 @@ func (f *Follower) ServedCopy() (*follow.Copy, error) {
 	return own, nil
 }
 
-// Kept implements [host.Held].
+// Kept implements [host.Hosted].
 func (f *Follower) Kept() *host.Conflicts {
 	if own := f.Status.Copy(); own != nil {
 		return own.Conflicts
@@ -67,14 +67,14 @@ func (f *Follower) Kept() *host.Conflicts {
 	return nil
 }
 
-// Export implements [host.Held].
+// Export implements [host.Hosted].
 func (f *Follower) Export(ctx context.Context, name events.ImageName) (nbd.Device, error) {
 	f.AwaitOpen(ctx)
 	own, err := f.ServedCopy()
 	if err != nil {
 		return nil, err
 	}
-	return host.OpenReadOnly(own.Replica, name, own.Ended(), func() {})
+	return host.OpenReadOnly(own.Store, name, own.Ended(), func() {})
 }
 
 // RunTrash retains the images that the primary removes for the configured time, and serves requests about them, until
@@ -104,7 +104,7 @@ func (f *Follower) RunTrash(ctx context.Context, own *follow.Copy) error {
 // jobHandlers returns the handlers for the directory's jobs, which work whether or not the copy is open.
 func (f *Follower) jobHandlers() []rpc.Handler {
 	closed := host.Catalog{ID: f.Dir.ID, Name: f.Dir.Name}
-	return host.Jobs{Catalog: closed, Others: f.copyJobs, Say: f.controlJob, Current: func() host.Catalog {
+	return host.Jobs{Catalog: closed, Others: f.copyJobs, Control: f.controlJob, Current: func() host.Catalog {
 		if own := f.Status.Copy(); own != nil {
 			return own.Catalog()
 		}
@@ -147,7 +147,7 @@ func (f *Follower) recoverJob(ctx context.Context, own *follow.Copy) error {
 	job := jobs.Running()
 	if job.Decided {
 		// Opening has completed the swap if the staging copy was marked as the replacement.
-		prepared, err := f.Dir.Service.FS.Exists(store.Beside(f.Dir.Folder()))
+		prepared, err := f.Dir.Service.FS.Exists(store.StagingDir(f.Dir.Folder()))
 		if err != nil {
 			return err
 		}
@@ -163,19 +163,19 @@ func (f *Follower) recoverJob(ctx context.Context, own *follow.Copy) error {
 		return fmt.Errorf("its resync has not ended: %w", store.ErrNoRestorePoint)
 	}
 	request, _ := jobs.Cancelled()
-	return own.Replica.SetResynced(min(request, f.Dir.Resync.Number))
+	return own.Store.SetResynced(min(request, f.Dir.Resync.Number))
 }
 
 // beginJob records the job that an open copy needs, even while it is paused or has no source. It drops a staging copy
 // that is no longer needed.
 func (f *Follower) beginJob(ctx context.Context, own *follow.Copy) error {
-	jobs, due := f.Status.Jobs, f.Dir.ResyncDue(own.Replica)
-	if own.Replica.Complete() {
+	jobs, due := f.Status.Jobs, f.Dir.ResyncDue(own.Store)
+	if own.Store.Complete() {
 		jobs.End(ctx, events.JobCompleted, nil, events.JobFirstSync)
 	}
 	unwanted := !due && (!f.Dir.Settings().AutoResync || f.Status.ResyncCancelled(own))
 	switch {
-	case !own.Replica.Complete():
+	case !own.Store.Complete():
 		own.Filling.Store(true)
 		jobs.BeginCopying(ctx, events.JobFirstSync, false)
 	case due:
@@ -186,13 +186,13 @@ func (f *Follower) beginJob(ctx context.Context, own *follow.Copy) error {
 	if !unwanted {
 		return nil
 	}
-	return store.Drop(f.Dir.Service.FS, f.Dir.Folder())
+	return store.DropStaging(f.Dir.Service.FS, f.Dir.Folder())
 }
 
 // awaitFirstSync ends the job of a copy that is being filled as soon as the copy is complete, or returns when ctx ends.
 func (f *Follower) awaitFirstSync(ctx context.Context, own *follow.Copy) {
 	for {
-		changed := own.Tail.Changed()
+		changed := own.Applier.Changed()
 		f.Status.FinishFirstSync(ctx, own)
 		if !own.Filling.Load() || ctx.Err() != nil {
 			return
@@ -213,10 +213,10 @@ func (f *Follower) health() follow.Health {
 	switch stuck := f.DiskProbe.Err(own); {
 	case stuck != nil:
 		return follow.Health{Condition: events.CopyFaulty, Cause: stuck}
-	case own != nil && own.Filling.Load() && !own.Replica.Complete(), own == nil && f.noCopyYet.Load():
+	case own != nil && own.Filling.Load() && !own.Store.Complete(), own == nil && f.noCopyYet.Load():
 		return follow.Health{Condition: events.CopyAbsent}
 	case own != nil:
-		return follow.HealthOf(own.Replica, f.Status.Shortage())
+		return follow.HealthOf(own.Store, f.Status.Shortage())
 	case f.Status.IsIn(follow.Errored) && failure != nil:
 		return follow.Health{Condition: events.CopyFaulty, Cause: failure}
 	case f.Status.IsIn(follow.Resyncing) || failure != nil && follow.IsBroken(failure):
@@ -242,7 +242,7 @@ func (f *Follower) monitorCopies(ctx context.Context) {
 	stop()
 	for ok := ctx.Err() == nil; ok; ok = wait.Sleep(ctx, wait.Until(follow.ConditionInterval)) {
 		f.DiskProbe.Sample(f.Status.Copy())
-		if err := errors.Join(f.ReportCondition(ctx), f.disconnectCopies(ctx)); err != nil && ctx.Err() == nil && !f.Dir.Tenure.Over() {
+		if err := errors.Join(f.ReportCondition(ctx), f.disconnectCopies(ctx)); err != nil && ctx.Err() == nil && !f.Dir.Token.Revoked() {
 			f.Dir.Log.Warn("monitoring the directory's copies failed", "error", err)
 		}
 	}
@@ -250,11 +250,11 @@ func (f *Follower) monitorCopies(ctx context.Context) {
 
 func (f *Follower) disconnectCopies(ctx context.Context) (err error) {
 	own, s := f.Status.Copy(), f.Dir.Service
-	if own == nil || f.Dir.Tenure.Over() {
+	if own == nil || f.Dir.Token.Revoked() {
 		return nil
 	}
 	_, limit := own.Journal.Size()
-	committed := own.Tail.Marks().Committed.Bytes // not the head: a delay holds back all copies alike
+	committed := own.Applier.Marks().Committed.Bytes // not the head: a delay holds back all copies alike
 	for _, c := range s.Clients.Copies(f.Dir.ID) {
 		if c.State == events.ClientConnected && committed > c.Mark.Bytes+cmp.Or(limit, follow.UnlimitedBytes)/2 {
 			_, failed := s.Clients.Disconnect(ctx, s.Bus, f.Dir.ID, c.Client)

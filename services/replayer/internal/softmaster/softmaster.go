@@ -199,8 +199,8 @@ func (w *worker) awaitApplied(ctx context.Context, position events.Position) eve
 	ctx, cancel := context.WithTimeout(ctx, retryBackoffMax)
 	defer cancel()
 	own, err := w.cfg.Served(w.id)
-	if err == nil && own.Tail.AwaitApplied(ctx, position) == nil {
-		return own.Replica.Applied().Position
+	if err == nil && own.Applier.AwaitApplied(ctx, position) == nil {
+		return own.Store.Applied().Position
 	}
 	<-ctx.Done()
 	return 0
@@ -265,7 +265,7 @@ func (w *worker) deliver(ctx context.Context, l *softlog.Log) {
 	node, id := w.cfg.Service.Node, fnv.New64a()
 	_, _ = id.Write([]byte(node.Name + " " + node.DataID)) // writing to a hash never fails
 	delay := config.RetryBackoffMin
-	courier := softlog.Courier{
+	courier := softlog.Deliverer{
 		Log: l, Conn: w.cfg.Service.Bus.Conn(), Directory: w.id,
 		Request: api.AttachRequest{Client: events.ClientID(id.Sum64() | 1), Name: "soft master at " + node.Name, Incarnation: node.Incarnation},
 		Settled: func(refused bool) {
@@ -279,7 +279,7 @@ func (w *worker) deliver(ctx context.Context, l *softlog.Log) {
 	}
 	// Make the first visit even with nothing to deliver: the owner may still wait for an earlier process.
 	for ctx.Err() == nil {
-		err := courier.Visit(ctx)
+		err := courier.Deliver(ctx)
 		if err == nil {
 			l.AwaitUndelivered(ctx)
 			continue
@@ -332,11 +332,11 @@ type baseImage struct {
 func (i baseImage) Use(ctx context.Context, f func(softlog.Base) error) error {
 	for began := time.Now(); ; {
 		if !i.cfg.assigned(i.directory) {
-			return softlog.ErrTakenBack
+			return softlog.ErrRevoked
 		}
 		own, err := i.cfg.Served(i.directory)
 		if err == nil {
-			if err = i.useIn(own.Replica, f); err == nil || !wait.Fired(own.Ended()) {
+			if err = i.useIn(own.Store, f); err == nil || !wait.Fired(own.Ended()) {
 				return err
 			}
 		}
@@ -351,7 +351,7 @@ func (i baseImage) useIn(r *store.Store, f func(softlog.Base) error) error {
 	if !ok {
 		return fault.New(fault.NotFound, "the image was removed")
 	}
-	if err := image.Shown(); err != nil {
+	if err := image.CheckContent(); err != nil {
 		return err
 	}
 	i.log.Retire(r.Applied().Position) // otherwise the log could hide later writes of other clients
@@ -363,7 +363,7 @@ func (i baseImage) Admits(base softlog.Base) error {
 	if base.ReadOnly() {
 		return fault.New(fault.ReadOnly, "the image has the feature %s", events.FeatureReadOnly)
 	}
-	if err := i.cfg.Service.Bus.Room(diskspace.Data); err != nil {
+	if err := i.cfg.Service.Bus.CheckSpace(diskspace.Data); err != nil {
 		return fault.New(fault.NoSpace, "%w", err)
 	}
 	return nil

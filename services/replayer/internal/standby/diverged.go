@@ -49,7 +49,7 @@ func (c histories) surplus() surplus {
 		}
 	}
 	// A resync discards writes in favor of another site's history, never of one that this site continued.
-	if c.resynced && (r.Kind == lineage.OtherLife || len(r.Theirs.Tags) == 0 || r.Theirs.Tags[0].Site != c.site) {
+	if c.resynced && (r.Kind == lineage.OtherDirectory || len(r.Theirs.Tags) == 0 || r.Theirs.Tags[0].Site != c.site) {
 		return surplus{}
 	}
 	return s
@@ -102,7 +102,7 @@ func keepSurplus(ctx context.Context, dir *follow.Directory, old *store.Store) (
 	if err != nil || !s.exists {
 		return "", err
 	}
-	return dir.NoteDiverged(old, s.common, s.applied)
+	return dir.MarkDiverged(old, s.common, s.applied)
 }
 
 // Remove deletes the files of a copy that has lost its seat, but retains writes that exist only there or in lost.
@@ -126,9 +126,9 @@ func Remove(ctx context.Context, dir *follow.Directory, lost LostJournals) error
 }
 
 // ownerOf returns a client for the directory at its owner.
-func ownerOf(dir *follow.Directory) host.Holding {
+func ownerOf(dir *follow.Directory) host.RemoteCopy {
 	s := dir.Service
-	return host.Holding{Conn: s.Bus.Conn(), Directory: dir.ID, Peer: events.PeerAdded{Site: s.Node.Site.Name}, Self: s.Node.Site.UUID}
+	return host.RemoteCopy{Conn: s.Bus.Conn(), Directory: dir.ID, Peer: events.PeerAdded{Site: s.Node.Site.Name}, Self: s.Node.Site.UUID}
 }
 
 // ownerResyncNumber returns the number of the last resync that the owner has carried out.
@@ -172,7 +172,7 @@ func salvage(ctx context.Context, dir *follow.Directory, lost LostJournals) {
 }
 
 func applyLost(ctx context.Context, r *store.Store, stream string, lost LostJournals) error {
-	if _, delayed := r.Notes().NotedDue(); delayed || !r.Complete() {
+	if _, delayed := r.Markers().RecordedDue(); delayed || !r.Complete() {
 		return nil
 	}
 	mark, committed := r.Committed()

@@ -137,7 +137,7 @@ func (h *OwnerHeads) openJournal(ctx context.Context) (*bus.Log, error) {
 // classifyReadError turns an error of reading the journal into [errUnavailable], unless it concerns the journal's
 // content.
 func classifyReadError(err error) error {
-	if err == nil || applier.InJournal(err) || errors.Is(err, errJournalLost) {
+	if err == nil || applier.IsJournalError(err) || errors.Is(err, errJournalLost) {
 		return err
 	}
 	return fmt.Errorf("%w for the journal: %s", errUnavailable, err.Error())
@@ -191,7 +191,7 @@ func (h *OwnerHeads) find(ctx context.Context, journal *bus.Log, mark events.Mar
 // safeAfterCheckpoint returns the recorded safe mark, if it is later than the last checkpoint.
 func safeAfterCheckpoint(r *store.Store) (events.Mark, bool) {
 	_, committed := r.Committed()
-	if safe, sequence := r.Notes().NotedSafe(); sequence > committed && !r.NewJournal() {
+	if safe, sequence := r.Markers().RecordedSafe(); sequence > committed && !r.NewJournal() {
 		return safe, true
 	}
 	return events.Mark{}, false

@@ -97,7 +97,7 @@ func (h *healthReporter) evaluate(now time.Time) follow.Health {
 	if own == nil || v.Condition != events.CopySound {
 		return v
 	}
-	v, marks := follow.HealthOf(own.Replica, h.status.Shortage()), own.Tail.Marks()
+	v, marks := follow.HealthOf(own.Store, h.status.Shortage()), own.Applier.Marks()
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if marks.Applied.Position >= max(head.Logged.Position, marks.Logged.Position) {
@@ -153,7 +153,7 @@ func (h *healthReporter) updateRegistration(ctx context.Context, condition event
 	head, _ := h.heads.newest()
 	mark, reached := record.Mark, head.Logged.Bytes
 	if own != nil {
-		marks := own.Tail.Marks()
+		marks := own.Applier.Marks()
 		mark = marks.Committed
 		if delay, _ := h.dir.OwnerDelay(); delay > 0 { // the owner retains the delayed messages anyway
 			reached -= min(reached, marks.Logged.Bytes-marks.Applied.Bytes)
@@ -208,5 +208,5 @@ func (h *healthReporter) announce(ctx context.Context, mark events.Mark, connect
 	if position.Registered = register; !connected {
 		position.State = events.ClientDisconnected
 	}
-	return h.dir.Tenure.Announce(ctx, position)
+	return h.dir.Token.Announce(ctx, position)
 }

@@ -43,10 +43,10 @@ type reader struct {
 func (r *reader) run(ctx context.Context) error {
 	for backoff := (wait.Backoff{First: config.RetryBackoffMin, Max: readIdleTimeout}); ctx.Err() == nil; {
 		head, _ := r.heads.newest()
-		logged := r.own.Tail.Marks().Logged
-		r.own.Tail.Expect(head.Safe)
+		logged := r.own.Applier.Marks().Logged
+		r.own.Applier.SetSourceHead(head.Safe)
 		if head.Pressed {
-			r.own.Tail.Hurry()
+			r.own.Applier.RequestCheckpoint()
 		}
 		var again <-chan time.Time
 		var err error
@@ -56,7 +56,7 @@ func (r *reader) run(ctx context.Context) error {
 			if errors.Is(err, follow.ErrJournalChanged) || errors.Is(err, errJournalLost) || errors.Is(err, events.ErrCorrupt) {
 				return err
 			}
-			if r.own.Tail.Marks().Logged != logged {
+			if r.own.Applier.Marks().Logged != logged {
 				backoff.Reset()
 				continue
 			}
@@ -88,11 +88,11 @@ func (r *reader) check(ctx context.Context, logged events.Mark) error {
 		ctx, cancel := context.WithTimeout(ctx, r.heads.dir.Timeouts.OwnerRequest)
 		defer cancel()
 		var next uint64
-		if next, err = applier.Find(ctx, now, logged); err == nil && max(next, 1) != r.own.Tail.LastSequence()+1 {
+		if next, err = applier.Find(ctx, now, logged); err == nil && max(next, 1) != r.own.Applier.LastSequence()+1 {
 			return follow.ErrJournalChanged
 		}
 	}
-	if applier.InJournal(err) && !errors.Is(err, applier.ErrAhead) {
+	if applier.IsJournalError(err) && !errors.Is(err, applier.ErrAhead) {
 		return follow.ErrJournalChanged
 	}
 	return nil
@@ -103,8 +103,8 @@ func (r *reader) read(ctx context.Context, safe events.Mark) error {
 	if time.Since(r.since) > readIdleTimeout {
 		r.singleReads, r.since = 0, time.Now()
 	}
-	next := r.own.Tail.LastSequence() + 1
-	if r.singleReads++; r.singleReads > singleReadsMax || safe.Bytes > r.own.Tail.Marks().Logged.Bytes+singleReadBytesMax {
+	next := r.own.Applier.LastSequence() + 1
+	if r.singleReads++; r.singleReads > singleReadsMax || safe.Bytes > r.own.Applier.Marks().Logged.Bytes+singleReadBytesMax {
 		return r.consume(ctx, next, safe.Position)
 	}
 	reqCtx, cancel := context.WithTimeout(ctx, r.heads.dir.Timeouts.OwnerRequest)
@@ -117,7 +117,7 @@ func (r *reader) read(ctx context.Context, safe events.Mark) error {
 	if err != nil {
 		return err
 	}
-	return r.own.Take(ctx, message, r.whileFull)
+	return r.own.Accept(ctx, message, r.whileFull)
 }
 
 // consume reads messages from a sequence on, until none has arrived or become safe for a while.
@@ -133,7 +133,7 @@ func (r *reader) consume(ctx context.Context, from uint64, safe events.Position)
 		}
 		idle.Stop()
 		defer idle.Reset(readIdleTimeout)
-		return r.own.Take(ctx, message, r.whileFull)
+		return r.own.Accept(ctx, message, r.whileFull)
 	})
 }
 
@@ -145,13 +145,13 @@ func (r *reader) admit(ctx context.Context, m bus.Message, safe events.Position)
 	if err != nil {
 		return host.Message{}, fmt.Errorf("message %d: %w", m.Sequence, err)
 	}
-	if !message.Follows(r.own.Tail.Marks().Logged) {
+	if !message.Follows(r.own.Applier.Marks().Logged) {
 		return host.Message{}, follow.ErrJournalChanged
 	}
 	for end := message.Ends().Position; end > safe; {
 		head, _ := r.heads.newest()
 		if head.Pressed {
-			r.own.Tail.Hurry()
+			r.own.Applier.RequestCheckpoint()
 		}
 		if head.Safe.Position.Tag() > end.Tag() {
 			return host.Message{}, follow.ErrReconnect
@@ -178,17 +178,17 @@ func checkNotLost(m events.JournalMessage) error {
 // replayTo passes the journal's current messages up to a position to the applier. That needs no owner, because the
 // applier syncs the journal before it applies any of them.
 func replayTo(ctx context.Context, own *follow.Copy, to events.Position) error {
-	err := own.Tail.Salvage(ctx, func(end events.Position) error {
-		if own.Tail.Marks().Logged.Position >= to {
+	err := own.Applier.Salvage(ctx, func(end events.Position) error {
+		if own.Applier.Marks().Logged.Position >= to {
 			return follow.ErrCaughtUp
 		}
-		if err := own.RoomToFill(); err != nil {
+		if err := own.CheckStagingSpace(); err != nil {
 			return err
 		}
 		if end.Entry() != 0 {
 			return nil
 		}
-		m, err := own.Journal.Get(ctx, own.Tail.LastSequence()+1)
+		m, err := own.Journal.Get(ctx, own.Applier.LastSequence()+1)
 		if err != nil {
 			return err
 		}

@@ -107,8 +107,8 @@ func (rp *Repairer) Rebuild(ctx context.Context) error {
 	if errors.Is(err, applier.ErrAhead) { // a server may reply with stale state
 		return err
 	}
-	if follow.MustStartOver(err) || applier.InJournal(err) || errors.Is(err, follow.ErrIncomplete) || errors.Is(err, errJournalLost) || fault.CodeOf(err) == fault.Corrupt {
-		err = errors.Join(err, store.Drop(fsys, folder))
+	if follow.MustStartOver(err) || applier.IsJournalError(err) || errors.Is(err, follow.ErrIncomplete) || errors.Is(err, errJournalLost) || fault.CodeOf(err) == fault.Corrupt {
+		err = errors.Join(err, store.DropStaging(fsys, folder))
 	}
 	return err
 }
@@ -137,7 +137,7 @@ func (rp *Repairer) replace(ctx context.Context) (err error) {
 		CatchUp: func(ctx context.Context, s *follow.Session) error {
 			return cmp.Or(rp.fill(ctx, s, old), follow.ErrCaughtUp)
 		},
-		Swap: func(ctx context.Context, s *follow.Session) error { return rp.swap(ctx, s.Copy.Replica, old) },
+		Swap: func(ctx context.Context, s *follow.Session) error { return rp.swap(ctx, s.Copy.Store, old) },
 	}.Run(ctx)
 }
 
@@ -146,7 +146,7 @@ func (rp *Repairer) swap(ctx context.Context, staging *store.Store, old *follow.
 	if err := old.CheckReplacement(staging); err != nil {
 		return err
 	}
-	if err := rp.dir.Tenure.Check(ctx); err != nil {
+	if err := rp.dir.Token.Check(ctx); err != nil {
 		return err
 	}
 	if err := rp.copyResyncNumber(ctx, staging); err != nil {
@@ -156,7 +156,7 @@ func (rp *Repairer) swap(ctx context.Context, staging *store.Store, old *follow.
 	if err != nil {
 		return err
 	}
-	return staging.TakePlaceInJournal(keep)
+	return staging.BecomeReplacementInJournal(keep)
 }
 
 // freeSpace deletes the old files when the disk has no space for two copies, provided that the owner has all their
@@ -174,7 +174,7 @@ func (rp *Repairer) freeSpace(ctx context.Context) error {
 	case err != nil:
 		return err
 	case s.exists: // a partial staging copy would only keep the disk full
-		return errors.Join(ErrNoSpaceForBoth, store.Drop(rp.dir.Service.FS, rp.dir.Folder()))
+		return errors.Join(ErrNoSpaceForBoth, store.DropStaging(rp.dir.Service.FS, rp.dir.Folder()))
 	}
 	if err := store.Destroy(rp.dir.Service.FS, rp.dir.Folder()); !errors.Is(err, store.ErrNotFound) {
 		return err
@@ -197,7 +197,7 @@ func (rp *Repairer) copyResyncNumber(ctx context.Context, r *store.Store) error 
 func (rp *Repairer) openStaging() (*store.Store, error) {
 	staging, err := rp.dir.OpenStaging()
 	if err == nil && !rp.ownsStaging && !follow.Unsynced(staging) {
-		if err = errors.Join(staging.Close(), store.Drop(rp.dir.Service.FS, rp.dir.Folder())); err != nil {
+		if err = errors.Join(staging.Close(), store.DropStaging(rp.dir.Service.FS, rp.dir.Folder())); err != nil {
 			return nil, err
 		}
 		staging, err = rp.dir.OpenStaging()
@@ -233,7 +233,7 @@ func (rp *Repairer) connect(ctx context.Context, staging *store.Store) (*follow.
 
 // fill copies the owner's objects, and replays only until they are consistent, because a delay may hold back the rest.
 func (rp *Repairer) fill(ctx context.Context, s *follow.Session, old *follow.Donor) error {
-	next, staging := s.Copy, s.Copy.Replica
+	next, staging := s.Copy, s.Copy.Store
 	defer rp.status.SetProgress(nil)
 	if next.Unsynced() {
 		rp.dir.Log.Info("this node's copy is filled from the owner", "anew", old.Store != nil)
@@ -244,20 +244,20 @@ func (rp *Repairer) fill(ctx context.Context, s *follow.Session, old *follow.Don
 	if _, err := rp.heads.locate(ctx, staging, rp.bookmark.Sequence()); err != nil {
 		return err
 	}
-	next.Tail.Rebase()
+	next.Applier.Rebase()
 	if reach := staging.Reach(); reach != 0 {
-		err := next.Tail.While(ctx, func(ctx context.Context) error {
+		err := next.Applier.RunWhile(ctx, func(ctx context.Context) error {
 			if err := replayTo(ctx, next, reach); err != nil {
 				return err
 			}
-			return next.Tail.Drain(ctx)
+			return next.Applier.Drain(ctx)
 		})
 		if err != nil {
 			return err
 		}
 	}
 	if delay, _ := rp.dir.OwnerDelay(); delay > 0 {
-		return staging.Notes().NoteDue(next.Tail.LastSequence())
+		return staging.Markers().RecordDue(next.Applier.LastSequence())
 	}
 	return nil
 }
@@ -265,19 +265,19 @@ func (rp *Repairer) fill(ctx context.Context, s *follow.Session, old *follow.Don
 // run repairs the unreadable blocks of an open copy until ctx ends. It returns errDamaged if that fails and there is an
 // owner to rebuild from. rejoined means that the journal was recreated, as it is after a resync of the owner.
 func (rp *Repairer) run(ctx context.Context, own *follow.Copy, rejoined bool) error {
-	copied := !rejoined || rp.copyResyncNumber(ctx, own.Replica) == nil
+	copied := !rejoined || rp.copyResyncNumber(ctx, own.Store) == nil
 	for wait.Sleep(ctx, wait.Until(damageCheckInterval)) {
-		copied = copied || rp.copyResyncNumber(ctx, own.Replica) == nil
-		rp.heads.recoverLostHead(ctx, own.Tail.Marks().Logged.Position)
-		if follow.DamageOf(own.Replica) == nil {
+		copied = copied || rp.copyResyncNumber(ctx, own.Store) == nil
+		rp.heads.recoverLostHead(ctx, own.Applier.Marks().Logged.Position)
+		if follow.DamageOf(own.Store) == nil {
 			continue
 		}
 		if _, err := rp.heads.queryOwner(ctx); err != nil {
-			own.Replica.Reader().ReadAgain()
+			own.Store.Reader().RetryUnreadable()
 			continue
 		}
-		rp.repair(ctx, own.Replica)
-		if why := follow.DamageOf(own.Replica); why != nil {
+		rp.repair(ctx, own.Store)
+		if why := follow.DamageOf(own.Store); why != nil {
 			if time.Since(rp.RebuiltAt) > rebuildIntervalMin {
 				return fmt.Errorf("%w: %w", errDamaged, why)
 			}
@@ -296,7 +296,7 @@ func (rp *Repairer) repair(ctx context.Context, r *store.Store) {
 			continue
 		}
 		tried[place.Image] = true
-		done, err := host.Repair{Replica: r, Others: []host.Holding{ownerOf(rp.dir)}}.Image(ctx, image, func(rpc.Progress) {})
+		done, err := host.Repair{Store: r, Others: []host.RemoteCopy{ownerOf(rp.dir)}}.Image(ctx, image, func(rpc.Progress) {})
 		rp.dir.Log.Warn("unreadable blocks of this node's copy were requested from the owner", "image", place.Image, "repaired", done.Repaired, "left", len(done.Left), "error", err)
 	}
 }
@@ -305,7 +305,7 @@ func (rp *Repairer) repair(ctx context.Context, r *store.Store) {
 func (rp *Repairer) checkSpace() error {
 	fsys, folder := rp.dir.Service.FS, rp.dir.Folder()
 	err := rp.space.Check(rp.dir.Service.Bus, func() uint64 {
-		staging, err := store.Open(fsys, store.Beside(folder))
+		staging, err := store.Open(fsys, store.StagingDir(folder))
 		if err != nil {
 			return 0
 		}
@@ -316,7 +316,7 @@ func (rp *Repairer) checkSpace() error {
 		return staging.Compactor().Used()
 	}, rp.dir.Timeouts.Crowded, time.Now())
 	if errors.Is(err, follow.ErrStartOver) {
-		err = errors.Join(err, store.Drop(fsys, folder))
+		err = errors.Join(err, store.DropStaging(fsys, folder))
 	}
 	return err
 }

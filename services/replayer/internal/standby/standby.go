@@ -119,7 +119,7 @@ func (sb *Standby) Run(ctx context.Context) {
 	sb.keepOpen(ctx)
 	sb.Dir.Cancel()
 	reporting.Wait()
-	if sb.Dir.Tenure.Over() {
+	if sb.Dir.Token.Revoked() {
 		sb.Dir.Log.Error("the seat of this node's copy was fenced")
 	}
 }
@@ -129,12 +129,12 @@ func (sb *Standby) keepOpen(ctx context.Context) {
 	backoff := wait.Backoff{First: config.RetryBackoffMin, Max: sb.Dir.Timeouts.ReopenBackoff}
 	failures, locked := 0, 0
 	var err error
-	for ctx.Err() == nil && !sb.Dir.Tenure.Over() {
+	for ctx.Err() == nil && !sb.Dir.Token.Revoked() {
 		began, before := time.Now(), err
 		if !errors.Is(before, errDamaged) { // reopening would forget which blocks are unreadable
 			err = sb.openAndServe(ctx)
 		}
-		if ctx.Err() != nil || sb.Dir.Tenure.Over() {
+		if ctx.Err() != nil || sb.Dir.Token.Revoked() {
 			return
 		}
 		if time.Since(began) > sb.Dir.Timeouts.ReopenBackoff {
@@ -153,7 +153,7 @@ func (sb *Standby) keepOpen(ctx context.Context) {
 			sb.health.setBlocked(err)
 		default:
 			failures++
-			sb.health.failed(diskspace.Named(err, sb.Dir.Folder()))
+			sb.health.failed(diskspace.WrapFull(err, sb.Dir.Folder()))
 			if !needsRebuild(err, failures) {
 				break
 			}
@@ -177,13 +177,13 @@ func (sb *Standby) keepOpen(ctx context.Context) {
 
 // needsRebuild reports whether reopening will not help a copy that has failed that many times in a row.
 func needsRebuild(err error, failures int) bool {
-	if errors.Is(err, errAbsent) || errors.Is(err, errDamaged) || errors.Is(err, errJournalLost) || errors.Is(err, store.ErrAstray) {
+	if errors.Is(err, errAbsent) || errors.Is(err, errDamaged) || errors.Is(err, errJournalLost) || errors.Is(err, store.ErrSyncDiverged) {
 		return true
 	}
-	return applier.InJournal(err) || follow.IsBroken(err) || failures >= failuresMax && !errors.Is(err, vfs.ErrLocked) && !isFull(err)
+	return applier.IsJournalError(err) || follow.IsBroken(err) || failures >= failuresMax && !errors.Is(err, vfs.ErrLocked) && !isFull(err)
 }
 
-func isFull(err error) bool { return diskspace.FullDisk(diskspace.Named(err, "")) != "" }
+func isFull(err error) bool { return diskspace.FullDisk(diskspace.WrapFull(err, "")) != "" }
 
 // sleep waits before the next attempt. With forOwner, it returns early when a head arrives.
 func (sb *Standby) sleep(ctx context.Context, delay time.Duration, forOwner bool) {
@@ -227,7 +227,7 @@ func (sb *Standby) openAndServe(ctx context.Context) (err error) {
 	defer sb.Status.Closed(false)
 	defer own.End()
 	var ended error // the applier's error takes precedence, because this one may be its consequence
-	if err := own.Tail.While(ctx, func(ctx context.Context) error {
+	if err := own.Applier.RunWhile(ctx, func(ctx context.Context) error {
 		if ended = sb.recover(ctx, own, safe); ended == nil {
 			ended = sb.serve(ctx, own, found != believed)
 		}
@@ -261,26 +261,26 @@ func (sb *Standby) openStore() (*store.Store, error) {
 // recover replays every message that the files may contain in part, at least up to safe, and checkpoints. If that
 // succeeds, the copy is healthy.
 func (sb *Standby) recover(ctx context.Context, own *follow.Copy, safe events.Mark) error {
-	if own.Replica.Complete() {
+	if own.Store.Complete() {
 		defer time.AfterFunc(replayGrace, sb.health.presumeHealthy).Stop()
 	}
-	if err := sb.health.join(ctx, own.Tail.Marks().Committed); err != nil {
+	if err := sb.health.join(ctx, own.Applier.Marks().Committed); err != nil {
 		return fmt.Errorf("%w: %w", errUnavailable, err)
 	}
 	if err := replayTo(ctx, own, applier.Everything); err != nil {
 		return err
 	}
-	if own.Tail.Marks().Logged.Position < safe.Position {
+	if own.Applier.Marks().Logged.Position < safe.Position {
 		return fmt.Errorf("%w: the journal was not read to its end", errUnavailable)
 	}
-	if err := own.Tail.AwaitReplayed(ctx); err != nil {
+	if err := own.Applier.AwaitReplayed(ctx); err != nil {
 		return err
 	}
-	if !own.Replica.Complete() {
+	if !own.Store.Complete() {
 		return errAbsent
 	}
 	own.Replayed.Store(true)
-	if _, err := own.Tail.Commit(ctx); err != nil {
+	if _, err := own.Applier.Commit(ctx); err != nil {
 		return err
 	}
 	sb.health.set(events.CopySound, nil)
@@ -295,7 +295,7 @@ func (sb *Standby) serve(ctx context.Context, own *follow.Copy, rejoined bool) e
 	group.Go(func() error { return own.Compaction.Run(inner) })
 	group.Go(func() error { return sb.Repairer.run(inner, own, rejoined) })
 	group.Go(func() error {
-		silent := host.DamageWatch{Log: sb.Dir.Log, Note: func(string, events.Lifecycle, string) {}, Stir: sb.Dir.Stir} // the owner publishes these events
+		silent := host.DamageWatch{Log: sb.Dir.Log, Emit: func(string, events.Lifecycle, string) {}, Wakeup: sb.Dir.Wakeup} // the owner publishes these events
 		trash := host.NewTrash(own.Catalog(), sb.Dir.Folder(), silent)
 		trash.Keep = func() (time.Duration, <-chan struct{}) {
 			changed := sb.Dir.Config.Changed()
@@ -353,13 +353,13 @@ func (sb *Standby) describe(context.Context) (api.Status, error) {
 	return s, nil
 }
 
-// Served implements [host.Held].
+// Served implements [host.Hosted].
 func (sb *Standby) Served() (*store.Store, error) {
 	own, err := sb.ServedCopy()
 	if err != nil {
 		return nil, err
 	}
-	return own.Replica, nil
+	return own.Store, nil
 }
 
 // ServedCopy returns the copy if clients may read it, and otherwise the reason.
@@ -377,7 +377,7 @@ func (sb *Standby) ServedCopy() (*follow.Copy, error) {
 	}
 }
 
-// Kept implements [host.Held].
+// Kept implements [host.Hosted].
 func (sb *Standby) Kept() *host.Conflicts {
 	if own := sb.Status.Copy(); own != nil {
 		return own.Conflicts
@@ -398,7 +398,7 @@ func (sb *Standby) handlers() []rpc.Handler {
 	}
 }
 
-// Export implements [host.Held].
+// Export implements [host.Hosted].
 func (sb *Standby) Export(ctx context.Context, name events.ImageName) (nbd.Device, error) {
 	ctx, cancel := context.WithTimeout(ctx, sb.Dir.Timeouts.Export)
 	defer cancel()
@@ -415,12 +415,12 @@ func (sb *Standby) Export(ctx context.Context, name events.ImageName) (nbd.Devic
 			return nil, err
 		}
 	}
-	if image, ok := own.Replica.Lookup(name.Image); ok && image.Local() {
+	if image, ok := own.Store.Lookup(name.Image); ok && image.Local() {
 		return nil, fault.New(fault.NotPrimary, "image %s has the feature %s, and no content at a copy: read it at the owner's node", name, events.FeatureLocal)
 	}
-	export, err := host.OpenReadOnly(own.Replica, name, own.Ended(), func() {})
+	export, err := host.OpenReadOnly(own.Store, name, own.Ended(), func() {})
 	if image, ok := export.Content.(*store.Image); ok && err == nil && role == events.SoftMaster && sb.Dir.Config.IsSoftMaster(sb.Dir.ID, sb.Dir.Service.Node.Name) {
-		return sb.soft.Export(ctx, sb.Dir.ID, export.Info(), image, own.Replica)
+		return sb.soft.Export(ctx, sb.Dir.ID, export.Info(), image, own.Store)
 	}
 	return export, err
 }
@@ -428,7 +428,7 @@ func (sb *Standby) Export(ctx context.Context, name events.ImageName) (nbd.Devic
 // opening reports whether a copy that is not served is about to be.
 func (sb *Standby) opening() bool {
 	condition := sb.health.last().Condition
-	return !sb.Dir.Tenure.Over() && (condition == "" || condition == events.CopySound)
+	return !sb.Dir.Token.Revoked() && (condition == "" || condition == events.CopySound)
 }
 
 // awaitCaughtUp waits until the copy shows what the owner shows now. Without an owner no write is acknowledged, so the
@@ -442,9 +442,9 @@ func (sb *Standby) awaitCaughtUp(ctx context.Context, own *follow.Copy) error {
 	if owner.Role != events.Master { // a follower shows what it has applied, perhaps with a delay
 		shown = owner.Applied.Position
 	}
-	if err := own.Tail.AwaitApplied(ctx, shown); err != nil {
+	if err := own.Applier.AwaitApplied(ctx, shown); err != nil {
 		return fault.New(fault.NotReady, "the copy of %s here is at %v, and its owner at %v: try again, or read at node %s",
-			sb.Dir.Name, own.Tail.Marks().Applied.Position, shown, owner.Node)
+			sb.Dir.Name, own.Applier.Marks().Applied.Position, shown, owner.Node)
 	}
 	return nil
 }

@@ -166,7 +166,7 @@ func TestFormerHolderLeavesTheLineToTheNewOne(t *testing.T) {
 		if err == nil {
 			t.Error("it has a turn")
 		}
-	case <-time.After(sitetest.Patience):
+	case <-time.After(sitetest.WaitTimeout):
 		t.Fatal("it speaks over the new holder")
 	}
 	if err := q.Leave(t.Context(), at.Bus, *joins("a", "")); err != nil {

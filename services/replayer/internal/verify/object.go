@@ -73,7 +73,7 @@ func (c *comparison) comparePage(ctx context.Context, from, to uint64, theirs ma
 		group.Go(func() error { return c.compareObject(inner, index, &sample) })
 	}
 	for {
-		index, ok, err := c.own.Replica.Reader().NextObject(c.view, from)
+		index, ok, err := c.own.Store.Reader().NextObject(c.view, from)
 		if err != nil || !ok || to != 0 && index >= to {
 			return errors.Join(err, group.Wait())
 		}
@@ -108,7 +108,7 @@ func bytesInObject(objectSize, imageSize, index uint64) uint64 {
 
 // size returns the image's current size, or its size in the outline if it was removed.
 func (c *comparison) size() uint64 {
-	if img, ok := c.own.Replica.Image(c.view.Image); ok {
+	if img, ok := c.own.Store.Image(c.view.Image); ok {
 		return img.Size()
 	}
 	return c.image.Size
@@ -149,7 +149,7 @@ func (c *comparison) align(ctx context.Context, index uint64, sample *store.Obje
 // release resumes the local replay.
 func (c *comparison) alignAt(ctx context.Context, index uint64, m *digestPair, release func()) (done bool, err error) {
 	defer release()
-	m.mine, err = c.own.Replica.Reader().Digest(c.view, index)
+	m.mine, err = c.own.Store.Reader().Digest(c.view, index)
 	if err != nil {
 		return false, err
 	}
@@ -157,7 +157,7 @@ func (c *comparison) alignAt(ctx context.Context, index uint64, m *digestPair, r
 		m.aligned = true // a snapshot never changes
 		return true, nil
 	}
-	w, err := c.own.Replica.Witnesses().DigestAt(c.view.Image, index, m.theirs.Version)
+	w, err := c.own.Store.Waiters().DigestAt(c.view.Image, index, m.theirs.Version)
 	if err != nil {
 		return false, err
 	}
@@ -312,9 +312,9 @@ func (c *comparison) overwrite(ctx context.Context, index uint64, m digestPair) 
 func (c *comparison) overwriteAt(ctx context.Context, index uint64, content store.ObjectCopy, release func()) (done bool, err error) {
 	defer release()
 	if c.view.Snapshot != 0 {
-		return true, c.own.Replica.RepairSnapshot(c.view, index, content)
+		return true, c.own.Store.RepairSnapshot(c.view, index, content)
 	}
-	w, err := c.own.Replica.Witnesses().RepairAt(c.view.Image, index, content)
+	w, err := c.own.Store.Waiters().RepairAt(c.view.Image, index, content)
 	if err != nil {
 		return false, err
 	}

@@ -46,7 +46,7 @@ func (v *verification) queryAhead(ctx context.Context, try int, send queryFunc) 
 func (v *verification) queryPaused(ctx context.Context, send queryFunc) (release func(), err error) {
 	ctx, cancel := context.WithTimeout(ctx, pauseTimeout)
 	defer cancel()
-	at, release := v.own.Replica.PauseApply()
+	at, release := v.own.Store.PauseApply()
 	for {
 		theirs, err := v.query(ctx, send)
 		if err == nil && theirs < at {
@@ -111,7 +111,7 @@ func (v *verification) await(ctx context.Context, done <-chan struct{}, upTo eve
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
 	for listening := time.Now(); ; {
-		changed, passed := v.own.Tail.Changed(), v.own.Tail.Marks().Applied.Position >= upTo
+		changed, passed := v.own.Applier.Changed(), v.own.Applier.Marks().Applied.Position >= upTo
 		select {
 		case <-done:
 			return true, nil
@@ -124,7 +124,7 @@ func (v *verification) await(ctx context.Context, done <-chan struct{}, upTo eve
 		case <-done:
 		case <-changed:
 		case <-tick.C:
-			quiet := time.Duration(v.status.Lag(time.Now()).Unheard * float64(time.Second))
+			quiet := time.Duration(v.status.Lag(time.Now()).SilentFor * float64(time.Second))
 			if v.status.IsHalted() {
 				listening = time.Now()
 			}

@@ -76,7 +76,7 @@ func (vr *Verifier) Verify(ctx context.Context, own *follow.Copy, r api.VerifyRe
 	}()
 	v := &verification{dir: vr.dir, status: vr.status, own: own, repair: r.Repair, progress: progress}
 	v.found.Mismatches = []api.Mismatch{}
-	vr.dir.Note(events.VerifyStarted, "")
+	vr.dir.Emit(events.VerifyStarted, "")
 	started := time.Now()
 	err := v.run(ctx)
 	v.found.Seconds = time.Since(started).Seconds()
@@ -85,7 +85,7 @@ func (vr *Verifier) Verify(ctx context.Context, own *follow.Copy, r api.VerifyRe
 	}
 	ending, why := v.ending(ctx, err)
 	vr.status.Jobs.End(ctx, ending, why, events.JobVerify)
-	vr.dir.Note(events.VerifyEnded, v.summary(err))
+	vr.dir.Emit(events.VerifyEnded, v.summary(err))
 	if err != nil {
 		return api.Verified{}, fmt.Errorf("verify %s: %w", vr.dir.Name, err)
 	}
@@ -169,7 +169,7 @@ func (v *verification) run(ctx context.Context) error {
 	}
 	for _, view := range views {
 		c := comparison{verification: v, view: view, image: v.images[view.Image], snapshot: names[view.Snapshot]}
-		if image, ok := v.own.Replica.Image(view.Image); ok && image.Aside() != nil {
+		if image, ok := v.own.Store.Image(view.Image); ok && image.Quarantine() != nil {
 			c.skip("it is quarantined here; " + needsResync)
 			continue
 		}
@@ -178,7 +178,7 @@ func (v *verification) run(ctx context.Context) error {
 		}
 	}
 	if v.found.Repaired > 0 {
-		_, err = v.own.Replica.Checkpoint(ctx)
+		_, err = v.own.Store.Checkpoint(ctx)
 	}
 	return err
 }
@@ -188,7 +188,7 @@ func (v *verification) count(ctx context.Context, views []store.View) (objects, 
 	for _, view := range views {
 		for index := uint64(0); ctx.Err() == nil; index++ {
 			var ok bool
-			index, ok, err = v.own.Replica.Reader().NextObject(view, index)
+			index, ok, err = v.own.Store.Reader().NextObject(view, index)
 			if err != nil || !ok {
 				break // a view that was removed meanwhile has none
 			}
@@ -210,7 +210,7 @@ func (v *verification) compareOutline(ctx context.Context) (store.Outline, error
 		if err != nil {
 			return store.Outline{}, err
 		}
-		w, passed := v.own.Replica.Witnesses().OutlineAt(theirs.Mark.Position)
+		w, passed := v.own.Store.Waiters().OutlineAt(theirs.Mark.Position)
 		release()
 		if passed {
 			continue
@@ -264,7 +264,7 @@ func (v *verification) add(m api.Mismatch) {
 	v.dir.Log.Error("the copy differs from its source", "image", m.Image, "snapshot", m.Snapshot,
 		"object", m.Object, "offset", m.Offset, "blocks", m.Blocks, "repaired", m.Repaired, "detail", m.Detail)
 	if first {
-		v.dir.Note(events.VerifyMismatched, fmt.Sprintf("image %q, object %d, %d blocks", m.Image, m.Object, m.Blocks))
+		v.dir.Emit(events.VerifyMismatched, fmt.Sprintf("image %q, object %d, %d blocks", m.Image, m.Object, m.Blocks))
 	}
 }
 
