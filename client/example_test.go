@@ -95,6 +95,6 @@ func ExampleEvicted() {
 	dir.Close()
 	check(c.Close(ctx))
 	// Output:
-	// image vms/prod/disk0 must be opened anew: an operator has evicted it
+	// image vms/prod/disk0 must be reopened: an operator has evicted it
 	// <nil>
 }

@@ -47,9 +47,9 @@ func documents(t *testing.T) map[string]string {
 	return found
 }
 
-// parted splits a document into what stands in fences of a language, and everything
+// splitFences splits a document into what stands in fences of a language, and everything
 // outside of fences.
-func parted(text string) (prose string, fences map[string][]string) {
+func splitFences(text string) (prose string, fences map[string][]string) {
 	fences = map[string][]string{}
 	var outside strings.Builder
 	language, inside := "", false
@@ -74,9 +74,9 @@ var (
 	notSlug = regexp.MustCompile(`[^a-z0-9 _-]`)
 )
 
-// anchors returns what a link may name behind the # of a document.
+// anchors returns what a link may name after the # of a document.
 func anchors(text string) []string {
-	prose, _ := parted(text)
+	prose, _ := splitFences(text)
 	var all []string
 	for _, m := range heading.FindAllStringSubmatch(prose, -1) {
 		all = append(all, strings.ReplaceAll(notSlug.ReplaceAllString(strings.ToLower(m[1]), ""), " ", "-"))
@@ -87,7 +87,7 @@ func anchors(text string) []string {
 func TestLinksLeadSomewhere(t *testing.T) {
 	all := documents(t)
 	for name, text := range all {
-		prose, _ := parted(text)
+		prose, _ := splitFences(text)
 		for _, m := range link.FindAllStringSubmatch(prose, -1) {
 			if strings.Contains(m[1], "://") {
 				continue
@@ -111,7 +111,7 @@ var ourPath = regexp.MustCompile(`^(cmd|events|services|internal|docs|e2e|deploy
 
 func TestPathsExist(t *testing.T) {
 	for name, text := range documents(t) {
-		prose, fences := parted(text)
+		prose, fences := splitFences(text)
 		var paths []string
 		for _, m := range span.FindAllStringSubmatch(prose, -1) {
 			paths = append(paths, m[1])
@@ -136,7 +136,7 @@ var step = regexp.MustCompile(`^\s*((?:[a-z0-9_]+/)+[a-z0-9_]+\.go)\s+(?:(\w+)\.
 func TestFunctionsInDrawingsExist(t *testing.T) {
 	steps := 0
 	for name, text := range documents(t) {
-		_, fences := parted(text)
+		_, fences := splitFences(text)
 		for _, line := range fences["text"] {
 			m := step.FindStringSubmatch(line)
 			if m == nil {
@@ -166,7 +166,7 @@ func TestNoPathsOfAMachine(t *testing.T) {
 	machine := regexp.MustCompile(`(?:^|[\s"'=(:` + "`" + `])/(?:root|home|work|tmp|Users|mnt)/\S*`)
 	for name, text := range documents(t) {
 		for _, found := range machine.FindAllString(text, -1) {
-			t.Errorf("%s: %q is a path of somebody's machine", name, strings.TrimSpace(found))
+			t.Errorf("%s: %q is a path of one machine", name, strings.TrimSpace(found))
 		}
 	}
 }
@@ -273,7 +273,7 @@ func (c *commandLine) at(t *testing.T, path []string) command {
 	return found
 }
 
-// check reports what is wrong with the words behind `tidemark`.
+// check reports what is wrong with the words after `tidemark`.
 func (c *commandLine) check(t *testing.T, words []string) string {
 	t.Helper()
 	var path []string
@@ -327,7 +327,7 @@ func TestCommandsExist(t *testing.T) {
 	line := build(t)
 	checked := 0
 	for name, text := range documents(t) {
-		prose, fences := parted(text)
+		prose, fences := splitFences(text)
 		script := strings.ReplaceAll(strings.Join(fences["sh"], "\n"), "\\\n", " ")
 		lines := strings.Split(script, "\n")
 		for _, m := range span.FindAllStringSubmatch(prose, -1) {

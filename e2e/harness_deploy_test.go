@@ -27,7 +27,7 @@ import (
 	"tidemark/internal/harness/sitetest"
 )
 
-// repository is where the files lie that an operator installs.
+// deployFolder is where the files lie that an operator installs.
 const deployFolder = "../deploy"
 
 // services are those that have a unit each.
@@ -198,7 +198,7 @@ func (i *installation) credentials(u deploy.Unit) string {
 	return dir
 }
 
-// run starts what a unit runs.
+// runUnit starts what a unit runs.
 func (i *installation) runUnit(name string) *process {
 	i.t.Helper()
 	command, environment := i.unit(name)

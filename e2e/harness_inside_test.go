@@ -59,7 +59,7 @@ func newInside(t testing.TB, name string) *inside {
 	return in
 }
 
-// run starts the site on its present folder.
+// start starts the site on its present folder.
 func (in *inside) start() {
 	in.t.Helper()
 	ctx, cancel := context.WithCancel(context.Background())

@@ -45,7 +45,7 @@ func toolPath(tool string) (string, error) {
 	return path, err
 }
 
-// try runs a program and returns all that it printed.
+// tryTool runs a program and returns all that it printed.
 func tryTool(t *testing.T, dir, tool string, args ...string) (string, error) {
 	t.Helper()
 	path, err := toolPath(tool)
@@ -63,7 +63,7 @@ func tryTool(t *testing.T, dir, tool string, args ...string) (string, error) {
 	return string(out), err
 }
 
-// run runs a program that is to succeed.
+// runTool runs a program that is to succeed.
 func runTool(t *testing.T, dir, tool string, args ...string) string {
 	t.Helper()
 	out, err := tryTool(t, dir, tool, args...)

@@ -47,7 +47,7 @@ type DirectoryMeasured struct {
 const MeasureEvery = 10 * time.Minute
 
 // Worth reports whether f is worth publishing after last, the previous published measurement. It is if Complete,
-// Unheard, Aside or History has changed, or if [MeasureEvery] has passed and the size or rate has doubled or halved.
+// Unheard, `Aside` or History has changed, or if [MeasureEvery] has passed and the size or rate has doubled or halved.
 // Smaller fluctuations are not published, so that they move no directory.
 func (f *DirectoryMeasured) Worth(last *DirectoryMeasured) bool {
 	if last == nil || last.Complete != f.Complete || last.Unheard != f.Unheard || last.Aside != f.Aside || last.History != f.History {

@@ -211,7 +211,7 @@ func (l *link) advance() {
 			l.cache.timer.Reset(noSpaceDelay)
 			return
 		}
-		// Delete the log first. A restart that still found it would treat the client as cleared.
+		// Delete the log first. If a restart still found it, the owner would evict the forgotten client as cleared.
 		if err := l.log.remove(); err != nil {
 			l.logger.Warn("a front log that is not needed any more stays", "error", err)
 		}

@@ -19,7 +19,7 @@ import (
 )
 
 // Copy is one opening of a directory's copy: a store, the journal that feeds it, and the applier between the two. It is
-// used inside [applier.Applier.While] and closed afterwards.
+// used inside [applier.Applier.RunWhile] and closed afterwards.
 type Copy struct {
 	Dir     *Directory
 	Store   *store.Store

@@ -391,7 +391,7 @@ func parts(data string, count uint32) []events.Entry {
 	return out
 }
 
-// runs makes messages of entries; those of whole runs change the model.
+// batchOfParts makes messages of entries; those of whole runs change the model.
 func (j *journal) batchOfParts(void bool, es ...events.Entry) *events.Batch {
 	b := events.NewBatchBuilder(nil)
 	position := j.mark.Position

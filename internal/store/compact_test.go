@@ -52,7 +52,7 @@ func compactAll(t *testing.T, r *Store) {
 	mustCheckpoint(t, r)
 }
 
-// fill returns an event that writes n blocks of a value.
+// fillBlocks returns an event that writes n blocks of a value.
 func fillBlocks(image events.ImageID, from, n int, value byte) events.Event {
 	data := make([]byte, n*BlockSize)
 	for i := range data {

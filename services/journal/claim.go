@@ -210,7 +210,7 @@ func (od *openDirectory) newWriter(claim events.Mark) *writer.Writer {
 	return w
 }
 
-// WriterConfig returns the part of a writer's configuration that the main and the local journal have in common.
+// writerConfig returns the part of a writer's configuration that the main and the local journal have in common.
 func (e *environment) writerConfig(c *host.Copy, subject string) writer.Config {
 	t := e.deps.Timeouts
 	return writer.Config{

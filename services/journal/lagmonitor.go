@@ -387,7 +387,7 @@ func (l LagLimits) decide(c clientLag, alarmed bool) (lagAction, string) {
 	case c.trimmed:
 		return lagDisconnect, fmt.Sprintf("%s stands at %v, and the journal does not reach back that far any more: it has to be synced again",
 			c.Client, c.Mark.Position)
-	case !alarmed && exceeds(bytes, l.Bytes, alarmDivisor): // an alarm always precedes a disconnect
+	case !alarmed && exceeds(bytes, l.Bytes, alarmDivisor): // an alarm precedes a disconnect for lag in bytes
 		return lagAlarm, fmt.Sprintf("%s lags by %s; %s", c.Client, mebibytes(bytes), c.consequence("at "+mebibytes(uint64(l.Bytes))))
 	case exceeds(bytes, l.Bytes, 1) && max(c.over, idle) >= l.grace && !c.inGrace && !c.neverDisconnect:
 		return lagDisconnect, fmt.Sprintf("%s lags by %s, and the journal waits for no more than %s: it has to be synced again",

@@ -281,7 +281,7 @@ func (s *localImages) problem() error {
 	return j.Journal.Frozen()
 }
 
-// SubjectName returns the name of the image that has a [contentName].
+// nameOf returns the name of the image that has a [contentName].
 func (s *localImages) nameOf(content string) string {
 	for _, image := range s.Store.Images() {
 		if contentName(image.ID) == content {

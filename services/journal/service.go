@@ -282,7 +282,7 @@ func CheckCreation(r api.ImageCreateRequest) error {
 	return ops.CheckImage(r.Image, r.Size, cmp.Or(r.ObjectSize, store.ObjectSizeDefault))
 }
 
-// HandOver stops a directory that another master can open, in bounded time and without an error: all acknowledged
+// handOver stops a directory that another master can open, in bounded time and without an error: all acknowledged
 // changes are in the log, whatever happens to this copy. A copy that hangs in disk I/O is abandoned.
 func (s *Service) handOver(d *directory) {
 	timeout := s.deps.Timeouts.Release

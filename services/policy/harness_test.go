@@ -260,7 +260,7 @@ func (w *world) awaitState(name events.DirectoryName, state string, role events.
 	return d
 }
 
-// pool creates a pool that mirrors, with a peer: a site that has nothing itself.
+// mirroredPool creates a pool that mirrors, with a peer: a site that has nothing itself.
 func (w *world) mirroredPool(pool string) {
 	w.t.Helper()
 	elsewhere := newWorld(w.t, "elsewhere")

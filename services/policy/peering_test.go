@@ -8,7 +8,7 @@ import (
 	"tidemark/internal/proto/api"
 )
 
-// site starts the policy of a site that has the pool vms.
+// policySite starts the policy of a site that has the pool vms.
 func policySite(t *testing.T, name string) *world {
 	t.Helper()
 	w := newWorld(t, name)

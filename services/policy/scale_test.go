@@ -214,7 +214,7 @@ func (s *scaled) heldAt(i int) []events.DirectoryID {
 	return ids
 }
 
-// command returns the median time of a command while nodes come and go.
+// commandTimes returns the median time of a command while nodes come and go.
 func (s *scaled) commandTimes(subject string, during func()) time.Duration {
 	s.t.Helper()
 	var load sync.WaitGroup

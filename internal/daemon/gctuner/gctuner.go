@@ -20,8 +20,8 @@ import (
 const (
 	// retainedMax limits the goal that is carried over, in bytes. A larger heap is rarely collected anyway.
 	retainedMax = 256 << 20
-	// halfLife is the time in which an earlier goal decays by half.
-	halfLife = 30 * time.Second
+	// halvingInterval is the time in which an earlier goal decays by half.
+	halvingInterval = 30 * time.Second
 	// percentMax limits GOGC. A collection sets the next goal with the percentage that was computed for the previous one,
 	// and that goal applies until this package corrects it.
 	percentMax = 400
@@ -57,7 +57,7 @@ func tune(ctx context.Context, g goal, set func(percent int) int) {
 // next returns the goal after a collection that has left live bytes.
 func (g goal) next(now time.Time, live float64) goal {
 	live = max(live, liveMin)
-	kept := min(g.bytes, retainedMax) * math.Exp2(-now.Sub(g.decided).Seconds()/halfLife.Seconds())
+	kept := min(g.bytes, retainedMax) * math.Exp2(-now.Sub(g.decided).Seconds()/halvingInterval.Seconds())
 	bytes := max(kept, 2*live)
 	return goal{bytes: bytes, percent: min(int((bytes/live-1)*100), percentMax), decided: now}
 }

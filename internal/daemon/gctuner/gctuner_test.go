@@ -19,7 +19,7 @@ func TestNextGoal(t *testing.T) {
 		"one that grows may double":      {before: 100, live: 80, percent: 100},
 		"a low keeps the size":           {before: 200, live: 50, percent: 300},
 		"a deep one keeps less":          {before: 200, live: 10, percent: percentMax},
-		"a size is forgotten by halves":  {before: 200, live: 40, age: halfLife, percent: 150},
+		"a size is forgotten by halves":  {before: 200, live: 40, age: halvingInterval, percent: 150},
 		"an idle heap is as Go has it":   {before: 256, live: 10, age: 2 * time.Minute, percent: 100},
 		"a large heap is left alone too": {before: 2000, live: 500, percent: 100},
 	} {

@@ -6,8 +6,8 @@
 //
 //	cmd, client, e2e ──> services ──> internal ──> events
 //
-// Services do not know each other, events knows nothing of ours, and JetStream is
-// reached through internal/stream/bus alone (internal/stream/natsd, which runs the server, aside).
+// Services do not import each other, events imports nothing of ours, and JetStream is
+// reached only through internal/stream/bus and internal/stream/natsd, which runs the server.
 //
 // Inside internal, an area imports only itself and the areas to its right:
 //
@@ -16,6 +16,10 @@
 // # Budgets
 //
 // A file has at most 900 lines and a function 70, without its comments.
+//
+// # Words
+//
+// Declared names, comments and messages avoid the words that words_test.go lists with their replacements.
 //
 // # Arrows between files
 //

@@ -55,8 +55,7 @@ func list(t *testing.T) []goPackage {
 	return all
 }
 
-// layer is the storey that a package lives on; a package imports only what lies on its
-// own or below. The tests' packages of a service or of internal live with them.
+// layer is a group of packages. A package imports only packages of its own layer or a lower one.
 type layer int
 
 const (

@@ -101,7 +101,7 @@ func (t *Table) Empty() bool {
 	return len(t.Clients) == 0 && len(t.Orphans)+len(t.Replayed)+len(t.Cleared) == 0 && !t.Recovering && t.Policy == events.ClientPolicy{}
 }
 
-// Clone returns a copy of the table that later folds do not affect.
+// Clone returns a copy of the table. Either can be folded without affecting the other.
 func (t *Table) Clone() Table {
 	clone := *t
 	clone.Clients, clone.Orphans = maps.Clone(t.Clients), slices.Clone(t.Orphans)

@@ -30,7 +30,7 @@ func control(t *testing.T, b *bus.Bus) {
 	}
 }
 
-// publishBatches: facts are stored in order, and none after one that was refused.
+// publishAll facts are stored in order, and none after one that was refused.
 func publishAll(t *testing.T, b *bus.Bus) {
 	control(t, b)
 	ctx := within(t)

@@ -42,7 +42,7 @@ type Sparing interface {
 	Freed()
 }
 
-// CheckSpace returns [ErrFull] while the disks that this process watches lack space for a use.
+// CheckSpace returns [ErrFull] while any disk that this process watches lacks space for a use.
 func (b *Bus) CheckSpace(u diskspace.Use) error { return full(b.space.Check(u)) }
 
 // Spare returns how many more bytes history may use on the fullest disk; [math.MaxUint64] if that is not known.

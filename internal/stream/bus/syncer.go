@@ -51,7 +51,7 @@ type RemoteSyncer struct {
 	server map[string]string
 }
 
-// ErrRestarted is returned by the first sync after the server has restarted.
+// ErrRestarted is returned by each journal's first sync after the server has restarted.
 var ErrRestarted = errors.New("the NATS server was restarted since the last sync")
 
 // NewRemoteSyncer returns a syncer that sends its requests over nc.

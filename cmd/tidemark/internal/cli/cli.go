@@ -117,7 +117,7 @@ Tables leave out columns that do not fit the terminal, and show … in the heade
 Piped output and -o json are complete.
 
 Exit codes: 0 done, 1 failed, 2 wrong usage, 3 not found, 4 already exists,
-5 refused in this state, 6 timed out or nobody answered.`,
+5 refused in this state, 6 timed out or no answer.`,
 		SilenceErrors: true,
 		SilenceUsage:  true,
 	}

@@ -169,7 +169,7 @@ func imageRows(t *term.Table, images ...api.Image) {
 
 func accessTo(i api.Image) string {
 	if i.Quarantine != nil {
-		return "set aside"
+		return "quarantined"
 	}
 	access := "read-write"
 	if i.ReadOnly {

@@ -31,7 +31,7 @@ import (
 // scrape is what a process exports, by the names of series.
 type scrape map[string][]labels.Labels
 
-// value is a sample, by its name and labels in PromQL's form.
+// values is a sample, by its name and labels in PromQL's form.
 type values map[string]float64
 
 // take reads /metrics of a process into a scrape.

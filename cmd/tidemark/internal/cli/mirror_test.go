@@ -63,7 +63,7 @@ func TestWholePoolIsFollowed(t *testing.T) {
 	if got := n.line("p/later", "north"); !strings.Contains(got, "removed here") {
 		t.Errorf("what was removed: %q", got)
 	}
-	if copied, created := n.line("p/a/b", "east"), n.line("p/a/c", "east"); copied != "west followed" || !strings.Contains(created, "nobody asked") {
+	if copied, created := n.line("p/a/b", "east"), n.line("p/a/c", "east"); copied != "west followed" || !strings.Contains(created, "not requested") {
 		t.Errorf("in a part that is no longer followed: %q, and created since %q", copied, created)
 	}
 

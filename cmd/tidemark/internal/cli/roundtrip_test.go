@@ -16,7 +16,7 @@ import (
 	"tidemark/internal/proto/api"
 )
 
-// site runs commands against a site of its own.
+// siteUnderTest runs commands against a site of its own.
 type siteUnderTest struct {
 	*serving
 }

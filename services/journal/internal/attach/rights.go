@@ -388,7 +388,7 @@ func (d *DirectRight) BeginChange(ctx context.Context, fua bool) error {
 	return nil
 }
 
-// HandOver gives the right up, once all its changes are safe.
+// handOver gives the right up, once all its changes are safe.
 func (d *DirectRight) handOver(ctx context.Context) error {
 	d.placing.Lock()
 	defer d.placing.Unlock()

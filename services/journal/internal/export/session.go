@@ -108,7 +108,7 @@ func (s *Session) acquireRight(ctx context.Context) error {
 	return err
 }
 
-// BeginChange acquires the right to write, and blocks a hand-over until [Session.endChange].
+// beginChange acquires the right to write, and blocks a hand-over until [Session.endChange].
 func (s *Session) beginChange(ctx context.Context, fua bool) error {
 	if err := s.acquireRight(ctx); err != nil || s.clients == nil {
 		return err

@@ -25,7 +25,7 @@ func newJob(what events.JobType, p api.Pacing) (store.Job, error) {
 	return store.Job{Intent: events.JobCreated{Type: what, Bandwidth: p.Bandwidth, OnError: policy}}, nil
 }
 
-// OnImage creates a job on an image. intend fills in the details.
+// onImage creates a job on an image. intend fills in the details.
 func (m *Manager) onImage(ctx context.Context, what events.JobType, name string, p api.Pacing, intend func(*store.Job, *store.Image) error) (api.Job, error) {
 	job, err := newJob(what, p)
 	if err != nil {

@@ -113,7 +113,7 @@ const slowAppendDelay = 500 * time.Millisecond
 // log could show that it was not stored.
 var errUndecided = fault.New(fault.NoQuorum, "%w; the change may still take effect when it is back", bus.ErrNoQuorum)
 
-// appendContext returns the context for storing a batch. It is not canceled with open, because the batch was accepted.
+// appendContext returns the context for storing a batch. It is not canceled with openCtx, because the batch was accepted.
 // A single server gets Timeouts.Append. A replicated log is waited for as long as the directory is open: reads continue
 // meanwhile, and a reopening would need the quorum too.
 func (w *Writer) appendContext(openCtx context.Context, b *openBatch) (_ context.Context, stored func()) {
@@ -136,7 +136,7 @@ func (w *Writer) appendContext(openCtx context.Context, b *openBatch) (_ context
 }
 
 // awaitSlowAppend blocks new changes until the append that was sent at the given time is answered. It returns earlier,
-// which aborts the append, if open has ended and the outage has lasted longer than an election.
+// which aborts the append, if openCtx has ended and the outage has lasted longer than an election.
 func (w *Writer) awaitSlowAppend(openCtx context.Context, answered <-chan struct{}, b *openBatch, sent time.Time) {
 	g := &w.gate
 	g.log.Store(&Outage{bus.ErrNoQuorum, sent})

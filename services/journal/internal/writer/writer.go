@@ -90,7 +90,7 @@ type openBatch struct {
 	builder     *events.BatchBuilder
 	sealed      sealedBatch
 	completions []completion
-	reserved    int             // bytes reserved with [applier.Applier.Room]
+	reserved    int             // bytes reserved with [applier.Applier.Reserve]
 	growth      int             // bytes reserved with [applier.Applier.Grow]
 	forced      bool            // send it as soon as no message is in flight
 	opened      time.Time       // when the first entry arrived; set only if messages are delayed

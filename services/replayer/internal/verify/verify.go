@@ -97,7 +97,7 @@ func (vr *Verifier) Verify(ctx context.Context, own *follow.Copy, r api.VerifyRe
 //
 // An object's version identifies the entry that last changed it, so two copies of an object with the same version must
 // be equal, whatever the positions of their stores. The source reports an object's current digest and version. This
-// copy, which lags, waits until it has exactly that version, and compares then ([store.Witnesses.DigestAt]). If it is
+// copy, which lags, waits until it has exactly that version, and compares then ([store.Waiters.DigestAt]). If it is
 // already past that version because the reply was slow, it repeats the request, and after a few attempts pauses its own
 // replay during the request. So every comparison terminates. Metadata are compared in the same way, at the end of one
 // message.
