@@ -68,11 +68,11 @@ type Service struct {
 	followers host.Directories[*mirror.Follower]
 	standbys  host.Directories[*standby.Standby]
 
-	standbyConfig standby.Config
-	departures    mirror.Departures
-	directories   *config.Directories
-	queue         *syncqueue.Queue
-	soft          *softmaster.Manager
+	lanes       standby.Lanes
+	departures  mirror.Departures
+	directories *config.Directories
+	queue       *syncqueue.Queue
+	soft        *softmaster.Manager
 }
 
 // New returns a service that follows nothing until it runs.
@@ -89,6 +89,7 @@ func New(deps Deps) *Service {
 		shared:  shared,
 		links:   link.New("tidemark replayer of "+deps.Node.Site.Name, deps.Dialer, deps.Log),
 		started: make(chan struct{}),
+		lanes:   standby.NewLanes(),
 		queue:   syncqueue.New(),
 	}
 	s.directories = config.NewDirectories(s.queue.Forget)
@@ -96,7 +97,6 @@ func New(deps Deps) *Service {
 		Service: shared, Directories: s.directories, BytesMax: deps.JournalBytesMax, Background: &s.standbys,
 		Served: s.servedCopy, Timeouts: &s.deps.Timeouts,
 	})
-	s.standbyConfig = standby.Config{Links: s.links, Lanes: standby.NewLanes(), Soft: s.soft, Lost: deps.Lost}
 	s.shared.Statuses, s.shared.Needed, s.shared.SoftLogs = s.statuses, s.checkDiscard, s.softLogs
 	s.metrics = newMetrics(deps.Metrics, s)
 	return s

@@ -28,7 +28,8 @@ func (s *Service) acquireCopy(ctx context.Context, r *events.AcquireRequested) (
 		s.standbys.Stop(sb)
 	}
 	sb := s.standbys.Start(r.Assignment, func() *standby.Standby {
-		return standby.New(s.directory(host.NewDirectory(s.shared, r)), r.Role, s.standbyConfig)
+		dir := s.directory(host.NewDirectory(s.shared, r))
+		return standby.New(dir, r.Role, standby.Config{Links: s.links, Lanes: s.lanes, Soft: s.soft, Lost: s.deps.Lost})
 	})
 	if sb.SetRole(r.Role); r.Role == events.SoftMaster {
 		s.soft.Start(r.Directory)
