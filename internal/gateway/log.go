@@ -7,7 +7,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"hash/crc32"
 	"io/fs"
 	"math/rand/v2"
 	"path/filepath"
@@ -15,6 +14,7 @@ import (
 	"strconv"
 
 	"tidemark/events"
+	"tidemark/internal/base/record"
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/proto/clienttable"
 )
@@ -35,7 +35,7 @@ const (
 	logFormat = 1
 	// segmentBytes is the size at which the log switches files, unless the other file is still needed.
 	segmentBytes = 32 << 20
-	frameHead    = 9
+	frameHead    = record.HeaderBytes + 1
 
 	frameHeader  = 'h'
 	frameState   = 's'
@@ -71,15 +71,13 @@ type frontLog struct {
 	spareSerial    uint64 // of the last [spareRecord]
 }
 
-func checksum(salt uint32, b []byte) uint32 {
-	return crc32.Update(salt, crc32.MakeTable(crc32.Castagnoli), b) // made once by the library
-}
+// framing leaves the kind out of a frame's length.
+func framing() record.Framing { return record.Framing{Order: binary.BigEndian, Uncounted: 1} }
 
 func appendFrame(b []byte, salt uint32, kind byte, body func([]byte) []byte) []byte {
 	at := len(b)
 	b = body(append(b, 0, 0, 0, 0, 0, 0, 0, 0, kind))
-	binary.BigEndian.PutUint32(b[at:], uint32(len(b)-at-frameHead))
-	binary.BigEndian.PutUint32(b[at+4:], checksum(salt, b[at+8:]))
+	framing().Seal(b[at:], salt)
 	return b
 }
 
@@ -90,14 +88,10 @@ func asJSON(v any) func([]byte) []byte {
 
 // cutFrame returns the first frame of b. kind is zero if there is no valid frame.
 func cutFrame(b []byte, salt uint32) (kind byte, body, rest []byte) {
-	if len(b) < frameHead {
-		return 0, nil, b
+	if body, rest = framing().Cut(b, salt); body == nil {
+		return 0, nil, rest
 	}
-	end := frameHead + uint64(binary.BigEndian.Uint32(b))
-	if end > uint64(len(b)) || checksum(salt, b[8:end]) != binary.BigEndian.Uint32(b[4:]) {
-		return 0, nil, b
-	}
-	return b[8], b[frameHead:end], b[end:]
+	return body[0], body[1:], rest
 }
 
 // segment is the content of one file. Its header has the last state.

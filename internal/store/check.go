@@ -484,7 +484,7 @@ func readRecords(tx *bbolt.Tx, s state) (rs records, layers []layerRecord, err e
 	taken := make(map[uint32]bool)
 	err = each(tx, bucketLayers, 4, s.layers, func(key []byte, d *decoder) error {
 		record := d.layer()
-		if !d.failed && (record.number >= s.nextFile || taken[record.number]) {
+		if !d.Failed() && (record.number >= s.nextFile || taken[record.number]) {
 			return corrupt("layer %d in the metadata has the file %d", record.ID, record.number)
 		}
 		taken[record.number] = true
@@ -497,7 +497,7 @@ func readRecords(tx *bbolt.Tx, s state) (rs records, layers []layerRecord, err e
 // checkKey returns an error for a record that is stored under the wrong key. It leaves undecodable records to the
 // function each.
 func checkKey(d *decoder, key []byte, id uint32) error {
-	if !d.failed && id != binary.BigEndian.Uint32(key) {
+	if !d.Failed() && id != binary.BigEndian.Uint32(key) {
 		return corrupt("record %d in the metadata lies under %x", id, key)
 	}
 	return nil

@@ -2,12 +2,12 @@ package store
 
 import (
 	"encoding/binary"
-	"hash/crc32"
 	"maps"
 	"math/bits"
 	"slices"
 
 	"tidemark/events"
+	"tidemark/internal/base/record"
 	"tidemark/internal/base/vfs"
 )
 
@@ -24,21 +24,15 @@ const (
 	// frontLogVersion is the version of the identity record while the metadata name a front log. A release without front
 	// logs refuses it, instead of continuing without the writes that the front log may hold.
 	frontLogVersion = 3
-	recordCRCSize   = 4
+	recordCRCSize   = record.TrailerBytes
 	stringMax       = 4096 // bytes; no string in a record is longer
 )
 
-func recordCRC(bucket, key, body []byte) uint32 {
-	table := crc32.MakeTable(crc32.Castagnoli) // cached by the library
-	crc := crc32.Update(0, table, bucket)
-	crc = crc32.Update(crc, table, key)
-	return crc32.Update(crc, table, body)
-}
+func recordSeed(bucket, key []byte) uint32 { return record.Checksum(record.Checksum(0, bucket), key) }
 
 // sealRecord appends the checksum to a record that began at start of b.
 func sealRecord(b []byte, start int, bucket, key []byte) []byte {
-	crc := recordCRC(bucket, key, b[start:])
-	return binary.BigEndian.AppendUint32(b, crc)
+	return record.AppendTrailer(b, start, recordSeed(bucket, key))
 }
 
 // openRecord checks a record and returns a decoder of its payload.
@@ -46,67 +40,46 @@ func openRecord(bucket, key, value []byte) (*decoder, error) {
 	if len(value) < 1+recordCRCSize {
 		return nil, corrupt("record %x of %s in the metadata is too short", key, bucket)
 	}
-	body, sum := value[:len(value)-recordCRCSize], binary.BigEndian.Uint32(value[len(value)-recordCRCSize:])
-	if recordCRC(bucket, key, body) != sum {
+	body := value[:len(value)-recordCRCSize]
+	if !record.HasTrailer(value, uint64(len(body)), recordSeed(bucket, key)) {
 		return nil, corrupt("record %x of %s in the metadata has a wrong checksum", key, bucket)
 	}
 	if body[0] != recordVersion && (body[0] != frontLogVersion || string(key) != keyIdentity) {
 		return nil, corrupt("record %x of %s in the metadata has version %d, this program knows %d",
 			key, bucket, body[0], recordVersion)
 	}
-	return &decoder{b: body[1:]}, nil
+	return &decoder{record.NewDecoder(body[1:])}, nil
 }
 
-func appendString(b []byte, s string) []byte {
-	return append(binary.AppendUvarint(b, uint64(len(s))), s...)
-}
+// decoder reads a payload.
+type decoder struct{ record.Decoder }
 
-// decoder reads a payload. After its first failure everything it returns is zero.
-type decoder struct {
-	b      []byte
-	failed bool
-}
-
-func (d *decoder) uint() uint64 {
-	v, n := binary.Uvarint(d.b)
-	if n <= 0 {
-		d.failed, d.b = true, nil
-		return 0
+// require fails the decoder unless ok.
+func (d *decoder) require(ok bool) {
+	if !ok {
+		d.Fail()
 	}
-	d.b = d.b[n:]
-	return v
 }
 
 func (d *decoder) uint32() uint32 {
-	v := d.uint()
+	v := d.Uint()
 	if v > 1<<32-1 {
-		d.failed = true
+		d.Fail()
 		return 0
 	}
 	return uint32(v)
 }
 
-func (d *decoder) bytes(n uint64) []byte {
-	if n > uint64(len(d.b)) {
-		d.failed, d.b = true, nil
-		return nil
-	}
-	out := d.b[:n]
-	d.b = d.b[n:]
-	return out
+func (d *decoder) string() string {
+	n := d.Uint()
+	d.require(n <= stringMax)
+	return string(d.Bytes(n))
 }
 
-func (d *decoder) string() string {
-	n := d.uint()
-	if n > stringMax {
-		d.failed = true
-		return ""
-	}
-	return string(d.bytes(n))
-}
+func appendString(b []byte, s string) []byte { return record.AppendText(b, s) }
 
 // finish reports whether the payload was read to its end without failure.
-func (d *decoder) finish() bool { return !d.failed && len(d.b) == 0 }
+func (d *decoder) finish() bool { return !d.Failed() && d.Len() == 0 }
 
 func appendMark(b []byte, m events.Mark) []byte {
 	b = binary.AppendUvarint(b, uint64(m.Position))
@@ -118,8 +91,8 @@ func appendMark(b []byte, m events.Mark) []byte {
 
 func (d *decoder) mark() events.Mark {
 	return events.Mark{
-		Position: events.Position(d.uint()), Chain: events.Chain(d.uint()),
-		Entries: d.uint(), Bytes: d.uint(), Time: events.Instant(d.uint()),
+		Position: events.Position(d.Uint()), Chain: events.Chain(d.Uint()),
+		Entries: d.Uint(), Bytes: d.Uint(), Time: events.Instant(d.Uint()),
 	}
 }
 
@@ -178,17 +151,17 @@ func appendState(b []byte, s state) []byte {
 
 func (d *decoder) state() state {
 	s := state{
-		commit:       commitPoint{d.mark(), d.uint()},
+		commit:       commitPoint{d.mark(), d.Uint()},
 		nextImage:    events.ImageID(d.uint32()),
 		nextSnapshot: events.SnapshotID(d.uint32()),
 		nextLayer:    LayerID(d.uint32()),
 		nextFile:     d.uint32(),
-		reach:        events.Position(d.uint()),
+		reach:        events.Position(d.Uint()),
 		syncing:      d.bool(),
-		tags:         d.uint(), images: d.uint(), snapshots: d.uint(), layers: d.uint(), operations: d.uint(), objects: d.uint(),
+		tags:         d.Uint(), images: d.Uint(), snapshots: d.Uint(), layers: d.Uint(), operations: d.Uint(), objects: d.Uint(),
 	}
-	if len(d.b) > 0 {
-		s.extended, s.points = true, d.uint()
+	if d.Len() > 0 {
+		s.extended, s.points = true, d.Uint()
 	}
 	return s
 }
@@ -201,8 +174,8 @@ func boolToUint(v bool) uint64 {
 }
 
 func (d *decoder) bool() bool {
-	v := d.uint()
-	d.failed = d.failed || v > 1
+	v := d.Uint()
+	d.require(v <= 1)
 	return v == 1
 }
 
@@ -250,20 +223,20 @@ func appendBlocks(b []byte, blocks, full *bitmap, few bool) []byte {
 
 // object reads an object's record into o.
 func (d *decoder) object(o *object, t *table) {
-	o.version = events.Position(d.uint())
-	o.flags = objectFlags(d.uint())&missing | recorded
+	o.version = events.Position(d.Uint())
+	o.flags = objectFlags(d.Uint())&missing | recorded
 	o.blocks, o.hidden = d.blocks(t), d.blocks(t)
-	d.failed = d.failed || o.blocks.intersects(o.hidden)
+	d.require(!o.blocks.intersects(o.hidden))
 }
 
 func (d *decoder) blocks(t *table) *bitmap {
-	switch d.uint() {
+	switch d.Uint() {
 	case blocksNone:
 		return nil
 	case blocksFull:
 		return t.full
 	case blocksSome:
-		if b := bitmapOf(d.bytes(uint64(len(t.full.words))*8), t.full); b != nil {
+		if b := bitmapOf(d.Bytes(uint64(len(t.full.words))*8), t.full); b != nil {
 			return t.compact(b)
 		}
 	case blocksFew:
@@ -271,15 +244,15 @@ func (d *decoder) blocks(t *table) *bitmap {
 			return t.compact(b)
 		}
 	}
-	d.failed = true
+	d.Fail()
 	return nil
 }
 
 // fewBlocks reads the form [blocksFew]; nil when it names blocks that full does not have.
 func (d *decoder) fewBlocks(full *bitmap) *bitmap {
 	b, next := &bitmap{words: make([]uint64, len(full.words))}, uint64(0)
-	for range d.count() {
-		skipped := d.uint()
+	for range d.Count() {
+		skipped := d.Uint()
 		if skipped >= uint64(full.count)-next {
 			return nil
 		}
@@ -307,7 +280,7 @@ func appendResync(b []byte, s resync) []byte {
 	return appendString(b, s.keep)
 }
 
-func (d *decoder) resync() resync { return resync{d.uint(), d.bool(), d.string()} }
+func (d *decoder) resync() resync { return resync{d.Uint(), d.bool(), d.string()} }
 
 // layerRecord is a layer as the metadata hold it.
 type layerRecord struct {
@@ -337,11 +310,11 @@ func appendImage(b []byte, record ImageRecord) []byte {
 
 func (d *decoder) image() ImageRecord {
 	record := ImageRecord{
-		ID: events.ImageID(d.uint32()), Name: d.string(), Size: d.uint(), ObjectSize: d.uint(),
-		Version: events.Position(d.uint()), Layer: LayerID(d.uint32()), SnapshotLimit: d.uint32(),
+		ID: events.ImageID(d.uint32()), Name: d.string(), Size: d.Uint(), ObjectSize: d.Uint(),
+		Version: events.Position(d.Uint()), Layer: LayerID(d.uint32()), SnapshotLimit: d.uint32(),
 		Parent: events.SnapshotID(d.uint32()), Links: d.strings(), Features: d.strings(),
 	}
-	for range d.count() {
+	for range d.Count() {
 		if record.Metadata == nil {
 			record.Metadata = make(map[string]string)
 		}
@@ -362,7 +335,7 @@ func appendGraftedImage(b []byte, record ImageRecord) []byte {
 
 func (d *decoder) graftedImage() ImageRecord {
 	record := d.image()
-	record.Grafted = len(d.b) > 0 && d.bool()
+	record.Grafted = d.Len() > 0 && d.bool()
 	return record
 }
 
@@ -376,20 +349,10 @@ func appendStrings(b []byte, list []string) []byte {
 
 func (d *decoder) strings() []string {
 	var list []string
-	for range d.count() {
+	for range d.Count() {
 		list = append(list, d.string())
 	}
 	return list
-}
-
-// count reads the length of a list whose elements take at least one byte each.
-func (d *decoder) count() int {
-	n := d.uint()
-	if n > uint64(len(d.b)) {
-		d.failed, d.b = true, nil
-		return 0
-	}
-	return int(n)
 }
 
 func appendSnapshot(b []byte, record SnapshotRecord) []byte {
@@ -404,8 +367,8 @@ func appendSnapshot(b []byte, record SnapshotRecord) []byte {
 
 func (d *decoder) snapshot() SnapshotRecord {
 	return SnapshotRecord{
-		ID: events.SnapshotID(d.uint32()), Image: events.ImageID(d.uint32()), Size: d.uint(),
-		Position: events.Position(d.uint()), Created: events.Instant(d.uint()),
+		ID: events.SnapshotID(d.uint32()), Image: events.ImageID(d.uint32()), Size: d.Uint(),
+		Position: events.Position(d.Uint()), Created: events.Instant(d.Uint()),
 		Protected: d.bool(), Group: d.bool(), Layer: LayerID(d.uint32()), Name: d.string(),
 	}
 }
@@ -425,12 +388,12 @@ func appendLayer(b []byte, record layerRecord) []byte {
 
 func (d *decoder) layer() (record layerRecord) {
 	record.ID, record.number = LayerID(d.uint32()), d.uint32()
-	record.Parent, record.Owner, record.ObjectSize = LayerID(d.uint32()), events.ImageID(d.uint32()), d.uint()
-	record.Size, record.Overlap = d.uint(), d.uint()
-	record.Floor, record.FloorEnd = events.Position(d.uint()), d.uint()
-	if len(d.b) > 0 {
-		record.layout = vfs.Layout{Span: d.uint(), Files: d.uint32()}
-		d.failed = d.failed || record.layout.Span == 0 || !record.layout.Valid()
+	record.Parent, record.Owner, record.ObjectSize = LayerID(d.uint32()), events.ImageID(d.uint32()), d.Uint()
+	record.Size, record.Overlap = d.Uint(), d.Uint()
+	record.Floor, record.FloorEnd = events.Position(d.Uint()), d.Uint()
+	if d.Len() > 0 {
+		record.layout = vfs.Layout{Span: d.Uint(), Files: d.uint32()}
+		d.require(record.layout.Span != 0 && record.layout.Valid())
 	}
 	return record
 }
@@ -442,7 +405,7 @@ func appendOperation(b []byte, o Operation) []byte {
 
 func (d *decoder) operation(started events.Position) (Operation, error) {
 	// Nothing may alias the mapped file.
-	e, err := events.DecodeEntry(slices.Clone(d.bytes(uint64(len(d.b)))))
+	e, err := events.DecodeEntry(slices.Clone(d.Rest()))
 	if err != nil {
 		return Operation{}, corrupt("operation %v in the metadata: %v", started, err) // not wrapped: it must not match as a damaged journal
 	}
@@ -467,9 +430,9 @@ func appendQuarantined(b []byte, all []QuarantinedImage) []byte {
 
 func (d *decoder) quarantined() []QuarantinedImage {
 	var all []QuarantinedImage
-	for range d.count() {
+	for range d.Count() {
 		a := QuarantinedImage{ID: events.ImageID(d.uint32())}
-		a.From, a.Since, a.Absent, a.Cause = events.Position(d.uint()), events.Instant(d.uint()), d.bool(), d.string()
+		a.From, a.Since, a.Absent, a.Cause = events.Position(d.Uint()), events.Instant(d.Uint()), d.bool(), d.string()
 		all = append(all, a)
 	}
 	return all

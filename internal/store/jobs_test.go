@@ -246,13 +246,13 @@ func firstReleaseReads(t *testing.T, r *Store) (reads bool) {
 	t.Helper()
 	mustCheckpoint(t, r)
 	err := r.meta.view(func(tx *bbolt.Tx) error {
-		d, err := record(tx, bucketMain, keyState)
+		d, err := readRecord(tx, bucketMain, keyState)
 		if err != nil {
 			return err
 		}
 		d.mark()
 		for range 13 {
-			d.uint()
+			d.Uint()
 		}
 		reads = d.finish() && nil == each(tx, bucketImages, 4, uint64(len(r.catalogue.images)), func(_ []byte, d *decoder) error {
 			d.image()

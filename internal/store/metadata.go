@@ -174,8 +174,8 @@ func (m *metadata) view(f func(tx *bbolt.Tx) error) error {
 	})
 }
 
-// record reads one required record.
-func record(tx *bbolt.Tx, bucket, key string) (*decoder, error) {
+// readRecord reads one required record.
+func readRecord(tx *bbolt.Tx, bucket, key string) (*decoder, error) {
 	value := tx.Bucket([]byte(bucket)).Get([]byte(key))
 	if value == nil {
 		return nil, corrupt("the metadata have no record %q of %s", key, bucket)

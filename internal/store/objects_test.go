@@ -7,6 +7,8 @@ import (
 	"runtime"
 	"slices"
 	"testing"
+
+	"tidemark/internal/base/record"
 )
 
 // TestEmptyTableIsSmall makes the table of the largest image: a layer of it that nothing was
@@ -41,14 +43,14 @@ func TestFewBlocksAreRecordedShortly(t *testing.T) {
 				b, _ = table.with(b, at, at+1)
 			}
 			short, long := appendBlocks(nil, b, table.full, true), appendBlocks(nil, b, table.full, false)
-			d := &decoder{b: short}
+			d := &decoder{record.NewDecoder(short)}
 			if got := d.blocks(table); !d.finish() || !slices.Equal(got.words, b.words) || got.count != b.count || len(short) > len(long)+1 {
 				t.Fatalf("%x of %d blocks became %d bytes, and then %v", b.words, blocks, len(short), got)
 			}
 		}
 	}
 	for _, beyond := range [][]byte{{blocksFew, 1, 16}, {blocksFew, 2, 15, 0}, {blocksFew, 2, 1}} {
-		d := &decoder{b: beyond}
+		d := &decoder{record.NewDecoder(beyond)}
 		if d.blocks(newTable(1, 16)); d.finish() {
 			t.Errorf("%v was taken for blocks of an object that has 16", beyond)
 		}

@@ -380,14 +380,14 @@ func peek(fsys vfs.FS, dir string) (s Summary, err error) {
 	defer func() { err = errors.Join(err, meta.close()) }()
 	var p progress
 	err = meta.view(func(tx *bbolt.Tx) error {
-		d, err := record(tx, bucketMain, keyIdentity)
+		d, err := readRecord(tx, bucketMain, keyIdentity)
 		if err != nil {
 			return err
 		}
 		if s.Identity = d.identity(); !d.finish() {
 			return corrupt("the identity in the metadata is damaged")
 		}
-		if d, err = record(tx, bucketMain, keyState); err != nil {
+		if d, err = readRecord(tx, bucketMain, keyState); err != nil {
 			return err
 		}
 		state := d.state()

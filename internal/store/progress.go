@@ -228,14 +228,14 @@ func (p *progress) gather(c *commit) {
 
 // load reads the store's position as of the last checkpoint, and returns the state record.
 func (p *progress) load(tx *bbolt.Tx) (s state, err error) {
-	d, err := record(tx, bucketMain, keyIdentity)
+	d, err := readRecord(tx, bucketMain, keyIdentity)
 	if err != nil {
 		return s, err
 	}
 	if p.identity = d.identity(); !d.finish() {
 		return s, corrupt("the identity in the metadata is damaged")
 	}
-	if d, err = record(tx, bucketMain, keyState); err != nil {
+	if d, err = readRecord(tx, bucketMain, keyState); err != nil {
 		return s, err
 	}
 	s = d.state()
@@ -254,7 +254,7 @@ func (p *progress) load(tx *bbolt.Tx) (s state, err error) {
 
 func (p *progress) loadTags(tx *bbolt.Tx, count uint64) error {
 	err := each(tx, bucketTags, 4, count, func(key []byte, d *decoder) error {
-		t, err := events.DecodeTagClaimed(d.bytes(uint64(len(d.b))))
+		t, err := events.DecodeTagClaimed(d.Rest())
 		if err != nil {
 			return corrupt("tag %x in the metadata: %v", key, err) // not wrapped: it must not match as a damaged journal
 		}
@@ -274,7 +274,7 @@ func (p *progress) loadResync(tx *bbolt.Tx) error {
 	if tx.Bucket([]byte(bucketMain)).Get([]byte(keyResync)) == nil {
 		return nil
 	}
-	d, err := record(tx, bucketMain, keyResync)
+	d, err := readRecord(tx, bucketMain, keyResync)
 	if err != nil {
 		return err
 	}

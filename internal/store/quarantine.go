@@ -81,7 +81,7 @@ func (cat *catalogue) loadQuarantine(tx *bbolt.Tx) error {
 	if tx.Bucket([]byte(bucketMain)).Get([]byte(keyQuarantine)) == nil {
 		return nil
 	}
-	d, err := record(tx, bucketMain, keyQuarantine)
+	d, err := readRecord(tx, bucketMain, keyQuarantine)
 	if err != nil {
 		return err
 	}
@@ -201,12 +201,12 @@ func (f *failedFiles) load(tx *bbolt.Tx) error {
 	if tx.Bucket([]byte(bucketMain)).Get([]byte(keyFileFailures)) == nil {
 		return nil
 	}
-	d, err := record(tx, bucketMain, keyFileFailures)
+	d, err := readRecord(tx, bucketMain, keyFileFailures)
 	if err != nil {
 		return err
 	}
-	for range d.count() {
-		f.failures[d.uint32()] = fileFailure{d.uint(), events.Position(d.uint()), d.string()}
+	for range d.Count() {
+		f.failures[d.uint32()] = fileFailure{d.Uint(), events.Position(d.Uint()), d.string()}
 	}
 	if !d.finish() {
 		return corrupt("the record of failed files in the metadata is damaged")

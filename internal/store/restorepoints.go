@@ -378,14 +378,14 @@ func putJSON(tx *bbolt.Tx, bucket string, key []byte, v any) error {
 
 // json reads the rest of a record into v.
 func (d *decoder) json(v any) error {
-	if err := json.Unmarshal(d.bytes(uint64(len(d.b))), v); err != nil {
+	if err := json.Unmarshal(d.Rest(), v); err != nil {
 		return corrupt("a record in the metadata: %v", err) // not wrapped: it must not match as a damaged journal
 	}
 	return nil
 }
 
 func readJSON(tx *bbolt.Tx, key string, v any) error {
-	d, err := record(tx, bucketMain, key)
+	d, err := readRecord(tx, bucketMain, key)
 	if err != nil {
 		return err
 	}

@@ -240,11 +240,11 @@ func (st *Store) FrontLog() (number uint64, err error) {
 		if !namesFrontLog(tx) {
 			return nil
 		}
-		d, err := record(tx, bucketMain, keyFrontLog)
+		d, err := readRecord(tx, bucketMain, keyFrontLog)
 		if err != nil {
 			return err
 		}
-		if number = d.uint(); !d.finish() {
+		if number = d.Uint(); !d.finish() {
 			return corrupt("the front log record in the metadata is damaged")
 		}
 		return nil
@@ -264,7 +264,7 @@ func (st *Store) NameFrontLog(number uint64) error {
 	}
 	err = catchCorruption("name the front log", func() error {
 		return st.meta.db.Update(func(tx *bbolt.Tx) error {
-			d, err := record(tx, bucketMain, keyIdentity)
+			d, err := readRecord(tx, bucketMain, keyIdentity)
 			if err != nil {
 				return err
 			}

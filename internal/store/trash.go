@@ -180,15 +180,15 @@ func (tr *Trash) load(tx *bbolt.Tx) error {
 	if tx.Bucket([]byte(bucketMain)).Get([]byte(keyTrash)) == nil {
 		return nil
 	}
-	d, err := record(tx, bucketMain, keyTrash)
+	d, err := readRecord(tx, bucketMain, keyTrash)
 	if err != nil {
 		return err
 	}
-	tr.retention, tr.closed = time.Duration(d.uint()), d.bool()
-	for range d.count() {
+	tr.retention, tr.closed = time.Duration(d.Uint()), d.bool()
+	for range d.Count() {
 		t := Trashed{Image: d.image()}
-		t.At, t.Removed, t.Since = events.Position(d.uint()), events.Instant(d.uint()), events.Instant(d.uint())
-		if d.failed {
+		t.At, t.Removed, t.Since = events.Position(d.Uint()), events.Instant(d.Uint()), events.Instant(d.Uint())
+		if d.Failed() {
 			break
 		}
 		l := tr.layers.byID[t.Image.Layer]

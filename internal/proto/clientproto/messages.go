@@ -114,8 +114,8 @@ func (s Soft) Append(b []byte) []byte {
 
 // DecodeSoft decodes a [Soft], whose request aliases the frame.
 func DecodeSoft(frame []byte) (s Soft, err error) {
-	r := reader{b: frame}
-	s.Size, s.ObjectSize, s.ImageVersion, s.Name = r.number(), r.number(), events.Position(r.number()), r.text()
-	s.Request = r.b
-	return s, r.err
+	r := newReader(frame)
+	s.Size, s.ObjectSize, s.ImageVersion, s.Name = r.Uint(), r.Uint(), events.Position(r.Uint()), r.Text()
+	s.Request = r.Rest()
+	return s, r.check()
 }

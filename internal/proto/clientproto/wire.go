@@ -31,6 +31,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/record"
 	"tidemark/internal/proto/clienttable"
 )
 
@@ -75,10 +76,10 @@ func (d *Done) Append(b []byte) []byte {
 
 // DecodeDone decodes a [Done]. Like the other decoders, it takes the bytes after the kind.
 func DecodeDone(frame []byte) (d Done, err error) {
-	r := reader{b: frame}
-	d.Number, d.Version, d.Refused, d.Made = r.number(), events.Position(r.number()), r.number() != 0, events.ImageID(r.number())
-	d.Position, d.Safe, d.Before = events.Position(r.number()), events.Position(r.number()), list[events.Position](&r)
-	return d, r.err
+	r := newReader(frame)
+	d.Number, d.Version, d.Refused, d.Made = r.Uint(), events.Position(r.Uint()), r.Uint() != 0, events.ImageID(r.Uint())
+	d.Position, d.Safe, d.Before = events.Position(r.Uint()), events.Position(r.Uint()), list[events.Position](&r)
+	return d, r.check()
 }
 
 // Failed reports that a request has failed and changed nothing.
@@ -94,12 +95,12 @@ func (f Failed) Append(b []byte) []byte {
 
 // DecodeFailed decodes a [Failed].
 func DecodeFailed(frame []byte) (Failed, error) {
-	r := reader{b: frame}
-	f := Failed{r.number(), r.error()}
+	r := newReader(frame)
+	f := Failed{r.Uint(), r.error()}
 	if f.Err == nil {
 		return f, ErrMalformed
 	}
-	return f, r.err
+	return f, r.check()
 }
 
 // Call is an unnumbered, idempotent message, such as a read or a flush.
@@ -118,11 +119,11 @@ func (c *Call) Append(b []byte) []byte {
 
 // DecodeCall decodes a [Call], whose body aliases the frame.
 func DecodeCall(frame []byte) (c Call, err error) {
-	r := reader{b: frame}
-	c.ID, c.Verb, c.Image, c.Snapshot = r.number(), Verb(r.number()), events.ImageID(r.number()), events.SnapshotID(r.number())
-	c.Offset, c.Length = r.number(), r.number()
-	c.Body = r.b
-	return c, r.err
+	r := newReader(frame)
+	c.ID, c.Verb, c.Image, c.Snapshot = r.Uint(), Verb(r.Uint()), events.ImageID(r.Uint()), events.SnapshotID(r.Uint())
+	c.Offset, c.Length = r.Uint(), r.Uint()
+	c.Body = r.Rest()
+	return c, r.check()
 }
 
 // Answer answers a [Call].
@@ -140,10 +141,10 @@ func (a *Answer) Append(b []byte) []byte {
 
 // DecodeAnswer decodes an [Answer], whose body aliases the frame.
 func DecodeAnswer(frame []byte) (a Answer, err error) {
-	r := reader{b: frame}
-	a.ID, a.Err, a.Versions = r.number(), r.error(), list[events.Position](&r)
-	a.Body = r.b
-	return a, r.err
+	r := newReader(frame)
+	a.ID, a.Err, a.Versions = r.Uint(), r.error(), list[events.Position](&r)
+	a.Body = r.Rest()
+	return a, r.check()
 }
 
 // Leases lists the images for which the client may acknowledge writes itself from now on. An empty list is a recall:
@@ -160,9 +161,9 @@ func (l Leases) Append(b []byte) []byte {
 
 // DecodeLeases decodes [Leases].
 func DecodeLeases(frame []byte) (Leases, error) {
-	r := reader{b: frame}
-	l := Leases{r.number(), list[events.ImageID](&r)}
-	return l, r.err
+	r := newReader(frame)
+	l := Leases{r.Uint(), list[events.ImageID](&r)}
+	return l, r.check()
 }
 
 // IsTransient reports whether an error is caused by the owner's state, not by the request. Such a request is retried.
@@ -195,54 +196,32 @@ func appendError(b []byte, err error) []byte {
 	if err == nil {
 		return append(b, 0)
 	}
-	for _, text := range []string{string(fault.CodeOf(err)), err.Error()} {
-		b = append(appendNumbers(b, uint64(len(text))), text...)
+	return record.AppendText(record.AppendText(b, string(fault.CodeOf(err))), err.Error())
+}
+
+// reader decodes a frame.
+type reader struct{ record.Decoder }
+
+func newReader(frame []byte) reader { return reader{record.NewDecoder(frame)} }
+
+// check returns [ErrMalformed] if a read has failed.
+func (r *reader) check() error {
+	if r.Failed() {
+		return ErrMalformed
 	}
-	return b
-}
-
-// reader decodes a frame. Its first error is sticky.
-type reader struct {
-	b   []byte
-	err error
-}
-
-func (r *reader) number() uint64 {
-	n, size := binary.Uvarint(r.b)
-	if size <= 0 {
-		r.b, r.err = nil, ErrMalformed
-		return 0
-	}
-	r.b = r.b[size:]
-	return n
-}
-
-// count reads the number of elements that follow, each of which takes at least one byte.
-func (r *reader) count() int {
-	n := r.number()
-	if n > uint64(len(r.b)) {
-		r.b, r.err = nil, ErrMalformed
-		return 0
-	}
-	return int(n)
-}
-
-func (r *reader) text() (text string) {
-	n := r.count()
-	text, r.b = string(r.b[:n]), r.b[n:]
-	return text
+	return nil
 }
 
 func (r *reader) error() error {
-	if code := r.text(); code != "" {
-		return &fault.Error{Code: fault.Code(code), Message: r.text()}
+	if code := r.Text(); code != "" {
+		return &fault.Error{Code: fault.Code(code), Message: r.Text()}
 	}
 	return nil
 }
 
 func list[N ~uint32 | ~uint64](r *reader) (all []N) {
-	for range r.count() {
-		all = append(all, N(r.number()))
+	for range r.Count() {
+		all = append(all, N(r.Uint()))
 	}
 	return all
 }

@@ -4,12 +4,12 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"hash/crc32"
 	"math"
 	"sync"
 	"sync/atomic"
 
 	"tidemark/events"
+	"tidemark/internal/base/record"
 	"tidemark/internal/base/vfs"
 	"tidemark/internal/store"
 )
@@ -92,7 +92,7 @@ func (w *write) read(p []byte, offset uint64) error {
 
 // framed encodes parts into buf, after space for the frame header.
 func framed(buf []byte, parts ...any) []byte {
-	buf = append(buf[:0], make([]byte, frameBytes)...)
+	buf = append(buf[:0], make([]byte, record.HeaderBytes)...)
 	for _, part := range parts {
 		buf, _ = binary.Append(buf, binary.LittleEndian, part) // fails only for a type without a fixed size
 	}
@@ -121,10 +121,7 @@ func decodeWrite(record []byte) (*write, error) {
 // suffix ends the names of a log's files, which are their numbers.
 const suffix = ".log"
 
-// frameBytes is what precedes each record in a file: its length and its CRC-32C.
-const frameBytes = 8
-
-func checksum(record []byte) uint32 { return crc32.Checksum(record, crc32.MakeTable(crc32.Castagnoli)) }
+func framing() record.Framing { return record.Framing{Order: binary.LittleEndian} }
 
 // segment is one file of a log. Each is synced before the next begins, so only the last can be torn.
 type segment struct {
@@ -145,9 +142,7 @@ func (s *segment) append(framed []byte) error {
 	if err := s.failure.Load(); err != nil {
 		return *err
 	}
-	record := framed[frameBytes:]
-	binary.LittleEndian.PutUint32(framed, uint32(len(record)))
-	binary.LittleEndian.PutUint32(framed[4:], checksum(record))
+	framing().Seal(framed, 0)
 	if _, err := s.file.WriteAt(framed, s.end.Load()); err != nil {
 		return err
 	}
@@ -198,19 +193,13 @@ func (s *segment) scan(take func(record []byte, end int64) error) (rest []byte, 
 	if _, err := s.file.ReadAt(rest, 0); err != nil {
 		return nil, err
 	}
-	for len(rest) > frameBytes {
-		length := int64(binary.LittleEndian.Uint32(rest))
-		if length == 0 || length > int64(len(rest)-frameBytes) {
-			break
+	for {
+		var body []byte
+		if body, rest = framing().Cut(rest, 0); body == nil {
+			return rest, nil
 		}
-		record := rest[frameBytes:][:length]
-		if checksum(record) != binary.LittleEndian.Uint32(rest[4:]) {
-			break
-		}
-		if err := take(record, s.end.Add(frameBytes+length)); err != nil {
+		if err := take(body, s.end.Add(int64(record.HeaderBytes+len(body)))); err != nil {
 			return nil, err
 		}
-		rest = rest[frameBytes+length:]
 	}
-	return rest, nil
 }

@@ -6,10 +6,10 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"hash/crc32"
 	"slices"
 
 	"tidemark/events"
+	"tidemark/internal/base/record"
 	"tidemark/internal/base/vfs"
 )
 
@@ -93,7 +93,6 @@ const (
 
 	headerBytes = len(magic) + 1 + 1 + 8 + 8 + 2
 	frameBytes  = 8 + 8 + 8 + 8 + 2 + 4
-	crcBytes    = 4
 )
 
 const (
@@ -127,23 +126,14 @@ type Frame struct {
 
 var order = binary.BigEndian //nolint:gochecknoglobals // it has no state
 
-func checksum(b []byte) uint32 {
-	return crc32.Checksum(b, crc32.MakeTable(crc32.Castagnoli)) // made once by the library
-}
-
 // sealPages appends the checksum of b, and zeroes up to the end of a page: the kernel need not read a page that is
 // written whole.
 func sealPages(b []byte) []byte {
-	b = order.AppendUint32(b, checksum(b))
+	b = record.AppendTrailer(b, 0, 0)
 	return append(b, make([]byte, wholePages(len(b))-len(b))...)
 }
 
 func wholePages(n int) int { return (n + pageBytes - 1) / pageBytes * pageBytes }
-
-// sealed reports whether the first n bytes of b are followed by their checksum.
-func sealed(b []byte, n uint64) bool {
-	return n+crcBytes <= uint64(len(b)) && order.Uint32(b[n:]) == checksum(b[:n])
-}
 
 func (h Header) encode() []byte {
 	b := append([]byte(magic), format, 0)
@@ -166,7 +156,7 @@ func decodeHeader(file []byte) (Header, error) {
 	fields := file[len(magic):]
 	end := uint64(headerBytes) + uint64(order.Uint16(fields[18:]))
 	switch {
-	case !sealed(file[:pageBytes], end):
+	case !record.HasTrailer(file[:pageBytes], end, 0):
 		return Header{}, fmt.Errorf("%w: the checksum of its header is wrong", ErrDamaged)
 	case fields[0] != format:
 		return Header{}, fmt.Errorf("front log of format %d: %w", fields[0], events.ErrFormat)
@@ -195,13 +185,13 @@ func decodeFrame(pages []byte, ring uint64) (Frame, int) {
 	}
 	message := frameBytes + uint64(order.Uint16(pages[32:]))
 	end := message + uint64(order.Uint32(pages[34:]))
-	if end-message > events.MessageBytesMax || !sealed(pages, end) {
+	if end-message > events.MessageBytesMax || !record.HasTrailer(pages, end, 0) {
 		return Frame{}, 0
 	}
 	return Frame{
 		Sequence: order.Uint64(pages[8:]), Safe: order.Uint64(pages[16:]), Flushed: order.Uint64(pages[24:]),
 		Subject: string(pages[frameBytes:message]), Message: pages[message:end:end],
-	}, wholePages(int(end) + crcBytes)
+	}, wholePages(int(end) + record.TrailerBytes)
 }
 
 // Decode scans a whole file: there is no pointer to the frames, so none can be stale. It returns the frames of all
