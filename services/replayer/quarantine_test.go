@@ -84,7 +84,7 @@ func TestAnImageIsQuarantinedAtAReplica(t *testing.T) {
 		return bytes.Equal(west.read("vms/prod/disk1"), east.read("vms/prod/disk1"))
 	})
 	if got := west.quarantined(); len(got) != 1 || got[0] != "disk0" {
-		t.Fatalf("set aside: %v", got)
+		t.Fatalf("quarantined: %v", got)
 	}
 	if !bytes.Equal(west.read("vms/prod/disk0"), good) {
 		t.Error("the image does not show its last good position")
@@ -108,13 +108,13 @@ func TestAnImageIsQuarantinedAtAReplica(t *testing.T) {
 		return west.shows(follow.Replaying, "")() && bytes.Equal(west.read("vms/prod/disk1"), east.read("vms/prod/disk1"))
 	})
 	if got := west.quarantined(); len(got) != 1 || !bytes.Equal(west.read("vms/prod/disk0"), good) {
-		t.Errorf("set aside: %v, or it shows something else", got)
+		t.Errorf("quarantined: %v, or it shows something else", got)
 	}
 	bad.on.Store(false)
 	west.resync(2, false)
 	west.sameAs(east)
 	if got := west.quarantined(); len(got) != 0 {
-		t.Errorf("set aside after the resync: %v", got)
+		t.Errorf("quarantined after the resync: %v", got)
 	}
 	if n := len(west.notes(events.ImageWhole)); n != 1 {
 		t.Errorf("listeners were told %d times that it is whole", n)
@@ -135,7 +135,7 @@ func TestPromotionWithoutAQuarantinedImage(t *testing.T) {
 	west.sameAs(east)
 	bad.on.Store(true)
 	east.write("disk0", []byte("never"), 0)
-	sitetest.Eventually(t, "it is set aside", func() bool { return len(west.quarantined()) == 1 })
+	sitetest.Eventually(t, "it is quarantined", func() bool { return len(west.quarantined()) == 1 })
 	bad.on.Store(false)
 	east.release()
 	east.follow()
@@ -159,7 +159,7 @@ func TestPromotionWithoutAQuarantinedImage(t *testing.T) {
 	dev := west.open("vms/prod/disk0")
 	defer func() { _ = dev.Close(context.Background()) }()
 	if !dev.Info().ReadOnly {
-		t.Error("an image that was set aside can be written")
+		t.Error("an image that was quarantined can be written")
 	}
 }
 
@@ -184,7 +184,7 @@ func TestAnImageIsQuarantinedAtThePrimary(t *testing.T) {
 	defer func() { _ = dev.Close(context.Background()) }()
 	bad.on.Store(true)
 	east.write("disk0", []byte("acknowledged"), 4<<20)
-	sitetest.Eventually(t, "it is set aside", func() bool { return len(east.quarantined()) == 1 })
+	sitetest.Eventually(t, "it is quarantined", func() bool { return len(east.quarantined()) == 1 })
 	refused := make(chan error, 1)
 	dev.Write(t.Context(), []byte("x"), 0, false, func(err error) { refused <- err })
 	if err := <-refused; fault.CodeOf(err) != fault.ReadOnly {
@@ -209,7 +209,7 @@ func TestAnImageIsQuarantinedAtThePrimary(t *testing.T) {
 	})
 
 	if v := must[api.Verified](west, api.MirrorVerify, api.VerifyRequest{Repair: true}); v.MismatchesTotal != 1 || v.Mismatches[0].Image != "disk0" {
-		t.Errorf("a comparison with what was set aside finds %+v", v.Mismatches)
+		t.Errorf("a comparison with what was quarantined finds %+v", v.Mismatches)
 	}
 
 	// The remedy that the status names: the other site takes over, and this copy is resynced from it.
@@ -223,7 +223,7 @@ func TestAnImageIsQuarantinedAtThePrimary(t *testing.T) {
 	east.resync(1, false)
 	east.sameAs(west)
 	if got := east.quarantined(); len(got) != 0 {
-		t.Errorf("set aside after the resync: %v", got)
+		t.Errorf("quarantined after the resync: %v", got)
 	}
 }
 
@@ -245,7 +245,7 @@ func TestSmallFiles(t *testing.T) {
 			return west.shows(follow.Replaying, "")() && bytes.Equal(west.read("vms/prod/disk0"), east.read("vms/prod/disk0"))
 		})
 		if got := west.quarantined(); len(got) != 1 || got[0] != "large" {
-			t.Errorf("%s %q are set aside", when, got)
+			t.Errorf("%s %q are quarantined", when, got)
 		}
 	}
 	check("after the first sync")

@@ -127,7 +127,7 @@ func TestCopyWithoutTheRestorePointFetchesWhatDiffers(t *testing.T) {
 
 // A new replica's journal begins after all restore points. The primary sets the next one as soon as the first sync has
 // ended, and the delay holds that back.
-func TestHistoryOfANewReplicaBeginsWithTheNextRestorePoint(t *testing.T) {
+func TestHistoryOfNewReplicaBeginsWithTheNextRestorePoint(t *testing.T) {
 	t.Parallel()
 	east, west := written(t)
 	keep := 48 * time.Hour

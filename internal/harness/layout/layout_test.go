@@ -99,6 +99,12 @@ var areas = []string{
 	"base", "nbd", "proto", "auth", "status", "stream", "store", "cluster", "mirror", "host", "gateway", "daemon", "harness",
 }
 
+// effects are the packages through which code would do I/O or wait.
+var effects = []string{
+	"context", "log/slog", "net", "net/http", "os", "sync", "github.com/nats-io/nats.go",
+	module + "internal/stream/bus", module + "internal/proto/rpc",
+}
+
 // areaOf returns the area of a package in internal, and "" for any other package.
 func areaOf(path string) string { return folderIn("internal/", path) }
 
@@ -115,7 +121,9 @@ func wrong(from, to string) string {
 		return "an area imports only the areas before it: " + strings.Join(areas, ", ")
 	case areaOf(to) == "harness" && (serviceOf(from) != "" || from == module+"client"):
 		return "the harness is for tests and the demo"
-	// What checks a site in tests reads the server's own times, which nothing else needs.
+	case from == module+"services/policy/internal/state" && slices.Contains(effects, to):
+		return "policy's state and decisions do no I/O"
+	// The test harness reads the server's own timestamps, which nothing else needs.
 	case to == jetStream && !slices.Contains([]string{module + "internal/stream/bus", module + "internal/stream/natsd", module + "internal/harness/sitetest"}, from):
 		return "JetStream is reached through internal/stream/bus"
 	case strings.HasPrefix(to, server) && from != module+"internal/stream/natsd":
@@ -177,6 +185,7 @@ func TestWrongIsNoticed(t *testing.T) {
 		{"tidemark/internal/stream/bus", "tidemark/internal/store", true},
 		{"tidemark/internal/store/applier", "tidemark/internal/store", false},
 		{"tidemark/services/journal", "tidemark/internal/harness/sitetest", true},
+		{"tidemark/services/policy/internal/state", "tidemark/internal/stream/bus", true},
 		{"tidemark/events", "github.com/vmihailenco/msgpack/v5", false},
 		{"tidemark/cmd/tidemark", "tidemark/services/journal", false},
 		{"tidemark/services/journal", "tidemark/cmd/tidemark/internal/bench", true},

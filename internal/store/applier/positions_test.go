@@ -135,9 +135,9 @@ func TestClientStates(t *testing.T) {
 // journal regardless of the facts meanwhile.
 func TestLateWords(t *testing.T) {
 	p := said()
-	p.Record(5, letIn2("w", 5))
-	p.Record(3, letIn2("w", 90))
-	p.Record(5, letIn2("w", 80))
+	p.Record(5, admittedToDirectory("w", 5))
+	p.Record(3, admittedToDirectory("w", 90))
+	p.Record(5, admittedToDirectory("w", 80))
 	if got := p.Needed("d", "o", allClients); got != events.At(1, 5) {
 		t.Errorf("needed from %v", got)
 	}
@@ -174,7 +174,7 @@ func TestOvertakenWords(t *testing.T) {
 			if diff := cmp.Diff(want.Clients("d"), got.Clients("d")) + cmp.Diff(want.Overruled("d"), got.Overruled("d")); diff != "" {
 				t.Errorf("%+v, then %+v:\n%s", first, late, diff)
 			}
-			got.Record(5, letIn2("w", 10))
+			got.Record(5, admittedToDirectory("w", 10))
 			got.Record(4, late)
 			if needed := got.Needed("d", "o", allClients); needed != events.At(1, 10) {
 				t.Errorf("%+v undoes a later registration: needed from %v", late, needed)
@@ -183,7 +183,7 @@ func TestOvertakenWords(t *testing.T) {
 	}
 }
 
-func letIn2(client string, entry uint32) events.PositionCommitted {
+func admittedToDirectory(client string, entry uint32) events.PositionCommitted {
 	f := admitted(client, entry)
 	f.Directory = "d"
 	return f

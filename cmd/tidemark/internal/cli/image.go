@@ -106,7 +106,7 @@ func newImageInfo(c *cli) *cobra.Command {
 					t.Row("conflict of:", image.ConflictOf)
 				}
 				if a := image.Quarantine; a != nil {
-					t.Row("set aside:", "it lacks everything from "+a.From.String()+" on: "+a.Cause)
+					t.Row("quarantined:", "it lacks everything from "+a.From.String()+" on: "+a.Cause)
 				}
 				t.Row("snapshots:", image.Snapshots)
 				t.Row("snapshot limit:", orNone(image.SnapshotLimit))
