@@ -8,7 +8,7 @@ import (
 )
 
 // TestPromoteRefused checks that a directory is not taken from a reachable primary, unless by force. It fails without
-// the journal service's check of the last tag (mayClaim).
+// the journal service's check of the last tag (checkClaim).
 func TestPromoteRefused(t *testing.T) {
 	sitetest.Medium(t)
 	t.Parallel()

@@ -9,7 +9,7 @@
 //   - A [Fact] is an event of the control plane, such as a new pool or the assignment of a directory to a node.
 //     Services rebuild their state by replaying (folding) the stored facts.
 //   - A lifecycle event ([LifecycleNoted]) informs operators and webhooks. It is encoded as a fact, but no state
-//     depends on it.
+//     is folded from it. A host reads the newest one only to find out whether an alarm is still raised.
 //
 // # Position and chain
 //

@@ -144,8 +144,7 @@ type Cause struct {
 	Part     int    `json:"part,omitempty"` // from 0, if one message yields several events
 }
 
-// LifecycleNoted is a lifecycle event of a directory or of the site. It only informs subscribers: no state is rebuilt
-// from it.
+// LifecycleNoted is a lifecycle event of a directory or of the site. No state is folded from it.
 type LifecycleNoted struct {
 	Directory DirectoryID `json:"directory"` // empty for an event of the site
 	Pool      string      `json:"pool"`

@@ -6,6 +6,8 @@
 //	[Link.Stall]      deliver their data after Heal     likewise
 //	[Link.BlackHole]  never deliver anything again      likewise, if they begin before Heal
 //
+// If one end closes, the other sees that during any fault; in a stall, only after the data before it.
+//
 // Otherwise bytes keep their order and none is lost. The link counts the bytes in each direction, so that a test can
 // compute which share of them was useful.
 //

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"errors"
 	"net"
 	"sync"
 	"sync/atomic"
@@ -100,6 +101,9 @@ func Listen(target string, speed Speed) (*Link, error) {
 
 // ListenWith opens a link with any configuration.
 func ListenWith(config Config, speed Speed) (*Link, error) {
+	if config.PacketBytes < 1 || config.WindowPackets < 1 {
+		return nil, errors.New("a link needs a packet size and a window")
+	}
 	l := &Link{config: config, closed: make(chan struct{}), conns: map[*connection]bool{}}
 	l.changed.L, l.toTarget.unlimited = &l.mu, config.FastToTarget
 	l.SetSpeed(speed)

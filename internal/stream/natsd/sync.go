@@ -405,7 +405,8 @@ type openFiles struct {
 	failed error
 }
 
-// open returns the file that currently has a name. That is the one already open, unless another has replaced it.
+// open returns the file that currently has a name. That is the one already open, unless another has replaced it,
+// which replaced reports.
 func (o *openFiles) open(name string) (file *os.File, replaced bool, err error) {
 	if file = o.files[name]; file != nil {
 		now, err := os.Lstat(name)

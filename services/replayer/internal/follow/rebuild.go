@@ -56,8 +56,8 @@ func (d *Donor) has(id objectID, page api.SyncObjectsReply, i int) bool {
 		mine.Bitmaps == store.Digest(page.Bitmaps[store.DigestSize*i:][:store.DigestSize])
 }
 
-// read returns an object that has reported as identical. Nothing is applied to the donor or merged in it after that
-// check.
+// read returns an object for which [Donor.has] returned true. Nothing is applied to the donor or merged in it after
+// that check.
 func (d *Donor) read(w missingObject) (store.ObjectCopy, error) {
 	object, err := d.Store.Reader().CopyObject(w.layer, w.index, nil)
 	object.AtLeast, object.AtMost = w.donorAt, max(w.donorAt, object.Version)
@@ -91,7 +91,7 @@ var ErrIncomplete = errors.New("the old copy stays")
 // CheckReplacement returns [ErrIncomplete] if staging lacks an image that the donor shows, or, in an automatic resync,
 // a part of the donor's history.
 func (d *Donor) CheckReplacement(staging *store.Store) error {
-	if d.Store == nil {
+	if d == nil || d.Store == nil {
 		return nil
 	}
 	if err := staging.CheckReplaces(d.Store); err != nil {

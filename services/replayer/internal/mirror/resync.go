@@ -279,9 +279,10 @@ func (r *Resync) connect(ctx context.Context, staging *store.Store) (*Remote, er
 	return src.closeOnError(err)
 }
 
-// speaksForPrimary reports whether src may replace the primary as the source. It must be in contact with the primary,
-// and either extend this copy's history, or have discarded that for a primary that is not a peer here. A demotion is no
-// extension: the followers of a former primary may have the same history, or none.
+// speaksForPrimary reports whether src may replace the primary as the source. For an intact copy, src must be in contact
+// with the primary, and either extend this copy's history, or have discarded that for a primary that is not a peer
+// here. A demotion is no extension: the followers of a former primary may have the same history, or none. For any other
+// copy, src's history must end with a demotion.
 func (r *Resync) speaksForPrimary(ctx context.Context, src *Remote) bool {
 	if !src.inContact && r.old.Intact {
 		return false
