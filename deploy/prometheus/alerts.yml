@@ -22,7 +22,7 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "the replica of {{ $labels.directory }} at {{ $labels.replica }} is not heard"
+          summary: "the replica of {{ $labels.directory }} at {{ $labels.replica }} is silent"
           runbook: docs/MONITORING.md#alerts
       - alert: ReplicaDisconnected
         expr: tidemark_replica_state{state="disconnected"} == 1
@@ -91,7 +91,7 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $value }} directories have no live node that could hold them"
+          summary: "{{ $value }} directories have no live node that could host them"
           runbook: docs/MONITORING.md#alerts
       - alert: NodeSilent
         expr: max by (node, service) (tidemark_notifier_instance_silent) == 1
@@ -118,7 +118,7 @@ groups:
         expr: tidemark_images_aside > 0
         labels: { severity: critical }
         annotations:
-          summary: "{{ $value }} images of {{ $labels.directory }} were set aside: they can take no more entries here"
+          summary: "{{ $value }} images of {{ $labels.directory }} are quarantined: they can take no more entries here"
           runbook: docs/MONITORING.md#alerts
       - alert: ReadErrors
         expr: increase(tidemark_read_errors_total[10m]) > 0
@@ -142,7 +142,7 @@ groups:
         expr: max by (job) (tidemark_webhook_dead_letters) > 0
         labels: { severity: warning }
         annotations:
-          summary: "{{ $value }} notes could not be delivered to a webhook"
+          summary: "{{ $value }} events could not be delivered to a webhook"
           runbook: docs/MONITORING.md#alerts
       - alert: CertificateExpires
         expr: (tidemark_certificate_expiry_timestamp_seconds - time()) and (tidemark_certificate_renewal_timestamp_seconds < time())

@@ -1,4 +1,4 @@
-# What the rules say of made-up samples. Prometheus' own tool runs it, from this folder:
+# Tests of the rules on synthetic samples. Prometheus' own tool runs them, from this folder:
 #   promtool test rules alerts_test.yml
 # It is not run by the tests of this repository: promtool brings in more than all the rest needs.
 rule_files: [alerts.yml]
@@ -120,7 +120,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical, pool: vms, directory: vms/d, role: slave }
             exp_annotations:
-              summary: "1 images of vms/d were set aside: they can take no more entries here"
+              summary: "1 images of vms/d are quarantined: they can take no more entries here"
               runbook: docs/MONITORING.md#alerts
       - eval_time: 2m
         alertname: ReadErrors
@@ -141,7 +141,7 @@ tests:
         alertname: DirectoryStalled
         exp_alerts:
           - exp_labels: { severity: critical, state: stalled }
-            exp_annotations: { summary: 3 directories have no live node that could hold them, runbook: docs/MONITORING.md#alerts }
+            exp_annotations: { summary: 3 directories have no live node that could host them, runbook: docs/MONITORING.md#alerts }
       - eval_time: 2m
         alertname: DirectoryNotServed
         exp_alerts:
@@ -151,14 +151,14 @@ tests:
         alertname: DeadLetters
         exp_alerts:
           - exp_labels: { severity: warning, job: tidemark }
-            exp_annotations: { summary: 2 notes could not be delivered to a webhook, runbook: docs/MONITORING.md#alerts }
+            exp_annotations: { summary: 2 events could not be delivered to a webhook, runbook: docs/MONITORING.md#alerts }
       - { eval_time: 30s, alertname: CertificateExpires, exp_alerts: [] }
       - eval_time: 2m
         alertname: CertificateExpires
         exp_alerts:
           - exp_labels: { severity: warning, listener: nats, instance: a }
             exp_annotations: { summary: the certificate of the nats listener at a expires in 1d 0h 0m 0s, runbook: docs/MONITORING.md#alerts }
-  - name: a primary tells of replicas that are unheard, disconnected, behind or missing
+  - name: a primary reports replicas that are unheard, disconnected, behind or missing
     interval: 15s
     input_series:
       - series: tidemark_replica_state{directory="vms/a",replica="near",state="following"}
@@ -179,7 +179,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical, directory: vms/a, replica: west, state: unheard }
             exp_annotations:
-              summary: the replica of vms/a at west is not heard
+              summary: the replica of vms/a at west is silent
               runbook: docs/MONITORING.md#alerts
       - eval_time: 6m
         alertname: ReplicaDisconnected
