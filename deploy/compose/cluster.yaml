@@ -1,8 +1,8 @@
 # One site of three nodes on one host: to try a take-over, and as the pattern for three hosts.
-# README.md in the folder above says what must be beside this file, and how it is made:
+# README.md in the folder above says what must be next to this file, and how it is made:
 #
-#   keys/cluster.secret   what the nodes know each other by
-#   data/n1, n2, n3       what each node keeps
+#   keys/cluster.secret   the secret by which the nodes authenticate each other
+#   data/n1, n2, n3       each node's data folder
 #   data/run              sockets for NBD clients on this host, one for each node
 #
 # All of it belongs to 65532, the user of the containers.

@@ -1,9 +1,9 @@
 # One site: a NATS server, and each service in a container of its own. README.md in the
-# folder above says what must be beside this file, and how it is made:
+# folder above says what must be next to this file, and how it is made:
 #
 #   nats/       ../nats with this site's users.conf
 #   keys/       the seeds of the services, one file each; the token for metrics and dashboard
-#   data/node   what the node keeps; its services share it
+#   data/node   the node's data folder; its services share it
 #   data/nats   the streams
 #   data/run    sockets for NBD clients on this host
 #
@@ -117,8 +117,8 @@ services:
     # The dashboard, for this host; the password is the token.
     ports: ["127.0.0.1:8080:8080"]
 
-  # Lets peers in at the NATS server, as the site's log says. It sees that server's processes
-  # to tell it, and its configuration to write the users there.
+  # Admits peers to the NATS server, according to the site's log. It shares that server's processes
+  # to signal it, and its configuration to write the users there.
   gate:
     <<: *service
     command: ["access", "users", "/etc/nats/users.txt", "--site", "${TIDEMARK_SITE}",
@@ -145,7 +145,7 @@ networks:
   site: {}
 
 secrets:
-  # What a scraper or a browser must show to see more than whether a process is ready.
+  # The token that a scraper or a browser needs to see more than whether a process is ready.
   http: {file: ./keys/http.token}
   journal: {file: ./keys/journal.seed}
   replayer: {file: ./keys/replayer.seed}

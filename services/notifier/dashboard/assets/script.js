@@ -1,5 +1,5 @@
-// The page is complete without this. It replaces the parts that have changed by what the server
-// has rendered anew, and says when it hears nothing.
+// The page is complete without this script. It replaces the parts that have changed with the server's
+// new rendering, and shows a notice when no updates arrive.
 "use strict";
 
 const feed = document.getElementById("feed");
@@ -13,7 +13,7 @@ function show(state, text) {
   if (feedText.textContent !== text) feedText.textContent = text;
 }
 
-// busy reports whether a reader is in the middle of something in a part.
+// busy reports whether the user has selected text in a part.
 function busy(part) {
   const selection = document.getSelection();
   return selection && !selection.isCollapsed && part.contains(selection.anchorNode);
