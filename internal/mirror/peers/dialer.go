@@ -59,7 +59,7 @@ func (d Dialer) Options(peer events.PeerAdded) ([]nats.Option, error) {
 		return d.With(nil), nil
 	}
 	if d.Key == nil {
-		return nil, fault.New(fault.Denied, "site %s lets only users in, and this process has no key of this site: name it with --site-key", peer.Site)
+		return nil, fault.New(fault.Denied, "site %s admits only known users, and this process has no key of this site: name it with --site-key", peer.Site)
 	}
 	return d.With(d.Key), nil
 }
