@@ -282,12 +282,10 @@ func (r Repair) fetchFrom(ctx context.Context, other RemoteCopy, view store.View
 		return true, err
 	}
 	defer w.Stop()
-	select {
-	case <-w.Done():
-		return true, w.Err()
-	default: // the object was written in the meantime
+	if !wait.Fired(w.Done()) { // the object was written in the meantime
 		return false, nil
 	}
+	return true, w.Err()
 }
 
 // content fetches blocks of an object, and joins their parts.
@@ -299,7 +297,7 @@ func (rc RemoteCopy) content(ctx context.Context, r api.VerifyContentRequest) (s
 	}
 	defer parts.Close()
 	for next := uint32(0); ; next++ {
-		part, err := nextPart(ctx, parts)
+		part, err := NextPart(ctx, parts, partTimeout)
 		if err != nil {
 			return object, err
 		}
@@ -316,8 +314,9 @@ func (rc RemoteCopy) content(ctx context.Context, r api.VerifyContentRequest) (s
 	}
 }
 
-func nextPart(ctx context.Context, parts *rpc.Series) (*events.ObjectPart, error) {
-	ctx, cancel := context.WithTimeout(ctx, partTimeout)
+// NextPart receives and decodes the next part of an object, within timeout.
+func NextPart(ctx context.Context, parts *rpc.Series, timeout time.Duration) (*events.ObjectPart, error) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	data, err := parts.Next(ctx)
 	if err != nil {

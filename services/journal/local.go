@@ -19,7 +19,6 @@ import (
 	"tidemark/internal/store"
 	"tidemark/internal/store/applier"
 	"tidemark/services/journal/internal/export"
-	"tidemark/services/journal/internal/notify"
 	"tidemark/services/journal/internal/ops"
 	"tidemark/services/journal/internal/writer"
 )
@@ -95,14 +94,14 @@ func (s *localImages) begin(ctx context.Context) {
 	there, err := s.Dir.Local().Exists()
 	if there || err != nil || s.Store.HasLocal() {
 		_ = s.align(ctx) // keepOpen reports the error
-		notify.Send(s.needsRepair)
+		wait.Wake(s.needsRepair)
 	}
 }
 
 // afterOperation aligns the local journal after an operation.
 func (s *localImages) afterOperation(ctx context.Context) {
 	if j, err := s.current(); (j != nil || err != nil) && s.align(ctx) != nil {
-		notify.Send(s.needsRepair)
+		wait.Wake(s.needsRepair)
 	}
 }
 
@@ -128,7 +127,7 @@ func (s *localImages) keepOpen(ctx context.Context) error {
 			failures++
 			delay := wait.Delay(reopenBackoffFirst, reopenBackoffMax, failures)
 			s.Dir.Log.Error("the local journal has a problem; it will be retried", "error", err, "wait", delay)
-			notify.Send(s.needsRepair)
+			wait.Wake(s.needsRepair)
 		}
 	}
 }
@@ -179,7 +178,7 @@ func (s *localImages) open(ctx context.Context) (*localJournal, error) {
 	default:
 		s.Dir.Log.Error("the local journal has failed; it is opened again", "error", j.err)
 	}
-	j, err := s.res.openLocal(ctx, func() { notify.Send(s.needsRepair) })
+	j, err := s.res.openLocal(ctx, func() { wait.Wake(s.needsRepair) })
 	if err == nil { // otherwise keep the failed one, so that close reports its error
 		s.setJournal(j)
 	}
@@ -455,7 +454,7 @@ func (s *localImages) SetLocal(ctx context.Context, r api.ImageFeatureRequest, p
 		}
 		err = s.move(ctx, image, r.Enabled, progress)
 		if s.emptyMirrored(ctx) != nil || err != nil && s.align(ctx) != nil { // a failed move frees what it has copied
-			notify.Send(s.needsRepair)
+			wait.Wake(s.needsRepair)
 		}
 		return err
 	})

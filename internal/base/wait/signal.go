@@ -49,6 +49,15 @@ func Fired(changed <-chan struct{}) bool {
 	}
 }
 
+// Wake sends on a channel of capacity one without blocking, which wakes its current or next receiver. If a signal is
+// still pending, Wake does nothing.
+func Wake(c chan<- struct{}) {
+	select {
+	case c <- struct{}{}:
+	default:
+	}
+}
+
 // Poller paces a goroutine that checks something periodically, and skips the checks that would find nothing new.
 type Poller struct {
 	signal  *Signal

@@ -15,7 +15,6 @@ import (
 	"tidemark/internal/host"
 	"tidemark/internal/store"
 	"tidemark/internal/stream/bus"
-	"tidemark/services/journal/internal/notify"
 	"tidemark/services/journal/internal/writer"
 )
 
@@ -310,7 +309,7 @@ func (r *Runner) executeAtOnce(start events.Entry, intent events.Event, before [
 
 func (r *Runner) recordFinish(finish writer.LoggedEntry) {
 	r.lastFinish.Store(uint64(finish.Position))
-	notify.Send(r.checkpointDue)
+	wait.Wake(r.checkpointDue)
 }
 
 // finish logs the finish of an operation, which makes it take effect. version is that of [events.Entry].

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"tidemark/events"
+	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
 )
 
@@ -61,8 +62,9 @@ type syncState struct {
 	// acknowledged is the last position that may have been flushed without a confirmation. confirmed is the last position
 	// that another site has.
 	acknowledged, confirmed events.Position
-	// penalty is the latest penalty, which lasts until penaltyEnd. recovered is when the last degradation ended.
-	penalty               time.Duration
+	// relapses counts the penalties in a row; the latest lasts until penaltyEnd. recovered is when the last degradation
+	// ended.
+	relapses              int
 	penaltyEnd, recovered time.Time
 }
 
@@ -148,11 +150,11 @@ func (s *syncState) advance(now time.Time) (due []pendingFlush) {
 
 func (s *syncState) degrade(now time.Time) {
 	if s.phase == rejoining || now.Sub(s.recovered) < relapseWindow {
-		s.penalty = min(max(2*s.penalty, s.awayTimeout), penaltyMax)
+		s.penaltyEnd = now.Add(wait.Delay(s.awayTimeout, penaltyMax, s.relapses))
+		s.relapses++
 	} else {
-		s.penalty = 0
+		s.penaltyEnd, s.relapses = now, 0
 	}
-	s.penaltyEnd = now.Add(s.penalty)
 	s.enter(degraded, now)
 }
 

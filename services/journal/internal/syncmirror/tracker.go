@@ -17,11 +17,11 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
 	"tidemark/internal/host"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/status/hints"
 	"tidemark/internal/store/applier"
-	"tidemark/services/journal/internal/notify"
 	"tidemark/services/journal/internal/writer"
 )
 
@@ -75,7 +75,7 @@ func (t *Tracker) update(f func(now time.Time) []pendingFlush) {
 	changed := before != t.state.phase || !next.Equal(t.state.nextDeadline())
 	t.mu.Unlock()
 	if changed {
-		notify.Send(t.wake)
+		wait.Wake(t.wake)
 	}
 	for _, f := range due {
 		if f.done != nil {
@@ -173,7 +173,7 @@ func (t *Tracker) enqueue(done func(error)) {
 	case ended:
 		t.end()
 	case first:
-		notify.Send(t.wake)
+		wait.Wake(t.wake)
 	}
 }
 

@@ -11,7 +11,6 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/stream/bus"
-	"tidemark/services/journal/internal/notify"
 )
 
 // fullReportDelay is how long changes wait for space before a shortage is reported. With a small disk or journal, short
@@ -138,7 +137,7 @@ func (g *spaceGate) block(u diskspace.Use, n int, now time.Time) time.Time {
 	g.largest = max(g.largest, n)
 	if g.since[u].IsZero() {
 		g.since[u] = now
-		notify.Send(g.blocked)
+		wait.Wake(g.blocked)
 	}
 	return g.since[u]
 }

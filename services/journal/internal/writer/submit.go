@@ -6,9 +6,9 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
 	"tidemark/internal/store"
 	"tidemark/internal/store/applier"
-	"tidemark/services/journal/internal/notify"
 )
 
 // Submit places a change in the log, and returns as soon as it has a position. done is called once: when the change is
@@ -233,7 +233,7 @@ func (w *Writer) place(e events.Entry, size int, c completion) *openBatch {
 // wake makes Run check the queue. During direct publishing, endDirect does that instead. The caller holds w.mu.
 func (w *Writer) wake() {
 	if w.publisher != publisherSubmitter {
-		notify.Send(w.kick)
+		wait.Wake(w.kick)
 	}
 }
 

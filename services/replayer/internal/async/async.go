@@ -9,14 +9,6 @@ type Background interface {
 	Go(work func())
 }
 
-// Signal sends on a channel of capacity one without blocking, which wakes its current or next receiver.
-func Signal(c chan<- struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
-}
-
 // AwaitClosed waits until a channel is closed, or returns ctx's error if ctx ends first.
 func AwaitClosed(ctx context.Context, closed <-chan struct{}) error {
 	select {

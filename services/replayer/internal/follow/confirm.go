@@ -12,7 +12,6 @@ import (
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/stream/bus"
-	"tidemark/services/replayer/internal/async"
 )
 
 const (
@@ -33,7 +32,7 @@ func (n *notifier) channel() chan struct{} {
 	return n.c
 }
 
-func (n *notifier) notify() { async.Signal(n.channel()) }
+func (n *notifier) notify() { wait.Wake(n.channel()) }
 
 // confirming reports whether the source blocks flushes until a copy like this one confirms them.
 func (s *Session) confirming() bool {

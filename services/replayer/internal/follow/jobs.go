@@ -11,7 +11,6 @@ import (
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
-	"tidemark/services/replayer/internal/async"
 )
 
 // ErrCancelled ends the work of a cancelled job.
@@ -238,7 +237,7 @@ func (j *Jobs) Store(ctx context.Context) error {
 	j.updateLatest()
 	err := j.dir.RecordCopyJobs(ctx, j.record)
 	if err != nil {
-		async.Signal(j.unstored)
+		wait.Wake(j.unstored)
 	}
 	return err
 }

@@ -312,7 +312,7 @@ func (s *Source) fetch(ctx context.Context, kind string, request any, id objectI
 	}
 	defer func() { parts.Close(); window.Give(size * int64(parts.Pending())) }()
 	for next := uint32(0); ; next++ {
-		part, err := nextPart(ctx, parts, s.partTimeout())
+		part, err := host.NextPart(ctx, parts, s.partTimeout())
 		window.Give(size)
 		switch {
 		case err != nil:
@@ -363,16 +363,6 @@ func (s *Source) requestParts(ctx context.Context, parts *rpc.Series, left int, 
 		}
 	}
 	return nil
-}
-
-func nextPart(ctx context.Context, parts *rpc.Series, timeout time.Duration) (*events.ObjectPart, error) {
-	ctx, cancel := context.WithTimeout(ctx, timeout)
-	defer cancel()
-	data, err := parts.Next(ctx)
-	if err != nil {
-		return nil, err
-	}
-	return events.DecodeObjectPart(data)
 }
 
 func decodeBitmap(blocks []byte) []uint64 {

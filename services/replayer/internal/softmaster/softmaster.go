@@ -180,7 +180,7 @@ func (w *worker) retire(ctx context.Context, l *softlog.Log) {
 			}
 		} else if awaited, waits := l.Awaited(); waits {
 			l.Retire(w.awaitApplied(ctx, awaited))
-			async.Signal(w.settled)
+			wait.Wake(w.settled)
 		}
 		if err := l.Trim(); err != nil {
 			w.recordError(err)
@@ -274,7 +274,7 @@ func (w *worker) deliver(ctx context.Context, l *softlog.Log) {
 			if w.err, delay = nil, config.RetryBackoffMin; refused {
 				w.refused++
 			}
-			async.Signal(w.settled)
+			wait.Wake(w.settled)
 		},
 	}
 	// Make the first visit even with nothing to deliver: the owner may still wait for an earlier process.

@@ -11,12 +11,12 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"tidemark/events"
+	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store"
 	"tidemark/internal/store/applier"
 	"tidemark/internal/stream/bus"
-	"tidemark/services/replayer/internal/async"
 	"tidemark/services/replayer/internal/follow"
 )
 
@@ -57,7 +57,7 @@ func (h *OwnerHeads) record(head events.HeadAdvanced, newest bool) {
 	defer h.mu.Unlock()
 	if newest || head.Safe.Position > h.head.Safe.Position {
 		h.head, h.at = head, time.Now()
-		async.Signal(h.arrived)
+		wait.Wake(h.arrived)
 	}
 }
 

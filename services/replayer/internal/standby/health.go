@@ -11,7 +11,6 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/wait"
 	"tidemark/internal/store/applier"
-	"tidemark/services/replayer/internal/async"
 	"tidemark/services/replayer/internal/follow"
 )
 
@@ -41,7 +40,7 @@ func (h *healthReporter) set(condition events.Condition, cause error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.opened, h.blockedBy = follow.Health{Condition: condition, Cause: cause}, nil
-	async.Signal(h.changed)
+	wait.Wake(h.changed)
 }
 
 // presumeHealthy sets the condition to healthy if none is known yet.
@@ -49,7 +48,7 @@ func (h *healthReporter) presumeHealthy() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.opened.Condition = cmp.Or(h.opened.Condition, events.CopySound)
-	async.Signal(h.changed)
+	wait.Wake(h.changed)
 }
 
 // failed records why the files are unusable. The first cause stays until they are healthy again. The errors of later

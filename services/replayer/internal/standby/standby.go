@@ -23,7 +23,6 @@ import (
 	"tidemark/internal/proto/rpc"
 	"tidemark/internal/store"
 	"tidemark/internal/store/applier"
-	"tidemark/services/replayer/internal/async"
 	"tidemark/services/replayer/internal/config"
 	"tidemark/services/replayer/internal/follow"
 	"tidemark/services/replayer/internal/softmaster"
@@ -93,7 +92,7 @@ func (sb *Standby) Condition() follow.Health { return sb.health.last() }
 // ProbeDisk samples the disk's progress ahead of schedule, and has the resulting condition published.
 func (sb *Standby) ProbeDisk() {
 	sb.health.probe.Sample(sb.Status.Copy())
-	async.Signal(sb.health.changed)
+	wait.Wake(sb.health.changed)
 }
 
 // Directory implements [host.Runner].

@@ -112,10 +112,8 @@ func (v *verification) await(ctx context.Context, done <-chan struct{}, upTo eve
 	defer tick.Stop()
 	for listening := time.Now(); ; {
 		changed, passed := v.own.Applier.Changed(), v.own.Applier.Marks().Applied.Position >= upTo
-		select {
-		case <-done:
+		if wait.Fired(done) {
 			return true, nil
-		default:
 		}
 		if passed {
 			return false, nil
