@@ -35,6 +35,7 @@ type Copy struct {
 	borrowed bool
 	staging  bool // it is being filled next to the node's copy, as background work
 	ended    chan struct{}
+	probe    diskProbe
 }
 
 // OpenOptions are the parts of [Open] that differ by role.

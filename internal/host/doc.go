@@ -4,6 +4,7 @@
 //	hosting       Directories, Directory       each runs on its own, and outlives the openings of its copy
 //	              Copy                         one opening: store, journal (its own or borrowed) and applier
 //	              FencingToken                 the right to host a directory, until policy fences it
+//	              Health                       the condition of a copy, as it is reported to policy
 //	requests      Catalog, Journal, Conflicts  queries about images, snapshots and the journal
 //	              Exports, ReadOnlyExport      images over NBD
 //	              SyncSource                   lets followers register, copy and verify

@@ -22,7 +22,6 @@ import (
 	"tidemark/internal/nbd/wire"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/store"
-	"tidemark/internal/store/applier"
 	"tidemark/internal/stream/bus"
 	"tidemark/services/journal/internal/writer"
 )
@@ -296,9 +295,9 @@ func TestFullOwnerIsFaultyAndMayStillMakeRoom(t *testing.T) {
 }
 
 func TestDiskMustStayFullToBeFaulty(t *testing.T) {
-	var p diskProbe
+	var p fullStreak
 	for look, full := range []error{bus.ErrFull, bus.ErrFull, nil, bus.ErrFull, bus.ErrFull, bus.ErrFull} {
-		if err := p.check(applier.Progress{}, full); (err != nil) != (look == 5) {
+		if err := p.check(full); (err != nil) != (look == 5) {
 			t.Errorf("look %d: %v", look, err)
 		}
 	}

@@ -1,6 +1,7 @@
 package journal
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -14,6 +15,7 @@ import (
 	"tidemark/internal/base/diskspace"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
+	"tidemark/internal/host"
 	"tidemark/internal/store"
 	"tidemark/internal/store/applier"
 )
@@ -23,47 +25,35 @@ type absentError struct{ error }
 
 func (a absentError) Unwrap() error { return a.error }
 
-// diagnosis is the condition of the owner's copy. The zero value means unknown.
-type diagnosis struct {
-	condition events.Condition
-	cause     error
-}
-
-func faulty(cause error) diagnosis { return diagnosis{events.CopyFaulty, cause} }
-
 // diagnose derives the copy's condition from the error that ended an opening. The result is zero if the error is the
 // fault of the log or of the request.
-func diagnose(err error) diagnosis {
+func diagnose(err error) host.Health {
 	var file *fs.PathError
 	var errno syscall.Errno
 	switch {
 	case errors.As(err, new(absentError)):
-		return diagnosis{events.CopyAbsent, err}
+		return host.Health{Condition: events.CopyAbsent, Cause: err}
 	case applier.IsJournalError(err), fault.CodeOf(err) == fault.Corrupt, errors.As(err, &file), errors.As(err, &errno):
-		return faulty(err)
+		return host.Faulty(err)
 	}
-	return diagnosis{}
+	return host.Health{}
 }
 
 // fullChecks is how many checks in a row must find a disk full. A small disk fills up and is trimmed all the time.
 const fullChecks = 3
 
-// diskProbe detects, over successive checks, that a copy does not keep up or has no space.
-type diskProbe struct {
-	applier.StallDetector
-	full int // consecutive checks that found the disk full
-}
+// fullStreak counts the consecutive checks that found the disk full.
+type fullStreak int
 
-// check takes one sample, and returns why the copy is faulty, or nil. full is non-nil if the disk is full.
-func (p *diskProbe) check(s applier.Progress, full error) error {
-	slow := p.Check(s)
-	if p.full++; full == nil {
-		p.full = 0
+// check records one check, and returns full once the disk has stayed full. full is nil if the disk has space.
+func (n *fullStreak) check(full error) error {
+	if *n++; full == nil {
+		*n = 0
 	}
-	if p.full >= fullChecks {
-		return full
+	if *n < fullChecks {
+		return nil
 	}
-	return slow
+	return full
 }
 
 // health tracks the condition of the owner's copy across openings.
@@ -77,24 +67,24 @@ type health struct {
 	mu sync.Mutex
 	// ended is the diagnosis from the last failed opening, until a later opening has taken a checkpoint. Otherwise a copy
 	// whose checkpoints fail would count as healthy between two of them.
-	ended diagnosis
+	ended host.Health
 	fault error // result of the last check
 	// served is set once an opening has been about to serve requests.
 	served bool
 }
 
-func (h *health) diagnosis() diagnosis {
+func (h *health) diagnosis() host.Health {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	switch {
-	case h.ended.condition != "":
+	case h.ended.Condition != "":
 		return h.ended
 	case h.fault != nil:
-		return faulty(h.fault)
+		return host.Faulty(h.fault)
 	case h.served:
-		return diagnosis{condition: events.CopySound}
+		return host.Health{Condition: events.CopySound}
 	}
-	return diagnosis{}
+	return host.Health{}
 }
 
 func (h *health) update(change func()) {
@@ -113,12 +103,9 @@ func (h *health) report(ctx context.Context) {
 	h.reporting.Lock()
 	defer h.reporting.Unlock()
 	v := h.diagnosis()
-	if v.condition == "" {
-		return
-	}
 	ctx, cancel := d.withAnnounceTimeout(ctx)
 	defer cancel()
-	if err := d.dir.Report(ctx, v.condition, v.cause); err != nil {
+	if err := d.dir.Report(ctx, v); err != nil {
 		d.dir.Log.Debug("the condition of the copy here is not reported yet", "error", err)
 	}
 }
@@ -135,7 +122,7 @@ func (h *health) reportServing(ctx context.Context, od *openDirectory) {
 
 // reportEnded reports the copy of an opening that has failed.
 func (h *health) reportEnded(ctx context.Context, err error) {
-	if v := diagnose(err); v.condition != "" {
+	if v := diagnose(err); v.Condition != "" {
 		h.update(func() { h.ended = v })
 		h.report(ctx)
 	}
@@ -147,16 +134,16 @@ func (h *health) watch(ctx context.Context) {
 	d := h.res
 	interval := d.deps.Timeouts.DiskCheck
 	var watched *openDirectory
-	var p diskProbe
+	var full fullStreak
 	for ctx.Err() == nil {
 		c, changed := d.copies.cluster()
 		var again <-chan time.Time
 		if c.configured {
 			if od := h.open.Load(); od != nil {
 				if od != watched {
-					watched, p = od, diskProbe{StallDetector: applier.StallDetector{CheckpointPolls: int(d.deps.Settings.CheckpointAge / interval)}}
+					watched, full = od, 0
 				}
-				h.examine(od, &p)
+				h.examine(od, &full, int(d.deps.Settings.CheckpointAge/interval))
 			}
 			h.report(ctx)
 			again = wait.After(interval)
@@ -169,13 +156,13 @@ func (h *health) watch(ctx context.Context) {
 	}
 }
 
-func (h *health) examine(od *openDirectory, p *diskProbe) {
+func (h *health) examine(od *openDirectory, full *fullStreak, checkpointPolls int) {
 	use := diskspace.Data
-	if p.full >= fullChecks {
+	if *full >= fullChecks {
 		use = diskspace.DataAfterRefusal
 	}
-	s := od.Applier.Progress()
-	cause := p.check(s, od.Dir.Service.Bus.CheckSpace(use))
+	s := od.SampleDisk(checkpointPolls)
+	cause := cmp.Or(full.check(od.Dir.Service.Bus.CheckSpace(use)), od.Stalled())
 	if cause == nil { // do not touch a store that may hang
 		cause = damaged(od.Store)
 	}
@@ -186,15 +173,15 @@ func (h *health) examine(od *openDirectory, p *diskProbe) {
 		}
 		h.fault = cause
 		if claim != nil && s.Committed >= claim.Mark.Position && !od.ended() {
-			h.ended = diagnosis{}
+			h.ended = host.Health{}
 		}
 	})
 }
 
 // damaged returns an error if a copy lacks an image, or part of an image is unreadable.
 func damaged(r *store.Store) error {
-	if places := r.Reader().Unreadable(); len(places) > 0 {
-		return fmt.Errorf("image %s cannot be read: %s", places[0].Image, places[0].Cause)
+	if err := host.CheckReadable(r); err != nil {
+		return err
 	}
 	return r.CheckIntact()
 }
@@ -205,8 +192,8 @@ func (h *health) faultError() error {
 		return nil
 	}
 	v := h.diagnosis()
-	if v.cause == nil {
+	if v.Cause == nil {
 		return nil
 	}
-	return fmt.Errorf("the copy here is %s: %w", v.condition, v.cause)
+	return fmt.Errorf("the copy here is %s: %w", v.Condition, v.Cause)
 }

@@ -286,7 +286,7 @@ func CheckCreation(r api.ImageCreateRequest) error {
 // changes are in the log, whatever happens to this copy. A copy that hangs in disk I/O is abandoned.
 func (s *Service) handOver(d *directory) {
 	timeout := s.deps.Timeouts.Release
-	if d.health.diagnosis().cause != nil {
+	if d.health.diagnosis().Cause != nil {
 		timeout = s.deps.Timeouts.ReleaseFaulty
 	}
 	d.announceClosing()
@@ -341,7 +341,7 @@ type Timeouts struct {
 	StaleLeader time.Duration `expires:"normally"`
 	// ReleaseFaulty replaces Release for a copy that is known to be faulty.
 	ReleaseFaulty time.Duration `expires:"normally"`
-	// DiskCheck is the interval between checks of the owner's copy; see [diskProbe].
+	// DiskCheck is the interval between checks of the owner's copy; see [health.watch].
 	DiskCheck time.Duration `expires:"normally"`
 	// Announce bounds a request to a replicated log that must delay nothing else.
 	Announce time.Duration `expires:"normally"`

@@ -76,7 +76,7 @@ func (s *Service) releaseCopy(ctx context.Context, r *events.ReleaseRequested) (
 	}
 	position := dir.Position(events.Slave, events.Mark{})
 	position.State = events.ClientRemoved
-	err := errors.Join(dir.Report(ctx, events.CopyAbsent, nil), dir.Token.Announce(ctx, position))
+	err := errors.Join(dir.Report(ctx, host.Health{Condition: events.CopyAbsent}), dir.Token.Announce(ctx, position))
 	if errors.Is(err, applier.ErrFenced) { // even from a fenced node: the journal must not wait for deleted files
 		_, err = s.deps.Bus.Publish(ctx, events.StreamPositions, &position)
 	}

@@ -113,7 +113,7 @@ func hangingFollower(t *testing.T) (east, west, w2 *party, repair func()) {
 func (p *party) awaitFaulty(f *mirror.Follower) {
 	p.t.Helper()
 	sitetest.Eventually(p.t, "the follower is faulty", func() bool {
-		f.DiskProbe.Sample(f.Status.Copy())
+		f.Status.Copy().ProbeDisk()
 		return f.ReportCondition(p.t.Context()) == nil && strings.Contains(p.condition().Error, "too slow or hangs")
 	})
 }

@@ -4,13 +4,12 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"sync"
 	"time"
 
 	"tidemark/events"
 	"tidemark/internal/base/diskspace"
+	"tidemark/internal/host"
 	"tidemark/internal/store"
-	"tidemark/internal/store/applier"
 )
 
 const (
@@ -30,21 +29,15 @@ var (
 	ErrDropped = errors.New("it lags so far that the journal does not wait for it")
 )
 
-// Health is the condition of a copy, with the cause if it is faulty.
-type Health struct {
-	Condition events.Condition
-	Cause     error
-}
-
 // HealthOf returns the health of a complete, open copy. shortage is the result of [Status.Shortage].
-func HealthOf(r *store.Store, shortage error) Health {
+func HealthOf(r *store.Store, shortage error) host.Health {
 	if diskspace.FullDisk(shortage) != "" {
-		return Health{Condition: events.CopyFaulty, Cause: shortage}
+		return host.Faulty(shortage)
 	}
 	if why := DamageOf(r); why != nil {
-		return Health{Condition: events.CopyFaulty, Cause: why}
+		return host.Faulty(why)
 	}
-	return Health{Condition: events.CopySound}
+	return host.Health{Condition: events.CopySound}
 }
 
 // DamageOf returns an error for the first image that is quarantined or unreadable, or nil.
@@ -52,10 +45,7 @@ func DamageOf(r *store.Store) error {
 	if quarantined := r.QuarantinedImages(); len(quarantined) > 0 {
 		return fmt.Errorf("image %s is quarantined: %s", quarantined[0].Name, quarantined[0].Cause)
 	}
-	if places := r.Reader().Unreadable(); len(places) > 0 {
-		return fmt.Errorf("image %s cannot be read: %s", places[0].Image, places[0].Cause)
-	}
-	return nil
+	return host.CheckReadable(r)
 }
 
 // Pace tracks whether a copy keeps up with the journal.
@@ -77,34 +67,19 @@ func (p Pace) Next(backlog, limit uint64, now time.Time, timeout time.Duration) 
 	return Pace{since, p.Slow || now.Sub(since) >= timeout || backlog > limit/2}
 }
 
-// DiskProbe detects a disk that does not keep up with the received messages, however few they are.
-type DiskProbe struct {
-	mu      sync.Mutex
-	sampled *Copy
-	monitor applier.StallDetector
-	err     error
-}
-
-// Sample takes one sample of own, which is nil while no copy is open.
-func (p *DiskProbe) Sample(own *Copy) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if own != p.sampled {
-		p.sampled, p.monitor, p.err = own, applier.StallDetector{}, nil
-	}
-	if own != nil && !own.Filling.Load() { // a first sync applies nothing until it has all objects
-		p.err = p.monitor.Check(own.Applier.Progress())
+// ProbeDisk takes one sample of the disk's progress. c is nil while no copy is open.
+func (c *Copy) ProbeDisk() {
+	if c != nil && !c.Filling.Load() { // a first sync applies nothing until it has all objects
+		c.SampleDisk(0)
 	}
 }
 
-// Err returns why the disk did not keep up with own at the last sample, or nil.
-func (p *DiskProbe) Err(own *Copy) error {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if own != p.sampled {
+// Stalled is [host.Copy.Stalled], but c may be nil.
+func (c *Copy) Stalled() error {
+	if c == nil {
 		return nil
 	}
-	return p.err
+	return c.Copy.Stalled()
 }
 
 // JournalShouldWait reports whether the journal should wait for a copy that makes it retain that many bytes. was is the

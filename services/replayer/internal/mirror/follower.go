@@ -32,7 +32,6 @@ type Follower struct {
 	Selector    *Selector
 	Verifier    *verify.Verifier
 	RateLimiter *follow.RateLimiter // limits the transfer from sources
-	DiskProbe   follow.DiskProbe    // sampled while the directory has copies
 
 	journalBytesMax int64
 	keepAll         atomic.Bool   // store all received messages before stopping
@@ -349,7 +348,7 @@ func (f *Follower) finish(ctx context.Context, own *follow.Copy) error {
 func (f *Follower) AwaitStuck() (*follow.Copy, error) {
 	for {
 		own := f.Status.Copy()
-		if stuck := f.DiskProbe.Err(own); stuck != nil {
+		if stuck := own.Stalled(); stuck != nil {
 			return own, stuck
 		}
 		select {

@@ -208,30 +208,30 @@ var errResynced = errors.New("it is being resynced")
 
 // health returns the health of the follower's copy, or the zero value while the copy is being opened. It calls Complete
 // only on a copy that is being filled, because that call blocks on a hung write.
-func (f *Follower) health() follow.Health {
+func (f *Follower) health() host.Health {
 	own, failure := f.Status.Copy(), f.Status.Err()
-	switch stuck := f.DiskProbe.Err(own); {
+	switch stuck := own.Stalled(); {
 	case stuck != nil:
-		return follow.Health{Condition: events.CopyFaulty, Cause: stuck}
+		return host.Faulty(stuck)
 	case own != nil && own.Filling.Load() && !own.Store.Complete(), own == nil && f.noCopyYet.Load():
-		return follow.Health{Condition: events.CopyAbsent}
+		return host.Health{Condition: events.CopyAbsent}
 	case own != nil:
 		return follow.HealthOf(own.Store, f.Status.Shortage())
 	case f.Status.IsIn(follow.Errored) && failure != nil:
-		return follow.Health{Condition: events.CopyFaulty, Cause: failure}
+		return host.Faulty(failure)
 	case f.Status.IsIn(follow.Resyncing) || failure != nil && follow.IsBroken(failure):
-		return follow.Health{Condition: events.CopyFaulty, Cause: errResynced}
+		return host.Faulty(errResynced)
 	}
-	return follow.Health{}
+	return host.Health{}
 }
 
 // ReportCondition publishes the condition of the follower's copy, if the directory has copies.
 func (f *Follower) ReportCondition(ctx context.Context) error {
 	v := f.health()
-	if v.Condition == "" || !f.Dir.Config.Clustered(f.Dir.ID) {
+	if !f.Dir.Config.Clustered(f.Dir.ID) {
 		return nil
 	}
-	return f.Dir.Report(ctx, v.Condition, v.Cause)
+	return f.Dir.Report(ctx, v)
 }
 
 // monitorCopies performs the owner's duties for a directory with copies until ctx ends: it reports its own condition,
@@ -241,7 +241,7 @@ func (f *Follower) monitorCopies(ctx context.Context) {
 	<-clustered.Done()
 	stop()
 	for ok := ctx.Err() == nil; ok; ok = wait.Sleep(ctx, wait.Until(follow.ConditionInterval)) {
-		f.DiskProbe.Sample(f.Status.Copy())
+		f.Status.Copy().ProbeDisk()
 		if err := errors.Join(f.ReportCondition(ctx), f.disconnectCopies(ctx)); err != nil && ctx.Err() == nil && !f.Dir.Token.Revoked() {
 			f.Dir.Log.Warn("monitoring the directory's copies failed", "error", err)
 		}

@@ -10,6 +10,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/base/wait"
+	"tidemark/internal/host"
 	"tidemark/internal/store/applier"
 	"tidemark/services/replayer/internal/follow"
 )
@@ -21,14 +22,13 @@ type healthReporter struct {
 	status  *follow.Status
 	heads   *OwnerHeads
 	filling *atomic.Bool // during a rebuild the owner maintains the copy's registration
-	probe   follow.DiskProbe
 
 	changed  chan struct{} // signalled when there may be something to publish
 	reported chan struct{} // closed when a condition was published
 
 	mu        sync.Mutex
-	opened    follow.Health // the result of the last opening; zero before the first
-	blockedBy error         // any other error that blocks the copy
+	opened    host.Health // the result of the last opening; zero before the first
+	blockedBy error       // any other error that blocks the copy
 	pace      follow.Pace
 	caughtUp  time.Time // when the copy last had applied everything
 	// dropped is set when the journal stops waiting for the copy, and cleared when it waits again and continues the files.
@@ -39,7 +39,7 @@ type healthReporter struct {
 func (h *healthReporter) set(condition events.Condition, cause error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.opened, h.blockedBy = follow.Health{Condition: condition, Cause: cause}, nil
+	h.opened, h.blockedBy = host.Health{Condition: condition, Cause: cause}, nil
 	wait.Wake(h.changed)
 }
 
@@ -71,7 +71,7 @@ func (h *healthReporter) setBlocked(err error) {
 	h.blockedBy = err
 }
 
-func (h *healthReporter) last() follow.Health {
+func (h *healthReporter) last() host.Health {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return h.opened
@@ -79,17 +79,17 @@ func (h *healthReporter) last() follow.Health {
 
 // effective returns the health to publish for files. A copy that the journal does not wait for is faulty, because it
 // could not take over.
-func (h *healthReporter) effective(files follow.Health) follow.Health {
+func (h *healthReporter) effective(files host.Health) host.Health {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if files.Condition == events.CopySound && h.dropped {
-		return follow.Health{Condition: events.CopyFaulty, Cause: follow.ErrDropped}
+		return host.Faulty(follow.ErrDropped)
 	}
 	return files
 }
 
 // evaluate returns the current health of the files.
-func (h *healthReporter) evaluate(now time.Time) follow.Health {
+func (h *healthReporter) evaluate(now time.Time) host.Health {
 	own := h.status.Copy()
 	head, _ := h.heads.newest()
 	v := h.last()
@@ -104,12 +104,12 @@ func (h *healthReporter) evaluate(now time.Time) follow.Health {
 	}
 	// Compare with the logged mark, not the applied one, which a delay may hold back.
 	h.pace = h.pace.Next(head.Safe.Bytes-min(head.Safe.Bytes, marks.Logged.Bytes), cmp.Or(h.heads.JournalLimit.Load(), follow.UnlimitedBytes), now, h.dir.Timeouts.Slow)
-	switch stuck := h.probe.Err(own); {
+	switch stuck := own.Stalled(); {
 	case v.Cause != nil:
 	case stuck != nil:
-		return follow.Health{Condition: events.CopyFaulty, Cause: stuck}
+		return host.Faulty(stuck)
 	case h.pace.Slow:
-		return follow.Health{Condition: events.CopyFaulty, Cause: follow.ErrSlow}
+		return host.Faulty(follow.ErrSlow)
 	}
 	return v
 }
@@ -122,7 +122,7 @@ func (h *healthReporter) run(ctx context.Context) {
 		if v := h.evaluate(time.Now()); v.Condition != "" {
 			err := h.updateRegistration(ctx, v.Condition)
 			if v = h.effective(v); err == nil {
-				err = h.dir.Report(ctx, v.Condition, v.Cause)
+				err = h.dir.Report(ctx, v)
 			}
 			if err == nil {
 				reported()
@@ -136,7 +136,7 @@ func (h *healthReporter) run(ctx context.Context) {
 		select {
 		case <-h.changed:
 		case <-again:
-			h.probe.Sample(h.status.Copy())
+			h.status.Copy().ProbeDisk()
 		case <-ctx.Done():
 		}
 	}

@@ -87,11 +87,11 @@ func (sb *Standby) SetRole(role events.Role) { sb.role.Store(&role) }
 func (sb *Standby) Reported() <-chan struct{} { return sb.health.reported }
 
 // Condition returns the condition that the last attempt to open the copy found.
-func (sb *Standby) Condition() follow.Health { return sb.health.last() }
+func (sb *Standby) Condition() host.Health { return sb.health.last() }
 
 // ProbeDisk samples the disk's progress ahead of schedule, and has the resulting condition published.
 func (sb *Standby) ProbeDisk() {
-	sb.health.probe.Sample(sb.Status.Copy())
+	sb.Status.Copy().ProbeDisk()
 	wait.Wake(sb.health.changed)
 }
 
