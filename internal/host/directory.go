@@ -185,6 +185,47 @@ type Runner interface {
 	Run(ctx context.Context)
 }
 
+// ReopenLoop repeats an attempt to open a copy and serve with it, and paces the attempts that fail.
+type ReopenLoop struct {
+	Backoff wait.Backoff
+	// ResetAfter is how long an attempt must last to reset Backoff and Failures. Zero means that no attempt does.
+	ResetAfter time.Duration
+	// Failures counts the failures in a row. The classifier increments it, because not every error is the copy's fault.
+	Failures int
+}
+
+// Run calls attempt, and then classify with its result, until classify stops the loop or ctx ends. An attempt that ends
+// with ctx is classified too.
+func (l *ReopenLoop) Run(ctx context.Context, attempt func(context.Context) error, classify func(context.Context, error) Decision) {
+	for again := true; again && ctx.Err() == nil; {
+		began := time.Now()
+		err := attempt(ctx)
+		if l.ResetAfter > 0 && time.Since(began) > l.ResetAfter {
+			l.Backoff.Reset()
+			l.Failures = 0
+		}
+		next := classify(ctx, err)
+		if again = next.again; next.await != nil {
+			next.await(l.Backoff.Next())
+		}
+	}
+}
+
+// Decision is what a [ReopenLoop] does after an attempt.
+type Decision struct {
+	again bool
+	await func(delay time.Duration)
+}
+
+// StopReopening ends the loop.
+func StopReopening() Decision { return Decision{} }
+
+// ReopenNow starts the next attempt at once, and leaves the backoff as it is.
+func ReopenNow() Decision { return Decision{again: true} }
+
+// ReopenAfter starts the next attempt when await, which is given the backoff's next delay, has returned.
+func ReopenAfter(await func(delay time.Duration)) Decision { return Decision{true, await} }
+
 // Directories is the set of directories that a service hosts. Each runs in its own goroutine.
 type Directories[R Runner] struct {
 	mu      sync.Mutex

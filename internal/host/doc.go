@@ -2,6 +2,7 @@
 // which follows them. Start reading at [Service].
 //
 //	hosting       Directories, Directory       each runs on its own, and outlives the openings of its copy
+//	              ReopenLoop                   opens the copy again after each failure
 //	              Copy                         one opening: store, journal (its own or borrowed) and applier
 //	              FencingToken                 the right to host a directory, until policy fences it
 //	              Health                       the condition of a copy, as it is reported to policy

@@ -27,6 +27,7 @@ import (
 // The backoff between attempts to reopen a failed directory.
 const (
 	reopenBackoffFirst = 250 * time.Millisecond
+	localBackoffFirst  = 500 * time.Millisecond // for its local journal
 	reopenBackoffMax   = 30 * time.Second
 )
 
@@ -93,10 +94,9 @@ func (d *directory) Run(ctx context.Context) {
 
 // keepOpen opens the directory, and reopens it after each failure, until ctx ends or another writer takes it over.
 func (d *directory) keepOpen(ctx context.Context, reason events.TagReason) {
-	failures, backoff := 0, wait.Backoff{First: reopenBackoffFirst, Max: reopenBackoffMax}
-	for ctx.Err() == nil {
+	loop := host.ReopenLoop{Backoff: wait.Backoff{First: reopenBackoffFirst, Max: reopenBackoffMax}, ResetAfter: reopenBackoffMax}
+	attempt := func(ctx context.Context) error {
 		d.enter(Opening, nil)
-		started := time.Now()
 		err := d.openAndServe(ctx, reason)
 		if errors.Is(err, store.ErrNoRestorePoint) {
 			err = d.openBeforeRestore(ctx, reason, err)
@@ -104,29 +104,29 @@ func (d *directory) keepOpen(ctx context.Context, reason events.TagReason) {
 		if resettable(err) && d.pendingRescue().reset {
 			err = d.openWithoutJournal(ctx, reason)
 		}
+		return err
+	}
+	loop.Run(ctx, attempt, func(ctx context.Context, err error) host.Decision {
 		switch {
 		case ctx.Err() != nil:
 			d.end(err)
-			return
+			return host.StopReopening()
 		case takenOver(err):
 			d.enterFenced(err)
 			<-ctx.Done()
-			return
+			return host.StopReopening()
 		}
-		if time.Since(started) > reopenBackoffMax {
-			failures = 0
-			backoff.Reset()
-		}
-		failures++
+		loop.Failures++
 		d.health.reportEnded(ctx, err)
 		err = d.withRemedies(err)
-		delay := backoff.Next()
-		d.enterFailed(err, afterFailure(failures), delay)
-		reason = d.nextReason(reason)
-		if d.awaitReopen(ctx, delay, err) {
-			reason = events.TagLost
-		}
-	}
+		return host.ReopenAfter(func(delay time.Duration) {
+			d.enterFailed(err, afterFailure(loop.Failures), delay)
+			reason = d.nextReason(reason)
+			if d.awaitReopen(ctx, delay, err) {
+				reason = events.TagLost
+			}
+		})
+	})
 }
 
 // takenOver reports whether an error means that another writer has the directory.

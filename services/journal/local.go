@@ -107,29 +107,39 @@ func (s *localImages) afterOperation(ctx context.Context) {
 
 // keepOpen reopens the local journal after a failure, and cleans up after an interrupted move, until ctx ends. It
 // returns an error only if another node has taken the directory over.
-func (s *localImages) keepOpen(ctx context.Context) error {
-	for failures := 0; ; wait.Sleep(ctx, wait.Delay(reopenBackoffFirst, reopenBackoffMax, failures)) {
-		select {
-		case <-s.needsRepair:
-		case <-ctx.Done():
-			return nil
-		}
-		err := s.main.operations.WithLock(ctx, s.emptyMirrored) // afterOperation runs after it
-		if _, failure := s.current(); failure != nil {
-			err = s.errUnserved(failure)
-		}
+func (s *localImages) keepOpen(ctx context.Context) (fenced error) {
+	loop := host.ReopenLoop{Backoff: wait.Backoff{First: localBackoffFirst, Max: reopenBackoffMax}}
+	loop.Run(ctx, s.repair, func(ctx context.Context, err error) host.Decision {
 		switch {
 		case err == nil, ctx.Err() != nil:
-			failures = 0
+			loop.Backoff.Reset()
+			wait.Sleep(ctx, reopenBackoffFirst)
+			return host.ReopenNow()
 		case takenOver(err):
-			return err
-		default:
-			failures++
-			delay := wait.Delay(reopenBackoffFirst, reopenBackoffMax, failures)
+			fenced = err
+			return host.StopReopening()
+		}
+		return host.ReopenAfter(func(delay time.Duration) {
 			s.Dir.Log.Error("the local journal has a problem; it will be retried", "error", err, "wait", delay)
 			wait.Wake(s.needsRepair)
-		}
+			wait.Sleep(ctx, delay)
+		})
+	})
+	return fenced
+}
+
+// repair waits until a repair is needed, and attempts it once.
+func (s *localImages) repair(ctx context.Context) error {
+	select {
+	case <-s.needsRepair:
+	case <-ctx.Done():
+		return nil
 	}
+	err := s.main.operations.WithLock(ctx, s.emptyMirrored) // afterOperation runs after it
+	if _, failure := s.current(); failure != nil {
+		return s.errUnserved(failure)
+	}
+	return err
 }
 
 // align makes the local journal match the main journal's list of local images, and records any failure.

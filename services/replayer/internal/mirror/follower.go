@@ -95,58 +95,59 @@ func (f *Follower) Run(ctx context.Context) {
 	tasks.Go(func() { f.Status.ReportUsage(taskCtx) })
 	tasks.Go(func() { f.Status.Jobs.RetryStore(taskCtx) })
 	tasks.Go(func() { f.monitorCopies(taskCtx) })
-	f.keepOpen(ctx)
+	loop := host.ReopenLoop{Backoff: wait.Backoff{First: config.RetryBackoffMin, Max: f.Dir.Timeouts.ReopenBackoff}}
+	loop.Run(ctx, f.openAndServe, f.afterOpening)
 	f.Status.Enter(follow.Stopped, nil)
 }
 
-// keepOpen opens the copy and follows with it, and reopens, resyncs or empties it after each failure.
-func (f *Follower) keepOpen(ctx context.Context) {
-	backoff := wait.Backoff{First: config.RetryBackoffMin, Max: f.Dir.Timeouts.ReopenBackoff}
-	for ctx.Err() == nil {
-		err := f.openAndServe(ctx)
-		f.noCopyYet.Store(errors.Is(err, errNoCopyYet))
-		f.Status.Closed(ctx.Err() != nil)
-		if ctx.Err() != nil {
-			f.recordClose(err)
-			break
-		}
-		if errors.Is(err, errRewound) || errors.Is(err, errReplaced) {
-			f.Status.Enter(follow.Stopped, nil)
-			continue
-		}
-		if f.outdated(err) || errors.Is(err, store.ErrNoRestorePoint) {
-			f.Dir.Log.Warn("this node's copy cannot go on with the site's journal; a new one is prepared", "reason", err)
-			if f.resyncBroken(ctx, err) || ctx.Err() != nil {
-				f.Status.Enter(follow.Stopped, nil)
-				continue
-			}
-		}
-		err = f.withHint(err)
-		f.Status.Enter(follow.Errored, err)
-		if f.Dir.Token.Revoked() {
-			f.fenced(ctx, err)
-			break
-		}
-		if errors.Is(err, follow.ErrStartOver) || errors.Is(err, store.ErrSyncDiverged) {
-			f.Dir.Log.Warn("the first sync starts over", "error", err)
-			if err := store.Empty(f.Dir.Service.FS, f.Dir.Folder()); err == nil {
-				f.Status.Enter(follow.Stopped, nil)
-				continue
-			}
-		}
-		f.Dir.Log.Error("this node's copy failed", "error", err)
-		f.Status.CountFailure(err)
-		f.Dir.EmitFailed(err)
-		if f.resyncBroken(ctx, err) {
-			f.Status.Enter(follow.Stopped, nil)
-			continue
-		}
-		if !f.everOpened() || ctx.Err() != nil {
-			break
-		}
-		wait.Sleep(ctx, backoff.Next())
-		f.Status.Enter(follow.Stopped, err)
+// afterOpening handles the error that ended an opening: it has the copy reopened, resynced or emptied.
+func (f *Follower) afterOpening(ctx context.Context, err error) host.Decision {
+	f.noCopyYet.Store(errors.Is(err, errNoCopyYet))
+	f.Status.Closed(ctx.Err() != nil)
+	if ctx.Err() != nil {
+		f.recordClose(err)
+		return host.StopReopening()
 	}
+	if errors.Is(err, errRewound) || errors.Is(err, errReplaced) {
+		return f.reopenNow()
+	}
+	if f.outdated(err) || errors.Is(err, store.ErrNoRestorePoint) {
+		f.Dir.Log.Warn("this node's copy cannot go on with the site's journal; a new one is prepared", "reason", err)
+		if f.resyncBroken(ctx, err) || ctx.Err() != nil {
+			return f.reopenNow()
+		}
+	}
+	err = f.withHint(err)
+	f.Status.Enter(follow.Errored, err)
+	if f.Dir.Token.Revoked() {
+		f.fenced(ctx, err)
+		return host.StopReopening()
+	}
+	if errors.Is(err, follow.ErrStartOver) || errors.Is(err, store.ErrSyncDiverged) {
+		f.Dir.Log.Warn("the first sync starts over", "error", err)
+		if err := store.Empty(f.Dir.Service.FS, f.Dir.Folder()); err == nil {
+			return f.reopenNow()
+		}
+	}
+	f.Dir.Log.Error("this node's copy failed", "error", err)
+	f.Status.CountFailure(err)
+	f.Dir.EmitFailed(err)
+	if f.resyncBroken(ctx, err) {
+		return f.reopenNow()
+	}
+	if !f.everOpened() || ctx.Err() != nil {
+		return host.StopReopening()
+	}
+	return host.ReopenAfter(func(delay time.Duration) {
+		wait.Sleep(ctx, delay)
+		f.Status.Enter(follow.Stopped, err)
+	})
+}
+
+// reopenNow clears the status of a copy that is reopened at once.
+func (f *Follower) reopenNow() host.Decision {
+	f.Status.Enter(follow.Stopped, nil)
+	return host.ReopenNow()
 }
 
 // fenced shows that another node may host the directory now. This node follows, applies and publishes nothing more, and

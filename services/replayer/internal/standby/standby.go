@@ -125,43 +125,43 @@ func (sb *Standby) Run(ctx context.Context) {
 
 // keepOpen opens the copy and follows the journal with it, and reopens or rebuilds it after each failure.
 func (sb *Standby) keepOpen(ctx context.Context) {
-	backoff := wait.Backoff{First: config.RetryBackoffMin, Max: sb.Dir.Timeouts.ReopenBackoff}
-	failures, locked := 0, 0
-	var err error
-	for ctx.Err() == nil && !sb.Dir.Token.Revoked() {
-		began, before := time.Now(), err
-		if !errors.Is(before, errDamaged) { // reopening would forget which blocks are unreadable
-			err = sb.openAndServe(ctx)
+	limit := sb.Dir.Timeouts.ReopenBackoff
+	loop := host.ReopenLoop{Backoff: wait.Backoff{First: config.RetryBackoffMin, Max: limit}, ResetAfter: limit}
+	var last error // of the previous attempt, until the copy is rebuilt
+	locked := 0
+	attempt := func(ctx context.Context) error {
+		if sb.Dir.Token.Revoked() || errors.Is(last, errDamaged) { // reopening would forget which blocks are unreadable
+			return last
 		}
+		return sb.openAndServe(ctx)
+	}
+	loop.Run(ctx, attempt, func(ctx context.Context, err error) host.Decision {
 		if ctx.Err() != nil || sb.Dir.Token.Revoked() {
-			return
-		}
-		if time.Since(began) > sb.Dir.Timeouts.ReopenBackoff {
-			backoff.Reset()
-			failures = 0
+			return host.StopReopening()
 		}
 		if errors.Is(err, vfs.ErrLocked) && locked < lockedTries {
 			locked++
 			err = fmt.Errorf("%w: %w", errUnavailable, err)
 		}
-		waits := errors.Is(err, errUnavailable)
+		waits, wasAhead := errors.Is(err, errUnavailable), errors.Is(last, applier.ErrAhead)
+		last = err
 		switch {
 		case errors.Is(err, follow.ErrJournalChanged):
 			sb.Heads.forget()
-		case waits, errors.Is(err, applier.ErrAhead) && !errors.Is(before, applier.ErrAhead): // a server may reply with stale state
+		case waits, errors.Is(err, applier.ErrAhead) && !wasAhead: // a server may reply with stale state
 			sb.health.setBlocked(err)
 		default:
-			failures++
+			loop.Failures++
 			sb.health.failed(diskspace.WrapFull(err, sb.Dir.Folder()))
-			if !needsRebuild(err, failures) {
+			if !needsRebuild(err, loop.Failures) {
 				break
 			}
 			why := sb.Repairer.Rebuild(ctx)
 			if why == nil || errors.Is(why, follow.ErrIncomplete) {
-				err, failures = nil, 0
+				last, loop.Failures = nil, 0
 			}
 			if why == nil {
-				continue
+				return host.ReopenNow()
 			}
 			sb.health.setBlocked(why)
 			waits = errors.Is(why, errUnavailable)
@@ -170,8 +170,8 @@ func (sb *Standby) keepOpen(ctx context.Context) {
 				wait.Sleep(ctx, sb.Dir.Timeouts.StuckBackoff)
 			}
 		}
-		sb.sleep(ctx, backoff.Next(), waits)
-	}
+		return host.ReopenAfter(func(delay time.Duration) { sb.sleep(ctx, delay, waits) })
+	})
 }
 
 // needsRebuild reports whether reopening will not help a copy that has failed that many times in a row.
