@@ -370,3 +370,28 @@ func headChanged(last, head *events.HeadAdvanced) bool {
 	was, is := last.Origin, head.Origin
 	return was.Site != is.Site || !slices.Equal(was.Through, is.Through) || was.Logged != is.Logged || max(was.Age, is.Age) > originTimeout
 }
+
+// diskProbe detects a disk that does not keep up with the messages of one opening, however few they are.
+type diskProbe struct {
+	mu       sync.Mutex
+	detector applier.StallDetector
+	err      error // of the last sample
+}
+
+// SampleDisk takes the next periodic sample of the applier's progress, for [Copy.Stalled], and returns it.
+// checkpointPolls is the checkpoint interval, in samples.
+func (c *Copy) SampleDisk(checkpointPolls int) applier.Progress {
+	c.probe.mu.Lock()
+	defer c.probe.mu.Unlock()
+	sample := c.Applier.Progress()
+	c.probe.detector.CheckpointPolls = checkpointPolls
+	c.probe.err = c.probe.detector.Check(sample)
+	return sample
+}
+
+// Stalled returns why the disk did not keep up at the last sample, or nil.
+func (c *Copy) Stalled() error {
+	c.probe.mu.Lock()
+	defer c.probe.mu.Unlock()
+	return c.probe.err
+}

@@ -324,3 +324,11 @@ func NextPart(ctx context.Context, parts *rpc.Series, timeout time.Duration) (*e
 	}
 	return events.DecodeObjectPart(data)
 }
+
+// CheckReadable returns an error for the first image of which a part is unreadable, or nil.
+func CheckReadable(r *store.Store) error {
+	if places := r.Reader().Unreadable(); len(places) > 0 {
+		return fmt.Errorf("image %s cannot be read: %s", places[0].Image, places[0].Cause)
+	}
+	return nil
+}

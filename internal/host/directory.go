@@ -369,3 +369,43 @@ func (l Local) Discard(ctx context.Context, why string) error {
 	}
 	return err
 }
+
+// Health is the condition of a copy, with the cause if it is not healthy. The zero value means unknown.
+type Health struct {
+	Condition events.Condition
+	Cause     error
+}
+
+// Faulty returns the health of a copy that is faulty because of cause.
+func Faulty(cause error) Health { return Health{events.CopyFaulty, cause} }
+
+// reportedCondition is the condition that the host last published for its copy.
+type reportedCondition struct {
+	mu        sync.Mutex // held while publishing, so that the log and this field agree on the newest condition
+	condition events.Condition
+}
+
+// Report publishes the health of this node's copy under the fencing token, unless the condition is unknown or
+// unchanged. After an error the next call always publishes, because the log may have either condition.
+func (d *Directory) Report(ctx context.Context, h Health) error {
+	if h.Condition == "" {
+		return nil
+	}
+	d.reported.mu.Lock()
+	defer d.reported.mu.Unlock()
+	if d.reported.condition == h.Condition {
+		return nil
+	}
+	d.reported.condition = ""
+	f := &events.CopyReported{
+		Directory: d.ID, Client: d.Service.Clients.Self(), Node: d.Service.Node.Name, Condition: h.Condition, At: events.InstantOf(time.Now()),
+	}
+	if h.Cause != nil {
+		f.Error = h.Cause.Error()
+	}
+	if err := d.Token.Publish(ctx, f); err != nil {
+		return err
+	}
+	d.reported.condition = h.Condition
+	return nil
+}
