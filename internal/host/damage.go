@@ -302,7 +302,7 @@ func (rc RemoteCopy) content(ctx context.Context, r api.VerifyContentRequest) (s
 			return object, err
 		}
 		if next == 0 {
-			object.Version, object.AtLeast, object.AtMost, object.Blocks = part.Version, part.AtLeast, part.AtMost, wordsOf(part.Blocks)
+			object.Version, object.AtLeast, object.AtMost, object.Blocks = part.Version, part.AtLeast, part.AtMost, DecodeBitmap(part.Blocks)
 		}
 		object.Data = append(object.Data, part.Data...)
 		switch {

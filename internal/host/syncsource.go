@@ -252,7 +252,7 @@ func (s *objectSender) send(ctx context.Context, r api.SyncObjectRequest, send f
 	}
 	*buf = object.Data[:0]
 	if len(r.Have) > 0 {
-		object.OmitKnown(wordsOf(r.Have), r.Digests)
+		object.OmitKnown(DecodeBitmap(r.Have), r.Digests)
 	}
 	return sendParts(r, object, func(part []byte) error {
 		_ = s.source.Compaction.Renew(r.Hold) // parts may be far apart; the next request gets the error
@@ -261,7 +261,7 @@ func (s *objectSender) send(ctx context.Context, r api.SyncObjectRequest, send f
 }
 
 func sendParts(r api.SyncObjectRequest, object store.ObjectCopy, send func([]byte) error) error {
-	blocks, hidden, same := bytesOf(object.Blocks), bytesOf(object.Hidden), bytesOf(object.Same)
+	blocks, hidden, same := EncodeBitmap(object.Blocks), EncodeBitmap(object.Hidden), EncodeBitmap(object.Same)
 	most := events.ObjectPartBytesMax
 	if r.PartBytes > 0 {
 		most = min(max(r.PartBytes, partBytesMin), most)
@@ -283,7 +283,8 @@ func sendParts(r api.SyncObjectRequest, object store.ObjectCopy, send func([]byt
 	return nil
 }
 
-func bytesOf(words []uint64) []byte {
+// EncodeBitmap returns the wire form of a bitmap of blocks.
+func EncodeBitmap(words []uint64) []byte {
 	if words == nil {
 		return nil
 	}
@@ -294,8 +295,9 @@ func bytesOf(words []uint64) []byte {
 	return b
 }
 
-func wordsOf(b []byte) []uint64 {
-	words := make([]uint64, 0, len(b)/8)
+// DecodeBitmap is the inverse of [EncodeBitmap]. It returns nil for an empty bitmap.
+func DecodeBitmap(b []byte) []uint64 {
+	words := slices.Grow([]uint64(nil), len(b)/8)
 	for ; len(b) >= 8; b = b[8:] {
 		words = append(words, binary.LittleEndian.Uint64(b))
 	}

@@ -3,7 +3,6 @@ package follow
 import (
 	"cmp"
 	"context"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"slices"
@@ -266,7 +265,7 @@ func (s *Source) fetchStart(ctx context.Context) (store.SyncStart, error) {
 func (s *Source) fetchObject(ctx context.Context, id objectID, have store.ObjectCopy, got func(bytes int)) (store.ObjectCopy, error) {
 	request := api.SyncObjectRequest{Hold: s.Registration.Hold, Layer: uint32(id.layer), Index: id.index, PartBytes: s.partBytes()}
 	if len(have.Data) > 0 {
-		request.Have, request.Digests = encodeBitmap(have.Blocks), store.AppendDigests(nil, have.Data)
+		request.Have, request.Digests = host.EncodeBitmap(have.Blocks), store.AppendDigests(nil, have.Data)
 	}
 	return s.fetch(ctx, api.SyncObject, request, id, store.ObjectSizeMax, got)
 }
@@ -323,7 +322,7 @@ func (s *Source) fetch(ctx context.Context, kind string, request any, id objectI
 		if next == 0 {
 			object = store.ObjectCopy{
 				Version: part.Version, AtLeast: part.AtLeast, AtMost: part.AtMost,
-				Blocks: decodeBitmap(part.Blocks), Hidden: decodeBitmap(part.Hidden), Same: decodeBitmap(part.Same),
+				Blocks: host.DecodeBitmap(part.Blocks), Hidden: host.DecodeBitmap(part.Hidden), Same: host.DecodeBitmap(part.Same),
 			}
 		}
 		object.Data = append(object.Data, part.Data...)
@@ -363,22 +362,6 @@ func (s *Source) requestParts(ctx context.Context, parts *rpc.Series, left int, 
 		}
 	}
 	return nil
-}
-
-func decodeBitmap(blocks []byte) []uint64 {
-	var out []uint64
-	for ; len(blocks) >= 8; blocks = blocks[8:] {
-		out = append(out, binary.LittleEndian.Uint64(blocks))
-	}
-	return out
-}
-
-func encodeBitmap(blocks []uint64) []byte {
-	b := make([]byte, 0, 8*len(blocks))
-	for _, word := range blocks {
-		b = binary.LittleEndian.AppendUint64(b, word)
-	}
-	return b
 }
 
 // FetchBlocks requests blocks of an object, for a repair.
