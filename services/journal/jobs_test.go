@@ -63,7 +63,7 @@ func TestCommitsThatAreRefused(t *testing.T) {
 	}
 	r.refused(fault.Usage, "", api.ImageCommit, map[string]any{"image": "clone", "active": true, "bandwidth": -1})
 	r.refused(fault.NotFound, "has no job", api.JobInfo, api.JobRequest{Image: "clone"})
-	r.refused(fault.Usage, "no verb", api.JobControl, api.JobVerbRequest{Verb: "dismiss"})
+	r.refused(fault.Usage, "unknown job verb", api.JobControl, api.JobVerbRequest{Verb: "dismiss"})
 	if jobs := r.jobs(); len(jobs) != 0 || r.now() != before {
 		t.Errorf("something was started: %+v", jobs)
 	}
@@ -127,7 +127,7 @@ func TestLayerInUseRefusesItsCommit(t *testing.T) {
 	r.refused(fault.Busy, `"mid" would go: it is open`, api.ImageCommit, request)
 	r.leaves(guest)
 	r.clone("disk0", "mid", "other")
-	r.refused(fault.Busy, `"other" stands on`, api.ImageCommit, request)
+	r.refused(fault.Busy, `"other" also depends on`, api.ImageCommit, request)
 	r.do(api.ImageRemove, api.ImageRequest{Image: "other"})
 	r.refused(fault.Busy, "is protected", api.ImageCommit, request)
 	r.do(api.SnapUnprotect, snapRequest("disk0", "mid"))
