@@ -44,7 +44,7 @@ func (od *openDirectory) handlers() []rpc.Handler {
 func onChange[Request, Reply any](od *openDirectory, request string, change func(context.Context, Request) error, show func(Request) (Reply, error)) rpc.Handler {
 	return rpc.On(api.HostSubject(od.Dir.ID, request), func(ctx context.Context, r Request) (Reply, error) {
 		var none Reply
-		if err := od.state.confirmed(ctx, change(ctx, r)); err != nil {
+		if err := od.confirmed(ctx, change(ctx, r)); err != nil {
 			return none, od.res.refuse(err)
 		}
 		return show(r)
@@ -54,7 +54,7 @@ func onChange[Request, Reply any](od *openDirectory, request string, change func
 // onLong is [onChange] for a long-running change of an image.
 func onLong[Request any](od *openDirectory, request string, change func(context.Context, Request, func(rpc.Progress)) error, show func(Request) (api.Image, error)) rpc.Handler {
 	return rpc.OnLong(api.HostSubject(od.Dir.ID, request), func(ctx context.Context, r Request, progress func(rpc.Progress)) (api.Image, error) {
-		if err := od.state.confirmed(ctx, change(ctx, r, progress)); err != nil {
+		if err := od.confirmed(ctx, change(ctx, r, progress)); err != nil {
 			return api.Image{}, od.res.refuse(err)
 		}
 		return show(r)
@@ -88,7 +88,7 @@ func (od *openDirectory) imageHandlers(c host.Catalog) []rpc.Handler {
 func (od *openDirectory) snapshotHandlers(c host.Catalog) []rpc.Handler {
 	shown := func(ctx context.Context, r api.SnapRequest, change func(context.Context, api.SnapRequest) ([]string, error), name string) (api.Snapshot, error) {
 		images, err := change(ctx, r)
-		if err = od.state.confirmed(ctx, err); err != nil {
+		if err = od.confirmed(ctx, err); err != nil {
 			return api.Snapshot{}, od.res.refuse(err)
 		}
 		return shownSnapshot(c, images[0], name)
@@ -118,7 +118,7 @@ func (od *openDirectory) snapshotHandlers(c host.Catalog) []rpc.Handler {
 func onChangeWithReply[Request, Reply any](od *openDirectory, request string, f func(context.Context, Request) (Reply, error)) rpc.Handler {
 	return rpc.On(api.HostSubject(od.Dir.ID, request), func(ctx context.Context, r Request) (Reply, error) {
 		reply, err := f(ctx, r)
-		return reply, od.res.refuse(od.state.confirmed(ctx, err))
+		return reply, od.res.refuse(od.confirmed(ctx, err))
 	})
 }
 
@@ -191,14 +191,11 @@ func (od *openDirectory) clientHandlers() []rpc.Handler {
 // confirmed returns the error of a failed operation. After a successful one, it waits for another site to confirm it.
 // It runs outside the operation lock, under which writers may be paused, and with a timeout, because a person waits for
 // the reply.
-func (d *directory) confirmed(ctx context.Context, err error) error {
-	d.mu.Lock()
-	od := d.opened
-	d.mu.Unlock()
-	if err != nil || od == nil || !od.syncMirror.Enabled() {
+func (od *openDirectory) confirmed(ctx context.Context, err error) error {
+	if err != nil || !od.syncMirror.Enabled() {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, d.deps.Timeouts.SiteAway+time.Second)
+	ctx, cancel := context.WithTimeout(ctx, od.timeouts().SiteAway+time.Second)
 	defer cancel()
 	if od.syncMirror.Await(ctx) != nil {
 		return fault.New(fault.Timeout, "it is done at this site, so do not repeat it, but no other site has confirmed it: %s", od.syncMirror.Explain())
@@ -220,7 +217,7 @@ func (od *openDirectory) journalHandlers() []rpc.Handler {
 		onChange(od, api.JournalDisconnect, od.disconnectClient, noReply),
 		rpc.On(api.HostSubject(od.Dir.ID, api.JournalImport), func(ctx context.Context, r api.JournalImportRequest) (api.JournalImportReply, error) {
 			reply, err := od.importEvents(ctx, r)
-			return reply, od.res.refuse(od.state.confirmed(ctx, err))
+			return reply, od.res.refuse(od.confirmed(ctx, err))
 		}),
 	}
 }

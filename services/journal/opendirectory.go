@@ -61,7 +61,6 @@ type stateTracker interface {
 	checkServing() error
 	beginImport() (ended func())
 	setFull(why error)
-	confirmed(ctx context.Context, err error) error
 }
 
 // claimed reports whether this opening's claim is applied, so that a copy taken from now on starts after it.
@@ -328,7 +327,7 @@ func (od *openDirectory) assemble(ctx context.Context) {
 	})
 	od.clientServer = attach.NewServer(attach.Config{
 		Copy: od.Copy, Writer: od.writer, Ops: od.operations, Snapshots: od.snapshots, Sessions: od.res.sessions,
-		Claim: od.claim.Load, BlockedByJob: od.jobs.Blocks, Confirmed: od.state.confirmed,
+		Claim: od.claim.Load, BlockedByJob: od.jobs.Blocks, Confirmed: od.confirmed,
 		OpenImage: od.openForClient, OpenSnapshot: od.openSnapshot,
 		Boot: deps.Boot, NATS: deps.NATS, Durable: od.res.replicated() && deps.Durability != bus.Relaxed,
 		AcceptTimeout: deps.Timeouts.Accept, AwayTimeout: deps.Timeouts.ClientAway,
