@@ -28,7 +28,7 @@ import (
 	"tidemark/internal/proto/rpc"
 )
 
-// guardedSite is a site that lets only users in, over TLS.
+// guardedSite is a site that admits only known users, over TLS.
 func guardedSite(t *testing.T, name, cert, key string) *site {
 	t.Helper()
 	s := newSite(t, name, "--auth", "--nats-tls-cert", cert, "--nats-tls-key", key, "--nats-ca", cert, "--log-level", "debug")

@@ -199,7 +199,7 @@ func TestWebhookFlags(t *testing.T) {
 	for says, flags := range map[string][]string{
 		"--webhook-secret-file":       {"--webhook", "https://hooks.example.com/"},
 		"no such file":                {"--webhook", "https://hooks.example.com/", "--webhook-secret-file", filepath.Join(dir, "none")},
-		"every user can read it":    {"--webhook", "https://hooks.example.com/", "--webhook-secret-file", open},
+		"every user can read it":      {"--webhook", "https://hooks.example.com/", "--webhook-secret-file", open},
 		"is no secret":                {"--webhook", "https://hooks.example.com/", "--webhook-secret-file", bad},
 		"is not encrypted":            {"--webhook", "http://hooks.example.com/", "--webhook-secret-file", good},
 		"is no public address":        {"--webhook", "https://192.168.0.1/", "--webhook-secret-file", good},

@@ -135,6 +135,7 @@ func (img *Image) allocatedBytes(index uint64) uint64 {
 	return 0
 }
 
+// applyMessages runs one step of [Store.ApplyRun]. core.applying is held throughout, also in the methods below.
 func (st *Store) applyMessages(ms []events.JournalMessage) error {
 	defer func() { st.progress.processed = 0 }()
 	whole := 0 // number of upcoming entries that belong to a complete run

@@ -10,7 +10,7 @@ import (
 	"tidemark/internal/proto/api"
 )
 
-// Where a site lets only users in, one peer can neither move nor remove another.
+// Where a site admits only known users, one peer can neither move nor remove another.
 func TestPeerSpeaksForItselfAlone(t *testing.T) {
 	t.Parallel()
 	east := stand(t, "east")

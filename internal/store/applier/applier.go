@@ -264,12 +264,12 @@ func (a *Applier) Logged(m events.JournalMessage, seq uint64, bytes int) {
 		a.restores.record(m)
 	}
 	if a.delayed.on {
-		signal(a.moreDelayed)
+		wait.Wake(a.moreDelayed)
 	} else {
 		a.enqueue(item{m, seq, bytes, files})
 	}
 	if a.safeSeq == a.lastSeq { // otherwise the sync timer is already running
-		signal(a.syncWanted)
+		wait.Wake(a.syncWanted)
 		a.cfg.Signal.Notify() // the sync may hang
 	}
 	// No waiter depends on this mark, so none is woken.
@@ -340,7 +340,7 @@ func (a *Applier) WhenSafe(done func(error)) {
 	if a.failure == nil {
 		a.waiters = append(a.waiters, waiter{a.lastSeq, done})
 		a.wanted = a.lastSeq
-		signal(a.syncWanted)
+		wait.Wake(a.syncWanted)
 		a.mu.Unlock()
 		return
 	}
@@ -392,7 +392,7 @@ func (a *Applier) AwaitApplied(ctx context.Context, position events.Position) er
 	return a.wait(ctx, func() bool {
 		if a.marks.Safe.Position < position {
 			a.wanted = a.lastSeq
-			signal(a.syncWanted)
+			wait.Wake(a.syncWanted)
 		}
 		return a.marks.Applied.Position >= position
 	})
@@ -461,13 +461,6 @@ func (a *Applier) fail(err error) {
 	a.mu.Unlock()
 	for _, w := range waiters {
 		w.done(err)
-	}
-}
-
-func signal(c chan struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
 	}
 }
 

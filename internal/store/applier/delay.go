@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"tidemark/events"
+	"tidemark/internal/base/wait"
 	"tidemark/internal/stream/bus"
 )
 
@@ -112,7 +113,7 @@ func (a *Applier) releaseAll() uint64 {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.delayed.due = max(a.delayed.due, a.lastSeq)
-	signal(a.moreDelayed)
+	wait.Wake(a.moreDelayed)
 	return a.lastSeq
 }
 
@@ -223,7 +224,7 @@ func (d *dueReader) queue() error {
 	a.mu.Lock()
 	a.enqueue(d.items...)
 	a.delayed.next = last + 1
-	signal(a.applyReady)
+	wait.Wake(a.applyReady)
 	a.broadcast()
 	a.mu.Unlock()
 	d.release()

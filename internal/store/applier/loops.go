@@ -98,7 +98,7 @@ func (a *Applier) becameSafe(mark events.Mark, seq uint64) {
 		}
 	}
 	a.waiters = keep
-	signal(a.applyReady)
+	wait.Wake(a.applyReady)
 	a.broadcast()
 	a.mu.Unlock()
 	for _, w := range ready {
@@ -172,9 +172,9 @@ func (a *Applier) applied(items []item) {
 	clear(a.queue[:n])
 	a.queue = a.queue[n:]
 	a.updateAccount()
-	signal(a.checkpointDue)
+	wait.Wake(a.checkpointDue)
 	if a.pacer.next(a.marks, a.cfg.CheckpointBytes) != noTask {
-		signal(a.taskDue)
+		wait.Wake(a.taskDue)
 	}
 	a.broadcast()
 }
@@ -296,7 +296,7 @@ func (a *Applier) publishCommit(ctx context.Context, mark events.Mark) error {
 		}
 		if err != nil {
 			a.cfg.Logger.Warn("commit position not published", "error", err)
-			signal(a.checkpointDue)
+			wait.Wake(a.checkpointDue)
 			return nil
 		}
 	}
@@ -442,7 +442,7 @@ func (a *Applier) RequestCheckpoint() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.pacer.requested = true
-	signal(a.taskDue)
+	wait.Wake(a.taskDue)
 }
 
 // SetSourceHead reports how far a follower's source is safe. If that is far ahead, the backlog is written back while it

@@ -63,7 +63,7 @@ func NewUrgency() *Urgency { return &Urgency{changed: make(chan struct{}, 1)} }
 // Set turns it on or off.
 func (u *Urgency) Set(on bool) {
 	if u.on.Swap(on) != on {
-		signal(u.changed)
+		wait.Wake(u.changed)
 	}
 }
 
@@ -163,7 +163,8 @@ func (r *restores) record(m events.JournalMessage) {
 }
 
 // SafeReachable returns how far a follower's log is safe, and whether the store is certain to get there. That is
-// uncertain while a restore is still to be applied, because the store may lack its restore point by then.
+// uncertain while a restore is still to be applied, because the store may lack its restore point by then. It never
+// waits for the disk.
 func (a *Applier) SafeReachable() (safe events.Mark, sure bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()

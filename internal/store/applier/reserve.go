@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"tidemark/events"
+	"tidemark/internal/base/wait"
 	"tidemark/internal/store"
 )
 
@@ -32,7 +33,7 @@ func (a *Applier) Reserve(ctx context.Context, n int) error {
 			return false
 		case !a.fits(n):
 			a.wanted = a.lastSeq
-			signal(a.syncWanted)
+			wait.Wake(a.syncWanted)
 			return false
 		}
 		a.addReserved(n)
@@ -46,7 +47,7 @@ func (a *Applier) ReserveAhead(ctx context.Context, n int) error {
 	return a.wait(ctx, func() bool {
 		if a.unapplied > 0 && a.unapplied+n > UnappliedBytesMax {
 			a.wanted = a.lastSeq
-			signal(a.syncWanted)
+			wait.Wake(a.syncWanted)
 			return false
 		}
 		a.addReserved(n)
@@ -84,7 +85,7 @@ func (a *Applier) Reserved() int {
 // RequestTrim asks for space in the log: an immediate checkpoint, and a trim of everything that is not needed.
 func (a *Applier) RequestTrim() {
 	a.trimRequested.Store(true)
-	signal(a.trimDue)
+	wait.Wake(a.trimDue)
 	a.RequestCheckpoint()
 }
 

@@ -171,7 +171,7 @@ func (l *Log) frame(m message, early bool) bool {
 		l.queue = append(l.queue, m)
 		// An imminent flush leaves the processors idle, and wakes the goroutine then. If none comes, the journal's sync does.
 		if !l.demand.flushesEach() || len(l.queue) > 1 {
-			signal(l.wake)
+			wait.Wake(l.wake)
 		}
 	}
 	return true
@@ -203,7 +203,7 @@ func (l *Log) await(ctx context.Context, done func() (bool, error)) error {
 			l.changed = make(chan struct{})
 		}
 		changed := l.changed
-		signal(l.wake)
+		wait.Wake(l.wake)
 		l.mu.Unlock()
 		select {
 		case <-changed:
@@ -218,13 +218,6 @@ func (l *Log) broadcast() {
 	if l.changed != nil {
 		close(l.changed)
 		l.changed = nil
-	}
-}
-
-func signal(c chan struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
 	}
 }
 
@@ -327,7 +320,7 @@ func (l *Log) WhenFlushed(sequence uint64, done func(error)) {
 	case sequence <= l.cover.covered && l.state == open && refusalOf(l.stuck) == "":
 		l.waiters = append(l.waiters, done)
 		if len(l.queue) > 0 {
-			signal(l.wake)
+			wait.Wake(l.wake)
 		}
 		if !l.syncing {
 			l.syncing = true

@@ -49,7 +49,7 @@ func (l *Log) enter(to state) bool {
 		l.cfg.Site.rings.Release(l.cfg.Journal.Name(), l)
 	}
 	l.broadcast()
-	signal(l.wake)
+	wait.Wake(l.wake)
 	return true
 }
 

@@ -8,7 +8,7 @@ import (
 	"tidemark/internal/harness/sitetest"
 )
 
-// neighbour is a site that lets only users in.
+// neighbour is a site that admits only known users.
 type neighbour struct {
 	t    *testing.T
 	data string

@@ -134,7 +134,7 @@ func (c *Pairing) peerJoin(ctx context.Context, r api.JoinRequest) (api.JoinRepl
 			return nil, err
 		}
 		if r.Key == "" && c.node.Auth {
-			return nil, fault.New(fault.Denied, "this site's NATS lets only users in, and the joining site has no key: start it with --site-key")
+			return nil, fault.New(fault.Denied, "this site's NATS admits only known users, and the joining site has no key: start it with --site-key")
 		}
 		self := st.Identity(c.node.Site)
 		if r.UUID == self.UUID {

@@ -171,7 +171,7 @@ func (a *Client) namesakes(ctx context.Context, name events.DirectoryName, addre
 	for i, peer := range addressable {
 		wg.Go(func() {
 			history, err := a.identify(ctx, peer, name)
-			found[i] = state.Namesake{peer.Site, history, err}
+			found[i] = state.Namesake{Site: peer.Site, History: history, Err: err}
 		})
 	}
 	wg.Wait()

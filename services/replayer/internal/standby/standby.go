@@ -192,7 +192,7 @@ func (sb *Standby) sleep(ctx context.Context, delay time.Duration, forOwner bool
 		headArrived = sb.Heads.arrived
 	}
 	select {
-	case <-time.After(wait.Jitter(delay - config.RetryBackoffMin)):
+	case <-time.After(wait.Jitter(max(0, delay-config.RetryBackoffMin))):
 	case <-headArrived:
 	case <-ctx.Done():
 	}

@@ -1,6 +1,6 @@
 // Overlay copies the Go files below the working directory to a temporary folder, with random
 // delays wherever goroutines may meet. It prints the file to pass to go test -overlay.
-package overlay
+package main
 
 import (
 	"encoding/json"
