@@ -99,11 +99,11 @@ var areas = []string{
 	"base", "nbd", "proto", "auth", "status", "stream", "store", "cluster", "mirror", "host", "gateway", "daemon", "harness",
 }
 
-// effects are the packages through which code would do I/O or wait.
-var effects = []string{
-	"context", "log/slog", "net", "net/http", "os", "sync", "github.com/nats-io/nats.go",
-	module + "internal/stream/bus", module + "internal/proto/rpc",
-}
+// stateImports are the packages whose types and pure functions policy's state uses.
+var stateImports = strings.Fields(`cmp crypto/sha256 crypto/subtle errors fmt iter maps net/url path slices strings time
+	tidemark/events tidemark/internal/base/fault tidemark/internal/base/quorum tidemark/internal/base/redact
+	tidemark/internal/base/wait tidemark/internal/cluster/site tidemark/internal/mirror/peers tidemark/internal/proto/api
+	tidemark/internal/status/hints`)
 
 // areaOf returns the area of a package in internal, and "" for any other package.
 func areaOf(path string) string { return folderIn("internal/", path) }
@@ -121,8 +121,8 @@ func wrong(from, to string) string {
 		return "an area imports only the areas before it: " + strings.Join(areas, ", ")
 	case areaOf(to) == "harness" && (serviceOf(from) != "" || from == module+"client"):
 		return "the harness is for tests and the demo"
-	case from == module+"services/policy/internal/state" && slices.Contains(effects, to):
-		return "policy's state and decisions do no I/O"
+	case from == module+"services/policy/internal/state" && !slices.Contains(stateImports, to):
+		return "policy's state and decisions do no I/O: add a package to stateImports only for its pure parts"
 	// The test harness reads the server's own timestamps, which nothing else needs.
 	case to == jetStream && !slices.Contains([]string{module + "internal/stream/bus", module + "internal/stream/natsd", module + "internal/harness/sitetest"}, from):
 		return "JetStream is reached through internal/stream/bus"

@@ -55,7 +55,10 @@ var (
 func TestRetiredWordsStayOut(t *testing.T) {
 	const root = "../../.."
 	check, files := newWordCheck(), 0
-	err := filepath.WalkDir(root, func(path string, _ fs.DirEntry, err error) error {
+	err := filepath.WalkDir(root, func(path string, d fs.DirEntry, err error) error {
+		if err == nil && d.IsDir() && path != root && (d.Name()[0] == '.' || d.Name() == "vendor") {
+			return fs.SkipDir
+		}
 		if err != nil || !strings.HasSuffix(path, ".go") {
 			return err
 		}
