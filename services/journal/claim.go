@@ -26,9 +26,9 @@ import (
 // claimAttempts bounds the attempts to claim a tag while a former owner is still writing.
 const claimAttempts = 10
 
-// claimWithRetry claims a tag after the log's end, which fences every earlier writer. If another writer is still
-// appending, it catches up and tries again. While the log is full it waits, and calls serveFollowers so that followers
-// can free space.
+// claimWithRetry claims a tag after the log's end, which fences every earlier writer, and waits until the claim is
+// applied. If another writer is still appending, it catches up and tries again. While the log is full it waits, and
+// calls serveFollowers so that followers can free space.
 func (od *openDirectory) claimWithRetry(ctx context.Context, reason events.TagReason, serveFollowers func() error) error {
 	for tries := 0; tries < claimAttempts; {
 		err := od.claimTag(ctx, reason)
@@ -78,7 +78,7 @@ func (od *openDirectory) checkClaim(reason events.TagReason) error {
 	case reason == events.TagForced:
 		return nil
 	case reason == events.TagPromoted && od.Store.CheckIntact() != nil:
-		return fault.New(fault.Busy, "the copy of %s here is not whole: %w; promote another site's, or resync this one, or promote with --force and go on without what it lacks",
+		return fault.New(fault.Busy, "the copy of %s here is incomplete: %w; promote another site's, or resync this one, or promote with --force and go on without what it lacks",
 			name, od.Store.CheckIntact())
 	case reason == events.TagPromoted && !demoted && !claimedOnly:
 		return fault.New(fault.Busy,
@@ -92,9 +92,9 @@ func (od *openDirectory) checkClaim(reason events.TagReason) error {
 	return nil
 }
 
-// awaitFormerPrimary makes the journal retain entries for the copy of the former primary site. That only saves the copy
-// a resync, so a failure does not stop the promotion.
-func (od *openDirectory) awaitFormerPrimary(ctx context.Context) {
+// retainForFormerPrimary makes the journal retain entries for the copy of the former primary site. That only saves the
+// copy a resync, so a failure does not stop the promotion.
+func (od *openDirectory) retainForFormerPrimary(ctx context.Context) {
 	d := od.res
 	err := d.clients.AwaitReturn(ctx, d.deps.Bus, d.dir.ID, d.dir.Name.Pool, od.Store.Tag(), od.Applier.Marks().Logged, host.AppliedRevision(od.Store))
 	if err != nil && ctx.Err() == nil {
@@ -102,10 +102,11 @@ func (od *openDirectory) awaitFormerPrimary(ctx context.Context) {
 	}
 }
 
-// claimTag appends a claim of the next tag, on condition that the log still ends where the caller read it. It checks
-// for a fence after that read, which covers both orders:
+// claimTag appends a claim of the next tag, on condition that the log still ends where the caller read it, and creates
+// the writer. It first announces the commit position, which fails if policy has fenced this node. That covers both
+// orders:
 //
-//   - Fenced before the check: the check fails.
+//   - Fenced before the announcement: the announcement fails.
 //   - Fenced after it, and replaced: the successor has appended, so the condition fails.
 //
 // A fenced node therefore never takes a tag from its successor.
@@ -118,8 +119,8 @@ func (od *openDirectory) claimTag(ctx context.Context, reason events.TagReason) 
 		return err
 	}
 	// A tag in a lost tail of the log was still handed out, and must not be reused.
-	noted, _ := od.Store.Markers().RecordedSafe()
-	last := max(od.Applier.Marks().Logged.Position.Tag(), noted.Position.Tag(), od.res.above)
+	recorded, _ := od.Store.Markers().RecordedSafe()
+	last := max(od.Applier.Marks().Logged.Position.Tag(), recorded.Position.Tag(), od.res.above)
 	if reason == events.TagForced && last < math.MaxUint32/2 { // the upper half is reserved for ordinary claims
 		last += attach.ForcedLead
 	}
@@ -128,7 +129,7 @@ func (od *openDirectory) claimTag(ctx context.Context, reason events.TagReason) 
 		return err
 	}
 	if reason == events.TagOpened && od.lostSafeEntries() {
-		reason = events.TagLost // the process died before it could log the loss
+		reason = events.TagLost // the process died before it could journal the loss
 	}
 	if err := od.Journal.CloseFront(ctx); err != nil { // writes that a former owner acknowledged make the claim fail
 		return err
@@ -141,12 +142,12 @@ func (od *openDirectory) claimTag(ctx context.Context, reason events.TagReason) 
 // lostSafeEntries reports whether the journal ends before the position that the store recorded as safe. The missing
 // entries were given up, or the journal would not have opened.
 func (od *openDirectory) lostSafeEntries() bool {
-	noted, _ := od.Store.Markers().RecordedSafe()
-	return noted.Position > od.Applier.Marks().Logged.Position
+	recorded, _ := od.Store.Markers().RecordedSafe()
+	return recorded.Position > od.Applier.Marks().Logged.Position
 }
 
-// logClaim logs a claim after the log's end, which the caller has read or written. It calls logged before the applier
-// receives the claim.
+// logClaim appends a claim after the log's end, which the caller has read or written, and records it as the opening's
+// latest. It calls logged before the applier receives the claim.
 func (od *openDirectory) logClaim(ctx context.Context, tag events.Tag, reason events.TagReason, logged func(events.Mark)) (events.Mark, error) {
 	d := od.res
 	claim := d.newClaim(tag, reason, od.Applier)
@@ -183,9 +184,9 @@ func appendClaim(ctx context.Context, log *bus.Log, t *applier.Applier, subject 
 	return nil
 }
 
-// nextTag logs the claim of a tag that the writer has chosen. It fails if the site was renumbered meanwhile, because
-// another site may have the former number.
-func (od *openDirectory) nextTag(ctx context.Context, tag events.Tag, reason events.TagReason) (events.Mark, error) {
+// claimNextTag appends the claim of a tag that the running writer has chosen. It fails if the site was renumbered
+// meanwhile, because another site may have the former number, and could claim the same tag.
+func (od *openDirectory) claimNextTag(ctx context.Context, tag events.Tag, reason events.TagReason) (events.Mark, error) {
 	self, err := site.Current(ctx, od.res.deps.Bus)
 	if err != nil {
 		return events.Mark{}, err
@@ -198,7 +199,7 @@ func (od *openDirectory) nextTag(ctx context.Context, tag events.Tag, reason eve
 
 func (od *openDirectory) newWriter(claim events.Mark) *writer.Writer {
 	cfg := od.res.writerConfig(od.Copy, events.EntriesSubject(od.res.deps.Node.Site.Name, od.Dir.ID))
-	cfg.Claim, cfg.Front, cfg.FrontEnabled = od.nextTag, od.front.Log, od.front.applies
+	cfg.Claim, cfg.Front, cfg.FrontEnabled = od.claimNextTag, od.front.Log, od.front.usable
 	cfg.OnFull = func(why error) {
 		od.state.setFull(why)
 		if why != nil {
@@ -245,8 +246,9 @@ func (od *openDirectory) catchUp(ctx context.Context) error {
 	}
 }
 
-// catchUpAfterRefusal follows a claim that a replicated log has refused. It reads until the log shows the entries after
-// the known end, since no claim can succeed before that. Those entries may forbid another claim.
+// catchUpAfterRefusal runs after a replicated log has refused a claim. It reads until the log shows the entries after
+// the known end, since no claim can succeed before that, and checks that they still allow a claim. If none appear
+// within Timeouts.StaleLeader, it returns refused.
 func (od *openDirectory) catchUpAfterRefusal(ctx context.Context, reason events.TagReason, refused error) error {
 	known := od.Applier.LastSequence()
 	for began := time.Now(); ; {
@@ -354,7 +356,7 @@ func (od *openDirectory) finishOperations(ctx context.Context) error {
 }
 
 // recallLeases makes clients deliver their cached writes, and cache no more until release is called. A client that is
-// away keeps its lease, and delivers to the next primary.
+// away keeps its lease, and delivers to the next primary. A failure only causes a warning.
 func (d *directory) recallLeases(ctx context.Context) (release func()) {
 	od, err := d.current()
 	if err != nil {

@@ -96,8 +96,8 @@ func (c copies) severalMasters() bool {
 	return now.masters > 1
 }
 
-// include reports whether a client of the journal is one of the copies, which includes a former owner. Unlike a
-// replica, such a copy is reported on by policy and repairs itself.
+// include reports whether a client of the journal is one of the copies, as a former owner is too. Unlike a replica,
+// such a copy repairs itself, and policy reports its problems.
 func (c copies) include(f events.PositionCommitted) bool {
 	return f.Site == c.site && c.configured()
 }
@@ -107,8 +107,8 @@ func (c copies) checkEmptyStart(ctx context.Context) error {
 	if err := c.overrides.await(ctx); err != nil {
 		return err
 	}
-	holds := func(f events.PositionCommitted) bool { return f.Mark.Position > 0 }
-	if !c.severalMasters() || !slices.ContainsFunc(c.clients.Of(c.id), holds) {
+	hasData := func(f events.PositionCommitted) bool { return f.Mark.Position > 0 }
+	if !c.severalMasters() || !slices.ContainsFunc(c.clients.Of(c.id), hasData) {
 		return nil
 	}
 	return absentError{fault.New(fault.NotReady, "this node has no copy of it, and creates none: another master has to open it; bring back a node that has its files")}
@@ -117,7 +117,7 @@ func (c copies) checkEmptyStart(ctx context.Context) error {
 // pollInterval is how often a client that waits for its directory checks for it.
 const pollInterval = 50 * time.Millisecond
 
-// expected has the directories that this node is about to take over. Until the acquire arrives, only their pools are
+// expected tracks the directories that this node is about to take over. Until the acquire arrives, only their pools are
 // known, not their names.
 type expected struct {
 	mu sync.Mutex
@@ -129,7 +129,9 @@ type arrival struct {
 	until time.Time
 }
 
-// followMappings follows new mappings of directories to nodes, once any directory of the site has a cluster.
+// followMappings watches policy's new mappings of directories to nodes, once any directory of the site has a cluster.
+// It records the directories to expect here, and stops the resumption of sessions whose directory another node takes
+// over.
 func (s *Service) followMappings(ctx context.Context) error {
 	select {
 	case <-s.overrides.clustered:
@@ -141,7 +143,7 @@ func (s *Service) followMappings(ctx context.Context) error {
 			s.expected.set(f, f.Node == s.deps.Node.Name && f.Role == events.Master && s.directories.Get(f.Directory) == nil, s.deps.Timeouts.Acquire)
 			if f.TakeOver != nil && f.TakeOver.From == s.deps.Node.Name {
 				for r := range s.resumables.of(f.Directory) {
-					r.makeFinal() // its client must find the new owner as soon as possible
+					r.preventResume() // its client must find the new owner as soon as possible
 				}
 			}
 		}
@@ -149,14 +151,14 @@ func (s *Service) followMappings(ctx context.Context) error {
 	return nil
 }
 
-func (e *expected) set(f *events.DirectoryMapped, comes bool, timeout time.Duration) {
+func (e *expected) set(f *events.DirectoryMapped, arriving bool, timeout time.Duration) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	if e.of == nil {
 		e.of = map[events.DirectoryID]arrival{}
 	}
 	delete(e.of, f.Directory)
-	if comes {
+	if arriving {
 		e.of[f.Directory] = arrival{f.Pool, time.Now().Add(timeout)}
 	}
 }
@@ -175,8 +177,8 @@ func (s *Service) expects(pool string) bool {
 	return false
 }
 
-// exports delays a client that may have arrived just before its directory. Otherwise the client would get the read-only
-// export of the copy that is about to become the owner's, or no export at all.
+// exports delays an NBD client while its directory may be about to be acquired here. Otherwise the client would get the
+// read-only export of the standby that is taking over, or no export at all.
 type exports struct {
 	host.Exports[*directory]
 	expects func(pool string) bool
@@ -187,14 +189,14 @@ type exports struct {
 func (e exports) Open(ctx context.Context, name string) (nbd.Device, error) {
 	image, err := events.ParseImage(name)
 	for until := time.Now().Add(e.timeout); err == nil && time.Now().Before(until); {
-		if !e.expects(image.Pool) || e.holds(image.DirectoryName) || !wait.Sleep(ctx, pollInterval) {
+		if !e.expects(image.Pool) || e.isHosted(image.DirectoryName) || !wait.Sleep(ctx, pollInterval) {
 			break
 		}
 	}
 	return e.Exports.Open(ctx, name)
 }
 
-func (e exports) holds(name events.DirectoryName) bool {
+func (e exports) isHosted(name events.DirectoryName) bool {
 	for _, d := range e.Hosted() {
 		if d.dir.Name == name {
 			return true

@@ -25,8 +25,8 @@ type absentError struct{ error }
 
 func (a absentError) Unwrap() error { return a.error }
 
-// diagnose derives the copy's condition from the error that ended an opening. The result is zero if the error is the
-// fault of the log or of the request.
+// diagnose derives the copy's condition from the error that ended an opening. The result is zero if the error does not
+// reflect on the copy, as when the log is unreachable or the request is refused.
 func diagnose(err error) host.Health {
 	var file *fs.PathError
 	var errno syscall.Errno
@@ -66,13 +66,14 @@ type health struct {
 
 	mu sync.Mutex
 	// ended is the diagnosis from the last failed opening, until a later opening has taken a checkpoint. Otherwise a copy
-	// whose checkpoints fail would count as healthy between two of them.
+	// whose checkpoints fail would count as healthy between two failures.
 	ended host.Health
-	fault error // result of the last check
+	fault error // what the last check found wrong, or nil
 	// served is set once an opening has been about to serve requests.
 	served bool
 }
 
+// diagnosis returns the copy's condition, which is zero while it is not known yet.
 func (h *health) diagnosis() host.Health {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -110,7 +111,7 @@ func (h *health) report(ctx context.Context) {
 	}
 }
 
-// reportServing reports the copy of an opening that is about to serve requests.
+// reportServing checks and reports the copy's condition when an opening is about to serve requests.
 func (h *health) reportServing(ctx context.Context, od *openDirectory) {
 	if h.res.copies.configured() {
 		damage := damaged(od.Store)
@@ -120,7 +121,7 @@ func (h *health) reportServing(ctx context.Context, od *openDirectory) {
 	h.report(ctx)
 }
 
-// reportEnded reports the copy of an opening that has failed.
+// reportEnded reports the copy's condition after an opening has failed with err, if err reflects on the copy.
 func (h *health) reportEnded(ctx context.Context, err error) {
 	if v := diagnose(err); v.Condition != "" {
 		h.update(func() { h.ended = v })
@@ -156,6 +157,7 @@ func (h *health) watch(ctx context.Context) {
 	}
 }
 
+// examine checks the copy once, for a full or stalled disk and for damage, and records the result.
 func (h *health) examine(od *openDirectory, full *fullStreak, checkpointPolls int) {
 	use := diskspace.Data
 	if *full >= fullChecks {

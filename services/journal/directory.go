@@ -34,7 +34,7 @@ const (
 // directory is a directory that this node has acquired. It is reopened after each failure, until it is released.
 type directory struct {
 	*dirResources
-	reason events.TagReason // of the first claim
+	reason events.TagReason // for the first claim
 	rescue rescue
 	health health
 	// closeErr is why closing could not make the accepted changes safe. It is valid once the directory has ended.
@@ -42,9 +42,9 @@ type directory struct {
 
 	mu       sync.Mutex
 	state    State
-	err      error          // of the last opening
+	err      error          // the latest failure; cleared on becoming ready
 	opened   *openDirectory // the latest opening that became ready
-	openings int            // how many have become ready
+	openings int            // how many openings have become ready
 	changed  chan struct{}  // closed and replaced when state changes
 	full     error          // why there is no space for changes, or nil
 	shortage shortage
@@ -76,7 +76,8 @@ func newDirectory(s *Service, r *events.AcquireRequested) *directory {
 	}
 }
 
-// Run opens the directory and serves it until ctx ends. All acknowledged changes are safe when it returns.
+// Run opens the directory and serves it until ctx ends. When it returns, all acknowledged changes are safe, unless
+// closeErr is set.
 func (d *directory) Run(ctx context.Context) {
 	stop, err := d.dir.ServeStatus(ctx, d.status)
 	if err != nil {
@@ -92,7 +93,8 @@ func (d *directory) Run(ctx context.Context) {
 	d.end(nil)
 }
 
-// keepOpen opens the directory, and reopens it after each failure, until ctx ends or another writer takes it over.
+// keepOpen opens the directory, and reopens it after each failure, until ctx ends. If another writer takes the
+// directory over, it stays fenced until then.
 func (d *directory) keepOpen(ctx context.Context, reason events.TagReason) {
 	loop := host.ReopenLoop{Backoff: wait.Backoff{First: reopenBackoffFirst, Max: reopenBackoffMax}, ResetAfter: reopenBackoffMax}
 	attempt := func(ctx context.Context) error {
@@ -148,8 +150,8 @@ func (d *directory) enterFailed(err error, state State, delay time.Duration) {
 	d.dir.EmitFailed(err)
 }
 
-// end closes the directory. err is non-nil if the last opening could not make its accepted changes safe. The error of
-// an earlier failure counts too, if the directory was not ready again since.
+// end moves the directory to the state Closed, and sets closeErr. err is non-nil if the last opening could not make its
+// accepted changes safe. An earlier failure counts too, if the directory has not been ready since.
 func (d *directory) end(err error) {
 	state, _ := d.stateAndError()
 	if state == Closed {
@@ -189,10 +191,10 @@ func (d *directory) stateAndError() (State, error) {
 	return d.state, d.err
 }
 
-// enterStopping records that the directory no longer accepts requests because it is being closed.
+// enterStopping moves a serving directory to the state Stopping, after a brief wait for the Closing event.
 func (d *directory) enterStopping() {
 	if state, _ := d.stateAndError(); state.serves() {
-		d.awaitAnnounced()
+		d.announceClosingAndWait()
 		d.enter(Stopping, nil)
 	}
 }
@@ -212,8 +214,8 @@ func (d *directory) enterFrom(from, to State) {
 	}
 }
 
-// nextReason returns the reason for the next opening's claim. A promotion remains one until an opening has become
-// ready: a promotion that may be refused must not turn into an ordinary opening.
+// nextReason returns the reason for the next opening's claim. It keeps reason until an opening has become ready: a
+// promotion that may be refused must not turn into an ordinary opening.
 func (d *directory) nextReason(reason events.TagReason) events.TagReason {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -223,8 +225,8 @@ func (d *directory) nextReason(reason events.TagReason) events.TagReason {
 	return reason
 }
 
-// enter changes the state. A transition that is not in the table is a bug. It is logged and made anyway, so that the
-// status stays truthful.
+// enter changes the state, and records err if it is not nil. A transition that is not in the table is a bug: it is
+// reported in the server's log and made anyway, so that the status stays truthful.
 func (d *directory) enter(to State, err error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -243,7 +245,8 @@ func (d *directory) enterLocked(to State, err error) {
 	d.changed = make(chan struct{})
 }
 
-// awaitReady waits until the directory serves requests, or is in a state for which stopAt returns true.
+// awaitReady waits until the directory serves requests, and returns that opening. In a state for which stopAt returns
+// true, it returns the directory's last error instead.
 func (d *directory) awaitReady(ctx context.Context, stopAt func(State) bool) (*openDirectory, error) {
 	for {
 		d.mu.Lock()
@@ -265,7 +268,7 @@ func (d *directory) awaitReady(ctx context.Context, stopAt func(State) bool) (*o
 	}
 }
 
-// current returns the opening that serves requests now.
+// current returns the opening that serves requests, or an error with the code NotReady.
 func (d *directory) current() (*openDirectory, error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -295,8 +298,8 @@ func (d *directory) becameReady(od *openDirectory) {
 	d.dir.Log.Info("directory is ready", "tag", od.claim.Load().Tag, "position", od.claim.Load().Mark.Position.String())
 }
 
-// setFull records why there is no space for changes, or nil when there is again. It publishes the start of a shortage
-// at once. [spaceMonitor] publishes the end, once the space has lasted.
+// setFull records why there is no space for changes, or nil once there is space again. It publishes the start of a
+// shortage at once. [spaceMonitor] publishes the end, after spaceGrace.
 func (d *directory) setFull(why error) {
 	d.mu.Lock()
 	d.full = why
@@ -336,8 +339,8 @@ type closingEvent struct {
 	stored <-chan struct{} // closed when the event is stored or dropped
 }
 
-// awaitAnnounced waits briefly until the Closing event is stored.
-func (d *directory) awaitAnnounced() {
+// announceClosingAndWait calls announceClosing, and waits briefly until the event is stored.
+func (d *directory) announceClosingAndWait() {
 	stored := d.announceClosing()
 	if stored == nil {
 		return
@@ -350,14 +353,14 @@ func (d *directory) awaitAnnounced() {
 	}
 }
 
-// announceClosed publishes that the directory is closed, if it was open.
+// announceClosed publishes that the directory is closed, if it was ever ready.
 func (d *directory) announceClosed() {
 	if mark := d.committed(); mark != (events.Mark{}) {
 		d.dir.EmitAt("", events.Closed, mark, "")
 	}
 }
 
-// committed returns the copy's commit mark; zero before the first opening.
+// committed returns the copy's commit mark; zero until an opening has become ready.
 func (d *directory) committed() events.Mark {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -367,8 +370,8 @@ func (d *directory) committed() events.Mark {
 	return d.opened.Applier.Marks().Committed
 }
 
-// withRemedies adds the known remedies, other than restoring the files, to an error of this node's copy or journal: to
-// continue with the replica of another site, or to give up the lost entries.
+// withRemedies appends advice to an error of this node's copy or journal: to continue with the replica of another site,
+// or to give up the lost entries. It leaves out the remedy of restoring the files.
 func (d *dirResources) withRemedies(err error) error {
 	here := hints.Place{Site: d.deps.Node.Site.Name, URL: d.deps.Node.URL, Primary: true}
 	switch {
@@ -397,7 +400,8 @@ func (d *dirResources) withRemedies(err error) error {
 	return err
 }
 
-// nodeWithCopy returns the node of this site with the newest copy of a directory that this node never had, or "".
+// nodeWithCopy returns the node of this site that has the newest copy. It returns "" if there is none, or if this node
+// has ever had a copy itself.
 func nodeWithCopy(dir *host.Directory) string {
 	copies := dir.Service.Clients.Copies(dir.ID)
 	if _, had := dir.Service.Clients.Own(dir.ID); had || len(copies) == 0 {

@@ -13,6 +13,8 @@
 //	      heads (how far the journal is logged and safe), not stored
 //	      its own commit position and condition; lifecycle events (stream LIFECYCLE)
 //
+// "The log" is a journal's stream, and to log an entry is to append it there. A follower is a replica or a standby.
+//
 // # Parts
 //
 // A [Service] runs one [directory] for each acquire. The directory opens its copy, and reopens it after a failure. Each

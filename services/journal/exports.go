@@ -62,7 +62,7 @@ func (d *directory) Export(ctx context.Context, name events.ImageName) (nbd.Devi
 // newBinding opens an image or a snapshot for an NBD client.
 func newBinding(ctx context.Context, od *openDirectory, name events.ImageName) (_ *binding, err error) {
 	if name.Snapshot != "" { // an acknowledged snapshot may not be applied yet
-		if err := od.operations.Settled(ctx); err != nil {
+		if err := od.operations.AwaitSettled(ctx); err != nil {
 			return nil, err
 		}
 	}
@@ -85,7 +85,7 @@ func newBinding(ctx context.Context, od *openDirectory, name events.ImageName) (
 		s.Release()
 		return nil, err
 	}
-	s.Settled, s.Recovered = od.operations.Settled, od.clientServer.AwaitRecovery
+	s.Settled, s.Recovered = od.operations.AwaitSettled, od.clientServer.AwaitRecovery
 	s.Arbitrate(od.clientServer)
 	od.clientServer.OpenedDirect(ctx, image)
 	b.session, b.Device = s, export.UnderLease(od.res.lease, s)
@@ -151,7 +151,7 @@ func (od *openDirectory) openSession(ctx context.Context, image *store.Image, na
 	return s, nil
 }
 
-// mirroredSession returns a session on an image's content in the main journal. It does not register it.
+// mirroredSession returns a session on an image's content in the main journal. The session is not registered.
 func (od *openDirectory) mirroredSession(image *store.Image, name string, onRelease func()) *export.Session {
 	return export.NewSession(export.Config{Name: name, Image: image, Copy: od.Copy, Writer: od.writer, Sync: od.syncMirror, OnRelease: onRelease})
 }
@@ -162,6 +162,6 @@ func (od *openDirectory) openForClient(ctx context.Context, image *store.Image, 
 	if err != nil {
 		return nil, nil, err
 	}
-	s.Settled = od.operations.Settled
+	s.Settled = od.operations.AwaitSettled
 	return export.UnderLease(od.res.lease, s), s.Release, nil
 }

@@ -17,10 +17,10 @@ import (
 	"tidemark/services/journal/internal/ops"
 )
 
-// catalog returns the read-only view of the directory that answers queries.
+// catalog returns the directory's read-only view, which answers queries.
 func (od *openDirectory) catalog() host.Catalog {
 	c := od.Catalog()
-	c.Settled, c.Journal, c.Local = od.operations.Settled, od.describeJournal(), od.local.content
+	c.Settled, c.Journal, c.Local = od.operations.AwaitSettled, od.journalView(), od.local.content
 	c.RecallLeases = func(ctx context.Context) (func(), error) {
 		return od.clientServer.BeforeOperation(ctx, ops.Operation{Recalls: ops.EveryImage})
 	}
@@ -44,8 +44,8 @@ func (od *openDirectory) handlers() []rpc.Handler {
 func onChange[Request, Reply any](od *openDirectory, request string, change func(context.Context, Request) error, show func(Request) (Reply, error)) rpc.Handler {
 	return rpc.On(api.HostSubject(od.Dir.ID, request), func(ctx context.Context, r Request) (Reply, error) {
 		var none Reply
-		if err := od.confirmed(ctx, change(ctx, r)); err != nil {
-			return none, od.res.refuse(err)
+		if err := od.awaitConfirmation(ctx, change(ctx, r)); err != nil {
+			return none, od.res.inDirectory(err)
 		}
 		return show(r)
 	})
@@ -54,8 +54,8 @@ func onChange[Request, Reply any](od *openDirectory, request string, change func
 // onLong is [onChange] for a long-running change of an image.
 func onLong[Request any](od *openDirectory, request string, change func(context.Context, Request, func(rpc.Progress)) error, show func(Request) (api.Image, error)) rpc.Handler {
 	return rpc.OnLong(api.HostSubject(od.Dir.ID, request), func(ctx context.Context, r Request, progress func(rpc.Progress)) (api.Image, error) {
-		if err := od.confirmed(ctx, change(ctx, r, progress)); err != nil {
-			return api.Image{}, od.res.refuse(err)
+		if err := od.awaitConfirmation(ctx, change(ctx, r, progress)); err != nil {
+			return api.Image{}, od.res.inDirectory(err)
 		}
 		return show(r)
 	})
@@ -78,7 +78,7 @@ func (od *openDirectory) imageHandlers(c host.Catalog) []rpc.Handler {
 		rpc.OnLong(api.HostSubject(od.Dir.ID, api.ImageRepair),
 			func(ctx context.Context, r api.ImageRequest, progress func(rpc.Progress)) (api.Repaired, error) {
 				repaired, err := od.repairImage(ctx, r, progress)
-				return repaired, od.res.refuse(err)
+				return repaired, od.res.inDirectory(err)
 			}),
 		onLong(od, api.ImageFlatten, od.flatten, func(r api.ImageRequest) (api.Image, error) { return c.Image(r.Image) }),
 		onLong(od, api.ImageFeature, od.images.ChangeFeature, func(r api.ImageFeatureRequest) (api.Image, error) { return c.Image(r.Image) }),
@@ -88,10 +88,10 @@ func (od *openDirectory) imageHandlers(c host.Catalog) []rpc.Handler {
 func (od *openDirectory) snapshotHandlers(c host.Catalog) []rpc.Handler {
 	shown := func(ctx context.Context, r api.SnapRequest, change func(context.Context, api.SnapRequest) ([]string, error), name string) (api.Snapshot, error) {
 		images, err := change(ctx, r)
-		if err = od.confirmed(ctx, err); err != nil {
-			return api.Snapshot{}, od.res.refuse(err)
+		if err = od.awaitConfirmation(ctx, err); err != nil {
+			return api.Snapshot{}, od.res.inDirectory(err)
 		}
-		return shownSnapshot(c, images[0], name)
+		return findSnapshot(c, images[0], name)
 	}
 	id := od.Dir.ID
 	return []rpc.Handler{
@@ -118,7 +118,7 @@ func (od *openDirectory) snapshotHandlers(c host.Catalog) []rpc.Handler {
 func onChangeWithReply[Request, Reply any](od *openDirectory, request string, f func(context.Context, Request) (Reply, error)) rpc.Handler {
 	return rpc.On(api.HostSubject(od.Dir.ID, request), func(ctx context.Context, r Request) (Reply, error) {
 		reply, err := f(ctx, r)
-		return reply, od.res.refuse(od.confirmed(ctx, err))
+		return reply, od.res.inDirectory(od.awaitConfirmation(ctx, err))
 	})
 }
 
@@ -132,10 +132,10 @@ func (od *openDirectory) historyHandlers(c host.Catalog) []rpc.Handler {
 	unmark := func(ctx context.Context, r api.MarkRequest) (api.Nothing, error) {
 		return api.Nothing{}, o.unmark(ctx, r)
 	}
-	return append(o.past.Handlers(c), onChangeWithReply(od, api.PastSet, o.set), onChangeWithReply(od, api.MarkSet, o.mark), onChangeWithReply(od, api.MarkRemove, unmark))
+	return append(o.manager.Handlers(c), onChangeWithReply(od, api.PastSet, o.set), onChangeWithReply(od, api.MarkSet, o.mark), onChangeWithReply(od, api.MarkRemove, unmark))
 }
 
-func shownSnapshot(c host.Catalog, image, name string) (api.Snapshot, error) {
+func findSnapshot(c host.Catalog, image, name string) (api.Snapshot, error) {
 	all, err := c.Snapshots(image)
 	if err != nil {
 		return api.Snapshot{}, err
@@ -175,7 +175,8 @@ func (od *openDirectory) importEvents(ctx context.Context, r api.JournalImportRe
 	})
 }
 
-func (d *dirResources) refuse(err error) error { return ops.InDirectory(d.dir.Name, err) }
+// inDirectory is [ops.InDirectory] for this directory. It returns nil for nil.
+func (d *dirResources) inDirectory(err error) error { return ops.InDirectory(d.dir.Name, err) }
 
 // clientHandlers returns the handlers of operators' requests about gateways and programs.
 func (od *openDirectory) clientHandlers() []rpc.Handler {
@@ -188,10 +189,10 @@ func (od *openDirectory) clientHandlers() []rpc.Handler {
 	}
 }
 
-// confirmed returns the error of a failed operation. After a successful one, it waits for another site to confirm it.
-// It runs outside the operation lock, under which writers may be paused, and with a timeout, because a person waits for
-// the reply.
-func (od *openDirectory) confirmed(ctx context.Context, err error) error {
+// awaitConfirmation returns err, an operation's result, if it is not nil. Otherwise, under synchronous mirroring, it
+// waits for another site to confirm the operation. It runs outside the operation lock, under which writers may be
+// paused, and with a timeout, because a person waits for the reply.
+func (od *openDirectory) awaitConfirmation(ctx context.Context, err error) error {
 	if err != nil || !od.syncMirror.Enabled() {
 		return err
 	}
@@ -207,17 +208,17 @@ func (od *openDirectory) journalHandlers() []rpc.Handler {
 	return []rpc.Handler{
 		rpc.OnLong(api.HostSubject(od.Dir.ID, api.JournalLoss), func(ctx context.Context, _ api.Nothing, _ func(rpc.Progress)) (api.JournalLost, error) {
 			state, err := od.Journal.State(ctx)
-			return od.res.describeContents(state), od.res.refuse(err)
+			return od.res.describeContents(state), od.res.inDirectory(err)
 		}),
 		rpc.OnLong(api.HostSubject(od.Dir.ID, api.JournalReset), func(ctx context.Context, r api.JournalResetRequest, _ func(rpc.Progress)) (api.JournalResetReply, error) {
 			reply, err := od.resetJournal(ctx, r)
-			return reply, od.res.refuse(err)
+			return reply, od.res.inDirectory(err)
 		}),
 		rpc.OnLong(api.HostSubject(od.Dir.ID, api.JournalResetLocal), od.local.reset),
 		onChange(od, api.JournalDisconnect, od.disconnectClient, noReply),
 		rpc.On(api.HostSubject(od.Dir.ID, api.JournalImport), func(ctx context.Context, r api.JournalImportRequest) (api.JournalImportReply, error) {
 			reply, err := od.importEvents(ctx, r)
-			return reply, od.res.refuse(od.confirmed(ctx, err))
+			return reply, od.res.inDirectory(od.awaitConfirmation(ctx, err))
 		}),
 	}
 }
@@ -228,16 +229,16 @@ func (od *openDirectory) disconnectClient(ctx context.Context, r api.JournalClie
 	if r.Client == "" {
 		return fault.New(fault.Usage, "say which client of the journal is meant")
 	}
-	gone, err := d.clients.Disconnect(ctx, d.deps.Bus, d.dir.ID, r.Client)
-	for _, f := range gone {
+	disconnected, err := d.clients.Disconnect(ctx, d.deps.Bus, d.dir.ID, r.Client)
+	for _, f := range disconnected {
 		d.dir.EmitAt(f.Client, events.Disconnected, f.Mark, "by request")
 	}
 	return err
 }
 
 // resetJournal drops the journal's entries and disconnects its clients, which then need a resync. The copy here does
-// not change, nor does a journal that contains only its reset. Most of the journal is saved to a file before writers
-// have to wait. Only one reset runs at a time, so that the saved journal is in one piece.
+// not change, nor does a journal that contains only its reset. Unless r.Discard is set, the journal is saved to a file,
+// most of it before writers are paused. Only one reset runs at a time, so that the saved journal is in one piece.
 func (od *openDirectory) resetJournal(ctx context.Context, r api.JournalResetRequest) (api.JournalResetReply, error) {
 	if !od.resetting.TryLock() {
 		return api.JournalResetReply{}, fault.New(fault.Busy, "the journal of %s is being reset already", od.Dir.Name)
@@ -262,6 +263,7 @@ func (od *openDirectory) justReset() bool {
 	return claim.Reason == events.TagReset && od.Applier.Marks().Logged.Position == claim.Mark.Position
 }
 
+// reset pauses writers, claims a new tag and trims all earlier messages. The caller holds the operation lock.
 func (od *openDirectory) reset(ctx context.Context, backup *host.JournalArchiver) error {
 	if _, err := od.Applier.Commit(ctx); err != nil { // most of the work, before writers are paused
 		return err
@@ -298,13 +300,13 @@ func (od *openDirectory) reset(ctx context.Context, backup *host.JournalArchiver
 	return err
 }
 
-// repairImage reads an image, and fetches from other sites what cannot be read here.
+// repairImage reads an image, and fetches the blocks that are unreadable here from other sites.
 func (od *openDirectory) repairImage(ctx context.Context, r api.ImageRequest, progress func(rpc.Progress)) (api.Repaired, error) {
 	image, err := ops.FindImage(od.Store, r.Image)
 	if err != nil {
 		return api.Repaired{}, err
 	}
-	if err := od.operations.Settled(ctx); err != nil {
+	if err := od.operations.AwaitSettled(ctx); err != nil {
 		return api.Repaired{}, err
 	}
 	if image.Local() && len(image.Snapshots()) == 0 {

@@ -28,7 +28,7 @@ const (
 type historyOperations struct {
 	store      *store.Store
 	dir        *host.Directory
-	past       *host.HistoryManager
+	manager    *host.HistoryManager
 	operations *ops.Runner
 	// replicas returns the journal's end and the status of its replicas.
 	replicas func() (events.Mark, []api.Replica)
@@ -41,8 +41,8 @@ func (o *historyOperations) record(ctx context.Context, fact events.Event) error
 	return err
 }
 
-// recordMaintenance is record for automatic changes. It logs nothing while a new entry could cause a split brain,
-// unless writers need the space.
+// recordMaintenance is record for automatic changes. While a new entry could cause a split brain, it drops the fact and
+// returns nil, unless writers need the space.
 func (o *historyOperations) recordMaintenance(ctx context.Context, fact events.Event) error {
 	full := o.dir.Service.Bus.CheckSpace(diskspace.DataAfterRefusal) != nil
 	if head, replicas := o.replicas(); !full && mayBeReplaced(head, replicas, time.Now(), o.silence) {
@@ -51,10 +51,10 @@ func (o *historyOperations) recordMaintenance(ctx context.Context, fact events.E
 	return o.record(ctx, fact)
 }
 
-// mayBeReplaced reports whether a replica may have been promoted with all of this primary's entries. That is so if no
-// replica is in contact, and either one lacks nothing, or nothing was logged since the opening or since it fell silent:
-// it may have received more than it has reported. This primary could then follow it without a resync, unless it logs
-// another entry.
+// mayBeReplaced reports whether a replica may have been promoted with all of this primary's entries. This primary could
+// then follow it without a resync, unless it appends another entry. The result is true if no replica is in contact, and
+// a silent or awaited one lacks no entry. As a replica may have received more than it has reported, it is also enough
+// that nothing was appended since the latest claim, or since that replica fell silent.
 func mayBeReplaced(head events.Mark, replicas []api.Replica, now time.Time, silence time.Duration) (may bool) {
 	idle := now.Sub(head.Time.Time())
 	for _, r := range replicas {
@@ -71,18 +71,19 @@ func mayBeReplaced(head events.Mark, replicas []api.Replica, now time.Time, sile
 	return may
 }
 
-// run logs a fact without pausing writers, and returns when it is applied. It may use the space reserve: only a new
-// restore point takes space, and very little.
+// run journals the fact that intend returns, without pausing writers, and waits until it is applied. It may use the
+// space reserve: only a new restore point takes space, and very little.
 func (o *historyOperations) run(ctx context.Context, intend func() (events.Event, error)) (ops.Outcome, error) {
 	return o.runRecalling(ctx, nil, intend)
 }
 
+// runRecalling is run, but first recalls the clients' cached writes to the images that leases selects.
 func (o *historyOperations) runRecalling(ctx context.Context, leases func(events.ImageID) bool, intend func() (events.Event, error)) (ops.Outcome, error) {
 	out, err := o.operations.Run(ctx, ops.Operation{Isolation: ops.Ordered, Frees: true, Recalls: leases, Intend: intend})
 	if err != nil {
 		return out, err
 	}
-	return out, o.operations.Settled(ctx)
+	return out, o.operations.AwaitSettled(ctx)
 }
 
 // set configures the retention of the history. When it returns, a newly enabled history reaches back to the present.
@@ -97,10 +98,10 @@ func (o *historyOperations) set(ctx context.Context, r api.PastSetRequest) (api.
 	if err != nil {
 		return api.RetainedHistory{}, err
 	}
-	if err := o.past.Check(ctx, o.record); err != nil {
+	if err := o.manager.Check(ctx, o.record); err != nil {
 		return api.RetainedHistory{}, err
 	}
-	return o.past.Info(ctx)
+	return o.manager.Info(ctx)
 }
 
 // updatedRetention validates a request and applies it to the settings of a history.
@@ -142,7 +143,7 @@ func (o *historyOperations) mark(ctx context.Context, r api.MarkRequest) (api.Na
 			}
 		}
 		if len(names) >= store.MarksMax {
-			return nil, fault.New(fault.NoSpace, "the directory has %d marks, the most it can: remove one", len(names))
+			return nil, fault.New(fault.NoSpace, "the directory has %d marks, which is the maximum: remove one", len(names))
 		}
 		return events.RestorePointSet{Name: r.Name}, confusable.Check(r.Name, slices.Values(names))
 	})
@@ -160,9 +161,9 @@ func (o *historyOperations) unmark(ctx context.Context, r api.MarkRequest) error
 	return err
 }
 
-// buildClone has the host of a clone's source create the clone's copy in its folder. It refuses if the clone was opened
-// before: rebuilt from the source's current restore points, the layers would have other numbers than the clone's
-// journal and replicas refer to.
+// buildClone asks the host of a clone's source to create the clone's copy in the clone's folder. It refuses if the
+// clone was opened before: layers rebuilt from the source's current restore points would not have the numbers that the
+// clone's journal and replicas refer to.
 func (d *dirResources) buildClone(ctx context.Context, from *events.Source) error {
 	switch journal, err := d.deps.Bus.State(ctx, events.JournalStream(d.dir.Name, d.dir.ID)); {
 	case err != nil && !errors.Is(err, bus.ErrNotFound):

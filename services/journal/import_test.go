@@ -38,9 +38,9 @@ func exported(all []logEntry, names map[events.ImageID]string, snapshots map[eve
 		}
 		switch f := fact.(type) {
 		case events.SnapshotsCreated:
-			for k, image := range f.Images {
+			for config, image := range f.Images {
 				i.Images = append(i.Images, names[image])
-				snapshots[f.First+events.SnapshotID(k)] = f.Name
+				snapshots[f.First+events.SnapshotID(config)] = f.Name
 			}
 		case events.SnapshotProtected:
 			i.Image, i.Snapshot = names[f.Image], snapshots[f.Snapshot]

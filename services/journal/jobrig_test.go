@@ -170,7 +170,7 @@ func (c contents) without(names ...string) contents {
 // all reads every export.
 func (r *jobRig) all() contents {
 	r.t.Helper()
-	wantNil(r.t, r.d.opened.operations.Settled(r.t.Context()))
+	wantNil(r.t, r.d.opened.operations.AwaitSettled(r.t.Context()))
 	names, err := r.s.Exports().List(r.t.Context())
 	wantNil(r.t, err)
 	all := contents{}

@@ -32,7 +32,7 @@ type lagMonitor struct {
 	roster *roster
 	// needed is [syncmirror.Tracker.Needs].
 	needed func(events.PositionCommitted) bool
-	// limits and waitsFor are those of the last check.
+	// limits and waitsFor come from the journal's configuration, and are refreshed at each check.
 	limits   LagLimits
 	waitsFor func(site string) bool
 	now      func() time.Time
@@ -54,10 +54,10 @@ type lagMonitor struct {
 }
 
 func newLagMonitor(od *openDirectory) *lagMonitor {
-	k, _ := od.res.journalConfig(od.Dir.ID)
+	config, _ := od.res.journalConfig(od.Dir.ID)
 	return &lagMonitor{
 		Copy: od.Copy, res: od.res, limit: od.limit, roster: &od.roster, needed: od.syncMirror.Needs,
-		limits: k.lag, waitsFor: k.waitsFor, now: time.Now,
+		limits: config.lag, waitsFor: config.waitsFor, now: time.Now,
 		alarmed: map[string]bool{}, disconnected: map[string]bool{}, overSince: map[string]time.Time{}, idle: map[string]*idleClock{}, duplicated: map[string]bool{},
 		lastPosition: map[string]events.Position{}, opened: time.Now(), began: od.Applier.Marks().Logged,
 	}
@@ -68,12 +68,12 @@ func (c *lagMonitor) run(ctx context.Context) error {
 	for ctx.Err() == nil {
 		_, configured := c.res.journalConfig(c.Dir.ID)
 		moved, signaled := c.Applier.Changed(), c.Dir.Wakeup.Watch()
-		settled := c.settled() // before and after the check: neither a trim nor a reconnect is signaled
+		settled := c.settled() // tested before and after the check: neither a trim nor a reconnect is signaled
 		err := c.check(ctx)
 		if err != nil && ctx.Err() == nil {
 			c.Dir.Log.Warn("the journal's clients could not be checked", "error", err)
 		}
-		c.observe(ctx)
+		c.updateRoster(ctx)
 		var idle <-chan time.Time
 		if settled && err == nil && c.settled() {
 			moved = signaled
@@ -104,35 +104,37 @@ func (c *lagMonitor) settled() bool {
 		})
 }
 
+// check applies the configured size limit, acts on each client's lag, and decides whether the journal may stretch
+// (exceed that limit) for now.
 func (c *lagMonitor) check(ctx context.Context) error {
 	d := c.res
 	clients, bus := d.clients, d.deps.Bus
 	if !bus.Conn().IsConnected() {
 		return nil // clients cannot report, which must not count against them
 	}
-	k, _ := d.journalConfig(d.dir.ID)
-	c.limits, c.waitsFor = k.lag, k.waitsFor
-	if err := errors.Join(c.limit.apply(ctx, k.bytesMax), clients.Overrule(ctx, bus, d.dir.ID)); err != nil {
+	config, _ := d.journalConfig(d.dir.ID)
+	c.limits, c.waitsFor = config.lag, config.waitsFor
+	if err := errors.Join(c.limit.apply(ctx, config.bytesMax), clients.Overrule(ctx, bus, d.dir.ID)); err != nil {
 		return err
 	}
 	var all error
 	held, bound := c.Journal.Size()
 	stretch, slow := false, false
 	for _, f := range clients.Others(d.dir.ID) {
-		if clients.IsFormerPeer(d.dir.Name.Pool, f) || c.duplicateEnded(ctx, f) {
+		if clients.IsFormerPeer(d.dir.Name.Pool, f) || c.trackDuplicate(ctx, f) {
 			all = errors.Join(all, clients.Unregister(ctx, bus, d.dir.ID, f.Client))
 			delete(c.alarmed, f.Client)
 			delete(c.disconnected, f.Client)
 			continue
 		}
 		if d.copies.include(f) {
-			burdens, err := c.checkCopy(ctx, f)
-			stretch, slow, all = stretch || burdens, slow || burdens, errors.Join(all, err)
+			blocks, err := c.checkCopy(ctx, f)
+			stretch, slow, all = stretch || blocks, slow || blocks, errors.Join(all, err)
 			continue
 		}
 		c.loadAlarms(ctx, f.Client)
 		c.trackReconnect(f)
-		lag, err := c.lag(ctx, f)
+		lag, err := c.measureLag(ctx, f)
 		if err != nil {
 			all = errors.Join(all, fmt.Errorf("client %s: %w", f.Client, err))
 			continue
@@ -158,7 +160,7 @@ func (c *lagMonitor) loadAlarms(ctx context.Context, client string) {
 	c.disconnected[client] = d.dir.Ongoing(ctx, client, events.Disconnected)
 }
 
-// trackReconnect publishes an event when a disconnected client is connected again.
+// trackReconnect records whether a client is disconnected, and publishes an event when it is connected again.
 func (c *lagMonitor) trackReconnect(f events.PositionCommitted) {
 	gone := f.State == events.ClientDisconnected
 	if c.disconnected[f.Client] && !gone {
@@ -202,7 +204,8 @@ func (c *lagMonitor) disconnect(ctx context.Context, f events.PositionCommitted)
 	return err
 }
 
-func (c *lagMonitor) lag(ctx context.Context, f events.PositionCommitted) (clientLag, error) {
+// measureLag returns a replica's lag, and advances its clocks in overSince and idle.
+func (c *lagMonitor) measureLag(ctx context.Context, f events.PositionCommitted) (clientLag, error) {
 	head, now := c.Applier.Marks().Logged, c.now()
 	lag := clientLag{PositionCommitted: f, neverDisconnect: c.waitsFor(f.Site) || c.needed(f)}
 	if f.State != events.ClientDisconnected && f.Mark.Position < head.Position {
@@ -222,22 +225,22 @@ func (c *lagMonitor) lag(ctx context.Context, f events.PositionCommitted) (clien
 // inGrace reports whether clients still get time to reconnect after the opening.
 func (c *lagMonitor) inGrace(now time.Time, head events.Mark) bool {
 	held, bound := c.Journal.Size()
-	return mayReturn(now.Sub(c.opened), head.Bytes-min(head.Bytes, c.began.Bytes), held, bound)
+	return inReconnectGrace(now.Sub(c.opened), head.Bytes-min(head.Bytes, c.began.Bytes), held, bound)
 }
 
-// measureIdle sets how long a lagging client has committed nothing, and stores that from time to time.
+// measureIdle sets lag.idle, and stores it in POSITIONS from time to time. On those occasions it also sets lag.trimmed.
 func (c *lagMonitor) measureIdle(ctx context.Context, lag *clientLag, now time.Time) error {
-	away := c.idle[lag.Client]
-	if away == nil {
-		away = &idleClock{}
-		c.idle[lag.Client] = away
+	clock := c.idle[lag.Client]
+	if clock == nil {
+		clock = &idleClock{}
+		c.idle[lag.Client] = clock
 	}
-	away.count(lag.PositionCommitted, lag.bytes > 0, now)
+	clock.count(lag.PositionCommitted, lag.bytes > 0, now)
 	if lag.bytes == 0 {
 		return nil
 	}
-	lag.idle = away.counted
-	if !away.worthStoring(c.limits.Age) {
+	lag.idle = clock.counted
+	if !clock.worthStoring(c.limits.Age) {
 		return nil
 	}
 	_, err := applier.FirstAfter(ctx, c.Journal, lag.Mark)
@@ -247,13 +250,13 @@ func (c *lagMonitor) measureIdle(ctx context.Context, lag *clientLag, now time.T
 	if err != nil && !errors.Is(err, applier.ErrDiverged) {
 		return err
 	}
-	away.stored = away.counted
+	clock.stored = clock.counted
 	d := c.res
-	return d.clients.RecordIdle(ctx, d.deps.Bus, lag.PositionCommitted, away.counted)
+	return d.clients.RecordIdle(ctx, d.deps.Bus, lag.PositionCommitted, clock.counted)
 }
 
-// checkCopy disconnects a copy that has lagged too far for longer than a burst of writes explains. Until then it
-// reports that the journal may exceed its limit.
+// checkCopy disconnects a copy at this site that has lagged too far for longer than the grace period. During that
+// period it returns true: the journal may stretch, that is, exceed its size limit.
 func (c *lagMonitor) checkCopy(ctx context.Context, f events.PositionCommitted) (stretch bool, err error) {
 	d, head, now := c.res, c.Applier.Marks().Logged, c.now()
 	_, bound := c.Journal.Size()
@@ -281,9 +284,9 @@ func (c *lagMonitor) checkCopy(ctx context.Context, f events.PositionCommitted) 
 // and that has not reported since.
 const duplicateGrace = time.Hour
 
-// duplicateEnded reports whether f is the record of a second copy that ran under another client's name, and only one of
+// trackDuplicate reports whether f is the record of a second copy that ran under another client's name, and only one of
 // the two is left. It publishes events when the duplicate appears and when it ends.
-func (c *lagMonitor) duplicateEnded(ctx context.Context, f events.PositionCommitted) bool {
+func (c *lagMonitor) trackDuplicate(ctx context.Context, f events.PositionCommitted) bool {
 	first, second := applier.OriginalName(f.Client)
 	if !second {
 		return false
@@ -305,8 +308,8 @@ func (c *lagMonitor) duplicateEnded(ctx context.Context, f events.PositionCommit
 	return true
 }
 
-// duplicated returns the error for the first client name that two copies use, or nil.
-func duplicated(clients []events.PositionCommitted) error {
+// duplicateError returns the error for the first client name that two copies use, or nil.
+func duplicateError(clients []events.PositionCommitted) error {
 	for _, f := range clients {
 		if first, second := applier.OriginalName(f.Client); second {
 			return host.DuplicateError(first)
@@ -330,9 +333,9 @@ type LagLimits struct {
 const (
 	idleLimitDefault = 7 * 24 * time.Hour
 	// stretchDelay is how long a follower may commit nothing although heads request a commit every second. After that the
-	// journal may exceed its limit until the follower catches up or is disconnected, so that no writer waits for an absent
-	// follower.
-	stretchDelay = 2 * pressInterval
+	// journal may stretch (exceed its size limit) until the follower catches up or is disconnected, so that no writer
+	// waits for an absent follower.
+	stretchDelay = 2 * commitRequestInterval
 )
 
 // For resolves the defaults for a journal of journalBytes (0 for no limit). In the result, zero means no limit.
@@ -430,7 +433,7 @@ const copyLagBytes = 4 << 30
 // copyLag is the lag of a copy at this site.
 type copyLag struct {
 	bytes uint64 // up to the head
-	bound uint64 // of the journal; zero: none
+	bound uint64 // the journal's size limit; zero: none
 	// diskFull is set if a disk has no space, and the copy has not advanced since the last check.
 	diskFull bool
 }
@@ -455,9 +458,9 @@ const (
 	returnGrace = 15 * time.Minute
 )
 
-// idleClock measures how long a lagging client has committed nothing. It never compares wall-clock readings: only time
-// counts during which this node owned the directory and monitored its clients. It cannot distinguish a client that is
-// switched off from one whose link is down.
+// idleClock measures how long a lagging client has committed nothing. It never compares wall-clock readings, and runs
+// only while this node owns the directory and monitors its clients. It cannot distinguish a client that is switched off
+// from one whose link is down.
 type idleClock struct {
 	mark    events.Mark // with at, the client's last report
 	at      events.Instant
@@ -466,12 +469,13 @@ type idleClock struct {
 	stored  time.Duration // the part of counted that is in POSITIONS
 }
 
-// count advances the clock to now. lacks reports whether the client has anything to commit.
-func (a *idleClock) count(f events.PositionCommitted, lacks bool, now time.Time) {
+// count advances the clock to now. A new report of the client restarts it from f.Idle. lags is set if the client has
+// anything to commit.
+func (a *idleClock) count(f events.PositionCommitted, lags bool, now time.Time) {
 	switch {
 	case a.checked.IsZero() || a.mark != f.Mark || a.at != f.At:
 		*a = idleClock{mark: f.Mark, at: f.At, counted: f.Idle, stored: f.Idle}
-	case !lacks:
+	case !lags:
 		a.counted = 0
 	default:
 		a.counted += min(now.Sub(a.checked), idleGapMax)
@@ -488,8 +492,8 @@ func (a *idleClock) worthStoring(limit time.Duration) bool {
 	return a.counted-a.stored >= step
 }
 
-// mayReturn reports whether a client that lags too far still gets time to reconnect. It does if the directory has been
-// open only briefly, and the journal has space for as many bytes again as were written since.
-func mayReturn(open time.Duration, written, held, bound uint64) bool {
+// inReconnectGrace reports whether a client that lags too far still gets time to reconnect. It does if the directory
+// has been open only briefly, and the journal has space for as many bytes again as were written since.
+func inReconnectGrace(open time.Duration, written, held, bound uint64) bool {
 	return open < returnGrace && (bound == 0 || written <= bound-min(held, bound))
 }

@@ -83,7 +83,7 @@ func TestLaggyClientIsDisconnected(t *testing.T) {
 	stop := sitetest.Run(t, s.Run)
 	<-s.Ready()
 	d := acquire(t, s)
-	noted := lifecycleEvents(t, at)
+	recorded := lifecycleEvents(t, at)
 	create(t, d, "disk0", 64<<20)
 	begin := d.opened.Applier.Marks().Logged
 	register(t, s, d, "east.slow", begin)
@@ -102,9 +102,9 @@ func TestLaggyClientIsDisconnected(t *testing.T) {
 		t.Errorf("the other client is %q", got)
 	}
 	sitetest.Eventually(t, "both are noted", func() bool {
-		return len(noted(events.Lagging)) > 0 && len(noted(events.Disconnected)) > 0
+		return len(recorded(events.Lagging)) > 0 && len(recorded(events.Disconnected)) > 0
 	})
-	alarms, ends := noted(events.Lagging), noted(events.Disconnected)
+	alarms, ends := recorded(events.Lagging), recorded(events.Disconnected)
 	if len(alarms) != 1 || len(ends) != 1 || !strings.HasPrefix(alarms[0].Detail, "east.slow lags by ") || ends[0].Mark != begin {
 		t.Errorf("alarms %+v, ends %+v", alarms, ends)
 	}
@@ -169,7 +169,7 @@ func TestAbsenceIsKept(t *testing.T) {
 			t.Helper()
 			now = now.Add(idleGapMax)
 			f := s.clients.Others(d.dir.ID)[0]
-			lag, err := care.lag(t.Context(), f)
+			lag, err := care.measureLag(t.Context(), f)
 			if err != nil || lag.trimmed || f.Client != "east.away" {
 				t.Fatal(f.Client, lag.trimmed, err)
 			}
@@ -289,11 +289,11 @@ func TestLostTailIsNoted(t *testing.T) {
 	if err := at.Bus.RemoveLog(t.Context(), name); err != nil {
 		t.Fatal(err)
 	}
-	noted := lifecycleEvents(t, at)
+	recorded := lifecycleEvents(t, at)
 	s, _ = start(t, at)
 	s.start(&events.AcquireRequested{Assignment: events.Assignment{Directory: d.dir.ID, Role: events.Master, Epoch: 1}, Pool: "vms", Path: "/prod"})
-	sitetest.Eventually(t, "noted", func() bool { return len(noted(events.LostTail)) > 0 })
-	got := noted(events.LostTail)[0]
+	sitetest.Eventually(t, "noted", func() bool { return len(recorded(events.LostTail)) > 0 })
+	got := recorded(events.LostTail)[0]
 	for _, part := range []string{lost.String(), "is empty", "journal reset --keep east vms/prod"} {
 		if !strings.Contains(got.Detail, part) {
 			t.Errorf("%q is not said: %s", part, got.Detail)
@@ -525,7 +525,7 @@ func TestWhenAClientMayReturn(t *testing.T) {
 		{"no bound", time.Minute, 1 << 60, 1 << 60, 0, true},
 		{"long ago", returnGrace, 0, 0, 0, false},
 	} {
-		if got := mayReturn(c.open, c.written, c.held, c.bound); got != c.want {
+		if got := inReconnectGrace(c.open, c.written, c.held, c.bound); got != c.want {
 			t.Errorf("%s: %v", c.name, got)
 		}
 	}

@@ -51,7 +51,8 @@ func newLocalImages(c *host.Copy, res *dirResources) *localImages {
 	return &localImages{Copy: c, res: res, needsRepair: make(chan struct{}, 1), moving: map[events.ImageID]bool{}}
 }
 
-// current returns the local journal, or nil if none is open, and an error if local images cannot be served.
+// current returns the local journal, or nil if none is open. The error is set if local images cannot be served; a
+// journal may be returned with it.
 func (s *localImages) current() (*localJournal, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -67,7 +68,7 @@ func (s *localImages) setJournal(j *localJournal) {
 	s.journal = j
 }
 
-// content returns the image in the local journal that has the content of a local image.
+// content returns the image in the local journal that stores the content of a local image.
 func (s *localImages) content(id events.ImageID) (*store.Image, bool) {
 	if j, _ := s.current(); j != nil {
 		return j.Store.Lookup(contentName(id))
@@ -91,8 +92,8 @@ func (s *localImages) session(id events.ImageID, name string, onRelease func()) 
 
 // begin opens the local journal, if there are local images. A failure does not affect the other images.
 func (s *localImages) begin(ctx context.Context) {
-	there, err := s.Dir.Local().Exists()
-	if there || err != nil || s.Store.HasLocal() {
+	exists, err := s.Dir.Local().Exists()
+	if exists || err != nil || s.Store.HasLocal() {
 		_ = s.align(ctx) // keepOpen reports the error
 		wait.Wake(s.needsRepair)
 	}
@@ -128,14 +129,15 @@ func (s *localImages) keepOpen(ctx context.Context) (fenced error) {
 	return fenced
 }
 
-// repair waits until a repair is needed, and attempts it once.
+// repair waits until a repair is needed, and attempts it once: it discards what an interrupted move has left in the
+// main journal, and aligns the local journal.
 func (s *localImages) repair(ctx context.Context) error {
 	select {
 	case <-s.needsRepair:
 	case <-ctx.Done():
 		return nil
 	}
-	err := s.main.operations.WithLock(ctx, s.emptyMirrored) // afterOperation runs after it
+	err := s.main.operations.WithLock(ctx, s.discardMirroredData) // releasing the lock runs afterOperation, which aligns
 	if _, failure := s.current(); failure != nil {
 		return s.errUnserved(failure)
 	}
@@ -176,7 +178,7 @@ func (s *localImages) wanted(ctx context.Context) ([]store.ImageInfo, error) {
 	}), nil
 }
 
-// open returns a local journal that accepts changes.
+// open returns the local journal, which it first opens if it is not open or has failed.
 func (s *localImages) open(ctx context.Context) (*localJournal, error) {
 	j, _ := s.current()
 	switch {
@@ -204,7 +206,7 @@ func (s *localImages) drop(ctx context.Context) error {
 	return s.Dir.Local().Drop(ctx)
 }
 
-// close makes the writes to local images safe.
+// close closes the local journal, if there is one, which makes the writes to local images safe.
 func (s *localImages) close() error {
 	if j, _ := s.current(); j != nil {
 		return j.close()
@@ -222,10 +224,10 @@ func nextAlignment(wanted, have []store.ImageInfo, next events.ImageID) events.E
 	readOnly := func(i store.ImageInfo) bool { return slices.Contains(i.Features, events.FeatureReadOnly) }
 	for _, image := range wanted {
 		name := contentName(image.ID)
-		content, there := spare[name]
+		content, exists := spare[name]
 		delete(spare, name)
 		switch {
-		case !there:
+		case !exists:
 			return events.ImageCreated{Image: next, Name: name, Size: image.Size, ObjectSize: image.ObjectSize}
 		case content.Quarantine != nil: // a quarantined image is not changed
 		case content.Size != image.Size && !readOnly(content):
@@ -259,7 +261,7 @@ func (j *localJournal) align(wanted []store.ImageInfo) error {
 // beyondRepair reports whether an error means that a local journal is damaged, so that no retry can open it.
 func beyondRepair(err error) bool { return resettable(err) || fault.CodeOf(err) == fault.Corrupt }
 
-// errUnserved explains why local images are not served, and names the remedy.
+// errUnserved explains why local images are not served, and names the remedy if no retry can help.
 func (s *localImages) errUnserved(why error) error {
 	if !beyondRepair(why) {
 		return fault.New(fault.NotReady, "local images are not served: %w", why)
@@ -268,7 +270,7 @@ func (s *localImages) errUnserved(why error) error {
 		why, hints.ResetLocal(s.Dir.Name))
 }
 
-// problem returns what an operator must know about the local images, or nil.
+// problem returns the local images' most serious problem, for the status, or nil.
 func (s *localImages) problem() error {
 	j, err := s.current()
 	switch {
@@ -290,7 +292,7 @@ func (s *localImages) problem() error {
 	return j.Journal.Frozen()
 }
 
-// nameOf returns the name of the image that has a [contentName].
+// nameOf maps a [contentName] back to the image's name. It returns content if there is no such image.
 func (s *localImages) nameOf(content string) string {
 	for _, image := range s.Store.Images() {
 		if contentName(image.ID) == content {
@@ -318,27 +320,27 @@ func (s *localImages) reset(ctx context.Context, _ api.Nothing, _ func(rpc.Progr
 		return s.align(ctx)
 	})
 	if err != nil {
-		return "", d.refuse(err)
+		return "", d.inDirectory(err)
 	}
 	return outcome, nil
 }
 
-// giveUpLocal lets the local images continue with what is readable of their store and their log. A store that does not
-// open is moved away, not deleted, because its layers are usable as raw files.
+// giveUpLocal salvages the local journal into its store, and then drops the journal's messages. A store that does not
+// open is moved away, not deleted, because its layers are usable as raw files. outcome is a text for the operator.
 func (d *dirResources) giveUpLocal(ctx context.Context) (outcome string, err error) {
 	outcome = "local images hold what this node could read of them, as disks do that lost power"
-	if _, err = d.salvage(ctx, d.openClosedLocal); fault.CodeOf(err) == fault.Corrupt {
+	if _, err = d.salvage(ctx, d.openOfflineLocal); fault.CodeOf(err) == fault.Corrupt {
 		folder := d.dir.Local().Folder
 		moved := folder + ".aside-" + time.Now().UTC().Format("20060102T150405")
 		outcome = "local images are empty, unless their journal still had all of them; their damaged files are kept in " + moved
 		if err = d.deps.FS.Rename(folder, moved); err == nil {
-			_, err = d.salvage(ctx, d.openClosedLocal)
+			_, err = d.salvage(ctx, d.openOfflineLocal)
 		}
 	}
 	if err != nil {
 		return "", err
 	}
-	c, err := d.openClosedLocal(ctx)
+	c, err := d.openOfflineLocal(ctx)
 	if err != nil {
 		return "", err
 	}
@@ -374,8 +376,9 @@ func lastServingTag(tags []events.TagClaimed) (last events.TagClaimed) {
 }
 
 // takeOver rebuilds the content from the local journal, if another node of the site served the directory last. If that
-// fails, so does the opening, and policy maps the directory back when that node returns. A forced promotion or a rescue
-// gives the content up instead, and a directory with several masters continues without its local images.
+// fails, so does the opening, and policy maps the directory back when that node returns. A forced promotion, a rescue
+// or an operator's consent gives the content up instead. A directory with several masters continues without its local
+// images.
 func (s *localImages) takeOver(ctx context.Context, reason events.TagReason, rescued bool) error {
 	d, last := s.res, lastServingTag(s.Store.Tags())
 	if node := d.deps.Node; last.Site != node.Site.UUID || last.Node == node.Name || !s.Store.HasLocal() {
@@ -391,11 +394,11 @@ func (s *localImages) takeOver(ctx context.Context, reason events.TagReason, res
 	switch {
 	case err == nil, ctx.Err() != nil, takenOver(err):
 		return err
-	case (reason == events.TagForced || rescued) && beyondRepair(err), d.stranded.abandoned(d.dir.ID, last.Tag):
+	case (reason == events.TagForced || rescued) && beyondRepair(err), d.stranded.recordUnavailable(d.dir.ID, last.Tag):
 		return d.dir.Local().Discard(ctx, "it was at node "+last.Node)
 	case d.copies.severalMasters() && log.Last > 0 && beyondRepair(err):
-		// The other images must not wait for a node that may be dead. The local log is left untouched, and prevents any files
-		// but the right ones from being served.
+		// The other images must not wait for a node that may be dead. The local log is left untouched, so that only the files
+		// that match it can ever be served.
 		d.dir.Log.Error("local images are not served: their content is at another node", "node", last.Node, "error", err)
 		return nil
 	}
@@ -404,7 +407,7 @@ func (s *localImages) takeOver(ctx context.Context, reason events.TagReason, res
 		last.Node, hints.ResetLocal(d.dir.Name))
 }
 
-// stranded has the directories that this node could not take over because it lacks their local images. An operator's
+// stranded tracks the directories that this node could not take over because it lacks their local images. An operator's
 // consent to abandon the content lapses when any node serves the directory again, and deletes nothing until the next
 // attempt has failed too.
 type stranded struct {
@@ -417,8 +420,9 @@ type strandedContent struct {
 	abandoned bool
 }
 
-// abandoned records that the content served under a tag is unavailable, and reports whether an operator gave it up.
-func (s *stranded) abandoned(id events.DirectoryID, tag events.Tag) bool {
+// recordUnavailable records that the content served under a tag is unavailable, and reports whether an operator has
+// agreed to abandon it.
+func (s *stranded) recordUnavailable(id events.DirectoryID, tag events.Tag) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.of == nil {
@@ -430,7 +434,8 @@ func (s *stranded) abandoned(id events.DirectoryID, tag events.Tag) bool {
 	return s.of[id].abandoned
 }
 
-// abandon answers [api.LocalAbandon].
+// abandon answers [api.LocalAbandon]: it records an operator's consent, and reports whether the directory is stranded
+// here.
 func (s *stranded) abandon(_ context.Context, id events.DirectoryID) (bool, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -445,8 +450,8 @@ func localChanged(image events.ImageID, enabled bool) events.Event {
 	return events.FeatureChanged{Image: image, Feature: events.FeatureLocal, Enabled: enabled}
 }
 
-// SetLocal makes an image local, or mirrored again. It copies the content to the other journal, logs the change of the
-// feature, which is the commit point, and then discards the old content.
+// SetLocal makes an image local, or mirrored again. It copies the content to the other journal, journals the change of
+// the feature, which makes the move final, and then discards the old content.
 func (s *localImages) SetLocal(ctx context.Context, r api.ImageFeatureRequest, progress func(rpc.Progress)) error {
 	return s.main.operations.WithLock(ctx, func(ctx context.Context) error {
 		image, err := ops.FindImage(s.Store, r.Image)
@@ -463,14 +468,15 @@ func (s *localImages) SetLocal(ctx context.Context, r api.ImageFeatureRequest, p
 			return s.errUnserved(err)
 		}
 		err = s.move(ctx, image, r.Enabled, progress)
-		if s.emptyMirrored(ctx) != nil || err != nil && s.align(ctx) != nil { // a failed move frees what it has copied
+		if s.discardMirroredData(ctx) != nil || err != nil && s.align(ctx) != nil { // a failed move frees what it has copied
 			wait.Wake(s.needsRepair)
 		}
 		return err
 	})
 }
 
-// move copies an image's content while no client has it open, and logs the change of the feature.
+// move copies an image's content while no client has it open, and journals the change of the feature. The caller holds
+// the operation lock, which is released during the copy.
 func (s *localImages) move(ctx context.Context, image *store.Image, toLocal bool, progress func(rpc.Progress)) error {
 	defer s.beginMove(image.ID())() // before sessions are counted, so that a later one sees the move
 	if err := cmp.Or(s.checkMovable(image), s.checkRevision(toLocal)); err != nil {
@@ -507,7 +513,7 @@ func (s *localImages) checkMovable(image *store.Image) error {
 	if image.ReadOnly() {
 		return fault.New(fault.ReadOnly, "image %q has the feature %s: disable that first", image.Name(), events.FeatureReadOnly)
 	}
-	uses := func(k ops.SessionKey) bool { return k.Image == image.ID() && k.Snapshot == 0 }
+	uses := func(key ops.SessionKey) bool { return key.Image == image.ID() && key.Snapshot == 0 }
 	if err := s.main.checks.NotHeld(uses); err != nil {
 		return err
 	}
@@ -525,8 +531,8 @@ func (s *localImages) checkRevision(toLocal bool) error {
 	return s.Dir.RequireRevision(events.RevisionLocal, "the feature "+events.FeatureLocal)
 }
 
-// emptyMirrored discards the data that local images have in the main journal, and so at all sites.
-func (s *localImages) emptyMirrored(ctx context.Context) error {
+// discardMirroredData discards the data that local images still have in the main store, and so at all sites.
+func (s *localImages) discardMirroredData(ctx context.Context) error {
 	for _, info := range s.Store.Images() {
 		image, ok := s.Store.Image(info.ID)
 		if !ok || !info.Local() || s.isMoving(info.ID) || image.ReadOnly() || info.Quarantine != nil {
@@ -539,7 +545,7 @@ func (s *localImages) emptyMirrored(ctx context.Context) error {
 	return nil
 }
 
-// beginMove blocks clients and operations on an image until the returned function is called.
+// beginMove makes new sessions and changes of an image fail until the returned function is called.
 func (s *localImages) beginMove(id events.ImageID) (end func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -561,7 +567,7 @@ func errMoving(image string) error {
 	return fault.New(fault.Busy, "the feature %s of image %q is being changed", events.FeatureLocal, image)
 }
 
-// Allow implements [ops.LocalImages].
+// Allow implements [ops.LocalImages]. It refuses to snapshot or roll back a local image, and to change a moving one.
 func (s *localImages) Allow(intent events.Event) error {
 	var changed events.ImageID
 	var needed []events.ImageID

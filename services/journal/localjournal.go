@@ -32,13 +32,13 @@ type localJournal struct {
 	full       atomic.Pointer[error] // why there is no space for changes, or nil
 
 	stop context.CancelFunc
-	err  error // why it has ended; valid once it has
+	err  error // why the opening ended; valid once ended returns true
 }
 
-// openLocal opens the local journal, and creates it if necessary. It accepts changes until ctx ends or it is closed. If
-// it ends for another reason, failed is called.
+// openLocal opens the local journal, and creates it if necessary. The journal accepts changes until ctx ends or it is
+// closed. If it ends for another reason, failed is called.
 func (d *dirResources) openLocal(ctx context.Context, failed func()) (*localJournal, error) {
-	c, err := d.openClosedLocal(ctx)
+	c, err := d.openOfflineLocal(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -67,7 +67,8 @@ func (d *dirResources) openLocal(ctx context.Context, failed func()) (*localJour
 	return j, nil
 }
 
-func (d *dirResources) openClosedLocal(ctx context.Context) (offlineCopy, error) {
+// openOfflineLocal opens the local journal's store and log, creating them if necessary, without replaying.
+func (d *dirResources) openOfflineLocal(ctx context.Context) (offlineCopy, error) {
 	deps, at := d.deps, d.dir.Local()
 	r, err := store.Open(deps.FS, at.Folder)
 	if errors.Is(err, store.ErrNotFound) {
@@ -89,7 +90,7 @@ func (d *dirResources) localSubject() string {
 	return events.LocalSubject(d.deps.Node.Site.Name, d.dir.ID)
 }
 
-// serve takes the log over, and then accepts changes until ctx ends. If it returns nil, all of them are safe.
+// serve takes the log over, closes ready, and accepts changes until ctx ends. If it returns nil, all changes are safe.
 func (j *localJournal) serve(ctx context.Context, ready chan<- struct{}) error {
 	err := bus.ErrOvertaken // a former owner may still be writing
 	for tries := 0; tries < claimAttempts && errors.Is(err, bus.ErrOvertaken); tries++ {
@@ -128,7 +129,7 @@ func (j *localJournal) takeOver(ctx context.Context) error {
 	return j.Applier.Drain(ctx)
 }
 
-// claim logs a claim after the log's end. The first claim creates the writer.
+// claim appends a claim after the log's end. The first claim creates the writer.
 func (j *localJournal) claim(ctx context.Context, tag events.Tag, reason events.TagReason) (events.Mark, error) {
 	claim := j.res.newClaim(tag, reason, j.Applier)
 	err := appendClaim(ctx, j.Journal, j.Applier, j.res.localSubject(), claim, func() {
@@ -156,7 +157,7 @@ func contentName(id events.ImageID) string { return strconv.FormatUint(uint64(id
 
 func (j *localJournal) ended() bool { return wait.Fired(j.Ended()) }
 
-// close makes the accepted changes safe, or returns why it could not.
+// close stops the journal and waits for it. It returns an error if accepted changes could not be made safe.
 func (j *localJournal) close() error {
 	j.stop()
 	<-j.Ended()

@@ -31,20 +31,20 @@ import (
 // openDirectory is one opening of a directory: from the replay after the last checkpoint until it closes or fails.
 type openDirectory struct {
 	*host.Copy
-	res         *dirResources
-	state       stateTracker
-	writer      *writer.Writer
-	front       *frontLog
-	operations  *ops.Runner
-	local       *localImages
-	checks      *ops.Checks
-	syncMirror  *syncmirror.Tracker
-	roster      roster
-	claim       atomic.Pointer[events.TagClaimed] // the latest of this opening
-	lastPressed time.Time                         // when a head last requested commits; used only by amendHead
-	limit       *sizeLimit
-	resetting   sync.Mutex // held during a reset of the journal
-	end         func()     // [host.Copy.End], once
+	res               *dirResources
+	state             stateTracker
+	writer            *writer.Writer
+	front             *frontLog
+	operations        *ops.Runner
+	local             *localImages
+	checks            *ops.Checks
+	syncMirror        *syncmirror.Tracker
+	roster            roster
+	claim             atomic.Pointer[events.TagClaimed] // this opening's latest claim; nil before the first
+	lastCommitRequest time.Time                         // when a head last requested commits; see takeCommitRequest
+	limit             *sizeLimit
+	resetting         sync.Mutex // held during a reset of the journal
+	end               func()     // [host.Copy.End], once
 
 	// These parts serve requests. Like operations, they are nil until assemble has run.
 	images       *ops.Images
@@ -63,7 +63,7 @@ type stateTracker interface {
 	setFull(why error)
 }
 
-// claimed reports whether this opening's claim is applied, so that a copy taken from now on starts after it.
+// claimed reports whether this opening's claim is applied, so that a first sync from now on starts after the claim.
 func (od *openDirectory) claimed() bool {
 	claim := od.claim.Load()
 	return claim != nil && od.Store.Applied().Position >= claim.Mark.Position
@@ -99,7 +99,7 @@ func (d *directory) open(ctx context.Context, reason events.TagReason) (_ *openD
 		od.syncMirror.Applied(m) // before the writer forgets it
 		od.writer.Applied(m)
 	})
-	cfg.OnCommit, cfg.Urgency = od.checkpointed, applier.NewUrgency()
+	cfg.OnCommit, cfg.Urgency = od.onCheckpoint, applier.NewUrgency()
 	cfg.Sync = func(ctx context.Context, sequence uint64) error { return od.front.Sync(ctx, sequence) }
 	od.Copy, err = host.Open(ctx, d.dir, host.OpenOptions{
 		Store:   func(ctx context.Context) (*store.Store, error) { return d.openStore(ctx, reason) },
@@ -110,7 +110,7 @@ func (d *directory) open(ctx context.Context, reason events.TagReason) (_ *openD
 		return nil, err
 	}
 	od.syncMirror = syncmirror.NewTracker(syncmirror.Config{
-		Copy: od.Copy, Prompt: cfg.Urgency, AwayTimeout: d.deps.Timeouts.SiteAway, Setting: d.setting, LastSeen: od.lastSeen,
+		Copy: od.Copy, Urgency: cfg.Urgency, AwayTimeout: d.deps.Timeouts.SiteAway, Setting: d.setting, LastSeen: od.lastSeen,
 		Unapplied: func(mark events.Mark) bool { return od.writer.Unapplied(mark) }, // the first claim creates the writer
 	})
 	od.end, od.front, od.limit = sync.OnceFunc(od.End), newFrontLog(od), newSizeLimit(od.Copy)
@@ -127,10 +127,10 @@ func (d *dirResources) openLog(ctx context.Context, r *store.Store) (*bus.Log, e
 		return nil, err
 	}
 	deps := d.deps
-	k, _ := d.journalConfig(d.dir.ID)
-	stream := d.dir.Stream(k.bytesMax)
+	config, _ := d.journalConfig(d.dir.ID)
+	stream := d.dir.Stream(config.bytesMax)
 	log, err := d.dir.Token.OpenJournal(ctx, r, stream)
-	if errors.Is(err, bus.ErrFull) && k.bytesMax != deps.JournalBytesMax {
+	if errors.Is(err, bus.ErrFull) && config.bytesMax != deps.JournalBytesMax {
 		stream.MaxBytes = deps.JournalBytesMax
 		log, err = d.dir.Token.OpenJournal(ctx, r, stream)
 	}
@@ -147,7 +147,7 @@ func (d *dirResources) openLog(ctx context.Context, r *store.Store) (*bus.Log, e
 
 // openStore opens the node's copy. A new directory gets an empty one, unless it is a clone. If the copy should not have
 // been empty, the replay fails, because the log does not start at its beginning. Only a complete copy can be promoted.
-// The staging copy of a resync is dropped, because the copy that it would replace is now the owner's.
+// The staging copy of a resync is dropped, because the copy that it would replace is becoming the owner's.
 func (d *dirResources) openStore(ctx context.Context, reason events.TagReason) (*store.Store, error) {
 	dir, fsys := d.dir.Folder(), d.deps.FS
 	r, err := store.Open(fsys, dir)
@@ -178,7 +178,7 @@ func (d *dirResources) openStore(ctx context.Context, reason events.TagReason) (
 	case r.NewJournal() && !promoting:
 		// An owner creates its journal when it is promoted, so the existing journal belongs to another node, which has owned
 		// the directory since.
-		err = fault.New(fault.NotReady, "the copy of %s here has no part in its journal: another node owns the newest copy", d.dir.Name)
+		err = fault.New(fault.NotReady, "the copy of %s here does not belong to the existing journal: another node owns the newest copy", d.dir.Name)
 	case r.Syncing() || empty:
 		err = errIncomplete()
 	case r.Applied() == (events.Mark{}):
@@ -222,7 +222,7 @@ func (d *directory) runOpened(ctx context.Context, od *openDirectory, reason eve
 // replicated log they are served only once the log is found full or has accepted the claim. Until then the end that was
 // read may be stale, and a follower with more entries would conclude that it has diverged.
 func (d *directory) serve(ctx context.Context, od *openDirectory, reason events.TagReason) error {
-	d.enterFrom(Opening, Replaying) // it is Replaying already if a promotion has given up a restore
+	d.enterFrom(Opening, Replaying) // a no-op if the journal was just given up after a failed replay
 	if err := od.catchUp(ctx); err != nil {
 		return err
 	}
@@ -232,7 +232,7 @@ func (d *directory) serve(ctx context.Context, od *openDirectory, reason events.
 	if err := od.local.dropStale(ctx); err != nil {
 		return err
 	}
-	od.awaitFormerPrimary(ctx) // before the former primary can connect
+	od.retainForFormerPrimary(ctx) // before the former primary can connect
 	group, inner := errgroup.WithContext(ctx)
 	stopSource := func() {}
 	defer func() { stopSource() }()
@@ -327,16 +327,16 @@ func (od *openDirectory) assemble(ctx context.Context) {
 	})
 	od.clientServer = attach.NewServer(attach.Config{
 		Copy: od.Copy, Writer: od.writer, Ops: od.operations, Snapshots: od.snapshots, Sessions: od.res.sessions,
-		Claim: od.claim.Load, BlockedByJob: od.jobs.Blocks, Confirmed: od.confirmed,
+		Claim: od.claim.Load, BlockedByJob: od.jobs.Blocks, AwaitConfirmation: od.awaitConfirmation,
 		OpenImage: od.openForClient, OpenSnapshot: od.openSnapshot,
 		Boot: deps.Boot, NATS: deps.NATS, Durable: od.res.replicated() && deps.Durability != bus.Relaxed,
 		AcceptTimeout: deps.Timeouts.Accept, AwayTimeout: deps.Timeouts.ClientAway,
 	})
 	od.ranges = export.NewRangeWriter(od.Store, od.operations, od.clientServer, od.openSession, deps.Settings.PayloadBytes)
-	od.history = &historyOperations{store: od.Store, dir: od.Dir, past: od.History, operations: od.operations, silence: deps.Timeouts.ReplicaSilence}
+	od.history = &historyOperations{store: od.Store, dir: od.Dir, manager: od.History, operations: od.operations, silence: deps.Timeouts.ReplicaSilence}
 	od.history.replicas = func() (events.Mark, []api.Replica) {
 		head := od.Applier.Marks().Logged
-		return head, od.replication(od.consumers(), head).Replicas
+		return head, od.replication(od.journalClients(), head).Replicas
 	}
 }
 
@@ -347,13 +347,13 @@ func drainApplier(ctx context.Context, t *applier.Applier, timeout time.Duration
 	return t.Drain(ctx)
 }
 
-// announceCommit publishes the store's commit position.
+// announceCommit publishes the store's commit position. It fails if policy has fenced this node.
 func (od *openDirectory) announceCommit(ctx context.Context, mark events.Mark) error {
 	return od.Dir.Token.Announce(ctx, od.Dir.Position(events.Master, mark))
 }
 
-// consumers returns the clients of the journal, this copy first. It counts even before it has announced a position.
-func (od *openDirectory) consumers() []events.PositionCommitted {
+// journalClients returns the clients of the journal. This copy comes first, even before it has announced a position.
+func (od *openDirectory) journalClients() []events.PositionCommitted {
 	all := []events.PositionCommitted{od.Dir.Position(events.Master, od.Applier.Marks().Committed)}
 	for _, f := range od.res.clients.Of(od.Dir.ID) {
 		if f.Client != all[0].Client {
@@ -365,14 +365,14 @@ func (od *openDirectory) consumers() []events.PositionCommitted {
 
 // amendHead adds to a head the disconnected clients, and whether followers should commit and confirm.
 func (od *openDirectory) amendHead(head *events.HeadAdvanced, _ time.Time) {
-	head.Disconnected, head.Pressed = od.Dir.Service.Clients.Disconnected(od.Dir.ID), od.shouldPress()
+	head.Disconnected, head.Pressed = od.Dir.Service.Clients.Disconnected(od.Dir.ID), od.takeCommitRequest()
 	head.Confirm = od.syncMirror.Enabled()
 }
 
 func (od *openDirectory) timeouts() *Timeouts { return &od.res.deps.Timeouts }
 
-// checkpointed announces a checkpoint, with a timeout, so that a log without a quorum does not delay the next one.
-func (od *openDirectory) checkpointed(ctx context.Context, mark events.Mark) error {
+// onCheckpoint announces a checkpoint, with a timeout, so that a log without a quorum does not delay the next one.
+func (od *openDirectory) onCheckpoint(ctx context.Context, mark events.Mark) error {
 	if od.res.dir.Abandoned() {
 		return nil
 	}
@@ -397,22 +397,23 @@ func newFrontLog(od *openDirectory) *frontLog {
 	})}
 }
 
-// applies reports whether the front log may be used now. A flush that another site must confirm needs a sync of the
+// usable reports whether the front log may be used now. A flush that another site must confirm needs a sync of the
 // journal, and with several masters no node may be the only one to store a write.
-func (f *frontLog) applies() bool {
+func (f *frontLog) usable() bool {
 	return f.env.fronts != nil && !f.synchronous() && !f.copies.severalMasters()
 }
 
 func (f *frontLog) describe() *api.FrontLog {
 	counts, inUse := f.Counts()
 	mode := frontlog.Off
-	if f.applies() {
+	if f.usable() {
 		mode = f.env.fronts.Mode()
 	}
 	return &api.FrontLog{Mode: string(mode), InUse: inUse, Frames: counts.Frames, Early: counts.Early, Flushes: counts.Flushes}
 }
 
-// settle verifies that the journal has all entries of a ring that an earlier opening left open, and forgets the ring.
+// settle verifies that the journal has all entries of a ring (a front log's file) that an earlier opening left open,
+// and then removes the copy's reference to that ring.
 func (f *frontLog) settle() error {
 	c := offlineCopy{f.copy.Store, f.copy.Journal}
 	if err := f.env.checkFrontSettled(c); err != nil {

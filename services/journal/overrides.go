@@ -16,8 +16,8 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// overrides has the journal and cluster settings of single directories. Only the latest fact on each subject is read
-// from the stream DIRECTORIES.
+// overrides caches the per-directory journal and cluster settings, and the masters' quorums. Only the latest fact on
+// each subject is read from the stream DIRECTORIES.
 type overrides struct {
 	loaded chan struct{} // closed once the existing facts have been read
 	// clustered is closed once any directory has a cluster.
@@ -57,19 +57,19 @@ func (s *Service) followSettings(ctx context.Context) error {
 	return nil
 }
 
-// watchDirectories passes the latest fact of each matching subject to take, calls known, and continues with new facts
-// until ctx ends. It restarts a reader that fails; the last known facts apply meanwhile.
-func (s *Service) watchDirectories(ctx context.Context, subject string, known func(), take func(events.Fact)) {
-	known = sync.OnceFunc(known)
+// watchDirectories passes the latest fact of each matching subject to apply, calls caughtUp once, and continues with
+// new facts until ctx ends. It restarts a reader that fails; the last known facts apply meanwhile.
+func (s *Service) watchDirectories(ctx context.Context, subject string, caughtUp func(), apply func(events.Fact)) {
+	caughtUp = sync.OnceFunc(caughtUp)
 	for {
-		err := s.deps.Bus.Watch(ctx, events.StreamDirectories, subject, known, func(_ uint64, fact events.Fact) error {
-			take(fact)
+		err := s.deps.Bus.Watch(ctx, events.StreamDirectories, subject, caughtUp, func(_ uint64, fact events.Fact) error {
+			apply(fact)
 			return nil
 		})
 		if ctx.Err() != nil {
 			return
 		}
-		s.deps.Log.Warn("settings of journals are read again", "error", err)
+		s.deps.Log.Warn("reading the settings of journals failed; retrying", "error", err)
 		wait.Sleep(ctx, reopenBackoffFirst)
 	}
 }
@@ -138,7 +138,7 @@ func (e *environment) journalConfig(id events.DirectoryID) (journalConfig, <-cha
 // withOverride combines the node's settings with those of one directory. Where this version does not accept a value,
 // the node's setting applies.
 func (d Deps) withOverride(set events.JournalConfigured) journalConfig {
-	k := journalConfig{group: d.Settings, bytesMax: d.JournalBytesMax, override: set}
+	config := journalConfig{group: d.Settings, bytesMax: d.JournalBytesMax, override: set}
 	group := d.Settings
 	group.FlushBytes = cmp.Or(int(set.FlushBytes), group.FlushBytes)
 	group.FlushEntries = max(cmp.Or(int(set.FlushEntries), group.FlushEntries), 0)
@@ -147,26 +147,26 @@ func (d Deps) withOverride(set events.JournalConfigured) journalConfig {
 		group.WritethroughUntilFlush = set.WritethroughUntilFlush > 0
 	}
 	if group.Check() == nil {
-		k.group = group
+		config.group = group
 	}
 	if set.LimitBytes >= api.JournalBytesMin {
-		k.bytesMax = set.LimitBytes
+		config.bytesMax = set.LimitBytes
 	}
-	k.lag = LagLimits{Bytes: cmp.Or(set.LagBytes, d.Lag.Bytes), Age: cmp.Or(set.LagAge, d.Lag.Age), grace: d.Timeouts.LagGrace}.For(k.bytesMax)
-	return k
+	config.lag = LagLimits{Bytes: cmp.Or(set.LagBytes, d.Lag.Bytes), Age: cmp.Or(set.LagAge, d.Lag.Age), grace: d.Timeouts.LagGrace}.For(config.bytesMax)
+	return config
 }
 
 // waitsFor reports whether the journal waits for the replicas of a site however far they lag.
-func (k journalConfig) waitsFor(site string) bool {
-	_, named := k.override.NeverDisconnect[site]
+func (c journalConfig) waitsFor(site string) bool {
+	_, named := c.override.NeverDisconnect[site]
 	return named
 }
 
 // configureWriter passes changes of the group commit settings and of the masters' quorum to the writer, until ctx ends.
 func (od *openDirectory) configureWriter(ctx context.Context) error {
 	for {
-		k, changed := od.res.journalConfig(od.Dir.ID)
-		od.writer.Configure(k.group)
+		config, changed := od.res.journalConfig(od.Dir.ID)
+		od.writer.Configure(config.group)
 		od.writer.SetMastersOutage(od.res.copies.outage())
 		select {
 		case <-changed:
@@ -179,7 +179,7 @@ func (od *openDirectory) configureWriter(ctx context.Context) error {
 // limitRetryInterval is the time between attempts to set a limit for which the server has no space.
 const limitRetryInterval = time.Minute
 
-// limitState is the last attempt to set a journal's limit. bytes is zero for no limit, and refused is why it failed.
+// limitState is the last attempt to set a journal's limit. bytes is zero for no limit, and refused is empty on success.
 type limitState struct {
 	bytes   int64
 	refused string
@@ -200,7 +200,8 @@ func newSizeLimit(c *host.Copy) *sizeLimit {
 }
 
 // apply sets the journal's limit, once for each configured value. A limit that an operator sets on the stream itself
-// therefore stays until the configuration changes.
+// therefore stays until the configuration changes. A refusal for lack of space is no error: it is recorded, and retried
+// after limitRetryInterval.
 func (l *sizeLimit) apply(ctx context.Context, bytes int64) error {
 	if has := l.state.Load(); has.bytes == bytes && (has.refused == "" || time.Since(has.at) < limitRetryInterval) {
 		return nil
@@ -212,7 +213,7 @@ func (l *sizeLimit) apply(ctx context.Context, bytes int64) error {
 	now := limitState{bytes: bytes, at: time.Now()}
 	if err != nil {
 		now.refused = cmp.Or(diskspace.FullDisk(err), err.Error())
-		l.copy.Dir.Log.Warn("the journal does not get the limit that is set", "bytes", bytes, "error", err)
+		l.copy.Dir.Log.Warn("the journal's configured size limit cannot be applied", "bytes", bytes, "error", err)
 	}
 	l.state.Store(&now)
 	l.copy.Dir.Wakeup.Notify()
@@ -221,6 +222,6 @@ func (l *sizeLimit) apply(ctx context.Context, bytes int64) error {
 
 // setting is the directory's [syncmirror.Setting].
 func (d *dirResources) setting() (events.JournalConfigured, <-chan struct{}) {
-	k, changed := d.journalConfig(d.dir.ID)
-	return k.override, changed
+	config, changed := d.journalConfig(d.dir.ID)
+	return config.override, changed
 }

@@ -23,17 +23,17 @@ func TestKeeping(t *testing.T) {
 		want func(*journalConfig)
 	}{
 		{"nothing", events.JournalSettings{}, func(*journalConfig) {}},
-		{"a limit, and a quarter less to lag", events.JournalSettings{LimitBytes: 4 << 30}, func(k *journalConfig) {
-			k.bytesMax, k.lag.Bytes = 4<<30, 3<<30
+		{"a limit, and a quarter less to lag", events.JournalSettings{LimitBytes: 4 << 30}, func(config *journalConfig) {
+			config.bytesMax, config.lag.Bytes = 4<<30, 3<<30
 		}},
 		{"a limit that is none", events.JournalSettings{LimitBytes: 1}, func(*journalConfig) {}},
-		{"lags", events.JournalSettings{LagBytes: 5, LagAge: time.Minute}, func(k *journalConfig) { k.lag.Bytes, k.lag.Age = 5, time.Minute }},
-		{"no bounds of lags", events.JournalSettings{LagBytes: -1, LagAge: -1}, func(k *journalConfig) { k.lag.Bytes, k.lag.Age = 0, 0 }},
-		{"group commit", events.JournalSettings{FlushBytes: 9, FlushEntries: 8, FlushAge: time.Millisecond, WritethroughUntilFlush: -1}, func(k *journalConfig) {
-			k.group.FlushBytes, k.group.FlushEntries, k.group.FlushAge, k.group.WritethroughUntilFlush = 9, 8, time.Millisecond, false
+		{"lags", events.JournalSettings{LagBytes: 5, LagAge: time.Minute}, func(config *journalConfig) { config.lag.Bytes, config.lag.Age = 5, time.Minute }},
+		{"no bounds of lags", events.JournalSettings{LagBytes: -1, LagAge: -1}, func(config *journalConfig) { config.lag.Bytes, config.lag.Age = 0, 0 }},
+		{"group commit", events.JournalSettings{FlushBytes: 9, FlushEntries: 8, FlushAge: time.Millisecond, WritethroughUntilFlush: -1}, func(config *journalConfig) {
+			config.group.FlushBytes, config.group.FlushEntries, config.group.FlushAge, config.group.WritethroughUntilFlush = 9, 8, time.Millisecond, false
 		}},
-		{"nothing is held back", events.JournalSettings{FlushEntries: -1, FlushAge: -1}, func(k *journalConfig) { k.group.FlushEntries, k.group.FlushAge = 0, 0 }},
-		{"what a later version may", events.JournalSettings{FlushBytes: 1 << 30, LagBytes: 5}, func(k *journalConfig) { k.lag.Bytes = 5 }},
+		{"nothing is held back", events.JournalSettings{FlushEntries: -1, FlushAge: -1}, func(config *journalConfig) { config.group.FlushEntries, config.group.FlushAge = 0, 0 }},
+		{"what a later version may", events.JournalSettings{FlushBytes: 1 << 30, LagBytes: 5}, func(config *journalConfig) { config.lag.Bytes = 5 }},
 	} {
 		want := journalConfig{group: node.Settings, bytesMax: 1 << 30, lag: LagLimits{Bytes: 3 << 28, Age: time.Hour, grace: node.Timeouts.LagGrace}}
 		c.want(&want)
@@ -189,7 +189,7 @@ func TestSiteIsNeverDisconnected(t *testing.T) {
 	at := sitetest.Start(t, "east")
 	s, _ := with(t, at, func(d *Deps) { d.JournalBytesMax, d.Timeouts.LagGrace = 96<<20, 100*time.Millisecond })
 	d := acquire(t, s)
-	noted := lifecycleEvents(t, at)
+	recorded := lifecycleEvents(t, at)
 	create(t, d, "disk0", 32<<20)
 	begin := d.opened.Applier.Marks().Logged
 	for _, site := range []string{"west", "north"} {
@@ -205,7 +205,7 @@ func TestSiteIsNeverDisconnected(t *testing.T) {
 	waits := fillJournal(t, s, d)
 	sitetest.Eventually(t, "the other is disconnected", func() bool { return stateOf(s, d, "north.n") == events.ClientDisconnected })
 	sitetest.Eventually(t, "the alarm says that it is not", func() bool {
-		for _, n := range noted(events.Lagging) {
+		for _, n := range recorded(events.Lagging) {
 			if n.With == "west.n" && bytes.Contains([]byte(n.Detail), []byte("never disconnected")) {
 				return true
 			}

@@ -27,7 +27,7 @@ type resumables struct {
 	owns    func(events.DirectoryID) bool // reports whether the node has acquired a directory
 }
 
-// binding is an export as one opening of the directory serves it.
+// binding ties an NBD export to one opening of the directory.
 type binding struct {
 	nbd.Device
 	opened   *openDirectory
@@ -37,7 +37,8 @@ type binding struct {
 	replaced chan struct{}     // closed when the session continues in a later opening
 }
 
-// lost reports whether the node is known to have been presumed dead since it acquired the directory. That is final.
+// lost reports whether the node has lost its lease or been fenced since it acquired the directory. Once true, it stays
+// so.
 func (b *binding) lost() bool {
 	d := b.opened.res
 	return wait.Fired(d.lease.Ended()) || d.dir.Token.Revoked()
@@ -62,7 +63,7 @@ func snapshotID(image *store.Image, name string) events.SnapshotID {
 func newResumable(ctx context.Context, b *binding, name events.ImageName) *resumable {
 	set, timeout := &b.opened.res.resumables, b.opened.timeouts().Acquire
 	r := &resumable{set: set, bound: b, ended: make(chan struct{}), final: make(chan struct{})}
-	r.makeFinal = sync.OnceFunc(func() { close(r.final) })
+	r.preventResume = sync.OnceFunc(func() { close(r.final) })
 	r.reopen = func(od *openDirectory, old *binding) (*binding, error) {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), timeout)
 		defer cancel()
@@ -99,13 +100,13 @@ func (od *openDirectory) resumeSessions() {
 		}
 		b, err := r.reopen(od, old)
 		if err != nil {
-			od.Dir.Log.Warn("a session cannot go on", "image", old.image.Name(), "error", err)
+			od.Dir.Log.Warn("a session cannot be resumed", "image", old.image.Name(), "error", err)
 			r.end()
 			continue
 		}
 		resumed[r] = b
 	}
-	// A client may have several sessions. None may read before the repeated writes of all are placed.
+	// A client may have several sessions. None may read before the writes of all of them have been resubmitted.
 	for r, b := range resumed {
 		if b.session.Right() != nil {
 			r.resubmit(b, false)
@@ -128,8 +129,8 @@ func (od *openDirectory) resumeSessions() {
 	}
 }
 
-// continues reports whether a history contains all that an opening logged under claim, up to the position logged,
-// followed only by openings of the same node that logged no entry.
+// continues reports whether the history in tags contains every entry of claim's tag up to the position logged, followed
+// only by one or more ordinary openings of the same node. All but the latest of these must have no entries.
 func continues(tags []events.TagClaimed, claim *events.TagClaimed, logged events.Position) bool {
 	at := slices.IndexFunc(tags, func(t events.TagClaimed) bool { return t.Mark.Same(claim.Mark) })
 	if at < 0 || at == len(tags)-1 || tags[at+1].Predecessor.Position < logged {
@@ -145,7 +146,8 @@ func continues(tags []events.TagClaimed, claim *events.TagClaimed, logged events
 	return true
 }
 
-// reopen returns the same export in a later opening, with the right to write if it had that.
+// reopen binds the same export to a later opening, with the right to write if b had it. It fails if the directory or
+// the export has changed meanwhile.
 func (b *binding) reopen(ctx context.Context, od *openDirectory, name events.ImageName) (*binding, error) {
 	image, ok := od.Store.Image(b.image.ID())
 	if !ok || !continues(od.Store.Tags(), b.opened.claim.Load(), b.opened.Applier.Marks().Logged.Position) {
@@ -183,9 +185,10 @@ type resumable struct {
 	set    *resumables
 	reopen func(*openDirectory, *binding) (*binding, error)
 	ended  chan struct{}
-	// final is closed once the session must not be resumed. It still works until its directory closes.
-	final     chan struct{}
-	makeFinal func()
+	// final is closed, by preventResume, once the session must not be resumed. The session still works until its directory
+	// closes.
+	final         chan struct{}
+	preventResume func()
 
 	mu         sync.Mutex // guards the fields below; never held while a device is called
 	bound      *binding
@@ -201,10 +204,11 @@ type request struct {
 	submit submission
 	done   func(error)
 	place  *list.Element // nil once it is answered
-	at     *binding      // the latest one it was submitted to, which alone may answer it
+	at     *binding      // the latest binding that it was submitted to, which alone may answer it
 	held   bool          // it waits for a new binding
 	logged bool          // the journal has it, so only a flush is repeated: a newer write may have overwritten it
-	// calls counts the bindings that may still read the data. done releases the buffer, and so waits for them.
+	// calls counts the running submissions, which may still read the data. done releases the buffer, so it is called only
+	// once this is zero.
 	calls  int
 	result error
 }
@@ -254,7 +258,7 @@ func requestAt(e *list.Element) *request {
 	return q
 }
 
-// answer completes a request. The caller holds r.mu.
+// answer completes a request. If a submission of it is still running, send calls done later. The caller holds r.mu.
 func (r *resumable) answer(q *request, err error) {
 	r.unanswered.Remove(q.place)
 	if q.place, q.result = nil, err; q.calls == 0 {
@@ -262,7 +266,8 @@ func (r *resumable) answer(q *request, err error) {
 	}
 }
 
-// submit does not block while the directory is closed: the server must keep reading to notice that its client has gone.
+// submit sends a request to the current binding, or holds it for the next one if that is lost. It does not block while
+// the directory is closed: the server must keep reading to notice that its client has gone.
 func (r *resumable) submit(done func(error), submit submission) {
 	r.mu.Lock()
 	b := r.bound
@@ -277,7 +282,8 @@ func (r *resumable) submit(done func(error), submit submission) {
 	}
 }
 
-// send submits a request to a binding, unless a later binding has it by now.
+// send submits a request to a binding, unless a later binding has it by now. A request that fails because the binding
+// is lost is not answered, but held for the next binding.
 func (r *resumable) send(q *request, b *binding) {
 	answered := func(err error) {
 		r.mu.Lock()
@@ -427,11 +433,11 @@ func (r *resumable) Bitmaps(ctx context.Context) []nbd.Bitmap {
 func (r *resumable) Ended() <-chan struct{} { return r.ended }
 
 // Abandon implements [nbd.Abandoner]. A client that has hung up resends its writes on another session.
-func (r *resumable) Abandon() { r.makeFinal() }
+func (r *resumable) Abandon() { r.preventResume() }
 
 // Close implements [nbd.Device].
 func (r *resumable) Close(ctx context.Context) error {
-	r.makeFinal()
+	r.preventResume()
 	b := r.binding()
 	r.endIf(func() bool { b = r.bound; return !r.resuming })
 	select {

@@ -22,19 +22,19 @@ import (
 func resettable(err error) bool { return applier.IsJournalError(err) || frontLost(err) }
 
 // awaitReopen waits out the backoff after an opening that failed with why. If a reset of the journal would help, it
-// serves such requests meanwhile, and waits for a running one however long that takes. It reports whether the journal
+// serves reset requests meanwhile, and waits for a running one however long that takes. It reports whether the journal
 // was reset.
 func (d *directory) awaitReopen(ctx context.Context, delay time.Duration, why error) (reset bool) {
 	if !resettable(why) {
 		wait.Sleep(ctx, delay)
 		return false
 	}
-	lock, given := newRecoveryLock(), make(chan struct{})
+	lock, givenUp := newRecoveryLock(), make(chan struct{})
 	stop, err := d.dir.Serve(ctx,
 		rpc.OnLong(api.HostSubject(d.dir.ID, api.JournalLoss), func(ctx context.Context, _ api.Nothing, _ func(rpc.Progress)) (lost api.JournalLost, err error) {
 			err = lock.do(ctx, func() (bool, error) {
-				lost, err = d.salvage(ctx, d.openClosed)
-				return false, d.refuse(err)
+				lost, err = d.salvage(ctx, d.openOffline)
+				return false, d.inDirectory(err)
 			})
 			return lost, err
 		}),
@@ -43,7 +43,7 @@ func (d *directory) awaitReopen(ctx context.Context, delay time.Duration, why er
 				if reply, err = d.giveUpJournal(ctx, r.Discard); err != nil {
 					return false, fmt.Errorf("reset the journal of %s: %w", d.dir.Name, err)
 				}
-				close(given)
+				close(givenUp)
 				return true, nil
 			})
 			return reply, err
@@ -55,7 +55,7 @@ func (d *directory) awaitReopen(ctx context.Context, delay time.Duration, why er
 	}
 	defer stop()
 	select {
-	case <-given:
+	case <-givenUp:
 	case <-time.After(delay):
 	case <-ctx.Done():
 	}
@@ -72,24 +72,24 @@ func newRecoveryLock() recoveryLock {
 	return lock
 }
 
-// do calls work under the lock. work returns whether it has given the journal up. Once the directory is being reopened,
-// the lock cannot be taken any more.
-func (lock recoveryLock) do(ctx context.Context, work func() (given bool, err error)) error {
+// do calls work under the lock. work returns whether it has given the journal up. do fails once that has happened, or
+// once awaitReopen has taken the lock for good.
+func (lock recoveryLock) do(ctx context.Context, work func() (givenUp bool, err error)) error {
 	select {
-	case given := <-lock:
-		if given {
+	case givenUp := <-lock:
+		if givenUp {
 			lock <- true
 			return fault.New(fault.NotReady, "the directory is being opened")
 		}
-		given, err := work()
-		lock <- given
+		givenUp, err := work()
+		lock <- givenUp
 		return err
 	case <-ctx.Done():
 		return fault.New(fault.NotReady, "the directory is being opened: %w", ctx.Err())
 	}
 }
 
-// offlineCopy is the store and the journal of a directory that is not being served.
+// offlineCopy is a store with its journal, opened without serving requests.
 type offlineCopy struct {
 	store *store.Store
 	log   *bus.Log
@@ -103,7 +103,7 @@ func (c offlineCopy) giveUpTo(ctx context.Context, last uint64) error {
 	return c.store.ContinueAfter(last)
 }
 
-func (d *dirResources) openClosed(ctx context.Context) (offlineCopy, error) {
+func (d *dirResources) openOffline(ctx context.Context) (offlineCopy, error) {
 	r, err := store.Open(d.deps.FS, d.dir.Folder())
 	if err != nil {
 		return offlineCopy{}, err
@@ -116,7 +116,7 @@ func (d *dirResources) openClosed(ctx context.Context) (offlineCopy, error) {
 }
 
 // salvage replays the journal into the copy, up to the first message that is unreadable or does not apply. It returns
-// what a reset would lose.
+// what a reset would lose. See [journalPart] for why it may take three attempts.
 func (d *dirResources) salvage(ctx context.Context, open func(context.Context) (offlineCopy, error)) (lost api.JournalLost, err error) {
 	part := journalPart{endOfJournal, endOfJournal}
 	for {
@@ -125,9 +125,9 @@ func (d *dirResources) salvage(ctx context.Context, open func(context.Context) (
 			return lost, err
 		}
 		applied, err := d.replayPart(ctx, c, part)
-		less, smaller := part.without(applied)
+		narrower, canRetry := part.narrow(applied)
 		switch {
-		case err == nil, applier.IsJournalError(err) && !smaller:
+		case err == nil, applier.IsJournalError(err) && !canRetry:
 			lost, err = d.describeLoss(ctx, c)
 			return lost, errors.Join(err, c.store.Close())
 		case !applier.IsJournalError(err):
@@ -136,7 +136,7 @@ func (d *dirResources) salvage(ctx context.Context, open func(context.Context) (
 		if err := c.store.Close(); err != nil {
 			return lost, err
 		}
-		part = less
+		part = narrower
 	}
 }
 
@@ -147,8 +147,9 @@ type journalPart struct{ sure, until events.Position }
 
 const endOfJournal = events.Position(math.MaxUint64)
 
-// without returns the part to try next if a message after applied has failed. It returns false if there is none.
-func (p journalPart) without(applied events.Position) (journalPart, bool) {
+// narrow returns the part to try next after a failure at a message after applied. It returns false if no attempt is
+// left.
+func (p journalPart) narrow(applied events.Position) (journalPart, bool) {
 	if p.sure == endOfJournal {
 		return journalPart{applied, endOfJournal}, true
 	}
@@ -190,8 +191,8 @@ func (d *dirResources) describeLoss(ctx context.Context, c offlineCopy) (api.Jou
 		return api.JournalLost{}, err
 	}
 	mark, sequence := c.store.Committed()
-	noted, _ := c.store.Markers().RecordedSafe()
-	until := noted.Position
+	recorded, _ := c.store.Markers().RecordedSafe()
+	until := recorded.Position
 	if m, err := c.log.Get(ctx, state.Last); err == nil {
 		if last, err := events.DecodeJournal(m.Data); err == nil {
 			until = max(until, last.Ends().Position)
@@ -224,11 +225,11 @@ func (d *dirResources) describeContents(state bus.State) api.JournalLost {
 // the copy lacks are dropped only once they are saved to a file, unless discard is set. A crash in between leaves the
 // copy unchanged and the journal shorter, and the reset can be requested again.
 func (d *dirResources) giveUpJournal(ctx context.Context, discard bool) (reply api.JournalResetReply, err error) {
-	lost, err := d.salvage(ctx, d.openClosed)
+	lost, err := d.salvage(ctx, d.openOffline)
 	if err != nil {
 		return reply, err
 	}
-	c, err := d.openClosed(ctx)
+	c, err := d.openOffline(ctx)
 	if err != nil {
 		return reply, err
 	}
@@ -281,9 +282,10 @@ func (d *dirResources) disconnectAll(ctx context.Context) error {
 	return err
 }
 
-// openBeforeRestore follows an opening that failed with why, because the journal contains a restore to a point that the
-// copy lacks. A forced promotion treats the entries from there on as never received: it gives the journal up, and saves
-// it if there is space. The next opening finds the restore job open, and undoes it when it fails.
+// openBeforeRestore runs after an opening has failed with why, because the journal contains a restore to a point that
+// the copy lacks. Only a forced promotion recovers from that. It treats the entries from there on as never received: it
+// gives the journal up, and saves it if there is space. The next opening finds the restore job unfinished, and undoes
+// it when the job fails.
 func (d *directory) openBeforeRestore(ctx context.Context, reason events.TagReason, why error) error {
 	if reason == events.TagPromoted {
 		return fault.New(fault.Busy, "the copy of %s here could not follow a restore (%s): wait until its resync has ended, "+
@@ -307,7 +309,8 @@ func (d *directory) openWithoutJournal(ctx context.Context, reason events.TagRea
 	return d.openAndServe(ctx, reason)
 }
 
-// pendingRescue returns the zero value once the directory has been ready: the operator has agreed to no later loss.
+// pendingRescue returns the rescue that the acquire requested, or the zero value once the directory has been ready: the
+// operator has agreed to no later loss.
 func (d *directory) pendingRescue() rescue {
 	d.mu.Lock()
 	defer d.mu.Unlock()

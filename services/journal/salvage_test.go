@@ -47,16 +47,16 @@ func TestGivingUpOutlastsTheWait(t *testing.T) {
 
 	slow.Store(true)
 	closed := newDirectory(s, asMaster())
-	given := make(chan bool, 1)
-	go func() { given <- closed.awaitReopen(t.Context(), wait, applier.ErrLostTail) }()
+	givenUp := make(chan bool, 1)
+	go func() { givenUp <- closed.awaitReopen(t.Context(), wait, applier.ErrLostTail) }()
 	sitetest.Eventually(t, "the reset is taken", func() bool {
 		_, err := call[api.Nothing](t, at, closed, api.JournalReset, api.Nothing{})
-		if err != nil && len(given) == 1 {
+		if err != nil && len(givenUp) == 1 {
 			t.Fatal(err)
 		}
 		return err == nil
 	})
-	if !<-given {
+	if !<-givenUp {
 		t.Error("the directory does not know that its journal was reset")
 	}
 	acquire(t, s)
@@ -120,7 +120,7 @@ func (d *directory) closedAt(t *testing.T) events.Position {
 	t.Helper()
 	var at events.Position
 	sitetest.Eventually(t, "the copy can be opened", func() bool {
-		c, err := d.openClosed(t.Context())
+		c, err := d.openOffline(t.Context())
 		if err != nil { // it is tried just now
 			return false
 		}
@@ -401,7 +401,7 @@ func TestSalvageWithoutTheLog(t *testing.T) {
 	at, s, _, stop := owning(t, 1<<20)
 	stop()
 	d := newDirectory(s, asMaster())
-	c, err := d.openClosed(t.Context())
+	c, err := d.openOffline(t.Context())
 	wantNil(t, err)
 	at.Bus.Close()
 	if _, err := d.replayPart(t.Context(), c, journalPart{endOfJournal, endOfJournal}); err == nil || applier.IsJournalError(err) {

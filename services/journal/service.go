@@ -152,9 +152,10 @@ func (s *Service) Run(ctx context.Context) error {
 	return group.Wait()
 }
 
-// Acquire implements [agent.Host]: the node becomes the owner of a directory. It returns when the directory serves
-// requests, or the first attempt to open it has failed. After a failure the directory is stopped, unless a reset of its
-// journal would help. Policy releases such a directory before it maps it to another node.
+// Acquire implements [agent.Host]: the node becomes the owner of a directory. It returns the claim's mark once the
+// directory serves requests, or the error of the first attempt to open it. After a failure the directory is stopped,
+// unless a reset of its journal would help and this is no promotion. Policy releases such a directory before it maps it
+// to another node.
 func (s *Service) Acquire(ctx context.Context, r *events.AcquireRequested) (events.Mark, error) {
 	if r.Role != events.Master {
 		return events.Mark{}, fault.New(fault.Usage, "the journal service serves primaries, not the role %s", r.Role)
@@ -166,7 +167,7 @@ func (s *Service) Acquire(ctx context.Context, r *events.AcquireRequested) (even
 		return od.claim.Load().Mark, nil
 	}
 	if !resettable(err) || r.Promote != "" { // otherwise it stays, so that an operator can reset the journal
-		_ = s.release(d) // the error of the opening is more useful
+		_ = s.stopOrHandOver(d) // the error of the opening is more useful
 	}
 	return events.Mark{}, d.wrap(err)
 }
@@ -180,7 +181,7 @@ func (s *Service) start(r *events.AcquireRequested) *directory {
 func (s *Service) endFenced(id events.DirectoryID) {
 	d := s.directories.Get(id)
 	if d != nil && d.dir.Token.Revoked() {
-		_ = s.release(d) // its successor has not seen the unsafe changes either
+		_ = s.stopOrHandOver(d) // its successor has not seen the unsafe changes either
 	}
 }
 
@@ -191,8 +192,8 @@ func (s *Service) stop(d *directory) error {
 	return d.closeErr
 }
 
-// release stops a directory. If another master can take over, it neither waits long nor fails.
-func (s *Service) release(d *directory) error {
+// stopOrHandOver stops a directory. If another master can take over, it neither waits long nor fails.
+func (s *Service) stopOrHandOver(d *directory) error {
 	if !d.copies.severalMasters() {
 		return s.stop(d)
 	}
@@ -201,7 +202,10 @@ func (s *Service) release(d *directory) error {
 }
 
 // Release implements [agent.Host]: the node gives up a directory. Sessions are closed, and all acknowledged changes are
-// made safe and applied. With Demote the journal records a demotion. With Remove the copy and the journal are deleted.
+// made safe and applied, unless another master can take over (see [Service.handOver]). With Demote the journal records
+// a demotion. With Remove the copy and the journal are deleted. Both also work if the directory is not running here.
+//
+// The mark is zero unless Demote is set. The boolean result reports that the directory is quiesced.
 func (s *Service) Release(ctx context.Context, r *events.ReleaseRequested) (events.Mark, bool, error) {
 	name := events.DirectoryName{Pool: r.Pool, Path: r.Path}
 	defer s.shared.Release(r.Directory, name)
@@ -210,9 +214,9 @@ func (s *Service) Release(ctx context.Context, r *events.ReleaseRequested) (even
 	case d == nil:
 	case r.Demote || r.Remove:
 		defer d.recallLeases(ctx)()
-		_ = s.stop(d) // both need the files closed, and replay the log again
+		_ = s.stop(d) // safe to ignore: a demotion or emptiness check replays the log, and a removal deletes it
 	default:
-		if err := s.release(d); err != nil {
+		if err := s.stopOrHandOver(d); err != nil {
 			return events.Mark{}, false, d.wrap(err)
 		}
 	}
@@ -234,7 +238,7 @@ func (s *Service) Release(ctx context.Context, r *events.ReleaseRequested) (even
 	return mark, true, nil
 }
 
-// demote logs the tag that ends this site's role as primary.
+// demote appends the claim that ends this site's role as primary. The directory must not be running.
 func (s *Service) demote(ctx context.Context, a events.Assignment, name events.DirectoryName, from *events.Source) (events.Mark, error) {
 	d := newDirectory(s, &events.AcquireRequested{Assignment: a, Pool: name.Pool, Path: name.Path, ClonedFrom: from})
 	mark, err := d.demote(ctx)
@@ -292,7 +296,7 @@ func (s *Service) handOver(d *directory) {
 	d.announceClosing()
 	if s.directories.StopWithin(d, timeout) {
 		if d.closeErr != nil {
-			d.dir.Log.Warn("the copy here was not closed in order; the journal has all that was acknowledged", "error", d.closeErr)
+			d.dir.Log.Warn("the copy here was not closed cleanly; the journal has all acknowledged changes", "error", d.closeErr)
 		}
 	} else if od := d.health.open.Load(); od != nil {
 		od.end()
@@ -300,9 +304,9 @@ func (s *Service) handOver(d *directory) {
 	}
 }
 
-// Timeouts are the time limits of the service. Only tests set other values than [DefaultTimeouts].
+// Timeouts are the time limits of the service. Only tests set values other than [DefaultTimeouts].
 //
-// The tag marks those that expire in normal operation: they pace work, or end the wait for a reply that was lost.
+// The struct tag marks the timeouts that expire in normal operation: they pace work, or end the wait for a lost reply.
 type Timeouts struct {
 	// Full is how long writes wait for space in a full journal or disk, so that no NBD request blocks forever.
 	Full time.Duration
@@ -313,8 +317,8 @@ type Timeouts struct {
 	Drain time.Duration
 	// FrontClose is how long a directory that closes waits for its front log, which then finishes closing by itself.
 	FrontClose time.Duration
-	// Quorum is how long changes wait for a quorum: longer than a take-over, shorter than a guest's disk or the command
-	// line waits.
+	// Quorum is how long changes wait for a quorum: longer than a take-over, but shorter than the timeouts of a guest's
+	// disk and of the command line.
 	Quorum time.Duration
 	// Release is how long a copy may take to close when another one can take its place.
 	Release time.Duration

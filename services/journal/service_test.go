@@ -238,7 +238,7 @@ func TestFullJournalRefusesAndRecovers(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	noted := lifecycleEvents(t, at)
+	recorded := lifecycleEvents(t, at)
 	room := &spaceMonitor{Copy: d.opened.Copy, copies: d.copies, shortage: d}
 	told := func(what events.Lifecycle) {
 		t.Helper()
@@ -246,7 +246,7 @@ func TestFullJournalRefusesAndRecovers(t *testing.T) {
 			for range 3 {
 				wantNil(t, room.check(t.Context()))
 			}
-			return len(noted(what)) > 0
+			return len(recorded(what)) > 0
 		})
 	}
 	dev := open(t, s, "vms/prod/disk0")
@@ -288,7 +288,7 @@ func TestFullJournalRefusesAndRecovers(t *testing.T) {
 	told(events.JournalRoom)
 	// On a slow machine the directory's own watch sees the filling, too.
 	for what, most := range map[events.Lifecycle]int{events.JournalFull: 1, events.JournalRoom: 1, events.JournalFilling: 2, events.JournalDrained: 2} {
-		if n := len(noted(what)); n > most {
+		if n := len(recorded(what)); n > most {
 			t.Errorf("%s is told %d times", what, n)
 		}
 	}

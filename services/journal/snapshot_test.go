@@ -49,12 +49,12 @@ func TestSnapshotUnderLoad(t *testing.T) {
 	for i := range 10 {
 		name := fmt.Sprint("s", i)
 		var b bounds
-		for k := range images {
-			b.least[k] = acknowledged[k].Load()
+		for config := range images {
+			b.least[config] = acknowledged[config].Load()
 		}
 		made := must[[]api.Snapshot](t, at, d, api.SnapCreate, snapRequest("", name))
-		for k := range images {
-			b.most[k] = sent[k].Load()
+		for config := range images {
+			b.most[config] = sent[config].Load()
 		}
 		taken[name] = b
 		if len(made) != images || made[0].Position != made[1].Position || !made[0].Group {
@@ -76,9 +76,9 @@ func TestSnapshotUnderLoad(t *testing.T) {
 	}
 	check := func() {
 		for name, b := range taken {
-			for k := range images {
-				dev := open(t, s, fmt.Sprintf("vms/prod/disk%d@%s", k, name))
-				checkPrefix(t, read(t, dev, 0, blocks*4096), b.least[k], b.most[k])
+			for config := range images {
+				dev := open(t, s, fmt.Sprintf("vms/prod/disk%d@%s", config, name))
+				checkPrefix(t, read(t, dev, 0, blocks*4096), b.least[config], b.most[config])
 				wantNil(t, dev.Close(t.Context()))
 			}
 		}
@@ -145,7 +145,7 @@ func BenchmarkSnapshotUnderLoad(b *testing.B) {
 				begun := time.Now()
 				must[[]api.Snapshot](b, at, d, api.SnapCreate, snapRequest("disk0", name))
 				times = append(times, time.Since(begun))
-				wantNil(b, d.opened.operations.Settled(ctx)) // real clients pause between snapshots
+				wantNil(b, d.opened.operations.AwaitSettled(ctx)) // real clients pause between snapshots
 			}
 			took := time.Since(started)
 			halt()

@@ -34,8 +34,8 @@ func (s *shortage) update(full bool, now time.Time) (report bool) {
 	return report
 }
 
-// ended reports, once, that a published shortage has been over for the time grace.
-func (s *shortage) ended(grace time.Duration, now time.Time) bool {
+// takeEnded reports whether a published shortage has been over for at least grace, and if so clears it.
+func (s *shortage) takeEnded(grace time.Duration, now time.Time) bool {
 	if !s.reported || s.since.IsZero() || now.Sub(s.since) < grace {
 		return false
 	}
@@ -50,7 +50,7 @@ type spaceMonitor struct {
 	shortage shortageTracker
 	grace    time.Duration // see spaceGrace
 	filling  bool
-	// seen and bound are the head and the limit at the last query.
+	// seen and bound are the head and the journal's size limit at the last query.
 	seen  events.Position
 	bound uint64
 }
@@ -93,6 +93,7 @@ func (m *spaceMonitor) run(ctx context.Context) error {
 	}
 }
 
+// check ends a shortage that is over, and publishes an event if the journal starts or stops being nearly full.
 func (m *spaceMonitor) check(ctx context.Context) error {
 	m.shortage.endShortage(m.grace)
 	head := m.Applier.Marks().Logged.Position
@@ -117,10 +118,10 @@ func (m *spaceMonitor) check(ctx context.Context) error {
 	return nil
 }
 
-// endShortage publishes that writers no longer wait, once there has been space for the time grace.
+// endShortage publishes that writers no longer wait, once there has been space for at least grace.
 func (d *directory) endShortage(grace time.Duration) {
 	d.mu.Lock()
-	over := d.shortage.ended(grace, time.Now())
+	over := d.shortage.takeEnded(grace, time.Now())
 	d.mu.Unlock()
 	if over {
 		d.dir.Log.Info("journal has room again")
@@ -128,16 +129,18 @@ func (d *directory) endShortage(grace time.Duration) {
 	}
 }
 
-// pressInterval is how often heads request a commit from the clients of a journal that is filling up.
-const pressInterval = time.Second
+// commitRequestInterval is how often heads request a commit from the clients of a journal that is filling up.
+const commitRequestInterval = time.Second
 
-// shouldPress reports whether the next head requests a commit. It does so periodically while the journal is half full.
-func (od *openDirectory) shouldPress() bool {
+// takeCommitRequest reports whether the next head should ask followers to commit, and if so records the time. It
+// returns true at most once per commitRequestInterval, while the journal is at least half full. Only amendHead calls
+// it.
+func (od *openDirectory) takeCommitRequest() bool {
 	held, bound := od.Journal.Size()
-	if bound == 0 || held < bound/2 || time.Since(od.lastPressed) < pressInterval {
+	if bound == 0 || held < bound/2 || time.Since(od.lastCommitRequest) < commitRequestInterval {
 		return false
 	}
-	od.lastPressed = time.Now()
+	od.lastCommitRequest = time.Now()
 	return true
 }
 

@@ -191,7 +191,7 @@ func TestShortageIsToldOnce(t *testing.T) {
 				t.Errorf("%d: room is told as a want of it", second)
 			}
 		}
-		if s.ended(20*time.Second, now) {
+		if s.takeEnded(20*time.Second, now) {
 			told += fmt.Sprintf("room at %d, ", second)
 		}
 	}

@@ -106,21 +106,22 @@ func (w *splitBrainWatch) surveys(ctx context.Context) []survey {
 			})
 		}
 		for _, peer := range peers {
-			if unfed := w.needQuery(ctx, directories, peer); len(unfed) > 0 {
-				all = append(all, survey{peer, unfed})
+			if toQuery := w.updateCurrent(ctx, directories, peer); len(toQuery) > 0 {
+				all = append(all, survey{peer, toQuery})
 			}
 		}
 	}
 	return all
 }
 
-// needQuery returns the directories that a peer must be queried about. If the peer follows a directory from here and is
-// up to date, it is not primary, has the same history, and has no full disk. That is the common case.
-func (w *splitBrainWatch) needQuery(ctx context.Context, directories []*directory, peer events.PeerAdded) []*directory {
-	var unfed []*directory
+// updateCurrent records as healthy the peer's copies that follow from here and are up to date, which is the common
+// case: such a copy is not primary, has the same history, and has no full disk. It returns the other directories, about
+// which the peer must be queried.
+func (w *splitBrainWatch) updateCurrent(ctx context.Context, directories []*directory, peer events.PeerAdded) []*directory {
+	var toQuery []*directory
 	for _, d := range directories {
 		if od, err := d.current(); err != nil || !od.siteIsCurrent(peer.Peer) {
-			unfed = append(unfed, d)
+			toQuery = append(toQuery, d)
 			delete(w.settled, d)
 			continue
 		}
@@ -128,7 +129,7 @@ func (w *splitBrainWatch) needQuery(ctx context.Context, directories []*director
 		d.peerCopies.setFullDisk(peer.Peer, "")
 		d.peerCopies.setSplit(ctx, peer, nil)
 	}
-	return unfed
+	return toQuery
 }
 
 // connect returns a connection to a peer, or nil if there is none yet.
@@ -195,7 +196,8 @@ func (w *splitBrainWatch) queryPeer(ctx context.Context, conn *nats.Conn, s surv
 	return group.Wait()
 }
 
-// compareWithPeer compares the directory's history with that of a peer's copy.
+// compareWithPeer compares the directory's history with that of a peer's copy, and records the result in peerCopies.
+// primary is set if the peer lists itself as the directory's primary.
 func (d *directory) compareWithPeer(ctx context.Context, at host.RemoteCopy, primary bool) error {
 	od, err := d.current()
 	if err != nil {
@@ -218,7 +220,7 @@ func (d *directory) compareWithPeer(ctx context.Context, at host.RemoteCopy, pri
 	}
 	divergence.Relation = lineage.Compare(divergence.Ours, theirs)
 	d.peerCopies.setHasCopy(at.Peer, divergence.Relation.Kind != lineage.OtherDirectory)
-	if !splitBrain(divergence.Relation, divergence.TheirsPrimary, self.UUID, at.Peer.Peer) {
+	if !isSplitBrain(divergence.Relation, divergence.TheirsPrimary, self.UUID, at.Peer.Peer) {
 		d.peerCopies.setSplit(ctx, at.Peer, nil)
 		return nil
 	}
@@ -226,11 +228,11 @@ func (d *directory) compareWithPeer(ctx context.Context, at host.RemoteCopy, pri
 	return nil
 }
 
-// splitBrain decides, at a primary, whether a peer's copy is in a split brain: it is primary too, or has entries that
+// isSplitBrain decides, at a primary, whether a peer's copy is in a split brain: it is primary too, or has entries that
 // are not in this history. There are three exceptions. The directory may have been handed over between the reads of the
 // two histories. A follower drops diverged claims without entries by itself. And a directory that was created again
 // under the same name is unrelated.
-func splitBrain(r lineage.Relation, primary bool, self, peer string) bool {
+func isSplitBrain(r lineage.Relation, primary bool, self, peer string) bool {
 	switch r.Kind {
 	case lineage.Diverged:
 		return primary || !r.Theirs.ClaimsOnly() || !r.Exact
@@ -341,7 +343,7 @@ func (p *peerCopies) withCopy() []events.PeerAdded {
 	return slices.SortedFunc(maps.Values(p.copies), func(a, b events.PeerAdded) int { return strings.Compare(a.Site, b.Site) })
 }
 
-// split returns the directory's split brain, or nil. Of several it returns the one with the first site by name.
+// split returns the directory's split brain, or nil. If there are several, it picks the site whose name sorts first.
 func (p *peerCopies) split() *api.Split {
 	p.mu.Lock()
 	defer p.mu.Unlock()

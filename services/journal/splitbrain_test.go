@@ -46,7 +46,7 @@ func TestWhatIsASplitBrain(t *testing.T) {
 		{"forgotten, and primary", lineage.Relation{Kind: lineage.Unknown}, true, true},
 		{"another directory of the name", lineage.Relation{Kind: lineage.OtherDirectory}, true, false},
 	} {
-		if got := splitBrain(c.relation, c.primary, "s", "p"); got != c.want {
+		if got := isSplitBrain(c.relation, c.primary, "s", "p"); got != c.want {
 			t.Errorf("%s: %v", c.name, got)
 		}
 	}

@@ -15,7 +15,7 @@ const (
 	Replaying  State = "replaying"  // the log is being applied to the store
 	Flushing   State = "flushing"   // a tag is claimed, and unfinished operations are finished
 	Ready      State = "ready"      // requests are served
-	Importing  State = "importing"  // another journal's events are executed; other writers wait
+	Importing  State = "importing"  // entries of another journal are imported; other writers wait
 	Stopping   State = "stopping"   // no new requests; accepted ones are made safe and applied
 	Closing    State = "closing"    // the last checkpoint is taken, and the store is closed
 	Restarting State = "restarting" // after an error; it will be reopened soon

@@ -76,16 +76,16 @@ func (d *directory) localStatus() api.Status {
 func (od *openDirectory) describe(s *api.Status, h *health) {
 	od.Describe(s)
 	s.Tag, s.Jobs = od.claim.Load().Tag, od.jobs.API().Open()
-	clients := od.consumers()
+	clients := od.journalClients()
 	s.Clients = od.res.describeClients(clients, s.Position)
 	s.Replication = od.replication(clients, s.Position)
 	s.Synchronous, s.ClientsStatus = od.syncMirror.Describe(), od.clientServer.Status()
-	if err := cmp.Or(h.faultError(), od.local.problem(), duplicated(clients)); err != nil && s.Error == "" {
+	if err := cmp.Or(h.faultError(), od.local.problem(), duplicateError(clients)); err != nil && s.Error == "" {
 		s.Error = err.Error()
 	}
 }
 
-// describeClients describes the consumers of a journal that ends at head.
+// describeClients describes the clients of a journal that ends at head.
 func (d *dirResources) describeClients(known []events.PositionCommitted, head events.Mark) []api.Client {
 	clients := []api.Client{}
 	for _, f := range known {
@@ -99,8 +99,8 @@ func (d *dirResources) describeClients(known []events.PositionCommitted, head ev
 	return clients
 }
 
-// describeJournal returns the object that answers queries about the directory's journal.
-func (od *openDirectory) describeJournal() *host.Journal {
+// journalView returns the object that answers queries about the directory's journal.
+func (od *openDirectory) journalView() *host.Journal {
 	deps := od.res.deps
 	settings, lag := deps.Settings, deps.Lag.For(deps.JournalBytesMax)
 	return &host.Journal{
@@ -117,7 +117,7 @@ func (od *openDirectory) describeJournal() *host.Journal {
 			state, cause := od.state.stateAndError()
 			return host.JournalCondition{
 				State: string(state), Cause: cause, Head: od.Applier.Marks().Logged,
-				Clients: od.consumers(),
+				Clients: od.journalClients(),
 			}
 		},
 	}
@@ -128,29 +128,29 @@ func (od *openDirectory) describeJournal() *host.Journal {
 func (od *openDirectory) withCurrentSettings(handlers []rpc.Handler) []rpc.Handler {
 	s, id := od.res, od.Dir.ID
 	handlers = rpc.Amended(handlers, api.HostSubject(id, api.JournalInfo), func(j *api.Journal) {
-		k, _ := s.journalConfig(id)
+		config, _ := s.journalConfig(id)
 		_, limit := od.Journal.Size()
 		j.BytesLimit, j.FrontLog = limit, od.front.describe()
-		j.FlushBytes, j.FlushEntries, j.FlushSeconds = uint64(k.group.FlushBytes), uint64(k.group.FlushEntries), k.group.FlushAge.Seconds()
-		j.Writethrough = k.group.WritethroughUntilFlush
-		j.LagBytes, j.LagSeconds = uint64(k.lag.Bytes), k.lag.Age.Seconds()
-		if k.override.At == 0 {
+		j.FlushBytes, j.FlushEntries, j.FlushSeconds = uint64(config.group.FlushBytes), uint64(config.group.FlushEntries), config.group.FlushAge.Seconds()
+		j.Writethrough = config.group.WritethroughUntilFlush
+		j.LagBytes, j.LagSeconds = uint64(config.lag.Bytes), config.lag.Age.Seconds()
+		if config.override.At == 0 {
 			return
 		}
 		has := od.limit.state.Load()
-		j.Settling, j.LimitRefused = has.bytes != k.bytesMax, has.refused
+		j.Settling, j.LimitRefused = has.bytes != config.bytesMax, has.refused
 		// The journal does not wait for a site that is no longer a peer, nor for another site of the same name.
-		k.override.NeverDisconnect = maps.Clone(k.override.NeverDisconnect)
-		maps.DeleteFunc(k.override.NeverDisconnect, func(site, _ string) bool { return !s.clients.Peers.Has(od.Dir.Name.Pool, site) })
-		set := api.JournalSettingsOf(k.override)
+		config.override.NeverDisconnect = maps.Clone(config.override.NeverDisconnect)
+		maps.DeleteFunc(config.override.NeverDisconnect, func(site, _ string) bool { return !s.clients.Peers.Has(od.Dir.Name.Pool, site) })
+		set := api.JournalSettingsOf(config.override)
 		j.Set = &set
 	})
 	return rpc.Amended(handlers, api.HostSubject(id, api.JournalStatus), func(j *api.JournalState) {
-		k, _ := s.journalConfig(id)
+		config, _ := s.journalConfig(id)
 		clients := s.clients.Others(id)
 		for i := range j.Clients {
 			j.Clients[i].NeverDisconnect = slices.ContainsFunc(clients, func(f events.PositionCommitted) bool {
-				return f.Client == j.Clients[i].ID && k.waitsFor(f.Site)
+				return f.Client == j.Clients[i].ID && config.waitsFor(f.Site)
 			})
 		}
 	})
@@ -375,7 +375,8 @@ func (v replicaStats) seenAt(at time.Time) replicaStats {
 	return v
 }
 
-func (c *lagMonitor) observe(ctx context.Context) {
+// updateRoster refreshes each replica's stats, including the age of the oldest entry that it lacks.
+func (c *lagMonitor) updateRoster(ctx context.Context) {
 	now := time.Now()
 	head := c.Applier.Marks().Logged
 	all := map[string]replicaStats{}
@@ -400,7 +401,8 @@ func (c *lagMonitor) observe(ctx context.Context) {
 	c.roster.replace(all)
 }
 
-// replication describes each site by its best client, because a replica that moves to another node leaves a silent one.
+// replication returns the status of the replicas at other sites. It shows each site's best client, because a replica
+// that moves to another node leaves a silent client at the old one.
 func (od *openDirectory) replication(clients []events.PositionCommitted, head events.Mark) api.Replication {
 	peers, pool, now := od.res.clients.Peers, od.Dir.Name.Pool, time.Now()
 	if !peers.Enabled(pool) {

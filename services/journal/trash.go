@@ -36,7 +36,7 @@ func (od *openDirectory) serveTrash(ctx context.Context) error {
 	restore := rpc.OnLong(api.HostSubject(d.dir.ID, api.TrashRestore),
 		func(ctx context.Context, r api.TrashRestoreRequest, progress func(rpc.Progress)) (api.Image, error) {
 			if err := restorer.restore(ctx, restorer.find(trash, r), r.NewName, progress); err != nil {
-				return api.Image{}, d.refuse(err)
+				return api.Image{}, d.inDirectory(err)
 			}
 			return od.catalog().Image(r.NewName)
 		})
@@ -65,18 +65,18 @@ func callHost[Reply any](ctx context.Context, r *restorer, id events.DirectoryID
 
 // restorer restores images from the trash.
 type restorer struct {
-	timeout time.Duration // Timeouts.TrashRead
-	here    events.DirectoryID
-	bus     *bus.Bus
-	store   *store.Store
-	images  *ops.Images
-	use     export.OpenFunc
-	ready   func() error // returns why the directory serves no requests
+	timeout      time.Duration // Timeouts.TrashRead
+	here         events.DirectoryID
+	bus          *bus.Bus
+	store        *store.Store
+	images       *ops.Images
+	open         export.OpenFunc
+	checkServing func() error // returns why the directory serves no requests
 }
 
 func newRestorer(od *openDirectory) *restorer {
 	return &restorer{
-		here: od.Dir.ID, bus: od.res.deps.Bus, store: od.Store, images: od.images, use: od.openSession, ready: od.state.checkServing,
+		here: od.Dir.ID, bus: od.res.deps.Bus, store: od.Store, images: od.images, open: od.openSession, checkServing: od.state.checkServing,
 		timeout: od.timeouts().TrashRead,
 	}
 }
@@ -101,39 +101,39 @@ func (r *restorer) find(trash *host.Trash, req api.TrashRestoreRequest) trashedI
 	}
 }
 
-// restore creates an image with the content of a trashed one. It gets its final name when it is complete.
+// restore creates an image with the content of a trashed one, under a temporary name until it is complete.
 func (r *restorer) restore(ctx context.Context, from trashedImage, name string, progress func(rpc.Progress)) error {
-	if err := r.ready(); err != nil {
+	if err := r.checkServing(); err != nil {
 		return err
 	}
 	if err := ops.CheckName(name); err != nil {
 		return err
 	}
-	if _, there := r.store.Lookup(name); there {
+	if _, exists := r.store.Lookup(name); exists {
 		return fault.New(fault.Exists, "image %q exists", name)
 	}
 	info, err := from.info(ctx)
 	if err != nil {
 		return err
 	}
-	making := events.DeriveName(name, restoringSuffix)
-	if _, there := r.store.Lookup(making); there {
-		return fault.New(fault.Exists, "image %q exists: another restore is under way, or was broken off; if it was, remove that image first", making)
+	tempName := events.DeriveName(name, restoringSuffix)
+	if _, exists := r.store.Lookup(tempName); exists {
+		return fault.New(fault.Exists, "image %q exists: another restore is under way, or was interrupted; in that case, remove that image first", tempName)
 	}
-	if err := r.images.Create(ctx, api.ImageCreateRequest{Image: making, Size: info.Size, ObjectSize: info.ObjectSize}); err != nil {
+	if err := r.images.Create(ctx, api.ImageCreateRequest{Image: tempName, Size: info.Size, ObjectSize: info.ObjectSize}); err != nil {
 		return err
 	}
 	for key, value := range info.Metadata {
-		err = errors.Join(err, r.images.SetMetadata(ctx, api.MetadataRequest{Image: making, Key: key, Value: value}))
+		err = errors.Join(err, r.images.SetMetadata(ctx, api.MetadataRequest{Image: tempName, Key: key, Value: value}))
 	}
 	if err == nil {
-		err = r.fill(ctx, from, making, info, progress)
+		err = r.fill(ctx, from, tempName, info, progress)
 	}
 	if err == nil {
-		err = r.images.Rename(ctx, api.ImageNameRequest{Image: making, NewName: name})
+		err = r.images.Rename(ctx, api.ImageNameRequest{Image: tempName, NewName: name})
 	}
 	if err != nil {
-		return errors.Join(err, r.images.Remove(context.WithoutCancel(ctx), api.ImageRequest{Image: making}))
+		return errors.Join(err, r.images.Remove(context.WithoutCancel(ctx), api.ImageRequest{Image: tempName}))
 	}
 	return nil
 }
@@ -144,7 +144,7 @@ func (r *restorer) fill(ctx context.Context, from trashedImage, name string, inf
 	if err != nil {
 		return err
 	}
-	s, err := r.use(ctx, image, name, false)
+	s, err := r.open(ctx, image, name, false)
 	if err != nil {
 		return err
 	}
@@ -170,8 +170,8 @@ func (r *restorer) fill(ctx context.Context, from trashedImage, name string, inf
 	return group.Wait()
 }
 
-// copyTo writes a range of the image to the same range of a session's image. It reports each step's bytes to passed.
-func (from trashedImage) copyTo(ctx context.Context, s *export.Session, offset, end uint64, passed func(bytes uint64)) error {
+// copyTo writes a range of the image to the same range of a session's image, and calls advanced after each piece.
+func (from trashedImage) copyTo(ctx context.Context, s *export.Session, offset, end uint64, advanced func(bytes uint64)) error {
 	for offset < end {
 		piece, err := from.read(ctx, offset, end)
 		if err != nil {
@@ -185,7 +185,7 @@ func (from trashedImage) copyTo(ctx context.Context, s *export.Session, offset, 
 		if err := <-written; err != nil {
 			return err
 		}
-		passed(piece.Next - offset)
+		advanced(piece.Next - offset)
 		offset = piece.Next
 	}
 	return nil

@@ -79,24 +79,25 @@ func (srv *Server) Status() (s api.ClientsStatus) {
 	return s
 }
 
-// selectClients returns the client with the ID or name which. If which is empty, it returns all that match otherwise.
-func (srv *Server) selectClients(which string, otherwise func(api.KnownClient) bool) ([]api.KnownClient, error) {
+// selectClients returns the one client whose ID or name is idOrName. If that is empty, it returns all that match
+// fallback.
+func (srv *Server) selectClients(idOrName string, fallback func(api.KnownClient) bool) ([]api.KnownClient, error) {
 	all := slices.DeleteFunc(srv.List(), func(c api.KnownClient) bool {
-		if which == "" {
-			return !otherwise(c)
+		if idOrName == "" {
+			return !fallback(c)
 		}
-		return !strings.EqualFold(c.ID.String(), which) && c.Name != which
+		return !strings.EqualFold(c.ID.String(), idOrName) && c.Name != idOrName
 	})
 	switch {
-	case which == "" || len(all) == 1:
+	case idOrName == "" || len(all) == 1:
 		return all, nil
 	case len(all) == 0:
-		return nil, fault.New(fault.NotFound, "there is no client %.100q: see `%s`", which, hints.Command("client", "list", srv.cfg.Dir.Name.String()))
+		return nil, fault.New(fault.NotFound, "there is no client %.100q: see `%s`", idOrName, hints.Command("client", "list", srv.cfg.Dir.Name.String()))
 	}
-	return nil, fault.New(fault.Usage, "%d clients are called %q: name one by its id", len(all), which)
+	return nil, fault.New(fault.Usage, "%d clients are called %q: name one by its id", len(all), idOrName)
 }
 
-// remove disconnects the chosen clients and logs the notice n for each. It returns their previous state.
+// remove disconnects the chosen clients and journals the notice n for each. It returns their previous state.
 func (srv *Server) remove(ctx context.Context, n events.Notice, choose func() ([]api.KnownClient, error)) ([]api.KnownClient, error) {
 	var clients []api.KnownClient
 	err := srv.withLock(ctx, func(openCtx context.Context) (err error) {
@@ -166,14 +167,14 @@ func (srv *Server) pruneClients() error {
 	all := srv.List()
 	known := len(all)
 	for _, c := range expiredClients(all, srv.table.Policy(), srv.cfg.AwayTimeout) {
-		evicted := events.Notice{What: events.ClientEvicted, Client: c.ID, Text: "it was away for too long, or too many were"}
+		evicted := events.Notice{What: events.ClientEvicted, Client: c.ID, Text: "it was away for too long, or too many clients were away"}
 		if err := srv.logNotices(evicted, events.Notice{What: events.ClientLeft, Client: c.ID}); err != nil {
 			return err
 		}
 		known--
 	}
 	if known >= clientsMax {
-		return fault.New(fault.NoSpace, "the directory has %d clients, the most it can", known)
+		return fault.New(fault.NoSpace, "the directory has %d clients, which is the maximum", known)
 	}
 	srv.mu.Lock()
 	defer srv.mu.Unlock()

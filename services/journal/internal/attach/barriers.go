@@ -16,18 +16,19 @@ import (
 	"tidemark/services/journal/internal/writer"
 )
 
-// runBarrier executes a request that is not a change of data, and replies when it is safe.
+// runBarrier executes a barrier, and replies when it is safe. If a replayed one is refused, the refusal is journaled in
+// its place.
 func (cc *clientConn) runBarrier(ctx context.Context, e events.Entry) {
 	srv := cc.server
 	err := cc.executeBarrier(ctx, e)
 	if e.Version != 0 && (isRefusal(err) || fault.CodeOf(err) == fault.Denied) {
-		var about clienttable.Subject
+		var subject clienttable.Subject
 		if e.Notice != nil {
-			about = clienttable.Subject{Image: e.Notice.Image, Snapshot: e.Notice.Snapshot}
+			subject = clienttable.Subject{Image: e.Notice.Image, Snapshot: e.Notice.Snapshot}
 		}
 		text := fmt.Sprintf("request %d, first carried out at %v, is refused: %v", e.Request.Number, e.Version, err)
 		e.Request.Refused = true
-		err = srv.withLock(ctx, func(context.Context) error { return cc.logRefusal(about, text, e.Request) })
+		err = srv.withLock(ctx, func(context.Context) error { return cc.logRefusal(subject, text, e.Request) })
 	}
 	if err == nil {
 		srv.removeOrphans(ctx)
@@ -47,6 +48,7 @@ func (cc *clientConn) runBarrier(ctx context.Context, e events.Entry) {
 	cc.sendDone(c.Outcomes[len(c.Outcomes)-1], c.Position, true)
 }
 
+// executeBarrier changes a hold or runs an operation. A nonzero e.Version marks a replay, which must still fit.
 func (cc *clientConn) executeBarrier(ctx context.Context, e events.Entry) error {
 	srv := cc.server
 	if e.Version != 0 {
@@ -59,7 +61,7 @@ func (cc *clientConn) executeBarrier(ctx context.Context, e events.Entry) error 
 		}
 	}
 	if e.Notice != nil {
-		return srv.withLock(ctx, func(openCtx context.Context) error { return cc.hold(openCtx, e) })
+		return srv.withLock(ctx, func(openCtx context.Context) error { return cc.changeHold(openCtx, e) })
 	}
 	cfg := &srv.cfg
 	request := e // unlink adds a notice if it creates an orphan
@@ -91,10 +93,10 @@ func (cc *clientConn) executeBarrier(ctx context.Context, e events.Entry) error 
 	if _, err := cfg.Ops.Run(ctx, op); err != nil {
 		return err
 	}
-	if err := cfg.Ops.Settled(ctx); err != nil || op.Recovers {
+	if err := cfg.Ops.AwaitSettled(ctx); err != nil || op.Recovers {
 		return err
 	}
-	return cfg.Confirmed(ctx, nil)
+	return cfg.AwaitConfirmation(ctx, nil)
 }
 
 // checkNotShrinking refuses a resize that would shrink the image only because the image has grown since the client sent
@@ -113,14 +115,14 @@ func (srv *Server) checkNoLaterWrites(intent events.Event, e *events.Entry) erro
 	cfg := &srv.cfg
 	for _, id := range store.ImagesOf(intent) {
 		image, ok := cfg.Store.Image(id)
-		takes := e.Notice != nil // it creates an orphan
+		needsCheck := e.Notice != nil // it creates an orphan
 		switch f := intent.(type) {
 		case events.ImageRemoved, events.SnapshotsCreated:
-			takes = true
+			needsCheck = true
 		case events.ImageResized:
-			takes = ok && f.Size < image.Size()
+			needsCheck = ok && f.Size < image.Size()
 		}
-		if !ok || !takes {
+		if !ok || !needsCheck {
 			continue
 		}
 		if err := cfg.Applier.Drain(cfg.Ops.Context()); err != nil {
@@ -146,20 +148,20 @@ func (cc *clientConn) endHoldsForReplay(intent events.Event, e events.Entry) err
 
 // intend returns the intent of a client's operation. It assigns the IDs of new images and snapshots.
 func (cc *clientConn) intend(e *events.Entry) (events.Event, error) {
-	srv := cc.server.cfg.Store
+	st := cc.server.cfg.Store
 	switch f := e.Event.(type) {
 	case events.ImageCreated: // a replay keeps its ID if that is still free
-		if next := srv.NextImageID(); e.Version == 0 || f.Image < next || f.Image > next+ops.ImagesMax {
+		if next := st.NextImageID(); e.Version == 0 || f.Image < next || f.Image > next+ops.ImagesMax {
 			f.Image = next
 		}
 		f.ObjectSize = cmp.Or(f.ObjectSize, store.ObjectSizeDefault)
-		return f, cmp.Or(ops.CheckImage(f.Name, f.Size, f.ObjectSize), ops.CheckNewName(srv, f.Name))
+		return f, cmp.Or(ops.CheckImage(f.Name, f.Size, f.ObjectSize), ops.CheckNewName(st, f.Name))
 	case events.ImageResized:
 		return f, ops.CheckSize(f.Size)
 	case events.ImageRenamed:
-		return f, ops.CheckDistinctName(srv, f.To, f.Image)
+		return f, ops.CheckDistinctName(st, f.To, f.Image)
 	case events.ImageLinked:
-		return f, ops.CheckDistinctName(srv, f.Name, 0)
+		return f, ops.CheckDistinctName(st, f.Name, 0)
 	case events.ImageUnlinked:
 		return cc.unlink(e, f), nil
 	case events.SnapshotsCreated:
@@ -174,7 +176,7 @@ func (cc *clientConn) intend(e *events.Entry) (events.Event, error) {
 		intent, _, err := cc.server.cfg.Snapshots.Intend(name, f.Name)
 		return intent, cmp.Or(ops.CheckName(f.Name), err)
 	}
-	return nil, fault.New(fault.Usage, "a client cannot ask for %T", e.Event)
+	return nil, fault.New(fault.Usage, "a client cannot request %T", e.Event)
 }
 
 // orphanSuffix returns the name suffix of an orphan: an image that a client has removed but still has open.

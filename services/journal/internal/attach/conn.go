@@ -47,7 +47,7 @@ type clientConn struct {
 	placed     events.Position                 // position of the last placed change
 
 	replayed    atomic.Bool // the client has finished its replay
-	serving     atomic.Bool // and its recovery has concluded
+	serving     atomic.Bool // its recovery has concluded too
 	barrier     atomic.Bool // a barrier is running
 	stopped     atomic.Bool // a change has failed, so no later one may be placed
 	more        atomic.Bool // more frames are buffered
@@ -67,6 +67,7 @@ func newClientConn(srv *Server, req api.AttachRequest, c *clienttable.Client) *c
 	}
 }
 
+// serve accepts the offered connection, reads it until it ends, and then closes the client's handles.
 func (cc *clientConn) serve(ctx context.Context, offered *transport.Offered) {
 	accepting, cancel := context.WithTimeout(ctx, cc.server.cfg.AcceptTimeout)
 	conn, err := offered.Accept(accepting)
@@ -110,7 +111,8 @@ func (cc *clientConn) read(ctx context.Context) error {
 	}
 }
 
-// decodeRequest decodes a request and checks that it is in sequence. The entry is valid until the next frame is read.
+// decodeRequest decodes a request, checks that it is in sequence, and records its number. The entry is valid until the
+// next frame is read.
 func (cc *clientConn) decodeRequest(body []byte) (events.Entry, error) {
 	e, err := events.DecodeEntry(body)
 	switch {
@@ -155,8 +157,9 @@ func (cc *clientConn) sendDone(o clienttable.Outcome, position events.Position, 
 	cc.conn.Send(idle, d.Append)
 }
 
-// sendFailed reports to the client that a request has failed. The connection ends, unless the request was certainly the
-// last one in flight and changed nothing. The next connection starts from what the journal contains.
+// sendFailed reports to the client that a request has failed, and ends the connection. The next connection starts from
+// what the journal contains. The connection stays only if last is set (no later request is in flight) and the error is
+// not transient. Once a failure has stopped the connection, others that would stop it are not sent.
 func (cc *clientConn) sendFailed(number uint64, err error, last bool) {
 	if err = toClientError(err); (!last || clientproto.IsTransient(err)) && cc.stopped.Swap(true) {
 		return
@@ -167,7 +170,7 @@ func (cc *clientConn) sendFailed(number uint64, err error, last bool) {
 	}
 }
 
-// toClientError makes the client retry after any error that does not definitely blame its request.
+// toClientError turns errors that are not the request's fault into NotReady, which makes the client retry.
 func toClientError(err error) error {
 	if code := fault.CodeOf(err); code == fault.Internal || code == fault.Corrupt || errors.Is(err, ops.ErrQueueFull) {
 		return fault.New(fault.NotReady, "%w", err)
@@ -199,7 +202,7 @@ func (cc *clientConn) call(ctx context.Context, body []byte) error {
 	case h == nil && c.Verb <= clientproto.Claim:
 		cc.answer(ctx, clientproto.Answer{ID: c.ID, Err: fault.New(fault.VersionMismatch, "the client does not have the image open any more")})
 	case c.Verb == clientproto.Flush:
-		h.activity.flush()
+		h.activity.recordFlush()
 		h.device.Flush(ctx, func(err error) { cc.answer(ctx, clientproto.Answer{ID: c.ID, Err: toClientError(err)}) })
 	case c.Verb == clientproto.Read:
 		cc.working.Go(func() { cc.answerRead(ctx, h, c) })
@@ -274,7 +277,7 @@ func (cc *clientConn) respond(ctx context.Context, h *handle, c clientproto.Call
 		}
 		return names, nil
 	case clientproto.Claim:
-		return withBody(c, func(req clientproto.ClaimRequest) (clientproto.ClaimReply, error) { return cc.claim(ctx, h, req) })
+		return withBody(c, func(req clientproto.ClaimRequest) (clientproto.ClaimReply, error) { return cc.awaitRight(ctx, h, req) })
 	case clientproto.Lookup:
 		return withBody(c, func(name clientproto.Name) (clientproto.Opened, error) {
 			d, err := cc.lookUp(ctx, c.Subject, name)
@@ -282,7 +285,7 @@ func (cc *clientConn) respond(ctx context.Context, h *handle, c clientproto.Call
 		})
 	case clientproto.Recovered:
 		return withBody(c, func(report clientproto.Recovery) (clientproto.RecoveryResult, error) {
-			return cc.recovered(ctx, report)
+			return cc.endReplay(ctx, report)
 		})
 	case clientproto.Leave:
 		return nil, toClientError(srv.withLock(ctx, cc.leave))
@@ -291,9 +294,10 @@ func (cc *clientConn) respond(ctx context.Context, h *handle, c clientproto.Call
 	}
 }
 
-// claim waits until no other writer has the image. It lets the client try again if the other writer is idle and has
-// flushed, because that may be the source of a live migration.
-func (cc *clientConn) claim(ctx context.Context, h *handle, req clientproto.ClaimRequest) (clientproto.ClaimReply, error) {
+// awaitRight answers the call Claim, which is unrelated to the claim of a tag: it waits until no other writer has the
+// image. It lets a patient client try again if the other writer is idle and has flushed, because that writer may be the
+// source of a live migration.
+func (cc *clientConn) awaitRight(ctx context.Context, h *handle, req clientproto.ClaimRequest) (clientproto.ClaimReply, error) {
 	if req.Yielded != 0 {
 		if err := cc.server.rights.checkUnchangedSince(ctx, h.image, req.Yielded); err != nil {
 			return clientproto.ClaimReply{}, toClientError(err)
@@ -331,12 +335,12 @@ func extentsFor(ctx context.Context, h *handle, c clientproto.Call, bitmap strin
 	return nil, fault.New(fault.NotFound, "the snapshot %.100q was removed", bitmap)
 }
 
-// lookUp describes the image or snapshot of a name. Without a name it describes the subject s, which the client has
-// just opened and which must therefore show the cached writes of other clients. With neither, it only confirms that the
+// lookUp describes the named image or snapshot. Without a name it describes the subject s, which the client has just
+// opened, so it first makes other clients deliver their cached writes. With neither, it only confirms that the
 // directory is served.
 func (cc *clientConn) lookUp(ctx context.Context, s clienttable.Subject, name clientproto.Name) (clientproto.Description, error) {
 	cfg := &cc.server.cfg
-	if err := cfg.Ops.Settled(ctx); err != nil {
+	if err := cfg.Ops.AwaitSettled(ctx); err != nil {
 		return clientproto.Description{}, toClientError(err)
 	}
 	if name.Image == "" && s.Image == 0 {

@@ -31,13 +31,13 @@ func (h history) has(p events.Position) bool {
 	return found && p <= end
 }
 
-// routine reports whether a claim continues at the same site, and without a loss.
-func routine(t events.TagClaimed) bool {
+// isRoutine reports whether a claim continues at the same site, and without a loss.
+func isRoutine(t events.TagClaimed) bool {
 	return t.Reason == events.TagOpened || t.Reason == events.TagFull || t.Reason == events.TagReset
 }
 
 // keepsPrimary reports whether the primary site stays the same across a claim.
-func keepsPrimary(t events.TagClaimed) bool { return routine(t) || t.Reason == events.TagLost }
+func keepsPrimary(t events.TagClaimed) bool { return isRoutine(t) || t.Reason == events.TagLost }
 
 // latestExcept returns the last claim for which skip is false, or else the first claim.
 func (h history) latestExcept(skip func(events.TagClaimed) bool) events.TagClaimed {
@@ -49,8 +49,9 @@ func (h history) latestExcept(skip func(events.TagClaimed) bool) events.TagClaim
 	return h.tags[0]
 }
 
-// currentTerm returns the claim with which the directory came to this site, or continued here after a loss.
-func (h history) currentTerm() events.TagClaimed { return h.latestExcept(routine) }
+// currentTerm returns the claim that began the current term. A term begins when the directory comes to a site, or
+// continues there after a loss. [api.AttachState] stores its rank as Reign.
+func (h history) currentTerm() events.TagClaimed { return h.latestExcept(isRoutine) }
 
 // stateForClient returns what a client stores about this history when it has seen a position.
 func (h history) stateForClient(seen events.Position) api.AttachState {
@@ -58,7 +59,8 @@ func (h history) stateForClient(seen events.Position) api.AttachState {
 	return api.AttachState{History: h.id, Promotion: rank(promotion), Reign: rank(h.currentTerm()), Seen: seen}
 }
 
-// rank orders the terms of diverged sites. It is the claim's tag without [ForcedLead].
+// rank returns a claim's tag without the [ForcedLead] of a forced promotion. Unlike tags, ranks are comparable between
+// sites that have diverged.
 func rank(claim events.TagClaimed) events.Tag {
 	if claim.Reason == events.TagForced && claim.Tag-claim.Predecessor.Position.Tag() > ForcedLead {
 		return claim.Tag - ForcedLead
@@ -66,13 +68,13 @@ func rank(claim events.TagClaimed) events.Tag {
 	return claim.Tag
 }
 
-// divergedFrom returns where this history has continued without the end of a client's history. That happens at a forced
-// promotion, which may also have missed a loss, or at a loss at the client's own site. A loss at another site does not
-// make that site a successor.
+// divergedFrom returns the position after which this history continued without the end of a client's history. That
+// happens at a forced promotion, which may also have missed a loss, or at a loss at the site that the client last used.
+// A loss at another site does not make that site a successor.
 func (h history) divergedFrom(s api.AttachState) (end events.Position, diverged bool) {
 	for _, t := range slices.Backward(h.tags) {
 		switch lost := t.Reason == events.TagLost; {
-		case routine(t), lost && t.Tag.Site() != s.Reign.Site():
+		case isRoutine(t), lost && t.Tag.Site() != s.Reign.Site():
 		case lost && t.Tag > s.Reign, t.Reason == events.TagForced && rank(t) > s.Promotion:
 			end, diverged = t.Predecessor.Position, true
 		default:
@@ -82,8 +84,8 @@ func (h history) divergedFrom(s api.AttachState) (end events.Position, diverged 
 	return end, diverged
 }
 
-// ancestry returns the position before which all of this history is older than a version. That is the version itself,
-// unless its tag never arrived here and is higher than the tag with which this site continued.
+// ancestry returns a position such that everything before it in this history happened before version. That is version
+// itself, unless its tag never arrived here and is higher than the tag with which this site continued.
 func (h history) ancestry(version events.Position) events.Position {
 	if _, known := h.endOf(version.Tag()); known {
 		return version
@@ -92,7 +94,7 @@ func (h history) ancestry(version events.Position) events.Position {
 }
 
 // common returns the last position that a client's history shares with this one. It refuses a client that has used a
-// later primary, which means that this site has returned from before a forced promotion, or from a backup.
+// later primary: this site is then an old primary, superseded by a forced promotion, or was restored from a backup.
 func (h history) common(s api.AttachState) (events.Position, error) {
 	end, found := h.endOf(s.Seen.Tag())
 	switch {
@@ -109,7 +111,8 @@ func (h history) common(s api.AttachState) (events.Position, error) {
 	return 0, fault.New(fault.SplitBrain, "the client has been at position %v, which the history here does not lead to", s.Seen)
 }
 
-// probe describes this history to a client that chooses among sites, or refuses it as [history.common] does.
+// probe describes this history to a client that chooses among sites, without admitting it. The reply has the ranks of
+// the first claim and of each claim that changed the primary site. It fails as [history.common] does.
 func (h history) probe(s api.AttachState) (reply api.AttachReply, err error) {
 	reply.State = h.stateForClient(h.end)
 	for i, t := range h.tags {
@@ -125,6 +128,6 @@ func lostBeyondReplay(last, floor uint64) string {
 	return fmt.Sprintf("the journal has lost its requests from %d on, and it has kept only those after %d", last+1, floor)
 }
 
-// ForcedLead is the number of tags that a forced promotion skips: 256 generations. The lost primary may have claimed
-// tags that never arrived, and a recovery takes the lower of two versions for the earlier one.
+// ForcedLead is the number of tags that a forced promotion skips: enough for 256 claims. The lost primary may have
+// claimed tags that never arrived, and a recovery assumes that the lower of two versions is the earlier.
 const ForcedLead = 256 * (events.MaxSiteNumber + 1)

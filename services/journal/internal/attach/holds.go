@@ -34,10 +34,10 @@ func (cc *clientConn) describe(s clienttable.Subject) (clientproto.Description, 
 	if err != nil {
 		return clientproto.Description{}, err
 	}
-	engaged := cc.server.cfg.BlockedByJob(s.Image)
+	blocked := cc.server.cfg.BlockedByJob(s.Image)
 	d := clientproto.Description{
 		Subject: s, Name: name.Image, Size: image.Size(), ObjectSize: image.ObjectSize(), Version: image.Version(),
-		ReadOnly: image.ReadOnly() || image.Quarantine() != nil || engaged,
+		ReadOnly: image.ReadOnly() || image.Quarantine() != nil || blocked,
 	}
 	if snapshot, ok := image.Snapshot(name.Snapshot); ok {
 		d.Size, d.ReadOnly = snapshot.Size(), true
@@ -121,8 +121,9 @@ func (cc *clientConn) closeHandles() {
 	cc.handles = nil
 }
 
-// hold executes a request to open or close a subject, or for the right to write. The caller holds the operation lock.
-func (cc *clientConn) hold(ctx context.Context, e events.Entry) (err error) {
+// changeHold executes a request to open or close a subject, or for the right to write. The caller holds the operation
+// lock.
+func (cc *clientConn) changeHold(ctx context.Context, e events.Entry) (err error) {
 	srv := cc.server
 	n := events.Notice{What: events.ImageHeld, Client: cc.id, Image: e.Notice.Image, Snapshot: e.Notice.Snapshot, Mode: min(e.Notice.Mode, events.Caching)}
 	subject := clienttable.Subject{Image: n.Image, Snapshot: n.Snapshot}
@@ -144,15 +145,15 @@ func (cc *clientConn) hold(ctx context.Context, e events.Entry) (err error) {
 	case held == nil || held.Mode < events.Reserving:
 		return errNoRight
 	default:
-		least, left := events.Writing, events.Unheld
+		blocking, lowered := events.Writing, events.Unheld
 		if held.image.Shared() {
-			least, left = events.Caching, events.Writing
+			blocking, lowered = events.Caching, events.Writing
 		}
-		if err := cc.endOlderHolds(n.Image, e.Version, least, left); err != nil {
+		if err := cc.endOlderHolds(n.Image, e.Version, blocking, lowered); err != nil {
 			return err
 		}
-		defer srv.rights.endTake()
-		if n.Mode, err = srv.rights.take(held.image, cc.id, n.Mode); err != nil {
+		defer srv.rights.endGrant()
+		if n.Mode, err = srv.rights.beginGrant(held.image, cc.id, n.Mode); err != nil {
 			return err
 		}
 		if base, err = srv.baseVersion(ctx, held.image, e); err != nil {
@@ -170,8 +171,8 @@ func (cc *clientConn) hold(ctx context.Context, e events.Entry) (err error) {
 	return err
 }
 
-// baseVersion returns the content version on which a writer builds, or nothing for a shared image. It refuses the right
-// to write to a client that has built on other content. The caller holds the operation lock.
+// baseVersion returns the content version on which a writer builds, as a list of one, or nil for a shared image. It
+// refuses the right to write to a client that has built on other content. The caller holds the operation lock.
 func (srv *Server) baseVersion(ctx context.Context, image *store.Image, e events.Entry) ([]events.Position, error) {
 	if image.Shared() {
 		return nil, nil
@@ -189,20 +190,20 @@ func (srv *Server) baseVersion(ctx context.Context, image *store.Image, e events
 	return []events.Position{content}, nil
 }
 
-// endOlderHolds precedes the replay of a request that a hold of mode least or higher would have blocked. Since the
-// request succeeded originally, older holds of such a mode must have been ended or lowered to left. If the owner did
-// that, no client's log has it, so it is repeated here. Once the recovery window has closed the holds remain, because
-// their clients may have used them since. The caller holds the operation lock.
-func (cc *clientConn) endOlderHolds(image events.ImageID, version events.Position, least, left events.HoldMode) error {
+// endOlderHolds runs before the replay of a request that a hold of mode blocking or higher would have blocked. Since
+// the request succeeded originally, older holds of such a mode must have been ended or lowered to the mode lowered. If
+// the owner did that, no client's log has it, so it is repeated here. Once the recovery window has closed the holds
+// remain, because their clients may have used them since. The caller holds the operation lock.
+func (cc *clientConn) endOlderHolds(image events.ImageID, version events.Position, blocking, lowered events.HoldMode) error {
 	srv := cc.server
 	if !srv.window.isOpen.Load() {
 		return nil
 	}
-	for _, h := range srv.table.Holders(func(h clienttable.Hold) bool { return h.Image == image && h.Mode >= least && h.Since < version }) {
-		if h.Client == cc.id && least >= events.Writing {
+	for _, h := range srv.table.Holders(func(h clienttable.Hold) bool { return h.Image == image && h.Mode >= blocking && h.Since < version }) {
+		if h.Client == cc.id && blocking >= events.Writing {
 			continue
 		}
-		if err := srv.logNotices(events.Notice{What: events.ImageHeld, Client: h.Client, Image: image, Snapshot: h.Snapshot, Mode: left}); err != nil {
+		if err := srv.logNotices(events.Notice{What: events.ImageHeld, Client: h.Client, Image: image, Snapshot: h.Snapshot, Mode: lowered}); err != nil {
 			return err
 		}
 		if other := srv.connOf(h.Client); other != nil {
@@ -213,8 +214,9 @@ func (cc *clientConn) endOlderHolds(image events.ImageID, version events.Positio
 }
 
 // checkHoldReplay refuses to replay a hold if the image's ID may belong to another image by now, or if the image has
-// had another writer since. On a shared image another writer only costs the lease. A permanently lost operation on the
-// image does not count, unless the image itself was created in the lost part of the history.
+// had another writer since. On a shared image another writer only costs the lease: it lowers n.Mode to Writing. A
+// permanently lost operation on the image is no reason to refuse, unless the image itself was created in the lost part
+// of the history.
 func (cc *clientConn) checkHoldReplay(ctx context.Context, n *events.Notice, e events.Entry) error {
 	srv := cc.server
 	image, name, err := ops.FindSubject(cc.server.cfg.Copy, clienttable.Subject{Image: n.Image})

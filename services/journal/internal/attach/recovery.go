@@ -28,7 +28,7 @@ import (
 	"tidemark/services/journal/internal/writer"
 )
 
-// bootMark is a file that exists in the copy's folder while clients may have been acknowledged unsynced writes. It
+// bootMark is a file that exists in the copy's folder while writes of clients may be acknowledged but not synced. It
 // contains the machine's boot ID. If the next opening finds another ID, the machine lost power. If it finds the same
 // one, only the process died, which loses nothing.
 const bootMark = "answering"
@@ -46,7 +46,8 @@ func ThisBoot() string {
 // BootMarkPath returns the path of the file that detects a power loss; see [bootMark].
 func (srv *Server) BootMarkPath() string { return filepath.Join(srv.cfg.Dir.Folder(), bootMark) }
 
-// markBoot writes the boot mark, before anything is acknowledged to a client. The caller holds the operation lock.
+// markBoot writes the boot mark, if one is needed, before anything is acknowledged to a client. The caller holds the
+// operation lock.
 func (srv *Server) markBoot() error {
 	boot := srv.cfg.Boot
 	switch {
@@ -97,7 +98,7 @@ func (srv *Server) awaitedClients() (ids []events.ClientID) {
 	return ids
 }
 
-// openWindow begins a recovery, unless there has been one. The caller holds the operation lock.
+// openWindow begins a recovery, unless this opening has had one. The caller holds the operation lock.
 func (srv *Server) openWindow() error {
 	if wait.Fired(srv.window.opened) {
 		return nil
@@ -131,7 +132,8 @@ func (srv *Server) suspectLoss(after events.Position) error {
 	return errors.Join(srv.openWindow(), srv.markBoot()) // an unlogged window needs another boot mark
 }
 
-// finishRecovery waits for the recovery window, if one opens before ctx ends, and then logs its end and closes it.
+// finishRecovery blocks until a recovery window opens, which may be never, or ctx ends. It then waits for the clients'
+// replays, records the missing clients and the end in the journal, and closes the window even if that append fails.
 func (srv *Server) finishRecovery(ctx context.Context) {
 	select {
 	case <-srv.window.opened:
@@ -149,13 +151,13 @@ func (srv *Server) finishRecovery(ctx context.Context) {
 				missed = append(missed, events.Notice{What: events.ClientMissed, Client: id, Gap: srv.window.after})
 			}
 		}
-		detail := fmt.Sprintf("%d clients did not come, and may recover later", len(missed))
+		detail := fmt.Sprintf("%d clients did not finish replaying in time, and may recover later", len(missed))
 		srv.cfg.Dir.Log.Info("the recovery has ended", "detail", detail)
 		srv.cfg.Dir.Emit(events.Recovered, detail)
 		return srv.logNotices(append(missed, events.Notice{What: events.RecoveryEnded})...)
 	})
 	if err != nil && ctx.Err() == nil {
-		srv.cfg.Dir.Log.Warn("the end of the recovery is not logged: the next opening waits again", "error", err)
+		srv.cfg.Dir.Log.Warn("the end of the recovery could not be recorded in the journal: the next opening waits again", "error", err)
 	}
 }
 
@@ -176,8 +178,9 @@ func (srv *Server) claimAbove(lost events.Tag) error {
 	return cfg.Applier.Drain(cfg.Ops.Context())
 }
 
-// checkReplayVersion keeps versions increasing. It refuses a replayed request whose version is not after the versions
-// that it builds on, or not before everything that was done without it.
+// checkReplayVersion keeps versions increasing. A replayed request's version must be after the versions that it builds
+// on, and before this opening's claim. Once the window has closed, a version of an unknown tag must also
+// precede the current term.
 func (srv *Server) checkReplayVersion(e events.Entry) error {
 	claim := srv.cfg.Claim().Mark.Position
 	overtaken := !srv.window.isOpen.Load() && srv.history().ancestry(e.Version) < e.Version
@@ -199,9 +202,9 @@ func (srv *Server) AwaitRecovery(ctx context.Context) error { return srv.window.
 // spacePollInterval is how often a full log is checked for space to record what a client has closed.
 const spacePollInterval = time.Second
 
-// recovered ends a client's replay. Its recovery concludes only after the other clients have replayed too, since they
-// may bring back data that this one has read.
-func (cc *clientConn) recovered(ctx context.Context, report clientproto.Recovery) (clientproto.RecoveryResult, error) {
+// endReplay answers the call Recovered, with which a client ends its replay. The client's recovery concludes only after
+// the other clients have replayed too, since they may bring back data that this one has read.
+func (cc *clientConn) endReplay(ctx context.Context, report clientproto.Recovery) (clientproto.RecoveryResult, error) {
 	srv := cc.server
 	cc.replayed.Store(true)
 	srv.window.finish(cc.id)
@@ -222,7 +225,7 @@ func (cc *clientConn) recovered(ctx context.Context, report clientproto.Recovery
 	return result, nil
 }
 
-// concludeRecovery decides and logs which holds a client keeps. The caller holds the operation lock.
+// concludeRecovery decides and journals which holds a client keeps. The caller holds the operation lock.
 func (cc *clientConn) concludeRecovery(ctx context.Context, report clientproto.Recovery) (clientproto.RecoveryResult, error) {
 	srv := cc.server
 	if err := ctx.Err(); err != nil || srv.connOf(cc.id) != cc || srv.table.Get(cc.id) == nil {
@@ -270,8 +273,8 @@ func (cc *clientConn) concludeRecovery(ctx context.Context, report clientproto.R
 	return result, err
 }
 
-// closeWhenSpace closes the connection as soon as the log has space for holds whose end could not be logged. The
-// recovery of the next connection logs them.
+// closeWhenSpace closes the connection as soon as the log has space again, after the end of a hold could not be
+// journaled. The recovery of the next connection journals it.
 func (cc *clientConn) closeWhenSpace() {
 	tick := time.NewTicker(spacePollInterval)
 	defer tick.Stop()
@@ -398,16 +401,17 @@ func newRecoveryWindow() *recoveryWindow {
 	}
 }
 
-func (w *recoveryWindow) change(f func(o *replayOrder)) {
+func (w *recoveryWindow) updateOrder(f func(o *replayOrder)) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	f(&w.order)
 	w.changed.Notify()
 }
 
-// open begins to wait for clients, unless the window was opened before.
+// open begins to wait for clients, unless the window was opened before. It waits length for absent clients, and three
+// times as long for clients that are still replaying.
 func (w *recoveryWindow) open(after events.Position, length time.Duration, awaited []events.ClientID) {
-	w.change(func(o *replayOrder) {
+	w.updateOrder(func(o *replayOrder) {
 		if wait.Fired(w.opened) {
 			return
 		}
@@ -422,7 +426,7 @@ func (w *recoveryWindow) open(after events.Position, length time.Duration, await
 
 // join records that a client is connected, and may replay.
 func (w *recoveryWindow) join(id events.ClientID) {
-	w.change(func(o *replayOrder) {
+	w.updateOrder(func(o *replayOrder) {
 		delete(o.awaited, id)
 		o.heads[id] = 0
 	})
@@ -430,7 +434,7 @@ func (w *recoveryWindow) join(id events.ClientID) {
 
 // leave records that a client's connection has ended. It is waited for again if it had not finished its replay.
 func (w *recoveryWindow) leave(id events.ClientID) {
-	w.change(func(o *replayOrder) {
+	w.updateOrder(func(o *replayOrder) {
 		if _, replays := o.heads[id]; replays && time.Now().Before(w.softDeadline) {
 			o.awaited[id] = true
 		}
@@ -440,7 +444,7 @@ func (w *recoveryWindow) leave(id events.ClientID) {
 
 // finish records that no more replays are expected from a client.
 func (w *recoveryWindow) finish(id events.ClientID) {
-	w.change(func(o *replayOrder) {
+	w.updateOrder(func(o *replayOrder) {
 		delete(o.awaited, id)
 		delete(o.heads, id)
 	})
@@ -451,7 +455,7 @@ func (w *recoveryWindow) awaitOrder(ctx context.Context, id events.ClientID, ver
 	if !w.isOpen.Load() {
 		return nil
 	}
-	w.change(func(o *replayOrder) { o.offer(id, cmp.Or(version, unplaced)) })
+	w.updateOrder(func(o *replayOrder) { o.offer(id, cmp.Or(version, unplaced)) })
 	for {
 		changed := w.changed.Watch()
 		w.mu.Lock()
@@ -497,7 +501,7 @@ func (w *recoveryWindow) awaitReplays(ctx context.Context) {
 		select {
 		case <-changed:
 		case <-soft:
-			w.change(func(o *replayOrder) { clear(o.awaited) })
+			w.updateOrder(func(o *replayOrder) { clear(o.awaited) })
 		case <-hard:
 			return
 		case <-ctx.Done():

@@ -28,7 +28,7 @@ const rightsPollInterval = 20 * time.Millisecond
 // directClient stands for the node's own NBD clients, which count as one writer.
 const directClient events.ClientID = 0
 
-// directWriter is their name in messages.
+// directWriter names the node's own NBD clients in messages.
 const directWriter = "a client of this node's NBD server"
 
 // rights decides which client may write to an image, and which may cache writes under a lease. NBD does not announce
@@ -45,7 +45,7 @@ type rights struct {
 	mu         sync.Mutex
 	direct     map[events.ImageID][]*DirectRight // those in force
 	activity   map[events.ImageID]*activity
-	taking     events.ImageID // the image whose right is being granted to a client
+	granting   events.ImageID // the image whose right is being granted to a client
 	recalls    int            // those in force
 	lastRecall uint64         // its number
 }
@@ -58,14 +58,14 @@ type clientSet interface {
 	logNotices(...events.Notice) error
 }
 
-// otherWriters returns the clients whose holds keep the client of from writing to an image.
-func (r *rights) otherWriters(image *store.Image, of events.ClientID) []clienttable.ClientHold {
-	least := events.Writing
+// otherWriters returns the holds of other clients that keep the client self from writing to an image.
+func (r *rights) otherWriters(image *store.Image, self events.ClientID) []clienttable.ClientHold {
+	blocking := events.Writing
 	if image.Shared() {
-		least = events.Caching
+		blocking = events.Caching
 	}
-	all := r.table.Holders(func(h clienttable.Hold) bool { return h.Image == image.ID() && h.Mode >= least })
-	return slices.DeleteFunc(all, func(h clienttable.ClientHold) bool { return h.Client == of })
+	all := r.table.Holders(func(h clienttable.Hold) bool { return h.Image == image.ID() && h.Mode >= blocking })
+	return slices.DeleteFunc(all, func(h clienttable.ClientHold) bool { return h.Client == self })
 }
 
 func (r *rights) errTaken(image *store.Image, rivals []clienttable.ClientHold) error {
@@ -82,18 +82,19 @@ func (r *rights) errTaken(image *store.Image, rivals []clienttable.ClientHold) e
 // conflict returns why a client cannot write to an image now, or nil. The caller holds mu.
 func (r *rights) conflict(image *store.Image, id events.ClientID) error {
 	rivals := r.otherWriters(image, id)
-	if len(rivals) > 0 || id == directClient && r.taking == image.ID() || id != directClient && len(r.direct[image.ID()]) > 0 && !image.Shared() {
+	if len(rivals) > 0 || id == directClient && r.granting == image.ID() || id != directClient && len(r.direct[image.ID()]) > 0 && !image.Shared() {
 		return r.errTaken(image, rivals)
 	}
 	return nil
 }
 
-// take returns the mode in which a client gets the right to write. Until [rights.endTake], no session of the node can
-// begin to write. The caller holds the operation lock.
-func (r *rights) take(image *store.Image, id events.ClientID, mode events.HoldMode) (events.HoldMode, error) {
+// beginGrant returns the mode in which a client gets the right to write, or why it cannot. Until [rights.endGrant],
+// which must follow even after an error, no session of the node can begin to write. The caller holds the operation
+// lock.
+func (r *rights) beginGrant(image *store.Image, id events.ClientID, mode events.HoldMode) (events.HoldMode, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.taking = image.ID()
+	r.granting = image.ID()
 	if image.Shared() { // no lease if others have it open: they would not see the cached writes
 		holders := r.table.Holders(func(h clienttable.Hold) bool { return h.Subject == clienttable.Subject{Image: image.ID()} })
 		if len(holders) > 1 || r.sessions.Count(func(k ops.SessionKey) bool { return k.Image == image.ID() && k.Snapshot == 0 }) > 1 {
@@ -103,10 +104,10 @@ func (r *rights) take(image *store.Image, id events.ClientID, mode events.HoldMo
 	return mode, r.conflict(image, id)
 }
 
-func (r *rights) endTake() {
+func (r *rights) endGrant() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.taking = 0
+	r.granting = 0
 }
 
 // activity distinguishes an idle writer of an image from a busy one.
@@ -115,13 +116,13 @@ type activity struct {
 	flushed atomic.Uint64 // how many of the changes are flushed
 }
 
-func (a *activity) change(fua bool) {
+func (a *activity) recordChange(fua bool) {
 	if n := a.changes.Add(1); fua { // the journal is synced in order
 		a.flushed.Store(n)
 	}
 }
 
-func (a *activity) flush() { a.flushed.Store(a.changes.Load()) }
+func (a *activity) recordFlush() { a.flushed.Store(a.changes.Load()) }
 
 // idleSince reports whether the count of changes is still the given one, and all are flushed.
 func (a *activity) idleSince(changes uint64) bool {
@@ -137,8 +138,9 @@ func (r *rights) activityOf(image events.ImageID) *activity {
 	return r.activity[image]
 }
 
-// awaitWritable returns when no other writer blocks the client id: the others have closed the image, have returned
-// their lease, or are away and have been evicted.
+// awaitWritable waits until no other writer blocks the client id. It evicts writers that have been away for
+// awayTimeout, and ends leases on a shared image. It returns the conflict after awayTimeout if only connected writers
+// remain, and in any case after three times that.
 func (r *rights) awaitWritable(ctx context.Context, image *store.Image, id events.ClientID) error {
 	for began := time.Now(); ; {
 		r.mu.Lock()
@@ -147,7 +149,7 @@ func (r *rights) awaitWritable(ctx context.Context, image *store.Image, id event
 		if conflict == nil {
 			return nil
 		}
-		there := true
+		onlyConnected := true
 		for _, rival := range r.otherWriters(image, id) {
 			var err error
 			switch away, isAway := r.clients.away(rival.Client); {
@@ -158,11 +160,11 @@ func (r *rights) awaitWritable(ctx context.Context, image *store.Image, id event
 			case !isAway:
 				continue
 			}
-			if there = false; err != nil {
+			if onlyConnected = false; err != nil {
 				return err
 			}
 		}
-		if waited := time.Since(began); there && waited >= r.awayTimeout || waited >= 3*r.awayTimeout {
+		if waited := time.Since(began); onlyConnected && waited >= r.awayTimeout || waited >= 3*r.awayTimeout {
 			return conflict
 		}
 		if !wait.Sleep(ctx, rightsPollInterval) {
@@ -186,14 +188,14 @@ func (r *rights) evictAbsent(ctx context.Context, image *store.Image, id events.
 
 // endLease makes the writer of a shared image continue without its lease.
 func (r *rights) endLease(ctx context.Context, image *store.Image) error {
-	srv, of := r.clients, func(h clienttable.ClientHold) bool { return h.Image == image.ID() }
-	release, err := r.recallLeases(ctx, of)
+	srv, match := r.clients, func(h clienttable.ClientHold) bool { return h.Image == image.ID() }
+	release, err := r.recallLeases(ctx, match)
 	if err != nil {
 		return err
 	}
 	defer release()
 	return srv.withLock(ctx, func(context.Context) error {
-		for _, h := range r.leases(of) {
+		for _, h := range r.leases(match) {
 			if err := srv.logNotices(events.Notice{What: events.ImageHeld, Client: h.Client, Image: h.Image, Mode: events.Writing}); err != nil {
 				return err
 			}
@@ -202,11 +204,12 @@ func (r *rights) endLease(ctx context.Context, image *store.Image) error {
 	})
 }
 
-// flushLeaseOnOpen makes another client deliver its cached writes, so that the client that opens the image sees them. A
-// lessee that does not respond does not block reading.
+// flushLeaseOnOpen makes another client deliver its cached writes, so that the client that opens the image sees them.
+// On a shared image it also ends the lease. Failures are ignored: a client that does not respond must not block
+// reading.
 func (r *rights) flushLeaseOnOpen(ctx context.Context, image *store.Image, by events.ClientID) {
-	of := func(h clienttable.ClientHold) bool { return h.Image == image.ID() }
-	leases := r.leases(of)
+	match := func(h clienttable.ClientHold) bool { return h.Image == image.ID() }
+	leases := r.leases(match)
 	if len(leases) == 0 || leases[0].Client == by {
 		return
 	}
@@ -214,25 +217,25 @@ func (r *rights) flushLeaseOnOpen(ctx context.Context, image *store.Image, by ev
 		return
 	}
 	if image.Shared() {
-		_ = r.endLease(ctx, image) // a writer retries it
-	} else if release, err := r.recallLeases(ctx, of); err == nil {
+		_ = r.endLease(ctx, image) // the next writer tries again
+	} else if release, err := r.recallLeases(ctx, match); err == nil {
 		release()
 	}
 }
 
-func (r *rights) leases(of func(clienttable.ClientHold) bool) []clienttable.ClientHold {
+func (r *rights) leases(match func(clienttable.ClientHold) bool) []clienttable.ClientHold {
 	all := r.table.Holders(func(h clienttable.Hold) bool { return h.Mode == events.Caching })
-	return slices.DeleteFunc(all, func(h clienttable.ClientHold) bool { return !of(h) })
+	return slices.DeleteFunc(all, func(h clienttable.ClientHold) bool { return !match(h) })
 }
 
 // recallLeases returns when the journal has every write that clients have cached under the selected leases. Until
 // release is called, no client caches writes.
-func (r *rights) recallLeases(ctx context.Context, of func(clienttable.ClientHold) bool) (release func(), err error) {
+func (r *rights) recallLeases(ctx context.Context, match func(clienttable.ClientHold) bool) (release func(), err error) {
 	recall := r.changeRecalls(1)
 	release = func() { r.changeRecalls(-1) }
 	for began := time.Now(); ; {
 		changed := r.changed.Watch()
-		pending := slices.DeleteFunc(r.leases(of), func(h clienttable.ClientHold) bool {
+		pending := slices.DeleteFunc(r.leases(match), func(h clienttable.ClientHold) bool {
 			cc := r.clients.connOf(h.Client)
 			return cc != nil && cc.recallAcked.Load() >= recall
 		})
@@ -250,6 +253,7 @@ func (r *rights) recallLeases(ctx context.Context, of func(clienttable.ClientHol
 	}
 }
 
+// changeRecalls begins (by = 1) or ends (-1) a recall, resends the leases, and returns the latest recall's number.
 func (r *rights) changeRecalls(by int) (recall uint64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -288,7 +292,8 @@ func (r *rights) sendLeasesLocked(cc *clientConn) {
 	cc.conn.Send(true, leases.Append)
 }
 
-// BeforeOperation is the [ops.Hooks] function Before. It waits for a recovery, and recalls the leases that op selects.
+// BeforeOperation implements [ops.Hooks].Before. It waits until no recovery is running, and recalls the leases that op
+// selects until after is called.
 func (srv *Server) BeforeOperation(ctx context.Context, op ops.Operation) (after func(), err error) {
 	if op.Recovers {
 		return func() {}, nil
@@ -355,7 +360,7 @@ func (r *rights) acquireDirect(ctx context.Context, image *store.Image) (*Direct
 	return d, err
 }
 
-// install and remove require rights.mu.
+// install puts the right in force, and remove reverses that. The caller of either holds rights.mu.
 func (d *DirectRight) install() {
 	d.rights.direct[d.image.ID()] = append(d.rights.direct[d.image.ID()], d)
 }
@@ -384,7 +389,7 @@ func (d *DirectRight) BeginChange(ctx context.Context, fua bool) error {
 			return err
 		}
 	}
-	d.activity.change(fua)
+	d.activity.recordChange(fua)
 	return nil
 }
 
@@ -445,7 +450,8 @@ func (srv *Server) AcquireDirect(ctx context.Context, image *store.Image) (*Dire
 	return srv.rights.acquireDirect(ctx, image)
 }
 
-// OpenedDirect makes an image's lessee deliver its cached writes, because an NBD session of this node has opened it.
+// OpenedDirect makes the client with a lease on an image deliver its cached writes, because an NBD session of this node
+// has opened the image.
 func (srv *Server) OpenedDirect(ctx context.Context, image *store.Image) {
 	srv.rights.flushLeaseOnOpen(ctx, image, directClient)
 }
@@ -454,7 +460,7 @@ func (srv *Server) OpenedDirect(ctx context.Context, image *store.Image) {
 func (d *DirectRight) EndChange() { d.placing.RUnlock() }
 
 // Flushed records a flush, after which the writer counts as idle until its next change.
-func (d *DirectRight) Flushed() { d.activity.flush() }
+func (d *DirectRight) Flushed() { d.activity.recordFlush() }
 
 // HandedOver reports whether the right has been handed over to another writer.
 func (d *DirectRight) HandedOver() bool { return d.handedOverAt.Load() != 0 }
@@ -513,8 +519,9 @@ func (r *rights) checkUnchangedSince(ctx context.Context, image *store.Image, yi
 	return nil
 }
 
-// ClearImage logs that an operator accepts the losses of an image. Gateways and soft masters receive that when they
-// open the image, so it also reaches the ones that are away now.
+// ClearImage records in the journal that an operator accepts the losses of an image, and disconnects the clients that
+// hold it. Gateways and soft masters receive the record when they open the image, so it also reaches those that are
+// away now.
 func (srv *Server) ClearImage(ctx context.Context, req api.ImageRequest) (api.Nothing, error) {
 	return api.Nothing{}, srv.withLock(ctx, func(openCtx context.Context) error {
 		image, err := ops.FindImage(srv.cfg.Store, req.Image)

@@ -66,8 +66,8 @@ type Config struct {
 	// OpenImage and OpenSnapshot open a device as for an NBD client. release closes the image without a sync.
 	OpenImage    func(ctx context.Context, image *store.Image, name string, readOnly bool) (_ nbd.Device, release func(), _ error)
 	OpenSnapshot func(ctx context.Context, image *store.Image, name events.ImageName) (nbd.Device, error)
-	// Confirmed returns err if that is not nil. Otherwise it waits for another site, if the directory is synchronous.
-	Confirmed func(ctx context.Context, err error) error
+	// AwaitConfirmation returns a non-nil err. Otherwise it waits for another site, if the directory is synchronous.
+	AwaitConfirmation func(ctx context.Context, err error) error
 	// Boot identifies this boot of the machine; see [ThisBoot].
 	Boot string
 	// NATS is the URL of the node's NATS server. Clients that connect to it from this machine are offered a socket.
@@ -123,7 +123,8 @@ func (srv *Server) withLock(ctx context.Context, f func(context.Context) error) 
 	return srv.cfg.Ops.WithLock(ctx, f)
 }
 
-// logNotices logs notices, and returns when the table shows them. The caller holds the operation lock.
+// logNotices appends notices to the journal, and returns when the table shows them. The caller holds the operation
+// lock.
 func (srv *Server) logNotices(notices ...events.Notice) error {
 	for _, n := range notices {
 		if err := srv.logEntry(n.Entry()); err != nil {
@@ -190,11 +191,12 @@ func checkAttach(req api.AttachRequest) error {
 	case req.Client == 0 || req.State.Line == 0 || len(req.Name) > clientNameMax:
 		return fault.New(fault.Usage, "a client has an id, an epoch, and a name of at most %d bytes", clientNameMax)
 	case !strings.HasPrefix(req.Inbox, "_INBOX.") || strings.ContainsAny(req.Inbox, " \t\r\n*>"):
-		return fault.New(fault.Usage, "%.100q is no inbox", req.Inbox)
+		return fault.New(fault.Usage, "%.100q is not a valid inbox", req.Inbox)
 	}
 	return nil
 }
 
+// attach answers [api.ClientAttach]: it answers a probe, or admits the client under the operation lock.
 func (srv *Server) attach(ctx context.Context, req api.AttachRequest) (api.AttachReply, error) {
 	if req.Probe {
 		return srv.history().probe(req.State)
@@ -216,7 +218,9 @@ func (srv *Server) attach(ctx context.Context, req api.AttachRequest) (api.Attac
 	return reply, nil
 }
 
-// admit admits a client. ctx ends when the directory closes. The caller holds the operation lock.
+// admit replaces a client's previous connection, registers the client, and offers it a new connection. If the client
+// has seen lost entries, that may open the recovery window. ctx ends when the directory closes. The caller holds the
+// operation lock.
 func (srv *Server) admit(ctx context.Context, req api.AttachRequest) (reply api.AttachReply, err error) {
 	cfg := &srv.cfg
 	here := srv.history()
@@ -224,7 +228,7 @@ func (srv *Server) admit(ctx context.Context, req api.AttachRequest) (reply api.
 		return reply, err
 	}
 	if srv.idInUse(req) {
-		return reply, fault.New(fault.Busy, "another process is connected as client %v: each needs a data folder of its own, and no copy", req.Client)
+		return reply, fault.New(fault.Busy, "another process is connected as client %v: each needs a data folder of its own, not a copy of another", req.Client)
 	}
 	if err := errors.Join(srv.disconnect(ctx, req.Client), srv.markBoot()); err != nil {
 		return reply, err
@@ -252,9 +256,10 @@ func (srv *Server) admit(ctx context.Context, req api.AttachRequest) (reply api.
 	return reply, nil
 }
 
-// idInUse reports whether another process is connected under a client's ID. A connection that replays during the
-// recovery window may be blocked by the replay order, and then cannot detect that its process has died. It yields to a
-// process with the same client log, which, unlike an older copy of that log, has recorded the admission.
+// idInUse reports whether another process is connected under a client's ID. There is one exception: a connection that
+// is still replaying may be blocked by the replay order, and then cannot detect that its process has died. A process
+// with the same client log may replace it. An older copy of that log may not, and is recognized by not having recorded
+// the admission.
 func (srv *Server) idInUse(req api.AttachRequest) bool {
 	cc, c := srv.connOf(req.Client), srv.table.Get(req.Client)
 	if cc == nil || cc.incarnation == req.Incarnation || wait.Fired(cc.ended) {
@@ -263,7 +268,8 @@ func (srv *Server) idInUse(req api.AttachRequest) bool {
 	return !srv.window.isOpen.Load() || cc.replayed.Load() || c == nil || c.Line != req.State.Line || req.State.Seen < cc.admitted
 }
 
-// register returns a client's record, and creates one if necessary.
+// register returns a client's record, and creates one if the client or its epoch is new. It evicts a client whose
+// requests cannot all be accounted for. The caller holds the operation lock.
 func (srv *Server) register(req api.AttachRequest, here history) (*clienttable.Client, error) {
 	c := srv.table.Get(req.Client)
 	var notices []events.Notice

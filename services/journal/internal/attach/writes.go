@@ -50,8 +50,9 @@ func (cc *clientConn) change(ctx context.Context, e events.Entry) {
 	cc.handleUnplaced(ctx, e, err, e.Version != 0 || len(e.Before) > 0)
 }
 
-// handleUnplaced handles the result of submitting a change. A change that was already acknowledged to a guest must not
-// be dropped, so it goes to a conflict image.
+// handleUnplaced handles err, the reason why a change was not placed; nil does nothing. A refused change goes to a
+// conflict image if the client has lost its right, or has already acknowledged the change to its guest (answered). Any
+// other error is sent to the client.
 func (cc *clientConn) handleUnplaced(ctx context.Context, e events.Entry, err error, answered bool) {
 	if errors.Is(err, errNoRight) || answered && isRefusal(err) {
 		err = cc.saveRefused(ctx, e, err)
@@ -71,9 +72,9 @@ func isRefusal(err error) bool {
 	}
 }
 
-// writableImage returns the image of a change if the client has the right to make it. Under an unbroken lease every
-// object has a version from before the lease or from the client's own requests, so the request need only name the
-// lease.
+// writableImage returns the image of a change if the client has the right to make it, and counts a new change as
+// activity. Under an unbroken lease every object has a version from before the lease or from the client's own requests,
+// so the request need only name the lease.
 func (cc *clientConn) writableImage(e events.Entry) (*store.Image, error) {
 	id, _, _, _ := events.Range(e.Event)
 	h, replayed := cc.handle(clienttable.Subject{Image: id}), e.Version != 0
@@ -87,7 +88,7 @@ func (cc *clientConn) writableImage(e events.Entry) (*store.Image, error) {
 	case h.Spoiled || len(e.Before) > 0 && (h.Mode != events.Caching || e.Before[0] != h.Since):
 		return nil, errNoRight
 	}
-	h.activity.change(false)
+	h.activity.recordChange(false)
 	return h.image, nil
 }
 
@@ -95,7 +96,7 @@ func (cc *clientConn) writableImage(e events.Entry) (*store.Image, error) {
 func (cc *clientConn) submit(ctx context.Context, image *store.Image, e events.Entry, exact bool) error {
 	p := &placement{from: cc, request: e.Request, exact: exact}
 	p.outcome = clienttable.Outcome{Number: e.Request.Number, Version: e.Version, Before: e.Before, Refused: e.Request.Refused}
-	c := writer.Change{Image: image, Event: e.Event, Guard: p, Safe: cc.soft != nil}
+	c := writer.Change{Image: image, Event: e.Event, Guard: p, Durable: cc.soft != nil}
 	_, c.Offset, c.Length, _ = events.Range(e.Event)
 	if written, ok := e.Event.(events.Written); ok {
 		c.Bytes = len(written.Data)
@@ -127,10 +128,11 @@ func checkRange(c *writer.Change) error {
 			return nil
 		}
 	}
-	return fault.New(fault.Usage, "%d bytes at %d are no change that one entry holds", c.Length, c.Offset)
+	return fault.New(fault.Usage, "%d bytes at %d are not a valid range for one entry", c.Length, c.Offset)
 }
 
-// Admit implements [writer.Guard].
+// Admit implements [writer.Guard]. With commit on sharing, it returns errUnsafe for a change on top of another client's
+// unsafe one.
 func (p *placement) Admit(position events.Position, versions []events.Position) error {
 	cc, o := p.from, &p.outcome
 	switch {
@@ -288,8 +290,8 @@ func (cc *clientConn) placeSoft(ctx context.Context, id events.ImageID, write cl
 	return cc.submit(ctx, h.image, e, true)
 }
 
-// saveRefused logs a refused change as a change of a conflict image. That is an ordinary image of the target's size,
-// empty except for such writes. It is mirrored, and stays until an operator removes it.
+// saveRefused redirects a refused change to a conflict image. That is an ordinary image of the target's size, empty
+// except for such writes. It is mirrored, and stays until an operator removes it.
 func (cc *clientConn) saveRefused(ctx context.Context, e events.Entry, why error) error {
 	id, offset, length, _ := events.Range(e.Event)
 	conflict := cc.conflicts[id]
@@ -316,11 +318,11 @@ func (cc *clientConn) saveRefused(ctx context.Context, e events.Entry, why error
 	return cc.submit(ctx, conflict, events.Entry{Request: e.Request, Event: events.About(e.Event, func(events.ImageID) events.ImageID { return conflict.ID() })}, false)
 }
 
-// logRefusal logs and publishes why a request was refused. request is zero unless the notice is the only record of the
-// request. The caller holds the operation lock.
-func (cc *clientConn) logRefusal(about clienttable.Subject, text string, request events.Request) error {
+// logRefusal journals and publishes why a request was refused. request is zero unless the notice is the only record of
+// the request. The caller holds the operation lock.
+func (cc *clientConn) logRefusal(subject clienttable.Subject, text string, request events.Request) error {
 	srv := cc.server
-	e := events.Notice{What: events.RequestRefused, Client: cc.id, Image: about.Image, Snapshot: about.Snapshot, Text: text}.Entry()
+	e := events.Notice{What: events.RequestRefused, Client: cc.id, Image: subject.Image, Snapshot: subject.Snapshot, Text: text}.Entry()
 	e.Request = request
 	if err := srv.logEntry(e); err != nil {
 		return err
@@ -343,6 +345,7 @@ func (cc *clientConn) describeAsKnown(id events.ImageID) clientproto.Description
 	return d
 }
 
+// createConflictImage creates an empty image like target, with metadata that name target and the client.
 func (cc *clientConn) createConflictImage(ctx context.Context, target clientproto.Description) (*store.Image, error) {
 	cfg := &cc.server.cfg
 	var created events.ImageCreated

@@ -23,7 +23,8 @@ func UnderLease(l *lease.Lease, device nbd.Device) nbd.Device {
 	return leased{device, l}
 }
 
-// confirm returns the result of a read, once it is known not to be stale.
+// confirm returns err, the result of a read, if it is not nil. Otherwise it waits until the lease proves the read
+// current.
 func (e leased) confirm(ctx context.Context, err error) error {
 	if err != nil {
 		return err

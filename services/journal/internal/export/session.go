@@ -1,6 +1,6 @@
 // Package export presents an image that this node owns as a block device. A [Session] turns writes and flushes into
-// changes for the journal's writer, in order of arrival, and reads from the store. NBD clients, gateways, and commands
-// that write as a client would all use sessions.
+// changes for the journal's writer, in order of arrival, and reads from the store. NBD clients and gateways use
+// sessions, and so do commands that write data.
 package export
 
 import (
@@ -30,7 +30,7 @@ type Session struct {
 	copy      *host.Copy
 	writer    *writer.Writer // of the journal that contains the image
 	onRelease func()
-	wrote     atomic.Bool // if not, Close waits for no other site
+	wrote     atomic.Bool // it has submitted a change; if not, Close waits for no other site
 	// sync delays flushes until another site confirms them. It is nil for a local image.
 	sync *syncmirror.Tracker
 	// clients makes changes wait for a recovery and for the right to write. It is nil unless Arbitrate was called.
@@ -49,7 +49,7 @@ type Config struct {
 	OnRelease func()              // may be nil
 }
 
-// NewSession returns a session that writes without asking for the right to; see [Session.Arbitrate].
+// NewSession returns a session that writes without acquiring the right to write, unless [Session.Arbitrate] is called.
 func NewSession(cfg Config) *Session {
 	return &Session{
 		View:  host.View{Name: cfg.Name, Content: cfg.Image, Gone: cfg.Copy.Ended()},
@@ -312,9 +312,9 @@ type RangeWriter struct {
 	payloadBytes int // see [writer.Settings]
 }
 
-// NewRangeWriter returns a RangeWriter for the images of st, which it opens with use.
-func NewRangeWriter(st *store.Store, runner *ops.Runner, clients *attach.Server, use OpenFunc, payloadBytes int) *RangeWriter {
-	return &RangeWriter{store: st, runner: runner, clients: clients, open: use, payloadBytes: payloadBytes}
+// NewRangeWriter returns a RangeWriter for the images of st, which it opens with open.
+func NewRangeWriter(st *store.Store, runner *ops.Runner, clients *attach.Server, open OpenFunc, payloadBytes int) *RangeWriter {
+	return &RangeWriter{store: st, runner: runner, clients: clients, open: open, payloadBytes: payloadBytes}
 }
 
 // Fill fills a range with copies of a pattern, as one run. It returns when the run is logged.
@@ -338,7 +338,7 @@ func (w *RangeWriter) Fill(ctx context.Context, r api.ImageFillRequest) error {
 
 // openRange opens a session with the right to write on the named image, which must contain the range.
 func (w *RangeWriter) openRange(ctx context.Context, name string, offset, length uint64) (*Session, error) {
-	if err := w.runner.Settled(ctx); err != nil {
+	if err := w.runner.AwaitSettled(ctx); err != nil {
 		return nil, err
 	}
 	image, err := ops.FindImage(w.store, name)

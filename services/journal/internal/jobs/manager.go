@@ -1,9 +1,10 @@
 // Package jobs runs a directory's long operations at its owner: commit, active commit, flatten and restore.
 //
-// Every step of a job is an operation (package ops). A request logs JobCreated, and a verb JobChanged or JobDecided.
-// The job's worker does the work of each state at the job's bandwidth, and logs JobBecameReady, JobDecided and
-// JobConcluded. It reads its job from the store, never from a request, so the next opening, at any site, continues the
-// job without a recovery step. The states and verbs are defined in package events.
+// Every step of a job is an operation (package ops). Creating a job journals JobCreated. A verb, which is an operator's
+// command such as pause or cancel, journals JobChanged or JobDecided. The job's worker does the work of each state at
+// the job's bandwidth, and journals JobBecameReady, JobDecided and JobConcluded. It reads its job from the store, never
+// from a request, so the next opening, at any site, continues the job without a recovery step. A job is open until it
+// is concluded. The states and verbs are defined in package events.
 package jobs
 
 import (
@@ -64,7 +65,7 @@ func (m *Manager) Run(ctx context.Context) error {
 	var working sync.WaitGroup
 	defer working.Wait()
 	if _, err := m.dir.CopyJobs(ctx); err != nil && ctx.Err() == nil { // the next listing retries
-		m.dir.Log.Warn("a job that the promotion may have cut off is not ended yet", "error", err)
+		m.dir.Log.Warn("a job that the promotion may have interrupted could not be ended yet", "error", err)
 	}
 	publisher := newEventPublisher(m.dir, m.store)
 	for {
@@ -101,8 +102,8 @@ func (m *Manager) progress(id events.Position) (done, left uint64, ok bool) {
 	return 0, 0, false
 }
 
-// create logs a new job. Under the operation lock it calls intend, then blocks new sessions that conflict with the job,
-// and then calls admit to check the existing ones. An error from either refuses the job.
+// create journals a new job. Under the operation lock it calls intend, then blocks new sessions that conflict with the
+// job, and then calls admit to check the existing ones. An error from either refuses the job.
 func (m *Manager) create(ctx context.Context, isolation ops.Isolation, intend func() (store.Job, error), admit func() error) (api.Job, error) {
 	if err := m.dir.RequireRevision(events.RevisionJobs, "jobs"); err != nil {
 		return api.Job{}, err
@@ -125,17 +126,18 @@ func (m *Manager) create(ctx context.Context, isolation ops.Isolation, intend fu
 	return m.describe(out.Position)
 }
 
-// CheckNoJob refuses the action what while an open job involves one of the images. Without images, any open job counts.
-func (m *Manager) CheckNoJob(what events.JobType, images ...events.ImageID) error {
+// CheckNoJob returns an error that names action if an open job involves one of the images. Without images, any open job
+// counts.
+func (m *Manager) CheckNoJob(action events.JobType, images ...events.ImageID) error {
 	other, ok := m.store.Jobs().Find(func(j store.Job) bool {
-		about := len(images) == 0
+		involved := len(images) == 0
 		for _, image := range images {
-			about = about || j.Involves(image)
+			involved = involved || j.Involves(image)
 		}
-		return j.Open() && about
+		return j.Open() && involved
 	})
 	if ok {
-		return m.API().Describe(other).Refuse(string(what))
+		return m.API().Describe(other).Refuse(string(action))
 	}
 	return nil
 }
@@ -150,11 +152,11 @@ func (m *Manager) describe(id events.Position) (api.Job, error) {
 
 // blockingJob returns the job that keeps writers from an image, if there is one. A restore blocks readers too.
 func (m *Manager) blockingJob(image events.ImageID) (store.Job, bool) {
-	keeps := func(j store.Job) bool { return j.Restores() || j.Open() && j.Ending == "" && j.Parent == image }
-	if job := m.starting.Load(); job != nil && keeps(*job) { // first: it is cleared only once the store shows the job
+	blocks := func(j store.Job) bool { return j.Restores() || j.Open() && j.Ending == "" && j.Parent == image }
+	if job := m.starting.Load(); job != nil && blocks(*job) { // first: it is cleared only once the store shows the job
 		return *job, true
 	}
-	return m.store.Jobs().Find(keeps)
+	return m.store.Jobs().Find(blocks)
 }
 
 // Blocks reports whether a job keeps writers from an image.
@@ -171,7 +173,7 @@ func (m *Manager) AdmitSession(image events.ImageID, readOnly bool) error {
 	return nil
 }
 
-// logStep logs the event that intend returns for the job's state under the operation lock.
+// logStep calls intend with the job's current state under the operation lock, and journals the event that it returns.
 func (m *Manager) logStep(ctx context.Context, id events.Position, isolation ops.Isolation, intend func(store.Job) (events.Event, error)) error {
 	_, err := m.cfg.Ops.Run(ctx, ops.Operation{Isolation: isolation, OfJob: true, Frees: true, Intend: func() (events.Event, error) {
 		job, ok := m.store.Jobs().Get(id)
@@ -187,7 +189,7 @@ func (m *Manager) logStep(ctx context.Context, id events.Position, isolation ops
 func (m *Manager) applyVerb(ctx context.Context, shown api.Job, r api.JobVerbRequest) (api.Job, error) {
 	job, ok := m.store.Jobs().Find(func(j store.Job) bool { return j.ID().String() == shown.ID })
 	if !ok {
-		return api.Job{}, shown.Refuse(string(r.Verb)) // a job of this copy alone, from when it was a replica
+		return api.Job{}, shown.Refuse(string(r.Verb)) // a job that only this copy ran, while it was a replica
 	}
 	isolation := ops.Shared
 	if job.Intent.Type == events.JobActiveCommit && (r.Verb == events.JobPivot || r.Verb == events.JobCancel) {

@@ -16,7 +16,7 @@ import (
 	"tidemark/services/journal/internal/writer"
 )
 
-// beforeRestoreSuffix, followed by the job's ID, is appended to an image name that a restored image needs.
+// beforeRestoreSuffix, followed by the job's ID, is appended to an image's name if a restored image needs that name.
 const beforeRestoreSuffix = ".before-restore-"
 
 // Restore starts a job that returns the directory to a point in time.
@@ -49,8 +49,8 @@ func (m *Manager) Restore(ctx context.Context, r api.RestoreRequest) (api.Job, e
 
 // restoreTo returns the directory to its state at a position, from any current state. So it is simply repeated after a
 // crash, and undone by a restore to the job's own restore point. It first replays the entries between the nearest
-// restore point and the position into a fork. The journal receives only their net effect, which depends on no snapshot,
-// name or ID that may be gone by now.
+// restore point and the position into a fork, a temporary store. The journal receives only their net effect, which
+// depends on no snapshot, name or ID that may be gone by now.
 func (w *worker) restoreTo(ctx context.Context, position events.Position) (err error) {
 	fork, _, err := w.cfg.Copy.History.Fork(ctx, position, w.dir.Folder(), w.store.Identity(), func(rpc.Progress) {})
 	if err != nil {
@@ -112,7 +112,8 @@ func restorable(now []store.ImageInfo, then []store.ForkedImage) (_ []store.Fork
 }
 
 // planClearing returns the operations that make way for the restored images. An image that was created later is
-// removed, unless it has snapshots or is excluded. A name that belonged to another image then gets a suffix.
+// removed, unless it has snapshots or is excluded. A name that a different image had at the restored time gets a
+// suffix.
 func planClearing(now []store.ImageInfo, then []store.ForkedImage, excluded map[events.ImageID]bool, suffix string) (facts []events.Event) {
 	owners, restored := map[string]events.ImageID{}, map[events.ImageID]bool{}
 	for _, image := range then {
@@ -135,7 +136,7 @@ func planClearing(now []store.ImageInfo, then []store.ForkedImage, excluded map[
 	return facts
 }
 
-// logFacts logs facts one by one, as long as the job's ending does not change.
+// logFacts journals facts one by one. It stops with [errJobChanged] if the job's ending changes.
 func (w *worker) logFacts(ctx context.Context, facts ...events.Event) error {
 	for _, fact := range facts {
 		if err := w.pacer.await(ctx); err != nil {
@@ -148,6 +149,7 @@ func (w *worker) logFacts(ctx context.Context, facts ...events.Event) error {
 	return nil
 }
 
+// restoreImage gives one image the content and the settings that it has in the fork.
 func (w *worker) restoreImage(ctx context.Context, fork *store.Fork, then store.ForkedImage) error {
 	if _, err := w.store.Check(then.Restored); err != nil {
 		then.Restored.Parent = 0 // that snapshot is gone, or now the image's own; its layer still exists
@@ -157,7 +159,7 @@ func (w *worker) restoreImage(ctx context.Context, fork *store.Fork, then store.
 	}
 	image, ok := w.store.Image(then.ID)
 	if !ok {
-		return fault.New(fault.Internal, "image %d is not there after it was restored", then.ID)
+		return fault.New(fault.Internal, "image %d is missing after it was restored", then.ID)
 	}
 	var changes writer.Group
 	err := fork.Changes(then.ID, func(change events.Event) error {

@@ -111,6 +111,7 @@ func (m *Manager) Commit(ctx context.Context, r api.CommitRequest) (api.Job, err
 	})
 }
 
+// planIntermediateCommit validates a commit between two snapshots' layers, and fills in the job.
 func (m *Manager) planIntermediateCommit(job *store.Job, image *store.Image, r api.CommitRequest) error {
 	top, err := ops.FindSnapshot(image, r.Top)
 	if err != nil {
@@ -152,6 +153,7 @@ func (m *Manager) checkRemovable(snapshots []store.SnapshotInfo) error {
 	return nil
 }
 
+// planActiveCommit validates a commit of a clone into its parent, and fills in the job.
 func (m *Manager) planActiveCommit(job *store.Job, clone *store.Image, r api.CommitRequest) error {
 	id, _, _ := clone.Parent()
 	parent, isClone := m.store.Image(id)
@@ -185,9 +187,9 @@ func (m *Manager) planActiveCommit(job *store.Job, clone *store.Image, r api.Com
 // readyEvent returns the event that makes an active commit ready.
 func (m *Manager) readyEvent(job store.Job) (events.Event, error) {
 	e := events.JobBecameReady{Job: job.ID()}
-	clone, there := m.store.Image(job.Intent.Image)
-	parent, thereToo := m.store.Image(job.Parent)
-	if !there || !thereToo {
+	clone, hasClone := m.store.Image(job.Intent.Image)
+	parent, hasParent := m.store.Image(job.Parent)
+	if !hasClone || !hasParent {
 		return e, nil // the store's own check reports it
 	}
 	if _, differs := parent.DivergedFrom(clone); differs {

@@ -49,7 +49,7 @@ func (w *worker) run(ctx context.Context) {
 			return
 		}
 		if job.Paused || job.Mirrors() {
-			w.measure(job)
+			w.updateProgress(job)
 			select {
 			case <-changed:
 			case <-ctx.Done():
@@ -74,7 +74,7 @@ func (w *worker) run(ctx context.Context) {
 
 // work takes a job from its state to the next one.
 func (w *worker) work(ctx context.Context, job store.Job) error {
-	w.measure(job)
+	w.updateProgress(job)
 	w.pacer = pacer{copy: w.cfg.Copy, writer: w.cfg.Writer, id: w.id, ending: job.Ending, meter: &w.meter}
 	if job.Ending != "" {
 		return w.finalize(ctx, job)
@@ -106,7 +106,7 @@ func (w *worker) work(ctx context.Context, job store.Job) error {
 	})
 }
 
-// advance logs the job's next step, unless a verb has changed its state meanwhile.
+// advance journals the job's next step. It returns [errJobChanged] if the job is no longer in the state of was.
 func (w *worker) advance(ctx context.Context, was store.Job, isolation ops.Isolation, intend func(store.Job) (events.Event, error)) error {
 	return w.logStep(ctx, w.id, isolation, func(job store.Job) (events.Event, error) {
 		if job.State() != was.State() {
@@ -116,15 +116,16 @@ func (w *worker) advance(ctx context.Context, was store.Job, isolation ops.Isola
 	})
 }
 
-// measure computes the remaining work from the layers, because progress is not logged.
-func (w *worker) measure(job store.Job) {
+// updateProgress recomputes the meter from the layers, because progress is not journaled. The bytes done never
+// decrease. An undecided active commit has no case below, and shows its whole estimate as remaining.
+func (w *worker) updateProgress(job store.Job) {
 	c, left := w.store.Compactor(), job.Intent.Bytes
 	switch {
 	case job.Intent.Type == events.JobRestore, job.Ending == events.JobCancelled, job.Ending == events.JobFailed:
-		if _, _, known := w.meter.read(); known {
+		if _, _, known := w.meter.read(); known { // the layers do not show the progress of these
 			return
 		}
-	case job.Ending != "":
+	case job.Ending != "": // decided otherwise: only merging can remain
 		left = c.ToMerge(job.Intent.Image)
 	case job.Intent.Type == events.JobFlatten:
 		left = c.ToPull(job.Intent.Image)
@@ -141,7 +142,8 @@ func (w *worker) plan(job store.Job) (store.Commit, error) {
 	return w.store.Compactor().PlanCommit(job.Intent.Image, job.Intent.Top, job.Intent.Base, false)
 }
 
-// commitLayers moves up as much data as an intermediate commit can in advance, and then removes its snapshots.
+// commitLayers copies as much of an intermediate commit's data as it can in advance, and then journals the decision
+// that removes the snapshots.
 func (w *worker) commitLayers(ctx context.Context, job store.Job) error {
 	plan, err := w.plan(job)
 	if err == nil && plan.Lifts {
@@ -163,19 +165,20 @@ func (w *worker) commitLayers(ctx context.Context, job store.Job) error {
 	})
 }
 
-// copyAll calls step at the job's pace, for least bytes or more, until no work is left. It stops early while a follower
-// is copying the layers, which must not change then. Compaction does the rest afterwards.
-func (w *worker) copyAll(ctx context.Context, least uint64, step func(most uint64) (bytes uint64, more bool, err error)) error {
+// copyAll calls step at the job's pace until no work is left. Each step may copy what the bandwidth allows, but at
+// least stepMin bytes. copyAll returns nil early while a follower is copying the layers, which must not change then.
+// Compaction does the rest afterwards.
+func (w *worker) copyAll(ctx context.Context, stepMin uint64, step func(most uint64) (bytes uint64, more bool, err error)) error {
 	for more, saved := true, time.Now(); more; {
 		job, _ := w.store.Jobs().Get(w.id)
 		_, left, _ := w.meter.read()
-		most := max(stepBytes(job.Intent.Bandwidth), least)
+		most := max(stepBytes(job.Intent.Bandwidth), stepMin)
 		err := w.pacer.step(ctx, min(left, most), func() (bytes uint64, err error) {
 			bytes, more, err = step(most)
 			return bytes, err
 		})
 		if err == nil && more && time.Since(saved) >= checkpointInterval {
-			_, err = w.store.Checkpoint(ctx) // this work logs nothing that would trigger one
+			_, err = w.store.Checkpoint(ctx) // this work appends no entry that would trigger one
 			saved = time.Now()
 		}
 		if fault.CodeOf(err) == fault.NotReady && w.cfg.Writer.Accepting() {
@@ -200,7 +203,7 @@ func (w *worker) finalize(ctx context.Context, job store.Job) error {
 			return err
 		}
 	case job.State() == events.JobIsAborting:
-		if err := w.freeCopies(ctx); err != nil {
+		if err := w.freeCopiedData(ctx); err != nil {
 			return err
 		}
 	case job.Ending == events.JobCompleted && job.Intent.Type == events.JobCommit, job.Ending == events.JobPivoted && job.Intent.Delete:
@@ -250,7 +253,7 @@ func (w *worker) handleError(ctx context.Context, job store.Job, cause error, fa
 	}
 }
 
-// failureEvent returns the event to log after a number of errors in a row, or nil if the job should retry.
+// failureEvent returns the event to journal after a number of errors in a row, or nil if the job should retry.
 func failureEvent(job store.Job, cause error, failures int) events.Event {
 	code := fault.CodeOf(cause)
 	if errors.Is(cause, syscall.ENOSPC) || errors.Is(cause, syscall.EDQUOT) {
@@ -266,9 +269,9 @@ func failureEvent(job store.Job, cause error, failures int) events.Event {
 	return events.JobDecided{Job: job.ID(), Ending: events.JobFailed, Code: string(code), Error: text}
 }
 
-// freeCopies frees the data that a canceled or failed job has copied, so that the space is back when the job ends. It
-// leaves to compaction what cannot be freed now.
-func (w *worker) freeCopies(ctx context.Context) error {
+// freeCopiedData frees the data that a canceled or failed job has copied, so that the space is back when the job ends.
+// Compaction frees the rest later.
+func (w *worker) freeCopiedData(ctx context.Context) error {
 	disks := w.dir.Service.Bus
 	for more := true; more && disks.CheckSpace(diskspace.Recovery) == nil; {
 		var err error
@@ -280,7 +283,8 @@ func (w *worker) freeCopies(ctx context.Context) error {
 }
 
 const (
-	// pauseFactor is how many times the duration of a step a job pauses while clients write, so that they get the disk.
+	// While clients write, a job pauses after each step for pauseFactor times the step's duration, so that they get the
+	// disk.
 	pauseFactor = 2
 	// pauseMax bounds that pause. A step that seems to have taken hours means that the process was suspended.
 	pauseMax = time.Second

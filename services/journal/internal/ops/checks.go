@@ -47,12 +47,12 @@ func NewChecks(c *host.Copy, local LocalImages, sessions *Sessions) *Checks {
 
 // Allow returns the error of the first check that an intent fails, or nil.
 func (c *Checks) Allow(intent events.Event) error {
-	return cmp.Or(c.noJobConflict(intent), c.Intact(intent), c.local.Allow(intent), c.NotInUse(intent), c.sharable(intent))
+	return cmp.Or(c.checkNoJobConflict(intent), c.Intact(intent), c.local.Allow(intent), c.NotInUse(intent), c.checkSharable(intent))
 }
 
-// noJobConflict refuses an operation that would invalidate a job's plan. A flatten job has no plan, and a job whose
+// checkNoJobConflict refuses an operation that would invalidate a job's plan. A flatten has no plan, and a job whose
 // ending is decided only merges layers, unless it is a restore.
-func (c *Checks) noJobConflict(intent events.Event) error {
+func (c *Checks) checkNoJobConflict(intent events.Event) error {
 	what := "this operation"
 	switch intent.(type) {
 	case events.MetadataSet, events.MetadataRemoved:
@@ -88,7 +88,7 @@ func (c *Checks) Intact(intent events.Event) error {
 	case events.SnapshotsCreated:
 		images = e.Images
 	case events.ImageCloned:
-		return c.clonable(e)
+		return c.checkClonable(e)
 	}
 	for _, id := range images {
 		if image, ok := c.store.Image(id); ok && image.Quarantine() != nil {
@@ -98,8 +98,8 @@ func (c *Checks) Intact(intent events.Event) error {
 	return nil
 }
 
-// clonable refuses a clone of a snapshot that has no content here.
-func (c *Checks) clonable(e events.ImageCloned) error {
+// checkClonable refuses a clone of a snapshot that has no content here.
+func (c *Checks) checkClonable(e events.ImageCloned) error {
 	parent, ok := c.store.Image(e.Parent)
 	if !ok {
 		return nil // the store's own check reports it
@@ -112,7 +112,7 @@ func (c *Checks) clonable(e events.ImageCloned) error {
 	return nil
 }
 
-// NotInUse refuses an operation that would pull data from under a client: the removal of an open image or snapshot, the
+// NotInUse refuses an operation that would take data away from a client: the removal of an open image or snapshot, the
 // rollback of an image that is open for writing, or the shrinking of an image that a gateway has open.
 func (c *Checks) NotInUse(intent events.Event) error {
 	uses := func(k SessionKey) bool {
@@ -127,9 +127,9 @@ func (c *Checks) NotInUse(intent events.Event) error {
 		return false
 	}
 	if e, ok := intent.(events.ImageResized); ok { // the node's own sessions get an error beyond the new end
-		image, there := c.store.Image(e.Image)
+		image, exists := c.store.Image(e.Image)
 		return c.NotHeld(func(k SessionKey) bool {
-			return there && e.Size < image.Size() && k.Image == e.Image && k.Snapshot == 0
+			return exists && e.Size < image.Size() && k.Image == e.Image && k.Snapshot == 0
 		})
 	}
 	if err := c.NotHeld(uses); err != nil {
@@ -152,25 +152,25 @@ func (c *Checks) NotHeld(uses func(SessionKey) bool) error {
 	return nil
 }
 
-// sharable refuses to enable the feature shared while a known copy is too old, and to disable it while it is in use.
-func (c *Checks) sharable(intent events.Event) error {
+// checkSharable refuses to enable the feature shared while a known copy is too old, and to disable it while in use.
+func (c *Checks) checkSharable(intent events.Event) error {
 	e, ok := intent.(events.FeatureChanged)
 	if !ok || e.Feature != events.FeatureShared {
 		return nil
 	}
-	if image, there := c.store.Image(e.Image); there && image.Shared() && !e.Enabled {
+	if image, exists := c.store.Image(e.Image); exists && image.Shared() && !e.Enabled {
 		return c.NotHeld(func(k SessionKey) bool { return k.Writes(e.Image) })
 	}
 	return c.copy.Dir.RequireRevision(events.RevisionShared, "the feature "+events.FeatureShared)
 }
 
 // FindSubject returns the image of a subject, and the subject's name.
-func FindSubject(l *host.Copy, s clienttable.Subject) (*store.Image, events.ImageName, error) {
-	image, ok := l.Store.Image(s.Image)
+func FindSubject(c *host.Copy, s clienttable.Subject) (*store.Image, events.ImageName, error) {
+	image, ok := c.Store.Image(s.Image)
 	if !ok {
 		return nil, events.ImageName{}, fault.New(fault.NotFound, "the image was removed")
 	}
-	name := events.ImageName{DirectoryName: l.Dir.Name, Image: image.Name()}
+	name := events.ImageName{DirectoryName: c.Dir.Name, Image: image.Name()}
 	if s.Snapshot == 0 {
 		return image, name, nil
 	}
@@ -247,12 +247,12 @@ func (s *Sessions) Add(key SessionKey) func() {
 }
 
 // Count returns the number of sessions whose key matches.
-func (s *Sessions) Count(of func(SessionKey) bool) int {
+func (s *Sessions) Count(match func(SessionKey) bool) int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	n := 0
 	for key, open := range s.open {
-		if of(key) {
+		if match(key) {
 			n += open
 		}
 	}

@@ -58,14 +58,14 @@ func FindImage(r *store.Store, name string) (*store.Image, error) {
 }
 
 // CheckDistinctName refuses a new image name that could be confused with the name of another image. It ignores the
-// names of the image of, which may be renamed to another spelling of its own name.
-func CheckDistinctName(r *store.Store, name string, of events.ImageID) error {
+// names of the image except (0 for none), which may be renamed to another spelling of its own name.
+func CheckDistinctName(r *store.Store, name string, except events.ImageID) error {
 	if image, ok := r.Lookup(name); ok && host.NameOf(image, name) != name {
 		return fault.New(fault.Exists, "%s is the UUID of image %q", name, image.Name())
 	}
 	return confusable.Check(name, func(yield func(string) bool) {
 		for _, info := range r.Images() {
-			if info.ID == of {
+			if info.ID == except {
 				continue
 			}
 			for _, other := range info.Names {
@@ -80,7 +80,7 @@ func CheckDistinctName(r *store.Store, name string, of events.ImageID) error {
 // CheckImageLimit refuses another image in a directory that has [ImagesMax] already.
 func CheckImageLimit(r *store.Store) error {
 	if len(r.Images()) >= ImagesMax {
-		return fault.New(fault.NoSpace, "the directory holds %d images, the most it can", ImagesMax)
+		return fault.New(fault.NoSpace, "the directory holds %d images, which is the maximum", ImagesMax)
 	}
 	return nil
 }
@@ -150,16 +150,17 @@ func (o *Images) Resize(ctx context.Context, r api.ImageResizeRequest) error {
 	})
 }
 
-// Remove removes one name of an image. With its last name it removes the image, which no client may have open.
+// Remove removes one name of an image. With its last name it removes the image, which no client may have open. A name
+// that the store lacks may be that of a conflict image kept by a resync, which is deleted directly.
 func (o *Images) Remove(ctx context.Context, r api.ImageRequest) error {
-	if _, ours := o.store.Lookup(r.Image); !ours && o.conflicts.Has(r.Image) {
-		return o.conflicts.Remove(r.Image) // it is not part of the history
+	if _, inStore := o.store.Lookup(r.Image); !inStore && o.conflicts.Has(r.Image) {
+		return o.conflicts.Remove(r.Image) // these images are not journaled
 	}
 	op := Operation{Isolation: Exclusive, Destroys: true, Frees: true}
 	return o.runner.OnImage(ctx, op, r.Image, func(image *store.Image) (events.Event, error) {
 		if len(image.Names()) > 1 {
 			if host.NameOf(image, r.Image) != r.Image {
-				return nil, fault.New(fault.Usage, "image %s has the names %q: remove each", r.Image, image.Names())
+				return nil, fault.New(fault.Usage, "image %s has the names %q: remove each name separately, not by UUID", r.Image, image.Names())
 			}
 			return events.ImageUnlinked{Image: image.ID(), Name: r.Image}, nil
 		}

@@ -72,7 +72,7 @@ func (i *importer) run(ctx context.Context, entries []api.ImportEntry) error {
 }
 
 // reply counts the events up to the first that failed. No later event was logged: positions are assigned in order, and
-// a refused change takes all later ones with it.
+// all changes after a refused one are refused too.
 func (i *importer) reply() api.JournalImportReply {
 	var reply api.JournalImportReply
 	for _, r := range i.results {
@@ -234,7 +234,7 @@ func (t translator) translate(e api.ImportEntry, fact events.Event) (events.Even
 	snapshot, err := FindSnapshot(image, e.Snapshot)
 	if err != nil {
 		if renamed, ok := fact.(events.SnapshotRenamed); ok {
-			if _, there := image.Snapshot(renamed.Name); there {
+			if _, exists := image.Snapshot(renamed.Name); exists {
 				return nil, fault.New(fault.Exists, "snapshot %q was renamed to %q already", e.Snapshot, renamed.Name)
 			}
 		}
@@ -246,7 +246,7 @@ func (t translator) translate(e api.ImportEntry, fact events.Event) (events.Even
 // orAlreadyRenamed turns the error for a missing image into [fault.Exists] if fact is a rename that was already done.
 func (t translator) orAlreadyRenamed(err error, fact events.Event) error {
 	if renamed, ok := fact.(events.ImageRenamed); ok {
-		if _, there := t.store.Lookup(renamed.To); there {
+		if _, exists := t.store.Lookup(renamed.To); exists {
 			return fault.New(fault.Exists, "it was renamed to %q already: %w", renamed.To, err)
 		}
 	}

@@ -22,7 +22,7 @@ import (
 const QueueMax = 64
 
 // ErrQueueFull refuses an operation beyond [QueueMax]. A retry may succeed.
-var ErrQueueFull = fault.New(fault.Busy, "%d operations on the directory wait already", QueueMax)
+var ErrQueueFull = fault.New(fault.Busy, "%d operations on the directory are already waiting", QueueMax)
 
 // checkpointDelay is the time from an operation to its checkpoint. Operations that follow closely share the checkpoint,
 // and do not compete with it for the disk.
@@ -52,13 +52,14 @@ type Operation struct {
 	Frees bool
 	// OfJob is set for the step of a job, which does its own checks. Hooks.Allow is skipped.
 	OfJob bool
-	// Recovers is set if the operation is part of a client recovery, and so must not wait for the end of it.
+	// Recovers is set if the operation is part of a client's recovery, and so must not wait for the recovery to end.
 	Recovers bool
 	// Recalls selects the images whose clients must first deliver their cached writes; nil for none.
 	Recalls func(events.ImageID) bool
 	// Client is the numbered request that caused the operation, or nil.
 	Client *events.Entry
-	// Intend returns the event to log. It is called under the lock, so it sees the effects of all earlier operations.
+	// Intend returns the intent: the event that describes the change. It is called under the lock, so it sees the effects
+	// of all earlier operations.
 	Intend func() (events.Event, error)
 	// Work, if not nil, runs between the start and the finish, without the lock. Only a Shared operation has any.
 	Work func(ctx context.Context) error
@@ -97,7 +98,7 @@ type Hooks struct {
 	After func(context.Context)
 }
 
-// NewRunner returns a runner that logs through w, the writer of c. Operations run under ctx.
+// NewRunner returns a runner that appends through w, the writer of c. Operations run under ctx.
 func NewRunner(ctx context.Context, c *host.Copy, w *writer.Writer, hooks Hooks) *Runner {
 	return &Runner{
 		writer: w, copy: c, ctx: ctx, hooks: hooks,
@@ -188,7 +189,7 @@ func (r *Runner) WithLock(ctx context.Context, f func(context.Context) error) er
 	return fault.New(fault.Timeout, "the operation continues in the background: %w", ctx.Err())
 }
 
-// acquireLock waits for the operation lock. leave releases it.
+// acquireLock waits for the operation lock, or fails at once if the queue is full. leave releases the lock.
 func (r *Runner) acquireLock(ctx context.Context) (leave func(), err error) {
 	select {
 	case r.queue <- struct{}{}:
@@ -216,21 +217,22 @@ func (r *Runner) WithoutLock(work func(context.Context) error) error {
 	if err != nil {
 		return err
 	}
-	return r.Settled(r.ctx)
+	return r.AwaitSettled(r.ctx)
 }
 
 // Wait returns when no operation is running.
 func (r *Runner) Wait() { r.running.Wait() }
 
-// Settled returns when the store shows the effect of every acknowledged operation.
-func (r *Runner) Settled(ctx context.Context) error {
+// AwaitSettled waits until the store shows the effect of every acknowledged operation.
+func (r *Runner) AwaitSettled(ctx context.Context) error {
 	return r.copy.Applier.AwaitApplied(ctx, events.Position(r.lastFinish.Load()))
 }
 
-// Execute executes an operation. The caller holds the lock, or is the runner's only user.
+// Execute isolates, validates and journals an operation. Unlike [Runner.Run] it neither waits for space nor calls the
+// hooks Before and After. The caller holds the lock, or is the runner's only user.
 func (r *Runner) Execute(op Operation) (Outcome, error) {
 	w := r.writer
-	if err := r.Settled(r.ctx); err != nil {
+	if err := r.AwaitSettled(r.ctx); err != nil {
 		return Outcome{}, err
 	}
 	if op.Destroys { // before the pause, because the sync can take long
@@ -265,7 +267,7 @@ func (r *Runner) Execute(op Operation) (Outcome, error) {
 	start := events.Entry{Event: events.OperationStarted{Intent: intent}}
 	if e := op.Client; e != nil {
 		if start.Request, start.Notice, start.Version = e.Request, e.Notice, e.Version; e.Version != 0 && !slices.Equal(before, e.Before) {
-			return Outcome{}, fault.New(fault.VersionMismatch, "it finds the versions %v where %v were expected", before, e.Before)
+			return Outcome{}, fault.New(fault.VersionMismatch, "found the versions %v where %v were expected", before, e.Before)
 		}
 	}
 	if op.Isolation == Ordered {
@@ -274,7 +276,7 @@ func (r *Runner) Execute(op Operation) (Outcome, error) {
 	return r.executeInSteps(start, intent, op.Work)
 }
 
-// executeInSteps logs the start, runs the operation's work if it has any, and logs the finish.
+// executeInSteps journals the start, runs the operation's work if it has any, and journals the finish.
 func (r *Runner) executeInSteps(start events.Entry, intent events.Event, work func(context.Context) error) (out Outcome, err error) {
 	started, err := r.writer.LogSafe(start)
 	if err != nil {
@@ -293,8 +295,8 @@ func (r *Runner) executeInSteps(start events.Entry, intent events.Event, work fu
 	return out, err
 }
 
-// executeAtOnce logs the start and the finish together, without pausing the writer. The start need not be safe first:
-// only the finish changes the store, and it cannot become safe before the start.
+// executeAtOnce journals the start and the finish together, without pausing the writer. The start need not be safe
+// first: only the finish changes the store, and it cannot become safe before the start.
 func (r *Runner) executeAtOnce(start events.Entry, intent events.Event, before []events.Position) (Outcome, error) {
 	started, finish, err := r.writer.LogPair(start, func(started events.Position) events.Entry {
 		return events.Entry{Version: start.Version, Before: before, Event: events.OperationFinished{Started: started}}
@@ -312,7 +314,8 @@ func (r *Runner) recordFinish(finish writer.LoggedEntry) {
 	wait.Wake(r.checkpointDue)
 }
 
-// finish logs the finish of an operation, which makes it take effect. version is that of [events.Entry].
+// finish validates the intent again and journals the operation's finish, which makes it take effect. version is zero
+// unless a client is replaying the operation.
 func (r *Runner) finish(started events.Position, intent events.Event, version events.Position) (Outcome, error) {
 	before, err := r.copy.Store.Check(intent)
 	if err != nil {
@@ -346,7 +349,7 @@ func (r *Runner) RunCheckpoints(ctx context.Context) error {
 			return nil
 		}
 		wait.Sleep(ctx, checkpointDelay)
-		if err := r.Settled(ctx); err != nil {
+		if err := r.AwaitSettled(ctx); err != nil {
 			return nil //nolint:nilerr // the applier reports its failure itself
 		}
 		if _, err := r.copy.Applier.Commit(ctx); err != nil {
@@ -370,8 +373,9 @@ func (r *Runner) needsFailureEntry(started events.Position, err error) bool {
 	return started != 0 && err != nil && r.writer.Accepting()
 }
 
-// logFailureLater logs an operation's failure, if it failed, before any later entry. A caller that gets the error and
-// carries on must not find the operation done after a restart.
+// logFailureLater queues a finish that records err, ahead of any later entry. A caller that gets the error and carries
+// on must not find the operation done after a restart. It does nothing if err is nil, or if the next opening will
+// recover the operation.
 func (r *Runner) logFailureLater(started events.Position, err error) {
 	ending := r.ctx.Err() != nil && !errors.Is(err, bus.ErrFull)
 	if r.needsFailureEntry(started, err) && !ending {
@@ -379,7 +383,7 @@ func (r *Runner) logFailureLater(started events.Position, err error) {
 	}
 }
 
-// logFailure logs an operation's failure, and returns when that is safe. It retries while the log is full.
+// logFailure journals an operation's failure, and returns when that is safe. It retries while the log is full.
 func (r *Runner) logFailure(started events.Position, cause error) {
 	for r.ctx.Err() == nil {
 		if _, err := r.writer.LogSafe(failureEntry(started, cause)); !errors.Is(err, bus.ErrFull) {
@@ -404,6 +408,7 @@ func (r *Runner) Recover(ctx context.Context) error {
 	return nil
 }
 
+// recoverOne journals an unfinished operation's finish, or else its failure. It retries while the log is full.
 func (r *Runner) recoverOne(ctx context.Context, started events.Position, intent events.Event) error {
 	var version events.Position
 	for _, c := range r.copy.Store.Clients().All().Clients {

@@ -21,13 +21,13 @@ func FindSnapshot(image *store.Image, name string) (*store.Snapshot, error) {
 }
 
 // checkDistinctSnapshot refuses a new name that could be confused with that of another snapshot of the image.
-func checkDistinctSnapshot(image *store.Image, name string, of events.SnapshotID) error {
+func checkDistinctSnapshot(image *store.Image, name string, except events.SnapshotID) error {
 	if s, ok := image.Snapshot(name); ok && s.UUID() == name {
 		return fault.New(fault.Exists, "%s is the UUID of snapshot %q", name, s.Name())
 	}
 	return confusable.Check(name, func(yield func(string) bool) {
 		for _, s := range image.Snapshots() {
-			if s.ID != of && !yield(s.Name) {
+			if s.ID != except && !yield(s.Name) {
 				return
 			}
 		}
@@ -48,7 +48,7 @@ func NewSnapshots(r *Runner, catalog host.Catalog, local LocalImages) *Snapshots
 }
 
 // Create takes a snapshot of an image, or of all images at one position. It returns when the snapshot is safe. The
-// store shows it once it is applied; see [Runner.Settled].
+// store shows it once it is applied; see [Runner.AwaitSettled].
 func (o *Snapshots) Create(ctx context.Context, r api.SnapRequest) ([]api.Snapshot, error) {
 	if err := CheckName(r.Snapshot); err != nil {
 		return nil, err
@@ -73,10 +73,10 @@ func (o *Snapshots) Create(ctx context.Context, r api.SnapRequest) ([]api.Snapsh
 	return made, nil
 }
 
-// Intend returns the intent for a snapshot of the image of, or of all images if of is empty.
-func (o *Snapshots) Intend(of, name string) (events.SnapshotsCreated, []*store.Image, error) {
-	intent := events.SnapshotsCreated{Name: name, Group: of == "", First: o.store.NextSnapshotID()}
-	images, err := o.selectImages(of)
+// Intend returns the intent for a snapshot of imageName, or of all images if that is empty, and the images included.
+func (o *Snapshots) Intend(imageName, name string) (events.SnapshotsCreated, []*store.Image, error) {
+	intent := events.SnapshotsCreated{Name: name, Group: imageName == "", First: o.store.NextSnapshotID()}
+	images, err := o.selectImages(imageName)
 	for _, image := range images {
 		if err := checkDistinctSnapshot(image, name, 0); err != nil {
 			return intent, nil, err
@@ -134,7 +134,7 @@ func (o *Snapshots) onSnapshots(ctx context.Context, r api.SnapRequest, op Opera
 
 // imagesWithSnapshot returns the names of the images that have the named snapshot.
 func (o *Snapshots) imagesWithSnapshot(ctx context.Context, snapshot string) ([]string, error) {
-	if err := o.runner.Settled(ctx); err != nil {
+	if err := o.runner.AwaitSettled(ctx); err != nil {
 		return nil, err
 	}
 	var names []string

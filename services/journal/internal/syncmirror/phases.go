@@ -71,7 +71,7 @@ type syncState struct {
 // recoveryThreshold is how fast the other site must confirm to count as back. The gap to awayTimeout prevents flapping.
 func (s *syncState) recoveryThreshold() time.Duration { return s.awayTimeout / 2 }
 
-// set applies the setting. logged is the end of the journal.
+// set applies the setting; an empty whenAway turns synchronous mirroring off. logged is the end of the journal.
 func (s *syncState) set(whenAway events.WhenAway, logged events.Position, now time.Time) (due []pendingFlush) {
 	s.whenAway = whenAway
 	switch {
@@ -94,7 +94,8 @@ func (s *syncState) restore(alarmed phase, since, now time.Time) (due []pendingF
 	return s.advance(now)
 }
 
-// add records a flush that is safe here, and reports whether it is held.
+// add records a flush that is safe here, and reports whether it is held. In the phase degraded it is not, but may leave
+// a probe.
 func (s *syncState) add(flush pendingFlush) (held bool) {
 	switch {
 	case s.phase == asynchronous, flush.position <= s.confirmed:
@@ -110,7 +111,7 @@ func (s *syncState) add(flush pendingFlush) (held bool) {
 	return true
 }
 
-// confirm records that another site has everything up to a position.
+// confirm records that another site has everything up to a position. A promptly confirmed probe begins the rejoining.
 func (s *syncState) confirm(position events.Position, now time.Time) (due []pendingFlush) {
 	s.confirmed = max(s.confirmed, position)
 	if s.phase == degraded && len(s.pending) > 0 && s.pending[0].position <= s.confirmed && now.Sub(s.pending[0].at) <= s.recoveryThreshold() && s.penaltyOver(now) {
@@ -148,6 +149,7 @@ func (s *syncState) advance(now time.Time) (due []pendingFlush) {
 	return due
 }
 
+// degrade enters the phase degraded, with a penalty if this is a relapse.
 func (s *syncState) degrade(now time.Time) {
 	if s.phase == rejoining || now.Sub(s.recovered) < relapseWindow {
 		s.penaltyEnd = now.Add(wait.Delay(s.awayTimeout, penaltyMax, s.relapses))
@@ -161,9 +163,9 @@ func (s *syncState) degrade(now time.Time) {
 func (s *syncState) penaltyOver(now time.Time) bool { return !now.Before(s.penaltyEnd) }
 
 // take removes and returns the pending flushes that match.
-func (s *syncState) take(is func(pendingFlush) bool) (taken []pendingFlush) {
+func (s *syncState) take(match func(pendingFlush) bool) (taken []pendingFlush) {
 	s.pending = slices.DeleteFunc(s.pending, func(f pendingFlush) bool {
-		if !is(f) {
+		if !match(f) {
 			return false
 		}
 		taken = append(taken, f)

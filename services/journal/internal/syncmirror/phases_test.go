@@ -106,13 +106,13 @@ func TestPhases(t *testing.T) {
 	})
 	progress("a relapse lasts", events.AwayDegrade, func(s *story) {
 		s.confirm(1)
-		for i, lasts := range []time.Duration{0, awayAfter, 2 * awayAfter} {
+		for i, active := range []time.Duration{0, awayAfter, 2 * awayAfter} {
 			p := events.Position(i + 2)
 			s.flush(p)
 			s.pass(awayAfter)
 			s.is(degraded, p)
-			if s.confirm(p); lasts > 0 {
-				s.pass(lasts - 1)
+			if s.confirm(p); active > 0 {
+				s.pass(active - 1)
 				s.is(degraded, p)
 				s.pass(1)
 			}

@@ -45,8 +45,8 @@ type Tracker struct {
 // Config is what a [Tracker] needs from an open directory.
 type Config struct {
 	*host.Copy
-	// Prompt is that of the copy's applier. The tracker sets it while the directory is synchronous.
-	Prompt *applier.Urgency
+	// Urgency is that of the copy's applier. The tracker sets it while the directory is synchronous.
+	Urgency *applier.Urgency
 	// AwayTimeout is how long a flush waits before the other site counts as away.
 	AwayTimeout time.Duration
 	Setting     Setting
@@ -65,9 +65,9 @@ func NewTracker(cfg Config) *Tracker {
 }
 
 // Enabled reports whether the directory is set to be synchronous.
-func (t *Tracker) Enabled() bool { return t != nil && t.cfg.Prompt.On() }
+func (t *Tracker) Enabled() bool { return t != nil && t.cfg.Urgency.On() }
 
-// update calls f under the lock, and then completes the flushes that it returns.
+// update calls f under the lock, and then completes the flushes that f returns.
 func (t *Tracker) update(f func(now time.Time) []pendingFlush) {
 	t.mu.Lock()
 	before, next := t.state.phase, t.state.nextDeadline()
@@ -91,14 +91,15 @@ func (t *Tracker) LoadSetting() <-chan struct{} {
 	if whenAway != "" && whenAway != events.AwayDegrade {
 		whenAway = events.AwayWait // a mode of a later version: choose the strictest
 	}
-	t.cfg.Prompt.Set(whenAway != "") // first, so that no flush after the mark below passes unheld
+	t.cfg.Urgency.Set(whenAway != "") // first, so that no flush after the mark below passes unheld
 	t.update(func(now time.Time) []pendingFlush {
 		return t.state.set(whenAway, t.cfg.Applier.Marks().Logged.Position, now)
 	})
 	return changed
 }
 
-// Run follows the setting and the deadlines until ctx ends. Then it fails the flushes that are still held.
+// Run applies changes of the setting, makes timed transitions and publishes alarms, until ctx ends. Then it fails the
+// flushes that are still held.
 func (t *Tracker) Run(ctx context.Context) error {
 	defer t.end()
 	alarm := t.restoreAlarm(ctx)
@@ -197,14 +198,14 @@ func (t *Tracker) Applied(m events.JournalMessage) {
 	t.marks = append(t.marks, m.Ends())
 }
 
-// Confirm handles a follower's confirmation.
+// Confirm handles a follower's report of how far its journal is safe, and completes the flushes that this covers.
 func (t *Tracker) Confirm(ctx context.Context, c api.Confirmation) (api.Nothing, error) {
 	if err := t.cfg.Dir.Service.Clients.Admit(t.cfg.Dir.Name.Pool, c.Site); err != nil {
 		return api.Nothing{}, err
 	}
 	known := func(f events.PositionCommitted) bool { return f.Client == c.Client && f.Site == c.Site }
 	if !slices.ContainsFunc(t.candidates(), known) {
-		return api.Nothing{}, fault.New(fault.Denied, "%.64q is no replica at another site", c.Client)
+		return api.Nothing{}, fault.New(fault.Denied, "%.64q is not a replica at another site", c.Client)
 	}
 	if c.Unfit == "" {
 		if err := t.checkMark(ctx, c.Safe); err != nil {
@@ -263,7 +264,7 @@ func (t *Tracker) Needs(f events.PositionCommitted) bool {
 // its clients wait again.
 func (t *Tracker) restoreAlarm(ctx context.Context) events.Lifecycle {
 	for _, p := range []phase{waiting, degraded} {
-		if since, lasts := alarmedSince(ctx, t.cfg.Dir, t.cfg.Setting, p.alarm()); lasts {
+		if since, active := alarmedSince(ctx, t.cfg.Dir, t.cfg.Setting, p.alarm()); active {
 			t.update(func(now time.Time) []pendingFlush { return t.state.restore(p, since, now) })
 			return p.alarm()
 		}
@@ -290,20 +291,20 @@ func alarmedSince(ctx context.Context, dir *host.Directory, setting Setting, ala
 // EndAlarms ends the active alarms of a demoted directory, which has no flushes to hold.
 func EndAlarms(ctx context.Context, dir *host.Directory, setting Setting) {
 	for _, p := range []phase{waiting, degraded} {
-		if _, lasts := alarmedSince(ctx, dir, setting, p.alarm()); lasts {
+		if _, active := alarmedSince(ctx, dir, setting, p.alarm()); active {
 			end, _ := p.alarm().EndedBy()
 			dir.Emit(end, "it is no longer primary here")
 		}
 	}
 }
 
-// publishAlarm ends the raised alarm and raises that of phase p, if they differ. It returns the latter.
+// publishAlarm ends the alarm raised and raises the alarm of phase p, if they differ. It returns the alarm of p.
 func (t *Tracker) publishAlarm(raised events.Lifecycle, p phase) events.Lifecycle {
 	alarm, dir, mark := p.alarm(), t.cfg.Dir, t.cfg.Applier.Marks().Logged
 	if alarm == raised {
 		return alarm
 	}
-	if end, lasts := raised.EndedBy(); lasts {
+	if end, active := raised.EndedBy(); active {
 		detail := "it is " + string(p.shown())
 		if p == asynchronous {
 			detail = "it is no longer set to be synchronous"
@@ -339,7 +340,7 @@ func (t *Tracker) Describe() *api.Synchrony {
 	return out
 }
 
-// Explain describes why each replica at another site does not confirm.
+// Explain describes, for each replica at another site, why it does not confirm.
 func (t *Tracker) Explain() string {
 	dir, now := t.cfg.Dir, time.Now()
 	if !dir.Service.Clients.Peers.Enabled(dir.Name.Pool) {
@@ -377,7 +378,7 @@ func explainClient(f events.PositionCommitted, inContact, confirms bool, unfit a
 	case confirms:
 		return "is lagging"
 	case f.Reads == 0:
-		return "runs the first release, which cannot confirm: update it"
+		return "runs release 0.1.0, which cannot confirm: update it"
 	}
 	return "has confirmed nothing yet: if that lasts, update it"
 }

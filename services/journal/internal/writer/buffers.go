@@ -57,8 +57,8 @@ func (p *bufferPool) extend(b *events.BatchBuilder, n int) {
 }
 
 // fit returns a sealed message in a buffer that it fills to at least three quarters, or in one of the smallest class.
-// Messages that wait to be applied must not take much more memory than the applier accounts for, and the largest run
-// must stay below [applier.RunBytesMax].
+// It may recycle msg, and updates the expected size. Messages that wait to be applied must not take much more memory
+// than the applier accounts for, and the largest run must stay below [applier.RunBytesMax].
 func (p *bufferPool) fit(msg []byte) []byte {
 	before := p.expected.Load()
 	p.expected.Store(max(int64(len(msg)), before-before/8))

@@ -12,27 +12,27 @@ import (
 )
 
 // splitWrite splits a write into entries. They exceed the payload size if the run would otherwise have too many parts.
-func (w *Writer) splitWrite(image *store.Image, offset uint64, data []byte, safe bool) []Change {
+func (w *Writer) splitWrite(image *store.Image, offset uint64, data []byte, durable bool) []Change {
 	partBytes := max(w.settings.PayloadBytes, (len(data)+events.PartsMax-1)/events.PartsMax)
 	parts := make([]Change, 0, (len(data)+partBytes-1)/partBytes)
 	for len(data) > 0 {
 		n := min(len(data), partBytes)
-		parts = append(parts, writeChange(image, offset, data[:n], safe))
+		parts = append(parts, writeChange(image, offset, data[:n], durable))
 		data, offset = data[n:], offset+uint64(n)
 	}
 	return parts
 }
 
-func writeChange(image *store.Image, offset uint64, data []byte, safe bool) Change {
+func writeChange(image *store.Image, offset uint64, data []byte, durable bool) Change {
 	return Change{
 		Image:  image,
 		Event:  events.Written{Image: image.ID(), Offset: offset, Data: data},
-		Offset: offset, Length: uint64(len(data)), Bytes: len(data), Safe: safe,
+		Offset: offset, Length: uint64(len(data)), Bytes: len(data), Durable: durable,
 	}
 }
 
 // SplitZero splits a discard or a zeroing into entries, each of at most [events.ObjectsPerEntryMax] objects.
-func SplitZero(image *store.Image, offset, length uint64, discard, safe bool) []Change {
+func SplitZero(image *store.Image, offset, length uint64, discard, durable bool) []Change {
 	step := events.ObjectsPerEntryMax * image.ObjectSize()
 	parts := make([]Change, 0, (offset%step+length+step-1)/step)
 	for length > 0 {
@@ -43,7 +43,7 @@ func SplitZero(image *store.Image, offset, length uint64, discard, safe bool) []
 		} else {
 			event = events.Zeroed{Image: image.ID(), Offset: offset, Length: n}
 		}
-		parts = append(parts, Change{Image: image, Event: event, Offset: offset, Length: n, Safe: safe})
+		parts = append(parts, Change{Image: image, Event: event, Offset: offset, Length: n, Durable: durable})
 		offset, length = offset+n, length-n
 	}
 	return parts
@@ -71,7 +71,7 @@ func (w *Writer) Split(image *store.Image, event events.Event) ([]Change, error)
 	_, offset, length, _ := events.Range(event)
 	size := image.Size()
 	if length == 0 || offset+length < offset {
-		return nil, fault.New(fault.Corrupt, "%d bytes at %d are no range", length, offset)
+		return nil, fault.New(fault.Corrupt, "%d bytes at %d are not a valid range", length, offset)
 	}
 	if offset >= size {
 		return nil, nil
@@ -120,12 +120,12 @@ type Guard interface {
 }
 
 // Write submits data as one change, or as a run if one entry cannot hold it. See [Writer.Submit] for done.
-func (w *Writer) Write(ctx context.Context, image *store.Image, offset uint64, data []byte, safe bool, done func(error)) {
+func (w *Writer) Write(ctx context.Context, image *store.Image, offset uint64, data []byte, durable bool, done func(error)) {
 	if len(data) <= w.settings.PayloadBytes {
-		w.Submit(ctx, writeChange(image, offset, data, safe), done)
+		w.Submit(ctx, writeChange(image, offset, data, durable), done)
 		return
 	}
-	w.SubmitRun(ctx, w.splitWrite(image, offset, data, safe), done)
+	w.SubmitRun(ctx, w.splitWrite(image, offset, data, durable), done)
 }
 
 // FillBytesMax bounds the bytes that one request fills. A fill is one run, and later changes wait until it is applied.
@@ -199,13 +199,13 @@ func (g *Group) Failed() bool { return g.failure.Load() != nil }
 
 // Change is one data event on a range of an image. It becomes one entry.
 type Change struct {
-	Image  *store.Image
-	Event  events.Event
-	Offset uint64 // bytes
-	Length uint64 // bytes, at least 1
-	Bytes  int    // of data
-	growth int    // see [Writer.growth]; set when the change is submitted
-	Safe   bool   // complete only once it survives a power loss
+	Image   *store.Image
+	Event   events.Event
+	Offset  uint64 // bytes
+	Length  uint64 // bytes, at least 1
+	Bytes   int    // of data
+	growth  int    // see [Writer.growth]; set when the change is submitted
+	Durable bool   // complete only once it survives a power loss
 	// Guard is set for the request of a gateway or a program.
 	Guard Guard
 }

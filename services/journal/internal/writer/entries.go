@@ -14,7 +14,7 @@ type LoggedEntry struct {
 	At       events.Instant
 }
 
-// LogSafe logs an entry that is not a change of data, and returns when it is safe. It ignores a pause, because the
+// LogSafe appends an entry that is not a change of data, and returns when it is safe. It ignores a pause, because the
 // caller may have paused the writer itself.
 func (w *Writer) LogSafe(e events.Entry) (LoggedEntry, error) {
 	var logged LoggedEntry
@@ -22,7 +22,7 @@ func (w *Writer) LogSafe(e events.Entry) (LoggedEntry, error) {
 	w.mu.Lock()
 	err := w.prepareEntries(1)
 	if err == nil {
-		w.placeAt(e, &logged, completion{done: func(err error) { done <- err }, safe: true})
+		w.placeAt(e, &logged, completion{done: func(err error) { done <- err }, durable: true})
 	}
 	w.mu.Unlock()
 	if err != nil {
@@ -32,15 +32,15 @@ func (w *Writer) LogSafe(e events.Entry) (LoggedEntry, error) {
 	return logged, err
 }
 
-// LogPair logs a start and its finish with no entry between them, and returns when both are safe. After an error, the
-// start's position is zero unless the start was logged.
+// LogPair appends an operation's start and finish with no entry between them, and returns when both are safe. After an
+// error, the start's position is zero unless the start was logged.
 func (w *Writer) LogPair(start events.Entry, finishOf func(started events.Position) events.Entry) (started, finished LoggedEntry, err error) {
 	done, startDone := make(chan error, 1), make(chan error, 1)
 	w.mu.Lock()
 	err = w.prepareEntries(2)
 	if err == nil {
 		w.placeAt(start, &started, completion{done: func(err error) { startDone <- err }})
-		w.placeAt(finishOf(started.Position), &finished, completion{done: func(err error) { done <- err }, safe: true})
+		w.placeAt(finishOf(started.Position), &finished, completion{done: func(err error) { done <- err }, durable: true})
 	}
 	w.mu.Unlock()
 	if err != nil {
@@ -108,8 +108,8 @@ func (w *Writer) RecordFlush() error {
 	return w.failure
 }
 
-// LogLater logs an entry without waiting, before all entries that are placed from now on. If the log is full, the entry
-// is retried, still before any other.
+// LogLater queues an entry, without waiting, ahead of all entries that are placed from now on. If the log is full, the
+// entry is retried, still before any other.
 func (w *Writer) LogLater(e events.Entry) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -159,7 +159,8 @@ func (w *Writer) placeOverdue() time.Duration {
 	return -1
 }
 
-// queueClaim queues the claim of the next tag higher than above, after all placed entries. The caller holds w.mu.
+// queueClaim queues a claim after all placed entries, of the next tag that exceeds both the current tag and above. The
+// caller holds w.mu.
 func (w *Writer) queueClaim(reason events.TagReason, above events.Tag, c completion) error {
 	tag, err := max(w.tag, above).Next(w.tag.Site())
 	if err != nil {
@@ -175,14 +176,15 @@ func (w *Writer) queueClaim(reason events.TagReason, above events.Tag, c complet
 	return nil
 }
 
-// ClaimNext claims the next tag higher than above, after all placed entries. It returns when the claim is safe.
+// ClaimNext claims the next tag that exceeds both the current tag and above, after all placed entries. It returns when
+// the claim is safe.
 func (w *Writer) ClaimNext(reason events.TagReason, above events.Tag) error {
 	done := make(chan error, 1)
 	w.mu.Lock()
 	w.awaitRewound()
 	err := w.failure
 	if err == nil {
-		err = w.queueClaim(reason, above, completion{done: func(err error) { done <- err }, safe: true})
+		err = w.queueClaim(reason, above, completion{done: func(err error) { done <- err }, durable: true})
 	}
 	w.mu.Unlock()
 	if err != nil {

@@ -19,7 +19,8 @@ import (
 // FullRetryInterval is the time between attempts while the log or a disk is full.
 const FullRetryInterval = 200 * time.Millisecond
 
-// Run publishes batches until ctx has ended and the queue is empty, or an append fails. Later changes get that error.
+// Run publishes batches until ctx has ended and the queue is empty, or an append fails. Later changes get [ErrClosed]
+// or the append's error. A full log only fails the unlogged changes; see [Writer.rewind].
 func (w *Writer) Run(ctx context.Context) error {
 	later := time.NewTimer(time.Hour)
 	defer later.Stop()
@@ -107,8 +108,8 @@ func (w *Writer) stop() bool {
 	return len(w.queue) == 0 && w.publisher != publisherSubmitter
 }
 
-// publish logs a batch and completes its changes. This is the commit point of a write: once the append has returned,
-// the write survives the death of this process.
+// publish appends a batch and completes its changes. Once the append has returned, the writes are logged: they survive
+// the death of this process.
 func (w *Writer) publish(ctx context.Context, b *openBatch) error {
 	if b.claim != "" {
 		return w.publishClaim(ctx, b)
@@ -160,7 +161,7 @@ func (w *Writer) handToApplier(s sealedBatch, seq uint64) {
 	w.applier.Logged(s.batch, seq, cap(s.buffer))
 }
 
-// publishClaim logs the claim of the tag that the next batches belong to.
+// publishClaim appends the claim of the tag that the next batches belong to.
 func (w *Writer) publishClaim(ctx context.Context, b *openBatch) error {
 	err := w.retryWhileFull(ctx, func() error {
 		ctx, stored := w.appendContext(ctx, b)
@@ -181,18 +182,19 @@ func (w *Writer) publishClaim(ctx context.Context, b *openBatch) error {
 	return nil
 }
 
-// complete acknowledges a logged batch. A FUA write waits until it is flushed, and an operation until it is safe.
+// complete acknowledges a logged batch, without blocking. The callback of a FUA write runs once it is flushed, and that
+// of an operation once it is safe.
 func (w *Writer) complete(b *openBatch) {
 	w.unreserve(b.reserved, b.growth)
-	var safe []func(error)
+	var durable []func(error)
 	for _, c := range b.completions {
-		if c.safe {
-			safe = append(safe, c.done)
+		if c.durable {
+			durable = append(durable, c.done)
 		} else {
 			c.done(nil)
 		}
 	}
-	if safe == nil {
+	if durable == nil {
 		return
 	}
 	when := w.applier.WhenSafe
@@ -200,14 +202,14 @@ func (w *Writer) complete(b *openBatch) {
 		when = w.WhenFlushed
 	}
 	when(func(err error) {
-		for _, done := range safe {
+		for _, done := range durable {
 			done(err)
 		}
 	})
 }
 
-// retryWhileFull retries store while the log is full. All messages share one deadline: Timeouts.Full after the log
-// became full, each fails at its first refusal, until one succeeds.
+// retryWhileFull retries store while the log is full. All messages share one deadline, Timeouts.Full after the log
+// became full. Past that, each message fails at its first refusal, until one succeeds.
 func (w *Writer) retryWhileFull(ctx context.Context, store func() error) error {
 	for {
 		err := store()
@@ -297,8 +299,8 @@ func (w *Writer) drainFront(ctx context.Context) error {
 	return w.front.Drain(ctx)
 }
 
-// onlyChanges reports whether a batch contains only changes of data. An operation's entry must not be acknowledged by
-// the front log, before it is in the journal.
+// onlyChanges reports whether a batch contains only changes of data. Only such a batch may use the front log: an
+// operation's entry must not be acknowledged before it is in the journal.
 func (b *openBatch) onlyChanges() bool {
 	return b.claim == "" && b.published == nil && !slices.ContainsFunc(b.completions, func(c completion) bool { return !c.isChange })
 }
@@ -331,8 +333,8 @@ const (
 	publisherSubmitter
 )
 
-// mayGoDirect reports whether to try direct publishing for the next change. The caller holds w.mu.
-func (w *Writer) mayGoDirect(size int) bool {
+// mayPublishDirect reports whether to try direct publishing for the next change. The caller holds w.mu.
+func (w *Writer) mayPublishDirect(size int) bool {
 	idle := w.publisher == publisherNone && len(w.queue) == 0 && w.end.fullSince.IsZero()
 	return idle && !w.settings.delaysBatches(w.marker.flushed) && w.usesFront() && w.front.AnswersAtOnce(batchOverhead+size)
 }

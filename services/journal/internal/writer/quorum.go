@@ -38,7 +38,7 @@ type quorumGate struct {
 	timeouts   Timeouts
 	logger     *slog.Logger
 	replicated bool // the log needs a quorum
-	// masters is the outage of the directory's copies, and log that of the servers that store its log. Nil means none.
+	// masters is the outage of the directory's masters, and log that of the servers that store its log. Nil means none.
 	masters, log atomic.Pointer[Outage]
 	parked       parkedQueue
 }
@@ -68,7 +68,7 @@ func (w *Writer) UntilLogTimeout(ctx context.Context) (_ context.Context, stop f
 	go func() {
 		for wait.Sleep(ctx, gatePollInterval) {
 			if err := w.gate.logRefusal(); err != nil {
-				cancel(fault.New(fault.NoQuorum, "%w; what was begun goes on when it is back", err))
+				cancel(fault.New(fault.NoQuorum, "%w; operations in progress resume when the quorum returns", err))
 			}
 		}
 	}()
@@ -101,7 +101,7 @@ func (w *Writer) SetMastersOutage(outage *Outage) {
 	case outage == nil:
 		w.gate.logger.Info("the masters have a quorum again")
 	default:
-		w.gate.logger.Error("writers wait, and are refused if it lasts", "error", outage.Cause)
+		w.gate.logger.Error("the masters have no quorum: writes are blocked, and fail after the quorum timeout", "error", outage.Cause)
 	}
 }
 
@@ -113,9 +113,10 @@ const slowAppendDelay = 500 * time.Millisecond
 // log could show that it was not stored.
 var errUndecided = fault.New(fault.NoQuorum, "%w; the change may still take effect when it is back", bus.ErrNoQuorum)
 
-// appendContext returns the context for storing a batch. It is not canceled with openCtx, because the batch was accepted.
-// A single server gets Timeouts.Append. A replicated log is waited for as long as the directory is open: reads continue
-// meanwhile, and a reopening would need the quorum too.
+// appendContext returns the context for storing a batch, and the function to call when the append has returned. The
+// context is not canceled with openCtx, because the batch was accepted. A single server gets Timeouts.Append. A
+// replicated log is waited for as long as the directory is open: reads continue meanwhile, and a reopening would need
+// the quorum too.
 func (w *Writer) appendContext(openCtx context.Context, b *openBatch) (_ context.Context, stored func()) {
 	if !w.gate.replicated {
 		return context.WithTimeout(context.WithoutCancel(openCtx), w.gate.timeouts.Append)
@@ -146,7 +147,7 @@ func (w *Writer) awaitSlowAppend(openCtx context.Context, answered <-chan struct
 		return
 	case <-time.After(time.Until(sent.Add(g.timeouts.Election))):
 	}
-	g.logger.Error("the journal does not answer; writers wait, and are refused if it lasts", "error", bus.ErrNoQuorum)
+	g.logger.Error("the journal does not answer: writes are blocked, and fail after the quorum timeout", "error", bus.ErrNoQuorum)
 	for overdue := time.After(time.Until(sent.Add(g.timeouts.Quorum))); ; {
 		select {
 		case <-overdue:
@@ -155,7 +156,7 @@ func (w *Writer) awaitSlowAppend(openCtx context.Context, answered <-chan struct
 			g.logger.Info("the journal answers again")
 			return
 		case <-openCtx.Done():
-			g.logger.Warn("closed without a quorum: all that was acknowledged is in the journal, and what was not may be")
+			g.logger.Warn("closed without a quorum: the journal has all acknowledged changes, and may have others")
 			return
 		}
 	}

@@ -48,14 +48,14 @@ func (w *Writer) unreserve(n, growth int) {
 }
 
 // reserve waits until there is a quorum, and space for n bytes of entries plus growth bytes in the store's files. It
-// reserves both. memory reserves the applier's memory for the n bytes.
-func (w *Writer) reserve(ctx context.Context, u diskspace.Use, n, growth int, memory func(context.Context, int) error) error {
+// reserves both, the n bytes through reserveMemory.
+func (w *Writer) reserve(ctx context.Context, u diskspace.Use, n, growth int, reserveMemory func(context.Context, int) error) error {
 	arrived := w.now()
 	for {
 		if err := w.passQuorumGate(ctx, u); err != nil {
 			return err
 		}
-		if err := memory(ctx, n); err != nil {
+		if err := reserveMemory(ctx, n); err != nil {
 			return err
 		}
 		w.applier.AddGrowth(growth)
@@ -90,8 +90,8 @@ func (w *Writer) spaceAvailable(u diskspace.Use) {
 	}
 }
 
-// waitForSpace makes a change of n bytes wait briefly for space. It returns an error once the shortage has lasted too
-// long, or the change itself has waited too long: smaller changes may keep finding space.
+// waitForSpace makes a change of n bytes wait briefly before it retries. It returns an error once the shortage has
+// lasted Timeouts.Full, or the change itself has waited that long, as it can while smaller changes keep finding space.
 func (w *Writer) waitForSpace(ctx context.Context, u diskspace.Use, n int, arrived time.Time, full error) error {
 	if err := w.Err(); err != nil {
 		return err
@@ -119,8 +119,8 @@ func (w *Writer) waitForSpace(ctx context.Context, u diskspace.Use, n int, arriv
 	return nil
 }
 
-// effectiveClass returns the class under which a change of class u requests space. After a refusal data needs more free
-// space, so that the gate does not close again after the next change.
+// effectiveClass returns the class under which a change of class u requests space. It adds hysteresis: once data writes
+// have been blocked, they need extra free space to resume.
 func (g *spaceGate) effectiveClass(u diskspace.Use) diskspace.Use {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -130,7 +130,7 @@ func (g *spaceGate) effectiveClass(u diskspace.Use) diskspace.Use {
 	return u
 }
 
-// block records that a change of n bytes is blocked, and returns since when its class has been.
+// block records that a change of n bytes is blocked, and returns when its class was first blocked.
 func (g *spaceGate) block(u diskspace.Use, n int, now time.Time) time.Time {
 	g.mu.Lock()
 	defer g.mu.Unlock()

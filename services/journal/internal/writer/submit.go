@@ -12,7 +12,7 @@ import (
 )
 
 // Submit places a change in the log, and returns as soon as it has a position. done is called once: when the change is
-// logged (or flushed, if it is Safe), or has failed. done may run before Submit returns, and must not block.
+// logged (or flushed, if c.Durable is set), or has failed. done may run before Submit returns, and must not block.
 func (w *Writer) Submit(ctx context.Context, c Change, done func(error)) {
 	size := c.size()
 	c.growth = w.growth(&c)
@@ -34,12 +34,12 @@ func (w *Writer) enqueue(c *Change, size int, done func(error)) (direct *openBat
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.awaitUnpaused()
-	goesDirect := w.mayGoDirect(size)
+	goesDirect := w.mayPublishDirect(size)
 	if goesDirect {
 		w.publisher = publisherSubmitter // so that placing it does not wake Run
 	}
 	if err = w.admit(c, 1); err == nil {
-		w.placeChange(c, events.Part{}, size, completion{done: done, safe: c.Safe})
+		w.placeChange(c, events.Part{}, size, completion{done: done, durable: c.Durable})
 	}
 	switch {
 	case goesDirect && err == nil && len(w.queue) == 1 && w.queue[0].onlyChanges():
@@ -51,7 +51,7 @@ func (w *Writer) enqueue(c *Change, size int, done func(error)) (direct *openBat
 }
 
 // SubmitRun places the parts of one change at consecutive positions. Either all of them take effect, or none. done is
-// called once: when the last part is logged (or flushed, if it is Safe), or when any part has failed.
+// called once: when the last part is logged (or flushed, if its Durable is set), or when any part has failed.
 func (w *Writer) SubmitRun(ctx context.Context, parts []Change, done func(error)) {
 	if len(parts) == 1 {
 		w.Submit(ctx, parts[0], done)
@@ -76,11 +76,11 @@ func (w *Writer) SubmitParts(ctx context.Context, parts []Change, aborted *atomi
 		done(fault.New(fault.Usage, "the request would take %d bytes of the journal; %d are possible", size, runBytesMax))
 		return
 	}
-	memory := w.applier.Reserve
+	reserveMemory := w.applier.Reserve
 	if aborted != nil { // the changes that have reserved the memory are waiting for this caller
-		memory = w.applier.ReserveAhead
+		reserveMemory = w.applier.ReserveAhead
 	}
-	if err := w.reserve(ctx, parts[0].spaceClass(), size, growth, memory); err != nil {
+	if err := w.reserve(ctx, parts[0].spaceClass(), size, growth, reserveMemory); err != nil {
 		done(err)
 		return
 	}
@@ -113,7 +113,7 @@ func (w *Writer) enqueueRun(parts []Change, size int, aborted *atomic.Bool, done
 		part := events.Part{Index: uint32(i), Count: uint32(len(parts))}
 		c := completion{}
 		if part.Last() {
-			c = completion{done: done, safe: parts[i].Safe}
+			c = completion{done: done, durable: parts[i].Durable}
 		}
 		if len(parts) == 1 {
 			part = events.Part{}
@@ -223,7 +223,7 @@ func (w *Writer) place(e events.Entry, size int, c completion) *openBatch {
 	if c.done != nil {
 		open.completions = append(open.completions, c)
 	}
-	open.forced = open.forced || c.safe
+	open.forced = open.forced || c.durable
 	open.reserved += size
 	w.next++
 	w.wake()

@@ -91,15 +91,15 @@ type openBatch struct {
 	sealed      sealedBatch
 	completions []completion
 	reserved    int             // bytes reserved with [applier.Applier.Reserve]
-	growth      int             // bytes reserved with [applier.Applier.Grow]
+	growth      int             // bytes reserved with [applier.Applier.AddGrowth]
 	forced      bool            // send it as soon as no message is in flight
 	opened      time.Time       // when the first entry arrived; set only if messages are delayed
 	published   *events.Instant // if not nil, receives the message's time before the completions run
 }
 
 type completion struct {
-	done func(error)
-	safe bool // call done only when the entry is safe
+	done    func(error)
+	durable bool // call done only when the entry survives a power loss; see [Writer.complete]
 	// isChange is set for a change of data, which may fail with an unknown outcome; see [Writer.failUndecided].
 	isChange bool
 }
@@ -132,7 +132,7 @@ type Timeouts struct {
 	Election time.Duration // how long a replicated log may be unresponsive before its quorum counts as lost
 }
 
-// New returns a writer for the tag that was just claimed at the mark claim. It logs nothing until [Writer.Run] runs.
+// New returns a writer for the tag that was just claimed at the mark claim. The caller must call [Writer.Run].
 func New(cfg Config, claim events.Mark) *Writer {
 	w := &Writer{
 		store: cfg.Store, log: cfg.Log, applier: cfg.Applier, subject: cfg.Subject, settings: cfg.Settings,
@@ -199,8 +199,8 @@ func (w *Writer) Reject(err error) {
 	w.changed.Broadcast()
 }
 
-// Pause blocks new changes, and returns when all placed ones have left the writer. The caller then has exclusive use of
-// the writer until it calls [Writer.Resume].
+// Pause blocks new changes, and returns when all placed ones are logged or have failed. Unless it returns an error, the
+// caller then has exclusive use of the writer until it calls [Writer.Resume].
 func (w *Writer) Pause() error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
