@@ -31,12 +31,12 @@ import (
 // acquire deletes.
 func (s *Service) discard(ctx context.Context, id events.DirectoryID, name events.DirectoryName) error {
 	fsys, dir := s.deps.FS, s.deps.Node.ReplicaDir(id)
-	if !s.hosts(id) {
+	if !s.isHosting(id) {
 		if err := s.shared.Replace(id, name); err != nil { // finish a pending swap first
 			return err
 		}
 	}
-	ours, err := s.unusedHistory(id)
+	localHistory, err := s.historyIfDiscardable(id)
 	if errors.Is(err, store.ErrNotFound) {
 		return errors.Join(s.removeRemnants(id), store.DropAll(fsys, dir)) // an earlier discard was interrupted
 	}
@@ -45,20 +45,20 @@ func (s *Service) discard(ctx context.Context, id events.DirectoryID, name event
 	}
 	ctx, cancel := context.WithTimeout(ctx, s.deps.Timeouts.Discard)
 	defer cancel()
-	if err := s.checkHostCovers(ctx, id, ours); err != nil {
+	if err := s.checkHostCovers(ctx, id, localHistory); err != nil {
 		return err
 	}
 	if err := errors.Join(store.Destroy(fsys, dir), store.DropAll(fsys, dir)); err != nil {
 		return fmt.Errorf("discard the old copy of %s: %w", name, err)
 	}
-	s.deps.Log.Info("an old copy was deleted: another node has all that was in it", "directory", name.String(), "position", ours.End.Position.String())
+	s.deps.Log.Info("an old copy was deleted: another node has all of its data", "directory", name.String(), "position", localHistory.End.Position.String())
 	return nil
 }
 
 // checkDiscard returns why discard would refuse to delete a copy now, or nil. It opens the copy, so a concurrent
 // acquire finds it in use and retries.
 func (s *Service) checkDiscard(ctx context.Context, r api.OldCopyRequest) error {
-	ours, err := s.unusedHistory(r.ID)
+	localHistory, err := s.historyIfDiscardable(r.ID)
 	if errors.Is(err, store.ErrNotFound) {
 		return nil
 	}
@@ -67,27 +67,27 @@ func (s *Service) checkDiscard(ctx context.Context, r api.OldCopyRequest) error 
 	}
 	ctx, cancel := context.WithTimeout(ctx, s.deps.Timeouts.Discard)
 	defer cancel()
-	return s.checkHostCovers(ctx, r.ID, ours)
+	return s.checkHostCovers(ctx, r.ID, localHistory)
 }
 
-func (s *Service) hosts(id events.DirectoryID) bool {
+func (s *Service) isHosting(id events.DirectoryID) bool {
 	return s.followers.Get(id) != nil || s.standbys.Get(id) != nil
 }
 
 // removeRemnants deletes the files that an interrupted deletion has left.
 func (s *Service) removeRemnants(id events.DirectoryID) error {
 	dir := s.deps.Node.ReplicaDir(id)
-	if there, err := s.deps.FS.Exists(dir); err != nil || !there {
+	if exists, err := s.deps.FS.Exists(dir); err != nil || !exists {
 		return err
 	}
 	return store.Destroy(s.deps.FS, dir)
 }
 
-// unusedHistory returns the history of the node's copy, or an error if this node still needs the copy. It returns
-// [store.ErrNotFound] if there is no copy.
-func (s *Service) unusedHistory(id events.DirectoryID) (lineage.History, error) {
+// historyIfDiscardable opens the node's copy and returns its history. It returns an error if the copy is in use or has
+// data to retain, and [store.ErrNotFound] if there is no copy.
+func (s *Service) historyIfDiscardable(id events.DirectoryID) (lineage.History, error) {
 	dir := s.deps.Node.ReplicaDir(id)
-	if s.hosts(id) {
+	if s.isHosting(id) {
 		return lineage.History{}, fault.New(fault.Busy, "it is in use there")
 	}
 	refused, err := store.RefusedFolders(s.deps.FS, dir)
@@ -103,13 +103,13 @@ func (s *Service) unusedHistory(id events.DirectoryID) (lineage.History, error) 
 	if err != nil {
 		return lineage.History{}, err
 	}
-	ours := host.HistoryOf(r)
-	return ours, errors.Join(checkTrashExpired(r), r.Close())
+	localHistory := host.HistoryOf(r)
+	return localHistory, errors.Join(checkTrashExpired(r), r.Close())
 }
 
-// checkHostCovers returns an error unless a follower at another node of the site has all of the history ours, and is in
-// contact with its primary.
-func (s *Service) checkHostCovers(ctx context.Context, id events.DirectoryID, ours lineage.History) error {
+// checkHostCovers returns an error unless a follower at another node of the site has all of localHistory, has an
+// undamaged copy, and is in contact with its primary.
+func (s *Service) checkHostCovers(ctx context.Context, id events.DirectoryID, localHistory lineage.History) error {
 	conn := s.deps.Bus.Conn()
 	status, err := rpc.Call[api.Status](ctx, conn, api.HostSubject(id, api.DirectoryStatus), api.Nothing{})
 	if err != nil {
@@ -119,15 +119,15 @@ func (s *Service) checkHostCovers(ctx context.Context, id events.DirectoryID, ou
 		return fault.New(fault.NotReady, "node %s, which has the directory as a %s, does not follow its primary now (%s)", status.Node, overview.RoleName(status.Role), status.State)
 	}
 	if len(status.Quarantined)+len(status.Unreadable) > 0 {
-		return fault.New(fault.Busy, "the copy at node %s lacks something: `tidemark status` tells what", status.Node)
+		return fault.New(fault.Busy, "the copy at node %s has quarantined or unreadable images: see `tidemark status`", status.Node)
 	}
-	theirs, err := host.RemoteCopy{Conn: conn, Directory: id, Self: s.deps.Node.Site.UUID}.History(ctx, ours)
+	hostHistory, err := host.RemoteCopy{Conn: conn, Directory: id, Self: s.deps.Node.Site.UUID}.History(ctx, localHistory)
 	if err != nil {
-		return fault.New(fault.NotReady, "how far the copy at node %s reaches is not known: %w", status.Node, err)
+		return fault.New(fault.NotReady, "the position of the copy at node %s is unknown: %w", status.Node, err)
 	}
-	if ours.End != (events.Mark{}) && !theirs.Covers(ours) {
-		return fault.New(fault.Busy, "it may hold what the copy at node %s does not: it is at %v, that one at %v (%s)",
-			status.Node, ours.End.Position, theirs.End.Position, lineage.Compare(ours, theirs).Kind)
+	if localHistory.End != (events.Mark{}) && !hostHistory.Covers(localHistory) {
+		return fault.New(fault.Busy, "it may have writes that the copy at node %s lacks: it is at %v, that one at %v (%s)",
+			status.Node, localHistory.End.Position, hostHistory.End.Position, lineage.Compare(localHistory, hostHistory).Kind)
 	}
 	return nil
 }
@@ -135,9 +135,9 @@ func (s *Service) checkHostCovers(ctx context.Context, id events.DirectoryID, ou
 // checkTrashExpired returns an error while a closed copy has a removed image within its retention. It compares the
 // times itself, because nothing purges the trash of a closed copy.
 func checkTrashExpired(r *store.Store) error {
-	keep, until := r.Trash().Retention(), time.Now()
+	retention, until := r.Trash().Retention(), time.Now()
 	for _, t := range r.Trash().Images() {
-		if end := t.Since.Time().Add(keep); end.After(until) {
+		if end := t.Since.Time().Add(retention); end.After(until) {
 			until = end
 		}
 	}
@@ -147,7 +147,8 @@ func checkTrashExpired(r *store.Store) error {
 	return fault.New(fault.Busy, "images that were removed at the primary are kept in it until %s", until.Format(time.RFC3339))
 }
 
-// checkReplacedCopy returns an error if the replaced copy in folder still has data to retain.
+// checkReplacedCopy checks the copy in folder, which a resync has replaced. It returns an error if that copy still has
+// conflict images or unexpired trash, or cannot be opened.
 func (s *Service) checkReplacedCopy(folder string) error {
 	r, err := store.Open(s.deps.FS, folder)
 	if err == nil && len(r.Images()) == 0 {
@@ -156,5 +157,5 @@ func (s *Service) checkReplacedCopy(folder string) error {
 	if err == nil {
 		_ = r.Close() // it was only read
 	}
-	return fault.New(fault.Busy, "what a resync gave up is kept beside it, as conflict images")
+	return fault.New(fault.Busy, "it has writes that a resync discarded, which are kept as conflict images")
 }

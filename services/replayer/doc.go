@@ -1,10 +1,11 @@
-// Package replayer is the service that follows journals. For a directory that another site owns, it copies the journal
-// into this site's, message by message, and applies it to the node's copy. For a directory that is owned at this site,
-// it runs standbys: further copies that follow the site's own journal.
+// Package replayer is the service that follows journals. For a directory that another site owns, it runs a follower,
+// which copies the journal into this site's, message by message, and applies it to the node's copy. For a directory
+// whose owner (a primary or a follower) is at this site, it runs standbys: further copies that follow the site's own
+// journal. Requests and facts call a standby just a "copy", as in AcquireRequested.Copy.
 //
 // # In and out
 //
-//	in    acquire and release of directories (role slave) and of copies (any role), from the notifier
+//	in    acquire and release of directories (role slave) and of standbys (any role), from the notifier
 //	      peers of each pool (stream POOLS)
 //	      delay, target RPO and sync rate of each directory (stream DIRECTORIES), live
 //	      the journal of the source, its heads, and objects for a first sync
@@ -24,7 +25,7 @@
 //	mirror       a replica: chooses a source among the peers, follows it, resyncs
 //	standby      a copy inside the site: follows the site's journal, rebuilds from the owner
 //	verify       compares a replica with its source, and repairs it
-//	softmaster   logs the writes to a standby, and delivers them to the owner
+//	softmaster   stores the writes to a standby in a soft log, and delivers them to the owner
 //	follow       replication from one source into one copy, and that copy's status
 //	syncqueue    the site's queue of first syncs and resyncs
 //	config       the directories' settings and the service's timeouts

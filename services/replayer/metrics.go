@@ -13,9 +13,9 @@ import (
 
 // metrics reads the followers' state on each scrape.
 type metrics struct {
-	followers                                       func() []*mirror.Follower
-	seconds, bytes, entries, unheard, target, delay *prometheus.Desc
-	mismatches, damaged, verifiedTime               *prometheus.Desc
+	followers                                      func() []*mirror.Follower
+	seconds, bytes, entries, silent, target, delay *prometheus.Desc
+	mismatches, damaged, verifiedTime              *prometheus.Desc
 }
 
 func newMetrics(reg prometheus.Registerer, s *Service) *metrics {
@@ -25,7 +25,7 @@ func newMetrics(reg prometheus.Registerer, s *Service) *metrics {
 		seconds:   desc("tidemark_replication_lag_seconds", "How long this copy has lagged its primary; it grows while the primary is silent."),
 		bytes:     desc("tidemark_replication_backlog_bytes", "Bytes of entries that the primary had when it was heard last and this copy lacks."),
 		entries:   desc("tidemark_replication_backlog_entries", "Entries that the primary had when it was heard last and this copy lacks."),
-		unheard:   desc("tidemark_replication_unheard_seconds", "For how long the primary was not heard, if that is longer than it should be; else 0."),
+		silent:    desc("tidemark_replication_unheard_seconds", "For how long the primary was not heard, if that is longer than it should be; else 0."),
 		target:    desc("tidemark_target_rpo_seconds", "How far this copy may lag; 0: no target is set."),
 		delay:     desc("tidemark_replication_delay_seconds", "How far this copy is held back on purpose."),
 		mismatches: desc("tidemark_verify_mismatches",
@@ -51,7 +51,7 @@ func stateLabels() []string {
 
 // Describe implements [prometheus.Collector].
 func (m *metrics) Describe(ch chan<- *prometheus.Desc) {
-	for _, d := range []*prometheus.Desc{m.seconds, m.bytes, m.entries, m.unheard, m.target, m.delay, m.mismatches, m.damaged, m.verifiedTime} {
+	for _, d := range []*prometheus.Desc{m.seconds, m.bytes, m.entries, m.silent, m.target, m.delay, m.mismatches, m.damaged, m.verifiedTime} {
 		ch <- d
 	}
 }
@@ -77,7 +77,7 @@ func (m *metrics) collect(ch chan<- prometheus.Metric, f *mirror.Follower) {
 	gauge(m.seconds, l.Seconds)
 	gauge(m.bytes, float64(l.Bytes))
 	gauge(m.entries, float64(l.Entries))
-	gauge(m.unheard, l.SilentFor)
+	gauge(m.silent, l.SilentFor)
 	gauge(m.target, settings.TargetRPO.Seconds())
 	gauge(m.delay, settings.Delay.Seconds())
 }

@@ -42,9 +42,9 @@ type Deps struct {
 	Durability string
 	// FS holds the node's copies; nil is the operating system's.
 	FS vfs.FS
-	// Lost is nil if the node has no lost journals.
+	// Lost gives access to the node's NATS replicas of journals that have lost messages. It is nil if there are none.
 	Lost LostJournals
-	// Timeouts are the time limits; the zero value is [DefaultTimeouts].
+	// Timeouts are the time limits; the zero value means [DefaultTimeouts].
 	Timeouts Timeouts
 }
 
@@ -54,7 +54,7 @@ type Timeouts = config.Timeouts
 // DefaultTimeouts returns the timeouts of production.
 func DefaultTimeouts() Timeouts { return config.DefaultTimeouts() }
 
-// LostJournals gives access to this node's NATS replicas of journals that the site has lost messages of.
+// LostJournals gives access to this node's NATS replicas of journals from before the site lost some of their messages.
 type LostJournals = standby.LostJournals
 
 // Service is the replayer service of one node.
@@ -111,7 +111,7 @@ func (s *Service) AwaitClosed() {
 	s.standbys.AwaitClosed()
 }
 
-// Ready is closed when the service can acquire directories.
+// Ready returns a channel that is closed once the service can acquire directories.
 func (s *Service) Ready() <-chan struct{} { return s.started }
 
 // Run serves until ctx ends. All stored messages are safe when it returns.
@@ -145,11 +145,11 @@ func (s *Service) Run(ctx context.Context) error {
 	return nil
 }
 
-// Acquire implements [agent.Host]: the node starts following a directory. It returns when the node's copy is open, even
-// if the source is unreachable.
+// Acquire implements [agent.Host]: it starts a follower, or a standby if r.Copy is set, and returns the applied mark.
+// For a follower it returns when the node's copy is open, even if the source is unreachable.
 func (s *Service) Acquire(ctx context.Context, r *events.AcquireRequested) (events.Mark, error) {
 	if r.Copy {
-		return s.acquireCopy(ctx, r)
+		return s.acquireStandby(ctx, r)
 	}
 	if r.Role != events.Slave {
 		return events.Mark{}, fault.New(fault.Usage, "the replayer service serves replicas, not the role %s", r.Role)
@@ -192,11 +192,13 @@ func (s *Service) stopOutdated(r *events.AcquireRequested) {
 }
 
 // Release implements [agent.Host]: the node stops following. When it returns, all messages that the source has reported
-// safe are safe in this site's journal.
+// safe are safe in this site's journal. The mark is the follower's logged mark, or zero if none was running. The second
+// result, which reports that the directory is quiesced, is always true.
 //
-//   - With KeepAll that is true of all received messages. If it is not, Release fails, and a repeated request succeeds
-//     with the messages that the journal has.
+//   - With KeepAll all received messages must be safe. Otherwise Release fails, and a repeated request succeeds with
+//     the messages that the journal has.
 //   - With Remove the copy and the journal are deleted, and this client is unregistered at the source.
+//   - With Copy a standby is released instead; see releaseStandby.
 //   - With Discard nothing is released; see discard.
 func (s *Service) Release(ctx context.Context, r *events.ReleaseRequested) (events.Mark, bool, error) {
 	name := events.DirectoryName{Pool: r.Pool, Path: r.Path}
@@ -204,7 +206,7 @@ func (s *Service) Release(ctx context.Context, r *events.ReleaseRequested) (even
 		return events.Mark{}, true, s.discard(ctx, r.Directory, name)
 	}
 	if r.Copy {
-		mark, err := s.releaseCopy(ctx, r)
+		mark, err := s.releaseStandby(ctx, r)
 		return mark, true, err
 	}
 	defer s.shared.Release(r.Directory, name)
@@ -229,8 +231,8 @@ func (s *Service) Release(ctx context.Context, r *events.ReleaseRequested) (even
 	return mark, true, s.shared.Remove(ctx, r.Directory, name)
 }
 
-// stopFollower stops a follower for a release. It abandons one that hangs, unless the release needs its files or all
-// received messages: the successor fetches from the source whatever the site's journal lacks.
+// stopFollower stops a follower for a release. It abandons a follower whose disk hangs, because the successor fetches
+// from the source whatever the site's journal lacks. With KeepAll or Remove it waits indefinitely instead.
 func (s *Service) stopFollower(f *mirror.Follower, r *events.ReleaseRequested) {
 	if r.KeepAll || r.Remove {
 		s.followers.Stop(f)
@@ -246,9 +248,9 @@ func (s *Service) stopFollower(f *mirror.Follower, r *events.ReleaseRequested) {
 
 // statuses returns the status and settings of the directories that this node follows.
 func (s *Service) statuses() []api.ReportedStatus {
-	held := s.followers.All()
-	all := make([]api.ReportedStatus, len(held))
-	for i, f := range held {
+	followers := s.followers.All()
+	all := make([]api.ReportedStatus, len(followers))
+	for i, f := range followers {
 		settings := f.Dir.Settings()
 		all[i] = api.ReportedStatus{Status: f.Status.Describe(), Following: api.Following{
 			Delay: settings.Delay.Seconds(), TargetRPO: settings.TargetRPO.Seconds(), Limit: settings.SyncRate,
@@ -258,6 +260,5 @@ func (s *Service) statuses() []api.ReportedStatus {
 	return all
 }
 
-// Exports returns the images of the directories that this node follows or has a copy of. They are read-only, except at
-// a soft master.
+// Exports returns the images of this node's followers and standbys. They are read-only, except at a soft master.
 func (s *Service) Exports() nbd.Exports { return host.Exports[host.Hosted]{Hosted: s.exported} }

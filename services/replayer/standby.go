@@ -15,8 +15,9 @@ import (
 	"tidemark/services/replayer/internal/standby"
 )
 
-// acquireCopy starts a standby for the directory. It returns when the copy's condition is published.
-func (s *Service) acquireCopy(ctx context.Context, r *events.AcquireRequested) (events.Mark, error) {
+// acquireStandby starts a standby for the directory, or updates the role of the running one. Once the standby's
+// condition is published, it returns the applied mark.
+func (s *Service) acquireStandby(ctx context.Context, r *events.AcquireRequested) (events.Mark, error) {
 	if r.Role != events.Master && r.Role != events.Slave && !r.Role.Soft() {
 		return events.Mark{}, fault.New(fault.Usage, "a copy cannot have the role %s", r.Role)
 	}
@@ -39,15 +40,15 @@ func (s *Service) acquireCopy(ctx context.Context, r *events.AcquireRequested) (
 		return sb.Status.Marks().Applied, nil
 	case <-sb.Dir.Ended():
 		s.standbys.Stop(sb)
-		why := errors.Join(sb.Dir.Token.Check(ctx), sb.Condition().Cause)
-		return events.Mark{}, fault.New(fault.CodeOf(why), "the copy of %s has ended: %v", sb.Dir.Name, why)
+		cause := errors.Join(sb.Dir.Token.Check(ctx), sb.Condition().Cause)
+		return events.Mark{}, fault.New(fault.CodeOf(cause), "the copy of %s has ended: %v", sb.Dir.Name, cause)
 	case <-ctx.Done():
 		return events.Mark{}, ctx.Err()
 	}
 }
 
-// stopStandby stops the directory's standby, if there is one, and returns its commit position. It waits for one
-// checkpoint, and for no other node.
+// stopStandby stops the directory's standby and returns its committed mark, or zero if there is no standby. It waits
+// for one checkpoint but for no other node, so a dead owner cannot block a take-over.
 func (s *Service) stopStandby(id events.DirectoryID) events.Mark {
 	sb := s.standbys.Get(id)
 	if sb == nil {
@@ -57,19 +58,21 @@ func (s *Service) stopStandby(id events.DirectoryID) events.Mark {
 	return sb.Status.Marks().Committed
 }
 
-// releaseCopy releases the seat of a copy. The journal continues to wait for the copy unless its files are removed.
-func (s *Service) releaseCopy(ctx context.Context, r *events.ReleaseRequested) (events.Mark, error) {
+// releaseStandby stops the standby and returns its committed mark. With r.Remove it also deletes the files and
+// unregisters the standby; otherwise the journal continues to wait for it.
+func (s *Service) releaseStandby(ctx context.Context, r *events.ReleaseRequested) (events.Mark, error) {
 	mark := s.stopStandby(r.Directory)
 	if !r.Remove {
 		return mark, nil
 	}
-	// A copy that was given up while its node was dead is removed in a fenced epoch. That fence is meant for an earlier
-	// incarnation. If it ended this one, the request would be repeated to the next, without end.
+	// A standby that lost its seat while its node was dead is removed in a fenced epoch. That fence is meant for an
+	// earlier incarnation of this service. If it stopped this incarnation, the request would be repeated to the next one,
+	// forever.
 	unfenced := *s.shared
 	unfenced.Ended = nil
 	dir := host.NewDirectory(&unfenced, &events.AcquireRequested{Assignment: r.Assignment, Pool: r.Pool, Path: r.Path})
 	if s.followers.Get(r.Directory) != nil {
-		return mark, fault.New(fault.Busy, "the files of %s here are the owner's now", dir.Name)
+		return mark, fault.New(fault.Busy, "the files of %s here belong to the owner now", dir.Name)
 	}
 	if err := standby.Remove(ctx, s.directory(dir), s.deps.Lost); err != nil {
 		return mark, err
@@ -86,8 +89,8 @@ func (s *Service) releaseCopy(ctx context.Context, r *events.ReleaseRequested) (
 	return mark, nil
 }
 
-// dismissLoop calls dismissVacated periodically until ctx ends. Every node does, because a directory can be left
-// without any node.
+// dismissLoop calls dismissVacated periodically until ctx ends. Every node runs it, because a directory can be left
+// without any host.
 func (s *Service) dismissLoop(ctx context.Context) error {
 	for wait.Sleep(ctx, wait.Jitter(s.deps.Timeouts.Vacant)) {
 		s.dismissVacated(ctx, time.Now())
@@ -95,7 +98,7 @@ func (s *Service) dismissLoop(ctx context.Context) error {
 	return nil
 }
 
-// dismissVacated unregisters from their journals the copies that have had no seat for Timeouts.Vacant.
+// dismissVacated unregisters standbys from their journals once they have had no seat for Timeouts.Vacant.
 func (s *Service) dismissVacated(ctx context.Context, now time.Time) {
 	for _, seat := range s.directories.VacatedBy(now.Add(-s.deps.Timeouts.Vacant)) {
 		if err := s.shared.Clients.Dismiss(ctx, s.deps.Bus, seat.Directory, seat.Node); err != nil {
@@ -106,11 +109,11 @@ func (s *Service) dismissVacated(ctx context.Context, now time.Time) {
 	}
 }
 
-// servedCopy returns the copy of the directory's standby, while it is served.
+// servedCopy returns the copy of the directory's standby, or an error while clients may not read it.
 func (s *Service) servedCopy(id events.DirectoryID) (*host.Copy, error) {
 	sb := s.standbys.Get(id)
 	if sb == nil {
-		return nil, fault.New(fault.NotReady, "this node has not been given its copy again")
+		return nil, fault.New(fault.NotReady, "this node has not been assigned its copy again yet")
 	}
 	own, err := sb.ServedCopy()
 	if err != nil {
@@ -119,7 +122,7 @@ func (s *Service) servedCopy(id events.DirectoryID) (*host.Copy, error) {
 	return own.Copy, nil
 }
 
-// softLogs describes the node's soft master logs, with the directory's name where the node has a copy.
+// softLogs describes the node's soft logs. It adds the directory's name if the node has a standby of it.
 func (s *Service) softLogs() []api.SoftLog {
 	all := s.soft.Logs()
 	for i := range all {

@@ -28,14 +28,14 @@ type Directories struct {
 	mu      sync.Mutex
 	byID    map[events.DirectoryID]Settings // only those that differ from the zero Settings
 	members map[events.DirectoryID]membership
-	vacated map[events.SeatID]time.Time // when each removal of a copy's seat was received
+	vacated map[events.SeatID]time.Time // when each removal of a standby's seat was received
 	changed chan struct{}               // closed at the next change
 }
 
 // membership is the part of a directory's seats that the replayer needs.
 type membership struct {
-	clustered  bool   // the directory was given copies
-	mirrored   bool   // its owner is a follower
+	clustered  bool   // the directory was configured with standbys
+	mirrored   bool   // its owner at this site is a follower, not a primary
 	softMaster string // the node assigned as soft master
 }
 
@@ -61,19 +61,19 @@ func (c *Directories) Loaded() <-chan struct{} { return c.loaded }
 // Apply folds one fact of the stream into the table.
 func (c *Directories) Apply(fact events.Fact) {
 	var id events.DirectoryID
-	var now Settings
+	var settings Settings
 	switch f := fact.(type) {
 	case *events.DirectoryConfigured:
-		id, now = f.Directory, Settings{
+		id, settings = f.Directory, Settings{
 			Delay: max(f.Delay, 0), TargetRPO: max(f.TargetRPO, 0), SyncRate: f.SyncRate,
 			Paused: f.Paused, AutoResync: f.AutoResync, KeepRemoved: max(f.KeepRemoved, 0),
 		}
 	case *events.DemotionRequested: // a directory that was paused before its promotion follows its next primary
 		id = f.Directory
 		c.mu.Lock()
-		now = c.byID[id]
+		settings = c.byID[id]
 		c.mu.Unlock()
-		now.Paused = false
+		settings.Paused = false
 	case *events.ClusterConfigured:
 		c.updateMembership(f.Directory, func(s *membership) { s.clustered, s.softMaster = true, f.SoftMaster })
 		return
@@ -96,35 +96,35 @@ func (c *Directories) Apply(fact events.Fact) {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.byID[id] == now {
+	if c.byID[id] == settings {
 		return
 	}
-	c.byID[id] = now
-	if now == (Settings{}) {
+	c.byID[id] = settings
+	if settings == (Settings{}) {
 		delete(c.byID, id)
 	}
 	close(c.changed)
 	c.changed = make(chan struct{})
 }
 
-// updateMembership changes a directory's membership. A notification wakes every directory's goroutines, so it notifies
-// only if a follower or standby acts on the change.
+// updateMembership changes a directory's membership. Closing c.changed wakes the goroutines of every directory, so it
+// is closed only for changes that a follower or standby acts on.
 func (c *Directories) updateMembership(id events.DirectoryID, change func(*membership)) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	was := c.members[id]
-	now := was
-	change(&now)
-	if c.members[id] = now; now == (membership{}) {
+	before := c.members[id]
+	after := before
+	change(&after)
+	if c.members[id] = after; after == (membership{}) {
 		delete(c.members, id)
 	}
-	if now != was && (c.byID[id] != (Settings{}) || now.clustered && now.mirrored || was.softMaster != "" || now.softMaster != "") {
+	if after != before && (c.byID[id] != (Settings{}) || after.clustered && after.mirrored || before.softMaster != "" || after.softMaster != "") {
 		close(c.changed)
 		c.changed = make(chan struct{})
 	}
 }
 
-// SetVacated records that a node has lost its seat, or clears that record.
+// SetVacated records that a standby has lost its seat or, if lost is false, clears that record.
 func (c *Directories) SetVacated(seat events.SeatID, lost bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -145,7 +145,7 @@ func (c *Directories) VacatedBy(t time.Time) (seats []events.SeatID) {
 	return seats
 }
 
-// Clustered reports whether a directory was given copies.
+// Clustered reports whether a directory was configured with standbys.
 func (c *Directories) Clustered(id events.DirectoryID) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()

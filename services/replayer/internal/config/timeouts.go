@@ -4,32 +4,32 @@ import "time"
 
 // Timeouts are the time limits of the service. Only tests set other values than [DefaultTimeouts].
 //
-// The tag marks those that expire in normal operation: they pace work, or end the wait for a reply that was lost.
+// The struct tag marks the timeouts that expire in normal operation: they pace work, or end the wait for a lost reply.
 type Timeouts struct {
 	// Stall is how long a lagging copy may make no progress, or its primary may be silent, before an alarm is raised.
 	Stall time.Duration
-	// Slow is how long a copy inside the site may lag far before it counts as slow.
+	// Slow is how long a standby may have a large backlog before it counts as slow.
 	Slow time.Duration
-	// Verify is how long a comparison waits for a source that is out of reach.
+	// Verify is how long a verification waits for an unreachable source.
 	Verify time.Duration
 	// Reseat is how long a request at a soft master waits for a copy that is not served.
 	Reseat time.Duration
-	// Vacant is how long the journal goes on waiting for a copy that has lost its seat. A live node has removed its
-	// files by then, and reported that.
+	// Vacant is how long the journal continues to wait for a standby that has lost its seat. A live node has removed the
+	// standby's files by then, and reported that.
 	Vacant time.Duration
-	// Crowded is how long writers may lack space before a first sync or a resync that does not fit drops its data. Writers
-	// wait three times as long.
+	// Crowded is how long writers may lack disk space before an unfinished first sync or resync drops its data to make
+	// space. Writers wait three times as long before they fail.
 	Crowded time.Duration
 
-	// Request bounds one request. Towards another site, four round trips are added to this and the next four timeouts.
+	// Request bounds one request. For another site, four round trips are added to this and the next four timeouts.
 	Request time.Duration `expires:"normally"`
 	// Fetch bounds the wait for the next part of an object.
 	Fetch time.Duration `expires:"normally"`
-	// VerifyRequest bounds one request of a comparison: the source may have to read much.
+	// VerifyRequest bounds one request of a verification, for which the source may have to read a lot of data.
 	VerifyRequest time.Duration `expires:"normally"`
-	// Confirm is how long a confirmation may be unanswered until it is repeated.
+	// Confirm is how long a confirmation may go unanswered before it is repeated.
 	Confirm time.Duration `expires:"normally"`
-	// SourceSilence is how long no head may come from a source that sends one every second.
+	// SourceSilence is how long to wait for the next head from a source that sends one every second.
 	SourceSilence time.Duration `expires:"normally"`
 	// Handover is how long a follower waits for another process at the source to continue its feed.
 	Handover time.Duration `expires:"normally"`
@@ -42,19 +42,19 @@ type Timeouts struct {
 	Discard time.Duration `expires:"normally"`
 	// Export is how long an export waits for its copy to catch up.
 	Export time.Duration `expires:"normally"`
-	// Close is how long a follower whose disk hangs may take to close, before another master goes on without it.
+	// Close is how long a follower whose disk hangs may take to close before its release abandons it.
 	Close time.Duration `expires:"normally"`
 	// SourceSearch is the interval at which a follower of a site that is not primary searches for a better source. It
 	// continues to follow meanwhile.
 	SourceSearch time.Duration `expires:"normally"`
 	// ReopenBackoff is the longest pause before a copy that failed is opened again.
 	ReopenBackoff time.Duration `expires:"normally"`
-	// StuckBackoff is the pause between the attempts of a directory that only an operator can help.
+	// StuckBackoff is the pause between attempts to follow when the failure needs an operator.
 	StuckBackoff time.Duration `expires:"normally"`
 	// Drain is how long a stopping follower may take to make the received messages safe.
 	Drain time.Duration `expires:"normally"`
-	// Level is how long a resync waits for a source that stays far ahead. The new copy is consistent by then, and
-	// catches up after it has replaced the old one.
+	// Level is how long a resync tries to catch up with a source that stays far ahead. The staging copy is consistent by
+	// then, and catches up after it has replaced the old copy.
 	Level time.Duration `expires:"normally"`
 }
 

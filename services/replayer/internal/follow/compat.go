@@ -40,7 +40,7 @@ func (s *Session) receiveHeadsV010(ctx context.Context) error {
 				return err
 			}
 		case <-quiet.C:
-			return fmt.Errorf("nothing was heard from site %s for %s: %w", s.Source.Site, s.Source.Timeouts.SourceSilence, errLost)
+			return fmt.Errorf("no message from site %s for %s: %w", s.Source.Site, s.Source.Timeouts.SourceSilence, errLost)
 		case <-s.Source.Ended.Done():
 			return fmt.Errorf("site %s: %w", s.Source.Site, errLost)
 		case <-ctx.Done():
@@ -49,6 +49,7 @@ func (s *Session) receiveHeadsV010(ctx context.Context) error {
 	}
 }
 
+// handleHeadV010 processes one head. It returns [ErrReconnect] if a claim is overdue (see claimTimeout).
 func (s *Session) handleHeadV010(data []byte) error {
 	fact, err := events.Unmarshal(data)
 	if err != nil {
@@ -56,7 +57,7 @@ func (s *Session) handleHeadV010(data []byte) error {
 	}
 	head, ok := fact.(*events.HeadAdvanced)
 	if !ok {
-		return fault.New(fault.Corrupt, "the source sent a %s for a head", fact.Kind())
+		return fault.New(fault.Corrupt, "the source sent a %s instead of a head", fact.Kind())
 	}
 	if err := s.handleHead(head, time.Now()); err != nil {
 		return err
@@ -76,22 +77,23 @@ func (s *Session) handleHeadV010(data []byte) error {
 	return nil
 }
 
-// readJournal receives the source's journal through JetStream. The first message may be the one stored last: reading it
-// again verifies that the journal is still the same, without an extra round trip.
+// readJournal receives the source's journal through JetStream, from the sequence from on. The first message may be the
+// last one that the copy has stored. Reading it again verifies, without an extra round trip, that the journal is
+// unchanged.
 func (s *Session) readJournal(ctx context.Context, from uint64) error {
-	again := from == s.Source.resumeAt.sequence
+	rereading := from == s.Source.resumeAt.sequence
 	err := s.Source.Journal.Follow(ctx, from, func(m bus.Message) error {
-		if !again {
+		if !rereading {
 			return s.receive(ctx, m)
 		}
-		again = false
+		rereading = false
 		if message, err := events.DecodeJournal(m.Data); err != nil || !message.Ends().Same(s.Source.resumeAt.ends) {
 			return ErrJournalChanged
 		}
 		return nil
 	})
 	var gap *bus.GapError
-	if again && errors.As(err, &gap) {
+	if rereading && errors.As(err, &gap) {
 		return ErrJournalChanged
 	}
 	return err
@@ -111,11 +113,11 @@ func (s *Source) OpenJournalV010(ctx context.Context) error {
 	return s.OpenJournal(ctx)
 }
 
-// Preopen opens the journal that was followed last. It runs in parallel with the request for the source's state, which
-// saves a round trip.
+// Preopen opens the previously followed journal, if src is at the same site, and sets src.Journal and src.resumeAt. It
+// runs in parallel with the request for the source's state, which saves a round trip.
 func (b *Bookmark) Preopen(ctx context.Context, src *Source) {
 	at := b.stored
-	if at.siteID != src.SiteID || at.created.IsZero() { // zero: the journal came by a feed
+	if at.siteID != src.SiteID || at.created.IsZero() { // zero: the journal was read through a feed
 		return
 	}
 	journal, err := src.existingLog(ctx, at.stream)

@@ -21,18 +21,18 @@ const (
 	confirmsMax = 16
 )
 
-// notifier wakes one goroutine. Its zero value is ready to use.
-type notifier struct {
+// wakeSignal wakes one goroutine. Its zero value is ready to use.
+type wakeSignal struct {
 	once sync.Once
 	c    chan struct{}
 }
 
-func (n *notifier) channel() chan struct{} {
+func (n *wakeSignal) channel() chan struct{} {
 	n.once.Do(func() { n.c = make(chan struct{}, 1) })
 	return n.c
 }
 
-func (n *notifier) notify() { wait.Wake(n.channel()) }
+func (n *wakeSignal) notify() { wait.Wake(n.channel()) }
 
 // confirming reports whether the source blocks flushes until a copy like this one confirms them.
 func (s *Session) confirming() bool {
@@ -50,14 +50,14 @@ func (s *Session) syncForSource() {
 	}
 }
 
-// runConfirmations sends the source this journal's safe mark whenever it advances while heads request that, until ctx
-// ends.
+// runConfirmations sends this journal's safe mark to the source whenever it advances, for as long as the source's heads
+// request confirmations. It returns when ctx ends.
 func (s *Session) runConfirmations(ctx context.Context) error {
 	var sending errgroup.Group
 	sending.SetLimit(confirmsMax)
 	defer func() { _ = sending.Wait() }() // none returns an error
 	var sent api.Confirmation
-	var lost notifier
+	var lost wakeSignal
 	for complete := false; ; {
 		var moved <-chan struct{}
 		if s.confirming() {
@@ -84,8 +84,9 @@ func (s *Session) runConfirmations(ctx context.Context) error {
 	}
 }
 
-// Confirmation returns what this copy can guarantee. Messages that a delay holds back count, because a promotion
-// applies them, unless they include a restore that the copy cannot apply.
+// Confirmation returns the mark up to which this copy could be promoted, or the reason why it cannot confirm any.
+// complete is the result of Store.Complete. Delayed messages count, because a promotion applies them, unless they
+// include a restore that the copy cannot apply.
 func (s *Session) Confirmation(complete bool) api.Confirmation {
 	confirmation := api.Confirmation{Client: s.Source.Client, Site: s.Source.ClientSite}
 	switch safe, sure := s.Copy.Applier.SafeReachable(); {

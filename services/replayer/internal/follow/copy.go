@@ -19,21 +19,22 @@ type Copy struct {
 	Inbox Inbox
 	// endUnknown is set while the journal may have messages that the applier has not seen.
 	endUnknown bool
-	// Replayed is set once all messages are applied again that the files may contain in part after a crash.
+	// Replayed is set once every message that a crash may have left partly applied has been reapplied.
 	Replayed atomic.Bool
-	// Filling is set from the opening of an incomplete copy until its job has ended.
+	// Filling is set from the opening of an incomplete copy until the job of its first sync has ended.
 	Filling atomic.Bool
-	filled  sync.Once // ends that job
+	filled  sync.Once // ends that job only once
 }
 
-// AwaitReplay waits until all messages are applied again that may have been applied before the copy was opened.
+// AwaitReplay waits until every message that may have been applied before this opening has been reapplied, and then
+// sets Replayed. It also returns nil if ctx ends.
 func (c *Copy) AwaitReplay(ctx context.Context) error {
 	err := c.Applier.AwaitReplayed(ctx)
 	if err == nil {
 		c.Replayed.Store(true)
 	}
 	if ctx.Err() != nil {
-		return nil //nolint:nilerr // the end of ctx is how it ends
+		return nil //nolint:nilerr // cancellation is a normal shutdown
 	}
 	return err
 }
@@ -41,7 +42,7 @@ func (c *Copy) AwaitReplay(ctx context.Context) error {
 // storeOldest moves the inbox's oldest message into the journal.
 func (c *Copy) storeOldest(ctx context.Context, oldest host.Message, whileFull host.WhileFull) error {
 	if err := c.Accept(ctx, oldest, whileFull); err != nil {
-		c.endUnknown = errors.Is(err, bus.ErrUndecided) || errors.Is(err, bus.ErrOvertaken) // perhaps overtaken by an earlier attempt
+		c.endUnknown = errors.Is(err, bus.ErrUndecided) || errors.Is(err, bus.ErrOvertaken) // an earlier attempt of this append may have overtaken it
 		return err
 	}
 	c.Inbox.drop()
@@ -49,8 +50,8 @@ func (c *Copy) storeOldest(ctx context.Context, oldest host.Message, whileFull h
 }
 
 // RecoverEnd passes the applier any message that the journal stored without acknowledging it, as when a lost link
-// interrupts an append. Otherwise the next source might send a different message for a place that is taken. It does
-// nothing if the last append had a definite result.
+// interrupts an append. Otherwise the next source might send a different message for the same position. It does nothing
+// if the last append had a definite result.
 func (c *Copy) RecoverEnd(ctx context.Context) error {
 	if !c.endUnknown {
 		return nil
@@ -73,8 +74,8 @@ func (c *Copy) RecoverEnd(ctx context.Context) error {
 	return errors.Join(err, c.Applier.AwaitReplayed(ctx)) // histories are compared by their applied marks
 }
 
-// Consistent reports whether the copy shows a state that the disk once had: its first sync has ended, and messages that
-// a crash may have left half applied were applied again.
+// Consistent reports whether the copy shows a state that the primary once had: its first sync has ended, and every
+// message that a crash may have left partly applied has been reapplied.
 func (c *Copy) Consistent() bool { return c.Store.Complete() && c.Replayed.Load() }
 
 // received returns the mark that the copy would reach if it were promoted now.
@@ -124,48 +125,49 @@ type Inbox struct {
 }
 
 // reset empties the inbox. The next message must continue mark.
-func (b *Inbox) reset(mark events.Mark) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	b.messages, b.bytes, b.end, b.safe, b.safeBefore, b.safeTag = nil, 0, mark, mark.Position, 0, 0
-	b.broadcast()
+func (in *Inbox) reset(mark events.Mark) {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	in.messages, in.bytes, in.end, in.safe, in.safeBefore, in.safeTag = nil, 0, mark, mark.Position, 0, 0
+	in.broadcast()
 }
 
-// begin sets the source's safe position from before the first message was read. If that is in a later tag, then that
-// tag's claim is safe and so is every message before it. Those messages must be released without the claim, because a
-// backlog of earlier tags can be larger than the inbox.
-func (b *Inbox) begin(p events.Position) {
-	b.mu.Lock()
-	later := p.Tag() > b.end.Position.Tag()
+// begin records p, the source's safe position from before the first message was read. If p is in a later tag than the
+// inbox's end, that tag's claim is safe, and so is every message before it. Those messages must be stored without
+// waiting for the claim, because a backlog of earlier tags can be larger than the inbox.
+func (in *Inbox) begin(p events.Position) {
+	in.mu.Lock()
+	later := p.Tag() > in.end.Position.Tag()
 	if later {
-		b.safeBefore, b.safe = p.Tag(), events.At(p.Tag(), 0)-1
-		b.broadcast()
+		in.safeBefore, in.safe = p.Tag(), events.At(p.Tag(), 0)-1
+		in.broadcast()
 	}
-	b.mu.Unlock()
+	in.mu.Unlock()
 	if !later {
-		b.markSafe(p)
+		in.markSafe(p)
 	}
 }
 
-// errClaimBlocked means that the inbox is full of messages that only a later claim, which does not fit, makes safe. The
-// next session knows that claim's tag before it reads.
+// errClaimBlocked means that the inbox is full of messages that become safe only with a later claim, which does not
+// fit. The next session passes that claim's tag to [Inbox.begin] before it reads.
 var errClaimBlocked = fmt.Errorf("the inbox has no space for the claim that makes its messages safe: %w", ErrReconnect)
 
-// put adds a message that continues the last one. It waits while the inbox is full.
-func (b *Inbox) put(ctx context.Context, r host.Message) error {
+// put adds a message that continues the last one. It waits while the inbox is full, but returns errClaimBlocked if the
+// inbox can never drain.
+func (in *Inbox) put(ctx context.Context, r host.Message) error {
 	blocked := false
-	err := b.wait(ctx, func() bool {
-		if b.bytes > 0 && b.bytes+len(r.Data) > inboxBytesMax {
-			blocked = b.claimPending(b.safeTag) && b.messages[0].Decoded.Ends().Position > b.safe
+	err := in.wait(ctx, func() bool {
+		if in.bytes > 0 && in.bytes+len(r.Data) > inboxBytesMax {
+			blocked = in.claimPending(in.safeTag) && in.messages[0].Decoded.Ends().Position > in.safe
 			return blocked
 		}
-		b.messages = append(b.messages, r)
-		b.bytes += len(r.Data)
-		b.end = r.Decoded.Ends()
+		in.messages = append(in.messages, r)
+		in.bytes += len(r.Data)
+		in.end = r.Decoded.Ends()
 		if batch, ok := r.Decoded.(*events.Batch); ok {
-			b.safe = max(b.safe, batch.Safe)
+			in.safe = max(in.safe, batch.Safe)
 		}
-		b.broadcast()
+		in.broadcast()
 		return true
 	})
 	if blocked {
@@ -174,84 +176,84 @@ func (b *Inbox) put(ctx context.Context, r host.Message) error {
 	return err
 }
 
-// claimPending reports whether a tag's claim has neither arrived nor was safe before reading began. The caller holds
-// mu.
-func (b *Inbox) claimPending(tag events.Tag) bool {
-	return tag > b.end.Position.Tag() && tag > b.safeBefore
+// claimPending reports whether the claim of tag is still needed: it has not arrived, and was not safe before reading
+// began. The caller holds mu.
+func (in *Inbox) claimPending(tag events.Tag) bool {
+	return tag > in.end.Position.Tag() && tag > in.safeBefore
 }
 
-// markSafe records that the source has reported everything up to p safe. A position in a later tag means nothing until
-// that tag's claim has arrived in the chain, because the source may have lost received messages of the earlier tag. In
-// that case it marks nothing, and returns true unless the claim was safe before reading began.
-func (b *Inbox) markSafe(p events.Position) (ahead bool) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if b.safeTag != p.Tag() {
-		b.safeTag = p.Tag()
-		b.broadcast()
+// markSafe records that the source has reported everything up to p safe. A position in a later tag marks nothing until
+// that tag's claim has been received, because the source may have lost messages of the earlier tag that are in the
+// inbox. The result reports whether p is waiting for such a claim (see claimPending).
+func (in *Inbox) markSafe(p events.Position) (awaitsClaim bool) {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	if in.safeTag != p.Tag() {
+		in.safeTag = p.Tag()
+		in.broadcast()
 	}
-	if p.Tag() > b.end.Position.Tag() {
-		return b.claimPending(p.Tag())
+	if p.Tag() > in.end.Position.Tag() {
+		return in.claimPending(p.Tag())
 	}
-	if p > b.safe {
-		b.safe = p
-		b.broadcast()
+	if p > in.safe {
+		in.safe = p
+		in.broadcast()
 	}
 	return false
 }
 
 // awaitSafe waits until the oldest message is safe and returns it. The message stays until drop is called.
-func (b *Inbox) awaitSafe(ctx context.Context) (r host.Message, err error) {
-	err = b.wait(ctx, func() bool {
-		if len(b.messages) == 0 || b.messages[0].Decoded.Ends().Position > b.safe {
+func (in *Inbox) awaitSafe(ctx context.Context) (r host.Message, err error) {
+	err = in.wait(ctx, func() bool {
+		if len(in.messages) == 0 || in.messages[0].Decoded.Ends().Position > in.safe {
 			return false
 		}
-		r = b.messages[0]
+		r = in.messages[0]
 		return true
 	})
 	return r, err
 }
 
 // drop removes the oldest message, after it was stored.
-func (b *Inbox) drop() {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	b.bytes -= len(b.messages[0].Data)
-	b.messages[0] = host.Message{}
-	b.messages = b.messages[1:]
-	b.broadcast()
+func (in *Inbox) drop() {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	in.bytes -= len(in.messages[0].Data)
+	in.messages[0] = host.Message{}
+	in.messages = in.messages[1:]
+	in.broadcast()
 }
 
-// Oldest returns the oldest message, safe or not.
-func (b *Inbox) Oldest() (r host.Message, ok bool) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if len(b.messages) == 0 {
+// Oldest returns the oldest message, safe or not. ok is false if the inbox is empty.
+func (in *Inbox) Oldest() (r host.Message, ok bool) {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	if len(in.messages) == 0 {
 		return host.Message{}, false
 	}
-	return b.messages[0], true
+	return in.messages[0], true
 }
 
 // Last returns the mark of the last message received.
-func (b *Inbox) Last() events.Mark {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.end
+func (in *Inbox) Last() events.Mark {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	return in.end
 }
 
-// wait returns when done, which is called under the lock, is true.
-func (b *Inbox) wait(ctx context.Context, done func() bool) error {
+// wait calls done under mu, again after each change, until it returns true or ctx ends.
+func (in *Inbox) wait(ctx context.Context, done func() bool) error {
 	for {
-		b.mu.Lock()
+		in.mu.Lock()
 		if done() {
-			b.mu.Unlock()
+			in.mu.Unlock()
 			return nil
 		}
-		if b.changed == nil {
-			b.changed = make(chan struct{})
+		if in.changed == nil {
+			in.changed = make(chan struct{})
 		}
-		changed := b.changed
-		b.mu.Unlock()
+		changed := in.changed
+		in.mu.Unlock()
 		select {
 		case <-changed:
 		case <-ctx.Done():
@@ -261,9 +263,9 @@ func (b *Inbox) wait(ctx context.Context, done func() bool) error {
 }
 
 // broadcast wakes all waiting goroutines. The caller holds mu.
-func (b *Inbox) broadcast() {
-	if b.changed != nil {
-		close(b.changed)
-		b.changed = nil
+func (in *Inbox) broadcast() {
+	if in.changed != nil {
+		close(in.changed)
+		in.changed = nil
 	}
 }

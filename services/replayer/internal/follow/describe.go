@@ -18,14 +18,14 @@ import (
 // JournalCondition returns the state, the end and the clients of this site's journal.
 func (st *Status) JournalCondition() host.JournalCondition {
 	st.mu.Lock()
-	own := st.own
-	now := host.JournalCondition{State: string(st.state), Cause: st.err}
+	own := st.openCopy
+	condition := host.JournalCondition{State: string(st.state), Cause: st.err}
 	st.mu.Unlock()
 	if own != nil {
-		now.Head = own.Applier.Marks().Logged
+		condition.Head = own.Applier.Marks().Logged
 	}
-	now.Clients = st.dir.Service.Clients.Of(st.dir.ID)
-	return now
+	condition.Clients = st.dir.Service.Clients.Of(st.dir.ID)
+	return condition
 }
 
 // Query is Describe after refreshing the journal's size.
@@ -38,7 +38,7 @@ func (st *Status) Query(ctx context.Context) (api.Status, error) {
 	return st.Describe(), nil
 }
 
-// WithProgress adds this process's progress and state to the running job.
+// WithProgress returns job, which is the running one, with the progress and state that only this process has.
 func (st *Status) WithProgress(job api.Job) api.Job {
 	settings, progress := st.dir.Settings(), st.Jobs.Meter.Load()
 	done, size := progress.Extent()
@@ -62,7 +62,7 @@ func (st *Status) Describe() api.Status {
 	}
 	full := st.Shortage()
 	st.mu.Lock()
-	own := st.own
+	own := st.openCopy
 	s.State, s.Progress = string(st.retry.shown(st.state, time.Now())), st.progress.progress(time.Now())
 	s.Failures, s.Recoveries = st.counts.failures, st.counts.recoveries
 	if st.err != nil {
@@ -94,7 +94,7 @@ func (st *Status) Describe() api.Status {
 	defer st.mu.Unlock()
 	h = st.Primary.snapshot()
 	s.Lag = st.catchUp.annotate(st.lag(&h, applied, time.Now()), time.Now())
-	ahead := st.ahead(&h, own.received())
+	ahead := st.sourceAhead(&h, own.received())
 	s.Ahead = &ahead
 	if s.Primary == "" {
 		s.LastPrimary = st.lastPrimary(&h, tag)
@@ -132,7 +132,7 @@ func (st *Status) describeHalt(s *api.Status) {
 	switch {
 	case st.paused:
 		s.State, s.Progress = string(Stopped), nil
-		if st.own != nil { // otherwise the error explains why the copy cannot be opened
+		if st.openCopy != nil { // otherwise the error explains why the copy cannot be opened
 			s.Error = ""
 		}
 	case st.queued:
@@ -141,9 +141,9 @@ func (st *Status) describeHalt(s *api.Status) {
 	}
 }
 
-// ahead returns how far the source's last head is ahead of the received messages, which is what a forced promotion
-// would lose. The caller holds mu.
-func (st *Status) ahead(h *primaryState, received events.Mark) api.Ahead {
+// sourceAhead returns how far the source's last head is ahead of the received messages. A forced promotion would lose
+// that much. The caller holds mu.
+func (st *Status) sourceAhead(h *primaryState, received events.Mark) api.Ahead {
 	a := api.Ahead{}
 	switch {
 	case st.blockage.split != nil:
@@ -173,10 +173,10 @@ func (st *Status) Lag(now time.Time) api.Lag {
 	return st.lag(&h, applied, now)
 }
 
-// idle reports whether the copy has no lag, and a change of that would notify the directory.
+// idle reports whether polling can stop: the copy has no lag, and a feed wakes the directory when that changes.
 func (st *Status) idle() bool {
 	h := st.Primary.snapshot()
-	return h.fed() && st.Lag(time.Now()) == api.Lag{}
+	return h.keptCurrent() && st.Lag(time.Now()) == api.Lag{}
 }
 
 // lag computes the lag. A halted copy receives no heads, so the primary does not count as silent. The caller holds mu.

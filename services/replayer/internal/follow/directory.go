@@ -18,16 +18,16 @@ import (
 	"tidemark/services/replayer/internal/syncqueue"
 )
 
-// Directory is a directory that this node follows or has a copy of, with the operator's settings for it.
+// Directory is the directory of a follower or a standby, with the operator's settings for it.
 type Directory struct {
 	*host.Directory
-	Resync   ResyncRequest // the newest request in force
+	Resync   ResyncRequest // the newest resync request when the directory was acquired
 	Config   *config.Directories
 	Timeouts *config.Timeouts
 }
 
-// ResyncRequest is an operator's request to discard the history that only this site has. Requests are numbered. A
-// request is done if its number is not above the one that the copy has recorded.
+// ResyncRequest is an operator's request to discard the history that only this site has. Requests are numbered, and a
+// copy records the number of the last one that it has carried out ([store.Store.Resynced]).
 type ResyncRequest struct {
 	Number uint64
 	Keep   bool // retain the discarded data as conflict images
@@ -54,7 +54,7 @@ func NewParts(dir *Directory, queue *syncqueue.Queue, background async.Backgroun
 	}
 }
 
-// ResyncDue reports whether a resync was requested that r has not carried out. If r is empty or in its first sync, it
+// ResyncDue reports whether r has yet to carry out the newest resync request. If r is empty or in its first sync, it
 // has nothing to discard, and the follower only records the request.
 func (d *Directory) ResyncDue(r *store.Store) bool { return d.Resync.Number > r.Resynced() }
 
@@ -121,13 +121,14 @@ func (d *Directory) Here() hints.Place {
 	return hints.Place{Site: node.Site.Name, URL: node.URL}
 }
 
-// DropLocal frees the space of the local images from this site's time as primary, once another site has been primary.
+// DropLocal deletes the data of the local images that this site wrote as primary. It does nothing until r's newest
+// claim is from another site.
 func (d *Directory) DropLocal(ctx context.Context, r *store.Store) error {
 	if tag := r.Tag(); tag == nil || tag.Site == d.Service.Node.Site.UUID {
 		return nil
 	}
 	local := d.Local()
-	if there, err := local.Exists(); !there {
+	if exists, err := local.Exists(); !exists {
 		return err
 	}
 	return local.Discard(ctx, host.AnotherPrimary)

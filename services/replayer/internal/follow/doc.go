@@ -13,6 +13,14 @@
 // A session does not depend on peers, so its source may be at any site. Its creator ends it through [Guards]. The state
 // that the next session needs is in a [Bookmark].
 //
+// # Terms
+//
+//   - A source is the host of another copy, from which this copy receives. A relay is a source that is a follower too.
+//   - A feed is a stream of one directory's journal messages or heads from a source (package feed).
+//   - A slot is the permission to run a first sync or resync (package syncqueue).
+//   - A hold, in this package, keeps a source from merging its layers while their objects are copied.
+//   - A confirmation reports this copy's safe mark to a source whose flushes wait for it (synchronous mirroring).
+//
 // # States
 //
 //	stopped ──> syncing ──> replaying ──> stopped
@@ -21,10 +29,10 @@
 //	   │                        └──> split_brain | disconnected
 //	   └──> resync ──> stopped
 //
-// The table is in state.go. In split_brain and disconnected nothing is applied. In a split brain the source is queried
-// again periodically, because an operator may have resolved it; the status shows it throughout, and the event is
-// published once. A copy that the owner's journal no longer waits for contacts no source: POSITIONS here records that
-// state until the copy is resynced, emptied or promoted.
+// The transitions are in state.go. In split_brain and disconnected nothing is applied. In a split brain the source is
+// queried again periodically, because an operator may have resolved it; the status shows it throughout, and the event
+// is published once. A copy that the owner's journal no longer waits for contacts no source: POSITIONS here records
+// that state until the copy is resynced, emptied or promoted.
 //
 // # First sync
 //
@@ -48,9 +56,9 @@
 // While heads request confirmations, the journal is synced at once and its safe mark is sent to the source
 // (confirm.go). The source ends a feed when this site may no longer follow.
 //
-// A commit position is published here first, under the assignment's fencing token (package host). If the log rejects it
-// because this node was presumed dead and fenced, nothing more is applied, trimmed or reported to the source, and the
-// directory stays down until the agent releases it.
+// A commit position is published here first, under the assignment's fencing token (package host). If POSITIONS rejects
+// it because this node was presumed dead and fenced, nothing more is applied, trimmed or reported to the source, and
+// the directory stays down until the agent releases it.
 //
 // # Links
 //

@@ -21,8 +21,8 @@ var errLost = feed.ErrLost
 // ErrPaused means that there is no source because the copy is paused.
 var ErrPaused = errors.New("the copy is paused, and follows no source")
 
-// ErrResyncObsolete ends a resync job that is no longer needed.
-var ErrResyncObsolete = errors.New("the copy here goes on without it")
+// ErrResyncObsolete ends a resync job that is no longer needed, because the old copy can continue.
+var ErrResyncObsolete = errors.New("the copy here continues without it")
 
 // ErrMirroringOff means that an operator has disabled mirroring of the pool at this site.
 var ErrMirroringOff = errors.New("mirroring is off at this site")
@@ -32,10 +32,10 @@ var ErrMirroringOff = errors.New("mirroring is off at this site")
 var ErrDisconnected = errors.New("the primary's journal no longer waits for this copy, which lagged too far or was disconnected by an operator")
 
 // ErrStartOver means that the data copied so far may not belong to the source's history.
-var ErrStartOver = errors.New("what was copied so far is dropped")
+var ErrStartOver = errors.New("the data copied so far is dropped")
 
 // ErrOtherDirectory means that a source has a different directory of the same name.
-var ErrOtherDirectory = errors.New("it has another directory of this name, not the one that this copy is of")
+var ErrOtherDirectory = errors.New("it has another directory of this name, not the one that this copy belongs to")
 
 // SplitError describes how the copy's history has diverged from the source's.
 type SplitError struct{ Split *api.Split }
@@ -46,7 +46,7 @@ func (e *SplitError) Error() string { return host.SplitSummary(e.Split) }
 // Is matches [applier.ErrDiverged].
 func (e *SplitError) Is(target error) bool { return target == applier.ErrDiverged }
 
-// MustStartOver reports whether err means that a partly filled copy belongs to no history that can be continued.
+// MustStartOver reports whether err means that a partly filled copy cannot be continued, and has to be dropped.
 func MustStartOver(err error) bool {
 	var diverged *store.DivergedError
 	var mismatch *store.MismatchError
@@ -63,4 +63,4 @@ func IsBroken(err error) bool {
 }
 
 // ErrCaughtUp ends a replay that has reached its target.
-var ErrCaughtUp = errors.New("the copy is level with its source")
+var ErrCaughtUp = errors.New("the copy has caught up with its source")

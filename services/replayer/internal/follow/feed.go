@@ -18,17 +18,17 @@ import (
 // handoverRetryInterval is the pause between requests for a feed while the source hands the directory over.
 const handoverRetryInterval = 100 * time.Millisecond
 
-// reopenFeed handles the error why that ended a feed. During a handover at the source, it calls open until the new host
-// continues the feed or it is time to select a source again.
-func reopenFeed(ctx context.Context, src *Source, why error, open func() (*feed.Feed, error)) (*feed.Feed, error) {
-	if fault.CodeOf(why) != fault.NotReady || errors.Is(why, ErrReconnect) {
-		return nil, fmt.Errorf("site %s: %w", src.Site, why)
+// reopenFeed handles the error cause, which ended a feed. If the source is moving the directory to another host, it
+// calls open until the new host continues the feed, or returns [ErrReconnect]. It returns any other cause wrapped.
+func reopenFeed(ctx context.Context, src *Source, cause error, open func() (*feed.Feed, error)) (*feed.Feed, error) {
+	if fault.CodeOf(cause) != fault.NotReady || errors.Is(cause, ErrReconnect) {
+		return nil, fmt.Errorf("site %s: %w", src.Site, cause)
 	}
 	for began := time.Now(); ; wait.Sleep(ctx, handoverRetryInterval) {
-		again, err := open()
+		reopened, err := open()
 		switch code := fault.CodeOf(err); {
 		case err == nil:
-			return again, nil
+			return reopened, nil
 		case ctx.Err() != nil:
 			return nil, ctx.Err()
 		case errors.Is(err, ErrReconnect):
@@ -54,6 +54,7 @@ func (s *Session) receiveHeads(ctx context.Context) error {
 	return err
 }
 
+// readHeads processes the heads of one feed until the first error, and closes the feed.
 func (s *Session) readHeads(ctx context.Context, heads *feed.Feed) error {
 	defer heads.Close()
 	s.Status.Primary.setFeed(heads)
@@ -72,7 +73,8 @@ func (s *Session) readHeads(ctx context.Context, heads *feed.Feed) error {
 	}
 }
 
-// openJournalFeed requests the source's journal from the message after mark. It returns the errors of [applier.Find].
+// openJournalFeed requests the source's journal from the message after mark. If that journal does not continue mark, it
+// returns the same errors as [applier.Find], or [ErrJournalChanged].
 func (s *Session) openJournalFeed(ctx context.Context, mark events.Mark) (*feed.Feed, error) {
 	journal, reply, err := s.Source.openFeed(ctx, api.FeedRequest{Journal: true, Mark: mark}, s.Bookmark.partial)
 	if err != nil {
@@ -98,15 +100,15 @@ func (s *Session) openJournalFeed(ctx context.Context, mark events.Mark) (*feed.
 	case api.FeedDiverged:
 		return nil, fmt.Errorf("at %v, where this copy ends: %w", mark.Position, applier.ErrDiverged)
 	}
-	return nil, fault.New(fault.Corrupt, "the source says %q of its journal", reply.Relation)
+	return nil, fault.New(fault.Corrupt, "the source reports the unknown journal relation %q", reply.Relation)
 }
 
 // shorterError means that a source's journal ends before this copy's.
-type shorterError struct{ ours, theirs events.Mark }
+type shorterError struct{ copyEnd, sourceEnd events.Mark }
 
 // Error implements error.
 func (e *shorterError) Error() string {
-	return fmt.Sprintf("it ends at %v, and this copy at %v", e.theirs.Position, e.ours.Position)
+	return fmt.Sprintf("it ends at %v, and this copy at %v", e.sourceEnd.Position, e.copyEnd.Position)
 }
 
 // Is matches [applier.ErrAhead] and [applier.ErrDiverged], like the error of [applier.Find].
@@ -114,7 +116,7 @@ func (e *shorterError) Is(target error) bool {
 	return target == applier.ErrAhead || target == applier.ErrDiverged
 }
 
-// readFeed receives the messages of the source's journal until ctx or the feed ends.
+// readFeed receives the messages of the source's journal until ctx ends, or the feed ends and cannot be reopened.
 func (s *Session) readFeed(ctx context.Context, journal *feed.Feed) (err error) {
 	for err == nil {
 		if err = s.readMessages(ctx, journal); err != nil && ctx.Err() == nil {
@@ -124,6 +126,8 @@ func (s *Session) readFeed(ctx context.Context, journal *feed.Feed) (err error) 
 	return err
 }
 
+// readMessages receives from one feed until the first error. It closes the feed, and saves a partly received message in
+// the bookmark.
 func (s *Session) readMessages(ctx context.Context, journal *feed.Feed) error {
 	defer func() { s.Bookmark.partial = journal.Close() }()
 	s.Status.setJournalFeed(journal)
@@ -149,7 +153,8 @@ func (s *Session) readMessages(ctx context.Context, journal *feed.Feed) error {
 // headPollInterval is how often awaitHead checks for the first head. A source sends one every second.
 const headPollInterval = 20 * time.Millisecond
 
-// handleHead records a head for the lag, and acts on what it reports about this copy.
+// handleHead records a head for the lag, and starts the confirmations or the checkpoint that it requests. It returns
+// [ErrReconnect] if the head lists this copy as disconnected.
 func (s *Session) handleHead(head *events.HeadAdvanced, at time.Time) error {
 	s.Status.Primary.recordHead(s.Copy, head, at)
 	if before := s.head.Swap(head); head.Confirm && (before == nil || !before.Confirm) {

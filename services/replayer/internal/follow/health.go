@@ -13,19 +13,19 @@ import (
 )
 
 const (
-	// ConditionInterval is how often a copy's condition is evaluated, which takes no request.
+	// ConditionInterval is how often a copy's condition is evaluated. That needs no request.
 	ConditionInterval = 2 * time.Second
-	// A copy becomes slow when its backlog has exceeded farBytes or a quarter of the journal's limit, whichever is less,
-	// for Timeouts.Slow, or at once when it exceeds half of the limit. It stays slow until the backlog is down to a
-	// quarter of the first threshold.
-	farBytes = 256 << 20
+	// A copy becomes slow when its backlog has exceeded slowBacklogBytes or a quarter of the journal's limit, whichever
+	// is less, for Timeouts.Slow, or at once when it exceeds half of the limit. It stays slow until the backlog is down
+	// to a quarter of the first threshold.
+	slowBacklogBytes = 256 << 20
 	// UnlimitedBytes is assumed as the limit of a journal that has none.
 	UnlimitedBytes = 4 << 30
 )
 
-// Causes for which a copy is faulty.
+// Reasons why a copy is faulty.
 var (
-	ErrSlow    = errors.New("it does not keep up with what is written")
+	ErrSlow    = errors.New("it does not keep up with the writes")
 	ErrDropped = errors.New("it lags so far that the journal does not wait for it")
 )
 
@@ -34,8 +34,8 @@ func HealthOf(r *store.Store, shortage error) host.Health {
 	if diskspace.FullDisk(shortage) != "" {
 		return host.Faulty(shortage)
 	}
-	if why := DamageOf(r); why != nil {
-		return host.Faulty(why)
+	if cause := DamageOf(r); cause != nil {
+		return host.Faulty(cause)
 	}
 	return host.Health{Condition: events.CopySound}
 }
@@ -50,20 +50,20 @@ func DamageOf(r *store.Store) error {
 
 // Pace tracks whether a copy keeps up with the journal.
 type Pace struct {
-	farSince time.Time // zero while the backlog is below the threshold
-	Slow     bool
+	aboveSince time.Time // zero while the backlog is below the threshold
+	Slow       bool
 }
 
 // Next returns the pace of a copy with a backlog of that many bytes, in a journal of at most limit bytes.
 func (p Pace) Next(backlog, limit uint64, now time.Time, timeout time.Duration) Pace {
-	far := min(limit/4, farBytes)
+	threshold := min(limit/4, slowBacklogBytes)
 	switch {
-	case backlog <= far/4:
+	case backlog <= threshold/4:
 		return Pace{}
-	case backlog <= far:
+	case backlog <= threshold:
 		return Pace{Slow: p.Slow}
 	}
-	since := cmp.Or(p.farSince, now)
+	since := cmp.Or(p.aboveSince, now)
 	return Pace{since, p.Slow || now.Sub(since) >= timeout || backlog > limit/2}
 }
 
@@ -82,12 +82,13 @@ func (c *Copy) Stalled() error {
 	return c.Copy.Stalled()
 }
 
-// JournalShouldWait reports whether the journal should wait for a copy that makes it retain that many bytes. was is the
-// current setting. An unhealthy copy releases the journal at half of the limit, before any writer blocks; it is rebuilt
-// if the journal is then trimmed past it.
-func JournalShouldWait(was bool, condition events.Condition, retained, limit uint64) bool {
+// JournalShouldWait reports whether the journal should delay trimming for a copy on whose account it retains that many
+// bytes. waiting is the current setting. The journal stops waiting for an unhealthy copy at half of the limit, before
+// any writer blocks; the copy is rebuilt if the journal is then trimmed past it. Waiting resumes for a healthy copy at
+// a quarter of the limit.
+func JournalShouldWait(waiting bool, condition events.Condition, retained, limit uint64) bool {
 	if condition == events.CopySound {
-		return was || retained <= limit/4
+		return waiting || retained <= limit/4
 	}
-	return was && retained <= limit/2
+	return waiting && retained <= limit/2
 }

@@ -16,12 +16,12 @@ import (
 // ErrCancelled ends the work of a cancelled job.
 var ErrCancelled = errors.New("its job was cancelled")
 
-// Jobs maintains the record of the copy's first syncs, resyncs and verifications, of which one runs at a time. If the
-// log rejects the record, the work continues and the record is stored later.
+// Jobs maintains the record of the copy's first syncs, resyncs and verifications, of which one runs at a time. If
+// POSITIONS rejects the record, the work continues and the record is stored later.
 type Jobs struct {
 	dir      *Directory
 	Meter    atomic.Pointer[Meter]   // of the running job; nil until it starts working in this process
-	latest   atomic.Pointer[api.Job] // the newest job, so that a status need not wait for the log
+	latest   atomic.Pointer[api.Job] // the newest job, so that a status request need not wait for mu
 	unstored chan struct{}           // signalled when storing the record has failed
 
 	mu     sync.Mutex               // also held while the record is stored
@@ -35,7 +35,8 @@ type Jobs struct {
 
 func newJobs(dir *Directory) *Jobs { return &Jobs{dir: dir, unstored: make(chan struct{}, 1)} }
 
-// Load reads the record of earlier hosts, once. It must be called before any job is started or listed.
+// Load reads the record that earlier hosts left, unless it is loaded already, and marks an interrupted verification as
+// failed. It must be called before any job is started or listed.
 func (j *Jobs) Load(ctx context.Context) error {
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -51,7 +52,7 @@ func (j *Jobs) Load(ctx context.Context) error {
 	j.dir.EmitCopyJobEvents(record)
 	if job := record.Running(); job != nil && job.Type == events.JobVerify {
 		// Its findings are lost, and so is the client that waited for them.
-		j.conclude(events.JobFailed, errors.New("the process that verified has ended: verify again"))
+		j.endRunning(events.JobFailed, errors.New("the process that ran the verification has ended: verify again"))
 		j.storeOrRetry(ctx)
 	}
 	return nil
@@ -67,15 +68,17 @@ func (j *Jobs) Running() events.CopyJob {
 	return *j.record.Running()
 }
 
-// Cancelled returns the newest resync request that was cancelled, and the copy's position at that time.
+// Cancelled returns the number of the last cancelled resync request, and the copy's position at that time. at is zero
+// if no resync was cancelled, or another has begun since.
 func (j *Jobs) Cancelled() (request uint64, at events.Position) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	return j.record.CancelledRequest, j.record.CancelledAt
 }
 
-// BeginCopying starts the job of a first sync or resync. If either is running, that job continues: both end in a
-// complete copy, and which of them is needed depends on the node's files.
+// BeginCopying starts the job of a first sync or resync, and fails a running verification. If a first sync or resync is
+// running already, that job continues: both end in a complete copy, and the node's files determine which is needed.
+// lacksPoint means that the old copy lacks the restore point of a restore.
 func (j *Jobs) BeginCopying(ctx context.Context, t events.JobType, lacksPoint bool) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -84,7 +87,7 @@ func (j *Jobs) BeginCopying(ctx context.Context, t events.JobType, lacksPoint bo
 	}
 	if job := j.record.Running(); job != nil && job.Type == events.JobVerify {
 		j.endVerification()
-		j.conclude(events.JobFailed, errors.New("the copy is being rebuilt"))
+		j.endRunning(events.JobFailed, errors.New("the copy is being rebuilt"))
 	}
 	job := j.record.Running()
 	switch {
@@ -111,8 +114,8 @@ func (j *Jobs) BeginVerifying(ctx context.Context, end func()) error {
 	return nil
 }
 
-// SetDecided records, before the swap, whether the staging copy replaces the old one. A decided job cannot be
-// cancelled.
+// SetDecided records whether the staging copy is about to replace the old one. A decided job cannot be cancelled. It
+// returns [ErrCancelled] if no job is running.
 func (j *Jobs) SetDecided(ctx context.Context, decided bool) error {
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -125,24 +128,25 @@ func (j *Jobs) SetDecided(ctx context.Context, decided bool) error {
 	return nil
 }
 
-// End ends the running job if it has one of the types. why may be nil.
-func (j *Jobs) End(ctx context.Context, ending events.JobEnding, why error, types ...events.JobType) {
+// End ends the running job if it has one of the types. cause may be nil.
+func (j *Jobs) End(ctx context.Context, ending events.JobEnding, cause error, types ...events.JobType) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	for _, t := range types {
 		if j.record != nil && j.record.Running() != nil && j.record.Running().Type == t {
-			j.conclude(ending, why)
+			j.endRunning(ending, cause)
 			j.storeOrRetry(ctx)
 		}
 	}
 }
 
 // EndCopying ends the running first sync or resync, if there is one.
-func (j *Jobs) EndCopying(ctx context.Context, ending events.JobEnding, why error) {
-	j.End(ctx, ending, why, events.JobFirstSync, events.JobResync)
+func (j *Jobs) EndCopying(ctx context.Context, ending events.JobEnding, cause error) {
+	j.End(ctx, ending, cause, events.JobFirstSync, events.JobResync)
 }
 
-// Cancel ends the job id and its work. usable reports whether there is a complete copy to fall back to.
+// Cancel ends the job id and its work. usable means that there is a complete copy to fall back to; without one only a
+// verification can be cancelled.
 func (j *Jobs) Cancel(ctx context.Context, id string, usable bool) (api.Job, error) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -162,7 +166,7 @@ func (j *Jobs) Cancel(ctx context.Context, id string, usable bool) (api.Job, err
 	default:
 		j.record.CancelledRequest, j.record.CancelledAt = j.dir.Resync.Number, j.abortResync()
 	}
-	j.conclude(events.JobCancelled, nil)
+	j.endRunning(events.JobCancelled, nil)
 	return j.newest(), j.Store(ctx)
 }
 
@@ -218,19 +222,20 @@ func (j *Jobs) begin(t events.JobType) {
 	j.record.Begin(t, events.InstantOf(time.Now()))
 }
 
-func (j *Jobs) conclude(ending events.JobEnding, why error) {
+func (j *Jobs) endRunning(ending events.JobEnding, cause error) {
 	job, reason := j.record.Running(), ""
 	_, job.Bytes = j.Meter.Load().Extent()
-	if why != nil {
-		reason = why.Error()
+	if cause != nil {
+		reason = cause.Error()
 	}
 	if ending == events.JobFailed {
-		job.Code = string(fault.CodeOf(why))
+		job.Code = string(fault.CodeOf(cause))
 	}
 	j.record.End(ending, reason, events.InstantOf(time.Now()))
 }
 
-// Store stores the record, even if the work has just ended. RetryStore repeats it after a failure.
+// Store writes the record to POSITIONS, even if ctx has ended. After a failure RetryStore repeats it. The caller holds
+// mu.
 func (j *Jobs) Store(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), j.dir.Timeouts.Request)
 	defer cancel()
@@ -244,6 +249,6 @@ func (j *Jobs) Store(ctx context.Context) error {
 
 func (j *Jobs) storeOrRetry(ctx context.Context) {
 	if err := j.Store(ctx); err != nil {
-		j.dir.Log.Debug("the jobs are recorded later", "error", err)
+		j.dir.Log.Debug("recording the jobs failed; retrying", "error", err)
 	}
 }

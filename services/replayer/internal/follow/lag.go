@@ -25,8 +25,8 @@ type lagSample struct {
 	began    time.Time      // when this process began to follow
 }
 
-// lag returns how much the copy lacks of the primary's last head, and for how long. It never compares the clocks of two
-// sites. The lag grows while the primary is silent, because it may have written more. An idle primary that is in
+// lag returns how far the copy lags the primary's last head, in entries, bytes and time. It never compares the clocks
+// of two sites. The lag grows while the primary is silent, because it may have written more. An idle primary that is in
 // contact causes no lag.
 func (v lagSample) lag(now time.Time) api.Lag {
 	var l api.Lag
@@ -59,8 +59,8 @@ func StandbyLag(head, applied events.Mark, ownerNow events.Instant, caughtUp, no
 	return lagSample{known: true, head: head, headTime: ownerNow, seenAt: now, caughtUp: caughtUp, applied: applied}.lag(now)
 }
 
-// PrimaryHead returns the primary's head and when the primary was last seen. That is head itself if it comes from the
-// primary or there is no primary, and otherwise the state that the sender relays.
+// PrimaryHead returns the primary's head and when the primary was last seen, given a head that arrived at now. If head
+// comes from the primary or there is no primary, the result is head itself. Otherwise it is the relayed head.Origin.
 func PrimaryHead(head *events.HeadAdvanced, now time.Time) (origin *events.HeadAdvanced, seenAt time.Time) {
 	if head.Origin == nil {
 		return head, now
@@ -71,7 +71,8 @@ func PrimaryHead(head *events.HeadAdvanced, now time.Time) (origin *events.HeadA
 }
 
 const (
-	// alarmInterval is how often alarms are evaluated, and alarmIdleInterval how often at most while the copy has no lag.
+	// alarmInterval is the interval at which alarms are evaluated. While the copy has no lag it is at least
+	// alarmIdleInterval.
 	alarmInterval     = time.Second
 	alarmIdleInterval = 3 * time.Second
 )
@@ -109,7 +110,7 @@ func (a alarms) next(s alarmInput, stall time.Duration) (alarms, []alarmEvent) {
 	stalled := silence > stall || s.lag.Entries > 0 && s.noProgress > stall+s.settings.Delay
 	switch {
 	case stalled && !a.stalled && silence > stall:
-		changes = append(changes, alarmEvent{events.Stalled, fmt.Sprintf("the primary was not heard for %s", silence.Round(time.Second))})
+		changes = append(changes, alarmEvent{events.Stalled, fmt.Sprintf("no message from the primary for %s", silence.Round(time.Second))})
 	case stalled && !a.stalled:
 		changes = append(changes, alarmEvent{events.Stalled, fmt.Sprintf("it lags by %d entries, and nothing was applied for %s", s.lag.Entries, s.noProgress.Round(time.Second))})
 	case !stalled && a.stalled:
@@ -123,27 +124,27 @@ func (a alarms) next(s alarmInput, stall time.Duration) (alarms, []alarmEvent) {
 func (st *Status) RunAlarms(ctx context.Context) {
 	// An earlier process may have raised alarms.
 	raised := alarms{rpo: st.dir.Ongoing(ctx, "", events.RPOExceeded), stalled: st.dir.Ongoing(ctx, "", events.Stalled)}
-	var done progressSample
-	moved := time.Now()
+	var lastSample progressSample
+	progressedAt := time.Now()
 	for poller, interval, idle := st.dir.Wakeup.Poller(), alarmInterval, false; poller.Next(ctx, interval, idle); {
 		now := time.Now()
 		s := alarmInput{lag: st.Lag(now), settings: st.dir.Settings()}
-		if is := st.sampleProgress(); is != done || idle || s.lag.Entries == 0 || st.IsHalted() {
-			done, moved = is, now
+		if sample := st.sampleProgress(); sample != lastSample || idle || s.lag.Entries == 0 || st.IsHalted() {
+			lastSample, progressedAt = sample, now
 		}
 		if ctx.Err() != nil { // a hung disk delayed the sample, and another node reports by now
 			return
 		}
-		s.noProgress = now.Sub(moved)
+		s.noProgress = now.Sub(progressedAt)
 		var changes []alarmEvent
 		raised, changes = raised.next(s, st.dir.Timeouts.Stall)
 		interval, idle = alarmInterval, false
 		if raised == (alarms{}) && s.lag == (api.Lag{}) {
 			interval, idle = alarmIdleInterval, st.idle()
 		}
-		for _, t := range changes {
-			st.dir.Log.Warn("replication alarm", "what", string(t.kind), "detail", t.detail)
-			st.dir.Emit(t.kind, t.detail)
+		for _, change := range changes {
+			st.dir.Log.Warn("replication alarm", "what", string(change.kind), "detail", change.detail)
+			st.dir.Emit(change.kind, change.detail)
 		}
 		received := st.receivedBytes()
 		st.mu.Lock()
@@ -162,7 +163,7 @@ type progressSample struct {
 
 func (st *Status) sampleProgress() progressSample {
 	p := progressSample{applied: st.Marks().Applied.Position}
-	if own := st.Copy(); own != nil && own.received().Position <= p.applied { // receiving is no progress while there is something to apply
+	if own := st.Copy(); own != nil && own.received().Position <= p.applied { // receiving does not count as progress while messages wait to be applied
 		p.received = st.receivedBytes()
 	}
 	if copied := st.Progress(time.Now()); copied != nil {

@@ -33,9 +33,9 @@ func (e SiteError) Error() string {
 // Unwrap returns the cause.
 func (e SiteError) Unwrap() error { return e.Err }
 
-// siteErrors returns all SiteErrors in the tree of err.
+// siteErrors returns each [SiteError] in the tree of err.
 func siteErrors(err error) (all []SiteError) {
-	switch e := err.(type) { //nolint:errorlint // it walks the tree, of which errors.As gives one leaf
+	switch e := err.(type) { //nolint:errorlint // errors.As would find only the first match
 	case SiteError:
 		return []SiteError{e}
 	case interface{ Unwrap() error }:
@@ -54,10 +54,10 @@ func isSilence(err error) bool {
 	return fault.CodeOf(err) == fault.Timeout || errors.Is(err, errLost) || errors.Is(err, context.Canceled) || errors.Is(err, nats.ErrConnectionClosed)
 }
 
-// outageOf returns the silent site that blocks a replica, or nil. err is the error of the last attempt to follow.
-// primary and source are the last known sites, or empty. Their errors take precedence over those of other peers, so
-// that no hint suggests taking over from a primary that replies.
-func outageOf(err error, unheard bool, primary, source string) *api.Outage {
+// outageOf returns the silent site that blocks a replica, or nil. err is the error of the last attempt to follow, and
+// silent means that the primary's heads are overdue. primary and source are the last known sites, or empty. Their
+// errors take precedence over those of other peers, so that no hint suggests taking over from a primary that replies.
+func outageOf(err error, silent bool, primary, source string) *api.Outage {
 	failed := siteErrors(err)
 	for _, site := range []string{primary, source} {
 		if i := slices.IndexFunc(failed, func(e SiteError) bool { return e.Peer.Site == site }); i >= 0 {
@@ -74,9 +74,9 @@ func outageOf(err error, unheard bool, primary, source string) *api.Outage {
 	switch {
 	case len(failed) > 0:
 		return nil
-	case errors.Is(err, errLost), unheard && isSilence(err): // a timeout alone may have a local cause
+	case errors.Is(err, errLost), silent && isSilence(err): // a timeout alone may have a local cause
 		return &api.Outage{Site: cmp.Or(source, primary)}
-	case unheard && (err == nil || errors.Is(err, ErrReconnect)):
+	case silent && (err == nil || errors.Is(err, ErrReconnect)):
 		return &api.Outage{Site: cmp.Or(primary, source)}
 	}
 	return nil
@@ -100,12 +100,13 @@ func (st *Status) describeOutage(h *primaryState, s *api.Status) {
 		s.Outage.Site, s.Outage.Relay = primary, source
 	}
 	s.Outage.Since = events.InstantOf(h.lastSeen())
-	if st.state != Resyncing { // programs wait for the end of that state
+	if st.state != Resyncing { // scripts wait for Resyncing to end, so do not hide it
 		s.State, s.Error = overview.Stalled, overview.OutageText(*s.Outage, time.Now())
 	}
 }
 
-// lastPrimary returns the last known primary's site for a copy whose newest claim is tag. The caller holds mu.
+// lastPrimary returns the last known primary's site for a copy whose newest claim is tag. It is empty in a split brain
+// and after a demotion. The caller holds mu.
 func (st *Status) lastPrimary(h *primaryState, tag *events.TagClaimed) string {
 	if st.blockage.split != nil || tag != nil && tag.Reason == events.TagDemoted {
 		return ""
@@ -124,8 +125,8 @@ type UnreachableError struct{ error }
 // Unwrap returns the errors of the sites.
 func (e UnreachableError) Unwrap() error { return e.error }
 
-// JoinSiteErrors joins the reasons why each peer cannot be followed. It omits [ErrOtherDirectory] while an unreachable
-// peer may have the right directory.
+// JoinSiteErrors joins the reasons why each peer cannot be followed. If a peer that may have the right directory has
+// failed, it returns an [UnreachableError] that omits [ErrOtherDirectory].
 func JoinSiteErrors(errs []error) error {
 	isOther := func(err error) bool { return errors.Is(err, ErrOtherDirectory) }
 	if !slices.ContainsFunc(errs, func(err error) bool { return !isOther(err) && fault.CodeOf(err) != fault.NotFound }) {

@@ -47,7 +47,7 @@ func (t *PrimaryTracker) SetSource(s *Source) {
 func (t *PrimaryTracker) setFeed(heads *feed.Feed) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.state.freeze()
+	t.state.advanceHeadTimes()
 	t.state.feed, t.state.newestAt = heads, time.Time{}
 	if t.dir.Wakeup.Notify(); heads != nil {
 		heads.NotifyWhenQuiet(t.dir.Wakeup)
@@ -63,7 +63,7 @@ func (t *PrimaryTracker) Site() string {
 	return state.primary()
 }
 
-// HeadSince returns the primary's head if the primary was seen at or after t, and otherwise nil.
+// HeadSince returns the primary's head if the primary was seen at or after since, and otherwise nil.
 func (t *PrimaryTracker) HeadSince(since time.Time) *events.HeadAdvanced {
 	if state := t.snapshot(); !state.lastSeen().Before(since) {
 		return state.head
@@ -117,7 +117,7 @@ func (t *PrimaryTracker) Now() time.Time {
 	return state.head.At.Time().Add(time.Since(state.headAt))
 }
 
-// SiteID returns the UUID of the source's site if that is the primary, and is otherwise empty.
+// SiteID returns the UUID of the source's site if the source is the primary, and otherwise "".
 func (t *PrimaryTracker) SiteID() string {
 	if src := t.snapshot().source; src != nil && src.IsPrimary() {
 		return src.SiteID
@@ -159,6 +159,7 @@ func (t *PrimaryTracker) saveHeads(ctx context.Context) error {
 	}
 }
 
+// headFact returns the record that saves the primary's last head in POSITIONS.
 func (t *PrimaryTracker) headFact() events.HeadHeard {
 	state := t.snapshot()
 	fact := events.HeadHeard{Directory: t.dir.ID, Client: t.dir.Service.Clients.Self(), Source: state.headSite, At: events.InstantOf(state.lastSeen())}
@@ -228,7 +229,7 @@ func (p *primaryState) record(head *events.HeadAdvanced, at time.Time, applied e
 		p.caughtUp = later(p.caughtUp, p.lastSeen())
 	}
 	if echo {
-		p.freeze()
+		p.advanceHeadTimes()
 	}
 	p.newestAt, p.newest, p.echo = at, head, echo
 	if echo {
@@ -259,20 +260,21 @@ func later(a, b time.Time) time.Time {
 // long as the feed is alive.
 func (p *primaryState) lastSeen() time.Time { return p.headAt.Add(p.confirmedFor()) }
 
-// confirmedFor returns how long the feed has been alive since the last head.
+// confirmedFor returns how long the feed has been alive since the last head, or zero if no feed keeps the head current.
 func (p *primaryState) confirmedFor() time.Duration {
-	if !p.fed() {
+	if !p.keptCurrent() {
 		return 0
 	}
 	return max(0, p.feed.LastSeen().Sub(p.newestAt))
 }
 
-// fed reports whether a feed keeps the primary's head current. The directory is then notified when the head changes and
-// when the source falls silent.
-func (p *primaryState) fed() bool { return p.feed != nil && !p.newestAt.IsZero() && !p.echo }
+// keptCurrent reports whether a feed keeps the primary's head current. The directory is then notified when the head
+// changes and when the source falls silent.
+func (p *primaryState) keptCurrent() bool { return p.feed != nil && !p.newestAt.IsZero() && !p.echo }
 
-// freeze adds confirmedFor to the head's times. It is called before the feed stops vouching for that head.
-func (p *primaryState) freeze() {
+// advanceHeadTimes adds confirmedFor to the head's times. It must be called before the feed stops keeping that head
+// current, or lastSeen would jump back.
+func (p *primaryState) advanceHeadTimes() {
 	confirmed := p.confirmedFor()
 	p.headAt = p.headAt.Add(confirmed)
 	if p.head != nil && p.head.At != 0 {
@@ -295,7 +297,8 @@ func (p *primaryState) primary() string {
 	return ""
 }
 
-// headOrigin returns the site that logged the newest head. It is empty if a relay never named it.
+// headOrigin returns the site whose journal the primary's head describes. It is empty if a relay sent the head and
+// never named that site.
 func (p *primaryState) headOrigin() string {
 	if p.head != nil && p.head.Origin != nil {
 		return cmp.Or(p.head.Origin.Site, p.namedPrimary)

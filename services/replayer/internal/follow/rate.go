@@ -90,7 +90,7 @@ type Meter struct {
 	began   time.Time
 	// samples cover the last meterWindow, oldest first.
 	samples []meterSample
-	// done and size are the job's bytes, including data that was already here or needs no transfer.
+	// done and size are the job's finished and total bytes. They include data that needs no transfer.
 	done, size uint64
 }
 
@@ -100,7 +100,8 @@ type meterSample struct {
 	bytes uint64
 }
 
-// newMeter returns a meter for a transfer of that many objects and bytes. done further objects are already here.
+// newMeter returns a meter for a transfer of that many objects and bytes. done is the number of additional objects that
+// were copied earlier.
 func newMeter(done, objects, bytes uint64, now time.Time) *Meter {
 	return &Meter{
 		counted: rpc.Progress{Objects: done, ObjectsTotal: done + objects, BytesTotal: bytes},
@@ -146,7 +147,7 @@ func (m *Meter) Extent() (done, size uint64) {
 	return m.done, m.size
 }
 
-// progress returns the progress of the transfer. Idle time lowers the rate.
+// progress returns the progress of the transfer, or nil for a nil meter. Idle time lowers the rate.
 func (m *Meter) progress(now time.Time) *rpc.Progress {
 	if m == nil {
 		return nil

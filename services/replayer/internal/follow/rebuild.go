@@ -16,7 +16,7 @@ import (
 // Donor is the old copy that a resync replaces. Data that it already has is not transferred. A nil Donor has no data.
 type Donor struct {
 	Store *store.Store // nil if it cannot be opened
-	// Intact is set if the files match their object versions. Otherwise blocks are reused only by digest.
+	// Intact is set if the files match their object versions. Otherwise blocks are reused only if their digests match.
 	Intact bool
 	// Outdated is set if the copy merely missed the progress of another node. No data is discarded on purpose then, so any
 	// source of a first sync will do.
@@ -25,21 +25,22 @@ type Donor struct {
 	Automatic bool
 	// LacksRestorePoint is set if the copy cannot apply a restore, so that only a resync lets it continue.
 	LacksRestorePoint bool
-	// A version identifies an object's content only if it is after unsure and not after common, the end of the history
-	// that donor and source share.
-	common, unsure events.Position
+	// A version identifies an object's content only if it is after trustedAfter and not after common, the end of the
+	// history that donor and source share.
+	common, trustedAfter events.Position
 }
 
-// setTrustedRange determines which versions identify the same content in the donor and in a source with that history.
+// setTrustedRange determines which versions identify the same content in the donor and in a source whose history is
+// source. The range stays empty for a donor that is nil, not intact or has quarantined images.
 func (d *Donor) setTrustedRange(source lineage.History) {
 	// A quarantined image may contain parts of changes that its versions do not show.
 	if d.VersionsReliable() && d.Store.CheckIntact() == nil {
-		d.unsure, d.common = host.ExactVersions(host.HistoryOf(d.Store), source)
+		d.trustedAfter, d.common = host.ExactVersions(host.HistoryOf(d.Store), source)
 	}
 }
 
-// AcceptsAnySource reports whether the source need not be primary. That is so if only a later state of the same history
-// is needed, which [Donor.CheckCoveredBy] ensures.
+// AcceptsAnySource reports whether the source need not be primary, because the donor only needs a later state of its
+// own history. [Donor.CheckCoveredBy] ensures that the source has one.
 func (d *Donor) AcceptsAnySource() bool { return d.LacksRestorePoint && d.Automatic }
 
 // VersionsReliable reports whether the donor is open and its files match their object versions.
@@ -51,25 +52,25 @@ func (d *Donor) has(id objectID, page api.SyncObjectsReply, i int) bool {
 	if !d.VersionsReliable() || len(page.Versions) != len(page.Objects) || len(page.Bitmaps) != store.DigestSize*len(page.Objects) {
 		return false
 	}
-	mine, err := d.Store.Reader().FingerprintObject(id.layer, id.index)
-	return err == nil && d.unsure < mine.Version && mine.Version <= d.common && uint64(mine.Version) == page.Versions[i] &&
-		mine.Bitmaps == store.Digest(page.Bitmaps[store.DigestSize*i:][:store.DigestSize])
+	fingerprint, err := d.Store.Reader().FingerprintObject(id.layer, id.index)
+	return err == nil && d.trustedAfter < fingerprint.Version && fingerprint.Version <= d.common && uint64(fingerprint.Version) == page.Versions[i] &&
+		fingerprint.Bitmaps == store.Digest(page.Bitmaps[store.DigestSize*i:][:store.DigestSize])
 }
 
-// read returns an object for which [Donor.has] returned true. Nothing is applied to the donor or merged in it after
-// that check.
-func (d *Donor) read(w missingObject) (store.ObjectCopy, error) {
-	object, err := d.Store.Reader().CopyObject(w.layer, w.index, nil)
-	object.AtLeast, object.AtMost = w.donorAt, max(w.donorAt, object.Version)
+// read returns an object for which [Donor.has] returned true. The donor does not change after that check: no entry is
+// applied and no layer is merged.
+func (d *Donor) read(missing missingObject) (store.ObjectCopy, error) {
+	object, err := d.Store.Reader().CopyObject(missing.layer, missing.index, nil)
+	object.AtLeast, object.AtMost = missing.donorAt, max(missing.donorAt, object.Version)
 	return object, err
 }
 
-// closestMatch returns the donor's content that most likely matches an object.
-func (d *Donor) closestMatch(w missingObject) (store.ObjectCopy, error) {
+// closestMatch returns the donor's content that most likely matches an object. It is empty if there is no donor.
+func (d *Donor) closestMatch(missing missingObject) (store.ObjectCopy, error) {
 	if d == nil || d.Store == nil {
 		return store.ObjectCopy{}, nil
 	}
-	object, err := d.Store.Reader().VisibleObject(w.layerRecord, w.index, nil)
+	object, err := d.Store.Reader().VisibleObject(missing.layerRecord, missing.index, nil)
 	object.Data = slices.Clip(object.Data)
 	return object, err
 }
@@ -83,7 +84,7 @@ func (d *Donor) CheckCoveredBy(other lineage.History) error {
 }
 
 // ErrNotCovered is why a copy does not resync automatically.
-var ErrNotCovered = fmt.Errorf("it is not resynced by itself, because it may hold what its primary lacks: %w", ErrIncomplete)
+var ErrNotCovered = fmt.Errorf("it is not resynced automatically, because it may have writes that its primary lacks: %w", ErrIncomplete)
 
 // ErrIncomplete means that a staging copy lacks data of the old copy, and must not replace it.
 var ErrIncomplete = errors.New("the old copy stays")
@@ -101,7 +102,7 @@ func (d *Donor) CheckReplacement(staging *store.Store) error {
 }
 
 // Rebuild replaces the node's copy with a staging copy that is filled from a source. A resync and the rebuild of a
-// standby are both such a procedure, and differ in these steps.
+// standby share this procedure, and each supplies its own steps.
 type Rebuild struct {
 	// Open opens or creates the staging copy.
 	Open func() (*store.Store, error)

@@ -18,7 +18,8 @@ type Reporter struct {
 	status *Status
 	// disconnected is set once the owner's journal no longer waits for this copy.
 	disconnected atomic.Bool
-	// starts are sent with every report, so that two concurrent reports cannot undo each other.
+	// starts holds the positions after which copies can replay their journals. It is sent with every report, so that
+	// two concurrent reports cannot undo each other.
 	starts atomic.Pointer[events.HistoryStarts]
 }
 
@@ -26,8 +27,8 @@ type Reporter struct {
 func (r *Reporter) SetDisconnected() { r.disconnected.Store(true) }
 
 // Committed publishes the copy's commit position at both sites. The report to the source is best effort, because the
-// next one supersedes it. It is sent after this site's log was written, so that a fenced node reports nothing more; the
-// error is then [applier.ErrFenced].
+// next one supersedes it. It is sent only after POSITIONS at this site was written, so that a fenced node reports
+// nothing more; the error is then [applier.ErrFenced].
 func (r *Reporter) Committed(ctx context.Context, mark events.Mark) error {
 	position := r.Position(mark)
 	err := r.dir.Token.Announce(ctx, position)
@@ -55,9 +56,9 @@ func (r *Reporter) Position(mark events.Mark) events.PositionCommitted {
 // Report sends a position to a source, and records whether another copy reports under the same name.
 func (r *Reporter) Report(ctx context.Context, src *Source, position events.PositionCommitted) error {
 	position.Client, position.Site = src.Client, src.ClientSite
-	twice, err := src.report(ctx, position, r.readRevision(src))
+	duplicated, err := src.report(ctx, position, r.readRevision(src))
 	if err == nil {
-		r.status.setDuplicated(twice)
+		r.status.setDuplicated(duplicated)
 	}
 	return err
 }
@@ -78,12 +79,12 @@ func (r *Reporter) reportChanges(ctx context.Context, own *Copy, src *Source) er
 	var reported *values
 	for poller := r.dir.Wakeup.Poller(); ; {
 		changed, stop := own.History.StartedOr(r.dir.Config.Changed())
-		now := values{reads: r.readRevision(src), lag: r.dir.lagAllowed()}
-		now.starts, _ = own.History.Starts(ctx, src.SiteID) // after an error it is empty, and the source retains the previous ones
+		current := values{reads: r.readRevision(src), lag: r.dir.lagAllowed()}
+		current.starts, _ = own.History.Starts(ctx, src.SiteID) // empty after an error; the source then keeps the previous starts
 		var err error
-		if reported == nil || now != *reported && ctx.Err() == nil {
-			r.starts.Store(&now.starts)
-			reported, err = &now, r.Committed(ctx, own.Applier.Marks().Committed)
+		if reported == nil || current != *reported && ctx.Err() == nil {
+			r.starts.Store(&current.starts)
+			reported, err = &current, r.Committed(ctx, own.Applier.Marks().Committed)
 		}
 		again := err == nil && poller.NextOr(ctx, AdmissionInterval, true, changed)
 		if stop(); !again {
@@ -103,9 +104,9 @@ func (r *Reporter) RemainsDisconnected(own *Copy) bool {
 	return r.disconnected.Load() || r.dir.Service.Disconnected(r.dir.ID, r.dir.Service.Clients.Self())
 }
 
-// reconnected records at this site that an empty copy was readmitted. It is called before the first sync begins,
-// because a copy with data would still count as disconnected.
-func (r *Reporter) reconnected(ctx context.Context) error {
+// announceReconnected records at this site that an empty copy was readmitted. It is called before the first sync
+// begins, because a copy with data would still count as disconnected.
+func (r *Reporter) announceReconnected(ctx context.Context) error {
 	r.disconnected.Store(false)
 	position := r.Position(events.Mark{})
 	position.Registered = true

@@ -20,7 +20,7 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// LaggingSourceDelay is how long a source that lags this copy gets to catch up before the peers are queried again.
+// LaggingSourceDelay is how long a copy that is ahead of its source waits before it queries the peers again.
 const LaggingSourceDelay = 500 * time.Millisecond
 
 // Session replicates from one source into one copy, and ends at the first failure. It is independent of where the
@@ -38,7 +38,7 @@ type Session struct {
 	// inbox safe. Replicate sets it and then loads head, and the receiver of heads does the reverse, so no head is missed.
 	reading          atomic.Bool
 	head             atomic.Pointer[events.HeadAdvanced] // the source's newest; nil before the first
-	confirmRequested notifier                            // notified when heads begin to request confirmations
+	confirmRequested wakeSignal                          // notified when heads begin to request confirmations
 }
 
 // Guards let the creator of a session end it, by returning an error. Both must return when ctx ends.
@@ -52,9 +52,9 @@ func (s *Session) Head() *events.HeadAdvanced { return s.head.Load() }
 
 // Run follows until ctx ends, the source is lost, or the histories diverge.
 //
-// A journal that does not continue the copy is at first no proof of a split brain: the source may have dropped claims
-// and started a new journal after the histories were compared. So the first mismatch returns [ErrReconnect], and the
-// caller compares them again.
+// A journal that does not continue the copy does not yet prove a split brain: the source may have dropped claims and
+// started a new journal after the histories were compared. So the first mismatch at a mark returns [ErrReconnect], and
+// the caller compares the histories again.
 func (s *Session) Run(ctx context.Context) error {
 	err := s.Supervise(ctx, s.syncAndReplicate)
 	if !errors.Is(err, applier.ErrDiverged) {
@@ -66,7 +66,8 @@ func (s *Session) Run(ctx context.Context) error {
 	return err
 }
 
-// Supervise runs work while it receives the source's heads and checks that the source may still be followed.
+// Supervise runs work while it receives the source's heads and checks that the source may still be followed. The first
+// error ends all of these. When they end, it calls Source.Leave.
 func (s *Session) Supervise(ctx context.Context, work func(context.Context) error) error {
 	group, inner := errgroup.WithContext(ctx)
 	// Leaving the source cancels the requests that wait on a link that may be dead.
@@ -105,7 +106,7 @@ func (s *Session) syncAndReplicate(ctx context.Context) error {
 		}
 	}
 	s.Status.Enter(Replaying, nil)
-	s.Status.Resolved(ctx, s.Source.Site)
+	s.Status.ClearBlockage(ctx, s.Source.Site)
 	s.Dir.Log.Info("following", "site", s.Source.Site, "position", s.Copy.Applier.Marks().Logged.Position.String())
 	return s.Replicate(ctx, read)
 }
@@ -147,13 +148,13 @@ func (s *Session) Replicate(ctx context.Context, read func(context.Context) erro
 }
 
 // ErrJournalChanged means that a source's journal does not continue where it was last read.
-var ErrJournalChanged = fmt.Errorf("the journal there is another than before: %w", ErrReconnect)
+var ErrJournalChanged = fmt.Errorf("the source's journal has changed: %w", ErrReconnect)
 
-// isPrefix reports whether the source's journal, which why reports as shorter, is a prefix of long. Only then has a
-// copy that is ahead of its source not diverged from it.
-func isPrefix(ctx context.Context, why error, src *Source, long *bus.Log) bool {
-	if shorter := (*shorterError)(nil); errors.As(why, &shorter) {
-		_, err := applier.Find(ctx, long, shorter.theirs)
+// isPrefix reports whether the source's journal is a prefix of long. aheadErr is the error that found the source's
+// journal shorter. A copy that is ahead of its source has diverged unless this holds.
+func isPrefix(ctx context.Context, cause error, src *Source, long *bus.Log) bool {
+	if shorter := (*shorterError)(nil); errors.As(cause, &shorter) {
+		_, err := applier.Find(ctx, long, shorter.sourceEnd)
 		return err == nil
 	}
 	short := src.Journal
@@ -182,10 +183,10 @@ func (s *Session) pollAdmission(ctx context.Context) error {
 	if s.Source.Registration.Feeds {
 		normal = admissionFeedInterval
 	}
-	for interval, again := AdmissionInterval, false; ; {
+	for interval, retried := AdmissionInterval, false; ; {
 		wait.Sleep(ctx, wait.Until(interval))
 		if ctx.Err() != nil {
-			return nil //nolint:nilerr // the end of ctx is how it ends
+			return nil //nolint:nilerr // cancellation is a normal shutdown
 		}
 		check, err := Call[api.SyncCheckReply](ctx, s.Source, api.SyncCheck,
 			api.SyncCheckRequest{Client: s.Source.Client, Site: s.Source.ClientSite})
@@ -196,17 +197,18 @@ func (s *Session) pollAdmission(ctx context.Context) error {
 			return fmt.Errorf("site %s: %w", s.Source.Site, ErrDisconnected)
 		}
 		switch code := fault.CodeOf(err); {
-		case code == fault.NotReady && !again:
-			interval, again = LaggingSourceDelay, true
+		case code == fault.NotReady && !retried:
+			interval, retried = LaggingSourceDelay, true
 		case err != nil && code != fault.Timeout && !(code == fault.NotReady && s.Source.Registration.Feeds):
 			return fmt.Errorf("site %s: %w", s.Source.Site, err)
 		default:
-			interval, again = normal, false
+			interval, retried = normal, false
 		}
 	}
 }
 
-// receive puts a message of the source into the inbox, if it continues the previous one.
+// receive puts a message of the source into the inbox, after waiting for the rate limit. If the message does not
+// continue the previous one, it returns [applier.ErrDiverged], or [ErrReconnect] if the previous one is not stored yet.
 func (s *Session) receive(ctx context.Context, m bus.Message) error {
 	message, err := events.DecodeJournal(m.Data)
 	if err != nil {
@@ -221,7 +223,7 @@ func (s *Session) receive(ctx context.Context, m bus.Message) error {
 		return ErrReconnect
 	}
 	if claim, ok := message.(*events.TagClaimed); ok && claim.Reason == events.TagLost {
-		return fmt.Errorf("the primary has given up what its journal had lost, and its images may hold parts of that: %w", ErrDisconnected)
+		return fmt.Errorf("the primary continued after losing journal entries; its images may contain some of those writes: %w", ErrDisconnected)
 	}
 	if err := s.Source.rate.take(ctx, len(m.Data)); err != nil {
 		return err
@@ -233,23 +235,24 @@ func (s *Session) receive(ctx context.Context, m bus.Message) error {
 	return err
 }
 
-// storeSafe stores messages as the source reports them safe, until the source is demoted.
+// storeSafe moves messages from the inbox into the journal as the source reports them safe. It returns [ErrReconnect]
+// after it has stored the demotion of a source that was primary.
 func (s *Session) storeSafe(ctx context.Context) error {
 	var created time.Time
 	if s.Source.Journal != nil {
 		created, _ = s.Source.Journal.Opened()
 	}
 	for {
-		r, err := s.Copy.Inbox.awaitSafe(ctx)
+		message, err := s.Copy.Inbox.awaitSafe(ctx)
 		if err != nil {
 			return err
 		}
-		if err := s.Copy.storeOldest(ctx, r, s.Status.WhileFull); err != nil {
+		if err := s.Copy.storeOldest(ctx, message, s.Status.WhileFull); err != nil {
 			return err
 		}
-		s.Bookmark.stored = location{s.Source.SiteID, s.Source.Registration.Stream, r.Sequence, r.Decoded.Ends(), created}
+		s.Bookmark.stored = location{s.Source.SiteID, s.Source.Registration.Stream, message.Sequence, message.Decoded.Ends(), created}
 		s.syncForSource()
-		claim, isClaim := r.Decoded.(*events.TagClaimed)
+		claim, isClaim := message.Decoded.(*events.TagClaimed)
 		if isClaim && claim.Reason == events.TagDemoted && s.Source.IsPrimary() {
 			return ErrReconnect
 		}
@@ -261,7 +264,7 @@ func (s *Session) storeSafe(ctx context.Context) error {
 type Bookmark struct {
 	stored  location  // the last message stored from a source's journal
 	partial feed.Part // the received part of a message whose feed ended
-	hold    uint64    // the hold on the source's layers during the last object copy; zero if unknown
+	hold    uint64    // the hold (see package comment) of the last object copy; zero if unknown
 
 	mismatch events.Mark // the copy's end, if the last session found that the journal does not continue it
 

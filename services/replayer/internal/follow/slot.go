@@ -16,7 +16,7 @@ import (
 )
 
 // ErrSlotGranted means that a copy got its slot after so long a wait that the source has to be selected again.
-var ErrSlotGranted = fmt.Errorf("this copy has got a slot: %w", ErrReconnect)
+var ErrSlotGranted = fmt.Errorf("this copy was granted a slot: %w", ErrReconnect)
 
 // Slot is a directory's place in the site's queue of first syncs and resyncs. Only one goroutine at a time may call
 // Await and Release.
@@ -38,8 +38,9 @@ func (s *Slot) SetEpoch(epoch uint64) { s.epoch.Store(epoch) }
 // Granted reports whether the directory has a slot.
 func (s *Slot) Granted() bool { return s.granted }
 
-// Await waits for a slot if r has to be filled. It is called after a source was found, so that a directory without one
-// blocks no other, and before registering, so that the source does not retain its journal during the wait.
+// Await waits for a slot if r has to be filled, and returns [ErrSlotGranted] if the wait was long. It is called after a
+// source was found, so that a directory without a source blocks no other. It is called before registering, so that the
+// source does not retain its journal during the wait.
 func (s *Slot) Await(ctx context.Context, src *Source, r *store.Store) error {
 	if s.granted || !Unsynced(r) {
 		return nil
@@ -52,7 +53,7 @@ func (s *Slot) Await(ctx context.Context, src *Source, r *store.Store) error {
 			return err
 		}
 	}
-	if r.Syncing() || s.space.dropped > 0 { // it may have stopped for lack of space, which other nodes may have
+	if r.Syncing() || s.space.dropped > 0 { // it may have stopped for lack of space; do not take a slot from a node that has space
 		if err := s.status.WhileFull(ctx, func() error { return s.CheckSpace(r) }); err != nil {
 			return err
 		}
@@ -115,9 +116,9 @@ type fillDisk interface {
 	FitsBackground(bytes uint64) error
 }
 
-// SpaceGuard handles a first sync or resync that does not fit on the disk. Copying stops above the reserve, and resumes
-// when there is space. If writers run out of space meanwhile, the unfinished copy is dropped, and starts again only
-// when the disk has space for more than was dropped. It is not safe for concurrent use.
+// SpaceGuard handles a first sync or resync that does not fit on the disk. Copying stops before it uses the disk's
+// reserve, and resumes when there is space. If writers run out of space meanwhile, the unfinished copy is dropped, and
+// starts again only when the disk has space for more than was dropped. It is not safe for concurrent use.
 type SpaceGuard struct {
 	shortSince time.Time // since when writers lack space; zero if they have some
 	dropped    uint64    // size of the dropped copy, until that much space is free
@@ -132,7 +133,7 @@ func (g *SpaceGuard) Check(disk fillDisk, used func() uint64, timeout time.Durat
 		return nil
 	}
 	var full *diskspace.FullError
-	if !errors.As(err, &full) || full.Problem != "" || disk.CheckSpace(diskspace.Data) == nil { // dropping helps only if bytes are short
+	if !errors.As(err, &full) || full.Problem != "" || disk.CheckSpace(diskspace.Data) == nil { // dropping helps only if writers lack free bytes
 		g.shortSince = time.Time{}
 		return err
 	}

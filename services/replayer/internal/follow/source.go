@@ -25,7 +25,7 @@ import (
 // tripsMax is how many of the link's current round trip times are added to a request's timeout.
 const tripsMax = 4
 
-// AdmissionInterval is how often a source is polled for whether it still admits this site. admissionFeedInterval
+// AdmissionInterval is how often a follower checks that its source still admits this site. admissionFeedInterval
 // applies to a source with feeds.
 const (
 	AdmissionInterval     = 3 * time.Second
@@ -96,7 +96,8 @@ func (s *Source) IsPrimary() bool { return s.isPrimary.Load() }
 // SetPrimary records that the source is the directory's primary.
 func (s *Source) SetPrimary() { s.isPrimary.Store(true) }
 
-// Register registers this copy at the source, which then trims no message that the copy needs.
+// Register registers this copy at the source, which then trims no message after committed. copying means that the copy
+// has objects to fetch. It sets s.Registration, and returns [ErrDisconnected] if the source refuses the copy.
 func (s *Source) Register(ctx context.Context, committed events.Mark, copying bool) (err error) {
 	ctx, cancel := s.RequestContext(ctx, s.Timeouts.Request)
 	defer cancel()
@@ -127,24 +128,25 @@ func (s *Source) existingLog(ctx context.Context, stream string) (*bus.Log, erro
 }
 
 // openFeed requests a feed from the source's host.
-func (s *Source) openFeed(ctx context.Context, r api.FeedRequest, begun feed.Part) (*feed.Feed, api.FeedReply, error) {
+func (s *Source) openFeed(ctx context.Context, r api.FeedRequest, partial feed.Part) (*feed.Feed, api.FeedReply, error) {
 	r.Client, r.Site = s.Client, s.ClientSite
-	return s.Link.Feeds.Open(ctx, r, begun, func(ctx context.Context, r api.FeedRequest) (api.FeedReply, error) {
+	return s.Link.Feeds.Open(ctx, r, partial, func(ctx context.Context, r api.FeedRequest) (api.FeedReply, error) {
 		return Call[api.FeedReply](ctx, s, api.SyncFeed, r)
 	})
 }
 
-// renewHold renews a hold, and reports whether the source has merged no layers since it granted the hold.
+// renewHold renews a hold on the source's layers, and reports whether the hold was still valid. If so, the source has
+// merged no layers since it granted the hold.
 func (s *Source) renewHold(ctx context.Context, hold uint64) bool {
 	if hold == 0 {
 		return false
 	}
 	_, err := Call[api.SyncObjectsReply](ctx, s, api.SyncObjects, api.SyncObjectsRequest{Hold: hold})
-	return fault.CodeOf(err) == fault.NotFound // layer zero does not exist, but the hold does
+	return fault.CodeOf(err) == fault.NotFound // a valid hold gives NotFound, because layer zero does not exist
 }
 
-// report sends this client's position to the source. twice means that another copy reports under the same name.
-func (s *Source) report(ctx context.Context, position events.PositionCommitted, reads events.Revision) (twice bool, err error) {
+// report sends this client's position to the source. duplicated means that another copy reports under the same name.
+func (s *Source) report(ctx context.Context, position events.PositionCommitted, reads events.Revision) (duplicated bool, err error) {
 	reply, err := callReading[api.PositionReportReply](ctx, s, reads, api.PositionReport, api.PositionReportRequest{Position: position})
 	return reply.Twice, err
 }
@@ -156,12 +158,12 @@ func (s *Source) Unregister(ctx context.Context) error {
 	bounded, cancel := s.RequestContext(ctx, s.Timeouts.Request)
 	defer cancel()
 	for {
-		over, err := s.LastRecord(bounded)
+		lastSequence, err := s.LastRecord(bounded)
 		if fault.CodeOf(err) == fault.NotFound {
 			return nil // it is not registered there
 		}
 		if err == nil {
-			err = s.UnregisterAt(bounded, over)
+			err = s.UnregisterAt(bounded, lastSequence)
 		}
 		if !errors.Is(err, bus.ErrOvertaken) {
 			return err
@@ -175,15 +177,15 @@ func (s *Source) LastRecord(ctx context.Context) (uint64, error) {
 	return reply.Sequence, err
 }
 
-// UnregisterAt marks this client as removed if over is the sequence of its last record, and otherwise returns
+// UnregisterAt marks this client as removed if lastSequence is the sequence of its last record, and otherwise returns
 // [bus.ErrOvertaken].
-func (s *Source) UnregisterAt(ctx context.Context, over uint64) error {
+func (s *Source) UnregisterAt(ctx context.Context, lastSequence uint64) error {
 	reply, err := Call[api.PositionReportReply](ctx, s, api.PositionReport, api.PositionReportRequest{
 		Position: events.PositionCommitted{
 			Client: s.Client, Site: s.ClientSite, Role: events.Slave,
 			State: events.ClientRemoved, At: events.InstantOf(time.Now()),
 		},
-		Over: over,
+		Over: lastSequence,
 	})
 	if reply.Overtaken {
 		return bus.ErrOvertaken
@@ -260,14 +262,14 @@ func (s *Source) fetchStart(ctx context.Context) (store.SyncStart, error) {
 	return start, nil
 }
 
-// fetchObject requests one object, except the blocks that are identical in have. It calls got with the size of each
+// fetchObject requests one object, except the blocks that are identical in have. It calls onPart with the size of each
 // part that arrives.
-func (s *Source) fetchObject(ctx context.Context, id objectID, have store.ObjectCopy, got func(bytes int)) (store.ObjectCopy, error) {
+func (s *Source) fetchObject(ctx context.Context, id objectID, have store.ObjectCopy, onPart func(bytes int)) (store.ObjectCopy, error) {
 	request := api.SyncObjectRequest{Hold: s.Registration.Hold, Layer: uint32(id.layer), Index: id.index, PartBytes: s.partBytes()}
 	if len(have.Data) > 0 {
 		request.Have, request.Digests = host.EncodeBitmap(have.Blocks), store.AppendDigests(nil, have.Data)
 	}
-	return s.fetch(ctx, api.SyncObject, request, id, store.ObjectSizeMax, got)
+	return s.fetch(ctx, api.SyncObject, request, id, store.ObjectSizeMax, onPart)
 }
 
 // partBytes returns the size of object parts to request, an eighth of the link's window. It returns zero for a source
@@ -296,7 +298,7 @@ const partsInFlightMax = 16
 
 // fetch requests one object of at most bytesMax bytes and assembles its parts. It requests them as fast as the rate
 // limit and the link's window allow.
-func (s *Source) fetch(ctx context.Context, kind string, request any, id objectID, bytesMax int, got func(bytes int)) (store.ObjectCopy, error) {
+func (s *Source) fetch(ctx context.Context, kind string, request any, id objectID, bytesMax int, onPart func(bytes int)) (store.ObjectCopy, error) {
 	var object store.ObjectCopy
 	ctx, cancel := s.bind(ctx)
 	defer cancel()
@@ -329,7 +331,7 @@ func (s *Source) fetch(ctx context.Context, kind string, request any, id objectI
 		if len(object.Data) > bytesMax {
 			return object, fault.New(fault.Corrupt, "the source sent more than an object can hold")
 		}
-		got(len(part.Data))
+		onPart(len(part.Data))
 		if err := parts.KeepAlive(func() error { return s.rate.take(ctx, len(part.Data)) }); err != nil {
 			return object, err
 		}
@@ -342,14 +344,14 @@ func (s *Source) fetch(ctx context.Context, kind string, request any, id objectI
 	}
 }
 
-// requestParts requests more of the left remaining parts: at least one if none is outstanding, and more while the
-// link's window has capacity. Under a rate limit it requests one at a time.
-func (s *Source) requestParts(ctx context.Context, parts *rpc.Series, left int, size int64) error {
-	window, ahead := s.Link.Window, partsInFlightMax
+// requestParts requests more of the remaining parts: at least one if none is outstanding, and more while the link's
+// window has capacity. Under a rate limit it requests one at a time.
+func (s *Source) requestParts(ctx context.Context, parts *rpc.Series, remaining int, size int64) error {
+	window, inFlightMax := s.Link.Window, partsInFlightMax
 	if s.rate.limited() {
-		ahead = 1
+		inFlightMax = 1
 	}
-	for parts.Pending() < min(left, ahead) {
+	for parts.Pending() < min(remaining, inFlightMax) {
 		if parts.Pending() == 0 {
 			if err := parts.KeepAlive(func() error { return window.Take(ctx, size) }); err != nil {
 				return err
@@ -368,7 +370,7 @@ func (s *Source) requestParts(ctx context.Context, parts *rpc.Series, left int, 
 func (s *Source) FetchBlocks(ctx context.Context, r api.VerifyContentRequest) (store.ObjectCopy, error) {
 	content, err := s.fetch(ctx, api.VerifyContent, r, objectID{}, store.ObjectSizeMax, func(int) {})
 	if err == nil && !slices.Equal(content.Blocks, r.Blocks) {
-		err = fault.New(fault.Corrupt, "site %s sent other blocks of object %d than it was asked for", s.Site, r.Index)
+		err = fault.New(fault.Corrupt, "site %s did not send the requested blocks of object %d", s.Site, r.Index)
 	}
 	return content, err
 }

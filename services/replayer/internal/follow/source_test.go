@@ -53,7 +53,7 @@ func TestLostAnswerEndsTheListingOfObjects(t *testing.T) {
 	defer cancel()
 	run := &objectCopier{source: sourceAt(at)}
 	run.source.Timeouts.Request = 100 * time.Millisecond
-	err = run.pages(ctx, 1, func(api.SyncObjectsReply) {})
+	err = run.forEachPage(ctx, 1, func(api.SyncObjectsReply) {})
 	if fault.CodeOf(err) != fault.Timeout || ctx.Err() != nil {
 		t.Errorf("%v; the context: %v", err, ctx.Err())
 	}

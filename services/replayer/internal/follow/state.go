@@ -13,10 +13,10 @@ import (
 	"tidemark/internal/store/applier"
 )
 
-// State is what a followed directory is doing.
+// State is the current activity of a followed directory.
 type State string
 
-// The states of a followed directory. They are what mirror status shows.
+// The states of a followed directory, as `tidemark mirror status` shows them.
 const (
 	Stopped      State = "stopped" // searching for a source, or stopped on request
 	Syncing      State = "syncing"
@@ -48,7 +48,7 @@ func transition(from, to State) (State, error) {
 	return from, fmt.Errorf("a followed directory cannot go from %s to %s", from, to)
 }
 
-// retryGrace is how long a retry still shows the state before it, so that status does not flap.
+// retryGrace is how long the status still shows the failed state during a retry, so that it does not flap.
 const retryGrace = 3 * time.Second
 
 // retry is an attempt to follow after a failure; zero while none is under way.
@@ -74,8 +74,8 @@ type blockage struct {
 	loaded    bool       // the events of an earlier process were looked up
 }
 
-// AttemptFailed enters the state that err implies, and returns how long to wait: delay, or longer if only an operator
-// can help. It publishes such a problem once, not at each attempt.
+// AttemptFailed counts a failed attempt to follow, enters the state that err implies, and returns how long to wait:
+// delay, or Timeouts.StuckBackoff if err needs an operator. It publishes such a problem once, not at each attempt.
 func (st *Status) AttemptFailed(ctx context.Context, err error, delay time.Duration) time.Duration {
 	state, event, isStuck := NeedsOperator(err)
 	st.CountFailure(err)
@@ -85,7 +85,7 @@ func (st *Status) AttemptFailed(ctx context.Context, err error, delay time.Durat
 	}
 	if !isStuck {
 		if len(st.dir.Peers()) == 0 {
-			st.Resolved(ctx, "") // without peers there is no split brain
+			st.ClearBlockage(ctx, "") // without peers there is no split brain
 		}
 		st.Enter(Errored, err)
 		st.dir.Log.Warn("not following", "error", err)
@@ -138,9 +138,9 @@ func (st *Status) eventSubject(event events.Lifecycle) string {
 	return st.blockage.splitFrom
 }
 
-// Resolved clears a split brain or disconnection, because the source is followed or there is none. It publishes the
-// recovery, even if an earlier process published the problem.
-func (st *Status) Resolved(ctx context.Context, site string) {
+// ClearBlockage clears a split brain or disconnection, because site is being followed or, if site is empty, there are
+// no peers. It publishes the recovery, even if an earlier process published the problem.
+func (st *Status) ClearBlockage(ctx context.Context, site string) {
 	st.mu.Lock()
 	published, from, loaded := st.blockage.published, st.blockage.splitFrom, st.blockage.loaded
 	st.blockage.published, st.blockage.split, st.blockage.loaded = "", nil, true
@@ -164,12 +164,12 @@ const failedAttemptsMax = 10
 // not at each attempt.
 type failureCounts struct {
 	failures, recoveries uint64
-	tries                int // that failed in a row
+	tries                int // consecutive failed attempts
 	failing              bool
 }
 
 // failed records a failed attempt. A source that is busy or not ready is not a failure, and neither is disabled
-// mirroring. An error that needs an operator is a failure at once.
+// mirroring. An error that needs an operator is a failure at once, and any other after failedAttemptsMax attempts.
 func (c *failureCounts) failed(err error) {
 	code := fault.CodeOf(err)
 	_, _, permanent := NeedsOperator(err)

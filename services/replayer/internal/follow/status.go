@@ -31,7 +31,7 @@ type Status struct {
 	duplicated atomic.Bool // another copy follows under this one's name
 
 	mu          sync.Mutex
-	own         *Copy                     // nil while it is not open
+	openCopy    *Copy                     // nil while it is not open
 	closedMarks applier.Marks             // the copy's marks when it was last closed
 	closedUsage *events.DirectoryMeasured // its usage at the final close; nil before
 	state       State
@@ -53,7 +53,8 @@ func NewStatus(dir *Directory, queue *syncqueue.Queue) *Status {
 	return &Status{dir: dir, queue: queue, Jobs: newJobs(dir), Primary: newPrimaryTracker(dir), state: Stopped}
 }
 
-// Enter changes the state. It records err as the cause, but a nil err clears the cause only when work resumes.
+// Enter changes the state, and records err as the cause. A nil err keeps the previous cause, unless the new state is
+// Syncing, Resyncing or Replaying. A transition that is not permitted is logged as an error, but still made.
 func (st *Status) Enter(to State, err error) {
 	st.mu.Lock()
 	defer st.mu.Unlock()
@@ -96,15 +97,16 @@ func (st *Status) CountFailure(err error) {
 	st.counts.failed(err)
 }
 
-// Opened makes own the copy that the status describes.
-func (st *Status) Opened(own *Copy) {
+// SetOpened makes own the copy that the status describes.
+func (st *Status) SetOpened(own *Copy) {
 	st.mu.Lock()
 	defer st.mu.Unlock()
-	st.own = own
+	st.openCopy = own
 }
 
-// Closed retains the marks of the copy that was just closed. If final is set, it also measures the copy once more.
-func (st *Status) Closed(final bool) {
+// SetClosed records that the copy was closed, and retains its marks. If final is set, it also takes a last measurement
+// for ReportUsage.
+func (st *Status) SetClosed(final bool) {
 	var last *events.DirectoryMeasured
 	if final {
 		last, _ = st.usage()
@@ -112,31 +114,32 @@ func (st *Status) Closed(final bool) {
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	st.closedUsage = last
-	if st.own != nil {
-		st.closedMarks = st.own.Applier.Marks()
+	if st.openCopy != nil {
+		st.closedMarks = st.openCopy.Applier.Marks()
 	}
-	st.own = nil
+	st.openCopy = nil
 }
 
 // Copy returns the node's copy, or nil while it is not open.
 func (st *Status) Copy() *Copy {
 	st.mu.Lock()
 	defer st.mu.Unlock()
-	return st.own
+	return st.openCopy
 }
 
-// Marks returns the copy's marks. They are zero before it was opened.
+// Marks returns the copy's marks. They are zero before the first opening, and those of the last close while it is
+// closed.
 func (st *Status) Marks() applier.Marks {
 	st.mu.Lock()
-	own, left := st.own, st.closedMarks
+	own, closed := st.openCopy, st.closedMarks
 	st.mu.Unlock()
 	if own != nil {
 		return own.Applier.Marks()
 	}
-	return left
+	return closed
 }
 
-// Source returns the source that is being replayed, whose history matches this copy's, or why there is none.
+// Source returns the source that is being replayed, whose history matches this copy's, or an error if there is none.
 func (st *Status) Source() (*Source, error) {
 	st.mu.Lock()
 	defer st.mu.Unlock()
@@ -218,7 +221,7 @@ func (st *Status) setJournalFeed(journal *feed.Feed) {
 // message, which can take a minute on a slow link.
 func (st *Status) receivedBytes() uint64 {
 	st.mu.Lock()
-	own, journal := st.own, st.journalFeed
+	own, journal := st.openCopy, st.journalFeed
 	st.mu.Unlock()
 	if own == nil {
 		return 0
@@ -232,17 +235,17 @@ func (st *Status) receivedBytes() uint64 {
 
 // setDuplicated records whether the source sees another running copy under this node's name, and publishes each change.
 // Both copies continue, and both report it.
-func (st *Status) setDuplicated(twice bool) {
-	if st.duplicated.Swap(twice) == twice {
+func (st *Status) setDuplicated(duplicated bool) {
+	if st.duplicated.Swap(duplicated) == duplicated {
 		return
 	}
 	self := st.dir.Service.Clients.Self()
-	if !twice {
+	if !duplicated {
 		st.dir.EmitAbout(self, events.Unique, "")
 		return
 	}
 	err := host.DuplicateError(self)
-	st.dir.Log.Error("this copy follows under a name that another one has", "error", err)
+	st.dir.Log.Error("another copy follows under the same name as this one", "error", err)
 	st.dir.EmitAbout(self, events.Duplicated, err.Error())
 }
 
@@ -250,7 +253,8 @@ func (st *Status) setDuplicated(twice bool) {
 // meanwhile.
 const fullRetryInterval = 500 * time.Millisecond
 
-// WhileFull retries store for as long as it fails for lack of space at this site, and shows that in the status.
+// WhileFull calls store, and retries it for as long as it fails for lack of space at this site. Meanwhile it shows the
+// shortage in the status and requests trims of the journal.
 func (st *Status) WhileFull(ctx context.Context, store func() error) error {
 	for waited := false; ; waited = true {
 		err := store()
@@ -271,10 +275,10 @@ func (st *Status) WhileFull(ctx context.Context, store func() error) error {
 	}
 }
 
-func (st *Status) setFull(why error) {
+func (st *Status) setFull(cause error) {
 	st.mu.Lock()
 	defer st.mu.Unlock()
-	st.full = why
+	st.full = cause
 }
 
 // WaitsForSpace reports whether a call of [Status.WhileFull] is waiting.
@@ -284,11 +288,10 @@ func (st *Status) WaitsForSpace() bool {
 	return st.full != nil
 }
 
-// Shortage returns the lack of space that blocks following, or would block it if a message arrived. It is nil
-// otherwise.
+// Shortage returns an error if a lack of space blocks following, or would block it if a message arrived.
 func (st *Status) Shortage() error {
 	st.mu.Lock()
-	full, own := st.full, st.own
+	full, own := st.full, st.openCopy
 	if full == nil && diskspace.FullDisk(st.err) != "" {
 		full = st.err
 	}

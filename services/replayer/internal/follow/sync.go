@@ -33,8 +33,8 @@ func (s *Session) firstSync(ctx context.Context) error {
 	return nil
 }
 
-// Fill copies all of the source's objects into an empty or partly filled copy, and returns the meter of the transfer.
-// old is nil for a first sync.
+// Fill copies all of the source's objects into an empty or partly filled copy, releases the slot, and returns the meter
+// of the transfer. The copy is complete only after the journal has been replayed too. old is nil for a first sync.
 func (s *Session) Fill(ctx context.Context, old *Donor) (*Meter, error) {
 	start, err := s.Source.fetchStart(ctx)
 	if err != nil {
@@ -44,7 +44,7 @@ func (s *Session) Fill(ctx context.Context, old *Donor) (*Meter, error) {
 	if !resumed {
 		err = s.beginSync(ctx, start)
 	} else if !CanResumeSync(s.Copy.Store.Tag(), start.Tags) {
-		err = fmt.Errorf("site %s owns %s in another history than the site where its copying began: %w", s.Source.Site, s.Dir.Name, ErrStartOver)
+		err = fmt.Errorf("site %s has a different history of %s than the site from which copying began: %w", s.Source.Site, s.Dir.Name, ErrStartOver)
 	}
 	if err != nil {
 		return nil, err
@@ -65,28 +65,28 @@ func (s *Session) Fill(ctx context.Context, old *Donor) (*Meter, error) {
 	if old == nil {
 		s.Dir.Emit(events.SyncStarted, "from site "+s.Source.Site)
 	}
-	run := &objectCopier{store: s.Copy.Store, source: s.Source, donor: old, disks: s.Dir.Service.Bus}
-	if err := run.run(ctx, layers, s.Status.SetProgress); err != nil {
+	copier := &objectCopier{store: s.Copy.Store, source: s.Source, donor: old, disks: s.Dir.Service.Bus}
+	if err := copier.run(ctx, layers, s.Status.SetProgress); err != nil {
 		return nil, err
 	}
 	s.Slot.Release()
 	// Any layer that the source dropped during the copy was dropped at or before this position.
-	at, err := Call[api.Status](ctx, s.Source, api.DirectoryStatus, api.Nothing{})
+	status, err := Call[api.Status](ctx, s.Source, api.DirectoryStatus, api.Nothing{})
 	if err != nil {
 		return nil, err
 	}
-	if err := s.Copy.Store.EndSync(at.Applied.Position, at.Position.Position); err != nil {
+	if err := s.Copy.Store.EndSync(status.Applied.Position, status.Position.Position); err != nil {
 		return nil, err
 	}
 	// If this request is lost, the hold expires by itself.
 	_, _ = Call[api.Nothing](ctx, s.Source, api.SyncEnd, api.SyncEndRequest{Hold: s.Source.Registration.Hold})
-	return run.meter, nil
+	return copier.meter, nil
 }
 
 // beginSync prepares an empty copy to receive the objects of the source's layers.
 func (s *Session) beginSync(ctx context.Context, start store.SyncStart) error {
 	if s.Reporter != nil { // a standby has already registered at this site
-		if err := s.Reporter.reconnected(ctx); err != nil {
+		if err := s.Reporter.announceReconnected(ctx); err != nil {
 			return err
 		}
 	}
@@ -103,9 +103,9 @@ func (s *Session) StartAt(sequence uint64, ends events.Mark) {
 	s.Bookmark.stored = location{siteID: s.Source.SiteID, stream: s.Source.Registration.Stream, sequence: sequence, ends: ends}
 }
 
-// CanResumeSync reports whether a first sync that started in the tag began may resume from a source with these tags.
-// The data copied so far comes from that tag's owner. If another site has claimed a later tag, it may not have had all
-// of that data.
+// CanResumeSync reports whether a first sync may resume from a source with these tags. began is the tag in which the
+// sync started, so the data copied so far comes from that tag's owner. If another site has claimed a later tag, that
+// site may not have had all of the data.
 func CanResumeSync(began *events.TagClaimed, tags []events.TagClaimed) bool {
 	found := false
 	for _, tag := range tags {
@@ -193,8 +193,8 @@ func (c *objectCopier) renewHold(ctx context.Context, interval time.Duration) {
 	}
 }
 
-// list returns the objects of layers that this copy lacks. It skips a layer that the source has dropped meanwhile,
-// because replay drops it here too.
+// list returns the objects of layers that this copy lacks, and creates c.meter for them. It skips a layer that the
+// source has dropped meanwhile, because replay drops it here too.
 func (c *objectCopier) list(ctx context.Context, layers []store.LayerRecord) ([]missingObject, error) {
 	var missing []missingObject
 	var have, bytes, done, size uint64
@@ -202,7 +202,7 @@ func (c *objectCopier) list(ctx context.Context, layers []store.LayerRecord) ([]
 		if !c.store.NeedsLayer(layer.ID) {
 			continue
 		}
-		err := c.pages(ctx, layer.ID, func(page api.SyncObjectsReply) {
+		err := c.forEachPage(ctx, layer.ID, func(page api.SyncObjectsReply) {
 			for i, index := range page.Objects {
 				object := missingObject{objectID: objectID{layer.ID, index}, layerRecord: layer, size: 1}
 				if i < len(page.Bytes) {
@@ -232,8 +232,8 @@ func (c *objectCopier) list(ctx context.Context, layers []store.LayerRecord) ([]
 	return missing, nil
 }
 
-// pages calls take with each page of the source's list of the layer's objects.
-func (c *objectCopier) pages(ctx context.Context, layer store.LayerID, take func(api.SyncObjectsReply)) error {
+// forEachPage calls take with each page of the source's list of the layer's objects.
+func (c *objectCopier) forEachPage(ctx context.Context, layer store.LayerID, take func(api.SyncObjectsReply)) error {
 	for from := uint64(0); ; {
 		page, err := Call[api.SyncObjectsReply](ctx, c.source, api.SyncObjects, api.SyncObjectsRequest{
 			Hold: c.source.Registration.Hold, Layer: uint32(layer), From: from, Imprints: c.donor.VersionsReliable(), Most: c.source.objectsPerPage(),
@@ -249,39 +249,41 @@ func (c *objectCopier) pages(ctx context.Context, layer store.LayerID, take func
 	}
 }
 
-func (c *objectCopier) copy(ctx context.Context, id missingObject) error {
-	if !c.store.NeedsLayer(id.layer) { // its image was quarantined meanwhile
+// copy fetches one object and installs it. It skips an object that is no longer needed.
+func (c *objectCopier) copy(ctx context.Context, missing missingObject) error {
+	if !c.store.NeedsLayer(missing.layer) { // its image was quarantined meanwhile
 		return nil
 	}
-	object, err := c.fetch(ctx, id)
+	object, err := c.fetch(ctx, missing)
 	if fault.CodeOf(err) == fault.NotFound {
 		return nil // dropped meanwhile; replay drops it here too
 	}
 	if err != nil {
-		return fmt.Errorf("copy object %d of layer %d: %w", id.index, id.layer, err)
+		return fmt.Errorf("copy object %d of layer %d: %w", missing.index, missing.layer, err)
 	}
-	// This is the same test as in SpaceGuard.Check, so the last object may exceed the limit. With a stricter test here,
-	// the wait for space would end at once, and the same objects would be fetched and refused again and again.
+	// This test must not be stricter than SpaceGuard.Check, so it does not count the object's size, and the last object
+	// may overshoot the limit. Otherwise the wait for space would end at once, and the same objects would be fetched and
+	// refused forever.
 	if err := c.disks.FitsBackground(0); err != nil {
 		return err
 	}
 	c.disks.Wrote(len(object.Data))
-	if err := c.store.InstallObject(id.layer, id.index, object); err != nil {
+	if err := c.store.InstallObject(missing.layer, missing.index, object); err != nil {
 		return err
 	}
 	c.meter.add(1, 0, time.Now())
-	c.meter.AddDone(id.size)
+	c.meter.AddDone(missing.size)
 	return nil
 }
 
 // fetch returns the source's content of an object. It reads identical blocks from the donor.
-func (c *objectCopier) fetch(ctx context.Context, id missingObject) (store.ObjectCopy, error) {
-	if id.donorAt != 0 {
-		if object, err := c.donor.read(id); err == nil {
+func (c *objectCopier) fetch(ctx context.Context, missing missingObject) (store.ObjectCopy, error) {
+	if missing.donorAt != 0 {
+		if object, err := c.donor.read(missing); err == nil {
 			return object, nil
 		}
 	}
-	have, err := c.donor.closestMatch(id)
+	have, err := c.donor.closestMatch(missing)
 	if err != nil {
 		have = store.ObjectCopy{} // fetch the whole object from the source
 	}
@@ -289,7 +291,7 @@ func (c *objectCopier) fetch(ctx context.Context, id missingObject) (store.Objec
 		c.serial.Lock()
 		defer c.serial.Unlock()
 	}
-	object, err := c.source.fetchObject(ctx, id.objectID, have, func(bytes int) { c.meter.add(0, uint64(bytes), time.Now()) })
+	object, err := c.source.fetchObject(ctx, missing.objectID, have, func(bytes int) { c.meter.add(0, uint64(bytes), time.Now()) })
 	if err == nil {
 		err = object.RestoreOmitted(have)
 	}

@@ -11,8 +11,8 @@ import (
 )
 
 const (
-	// usageInterval is how often a complete copy is measured, and usageSyncingInterval how often an incomplete one is: it
-	// cannot be relied on until it is reported complete.
+	// usageInterval is how often a complete copy is measured. An incomplete copy is measured every usageSyncingInterval,
+	// because it cannot be relied on until it is reported complete.
 	usageInterval        = 5 * time.Second
 	usageSyncingInterval = time.Second
 	// objectBytes is the assumed size of an object. Most have this size.
@@ -30,8 +30,8 @@ func (st *Status) ReportUsage(ctx context.Context) {
 	for ended := false; !ended; {
 		ended = !poller.Next(ctx, interval, idle)
 		interval, idle = usageSyncingInterval, st.idle()
-		if now, at := st.usage(); now != nil {
-			last, counted = now, at
+		if measured, historyBytes := st.usage(); measured != nil {
+			last, counted = measured, historyBytes
 		} else {
 			idle = false
 		}
@@ -59,19 +59,20 @@ func (st *Status) ReportUsage(ctx context.Context) {
 // usageStable reports whether a complete copy needs no further report for as long as nothing is written.
 func usageStable(m events.DirectoryMeasured, reported *events.DirectoryMeasured) bool {
 	m.At += events.Instant(events.MeasureEvery)
-	faded := m
-	faded.Rate = 0
-	return m.Complete && m.Aside == 0 && !m.Worth(reported) && !faded.Worth(reported)
+	zeroRate := m
+	zeroRate.Rate = 0
+	return m.Complete && m.Aside == 0 && !m.Worth(reported) && !zeroRate.Worth(reported)
 }
 
-// usage measures the copy, and returns the bytes of its history too. A copy that is not open is measured only during a
-// resync, as incomplete. A complete copy is not measured until it is known whether its primary is reachable, so that
-// the previous report stays valid. After the final close it returns the last measurement.
+// usage measures the copy, and also returns the bytes written in its whole history. A copy that is not open is measured
+// only during a resync, as incomplete. A complete copy is not measured until it is known whether its primary is
+// reachable, so that the previous report stays valid. If it measures nothing, m is nil, or the last measurement after
+// the final close.
 func (st *Status) usage() (m *events.DirectoryMeasured, written uint64) {
 	now := time.Now()
 	silent, known := st.primarySilent(now)
 	st.mu.Lock()
-	own, preparing, copied, closed := st.own, st.state == Resyncing, st.progress.progress(now), st.closedUsage
+	own, resyncing, copied, closed := st.openCopy, st.state == Resyncing, st.progress.progress(now), st.closedUsage
 	written = st.closedMarks.Applied.Bytes
 	st.mu.Unlock()
 	m = &events.DirectoryMeasured{
@@ -86,7 +87,7 @@ func (st *Status) usage() (m *events.DirectoryMeasured, written uint64) {
 		m.Aside = len(own.Store.QuarantinedImages())
 		m.History = cmp.Or(own.Store.Identity().History, m.History)
 		return m, applied.Bytes
-	case preparing:
+	case resyncing:
 		if copied != nil {
 			m.Bytes = copied.Objects * objectBytes
 		}
@@ -96,7 +97,7 @@ func (st *Status) usage() (m *events.DirectoryMeasured, written uint64) {
 }
 
 // ReportIncomplete publishes that this node has no complete copy. It is called before the acquire is acknowledged, so
-// that the report of an earlier copy here is not taken for this one's.
+// that the report of an earlier copy at this node is not mistaken for this copy's.
 func (d *Directory) ReportIncomplete(ctx context.Context) {
 	d.publishUsage(ctx, &events.DirectoryMeasured{
 		Directory: d.ID, Client: d.Service.Clients.Self(), Node: d.Service.Node.Name, At: events.InstantOf(time.Now()),
@@ -121,7 +122,7 @@ func (st *Status) primarySilent(now time.Time) (silent, known bool) {
 	silent = st.Lag(now).SilentFor > st.dir.Timeouts.Stall.Seconds()
 	st.mu.Lock()
 	defer st.mu.Unlock()
-	if st.halted() { // while paused, no other node could get a copy; a directory that waits for a slot will get one
+	if st.halted() { // a paused directory counts as silent, as no other node could get a copy; a queued one as unknown
 		return st.paused, st.paused
 	}
 	h := st.Primary.snapshot()

@@ -61,7 +61,7 @@
 //	  - With keep, the old copy's folder stays, and its images that changed after the divergence point are shown
 //	    read-only ([host.Conflicts]).
 //	  - A copy that cannot be opened because its journal or its files failed is replaced in the same way, but not
-//	    retained. A copy with damaged metadata has no resync number, so only a request counts that is made after the
+//	    retained. A copy with damaged metadata has no resync number, so a request counts only if it is made after the
 //	    damage was noticed ([store.RecordDamage]).
 //	  - A copy that lacks the restore point of a restore resyncs automatically when that entry is applied, from any
 //	    source that has all of its history. Its files stay until then but are not served. A forced promotion makes it the

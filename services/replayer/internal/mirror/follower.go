@@ -70,7 +70,7 @@ func (f *Follower) SetKeepAll(keepAll bool) { f.keepAll.Store(keepAll) }
 // CloseErr returns why the copy was not closed cleanly, or nil. It is valid once the follower has stopped.
 func (f *Follower) CloseErr() error { return f.closeErr }
 
-// Run follows until ctx ends. A copy that fails is reopened from its last checkpoint. If the copy never opened, Run
+// Run follows until ctx ends. A copy that fails is reopened from its last checkpoint. If the first opening fails, Run
 // returns and policy repeats the acquire.
 func (f *Follower) Run(ctx context.Context) {
 	stop, err := f.Dir.ServeStatus(ctx, f.Status.Query)
@@ -94,16 +94,17 @@ func (f *Follower) Run(ctx context.Context) {
 	tasks.Go(func() { f.Status.RunAlarms(taskCtx) })
 	tasks.Go(func() { f.Status.ReportUsage(taskCtx) })
 	tasks.Go(func() { f.Status.Jobs.RetryStore(taskCtx) })
-	tasks.Go(func() { f.monitorCopies(taskCtx) })
+	tasks.Go(func() { f.monitorStandbys(taskCtx) })
 	loop := host.ReopenLoop{Backoff: wait.Backoff{First: config.RetryBackoffMin, Max: f.Dir.Timeouts.ReopenBackoff}}
 	loop.Run(ctx, f.openAndServe, f.afterOpening)
 	f.Status.Enter(follow.Stopped, nil)
 }
 
-// afterOpening handles the error that ended an opening: it has the copy reopened, resynced or emptied.
+// afterOpening handles the error that ended an opening, and decides whether and when the copy is reopened. It may first
+// empty the copy or run a whole resync. On a fenced node it may block until ctx ends.
 func (f *Follower) afterOpening(ctx context.Context, err error) host.Decision {
 	f.noCopyYet.Store(errors.Is(err, errNoCopyYet))
-	f.Status.Closed(ctx.Err() != nil)
+	f.Status.SetClosed(ctx.Err() != nil)
 	if ctx.Err() != nil {
 		f.recordClose(err)
 		return host.StopReopening()
@@ -112,7 +113,7 @@ func (f *Follower) afterOpening(ctx context.Context, err error) host.Decision {
 		return f.reopenNow()
 	}
 	if f.outdated(err) || errors.Is(err, store.ErrNoRestorePoint) {
-		f.Dir.Log.Warn("this node's copy cannot go on with the site's journal; a new one is prepared", "reason", err)
+		f.Dir.Log.Warn("this node's copy cannot continue with the site's journal; preparing a new copy", "reason", err)
 		if f.resyncBroken(ctx, err) || ctx.Err() != nil {
 			return f.reopenNow()
 		}
@@ -120,7 +121,7 @@ func (f *Follower) afterOpening(ctx context.Context, err error) host.Decision {
 	err = f.withHint(err)
 	f.Status.Enter(follow.Errored, err)
 	if f.Dir.Token.Revoked() {
-		f.fenced(ctx, err)
+		f.stayFenced(ctx, err)
 		return host.StopReopening()
 	}
 	if errors.Is(err, follow.ErrStartOver) || errors.Is(err, store.ErrSyncDiverged) {
@@ -150,9 +151,9 @@ func (f *Follower) reopenNow() host.Decision {
 	return host.ReopenNow()
 }
 
-// fenced shows that another node may host the directory now. This node follows, applies and publishes nothing more, and
-// stays in that state until the agent releases or reacquires the directory.
-func (f *Follower) fenced(ctx context.Context, err error) {
+// stayFenced reports that another node may host the directory now. If the copy was ever open, it then blocks until the
+// agent releases or reacquires the directory. This node follows, applies and publishes nothing meanwhile.
+func (f *Follower) stayFenced(ctx context.Context, err error) {
 	f.Status.Enter(follow.Errored, err)
 	f.Dir.EmitFenced(err)
 	if f.everOpened() {
@@ -166,7 +167,7 @@ func (f *Follower) recordClose(err error) {
 		return
 	}
 	f.closeErr = err
-	f.Dir.Log.Error("this node's copy was not closed in order", "error", err)
+	f.Dir.Log.Error("this node's copy was not closed cleanly", "error", err)
 }
 
 // openAndServe opens the node's copy, follows with it, and closes it.
@@ -207,7 +208,7 @@ func (f *Follower) serve(ctx context.Context, own *follow.Copy) error {
 		return own.Store.Applied().Position
 	})
 	defer f.Status.Jobs.SetAbortResync(nil)
-	f.Status.Opened(own)
+	f.Status.SetOpened(own)
 	f.markOpened()
 	group, inner := errgroup.WithContext(ctx)
 	own.Maintain(inner, group, func(head *events.HeadAdvanced, now time.Time) { head.Origin = f.Status.Primary.Origin(own, now) })
@@ -227,7 +228,7 @@ func (f *Follower) serve(ctx context.Context, own *follow.Copy) error {
 	if errors.Is(context.Cause(ctx), follow.ErrCancelled) {
 		ended = errReplaced // reopen the same copy
 	}
-	return errors.Join(ended, group.Wait(), f.finish(context.WithoutCancel(ctx), own))
+	return errors.Join(ended, group.Wait(), f.makeSafe(context.WithoutCancel(ctx), own))
 }
 
 // followAll follows the directory's source, whichever site that is, until ctx ends. It returns an error only if the
@@ -257,7 +258,7 @@ func (f *Follower) followAll(ctx context.Context, own *follow.Copy) error {
 			return err
 		}
 		if ctx.Err() != nil {
-			return nil //nolint:nilerr // the end of ctx is how it ends
+			return nil //nolint:nilerr // cancellation is a normal shutdown
 		}
 		if errors.Is(err, follow.ErrStartOver) || f.Dir.Token.Revoked() {
 			return err
@@ -266,7 +267,7 @@ func (f *Follower) followAll(ctx context.Context, own *follow.Copy) error {
 			continue
 		}
 		if f.Dir.ResyncDue(own.Store) && follow.MustStartOver(err) {
-			return fmt.Errorf("a resync was asked for: %w: %w", err, follow.ErrStartOver)
+			return fmt.Errorf("a resync was requested: %w: %w", err, follow.ErrStartOver)
 		}
 		if errors.Is(err, follow.ErrDisconnected) || errors.Is(err, applier.ErrTrimmed) && f.checkAutoResync(ctx, own) == nil {
 			return f.disconnect(ctx, own, err)
@@ -295,8 +296,9 @@ func (f *Follower) followOne(ctx context.Context, own *follow.Copy) error {
 	return f.Selector.NewSession(own, src).Run(ctx)
 }
 
-// unlessPaused calls run whenever the directory is not paused, until ctx ends or run returns by itself. While paused,
-// the copy stays open and served, but has no contact with any source.
+// unlessPaused calls run, cancels it when the directory is paused, and calls it again on resume. It returns when ctx
+// ends or run returns for another reason. While paused, the copy stays open and served, but has no contact with any
+// source.
 func (f *Follower) unlessPaused(ctx context.Context, run func(context.Context) error) error {
 	for ctx.Err() == nil {
 		active, stop := f.Dir.Until(ctx, func(s config.Settings) bool { return s.Paused })
@@ -332,8 +334,8 @@ func (f *Follower) watchRateLimit(ctx context.Context) {
 	}
 }
 
-// finish makes the stored messages safe.
-func (f *Follower) finish(ctx context.Context, own *follow.Copy) error {
+// makeSafe makes the stored messages safe. With keepAll it first stores the rest of the inbox.
+func (f *Follower) makeSafe(ctx context.Context, own *follow.Copy) error {
 	ctx, cancel := context.WithTimeout(ctx, f.Dir.Timeouts.Drain)
 	defer cancel()
 	if f.keepAll.Load() {
@@ -344,8 +346,8 @@ func (f *Follower) finish(ctx context.Context, own *follow.Copy) error {
 	return own.Applier.Sync(ctx)
 }
 
-// AwaitStuck waits until the follower's disk is found to hang, and returns the copy and the cause. It returns nil if
-// the follower ends first.
+// AwaitStuck waits until the follower's disk is found to hang, and returns the copy and the cause. Both are nil if the
+// follower ends first.
 func (f *Follower) AwaitStuck() (*follow.Copy, error) {
 	for {
 		own := f.Status.Copy()
@@ -414,9 +416,9 @@ func (f *Follower) OpenStore(ctx context.Context) (*store.Store, error) {
 	return r, err
 }
 
-// errNoCopyYet means that this node has no copy, and that the site's journal belongs to an existing one: another
-// node's, or one on a volume that is not mounted. That copy may be the site's only complete one, and needs this journal
-// until there is a copy here.
+// errNoCopyYet means that this node has no copy, and that the site's journal belongs to a copy elsewhere: at another
+// node, or on a volume that is not mounted. That copy may be the site's only complete one, and needs this journal until
+// there is a copy here.
 var errNoCopyYet = errors.New("there is no copy here yet")
 
 // OpenJournal opens this site's journal of the directory. For an empty copy it returns errNoCopyYet if the journal may
@@ -427,15 +429,15 @@ func (f *Follower) OpenJournal(ctx context.Context, r *store.Store) (*bus.Log, e
 	if err != nil || r.Syncing() || r.Applied() != (events.Mark{}) {
 		return log, err
 	}
-	empty, begins, err := inspectStart(ctx, log)
-	if begins || empty && !f.Dir.Resync.HostedElsewhere || err != nil {
+	empty, startsHistory, err := inspectStart(ctx, log)
+	if startsHistory || empty && !f.Dir.Resync.HostedElsewhere || err != nil {
 		return log, err
 	}
 	return nil, errNoCopyYet
 }
 
 // inspectStart reports whether a log is empty, and whether it starts with the first claim of a history.
-func inspectStart(ctx context.Context, log *bus.Log) (empty, begins bool, err error) {
+func inspectStart(ctx context.Context, log *bus.Log) (empty, startsHistory bool, err error) {
 	state, err := log.State(ctx)
 	if err != nil || state.Last < state.First {
 		return err == nil, false, err
@@ -452,14 +454,15 @@ func inspectStart(ctx context.Context, log *bus.Log) (empty, begins bool, err er
 	return false, position == 0, nil
 }
 
-// markOpened records that the node has a copy, which completes the acquire. It is not safe for concurrent use.
+// markOpened lets the acquire complete. It is called when the copy is open, or a resync of a failed copy has begun. It
+// is not safe for concurrent use.
 func (f *Follower) markOpened() {
 	if !f.everOpened() {
 		close(f.opened)
 	}
 }
 
-// everOpened reports whether the copy has been opened once. From then on the follower reopens it indefinitely, because
+// everOpened reports whether markOpened was called. From then on the follower reopens the copy indefinitely, because
 // the acquire was acknowledged and policy does not repeat it.
 func (f *Follower) everOpened() bool { return wait.Fired(f.opened) }
 

@@ -20,34 +20,35 @@ import (
 // errRewound means that the copy has dropped unused claims, and must be reopened with an empty journal.
 var errRewound = errors.New("the copy was rewound")
 
-// claimsError means that a copy can follow a source only if it drops its claims after a mark. No entry follows them.
+// claimsError means that a copy can follow a source only if it drops its claims after a mark. No entries follow those
+// claims.
 type claimsError struct{ after events.Mark }
 
 // Error implements error.
 func (e *claimsError) Error() string {
-	return fmt.Sprintf("tags that this copy has after %v, and that no entry follows, are not of its history", e.after.Position)
+	return fmt.Sprintf("this copy has claims without entries after %v that are not in the source's history", e.after.Position)
 }
 
-// compare requests a source's history and returns what prevents following it: a [*follow.SplitError], a [*claimsError],
-// [applier.ErrTrimmed] or [follow.ErrOtherDirectory]. If the histories are not known to have diverged, the session
-// checks them message by message.
+// compare requests a source's history, and returns an error if it prevents following: a [*follow.SplitError], a
+// [*claimsError], errAhead, errJournalTooShort, [applier.ErrTrimmed], [follow.ErrOtherDirectory] or, after a pause,
+// [follow.ErrReconnect]. A nil result proves nothing: the session still checks each message.
 func (s *Selector) compare(ctx context.Context, own *follow.Copy, src *Remote) error {
 	if own.Unsynced() {
 		return nil
 	}
-	at := src.holding()
+	client := src.historyClient()
 	reqCtx, cancel := src.RequestContext(ctx, s.Dir.Timeouts.Request)
 	defer cancel()
-	ours := host.HistoryOf(own.Store)
-	theirs, err := at.History(reqCtx, ours)
+	local := host.HistoryOf(own.Store)
+	remote, err := client.History(reqCtx, local)
 	switch {
 	case rpc.IsNoResponder(err): // the directory has no host there, which registering reports
 		return nil
 	case err != nil:
 		return err
 	}
-	relation := lineage.Compare(ours, theirs)
-	switch lineage.Decide(ours, theirs, relation, src.authority()) {
+	relation := lineage.Compare(local, remote)
+	switch lineage.Decide(local, remote, relation, src.authority()) {
 	case lineage.Rewind:
 		claims := &claimsError{relation.Common}
 		if relation.Kind == lineage.Ahead {
@@ -57,15 +58,15 @@ func (s *Selector) compare(ctx context.Context, own *follow.Copy, src *Remote) e
 	case lineage.SplitBrain:
 		divergence := host.SplitBrain{
 			Self: s.Dir.Service.Node, Others: s.otherSites(src), Name: s.Dir.Name, Store: own.Store, Journal: own.Journal,
-			Ours: ours, Theirs: theirs, TheirsPrimary: src.primary, Relation: relation,
+			Ours: local, Theirs: remote, TheirsPrimary: src.primary, Relation: relation,
 		}
-		return &follow.SplitError{Split: divergence.Describe(reqCtx, at)}
+		return &follow.SplitError{Split: divergence.Describe(reqCtx, client)}
 	case lineage.Forgotten:
 		if !src.primary { // only the primary's answer is final
 			return errJournalTooShort
 		}
-		return fmt.Errorf("site %s keeps too little of its history to tell whether this copy, at %v, is of it: %w",
-			src.Site, ours.End.Position, applier.ErrTrimmed)
+		return fmt.Errorf("site %s keeps too little of its history to tell whether this copy, at %v, belongs to it: %w",
+			src.Site, local.End.Position, applier.ErrTrimmed)
 	case lineage.Foreign:
 		return s.otherDirectoryError(src.Site)
 	case lineage.Await:
@@ -93,19 +94,19 @@ func (s *Selector) otherSites(src *Remote) []events.PeerAdded {
 // errAhead means that a source has applied less of the shared history than this copy.
 var errAhead = errors.New("the source has to catch up")
 
-// awaitSource handles a source that has applied less than this copy (why) and whose journal reaches no further. The
-// copy does not register there. It returns a [*claimsError] if the source will never get this copy's claims, and
-// otherwise gives the source some time to catch up.
-func awaitSource(ctx context.Context, why error) error {
-	if claims := (*claimsError)(nil); errors.As(why, &claims) {
+// awaitSource handles a source that has applied less than this copy, and whose journal does not reach the copy's end
+// either. aheadErr is the result of compare. It returns a [*claimsError] if the source will never get this copy's
+// claims. Otherwise it gives the source some time to catch up, and returns [follow.ErrReconnect].
+func awaitSource(ctx context.Context, aheadErr error) error {
+	if claims := (*claimsError)(nil); errors.As(aheadErr, &claims) {
 		return claims
 	}
 	wait.Sleep(ctx, follow.LaggingSourceDelay)
 	return follow.ErrReconnect
 }
 
-// journalCovers reports whether a source's journal has all messages of this copy's, counting those that it has not
-// applied.
+// journalCovers reports whether a source's journal reaches this copy's logged mark, even if the source has not applied
+// that far.
 func (s *Selector) journalCovers(ctx context.Context, own *follow.Copy, src *Remote) bool {
 	reqCtx, cancel := src.RequestContext(ctx, s.Dir.Timeouts.Request)
 	defer cancel()
@@ -117,8 +118,8 @@ func (s *Selector) journalCovers(ctx context.Context, own *follow.Copy, src *Rem
 	return err == nil && last != nil
 }
 
-// rewind drops this site's claims after the common mark to. No entry follows them, so nothing is lost. It refuses a
-// mark inside a change that spans messages, because the claim has voided that change.
+// rewind drops this site's claims after the common mark to, and returns errRewound on success. No entry follows the
+// claims, so nothing is lost. It refuses a mark inside a run, because the claim has voided that run.
 func (s *Selector) rewind(ctx context.Context, own *follow.Copy, to events.Mark) error {
 	if err := own.Applier.Drain(ctx); err != nil {
 		return err
@@ -128,7 +129,7 @@ func (s *Selector) rewind(ctx context.Context, own *follow.Copy, to events.Mark)
 	}
 	last, err := applier.MessageEndingAt(ctx, own.Journal, to)
 	if err != nil {
-		return fmt.Errorf("look at %v before rewinding: %w", to.Position, err)
+		return fmt.Errorf("read the message at %v before rewinding: %w", to.Position, err)
 	}
 	if batch, ok := last.(*events.Batch); ok && batch.Open() {
 		return fmt.Errorf("a change was interrupted at %v: %w", to.Position, applier.ErrDiverged)
@@ -142,7 +143,7 @@ func (s *Selector) rewind(ctx context.Context, own *follow.Copy, to events.Mark)
 	if err := own.Store.Rewind(to); err != nil {
 		return err
 	}
-	s.Dir.Log.Info("claims without entries are given up, to follow the primary", "position", to.Position.String())
+	s.Dir.Log.Info("dropped claims without entries to follow the primary", "position", to.Position.String())
 	return errRewound
 }
 
@@ -188,8 +189,8 @@ func (s *Selector) sameDirectory(ctx context.Context, src *Remote) bool {
 	if own == nil {
 		return true
 	}
-	theirs, ours := src.fetchHistoryID(ctx, s.Dir.Log), own.Store.Identity().History
-	return theirs == "" || ours == "" || theirs == ours
+	remote, local := src.fetchHistoryID(ctx, s.Dir.Log), own.Store.Identity().History
+	return remote == "" || local == "" || remote == local
 }
 
 // otherDirectoryError reports that site has a different directory of this name, with the command to follow that one.

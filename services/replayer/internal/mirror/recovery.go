@@ -20,15 +20,15 @@ func (f *Follower) NewResync(old *follow.Donor) *Resync {
 	return &Resync{Parts: f.Parts, selector: f.Selector, old: old}
 }
 
-// resyncHealthy resyncs a copy that works. The old copy stays open and served while the staging copy is filled, but
-// receives nothing more.
+// resyncHealthy resyncs a copy that works, and returns the result of [Resync.run]. The old copy stays open and served
+// while the staging copy is filled, but receives nothing more.
 func (f *Follower) resyncHealthy(ctx context.Context, own *follow.Copy) error {
 	f.Status.Enter(follow.Resyncing, nil)
 	if err := own.Applier.Drain(ctx); err != nil {
 		return ignoreCancel(ctx, err)
 	}
-	// This fixes the content that is discarded, or retained as conflict images. It includes the messages that a delay had
-	// held back.
+	// The checkpoint freezes the content that is to be discarded, or retained as conflict images. It includes the messages
+	// that a delay had held back.
 	if _, err := own.Applier.Commit(ctx); err != nil {
 		return ignoreCancel(ctx, err)
 	}
@@ -37,28 +37,29 @@ func (f *Follower) resyncHealthy(ctx context.Context, own *follow.Copy) error {
 	return f.NewResync(old).run(ctx)
 }
 
-// resyncEmpty handles a resync request for a copy without content, where a first sync does the same work. A first sync
-// that has begun continues, and satisfies the request as soon as it does (see [follow.Session.Fill]). If the source no
-// longer waits for it, it starts over.
+// resyncEmpty handles a resync request for a copy without content, where a first sync does the same work. An
+// interrupted first sync continues, and satisfies the request when it resumes (see [follow.Session.Fill]). If the
+// source's journal no longer waits for the copy, the sync starts over.
 func (f *Follower) resyncEmpty(_ context.Context, own *follow.Copy) error {
 	switch {
 	case !own.Store.Syncing():
 		return own.Store.SetResynced(f.Dir.Resync.Number)
 	case f.Reporter.RemainsDisconnected(own):
-		return fmt.Errorf("a resync was asked for: %w", follow.ErrStartOver)
+		return fmt.Errorf("a resync was requested: %w", follow.ErrStartOver)
 	}
 	return nil
 }
 
+// ignoreCancel returns err, or nil if ctx has ended.
 func ignoreCancel(ctx context.Context, err error) error {
 	if ctx.Err() != nil {
-		return nil //nolint:nilerr // the end of ctx is how it ends
+		return nil //nolint:nilerr // cancellation is a normal shutdown
 	}
 	return err
 }
 
-// outdated reports whether the copy failed because another node continued or recreated the site's journal, or because
-// there is no copy here yet. No data is lost by that.
+// outdated reports whether the first opening failed because another node continued or recreated the site's journal, or
+// because there is no copy here yet. Neither loses data.
 func (f *Follower) outdated(cause error) bool {
 	if f.everOpened() {
 		return false
@@ -67,7 +68,7 @@ func (f *Follower) outdated(cause error) bool {
 }
 
 // resyncBroken resyncs a copy that has failed and cannot be served, if a resync was requested, or the copy is outdated
-// or lacks a restore point. It reports whether the copy is to be replaced.
+// or lacks a restore point. It blocks until the resync ends, and reports whether the copy should be reopened at once.
 func (f *Follower) resyncBroken(ctx context.Context, cause error) bool {
 	outdated := f.outdated(cause)
 	if !follow.IsBroken(cause) && !outdated {
@@ -82,22 +83,23 @@ func (f *Follower) resyncBroken(ctx context.Context, cause error) bool {
 	if !due && !outdated && !lacksPoint {
 		return false
 	}
-	return f.resyncFailed(ctx, cause, &follow.Donor{Store: old, Outdated: outdated, LacksRestorePoint: lacksPoint, Automatic: !due && !outdated})
+	return f.replaceFailedCopy(ctx, cause, &follow.Donor{Store: old, Outdated: outdated, LacksRestorePoint: lacksPoint, Automatic: !due && !outdated})
 }
 
-// resyncUnreadable resyncs a copy that cannot even be opened. Its last resync number is unknown, so only a request
-// counts that is made after the damage was noticed.
+// resyncUnreadable is resyncBroken for a copy that cannot even be opened. Its last resync number is unknown, so a
+// request counts only if it was made after the damage was noticed.
 func (f *Follower) resyncUnreadable(ctx context.Context, cause error) bool {
 	seen, err := store.RecordDamage(f.Dir.Service.FS, f.Dir.Folder(), f.Dir.Resync.Number)
 	if err != nil {
-		f.Dir.Log.Error("a resync cannot be asked for", "error", err)
+		f.Dir.Log.Error("recording the damage failed, so no resync can be requested", "error", err)
 		return false
 	}
-	return f.Dir.Resync.Number > seen && f.resyncFailed(ctx, cause, &follow.Donor{})
+	return f.Dir.Resync.Number > seen && f.replaceFailedCopy(ctx, cause, &follow.Donor{})
 }
 
-// resyncFailed fills a staging copy to replace a failed one.
-func (f *Follower) resyncFailed(ctx context.Context, cause error, old *follow.Donor) bool {
+// replaceFailedCopy fills a staging copy to replace a failed copy, and reports whether the resync ended with
+// errReplaced.
+func (f *Follower) replaceFailedCopy(ctx context.Context, cause error, old *follow.Donor) bool {
 	if f.Dir.Resync.Keep && !old.Outdated && !old.Automatic {
 		f.Status.Enter(follow.Errored, errors.Join(cause, errCannotKeep))
 		return false
@@ -123,16 +125,17 @@ func (f *Follower) withHint(err error) error {
 	return fmt.Errorf("%w; `%s` rebuilds this copy", err, hints.Resync(f.Dir.Name, at, f.Status.Primary.LastSite()))
 }
 
-// disconnect stops following until the directory is released or an automatic resync runs. POSITIONS records the state
-// across restarts, and an operator ends it with a resync. It returns an error if the copy is to be replaced.
-func (f *Follower) disconnect(ctx context.Context, own *follow.Copy, why error) error {
+// disconnect stops following, and blocks until the directory is released or an automatic resync has run. POSITIONS
+// records the state across restarts, and an operator ends it with a resync. It returns an error if the copy is to be
+// replaced.
+func (f *Follower) disconnect(ctx context.Context, own *follow.Copy, cause error) error {
 	f.Reporter.SetDisconnected()
 	// Store the state before showing it, so that a restart does not undo what an operator has seen.
 	if err := f.Reporter.Committed(ctx, own.Applier.Marks().Committed); err != nil {
 		f.Dir.Log.Warn("commit position not published", "error", err)
 	}
-	f.Status.CountFailure(why)
-	err := fmt.Errorf("%w; `%s` brings it back", why, hints.Resync(f.Dir.Name, f.Dir.Here(), f.Status.Primary.LastSite()))
+	f.Status.CountFailure(cause)
+	err := fmt.Errorf("%w; `%s` brings it back", cause, hints.Resync(f.Dir.Name, f.Dir.Here(), f.Status.Primary.LastSite()))
 	f.Status.Enter(follow.Disconnected, err)
 	f.Dir.Log.Error("not following any more", "error", err)
 	f.Dir.EmitAbout(f.Dir.Service.Clients.Self(), events.Disconnected, err.Error())
@@ -145,11 +148,12 @@ func (f *Follower) disconnect(ctx context.Context, own *follow.Copy, why error) 
 	return ended
 }
 
-// A disconnected copy may be configured to resync automatically. No operator approves a loss then, so there must be
-// none: the primary's history must include all of the copy's. That is checked before any object is copied, and again
+// A disconnected copy may be configured to resync automatically. Since no operator approves a loss of data, there must
+// be none: the primary's history must include all of the copy's. That is checked before any object is copied, and again
 // before the swap.
 
-// checkAutoResync returns nil if a copy whose source has trimmed messages that it needs may resync automatically.
+// checkAutoResync is called when the source has trimmed messages that the copy needs. It returns nil if the copy may
+// resync automatically.
 func (f *Follower) checkAutoResync(ctx context.Context, own *follow.Copy) error {
 	if !f.Dir.Settings().MayAutoResync() {
 		return follow.ErrNotCovered
@@ -182,7 +186,7 @@ func (f *Follower) autoResync(ctx context.Context, own *follow.Copy) error {
 			return errResyncCancelled
 		}
 		f.Status.Enter(follow.Stopped, nil)
-		f.Dir.Log.Warn("the copy is resynced by itself: its source has cut off what it needs")
+		f.Dir.Log.Warn("resyncing automatically: the source no longer retains the messages that this copy needs")
 		if own.Unsynced() { // it has nothing to lose or to reuse
 			return fmt.Errorf("%w: %w", follow.ErrDisconnected, follow.ErrStartOver)
 		}
@@ -193,18 +197,18 @@ func (f *Follower) autoResync(ctx context.Context, own *follow.Copy) error {
 			return err
 		}
 		if !f.Dir.Settings().AutoResync {
-			f.Status.Jobs.End(ctx, events.JobCancelled, errors.New("the copy is not to resync by itself any more"), events.JobResync)
+			f.Status.Jobs.End(ctx, events.JobCancelled, errors.New("automatic resync was turned off"), events.JobResync)
 		}
 		f.Status.Enter(follow.Stopped, nil)
 		f.Status.Enter(follow.Disconnected, follow.ErrDisconnected)
 	}
-	return nil //nolint:nilerr // the end of ctx is how it ends
+	return nil //nolint:nilerr // cancellation is a normal shutdown
 }
 
 // stayDisconnected shows why the copy does not resync automatically, and blocks until ctx ends.
-func (f *Follower) stayDisconnected(ctx context.Context, disconnected, why error) {
-	f.Dir.Log.Error("the copy stays disconnected", "error", why)
+func (f *Follower) stayDisconnected(ctx context.Context, disconnected, cause error) {
+	f.Dir.Log.Error("the copy stays disconnected", "error", cause)
 	f.Status.Enter(follow.Stopped, nil)
-	f.Status.Enter(follow.Disconnected, fmt.Errorf("%w; %w", disconnected, why))
+	f.Status.Enter(follow.Disconnected, fmt.Errorf("%w; %w", disconnected, cause))
 	<-ctx.Done()
 }

@@ -13,8 +13,9 @@ import (
 	"tidemark/services/replayer/internal/follow"
 )
 
-// join registers this site at a source. It does not register at one that has diverged from this copy, which would
-// retain its journal for nothing.
+// join compares the histories, waits for a slot if the copy has to be filled, and registers this site at src. Then it
+// unregisters at the previous source. It does not register at a source that has diverged from this copy, which would
+// retain its journal needlessly.
 func (s *Selector) join(ctx context.Context, own *follow.Copy, src *Remote) error {
 	s.departures.cancel(s.Dir.ID, src.SiteID)
 	if src.registered {
@@ -43,16 +44,16 @@ func (s *Selector) join(ctx context.Context, own *follow.Copy, src *Remote) erro
 	return err
 }
 
-// resumed is the reply of a source to a repeated registration.
-type resumed struct {
+// resumeReply is the reply of a source to a repeated registration.
+type resumeReply struct {
 	directory events.DirectoryID // its ID at the source
 	begin     host.SyncBeginReply
 }
 
 // resume registers at the previous source on condition that its history includes this copy's end, which the source
-// checks. That lets the registration share a round trip with the query for the source's state. It returns nil if the
-// steps have to be taken one by one.
-func (s *Selector) resume(ctx context.Context, own *follow.Copy, src *Remote) *resumed {
+// checks. That lets the registration share a round trip with the query for the source's state. It returns nil if this
+// shortcut does not apply or fails; join then compares and registers.
+func (s *Selector) resume(ctx context.Context, own *follow.Copy, src *Remote) *resumeReply {
 	last := s.Last()
 	if own == nil || own.Unsynced() || last == nil || last.SiteID != src.SiteID {
 		return nil
@@ -68,12 +69,12 @@ func (s *Selector) resume(ctx context.Context, own *follow.Copy, src *Remote) *r
 	if err != nil || !begin.Linked || begin.Disconnected {
 		return nil
 	}
-	return &resumed{last.Directory, begin}
+	return &resumeReply{last.Directory, begin}
 }
 
-// retryRegister checkpoints and registers again at a source that lacks the messages after this copy's last checkpoint,
-// because the copy may then need fewer. A follower's journal starts at its own first sync and can lack messages that
-// the primary has, so only the primary's refusal is final.
+// retryRegister is called when a source lacks the messages after this copy's last checkpoint. It checkpoints and
+// registers again, because the copy may then need fewer messages. A follower's journal starts at its own first sync and
+// can lack messages that the primary has, so only the primary's refusal is final.
 func (s *Selector) retryRegister(ctx context.Context, own *follow.Copy, src *Remote) error {
 	before := own.Applier.Marks().Committed
 	if _, err := own.Applier.Commit(ctx); err != nil {
@@ -151,8 +152,8 @@ func (d *Departures) Len() int {
 	return len(d.pending)
 }
 
-// Depart unregisters this node at the last source, in the background unless wait is set. A copy that is being promoted
-// does not wait, because its source may be gone.
+// Depart unregisters this node at the last source, in the background unless wait is set. The release for a promotion
+// does not wait, because the source may be gone.
 func (s *Selector) Depart(ctx context.Context, wait bool) {
 	last := s.Last()
 	if last == nil || s.Dir.Service.Clients.Peers.Succeeded(last.Peer) {
@@ -193,8 +194,8 @@ func (s *Selector) unregister(ctx context.Context, last *Remote) error {
 	return src.Unregister(ctx)
 }
 
-// leaveFormer unregisters this node at the previous source in the background. It retries, because that site may be
-// unreachable.
+// leaveFormer unregisters this node at the previous source in the background. It retries while that site is a peer,
+// because the site may be unreachable.
 func (s *Selector) leaveFormer(from *Remote) {
 	ctx, end := s.departures.Begin(s.background.Context(), s.Dir.ID, from.SiteID)
 	s.background.Go(func() {

@@ -19,7 +19,7 @@ type Remote struct {
 	registered bool // it accepted the registration during the query (see resume)
 }
 
-// candidate is the state of a site by which a source is chosen.
+// candidate holds the properties of a site that determine whether it is chosen as the source.
 type candidate struct {
 	primary bool
 	// inContact is set if the site is in contact with a primary and replicates from it. That is not so for sites that
@@ -53,8 +53,8 @@ func (c candidate) beats(other candidate) bool {
 	return lineage.Less(other.applied, c.applied)
 }
 
-// queryState requests the source's role and position.
-func (r *Remote) queryState(ctx context.Context, name events.DirectoryName) error {
+// refreshState requests the source's directory ID, role and position, and stores them in r.
+func (r *Remote) refreshState(ctx context.Context, name events.DirectoryName) error {
 	reqCtx, cancel := r.RequestContext(ctx, r.Timeouts.Request)
 	at, err := api.ResolveAt(reqCtx, r.Link.Talk.Conn(), r.Peer, name)
 	cancel()
@@ -77,21 +77,21 @@ func (r *Remote) queryState(ctx context.Context, name events.DirectoryName) erro
 
 // currentState requests the state of a source that is being followed, without changing r.
 func (r *Remote) currentState(ctx context.Context, name events.DirectoryName) (candidate, error) {
-	again := &Remote{Source: r.OnSameLink(""), Peer: r.Peer}
-	err := again.queryState(ctx, name)
-	return again.candidate, err
+	probe := &Remote{Source: r.OnSameLink(""), Peer: r.Peer}
+	err := probe.refreshState(ctx, name)
+	return probe.candidate, err
 }
 
-// holding returns a client for requests about the source's history.
-func (r *Remote) holding() host.RemoteCopy {
+// historyClient returns a client for requests about the source's history.
+func (r *Remote) historyClient() host.RemoteCopy {
 	return host.RemoteCopy{Conn: r.Link.Talk.Conn(), Directory: r.Directory, Peer: r.Peer, Self: r.ClientSite}
 }
 
-// fetchHistory requests as much of the source's history as a comparison with ours needs.
-func (r *Remote) fetchHistory(ctx context.Context, ours lineage.History) (lineage.History, error) {
+// fetchHistory requests as much of the source's history as a comparison with local needs.
+func (r *Remote) fetchHistory(ctx context.Context, local lineage.History) (lineage.History, error) {
 	ctx, cancel := r.RequestContext(ctx, r.Timeouts.Request)
 	defer cancel()
-	return r.holding().History(ctx, ours)
+	return r.historyClient().History(ctx, local)
 }
 
 // fetchHistoryID requests the history ID of the source's directory. It is empty if the source's copy is not open, in
@@ -99,7 +99,7 @@ func (r *Remote) fetchHistory(ctx context.Context, ours lineage.History) (lineag
 func (r *Remote) fetchHistoryID(ctx context.Context, log *slog.Logger) (history string) {
 	reqCtx, cancel := r.RequestContext(ctx, r.Timeouts.Request)
 	defer cancel()
-	history, err := r.holding().Identity(reqCtx)
+	history, err := r.historyClient().Identity(reqCtx)
 	if err != nil {
 		log.Debug("a source did not report its history ID", "site", r.Site, "error", err)
 	}
@@ -127,9 +127,9 @@ func (r *Remote) checkCovers(ctx context.Context, old *follow.Donor) error {
 	if !old.Automatic {
 		return nil
 	}
-	theirs, err := r.fetchHistory(ctx, host.HistoryOf(old.Store))
+	remote, err := r.fetchHistory(ctx, host.HistoryOf(old.Store))
 	if err != nil {
 		return err
 	}
-	return old.CheckCoveredBy(theirs)
+	return old.CheckCoveredBy(remote)
 }

@@ -27,8 +27,9 @@ type Resync struct {
 	old      *follow.Donor
 }
 
-// run fills the staging copy from the directory's primary, and returns errReplaced when it is to replace the old one.
-// It retries until ctx ends.
+// run fills the staging copy from the directory's primary, and retries after failures. It returns errReplaced when the
+// directory must be reopened, normally to swap in the staging copy, and nil when ctx ends. Any other error means that
+// the node was fenced or the resync was abandoned.
 func (r *Resync) run(ctx context.Context) error {
 	r.Status.Enter(follow.Resyncing, nil)
 	r.Dir.Emit(events.ResyncStarted, r.trigger())
@@ -44,7 +45,7 @@ func (r *Resync) run(ctx context.Context) error {
 		case errors.Is(err, errReplaced): // the old copy must not be used any more
 			return err
 		case ctx.Err() != nil:
-			return nil //nolint:nilerr // the end of ctx is how it ends
+			return nil //nolint:nilerr // cancellation is a normal shutdown
 		case r.Dir.Token.Revoked():
 			return err
 		case errors.Is(err, follow.ErrSlotGranted):
@@ -144,19 +145,19 @@ const (
 func (r *Resync) awaitCaughtUp(ctx context.Context, next *follow.Copy, since time.Time) error {
 	tick := time.NewTicker(swapPollInterval)
 	defer tick.Stop()
-	reach := events.Position(0)
+	target := events.Position(0)
 	for {
 		changed := next.Applier.Changed()
 		if err := r.Slot.CheckSpace(next.Store); errors.Is(err, follow.ErrStartOver) { // the replay itself waits for space
 			return err
 		}
 		if head := r.Status.Primary.HeadSince(since); head != nil {
-			if reach == 0 {
-				reach = head.Safe.Position
+			if target == 0 {
+				target = head.Safe.Position
 			}
 			applied := next.Applier.Marks().Applied
 			near := applied.Bytes+swapBacklogBytesMax >= head.Logged.Bytes || time.Since(since) > r.Dir.Timeouts.Level
-			if next.Store.Complete() && applied.Position >= reach && near {
+			if next.Store.Complete() && applied.Position >= target && near {
 				return follow.ErrCaughtUp
 			}
 		}
@@ -169,7 +170,8 @@ func (r *Resync) awaitCaughtUp(ctx context.Context, next *follow.Copy, since tim
 	}
 }
 
-// swap marks the staging copy as the replacement, which a crash cannot undo. The next opening exchanges the folders.
+// swap durably marks the staging copy as the replacement, ends the job, and returns errReplaced on success. The next
+// opening exchanges the folders.
 func (r *Resync) swap(ctx context.Context, s *follow.Session) error {
 	if err := r.Dir.Token.Check(ctx); err != nil { // another node may host the directory by now
 		return err
@@ -184,7 +186,7 @@ func (r *Resync) swap(ctx context.Context, s *follow.Session) error {
 	}
 	keep, err := r.keepConflicts(staging)
 	if err != nil {
-		return fmt.Errorf("keep what is given up: %w", err)
+		return fmt.Errorf("keep the discarded writes: %w", err)
 	}
 	if err := r.Status.Jobs.SetDecided(ctx, true); err != nil {
 		return err
@@ -196,7 +198,7 @@ func (r *Resync) swap(ctx context.Context, s *follow.Session) error {
 	r.Status.SetProgress(nil)
 	detail := fmt.Sprintf("%s: %d bytes travelled", r.trigger(), s.Source.Transferred())
 	if keep != "" {
-		detail += "; what is given up is kept in images named NAME.conflict-" + keep
+		detail += "; the discarded writes are kept in images named NAME.conflict-" + keep
 	}
 	r.Dir.Emit(events.ResyncEnded, detail)
 	r.Dir.Damage().Restored(before, staging.QuarantinedImages())
@@ -213,8 +215,8 @@ func (r *Resync) keepConflicts(staging *store.Store) (name string, err error) {
 	if !r.Dir.Resync.Keep || !r.old.VersionsReliable() {
 		return "", nil
 	}
-	ours := host.HistoryOf(r.old.Store)
-	relation := lineage.Compare(ours, host.HistoryOf(staging))
+	local := host.HistoryOf(r.old.Store)
+	relation := lineage.Compare(local, host.HistoryOf(staging))
 	if relation.Kind == lineage.Same || relation.Kind == lineage.Lagging {
 		return "", nil
 	}
@@ -222,13 +224,13 @@ func (r *Resync) keepConflicts(staging *store.Store) (name string, err error) {
 	if len(images) == 0 {
 		return "", nil
 	}
-	name = ours.End.Position.String()
+	name = local.End.Position.String()
 	// Positions are unique, so a copy already retained under this name has the same content.
-	there, err := r.Dir.Service.FS.Exists(store.RefusedDir(r.Dir.Folder(), name))
-	if err != nil || there {
+	exists, err := r.Dir.Service.FS.Exists(store.RefusedDir(r.Dir.Folder(), name))
+	if err != nil || exists {
 		return "", err
 	}
-	return name, host.MarkRefused(r.Dir.Service.FS, r.Dir.Folder(), ours.End.Position, images)
+	return name, host.MarkRefused(r.Dir.Service.FS, r.Dir.Folder(), local.End.Position, images)
 }
 
 // keepOutdated is keepConflicts for a copy that no operator discarded. It is replaced because another node continued
@@ -249,16 +251,16 @@ func (r *Resync) trigger() string {
 	return fmt.Sprintf("request %d", r.Dir.Resync.Number)
 }
 
-// errReplaced closes a copy so that the next opening swaps in the staging copy.
-var errReplaced = errors.New("another copy takes the place of this one")
+// errReplaced closes a copy so that it is reopened at once. The next opening swaps in the staging copy, if that was
+// marked as the replacement.
+var errReplaced = errors.New("another copy replaces this one")
 
-// connect connects to the directory's primary, and registers the staging copy's position there. Another site may be as
-// wrong as this one, so it is accepted only if it continues this copy's own history, or is in contact with a primary
-// that is not a peer here: the end of a chain has no other choice. A failed copy has no claim against a history that
-// its last primary ended by demotion, so it is rebuilt from that even while no site is primary.
+// connect connects to the directory's primary, and registers the staging copy's position there. A site that is not
+// primary may have diverged just like this one. So it is accepted only if the old copy is merely outdated or lacks a
+// restore point, or if mayStandInForPrimary allows it.
 func (r *Resync) connect(ctx context.Context, staging *store.Store) (*Remote, error) {
 	src, err := r.selector.Connect(ctx, nil, r.selector.fillBinding(r.old.Store))
-	if err == nil && !src.primary && !r.old.Outdated && !r.old.AcceptsAnySource() && !r.speaksForPrimary(ctx, src) {
+	if err == nil && !src.primary && !r.old.Outdated && !r.old.AcceptsAnySource() && !r.mayStandInForPrimary(ctx, src) {
 		src.Close()
 		err = fault.New(fault.NotReady, "no site that can be reached is primary of %s", r.Dir.Name)
 	}
@@ -279,56 +281,58 @@ func (r *Resync) connect(ctx context.Context, staging *store.Store) (*Remote, er
 	return src.closeOnError(err)
 }
 
-// speaksForPrimary reports whether src may replace the primary as the source. For an intact copy, src must be in contact
-// with the primary, and either extend this copy's history, or have discarded that for a primary that is not a peer
-// here. A demotion is no extension: the followers of a former primary may have the same history, or none. For any other
-// copy, src's history must end with a demotion.
-func (r *Resync) speaksForPrimary(ctx context.Context, src *Remote) bool {
+// mayStandInForPrimary reports whether src, which is not primary, may be the source of the resync.
+//
+//   - If the old copy is intact, src must be in contact with the primary. It must also extend this copy's history, or
+//     have discarded that history for a primary that is not a peer here: the end of a chain of sites has no other
+//     choice. A demotion does not count, because the followers of a former primary may have the same history, or none.
+//   - Otherwise src's history must end with a demotion, so a failed copy can be rebuilt even while no site is primary.
+func (r *Resync) mayStandInForPrimary(ctx context.Context, src *Remote) bool {
 	if !src.inContact && r.old.Intact {
 		return false
 	}
-	var ours lineage.History
+	var local lineage.History
 	if r.old.Intact {
-		ours = host.HistoryOf(r.old.Store)
+		local = host.HistoryOf(r.old.Store)
 	}
-	theirs, err := src.fetchHistory(ctx, ours)
-	if err != nil || len(theirs.Tags) == 0 {
+	remote, err := src.fetchHistory(ctx, local)
+	if err != nil || len(remote.Tags) == 0 {
 		return false
 	}
-	if demoted := theirs.Tags[len(theirs.Tags)-1].Reason == events.TagDemoted; demoted || !r.old.Intact {
+	if demoted := remote.Tags[len(remote.Tags)-1].Reason == events.TagDemoted; demoted || !r.old.Intact {
 		return demoted && !r.old.Intact
 	}
-	beyond := !slices.ContainsFunc(r.Dir.Peers(), func(p events.PeerAdded) bool { return p.Site == src.primarySite })
-	kind := lineage.Compare(ours, theirs).Kind
-	rebound := kind == lineage.OtherDirectory && theirs.ID == r.Dir.Resync.History
-	return kind == lineage.Lagging || (kind == lineage.Diverged || rebound) && beyond
+	primaryIsNotPeer := !slices.ContainsFunc(r.Dir.Peers(), func(p events.PeerAdded) bool { return p.Site == src.primarySite })
+	kind := lineage.Compare(local, remote).Kind
+	rebound := kind == lineage.OtherDirectory && remote.ID == r.Dir.Resync.History
+	return kind == lineage.Lagging || (kind == lineage.Diverged || rebound) && primaryIsNotPeer
 }
 
-// CheckResumable checks that src has all messages that an interrupted staging copy may contain in part. No journal here
-// has them. The primary of that time does, but a site that was promoted since may not.
+// CheckResumable checks that src has every message that an interrupted staging copy may have partly applied. No journal
+// at this site has those messages. The primary of that time does, but a site that was promoted since may not.
 func (r *Resync) CheckResumable(ctx context.Context, staging *store.Store, src *Remote) error {
-	theirs, err := src.fetchHistory(ctx, host.HistoryOf(staging))
+	remote, err := src.fetchHistory(ctx, host.HistoryOf(staging))
 	if err != nil {
 		return err
 	}
-	if !follow.CanResumeSync(staging.Tag(), theirs.Tags) {
-		return fmt.Errorf("%s has another primary than when its copy was left: %w", r.Dir.Name, follow.ErrStartOver)
+	if !follow.CanResumeSync(staging.Tag(), remote.Tags) {
+		return fmt.Errorf("the primary of %s has changed since the resync was interrupted: %w", r.Dir.Name, follow.ErrStartOver)
 	}
 	return nil
 }
 
-// keepOld ends a resync that would lose data: it drops the staging copy, records the request as done, and continues
-// with the old copy. A new request finds out whether the cause was fixed.
-func (r *Resync) keepOld(why error) error {
+// keepOld ends a resync that would lose data, and drops the staging copy. For an automatic resync it returns the cause.
+// Otherwise it records the request as done and returns errReplaced, so that the old copy is reopened.
+func (r *Resync) keepOld(cause error) error {
 	if err := store.DropStaging(r.Dir.Service.FS, r.Dir.Folder()); err != nil {
-		return errors.Join(why, err)
+		return errors.Join(cause, err)
 	}
 	if r.old.Automatic { // the copy stays disconnected
-		return why
+		return cause
 	}
-	r.Dir.Log.Error("the resync was abandoned; fix the cause and request it again", "error", why)
+	r.Dir.Log.Error("the resync was abandoned; fix the cause and request it again", "error", cause)
 	if err := r.old.Store.SetResynced(r.Dir.Resync.Number); err != nil {
-		return errors.Join(why, err)
+		return errors.Join(cause, err)
 	}
 	return errReplaced // reopen the same copy
 }

@@ -35,16 +35,16 @@ type Selector struct {
 func (s *Selector) Last() *Remote { return s.last.Load() }
 
 // Find queries the pool's peers for the directory and registers at its primary. While there is no primary it registers
-// at another follower, which may have more of the history than this site, above all the last primary's demotion. Among
-// several primaries it prefers one that continues this copy's history. Failing that, it rewinds the copy if dropping
-// claims makes one of them followable (errRewound).
+// at another follower, which may have more of the history than this site, in particular the last primary's demotion.
+// Among several primaries it prefers one that continues this copy's history. Failing that, if dropping claims lets the
+// copy follow one of them, it rewinds the copy and returns errRewound.
 func (s *Selector) Find(ctx context.Context, own *follow.Copy) (*Remote, error) {
 	binding := s.bindingOf(own)
 	src, err := s.Connect(ctx, own, binding)
 	var rejected []string // UUIDs of the sites that cannot be followed
-	var why, other error
+	var firstErr, otherDirectoryErr error
 	var claims *claimsError // the claims to drop in order to follow one of them
-	for ; err == nil && (src.primary || why == nil); src, err = s.Connect(ctx, own, binding, rejected...) {
+	for ; err == nil && (src.primary || firstErr == nil); src, err = s.Connect(ctx, own, binding, rejected...) {
 		peer := src.SiteID
 		if src, err = src.closeOnError(s.join(ctx, own, src)); err == nil {
 			return src, nil
@@ -56,9 +56,9 @@ func (s *Selector) Find(ctx context.Context, own *follow.Copy) (*Remote, error) 
 			return nil, err
 		}
 		if errors.Is(err, follow.ErrOtherDirectory) {
-			other = err // the right directory may be at another site
-		} else if why == nil {
-			why = err
+			otherDirectoryErr = err // the right directory may be at another site
+		} else if firstErr == nil {
+			firstErr = err
 		}
 		rejected = append(rejected, peer)
 	}
@@ -66,10 +66,10 @@ func (s *Selector) Find(ctx context.Context, own *follow.Copy) (*Remote, error) 
 	switch {
 	case claims != nil:
 		return nil, s.rewind(ctx, own, claims.after)
-	case why != nil:
-		return nil, why
-	case other != nil && !errors.As(err, new(follow.UnreachableError)):
-		return nil, other
+	case firstErr != nil:
+		return nil, firstErr
+	case otherDirectoryErr != nil && !errors.As(err, new(follow.UnreachableError)):
+		return nil, otherDirectoryErr
 	}
 	return nil, err
 }
@@ -91,7 +91,7 @@ func (s *Selector) NewSession(own *follow.Copy, src *Remote) *follow.Session {
 func (s *Selector) watchPeer(ctx context.Context, src *Remote) error {
 	for poller := s.Dir.Wakeup.Poller(); ; {
 		if !s.Dir.Service.Clients.Peers.Has(s.Dir.Name.Pool, src.SiteID) {
-			return fault.New(fault.NotReady, "site %s is no peer of pool %s any more", src.Site, s.Dir.Name.Pool)
+			return fault.New(fault.NotReady, "site %s is no longer a peer of pool %s", src.Site, s.Dir.Name.Pool)
 		}
 		if err := s.checkMirrored(Binding{}); err != nil {
 			return err
@@ -102,14 +102,14 @@ func (s *Selector) watchPeer(ctx context.Context, src *Remote) error {
 	}
 }
 
-// Connect connects to the best source among the peers, except those whose UUIDs are in not. If own can resume, it
-// registers at the previous source in the same round trip.
-func (s *Selector) Connect(ctx context.Context, own *follow.Copy, binding Binding, not ...string) (*Remote, error) {
+// Connect connects to the best source among the peers, except those whose UUIDs are in excluded. own may be nil. If own
+// can resume, Connect registers at the previous source in the same round trip. The caller must close the result.
+func (s *Selector) Connect(ctx context.Context, own *follow.Copy, binding Binding, excluded ...string) (*Remote, error) {
 	if err := s.checkMirrored(binding); err != nil {
 		return nil, err
 	}
 	peers := slices.DeleteFunc(s.Dir.Peers(), func(p events.PeerAdded) bool {
-		return slices.Contains(not, p.Peer)
+		return slices.Contains(excluded, p.Peer)
 	})
 	if len(peers) == 0 {
 		return nil, fault.New(fault.NotReady, "pool %s has no peer to follow; %s", s.Dir.Name.Pool, s.noPeerHint(binding))
@@ -130,8 +130,8 @@ func (s *Selector) checkMirrored(binding Binding) error {
 
 // noPeerHint returns the hint for a replica without peers: it was demoted, or a rescue left it without a copy.
 func (s *Selector) noPeerHint(b Binding) string {
-	if binding := s.Dir.Service.Clients.Peers.CopyOf(s.Dir.Name.Pool); binding != "" {
-		return fmt.Sprintf("import a new token of the pool %s, or remove this copy", binding)
+	if sourcePool := s.Dir.Service.Clients.Peers.CopyOf(s.Dir.Name.Pool); sourcePool != "" {
+		return fmt.Sprintf("import a new token of the pool %s, or remove this copy", sourcePool)
 	}
 	if b.empty {
 		return fmt.Sprintf("there is no complete copy here: add a peer that has one, or give the directory up with `%s`", s.Dir.Here().Command("mirror", "remove", s.Dir.Name.String()))
@@ -167,7 +167,7 @@ func (s *Selector) queryAll(ctx context.Context, own *follow.Copy, binding Bindi
 			late.source.Close()
 		}
 	}()
-	var enough <-chan time.Time
+	var deadline <-chan time.Time
 	var histories []siteHistory
 	var errs []error
 	for range peers {
@@ -183,10 +183,10 @@ func (s *Selector) queryAll(ctx context.Context, own *follow.Copy, binding Bindi
 			if found.primary && (!binding.filling || binding.history != "") {
 				return found, nil
 			}
-			if enough == nil {
-				enough = time.After(s.Dir.Timeouts.OtherPeers)
+			if deadline == nil {
+				deadline = time.After(s.Dir.Timeouts.OtherPeers)
 			}
-		case <-enough:
+		case <-deadline:
 			return s.unambiguous(found, binding, histories)
 		}
 	}
@@ -210,16 +210,16 @@ func (s *Selector) query(ctx context.Context, own *follow.Copy, binding Binding,
 	if err != nil {
 		return nil, err
 	}
-	var going sync.WaitGroup
-	going.Go(func() { s.bookmark.Preopen(ctx, src.Source) })
-	again := make(chan *resumed, 1)
+	var pending sync.WaitGroup
+	pending.Go(func() { s.bookmark.Preopen(ctx, src.Source) })
+	resumed := make(chan *resumeReply, 1)
 	inner, cancel := context.WithCancel(ctx)
 	defer cancel()
-	going.Go(func() { again <- s.resume(inner, own, src) })
-	if err = src.queryState(ctx, s.Dir.Name); err != nil {
+	pending.Go(func() { resumed <- s.resume(inner, own, src) })
+	if err = src.refreshState(ctx, s.Dir.Name); err != nil {
 		cancel()
 	}
-	going.Wait()
+	pending.Wait()
 	if err == nil && binding.filling {
 		src.history = src.fetchHistoryID(ctx, s.Dir.Log)
 		if binding.excludes(src.history) {
@@ -230,7 +230,7 @@ func (s *Selector) query(ctx context.Context, own *follow.Copy, binding Binding,
 		src.Close()
 		return nil, err
 	}
-	if r := <-again; r != nil && r.directory == src.Directory {
+	if r := <-resumed; r != nil && r.directory == src.Directory {
 		src.registered, src.Registration = true, r.begin
 	}
 	return src, nil
@@ -250,16 +250,16 @@ func (s *Selector) dial(ctx context.Context, peer events.PeerAdded) (*Remote, er
 // continues.
 func (s *Selector) watchForBetter(ctx context.Context, src *Remote) error {
 	for !src.IsPrimary() && wait.Sleep(ctx, wait.Until(s.Dir.Timeouts.SourceSearch)) {
-		now, err := src.currentState(ctx, s.Dir.Name)
+		current, err := src.currentState(ctx, s.Dir.Name)
 		if err != nil {
 			continue // the reader of heads detects a source that is down
 		}
-		if now.primary {
+		if current.primary {
 			s.Dir.Log.Info("the site that is followed has become primary", "site", src.Site)
 			src.SetPrimary()
 			continue
 		}
-		if s.hasBetterPeer(ctx, src, now) {
+		if s.hasBetterPeer(ctx, src, current) {
 			return follow.ErrReconnect
 		}
 	}
@@ -268,7 +268,7 @@ func (s *Selector) watchForBetter(ctx context.Context, src *Remote) error {
 
 // hasBetterPeer reports whether another peer is a better source than src. A longer history counts only if src is cut
 // off from the primary: sites that follow each other would wait forever for entries that a third site has.
-func (s *Selector) hasBetterPeer(ctx context.Context, src *Remote, now candidate) bool {
+func (s *Selector) hasBetterPeer(ctx context.Context, src *Remote, current candidate) bool {
 	others := s.Dir.Peers()
 	for _, peer := range others {
 		if peer.Peer == src.SiteID {
@@ -278,9 +278,9 @@ func (s *Selector) hasBetterPeer(ctx context.Context, src *Remote, now candidate
 		if err != nil {
 			continue
 		}
-		err = other.queryState(ctx, s.Dir.Name)
-		is := other.candidate
-		beats := err == nil && (is.primary || !now.inContact && is.beats(now)) && s.sameDirectory(ctx, other)
+		err = other.refreshState(ctx, s.Dir.Name)
+		state := other.candidate
+		beats := err == nil && (state.primary || !current.inContact && state.beats(current)) && s.sameDirectory(ctx, other)
 		other.Close()
 		if beats {
 			return true

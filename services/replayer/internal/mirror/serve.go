@@ -128,11 +128,11 @@ func (f *Follower) copyJobs(ctx context.Context) ([]api.Job, error) {
 	return all, nil
 }
 
-// controlJob applies a verb that the job accepts in its current state.
+// controlJob executes a command on a job. A replica accepts only cancel, and only for the jobs of its own copy.
 func (f *Follower) controlJob(ctx context.Context, job api.Job, r api.JobVerbRequest) (api.Job, error) {
 	switch {
 	case !job.Type.OfCopy():
-		return api.Job{}, fault.New(fault.NotPrimary, "directory %s is not primary at this site: job %s takes %s where it is", f.Dir.Name, job.Type, r.Verb)
+		return api.Job{}, fault.New(fault.NotPrimary, "directory %s is not primary at this site: job %s accepts %s only at the primary", f.Dir.Name, job.Type, r.Verb)
 	case r.Verb != events.JobCancel:
 		return api.Job{}, fault.New(fault.Usage, "%s of job %s is a setting of directory %s: send %s", r.Verb, job.Type, f.Dir.Name, api.MirrorSet)
 	}
@@ -140,18 +140,19 @@ func (f *Follower) controlJob(ctx context.Context, job api.Job, r api.JobVerbReq
 	return f.Status.Jobs.Cancel(ctx, job.ID, own != nil && !own.Filling.Load())
 }
 
-// recoverJob determines the outcome of an interrupted resync once the copy is open. It returns
-// [store.ErrNoRestorePoint] if the copy is known to fail for that reason, so that the staging copy is resumed.
+// recoverJob determines the outcome of an interrupted resync once the copy is open, and records a cancelled request as
+// done. It returns [store.ErrNoRestorePoint] if the copy is known to fail for that reason, so that the staging copy is
+// resumed.
 func (f *Follower) recoverJob(ctx context.Context, own *follow.Copy) error {
 	jobs := f.Status.Jobs
 	job := jobs.Running()
 	if job.Decided {
 		// Opening has completed the swap if the staging copy was marked as the replacement.
-		prepared, err := f.Dir.Service.FS.Exists(store.StagingDir(f.Dir.Folder()))
+		stagingExists, err := f.Dir.Service.FS.Exists(store.StagingDir(f.Dir.Folder()))
 		if err != nil {
 			return err
 		}
-		if !prepared {
+		if !stagingExists {
 			jobs.EndCopying(ctx, events.JobCompleted, nil)
 			return nil
 		}
@@ -225,7 +226,7 @@ func (f *Follower) health() host.Health {
 	return host.Health{}
 }
 
-// ReportCondition publishes the condition of the follower's copy, if the directory has copies.
+// ReportCondition publishes the condition of the follower's copy, if the directory has standbys.
 func (f *Follower) ReportCondition(ctx context.Context) error {
 	v := f.health()
 	if !f.Dir.Config.Clustered(f.Dir.ID) {
@@ -234,21 +235,23 @@ func (f *Follower) ReportCondition(ctx context.Context) error {
 	return f.Dir.Report(ctx, v)
 }
 
-// monitorCopies performs the owner's duties for a directory with copies until ctx ends: it reports its own condition,
-// and disconnects a copy that would fill up the journal.
-func (f *Follower) monitorCopies(ctx context.Context) {
+// monitorStandbys performs the owner's duties until ctx ends, once the directory has standbys: it reports the condition
+// of its own copy, and disconnects a standby that would fill up the journal.
+func (f *Follower) monitorStandbys(ctx context.Context) {
 	clustered, stop := f.Dir.Until(ctx, func(config.Settings) bool { return f.Dir.Config.Clustered(f.Dir.ID) })
 	<-clustered.Done()
 	stop()
 	for ok := ctx.Err() == nil; ok; ok = wait.Sleep(ctx, wait.Until(follow.ConditionInterval)) {
 		f.Status.Copy().ProbeDisk()
-		if err := errors.Join(f.ReportCondition(ctx), f.disconnectCopies(ctx)); err != nil && ctx.Err() == nil && !f.Dir.Token.Revoked() {
+		if err := errors.Join(f.ReportCondition(ctx), f.disconnectLaggingStandbys(ctx)); err != nil && ctx.Err() == nil && !f.Dir.Token.Revoked() {
 			f.Dir.Log.Warn("monitoring the directory's copies failed", "error", err)
 		}
 	}
 }
 
-func (f *Follower) disconnectCopies(ctx context.Context) (err error) {
+// disconnectLaggingStandbys disconnects each standby that lags this copy's commit position by more than half of the
+// journal's limit.
+func (f *Follower) disconnectLaggingStandbys(ctx context.Context) (err error) {
 	own, s := f.Status.Copy(), f.Dir.Service
 	if own == nil || f.Dir.Token.Revoked() {
 		return nil

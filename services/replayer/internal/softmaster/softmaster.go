@@ -1,9 +1,9 @@
 // Package softmaster runs soft masters: standbys whose exports accept writes into a log (package softlog), from which
 // the writes are delivered to the owner.
 //
-// The log belongs to the service, not to the seat. A node that was cut off is presumed dead and gets its seat again,
-// and its sessions wait for that. A node that is no longer the soft master delivers the remaining writes, even after a
-// restart, and then deletes the log.
+// The log belongs to the service, not to the seat. A node that was cut off is presumed dead and later gets its seat
+// again, and its NBD sessions wait for that. A node that is no longer the soft master delivers the remaining writes,
+// even after a restart, and then deletes the log.
 package softmaster
 
 import (
@@ -39,7 +39,8 @@ const (
 	retryBackoffMax = 2 * time.Second
 )
 
-// Manager runs the logs of the directories whose soft master this node is, or was and still has writes to deliver.
+// Manager runs one soft log for each directory that has this node as its soft master, or still has undelivered writes
+// here.
 type Manager struct {
 	cfg *Config
 
@@ -100,7 +101,7 @@ func (s *Manager) Resume(ctx context.Context) {
 	}
 	for _, name := range names {
 		if id := events.DirectoryID(name); events.Token(name) == name {
-			s.worker(id)
+			s.ensureWorker(id)
 		}
 	}
 	s.mu.Lock()
@@ -109,10 +110,10 @@ func (s *Manager) Resume(ctx context.Context) {
 }
 
 // Start starts the worker of a directory's log, unless it is running.
-func (s *Manager) Start(id events.DirectoryID) { s.worker(id) }
+func (s *Manager) Start(id events.DirectoryID) { s.ensureWorker(id) }
 
-// worker returns the worker of a directory's log, and starts it if needed.
-func (s *Manager) worker(id events.DirectoryID) *worker {
+// ensureWorker returns the worker of a directory's log, and starts it if needed.
+func (s *Manager) ensureWorker(id events.DirectoryID) *worker {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.workers[id] == nil {
@@ -152,13 +153,14 @@ func (w *worker) run(ctx context.Context, forget func(events.DirectoryID) bool) 
 	}
 }
 
+// serve delivers and retires the writes in l until retire returns, and then closes l.
 func (w *worker) serve(ctx context.Context, l *softlog.Log) {
 	w.setLog(l)
 	delivering, stop := context.WithCancel(ctx)
 	var running sync.WaitGroup
 	running.Go(func() { w.deliver(delivering, l) })
 	w.retire(ctx, l)
-	wait.Sleep(ctx, retryBackoffMax) // let the last visit end, or the owner would continue to list this client as away
+	wait.Sleep(ctx, retryBackoffMax) // let the last delivery end, or the owner would continue to list this client as away
 	stop()
 	running.Wait()
 	w.setLog(nil)
@@ -167,8 +169,8 @@ func (w *worker) serve(ctx context.Context, l *softlog.Log) {
 	}
 }
 
-// retire drops the writes that the copy has applied from the log, until ctx ends, or the log is empty and the node is
-// no longer the soft master.
+// retire removes writes from the log once the copy has applied them. It returns when ctx ends, or when all writes are
+// delivered and the node is no longer the soft master.
 func (w *worker) retire(ctx context.Context, l *softlog.Log) {
 	for ctx.Err() == nil {
 		changed := w.cfg.Directories.Changed()
@@ -258,14 +260,14 @@ func (s *Manager) Logs() (all []api.SoftLog) {
 // orphanRetryInterval replaces the backoff for a directory that no longer exists at the site.
 const orphanRetryInterval = time.Minute
 
-var errOrphan = errors.New("the site does not have their directory any more")
+var errOrphan = errors.New("their directory no longer exists at this site")
 
 // deliver sends the log's writes to the directory's current owner until ctx ends.
 func (w *worker) deliver(ctx context.Context, l *softlog.Log) {
 	node, id := w.cfg.Service.Node, fnv.New64a()
 	_, _ = id.Write([]byte(node.Name + " " + node.DataID)) // writing to a hash never fails
 	delay := config.RetryBackoffMin
-	courier := softlog.Deliverer{
+	deliverer := softlog.Deliverer{
 		Log: l, Conn: w.cfg.Service.Bus.Conn(), Directory: w.id,
 		Request: api.AttachRequest{Client: events.ClientID(id.Sum64() | 1), Name: "soft master at " + node.Name, Incarnation: node.Incarnation},
 		Settled: func(refused bool) {
@@ -277,9 +279,9 @@ func (w *worker) deliver(ctx context.Context, l *softlog.Log) {
 			wait.Wake(w.settled)
 		},
 	}
-	// Make the first visit even with nothing to deliver: the owner may still wait for an earlier process.
+	// Contact the owner once even with nothing to deliver: the owner may still wait for an earlier process.
 	for ctx.Err() == nil {
-		err := courier.Deliver(ctx)
+		err := deliverer.Deliver(ctx)
 		if err == nil {
 			l.AwaitUndelivered(ctx)
 			continue
@@ -302,10 +304,11 @@ func (w *worker) deliver(ctx context.Context, l *softlog.Log) {
 // pollInterval is how often a waiting request checks whether the copy is served again.
 const pollInterval = 20 * time.Millisecond
 
-// Export opens a device for image whose writes go to the directory's log.
+// Export opens a device for image whose writes go to the directory's log. It waits until the log is open and no
+// longer shows a write that the owner has refused.
 func (s *Manager) Export(ctx context.Context, id events.DirectoryID, info nbd.Info, image *store.Image, r *store.Store) (nbd.Device, error) {
 	for {
-		switch l, err := s.worker(id).current(); {
+		switch l, err := s.ensureWorker(id).current(); {
 		case l != nil:
 			info.ReadOnly = image.ReadOnly()
 			device, err := l.Export(info, image, baseImage{s.cfg, id, image.ID(), l}, r.Applied().Position, r.Clients().Cleared(image.ID()))

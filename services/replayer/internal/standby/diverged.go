@@ -17,17 +17,17 @@ import (
 
 // histories holds the inputs for deciding whether a standby has writes that its owner lacks.
 type histories struct {
-	ours, theirs lineage.History
+	standby, owner lineage.History
 	// applied is how far the files may have been written after their last checkpoint; zero if no further.
 	applied events.Mark
 	// logged is the end of the owner's journal, which the owner may not have applied yet.
 	logged events.Position
 	// resynced is set if the owner has carried out a resync that the copy has not recorded.
 	resynced bool
-	site     string // UUID
+	site     string // this site's UUID
 }
 
-// surplus describes the writes that only this copy has. The zero value means none.
+// surplus describes the writes that a standby has and its owner lacks. There are none unless exists is set.
 type surplus struct {
 	exists bool
 	// ahead is set if the owner's history is a prefix of the copy's, so the owner may still get the rest.
@@ -35,16 +35,17 @@ type surplus struct {
 	common, applied events.Position
 }
 
-// surplus counts a history that cannot be compared as diverged: only proof allows a deletion.
+// surplus compares the two histories. Histories that cannot be compared count as diverged, because files may be deleted
+// only with proof that the owner has all their writes.
 func (c histories) surplus() surplus {
-	r := lineage.Compare(c.ours, c.theirs)
+	r := lineage.Compare(c.standby, c.owner)
 	lost := !r.Ours.ClaimsOnly()
 	if r.Kind == lineage.Ahead {
-		lost = lost && c.logged < c.ours.End.Position
+		lost = lost && c.logged < c.standby.End.Position
 	}
 	s := surplus{exists: lost, ahead: lost && r.Kind == lineage.Ahead, common: r.Common.Position}
 	if c.applied != (events.Mark{}) {
-		if lineage.Compare(lineage.History{ID: c.ours.ID, Tags: c.ours.Tags, End: c.applied}, c.theirs).Kind == lineage.Diverged {
+		if lineage.Compare(lineage.History{ID: c.standby.ID, Tags: c.standby.Tags, End: c.applied}, c.owner).Kind == lineage.Diverged {
 			s.exists, s.applied = true, c.applied.Position
 		}
 	}
@@ -59,12 +60,13 @@ func (c histories) surplus() surplus {
 func openOld(dir *host.Directory) (*store.Store, error) {
 	r, err := store.Open(dir.Service.FS, dir.Folder())
 	if store.Unavailable(err) {
-		return nil, fmt.Errorf("%w; the copy may be whole, so it is not replaced: remove the cause, or move its folder away", err)
+		return nil, fmt.Errorf("%w; the copy may be intact, so it is not replaced: remove the cause, or move its folder away", err)
 	}
 	return r, nil
 }
 
-// surplusOf compares old, which may be nil, with the owner. It returns an error while the files must not be touched.
+// surplusOf returns the writes that old has and the owner lacks. old may be nil. It returns an error while the files
+// must not be touched.
 func surplusOf(ctx context.Context, dir *follow.Directory, old *store.Store) (surplus, error) {
 	if old == nil || !old.Complete() || old.Applied() == (events.Mark{}) {
 		return surplus{}, nil
@@ -77,26 +79,27 @@ func surplusOf(ctx context.Context, dir *follow.Directory, old *store.Store) (su
 	if err != nil {
 		return surplus{}, err
 	}
-	c := histories{ours: host.HistoryOf(old), logged: owner.Position.Position, resynced: resynced > old.Resynced(), site: dir.Service.Node.Site.UUID}
+	c := histories{standby: host.HistoryOf(old), logged: owner.Position.Position, resynced: resynced > old.Resynced(), site: dir.Service.Node.Site.UUID}
 	ctx, cancel := context.WithTimeout(ctx, dir.Timeouts.Request)
 	defer cancel()
-	if c.theirs, err = ownerOf(dir).History(ctx, c.ours); err != nil {
+	if c.owner, err = ownerOf(dir).History(ctx, c.standby); err != nil {
 		return surplus{}, noOwner(err)
 	}
 	c.applied, _ = safeAfterCheckpoint(old)
 	s := c.surplus()
 	// An owner that had neither files nor a journal has restarted the history. This copy may be all that is left.
-	if r := lineage.Compare(c.ours, c.theirs); owner.Role == events.Master && r.Kind == lineage.Diverged && r.Common.Position == 0 && c.ours.End.Entries > 0 {
+	if r := lineage.Compare(c.standby, c.owner); owner.Role == events.Master && r.Kind == lineage.Diverged && r.Common.Position == 0 && c.standby.End.Entries > 0 {
 		return s, fault.New(fault.Busy, "the owner at node %s has none of this copy's history, so the copy is left as it is; move %s away to give it up",
 			owner.Node, dir.Folder())
 	}
 	if s.ahead {
-		return s, fmt.Errorf("%w for the owner at node %s, which has not reached the copy's position %v", errUnavailable, owner.Node, c.ours.End.Position)
+		return s, fmt.Errorf("%w for the owner at node %s, which has not reached the copy's position %v", errUnavailable, owner.Node, c.standby.End.Position)
 	}
 	return s, nil
 }
 
-// keepSurplus returns the name under which old is to be retained. It is empty if the owner has all of its writes.
+// keepSurplus marks old as diverged if it has writes that the owner lacks, and returns the name under which it is to be
+// retained. Otherwise the name is empty.
 func keepSurplus(ctx context.Context, dir *follow.Directory, old *store.Store) (string, error) {
 	s, err := surplusOf(ctx, dir, old)
 	if err != nil || !s.exists {
@@ -105,7 +108,8 @@ func keepSurplus(ctx context.Context, dir *follow.Directory, old *store.Store) (
 	return dir.MarkDiverged(old, s.common, s.applied)
 }
 
-// Remove deletes the files of a copy that has lost its seat, but retains writes that exist only there or in lost.
+// Remove deletes the files of a standby that has lost its seat. Writes that exist only in those files or in a lost
+// journal are retained as conflict images.
 func Remove(ctx context.Context, dir *follow.Directory, lost LostJournals) error {
 	salvage(ctx, dir, lost)
 	if err := dir.Service.Replace(dir.ID, dir.Name); err != nil {
@@ -151,9 +155,10 @@ type LostJournals interface {
 	Read(stream string, from uint64, f func(sequence uint64, data []byte) error) error
 }
 
-// salvage applies to a closed copy the messages that continue it in a lost journal. A copy shows only its last
-// checkpoint, and the site's journal cannot replay messages that it has lost. If the site's journal lacks any of them,
-// the copy is later found diverged and retained with them. After a failure they remain in the lost journal.
+// salvage applies to a closed copy those messages of a lost journal that continue it. A closed copy shows only its last
+// checkpoint, and the site's journal cannot replay messages that it has lost. If the site's journal lacks any of these
+// messages, the copy is later found diverged and retained with them. A failure is only logged; the messages remain in
+// the lost journal.
 func salvage(ctx context.Context, dir *follow.Directory, lost LostJournals) {
 	if lost == nil || !lost.Has(dir.Stream(0).Name) {
 		return
@@ -171,6 +176,8 @@ func salvage(ctx context.Context, dir *follow.Directory, lost LostJournals) {
 	}
 }
 
+// applyLost applies the complete runs of a lost journal that continue r, and checkpoints. It skips a copy that is
+// incomplete or applies with a delay.
 func applyLost(ctx context.Context, r *store.Store, stream string, lost LostJournals) error {
 	if _, delayed := r.Markers().RecordedDue(); delayed || !r.Complete() {
 		return nil
@@ -192,6 +199,6 @@ func applyLost(ctx context.Context, r *store.Store, stream string, lost LostJour
 		err, run = r.ApplyRun(run, sequence), nil
 		return err
 	})
-	_, saving := r.Checkpoint(context.WithoutCancel(ctx))
-	return errors.Join(err, saving)
+	_, checkpointErr := r.Checkpoint(context.WithoutCancel(ctx))
+	return errors.Join(err, checkpointErr)
 }

@@ -1,6 +1,6 @@
 // Package standby maintains a copy of a directory that another node of this site owns. Its files are the node's
-// ordinary folder of the directory, with the marks and sequences of the site's journal, so an owner opens them as they
-// are, and the reverse. A [Standby] only reads that journal.
+// ordinary folder of the directory, with the marks and sequences of the site's journal, so an owner can open a
+// standby's files unchanged, and vice versa. A [Standby] only reads that journal.
 //
 //	owner ──heads──> OwnerHeads ──safe mark──> reader ──> applier ──> files ──> health ──> POSITIONS
 //	  │ writes                                   ^                      ^

@@ -51,7 +51,8 @@ func (h *OwnerHeads) listen() (stop func(), err error) {
 	return func() { _ = sub.Unsubscribe() }, nil // fails only with the connection
 }
 
-// record stores a head. Unless it is known to be the newest, it counts only if it reaches further.
+// record stores a head and signals arrived. Unless newest is set, it ignores a head whose safe position is not after
+// the current one.
 func (h *OwnerHeads) record(head events.HeadAdvanced, newest bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -87,7 +88,7 @@ func (h *OwnerHeads) queryOwner(ctx context.Context) (api.Status, error) {
 	defer cancel()
 	status, err := rpc.Call[api.Status](ctx, h.dir.Service.Bus.Conn(), api.HostSubject(h.dir.ID, api.DirectoryStatus), api.Nothing{})
 	if err == nil && status.Position == (events.Mark{}) {
-		err = errors.New("it has nothing open")
+		err = errors.New("it has no open copy")
 	}
 	if err != nil {
 		return status, noOwner(err)
@@ -96,12 +97,15 @@ func (h *OwnerHeads) queryOwner(ctx context.Context) (api.Status, error) {
 	return status, nil
 }
 
-// noOwner returns [errUnavailable] with the text of why. It drops the code of why, which does not describe the copy.
-func noOwner(why error) error { return fmt.Errorf("%w for the owner: %s", errUnavailable, why.Error()) }
+// noOwner returns [errUnavailable] with the text of cause. It drops the error code of cause, which does not describe
+// the copy.
+func noOwner(cause error) error {
+	return fmt.Errorf("%w for the owner: %s", errUnavailable, cause.Error())
+}
 
-// recoverLostHead queries the owner if a head was lost. That shows when another node has committed beyond the newest
-// head, so an idle directory causes no requests.
-func (h *OwnerHeads) recoverLostHead(ctx context.Context, taken events.Position) {
+// recoverLostHead queries the owner if a head was lost: another copy has committed beyond both the newest head and
+// logged, this copy's position. So an idle directory causes no requests.
+func (h *OwnerHeads) recoverLostHead(ctx context.Context, logged events.Position) {
 	var newest events.PositionCommitted
 	for _, f := range h.dir.Service.Clients.Copies(h.dir.ID) {
 		if f.Mark.Position > newest.Mark.Position {
@@ -109,7 +113,7 @@ func (h *OwnerHeads) recoverLostHead(ctx context.Context, taken events.Position)
 		}
 	}
 	h.mu.Lock()
-	lost := newest.Mark.Position > max(taken, h.head.Safe.Position) && newest.Mark.Position != h.queriedFor
+	lost := newest.Mark.Position > max(logged, h.head.Safe.Position) && newest.Mark.Position != h.queriedFor
 	h.mu.Unlock()
 	if !lost {
 		return
@@ -143,8 +147,8 @@ func classifyReadError(err error) error {
 	return fmt.Errorf("%w for the journal: %s", errUnavailable, err.Error())
 }
 
-// locate opens the site's journal, and sets the sequence at which it continues the newly opened r: the journal may have
-// been recreated since r was written. hint is the likely sequence if r has none.
+// locate opens the site's journal, and records in the newly opened r the sequence at which the journal continues it:
+// the journal may have been recreated since r was written. hint is the likely sequence if r has none.
 func (h *OwnerHeads) locate(ctx context.Context, r *store.Store, hint uint64) (*bus.Log, error) {
 	journal, err := h.openJournal(ctx)
 	if err != nil {
@@ -166,22 +170,22 @@ func (h *OwnerHeads) locate(ctx context.Context, r *store.Store, hint uint64) (*
 	return journal, r.ContinueIn(sequence)
 }
 
-// find returns the sequence after which the journal continues mark. believed is the previously known sequence.
-func (h *OwnerHeads) find(ctx context.Context, journal *bus.Log, mark events.Mark, believed uint64) (uint64, error) {
+// find returns the sequence after which the journal continues mark. knownSequence is the previous one, or zero.
+func (h *OwnerHeads) find(ctx context.Context, journal *bus.Log, mark events.Mark, knownSequence uint64) (uint64, error) {
 	next, err := applier.Find(ctx, journal, mark)
 	if _, last := journal.Opened(); err != nil || last > 0 {
 		return max(next, 1) - 1, err
 	}
-	// A journal that never had a message matches any mark. Only its owner knows where it begins.
+	// A journal that never had a message matches any mark. Only the owner's position shows where it begins.
 	owner, err := h.queryOwner(ctx)
 	switch {
-	case err != nil && believed == 0:
+	case err != nil && knownSequence == 0:
 		return 0, nil
 	case err != nil:
 		return 0, fmt.Errorf("the journal was recreated, and no owner reports where it begins: %w", applier.ErrLostTail)
 	case !owner.Position.Same(mark):
 		if state, err := journal.State(ctx); err != nil || state.Last > 0 {
-			return 0, errors.New("it has just begun")
+			return 0, errors.New("it has just received its first message")
 		}
 		return 0, fmt.Errorf("the recreated journal begins at %v, and the copy is at %v: %w", owner.Position.Position, mark.Position, applier.ErrDiverged)
 	}

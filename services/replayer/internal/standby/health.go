@@ -51,10 +51,10 @@ func (h *healthReporter) presumeHealthy() {
 	wait.Wake(h.changed)
 }
 
-// failed records why the files are unusable. The first cause stays until they are healthy again. The errors of later
-// attempts appear only in the status.
-func (h *healthReporter) failed(err error) {
-	switch was := h.last(); {
+// recordFailure records why the files are unusable. The first cause stays until they are healthy again. The errors of
+// later attempts appear only in the status.
+func (h *healthReporter) recordFailure(err error) {
+	switch was := h.lastOpening(); {
 	case errors.Is(err, errAbsent):
 		h.set(events.CopyAbsent, nil)
 	case was.Condition == events.CopyFaulty:
@@ -71,14 +71,14 @@ func (h *healthReporter) setBlocked(err error) {
 	h.blockedBy = err
 }
 
-func (h *healthReporter) last() host.Health {
+func (h *healthReporter) lastOpening() host.Health {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return h.opened
 }
 
-// effective returns the health to publish for files. A copy that the journal does not wait for is faulty, because it
-// could not take over.
+// effective returns the health to publish, given the health of the files. A copy that the journal does not wait for is
+// faulty, because it could not take over.
 func (h *healthReporter) effective(files host.Health) host.Health {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -88,11 +88,11 @@ func (h *healthReporter) effective(files host.Health) host.Health {
 	return files
 }
 
-// evaluate returns the current health of the files.
+// evaluate returns the current health of the files. It also updates pace and caughtUp.
 func (h *healthReporter) evaluate(now time.Time) host.Health {
 	own := h.status.Copy()
 	head, _ := h.heads.newest()
-	v := h.last()
+	v := h.lastOpening()
 	if own == nil || v.Condition != events.CopySound {
 		return v
 	}
@@ -142,13 +142,14 @@ func (h *healthReporter) run(ctx context.Context) {
 	}
 }
 
-// updateRegistration disconnects the copy from the journal or reconnects it, as [follow.JournalShouldWait] decides.
+// updateRegistration disconnects the copy from the journal or reconnects it, as [follow.JournalShouldWait] decides, and
+// updates dropped.
 func (h *healthReporter) updateRegistration(ctx context.Context, condition events.Condition) error {
 	if h.filling.Load() {
 		return nil
 	}
 	record, known := h.dir.Service.Clients.Own(h.dir.ID)
-	own, was := h.status.Copy(), known && record.State == events.ClientConnected
+	own, connected := h.status.Copy(), known && record.State == events.ClientConnected
 	head, _ := h.heads.newest()
 	mark, reached := record.Mark, head.Logged.Bytes
 	if own != nil {
@@ -158,14 +159,14 @@ func (h *healthReporter) updateRegistration(ctx context.Context, condition event
 			reached -= min(reached, marks.Logged.Bytes-marks.Applied.Bytes)
 		}
 	}
-	wanted := (was || own != nil) && follow.JournalShouldWait(was, condition, reached-min(reached, mark.Bytes), cmp.Or(h.heads.JournalLimit.Load(), follow.UnlimitedBytes))
-	if wanted != was {
+	wanted := (connected || own != nil) && follow.JournalShouldWait(connected, condition, reached-min(reached, mark.Bytes), cmp.Or(h.heads.JournalLimit.Load(), follow.UnlimitedBytes))
+	if wanted != connected {
 		if err := h.announce(ctx, mark, wanted, wanted); err != nil {
 			return err
 		}
 	}
 	h.mu.Lock()
-	dropped := h.dropped || known && !was || !wanted && condition != events.CopyAbsent
+	dropped := h.dropped || known && !connected || !wanted && condition != events.CopyAbsent
 	h.mu.Unlock()
 	if dropped && wanted && own != nil {
 		dropped = !journalContinues(ctx, own, mark, h.dir.Timeouts.OwnerRequest)
@@ -193,11 +194,11 @@ func (h *healthReporter) join(ctx context.Context, committed events.Mark) error 
 	if record.Mark.Same(committed) && record.Role == events.Slave && !record.Copying {
 		return nil
 	}
-	return h.committed(ctx, committed)
+	return h.announceCommitted(ctx, committed)
 }
 
-// committed announces a commit position.
-func (h *healthReporter) committed(ctx context.Context, mark events.Mark) error {
+// announceCommitted publishes a commit position, without changing whether the journal waits for the copy.
+func (h *healthReporter) announceCommitted(ctx context.Context, mark events.Mark) error {
 	return h.announce(ctx, mark, !h.dir.Service.Disconnected(h.dir.ID, h.dir.Service.Clients.Self()), false)
 }
 

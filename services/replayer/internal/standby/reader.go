@@ -26,7 +26,7 @@ const (
 )
 
 // errJournalLost means that the owner's files may differ from the result of replaying the journal.
-var errJournalLost = errors.New("the owner has given up what its journal had lost, and its images may hold parts of that")
+var errJournalLost = errors.New("the owner continued after losing journal entries; its images may contain some of those writes")
 
 // reader feeds the site's journal into a copy, up to the owner's safe mark. While the directory is idle it sends no
 // requests and has no consumer.
@@ -39,7 +39,8 @@ type reader struct {
 	since       time.Time // when that count began
 }
 
-// run reads until ctx ends. It returns [follow.ErrJournalChanged] if the journal no longer continues the copy.
+// run reads until ctx ends. It returns [follow.ErrJournalChanged] if the journal no longer continues the copy, and also
+// fails on errJournalLost or a corrupt message. It retries after other errors.
 func (r *reader) run(ctx context.Context) error {
 	for backoff := (wait.Backoff{First: config.RetryBackoffMin, Max: readIdleTimeout}); ctx.Err() == nil; {
 		head, _ := r.heads.newest()
@@ -60,9 +61,9 @@ func (r *reader) run(ctx context.Context) error {
 				backoff.Reset()
 				continue
 			}
-			err, again = r.check(ctx, logged), time.After(wait.Jitter(backoff.Next()))
+			err, again = r.checkContinues(ctx, logged), time.After(wait.Jitter(backoff.Next()))
 		case head.Logged != (events.Mark{}) && head.Logged.Position <= logged.Position && !head.Logged.Same(logged):
-			err = r.check(ctx, logged) // the head is stale, or the owner was rewound or resynced
+			err = r.checkContinues(ctx, logged) // the head is stale, or the owner was rewound or resynced
 		}
 		if err != nil {
 			return err
@@ -76,19 +77,19 @@ func (r *reader) run(ctx context.Context) error {
 	return nil
 }
 
-// check returns [follow.ErrJournalChanged] if the journal is known not to continue logged. A journal that ends earlier
-// proves nothing, because a server may reply with stale state.
-func (r *reader) check(ctx context.Context, logged events.Mark) error {
-	now, err := r.heads.openJournal(ctx)
+// checkContinues returns [follow.ErrJournalChanged] if the journal is known not to continue logged. A journal that ends
+// earlier proves nothing, because a server may reply with stale state.
+func (r *reader) checkContinues(ctx context.Context, logged events.Mark) error {
+	journal, err := r.heads.openJournal(ctx)
 	if err == nil {
 		created, _ := r.own.Journal.Opened()
-		if again, _ := now.Opened(); !again.Equal(created) {
+		if createdNow, _ := journal.Opened(); !createdNow.Equal(created) {
 			return follow.ErrJournalChanged
 		}
 		ctx, cancel := context.WithTimeout(ctx, r.heads.dir.Timeouts.OwnerRequest)
 		defer cancel()
 		var next uint64
-		if next, err = applier.Find(ctx, now, logged); err == nil && max(next, 1) != r.own.Applier.LastSequence()+1 {
+		if next, err = applier.Find(ctx, journal, logged); err == nil && max(next, 1) != r.own.Applier.LastSequence()+1 {
 			return follow.ErrJournalChanged
 		}
 	}
@@ -137,9 +138,9 @@ func (r *reader) consume(ctx context.Context, from uint64, safe events.Position)
 	})
 }
 
-// admit returns a message once it is safe. safe is the journal's safe position from before the message was read. For a
-// later message only a head of the same tag counts: the journal may have lost the message before another owner took
-// over.
+// admit decodes a message, checks that it continues the copy, and waits until it is safe. safe is the journal's safe
+// position from before the message was read. For a later message only a head of the same tag counts, because the
+// journal may have lost the message before another owner took over; a head of a later tag gives [follow.ErrReconnect].
 func (r *reader) admit(ctx context.Context, m bus.Message, safe events.Position) (host.Message, error) {
 	message, err := events.DecodeJournal(m.Data)
 	if err != nil {
@@ -168,6 +169,7 @@ func (r *reader) admit(ctx context.Context, m bus.Message, safe events.Position)
 	return host.Message{Decoded: message, Data: m.Data, Sequence: m.Sequence}, checkNotLost(message)
 }
 
+// checkNotLost returns errJournalLost if m is the claim of an owner that continued after losing journal entries.
 func checkNotLost(m events.JournalMessage) error {
 	if claim, ok := m.(*events.TagClaimed); ok && claim.Reason == events.TagLost {
 		return errJournalLost
@@ -175,8 +177,8 @@ func checkNotLost(m events.JournalMessage) error {
 	return nil
 }
 
-// replayTo passes the journal's current messages up to a position to the applier. That needs no owner, because the
-// applier syncs the journal before it applies any of them.
+// replayTo passes the journal's current messages to the applier, up to the given position. That needs no owner, because
+// the applier syncs the journal before it applies any of them.
 func replayTo(ctx context.Context, own *follow.Copy, to events.Position) error {
 	err := own.Applier.Salvage(ctx, func(end events.Position) error {
 		if own.Applier.Marks().Logged.Position >= to {

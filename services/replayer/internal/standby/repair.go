@@ -25,8 +25,8 @@ const (
 	largeConcurrency = 2
 	smallConcurrency = 8
 	smallBytes       = 16 << 20
-	// damageCheckInterval is how often the files are checked for damage. rebuildIntervalMin is how long after a rebuild
-	// damage causes no further one, because the disk's fault may persist.
+	// damageCheckInterval is how often the files are checked for damage. rebuildIntervalMin is the minimum time between a
+	// rebuild and another one for damage, because the disk's fault may persist.
 	damageCheckInterval = 2 * time.Second
 	rebuildIntervalMin  = time.Minute
 )
@@ -46,7 +46,8 @@ func NewLanes() Lanes {
 	return Lanes{large: make(chan struct{}, largeConcurrency), small: make(chan struct{}, smallConcurrency)}
 }
 
-// enter waits for a place in the lane of a directory whose journal ends at the given mark.
+// enter waits for a place in the lane of a directory whose journal ends at the given mark, and returns the function
+// that gives the place up.
 func (l Lanes) enter(ctx context.Context, at events.Mark) (leave func(), err error) {
 	lane := l.large
 	if at.Bytes <= smallBytes {
@@ -77,7 +78,8 @@ type Repairer struct {
 	RebuiltAt   time.Time // when the last rebuild ended
 }
 
-// Rebuild makes one attempt to rebuild the copy. It reuses the old blocks whose digests match the owner's.
+// Rebuild makes one attempt to rebuild the copy. It reuses the old blocks whose digests match the owner's. If the disk
+// fills up, it may delete the old files (see freeSpace). It drops a staging copy that cannot be resumed.
 func (rp *Repairer) Rebuild(ctx context.Context) error {
 	owner, err := rp.heads.queryOwner(ctx)
 	if err != nil {
@@ -192,8 +194,8 @@ func (rp *Repairer) copyResyncNumber(ctx context.Context, r *store.Store) error 
 	return r.SetResynced(number)
 }
 
-// openStaging opens the staging copy. It drops one that this repairer did not start and whose replay has begun: its
-// files may contain parts of messages that this site's journal never had.
+// openStaging opens the staging copy. If this repairer did not start that copy and its replay has begun, it starts an
+// empty one instead: the files may contain parts of messages that this site's journal never had.
 func (rp *Repairer) openStaging() (*store.Store, error) {
 	staging, err := rp.dir.OpenStaging()
 	if err == nil && !rp.ownsStaging && !follow.Unsynced(staging) {
@@ -262,10 +264,11 @@ func (rp *Repairer) fill(ctx context.Context, s *follow.Session, old *follow.Don
 	return nil
 }
 
-// run repairs the unreadable blocks of an open copy until ctx ends. It returns errDamaged if that fails and there is an
-// owner to rebuild from. rejoined means that the journal was recreated, as it is after a resync of the owner.
-func (rp *Repairer) run(ctx context.Context, own *follow.Copy, rejoined bool) error {
-	copied := !rejoined || rp.copyResyncNumber(ctx, own.Store) == nil
+// run repairs the unreadable blocks of an open copy, and recovers lost heads, until ctx ends. It returns errDamaged if
+// a repair fails and there is an owner to rebuild from. journalRecreated is set after a resync of the owner, for
+// example; run then copies the owner's resync number.
+func (rp *Repairer) run(ctx context.Context, own *follow.Copy, journalRecreated bool) error {
+	copied := !journalRecreated || rp.copyResyncNumber(ctx, own.Store) == nil
 	for wait.Sleep(ctx, wait.Until(damageCheckInterval)) {
 		copied = copied || rp.copyResyncNumber(ctx, own.Store) == nil
 		rp.heads.recoverLostHead(ctx, own.Applier.Marks().Logged.Position)
@@ -277,9 +280,9 @@ func (rp *Repairer) run(ctx context.Context, own *follow.Copy, rejoined bool) er
 			continue
 		}
 		rp.repair(ctx, own.Store)
-		if why := follow.DamageOf(own.Store); why != nil {
+		if cause := follow.DamageOf(own.Store); cause != nil {
 			if time.Since(rp.RebuiltAt) > rebuildIntervalMin {
-				return fmt.Errorf("%w: %w", errDamaged, why)
+				return fmt.Errorf("%w: %w", errDamaged, cause)
 			}
 			wait.Sleep(ctx, rp.dir.Timeouts.StuckBackoff)
 		}

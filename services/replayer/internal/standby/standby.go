@@ -35,7 +35,7 @@ const (
 	// failuresMax is how many times in a row a copy may fail before it is rebuilt.
 	failuresMax = 6
 	// lockedTries is how often the files may be found locked before that is a fault. An owner that was presumed dead gets
-	// the seat of a copy while it is still closing them.
+	// a standby's seat while it is still closing the files.
 	lockedTries = 3
 )
 
@@ -46,7 +46,7 @@ var (
 	errUnavailable = errors.New("the copy waits")
 )
 
-// Standby occupies the seat of a copy. It updates the node's files from the journal that the owner writes at this site,
+// Standby occupies a standby's seat. It updates the node's files from the journal that the owner writes at this site,
 // and has them rebuilt whenever the journal does not continue them.
 type Standby struct {
 	Dir      *follow.Directory
@@ -87,7 +87,7 @@ func (sb *Standby) SetRole(role events.Role) { sb.role.Store(&role) }
 func (sb *Standby) Reported() <-chan struct{} { return sb.health.reported }
 
 // Condition returns the condition that the last attempt to open the copy found.
-func (sb *Standby) Condition() host.Health { return sb.health.last() }
+func (sb *Standby) Condition() host.Health { return sb.health.lastOpening() }
 
 // ProbeDisk samples the disk's progress ahead of schedule, and has the resulting condition published.
 func (sb *Standby) ProbeDisk() {
@@ -150,23 +150,23 @@ func (sb *Standby) keepOpen(ctx context.Context) {
 			sb.Heads.forget()
 		case waits, errors.Is(err, applier.ErrAhead) && !wasAhead: // a server may reply with stale state
 			sb.health.setBlocked(err)
-		default:
+		default: // the files are at fault
 			loop.Failures++
-			sb.health.failed(diskspace.WrapFull(err, sb.Dir.Folder()))
+			sb.health.recordFailure(diskspace.WrapFull(err, sb.Dir.Folder()))
 			if !needsRebuild(err, loop.Failures) {
 				break
 			}
-			why := sb.Repairer.Rebuild(ctx)
-			if why == nil || errors.Is(why, follow.ErrIncomplete) {
+			cause := sb.Repairer.Rebuild(ctx)
+			if cause == nil || errors.Is(cause, follow.ErrIncomplete) {
 				last, loop.Failures = nil, 0
 			}
-			if why == nil {
+			if cause == nil {
 				return host.ReopenNow()
 			}
-			sb.health.setBlocked(why)
-			waits = errors.Is(why, errUnavailable)
-			if errors.Is(why, ErrNoSpaceForBoth) { // each attempt briefly fills the disk
-				sb.health.set(events.CopyFaulty, why)
+			sb.health.setBlocked(cause)
+			waits = errors.Is(cause, errUnavailable)
+			if errors.Is(cause, ErrNoSpaceForBoth) { // each attempt briefly fills the disk
+				sb.health.set(events.CopyFaulty, cause)
 				wait.Sleep(ctx, sb.Dir.Timeouts.StuckBackoff)
 			}
 		}
@@ -204,7 +204,7 @@ func (sb *Standby) openAndServe(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	_, believed := r.Committed()
+	_, knownSequence := r.Committed()
 	journal, err := sb.Heads.locate(ctx, r, 0)
 	if err != nil {
 		return errors.Join(err, r.Close())
@@ -215,20 +215,20 @@ func (sb *Standby) openAndServe(ctx context.Context) (err error) {
 		Delay: sb.Dir.OwnerDelay, Clock: sb.Heads.primaryTime,
 		OnCommit: func(inner context.Context, mark events.Mark) error {
 			if ctx.Err() != nil { // a take-over may be waiting, and an older position only makes the journal retain more
-				return nil //nolint:nilerr // the end of ctx is no failure
+				return nil //nolint:nilerr // cancellation is a normal shutdown
 			}
-			return sb.health.committed(inner, mark)
+			return sb.health.announceCommitted(inner, mark)
 		},
 	})}
 	own.OpenConflicts()
 	defer func() { err = errors.Join(err, own.Close()) }()
-	sb.Status.Opened(own)
-	defer sb.Status.Closed(false)
+	sb.Status.SetOpened(own)
+	defer sb.Status.SetClosed(false)
 	defer own.End()
 	var ended error // the applier's error takes precedence, because this one may be its consequence
 	if err := own.Applier.RunWhile(ctx, func(ctx context.Context) error {
 		if ended = sb.recover(ctx, own, safe); ended == nil {
-			ended = sb.serve(ctx, own, found != believed)
+			ended = sb.serve(ctx, own, found != knownSequence)
 		}
 		return nil
 	}); err != nil {
@@ -257,8 +257,8 @@ func (sb *Standby) openStore() (*store.Store, error) {
 	return r, nil
 }
 
-// recover replays every message that the files may contain in part, at least up to safe, and checkpoints. If that
-// succeeds, the copy is healthy.
+// recover registers the copy with the journal, replays every message that the files may contain in part (at least up to
+// safe), and checkpoints. If that succeeds, it reports the copy healthy.
 func (sb *Standby) recover(ctx context.Context, own *follow.Copy, safe events.Mark) error {
 	if own.Store.Complete() {
 		defer time.AfterFunc(replayGrace, sb.health.presumeHealthy).Stop()
@@ -287,12 +287,12 @@ func (sb *Standby) recover(ctx context.Context, own *follow.Copy, safe events.Ma
 }
 
 // serve follows the journal, and compacts, repairs and purges the files, until ctx ends or a task fails.
-func (sb *Standby) serve(ctx context.Context, own *follow.Copy, rejoined bool) error {
+func (sb *Standby) serve(ctx context.Context, own *follow.Copy, journalRecreated bool) error {
 	group, inner := errgroup.WithContext(ctx)
 	reader := &reader{own: own, heads: sb.Heads, whileFull: sb.Status.WhileFull}
 	group.Go(func() error { return reader.run(inner) })
 	group.Go(func() error { return own.Compaction.Run(inner) })
-	group.Go(func() error { return sb.Repairer.run(inner, own, rejoined) })
+	group.Go(func() error { return sb.Repairer.run(inner, own, journalRecreated) })
 	group.Go(func() error {
 		silent := host.DamageWatch{Log: sb.Dir.Log, Emit: func(string, events.Lifecycle, string) {}, Wakeup: sb.Dir.Wakeup} // the owner publishes these events
 		trash := host.NewTrash(own.Catalog(), sb.Dir.Folder(), silent)
@@ -316,8 +316,8 @@ func (sb *Standby) describe(context.Context) (api.Status, error) {
 	sb.health.mu.Lock()
 	blocked, caughtUp := sb.health.blockedBy, sb.health.caughtUp
 	sb.health.mu.Unlock()
-	if why := cmp.Or(blocked, v.Cause); why != nil {
-		s.Error = why.Error()
+	if cause := cmp.Or(blocked, v.Cause); cause != nil {
+		s.Error = cause.Error()
 	}
 	own := sb.Status.Copy()
 	switch filling := sb.Repairer.filling.Load(); {
@@ -366,7 +366,7 @@ func (sb *Standby) ServedCopy() (*follow.Copy, error) {
 	if own := sb.Status.Copy(); own != nil && own.Consistent() {
 		return own, nil
 	}
-	switch v := sb.health.last(); v.Condition {
+	switch v := sb.health.lastOpening(); v.Condition {
 	case events.CopyAbsent:
 		return nil, errors.Join(fault.New(fault.NotReady, "the copy of %s here is not complete yet: %w", sb.Dir.Name, errAbsent), nbd.ErrWithheld)
 	case events.CopyFaulty:
@@ -402,7 +402,7 @@ func (sb *Standby) Export(ctx context.Context, name events.ImageName) (nbd.Devic
 	ctx, cancel := context.WithTimeout(ctx, sb.Dir.Timeouts.Export)
 	defer cancel()
 	own, err := sb.ServedCopy()
-	for err != nil && sb.opening() && wait.Sleep(ctx, openPollInterval) {
+	for err != nil && sb.isOpening() && wait.Sleep(ctx, openPollInterval) {
 		own, err = sb.ServedCopy()
 	}
 	if err != nil {
@@ -424,14 +424,14 @@ func (sb *Standby) Export(ctx context.Context, name events.ImageName) (nbd.Devic
 	return export, err
 }
 
-// opening reports whether a copy that is not served is about to be.
-func (sb *Standby) opening() bool {
-	condition := sb.health.last().Condition
+// isOpening reports whether a copy that is not served is about to be.
+func (sb *Standby) isOpening() bool {
+	condition := sb.health.lastOpening().Condition
 	return !sb.Dir.Token.Revoked() && (condition == "" || condition == events.CopySound)
 }
 
-// awaitCaughtUp waits until the copy shows what the owner shows now. Without an owner no write is acknowledged, so the
-// copy is read as it is.
+// awaitCaughtUp waits until the copy has applied everything that reads at the owner return now. If the owner is
+// unreachable it returns nil at once: no write is acknowledged without an owner, so the copy is read as it is.
 func (sb *Standby) awaitCaughtUp(ctx context.Context, own *follow.Copy) error {
 	owner, err := sb.Heads.queryOwner(ctx)
 	if err != nil {

@@ -41,7 +41,8 @@ type Queue struct {
 	waiters         map[events.DirectoryID]chan struct{} // closed when the place of a local directory may have changed
 }
 
-// claimFactor times the limit may claim a slot, so that the next sync starts as soon as one ends.
+// claimFactor multiplies the limit to give the number of directories that may claim a slot, so that the next sync
+// starts as soon as one ends.
 const claimFactor = 2
 
 // latch is closed when a stream has been read to its end.
@@ -100,6 +101,7 @@ func (q *Queue) Watch(ctx context.Context, b *bus.Bus, log *slog.Logger) error {
 	return group.Wait()
 }
 
+// apply folds one fact, which has the stream sequence seq, into the queue.
 func (q *Queue) apply(seq uint64, fact events.Fact) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -119,7 +121,7 @@ func (q *Queue) apply(seq uint64, fact events.Fact) {
 	}
 }
 
-// Forget removes a deleted directory from the queue for good. Its host may be gone, and no other will do it.
+// Forget removes a deleted directory from the queue for good. Its host may be gone, and no other node would remove it.
 func (q *Queue) Forget(id events.DirectoryID) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -128,7 +130,8 @@ func (q *Queue) Forget(id events.DirectoryID) {
 	q.move(id, e)
 }
 
-// move replaces a directory's entry. The caller holds mu, as for the following methods up to countBefore.
+// move replaces a directory's entry, updates its place in the queue, and wakes the affected waiters. The caller holds
+// mu, as for the following methods up to countBefore.
 func (q *Queue) move(id events.DirectoryID, to entry) {
 	if from := q.entries[id]; from.queued() {
 		list := q.list(from.state)
@@ -216,33 +219,34 @@ func (q *Queue) currentLimit() int {
 }
 
 // errSuperseded ends the wait of a host that has a successor. Otherwise each would overwrite the other's records.
-var errSuperseded = errors.New("another node holds the directory by now")
+var errSuperseded = errors.New("another node hosts the directory now")
 
-// Join adds a directory to the queue, and returns when it has a slot. begun means that it is partly copied.
-func (q *Queue) Join(ctx context.Context, b *bus.Bus, f events.SyncQueued, begun bool) error {
+// Join adds a directory to the queue, and returns when it has a slot. A partlyCopied directory claims a slot at once.
+// The caller must call Leave, even after an error.
+func (q *Queue) Join(ctx context.Context, b *bus.Bus, f events.SyncQueued, partlyCopied bool) error {
 	for _, k := range []*latch{&q.positionsLoaded, &q.limitLoaded} {
 		if err := async.AwaitClosed(ctx, k.done); err != nil {
 			return err
 		}
 	}
 	f.Standing = events.SyncWaits
-	if begun {
+	if partlyCopied {
 		f.Standing = events.SyncClaims
 	}
-	mine, err := q.publish(ctx, b, f)
+	published, err := q.publish(ctx, b, f)
 	for err == nil {
 		e, before, changed := q.watchEntry(f.Directory)
 		limit := q.currentLimit()
 		switch {
-		case e.sequence != mine && e.epoch > f.Epoch:
+		case e.sequence != published && e.epoch > f.Epoch:
 			err = errSuperseded
-		case e.sequence != mine: // a replaced host has overwritten the record
-			mine, err = q.publish(ctx, b, f)
+		case e.sequence != published: // a replaced host has overwritten the record
+			published, err = q.publish(ctx, b, f)
 		case e.state == events.SyncClaims && before < limit:
 			return nil
 		case e.state == events.SyncWaits && before < claimFactor*limit:
 			f.Standing = events.SyncClaims
-			mine, err = q.publish(ctx, b, f)
+			published, err = q.publish(ctx, b, f)
 		default:
 			err = async.AwaitClosed(ctx, changed)
 		}
@@ -271,7 +275,7 @@ func (q *Queue) publish(ctx context.Context, b *bus.Bus, f events.SyncQueued) (u
 }
 
 // Leave removes a directory from the queue, unless a later host has published a record. A record from an interrupted
-// Join may still be in flight; the log rejects it after this one.
+// Join may still be in flight; the stream rejects it after this one.
 func (q *Queue) Leave(ctx context.Context, b *bus.Bus, f events.SyncQueued) error {
 	f.Standing, f.At = events.SyncLeft, events.InstantOf(time.Now())
 	last, _, _ := q.watchEntry(f.Directory)

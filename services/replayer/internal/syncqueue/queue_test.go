@@ -81,9 +81,9 @@ func TestNodesKeepTheBoundTogether(t *testing.T) {
 		all.Go(func() {
 			rng := rand.New(rand.NewPCG(uint64(i), 1))
 			f := events.SyncQueued{Directory: events.DirectoryID(fmt.Sprintf("%016x", i)), Epoch: 1}
-			for round, begun := range []bool{false, true, false} {
+			for round, partlyCopied := range []bool{false, true, false} {
 				q := lines[(i+round)%nodes]
-				if err := q.Join(t.Context(), at.Bus, f, begun); err != nil {
+				if err := q.Join(t.Context(), at.Bus, f, partlyCopied); err != nil {
 					t.Error(err)
 					return
 				}

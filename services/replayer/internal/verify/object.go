@@ -28,8 +28,8 @@ type comparison struct {
 	snapshot string // its name
 }
 
-// run compares all objects that either side has. It stops at a view that was removed meanwhile: the journal removes it
-// on both sides, so it cannot differ.
+// run compares all objects that either side has. It returns nil early if the image or snapshot was removed meanwhile:
+// the journal removes it on both sides, so it cannot differ.
 func (c *comparison) run(ctx context.Context) error {
 	for from := uint64(0); ; {
 		page, err := c.listDigests(ctx, c.view, from)
@@ -44,7 +44,7 @@ func (c *comparison) run(ctx context.Context) error {
 		case isRemoved(err):
 			return nil
 		case fault.CodeOf(err) == fault.ReadOnly: // the source has quarantined the image
-			c.skip(err.Error())
+			c.reportSkipped(err.Error())
 			return nil
 		case err != nil:
 			return fmt.Errorf("image %q: %w", c.image.Name, err)
@@ -55,9 +55,9 @@ func (c *comparison) run(ctx context.Context) error {
 	}
 }
 
-// skip reports an image or snapshot that cannot be compared at all.
-func (c *comparison) skip(why string) {
-	c.add(api.Mismatch{Image: c.image.Name, Snapshot: c.snapshot, Detail: why})
+// reportSkipped records a mismatch for an image or snapshot that cannot be compared at all.
+func (c *comparison) reportSkipped(why string) {
+	c.addMismatch(api.Mismatch{Image: c.image.Name, Snapshot: c.snapshot, Detail: why})
 }
 
 // isRemoved reports whether err means that its image or snapshot no longer exists.
@@ -66,10 +66,10 @@ func isRemoved(err error) bool {
 }
 
 // comparePage compares the objects with indexes in [from, to). A zero to means up to the end.
-func (c *comparison) comparePage(ctx context.Context, from, to uint64, theirs map[uint64]store.ObjectDigest) error {
+func (c *comparison) comparePage(ctx context.Context, from, to uint64, remote map[uint64]store.ObjectDigest) error {
 	group, inner := errgroup.WithContext(ctx)
 	group.SetLimit(Concurrency)
-	for index, sample := range theirs {
+	for index, sample := range remote {
 		group.Go(func() error { return c.compareObject(inner, index, &sample) })
 	}
 	for {
@@ -77,7 +77,7 @@ func (c *comparison) comparePage(ctx context.Context, from, to uint64, theirs ma
 		if err != nil || !ok || to != 0 && index >= to {
 			return errors.Join(err, group.Wait())
 		}
-		if _, asked := theirs[index]; !asked {
+		if _, listed := remote[index]; !listed {
 			group.Go(func() error { return c.compareObject(inner, index, nil) })
 		}
 		from = index + 1
@@ -94,7 +94,7 @@ func (c *comparison) compareObject(ctx context.Context, index uint64, sample *st
 	if err != nil {
 		return err
 	}
-	c.compared(bytes)
+	c.countCompared(bytes)
 	if m.equal() {
 		return nil
 	}
@@ -116,26 +116,27 @@ func (c *comparison) size() uint64 {
 
 // digestPair holds both sides' digests of an object at the same version.
 type digestPair struct {
-	mine, theirs store.ObjectDigest
-	aligned      bool // false if this copy passed the source's version without ever having it
+	local, source store.ObjectDigest
+	aligned       bool // false if this copy passed the source's version without ever having it
 }
 
-func (m digestPair) equal() bool { return m.aligned && m.mine.Content == m.theirs.Content }
+func (m digestPair) equal() bool { return m.aligned && m.local.Content == m.source.Content }
 
-// align returns the digests of a version of an object that both sides had.
+// align returns both sides' digests of an object at the same version, and repeats the query until it gets such a pair
+// or finds that this copy never had the source's version. sample is a digest from the source to try first, or nil.
 func (c *comparison) align(ctx context.Context, index uint64, sample *store.ObjectDigest) (m digestPair, err error) {
 	for try := 0; ; try++ {
 		release := func() {}
 		if sample == nil {
 			release, err = c.queryAhead(ctx, try, func(ctx context.Context, src *follow.Source) (at events.Position, err error) {
-				m.theirs, err = callVerify[store.ObjectDigest](ctx, src, api.VerifyObject, c.request(index))
-				return m.theirs.AtLeast, err
+				m.source, err = callVerify[store.ObjectDigest](ctx, src, api.VerifyObject, c.request(index))
+				return m.source.AtLeast, err
 			})
 			if err != nil {
 				return m, err
 			}
 		} else {
-			m.theirs = *sample
+			m.source = *sample
 		}
 		done, err := c.alignAt(ctx, index, &m, release)
 		if err != nil || done {
@@ -145,33 +146,33 @@ func (c *comparison) align(ctx context.Context, index uint64, sample *store.Obje
 	}
 }
 
-// alignAt waits until this copy has the object in the source's version. done is false if it was already past that.
-// release resumes the local replay.
+// alignAt waits until this copy has the object at the source's version, and fills in m. done is false if the copy was
+// already past that version. It calls release to resume the local replay.
 func (c *comparison) alignAt(ctx context.Context, index uint64, m *digestPair, release func()) (done bool, err error) {
 	defer release()
-	m.mine, err = c.own.Store.Reader().Digest(c.view, index)
+	m.local, err = c.own.Store.Reader().Digest(c.view, index)
 	if err != nil {
 		return false, err
 	}
-	if c.view.Snapshot != 0 || m.mine.Version == m.theirs.Version {
+	if c.view.Snapshot != 0 || m.local.Version == m.source.Version {
 		m.aligned = true // a snapshot never changes
 		return true, nil
 	}
-	w, err := c.own.Store.Waiters().DigestAt(c.view.Image, index, m.theirs.Version)
+	w, err := c.own.Store.Waiters().DigestAt(c.view.Image, index, m.source.Version)
 	if err != nil {
 		return false, err
 	}
 	defer w.Stop()
 	release()
-	m.aligned, err = c.await(ctx, w.Done(), m.theirs.AtMost)
+	m.aligned, err = c.await(ctx, w.Done(), m.source.AtMost)
 	if err != nil {
 		return false, err
 	}
 	if m.aligned {
-		m.mine = w.Object
+		m.local = w.Object
 		return true, w.Err()
 	}
-	return w.Since <= m.theirs.AtLeast, nil
+	return w.Since <= m.source.AtLeast, nil
 }
 
 func (c *comparison) request(index uint64) api.VerifyObjectRequest {
@@ -218,8 +219,8 @@ const repairTries = 3
 // differing returns the blocks that differ, in order.
 func (m digestPair) differing() []uint64 {
 	var blocks []uint64
-	for i := range max(len(m.mine.Blocks), len(m.theirs.Blocks)) {
-		if i >= len(m.mine.Blocks) || i >= len(m.theirs.Blocks) || m.mine.Blocks[i] != m.theirs.Blocks[i] {
+	for i := range max(len(m.local.Blocks), len(m.source.Blocks)) {
+		if i >= len(m.local.Blocks) || i >= len(m.source.Blocks) || m.local.Blocks[i] != m.source.Blocks[i] {
 			blocks = append(blocks, uint64(i))
 		}
 	}
@@ -237,8 +238,8 @@ func (c *comparison) reportMismatch(ctx context.Context, index uint64) error {
 	blocks := m.differing()
 	switch {
 	case !m.aligned:
-		out.Detail = fmt.Sprintf("it has version %v here, and never had the source's version %v; %s", m.mine.Version, m.theirs.Version, needsResync)
-		c.add(out)
+		out.Detail = fmt.Sprintf("it has version %v here, and never had the source's version %v; %s", m.local.Version, m.source.Version, needsResync)
+		c.addMismatch(out)
 		return nil
 	case len(blocks) == 0:
 		c.dir.Log.Warn("an object differed from the source's until it was written again", "image", c.image.Name, "object", index)
@@ -247,8 +248,8 @@ func (c *comparison) reportMismatch(ctx context.Context, index uint64) error {
 	out.Offset = base + blocks[0]*store.BlockSize
 	out.Length = (blocks[len(blocks)-1] - blocks[0] + 1) * store.BlockSize
 	out.Blocks, out.Bytes = uint64(len(blocks)), uint64(len(blocks))*store.BlockSize
-	if m.mine.Failure != nil {
-		out.Detail = m.mine.Failure.Error()
+	if m.local.Failure != nil {
+		out.Detail = m.local.Failure.Error()
 	}
 	if c.repair {
 		if out.Detail, err = c.repairObject(ctx, index, m); err != nil {
@@ -256,7 +257,7 @@ func (c *comparison) reportMismatch(ctx context.Context, index uint64) error {
 		}
 		out.Repaired = out.Detail == ""
 	}
-	c.add(out)
+	c.addMismatch(out)
 	return nil
 }
 
@@ -281,13 +282,13 @@ func (c *comparison) repairObject(ctx context.Context, index uint64, m digestPai
 	return "it differs again after each repair", nil
 }
 
-// overwrite writes the source's content into the differing blocks, when this copy has the object in that content's
-// version.
+// overwrite fetches the source's content of the differing blocks, and writes it once this copy has the object at the
+// same version.
 func (c *comparison) overwrite(ctx context.Context, index uint64, m digestPair) error {
-	if len(m.mine.Blocks) != len(m.theirs.Blocks) {
-		return fault.New(fault.Corrupt, "the source describes %d blocks of object %d, which has %d here", len(m.theirs.Blocks), index, len(m.mine.Blocks))
+	if len(m.local.Blocks) != len(m.source.Blocks) {
+		return fault.New(fault.Corrupt, "the source describes %d blocks of object %d, which has %d here", len(m.source.Blocks), index, len(m.local.Blocks))
 	}
-	blocks := make([]uint64, (len(m.mine.Blocks)+63)/64)
+	blocks := make([]uint64, (len(m.local.Blocks)+63)/64)
 	for _, b := range m.differing() {
 		blocks[b/64] |= 1 << (b % 64)
 	}
@@ -327,7 +328,7 @@ func (c *comparison) overwriteAt(ctx context.Context, index uint64, content stor
 	case done:
 		return true, w.Err()
 	case w.Since <= content.AtLeast:
-		return true, fmt.Errorf("version %v never came: %w", content.Version, store.ErrNotRepairable)
+		return true, fmt.Errorf("this copy never had version %v: %w", content.Version, store.ErrNotRepairable)
 	}
 	return false, nil
 }

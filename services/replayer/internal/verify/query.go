@@ -20,15 +20,17 @@ const (
 	unpausedTries = 3
 	// pauseTimeout limits that pause.
 	pauseTimeout = 5 * time.Second
-	// retryDelay is the pause before a query is repeated.
-	retryDelay = 20 * time.Millisecond
+	// laggingRetryDelay is the pause before a query is repeated because the source lags this copy. After a failed query
+	// the pause is ten times as long.
+	laggingRetryDelay = 20 * time.Millisecond
 )
 
 // queryFunc sends one request to a source. The reply describes the source's state at or after the returned position.
 type queryFunc func(ctx context.Context, src *follow.Source) (at events.Position, err error)
 
-// queryAhead queries the source for a state that this copy should not have passed yet. After unpausedTries it ensures
-// that, by pausing the local replay from before the query until release is called.
+// queryAhead queries the source for a state that this copy should not have passed yet. try counts the caller's
+// attempts. From unpausedTries on it pauses the local replay before the query, so that the copy cannot pass that state.
+// On success the caller must call release, which resumes the replay.
 func (v *verification) queryAhead(ctx context.Context, try int, send queryFunc) (release func(), err error) {
 	if try >= unpausedTries {
 		release, err = v.queryPaused(ctx, send)
@@ -48,9 +50,9 @@ func (v *verification) queryPaused(ctx context.Context, send queryFunc) (release
 	defer cancel()
 	at, release := v.own.Store.PauseApply()
 	for {
-		theirs, err := v.query(ctx, send)
-		if err == nil && theirs < at {
-			err = pauseOrEnd(ctx, retryDelay)
+		remote, err := v.query(ctx, send)
+		if err == nil && remote < at {
+			err = sleep(ctx, laggingRetryDelay)
 			if err == nil {
 				continue
 			}
@@ -63,12 +65,13 @@ func (v *verification) queryPaused(ctx context.Context, send queryFunc) (release
 	}
 }
 
-func pauseOrEnd(ctx context.Context, d time.Duration) error {
+func sleep(ctx context.Context, d time.Duration) error {
 	wait.Sleep(ctx, d)
 	return ctx.Err()
 }
 
-// query queries the current source. It retries while the source is unreachable or the copy is paused.
+// query calls send with the current source. It retries for up to Timeouts.Verify while the source is unreachable, and
+// indefinitely while the copy is paused.
 func (v *verification) query(ctx context.Context, send queryFunc) (at events.Position, err error) {
 	for started := time.Now(); ; {
 		var src *follow.Source
@@ -87,30 +90,30 @@ func (v *verification) query(ctx context.Context, send queryFunc) (at events.Pos
 		case time.Since(started) > v.dir.Timeouts.Verify:
 			return 0, fault.New(fault.Timeout, "the source did not answer for %s: %w", v.dir.Timeouts.Verify, err)
 		}
-		wait.Sleep(ctx, 10*retryDelay)
+		wait.Sleep(ctx, 10*laggingRetryDelay)
 	}
 }
 
 // isTransient reports whether a retry may succeed: the source's process or the link has ended, or the source is not
-// ready.
+// ready. An error that the source itself returned is always a [*fault.Error].
 func isTransient(err error) bool {
 	var coded *fault.Error
 	switch code := fault.CodeOf(err); code {
 	case fault.Timeout, fault.NotReady:
 		return true
-	case fault.Internal: // the connection was closed; errors from the source itself have a code
+	case fault.Internal: // CodeOf gives Internal for plain errors too, such as a closed connection
 		return !errors.As(err, &coded)
 	default:
 		return false
 	}
 }
 
-// await waits until done is closed or this copy has applied everything up to upTo, after which done stays open. It
-// reports whether done was closed.
-func (v *verification) await(ctx context.Context, done <-chan struct{}, upTo events.Position) (happened bool, err error) {
+// await waits until done is closed, or this copy has applied everything up to upTo, after which done can no longer be
+// closed. It reports whether done was closed. It fails if the source is silent for Timeouts.Verify.
+func (v *verification) await(ctx context.Context, done <-chan struct{}, upTo events.Position) (closed bool, err error) {
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
-	for listening := time.Now(); ; {
+	for silenceStart := time.Now(); ; {
 		changed, passed := v.own.Applier.Changed(), v.own.Applier.Marks().Applied.Position >= upTo
 		if wait.Fired(done) {
 			return true, nil
@@ -124,10 +127,10 @@ func (v *verification) await(ctx context.Context, done <-chan struct{}, upTo eve
 		case <-tick.C:
 			quiet := time.Duration(v.status.Lag(time.Now()).SilentFor * float64(time.Second))
 			if v.status.IsHalted() {
-				listening = time.Now()
+				silenceStart = time.Now()
 			}
-			if min(quiet, time.Since(listening)) > v.dir.Timeouts.Verify {
-				return false, fault.New(fault.Timeout, "nothing was heard of the source for %s", quiet.Round(time.Second))
+			if min(quiet, time.Since(silenceStart)) > v.dir.Timeouts.Verify {
+				return false, fault.New(fault.Timeout, "no message from the source for %s", quiet.Round(time.Second))
 			}
 		case <-ctx.Done():
 			return false, ctx.Err()
@@ -150,7 +153,7 @@ func (v *verification) listDigests(ctx context.Context, view store.View, from ui
 		return 0, err
 	})
 	if err == nil && page.Next != 0 && page.Next <= from {
-		err = fault.New(fault.Corrupt, "the source lists objects from %d on after those from %d on", page.Next, from)
+		err = fault.New(fault.Corrupt, "the source's list of objects does not advance: index %d follows %d", page.Next, from)
 	}
 	return page, err
 }

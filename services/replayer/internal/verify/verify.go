@@ -1,6 +1,6 @@
-// Package verify compares a replica with its source on request, while both continue to change: each object in exactly
-// one version of both sides, and the metadata at the end of one message. It reports the differences and, if requested,
-// overwrites them with the source's data.
+// Package verify compares a replica with its source on request, while both continue to change. It compares each object
+// at the same version on both sides, and the metadata (the outline) at the same position. It reports the differences
+// and, if requested, overwrites them with the source's data. A view is one image or one snapshot.
 package verify
 
 import (
@@ -46,7 +46,8 @@ func New(dir *follow.Directory, status *follow.Status) *Verifier {
 // Running reports whether a verification is running.
 func (vr *Verifier) Running() bool { return vr.busy.Load() }
 
-// Last returns the result of the last verification, or nil if none has completed since this node acquired the directory.
+// Last returns the result of the last verification, or nil if none has completed since this node acquired the
+// directory.
 func (vr *Verifier) Last() *Result { return vr.last.Load() }
 
 // Verify compares the copy with its source. Only one verification runs at a time.
@@ -128,7 +129,7 @@ func (v *verification) ending(ctx context.Context, err error) (events.JobEnding,
 	case err != nil:
 		return events.JobFailed, err
 	case left > 0:
-		return events.JobFailed, fault.New(fault.Corrupt, "%d of %d differences to the source are left", left, v.found.MismatchesTotal)
+		return events.JobFailed, fault.New(fault.Corrupt, "%d of %d differences from the source remain", left, v.found.MismatchesTotal)
 	}
 	return events.JobCompleted, nil
 }
@@ -170,7 +171,7 @@ func (v *verification) run(ctx context.Context) error {
 	for _, view := range views {
 		c := comparison{verification: v, view: view, image: v.images[view.Image], snapshot: names[view.Snapshot]}
 		if image, ok := v.own.Store.Image(view.Image); ok && image.Quarantine() != nil {
-			c.skip("it is quarantined here; " + needsResync)
+			c.reportSkipped("it is quarantined here; " + needsResync)
 			continue
 		}
 		if err := c.run(ctx); err != nil {
@@ -202,53 +203,53 @@ func (v *verification) count(ctx context.Context, views []store.View) (objects, 
 // compareOutline compares the metadata, and returns the images and snapshots that both sides have.
 func (v *verification) compareOutline(ctx context.Context) (store.Outline, error) {
 	for try := 0; ; try++ {
-		var theirs store.Outline
+		var remote store.Outline
 		release, err := v.queryAhead(ctx, try, func(ctx context.Context, src *follow.Source) (at events.Position, err error) {
-			theirs, err = src.FetchOutline(ctx, v.site())
-			return theirs.Mark.Position, err
+			remote, err = src.FetchOutline(ctx, v.site())
+			return remote.Mark.Position, err
 		})
 		if err != nil {
 			return store.Outline{}, err
 		}
-		w, passed := v.own.Store.Waiters().OutlineAt(theirs.Mark.Position)
+		w, passed := v.own.Store.Waiters().OutlineAt(remote.Mark.Position)
 		release()
 		if passed {
 			continue
 		}
-		reached, err := v.await(ctx, w.Done(), theirs.Mark.Position)
+		reached, err := v.await(ctx, w.Done(), remote.Mark.Position)
 		switch {
 		case err != nil:
 			return store.Outline{}, err
 		case reached:
-			v.outlineDiffers(w.Outline.Differences(&theirs))
-			return common(w.Outline, theirs), nil
+			v.addDifferences(w.Outline.Differences(&remote))
+			return common(w.Outline, remote), nil
 		}
 	}
 }
 
-func (v *verification) outlineDiffers(differences []store.Difference) {
+func (v *verification) addDifferences(differences []store.Difference) {
 	for _, d := range differences {
-		v.add(api.Mismatch{Image: d.Image, Snapshot: d.Snapshot, Detail: d.What + "; " + needsResync})
+		v.addMismatch(api.Mismatch{Image: d.Image, Snapshot: d.Snapshot, Detail: d.What + "; " + needsResync})
 	}
 }
 
 // needsResync is the hint for a difference that a repair cannot fix.
 const needsResync = "this cannot be repaired here: see `tidemark mirror resync`"
 
-// common returns the images and snapshots of ours that theirs has too.
-func common(ours, theirs store.Outline) store.Outline {
-	ours.Images = slices.DeleteFunc(ours.Images, func(r store.ImageRecord) bool {
-		return !slices.ContainsFunc(theirs.Images, func(o store.ImageRecord) bool { return o.ID == r.ID && o.ObjectSize == r.ObjectSize })
+// common returns the images and snapshots of local that remote has too.
+func common(local, remote store.Outline) store.Outline {
+	local.Images = slices.DeleteFunc(local.Images, func(r store.ImageRecord) bool {
+		return !slices.ContainsFunc(remote.Images, func(o store.ImageRecord) bool { return o.ID == r.ID && o.ObjectSize == r.ObjectSize })
 	})
-	ours.Snapshots = slices.DeleteFunc(ours.Snapshots, func(r store.SnapshotRecord) bool {
-		there := slices.ContainsFunc(theirs.Snapshots, func(o store.SnapshotRecord) bool { return o.ID == r.ID })
-		return !there || !slices.ContainsFunc(ours.Images, func(o store.ImageRecord) bool { return o.ID == r.Image })
+	local.Snapshots = slices.DeleteFunc(local.Snapshots, func(r store.SnapshotRecord) bool {
+		inBoth := slices.ContainsFunc(remote.Snapshots, func(o store.SnapshotRecord) bool { return o.ID == r.ID })
+		return !inBoth || !slices.ContainsFunc(local.Images, func(o store.ImageRecord) bool { return o.ID == r.Image })
 	})
-	return ours
+	return local
 }
 
-// add counts a mismatch, and lists it unless the list is full.
-func (v *verification) add(m api.Mismatch) {
+// addMismatch counts and logs a mismatch, and lists it unless the list is full. The first one also raises an event.
+func (v *verification) addMismatch(m api.Mismatch) {
 	v.mu.Lock()
 	first := v.found.MismatchesTotal == 0
 	v.found.MismatchesTotal++
@@ -268,8 +269,8 @@ func (v *verification) add(m api.Mismatch) {
 	}
 }
 
-// compared counts an object and reports the progress.
-func (v *verification) compared(bytes uint64) {
+// countCompared counts an object and reports the progress.
+func (v *verification) countCompared(bytes uint64) {
 	v.mu.Lock()
 	v.found.Objects++
 	v.found.Bytes += bytes
