@@ -19,7 +19,7 @@ import (
 // errBadReply marks a node's reply that does not match the request.
 var errBadReply = errors.New("the reply does not match this request")
 
-// emitRejected emits an event for the first, second, fourth, eighth, … rejected reply to a request. The event is only
+// emitRejected emits an event if n, the number of rejected replies to a request, is a power of two. The event is only
 // informational.
 func (s *Service) emitRejected(ctx context.Context, r Request, n uint, why error) {
 	if bits.OnesCount(n) > 1 {
@@ -52,9 +52,9 @@ func (s *Service) claimSeats() []events.SeatID {
 	return need
 }
 
-// nextFor returns the next request to deliver for a seat. If there is none, it clears the seat's mark under the same
-// lock, so that a new request always finds or starts a goroutine.
-func (s *Service) nextFor(seat events.SeatID) (Request, bool) {
+// nextOrFinish returns the next request to deliver for a seat. If there is none, it removes the seat from delivering
+// under the same lock, so that a new request always finds or starts a goroutine.
+func (s *Service) nextOrFinish(seat events.SeatID) (Request, bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.metrics.waiting.Set(float64(s.state.waitingDirectories()))
@@ -108,7 +108,7 @@ func (s *Service) isGone(ctx context.Context, a events.Assignment) (bool, error)
 	lookup := func() (alive, former bool) {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		return s.state.Alive(a), s.state.Instances[Key{a.Node, a.Service()}].gone(a.Incarnation)
+		return s.state.Alive(a), s.state.Instances[Key{a.Node, a.Service()}].isFormer(a.Incarnation)
 	}
 	if alive, former := lookup(); alive || former {
 		return !alive, nil
@@ -148,8 +148,9 @@ func (s *Service) request(ctx context.Context, r Request, body []byte) (events.F
 	return s.parseReply(r, m.Data)
 }
 
-// parseReply validates a node's reply, and rejects one that does not repeat the request's assignment. The agent of
-// another incarnation may still be subscribed under the same name, and replies with its own.
+// parseReply validates a node's reply, stamps it with the time, and shortens its message. It rejects a reply that does
+// not repeat the request's assignment: the agent of another incarnation may still be subscribed under the same name,
+// and replies with its own incarnation.
 func (s *Service) parseReply(r Request, body []byte) (events.Fact, error) {
 	fact, err := events.Unmarshal(body)
 	if err != nil {
@@ -218,7 +219,7 @@ func (s *Service) dispatch(ctx context.Context) error {
 // deliverSeat delivers a seat's requests, oldest first, until none is left.
 func (s *Service) deliverSeat(ctx context.Context, seat events.SeatID) {
 	for {
-		r, ok := s.nextFor(seat)
+		r, ok := s.nextOrFinish(seat)
 		if !ok || ctx.Err() != nil {
 			return
 		}
@@ -240,9 +241,9 @@ const retryFirst = 250 * time.Millisecond
 const (
 	// acknowledgementsMax limits how many acknowledgements are stored in one batch.
 	acknowledgementsMax = 128
-	// With a replicated log, each node has a notifier and all of them receive each reply. The one at the replying node
-	// gets a headStart, so that they do not race for the conditional append. It waits batchDelay between batches, so that
-	// policy can write to the same stream.
+	// With a replicated log, each node has a notifier and all of them receive each reply. The notifier at the replying
+	// node gets a headStart, so that they do not race for the conditional append. A notifier waits batchDelay between
+	// batches, so that policy can write to the same stream.
 	headStart  = 300 * time.Millisecond
 	batchDelay = 20 * time.Millisecond
 )
@@ -259,7 +260,7 @@ type pendingAck struct {
 func (s *Service) acknowledge(ctx context.Context, r Request, ack events.Fact) {
 	a := &pendingAck{ack: ack, stored: make(chan struct{})}
 	s.mu.Lock()
-	if !s.state.Waits(r.Assignment) {
+	if !s.state.IsWaiting(r.Assignment) {
 		s.mu.Unlock()
 		return
 	}
@@ -281,8 +282,8 @@ func (s *Service) acknowledge(ctx context.Context, r Request, ack events.Fact) {
 	}
 }
 
-// acknowledged unblocks the goroutine that delivered an assignment. It runs under the lock.
-func (s *Service) acknowledged(assignment events.Assignment) {
+// onAckStored unblocks the goroutine that delivered an assignment. It runs under the lock.
+func (s *Service) onAckStored(assignment events.Assignment) {
 	if a := s.pendingAcks[assignment]; a != nil {
 		close(a.stored)
 		delete(s.pendingAcks, assignment)
@@ -311,13 +312,14 @@ func (s *Service) storeAcks(ctx context.Context) {
 	}
 }
 
-// storeBatch makes one attempt, and returns the size of its batch. Losing the conditional append is not an error.
+// storeBatch tries once to store a batch of due acknowledgements, and returns its size. Losing the conditional append
+// is not an error.
 func (s *Service) storeBatch(ctx context.Context) (count int, err error) {
 	ctx, cancel := s.logRequestContext(ctx)
 	defer cancel()
 	var refused error
 	err = s.fold.CommitAll(ctx, func() ([]bus.Batch, error) {
-		var acks []events.Fact // a seat has one at most, so their order is free
+		var acks []events.Fact // at most one for each seat, so their order does not matter
 		for _, a := range s.pendingAcks {
 			if a.due && len(acks) < acknowledgementsMax {
 				acks = append(acks, a.ack)

@@ -1,5 +1,6 @@
 // Package notifier has three jobs: it decides which instances are alive, delivers policy's requests to them and records
-// their replies, and publishes lifecycle events.
+// their replies, and publishes lifecycle events. An instance is one service of one node, an incarnation is one run of
+// an instance, and "the log" is the site's control streams.
 //
 //	in   tidemark.heartbeat.NODE.SERVICE   Heartbeat (not stored)
 //	     tidemark.notify.NODE              AcquireRequested, ReleaseRequested
@@ -37,7 +38,8 @@
 // # Leases
 //
 // An incarnation with a lease (package lease) is removed or replaced only after that lease has ended: the incarnation
-// ended it, a later one took it, or it was revoked. [Leases] revokes a lease whose term has expired:
+// ended it, a later one took it, or it was revoked. A term is the time for which one renewal is valid, and the long
+// silence is Timeouts.Silence. [Leases] revokes a lease whose term has expired:
 //
 //	the lease's holder         the log                                      revoked
 //	silent for a term          is storing the renewals of others            at once
@@ -53,11 +55,11 @@
 //
 // The event publisher derives events from the facts of DIRECTORIES, INSTANCES and NOTIFICATIONS ([EventDeriver]), and
 // appends them to LIFECYCLE. So the service that causes a fact need not also publish its event, and no event is lost
-// while no notifier runs. Each event names its cause. The published causes are folded from LIFECYCLE. Because that
-// stream drops its oldest events, the last cause of each source stream is also saved in DELIVERIES. An event is
-// appended on condition that LIFECYCLE ends where the publisher read it, so two notifiers publish it once. Hosts
-// themselves publish the events that cannot be derived, such as an alarm, a close or a fence (package eventlog).
-// Package webhook delivers events over HTTP.
+// while no notifier runs. Each event names its cause, the fact that it is derived from. The published causes are folded
+// from LIFECYCLE. Because that stream drops its oldest events, the last cause of each source stream is also saved in
+// DELIVERIES. An event is appended on condition that LIFECYCLE ends where the publisher read it, so two notifiers
+// publish it once. Hosts themselves publish the events that cannot be derived, such as an alarm, a close or a fence
+// (package eventlog). Package webhook delivers events over HTTP.
 //
 // # Delivery
 //

@@ -26,11 +26,11 @@ type leaseStatus struct {
 	reported    events.LeaseState // in its latest heartbeat; zero if none has arrived
 	lastSeen    time.Time
 	renewed     time.Time // when a heartbeat last reported a stored renewal
-	// unsure is the latest time at which a term may have begun without a record in the log.
-	unsure time.Time
-	record lease.Record
-	since  time.Time // when record was first read; zero if none was
-	ended  bool      // permanently
+	// graceStart is the latest time at which a term may have begun without a record in the log.
+	graceStart time.Time
+	record     lease.Record
+	since      time.Time // when record was first read; zero if none was
+	ended      bool      // never reset
 }
 
 // Leases decides which leases are revoked. It does no I/O, and reads no clock.
@@ -38,7 +38,7 @@ type Leases struct {
 	// FailureTimeout must be set before the first call.
 	FailureTimeout events.FailureTimeout
 
-	silence  time.Duration // the long silence, which applies without better evidence
+	silence  time.Duration // the long silence; see the package comment
 	statuses map[Key]*leaseStatus
 	last     time.Time // time of the last tick
 	// Heartbeats show that the log stored renewals without an overdue gap from steadySince to lastStored.
@@ -53,27 +53,28 @@ func NewLeases(silence time.Duration, now time.Time) *Leases {
 // expiryTimeout is how long a lease must go without a renewal. It is never shorter than the lease can be valid.
 func (l *Leases) expiryTimeout() time.Duration { return l.FailureTimeout.Scale(events.LeaseWait) }
 
-// statusOf returns nil for an instance that is not alive or has no lease.
-func (l *Leases) statusOf(s *State, k Key, now time.Time) *leaseStatus {
+// track returns the status of an instance's lease, and creates it for a new incarnation. If the instance is not alive
+// or has no lease, it drops the status and returns nil.
+func (l *Leases) track(s *State, k Key, now time.Time) *leaseStatus {
 	i := s.Instances[k]
 	if !i.Alive || i.Lease == 0 {
 		delete(l.statuses, k)
 		return nil
 	}
 	if t := l.statuses[k]; t == nil || t.incarnation != i.Incarnation {
-		l.statuses[k] = &leaseStatus{incarnation: i.Incarnation, taken: i.Lease, lastSeen: now, renewed: now, unsure: now}
+		l.statuses[k] = &leaseStatus{incarnation: i.Incarnation, taken: i.Lease, lastSeen: now, renewed: now, graceStart: now}
 	}
 	return l.statuses[k]
 }
 
 // RecordHeartbeat records the lease state in a heartbeat.
 func (l *Leases) RecordHeartbeat(s *State, h *events.Heartbeat, now time.Time) {
-	t := l.statusOf(s, Key{h.Node, h.Service}, now)
+	t := l.track(s, Key{h.Node, h.Service}, now)
 	if t == nil || t.incarnation != h.Incarnation || h.Lease == nil {
 		return
 	}
 	if h.Lease.Alone {
-		t.unsure = now
+		t.graceStart = now
 	}
 	if t.reported.Stored != 0 && h.Lease.Stored > t.reported.Stored {
 		t.renewed = now
@@ -83,6 +84,7 @@ func (l *Leases) RecordHeartbeat(s *State, h *events.Heartbeat, now time.Time) {
 	t.reported.Stored, t.reported.Attempt = max(t.reported.Stored, h.Lease.Stored), max(t.reported.Attempt, h.Lease.Attempt)
 }
 
+// recordRenewal records evidence that the log stores renewals. After an outage it restarts the grace periods.
 func (l *Leases) recordRenewal(now time.Time) {
 	if now.Sub(l.lastStored) > l.FailureTimeout.Scale(outageTimeout) {
 		l.RestartGrace(now) // after a partition, the nodes do not all reconnect at once
@@ -96,12 +98,12 @@ func (l *Leases) recordRenewal(now time.Time) {
 // RestartGrace restarts the grace period of all instances, because this process may have missed their heartbeats.
 func (l *Leases) RestartGrace(now time.Time) {
 	for _, t := range l.statuses {
-		t.unsure = now
+		t.graceStart = now
 	}
 }
 
-// Suspects returns the instances whose lease records must be checked. The caller runs it many times a second, so a
-// longer gap means that this process was paused.
+// Suspects returns the instances whose renewals are overdue, so that their lease records must be checked. The caller
+// runs it many times a second. A longer gap means that this process was paused, and restarts the grace periods.
 func (l *Leases) Suspects(s *State, now time.Time) []Key {
 	if now.Sub(l.last) > overdueTimeout {
 		l.RestartGrace(now)
@@ -109,24 +111,24 @@ func (l *Leases) Suspects(s *State, now time.Time) []Key {
 	l.last = now
 	var suspects []Key
 	for k := range s.Instances {
-		if t := l.statusOf(s, k, now); t != nil && !t.ended && now.Sub(t.renewed) > overdueTimeout {
+		if t := l.track(s, k, now); t != nil && !t.ended && now.Sub(t.renewed) > overdueTimeout {
 			suspects = append(suspects, k)
 		}
 	}
 	return suspects
 }
 
-// ObserveRecord takes the stored record of a lease, and returns the revocation that should replace exactly that record,
-// or nil.
+// ObserveRecord updates a lease's status from its stored record, and returns the revocation that should replace exactly
+// that record, or nil.
 func (l *Leases) ObserveRecord(k Key, record lease.Record, now time.Time) *events.LeaseEnded {
 	t := l.statuses[k]
 	if t == nil {
 		return nil
 	}
-	// A recreated POSITIONS restarts its sequences at one, so they prove nothing. A read is never as stale as the long
-	// silence.
-	succeeded := record.Incarnation != t.incarnation && record.Incarnation == t.record.Incarnation && record.Attempt > t.record.Attempt
-	t.ended = t.ended || succeeded && now.Sub(t.lastSeen) > l.silence
+	// A recreated POSITIONS restarts its sequences at one, so they prove nothing. The lease has also ended if another
+	// incarnation keeps renewing it while this one has been silent for the long silence, since no read is that stale.
+	hasSuccessor := record.Incarnation != t.incarnation && record.Incarnation == t.record.Incarnation && record.Attempt > t.record.Attempt
+	t.ended = t.ended || hasSuccessor && now.Sub(t.lastSeen) > l.silence
 	if t.since.IsZero() || record != t.record {
 		t.record, t.since = record, now
 	}
@@ -141,7 +143,7 @@ func (l *Leases) ObserveRecord(k Key, record lease.Record, now time.Time) *event
 func (l *Leases) isRevocable(t *leaseStatus, now time.Time) bool {
 	silence := now.Sub(t.lastSeen)
 	switch {
-	case min(now.Sub(t.unsure), now.Sub(t.renewed)) < l.expiryTimeout(), now.Sub(l.last) > overdueTimeout:
+	case min(now.Sub(t.graceStart), now.Sub(t.renewed)) < l.expiryTimeout(), now.Sub(l.last) > overdueTimeout:
 		return false
 	case t.reported.Stored == 0 && silence < l.silence:
 		return false // no heartbeat yet: when a whole site starts, each node should get its directories back
@@ -221,7 +223,7 @@ func (s *Service) checkLease(ctx context.Context, k Key, heartbeats *nats.Subscr
 	}
 	now := time.Now()
 	if unread, _, _ := heartbeats.Pending(); unread > 0 {
-		return // one of them may report a renewal
+		return // an unread heartbeat may report a renewal
 	}
 	revocation := s.observeRecord(k, record, now)
 	if revocation == nil {
@@ -234,7 +236,7 @@ func (s *Service) checkLease(ctx context.Context, k Key, heartbeats *nats.Subscr
 	}
 }
 
-// observeRecord calls [Leases.ObserveRecord], and wakes watch if the lease has ended.
+// observeRecord calls [Leases.ObserveRecord], and wakes watchLiveness if the lease has ended.
 func (s *Service) observeRecord(k Key, record lease.Record, now time.Time) *events.LeaseEnded {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -46,11 +46,11 @@ func (d *EventDeriver) Next(fact events.Fact) []events.LifecycleNoted {
 	case *events.ReleaseRequested:
 		d.requests[f.Operation] = f
 	case *events.AcquireAcknowledged:
-		return d.acquired(f)
+		return d.onAcquireAck(f)
 	case *events.ReleaseAcknowledged:
-		return d.released(f)
+		return d.onReleaseAck(f)
 	}
-	return d.ofDirectory(fact)
+	return d.onDirectoryFact(fact)
 }
 
 func one(event events.LifecycleNoted) []events.LifecycleNoted { return []events.LifecycleNoted{event} }
@@ -59,8 +59,8 @@ func instanceEvent(what events.Lifecycle, node, service, detail string, at event
 	return events.LifecycleNoted{Node: node, What: what, With: service, Detail: detail, At: at}
 }
 
-// ofDirectory returns the events for a fact of DIRECTORIES.
-func (d *EventDeriver) ofDirectory(fact events.Fact) []events.LifecycleNoted {
+// onDirectoryFact returns the events for a fact of DIRECTORIES.
+func (d *EventDeriver) onDirectoryFact(fact events.Fact) []events.LifecycleNoted {
 	switch f := fact.(type) {
 	case *events.DirectoryCreated:
 		d.names[f.Directory] = events.DirectoryName{Pool: f.Pool, Path: f.Path}
@@ -81,7 +81,7 @@ func (d *EventDeriver) ofDirectory(fact events.Fact) []events.LifecycleNoted {
 			return one(event)
 		}
 	case *events.QuorumChanged:
-		return d.ofQuorum(f)
+		return d.onQuorumChanged(f)
 	case *events.DirectoryForgotten:
 		delete(d.quorumless, f.Directory)
 		event := d.directoryEvent(f.Directory, f.Pool, events.Removed, "", f.At)
@@ -91,8 +91,8 @@ func (d *EventDeriver) ofDirectory(fact events.Fact) []events.LifecycleNoted {
 	return nil
 }
 
-// ofQuorum returns one event when a quorum is lost, however the reason changes, and one when it returns.
-func (d *EventDeriver) ofQuorum(f *events.QuorumChanged) []events.LifecycleNoted {
+// onQuorumChanged returns one event when a quorum is lost, however the reason changes, and one when it returns.
+func (d *EventDeriver) onQuorumChanged(f *events.QuorumChanged) []events.LifecycleNoted {
 	lost := f.Outcome != events.OutcomeAgreed
 	if lost == d.quorumless[f.Directory] {
 		return nil
@@ -107,15 +107,15 @@ func (d *EventDeriver) directoryEvent(id events.DirectoryID, pool string, what e
 	return events.LifecycleNoted{Directory: id, Pool: pool, Path: d.names[id].Path, What: what, Detail: detail, At: at}
 }
 
-// acquired returns the events for an acknowledged acquire. A refused acquire has none. Nor has a copy's, which
+// onAcquireAck returns the events for an acknowledged acquire. A refused acquire has none. Nor has a standby's, which
 // subscribers would mistake for a move of the directory.
-func (d *EventDeriver) acquired(f *events.AcquireAcknowledged) []events.LifecycleNoted {
+func (d *EventDeriver) onAcquireAck(f *events.AcquireAcknowledged) []events.LifecycleNoted {
 	r, requested := d.requests[f.Operation].(*events.AcquireRequested)
 	if !requested || r.Assignment != f.Assignment {
 		return d.reject(f.Assignment, f.At)
 	}
 	delete(d.requests, f.Operation)
-	d.rejected.accepted(f.Operation)
+	d.rejected.recordAccepted(f.Operation)
 	if f.Code != "" || f.Copy {
 		return nil
 	}
@@ -134,14 +134,15 @@ func (d *EventDeriver) acquired(f *events.AcquireAcknowledged) []events.Lifecycl
 	return []events.LifecycleNoted{event, promoted}
 }
 
-// released returns the events for an acknowledged release.
-func (d *EventDeriver) released(f *events.ReleaseAcknowledged) []events.LifecycleNoted {
+// onReleaseAck returns the events for an acknowledged release. There are none for a failed release, a standby's seat,
+// or the discard of an old copy.
+func (d *EventDeriver) onReleaseAck(f *events.ReleaseAcknowledged) []events.LifecycleNoted {
 	r, requested := d.requests[f.Operation].(*events.ReleaseRequested)
 	if !requested || r.Assignment != f.Assignment {
 		return d.reject(f.Assignment, f.At)
 	}
 	delete(d.requests, f.Operation)
-	d.rejected.accepted(f.Operation)
+	d.rejected.recordAccepted(f.Operation)
 	if f.Code != "" || f.Copy || r.Discard {
 		return nil
 	}
@@ -184,14 +185,14 @@ type rejections struct {
 	answered []string // operations, oldest first
 }
 
-func (r *rejections) accepted(operation string) {
+func (r *rejections) recordAccepted(operation string) {
 	r.count = 0
 	if r.answered = append(r.answered, operation); len(r.answered) > 2*answeredMax {
 		r.answered = slices.Clone(r.answered[answeredMax:])
 	}
 }
 
-// reject returns the event for an acknowledgement that matches no pending request.
+// reject counts an acknowledgement that matches no pending request, and returns its event, subject to rejectedMax.
 func (d *EventDeriver) reject(a events.Assignment, at events.Instant) []events.LifecycleNoted {
 	d.rejected.count++
 	if n := d.rejected.count; n > rejectedMax && bits.OnesCount(n) > 1 {

@@ -46,12 +46,12 @@ func NewDetector(silence time.Duration, now time.Time) *Detector {
 	return &Detector{Leases: NewLeases(silence, now), silence: silence, heartbeats: map[Key]lastHeartbeat{}, last: now}
 }
 
-// RecordHeartbeat records a heartbeat, unless the log shows its incarnation as gone. That incarnation's agent reads
-// this from the log, and starts a new one.
+// RecordHeartbeat records a heartbeat, unless the log shows its incarnation as gone. The agent of such an incarnation
+// finds its removal in the log, and starts a new incarnation.
 func (d *Detector) RecordHeartbeat(s *State, h *events.Heartbeat, now time.Time) {
 	k := Key{h.Node, h.Service}
 	_, tracked := d.heartbeats[k]
-	if s.Instances[k].gone(h.Incarnation) || !tracked && len(d.heartbeats) >= instancesMax {
+	if s.Instances[k].isFormer(h.Incarnation) || !tracked && len(d.heartbeats) >= instancesMax {
 		return
 	}
 	seen := lastHeartbeat{incarnation: h.Incarnation, at: now, leaving: h.Leaving, traits: h.Traits}
@@ -83,9 +83,9 @@ func (d *Detector) Decide(s *State, now time.Time) []events.Fact {
 		// predecessor's silence, and the predecessor must not count as new.
 		latest, ok := d.heartbeats[k]
 		switch {
-		case i.Alive && (!ok || i.gone(latest.incarnation)):
+		case i.Alive && (!ok || i.isFormer(latest.incarnation)):
 			d.heartbeats[k] = lastHeartbeat{incarnation: i.Incarnation, at: now}
-		case i.gone(latest.incarnation):
+		case i.isFormer(latest.incarnation):
 			delete(d.heartbeats, k)
 		}
 	}
@@ -109,6 +109,7 @@ func (d *Detector) keys() []Key {
 	return keys
 }
 
+// decideInstance returns the fact that brings the log in line with an instance's latest heartbeat, or nil.
 func (d *Detector) decideInstance(s *State, k Key, now time.Time) events.Fact {
 	latest, known := d.heartbeats[k], s.Instances[k]
 	silent := now.Sub(latest.at) > d.silence
@@ -128,7 +129,7 @@ func (d *Detector) decideInstance(s *State, k Key, now time.Time) events.Fact {
 	case known.Alive && silent:
 		return removed(known.Incarnation, reasonSilent)
 	case latest.leaving || silent:
-		// It came and went, or a former incarnation is leaving. The log needs no record of that.
+		// The incarnation ended before it was added, or a former one is leaving. The log needs no record of either.
 		if !known.Alive {
 			delete(d.heartbeats, k)
 		}
@@ -162,6 +163,7 @@ func (s *Service) listen() (*nats.Subscription, error) {
 	return sub, nil
 }
 
+// handleHeartbeat records a heartbeat, and wakes watchLiveness if the instance is new or leaving.
 func (s *Service) handleHeartbeat(m *nats.Msg) {
 	fact, err := events.Unmarshal(m.Data)
 	h, ok := fact.(*events.Heartbeat)
@@ -200,7 +202,7 @@ func (s *Service) publishLiveness(ctx context.Context) error {
 	defer cancel()
 	return s.fold.Reconcile(ctx, events.StreamInstances, func() events.Fact {
 		facts := s.detector.Decide(s.state, time.Now())
-		s.metrics.instances.Set(float64(s.alive()))
+		s.metrics.instances.Set(float64(s.countAlive()))
 		if len(facts) == 0 {
 			return nil
 		}
@@ -218,7 +220,7 @@ func (s *Service) publishLiveness(ctx context.Context) error {
 	})
 }
 
-func (s *Service) alive() int {
+func (s *Service) countAlive() int {
 	n := 0
 	for _, i := range s.state.Instances {
 		if i.Alive {
@@ -228,13 +230,13 @@ func (s *Service) alive() int {
 	return n
 }
 
-// watch publishes changes of liveness until ctx ends.
-func (s *Service) watch(ctx context.Context) error {
+// watchLiveness publishes changes of liveness until ctx ends.
+func (s *Service) watchLiveness(ctx context.Context) error {
 	for {
 		if err := s.publishLiveness(ctx); err != nil && ctx.Err() == nil {
 			s.log.Warn("liveness not published", "error", err)
 			if s.replicated() && wait.Sleep(ctx, leaseTick) {
-				continue // a take-over may depend on it
+				continue // retry soon: a take-over may depend on it
 			}
 		}
 		select {

@@ -66,7 +66,7 @@ func (c silenceCollector) Collect(out chan<- prometheus.Metric) {
 		case i.Silent != 0 && now.Sub(i.Silent) < overview.SilenceRetention:
 			silent = 1
 		default:
-			continue // it left
+			continue // it left cleanly, or fell silent long ago
 		}
 		out <- prometheus.MustNewConstMetric(c.silent, prometheus.GaugeValue, silent, k.Node, k.Service)
 	}

@@ -63,8 +63,8 @@ type Service struct {
 	mu          sync.Mutex // protects the fields below; never held during I/O
 	state       *State
 	detector    *Detector
-	fresh       map[events.SeatID]bool // got a request since the last dispatch
-	delivering  map[events.SeatID]bool // have a delivering goroutine
+	fresh       map[events.SeatID]bool // seats that got a request since the last dispatch
+	delivering  map[events.SeatID]bool // seats that have a delivering goroutine
 	pendingAcks map[events.Assignment]*pendingAck
 	// reconnects is the connection's reconnect count at the last check.
 	reconnects uint64
@@ -135,9 +135,9 @@ func (s *Service) evolve(seq uint64, fact events.Fact) {
 	}
 	switch f := fact.(type) {
 	case *events.AcquireAcknowledged:
-		s.acknowledged(f.Assignment)
+		s.onAckStored(f.Assignment)
 	case *events.ReleaseAcknowledged:
-		s.acknowledged(f.Assignment)
+		s.onAckStored(f.Assignment)
 	case *events.InstanceAdded:
 		if f.Lease != 0 {
 			wake(s.leased)
@@ -163,7 +163,7 @@ func (s *Service) serve(ctx context.Context) error {
 	s.log.Info("notifier serves")
 
 	g, ctx := errgroup.WithContext(ctx)
-	g.Go(func() error { return s.watch(ctx) })
+	g.Go(func() error { return s.watchLiveness(ctx) })
 	g.Go(func() error { return s.dispatch(ctx) })
 	g.Go(func() error { s.storeAcks(ctx); return nil })
 	g.Go(func() error { s.watchLeases(ctx, heartbeats); return nil })
@@ -178,9 +178,9 @@ func wake(sleeper chan<- struct{}) {
 	}
 }
 
-// Timeouts are the time limits of the service. Only tests use other values than [DefaultTimeouts].
+// Timeouts are the time limits of the service. Only tests use values other than [DefaultTimeouts].
 //
-// The tag marks those that expire in normal operation: they pace work, or end the wait for a lost reply.
+// The struct tag marks those that expire in normal operation: they pace work, or end the wait for a lost reply.
 type Timeouts struct {
 	// Silence is how long an instance may send no heartbeat before it is presumed dead: ten heartbeats.
 	Silence time.Duration

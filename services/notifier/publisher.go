@@ -38,7 +38,8 @@ type eventPublisher struct {
 
 func newEventPublisher(b *bus.Bus) *eventPublisher {
 	p := &eventPublisher{bus: b, published: map[string]events.Cause{}, unsaved: map[string]events.TurnDerived{}}
-	// An unreadable message cannot be from a publisher.
+	// Any error aborts the fold, and so restarts the publisher. Unreadable messages are not logged: no publisher wrote
+	// them.
 	p.fold = bus.NewFold(b, &p.mu, bus.FoldConfig{Recovery: bus.Abort, Quiet: true, OnPublished: p.onPublished})
 	return p
 }
@@ -76,9 +77,9 @@ func (p *eventPublisher) run(ctx context.Context) error {
 		g.Go(func() error { return p.derive(ctx, stream) })
 	}
 	err = g.Wait()
-	last, cancel := context.WithTimeout(context.WithoutCancel(ctx), saveInterval)
+	saveCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), saveInterval)
 	defer cancel()
-	return errors.Join(err, p.saveProgress(last))
+	return errors.Join(err, p.saveProgress(saveCtx))
 }
 
 // loadProgress reads the saved progress from DELIVERIES, and returns the sequence from which LIFECYCLE must be read to
@@ -143,15 +144,15 @@ func (p *eventPublisher) derive(ctx context.Context, stream string) error {
 }
 
 // publish returns once an event is in LIFECYCLE, and appends it if necessary. An append in flight gets a short grace
-// period after ctx ends: stored but unacknowledged, it would be missing from the final saved progress.
+// period after ctx ends. Otherwise the event could be stored, but be missing from the final saved progress.
 func (p *eventPublisher) publish(ctx context.Context, event events.LifecycleNoted) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
-	through, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	graceCtx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
 	defer context.AfterFunc(ctx, func() { time.AfterFunc(saveInterval, cancel) })()
-	err := p.fold.Reconcile(through, events.StreamLifecycle, func() events.Fact {
+	err := p.fold.Reconcile(graceCtx, events.StreamLifecycle, func() events.Fact {
 		if p.isPublished(*event.Cause) {
 			return nil
 		}

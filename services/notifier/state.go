@@ -54,32 +54,32 @@ func NewState() *State {
 func (s *State) Evolve(seq uint64, fact events.Fact) {
 	switch f := fact.(type) {
 	case *events.InstanceAdded:
-		s.added(f)
+		s.applyAdded(f)
 	case *events.InstanceRemoved:
-		s.removed(f)
+		s.applyRemoved(f)
 	case *events.AcquireRequested:
-		s.requested(Request{seq, f.Assignment, f})
+		s.applyRequest(Request{seq, f.Assignment, f})
 	case *events.ReleaseRequested:
-		s.requested(Request{seq, f.Assignment, f})
+		s.applyRequest(Request{seq, f.Assignment, f})
 	case *events.AcquireAcknowledged:
-		s.acknowledged(f.Assignment)
+		s.applyAck(f.Assignment)
 	case *events.ReleaseAcknowledged:
-		s.acknowledged(f.Assignment)
+		s.applyAck(f.Assignment)
 	}
 }
 
-func (s *State) added(f *events.InstanceAdded) {
+func (s *State) applyAdded(f *events.InstanceAdded) {
 	k := Key{f.Node, f.Service}
 	i := s.Instances[k]
 	if i.Alive && i.Incarnation != f.Incarnation {
-		i.retire(i.Incarnation)
+		i.addFormer(i.Incarnation)
 	}
 	i.Incarnation, i.Alive, i.Since, i.Silent = f.Incarnation, true, f.At, 0
 	i.Lease, i.FailureTimeout = f.Lease, f.FailureTimeout
 	s.Instances[k] = i
 }
 
-func (s *State) removed(f *events.InstanceRemoved) {
+func (s *State) applyRemoved(f *events.InstanceRemoved) {
 	k := Key{f.Node, f.Service}
 	i, known := s.Instances[k]
 	if known && i.Incarnation == f.Incarnation && i.Alive {
@@ -87,23 +87,23 @@ func (s *State) removed(f *events.InstanceRemoved) {
 		if f.Reason == reasonSilent {
 			i.Silent = f.At
 		}
-		i.retire(f.Incarnation)
+		i.addFormer(f.Incarnation)
 		s.Instances[k] = i
 	}
 }
 
-// retire remembers that an incarnation is gone.
-func (i *Instance) retire(incarnation string) {
+// addFormer remembers that an incarnation is gone.
+func (i *Instance) addFormer(incarnation string) {
 	i.Former = append(slices.Clone(i.Former), incarnation)
 	if extra := len(i.Former) - formerMax; extra > 0 {
 		i.Former = i.Former[extra:]
 	}
 }
 
-// gone reports whether an incarnation is a former one, which cannot return.
-func (i Instance) gone(incarnation string) bool { return slices.Contains(i.Former, incarnation) }
+// isFormer reports whether an incarnation is a former one, which cannot return.
+func (i Instance) isFormer(incarnation string) bool { return slices.Contains(i.Former, incarnation) }
 
-func (s *State) requested(r Request) {
+func (s *State) applyRequest(r Request) {
 	seat := r.Assignment.Seat()
 	for _, w := range s.Waiting[seat] {
 		if w.Assignment.Operation == r.Assignment.Operation {
@@ -113,7 +113,7 @@ func (s *State) requested(r Request) {
 	s.Waiting[seat] = append(s.Waiting[seat], r)
 }
 
-func (s *State) acknowledged(a events.Assignment) {
+func (s *State) applyAck(a events.Assignment) {
 	waiting := s.Waiting[a.Seat()]
 	for i, w := range waiting {
 		if w.Assignment != a {
@@ -137,8 +137,8 @@ func (s *State) Next(seat events.SeatID) (Request, bool) {
 	return Request{}, false
 }
 
-// Waits reports whether an operation is still unacknowledged.
-func (s *State) Waits(a events.Assignment) bool {
+// IsWaiting reports whether an operation is still unacknowledged.
+func (s *State) IsWaiting(a events.Assignment) bool {
 	for _, w := range s.Waiting[a.Seat()] {
 		if w.Assignment == a {
 			return true

@@ -45,11 +45,11 @@ type controller struct {
 	// given time.
 	stale map[events.DirectoryID]bool
 	wakes map[events.DirectoryID]events.Instant
-	// uneven is set when directories may have to move for balance. rebalance is the time of the next balance check (zero
-	// means never), and balanced that of the last one.
-	uneven              bool
-	rebalance, balanced events.Instant
-	lastPoll            events.Instant // the time of the last call to takeDue
+	// uneven is set when directories may have to move for balance. nextBalance is the time of the next balance check (zero
+	// means never), and lastBalance that of the last one.
+	uneven                   bool
+	nextBalance, lastBalance events.Instant
+	lastPoll                 events.Instant // the time of the last call to takeDueLocked
 	// unassigned contains the directories for which an Unassigned event has been emitted.
 	unassigned map[events.DirectoryID]bool
 	// faulty contains the copies that were reported faulty and have not recovered since.
@@ -80,7 +80,7 @@ func (c *controller) run(ctx context.Context) {
 			}
 			continue
 		}
-		due, next := c.due(statelog.Now())
+		due, next := c.takeDue(statelog.Now())
 		if len(due) > 0 {
 			c.round(ctx, due)
 			continue
@@ -101,12 +101,12 @@ func (c *controller) run(ctx context.Context) {
 //
 // Each stream has its own reader, so the state may contain an effect without its cause, such as a release without the
 // demotion for which another policy requested it. Therefore round first catches up with the streams, and defers any
-// directory that became stale again to the next round. For the others, the state contained everything that was in the
-// log when they were taken.
+// directory that became stale again to the next round. For the others, the state contains every fact that was in the
+// log when they became due.
 func (c *controller) round(ctx context.Context, due []events.DirectoryID) {
-	reading, cancel := context.WithTimeout(ctx, c.timeouts.CatchUp)
+	catchUpCtx, cancel := context.WithTimeout(ctx, c.timeouts.CatchUp)
 	defer cancel()
-	if err := c.stateLog.Fold.CatchUp(reading, events.StreamInstances, events.StreamDirectories, events.StreamNotifications); err != nil {
+	if err := c.stateLog.Fold.CatchUp(catchUpCtx, events.StreamInstances, events.StreamDirectories, events.StreamNotifications); err != nil {
 		if ctx.Err() == nil {
 			c.retry(due, fmt.Errorf("read the state of the site: %w", err))
 		}
@@ -139,15 +139,17 @@ func (c *controller) step(ctx context.Context, ids []events.DirectoryID) {
 	}
 }
 
-// plan decides on directories in order, on the latest state. fenced has the epochs up to which seats are fenced.
+// plan returns the next fact of each directory, batched by stream, and updates wakes and stale. Each decision sees the
+// load of the earlier ones. fenced has, for each seat, the epoch whose fence is stored in POSITIONS. The caller must
+// hold the lock.
 func (c *controller) plan(st *state.State, ids []events.DirectoryID, fenced map[events.SeatID]uint64) ([]bus.Batch, error) {
 	var batches []bus.Batch
-	about := map[string][]events.DirectoryID{} // the directory of each fact, by stream
+	dirsByStream := map[string][]events.DirectoryID{} // the directory of each fact, by stream
 	planned, at := st.Plan(), statelog.Now()
-	c.contention.own = at
+	c.contention.lastDecidedAt = at
 	for _, id := range ids {
 		if c.stale[id] {
-			continue // see round
+			continue // changed since the catch-up; see round
 		}
 		operation, err := site.NewID()
 		if err != nil {
@@ -172,9 +174,9 @@ func (c *controller) plan(st *state.State, ids []events.DirectoryID, fenced map[
 		if i < 0 {
 			i = len(batches)
 			stream := d.Stream
-			batches = append(batches, bus.Batch{Stream: stream, Done: func(stored int, err error) { c.requeueUnpublished(about[stream][stored:], err) }})
+			batches = append(batches, bus.Batch{Stream: stream, Done: func(stored int, err error) { c.requeueUnpublished(dirsByStream[stream][stored:], err) }})
 		}
-		about[d.Stream] = append(about[d.Stream], id)
+		dirsByStream[d.Stream] = append(dirsByStream[d.Stream], id)
 		batches[i].Facts = append(batches[i].Facts, d.Fact)
 	}
 	return batches, nil
@@ -210,8 +212,8 @@ func (c *controller) retry(ids []events.DirectoryID, err error) {
 	})
 }
 
-// emitStalled emits one event when no live node can host a directory. The notifier emits the event for the next
-// assignment.
+// emitStalled emits Unassigned once when no live node can host a directory. The notifier emits Assigned when a node
+// acquires it again. The caller must hold the lock.
 func (c *controller) emitStalled(st *state.State, id events.DirectoryID, stalled bool) {
 	if c.unassigned[id] == stalled {
 		return
@@ -255,9 +257,10 @@ func (c *controller) emitCondition(st *state.State, f *events.CopyReported) {
 // waits for at most one batch.
 const batchMax = 128
 
-// markStale marks the directories whose decision a fact may have changed.
+// markStale marks the directories whose decision a fact may have changed, and wakes the controller. The caller must
+// hold the lock.
 func (c *controller) markStale(st *state.State, fact events.Fact) {
-	id, about := state.DirectoryOf(fact)
+	id, concernsOne := state.DirectoryOf(fact)
 	switch fact.(type) {
 	case *events.InstanceAdded, *events.InstanceRemoved, *events.DirectoryMapped, *events.DirectoryForgotten,
 		*events.CopyMapped, *events.CopyUnmapped,
@@ -273,7 +276,7 @@ func (c *controller) markStale(st *state.State, fact events.Fact) {
 			c.stale[d] = true
 		}
 	default:
-		if about {
+		if concernsOne {
 			c.stale[id] = true
 		}
 	}
@@ -287,19 +290,20 @@ func (c *controller) wake() {
 	}
 }
 
-// due removes and returns the directories that need a decision, in a fixed order, and the time at which the next one
-// does. It checks the balance only when nothing else is due.
-func (c *controller) due(at events.Instant) (due []events.DirectoryID, next events.Instant) {
-	c.stateLog.View(func(st *state.State) { due, next = c.takeDue(st, at) })
+// takeDueLocked removes and returns the directories that need a decision, in a fixed order, and the time at which the next
+// one does (zero means never). It checks the balance only when nothing else is due.
+func (c *controller) takeDue(at events.Instant) (due []events.DirectoryID, next events.Instant) {
+	c.stateLog.View(func(st *state.State) { due, next = c.takeDueLocked(st, at) })
 	return due, next
 }
 
-func (c *controller) takeDue(st *state.State, at events.Instant) (due []events.DirectoryID, next events.Instant) {
+// takeDueLocked is takeDueLocked for a caller that holds the lock.
+func (c *controller) takeDueLocked(st *state.State, at events.Instant) (due []events.DirectoryID, next events.Instant) {
 	for id := range c.stale {
 		due = append(due, id)
 	}
 	clear(c.stale)
-	setBack := c.wasSetBack(at)
+	setBack := c.detectClockSetBack(at)
 	c.uneven = c.uneven || setBack
 	for id, wake := range c.wakes {
 		switch {
@@ -316,18 +320,18 @@ func (c *controller) takeDue(st *state.State, at events.Instant) (due []events.D
 	}
 	if c.uneven {
 		c.uneven = false
-		c.rebalance = state.Earlier(c.rebalance, max(at, min(at, c.balanced)+events.Instant(balanceInterval)))
+		c.nextBalance = state.Earlier(c.nextBalance, max(at, min(at, c.lastBalance)+events.Instant(balanceInterval)))
 	}
-	if c.rebalance > 0 && c.rebalance <= at {
-		c.balanced = at
-		due, c.rebalance = st.Rebalance(at)
+	if c.nextBalance > 0 && c.nextBalance <= at {
+		c.lastBalance = at
+		due, c.nextBalance = st.Rebalance(at)
 	}
-	return due, state.Earlier(next, c.rebalance)
+	return due, state.Earlier(next, c.nextBalance)
 }
 
-// wasSetBack reports whether the clock has been set back since the last call. All timed decisions are then due at once,
-// or they would be late by the size of the step. The caller must hold the lock.
-func (c *controller) wasSetBack(at events.Instant) bool {
+// detectClockSetBack records the time, and reports whether it is earlier than at the last call. All timed decisions are
+// then due at once, or they would be late by the size of the clock step. The caller must hold the lock.
+func (c *controller) detectClockSetBack(at events.Instant) bool {
 	before := c.lastPoll
 	c.lastPoll = at
 	return at < before
@@ -375,7 +379,7 @@ func (c *controller) fenceAll(ctx context.Context, ids []events.DirectoryID) ([]
 }
 
 // fence makes the log reject further updates from an instance that is gone. This must precede the fact that records the
-// fence. It does nothing if the instance has released the seat meanwhile.
+// fence. It stores nothing and returns false if the instance has released the seat meanwhile.
 func (c *controller) fence(ctx context.Context, f *events.PositionsFenced) (stored bool, err error) {
 	if !statelog.Get(c.stateLog, func(st *state.State) bool { return st.NeedsFence(f) }) {
 		return false, nil
@@ -417,14 +421,15 @@ const (
 // all but one would lose the conditional append. It is only an optimisation, and there is no election: a policy works
 // unless it sees another one working.
 type contention struct {
-	node string
-	own  events.Instant // the timestamp of this policy's latest decisions
-	seen time.Time      // when another policy's step was last folded
+	node          string
+	lastDecidedAt events.Instant // the timestamp of this policy's latest decisions
+	otherSeenAt   time.Time      // when another policy's step was last folded
 }
 
-// observe records whether a fact is another policy's step.
+// observe records the time if a fact is another policy's step, which it recognises by a timestamp other than
+// lastDecidedAt.
 func (r *contention) observe(fact events.Fact, at time.Time) {
-	decided := r.own
+	decided := r.lastDecidedAt
 	switch f := fact.(type) {
 	case *events.DirectoryMapped:
 		decided = f.At
@@ -441,27 +446,27 @@ func (r *contention) observe(fact events.Fact, at time.Time) {
 	case *events.ReleaseRequested:
 		decided = f.At
 	}
-	if decided != r.own {
-		r.seen = at
+	if decided != r.lastDecidedAt {
+		r.otherSeenAt = at
 	}
 }
 
 // delay returns how much longer to leave the work to another policy. Zero or less means not at all.
 func (r *contention) delay(c *state.State, at time.Time) time.Duration {
-	before := 0
+	nodesAhead := 0
 	for _, h := range c.Spreads[events.ServiceReplayer] {
 		if h.Alive && h.Node < r.node {
-			before++
+			nodesAhead++
 		}
 	}
-	if before == 0 || r.seen.IsZero() {
+	if nodesAhead == 0 || r.otherSeenAt.IsZero() {
 		return 0
 	}
-	return time.Duration(before)*yieldPerNode - at.Sub(r.seen)
+	return time.Duration(nodesAhead)*yieldPerNode - at.Sub(r.otherSeenAt)
 }
 
-// ownersFirst splits directories into those to decide now and later. A directory with copies whose owner is settled
-// already serves its clients, so at most one batch of these runs between two steps of the others.
+// ownersFirst splits directories into those to decide now and later. A directory with standbys whose owner is settled
+// already serves its clients, so a round takes at most one batch of such directories, and fewer if others are waiting.
 func ownersFirst(c *state.State, due []events.DirectoryID) (now, later []events.DirectoryID) {
 	for _, id := range due {
 		if d := c.Directories[id]; d != nil && len(d.Mapping.Copies) > 0 && c.OwnerIsSettled(id) {
@@ -470,9 +475,9 @@ func ownersFirst(c *state.State, due []events.DirectoryID) (now, later []events.
 			now = append(now, id)
 		}
 	}
-	some := min(len(later), batchMax)
+	admitted := min(len(later), batchMax)
 	if len(now) > 0 {
-		some = min(some, batchMax/8)
+		admitted = min(admitted, batchMax/8)
 	}
-	return append(now, later[:some]...), later[some:]
+	return append(now, later[:admitted]...), later[admitted:]
 }

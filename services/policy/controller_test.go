@@ -163,14 +163,14 @@ func TestLaggingPolicyAnswersWithWhatWasAcknowledged(t *testing.T) {
 // A fact that arrives within a round may be ahead of its cause too.
 func TestLaggingPolicyLeavesNewFactsToTheNextRound(t *testing.T) {
 	p := laggingPolicy(t, held(t, created()).facts, events.StreamNotifications, 0)
-	due, _ := p.controller.due(statelog.Now())
+	due, _ := p.controller.takeDue(statelog.Now())
 	p.stateLog.View(func(st *state.State) {
 		p.applyLocked(st, 3, demote())
 		if plans, err := p.controller.plan(st, due, nil); err != nil || len(plans) > 0 {
 			t.Errorf("%d plans, %v", len(plans), err)
 		}
 	})
-	if due, _ = p.controller.due(statelog.Now()); len(due) != 1 {
+	if due, _ = p.controller.takeDue(statelog.Now()); len(due) != 1 {
 		t.Errorf("due next: %v", due)
 	}
 }
@@ -196,7 +196,7 @@ func TestRoundIsRepeatedWhenTheLogIsUnreachable(t *testing.T) {
 	p := New(Deps{Bus: site.Bus, Node: site.Node, Log: slog.New(slog.DiscardHandler), Timeouts: sitetest.Timeouts(t, DefaultTimeouts())})
 	site.Bus.Conn().Close()
 	p.controller.round(t.Context(), []events.DirectoryID{"d"})
-	if due, _ := p.controller.due(statelog.Now() + events.Instant(publishRetryDelay)); len(due) != 1 {
+	if due, _ := p.controller.takeDue(statelog.Now() + events.Instant(publishRetryDelay)); len(due) != 1 {
 		t.Errorf("due later: %v", due)
 	}
 }
@@ -204,7 +204,7 @@ func TestRoundIsRepeatedWhenTheLogIsUnreachable(t *testing.T) {
 func TestAPolicyGivesWayToOneAtWork(t *testing.T) {
 	s, at := threeNodes(t), time.Unix(1, 0)
 	for node, want := range map[string]time.Duration{"x": 0, "y": yieldPerNode, "z": 2 * yieldPerNode} {
-		r := contention{node: node, own: 5}
+		r := contention{node: node, lastDecidedAt: 5}
 		r.observe(&events.CopyMapped{At: 5}, at)
 		idle := r.delay(s.state, at)
 		if r.observe(&events.CopyMapped{At: 6}, at); idle != 0 || r.delay(s.state, at) != want {
@@ -215,7 +215,7 @@ func TestAPolicyGivesWayToOneAtWork(t *testing.T) {
 
 // Two policies that have heard different reports would else contradict each other as fast as the log takes it.
 func TestAPolicyYieldsToAnothersQuorumChange(t *testing.T) {
-	s, at, r := threeNodes(t), time.Unix(1, 0), contention{node: "y", own: 5}
+	s, at, r := threeNodes(t), time.Unix(1, 0), contention{node: "y", lastDecidedAt: 5}
 	if r.observe(&events.QuorumChanged{At: 6}, at); r.delay(s.state, at) != yieldPerNode {
 		t.Errorf("it waits %s", r.delay(s.state, at))
 	}
@@ -233,10 +233,10 @@ func threeNodes(t *testing.T) *script {
 func TestWakesAfterTheClockWasSetBack(t *testing.T) {
 	const hour = events.Instant(time.Hour)
 	s := &controller{stateLog: statelog.New(nil, bus.FoldConfig{}, Timeouts{}), stale: map[events.DirectoryID]bool{}, wakes: map[events.DirectoryID]events.Instant{"d": 100*hour + 30}}
-	if due, next := s.due(100 * hour); len(due) != 0 || next != 100*hour+30 {
+	if due, next := s.takeDue(100 * hour); len(due) != 0 || next != 100*hour+30 {
 		t.Fatalf("due before its time: %v, next %d", due, next)
 	}
-	if due, _ := s.due(40 * hour); !slices.Equal(due, []events.DirectoryID{"d"}) {
+	if due, _ := s.takeDue(40 * hour); !slices.Equal(due, []events.DirectoryID{"d"}) {
 		t.Errorf("after the clock was set back %v is due", due)
 	}
 }

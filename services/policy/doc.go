@@ -1,5 +1,6 @@
 // Package policy is the control plane of a site. It owns the map: which directories exist, which nodes host each of
-// them and in which roles, the pools that contain them, and the sites that share a pool.
+// them and in which roles, the pools that contain them, and the sites that share a pool. In these packages "a policy"
+// is one node's policy service, and "the log" is the site's control streams.
 //
 //	in   tidemark.pool.>       its own facts, and the site's identity
 //	     tidemark.position.*.*.measured  DirectoryMeasured (from replayers)
@@ -32,13 +33,13 @@
 // The controller decides on directories in batches. Later decisions of a batch see the mappings of earlier ones. The
 // batch's facts go to their stream together, each on condition that its predecessor is the last message. If another
 // writer was faster, the rest is decided again. A command waits for at most one batch. Directories whose owner is not
-// settled come before those that only have work on copies. A policy that sees the policy of another node at work leaves
-// the work to it, for longer the later its own node's name sorts.
+// settled come before those that only have work on standbys. A policy that sees another node's policy at work backs
+// off; nodes whose names sort later back off longer.
 //
 // # Invariants
 //
 //   - A node gets an acquire for a seat only after every other possible host of that seat, or of another seat at that
-//     node, has either released it quiesced, or is gone and has its epoch fenced.
+//     node, has either released it quiesced (all its activity has stopped), or is gone and has its epoch fenced.
 //   - A directory's epoch grows with each mapping of any seat, and every request carries the epoch of its seat. The
 //     epoch outlives the directory: a later one with the same name continues from it. An acknowledgement counts only if
 //     it repeats a pending request exactly.
@@ -63,9 +64,10 @@
 //
 // # Whole trees
 //
-// A site can follow everything that its peers have at and below a path. The nearest mark above a directory applies, so
-// a subtree can be excluded. A directory that is removed here stays out until an operator adds it, or the tree, again.
-// All of this is folded from the log, and a pool's trees end with the pool.
+// A site can follow everything that its peers have at and below a path. A path is marked as followed or not, and the
+// nearest mark above a directory applies, so a subtree can be excluded. An offer is a directory name with the
+// directories that peers have under it. A directory that is removed here stays out until an operator adds it, or the
+// tree, again. All of this is folded from the log, and a pool's trees end with the pool.
 //
 //	peers ──listings──► offers ──► ClassifyOffer ──► DirectoryTracked, in batches
 //	                                     └─────────► why not: logged once; always in `mirror available`

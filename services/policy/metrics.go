@@ -7,10 +7,10 @@ import (
 )
 
 type metrics struct {
-	published  *prometheus.CounterVec
-	overtaken  prometheus.Counter
-	unreadable prometheus.Counter
-	refused    prometheus.Counter
+	published   *prometheus.CounterVec
+	overtaken   prometheus.Counter
+	unreadable  prometheus.Counter
+	joinsDenied prometheus.Counter
 }
 
 func newMetrics() *metrics {
@@ -18,10 +18,10 @@ func newMetrics() *metrics {
 		return prometheus.CounterOpts{Namespace: "tidemark", Subsystem: "policy", Name: name, Help: help}
 	}
 	return &metrics{
-		published:  prometheus.NewCounterVec(opts("facts_total", "Facts published, by kind."), []string{"kind"}),
-		overtaken:  prometheus.NewCounter(opts("overtaken_total", "Publications that lost to another writer and were decided again.")),
-		unreadable: prometheus.NewCounter(opts("unreadable_total", "Messages of streams that could not be read and were skipped.")),
-		refused:    prometheus.NewCounter(opts("joins_denied_total", "Joins with a token that were denied.")),
+		published:   prometheus.NewCounterVec(opts("facts_total", "Facts published, by kind."), []string{"kind"}),
+		overtaken:   prometheus.NewCounter(opts("overtaken_total", "Publications that lost to another writer and were decided again.")),
+		unreadable:  prometheus.NewCounter(opts("unreadable_total", "Messages of streams that could not be read and were skipped.")),
+		joinsDenied: prometheus.NewCounter(opts("joins_denied_total", "Joins with a token that were denied.")),
 	}
 }
 
@@ -61,24 +61,24 @@ func (c stateCollector) Describe(out chan<- *prometheus.Desc) {
 
 // Collect implements [prometheus.Collector].
 func (c stateCollector) Collect(out chan<- prometheus.Metric) {
-	now := c.count()
+	counts := c.count()
 	gauge := func(d *prometheus.Desc, n int, label string) {
 		out <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, float64(n), label)
 	}
-	for st, n := range now.States {
+	for st, n := range counts.States {
 		gauge(c.states, n, st)
 	}
-	for outcome, n := range now.Outcomes {
+	for outcome, n := range counts.Outcomes {
 		gauge(c.quorums, n, outcome)
 	}
-	for st, n := range now.Seats {
+	for st, n := range counts.Seats {
 		gauge(c.seats, n, st)
 	}
-	for node, old := range now.Old {
+	for node, old := range counts.Old {
 		gauge(c.copies, old.Copies, node)
 		gauge(c.bytes, int(old.Bytes), node)
 	}
-	for _, p := range now.Pools {
+	for _, p := range counts.Pools {
 		mirrored := 0
 		if p.Mirroring {
 			mirrored = 1

@@ -78,14 +78,14 @@ func New(d Deps) *Service {
 		trees:      &treeFollower{stateLog: l, remote: client, log: log, timeouts: t},
 		commands:   command.New(command.Config{StateLog: l, Bus: d.Bus, Remote: client, Node: d.Node, Log: log, Timeouts: t}),
 	}
-	pairing := peering.NewPairing(peerConfig, s.commands, m.refused)
+	pairing := peering.NewPairing(peerConfig, s.commands, m.joinsDenied)
 	s.handlers = slices.Concat(s.trees.handlers(), s.monitor.Handlers(), s.commands.Handlers(), pairing.Handlers())
 	if d.Metrics != nil {
 		// Counting does not catch up with the log, so that metrics are available while the log is unreachable.
 		count := func() state.Counts {
 			return statelog.Get(l, func(st *state.State) state.Counts { return st.Count(statelog.Now()) })
 		}
-		d.Metrics.MustRegister(m.published, m.overtaken, m.unreadable, m.refused, s.monitor.Collector(), newStateCollector(count))
+		d.Metrics.MustRegister(m.published, m.overtaken, m.unreadable, m.joinsDenied, s.monitor.Collector(), newStateCollector(count))
 	}
 	return s
 }
@@ -146,12 +146,13 @@ func (s *Service) whenReady(ctx context.Context, run func(context.Context)) erro
 	}
 }
 
-// observe is called under the lock for each fact that has been applied to the state.
+// observe passes a fact that has been applied to the state on to the controller, and starts the expiry timer of a new
+// proposal. It runs under the lock.
 func (s *Service) observe(st *state.State, seq uint64, fact events.Fact) {
 	select {
 	case <-s.ready:
 		if f, ok := fact.(*events.PromotionProposed); ok {
-			s.stateLog.ExpireProposal(seq, f)
+			s.stateLog.StartProposalTimer(seq, f)
 		}
 		s.controller.contention.observe(fact, time.Now())
 	default: // the fact was already in the log at startup

@@ -88,19 +88,20 @@ type pollResult struct {
 	problems treeProblems
 }
 
+// followPools runs followPool for each pool concurrently, and merges the results.
 func (t *treeFollower) followPools(ctx context.Context, pools []string) pollResult {
-	rounds := make([]pollResult, len(pools))
+	results := make([]pollResult, len(pools))
 	var g errgroup.Group
 	g.SetLimit(treePoolsMax)
 	for i, pool := range pools {
 		g.Go(func() error {
-			rounds[i] = t.followPool(ctx, pool)
+			results[i] = t.followPool(ctx, pool)
 			return nil
 		})
 	}
 	_ = g.Wait() // none fails
 	all := pollResult{problems: treeProblems{}}
-	for _, r := range rounds {
+	for _, r := range results {
 		all.added += r.added
 		all.took += r.took
 		maps.Copy(all.problems, r.problems)
@@ -108,9 +109,9 @@ func (t *treeFollower) followPools(ctx context.Context, pools []string) pollResu
 	return all
 }
 
-// nextDelay returns the delay before the next poll.
-func (r *pollResult) nextDelay(before time.Duration) time.Duration {
-	delay := wait.Delay(before, treePollIdle, 1)
+// nextDelay returns the delay before the next poll, given the previous delay.
+func (r *pollResult) nextDelay(previous time.Duration) time.Duration {
+	delay := wait.Delay(previous, treePollIdle, 1)
 	if r.added > 0 {
 		delay = treePollMin
 	}
@@ -130,28 +131,28 @@ type treeProblems map[problemKey]string
 // problemsLoggedMax is how many new problems of one poll are logged individually.
 const problemsLoggedMax = 20
 
-// logNew logs the problems that are not in c yet, and then replaces c's contents with the current ones.
-func (c treeProblems) logNew(log *slog.Logger, now treeProblems) {
+// logNew logs the current problems that c does not contain yet, and then replaces c's contents with the current ones.
+func (c treeProblems) logNew(log *slog.Logger, current treeProblems) {
 	fresh := 0
-	for of, why := range now {
-		if _, logged := c[of]; logged {
+	for key, why := range current {
+		if _, logged := c[key]; logged {
 			continue
 		}
 		switch fresh++; {
 		case fresh > problemsLoggedMax:
-		case of.site != "":
-			log.Warn("a site's directories cannot be listed: its new directories are not followed", "site", of.site, "pool", of.Pool, "error", why)
-		case of.Path == "":
-			log.Warn("directories of peers are not followed yet, and tried again", "pool", of.Pool, "error", why)
+		case key.site != "":
+			log.Warn("a site's directories cannot be listed: its new directories are not followed", "site", key.site, "pool", key.Pool, "error", why)
+		case key.Path == "":
+			log.Warn("directories of peers are not followed yet, and tried again", "pool", key.Pool, "error", why)
 		default:
-			log.Warn("directory not followed, though it lies in a followed tree", "directory", of.String(), "reason", why)
+			log.Warn("directory not followed, though it lies in a followed tree", "directory", key.String(), "reason", why)
 		}
 	}
 	if fresh > problemsLoggedMax {
 		log.Warn("more directories are not followed, though they lie in followed trees: `tidemark mirror available` says why", "count", fresh-problemsLoggedMax)
 	}
 	clear(c)
-	maps.Copy(c, now)
+	maps.Copy(c, current)
 }
 
 // followPool adds the directories in followed trees that the pool's peers have and this site lacks.
@@ -192,8 +193,8 @@ func (t *treeFollower) followPool(ctx context.Context, pool string) pollResult {
 	return r
 }
 
-// isMissing reports whether an offer may have to be followed. needsHistory reports whether its peers must first report
-// their histories.
+// isMissing reports whether an offer may have to be followed. needsHistory reports whether the offer's peers must first
+// report their histories.
 func isMissing(_ state.Offer, v state.OfferDecision) bool    { return v.Add || v.NeedsHistory }
 func needsHistory(_ state.Offer, v state.OfferDecision) bool { return v.NeedsHistory }
 
@@ -272,15 +273,15 @@ func (t *treeFollower) mirrorFollow(ctx context.Context, r api.Track) (api.Tree,
 	if err != nil {
 		return api.Tree{}, err
 	}
-	first, cancel := context.WithTimeout(ctx, t.timeouts.FirstRound)
+	firstRoundCtx, cancel := context.WithTimeout(ctx, t.timeouts.FirstRound)
 	defer cancel()
-	problems := t.followPool(first, at.Pool).problems
+	problems := t.followPool(firstRoundCtx, at.Pool).problems
 	tree := t.describeTree(at)
-	for of := range problems {
+	for key := range problems {
 		switch {
-		case of.site != "":
-			tree.Silent = append(tree.Silent, of.site)
-		case state.Within(of.DirectoryName, at):
+		case key.site != "":
+			tree.Silent = append(tree.Silent, key.site)
+		case state.Within(key.DirectoryName, at):
 			tree.Troubled++
 		}
 	}
@@ -298,8 +299,8 @@ func (t *treeFollower) mirrorUnfollow(ctx context.Context, r events.DirectoryNam
 		if st.Pools[at.Pool] == nil {
 			return nil, state.NoPoolError(at.Pool)
 		}
-		_, around := st.Trees.Containing(at)
-		if !around.Followed && !slices.ContainsFunc(st.Trees.FollowedRoots(at.Pool), func(n events.DirectoryName) bool { return state.Within(n, at) }) {
+		_, enclosing := st.Trees.Containing(at)
+		if !enclosing.Followed && !slices.ContainsFunc(st.Trees.FollowedRoots(at.Pool), func(n events.DirectoryName) bool { return state.Within(n, at) }) {
 			return nil, notFollowedError(at)
 		}
 		return &events.TreeDropped{Pool: at.Pool, Path: at.Path, At: st.Trees.Stamp(at.Pool, statelog.Now())}, nil

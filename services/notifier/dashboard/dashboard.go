@@ -148,9 +148,9 @@ func (s *Service) awaitNextPoll(ctx context.Context, took time.Duration) {
 
 // poll queries the site once, and updates the state.
 func (s *Service) poll(ctx context.Context) {
-	within, cancel := context.WithTimeout(ctx, pollTimeout)
+	pollCtx, cancel := context.WithTimeout(ctx, pollTimeout)
 	defer cancel()
-	snapshot, err := s.fetchSnapshot(within)
+	snapshot, err := s.fetchSnapshot(pollCtx)
 	if ctx.Err() != nil {
 		return
 	}
@@ -204,8 +204,8 @@ func (s *Service) applyEvent(_ uint64, fact events.Fact) {
 // change modifies the state and wakes the streams.
 func (s *Service) change(f func(*State)) { s.fold.Update(func() { f(s.state) }) }
 
-// current builds the page from the current state.
-func (s *Service) current(q Query) Page {
+// currentPage builds the page from the current state.
+func (s *Service) currentPage(q Query) Page {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	p := s.state.Page(q, time.Now())

@@ -32,13 +32,13 @@ const (
 // Handler serves the page, the files that it loads and the stream of its changes.
 func (s *Service) Handler() http.Handler {
 	mux := http.NewServeMux()
-	mux.HandleFunc("GET /{$}", s.page)
-	mux.HandleFunc("GET /dashboard/stream", s.stream)
-	mux.HandleFunc("GET /dashboard/{file}", s.file)
+	mux.HandleFunc("GET /{$}", s.servePage)
+	mux.HandleFunc("GET /dashboard/stream", s.serveStream)
+	mux.HandleFunc("GET /dashboard/{file}", s.serveFile)
 	return mux
 }
 
-func protect(h http.Header) {
+func setSecurityHeaders(h http.Header) {
 	h.Set("Content-Security-Policy", contentPolicy)
 	h.Set("X-Content-Type-Options", "nosniff")
 	h.Set("Referrer-Policy", "no-referrer")
@@ -52,35 +52,35 @@ func (s *Service) signalVisit() {
 	}
 }
 
-func (s *Service) page(w http.ResponseWriter, r *http.Request) {
+func (s *Service) servePage(w http.ResponseWriter, r *http.Request) {
 	s.signalVisit() // a browser without scripts has no stream, and reloads the page instead
-	html, err := s.renderer.whole(s.current(ParseQuery(r.URL.Query())))
+	html, err := s.renderer.renderPage(s.currentPage(ParseQuery(r.URL.Query())))
 	if err != nil {
 		s.deps.Log.Error("page not made", "error", err)
 		http.Error(w, "the page could not be made", http.StatusInternalServerError)
 		return
 	}
-	protect(w.Header())
+	setSecurityHeaders(w.Header())
 	w.Header().Set("Content-Type", "text/html; charset=utf-8")
 	w.Header().Set("Cache-Control", "no-store")
 	_, _ = w.Write(html) // fails only if the browser is gone
 }
 
-func (s *Service) file(w http.ResponseWriter, r *http.Request) {
+func (s *Service) serveFile(w http.ResponseWriter, r *http.Request) {
 	name := r.PathValue("file")
 	text, ok := s.renderer.files[name]
 	if !ok {
 		http.NotFound(w, r)
 		return
 	}
-	protect(w.Header())
+	setSecurityHeaders(w.Header())
 	w.Header().Set("Content-Type", mime.TypeByExtension(path.Ext(name)))
 	w.Header().Set("Cache-Control", "max-age=3600") // the page's links include a version
 	_, _ = w.Write(text)
 }
 
-// stream sends the page's parts whenever they change, until the browser disconnects or the service ends.
-func (s *Service) stream(w http.ResponseWriter, r *http.Request) {
+// serveStream sends the page's parts whenever they change, until the browser disconnects or the service ends.
+func (s *Service) serveStream(w http.ResponseWriter, r *http.Request) {
 	select {
 	case s.streams <- struct{}{}:
 		defer func() { <-s.streams }()
@@ -90,12 +90,12 @@ func (s *Service) stream(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, "too many browsers follow already: load the page again for news", http.StatusServiceUnavailable)
 		return
 	}
-	protect(w.Header())
+	setSecurityHeaders(w.Header())
 	w.Header().Set("Content-Type", "text/event-stream")
 	w.Header().Set("Cache-Control", "no-store")
 	out := http.NewResponseController(w)
 	_ = out.SetReadDeadline(time.Time{}) // the server's deadline would end the stream; if unsupported, there is none
-	if err := s.send(r.Context(), w, out, ParseQuery(r.URL.Query())); err != nil && r.Context().Err() == nil {
+	if err := s.sendUpdates(r.Context(), w, out, ParseQuery(r.URL.Query())); err != nil && r.Context().Err() == nil {
 		s.deps.Log.Debug("stream ended", "error", err)
 	}
 }
@@ -106,9 +106,10 @@ type update struct {
 	HTML  string `json:"html"`
 }
 
-func (s *Service) send(ctx context.Context, w http.ResponseWriter, out *http.ResponseController, q Query) error {
+// sendUpdates sends the live parts of the page whenever they change, and a keep-alive event otherwise.
+func (s *Service) sendUpdates(ctx context.Context, w http.ResponseWriter, out *http.ResponseController, q Query) error {
 	write := func(event string, data []byte) error {
-		_ = out.SetWriteDeadline(time.Now().Add(writeTimeout)) // as above
+		_ = out.SetWriteDeadline(time.Now().Add(writeTimeout)) // if unsupported, there is no deadline
 		if _, err := fmt.Fprintf(w, "event: %s\nretry: 2000\ndata: %s\n\n", event, data); err != nil {
 			return err
 		}
@@ -119,8 +120,8 @@ func (s *Service) send(ctx context.Context, w http.ResponseWriter, out *http.Res
 	var sent string
 	for {
 		changed := s.fold.Changed(bus.AnyStream)
-		p := s.current(q)
-		html, err := s.renderer.live(p)
+		p := s.currentPage(q)
+		html, err := s.renderer.renderLive(p)
 		if err != nil {
 			return err
 		}
@@ -168,16 +169,16 @@ func newRenderer() (*renderer, error) {
 		if r.files[name], err = assets.ReadFile("assets/" + name); err != nil {
 			return nil, fmt.Errorf("dashboard: %w", err)
 		}
-		_, _ = sum.Write(r.files[name]) // into memory
+		_, _ = sum.Write(r.files[name]) // a hash never fails
 	}
 	r.version = hex.EncodeToString(sum.Sum(nil)[:6])
 	return r, nil
 }
 
-// whole renders the entire page, and live only the parts that change.
-func (r *renderer) whole(p Page) ([]byte, error) { return r.render("page", p) }
+// renderPage renders the entire page, and renderLive only the parts that change.
+func (r *renderer) renderPage(p Page) ([]byte, error) { return r.render("page", p) }
 
-func (r *renderer) live(p Page) ([]byte, error) { return r.render("live", p) }
+func (r *renderer) renderLive(p Page) ([]byte, error) { return r.render("live", p) }
 
 func (r *renderer) render(name string, p Page) ([]byte, error) {
 	var out bytes.Buffer

@@ -52,7 +52,7 @@ func TestPageIsAsItWas(t *testing.T) {
 	}
 	p := s.Page(Query{Page: 1}, at(20))
 	p.Node, p.Version, p.Assets = "n1", "v1", "1234"
-	html, err := r.whole(p)
+	html, err := r.renderPage(p)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -175,7 +175,7 @@ func (s *State) Page(q Query, now time.Time) Page {
 	for _, pool := range s.last.Map.Pools {
 		p.Pools = append(p.Pools, pool.Pool)
 	}
-	s.list(&p)
+	s.fillRows(&p)
 	for _, peer := range s.last.Map.Peers[:min(len(s.last.Map.Peers), peersShown)] {
 		p.Peers = append(p.Peers, PeerRow{peer.Site, peer.Pool, string(peer.Direction)})
 	}
@@ -200,21 +200,21 @@ func (s *State) headline(now time.Time) Headline {
 		if n == 0 {
 			return Headline{Good, "Nothing to guard yet", "There is no directory: tidemark image create POOL/DIR/IMAGE --size SIZE"}
 		}
-		if alone := s.unmirrored(); alone > 0 {
-			return Headline{Notice, "Nothing needs attention", plural(alone, "directory is", "directories are") + " unprotected: not mirrored, paused or still being copied."}
+		if unprotected := s.countUnprotected(); unprotected > 0 {
+			return Headline{Notice, "Nothing needs attention", plural(unprotected, "directory is", "directories are") + " unprotected: not mirrored, paused or still being copied."}
 		}
 		return Headline{Good, "Everything is safe", plural(n, "directory is", "directories are") + " served, and replicas keep up."}
 	}
 	worst := all[0].Level
 	return Headline{
 		worst, plural(len(all), "thing needs", "things need") + " attention",
-		"Of " + plural(n, "directory", "directories") + ", " + plural(s.unusual(), "is", "are") + " affected.",
+		"Of " + plural(n, "directory", "directories") + ", " + plural(s.countUnhealthy(), "is", "are") + " affected.",
 	}
 }
 
-// unmirrored counts the directories that need no attention but are unprotected: primaries in an unmirrored pool, and
-// replicas that are paused or still syncing.
-func (s *State) unmirrored() (n int) {
+// countUnprotected counts the directories that have no known replica and are not replaying, such as primaries in an
+// unmirrored pool, and replicas that are paused or still syncing.
+func (s *State) countUnprotected() (n int) {
 	for _, r := range s.rows {
 		if len(r.Replicas) == 0 && r.State != overview.Replaying {
 			n++
@@ -223,11 +223,11 @@ func (s *State) unmirrored() (n int) {
 	return n
 }
 
-func (s *State) unusual() int {
+func (s *State) countUnhealthy() int {
 	n := 0
 	for _, r := range s.rows {
 		if r.rank == healthy {
-			break // they come first
+			break // healthy rows come last
 		}
 		n++
 	}
@@ -276,7 +276,7 @@ func (s *State) concerns(now time.Time) []Concern {
 	for _, w := range append(s.last.Map.DeadLetters(), overview.SharedWarnings(s.last.Lines, s.last.Map.Pools, s.last.Contacts, s.last.At)...) {
 		add(w, time.Time{})
 	}
-	for _, r := range s.rows[:s.unusual()] {
+	for _, r := range s.rows[:s.countUnhealthy()] {
 		for _, w := range r.Warnings() {
 			add(w, r.since)
 		}
@@ -359,8 +359,8 @@ func (s *State) nodes(now time.Time) []NodeRow {
 	return rows[:min(len(rows), nodesShown)]
 }
 
-// list fills in the rows that match the query.
-func (s *State) list(p *Page) {
+// fillRows fills in the page's rows that match the query, and its pagination.
+func (s *State) fillRows(p *Page) {
 	q, text := p.Query, strings.ToLower(p.Query.Text)
 	var found []row
 	for _, r := range s.rows {
@@ -484,14 +484,14 @@ func age(d time.Duration) string {
 	case d < time.Minute:
 		return strconv.Itoa(int(d/time.Second)) + " s"
 	case d < time.Hour:
-		return two(int(d/time.Minute), "min", int(d%time.Minute/time.Second), "s")
+		return twoUnits(int(d/time.Minute), "min", int(d%time.Minute/time.Second), "s")
 	case d < 24*time.Hour:
-		return two(int(d/time.Hour), "h", int(d%time.Hour/time.Minute), "min")
+		return twoUnits(int(d/time.Hour), "h", int(d%time.Hour/time.Minute), "min")
 	}
-	return two(int(d/(24*time.Hour)), "d", int(d%(24*time.Hour)/time.Hour), "h")
+	return twoUnits(int(d/(24*time.Hour)), "d", int(d%(24*time.Hour)/time.Hour), "h")
 }
 
-func two(n int, unit string, rest int, restUnit string) string {
+func twoUnits(n int, unit string, rest int, restUnit string) string {
 	s := strconv.Itoa(n) + " " + unit
 	if rest > 0 {
 		s += " " + strconv.Itoa(rest) + " " + restUnit

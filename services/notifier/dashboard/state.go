@@ -50,7 +50,7 @@ type State struct {
 	failed  time.Time // since when polls fail; zero while they succeed
 
 	lags    map[string]*series // of each directory, by name
-	worst   series             // the greatest of all
+	worst   series             // the greatest lag of any directory
 	sampled time.Time
 	since   map[string]time.Time // when a directory was first seen to need attention
 
@@ -133,7 +133,7 @@ const (
 	drawnMin = 4
 )
 
-// series is a ring of samples, oldest first from next.
+// series is a ring of n samples. next is the index at which the next one is written.
 type series struct {
 	samples [samplesMax]float32
 	next, n int
@@ -145,15 +145,16 @@ func (s *series) add(v float64) {
 	s.n = min(s.n+1, samplesMax)
 }
 
-// advance adds a value that was seen passed intervals after the last sample. It fills the gap by repeating that sample.
-func (s *series) advance(passed int, v float64) {
-	if passed >= samplesMax {
+// advance adds a value that was measured the given number of intervals after the last sample, and fills the gap by
+// repeating that sample. Within the same interval it adds nothing.
+func (s *series) advance(intervals int, v float64) {
+	if intervals >= samplesMax {
 		s.n = 0
 	}
-	for ; passed > 1 && s.n > 0; passed-- {
+	for ; intervals > 1 && s.n > 0; intervals-- {
 		s.add(float64(s.samples[(s.next+samplesMax-1)%samplesMax]))
 	}
-	if passed > 0 {
+	if intervals > 0 {
 		s.add(v)
 	}
 }

@@ -311,7 +311,7 @@ func TestALoadedPageShortensTheRest(t *testing.T) {
 func load(t *testing.T, s *Service) {
 	t.Helper()
 	w := httptest.NewRecorder()
-	s.page(w, httptest.NewRequest(http.MethodGet, "/", nil))
+	s.servePage(w, httptest.NewRequest(http.MethodGet, "/", nil))
 	if w.Code != http.StatusOK {
 		t.Errorf("the page: %d", w.Code)
 	}

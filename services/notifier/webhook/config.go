@@ -18,7 +18,8 @@ import (
 // Config configures the deliveries.
 type Config struct {
 	Endpoints []Endpoint
-	// Secrets each sign every delivery; there are two during a rotation. Endpoints need at least one.
+	// Secrets are the signing keys, at least one if there are endpoints. Each signs every delivery, so that keys can be
+	// rotated.
 	Secrets []Secret
 	// AllowPrivate allows connections to addresses that are not public.
 	AllowPrivate bool
@@ -48,7 +49,7 @@ func ParseEndpoint(raw string, allowPrivate bool) (Endpoint, error) {
 	u, err := url.Parse(raw)
 	switch {
 	case err != nil:
-		return Endpoint{}, errors.New("it is no URL") // the parser's error repeats it
+		return Endpoint{}, errors.New("it is no URL") // the parser's error would reveal the URL
 	case u.Hostname() == "" || u.Opaque != "":
 		return Endpoint{}, errors.New("it names no host: write it like https://hooks.example.com/tidemark")
 	case u.Port() != "" && !isPort(u.Port()):
@@ -74,7 +75,7 @@ func isPort(text string) bool {
 	return err == nil && port > 0
 }
 
-// Secret is a key that deliveries are signed with. It does not print.
+// Secret is a key that deliveries are signed with. Formatting it does not reveal the key.
 type Secret struct{ key []byte }
 
 // String hides the key.
@@ -113,8 +114,8 @@ func ParseSecrets(text []byte) ([]Secret, error) {
 	return all, nil
 }
 
-// reserved lists the ranges that look like global unicast but are not on the public Internet, after IANA's registries
-// of special-purpose addresses.
+// reserved lists the ranges that look like global unicast but are not on the public Internet, based on IANA's
+// registries of special-purpose addresses.
 func reserved() []netip.Prefix {
 	return []netip.Prefix{
 		netip.MustParsePrefix("0.0.0.0/8"),
@@ -138,7 +139,7 @@ func reserved() []netip.Prefix {
 // (where clouds serve metadata), unique-local, multicast, carrier-grade NAT or reserved.
 func Public(addr netip.Addr) bool {
 	addr = addr.Unmap().WithZone("")
-	if embedded, ok := translated(addr); ok {
+	if embedded, ok := nat64Target(addr); ok {
 		addr = embedded
 	}
 	if !addr.IsGlobalUnicast() || addr.IsPrivate() {
@@ -155,8 +156,8 @@ func Public(addr netip.Addr) bool {
 	return true
 }
 
-// translated returns the IPv4 address to which a NAT64 gateway translates an address.
-func translated(addr netip.Addr) (netip.Addr, bool) {
+// nat64Target returns the IPv4 address to which a NAT64 gateway translates an address.
+func nat64Target(addr netip.Addr) (netip.Addr, bool) {
 	if !netip.MustParsePrefix("64:ff9b::/96").Contains(addr) {
 		return netip.Addr{}, false
 	}

@@ -86,10 +86,10 @@ func ageOf(stored, wall, steady time.Time) time.Duration {
 	return a
 }
 
-// age returns for how long an event could have been delivered. Neither time without a running notifier nor a clock step
-// counts. It is therefore this notifier's running time or, if longer, the sum of the retry delays, some of which
+// retryPeriod returns for how long delivery of an event has been attempted, not counting clock steps or time without a
+// running notifier. That is this notifier's running time or, if longer, the sum of the retry delays, some of which
 // earlier notifiers may have waited. It never exceeds the event's age.
-func (p Policy) age(t Attempts) time.Duration {
+func (p Policy) retryPeriod(t Attempts) time.Duration {
 	waited := time.Duration(0)
 	for n := uint64(1); n < t.Tries && waited < p.GiveUp; n++ {
 		waited += p.delay(n) / 4 * 3 // the mean after jitter
@@ -109,7 +109,7 @@ func (p Policy) delay(n uint64) time.Duration {
 // to between half and all of its doubled value, to spread the endpoints' retries. A delay never extends past the
 // give-up time, so that the last attempt happens then.
 func (p Policy) Decide(o Outcome, t Attempts, jitter float64) (Step, time.Duration) {
-	age := p.age(t)
+	age := p.retryPeriod(t)
 	switch {
 	case o.Accepted():
 		return Deliver, 0

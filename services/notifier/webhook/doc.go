@@ -25,7 +25,7 @@
 //   - An event that LIFECYCLE (64 MiB, oldest first) drops before delivery is lost. So is the position of a URL that no
 //     notifier has used for 30 days.
 //
-// # When a try fails
+// # When an attempt fails
 //
 // Any response but 2xx is a failure; see [Policy.Decide]. Delays double, have jitter, and respect Retry-After. An event
 // is abandoned after 8 consecutive refusals (redirects, and 4xx other than 408, 425 and 429), or at once after a 410.

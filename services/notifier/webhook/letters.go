@@ -112,18 +112,18 @@ func (s *Service) list(ctx context.Context, _ api.Nothing) ([]api.Webhook, error
 	return all, nil
 }
 
-func (s *Service) dead(ctx context.Context, _ api.Nothing) ([]api.DeadLetter, error) {
+func (s *Service) listDead(ctx context.Context, _ api.Nothing) ([]api.DeadLetter, error) {
 	if err := s.letters.await(ctx); err != nil {
 		return nil, err
 	}
 	var all []api.DeadLetter
 	for _, d := range s.letters.list() {
-		all = append(all, shown(d))
+		all = append(all, apiDeadLetter(d))
 	}
 	return all, nil
 }
 
-func shown(d deadLetter) api.DeadLetter {
+func apiDeadLetter(d deadLetter) api.DeadLetter {
 	return api.DeadLetter{
 		Webhook: d.Webhook, Host: d.Host, Sequence: d.Sequence, Event: d.Turn, Tries: d.Tries, Error: d.Error, At: d.At,
 	}
@@ -151,9 +151,9 @@ func (s *Service) discard(ctx context.Context, r api.Letters) ([]api.DeadLetter,
 	})
 }
 
-// resolveLetters publishes the fact that becomes returns for each selected dead letter, unless that is nil. It returns
-// the letters whose fact was stored.
-func (s *Service) resolveLetters(ctx context.Context, r api.Letters, becomes func(deadLetter) (events.Fact, error)) ([]api.DeadLetter, error) {
+// resolveLetters calls factFor on each selected dead letter, and publishes the fact unless it is nil. It returns the
+// letters whose fact was stored.
+func (s *Service) resolveLetters(ctx context.Context, r api.Letters, factFor func(deadLetter) (events.Fact, error)) ([]api.DeadLetter, error) {
 	if err := s.letters.await(ctx); err != nil {
 		return nil, err
 	}
@@ -162,7 +162,7 @@ func (s *Service) resolveLetters(ctx context.Context, r api.Letters, becomes fun
 		if r.Webhook != "" && r.Webhook != d.Webhook || r.Sequence != 0 && r.Sequence != d.Sequence {
 			continue
 		}
-		fact, err := becomes(d)
+		fact, err := factFor(d)
 		if err != nil {
 			return settled, err
 		}
@@ -175,7 +175,7 @@ func (s *Service) resolveLetters(ctx context.Context, r api.Letters, becomes fun
 		case err != nil:
 			return settled, err
 		default:
-			settled = append(settled, shown(d))
+			settled = append(settled, apiDeadLetter(d))
 		}
 	}
 	if len(settled) == 0 && r.Sequence != 0 {

@@ -53,13 +53,13 @@ func New(d Deps) *Service {
 	}
 	client := newClient(d.Config.AllowPrivate, d.Timeouts.Connect)
 	for _, e := range d.Config.Endpoints {
-		s.add(e, client, d.Config.Secrets)
+		s.addEndpoint(e, client, d.Config.Secrets)
 	}
 	return s
 }
 
-// add creates the two workers of an endpoint.
-func (s *Service) add(e Endpoint, client *http.Client, secrets []Secret) {
+// addEndpoint creates the two workers of an endpoint.
+func (s *Service) addEndpoint(e Endpoint, client *http.Client, secrets []Secret) {
 	p := &poster{client: client, endpoint: e, secrets: secrets, agent: "tidemark", timeout: s.timeouts.Attempt}
 	consumer := func(name, filter string) bus.DurableConfig {
 		return bus.DurableConfig{Name: name + e.Name, Filter: filter, Wait: s.timeouts.Redelivery, Idle: consumerRetention}
@@ -78,7 +78,7 @@ func (s *Service) add(e Endpoint, client *http.Client, secrets []Secret) {
 // Run delivers, and answers requests, until ctx ends.
 func (s *Service) Run(ctx context.Context) error {
 	stop, err := rpc.Serve(ctx, s.bus.Conn(), s.log,
-		rpc.On(api.WebhookList, s.list), rpc.On(api.WebhookDead, s.dead), rpc.On(api.WebhookRetry, s.retry),
+		rpc.On(api.WebhookList, s.list), rpc.On(api.WebhookDead, s.listDead), rpc.On(api.WebhookRetry, s.retry),
 		rpc.On(api.WebhookDiscard, s.discard))
 	if err != nil {
 		return fmt.Errorf("webhooks: answer requests: %w", err)
@@ -87,7 +87,7 @@ func (s *Service) Run(ctx context.Context) error {
 	var all sync.WaitGroup
 	defer all.Wait()
 	all.Go(func() { s.letters.follow(ctx, s.bus, s.log, s.metrics) })
-	all.Go(func() { s.measure(ctx) })
+	all.Go(func() { s.measureBacklog(ctx) })
 	for _, w := range s.workers {
 		all.Go(func() { w.run(ctx) })
 	}
@@ -95,8 +95,8 @@ func (s *Service) Run(ctx context.Context) error {
 	return nil
 }
 
-// measure updates the backlog metric until ctx ends.
-func (s *Service) measure(ctx context.Context) {
+// measureBacklog updates the backlog metric until ctx ends.
+func (s *Service) measureBacklog(ctx context.Context) {
 	if len(s.workers) == 0 {
 		return
 	}
@@ -145,7 +145,7 @@ func (s *Service) webhooks(ctx context.Context) []api.Webhook {
 	return all
 }
 
-// Timeouts are the time limits of deliveries. Only tests use other values than [DefaultTimeouts].
+// Timeouts are the time limits of deliveries. Only tests use values other than [DefaultTimeouts].
 type Timeouts struct {
 	// Attempt bounds one attempt, from the resolution of the name to the end of the response.
 	Attempt time.Duration

@@ -142,7 +142,7 @@ func TestDeadLetters(t *testing.T) {
 		var all []api.DeadLetter
 		sitetest.Eventually(t, "dead letters", func() bool {
 			var err error
-			all, err = s.dead(t.Context(), api.Nothing{})
+			all, err = s.listDead(t.Context(), api.Nothing{})
 			return err == nil && len(all) == want
 		})
 		return all

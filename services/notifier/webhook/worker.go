@@ -45,7 +45,7 @@ type letter struct {
 // run delivers until ctx ends.
 func (w *worker) run(ctx context.Context) {
 	for ctx.Err() == nil {
-		err := w.read(ctx)
+		err := w.consume(ctx)
 		if ctx.Err() != nil {
 			return
 		}
@@ -56,7 +56,8 @@ func (w *worker) run(ctx context.Context) {
 	}
 }
 
-func (w *worker) read(ctx context.Context) error {
+// consume opens the durable consumer, and handles its messages until an error occurs.
+func (w *worker) consume(ctx context.Context) error {
 	reader, err := w.bus.OpenDurable(ctx, w.stream, w.consumer)
 	if err != nil {
 		return err
@@ -75,7 +76,7 @@ func (w *worker) read(ctx context.Context) error {
 	}
 }
 
-// handle makes one delivery attempt for a message, and acknowledges or requeues it.
+// handle makes one delivery attempt for a message, and acknowledges the message or, after the retry delay, requeues it.
 func (w *worker) handle(ctx context.Context, d *bus.Delivery) error {
 	l, ok := w.decode(d)
 	if !ok {
@@ -139,7 +140,8 @@ func (w *worker) whileAssigned(ctx context.Context, d *bus.Delivery, f func()) {
 	f()
 }
 
-// finishAttempt decides what follows an attempt, and carries it out.
+// finishAttempt acknowledges a message if the event was accepted or is abandoned. Otherwise it waits out the retry
+// delay, and requeues the message.
 func (w *worker) finishAttempt(ctx context.Context, d *bus.Delivery, l letter, o Outcome) error {
 	if w.inFlight != l.sequence {
 		w.inFlight, w.refusals = l.sequence, 0

@@ -19,12 +19,13 @@ import (
 	"tidemark/services/policy/internal/statelog"
 )
 
+// clusterSet changes a directory's configured copies, and returns the cluster with any warnings for the operator.
 func (c *Commands) clusterSet(ctx context.Context, r api.ClusterSettings) (api.ClusterSetReply, error) {
 	name, err := state.CheckName(r.DirectoryName)
 	if err != nil {
 		return api.ClusterSetReply{}, err
 	}
-	if err := c.syncNodes(ctx); err != nil {
+	if err := c.catchUpInstances(ctx); err != nil {
 		return api.ClusterSetReply{}, err
 	}
 	var before state.Cluster
@@ -57,7 +58,7 @@ func (c *Commands) clusterSet(ctx context.Context, r api.ClusterSettings) (api.C
 	return reply, err
 }
 
-func (c *Commands) syncNodes(ctx context.Context) error {
+func (c *Commands) catchUpInstances(ctx context.Context) error {
 	return c.stateLog.CatchUp(ctx, c.timeouts.Quorum, events.StreamInstances)
 }
 
@@ -141,12 +142,12 @@ func (c *Commands) checkNodeDelivered(ctx context.Context, node string) error {
 	return nil
 }
 
-// nodeRetire records that a node leaves the site, and reports the directories that it still has.
+// nodeRetire records that a node leaves the site for good, and reports the directories that the node still has.
 func (c *Commands) nodeRetire(ctx context.Context, r api.Retirement) (api.Retiring, error) {
 	if err := events.CheckName(r.Node); err != nil {
 		return api.Retiring{}, fault.New(fault.Usage, "node: %w", err)
 	}
-	if err := c.syncNodes(ctx); err != nil {
+	if err := c.catchUpInstances(ctx); err != nil {
 		return api.Retiring{}, err
 	}
 	if !r.Force {
@@ -177,7 +178,7 @@ func (c *Commands) nodeRetire(ctx context.Context, r api.Retirement) (api.Retiri
 	return statelog.Get(c.stateLog, func(st *state.State) api.Retiring { return st.RetirementStatus(r, statelog.Now()) }), nil
 }
 
-// querySoftLogs fills in the nodes' reports.
+// querySoftLogs requests a report from each running node in logs, fills the replies into logs, and returns logs.
 func querySoftLogs(ctx context.Context, nc *nats.Conn, logs []state.SoftLog, timeout time.Duration) []state.SoftLog {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
@@ -188,10 +189,10 @@ func querySoftLogs(ctx context.Context, nc *nats.Conn, logs []state.SoftLog, tim
 		}
 	}
 	var wg sync.WaitGroup
-	for node, at := range byNode {
+	for node, nodeLogs := range byNode {
 		wg.Go(func() {
 			report, err := rpc.CallParts[api.Report](ctx, nc, api.ReportSubject(node, events.ServiceReplayer), api.ReportRequest{Unusual: true})
-			for _, l := range at {
+			for _, l := range nodeLogs {
 				l.Replied = err == nil
 				if i := slices.IndexFunc(report.SoftLogs, func(s api.SoftLog) bool { return s.Directory == l.Directory || s.Directory == "" }); i >= 0 {
 					l.SoftLog = report.SoftLogs[i]

@@ -18,7 +18,8 @@ func (c *Commands) directoryCreate(ctx context.Context, r events.DirectoryName) 
 	return c.createPrimary(ctx, r, func(*state.State) (none *events.Source, _ error) { return none, nil })
 }
 
-// createPrimary adds a directory that is primary here, and waits briefly for a node to acquire it.
+// createPrimary adds a directory that is primary here, and waits briefly for a node to acquire it. from returns the
+// source of a clone, or nil for an empty directory.
 func (c *Commands) createPrimary(ctx context.Context, r events.DirectoryName, from func(*state.State) (*events.Source, error)) (api.Directory, error) {
 	d, err := c.addDirectory(ctx, r, func(st *state.State, id events.DirectoryID, n events.DirectoryName) (events.Fact, error) {
 		if of := st.Pools[n.Pool].CopyOf; of != "" {
@@ -48,6 +49,7 @@ func (c *Commands) createPrimary(ctx context.Context, r events.DirectoryName, fr
 	return d, nil
 }
 
+// mirrorAdd adds a replica of a peer's directory.
 func (c *Commands) mirrorAdd(ctx context.Context, r api.Track) (api.Directory, error) {
 	name, err := state.CheckName(r.DirectoryName)
 	if err != nil {
@@ -78,7 +80,7 @@ func (c *Commands) trackable(name events.DirectoryName) bool {
 	})
 }
 
-// addDirectory records a new directory under an unused name.
+// addDirectory records a new directory under an unused name. fact builds the fact to publish, or refuses.
 func (c *Commands) addDirectory(ctx context.Context, r events.DirectoryName,
 	fact func(*state.State, events.DirectoryID, events.DirectoryName) (events.Fact, error),
 ) (api.Directory, error) {
@@ -114,14 +116,14 @@ func (c *Commands) addDirectory(ctx context.Context, r events.DirectoryName,
 func (c *Commands) explainExists(ctx context.Context, name events.DirectoryName, err error) error {
 	var replica events.DirectoryID
 	c.stateLog.View(func(st *state.State) {
-		if d, gone := st.Find(name); gone == nil && d.Intent.Role == events.Slave {
+		if d, findErr := st.Find(name); findErr == nil && d.Intent.Role == events.Slave {
 			replica = d.ID
 		}
 	})
 	if replica == "" {
 		return err
 	}
-	if status, asked := c.remote.HostStatus(ctx, c.bus.Conn(), replica, 0); asked == nil && status.Primary != "" {
+	if status, statusErr := c.remote.HostStatus(ctx, c.bus.Conn(), replica, 0); statusErr == nil && status.Primary != "" {
 		return fault.New(fault.Exists, "the directory %s exists already: it follows site %s, its primary", name, status.Primary)
 	}
 	return err
@@ -137,7 +139,7 @@ func (c *Commands) directoryRemove(ctx context.Context, r api.Removal) (api.Noth
 		return api.Nothing{}, err
 	}
 	var found state.Directory
-	held, err := statelog.Query(ctx, c.stateLog, func(st *state.State) (bool, error) {
+	everAcquired, err := statelog.Query(ctx, c.stateLog, func(st *state.State) (bool, error) {
 		d, err := findPrimary(st, name)
 		if err != nil {
 			return false, err
@@ -149,19 +151,19 @@ func (c *Commands) directoryRemove(ctx context.Context, r api.Removal) (api.Noth
 	if err != nil {
 		return api.Nothing{}, err
 	}
-	whole, err := c.isDisposableClone(ctx, found, held, r.Force)
-	if err == nil && held && !whole {
+	disposable, err := c.isDisposableClone(ctx, found, everAcquired, r.Force)
+	if err == nil && everAcquired && !disposable {
 		err = c.checkEmpty(ctx, found)
 	}
 	if err != nil {
 		return api.Nothing{}, err
 	}
 	return api.Nothing{}, c.removeDirectory(ctx, name, func(st *state.State, name events.DirectoryName) (*state.Directory, error) {
-		if id := st.Names[name]; whole && id != found.ID { // another directory may have the name by now
+		if id := st.Names[name]; disposable && id != found.ID { // another directory may have the name by now
 			return nil, fault.New(fault.NotFound, "the directory %s was removed meanwhile", name)
 		}
 		return findPrimary(st, name)
-	}, !whole)
+	}, !disposable)
 }
 
 // lookupFunc finds the directory that a command applies to.
@@ -210,14 +212,14 @@ func (c *Commands) checkDelivered(ctx context.Context, r api.Removal, name event
 	if r.AbandonUndelivered {
 		return nil
 	}
-	first := "wait until `" + hints.Command("cluster", "status", name.String()) + "` shows nothing undelivered"
+	remedy := "wait until `" + hints.Command("cluster", "status", name.String()) + "` shows nothing undelivered"
 	logs, err := statelog.Query(ctx, c.stateLog, func(st *state.State) ([]state.SoftLog, error) {
 		d, err := find(st, name)
 		if err != nil {
 			return nil, err
 		}
 		if d.Intent.Role == events.Slave {
-			first = "promote the directory, which alone has them delivered"
+			remedy = "promote the directory, which alone has them delivered"
 		}
 		return st.SoftLogs(d), nil
 	})
@@ -227,7 +229,7 @@ func (c *Commands) checkDelivered(ctx context.Context, r api.Removal, name event
 		case !l.Replied:
 			return fault.New(fault.Busy, "node %s may have undelivered writes to %s, as its soft master, and does not answer: start it, or %s", l.Node, name, anyway)
 		case l.MayHoldWrites():
-			return fault.New(fault.Busy, "node %s has a log of writes to %s that it has not delivered: %s, or %s", l.Node, name, first, anyway)
+			return fault.New(fault.Busy, "node %s has a log of writes to %s that it has not delivered: %s, or %s", l.Node, name, remedy, anyway)
 		}
 	}
 	return err
@@ -245,6 +247,8 @@ func (c *Commands) mirrorRemove(ctx context.Context, r api.Removal) (api.Nothing
 	return api.Nothing{}, c.removeDirectory(ctx, name, findReplica, false)
 }
 
+// removeDirectory records a removal, and waits briefly for it to complete or be refused. A nil result does not prove
+// that it is complete. With ifEmpty, the host refuses if the directory has images.
 func (c *Commands) removeDirectory(ctx context.Context, name events.DirectoryName, find lookupFunc, ifEmpty bool) error {
 	var id events.DirectoryID
 	seq, err := c.stateLog.Change(ctx, "remove directory "+name.String(), events.StreamDirectories, func(st *state.State) (events.Fact, error) {
@@ -281,14 +285,15 @@ func (c *Commands) directoryClone(ctx context.Context, r api.Clone) (api.Directo
 	return c.createPrimary(ctx, r.DirectoryName, func(st *state.State) (*events.Source, error) { return st.CloneSource(r.Source, r.At) })
 }
 
-// isDisposableClone reports whether a directory is a clone that may be removed with its images. It queries the host
-// even if the clone is not known to be built, because the host accepts writes before its acknowledgement is in the log.
-func (c *Commands) isDisposableClone(ctx context.Context, d state.Directory, held, force bool) (bool, error) {
-	agreed := force || d.IsDrill()
+// isDisposableClone reports whether a directory is a clone that may be removed with its images: a drill, any clone with
+// force, or a clone that was never built. It queries the host even if no acquire is acknowledged, because the host
+// accepts writes before its acknowledgement is in the log.
+func (c *Commands) isDisposableClone(ctx context.Context, d state.Directory, everAcquired, force bool) (bool, error) {
+	allowed := force || d.IsDrill()
 	switch {
 	case d.ClonedFrom == nil && force:
 		return false, fault.New(fault.Busy, "--force is for clones, and the directory %s is none: remove its images, and then it without --force", d.Name)
-	case d.ClonedFrom == nil, held && !agreed:
+	case d.ClonedFrom == nil, everAcquired && !allowed:
 		return false, nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, c.timeouts.Holder)
@@ -301,5 +306,5 @@ func (c *Commands) isDisposableClone(ctx context.Context, d state.Directory, hel
 		return false, fault.New(fault.Busy, "the directory %s is open in %s, such as %s by %s: close them first",
 			d.Name, state.Plural(len(sessions), "NBD session", "NBD sessions"), sessions[0].Image, sessions[0].Client)
 	}
-	return agreed || err != nil, nil
+	return allowed || err != nil, nil
 }

@@ -36,7 +36,7 @@ func (c *Commands) mirrorPromote(ctx context.Context, r api.Promote) (api.Direct
 	}
 	return c.changeRole(ctx, name, events.Master, func(st *state.State, d *state.Directory) (events.Fact, error) {
 		if d.Intent.Role == events.Master {
-			return nil, alreadyIs(d.Name, "primary", st.IsPromoting(d.ID))
+			return nil, alreadyInRoleError(d.Name, "primary", st.IsPromoting(d.ID))
 		}
 		if d.Proposal.Sequence != proposal || time.Since(proposed) > c.timeouts.Consent {
 			return nil, fault.New(fault.Busy, "promote %s: the consent of the other sites is too old: try again", name)
@@ -51,14 +51,14 @@ func (c *Commands) promoteForced(ctx context.Context, name events.DirectoryName)
 		if d.Intent.Role == events.Master {
 			underWay := st.IsPromoting(d.ID)
 			if !underWay || d.Intent.Force {
-				return nil, alreadyIs(d.Name, "primary", underWay)
+				return nil, alreadyInRoleError(d.Name, "primary", underWay)
 			}
 		}
 		return &events.PromotionRequested{Directory: d.ID, Pool: d.Name.Pool, Force: true, At: statelog.Now()}, nil
 	})
 }
 
-func alreadyIs(name events.DirectoryName, what string, underWay bool) error {
+func alreadyInRoleError(name events.DirectoryName, what string, underWay bool) error {
 	if underWay {
 		return fault.New(fault.Busy, "the directory %s is being made %s already", name, what)
 	}
@@ -74,7 +74,7 @@ func (c *Commands) mirrorDemote(ctx context.Context, r events.DirectoryName) (ap
 	})
 }
 
-// changeRole records the intended role, and waits until the change is complete or refused.
+// changeRole publishes the role change that fact builds, and waits until the change is complete or refused.
 func (c *Commands) changeRole(ctx context.Context, r events.DirectoryName, role events.Role,
 	fact func(*state.State, *state.Directory) (events.Fact, error),
 ) (api.Directory, error) {
@@ -104,6 +104,8 @@ func (c *Commands) changeRole(ctx context.Context, r events.DirectoryName, role 
 	return c.awaitRole(ctx, id, name, role, seq)
 }
 
+// awaitRole waits until the role change at sequence seq is complete, refused or superseded. The change continues after
+// a timeout.
 func (c *Commands) awaitRole(ctx context.Context, id events.DirectoryID, name events.DirectoryName, role events.Role, seq uint64) (api.Directory, error) {
 	ctx, cancel := context.WithTimeout(ctx, c.timeouts.Role)
 	defer cancel()
@@ -153,7 +155,7 @@ func (c *Commands) propose(ctx context.Context, name events.DirectoryName) (id e
 		}
 		at := statelog.Now()
 		if proposed := st.HasProposal(d.ID, at); d.Intent.Role == events.Master || proposed {
-			return nil, alreadyIs(name, "primary", proposed || st.IsPromoting(d.ID))
+			return nil, alreadyInRoleError(name, "primary", proposed || st.IsPromoting(d.ID))
 		}
 		if err := st.CheckRole(d.ID, events.Master, at); err != nil {
 			return nil, err

@@ -252,7 +252,7 @@ func (c *Commands) mirrorDiscard(ctx context.Context, r api.Discard) (api.Direct
 	return c.awaitDiscarded(ctx, id, name, r.Node, operation)
 }
 
-// awaitDiscarded waits until the node has answered or is gone.
+// awaitDiscarded waits until the discard is acknowledged, by the node or on its behalf, and returns any refusal.
 func (c *Commands) awaitDiscarded(ctx context.Context, id events.DirectoryID, name events.DirectoryName, node, operation string) (api.Directory, error) {
 	ctx, cancel := context.WithTimeout(ctx, c.timeouts.Role)
 	defer cancel()

@@ -31,9 +31,9 @@ const (
 // contact is the known reachability of a peer, in both directions.
 type contact struct {
 	api.Reach
-	site    string    // its name
-	failing time.Time // start of the current run of failures; zero if the last attempt succeeded
-	tries   int       // failed attempts since then
+	site         string    // its name
+	failingSince time.Time // zero if the last attempt succeeded
+	tries        int       // consecutive failed attempts
 	// When the peer last denied a hello or a leave request; zero if it has not.
 	helloDenied, leaveDenied time.Time
 	unanswered               int // consecutive hellos without a responder
@@ -54,7 +54,7 @@ func (c *contact) recordAttempt(err error, at time.Time, lostAfter time.Duration
 			c.Recoveries++
 		}
 		c.setState(api.Reachable, at)
-		c.Error, c.failing, c.tries = "", time.Time{}, 0
+		c.Error, c.failingSince, c.tries = "", time.Time{}, 0
 		switch {
 		case c.unanswered > 0: // its policy service is briefly down, or too old for hellos
 			return retryDelay(c.unanswered, helloInterval)
@@ -63,10 +63,10 @@ func (c *contact) recordAttempt(err error, at time.Time, lostAfter time.Duration
 		}
 		return helloInterval
 	}
-	if c.failing.IsZero() {
-		c.failing = at
+	if c.failingSince.IsZero() {
+		c.failingSince = at
 	}
-	if c.State != api.Unreachable && at.Sub(c.failing) >= lostAfter {
+	if c.State != api.Unreachable && at.Sub(c.failingSince) >= lostAfter {
 		c.Failures++
 		c.setState(api.Unreachable, at)
 	}
@@ -76,8 +76,8 @@ func (c *contact) recordAttempt(err error, at time.Time, lostAfter time.Duration
 }
 
 // retryDelay returns the delay after a number of failed attempts.
-func retryDelay(tries int, most time.Duration) time.Duration {
-	return wait.Delay(time.Second, most, tries-1)
+func retryDelay(tries int, limit time.Duration) time.Duration {
+	return wait.Delay(time.Second, limit, tries-1)
 }
 
 func (c *contact) setState(st api.ContactState, at time.Time) {
@@ -94,12 +94,12 @@ func (c *contact) recordReverse(st api.ContactState, url, why string) {
 	}
 }
 
-// printable turns text from another site into a single line of bounded length.
+// printable turns text from another site into a single line of bounded length, without control characters.
 func printable(text string) string {
-	const most = 500
+	const limit = 500
 	line := strings.Join(strings.FieldsFunc(strings.ToValidUTF8(text, "?"), func(r rune) bool { return r == ' ' || !unicode.IsPrint(r) }), " ")
-	if len(line) > most {
-		line = strings.ToValidUTF8(line[:most], "") + "…"
+	if len(line) > limit {
+		line = strings.ToValidUTF8(line[:limit], "") + "…"
 	}
 	return line
 }
@@ -140,7 +140,7 @@ func (c *contacts) update(peer events.PeerAdded, f func(*contact)) contact {
 	return seen
 }
 
-// get returns a copy of a peer's contact.
+// get returns a copy of a peer's contact, which it creates if necessary.
 func (c *contacts) get(peer events.PeerAdded) contact { return c.update(peer, func(*contact) {}) }
 
 // forget drops the contact of a site that is no longer a peer.

@@ -10,10 +10,10 @@
 // A pool may have another name at a peer, and may follow another pool of its own site. Such a same-site replica avoids
 // its original's node, and is never promoted.
 //
-// Each policy sends a hello to every peer that has an address, about once a minute. The hello announces this site's
-// address. The reply reports whether the peer reaches that address, and which peerings it has ended. A removed peer, or
-// a peer of a removed pool, stays in Departed until it has received a leave request. That request names the token that
-// began the peering, so an old request cannot end a newer peering.
+// Each policy sends a hello to every peer that has an address, about once a minute, over a short-lived connection (a
+// visit). The hello announces this site's address. The reply reports whether the peer reaches that address, and which
+// peerings it has ended. A removed peer, or a peer of a removed pool, stays in Departed until it has received a leave
+// request. That request names the token that began the peering, so an old request cannot end a newer peering.
 //
 // A site with a NATS cluster announces the addresses of all its nodes as one list, in tokens and hellos alike. A peer
 // accepts a list that shares an address with the known one.

@@ -29,7 +29,7 @@ type peerConn struct {
 type notPeerError struct{ error }
 
 // sendHello announces this site, with its address if the other site may follow it. It returns an error unless the
-// expected site replies.
+// expected site replies. If answering is set, the other site sends no hello in return.
 func (m *Monitor) sendHello(ctx context.Context, conn peerConn, answering bool) (reply api.HelloReply, err error) {
 	hello := api.Hello{Correspondents: api.Correspondents{From: m.node.Site.UUID, To: conn.relation.Site}, Answering: answering}
 	for _, pool := range conn.relation.Shared {
@@ -61,7 +61,8 @@ func (m *Monitor) ownAddress() api.Address {
 	return api.Address{Node: m.node.Name, URL: m.stateLog.SiteAddress(m.node.URL), Auth: m.node.Auth}
 }
 
-// handleHello answers another site's hello.
+// handleHello answers another site's hello with this site's address, the peerings that this site has ended, and whether
+// this site reaches the sender.
 func (m *Monitor) handleHello(ctx context.Context, signed api.Signed) (reply api.HelloReply, err error) {
 	var hello api.Hello
 	if err := json.Unmarshal(signed.Body, &hello); err != nil {
@@ -78,7 +79,7 @@ func (m *Monitor) handleHello(ctx context.Context, signed api.Signed) (reply api
 	if err != nil {
 		return reply, err
 	}
-	m.contacts.update(known, func(c *contact) { c.helloDenied, c.leaveDenied = time.Time{}, time.Time{} }) // it supports hellos
+	m.contacts.update(known, func(c *contact) { c.helloDenied, c.leaveDenied = time.Time{}, time.Time{} }) // the sender supports hellos
 	reply.Address = m.ownAddress()
 	r := m.relationTo(hello.From)
 	for _, f := range r.Former {
@@ -110,12 +111,13 @@ func (m *Monitor) authenticate(ctx context.Context, r api.Signed, subject, from 
 	})
 }
 
-// checkReverse reports whether this site reaches the sender of a hello at its announced address. Unless the sender is
-// known to be reachable, it tries first, with at most one attempt at a time.
+// checkReverse reports whether this site reaches the sender of a hello at its announced address, which it adopts if the
+// sender has moved. Unless the sender is known to be reachable, checkReverse first sends a hello in return, at most one
+// at a time.
 func (m *Monitor) checkReverse(ctx context.Context, r state.Relation, hello api.Hello) (st api.ContactState, url, why string) {
-	known := m.contacts
+	all := m.contacts
 	if hello.Answering {
-		return known.get(r.Peer).State, r.Peer.URL, known.get(r.Peer).Error
+		return all.get(r.Peer).State, r.Peer.URL, all.get(r.Peer).Error
 	}
 	ctx, cancel := context.WithTimeout(ctx, m.timeouts.ReturnVisit)
 	defer cancel()
@@ -127,22 +129,22 @@ func (m *Monitor) checkReverse(ctx context.Context, r state.Relation, hello api.
 		return api.Reachable, hello.URL, ""
 	}
 	first := false
-	c := known.update(r.Peer, func(c *contact) {
+	c := all.update(r.Peer, func(c *contact) {
 		first = !c.answering && c.State != api.Reachable
 		c.answering = c.answering || first
 	})
 	if first {
 		err := m.visit(ctx, r, true)
-		c = known.update(r.Peer, func(c *contact) {
+		c = all.update(r.Peer, func(c *contact) {
 			_, c.answering = c.recordAttempt(err, statelog.Now().Time(), m.timeouts.ContactLost), false
 		})
 	}
 	return c.State, r.Peer.URL, c.Error
 }
 
-// recordAddress handles the address that a site announces. The address is adopted only if the site has moved and
-// replies there, so that a wrong address cannot replace a working one. Each node of a site may have its own address, so
-// a node's unchanged address is ignored while the known one works.
+// recordAddress adopts the address that a site announces, but only if the site has moved and replies there, so that a
+// wrong address cannot replace a working one. Each node of a site may have its own address, so a node's unchanged
+// address is ignored while the known one works. The error is the reason for a rejection.
 func (m *Monitor) recordAddress(ctx context.Context, r state.Relation, a api.Address) (moved bool, err error) {
 	if a.URL == "" || r.Peer.URL == "" {
 		return false, nil
@@ -181,16 +183,16 @@ func (m *Monitor) HasMoved(ctx context.Context, r state.Relation, a api.Address,
 		err error
 	}
 	old := make(chan answer, 1)
-	before, cancel := context.WithTimeout(ctx, m.timeouts.Dial)
+	oldCtx, cancel := context.WithTimeout(ctx, m.timeouts.Dial)
 	defer cancel()
 	go func() {
-		there, err := m.probeAddress(before, r, api.Address{URL: r.Peer.URL, Auth: r.Peer.Auth})
+		there, err := m.probeAddress(oldCtx, r, api.Address{URL: r.Peer.URL, Auth: r.Peer.Auth})
 		old <- answer{there, err}
 	}()
 	_, err := m.probeAddress(ctx, r, a)
 	known := <-old
-	if known.err != nil && err == nil && before.Err() == nil { // it may have been starting, and be up by now
-		known.Address, known.err = m.probeAddress(before, r, api.Address{URL: r.Peer.URL, Auth: r.Peer.Auth})
+	if known.err != nil && err == nil && oldCtx.Err() == nil { // the site may have been starting, and be up by now
+		known.Address, known.err = m.probeAddress(oldCtx, r, api.Address{URL: r.Peer.URL, Auth: r.Peer.Auth})
 	}
 	switch {
 	case known.err != nil:

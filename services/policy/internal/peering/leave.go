@@ -124,8 +124,9 @@ func (m *Monitor) handleLeave(ctx context.Context, signed api.Signed) (api.Nothi
 	return api.Nothing{}, nil
 }
 
-// isStillPeer reports whether the site at the peer's known address is unaware of a leave request. The request then
-// comes from a copy of that site: after copying a site for a test, an operator removes the copy's peers.
+// isStillPeer sends a hello to the peer's known address, and reports whether the site there is unaware of the leave
+// request. The request then comes from a copy of that site: after copying a site for a test, an operator removes the
+// copy's peers.
 func (m *Monitor) isStillPeer(ctx context.Context, l api.Leave) (stays bool) {
 	r := m.relationTo(l.From)
 	if !slices.Contains(r.Shared, l.Pool) || r.Peer.URL == "" {

@@ -83,7 +83,7 @@ func (m *Monitor) monitorPeer(ctx context.Context, site string) {
 		r := m.relationTo(site)
 		delay := never
 		switch {
-		case r.Peer.URL == "": // it connects to this site
+		case r.Peer.URL == "": // no address: only the peer can connect
 			m.contacts.forget(site)
 		case len(r.Shared) == 0:
 			if leaveAttempts++; leaveAttempts == 1 {
@@ -120,8 +120,9 @@ func (m *Monitor) awaitChange(ctx context.Context, was state.Relation, timeout t
 	})
 }
 
-// visit sends a site a hello and any pending leave requests, and returns an error if the site is unreachable. answering
-// is set if the visit answers that site's hello, so that it does not send another one back.
+// visit connects to a site, sends a hello and any pending leave requests, and returns an error if the site is
+// unreachable. If the hello is denied, it tries the other shared pools. answering is set if the visit answers that
+// site's hello, so that the site does not send another one back.
 func (m *Monitor) visit(ctx context.Context, r state.Relation, answering bool) error {
 	sendsHello := time.Since(m.contacts.get(r.Peer).helloDenied) >= helloDeniedBackoff
 	for _, pool := range r.Shared {
@@ -152,8 +153,8 @@ func (m *Monitor) visit(ctx context.Context, r state.Relation, answering bool) e
 // shares that pool. The connection is unusable afterwards.
 var errHelloDenied = errors.New("it denies a hello for this pool")
 
-// exchangeHello sends a hello and applies the reply. A missing responder is not a failure, because release 0.1.0 has no
-// hellos.
+// exchangeHello sends a hello and applies the reply. It returns nil if the site was reached, even if the site does not
+// recognise this peer, or has no responder (release 0.1.0 has no hellos).
 func (m *Monitor) exchangeHello(ctx context.Context, conn peerConn, answering bool) error {
 	reply, err := m.sendHello(ctx, conn, answering)
 	update := func(f func(*contact)) { m.contacts.update(conn.relation.Peer, f) }

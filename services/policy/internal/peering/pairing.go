@@ -123,7 +123,8 @@ func (c *Pairing) peerToken(ctx context.Context, r api.PeerTokenRequest) (api.Pe
 	return api.PeerTokenReply{Token: token, Expires: expires, Enabled: enabled}, err
 }
 
-// peerJoin admits a site that presents a token of this site.
+// peerJoin admits a site that presents a token of this site. If the joining site's number is in use, it adds no peer
+// and replies with Taken, so that the site renumbers itself and tries again.
 func (c *Pairing) peerJoin(ctx context.Context, r api.JoinRequest) (api.JoinReply, error) {
 	if err := checkJoin(r); err != nil {
 		return api.JoinReply{}, err
@@ -153,7 +154,7 @@ func (c *Pairing) peerJoin(ctx context.Context, r api.JoinRequest) (api.JoinRepl
 		}
 		added := &events.PeerAdded{
 			Pool: r.Pool, Peer: r.UUID, Site: r.Site, URL: r.URL, Direction: opposite(r.Direction),
-			Number: r.Number, Token: r.Token, At: statelog.Now(), Key: r.Key, Auth: r.Auth, RemotePool: otherName(r.RemotePool, r.Pool),
+			Number: r.Number, Token: r.Token, At: statelog.Now(), Key: r.Key, Auth: r.Auth, RemotePool: remotePoolField(r.RemotePool, r.Pool),
 		}
 		if known, ok := st.Pools[r.Pool].Peers[r.UUID]; ok {
 			known.At = added.At
@@ -284,11 +285,12 @@ func opposite(d events.Direction) events.Direction {
 	return d
 }
 
-// otherName returns a pool's name in the form of [events.PeerAdded.RemotePool]: empty if it equals the known name.
+// remotePoolField returns a pool's name in the form of [events.PeerAdded.RemotePool]: empty if it equals the known
+// name.
 //
 // A pool may have another name at a peer. A request always uses the names of the site that receives it, so grants and
 // replies need no translation.
-func otherName(name, known string) string {
+func remotePoolField(name, known string) string {
 	if name == known {
 		return ""
 	}
@@ -320,11 +322,11 @@ func (c *Pairing) peerImport(ctx context.Context, r api.PeerImportRequest) (api.
 		return c.joinLocalPool(ctx, r.Pool, token)
 	}
 	if c.isReceiveOnly(r.Pool, token.UUID) {
-		r.Direction = events.ReceiveAndSend // it already follows this site, which is about to follow it
+		r.Direction = events.ReceiveAndSend // the peer already follows this site, so the peering becomes two-way
 	}
 	join := api.JoinRequest{
 		Pool: token.Pool, Token: token.Token, Secret: string(token.Secret), UUID: c.node.Site.UUID, Direction: r.Direction,
-		Key: c.dialer.Public(), RemotePool: otherName(r.Pool, token.Pool),
+		Key: c.dialer.Public(), RemotePool: remotePoolField(r.Pool, token.Pool),
 	}
 	if r.Direction == events.ReceiveAndSend {
 		if err := state.CheckURL(c.node.URL); err != nil {
@@ -347,7 +349,7 @@ func (c *Pairing) peerImport(ctx context.Context, r api.PeerImportRequest) (api.
 		}
 		added = &events.PeerAdded{
 			Pool: r.Pool, Peer: token.UUID, Site: reply.Site, URL: token.URL, Direction: r.Direction, Number: reply.Number, At: statelog.Now(),
-			Token: token.Token, Key: reply.Key, Auth: token.Seed != "", RemotePool: otherName(token.Pool, r.Pool),
+			Token: token.Token, Key: reply.Key, Auth: token.Seed != "", RemotePool: remotePoolField(token.Pool, r.Pool),
 		}
 		return added, nil
 	})
@@ -390,8 +392,8 @@ func (c *Pairing) isReceiveOnly(pool, uuid string) bool {
 	})
 }
 
-// checkNewPeer returns an error if a pool cannot follow a site, because it already does or the site is
-// indistinguishable from another.
+// checkNewPeer returns an error if a pool already follows a site, or cannot be paired with it, or if the site's name is
+// ambiguous.
 func (c *Pairing) checkNewPeer(st *state.State, pool string, p *state.Pool, token bootstrap, name string) error {
 	uuid := token.UUID
 	// A peer without an address only receives from this site. Importing its token adds the other direction.

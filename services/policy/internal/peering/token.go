@@ -53,6 +53,7 @@ func (secret) String() string { return "(hidden)" }
 // GoString hides the secret from %#v.
 func (secret) GoString() string { return "(hidden)" }
 
+// newSecret returns a random secret and its hash.
 func newSecret() (secret, []byte, error) {
 	var b [secretBytes]byte
 	if _, err := rand.Read(b[:]); err != nil {

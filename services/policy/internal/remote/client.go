@@ -69,7 +69,7 @@ func (a *Client) connect(peer events.PeerAdded, name string) (*nats.Conn, error)
 func (a *Client) PeerCopies(ctx context.Context, id events.DirectoryID, name events.DirectoryName, openTimeout time.Duration) []api.PeerCopy {
 	addressable := a.addressablePeers(name.Pool)
 	copies := make([]api.PeerCopy, len(addressable))
-	here, _ := a.HostStatus(ctx, a.bus.Conn(), id, 0) // without a history, every copy of this name counts
+	here, _ := a.HostStatus(ctx, a.bus.Conn(), id, 0) // on error the history is empty, and every copy of this name counts
 	ctx, cancel := context.WithTimeout(ctx, a.timeouts.Request)
 	defer cancel()
 	var wg sync.WaitGroup
@@ -127,7 +127,7 @@ func (a *Client) HostStatus(ctx context.Context, nc *nats.Conn, id events.Direct
 	tick := time.NewTicker(PollInterval)
 	defer tick.Stop()
 	deadline := time.Now().Add(openTimeout)
-	var before error
+	var lastErr error
 	for {
 		status, err := rpc.Call[api.Status](ctx, nc, api.HostSubject(id, api.DirectoryStatus), api.Nothing{})
 		switch {
@@ -135,15 +135,15 @@ func (a *Client) HostStatus(ctx context.Context, nc *nats.Conn, id events.Direct
 			return status, nil
 		case err == nil:
 			err = fault.New(fault.NotReady, "the copy is not open (%s): %s", status.State, cmp.Or(status.Error, "try again"))
-		case ctx.Err() != nil && before != nil:
-			return status, before // more informative than the timeout
+		case ctx.Err() != nil && lastErr != nil:
+			return status, lastErr // more informative than the timeout
 		case !rpc.IsNoResponder(err) && fault.CodeOf(err) != fault.NotReady: // otherwise the host is starting or stopping
 			return status, err
 		}
 		if time.Now().After(deadline) {
 			return status, err
 		}
-		before = err
+		lastErr = err
 		select {
 		case <-tick.C:
 		case <-ctx.Done():
@@ -152,18 +152,19 @@ func (a *Client) HostStatus(ctx context.Context, nc *nats.Conn, id events.Direct
 	}
 }
 
-// ResolveHistory returns the history of the directory that a name refers to; see [state.ChooseHistory]. With a single
-// peer the name is unambiguous, so it sends no request.
+// ResolveHistory returns the history of the directory that a name refers to; see [state.ChooseHistory]. If from is
+// empty and there is at most one peer, the name is unambiguous, so it returns "" without a request.
 func (a *Client) ResolveHistory(ctx context.Context, name events.DirectoryName, from string) (history string, err error) {
 	addressable := a.addressablePeers(name.Pool)
 	if from == "" && len(addressable) < 2 {
 		return "", nil
 	}
-	return state.ChooseHistory(name, from, a.namesakes(ctx, name, addressable))
+	return state.ChooseHistory(name, from, a.queryNamesakes(ctx, name, addressable))
 }
 
-// namesakes queries peers concurrently for the history of their directory with the given name.
-func (a *Client) namesakes(ctx context.Context, name events.DirectoryName, addressable []events.PeerAdded) []state.Namesake {
+// queryNamesakes queries peers concurrently for the history of their directory with the given name. It omits peers that
+// have none.
+func (a *Client) queryNamesakes(ctx context.Context, name events.DirectoryName, addressable []events.PeerAdded) []state.Namesake {
 	found := make([]state.Namesake, len(addressable))
 	ctx, cancel := context.WithTimeout(ctx, a.timeouts.Request)
 	defer cancel()
@@ -178,6 +179,7 @@ func (a *Client) namesakes(ctx context.Context, name events.DirectoryName, addre
 	return slices.DeleteFunc(found, func(n state.Namesake) bool { return fault.CodeOf(n.Err) == fault.NotFound })
 }
 
+// identify returns the history of a peer's directory with the given name.
 func (a *Client) identify(ctx context.Context, peer events.PeerAdded, name events.DirectoryName) (history string, err error) {
 	nc, err := a.connect(peer, "tidemark question")
 	if err != nil {
@@ -203,7 +205,7 @@ func (a *Client) historyAt(ctx context.Context, nc *nats.Conn, peer events.PeerA
 // identifyMax limits the concurrent history requests to one peer.
 const identifyMax = 16
 
-// ListPool lists a pool at all its addressable peers concurrently.
+// ListPool lists a pool at all its addressable peers concurrently. followers also requests each directory's followers.
 func (a *Client) ListPool(ctx context.Context, pool string, followers bool) []*state.Listing {
 	var listings []*state.Listing
 	var wg sync.WaitGroup
@@ -237,19 +239,19 @@ func (a *Client) listShared(ctx context.Context, nc *nats.Conn, pool string, fol
 	ctx, cancel := context.WithTimeout(ctx, a.timeouts.List)
 	defer cancel()
 	filter := api.SharedFilter{Pool: pool, Followers: followers}
-	has, err := rpc.Call[[]api.SharedDirectory](ctx, nc, api.SharedList(pool), filter)
+	directories, err := rpc.Call[[]api.SharedDirectory](ctx, nc, api.SharedList(pool), filter)
 	if followers && fault.CodeOf(err) == fault.Usage {
 		filter.Followers = false
-		has, err = rpc.Call[[]api.SharedDirectory](ctx, nc, api.SharedList(pool), filter)
+		directories, err = rpc.Call[[]api.SharedDirectory](ctx, nc, api.SharedList(pool), filter)
 	}
 	// A reply in parts requires permission to follow a directory there, so it is only the fallback.
 	if fault.CodeOf(err) == fault.Internal {
 		return rpc.CallParts[[]api.SharedDirectory](ctx, nc, api.SharedList(pool), filter)
 	}
-	return has, err
+	return directories, err
 }
 
-// IdentifyOffers requests the histories that the offers lack from their peers.
+// IdentifyOffers requests the missing histories from the peers, and stores each history or error in the offers.
 func (a *Client) IdentifyOffers(ctx context.Context, offers []state.Offer) {
 	unknown := map[string][]*state.OfferedCopy{} // by peer
 	for _, o := range offers {

@@ -26,7 +26,7 @@ func arrangements() []arrangement {
 	}
 }
 
-// arrange returns the next change of the directory's seats.
+// arrange returns the next change to the directory's set of seats, or else the time at which to decide again.
 func (c *clusterView) arrange() Decision {
 	if c.owner != nil && c.v.a.EverAcquired && c.v.d.Quorum.Outcome != events.OutcomeAbsent {
 		for _, row := range arrangements() {
@@ -62,8 +62,8 @@ func (c *clusterView) assignSeat(node string, role events.Role) events.Fact {
 	return c.v.copySeat(node).mapTo(node, role)
 }
 
-// makeMaster gives a healthy slave a vote if there are too few masters. If a slave in a better zone is not healthy yet,
-// it waits for that one.
+// makeMaster gives a healthy slave a vote if there are too few masters. If a slave in a zone with fewer masters is not
+// healthy yet, makeMaster waits for that slave.
 func (c *clusterView) makeMaster() events.Fact {
 	masters := c.regular((*member).isMaster, (*member).stays)
 	if len(masters) >= c.want.Masters {
@@ -96,28 +96,29 @@ func (c *clusterView) leastNeeded(among []*member) *member {
 	})
 }
 
-// canSpare reports whether enough members remain without m. If m is or may be healthy, enough others must be healthy.
-// Otherwise enough others must exist, and a leaving m stays while its replacement is still syncing.
+// canSpare reports whether at least want members remain without m. If m is or may be healthy, that many others must be
+// healthy. Otherwise they need only exist, but a leaving m stays while its replacement is still syncing.
 func canSpare(m *member, among []*member, want int) bool {
 	others := filter(among, func(other *member) bool { return other != m })
 	if len(filter(others, (*member).isHealthy)) >= want {
 		return true
 	}
-	coming := filter(others, func(other *member) bool { return !other.isHealthy() && !other.isBroken() })
-	return len(others) >= want && (m.isBroken() || m.state == api.MemberAbsent) && (m.stays() || len(coming) == 0)
+	syncing := filter(others, func(other *member) bool { return !other.isHealthy() && !other.isBroken() })
+	return len(others) >= want && (m.isBroken() || m.state == api.MemberAbsent) && (m.stays() || len(syncing) == 0)
 }
 
-// dropCopy unmaps a surplus copy, or one whose node is retired and gone.
+// dropCopy unmaps a surplus standby, or one whose node is retired and gone. If the node is configured for a soft copy,
+// the standby becomes that soft copy instead.
 func (c *clusterView) dropCopy() events.Fact {
 	all := c.regular()
 	m := c.leastNeeded(all)
 	if m == nil {
 		return nil
 	}
-	never := c.v.s.Retired[m.node] && m.state == api.MemberGone
+	goneForGood := c.v.s.Retired[m.node] && m.state == api.MemberGone
 	// A master that can vote stays until enough other masters can.
 	votes := m.isMaster() && !m.isBroken()
-	if !never && (!canSpare(m, all, c.copiesWanted()) || votes && !canSpare(m, c.regular((*member).isMaster), c.want.Masters)) {
+	if !goneForGood && (!canSpare(m, all, c.copiesWanted()) || votes && !canSpare(m, c.regular((*member).isMaster), c.want.Masters)) {
 		return nil
 	}
 	if role := c.want.softRole(m.node); role != "" {
@@ -141,10 +142,10 @@ func (c *clusterView) makeSlave() events.Fact {
 }
 
 // bestFreeNode returns the best node for a copy in addition to the given members, or "" if no node can take one.
-func (c *clusterView) bestFreeNode(beside []*member) (best string) {
+func (c *clusterView) bestFreeNode(existing []*member) (best string) {
 	original := c.v.originalNode()
 	order := func(a, b string) int {
-		return cmp.Or(trueFirst(a != original, b != original), cmp.Compare(c.countInZone(a, beside), c.countInZone(b, beside)), cmp.Compare(c.v.s.seatCount(a), c.v.s.seatCount(b)))
+		return cmp.Or(trueFirst(a != original, b != original), cmp.Compare(c.countInZone(a, existing), c.countInZone(b, existing)), cmp.Compare(c.v.s.seatCount(a), c.v.s.seatCount(b)))
 	}
 	for _, h := range c.v.s.Spreads[events.ServiceReplayer] {
 		if c.v.s.acceptsCopies(h.Node) && !c.v.d.Mapping.hasSeat(h.Node) && c.want.softRole(h.Node) == "" && (best == "" || order(h.Node, best) < 0) {
@@ -154,14 +155,16 @@ func (c *clusterView) bestFreeNode(beside []*member) (best string) {
 	return best
 }
 
-// addSlave maps a new copy to a node. The copy starts as a slave because it must not vote before it is healthy.
+// addSlave maps a new standby to a node. It starts as a slave because it must not vote before it is healthy. replaces
+// is the node whose copy it replaces, or "".
 func (c *clusterView) addSlave(node, replaces string) events.Fact {
 	f := c.v.copySeat(node).mapping(node, events.Slave)
 	f.Replaces = replaces
 	return (*events.CopyMapped)(f)
 }
 
-// addCopy maps a new copy if too few will remain and the owner, which fills it, is healthy.
+// addCopy maps a new standby if too few copies will remain. The owner must be healthy, because it is the source of the
+// data.
 func (c *clusterView) addCopy() events.Fact {
 	staying := c.regular((*member).stays)
 	if len(staying) >= c.copiesWanted() || !c.owner.isHealthy() {
@@ -207,7 +210,7 @@ func (c *clusterView) moveCopy() events.Fact {
 		}
 		// A difference of one seat does not count: the move would only reverse it.
 		better := cmp.Or(cmp.Compare(c.countInZone(to, others), c.countInZone(m.node, others)), cmp.Compare(c.v.s.seatCount(to)+1, c.v.s.seatCount(m.node))) < 0
-		if better && (m.seat.At > c.v.now+throttle || c.isDue(m.seat.At+throttle)) {
+		if better && (m.seat.At > c.v.now+throttle || c.dueOrWakeAt(m.seat.At+throttle)) {
 			return c.addSlave(to, m.node)
 		}
 	}

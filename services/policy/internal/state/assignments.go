@@ -9,7 +9,7 @@ import (
 type Assignments struct {
 	// Tag is the highest tag in any acknowledgement of a master.
 	Tag events.Tag
-	// Owner describes the owner's seat, and Others the seats of copies, by node. Except for Copies, the fields below
+	// Owner describes the owner's seat, and Others the standbys' seats, by node. Except for Copies, the fields below
 	// depend only on the owner's seat.
 	Owner  Occupancy
 	Others map[string]*Occupancy
@@ -39,8 +39,8 @@ type Occupancy struct {
 	Pending map[string]Request // not acknowledged, by operation
 	// Failure is the latest failed operation, or nil if an operation has succeeded since.
 	Failure *Failure
-	// Retrying is the owner whose acquire failed, until it gets another request. It may keep trying to open the directory,
-	// so that an operator can reset the journal there.
+	// Retrying is the owner whose acquire failed, until that owner gets another request. It may keep trying to open the
+	// directory, so that an operator can reset the journal there.
 	Retrying events.Assignment
 }
 
@@ -95,7 +95,8 @@ func (a *Assignments) occupancy(of events.Assignment) *Occupancy {
 	return a.Others[of.Node]
 }
 
-func (o *Occupancy) requested(r Request) {
+// applyRequest records a pending request. An acquire makes its recipient a host, and marks all other hosts as replaced.
+func (o *Occupancy) applyRequest(r Request) {
 	if o.Pending == nil {
 		o.Pending, o.Hosts = map[string]Request{}, map[Occupant]Host{}
 	}
@@ -155,7 +156,8 @@ func (a *Assignments) takeRequest(ack events.Assignment, release bool, mark even
 	return r, true
 }
 
-func (a *Assignments) acquired(f *events.AcquireAcknowledged) {
+// applyAcquireAck applies the result of an acquire to its seat and, on success, to Copies and Owned.
+func (a *Assignments) applyAcquireAck(f *events.AcquireAcknowledged) {
 	r, ok := a.takeRequest(f.Assignment, false, f.Mark)
 	if !ok {
 		return
@@ -163,7 +165,7 @@ func (a *Assignments) acquired(f *events.AcquireAcknowledged) {
 	o, occupant := a.occupancy(f.Assignment), occupantOf(f.Assignment)
 	current := o.Hosts[occupant].Assignment == f.Assignment
 	if f.Code != "" {
-		o.fail(r, fault.Code(f.Code), f.Message, f.At)
+		o.recordFailure(r, fault.Code(f.Code), f.Message, f.At)
 		// The notifier answers Fenced on behalf of an instance that is gone. That instance may have acquired the directory,
 		// and may return.
 		if current && f.Code != string(fault.Fenced) {
@@ -187,13 +189,14 @@ func (a *Assignments) acquired(f *events.AcquireAcknowledged) {
 	a.Owned = f.Role == events.Master
 }
 
-func (a *Assignments) released(f *events.ReleaseAcknowledged) {
+// applyReleaseAck applies the result of a release. A release that did not quiesce the directory counts as a failure.
+func (a *Assignments) applyReleaseAck(f *events.ReleaseAcknowledged) {
 	r, ok := a.takeRequest(f.Assignment, true, f.Mark)
 	if !ok {
 		return
 	}
 	o, code, message := a.occupancy(f.Assignment), fault.Code(f.Code), f.Message
-	_, held := o.Hosts[occupantOf(f.Assignment)]
+	_, isHost := o.Hosts[occupantOf(f.Assignment)]
 	switch {
 	case r.Discard && code == "":
 		delete(a.Copies, f.Node)
@@ -202,17 +205,17 @@ func (a *Assignments) released(f *events.ReleaseAcknowledged) {
 		a.DiscardFailure = &Failure{Request: r, Code: code, Message: message, At: f.At, Count: 1}
 		return
 	case code == fault.NotFound:
-		// The directory was not open. This is not a demotion, which is retried after an acquire.
+		// The directory was not open at the node. A requested demotion has not happened, and is retried after an acquire.
 		delete(o.Hosts, occupantOf(f.Assignment))
 		a.recordRemoval(r)
 		return
-	case !held && !r.Demote && !r.Remove: // a failed owner has stopped: its errors no longer concern the directory
+	case !isHost && !r.Demote && !r.Remove: // a failed owner has stopped: its errors no longer concern the directory
 		return
 	case code == "" && !f.Quiesced:
 		code, message = fault.Timeout, "the directory was released, but is not quiesced yet"
 	}
 	if code != "" {
-		o.fail(r, code, message, f.At)
+		o.recordFailure(r, code, message, f.At)
 		return
 	}
 	delete(o.Hosts, occupantOf(f.Assignment))
@@ -229,7 +232,7 @@ func (a *Assignments) recordRemoval(r Request) {
 	}
 }
 
-func (o *Occupancy) fail(r Request, code fault.Code, message string, at events.Instant) {
+func (o *Occupancy) recordFailure(r Request, code fault.Code, message string, at events.Instant) {
 	count := 1
 	if o.Failure != nil && sameTask(o.Failure.Request, r) {
 		count += o.Failure.Count

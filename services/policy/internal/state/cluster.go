@@ -253,7 +253,7 @@ func (s *State) activeDirectories() []*Directory {
 
 // CheckRetirable returns an error if retiring a node requires force.
 func (s *State) CheckRetirable(node string, at events.Instant) error {
-	left := len(slices.DeleteFunc(s.ActiveNodes(), func(other string) bool { return other == node }))
+	remaining := len(slices.DeleteFunc(s.ActiveNodes(), func(other string) bool { return other == node }))
 	for _, d := range s.activeDirectories() {
 		want, c := d.Cluster.OrSingle(), s.clusterOf(d.ID, at)
 		set := hints.Command("cluster", "set", d.Name.String())
@@ -263,9 +263,9 @@ func (s *State) CheckRetirable(node string, at events.Instant) error {
 		switch {
 		case want.softRole(node) != "":
 			return fault.New(fault.Busy, "node %s has the %s of %s: name another with `%s`, or use --force", node, roleText(want.softRole(node)), d.Name, set)
-		case want.nodes() > left:
+		case want.nodes() > remaining:
 			return fault.New(fault.Busy, "%s is to have %s, and %s would be left: add a node first, ask for fewer with `%s`, or use --force",
-				d.Name, want, Plural(left, "node", "nodes"), set)
+				d.Name, want, Plural(remaining, "node", "nodes"), set)
 		case !s.nodeAlive(node) && c.v.a.Copies[node] > 0 && len(elsewhere) == 0:
 			return fault.New(fault.Busy, "node %s is gone, and no other has a sound copy of %s: start it, or give that copy up with --force", node, d.Name)
 		}
@@ -286,7 +286,7 @@ func (s *State) RetirementStatus(request api.Retirement, at events.Instant) api.
 		if left && !c.v.copySeat(request.Node).occupies(request.Node) && !c.v.owner.occupies(request.Node) {
 			continue
 		}
-		why := c.whyNeeded(request.Node)
+		why := c.retirementBlocker(request.Node)
 		if why != "" && request.Force && len(s.ActiveNodes()) == 0 {
 			continue // no node is left to move to
 		}
@@ -297,8 +297,8 @@ func (s *State) RetirementStatus(request api.Retirement, at events.Instant) api.
 	return out
 }
 
-// whyNeeded returns what blocks the removal of a retired node's copy, or "" if it is only queued.
-func (c *clusterView) whyNeeded(node string) string {
+// retirementBlocker returns what the removal of a retired node's copy is waiting for, or "" if nothing blocks it.
+func (c *clusterView) retirementBlocker(node string) string {
 	others := filter(c.members, func(m *member) bool { return m.node != node })
 	if c.owner != nil && !c.owner.isHealthy() && c.owner.state != api.MemberPending {
 		others = []*member{c.owner}

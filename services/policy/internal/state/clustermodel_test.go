@@ -92,7 +92,7 @@ func (m *clusterModel) decide(t *rapid.T, id events.DirectoryID) bool {
 	m.checkStep(t, c, step)
 	stepped := m.model.decide(t, id)
 	if _, owner := step.Fact.(*events.DirectoryMapped); owner {
-		if c.governs() && !d.Mapping.hasSeat(c.owner.node) {
+		if c.placesOwner() && !d.Mapping.hasSeat(c.owner.node) {
 			t.Fatalf("%s has cost %s its place", step.Rule, c.owner.node)
 		}
 		return stepped

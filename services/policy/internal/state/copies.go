@@ -23,8 +23,8 @@ func (v *view) hasCopyElsewhere(node string) bool {
 	return false
 }
 
-// otherCopy returns a live instance at a node that has a copy but is not the owner's node. If the directory is removed
-// only if empty, it returns none until the owner's copy has passed that check and is deleted.
+// otherCopy returns a live instance at a node that has a copy but is not the owner's node. For a removal with IfEmpty,
+// it returns none until the owner's copy has been found empty and deleted.
 func (v *view) otherCopy() (at Occupant, role events.Role, ok bool) {
 	if v.d.IfEmpty && !v.a.Removed {
 		return Occupant{}, "", false
@@ -78,31 +78,31 @@ func (v *view) isIncompleteAt(node string) bool {
 	return !own.Complete && (known || slices.ContainsFunc(slices.Collect(maps.Values(measures)), func(m Measure) bool { return m.Complete }))
 }
 
-// copyLacksJournal reports whether a replica is at a live node that runs no journal service, and so cannot become a
-// master there. A promotion is then refused, because other nodes have no copy or an older one, which may not match the
-// journal.
-func (v *view) copyLacksJournal() bool {
+// copyLacksJournalService reports whether a replica is at a live node that runs no journal service, and so cannot
+// become a master there. A promotion is then refused, because other nodes have no copy or an older one, which may not
+// match the journal.
+func (v *view) copyLacksJournalService() bool {
 	m := v.d.Mapping.Owner
 	_, follows := v.s.Instances[Key{m.Node, events.ServiceReplayer}]
 	_, writes := v.s.Instances[Key{m.Node, events.ServiceJournal}]
 	return m.Role == events.Slave && follows && !writes && v.a.Copies[m.Node] > 0 && !v.isIncompleteAt(m.Node)
 }
 
-// promotesElsewhere reports whether a forced promotion must leave the mapped node: its copy was incomplete when the
-// primary was lost, and another live node has a complete one.
+// promotesElsewhere reports whether a forced promotion must leave the mapped node: that node's copy was incomplete when
+// the primary was lost, and another live node has a complete one.
 func (v *view) promotesElsewhere() bool {
 	best := v.bestCopyNode(events.Master)
-	return v.d.Intent.Force && v.promotes() && v.isIncompleteAt(v.owner.Node) && best != "" && !v.isIncompleteAt(best)
+	return v.d.Intent.Force && v.isPromoting() && v.isIncompleteAt(v.owner.Node) && best != "" && !v.isIncompleteAt(best)
 }
 
-// intactTwin returns another live node whose copy is at the same position as the one that a forced promotion would use,
-// but has no quarantined images where that one has some. It returns "" if there is none.
-func (v *view) intactTwin() string {
+// nodeWithIntactCopy applies when a forced promotion would use a copy with quarantined images. It returns a live node
+// whose copy is at the same position and has no quarantined images, or "".
+func (v *view) nodeWithIntactCopy() string {
 	taken, measures := v.owner.Node, v.s.NodeMeasures[v.d.ID]
 	if v.promotesElsewhere() {
 		taken = v.bestCopyNode(events.Master)
 	}
-	if !v.d.Intent.Force || !v.promotes() || !measures[taken].Complete || measures[taken].Quarantined == 0 {
+	if !v.d.Intent.Force || !v.isPromoting() || !measures[taken].Complete || measures[taken].Quarantined == 0 {
 		return ""
 	}
 	for _, node := range slices.Sorted(maps.Keys(v.a.Copies)) {
@@ -123,9 +123,9 @@ func (v *view) noCompleteCopy(f *Failure) bool {
 // deadNodeWithCompleteCopy returns the node with the newest complete copy among those without a live journal service,
 // or "".
 func (v *view) deadNodeWithCompleteCopy() (node string) {
-	for other, epoch := range v.a.Copies {
+	for other, rank := range v.a.Copies {
 		_, alive := v.s.Instances[Key{other, events.ServiceJournal}]
-		if !alive && v.s.NodeMeasures[v.d.ID][other].Complete && (node == "" || epoch > v.a.Copies[node]) {
+		if !alive && v.s.NodeMeasures[v.d.ID][other].Complete && (node == "" || rank > v.a.Copies[node]) {
 			node = other
 		}
 	}
@@ -133,10 +133,11 @@ func (v *view) deadNodeWithCompleteCopy() (node string) {
 }
 
 // hasBetterCopy reports whether a master failed to open at a node with no copy or an old one, while a live node has a
-// newer one. That node was down when the directory was mapped, or the mapped copy was not yet known to be incomplete.
+// newer one. The node with the newer copy was down when the directory was mapped, or the mapped copy was not yet known
+// to be incomplete.
 func (v *view) hasBetterCopy() bool {
 	f := v.owner.failure()
-	return v.owner.Role == events.Master && f != nil && !f.Release && !v.cluster.governs() &&
+	return v.owner.Role == events.Master && f != nil && !f.Release && !v.cluster.placesOwner() &&
 		(v.a.Copies[v.bestCopyNode(events.Master)] > v.a.Copies[v.owner.Node] || v.promotesElsewhere())
 }
 
@@ -167,9 +168,9 @@ func (v *view) oldCopies() (all []api.OldCopy) {
 func (v *view) checkDiscard(node string) error {
 	name := v.d.Name
 	_, alive := v.s.Instances[Key{node, events.ServiceReplayer}]
-	holds := v.owner.firstHost(func(o Occupant) bool { return o.Node == node }) != nil || v.copySeat(node).occupies(node)
+	inUse := v.owner.firstHost(func(o Occupant) bool { return o.Node == node }) != nil || v.copySeat(node).occupies(node)
 	switch {
-	case v.d.Mapping.hasSeat(node), holds:
+	case v.d.Mapping.hasSeat(node), inUse:
 		return fault.New(fault.Busy, "the copy of %s at node %s is the one in use", name, node)
 	case v.a.Copies[node] == 0:
 		return fault.New(fault.NotFound, "no copy of %s is known at node %q", name, node)
@@ -200,8 +201,8 @@ func (s *State) DiscardRequest(id events.DirectoryID, node string, now events.In
 // A replica that moves to another node starts a new first sync there, which cannot finish while the primary is
 // unreachable. It therefore stays with its copy.
 
-// replicaNodeGrace is how long such a replica waits for a node that is gone. A restarted node is back by then.
-// Afterwards another node takes the replica and waits for the primary.
+// replicaNodeGrace is how long a replica with an unreachable primary waits for its node, if that is gone. A restarted
+// node is back by then. Afterwards another node takes the replica and waits for the primary.
 const replicaNodeGrace = 15 * time.Minute
 
 // primaryUnreachable reports whether the replica's latest host reported that it cannot reach the primary. A node that
@@ -218,16 +219,17 @@ func (v *view) completeCopyNode(role events.Role) string {
 	return ""
 }
 
-// awaitedUntil returns until when a replica waits for its node, which is gone with the only complete copy, or zero if
-// it does not wait. A departure far in the future is ignored, because the clock must have been set back.
-func (v *view) awaitedUntil() events.Instant {
+// nodeGraceEnd returns when a replica stops waiting for its node, which is gone with the only complete copy, or zero if
+// it does not wait. For a primary it returns primaryGraceEnd. A departure far in the future is ignored, because the
+// clock must have been set back.
+func (v *view) nodeGraceEnd() events.Instant {
 	if v.owner.Role == events.Master {
-		return v.pausedUntil()
+		return v.primaryGraceEnd()
 	}
 	node := v.owner.key()
 	gone, known := v.s.Gone[node]
 	until := gone + events.Instant(replicaNodeGrace)
-	if !known || v.cluster.governs() || v.d.Intent.Role != events.Slave || !v.primaryUnreachable() || !v.s.NodeMeasures[v.d.ID][node.Node].Complete ||
+	if !known || v.cluster.placesOwner() || v.d.Intent.Role != events.Slave || !v.primaryUnreachable() || !v.s.NodeMeasures[v.d.ID][node.Node].Complete ||
 		v.completeCopyNode(events.Slave) != "" || until <= v.now || gone > v.now+events.Instant(replicaNodeGrace) {
 		return 0
 	}
@@ -239,12 +241,12 @@ func (v *view) awaitedUntil() events.Instant {
 // complete.
 const primaryNodeGrace = 30 * time.Second
 
-// pausedUntil is awaitedUntil for a primary.
-func (v *view) pausedUntil() events.Instant {
+// primaryGraceEnd returns when a primary stops waiting for its silent node, or zero if it does not wait.
+func (v *view) primaryGraceEnd() events.Instant {
 	node := v.owner.key()
 	silent, known := v.s.Silent[node]
 	resumes := v.s.Traits[node].FailureTimeout != 0 // the node is in a cluster, and its release can resume sessions
-	if !known || !resumes || v.cluster.governs() || v.d.Intent.Role != events.Master || !v.a.Owned || v.s.Retired[node.Node] ||
+	if !known || !resumes || v.cluster.placesOwner() || v.d.Intent.Role != events.Master || !v.a.Owned || v.s.Retired[node.Node] ||
 		v.a.Copies[node.Node] == 0 || v.now.Sub(silent.Since).Abs() >= primaryNodeGrace {
 		return 0
 	}
@@ -256,5 +258,5 @@ func (v *view) pausedUntil() events.Instant {
 func (v *view) isStranded() bool {
 	m := v.s.Measures[v.d.ID]
 	return v.primaryUnreachable() && m.Node == v.owner.Node && !m.Complete && m.Bytes == 0 && v.owner.settled() &&
-		!v.cluster.governs() && v.completeCopyNode(events.Slave) != ""
+		!v.cluster.placesOwner() && v.completeCopyNode(events.Slave) != ""
 }

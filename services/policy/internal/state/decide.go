@@ -42,7 +42,7 @@ type Decision struct {
 }
 
 // Decide returns the next step for a directory. In order of priority, that is a change of its quorum, a step of the
-// owner's seat, a step of a copy's seat, or a change of the set of seats. operation is the ID for a resulting request.
+// owner's seat, a step of a standby's seat, or a change of the set of seats. operation is the ID for a resulting request.
 //
 // Decide is deterministic. A decision with neither Fact nor Wake is valid until a fact changes the state.
 func Decide(s *State, id events.DirectoryID, now events.Instant, operation string) Decision {
@@ -76,12 +76,13 @@ func (d *Decision) orElse(next Decision) {
 func (v *view) decide() Decision {
 	d := walk(transitions, v, &v.owner)
 	if d.Stream == "" { // the row waits
-		d.Wake = v.awaitedUntil()
+		d.Wake = v.nodeGraceEnd()
 	}
 	return d
 }
 
-// walk returns the decision of the first row whose condition is true.
+// walk returns the decision of the first row whose condition is true. A request that is still backing off after a
+// failure becomes a wake time instead of a fact.
 func walk[V any](table []rule[V], v V, seat *seatView) Decision {
 	for _, r := range table {
 		if !r.when(v) {
@@ -159,7 +160,7 @@ func table() []rule[*view] {
 		{Shuffling, "release to resync", (*view).mustResync, (*view).releaseHost, false},
 
 		{Shuffling, "hand over", func(v *view) bool { return v.cluster.successor() != "" }, func(v *view) events.Fact { return v.cluster.handOver() }, false},
-		{Unassociated, "await its node", func(v *view) bool { return v.awaitedUntil() > 0 }, nil, true},
+		{Unassociated, "await its node", func(v *view) bool { return v.nodeGraceEnd() > 0 }, nil, true},
 		{Unassociated, "no node", func(v *view) bool { return !v.owner.targetAlive() && !v.canPlace(v.d.Intent.Role) }, nil, true},
 		{Unassociated, "map", func(v *view) bool { return !v.owner.targetAlive() }, (*view).place, false},
 		{Shuffling, "rebalance", (*view).mustMove, (*view).rebalance, false},
@@ -167,19 +168,19 @@ func table() []rule[*view] {
 		{Shuffling, "prepare to leave", (*view).mustLeave, func(v *view) events.Fact { return v.d.Cluster.OrSingle().Fact(v.d, v.now) }, false},
 		{Associated, "held", func(v *view) bool { return v.owner.settled() }, nil, false},
 		{Associating, "return to the copy", (*view).hasBetterCopy, (*view).placeAtCopy, false},
-		{Associating, "move elsewhere", (*view).failsHere, (*view).placeElsewhere, false},
+		{Associating, "move elsewhere", (*view).keepsFailingAtNode, (*view).placeElsewhere, false},
 		{Associating, "acquire", func(*view) bool { return true }, (*view).acquire, false},
 	}
 }
 
-// copySeat is the seat of a copy, with the context that its rules need.
+// copySeat is a standby's seat, with the context that its rules need.
 type copySeat struct {
 	*seatView
 	owner   *seatView
 	cluster *clusterView
 }
 
-// copyTable returns the transition table of a copy's seat, the second table of the package comment.
+// copyTable returns the transition table of a standby's seat, the second table of the package comment.
 func copyTable() []rule[copySeat] {
 	return []rule[copySeat]{
 		{Fencing, "fence", copySeat.mustFence, copySeat.fence, false},
@@ -210,7 +211,7 @@ func (v *view) placeMaster() events.Fact { return v.placeAs(events.Master) }
 
 func (v *view) placeAs(role events.Role) events.Fact {
 	node := v.choose(role)
-	if v.cluster.governs() && node != v.owner.Node {
+	if v.cluster.placesOwner() && node != v.owner.Node {
 		return v.cluster.passTo(node, role)
 	}
 	return v.owner.mapTo(node, role)
@@ -228,9 +229,10 @@ func (v *view) placeElsewhere() events.Fact {
 	return v.owner.mapTo(v.leastLoadedNode(events.Slave, v.owner.Node), events.Slave)
 }
 
+// acquire returns the owner's acquire request, with any promotion, rescue or resync that is due.
 func (v *view) acquire() events.Fact {
 	f := v.owner.acquire()
-	if v.owner.Role == events.Master && v.promotes() {
+	if v.owner.Role == events.Master && v.isPromoting() {
 		f.Promote, f.Above = events.TagPromoted, v.forgottenTag()
 		if v.d.Intent.Force {
 			f.Promote = events.TagForced
@@ -265,7 +267,7 @@ func (v *view) demote() events.Fact {
 	return f
 }
 
-// demoteTarget demotes a directory whose host died, possibly after demoting it but before acknowledging that. The
+// demoteTarget demotes a directory whose host died, possibly after the demotion but before the acknowledgement. The
 // directory is not acquired first, because an owner would accept writes.
 func (v *view) demoteTarget() events.Fact {
 	target, _ := v.owner.target()
@@ -333,8 +335,9 @@ func requestOf(fact events.Fact) (Request, bool) {
 	return Request{}, false
 }
 
-// DirectoryOf returns the directory whose decision a fact may change.
-func DirectoryOf(fact events.Fact) (id events.DirectoryID, about bool) {
+// DirectoryOf returns the directory whose decision a fact may change, or false if the fact concerns no single
+// directory.
+func DirectoryOf(fact events.Fact) (id events.DirectoryID, ok bool) {
 	switch f := fact.(type) {
 	case *events.DirectoryCreated:
 		return f.Directory, true

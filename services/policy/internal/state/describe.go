@@ -20,7 +20,7 @@ func (s *State) SiteInfo() api.Site {
 	}
 }
 
-// instanceList lists instances by node and service.
+// instanceList lists instances, sorted by node and service.
 func instanceList(instances map[Key]Instance) []api.Instance {
 	out := make([]api.Instance, 0, len(instances))
 	for k, i := range instances {
@@ -32,7 +32,7 @@ func instanceList(instances map[Key]Instance) []api.Instance {
 	return out
 }
 
-// PoolList describes the pools, by name.
+// PoolList describes the pools, sorted by name.
 func (s *State) PoolList() []api.Pool {
 	counts := map[string]int{}
 	for _, d := range s.Directories {
@@ -121,14 +121,15 @@ func (s *State) Describe(id events.DirectoryID, now events.Instant) api.Director
 	}
 	// Other sites promote based on this field. Proposal, intent and mapping are facts of one stream, so there is no gap
 	// between them, however far the acknowledgements lag.
-	out.Promoting = v.proposes() || v.d.Intent.Role == events.Master && (v.changesRole() || v.promotes())
+	out.Promoting = v.hasProposal() || v.d.Intent.Role == events.Master && (v.changesRole() || v.isPromoting())
 	if v.owner.hostAcquired() || decision.Status == Fencing {
 		out.Node = v.d.Mapping.Owner.Node
 	}
 	if f := v.a.Owner.Failure; f != nil && (decision.Status != Associated || v.owner.failure() != nil) {
 		out.Error = f.Message
 		if node := v.deadNodeWithNewestCopy(); node != "" {
-			// Drop the hint of the failed node. It is unaware of this copy, and the replica that it suggests may have less data.
+			// Drop the failed node's hint. That node is unaware of the newest copy, and the replica that it suggests may have
+			// less data.
 			why, _, _ := strings.Cut(f.Message, "; or `")
 			out.Error = why + "; the newest copy is at node " + node + ", which does not run its journal service: start it"
 		}
@@ -136,12 +137,12 @@ func (s *State) Describe(id events.DirectoryID, now events.Instant) api.Director
 	return out
 }
 
-// deadNodeWithNewestCopy returns the node with a master's newest copy, if that node is down and the master is mapped
-// elsewhere. The failure then concerns an older or missing copy, and no data need be given up.
+// deadNodeWithNewestCopy returns the node with a master's newest copy if that node is down and the master is mapped
+// elsewhere, or else "". A failed acquire then concerns an older or missing copy, and no data need be given up.
 func (v *view) deadNodeWithNewestCopy() string {
 	newest := v.d.Mapping.Owner.Node
-	for node, epoch := range v.a.Copies {
-		if epoch > v.a.Copies[newest] {
+	for node, rank := range v.a.Copies {
+		if rank > v.a.Copies[newest] {
 			newest = node
 		}
 	}
@@ -195,13 +196,13 @@ func (v *view) whyStalled() string {
 	if v.s.isUnbuiltClone(v.d) {
 		return noBuilderReason(v.d.ClonedFrom)
 	}
-	if v.cluster.governs() {
+	if v.cluster.placesOwner() {
 		return "its owner at node " + v.owner.Node + " is gone, and no other master has a sound copy yet: start one of their nodes"
 	}
-	if v.pausedUntil() > 0 {
+	if v.primaryGraceEnd() > 0 {
 		return "its only master is at node " + v.owner.Node + ", which fell silent: start it"
 	}
-	if v.awaitedUntil() > 0 {
+	if v.nodeGraceEnd() > 0 {
 		return "its primary is not heard, and its copy is at node " + v.owner.Node + ", which is gone: start it"
 	}
 	if _, alive := v.s.Instances[Key{v.originalNode(), events.ServiceReplayer}]; alive {

@@ -5,14 +5,15 @@
 // # Seats
 //
 // The unit of the map is the seat: a node, a role and an epoch ([Mapping]). Every directory has the owner's seat, whose
-// host writes the site's journal, and which policy moves between nodes. A copy's seat belongs to one node, from
-// CopyMapped until CopyUnmapped or until the owner moves there. Each seat has its own requests, failures, fence and
-// subjects ([events.SeatID]), so one that hangs or dies delays no other. Two things couple them. A node has one folder
-// for a directory, so it hosts one seat at a time. Copies read the site's journal, so they release their seats before
-// it is removed.
+// host writes the site's journal, and which policy moves between nodes. A standby's seat belongs to one node, from
+// CopyMapped until CopyUnmapped or until the owner moves there. (In the names of seats and their facts, Copy means a
+// standby.) Each seat has its own requests, failures, fence and subjects ([events.SeatID]), so one that hangs or dies
+// delays no other. Two things couple the seats. A node has one folder for a directory, so it hosts one seat at a time.
+// Standbys read the site's journal, so they release their seats before the journal is removed.
 //
-// Only a directory with a ClusterConfigured gets copies. That command is refused while a node of an older version is
-// alive, because it would mistake a copy's request for the owner's.
+// Only a directory with a ClusterConfigured gets standbys. That command is refused while a node of an older version is
+// alive, because that node would mistake a standby's request for the owner's. An instance is one service of one node,
+// and an incarnation is one run of an instance, from joining until it is gone.
 //
 // # The state of a directory
 //
@@ -45,7 +46,7 @@
 //	shuffling       stop a failed owner        its acquire failed, and another is the target   ReleaseRequested
 //	unassociated    forgotten                  removed, and no live node has it                nothing
 //	disassociating  removal refused            it failed permanently: not empty                RemovalRefused
-//	disassociating  copies release first       removing, a copy's seat may have a host         wait
+//	disassociating  copies release first       removing, a standby's seat may have a host      wait
 //	disassociating  remove from host           removing, a host                                ReleaseRequested (remove)
 //	disassociating  remove copy                removing, the mapped node is alive              ReleaseRequested (remove)
 //	disassociating  remove other copy          removing, another live node has a copy          ReleaseRequested (remove)
@@ -74,7 +75,7 @@
 //	associating     move elsewhere             a replica, 8 failures, another node is alive    DirectoryMapped
 //	associating     acquire                    otherwise                                       AcquireRequested
 //
-// If the owner's seat has nothing to publish, each copy's seat is decided by this table (func copyTable):
+// If the owner's seat has nothing to publish, each standby's seat is decided by this table (func copyTable):
 //
 //	state           row                        when                                            then
 //	fencing         fence                      a host is gone and not fenced yet               fence, CopyFenced
@@ -113,8 +114,9 @@
 //
 // A replica goes to the least loaded live node. Ties go to the node with fewer directories of the same pool, then to
 // the first name. Balancing moves only a node's surplus, only to the least loaded node, and only replicas that are
-// settled, complete, and have been there for the throttle (300 s, or as in PlacementConfigured). The end of a throttle
-// is a wake time, so it needs no fact. The throttle does not apply when a node dies.
+// settled, complete, and have been at their node for a minimum time, the throttle (300 s, or as in
+// PlacementConfigured). The end of a throttle is a wake time, so it needs no fact. The throttle does not apply when a
+// node dies.
 //
 // A moved replica starts a new first sync. So while its host cannot reach the primary (see DirectoryMeasured), it stays
 // with its copy. Balancing skips it, and if its node is gone it goes to a node with a complete copy, or waits for 15
@@ -165,10 +167,12 @@
 // When the owner is gone, its seat goes to the healthy master with the highest commit position, even without a quorum.
 // Until there is one, the directory is stalled. The rules for a single copy apply only if the owner's node is lost and
 // no master or slave is healthy. A slave does not take over; it becomes a master when one is lost. Nodes that started
-// after the owner went wait 5 s for it. A live owner is replaced only if it is faulty or leaving, and from the third
-// consecutive fault only after 15 to 30 s. The same DirectoryMapped gives the old owner's node a master copy's seat.
+// after the owner was lost wait 5 s for its return. A live owner is replaced only if it is faulty or leaving, and from
+// the third consecutive fault only after 15 to 30 s. The same DirectoryMapped gives the old owner's node a standby's
+// seat, as a master.
 //
-// A retired node gets no new seats. A directory with one master leaves it like any other, by way of a second copy.
+// A retired node gets no new seats. A directory with a single copy there first gets a standby at another node, which
+// then takes over.
 //
 // # Fencing
 //
@@ -183,8 +187,8 @@
 // A host publishes its commit positions on condition that the fence it last read is still the latest on that subject
 // (the fencing token of package host). So from the first of these messages on, the log itself rejects every update of
 // an assignment up to that epoch, and the rejection informs the host. Any update that is in the log was stored before
-// the fence. A fence covers all earlier epochs of its seat, and so all earlier hosts, but no other seat. A copy's fence
-// names its node, is stored at DIRECTORY@NODE, and is followed by CopyFenced and CopyMapped.
+// the fence. A fence covers all earlier epochs of its seat, and so all earlier hosts, but no other seat. A standby's
+// fence names its node, is stored at DIRECTORY@NODE, and is followed by CopyFenced and CopyMapped.
 //
 // A replica's host writes nothing else that others rely on: its copy is its own, and the site's journal rejects its
 // appends once its successor has appended. A primary's host is fenced in two steps. The fence stops it from claiming a
@@ -195,8 +199,9 @@
 // # Directories of one name
 //
 // Sites that share a pool may have unrelated directories of one name. A replica follows one of them, identified by its
-// history. An operator chooses where that is ambiguous, every acquire carries the history, and only a resync that names
-// a site changes it. The other directories play no part in the replica's promotion.
+// history: an ID that all copies of one directory share. An operator chooses where that is ambiguous, every acquire
+// carries the history, and only a resync that names a site changes it. The other directories play no part in the
+// replica's promotion.
 //
 // # Clones
 //

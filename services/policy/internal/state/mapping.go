@@ -62,7 +62,7 @@ func (m Mapping) epoch() (newest uint64) {
 	return newest
 }
 
-// copyAt returns the seat of the copy at a node, or a vacated seat if the node never had one.
+// copyAt returns the standby's seat at a node, or a vacated seat if the node never had one.
 func (m Mapping) copyAt(node string) Seat {
 	if seat, ok := m.Copies[node]; ok {
 		return seat
@@ -102,14 +102,15 @@ func (m Mapping) isBeingReplaced(node string) bool {
 	return false
 }
 
-// onlyFences returns the mapping for a new directory that reuses this one's ID: no seats, but all fences.
+// onlyFences returns the mapping for a new directory that reuses this one's ID. It keeps the owner's fence, and each
+// standby's seat as vacated, with its epoch and fence.
 func (m Mapping) onlyFences() Mapping {
-	left := Mapping{Owner: Seat{Fenced: m.Owner.Fenced}}
+	kept := Mapping{Owner: Seat{Fenced: m.Owner.Fenced}}
 	for _, seat := range m.Copies {
 		seat.Vacated = true
-		left.setCopy(seat)
+		kept.setCopy(seat)
 	}
-	return left
+	return kept
 }
 
 // evolveMapping applies a fact about a seat.
@@ -132,7 +133,8 @@ func (s *State) evolveMapping(fact events.Fact) {
 	}
 }
 
-// remapped returns the seat after a mapping.
+// remapped returns the seat after a mapping. A seat that stays at its node keeps Replaces and Failed, and keeps Since
+// unless it was fenced.
 func (s Seat) remapped(f *events.DirectoryMapped) Seat {
 	next := Seat{Node: f.Node, Role: f.Role, Epoch: f.Epoch, At: f.At, Since: f.Epoch, Replaces: f.Replaces, Fenced: s.Fenced, Copy: s.Copy}
 	if s.wanted() && s.Node == f.Node {
@@ -147,7 +149,7 @@ func (s Seat) remapped(f *events.DirectoryMapped) Seat {
 	return next
 }
 
-// mapOwner applies a mapping if its epoch is newer. It vacates a copy's seat at the owner's new node.
+// mapOwner applies a mapping if its epoch is newer. It vacates a standby's seat at the owner's new node.
 func (s *State) mapOwner(d *Directory, f *events.DirectoryMapped) {
 	if f.Epoch <= d.Mapping.epoch() {
 		return
@@ -157,9 +159,9 @@ func (s *State) mapOwner(d *Directory, f *events.DirectoryMapped) {
 		next.Since = before.Since
 	}
 	s.vacate(d, f.Node)
-	if left, ok := d.Mapping.formerOwnerSeat(f); ok {
-		s.addLoad(d, left, 1)
-		d.Mapping.setCopy(left)
+	if formerOwner, ok := d.Mapping.formerOwnerSeat(f); ok {
+		s.addLoad(d, formerOwner, 1)
+		d.Mapping.setCopy(formerOwner)
 		d.Mapping.countFault(f)
 	}
 	s.moveLoad(d, d.Mapping.Owner, next)
@@ -171,7 +173,7 @@ func (s *State) mapOwner(d *Directory, f *events.DirectoryMapped) {
 	s.Mapped[next.key()][d.ID] = true
 }
 
-// formerOwnerSeat returns the copy's seat that the previous owner's node gets in a take-over.
+// formerOwnerSeat returns the standby's seat that the previous owner's node gets in a take-over.
 func (m Mapping) formerOwnerSeat(f *events.DirectoryMapped) (Seat, bool) {
 	from := m.Owner
 	if f.TakeOver == nil || !from.wanted() || from.Node == "" || from.Node == f.Node {
@@ -183,6 +185,7 @@ func (m Mapping) formerOwnerSeat(f *events.DirectoryMapped) (Seat, bool) {
 	}, true
 }
 
+// countFault updates Faults for a take-over. The count restarts if the replaced owner had served for long.
 func (m *Mapping) countFault(f *events.DirectoryMapped) {
 	switch {
 	case f.TakeOver.Why != events.OwnerFaulty:
@@ -225,7 +228,7 @@ func (s *State) vacate(d *Directory, node string) {
 	s.clearReplacement(d, node)
 }
 
-// clearReplacement records that a node no longer has a copy to be replaced.
+// clearReplacement clears Replaces in every seat that was mapped to replace a node's copy.
 func (s *State) clearReplacement(d *Directory, node string) {
 	for _, seat := range d.Mapping.Copies {
 		if seat.Replaces == node && node != "" {

@@ -46,7 +46,7 @@ type clusterView struct {
 	v       *view
 	members []*member // by node
 	owner   *member   // nil before the first mapping
-	// want is the configured set of copies, reduced to what the site has nodes for.
+	// want is the configured set of copies, reduced to fit the site's nodes.
 	want Cluster
 	// wake is the next time at which a decision changes without a new fact; zero means never.
 	wake events.Instant
@@ -93,6 +93,7 @@ func (c *clusterView) fitToNodes() {
 	c.want.Slaves = max(c.want.Slaves-max(c.want.nodes()-len(nodes), 0), 0)
 }
 
+// memberAt builds the member for a seat, and decides whether it is leaving.
 func (c *clusterView) memberAt(seat *seatView) *member {
 	s, id := c.v.s, c.v.d.ID
 	m := &member{seat: seat, node: seat.Node, role: seat.Role, position: s.Commits[id][c.v.s.clientName(seat.Node)]}
@@ -102,14 +103,14 @@ func (c *clusterView) memberAt(seat *seatView) *member {
 	var since events.Instant
 	m.state, m.err, since = c.stateOf(seat)
 	// A failure that begins in the future, because a clock was set back, does not count as lost.
-	lost := m.isBroken() && since != 0 && c.isDue(since+events.Instant(replaceDelay))
+	lost := m.isBroken() && since != 0 && c.dueOrWakeAt(since+events.Instant(replaceDelay))
 	displaced := c.want.softRole(m.node) != "" && !c.isSoft(m)
 	m.leaving = lost || displaced || s.Retired[m.node]
 	return m
 }
 
-// isDue reports whether time t has come. If not, it schedules a new decision for t.
-func (c *clusterView) isDue(t events.Instant) bool {
+// dueOrWakeAt reports whether time t has come. If not, it schedules a new decision for t.
+func (c *clusterView) dueOrWakeAt(t events.Instant) bool {
 	if t > c.v.now {
 		c.wake = Earlier(c.wake, t)
 	}
@@ -193,7 +194,7 @@ func (c *clusterView) describe() *api.Cluster {
 	configured := c.v.d.Cluster.OrSingle()
 	out := &api.Cluster{
 		Directory: c.v.d.Name.String(), Masters: configured.Masters, Slaves: configured.Slaves, SoftSlave: configured.SoftSlave, SoftMaster: configured.SoftMaster,
-		Owner: c.v.owner.Node, Nodes: c.apiMembers(), Pending: c.pending(),
+		Owner: c.v.owner.Node, Nodes: c.apiMembers(), Pending: c.describePending(),
 	}
 	ResolveQuorum(out)
 	return out
@@ -201,8 +202,8 @@ func (c *clusterView) describe() *api.Cluster {
 
 // ResolveQuorum applies the quorum rule to the nodes of a cluster, and stores the result in c.
 //
-// Only existing seats count as masters, so adding masters never costs the quorum. The rule does not see a master that
-// cannot vote, so a surplus master or one that is being replaced does not raise the quorum.
+// Only existing seats count as masters, so adding masters never costs the quorum. A faulty or gone master is hidden
+// from the rule, so a surplus master or one that is being replaced does not raise the quorum.
 func ResolveQuorum(c *api.Cluster) {
 	nodes, seats := make([]quorum.Node, len(c.Nodes)), 0
 	var silent, empty []string
@@ -223,7 +224,7 @@ func ResolveQuorum(c *api.Cluster) {
 		nodes[i] = n
 	}
 	masters := min(c.Masters, seats)
-	r, _ := quorum.Resolve(masters, nodes) // only a super-root makes a set impossible
+	r, _ := quorum.Resolve(masters, nodes) // fails only for the role super-root, which no member has
 	c.Outcome, c.Quorum, c.Flags = r.Outcome, r.Quorum, append([]quorum.Flag{}, r.Flags...)
 	if seats < c.Masters { // a client that waits for this flag relies on all configured masters
 		c.Flags = slices.DeleteFunc(c.Flags, func(f quorum.Flag) bool { return f == quorum.MastersSynced })
@@ -272,8 +273,8 @@ func (c *clusterView) quorumChange() events.Fact {
 	return &events.QuorumChanged{Directory: d.ID, Pool: d.Name.Pool, Outcome: now.Outcome, Reason: now.Reason, At: c.v.now}
 }
 
-// pending describes how the seats differ from the configuration.
-func (c *clusterView) pending() string {
+// describePending describes how the seats differ from the configuration.
+func (c *clusterView) describePending() string {
 	configured := c.v.d.Cluster.OrSingle()
 	has := func(role events.Role) int {
 		return len(filter(c.members, func(m *member) bool { return m.role == role }))

@@ -87,11 +87,11 @@ func (s *State) isOrphaned(o Offer) bool {
 // nameOf returns a peer's name, or its UUID if it is no longer a peer.
 func (p *Pool) nameOf(peer string) string { return cmp.Or(p.Peers[peer].Site, peer) }
 
-// chooseAmong decides, without an operator, which of the directories with a name to follow. If several sites have one,
-// each primary must report its history; a replica whose history is not known yet is ignored. With exactly, even a
-// single site must report it.
-func chooseAmong(name events.DirectoryName, have []OfferedCopy, exactly bool) OfferDecision {
-	if len(have) == 1 && !exactly {
+// chooseAmong decides, without an operator, which of the peers' directories of one name to follow. If several sites
+// have one, each primary must report its history; a replica that failed to report one is ignored. With requireHistory,
+// every site must report it, even if there is only one.
+func chooseAmong(name events.DirectoryName, have []OfferedCopy, requireHistory bool) OfferDecision {
+	if len(have) == 1 && !requireHistory {
 		return OfferDecision{Add: true, History: have[0].History}
 	}
 	var known []Namesake
@@ -101,7 +101,7 @@ func chooseAmong(name events.DirectoryName, have []OfferedCopy, exactly bool) Of
 			known = append(known, Namesake{Site: d.Peer.Site, History: d.History})
 		case d.Err == nil:
 			return OfferDecision{NeedsHistory: true, Reason: "it is checked next"}
-		case d.Role == events.Master || exactly:
+		case d.Role == events.Master || requireHistory:
 			return OfferDecision{Reason: "which directory site " + d.Peer.Site + " means is not known yet: " + d.Err.Error(), NeedsAction: true}
 		}
 	}
@@ -112,7 +112,7 @@ func chooseAmong(name events.DirectoryName, have []OfferedCopy, exactly bool) Of
 	return OfferDecision{Add: true, History: history}
 }
 
-// classifyTaken is ClassifyOffer for a name that a local directory has.
+// classifyTaken is ClassifyOffer for a name that a local directory already uses.
 func (s *State) classifyTaken(d *Directory, o Offer) OfferDecision {
 	switch {
 	case d.Removing:
@@ -128,7 +128,7 @@ func (s *State) classifyTaken(d *Directory, o Offer) OfferDecision {
 	return OfferDecision{Reason: "a directory of this name is primary here", NeedsAction: tree.Followed}
 }
 
-// HistoryOf returns the history of a local directory, or "" if only its host has that information.
+// HistoryOf returns the history of a local directory, or "" if the state does not record it.
 func (s *State) HistoryOf(id events.DirectoryID) string {
 	v := newView(s, id, 0, "")
 	if v == nil || v.owner.forgotten {
@@ -158,19 +158,19 @@ func (s *State) describeOffer(o Offer) []api.AvailableDirectory {
 	if p := s.Pools[o.Name.Pool]; p != nil && p.CopyOf != "" {
 		_, self = events.CopyPeer(s.Site.UUID, self, o.Name.Pool)
 	}
-	ours := s.HistoryOf(s.Names[o.Name])
+	localHistory := s.HistoryOf(s.Names[o.Name])
 	var rows []api.AvailableDirectory
 	for _, d := range o.Copies {
 		if d.Role != events.Master {
 			continue
 		}
-		of := row
-		of.Site = d.Peer.Site
-		if v.Followed && differ(ours, d.History) {
-			of.Followed, of.Reason = false, "another directory of this name is followed here"
+		primaryRow := row
+		primaryRow.Site = d.Peer.Site
+		if v.Followed && differ(localHistory, d.History) {
+			primaryRow.Followed, primaryRow.Reason = false, "another directory of this name is followed here"
 		}
-		of.Followers = o.followers(d.History, of.Followed, self)
-		rows = append(rows, of)
+		primaryRow.Followers = o.followers(d.History, primaryRow.Followed, self)
+		rows = append(rows, primaryRow)
 	}
 	if rows == nil {
 		row.Followers = o.followers("", row.Followed, self)
@@ -182,11 +182,11 @@ func (s *State) describeOffer(o Offer) []api.AvailableDirectory {
 // differ reports whether two histories are both known and different.
 func differ(a, b string) bool { return a != "" && b != "" && a != b }
 
-// followers returns the sites that, according to the peers, have replicas with the given history. It includes this site
-// if here is set.
-func (o Offer) followers(history string, here bool, self string) []string {
+// followers returns the sites that, according to the peers, have replicas with the given history. It includes self if
+// followedHere is set.
+func (o Offer) followers(history string, followedHere bool, self string) []string {
 	sites := []string{}
-	if here {
+	if followedHere {
 		sites = append(sites, self)
 	}
 	for _, d := range o.Copies {
@@ -258,7 +258,7 @@ func (s *State) Available(pool string, offers []Offer, listings []*Listing) api.
 	return out
 }
 
-// A name does not identify a directory, because each site may create its own under that name. The history does, at
+// A name does not identify a directory, because each site may create its own under that name. The history ID does, at
 // every site that has a copy.
 
 // Namesake is another site's directory with a given name.

@@ -53,9 +53,9 @@ func (p *Pool) removePeer(f *events.PeerRemoved) {
 	}
 }
 
-// poolCreated adds a pool. It inherits the departed peers of a removed pool of the same name, which must still be
+// addPool adds a pool. It inherits the departed peers of a removed pool of the same name, which must still be
 // notified.
-func (s *State) poolCreated(name string) {
+func (s *State) addPool(name string) {
 	p := &Pool{Tokens: map[string]Token{}, Peers: map[string]events.PeerAdded{}, Departed: map[string]events.PeerAdded{}}
 	if former := s.Removed[name]; former != nil {
 		p.Departed = former.Departed
@@ -64,8 +64,8 @@ func (s *State) poolCreated(name string) {
 	s.Pools[name] = p
 }
 
-// poolRemoved removes a pool and all its peers.
-func (s *State) poolRemoved(f *events.PoolRemoved) {
+// removePool removes a pool and all its peers.
+func (s *State) removePool(f *events.PoolRemoved) {
 	p := s.Pools[f.Pool]
 	if p == nil {
 		return
@@ -81,8 +81,8 @@ func (s *State) poolRemoved(f *events.PoolRemoved) {
 // PoolOrFormer returns a pool or the remains of a removed one, or nil if the name was never used.
 func (s *State) PoolOrFormer(name string) *Pool { return cmp.Or(s.Pools[name], s.Removed[name]) }
 
-// EndedByPeer is the direction of a former peer that ended the peering itself. The local operator needs to be informed,
-// not that site.
+// EndedByPeer is the direction of a former peer that ended the peering itself. The record exists to inform the local
+// operator; that site needs no leave request.
 const EndedByPeer events.Direction = ""
 
 // Relation describes the peerings with one other site, across all pools.
@@ -259,7 +259,7 @@ func HashSecret(text string) []byte {
 func (s *State) CheckPairable(pool, site, there string) error {
 	for _, name := range slices.Sorted(maps.Keys(s.Pools)) {
 		peer, ok := s.Pools[name].Peers[site]
-		nameOmitted := peer.Direction == events.SendOnly && peer.RemotePool == "" // a peer may have omitted the name for release 0.1.0; it checks too
+		nameOmitted := peer.Direction == events.SendOnly && peer.RemotePool == "" // omitted for release 0.1.0; the peer makes this check too
 		if ok && !nameOmitted && (name == pool) != (peer.PoolThere() == there) {
 			return fault.New(fault.Exists,
 				"the pool %q of site %s is shared with the pool %q of site %s already, and two sites pair their pools one to one: remove that peer first",
@@ -349,8 +349,8 @@ func (s *State) Counterpart(peer events.PeerAdded) (events.PeerAdded, bool) {
 	return events.PeerAdded{}, false
 }
 
-// CheckLocalCopy returns an error if a pool cannot follow another pool of this site. Such a pool does nothing else for
-// as long as it exists, so the pool alone marks each of its replicas as not promotable.
+// CheckLocalCopy returns an error if a pool cannot follow another pool of this site. Such a pool can never be used for
+// anything else, so its CopyOf is enough to mark all its replicas as not promotable.
 func (s *State) CheckLocalCopy(pool, of string) error {
 	switch p := s.Pools[pool]; {
 	case p.CopyOf != "" && len(p.Peers) > 0:
@@ -361,8 +361,8 @@ func (s *State) CheckLocalCopy(pool, of string) error {
 	return nil
 }
 
-// hasOnlyCopies reports whether every directory of a pool is a replica of one in another pool. That is true of a new
-// pool, and after the site has lost its pool records.
+// hasOnlyCopies reports whether every directory of a pool is a replica of its namesake in the other pool. That is true
+// of a new pool, and after the site has lost its pool records.
 func (s *State) hasOnlyCopies(pool, of string) bool {
 	for path := range s.PathsIn(pool) {
 		id, original := s.Names[events.DirectoryName{Pool: pool, Path: path}], s.Names[events.DirectoryName{Pool: of, Path: path}]

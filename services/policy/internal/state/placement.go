@@ -105,10 +105,10 @@ func (s *State) Anticipate(fact events.Fact) {
 	}
 	switch f := fact.(type) {
 	case *events.DirectoryMapped:
-		s.addLoad(d, d.Mapping.copyAt(f.Node), -1) // a copy's seat at that node is vacated
+		s.addLoad(d, d.Mapping.copyAt(f.Node), -1) // a standby's seat at that node is vacated
 		s.moveLoad(d, d.Mapping.Owner, d.Mapping.Owner.remapped(f))
-		if left, ok := d.Mapping.formerOwnerSeat(f); ok {
-			s.addLoad(d, left, 1)
+		if formerOwner, ok := d.Mapping.formerOwnerSeat(f); ok {
+			s.addLoad(d, formerOwner, 1)
 		}
 	case *events.CopyMapped:
 		before := d.Mapping.copyAt(f.Node)
@@ -132,7 +132,7 @@ func placementOf(f *events.PlacementConfigured) Placement {
 // Share is the load of one instance.
 type Share struct {
 	Node        string
-	Alive       bool // and not retired, so it may get more
+	Alive       bool // alive and not retired, so it may get more seats
 	Directories int
 	Weight      uint64 // of its directories; their number when balancing by count
 }
@@ -239,7 +239,7 @@ func (p Spread) shouldMove(from, to Share, weight uint64, by events.Balance) boo
 }
 
 // overfull reports whether a node with this many directories has a surplus. With m directories on n nodes, m mod n
-// nodes have one more than the others, and nodes that already have it keep it.
+// nodes have one more than the others, and nodes that already have the extra one keep it.
 func (p Spread) overfull(directories int) bool {
 	nodes, total, full := 0, 0, 0
 	for _, h := range p {
@@ -263,7 +263,7 @@ const marginDivisor = 10
 // their original.
 func (s *State) moveCandidates(p Spread) []*Directory {
 	nodes, weight := p.live()
-	var of []*Directory
+	var candidates []*Directory
 	uneven, copies := p.uneven(), nodes > 1 && slices.ContainsFunc(s.allPools(), func(p *Pool) bool { return p.CopyOf != "" })
 	for _, h := range p {
 		surplus := uneven && h.Weight*uint64(nodes) > weight
@@ -272,14 +272,14 @@ func (s *State) moveCandidates(p Spread) []*Directory {
 		}
 		for id := range s.Mapped[Key{h.Node, events.ServiceReplayer}] {
 			if surplus || newView(s, id, 0, "").sharesNodeWithOriginal() {
-				of = append(of, s.Directories[id])
+				candidates = append(candidates, s.Directories[id])
 			}
 		}
 	}
-	slices.SortFunc(of, func(a, b *Directory) int {
+	slices.SortFunc(candidates, func(a, b *Directory) int {
 		return cmp.Or(cmp.Compare(a.Mapping.Owner.At, b.Mapping.Owner.At), strings.Compare(string(a.ID), string(b.ID)))
 	})
-	return of
+	return candidates
 }
 
 // moveLoad transfers a directory's weight from one seat to another.
@@ -294,6 +294,7 @@ func (s *State) addAllLoads(d *Directory, sign int) {
 	}
 }
 
+// addLoad adds (sign 1) or removes (sign -1) a seat's contribution to Spreads, Pooled and Replaced.
 func (s *State) addLoad(d *Directory, seat Seat, sign int) {
 	if !seat.wanted() || seat.Node == "" {
 		return
@@ -340,7 +341,7 @@ func (s *State) weight(id events.DirectoryID) uint64 {
 // weightMax keeps sums of weights far from overflow.
 const weightMax = 1 << 50
 
-// reweigh recomputes all loads around a change of the balancing criterion.
+// reweigh runs change, which alters the balancing criterion, and recomputes all loads.
 func (s *State) reweigh(change func()) {
 	for _, d := range s.Directories {
 		s.addAllLoads(d, -1)

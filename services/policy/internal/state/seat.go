@@ -9,7 +9,8 @@ import (
 	"tidemark/internal/base/wait"
 )
 
-// seatView is one seat of a directory with its context. It has the logic that the owner's and the copies' seats share.
+// seatView is one seat of a directory with its context. It has the logic that the owner's and the standbys' seats
+// share.
 type seatView struct {
 	Seat
 	s         *State
@@ -48,7 +49,7 @@ func (v *seatView) target() (Occupant, bool) {
 
 func (v *seatView) targetAlive() bool { _, ok := v.target(); return ok }
 
-// host returns the target's entry among the hosts, or nil.
+// host returns the target's record in Hosts, or nil.
 func (v *seatView) host() *Host {
 	target, alive := v.target()
 	if h, ok := v.occupancy.Hosts[target]; ok && alive {
@@ -129,8 +130,9 @@ func (v *seatView) failure() *Failure {
 	return f
 }
 
-// notBefore returns when a failed request may be repeated. If the failure's timestamp is in the future because of clock
-// skew, the delay counts from the request instead: a wrong clock must not stall a directory for hours.
+// notBefore returns when a failed request may be repeated, or zero if r has not failed in this epoch. If the failure's
+// timestamp is in the future because of clock skew, the delay counts from the request instead: a wrong clock must not
+// stall a directory for hours.
 func (v *seatView) notBefore(r Request) events.Instant {
 	f := v.failure()
 	if f == nil || !sameTask(f.Request, r) {
@@ -152,7 +154,7 @@ func (v *seatView) mapping(node string, role events.Role) *events.DirectoryMappe
 	return &events.DirectoryMapped{Directory: v.d.ID, Pool: v.d.Name.Pool, Node: node, Role: role, Epoch: epoch, At: v.now}
 }
 
-// mapTo gives the seat to a node.
+// mapTo returns the fact that gives the seat to a node.
 func (v *seatView) mapTo(node string, role events.Role) events.Fact {
 	f := v.mapping(node, role)
 	if v.Copy {
@@ -161,8 +163,8 @@ func (v *seatView) mapTo(node string, role events.Role) events.Fact {
 	return f
 }
 
-// assign addresses a request to an incarnation, in the seat's current epoch.
-func (v *seatView) assign(o Occupant, role events.Role) events.Assignment {
+// assignment returns the address of a request to an incarnation, in the seat's current epoch.
+func (v *seatView) assignment(o Occupant, role events.Role) events.Assignment {
 	return events.Assignment{
 		Operation: v.operation, Directory: v.d.ID, Node: o.Node, Incarnation: o.Incarnation, Role: role, Epoch: v.Epoch, Copy: v.Copy,
 	}
@@ -171,12 +173,12 @@ func (v *seatView) assign(o Occupant, role events.Role) events.Assignment {
 func (v *seatView) acquire() *events.AcquireRequested {
 	target, _ := v.target()
 	return &events.AcquireRequested{
-		Assignment: v.assign(target, v.Role), Pool: v.d.Name.Pool, Path: v.d.Name.Path, At: v.now, ClonedFrom: v.d.ClonedFrom,
+		Assignment: v.assignment(target, v.Role), Pool: v.d.Name.Pool, Path: v.d.Name.Path, At: v.now, ClonedFrom: v.d.ClonedFrom,
 	}
 }
 
 func (v *seatView) release(o Occupant, role events.Role) *events.ReleaseRequested {
-	return &events.ReleaseRequested{Assignment: v.assign(o, role), Pool: v.d.Name.Pool, Path: v.d.Name.Path, At: v.now, ClonedFrom: v.d.ClonedFrom}
+	return &events.ReleaseRequested{Assignment: v.assignment(o, role), Pool: v.d.Name.Pool, Path: v.d.Name.Path, At: v.now, ClonedFrom: v.d.ClonedFrom}
 }
 
 func (v *seatView) releaseOf(h *Host) *events.ReleaseRequested {
@@ -213,6 +215,7 @@ func (h *Host) before(o Host) bool {
 	return h.Assignment.Operation < o.Assignment.Operation
 }
 
+// fence returns the fact that records the fence of the unfenced host; see [FenceOf].
 func (v *seatView) fence() events.Fact {
 	a := v.unfenced().Assignment
 	f := &events.DirectoryFenced{

@@ -53,7 +53,7 @@ type State struct {
 	// INSTANCES
 	Traits    map[Key]events.Traits  // the latest of each instance, alive or not
 	Instances map[Key]Instance       // the live instances
-	Silent    map[Key]Instance       // those that went silent and have not returned; Since is when
+	Silent    map[Key]Instance       // went silent and have not returned; Since is when they were removed
 	Gone      map[Key]events.Instant // since when each absent instance is gone, for any reason
 	Addresses map[string]string      // by node; see SiteAddress
 	// NOTIFICATIONS
@@ -121,7 +121,7 @@ type Directory struct {
 	Rescue Rescue
 	// SoftMasters are its current and former soft masters. Any of them may have writes to deliver.
 	SoftMasters []string
-	// History identifies the directory that the name refers to. Empty means that of the copies here.
+	// History identifies which of the directories of this name is meant. Empty means the one whose copies are here.
 	History string
 	// Owned is set once the directory has been mapped as a master, and so may have issued tags.
 	Owned bool
@@ -134,7 +134,7 @@ type Directory struct {
 type Proposal struct {
 	Sequence uint64
 	At       events.Instant
-	HasTimer bool // a timer ends the proposal, so At is ignored
+	HasTimer bool // a timer expires the proposal, so At is ignored
 }
 
 // Resync is an operator's request to discard a replica's own changes.
@@ -232,11 +232,11 @@ func (s *State) Evolve(seq uint64, fact events.Fact) {
 		}
 	case *events.AcquireRequested, *events.ReleaseRequested:
 		r, _ := requestOf(fact)
-		s.assignments(r.Assignment.Directory).occupancy(r.Assignment).requested(r)
+		s.assignments(r.Assignment.Directory).occupancy(r.Assignment).applyRequest(r)
 	case *events.AcquireAcknowledged:
-		s.assignments(f.Directory).acquired(f)
+		s.assignments(f.Directory).applyAcquireAck(f)
 	case *events.ReleaseAcknowledged:
-		s.assignments(f.Directory).released(f)
+		s.assignments(f.Directory).applyReleaseAck(f)
 	case *events.DirectoryMeasured:
 		s.applyMeasure(f)
 	default:
@@ -265,10 +265,10 @@ func (s *State) evolvePool(fact events.Fact) {
 		s.reweigh(func() { s.Placement = placementOf(f) })
 	case *events.PoolCreated:
 		if s.Pools[f.Pool] == nil && events.CheckName(f.Pool) == nil {
-			s.poolCreated(f.Pool)
+			s.addPool(f.Pool)
 		}
 	case *events.PoolRemoved:
-		s.poolRemoved(f)
+		s.removePool(f)
 	case *events.MirrorEnabled:
 		s.changePool(f.Pool, func(p *Pool) { p.Mirroring = true })
 	case *events.MirrorDisabled:
@@ -349,6 +349,8 @@ func (s *State) evolveDirectory(seq uint64, fact events.Fact) {
 	}
 }
 
+// addDirectory adds d, unless its name or ID is invalid or taken: a fold cannot reject a fact. A reused ID keeps its
+// fences.
 func (s *State) addDirectory(d *Directory) {
 	id, name := d.ID, d.Name
 	clean, err := events.CleanPath(name.Path)
@@ -371,6 +373,7 @@ func (s *State) changeDirectory(id events.DirectoryID, change func(*Directory)) 
 	}
 }
 
+// forget completes a removal: it moves the directory to Forgotten, and frees its name.
 func (s *State) forget(id events.DirectoryID) {
 	s.changeDirectory(id, func(d *Directory) {
 		s.addAllLoads(d, -1)

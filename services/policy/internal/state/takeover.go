@@ -21,8 +21,8 @@ const (
 	faultBackoffMax = 30 * time.Second
 )
 
-// governs reports whether the cluster rules place the owner, instead of the rules for a single copy.
-func (c *clusterView) governs() bool {
+// placesOwner reports whether the cluster rules place the owner, instead of the rules for a single copy.
+func (c *clusterView) placesOwner() bool {
 	return c != nil && c.owner != nil && len(c.members) > 1
 }
 
@@ -49,20 +49,20 @@ func tieBreak(id events.DirectoryID, node string) int {
 	return int(sum[0])<<8 | int(sum[1])
 }
 
-// choose returns the node for the owner in a role, or "" if the owner must wait. It defers to the rules for a single
-// copy (decided is false) only if the owner's node is lost and no copy is usable.
+// choose returns the node for the owner in a role, or "" if the owner must wait. decided is false if the rules for a
+// single copy apply: there are no standbys, or the owner's node is lost and no copy is usable.
 func (c *clusterView) choose(role events.Role) (node string, decided bool) {
-	if !c.governs() {
+	if !c.placesOwner() {
 		return "", false
 	}
 	candidates := c.candidates(role)
 	// A promotion moves away from an incomplete copy.
-	unfit := role == events.Master && c.v.promotes() && c.v.isIncompleteAt(c.owner.node) && len(candidates) > 0
+	unfit := role == events.Master && c.v.isPromoting() && c.v.isIncompleteAt(c.owner.node) && len(candidates) > 0
 	if c.v.s.serviceAlive(c.owner.node, events.ServiceOf(role)) && !unfit {
 		return c.owner.node, true
 	}
 	if best := least(candidates, c.takeOverOrder(role)); best != nil {
-		if len(filter(candidates, c.hasWaited)) == 0 {
+		if len(filter(candidates, c.startupGraceIsOver)) == 0 {
 			return "", true
 		}
 		return best.node, true
@@ -73,22 +73,24 @@ func (c *clusterView) choose(role events.Role) (node string, decided bool) {
 	return "", c.owner.stays() || len(usable) > 0
 }
 
-// hasWaited reports whether a node was running when the owner went, or has run for startupGrace since.
-func (c *clusterView) hasWaited(m *member) bool {
+// startupGraceIsOver reports whether a node was already running when the owner was lost, or has run for startupGrace
+// since. If not, it schedules a new decision.
+func (c *clusterView) startupGraceIsOver(m *member) bool {
 	started := c.v.s.Instances[m.seat.key()].Since
 	gone, known := c.v.s.Gone[c.owner.seat.key()]
-	return !known || started <= gone || started > c.v.now+events.Instant(startupGrace) || c.isDue(started+events.Instant(startupGrace))
+	return !known || started <= gone || started > c.v.now+events.Instant(startupGrace) || c.dueOrWakeAt(started+events.Instant(startupGrace))
 }
 
-// successor returns the node that should replace a live owner, or "". The quorum's focus plays no part in this.
+// successor returns the node that should replace a live owner that is faulty or leaving, or "". It ignores the master
+// that the quorum rule selects (Focus).
 func (c *clusterView) successor() string {
-	if !c.governs() || c.owner.state == api.MemberGone || c.v.promotes() {
+	if !c.placesOwner() || c.owner.state == api.MemberGone || c.v.isPromoting() {
 		return ""
 	}
 	role := c.owner.seat.Role
 	candidates, order := c.candidates(role), c.takeOverOrder(role)
 	switch {
-	case c.ownerFails():
+	case c.ownerIsUnfit():
 		if len(candidates) == 0 || !c.faultBackoffIsOver() {
 			return ""
 		}
@@ -101,19 +103,20 @@ func (c *clusterView) successor() string {
 	return ""
 }
 
-// ownerFails reports whether another copy would serve better. An owner with an empty copy is replaced only once: its
-// successor may be empty because of the same resync, which must finish somewhere.
-func (c *clusterView) ownerFails() bool {
+// ownerIsUnfit reports whether the owner's copy is faulty or empty. An owner with an empty copy is replaced only once:
+// its successor may be empty because of the same resync, which must finish somewhere.
+func (c *clusterView) ownerIsUnfit() bool {
 	return c.owner.state == api.MemberFaulty || c.owner.state == api.MemberAbsent && c.v.d.Mapping.Faults == 0
 }
 
+// faultBackoffIsOver reports whether a faulty owner may be replaced yet. If not, it schedules a new decision.
 func (c *clusterView) faultBackoffIsOver() bool {
-	faults, came := c.v.d.Mapping.Faults, c.owner.seat.At
+	faults, ownerSince := c.v.d.Mapping.Faults, c.owner.seat.At
 	if faults < 2 {
 		return true
 	}
 	pause := events.Instant(wait.Delay(faultBackoff, faultBackoffMax, faults-2))
-	return came > c.v.now+pause || c.isDue(came+pause)
+	return ownerSince > c.v.now+pause || c.dueOrWakeAt(ownerSince+pause)
 }
 
 // failedAt returns when the node was replaced as a faulty owner, or zero.
@@ -126,13 +129,14 @@ func (m *member) failedAt() events.Instant {
 
 func (c *clusterView) handOver() events.Fact { return c.passTo(c.successor(), c.owner.seat.Role) }
 
-// passTo gives the owner's seat to another node, and a master copy's seat to the owner's node.
+// passTo returns the fact that gives the owner's seat to another node, and a standby's seat, as a master, to the old
+// owner's node.
 func (c *clusterView) passTo(node string, role events.Role) events.Fact {
 	f := c.v.owner.mapping(node, role)
-	f.Epoch++ // the skipped epoch is for that copy
+	f.Epoch++ // the skipped epoch is for the standby's seat
 	f.TakeOver = &events.TakeOver{From: c.owner.node, Why: events.OwnerGone}
 	switch {
-	case c.ownerFails():
+	case c.ownerIsUnfit():
 		f.TakeOver.Why = events.OwnerFaulty
 	case c.owner.leaving && c.owner.state != api.MemberGone:
 		f.TakeOver.Why = events.OwnerLeaving

@@ -10,9 +10,10 @@ import (
 	"tidemark/internal/proto/api"
 )
 
-// Trees records which paths are followed as a whole. All but Ended is folded from DIRECTORIES.
+// Trees records which paths are followed as a whole. Ended is folded from POOLS, and the rest from DIRECTORIES.
 type Trees struct {
-	// Marks record whether a path and everything below it is followed. The nearest mark above a directory applies.
+	// Marks record whether a path and everything below it is followed. The nearest mark above a directory applies. They
+	// are unrelated to the marks of a journal.
 	Marks map[events.DirectoryName]Tree
 	// Excluded are the directories in a followed tree that were removed here. They stay out until an operator adds them,
 	// or the tree, again.
@@ -123,7 +124,7 @@ func (t *Trees) RemovalStamp(pool string, now events.Instant) events.Instant {
 }
 
 // markedAfter reports whether the mark was made after a time. Zero is before every mark.
-func (t Tree) markedAfter(moment events.Instant) bool { return moment == 0 || t.At > moment }
+func (t Tree) markedAfter(when events.Instant) bool { return when == 0 || t.At > when }
 
 // FollowedRoots returns the sorted roots of the followed trees of a pool, or of all pools if pool is empty.
 func (t *Trees) FollowedRoots(pool string) []events.DirectoryName {

@@ -24,6 +24,8 @@ type view struct {
 	cluster *clusterView
 }
 
+// newView returns the view of a current or forgotten directory, or nil if it is unknown. operation is the ID for any
+// request that the view builds.
 func newView(s *State, id events.DirectoryID, now events.Instant, operation string) *view {
 	d, known := s.Directories[id]
 	if !known {
@@ -43,15 +45,15 @@ func newView(s *State, id events.DirectoryID, now events.Instant, operation stri
 	return v
 }
 
-// copySeat returns the seat of the copy at a node.
+// copySeat returns the standby's seat at a node.
 func (v *view) copySeat(node string) *seatView {
 	seat := v.owner
 	seat.Seat, seat.occupancy = v.d.Mapping.copyAt(node), cmp.Or(v.a.Others[node], &Occupancy{})
 	return &seat
 }
 
-// copySeats returns the seats of all copies that ever had a mapping or request, sorted by node. The one at the owner's
-// node comes first, because the owner waits for it.
+// copySeats returns all standbys' seats that ever had a mapping or request, sorted by node. The seat at the owner's
+// node comes first, because the owner waits for its release.
 func (v *view) copySeats() (seats []*seatView) {
 	if len(v.d.Mapping.Copies)+len(v.a.Others) == 0 {
 		return nil // the common case
@@ -76,12 +78,12 @@ func (v *view) seat(id events.SeatID) *seatView {
 	return v.copySeat(id.Node)
 }
 
-// copiesOccupied reports whether a copy may still be reading the site's journal.
+// copiesOccupied reports whether a standby may still be reading the site's journal.
 func (v *view) copiesOccupied() bool {
 	return slices.ContainsFunc(v.copySeats(), func(seat *seatView) bool { return seat.occupies(seat.Node) })
 }
 
-// awaitsCopySeat reports whether the owner's node has yet to release its seat as a copy.
+// awaitsCopySeat reports whether the owner's node has yet to release its standby's seat.
 func (v *view) awaitsCopySeat() bool {
 	return v.a.Others[v.owner.Node] != nil && v.owner.targetAlive() && v.copySeat(v.owner.Node).occupies(v.owner.Node)
 }
@@ -107,11 +109,11 @@ func (v *view) mustResync() bool {
 	return h != nil && v.owner.Role == events.Slave && h.Resync < v.d.Resync.Wanted
 }
 
-// promotes reports whether an acquire as master would take over the ownership.
-func (v *view) promotes() bool { return v.d.Intent.Promoted && !v.a.Owned }
+// isPromoting reports whether a promotion is requested and the site does not own the directory yet.
+func (v *view) isPromoting() bool { return v.d.Intent.Promoted && !v.a.Owned }
 
-// proposes reports whether a proposed promotion is in force.
-func (v *view) proposes() bool {
+// hasProposal reports whether a proposed promotion is in force.
+func (v *view) hasProposal() bool {
 	p := v.d.Proposal
 	return p.Sequence > 0 && (p.HasTimer || v.now.Sub(p.At).Abs() < ProposalTimeout)
 }
@@ -125,7 +127,7 @@ func (v *view) roleChangeFailed() bool {
 	if v.d.Intent.Role == events.Slave {
 		return v.mustDemote() && f.Demote
 	}
-	return v.promotes() && (f.Release || f.Assignment.Role == events.Master)
+	return v.isPromoting() && (f.Release || f.Assignment.Role == events.Master)
 }
 
 // isTransient reports whether a failure may clear by itself.
@@ -137,10 +139,10 @@ func isTransient(c fault.Code) bool {
 	return false
 }
 
-// failsHere reports whether a replica keeps failing at its node and another node is available.
-func (v *view) failsHere() bool {
+// keepsFailingAtNode reports whether a replica keeps failing at its node and another node is available.
+func (v *view) keepsFailingAtNode() bool {
 	f := v.owner.failure()
-	return v.d.Intent.Role == events.Slave && f != nil && !f.Release && f.Count >= moveAfter && !v.cluster.governs() &&
+	return v.d.Intent.Role == events.Slave && f != nil && !f.Release && f.Count >= moveAfter && !v.cluster.placesOwner() &&
 		v.leastLoadedNode(events.Slave, v.owner.Node) != ""
 }
 
@@ -153,7 +155,7 @@ func (v *view) choose(role events.Role) string {
 	if node, decided := v.cluster.choose(role); decided {
 		return node
 	}
-	if twin := v.intactTwin(); role == events.Master && twin != "" {
+	if twin := v.nodeWithIntactCopy(); role == events.Master && twin != "" {
 		return twin
 	}
 	if node := v.owner.Node; node != "" && (role == events.Slave || !v.promotesElsewhere()) {
@@ -185,7 +187,7 @@ func (s *State) CheckRole(id events.DirectoryID, role events.Role, now events.In
 
 // checkPlaceable returns an error if no node can host the directory in a role, or the node with its newest copy cannot.
 func (v *view) checkPlaceable(role events.Role) error {
-	if role == events.Master && v.copyLacksJournal() {
+	if role == events.Master && v.copyLacksJournalService() {
 		return fault.New(fault.NotReady, "the newest copy of %s is at node %s, where no journal service runs: start one there", v.d.Name, v.owner.Node)
 	}
 	if v.canPlace(role) {
@@ -202,14 +204,15 @@ func (s *State) OwnerIsCorrupt(id events.DirectoryID) bool {
 }
 
 // IsPromoting reports whether a directory's promotion is requested and not complete yet.
-func (s *State) IsPromoting(id events.DirectoryID) bool { return newView(s, id, 0, "").promotes() }
+func (s *State) IsPromoting(id events.DirectoryID) bool { return newView(s, id, 0, "").isPromoting() }
 
 // HasProposal reports whether a proposed promotion of a directory is in force.
 func (s *State) HasProposal(id events.DirectoryID, now events.Instant) bool {
-	return newView(s, id, now, "").proposes()
+	return newView(s, id, now, "").hasProposal()
 }
 
-// OwnerIsSettled reports whether a directory's owner has acquired it where and as it is mapped.
+// OwnerIsSettled reports whether the mapped owner has acquired the directory in the current epoch, with no release
+// requested since.
 func (s *State) OwnerIsSettled(id events.DirectoryID) bool {
 	return newView(s, id, 0, "").owner.settled()
 }

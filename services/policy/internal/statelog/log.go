@@ -166,8 +166,9 @@ func (l *Log) CommitAll(ctx context.Context, decide func(*state.State) ([]bus.Ba
 	return l.Fold.CommitAll(ctx, func() ([]bus.Batch, error) { return decide(l.state) })
 }
 
-// Change makes one command durable. check validates it against the latest state and returns the fact to publish, or nil
-// if there is nothing to change.
+// Change catches up, and makes one command durable. check validates the command against the latest state and returns
+// the fact to publish, or nil if there is nothing to change; it runs again if another writer was faster. Change returns
+// the fact's sequence. what names the command in errors.
 func (l *Log) Change(ctx context.Context, what, stream string, check func(*state.State) (events.Fact, error)) (uint64, error) {
 	if err := l.Sync(ctx); err != nil {
 		return 0, err
@@ -228,13 +229,13 @@ func (l *Log) SiteAddress(own string) string {
 	return Get(l, func(st *state.State) string { return st.SiteAddress(own, Now()) })
 }
 
-// Now returns the wall-clock time that facts carry for human readers. The clock may be stepped and may differ between
-// nodes, so expiry must not depend on it alone.
+// Now returns the wall-clock time, for the timestamps of facts and for decisions. The clock may be stepped and may
+// differ between nodes, so expiry must not depend on it alone.
 func Now() events.Instant { return events.InstantOf(time.Now()) }
 
-// ExpireProposal starts a timer that ends a proposal which has just been made, because its proposer may die. A proposal
-// found in the log at startup has no timer and expires by its timestamp. The caller must hold the lock.
-func (l *Log) ExpireProposal(seq uint64, f *events.PromotionProposed) {
+// StartProposalTimer starts a timer that ends a new proposal, because its proposer may die. A proposal found in the log
+// at startup has no timer and expires by its timestamp. The caller must hold the lock.
+func (l *Log) StartProposalTimer(seq uint64, f *events.PromotionProposed) {
 	d := l.state.Directories[f.Directory]
 	if d == nil || d.Proposal.Sequence != seq {
 		return

@@ -7,9 +7,9 @@ import (
 	"tidemark/events"
 )
 
-// Timeouts are the time limits of the service. Only tests use other values than the defaults.
+// Timeouts are the time limits of the service. Only tests use values other than the defaults.
 //
-// The tag marks those that expire in normal operation: they pace work, or end the wait for a lost reply.
+// The struct tag marks those that expire in normal operation: they pace work, or end the wait for a lost reply.
 type Timeouts struct {
 	// Role is how long a command waits for a node to change a directory's role, or to discard a copy.
 	Role time.Duration
@@ -20,7 +20,7 @@ type Timeouts struct {
 
 	// Consent is the age at which a proposed promotion is no longer carried out. It must stay below state.ProposalTimeout.
 	Consent time.Duration `expires:"normally"`
-	// Settle is how long a command that is durable already waits for its effect, so that the next command finds it.
+	// Settle is how long a command that is already durable waits for its effect, so that the next command sees the effect.
 	Settle time.Duration `expires:"normally"`
 	// Election is how long a replicated log may be silent without having lost its quorum.
 	Election time.Duration `expires:"normally"`
