@@ -49,7 +49,7 @@ type Service struct {
 	timeouts Timeouts
 	ready    chan struct{}
 	webhooks *webhook.Service
-	// livenessChanged wakes watch when an instance has appeared or left.
+	// livenessChanged wakes watchLiveness when an instance has appeared or left.
 	livenessChanged chan struct{}
 	// work wakes dispatch when a seat has a request to deliver.
 	work chan struct{}
@@ -104,7 +104,7 @@ func (s *Service) Ready() <-chan struct{} { return s.ready }
 //	                         ├─► State ─► dispatch ─────┤        │ request ▲ reply
 //	NOTIFICATIONS ─► follow ─┘     │                    └─► …    ▼         │
 //	                               ▼                           node's agent
-//	heartbeats ──► Detector ───► watch ─► INSTANCES              │
+//	heartbeats ──► Detector ───► watchLiveness ─► INSTANCES      │
 //	                                                 NOTIFICATIONS ◄─ acknowledgement
 //
 // In addition, an [eventPublisher] publishes lifecycle events.

@@ -49,7 +49,7 @@ type controller struct {
 	// means never), and lastBalance that of the last one.
 	uneven                   bool
 	nextBalance, lastBalance events.Instant
-	lastPoll                 events.Instant // the time of the last call to takeDueLocked
+	lastPoll                 events.Instant // the time of the last call to takeDue
 	// unassigned contains the directories for which an Unassigned event has been emitted.
 	unassigned map[events.DirectoryID]bool
 	// faulty contains the copies that were reported faulty and have not recovered since.
@@ -290,14 +290,14 @@ func (c *controller) wake() {
 	}
 }
 
-// takeDueLocked removes and returns the directories that need a decision, in a fixed order, and the time at which the next
+// takeDue removes and returns the directories that need a decision, in a fixed order, and the time at which the next
 // one does (zero means never). It checks the balance only when nothing else is due.
 func (c *controller) takeDue(at events.Instant) (due []events.DirectoryID, next events.Instant) {
 	c.stateLog.View(func(st *state.State) { due, next = c.takeDueLocked(st, at) })
 	return due, next
 }
 
-// takeDueLocked is takeDueLocked for a caller that holds the lock.
+// takeDueLocked is takeDue for a caller that holds the lock.
 func (c *controller) takeDueLocked(st *state.State, at events.Instant) (due []events.DirectoryID, next events.Instant) {
 	for id := range c.stale {
 		due = append(due, id)

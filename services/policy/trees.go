@@ -143,7 +143,7 @@ func (c treeProblems) logNew(log *slog.Logger, current treeProblems) {
 		case key.site != "":
 			log.Warn("a site's directories cannot be listed: its new directories are not followed", "site", key.site, "pool", key.Pool, "error", why)
 		case key.Path == "":
-			log.Warn("directories of peers are not followed yet, and tried again", "pool", key.Pool, "error", why)
+			log.Warn("peers' directories are not followed yet; retrying", "pool", key.Pool, "error", why)
 		default:
 			log.Warn("directory not followed, though it lies in a followed tree", "directory", key.String(), "reason", why)
 		}
@@ -336,5 +336,5 @@ func (t *treeFollower) mirrorAvailable(ctx context.Context, r api.PoolFilter) (a
 
 // notFollowedError returns the error for a path at or below which no tree is followed.
 func notFollowedError(at events.DirectoryName) error {
-	return fault.New(fault.NotFound, "%s is not followed as a whole: `%s` lists what is", api.TreeName(at), hints.Command("mirror", "available", at.Pool))
+	return fault.New(fault.NotFound, "%s is not followed as a whole: `%s` lists the followed trees", api.TreeName(at), hints.Command("mirror", "available", at.Pool))
 }

@@ -56,8 +56,8 @@ func (s *Service) servePage(w http.ResponseWriter, r *http.Request) {
 	s.signalVisit() // a browser without scripts has no stream, and reloads the page instead
 	html, err := s.renderer.renderPage(s.currentPage(ParseQuery(r.URL.Query())))
 	if err != nil {
-		s.deps.Log.Error("page not made", "error", err)
-		http.Error(w, "the page could not be made", http.StatusInternalServerError)
+		s.deps.Log.Error("page not rendered", "error", err)
+		http.Error(w, "the page could not be rendered", http.StatusInternalServerError)
 		return
 	}
 	setSecurityHeaders(w.Header())
@@ -87,7 +87,7 @@ func (s *Service) serveStream(w http.ResponseWriter, r *http.Request) {
 		s.signalVisit()
 	default:
 		w.Header().Set("Retry-After", "30")
-		http.Error(w, "too many browsers follow already: load the page again for news", http.StatusServiceUnavailable)
+		http.Error(w, "too many browsers are receiving updates: reload the page to refresh it", http.StatusServiceUnavailable)
 		return
 	}
 	setSecurityHeaders(w.Header())

@@ -49,19 +49,19 @@ func ParseEndpoint(raw string, allowPrivate bool) (Endpoint, error) {
 	u, err := url.Parse(raw)
 	switch {
 	case err != nil:
-		return Endpoint{}, errors.New("it is no URL") // the parser's error would reveal the URL
+		return Endpoint{}, errors.New("it is not a URL") // the parser's error would reveal the URL
 	case u.Hostname() == "" || u.Opaque != "":
 		return Endpoint{}, errors.New("it names no host: write it like https://hooks.example.com/tidemark")
 	case u.Port() != "" && !isPort(u.Port()):
-		return Endpoint{}, fmt.Errorf("port %s: it is from 1 to 65535", u.Port())
+		return Endpoint{}, fmt.Errorf("port %s: it must be from 1 to 65535", u.Port())
 	case u.Scheme != "https" && u.Scheme != "http":
 		return Endpoint{}, fmt.Errorf("scheme %q: it is https", u.Scheme)
 	case u.Scheme == "http" && !allowPrivate:
 		return Endpoint{}, fmt.Errorf("http to %s is not encrypted: use https, or allow private networks with --webhook-allow-private", u.Host)
 	case u.User != nil:
-		return Endpoint{}, fmt.Errorf("the URL at %s holds a user: deliveries are signed instead", u.Host)
+		return Endpoint{}, fmt.Errorf("the URL at %s contains a user name: deliveries are signed instead", u.Host)
 	case u.Fragment != "":
-		return Endpoint{}, fmt.Errorf("the URL at %s holds a fragment, which is not sent", u.Host)
+		return Endpoint{}, fmt.Errorf("the URL at %s contains a fragment, which is not sent", u.Host)
 	}
 	if addr, err := netip.ParseAddr(u.Hostname()); err == nil && !allowPrivate && !Public(addr) {
 		return Endpoint{}, &BlockedError{addr}
@@ -170,7 +170,7 @@ type BlockedError struct{ Address netip.Addr }
 
 // Error implements error.
 func (e *BlockedError) Error() string {
-	return fmt.Sprintf("%s is no public address: --webhook-allow-private allows such", e.Address)
+	return fmt.Sprintf("%s is no public address: --webhook-allow-private allows it", e.Address)
 }
 
 // refusePrivate is a [net.Dialer.Control]. It checks each resolved address just before the connection is made.

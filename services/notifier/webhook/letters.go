@@ -54,7 +54,7 @@ func (l *letters) follow(ctx context.Context, b *bus.Bus, log *slog.Logger, m *m
 		if ctx.Err() != nil {
 			return
 		}
-		log.Warn("dead letters are read again", "error", err)
+		log.Warn("reading dead letters failed; retrying", "error", err)
 		if !wait.Sleep(ctx, reopenDelay) {
 			return
 		}

@@ -49,7 +49,7 @@ func (w *worker) run(ctx context.Context) {
 		if ctx.Err() != nil {
 			return
 		}
-		w.log.Warn("events for a webhook are read again", "webhook", w.endpoint, "stream", w.stream, "error", err)
+		w.log.Warn("reading events for a webhook failed; retrying", "webhook", w.endpoint, "stream", w.stream, "error", err)
 		if !wait.Sleep(ctx, reopenDelay) {
 			return
 		}
@@ -166,7 +166,7 @@ func (w *worker) finishAttempt(ctx context.Context, d *bus.Delivery, l letter, o
 		return d.Done(ctx)
 	case Retry:
 	}
-	w.log.Debug("a webhook is tried again", "webhook", w.endpoint, "sequence", l.sequence, "tries", d.Tries, "outcome", o.String(), "wait", delay)
+	w.log.Debug("webhook delivery will be retried", "webhook", w.endpoint, "sequence", l.sequence, "tries", d.Tries, "outcome", o.String(), "wait", delay)
 	w.whileAssigned(ctx, d, func() { wait.Sleep(ctx, delay) })
 	return d.Again(0)
 }

@@ -50,7 +50,7 @@ func (c *Commands) clusterSet(ctx context.Context, r api.ClusterSettings) (api.C
 		if d, err = st.Find(name); err == nil {
 			reply = api.ClusterSetReply{Cluster: *st.DescribeCluster(d.ID, statelog.Now()), Warnings: d.Cluster.Warnings(c.bus.Replicas())}
 			if was := before.SoftMaster; was != "" && was != d.Cluster.SoftMaster {
-				reply.Warnings = append(reply.Warnings, "node "+was+" goes on delivering what was written there, and takes writes until it hears of this: "+
+				reply.Warnings = append(reply.Warnings, "node "+was+" keeps delivering the writes that it has accepted, and accepts more until it receives this change: "+
 					"keep its data folder until it runs and `"+hints.Command("cluster", "status", name.String())+"` shows nothing undelivered")
 			}
 		}

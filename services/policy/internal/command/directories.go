@@ -219,7 +219,7 @@ func (c *Commands) checkDelivered(ctx context.Context, r api.Removal, name event
 			return nil, err
 		}
 		if d.Intent.Role == events.Slave {
-			remedy = "promote the directory, which alone has them delivered"
+			remedy = "promote the directory, because they can only be delivered to a primary"
 		}
 		return st.SoftLogs(d), nil
 	})
@@ -292,7 +292,7 @@ func (c *Commands) isDisposableClone(ctx context.Context, d state.Directory, eve
 	allowed := force || d.IsDrill()
 	switch {
 	case d.ClonedFrom == nil && force:
-		return false, fault.New(fault.Busy, "--force is for clones, and the directory %s is none: remove its images, and then it without --force", d.Name)
+		return false, fault.New(fault.Busy, "--force is for clones, and the directory %s is not a clone: remove its images, and then remove it without --force", d.Name)
 	case d.ClonedFrom == nil, everAcquired && !allowed:
 		return false, nil
 	}

@@ -119,7 +119,7 @@ func (c *Commands) awaitRole(ctx context.Context, id events.DirectoryID, name ev
 		case d.Refusal.Sequence > seq:
 			outcome = fault.New(fault.Code(d.Refusal.Code), "the directory %s cannot be made %s: %s", name, roleName(role), d.Refusal.Message)
 		case d.Intent.Role != role || d.Intent.Sequence > seq:
-			outcome = fault.New(fault.Busy, "another change of role of %s took the place of this one", name)
+			outcome = fault.New(fault.Busy, "another role change of %s superseded this one", name)
 		default:
 			out = st.Describe(id, statelog.Now())
 			return out.Role == role && (out.State == "mapped" || role == events.Slave && st.OwnerIsCorrupt(id))
@@ -128,9 +128,9 @@ func (c *Commands) awaitRole(ctx context.Context, id events.DirectoryID, name ev
 	})
 	if errors.Is(err, context.DeadlineExceeded) {
 		if out.Error != "" {
-			return out, fault.New(fault.Timeout, "the directory %s is not %s yet, and still tries to be: %s", name, roleName(role), out.Error)
+			return out, fault.New(fault.Timeout, "the directory %s is not %s yet, and the change continues: %s", name, roleName(role), out.Error)
 		}
-		return out, fault.New(fault.Timeout, "the directory %s is not %s yet, and still tries to be: it is %s", name, roleName(role), out.State)
+		return out, fault.New(fault.Timeout, "the directory %s is not %s yet, and the change continues: it is %s", name, roleName(role), out.State)
 	}
 	if err != nil {
 		return out, err
@@ -178,7 +178,7 @@ func (c *Commands) withdraw(ctx context.Context, id events.DirectoryID, seq uint
 		return &events.PromotionWithdrawn{Directory: id, Pool: d.Name.Pool, At: statelog.Now()}, nil
 	})
 	if err != nil {
-		c.log.Warn("proposed promotion not withdrawn: it ends by itself", "directory", id, "error", err)
+		c.log.Warn("proposed promotion not withdrawn: it will expire", "directory", id, "error", err)
 	}
 }
 

@@ -95,7 +95,7 @@ func findResyncable(st *state.State, name events.DirectoryName) (*state.Director
 		return nil, fault.New(fault.NotReady, "the directory %s is not mirrored: mirroring of the pool %q is off", name, name.Pool)
 	case d.Intent.Role == events.Master:
 		return nil, fault.New(fault.Busy,
-			"the directory %s is primary here: a resync gives its content up for that of another site, which --keep names (%s)", name, hints.Resync(name, hints.Place{}, "SITE"))
+			"the directory %s is primary here: a resync replaces its content with that of another site, which --keep names (%s)", name, hints.Resync(name, hints.Place{}, "SITE"))
 	case !p.HasAddressablePeer():
 		return nil, fault.New(fault.NotReady, "the pool %q has no peer to follow", name.Pool)
 	}
@@ -130,7 +130,7 @@ func (c *Commands) mirrorSet(ctx context.Context, r api.MirrorSettings) (api.Dir
 			return nil, err
 		}
 		if r.Paused != nil && *r.Paused && d.Intent.Role == events.Master {
-			return nil, fault.New(fault.Busy, "the directory %s is primary here: there is no copy that follows, and could be paused", name)
+			return nil, fault.New(fault.Busy, "the directory %s is primary here: only a replica can be paused", name)
 		}
 		id = d.ID
 		settings := d.Settings.With(r)

@@ -105,7 +105,7 @@ func (m *Monitor) authenticate(ctx context.Context, r api.Signed, subject, from 
 			}
 		}
 		if known.Peer != "" && m.node.Auth && !peers.Proves(r, subject, known.Key) {
-			return known, fault.New(fault.Denied, "the key of this site is another one there: remove the peer, and import a new token")
+			return known, fault.New(fault.Denied, "that site has a different key for this site: remove the peer, and import a new token")
 		}
 		return known, nil
 	})

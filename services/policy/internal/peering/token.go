@@ -57,7 +57,7 @@ func (secret) GoString() string { return "(hidden)" }
 func newSecret() (secret, []byte, error) {
 	var b [secretBytes]byte
 	if _, err := rand.Read(b[:]); err != nil {
-		return "", nil, fmt.Errorf("draw a secret: %w", err)
+		return "", nil, fmt.Errorf("generate a secret: %w", err)
 	}
 	text := secret(base64.RawURLEncoding.EncodeToString(b[:]))
 	return text, state.HashSecret(string(text)), nil
@@ -99,7 +99,7 @@ func decodeToken(text string) (bootstrap, error) {
 	}
 	switch {
 	case b.Version != tokenVersion:
-		return bad(fmt.Sprintf("its version is %d, where this program knows %d", b.Version, tokenVersion))
+		return bad(fmt.Sprintf("its version is %d, but this program supports %d", b.Version, tokenVersion))
 	case events.CheckName(b.Pool) != nil, events.CheckName(b.Site) != nil, !state.IsID(b.UUID), !state.IsID(b.Token), b.Secret == "", b.Expires <= 0:
 		return bad("a field is missing or wrong")
 	}
@@ -131,7 +131,7 @@ func (c *Pairing) newTokenKey() (public string, seed secret, err error) {
 	}
 	text, err := key.Seed()
 	if err != nil {
-		return "", "", fmt.Errorf("draw a key: %w", err)
+		return "", "", fmt.Errorf("generate a key: %w", err)
 	}
 	return key.Public(), secret(text), nil
 }

@@ -194,7 +194,7 @@ func (s *State) CheckCluster(c Cluster) error {
 	case c.Masters < 1:
 		return fault.New(fault.Usage, "%d masters: a directory has at least 1", c.Masters)
 	case c.Slaves < 0:
-		return fault.New(fault.Usage, "%d slaves: it is 0 or more", c.Slaves)
+		return fault.New(fault.Usage, "%d slaves: the number must be 0 or more", c.Slaves)
 	case c.SoftSlave != "" && !slices.Contains(nodes, c.SoftSlave):
 		return s.UnknownNodeError(c.SoftSlave)
 	case c.SoftMaster != "" && !slices.Contains(nodes, c.SoftMaster):

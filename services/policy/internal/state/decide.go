@@ -42,7 +42,7 @@ type Decision struct {
 }
 
 // Decide returns the next step for a directory. In order of priority, that is a change of its quorum, a step of the
-// owner's seat, a step of a standby's seat, or a change of the set of seats. operation is the ID for a resulting request.
+// owner's seat, a step of a standby's seat, or a change of the set of seats. operation is the ID for any request.
 //
 // Decide is deterministic. A decision with neither Fact nor Wake is valid until a fact changes the state.
 func Decide(s *State, id events.DirectoryID, now events.Instant, operation string) Decision {

@@ -305,7 +305,7 @@ func historyAtSite(name events.DirectoryName, site string, have []Namesake) (his
 	case i < 0:
 		return "", fault.New(fault.NotFound, "no site %q that can be followed has a directory %s", site, name)
 	case have[i].Err != nil:
-		return "", fault.New(fault.NotReady, "which directory %s site %s has is not known: %w", name, site, have[i].Err)
+		return "", fault.New(fault.NotReady, "the directory %s at site %s cannot be identified: %w", name, site, have[i].Err)
 	}
 	return have[i].History, nil
 }

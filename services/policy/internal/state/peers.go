@@ -328,7 +328,7 @@ func checkOneURL(text string) error {
 	case "nats", "tls", "ws", "wss":
 		return nil
 	}
-	return errors.New("its address is not one of a NATS server")
+	return errors.New("its address is not a NATS URL")
 }
 
 // urlBytesMax limits the length of a site's list of addresses.

@@ -193,7 +193,7 @@ func (v *view) checkPlaceable(role events.Role) error {
 	if v.canPlace(role) {
 		return nil
 	}
-	return fault.New(fault.NotReady, "no node runs the %s service, which would hold %s then", events.ServiceOf(role), v.d.Name)
+	return fault.New(fault.NotReady, "no node runs the %s service, which would have to host %s", events.ServiceOf(role), v.d.Name)
 }
 
 // OwnerIsCorrupt reports whether a directory's copy cannot be opened at the owner's node. The directory has its role
@@ -235,7 +235,7 @@ func (s *State) ResyncSettled(id events.DirectoryID, number uint64, now events.I
 func (s *State) CloneSource(id events.DirectoryID, at api.ResolvedPoint) (*events.Source, error) {
 	v := newView(s, id, 0, "")
 	if v == nil || v.d.Removing {
-		return nil, fault.New(fault.NotFound, "the directory to be cloned is not there any more")
+		return nil, fault.New(fault.NotFound, "the directory to be cloned no longer exists")
 	}
 	if !v.owner.hostAcquired() {
 		return nil, fault.New(fault.NotReady, "no node hosts the directory %s now", v.d.Name)
