@@ -24,7 +24,7 @@ func TestRefusedConnection(t *testing.T) {
 		"no more files":       &net.OpError{Op: "read", Err: os.ErrDeadlineExceeded},
 		"":                    &net.OpError{Op: "dial", Err: os.ErrDeadlineExceeded},
 	} {
-		if got := refusedConnection(err); !strings.Contains(got, says) || (got == "") != (says == "") {
+		if got := rejectionReason(err); !strings.Contains(got, says) || (got == "") != (says == "") {
 			t.Errorf("%v: %q, want %q", err, got, says)
 		}
 	}

@@ -58,7 +58,8 @@ func CallHost[Reply any](ctx context.Context, c *Client, d api.Directory, reques
 	return reply, c.hostError(ctx, d, request, err)
 }
 
-// Retry repeats call while the directory that it is about has no host or is not ready, for at most the settle timeout.
+// Retry repeats call, a request to a directory, while the directory has no host or is not ready. It gives up after
+// Timeouts.Settle.
 func Retry[Reply any](ctx context.Context, c *Client, call func() (Reply, error)) (Reply, error) {
 	return retry(ctx, c.cfg.Timeouts.Settle, call)
 }
@@ -90,7 +91,7 @@ func retry[Reply any](ctx context.Context, timeout time.Duration, call func() (R
 	for {
 		reply, err := call()
 		if ctx.Err() != nil && previous != nil && err != nil {
-			return reply, previous // the deadline passed during the last attempt
+			return reply, previous // ctx ended during this attempt; the previous error is more informative
 		}
 		settling := IsNoResponder(err) || fault.CodeOf(err) == fault.NotReady
 		if !settling || time.Now().After(deadline) {
@@ -139,7 +140,7 @@ type Answer[Reply any] struct {
 }
 
 // CallHosts sends a request without a body to the hosts of several directories concurrently. The answers are in the
-// order of the directories.
+// order of the directories. There are none if the client cannot connect.
 func CallHosts[Reply any](ctx context.Context, c *Client, dirs []api.Directory, request string) []Answer[Reply] {
 	answers := make([]Answer[Reply], len(dirs))
 	b, err := c.Connect()
@@ -182,13 +183,13 @@ func unansweredError(request string, err error) error {
 // hostError explains why a request about a directory got no answer. A directory that has failed or is opening serves
 // only status requests, so hostError fetches its state, which is more useful than "no responder".
 func (c *Client) hostError(ctx context.Context, d api.Directory, request string, err error) error {
-	b, failed := c.Connect()
-	if !rpc.IsNoResponder(err) || failed != nil {
+	b, otherErr := c.Connect()
+	if !rpc.IsNoResponder(err) || otherErr != nil {
 		return unhostedError(ctx, d, request, err)
 	}
 	if request != api.DirectoryStatus {
-		status, failed := rpc.Call[api.Status](ctx, b.Conn(), api.HostSubject(d.ID, api.DirectoryStatus), api.Nothing{})
-		if failed == nil {
+		status, otherErr := rpc.Call[api.Status](ctx, b.Conn(), api.HostSubject(d.ID, api.DirectoryStatus), api.Nothing{})
+		if otherErr == nil {
 			return noResponderError{fault.New(fault.NotReady, "directory %s is not served now, its state is %s: %s",
 				d.Name, status.State, cmp.Or(status.Error, "try again in a moment"))}
 		}

@@ -45,7 +45,7 @@ const (
 
 // Config describes how to reach a site.
 type Config struct {
-	URL      string // of the site's NATS servers, with commas
+	URL      string // of the site's NATS servers, comma-separated
 	Creds    string // the credentials file; may be empty
 	CA       string // the file with trusted CA certificates; empty: the system's
 	Options  []nats.Option
@@ -57,7 +57,7 @@ type Config struct {
 type Client struct {
 	cfg Config
 	bus *bus.Bus
-	// fromLog is set once the client has read policy's state from the log, because policy did not answer.
+	// fromLog is set once the client has folded the control streams itself, because policy did not answer.
 	fromLog bool
 
 	logInfoOnce  sync.Once
@@ -70,7 +70,7 @@ func New(cfg Config) *Client { return &Client{cfg: cfg} }
 // URL returns the site's NATS URL.
 func (c *Client) URL() string { return c.cfg.URL }
 
-// FromLog reports whether an earlier result came from the log, because policy did not answer.
+// FromLog reports whether an earlier result was derived from the control streams, because policy did not answer.
 func (c *Client) FromLog() bool { return c.fromLog }
 
 // Close closes the connection, if there is one.
@@ -114,6 +114,8 @@ func CheckURL(list string) error {
 	return nil
 }
 
+// connectError turns a failed connection attempt into an error that names the likely cause. Its code is Denied or Usage
+// for a problem with credentials or certificates, and Timeout otherwise.
 func connectError(address, creds string, err error) error {
 	var file *keys.FileError
 	var untrusted *tls.CertificateVerificationError
@@ -130,14 +132,14 @@ func connectError(address, creds string, err error) error {
 	case errors.Is(err, fs.ErrNotExist), errors.Is(err, fs.ErrPermission):
 		return fault.New(fault.Usage, "credentials file: %w", err)
 	}
-	if refused := refusedConnection(err); refused != "" {
+	if refused := rejectionReason(err); refused != "" {
 		return fault.New(fault.Timeout, "NATS at %s %s", redact.URL(address), refused)
 	}
 	return fault.New(fault.Timeout, "no NATS server answers at %s: is `tidemark serve` running there, or does --nats-url name another?", redact.URL(address))
 }
 
-// refusedConnection explains why a listening server rejected a connection. It returns "" if no server listens.
-func refusedConnection(err error) string {
+// rejectionReason explains why a listening server rejected a connection. It returns "" if no server listens.
+func rejectionReason(err error) string {
 	var broken *net.OpError
 	switch {
 	case strings.Contains(err.Error(), nats.MAX_CONNECTIONS_ERR): // the client library has no error for it here

@@ -23,34 +23,34 @@ func (c *Client) CreateImage(ctx context.Context, name events.ImageName, bytes, 
 	d, err := c.Resolve(ctx, name.DirectoryName)
 	if fault.CodeOf(err) == fault.NotFound {
 		d, err = Call[api.Directory](ctx, c, api.DirectoryCreate, name.DirectoryName)
-		if fault.CodeOf(err) == fault.Exists { // another client was faster, or a confusable name exists
-			there, missing := c.Resolve(ctx, name.DirectoryName)
-			if fault.CodeOf(missing) != fault.NotFound {
-				d, err = there, missing
+		if fault.CodeOf(err) == fault.Exists { // another client was faster, or a directory has a name that is too similar
+			existing, resolveErr := c.Resolve(ctx, name.DirectoryName)
+			if fault.CodeOf(resolveErr) != fault.NotFound {
+				d, err = existing, resolveErr
 			}
 		}
 	}
 	if err != nil {
 		return api.Image{}, err
 	}
-	wait := c.cfg.Timeouts.Settle
+	timeout := c.cfg.Timeouts.Settle
 	if d.Error == "" && d.State != overview.Mapped && !d.NoQuorum {
-		wait = untilDeadline
+		timeout = untilDeadline
 	}
-	return callHostFor[api.Image](ctx, c, d, wait, api.ImageCreate, request)
+	return callHostFor[api.Image](ctx, c, d, timeout, api.ImageCreate, request)
 }
 
-// RemoveImage removes an image at the owner. If the owner has none of that name, it removes the conflict image that a
-// node keeps next to its copy.
+// RemoveImage removes an image at the owner. If the owner has no image of that name, it removes the conflict image of
+// that name, if a node keeps one next to its copy.
 func (c *Client) RemoveImage(ctx context.Context, name events.ImageName) error {
 	request := api.ImageRequest{Image: name.Image}
-	_, refused := CallByName[api.Nothing](ctx, c, name.DirectoryName, api.ImageRemove, request)
-	if fault.CodeOf(refused) != fault.NotFound {
-		return refused
+	_, ownerErr := CallByName[api.Nothing](ctx, c, name.DirectoryName, api.ImageRemove, request)
+	if fault.CodeOf(ownerErr) != fault.NotFound {
+		return ownerErr
 	}
 	d, err := c.Resolve(ctx, name.DirectoryName)
 	if err != nil || d.Cluster == nil {
-		return refused
+		return ownerErr
 	}
 	site, err := Call[api.Site](ctx, c, api.SiteInfo, api.Nothing{})
 	if err != nil {
@@ -66,7 +66,7 @@ func (c *Client) RemoveImage(ctx context.Context, name events.ImageName) error {
 		}
 		return err
 	}
-	return refused
+	return ownerErr
 }
 
 // Metadata returns the metadata of an image.
@@ -77,7 +77,8 @@ func (c *Client) Metadata(ctx context.Context, name events.ImageName) (map[strin
 // IsLocal reports whether an image has the feature local.
 func IsLocal(i api.Image) bool { return slices.Contains(i.Features, events.FeatureLocal) }
 
-// LocalImages lists a directory's local images for a message. It returns "" if the request fails.
+// LocalImages returns the names of a directory's local images, comma-separated. It returns "" if there are none or the
+// request fails.
 func (c *Client) LocalImages(ctx context.Context, d api.Directory) string {
 	ctx, cancel := context.WithTimeout(ctx, c.cfg.Timeouts.Loss)
 	defer cancel()
@@ -102,7 +103,7 @@ func (c *Client) AbandonLocal(ctx context.Context, id events.DirectoryID) bool {
 	return slices.Contains(waited, true)
 }
 
-// RemovedImage finds an image that was removed and is kept, and the directory that it was in.
+// RemovedImage looks up a removed image in the trash of its directory, and returns the directory too.
 func (c *Client) RemovedImage(ctx context.Context, name events.ImageName) (api.Directory, api.RemovedImage, error) {
 	d, err := c.Resolve(ctx, name.DirectoryName)
 	if err != nil {

@@ -142,10 +142,11 @@ func (c *Client) findImage(ctx context.Context, text string) (Target, error) {
 	return Target{Directory: d, Image: name.Image}, err
 }
 
-// ExplainDirectorySnapshot rewords a "not found" that comes from naming a directory's snapshot instead of an image's.
+// ExplainDirectorySnapshot rewords err if it is a "not found" because name is a directory's snapshot and not an
+// image's. It returns other errors unchanged.
 func (c *Client) ExplainDirectorySnapshot(ctx context.Context, name events.ImageName, err error) error {
 	if fault.CodeOf(err) == fault.NotFound {
-		if t, missing := c.Find(ctx, name.String()); missing == nil && t.Image == "" {
+		if t, findErr := c.Find(ctx, name.String()); findErr == nil && t.Image == "" {
 			return fault.New(fault.NotFound, "%[1]s is a directory, and this command takes the snapshot of one image: %[1]s/IMAGE@%[2]s", t.Directory.Name, name.Snapshot)
 		}
 	}

@@ -34,8 +34,8 @@ func (c *Client) Promote(ctx context.Context, name events.DirectoryName, force b
 	return c.AwaitRole(ctx, name, d, events.Master)
 }
 
-// AwaitRole waits until a directory has a role at this site and its host confirms that. initial is policy's reply to
-// the request. An error that policy records after it ends the wait.
+// AwaitRole waits until a directory has the given role at this site and its host confirms it. initial is policy's reply
+// to the request for the role. The wait fails if policy records a new error for the directory.
 func (c *Client) AwaitRole(ctx context.Context, name events.DirectoryName, initial api.Directory, role events.Role) (api.Directory, error) {
 	for d := initial; ; {
 		if d.Role == role && d.State == overview.Mapped {
@@ -67,8 +67,8 @@ type Loss struct {
 	// Known is false if there has been no contact with a primary, or no host here answered.
 	Known bool   `json:"known"`
 	Site  string `json:"site,omitempty"` // the former primary
-	// Doubtful is set if the promotion will probably be refused, in which case nothing is lost. Policy decides, because
-	// another node may have a complete copy.
+	// Doubtful is set if the promotion will probably be refused, in which case nothing is lost. It is still attempted,
+	// because another node may have a complete copy.
 	Doubtful bool `json:"-"`
 }
 
@@ -82,7 +82,7 @@ func (l Loss) String() string {
 }
 
 // PromotionLoss returns how far a replica lags its primary's last known position. It returns nil if the directory is
-// not a replica, which the promotion itself then reports.
+// not a replica; the promotion itself then reports that.
 func (c *Client) PromotionLoss(ctx context.Context, name events.DirectoryName) *Loss {
 	// Policy gets a longer timeout than the host, because the promotion has to wait for policy anyway.
 	resolveCtx, cancelResolve := context.WithTimeout(ctx, c.cfg.Timeouts.Settle)
@@ -160,9 +160,9 @@ func (c *Client) LaggingSites(ctx context.Context, d api.Directory) []string {
 		if err != nil {
 			return nil
 		}
-		lacking := laggingNotes(copies, status.Position)
-		if len(lacking) == 0 || time.Now().After(deadline) || !wait.Sleep(ctx, RetryDelay) {
-			return lacking
+		notes := laggingNotes(copies, status.Position)
+		if len(notes) == 0 || time.Now().After(deadline) || !wait.Sleep(ctx, RetryDelay) {
+			return notes
 		}
 	}
 }
@@ -195,7 +195,8 @@ func (c *Client) ResolveAtSite(ctx context.Context, name events.DirectoryName, k
 	return c.Resolve(ctx, name)
 }
 
-// YieldTo checks that the site keep is primary of a directory, and demotes the directory here if necessary.
+// YieldTo checks that the site keep is another site and is primary of a directory. If the directory is primary here
+// too, it demotes it.
 func (c *Client) YieldTo(ctx context.Context, name events.DirectoryName, keep string) error {
 	site, err := Call[api.Site](ctx, c, api.SiteInfo, api.Nothing{})
 	if err != nil {
@@ -246,8 +247,8 @@ func (c *Client) endOwnership(ctx context.Context, name events.DirectoryName) er
 }
 
 // checkKeptIsPrimary fails unless the site keep is primary of a directory, as far as this site can determine: otherwise
-// there is nothing to follow. following is the primary that this site's copy follows. A copy that is not open loses
-// nothing, so it may be rebuilt when no site is primary.
+// there is nothing to follow. role, following and open describe this site's copy: its role, the primary that it
+// follows, and whether it is open. A copy that is not open loses nothing, so it may be rebuilt when no site is primary.
 func checkKeptIsPrimary(name events.DirectoryName, role events.Role, keep, following string, open bool, copies []api.PeerCopy) error {
 	owns := func(peer api.PeerCopy) bool { return peer.Role == events.Master && !peer.Other }
 	i := slices.IndexFunc(copies, func(peer api.PeerCopy) bool { return peer.Site == keep })
@@ -272,8 +273,8 @@ func checkKeptIsPrimary(name events.DirectoryName, role events.Role, keep, follo
 	return fault.New(fault.Busy, "site %s is not primary of %s, so no site could follow it: `%s` makes it primary", keep, name, promote)
 }
 
-// CheckOldCopies fills in why each old copy of a directory is still needed. It queries the copies' nodes, because
-// policy's record is less precise.
+// CheckOldCopies sets Needed in each element of d.OldCopies that is still needed, to the reason. It queries the copies'
+// nodes, because policy's record is less precise.
 func (c *Client) CheckOldCopies(ctx context.Context, d api.Directory) {
 	b, err := c.Connect()
 	if err != nil {

@@ -13,7 +13,7 @@ import (
 	"tidemark/services/policy"
 )
 
-// SiteMap returns policy's map of the site. It reads the log if policy does not answer.
+// SiteMap returns policy's map of the site. If no policy service runs, it reads the control streams instead.
 func (c *Client) SiteMap(ctx context.Context) (overview.Map, error) {
 	b, err := c.Connect()
 	if err != nil {
@@ -26,7 +26,7 @@ func (c *Client) SiteMap(ctx context.Context) (overview.Map, error) {
 	return m, nil
 }
 
-// mapWithoutPolicy reads the map from the log if err means that no policy service runs. Otherwise it explains err.
+// mapWithoutPolicy calls readMap if err means that no policy service runs. Otherwise it returns err, explained.
 func (c *Client) mapWithoutPolicy(ctx context.Context, err error) (overview.Map, error) {
 	if err = c.policyError(ctx, api.SiteInfo, err); !IsNoResponder(err) {
 		return overview.Map{}, err
@@ -34,7 +34,7 @@ func (c *Client) mapWithoutPolicy(ctx context.Context, err error) (overview.Map,
 	return c.readMap(ctx, err)
 }
 
-// readMap derives policy's map from the log. If the log is unreadable, it returns policyErr.
+// readMap derives policy's map from the control streams. If they are unreadable, it returns policyErr.
 func (c *Client) readMap(ctx context.Context, policyErr error) (overview.Map, error) {
 	state, err := c.readState(ctx, policyErr)
 	if err != nil {
@@ -52,6 +52,7 @@ func (c *Client) readMap(ctx context.Context, policyErr error) (overview.Map, er
 	return m, err
 }
 
+// readState folds the control streams as policy does, and sets fromLog. If that fails, it returns policyErr.
 func (c *Client) readState(ctx context.Context, policyErr error) (*policy.State, error) {
 	b, err := c.Connect()
 	if err != nil {
@@ -65,7 +66,7 @@ func (c *Client) readState(ctx context.Context, policyErr error) (*policy.State,
 	return state, nil
 }
 
-// Instances lists the running services. It reads the log if policy does not answer.
+// Instances lists the running services. If no policy service runs, it reads the control streams instead.
 func (c *Client) Instances(ctx context.Context) ([]api.Instance, error) {
 	site, err := Call[api.Site](ctx, c, api.SiteInfo, api.Nothing{})
 	if !IsNoResponder(err) {
@@ -78,7 +79,7 @@ func (c *Client) Instances(ctx context.Context) ([]api.Instance, error) {
 	return state.SiteInfo().Instances, nil
 }
 
-// ListDirectories lists the site's directories. It reads the log if policy does not answer.
+// ListDirectories lists the site's directories. If no policy service runs, it reads the control streams instead.
 func (c *Client) ListDirectories(ctx context.Context, filter api.PoolFilter) ([]api.Directory, error) {
 	b, err := c.Connect()
 	if err != nil {
@@ -121,19 +122,20 @@ func (c *Client) Directories(ctx context.Context, args []string) ([]api.Director
 	if err != nil {
 		return nil, err
 	}
-	var some []api.Directory
+	var selected []api.Directory
 	for _, d := range all {
 		if wanted(d) {
-			some = append(some, d)
+			selected = append(selected, d)
 		}
 	}
-	if len(some) == 0 && len(args) > 0 && strings.Contains(args[0], "/") {
+	if len(selected) == 0 && len(args) > 0 && strings.Contains(args[0], "/") {
 		return nil, fault.New(fault.NotFound, "directory %s does not exist", args[0])
 	}
-	return some, nil
+	return selected, nil
 }
 
-// Contacts returns the state of the contacts between the site and its peers. Release 0.1.0 does not answer.
+// Contacts returns the state of the contacts between the site and its peers. It returns the zero value if the request
+// fails, as it does with release 0.1.0.
 func (c *Client) Contacts(ctx context.Context) api.Contacts {
 	ctx, cancel := context.WithTimeout(ctx, c.cfg.Timeouts.Details)
 	defer cancel()
@@ -141,7 +143,7 @@ func (c *Client) Contacts(ctx context.Context) api.Contacts {
 	return known
 }
 
-// EnsureDirectory creates a directory if there is none of the name.
+// EnsureDirectory creates a directory unless it exists.
 func (c *Client) EnsureDirectory(ctx context.Context, name events.DirectoryName) error {
 	_, err := c.Resolve(ctx, name)
 	if fault.CodeOf(err) == fault.NotFound {

@@ -19,9 +19,9 @@ import (
 // Survey is the state of a whole site.
 type Survey struct {
 	Map          overview.Map
-	Lines        []overview.Row // one for each directory
+	Rows         []overview.Row // one for each directory
 	Certificates []api.Certificate
-	Warnings     []overview.Warning // except those of single Lines
+	Warnings     []overview.Warning // except the warnings about one directory, which are in its row
 	WorstLag     float64            // of any replica, in seconds
 	Brief        bool               // only the directories that need attention are of interest
 	FromLog      bool               // see [Client.FromLog]
@@ -50,18 +50,19 @@ func (c *Client) Survey(ctx context.Context, all bool, briefAbove int) (Survey, 
 			return Survey{}, err
 		}
 	}
-	lines, reports := c.lines(ctx, m.Directories, m.Site.Instances)
-	survey := c.surveyOf(ctx, m, lines, reports)
+	rows, reports := c.directoryRows(ctx, m.Directories, m.Site.Instances)
+	survey := c.surveyOf(ctx, m, rows, reports)
 	survey.Brief = !all && len(m.Directories) > briefAbove
 	return survey, nil
 }
 
-func (c *Client) surveyOf(ctx context.Context, m overview.Map, lines []overview.Row, reports overview.Reports) Survey {
+// surveyOf completes a survey with the certificates and the site-wide warnings, which need further requests.
+func (c *Client) surveyOf(ctx context.Context, m overview.Map, rows []overview.Row, reports overview.Reports) Survey {
 	nodes := c.nodeReports(ctx)
 	now := time.Now()
-	shared := overview.SharedWarnings(lines, m.Pools, c.Contacts(ctx), now)
+	shared := overview.SharedWarnings(rows, m.Pools, c.Contacts(ctx), now)
 	warnings := slices.Concat(reports.Warnings(), m.Warnings(now), shared, nodes.warnings(), c.serverWarnings(ctx), logWarnings(c.logInfo(ctx)))
-	return Survey{Map: m, Lines: lines, Certificates: nodes.certificates, Warnings: warnings, WorstLag: reports.WorstLag, FromLog: c.fromLog}
+	return Survey{Map: m, Rows: rows, Certificates: nodes.certificates, Warnings: warnings, WorstLag: reports.WorstLag, FromLog: c.fromLog}
 }
 
 // MirrorStates returns the state of the directories that [POOL[/DIR]] selects.
@@ -76,9 +77,9 @@ func (c *Client) MirrorStates(ctx context.Context, args []string) ([]overview.Mi
 			instances = site.Instances
 		}
 	}
-	lines, _ := c.lines(ctx, dirs, instances)
-	states := make([]overview.Mirror, len(lines))
-	for i, l := range lines {
+	rows, _ := c.directoryRows(ctx, dirs, instances)
+	states := make([]overview.Mirror, len(rows))
+	for i, l := range rows {
 		states[i] = l.Mirror
 	}
 	return states, nil
@@ -87,33 +88,33 @@ func (c *Client) MirrorStates(ctx context.Context, args []string) ([]overview.Mi
 // errNodeHangs is reported for the directories of an unresponsive node.
 var errNodeHangs = errors.New("the node that holds it does not answer")
 
-// lines returns the state of each directory from the hosts' reports, and queries the directories that no report covers
-// one by one. Without instances it requests no reports.
-func (c *Client) lines(ctx context.Context, directories []api.Directory, instances []api.Instance) ([]overview.Row, overview.Reports) {
+// directoryRows returns a row for each directory, and the hosts' reports from which it built them. It queries the
+// directories that no report covers individually. If instances is empty, it requests no reports.
+func (c *Client) directoryRows(ctx context.Context, directories []api.Directory, instances []api.Instance) ([]overview.Row, overview.Reports) {
 	var reports overview.Reports
 	if b, err := c.Connect(); err == nil && len(instances) > 0 {
 		reports = overview.FetchReports(ctx, b.Conn(), instances, false)
 	}
-	lines := reports.Rows(directories)
+	rows := reports.Rows(directories)
 	var missing []api.Directory
 	var at []int
 	for i, d := range directories {
 		switch _, ok := reports.Statuses[d.ID]; {
 		case ok:
 		case reports.Hangs(d.Node, events.ServiceOf(d.Role)):
-			lines[i].Mirror = overview.Unreported(d, errNodeHangs, false)
+			rows[i].Mirror = overview.Unreported(d, errNodeHangs, false)
 		default:
 			missing, at = append(missing, d), append(at, i)
 		}
 	}
 	for i, a := range CallHosts[api.Status](ctx, c, missing, api.DirectoryStatus) {
 		if a.Err != nil {
-			lines[at[i]].Mirror = unhostedState(a.Directory, a.Err)
+			rows[at[i]].Mirror = unhostedState(a.Directory, a.Err)
 			continue
 		}
-		lines[at[i]] = overview.RowOf(a.Directory, &a.Reply)
+		rows[at[i]] = overview.RowOf(a.Directory, &a.Reply)
 	}
-	return lines, reports
+	return rows, reports
 }
 
 // unhostedState returns the state of a directory whose host does not answer.
@@ -128,7 +129,7 @@ type nodeReports struct {
 	damaged      []api.DamagedBlocks
 }
 
-// nodeReports queries all processes concurrently. An unresponsive process is reported separately.
+// nodeReports queries all processes concurrently. It omits those that do not answer, which other warnings cover.
 func (c *Client) nodeReports(ctx context.Context) (r nodeReports) {
 	b, err := c.Connect()
 	if err != nil {
@@ -206,8 +207,8 @@ func damagedBlockWarnings(all []api.DamagedBlocks) (found []overview.Warning) {
 	return found
 }
 
-// serverWarnings reports the cluster's NATS servers that run but do not vote or catch up, and the stores that they have
-// moved away.
+// serverWarnings reports the cluster's NATS servers that run but do not vote or do not catch up, and the NATS stores
+// that servers have moved away.
 func (c *Client) serverWarnings(ctx context.Context) []overview.Warning {
 	if !c.InEmbeddedCluster() {
 		return nil

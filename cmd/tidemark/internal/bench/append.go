@@ -25,7 +25,7 @@ const rawEntries = 32
 // process and is safe soon after, and "safe", where it survives power loss. The product also applies the writes to an
 // image.
 func Append(ctx context.Context, o Options) ([]Result, error) {
-	o, remove, err := workFolder(o)
+	o, remove, err := makeWorkFolder(o)
 	if err != nil {
 		return nil, err
 	}
@@ -41,7 +41,7 @@ func Append(ctx context.Context, o Options) ([]Result, error) {
 	}
 	var results []Result
 	for _, safe := range []bool{false, true} {
-		raw, stop, err := newRaw(ctx, o, safe)
+		raw, stop, err := startBaseline(ctx, o, safe)
 		if err != nil {
 			return nil, err
 		}
@@ -49,7 +49,7 @@ func Append(ctx context.Context, o Options) ([]Result, error) {
 		if safe {
 			name, what = "append, safe", "raw publish of 32 blocks a message, synced by the server (sync_always)"
 		}
-		r, err := paired(ctx, o, Result{Name: name, Unit: "writes/s", What: what},
+		r, err := runPaired(ctx, o, Result{Name: name, Unit: "writes/s", What: what},
 			func(ctx context.Context) (float64, error) { return submit(ctx, o, dev, safe) },
 			raw)
 		stop()
@@ -61,8 +61,9 @@ func Append(ctx context.Context, o Options) ([]Result, error) {
 	return results, dev.Close(ctx)
 }
 
-// newRaw starts a server for the baseline. It returns a function that runs one round, and one that stops the server.
-func newRaw(ctx context.Context, o Options, safe bool) (func(context.Context) (float64, error), func(), error) {
+// startBaseline starts a NATS server for the baseline. It returns a function that runs one round, and one that stops
+// the server.
+func startBaseline(ctx context.Context, o Options, safe bool) (func(context.Context) (float64, error), func(), error) {
 	mode := natsd.SyncFiles
 	if safe {
 		mode = natsd.SyncAlways
@@ -107,6 +108,7 @@ func syncOften(ctx context.Context, log *bus.Log) error {
 	}
 }
 
+// publish appends baseline messages one at a time for one round, and returns their number. It advances *last.
 func publish(ctx context.Context, o Options, log *bus.Log, last *uint64) (int, error) {
 	msg := make([]byte, rawEntries*o.Block)
 	n := 0

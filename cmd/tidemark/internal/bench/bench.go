@@ -54,8 +54,8 @@ func median(v []float64) float64 {
 	return s[len(s)/2]
 }
 
-// paired alternates between baseline and product, and takes the medians.
-func paired(ctx context.Context, o Options, r Result, product, baseline func(context.Context) (float64, error)) (Result, error) {
+// runPaired alternates between baseline and product for o.Rounds rounds, and returns r with the medians filled in.
+func runPaired(ctx context.Context, o Options, r Result, product, baseline func(context.Context) (float64, error)) (Result, error) {
 	c := comparison{Result: r}
 	for range o.Rounds {
 		b, err := baseline(ctx)
@@ -74,16 +74,16 @@ func paired(ctx context.Context, o Options, r Result, product, baseline func(con
 // comparison is a measurement with its rounds.
 type comparison struct {
 	Result
-	ours, theirs, ratios []float64
+	products, baselines, ratios []float64
 }
 
 func (c *comparison) add(product, baseline float64) {
-	c.ours, c.theirs, c.ratios = append(c.ours, product), append(c.theirs, baseline), append(c.ratios, product/baseline)
+	c.products, c.baselines, c.ratios = append(c.products, product), append(c.baselines, baseline), append(c.ratios, product/baseline)
 }
 
 // result takes the medians.
 func (c *comparison) result() Result {
-	c.Product, c.Baseline, c.Ratio = median(c.ours), median(c.theirs), median(c.ratios)
+	c.Product, c.Baseline, c.Ratio = median(c.products), median(c.baselines), median(c.ratios)
 	return c.Result
 }
 
@@ -169,8 +169,8 @@ func (s *localSite) open(ctx context.Context) (nbd.Device, error) {
 	return s.journal.Exports().Open(ctx, benchImage)
 }
 
-// workFolder makes a folder for one measurement; the returned function removes it.
-func workFolder(o Options) (Options, func(), error) {
+// makeWorkFolder creates a temporary folder in o.Dir. It returns o with Dir set to it, and a function that removes it.
+func makeWorkFolder(o Options) (Options, func(), error) {
 	dir, err := os.MkdirTemp(o.Dir, "tidemark-bench-")
 	if err != nil {
 		return o, nil, fmt.Errorf("make a folder to measure in: %w", err)

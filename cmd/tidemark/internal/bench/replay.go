@@ -25,7 +25,7 @@ import (
 // cache. The backlog consists of random single-block writes that add up to half the image. Each of the three runs
 // starts after the disk has finished the previous run's work.
 func Replay(ctx context.Context, o Options) ([]Result, error) {
-	o, remove, err := workFolder(o)
+	o, remove, err := makeWorkFolder(o)
 	if err != nil {
 		return nil, err
 	}
@@ -48,11 +48,11 @@ func Replay(ctx context.Context, o Options) ([]Result, error) {
 		return nil, err
 	}
 	defer west.stop()
-	return west.rounds(ctx)
+	return west.measureRounds(ctx)
 }
 
-// rounds measures reading, writing and replaying alternately.
-func (f *follower) rounds(ctx context.Context) ([]Result, error) {
+// measureRounds measures reading, writing and replaying alternately.
+func (f *follower) measureRounds(ctx context.Context) ([]Result, error) {
 	reading := comparison{Result: Result{Name: "replay", Unit: "MB/s", What: "reading the same journal and dropping it"}}
 	writing := comparison{Result: Result{Name: "replay", Unit: "MB/s", What: "fio writing as much to a file with O_DIRECT, 32 at a time"}}
 	_, err := exec.LookPath("fio")
@@ -68,7 +68,7 @@ func (f *follower) rounds(ctx context.Context) ([]Result, error) {
 				return nil, fmt.Errorf("replay: %w", err)
 			}
 		}
-		replayed, err := f.replay(ctx)
+		replayed, err := f.replayRound(ctx)
 		if err != nil {
 			return nil, fmt.Errorf("replay: %w", err)
 		}
@@ -122,7 +122,7 @@ func syncFile(name string) error {
 	return errors.Join(file.Sync(), file.Close())
 }
 
-// follower is a site in this process that follows east.
+// follower is the replica site, which follows east from the same process.
 type follower struct {
 	o    Options
 	east *localSite
@@ -159,13 +159,13 @@ func (f *follower) createSite(ctx context.Context) error {
 	}
 	f.node = site.Node{Site: self, Name: "bench", Incarnation: "1", Data: filepath.Join(f.o.Dir, "west")}
 	return errors.Join(
-		join(ctx, f.bus, f.east.node),
-		join(ctx, f.east.bus, f.node),
+		addPeer(ctx, f.bus, f.east.node),
+		addPeer(ctx, f.east.bus, f.node),
 	)
 }
 
-// join makes another site a peer of the pool at this one.
-func join(ctx context.Context, b *bus.Bus, other site.Node) error {
+// addPeer makes other a peer of the benchmark's pool at the site of b, and enables mirroring.
+func addPeer(ctx context.Context, b *bus.Bus, other site.Node) error {
 	_, err := b.Publish(ctx, events.StreamPools, &events.PeerAdded{
 		Pool: "bench", Peer: other.Site.UUID, Site: other.Site.Name, URL: other.URL, Direction: events.ReceiveAndSend,
 	})
@@ -241,10 +241,10 @@ func (f *follower) readRound(ctx context.Context) (float64, error) {
 	return f.megabytes() / time.Since(start).Seconds(), err
 }
 
-// noiseBytes is the period of a backlog's data. It is more than a link compresses at once.
+// noiseBytes is the length after which a backlog's data repeats. It is more than a link compresses at once.
 const noiseBytes = 4 * events.FeedBytesMax
 
-// fill writes the backlog at the owner, and waits until that has checkpointed it.
+// fill writes the backlog at the owner, and waits until the owner has committed it.
 func (f *follower) fill(ctx context.Context) error {
 	dev, err := f.east.open(ctx)
 	if err != nil {
@@ -282,8 +282,8 @@ func (f *follower) fill(ctx context.Context) error {
 func (f *follower) writes() int        { return int(f.o.Size/2) / f.o.Block }
 func (f *follower) megabytes() float64 { return float64(f.writes()*f.o.Block) / 1e6 }
 
-// replay measures replaying the backlog that readRound wrote.
-func (f *follower) replay(ctx context.Context) (float64, error) {
+// replayRound measures replaying the backlog that readRound wrote.
+func (f *follower) replayRound(ctx context.Context) (float64, error) {
 	took, err := f.follow(ctx)
 	return f.megabytes() / took.Seconds(), err
 }

@@ -18,7 +18,7 @@ import (
 // write with its flush. It has no baseline: NBD servers without a journal are external programs, which package compare
 // measures.
 func Write(ctx context.Context, o Options) ([]Result, error) {
-	o, remove, err := workFolder(o)
+	o, remove, err := makeWorkFolder(o)
 	if err != nil {
 		return nil, err
 	}
@@ -77,7 +77,7 @@ func writeRate(ctx context.Context, o Options, conn *nbdclient.Conn) (float64, e
 		wait.Go(func() {
 			block := make([]byte, o.Block)
 			for time.Now().Before(end) && failures[worker] == nil {
-				failures[worker] = conn.WriteAt(ctx, block, o.offset(), false)
+				failures[worker] = conn.WriteAt(ctx, block, o.randomOffset(), false)
 				counts[worker]++
 			}
 		})
@@ -99,7 +99,7 @@ func flushLatency(ctx context.Context, o Options, conn *nbdclient.Conn) (float64
 	var times []float64
 	for end := time.Now().Add(o.Duration); time.Now().Before(end); {
 		start := time.Now()
-		if err := conn.WriteAt(ctx, block, o.offset(), false); err != nil {
+		if err := conn.WriteAt(ctx, block, o.randomOffset(), false); err != nil {
 			return 0, err
 		}
 		if err := conn.Flush(ctx); err != nil {
@@ -111,7 +111,7 @@ func flushLatency(ctx context.Context, o Options, conn *nbdclient.Conn) (float64
 	return times[len(times)/2], nil
 }
 
-// offset returns the offset of a random block of the image.
-func (o Options) offset() uint64 {
+// randomOffset returns the offset of a random block of the image.
+func (o Options) randomOffset() uint64 {
 	return rand.Uint64N(o.Size/uint64(o.Block)) * uint64(o.Block)
 }

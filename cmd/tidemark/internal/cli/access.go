@@ -34,7 +34,7 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// newAccess returns the commands that configure an external NATS server.
+// newAccess returns the commands for keys, the users of an external NATS server, and access after a restore.
 func newAccess(c *cli) *cobra.Command {
 	return group("access", "Manage keys and the users of an external NATS server",
 		newAccessKey(c), newAccessUsers(c), newAccessCompare(c),
@@ -77,7 +77,7 @@ const keyFilesMax = 1 << 10
 
 func newAccessUsers(c *cli) *cobra.Command {
 	var site string
-	var follow followedUsers
+	var updater usersUpdater
 	cmd := &cobra.Command{
 		Use: "users LIST --site SITE", Short: "Write the users of a NATS server's configuration", Args: takes(1, 1),
 		Long: `Reads a LIST of "USER KEY" lines (- is standard input) and prints the users and
@@ -96,21 +96,21 @@ whose process ID is in the --reload file.`,
 		if err != nil {
 			return err
 		}
-		if follow.file == "" {
+		if updater.file == "" {
 			_, err = fmt.Fprint(c.Out, usersFile(site, users))
 			return err
 		}
-		follow.site = site
-		return follow.run(ctx, c, users)
+		updater.site = site
+		return updater.run(ctx, c, users)
 	})
 	f := cmd.Flags()
 	f.StringVar(&site, "site", "", "name of the site")
-	f.StringVar(&follow.file, "follow", "", "`file` to keep up to date, peers and tokens included")
-	f.StringVar(&follow.pidFile, "reload", "", "`file` with the process id of the NATS server")
+	f.StringVar(&updater.file, "follow", "", "`file` to keep up to date, peers and tokens included")
+	f.StringVar(&updater.pidFile, "reload", "", "`file` with the process id of the NATS server")
 	return cmd
 }
 
-// listedUsers reads the site's own users, which have access regardless of the peers and tokens in the log.
+// listedUsers reads the site's own users from the file list. They have access regardless of peers and tokens.
 func listedUsers(c *cli, site, list string) ([]grants.User, error) {
 	if err := events.CheckName(site); err != nil {
 		return nil, fault.New(fault.Usage, "--site: %w", err)
@@ -196,14 +196,14 @@ current state.`,
 			if len(all) == 0 {
 				return fault.New(fault.Timeout, "no process answers: is `tidemark serve` with the policy service running at %s?", redact.URL(s.URL()))
 			}
-			return c.Show(term.List(all), func(t *term.Table) { guestRows(t, s.URL(), all) })
+			return c.Show(term.List(all), func(t *term.Table) { accessRows(t, s.URL(), all) })
 		}),
 	}
 	cmd.Flags().BoolVar(&accept, "accept", false, "accept the current peers, tokens and keys")
 	return cmd
 }
 
-func guestRows(t *term.Table, url string, all []api.AccessReport) {
+func accessRows(t *term.Table, url string, all []api.AccessReport) {
 	if !slices.ContainsFunc(all, func(g api.AccessReport) bool { return g.Restored }) {
 		t.Row("the site is not older than it was")
 		return
@@ -222,18 +222,18 @@ func guestRows(t *term.Table, url string, all []api.AccessReport) {
 // pidBytesMax bounds the size of a PID file.
 const pidBytesMax = 64
 
-// followedUsers keeps the users in the configuration of an external NATS server up to date.
-type followedUsers struct {
+// usersUpdater keeps the users in the configuration of an external NATS server up to date.
+type usersUpdater struct {
 	site     string
 	file     string
 	pidFile  string // empty: the operator reloads the server
-	logRead  bool   // the log has been read, so the users include the peer users
+	logRead  bool   // the first call of SetUsers is past; later calls include the peer users
 	reloaded bool   // the server has reloaded the file's current content
 	log      *slog.Logger
 }
 
 // run updates the file until ctx ends.
-func (u *followedUsers) run(ctx context.Context, c *cli, own []grants.User) error {
+func (u *usersUpdater) run(ctx context.Context, c *cli, own []grants.User) error {
 	u.log = c.Logger(slog.LevelInfo)
 	credentials := bus.Config{Name: "tidemark access", URL: c.natsURL, Creds: c.creds, CA: c.natsCA, Log: u.log, PeerUser: true}
 	b, err := admin.ConnectRetry(ctx, credentials, c.timeout)
@@ -265,9 +265,9 @@ func awaitStreams(ctx context.Context, b *bus.Bus, log *slog.Logger, streams ...
 	return nil
 }
 
-// SetUsers implements [usersync.Server]. It ignores the first call, which has only the site's own users: the users in
-// the file must keep their access until the log has been read.
-func (u *followedUsers) SetUsers(users []grants.User) error {
+// SetUsers implements [usersync.Server]. It ignores the first call, which has only the site's own users: the peer users
+// in the file must keep their access until the control streams have been read.
+func (u *usersUpdater) SetUsers(users []grants.User) error {
 	if !u.logRead {
 		u.logRead = true
 		return nil
@@ -289,7 +289,7 @@ func (u *followedUsers) SetUsers(users []grants.User) error {
 }
 
 // reload signals the server to read its configuration again. A stopped server reads it when it starts.
-func (u *followedUsers) reload() error {
+func (u *usersUpdater) reload() error {
 	if u.pidFile == "" {
 		return nil
 	}

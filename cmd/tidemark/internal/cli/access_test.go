@@ -30,7 +30,7 @@ func TestFollowedUsers(t *testing.T) {
 	signal.Notify(told, syscall.SIGHUP)
 	defer signal.Stop(told)
 	dir := t.TempDir()
-	u := &followedUsers{site: "east", file: filepath.Join(dir, "users.conf"), pidFile: filepath.Join(dir, "pid"), log: slog.New(slog.DiscardHandler)}
+	u := &usersUpdater{site: "east", file: filepath.Join(dir, "users.conf"), pidFile: filepath.Join(dir, "pid"), log: slog.New(slog.DiscardHandler)}
 	write := func(file, text string) {
 		t.Helper()
 		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {

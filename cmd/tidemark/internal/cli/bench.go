@@ -244,8 +244,8 @@ func (cfg compareConfig) plan() (plan compare.Plan, products []demo.Column, err 
 	return plan, products, nil
 }
 
-// checkServeFlags rejects flags that serve cannot parse, and flags that would move a server out of its folder or join
-// it to another site.
+// checkServeFlags rejects flags that serve cannot parse, and flags that would move a server out of its folder or
+// connect it to another site.
 func checkServeFlags(args []string) error {
 	f := newServe(&cli{}).Flags()
 	new(cli).register(f)

@@ -62,7 +62,7 @@ func (c *cli) runLine(ctx context.Context, args []string) int {
 	if !c.started { // cobra rejected the command line
 		err = fault.New(fault.Usage, "%w; see `tidemark help`", err)
 	}
-	c.report(err, args)
+	c.printError(err, args)
 	return fault.ExitCode(err)
 }
 
@@ -99,7 +99,7 @@ type cli struct {
 	timeout time.Duration
 	version bool
 
-	natsOptions []nats.Option // for every connection, see untilDenied
+	natsOptions []nats.Option // for every connection; set by runUntilDenied
 	timeouts    server.Timeouts
 
 	// started is set once a command's own code runs. An error before that is a usage error.
@@ -206,7 +206,7 @@ func (c *cli) action(f func(ctx context.Context, args []string) error) func(*cob
 		if err := c.checkFlags(); err != nil {
 			return err
 		}
-		return c.untilDenied(cmd.Context(), func(ctx context.Context) error { return f(ctx, args) })
+		return c.runUntilDenied(cmd.Context(), func(ctx context.Context) error { return f(ctx, args) })
 	}
 }
 
@@ -233,7 +233,7 @@ func (c *cli) request(f func(ctx context.Context, s *admin.Client, args []string
 	})
 }
 
-// takes requires between least and most arguments. Its error shows the command's usage line.
+// takes returns a validator that requires least to most arguments. Its error shows the command's usage line.
 func takes(least, most int) cobra.PositionalArgs {
 	return func(cmd *cobra.Command, args []string) error {
 		if len(args) < least || len(args) > most {
@@ -254,8 +254,8 @@ func (c *cli) clientConfig() admin.Config {
 
 func (c *cli) client() *admin.Client { return admin.New(c.clientConfig()) }
 
-// report prints an error as one line, in JSON if that was requested.
-func (c *cli) report(err error, args []string) {
+// printError prints an error as one line, in JSON if that was requested.
+func (c *cli) printError(err error, args []string) {
 	message := term.OneLine(err.Error())
 	if errors.Is(err, context.Canceled) {
 		message = "interrupted"
@@ -288,11 +288,11 @@ func hasJSONFlag(args []string) bool {
 	return false
 }
 
-// untilDenied runs a command and returns a NATS permission error at once, without waiting for --timeout.
+// runUntilDenied runs a command so that a NATS permission error surfaces at once, and not as a timeout.
 //
-// A denied API request fails alone, because commands like status can do without some answers. Any other denial cancels
-// the whole command, because the JetStream client cannot fail a single request.
-func (c *cli) untilDenied(ctx context.Context, command func(context.Context) error) error {
+// A denied API request fails only that request, because commands like status can do without some answers. Any other
+// denial cancels the whole command, because the JetStream client cannot fail a single request.
+func (c *cli) runUntilDenied(ctx context.Context, command func(context.Context) error) error {
 	var denials rpc.Denials
 	ctx, cancel := context.WithCancelCause(denials.Watch(ctx))
 	defer cancel(nil)
@@ -300,10 +300,10 @@ func (c *cli) untilDenied(ctx context.Context, command func(context.Context) err
 		if !errors.Is(err, nats.ErrPermissionViolation) {
 			return
 		}
-		said := strings.TrimPrefix(err.Error(), nats.ErrPermissionViolation.Error()+": ")
+		detail := strings.TrimPrefix(err.Error(), nats.ErrPermissionViolation.Error()+": ")
 		denied := fault.New(fault.Denied, "the user of %s has no permission for this command (NATS: %s): set --creds to the operator's key",
-			cmp.Or(c.creds, "--nats-url"), said)
-		_, subject, _ := strings.Cut(said, `Publish to "`)
+			cmp.Or(c.creds, "--nats-url"), detail)
+		_, subject, _ := strings.Cut(detail, `Publish to "`)
 		if subject, _, _ = strings.Cut(subject, `"`); strings.HasPrefix(subject, strings.TrimSuffix(api.Requests, ">")) {
 			denials.Deny(subject, denied)
 		} else {

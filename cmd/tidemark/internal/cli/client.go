@@ -123,8 +123,8 @@ image has lost writes, and a gateway's wait for a guest whose connection broke.
 Stop the guest first: if it connects again, nothing tells it of the loss.`,
 		RunE: requestClients(c, func(ctx context.Context, s *admin.Client, name events.DirectoryName, which string) error {
 			err := clearClients(ctx, s, name, which)
-			image, noImage := admin.ParseImage(name.String())
-			if fault.CodeOf(err) != fault.NotFound || which != "" || noImage != nil {
+			image, parseErr := admin.ParseImage(name.String())
+			if fault.CodeOf(err) != fault.NotFound || which != "" || parseErr != nil {
 				return err
 			}
 			switch _, imageErr := admin.CallByName[api.Nothing](ctx, s, image.DirectoryName, api.ClientClearImage, api.ImageRequest{Image: image.Image}); {
@@ -167,8 +167,9 @@ and so do its reads of what the other has changed.`,
 	}
 }
 
-// dismissClients implements evict and clear. It prints none if no client was affected, and consequence otherwise.
-func dismissClients(c *cli, request, done, none, consequence string) clientsFunc {
+// dismissClients implements evict and clear. It prints the verb done for each affected client, and then
+// consequenceText, or noneText if no client was affected.
+func dismissClients(c *cli, request, done, noneText, consequenceText string) clientsFunc {
 	return func(ctx context.Context, s *admin.Client, name events.DirectoryName, which string) error {
 		all, err := admin.CallByName[[]api.KnownClient](ctx, s, name, request, api.ClientRequest{Client: which})
 		if err != nil {
@@ -180,9 +181,9 @@ func dismissClients(c *cli, request, done, none, consequence string) clientsFunc
 			}
 		})
 		if len(all) == 0 {
-			c.Infof("%s", none)
+			c.Infof("%s", noneText)
 		} else {
-			c.Infof("%s %d of the clients of %s: %s", done, len(all), name, consequence)
+			c.Infof("%s %d of the clients of %s: %s", done, len(all), name, consequenceText)
 		}
 		return err
 	}

@@ -105,6 +105,7 @@ func cloneDirectory(ctx context.Context, c *cli, from, to string, at api.PointIn
 	return c.Show(d, func(t *term.Table) { directoryRows(t, d) })
 }
 
+// createClone resolves at in the history of source, and requests the clone from policy. It does not wait for it.
 func createClone(ctx context.Context, c *cli, s *admin.Client, source, name events.DirectoryName, at api.PointInTime) (api.Directory, error) {
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
@@ -121,17 +122,17 @@ func createClone(ctx context.Context, c *cli, s *admin.Client, source, name even
 			return d, err
 		}
 	}
-	for { // the files of an earlier clone of that name may still be being deleted
-		_, free := s.Resolve(ctx, name)
+	for { // retry while the files of an earlier clone of that name are being deleted
+		_, resolveErr := s.Resolve(ctx, name)
 		clone, err := admin.Call[api.Directory](ctx, s, api.DirectoryClone, api.Clone{DirectoryName: name, Source: d.ID, At: found})
-		if fault.CodeOf(err) != fault.Busy || fault.CodeOf(free) == fault.NotFound || !wait.Sleep(ctx, admin.RetryDelay) {
+		if fault.CodeOf(err) != fault.Busy || fault.CodeOf(resolveErr) == fault.NotFound || !wait.Sleep(ctx, admin.RetryDelay) {
 			return clone, err
 		}
 	}
 }
 
-// awaitClone waits until a clone is built or an attempt has failed. --timeout bounds the time during which no node
-// works on it.
+// awaitClone waits until a clone is built or an attempt has failed. If the clone is removed meanwhile, it returns a
+// directory without an ID. --timeout bounds the time during which no node works on the clone.
 func awaitClone(ctx context.Context, c *cli, s *admin.Client, d api.Directory) (api.Directory, error) {
 	bar := c.Progress()
 	defer bar.End()
@@ -160,7 +161,8 @@ func awaitClone(ctx context.Context, c *cli, s *admin.Client, d api.Directory) (
 	return d, nil
 }
 
-// abandonClone removes a clone that could not be built, and returns the reason. A clone without an ID is already gone.
+// abandonClone removes a clone that could not be built, and returns the cause as an error. If d has no ID, the clone is
+// already gone.
 func abandonClone(ctx context.Context, c *cli, s *admin.Client, d api.Directory) error {
 	if d.ID == "" {
 		return fmt.Errorf("%s was removed while it was built", d.Name)
@@ -189,10 +191,10 @@ It is a job: see 'tidemark job'.
 				return err
 			}
 			if async || pacing != (api.Pacing{}) {
-				return pull(ctx, c, name, pacing, async)
+				return runFlattenJob(ctx, c, name, pacing, async)
 			}
-			// Hosts of every release accept this request.
-			image, err := longWork[api.Image](ctx, c, name.DirectoryName, "flattening "+name.String(), api.ImageFlatten, api.ImageRequest{Image: name.Image})
+			// Unlike the request for a job, this one is accepted by hosts of every release.
+			image, err := callWithProgress[api.Image](ctx, c, name.DirectoryName, "flattening "+name.String(), api.ImageFlatten, api.ImageRequest{Image: name.Image})
 			if err != nil {
 				return err
 			}
@@ -204,8 +206,8 @@ It is a job: see 'tidemark job'.
 	return cmd
 }
 
-// pull starts a flatten job, and prints either it or, when it has completed, the image.
-func pull(ctx context.Context, c *cli, name events.ImageName, pacing api.Pacing, async bool) error {
+// runFlattenJob starts a flatten job. With async it prints the job; otherwise it waits for it and prints the image.
+func runFlattenJob(ctx context.Context, c *cli, name events.ImageName, pacing api.Pacing, async bool) error {
 	s := c.client()
 	defer s.Close()
 	d, job, err := startJob(ctx, c, s, name.DirectoryName, api.ImagePull, api.PullRequest{Image: name.Image, Pacing: pacing})

@@ -103,7 +103,7 @@ made in the background, and a new master votes once its copy is complete.`,
 	return cmd
 }
 
-// awaitCopies polls until a directory has all its copies.
+// awaitCopies polls until all copies of a directory are healthy, and returns the last status that it received.
 func awaitCopies(ctx context.Context, s *admin.Client, name events.DirectoryName, last api.Cluster) (api.Cluster, error) {
 	for !last.Healthy() && wait.Sleep(ctx, copiesPollInterval) {
 		now, err := admin.Call[api.Cluster](ctx, s, api.ClusterStatus, name)
@@ -139,7 +139,7 @@ Of a soft master that answers it shows what was written there and has not reache
 	}
 }
 
-func undelivered(l api.SoftLog) string {
+func undeliveredText(l api.SoftLog) string {
 	text := "nothing at " + l.Node
 	if l.Unknown {
 		text = "not known at " + l.Node
@@ -166,7 +166,7 @@ func clusterRows(t *term.Table, c api.Cluster) {
 		t.Row("soft focus:", c.SoftFocus)
 	}
 	for _, l := range c.SoftLogs {
-		t.Row("undelivered:", undelivered(l))
+		t.Row("undelivered:", undeliveredText(l))
 	}
 	if c.Pending != "" {
 		t.Row("pending:", c.Pending)
@@ -354,6 +354,7 @@ type nodeRemoval struct {
 	lastLine string // the last line of progress
 }
 
+// run moves the node's directories to other nodes, and then the streams of its NATS server, if it has one.
 func (r *nodeRemoval) run(ctx context.Context, force bool) error {
 	if _, err := r.site.Connect(); err != nil {
 		return err
@@ -394,9 +395,9 @@ func (r *nodeRemoval) run(ctx context.Context, force bool) error {
 	})
 }
 
-// pollRemoval repeats a request and prints the remaining work until left returns "". It tolerates elections and a
-// departing server for up to --timeout.
-func pollRemoval[Reply any](ctx context.Context, r *nodeRemoval, subject string, request any, left func(Reply) string) error {
+// pollRemoval repeats a request until describeRemaining returns "" for the reply, and prints each new description. It
+// tolerates errors from elections and from the departing server for up to --timeout.
+func pollRemoval[Reply any](ctx context.Context, r *nodeRemoval, subject string, request any, describeRemaining func(Reply) string) error {
 	for answered := time.Now(); ; {
 		reqCtx, cancel := context.WithTimeout(ctx, min(r.cli.timeout, removalCallTimeout))
 		reply, err := admin.Call[Reply](reqCtx, r.site, subject, request)
@@ -407,7 +408,7 @@ func pollRemoval[Reply any](ctx context.Context, r *nodeRemoval, subject string,
 			return err
 		}
 		if err == nil {
-			line := left(reply)
+			line := describeRemaining(reply)
 			if line == "" {
 				return nil
 			}
@@ -465,6 +466,7 @@ nodes. To grow again, start two empty nodes with new names, and restart it.`,
 	return cmd
 }
 
+// rescue plans a rescue, prints the plan, and executes it if yes is set or the user confirms.
 func (c *cli) rescue(ctx context.Context, cfg natsd.Config, data string, yes bool) error {
 	if err := natsd.Settle(cfg); err != nil {
 		return err

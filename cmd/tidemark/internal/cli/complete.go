@@ -106,7 +106,7 @@ func (c *cli) complete(cmd *cobra.Command, kind string, args []string, typed str
 	}
 }
 
-// matching returns the names that continue the typed text or, in a list, the text after its last comma.
+// matching returns the names that begin with the typed text or, if isList, with the text after its last comma.
 func matching(names []string, typed string, isList bool) ([]string, cobra.ShellCompDirective) {
 	head := ""
 	if isList {
@@ -135,6 +135,7 @@ type nameSearch struct {
 	typed   string
 }
 
+// names returns the candidates for kind, which is a placeholder from a usage line or a flag's help.
 func (n nameSearch) names(ctx context.Context, kind string) []string {
 	switch kind {
 	case "PEER", "site,…":
@@ -149,7 +150,7 @@ func (n nameSearch) names(ctx context.Context, kind string) []string {
 	}
 	switch {
 	case kind == "ID" && n.command == "journal disconnect" && len(n.args) > 0:
-		return n.clients(ctx)
+		return n.journalClients(ctx)
 	case kind == "[CLIENT]":
 		return n.knownClients(ctx)
 	case kind == "layer" && len(n.args) > 0:
@@ -183,8 +184,8 @@ func (n nameSearch) peers(ctx context.Context) []string {
 	return names
 }
 
-// clients returns the clients of the journal in the first argument.
-func (n nameSearch) clients(ctx context.Context) []string {
+// journalClients returns the IDs of the copies that follow the journal in the first argument.
+func (n nameSearch) journalClients(ctx context.Context) []string {
 	name, err := admin.ParseDirectory(n.args[0])
 	if err != nil {
 		return nil
@@ -206,7 +207,7 @@ func (n nameSearch) knownClients(ctx context.Context) (names []string) {
 	return names
 }
 
-// layers returns the snapshots of the image in the first argument, by their names alone.
+// layers returns the snapshot names, without the image's name, of the image in the first argument.
 func (n nameSearch) layers(ctx context.Context) []string {
 	name, err := admin.ParseImage(n.args[0])
 	if err != nil {
@@ -223,21 +224,22 @@ func (n nameSearch) available(ctx context.Context) []string {
 		return n.pools(ctx, "/")
 	}
 	found, _ := n.site.Available(ctx, pool)
-	open := slices.DeleteFunc(found.Directories, func(d api.AvailableDirectory) bool { return d.Followed })
-	return namesOf(open, func(d api.AvailableDirectory) string { return d.Directory })
+	unfollowed := slices.DeleteFunc(found.Directories, func(d api.AvailableDirectory) bool { return d.Followed })
+	return namesOf(unfollowed, func(d api.AvailableDirectory) string { return d.Directory })
 }
 
-// paths returns directories, or what is in them. For a name that is to be created it returns the possible beginnings.
+// paths returns directories or their contents, as the placeholder kind requires. For a name that is to be created it
+// returns the possible prefixes.
 func (n nameSearch) paths(ctx context.Context, kind string) []string {
 	dirs, _ := n.site.ListDirectories(ctx, api.PoolFilter{})
 	name := func(d api.Directory) string { return d.Name }
-	inside := func(d api.Directory) string { return strings.TrimSuffix(d.Name, "/") + "/" }
+	withSlash := func(d api.Directory) string { return strings.TrimSuffix(d.Name, "/") + "/" }
 	path, _, _ := strings.Cut(n.typed, "@")
-	around := func(d api.Directory) bool { return strings.HasPrefix(path+"/", inside(d)) }
-	dirs = slices.DeleteFunc(dirs, func(d api.Directory) bool { return !around(d) && !strings.HasPrefix(inside(d), n.typed) })
+	isAncestor := func(d api.Directory) bool { return strings.HasPrefix(path+"/", withSlash(d)) }
+	dirs = slices.DeleteFunc(dirs, func(d api.Directory) bool { return !isAncestor(d) && !strings.HasPrefix(withSlash(d), n.typed) })
 	switch {
 	case n.command == "dir create", n.command == "image create", kind == "POOL/NEWDIR":
-		return append(n.pools(ctx, "/"), namesOf(dirs, inside)...)
+		return append(n.pools(ctx, "/"), namesOf(dirs, withSlash)...)
 	case strings.Contains(kind, "[/DIR]"):
 		return append(n.pools(ctx, ""), namesOf(dirs, name)...)
 	case !strings.Contains(kind, "IMAGE"):
@@ -245,8 +247,8 @@ func (n nameSearch) paths(ctx context.Context, kind string) []string {
 	}
 	var names []string
 	if len(dirs) > admin.ConcurrentCallsMax { // too many to query: the user picks a directory first
-		names = namesOf(dirs, inside)
-		dirs = slices.DeleteFunc(dirs, func(d api.Directory) bool { return !around(d) })
+		names = namesOf(dirs, withSlash)
+		dirs = slices.DeleteFunc(dirs, func(d api.Directory) bool { return !isAncestor(d) })
 	}
 	return append(names, n.contents(ctx, kind, dirs)...)
 }
@@ -297,6 +299,6 @@ func (n nameSearch) marks(ctx context.Context) []string {
 	if err != nil {
 		return nil
 	}
-	past, _ := admin.CallByName[api.RetainedHistory](ctx, n.site, name, api.PastInfo, api.Nothing{})
-	return namesOf(past.Marks, func(m api.NamedPoint) string { return m.Name })
+	history, _ := admin.CallByName[api.RetainedHistory](ctx, n.site, name, api.PastInfo, api.Nothing{})
+	return namesOf(history.Marks, func(m api.NamedPoint) string { return m.Name })
 }

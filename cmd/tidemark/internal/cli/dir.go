@@ -83,7 +83,8 @@ func (c *cli) changeDirectory(ctx context.Context, s *admin.Client, subject stri
 	return c.Show(d, func(t *term.Table) { directoryRows(t, d) })
 }
 
-// directoryRows adds the drill column only if a directory is a drill.
+// directoryRows writes a row for each directory. It adds the column DRILL SINCE only if one is a drill, which is a
+// clone of a replica.
 func directoryRows(t *term.Table, all ...api.Directory) {
 	drills := slices.ContainsFunc(all, func(d api.Directory) bool { return d.DrillSince != 0 })
 	row := func(name, role, node, state, drill, err any) {
@@ -132,7 +133,7 @@ func (c *cli) directoryInfo(ctx context.Context, s *admin.Client, name events.Di
 		t.Row("node:", d.Node)
 		t.Row("mapping:", d.State)
 		if from := d.ClonedFrom; from != nil {
-			t.Row("cloned from:", from.Name+" at "+reachedText(api.ResolvedPoint{Time: from.Time, Position: from.Position}))
+			t.Row("cloned from:", from.Name+" at "+resolvedText(api.ResolvedPoint{Time: from.Time, Position: from.Position}))
 		}
 		if d.DrillSince != 0 {
 			t.Row("drill since:", drillSince(d))
@@ -140,7 +141,7 @@ func (c *cli) directoryInfo(ctx context.Context, s *admin.Client, name events.Di
 		if d.Following != (api.Following{}) {
 			t.Row("delay:", settingText(d.Delay))
 			t.Row("target rpo:", settingText(d.TargetRPO))
-			t.Row("limit:", limitOf(d.Following))
+			t.Row("limit:", limitRateText(d.Following))
 		}
 		if info.Host == nil {
 			t.Row("holder:", "no answer", d.Error)

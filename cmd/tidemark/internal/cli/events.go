@@ -60,13 +60,13 @@ func (p *streamPrinter) print(ctx context.Context, s *admin.Client, stream strin
 	if err != nil {
 		return err
 	}
-	streams, err := p.choose(ctx, b, stream)
+	streams, err := p.selectStreams(ctx, b, stream)
 	if err != nil {
 		return err
 	}
 	if !p.follow {
 		for _, name := range streams {
-			if err := p.read(ctx, b, name); err != nil {
+			if err := p.printStream(ctx, b, name); err != nil {
 				return err
 			}
 		}
@@ -76,7 +76,7 @@ func (p *streamPrinter) print(ctx context.Context, s *admin.Client, stream strin
 	defer cancel()
 	failed := make(chan error, len(streams))
 	for _, name := range streams {
-		go func() { failed <- p.read(reading, b, name) }()
+		go func() { failed <- p.printStream(reading, b, name) }()
 	}
 	first := <-failed // the first to return ends the others
 	cancel()
@@ -89,8 +89,8 @@ func (p *streamPrinter) print(ctx context.Context, s *admin.Client, stream strin
 	return first
 }
 
-// choose returns the streams to print: the named one, or all site streams.
-func (p *streamPrinter) choose(ctx context.Context, b *bus.Bus, stream string) ([]string, error) {
+// selectStreams returns the streams to print: the named one, or all site streams.
+func (p *streamPrinter) selectStreams(ctx context.Context, b *bus.Bus, stream string) ([]string, error) {
 	ctx, cancel := context.WithTimeout(ctx, p.cli.timeout)
 	defer cancel()
 	present, err := b.Streams(ctx)
@@ -117,9 +117,9 @@ func (p *streamPrinter) choose(ctx context.Context, b *bus.Bus, stream string) (
 
 var errReadAll = errors.New("read all")
 
-// read prints a stream from its first message to its current end, or forever with --follow. It skips the gaps of
+// printStream prints a stream from its first message to its current end, or forever with --follow. It skips the gaps of
 // streams that retain only the newest messages.
-func (p *streamPrinter) read(parent context.Context, b *bus.Bus, stream string) error {
+func (p *streamPrinter) printStream(parent context.Context, b *bus.Bus, stream string) error {
 	ctx, cancel := context.WithCancel(parent)
 	defer cancel()
 	state, err := b.State(ctx, stream)
@@ -143,7 +143,7 @@ func (p *streamPrinter) read(parent context.Context, b *bus.Bus, stream string) 
 					return errReadAll
 				}
 			}
-			if err := p.line(stream, m); err != nil {
+			if err := p.printMessage(stream, m); err != nil {
 				return err
 			}
 			if !p.follow && m.Sequence == state.Last {
@@ -165,7 +165,7 @@ func (p *streamPrinter) read(parent context.Context, b *bus.Bus, stream string) 
 	}
 }
 
-func (p *streamPrinter) line(stream string, m bus.Message) error {
+func (p *streamPrinter) printMessage(stream string, m bus.Message) error {
 	line := streamLine{Stream: stream, Sequence: m.Sequence, Subject: m.Subject}
 	if d, err := journalio.DecodeMessage(m.Data); err != nil {
 		line.Error = err.Error()
@@ -213,24 +213,24 @@ func (p *streamPrinter) resume(ctx context.Context, s *admin.Client, stream, nam
 	if err != nil {
 		return err
 	}
-	if _, err := p.choose(ctx, b, stream); err != nil {
+	if _, err := p.selectStreams(ctx, b, stream); err != nil {
 		return err
 	}
-	place, err := b.OpenDurable(ctx, stream, bus.DurableConfig{
+	consumer, err := b.OpenDurable(ctx, stream, bus.DurableConfig{
 		Name: durablePrefix + name, Wait: durableAckTimeout, Idle: durableIdleTimeout, FromStart: true,
 	})
 	if err != nil {
 		return err
 	}
 	for {
-		m, err := place.Next(ctx)
+		m, err := consumer.Next(ctx)
 		if err != nil {
 			if ctx.Err() != nil {
 				return nil //nolint:nilerr // an interrupt is how following ends
 			}
 			return err
 		}
-		if err := p.line(stream, m.Message); err != nil {
+		if err := p.printMessage(stream, m.Message); err != nil {
 			return err
 		}
 		if err := m.Done(context.WithoutCancel(ctx)); err != nil {

@@ -27,8 +27,8 @@ type roleChange struct {
 	Notes []string `json:"notes,omitempty"`
 }
 
-// roleVerb holds the differences between promote and demote.
-type roleVerb struct {
+// roleCommand holds the differences between promote and demote.
+type roleCommand struct {
 	role   events.Role // the new role
 	done   string
 	change func(ctx context.Context, s *admin.Client, name events.DirectoryName) (roleChange, error)
@@ -48,7 +48,7 @@ and POOL/ the pool's root directory.`,
 	}
 	cmd.Flags().BoolVar(&force, "force", false, "do so although the present primary has not given it up (it may hold writes that are then refused)")
 	cmd.Flags().StringVar(&keep, "keep", "", "the `site` that is to be primary: every other refuses, and it does nothing if it is primary already")
-	cmd.RunE = c.changeRoles(&roleVerb{
+	cmd.RunE = c.changeRoles(&roleCommand{
 		role: events.Master, done: "promoted",
 		change: func(ctx context.Context, s *admin.Client, name events.DirectoryName) (roleChange, error) {
 			if keep != "" {
@@ -76,7 +76,7 @@ and POOL/ the pool's root directory.`,
 
 // changeRoles returns the command function that changes the role of one directory, or of all directories of a pool that
 // have the other role.
-func (c *cli) changeRoles(v *roleVerb) func(*cobra.Command, []string) error {
+func (c *cli) changeRoles(v *roleCommand) func(*cobra.Command, []string) error {
 	return c.request(func(ctx context.Context, s *admin.Client, args []string) error {
 		name, err := admin.ParseDirectory(args[0])
 		if err != nil {
@@ -93,8 +93,9 @@ func (c *cli) changeRoles(v *roleVerb) func(*cobra.Command, []string) error {
 	})
 }
 
-// changePoolRoles continues after failures, and returns the first.
-func (c *cli) changePoolRoles(ctx context.Context, s *admin.Client, v *roleVerb, pool string) error {
+// changePoolRoles changes all directories of a pool that lack the new role, several at a time. It continues after a
+// failure, and returns an error that counts the failures and wraps the first.
+func (c *cli) changePoolRoles(ctx context.Context, s *admin.Client, v *roleCommand, pool string) error {
 	all, err := admin.Call[[]api.Directory](ctx, s, api.DirectoryList, api.PoolFilter{Pool: pool})
 	if err != nil {
 		return err
@@ -128,7 +129,7 @@ func (c *cli) changePoolRoles(ctx context.Context, s *admin.Client, v *roleVerb,
 }
 
 // changeRole changes the role of one directory and prints the notes about it.
-func (c *cli) changeRole(ctx context.Context, s *admin.Client, v *roleVerb, name events.DirectoryName) (roleChange, error) {
+func (c *cli) changeRole(ctx context.Context, s *admin.Client, v *roleCommand, name events.DirectoryName) (roleChange, error) {
 	change, err := v.change(ctx, s, name)
 	if err == nil && v.notes != nil {
 		change.Notes = append(change.Notes, v.notes(ctx, s, change.Directory)...)
@@ -147,9 +148,9 @@ func roleRows(t *term.Table, changes []roleChange) {
 	directoryRows(t, dirs...)
 }
 
-// reportPoolRoles prints how many of a pool's directories were changed. It returns an error if any failed, with their
-// code if all have the same.
-func (c *cli) reportPoolRoles(v *roleVerb, pool string, errs []error) error {
+// reportPoolRoles prints how many of a pool's directories were changed. If any failed, it returns an error with the
+// failures' common code, or with Internal if their codes differ.
+func (c *cli) reportPoolRoles(v *roleCommand, pool string, errs []error) error {
 	var first error
 	failed, code := 0, fault.Code("")
 	for _, err := range errs {
@@ -178,7 +179,7 @@ names. It also names the replicas that do not have all writes yet, or says that 
 "mirror promote" undoes it. POOL alone means every directory of the pool that is primary here,
 and POOL/ the pool's root directory.`,
 	}
-	cmd.RunE = c.changeRoles(&roleVerb{
+	cmd.RunE = c.changeRoles(&roleCommand{
 		role: events.Slave, done: "demoted",
 		change: func(ctx context.Context, s *admin.Client, name events.DirectoryName) (roleChange, error) {
 			var notes []string

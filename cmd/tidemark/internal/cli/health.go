@@ -71,7 +71,7 @@ func fetchHealth(ctx context.Context, url string) ([]partHealth, error) {
 	}
 	resp, err := http.DefaultClient.Do(req)
 	if err != nil {
-		return nil, unreachable(url, err)
+		return nil, unreachableError(url, err)
 	}
 	defer func() { _ = resp.Body.Close() }() // read-only
 	if resp.StatusCode != http.StatusOK && resp.StatusCode != http.StatusServiceUnavailable {
@@ -79,7 +79,7 @@ func fetchHealth(ctx context.Context, url string) ([]partHealth, error) {
 	}
 	body, err := fileio.ReadLimited(resp.Body, healthBytesMax)
 	if err != nil {
-		return nil, unreachable(url, err)
+		return nil, unreachableError(url, err)
 	}
 	var parts []partHealth
 	for line := range strings.Lines(string(body)) {
@@ -92,7 +92,7 @@ func fetchHealth(ctx context.Context, url string) ([]partHealth, error) {
 	return parts, nil
 }
 
-func unreachable(url string, err error) error {
+func unreachableError(url string, err error) error {
 	var refused *net.OpError
 	if errors.As(err, &refused) && refused.Op == "dial" {
 		return fault.New(fault.Timeout, "no process answers at %s: does `tidemark serve` run with --http there?", url)

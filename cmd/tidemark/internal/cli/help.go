@@ -56,7 +56,7 @@ func addHelp(root *cobra.Command) {
 		case "rename":
 			cmd.SuggestFor = []string{"mv", "move"}
 		case "help":
-			cmd.Args = helpTopic
+			cmd.Args = checkHelpTopic
 		}
 	})
 }
@@ -64,14 +64,15 @@ func addHelp(root *cobra.Command) {
 // unknownCommand is the error for a word that names no subcommand of parent.
 func unknownCommand(parent *cobra.Command, word string) error {
 	hint := ""
-	if meant := meantCommands(parent, word); len(meant) > 0 {
+	if meant := suggestCommands(parent, word); len(meant) > 0 {
 		hint = ` (did you mean "` + strings.Join(meant, `" or "`) + `"?)`
 	}
 	return fmt.Errorf("unknown command %q for %q%s", word, parent.CommandPath(), hint)
 }
 
-// meantCommands prefers a synonym, then a command of that name further down, then the nearest spelling.
-func meantCommands(parent *cobra.Command, word string) []string {
+// suggestCommands returns the commands that the user may have meant by word. It prefers a synonym, then commands of
+// that name deeper in the tree, then the nearest spelling.
+func suggestCommands(parent *cobra.Command, word string) []string {
 	const suggestionsMax = 4
 	var names, deeper []string
 	for _, sub := range parent.Commands() {
@@ -108,8 +109,8 @@ func suggestFlag(cmd *cobra.Command, err error) error {
 	return err
 }
 
-// helpTopic rejects arguments of `help` that name no command.
-func helpTopic(help *cobra.Command, args []string) error {
+// checkHelpTopic rejects arguments of `help` that name no command.
+func checkHelpTopic(help *cobra.Command, args []string) error {
 	if cmd, rest, _ := help.Root().Find(args); cmd.HasSubCommands() && len(rest) > 0 { // Find's error adds nothing
 		return unknownCommand(cmd, rest[0])
 	}

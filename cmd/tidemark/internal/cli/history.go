@@ -88,42 +88,42 @@ space. Settings that are not given stay unchanged.`,
 
 // showHistory sends a request whose reply describes a directory's retained history, and prints that.
 func showHistory(ctx context.Context, c *cli, s *admin.Client, name events.DirectoryName, request string, body any) error {
-	past, err := admin.CallByName[api.RetainedHistory](ctx, s, name, request, body)
+	history, err := admin.CallByName[api.RetainedHistory](ctx, s, name, request, body)
 	if err != nil {
 		return err
 	}
-	if past.KeepSeconds == 0 && request == api.PastInfo {
+	if history.KeepSeconds == 0 && request == api.PastInfo {
 		c.Infof("no history is kept: `%s` begins one", hints.WithSite(c.natsURL, hints.Command("history", "set", name.String(), "--keep", "48h")))
 	}
-	past.Marks = term.List(past.Marks)
-	return c.Show(past, func(t *term.Table) { historyRows(t, past) })
+	history.Marks = term.List(history.Marks)
+	return c.Show(history, func(t *term.Table) { historyRows(t, history) })
 }
 
-func historyRows(t *term.Table, past api.RetainedHistory) {
+func historyRows(t *term.Table, history api.RetainedHistory) {
 	var reaches, capacity string
-	if past.Reaches != nil {
-		reaches = reachedText(*past.Reaches)
+	if history.Reaches != nil {
+		reaches = resolvedText(*history.Reaches)
 	}
-	if past.CapacitySeconds > 0 {
+	if history.CapacitySeconds > 0 {
 		const day = 24 * 60 * 60
-		if capacity = overview.Seconds(past.CapacitySeconds); past.CapacitySeconds > 3*day {
-			capacity = fmt.Sprintf("%.0f days", past.CapacitySeconds/day)
+		if capacity = overview.Seconds(history.CapacitySeconds); history.CapacitySeconds > 3*day {
+			capacity = fmt.Sprintf("%.0f days", history.CapacitySeconds/day)
 		}
-		capacity += " at today's " + overview.Size(uint64(past.Rate)) + "/s"
+		capacity += " at today's " + overview.Size(uint64(history.Rate)) + "/s"
 	}
-	takes := overview.Size(past.Bytes)
-	if past.KeepBytes > 0 {
-		takes += " of " + overview.Size(past.KeepBytes)
+	takes := overview.Size(history.Bytes)
+	if history.KeepBytes > 0 {
+		takes += " of " + overview.Size(history.KeepBytes)
 	}
-	t.Row("directory:", past.Name)
-	t.Row("keep:", cmp.Or(settingText(past.KeepSeconds), "off"))
+	t.Row("directory:", history.Name)
+	t.Row("keep:", cmp.Or(settingText(history.KeepSeconds), "off"))
 	t.Row("reaches back to:", reaches)
 	t.Row("takes:", takes)
-	t.Row("restore points:", past.Points)
+	t.Row("restore points:", history.Points)
 	t.Row("room for:", capacity)
-	if len(past.Marks) > 0 {
+	if len(history.Marks) > 0 {
 		t.Gap()
-		markRows(t, past.Marks...)
+		markRows(t, history.Marks...)
 	}
 }
 
@@ -184,12 +184,12 @@ func atFlag(cmd *cobra.Command, usage string) *flagvalue.PointInTime {
 // exactTime formats a time precisely enough for --at to find the same position.
 func exactTime(i events.Instant) string { return i.Time().Format(time.RFC3339Nano) }
 
-// reachedText formats a position with its time.
-func reachedText(r api.ResolvedPoint) string {
+// resolvedText formats a position with its time.
+func resolvedText(r api.ResolvedPoint) string {
 	return r.Position.String() + " (" + exactTime(r.Time) + ")"
 }
 
-// chosenText formats the point in time that --at has resolved to, in the local zone, in which --at is parsed.
+// chosenText formats the point in time that --at has resolved to. It uses the local time zone, as --at does.
 func chosenText(chosen api.ResolvedPoint, asked api.PointInTime) string {
 	text := chosen.Position.String()
 	if chosen.Time != 0 {

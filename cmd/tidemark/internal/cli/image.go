@@ -64,16 +64,16 @@ func newImageList(c *cli) *cobra.Command {
 			}
 			answers := admin.CallHosts[[]api.Image](ctx, s, dirs, api.ImageList)
 			var images []api.Image
-			var missing error
+			var unanswered error
 			for _, a := range answers {
 				images = append(images, a.Reply...)
-				missing = errors.Join(missing, a.Err)
+				unanswered = errors.Join(unanswered, a.Err)
 			}
 			slices.SortFunc(images, func(a, b api.Image) int { return cmp.Compare(a.Name, b.Name) })
 			if err := c.Show(term.List(images), func(t *term.Table) { imageRows(t, images...) }); err != nil {
 				return err
 			}
-			return missing // the directories that did not answer
+			return unanswered // the directories that did not answer
 		}),
 	}
 }
@@ -109,7 +109,7 @@ func newImageInfo(c *cli) *cobra.Command {
 					t.Row("quarantined:", "it lacks everything from "+a.From.String()+" on: "+a.Cause)
 				}
 				t.Row("snapshots:", image.Snapshots)
-				t.Row("snapshot limit:", orNone(image.SnapshotLimit))
+				t.Row("snapshot limit:", snapshotLimitText(image.SnapshotLimit))
 				t.Row("version:", image.Version)
 			})
 		}),
@@ -330,7 +330,7 @@ A change of local keeps the content here, and copies it; no client may have the 
 Neither local nor shared can be enabled while a known replica runs a version that lacks it.`
 
 func newImageFeature(c *cli) *cobra.Command {
-	turn := func(verb, short string, enabled bool) *cobra.Command {
+	newToggle := func(verb, short string, enabled bool) *cobra.Command {
 		return &cobra.Command{
 			Use: verb + " POOL/DIR/IMAGE FEATURE", Short: short, Long: short + featureHelp, Args: takes(2, 2),
 			RunE: c.action(func(ctx context.Context, args []string) error {
@@ -338,7 +338,7 @@ func newImageFeature(c *cli) *cobra.Command {
 				if err != nil {
 					return err
 				}
-				image, err := longWork[api.Image](ctx, c, name.DirectoryName, "changing "+name.String(), api.ImageFeature,
+				image, err := callWithProgress[api.Image](ctx, c, name.DirectoryName, "changing "+name.String(), api.ImageFeature,
 					api.ImageFeatureRequest{Image: name.Image, Feature: args[1], Enabled: enabled})
 				if err != nil {
 					return err
@@ -348,7 +348,7 @@ func newImageFeature(c *cli) *cobra.Command {
 		}
 	}
 	return group("feature", "Enable or disable features of an image",
-		turn("enable", "Turn a feature on", true), turn("disable", "Turn a feature off", false))
+		newToggle("enable", "Turn a feature on", true), newToggle("disable", "Turn a feature off", false))
 }
 
 // localImageNotes explains what a change of primary does to local images.
@@ -465,7 +465,7 @@ To repair a replica, run: tidemark mirror verify --repair POOL/DIR`,
 			if err != nil {
 				return err
 			}
-			r, err := longWork[api.Repaired](ctx, c, name.DirectoryName, "reading "+name.String(), api.ImageRepair, api.ImageRequest{Image: name.Image})
+			r, err := callWithProgress[api.Repaired](ctx, c, name.DirectoryName, "reading "+name.String(), api.ImageRepair, api.ImageRequest{Image: name.Image})
 			if err != nil {
 				return err
 			}

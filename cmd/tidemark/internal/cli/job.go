@@ -43,7 +43,7 @@ func newJobList(c *cli) *cobra.Command {
 			if len(args) == 0 || !strings.Contains(args[0], "/") {
 				return listAllJobs(ctx, c, s, args)
 			}
-			t, err := findJobs(ctx, s, args[0])
+			t, err := findJobTarget(ctx, s, args[0])
 			if err != nil {
 				return err
 			}
@@ -63,36 +63,36 @@ func listAllJobs(ctx context.Context, c *cli, s *admin.Client, pool []string) er
 		return err
 	}
 	var jobs []api.Job
-	var missing error
+	var unanswered error
 	for _, a := range admin.CallHosts[[]api.Job](ctx, s, dirs, api.JobList) {
-		jobs, missing = append(jobs, a.Reply...), cmp.Or(missing, a.Err)
+		jobs, unanswered = append(jobs, a.Reply...), cmp.Or(unanswered, a.Err)
 	}
 	slices.SortStableFunc(jobs, func(a, b api.Job) int { return cmp.Compare(a.Created, b.Created) })
-	return cmp.Or(showJobs(c, jobs), missing)
+	return cmp.Or(showJobs(c, jobs), unanswered)
 }
 
 func showJobs(c *cli, jobs []api.Job) error {
 	return c.Show(term.List(jobs), func(t *term.Table) { jobRows(t, jobs...) })
 }
 
-// findJobs is [admin.Client.Find], but also accepts an image name that only its jobs still have, such as a clone's name
-// after the pivot.
-func findJobs(ctx context.Context, s *admin.Client, text string) (admin.Target, error) {
+// findJobTarget is [admin.Client.Find], but also accepts the name of an image that no longer exists but still has jobs,
+// such as a clone's name after the pivot.
+func findJobTarget(ctx context.Context, s *admin.Client, text string) (admin.Target, error) {
 	if strings.Contains(text, "@") {
 		return admin.Target{}, fault.New(fault.Usage, "%q names a snapshot, and jobs belong to images and directories", text)
 	}
-	t, missing := s.Find(ctx, text)
+	t, findErr := s.Find(ctx, text)
 	name, err := admin.ParseImage(text)
-	if fault.CodeOf(missing) != fault.NotFound || err != nil {
-		return t, missing
+	if fault.CodeOf(findErr) != fault.NotFound || err != nil {
+		return t, findErr
 	}
 	d, err := s.Resolve(ctx, name.DirectoryName)
 	if err != nil {
-		return t, missing
+		return t, findErr
 	}
 	jobs, err := admin.CallHostRetry[[]api.Job](ctx, s, d, api.JobList, api.ImageRequest{Image: name.Image})
 	if len(jobs) == 0 && (err == nil || fault.CodeOf(err) == fault.NotFound) {
-		return t, missing
+		return t, findErr
 	}
 	return admin.Target{Directory: d, Image: name.Image}, err
 }
@@ -105,7 +105,7 @@ func jobAction(c *cli, f func(context.Context, *admin.Client, api.Directory, api
 		defer s.Close()
 		reqCtx, cancel := context.WithTimeout(ctx, c.timeout)
 		defer cancel()
-		t, err := findJobs(reqCtx, s, args[0])
+		t, err := findJobTarget(reqCtx, s, args[0])
 		if err != nil {
 			return err
 		}
@@ -142,7 +142,7 @@ an error, or is given up. An interrupt leaves the job running.
 }
 
 func newJobPivot(c *cli) *cobra.Command {
-	return endingCommand(c, &api.JobVerbRequest{Verb: events.JobPivot}, &cobra.Command{
+	return setUpEndingCommand(c, &api.JobVerbRequest{Verb: events.JobPivot}, &cobra.Command{
 		Use: "pivot POOL/DIR/IMAGE", Short: "End a ready commit: the clone takes its parent's place",
 		Long: `Ends an active commit that is ready. The clone takes the names and snapshots of
 its parent and loses its own names. Clients that have it open notice nothing.`,
@@ -151,7 +151,7 @@ its parent and loses its own names. Clients that have it open notice nothing.`,
 
 func newJobCancel(c *cli) *cobra.Command {
 	request := &api.JobVerbRequest{Verb: events.JobCancel}
-	cmd := endingCommand(c, request, &cobra.Command{
+	cmd := setUpEndingCommand(c, request, &cobra.Command{
 		Use: "cancel POOL/DIR[/IMAGE]", Short: "End a job without a pivot",
 		Long: `Ends a job. Before it is ready, everything stays as it was: it is cancelled.
 After that, the parent is an exact copy of the clone as of now, and the clone
@@ -162,8 +162,8 @@ abandoned.`,
 	return cmd
 }
 
-// endingCommand completes a command that ends a job.
-func endingCommand(c *cli, request *api.JobVerbRequest, cmd *cobra.Command) *cobra.Command {
+// setUpEndingCommand adds arguments, --async and a run function to cmd, which ends a job by sending request.
+func setUpEndingCommand(c *cli, request *api.JobVerbRequest, cmd *cobra.Command) *cobra.Command {
 	async := cmd.Flags().Bool("async", false, "do not wait until the job has ended")
 	cmd.Args = takes(1, 1)
 	cmd.RunE = jobAction(c, func(ctx context.Context, s *admin.Client, d api.Directory, job api.Job) (api.Job, error) {
@@ -223,7 +223,6 @@ func endJob(ctx context.Context, c *cli, s *admin.Client, d api.Directory, job a
 	return followJob(ctx, c, s, d, job, events.JobIsConcluded)
 }
 
-// jobRows writes one line for each job.
 func jobRows(t *term.Table, jobs ...api.Job) {
 	t.Row("JOB OF", "TYPE", "STATE", "ENDING", "PROGRESS", "BANDWIDTH", "ID", "ERROR")
 	for _, j := range jobs {
@@ -231,7 +230,6 @@ func jobRows(t *term.Table, jobs ...api.Job) {
 	}
 }
 
-// showJob prints the details of a job.
 func showJob(c *cli, job api.Job) error {
 	return c.Show(job, func(t *term.Table) {
 		var ready, moment, ended string
@@ -331,8 +329,9 @@ const (
 	jobPollInterval = 250 * time.Millisecond
 )
 
-// awaitJob waits until a job is ready or concluded, and shows its progress. It returns an error if the job has failed
-// or an error has paused it. --timeout bounds the time without a progress report, so ctx should have no deadline.
+// awaitJob waits until a job is ready, on standby or concluded, and shows its progress. It returns an error if the job
+// has failed or an error has paused it. --timeout bounds the time without a progress report, so ctx should have no
+// deadline.
 func (c *cli) awaitJob(ctx context.Context, s *admin.Client, d api.Directory, job api.Job) (api.Job, error) {
 	return followJob(ctx, c, s, d, job, events.JobIsReady, events.JobIsStandby, events.JobIsConcluded)
 }
@@ -413,9 +412,9 @@ func awaitSuccess(ctx context.Context, c *cli, s *admin.Client, d api.Directory,
 
 func jobTitle(job api.Job) string { return fmt.Sprintf("job %s of %s", job.Type, job.Name) }
 
-// longWork sends a request that may take hours to the host of a directory, and shows how many objects are done.
-// --timeout bounds the time between progress reports.
-func longWork[Reply any](ctx context.Context, c *cli, name events.DirectoryName, stage, request string, body any) (Reply, error) {
+// callWithProgress sends a request that may take hours to the host of a directory, and shows how many objects are done,
+// under the title stage. --timeout bounds the time between progress reports.
+func callWithProgress[Reply any](ctx context.Context, c *cli, name events.DirectoryName, stage, request string, body any) (Reply, error) {
 	s := c.client()
 	defer s.Close()
 	reqCtx, cancel := context.WithTimeout(ctx, c.timeout)

@@ -80,7 +80,7 @@ func limitText(on bool, value any) any {
 }
 
 func (c *cli) journalStatus(ctx context.Context, s *admin.Client, name events.DirectoryName) error {
-	j, err := c.journals(s).Status(ctx, name)
+	j, err := c.journalSession(s).Status(ctx, name)
 	if err != nil {
 		return err
 	}
@@ -101,7 +101,7 @@ func (c *cli) journalStatus(ctx context.Context, s *admin.Client, name events.Di
 }
 
 func (c *cli) journalTags(ctx context.Context, s *admin.Client, name events.DirectoryName) error {
-	tags, err := c.journals(s).Tags(ctx, name)
+	tags, err := c.journalSession(s).Tags(ctx, name)
 	if err != nil {
 		return err
 	}
@@ -142,11 +142,12 @@ func describeFrontLog(f *api.FrontLog) string {
 	return fmt.Sprintf("%s (has answered %d flushes, and %d messages early)", f.Mode, f.Flushes, f.Early)
 }
 
-func (c *cli) journals(s *admin.Client) *journalio.Session {
+func (c *cli) journalSession(s *admin.Client) *journalio.Session {
 	return journalio.NewSession(&c.Console, s, c.timeout)
 }
 
-// journalSetting is a flag for a setting of one journal: a value, or default.
+// journalSetting is the flag for a setting of one journal. The word "default" sets the zero value, which resets the
+// setting.
 type journalSetting[T any] struct {
 	to    **T // nil unless the flag is given
 	parse func(string) (T, error)
@@ -262,6 +263,7 @@ func journalSettings(s api.JournalSettings) []struct{ flag, value string } {
 	}
 }
 
+// optionalText formats a setting: "" if v is nil, none if *v is zero, and otherwise show(*v).
 func optionalText[T comparable](v *T, none string, show func(T) string) string {
 	switch {
 	case v == nil:
@@ -298,7 +300,8 @@ func clientStateText(client api.JournalClient) string {
 	return string(client.State)
 }
 
-// The following functions parse settings. -1 means none, see [api.JournalSetRequest].
+// The following functions parse settings. Zero resets a setting, so they return -1 for "none", "never" and "false": see
+// [api.JournalSetRequest].
 
 func parseBytes(text string) (int64, error) {
 	n, err := flagvalue.ParseSize(text)
@@ -356,7 +359,7 @@ func parseSiteNames(text string) ([]string, error) {
 	return names, nil
 }
 
-// orNever takes the word never for none as well.
+// orNever extends a parser to return -1 for the word "never".
 func orNever[T ~int64](parse func(string) (T, error)) func(string) (T, error) {
 	return func(text string) (T, error) {
 		if text == flagvalue.Never {
@@ -397,13 +400,13 @@ affected.`,
 			if local {
 				return c.resetLocal(ctx, name)
 			}
-			lost, err := longWork[api.JournalLost](ctx, c, name, "reading the journal of "+name.String(), api.JournalLoss, api.Nothing{})
+			lost, err := callWithProgress[api.JournalLost](ctx, c, name, "reading the journal of "+name.String(), api.JournalLoss, api.Nothing{})
 			if err == nil {
 				c.Infof("%s: %s", name, resetLossText(lost))
 			} else if !admin.IsNoResponder(err) { // release 0.1.0 does not serve this request
 				return err
 			}
-			reply, err := longWork[api.JournalResetReply](ctx, c, name, "keeping the journal of "+name.String(), api.JournalReset, api.JournalResetRequest{Discard: discard})
+			reply, err := callWithProgress[api.JournalResetReply](ctx, c, name, "keeping the journal of "+name.String(), api.JournalReset, api.JournalResetRequest{Discard: discard})
 			if fault.CodeOf(err) == fault.Usage {
 				return fault.New(fault.NotReady, "the journal of %s is left as it is: its node runs an earlier version, which does not keep old journals; update that first", name)
 			} else if err != nil {
@@ -425,6 +428,8 @@ affected.`,
 	return cmd
 }
 
+// resetLocal resets the journal of a directory's local images. If no primary has the directory open because a node is
+// waiting for their content, it ends that wait instead.
 func (c *cli) resetLocal(ctx context.Context, name events.DirectoryName) error {
 	s := c.client()
 	defer s.Close()
@@ -435,7 +440,7 @@ func (c *cli) resetLocal(ctx context.Context, name events.DirectoryName) error {
 		return err
 	}
 	outcome := "a node that lacks the content of the local images opens it without, at the next try"
-	if held := d.Role == events.Master && d.State == overview.Mapped; held || !s.AbandonLocal(reqCtx, d.ID) {
+	if hosted := d.Role == events.Master && d.State == overview.Mapped; hosted || !s.AbandonLocal(reqCtx, d.ID) {
 		outcome, err = admin.CallLong[string](ctx, s, d, c.timeout, api.JournalResetLocal, api.Nothing{}, func(rpc.Progress) {})
 	}
 	if err != nil {
@@ -477,7 +482,7 @@ parts. Errors go to stderr, and the exit code is then 1.`,
 			}
 			s := c.client()
 			defer s.Close()
-			return c.journals(s).Inspect(ctx, name, verbose)
+			return c.journalSession(s).Inspect(ctx, name, verbose)
 		}),
 	}
 	cmd.Flags().BoolVar(&verbose, "verbose", false, "print every entry as a line of JSON, on stderr with -o json")
@@ -503,7 +508,7 @@ messages that were unreadable at the reset.`,
 			}
 			s := c.client()
 			defer s.Close()
-			return c.journals(s).Export(ctx, name, args[1], o)
+			return c.journalSession(s).Export(ctx, name, args[1], o)
 		}),
 	}
 	cmd.Flags().BoolVar(&o.Verbose, "verbose", false, "print every entry on stderr")
@@ -542,7 +547,7 @@ The import stops at the first bad line and keeps what it has imported.
 			}
 			s := c.client()
 			defer s.Close()
-			return c.journals(s).Import(ctx, name, in, o)
+			return c.journalSession(s).Import(ctx, name, in, o)
 		}),
 	}
 	cmd.Flags().BoolVar(&o.Verbose, "verbose", false, "print every line on stderr")
@@ -554,7 +559,7 @@ func newJournalKept(c *cli) *cobra.Command {
 	return &cobra.Command{
 		Use: "kept POOL/DIR", Short: "List the former journals of a directory, which resets have kept", Args: takes(1, 1),
 		RunE: c.requestDirectory(func(ctx context.Context, s *admin.Client, name events.DirectoryName) error {
-			all, bytes, err := c.journals(s).ListKept(ctx, name)
+			all, bytes, err := c.journalSession(s).ListKept(ctx, name)
 			if err != nil {
 				return err
 			}

@@ -52,14 +52,15 @@ DIR/nats/aside, and an old copy stays beside the new one.`,
 			return err
 		}
 		defer release()
-		return c.mend(ctx, data, yes)
+		return c.repairStreams(ctx, data, yes)
 	})
 	cmd.Flags().StringVar(&data, "data", "", "data `folder` of the site")
 	cmd.Flags().BoolVar(&yes, "yes", false, "do not ask for confirmation")
 	return cmd
 }
 
-func (c *cli) mend(ctx context.Context, data string, yes bool) error {
+// repairStreams plans a repair of the streams, prints the plan, and executes it if yes is set or the user confirms.
+func (c *cli) repairStreams(ctx context.Context, data string, yes bool) error {
 	cfg := natsd.Config{Name: "mend", Dir: filepath.Join(data, "nats"), Log: c.Logger(slog.LevelError)}
 	if clustered, err := natsd.Clustered(cfg.Dir); err != nil {
 		return err

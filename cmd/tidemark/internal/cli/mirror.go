@@ -65,7 +65,7 @@ any is not followed.`,
 			}
 			request := api.Track{DirectoryName: name, From: from}
 			if tree {
-				return c.follow(ctx, s, request)
+				return c.followTree(ctx, s, request)
 			}
 			d, err := admin.Call[api.Directory](ctx, s, api.MirrorAdd, request)
 			if err != nil {
@@ -94,7 +94,7 @@ replicas. Existing replicas continue until you remove each of them.`,
 				return err
 			}
 			if tree {
-				return c.unfollow(ctx, s, name)
+				return c.unfollowTree(ctx, s, name)
 			}
 			if _, err := admin.Call[api.Nothing](ctx, s, api.MirrorRemove, api.Removal{DirectoryName: name, AbandonUndelivered: abandon}); err != nil {
 				return err
@@ -114,7 +114,7 @@ func parseTree(text string, all bool) (name events.DirectoryName, tree bool, err
 	return name, tree || all, err
 }
 
-func (c *cli) follow(ctx context.Context, s *admin.Client, request api.Track) error {
+func (c *cli) followTree(ctx context.Context, s *admin.Client, request api.Track) error {
 	tree, err := admin.Call[api.Tree](ctx, s, api.MirrorFollow, request)
 	if err != nil {
 		return err
@@ -129,7 +129,7 @@ func (c *cli) follow(ctx context.Context, s *admin.Client, request api.Track) er
 	return c.Show(tree, func(t *term.Table) { treeRows(t, tree) })
 }
 
-func (c *cli) unfollow(ctx context.Context, s *admin.Client, at events.DirectoryName) error {
+func (c *cli) unfollowTree(ctx context.Context, s *admin.Client, at events.DirectoryName) error {
 	tree, err := admin.Call[api.Tree](ctx, s, api.MirrorUnfollow, at)
 	if err != nil {
 		return err
@@ -251,7 +251,7 @@ A first sync or a resync shows what is copied, how fast, and how long the rest t
 
 // remark returns the error or description to show next to a directory's state.
 func remark(m overview.Mirror) string {
-	if m.Role == events.Master { // its description repeats its state
+	if m.Role == events.Master { // a primary's description only repeats its state
 		return cmp.Or(m.Error, m.SynchronyRemark(), m.ReplicaRemark())
 	}
 	return cmp.Or(m.Error, m.Description)
@@ -360,7 +360,7 @@ func settingText(s float64) string {
 	return time.Duration(s * float64(time.Second)).String()
 }
 
-func limitOf(f api.Following) string {
+func limitRateText(f api.Following) string {
 	if f.Limit == 0 {
 		return ""
 	}
@@ -385,7 +385,7 @@ func (f *synchronousFlags) given() bool {
 	return f.cmd.Flags().Changed("synchronous") || f.cmd.Flags().Changed("when-away")
 }
 
-// set stores the settings, waits until the primary applies them, and returns the directory.
+// set stores the settings and returns the directory. If that is primary here, set waits until its host applies them.
 func (f *synchronousFlags) set(ctx context.Context, c *cli, s *admin.Client, name events.DirectoryName) (api.Directory, error) {
 	r := api.JournalSetRequest{DirectoryName: name, WhenAway: events.WhenAway(f.whenAway)}
 	if f.cmd.Flags().Changed("synchronous") {
@@ -477,7 +477,7 @@ replica with 'mirror set --delay' takes at least that delay. 'mirror set
 			if err != nil {
 				return err
 			}
-			v, err := longWork[api.Verified](ctx, c, name, "verifying "+name.String(), api.MirrorVerify, api.VerifyRequest{Repair: repair})
+			v, err := callWithProgress[api.Verified](ctx, c, name, "verifying "+name.String(), api.MirrorVerify, api.VerifyRequest{Repair: repair})
 			if err != nil {
 				return err
 			}

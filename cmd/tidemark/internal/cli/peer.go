@@ -42,7 +42,7 @@ func newPeer(c *cli) *cobra.Command {
 					return err
 				}
 				known := s.Contacts(ctx)
-				lines := peerLines(peers, known)
+				lines := peerStatuses(peers, known)
 				return c.Show(lines, func(t *term.Table) {
 					contactRows(t, lines, peers)
 					attentionRows(t, s.URL(), overview.PeerWarnings(known.Of(pool.Pool), time.Now()))
@@ -69,16 +69,16 @@ func newPeer(c *cli) *cobra.Command {
 	)
 }
 
-// peerLine is a peer with the state of the contact to it.
-type peerLine struct {
+// peerStatus is a peer with the state of this site's contact with it.
+type peerStatus struct {
 	api.Peer
 	api.Reach
 }
 
-func peerLines(peers []api.Peer, known api.Contacts) []peerLine {
-	lines := make([]peerLine, len(peers))
+func peerStatuses(peers []api.Peer, known api.Contacts) []peerStatus {
+	lines := make([]peerStatus, len(peers))
 	for i, p := range peers {
-		lines[i] = peerLine{p, api.Reach{State: api.ContactUnknown}}
+		lines[i] = peerStatus{p, api.Reach{State: api.ContactUnknown}}
 		if p.SameSite {
 			lines[i].State = api.Reachable
 		}
@@ -91,7 +91,7 @@ func peerLines(peers []api.Peer, known api.Contacts) []peerLine {
 	return lines
 }
 
-func contactRows(t *term.Table, lines []peerLine, peers []api.Peer) {
+func contactRows(t *term.Table, lines []peerStatus, peers []api.Peer) {
 	t.Row("SITE", "DIRECTION", "URL", "SINCE", "STATE", "STATE SINCE", "FAILURES", "RECOVERIES", "REMOTE POOL")
 	for _, p := range lines {
 		since := "-"
@@ -154,7 +154,8 @@ func (c *cli) createToken(ctx context.Context, s *admin.Client, request api.Peer
 	return reply, err
 }
 
-// saveToken prepares the file first, so that a wrong path creates no valid token.
+// saveToken creates a token and writes it to path. It prepares the file first, so that a wrong path leaves no valid
+// token behind.
 func (c *cli) saveToken(ctx context.Context, s *admin.Client, request api.PeerTokenRequest, path string) error {
 	if info, err := os.Lstat(path); path == "" || err == nil && !info.Mode().IsRegular() {
 		return fault.New(fault.Usage, "--out %q is not a regular file: name a file, or - for standard output", path)

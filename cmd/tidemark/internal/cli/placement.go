@@ -42,7 +42,7 @@ func (c *cli) showDirmap(ctx context.Context, s *admin.Client, d api.Directory) 
 
 func dirmapRows(t *term.Table, url string, d api.Directory) {
 	t.Row("DIRECTORY", "ROLE", "NODE", "STATE", "EPOCH", "DELAY", "TARGET RPO", "LIMIT", "SINCE", "REASON")
-	t.Row(d.Name, d.Role, d.MappedTo, d.State, d.Epoch, settingText(d.Delay), settingText(d.TargetRPO), limitOf(d.Following), unixTimeText(d.LastShuffled), hints.WithSite(url, cmp.Or(d.Reason, d.Error, overview.SettingsText(d))))
+	t.Row(d.Name, d.Role, d.MappedTo, d.State, d.Epoch, settingText(d.Delay), settingText(d.TargetRPO), limitRateText(d.Following), unixTimeText(d.LastShuffled), hints.WithSite(url, cmp.Or(d.Reason, d.Error, overview.SettingsText(d))))
 	for _, old := range d.OldCopies {
 		state := "old copy"
 		if !old.Alive {
@@ -140,7 +140,7 @@ until its directories are reassigned. Unassigned directories are not counted.`,
 	}
 }
 
-// distributionRows shows old copies only where there are any.
+// distributionRows writes a row for each node. It adds the column OLD COPIES only if a node has any.
 func distributionRows(t *term.Table, shares []nodeShare) {
 	old := slices.ContainsFunc(shares, func(n nodeShare) bool { return n.OldCopies > 0 })
 	row := func(oldCopies string, cells ...any) {
@@ -326,7 +326,7 @@ func daemonsOf(m overview.Map, reports overview.Reports) []daemon {
 			}
 		}
 		if reported || d.Error != "" {
-			d.count(m, counts)
+			d.addPools(m, counts)
 			daemons = append(daemons, d)
 		}
 	}
@@ -351,8 +351,8 @@ func countsOf(dirs []api.Directory, reports overview.Reports) map[nodePool]daemo
 	return counts
 }
 
-// count fills in the node's pools and their totals.
-func (d *daemon) count(m overview.Map, counts map[nodePool]daemonCounts) {
+// addPools fills in the node's pools and their totals.
+func (d *daemon) addPools(m overview.Map, counts map[nodePool]daemonCounts) {
 	for _, p := range m.Pools {
 		at := daemonPool{Pool: p.Pool, daemonCounts: counts[nodePool{d.Node, p.Pool}], Peers: []api.Peer{}}
 		if !p.Mirroring && at.Directories == 0 {

@@ -99,7 +99,8 @@ func settable(cmd *cobra.Command) *pflag.FlagSet {
 	return flags
 }
 
-// load applies the environment and the file, which is the argument if there is one.
+// load sets flags from the environment and the configuration file. The file is named by args[0], --config or
+// TIDEMARK_CONFIG.
 func (s *settings) load(cmd *cobra.Command, args []string) (err error) {
 	named := cmd.Flags().Changed("config")
 	switch {
@@ -123,23 +124,25 @@ func (s *settings) load(cmd *cobra.Command, args []string) (err error) {
 	return nil
 }
 
-// readSettings reads a file and tries it on spare flags: a malformed value is an error even while a flag overrides it.
+// readSettings reads a configuration file and applies it to a scratch flag set, so that a malformed value is an error
+// even if a flag overrides it.
 func readSettings(name string) (config.File, error) {
 	file, err := config.Read(name)
 	if err != nil {
 		return file, err
 	}
-	spare := &cobra.Command{}
-	new(cli).register(spare.Flags())
-	newSettings(spare)
-	_, err = config.Apply(settable(spare), func(string) string { return "" }, file)
+	scratch := &cobra.Command{}
+	new(cli).register(scratch.Flags())
+	newSettings(scratch)
+	_, err = config.Apply(settable(scratch), func(string) string { return "" }, file)
 	return file, err
 }
 
-// variableFor returns the value of a key's environment variable. Four variables only override a file,
-// because shells and deployments set them for other programs: TIDEMARK_NATS_URL for the client commands,
-// the others for nats-server and the units. Alone they must not change a site's NATS server or node name.
-// The units' TIDEMARK_SITE needs a file too, but not the key in it.
+// variableFor returns the value of a key's environment variable, or "" if the variable does not apply.
+//
+// Four variables apply only if the file sets their key, because shells and deployments set them for other programs:
+// TIDEMARK_NATS_URL for the client commands, the others for nats-server and the systemd units. Alone they must not
+// change a site's NATS server or node name. TIDEMARK_SITE, which the units also set, applies only if there is a file.
 func (s *settings) variableFor(key string, file config.File) string {
 	if slices.Contains([]string{"nats-url", "nats-listen", "nats-monitor", "node"}, key) && !file.Has(key) || key == "site" && s.file == "" {
 		return ""
@@ -156,7 +159,7 @@ func (s *settings) resolve(c *cli, cmd *cobra.Command, args []string) error {
 	return s.locate(s.check(c))
 }
 
-// locate adds the line or variable that an error is about.
+// locate prefixes err with the file line or environment variable that set the flag which err names.
 func (s *settings) locate(err error) error {
 	if err == nil {
 		return nil
@@ -167,7 +170,7 @@ func (s *settings) locate(err error) error {
 	return err
 }
 
-// check completes and validates the configuration. It reads the files that it names, and changes nothing.
+// check completes and validates the configuration. It reads the files that the configuration names, and writes none.
 func (s *settings) check(c *cli) (err error) {
 	if err := c.checkFlags(); err != nil {
 		return err
@@ -214,7 +217,7 @@ anything, so it can run beside the site. Exits with 2 at the first error.`,
 	}
 	s := newSettings(cmd)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		if err := c.keepingOutput(func() error { return s.resolve(c, cmd, args) }); err != nil {
+		if err := c.preserveFormat(func() error { return s.resolve(c, cmd, args) }); err != nil {
 			return err
 		}
 		for _, warning := range s.origins.Overrides() {
@@ -228,8 +231,8 @@ anything, so it can run beside the site. Exits with 2 at the first error.`,
 	return cmd
 }
 
-// keepingOutput runs load and restores the output format, because a configured format is meant for serve.
-func (c *cli) keepingOutput(load func() error) error {
+// preserveFormat runs load and then restores the output format, because a configured format is meant for serve.
+func (c *cli) preserveFormat(load func() error) error {
 	defer func(output string) { c.Format = output }(c.Format)
 	return load()
 }
@@ -256,7 +259,7 @@ without a value, the flag's description below says what applies.`,
 			return err
 		}
 		var all []shownSetting
-		if err := c.keepingOutput(func() error {
+		if err := c.preserveFormat(func() error {
 			err := s.load(cmd, args)
 			if err == nil {
 				s.flags.VisitAll(func(f *pflag.Flag) { all = append(all, showSetting(f, s.origins[f.Name])) })
@@ -290,6 +293,7 @@ func showSetting(f *pflag.Flag, origin config.Origin) shownSetting {
 	return shownSetting{f.Name, value, origin, value}
 }
 
+// withoutSecret hides the passwords and tokens in the value of a setting.
 func withoutSecret(key, value string) string {
 	const hidden = "xxxxx"
 	switch {

@@ -189,7 +189,7 @@ func newSnapLimit(c *cli) *cobra.Command {
 			return err
 		}
 		result := map[string]any{"image": name.String(), "snapshot_limit": limit}
-		return c.Show(result, func(t *term.Table) { t.Row("image:", name); t.Row("limit:", orNone(limit)) })
+		return c.Show(result, func(t *term.Table) { t.Row("image:", name); t.Row("limit:", snapshotLimitText(limit)) })
 	}
 	return group("limit", "Limit the number of snapshots of an image",
 		&cobra.Command{
@@ -209,7 +209,7 @@ func newSnapLimit(c *cli) *cobra.Command {
 	)
 }
 
-func orNone(limit uint32) string {
+func snapshotLimitText(limit uint32) string {
 	if limit == 0 || limit == events.SnapshotsMax || limit == math.MaxUint32 {
 		return "none"
 	}

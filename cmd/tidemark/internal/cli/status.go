@@ -42,12 +42,13 @@ type siteStatus struct {
 	Peers       []overview.PoolPeer  `json:"peers"`
 	// Certificates are the TLS certificates of the site's listeners.
 	Certificates []api.Certificate `json:"certificates,omitempty"`
-	// FromLog is set if no policy service answered. The status then comes from the log and from the hosts of directories.
+	// FromLog is set if no policy service answered. The status then comes from the control streams and the hosts of
+	// directories.
 	FromLog bool `json:"from_log,omitempty"`
 	// brief omits healthy directories.
 	brief    bool
 	critical int     // the number of critical items in Attention
-	ignored  int     // the number of items, at its end, that a check ignores
+	ignored  int     // the number of items at the end of Attention that --check ignores
 	worstLag float64 // the largest lag of a replica, in seconds
 }
 
@@ -97,10 +98,10 @@ func statusOf(survey admin.Survey, url string) siteStatus {
 	m := survey.Map
 	status := siteStatus{
 		Site: siteName{m.Site.Name, m.Site.UUID, m.Site.Number}, Nodes: nodesOf(m.Site.Instances),
-		Pools: term.List(m.Pools), Peers: term.List(m.Peers), Directories: term.List(survey.Lines), FromLog: survey.FromLog,
+		Pools: term.List(m.Pools), Peers: term.List(m.Peers), Directories: term.List(survey.Rows), FromLog: survey.FromLog,
 		Certificates: survey.Certificates, Jobs: []api.Job{}, brief: survey.Brief, worstLag: survey.WorstLag,
 	}
-	for _, d := range survey.Lines {
+	for _, d := range survey.Rows {
 		status.Jobs = append(status.Jobs, d.Jobs...)
 	}
 	status.setAttention(status.warnings(survey.Warnings), url)
@@ -149,17 +150,17 @@ func (s siteStatus) table(t *term.Table) {
 	}
 }
 
-// poolRows lists the pools, each with its number of unusual directories.
+// poolRows lists the pools, each with its number of unhealthy directories.
 func (s siteStatus) poolRows(t *term.Table) {
-	unusual := map[string]int{}
+	unhealthy := map[string]int{}
 	for _, d := range s.Directories {
 		if !d.Healthy() {
-			unusual[d.Pool()]++
+			unhealthy[d.Pool()]++
 		}
 	}
 	t.Row("POOL", "MIRRORING", "DIRECTORIES", "UNUSUAL", "PEERS")
 	for _, p := range s.Pools {
-		t.Row(p.Pool, onOff(p.Mirroring), p.Directories, unusual[p.Pool], p.Peers)
+		t.Row(p.Pool, onOff(p.Mirroring), p.Directories, unhealthy[p.Pool], p.Peers)
 	}
 }
 
@@ -234,7 +235,8 @@ func (s *siteStatus) setAttention(warnings []overview.Warning, url string) {
 	}
 }
 
-// attentionRows prints whole lines, because they contain commands to copy and differ too much for columns.
+// attentionRows prints the warnings as plain lines, because they contain commands to copy and differ too much for
+// columns.
 func (s siteStatus) attentionRows(t *term.Table) {
 	shown := s.Attention
 	if more := len(shown) - warningsShown; s.brief && more > 0 {
@@ -322,10 +324,10 @@ type checkResult struct {
 	Performance string `json:"performance,omitempty"`
 }
 
-// check classifies the site's status. If failed is not nil, the state is unknown.
-func (s siteStatus) check(failed error) (pluginState, checkResult) {
-	if failed != nil {
-		return pluginUnknown, checkResult{Message: failed.Error()}
+// check classifies the site's status. If surveyErr is not nil, the state is unknown.
+func (s siteStatus) check(surveyErr error) (pluginState, checkResult) {
+	if surveyErr != nil {
+		return pluginUnknown, checkResult{Message: surveyErr.Error()}
 	}
 	n, directories := len(s.Attention)-s.ignored, 0
 	for _, p := range s.Pools {
@@ -359,28 +361,28 @@ func (v checkResult) line() string {
 }
 
 // showCheck prints the result of a check, and returns the error that determines the exit code.
-func (c *cli) showCheck(mode checkMode, status siteStatus, failed error) error {
-	state, v := status.check(failed)
+func (c *cli) showCheck(mode checkMode, status siteStatus, err error) error {
+	state, v := status.check(err)
 	v.State = state.String()
 	switch {
 	case state == pluginOK:
 	case mode == checkNagios:
-		failed = pluginStateError{state}
-	case failed == nil:
-		failed = fault.New(fault.NotReady, "%s", v.Message)
+		err = pluginStateError{state}
+	case err == nil:
+		err = fault.New(fault.NotReady, "%s", v.Message)
 	}
-	if failed != nil && mode == checkOwn && c.JSON() {
-		return failed // a single JSON document, as in release 0.1.0
+	if err != nil && mode == checkOwn && c.JSON() {
+		return err // a single JSON document, as in release 0.1.0
 	}
-	return cmp.Or(c.Show(v, func(t *term.Table) { t.Line(v.line()) }), failed)
+	return cmp.Or(c.Show(v, func(t *term.Table) { t.Line(v.line()) }), err)
 }
 
-// pluginExit returns the exit code of --check=nagios. A usage error counts as unknown, because its usual code, 2, means
-// critical to Nagios.
+// pluginExit returns the exit code of --check=nagios for err, and prints the result if that has not happened yet. A
+// usage error counts as unknown, because its usual code, 2, means critical to Nagios.
 func (c *cli) pluginExit(err error) int {
 	if shown, ok := errors.AsType[pluginStateError](err); ok {
 		return int(shown.state)
 	}
-	_ = c.showCheck(checkNagios, siteStatus{}, err) // its error has the state that is returned below
+	_ = c.showCheck(checkNagios, siteStatus{}, err) // it returns the unknown state as an error
 	return int(pluginUnknown)
 }

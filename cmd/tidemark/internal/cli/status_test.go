@@ -109,12 +109,12 @@ func TestMirrorStates(t *testing.T) {
 func TestErrorsAreOneLine(t *testing.T) {
 	var messages bytes.Buffer
 	c := &cli{Console: term.Console{Messages: &messages, Format: term.FormatTable}}
-	c.report(errors.New("first\n\tsecond"), nil)
+	c.printError(errors.New("first\n\tsecond"), nil)
 	if messages.String() != "tidemark: first second\n" {
 		t.Errorf("%q", messages.String())
 	}
 	messages.Reset()
-	c.report(fault.New(fault.SplitBrain, "two <histories>"), []string{"-o", "json"})
+	c.printError(fault.New(fault.SplitBrain, "two <histories>"), []string{"-o", "json"})
 	if messages.String() != "{\"error\":{\"code\":\"split_brain\",\"message\":\"two \\u003chistories\\u003e\"}}\n" {
 		t.Errorf("%q", messages.String())
 	}

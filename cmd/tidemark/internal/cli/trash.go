@@ -34,10 +34,10 @@ which it can also be read over NBD.`,
 				return err
 			}
 			var images []api.RemovedImage
-			var missing error
+			var unanswered error
 			for _, a := range admin.CallHosts[api.Trash](ctx, s, dirs, api.TrashList) {
 				images = append(images, a.Reply.Images...)
-				missing = errors.Join(missing, a.Err)
+				unanswered = errors.Join(unanswered, a.Err)
 				if a.Err == nil && a.Reply.Keep == 0 && a.Directory.Role == events.Slave && len(dirs) == 1 {
 					keep := hints.WithSite(s.URL(), hints.Command("mirror", "set", "--keep-removed", "7d", a.Directory.Name))
 					c.Infof("%s: images that are removed at the primary are not kept here; `%s` has them kept", a.Directory.Name, keep)
@@ -51,7 +51,7 @@ which it can also be read over NBD.`,
 			}); err != nil {
 				return err
 			}
-			return missing // the directories that did not answer
+			return unanswered // the directories that did not answer
 		}),
 	}
 }
@@ -89,7 +89,7 @@ complete. The restore continues if this command is interrupted.`,
 			if err != nil {
 				return err
 			}
-			image, err := longWork[api.Image](ctx, c, into.DirectoryName, "restoring "+into.String(), api.TrashRestore,
+			image, err := callWithProgress[api.Image](ctx, c, into.DirectoryName, "restoring "+into.String(), api.TrashRestore,
 				api.TrashRestoreRequest{From: from.ID, Image: removed.Image, NewName: into.Image})
 			if err != nil {
 				return err

@@ -38,8 +38,8 @@ func newWebhook(c *cli) *cobra.Command {
 					return c.Show(term.List(dead), func(t *term.Table) { letterRows(t, dead) })
 				}),
 			},
-			newLetters(c, "retry [LETTER…]", "Send the named dead letters again, or --all", api.WebhookRetry),
-			newLetters(c, "discard [LETTER…]", "Delete the named dead letters, or --all", api.WebhookDiscard),
+			newLettersCommand(c, "retry [LETTER…]", "Send the named dead letters again, or --all", api.WebhookRetry),
+			newLettersCommand(c, "discard [LETTER…]", "Delete the named dead letters, or --all", api.WebhookDiscard),
 		),
 	)
 }
@@ -47,8 +47,8 @@ func newWebhook(c *cli) *cobra.Command {
 // lettersMax is far more letters than a command line names in practice.
 const lettersMax = 1000
 
-// newLetters returns a command that acts on the named dead letters, or on all.
-func newLetters(c *cli, use, short, subject string) *cobra.Command {
+// newLettersCommand returns a command that acts on the named dead letters, or on all.
+func newLettersCommand(c *cli, use, short, subject string) *cobra.Command {
 	var all bool
 	cmd := &cobra.Command{
 		Use: use, Short: short, Args: takes(0, lettersMax),
@@ -75,7 +75,7 @@ func newLetters(c *cli, use, short, subject string) *cobra.Command {
 	return cmd
 }
 
-// parseLetters reads WEBHOOK/SEQUENCE; no argument is one request for all.
+// parseLetters parses WEBHOOK/SEQUENCE arguments. Without arguments it returns one request that selects all letters.
 func parseLetters(args []string) ([]api.Letters, error) {
 	if len(args) == 0 {
 		return []api.Letters{{}}, nil

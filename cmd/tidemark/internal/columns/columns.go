@@ -18,7 +18,7 @@ import (
 const (
 	padding  = "  "
 	ellipsis = "…"
-	// nameMax is the width beyond which a name displaces no other column.
+	// nameMax is the most width that the first column may claim at the expense of other columns.
 	nameMax = 40
 	// sentenceWords is the number of words from which a cell counts as a sentence.
 	sentenceWords = 4
@@ -62,6 +62,7 @@ func printable(r rune) rune {
 	return r
 }
 
+// layout formats consecutive rows: as a table if the first is an upper-case header, and otherwise as keys and values.
 func layout(rows [][]string, width int) string {
 	if len(rows) == 0 {
 		return ""
@@ -69,8 +70,8 @@ func layout(rows [][]string, width int) string {
 	if first := rows[0][0]; first == strings.ToUpper(first) && first != strings.ToLower(first) && rows[0][1] != "VALUE" {
 		return layoutTable(rows, width)
 	}
-	widths := measure(rows)
-	if total(widths) > width {
+	widths := columnWidths(rows)
+	if totalWidth(widths) > width {
 		for i := 1; i < len(widths); i++ {
 			widths[i] = min(widths[i], width/5) // one long value must not push all rows over the edge
 		}
@@ -91,14 +92,14 @@ func layout(rows [][]string, width int) string {
 
 // layoutTable lays out rows of which the first is a header.
 func layoutTable(rows [][]string, width int) string {
-	widths := measure(rows)
+	widths := columnWidths(rows)
 	below := make([]string, len(rows))
-	if total(widths) > width {
+	if totalWidth(widths) > width {
 		for i, row := range rows {
 			rows[i] = append(row, make([]string, len(widths)-len(row))...)
 		}
 		below = takeNotes(rows, width)
-		widths = narrow(rows, width)
+		widths = dropColumns(rows, width)
 	}
 	var out strings.Builder
 	for i, row := range rows {
@@ -108,7 +109,8 @@ func layoutTable(rows [][]string, width int) string {
 	return out.String()
 }
 
-// takeNotes removes errors, commands and closing sentences from the rows, and returns them as lines for each row.
+// takeNotes removes errors, commands and sentences in the last column from the rows. It returns them as the lines to
+// print below each row.
 func takeNotes(rows [][]string, width int) []string {
 	notes := make([]string, len(rows))
 	last := len(rows[0]) - 1
@@ -128,12 +130,13 @@ func takeNotes(rows [][]string, width int) []string {
 	return notes
 }
 
-// narrow removes columns until the rows fit, and returns the widths of the others.
-func narrow(rows [][]string, width int) []int {
-	widths := measure(rows)
+// dropColumns removes columns from the right, in place, until the rows fit. It returns the widths of the remaining
+// ones.
+func dropColumns(rows [][]string, width int) []int {
+	widths := columnWidths(rows)
 	name := widths[0]
 	widths[0] = min(name, nameMax)
-	for j := len(widths) - 1; j > 0 && total(widths) > width; j-- {
+	for j := len(widths) - 1; j > 0 && totalWidth(widths) > width; j-- {
 		if rows[0][j] == "STATE" {
 			continue
 		}
@@ -145,12 +148,12 @@ func narrow(rows [][]string, width int) []int {
 			rows[0], widths = append(rows[0], ellipsis), append(widths, runewidth.StringWidth(ellipsis))
 		}
 	}
-	widths[0] = min(name, max(widths[0]+width-total(widths), width/3))
+	widths[0] = min(name, max(widths[0]+width-totalWidth(widths), width/3))
 	return widths
 }
 
-// measure returns the width of each column.
-func measure(rows [][]string) []int {
+// columnWidths returns the width of each column.
+func columnWidths(rows [][]string) []int {
 	var widths []int
 	for _, row := range rows {
 		for i, cell := range row {
@@ -165,7 +168,7 @@ func measure(rows [][]string) []int {
 	return widths
 }
 
-func total(widths []int) int {
+func totalWidth(widths []int) int {
 	n := -len(padding)
 	for _, w := range widths {
 		n += w + len(padding)
@@ -181,7 +184,7 @@ func join(row []string, widths []int) string {
 	return strings.TrimRight(line.String(), " ")
 }
 
-// cutMiddle keeps both ends of a name: the names in a list often differ only at the end.
+// cutMiddle shortens a name to width by cutting its middle, because the names in a list often differ only at the end.
 func cutMiddle(name string, width int) string {
 	excess := runewidth.StringWidth(name) - width
 	if excess <= 0 {

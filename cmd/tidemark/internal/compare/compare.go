@@ -25,7 +25,7 @@ import (
 )
 
 const (
-	// slowestRate, in bytes per second, distinguishes a slow disk from a hung server.
+	// slowestRate is the rate, in bytes per second, below which a server counts as hung. It scales the timeout of a run.
 	slowestRate = 1 << 20
 	// A server is idle when it has used at most one tick in idlePollInterval. The wait for that ends after idlePollsMax
 	// polls.
@@ -38,7 +38,7 @@ type Server struct {
 	Name           string
 	Socket, Export string
 	PID            int
-	// Against names the servers to which this one's ratios are given.
+	// Against names the servers with which this one is compared.
 	Against []string
 	// Settle waits until all writes are durable and the server has no work left for them.
 	Settle func(context.Context) error
@@ -63,19 +63,20 @@ type Progress struct {
 	At    func(runs, of uint64)
 }
 
-// Run measures every load. fresh returns the same servers each time, with empty images.
-func (p Plan) Run(ctx context.Context, fresh func(context.Context) ([]Server, error)) ([]Row, error) {
+// Run measures every load. It calls restart once for each request size, which must return the same servers with empty
+// images.
+func (p Plan) Run(ctx context.Context, restart func(context.Context) ([]Server, error)) ([]Row, error) {
 	var rows []Row
 	for _, block := range []int{smallBlock, LargeBlock} {
 		part := p
 		if part.Loads = slices.DeleteFunc(slices.Clone(p.Loads), func(l Load) bool { return l.block != block }); len(part.Loads) == 0 {
 			continue
 		}
-		servers, err := fresh(ctx)
+		servers, err := restart(ctx)
 		if err != nil {
 			return nil, err
 		}
-		measured, err := part.rounds(ctx, servers, block)
+		measured, err := part.measureRounds(ctx, servers, block)
 		if err != nil {
 			return nil, err
 		}
@@ -84,8 +85,8 @@ func (p Plan) Run(ctx context.Context, fresh func(context.Context) ([]Server, er
 	return rows, nil
 }
 
-// rounds fills the images, and measures the loads of one request size on every server.
-func (p Plan) rounds(ctx context.Context, servers []Server, block int) ([]Row, error) {
+// measureRounds fills the images, and measures the loads of one request size on every server.
+func (p Plan) measureRounds(ctx context.Context, servers []Server, block int) ([]Row, error) {
 	p.Progress.Begin(fmt.Sprintf("%d KiB, filling the images", block>>10))
 	for i, s := range servers {
 		if _, err := p.measure(ctx, s, fillSwitches(p.Size, block)); err != nil {
@@ -187,7 +188,7 @@ type Figures struct {
 	Flushes float64 `json:"flushes_per_request"`
 }
 
-// Ratio sums up one server's rate divided by another's in the same round.
+// Ratio summarizes, over all rounds, one server's rate divided by another's in the same round.
 type Ratio struct {
 	To     string  `json:"to"`
 	Median float64 `json:"median"`
@@ -201,7 +202,7 @@ type sample struct {
 	processor, settledProcessor  time.Duration
 }
 
-// summarize takes the medians of a load's samples, which are by server and round.
+// summarize takes the medians of a load's samples, which are indexed by server name and round.
 func summarize(load Load, servers []Server, samples map[string][]sample) []Figures {
 	all := make([]Figures, len(servers))
 	for i, server := range servers {
@@ -226,8 +227,8 @@ func summarize(load Load, servers []Server, samples map[string][]sample) []Figur
 	return all
 }
 
-// median of an even number of figures lies between the middle two: the upper one would
-// flatter every ratio.
+// median returns the median. Of an even number of figures it averages the middle two, because the upper one would
+// inflate every ratio.
 func median(figures []float64) float64 {
 	s := slices.Sorted(slices.Values(figures))
 	return (s[(len(s)-1)/2] + s[len(s)/2]) / 2
@@ -236,8 +237,7 @@ func median(figures []float64) float64 {
 // tick is the unit of processor time in /proc.
 const tick = 10 * time.Millisecond
 
-// processorTime returns what all threads of a process have used, in user and kernel mode
-// together; zero on a system without /proc.
+// processorTime returns the user and kernel time of all threads of a process, or zero on a system without /proc.
 func processorTime(pid int) time.Duration {
 	stat, _ := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 	return parseStat(string(stat))

@@ -21,7 +21,7 @@ type Load struct {
 	Name, What   string
 	pattern      string // fio's --rw
 	block, depth int
-	flushEvery   int // writes; 0: never
+	flushEvery   int // the number of writes between flushes; 0: no flushes
 }
 
 // Loads returns all loads, in the order in which they are measured.
@@ -76,7 +76,7 @@ func (l Load) job(size uint64) []string {
 	if l.flushEvery > 0 {
 		job = append(job, fmt.Sprintf("--fsync=%d", l.flushEvery))
 	}
-	// As a thread the job ends with fio; as a process it would have a session of its own.
+	// With --thread the job ends when fio does. As a process it would have its own session, and outlive fio.
 	return append(job, "--ioengine=nbd", "--thread", fmt.Sprintf("--size=%d", size))
 }
 

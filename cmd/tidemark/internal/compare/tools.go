@@ -48,7 +48,7 @@ func (f Fio) run(ctx context.Context, s Server, switches []string) (sample, erro
 	return parseReport(out)
 }
 
-// parseReport reads what fio printed of its one job. The nbd engine writes a line of its own before it.
+// parseReport parses fio's JSON report of one job. It skips the line that the nbd engine prints before the report.
 func parseReport(out []byte) (sample, error) {
 	type direction struct {
 		PerSecond float64 `json:"iops"`
@@ -77,14 +77,14 @@ func parseReport(out []byte) (sample, error) {
 	return s, nil
 }
 
-// Peer is another NBD server, which serves a raw file without a journal.
+// Peer is a third-party NBD server, which serves a raw file without a journal. It is unrelated to a site's peers.
 type Peer struct {
 	Name, Path, Version string
 	// Args returns its command line. Both paths are absolute.
 	Args func(socket, file string) []string
 }
 
-// Missing is a peer that is left out.
+// Missing describes a [Peer] that is not installed or does not run.
 type Missing struct {
 	Name    string `json:"name"`
 	Reason  string `json:"reason"`
@@ -120,8 +120,8 @@ func FindPeers(ctx context.Context) (found []Peer, missing []Missing) {
 	return found, missing
 }
 
-// findTool runs a program once, and returns its absolute path and the first line that it printed.
-// Its errors continue a sentence about the program.
+// findTool runs a program once, and returns its absolute path and the first line that it printed. Its error texts are
+// predicates, such as "is not installed", to follow the program's name.
 func findTool(ctx context.Context, name string, args ...string) (path, output string, err error) {
 	if path, err = exec.LookPath(name); err != nil {
 		if path, err = exec.LookPath("/usr/sbin/" + name); err != nil { // not in every user's PATH

@@ -20,7 +20,7 @@ import (
 // Source is the kind of place that a value comes from.
 type Source string
 
-// The sources, strongest first.
+// The sources, in order of precedence.
 const (
 	FromFlag        Source = "flag"
 	FromEnvironment Source = "environment"
@@ -53,9 +53,9 @@ func Apply(flags *pflag.FlagSet, env func(key string) string, file File) (Origin
 			continue
 		}
 		if near := spelling.Nearest(e.key, keys); near != "" {
-			return nil, fmt.Errorf("%s: unknown key %.80q (did you mean %q?)", file.at(e), e.key, near)
+			return nil, fmt.Errorf("%s: unknown key %.80q (did you mean %q?)", file.location(e), e.key, near)
 		}
-		return nil, fmt.Errorf("%s: unknown key %.80q: `tidemark config show` lists the keys", file.at(e), e.key)
+		return nil, fmt.Errorf("%s: unknown key %.80q: `tidemark config show` lists the keys", file.location(e), e.key)
 	}
 	origins := Origins{}
 	for _, key := range keys {
@@ -68,6 +68,7 @@ func Apply(flags *pflag.FlagSet, env func(key string) string, file File) (Origin
 	return origins, nil
 }
 
+// applyOne sets one flag from the source with the highest precedence, and returns that source.
 func applyOne(f *pflag.Flag, variable string, file File) (Origin, error) {
 	e, inFile := file.find(f.Name)
 	switch {
@@ -80,15 +81,15 @@ func applyOne(f *pflag.Flag, variable string, file File) (Origin, error) {
 		}
 		origin := Origin{Source: FromEnvironment, Where: Variable(f.Name)}
 		if inFile && !slices.Equal(values, e.values) {
-			origin.Overrides = file.at(e)
+			origin.Overrides = file.location(e)
 		}
 		return origin, set(f, values)
 	case inFile:
-		origin := Origin{Source: FromFile, Where: file.at(e)}
+		origin := Origin{Source: FromFile, Where: file.location(e)}
 		values := make([]string, len(e.values))
 		for i, value := range e.values {
 			var err error
-			if values[i], err = anchor(f, value, filepath.Dir(file.name)); err != nil {
+			if values[i], err = resolvePath(f, value, filepath.Dir(file.name)); err != nil {
 				return origin, err
 			}
 		}
@@ -125,9 +126,9 @@ func set(f *pflag.Flag, values []string) error {
 	return nil
 }
 
-// anchor resolves a relative path against the file's folder, so that a file means the same to a service manager and to
-// a shell. The flag's usage text determines whether its value can be a path.
-func anchor(f *pflag.Flag, value, folder string) (string, error) {
+// resolvePath resolves a relative path against the configuration file's folder, so that the file means the same to a
+// service manager and to a shell. The flag's usage text determines whether its value can be a path.
+func resolvePath(f *pflag.Flag, value, folder string) (string, error) {
 	prefix := ""
 	switch kind, usage := pflag.UnquoteUsage(f); {
 	case strings.Contains(usage, "unix:PATH"):
@@ -159,8 +160,9 @@ func (o Origins) Overrides() []string {
 	return warnings
 }
 
-// Locate returns the line or variable that set the first flag which a message names as --flag.
-// If there is none it returns file, or "" if the message is about the command line.
+// Locate returns the FILE:LINE or environment variable behind an error message: that of the first --flag in the message
+// that was set by either. If there is none, it returns "" if the message names a flag from the command line, and file
+// otherwise.
 func (o Origins) Locate(message, file string) string {
 	for _, m := range regexp.MustCompile(`--([a-z-]+)`).FindAllStringSubmatch(message, -1) {
 		if where := o[m[1]].Where; where != "" {

@@ -27,7 +27,7 @@ type File struct {
 	entries []entry
 }
 
-// entry keeps values as they were written, so that a name like 007 or no stays text.
+// entry is one key of a file. Its values stay as written, so that a name like 007 or no remains text.
 type entry struct {
 	key    string
 	line   int
@@ -41,7 +41,7 @@ func Read(name string) (File, error) {
 	if err != nil {
 		return f, err
 	}
-	// Text copied from a web page brings these, and the parsers' errors do not name them.
+	// Text copied from a web page often has no-break spaces, and the parsers' errors do not mention them.
 	if at := regexp.MustCompile("(?m)^[^#\"'\n]*\u00a0").FindStringIndex(text); at != nil {
 		return f, fmt.Errorf("%s:%d: replace the no-break space (U+00A0) with a plain space", name, 1+strings.Count(text[:at[0]], "\n"))
 	}
@@ -69,16 +69,16 @@ func (f *File) find(key string) (entry, bool) {
 	return entry{}, false
 }
 
-func (f *File) at(e entry) string { return fmt.Sprintf("%s:%d", f.name, e.line) }
+func (f *File) location(e entry) string { return fmt.Sprintf("%s:%d", f.name, e.line) }
 
-func (f *File) refuse(e entry, why string) error {
-	return fmt.Errorf("%s: %.80s: %s", f.at(e), e.key, why)
+func (f *File) errorAt(e entry, why string) error {
+	return fmt.Errorf("%s: %.80s: %s", f.location(e), e.key, why)
 }
 
 func (f *File) add(e entry) error {
 	e.key = strings.ToLower(strings.ReplaceAll(e.key, "_", "-"))
 	if first, ok := f.find(e.key); ok {
-		return f.refuse(e, fmt.Sprintf("line %d sets this key already", first.line))
+		return f.errorAt(e, fmt.Sprintf("line %d sets this key already", first.line))
 	}
 	f.entries = append(f.entries, e)
 	return nil
@@ -116,9 +116,9 @@ func (f *File) addYAML(key, value *yaml.Node) error {
 		}
 		switch {
 		case item.Kind != yaml.ScalarNode:
-			return f.refuse(e, noSections)
+			return f.errorAt(e, noSections)
 		case item.Tag == "!!null":
-			return f.refuse(e, `the value is missing: write "" for an empty one, or remove the line`)
+			return f.errorAt(e, `the value is missing: write "" for an empty one, or remove the line`)
 		}
 		e.values = append(e.values, item.Value)
 	}
@@ -134,7 +134,7 @@ func (f *File) parseTOML(text []byte) error {
 		key.Next()
 		e := entry{key: string(key.Node().Data), line: p.Shape(key.Node().Raw).Start.Line}
 		if expression.Kind != unstable.KeyValue || !key.IsLast() {
-			return f.refuse(e, noSections)
+			return f.errorAt(e, noSections)
 		}
 		if err := f.addTOML(e, expression.Value()); err != nil {
 			return err
@@ -161,7 +161,7 @@ func (f *File) addTOML(e entry, value *unstable.Node) error {
 	for _, item := range items {
 		switch item.Kind {
 		case unstable.Array, unstable.InlineTable:
-			return f.refuse(e, noSections)
+			return f.errorAt(e, noSections)
 		case unstable.Integer:
 			e.values = append(e.values, strings.ReplaceAll(string(item.Data), "_", ""))
 		default:

@@ -2,8 +2,8 @@ package demo
 
 import "syscall"
 
-// childAttributes puts a child into a process group of its own, so that a terminal's
-// interrupt reaches only us, and lets the kernel kill it should we be killed.
+// childAttributes puts a child into its own process group, so that a terminal's interrupt reaches only this process.
+// The kernel kills the child if this process dies.
 func childAttributes() *syscall.SysProcAttr {
 	return &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
 }

@@ -4,6 +4,5 @@ package demo
 
 import "syscall"
 
-// childAttributes puts a child into a process group of its own, so that a terminal's
-// interrupt reaches only us.
+// childAttributes puts a child into its own process group, so that a terminal's interrupt reaches only this process.
 func childAttributes() *syscall.SysProcAttr { return &syscall.SysProcAttr{Setpgid: true} }

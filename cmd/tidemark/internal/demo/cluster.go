@@ -93,7 +93,7 @@ func runCluster(ctx context.Context, r *runner) (outcome, error) {
 	return result, nil
 }
 
-// setUp starts the nodes, and gives an image a master at each.
+// setUp starts the nodes, and creates an image whose directory has a master at each node.
 func (d *clusterDemo) setUp(ctx context.Context, size uint64) error {
 	d.progress.Begin("starting three nodes in " + d.folder)
 	var routes []string
@@ -150,7 +150,7 @@ func (d *clusterDemo) awaitMasters(ctx context.Context, s *site) error {
 	}
 }
 
-// killEach kills and restarts every node once. It picks the owner whenever that has not been killed yet.
+// killEach kills and restarts every node once. It picks the current owner, unless that node has been killed before.
 func (d *clusterDemo) killEach(ctx context.Context) (kills []*nodeKill, err error) {
 	for left := slices.Clone(d.sites); len(left) > 0; {
 		owner, _, err := d.awaitWrites(ctx)
@@ -208,7 +208,8 @@ func (d *clusterDemo) awaitWrites(ctx context.Context) (owner *site, pause time.
 	return d.owner, pause, nil
 }
 
-// write is the client. It retries a failed write at whichever node accepts writes.
+// write runs the NBD client until the channel until is closed. It retries a failed write at whichever node accepts
+// writes.
 func (d *clusterDemo) write(ctx context.Context, until <-chan struct{}) error {
 	began := time.Now()
 	last, at := began, 0
@@ -241,7 +242,7 @@ func (d *clusterDemo) write(ctx context.Context, until <-chan struct{}) error {
 	return ctx.Err()
 }
 
-// openWritable returns nil unless a node owns the image.
+// openWritable opens the image at a node. It returns nil unless that node accepts writes.
 func (d *clusterDemo) openWritable(ctx context.Context, s *site) *nbdclient.Conn {
 	ctx, cancel := context.WithTimeout(ctx, 2*pollInterval) // another node may be quicker
 	defer cancel()

@@ -51,7 +51,7 @@ type Column struct {
 }
 
 // Compare finds the tools, starts the servers in a folder under dir, and measures them. products are the Tidemark
-// servers to run. The installed peers are added to them.
+// servers to run. The third-party servers that are installed run too.
 func Compare(ctx context.Context, c *term.Console, dir string, plan compare.Plan, products []Column) (result Comparison, err error) {
 	findCtx, cancel := context.WithTimeout(ctx, plan.Timeout)
 	defer cancel()
@@ -59,17 +59,17 @@ func Compare(ctx context.Context, c *term.Console, dir string, plan compare.Plan
 		return result, err
 	}
 	peers, missing := compare.FindPeers(findCtx)
-	stage, err := newTestbed(dir, plan.Size, len(products), len(peers))
+	bed, err := newTestbed(dir, plan.Size, len(products), len(peers))
 	if err != nil {
 		return result, err
 	}
 	progress := c.Progress()
 	defer func() {
 		progress.End()
-		err = cmp.Or(err, stage.close())
+		err = cmp.Or(err, bed.close())
 	}()
 	for _, m := range missing {
-		progress.Begin(leftOut(m))
+		progress.Begin(leftOutText(m))
 	}
 	progress.SetUnit(func(runs uint64) string {
 		if runs == 1 {
@@ -86,14 +86,14 @@ func Compare(ctx context.Context, c *term.Console, dir string, plan compare.Plan
 	}
 	plan.Fio.Attributes, plan.Progress = childAttributes(), compare.Progress{Begin: progress.Begin, At: progress.Update}
 	result.Rows, err = plan.Run(ctx, func(ctx context.Context) ([]compare.Server, error) {
-		progress.Begin("starting the servers in " + stage.folder)
-		err := stage.start(ctx, plan.Timeout, products, peers)
-		return stage.servers, err
+		progress.Begin("starting the servers in " + bed.folder)
+		err := bed.start(ctx, plan.Timeout, products, peers)
+		return bed.servers, err
 	})
 	return result, err
 }
 
-func leftOut(m compare.Missing) string {
+func leftOutText(m compare.Missing) string {
 	return fmt.Sprintf("%s is left out because %s: install %s", m.Name, m.Reason, m.Install)
 }
 
@@ -119,7 +119,7 @@ func (r Comparison) Table(t *term.Table) {
 		t.Line(s.Name + ": " + s.Version)
 	}
 	for _, m := range r.Missing {
-		t.Line(leftOut(m))
+		t.Line(leftOutText(m))
 	}
 	t.Gap()
 	for _, row := range r.Rows {
@@ -285,7 +285,7 @@ func (s *testbed) start(ctx context.Context, timeout time.Duration, products []C
 	return nil
 }
 
-// launch starts the next server's process. Its Settle function sends a flush.
+// launch starts the next server's process and registers the server, with a Settle function that sends a flush.
 func (s *testbed) launch(name, export, executable string, args func(socket string) []string) (*compare.Server, *child, error) {
 	socket := s.socket(len(s.servers))
 	process, err := startChild(executable, args(socket), filepath.Join(s.data(), name+".log"))
@@ -301,6 +301,7 @@ func (s *testbed) launch(name, export, executable string, args func(socket strin
 	return &s.servers[len(s.servers)-1], process, nil
 }
 
+// startProduct starts a Tidemark server with an empty image. Its Settle function also waits for a checkpoint.
 func (s *testbed) startProduct(ctx context.Context, p Column, against []string) error {
 	executable, err := os.Executable()
 	if err != nil {
@@ -395,7 +396,7 @@ func explainByChild(process *child, err error) error {
 		err = fmt.Errorf("%w; the server has ended with %v", err, process.err) //nolint:errorlint // it may be nil
 	case <-time.After(pollInterval): // its sockets close before it is reaped
 	}
-	if log, missing := os.Stat(process.log); missing == nil && log.Size() > 0 {
+	if log, statErr := os.Stat(process.log); statErr == nil && log.Size() > 0 {
 		err = fmt.Errorf("%w; %s", err, process.logTail())
 	}
 	return err
@@ -412,8 +413,8 @@ func flushExport(ctx context.Context, socket, export string) error {
 	return nil
 }
 
-// awaitCheckpoint waits until a checkpoint covers everything that the image's directory has logged. It logs an
-// operation, because every operation triggers a checkpoint regardless of the site's limits.
+// awaitCheckpoint waits until a checkpoint covers everything that the image's directory has logged. It sets a metadata
+// key, because every operation triggers a checkpoint regardless of the site's limits.
 func awaitCheckpoint(ctx context.Context, s *admin.Client, image events.ImageName) error {
 	for asked := false; ; asked = true {
 		status, err := admin.CallByName[api.Status](ctx, s, image.DirectoryName, api.DirectoryStatus, api.Nothing{})

@@ -93,8 +93,8 @@ func runScenario(ctx context.Context, c *term.Console, o Options, names []string
 		r.sites = append(r.sites, &site{name: name, dir: filepath.Join(folder, name), executable: r.executable})
 	}
 	outcome, err := scenario(ctx, r)
-	stopped := r.stop()
-	if err := cmp.Or(ctx.Err(), err, stopped); err != nil {
+	stopErr := r.stop()
+	if err := cmp.Or(ctx.Err(), err, stopErr); err != nil {
 		return err
 	}
 	if err := c.Show(outcome, outcome.table); err != nil {

@@ -285,7 +285,7 @@ func (w *writers) close() {
 // writeTo writes until the given total of bytes is acknowledged, and then flushes.
 func (w *writers) writeTo(ctx context.Context, bytes uint64) error {
 	failed := w.start(ctx)
-	err := w.watch(ctx, bytes, failed)
+	err := w.awaitBytes(ctx, bytes, failed)
 	w.stop.Store(true)
 	for e := range failed {
 		err = cmp.Or(err, e)
@@ -304,7 +304,7 @@ func (w *writers) writeTo(ctx context.Context, bytes uint64) error {
 // writeUntilKilled calls kill while the writers are still writing, once the given total of bytes is acknowledged.
 func (w *writers) writeUntilKilled(ctx context.Context, bytes uint64, kill func()) error {
 	failed := w.start(ctx)
-	err := w.watch(ctx, bytes, failed)
+	err := w.awaitBytes(ctx, bytes, failed)
 	w.killed.Store(true)
 	kill()
 	for e := range failed { // until all writers have noticed
@@ -334,7 +334,7 @@ func (w *writers) start(ctx context.Context) <-chan error {
 	return failed
 }
 
-// write is one of the writers of an image.
+// write is the loop of one of an image's writers.
 func (w *writers) write(ctx context.Context, image int, conn *nbdclient.Conn) error {
 	load := w.demo.load
 	buffer := make([]byte, writeBlocksMax*workload.BlockSize)
@@ -371,8 +371,8 @@ func (w *writers) flush(ctx context.Context, conn *nbdclient.Conn) error {
 	return nil
 }
 
-// watch waits until the given total of bytes is acknowledged. It returns early if a writer fails or progress stops.
-func (w *writers) watch(ctx context.Context, bytes uint64, failed <-chan error) error {
+// awaitBytes waits until the given total of bytes is acknowledged. It returns early if a writer fails or progress stops.
+func (w *writers) awaitBytes(ctx context.Context, bytes uint64, failed <-chan error) error {
 	began, moved := time.Now(), time.Now()
 	defer func() { w.writing += time.Since(began) }()
 	tick := time.NewTicker(pollInterval)

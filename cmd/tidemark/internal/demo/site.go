@@ -22,18 +22,18 @@ import (
 	"tidemark/internal/harness/freeport"
 )
 
-// site is a `tidemark serve` process of the demo, with its folder and a client.
+// site is a `tidemark serve` process of the demo, with its folder and a client. In the cluster demo it is one node.
 type site struct {
 	name, dir  string
 	flags      []string // additional flags of serve
 	executable string
 	child      *child
 	client     *admin.Client
-	nats       string // its NATS address, from the first start on
+	nats       string // its NATS address, chosen at the first start
 }
 
-// start runs the site and waits until it is ready. After a restart it listens on the same address, because its peer has
-// stored that.
+// start runs the site and waits until it is ready. After a restart it listens on the same address, which its peer has
+// stored.
 func (s *site) start(ctx context.Context) error {
 	if err := s.launch(ctx); err != nil {
 		return err

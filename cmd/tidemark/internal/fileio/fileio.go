@@ -53,8 +53,8 @@ func WithoutPath(err error) error {
 	return err
 }
 
-// Private is the next content of a file, with mode 0600. It replaces the file by a rename, so neither the old mode nor
-// a descriptor that is already open exposes it.
+// Private is a pending replacement of a file, with mode 0600. It replaces the file by a rename, so neither the old mode
+// nor a descriptor that is already open exposes the new content.
 type Private struct {
 	path string
 	temp *os.File

@@ -45,24 +45,24 @@ func ParseDuration(text string) (time.Duration, error) {
 	if d, err := time.ParseDuration(text); err == nil {
 		return d, nil
 	}
-	form := func() (time.Duration, error) {
+	syntaxError := func() (time.Duration, error) {
 		return 0, fmt.Errorf("duration %q: write it like 90s, 1h30m or 7d", text)
 	}
 	var sum time.Duration
 	rest := strings.TrimSpace(text)
 	if rest == "" {
-		return form()
+		return syntaxError()
 	}
 	span := regexp.MustCompile(`^([0-9]+(?:[.,][0-9]+)?)\s*([a-zµ]+)\s*`)
 	for rest != "" {
 		m := span.FindStringSubmatch(rest)
 		if m == nil {
-			return form()
+			return syntaxError()
 		}
 		unit, known := unitOfTime(m[2])
-		number, err := decimal(m[1])
+		number, err := parseDecimal(m[1])
 		if !known || err != nil {
-			return form()
+			return syntaxError()
 		}
 		n, _ := number.Float64()
 		if sum += time.Duration(n * float64(unit)); n*float64(unit) >= math.MaxInt64 || sum < 0 {

@@ -33,7 +33,8 @@ func (p *PointInTime) String() string { return p.text }
 // Type implements pflag.Value.
 func (p *PointInTime) Type() string { return "moment" }
 
-// parsePointInTime parses a mark, a position or a time, also in the form of JSON output. now provides the local zone.
+// parsePointInTime parses a mark, a position or a time, also in the form of JSON output. Relative times count from now,
+// which also provides the local zone. The word "now" gives the zero value.
 func parsePointInTime(text string, now time.Time) (api.PointInTime, error) {
 	text = strings.TrimSpace(text)
 	bare := strings.Trim(text, `"`)

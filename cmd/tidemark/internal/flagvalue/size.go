@@ -55,7 +55,7 @@ func (o *Offset) Type() string { return "size" }
 // ParseSize parses the value of a [Size].
 func ParseSize(text string) (uint64, error) {
 	number, unit := splitQuantity(text)
-	n, err := decimal(number)
+	n, err := parseDecimal(number)
 	if err != nil {
 		return 0, fmt.Errorf("size %q: %w", text, err)
 	}
@@ -68,7 +68,7 @@ func ParseSize(text string) (uint64, error) {
 	}
 	n.Mul(n, new(big.Rat).SetInt64(1<<shift))
 	if !n.IsInt() {
-		n = wholeSectors(n)
+		n = roundUpToSectors(n)
 	}
 	switch {
 	case n.Sign() == 0:
@@ -79,9 +79,9 @@ func ParseSize(text string) (uint64, error) {
 	return n.Num().Uint64(), nil
 }
 
-// wholeSectors rounds a fractional number of bytes, such as 1.3G, up to whole sectors, so that the disk does not end in
+// roundUpToSectors rounds a fractional number of bytes, such as 1.3G, up to whole sectors, so that the disk does not end in
 // a partial sector.
-func wholeSectors(n *big.Rat) *big.Rat {
+func roundUpToSectors(n *big.Rat) *big.Rat {
 	const sector = 512
 	n.Quo(n, big.NewRat(sector, 1))
 	whole := new(big.Int).Quo(n.Num(), n.Denom())
@@ -99,12 +99,12 @@ func splitQuantity(text string) (number, unit string) {
 // errSizeForm shows how a size is written.
 var errSizeForm = errors.New("write it like 512, 64KiB, 1.5GiB or 10G")
 
-// decimal parses a number with a decimal point or comma. It rejects one that could be a thousands separator: 1,500
-// means 1.5 in some locales and 1500 in others.
-func decimal(number string) (*big.Rat, error) {
+// parseDecimal parses a number with a decimal point or comma. It rejects a number in which that could be a thousands
+// separator: 1,500 means 1.5 in some locales and 1500 in others.
+func parseDecimal(number string) (*big.Rat, error) {
 	const digitsMax = 20
-	whole, fraction, broken := strings.Cut(strings.Replace(number, ",", ".", 1), ".")
-	if whole == "" || broken && fraction == "" || len(number) > digitsMax || strings.Trim(whole+fraction, "0123456789") != "" {
+	whole, fraction, hasFraction := strings.Cut(strings.Replace(number, ",", ".", 1), ".")
+	if whole == "" || hasFraction && fraction == "" || len(number) > digitsMax || strings.Trim(whole+fraction, "0123456789") != "" {
 		return nil, errSizeForm
 	}
 	if len(fraction) == 3 && strings.Trim(whole, "0") != "" {
@@ -117,7 +117,7 @@ func decimal(number string) (*big.Rat, error) {
 	return n, nil
 }
 
-// unitShift returns the binary logarithm of a unit in upper case.
+// unitShift returns the base-2 logarithm of a size unit, which must be in upper case.
 func unitShift(unit string) (int, bool) {
 	if unit == "" || unit == "B" {
 		return 0, true
@@ -134,7 +134,7 @@ func parseRate(text string) (uint64, error) {
 	if !bits {
 		return ParseSize(size)
 	}
-	n, err := decimal(number)
+	n, err := parseDecimal(number)
 	if err != nil {
 		return 0, fmt.Errorf("rate %q: %w", text, err)
 	}

@@ -59,8 +59,8 @@ func decodeRing(in io.Reader, out io.Writer) error {
 		err = term.WriteJSONLine(out, Message{"front_log", map[string]any{"stream": header.Stream, "closed": header.Closed, "messages": len(frames)}})
 	}
 	for _, f := range frames {
-		m, undecoded := DecodeMessage(f.Message)
-		if damage = cmp.Or(damage, undecoded); undecoded == nil && err == nil {
+		m, decodeErr := DecodeMessage(f.Message)
+		if damage = cmp.Or(damage, decodeErr); decodeErr == nil && err == nil {
 			err = term.WriteJSONLine(out, struct {
 				Sequence uint64 `json:"sequence"`
 				Message

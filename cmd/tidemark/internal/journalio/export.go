@@ -54,7 +54,7 @@ type exportResult struct {
 	File      string `json:"file"`
 	Entries   uint64 `json:"entries"`
 	Bytes     uint64 `json:"bytes"`
-	// Unnamed counts the entries about removed images or snapshots whose names the journal no longer contains.
+	// Unnamed counts the entries that refer to a removed image or snapshot whose name the journal no longer contains.
 	Unnamed uint64 `json:"unnamed"`
 	// LeftOut counts the messages that cannot be read.
 	LeftOut uint64 `json:"messages_left_out"`
@@ -91,7 +91,7 @@ func (e *exporter) prepare(ctx context.Context, name events.DirectoryName) error
 	parts := []*exporter{e}
 	if e.Kept != "" {
 		var later []stream
-		if e.journal, later, err = e.journal.former(ctx, name, e.Kept); err != nil {
+		if e.journal, later, err = e.journal.findKept(ctx, name, e.Kept); err != nil {
 			return err
 		}
 		for _, j := range later {
@@ -138,7 +138,7 @@ func (e *exporter) facts(ctx context.Context) ([]events.Event, error) {
 		if _, _, _, data := events.Range(event); data {
 			return nil
 		}
-		if fact := passed.Pass(b.Position(i), event); fact != nil {
+		if fact := passed.Advance(b.Position(i), event); fact != nil {
 			facts = append(facts, fact)
 		}
 		return nil
@@ -152,26 +152,27 @@ func (e *exporter) writeTo(ctx context.Context, file string) error {
 	if file == "-" {
 		err := e.write(ctx, e.console.Out)
 		if err == nil {
-			err = e.warn()
+			err = e.reportOmissions()
 		}
 		return err
 	}
-	if err := createWhole(file, func(w io.Writer) error { return e.write(ctx, w) }); err != nil {
+	if err := createAtomically(file, func(w io.Writer) error { return e.write(ctx, w) }); err != nil {
 		return err
 	}
 	err := e.console.Show(e.count, func(t *term.Table) {
 		t.Row(fmt.Sprintf("%d entries exported to %s", e.count.Entries, file))
 	})
 	if err == nil {
-		err = e.warn()
+		err = e.reportOmissions()
 	}
 	return err
 }
 
-// entries calls f for every entry. It skips unreadable messages only with --no-error.
+// entries calls f for every entry. With SkipUnreadable it reports unreadable messages to leaveOut; otherwise they are
+// an error.
 func (e *exporter) entries(ctx context.Context, leaveOut func(first, last uint64), f func(b *events.Batch, i int) error) error {
 	if e.SkipUnreadable {
-		return e.journal.readable(ctx, leaveOut, f)
+		return e.journal.readableEntries(ctx, leaveOut, f)
 	}
 	return e.journal.entries(ctx, f)
 }
@@ -185,8 +186,8 @@ func (e *exporter) leaveOut(first, last uint64) {
 	e.console.Infof("messages %d to %d are left out: they cannot be read", first, last)
 }
 
-// warn reports what an import of the file will lack. Skipped messages are an error.
-func (e *exporter) warn() error {
+// reportOmissions prints what an import of the file will lack. It returns an error if messages were skipped.
+func (e *exporter) reportOmissions() error {
 	if n := e.count.Unnamed; n > 0 {
 		e.console.Infof("%d entries are about images or snapshots that are gone, and whose names the journal no longer holds: an import refuses them", n)
 	}
@@ -208,7 +209,7 @@ func (e *exporter) write(ctx context.Context, w io.Writer) error {
 	var line []byte
 	err = e.entries(ctx, e.leaveOut, func(b *events.Batch, i int) error {
 		var err error
-		if line, err = e.line(line[:0], b, i); err != nil {
+		if line, err = e.appendLine(line[:0], b, i); err != nil {
 			return err
 		}
 		e.count.Entries++
@@ -226,23 +227,23 @@ func (e *exporter) write(ctx context.Context, w io.Writer) error {
 	return err
 }
 
-// line appends the line of an entry to buf.
-func (e *exporter) line(buf []byte, b *events.Batch, i int) ([]byte, error) {
+// appendLine appends the line of entry i of b to buf, and advances the names past that entry.
+func (e *exporter) appendLine(buf []byte, b *events.Batch, i int) ([]byte, error) {
 	entry, at := b.Entries[i], b.Position(i)
 	l := journaltext.Line{Position: at, Time: b.End.Time, Entry: entry, Named: e.names.Of(entry.Event)}
 	if fact := e.names.FactOf(entry.Event); fact != nil && !l.Complete(fact) {
 		e.count.Unnamed++
 	}
-	e.names.Pass(at, entry.Event)
+	e.names.Advance(at, entry.Event)
 	if e.Verbose {
 		e.console.Infof("%s %s %s", at, journaltext.Kind(entry.Event), l.Image)
 	}
 	return l.Append(buf)
 }
 
-// createWhole creates a file atomically with the output of write. The file gets its name only when it is complete, and
+// createAtomically creates a file atomically with the output of write. The file gets its name only when it is complete, and
 // never replaces another file.
-func createWhole(path string, write func(io.Writer) error) (err error) {
+func createAtomically(path string, write func(io.Writer) error) (err error) {
 	f, err := os.CreateTemp(filepath.Dir(path), "."+filepath.Base(path)+".*")
 	if err != nil {
 		return fault.New(fault.Usage, "%w", err)

@@ -32,21 +32,21 @@ func TestCreateWhole(t *testing.T) {
 		}
 	}
 	failed := errors.New("the journal ends in the middle")
-	if err := createWhole(path, write("half", failed)); !errors.Is(err, failed) {
+	if err := createAtomically(path, write("half", failed)); !errors.Is(err, failed) {
 		t.Errorf("a failed export: %v", err)
 	}
 	files(0)
-	if err := createWhole(path, write("first", nil)); err != nil {
+	if err := createAtomically(path, write("first", nil)); err != nil {
 		t.Fatal(err)
 	}
-	if err := createWhole(path, write("second", nil)); fault.CodeOf(err) != fault.Exists {
+	if err := createAtomically(path, write("second", nil)); fault.CodeOf(err) != fault.Exists {
 		t.Errorf("a name that was taken meanwhile: %v", err)
 	}
 	files(1)
 	if text, err := os.ReadFile(path); err != nil || string(text) != "first" {
 		t.Errorf("the file holds %q, %v", text, err)
 	}
-	if err := createWhole(filepath.Join(dir, "missing", "export"), write("x", nil)); fault.CodeOf(err) != fault.Usage {
+	if err := createAtomically(filepath.Join(dir, "missing", "export"), write("x", nil)); fault.CodeOf(err) != fault.Usage {
 		t.Errorf("a folder that is not there: %v", err)
 	}
 }

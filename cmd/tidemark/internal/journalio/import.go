@@ -21,7 +21,7 @@ const (
 	// importBytesMax is the JSON size at which an import request is sent. With one more full-size entry it still fits into
 	// a bus message.
 	importBytesMax = 512 << 10
-	// runBytesMax bounds the buffered parts of one incomplete change. It is above the size of any client request.
+	// runBytesMax bounds the buffered parts of one incomplete run. It is above the size of any client request.
 	runBytesMax = 128 << 20
 )
 
@@ -80,15 +80,15 @@ type importLine struct {
 
 // bytes returns an upper bound of the line's size in a request.
 func (l importLine) bytes() int {
-	const around = 128 // keys and punctuation
-	n := around + base64.StdEncoding.EncodedLen(len(l.entry.Entry)) + len(l.entry.Image) + len(l.entry.Snapshot)
+	const overhead = 128 // keys and punctuation
+	n := overhead + base64.StdEncoding.EncodedLen(len(l.entry.Entry)) + len(l.entry.Image) + len(l.entry.Snapshot)
 	for _, name := range l.entry.Images {
 		n += len(name) + 8
 	}
 	return n
 }
 
-// openRun collects the parts of one change until the last one arrives.
+// openRun collects the parts of one run until the last one arrives.
 type openRun struct {
 	last  events.Part
 	lines []importLine
@@ -99,7 +99,7 @@ func badLine(number int, err error) error {
 	return fault.New(fault.Corrupt, "line %d: %w", number, err)
 }
 
-// importAll imports a file.
+// importAll reads and imports all lines of an export. It returns an error if any line was skipped.
 func (i *importer) importAll(ctx context.Context, in io.Reader) error {
 	lines := journaltext.NewReader(in)
 	for {
@@ -117,7 +117,7 @@ func (i *importer) importAll(ctx context.Context, in io.Reader) error {
 		case err == nil && i.bytes >= importBytesMax:
 			err = i.flush(ctx)
 		case errors.Is(err, journaltext.ErrLine), errors.Is(err, errLine):
-			i.breakRun()
+			i.dropOpenRun()
 			err = i.skipOrStop(ctx, badLine(lines.Line(), err))
 		case err != nil:
 			return fmt.Errorf("read the export: %w", err)
@@ -129,7 +129,7 @@ func (i *importer) importAll(ctx context.Context, in io.Reader) error {
 	if lines.Empty() {
 		return fault.New(fault.Corrupt, "there is no entry in it, and not the title that the export of an empty journal has: nothing is imported")
 	}
-	i.breakRun()
+	i.dropOpenRun()
 	if err := i.finishStarted(ctx); err != nil {
 		return err
 	}
@@ -157,7 +157,7 @@ func (i *importer) skipOrStop(ctx context.Context, err error) error {
 
 var errLine = errors.New("the line cannot be imported")
 
-// addLine processes the entry of a line.
+// addLine queues the entry of a line. An operation is queued when the line of its successful end arrives.
 func (i *importer) addLine(number int, l journaltext.Line) error {
 	fact := l.Entry.Event
 	switch e := fact.(type) {
@@ -177,7 +177,7 @@ func (i *importer) addLine(number int, l journaltext.Line) error {
 		fact = nil
 	}
 	if fact == nil {
-		i.breakRun()
+		i.dropOpenRun()
 		return nil
 	}
 	return i.addFact(number, l, fact)
@@ -190,7 +190,7 @@ func (i *importer) addFact(number int, l journaltext.Line, fact events.Event) er
 		return err
 	}
 	if len(lines) == 0 {
-		i.breakRun()
+		i.dropOpenRun()
 		i.count.LeftOut++
 	}
 	for _, one := range lines {
@@ -211,17 +211,17 @@ func importOfLine(number int, l journaltext.Line, fact events.Event) (importLine
 	}}, nil
 }
 
-// enqueue adds a line to the batch. It buffers a part of a larger change until the change is complete.
+// enqueue adds a line to the batch. It buffers the parts of a run until the run is complete.
 func (i *importer) enqueue(p events.Part, l importLine) error {
 	switch {
 	case p.Count == 0:
-		i.breakRun()
+		i.dropOpenRun()
 		i.add(l)
 		return nil
 	case p.Index == 0:
-		i.breakRun()
+		i.dropOpenRun()
 	case !p.Continues(i.run.last):
-		i.breakRun()
+		i.dropOpenRun()
 		i.count.LeftOut++
 		return nil
 	}
@@ -237,8 +237,8 @@ func (i *importer) enqueue(p events.Part, l importLine) error {
 	return nil
 }
 
-// breakRun drops an incomplete change, which never took effect.
-func (i *importer) breakRun() {
+// dropOpenRun drops the buffered parts of an incomplete run, which never took effect, and counts them as left out.
+func (i *importer) dropOpenRun() {
 	i.count.LeftOut += uint64(len(i.run.lines))
 	i.run = openRun{}
 }
@@ -250,7 +250,8 @@ func (i *importer) add(lines ...importLine) {
 	}
 }
 
-// flush sends the batch in requests of bounded size.
+// flush sends the batch in requests of bounded size. If the host refuses a line, flush fails or, with skipBad,
+// continues after that line.
 func (i *importer) flush(ctx context.Context) error {
 	for len(i.batch) > 0 {
 		var entries []api.ImportEntry
@@ -291,8 +292,8 @@ type startedLine struct {
 	intent events.Event
 }
 
-// finishStarted adds the operations that are unfinished at the end of the file, in the order of their starts. An owner
-// that opened the journal at that point would have finished them.
+// finishStarted queues the operations that are unfinished at the end of the file, in the order of their starts. An
+// owner that opened the journal at that point would have finished them.
 func (i *importer) finishStarted(ctx context.Context) error {
 	for _, at := range slices.Sorted(maps.Keys(i.started)) {
 		o := i.started[at]
@@ -328,13 +329,13 @@ func importsOf(number int, l journaltext.Line, fact events.Event) ([]importLine,
 
 // importsOfDecision returns the plain facts that have the effect of a job's decision.
 func importsOfDecision(number int, l journaltext.Line, e events.JobDecided) ([]importLine, error) {
-	const byName = 1 // stands for any number: images and snapshots are matched by name
+	const byName = 1 // a placeholder ID: images and snapshots are matched by name
 	switch {
 	case e.Ending == events.JobPivoted, e.Ending == events.JobStopped, e.Ending == events.JobAbandoned:
 		return nil, notImportable(fmt.Sprintf("an active commit was %s", e.Ending))
 	case len(e.Remove) != len(l.Snapshots):
 		return nil, fmt.Errorf("%w: it does not name its snapshots", errLine)
-	case e.Ending == events.JobCompleted && len(e.Remove) == 0 && l.Image != "": // a commit removes some, and a restore has no image
+	case e.Ending == events.JobCompleted && len(e.Remove) == 0 && l.Image != "": // a flatten: a commit removes snapshots, and a restore has no image
 		return importsOf(number, l, events.ImageFlattened{Image: byName})
 	}
 	var lines []importLine

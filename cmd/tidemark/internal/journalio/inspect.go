@@ -54,7 +54,7 @@ type inspectResult struct {
 	Messages uint64          `json:"messages"`
 	Tags     uint64          `json:"tags"`
 	Entries  uint64          `json:"entries"`
-	Void     uint64          `json:"void_entries"` // parts of incomplete changes
+	Void     uint64          `json:"void_entries"` // parts of incomplete runs
 	Errors   uint64          `json:"errors"`
 	First    events.Position `json:"first"`
 	Last     events.Position `json:"last"`
@@ -74,13 +74,13 @@ type inspection struct {
 	// known is set if the next message must continue mark. It is false at the start and after an unreadable message.
 	known bool
 	mark  events.Mark
-	open  events.Part // the last part of a change that is not complete; zero for none
+	open  events.Part // the latest part of an incomplete run; zero for none
 }
 
 // inspectAll inspects a stream. Missing messages count as errors of the journal.
 func (n *inspection) inspectAll(ctx context.Context, j stream) error {
-	missing := func(first, last uint64, cut bool) {
-		if !cut {
+	missing := func(first, last uint64, trimmed bool) {
+		if !trimmed {
 			n.fail(first, "the messages up to %d are missing", last)
 		}
 		n.known, n.open = false, events.Part{}
@@ -135,7 +135,7 @@ func (n *inspection) checkBatch(sequence uint64, b *events.Batch) error {
 	return nil
 }
 
-// checkPart checks that a part of a change follows the previous part, unless the previous entry is unknown.
+// checkPart checks that a part of a run follows the previous part. known is false if the previous entry is unknown.
 func (n *inspection) checkPart(sequence uint64, at events.Position, p events.Part, known bool) {
 	if !p.Continues(n.open) {
 		n.voidOpenRun()
@@ -148,7 +148,7 @@ func (n *inspection) checkPart(sequence uint64, at events.Position, p events.Par
 	}
 }
 
-// voidOpenRun counts the parts of the open change as void, because it will not be completed.
+// voidOpenRun counts the parts of the open run as void, because the run will not be completed.
 func (n *inspection) voidOpenRun() {
 	if n.open.Count != 0 {
 		n.Void += uint64(n.open.Index) + 1

@@ -59,9 +59,9 @@ func (j stream) read(parent context.Context, f func(bus.Message) error) error {
 	return err
 }
 
-// readAcrossGaps is read, but reports missing messages and continues after them. cut is true if they were trimmed
-// during the read, which is not damage.
-func (j stream) readAcrossGaps(ctx context.Context, missing func(first, last uint64, cut bool), f func(bus.Message) error) error {
+// readAcrossGaps is like read, but calls missing for each gap and continues after it. trimmed is true if the messages
+// were trimmed during the read, which is not damage.
+func (j stream) readAcrossGaps(ctx context.Context, missing func(first, last uint64, trimmed bool), f func(bus.Message) error) error {
 	for {
 		err := j.read(ctx, f)
 		var gap *bus.GapError
@@ -77,17 +77,17 @@ func (j stream) readAcrossGaps(ctx context.Context, missing func(first, last uin
 	}
 }
 
-// readable calls f for every readable entry. It reports unreadable messages to leaveOut, unless that is nil.
-func (j stream) readable(ctx context.Context, leaveOut func(first, last uint64), f func(b *events.Batch, i int) error) error {
-	lacks := func(first, last uint64, cut bool) {
-		if leaveOut != nil && !cut {
+// readableEntries calls f for every readable entry. It reports unreadable messages to leaveOut, unless that is nil.
+func (j stream) readableEntries(ctx context.Context, leaveOut func(first, last uint64), f func(b *events.Batch, i int) error) error {
+	onMissing := func(first, last uint64, trimmed bool) {
+		if leaveOut != nil && !trimmed {
 			leaveOut(first, last)
 		}
 	}
-	return j.readAcrossGaps(ctx, lacks, func(m bus.Message) error {
+	return j.readAcrossGaps(ctx, onMissing, func(m bus.Message) error {
 		message, err := events.DecodeJournal(m.Data)
 		if err != nil {
-			lacks(m.Sequence, m.Sequence, false)
+			onMissing(m.Sequence, m.Sequence, false)
 			return nil //nolint:nilerr // reported to leaveOut
 		}
 		return eachEntry(message, f)
@@ -119,7 +119,7 @@ func (j stream) entries(ctx context.Context, f func(b *events.Batch, i int) erro
 	})
 	var gap *bus.GapError
 	if errors.As(err, &gap) {
-		if now, asked := j.bus.State(ctx, j.name); asked == nil && now.First < gap.Got {
+		if now, stateErr := j.bus.State(ctx, j.name); stateErr == nil && now.First < gap.Got {
 			return fault.New(fault.Corrupt, "messages %d to %d of %s cannot be read; `tidemark journal export --no-error` skips them", gap.Want, gap.Got-1, j.name)
 		}
 		return fault.New(fault.NotReady, "%w: it may just have been cut; try again", err)
@@ -178,15 +178,16 @@ func queryOrRead[Reply any](ctx context.Context, s *Session, name events.Directo
 	if !isUnopened(err) {
 		return reply, err
 	}
-	j, found := s.openStream(ctx, name)
-	if found != nil {
+	j, openErr := s.openStream(ctx, name)
+	if openErr != nil {
 		return reply, err
 	}
 	s.console.Infof("this was read from the log: %v", err)
 	return read(j, ctx, err)
 }
 
-// status derives the positions of a journal and its clients from the log. why is the host's error.
+// status derives the positions of a journal and its clients from the streams. why is the error of the request to the
+// host.
 func (j stream) status(ctx context.Context, why error) (s api.JournalState, err error) {
 	s = api.JournalState{State: "closed", Error: why.Error(), Bytes: j.state.Bytes}
 	if d, err := rpc.Call[api.Status](ctx, j.bus.Conn(), api.HostSubject(j.directory.ID, api.DirectoryStatus), api.Nothing{}); err == nil {
@@ -216,7 +217,8 @@ func (j stream) status(ctx context.Context, why error) (s api.JournalState, err 
 // damageMax bounds the unreadable messages that are skipped at one end of a journal.
 const damageMax = 100
 
-// messageFrom returns the first readable message from a sequence on, moving by step. It returns nil if there is none.
+// messageFrom returns the first readable message, starting at sequence and moving by step. It returns nil if there is
+// none within damageMax messages.
 func messageFrom(ctx context.Context, log *bus.Log, sequence uint64, step int) events.JournalMessage {
 	for range damageMax {
 		m, err := log.Get(ctx, sequence)
@@ -247,7 +249,7 @@ func (j stream) clients(ctx context.Context, head events.Mark) ([]api.JournalCli
 	return all, nil
 }
 
-// tags returns the claims that the log still holds, oldest first.
+// tags returns the claims that the stream still holds, oldest first.
 func (j stream) tags(ctx context.Context, _ error) ([]api.Tag, error) {
 	log, err := j.bus.ExistingLog(ctx, j.name)
 	if err != nil {
@@ -286,7 +288,7 @@ func (s *Session) ListKept(ctx context.Context, name events.DirectoryName) (all 
 	if err != nil {
 		return nil, 0, err
 	}
-	formers, bytes, err := j.formers(ctx, name)
+	formers, bytes, err := j.keptJournals(ctx, name)
 	all = make([]KeptJournal, len(formers))
 	for i := 0; i < len(formers) && err == nil; i++ {
 		all[i], err = formers[i].describe(ctx)
@@ -294,9 +296,9 @@ func (s *Session) ListKept(ctx context.Context, name events.DirectoryName) (all 
 	return all, bytes, err
 }
 
-// formers returns a directory's former journals, oldest first, and their total size. Each occupies a contiguous range
-// of one stream.
-func (j stream) formers(ctx context.Context, name events.DirectoryName) (all []formerJournal, bytes uint64, err error) {
+// keptJournals returns the former journals that resets have kept, oldest first, and their total size. Each occupies a
+// contiguous range of the directory's KEPT stream.
+func (j stream) keptJournals(ctx context.Context, name events.DirectoryName) (all []formerJournal, bytes uint64, err error) {
 	j.name = events.KeptStream(name, j.directory.ID)
 	log, err := j.bus.ExistingLog(ctx, j.name)
 	if errors.Is(err, bus.ErrNotFound) {
@@ -334,15 +336,14 @@ func (j stream) formers(ctx context.Context, name events.DirectoryName) (all []f
 	return all, j.state.Bytes, err
 }
 
-// formerJournal is a former journal with its name.
 type formerJournal struct {
 	name string
 	stream
 }
 
-// former returns a former journal of the directory, and all later journals including the current one.
-func (j stream) former(ctx context.Context, name events.DirectoryName, kept string) (former stream, later []stream, err error) {
-	all, _, err := j.formers(ctx, name)
+// findKept returns the former journal named kept, and all later journals including the current one.
+func (j stream) findKept(ctx context.Context, name events.DirectoryName, kept string) (former stream, later []stream, err error) {
+	all, _, err := j.keptJournals(ctx, name)
 	if err != nil {
 		return j, nil, err
 	}

@@ -19,15 +19,15 @@ var ErrEvent = errors.New("not an event")
 // firstBytes is how many bytes of written data the brief form shows.
 const firstBytes = 16
 
-// kinds returns a zero event of each kind. An event's kind and fields as text are the
-// names of its type and fields in snake case: both are part of the form of an export, and
-// never change.
+// kinds returns a zero event of each kind. In the text form, an event's kind and keys are the names of its Go type and
+// fields in snake case. Exports depend on them, so those names must never change.
 func kinds() []events.Event {
 	return append(facts(), events.Written{}, events.Discarded{}, events.Zeroed{}, events.PatternWritten{}, events.CompareWritten{},
 		events.Flushed{}, events.OperationStarted{}, events.OperationFinished{})
 }
 
-// facts returns a zero event of each kind that an operation can be about.
+// facts returns a zero event of each kind that can be the intent of an operation. In this package, a fact is such an
+// event, not an event of a control stream.
 func facts() []events.Event {
 	return []events.Event{
 		events.ImageCreated{},
@@ -112,10 +112,10 @@ func (o *object) addEvent(e events.Event, how detail) {
 	}
 }
 
-// fields are the members of a JSON object that were not read yet.
+// fields are the members of a JSON object that have not been read yet. Reading a member removes it.
 type fields map[string]json.RawMessage
 
-// take reads a member that must be there.
+// take decodes and removes a required member.
 func (f fields) take(name string, into any) error {
 	raw, ok := f[name]
 	delete(f, name)
@@ -130,8 +130,8 @@ func (f fields) take(name string, into any) error {
 	return nil
 }
 
-// takeIf reads a member that may be missing.
-func (f fields) takeIf(name string, into any) error {
+// takeOptional is like take for a member that may be missing.
+func (f fields) takeOptional(name string, into any) error {
 	if _, ok := f[name]; !ok {
 		return nil
 	}
@@ -176,7 +176,7 @@ func (f fields) takeFields(v reflect.Value) (events.Event, error) {
 		}
 		if data, ok := field.Interface().([]byte); ok && name == "data" {
 			length := len(data)
-			if err := f.takeIf("length", &length); err != nil {
+			if err := f.takeOptional("length", &length); err != nil {
 				return nil, err
 			}
 			if length != len(data) {
@@ -304,10 +304,10 @@ func (o *object) addClient(e events.Entry) {
 // takeClient reads what addClient adds.
 func (f fields) takeClient(e *events.Entry) error {
 	var n *notice
-	if err := f.takeIf("request", &e.Request); err != nil {
+	if err := f.takeOptional("request", &e.Request); err != nil {
 		return err
 	}
-	if err := f.takeIf("notice", &n); err != nil || n == nil {
+	if err := f.takeOptional("notice", &n); err != nil || n == nil {
 		return err
 	}
 	for e.Notice = &n.Notice; n.Mode != "" && e.Notice.Mode.String() != n.Mode; e.Notice.Mode++ {

@@ -243,7 +243,7 @@ func TestNames(t *testing.T) {
 	var facts []events.Event
 	forward := now()
 	for i, h := range history {
-		if fact := forward.Pass(at(i+1), h.e); fact != nil {
+		if fact := forward.Advance(at(i+1), h.e); fact != nil {
 			facts = append(facts, fact)
 		}
 	}
@@ -261,7 +261,7 @@ func TestNames(t *testing.T) {
 		if fact := n.FactOf(h.e); fact != nil && i != 4 && !got.Complete(fact) {
 			t.Errorf("entry %d: %+v is not complete", i+1, got)
 		}
-		n.Pass(at(i+1), h.e)
+		n.Advance(at(i+1), h.e)
 	}
 	if named := NewNames().Of(events.SnapshotRemoved{Image: 1, Snapshot: 1}); named.Complete(events.SnapshotRemoved{Image: 1, Snapshot: 1}) {
 		t.Error("a snapshot without a name is complete")

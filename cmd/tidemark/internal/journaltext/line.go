@@ -27,7 +27,7 @@ var ErrLine = errors.New("not a line of an export")
 type Line struct {
 	Position events.Position
 	Time     events.Instant // of the message that held it, zero if not known
-	Entry    events.Entry   // without the versions before it
+	Entry    events.Entry   // without Before, the versions that it expects
 	Named
 }
 
@@ -53,7 +53,7 @@ func (l Line) object() object {
 	return o
 }
 
-// UnmarshalJSON reads the document of a line, and nothing else.
+// UnmarshalJSON parses and validates the document of a line. It rejects unknown members.
 func (l *Line) UnmarshalJSON(text []byte) error {
 	var f fields
 	if err := json.Unmarshal(text, &f); err != nil {
@@ -62,9 +62,9 @@ func (l *Line) UnmarshalJSON(text []byte) error {
 	*l = Line{}
 	var p part
 	err := errors.Join(
-		f.take("position", &l.Position), f.takeIf("time", &l.Time), f.takeIf("version", &l.Entry.Version), f.takeIf("part", &p),
-		f.takeIf("image_name", &l.Image), f.takeIf("snapshot_name", &l.Snapshot), f.takeIf("image_names", &l.Images),
-		f.takeIf("snapshot_names", &l.Snapshots), f.takeClient(&l.Entry))
+		f.take("position", &l.Position), f.takeOptional("time", &l.Time), f.takeOptional("version", &l.Entry.Version), f.takeOptional("part", &p),
+		f.takeOptional("image_name", &l.Image), f.takeOptional("snapshot_name", &l.Snapshot), f.takeOptional("image_names", &l.Images),
+		f.takeOptional("snapshot_names", &l.Snapshots), f.takeClient(&l.Entry))
 	if err != nil {
 		return err
 	}
@@ -91,16 +91,16 @@ func (l *Line) check() error {
 	}
 	switch e := l.Entry.Event.(type) {
 	case events.Written:
-		return within("data", len(e.Data), events.PayloadMax)
+		return checkLength("data", len(e.Data), events.PayloadMax)
 	case events.PatternWritten:
-		return within("pattern", len(e.Pattern), events.PayloadMax)
+		return checkLength("pattern", len(e.Pattern), events.PayloadMax)
 	case events.CompareWritten:
-		return within("data", len(e.Data), events.ComparedMax)
+		return checkLength("data", len(e.Data), events.ComparedMax)
 	}
 	return nil
 }
 
-func within(what string, n, most int) error {
+func checkLength(what string, n, most int) error {
 	if n < 1 || n > most {
 		return fmt.Errorf("%w: %q has %d bytes, of 1 to %d", ErrEvent, what, n, most)
 	}
@@ -135,7 +135,7 @@ func ParseLine(text []byte) (Line, error) {
 	return l, nil
 }
 
-// Reader reads the lines of a file, however an editor or a shell has saved it.
+// Reader reads the lines of an export, in any encoding in which an editor or a shell may have saved it.
 type Reader struct {
 	r         *bufio.Reader
 	line      int
@@ -159,7 +159,7 @@ func (r *Reader) Empty() bool { return !r.sawExport }
 // line.
 func (r *Reader) Next() (Line, error) {
 	for {
-		text, err := r.text()
+		text, err := r.readLine()
 		if err != nil {
 			return Line{}, err
 		}
@@ -178,9 +178,9 @@ func (r *Reader) Next() (Line, error) {
 	}
 }
 
-// text returns a line without its newline. It rejects an overlong line as soon as it exceeds the limit, without reading
+// readLine returns a line without its newline. It rejects an overlong line as soon as it exceeds the limit, without reading
 // the rest.
-func (r *Reader) text() ([]byte, error) {
+func (r *Reader) readLine() ([]byte, error) {
 	if err := r.skipLongLine(); err != nil {
 		return nil, err
 	}

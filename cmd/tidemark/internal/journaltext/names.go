@@ -9,8 +9,8 @@ import (
 
 // Named holds the names that an event refers to, as they were before it took effect.
 type Named struct {
-	Image    string   `json:"image_name,omitempty"`    // of its image; of a clone, the parent's
-	Snapshot string   `json:"snapshot_name,omitempty"` // of the snapshot that it numbers
+	Image    string   `json:"image_name,omitempty"`    // of the event's image; for a clone, of its parent
+	Snapshot string   `json:"snapshot_name,omitempty"` // of the event's snapshot
 	Images   []string `json:"image_names,omitempty"`   // of the images of new snapshots
 	// Snapshots are those that a job's decision removes.
 	Snapshots []string `json:"snapshot_names,omitempty"`
@@ -22,8 +22,8 @@ type Names struct {
 	snapshots map[events.SnapshotID]string
 	intents   map[events.Position]events.Event  // of operations that are not finished
 	jobs      map[string]job                    // by ID
-	parents   map[events.ImageID]events.ImageID // of the clones whose creation was passed
-	since     events.Position                   // of the first entry that was passed
+	parents   map[events.ImageID]events.ImageID // of the clones whose creation Advance has seen
+	since     events.Position                   // of the first entry that Advance has seen
 }
 
 // NewNames returns an empty set of names.
@@ -59,7 +59,7 @@ func (n *Names) FactOf(e events.Event) events.Event {
 	return e
 }
 
-// Of returns the names that an event refers to. Call it before [Names.Pass] for that event.
+// Of returns the names that an event refers to. Call it before [Names.Advance] for that event.
 func (n *Names) Of(e events.Event) Named {
 	switch e := n.FactOf(e).(type) {
 	case events.ImageCreated:
@@ -87,7 +87,7 @@ func (n *Names) Of(e events.Event) Named {
 	}
 }
 
-// Complete reports whether all names are present that an import of the event needs.
+// Complete reports whether n has all the names that an import of fact needs.
 func (n Named) Complete(fact events.Event) bool {
 	if _, several := fact.(events.SnapshotsCreated); several {
 		return !slices.Contains(n.Images, "")
@@ -96,8 +96,7 @@ func (n Named) Complete(fact events.Event) bool {
 	return (image == 0 || n.Image != "") && (snapshot == 0 || n.Snapshot != "")
 }
 
-// subjectOf returns the numbers of the image and the snapshot that must have a name
-// before an event; zero for none.
+// subjectOf returns the IDs of the existing image and snapshot that an event refers to, or zero for none.
 func subjectOf(e events.Event) (events.ImageID, events.SnapshotID) {
 	if image, _, _, ok := events.Range(e); ok {
 		return image, 0
@@ -154,8 +153,9 @@ func first(names []string) string {
 	return ""
 }
 
-// Pass advances the names over an entry. It returns the entry's fact for [Names.Undo], or nil.
-func (n *Names) Pass(at events.Position, e events.Event) events.Event {
+// Advance applies an entry to the names. It returns the entry's fact for [Names.Undo], or nil if the entry starts an
+// operation or ends one without effect.
+func (n *Names) Advance(at events.Position, e events.Event) events.Event {
 	fact := n.FactOf(e)
 	n.since = cmp.Or(n.since, at)
 	switch e := e.(type) {
@@ -188,10 +188,10 @@ func (n *Names) Pass(at events.Position, e events.Event) events.Event {
 	case events.SnapshotRemoved:
 		delete(n.snapshots, e.Snapshot)
 	}
-	return n.passJob(at, fact)
+	return n.advanceJob(at, fact)
 }
 
-// Undo reverts a fact that [Names.Pass] returned. Names that the fact removed without recording them stay unknown.
+// Undo reverts a fact that [Names.Advance] returned. Names that the fact removed without recording them stay unknown.
 func (n *Names) Undo(fact events.Event) {
 	switch e := fact.(type) {
 	case events.ImageCreated:
@@ -230,7 +230,7 @@ func (n *Names) drop(image events.ImageID, name string) {
 	n.images[image] = slices.DeleteFunc(n.images[image], func(s string) bool { return s == name })
 }
 
-// job records the images of a job. The job's later entries have only its number.
+// job records the images of a job, because the job's later entries have only its ID.
 type job struct {
 	image        events.ImageID // 0: the entry that created it was not seen
 	name, parent string         // the current names of its image and of that image's parent
@@ -253,7 +253,7 @@ func (n *Names) AddJob(id, image, parent string) {
 	n.jobs[id] = job{name: image, parent: parent}
 }
 
-// ofJob returns the names that belong to a fact about a job or a restore; false for another fact.
+// ofJob returns the names that a fact about a job or a restore refers to. It returns false for any other fact.
 func (n *Names) ofJob(fact events.Event) (Named, bool) {
 	var named Named
 	var number events.Position
@@ -281,8 +281,8 @@ func (n *Names) ofJob(fact events.Event) (Named, bool) {
 	return named, true
 }
 
-// passJob is [Names.Pass] for the facts about jobs and restores. started is where the fact's operation began.
-func (n *Names) passJob(started events.Position, fact events.Event) events.Event {
+// advanceJob is [Names.Advance] for the facts about jobs and restores. started is where the fact's operation began.
+func (n *Names) advanceJob(started events.Position, fact events.Event) events.Event {
 	switch e := fact.(type) {
 	case events.JobCreated:
 		j := n.jobs[started.String()]
@@ -297,7 +297,7 @@ func (n *Names) passJob(started events.Position, fact events.Event) events.Event
 			delete(n.snapshots, snapshot)
 		}
 		if e.Ending == events.JobPivoted {
-			return n.passPivot(e)
+			return n.advancePivot(e)
 		}
 	case events.ImageRestored:
 		n.images[e.Image] = slices.Clone(e.Names)
@@ -308,7 +308,8 @@ func (n *Names) passJob(started events.Position, fact events.Event) events.Event
 	return fact
 }
 
-func (n *Names) passPivot(e events.JobDecided) pivot {
+// advancePivot gives the clone its parent's names and place among the clones, if the job's creation has been seen.
+func (n *Names) advancePivot(e events.JobDecided) pivot {
 	j := n.jobs[e.Job.String()]
 	p := pivot{e, j.image, n.parents[j.image]}
 	if p.clone == 0 {
@@ -342,10 +343,11 @@ func (n *Names) undoJob(fact events.Event) {
 	}
 }
 
+// undoPivot gives the clone its own name back, and the parent the names that the clone took.
 func (n *Names) undoPivot(p pivot) {
 	j := n.jobs[p.Job.String()]
 	if j.image = cmp.Or(p.clone, n.imageNamed(j.parent)); j.image == 0 {
-		clear(n.images) // it may be any image, and no name is better than a wrong one
+		clear(n.images) // the clone may be any image, and a missing name is better than a wrong one
 		return
 	}
 	j.taken = n.images[j.image]

@@ -15,7 +15,7 @@ func exportedNames(n *Names, history []events.Event, from int) string {
 	passed := NewNames()
 	var facts []events.Event
 	for i := from; i < len(history); i++ {
-		facts = append(facts, passed.Pass(events.At(1, uint32(i)), history[i]))
+		facts = append(facts, passed.Advance(events.At(1, uint32(i)), history[i]))
 	}
 	for _, fact := range slices.Backward(facts) {
 		n.Undo(fact)
@@ -25,7 +25,7 @@ func exportedNames(n *Names, history []events.Event, from int) string {
 		if _, is := history[i].(events.Written); is {
 			written = append(written, cmp.Or(n.Of(history[i]).Image, "?"))
 		}
-		n.Pass(events.At(1, uint32(i)), history[i])
+		n.Advance(events.At(1, uint32(i)), history[i])
 	}
 	return strings.Join(written, " ")
 }

@@ -35,8 +35,8 @@ func runActors(ctx context.Context, log *slog.Logger, actors []actor) error {
 	group.Add(func() error { <-stop.Done(); return errStop }, func(error) { cancel() })
 	for _, a := range actors {
 		// The stop signal must not cancel all actors at once.
-		expires, end := context.WithCancel(context.WithoutCancel(ctx))
-		s := &runningActor{actor: a, ctx: expires, cancel: end, log: log, ended: make(chan struct{}), abandoned: make(chan struct{})}
+		actorCtx, end := context.WithCancel(context.WithoutCancel(ctx))
+		s := &runningActor{actor: a, ctx: actorCtx, cancel: end, log: log, ended: make(chan struct{}), abandoned: make(chan struct{})}
 		group.Add(func() error { return failures.add(s.execute()) }, s.interrupt)
 	}
 	if err := group.Run(); errors.Is(err, errStop) {
@@ -76,6 +76,7 @@ type runningActor struct {
 	abandoned chan struct{}
 }
 
+// execute runs the actor until it returns or is abandoned. It returns nil only for a clean stop after interrupt.
 func (r *runningActor) execute() error {
 	var err error
 	go func() {

@@ -89,9 +89,9 @@ func (cfg *Config) httpNames() []string {
 	return names
 }
 
-// authenticated reports whether the embedded NATS server requires a user's key. That is so with --auth, and with TLS on
-// an address beyond loopback.
-func (cfg *Config) authenticated() bool {
+// requiresAuth reports whether the embedded NATS server requires a user's key: with --auth, or with TLS on a
+// non-loopback address.
+func (cfg *Config) requiresAuth() bool {
 	if cfg.NATSURL != "" {
 		return false
 	}
@@ -126,7 +126,7 @@ func readCredentials(cfg *Config) (c credentials, err error) {
 	return c, nil
 }
 
-// openCredentials is readCredentials, and also creates the missing keys in the data folder.
+// openCredentials is readCredentials, but also loads the site's keys and creates those that the data folder lacks.
 func openCredentials(cfg *Config) (c credentials, err error) {
 	if c, err = readCredentials(cfg); err != nil {
 		return c, err
@@ -134,7 +134,7 @@ func openCredentials(cfg *Config) (c credentials, err error) {
 	if c.dialer.Key, err = openSiteKey(cfg); err != nil {
 		return c, err
 	}
-	if cfg.authenticated() {
+	if cfg.requiresAuth() {
 		c.own, err = ownKeys(cfg.data)
 	}
 	return c, err
@@ -154,8 +154,8 @@ func openSiteKey(cfg *Config) (*keys.Key, error) {
 	return key, nil
 }
 
-// ownKeys returns the keys of the site's own users at its embedded server. Their seeds are in the data folder, where
-// operators find them.
+// ownKeys loads or creates the keys of the site's own users at its embedded server. Their seeds are in the data folder,
+// where operators find them.
 func ownKeys(data string) (map[string]*keys.Key, error) {
 	own := map[string]*keys.Key{}
 	for _, name := range append(grants.Services(), grants.Node, userOperator, userMonitor, userGateway) {
@@ -169,12 +169,12 @@ func ownKeys(data string) (map[string]*keys.Key, error) {
 }
 
 func readHTTPToken(file string) (string, error) {
-	return readWord("http-token-file", file, "token", httpTokenBytesMin, httpTokenBytesMax)
+	return readSecretWord("http-token-file", file, "token", httpTokenBytesMin, httpTokenBytesMax)
 }
 
-// readWord returns the secret in the file that a flag names, which must be one word. It returns "" if the flag is not
+// readSecretWord returns the secret in the file that a flag names, which must be one word. It returns "" if the flag is not
 // set.
-func readWord(flag, file, what string, bytesMin, bytesMax int) (string, error) {
+func readSecretWord(flag, file, what string, bytesMin, bytesMax int) (string, error) {
 	if file == "" {
 		return "", nil
 	}
@@ -254,7 +254,8 @@ func (p *process) offerKeys(inUse bool) error {
 	return nil
 }
 
-// adoptSiteKeys replaces the generated keys of a node that joins for the first time with the site's keys.
+// adoptSiteKeys replaces the generated keys of a node that joins for the first time with the site's keys. If a
+// differing key is already in use or was given with --site-key, it stays, with a warning.
 func (p *process) adoptSiteKeys(ctx context.Context) error {
 	ring, err := p.member().SiteKeyring(ctx)
 	if err != nil {
@@ -340,8 +341,8 @@ func maySubscribe(ctx context.Context, nc *nats.Conn, subject string) (bool, err
 	if err := nc.FlushWithContext(ctx); err != nil {
 		return false, fmt.Errorf("listen at %s: %w", subject, err)
 	}
-	refused := nc.LastError()
-	return !errors.Is(refused, nats.ErrPermissionViolation) || !strings.Contains(refused.Error(), strconv.Quote(subject)), nil
+	lastErr := nc.LastError()
+	return !errors.Is(lastErr, nats.ErrPermissionViolation) || !strings.Contains(lastErr.Error(), strconv.Quote(subject)), nil
 }
 
 // checkSiteKey rejects a node whose key differs from the site's key at its peers, because replication of its
@@ -370,34 +371,35 @@ func peerWithAuth(ctx context.Context, b *bus.Bus) (string, error) {
 	if err != nil {
 		return "", fmt.Errorf("read the site's peers: %w", err)
 	}
-	guarded := map[[2]string]string{} // names, by pool and UUID
+	withAuth := map[[2]string]string{} // names, by pool and UUID
 	err = b.ReadTo(ctx, events.StreamPools, end.First, end.Last, func(m bus.Message) error {
 		fact, _ := events.Unmarshal(m.Data) // skip an unreadable message, as every fold does
 		switch f := fact.(type) {
 		case *events.PeerAdded:
-			delete(guarded, [2]string{f.Pool, f.Peer})
+			delete(withAuth, [2]string{f.Pool, f.Peer})
 			if f.Auth {
-				guarded[[2]string{f.Pool, f.Peer}] = f.Site
+				withAuth[[2]string{f.Pool, f.Peer}] = f.Site
 			}
 		case *events.PeerRemoved:
-			delete(guarded, [2]string{f.Pool, f.Peer})
+			delete(withAuth, [2]string{f.Pool, f.Peer})
 		}
 		return nil
 	})
 	if err != nil {
 		return "", fmt.Errorf("read the site's peers: %w", err)
 	}
-	for _, site := range guarded {
+	for _, site := range withAuth {
 		return site, nil
 	}
 	return "", nil
 }
 
-// defaultGuestbook is the variable with which the systemd units propose a location outside the data volume. Unlike the
-// flag's own variable, it yields to a configuration file and to a guestbook that already exists next to the data
-// folder.
+// defaultGuestbook is the environment variable with which the systemd units propose a location for the guestbook (see
+// package restoreguard) outside the data volume. Unlike the flag's own variable, it yields to a configuration file and
+// to a guestbook that already exists next to the data folder.
 const defaultGuestbook = "TIDEMARK_DEFAULT_GUESTBOOK"
 
+// guestbookFile returns the guestbook's path: --guestbook, or else DATA.guests or the path in [defaultGuestbook].
 func (cfg *Config) guestbookFile() (string, error) {
 	data, err := filepath.Abs(cfg.data) // so that "." also has a name
 	if err != nil {
@@ -405,8 +407,8 @@ func (cfg *Config) guestbookFile() (string, error) {
 	}
 	file := data + ".guests"
 	if offered := os.Getenv(defaultGuestbook); offered != "" {
-		_, beside := os.Stat(file)
-		if _, err := os.Stat(filepath.Dir(offered)); err == nil && beside != nil {
+		_, statErr := os.Stat(file)
+		if _, err := os.Stat(filepath.Dir(offered)); err == nil && statErr != nil {
 			file = offered
 		}
 	}
@@ -470,7 +472,7 @@ func (t *tlsFlags) check() error {
 	return nil
 }
 
-// open reads the files; it returns nil where TLS is not configured.
+// open reads the files. It returns nil if TLS is not configured.
 func (t *tlsFlags) open() (*certificate.Certificate, error) {
 	if !t.configured() {
 		return nil, nil //nolint:nilnil // no TLS is a configuration

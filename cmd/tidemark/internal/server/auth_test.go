@@ -59,7 +59,7 @@ func TestWhenNATSRequiresKeys(t *testing.T) {
 		} else if c.refused && (fault.CodeOf(err) != fault.Usage || !strings.Contains(err.Error(), "--nats-tls-cert")) {
 			t.Errorf("%s: %v", c.name, err)
 		}
-		if cfg.authenticated() != c.asked {
+		if cfg.requiresAuth() != c.asked {
 			t.Errorf("%s: users are demanded: %v", c.name, !c.asked)
 		}
 	}

@@ -20,7 +20,7 @@ import (
 	"tidemark/internal/stream/natsd"
 )
 
-// Any client that reaches a node sees a certificate derived from the secret, and can guess the secret offline.
+// The secret must be long: any client that reaches a node sees a certificate derived from it, and can guess it offline.
 const clusterSecretBytesMin, clusterSecretBytesMax = 32, 1 << 10
 
 // clusterFlags join the embedded NATS servers of several nodes into a cluster.
@@ -29,7 +29,7 @@ type clusterFlags struct {
 	join       []string
 	zone       string
 	secretFile string
-	secret     string // read from ReadSecret
+	secret     string // the content of secretFile, set by readSecret
 
 	failureTimeout time.Duration
 }
@@ -42,7 +42,7 @@ func (c *clusterFlags) register(f *pflag.FlagSet) {
 	f.StringVar(&c.zone, "zone", "", "what fails together with this node, such as a rack: copies go to different zones")
 }
 
-// checkCluster validates the cluster's flags, and completes the site's name and the durability.
+// checkCluster validates the cluster's flags. For a cluster node it also fills in the site's name and the durability.
 func (cfg *Config) checkCluster() error {
 	c := &cfg.cluster
 	if c.zone != "" {
@@ -93,8 +93,8 @@ func (c *clusterFlags) checkAddresses() error {
 // nodeAddress normalizes HOST:PORT for comparison.
 func nodeAddress(address string) (string, bool) {
 	host, port, err := net.SplitHostPort(strings.ToLower(address))
-	number, bad := strconv.ParseUint(port, 10, 16)
-	if err != nil || bad != nil || number == 0 || strings.ContainsAny(host, " \t/@") {
+	number, portErr := strconv.ParseUint(port, 10, 16)
+	if err != nil || portErr != nil || number == 0 || strings.ContainsAny(host, " \t/@") {
 		return "", false
 	}
 	if host == "localhost" {
@@ -103,7 +103,8 @@ func nodeAddress(address string) (string, bool) {
 	return net.JoinHostPort(host, fmt.Sprint(number)), true
 }
 
-// checkClusterSecret requires a secret wherever NATS is protected, because a connection to a route has all permissions.
+// checkClusterSecret requires a secret if a route leaves this host or NATS requires keys, because a connection to a
+// route has all permissions. --insecure waives it.
 func (cfg *Config) checkClusterSecret() error {
 	const remedy = "give all nodes one --cluster-secret-file (`tidemark access key cluster.secret` makes one), or say --insecure"
 	c := &cfg.cluster
@@ -115,13 +116,14 @@ func (cfg *Config) checkClusterSecret() error {
 			return fault.New(fault.Usage, "--cluster-%s %s is beyond this host, and the nodes would speak without credentials or TLS: %s", []string{"listen", "join"}[min(i, 1)], address, remedy)
 		}
 	}
-	if cfg.authenticated() {
+	if cfg.requiresAuth() {
 		return fault.New(fault.Usage, "--cluster-listen %s would bypass the keys that NATS requires: %s", c.listen, remedy)
 	}
 	return nil
 }
 
-// nameClusterSite determines the site's name, which the servers need before they can connect to each other.
+// nameClusterSite sets cfg.site from the flag or the data folder. The servers need it before they can connect to each
+// other.
 func (cfg *Config) nameClusterSite() error {
 	home, _ := site.ReadHome(cfg.data) // startup reports an unreadable file
 	if cfg.site = cmp.Or(cfg.site, home.Name); cfg.site == "" {
@@ -134,7 +136,7 @@ func (cfg *Config) nameClusterSite() error {
 }
 
 func (c *clusterFlags) readSecret() (err error) {
-	c.secret, err = readWord("cluster-secret-file", c.secretFile, "secret", clusterSecretBytesMin, clusterSecretBytesMax)
+	c.secret, err = readSecretWord("cluster-secret-file", c.secretFile, "secret", clusterSecretBytesMin, clusterSecretBytesMax)
 	return err
 }
 
@@ -151,7 +153,7 @@ func (cfg *Config) natsCluster() *natsd.Cluster {
 	return cluster
 }
 
-// failureTimeout returns zero unless the site's log is replicated.
+// failureTimeout returns --failure-timeout, or zero if the site's streams are not replicated.
 func (cfg *Config) failureTimeout() events.FailureTimeout {
 	if cfg.replicas() == 1 {
 		return 0
@@ -174,11 +176,11 @@ const (
 	// firstAttemptTimeout bounds the first attempt at a step, because a request sent during an election is lost. Each
 	// timeout adds a second for the next attempt.
 	firstAttemptTimeout = 3 * time.Second
-	// notReadyGrace is how long a step that finds something missing is retried: a stream's replica may be lagging.
+	// notReadyGrace is how long a step that fails with NotReady is retried: a stream's replica may be lagging.
 	notReadyGrace = 10 * time.Second
 )
 
-// member returns nil unless the process embeds a server of a cluster.
+// member returns the embedded server's membership in its cluster, or nil if the process embeds no server of a cluster.
 func (p *process) member() *natsd.Member {
 	if p.nats == nil {
 		return nil
@@ -192,8 +194,8 @@ type clusterWait struct {
 	stopHTTP  func()
 }
 
-// watchCluster logs in the background which nodes the embedded server is waiting for. It stops the process if waiting
-// cannot succeed or the node is removed.
+// watchCluster logs in the background which nodes the embedded server is waiting for, and closes hasLeader when the
+// wait is over. It stops the process if waiting cannot succeed or the node is removed.
 func (p *process) watchCluster(ctx context.Context) {
 	m := p.member()
 	p.clusterWait.hasLeader = make(chan struct{})

@@ -185,7 +185,7 @@ func (p *process) startNATS(ctx context.Context) error {
 		Dir:    p.natsDir(),
 		Listen: p.cfg.natsListen,
 		Sync:   p.cfg.syncMode(),
-		Auth:   p.cfg.authenticated(),
+		Auth:   p.cfg.requiresAuth(),
 		TLS:    p.creds.natsTLS.Config(),
 		Log:    p.log.With("part", "nats"),
 
@@ -294,7 +294,7 @@ func (p *process) join(ctx context.Context) error {
 	}
 	p.node = site.Node{
 		Site: identity, Name: p.cfg.node, Zone: p.cfg.cluster.zone, Incarnation: incarnation, Data: p.cfg.data, DataID: p.dataID,
-		URL: p.cfg.advertised(p.natsURL()), Auth: p.cfg.authenticated() || p.nats == nil && p.cfg.Creds != "",
+		URL: p.cfg.advertised(p.natsURL()), Auth: p.cfg.requiresAuth() || p.nats == nil && p.cfg.Creds != "",
 		FailureTimeout: p.cfg.failureTimeout(),
 	}
 	p.log.Info("joined the site", "site", identity.Name, "uuid", identity.UUID, "node", p.node.Name, "incarnation", incarnation)
@@ -328,7 +328,7 @@ func (p *process) actors(out io.Writer) []actor {
 	if p.cfg.serves(servicePolicy) {
 		actors = append(actors, actor{"guestbook", p.runRestoreGuard, p.cfg.Timeouts.OtherStop})
 	}
-	if p.nats != nil && p.cfg.authenticated() {
+	if p.nats != nil && p.cfg.requiresAuth() {
 		actors = append(actors, actor{"gate", p.syncUsers, p.cfg.Timeouts.OtherStop})
 	}
 	if p.nats != nil {
