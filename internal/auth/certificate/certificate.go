@@ -142,7 +142,7 @@ const renewalNotice = 30 * 24 * time.Hour
 // validity.
 func (v Validity) Due() time.Time { return v.Until.Add(-min(renewalNotice, v.Until.Sub(v.From)/3)) }
 
-// Problem returns what is wrong with the certificate at a time, or "", and whether clients reject it.
+// Problem returns what is wrong with the certificate at a time, or "". refused is set if clients reject it.
 func (v Validity) Problem(at time.Time) (what string, refused bool) {
 	switch {
 	case !at.Before(v.Until):
@@ -192,8 +192,8 @@ func Watch(ctx context.Context, log *slog.Logger, all []*Certificate) error {
 	}
 }
 
-// check reloads the files. They may be read while they are being replaced, so an error is logged only if it persists at
-// the next check.
+// check reloads the files and logs the certificate's problems. The files may be read while they are being replaced, so
+// a failed reload is logged only if the next check fails too.
 func (r *reloader) check(now time.Time) {
 	changed, err := r.Reload()
 	switch {

@@ -19,8 +19,8 @@ type Grant struct {
 type User struct {
 	Grant
 	Key string // the public nkey
-	// Parts are narrower grants for connections whose name ([ConnectionFor]) says that they are for one directory. Without
-	// them a site that follows thousands of directories would get all permissions thousands of times.
+	// Parts are narrower grants, by directory name, for connections that are named for one directory ([ConnectionFor]).
+	// Without them a site that follows thousands of directories would get all permissions thousands of times.
 	Parts map[string]Grant
 }
 
@@ -30,7 +30,7 @@ const connectionFor = " for "
 // ConnectionFor names a connection that is for one directory (POOL/PATH) alone.
 func ConnectionFor(name, directory string) string { return name + connectionFor + directory }
 
-// anyPart is the part for a directory that the user may not reach, or not yet.
+// anyPart is the key in [User.Parts] of the grant for a directory that has no part of its own.
 const anyPart = ""
 
 // Of returns the grant for a connection of the user, by the connection's name.

@@ -18,7 +18,8 @@ import (
 const joinGrace = 10 * time.Second
 
 // formerPeerRetention is how long a former peer may still ask whether it is a peer. It applies to a peer that only
-// received, and so cannot be notified. A peer that ended the peering itself is removed once the reply is sent.
+// received from this site, and so cannot be notified. A peer that ended the peering itself keeps its access only for
+// joinGrace.
 const formerPeerRetention = 30 * 24 * time.Hour
 
 // PeerUsers are the users admitted from outside: peers and the bearers of open tokens. It is a fold of the streams
@@ -30,11 +31,11 @@ type PeerUsers struct {
 }
 
 type poolUsers struct {
-	removed bool // it has only former peers
-	shared  bool // its mirroring is on
-	tokens  map[string]tokenUser
-	peers   map[string]events.PeerAdded
-	former  map[string]formerPeer
+	removed  bool // the pool was removed, and has only former peers
+	mirrored bool // its mirroring is enabled
+	tokens   map[string]tokenUser
+	peers    map[string]events.PeerAdded
+	former   map[string]formerPeer
 }
 
 // newPoolUsers returns an empty pool that inherits the former peers of its predecessor, if there was one.
@@ -99,9 +100,9 @@ func (u *PeerUsers) evolvePeers(fact events.Fact) {
 	}
 	switch f := fact.(type) {
 	case *events.MirrorEnabled:
-		change(f.Pool, func(p *poolUsers) { p.shared = true })
+		change(f.Pool, func(p *poolUsers) { p.mirrored = true })
 	case *events.MirrorDisabled:
-		change(f.Pool, func(p *poolUsers) { p.shared = false })
+		change(f.Pool, func(p *poolUsers) { p.mirrored = false })
 	case *events.TokenCreated:
 		change(f.Pool, func(p *poolUsers) { p.tokens[f.Token] = tokenUser{key: f.Key, expires: f.Expires} })
 	case *events.PeerAdded:
@@ -124,6 +125,8 @@ func (p *poolUsers) addPeer(f *events.PeerAdded) {
 	}
 }
 
+// removePeer removes a peer and voids the tokens that it has used. If the peer still has to find out about the removal,
+// it becomes a former peer.
 func (p *poolUsers) removePeer(f *events.PeerRemoved) {
 	switch was := p.peers[f.Peer]; {
 	case !nkeys.IsValidPublicUserKey(was.Key):
@@ -148,7 +151,7 @@ func (p *poolUsers) removalReported(f *events.PeerRemovalTold) {
 	}
 }
 
-// until returns when the token's user expires, or zero if it is permanently gone.
+// until returns when the token's user expires, or zero if the token is void or has no valid key.
 func (t tokenUser) until() events.Instant {
 	switch {
 	case t.void || !nkeys.IsValidPublicUserKey(t.key):
@@ -166,7 +169,7 @@ type keyGrants struct {
 	parts  map[string]Grant
 }
 
-// user joins the grants.
+// user joins the grants into one user. A former peer may subscribe only to its hello inbox.
 func (g *keyGrants) user(key string) User {
 	all := slices.Concat(g.grants, g.hellos)
 	slices.SortFunc(all, func(a, b Grant) int { return cmp.Compare(a.Name, b.Name) })
@@ -201,8 +204,8 @@ func (u *PeerUsers) Users(now events.Instant) (users []User, next events.Instant
 		for _, peer := range p.peers {
 			if nkeys.IsValidPublicUserKey(peer.Key) && peer.Direction != events.ReceiveOnly {
 				user := of(peer.Key)
-				user.grants, user.hellos = append(user.grants, u.peer(name, p)), append(user.hellos, hello(name))
-				user.parts = u.parts(user.parts, peer.Key, name, p)
+				user.grants, user.hellos = append(user.grants, u.poolGrant(name, p)), append(user.hellos, hello(name))
+				user.parts = u.addParts(user.parts, peer.Key, name, p)
 			}
 		}
 		for _, t := range p.tokens {
@@ -241,35 +244,35 @@ func (u *PeerUsers) List(now events.Instant) []api.Principal {
 	return all
 }
 
-// parts adds a peer's grant for each single directory of a pool.
-func (u *PeerUsers) parts(parts map[string]Grant, key, pool string, p *poolUsers) map[string]Grant {
+// addParts adds a peer's grant for each single directory of a pool to parts, which may be nil, and returns the map.
+func (u *PeerUsers) addParts(parts map[string]Grant, key, pool string, p *poolUsers) map[string]Grant {
 	if parts == nil {
 		parts = map[string]Grant{}
 	}
-	parts[anyPart] = Join(pool, parts[anyPart], u.share(pool, p, nil)).User(key).Grant
+	parts[anyPart] = Join(pool, parts[anyPart], u.directoriesGrant(pool, p, nil)).User(key).Grant
 	for id, name := range u.directories {
 		if name.Pool == pool {
-			parts[name.String()] = u.share(pool, p, []Directory{{id, name}}).User(key).Grant
+			parts[name.String()] = u.directoriesGrant(pool, p, []Directory{{id, name}}).User(key).Grant
 		}
 	}
 	return parts
 }
 
-// peer returns the grant of a pool's peers.
-func (u *PeerUsers) peer(pool string, p *poolUsers) Grant {
+// poolGrant returns the grant of a pool's peers, for all its directories.
+func (u *PeerUsers) poolGrant(pool string, p *poolUsers) Grant {
 	var directories []Directory
 	for id, name := range u.directories {
 		if name.Pool == pool {
 			directories = append(directories, Directory{id, name})
 		}
 	}
-	return u.share(pool, p, directories)
+	return u.directoriesGrant(pool, p, directories)
 }
 
-// share returns the grant of a pool's peers for some directories. While the pool is not mirrored they may send queries,
-// whose replies report that, but may copy and read nothing.
-func (u *PeerUsers) share(pool string, p *poolUsers, directories []Directory) Grant {
-	if !p.shared {
+// directoriesGrant returns the grant of a pool's peers for the given directories. While the pool is not mirrored, peers
+// may only send queries, whose replies report that.
+func (u *PeerUsers) directoriesGrant(pool string, p *poolUsers, directories []Directory) Grant {
+	if !p.mirrored {
 		return peerQueries(pool, directories)
 	}
 	return Peer(u.site, pool, directories...)

@@ -42,17 +42,17 @@ func Service(site, service string) Grant {
 	return Grant{Name: service}
 }
 
-// process returns the grant of every process of a site. It creates the site's streams if they are missing, without
-// altering any, reads or founds the site's identity, and has the log synced.
+// process returns the grant of every process of a site. It may create the site's streams but not alter them, read or
+// create the site's identity, and request a sync of the streams.
 func process() Grant {
 	return Grant{
 		Publish: slices.Concat(
 			each(func(s string) []string { return []string{jsAPI + "STREAM.CREATE." + s, jsAPI + "STREAM.INFO." + s} }, siteStreams()...),
-			read(events.StreamPools),
+			readSubjects(events.StreamPools),
 			[]string{
 				(&events.SiteNumbered{}).Subject(),
 				api.LogSync, api.LogInfo, api.Dashboard,
-				jsAPI + "INFO", // how much may be stored
+				jsAPI + "INFO", // the account's storage limits
 				inboxes + ".>",
 			},
 		),
@@ -65,7 +65,7 @@ func hosting(site, service string) Grant {
 	closed := []string{events.StreamNotifications, events.StreamDeliveries}
 	return Grant{
 		Publish: slices.Concat(
-			read(anyStream), change(anyStream),
+			readSubjects(anyStream), changeSubjects(anyStream),
 			[]string{
 				events.JournalsSubject(site),
 				events.PositionsSubject,
@@ -79,9 +79,9 @@ func hosting(site, service string) Grant {
 			},
 		),
 		// A host never publishes a fence.
-		DenyPublish: slices.Concat(each(alter, siteStreams()...), each(readBeyondInfo, closed...),
+		DenyPublish: slices.Concat(each(alterSubjects, siteStreams()...), each(readBeyondInfo, closed...),
 			// A host reads only the newest message of an event, to check whether it was emitted.
-			follow(events.StreamLifecycle),
+			followSubjects(events.StreamLifecycle),
 			[]string{events.FenceSubject("*")}),
 		Subscribe: []string{
 			events.HeartbeatSubjects("*"), // a starting node listens for a duplicate of itself
@@ -106,16 +106,16 @@ func copying() Grant {
 	return g
 }
 
-// readBeyondInfo is [read] without the stream's info, which every process needs to check that the stream exists.
+// readBeyondInfo is [readSubjects] without the stream's info, which every process needs to check that the stream exists.
 func readBeyondInfo(stream string) []string {
-	return slices.DeleteFunc(read(stream), func(s string) bool { return s == jsAPI+"STREAM.INFO."+stream })
+	return slices.DeleteFunc(readSubjects(stream), func(s string) bool { return s == jsAPI+"STREAM.INFO."+stream })
 }
 
 func policy() Grant {
 	return Grant{
 		Publish: slices.Concat(
-			each(read, events.StreamPools, events.StreamDirectories, events.StreamInstances, events.StreamNotifications, events.StreamPositions),
-			inspect(events.StreamLifecycle),
+			each(readSubjects, events.StreamPools, events.StreamDirectories, events.StreamInstances, events.StreamNotifications, events.StreamPositions),
+			inspectSubjects(events.StreamLifecycle),
 			[]string{
 				events.PoolsSubject, events.DirectoriesSubject, events.NotifySubject, events.LifecyclesSubject,
 				api.HostSubject("*", api.DirectoryStatus), api.ReportSubjects(events.ServiceReplayer),
@@ -132,7 +132,7 @@ func policy() Grant {
 func notifier() Grant {
 	return Grant{
 		Publish: slices.Concat(
-			each(read, siteStreams()...),
+			each(readSubjects, siteStreams()...),
 			readOnlyRequests(),
 			[]string{
 				events.InstancesSubject, events.AckSubject, events.LifecyclesSubject, events.DeliveriesSubject,
@@ -167,7 +167,7 @@ func readOnlyRequests() []string {
 func Operator(string) Grant {
 	return Grant{
 		Name: "operator",
-		Publish: slices.Concat(read(anyStream), []string{
+		Publish: slices.Concat(readSubjects(anyStream), []string{
 			jsAPI + "STREAM.NAMES", jsAPI + "STREAM.LIST", jsAPI + "INFO",
 			api.Requests, rpc.PaceSubjects,
 		}),

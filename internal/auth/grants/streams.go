@@ -7,20 +7,20 @@ const jsAPI = "$JS.API."
 // anyStream matches every stream. A wildcard cannot match journals by the prefix of their names.
 const anyStream = "*"
 
-// read lets a user read a stream from any position, and follow it.
-func read(stream string) []string {
-	return append(inspect(stream), follow(stream)...)
+// readSubjects returns the subjects that let a user read a stream from any position, and follow it.
+func readSubjects(stream string) []string {
+	return append(inspectSubjects(stream), followSubjects(stream)...)
 }
 
-// follow lets a user have the server deliver a stream.
-func follow(stream string) []string {
+// followSubjects returns the subjects that let a user consume a stream.
+func followSubjects(stream string) []string {
 	return []string{
 		jsAPI + "CONSUMER.CREATE." + stream + ".>",
 		jsAPI + "CONSUMER.INFO." + stream + ".*",
 		jsAPI + "CONSUMER.MSG.NEXT." + stream + ".*",
 		jsAPI + "CONSUMER.DELETE." + stream + ".*",
 		"$JS.ACK." + stream + ".>",
-		// The form that a later server uses, with its domain and the account.
+		// Newer servers add their domain and the account.
 		"$JS.ACK.*.*." + stream + ".>",
 		// In a cluster every reader uses push delivery, and answers flow control.
 		"$JS.FC." + stream + ".>",
@@ -28,8 +28,8 @@ func follow(stream string) []string {
 	}
 }
 
-// inspect lets a user request a stream's info and single messages.
-func inspect(stream string) []string {
+// inspectSubjects returns the subjects that let a user request a stream's info and single messages.
+func inspectSubjects(stream string) []string {
 	return []string{
 		jsAPI + "STREAM.INFO." + stream,
 		// Not DIRECT.GET, whose reply may be empty; see restrictedRead.
@@ -42,12 +42,12 @@ func inspect(stream string) []string {
 // message at the right subject deletes a stream. All replies to the requests granted here are JSON. A push delivery
 // goes only to a subject with a subscriber to exactly that subject, which no command of the server has.
 func restrictedRead(stream string) []string {
-	return append(inspect(stream),
+	return append(inspectSubjects(stream),
 		jsAPI+"CONSUMER.CREATE."+stream+".>",
 		jsAPI+"CONSUMER.INFO."+stream+".*",
 		jsAPI+"CONSUMER.DELETE."+stream+".*",
 		"$JS.FC."+stream+".>",
-		"$JS.FC.*.*."+stream+".>", // with the domain and the account, for a later server
+		"$JS.FC.*.*."+stream+".>", // newer servers add the domain and the account
 	)
 }
 
@@ -56,12 +56,12 @@ func elections() []string {
 	return []string{events.ElectedSubject(anyStream), events.DeletedSubject(anyStream)}
 }
 
-// change lets a user create, alter, trim and delete a stream.
-func change(stream string) []string {
-	return append(alter(stream), jsAPI+"STREAM.CREATE."+stream)
+// changeSubjects returns the subjects that let a user create, alter, trim and delete a stream.
+func changeSubjects(stream string) []string {
+	return append(alterSubjects(stream), jsAPI+"STREAM.CREATE."+stream)
 }
 
-func alter(stream string) []string {
+func alterSubjects(stream string) []string {
 	return []string{
 		jsAPI + "STREAM.UPDATE." + stream,
 		jsAPI + "STREAM.PURGE." + stream,

@@ -56,7 +56,7 @@ func of(pair nkeys.KeyPair) (*Key, error) {
 	return &Key{pair, public}, nil
 }
 
-// Load reads a key from a file; [fs.ErrNotExist] if it is missing.
+// Load reads a key from a file. Its error wraps [fs.ErrNotExist] if the file is missing.
 func Load(file string) (*Key, error) {
 	text, err := textfile.File(file, fileBytesMax)
 	if err != nil {
@@ -97,7 +97,7 @@ func (k *Key) store(file string) error {
 	if err != nil {
 		return err
 	}
-	defer func() { _ = os.Remove(draft.Name()) }() // by then the file is linked under its final name
+	defer func() { _ = os.Remove(draft.Name()) }() // the final name is a separate link
 	_, err = draft.WriteString(seed + "\n")
 	if err := errors.Join(err, draft.Sync(), draft.Close()); err != nil {
 		return err
@@ -126,8 +126,8 @@ func (k *Key) String() string { return k.public }
 // GoString is String.
 func (k *Key) GoString() string { return k.public }
 
-// Options returns the options of a connection that authenticates with the key and has a private inbox. A nil key has
-// none.
+// Options returns the options of a connection that authenticates with the key and has a private inbox. It returns none
+// for a nil key.
 func (k *Key) Options() []nats.Option {
 	if k == nil {
 		return nil
@@ -201,6 +201,6 @@ func Trusting(trust *tls.Config) nats.Option {
 	}
 }
 
-// isJWT reports whether a credentials file has a part that is marked as a JWT. A bare seed would otherwise be parsed as
-// one.
+// isJWT reports whether a credentials file has a part that is marked as a JWT. Without this check, a bare seed would be
+// parsed as a JWT.
 func isJWT(text string) bool { return strings.Contains(text, "USER JWT") }

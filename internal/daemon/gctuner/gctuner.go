@@ -1,10 +1,10 @@
 // Package gctuner keeps Go's heap at the size that it has needed recently.
 //
 // The embedded NATS server allocates twice the size of each message that it stores, and the live heap swings by tens of
-// megabytes with the writes that wait to be applied. By default the runtime returns memory to the system after each
-// low, and takes a page fault for every 4 KiB of it at the next high, several times a second. This package instead
-// delays a collection until the heap reaches its recent goal: twice the live heap at some recent time, or up to five
-// times for one cycle after a deep low. It also collects an idle heap less often than the runtime would.
+// megabytes with the writes that wait to be applied. By default the runtime returns memory to the system whenever the
+// heap shrinks, and takes a page fault for every 4 KiB when it grows again, several times a second. This package
+// instead delays a collection until the heap reaches its recent goal: twice the live heap at some recent time, or up to
+// five times for one cycle after a sharp drop. It also collects an idle heap less often than the runtime would.
 package gctuner
 
 import (

@@ -22,9 +22,9 @@ type Timeouts struct {
 
 	// DashboardLookup bounds the request for the dashboard's address.
 	DashboardLookup time.Duration `expires:"normally"`
-	// NBDHandshake bounds the handshake of an NBD client, which waits four fifths of it for its export.
+	// NBDHandshake bounds the handshake of an NBD client. The wait for the client's export may take four fifths of it.
 	NBDHandshake time.Duration `expires:"normally"`
-	// NBDDrain is how long an NBD server that stops waits for requests in flight, and again for a device to close.
+	// NBDDrain is how long a stopping NBD server waits for requests in flight, and again for a device to close.
 	NBDDrain time.Duration `expires:"normally"`
 	// Embedder is how long the process that embeds the site's NATS server may take to answer: the processes of a site
 	// are often started together.
@@ -37,7 +37,7 @@ type Timeouts struct {
 	GatewayOpen time.Duration `expires:"normally"`
 	// Settle is how long a command waits for a node that is taking a directory over.
 	Settle time.Duration `expires:"normally"`
-	// Details bounds a request for details without which a command still has a result.
+	// Details bounds a request for optional details, without which a command can still print its result.
 	Details time.Duration `expires:"normally"`
 	// Loss bounds the request for the data that a forced promotion would lose. It must not delay the promotion.
 	Loss time.Duration `expires:"normally"`

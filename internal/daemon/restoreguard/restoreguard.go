@@ -1,7 +1,7 @@
-// Package restoreguard detects that a site was restored from a backup. A restore rolls the site's log and keys back,
-// and so readmits every peer, token and user that was removed since. The log itself cannot show that. So this package
-// records, in a file next to the data folder (the guestbook), the users that the site admits and how far the log had
-// come.
+// Package restoreguard detects that a site was restored from a backup. A restore rolls the site's keys and its POOLS
+// stream (here "the log") back, and so readmits every peer, token and user that was removed since. The log itself
+// cannot show that. So this package records, in a file next to the data folder (the guestbook), the users that the site
+// admits and how far it has read the log.
 //
 //	POOLS ──► fold ──► admitted users ──┬──► written to the file, while the log continues the recorded one
 //	                                    └──► compared with the file, once it does not
@@ -51,13 +51,13 @@ type Config struct {
 type Guard struct {
 	cfg Config
 
-	mu    sync.Mutex // guards the fields below
-	file  string
-	book  guestbook
-	users *grants.PeerUsers
-	read  uint64 // the last sequence read from POOLS
-	chain [sha256.Size]byte
-	known bool // POOLS was read up to where it ended at the start
+	mu       sync.Mutex // guards the fields below
+	file     string
+	book     guestbook
+	users    *grants.PeerUsers
+	read     uint64 // the last sequence read from POOLS
+	chain    [sha256.Size]byte
+	caughtUp bool // the initial read of POOLS is complete
 	// restored is set if the log or the keys are older than the guestbook. The file then stays unchanged until an operator
 	// accepts the current users.
 	restored bool
@@ -102,7 +102,7 @@ func (g *Guard) follow(ctx context.Context) error {
 	})
 }
 
-// apply folds one message of POOLS.
+// apply folds one message of POOLS. It sets restored if the log differs from the one that the guestbook recorded.
 func (g *Guard) apply(m bus.Message) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -120,10 +120,10 @@ func (g *Guard) apply(m bus.Message) {
 func (g *Guard) onCaughtUp() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if !g.known {
-		g.known = true
-		back := slices.ContainsFunc(g.book.Replaced, func(key string) bool { return slices.Contains(slices.Collect(maps.Values(g.cfg.Own)), key) })
-		g.restored = g.restored || g.read < g.book.Read || back
+	if !g.caughtUp {
+		g.caughtUp = true
+		oldKeyInUse := slices.ContainsFunc(g.book.Replaced, func(key string) bool { return slices.Contains(slices.Collect(maps.Values(g.cfg.Own)), key) })
+		g.restored = g.restored || g.read < g.book.Read || oldKeyInUse
 		if g.restored {
 			g.cfg.Log.Error("the site is older than it was: was a backup restored? Peers and users that were removed since may be admitted again: see `tidemark access compare`",
 				"changes", len(g.changes()))
@@ -143,16 +143,17 @@ func (g *Guard) admitted() []api.Principal {
 	return all
 }
 
-// changes returns the differences between the guestbook and the admitted users. It omits an own key that is not among
-// the replaced ones: that is a fresh key, such as an operator must create after a restore, and no outsider has it. The
-// caller holds mu.
+// changes returns the differences between the guestbook and the admitted users. It omits a changed key of the site's
+// own users unless that key was replaced earlier: any other is a fresh key, such as an operator must create after a
+// restore, and no outsider has it. The caller holds mu.
 func (g *Guard) changes() []api.AccessChange {
 	return slices.DeleteFunc(Compare(g.book.Guests, g.admitted()), func(c api.AccessChange) bool {
 		return c.Kind == api.KindOwnUser && c.Change == api.AccessRekeyed && !slices.Contains(g.book.Replaced, c.Key)
 	})
 }
 
-// write updates the guestbook. The caller holds mu.
+// write records the admitted users in the guestbook and, if that succeeds, clears restored. It switches to the fallback
+// path if the file is not writable. The caller holds mu.
 func (g *Guard) write() {
 	next := guestbook{Site: g.cfg.Site, Read: g.read, Chain: hex.EncodeToString(g.chain[:]), Guests: g.admitted(), Replaced: g.book.Replaced}
 	for _, was := range g.book.Guests {
@@ -174,7 +175,7 @@ func (g *Guard) write() {
 	g.book, g.restored = next, false
 }
 
-// Handlers answer the requests to compare and to accept.
+// Handlers returns the handlers of `access compare` and of its --accept.
 func (g *Guard) Handlers() []rpc.Handler {
 	return []rpc.Handler{g.handler(api.AccessCompare), g.handler(api.AccessAccept)}
 }
@@ -183,7 +184,7 @@ func (g *Guard) handler(subject string) rpc.Handler {
 	return rpc.OnEach(subject, func(context.Context, api.Nothing) (api.AccessReport, error) {
 		g.mu.Lock()
 		defer g.mu.Unlock()
-		if subject == api.AccessAccept && g.known {
+		if subject == api.AccessAccept && g.caughtUp {
 			g.write()
 		}
 		reply := api.AccessReport{Node: g.cfg.Node, Restored: g.restored, Changes: []api.AccessChange{}}
@@ -250,10 +251,10 @@ func Compare(before, now []api.Principal) []api.AccessChange {
 	}
 	changes := []api.AccessChange{}
 	for _, g := range now {
-		was, there := known[identity(g)]
+		was, existed := known[identity(g)]
 		delete(known, identity(g))
 		switch {
-		case !there:
+		case !existed:
 			changes = append(changes, newChange(g, api.AccessAdded))
 		case was.Key != g.Key:
 			changes = append(changes, newChange(g, api.AccessRekeyed))

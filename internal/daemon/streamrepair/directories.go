@@ -8,7 +8,7 @@ import (
 	"tidemark/events"
 )
 
-// directory is the state of one directory according to the facts of DIRECTORIES.
+// directory is the state of one directory according to the facts of DIRECTORIES. copies are the seats of its standbys.
 type directory struct {
 	id        events.DirectoryID
 	name      events.DirectoryName
@@ -27,22 +27,22 @@ type seat struct {
 	fenced uint64
 }
 
-func (s *seat) mapped(f *events.DirectoryMapped) {
+func (s *seat) applyMapping(f *events.DirectoryMapped) {
 	if f.Epoch > s.epoch {
 		s.node, s.role, s.epoch = f.Node, f.Role, f.Epoch
 	}
 }
 
-// ownerMapped moves the owner's seat. It replaces a copy at the new node, and after a take-over the old node gets a
-// copy.
+// ownerMapped moves the owner's seat. It vacates the new node's standby seat, and after a take-over gives the old node
+// one.
 func (d *directory) ownerMapped(f *events.DirectoryMapped) {
 	if f.Epoch <= d.owner.epoch {
 		return
 	}
-	d.owner.mapped(f)
+	d.owner.applyMapping(f)
 	d.vacate(f.Node)
 	if f.TakeOver != nil {
-		d.copyAt(f.TakeOver.From).mapped(&events.DirectoryMapped{Node: f.TakeOver.From, Role: events.Master, Epoch: f.Epoch - 1})
+		d.copyAt(f.TakeOver.From).applyMapping(&events.DirectoryMapped{Node: f.TakeOver.From, Role: events.Master, Epoch: f.Epoch - 1})
 	}
 }
 
@@ -59,7 +59,7 @@ func (d *directory) copyAt(node string) *seat {
 	return d.copies[node]
 }
 
-// seats returns the owner's seat, then those of copies by node.
+// seats returns the owner's seat, then the standbys' seats sorted by node.
 func (d *directory) seats() []*seat {
 	all := []*seat{&d.owner}
 	for _, node := range slices.Sorted(maps.Keys(d.copies)) {
@@ -97,7 +97,7 @@ func (rem remnant) directories() map[events.DirectoryID]*directory {
 		case *events.DirectoryFenced:
 			of(f.Directory, func(d *directory) { d.owner.fenced = max(d.owner.fenced, f.Epoch) })
 		case *events.CopyMapped:
-			of(f.Directory, func(d *directory) { d.copyAt(f.Node).mapped((*events.DirectoryMapped)(f)) })
+			of(f.Directory, func(d *directory) { d.copyAt(f.Node).applyMapping((*events.DirectoryMapped)(f)) })
 		case *events.CopyUnmapped:
 			of(f.Directory, func(d *directory) { d.vacate(f.Node) })
 		case *events.CopyFenced:

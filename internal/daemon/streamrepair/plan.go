@@ -51,8 +51,8 @@ func PlanRepair(ctx context.Context, cfg natsd.Config, data string) (*Plan, erro
 // RepairAutomatically repairs the damaged streams that need no operator's decision; see the package comment. It returns an error
 // if damaged names any other stream. No server may be running on the folder.
 func RepairAutomatically(ctx context.Context, cfg natsd.Config, damaged []string) error {
-	if lasting := NeedOperator(damaged); len(lasting) > 0 {
-		return fault.New(fault.Corrupt, "messages of %s cannot be read", joinNames(lasting))
+	if manual := NeedOperator(damaged); len(manual) > 0 {
+		return fault.New(fault.Corrupt, "messages of %s cannot be read", joinNames(manual))
 	}
 	s := &survey{streams: map[string]remnant{}}
 	var plan *Plan
@@ -75,8 +75,8 @@ func RepairAutomatically(ctx context.Context, cfg natsd.Config, damaged []string
 	return plan.Execute(ctx, cfg)
 }
 
-// Execute replaces the old streams by the new ones, and keeps the old ones. A crash leaves either the old streams, or
-// a replacement that the next start completes.
+// Execute moves the planned copies away, and replaces the old streams by the new ones. It keeps the old ones. A crash
+// leaves either the old streams, or a replacement that the next start completes.
 func (p *Plan) Execute(ctx context.Context, cfg natsd.Config) error {
 	for _, folder := range p.moveAway {
 		if err := os.Rename(folder, folder+movedSuffix+strconv.FormatInt(time.Now().Unix(), 10)); err != nil {
@@ -101,8 +101,8 @@ func (p *Plan) Execute(ctx context.Context, cfg natsd.Config) error {
 	})
 }
 
-// withPrivateServer runs f with a NATS server on the store that no other client can reach. If the store does not exist,
-// it uses a temporary one, so that none is created.
+// withPrivateServer runs f with a NATS server on cfg.Dir that no other client can reach. If that folder does not exist,
+// it uses a temporary one rather than create it.
 func withPrivateServer(cfg natsd.Config, f func(*bus.Bus) error) error {
 	if _, err := os.Stat(cfg.Dir); errors.Is(err, fs.ErrNotExist) {
 		if cfg.Dir, err = os.MkdirTemp("", "tidemark-mend-"); err != nil {
@@ -131,7 +131,7 @@ func connect(s *natsd.Server, log *slog.Logger) (*bus.Bus, error) {
 	return bus.Connect(bus.Config{Name: "tidemark mend", Syncer: s, Log: log, Options: []nats.Option{s.InProcess()}})
 }
 
-// plan plans the repair of all streams.
+// plan plans the repair of all streams. begin returns where a directory's journal starts.
 func (s *survey) plan(begin func(*directory) (events.Mark, error), now events.Instant) (*Plan, error) {
 	p := &Plan{}
 	s.planCopies(p)
@@ -173,8 +173,8 @@ func (s *survey) plan(begin func(*directory) (events.Mark, error), now events.In
 // movedSuffix, followed by the time, is appended to the name of a copy's folder that is moved away.
 const movedSuffix = ".aside-"
 
-// planCopies handles the copies whose metadata is damaged or missing. A copy that this site owns can be rebuilt from
-// its journal alone, if that has the whole history. It is moved away for that.
+// planCopies adds the copies whose metadata is damaged or missing to p. A primary's copy can be rebuilt from its
+// journal alone, if the journal has the whole history. The broken copy is then moved away.
 func (s *survey) planCopies(p *Plan) {
 	self := s.identity().UUID
 	for _, c := range s.broken {
@@ -237,7 +237,7 @@ func (s *survey) planAutomatic(p *Plan, directories map[events.DirectoryID]*dire
 		}
 		p.refills = append(p.refills, r)
 		if rem.damaged {
-			p.addRestored("stream %s, but for %d messages that cannot be read", rem.Name, rem.missing())
+			p.addRestored("stream %s, but for %d messages that cannot be read", rem.Name, rem.missingCount())
 		}
 	}
 	return p, nil
@@ -306,10 +306,10 @@ func (rem remnant) describeLoss() string {
 	switch {
 	case rem.last < rem.first:
 		return "all"
-	case rem.missing() == 0:
+	case rem.missingCount() == 0:
 		return "the end"
 	}
-	return fmt.Sprintf("%d of %d messages", rem.missing(), rem.last+1-rem.first)
+	return fmt.Sprintf("%d of %d messages", rem.missingCount(), rem.last+1-rem.first)
 }
 
 // poolFacts returns the facts to append to the readable part of POOLS: the site's identity, and each pool that has a
@@ -318,13 +318,13 @@ func (s *survey) poolFacts(p *Plan, self *events.SiteNumbered, now events.Instan
 	rem := s.streams[events.StreamPools]
 	p.addLost("%s of stream %s: peers, tokens, mirroring and placement that were set there, and whether peers or tokens were taken back", rem.describeLoss(), rem.Name)
 	facts := []events.Fact{self}
-	there, surviving := map[string]bool{}, map[string][]events.Fact{}
+	exists, surviving := map[string]bool{}, map[string][]events.Fact{}
 	rem.facts(func(fact events.Fact) {
 		switch f := fact.(type) {
 		case *events.PoolCreated:
-			there[f.Pool] = true
+			exists[f.Pool] = true
 		case *events.PoolRemoved:
-			there[f.Pool] = false
+			exists[f.Pool] = false
 		default:
 			if pool := poolOf(fact); pool != "" {
 				surviving[pool] = append(surviving[pool], fact)
@@ -337,7 +337,7 @@ func (s *survey) poolFacts(p *Plan, self *events.SiteNumbered, now events.Instan
 	}
 	slices.Sort(pools)
 	for _, pool := range slices.Compact(pools) {
-		if there[pool] {
+		if exists[pool] {
 			continue
 		}
 		facts = append(append(facts, &events.PoolCreated{Pool: pool, At: now}), surviving[pool]...)
@@ -349,7 +349,7 @@ func (s *survey) poolFacts(p *Plan, self *events.SiteNumbered, now events.Instan
 	return facts
 }
 
-// poolOf returns which pool a fact is about.
+// poolOf returns the pool of a fact about mirroring, tokens or peers, or "" for any other fact.
 func poolOf(fact events.Fact) string {
 	switch f := fact.(type) {
 	case *events.MirrorEnabled:

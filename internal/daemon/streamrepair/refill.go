@@ -79,18 +79,18 @@ func refillPositions(rem remnant, directories map[events.DirectoryID]*directory,
 	return rem.refill(facts...)
 }
 
-// clientOf returns the directory and the client whose commit position a subject holds.
+// clientOf parses the subject of a commit position into its directory and client.
 func clientOf(subject string) (id events.DirectoryID, client string, ok bool) {
 	tokens := strings.Split(subject, ".")
 	if len(tokens) != 4 || !strings.HasPrefix(subject, strings.TrimSuffix(events.PositionsSubject, ">")) {
 		return "", "", false
 	}
-	id, client = events.DirectoryID(tokens[2]), nameOf(tokens[3])
+	id, client = events.DirectoryID(tokens[2]), decodeToken(tokens[3])
 	return id, client, events.PositionSubject(id, client) == subject
 }
 
-// nameOf undoes [events.Token].
-func nameOf(token string) string {
+// decodeToken undoes [events.Token].
+func decodeToken(token string) string {
 	var b strings.Builder
 	for i := 0; i < len(token); i++ {
 		if token[i] == '=' && i+2 < len(token) {

@@ -54,8 +54,8 @@ func PlanRescue(ctx context.Context, cfg natsd.Config, data string) (*Rescue, er
 	return r, nil
 }
 
-// repairDraft rebuilds the site's streams that are damaged, or that this node, in a cluster of more than three, had no
-// replica of.
+// repairDraft rebuilds, in the staging store (the draft), the site's streams that are damaged or missing. In a cluster
+// of more than three nodes, this node may have had no replica of a stream.
 func (r *Rescue) repairDraft(ctx context.Context, data string) error {
 	plan, err := PlanRepair(ctx, r.store.Draft, data)
 	if err != nil || len(plan.refills) == 0 {
@@ -75,11 +75,11 @@ func (r *Rescue) prepare(ctx context.Context, b *bus.Bus, data string) error {
 		return err
 	}
 	c, at := s.cluster(r.Node), now()
-	r.Site, r.LostNodes = c.site.Name, c.lost()
+	r.Site, r.LostNodes = c.site.Name, c.lostNodes()
 	if c.retired[r.Node] {
 		r.Warnings = append(r.Warnings, "node "+r.Node+" was being removed from the site, and is given nothing: start it with another --node")
 	}
-	facts := c.retireLostNodes(at)
+	facts := c.retirementFacts(at)
 	for _, d := range existing(s.directories()) {
 		local, err := inspect(ctx, b, d, site.Node{Data: data}.ReplicaDir(d.id))
 		if err != nil {
@@ -90,7 +90,7 @@ func (r *Rescue) prepare(ctx context.Context, b *bus.Bus, data string) error {
 			r.moveAway = append(r.moveAway, local.folder)
 		}
 		r.Directories = append(r.Directories, rescued)
-		facts[events.StreamDirectories] = append(facts[events.StreamDirectories], c.takeOver(d, s.evidenceFor(d.id), rescued, at)...)
+		facts[events.StreamDirectories] = append(facts[events.StreamDirectories], c.takeOverFacts(d, s.evidenceFor(d.id), rescued, at)...)
 	}
 	for _, stream := range slices.Sorted(maps.Keys(facts)) {
 		for _, f := range facts[stream] {
@@ -123,13 +123,13 @@ func inspect(ctx context.Context, b *bus.Bus, d *directory, folder string) (loca
 	if err := local.scanJournal(ctx, b, d); err != nil || local.end.Position >= local.copy.Reach {
 		return local, err
 	}
-	local = localData{folder: folder, hasLocalJournal: local.hasLocalJournal, unusable: true} // its first sync has not become consistent
+	local = localData{folder: folder, hasLocalJournal: local.hasLocalJournal, unusable: true} // the copy's first sync has not reached a consistent state
 	return local, local.scanJournal(ctx, b, d)
 }
 
 var errBreak = errors.New("the journal does not continue")
 
-// scanJournal finds how far the journal continues the copy.
+// scanJournal reads the journal for as long as it continues the copy, and sets end, tags and broken.
 func (local *localData) scanJournal(ctx context.Context, b *bus.Bus, d *directory) error {
 	local.end, local.tags = local.copy.Committed, local.copy.Tags
 	log, err := b.ExistingLog(ctx, events.JournalStream(d.name, d.id))
@@ -169,8 +169,7 @@ func (local *localData) scanJournal(ctx context.Context, b *bus.Bus, d *director
 // Discard leaves the node as it was.
 func (r *Rescue) Discard() error { return r.store.Discard() }
 
-// Execute turns the folder into that of a site with one node. After a crash it is either that, or still the cluster's
-// node.
+// Execute turns the data folder into that of a site with one node. A crash leaves either that, or the cluster's node.
 func (r *Rescue) Execute(ctx context.Context) error {
 	if err := (&Plan{moveAway: r.moveAway}).Execute(ctx, r.store.Draft); err != nil {
 		return err

@@ -13,11 +13,12 @@ import (
 	"tidemark/internal/store"
 )
 
-// rescueLead is 512 generations of tags: more than the lost nodes can have used without this one, even with a forced
-// promotion, which skips 256. Clients compare positions without chains, so no tag may be claimed twice.
-const rescueLead = 512 * (events.MaxSiteNumber + 1)
+// rescueTagSkip is how far a rescue skips ahead in tags. 512 generations are more than the lost nodes can have used
+// without this node, even with a forced promotion, which skips 256. Clients compare positions without chains, so no tag
+// may be claimed twice.
+const rescueTagSkip = 512 * (events.MaxSiteNumber + 1)
 
-// Source is the data that a rescued directory continues from.
+// Source is the data from which a rescued directory continues.
 type Source string
 
 // The sources.
@@ -38,7 +39,8 @@ type RescuedDirectory struct {
 	// Position is the last entry that the node has, and Time when that was written.
 	Position events.Position `json:"position"`
 	Time     events.Instant  `json:"time"`
-	// Missing is set if another node or site is known to have had later entries. Without it, some may still be missing.
+	// Missing is set if another node or site is known to have had later entries. Entries may be missing even if it is
+	// false.
 	Missing bool     `json:"missing"`
 	Notes   []string `json:"notes"`
 
@@ -58,6 +60,7 @@ type localData struct {
 	broken bool // the journal lacks entries, or has another history
 }
 
+// source returns the data from which the directory can continue.
 func (local localData) source() Source {
 	switch copied := local.copy.Committed.Position > 0; {
 	case copied && local.broken:
@@ -118,16 +121,16 @@ func (c *cluster) apply(fact events.Fact) {
 	}
 }
 
-// lost returns the other nodes of the site, by name.
-func (c *cluster) lost() []string {
+// lostNodes returns the other nodes of the site, by name.
+func (c *cluster) lostNodes() []string {
 	return slices.DeleteFunc(slices.Sorted(maps.Keys(c.nodes)), func(node string) bool { return node == c.node || c.retired[node] })
 }
 
-// retireLostNodes returns, by stream, the facts that retire the lost nodes. Afterwards no journal waits for their
+// retirementFacts returns, by stream, the facts that retire the lost nodes. Afterwards no journal waits for their
 // copies.
-func (c *cluster) retireLostNodes(at events.Instant) map[string][]events.Fact {
+func (c *cluster) retirementFacts(at events.Instant) map[string][]events.Fact {
 	facts := map[string][]events.Fact{}
-	for _, node := range c.lost() {
+	for _, node := range c.lostNodes() {
 		facts[events.StreamPools] = append(facts[events.StreamPools], &events.NodeRetired{Node: node, At: at})
 	}
 	for _, f := range c.alive {
@@ -135,7 +138,7 @@ func (c *cluster) retireLostNodes(at events.Instant) map[string][]events.Fact {
 			&events.InstanceRemoved{Node: f.Node, Service: f.Service, Incarnation: f.Incarnation, Reason: "left", At: at})
 	}
 	for _, f := range slices.Concat(slices.Collect(maps.Values(c.clients))...) {
-		if node, ours := strings.CutPrefix(f.Client, c.site.Name+"."); ours && node != c.node && c.nodes[node] && f.State != events.ClientRemoved {
+		if node, inSite := strings.CutPrefix(f.Client, c.site.Name+"."); inSite && node != c.node && c.nodes[node] && f.State != events.ClientRemoved {
 			removed := *f
 			removed.State, removed.Registered, removed.Incarnation, removed.Epoch, removed.At = events.ClientRemoved, false, "", 0, at
 			facts[events.StreamPositions] = append(facts[events.StreamPositions], &removed)
@@ -144,14 +147,14 @@ func (c *cluster) retireLostNodes(at events.Instant) map[string][]events.Fact {
 	return facts
 }
 
-// decide returns the outcome for a directory.
+// decide returns the outcome for a directory, with notes on what it loses.
 func (c *cluster) decide(d *directory, e *evidence, local localData) RescuedDirectory {
 	r := RescuedDirectory{Name: d.name.String(), Role: d.role, Source: local.source(), Notes: []string{}}
 	highest := max(c.tags[d.id], local.end.Position.Tag(), local.copy.Safe.Position.Tag())
 	if e.tag != nil {
 		highest = max(highest, e.tag.Tag)
 	}
-	r.above = highest + c.lead()
+	r.above = highest + c.tagSkip()
 	c.decideRole(&r, local, highest > 0)
 	if r.Source != FromNothing {
 		r.Position, r.Time = local.end.Position, local.end.Time
@@ -183,20 +186,21 @@ func (c *cluster) decide(d *directory, e *evidence, local localData) RescuedDire
 	return r
 }
 
-// lead returns how far the tags skip ahead. It differs for each node, so that two folders of one site claim different
-// tags if both are rescued.
-func (c *cluster) lead() events.Tag {
-	lead := events.Tag(rescueLead)
-	for _, node := range c.lost() {
+// tagSkip returns how far the tags skip ahead. It differs for each node, so that two folders of one site claim
+// different tags if both are rescued.
+func (c *cluster) tagSkip() events.Tag {
+	lead := events.Tag(rescueTagSkip)
+	for _, node := range c.lostNodes() {
 		if node < c.node {
-			lead += rescueLead
+			lead += rescueTagSkip
 		}
 	}
 	return lead
 }
 
 // decideRole keeps a directory primary only if the node has its content, and its history does not end with a demotion
-// or another site's tag: the node's streams may have lagged by different amounts.
+// or another site's tag: the node's streams may have lagged by different amounts. It adds a note to r about the result.
+// opened is set if any tag of the directory is known.
 func (c *cluster) decideRole(r *RescuedDirectory, local localData, opened bool) {
 	primary := r.Role == events.Master
 	if len(local.tags) > 0 && !c.owns(local.tags[len(local.tags)-1]) {
@@ -229,8 +233,8 @@ func (r *RescuedDirectory) addNote(format string, args ...any) {
 	r.Notes = append(r.Notes, fmt.Sprintf(format, args...))
 }
 
-// takeOver returns the facts that make the surviving node a directory's only host.
-func (c *cluster) takeOver(d *directory, e *evidence, r RescuedDirectory, at events.Instant) []events.Fact {
+// takeOverFacts returns the facts that make the surviving node a directory's only host.
+func (c *cluster) takeOverFacts(d *directory, e *evidence, r RescuedDirectory, at events.Instant) []events.Fact {
 	id, pool := d.id, d.name.Pool
 	facts := []events.Fact{&events.DirectoryRescued{Directory: id, Pool: pool, Above: r.above, Reset: r.Source == FromCheckpoint, At: at}}
 	if r.Role != d.role {

@@ -43,7 +43,7 @@ func TestWhatBecomesOfARescuedDirectory(t *testing.T) {
 	} {
 		other := &events.PositionCommitted{Directory: "d", Client: "east.n2", Site: "east-id", Mark: c.elsewhere}
 		got := clusterOf("n1", other).decide(&directory{id: "d", role: c.was}, &evidence{}, c.has)
-		if got.Role != c.is || got.Source != c.source || got.Missing != c.missing || got.above < c.elsewhere.Position.Tag()+rescueLead {
+		if got.Role != c.is || got.Source != c.source || got.Missing != c.missing || got.above < c.elsewhere.Position.Tag()+rescueTagSkip {
 			t.Errorf("%s: %+v", name, got)
 		}
 	}
@@ -53,7 +53,7 @@ func TestTwoRescuesOfOneSiteShareNoTags(t *testing.T) {
 	above := func(node string) events.Tag {
 		return clusterOf(node).decide(&directory{role: events.Master}, &evidence{}, localData{}).above
 	}
-	if n1, n2, n3 := above("n1"), above("n2"), above("n3"); n2 < n1+rescueLead || n3 < n2+rescueLead {
+	if n1, n2, n3 := above("n1"), above("n2"), above("n3"); n2 < n1+rescueTagSkip || n3 < n2+rescueTagSkip {
 		t.Errorf("they go on above %v, %v and %v", n1, n2, n3)
 	}
 }

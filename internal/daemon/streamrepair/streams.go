@@ -23,7 +23,7 @@ type remnant struct {
 	damaged     bool
 	first, last uint64 // sequences; last < first when it holds nothing
 	messages    []bus.Message
-	lost        []string // subjects of messages that cannot be read, where the stream keeps the last of each
+	lost        []string // the subjects of unreadable messages; only if the stream keeps the last message of each subject
 }
 
 // readRemnant reads the readable messages of a stream.
@@ -61,8 +61,8 @@ func (rem *remnant) add(m bus.Message) error {
 	return nil
 }
 
-// missing returns how many messages cannot be read.
-func (rem remnant) missing() int {
+// missingCount returns how many messages cannot be read.
+func (rem remnant) missingCount() int {
 	if rem.LastPerSubject {
 		return len(rem.lost)
 	}
@@ -76,8 +76,9 @@ type rebuiltStream struct {
 	messages []bus.Message
 }
 
-// refill replaces each unreadable message by a filler, and appends facts. In a stream that keeps only the last message
-// of each subject, sequences do not matter, so all its messages are renumbered after its old end.
+// refill returns the repaired stream: a filler in place of each unreadable message, and then facts. In a stream that
+// keeps only the last message of each subject, sequences do not matter, so all its messages are renumbered after its
+// old end.
 func (rem remnant) refill(facts ...events.Fact) (rebuiltStream, error) {
 	r := rebuiltStream{Stream: rem.Stream, first: max(rem.first, 1)}
 	if rem.LastPerSubject {
@@ -143,8 +144,8 @@ func (rem remnant) facts(f func(events.Fact)) {
 // scansMax is how often to scan a stream in which a concurrent writer may have replaced a message.
 const scansMax = 3
 
-// Damaged returns the streams of a site that have unreadable messages, or that the copies in its data folder show to
-// have lost some. A stream with concurrent writers may be reported falsely.
+// Damaged returns the streams of a site that have unreadable messages, or that have lost messages according to other
+// streams or the copies in the data folder. A stream with concurrent writers may be reported falsely.
 func Damaged(ctx context.Context, s *natsd.Server, data string, log *slog.Logger) ([]string, error) {
 	b, err := connect(s, log)
 	if err != nil {
@@ -217,7 +218,7 @@ func hasUnknownCopy(data string, known map[events.DirectoryID]*directory) (bool,
 	}), nil
 }
 
-// NeedOperator returns those of the streams that are rebuilt only on an operator's request.
+// NeedOperator returns the subset of streams that is rebuilt only on an operator's request.
 func NeedOperator(streams []string) []string {
 	return slices.DeleteFunc(slices.Clone(streams), func(s string) bool {
 		return s != events.StreamPools && s != events.StreamDirectories

@@ -25,13 +25,14 @@ type evidence struct {
 	// copied is set if there is a local copy, and unlogged if that copy has no journal to continue from.
 	copied, unlogged bool
 	history          string // according to the local copy
-	// second is set if this site's tags in it may be those of a directory in another pool.
-	second bool
+	// secondCopy is set if the directory may be a replica of another pool of this site. Its tags then name this site, but
+	// do not show that it is primary.
+	secondCopy bool
 	// clonedFrom is taken from acquire requests, so that a drill stays a drill.
 	clonedFrom *events.Source
 }
 
-// survey is everything that is left of a site.
+// survey is everything that is still readable of a site: its streams, and the evidence about its directories.
 type survey struct {
 	home     site.Home
 	streams  map[string]remnant
@@ -87,7 +88,7 @@ func takeSurvey(ctx context.Context, b *bus.Bus, data string) (*survey, error) {
 	if err := s.scanJournals(ctx, b); err != nil {
 		return nil, err
 	}
-	s.findSecondCopies()
+	s.markSecondCopies()
 	return s, nil
 }
 
@@ -119,11 +120,11 @@ func (s *survey) restoreEnds() {
 
 // scanStreams collects the evidence about directories from the streams.
 func (s *survey) scanStreams() {
-	held := func(a events.Assignment) {
+	noteEpoch := func(a events.Assignment) {
 		e := s.evidenceFor(a.Directory)
 		e.epoch = max(e.epoch, a.Epoch)
 	}
-	named := func(id events.DirectoryID, pool, path string) {
+	noteName := func(id events.DirectoryID, pool, path string) {
 		if id != "" && path != "" {
 			s.evidenceFor(id).name = events.DirectoryName{Pool: pool, Path: path}
 		}
@@ -132,19 +133,19 @@ func (s *survey) scanStreams() {
 		rem.facts(func(fact events.Fact) {
 			switch f := fact.(type) {
 			case *events.AcquireRequested:
-				held(f.Assignment)
-				named(f.Directory, f.Pool, f.Path)
+				noteEpoch(f.Assignment)
+				noteName(f.Directory, f.Pool, f.Path)
 				s.evidenceFor(f.Directory).clonedFrom = cmp.Or(f.ClonedFrom, s.evidenceFor(f.Directory).clonedFrom)
 			case *events.AcquireAcknowledged:
-				if held(f.Assignment); f.Code == "" && !f.Copy {
+				if noteEpoch(f.Assignment); f.Code == "" && !f.Copy {
 					s.evidenceFor(f.Directory).node = f.Node
 				}
 			case *events.PositionsFenced:
-				held(events.Assignment{Directory: f.Directory, Epoch: f.Epoch})
+				noteEpoch(events.Assignment{Directory: f.Directory, Epoch: f.Epoch})
 			case *events.PositionCommitted:
-				held(events.Assignment{Directory: f.Directory, Epoch: f.Epoch})
+				noteEpoch(events.Assignment{Directory: f.Directory, Epoch: f.Epoch})
 			case *events.LifecycleNoted:
-				named(f.Directory, f.Pool, f.Path)
+				noteName(f.Directory, f.Pool, f.Path)
 			}
 		})
 	}
@@ -189,7 +190,7 @@ func (s *survey) scanCopies(data string) error {
 	return nil
 }
 
-// addClaim records a claim, if its tag is the newest one.
+// addClaim records a claim if its tag is the newest so far.
 func (e *evidence) addClaim(t *events.TagClaimed) {
 	if e.tag == nil || e.tag.Tag < t.Tag {
 		e.tag = t
@@ -260,7 +261,7 @@ func (s *survey) identity() site.Site {
 
 // role returns the role of this site's copy of a directory, according to the last tag found.
 func (e *evidence) role(site string) events.Role {
-	if e.tag == nil && e.owned || e.tag != nil && e.tag.Site == site && e.tag.Reason != events.TagDemoted && !e.second {
+	if e.tag == nil && e.owned || e.tag != nil && e.tag.Site == site && e.tag.Reason != events.TagDemoted && !e.secondCopy {
 		return events.Master
 	}
 	return events.Slave
@@ -280,28 +281,28 @@ func (s *survey) known() []*evidence {
 	return all
 }
 
-// findSecondCopies marks the directories that may be copies of another directory of this site. By their last tag they
-// look just as primary as the original. If nothing shows which of two is the original, neither is treated as it.
-func (s *survey) findSecondCopies() {
-	copies := map[string]bool{} // pools
+// markSecondCopies sets secondCopy for the directories that may be replicas of another directory of this site. By their
+// last tag they look as primary as the original. If nothing shows which of two is the original, both are marked.
+func (s *survey) markSecondCopies() {
+	copyPools := map[string]bool{} // the pools that follow another pool of this site
 	s.streams[events.StreamPools].facts(func(fact events.Fact) {
 		switch f := fact.(type) {
 		case *events.PeerAdded:
-			copies[f.Pool] = f.FollowsOwnSite()
+			copyPools[f.Pool] = f.FollowsOwnSite()
 		case *events.PoolRemoved:
-			delete(copies, f.Pool)
+			delete(copyPools, f.Pool)
 		}
 	})
 	byPath := map[string][]*evidence{}
 	for _, e := range s.known() {
-		if !copies[e.name.Pool] {
+		if !copyPools[e.name.Pool] {
 			byPath[e.name.Path] = append(byPath[e.name.Path], e)
 		}
 	}
 	directories := s.directories()
 	for _, e := range s.known() {
 		original := e.owned || directories[e.id] != nil && directories[e.id].role == events.Master
-		e.second = !original && (copies[e.name.Pool] || slices.ContainsFunc(byPath[e.name.Path], e.isTwin))
+		e.secondCopy = !original && (copyPools[e.name.Pool] || slices.ContainsFunc(byPath[e.name.Path], e.isTwin))
 	}
 }
 

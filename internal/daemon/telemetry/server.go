@@ -31,8 +31,8 @@ type Config struct {
 	Title   string // of the page: site and node
 	Metrics prometheus.Gatherer
 	// Live checks must pass for the process to be healthy. A check belongs there only if a restart cures its failure,
-	// because a supervisor then restarts the process. Live and Ready checks must pass for it to be ready to serve the
-	// clients of the directories that it owns. Neither ever covers a replica, another site or a limit that is reached.
+	// because a supervisor then restarts the process. Live and Ready checks must both pass for the process to be ready to
+	// serve the clients of its directories. No check covers a replica, another site, or a limit that is reached.
 	Live, Ready []Check
 	// Home is the dashboard, which serves all other paths. If it is nil, Elsewhere returns a text on where to find it.
 	// Elsewhere may be nil too.
@@ -48,8 +48,8 @@ type Config struct {
 	Log     *slog.Logger
 }
 
-// Handler serves /metrics, /healthz, /readyz and /process, a page about this process, which is
-// also the home page where there is no other.
+// Handler serves /metrics, /healthz, /readyz and /process. The last is a page about this process, and is also the home
+// page if cfg.Home is nil.
 func Handler(cfg Config) http.Handler {
 	mux := http.NewServeMux()
 	mux.Handle("GET /metrics", promhttp.HandlerFor(cfg.Metrics, promhttp.HandlerOpts{}))
@@ -198,8 +198,7 @@ func requireKnownHost(names []string, h http.Handler) http.Handler {
 	})
 }
 
-// hostOf returns the host of a request's Host, as names are compared: without its port,
-// brackets and final dot.
+// hostOf normalizes a request's Host for comparison: in lower case, without port, brackets and final dot.
 func hostOf(host string) string {
 	if name, _, err := net.SplitHostPort(host); err == nil {
 		host = name

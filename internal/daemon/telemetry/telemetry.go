@@ -47,8 +47,7 @@ func ParseLevel(s string) (slog.Level, error) {
 	return 0, fmt.Errorf("log level %q: it is one of debug, info, warn, error", s)
 }
 
-// NewRegistry returns a registry that already shows the Go runtime, the process (its
-// start time among others) and the program's version.
+// NewRegistry returns a registry with the metrics of the Go runtime, the process and the program's version.
 func NewRegistry(version string) *prometheus.Registry {
 	r := prometheus.NewRegistry()
 	build := prometheus.NewGauge(prometheus.GaugeOpts{

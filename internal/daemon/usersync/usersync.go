@@ -1,6 +1,6 @@
-// Package usersync keeps the users of a running NATS server in step with the site's log. A peer is admitted while it is
-// a peer, and the bearer of a token until the token is used, expires or is revoked. Package grants decides the
-// permissions.
+// Package usersync keeps the users of a running NATS server in step with the site's control streams. A peer is admitted
+// while it is a peer, and the bearer of a token until the token is used, expires or is revoked. Package grants decides
+// the permissions.
 package usersync
 
 import (
@@ -36,20 +36,20 @@ const (
 // retryDelay is the wait after the server has rejected an update.
 const retryDelay = time.Second
 
-// Run admits the site's own users at once, and then keeps its peer users in step with the log until ctx ends. A failed
-// update is retried; only a failure of the first is returned.
+// Run admits the site's own users at once, and then keeps its peer users in step with the control streams until ctx
+// ends. It returns an error if the first update fails or a stream cannot be followed. Later updates are retried.
 func Run(ctx context.Context, b *bus.Bus, server Server, site string, own []grants.User, log *slog.Logger) error {
 	s := &syncer{server: server, own: own, log: log, peerUsers: grants.NewPeerUsers(site), changed: make(chan struct{}, 1)}
 	if err := server.SetUsers(own); err != nil {
 		return err
 	}
-	var known sync.WaitGroup
+	var caughtUp sync.WaitGroup
 	group, inner := errgroup.WithContext(ctx)
 	for _, stream := range []string{events.StreamPools, events.StreamDirectories} {
-		known.Add(1)
-		group.Go(func() error { return b.FollowFacts(inner, stream, known.Done, s.evolve) })
+		caughtUp.Add(1)
+		group.Go(func() error { return b.FollowFacts(inner, stream, caughtUp.Done, s.evolve) })
 	}
-	group.Go(func() error { return s.run(inner, &known) })
+	group.Go(func() error { return s.run(inner, &caughtUp) })
 	if err := group.Wait(); err != nil && ctx.Err() == nil {
 		return err
 	}
@@ -79,11 +79,11 @@ func (s *syncer) evolve(_ uint64, fact events.Fact) error {
 	return nil
 }
 
-// run updates the server after each change. It first waits until both streams are read to their ends: a partial state
-// would disconnect the users that the rest admits.
-func (s *syncer) run(ctx context.Context, known *sync.WaitGroup) error {
+// run updates the server after each change or expiry. It first waits until both streams are read to their ends, because
+// a partial state would disconnect users that later facts admit.
+func (s *syncer) run(ctx context.Context, caughtUp *sync.WaitGroup) error {
 	read := make(chan struct{})
-	go func() { known.Wait(); close(read) }() // ends with the process if a stream is never read
+	go func() { caughtUp.Wait(); close(read) }() // ends with the process if a stream is never read
 	select {
 	case <-read:
 	case <-ctx.Done():
@@ -105,8 +105,8 @@ func (s *syncer) run(ctx context.Context, known *sync.WaitGroup) error {
 	}
 }
 
-// forever is longer than any token is valid.
-const forever = 24 * time.Hour
+// updateIntervalMax is the longest time between two updates.
+const updateIntervalMax = 24 * time.Hour
 
 // update gives the server the current users, and returns the time until the next update is due.
 func (s *syncer) update() time.Duration {
@@ -123,9 +123,9 @@ func (s *syncer) update() time.Duration {
 		s.users, s.synced = users, true
 	}
 	if next == 0 {
-		return forever
+		return updateIntervalMax
 	}
-	return min(max(next.Time().Sub(now), 0), forever)
+	return min(max(next.Time().Sub(now), 0), updateIntervalMax)
 }
 
 // withOwnUsers returns the site's own users followed by the peer users. It drops a peer user that has one of the own

@@ -18,10 +18,10 @@ type Place struct {
 	URL  string // where its NATS is reached; empty: not known
 	// Pool is the name of the directory's pool there, or empty if it is the same.
 	Pool string
-	// Primary is set if the site is known to be primary.
+	// Primary is set if the site is known to be primary of the directory.
 	Primary bool
-	// Broken is set if its copy cannot be opened, so that nothing of it can be preserved. Lost is set if only its journal
-	// has lost its end. That journal must be reset before any other step there.
+	// Broken is set if the site's copy cannot be opened, so that nothing of it can be preserved. Lost is set if the copy
+	// is intact, but the end of its journal is missing. That journal must be reset before any other step there.
 	Broken, Lost bool
 }
 
@@ -77,8 +77,8 @@ func Command(words ...string) string { return Place{}.Command(words...) }
 // siteCommand matches the commands that address a site without naming it.
 var siteCommand = regexp.MustCompile(`\btidemark (access compare|clone|cluster(?: rescue)?|dir|events|history|image|job|journal|mark|mirror|pool|restore|snap|status|webhook)\b`)
 
-// WithSite adds the site's URL to the commands in a text, because the operator may have another in TIDEMARK_NATS_URL. A
-// URL with a password is not added.
+// WithSite adds --nats-url to the commands in a text, because the operator may have another URL in TIDEMARK_NATS_URL.
+// It returns the text unchanged if url is empty or has a password.
 func WithSite(url, text string) string {
 	if url == "" || redact.URL(url) != url {
 		return text

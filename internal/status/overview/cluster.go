@@ -12,7 +12,8 @@ import (
 	"tidemark/internal/status/hints"
 )
 
-// withMembers adds the copies at this site's nodes that the directory's host does not list.
+// withMembers adds to known the copies at this site's nodes that the directory's host does not list, and corrects the
+// roles of the listed ones in place.
 func withMembers(known []Copy, c *api.Cluster) []Copy {
 	if c == nil {
 		return known
@@ -37,12 +38,13 @@ func withMembers(known []Copy, c *api.Cluster) []Copy {
 	return known
 }
 
-// ShownQuorum returns the outcome and how many of the masters vote, or "-" for a directory without copies.
+// ShownQuorum formats the quorum's outcome and how many of the masters vote. It returns "-" for a directory without
+// standbys.
 func (m Mirror) ShownQuorum() string {
 	if m.Cluster == nil {
 		return "-"
 	}
-	if m.Cluster.Outcome == events.OutcomeNoQuorum && m.Cluster.Reason == "" { // the log itself has no quorum, so the voters are unknown
+	if m.Cluster.Outcome == events.OutcomeNoQuorum && m.Cluster.Reason == "" { // the NATS cluster has no quorum, so the voters are unknown
 		return string(m.Cluster.Outcome)
 	}
 	voters := 0
@@ -54,7 +56,7 @@ func (m Mirror) ShownQuorum() string {
 	return fmt.Sprintf("%s %d/%d", m.Cluster.Outcome, voters, m.Cluster.Masters)
 }
 
-// lacksMasters reports whether a directory with copies has too few that vote.
+// lacksMasters reports whether a directory with standbys has too few voters.
 func (row Row) lacksMasters() bool {
 	return row.Cluster != nil && row.Cluster.Reason != "" && len(row.Cluster.Nodes) > 1
 }
@@ -66,7 +68,7 @@ func (row Row) clusterWarnings() (found []Warning) {
 	if c == nil {
 		return nil
 	}
-	look := hints.Command("cluster", "status", row.Directory)
+	statusCommand := hints.Command("cluster", "status", row.Directory)
 	if row.lacksMasters() {
 		do := "bring the masters back" + Or + "ask for fewer: " + hints.Command("cluster", "set", row.Directory, "--masters", "1")
 		if c.Masters == 1 {
@@ -81,11 +83,11 @@ func (row Row) clusterWarnings() (found []Warning) {
 		case m.State == api.MemberFaulty:
 			found = append(found, row.warning(Broken, "look at node "+m.Node+": the copy is repaired automatically once that is possible", "its copy at node %s is faulty: %s", m.Node, m.Error))
 		case m.State == api.MemberAbsent && m.Node != c.Owner:
-			found = append(found, row.warning(Busy, look, "its copy at node %s is being made", m.Node))
+			found = append(found, row.warning(Busy, statusCommand, "its copy at node %s is being made", m.Node))
 		}
 	}
 	if len(found) == 0 && c.Pending != "" {
-		found = append(found, row.warning(Moving, look, "%s", c.Pending))
+		found = append(found, row.warning(Moving, statusCommand, "%s", c.Pending))
 	}
 	return found
 }
@@ -133,18 +135,18 @@ func (row Row) clientWarnings() (found []Warning) {
 	for _, a := range order {
 		clients := alike[a]
 		subject, command := "client", hints.Command("client", a.verb, row.Directory, clients[0].ID.String())
-		if len(clients) > 1 { // without a client the command would affect others too
+		if len(clients) > 1 { // a placeholder: without a CLIENT the command would affect other clients too
 			subject, command = fmt.Sprint(len(clients), " clients"), hints.Command("client", a.verb, row.Directory, "CLIENT")
 		}
-		found = append(found, row.warning(a.rank, a.first+command, "%s %s: %s", subject, a.what, describeClients(clients)))
+		found = append(found, row.warning(a.rank, a.hintPrefix+command, "%s %s: %s", subject, a.what, describeClients(clients)))
 	}
 	return found
 }
 
-// absence is the warning for a client that is not served. Its hint is first, followed by the command for verb.
+// absence is the warning for a client that is not served. Its hint is hintPrefix followed by the command `client VERB`.
 type absence struct {
-	rank              Rank
-	what, first, verb string
+	rank                   Rank
+	what, hintPrefix, verb string
 }
 
 func absenceOf(c api.KnownClient) absence {

@@ -50,7 +50,7 @@ func TestLostMastersAreToldOnceWithAWayOut(t *testing.T) {
 }
 
 func TestHealthyOwnerIsNotReportedMissing(t *testing.T) {
-	if (Reports{}).cover(api.Summary{Unusual: []api.Directory{{ID: "d", State: Mapped, Cluster: &api.Cluster{}}}}) {
+	if (Reports{}).covers(api.Summary{Unusual: []api.Directory{{ID: "d", State: Mapped, Cluster: &api.Cluster{}}}}) {
 		t.Error("a short status is believed, in which the directory would be held by nobody")
 	}
 }

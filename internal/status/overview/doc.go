@@ -1,5 +1,6 @@
 // Package overview combines the reports of a site's services, and decides what in them needs attention. The command
-// line, the dashboard and the hosts of directories share this one classification.
+// line, the dashboard and the hosts of directories share this one classification. "The map" is policy's view of the
+// site, and a directory is "unusual" if it is not properly mapped or not healthy.
 //
 //	policy   api.SiteInfo, PoolList, PeerList ──► Map ───────────┐
 //	         api.DirectorySummary: the directories that are not  ├──► warnings
@@ -7,12 +8,12 @@
 //	hosts    api.Report: how many directories they have, and     │
 //	         which of them are unusual ──────────────────────────┘
 //
-// The cost of a [Brief] depends on the unusual directories, not on their total: a host classifies its own with
-// [Row.Healthy], and omits the healthy ones. The whole site takes one listing of the map and one report from each host,
-// in parts. No directory is queried individually.
+// The cost of a [Brief] depends on the number of unusual directories, not on the total: a host classifies its own with
+// [Row.Healthy], and omits the healthy ones. A full status takes one listing of the map and one report from each host,
+// both sent in parts. No directory is queried individually.
 //
 // One cause yields one warning: [SharedWarnings] reports a silent site, or a pool without replicas, once for all
 // directories that depend on it.
 //
-// Apart from the Fetch functions, everything here is a pure function.
+// Only the Fetch functions do I/O.
 package overview

@@ -96,7 +96,7 @@ func PeersOf(pool string, peers []api.Peer) []PoolPeer {
 // Reports has the combined reports of a site's hosts, and lists the hosts that did not reply.
 type Reports struct {
 	Statuses map[events.DirectoryID]api.ReportedStatus
-	Held     map[[2]string]int // how many each has in all, by node and service
+	Held     map[[2]string]int // the number of directories of each host, by node and service
 	Silent   []Silence
 	WorstLag float64 // of any replica, in seconds
 	SoftLogs []api.SoftLog
@@ -109,7 +109,7 @@ type Silence struct {
 	Err error
 }
 
-// FetchReports fetches every host's report. unusual omits the healthy directories.
+// FetchReports fetches every host's report. If unusual is set, the reports omit the healthy directories.
 func FetchReports(ctx context.Context, nc *nats.Conn, instances []api.Instance, unusual bool) Reports {
 	hosts := slices.DeleteFunc(slices.Clone(instances), func(i api.Instance) bool {
 		return i.Service != events.ServiceJournal && i.Service != events.ServiceReplayer
@@ -158,7 +158,7 @@ func (r Reports) Rows(directories []api.Directory) []Row {
 	return rows
 }
 
-// Warnings reports diverged copies, stuck soft masters, and the hosts that gave no report.
+// Warnings reports diverged copies, stuck soft masters, and the hosts that received the request but gave no report.
 func (r Reports) Warnings() []Warning {
 	found := append(r.divergedWarnings(), r.softWarnings()...)
 	for _, s := range r.Silent {
@@ -198,13 +198,13 @@ func FetchBrief(ctx context.Context, nc *nats.Conn, instances []api.Instance) (b
 		}
 	}
 	sortRows(b.Rows)
-	return b, b.Reports.cover(summary), nil
+	return b, b.Reports.covers(summary), nil
 }
 
-// cover reports whether the hosts that replied have at least as many directories as the map assigns to them, and the
-// others are still running. It is also false if a directory is unusual only because of a copy, since its healthy owner
-// omits it.
-func (r Reports) cover(s api.Summary) bool {
+// covers reports whether the reports account for the summary: each host either has at least as many directories as the
+// map assigns to it, or hangs, which is reported separately. It also returns false if a directory is unusual only
+// because of a standby, since its healthy owner omits it.
+func (r Reports) covers(s api.Summary) bool {
 	leftOut := slices.ContainsFunc(s.Unusual, func(d api.Directory) bool {
 		_, named := r.Statuses[d.ID]
 		return !named && d.Cluster != nil && d.State == Mapped

@@ -31,7 +31,7 @@ func TestReportsCoverTheMap(t *testing.T) {
 		"one is gone":   {Reports{Held: map[[2]string]int{n1: 3}, Silent: silent(fmt.Errorf("asked: %w", nats.ErrNoResponders))}, false, 0},
 	} {
 		t.Run(name, func(t *testing.T) {
-			if got := c.reports.cover(api.Summary{Held: held}); got != c.covers {
+			if got := c.reports.covers(api.Summary{Held: held}); got != c.covers {
 				t.Errorf("covered: %v", got)
 			}
 			if got := c.reports.Warnings(); len(got) != c.warnings {

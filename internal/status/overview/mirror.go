@@ -30,14 +30,14 @@ type Mirror struct {
 	Owner string     `json:"owner"`
 	// Position is the applied position of this site's copy, which its images show.
 	Position events.Position `json:"position"`
-	// Received is how far its journal reaches.
+	// Received is the last position in this site's journal.
 	Received events.Position `json:"received"`
 	api.Lag
 	api.Following
 	Progress *rpc.Progress `json:"progress,omitempty"`
 	Node     string        `json:"node"`
 	Nodes    []Copy        `json:"nodes"`
-	// Cluster is set for a directory that is configured with copies at several nodes of this site.
+	// Cluster is set for a directory that is configured with standbys.
 	Cluster *api.Cluster `json:"cluster,omitempty"`
 	// Failures and Recoveries are as in [api.Status].
 	Failures   uint64 `json:"failure_count"`

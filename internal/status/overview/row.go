@@ -60,8 +60,8 @@ func (m Mirror) Pool() string {
 // DefaultRPO is how far a replica without a target RPO may lag, beyond its delay, before it needs attention.
 const DefaultRPO = 10 * time.Second
 
-// Worst returns the rank of a directory's worst problem. wrong is false for a healthy directory.
-func (row Row) Worst() (rank Rank, wrong bool) {
+// Worst returns the rank of a directory's worst problem, and false if the directory is healthy.
+func (row Row) Worst() (rank Rank, unhealthy bool) {
 	var ranks []Rank
 	for _, w := range row.Warnings() {
 		ranks = append(ranks, w.Rank)
@@ -77,14 +77,14 @@ func (row Row) Worst() (rank Rank, wrong bool) {
 
 // Healthy reports whether nothing about a directory needs attention.
 func (row Row) Healthy() bool {
-	_, wrong := row.Worst()
-	return !wrong
+	_, unhealthy := row.Worst()
+	return !unhealthy
 }
 
 // Warnings returns the warnings specific to this directory. [SharedWarnings] has the rest.
 func (row Row) Warnings() []Warning {
 	var found []Warning
-	if w, wrong := row.stateWarning(); wrong {
+	if w, unhealthy := row.stateWarning(); unhealthy {
 		found = append(found, w)
 	}
 	found = slices.Concat(found, row.damageWarnings(), row.jobWarnings(), row.synchronyWarnings(), row.clusterWarnings(), row.clientWarnings())
@@ -144,17 +144,17 @@ func (row Row) stateWarning() (Warning, bool) {
 	case row.FullDisk != "":
 		return row.warning(Broken, freeSpaceHint, "%s", row.FullDisk), true
 	case row.State == Errored:
-		return row.warning(Grave, cmp.Or(remedy(row.Error), row.retryHint()), "error: %s", row.Error), true
+		return row.warning(Grave, cmp.Or(commandsIn(row.Error), row.retryHint()), "error: %s", row.Error), true
 	case row.State == Disconnected:
-		return row.warning(Broken, cmp.Or(remedy(row.Error), hints.Command("mirror", "resync", row.Directory)), "disconnected: %s", row.Error), true
+		return row.warning(Broken, cmp.Or(commandsIn(row.Error), hints.Command("mirror", "resync", row.Directory)), "disconnected: %s", row.Error), true
 	case row.State == Stalled && row.Primary != "":
 		return row.warning(Broken, "look at site "+row.Primary+" and the link to it", "stalled: %s", row.Error), true
 	case row.State == Stalled && row.Ahead != nil: // reported by a follower, which sees only its neighbors
 		return row.warning(Broken, "look at each site up to the primary, and the links between them", "stalled: %s", row.Error), true
 	case row.State == Stalled && strings.HasPrefix(row.Error, "directory "+row.Directory): // a node has it, and cannot open it
-		return row.warning(Broken, cmp.Or(remedy(row.Error), "it is tried again by itself; if it stays, look at what it names and the log of its node"), "stalled: %s", row.Error), true
+		return row.warning(Broken, cmp.Or(commandsIn(row.Error), "it is tried again by itself; if it stays, look at what it names and the log of its node"), "stalled: %s", row.Error), true
 	case row.State == Stalled:
-		return row.warning(Broken, cmp.Or(remedy(row.Error), "start a node with its copy"), "stalled: %s", cmp.Or(row.Error, "no node holds it")), true
+		return row.warning(Broken, cmp.Or(commandsIn(row.Error), "start a node with its copy"), "stalled: %s", cmp.Or(row.Error, "no node holds it")), true
 	case row.State == Resync && row.Place > 0:
 		return row.warning(Busy, "nothing: it goes on by itself", "resync: %s", row.Description), true
 	case row.State == Resync && row.Error != "":
@@ -162,15 +162,15 @@ func (row Row) stateWarning() (Warning, bool) {
 	case row.State == Resync:
 		return row.warning(Busy, "nothing: it goes on by itself", "resync: %s", ProgressText(row.Progress)), true
 	case row.Error != "":
-		return row.warning(Broken, remedy(row.Error), "%s: %s", row.ShownState(), row.Error), true
+		return row.warning(Broken, commandsIn(row.Error), "%s: %s", row.ShownState(), row.Error), true
 	case row.Mapping != Mapped:
 		return row.warning(Moving, "", "it is not where it should be yet: %s", row.Mapping), true
 	}
 	return Warning{}, false
 }
 
-// remedy returns the commands that an error names in backquotes; empty if it names none.
-func remedy(message string) string {
+// commandsIn returns the commands that an error message quotes in backquotes, as alternatives, or "" if it has none.
+func commandsIn(message string) string {
 	var commands []string
 	for i, part := range strings.Split(message, "`") {
 		if i%2 == 1 && strings.HasPrefix(part, "tidemark ") {
@@ -287,9 +287,9 @@ const (
 	Grave       Rank = iota // diverged histories, errors, no quorum
 	Broken                  // not followed, not hosted
 	Busy                    // resolves on its own, but the data is not safe meanwhile
-	Moving                  // being moved
-	Lagging                 // lag, missing replicas, and journals that fill
-	Undelivered             // events that were not delivered
+	Moving                  // being moved, or a paused job
+	Lagging                 // lag, missing replicas, and journals that are filling up
+	Undelivered             // undelivered events, and other minor problems
 	Noted                   // nothing is at risk: it is shown, and no check counts it
 )
 
@@ -302,7 +302,8 @@ type Warning struct {
 // Critical reports whether data is unprotected or not served until an operator acts.
 func (r Rank) Critical() bool { return r <= Broken }
 
-// Merge removes duplicate warnings, which several directories may yield, and stably sorts the worst first.
+// Merge removes duplicate warnings, which several directories may yield, and stably sorts the worst first. It modifies
+// all in place.
 func Merge(all []Warning) []Warning {
 	seen := make(map[Warning]bool, len(all))
 	once := slices.DeleteFunc(all, func(w Warning) bool {

@@ -86,34 +86,34 @@ func (c sharedCause) attention(rows []Row, pools []api.Pool, now time.Time) Atte
 	site, first := siteName(c.of), rows[0]
 	switch c.state {
 	case api.ReplicaSilent:
-		return silence(c.of, rows, pools, now)
+		return silenceAttention(c.of, rows, pools, now)
 	case api.ReplicaDisconnected:
 		return Attention{
-			site, "disconnected from " + directories(rows) + ": the journal no longer keeps what its replica needs",
+			site, "disconnected from " + directoryNames(rows) + ": the journal no longer keeps what its replica needs",
 			"run `mirror resync` at " + site + Or + "give the site up: " + hints.Command("mirror", "peer", "remove", first.Pool(), c.of),
 		}
 	case api.ReplicaSyncing:
-		return Attention{site, "still copying " + directories(rows) + ": it cannot take over yet", "nothing: it goes on by itself"}
+		return Attention{site, "still copying " + directoryNames(rows) + ": it cannot take over yet", "nothing: it goes on by itself"}
 	case api.ReplicaAwaited:
-		return Attention{site, "has not connected yet for " + directories(rows), "wait a few seconds"}
+		return Attention{site, "has not connected yet for " + directoryNames(rows), "wait a few seconds"}
 	case orphaned:
-		return Attention{"pool " + c.of, "no site is primary of " + directories(rows), "run `mirror promote` at the site that is to take writes"}
+		return Attention{"pool " + c.of, "no site is primary of " + directoryNames(rows), "run `mirror promote` at the site that is to take writes"}
 	case api.ReplicaLagging:
 		worst := WorstLag(api.Lag{}, replicasAt(c.of, rows))
 		return Attention{
-			site, fmt.Sprintf("lagging too far on %s: up to %s (%s)", directories(rows), Seconds(worst.Seconds), LagText(worst)),
+			site, fmt.Sprintf("lagging too far on %s: up to %s (%s)", directoryNames(rows), Seconds(worst.Seconds), LagText(worst)),
 			"check the link to " + site + ", and its disk",
 		}
 	default:
 		return Attention{
-			"pool " + c.of, "mirrored, but no replica follows " + directories(rows),
+			"pool " + c.of, "mirrored, but no replica follows " + directoryNames(rows),
 			"run `mirror add` at the site that is to keep the replica, unless it is queued there",
 		}
 	}
 }
 
-// silence describes a silent site.
-func silence(site string, rows []Row, pools []api.Pool, now time.Time) Attention {
+// silenceAttention describes a silent site: since when, which directories depend on it, and how to take them over.
+func silenceAttention(site string, rows []Row, pools []api.Pool, now time.Time) Attention {
 	var stalled, unreplicated []Row
 	var outage api.Outage
 	for _, d := range rows {
@@ -135,21 +135,21 @@ func silence(site string, rows []Row, pools []api.Pool, now time.Time) Attention
 		a.Do = "run `status` at site " + outage.Relay
 	}
 	if len(unreplicated) > 0 {
-		a.Message += "; its replica does not follow " + directories(unreplicated)
+		a.Message += "; its replica does not follow " + directoryNames(unreplicated)
 	}
 	if len(stalled) == 0 {
 		a.Do += Or + "resume the replica there if it is paused"
 		return a
 	}
-	a.Message += "; stalled here: " + directories(stalled)
-	if commands := takeOver(site, rows, pools); commands != "" {
+	a.Message += "; stalled here: " + directoryNames(stalled)
+	if commands := takeOverCommands(site, rows, pools); commands != "" {
 		a.Do += Or + "take over if it is gone for good: " + commands
 	}
 	return a
 }
 
-// lastContact returns the time of the latest contact with a site, given one contact at seen, which may be zero. If
-// there was none, it returns since when contact has been awaited, and exact is false.
+// lastContact returns the time of the latest contact with a site. seen is one known contact, or zero. If there has been
+// no contact, it returns the time at which the wait for one began, and exact is false.
 func lastContact(seen events.Instant, replicas []api.Replica, now time.Time) (_ events.Instant, exact bool) {
 	awaited := events.InstantOf(now)
 	for _, r := range replicas {
@@ -162,9 +162,9 @@ func lastContact(seen events.Instant, replicas []api.Replica, now time.Time) (_ 
 	return cmp.Or(seen, awaited), seen != 0
 }
 
-// takeOver returns the commands that promote the replicas of a silent primary. It names a whole pool only if all its
-// directories depend on that site, because the command would also promote the replicas of a live site.
-func takeOver(site string, rows []Row, pools []api.Pool) string {
+// takeOverCommands returns the commands that promote the replicas of a silent primary. It names a whole pool only if
+// all its directories depend on that site, because the command would also promote the replicas of a live site.
+func takeOverCommands(site string, rows []Row, pools []api.Pool) string {
 	replicas, covered := map[string][]string{}, map[string]int{}
 	for _, d := range rows {
 		if d.Outage != nil && (site == "" || d.Primary != site && !d.Demoted || d.Outage.Relay != "" || d.Unpromotable) {
@@ -203,7 +203,7 @@ func replicasAt(site string, rows []Row) (all []api.Replica) {
 	return all
 }
 
-// WorstLag returns the greatest of a directory's own lag and those of its replicas.
+// WorstLag returns the largest, in seconds, of worst and the lags of the replicas.
 func WorstLag(worst api.Lag, replicas []api.Replica) api.Lag {
 	for _, r := range replicas {
 		if r.Seconds > worst.Seconds {
@@ -249,7 +249,7 @@ func siteName(site string) string {
 	return "site " + site
 }
 
-func directories(rows []Row) string {
+func directoryNames(rows []Row) string {
 	names := make([]string, len(rows))
 	for i, d := range rows {
 		names[i] = d.Directory

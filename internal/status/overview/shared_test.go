@@ -61,7 +61,7 @@ func TestTakeOverNamesOnlyWhatTheSiteOwned(t *testing.T) {
 		"the site only relays":      {[]Row{relayed}, ""},
 		"the root directory":        {[]Row{of("vms")}, "vms/"},
 	} {
-		got := takeOver("east", c.lines, []api.Pool{{Pool: "vms", Directories: 3}})
+		got := takeOverCommands("east", c.lines, []api.Pool{{Pool: "vms", Directories: 3}})
 		if strings.ReplaceAll(got, "tidemark mirror promote --force ", "") != c.want {
 			t.Errorf("%s: %q", name, got)
 		}

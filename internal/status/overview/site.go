@@ -19,7 +19,7 @@ import (
 // SilenceRetention is how long a silent service is reported, so that one that is gone for good is not reported forever.
 const SilenceRetention = 7 * 24 * time.Hour
 
-// Warnings reports a log without a quorum, silent services, and events that no webhook accepted.
+// Warnings reports a NATS cluster without a quorum, silent services, unequal failure timeouts, and dead letters.
 func (m Map) Warnings(now time.Time) []Warning {
 	var found []Warning
 	if m.Site.NoQuorum {

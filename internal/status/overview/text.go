@@ -101,7 +101,7 @@ func RoleName(r events.Role) string {
 	}
 }
 
-// Some lists the first names, and counts the others.
+// Some joins the first names with commas, up to the limit most, and appends the number of the rest.
 func Some(names []string, most int) string {
 	if len(names) <= most {
 		return strings.Join(names, ", ")

@@ -154,8 +154,8 @@ func (c *cli) createToken(ctx context.Context, s *admin.Client, request api.Peer
 	return reply, err
 }
 
-// saveToken creates a token and writes it to path. It prepares the file first, so that a wrong path leaves no valid
-// token behind.
+// saveToken creates a token and writes it to path. It prepares the file first, so that no token is created if the path
+// is wrong.
 func (c *cli) saveToken(ctx context.Context, s *admin.Client, request api.PeerTokenRequest, path string) error {
 	if info, err := os.Lstat(path); path == "" || err == nil && !info.Mode().IsRegular() {
 		return fault.New(fault.Usage, "--out %q is not a regular file: name a file, or - for standard output", path)

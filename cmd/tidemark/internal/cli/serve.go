@@ -99,7 +99,7 @@ func settable(cmd *cobra.Command) *pflag.FlagSet {
 	return flags
 }
 
-// load sets flags from the environment and the configuration file. The file is named by args[0], --config or
+// load sets flags from the environment and the configuration file. The file is named by the argument, --config or
 // TIDEMARK_CONFIG.
 func (s *settings) load(cmd *cobra.Command, args []string) (err error) {
 	named := cmd.Flags().Changed("config")

@@ -160,9 +160,9 @@ func (o Origins) Overrides() []string {
 	return warnings
 }
 
-// Locate returns the FILE:LINE or environment variable behind an error message: that of the first --flag in the message
-// that was set by either. If there is none, it returns "" if the message names a flag from the command line, and file
-// otherwise.
+// Locate returns where the value that an error message is about was set: the FILE:LINE or environment variable of the
+// first --flag in the message that has one. If there is none, it returns "" if the message names a flag from the
+// command line, and file otherwise.
 func (o Origins) Locate(message, file string) string {
 	for _, m := range regexp.MustCompile(`--([a-z-]+)`).FindAllStringSubmatch(message, -1) {
 		if where := o[m[1]].Where; where != "" {

@@ -45,8 +45,8 @@ const (
 	// defaultJournalBytes bounds the journal of one directory, and so how far a replica may lag before writers must wait
 	// for it.
 	defaultJournalBytes = 16 << 30
-	// journalBytesMin is the smallest journal limit. Trimming needs it, because it removes only whole blocks before the
-	// checkpoint.
+	// journalBytesMin is the smallest journal limit. A smaller journal could not be trimmed, because trimming removes only
+	// whole blocks before the checkpoint.
 	journalBytesMin = 64 << 20
 )
 
@@ -102,8 +102,8 @@ func (cfg *Config) Register(f *pflag.FlagSet) {
 	f.BoolVar(&cfg.insecure, "insecure", false, "allow listening beyond this host without credentials or TLS")
 }
 
-// Validate completes and validates the configuration. flags has the parsed flags of [Config.Register]. It reads the
-// files that they name, and changes nothing.
+// Validate completes and validates the configuration. flags has the parsed flags of [Config.Register]. Validate reads
+// the files that they name, and writes none.
 func (cfg *Config) Validate(flags *pflag.FlagSet) error {
 	if err := cfg.check(); err != nil {
 		return err
@@ -114,6 +114,7 @@ func (cfg *Config) Validate(flags *pflag.FlagSet) error {
 	return cfg.checkFiles()
 }
 
+// check validates the flags' values, and fills in defaults such as the node's name.
 func (cfg *Config) check() error {
 	if cfg.data == "" {
 		return fault.New(fault.Usage, "say where to keep the data: --data DIR, or the key data in a configuration file")
@@ -176,7 +177,7 @@ func hostName() string {
 	return "node"
 }
 
-// checkServices rejects unknown services and sorts the others into stopping order.
+// checkServices rejects unknown services, and sorts cfg.services into stopping order.
 func (cfg *Config) checkServices() error {
 	for i, s := range cfg.services {
 		if cfg.services[i] = strings.TrimSpace(s); !slices.Contains(AllServices(), cfg.services[i]) {
@@ -204,7 +205,8 @@ func (cfg *Config) checkDurability() error {
 	return nil
 }
 
-// checkAddresses rejects malformed addresses, and unprotected addresses that other machines can reach.
+// checkAddresses rejects malformed addresses, and unprotected addresses that other machines can reach. It clears
+// cfg.nbd if the process hosts no directories.
 func (cfg *Config) checkAddresses() error {
 	if !cfg.serves(serviceJournal) && !cfg.serves(serviceReplayer) {
 		cfg.nbd = nil // the process has no images to serve
@@ -248,6 +250,7 @@ func (cfg *Config) advertised(listening string) string {
 	return u.String()
 }
 
+// checkFiles checks that the certificates, keys and secrets are usable, and loads the cluster's secret.
 func (cfg *Config) checkFiles() error {
 	if _, err := cfg.nbdTLS.open(); err != nil {
 		return err
@@ -280,7 +283,7 @@ type flagNeed struct {
 // flagNeeds lists the preconditions. The first that matches a flag applies. --nbd has none: a process without images
 // opens no NBD listener, as its ready line shows.
 func flagNeeds() []flagNeed {
-	holds := func(cfg *Config) bool { return cfg.serves(serviceJournal) || cfg.serves(serviceReplayer) }
+	hostsDirectories := func(cfg *Config) bool { return cfg.serves(serviceJournal) || cfg.serves(serviceReplayer) }
 	return []flagNeed{
 		{[]string{"webhook-"}, func(cfg *Config) bool { return len(cfg.webhooks.urls) > 0 }, "there is no --webhook"},
 		{
@@ -288,7 +291,7 @@ func flagNeeds() []flagNeed {
 			func(cfg *Config) bool { return cfg.serves(serviceNotifier) },
 			"webhooks are sent by the notifier, which --services does not name: give it to the process that runs it",
 		},
-		{[]string{"journal-max-bytes", "nbd-tls-", "nbd-max-connections"}, holds, "this process runs neither journal nor replayer: give it to one that does"},
+		{[]string{"journal-max-bytes", "nbd-tls-", "nbd-max-connections"}, hostsDirectories, "this process runs neither journal nor replayer: give it to one that does"},
 		{
 			[]string{"journal-"},
 			func(cfg *Config) bool { return cfg.serves(serviceJournal) },
@@ -349,6 +352,7 @@ func (cfg *Config) checkData() error {
 	return nil
 }
 
+// checkListeners rejects two listeners on one address, and a unix socket in a missing folder.
 func (cfg *Config) checkListeners() error {
 	listeners := [][2]string{{"http", cfg.http}}
 	if cfg.NATSURL == "" {
@@ -374,7 +378,7 @@ func (cfg *Config) checkListeners() error {
 	return nil
 }
 
-// lacksFolder reports whether a folder is still missing after serve has created the data folder and its parents.
+// lacksFolder reports whether a folder will still be missing once serve has created the data folder and its parents.
 func (cfg *Config) lacksFolder(folder string) bool {
 	if info, err := os.Stat(folder); !os.IsNotExist(err) {
 		return err == nil && !info.IsDir()

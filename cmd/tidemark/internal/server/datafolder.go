@@ -86,7 +86,7 @@ func probeFileSystems(log *slog.Logger, data, part string) {
 	for _, folder := range []string{data, node.NATSDir(), node.ReplicaDir("")} {
 		info, err := os.Stat(folder)
 		if err != nil {
-			continue // it is created later, or its user reports the error
+			continue // it is created later, or the code that uses it reports the error
 		}
 		stat, ok := info.Sys().(*syscall.Stat_t)
 		if !ok || seen[stat.Dev] {

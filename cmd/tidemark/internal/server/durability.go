@@ -48,8 +48,8 @@ func (cfg *Config) syncMode() natsd.SyncMode {
 	return natsd.SyncFiles
 }
 
-// externalSyncer returns the way to make an external server's log safe. It fails if there is no proof that the server
-// provides the configured durability.
+// externalSyncer returns the syncer that makes an external server's streams safe. It fails if there is no proof that
+// the server provides the configured durability.
 func externalSyncer(ctx context.Context, cfg Config, b *bus.Bus) (bus.Syncer, error) {
 	switch cfg.durability {
 	case durabilityRelaxed:
@@ -72,8 +72,8 @@ func externalSyncer(ctx context.Context, cfg Config, b *bus.Bus) (bus.Syncer, er
 	return nil, fault.New(fault.NotReady, "nothing shows that the NATS server at %s syncs its log: run it with `sync_interval: always` and name its monitoring with --nats-monitor http://HOST:8222, or say --durability relaxed", redact.URL(cfg.NATSURL))
 }
 
-// queryEmbedder queries the Tidemark process that embeds the server, if there is one. It retries if that process is
-// stopping, because another may start.
+// queryEmbedder queries the Tidemark process that embeds the NATS server. It retries until timeout while none answers
+// or that process is stopping, because another may start.
 func queryEmbedder(ctx context.Context, b *bus.Bus, timeout time.Duration) (api.LogInfoReply, error) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
@@ -81,7 +81,7 @@ func queryEmbedder(ctx context.Context, b *bus.Bus, timeout time.Duration) (api.
 	for {
 		info, err := rpc.Call[api.LogInfoReply](ctx, b.Conn(), api.LogInfo, api.Nothing{})
 		if ctx.Err() != nil && previous != nil {
-			return info, previous // the deadline passed during the last attempt
+			return info, previous // ctx ended during this attempt; the previous error is more informative
 		}
 		again := rpc.IsNoResponder(err) || fault.CodeOf(err) == fault.NotReady
 		if !again || !wait.Sleep(ctx, embedderRetryDelay) {
@@ -110,12 +110,12 @@ type varz struct {
 // checkServerSyncs returns nil if the monitoring endpoints include the connected server, and all report that they sync
 // every message.
 func checkServerSyncs(all []monitorReply, server string) error {
-	ours := slices.ContainsFunc(all, func(m monitorReply) bool { return m.ServerID == server })
+	includesServer := slices.ContainsFunc(all, func(m monitorReply) bool { return m.ServerID == server })
 	for _, m := range all {
 		switch {
 		case m.err != nil:
 			return m.err
-		case !ours:
+		case !includesServer:
 			return fault.New(fault.NotReady, "NATS monitoring at %s belongs to another server than --nats-url", m.url)
 		case !m.JetStream.Config.SyncAlways:
 			return fault.New(fault.NotReady, "the NATS server does not sync every message: set `sync_interval: always` in its jetstream block, or say --durability relaxed")
@@ -145,8 +145,8 @@ func queryMonitor(ctx context.Context, monitor string) (varz, error) {
 	return v, json.Unmarshal(body, &v)
 }
 
-// raiseDurability selects quorum for a site with replicated streams. Their acknowledgements are safe only if each
-// server syncs each message, so only quorum keeps the promise of sync.
+// raiseDurability selects quorum for a site with replicated streams, and rejects relaxed. An acknowledgement of such a
+// stream is safe only if each server syncs each message, so only quorum keeps the promise of sync.
 func (cfg *Config) raiseDurability() error {
 	if cfg.durability == durabilityRelaxed {
 		return fault.New(fault.Usage, "--durability relaxed: the nodes of this site replicate its streams, and sync all that they acknowledge: leave it out, or say quorum")
@@ -169,7 +169,7 @@ func (p *process) adoptSiteDurability(ctx context.Context, b *bus.Bus) error {
 		if err := p.cfg.raiseDurability(); err != nil {
 			return err
 		}
-		// Its nodes answer once they have created the site or brought an existing one.
+		// The cluster's nodes answer once they have created the site, or grown an existing one into the cluster.
 		return p.retryAcrossElections(ctx, func(ctx context.Context) error {
 			_, err := queryEmbedder(ctx, b, p.cfg.Timeouts.Embedder)
 			return err
@@ -249,14 +249,15 @@ func (cfg *Config) queryMonitors(ctx context.Context) []monitorReply {
 	return all
 }
 
-// checkClusterSyncs returns nil if each server of a cluster syncs every message. An existing site has passed this check
-// once, and must be able to start while a minority is down. The errors of those servers are returned in away.
-func checkClusterSyncs(all []monitorReply, cluster string, founded bool) (away []error, err error) {
+// checkClusterSyncs fails unless each server of a cluster syncs every message. If founded is set, the site has passed
+// this check before, and must be able to start while a minority is down. The errors of those servers are then returned
+// in unreachable.
+func checkClusterSyncs(all []monitorReply, cluster string, founded bool) (unreachable []error, err error) {
 	proven, size := map[string]bool{}, 0
 	for _, m := range all {
 		switch {
 		case m.err != nil:
-			away = append(away, m.err)
+			unreachable = append(unreachable, m.err)
 			continue
 		case m.Cluster.Name != cluster:
 			return nil, fault.New(fault.NotReady, "NATS monitoring at %s belongs to another cluster than --nats-url", m.url)
@@ -266,12 +267,12 @@ func checkClusterSyncs(all []monitorReply, cluster string, founded bool) (away [
 		proven[m.ServerID], size = true, max(size, m.JetStream.Meta.Size)
 	}
 	switch {
-	case len(away) > 0 && (!founded || 2*len(proven) <= max(size, len(all))):
-		return nil, away[0]
+	case len(unreachable) > 0 && (!founded || 2*len(proven) <= max(size, len(all))):
+		return nil, unreachable[0]
 	case size < natsd.Replicas:
 		return nil, fault.New(fault.NotReady, "--durability quorum: the NATS cluster has %d servers with JetStream, and needs %d", size, natsd.Replicas)
-	case len(proven)+len(away) < size:
-		return nil, fault.New(fault.NotReady, "--nats-monitor names %d of the %d NATS servers: name the monitoring of each, with commas between", len(proven)+len(away), size)
+	case len(proven)+len(unreachable) < size:
+		return nil, fault.New(fault.NotReady, "--nats-monitor names %d of the %d NATS servers: name the monitoring of each, with commas between", len(proven)+len(unreachable), size)
 	}
-	return away, nil
+	return unreachable, nil
 }

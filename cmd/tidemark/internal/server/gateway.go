@@ -59,8 +59,8 @@ func (cfg *Gateway) Register(f *pflag.FlagSet) {
 	f.BoolVar(&cfg.insecure, "insecure", false, "allow listening beyond this host without TLS")
 }
 
-// Run validates the flags and serves until ctx ends. It prints the ready line to out. defaults applies unless the
-// gateway's own flags name sites or credentials.
+// Run validates the flags and serves until ctx ends. It prints the ready line to out. It uses the URL and credentials
+// in defaults unless the gateway's own flags name others.
 func (cfg *Gateway) Run(ctx context.Context, defaults admin.Config, newLogger func(slog.Level) *slog.Logger, out io.Writer) error {
 	level, err := telemetry.ParseLevel(cfg.level)
 	if err != nil {
@@ -177,7 +177,7 @@ func (cfg *Gateway) run(ctx context.Context, config gateway.Config, out io.Write
 
 // closeGateway closes the client. Undelivered writes stay in the front log, so they are not an error.
 func closeGateway(ctx context.Context, client *gateway.Client, log *slog.Logger) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Second) // each session has waited already
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Second) // each NBD session has already waited for its writes
 	defer cancel()
 	if err := client.Close(ctx); err != nil {
 		log.Warn("not everything is delivered", "error", err)

@@ -39,7 +39,7 @@ func (p *process) serveHTTP(ctx context.Context) error {
 	} else {
 		cfg.Elsewhere = p.dashboardLocation
 	}
-	cfg.Ready = append(cfg.Ready, telemetry.Check{Name: "connection", Test: p.connected})
+	cfg.Ready = append(cfg.Ready, telemetry.Check{Name: "connection", Test: p.checkConnected})
 	if m := p.member(); m != nil {
 		cfg.Ready = append(cfg.Ready, telemetry.Check{Name: "cluster", Test: m.Majority})
 	}
@@ -84,8 +84,8 @@ func (p *process) serveStartupProbes(ctx context.Context) error {
 	return nil
 }
 
-// assembleDashboard creates the dashboard if the process runs the notifier and serves HTTP.
-func (p *process) assembleDashboard() error {
+// createDashboard creates the dashboard if the process runs the notifier and serves HTTP.
+func (p *process) createDashboard() error {
 	if p.http == nil || !p.cfg.serves(serviceNotifier) {
 		return nil
 	}

@@ -37,8 +37,8 @@ func SplitAddress(address string) (string, error) {
 	return host, nil
 }
 
-// isLoopback reports whether a host is reachable only from this machine. Names other than localhost do not count,
-// because their addresses can change.
+// isLoopback reports whether a host is reachable only from this machine. Of names it accepts only localhost, because
+// the addresses of others can change.
 func isLoopback(host string) bool {
 	if host == "localhost" {
 		return true

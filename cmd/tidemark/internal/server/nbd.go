@@ -9,7 +9,7 @@ import (
 	"tidemark/internal/nbd"
 )
 
-// startingExports blocks clients until the process has started its services, which in a cluster needs a quorum.
+// startingExports blocks NBD clients until the process has started its services, which in a cluster needs a quorum.
 type startingExports struct {
 	started <-chan struct{}
 	exports func() nbd.Exports // valid once started is closed
@@ -20,7 +20,7 @@ func (e startingExports) await(ctx context.Context) error {
 	case <-e.started:
 	case <-ctx.Done():
 	}
-	select { // check again, because ctx may have expired during an earlier wait
+	select { // started takes precedence, because ctx may have expired during an earlier wait
 	case <-e.started:
 		return nil
 	default:
@@ -75,21 +75,21 @@ func (p *process) serveNBD(ctx context.Context) error {
 // exportsMux serves the images of several services. It tries the journal service before the replayer.
 type exportsMux []nbd.Exports
 
-// waitingExports blocks clients until the process has acquired its directories. Otherwise a client that reconnects
-// right after a restart would find that its disk does not exist.
+// waitingExports delays a "not found" until the process has acquired its directories. Otherwise a client that
+// reconnects right after a restart would find that its disk does not exist.
 type waitingExports struct {
 	exportsMux
-	primaries, replicas <-chan struct{} // closed when the process hosts them
+	primaries, replicas <-chan struct{} // closed when the wait for those directories has ended
 }
 
 // Open implements [nbd.Exports].
 func (e waitingExports) Open(ctx context.Context, name string) (nbd.Device, error) {
-	for _, held := range []<-chan struct{}{e.primaries, e.replicas} {
+	for _, ready := range []<-chan struct{}{e.primaries, e.replicas} {
 		if device, err := e.exportsMux.Open(ctx, name); fault.CodeOf(err) != fault.NotFound {
 			return device, err
 		}
 		select {
-		case <-held:
+		case <-ready:
 		case <-ctx.Done():
 		}
 	}

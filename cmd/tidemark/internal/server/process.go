@@ -33,8 +33,8 @@ import (
 
 // Run runs one process of a site until ctx ends, and prints the ready line to out.
 //
-// It handles a site that has been rescued. The rescued node runs alone until the other nodes exist. An empty node that
-// meets it restarts, because a running NATS server cannot rename its cluster.
+// After `tidemark cluster rescue`, the rescued node runs alone until the other nodes exist. An empty node that connects
+// to it restarts within Run, because a running NATS server cannot rename its cluster.
 func Run(ctx context.Context, cfg Config, log *slog.Logger, out io.Writer) error {
 	if cluster := cfg.natsCluster(); cluster != nil {
 		standIn, err := natsd.StandIn(ctx, natsd.Config{Name: cfg.node, Dir: site.Node{Data: cfg.data}.NATSDir(), Cluster: cluster, Log: log.With("part", "nats")})
@@ -58,7 +58,7 @@ func Run(ctx context.Context, cfg Config, log *slog.Logger, out io.Writer) error
 	}
 }
 
-// natsCluster returns the cluster configuration of the embedded server. The data folder must have been examined.
+// natsCluster returns the cluster configuration of the embedded server, or nil. It must be called after examine.
 func (p *process) natsCluster() *natsd.Cluster {
 	cluster := p.cfg.natsCluster()
 	if cluster != nil {
@@ -97,7 +97,7 @@ type process struct {
 
 	primariesReady  chan struct{} // closed when the wait for the node's primaries has ended
 	replicasReady   chan struct{} // closed when the wait for its replicas has ended
-	stopLogRequests func()        // stops serving requests about the log
+	stopLogRequests func()        // stops serving requests about the embedded server
 
 	clusterWait clusterWait
 	// cancel stops the process from within: with an error during startup, or cleanly with nil.
@@ -108,7 +108,7 @@ type process struct {
 	undo []func()
 }
 
-// serve runs one process of a site until ctx ends, and prints the ready line to out.
+// serve runs the startup steps and then the actors. It is one attempt of [Run].
 func serve(ctx context.Context, cfg Config, log *slog.Logger, out io.Writer) error {
 	p := &process{cfg: cfg, log: log, metrics: telemetry.NewRegistry(Version().Version)}
 	ctx, p.cancel = context.WithCancelCause(ctx)
@@ -116,7 +116,7 @@ func serve(ctx context.Context, cfg Config, log *slog.Logger, out io.Writer) err
 	p.primariesReady, p.replicasReady = make(chan struct{}), make(chan struct{})
 	defer func() { p.locks.release() }()
 	for _, step := range []func(context.Context) error{
-		p.checkMounted, p.open, p.serveNBD, p.examine, p.startNATS, p.connect, p.awaitSite, p.awaitCluster, p.join, p.assemble,
+		p.checkMounted, p.open, p.serveNBD, p.examine, p.startNATS, p.connect, p.awaitSite, p.awaitCluster, p.join, p.createServices,
 	} {
 		if err := step(ctx); err != nil {
 			for i := len(p.undo) - 1; i >= 0; i-- {
@@ -135,7 +135,8 @@ func serve(ctx context.Context, cfg Config, log *slog.Logger, out io.Writer) err
 	return runActors(ctx, log, p.actors(out))
 }
 
-// open acquires the resources that other processes could hold: the data folder and the listen addresses.
+// open locks the data folder and opens the listeners, either of which another process could hold. It also loads the
+// credentials, and starts answering HTTP probes in a cluster.
 func (p *process) open(ctx context.Context) error {
 	if err := os.MkdirAll(p.cfg.data, 0o700); err != nil {
 		return fmt.Errorf("prepare the data folder: %w", err)
@@ -172,6 +173,7 @@ func (p *process) open(ctx context.Context) error {
 	return p.serveStartupProbes(ctx)
 }
 
+// startNATS starts the embedded NATS server, unless the process uses an external one.
 func (p *process) startNATS(ctx context.Context) error {
 	if p.cfg.NATSURL != "" {
 		return nil
@@ -203,7 +205,8 @@ func (p *process) startNATS(ctx context.Context) error {
 	return p.offerKeys(p.evidence.Founded())
 }
 
-// connect connects to NATS and determines how its log is made safe.
+// connect connects to NATS and chooses the syncer. With an external server it also checks the process's permissions,
+// and adopts the site's durability.
 func (p *process) connect(ctx context.Context) error {
 	disks := p.disks()
 	cfg := bus.Config{Name: "tidemark " + p.cfg.node, URL: p.cfg.NATSURL, Creds: p.cfg.Creds, CA: p.cfg.NATSCA, Log: p.log.With("part", "bus"), Space: disks}
@@ -239,7 +242,7 @@ func (p *process) connect(ctx context.Context) error {
 		return nil
 	}
 	if p.member() != nil {
-		return nil // join serves them, once the node has the site's key
+		return nil // join calls serveLogRequests, once the node has the site's key
 	}
 	return p.serveLogRequests(ctx)
 }
@@ -269,7 +272,7 @@ func (p *process) disks() *diskspace.Disks {
 
 // join makes the process a node of its site, and creates the site if there is none.
 func (p *process) join(ctx context.Context) error {
-	if err := p.claimName(ctx); err != nil {
+	if err := p.checkNodeName(ctx); err != nil {
 		return err
 	}
 	var identity site.Site
@@ -350,7 +353,8 @@ func atEnd(stop func()) func(context.Context) error {
 	}
 }
 
-// announce prints the ready line once every service is ready. The listeners are open by then.
+// announce prints the ready line once the services and the node's directories are ready, notifies the service manager,
+// and waits until ctx ends. The listeners are open by then.
 func (p *process) announce(ctx context.Context, out io.Writer) error {
 	for _, s := range p.services {
 		select {
@@ -405,8 +409,8 @@ func (p *process) natsHealth() error {
 	return nil
 }
 
-// connected fails if NATS is unreachable, in which case nothing can be served.
-func (p *process) connected() error {
+// checkConnected fails if NATS is unreachable, in which case nothing can be served.
+func (p *process) checkConnected() error {
 	if !p.bus.Conn().IsConnected() {
 		return errors.New("NATS does not answer")
 	}

@@ -56,11 +56,11 @@ func TestReadyInSpiteOfReplicas(t *testing.T) {
 func TestHealthIsWhatARestartRepairs(t *testing.T) {
 	at := sitetest.Start(t, "east")
 	p := &process{bus: at.Bus}
-	if err := p.natsHealth(); err != nil || p.connected() != nil {
-		t.Errorf("all is well, and it says %v, %v", err, p.connected())
+	if err := p.natsHealth(); err != nil || p.checkConnected() != nil {
+		t.Errorf("all is well, and it says %v, %v", err, p.checkConnected())
 	}
 	at.Server.Stop()
-	sitetest.Eventually(t, "the connection is lost", func() bool { return p.connected() != nil })
+	sitetest.Eventually(t, "the connection is lost", func() bool { return p.checkConnected() != nil })
 	if err := p.natsHealth(); err != nil {
 		t.Errorf("a restart would not bring NATS back: %v", err)
 	}

@@ -40,7 +40,7 @@ type namedService struct {
 	service
 }
 
-// servers returns nil where the process embeds no NATS server.
+// servers returns the embedded NATS server, or a nil interface if there is none.
 func (p *process) servers() lease.Servers {
 	if p.nats == nil {
 		return nil
@@ -48,7 +48,7 @@ func (p *process) servers() lease.Servers {
 	return p.nats
 }
 
-// rings returns nil where journals can have no front log.
+// rings returns the folder of the front logs, or nil if journals can have none.
 func (p *process) rings() *ring.Folder {
 	if p.nats == nil {
 		return nil
@@ -56,8 +56,8 @@ func (p *process) rings() *ring.Folder {
 	return p.nats.Rings()
 }
 
-// assemble creates the configured services and collects their NBD exports.
-func (p *process) assemble(context.Context) error {
+// createServices creates the configured services and the dashboard, and collects the services' NBD exports.
+func (p *process) createServices(context.Context) error {
 	files := vfs.NewBounded(vfs.OS(), vfs.OpenFilesMax()) // one limit for all stores
 	for _, name := range p.cfg.services {
 		var s service
@@ -90,7 +90,7 @@ func (p *process) assemble(context.Context) error {
 		}
 		p.services = append(p.services, namedService{name, s})
 	}
-	return p.assembleDashboard()
+	return p.createDashboard()
 }
 
 // VersionInfo is the output of `version`.

@@ -28,9 +28,9 @@ import (
 	"tidemark/services/journal"
 )
 
-// checkMounted refuses to create a site in a folder that has held one according to its guestbook: the folder is
-// probably a bare mount point. With an external NATS server or a cluster, an empty folder is how a node's disk is
-// replaced.
+// checkMounted refuses to create a site in a folder that, according to the guestbook, has held one: the folder is
+// probably a bare mount point. It skips the check with an external NATS server or a cluster, where an empty folder is
+// how a node's disk is replaced.
 func (p *process) checkMounted(context.Context) error {
 	if p.cfg.newSite || p.cfg.NATSURL != "" || p.cfg.natsCluster() != nil {
 		return nil
@@ -51,9 +51,9 @@ func (p *process) checkMounted(context.Context) error {
 	return nil
 }
 
-// examine reads what the data folder records about its site. It checks for the streams before the embedded NATS server
-// starts, because the server would recreate their folder where a volume should be mounted or a backup restored. A
-// cluster node may store none of the streams, so joinSite checks the cluster instead.
+// examine sets p.evidence to what the data folder records about its site. It checks that the streams exist before the
+// embedded NATS server starts, because the server would recreate their folder where a volume should be mounted or a
+// backup restored. A cluster node may store none of the streams, so joinSite checks the cluster instead.
 func (p *process) examine(context.Context) error {
 	if p.cfg.NATSURL == "" {
 		if err := natsd.Settle(natsd.Config{Dir: p.natsDir(), Log: p.log}); err != nil {
@@ -115,9 +115,9 @@ func startAndRepair(ctx context.Context, cfg natsd.Config, data string) (*natsd.
 		return stopOnError(server, err)
 	}
 	server.Stop()
-	if lasting := streamrepair.NeedOperator(damaged); len(lasting) > 0 {
+	if manual := streamrepair.NeedOperator(damaged); len(manual) > 0 {
 		return nil, fault.New(fault.Corrupt, "messages of the stream %s cannot be read: bring back a backup of all of %s, or see what `%s` can rebuild",
-			strings.Join(lasting, " and "), data, hints.Command("mend", "--data", data))
+			strings.Join(manual, " and "), data, hints.Command("mend", "--data", data))
 	}
 	cfg.Log.Warn("streams with messages that cannot be read are rebuilt", "streams", damaged)
 	if err := streamrepair.RepairAutomatically(ctx, cfg, damaged); err != nil {
@@ -150,8 +150,8 @@ func growAndStart(ctx context.Context, cfg natsd.Config, data string) (*natsd.Se
 	return start(ctx, cfg)
 }
 
-// awaitSite keeps a cluster node from creating a site while another node brings an existing one, and from using that
-// site before it is complete.
+// awaitSite blocks a cluster node while another node is growing an existing site into the cluster. Otherwise this node
+// would create a second site, or use an incomplete one.
 func (p *process) awaitSite(ctx context.Context) error {
 	if p.nats == nil {
 		return nil
@@ -162,11 +162,11 @@ func (p *process) awaitSite(ctx context.Context) error {
 // rollCallTimeout is how long a starting process listens for another process with its node name.
 const rollCallTimeout = 500 * time.Millisecond
 
-// claimName rejects a node name that a process with another data folder is using. The site treats the newest process of
-// a name as the node, and would assign the other's directories to this one, which has none of their data. The check is
-// skipped if this process embeds the only NATS server, because no other can be connected, or if it hosts no
-// directories.
-func (p *process) claimName(ctx context.Context) error {
+// checkNodeName sets p.dataID, and fails if a process with another data folder is using this node's name. The site
+// treats the newest process of a name as the node, and would assign the other's directories to this one, which has none
+// of their data. The check is skipped if this process embeds the only NATS server, because no other process can be
+// connected yet, or if it hosts no directories.
+func (p *process) checkNodeName(ctx context.Context) error {
 	var err error
 	if p.dataID, err = site.DataID(p.cfg.data); err != nil {
 		return err
@@ -214,9 +214,9 @@ const (
 	directoryStatusTimeout = time.Second
 )
 
-// awaitDirectories waits until the directories that this node hosted before it stopped are served again or have failed.
-// The process is ready as soon as its primaries are, because a replica blocks no writer. Without a policy service no
-// directories are assigned, so it returns at once.
+// awaitDirectories waits until the directories that this node hosted before it stopped are served again or have failed,
+// for at most Timeouts.Directories. It closes primariesReady as soon as only replicas are left, because a replica
+// blocks no writer. Without a policy service no directories are assigned, so it returns at once.
 func (p *process) awaitDirectories(ctx context.Context) {
 	ready := sync.OnceFunc(func() { close(p.primariesReady) })
 	defer ready()
@@ -230,7 +230,7 @@ func (p *process) awaitDirectories(ctx context.Context) {
 		if err != nil {
 			return
 		}
-		list = slices.DeleteFunc(list, func(d api.Directory) bool { return p.settled(ctx, d) })
+		list = slices.DeleteFunc(list, func(d api.Directory) bool { return p.isSettled(ctx, d) })
 		if len(list) == 0 {
 			return
 		}
@@ -244,8 +244,8 @@ func (p *process) awaitDirectories(ctx context.Context) {
 	}
 }
 
-// settled reports whether this node has no more startup work for a directory.
-func (p *process) settled(ctx context.Context, d api.Directory) bool {
+// isSettled reports whether this node has no more startup work for a directory.
+func (p *process) isSettled(ctx context.Context, d api.Directory) bool {
 	elsewhere := d.Node != "" && d.Node != p.node.Name
 	if elsewhere || d.Error != "" || !slices.Contains(p.cfg.services, events.ServiceOf(d.Role)) {
 		return true
@@ -259,6 +259,6 @@ func (p *process) settled(ctx context.Context, d api.Directory) bool {
 	if err != nil {
 		return false
 	}
-	// A replica is served in any state. Its normal state has the same name as that of a recovering owner.
+	// A replica is served in any state. "replaying" is normal for it, but means that an owner is still recovering.
 	return d.Role == events.Slave || status.State != string(journal.Opening) && status.State != string(journal.Replaying)
 }

@@ -4,5 +4,5 @@ package server
 
 import "tidemark/internal/daemon/program"
 
-// ProcessTimeouts returns the defaults: nothing changes the timeouts of the program that users get.
+// ProcessTimeouts returns the default timeouts. Only a build with the tag testtimeouts can change them.
 func ProcessTimeouts() Timeouts { return Timeouts{Timeouts: program.DefaultTimeouts()} }

@@ -64,8 +64,8 @@ func (p *Progress) Update(done, total uint64) {
 	}
 }
 
-// barLine shortens the bar, then the stage, to fit a terminal: a line that wraps cannot be redrawn.
-// Width 0 is unknown.
+// barLine formats a progress line. It shortens the bar, then the stage, to fit width, because a line that wraps cannot
+// be redrawn. A width of 0 means unknown.
 func barLine(stage string, percent int, total string, width int) string {
 	amount := fmt.Sprintf(" %3d%% of %s", percent, total)
 	cells := barWidth
