@@ -138,12 +138,12 @@ func (img *Image) allocatedBytes(index uint64) uint64 {
 // applyMessages runs one step of [Store.ApplyRun]. core.applying is held throughout, also in the methods below.
 func (st *Store) applyMessages(ms []events.JournalMessage) error {
 	defer func() { st.progress.processed = 0 }()
-	whole := 0 // number of upcoming entries that belong to a complete run
+	runLeft := 0 // number of upcoming entries that belong to a complete run
 	for i, m := range ms {
 		var err error
 		switch m := m.(type) {
 		case *events.Batch:
-			whole, err = st.applyBatch(m, ms[i+1:], whole, i == 0)
+			runLeft, err = st.applyBatch(m, ms[i+1:], runLeft, i == 0)
 		case *events.TagClaimed:
 			if err = st.executePlan(); err == nil {
 				err = st.progress.applyTag(m)
@@ -156,21 +156,22 @@ func (st *Store) applyMessages(ms []events.JournalMessage) error {
 		default:
 			return err
 		}
-		if err := st.finishMessage(m.Ends(), whole == 0); err != nil {
+		if err := st.finishMessage(m.Ends(), runLeft == 0); err != nil {
 			return err
 		}
 	}
 	return st.executePlan()
 }
 
-// finishMessage records that a message was processed. between is true if no run continues after it. Once catching up
-// ends, versions are exact and no object may be missing. Waiters for the message's end are notified.
-func (st *Store) finishMessage(end events.Mark, between bool) error {
+// finishMessage records that a message was processed. betweenRuns is true if no run continues after it. It executes the
+// plan if catching up has just ended or, between runs, if the plan is large or there are waiters, which it then
+// notifies.
+func (st *Store) finishMessage(end events.Mark, betweenRuns bool) error {
 	was := st.progress.catchingUp()
 	st.progress.processed = end.Position
 	caughtUp := was && !st.progress.catchingUp()
-	hasWaiters := between && st.waiters.waiting.Load() > 0
-	if caughtUp || hasWaiters || between && len(st.plan.spans) >= plannedMax {
+	hasWaiters := betweenRuns && st.waiters.waiting.Load() > 0
+	if caughtUp || hasWaiters || betweenRuns && len(st.plan.spans) >= plannedMax {
 		if err := st.executePlan(); err != nil {
 			return err
 		}
@@ -194,7 +195,7 @@ func (st *Store) checkCaughtUp() error {
 	}
 	for _, l := range st.layers.byID {
 		var err error
-		l.objects.touched(0, func(index uint64, o *object) bool {
+		l.objects.each(0, func(index uint64, o *object) bool {
 			if o.flags&missing != 0 {
 				err = &MismatchError{Position: st.progress.applied.Position, Image: l.owner, Object: index, Want: o.version}
 			}
@@ -207,23 +208,24 @@ func (st *Store) checkCaughtUp() error {
 	return nil
 }
 
-// applyBatch applies a batch. Its first whole entries are known to belong to a complete run, and it returns the same
-// number for the next batch. untouched is true if the step has applied nothing yet.
-func (st *Store) applyBatch(b *events.Batch, next []events.JournalMessage, whole int, untouched bool) (int, error) {
+// applyBatch applies a batch. Its first runLeft entries are known to belong to a complete run, and it returns the same
+// count for the next batch. untouched is true if the step has applied nothing yet. Any error fails the store, except a
+// rejection of the step's first entry.
+func (st *Store) applyBatch(b *events.Batch, next []events.JournalMessage, runLeft int, untouched bool) (int, error) {
 	for i := range b.Entries {
 		e := &b.Entries[i]
 		at := stamp{position: b.Position(i), version: e.Version, time: b.End.Time, bytes: b.End.Bytes}
 		if at.version == 0 {
 			at.version = at.position
 		}
-		if whole == 0 && e.Part.Count != 0 {
+		if runLeft == 0 && e.Part.Count != 0 {
 			if e.Part.Index != 0 || !runComplete(b.Entries[i:], next) {
 				st.discardVoid(e, at.position)
 				continue
 			}
-			whole = int(e.Part.Count)
+			runLeft = int(e.Part.Count)
 		}
-		whole = max(0, whole-1)
+		runLeft = max(0, runLeft-1)
 		err := st.applyEntry(e, at)
 		switch {
 		case err == nil:
@@ -234,7 +236,7 @@ func (st *Store) applyBatch(b *events.Batch, next []events.JournalMessage, whole
 			return 0, st.core.fail(err)
 		}
 	}
-	return whole, nil
+	return runLeft, nil
 }
 
 // runComplete reports whether the run that begins with entries[0] ends within entries or the following messages.
@@ -270,6 +272,8 @@ func (st *Store) discardVoid(e *events.Entry, position events.Position) {
 	}
 }
 
+// applyEntry adds a data change to the plan. For any other entry it executes the plan first, and then applies the
+// entry.
 func (st *Store) applyEntry(e *events.Entry, at stamp) error {
 	if c, ok := changeOf(e.Event); ok {
 		return st.planChange(&c, at, e.Before)
@@ -304,7 +308,7 @@ type decision struct {
 	object int
 }
 
-// checkChange decides the action for each object of a change, before any object is modified.
+// checkChange validates a change and leaves the action for each of its objects in st.decisions. No object is modified.
 func (st *Store) checkChange(c *change, at stamp, before []events.Position) (*Image, error) {
 	img := st.catalogue.images[c.image]
 	if img == nil {
@@ -330,7 +334,8 @@ func (st *Store) checkChange(c *change, at stamp, before []events.Position) (*Im
 	return img, nil
 }
 
-// decide compares an object's planned version with the version that an entry expects and the one that it assigns.
+// decide returns the action for one object of an entry, or a [*MismatchError]. It compares the object's planned version
+// with the version that the entry expects (want) and the one that the entry assigns.
 func (st *Store) decide(o *plannedObject, at stamp, want events.Position) (action, error) {
 	have := o.version
 	if have == at.version {
@@ -353,7 +358,8 @@ func (st *Store) decide(o *plannedObject, at stamp, want events.Position) (actio
 	return actionApply, nil
 }
 
-// planChange checks a change against the planned state and adds it to the plan.
+// planChange checks a change against the planned state and adds it to the plan. While there are waiters, it also
+// executes the plan.
 func (st *Store) planChange(c *change, at stamp, before []events.Position) error {
 	if st.catalogue.images[c.image].skipIfQuarantined(c, at) {
 		return nil
@@ -383,8 +389,8 @@ func (st *Store) executePlan() error {
 		return nil
 	}
 	p.sortByFile()
-	together := p.last > st.progress.stagedEnd()
-	if together {
+	lockedAll := p.last > st.progress.stagedEnd()
+	if lockedAll {
 		for img := range p.images {
 			img.lockAll()
 			defer img.unlockAll()
@@ -393,13 +399,13 @@ func (st *Store) executePlan() error {
 	defer p.reset()
 	parts := st.splitByImage()
 	defer clear(parts)
-	st.writeImages(parts, together)
+	st.writeImages(parts, lockedAll)
 	for _, s := range parts {
 		st.layers.missing += s.missing
 		if s.err == nil {
 			continue
 		}
-		if err := st.salvage(s.image, s.objects, together, s.err); err != nil {
+		if err := st.salvage(s.image, s.objects, lockedAll, s.err); err != nil {
 			return st.core.fail(err)
 		}
 	}
@@ -436,8 +442,8 @@ func writerCount(images int, bytes uint64, processors int) int {
 	return max(1, min(images, processors, writersMax, int(bytes/writerBytes)))
 }
 
-// writeImages executes each image's work, in parallel if there is enough of it. Each goroutine has its image's active
-// layer to itself. Closed layers are shared, but change only under core.chain.
+// writeImages executes each image's work, in parallel if there is enough of it. locked is true if the caller holds all
+// stripes. Only one goroutine uses each active layer. Closed layers are shared, but change only under core.chain.
 func (st *Store) writeImages(parts []imageWork, locked bool) {
 	count := 1
 	if len(parts) > 1 {
@@ -460,9 +466,9 @@ func (st *Store) writeImages(parts []imageWork, locked bool) {
 	others.Wait()
 }
 
-// salvage handles an image whose file has rejected a planned change. It repeats the changes entry by entry, so that the
-// image includes all entries before the first that fails. It quarantines the image from there on, and the other images
-// continue. An error that it returns concerns the whole store.
+// salvage handles an image whose file has rejected a planned change. It repeats the changes entry by entry, and
+// quarantines the image from the first entry that fails, so that the other images continue. It returns an error, which
+// must fail the store, if the cause may be transient.
 func (st *Store) salvage(img *Image, objects []plannedObject, locked bool, cause error) error {
 	if !isPermanent(cause) {
 		return cause
@@ -470,13 +476,13 @@ func (st *Store) salvage(img *Image, objects []plannedObject, locked bool, cause
 	p, w := &st.plan, st.writers[0]
 	w.layer = img.active
 	if st.progress.catchingUp() {
-		if st.failed.tolerates(img.active.number, p.firstOf(img).position, p.last, cause) {
+		if st.failed.tolerateWriteError(img.active.number, p.firstOf(img).position, p.last, cause) {
 			return cause
 		}
 		// Its objects were copied at different positions, so together they show no consistent state.
 		st.catalogue.quarantineDependents(img.active, Quarantine{From: p.firstOf(img).position, Since: p.firstOf(img).time, Cause: describeCause(cause)})
 	} else if refused, err := w.applyInLogOrder(p, img, objects, locked); err != nil {
-		if !isPermanent(err) || st.failed.tolerates(img.active.number, refused.position, p.last, err) {
+		if !isPermanent(err) || st.failed.tolerateWriteError(img.active.number, refused.position, p.last, err) {
 			return err
 		}
 		img.setQuarantine(Quarantine{From: refused.position, Since: refused.time, Cause: describeCause(err)})

@@ -101,9 +101,9 @@ func (cat *catalogue) references() map[*layer]int {
 	return refs
 }
 
-// sweep drops the given layers if they are unreferenced, and then any ancestors that this leaves unreferenced. chain is
-// held, so no reader can reach them.
-func (cat *catalogue) sweep(layers ...*layer) {
+// dropUnreferenced drops those of the layers that are unreferenced, and then any ancestors that this leaves
+// unreferenced. chain is held, so no reader can reach them.
+func (cat *catalogue) dropUnreferenced(layers ...*layer) {
 	refs := cat.references()
 	for _, l := range layers {
 		for l != nil && refs[l] == 0 && cat.layers.byID[l.id] == l {
@@ -144,7 +144,7 @@ func (cat *catalogue) liveWithRestorePoints() layerSet {
 	return live
 }
 
-// snapshotted returns the layers that snapshots have closed.
+// snapshotted returns the layers that snapshots reference directly.
 func (cat *catalogue) snapshotted() map[*layer]bool {
 	closed := make(map[*layer]bool, len(cat.snapshots))
 	for _, s := range cat.snapshots {
@@ -153,8 +153,8 @@ func (cat *catalogue) snapshotted() map[*layer]bool {
 	return closed
 }
 
-// layerGroup returns a layer of an image and the layers below it that only restore points prevent from being merged
-// into it. Users see them as one layer.
+// layerGroup returns l and the image's layers below it that would be merged into l if no restore point retained them.
+// Users see the group as one layer.
 func (cat *catalogue) layerGroup(img *Image, l *layer) []*layer {
 	all := []*layer{l}
 	for l = l.parent; l != nil && l.owner == img.id && cat.restorePoints.layerRefs[l.id] > 0; l = l.parent {
@@ -230,7 +230,7 @@ func (cat *catalogue) lockObject(l *layer, index uint64) (unlock func()) {
 	}
 }
 
-// gatherRecords adds the changed images and snapshots to a checkpoint.
+// gatherRecords adds the changed and removed images and snapshots to a checkpoint, and marks all as recorded.
 func (cat *catalogue) gatherRecords(c *commit) {
 	for _, img := range cat.images {
 		if img.stale {
@@ -380,11 +380,11 @@ func (o *Outline) Differences(source *Outline) []Difference {
 	}
 	imageID := func(r ImageRecord) events.ImageID { return r.ID }
 	for _, d := range unequal(o.Images, source.Images, imageID, sameImage) {
-		out = append(out, Difference{Image: d.one.Name, What: d.what})
+		out = append(out, Difference{Image: d.record.Name, What: d.what})
 	}
 	snapshotID := func(r SnapshotRecord) events.SnapshotID { return r.ID }
 	for _, d := range unequal(o.Snapshots, source.Snapshots, snapshotID, func(a, b SnapshotRecord) bool { return a == b }) {
-		out = append(out, Difference{Image: names[d.one.Image], Snapshot: d.one.Name, What: d.what})
+		out = append(out, Difference{Image: names[d.record.Image], Snapshot: d.record.Name, What: d.what})
 	}
 	return out
 }
@@ -399,30 +399,30 @@ func sameImage(a, b ImageRecord) bool {
 }
 
 type unequalPair[T any] struct {
-	one  T
-	what string
+	record T
+	what   string
 }
 
-// unequal returns the differences between two lists of records, which it matches by id.
-func unequal[T any, ID comparable](here, there []T, id func(T) ID, same func(a, b T) bool) []unequalPair[T] {
-	known := make(map[ID]T, len(here))
-	for _, one := range here {
+// unequal returns the differences between a copy's records and its source's, which it matches by id.
+func unequal[T any, ID comparable](local, source []T, id func(T) ID, same func(a, b T) bool) []unequalPair[T] {
+	known := make(map[ID]T, len(local))
+	for _, one := range local {
 		known[id(one)] = one
 	}
 	var out []unequalPair[T]
-	for _, theirs := range there {
-		ours, ok := known[id(theirs)]
-		delete(known, id(theirs))
+	for _, sourceRecord := range source {
+		localRecord, ok := known[id(sourceRecord)]
+		delete(known, id(sourceRecord))
 		switch {
 		case !ok:
-			out = append(out, unequalPair[T]{theirs, "it is at the source only"})
-		case !same(ours, theirs):
-			out = append(out, unequalPair[T]{theirs, fmt.Sprintf("its record is %+v, at the source %+v", ours, theirs)})
+			out = append(out, unequalPair[T]{sourceRecord, "it is at the source only"})
+		case !same(localRecord, sourceRecord):
+			out = append(out, unequalPair[T]{sourceRecord, fmt.Sprintf("its record is %+v, at the source %+v", localRecord, sourceRecord)})
 		}
 	}
-	for _, ours := range here {
-		if _, left := known[id(ours)]; left {
-			out = append(out, unequalPair[T]{ours, "the source does not have it"})
+	for _, localRecord := range local {
+		if _, left := known[id(localRecord)]; left {
+			out = append(out, unequalPair[T]{localRecord, "the source does not have it"})
 		}
 	}
 	return out

@@ -167,7 +167,7 @@ func (img *Image) check(fact events.Event) error {
 	switch e := fact.(type) {
 	case events.ImageResized:
 		if a.has(events.FeatureReadOnly) {
-			return img.readOnly()
+			return img.errReadOnly()
 		}
 		return CheckImage(e.Size, img.objectSize)
 	case events.ImageRemoved:
@@ -217,11 +217,11 @@ func (img *Image) check(fact events.Event) error {
 	return nil
 }
 
-func (img *Image) readOnly() error {
+func (img *Image) errReadOnly() error {
 	return fault.New(fault.ReadOnly, "image %q is read-only", img.names[0])
 }
 
-// checkHasName checks that the image has a name.
+// checkHasName checks that name is one of the image's names.
 func (img *Image) checkHasName(name string) error {
 	if !slices.Contains(img.names, name) {
 		return fault.New(fault.NotFound, "image %q has no name %.40q: %w", img.names[0], name, ErrNotFound)
@@ -311,7 +311,7 @@ func (cat *catalogue) checkSnapshot(img *Image, id events.SnapshotID, fact event
 		}
 	case events.SnapshotRolledBack:
 		if img.has(events.FeatureReadOnly) {
-			return img.readOnly()
+			return img.errReadOnly()
 		}
 	}
 	return nil
@@ -372,6 +372,7 @@ func (rs *records) checkLayers() (map[LayerID]*LayerRecord, error) {
 	return layers, nil
 }
 
+// checkImages requires each image to have an active layer of its own that matches it, and returns the images by number.
 func (rs *records) checkImages(layers map[LayerID]*LayerRecord) (map[events.ImageID]*ImageRecord, error) {
 	images, names := make(map[events.ImageID]*ImageRecord, len(rs.images)), make(map[string]bool)
 	active := make(map[LayerID]bool, len(rs.images))
@@ -395,7 +396,7 @@ func (rs *records) checkImages(layers map[LayerID]*LayerRecord) (map[events.Imag
 	return images, nil
 }
 
-// check rejects attributes that no entry can have produced. names are the names taken so far.
+// check rejects attributes that no entry can have produced. It adds the image's names to names, the set of those taken.
 func (img *ImageRecord) check(names map[string]bool) error {
 	if len(img.Links) >= NamesMax || len(img.Metadata) > MetadataMax || img.SnapshotLimit > events.SnapshotsMax {
 		return corrupt("image %d exceeds a limit of names, metadata or snapshots", img.ID)
@@ -422,6 +423,7 @@ func (img *ImageRecord) check(names map[string]bool) error {
 	return nil
 }
 
+// checkSnapshots requires each snapshot to have a unique number and name, an image, and a closed layer that matches it.
 func (rs *records) checkSnapshots(images map[events.ImageID]*ImageRecord, layers map[LayerID]*LayerRecord) error {
 	type named struct {
 		image events.ImageID

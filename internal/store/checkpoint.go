@@ -39,7 +39,8 @@ func (st *Store) syncAndCommit() (events.Mark, error) {
 	return mark, st.layers.punchFreed(snap.freed)
 }
 
-// commitCheckpoint makes gathered changes durable. snap may be nil. checkpointing is held.
+// commitCheckpoint syncs and commits gathered changes, removes the files of dropped layers, and returns the committed
+// mark. snap is nil if nothing has changed. An error fails the store. checkpointing is held.
 func (st *Store) commitCheckpoint(snap *checkpointData) (events.Mark, error) {
 	if snap == nil {
 		mark, _ := st.progress.currentCommitted()
@@ -68,10 +69,11 @@ func (st *Store) commitCheckpoint(snap *checkpointData) (events.Mark, error) {
 // the flush of the disk's cache.
 const syncsMax = 8
 
+// syncData syncs a checkpoint's files in parallel, and then their folder. It records a failure against its file.
 func (st *Store) syncData(snap *checkpointData) error {
 	errs := make([]error, len(snap.files))
 	var syncs errgroup.Group
-	syncs.SetLimit(st.syncs)
+	syncs.SetLimit(st.syncLimit)
 	for i, l := range snap.files {
 		syncs.Go(func() error {
 			errs[i] = l.file.Sync()
@@ -88,8 +90,8 @@ func (st *Store) syncData(snap *checkpointData) error {
 	return st.files.syncNames(snap.fresh)
 }
 
-// gatherCheckpoint collects everything that differs from the metadata, as of the last applied message. It returns nil
-// if nothing does. applying is held.
+// gatherCheckpoint collects everything that differs from the metadata, as of the last applied message, and marks it as
+// clean: the caller must commit the result. It returns nil if nothing differs. applying is held.
 func (st *Store) gatherCheckpoint() (*checkpointData, error) {
 	if err := st.core.usable(); err != nil {
 		return nil, err
@@ -107,7 +109,7 @@ func (st *Store) gatherCheckpoint() (*checkpointData, error) {
 	}
 	st.progress.gather(c)
 	st.clients.gather(c)
-	c.trash = st.trash.record()
+	c.trash = st.trash.takeRecord()
 	c.state = st.stateRecord(c.state.objects)
 	st.core.metaDirty = false
 	return snap, nil
@@ -149,7 +151,7 @@ const (
 	writebackPasses = 3
 )
 
-// writeLoad returns the disk cost of a write, expressed in bytes of a sequential write.
+// writeLoad returns the load of a write: its cost to the disk, expressed in bytes of a sequential write.
 func writeLoad(bytes uint64) uint64 { return bytes + BlockSize }
 
 // sparsePart defines a sparse object: with a load of at most 1/sparsePart of its size, its blocks are unlikely to gain
@@ -157,8 +159,8 @@ func writeLoad(bytes uint64) uint64 { return bytes + BlockSize }
 const sparsePart = 64
 
 // worthEarlyWriteback reports whether an object loses nothing by being written back before the checkpoint: it is either
-// fully or very sparsely written. In between, waiting blocks gain neighbours. Writing them early would double the
-// number of disk writes, which costs more than the overlap gains.
+// fully or very sparsely written. In other objects, later writes are likely to adjoin the dirty blocks. Writing those
+// early would double the number of disk writes, which costs more than starting early gains.
 func worthEarlyWriteback(load, objectSize uint64) bool {
 	return load >= objectSize || load <= objectSize/sparsePart
 }
@@ -189,8 +191,8 @@ func loadOf(ranges []dirtyRange) (load uint64) {
 	return load
 }
 
-// takeUnwritten returns, in pieces, the wanted objects that have changed since their last writeback, and resets their
-// load.
+// takeUnwritten returns, in pieces, the objects that have changed since their last writeback and for which wanted is
+// true. It resets their load.
 func (st *Store) takeUnwritten(wanted func(load, objectSize uint64) bool) []dirtyRange {
 	var objects []dirtyRange
 	st.core.applying.Lock()
@@ -214,8 +216,8 @@ func (st *Store) takeUnwritten(wanted func(load, objectSize uint64) bool) []dirt
 	return inPieces(objects)
 }
 
-// inPieces sorts objects into file order, joins those with little load, including the gaps between them, and splits
-// those with much. An object without load is to wait, so no piece spans it.
+// inPieces turns objects into pieces of about pieceLoad, in file order. It joins small ones, including the gaps between
+// them, and splits large ones. An object with zero load must not be written back yet, so no piece spans it.
 func inPieces(objects []dirtyRange) (pieces []dirtyRange) {
 	slices.SortFunc(objects, func(a, b dirtyRange) int {
 		return cmp.Or(cmp.Compare(a.layer.number, b.layer.number), cmp.Compare(a.from, b.from))

@@ -37,7 +37,7 @@ func (cs *Clients) Get(id events.ClientID) *clienttable.Client {
 	return cs.table.Clients[id].Clone()
 }
 
-// Holders is [clienttable.Table.Holders].
+// Holds returns the holds that match, each with its client: see [clienttable.Table.Holds].
 func (cs *Clients) Holders(of func(clienttable.Hold) bool) []clienttable.ClientHold {
 	cs.mu.Lock()
 	defer cs.mu.Unlock()

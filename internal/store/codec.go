@@ -189,21 +189,22 @@ const (
 	blocksFew = 3
 )
 
-// appendObject writes an object; few allows [blocksFew].
-func appendObject(b []byte, o *object, full *bitmap, few bool) []byte {
+// appendObject encodes an object. full is its table's full bitmap. If allowFew is set, it may use [blocksFew].
+func appendObject(b []byte, o *object, full *bitmap, allowFew bool) []byte {
 	b = binary.AppendUvarint(b, uint64(o.version))
 	b = binary.AppendUvarint(b, uint64(o.flags&missing))
-	return appendBlocks(appendBlocks(b, o.blocks, full, few), o.hidden, full, few)
+	return appendBlocks(appendBlocks(b, o.blocks, full, allowFew), o.hidden, full, allowFew)
 }
 
-func appendBlocks(b []byte, blocks, full *bitmap, few bool) []byte {
+// appendBlocks encodes a bitmap in compact form (see table.compact) as one of the blocks* forms.
+func appendBlocks(b []byte, blocks, full *bitmap, allowFew bool) []byte {
 	switch blocks {
 	case nil:
 		return binary.AppendUvarint(b, blocksNone)
 	case full:
 		return binary.AppendUvarint(b, blocksFull)
 	}
-	if few && blocks.count < 4*len(blocks.words) { // two bytes each at most
+	if allowFew && blocks.count < 4*len(blocks.words) { // two bytes each at most
 		b = binary.AppendUvarint(binary.AppendUvarint(b, blocksFew), uint64(blocks.count))
 		next := 0
 		for i, w := range blocks.words {
@@ -248,7 +249,7 @@ func (d *decoder) blocks(t *table) *bitmap {
 	return nil
 }
 
-// fewBlocks reads the form [blocksFew]; nil when it names blocks that full does not have.
+// fewBlocks decodes the form [blocksFew]. It returns nil if a block is out of the range of full.
 func (d *decoder) fewBlocks(full *bitmap) *bitmap {
 	b, next := &bitmap{words: make([]uint64, len(full.words))}, uint64(0)
 	for range d.Count() {
@@ -262,7 +263,7 @@ func (d *decoder) fewBlocks(full *bitmap) *bitmap {
 	return b
 }
 
-// bitmapOf reads words of eight bytes; nil when blocks are set that full does not have.
+// bitmapOf decodes words of eight bytes. It returns nil if their number or a block is out of the range of full.
 func bitmapOf(raw []byte, full *bitmap) *bitmap {
 	if len(raw) != len(full.words)*8 {
 		return nil

@@ -12,13 +12,13 @@ import (
 	"tidemark/internal/base/fault"
 )
 
-// StepBytes is about how much a step of [Compactor.Compact] or [Compactor.Pull] copies at most.
+// StepBytes is the approximate limit of what one step of [Compactor.Compact] or [Compactor.Pull] copies.
 const StepBytes = 4 << 20
 
 // stepSize bounds a step of compaction, because the step blocks the applier.
 type stepSize struct {
-	bytes   uint64 // copied, about
-	objects int    // moved
+	bytes   uint64 // approximate limit of bytes copied
+	objects int    // limit of objects moved
 }
 
 func defaultStep() stepSize { return stepSize{bytes: StepBytes, objects: 1024} }
@@ -46,13 +46,13 @@ type Compactor struct {
 	pins int // unreleased calls of PinLayers; guarded by core.applying
 
 	// Guarded by core.compacting.
-	copied   uint64 // total bytes
-	saved    work   // the work in progress since the compactor's last checkpoint
-	savedAt  uint64 // the value of copied at that checkpoint
-	measured work   // the pair for which covered was computed
-	covered  bool
-	swept    sweep
-	buffers  sync.Pool // for copyBlocks; pooled so that an idle directory retains none
+	copied       uint64 // total bytes
+	saved        work   // the work for which the compactor took its last checkpoint
+	savedAt      uint64 // the value of copied at that checkpoint
+	measured     work   // the pair for which lowerCovered was computed: see movesUp
+	lowerCovered bool
+	swept        surplusSweep
+	buffers      sync.Pool // for copyBlocks; pooled so that an idle directory retains none
 }
 
 // Compact takes one bounded step towards freeing the space that removed snapshots and the former parents of flattened
@@ -74,9 +74,10 @@ func (c *Compactor) Compact(ctx context.Context) (more bool, err error) {
 // unsavedBytes is the most that a job copies between two checkpoints. Copying pauses during each checkpoint.
 const unsavedBytes = 1 << 30
 
-// advance takes one step of the work that next returns. With hurry it skips the checkpoint as long as it works on the
-// same layers and the disk has spare space. compacting is held.
-func (c *Compactor) advance(ctx context.Context, hurry bool, next func(spaceBudget) (work, error)) (more bool, err error) {
+// advance takes one step of the work that next returns, normally after a checkpoint. If forJob is set, it skips that
+// checkpoint as long as it works on the same layers and the disk has spare space, and returns errors unfiltered. more
+// is as for [Compactor.Compact]. compacting is held.
+func (c *Compactor) advance(ctx context.Context, forJob bool, next func(spaceBudget) (work, error)) (more bool, err error) {
 	if err := ctx.Err(); err != nil {
 		return false, err
 	}
@@ -92,7 +93,7 @@ func (c *Compactor) advance(ctx context.Context, hurry bool, next func(spaceBudg
 		return false, err
 	}
 	// The checkpoint puts the layers to be merged, and most of their objects, into the metadata before any data moves.
-	if !hurry || w != c.saved || c.copied-c.savedAt >= unsavedBytes || budget.spare < StepBytes {
+	if !forJob || w != c.saved || c.copied-c.savedAt >= unsavedBytes || budget.spare < StepBytes {
 		if _, err := c.checkpointer.checkpoint(); err != nil {
 			return false, err
 		}
@@ -105,7 +106,7 @@ func (c *Compactor) advance(ctx context.Context, hurry bool, next func(spaceBudg
 	if again, err := next(budget); err != nil || again != w {
 		return err == nil, err
 	}
-	if before := c.copied; !hurry && c.disk != nil && w.grows() { // a job does its own accounting
+	if before := c.copied; !forJob && c.disk != nil && w.grows() { // a job does its own accounting
 		defer func() { c.disk.Wrote(int(c.copied - before)) }()
 	}
 	if w.lower == nil {
@@ -115,7 +116,7 @@ func (c *Compactor) advance(ctx context.Context, hurry bool, next func(spaceBudg
 	} else {
 		more, err = c.mergeStep(w.lower, w.upper)
 	}
-	if hurry && err != nil {
+	if forJob && err != nil {
 		return false, err // the job reports it
 	}
 	return c.handleStepError(w, more, err)
@@ -129,16 +130,16 @@ func (c *Compactor) Pull(ctx context.Context, image events.ImageID) (left uint64
 	return left, err
 }
 
-// PullBytes is Pull of about most bytes, and also returns how many it copied. It skips a layer that is shared with
-// another directory: compaction pulls that once it is no longer shared.
-func (c *Compactor) PullBytes(ctx context.Context, image events.ImageID, most uint64) (bytes, left uint64, err error) {
+// PullBytes is [Compactor.Pull] with a limit of about maxBytes, and also returns how many bytes it copied. It skips a
+// layer that is shared with another directory: compaction pulls that once it is no longer shared.
+func (c *Compactor) PullBytes(ctx context.Context, image events.ImageID, maxBytes uint64) (bytes, left uint64, err error) {
 	err = c.copyStep(ctx, func() (err error) {
 		img := c.catalogue.images[image]
 		if img == nil {
 			return fault.New(fault.NotFound, "pull image %d: %w", image, ErrNotFound)
 		}
 		if l, before := img.root(), c.copied; l.parent != nil && !l.shared() {
-			left, err = c.pullStep(l, most)
+			left, err = c.pullStep(l, maxBytes)
 			bytes = c.copied - before
 		}
 		return err
@@ -146,7 +147,8 @@ func (c *Compactor) PullBytes(ctx context.Context, image events.ImageID, most ui
 	return bytes, left, err
 }
 
-// copyStep calls step with applying held. step copies data into unallocated blocks of a layer.
+// copyStep takes a checkpoint if necessary, and calls step with compacting and applying held. step copies data into
+// unallocated blocks of a layer. It is not called while layers are pinned.
 func (c *Compactor) copyStep(ctx context.Context, step func() error) error {
 	c.core.compacting.Lock()
 	defer c.core.compacting.Unlock()
@@ -172,10 +174,10 @@ func (c *Compactor) copyStep(ctx context.Context, step func() error) error {
 func (c *Compactor) checkpointBeforeCopy() error {
 	c.core.checkpointing.Lock() // wait for a running checkpoint, which has not committed yet
 	c.core.applying.Lock()
-	raised := c.layers.movedUp
+	movedUp := c.layers.movedUp
 	c.core.applying.Unlock()
 	c.core.checkpointing.Unlock()
-	if !raised && c.copied-c.savedAt < unsavedBytes {
+	if !movedUp && c.copied-c.savedAt < unsavedBytes {
 		return nil
 	}
 	c.savedAt = c.copied
@@ -183,8 +185,8 @@ func (c *Compactor) checkpointBeforeCopy() error {
 	return err
 }
 
-// PinLayers prevents layers from being merged until release is called, which may be done repeatedly. The source of a
-// first sync pins them from [Store.SyncStart] until the last object is copied.
+// PinLayers prevents layers from being merged until release is called. Further calls of release do nothing. The source
+// of a first sync pins its layers from [Store.SyncStart] until the last object is copied.
 func (c *Compactor) PinLayers() (release func()) {
 	c.core.applying.Lock()
 	defer c.core.applying.Unlock()
@@ -202,26 +204,25 @@ func (c *Compactor) PinLayers() (release func()) {
 // pinned reports whether layers must stay unchanged.
 func (c *Compactor) pinned() bool { return c.pins > 0 || !c.progress.consistent() }
 
-// work is a task of compaction: merging two layers or, if lower is nil, pulling into upper the data that it shows of
-// its ancestors.
+// work is a task of compaction: merging two layers or, if lower is nil, pulling its ancestors' visible data into upper.
 type work struct{ lower, upper *layer }
 
-// nextWork returns the lowest pair of layers to merge, or else a layer to detach from another image's layers. It
-// considers only work that fits the budget. applying is held.
+// nextWork returns the lowest pair of layers to merge, or else a layer to detach from another image's layers, or else
+// zero. It considers only work that fits the budget, and may abandon a pull: see admitPull. applying is held.
 func (c *Compactor) nextWork(budget spaceBudget) (work, error) {
 	if err := c.core.usable(); err != nil || c.pinned() {
 		return work{}, err
 	}
-	left := layerSet{} // left to a job, which merges them at its own rate
+	leftToJob := layerSet{} // left to a job, which merges them at its own rate
 	for _, j := range c.jobs.open() {
 		if img := c.catalogue.images[j.Intent.Image]; img != nil && j.State() == events.JobIsFinalizing {
-			left.add(img.active)
+			leftToJob.add(img.active)
 		}
 	}
 	var found work
 	mergeable := c.mergeable()
 	for _, l := range c.layers.byID {
-		if p := l.parent; p != nil && !left[l] && (found.lower == nil || p.id < found.lower.id) && mergeable(l) && budget.fitsMerge(work{p, l}) {
+		if p := l.parent; p != nil && !leftToJob[l] && (found.lower == nil || p.id < found.lower.id) && mergeable(l) && budget.fitsMerge(work{p, l}) {
 			found = work{p, l}
 		}
 	}
@@ -230,16 +231,16 @@ func (c *Compactor) nextWork(budget spaceBudget) (work, error) {
 	}
 	for _, img := range c.catalogue.images {
 		l := img.root()
-		cut := img.parent == nil && !img.grafted && l.parent != nil && !l.stuck
-		if cut && (found.upper == nil || l.id < found.upper.id) && !l.shared() && c.fitsPull(img, budget) {
+		detachable := img.parent == nil && !img.grafted && l.parent != nil && !l.stuck
+		if detachable && (found.upper == nil || l.id < found.upper.id) && !l.shared() && c.admitPull(img, budget) {
 			found.upper = l
 		}
 	}
 	return found, nil
 }
 
-// copiedOutPart limits merges out of a shared layer: it may be at most 1/copiedOutPart of the layer above.
-const copiedOutPart = 4
+// sharedSizeDivisor limits merges out of a shared layer: its data may be at most 1/sharedSizeDivisor of the upper's.
+const sharedSizeDivisor = 4
 
 // mergeable returns a function that reports whether a layer should be merged with its parent. Data are copied out of a
 // file shared with another directory only if it is by far the smaller one. Otherwise each merge would make the next
@@ -255,7 +256,7 @@ func (c *Compactor) mergeable() func(upper *layer) bool {
 		case lower == nil || upper.stuck || kept[lower] || c.restorePoints.layerRefs[lower.id] > 0 || children[lower] != 1:
 			return false
 		case lower.used <= upper.used:
-			return !upper.shared() && (lower.used <= upper.used/copiedOutPart || !lower.shared())
+			return !upper.shared() && (lower.used <= upper.used/sharedSizeDivisor || !lower.shared())
 		}
 		return !lower.shared()
 	}
@@ -318,7 +319,7 @@ type Disk interface {
 	Wrote(bytes int)
 }
 
-// KeepWithin makes [Compactor.Compact] and [Compactor.Merge] respect the reserve of a disk. Call it before them.
+// KeepWithin makes [Compactor.Compact] and [Compactor.Merge] respect a disk's space reserve. Call it before them.
 func (c *Compactor) KeepWithin(disk Disk) { c.disk = disk }
 
 // spaceBudget is the disk space available to one step of compaction.
@@ -344,13 +345,13 @@ func (b spaceBudget) fitsMerge(w work) bool {
 	return b.merges && (!w.grows() || min(w.lower.used, w.upper.used)*BlockSize <= b.spare)
 }
 
-// fitsPull reports whether compaction may pull a step into the lowest layer of a flattened image. The pull is not
-// urgent, so it begins only if all of it fits, and is undone if other writers use up the space meanwhile. applying is
-// held.
-func (c *Compactor) fitsPull(img *Image, budget spaceBudget) bool {
+// admitPull reports whether compaction may pull a step into the lowest layer of a flattened image. The pull is not
+// urgent, so it begins only if all of it fits. If other writers use up the space meanwhile, admitPull abandons it, and
+// marks the copied data as surplus. applying is held.
+func (c *Compactor) admitPull(img *Image, budget spaceBudget) bool {
 	l := img.root()
 	if !l.plan.measured { // only once, because it visits every object
-		l.plan = pullPlan{bytes: l.borrowed(nil), measured: true}
+		l.plan = pullPlan{bytes: l.inheritedBytes(nil), measured: true}
 	}
 	switch {
 	case !l.plan.begun:

@@ -9,16 +9,16 @@ import (
 	"tidemark/internal/base/fault"
 )
 
-// liftedMax is how many bytes a commit lifts even if merging downwards would copy less. A lift can be cancelled, which
-// is worth about a second of disk time.
+// liftedMax is how many bytes a commit job lifts even if merging downwards would copy less. A lift can be cancelled,
+// which is worth about a second of disk time.
 const liftedMax = 256 << 20
 
-// Commit is the plan of an intermediate commit for an image's layers in this store.
+// Commit is this store's plan for a commit job, which merges the layers between two snapshots of an image.
 type Commit struct {
 	Base, Top events.SnapshotID
 	Removed   []SnapshotInfo // the snapshots from the base up to, but excluding, the top
-	// Lifts is true if the top layer first receives all data that it shows of the others ([Compactor.Lift]), which has no
-	// visible effect. Otherwise the snapshots are removed first, and the smaller layers are merged into the larger.
+	// Lifts is true if the visible data of the other layers are first copied into the top layer ([Compactor.Lift]), which
+	// changes no content. Otherwise the snapshots are removed first, and the smaller layers are merged into the larger.
 	Lifts bool
 	Bytes uint64 // about how much is copied
 }
@@ -32,7 +32,7 @@ func (c *Compactor) PlanCommit(image events.ImageID, top, base events.SnapshotID
 	if err != nil {
 		return Commit{}, err
 	}
-	if !img.active.above(upper.layer) {
+	if !img.active.isAtOrAbove(upper.layer) {
 		return Commit{}, fault.New(fault.Usage, "snapshot %q is not in the chain of image %q: that was rolled back or restored since", upper.name, img.names[0])
 	}
 	below := img.snapshotsBelow(upper.layer)
@@ -74,7 +74,7 @@ func (img *Image) snapshotsBelow(l *layer) (below []*Snapshot) {
 // checkUnbranched rejects a commit of layers from which another chain branches off, because they cannot be merged.
 func (cat *catalogue) checkUnbranched(top *layer, removed []*Snapshot) error {
 	lowest := removed[len(removed)-1]
-	branchesOff := func(l *layer) bool { return l.above(lowest.layer) && !l.above(top) }
+	branchesOff := func(l *layer) bool { return l.isAtOrAbove(lowest.layer) && !l.isAtOrAbove(top) }
 	for _, img := range cat.images {
 		if branchesOff(img.active) {
 			return fault.New(fault.Busy, "image %q also depends on the layers below the top", img.names[0])
@@ -90,22 +90,22 @@ func (cat *catalogue) checkUnbranched(top *layer, removed []*Snapshot) error {
 
 // cost reports whether to merge the layers from top down to lowest by lifting, and how many bytes the merge copies.
 func (c *Compactor) cost(top, lowest *layer) (lifts bool, bytes uint64) {
-	all, largest, alone := top.used, top.used, !top.shared()
+	all, largest, canLift := top.used, top.used, !top.shared()
 	for l := top; l != lowest; {
 		l = l.parent
-		all, largest, alone = all+l.used, max(largest, l.used), alone && c.restorePoints.layerRefs[l.id] == 0
+		all, largest, canLift = all+l.used, max(largest, l.used), canLift && c.restorePoints.layerRefs[l.id] == 0
 	}
-	sunk, lifted := (all-largest)*BlockSize, top.borrowed(lowest.parent)
-	if alone && lifted <= max(sunk, liftedMax) {
+	mergedDown, lifted := (all-largest)*BlockSize, top.inheritedBytes(lowest.parent)
+	if canLift && lifted <= max(mergedDown, liftedMax) {
 		return true, lifted
 	}
-	return false, sunk
+	return false, mergedDown
 }
 
-// Lift copies into a commit's top layer about most bytes of the data that it shows of the layers down to the base,
+// Lift copies into a commit's top layer about maxBytes of the data that show through from the layers down to the base,
 // starting at object index. It returns the bytes copied, the index to continue at, and whether anything is left. It
 // changes no content and no version. Errors are those of [Compactor.Pull].
-func (c *Compactor) Lift(ctx context.Context, commit Commit, index, most uint64) (bytes, next uint64, more bool, err error) {
+func (c *Compactor) Lift(ctx context.Context, commit Commit, index, maxBytes uint64) (bytes, next uint64, more bool, err error) {
 	next = index
 	err = c.copyStep(ctx, func() error {
 		top, base := c.catalogue.snapshots[commit.Top], c.catalogue.snapshots[commit.Base]
@@ -117,13 +117,13 @@ func (c *Compactor) Lift(ctx context.Context, commit Commit, index, most uint64)
 			return nil
 		}
 		before := c.copied
-		for until := before + min(most, c.step.bytes); next < l.objects.count && c.copied < until; {
+		for until := before + min(maxBytes, c.step.bytes); next < l.objects.count && c.copied < until; {
 			whole, err := c.pullObject(l, next, base.layer.parent, until-c.copied)
 			if err != nil {
 				return err
 			}
 			if whole {
-				next = l.after(next)
+				next = l.nextIndex(next)
 			}
 		}
 		bytes, more = c.copied-before, next < l.objects.count
@@ -137,7 +137,7 @@ func (c *Compactor) ToPull(image events.ImageID) uint64 {
 	c.core.applying.Lock()
 	defer c.core.applying.Unlock()
 	if img := c.catalogue.images[image]; img != nil && !img.root().shared() {
-		return img.root().borrowed(nil)
+		return img.root().inheritedBytes(nil)
 	}
 	return 0
 }
@@ -207,18 +207,19 @@ func (img *Image) DivergedFrom(clone *Image) (bytes uint64, differs bool) {
 		bytes += l.used * BlockSize
 		differs = differs || l.objects.any() || l.parent == nil || l.parent.size != l.size || l.overlap != blockEnd(l.size)
 	}
-	wentBack := clone.parent != nil && !l.above(clone.parent.layer)
+	wentBack := clone.parent != nil && !l.isAtOrAbove(clone.parent.layer)
 	return min(bytes, img.Size()), differs || wentBack
 }
 
-// unpunchedBytes is roughly how much is freed between two checkpoints. Each checkpoint punches the freed blocks, so a
-// crash right after one leaves at most this much unpunched.
+// unpunchedBytes is roughly how much a sweep frees between two checkpoints. Each checkpoint punches the freed blocks,
+// so a crash right after one leaves at most this much unpunched.
 const unpunchedBytes = 64 << 20
 
-// sweep is the progress of freeing the first surplus layer. It restarts when the store is opened or the layer changes.
-type sweep struct {
+// surplusSweep is the progress of freeing the first surplus layer. It restarts when the store is opened or that layer
+// changes.
+type surplusSweep struct {
 	layer *layer
-	next  uint64 // object
+	next  uint64 // object index
 	freed uint64 // bytes since the sweep's last checkpoint
 }
 
@@ -266,13 +267,13 @@ func (c *Compactor) sweepStep() (more, save bool, err error) {
 	first := c.jobs.surplus[0]
 	if l := c.layerOf(first); l != nil && l.parent != nil && !l.shared() {
 		if c.swept.layer != l {
-			c.swept = sweep{layer: l}
+			c.swept = surplusSweep{layer: l}
 		}
 		if done, err := c.sweepObjects(l); err != nil || !done {
 			return true, c.swept.freed >= unpunchedBytes, err
 		}
 	}
-	c.swept = sweep{}
+	c.swept = surplusSweep{}
 	c.jobs.forgetSurplus(first)
 	return true, true, nil
 }
@@ -283,7 +284,7 @@ func (c *Compactor) hasSurplus() bool {
 	return len(c.jobs.surplus) > 0
 }
 
-// layerOf returns the layer that a job has copied into; nil if that is gone.
+// layerOf returns the layer that a job has copied into, or nil if that layer no longer exists.
 func (c *Compactor) layerOf(s surplus) *layer {
 	if top := c.catalogue.snapshots[s.Top]; top != nil {
 		return top.layer
@@ -303,12 +304,13 @@ func (c *Compactor) sweepObjects(l *layer) (done bool, err error) {
 		if err != nil && !isPermanent(err) { // unreadable blocks stay allocated
 			return false, err
 		}
-		read, c.swept.next = read+bytes, l.after(c.swept.next)
+		read, c.swept.next = read+bytes, l.nextIndex(c.swept.next)
 	}
 	return c.swept.next >= end, nil
 }
 
-// sweepObject frees the blocks of an object that the layers below show as well, and returns how many bytes it compared.
+// sweepObject frees the blocks of an object that have the same content in the layers below, and returns how many bytes
+// it compared.
 func (c *Compactor) sweepObject(l *layer, index uint64, buffer []byte) (read uint64, err error) {
 	shown := l.overlapBlocks(index)
 	below := l.parent.visible(index, make([]uint64, len(l.objects.full.words)))
@@ -349,7 +351,7 @@ func (c *Compactor) sweepObject(l *layer, index uint64, buffer []byte) (read uin
 }
 
 // markSame reads allocated blocks of an object, starting at first, into own, and the parent's blocks into below. It
-// sets the equal ones in same.
+// sets the bits of the equal blocks in same.
 func (l *layer) markSame(index, first uint64, own, below []byte, same *bitmap) error {
 	if err := l.readFile(index*l.objectSize+first*BlockSize, own); err != nil {
 		return err

@@ -36,7 +36,7 @@ type crashImage struct {
 
 // inTurn has a store sync one file after the other, so that where it crashes follows from the seed.
 func inTurn(r *Store) *Store {
-	r.syncs = 1
+	r.syncLimit = 1
 	return r
 }
 

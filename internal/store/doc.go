@@ -2,6 +2,20 @@
 // objects, the unfinished operations, and the position that the copy has reached. The owner uses the same store as
 // every follower, and there is one way to change a store: [Store.ApplyRun].
 //
+// # Terms
+//
+//   - A follower is any copy but the owner's: a replica or a standby. A layer's owner is the image it was created for.
+//   - A fact, in this package, is a journal event that changes something other than data, such as a resize.
+//   - A layer's chain is the layer and its ancestors. It is unrelated to the chain (the hash) of a mark.
+//   - A layer shows the content that a read of it returns, from its own file or from an ancestor's.
+//   - A stripe is one of the locks that an image's objects share.
+//   - To pull is to copy into a clone's layer the data that it reads from its parent image. To lift is the same
+//     between snapshots of one image. Data that an aborted job has copied in either way are surplus.
+//   - A commit job merges the layers between two snapshots, and an active commit merges a clone into its parent.
+//     Elsewhere a commit is the transaction of a checkpoint.
+//   - A record is stale while memory differs from the metadata, and gone while its deletion awaits a checkpoint.
+//   - A refused copy is one that was replaced, and is retained in a sibling folder.
+//
 // # On disk
 //
 //	DIR/lock            held while the store is open

@@ -27,13 +27,13 @@ func (img *Image) Extents(offset, length uint64) ([]Extent, error) {
 	return gatherExtents(offset, length, img.objectSize, img.objectExtents), nil
 }
 
-// gatherExtents returns the extents of a range; of adds those of a part of one object.
-func gatherExtents(offset, length, objectSize uint64, of func(out []Extent, index, from, to uint64) []Extent) []Extent {
+// gatherExtents returns the extents of a range. appendObject appends those of bytes [from, to) of one object.
+func gatherExtents(offset, length, objectSize uint64, appendObject func(out []Extent, index, from, to uint64) []Extent) []Extent {
 	var out []Extent
 	for end := offset + length; offset < end && len(out) <= ExtentsMax; {
 		index, from := offset/objectSize, offset%objectSize
 		to := min(objectSize, from+end-offset)
-		out = of(out, index, from, to)
+		out = appendObject(out, index, from, to)
 		offset += to - from
 	}
 	return out[:min(len(out), ExtentsMax)]
@@ -56,10 +56,10 @@ func (img *Image) objectExtents(out []Extent, index, from, to uint64) []Extent {
 	return appendObjectExtents(out, blocks, from, to)
 }
 
-// allocation returns the blocks of an object that show data, or nil for none. It builds the result in words if there is
-// no bitmap to share, or if changed announces that the caller will modify it.
-func (l *layer) allocation(index uint64, words []uint64, changed bool) *bitmap {
-	if l.parent != nil || changed {
+// allocation returns the blocks of an object that show data, or nil for none. It returns the layer's own bitmap if
+// there is no parent and writable is false. Otherwise it builds a new one in words, which the caller may modify.
+func (l *layer) allocation(index uint64, words []uint64, writable bool) *bitmap {
+	if l.parent != nil || writable {
 		return l.visible(index, words)
 	}
 	if o := l.objects.get(index); o != nil {
@@ -117,15 +117,15 @@ func (img *Image) Bases() []*Snapshot {
 // Bases returns the bases of the snapshot's image, including this snapshot and later ones.
 func (s *Snapshot) Bases() []*Snapshot { return s.currentImage().Bases() }
 
-// Changed reports which blocks of a range may differ from a snapshot, which counts as zeroes beyond its end. These are
-// the blocks that either side has written since their chains diverged, and those that only one side has discarded or
-// cut off. Staged changes count too. No data is read, so a block that was overwritten with the same content counts as
-// changed.
+// Changed reports which blocks of a range may differ from the snapshot since, which counts as zeroes beyond its end.
+// These are the blocks that either side has written since their chains diverged, and those that only one side has
+// discarded or cut off. Staged changes count too. No data is read, so a block that was overwritten with the same
+// content counts as changed.
 //
-// The runs are contiguous and begin at offset. They end early if there would be more than most. Changed fails with
-// [ErrRange] if the range ends beyond the image, and with [ErrNotFound] once since was removed.
-func (img *Image) Changed(since *Snapshot, offset, length uint64, most int) ([]ChangeRun, error) {
-	return gatherChanges(since, offset, length, most, func(index uint64, changed *bitmap) error {
+// The runs are contiguous and begin at offset. They end early if there would be more than maxRuns. Changed fails with
+// [ErrRange] if the range ends beyond the image, and with [ErrNotFound] if the snapshot was removed.
+func (img *Image) Changed(since *Snapshot, offset, length uint64, maxRuns int) ([]ChangeRun, error) {
+	return gatherChanges(since, offset, length, maxRuns, func(index uint64, changed *bitmap) error {
 		shown := img.readTarget()
 		s := shown.stripe(index)
 		s.mu.RLock()
@@ -136,17 +136,17 @@ func (img *Image) Changed(since *Snapshot, offset, length uint64, most int) ([]C
 		for _, g := range s.staged[index] {
 			changed.set(uint64(g.from)/BlockSize, blockEnd(uint64(g.to))/BlockSize)
 		}
-		return since.locked(0, 0, func(base *layer) error {
+		return since.withLayer(0, 0, func(base *layer) error {
 			markDifferences(changed, shown.active, base, index)
 			return nil
 		})
 	})
 }
 
-// Changed is [Image.Changed] for what the snapshot holds.
-func (s *Snapshot) Changed(since *Snapshot, offset, length uint64, most int) ([]ChangeRun, error) {
-	return gatherChanges(since, offset, length, most, func(index uint64, changed *bitmap) error {
-		return s.locked(offset, length, func(top *layer) error {
+// Changed is [Image.Changed] for the snapshot's content.
+func (s *Snapshot) Changed(since *Snapshot, offset, length uint64, maxRuns int) ([]ChangeRun, error) {
+	return gatherChanges(since, offset, length, maxRuns, func(index uint64, changed *bitmap) error {
+		return s.withLayer(offset, length, func(top *layer) error {
 			if err := since.usable(0, 0); err != nil {
 				return err
 			}
@@ -157,7 +157,7 @@ func (s *Snapshot) Changed(since *Snapshot, offset, length uint64, most int) ([]
 }
 
 // gatherChanges returns the runs of a range. mark sets the changed blocks of one object.
-func gatherChanges(since *Snapshot, offset, length uint64, most int, mark func(index uint64, changed *bitmap) error) ([]ChangeRun, error) {
+func gatherChanges(since *Snapshot, offset, length uint64, maxRuns int, mark func(index uint64, changed *bitmap) error) ([]ChangeRun, error) {
 	if err := since.CheckContent(); err != nil {
 		return nil, err
 	}
@@ -167,7 +167,7 @@ func gatherChanges(since *Snapshot, offset, length uint64, most int, mark func(i
 	objectSize := since.objectSize
 	changed := &bitmap{words: make([]uint64, wordsFor(objectSize/BlockSize))}
 	var out []ChangeRun
-	for length > 0 && len(out) <= most {
+	for length > 0 && len(out) <= maxRuns {
 		from := offset % objectSize
 		n := min(length, objectSize-from)
 		clear(changed.words)
@@ -177,7 +177,7 @@ func gatherChanges(since *Snapshot, offset, length uint64, most int, mark func(i
 		out = appendChangeRuns(out, changed, from, from+n)
 		offset, length = offset+n, length-n
 	}
-	return out[:min(len(out), most)], nil
+	return out[:min(len(out), maxRuns)], nil
 }
 
 // appendChangeRuns appends the runs of bytes [from, to) of an object.

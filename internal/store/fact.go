@@ -101,10 +101,10 @@ func (cat *catalogue) applyFact(fact events.Event, at stamp, before []events.Pos
 	if len(before) != len(have) {
 		return corrupt("entry %v carries %d versions where %d were expected", at.position, len(before), len(have))
 	}
-	image, about := imageOfFact(fact)
+	image, changesExisting := imageOfFact(fact)
 	for i, want := range before {
 		// An image that the fact creates must not exist, whatever version the entry expects.
-		if have[i] != want || !about && have[i] != 0 && !isSnapshots(fact) {
+		if have[i] != want || !changesExisting && have[i] != 0 && !isSnapshots(fact) {
 			return &MismatchError{Position: at.position, Image: imageAt(fact, i, image), Record: true, Want: want, Have: have[i]}
 		}
 	}
@@ -122,7 +122,7 @@ func isSnapshots(fact events.Event) bool {
 	return ok
 }
 
-// imageAt returns the image to which the i-th version of a fact's entry refers.
+// imageAt returns the image to which the i-th version of a fact's entry refers. image is the result of imageOfFact.
 func imageAt(fact events.Event, i int, image events.ImageID) events.ImageID {
 	switch e := fact.(type) {
 	case events.ImageCreated:
@@ -230,7 +230,7 @@ func (cat *catalogue) changeImage(img *Image, fact events.Event, at stamp) error
 		}
 		return cat.resizeImage(img, e.Size, at)
 	case events.ImageRemoved:
-		cat.removeImage(img, at, cat.trash.mayRetain(img) && !cat.trash.closed)
+		cat.removeImage(img, at, cat.trash.mayRetain(img) && !cat.trash.stopped)
 	case events.ImageRenamed:
 		img.rename(e.From, e.To)
 	case events.ImageLinked:
@@ -291,6 +291,7 @@ func (img *Image) rename(from, to string) {
 	})
 }
 
+// resizeImage resizes an image's active layer. Its overlap and its floor's end can only shrink.
 func (cat *catalogue) resizeImage(img *Image, size uint64, at stamp) error {
 	img.lockAll()
 	defer img.unlockAll()
@@ -317,7 +318,7 @@ func (cat *catalogue) shrink(img *Image, from, to uint64, at stamp) error {
 	cat.layers.missing -= l.drop(count)
 	punchFrom := count * img.objectSize
 	if index, ok := Boundary(from, to, img.objectSize); ok {
-		o := l.objects.make(index)
+		o := l.objects.ensure(index)
 		// An object that a first sync copied after this entry already includes it, and possibly later ones.
 		if !cat.progress.catchingUp() || o.version < at.position {
 			if err := l.discard(o, index, to-index*img.objectSize, img.objectSize); err != nil {
@@ -331,8 +332,8 @@ func (cat *catalogue) shrink(img *Image, from, to uint64, at stamp) error {
 	return l.punch(punchFrom, objectCount(from, img.objectSize)*img.objectSize)
 }
 
-// removeImage removes an image. If kept is set, it goes to the trash and its layers stay.
-func (cat *catalogue) removeImage(img *Image, at stamp, kept bool) {
+// removeImage removes an image. If toTrash is set, the image goes to the trash and its layers stay.
+func (cat *catalogue) removeImage(img *Image, at stamp, toTrash bool) {
 	img.lockAll()
 	defer img.unlockAll()
 	img.removed.Store(true)
@@ -352,11 +353,11 @@ func (cat *catalogue) removeImage(img *Image, at stamp, kept bool) {
 	cat.core.mu.Unlock()
 	cat.core.chain.Lock()
 	defer cat.core.chain.Unlock()
-	if kept {
+	if toTrash {
 		cat.trash.retain(img, at)
 		return
 	}
-	cat.sweep(img.active)
+	cat.dropUnreferenced(img.active)
 }
 
 // createSnapshots closes the active layer of each image and puts a new one on top, in constant time.
@@ -431,14 +432,14 @@ func (cat *catalogue) removeSnapshot(s *Snapshot) {
 	cat.core.chain.Lock()
 	defer cat.core.chain.Unlock()
 	close(s.removed)
-	cat.sweep(s.layer)
+	cat.dropUnreferenced(s.layer)
 }
 
 // rebase replaces an image's active layer with an empty one on top of below, of which overlap bytes show. Every object
 // gets the entry's version, because versions must never decrease.
 func (cat *catalogue) rebase(img *Image, below *layer, size, overlap uint64, at stamp) error {
 	if img.quarantine != nil {
-		cat.layers.next++ // number layers like every other copy, but leave the content
+		cat.layers.next++ // skip the layer's number, as other copies use it, but leave the content
 		return nil
 	}
 	old := img.active
@@ -450,7 +451,7 @@ func (cat *catalogue) rebase(img *Image, below *layer, size, overlap uint64, at 
 	img.activate(l)
 	cat.core.chain.Lock()
 	defer cat.core.chain.Unlock()
-	cat.sweep(old)
+	cat.dropUnreferenced(old)
 	return nil
 }
 

@@ -32,12 +32,12 @@ type Fork struct {
 	// Admit is called before a step of the replay adds about bytes to the disk. Its error ends the replay. It may be nil.
 	Admit func(bytes uint64) error
 
-	store *Store
-	fsys  vfs.FS
-	dir   string // the folder of the store that the fork is for
-	from  events.Position
-	until events.Position
-	own   LayerID // the first of its own layers
+	store         *Store
+	fsys          vfs.FS
+	dir           string // the folder of the store that the fork is for
+	from          events.Position
+	until         events.Position
+	firstOwnLayer LayerID // the first layer that is not shared with the source
 
 	pending      []events.JournalMessage
 	bytes        uint64 // of the history, where the last message ended
@@ -61,8 +61,8 @@ func (st *Store) Fork(dir string, id Identity, from, until events.Position) (_ *
 	return f, nil
 }
 
-// begin gives the fork's store the source's state at the restore point. No other goroutine can reach that store yet, so
-// its locks are not taken.
+// begin gives the fork's store the source's state at the restore point, after a checkpoint of the source. No other
+// goroutine can reach the fork's store yet, so its locks are not taken.
 func (f *Fork) begin(source *Store) error {
 	source.core.compacting.Lock() // closed layers stay as they are
 	defer source.core.compacting.Unlock()
@@ -85,7 +85,7 @@ func (f *Fork) begin(source *Store) error {
 			}
 		}
 	}
-	f.own, f.bytes, st.restorePoints.transient, st.restorePoints.used = st.layers.next, point.Bytes, true, true
+	f.firstOwnLayer, f.bytes, st.restorePoints.transient, st.restorePoints.used = st.layers.next, point.Bytes, true, true
 	st.operations.unfinished = slices.Clone(point.Unfinished)
 	if err := f.arrange(point); err != nil {
 		return err
@@ -112,9 +112,9 @@ func (f *Fork) share(source *Store, id LayerID) (parent LayerID, err error) {
 	l := ls.byID[id]
 	l.parent, l.stale, l.recorded = &layer{id: record.Parent}, true, false
 	ls.files.next, ls.next = ls.files.next+1, max(ls.next, id+1)
-	from.objects.touched(0, func(index uint64, o *object) bool {
+	from.objects.each(0, func(index uint64, o *object) bool {
 		if o.version != 0 {
-			mine := l.objects.make(index)
+			mine := l.objects.ensure(index)
 			l.replace(mine, l.objects.copyOf(o.blocks), l.objects.copyOf(o.hidden))
 			mine.version = o.version
 			l.touch(mine, index)
@@ -173,10 +173,11 @@ func (f *Fork) Replay(m events.JournalMessage) error {
 	if part.Open() || f.pendingBytes < forkStepBytes {
 		return nil
 	}
-	return f.step()
+	return f.applyPending()
 }
 
-func (f *Fork) step() error {
+// applyPending applies the pending messages, if Admit allows the space that they need.
+func (f *Fork) applyPending() error {
 	if f.Admit != nil && f.pendingBytes > 0 {
 		if err := f.Admit(f.pendingBytes); err != nil {
 			return err
@@ -199,10 +200,10 @@ func (f *Fork) errRestoring() error {
 	return fault.New(fault.NotFound, "at %v the directory was being restored: choose a point in time before or after that", f.until)
 }
 
-// FinishReplay ends the replay. A run that the fork's position cuts is not applied. Jobs and clients belong to the
-// source and are dropped: a parent that mirrored its clone becomes a copy of it.
+// FinishReplay ends the replay. A run that extends beyond the fork's position is not applied. Jobs and clients belong
+// to the source and are dropped: a parent whose reads a clone served becomes a copy of that clone.
 func (f *Fork) FinishReplay() error {
-	if err := f.step(); err != nil {
+	if err := f.applyPending(); err != nil {
 		return err
 	}
 	st := f.store
@@ -224,9 +225,9 @@ func (f *Fork) FinishReplay() error {
 	return errors.Join(st.clients.adopt(clienttable.Table{}), st.CheckIntact())
 }
 
-// Install durably turns the fork into the store that it is for, and closes it. Its history begins at the fork's
-// position, so the versions in shared layers precede all that it assigns. No journal leads there from an empty state,
-// so a node without these files cannot mistake the directory for an empty one.
+// Install closes the fork and durably renames it to the folder that it was made for. Its history begins at the fork's
+// position, so the versions in shared layers precede all later ones. No journal leads there from an empty state, so a
+// node without these files cannot mistake the directory for an empty one. at is the time of its first mark.
 func (f *Fork) Install(ctx context.Context, at events.Instant) error {
 	st := f.store
 	st.progress.applied = events.Mark{Position: f.until, Chain: events.Chain(xxhash.Sum64String(st.Identity().History)), Time: at}
@@ -266,7 +267,7 @@ func (f *Fork) Images() []ForkedImage {
 			Names: append([]string{img.Name}, img.Links...), Parent: img.Parent,
 		}
 		l, blocks := f.store.layers.byID[img.Layer], uint64(0)
-		for ; l != nil && l.id >= f.own; l = l.parent {
+		for ; l != nil && l.id >= f.firstOwnLayer; l = l.parent {
 			e.Overlap, blocks = min(e.Overlap, l.overlap), blocks+l.used
 		}
 		if l != nil {
@@ -286,8 +287,8 @@ func (f *Fork) Images() []ForkedImage {
 func (f *Fork) Changes(image events.ImageID, each func(events.Event) error) error {
 	top := f.store.catalogue.images[image].active
 	touched := map[uint64]*bitmap{}
-	for l := top; l != nil && l.id >= f.own; l = l.parent {
-		l.objects.touched(0, func(index uint64, o *object) bool {
+	for l := top; l != nil && l.id >= f.firstOwnLayer; l = l.parent {
+		l.objects.each(0, func(index uint64, o *object) bool {
 			if index < top.objects.count && (o.blocks != nil || o.hidden != nil) {
 				touched[index] = touched[index].union(o.blocks).union(o.hidden)
 			}
@@ -303,7 +304,7 @@ func (f *Fork) Changes(image events.ImageID, each func(events.Event) error) erro
 	return nil
 }
 
-// changes calls each with what a layer shows of some blocks of an object.
+// changes calls each with events that reproduce the layer's content in the blocks of an object that are set in which.
 func (l *layer) changes(image events.ImageID, index uint64, which *bitmap, buffer []byte, each func(events.Event) error) error {
 	base, visible := index*l.objectSize, l.visible(index, make([]uint64, len(which.words)))
 	blocks := blockEnd(min(l.objectSize, l.size-base)) / BlockSize

@@ -31,8 +31,8 @@ type Image struct {
 	objectSize uint64
 
 	stripes [stripeCount]stripe
-	// spanning keeps a read of several objects from seeing half of an entry that is staged over several. It is
-	// taken before the stripes.
+	// spanning keeps a read of several objects from seeing only part of a staged entry that spans objects. It is taken
+	// before the stripes.
 	spanning sync.RWMutex
 
 	// Changed by the applier with all stripes held, in this order.
@@ -41,8 +41,8 @@ type Image struct {
 	removed atomic.Bool
 	active  *layer // read with a stripe held
 
-	// mirror is the clone that serves this image's reads while an active commit is ready, and nil otherwise.
-	mirror atomic.Pointer[Image]
+	// servedBy is the clone that serves this image's reads while an active commit is ready, and nil otherwise.
+	servedBy atomic.Pointer[Image]
 
 	attributes // guarded by core.mu; only the applier changes them
 
@@ -104,10 +104,10 @@ func (img *Image) info() ImageInfo {
 	return info
 }
 
-// readTarget returns the image that serves this image's reads. Mirrors can form a chain: a pivoted parent points to its
-// clone, which may have been committed and pivoted in turn.
+// readTarget returns the image that serves this image's reads, normally img itself. It may follow several links: a
+// pivoted parent points to its clone, which may have been committed and pivoted in turn.
 func (img *Image) readTarget() *Image {
-	for clone := img.mirror.Load(); clone != nil; clone = img.mirror.Load() {
+	for clone := img.servedBy.Load(); clone != nil; clone = img.servedBy.Load() {
 		img = clone
 	}
 	return img
@@ -311,7 +311,7 @@ func (img *Image) currentAttributes() attributes {
 	return img.attributes
 }
 
-// change modifies the attributes and marks them for the next checkpoint.
+// change calls f, with core.mu held, to modify the attributes, and marks them for the next checkpoint.
 func (img *Image) change(f func(a *attributes)) {
 	img.core.mu.Lock()
 	defer img.core.mu.Unlock()
@@ -490,7 +490,7 @@ func (s *Snapshot) change(f func()) {
 	s.stale, s.catalogue.core.metaDirty = true, true
 }
 
-// Removed is closed when the snapshot is gone: its export ends then.
+// Removed returns a channel that is closed when the snapshot is removed.
 func (s *Snapshot) Removed() <-chan struct{} { return s.removed }
 
 // usable checks that a range of the snapshot can be read. chain is held.
@@ -506,13 +506,13 @@ func (s *Snapshot) usable(offset, length uint64) error {
 	return nil
 }
 
-// ReadAt fills p with what the snapshot holds at off. Like [Image.ReadAt] it fails with
-// [ErrRange], having read nothing, when the range ends beyond the snapshot.
+// ReadAt fills p with the snapshot's content at off. Like [Image.ReadAt], it reads nothing and fails with [ErrRange] if
+// the range ends beyond the snapshot.
 func (s *Snapshot) ReadAt(p []byte, off int64) (int, error) {
 	if off < 0 {
 		return 0, fmt.Errorf("read at %d: %w", off, ErrRange)
 	}
-	if err := s.locked(uint64(off), uint64(len(p)), func(*layer) error { return nil }); err != nil {
+	if err := s.withLayer(uint64(off), uint64(len(p)), func(*layer) error { return nil }); err != nil {
 		return 0, err
 	}
 	objectSize := s.objectSize
@@ -520,7 +520,7 @@ func (s *Snapshot) ReadAt(p []byte, off int64) (int, error) {
 		at := uint64(off) + uint64(done)
 		index, from := at/objectSize, at%objectSize
 		piece := p[done:][:min(uint64(len(p)-done), objectSize-from)]
-		err := s.locked(at, uint64(len(piece)), func(l *layer) error { return l.read(index, from, piece) })
+		err := s.withLayer(at, uint64(len(piece)), func(l *layer) error { return l.read(index, from, piece) })
 		if err != nil {
 			return done, err
 		}
@@ -529,8 +529,9 @@ func (s *Snapshot) ReadAt(p []byte, off int64) (int, error) {
 	return len(p), nil
 }
 
-// locked calls f with chain held for reading, if a range can be read.
-func (s *Snapshot) locked(offset, length uint64, f func(l *layer) error) error {
+// withLayer calls f with the snapshot's layer while chain is held for reading. It fails instead if the snapshot was
+// removed or does not contain the range.
+func (s *Snapshot) withLayer(offset, length uint64, f func(l *layer) error) error {
 	s.catalogue.core.chain.RLock()
 	defer s.catalogue.core.chain.RUnlock()
 	if err := s.usable(offset, length); err != nil {
@@ -541,7 +542,7 @@ func (s *Snapshot) locked(offset, length uint64, f func(l *layer) error) error {
 
 // Extents reports which parts of a range are allocated. Errors and bounds are those of [Image.Extents].
 func (s *Snapshot) Extents(offset, length uint64) (out []Extent, err error) {
-	err = s.locked(offset, length, func(l *layer) error {
+	err = s.withLayer(offset, length, func(l *layer) error {
 		out = gatherExtents(offset, length, l.objectSize, func(out []Extent, index, from, to uint64) []Extent {
 			var words [ObjectSizeMax / BlockSize / 64]uint64
 			blocks := l.allocation(index, words[:wordsFor(l.objectSize/BlockSize)], false)
@@ -552,7 +553,7 @@ func (s *Snapshot) Extents(offset, length uint64) (out []Extent, err error) {
 	return out, err
 }
 
-// uuidLength is that of a UUID's text.
+// uuidLength is the length of a UUID in text form.
 const uuidLength = 36
 
 // deriveUUID hashes values that all copies store alike into a UUID of version 8 (RFC 9562), so stores of every release
@@ -572,7 +573,7 @@ func SnapshotUUID(id events.SnapshotID, position events.Position, created events
 // UUID returns the snapshot's [SnapshotUUID].
 func (s *Snapshot) UUID() string { return SnapshotUUID(s.id, s.position, s.created) }
 
-// ImageUUID identifies an image within a history. Images that the two sides of a split have created can have the same.
+// ImageUUID identifies an image within a history. Images created on both sides of a split brain can have the same UUID.
 func (id Identity) ImageUUID(image events.ImageID) string {
 	return deriveUUID("image %s %d", id.History, uint64(image))
 }

@@ -67,7 +67,8 @@ func (j Job) State() events.JobState {
 // Open reports whether the job is not concluded.
 func (j Job) Open() bool { return j.Concluded == JobTransition{} }
 
-// Mirrors reports whether the job makes a clone serve its parent's reads.
+// ServesParentReads reports whether the job is an active commit that is ready, paused or not, and undecided. The clone
+// then serves its parent's reads.
 func (j Job) Mirrors() bool { return j.Ready != JobTransition{} && j.Ending == "" }
 
 // Restores reports whether the job is an unfinished restore, during which the directory is between two points in time.
@@ -91,8 +92,8 @@ func (j Job) endings() []events.JobEnding {
 	return []events.JobEnding{events.JobCompleted, events.JobCancelled, events.JobFailed}
 }
 
-// Jobs holds the jobs of a store's history, as of the applied messages, and applies their decisions to images. The
-// owner does the work between the entries.
+// Jobs holds the jobs of a store's history, as of the applied messages, and applies their decisions to images. It
+// copies no data: the directory's owner does that between a job's entries.
 type Jobs struct {
 	core          *core
 	catalogue     *catalogue
@@ -155,7 +156,7 @@ func (js *Jobs) adopt(all []Job) error {
 		if err != nil {
 			return corrupt("job %v is ready: %w", j.ID(), err)
 		}
-		parent.mirror.Store(clone)
+		parent.servedBy.Store(clone)
 	}
 	js.set(slices.Clone(all))
 	return nil
@@ -174,7 +175,7 @@ func (js *Jobs) put(j Job, now events.Instant) {
 	js.set(all)
 }
 
-// jobOf returns the job that a fact continues.
+// jobOf returns the existing job that a fact concerns.
 func jobOf(fact events.Event) (id events.Position, ok bool) {
 	switch e := fact.(type) {
 	case events.JobChanged:
@@ -221,6 +222,7 @@ func (js *Jobs) check(fact events.Event) error {
 	return nil
 }
 
+// checkNew checks that the images and snapshots of a new job exist, and suit its type.
 func (js *Jobs) checkNew(e events.JobCreated) error {
 	if e.Type == events.JobRestore {
 		return nil
@@ -319,14 +321,14 @@ func (js *Jobs) create(e events.JobCreated, at stamp) error {
 // pair returns the images of an active commit.
 func (js *Jobs) pair(j Job) (clone, parent *Image, err error) {
 	clone, parent = js.catalogue.images[j.Intent.Image], js.catalogue.images[j.Parent]
-	if clone == nil || parent == nil || clone == parent || clone.mirror.Load() != nil || clone.objectSize != parent.objectSize {
+	if clone == nil || parent == nil || clone == parent || clone.servedBy.Load() != nil || clone.objectSize != parent.objectSize {
 		return nil, nil, fault.New(fault.NotFound, "the images of job %v are gone: %w", j.ID(), ErrNotFound)
 	}
 	return clone, parent, nil
 }
 
-// checkInherit checks that a clone can take over its parent's snapshots, plus more additional ones.
-func checkInherit(clone, parent *Image, more int) error {
+// checkInherit checks that a clone can take over its parent's snapshots, and still have space for extra new ones.
+func checkInherit(clone, parent *Image, extra int) error {
 	names := make(map[string]bool, len(parent.snapshots))
 	for _, s := range parent.snapshots {
 		names[s.name] = true
@@ -336,7 +338,7 @@ func checkInherit(clone, parent *Image, more int) error {
 			return fault.New(fault.Busy, "both %q and its parent %q have a snapshot %q: rename one", clone.names[0], parent.names[0], s.name)
 		}
 	}
-	if n := len(clone.snapshots) + len(parent.snapshots) + more; n > events.SnapshotsMax {
+	if n := len(clone.snapshots) + len(parent.snapshots) + extra; n > events.SnapshotsMax {
 		return fault.New(fault.NoSpace, "%q and its parent have %d snapshots together; an image can have %d", clone.names[0], n, events.SnapshotsMax)
 	}
 	return nil
@@ -346,9 +348,10 @@ func keptSnapshot(j Job, e events.JobBecameReady) events.SnapshotsCreated {
 	return events.SnapshotsCreated{Name: e.Keep, First: e.Snapshot, Images: []events.ImageID{j.Parent}}
 }
 
+// checkReady checks that an active commit can become ready, including the snapshot that keeps the parent's content.
 func (js *Jobs) checkReady(j Job, e events.JobBecameReady) error {
 	clone, parent, err := js.pair(j)
-	if err == nil && parent.mirror.Load() != nil {
+	if err == nil && parent.servedBy.Load() != nil {
 		err = fault.New(fault.Busy, "image %q shows another of its clones", parent.names[0])
 	}
 	if err != nil || e.Keep == "" {
@@ -360,6 +363,7 @@ func (js *Jobs) checkReady(j Job, e events.JobBecameReady) error {
 	return cmp.Or(js.catalogue.checkSnapshots(keptSnapshot(j, e)), checkInherit(clone, parent, 1))
 }
 
+// checkDecision checks that the effects of a job's ending can be applied, and that its snapshots can be removed.
 func (js *Jobs) checkDecision(j Job, e events.JobDecided) error {
 	clone := j.Intent.Image
 	if j.Mirrors() {
@@ -392,6 +396,7 @@ func (js *Jobs) checkDecision(j Job, e events.JobDecided) error {
 	return nil
 }
 
+// becomeReady snapshots the parent if requested, gives it the clone's content, and lets the clone serve its reads.
 func (js *Jobs) becomeReady(j Job, e events.JobBecameReady, at stamp) error {
 	clone, parent, _ := js.pair(j) // it was checked
 	if e.Keep != "" {
@@ -399,7 +404,7 @@ func (js *Jobs) becomeReady(j Job, e events.JobBecameReady, at stamp) error {
 			return err
 		}
 	}
-	parent.mirror.Store(clone)
+	parent.servedBy.Store(clone)
 	return js.catalogue.copyImage(parent, clone, at)
 }
 
@@ -419,9 +424,9 @@ func (js *Jobs) decide(j Job, e events.JobDecided, at stamp) (err error) {
 			parent.setQuarantine(inheritedQuarantine(clone, j.Ready.Position+1, j.Ready.Time))
 		}
 		err = cat.copyImage(parent, clone, at)
-		parent.mirror.Store(nil)
+		parent.servedBy.Store(nil)
 	case events.JobAbandoned:
-		parent.mirror.Store(nil)
+		parent.servedBy.Store(nil)
 	case events.JobCancelled, events.JobFailed:
 	}
 	for _, id := range e.Remove {
@@ -432,18 +437,19 @@ func (js *Jobs) decide(j Job, e events.JobDecided, at stamp) (err error) {
 	return err
 }
 
-// copyImage gives an image the size and content that another has now, by closing the other's layer.
-func (cat *catalogue) copyImage(to, from *Image, at stamp) error {
-	closed, err := cat.closeLayer(from)
+// copyImage gives dst the current size and content of src. No data move: it closes src's active layer, and rebases dst
+// onto that.
+func (cat *catalogue) copyImage(dst, src *Image, at stamp) error {
+	closed, err := cat.closeLayer(src)
 	if err != nil {
 		return err
 	}
-	if from.quarantine != nil {
-		to.setQuarantine(inheritedQuarantine(from, at.position, at.time))
+	if src.quarantine != nil {
+		dst.setQuarantine(inheritedQuarantine(src, at.position, at.time))
 	}
-	to.version.Store(uint64(at.version))
-	to.change(func(a *attributes) { a.grafted = true })
-	return cat.rebase(to, closed, closed.size, blockEnd(closed.size), at)
+	dst.version.Store(uint64(at.version))
+	dst.change(func(a *attributes) { a.grafted = true })
+	return cat.rebase(dst, closed, closed.size, blockEnd(closed.size), at)
 }
 
 // inheritedQuarantine returns the quarantine for the parent of a quarantined clone.
@@ -451,7 +457,8 @@ func inheritedQuarantine(clone *Image, from events.Position, since events.Instan
 	return Quarantine{From: from, Since: since, Cause: "the clone that was committed into it is not intact here: " + clone.quarantine.Cause}
 }
 
-// inherit makes a clone replace its parent. The clone keeps serving the parent's remaining readers.
+// inherit pivots an active commit: the clone takes over its parent's names, snapshots and metadata, and the parent is
+// removed. The clone keeps serving the parent's remaining readers.
 func (cat *catalogue) inherit(clone, parent *Image, at stamp) {
 	was := parent.attributes
 	if slices.ContainsFunc(was.snapshots, (*Snapshot).lacksContent) {

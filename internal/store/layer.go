@@ -48,9 +48,9 @@ type layer struct {
 	stale    bool       // its own record differs from the metadata
 	recorded bool       // the metadata hold a record of it
 	buffer   []byte     // one block, allocated on first use
-	stuck    bool       // compaction skips it: see handleStepError
-	pulled   uint64     // objects before this one show nothing from below: see pullStep
-	plan     pullPlan   // see fitsPull
+	stuck    bool       // compaction skips it after a permanent error: see handleStepError
+	pulled   uint64     // objects before this index are completely pulled: see pullStep
+	plan     pullPlan   // see admitPull
 }
 
 // pullPlan is the state of compaction's pull into a layer.
@@ -170,8 +170,8 @@ func (l *layer) zero(o *object, index, from, to uint64) error {
 	return nil
 }
 
-// discard frees the whole blocks of bytes [from, to) of an object, hides what lies below
-// them, and zeroes the parts at the ends. It does not punch the file.
+// discard frees the whole blocks of bytes [from, to) of an object, hides the parent's data there, and zeroes the
+// partial blocks at the ends. It does not punch the file.
 func (l *layer) discard(o *object, index, from, to uint64) error {
 	first, end := (from+BlockSize-1)/BlockSize, to/BlockSize
 	if from%BlockSize != 0 {
@@ -272,7 +272,7 @@ func (l *layer) touchWritten(o *object, index, load uint64) {
 // drop forgets the objects from index first on, and returns how many of them were flagged missing. All stripes are
 // held.
 func (l *layer) drop(first uint64) (lost int) {
-	l.objects.touched(first, func(index uint64, o *object) bool {
+	l.objects.each(first, func(index uint64, o *object) bool {
 		if o.flags&missing != 0 {
 			lost++
 		}
@@ -318,8 +318,8 @@ func (l *layer) showsParent(o *object, index, block uint64) bool {
 	return false
 }
 
-// version returns the version of an object as a layer shows it: that of the first layer,
-// from this one down, in which it was touched.
+// version returns an object's version: that of the first layer, from this one down, that has changed the object or has
+// a floor for it. It returns zero if there is none.
 func (l *layer) version(index uint64) events.Position {
 	base := index * l.objectSize
 	for {
@@ -336,7 +336,7 @@ func (l *layer) version(index uint64) events.Position {
 	}
 }
 
-// read fills p with what a layer shows of an object, from byte from of it on.
+// read fills p with an object's content, starting at offset from in the object. It reads through to the ancestors.
 func (l *layer) read(index, from uint64, p []byte) error {
 	for {
 		o := l.objects.get(index)
@@ -406,8 +406,8 @@ func (l *layer) visibleAbove(end *layer, index uint64, words []uint64) *bitmap {
 	return out
 }
 
-// cover examines an object in the layers from l down to end, exclusive; end may be nil. It sets in data the blocks that
-// show data of those layers, and in covered the blocks through which nothing lower shows.
+// cover examines an object in the layers from l down to end, exclusive; end may be nil. In data it sets the blocks that
+// are read from those layers, and in covered the blocks through which nothing lower shows.
 func (l *layer) cover(end *layer, index uint64, data, covered []uint64) {
 	for blocks := l.objectSize / BlockSize; l != end; l = l.parent {
 		if o := l.objects.get(index); o != nil {
@@ -431,16 +431,16 @@ func (l *layer) cover(end *layer, index uint64, data, covered []uint64) {
 	}
 }
 
-// above reports whether l is the other layer or one of its descendants.
-func (l *layer) above(below *layer) bool {
-	for l != nil && l != below {
+// isAtOrAbove reports whether l is other or one of its descendants.
+func (l *layer) isAtOrAbove(other *layer) bool {
+	for l != nil && l != other {
 		l = l.parent
 	}
 	return l != nil
 }
 
-// borrowedBlocks returns the blocks of an object that l shows from its ancestors above end.
-func (l *layer) borrowedBlocks(end *layer, index uint64) *bitmap {
+// inheritedBlocks returns the blocks of an object that l reads from its ancestors above end, or from any if end is nil.
+func (l *layer) inheritedBlocks(end *layer, index uint64) *bitmap {
 	shown := l.visibleAbove(end, index, make([]uint64, len(l.objects.full.words)))
 	if o := l.objects.get(index); o != nil {
 		return shown.except(o.blocks, nil)
@@ -448,22 +448,22 @@ func (l *layer) borrowedBlocks(end *layer, index uint64) *bitmap {
 	return shown
 }
 
-// borrowed returns the total size of borrowedBlocks over all objects, in bytes.
-func (l *layer) borrowed(end *layer) (bytes uint64) {
-	for index := uint64(0); index < l.objects.count && l.overlapBlocks(index) > 0; index = l.after(index) {
-		bytes += uint64(l.borrowedBlocks(end, index).count) * BlockSize
+// inheritedBytes returns the total size of inheritedBlocks over all objects.
+func (l *layer) inheritedBytes(end *layer) (bytes uint64) {
+	for index := uint64(0); index < l.objects.count && l.overlapBlocks(index) > 0; index = l.nextIndex(index) {
+		bytes += uint64(l.inheritedBlocks(end, index).count) * BlockSize
 	}
 	return bytes
 }
 
-// after returns the next index at which an object may have been changed, in l or in a visible ancestor. It returns the
-// object count if there is none.
-func (l *layer) after(index uint64) uint64 {
-	next := l.objects.after(index)
+// nextIndex returns the next index after index at which an object may have been changed, in l or in a visible ancestor.
+// It returns the object count if there is none.
+func (l *layer) nextIndex(index uint64) uint64 {
+	next := l.objects.nextIndex(index)
 	for l.overlapBlocks(index+1) > 0 {
 		l = l.parent
 		if index+1 < l.objects.count {
-			next = min(next, l.objects.after(index))
+			next = min(next, l.objects.nextIndex(index))
 		}
 	}
 	return next
@@ -492,7 +492,7 @@ type badRange struct {
 	cause    error
 }
 
-// record remembers a failed read and returns cause. It ignores reads of a closed file.
+// record counts and remembers a failed read, calls onError, and returns cause. It ignores reads of a closed file.
 func (b *badReads) record(l *layer, off, length uint64, cause error) error {
 	if errors.Is(cause, fs.ErrClosed) {
 		return cause

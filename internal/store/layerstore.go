@@ -37,7 +37,7 @@ type layerStore struct {
 	freed   []hole    // in closed layers; the next checkpoint punches them
 }
 
-// create makes an empty layer with a file for an image. Its number is the next one.
+// create makes and registers an empty layer for an image, with a new file and the next LayerID. parent may be nil.
 func (ls *layerStore) create(owner events.ImageID, objectSize, size uint64, parent *layer) (*layer, error) {
 	l := &layer{id: ls.next, owner: owner, objectSize: objectSize, size: size, parent: parent}
 	if parent != nil {
@@ -94,7 +94,7 @@ func (ls *layerStore) clearMissing(image events.ImageID) {
 		if l.owner != image {
 			continue
 		}
-		l.objects.touched(0, func(index uint64, o *object) bool {
+		l.objects.each(0, func(index uint64, o *object) bool {
 			if o.flags&missing != 0 {
 				o.flags &^= missing
 				l.touch(o, index)
@@ -114,9 +114,9 @@ type checkpointData struct {
 	freed   []hole   // to punch once committed
 }
 
-// gather starts a checkpoint's data with the changed files and objects. few is passed to appendObject. applying is
-// held.
-func (ls *layerStore) gather(few bool) *checkpointData {
+// gather starts a checkpoint's data with the changed files and objects, and marks them as clean. allowFew is passed to
+// appendObject. applying is held.
+func (ls *layerStore) gather(allowFew bool) *checkpointData {
 	ls.updateLayouts()
 	snap := &checkpointData{fresh: ls.files.takeFresh(), dropped: ls.dropped, freed: ls.freed}
 	c := &snap.commit
@@ -125,7 +125,7 @@ func (ls *layerStore) gather(few bool) *checkpointData {
 			snap.files = append(snap.files, l)
 			l.unsynced = false
 		}
-		c.addObjects(l, few)
+		c.addObjects(l, allowFew)
 		c.state.objects += l.records
 	}
 	for _, l := range ls.dropped {
@@ -146,8 +146,8 @@ func (ls *layerStore) updateLayouts() {
 	}
 }
 
-// addObjects records what changed in a layer's table.
-func (c *commit) addObjects(l *layer, few bool) {
+// addObjects adds the changed and dropped objects of a layer to the commit, and marks them as clean.
+func (c *commit) addObjects(l *layer, allowFew bool) {
 	for _, index := range l.gone {
 		c.goneObjects = append(c.goneObjects, keyOfObject(l.number, index))
 		l.records--
@@ -166,7 +166,7 @@ func (c *commit) addObjects(l *layer, few bool) {
 			arena = make([]byte, 0, arenaSize)
 		}
 		key, start := keyOfObject(l.number, index), len(arena)
-		arena = appendObject(append(arena, recordVersion), o, l.objects.full, few)
+		arena = appendObject(append(arena, recordVersion), o, l.objects.full, allowFew)
 		arena = sealRecord(arena, start, []byte(bucketObjects), key[:])
 		c.objects = append(c.objects, objectRecord{key, arena[start:len(arena):len(arena)]})
 	}
@@ -174,7 +174,7 @@ func (c *commit) addObjects(l *layer, few bool) {
 }
 
 const (
-	// objectRecordMax bounds an object's record: its bitmaps, and what is around them.
+	// objectRecordMax bounds the size of an object's record: two bitmaps, plus its other fields.
 	objectRecordMax = 2*ObjectSizeMax/BlockSize/8 + 64
 	// arenaSize is the size of each buffer for object records. A buffer never grows, so records do not move.
 	arenaSize = 64 << 10
@@ -287,7 +287,7 @@ func (ls *layerStore) loadObjects(tx *bbolt.Tx, count uint64) error {
 		if l == nil || index >= l.objects.count {
 			return corrupt("object %d of file %d in the metadata belongs to nothing", index, number)
 		}
-		o := l.objects.make(index)
+		o := l.objects.ensure(index)
 		d.object(o, l.objects)
 		if o.blocks != nil {
 			l.filled++
@@ -379,7 +379,7 @@ func (f *layerFiles) syncNames(fresh []string) error {
 	return nil
 }
 
-// fileNumber returns the number in the name of a layer's file, zero if it is none.
+// fileNumber returns the number in the name of a layer's file, or zero for any other name.
 func fileNumber(name string) uint32 {
 	digits, rest, _ := strings.Cut(name, layerSuffix)
 	number, err := strconv.ParseUint(digits, 10, 32)
@@ -397,7 +397,7 @@ type folder struct {
 }
 
 // leftover reports whether a file that the metadata do not name is certainly unused: no complete checkpoint ever named
-// it, or its layer was deleted. That also holds for newer metadata, because numbers are never reused.
+// it, or its layer was deleted. Newer metadata cannot name it either, because numbers are never reused.
 func (f folder) leftover(name string) bool {
 	if slices.Contains(f.names, name+freshSuffix) {
 		return true

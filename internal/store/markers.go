@@ -22,7 +22,8 @@ const (
 	damageName = "damaged" // number of a resync request: damaged metadata cannot show which were completed
 )
 
-// Markers record, between checkpoints, how far a store's journal is safe and how far it is due.
+// Markers record, between checkpoints, how far a store's journal is safe and how far it is due. A copy that applies its
+// journal with a delay calls a message due once that delay has passed.
 type Markers struct {
 	// safe is how far the journal must reach when the store is reopened. It is synced only when the journal is reset. So
 	// after a power loss it may be older, but it is never ahead of a log that retains what it has synced.
@@ -136,13 +137,13 @@ func (m *Markers) reset(safe events.Mark, sequence uint64) error {
 	return nil
 }
 
-// RecordDamage returns the number of the last resync request at the time when a store's metadata were first found
-// damaged. Later requests were made because of the damage. The first call durably records requested as that number. The
-// marker is removed with the folder.
+// RecordDamage returns the number that the last resync request had when a store's metadata were first found damaged.
+// The first call durably records requested as that number. Requests with higher numbers were made because of the
+// damage. The marker is removed with the folder.
 func RecordDamage(fsys vfs.FS, dir string, requested uint64) (seen uint64, err error) {
 	f := markerFile{fs: fsys, dir: dir, name: damageName}
 	if err = f.create(); err == nil {
-		if whole, _ := f.read(&seen); !whole { // an unreadable marker is rewritten
+		if intact, _ := f.read(&seen); !intact { // an unreadable marker is rewritten
 			seen, err = requested, f.store(encodeMarker(requested))
 		}
 	}
@@ -198,8 +199,8 @@ func (f *markerFile) create() error {
 	return err
 }
 
-// read decodes the marker into numbers, if it is open and intact.
-func (f *markerFile) read(numbers ...*uint64) (whole bool, err error) {
+// read decodes the marker into numbers. intact is false, and numbers are unchanged, if it is missing or torn.
+func (f *markerFile) read(numbers ...*uint64) (intact bool, err error) {
 	if f.file == nil {
 		return false, nil
 	}

@@ -3,8 +3,8 @@ package store
 import "fmt"
 
 // mergeStep moves some objects between two layers that are being merged, in the direction that copies less. Only upper
-// references lower. again is true if the next step can follow at once. Otherwise all remaining objects have changed
-// since the last checkpoint.
+// references lower. again is true if the next step can follow at once. If it is false without an error, the remaining
+// objects must wait for a checkpoint. checkpointing and applying are held.
 func (c *Compactor) mergeStep(lower, upper *layer) (again bool, err error) {
 	upper.pulled, upper.plan = 0, pullPlan{} // pulled data may move down again
 	if !aligned(lower, upper) {
@@ -53,14 +53,14 @@ func (c *Compactor) movesUp(w work) bool {
 		return true
 	}
 	if c.measured != w { // cached, because it visits every object
-		c.measured, c.covered = w, w.uncovered() < w.upper.used
+		c.measured, c.lowerCovered = w, w.uncovered() < w.upper.used
 	}
-	return c.covered && !w.upper.shared()
+	return c.lowerCovered && !w.upper.shared()
 }
 
 // uncovered returns how many blocks of the lower layer the upper one neither has nor hides.
 func (w work) uncovered() (blocks uint64) {
-	w.lower.objects.touched(0, func(index uint64, o *object) bool {
+	w.lower.objects.each(0, func(index uint64, o *object) bool {
 		switch above := w.upper.objects.get(index); {
 		case o.blocks == nil:
 		case above == nil || above.version == 0:
@@ -73,13 +73,13 @@ func (w work) uncovered() (blocks uint64) {
 	return blocks
 }
 
-// moveObjects calls move for a layer's objects until a step is full, skipping those with a flag in but. done is true if
-// it reached the end.
-func (c *Compactor) moveObjects(l *layer, but objectFlags, move func(index uint64, o *object) error) (done bool, err error) {
+// moveObjects calls move for a layer's objects until a step is full, skipping those with a flag in skip. done is true
+// if it reached the end.
+func (c *Compactor) moveObjects(l *layer, skip objectFlags, move func(index uint64, o *object) error) (done bool, err error) {
 	until, moved := c.copied+c.step.bytes, 0
 	done = true
-	l.objects.touched(0, func(index uint64, o *object) bool {
-		if o.version == 0 || o.flags&but != 0 {
+	l.objects.each(0, func(index uint64, o *object) bool {
+		if o.version == 0 || o.flags&skip != 0 {
 			return true
 		}
 		err = move(index, o)
@@ -101,7 +101,7 @@ func aligned(lower, upper *layer) bool {
 func (c *Compactor) align(lower, upper *layer) {
 	defer c.catalogue.lockLayer(upper)()
 	blocks := lower.objectSize / BlockSize
-	lower.objects.touched(0, func(index uint64, o *object) bool {
+	lower.objects.each(0, func(index uint64, o *object) bool {
 		shown := upper.overlapBlocks(index)
 		if o.version == 0 {
 			return true
@@ -144,7 +144,7 @@ func (c *Compactor) moveDown(lower, upper *layer, index uint64, o *object) error
 		return err
 	}
 	defer c.catalogue.lockObject(upper, index)()
-	below := lower.objects.make(index)
+	below := lower.objects.ensure(index)
 	all := uint64(lower.objects.full.count)
 	_ = o.blocks.runs(all, func(from, to uint64) error { // the callback never fails
 		lower.allocate(below, from, to)
@@ -168,7 +168,7 @@ func (c *Compactor) moveDown(lower, upper *layer, index uint64, o *object) error
 // moveUp moves an object's visible blocks from the lower layer to the upper. They go to unallocated blocks, so a crash
 // leaves nothing visible. Their old blocks must stay unchanged until the next checkpoint: see checkpointBeforeCopy.
 func (c *Compactor) moveUp(lower, upper *layer, index uint64, o *object) error {
-	above := upper.objects.make(index)
+	above := upper.objects.ensure(index)
 	shown := o.blocks.except(above.blocks, above.hidden)
 	if err := c.moveBlocks(upper, lower, index, shown); err != nil {
 		return err
@@ -288,11 +288,11 @@ func (c *Compactor) dropUpper(lower, upper *layer) {
 	}
 }
 
-// pullStep copies into a layer some of the data that it shows of its ancestors, which other images may use too. It
-// returns how many objects remain to be examined. After the last one it detaches the layer from its parent.
-func (c *Compactor) pullStep(l *layer, most uint64) (left uint64, err error) {
+// pullStep copies into a layer about maxBytes of the data that it reads from its ancestors, which other images may use
+// too. It returns how many objects remain to be examined. After the last one it detaches the layer from its parent.
+func (c *Compactor) pullStep(l *layer, maxBytes uint64) (left uint64, err error) {
 	end := min(objectCount(l.overlap, l.objectSize), l.objects.count)
-	for until := c.copied + min(most, c.step.bytes); l.pulled < end && c.copied < until; {
+	for until := c.copied + min(maxBytes, c.step.bytes); l.pulled < end && c.copied < until; {
 		whole, err := c.pullObject(l, l.pulled, nil, until-c.copied)
 		if err != nil {
 			return 0, err
@@ -308,7 +308,7 @@ func (c *Compactor) pullStep(l *layer, most uint64) (left uint64, err error) {
 	defer c.catalogue.lockLayer(l)()
 	parent := l.parent
 	l.parent, l.overlap, l.stale, c.core.metaDirty = nil, 0, true, true
-	c.catalogue.sweep(parent)
+	c.catalogue.dropUnreferenced(parent)
 	return 0, nil
 }
 
@@ -318,17 +318,17 @@ func (c *Compactor) pullVersion(l *layer, index uint64) {
 	floored := l.floor != 0 && index*l.objectSize < l.floorEnd
 	if version := l.version(index); version != 0 && !floored && l.objects.version(index) == 0 {
 		defer c.catalogue.lockObject(l, index)()
-		o := l.objects.make(index)
+		o := l.objects.ensure(index)
 		o.version = version
 		l.touch(o, index)
 	}
 }
 
-// pullObject copies into a layer about most bytes of the data that an object shows of the ancestors above end. whole is
-// true if nothing remains.
-func (c *Compactor) pullObject(l *layer, index uint64, end *layer, most uint64) (whole bool, err error) {
-	shown := l.borrowedBlocks(end, index)
-	if whole = shown.keepFirst(blockEnd(most) / BlockSize); shown.count == 0 {
+// pullObject copies into a layer about maxBytes of the data that an object reads from the ancestors above end. whole is
+// true if nothing of the object remains to be copied.
+func (c *Compactor) pullObject(l *layer, index uint64, end *layer, maxBytes uint64) (whole bool, err error) {
+	shown := l.inheritedBlocks(end, index)
+	if whole = shown.keepFirst(blockEnd(maxBytes) / BlockSize); shown.count == 0 {
 		return true, nil
 	}
 	err = c.copyBlocks(l, index, shown, func(from uint64, p []byte) error { return l.parent.read(index, from, p) })
@@ -337,7 +337,7 @@ func (c *Compactor) pullObject(l *layer, index uint64, end *layer, most uint64) 
 	}
 	version := l.version(index)
 	defer c.catalogue.lockObject(l, index)()
-	o := l.objects.make(index)
+	o := l.objects.ensure(index)
 	_ = shown.runs(uint64(l.objects.full.count), func(from, to uint64) error { // the callback never fails
 		l.allocate(o, from, to)
 		return nil

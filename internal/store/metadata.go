@@ -78,6 +78,7 @@ func catchCorruption(what string, f func() error) (err error) {
 	return f()
 }
 
+// openBolt opens or creates a bbolt file. A damaged file is [fault.Corrupt].
 func openBolt(path string) (*metadata, error) {
 	var db *bbolt.DB
 	var file *os.File
@@ -254,6 +255,7 @@ type objectRecord struct {
 	record []byte // sealed
 }
 
+// store durably writes a commit, in one transaction.
 func (m *metadata) store(c *commit) error {
 	return catchCorruption("write metadata", func() error {
 		return m.db.Update(func(tx *bbolt.Tx) error {
@@ -350,10 +352,11 @@ func (c *commit) storeRecords(tx *bbolt.Tx) error {
 	return nil
 }
 
-// bulkObjects is the number of object records from which a commit is taken for the initial fill of a layer or a fork.
-// Those arrive in key order, so pages need little space for later insertions.
+// bulkObjects is the number of object records from which a commit counts as the initial fill of a layer or a fork. Such
+// records arrive in key order, so pages need little space for later insertions.
 const bulkObjects = 16 << 10
 
+// storeObjects deletes the object records of dropped files and objects, and writes the changed ones.
 func (c *commit) storeObjects(b *bbolt.Bucket) error {
 	if len(c.objects) >= bulkObjects {
 		b.FillPercent = 0.9
@@ -450,7 +453,7 @@ const (
 	bucketHeader  = 16   // root page, sequence; a bucket without a root page is inline
 	metaLength    = 64
 	metaMagic     = 0xed0cdaed
-	pageOverflows = 1 << 20 // most pages that one element may span, far more than ours do
+	pageOverflows = 1 << 20 // most pages that one element may span, far more than a store's records do
 )
 
 // pageFile walks the pages of a bbolt file. bbolt trusts the offsets in them. It copies an inline bucket to the heap,
@@ -483,8 +486,8 @@ func checkPages(path string) error {
 	return p.page(root)
 }
 
-// confirmDamage rereads the metadata at path if err reports them as corrupt, and returns the read error instead if
-// there is one. bbolt maps the file, so a failing disk and an invalid offset both appear as a memory fault.
+// confirmDamage returns err, unless err reports corruption and the file at path cannot be read: then it returns the
+// read error. bbolt maps the file, so a failing disk and an invalid offset both appear as a memory fault.
 func confirmDamage(path string, err error) error {
 	if fault.CodeOf(err) != fault.Corrupt {
 		return err
@@ -575,6 +578,7 @@ func (p *pageFile) elements(number uint64, content []byte) error {
 	return nil
 }
 
+// bucket checks a bucket that is a value in page number: its root page, or its inline content.
 func (p *pageFile) bucket(number uint64, value []byte) error {
 	if len(value) < bucketHeader {
 		return corrupt("page %d of the metadata holds half a bucket", number)

@@ -29,7 +29,7 @@ type ObjectCopy struct {
 	Same []uint64 `json:"same,omitempty"`
 }
 
-// check validates the copy and returns its bitmaps.
+// check validates the copy for a first sync that began at start, and returns its bitmaps.
 func (c *ObjectCopy) check(start events.Position, full *bitmap) (blocks, hidden *bitmap, err error) {
 	if c.AtLeast < start {
 		return nil, nil, fault.New(fault.NotReady, "copy of %v, sync from %v: %w", c.AtLeast, start, ErrStale)
@@ -97,19 +97,19 @@ func (c *ObjectCopy) OmitKnown(have []uint64, digests []byte) {
 	}
 }
 
-// RestoreOmitted fills in the omitted blocks from the receiver's own copy. It fails with [fault.Corrupt] if that lacks
-// one of them.
-func (c *ObjectCopy) RestoreOmitted(from ObjectCopy) error {
+// RestoreOmitted fills in the omitted blocks from local, the receiver's own copy of the object. It fails with
+// [fault.Corrupt] if that lacks one of them.
+func (c *ObjectCopy) RestoreOmitted(local ObjectCopy) error {
 	if c.Same == nil {
 		return nil
 	}
-	if len(c.Same) != len(c.Blocks) || len(c.Same) != len(from.Blocks) {
+	if len(c.Same) != len(c.Blocks) || len(c.Same) != len(local.Blocks) {
 		return corrupt("a copy lacks blocks that it cannot have")
 	}
-	all, same, have := bitmap{words: c.Blocks}, bitmap{words: c.Same}, bitmap{words: from.Blocks}
+	all, same, have := bitmap{words: c.Blocks}, bitmap{words: c.Same}, bitmap{words: local.Blocks}
 	all.recount()
 	whole := make([]byte, 0, all.count*BlockSize)
-	rest, mine := c.Data, from.Data
+	rest, mine := c.Data, local.Data
 	for block := range uint64(64 * len(c.Same)) {
 		var own []byte
 		if have.has(block) {

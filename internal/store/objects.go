@@ -20,8 +20,7 @@ const (
 	ObjectsMax = 1 << 26
 )
 
-// CheckImage reports whether an image can have this size and object size, in bytes.
-// The error has the code [fault.Usage].
+// CheckImage returns an error with the code [fault.Usage] unless an image can have this size and object size, in bytes.
 func CheckImage(size, objectSize uint64) error {
 	if objectSize < ObjectSizeMin || objectSize > ObjectSizeMax || bits.OnesCount64(objectSize) != 1 {
 		return fault.New(fault.Usage, "an object size of %d bytes: it is a power of two from %d to %d",
@@ -34,17 +33,17 @@ func CheckImage(size, objectSize uint64) error {
 	return nil
 }
 
-// Objects returns the objects that a range touches: the index of the first, and how
-// many there are. An entry's versions are those of these objects, in this order.
-// length is at least 1, offset+length does not overflow.
+// Objects returns the index of the first object that a range touches, and how many it touches. An entry lists the
+// versions of these objects in this order. length must be at least 1, and offset+length must not overflow.
 func Objects(offset, length, objectSize uint64) (first, count uint64) {
 	first = offset / objectSize
 	return first, (offset+length-1)/objectSize - first + 1
 }
 
-// Boundary returns the object that contains the new end when an image shrinks. The entry becomes that object's version,
-// whether it holds data or not. Objects wholly beyond the new end are dropped, and their versions become zero. ok is
-// false if the image grows, or if the new end is between two objects.
+// Boundary returns the object that contains the new end when an image is resized from one size to a smaller one. The
+// resize entry's position becomes that object's version, whether it holds data or not. Objects wholly beyond the new
+// end are dropped, and their versions become zero. ok is false if the image grows, or if the new end is between two
+// objects.
 func Boundary(from, to, objectSize uint64) (index uint64, ok bool) {
 	return to / objectSize, to < from && to%objectSize != 0
 }
@@ -53,7 +52,7 @@ func Boundary(from, to, objectSize uint64) (index uint64, ok bool) {
 type object struct {
 	version events.Position // of the last entry that changed it; 0: never
 	blocks  *bitmap         // allocated; nil: none
-	hidden  *bitmap         // zeroes that hide what lies below, none of them allocated; nil: none
+	hidden  *bitmap         // unallocated blocks that read as zeroes instead of the parent's data; nil: none
 	flags   objectFlags
 	// unwritten is the load of the changes since the last writeback; see writeLoad.
 	unwritten uint32
@@ -117,7 +116,7 @@ func (t *table) page(index uint64) *page {
 	return nil
 }
 
-// get returns an object, nil when it was never touched.
+// get returns an object, or nil if it has no page or is out of range. An untouched object on a page has version zero.
 func (t *table) get(index uint64) *object {
 	if index >= t.count {
 		return nil
@@ -144,15 +143,15 @@ func (t *table) isMissing(index uint64) bool {
 
 // any reports whether the table has an object that was touched.
 func (t *table) any() (found bool) {
-	t.touched(0, func(_ uint64, o *object) bool {
+	t.each(0, func(_ uint64, o *object) bool {
 		found = o.version != 0
 		return !found
 	})
 	return found
 }
 
-// after returns the next index at which a touched object may be, or count at the end of the table.
-func (t *table) after(index uint64) uint64 {
+// nextIndex returns the next index after index at which a touched object may be, or count at the end of the table.
+func (t *table) nextIndex(index uint64) uint64 {
 	step := uint64(1)
 	switch {
 	case index >= t.count:
@@ -164,8 +163,8 @@ func (t *table) after(index uint64) uint64 {
 	return min(t.count, (index/step+1)*step)
 }
 
-// make returns an object, and allocates its page if necessary. index is below count.
-func (t *table) make(index uint64) *object {
+// ensure returns an object, and allocates its page if necessary. index must be below count.
+func (t *table) ensure(index uint64) *object {
 	at := &t.groups[index/objectsPerPage/pagesPerGroup]
 	g := at.Load()
 	if g == nil {
@@ -180,13 +179,12 @@ func (t *table) make(index uint64) *object {
 	return &p[index%objectsPerPage]
 }
 
-// touched calls f with each object from index first on that has a page, until f
-// returns false.
-func (t *table) touched(first uint64, f func(index uint64, o *object) bool) {
+// each calls f with every object from index first on that has a page, even an untouched one, until f returns false.
+func (t *table) each(first uint64, f func(index uint64, o *object) bool) {
 	for i := first; i < t.count; {
 		p := t.page(i)
 		if p == nil {
-			i = t.after(i)
+			i = t.nextIndex(i)
 			continue
 		}
 		if !f(i, &p[i%objectsPerPage]) {
@@ -211,10 +209,10 @@ func (t *table) clear(o *object, from, to uint64) (removed int) {
 	return removed
 }
 
-// hide makes blocks [from, to), which are free, hide what lies below them.
+// hide marks blocks [from, to), which must be unallocated, as hidden.
 func (t *table) hide(o *object, from, to uint64) { o.hidden, _ = t.with(o.hidden, from, to) }
 
-// with returns a bitmap with blocks [from, to) set, in the table's compact form.
+// with returns b with blocks [from, to) set, in the table's compact form. It may modify b.
 func (t *table) with(b *bitmap, from, to uint64) (out *bitmap, added int) {
 	if b == t.full {
 		return b, 0
@@ -232,7 +230,7 @@ func (t *table) with(b *bitmap, from, to uint64) (out *bitmap, added int) {
 	return b, added
 }
 
-// without returns a bitmap with blocks [from, to) cleared, in the table's compact form.
+// without returns b with blocks [from, to) cleared, in the table's compact form. It may modify b.
 func (t *table) without(b *bitmap, from, to uint64) (out *bitmap, removed int) {
 	if b == nil {
 		return nil, 0
@@ -250,8 +248,8 @@ func (t *table) without(b *bitmap, from, to uint64) (out *bitmap, removed int) {
 	return b, removed
 }
 
-// compact returns a bitmap, which may be nil, in the table's compact form: nil when it is
-// empty, and the one that all share when it is full.
+// compact returns a bitmap, which may be nil, in the table's compact form: nil if it is empty, and t.full if it is
+// full.
 func (t *table) compact(b *bitmap) *bitmap {
 	switch {
 	case b == nil || b.count == 0:
@@ -330,7 +328,7 @@ func (b *bitmap) recount() {
 	}
 }
 
-// has reports whether a block is allocated. A nil bitmap has none.
+// has reports whether a block is set. A nil bitmap has none.
 func (b *bitmap) has(block uint64) bool {
 	return b != nil && b.words[block/64]>>(block%64)&1 == 1
 }
@@ -417,7 +415,7 @@ func (b *bitmap) except(x, y *bitmap) *bitmap {
 	return out
 }
 
-// union returns the blocks of two bitmaps, either of which may be nil. It changes the first.
+// union returns the blocks of two bitmaps, either of which may be nil. It modifies b.
 func (b *bitmap) union(o *bitmap) *bitmap {
 	switch {
 	case o == nil:
@@ -432,7 +430,7 @@ func (b *bitmap) union(o *bitmap) *bitmap {
 	return b
 }
 
-// keepFirst clears all blocks but the first n that are set, and reports whether there were no more.
+// keepFirst clears all but the first n blocks that are set. It returns true if there was nothing to clear.
 func (b *bitmap) keepFirst(n uint64) bool {
 	if uint64(b.count) <= n {
 		return true

@@ -22,10 +22,10 @@ func TestEmptyTableIsSmall(t *testing.T) {
 		t.Errorf("%d bytes", bytes)
 	}
 	for _, index := range []uint64{0, 65535, 65536, ObjectsMax - 1} {
-		large.make(index).version = 1
+		large.ensure(index).version = 1
 	}
 	found := 0
-	large.touched(0, func(_ uint64, o *object) bool { found += int(o.version); return true })
+	large.each(0, func(_ uint64, o *object) bool { found += int(o.version); return true })
 	if small := large.resized(65536); found != 4 || small.version(65535) != 1 || small.version(65536) != 0 || large.version(ObjectsMax-1) != 1 {
 		t.Errorf("%d objects found", found)
 	}

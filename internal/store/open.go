@@ -38,6 +38,8 @@ func create(fsys vfs.FS, dir string, id Identity) (*Store, error) {
 	return openLocked(fsys, dir, lock)
 }
 
+// initialise creates an empty store's files in a locked folder. The store exists once its metadata are renamed into
+// place.
 func initialise(fsys vfs.FS, dir string, id Identity) error {
 	if err := id.check(); err != nil {
 		return err
@@ -335,7 +337,7 @@ func markRemoved(fsys vfs.FS, dir string) error {
 type Summary struct {
 	Identity Identity
 	Tags     []events.TagClaimed
-	// Committed is the checkpoint, and Sequence that of its message in the journal.
+	// Committed is the mark of the checkpoint, and Sequence the journal sequence of the message that ends there.
 	Committed events.Mark
 	Sequence  uint64
 	// Safe and SafeSequence are the results of [Markers.RecordedSafe].
@@ -353,7 +355,7 @@ func Peek(fsys vfs.FS, dir string) (id Identity, tags []events.TagClaimed, err e
 	return s.Identity, s.Tags, err
 }
 
-// Summarize is [Peek], and also returns the store's place in its journal.
+// Summarize is like [Peek], and also returns the store's place in its journal.
 func Summarize(fsys vfs.FS, dir string) (Summary, error) {
 	s, err := peek(fsys, dir)
 	if err != nil {
@@ -397,8 +399,8 @@ func peek(fsys vfs.FS, dir string) (s Summary, err error) {
 	if s.Tags = p.tags; err != nil {
 		return s, err
 	}
-	notes := newMarkers(fsys, dir)
-	err = notes.load()
-	s.Safe, s.SafeSequence = notes.RecordedSafe()
-	return s, errors.Join(err, notes.close())
+	markers := newMarkers(fsys, dir)
+	err = markers.load()
+	s.Safe, s.SafeSequence = markers.RecordedSafe()
+	return s, errors.Join(err, markers.close())
 }

@@ -120,6 +120,7 @@ func (p *progress) inHistory(end events.Mark) bool {
 	return true
 }
 
+// applyTag appends a claim to the tags. It fails the store if the claim abandons entries that a first sync has copied.
 func (p *progress) applyTag(t *events.TagClaimed) error {
 	if t.Tag > p.reach.Tag() && t.Predecessor.Position < p.reach {
 		return p.core.fail(fmt.Errorf("tag %d continues %v, and objects were copied as of %v: %w", t.Tag, t.Predecessor.Position, p.reach, ErrSyncDiverged))
@@ -133,7 +134,7 @@ func (p *progress) applyTag(t *events.TagClaimed) error {
 	return nil
 }
 
-// rewind is [Store.Rewind] up to its checkpoint.
+// rewind does the work of [Store.Rewind] in memory. The caller takes the checkpoint.
 func (p *progress) rewind(to events.Mark) error {
 	p.core.checkpointing.Lock()
 	defer p.core.checkpointing.Unlock()
@@ -178,7 +179,7 @@ func (p *progress) beginSync(identity Identity, mark events.Mark, tags []events.
 	p.tags = slices.Clone(tags)
 }
 
-// endSync is [Store.EndSync] up to its checkpoint.
+// endSync does the work of [Store.EndSync] in memory. The caller takes the checkpoint.
 func (p *progress) endSync(reached, logged events.Position) error {
 	p.core.applying.Lock()
 	defer p.core.applying.Unlock()
@@ -198,7 +199,7 @@ func (p *progress) endSync(reached, logged events.Position) error {
 	return nil
 }
 
-// becomeReplacement is [Store.BecomeReplacement] up to its checkpoint.
+// becomeReplacement does the work of [Store.BecomeReplacement] in memory. The caller takes the checkpoint.
 func (p *progress) becomeReplacement(number uint64, keep string) error {
 	p.core.applying.Lock()
 	defer p.core.applying.Unlock()
@@ -219,7 +220,8 @@ func (p *progress) becomeReplacement(number uint64, keep string) error {
 	return nil
 }
 
-// gather adds the history to a checkpoint. applying is held.
+// gather adds the identity, the resync state and the changed tags to a checkpoint, and marks them as saved. applying is
+// held.
 func (p *progress) gather(c *commit) {
 	c.identity, c.goneTags, c.newJournal, c.resync = p.identity, p.goneTags, p.newJournal, p.resync
 	c.tags = slices.Clone(p.tags[p.tagsSaved:])

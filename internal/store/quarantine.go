@@ -33,7 +33,8 @@ func (img *Image) setQuarantine(a Quarantine) {
 	img.change(func(attributes *attributes) { attributes.quarantine = &a })
 }
 
-// quarantineDependents quarantines, as absent, every image that depends on a damaged layer. applying is held.
+// quarantineDependents quarantines, as absent, every image that depends on a damaged layer, and marks all restore
+// points as partial. applying is held.
 func (cat *catalogue) quarantineDependents(bad *layer, a Quarantine) {
 	a.Absent = true
 	cat.restorePoints.markPartial()
@@ -47,7 +48,7 @@ func (cat *catalogue) quarantineDependents(bad *layer, a Quarantine) {
 
 // dependsOn reports whether a layer is in the chain of the image or of one of its snapshots. applying is held.
 func (img *Image) dependsOn(below *layer) bool {
-	return img.active.above(below) || slices.ContainsFunc(img.snapshots, func(s *Snapshot) bool { return s.layer.above(below) })
+	return img.active.isAtOrAbove(below) || slices.ContainsFunc(img.snapshots, func(s *Snapshot) bool { return s.layer.isAtOrAbove(below) })
 }
 
 // lacksContent reports whether a snapshot covers entries that its quarantined image lacks. applying is held.
@@ -161,9 +162,10 @@ type failedWrite struct {
 	cause  error
 }
 
-// tolerates reports whether an error of an image's file may be transient. The store then fails and must be reopened.
-// entry is the entry that failed, and last the last one planned. applying is held.
-func (f *failedFiles) tolerates(number uint32, entry, last events.Position, cause error) bool {
+// tolerateWriteError reports whether a file's error may be transient: an EIO that has not yet recurred too often. If
+// so, it remembers the failure for Close to record, and the caller must fail the store. entry is the entry that failed,
+// and last the last one planned. applying is held.
+func (f *failedFiles) tolerateWriteError(number uint32, entry, last events.Position, cause error) bool {
 	before := f.before[number]
 	if !errors.Is(cause, syscall.EIO) || before.count >= failuresTolerated && entry <= before.until {
 		return false
@@ -179,8 +181,8 @@ func (f *failedFiles) recordFailedWrite() {
 	}
 }
 
-// recordFailure durably counts a failure of a file, and returns cause. If the count cannot be stored either, the
-// problem is not confined to one file. checkpointing is held.
+// recordFailure durably counts a failure of a file if isPermanent(cause), and returns cause. If the count cannot be
+// stored either, the problem is not confined to one file. checkpointing is held.
 func (f *failedFiles) recordFailure(number uint32, until events.Position, cause error) error {
 	if !isPermanent(cause) {
 		return cause

@@ -24,8 +24,8 @@ type Reader struct {
 	bad badReads
 }
 
-// withObject calls f with a locked object of a layer, or with nil if the object was never touched. ok is false if there
-// is no such layer.
+// withObject calls f with an object of a layer, locked for reading. The object is nil or has version zero if it was
+// never touched. ok is false if there is no such layer.
 func (r *Reader) withObject(id LayerID, index uint64, f func(l *layer, o *object) error) (ok bool, err error) {
 	r.core.mu.RLock()
 	l := r.layers.byID[id]
@@ -68,7 +68,7 @@ func (r *Reader) LayerObjects(id LayerID) (iter.Seq2[uint64, uint64], error) {
 			found, next, bytes := false, index, uint64(0)
 			// The callback never fails. If the layer is gone, more is false.
 			more, _ = r.withObject(id, index, func(l *layer, o *object) error {
-				found, next = o != nil && o.version != 0, l.objects.after(index)
+				found, next = o != nil && o.version != 0, l.objects.nextIndex(index)
 				if found && o.blocks != nil {
 					bytes = uint64(o.blocks.count) * BlockSize
 				}
@@ -162,7 +162,7 @@ func (r *Reader) withView(v View, index uint64, f func(l *layer) error) error {
 		return err
 	}
 	if snapshot != nil {
-		return snapshot.locked(0, 0, f)
+		return snapshot.withLayer(0, 0, f)
 	}
 	s := img.stripe(index)
 	s.mu.RLock()
@@ -208,7 +208,8 @@ func (l *layer) digest(index uint64, out *ObjectDigest) error {
 	return nil
 }
 
-// digestPiece adds the digests of as many blocks as fit the buffer piece.
+// digestPiece adds the digests of as many blocks as fit the buffer piece, starting at block from. After a read error it
+// reads block by block, and records the unreadable ones in out. It fails only if the file is closed.
 func (l *layer) digestPiece(index, from uint64, piece []byte, out *ObjectDigest) error {
 	if l.read(index, from*BlockSize, piece) == nil {
 		BlockDigests(out.Blocks[from:from], piece)
@@ -280,7 +281,7 @@ func (r *Reader) NextObject(v View, index uint64) (next uint64, ok bool, err err
 	for end := false; !end && !ok && err == nil; {
 		err = r.withView(v, index, func(l *layer) error {
 			next, ok = index, l.everChanged(index)
-			index = l.after(index)
+			index = l.nextIndex(index)
 			end = index >= l.objects.count
 			return nil
 		})
@@ -340,9 +341,9 @@ func (t *table) digest(o *object) Digest {
 }
 
 // VisibleObject returns the blocks that a layer shows of an object, its own and its ancestors', as an [ObjectCopy]
-// without versions. If there is no such layer with that object size, it uses the image's active layer, and without that
-// it returns no blocks. Data reuses buf if it is large enough. The result is suitable for comparing digests in any
-// state of the store.
+// without versions. like describes the layer as another copy has it. If no layer here matches, it uses the active layer
+// of the same image, and without that it returns no blocks. Data reuses buf if it is large enough. The result is
+// suitable for comparing digests in any state of the store.
 func (r *Reader) VisibleObject(like LayerRecord, index uint64, buf []byte) (ObjectCopy, error) {
 	out := ObjectCopy{Data: buf[:0]}
 	id, ok := r.layerLike(like)
@@ -378,7 +379,7 @@ func (r *Reader) layerLike(like LayerRecord) (LayerID, bool) {
 
 // Unreadable is a range of an image whose last read failed.
 type Unreadable struct {
-	Image  string // by name; empty: snapshots or clones of one that was removed
+	Image  string // by name; empty: the layer belongs to a removed image, whose snapshots or clones still use it
 	Offset uint64 // bytes
 	Length uint64 // bytes
 	Cause  string

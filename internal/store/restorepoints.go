@@ -12,7 +12,7 @@ import (
 	"tidemark/internal/base/fault"
 )
 
-// MarksMax is the most marks that a directory can have: each is a layer of every image.
+// MarksMax is the most named restore points (marks, to users) that a directory can have. Each costs a layer per image.
 const MarksMax = 256
 
 // ErrNoRestorePoint is returned for a restore point that this copy has dropped, or whose content it lacks. From
@@ -24,7 +24,7 @@ type RestorePoint struct {
 	Position events.Position `json:"position"`
 	Time     events.Instant  `json:"time"`
 	Bytes    uint64          `json:"bytes"` // of the history up to the end of its message
-	Name     string          `json:"name"`  // of a mark
+	Name     string          `json:"name"`  // empty unless a user has named it
 	// Restored is set if a restore ended here. Replay from an earlier restore point cannot reach it.
 	Restored bool `json:"restored"`
 	// Partial is set if an image lacks content. Such a point is unusable, but keeps layer numbers the same as in other
@@ -69,7 +69,7 @@ type RestorePoints struct {
 	// Guarded by core.applying.
 	layerRefs map[LayerID]int // how many points reference each layer
 	saved     []*RestorePoint // as recorded in the metadata
-	used      bool            // files may be shared: see state.extended
+	used      bool            // restore points were ever enabled or set, so files may be shared: see state.extended
 	transient bool            // in a [Fork], which retains no restore points
 }
 
@@ -92,12 +92,12 @@ func (p *RestorePoints) Find(match func(*RestorePoint) bool) *RestorePoint {
 	return nil
 }
 
-// Mark returns the restore point of a name, nil if there is none.
+// Mark returns the restore point with a name, or nil if there is none. It is unrelated to [events.Mark].
 func (p *RestorePoints) Mark(name string) *RestorePoint {
 	return p.Find(func(point *RestorePoint) bool { return name != "" && point.Name == name })
 }
 
-// usable returns the restore point at a position.
+// usable returns the restore point at a position, or [ErrNoRestorePoint] if there is none or it is partial.
 func (p *RestorePoints) usable(at events.Position) (*RestorePoint, error) {
 	if point := p.Find(func(point *RestorePoint) bool { return point.Position == at && !point.Partial }); point != nil {
 		return point, nil
@@ -128,7 +128,7 @@ func (p *RestorePoints) replace(retention events.HistoryConfigured, points []*Re
 	}
 	p.core.chain.Lock()
 	defer p.core.chain.Unlock()
-	p.catalogue.sweep(freed...)
+	p.catalogue.dropUnreferenced(freed...)
 }
 
 // adopt installs the restore points from the metadata or from a source. Layers and images must exist.
@@ -207,7 +207,7 @@ func (p *RestorePoints) apply(fact events.Event, at stamp) error {
 	return nil
 }
 
-// set closes the active layer of every image, and records them as a restore point.
+// set closes the active layer of every image, and records them as a restore point. In a fork it does nothing.
 func (p *RestorePoints) set(point RestorePoint, at stamp) error {
 	if p.transient {
 		return nil
@@ -317,7 +317,8 @@ type jobsAndPoints struct {
 	gonePoints []events.Position
 }
 
-// gatherJobsAndPoints collects what differs from the metadata. applying is held.
+// gatherJobsAndPoints collects the jobs and points that differ from the metadata, and marks them as saved. applying is
+// held.
 func gatherJobsAndPoints(js *Jobs, p *RestorePoints) (c jobsAndPoints) {
 	if all := js.all; js.stale {
 		c.jobs, c.surplus, js.stale = &all, js.surplus, false

@@ -110,6 +110,7 @@ func prepareReplacement(fsys vfs.FS, dir string) (resync, error) {
 	return state, errors.Join(err, st.Close())
 }
 
+// replace retains the store in dir under the name keep, or erases it, and renames the staging copy to dir.
 func replace(fsys vfs.FS, dir, keep string) error {
 	there, err := fsys.Exists(dir)
 	if err != nil {
@@ -165,8 +166,8 @@ func RefusedFolders(fsys vfs.FS, dir string) ([]string, error) {
 	return folders, nil
 }
 
-// Retire retains the store in dir under the name keep, or destroys it if that is empty. It destroys the sibling stores,
-// except retained ones.
+// Retire moves the store in dir to a [RefusedDir] named keep, or destroys it if keep is empty. It also destroys the
+// staging copy, the store of local images, and a fork.
 func Retire(fsys vfs.FS, dir, keep string) (err error) {
 	if keep == "" {
 		err = destroyAny(fsys, dir)
@@ -189,8 +190,8 @@ func DropAll(fsys vfs.FS, dir string) error {
 	return errors.Join(errs...)
 }
 
-// BecomeReplacementInJournal is [Store.BecomeReplacement] for a copy that continues in the journal that it has
-// followed. The old copy is retained under the name keep, or destroyed if that is empty.
+// BecomeReplacementInJournal is [Store.BecomeReplacement] for a copy that keeps the journal that it has followed,
+// instead of needing a new one. The old copy is retained under the name keep, or destroyed if that is empty.
 func (st *Store) BecomeReplacementInJournal(keep string) error {
 	st.core.applying.Lock()
 	consistent := st.progress.consistent()
@@ -221,12 +222,12 @@ func preserveTrash(fsys vfs.FS, dir string, fresh *Store) error {
 	} else if err != nil {
 		return nil //nolint:nilerr // see above
 	}
-	keep := old.trash.Retention()
-	if keep > 0 && fresh.trash.Retention() == 0 {
-		_ = fresh.trash.SetRetention(keep) // if the disk is full, the host sets it again later
+	retention := old.trash.Retention()
+	if retention > 0 && fresh.trash.Retention() == 0 {
+		_ = fresh.trash.SetRetention(retention) // if the disk is full, the host sets it again later
 	}
 	left := false
-	if fresh.progress.resync.keep == "" && (keep > 0 || old.trash.Any()) {
+	if fresh.progress.resync.keep == "" && (retention > 0 || old.trash.Any()) {
 		old.trashMissing(fresh)
 		left, err = old.KeepOnlyTrash()
 	}

@@ -21,7 +21,7 @@ const plannedMax = 16 << 10
 type plan struct {
 	objects []plannedObject
 	spans   []plannedSpan
-	places  map[plannedPlace]int // in objects
+	places  map[plannedPlace]int // index in objects
 	last    events.Position      // of the last change
 	bytes   uint64               // of data to be written
 }
@@ -39,7 +39,7 @@ type plannedObject struct {
 	changes     bool   // at least one span is not skipped
 	mixed       bool   // some change is not a write of whole blocks
 	load        uint64 // the disk load of its changes: see writeLoad
-	first, last int    // in spans; -1: none
+	first, last int    // indices of its first and last span in plan.spans; -1: none
 }
 
 // plannedSpan is the part of a change that lies in one object.
@@ -48,7 +48,7 @@ type plannedSpan struct {
 	span   span
 	action action
 	stamp  stamp
-	next   int // the object's next one in spans; -1: none
+	next   int // index of the object's next span in plan.spans; -1: none
 }
 
 // object returns an object's index in the plan, and adds it with its current state if it is new.
@@ -134,7 +134,7 @@ type spanWriter struct {
 	missing  int    // objects that have become missing
 }
 
-// writeImage executes one image's work.
+// writeImage executes one image's work, and stores the result in s.
 func (w *spanWriter) writeImage(p *plan, s *imageWork, locked bool) {
 	w.layer = s.image.active
 	if s.err = w.writeObjects(p, s.objects, locked); s.err != nil {
@@ -179,7 +179,7 @@ func (p *plan) farthest(objects []plannedObject) int {
 // writeObject changes a single object. Its stripe is held.
 func (w *spanWriter) writeObject(p *plan, planned *plannedObject) error {
 	if planned.changes {
-		if err := w.change(w.layer.objects.make(planned.index), p, planned); err != nil {
+		if err := w.change(w.layer.objects.ensure(planned.index), p, planned); err != nil {
 			return fmt.Errorf("apply changes up to entry %v to %s: %w",
 				p.spans[planned.last].stamp.position, objectName(planned.image.id, planned.index), err)
 		}
@@ -188,11 +188,11 @@ func (w *spanWriter) writeObject(p *plan, planned *plannedObject) error {
 	return nil
 }
 
-// finish sets the version of an object whose data have changed, and unstages it. All three happen under the object's
-// lock, so a reader always sees either the staged or the applied data.
+// finish sets the version of an object whose data have been changed, unstages it, and notifies waiters. The object's
+// stripe has been held since before the data changed, so a reader always sees either the staged or the applied data.
 func (w *spanWriter) finish(p *plan, planned *plannedObject) {
 	if planned.changes {
-		o := w.layer.objects.make(planned.index)
+		o := w.layer.objects.ensure(planned.index)
 		if planned.missing && o.flags&missing == 0 {
 			o.flags |= missing
 			w.missing++
@@ -204,7 +204,7 @@ func (w *spanWriter) finish(p *plan, planned *plannedObject) {
 	w.waiters.objectChanged(planned.image, planned.index)
 }
 
-// change changes an object's data and allocation.
+// change executes an object's planned spans in order, merging consecutive writes. It does not set the version.
 func (w *spanWriter) change(o *object, p *plan, planned *plannedObject) error {
 	for i := planned.first; i >= 0; i = p.spans[i].next {
 		s := &p.spans[i]
@@ -323,7 +323,7 @@ func (w *spanWriter) applySpan(planned *plannedObject, s *plannedSpan, locked bo
 		defer stripe.mu.Unlock()
 	}
 	defer func() { w.holes = holes{} }()
-	o := w.layer.objects.make(planned.index)
+	o := w.layer.objects.ensure(planned.index)
 	if s.change.kind == writing {
 		w.writes = w.writes.insert(s.change.segment(s.span, s.stamp.position))
 		if err := w.flush(o, planned.index); err != nil {
@@ -384,7 +384,7 @@ const (
 	groupLoad    = 512 << 10 // see writeLoad; one object may have more
 )
 
-// groupSize returns how many of some objects, from the first on, are changed together.
+// groupSize returns how many of the leading objects are changed together as one group.
 func groupSize(objects []plannedObject) int {
 	n, load := 1, objects[0].load
 	for n < min(len(objects), groupObjects) && load+objects[n].load <= groupLoad {
@@ -396,7 +396,7 @@ func groupSize(objects []plannedObject) int {
 // scatter holds pending writes of whole blocks to several objects of a layer.
 type scatter struct {
 	writes []vfs.Write
-	pieces [][]byte // of all of them
+	pieces [][]byte // backs the Pieces of all writes
 	blocks []scattered
 }
 
@@ -447,16 +447,17 @@ func (w *spanWriter) gather(p *plan, planned *plannedObject) {
 		from, to := uint64(run[0].from), uint64(run[len(run)-1].to)
 		s.pieces = run.appendData(s.pieces)
 		s.writes = append(s.writes, vfs.Write{Off: int64(planned.index*l.objectSize + from), Pieces: s.pieces[len(s.pieces)-len(run):]})
-		s.blocks = append(s.blocks, scattered{l.objects.make(planned.index), from / BlockSize, to / BlockSize})
+		s.blocks = append(s.blocks, scattered{l.objects.ensure(planned.index), from / BlockSize, to / BlockSize})
 	}
 }
 
+// writeGathered writes the scatter to the layer's file, and then allocates its blocks.
 func (w *spanWriter) writeGathered() error {
 	l, s := w.layer, &w.scatter
 	if len(s.writes) == 0 {
 		return nil
 	}
-	if err := w.holes.punch(l); err != nil { // their space may be needed
+	if err := w.holes.punch(l); err != nil { // the writes may need the freed space
 		return err
 	}
 	l.unsynced = true

@@ -157,7 +157,7 @@ func describeLayers(r *Store) string {
 	for _, id := range ids {
 		l := r.layers.byID[id]
 		fmt.Fprintf(&out, "layer %d: %+v, %d blocks, %d objects filled, %d recorded\n", id, l.record(), l.used, l.filled, l.records)
-		l.objects.touched(0, func(index uint64, o *object) bool {
+		l.objects.each(0, func(index uint64, o *object) bool {
 			if o.version != 0 || o.blocks != nil || o.hidden != nil {
 				fmt.Fprintf(&out, "  %d: %v %v %v\n", index, o.version, wordsOf(o.blocks), wordsOf(o.hidden))
 			}

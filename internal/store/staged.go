@@ -86,6 +86,7 @@ func (c *change) phase(at uint64) uint64 { return (at - c.offset) % uint64(len(c
 // part returns the data that a write has for a span.
 func (c *change) part(s span) []byte { return c.data[s.base+s.from-c.offset:][:s.to-s.from] }
 
+// stage makes a change visible to readers, in all its objects at once. It ignores one beyond the largest image size.
 func (img *Image) stage(c *change, position events.Position) {
 	if c.offset+c.length > ObjectsMax*img.objectSize {
 		return
@@ -107,7 +108,7 @@ func (img *Image) stage(c *change, position events.Position) {
 	}
 }
 
-// unstage removes everything that a void entry has staged.
+// unstage removes everything that an entry has staged, if it is void or its image is quarantined.
 func (img *Image) unstage(c *change, position events.Position) {
 	if c.offset+c.length > ObjectsMax*img.objectSize {
 		return
@@ -201,7 +202,7 @@ func (g *segment) read(p []byte, at uint32) {
 	}
 }
 
-// repeat fills p with copies of a pattern, of which byte number phase comes first.
+// repeat fills p with copies of a pattern, starting at index phase of the pattern.
 func repeat(p, pattern []byte, phase uint64) {
 	n := copy(p, pattern[phase:])
 	n += copy(p[n:], pattern[:phase])
@@ -210,11 +211,11 @@ func repeat(p, pattern []byte, phase uint64) {
 	}
 }
 
-// insert lays a segment over what is there: older ones are trimmed, split or replaced.
+// insert adds a segment on top of the others, which are trimmed, split or replaced where it overlaps them.
 func (s segments) insert(g segment) segments {
 	first := s.search(g.from)
 	last := first
-	var around [3]segment // what stays of the first, the new one, what stays of the last
+	var around [3]segment // the remainder of the first, the new one, the remainder of the last
 	n := 0
 	if first < len(s) && s[first].from < g.from {
 		around[n] = s[first].part(s[first].from, g.from)

@@ -39,7 +39,7 @@ type Store struct {
 	waiters       *Waiters
 	compactor     *Compactor
 
-	syncs int // how many files a checkpoint syncs at a time
+	syncLimit int // how many files a checkpoint syncs at a time
 
 	// Buffers of the current step, guarded by core.applying.
 	plan      plan
@@ -50,7 +50,7 @@ type Store struct {
 
 // newStore creates the empty parts of a store and connects them.
 func newStore(fsys vfs.FS, dir string, lock io.Closer, meta *metadata) *Store {
-	st := &Store{dir: dir, lock: lock, meta: meta, core: &core{}, markers: newMarkers(fsys, dir), syncs: syncsMax}
+	st := &Store{dir: dir, lock: lock, meta: meta, core: &core{}, markers: newMarkers(fsys, dir), syncLimit: syncsMax}
 	st.files = &layerFiles{FS: fsys, dir: dir}
 	st.failed = &failedFiles{meta: meta}
 	st.progress = &progress{core: st.core}
@@ -119,7 +119,7 @@ func (st *Store) Markers() *Markers { return st.markers }
 // Reader returns the reader of individual objects.
 func (st *Store) Reader() *Reader { return st.reader }
 
-// Waiters returns the means to inspect or repair an object when it reaches a version.
+// Waiters returns the registry of callers that inspect or repair an object when it reaches a version.
 func (st *Store) Waiters() *Waiters { return st.waiters }
 
 // Compactor returns the store's compactor.
@@ -183,9 +183,9 @@ func (st *Store) JournalReplaced() error {
 }
 
 // ContinueAfter durably records that the journal continues after the message at sequence. The messages between the last
-// checkpoint and there are abandoned. The safe marker keeps its position, because a tag must never be claimed twice.
-// That position is at least after the checkpoint, which shows until the next marker is written that messages were
-// abandoned.
+// checkpoint and there are abandoned. The safe marker keeps its position, because a tag must never be claimed twice. If
+// necessary it is raised to just after the checkpoint, as evidence of the abandoned messages until the next marker is
+// written.
 func (st *Store) ContinueAfter(sequence uint64) error {
 	st.core.applying.Lock()
 	st.core.mu.Lock()
@@ -205,8 +205,8 @@ func (st *Store) ContinueAfter(sequence uint64) error {
 }
 
 // ContinueIn durably records that the message after sequence continues the last checkpoint, in a journal that another
-// copy writes. The caller has verified that. The journal then need not be replaced ([Store.NewJournal]). Nothing may
-// have been applied since the checkpoint.
+// copy writes. The caller must have verified this, and nothing may have been applied since the checkpoint. The journal
+// then need not be replaced ([Store.NewJournal]). The safe and due markers are adjusted to the new sequence.
 func (st *Store) ContinueIn(sequence uint64) error {
 	mark, before := st.Committed()
 	if sequence == before && !st.NewJournal() {
@@ -386,14 +386,15 @@ func (st *Store) Outline() (Outline, error) {
 	return st.catalogue.outline(st.operations.unfinished), nil
 }
 
-// ChangedSince counts the objects of images that changed after a position of this history.
+// ChangedSince counts the objects of images that changed after a position of this history. It examines only each
+// image's own layer, so changes before its last snapshot do not count.
 func (st *Store) ChangedSince(p events.Position) (objects uint64) {
 	st.core.applying.Lock()
 	defer st.core.applying.Unlock()
 	for _, img := range st.catalogue.images {
 		changed := map[uint64]bool{}
 		for _, l := range st.catalogue.layerGroup(img, img.active) {
-			l.objects.touched(0, func(index uint64, o *object) bool {
+			l.objects.each(0, func(index uint64, o *object) bool {
 				if o.version > p {
 					changed[index] = true
 				}
@@ -419,7 +420,7 @@ func (img *Image) ContentVersion() events.Position {
 	defer img.core.applying.Unlock()
 	newest := img.versionOf(0) // a floor covers the first object at least
 	for l := img.active; l != nil; l = l.parent {
-		l.objects.touched(0, func(index uint64, o *object) bool {
+		l.objects.each(0, func(index uint64, o *object) bool {
 			if o.version > newest {
 				newest = max(newest, img.versionOf(index))
 			}
@@ -444,11 +445,11 @@ func (st *Store) ImagesChangedSince(p events.Position) []events.ImageID {
 	return changed
 }
 
-// changedSince reports whether a layer, or one below it, has an object of a later version.
+// changedSince reports whether a layer, or one below it, has a floor or an object version after p.
 func (l *layer) changedSince(p events.Position) (changed bool) {
 	for ; l != nil && !changed; l = l.parent {
 		changed = l.floor > p
-		l.objects.touched(0, func(_ uint64, o *object) bool {
+		l.objects.each(0, func(_ uint64, o *object) bool {
 			changed = changed || o.version > p
 			return !changed
 		})
@@ -473,8 +474,8 @@ func (st *Store) CheckIntact() error {
 	return fault.New(fault.NotReady, "image %s: %w: %s", strings.Join(names, ", "), ErrQuarantined, all[0].Cause)
 }
 
-// CheckReplaces returns an error if this copy must not replace old: it has quarantined an image that is intact in old,
-// or lacks one of which old has the last readable content.
+// CheckReplaces returns an error if this copy must not replace old: an image is quarantined here but intact in old, or
+// has no content here but some in old.
 func (st *Store) CheckReplaces(old *Store) error {
 	for _, a := range st.QuarantinedImages() {
 		img, there := old.Image(a.ID)

@@ -32,7 +32,7 @@ type SyncStart struct {
 	Points  []*RestorePoint          `json:"points,omitempty"`
 	Clients clienttable.Table        `json:"clients,omitzero"`
 
-	// Sequence is that of the message that ends at Mark in the source's journal: a hint.
+	// Sequence is the sequence, in the source's journal, of the message that ends at Mark. It is only a hint.
 	Sequence uint64 `json:"sequence,omitempty"`
 }
 
@@ -72,6 +72,7 @@ func (st *Store) BeginSync(start SyncStart) error {
 	return nil
 }
 
+// adopt does the work of [Store.BeginSync], except for the checkpoint.
 func (st *Store) adopt(start SyncStart) error {
 	st.core.applying.Lock()
 	defer st.core.applying.Unlock()
@@ -174,7 +175,8 @@ func (st *Store) NeedsLayer(id LayerID) bool {
 
 // InstallObject replaces an object of a layer with a copy. The next checkpoint makes it durable. An object beyond the
 // image's end as of the sync's start is ignored, because replay creates it. A copy older than the sync's start is
-// [ErrStale], and an inconsistent one has the code [fault.Corrupt].
+// [ErrStale], and an inconsistent one has the code [fault.Corrupt]. If the file permanently rejects the data, the
+// images that depend on the layer are quarantined, and the result is nil.
 func (st *Store) InstallObject(layer LayerID, index uint64, c ObjectCopy) error {
 	st.core.applying.Lock()
 	defer st.core.applying.Unlock()
@@ -237,7 +239,7 @@ func (l *layer) install(index uint64, c ObjectCopy, blocks, hidden *bitmap) erro
 	if c.Version == 0 && l.objects.get(index) == nil {
 		return nil
 	}
-	o := l.objects.make(index)
+	o := l.objects.ensure(index)
 	l.replace(o, blocks, hidden)
 	o.version = c.Version
 	l.touch(o, index)
@@ -278,9 +280,9 @@ func (st *Store) Consistent() bool {
 func (st *Store) Complete() bool { return st.Applied() != (events.Mark{}) && st.Consistent() }
 
 // EndSync durably ends a first sync: all objects are installed, and replay may begin. reached is the source's
-// [Store.Applied] after its objects were listed. An object that it dropped earlier is not in the list, and replay no
-// longer needs it from that position on. logged is the end of the source's journal at that time. If an installed object
-// claims a later position, replay would wait for it forever, so EndSync fails with [fault.Corrupt].
+// [Store.Applied] after its objects were listed. Objects that the source dropped before then were not listed, so the
+// store is not consistent until replay gets there. logged is the end of the source's journal at that time. If an
+// installed object claims a later position, replay would wait for it forever, so EndSync fails with [fault.Corrupt].
 func (st *Store) EndSync(reached, logged events.Position) error {
 	if err := st.progress.endSync(reached, logged); err != nil {
 		return fmt.Errorf("end the first sync: %w", err)
@@ -314,15 +316,15 @@ func (st *Store) Layers() []LayerRecord {
 	return st.catalogue.layerRecords()
 }
 
-// Continues checks that an interrupted first sync, which began with the layers in waiting, can resume from this start
+// Continues checks that an interrupted first sync, which began with the layers in begunWith, can resume from this start
 // and keep the objects that it has copied. No layer may have been merged, none may have been split again (the source
-// was killed before it saved a merge), and none may be partly merged, which would be undetectable.
-func (s *SyncStart) Continues(waiting []LayerRecord) error {
-	now, known, last := make(map[LayerID]LayerRecord, len(s.Layers)), make(map[LayerID]bool, len(waiting)), LayerID(0)
+// was killed before it saved a merge), and none may be mergeable, because a partial merge would be undetectable.
+func (s *SyncStart) Continues(begunWith []LayerRecord) error {
+	now, known, last := make(map[LayerID]LayerRecord, len(s.Layers)), make(map[LayerID]bool, len(begunWith)), LayerID(0)
 	for _, l := range s.Layers {
 		now[l.ID] = l
 	}
-	for _, l := range waiting {
+	for _, l := range begunWith {
 		known[l.ID], last = true, max(last, l.ID)
 		if l.Parent != now[l.ID].Parent || now[l.ID].ID == 0 {
 			return fault.New(fault.NotReady, "the source has merged or dropped layer %d, or its parent", l.ID)
@@ -389,8 +391,8 @@ func decodeListing(data []byte, out any) error {
 }
 
 // checkListing counts the elements of a JSON object's lists without retaining them. It rejects a list longer than
-// listedMax, and more than most tokens in all.
-func checkListing(data []byte, most int) error {
+// listedMax, and more than maxTokens tokens in all.
+func checkListing(data []byte, maxTokens int) error {
 	dec := json.NewDecoder(bytes.NewReader(data))
 	dec.UseNumber()
 	depth, listed := 0, 0 // of the list that is being read
@@ -399,8 +401,8 @@ func checkListing(data []byte, most int) error {
 		switch {
 		case err != nil:
 			return corrupt("another site's listing: %w", err)
-		case tokens > most:
-			return corrupt("another site's listing is larger than any directory: more than %d names and values", most)
+		case tokens > maxTokens:
+			return corrupt("another site's listing is larger than any directory: more than %d names and values", maxTokens)
 		}
 		delim, _ := token.(json.Delim)
 		switch delim {

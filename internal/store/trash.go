@@ -21,7 +21,7 @@ type Trashed struct {
 	Since   events.Instant  // when it entered this store's trash
 	// UsedBytes is the space that dropping it frees: the blocks of layers that nothing else references.
 	UsedBytes uint64
-	Content   *Snapshot // what it held when it was removed
+	Content   *Snapshot // its content at the time of the removal
 }
 
 // Trash holds the removed images that a store retains. Their layers stay, and are compacted, as if a snapshot
@@ -35,7 +35,7 @@ type Trash struct {
 
 	// Guarded by core.mu; changing them also requires applying.
 	retention time.Duration // 0: no image is retained
-	closed    bool          // no further image is retained, because the owner itself removes them
+	stopped   bool          // no further image is retained: see StopRetaining
 	images    []*Trashed    // oldest first
 
 	stale bool // differs from the metadata; guarded by core.applying
@@ -48,16 +48,17 @@ func (tr *Trash) SetRetention(retention time.Duration) error { return tr.set(ret
 // StopRetaining durably disables the trash for images that are removed from now on. Those already in it stay.
 func (tr *Trash) StopRetaining() error { return tr.set(tr.Retention(), true) }
 
-func (tr *Trash) set(retention time.Duration, closed bool) error {
+// set durably changes the settings. It does nothing if they are unchanged, or if the retention stays zero.
+func (tr *Trash) set(retention time.Duration, stopped bool) error {
 	tr.core.mu.RLock()
-	same := tr.retention == retention && tr.closed == closed || tr.retention == 0 && retention == 0
+	same := tr.retention == retention && tr.stopped == stopped || tr.retention == 0 && retention == 0
 	tr.core.mu.RUnlock()
 	if same {
 		return nil
 	}
 	tr.core.applying.Lock()
 	tr.core.mu.Lock()
-	tr.retention, tr.closed = retention, closed
+	tr.retention, tr.stopped = retention, stopped
 	tr.core.mu.Unlock()
 	tr.stale, tr.core.metaDirty = true, true
 	tr.core.applying.Unlock()
@@ -116,8 +117,7 @@ func (tr *Trash) Drop(match func(*Trashed) bool) error {
 	return err
 }
 
-// mayRetain reports whether the trash has a retention, and an image is complete and so worth retaining. applying is
-// held.
+// mayRetain reports whether the trash has a retention, and the image's content here is complete. applying is held.
 func (tr *Trash) mayRetain(img *Image) bool {
 	return tr.retention > 0 && img.quarantine == nil && !img.has(events.FeatureLocal) && tr.progress.consistent()
 }
@@ -154,17 +154,18 @@ func (tr *Trash) forget(gone *Trashed) {
 	tr.core.mu.Unlock()
 	tr.stale, tr.core.metaDirty = true, true
 	close(gone.Content.removed)
-	tr.catalogue.sweep(gone.Content.layer)
+	tr.catalogue.dropUnreferenced(gone.Content.layer)
 }
 
-// record returns the trash's record, or nil if the metadata are up to date. applying is held.
-func (tr *Trash) record() []byte {
+// takeRecord returns the trash's encoded record and marks it as saved, or returns nil if the metadata are up to date.
+// applying is held.
+func (tr *Trash) takeRecord() []byte {
 	if !tr.stale {
 		return nil
 	}
 	tr.stale = false
 	b := binary.AppendUvarint([]byte{recordVersion}, uint64(tr.retention))
-	b = binary.AppendUvarint(b, boolToUint(tr.closed))
+	b = binary.AppendUvarint(b, boolToUint(tr.stopped))
 	b = binary.AppendUvarint(b, uint64(len(tr.images)))
 	for _, one := range tr.images {
 		b = appendImage(b, one.Image)
@@ -184,7 +185,7 @@ func (tr *Trash) load(tx *bbolt.Tx) error {
 	if err != nil {
 		return err
 	}
-	tr.retention, tr.closed = time.Duration(d.Uint()), d.bool()
+	tr.retention, tr.stopped = time.Duration(d.Uint()), d.bool()
 	for range d.Count() {
 		t := Trashed{Image: d.image()}
 		t.At, t.Removed, t.Since = events.Position(d.Uint()), events.Instant(d.Uint()), events.Instant(d.Uint())

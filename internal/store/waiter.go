@@ -148,7 +148,7 @@ func (ws *Waiters) structureChanged() {
 	for _, of := range objects {
 		img, _, err := ws.catalogue.view(View{Image: of.image})
 		if err != nil {
-			continue // removed: the version never comes
+			continue // the image was removed, so the waiter never fires
 		}
 		s := img.stripe(of.index)
 		s.mu.Lock()

@@ -291,7 +291,7 @@ func TestHoldApply(t *testing.T) {
 // object of the clone has a version, and only those few cost anything.
 func TestObjectsOfALargeClone(t *testing.T) {
 	t.Parallel()
-	const last = 8<<20 - 1 // object
+	const last = 8<<20 - 1 // object index
 	j := newJournal(nil)
 	j.claim(1)
 	r := create1(t, vfs.OS(), t.TempDir())

@@ -30,8 +30,8 @@ const (
 	SyncDelayMin    = 10 * time.Millisecond
 	SyncDelayMax    = 25 * time.Millisecond
 	syncDelayFactor = 9
-	// backlogBytes of unapplied messages are a backlog, for which throughput matters more than latency. About 20 ms of it
-	// are applied between two syncs.
+	// backlogBytes is the amount of unapplied messages that counts as a backlog. Throughput then matters more than
+	// latency, so syncs are about 20 ms apart.
 	backlogBytes = 4 << 20
 	// CheckpointInterval and CheckpointBytes are the defaults for how long, and how much, applied messages may stay
 	// without a checkpoint. Together they bound what a restart replays. More frequent checkpoints are not better: they
@@ -53,8 +53,8 @@ type Config struct {
 	Store  *store.Store
 	Log    *bus.Log
 	Logger *slog.Logger
-	// Sync makes the log safe up to a sequence. If it is nil, Log is synced, which must then have all messages passed to
-	// Logged.
+	// Sync makes the log safe up to a sequence. If it is nil, the applier syncs Log, which must then already have every
+	// message that was passed to [Applier.Logged].
 	Sync func(ctx context.Context, sequence uint64) error
 	// Stage makes logged writes visible to readers at once. An owner sets it, because its clients must see acknowledged
 	// writes. A follower shows only applied writes. Messages replayed after a restart are not staged either, so wait for
@@ -76,13 +76,13 @@ type Config struct {
 	// OnCommit is called after each checkpoint, before the log is trimmed. If it returns [ErrFenced], the applier ends
 	// without applying or trimming more. It may be nil.
 	OnCommit func(ctx context.Context, committed events.Mark) error
-	// TrimBelow returns the greatest position that no consumer needs any more. It may
-	// be nil: nothing is trimmed.
+	// TrimBelow returns the greatest position that no client of the journal needs any more. If it is nil, nothing is
+	// trimmed.
 	TrimBelow func() events.Position
-	// History returns from which entry on the log is retained although no consumer needs it, or zero for no history. It
+	// History returns the position from which the log is retained although no client needs it, or zero for no history. It
 	// also returns how many bytes that may take, or zero for as many as the disk can spare. Beyond that the oldest
 	// messages are trimmed anyway. It is called as soon as the applier runs, and may be nil. See trimHistory.
-	History func() (from events.Position, room uint64)
+	History func() (from events.Position, bytesMax uint64)
 	// Delay returns how long after it was written a message is applied, and a channel that is closed when that may have
 	// changed. It may be nil, for no delay. See delay.go.
 	Delay func() (delay time.Duration, changed <-chan struct{})
@@ -104,8 +104,7 @@ type Applier struct {
 	trimmer  trimmer
 	// trimRequested is set while a writer waits for space in the log.
 	trimRequested atomic.Bool
-	// unstaged is the run that the log ends in, which readers do not see yet. Only
-	// Logged uses it.
+	// unstaged holds the batches of an incomplete run at the log's end, which readers do not see yet. Only Logged uses it.
 	unstaged []*events.Batch
 
 	mu    sync.Mutex
@@ -117,7 +116,7 @@ type Applier struct {
 	unapplied, reserved int
 	// account tracks how much of that is yet to be written; see updateAccount.
 	account *diskspace.Account
-	files   int // bytes that images' files may take beyond those of the messages
+	files   int // bytes that images' files may take in addition to the size of the messages
 	// reservations are the waiting calls of Reserve. They are served in order, or small requests would starve a large one.
 	reservations []*reservation
 	pacer        pacer
@@ -128,12 +127,12 @@ type Applier struct {
 	delayed   delayState
 	restores  restores    // tracked only with Config.Batched
 	published events.Mark // the last committed mark that OnCommit accepted
-	// wanted is the sequence up to which a caller waits for a sync.
-	wanted  uint64
-	waiters []waiter
-	failure error
+	// wantedSeq is the sequence up to which a caller waits for a sync.
+	wantedSeq uint64
+	waiters   []waiter
+	failure   error
 
-	// Each is signalled, never blocking, when the state it is named for changed.
+	// Each channel wakes one loop, without blocking the sender, when the condition in its name may have become true.
 	syncWanted, applyReady, checkpointDue, taskDue, trimDue, moreDelayed chan struct{}
 	// changed is closed when reservations or marks change. It is nil while there is no waiter.
 	changed chan struct{}
@@ -148,7 +147,7 @@ type item struct {
 	message events.JournalMessage
 	seq     uint64
 	bytes   int
-	files   int // bytes that it may take in images' files beyond its own
+	files   int // bytes that it may take in images' files in addition to its own size
 }
 
 // waiter is a callback that runs when a sequence is safe.
@@ -197,13 +196,13 @@ func (a *Applier) Rebase() {
 	defer a.mu.Unlock()
 	a.marks = Marks{committed, committed, committed, committed}
 	a.published = committed
-	a.lastSeq, a.safeSeq, a.wanted = seq, seq, seq
+	a.lastSeq, a.safeSeq, a.wantedSeq = seq, seq, seq
 	a.delayed.next, a.delayed.due = seq+1, seq
 	a.broadcast()
 }
 
-// Run syncs, applies and checkpoints until ctx ends or a step fails. It returns ctx's cause or the failure, and so do
-// all waiters. When ctx ends, it takes a final checkpoint.
+// Run syncs, applies and checkpoints until ctx ends or a step fails. It returns ctx's cause or the failure, and all
+// waiters receive the same error. When ctx ends, it takes a final checkpoint.
 func (a *Applier) Run(ctx context.Context) error {
 	if a.cfg.Delay == nil { // messages will be applied without being recorded as due
 		if err := a.cfg.Store.Markers().ClearDue(); err != nil {
@@ -329,7 +328,8 @@ func (a *Applier) changedChan() <-chan struct{} {
 	return a.changed
 }
 
-// WhenSafe calls done once everything logged so far is safe, or the applier has failed.
+// WhenSafe requests a sync, and calls done once everything logged so far is safe, or with the applier's failure. It may
+// call done before it returns.
 func (a *Applier) WhenSafe(done func(error)) {
 	a.mu.Lock()
 	if a.safeSeq >= a.lastSeq { // even if the applier has failed since
@@ -339,7 +339,7 @@ func (a *Applier) WhenSafe(done func(error)) {
 	}
 	if a.failure == nil {
 		a.waiters = append(a.waiters, waiter{a.lastSeq, done})
-		a.wanted = a.lastSeq
+		a.wantedSeq = a.lastSeq
 		wait.Wake(a.syncWanted)
 		a.mu.Unlock()
 		return
@@ -361,12 +361,12 @@ func (a *Applier) Sync(ctx context.Context) error {
 	}
 }
 
-// Drain returns when everything logged so far is safe and applied, including delayed messages. It does not wait for an
-// incomplete run at the log's end, because only the next message decides whether that is void.
-func (a *Applier) Drain(ctx context.Context) error { return a.drain(ctx, a.releaseAll()) }
+// Drain returns when everything logged so far is safe and applied. It makes delayed messages due at once. It does not
+// wait for an incomplete run at the log's end, because only the next message decides whether that is void.
+func (a *Applier) Drain(ctx context.Context) error { return a.drain(ctx, a.makeAllDue()) }
 
-// AwaitReplayed returns when everything that may have been applied before the store was opened is applied again. It
-// does not wait for later delayed messages. Call it after [Applier.Replay] has returned.
+// AwaitReplayed returns when every message that may have been applied before the store was opened has been reapplied.
+// It does not wait for later delayed messages. Call it after [Applier.Replay] has returned.
 func (a *Applier) AwaitReplayed(ctx context.Context) error { return a.drain(ctx, a.replayedTo()) }
 
 // drain returns when the messages up to a sequence are applied, except for an incomplete run at the log's end.
@@ -386,20 +386,20 @@ func (a *Applier) drain(ctx context.Context, seq uint64) error {
 	})
 }
 
-// AwaitApplied returns when everything up to a position is applied. A position that is
-// not logged yet is waited for.
+// AwaitApplied returns when everything up to a position is applied, even if that is not logged yet. It requests a sync
+// if necessary.
 func (a *Applier) AwaitApplied(ctx context.Context, position events.Position) error {
 	return a.wait(ctx, func() bool {
 		if a.marks.Safe.Position < position {
-			a.wanted = a.lastSeq
+			a.wantedSeq = a.lastSeq
 			wait.Wake(a.syncWanted)
 		}
 		return a.marks.Applied.Position >= position
 	})
 }
 
-// Commit takes a checkpoint of what is applied now, and returns the mark that is
-// committed then. A checkpoint that is under way and holds all of that will do.
+// Commit waits until everything applied so far is in a checkpoint, which it requests if necessary, and returns the
+// committed mark.
 func (a *Applier) Commit(ctx context.Context) (events.Mark, error) {
 	marks := a.Marks()
 	if marks.Committed == marks.Applied {
@@ -415,7 +415,7 @@ func (a *Applier) Commit(ctx context.Context) (events.Mark, error) {
 	return committed, err
 }
 
-// wait returns when ok, which is called under the lock, is true.
+// wait blocks until ok, which is called with mu held, returns true. It fails if the applier fails or ctx ends.
 func (a *Applier) wait(ctx context.Context, ok func() bool) error {
 	for {
 		a.mu.Lock()
@@ -465,7 +465,7 @@ func (a *Applier) fail(err error) {
 }
 
 var (
-	// ErrLostTail is returned when the log ends before what it had acknowledged.
+	// ErrLostTail is returned when the log ends before a message that it had acknowledged.
 	ErrLostTail = errors.New("the journal has lost messages that it had acknowledged")
 	// ErrDiverged is returned when the log's history is not the store's.
 	ErrDiverged = errors.New("the journal holds another history")
@@ -490,12 +490,12 @@ func IsJournalError(err error) bool {
 	}, func(known error) bool { return errors.Is(err, known) })
 }
 
-// ErrAhead is returned when a log ends before a mark. Only the log that the mark comes from can show whether both have
-// the same history.
+// ErrAhead is returned when a log ends before another copy's mark. Only that copy's log can show whether both have the
+// same history.
 var ErrAhead = errors.New("the other copy is ahead of the journal")
 
 // ErrFenced is returned when the log rejects a node that had the directory open, because another node may have it now.
 var ErrFenced = errors.New("another node may hold the directory")
 
-// ErrTrimmed is returned when a log no longer holds what would continue a history.
+// ErrTrimmed is returned when a log no longer has the message that would continue a history.
 var ErrTrimmed = errors.New("the journal was trimmed past that position")

@@ -290,10 +290,10 @@ func TestRebase(t *testing.T) {
 	if err := stop(); !errors.Is(err, context.Canceled) {
 		t.Fatal(err)
 	}
-	r.applier.lastSeq, r.applier.safeSeq, r.applier.wanted = 90, 90, 90 // of another journal
+	r.applier.lastSeq, r.applier.safeSeq, r.applier.wantedSeq = 90, 90, 90 // of another journal
 	r.applier.Rebase()
-	if t2 := r.applier; t2.wanted > t2.safeSeq || t2.LastSequence() != 2 || t2.Marks().Safe != r.mark {
-		t.Errorf("wanted %d, safe %d, %+v", t2.wanted, t2.safeSeq, t2.Marks())
+	if t2 := r.applier; t2.wantedSeq > t2.safeSeq || t2.LastSequence() != 2 || t2.Marks().Safe != r.mark {
+		t.Errorf("wanted %d, safe %d, %+v", t2.wantedSeq, t2.safeSeq, t2.Marks())
 	}
 }
 
@@ -387,7 +387,7 @@ func (c *crowd) apply(ended <-chan struct{}) {
 			for _, it := range next {
 				c.outstanding.Add(-int64(it.bytes))
 			}
-			t.applied(next)
+			t.finishApplied(next)
 		}
 		if last {
 			return

@@ -108,8 +108,8 @@ func (a *Applier) endDelay() error {
 	return nil
 }
 
-// releaseAll makes all messages logged so far due, and returns the last sequence.
-func (a *Applier) releaseAll() uint64 {
+// makeAllDue makes all messages logged so far due, and returns the last sequence.
+func (a *Applier) makeAllDue() uint64 {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.delayed.due = max(a.delayed.due, a.lastSeq)
@@ -117,7 +117,7 @@ func (a *Applier) releaseAll() uint64 {
 	return a.lastSeq
 }
 
-// finishReplay records that the log was read to its end.
+// finishReplay records that the log was read to its end, and how far it may have been applied before this opening.
 func (a *Applier) finishReplay() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -138,7 +138,8 @@ func (a *Applier) replayedTo() uint64 {
 	return a.replayTo
 }
 
-// queueDue waits until the first delayed message is due, and queues it with all due messages after it.
+// queueDue queues the delayed messages that are due. If the first is not due, it queues nothing, and sleeps until that
+// may have changed; the caller then calls it again.
 func (a *Applier) queueDue(ctx context.Context, delay time.Duration, changed <-chan struct{}) error {
 	d := dueReader{applier: a, delay: delay, reach: a.cfg.Store.Reach()}
 	from := a.currentDelay().next
@@ -190,7 +191,8 @@ func firstPosition(m events.JournalMessage) events.Position {
 	return m.Ends().Position
 }
 
-// add adds a message to the batch, or returns errNotDue.
+// add reserves memory for a message and adds it to the batch, which it first queues if it is full. It returns errNotDue
+// if the message is not due.
 func (d *dueReader) add(ctx context.Context, m bus.Message) error {
 	message, err := events.DecodeJournal(m.Data)
 	if err != nil {

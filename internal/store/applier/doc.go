@@ -5,6 +5,9 @@
 //	            │                                                      │
 //	            └─ staged: served to readers from memory (owner)       └─ OnCommit
 //
+// The log is the stream of the directory's journal. A client is a copy that follows it. A step is one message, or all
+// the messages of a run.
+//
 // # Invariants
 //
 //   - Nothing is applied before the local log is synced past it. A follower appends to its log only messages that its

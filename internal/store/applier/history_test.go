@@ -164,7 +164,7 @@ func TestHistoryGivesWayOnAFullDisk(t *testing.T) {
 	r := newHistoryRig(t)
 	r.write(56)
 	r.others.Store(historyDisk - 3*diskspace.DiskReserve(historyDisk) - 50<<20)
-	sitetest.Eventually(t, "noticed", r.applier.trimmer.moved)
+	sitetest.Eventually(t, "noticed", r.applier.trimmer.hasWork)
 	r.trim()
 	r.trim()
 	r.demand("6 MiB were lacking", 15, 18)

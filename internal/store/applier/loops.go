@@ -11,13 +11,13 @@ import (
 	"tidemark/internal/base/wait"
 )
 
-// syncLoop syncs the log when a caller waits for that, and otherwise shortly after the first unsafe message. One sync
-// serves all callers that came before it.
+// syncLoop syncs the log at once if a caller waits for a sync, and otherwise shortly after the first unsafe message.
+// One sync serves all callers that arrived before it began.
 func (a *Applier) syncLoop(ctx context.Context) error {
 	var took time.Duration
 	for {
 		if err := a.awaitSyncDue(ctx, took); err != nil {
-			return nil //nolint:nilerr // the end of ctx is how the loop ends
+			return nil //nolint:nilerr // cancellation is a normal shutdown
 		}
 		a.mu.Lock()
 		target, seq := a.marks.Logged, a.lastSeq
@@ -27,7 +27,7 @@ func (a *Applier) syncLoop(ctx context.Context) error {
 		took = time.Since(began)
 		if err != nil {
 			if ctx.Err() != nil {
-				return nil //nolint:nilerr // the end of ctx is how it ends
+				return nil //nolint:nilerr // cancellation is a normal shutdown
 			}
 			return fmt.Errorf("sync journal: %w", err)
 		}
@@ -60,12 +60,13 @@ func (a *Applier) syncDelay(took time.Duration) time.Duration {
 // disk is as fast as ever.
 const syncDelayLimit = time.Second
 
-// awaitSyncDue returns when a sync is due.
+// awaitSyncDue blocks until a caller waits for a sync, or a message has been unsafe for the sync delay. took is the
+// duration of the last sync.
 func (a *Applier) awaitSyncDue(ctx context.Context, took time.Duration) error {
 	var timeout <-chan time.Time
 	for {
 		a.mu.Lock()
-		unsafe, wanted, limit := a.safeSeq < a.lastSeq, a.safeSeq < a.wanted, min(a.syncDelay(took), syncDelayLimit)
+		unsafe, wanted, limit := a.safeSeq < a.lastSeq, a.safeSeq < a.wantedSeq, min(a.syncDelay(took), syncDelayLimit)
 		a.mu.Unlock()
 		if wanted {
 			return ctx.Err()
@@ -85,6 +86,7 @@ func (a *Applier) awaitSyncDue(ctx context.Context, took time.Duration) error {
 	}
 }
 
+// becameSafe advances the safe mark, wakes the apply loop, and runs the callbacks of WhenSafe up to seq.
 func (a *Applier) becameSafe(mark events.Mark, seq uint64) {
 	a.mu.Lock()
 	a.marks.Safe, a.safeSeq = mark, seq
@@ -106,7 +108,7 @@ func (a *Applier) becameSafe(mark events.Mark, seq uint64) {
 	}
 }
 
-// applyLoop applies what is safe, in order.
+// applyLoop applies the safe messages, in order.
 func (a *Applier) applyLoop(ctx context.Context) error {
 	var messages []events.JournalMessage
 	for {
@@ -134,10 +136,10 @@ func (a *Applier) applyLoop(ctx context.Context) error {
 				a.cfg.OnApplied(m)
 			}
 		}
-		a.applied(next)
+		a.finishApplied(next)
 		clear(messages)
 		if ctx.Err() != nil {
-			return nil //nolint:nilerr // the end of ctx is how it ends
+			return nil //nolint:nilerr // cancellation is a normal shutdown
 		}
 	}
 }
@@ -155,8 +157,9 @@ func (a *Applier) applicable() ([]item, error) {
 	return a.queue[:n:n], err
 }
 
-// applied removes applied items from the head of the queue.
-func (a *Applier) applied(items []item) {
+// finishApplied removes applied items from the head of the queue, advances the applied mark, and wakes the checkpoint
+// loop and the waiters.
+func (a *Applier) finishApplied(items []item) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	n := len(items)
@@ -189,7 +192,7 @@ func (a *Applier) checkpointLoop(ctx context.Context) error {
 	defer clients.Stop()
 	trim := func() {
 		idlePolls++
-		if a.trimmer.moved() || a.trimRequested.Load() {
+		if a.trimmer.hasWork() || a.trimRequested.Load() {
 			a.trim(ctx, a.Marks().Committed)
 			idlePolls = 0
 		}
@@ -263,7 +266,7 @@ func (a *Applier) awaitCheckpointDue(ctx context.Context) error {
 	}
 }
 
-// checkpoint takes a checkpoint now and trims the log.
+// checkpoint takes a checkpoint now, publishes its mark, and trims the log.
 func (a *Applier) checkpoint(ctx context.Context) error {
 	mark, err := a.cfg.Store.Checkpoint(ctx)
 	if err != nil {
@@ -286,8 +289,8 @@ func (a *Applier) checkpoint(ctx context.Context) error {
 	return nil
 }
 
-// publishCommit passes a checkpoint's mark to OnCommit. After a failure it is retried one CheckpointInterval later, or
-// when the applier ends, even if nothing was applied meanwhile.
+// publishCommit passes a checkpoint's mark to OnCommit, and returns only [ErrFenced]. After any other failure it is
+// retried one CheckpointInterval later, or when the applier ends, even if nothing was applied meanwhile.
 func (a *Applier) publishCommit(ctx context.Context, mark events.Mark) error {
 	if a.cfg.OnCommit != nil {
 		err := a.cfg.OnCommit(ctx, mark)
@@ -306,6 +309,7 @@ func (a *Applier) publishCommit(ctx context.Context, mark events.Mark) error {
 	return nil
 }
 
+// trim trims the log as far as possible. A failure is only reported as a warning, and the trim is retried later.
 func (a *Applier) trim(ctx context.Context, committed events.Mark) {
 	a.trimming.Lock()
 	defer a.trimming.Unlock()
@@ -332,8 +336,8 @@ const (
 	stepsBytesServing = 1 << 20 // while the store serves clients
 )
 
-// nextSteps returns how many messages at the head of a queue can be applied now. It takes the steps decided by messages
-// up to safe until they have enough bytes, and at least one.
+// nextSteps returns how many messages at the head of a queue can be applied now. It adds complete steps until they have
+// at least enough bytes, or until the next one needs a message after the sequence safe.
 func nextSteps(queue []item, safe uint64, enough int) (int, error) {
 	n, bytes := 0, 0
 	for n < len(queue) && bytes < enough {
@@ -395,8 +399,8 @@ func continuesRun(before, m events.JournalMessage) bool {
 		next.Entries[0].Part.Continues(b.Entries[len(b.Entries)-1].Part)
 }
 
-// A source that is ahead by 1/backlogPart of CheckpointBytes has a backlog. During a backlog, each 1/writebackPart of
-// CheckpointBytes is written back.
+// A source that is ahead by 1/backlogPart of CheckpointBytes has a backlog. During a backlog, a writeback starts
+// whenever another 1/writebackPart of CheckpointBytes has been applied.
 const (
 	backlogPart   = 8
 	writebackPart = 16
@@ -404,10 +408,10 @@ const (
 
 // pacer decides, apart from the checkpoint interval, when applied data are written to disk.
 //
-// While the applier keeps up, that waits for the checkpoint: overwritten blocks then cost nothing, and neighbours are
-// written together. But a backlog is cleared only once it is committed, and the disk would be idle until the
-// checkpoint, and the processors during it. So the part that gains nothing by waiting is written back while the backlog
-// is applied.
+// While the applier keeps up, writing waits for the checkpoint: overwritten blocks then cost nothing, and neighbours
+// are written together. But a backlog is cleared only once it is committed. The disk would be idle before that
+// checkpoint, and the processors during it. So data that gain nothing by waiting are written back while the backlog is
+// applied.
 type pacer struct {
 	requested   bool            // a checkpoint was requested
 	replaying   bool            // a restart replays the log
@@ -445,7 +449,7 @@ func (a *Applier) RequestCheckpoint() {
 	wait.Wake(a.taskDue)
 }
 
-// SetSourceHead reports how far a follower's source is safe. If that is far ahead, the backlog is written back while it
+// SetSourceHead records how far a follower's source is safe. If that is far ahead, the backlog is written back while it
 // is applied, and checkpointed as soon as it is applied. Delayed messages are not a backlog.
 func (a *Applier) SetSourceHead(head events.Mark) {
 	a.mu.Lock()

@@ -240,7 +240,7 @@ func TestOneCheckpointForOneBound(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		tail := &Applier{cfg: bounded, taskDue: make(chan struct{}, 1)}
 		tail.queue = []item{{message: &events.Batch{End: events.Mark{Bytes: CheckpointBytes + 1}}}}
-		tail.applied(tail.queue)
+		tail.finishApplied(tail.queue)
 		tail.marks.Committed.Bytes = CheckpointBytes
 		began := time.Now()
 		if err := tail.awaitCheckpointDue(t.Context()); err != nil || time.Since(began) < CheckpointInterval {

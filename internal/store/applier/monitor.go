@@ -13,9 +13,9 @@ import (
 // headInterval is the minimum time between two heads.
 const headInterval = 5 * time.Millisecond
 
-// PublishHeads calls send whenever the safe or the applied mark moves, until ctx ends. It also calls send again after
-// the delay that the last call returned, so the next head makes up for a lost one. If send returns zero although
-// nothing has moved, it is not repeated until [Config.Signal] is notified.
+// PublishHeads calls send, with moved set, whenever the safe or the applied mark moves or [Config.Urgency] is switched,
+// until ctx ends. It also calls send again after the delay that the last call returned, so the next head makes up for a
+// lost one. If such a repeated call returns zero, repeats pause until [Config.Signal] is notified.
 func (a *Applier) PublishHeads(ctx context.Context, send func(marks Marks, moved bool) (again time.Duration)) error {
 	var sent Marks
 	var notified <-chan struct{}
@@ -120,8 +120,10 @@ type lagCounter struct {
 	polls  int
 }
 
-func (c *lagCounter) poll(follower, leader events.Position, runs bool) int {
-	if c.polls++; follower >= c.target || !runs {
+// poll returns for how many polls follower has been short of the target. Once it is there, or if active is false, the
+// count restarts with leader as the target.
+func (c *lagCounter) poll(follower, leader events.Position, active bool) int {
+	if c.polls++; follower >= c.target || !active {
 		c.target, c.polls = leader, 0
 	}
 	return c.polls

@@ -18,7 +18,7 @@ import (
 type Positions struct {
 	mu      sync.Mutex
 	known   chan struct{} // closed when the stream was read to its end once
-	of      map[events.DirectoryID]map[string]*client
+	clients map[events.DirectoryID]map[string]*client
 	signals map[events.DirectoryID]*wait.Signal
 }
 
@@ -31,19 +31,19 @@ type client struct {
 	// overruled is set if the client reports itself connected although it was disconnected or removed. The state should
 	// then be published again, for readers of the stream that start later.
 	overruled bool
-	// pins counts the admissions in progress, which need the log after since.
+	// pins counts the unreleased calls of Pin. They retain the log after the position since.
 	pins  int
 	since events.Position
 	// reporters are the connections that report in the client's name from other sites.
 	reporters reporters
 }
 
-// Everything is the trim limit of a log that no client needs.
+// Everything is the trim limit of a log that no client needs: everything may be trimmed.
 const Everything = ^events.Position(0)
 
 // NewPositions returns an empty Positions.
 func NewPositions() *Positions {
-	return &Positions{known: make(chan struct{}), of: map[events.DirectoryID]map[string]*client{}, signals: map[events.DirectoryID]*wait.Signal{}}
+	return &Positions{known: make(chan struct{}), clients: map[events.DirectoryID]map[string]*client{}, signals: map[events.DirectoryID]*wait.Signal{}}
 }
 
 // Signal returns a directory's signal, which Positions notifies on each fact about one of its clients.
@@ -125,13 +125,13 @@ func statePersists(was events.ClientState, f events.PositionCommitted) bool {
 
 // client returns a client's entry, and creates it if necessary. mu is held.
 func (p *Positions) client(id events.DirectoryID, name string) *client {
-	if p.of[id] == nil {
-		p.of[id] = map[string]*client{}
+	if p.clients[id] == nil {
+		p.clients[id] = map[string]*client{}
 	}
-	if p.of[id][name] == nil {
-		p.of[id][name] = &client{}
+	if p.clients[id][name] == nil {
+		p.clients[id][name] = &client{}
 	}
-	return p.of[id][name]
+	return p.clients[id][name]
 }
 
 // Pin retains the log after a position for a client that is being admitted, regardless of its state, until release is
@@ -151,9 +151,9 @@ func (p *Positions) Pin(id events.DirectoryID, name string, since events.Positio
 	})
 }
 
-// Needed returns the lowest position committed by a client of a directory's journal for which counts is true. It
-// ignores disconnected clients, and the owner, whose checkpoint the trimmer has. Without clients nothing is needed.
-// Until the clients are known, everything is.
+// Needed returns the lowest position that a directory's clients have committed or pinned; the log after it must be
+// retained. It ignores clients for which counts is false, disconnected ones, and the owner, whose checkpoint the
+// trimmer has. It returns [Everything] if no client needs the log, and zero until the clients are known.
 func (p *Positions) Needed(id events.DirectoryID, owner string, counts func(events.PositionCommitted) bool) events.Position {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -163,7 +163,7 @@ func (p *Positions) Needed(id events.DirectoryID, owner string, counts func(even
 		return 0
 	}
 	least, now := Everything, time.Now()
-	for name, c := range p.of[id] {
+	for name, c := range p.clients[id] {
 		if c.pins > 0 {
 			least = min(least, c.since)
 		}
@@ -178,7 +178,7 @@ func (p *Positions) Needed(id events.DirectoryID, owner string, counts func(even
 func (p *Positions) Last(id events.DirectoryID, name string) (events.PositionCommitted, uint64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if c := p.of[id][name]; c != nil {
+	if c := p.clients[id][name]; c != nil {
 		return c.fact, c.seq
 	}
 	return events.PositionCommitted{}, 0
@@ -204,8 +204,8 @@ func (p *Positions) Disconnected(id events.DirectoryID) []string {
 	return names
 }
 
-// Overruled returns the facts that should be published again, because their clients report themselves connected and are
-// not.
+// Overruled returns the facts that should be published again, because their clients report themselves connected
+// although they were disconnected or removed.
 func (p *Positions) Overruled(id events.DirectoryID) []events.PositionCommitted {
 	return p.list(id, func(c *client) bool { return c.overruled })
 }
@@ -214,7 +214,7 @@ func (p *Positions) list(id events.DirectoryID, wanted func(*client) bool) []eve
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	var all []events.PositionCommitted
-	for _, c := range p.of[id] {
+	for _, c := range p.clients[id] {
 		if c.seq > 0 && wanted(c) {
 			all = append(all, c.fact)
 		}
@@ -223,13 +223,13 @@ func (p *Positions) list(id events.DirectoryID, wanted func(*client) bool) []eve
 	return all
 }
 
-// Starts returns the [events.HistoryStarts] of a directory's clients, except at one site. Removed clients count: their
-// site keeps its journal while the copy moves to another node.
-func (p *Positions) Starts(id events.DirectoryID, except string) (all []events.Position) {
+// Starts returns the [events.HistoryStarts] of a directory's clients, without those at exceptSite. Removed clients
+// count: their site keeps its journal while the copy moves to another node.
+func (p *Positions) Starts(id events.DirectoryID, exceptSite string) (all []events.Position) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for _, c := range p.of[id] {
-		if c.fact.Site != except {
+	for _, c := range p.clients[id] {
+		if c.fact.Site != exceptSite {
 			all = append(all, c.fact.Starts.Positions()...)
 		}
 	}
@@ -350,11 +350,11 @@ func (p *Positions) RecordReport(id events.DirectoryID, name, connection string,
 	return Duplicates{c.reporters.duplicated(), marks[0], marks[len(marks)-1]}
 }
 
-// unpublishedNeed returns the position that a possible second copy of a client may need. The stream does not have it
-// until the duplicate is confirmed and published. mu is held.
+// unpublishedNeed returns the position from which a possible second copy of a client needs the log. It returns
+// [Everything] if there is no such copy, or once it is confirmed and has its own fact in the stream. mu is held.
 func (p *Positions) unpublishedNeed(id events.DirectoryID, name string, now time.Time) events.Position {
-	c := p.of[id][name]
-	second := p.of[id][DuplicateName(name)]
+	c := p.clients[id][name]
+	second := p.clients[id][DuplicateName(name)]
 	if len(c.reporters) < 2 || c.reporters.duplicated() && second != nil && second.seq > 0 && second.fact.State != events.ClientRemoved {
 		return Everything
 	}
@@ -365,6 +365,6 @@ func (p *Positions) unpublishedNeed(id events.DirectoryID, name string, now time
 func (p *Positions) Duplicated(id events.DirectoryID, name string) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	c := p.of[id][name]
+	c := p.clients[id][name]
 	return c != nil && c.reporters.duplicated()
 }

@@ -35,9 +35,9 @@ func (a *Applier) Replay(ctx context.Context) error {
 	return nil
 }
 
-// Salvage is Replay for a log that lacks messages or holds foreign ones. It queues the messages that continue the last
-// checkpoint, and returns the error that stopped it before the log's end. It calls next with the end of each message
-// before queueing it, and stops if that fails.
+// Salvage is [Applier.Replay] for a log that lacks messages or holds foreign ones. It queues the messages that continue
+// the last checkpoint, and returns the error that stopped it before the log's end. It calls next with the end of each
+// message before queueing it, and stops if that fails.
 func (a *Applier) Salvage(ctx context.Context, next func(end events.Position) error) error {
 	state, err := a.cfg.Log.State(ctx)
 	if err != nil {
@@ -51,7 +51,7 @@ func (a *Applier) Salvage(ctx context.Context, next func(end events.Position) er
 func (a *Applier) replayUpTo(ctx context.Context, last uint64, next func(end events.Position) error) error {
 	a.setReplaying(true)
 	defer a.setReplaying(false)
-	if err := a.cfg.Log.ReadTo(ctx, a.LastSequence()+1, last, a.replayer(ctx, a.Marks().Logged, next)); err != nil {
+	if err := a.cfg.Log.ReadTo(ctx, a.LastSequence()+1, last, a.replayCallback(ctx, a.Marks().Logged, next)); err != nil {
 		return fmt.Errorf("replay: %w", err)
 	}
 	return nil
@@ -69,8 +69,9 @@ func (a *Applier) isReplaying() bool {
 	return a.pacer.replaying
 }
 
-// replayer returns a callback that queues the messages that continue previous, in order, until next fails.
-func (a *Applier) replayer(ctx context.Context, previous events.Mark, next func(end events.Position) error) func(bus.Message) error {
+// replayCallback returns a callback that checks that each message continues the one before, starting at previous, calls
+// next with its end, and queues it.
+func (a *Applier) replayCallback(ctx context.Context, previous events.Mark, next func(end events.Position) error) func(bus.Message) error {
 	return func(m bus.Message) error {
 		message, err := events.DecodeJournal(m.Data)
 		if err != nil {
@@ -96,7 +97,8 @@ func (a *Applier) replayer(ctx context.Context, previous events.Mark, next func(
 // repairHint is the first remedy for a journal that does not match its store. The host adds the alternatives.
 const repairHint = "bring back the newer files of the journal"
 
-// lostTail returns the error for a log that ends before a mark that it is known to have reached.
+// lostTail returns the error for a log that ends before the mark until, which it is known to have reached. evidence is
+// the phrase that explains how that is known.
 func (t *trimmer) lostTail(ctx context.Context, state bus.State, evidence string, until events.Mark, sequence uint64) error {
 	ends := "is empty"
 	if state.Last >= state.First {

@@ -408,7 +408,7 @@ func TestCheckpointBounds(t *testing.T) {
 		tail := &Applier{cfg: bounded, pacer: pacer{replaying: c.replaying}, taskDue: make(chan struct{}, 1), checkpointDue: make(chan struct{}, 1)}
 		it := item{message: &events.Batch{End: events.Mark{Bytes: c.bytes}}}
 		tail.queue = []item{it}
-		tail.applied([]item{it})
+		tail.finishApplied([]item{it})
 		if got := len(tail.taskDue) == 1 && tail.takeTask() == checkpointTask; got != c.hurry {
 			t.Errorf("replaying %v, %d bytes: hurry is %v", c.replaying, c.bytes, got)
 		}

@@ -32,7 +32,7 @@ func (a *Applier) Reserve(ctx context.Context, n int) error {
 		case a.reservations[0] != r:
 			return false
 		case !a.fits(n):
-			a.wanted = a.lastSeq
+			a.wantedSeq = a.lastSeq
 			wait.Wake(a.syncWanted)
 			return false
 		}
@@ -46,7 +46,7 @@ func (a *Applier) Reserve(ctx context.Context, n int) error {
 func (a *Applier) ReserveAhead(ctx context.Context, n int) error {
 	return a.wait(ctx, func() bool {
 		if a.unapplied > 0 && a.unapplied+n > UnappliedBytesMax {
-			a.wanted = a.lastSeq
+			a.wantedSeq = a.lastSeq
 			wait.Wake(a.syncWanted)
 			return false
 		}

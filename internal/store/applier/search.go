@@ -27,7 +27,9 @@ type place struct {
 	previous events.Mark
 }
 
-// search returns the place before the first message in [first, end) for which before is false, or end if there is none.
+// search returns the place before the first message in [first, end) for which before is false, or at end if there is
+// none. before must be true for a prefix of the messages. Probes start at the end that from selects, in growing
+// strides.
 func (t *trimmer) search(ctx context.Context, first, end uint64, from near, before func(seq uint64, ends events.Mark) bool) (place, error) {
 	at := place{seq: first}
 	for reach := uint64(1); at.seq < end; reach = min(reach*stride, end) {
@@ -125,7 +127,7 @@ func Find(ctx context.Context, log *bus.Log, mark events.Mark) (uint64, error) {
 		if err != nil {
 			return 0, err
 		}
-		return next.seq, t.connects(ctx, state, next.seq, mark)
+		return next.seq, t.checkContinues(ctx, state, next.seq, mark)
 	})
 }
 
@@ -143,7 +145,9 @@ func FirstAfter(ctx context.Context, log *bus.Log, mark events.Mark) (events.Jou
 	return events.DecodeJournal(m.Data)
 }
 
-func (t *trimmer) connects(ctx context.Context, state bus.State, seq uint64, mark events.Mark) error {
+// checkContinues checks that the message at seq, or the next one to be appended, continues mark. Errors are those of
+// [Find].
+func (t *trimmer) checkContinues(ctx context.Context, state bus.State, seq uint64, mark events.Mark) error {
 	if seq > state.First {
 		found, err := t.markAt(ctx, seq-1)
 		switch {

@@ -12,8 +12,8 @@ import (
 	"tidemark/internal/stream/natsd"
 )
 
-// trimStep is how many bytes of entries must have become superfluous before the log is
-// trimmed again: a purge unlinks whole blocks, smaller steps free nothing.
+// trimStep is how many bytes of entries must have become superfluous before the log is trimmed again. A purge unlinks
+// whole blocks of the stream, so smaller steps free nothing.
 const trimStep = 16 << 20
 
 // trimStepUrgent is trimStep while a writer waits for space in the log.
@@ -24,7 +24,7 @@ const trimStepUrgent = 1 << 20
 type trimmer struct {
 	log     *bus.Log
 	below   func() events.Position
-	history func() (from events.Position, room uint64)
+	history func() (from events.Position, bytesMax uint64)
 	// bytes is the history's byte count at the last cut, or where that cut would have been without retained history.
 	bytes uint64
 	// needed is what the clients needed at the last check, and retention the history that was wanted then.
@@ -34,8 +34,9 @@ type trimmer struct {
 	landmarks landmarks
 }
 
-// moved reports whether, since the last check, the clients need less or the history must change.
-func (t *trimmer) moved() bool {
+// hasWork reports whether, since the last trim, the clients need less, the wanted history has changed, or the history
+// has outgrown its space.
+func (t *trimmer) hasWork() bool {
 	return t.below != nil && (t.below() > t.needed || t.wantedRetention() != t.retention || t.log.Crowded())
 }
 
@@ -45,16 +46,17 @@ func (t *trimmer) settled(committed events.Mark) bool {
 	return t.below == nil || t.needed >= committed.Position && t.retention == retention{} && t.log.Kept() == 0
 }
 
-// trim drops the messages that are below every consumer's commit position, are at least [natsd.TrimSlack] before this
-// store's checkpoint, and are not retained as history. It trims only if that frees at least step bytes.
+// trim drops the messages that are below every client's commit position, are at least [natsd.TrimSlack] before this
+// store's checkpoint, and are not retained as history. Without history, it trims only if that frees at least step
+// bytes.
 func (t *trimmer) trim(ctx context.Context, committed events.Mark, step uint64) error {
 	if t.below == nil {
 		return nil
 	}
 	before := t.retention
 	t.needed, t.retention = t.below(), t.wantedRetention()
-	keeps := t.retention.from != 0 || t.log.Kept() > 0
-	urgent := keeps && (t.retention != before || t.retention.from == 0 || t.log.Crowded() || t.historyEstimated())
+	hasHistory := t.retention.from != 0 || t.log.Kept() > 0
+	urgent := hasHistory && (t.retention != before || t.retention.from == 0 || t.log.Crowded() || t.historyEstimated())
 	if !urgent && committed.Bytes < t.bytes+natsd.TrimSlack+step {
 		return nil
 	}
@@ -67,7 +69,7 @@ func (t *trimmer) trim(ctx context.Context, committed events.Mark, step uint64) 
 		return err
 	}
 	first, end := t.landmarks.narrow(state.First, state.Last+1, unneeded)
-	if keeps {
+	if hasHistory {
 		return t.trimHistory(ctx, state, unneeded)
 	}
 	cut, err := t.search(ctx, first, end, nearEnd, unneeded)
@@ -82,7 +84,7 @@ func (t *trimmer) trim(ctx context.Context, committed events.Mark, step uint64) 
 }
 
 // BetweenTrims calls f while no trim runs, with the position after which the log is complete, and returns f's error. If
-// f registers a consumer at or after that position, the next trim respects it.
+// f registers a client at or after that position, the next trim respects it.
 func (a *Applier) BetweenTrims(ctx context.Context, f func(begins events.Position) error) error {
 	a.trimming.Lock()
 	defer a.trimming.Unlock()
@@ -140,8 +142,8 @@ func (t *trimmer) historyEstimated() bool { return t.log.Kept() > 0 && t.log.Kep
 
 // trimHistory determines how much of the log is history, and trims the part that is not wanted or does not fit.
 //
-// History stays history when a client that needs it returns. It is then not trimmed, but it does not make writers wait
-// either, just as if it had been trimmed.
+// Messages that have become history remain history even if a returning client needs them. They are then not trimmed,
+// but still do not count towards the log's limit, so they never make writers wait.
 func (t *trimmer) trimHistory(ctx context.Context, state bus.State, unneeded func(uint64, events.Mark) bool) error {
 	if state.Last < state.First {
 		return t.log.Keep(ctx, 0, 0)
@@ -154,20 +156,20 @@ func (t *trimmer) trimHistory(ctx context.Context, state bus.State, unneeded fun
 	if err != nil {
 		return err
 	}
-	has := s.before(end)
+	historyBytes := s.before(end)
 	cut, err := t.search(ctx, state.First, end.seq, nearFirst, func(seq uint64, m events.Mark) bool {
 		return unneeded(seq, m) && (t.retention.from == 0 || m.Position < t.retention.from)
 	})
 	if err != nil {
 		return err
 	}
-	granted, err := t.log.Grant(ctx, has, min(has-s.before(cut), t.retention.bytes))
+	granted, err := t.log.Grant(ctx, historyBytes, min(historyBytes-s.before(cut), t.retention.bytes))
 	if err != nil {
 		return err
 	}
-	if has-s.before(cut) > granted {
+	if historyBytes-s.before(cut) > granted {
 		further, err := t.search(ctx, cut.seq, end.seq, nearFirst, func(seq uint64, m events.Mark) bool {
-			return unneeded(seq, m) && has-s.before(place{seq + 1, m})+events.MessageBytesMax > granted
+			return unneeded(seq, m) && historyBytes-s.before(place{seq + 1, m})+events.MessageBytesMax > granted
 		})
 		if err != nil {
 			return err
@@ -176,9 +178,9 @@ func (t *trimmer) trimHistory(ctx context.Context, state bus.State, unneeded fun
 			cut = further
 		}
 	}
-	// The estimate remains until the clients are known, and while one needs messages that must have been history.
+	// Keep the estimate until the clients are known, and while a client needs messages that must have been history.
 	_, limit := t.log.Size()
-	keepEstimate := t.historyEstimated() && t.log.Kept() > has && (t.needed == 0 || limit > 0 && state.Bytes-has > limit)
+	keepEstimate := t.historyEstimated() && t.log.Kept() > historyBytes && (t.needed == 0 || limit > 0 && state.Bytes-historyBytes > limit)
 	if cut.seq > state.First {
 		if err := t.log.Trim(ctx, cut.seq); err != nil {
 			return err
@@ -188,7 +190,7 @@ func (t *trimmer) trimHistory(ctx context.Context, state bus.State, unneeded fun
 		return nil
 	}
 	t.bytes = max(t.bytes, end.previous.Bytes)
-	return t.log.Keep(ctx, end.seq, has-s.before(cut))
+	return t.log.Keep(ctx, end.seq, historyBytes-s.before(cut))
 }
 
 // historyEnd returns where the log would begin if it retained no history.
@@ -209,6 +211,7 @@ type sizeEstimator struct {
 	overhead float64 // bytes per message
 }
 
+// newEstimator measures the overhead per message from the first and last messages of a log that is not empty.
 func (t *trimmer) newEstimator(ctx context.Context, state bus.State) (sizeEstimator, error) {
 	m, err := t.log.Get(ctx, state.First)
 	if err != nil {
@@ -251,7 +254,7 @@ type landmark struct {
 	ends events.Mark
 }
 
-// record must be called with messages in log order.
+// record adds a landmark if landmarkBytes have passed since the last one. Calls must be in log order.
 func (l *landmarks) record(seq uint64, ends events.Mark) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -91,7 +91,7 @@ func TestNothingToTrim(t *testing.T) {
 	t.Parallel()
 	r := newRig(t)
 	r.open(owner)
-	if r.applier.trimmer.moved() {
+	if r.applier.trimmer.hasWork() {
 		t.Error("somebody moved")
 	}
 	if err := r.applier.trimmer.trim(t.Context(), events.Mark{Bytes: 1 << 40}, trimStep); err != nil {

@@ -1,7 +1,7 @@
 // Package lineage compares two histories of a directory by their tags and ends.
 //
 // A history is a chain of tags: each claim names the mark (position and chain) of the last entry that it continues. The
-// tags and ends of two sides are enough to decide which may follow the other:
+// tags and ends of two sides, ours (this copy's) and theirs, are enough to decide which may follow the other:
 //
 //	theirs passes through our end    lagging   we may follow
 //	ours passes through their end    ahead     they may follow

@@ -25,7 +25,7 @@ const (
 	Same     Kind = "same"
 	Lagging  Kind = "behind"   // theirs continues ours
 	Ahead    Kind = "ahead"    // ours continues theirs
-	Diverged Kind = "diverged" // each holds what the other lacks
+	Diverged Kind = "diverged" // each has messages that the other lacks
 	// Unknown means that the deciding tags are forgotten. That is not a split brain, but a side that lacks entries must be
 	// synced again.
 	Unknown        Kind = "unknown"
@@ -50,21 +50,21 @@ type Suffix struct {
 	Entries, Bytes uint64
 }
 
-// Compare returns how ours is related to theirs.
+// Compare returns how ours, this copy's history, is related to theirs.
 func Compare(ours, theirs History) Relation {
 	empty := ours.End == (events.Mark{}) || theirs.End == (events.Mark{})
 	if !empty && ours.ID != "" && theirs.ID != "" && ours.ID != theirs.ID {
 		return relation(OtherDirectory, ours, theirs, events.Mark{}, true)
 	}
-	here, there := theirs.contains(ours.end()), ours.contains(theirs.end())
+	inTheirs, inOurs := theirs.contains(ours.end()), ours.contains(theirs.end())
 	switch {
-	case here == yes && there == yes:
+	case inTheirs == yes && inOurs == yes:
 		return relation(Same, ours, theirs, ours.End, true)
-	case here == yes:
+	case inTheirs == yes:
 		return relation(Lagging, ours, theirs, ours.End, true)
-	case there == yes:
+	case inOurs == yes:
 		return relation(Ahead, ours, theirs, theirs.End, true)
-	case here == no && there == no:
+	case inTheirs == no && inOurs == no:
 		common, exact := divergencePoint(ours, theirs)
 		return relation(Diverged, ours, theirs, common, exact)
 	}
@@ -250,9 +250,9 @@ func Decide(ours, theirs History, r Relation, source Authority) Decision {
 	case Same, Lagging:
 		return Follow
 	case Ahead:
-		return ahead(theirs, r, source)
+		return decideAhead(theirs, r, source)
 	case Diverged:
-		return diverged(ours, theirs, r, source)
+		return decideDiverged(ours, theirs, r, source)
 	case OtherDirectory:
 		return Foreign
 	case Unknown:
@@ -260,9 +260,9 @@ func Decide(ours, theirs History, r Relation, source Authority) Decision {
 	return Forgotten
 }
 
-// ahead decides about a source whose history is a prefix of ours. It may soon receive, or apply, what its owner has
-// added since. It never receives claims that another site made over that owner.
-func ahead(theirs History, r Relation, source Authority) Decision {
+// decideAhead decides about a source whose history is a prefix of ours. The source may soon receive, or apply, the rest
+// from its owner. But it never receives claims with which another site superseded that owner, so the copy drops those.
+func decideAhead(theirs History, r Relation, source Authority) Decision {
 	owner := theirs.owner()
 	switch {
 	case source > Isolated && owner != "" && r.Ours.ClaimsOnly() && r.Ours.startsElsewhere(owner):
@@ -273,7 +273,9 @@ func ahead(theirs History, r Relation, source Authority) Decision {
 	return Await
 }
 
-func diverged(ours, theirs History, r Relation, source Authority) Decision {
+// decideDiverged decides about a source whose history has diverged from ours. Unless one side has only claims to lose,
+// that is a split brain.
+func decideDiverged(ours, theirs History, r Relation, source Authority) Decision {
 	switch {
 	case !r.Exact:
 		return SplitBrain

@@ -34,7 +34,7 @@ type Image struct {
 // record is a loss as it is stored.
 type record struct {
 	Image
-	At     events.Position `json:"at"` // a clear after this position ends it
+	At     events.Position `json:"at"` // an operator's clear after this position ends the loss
 	Reason string          `json:"reason"`
 }
 
@@ -92,7 +92,7 @@ func (t *Tracker) Record(image Image, at events.Position, reason string) error {
 	return t.save()
 }
 
-// join registers a session. cleared is the position of the image's last clear.
+// join registers a session. It first ends a loss that precedes cleared, the position of the image's last clear.
 func (t *Tracker) join(image Image, cleared events.Position) *group {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -106,7 +106,8 @@ func (t *Tracker) join(image Image, cleared events.Position) *group {
 	return g
 }
 
-// leave unregisters a session.
+// leave unregisters a session. gotError is set if the session has returned the loss, and broken if its connection ended
+// uncleanly. The loss ends with the last session if it counts as reported.
 func (t *Tracker) leave(image Image, g *group, gotError, broken bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -129,6 +130,7 @@ func (t *Tracker) trySave() {
 	}
 }
 
+// save durably writes the losses if they have changed, or removes the file if there are none. mu is held.
 func (t *Tracker) save() (err error) {
 	if !t.unsaved {
 		return nil
@@ -165,7 +167,7 @@ func (t *Tracker) Guard(device nbd.Device, image Image, cleared events.Position)
 	return &session{Device: device, tracker: t, image: image, group: t.join(image, cleared)}
 }
 
-// result returns the error for the client: the loss if there is one, else err.
+// result returns the error for the client: the loss if there is one, else err. It records that the loss was returned.
 func (s *session) result(err error) error {
 	r := s.group.loss.Load()
 	if r == nil {

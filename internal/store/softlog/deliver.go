@@ -97,7 +97,7 @@ func (d *Deliverer) dial(ctx context.Context, req api.AttachRequest) (conn *tran
 // settle stores the outcomes of an epoch's writes up to the number last. at is the owner's position.
 func (d *Deliverer) settle(epoch, last uint64, outcomes []clienttable.Outcome, at events.Position) error {
 	for w := d.Log.oldest(); w != nil && w.Epoch == epoch && w.Number <= last; w = d.Log.oldest() {
-		version := never // the owner was allowed to forget the outcome: this log is from a backup
+		version := never // if the owner has forgotten the outcome, this log is from a backup
 		i := slices.IndexFunc(outcomes, func(o clienttable.Outcome) bool { return o.Number == w.Number })
 		if i >= 0 && !outcomes[i].Refused {
 			version = outcomes[i].Version
@@ -135,6 +135,7 @@ func exchange(conn *transport.Conn, batch []*write, data []byte) (outcomes []cli
 	return outcomes, nil
 }
 
+// call sends a verb without arguments to the owner, and waits for the answer.
 func call(conn *transport.Conn, verb clientproto.Verb) error {
 	conn.Send(true, (&clientproto.Call{ID: 1, Verb: verb, Body: []byte("{}")}).Append)
 	body, err := await(conn, clientproto.KindAnswer)
@@ -203,7 +204,7 @@ func (l *Log) batch(epoch uint64) ([]*write, error) {
 }
 
 // request encodes an undelivered write for the owner, with data as the buffer. The outcomes up to answered are known.
-// The owner resolves references to later writes.
+// For an earlier write without a known outcome, it sends a back reference, which the owner resolves.
 func (w *write) request(answered uint64, data []byte) (clientproto.Soft, error) {
 	e := events.Entry{Request: events.Request{Number: w.Number, Answered: answered}, Before: make([]events.Position, len(w.before))}
 	for i, b := range w.before {

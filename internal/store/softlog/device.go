@@ -74,7 +74,8 @@ func (d *device) Flush(_ context.Context, done func(error)) {
 	go func() { done(d.log.Sync()) }()
 }
 
-// view calls f while no write can be retired, because f may have read the copy before that had the write.
+// view calls f while no write can be retired. Otherwise f could miss a write: first in the copy, which has not applied
+// it yet, and then in the overlay, which has dropped it.
 func (d *device) view(ctx context.Context, f func(Base) error) error {
 	return d.image.Use(ctx, func(base Base) error {
 		d.log.mu.RLock()

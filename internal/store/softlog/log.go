@@ -25,7 +25,7 @@ const (
 var (
 	// ErrRevoked ends the sessions of a log that no longer accepts writes.
 	ErrRevoked = fault.New(fault.NotReady, "this node is no longer the soft master")
-	// ErrLagging refuses a new session while the log shows a refused write, which would vanish under it.
+	// ErrLagging refuses a new session while the overlay still has a refused write, which would vanish during the session.
 	ErrLagging          = fault.New(fault.NotReady, "the soft master's copy has yet to apply the writes before a refused one")
 	errChangedElsewhere = errors.New("it was changed elsewhere while a session had it open, and is not shared")
 	errOutOfRange       = fault.New(fault.NoSpace, "the range ends beyond the image")
@@ -57,13 +57,13 @@ type Log struct {
 	mu       sync.RWMutex
 	segments []*segment // oldest first
 	files    uint64     // the number of the newest file
-	// writes are the unretired writes, with consecutive numbers up to last. The first settled of them are settled.
+	// writes are the unretired writes, with consecutive numbers up to last. writes[:settled] have their outcomes.
 	writes      []*write
 	last        uint64
 	settled     int
 	undelivered uint64 // bytes
 	overlay     overlay
-	own         map[objectKey]events.Position // the versions that retired writes have left
+	ownVersions map[objectKey]events.Position // the versions that retired writes have left
 	sessions    *sessions
 	closed      bool
 	buf         []byte
@@ -139,7 +139,8 @@ func (l *Log) change(by *sessions, since events.Position, base Base, k kind, off
 }
 
 // add appends one write, with the state of each object that its writer can see. since is the copy's position when the
-// session began.
+// session began. If another client has changed an object since then and the image is not shared, add records a loss and
+// fails. mu is held.
 func (l *Log) add(h head, base Base, since events.Position, data []byte) error {
 	w := &write{head: h, name: base.Name()}
 	w.Number, w.Epoch, w.NameBytes = l.last+1, l.epoch, uint16(len(w.name))
@@ -150,7 +151,7 @@ func (l *Log) add(h head, base Base, since events.Position, data []byte) error {
 		switch o := l.overlay[key]; {
 		case o == nil:
 			version := base.ObjectVersion(key.index)
-			if version > since && version != l.own[key] && !base.Shared() {
+			if version > since && version != l.ownVersions[key] && !base.Shared() {
 				return errors.Join(errChangedElsewhere, l.losses.Record(loss.Image{ID: w.Image}, version, errChangedElsewhere.Error()))
 			}
 			w.before[i].Version = version
@@ -177,7 +178,7 @@ func (l *Log) add(h head, base Base, since events.Position, data []byte) error {
 func (l *Log) track(w *write, s *segment, end int64) {
 	w.segment, w.end, s.last = s, end, w.Number
 	for i := range w.before {
-		if earlier := l.write(w.before[i].Earlier); earlier != nil {
+		if earlier := l.findWrite(w.before[i].Earlier); earlier != nil {
 			earlier.waiting = append(earlier.waiting, &w.before[i])
 		}
 	}
@@ -186,8 +187,8 @@ func (l *Log) track(w *write, s *segment, end int64) {
 	l.overlay.add(w)
 }
 
-// write returns the write of a number; nil if it is retired.
-func (l *Log) write(number uint64) *write {
+// findWrite returns the write of a number; nil if it is retired.
+func (l *Log) findWrite(number uint64) *write {
 	if back := l.last - number; number <= l.last && back < uint64(len(l.writes)) {
 		return l.writes[uint64(len(l.writes))-1-back]
 	}
@@ -209,7 +210,7 @@ func (l *Log) newest() *segment {
 	return l.segments[len(l.segments)-1]
 }
 
-// append adds a record, and returns the file that it ends.
+// append writes a record to the newest file, or to a new one if that is full, and returns the file. mu is held.
 func (l *Log) append(record []byte) (*segment, error) {
 	s := l.newest()
 	if s != nil && s.end.Load() < min(segmentBytes, l.limit/4) {
@@ -232,7 +233,7 @@ func (l *Log) append(record []byte) (*segment, error) {
 	return s, s.append(record)
 }
 
-// Sync makes all that was written durable.
+// Sync makes all appended records durable.
 func (l *Log) Sync() error {
 	l.mu.RLock()
 	s := l.newest()
@@ -256,7 +257,8 @@ const idleBytes = 1 << 20
 
 const refusal = "the owner has refused writes to it, and keeps them in a conflict image"
 
-// settle stores the outcome of the oldest undelivered write: its version, or never. at is the journal's position.
+// settle stores the outcome of the oldest undelivered write: its version, or never if it was refused, which is also
+// recorded as a loss. at is the journal's position.
 func (l *Log) settle(number uint64, version, at events.Position) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -276,6 +278,7 @@ func (l *Log) settle(number uint64, version, at events.Position) error {
 	return nil
 }
 
+// settleOldest sets the version of the oldest undelivered write, also in the later writes that refer to it.
 func (l *Log) settleOldest(version events.Position) {
 	w := l.writes[l.settled]
 	for _, b := range w.waiting {
@@ -286,7 +289,8 @@ func (l *Log) settleOldest(version events.Position) {
 	l.undelivered -= w.dataBytes()
 }
 
-// Awaited returns the position that the copy must reach for the next write to be retired; false if none waits for it.
+// Awaited returns the position that the copy must reach for the oldest write to be retired, which is zero if that write
+// was refused. It returns false if no write is settled.
 func (l *Log) Awaited() (events.Position, bool) {
 	l.mu.RLock()
 	defer l.mu.RUnlock()
@@ -310,7 +314,7 @@ func (l *Log) Retire(applied events.Position) {
 		w := l.writes[0]
 		l.overlay.remove(w)
 		for first, count := w.objects(); count > 0 && w.version != never; count-- {
-			l.own[objectKey{w.Image, first + count - 1}] = w.version
+			l.ownVersions[objectKey{w.Image, first + count - 1}] = w.version
 		}
 		l.writes[0], l.writes = nil, l.writes[1:]
 		l.settled--

@@ -28,7 +28,7 @@ func Open(fsys vfs.FS, folder string, limit int64, log *slog.Logger) (*Log, erro
 		return nil, err
 	}
 	l := &Log{
-		fs: fsys, folder: folder, limit: limit, wrote: make(chan struct{}, 1), overlay: overlay{}, own: map[objectKey]events.Position{},
+		fs: fsys, folder: folder, limit: limit, wrote: make(chan struct{}, 1), overlay: overlay{}, ownVersions: map[objectKey]events.Position{},
 		losses: losses, epoch: rand.Uint64() | 1, //nolint:gosec // it only has to be new
 	}
 	if err := l.load(log); err != nil {
@@ -37,6 +37,7 @@ func Open(fsys vfs.FS, folder string, limit int64, log *slog.Logger) (*Log, erro
 	return l, nil
 }
 
+// load replays the log's files in order, resolves references to writes in deleted files, and cuts off a torn end.
 func (l *Log) load(log *slog.Logger) error {
 	names, err := l.fs.ReadDir(l.folder)
 	if err != nil {
@@ -45,9 +46,9 @@ func (l *Log) load(log *slog.Logger) error {
 	var torn []byte
 	gone := map[uint64]events.Position{} // the outcomes of writes whose files were deleted
 	for _, name := range names {
-		digits, ours := strings.CutSuffix(name, suffix)
+		digits, isSegment := strings.CutSuffix(name, suffix)
 		number, err := strconv.ParseUint(digits, 16, 64)
-		if !ours || err != nil {
+		if !isSegment || err != nil {
 			continue
 		}
 		if len(torn) > 0 || l.files != 0 && number != l.files+1 {
@@ -67,7 +68,7 @@ func (l *Log) load(log *slog.Logger) error {
 		for i, b := range w.before {
 			if version, known := gone[b.Earlier]; known {
 				w.before[i] = before{Version: version}
-			} else if b.Earlier != 0 && l.write(b.Earlier) == nil {
+			} else if b.Earlier != 0 && l.findWrite(b.Earlier) == nil {
 				return fault.New(fault.Corrupt, "write %d depends on write %d, which is missing", w.Number, b.Earlier)
 			}
 		}
@@ -75,7 +76,7 @@ func (l *Log) load(log *slog.Logger) error {
 	if l.newest() == nil {
 		return nil
 	}
-	return l.cut(torn, log)
+	return l.cutTornEnd(torn, log)
 }
 
 // replay loads one record.
@@ -90,7 +91,7 @@ func (l *Log) replay(record []byte, s *segment, end int64, gone map[uint64]event
 	}
 	var o outcome
 	_, err := binary.Decode(record, binary.LittleEndian, &o)
-	switch w := l.write(o.Number); {
+	switch w := l.findWrite(o.Number); {
 	case err != nil || o.Version == 0 || w != nil && (l.settled == len(l.writes) || w != l.writes[l.settled]):
 		return fault.New(fault.Corrupt, "%s, before byte %d: %w", s.name, end, errRecord)
 	case w == nil && o.Number > l.last && len(l.writes) > 0:
@@ -103,9 +104,9 @@ func (l *Log) replay(record []byte, s *segment, end int64, gone map[uint64]event
 	return nil
 }
 
-// cut truncates the last file after its records and syncs them, which a killed process may not have done. The torn rest
-// was never flushed, unless the disk has damaged it, so it is saved in a separate file.
-func (l *Log) cut(torn []byte, log *slog.Logger) error {
+// cutTornEnd truncates the last file after its records and syncs them, which a killed process may not have done. The
+// torn bytes were never flushed unless the disk has damaged them. In case it has, they are saved in a separate file.
+func (l *Log) cutTornEnd(torn []byte, log *slog.Logger) error {
 	s := l.newest()
 	if len(torn) > 0 {
 		name := fmt.Sprintf("%s.torn-%d", s.name, s.end.Load())

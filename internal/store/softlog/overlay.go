@@ -43,6 +43,7 @@ func (v overlay) add(w *write) {
 	}
 }
 
+// cover puts a piece on top of the others, which are trimmed, split or replaced where it overlaps them.
 func (o *object) cover(p piece) {
 	first, last := o.search(p.from), o.search(p.to)
 	with := []piece{p}

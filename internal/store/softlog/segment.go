@@ -128,7 +128,7 @@ type segment struct {
 	name string
 	file vfs.File
 	end  atomic.Int64 // of its records
-	last uint64       // the number of the log's last write when this one was appended to
+	last uint64       // the number of the log's last write as of the last append to this file
 
 	// syncing lets one sync serve all waiting callers, and keeps a second sync from missing the first one's error.
 	syncing sync.Mutex
