@@ -9,6 +9,9 @@
 //   - An append names the sequence that it expects to follow, so the log itself refuses a writer that was overtaken
 //     ([ErrOvertaken]). An append whose acknowledgement was lost is looked up, never repeated blindly.
 //
+// A "log" is a journal's stream ([Log]). A "peer user" is the restricted NATS user with which another site connects. A
+// "delivery" is one push consumer's run of messages; a reader may use many in turn.
+//
 // A busy log on an in-process server gets a dedicated connection, which the appending goroutine reads and writes itself
 // (direct.go). That only makes appends cheaper: after any failure there, the append is looked up and retried over the
 // client library's connection.
@@ -50,7 +53,7 @@ import (
 
 const (
 	reconnectDelay = 250 * time.Millisecond
-	pingInterval   = 2 * time.Second // with pingsLost, detects a black hole within 6 s
+	pingInterval   = 2 * time.Second // with pingsLost, detects a silently dead link within 6 s
 	pingsLost      = 2
 	requestTimeout = 5 * time.Second
 )
@@ -58,9 +61,9 @@ const (
 // Config describes how to reach a site's NATS.
 type Config struct {
 	Name  string // of the connection, as the server's monitoring shows it
-	URL   string // empty for an in-process server, which Options then names
+	URL   string // empty for an in-process server, which is set through Options
 	Creds string // path of a credentials file, or empty; see [keys.Credentials]
-	CA    string // path of the authorities that a server's certificate is checked with; empty: the system's
+	CA    string // path of the CA certificates that verify the server; empty: the system's
 	// Key authenticates at an in-process server; nil if that needs no authentication.
 	Key    *keys.Key
 	Syncer Syncer // nil is Unsynced
@@ -90,11 +93,11 @@ type Bus struct {
 	log    *slog.Logger
 	// pullBytes is how much a reader requests at a time: the server closes a connection that has more than 64 MiB
 	// outstanding.
-	pullBytes  int
-	peerUser   bool
-	cfg        Config      // see ConnectOptions
-	replicates atomic.Bool // see clustered
-	elections  elections
+	pullBytes      int
+	peerUser       bool
+	cfg            Config      // see ConnectOptions
+	knownClustered atomic.Bool // see clustered
+	elections      elections
 }
 
 // ConnectError is a failure to reach a server.
@@ -144,7 +147,7 @@ func options(cfg Config) ([]nats.Option, error) {
 	connect, err := connectOptions(cfg)
 	ping := pingInterval
 	if cfg.Dial != nil {
-		ping = nats.DefaultPingInterval // there is no black hole inside a process
+		ping = nats.DefaultPingInterval // an in-process connection cannot die silently
 	}
 	return append([]nats.Option{
 		nats.Name(cfg.Name),
@@ -219,7 +222,7 @@ func (b *Bus) EnsureStreams(ctx context.Context, streams []events.Stream) error 
 			return fmt.Errorf("look for stream %s: %w", s.Name, err)
 		}
 		// If another process has just created the stream, its configuration stays.
-		cfg := replicated(streamConfig(s), b.Replicas())
+		cfg := withReplicas(streamConfig(s), b.Replicas())
 		if _, err := b.js.CreateStream(ctx, cfg); err != nil && !errors.Is(err, jetstream.ErrStreamNameAlreadyInUse) {
 			return b.limitError("create", s, err)
 		}

@@ -17,13 +17,13 @@ import (
 // bus creates replicated streams, or it has seen one. An external cluster with streams of one replica is treated as a
 // single server, which needs fewer permissions.
 func (b *Bus) clustered() bool {
-	if !b.replicates.Load() {
+	if !b.knownClustered.Load() {
 		name := b.nc.ConnectedClusterName() // empty while the connection is lost
 		if strings.HasPrefix(name, events.EmbeddedCluster) || name != "" && b.Replicas() > 1 {
-			b.replicates.Store(true)
+			b.knownClustered.Store(true)
 		}
 	}
-	return b.replicates.Load()
+	return b.knownClustered.Load()
 }
 
 // elections tracks the leader changes of streams, so that requests need not poll, or wait for a leader that is gone. It
@@ -69,7 +69,7 @@ func (b *Bus) term(stream string) context.Context {
 }
 
 // endOnReconnect ends all terms at each reconnect, until the connection is closed: a server that stops disconnects its
-// clients, which then miss the announcements of its successors.
+// clients, which then miss the advisories about the new leaders.
 func (e *elections) endOnReconnect(nc *nats.Conn, changes <-chan nats.Status) {
 	for !nc.IsClosed() {
 		<-changes
@@ -92,8 +92,8 @@ func (e *elections) onAdvisory(m *nats.Msg) {
 	}
 }
 
-// replicated returns a stream's configuration with so many replicas, on any servers.
-func replicated(cfg jetstream.StreamConfig, replicas int) jetstream.StreamConfig {
+// withReplicas returns cfg with the given number of replicas, which may be placed on any servers.
+func withReplicas(cfg jetstream.StreamConfig, replicas int) jetstream.StreamConfig {
 	cfg.Replicas, cfg.Placement = replicas, nil
 	// Only facts are published in batches.
 	cfg.AllowAtomicPublish = replicas > 1 && slices.ContainsFunc(events.SiteStreams(), func(s events.Stream) bool { return s.Name == cfg.Name })
@@ -105,7 +105,7 @@ func replicated(cfg jetstream.StreamConfig, replicas int) jetstream.StreamConfig
 func (b *Bus) Replicate(ctx context.Context, stream string) error {
 	s, err := b.js.Stream(ctx, stream)
 	if err == nil {
-		cfg := replicated(s.CachedInfo().Config, b.Replicas())
+		cfg := withReplicas(s.CachedInfo().Config, b.Replicas())
 		cfg.AllowDirect = true
 		_, err = b.js.UpdateStream(ctx, cfg)
 	}

@@ -93,7 +93,7 @@ func conform(t *testing.T, b *bus.Bus) {
 		{"append and read", appendAndRead},
 		{"fence", fence},
 		{"lost answer", lostAnswer},
-		{"full", full},
+		{"full", asErrFull},
 		{"too large", tooLarge},
 		{"deleted", deleted},
 		{"trimmed", trimmed},

@@ -61,9 +61,9 @@ type direct struct {
 	idleTimer  *time.Timer // closes an idle connection
 }
 
-// shouldUse reports whether a message of n bytes should use the dedicated connection, and records the time of the
-// append.
-func (d *direct) shouldUse(n int) bool {
+// chooseForAppend reports whether an append of n bytes should use the dedicated connection. It records the time, by
+// which the next call detects a busy log.
+func (d *direct) chooseForAppend(n int) bool {
 	if d.dial == nil {
 		return false
 	}
@@ -92,11 +92,11 @@ func (d *direct) append(ctx context.Context, subject string, data []byte, last u
 	d.replyTimer.Reset(appendTimeout)
 	stop := context.AfterFunc(ctx, d.closer())
 	err := d.exchange(subject, data, last)
-	whole := stop() && d.replyTimer.Stop() // otherwise the connection was closed
+	stillOpen := stop() && d.replyTimer.Stop() // false: ctx or the timer has closed the connection
 	d.last = time.Now()
 	var refused *jetstream.APIError
 	lost := err != nil && !errors.As(err, &refused)
-	if lost || !whole {
+	if lost || !stillOpen {
 		d.close()
 	}
 	if lost {
@@ -163,7 +163,7 @@ const (
 
 // checkAck returns nil if a reply confirms that the message was stored at seq.
 func (d *direct) checkAck(payload []byte, seq uint64) error {
-	want := append(d.out[:0], `{"stream":"`...) // out was sent
+	want := append(d.out[:0], `{"stream":"`...) // d.out has been sent, so it can be reused
 	want = append(want, d.stream...)
 	want = append(want, `","seq":`...)
 	want = strconv.AppendUint(want, seq, 10)
@@ -187,8 +187,8 @@ func (d *direct) checkAck(payload []byte, seq uint64) error {
 	return nil
 }
 
-// readReply returns the payload of the next message, which is valid until the next call. It answers or skips other
-// protocol lines.
+// readReply returns the payload of the next message, which is valid until the next call, or nil at the PONG that ends
+// the handshake. It answers or skips other protocol lines.
 func (d *direct) readReply() ([]byte, error) {
 	for {
 		line, err := d.reader.ReadSlice('\n')
@@ -293,7 +293,7 @@ func (d *direct) closeIfIdle() {
 	d.close()
 }
 
-// close is called under the lock.
+// close closes the open connection and stops its timers. The caller holds d.mu.
 func (d *direct) close() {
 	_ = d.conn.Close() // closing an in-process connection cannot fail
 	d.conn = nil

@@ -15,8 +15,8 @@ var (
 	// ErrOvertaken is returned when a stream's last message is not the expected one:
 	// another writer was faster, or owns the log.
 	ErrOvertaken = errors.New("another writer was faster")
-	// ErrUnverified comes with [ErrOvertaken] when the log could not be read: its last message may be this one, or an
-	// earlier one.
+	// ErrUnverified accompanies [ErrOvertaken] when the log could not be read after the refusal. The log may then end with
+	// the refused message itself, or with an earlier one.
 	ErrUnverified = errors.New("the log could not be read")
 	// ErrRolledBack is returned when a stream ends before the expected message: it lost
 	// messages that it had acknowledged.
@@ -56,8 +56,8 @@ const (
 	codeWrongLastMessage      = 10070 // another writer's message is the last one
 	codeStoreFull             = 10077 // the stream's byte limit
 	codeResourcesExceeded     = 10023 // the server's limit
-	codeAccountExceeded       = 10002 // the account's
-	codeStorageExceeded       = 10047 // either, by the limit that a stream was to get
+	codeAccountExceeded       = 10002 // the account's limit
+	codeStorageExceeded       = 10047 // either limit, exceeded by a stream's requested size
 	codeStreamTooLarge        = 10122 // the account's limit for one stream
 )
 
@@ -68,7 +68,7 @@ const (
 	codeNotLeader       = 10009
 	codeStreamOffline   = 10118
 	codeSameIDBusy      = 10158 // a message with this id is not committed yet
-	codeBatchIncomplete = 10176 // a part of it went to another leader
+	codeBatchIncomplete = 10176 // a part of the batch went to another leader
 	codeSameIDInBatch   = 10201
 	codeBatchesBusy     = 10210
 )
@@ -99,8 +99,8 @@ func (b *Bus) publishError(err error) error {
 	return err
 }
 
-// limitError explains why a stream could not get its byte limit. An external server reserves the limits of all its
-// streams, and refuses to reserve more than it has.
+// limitError adds a remedy to the error of creating or resizing a stream; what is the verb of the message. An external
+// server reserves the limits of all its streams, and refuses to reserve more than it has.
 func (b *Bus) limitError(what string, s events.Stream, err error) error {
 	if full := b.publishError(err); errors.Is(full, ErrFull) {
 		return fault.New(fault.NoSpace, "%s stream %s: the NATS server has no room left for its %d MiB: raise max_file_store in its configuration, or lower --journal-max-bytes: %w",

@@ -17,7 +17,7 @@ import (
 	"tidemark/internal/base/wait"
 )
 
-// Fold keeps a state up to date with streams, and publishes decisions on the condition that the state that they rest on
+// Fold keeps a state up to date with streams, and publishes decisions on the condition that the state they are based on
 // is still current.
 //
 //	streams ─► Follow ─► Evolve ─► state ─► Known, CatchUp, Await, Changed
@@ -32,8 +32,8 @@ type Fold struct {
 	cfg      FoldConfig
 	known    chan struct{}
 	setKnown func()
-	// committing is full while a goroutine decides, publishes and waits for its facts: two at a
-	// time would only overtake each other.
+	// committing is a semaphore, held while a goroutine decides, publishes and waits for its facts: two at a time would
+	// only overtake each other.
 	committing chan struct{}
 
 	mu      sync.Locker              // protects the state and what follows
@@ -51,7 +51,7 @@ type FoldConfig struct {
 	Quiet bool
 
 	// The hooks are called without the lock.
-	OnUnreadable func()                             // a source without Newest has such a message
+	OnUnreadable func()                             // a message is undecodable; not called with Source.Newest
 	OnOvertaken  func()                             // another writer was faster
 	OnPublished  func(seq uint64, fact events.Fact) // a fact is durable, and perhaps not folded yet
 }
@@ -81,9 +81,8 @@ type Source struct {
 
 	From uint64 // the sequence to start at
 	Tail uint64 // how many of the last messages to start with
-	// Newest is a filter: the newest fact of each subject that matches is folded, then every new
-	// one, and the newest again after a failure. That leaves sequences out, so the stream can be
-	// neither caught up with nor committed to.
+	// Newest is a subject filter: the newest fact of each matching subject is folded, then every new one, and the newest
+	// again after a failure. That skips sequences, so CatchUp and the commits must not be used on the stream.
 	Newest string
 }
 
@@ -99,8 +98,8 @@ func NewFold(b *Bus, mu sync.Locker, cfg FoldConfig) *Fold {
 	}
 }
 
-// Follow folds the sources until ctx ends, which is no error, or until a reader fails beyond
-// [Recovery].
+// Follow folds the sources until ctx ends, and then returns nil. It returns early with a reader's error if the
+// configured [Recovery] does not cover it.
 func (f *Fold) Follow(ctx context.Context, sources ...Source) error {
 	var read atomic.Int64
 	group, inner := errgroup.WithContext(ctx)
@@ -118,7 +117,7 @@ func (f *Fold) Follow(ctx context.Context, sources ...Source) error {
 	return nil
 }
 
-// Known returns when the state includes all that the sources held when Follow began, or with ctx's error. It does not
+// Known waits until the state includes all that the sources held when Follow began, or returns ctx's error. It does not
 // wait for a source that has From set.
 func (f *Fold) Known(ctx context.Context) error {
 	select {
@@ -198,7 +197,7 @@ func (f *Fold) advance(source Source, seq uint64, fact events.Fact) {
 	})
 }
 
-// nextChange is called under the lock, as is signal.
+// nextChange is [Fold.Changed] for a caller that holds the lock, which signal requires too.
 func (f *Fold) nextChange(stream string) <-chan struct{} {
 	if f.changed[stream] == nil {
 		f.changed[stream] = make(chan struct{})
@@ -220,7 +219,7 @@ type foldReader struct {
 	log      *slog.Logger
 	caughtUp func()
 	next     uint64 // zero until it is known where to start
-	end      uint64 // the stream's last sequence at that time
+	end      uint64 // the stream's last sequence when the start was looked up
 }
 
 // run reads until ctx ends or a failure is final, and returns that error.
@@ -237,6 +236,7 @@ func (r *foldReader) run(ctx context.Context) error {
 	}
 }
 
+// recovers reports whether the fold's [Recovery] restarts the reader after err.
 func (r *foldReader) recovers(err error) bool {
 	if recovery := r.fold.cfg.Recovery; recovery != Resume {
 		return recovery == Skip
@@ -263,7 +263,7 @@ func (r *foldReader) read(ctx context.Context) error {
 	})
 }
 
-// seek moves on to where the source starts, and never back.
+// seek advances the reader and the fold to the source's starting sequence, unless they are past it.
 func (r *foldReader) seek(ctx context.Context) error {
 	from := r.source.From
 	if from == 0 {
@@ -288,7 +288,7 @@ func (r *foldReader) advance(seq uint64, fact events.Fact) {
 	}
 }
 
-// decode returns nil for a message that is no fact.
+// decode returns a message's fact. For an undecodable message it calls OnUnreadable and returns nil.
 func (r *foldReader) decode(m Message) events.Fact {
 	fact, err := events.Unmarshal(m.Data)
 	if err == nil {
@@ -315,8 +315,7 @@ func (f *Fold) Commit(ctx context.Context, stream string, decide func() (events.
 	return f.commit(ctx, stream, decide)
 }
 
-// Reconcile commits one fact after the other until decide returns nil. No other commit of this
-// fold comes between them.
+// Reconcile commits facts one at a time until decide returns nil. No other commit of this fold comes between them.
 func (f *Fold) Reconcile(ctx context.Context, stream string, decide func() events.Fact) error {
 	if err := f.beginCommit(ctx); err != nil {
 		return err
@@ -330,6 +329,7 @@ func (f *Fold) Reconcile(ctx context.Context, stream string, decide func() event
 	}
 }
 
+// commit is [Fold.Commit] for a caller that has called beginCommit.
 func (f *Fold) commit(ctx context.Context, stream string, decide func() (events.Fact, error)) (uint64, error) {
 	for {
 		f.mu.Lock()
@@ -342,8 +342,8 @@ func (f *Fold) commit(ctx context.Context, stream string, decide func() (events.
 		seq, err := f.bus.PublishAfter(ctx, stream, last, fact) // the commit point
 		switch {
 		case err == nil:
-			f.published(seq, fact)
-		case !f.overtaken(err):
+			f.reportPublished(seq, fact)
+		case !f.reportOvertaken(err):
 			return 0, err
 		}
 		// The message after last is this fact, or that of the faster writer.
@@ -388,12 +388,12 @@ func (f *Fold) CommitAll(ctx context.Context, decide func() ([]Batch, error)) er
 		stored, err := f.bus.PublishAll(ctx, batch.Stream, seq, batch.Facts) // the commit point
 		for _, fact := range batch.Facts[:stored] {
 			seq++
-			f.published(seq, fact)
+			f.reportPublished(seq, fact)
 		}
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
-		if f.overtaken(err) {
+		if f.reportOvertaken(err) {
 			seq++
 		}
 		batch.Done(stored, err)
@@ -424,14 +424,14 @@ func (f *Fold) readBack(ctx context.Context, stream string, seq uint64) error {
 	return f.awaitSequence(ctx, stream, seq)
 }
 
-func (f *Fold) published(seq uint64, fact events.Fact) {
+func (f *Fold) reportPublished(seq uint64, fact events.Fact) {
 	if f.cfg.OnPublished != nil {
 		f.cfg.OnPublished(seq, fact)
 	}
 }
 
-// overtaken reports whether another writer was faster, and calls the hook if so.
-func (f *Fold) overtaken(err error) bool {
+// reportOvertaken returns whether err is [ErrOvertaken], and calls the OnOvertaken hook if so.
+func (f *Fold) reportOvertaken(err error) bool {
 	is := errors.Is(err, ErrOvertaken)
 	if is && f.cfg.OnOvertaken != nil {
 		f.cfg.OnOvertaken()

@@ -14,7 +14,7 @@ import (
 )
 
 // pullBytes is how much a reader requests at a time by default. pullMessages bounds that for small messages: the client
-// keeps a slot for each, in every reader, and the garbage collector scans them.
+// library keeps a slot for each message, in every reader, and the garbage collector scans the slots.
 const (
 	pullBytes    = 16 << 20
 	pullMessages = 4096
@@ -38,14 +38,15 @@ func (b *Bus) Follow(ctx context.Context, stream string, from uint64, f func(Mes
 type readSpec struct {
 	stream  string
 	last    uint64    // the stream holds all messages up to here: one that does not arrive is missing
-	created time.Time // when it was created; zero: not known
+	created time.Time // when the stream was created; zero: unknown
 	ahead   int       // bytes requested at a time; zero: the connection's default
 }
 
+// follow is [Bus.Follow] for a readSpec. It restarts the reader whenever it is interrupted or falls silent.
 func (b *Bus) follow(ctx context.Context, r readSpec, from uint64, f func(Message) error) error {
 	next := from
-	for again := false; ; again = true {
-		err := b.read(ctx, r, &next, again, f)
+	for restarted := false; ; restarted = true {
+		err := b.read(ctx, r, &next, restarted, f)
 		var broken *brokenError
 		switch {
 		case errors.Is(err, errWindowUsed):
@@ -80,7 +81,7 @@ func (b *Bus) awaitStream(ctx context.Context, r readSpec, cause error) error {
 		if !wait.Sleep(ctx, readRetryDelay) {
 			return ctx.Err()
 		}
-		_, err := b.sameStream(ctx, r)
+		_, err := b.checkSameStream(ctx, r)
 		switch {
 		case err == nil, errors.Is(err, ErrNotFound):
 			return err
@@ -93,9 +94,9 @@ func (b *Bus) awaitStream(ctx context.Context, r readSpec, cause error) error {
 	}
 }
 
-// sameStream checks that the stream being read still exists. It returns [ErrNotFound] if it was deleted, or deleted and
+// checkSameStream checks that the stream being read still exists. It returns [ErrNotFound] if it was deleted, or deleted and
 // created again.
-func (b *Bus) sameStream(ctx context.Context, r readSpec) (*jetstream.StreamInfo, error) {
+func (b *Bus) checkSameStream(ctx context.Context, r readSpec) (*jetstream.StreamInfo, error) {
 	found, err := b.js.Stream(ctx, r.stream)
 	switch {
 	case err != nil:
@@ -134,14 +135,14 @@ func (b *Bus) checkStored(ctx context.Context, stream string, seq uint64) error 
 }
 
 // read calls f with the messages from *next on, and advances *next. It returns errSilent when a message up to r.last
-// does not arrive, errWindowUsed when it should be called again, and a *brokenError when the reader was interrupted or
-// could not be restarted.
-func (b *Bus) read(ctx context.Context, r readSpec, next *uint64, again bool, f func(Message) error) error {
+// does not arrive, errWindowUsed when it should be called again, and a *brokenError when the reader was interrupted. A
+// failure to start is a *brokenError only if restarted is set.
+func (b *Bus) read(ctx context.Context, r readSpec, next *uint64, restarted bool, f func(Message) error) error {
 	stream := r.stream
-	in, stop, err := b.incoming(ctx, r, *next)
+	in, stop, err := b.startReader(ctx, r, *next)
 	switch {
 	case err == nil:
-	case again && ctx.Err() == nil:
+	case restarted && ctx.Err() == nil:
 		return &brokenError{err}
 	default:
 		return fmt.Errorf("read stream %s: %w", stream, streamError(err))
@@ -179,7 +180,8 @@ const (
 	inProcessConsumerRetention = time.Hour
 )
 
-// consume starts a reader of pending and future messages. stop ends it and deletes its consumer.
+// consume starts an ordered pull consumer, and returns its iterator and the number of messages already waiting. stop
+// ends it and deletes the consumer.
 func (b *Bus) consume(ctx context.Context, stream string, ahead int, cfg jetstream.OrderedConsumerConfig) (it jetstream.MessagesContext, pending uint64, stop func(), err error) {
 	cfg.InactiveThreshold = consumerRetention
 	pulling := []jetstream.PullMessagesOpt{jetstream.PullMaxMessagesWithBytesLimit(pullMessages, cmp.Or(ahead, b.pullBytes))}
@@ -219,7 +221,7 @@ func (b *Bus) deleteConsumer(ctx context.Context, stream string, info *jetstream
 // exist and does not arrive, and [ErrNotFound] if the stream was deleted or recreated.
 func (b *Bus) nextMessage(ctx context.Context, in incoming, r readSpec, sequence uint64) (delivered, error) {
 	stored := sequence <= r.last
-	_, notified := in.(*roaming) // is notified when its stream is deleted
+	_, notified := in.(*roaming) // a roaming reader is notified when its stream is deleted
 	for stored || !r.created.IsZero() && !notified {
 		bounded, cancel := context.WithTimeout(ctx, silenceTimeout)
 		msg, err := in.next(bounded)
@@ -228,7 +230,7 @@ func (b *Bus) nextMessage(ctx context.Context, in incoming, r readSpec, sequence
 		if !silent {
 			return msg, err
 		}
-		switch more, err := in.more(ctx); {
+		switch more, err := in.awaitInFlight(ctx); {
 		case err != nil:
 			return delivered{}, err
 		case more:
@@ -237,7 +239,7 @@ func (b *Bus) nextMessage(ctx context.Context, in incoming, r readSpec, sequence
 			return delivered{}, errSilent
 		}
 		// Other errors of this check are left for the reader to detect.
-		switch info, err := b.sameStream(ctx, r); {
+		switch info, err := b.checkSameStream(ctx, r); {
 		case errors.Is(err, ErrNotFound):
 			return delivered{}, err
 		case err == nil:
@@ -369,9 +371,9 @@ func (b *Bus) Newest(ctx context.Context, stream, filter string, f func(events.F
 			return err
 		}
 	}
-	watching, enough := context.WithCancel(ctx)
-	defer enough()
-	err := b.Watch(watching, stream, filter, enough, func(_ uint64, fact events.Fact) error {
+	watching, stop := context.WithCancel(ctx)
+	defer stop()
+	err := b.Watch(watching, stream, filter, stop, func(_ uint64, fact events.Fact) error {
 		f(fact)
 		return nil
 	})

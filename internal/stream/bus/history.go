@@ -13,7 +13,7 @@ import (
 	"tidemark/internal/base/diskspace"
 )
 
-// A journal may keep history: messages at its head that would otherwise have been trimmed. They do not count towards
+// A journal may keep history: its oldest messages, which would otherwise have been trimmed. They do not count towards
 // its limit, so the stream is granted extra space for them. The grant is stored in the stream's metadata, in the same
 // update as the limit, so the two can be separated when the stream is opened.
 const (
@@ -36,8 +36,8 @@ func grantedIn(cfg jetstream.StreamConfig) uint64 {
 	return granted
 }
 
-// Kept returns how many bytes at the head of the log only history needs. From the opening until [Log.Keep] that is an
-// upper estimate: the whole grant.
+// Kept returns how many bytes at the start of the log are kept only as history. From the opening until [Log.Keep] that
+// is an upper estimate: the whole grant.
 func (l *Log) Kept() uint64 { return min(l.kept.Load(), l.held.Load()) }
 
 // KeptBelow returns the sequence of the first message that is not [Log.Kept]; zero if that is not known.
@@ -49,7 +49,7 @@ func (l *Log) Crowded() bool {
 	return kept > 0 && (l.excessHistory() > 0 || l.limit.Load() > 0 && kept > l.granted.Load())
 }
 
-// excessHistory returns how many bytes of history are too many for a disk with logs.
+// excessHistory returns how many bytes must be freed on a log disk before it has space for history; zero if it has.
 func (l *Log) excessHistory() uint64 {
 	var full *diskspace.FullError
 	if !errors.As(l.bus.space.CheckLog(diskspace.History), &full) {
@@ -58,7 +58,7 @@ func (l *Log) excessHistory() uint64 {
 	return full.Reserved - min(full.Reserved, full.Free-full.InFlight)
 }
 
-// Grant reserves space for history, of which the log has `has` bytes and wants to keep `wants`. It returns how many
+// Grant reserves space for history: the log holds has bytes of it, and would like to keep wants. It returns how many
 // bytes the log may keep: fewer if the disk or the server cannot spare them.
 func (l *Log) Grant(ctx context.Context, has, wants uint64) (uint64, error) {
 	if excess := l.excessHistory(); excess > 0 {
@@ -75,8 +75,8 @@ func (l *Log) Grant(ctx context.Context, has, wants uint64) (uint64, error) {
 	return min(wants, l.granted.Load()), nil
 }
 
-// Keep records that only history needs the messages below a sequence, which take so many bytes, and shrinks a grant
-// that is far larger. Calls must not be concurrent, as with [Log.Trim].
+// Keep records that the messages before the sequence below, of the given total size, are kept only as history. It
+// shrinks a grant that is far larger. Calls must not be concurrent, as with [Log.Trim].
 func (l *Log) Keep(ctx context.Context, below, bytes uint64) error {
 	l.kept.Store(bytes)
 	l.keptBelow.Store(below)
@@ -125,9 +125,9 @@ func (b bounds) total() uint64 {
 	return total
 }
 
-// setBoundsOverHistory is setBounds, but takes from the history grant if the server has no more space. The log is then
-// [Log.Crowded].
-func (l *Log) setBoundsOverHistory(ctx context.Context, b bounds) error {
+// setBoundsOrShrinkGrant is setBounds, but takes from the history grant if the server has no more space. The log is
+// then [Log.Crowded].
+func (l *Log) setBoundsOrShrinkGrant(ctx context.Context, b bounds) error {
 	err := l.setBounds(ctx, b)
 	l.sizing.Lock()
 	given := l.serverLimit
@@ -140,8 +140,8 @@ func (l *Log) setBoundsOverHistory(ctx context.Context, b bounds) error {
 	return l.setBounds(ctx, b)
 }
 
-// setBounds updates the stream's limit at the server, and returns the server's error unchanged. It is called under
-// resizing.
+// setBounds updates the stream's limit at the server and in the cache, and returns the server's error unchanged. The
+// caller holds l.resizing, unless the log is still being opened.
 func (l *Log) setBounds(ctx context.Context, b bounds) error {
 	cfg := l.stream.CachedInfo().Config
 	if l.bus.clustered() { // the stream may have gained replicas since, which an update would remove
@@ -185,8 +185,8 @@ func (l *Log) limitTooHigh(err error) bool {
 	return errors.Is(l.bus.publishError(err), ErrFull) || codeOf(err) == codeStreamTooLarge
 }
 
-// Widen lets the stream accept a little more than it holds, regardless of its limit. It is for messages that were
-// already answered.
+// Widen lets the stream accept a little more than it holds, regardless of its limit. It is for writes that the front
+// log has already answered, which must not be dropped.
 func (l *Log) Widen(ctx context.Context) error {
 	if _, err := l.State(ctx); err != nil {
 		return err

@@ -34,15 +34,15 @@ type Log struct {
 	// held and limit are the stream's size and byte limit: as last reported by the server, plus the appends since.
 	held, limit atomic.Uint64
 	// stretched is set while the stream may exceed its limit by stretchBytes.
-	stretched atomic.Bool
-	rigid     atomic.Bool  // the server has refused to stretch it
-	since     atomic.Int64 // when its first message was stored, in Unix nanoseconds; zero: it is empty
-	frozen    atomic.Bool  // see Frozen
-	// waiting is when the pending append to a cluster began; nil: there is none.
-	waiting atomic.Pointer[time.Time]
+	stretched      atomic.Bool
+	stretchRefused atomic.Bool  // the server has refused to stretch it
+	since          atomic.Int64 // when its first message was stored, in Unix nanoseconds; zero: it is empty
+	frozen         atomic.Bool  // see Frozen
+	// pendingSince is when the pending append to a cluster began; nil: there is none.
+	pendingSince atomic.Pointer[time.Time]
 
-	// kept is how much of held only history needs, keptBelow the sequence where that ends, and granted the space for it
-	// beyond the limit; see history.go.
+	// kept is the part of held that is only history, keptBelow the sequence where history ends, and granted the space for
+	// history beyond the limit; see history.go.
 	kept, keptBelow, granted atomic.Uint64
 
 	// resizing is held while the stream's limit is changed.
@@ -58,8 +58,8 @@ type Log struct {
 	trims uint64
 }
 
-// storedBytes is about what the server's file store adds to a message: its own record, and the
-// headers that an append carries without the stream's name.
+// storedBytes is roughly the overhead of a message in the server's file store: its record, and the headers of an
+// append, not counting the stream's name.
 const storedBytes = 30 + 74
 
 // Size returns the stream's cached size and limit, without the bytes that are [Log.Kept]. It makes no request, and is
@@ -69,14 +69,13 @@ func (l *Log) Size() (bytes, limit uint64) {
 	return held - min(held, l.kept.Load()), l.limit.Load()
 }
 
-// Since returns when the first message that the stream holds was stored, as last known; zero
-// for none.
+// Since returns when the stream's first message was stored, from the cache; zero if the stream is empty.
 func (l *Log) Since() events.Instant { return events.Instant(l.since.Load()) }
 
 // cacheState records a state that was requested when limitVersion had the given value. It is called under sizing.
 func (l *Log) cacheState(s State, version uint64) {
 	l.held.Store(s.Bytes)
-	if !l.stretched.Load() && version == l.limitVersion && version%2 == 0 && s.MaxBytes != l.serverLimit { // an operator has changed it
+	if !l.stretched.Load() && version == l.limitVersion && version%2 == 0 && s.MaxBytes != l.serverLimit { // an operator has changed the limit
 		if s.granted >= s.MaxBytes {
 			s.granted = 0
 		}
@@ -119,7 +118,7 @@ func (l *Log) applyLimit(ctx context.Context, s events.Stream) error {
 	if b.total() == l.serverLimit {
 		return nil
 	}
-	if err := l.setBoundsOverHistory(ctx, b); err != nil {
+	if err := l.setBoundsOrShrinkGrant(ctx, b); err != nil {
 		return l.bus.limitError("set the limit of", s, err)
 	}
 	return nil
@@ -175,40 +174,40 @@ func (b *Bus) RemoveLogWhile(ctx context.Context, name string, allowed func(cont
 // Name returns the stream's name.
 func (l *Log) Name() string { return l.name }
 
-// CheckSpace returns [ErrFull] while nothing should be appended for a use, because a disk or the log itself is nearly
-// full. coming is how many bytes were admitted and are not in the log yet, including this request.
-func (l *Log) CheckSpace(u diskspace.Use, coming int) error {
+// CheckSpace returns [ErrFull] if a disk or the log itself is too full for an append of kind u. inFlight is how many
+// bytes were admitted and are not in the log yet, including this request.
+func (l *Log) CheckSpace(u diskspace.Use, inFlight int) error {
 	if err := l.bus.CheckSpace(u); err != nil {
 		return fmt.Errorf("append to %s: %w", l.name, err)
 	}
 	held, limit := l.Size()
 	if u == diskspace.Admitted || u == diskspace.Recovery || limit == 0 {
-		return nil // the stream has a limit of its own
+		return nil // only the server's limit applies
 	}
 	if l.stretched.Load() {
 		limit += stretchBytes
 	}
-	s := diskspace.Store{Free: limit - min(held, limit), Reserve: diskspace.JournalReserve(limit), InFlight: uint64(coming)}
+	s := diskspace.Store{Free: limit - min(held, limit), Reserve: diskspace.JournalReserve(limit), InFlight: uint64(inFlight)}
 	if !s.Admits(u) {
 		return fmt.Errorf("append to %s: %w: %w: it holds %d of %d MiB", l.name, ErrFull, ErrBound, held>>20, limit>>20)
 	}
 	return nil
 }
 
-// stretchBytes is how far a log may grow beyond its limit: as much as a fast disk writes while it is decided whether
-// the log waits for a lagging copy.
+// stretchBytes is how far a log may grow beyond its limit: as much as a fast disk writes while the owner decides
+// whether to wait for a lagging copy.
 const stretchBytes = 4 << 30
 
 // Stretch allows or stops growth beyond the log's limit, and drops nothing. If the server has no space for that, the
 // limit stays as it is. Only the goroutine that calls [Log.Limit] may call it.
 func (l *Log) Stretch(ctx context.Context, on bool) error {
 	limit := l.limit.Load()
-	if on == l.stretched.Load() || limit == 0 || on && l.rigid.Load() {
+	if on == l.stretched.Load() || limit == 0 || on && l.stretchRefused.Load() {
 		return nil
 	}
 	err := l.resize(ctx, limit, on)
 	if errors.Is(err, ErrFull) {
-		l.rigid.Store(true)
+		l.stretchRefused.Store(true)
 		return nil
 	}
 	return err
@@ -220,7 +219,7 @@ func (l *Log) Stretch(ctx context.Context, on bool) error {
 func (l *Log) Limit(ctx context.Context, limit uint64) error {
 	err := l.resize(ctx, limit, false) // a caller that still needs more stretches it again
 	if err == nil {
-		l.rigid.Store(false)
+		l.stretchRefused.Store(false)
 	}
 	return err
 }
@@ -228,7 +227,7 @@ func (l *Log) Limit(ctx context.Context, limit uint64) error {
 func (l *Log) resize(ctx context.Context, limit uint64, stretched bool) error {
 	l.resizing.Lock()
 	defer l.resizing.Unlock()
-	if err := l.setBoundsOverHistory(ctx, l.bounds(limit, l.granted.Load(), stretched)); err != nil {
+	if err := l.setBoundsOrShrinkGrant(ctx, l.bounds(limit, l.granted.Load(), stretched)); err != nil {
 		return fmt.Errorf("set the limit of %s: %w", l.name, l.bus.publishError(err))
 	}
 	return nil
@@ -236,9 +235,9 @@ func (l *Log) resize(ctx context.Context, limit uint64, stretched bool) error {
 
 // Frozen returns [ErrFull] while the server leaves an append unanswered, and a lookup shows that it is not stored.
 // JetStream does that after its disk was full, until it restarts. In a cluster Frozen returns [ErrNoQuorum] while an
-// append is pending for longer than an election takes.
+// append is pending for longer than an election takes. Otherwise it returns nil.
 func (l *Log) Frozen() error {
-	if since := l.waiting.Load(); since != nil && time.Since(*since) > electionTimeout {
+	if since := l.pendingSince.Load(); since != nil && time.Since(*since) > electionTimeout {
 		return fmt.Errorf("append to %s: %w", l.name, ErrNoQuorum)
 	}
 	if !l.frozen.Load() {
@@ -268,7 +267,7 @@ func (l *Log) Append(ctx context.Context, subject string, data []byte, last uint
 		if err := l.appendReplicated(ctx, subject, data, last); err != nil {
 			return 0, fmt.Errorf("append to %s after message %d: %w", l.name, last, err)
 		}
-		l.count(subject, data)
+		l.countAppended(subject, data)
 		return last + 1, nil
 	}
 	defer l.frozen.Store(false)
@@ -276,7 +275,7 @@ func (l *Log) Append(ctx context.Context, subject string, data []byte, last uint
 		err := l.appendOnce(ctx, subject, data, last)
 		switch {
 		case err == nil:
-			l.count(subject, data)
+			l.countAppended(subject, data)
 			return last + 1, nil
 		case errors.Is(err, nats.ErrMaxPayload), try == 0 && errors.Is(err, ErrFull):
 			return 0, fmt.Errorf("append to %s: %w", l.name, err)
@@ -296,7 +295,7 @@ func (l *Log) Append(ctx context.Context, subject string, data []byte, last uint
 		case lookupErr == nil && errors.Is(err, ErrFull):
 			return 0, fmt.Errorf("append to %s: %w", l.name, err)
 		}
-		if err := l.exists(ctx); err != nil {
+		if err := l.checkExists(ctx); err != nil {
 			return 0, fmt.Errorf("append to %s: %w", l.name, err)
 		}
 		l.frozen.Store(lookupErr == nil && errors.Is(err, context.DeadlineExceeded))
@@ -307,8 +306,8 @@ func (l *Log) Append(ctx context.Context, subject string, data []byte, last uint
 	}
 }
 
-// count adds an appended message to the cached size.
-func (l *Log) count(subject string, data []byte) {
+// countAppended adds an appended message to the cached size.
+func (l *Log) countAppended(subject string, data []byte) {
 	l.held.Add(uint64(storedBytes + len(l.name) + len(subject) + len(data)))
 	if l.since.Load() == 0 {
 		l.since.CompareAndSwap(0, time.Now().UnixNano())
@@ -338,8 +337,9 @@ func (l *Log) whyOvertaken(ctx context.Context, last uint64) error {
 	return ErrOvertaken
 }
 
+// appendOnce makes one attempt at an append, over the dedicated connection if the log is busy.
 func (l *Log) appendOnce(ctx context.Context, subject string, data []byte, last uint64) error {
-	if !l.bus.nc.IsClosed() && l.direct.shouldUse(len(data)) {
+	if !l.bus.nc.IsClosed() && l.direct.chooseForAppend(len(data)) {
 		err := l.direct.append(ctx, subject, data, last)
 		if !errors.Is(err, errNotConnected) {
 			return l.bus.publishError(err)
@@ -357,8 +357,8 @@ func (l *Log) appendOnce(ctx context.Context, subject string, data []byte, last 
 	return nil
 }
 
-// exists returns [ErrNotFound] if the stream was deleted, and nil while that is unknown.
-func (l *Log) exists(ctx context.Context) error {
+// checkExists returns [ErrNotFound] if the stream was deleted, and nil if it exists or the lookup fails.
+func (l *Log) checkExists(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()
 	if _, err := l.State(ctx); errors.Is(err, ErrNotFound) {
@@ -392,7 +392,7 @@ func (l *Log) Get(ctx context.Context, seq uint64) (Message, error) {
 	return Message{m.Sequence, m.Subject, m.Data}, nil
 }
 
-// Next returns the first message from a sequence on whose subject matches; [ErrNotFound]: there is none.
+// Next returns the first message at or after seq whose subject matches, or [ErrNotFound].
 func (l *Log) Next(ctx context.Context, seq uint64, subject string) (Message, error) {
 	m, err := l.stream.GetMsg(ctx, seq, jetstream.WithGetMsgSubject(subject))
 	if err != nil {
@@ -401,7 +401,7 @@ func (l *Log) Next(ctx context.Context, seq uint64, subject string) (Message, er
 	return Message{m.Sequence, m.Subject, m.Data}, nil
 }
 
-// State requests the stream's state.
+// State requests the stream's state, and refreshes the cached size and limit.
 func (l *Log) State(ctx context.Context) (State, error) {
 	l.sizing.Lock()
 	version, trims := l.limitVersion, l.trims
@@ -420,7 +420,7 @@ func (l *Log) Follow(ctx context.Context, from uint64, f func(Message) error) er
 	return l.bus.follow(ctx, readSpec{stream: l.name, created: l.created}, max(from, 1), f)
 }
 
-// FollowBy is Follow for one of many readers, each of which may read only so many bytes ahead.
+// FollowBy is Follow with a read-ahead of at most ahead bytes, for callers that run many readers.
 func (l *Log) FollowBy(ctx context.Context, from uint64, ahead int, f func(Message) error) error {
 	return l.bus.follow(ctx, readSpec{stream: l.name, created: l.created, ahead: ahead}, max(from, 1), f)
 }

@@ -107,7 +107,7 @@ func lostAnswer(t *testing.T, b *bus.Bus) {
 	}
 }
 
-func full(t *testing.T, b *bus.Bus) {
+func asErrFull(t *testing.T, b *bus.Bus) {
 	l, subject := newLog(t, b, 64<<10)
 	data := make([]byte, 10<<10)
 	last := uint64(0)

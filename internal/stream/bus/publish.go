@@ -96,7 +96,8 @@ func (b *Bus) PublishAll(ctx context.Context, stream string, last uint64, facts 
 	return stored, err
 }
 
-// publishChained is for a single server only, see [Bus.publishBatches].
+// publishChained is [Bus.PublishAll] on a single server, without the sync. [Bus.publishBatches] explains why a cluster
+// cannot use it.
 func (b *Bus) publishChained(ctx context.Context, stream string, last uint64, facts []events.Fact) (stored int, err error) {
 	answers, err := b.sendChained(stream, last, facts)
 	for i, answer := range answers {

@@ -12,8 +12,7 @@ import (
 )
 
 // A peer user reads through a push consumer, because it may not pull (package grants explains why). Each message is
-// delivered once, to the subscriber of the moment. A lost message shows as a gap in the consumer sequence, and is read
-// again.
+// delivered once, to the current subscriber. A lost message shows as a gap in the consumer sequence, and is read again.
 const (
 	// heartbeatInterval is how often the server reports that there is nothing new. After three missed heartbeats the
 	// delivery has ended, or the link is slow. The server's next reply follows all that it has sent, and so shows which.
@@ -34,19 +33,19 @@ const (
 	stalledHeader      = "Nats-Consumer-Stalled"
 )
 
-// errWindowUsed ends a delivery that has used up its window, and of which everything has arrived.
+// errWindowUsed ends a delivery whose window is used up and whose messages have all arrived.
 var errWindowUsed = errors.New("the delivery has used up its window")
 
-// errMissed ends a delivery of which a part was lost.
+// errMissed ends a delivery that has lost messages.
 var errMissed = errors.New("a part of what was delivered did not arrive")
 
 // incoming is a reader's source of messages.
 type incoming interface {
-	// next waits until ctx ends.
+	// next waits for the next message, until ctx ends.
 	next(ctx context.Context) (delivered, error)
-	// more waits, on a link that may be slow, until all messages sent so far have arrived, and reports whether there were
-	// any.
-	more(ctx context.Context) (bool, error)
+	// awaitInFlight waits, on a link that may be slow, until all messages sent so far have arrived, and reports whether
+	// any are waiting to be read.
+	awaitInFlight(ctx context.Context) (bool, error)
 }
 
 // delivered is a message with its stream sequence.
@@ -71,7 +70,7 @@ func (p pulled) next(ctx context.Context) (delivered, error) {
 	return delivered{meta.Sequence.Stream, msg.Subject(), msg.Data()}, nil
 }
 
-func (pulled) more(context.Context) (bool, error) { return false, nil }
+func (pulled) awaitInFlight(context.Context) (bool, error) { return false, nil }
 
 // subscription is where a delivery arrives.
 type subscription interface {
@@ -83,10 +82,10 @@ type subscription interface {
 type pushed struct {
 	nc   *nats.Conn
 	sub  subscription
-	to   string // its subject
+	to   string // the subscription's subject
 	seen uint64 // the consumer sequence of the last message
-	// window is how much the server may send since the last flow control reply, received how much of that has arrived, and
-	// ahead how far window may grow.
+	// window is how many bytes the server may send after the last flow control reply, received how many of them have
+	// arrived, and ahead how far window may grow.
 	window, received, ahead int
 	lastSeen                time.Time // when anything last arrived
 }
@@ -125,6 +124,7 @@ func (p *pushed) next(ctx context.Context) (delivered, error) {
 	}
 }
 
+// wait returns the next message or control message, or errMissed if the heartbeats stop and nothing is in flight.
 func (p *pushed) wait(ctx context.Context) (*nats.Msg, error) {
 	for {
 		bounded, cancel := context.WithDeadline(ctx, p.lastSeen.Add(heartbeatsLost*heartbeatInterval))
@@ -137,14 +137,14 @@ func (p *pushed) wait(ctx context.Context) (*nats.Msg, error) {
 		if !silent {
 			return msg, err
 		}
-		if more, err := p.more(ctx); err != nil || !more {
+		if more, err := p.awaitInFlight(ctx); err != nil || !more {
 			return nil, errors.Join(errMissed, err)
 		}
 	}
 }
 
-// more implements [incoming]. On a link that is lost it ends with the connection, or ctx.
-func (p *pushed) more(ctx context.Context) (bool, error) {
+// awaitInFlight implements [incoming]. On a dead link it returns when the connection is closed, or ctx ends.
+func (p *pushed) awaitInFlight(ctx context.Context) (bool, error) {
 	ctx, cancel := context.WithTimeout(ctx, time.Hour) // nats.go requires a deadline
 	defer cancel()
 	if err := p.nc.FlushWithContext(ctx); err != nil {
@@ -157,7 +157,8 @@ func (p *pushed) more(ctx context.Context) (bool, error) {
 	return waiting > 0, err
 }
 
-// control answers a flow control request, or checks by a heartbeat that all sent messages have arrived.
+// control answers a flow control request, unless that would double the window beyond p.ahead. For a heartbeat it checks
+// that all sent messages have arrived, and that the delivery is not stalled.
 func (p *pushed) control(msg *nats.Msg) error {
 	if msg.Reply != "" {
 		if p.window*2 > p.ahead {
@@ -205,8 +206,9 @@ func (b *Bus) deliver(ctx context.Context, stream string, from uint64) (in incom
 	}, nil
 }
 
-// incoming starts a reader of a stream from a sequence on; stop ends it.
-func (b *Bus) incoming(ctx context.Context, r readSpec, from uint64) (in incoming, stop func(), err error) {
+// startReader starts reading a stream at a sequence, with the kind of consumer that suits the server and the user; stop
+// ends it.
+func (b *Bus) startReader(ctx context.Context, r readSpec, from uint64) (in incoming, stop func(), err error) {
 	if b.clustered() {
 		in, err := b.roam(ctx, r, "", from)
 		if err != nil {

@@ -17,19 +17,19 @@ import (
 	"tidemark/events"
 )
 
-// Writing to a cluster. An acknowledgement is always true. A missing reply proves nothing: the message may be stored,
-// now or later. A refusal proves little: it may come from a leader that was replaced, or be caused by a message that is
-// never committed. So the same message is resent until it is acknowledged, or the stream holds a message that rules it
-// out.
+// Writing to a cluster. An acknowledgement can always be trusted. A missing reply proves nothing: the message may be
+// stored, now or later. A refusal proves little: it may come from a leader that was replaced, or be caused by a message
+// that is never committed. So the same message is resent until it is acknowledged, or the stream holds a message that
+// rules it out.
 
 // electionTimeout is how long a leader election may leave an append unanswered.
 const electionTimeout = 4 * time.Second
 
 // appendReplicated is [Log.Append] in a cluster.
 func (l *Log) appendReplicated(ctx context.Context, subject string, data []byte, last uint64) error {
-	defer l.waiting.Store(nil)
-	began, doubt := time.Now(), false
-	l.waiting.Store(&began)
+	defer l.pendingSince.Store(nil)
+	began, mayBeStored := time.Now(), false
+	l.pendingSince.Store(&began)
 	err := l.bus.retryUntilSettled(ctx, l.name, func(ctx context.Context) error {
 		err := l.appendOnce(ctx, subject, data, last)
 		switch {
@@ -38,12 +38,12 @@ func (l *Log) appendReplicated(ctx context.Context, subject string, data []byte,
 		case unsettled(err):
 		case errors.Is(err, ErrOvertaken):
 			err = l.checkRefusal(ctx, data, last)
-		case errors.Is(err, ErrFull) && doubt:
+		case errors.Is(err, ErrFull) && mayBeStored:
 			if stored, lookupErr := l.isStored(ctx, last+1, data); stored || lookupErr != nil {
 				err = lookupErr
 			}
 		}
-		doubt = true
+		mayBeStored = true
 		return err
 	})
 	if unsettled(err) || errors.Is(err, nats.ErrConnectionClosed) {
@@ -52,7 +52,7 @@ func (l *Log) appendReplicated(ctx context.Context, subject string, data []byte,
 	return err
 }
 
-// explainNoResponders distinguishes a deleted stream from one that is between two leaders.
+// explainNoResponders returns [ErrNotFound] for a deleted stream, and an [unsettled] error for one between two leaders.
 func (b *Bus) explainNoResponders(ctx context.Context, stream string) error {
 	if _, err := b.State(ctx, stream); err != nil {
 		return err
@@ -60,7 +60,8 @@ func (b *Bus) explainNoResponders(ctx context.Context, stream string) error {
 	return errUnsettled
 }
 
-// checkRefusal returns nil if an append after last was refused because an earlier attempt at it is stored.
+// checkRefusal returns nil if an append after last was refused because an earlier attempt at it is stored, and
+// [ErrOvertaken] if another message is there. Other errors are those of [Bus.messageAfter].
 func (l *Log) checkRefusal(ctx context.Context, data []byte, last uint64) error {
 	m, err := l.bus.messageAfter(ctx, l.name, last)
 	if err == nil && !bytes.Equal(m.Data, data) {
@@ -240,7 +241,7 @@ func batchOf(stream string, cfg jetstream.StreamConfig, after *condition, facts 
 	for _, f := range facts[1:min(len(facts), batchMax)] {
 		data, err := events.Marshal(f)
 		if err != nil || !fits(f) {
-			break // it is the first of the next batch
+			break // f begins the next batch, which returns its error
 		}
 		messages = append(messages, streamMsg(stream, f.Subject(), data))
 	}

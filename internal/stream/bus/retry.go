@@ -110,7 +110,7 @@ func retryWithoutQuorum(ctx context.Context, f func() error) error {
 	}
 }
 
-// awaitState is [Bus.State] for a reader.
+// awaitState is [Bus.State], but waits indefinitely for a quorum.
 func (b *Bus) awaitState(ctx context.Context, stream string) (state State, err error) {
 	err = retryWithoutQuorum(ctx, func() error {
 		state, err = b.State(ctx, stream)
@@ -147,7 +147,8 @@ const (
 )
 
 // retried sends a request about a stream until it finds a responder: a request without one changed nothing, and may be
-// resent. In a cluster it is resent until there is a reply, so it must be idempotent.
+// resent. In a cluster it is resent until there is a reply, so it must be idempotent, and at once when the stream, if
+// one is named, has a new leader.
 func retried[T any](ctx context.Context, b *Bus, stream string, request func(context.Context) (T, error)) (answer T, err error) {
 	if b.clustered() {
 		err = b.retryBounded(ctx, stream, func(ctx context.Context) error {
@@ -178,7 +179,7 @@ type retryingJS struct {
 	bus *Bus
 }
 
-// Stream implements [jetstream.JetStream]. The stream's cached state is [fromCurrentLeader].
+// Stream implements [jetstream.JetStream]. In a cluster the stream's cached state has passed [fromCurrentLeader].
 func (r retryingJS) Stream(ctx context.Context, name string) (jetstream.Stream, error) {
 	known := r.bus.clustered()
 	s, err := retried(ctx, r.bus, name, func(ctx context.Context) (jetstream.Stream, error) {
@@ -192,7 +193,7 @@ func (r retryingJS) Stream(ctx context.Context, name string) (jetstream.Stream, 
 		return nil, err
 	}
 	if !known && s.CachedInfo().Config.Replicas > 1 {
-		r.bus.replicates.Store(true)
+		r.bus.knownClustered.Store(true)
 		return r.Stream(ctx, name)
 	}
 	// Get messages through the API. A direct get is answered by any replica, with an empty message if there is none, and
@@ -263,7 +264,7 @@ func (r retryingStream) GetLastMsgForSubject(ctx context.Context, subject string
 func (r retryingStream) Purge(ctx context.Context, opts ...jetstream.StreamPurgeOpt) error {
 	return r.bus.retry(ctx, r.name, func(ctx context.Context) error {
 		if r.bus.clustered() {
-			if _, err := r.bus.sameStream(ctx, readSpec{stream: r.name, created: r.CachedInfo().Created}); err != nil {
+			if _, err := r.bus.checkSameStream(ctx, readSpec{stream: r.name, created: r.CachedInfo().Created}); err != nil {
 				return err
 			}
 		}

@@ -29,7 +29,7 @@ var errElected = errors.New("the stream has a new leader")
 // exists only on the stream's leader.
 type roaming struct {
 	bus    *Bus
-	stream readSpec
+	spec   readSpec
 	filter string // empty: every message
 	from   uint64 // the next sequence; zero: the newest message of each subject
 	// pending is how many of the messages that the stream held at the start of the delivery have not arrived.
@@ -41,7 +41,7 @@ type roaming struct {
 
 // roam starts a reader, and waits for a quorum to do so. The caller must stop the reader.
 func (b *Bus) roam(ctx context.Context, stream readSpec, filter string, from uint64) (r *roaming, err error) {
-	r = &roaming{bus: b, stream: stream, filter: filter, from: from}
+	r = &roaming{bus: b, spec: stream, filter: filter, from: from}
 	if b.peerUser {
 		if r.elected, err = b.nc.Subscribe(events.ElectedSubject(stream.stream), b.elections.onAdvisory); err != nil {
 			return nil, err
@@ -70,15 +70,15 @@ func (r *roaming) close() {
 
 // open begins a delivery. It returns [ErrNotFound] if the stream was deleted or recreated.
 func (r *roaming) open(ctx context.Context) error {
-	b, name := r.bus, r.stream.stream
+	b, name := r.bus, r.spec.stream
 	return b.retryUntilSettled(ctx, name, func(ctx context.Context) error {
 		r.close()
 		term := b.term(name)
-		info, err := b.sameStream(ctx, r.stream)
+		info, err := b.checkSameStream(ctx, r.spec)
 		if err != nil {
 			return err
 		}
-		r.stream.created = info.Created
+		r.spec.created = info.Created
 		// Nothing is delivered before there is a subscriber, so messages do not delay the reply.
 		to := b.nc.NewInbox()
 		if r.pending, err = r.createConsumer(ctx, to); err != nil {
@@ -90,7 +90,7 @@ func (r *roaming) open(ctx context.Context) error {
 		if r.from == 0 && r.pending == 0 {
 			r.from = info.State.LastSeq + 1
 		}
-		ahead := min(cmp.Or(r.stream.ahead, b.pullBytes), windowMax) // a route's pings queue after this data
+		ahead := min(cmp.Or(r.spec.ahead, b.pullBytes), windowMax) // a route's pings queue after this data
 		if b.peerUser {
 			ahead = windowMax
 		}
@@ -111,11 +111,11 @@ func (r *roaming) createConsumer(ctx context.Context, to string) (pending uint64
 	if r.from == 0 {
 		cfg.DeliverPolicy = jetstream.DeliverLastPerSubjectPolicy
 	}
-	request, err := json.Marshal(map[string]any{"stream_name": r.stream.stream, "config": cfg})
+	request, err := json.Marshal(map[string]any{"stream_name": r.spec.stream, "config": cfg})
 	if err != nil {
 		return 0, err
 	}
-	reply, err := r.bus.nc.RequestWithContext(ctx, jetstream.DefaultAPIPrefix+"CONSUMER.CREATE."+r.stream.stream+"."+cfg.Name, request)
+	reply, err := r.bus.nc.RequestWithContext(ctx, jetstream.DefaultAPIPrefix+"CONSUMER.CREATE."+r.spec.stream+"."+cfg.Name, request)
 	if err != nil {
 		return 0, err
 	}
@@ -132,7 +132,8 @@ func (r *roaming) createConsumer(ctx context.Context, to string) (pending uint64
 	return answer.Pending, nil
 }
 
-// step returns the next message, or none when it has begun another delivery instead.
+// step returns the next message. ok is false, even without an error, if it began another delivery or skipped a message
+// that precedes r.from.
 func (r *roaming) step(ctx context.Context) (m delivered, ok bool, err error) {
 	if r.delivery == nil {
 		return m, false, r.open(ctx)
@@ -141,7 +142,7 @@ func (r *roaming) step(ctx context.Context) (m delivered, ok bool, err error) {
 	switch {
 	case err == nil:
 		r.pending -= min(r.pending, 1)
-		if m.sequence < r.from { // a delivery that is to begin beyond the end begins at the end
+		if m.sequence < r.from { // asked to start beyond the stream's end, the server starts at the end
 			return m, false, nil
 		}
 		r.from = m.sequence + 1
@@ -149,7 +150,7 @@ func (r *roaming) step(ctx context.Context) (m delivered, ok bool, err error) {
 	case ctx.Err() != nil:
 		return m, false, ctx.Err()
 	}
-	r.bus.log.Debug("restarting a delivery", "stream", r.stream.stream, "from", r.from, "cause", err)
+	r.bus.log.Debug("restarting a delivery", "stream", r.spec.stream, "from", r.from, "cause", err)
 	return m, false, r.open(ctx)
 }
 
@@ -162,12 +163,12 @@ func (r *roaming) next(ctx context.Context) (delivered, error) {
 	}
 }
 
-// more implements [incoming].
-func (r *roaming) more(ctx context.Context) (bool, error) {
+// awaitInFlight implements [incoming].
+func (r *roaming) awaitInFlight(ctx context.Context) (bool, error) {
 	if r.delivery == nil {
 		return false, nil
 	}
-	return r.delivery.more(ctx)
+	return r.delivery.awaitInFlight(ctx)
 }
 
 // watchRoaming is [Bus.Watch] in a cluster.
@@ -199,13 +200,13 @@ func (b *Bus) watchRoaming(ctx context.Context, stream, filter string, caughtUp 
 // allocates half a megabyte for each of thousands of readers.
 type inbox struct {
 	*nats.Subscription
-	messages chan *nats.Msg
-	over     <-chan struct{}
-	closed   chan struct{}
+	messages  chan *nats.Msg
+	termEnded <-chan struct{}
+	closed    chan struct{}
 }
 
-func listen(nc *nats.Conn, subject string, over <-chan struct{}) (*inbox, error) {
-	in := &inbox{messages: make(chan *nats.Msg), over: over, closed: make(chan struct{})}
+func listen(nc *nats.Conn, subject string, termEnded <-chan struct{}) (*inbox, error) {
+	in := &inbox{messages: make(chan *nats.Msg), termEnded: termEnded, closed: make(chan struct{})}
 	sub, err := nc.Subscribe(subject, func(m *nats.Msg) {
 		select {
 		case in.messages <- m:
@@ -233,7 +234,7 @@ func (in *inbox) NextMsgWithContext(ctx context.Context) (*nats.Msg, error) {
 			return nil, nats.ErrBadSubscription
 		}
 		return m, nil
-	case <-in.over:
+	case <-in.termEnded:
 		return nil, errElected
 	case <-ctx.Done():
 		return nil, ctx.Err()

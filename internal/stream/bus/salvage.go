@@ -30,7 +30,7 @@ func (b *Bus) Readable(ctx context.Context, stream string, from uint64, f func(M
 		return false, nil
 	}
 	next := max(held.FirstSeq, from, 1)
-	in, stop, err := b.incoming(ctx, readSpec{stream: stream}, next)
+	in, stop, err := b.startReader(ctx, readSpec{stream: stream}, next)
 	if err != nil {
 		return false, fmt.Errorf("read stream %s: %w", stream, streamError(err))
 	}
@@ -63,8 +63,8 @@ func (b *Bus) Readable(ctx context.Context, stream string, from uint64, f func(M
 	}
 }
 
-// noneReadable reports whether a stream has no readable message between two sequences, inclusive. Until the server
-// confirms that, one may be in flight.
+// noneReadable reports whether the server confirms that a stream has no readable message between two sequences,
+// inclusive. Without that confirmation one may still be in flight.
 func (b *Bus) noneReadable(ctx context.Context, s jetstream.Stream, from, to uint64) bool {
 	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()
@@ -90,7 +90,7 @@ func (b *Bus) Subjects(ctx context.Context, stream string) ([]string, error) {
 // Refill creates a missing stream and stores messages in it, at consecutive sequences from first on. They are safe when
 // it returns.
 func (b *Bus) Refill(ctx context.Context, s events.Stream, first uint64, messages []Message) error {
-	cfg := replicated(streamConfig(s), b.Replicas())
+	cfg := withReplicas(streamConfig(s), b.Replicas())
 	cfg.FirstSeq = first
 	if _, err := b.js.CreateStream(ctx, cfg); err != nil {
 		return b.limitError("create", s, err)
@@ -112,7 +112,7 @@ func (b *Bus) Copy(ctx context.Context, stream string, next uint64, to events.St
 	if err := b.EnsureStreams(ctx, []events.Stream{to}); err != nil {
 		return next, err
 	}
-	var underway []jetstream.PubAckFuture
+	var inFlight []jetstream.PubAckFuture
 	_, err := b.Readable(ctx, stream, next, func(m Message) error {
 		if err := b.checkLogSpace(); err != nil {
 			return err
@@ -130,13 +130,13 @@ func (b *Bus) Copy(ctx context.Context, stream string, next uint64, to events.St
 			return b.publishError(err)
 		}
 		b.Wrote(len(m.Data))
-		next, underway = m.Sequence+1, append(underway, ack)
-		if len(underway) > copiesMax {
-			err, underway = b.awaitStored(ctx, underway[0]), underway[1:]
+		next, inFlight = m.Sequence+1, append(inFlight, ack)
+		if len(inFlight) > copiesMax {
+			err, inFlight = b.awaitStored(ctx, inFlight[0]), inFlight[1:]
 		}
 		return err
 	})
-	for _, ack := range underway {
+	for _, ack := range inFlight {
 		err = errors.Join(err, b.awaitStored(ctx, ack))
 	}
 	if err == nil {

@@ -21,7 +21,7 @@ type Space interface {
 	Check(u diskspace.Use) error
 	// CheckLog is Check for data that is written only to a log.
 	CheckLog(u diskspace.Use) error
-	// Fits returns an error if so many more bytes in logs would leave too little space for data.
+	// Fits returns an error if adding bytes to logs would leave too little space for data.
 	Fits(bytes uint64) error
 	// Account returns an account for one directory's bytes in flight; it may be nil.
 	Account() *diskspace.Account
@@ -36,14 +36,14 @@ type Sparing interface {
 	Spare() uint64
 	// SpareBackground returns how many bytes background work could still add to images.
 	SpareBackground() uint64
-	// FitsBackground returns an error unless background work may add so many bytes.
+	// FitsBackground returns an error unless background work may add the given number of bytes.
 	FitsBackground(bytes uint64) error
 	// Freed reports that space was freed.
 	Freed()
 }
 
 // CheckSpace returns [ErrFull] while any disk that this process watches lacks space for a use.
-func (b *Bus) CheckSpace(u diskspace.Use) error { return full(b.space.Check(u)) }
+func (b *Bus) CheckSpace(u diskspace.Use) error { return asErrFull(b.space.Check(u)) }
 
 // Spare returns how many more bytes history may use on the fullest disk; [math.MaxUint64] if that is not known.
 func (b *Bus) Spare() uint64 { return b.space.Spare() }
@@ -52,19 +52,19 @@ func (b *Bus) Spare() uint64 { return b.space.Spare() }
 // not known.
 func (b *Bus) SpareBackground() uint64 { return b.space.SpareBackground() }
 
-// FitsBackground returns [ErrFull] unless background work may add so many bytes to images.
-func (b *Bus) FitsBackground(bytes uint64) error { return full(b.space.FitsBackground(bytes)) }
+// FitsBackground returns [ErrFull] unless background work may add the given number of bytes to images.
+func (b *Bus) FitsBackground(bytes uint64) error { return asErrFull(b.space.FitsBackground(bytes)) }
 
 // Account returns an account for one directory's bytes in flight to the disks of this process.
 func (b *Bus) Account() *diskspace.Account { return b.space.Account() }
 
 // checkLogSpace is CheckSpace for data that is written only to a log. It keeps a full disk from freezing streams.
-func (b *Bus) checkLogSpace() error { return full(b.space.CheckLog(diskspace.Recovery)) }
+func (b *Bus) checkLogSpace() error { return asErrFull(b.space.CheckLog(diskspace.Recovery)) }
 
-// Fits returns [ErrFull] if so many more bytes in a log would leave too little space for data.
-func (b *Bus) Fits(bytes uint64) error { return full(b.space.Fits(bytes)) }
+// Fits returns [ErrFull] if adding bytes to a log would leave too little space for data.
+func (b *Bus) Fits(bytes uint64) error { return asErrFull(b.space.Fits(bytes)) }
 
-func full(err error) error {
+func asErrFull(err error) error {
 	if err != nil {
 		return fmt.Errorf("%w: %w", ErrFull, err)
 	}
@@ -105,7 +105,8 @@ type serverSpace struct {
 	next     time.Time // earliest time of the next request
 }
 
-// poll never fails: if a server does not report that it is full, an append detects it.
+// poll returns the server's limits, from the cache if the request fails or a retry is not due. It never fails: if a
+// server does not report that it is full, an append detects it.
 func (s *serverSpace) poll() ([]diskspace.Limit, error) {
 	if now := time.Now(); !now.Before(s.next) {
 		ctx, cancel := context.WithTimeout(context.Background(), spaceQueryTimeout)
@@ -123,6 +124,7 @@ func (s *serverSpace) poll() ([]diskspace.Limit, error) {
 	return s.limits, nil
 }
 
+// query requests the limits from the Tidemark process that embeds the server, or else those of the JetStream account.
 func (s *serverSpace) query(ctx context.Context) ([]diskspace.Limit, error) {
 	info, err := rpc.Call[api.LogInfoReply](ctx, s.bus.nc, api.LogInfo, api.Nothing{})
 	switch {
@@ -141,8 +143,9 @@ func (s *serverSpace) query(ctx context.Context) ([]diskspace.Limit, error) {
 	return []diskspace.Limit{{Unit: diskspace.Bytes, Free: free, Total: total}}, nil
 }
 
-// accountSpace returns how much an account may store in streams of so many replicas. Its usage counts every replica,
-// and so does its limit, unless it has a limit for each number of replicas (a tier).
+// accountSpace returns how much an account may store in streams with the given number of replicas; total is zero if
+// there is no limit. Its usage counts every replica, and so does its limit, unless it has a limit for each number of
+// replicas (a tier).
 func accountSpace(account *jetstream.AccountInfo, replicas int) (free, total uint64) {
 	used, limit := account.Store, account.Limits.MaxStore/int64(replicas)
 	if tier, ok := account.Tiers["R"+strconv.Itoa(replicas)]; ok {

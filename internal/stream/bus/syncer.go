@@ -23,7 +23,7 @@ const Relaxed = "relaxed"
 type Syncer interface {
 	// Sync returns when every message acknowledged before the call is safe.
 	Sync(ctx context.Context, stream string) error
-	// Trimmed must follow each purge of a stream's head.
+	// Trimmed must be called after each purge of a stream's oldest messages.
 	Trimmed(ctx context.Context, stream string) error
 }
 
@@ -71,14 +71,14 @@ func (r *RemoteSyncer) Sync(ctx context.Context, stream string) error {
 	if err := r.request(ctx, api.LogSyncRequest{Stream: stream}); err != nil {
 		return err
 	}
-	if events.TakesWrites(stream) && r.restarted(stream) {
+	if events.TakesWrites(stream) && r.recordServer(stream) {
 		return fmt.Errorf("sync %s: %w", stream, ErrRestarted)
 	}
 	return nil
 }
 
-// restarted reports whether the server has changed since the stream's last sync.
-func (r *RemoteSyncer) restarted(stream string) bool {
+// recordServer records the current server as that of the stream's last sync, and reports whether it has changed.
+func (r *RemoteSyncer) recordServer(stream string) bool {
 	now := r.nc.ConnectedServerId()
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -95,8 +95,8 @@ func (r *RemoteSyncer) Trimmed(ctx context.Context, stream string) error {
 	return r.request(ctx, api.LogSyncRequest{Stream: stream, Trimmed: true})
 }
 
-// request retries while there is no reply or the receiver is stopping, because such a sync may be repeated. A sync that
-// ran and failed may not, so its error is returned.
+// request retries while there is no reply or the receiver is stopping. It returns the error of a sync that ran and
+// failed, because such a sync must not be repeated.
 func (r *RemoteSyncer) request(ctx context.Context, request api.LogSyncRequest) error {
 	ctx, cancel := context.WithTimeout(ctx, remoteSyncTimeout)
 	defer cancel()
@@ -125,7 +125,7 @@ func (b *Bus) SetSyncer(s Syncer) { b.syncer = s }
 // Fronted is a [Syncer] whose journals may have a front log (package frontlog), which holds messages that were answered
 // and are not in the stream yet.
 type Fronted interface {
-	// CloseFront stops a stream's front log from accepting messages, and returns when the stream has all that it held.
+	// CloseFront stops a stream's front log from accepting messages, and waits until all its messages are in the stream.
 	CloseFront(ctx context.Context, stream string) error
 }
 
@@ -139,8 +139,8 @@ func (b *Bus) closeFront(ctx context.Context, stream string) error {
 	return f.CloseFront(ctx, stream)
 }
 
-// CloseFront is called between reading the log's end and claiming a tag after it. Opening and removing a log also begin
-// with it.
+// CloseFront closes the log's front log, if any; see [Fronted]. A writer calls it between reading the log's end and
+// claiming a tag. Opening and removing a log also begin with it.
 func (l *Log) CloseFront(ctx context.Context) error { return l.bus.closeFront(ctx, l.name) }
 
 // CloseFront implements [Fronted].

@@ -20,7 +20,7 @@ import (
 type Journal interface {
 	Name() string
 	Opened() (made time.Time, last uint64)
-	CheckSpace(u diskspace.Use, coming int) error
+	CheckSpace(u diskspace.Use, inFlight int) error
 	Append(ctx context.Context, subject string, data []byte, last uint64) (uint64, error)
 	Widen(ctx context.Context) error
 	Sync(ctx context.Context) error
@@ -31,7 +31,7 @@ type Config struct {
 	Site    *Site
 	Journal Journal
 	Logger  *slog.Logger
-	// Name durably records which ring is in use; zero: none.
+	// RecordRing durably records the number of the ring in use in the store's metadata; zero: none.
 	Name func(number uint64) error
 	// WhenSafe calls done once the journal is synced past everything that was stored.
 	WhenSafe func(done func(error))
@@ -49,10 +49,10 @@ type Log struct {
 	state  state
 	ring   *ring.Ring // in the state open
 	demand demand
-	// counting is when demand began to count frames, while there is no ring.
-	counting time.Time
-	cover    cover
-	counts   Counts
+	// countingSince is when the current demandWindow began, while there is no ring.
+	countingSince time.Time
+	cover         coverage
+	counts        Counts
 	// waiters are the flushes that the next sync of the ring answers. syncing is set while a goroutine serves them.
 	waiters []func(error)
 	syncing bool
@@ -60,19 +60,21 @@ type Log struct {
 	// appending the first of them.
 	queue []message
 	stuck error
-	// failure is why they will never reach the journal; closeErr is why the ring could not be closed so far.
+	// failure is why the queued messages will never reach the journal; closeErr is why the ring could not be closed so
+	// far.
 	failure, closeErr error
 	// changed is closed when state or queue change; nil while there is no waiter.
 	changed chan struct{}
 	wake    chan struct{} // wakes the ring's goroutine
 }
 
-// Counts are the statistics of a front log.
+// Counts are the statistics of a front log: frames written, those of them answered before the journal had them, and
+// flushes that the ring answered.
 type Counts struct {
 	Frames, Early, Flushes uint64
 }
 
-// New returns a front log that all messages bypass until [Log.Begin].
+// New returns a closed front log: all messages bypass it until [Log.Begin].
 func New(cfg Config) *Log { return &Log{cfg: cfg, state: closed, wake: make(chan struct{}, 1)} }
 
 // Counts returns the statistics, and whether a ring is open.
@@ -82,11 +84,12 @@ func (l *Log) Counts() (_ Counts, inUse bool) {
 	return l.counts, l.state == open
 }
 
-// Append is [Journal.Append] for a message of so many entries, all of them changes by clients. Calls must not be
-// concurrent. A caller that appends to the journal directly must call [Log.Drain] first.
+// Append is [Journal.Append] for a message with the given number of entries, all of them changes by clients. It may
+// return when only the ring has the message. Calls must not be concurrent. A caller that appends to the journal
+// directly must call [Log.Drain] first.
 func (l *Log) Append(ctx context.Context, subject string, data []byte, last uint64, entries int) (uint64, error) {
 	m := message{subject, data, last + 1}
-	route := l.choose(len(data), entries)
+	route := l.chooseRoute(len(data), entries)
 	if route == frameFirst {
 		if err := l.awaitQueue(ctx, func() bool { return len(l.queue) < queueMax }); err != nil {
 			return 0, err
@@ -105,33 +108,34 @@ func (l *Log) Append(ctx context.Context, subject string, data []byte, last uint
 	return sequence, err
 }
 
-// AnswersAtOnce reports whether [Log.Answer] is likely to take a message of one entry and so many bytes.
+// AnswersAtOnce reports whether [Log.Answer] is likely to take a message of one entry and the given size.
 func (l *Log) AnswersAtOnce(bytes int) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	demand := l.demand
-	return l.state == open && len(l.queue) < queueMax && demand.next(l.cfg.Site.mode, bytes, 1) == frameFirst
+	return l.state == open && len(l.queue) < queueMax && demand.advance(l.cfg.Site.mode, bytes, 1) == frameFirst
 }
 
-// Answer is Append without waiting for the journal; if that is not possible, it does nothing. It follows
-// [Log.AnswersAtOnce].
+// Answer is Append without waiting for the journal. If that is not possible, it stores nothing and returns false.
+// Callers check [Log.AnswersAtOnce] first.
 func (l *Log) Answer(subject string, data []byte, last uint64, entries int) (stored bool) {
-	return l.choose(len(data), entries) == frameFirst && l.frameAndQueue(message{subject, data, last + 1})
+	return l.chooseRoute(len(data), entries) == frameFirst && l.frameAndQueue(message{subject, data, last + 1})
 }
 
-// frameAndQueue puts a message into the ring and the queue, if the journal is certain to have space for it.
+// frameAndQueue puts a message into the ring and the queue, if the journal is certain to have space for it, and reports
+// whether it did.
 func (l *Log) frameAndQueue(m message) bool {
 	return l.cfg.Journal.CheckSpace(diskspace.Data, (queueMax+1)*frameMax) == nil && l.frame(m, true)
 }
 
-// choose returns the route of a message, and starts to create a ring when enough messages would have used one.
-func (l *Log) choose(bytes, entries int) route {
+// chooseRoute returns the route of a message, and starts to create a ring when enough messages would have used one.
+func (l *Log) chooseRoute(bytes, entries int) route {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.state == idle && time.Since(l.counting) > demandWindow {
-		l.demand.framed, l.counting = 0, time.Now()
+	if l.state == idle && time.Since(l.countingSince) > demandWindow {
+		l.demand.framed, l.countingSince = 0, time.Now()
 	}
-	route := l.demand.next(l.cfg.Site.Mode(), bytes, entries)
+	route := l.demand.advance(l.cfg.Site.Mode(), bytes, entries)
 	if l.state == idle && l.demand.needsRing() {
 		l.demand.framed = 0
 		if l.cfg.Site.reserve() {
@@ -169,7 +173,8 @@ func (l *Log) frame(m message, early bool) bool {
 	if early {
 		l.counts.Early++
 		l.queue = append(l.queue, m)
-		// An imminent flush leaves the processors idle, and wakes the goroutine then. If none comes, the journal's sync does.
+		// If a flush is imminent, it wakes the ring's goroutine, while the processors would be idle. If no flush comes, the
+		// journal's sync does.
 		if !l.demand.flushesEach() || len(l.queue) > 1 {
 			wait.Wake(l.wake)
 		}
@@ -177,7 +182,8 @@ func (l *Log) frame(m message, early bool) bool {
 	return true
 }
 
-// Sync returns when every message up to a sequence is in the journal, and safe there.
+// Sync waits until every message up to a sequence is in the journal, and safe there. Their frames may then be
+// overwritten.
 func (l *Log) Sync(ctx context.Context, sequence uint64) error {
 	if err := l.awaitLogged(ctx, sequence); err != nil {
 		return err
@@ -191,7 +197,8 @@ func (l *Log) Sync(ctx context.Context, sequence uint64) error {
 	return nil
 }
 
-// await returns when done, which is called under the lock, returns true or an error.
+// await waits until done, which is called under the lock, returns true or an error. It wakes the ring's goroutine each
+// time it waits.
 func (l *Log) await(ctx context.Context, done func() (bool, error)) error {
 	for {
 		l.mu.Lock()
@@ -312,7 +319,7 @@ func (l *Log) appendQueued(ctx context.Context) error {
 // messages that are not safe, and otherwise the journal.
 func (l *Log) WhenFlushed(sequence uint64, done func(error)) {
 	l.mu.Lock()
-	l.demand.flush()
+	l.demand.countFlush()
 	switch {
 	case sequence <= l.cover.durable():
 		l.mu.Unlock()

@@ -387,7 +387,7 @@ func TestWays(t *testing.T) {
 		{Answers, demand{}, 4096, shallowMax + 1, bypass},
 		{Answers, demand{deep: 1, flushed: 1}, 4096, 1, journalFirst},
 	} {
-		if d := c.demand; d.next(c.mode, c.bytes, c.entries) != c.want {
+		if d := c.demand; d.advance(c.mode, c.bytes, c.entries) != c.want {
 			t.Errorf("%+v goes another way", c)
 		}
 	}

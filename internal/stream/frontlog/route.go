@@ -17,9 +17,9 @@ const (
 	frameMax = 64 << 10
 	// flushReach is how many messages after a flush are framed, in expectation of the next flush.
 	flushReach = 64
-	// shallowMax is the most entries in a message from clients that wait for each answer. With more, many entries share
-	// JetStream's latency, and early answers would only make messages smaller. The deepReach messages after such a message
-	// are treated alike.
+	// shallowMax is the most entries in a message from clients that wait for each answer. More entries indicate a deep
+	// client queue: they share JetStream's latency, and early answers would only make messages smaller. The queue counts
+	// as deep for the next deepReach messages too.
 	shallowMax = 4
 	deepReach  = 64
 	// A ring is created once demandMin messages would have been framed within demandWindow: a directory that is rarely
@@ -36,15 +36,15 @@ type demand struct {
 	framed  int  // messages that qualified for a frame since the last reset
 }
 
-func (d *demand) flush() { d.flushed, d.each = flushReach, d.flushed >= flushReach-1 }
+func (d *demand) countFlush() { d.flushed, d.each = flushReach, d.flushed >= flushReach-1 }
 
 // flushesEach reports whether the last message was the first after a flush, as was the one before.
 func (d *demand) flushesEach() bool { return d.each && d.flushed == flushReach-1 }
 
 func (d *demand) needsRing() bool { return d.framed >= demandMin }
 
-// next returns the route that a message would take if there were a ring.
-func (d *demand) next(mode Mode, bytes, entries int) route {
+// advance counts a message, and returns the route that it would take if there were a ring.
+func (d *demand) advance(mode Mode, bytes, entries int) route {
 	flushed, deep := d.flushed > 0, d.deep > 0 || entries > shallowMax
 	d.flushed, d.deep = max(d.flushed-1, 0), max(d.deep-1, 0)
 	if entries > shallowMax {
@@ -63,19 +63,19 @@ func (d *demand) next(mode Mode, bytes, entries int) route {
 	return bypass
 }
 
-// cover tracks which sequences a sync of the ring makes durable.
-type cover struct {
+// coverage tracks which sequences a sync of the ring makes durable.
+type coverage struct {
 	safe        uint64 // the journal is synced up to here
 	first, last uint64 // the newest run of consecutive frames; the message before it bypassed the ring
 	// All messages up to covered are durable once the ring is synced. Those up to flushed already are.
 	covered, flushed uint64
 }
 
-func (c cover) durable() uint64 { return max(c.safe, c.flushed) }
+func (c coverage) durable() uint64 { return max(c.safe, c.flushed) }
 
 // add records a frame that was written when the journal was synced up to safe. Messages that have become safe since do
 // not count: the frame does not record them, and a recovery that misses them would treat the frame as not flushed.
-func (c *cover) add(sequence, safe uint64) {
+func (c *coverage) add(sequence, safe uint64) {
 	if sequence != c.last+1 {
 		c.first = sequence
 	}

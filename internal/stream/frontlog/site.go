@@ -30,7 +30,7 @@ func ParseMode(text string) (Mode, error) {
 	return "", fault.New(fault.Usage, "%q is none of %s, %s and %s", text, Off, Flushes, Answers)
 }
 
-// ringsMax bounds the rings of a process, and with them what they take of the disk and of the page cache: 1 GiB.
+// ringsMax bounds the rings of a process, and so their use of the disk and of the page cache: 1 GiB.
 const ringsMax = 64
 
 // Disks checks that there is space for a ring, and accounts for it: a [*bus.Bus].
@@ -39,7 +39,7 @@ type Disks interface {
 	Wrote(bytes int)
 }
 
-// Site is what the front logs of a process share. Nil is a process without any.
+// Site is the state that the front logs of a process share. Nil means that the process has no front logs.
 type Site struct {
 	mode  Mode
 	rings *ring.Folder
@@ -52,7 +52,7 @@ type Site struct {
 	running sync.WaitGroup
 }
 
-// NewSite returns the front logs in a folder, nil where there are to be none.
+// NewSite returns the shared state for front logs in the given folder; nil if mode is off or there is no folder.
 func NewSite(mode Mode, rings *ring.Folder, disks Disks) *Site {
 	if mode == Off || mode == "" || rings == nil {
 		return nil
@@ -78,7 +78,7 @@ func (s *Site) Stop() {
 	}
 }
 
-// reserve takes the slot of one ring, until release, and reports whether one was free.
+// reserve takes one of the ringsMax slots, until release, and reports whether one was free.
 func (s *Site) reserve() bool {
 	if !s.slots.TryAcquire(1) {
 		return false

@@ -40,7 +40,8 @@ const (
 	closeRetryDelay = time.Second
 )
 
-// enter changes the state if the table allows it. It is called under the lock.
+// enter changes the state if transitions allows it, and reports whether it did. A clean close also unregisters the log
+// from the folder of rings. The caller holds l.mu.
 func (l *Log) enter(to state) bool {
 	if !slices.Contains(transitions[l.state], to) {
 		return false
@@ -53,7 +54,7 @@ func (l *Log) enter(to state) bool {
 	return true
 }
 
-func (l *Log) change(to state) bool {
+func (l *Log) lockAndEnter(to state) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.enter(to)
@@ -83,7 +84,7 @@ func (l *Log) Close(ctx context.Context) error {
 // fail gives up the ring until the directory is opened again.
 func (l *Log) fail(err error) {
 	l.cfg.Logger.Error("the front log has failed; flushes wait for the journal until the directory is opened again", "error", err)
-	l.change(closing)
+	l.lockAndEnter(closing)
 }
 
 // runRing creates, serves and closes one ring.
@@ -102,11 +103,12 @@ func (l *Log) runRing() {
 	}
 }
 
-// makeRing returns nil, in the state releasing or closing, if no ring can be created.
+// makeRing creates a ring and records it in the store. On failure it enters releasing or closing, and returns nil
+// unless the ring exists and must be closed.
 func (l *Log) makeRing() *ring.Ring {
 	site, journal := l.cfg.Site, l.cfg.Journal
 	if !site.takeSpace() {
-		l.change(releasing)
+		l.lockAndEnter(releasing)
 		return nil
 	}
 	created, _ := journal.Opened()
@@ -125,7 +127,7 @@ func (l *Log) makeRing() *ring.Ring {
 func (l *Log) serve(ctx context.Context, r *ring.Ring) (err error) {
 	l.mu.Lock()
 	l.ring, l.demand.framed = r, 0
-	l.cover = cover{safe: l.cover.safe, flushed: l.cover.flushed}
+	l.cover = coverage{safe: l.cover.safe, flushed: l.cover.flushed}
 	serving := l.enter(open)
 	l.mu.Unlock()
 	idleCheck := time.NewTicker(idleTimeout)
@@ -158,7 +160,7 @@ func (l *Log) serve(ctx context.Context, r *ring.Ring) (err error) {
 	return l.appendQueued(ctx)
 }
 
-// awaitFrame returns when a frame that is being written is queued.
+// awaitFrame waits until a call of frame that is in progress has finished.
 func (l *Log) awaitFrame() {
 	l.framing.Lock()
 	defer l.framing.Unlock()
@@ -169,7 +171,7 @@ func (l *Log) awaitFrame() {
 func (l *Log) closeRing(ctx context.Context, r *ring.Ring, failure error) error {
 	l.flushing.Wait()
 	if failure != nil {
-		_ = r.Sync() // it may hold the only copy of the messages, and an error leaves nothing to do
+		_ = r.Sync() // it may hold the only copy of the messages; nothing can be done about an error
 	}
 	_ = r.Close() // everything that matters was synced
 	for {
@@ -184,7 +186,8 @@ func (l *Log) closeRing(ctx context.Context, r *ring.Ring, failure error) error 
 	}
 }
 
-// dispose is one attempt of closeRing.
+// dispose is one attempt of closeRing; err is why the queue failed, if it did. It syncs the journal and removes the
+// ring. It keeps a ring that the journal refuses, and leaves a receipt if the store still records the ring.
 func (l *Log) dispose(ctx context.Context, r *ring.Ring, err error) error {
 	if err == nil {
 		err = l.cfg.Journal.Sync(ctx)
@@ -195,7 +198,7 @@ func (l *Log) dispose(ctx context.Context, r *ring.Ring, err error) error {
 	case err != nil:
 		return err
 	case l.cfg.Name(0) != nil: // the copy is closed by now, or has failed: its next opening checks the receipt
-		l.change(closing) // no other ring is to take its place
+		l.lockAndEnter(closing) // no other ring is to take its place
 		err = r.LeaveReceipt()
 	default:
 		if err := r.Remove(); err != nil {

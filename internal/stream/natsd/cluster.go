@@ -43,7 +43,7 @@ const (
 	// catchUpBytes bounds the bytes in flight to replicas that catch up. Pings, votes and lease renewals queue after them:
 	// for 0.2 s at 40 Mbit/s, where the server's default of 64 MiB takes 13 s.
 	catchUpBytes = 1 << 20
-	// routeRetries is how often, once a second, the server dials a peer that is not listed and that it knows only by
+	// routeRetries is how many times, once a second, the server dials a peer that is not listed and that it knows only by
 	// gossip.
 	routeRetries = 24 * 60 * 60
 )
@@ -132,9 +132,9 @@ var (
 // server holds no elections.
 var electionsShortened = shortenElections() //nolint:gochecknoglobals // set once, before main
 
-// shortenElections has a dead leader replaced after about 2 s instead of 5, and a partitioned leader, which serves
-// stale data, step down after 5 s instead of 20. It changes nothing and returns false if the variables do not hold this
-// server version's known defaults, because they are then not the server's.
+// shortenElections lowers the timeouts, so that a dead leader is replaced after about 2 s instead of 5, and a
+// partitioned leader, which serves stale data, steps down after 5 s instead of 20. It changes nothing and returns false
+// if the variables do not hold this server version's known defaults, because they are then not the server's.
 func shortenElections() bool {
 	if minElectionTimeout != 4*time.Second || maxElectionTimeout != 9*time.Second || leaderHeartbeat != time.Second ||
 		lostQuorumInterval != 10*time.Second || lostQuorumCheck != 10*time.Second {
@@ -219,7 +219,7 @@ type neighbour struct {
 	id, name string // of its server; empty if it sent no INFO
 	problem  string // why there can be no route to it; empty if there can
 	foreign  bool   // it is set up for another cluster: waiting does not help
-	era      era    // set for a neighbour of this site in another era
+	era      era    // set only if it belongs to this site and is in another era
 }
 
 // neighbours reads the INFO at each listed address.
@@ -274,6 +274,7 @@ func readInfo(ctx context.Context, address string, secure *tls.Config) (info ser
 	return info, nil
 }
 
+// neighbourOf classifies the server at an address by the result of readInfo.
 func (c *Cluster) neighbourOf(address string, info server.Info, err error) neighbour {
 	n := neighbour{address: address, foreign: true}
 	cluster, era := splitEra(info.Cluster)
@@ -299,8 +300,8 @@ func (c *Cluster) neighbourOf(address string, info server.Info, err error) neigh
 	return n
 }
 
-// checkNeighbours returns why a server cannot join its neighbours' cluster. If only a minority of them is foreign, the
-// mistake is theirs. id is empty for a server that does not run yet.
+// checkNeighbours returns an error if a server cannot join its neighbours' cluster: another server has its name, or
+// most neighbours are foreign. A foreign minority is itself at fault. id is empty for a server that does not run yet.
 func checkNeighbours(all []neighbour, name, id string) error {
 	var foreign []neighbour
 	for _, n := range all {
@@ -366,7 +367,8 @@ func (s *Server) OthersDown(ctx context.Context, route func(name string) string)
 	return known && !slices.ContainsFunc(names, func(name string) bool { return !refuses(ctx, route(name)) })
 }
 
-// otherMembers names the other servers that have a vote in the cluster, connected or not.
+// otherMembers names the other servers that have a vote in the cluster, connected or not. all is false if the list may
+// be incomplete.
 func (s *Server) otherMembers() (names []string, all bool) {
 	const metaGroup = "_meta_"
 	accounts := s.srv().Raftz(&server.RaftzOptions{GroupFilter: metaGroup})
@@ -385,6 +387,7 @@ func (s *Server) otherMembers() (names []string, all bool) {
 	return nil, false
 }
 
+// refuses reports whether a connection to an address is actively refused.
 func refuses(ctx context.Context, address string) bool {
 	if address == "" {
 		return false

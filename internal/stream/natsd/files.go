@@ -95,9 +95,9 @@ func syncTree(dir string, fsync func(*os.File) error) error {
 	})
 }
 
-// linkStream hard-links those files of a stream that never change in place, and copies the others. The server writes in
-// place to the newest block and to its index. It only unlinks or replaces an older block of a journal. It would
-// truncate a torn one, but the previous start has done that.
+// linkStream duplicates a stream's folder. It hard-links the files that never change in place, and copies the others.
+// The server writes in place to the newest block and to its index. It only unlinks or replaces an older block of a
+// journal. It would truncate a torn one, but the previous start has done that.
 func linkStream(from, to string, journal bool) error {
 	source := blockFiles{dir: filepath.Join(from, "msgs")}
 	blocks, err := source.list()

@@ -23,7 +23,7 @@ func (s *Server) Rings() *ring.Folder {
 	return s.cfg.rings
 }
 
-// CloseFront stops a stream's front log from accepting messages, and returns when the stream has all that it held.
+// CloseFront stops a stream's front log from accepting messages, and waits until all its messages are in the stream.
 func (s *Server) CloseFront(ctx context.Context, stream string) error {
 	return s.cfg.rings.Close(ctx, stream)
 }
@@ -65,7 +65,7 @@ func recoverRings(ctx context.Context, cfg Config) error {
 		return err
 	}
 	for _, stream := range streams {
-		if err := cfg.rings.Recover(ctx, stream, &recovering{server: s, js: js, name: stream}); err != nil && ctx.Err() == nil {
+		if err := cfg.rings.Recover(ctx, stream, &recoveryJournal{server: s, js: js, name: stream}); err != nil && ctx.Err() == nil {
 			cfg.Log.Error("a front log cannot be replayed into its journal; its directory stays down", "stream", stream, "error", err)
 			cfg.rings.Block(stream, err)
 		}
@@ -91,15 +91,15 @@ func dropCached(cfg Config, stream string) {
 	}
 }
 
-// recovering implements [ring.Journal].
-type recovering struct {
+// recoveryJournal is the [ring.Journal] into which recoverRings replays a ring.
+type recoveryJournal struct {
 	server *Server
 	js     jetstream.JetStream
 	name   string
 	stream jetstream.Stream // set by State
 }
 
-func (r *recovering) State(ctx context.Context) (_ ring.State, err error) {
+func (r *recoveryJournal) State(ctx context.Context) (_ ring.State, err error) {
 	r.stream, err = r.js.Stream(ctx, r.name)
 	if errors.Is(err, jetstream.ErrStreamNotFound) {
 		return ring.State{}, nil
@@ -110,7 +110,7 @@ func (r *recovering) State(ctx context.Context) (_ ring.State, err error) {
 	return ring.State{Created: events.InstantOf(info.Created), First: info.State.FirstSeq, Last: info.State.LastSeq}, nil
 }
 
-func (r *recovering) Message(ctx context.Context, sequence uint64) ([]byte, error) {
+func (r *recoveryJournal) Message(ctx context.Context, sequence uint64) ([]byte, error) {
 	m, err := r.stream.GetMsg(ctx, sequence)
 	if errors.Is(err, jetstream.ErrMsgNotFound) {
 		return nil, nil
@@ -120,9 +120,9 @@ func (r *recovering) Message(ctx context.Context, sequence uint64) ([]byte, erro
 	return m.Data, nil
 }
 
-// Append raises the stream's limit if that leaves less space than a ring can hold. The next opening of the journal
-// resets it.
-func (r *recovering) Append(ctx context.Context, frames []ring.Frame) error {
+// Append stores the frames at their sequences. It first raises the stream's limit if that leaves less space than a ring
+// can hold. The next opening of the journal resets the limit.
+func (r *recoveryJournal) Append(ctx context.Context, frames []ring.Frame) error {
 	info := r.stream.CachedInfo()
 	cfg, needed := info.Config, int64(info.State.Bytes)+2*ring.Bytes
 	if len(frames) > 0 && cfg.MaxBytes > 0 && cfg.MaxBytes < needed {
@@ -140,4 +140,4 @@ func (r *recovering) Append(ctx context.Context, frames []ring.Frame) error {
 	return nil
 }
 
-func (r *recovering) Sync(ctx context.Context) error { return r.server.Sync(ctx, r.name) }
+func (r *recoveryJournal) Sync(ctx context.Context) error { return r.server.Sync(ctx, r.name) }

@@ -18,9 +18,10 @@ import (
 
 // [Grow] is the only safe way to bring a single server's store into a cluster. A clustered server deletes the streams
 // on its disk that the cluster does not know. A stream that is created with three replicas at once may be led by an
-// empty replica, which then empties the others. So the server joins without its streams, has each placed on itself,
-// empty, and only then gets their files. No step races against a timer, and no client is served before the end: until
-// then the store that was moved away is authoritative, and a start without a cluster reverts to it.
+// empty replica, which then empties the others. So the server joins without its streams, has the cluster create each of
+// them empty on this server, and only then puts their files in place. No step races against a timer, and no client is
+// served before the end: until then the store that was moved away is authoritative, and a start without a cluster
+// reverts to it.
 
 // stage is the progress of a growth. It is stored after each step, and each step can be repeated.
 type stage string
@@ -51,7 +52,7 @@ func growthSteps() map[stage]growthStep {
 }
 
 const (
-	// growthTries is how often one start adopts the streams, if they differ from the single server's.
+	// growthTries is how many times one start tries to adopt the streams, if they differ from the single server's.
 	growthTries = 3
 	// privateAddress keeps clients and peers away from a server whose streams are not the site's yet.
 	privateAddress    = "127.0.0.1:0"
@@ -107,7 +108,7 @@ func Grow(ctx context.Context, cfg Config, deps GrowthDeps) error {
 	case cfg.Cluster == nil:
 		return g.abort(ctx)
 	case g.Stage == stageSingle:
-		if brings, err := hasSingleStore(cfg.Dir); err != nil || !brings {
+		if single, err := hasSingleStore(cfg.Dir); err != nil || !single {
 			return err
 		}
 	case g.Stage != stageReverting && g.Node != cfg.Name:
@@ -119,6 +120,7 @@ func Grow(ctx context.Context, cfg Config, deps GrowthDeps) error {
 	return g.run(ctx)
 }
 
+// run takes the remaining steps, and stores the stage after each.
 func (g *grower) run(ctx context.Context) error {
 	for tries := 1; g.Stage != stageRaised; {
 		step := growthSteps()[g.Stage]
@@ -128,7 +130,7 @@ func (g *grower) run(ctx context.Context) error {
 			tries, step.next, err = tries+1, stageListed, nil
 		}
 		if err == nil {
-			err = g.reach(step.next)
+			err = g.recordStage(step.next)
 		}
 		if err != nil {
 			return fmt.Errorf("grow into a cluster: %w; without the --cluster flags and --durability quorum this node runs alone as before", err)
@@ -138,20 +140,20 @@ func (g *grower) run(ctx context.Context) error {
 	return removeSingleStore(g.cfg.Dir)
 }
 
-func (g *grower) reach(s stage) error {
+func (g *grower) recordStage(s stage) error {
 	g.Stage = s
 	return g.write(g.cfg)
 }
 
 func (g *grower) abort(ctx context.Context) error {
-	if err := g.reach(stageReverting); err != nil {
+	if err := g.recordStage(stageReverting); err != nil {
 		return err
 	}
 	if err := g.revert(ctx); err != nil {
 		return err
 	}
 	g.cfg.Log.Warn("the growth into a cluster is given up, and this node runs alone with all that it had: empty the data folders of the new nodes before another try")
-	return g.reach(stageSingle)
+	return g.recordStage(stageSingle)
 }
 
 func (g *grower) revert(context.Context) error { return restoreSingleStore(g.cfg) }
@@ -179,7 +181,7 @@ func (g *grower) list(ctx context.Context) error {
 	return syncTree(storeFolder(g.cfg.Dir), g.cfg.fsync())
 }
 
-// place joins the cluster without the streams, and has it expect each of them here.
+// place moves the single server's store away, joins the cluster, and creates each stream empty on this server.
 func (g *grower) place(ctx context.Context) error {
 	if err := moveSingleStore(g.cfg); err != nil {
 		return err
@@ -187,10 +189,10 @@ func (g *grower) place(ctx context.Context) error {
 	if err := g.join(ctx); err != nil {
 		return err
 	}
-	return g.each(ctx, "placing the streams on this node", g.cluster.place)
+	return g.eachStream(ctx, "placing the streams on this node", g.cluster.place)
 }
 
-// adopt gives the streams their files.
+// adopt stops the server, replaces the empty streams' files by the single server's, rejoins, and checks the contents.
 func (g *grower) adopt(ctx context.Context) error {
 	g.stop()
 	if err := linkStreams(g.cfg, g.Streams); err != nil {
@@ -199,10 +201,10 @@ func (g *grower) adopt(ctx context.Context) error {
 	if err := g.join(ctx); err != nil {
 		return err
 	}
-	return g.each(ctx, "checking the adopted streams", g.cluster.check)
+	return g.eachStream(ctx, "checking the adopted streams", g.cluster.check)
 }
 
-// raise has three servers hold each stream, synced, and checks their contents once more.
+// raise replicates each stream to three servers, checks the contents once more, and waits until all three have synced.
 func (g *grower) raise(ctx context.Context) error {
 	if err := g.join(ctx); err != nil {
 		return err
@@ -210,10 +212,10 @@ func (g *grower) raise(ctx context.Context) error {
 	if err := g.replicate(ctx); err != nil {
 		return err
 	}
-	if err := g.each(ctx, "copying the streams to the other nodes", g.cluster.caughtUp); err != nil {
+	if err := g.eachStream(ctx, "copying the streams to the other nodes", g.cluster.caughtUp); err != nil {
 		return err
 	}
-	if err := g.each(ctx, "checking the replicated streams", g.cluster.check); err != nil {
+	if err := g.eachStream(ctx, "checking the replicated streams", g.cluster.check); err != nil {
 		return err
 	}
 	return retryLogged(ctx, g.cfg, "waiting until three nodes have synced each stream", func() error { return g.cluster.checkSynced(ctx, g.Streams) })
@@ -225,18 +227,18 @@ func (g *grower) replicate(ctx context.Context) error {
 		return err
 	}
 	defer r.Close()
-	return g.each(ctx, "raising the streams to three replicas, which needs three nodes", func(ctx context.Context, a adoptedStream) error {
+	return g.eachStream(ctx, "raising the streams to three replicas, which needs three nodes", func(ctx context.Context, a adoptedStream) error {
 		if _, err := g.cluster.fromLeader(ctx, a); err != nil {
 			return err
 		}
 		if err := r.Replicate(ctx, a.Config.Name); err != nil {
-			return errors.New(err.Error()) // drop the code: the error ends when the nodes are back
+			return errors.New(err.Error()) // drop the fault code, so that it is retried until the nodes are back
 		}
 		return nil
 	})
 }
 
-// join starts the clustered server, and reserves the cluster for this growth.
+// join starts the clustered server, unless it runs, and reserves the cluster for this growth.
 func (g *grower) join(ctx context.Context) error {
 	if g.cluster != nil {
 		return nil
@@ -252,7 +254,7 @@ func (g *grower) join(ctx context.Context) error {
 		s.Stop()
 		return err
 	}
-	return retryLogged(ctx, g.cfg, "waiting for the other nodes to elect a leader", func() error { return g.cluster.claim(ctx, g.ID) })
+	return retryLogged(ctx, g.cfg, "waiting for the other nodes to elect a leader", func() error { return g.cluster.reserveCluster(ctx, g.ID) })
 }
 
 // runRouted runs a clustered server that is not a [Member] yet, and so does not mark the folder as clustered.
@@ -270,8 +272,8 @@ func (g *grower) stop() {
 	}
 }
 
-// retryLogged retries what fails while nodes are down or electing, and periodically logs the reason. A [fault.Error]
-// and errDiffers are permanent, and end it.
+// retryLogged repeats try while it fails, as it does while nodes are down or electing, and periodically logs what with
+// the error. A [fault.Error] and errDiffers are permanent, and are returned.
 func retryLogged(ctx context.Context, cfg Config, what string, try func() error) error {
 	for nextLog := time.Now().Add(growthLogDelay); ; {
 		err := try()
@@ -289,7 +291,8 @@ func retryLogged(ctx context.Context, cfg Config, what string, try func() error)
 	}
 }
 
-// checkStartable refuses a store that a server with cfg would damage, or open only in part.
+// checkStartable refuses a store that a server with cfg would damage, or open only in part. It has the side effects of
+// [checkStore], and marks the store of a completed growth as clustered.
 func checkStartable(cfg Config) error {
 	if err := checkStore(cfg); err != nil {
 		return err
@@ -328,6 +331,7 @@ type growth struct {
 	Streams []adoptedStream `json:"streams"`
 }
 
+// readGrowth returns the stored growth; zero if there is none. A moved store without a growth file is an error.
 func readGrowth(dir string) (growth, error) {
 	var g growth
 	name := filepath.Join(dir, growthFile)
@@ -349,7 +353,7 @@ func readGrowth(dir string) (growth, error) {
 	return g, nil
 }
 
-// write stores the growth durably: a crash leaves the old or the new one.
+// write stores the growth durably: a crash leaves the old or the new one. At stageSingle it removes the file.
 func (g growth) write(cfg Config) error {
 	if g.Stage == stageSingle {
 		return errors.Join(os.RemoveAll(filepath.Join(cfg.Dir, growthFile)), syncName(cfg.fsync(), cfg.Dir))
@@ -372,7 +376,7 @@ func hasSingleStore(dir string) (bool, error) {
 	return len(names) > 0, err
 }
 
-// moveSingleStore moves the single server's store out of the clustered server's sight, unless that is done.
+// moveSingleStore moves the single server's store to where the clustered server does not open it, unless it is there.
 func moveSingleStore(cfg Config) error {
 	moved := singleStoreDir(cfg.Dir)
 	if there, err := exists(storeFolder(moved)); err != nil || there {

@@ -75,7 +75,7 @@ func singleSite(t *testing.T, dir string) []adoptedStream {
 func mustHold(t *testing.T, s *Server, want []adoptedStream) {
 	t.Helper()
 	g := grower{growth: growth{Streams: want}, cfg: s.cfg}
-	if err := g.each(t.Context(), "checking", must(connectLocal(s))(t).check); err != nil {
+	if err := g.eachStream(t.Context(), "checking", must(connectLocal(s))(t).check); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -200,7 +200,7 @@ func TestGrowthIsCutShortAtEachStep(t *testing.T) {
 	}
 	mustGoBack(t, other, own)
 	l := must(connectLocal(n2))(t)
-	if err := retryLogged(t.Context(), cfg, "", func() error { return l.claim(t.Context(), "late") }); fault.CodeOf(err) != fault.Exists {
+	if err := retryLogged(t.Context(), cfg, "", func() error { return l.reserveCluster(t.Context(), "late") }); fault.CodeOf(err) != fault.Exists {
 		t.Fatalf("the claim of a cluster with streams: %v", err)
 	}
 }

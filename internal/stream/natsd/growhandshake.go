@@ -20,18 +20,18 @@ import (
 )
 
 // The nodes of a new cluster agree on the origin of its site by exchanging offers over core NATS. A site is created
-// only when all nodes have replied that they bring none, and a store is moved away only when all others have. From then
-// until its end a growth has a stream in the cluster, which excludes a second growth and makes the new nodes wait, even
-// while the old node is down.
+// only when all nodes have replied that they bring none, and a store is moved away only when all other nodes have
+// replied so. From then until its end a growth has a stream in the cluster, which excludes a second growth and makes
+// the new nodes wait, even while the old node is down.
 const (
 	offerSubject  = "_TIDEMARK.growth.offer"
-	syncSubject   = "_TIDEMARK.growth.secure" // has each server sync its streams, and report their extents
+	syncSubject   = "_TIDEMARK.growth.secure" // makes each server sync its streams, and report their extents
 	growthSubject = "_TIDEMARK.growth.claim"  // of growthStream, which stays empty
 	growthStream  = "TIDEMARK_GROWTH"
 
 	offerTimeout  = 300 * time.Millisecond // how long replies are collected
 	syncTimeout   = 30 * time.Second
-	leaderTimeout = time.Second // a request before an election is lost
+	leaderTimeout = time.Second // a request sent before an election gets no reply
 
 	onlyEmptyNodes = "a site grows only onto nodes that were started with empty data folders"
 )
@@ -57,12 +57,13 @@ type reply struct {
 // replies are the replies by node name.
 type replies map[string]reply
 
-// offering returns the nodes that make an offer.
+// offering returns the sorted names of the nodes whose offer is o.
 func (r replies) offering(o offer) []string {
 	return slices.DeleteFunc(slices.Sorted(maps.Keys(r)), func(node string) bool { return r[node].Offer != o })
 }
 
-// mayCreateSite returns nil if so many nodes have replied and none brings a site, and otherwise the reason to wait.
+// mayCreateSite returns nil if the given number of nodes have replied and none brings a site, and otherwise the reason
+// to wait.
 func (r replies) mayCreateSite(nodes int) error {
 	if brings := slices.Concat(r.offering(offersStore), r.offering(offersSite)); len(brings) > 0 {
 		return fmt.Errorf("node %s brings the site", brings[0])
@@ -73,8 +74,8 @@ func (r replies) mayCreateSite(nodes int) error {
 	return nil
 }
 
-// mayGrow returns nil if so many nodes have replied, and only self brings a site. A [fault.Error] is a refusal; any
-// other error is a reason to wait.
+// mayGrow returns nil if the given number of nodes have replied, and only self brings a site. A [fault.Error] is a
+// refusal; any other error is a reason to wait.
 func (r replies) mayGrow(self string, nodes int) error {
 	if sites := slices.Concat(r.offering(offersSite), r.offering(offersFounding)); len(sites) > 0 {
 		return fault.New(fault.Exists, "node %s has a site already, or what is left of a growth that was given up: %s", sites[0], onlyEmptyNodes)
@@ -96,8 +97,8 @@ func (l *localClient) serveOffers(offers func() offer) error {
 		if msg.Subject == syncSubject {
 			r.Streams, err = l.server.syncStreams()
 		}
-		data, encoding := json.Marshal(r)
-		if err = errors.Join(err, encoding); err == nil {
+		data, encodeErr := json.Marshal(r)
+		if err = errors.Join(err, encodeErr); err == nil {
 			err = msg.Respond(data)
 		}
 		if err != nil { // the sender retries
@@ -157,14 +158,15 @@ func (l *localClient) collect(ctx context.Context, subject string, timeout time.
 	return answers, ctx.Err()
 }
 
-// offers waits for the whole timeout: a node that is not listed may bring a site.
-func (l *localClient) offers(ctx context.Context) (replies, error) {
+// collectOffers requests the offers of all nodes. It waits for the whole timeout: a node that is not listed may bring a
+// site.
+func (l *localClient) collectOffers(ctx context.Context) (replies, error) {
 	return l.collect(ctx, offerSubject, offerTimeout, func(replies) bool { return false })
 }
 
 // checkSynced returns nil if three servers themselves report each stream complete and synced.
 func (l *localClient) checkSynced(ctx context.Context, streams []adoptedStream) error {
-	present, err := l.offers(ctx)
+	present, err := l.collectOffers(ctx)
 	if err != nil {
 		return err
 	}
@@ -186,8 +188,8 @@ func (l *localClient) checkSynced(ctx context.Context, streams []adoptedStream) 
 	return nil
 }
 
-// awaitEmptyNodes waits until the other nodes are present and have no site. Its server has no JetStream, so it does not
-// open the store, and a cluster that it refuses does not count it as a member afterwards.
+// awaitEmptyNodes waits until the other nodes are present and have no site. It runs a server without JetStream, so the
+// store is not opened, and a cluster that is refused does not count this node as a member afterwards.
 func awaitEmptyNodes(ctx context.Context, cfg Config) error {
 	cfg.noJetStream = true
 	s, err := runRouted(ctx, cfg)
@@ -203,16 +205,16 @@ func awaitEmptyNodes(ctx context.Context, cfg Config) error {
 		return err
 	}
 	return retryLogged(ctx, cfg, "waiting for the nodes onto which this site is to grow", func() error {
-		answers, err := l.offers(ctx)
+		answers, err := l.collectOffers(ctx)
 		if err != nil {
 			return err
 		}
-		waits := cmp.Or(cfg.Cluster.refuseLostNames(answers), answers.mayGrow(cfg.Name, max(Replicas, len(cfg.Cluster.Routes))))
-		if waits == nil || fault.CodeOf(waits) == fault.Exists {
-			return waits
+		reason := cmp.Or(cfg.Cluster.refuseLostNames(answers), answers.mayGrow(cfg.Name, max(Replicas, len(cfg.Cluster.Routes))))
+		if reason == nil || fault.CodeOf(reason) == fault.Exists {
+			return reason
 		}
 		neighbours, err := cfg.Cluster.neighbours(ctx, cfg.Name)
-		return cmp.Or(err, checkNeighbours(neighbours, cfg.Name, s.srv().ID()), fmt.Errorf("%w %q", waits, unreachable(neighbours)))
+		return cmp.Or(err, checkNeighbours(neighbours, cfg.Name, s.srv().ID()), fmt.Errorf("%w %q", reason, unreachable(neighbours)))
 	})
 }
 
@@ -257,7 +259,7 @@ func (s *Server) AwaitSite(ctx context.Context) error {
 		return err
 	}
 	if g.Stage == stageRaised {
-		if err := l.release(ctx); err != nil {
+		if err := l.finishGrowth(ctx); err != nil {
 			return err
 		}
 	}
@@ -265,8 +267,8 @@ func (s *Server) AwaitSite(ctx context.Context) error {
 	return retryLogged(ctx, s.cfg, "waiting for the site", func() error { return l.siteReady(ctx, nodes, func(o offer) { mine.Store(o) }) })
 }
 
-// release ends a growth: the other nodes may use the site.
-func (l *localClient) release(ctx context.Context) error {
+// finishGrowth deletes growthStream, which lets the other nodes use the site, and then the growth's file.
+func (l *localClient) finishGrowth(ctx context.Context) error {
 	cfg := l.server.cfg
 	err := retryLogged(ctx, cfg, "waiting for the other nodes to elect a leader", func() error {
 		growing, err := l.hasStreamFor(ctx, growthSubject)
@@ -282,9 +284,9 @@ func (l *localClient) release(ctx context.Context) error {
 	return growth{}.write(cfg)
 }
 
-// siteReady returns nil if the site may be used or created, and otherwise the reason to wait. It calls offers with this
-// node's new offer.
-func (l *localClient) siteReady(ctx context.Context, nodes int, offers func(offer)) error {
+// siteReady returns nil if the site may be used or created, and otherwise the reason to wait. It calls setOffer with
+// this node's new offer.
+func (l *localClient) siteReady(ctx context.Context, nodes int, setOffer func(offer)) error {
 	// A growth's stream is created before the site's streams and removed after they are complete, so it is checked second.
 	founded, err := l.hasStreamFor(ctx, events.PoolsSubject)
 	if err != nil {
@@ -295,18 +297,18 @@ func (l *localClient) siteReady(ctx context.Context, nodes int, offers func(offe
 	case err != nil:
 		return err
 	case growing:
-		offers(offersSite)
+		setOffer(offersSite)
 		return errors.New("a node that has run alone is bringing its streams: if that was given up, stop this node and empty its data folder")
 	case founded:
-		offers(offersSite)
+		setOffer(offersSite)
 		return nil
 	}
-	answers, err := l.offers(ctx)
+	answers, err := l.collectOffers(ctx)
 	if err == nil {
 		err = answers.mayCreateSite(nodes)
 	}
 	if err == nil {
-		offers(offersFounding)
+		setOffer(offersFounding)
 	}
 	return err
 }

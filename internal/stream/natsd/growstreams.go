@@ -68,8 +68,8 @@ type content struct {
 	Breaks int         `json:"breaks,omitempty"`
 }
 
-// chain adds the next message of a journal.
-func (c *content) chain(data []byte) {
+// extendChain accounts for the next message of a journal in End and Breaks.
+func (c *content) extendChain(data []byte) {
 	m, err := events.DecodeJournal(data)
 	if err != nil || c.End != (events.Mark{}) && !m.Follows(c.End) {
 		c.Breaks++
@@ -96,8 +96,8 @@ func connectLocal(s *Server) (*localClient, error) {
 	return &localClient{s, nc, js}, err
 }
 
-// each calls do for every stream, and retries until all have succeeded.
-func (g *grower) each(ctx context.Context, what string, do func(context.Context, adoptedStream) error) error {
+// eachStream calls do for every stream, several at a time, each under [retryLogged].
+func (g *grower) eachStream(ctx context.Context, what string, do func(context.Context, adoptedStream) error) error {
 	group, ctx := errgroup.WithContext(ctx)
 	group.SetLimit(streamsAtOnce)
 	for _, a := range g.Streams {
@@ -184,14 +184,14 @@ func readContent(ctx context.Context, s jetstream.Stream) (content, error) {
 		_, _ = fmt.Fprintln(digest, at.Sequence.Stream, at.Timestamp.UnixNano(), msg.Subject(), msg.Headers(), len(msg.Data())) // writing to a hash cannot fail
 		digest.Write(msg.Data())
 		if events.IsJournal(info.Config.Name) {
-			c.chain(msg.Data())
+			c.extendChain(msg.Data())
 		}
 	}
 	c.Digest = hex.EncodeToString(digest.Sum(nil))
 	return c, s.DeleteConsumer(ctx, readerName)
 }
 
-// nextMessage returns what a consumer delivers as its n-th message.
+// nextMessage returns a consumer's next message, and an error unless that is its n-th delivery.
 func nextMessage(ctx context.Context, messages jetstream.MessagesContext, n uint64) (jetstream.Msg, *jetstream.MsgMetadata, error) {
 	ctx, cancel := context.WithTimeout(ctx, readTimeout)
 	defer cancel()
@@ -237,7 +237,7 @@ func (l *localClient) place(ctx context.Context, a adoptedStream) error {
 	return nil
 }
 
-// fromLeader returns a stream as its leader reports it; errDiffers if it is gone or has another extent.
+// fromLeader returns a stream as its leader reports it, or errDiffers if it is gone or has another extent.
 func (l *localClient) fromLeader(ctx context.Context, a adoptedStream) (jetstream.Stream, error) {
 	s, err := l.js.Stream(ctx, a.Config.Name)
 	if err != nil {
@@ -310,8 +310,9 @@ func (l *localClient) caughtUp(ctx context.Context, a adoptedStream) error {
 	return nil
 }
 
-// claim reserves the cluster for one growth, unless it has streams or is reserved for another.
-func (l *localClient) claim(ctx context.Context, id string) error {
+// reserveCluster reserves the cluster for one growth by creating growthStream. It fails if the cluster has other
+// streams, or is reserved for another growth.
+func (l *localClient) reserveCluster(ctx context.Context, id string) error {
 	growing, err := l.hasStreamFor(ctx, growthSubject)
 	if err != nil {
 		return err

@@ -42,7 +42,7 @@ func listen(ctx context.Context, cfg Config, own *keys.Key, auth *authenticator)
 			return nil, fmt.Errorf("set up NATS server: %w", err)
 		}
 		auth.attach(srv)
-		if err := openPinned(srv, cfg, func() { startWithheld(cfg, opts, srv.Start) }); err != nil { // has tried to listen when it returns
+		if err := openPinned(srv, cfg, func() { startWithheld(cfg, opts, srv.Start) }); err != nil { // Start returns after it has tried to listen
 			shutDown(srv)
 			return nil, err
 		}
@@ -82,21 +82,21 @@ const (
 	// Connections may use 1/connectionsPart of the process's file descriptors. The rest are for images, journals and NBD
 	// clients.
 	connectionsPart = 4
-	// evictionBatch is how many connections are closed when the site itself needs one: evicted clients reconnect, perhaps
-	// first.
+	// evictionBatch is how many connections are closed when the site itself needs one: evicted clients reconnect, and may
+	// be faster than the site.
 	evictionBatch = 16
 	// limitLogInterval is how often a reached limit is logged.
 	limitLogInterval = time.Minute
 )
 
-// connectionsFor returns the connection limit of a server in a process that may open so many files.
+// connectionsFor returns the server's connection limit for a given limit of open files.
 func connectionsFor(files uint64) int { return int(min(files/connectionsPart, connectionsMax)) }
 
 // filesMax is how many files this process may open. Go has raised it as far as it can be.
 func filesMax() uint64 {
 	var limit syscall.Rlimit
 	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &limit); err != nil {
-		return connectionsPart * connectionsMax // unknown: no bound of ours
+		return connectionsPart * connectionsMax // unknown: only connectionsMax applies
 	}
 	return limit.Cur
 }
@@ -115,8 +115,8 @@ func (s inProcessProvider) InProcessConn() (net.Conn, error) {
 	return s.srv().InProcessConn()
 }
 
-// evictConnections closes the newest socket connections. Those of peers and of the site's other processes are older
-// than those of a flood.
+// evictConnections closes the newest socket connections, which most likely belong to a flood: peers and the site's
+// other processes connected earlier.
 func (s *Server) evictConnections() {
 	all, err := s.srv().Connz(&server.ConnzOptions{Limit: s.limit, Sort: server.ByCid})
 	if err != nil {

@@ -71,8 +71,8 @@ type limitLog struct {
 	logged map[string]time.Time
 }
 
-// reportLimit reports whether a line of the server's log is about a reached limit, and logs that unless it was logged
-// recently.
+// reportLimit returns whether a line of the server's log is about a reached limit. If so, it logs a replacement, unless
+// it did recently.
 func (l *limitLog) reportLimit(detail string) bool {
 	var why string
 	switch {
@@ -83,7 +83,7 @@ func (l *limitLog) reportLimit(detail string) bool {
 	default:
 		return false
 	}
-	if l.due(why) {
+	if l.takeLogSlot(why) {
 		l.log.Error("NATS connections are refused", "why", why)
 	}
 	return true
@@ -108,14 +108,14 @@ func (l *limitLog) reportRoute(detail string) bool {
 	default:
 		return false
 	}
-	if l.due(why) {
+	if l.takeLogSlot(why) {
 		l.log.Warn("no route to another node", "why", why, "detail", detail)
 	}
 	return true
 }
 
-// due reports whether a reason should be logged now.
-func (l *limitLog) due(why string) bool {
+// takeLogSlot returns true at most once per limitLogInterval for each reason, and records the time.
+func (l *limitLog) takeLogSlot(why string) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	due := time.Since(l.logged[why]) >= limitLogInterval
@@ -165,8 +165,8 @@ func (w *storeWatch) failOpening(err error) (first bool) {
 	return first
 }
 
-// end returns the first failure to open a stream.
-func (w *storeWatch) end() error {
+// endOpening records that the server has opened its streams, and returns the first failure to open one.
+func (w *storeWatch) endOpening() error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.opened = true

@@ -94,7 +94,7 @@ func newMember(ctx context.Context, cfg Config) (*Member, error) {
 	return &Member{membership: recorded, key: key, stop: func() {}, voter: voter}, err
 }
 
-// start answers the other members, and monitors the running server, until stop is called.
+// start begins to answer the other members and to monitor the running server, in the background until m.stop is called.
 func (m *Member) start(ctx context.Context, s *Server) (err error) {
 	m.server = s.srv()
 	if !m.server.ReadyForConnections(2 * addressTimeout) { // its routes begin in the background
@@ -125,10 +125,10 @@ func (m *Member) start(ctx context.Context, s *Server) (err error) {
 	})
 	running.Go(func() { m.reviveOnFault(background) })
 	running.Go(func() { m.resignOnHang(background, m.cfg.Cluster.FailureTimeout.Scale(hangTimeout)) })
-	return errors.Join(answer(m, rollSubject, m.report), answer(m, keyringSubject, m.keyring))
+	return errors.Join(answer(m, rollSubject, m.answerRoll), answer(m, keyringSubject, m.keyring))
 }
 
-// answer has a member reply to the requests of [gather].
+// answer subscribes to a subject, and replies to each request of [gather] with the result of f.
 func answer[Question, Answer any](m *Member, subject string, f func(Question) Answer) error {
 	_, err := m.system.Subscribe(subject, func(msg *nats.Msg) {
 		var question Question
@@ -181,7 +181,7 @@ func (m *Member) meta() server.RaftzGroup {
 	return (*groups)[systemAccount][metaGroup]
 }
 
-// Removed is closed when this server finds that it was removed from its cluster.
+// Removed returns a channel that is closed when this server finds that it was removed from its cluster.
 func (m *Member) Removed() <-chan struct{} { return m.gone }
 
 // Majority returns an error while this server reaches too few of the others for anything to be written.
@@ -250,7 +250,8 @@ type membership struct {
 	record membershipRecord
 }
 
-// readMembership refuses a server that has changed its name, or was removed.
+// readMembership reads the membership file, or returns a new record if there is none. It refuses a server that has
+// changed its name, or was removed.
 func readMembership(cfg Config) (*membership, error) {
 	m := &membership{cfg: cfg, gone: make(chan struct{}), record: membershipRecord{Node: cfg.Name}}
 	file := filepath.Join(cfg.Dir, membershipFile)
@@ -367,8 +368,8 @@ func (m *Member) Offer(own Keyring) { m.offered.Store(&own) }
 
 func (m *Member) keyring(struct{}) *Keyring { return m.offered.Load() }
 
-// SiteKeyring returns the site's keys. Each running server must have offered its own, so that nodes that start together
-// choose from the same offers.
+// SiteKeyring returns the site's keys. Unless some are in use already, every member must have offered its own, so that
+// nodes that start together choose from the same offers.
 func (m *Member) SiteKeyring(ctx context.Context) (Keyring, error) {
 	offers, all, err := gather[*Keyring](ctx, m, keyringSubject, struct{}{})
 	if err != nil {

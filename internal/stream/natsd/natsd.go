@@ -1,6 +1,16 @@
 // Package natsd runs a NATS server with JetStream inside the process, and makes the messages that its streams have
 // acknowledged survive power loss.
 //
+// # Terms
+//
+//   - store: here the server's JetStream folder, not a copy of a directory. Each stream is a series of block files.
+//   - route: a connection between two servers of a cluster. A neighbour is the server at a listed route address.
+//   - meta group: the Raft group of all servers, which places the streams. Its leader is the meta leader.
+//   - roll call: a member's request for a status report from every member.
+//   - stamp: a time that a member keeps advancing in its store, by which an older copy of the store is detected.
+//   - growth: moving a single server's streams into a cluster. A rescue is the reverse, and begins a new era of the
+//     site.
+//
 // # How the log is synced
 //
 // JetStream has no call that syncs a stream. There are two ways, and both are here:
@@ -94,7 +104,7 @@ const (
 const account = "TIDEMARK"
 
 const (
-	// The server's own timer syncs a file even of an idle stream. Only under [SyncNever] does safety rest on it;
+	// The server's own timer syncs a file even of an idle stream. Only under [SyncNever] does safety depend on it;
 	// otherwise it closes idle files and compacts small blocks.
 	lazySyncInterval, relaxedSyncInterval = time.Hour, 2 * time.Minute
 
@@ -193,7 +203,8 @@ func Start(ctx context.Context, cfg Config) (*Server, error) {
 	return s, err
 }
 
-// startWith is Start; prepare is called before the probe.
+// startWith runs a single server, verifies its sync mode with the probe, and repairs torn journals. prepare is called
+// before the probe.
 func startWith(ctx context.Context, cfg Config, prepare func(*Server)) (*Server, error) {
 	if cfg.Sync != SyncFiles {
 		return runWithoutMarkers(ctx, cfg)
@@ -239,10 +250,11 @@ func run(ctx context.Context, cfg Config) (*Server, error) {
 	if err != nil {
 		return nil, err
 	}
-	return running(srv, cfg, own, auth), nil
+	return newServer(srv, cfg, own, auth), nil
 }
 
-func running(srv *server.Server, cfg Config, own *keys.Key, auth *authenticator) *Server {
+// newServer wraps a NATS server that has just started.
+func newServer(srv *server.Server, cfg Config, own *keys.Key, auth *authenticator) *Server {
 	files := newStreamFiles(streamsFolder(cfg.Dir), filepath.Join(cfg.Dir, markerFolder))
 	files.fsync = cfg.fsync()
 	s := &Server{cfg: cfg.withRings(), own: own, auth: auth, sync: cfg.Sync, files: files, limit: cfg.connections()}
@@ -251,8 +263,8 @@ func running(srv *server.Server, cfg Config, own *keys.Key, auth *authenticator)
 	return s
 }
 
-// options goes through the server's own configuration language, because accounts that
-// are built by hand miss JetStream when the server restarts.
+// options builds the server's options. The accounts go through the server's configuration parser, because accounts that
+// are built by hand lose JetStream when the server restarts.
 func options(cfg Config, own *keys.Key) (*server.Options, error) {
 	host, port, err := net.SplitHostPort(cfg.Listen)
 	if err != nil {
@@ -333,8 +345,8 @@ func (s *Server) Stop() {
 	shutDown(s.srv())
 }
 
-// shutDown also removes the logger: the server does not wait for all its goroutines, and its health check would still
-// warn that it is not running.
+// shutDown stops a server and waits for it. It also removes the logger: the server does not wait for all its
+// goroutines, and its health check would still warn that it is not running.
 func shutDown(srv *server.Server) {
 	srv.Shutdown()
 	srv.WaitForShutdown()
@@ -369,8 +381,9 @@ func (s *Server) lostStreams() map[string]bool {
 	return lost
 }
 
-// Handlers serve processes that use this server over the network and need its log synced. They also report siteKey, the
-// public half of the site's key, which those processes must have.
+// Handlers returns the request handlers for processes that use this server over the network: to sync a stream, to
+// report on the server and, in a cluster, to list and remove servers. The report includes siteKey, the public half of
+// the site's key, which those processes must have.
 func (s *Server) Handlers(siteKey string) []rpc.Handler {
 	handlers := []rpc.Handler{
 		rpc.On(api.LogSync, func(ctx context.Context, r api.LogSyncRequest) (api.Nothing, error) {

@@ -20,33 +20,34 @@ type removalStep int
 
 const (
 	awaitRemoval removalStep = iota // NATS is still working
-	evacuate                        // its streams are to move while it still serves them
-	dismiss                         // all members are to record its removal; the leader then expels it
+	evacuate                        // move its streams away while it still serves them
+	dismiss                         // have all members record its removal; the leader then expels it
 	removalDone
 )
 
-// nextRemovalStep refuses a removal that would leave too few servers.
+// nextRemovalStep returns the next step in removing node, and the work that remains. It refuses an unknown node, and a
+// removal without a leader or that would leave too few servers.
 func nextRemovalStep(all api.Servers, node string) (removalStep, api.Removing, error) {
-	var leaver *api.Server
+	var leaving *api.Server
 	others, current, moving := 0, true, 0
 	for _, s := range all.Servers {
 		if s.ID == peerID(node) {
-			leaver = &s
+			leaving = &s
 		} else if s.Online {
 			others, current, moving = others+1, current && s.Current, max(moving, s.Moving)
 		}
 	}
 	dismissed := slices.Contains(all.Removed, node)
 	left := api.Removing{Short: max(all.Short+all.Leaderless, moving)}
-	if leaver != nil {
-		left.Streams = leaver.Streams
+	if leaving != nil {
+		left.Streams = leaving.Streams
 	}
 	switch {
 	case !slices.ContainsFunc(all.Servers, func(s api.Server) bool { return s.Leader }):
 		return awaitRemoval, left, fault.New(fault.NoQuorum, "the site's nodes have no leader: a majority of them must run for one to be removed")
-	case leaver == nil && !dismissed:
+	case leaving == nil && !dismissed:
 		return awaitRemoval, left, fault.New(fault.NotFound, "the site has no NATS server called %q: see `tidemark cluster nodes`", node)
-	case leaver == nil && left.Short == 0 && current:
+	case leaving == nil && left.Short == 0 && current:
 		left.Done = true
 		return removalDone, left, nil
 	case dismissed:
@@ -54,9 +55,9 @@ func nextRemovalStep(all api.Servers, node string) (removalStep, api.Removing, e
 	case others < Replicas:
 		return awaitRemoval, left, fault.New(fault.Busy,
 			"without %s the site has %d nodes that run, and needs %d: first start another with a new --node, an empty --data and the --cluster-join of the others", node, others, Replicas)
-	case !leaver.Online, leaver.Streams == 0 && all.Leaderless == 0 && current:
+	case !leaving.Online, leaving.Streams == 0 && all.Leaderless == 0 && current:
 		return dismiss, left, nil
-	case leaver.Moving < leaver.Streams:
+	case leaving.Moving < leaving.Streams:
 		return evacuate, left, nil
 	}
 	return awaitRemoval, left, nil
@@ -76,11 +77,11 @@ func (m *Member) Remove(ctx context.Context, r api.ServerRemoval) (api.Removing,
 	case step == dismiss:
 		_, err = m.callRoll(ctx, rollCall{Removed: []string{r.Node}})
 	}
-	return left, m.unlessStopping(err) // this server stops if it is the one that was dismissed
+	return left, m.retryIfStopping(err) // this server stops if it is the one that was dismissed
 }
 
-// expel has the leader take removed servers out of the meta group, including one that has rejoined it. NATS moves their
-// streams to other servers. A leader is not among its own peers, so a removed leader has to stop (see
+// expel, on the meta leader, takes removed servers out of the meta group, including one that has rejoined it. NATS
+// moves their streams to other servers. A leader is not among its own peers, so a removed leader has to stop (see
 // [Member.Removed]), and its successor expels it.
 func (m *Member) expel(ctx context.Context) {
 	for _, node := range m.removed() {
@@ -134,9 +135,10 @@ const (
 
 func zoneTag(zone string) string { return "zone:" + zone }
 
-// crowded returns the first server of a stream that shares its zone with another, and a zone without a replica. zones
-// are those of the running servers, by name: nothing is moved while one of the stream's servers is down.
-func crowded(replicas []string, zones map[string]string) (node, free string, found bool) {
+// findZoneMove returns the first of a stream's servers that shares its zone with another, and a zone without a replica
+// to move it to. zones maps the running servers to their zones: nothing is found while one of the stream's servers is
+// down.
+func findZoneMove(replicas []string, zones map[string]string) (node, free string, found bool) {
 	held := map[string]int{}
 	for _, name := range replicas {
 		zone, runs := zones[name]
@@ -154,13 +156,13 @@ func crowded(replicas []string, zones map[string]string) (node, free string, fou
 	return "", "", false
 }
 
-// spread begins to move replicas of the streams that this server leads to zones that have none.
+// spread starts to move replicas that share a zone into zones without one, for the streams that this server leads.
 func (m *Member) spread(ctx context.Context) {
-	if m.server.NumRemotes() < Replicas { // each server keeps everything
+	if m.server.NumRemotes() < Replicas { // every server has a replica of every stream
 		return
 	}
 	reports, err := m.callRoll(ctx, rollCall{})
-	if request := m.lastRemovalStep.Load(); err != nil || request != nil && time.Since(*request) < removalGrace {
+	if lastStep := m.lastRemovalStep.Load(); err != nil || lastStep != nil && time.Since(*lastStep) < removalGrace {
 		return
 	}
 	zones := map[string]string{}
@@ -172,14 +174,14 @@ func (m *Member) spread(ctx context.Context) {
 	led := slices.DeleteFunc(m.streams(), func(s server.StreamDetail) bool { return s.Cluster == nil || s.Cluster.Leader != m.cfg.Name })
 	moves := 0
 	for _, s := range led {
-		moves += one(s.Cluster.Desired != nil)
+		moves += oneIf(s.Cluster.Desired != nil)
 	}
 	for _, s := range led {
 		var replicas []string
 		for _, p := range s.Cluster.Replicas {
 			replicas = append(replicas, p.Name)
 		}
-		node, zone, found := crowded(append(replicas, m.cfg.Name), zones) // prefer to move a follower: that needs no election
+		node, zone, found := findZoneMove(append(replicas, m.cfg.Name), zones) // prefer to move a follower: that needs no election
 		if !found || s.Cluster.Desired != nil || moves >= movesMax {
 			continue
 		}

@@ -23,12 +23,12 @@ func TestCrowded(t *testing.T) {
 		"a1 a2 away": "",
 		"x y a1":     "",
 	} {
-		if node, free, found := crowded(strings.Fields(replicas), zones); node+free != want || found != (want != "") {
+		if node, free, found := findZoneMove(strings.Fields(replicas), zones); node+free != want || found != (want != "") {
 			t.Errorf("%s: %q to %q", replicas, node, free)
 		}
 	}
 	delete(zones, "c1")
-	if node, _, found := crowded([]string{"a1", "a2", "b1"}, zones); found {
+	if node, _, found := findZoneMove([]string{"a1", "a2", "b1"}, zones); found {
 		t.Errorf("%s is moved, with no zone to go to", node)
 	}
 }

@@ -23,7 +23,7 @@ const (
 	quarantineFolder  = "aside"   // NAME-TIME: what was replaced
 )
 
-// Alone runs a server on a folder that only this process reaches, through [Server.InProcess].
+// Alone runs a server without a listener: only this process reaches it, through [Server.InProcess].
 func Alone(cfg Config) (*Server, error) {
 	cfg.Listen, cfg.Auth, cfg.TLS, cfg.Sync = "127.0.0.1:0", false, nil, SyncFiles
 	if err := checkStartable(cfg); err != nil {
@@ -50,7 +50,7 @@ func Alone(cfg Config) (*Server, error) {
 		shutDown(srv)
 		return nil, fmt.Errorf("NATS server with store %s did not start: its log says why", cfg.Dir)
 	}
-	return running(srv, cfg, own, newAuthenticator(cfg, own)), nil
+	return newServer(srv, cfg, own, newAuthenticator(cfg, own)), nil
 }
 
 // Replace durably replaces streams of a store by those that fill creates in an empty one. No server may run on the
@@ -82,7 +82,7 @@ func Replace(ctx context.Context, cfg Config, fill func(context.Context, *Server
 	return errors.Join(syncName(cfg.fsync(), cfg.Dir), Settle(cfg))
 }
 
-// keepConsumers copies the consumers' positions to the streams that replace theirs.
+// keepConsumers copies the consumers' positions from the old streams to their replacements.
 func keepConsumers(from, to string) error {
 	streams, err := os.ReadDir(to)
 	if err != nil {
@@ -102,7 +102,8 @@ func keepConsumers(from, to string) error {
 }
 
 // Settle completes a rescue or a replacement of streams that was committed and then interrupted, and restores the files
-// that the server deleted during an interrupted start. Nothing to do is no error. No server may run on the folder.
+// that the server deleted during an interrupted start. It returns nil if there is nothing to do. No server may run on
+// the folder.
 func Settle(cfg Config) error {
 	if err := finishRescue(cfg); err != nil {
 		return fmt.Errorf("complete the rescue: %w", err)
@@ -110,8 +111,8 @@ func Settle(cfg Config) error {
 	if err := restorePins(cfg); err != nil {
 		return refuseStore(err)
 	}
-	decided := filepath.Join(cfg.Dir, committedFolder)
-	from, to := streamsFolder(decided), streamsFolder(cfg.Dir)
+	committed := filepath.Join(cfg.Dir, committedFolder)
+	from, to := streamsFolder(committed), streamsFolder(cfg.Dir)
 	streams, err := os.ReadDir(from)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -139,7 +140,7 @@ func Settle(cfg Config) error {
 			return err
 		}
 	}
-	if err := os.RemoveAll(decided); err != nil { // only empty folders are left
+	if err := os.RemoveAll(committed); err != nil { // only empty folders are left
 		return err
 	}
 	return syncName(cfg.fsync(), cfg.Dir)

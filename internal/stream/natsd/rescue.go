@@ -42,7 +42,8 @@ type Rescue struct {
 	record rescueRecord
 }
 
-// Rescued returns the node whose store was rescued in a server's folder; "" if it is clustered, or never was.
+// Rescued returns the node whose store was rescued in a server's folder; "" if there was no rescue, or the folder is
+// clustered again.
 func Rescued(dir string) (node string, err error) {
 	record, err := readRescue(dir)
 	if err != nil {
@@ -104,7 +105,8 @@ func rescuable(cfg Config) (member membershipRecord, err error) {
 	return member, checkStore(cfg)
 }
 
-// fill gives the draft the member's streams, with one replica each and with what only their Raft logs hold.
+// fill copies the member's streams into the draft, with one replica each, and appends the messages that only their Raft
+// logs hold.
 func (r *Rescue) fill(ctx context.Context) error {
 	streams, err := storedStreams(r.cfg.Dir)
 	if err != nil {
@@ -146,8 +148,8 @@ func (r *Rescue) fill(ctx context.Context) error {
 	return nil
 }
 
-// unshareInvalid replaces the links to invalid blocks in a stream's folder by copies. The server cuts such a block
-// off in place, which would change the member's store too.
+// unshareInvalid replaces the hard links to invalid blocks in a stream's folder by copies. The server truncates such a
+// block in place, which would change the member's store too.
 func unshareInvalid(folder string) error {
 	files := blockFiles{dir: filepath.Join(folder, blocksFolder)}
 	blocks, err := files.list()
@@ -287,7 +289,7 @@ type era struct {
 	ID     string `json:"id"`
 }
 
-// suffix follows the site in the cluster's name.
+// suffix returns the era's part of the cluster name, which follows the site's name; empty for the zero era.
 func (e era) suffix() string {
 	if e.Number == 0 {
 		return ""
@@ -400,8 +402,8 @@ func (c *Cluster) refuseLostNames(answers replies) error {
 const arrivalTimeout = 5 * time.Second
 
 // StandIn lets a rescued node run alone although its configuration names a cluster. It runs a server without JetStream
-// at the cluster's address, from which lost nodes find that they are refused, and empty nodes which era to join. It
-// returns nil if the folder is not that of a rescued node, or if the node should grow because all other nodes are
+// at the cluster's address, which shows lost nodes that they are refused, and empty nodes which era to join. It returns
+// a nil server if the folder is not that of a rescued node, or if the node should grow because all other nodes are
 // waiting.
 func StandIn(ctx context.Context, cfg Config) (*Server, error) {
 	if alone, err := rescuedAlone(cfg.Dir); err != nil || !alone {

@@ -35,8 +35,9 @@ func frozenByShortage(line string) bool {
 	return strings.Contains(strings.ToLower(line), "critical write error") && (has(syscall.ENOSPC) || has(syscall.EDQUOT) || has(syscall.EFBIG))
 }
 
-// startRestarter has a single server restart itself after a shortage, until it is stopped. Admission control normally
-// keeps JetStream from a failed write, but it cannot see every quota, and another program may fill the disk first.
+// startRestarter starts a goroutine that restarts a single server after a full disk has frozen a stream. Admission
+// control normally keeps JetStream from a failed write, but it cannot see every quota, and another program may fill the
+// disk first.
 func (s *Server) startRestarter(ctx context.Context) {
 	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	done := make(chan struct{})
@@ -110,9 +111,9 @@ const (
 	reviveDelay = 30 * time.Second
 )
 
-// storeFault returns why this server has stopped storing. When its disk is full it shuts JetStream down; after another
-// failed write the affected group stalls. Neither ends by itself. Having no leader or lagging is no fault, because the
-// other servers resolve that.
+// storeFault returns why this server has stopped storing, or nil. When its disk is full it shuts JetStream down; after
+// another failed write the affected group stalls. Neither ends by itself. Having no leader or lagging is no fault,
+// because the other servers resolve that.
 func (m *Member) storeFault() error {
 	if m.voter.currentStatus().Withheld {
 		return nil
@@ -173,8 +174,8 @@ func (m *Member) stopJetStream(ctx context.Context) error {
 		return err
 	}
 	// A shutdown that the server began by itself may still be in progress. It stops its Raft groups last.
-	for over := false; !over; {
-		over = m.server.JetStreamConfig() == nil && m.meta().ID == ""
+	for stopped := false; !stopped; {
+		stopped = m.server.JetStreamConfig() == nil && m.meta().ID == ""
 		if !wait.Sleep(ctx, pollInterval) {
 			return ctx.Err()
 		}
@@ -186,13 +187,13 @@ func (m *Member) startJetStream() error {
 	if err := checkStore(m.cfg); err != nil {
 		return err
 	}
-	var enabling error
+	var enableErr error
 	err := openPinned(m.server, m.cfg, func() {
-		enabling = m.server.EnableJetStream(&server.JetStreamConfig{
+		enableErr = m.server.EnableJetStream(&server.JetStreamConfig{
 			StoreDir: m.cfg.Dir, MaxStore: storeUnlimited, MaxMemory: memoryMax, SyncInterval: lazySyncInterval, SyncAlways: true, Strict: true,
 		})
 	})
-	if err = errors.Join(err, enabling); err != nil {
+	if err = errors.Join(err, enableErr); err != nil {
 		return errors.Join(err, m.server.ShutdownJetStream()) // stops the parts that did start
 	}
 	return nil
@@ -219,13 +220,13 @@ func (m *Member) resignOnHang(ctx context.Context, limit time.Duration) {
 			m.cfg.Log.Error("the disk of this node hangs: others are to lead its streams", "for", limit.String())
 			m.resign()
 		})
-		back := make(chan struct{})
+		probed := make(chan struct{})
 		go func() { // a stop does not wait for the disk
-			defer close(back)
-			_ = m.probeDisk() // a disk that fails does not hang
+			defer close(probed)
+			_ = m.probeDisk() // only a hang matters here
 		}()
 		select {
-		case <-back:
+		case <-probed:
 		case <-ctx.Done():
 		}
 		hang.Stop()
@@ -242,7 +243,8 @@ func (m *Member) probeDisk() error {
 	return errors.Join(err, m.cfg.fsync()(f), f.Close())
 }
 
-// resign steps down in every group. Where that waits for the disk too, it holds the lock that heartbeats need.
+// resign steps down in every Raft group. A step-down that blocks on the disk holds the lock that heartbeats need, so
+// the others elect a leader either way.
 func (m *Member) resign() {
 	groups, _ := os.ReadDir(filepath.Join(m.cfg.Dir, server.JetStreamStoreDir, "SYS", "_js_")) // none before the first start
 	for _, name := range groups {

@@ -45,8 +45,8 @@ type report struct {
 	Current bool     `json:"current,omitempty"`
 	// Peers are the other servers of the meta group: names, which may be empty, by [peerID].
 	Peers map[string]string `json:"peers,omitempty"`
-	// Led counts the streams that it leads, by the [peerID] of each server with a replica. Leaderless counts its streams
-	// that have no leader.
+	// Led counts the streams that the reporting server leads, by the [peerID] of each server with a replica. Short counts
+	// those of them with too few current replicas, and Leaderless the server's streams that have no leader.
 	Led        map[string]tally `json:"led,omitempty"`
 	Short      int              `json:"short,omitempty"`
 	Leaderless int              `json:"leaderless,omitempty"`
@@ -62,8 +62,8 @@ type tally struct {
 	Moving  int `json:"moving"` // on their way to other servers
 }
 
-// peerID is a server's id in NATS' Raft groups. A server has the names only of the peers that it has seen since its
-// start.
+// peerID returns a server's id in NATS' Raft groups. It is needed because a server has the names only of the peers that
+// it has seen since its start.
 func peerID(name string) string {
 	const digits = "0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"
 	sum := sha256.Sum256([]byte(name))
@@ -84,7 +84,8 @@ func (m *Member) callRoll(ctx context.Context, r rollCall) ([]report, error) {
 	return reports, err
 }
 
-func (m *Member) report(request rollCall) report {
+// answerRoll records the news in a roll call, such as removed servers, and returns this member's report.
+func (m *Member) answerRoll(request rollCall) report {
 	m.addRemoved(request.Removed)
 	if now := time.Now(); request.Removing {
 		m.lastRemovalStep.Store(&now)
@@ -113,7 +114,7 @@ func (m *Member) report(request rollCall) report {
 	return r
 }
 
-// streams returns those that this server keeps; none while it stores nothing.
+// streams returns the streams that this server keeps; none while JetStream is not running.
 func (m *Member) streams() (all []server.StreamDetail) {
 	if info, err := m.server.Jsz(&server.JSzOptions{Account: account, Streams: true}); err == nil {
 		for _, a := range info.AccountDetails {
@@ -139,15 +140,15 @@ func (r *report) count(group *server.ClusterInfo) {
 			current++
 		}
 	}
-	short := one(current < Replicas)
+	short := oneIf(current < Replicas)
 	r.Short += short
 	for _, id := range replicas {
 		t := r.Led[id]
-		r.Led[id] = tally{t.Streams + 1, t.Short + short, t.Moving + one(group.Desired != nil)}
+		r.Led[id] = tally{t.Streams + 1, t.Short + short, t.Moving + oneIf(group.Desired != nil)}
 	}
 }
 
-func one(counts bool) int {
+func oneIf(counts bool) int {
 	if counts {
 		return 1
 	}
@@ -161,19 +162,20 @@ func (m *Member) Servers(ctx context.Context) (api.Servers, error) {
 
 func (m *Member) servers(ctx context.Context, r rollCall) (api.Servers, error) {
 	reports, err := m.callRoll(ctx, r)
-	return serversOf(reports), m.unlessStopping(err)
+	return serversOf(reports), m.retryIfStopping(err)
 }
 
-// unlessStopping returns an error that makes the client retry at another server, if this one has stopped meanwhile.
-func (m *Member) unlessStopping(err error) error {
+// retryIfStopping turns the cancellation that a stopping server causes into an error that makes the client retry at
+// another server. Other errors pass unchanged.
+func (m *Member) retryIfStopping(err error) error {
 	if errors.Is(err, context.Canceled) {
 		return fault.New(fault.NotReady, "node %s is stopping: ask again", m.cfg.Name)
 	}
 	return err
 }
 
-// serversOf merges reports. The leader's report defines the members; without a leader, every server in any report is
-// one.
+// serversOf merges reports. The leader's report defines the members; without a leader, every server named in any report
+// counts as a member.
 func serversOf(reports []report) api.Servers {
 	all := api.Servers{Servers: []api.Server{}}
 	names, known := map[string]string{}, map[string]string{}
@@ -222,7 +224,7 @@ type stall struct {
 // keeps failing has applied all that it knows to be committed, and reports itself healthy.
 type stalls map[follower]stall
 
-// next adds a sample.
+// next returns the stalls after a new sample of the groups. A follower whose index is unchanged keeps its start time.
 func (before stalls) next(groups map[string]server.RaftzGroup, now time.Time) stalls {
 	after := stalls{}
 	for name, g := range groups {
@@ -275,12 +277,13 @@ func (m *Member) Troubles() []api.ServerTrouble {
 	m.voter.mu.Unlock()
 	for i, r := range all {
 		if r.Node == m.cfg.Name {
-			all[i] = m.report(rollCall{})
+			all[i] = m.answerRoll(rollCall{})
 		}
 	}
 	return all.troubles()
 }
 
+// troubles lists the members that withhold their vote, do not catch up, or have quarantined a store.
 func (all roll) troubles() (found []api.ServerTrouble) {
 	for _, r := range all {
 		t := api.ServerTrouble{Node: r.Node}

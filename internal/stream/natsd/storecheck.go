@@ -35,7 +35,7 @@ import (
 func checkStore(cfg Config) error {
 	err := restorePins(cfg)
 	if err == nil {
-		err = (&storeCheck{cfg: cfg}).path(storeFolder(cfg.Dir))
+		err = (&storeCheck{cfg: cfg}).checkPath(storeFolder(cfg.Dir))
 	}
 	if err == nil {
 		err = tryCreate(streamsFolder(cfg.Dir))
@@ -61,7 +61,8 @@ func refuseStore(err error) error {
 
 func noSpace(err error) bool { return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) }
 
-// tryCreate makes an empty file, as the server does to test each stream's folder. That needs an inode, but no space.
+// tryCreate creates and removes an empty file, as the server does to test each stream's folder. That needs an inode,
+// but no space.
 func tryCreate(dir string) error {
 	f, err := os.Create(filepath.Join(dir, ".writable")) // the server removes leftovers whose names begin with a dot
 	if errors.Is(err, fs.ErrNotExist) {
@@ -78,8 +79,8 @@ type storeCheck struct {
 	buffer bytes.Buffer
 }
 
-// path checks all that is below a path, and follows symbolic links as the server does.
-func (c *storeCheck) path(path string) error {
+// checkPath checks a file, or a folder recursively, and follows symbolic links as the server does.
+func (c *storeCheck) checkPath(path string) error {
 	info, err := os.Stat(path)
 	if err != nil {
 		if _, err := os.Lstat(path); errors.Is(err, fs.ErrNotExist) {
@@ -107,14 +108,14 @@ func (c *storeCheck) path(path string) error {
 		if strings.HasPrefix(entry.Name(), ".") {
 			continue
 		}
-		if err := c.path(filepath.Join(path, entry.Name())); err != nil {
+		if err := c.checkPath(filepath.Join(path, entry.Name())); err != nil {
 			return err
 		}
 	}
 	if err != nil || info.Name() != blocksFolder {
 		return err
 	}
-	return c.blocks(path)
+	return c.checkBlocks(path)
 }
 
 // read returns a file's content, which is valid until the next call.
@@ -142,8 +143,9 @@ func fileEnd(path string) ([]byte, error) {
 	return end, errors.Join(err, f.Close())
 }
 
-// blocks verifies the blocks of one stream or Raft log.
-func (c *storeCheck) blocks(dir string) error {
+// checkBlocks verifies the blocks of one stream or Raft log, and saves a copy of each that the server would truncate or
+// drop.
+func (c *storeCheck) checkBlocks(dir string) error {
 	name := filepath.Base(filepath.Dir(dir))
 	files := &blockFiles{dir: dir, marker: syncMarker{file: filepath.Join(c.cfg.Dir, markerFolder, name)}}
 	numbers, err := files.list()
@@ -155,7 +157,7 @@ func (c *storeCheck) blocks(dir string) error {
 		if trusted, err := c.indexTrusted(name, files, numbers); err != nil {
 			return err
 		} else if trusted {
-			numbers = numbers[len(numbers)-1:] // its owner reads the journal's end
+			numbers = numbers[len(numbers)-1:] // only the last block is read, when the journal is opened
 		}
 	}
 	unsynced := numbers[len(numbers)-1]
@@ -163,7 +165,7 @@ func (c *storeCheck) blocks(dir string) error {
 		unsynced = min(unsynced, synced)
 	}
 	isRaftLog := filepath.Dir(filepath.Dir(dir)) != streamsFolder(c.cfg.Dir)
-	var cut *badBlock // of a Raft log, which loses its later blocks too
+	var cut *badBlock // a Raft log's first bad block: the server drops all later ones too
 	for _, n := range numbers {
 		content, err := c.read(files.path(n))
 		if err != nil {
@@ -247,9 +249,9 @@ func (b badBlock) save(cfg Config, content []byte) error {
 	return nil
 }
 
-// damagedCopies returns the folders with copies of damaged blocks, until an operator removes them.
+// damagedCopies returns the folders with copies of damaged blocks, which stay until an operator removes them.
 func damagedCopies(dir string) (folders []string) {
-	streams, _ := os.ReadDir(filepath.Join(dir, damagedFolder)) // as a rule there is no such folder
+	streams, _ := os.ReadDir(filepath.Join(dir, damagedFolder)) // usually there is no such folder
 	for _, stream := range streams {
 		folder := filepath.Join(dir, damagedFolder, stream.Name())
 		if blocks, _ := os.ReadDir(folder); len(blocks) > 0 {
@@ -281,7 +283,8 @@ func pinPrefix(stream string) string {
 	return hex.EncodeToString(sum[:8])
 }
 
-// openPinned calls open, in which srv opens its streams. After an error JetStream does not run.
+// openPinned calls open, in which srv opens its streams, while pins protect their files. If a stream fails to open, it
+// restores the deleted files. After an error JetStream does not run.
 func openPinned(srv *server.Server, cfg Config, open func()) error {
 	watch := &storeWatch{serverLog: newServerLog(cfg), server: srv}
 	srv.SetLoggerV2(watch, false, false, false)
@@ -296,7 +299,7 @@ func openPinned(srv *server.Server, cfg Config, open func()) error {
 		cfg.Log.Warn("the streams are opened without hard links that protect them from deletion", "error", unprotected)
 	}
 	open()
-	failure := watch.end()
+	failure := watch.endOpening()
 	if failure == nil {
 		err := unpin(cfg.Dir)
 		if _, unpinned := pinFolders(cfg.Dir); err == nil && srv.JetStreamEnabled() {
@@ -313,8 +316,8 @@ func openPinned(srv *server.Server, cfg Config, open func()) error {
 	return refuseStore(failure)
 }
 
-// mayOpenUnpinned allows a start on a full disk, or on a file system without hard links. Any other cause would fail the
-// server too.
+// mayOpenUnpinned returns nil if the server may start although pinning failed with cause: on a full disk, or on a file
+// system without hard links. Any other cause would fail the server too.
 func mayOpenUnpinned(dir string, cause error) error {
 	for _, harmless := range []error{errors.ErrUnsupported, syscall.EPERM, syscall.EXDEV, syscall.ENAMETOOLONG} {
 		if errors.Is(cause, harmless) {

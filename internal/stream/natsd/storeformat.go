@@ -143,7 +143,7 @@ type varints struct {
 	failed bool
 }
 
-// nth reads n of them, and returns the last.
+// nth reads n integers, and returns the last.
 func (r *varints) nth(n int) (value uint64) {
 	for range n {
 		var length int
@@ -244,7 +244,7 @@ type raftReader struct {
 	batch   []proposal
 }
 
-// records decodes valid records, which have neither subject nor headers.
+// records decodes a series of valid records of a Raft log, which have neither subject nor headers.
 func (r *raftReader) records(b []byte) error {
 	for len(b) > 0 {
 		record := b[:recordLength(b)]
@@ -274,17 +274,18 @@ func (r *raftReader) entries(in *fields) error {
 	return in.err
 }
 
-// operation skips purges: the owner of a journal trims it again.
+// operation decodes one Raft entry and delivers its message, or holds it back if its batch is incomplete. It skips
+// other operations, such as purges: the owner of a journal trims it again.
 func (r *raftReader) operation(op byte, b []byte) error {
 	in, complete := &fields{rest: b}, op != opBatchMessage
 	if op == opBatchMessage || op == opBatchCommit {
 		in.sized(2) // the batch's id
-		place, n := binary.Uvarint(in.rest)
+		batchSeq, n := binary.Uvarint(in.rest)
 		if n <= 0 {
 			return errRaftLog
 		}
 		in.take(uint64(n))
-		if op = byte(in.number(1)); place == 1 {
+		if op = byte(in.number(1)); batchSeq == 1 {
 			r.batch = nil
 		}
 	} else {

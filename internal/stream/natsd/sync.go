@@ -33,9 +33,9 @@ func (s *Server) Sync(ctx context.Context, stream string) error {
 	return retryOnShortage(ctx, s.files.stream(stream).sync)
 }
 
-// Trimmed must be called after messages were purged from the head of a stream: the server may have rewritten the block
-// that they ended in, without syncing it. Callers purge only messages that lie [TrimSlack] before their own checkpoint,
-// so that this site's recovery needs nothing in that block if the power fails in between.
+// Trimmed syncs a stream's oldest block. It must be called after the stream's oldest messages were purged: the server
+// may have rewritten the block that they ended in, without syncing it. Callers purge only messages that lie [TrimSlack]
+// before their own checkpoint, so that this site's recovery needs nothing in that block if the power fails in between.
 func (s *Server) Trimmed(ctx context.Context, stream string) error {
 	if s.sync != SyncFiles {
 		return ctx.Err()
@@ -63,7 +63,8 @@ func retryOnShortage(ctx context.Context, sync func() error) error {
 	}
 }
 
-// TrimSlack is at least the size of one block file, in bytes.
+// TrimSlack is how many bytes before its checkpoint a caller stops trimming: at least one block file. See
+// [Server.Trimmed].
 const TrimSlack = 16 << 20
 
 // streamFiles finds the block files of each stream.
@@ -77,11 +78,11 @@ type streamFiles struct {
 	lastIdleCheck time.Time // when closeIdle last ran
 }
 
-func newStreamFiles(root, synced string) *streamFiles {
-	return &streamFiles{root: root, markers: synced, fsync: (*os.File).Sync, open: map[string]*blockFiles{}}
+func newStreamFiles(root, markers string) *streamFiles {
+	return &streamFiles{root: root, markers: markers, fsync: (*os.File).Sync, open: map[string]*blockFiles{}}
 }
 
-// closeIdle periodically closes the files of streams that were not synced for a while.
+// closeIdle closes the files of streams that were not synced for idleFileTimeout. It checks at most twice in that time.
 func (f *streamFiles) closeIdle(now time.Time) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -127,8 +128,8 @@ type blockFiles struct {
 	rewritten bool
 	marker    syncMarker // of a journal
 	mu        sync.Mutex
-	handles   openFiles // the newest block; of a stream that is rewritten, all
-	synced    time.Time // zero: the open files may need a sync
+	handles   openFiles // the newest block, or all blocks if rewritten is set
+	synced    time.Time // when the last sync succeeded; zero: the open files may need a sync
 	// meta describes the stream's configuration file at the last full sync. A recreated or updated stream has another
 	// file.
 	meta os.FileInfo
@@ -153,13 +154,14 @@ func (b *blockFiles) sync() error {
 	return nil
 }
 
+// syncNew syncs the blocks written since the last sync, or all blocks if it cannot tell which. The caller holds b.mu.
 func (b *blockFiles) syncNew() error {
 	meta, err := os.Stat(b.metaFile())
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	// A stream that only got another limit still has the block that is open. Its older blocks, thousands with a history,
-	// are not synced again while flushes wait.
+	// If the configuration has changed but the newest block is still open, the stream probably only got another limit. Its
+	// older blocks, thousands with a history, are then not synced again while flushes wait.
 	_, held := b.handles.files[b.path(b.newest)]
 	updated := !sameContent(b.meta, meta)
 	if b.newest == 0 || b.rewritten || updated && !held {
@@ -196,7 +198,7 @@ func (b *blockFiles) syncNew() error {
 	if err := b.handles.syncName(b.dir); err != nil {
 		return err
 	}
-	return b.reached(newest)
+	return b.recordNewest(newest)
 }
 
 // syncBlock syncs a block, and reports whether another file has replaced it since it was opened.
@@ -208,8 +210,9 @@ func (b *blockFiles) syncBlock(n uint64) (replaced bool, err error) {
 	return replaced, b.handles.sync(file)
 }
 
-// reached records the block that a sync ended with.
-func (b *blockFiles) reached(newest uint64) error {
+// recordNewest records the block that a sync ended with, durably if the stream has a marker, and closes the files that
+// need not stay open.
+func (b *blockFiles) recordNewest(newest uint64) error {
 	if b.marker.file != "" {
 		if err := b.marker.write(newest); err != nil {
 			return fmt.Errorf("note block %d: %w", newest, err)
@@ -236,7 +239,7 @@ func (b *blockFiles) closeIdle(now time.Time) {
 
 func (b *blockFiles) metaFile() string { return filepath.Join(filepath.Dir(b.dir), "meta.inf") }
 
-// sameContent reports whether a file is the one that it was, and was not written to since.
+// sameContent reports whether a and b describe the same file, with the same modification time.
 func sameContent(a, b os.FileInfo) bool {
 	return a != nil && b != nil && os.SameFile(a, b) && a.ModTime().Equal(b.ModTime())
 }
@@ -274,7 +277,7 @@ func (b *blockFiles) syncStream(meta os.FileInfo, newest uint64) error {
 			return err
 		}
 	}
-	if err := b.reached(newest); err != nil {
+	if err := b.recordNewest(newest); err != nil {
 		return err
 	}
 	b.meta = meta
@@ -405,8 +408,8 @@ type openFiles struct {
 	failed error
 }
 
-// open returns the file that currently has a name. That is the one already open, unless another has replaced it,
-// which replaced reports.
+// open returns the file at a path, and keeps it open. It reuses the open file unless another has taken its path, which
+// replaced reports.
 func (o *openFiles) open(name string) (file *os.File, replaced bool, err error) {
 	if file = o.files[name]; file != nil {
 		now, err := os.Lstat(name)
@@ -433,7 +436,7 @@ func (o *openFiles) open(name string) (file *os.File, replaced bool, err error) 
 	return file, replaced, nil
 }
 
-// sync syncs an open file.
+// sync syncs an open file. After one failure it returns that error for every file, without syncing.
 func (o *openFiles) sync(file *os.File) error {
 	if o.failed == nil {
 		if err := o.fsync(file); err != nil {

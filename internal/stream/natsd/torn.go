@@ -110,8 +110,8 @@ func (f *streamFiles) dropOrphans() error {
 	return err
 }
 
-// torn returns the journals that have a hole, and blocks after their marker.
-func (s *Server) torn(ctx context.Context) ([]string, error) {
+// tornJournals returns the journals that have both a hole and blocks after their marker.
+func (s *Server) tornJournals(ctx context.Context) ([]string, error) {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	nc, err := nats.Connect("", s.InProcess())
@@ -183,7 +183,7 @@ func repairTorn(ctx context.Context, s *Server, cfg Config) (*Server, error) {
 	if err := s.files.dropOrphans(); err != nil {
 		cfg.Log.Warn("sync markers of deleted journals were not removed", "error", err)
 	}
-	names, err := s.torn(ctx)
+	names, err := s.tornJournals(ctx)
 	if err != nil { // the journal's readers refuse a hole that is not repaired
 		cfg.Log.Warn("looking for torn journals", "error", err)
 	}

@@ -17,7 +17,7 @@ import (
 	"tidemark/internal/auth/keys"
 )
 
-// accounts is the part of the server's configuration that defines its users. Only the [Member] may use the system
+// accounts returns the part of the server's configuration that defines its users. Only the [Member] may use the system
 // account. With Config.Auth, the [authenticator] decides instead.
 func accounts(cfg Config, own *keys.Key) string {
 	const form = `
@@ -81,7 +81,8 @@ func byKey(users []grants.User) map[string]grants.User {
 	return all
 }
 
-// Check implements [server.Authentication]. It admits a connection that proves that it has a user's key, as that user.
+// Check implements [server.Authentication]. It admits a connection that has signed the nonce with a user's key, as that
+// user.
 func (a *authenticator) Check(c server.ClientAuthentication) bool {
 	opts := c.GetOpts()
 	if c.Kind() != server.CLIENT || !signed(opts.Nkey, opts.Sig, c.GetNonce()) {
@@ -97,22 +98,22 @@ func (a *authenticator) Check(c server.ClientAuthentication) bool {
 	if a.server == nil || !known && opts.Nkey != a.own {
 		return false
 	}
-	in, err := a.server.LookupAccount(account)
+	acc, err := a.server.LookupAccount(account)
 	if err != nil {
 		return false
 	}
 	if opts.Nkey == a.own {
-		c.RegisterUser(&server.User{Account: in})
+		c.RegisterUser(&server.User{Account: acc})
 		return true
 	}
-	c.RegisterUser(&server.User{Account: in, Permissions: permissions(u.Of(opts.Name))})
+	c.RegisterUser(&server.User{Account: acc, Permissions: permissions(u.Of(opts.Name))})
 	a.pruneClosed()
 	a.conns[c.GetID()] = c
 	return true
 }
 
-// pruneClosed is called under the lock. The server does not report closed connections; this checks each one a few times
-// on average.
+// pruneClosed forgets closed connections, which the server does not report. It scans only when more than half are
+// closed, so it checks each a few times on average. The caller holds a.mu.
 func (a *authenticator) pruneClosed() {
 	if len(a.conns) <= 2*a.server.NumClients() {
 		return
@@ -124,7 +125,7 @@ func (a *authenticator) pruneClosed() {
 	}
 }
 
-// signed reports whether a signature is that of a server's nonce by a key.
+// signed reports whether signature is the given key's signature of the server's nonce.
 func signed(key, signature string, nonce []byte) bool {
 	public, err := nkeys.FromPublicKey(key)
 	if err != nil || len(nonce) == 0 {
@@ -161,32 +162,33 @@ func (s *Server) SetUsers(users []grants.User) error {
 	return s.auth.set(byKey(users))
 }
 
+// set replaces the users, and updates or closes the open connections; see [Server.SetUsers].
 func (a *authenticator) set(users map[string]grants.User) error {
 	a.changing.Lock()
 	defer a.changing.Unlock()
 	a.mu.Lock()
-	before, in := a.users, maps.Clone(a.conns) // later connections are checked against users
+	before, conns := a.users, maps.Clone(a.conns) // later connections are checked against users
 	a.users = users
 	a.mu.Unlock()
 	actions := map[connection]action{}
 	var failed error
-	for id, c := range in {
-		as := connection{c.GetOpts().Nkey, c.GetOpts().Name}
-		next, known := actions[as]
+	for id, c := range conns {
+		conn := connection{c.GetOpts().Nkey, c.GetOpts().Name}
+		next, known := actions[conn]
 		if !known {
-			next = as.action(before, users)
-			actions[as] = next
+			next = conn.action(before, users)
+			actions[conn] = next
 		}
 		if next == narrowed {
-			next = a.actionOnNarrowed(id, users[as.key].Of(as.name))
+			next = a.actionOnNarrowed(id, users[conn.key].Of(conn.name))
 		}
 		switch next {
 		case unchanged:
 		case updateGrant:
-			c.RegisterUser(&server.User{Permissions: permissions(users[as.key].Of(as.name))}) // it stays in its account
+			c.RegisterUser(&server.User{Permissions: permissions(users[conn.key].Of(conn.name))}) // it stays in its account
 		default:
 			if err := a.server.DisconnectClientByID(id); err != nil && a.server.GetClient(id) != nil {
-				failed = errors.Join(failed, fmt.Errorf("close a connection of %s: %w", as.key, err))
+				failed = errors.Join(failed, fmt.Errorf("close a connection of %s: %w", conn.key, err))
 			}
 		}
 	}
@@ -206,7 +208,7 @@ const (
 	narrowed    // it may subscribe to less than before: its subscriptions decide
 )
 
-// action returns the action for a connection.
+// action returns what the change of users from before to after means for the connection.
 func (c connection) action(before, after map[string]grants.User) action {
 	user, known := after[c.key]
 	was, is := before[c.key].Of(c.name), user.Of(c.name)
@@ -224,13 +226,13 @@ func (c connection) action(before, after map[string]grants.User) action {
 // actionOnNarrowed returns the action for a connection whose grant narrows. It is closed if it has a subscription that
 // is no longer granted, which would outlive the change. Otherwise it stays, so that a peer that follows a thousand
 // directories is not disconnected because one of them is removed.
-func (a *authenticator) actionOnNarrowed(id uint64, is grants.Grant) action {
+func (a *authenticator) actionOnNarrowed(id uint64, grant grants.Grant) action {
 	found, err := a.server.Connz(&server.ConnzOptions{CID: id, Subscriptions: true})
 	if err != nil || len(found.Conns) != 1 {
 		return disconnect
 	}
 	for _, subject := range found.Conns[0].Subs {
-		if !slices.ContainsFunc(is.Subscribe, func(granted string) bool { return covers(granted, subject) }) {
+		if !slices.ContainsFunc(grant.Subscribe, func(granted string) bool { return covers(granted, subject) }) {
 			return disconnect
 		}
 	}

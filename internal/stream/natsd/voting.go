@@ -21,10 +21,10 @@ import (
 )
 
 // Raft assumes that a server never forgets what it has acknowledged. A server that starts from an older copy of its
-// folder has, and its vote can elect a leader that lacks acknowledged writes. So each member stamps its store while it
-// follows a leader, and the newest stamp is also kept in two other places: by the other members, and in a file outside
-// the data folder. A stamp is durable in the store before either gets it, so only an older folder ever has an earlier
-// stamp.
+// folder breaks that assumption, and its vote can elect a leader that lacks acknowledged writes. So each member stamps
+// its store while it follows a leader, and the newest stamp is also kept in two other places: by the other members, and
+// in a file outside the data folder. A stamp is durable in the store before either gets it, so only an older folder
+// ever has an earlier stamp.
 const (
 	stampFile   = "stamp.json" // in Config.Dir: a stampRecord
 	restartsMax = 16
@@ -35,7 +35,8 @@ type stamp int64
 
 func (s stamp) String() string { return time.UnixMilli(int64(s)).UTC().Format(time.RFC3339) }
 
-// restart holds the stamp that a store had when it was opened, and the next one. It never had one in between.
+// restart holds the stamp that a store had when it was opened, and the next one. The store never had a stamp in
+// between.
 type restart struct {
 	From stamp `json:"from"`
 	To   stamp `json:"to"`
@@ -49,12 +50,14 @@ type stampRecord struct {
 	Members  []string         `json:"members,omitempty"` // the [peerID] of each other server
 }
 
-// skips reports whether the store is an older copy of one that had a stamp.
+// skips reports whether s falls between the two stamps of a restart. This store never had such a stamp, so it is an
+// older copy of the store that did.
 func (rec stampRecord) skips(s stamp) bool {
 	return slices.ContainsFunc(rec.Restarts, func(r restart) bool { return r.From < s && s < r.To })
 }
 
-// readStamp returns the zero record for the store of releases up to 0.2.0.
+// readStamp reads the store's stamp file. It returns the zero record if there is none, as in stores of releases up to
+// 0.2.0.
 func readStamp(cfg Config) (record stampRecord, err error) {
 	file := filepath.Join(cfg.Dir, stampFile)
 	text, err := os.ReadFile(file)
@@ -116,13 +119,14 @@ type storeStatus struct {
 	External stamp `json:"witnessed,omitempty"`
 	// Withheld is set while the server runs without JetStream, and so neither votes nor stores.
 	Withheld bool `json:"withheld,omitempty"`
-	// Unproven is set until it has stamped its store after its start.
+	// Unproven is set until the member has stamped its store after its start.
 	Unproven bool `json:"unproven,omitempty"`
-	// Empty is set if it began without streams, and has not followed a leader yet.
+	// Empty is set if the member began without streams, and has not followed a leader yet.
 	Empty bool `json:"empty,omitempty"`
-	// Restored are the nodes with which it was restored together, itself included, and the stamps that they had.
+	// Restored are the nodes, this one included, that resumed voting together although in doubt, and their stamps at that
+	// time.
 	Restored map[string]stamp `json:"restored,omitempty"`
-	// Quarantined are the stores that it has quarantined.
+	// Quarantined are the folders of the stores that the member has quarantined.
 	Quarantined []string `json:"aside,omitempty"`
 }
 
@@ -141,7 +145,7 @@ const (
 // roll is the reports of all members that answer.
 type roll []report
 
-// doubt checks the store of one member, and returns the reason for any doubt.
+// doubt returns whether and why the store of r's member must not vote, and a text for the operator.
 func (all roll) doubt(r report) (doubt, string) {
 	if r.Empty || slices.ContainsFunc(all, func(o report) bool { s, ok := o.Restored[r.Node]; return ok && s == r.Stamp }) {
 		return noDoubt, ""
@@ -175,7 +179,7 @@ const (
 	restore // it votes although it is in doubt, because no better majority exists
 )
 
-// decision is a step with its reasons.
+// decision is a step with its reasons. doubted holds the stamps of the nodes that are in doubt.
 type decision struct {
 	step    step
 	doubt   doubt
@@ -183,22 +187,24 @@ type decision struct {
 	doubted map[string]stamp
 }
 
-// decide returns the decision for one member.
+// decide returns what the member self does with its store. A store without doubt votes. One in doubt is renewed if the
+// others have a leader and a quorum without it. If all members have replied and too few are healthy, it votes anyway,
+// unless it is outdated. Otherwise it withholds its vote, the zero step.
 func (all roll) decide(self report) decision {
-	var v decision
-	if v.doubt, v.reason = all.doubt(self); v.doubt == noDoubt {
+	var result decision
+	if result.doubt, result.reason = all.doubt(self); result.doubt == noDoubt {
 		if self.Withheld && !self.Empty && len(all) < 2 { // no other member has replied that could reveal an older copy
-			return v
+			return result
 		}
 		return decision{step: vote}
 	}
-	v.doubted = map[string]stamp{}
+	result.doubted = map[string]stamp{}
 	healthy, storing, led, size := 0, 0, false, max(Replicas, len(self.Members)+1)
 	for _, r := range all {
 		if d, _ := all.doubt(r); d != noDoubt {
-			v.doubted[r.Node] = r.Stamp
+			result.doubted[r.Node] = r.Stamp
 		} else if r.Stamp == 0 || len(r.Members) > 0 { // otherwise it has never followed a leader, and its vote does not count
-			healthy, storing = healthy+1, storing+one(!r.Withheld)
+			healthy, storing = healthy+1, storing+oneIf(!r.Withheld)
 			if r.Leader {
 				led, size = true, len(r.Peers)+1
 			}
@@ -206,22 +212,22 @@ func (all roll) decide(self report) decision {
 	}
 	switch quorum, outdated := size/2+1, all.outdated(); {
 	case led && storing >= quorum:
-		v.step = renew
+		result.step = renew
 	case healthy >= quorum:
-		v.reason += "; it votes again when the other nodes have elected a leader"
+		result.reason += "; it votes again when the other nodes have elected a leader"
 	case !all.complete(self):
-		v.reason += "; it votes again when a majority of the other nodes runs without it, or all nodes run"
+		result.reason += "; it votes again when a majority of the other nodes runs without it, or all nodes run"
 	case slices.Contains(outdated, self.Node):
-		v.step = renew
+		result.step = renew
 	default:
-		v.step = restore
-		maps.DeleteFunc(v.doubted, func(node string, _ stamp) bool { return slices.Contains(outdated, node) })
+		result.step = restore
+		maps.DeleteFunc(result.doubted, func(node string, _ stamp) bool { return slices.Contains(outdated, node) })
 	}
-	return v
+	return result
 }
 
-// outdated returns the older nodes of which another node has seen a later stamp. That node has a newer store, even if
-// it was restored too. It returns none if a stream could lose all its replicas with them.
+// outdated returns the nodes with an older folder of which another node has seen a later stamp. That other node has a
+// newer store, even if it was restored too. It returns none if renewing them all could lose every replica of a stream.
 func (all roll) outdated() (nodes []string) {
 	for _, r := range all {
 		if d, _ := all.doubt(r); d == older && all.seen(r.Node) > r.Stamp {
@@ -274,7 +280,8 @@ type voter struct {
 	failure  error // why JetStream could not be started
 }
 
-// newVoter reads the stamps. A store without Raft logs has no history to lose, and nor has one that has just grown.
+// newVoter reads the stamps, and withholds the vote until a roll call. A store without Raft logs, or one that has just
+// grown, has no Raft history to lose: it gets a first stamp, and votes at once.
 func newVoter(cfg Config) (*voter, error) {
 	v := &voter{cfg: cfg, wake: make(chan struct{}, 1)}
 	v.status = storeStatus{External: readExternalStamp(cfg).Stamp, Unproven: true, Quarantined: quarantinedStores(cfg.Dir)}
@@ -354,7 +361,8 @@ func (v *voter) advance(all roll, members []string) {
 	}
 }
 
-// waiting returns why the member does not count as started; empty if it does. An error is final.
+// waiting returns why the member withholds its vote, if its store is in doubt; whether it is admitted and voting; and
+// the error of the last attempt to carry out a decision, which fails a start.
 func (v *voter) waiting() (reason string, admitted bool, err error) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -366,7 +374,7 @@ func (v *voter) waiting() (reason string, admitted bool, err error) {
 
 // quarantinedStores lists the stores that a member has quarantined.
 func quarantinedStores(dir string) (folders []string) {
-	entries, _ := os.ReadDir(filepath.Join(dir, quarantineFolder)) // mostly there is none
+	entries, _ := os.ReadDir(filepath.Join(dir, quarantineFolder)) // usually there is no such folder
 	for _, e := range entries {
 		if strings.HasPrefix(e.Name(), quarantinedStorePrefix) {
 			folders = append(folders, filepath.Join(dir, quarantineFolder, e.Name()))
@@ -375,7 +383,7 @@ func quarantinedStores(dir string) (folders []string) {
 	return folders
 }
 
-// startWithheld starts a server, without JetStream if its member withholds that. The option is cleared only during the
+// startWithheld calls start, with JetStream off if the member withholds its vote. The option is cleared only during the
 // start: with it the server announces itself to the others as a JetStream peer, and checks the health of its streams.
 func startWithheld(cfg Config, opts *server.Options, start func()) {
 	if cfg.member != nil && cfg.member.voter.currentStatus().Withheld {
@@ -398,7 +406,8 @@ func (m *Member) keepVoting(ctx context.Context) {
 	}
 }
 
-// reviewVote takes one step, and returns when the next is due.
+// reviewVote calls the roll, carries out the resulting decision, and stamps the store if the member follows a leader.
+// It returns the delay until the next review.
 func (m *Member) reviewVote(ctx context.Context) time.Duration {
 	v := m.voter
 	reason, admitted, _ := v.waiting()
@@ -406,9 +415,9 @@ func (m *Member) reviewVote(ctx context.Context) time.Duration {
 	if meta.Leader == "" && !admitted && reason == "" {
 		limit = startRollTimeout
 	}
-	asking, cancel := context.WithTimeout(ctx, limit)
+	rollCtx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	reports, _ := m.callRoll(asking, rollCall{Streams: reason != ""}) // the replies that did arrive count
+	reports, _ := m.callRoll(rollCtx, rollCall{Streams: reason != ""}) // the replies that did arrive count
 	self := report{Node: m.cfg.Name, storeStatus: v.currentStatus()}
 	all := append(slices.DeleteFunc(roll(reports), func(r report) bool { return r.Node == self.Node }), self)
 	if ctx.Err() != nil || slices.Contains(m.removed(), self.Node) {
@@ -416,14 +425,14 @@ func (m *Member) reviewVote(ctx context.Context) time.Duration {
 	}
 	decision := all.decide(self)
 	err := m.carryOut(ctx, decision)
-	moved := quarantinedStores(m.cfg.Dir)
+	quarantined := quarantinedStores(m.cfg.Dir)
 	v.mu.Lock()
-	v.roll, v.decision, v.failure, v.status.Quarantined = all, decision, err, moved
+	v.roll, v.decision, v.failure, v.status.Quarantined = all, decision, err, quarantined
 	started := v.admitted
 	v.mu.Unlock()
 	switch {
 	case err != nil:
-		if started && ctx.Err() == nil { // before that, the start fails with it
+		if started && ctx.Err() == nil { // before admission, Awaited returns the error
 			m.cfg.Log.Error("this node cannot store streams yet", "error", err)
 		}
 		return storeCheckInterval
@@ -483,7 +492,8 @@ func (m *Member) carryOut(ctx context.Context, decision decision) error {
 	return nil
 }
 
-// quarantineStore is one rename: after a crash the store is still in doubt, or the node starts empty.
+// quarantineStore moves the store into quarantineFolder in one rename: after a crash the store is still in doubt, or
+// the node starts empty.
 func (m *Member) quarantineStore(decision decision) error {
 	name := quarantinedStorePrefix + string(decision.doubt) + time.Now().UTC().Format("-20060102T150405.000Z")
 	kept := filepath.Join(m.cfg.Dir, quarantineFolder, name)
@@ -498,7 +508,7 @@ func (m *Member) quarantineStore(decision decision) error {
 }
 
 // DivergedStores reads the stores that a member has quarantined because the site continued without some of their
-// messages. It is the [Config].Dir of that member.
+// messages. Its value is the [Config].Dir of that member.
 type DivergedStores string
 
 func isDiverged(folder string) bool {
@@ -516,7 +526,7 @@ func (dir DivergedStores) holding(stream string) []string {
 // Has reports whether one of the stores has a stream.
 func (dir DivergedStores) Has(stream string) bool { return len(dir.holding(stream)) > 0 }
 
-// Read calls f with the messages of a stream from a sequence on, store after store. So a sequence may come again.
+// Read calls f with the messages of a stream from a sequence on, one store after the other, so a sequence may repeat.
 func (dir DivergedStores) Read(stream string, from uint64, f func(sequence uint64, data []byte) error) error {
 	for _, store := range dir.holding(stream) {
 		if err := readBlocks(store, stream, from, f); err != nil {

@@ -26,8 +26,8 @@ const (
 	unfinished    = ".new"
 )
 
-// zeroBytes are written at a time when a ring is made. Larger writes would give the page cache larger folios, each
-// of which every later frame in it has to walk.
+// zeroBytes is the size of the writes that fill a new ring. Larger writes would give the page cache larger folios, and
+// every later write of a frame has to walk the whole folio that it lies in.
 const zeroBytes = 16 << 10
 
 // ErrLost is returned when a ring that was in use has not been replayed into its journal.
@@ -36,7 +36,7 @@ var ErrLost = errors.New("the front log is lost, and with it perhaps the last wr
 // Folder holds the rings of one NATS server, at most one per stream, and tracks their users.
 type Folder struct {
 	fs  vfs.FS
-	dir string // the server's
+	dir string // the NATS server's folder
 	log *slog.Logger
 
 	mu    sync.Mutex
@@ -45,11 +45,11 @@ type Folder struct {
 
 // User is the writer of a stream's ring.
 type User interface {
-	// Close stops it from putting frames, and returns nil when all its frames are in the journal, synced.
+	// Close stops the writer from putting frames, and returns nil when all its frames are in the journal, synced.
 	Close(ctx context.Context) error
 }
 
-// In returns the rings of the server whose store is dir.
+// In returns the Folder of the server whose storage is in dir.
 func In(fsys vfs.FS, dir string, log *slog.Logger) *Folder {
 	return &Folder{fs: fsys, dir: dir, log: log, users: map[string]User{}}
 }
@@ -92,7 +92,7 @@ func (f *Folder) leaveReceipt(h Header) error {
 	return errors.Join(err, file.Close())
 }
 
-// replace atomically gives a stream a file of a header and zeroes, and returns it open.
+// replace atomically replaces a stream's file with a header followed by zeroes, and returns the open file.
 func (f *Folder) replace(h Header, size int64) (_ vfs.File, err error) {
 	name := f.path(h.Stream)
 	if err := f.makeFolder(frontFolder); err != nil {
@@ -135,7 +135,7 @@ func (f *Folder) remove(name string) error {
 	return nil
 }
 
-// read returns up to so many bytes from the beginning of a stream's file.
+// read returns at most the given number of bytes from the beginning of a stream's file.
 func (f *Folder) read(stream string, bytes int) ([]byte, error) {
 	file, err := f.fs.Open(f.path(stream))
 	if err != nil {
@@ -157,7 +157,8 @@ func (f *Folder) header(stream string) (Header, error) {
 	return decodeHeader(page)
 }
 
-// Settled returns nil if there is a receipt for a stream's ring, and [ErrLost] if there will be none.
+// Settled returns nil if the ring with the given number has left a receipt, so all its frames are in the journal. It
+// returns [ErrLost] if the file is missing, damaged, another ring, or not replayed.
 func (f *Folder) Settled(stream string, number uint64) error {
 	switch h, err := f.header(stream); {
 	case errors.Is(err, fs.ErrNotExist), errors.Is(err, ErrDamaged):
@@ -180,14 +181,15 @@ func (f *Folder) DropReceipt(stream string) error {
 	return f.remove(stream)
 }
 
-// refuse keeps a ring whose frames are not applied, and logs that.
+// refuse moves a ring whose frames are not applied to the refused folder, and logs an error. After Overtaken it leaves
+// a receipt, so that the directory can still be opened.
 func (f *Folder) refuse(stream string, h Header, why Refusal) error {
 	kept := filepath.Join(f.dir, refusedFolder, fmt.Sprintf("%s-%016x", stream, cmp.Or(h.Number, newNumber())))
 	f.log.Error("a front log is refused: its writes are not applied, and it is kept", "stream", stream, "why", why, "file", kept)
 	if err := f.makeFolder(refusedFolder); err != nil {
 		return err
 	}
-	if err := f.fs.Link(f.path(stream), kept); err != nil && !errors.Is(err, fs.ErrExist) { // by an earlier attempt
+	if err := f.fs.Link(f.path(stream), kept); err != nil && !errors.Is(err, fs.ErrExist) { // linked by an earlier attempt
 		return err
 	}
 	if err := f.fs.SyncDir(filepath.Dir(kept)); err != nil {
@@ -204,10 +206,10 @@ func (f *Folder) refuse(stream string, h Header, why Refusal) error {
 	return receipt.Close()
 }
 
-// Refused returns the files of the refused rings, until an operator removes them.
+// Refused returns the paths of the refused rings, which stay until an operator removes them.
 func (f *Folder) Refused() []string {
 	dir := filepath.Join(f.dir, refusedFolder)
-	names, _ := f.fs.ReadDir(dir) // as a rule there is no such folder
+	names, _ := f.fs.ReadDir(dir) // usually there is no such folder
 	for i, name := range names {
 		names[i] = filepath.Join(dir, name)
 	}

@@ -75,8 +75,9 @@ func (f *Folder) Recover(ctx context.Context, stream string, j Journal) error {
 	return f.leaveReceipt(h)
 }
 
-// divide returns the frames up to the end of a journal, and those that continue it. Frames after a hole were never
-// flushed, like the missing message, unless one of them records that message as durable: that is a gap.
+// divide splits sorted frames into those up to the journal's last sequence, and those that continue it without a hole.
+// Frames after a hole are dropped, because they were never flushed. gap is set if one of them records the missing
+// message as durable.
 func divide(frames []Frame, last uint64) (held, missing []Frame, gap bool) {
 	begin := 0
 	for begin < len(frames) && frames[begin].Sequence <= last {
@@ -122,6 +123,7 @@ func compare(ctx context.Context, j Journal, held, missing []Frame) (Refusal, er
 	return "", err
 }
 
+// follows reports whether message continues the chain of the journal message previous.
 func follows(message, previous []byte) bool {
 	next, err := events.DecodeJournal(message)
 	if err != nil {

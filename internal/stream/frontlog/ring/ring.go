@@ -22,8 +22,8 @@ type Ring struct {
 	folder *Folder
 	header Header
 	file   vfs.File
-	// next is where the next frame goes, counted over all laps; needed are the frames that may not be overwritten,
-	// oldest first.
+	// next is the offset of the next frame, counted over all laps around the ring. needed are the frames that must not be
+	// overwritten, oldest first.
 	next   uint64
 	needed []frameOffset
 	pages  []byte
@@ -67,13 +67,14 @@ func (r *Ring) Sync() error {
 // StartSync starts writeback, to shorten the next Sync. It guarantees nothing.
 func (r *Ring) StartSync() { r.file.StartWriteback(0, Bytes) }
 
-// Close closes the file. Unless one of the methods below follows, the next start replays its frames into the journal.
+// Close closes the file. Unless LeaveReceipt, Remove or Refuse follows, the next start replays its frames into the
+// journal.
 func (r *Ring) Close() error { return r.file.Close() }
 
 // LeaveReceipt records that the journal has every frame, and is synced.
 func (r *Ring) LeaveReceipt() error { return r.folder.leaveReceipt(r.header) }
 
-// Remove replaces LeaveReceipt where no receipt is needed.
+// Remove deletes the ring. It is called instead of LeaveReceipt when the store no longer records the ring.
 func (r *Ring) Remove() error {
 	return errors.Join(r.folder.remove(r.header.Stream), r.folder.fs.SyncDir(r.folder.path("")))
 }
@@ -117,8 +118,9 @@ type Header struct {
 // Frame is one message of a journal.
 type Frame struct {
 	Sequence uint64
-	// Safe is the sequence up to which the journal was synced when the frame was written, and Flushed that up to which all
-	// messages were durable, there or here. They distinguish damage from the normal losses of a power cut.
+	// Safe is the sequence up to which the journal was synced when the frame was written. Flushed is the sequence up to
+	// which all messages were durable, in the journal or the ring. They distinguish damage from the normal losses of a
+	// power cut.
 	Safe, Flushed uint64
 	Subject       string
 	Message       []byte
@@ -178,7 +180,8 @@ func (f Frame) encode(b []byte, ring uint64) []byte {
 	return sealPages(append(append(b, f.Subject...), f.Message...))
 }
 
-// decodeFrame returns the frame that pages begin with, and how many bytes it takes; zero if there is no whole one.
+// decodeFrame returns the frame at the start of pages, and its size in bytes; zero if no intact frame of this ring is
+// there.
 func decodeFrame(pages []byte, ring uint64) (Frame, int) {
 	if len(pages) < frameBytes || order.Uint64(pages) != ring {
 		return Frame{}, 0
