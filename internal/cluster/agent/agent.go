@@ -4,6 +4,9 @@
 //	roll call ───► heartbeat ───────────────► notifier
 //	control   ───► decode ─► queue of the directory ─► Host ─► answer
 //
+// A roll call is a request for an immediate heartbeat. An operation, here, is one acquire or release. An incarnation is
+// the random identity under which a service is registered; it gets a new one when it restarts or was declared dead.
+//
 // Invariants:
 //
 //   - An operation runs at most once in one run of the agent, however often it is delivered. A duplicate waits for the
@@ -12,8 +15,8 @@
 //     concurrently.
 //   - A request for another incarnation is never run. It is answered with fenced, and with the agent's own incarnation
 //     in the assignment, so that it is not mistaken for the addressee's answer.
-//   - A request that the end of the agent interrupts is not answered: the notifier answers for an instance that is
-//     gone.
+//   - A request that is interrupted because the agent ends is not answered: the notifier answers for an instance that
+//     is gone.
 //   - An incarnation that is gone never returns. If INSTANCES shows that it was declared dead or replaced, or a
 //     directory finds that it was fenced, the agent releases everything. Only then does it announce the service again,
 //     as a new incarnation.
@@ -27,9 +30,9 @@
 //	    └──────────── a new incarnation ◄──────────────────────────── waiting
 //
 // A process that was stopped (SIGSTOP, a partition) for longer than the notifier's timeout finds its removal in
-// INSTANCES as soon as it continues. If a notifier was wrong, or two disagree, the only cost is that it releases
-// everything and starts over; no directory is open twice. Of two processes with one name the newer has it, and the
-// older waits until that is gone. Otherwise each would end the other forever.
+// INSTANCES as soon as it continues. If a notifier was wrong, or two disagree, the only cost is that the process
+// releases everything and starts over; no directory is open twice. If two processes have one name, the newer keeps it,
+// and the older waits until the newer is gone. Otherwise each would end the other forever.
 //
 // Where the log is replicated, an incarnation takes a lease (package lease) before it is announced, and is also gone
 // when it finds the lease revoked. There the older of two processes keeps the name, for as long as it renews.
@@ -63,14 +66,14 @@ import (
 type Host interface {
 	// Acquire opens a directory, and returns the mark at which it starts.
 	Acquire(ctx context.Context, r *events.AcquireRequested) (events.Mark, error)
-	// Release closes a directory, and returns its last mark. quiesced means that nothing of the directory is in progress
-	// any more.
+	// Release closes a directory, and returns its last mark, which may be zero unless Demote is set. quiesced means that
+	// no work on the directory is in progress any more.
 	Release(ctx context.Context, r *events.ReleaseRequested) (mark events.Mark, quiesced bool, err error)
 }
 
 // Fenceable is a [Host] that detects by itself that the log refuses its writes.
 type Fenceable interface {
-	// Fenced delivers the incarnation that was fenced.
+	// Fenced returns a channel that delivers each incarnation that was fenced.
 	Fenced() <-chan string
 }
 
@@ -90,9 +93,10 @@ const (
 	leaveTimeout      = 2 * time.Second
 )
 
-// Run runs the agent of one service of a node, until ctx ends. node names its first incarnation. It returns an error
-// only if it could not start. When it returns, no call of the Host is running, and the notifier has been sent a leave.
-// A service that has left is fenced, so a service whose directories close when ctx ends must implement [Closing].
+// Run runs the agent of one service of a node, until ctx ends. node names its first incarnation. It returns an error if
+// it could not start, or if INSTANCES has a gap. When it returns, no call of the Host is running, and the notifier has
+// been sent a leave. A service that has left is fenced, so a service whose directories close when ctx ends must
+// implement [Closing].
 //
 //	          ┌ registration: this incarnation's state in INSTANCES
 //	Run ──────┤ heartbeat: each second, at a roll call, once when leaving
@@ -108,7 +112,7 @@ func Run(ctx context.Context, b *bus.Bus, node site.Node, service string, h Host
 	group.Go(func() error { return reg.follow(ctx, end.Last+1) })
 	group.Go(func() error {
 		a := &agent{bus: b, node: node, service: service, host: h, registration: reg, log: log}
-		return a.incarnations(ctx)
+		return a.runIncarnations(ctx)
 	})
 	return group.Wait()
 }
@@ -124,7 +128,8 @@ type agent struct {
 	former       string // the incarnation before this one, in this process
 }
 
-func (a *agent) incarnations(ctx context.Context) error {
+// runIncarnations runs one incarnation after the other until ctx ends, and releases all directories between two.
+func (a *agent) runIncarnations(ctx context.Context) error {
 	for started := false; ; {
 		log := a.log.With("node", a.node.Name, "incarnation", a.node.Incarnation)
 		renewer, err := a.takeLease(ctx, log)
@@ -160,7 +165,7 @@ func (a *agent) runIncarnation(ctx context.Context, renewer *lease.Renewer, log 
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	requests := newDispatcher(a.node, a.service, a.host, log)
-	defer func() { cancel(); requests.wait() }()
+	defer func() { cancel(); requests.closeAndWait() }()
 	heartbeat := func(leaving bool) { a.heartbeat(leaving, renewer, log) }
 
 	control, err := a.bus.Conn().Subscribe(events.ControlSubject(a.node.Name, a.service), func(m *nats.Msg) { requests.handle(ctx, m) })
@@ -188,7 +193,7 @@ func (a *agent) runIncarnation(ctx context.Context, renewer *lease.Renewer, log 
 	_ = rollCall.Unsubscribe()
 	_ = control.Unsubscribe()
 	cancel()
-	requests.wait()
+	requests.closeAndWait()
 	if outer.Err() == nil {
 		return requests.acquiredDirectories(), nil
 	}
@@ -287,11 +292,11 @@ func (a *agent) address() string {
 	return redact.URL(a.node.URL)
 }
 
-// Leasing is a [Host] that serves its directories only while its incarnation's lease is good.
+// Leasing is a [Host] that serves its directories only while its incarnation's lease is valid.
 type Leasing interface {
 	// Servers returns nil where the process embeds no NATS server.
 	Servers() lease.Servers
-	// Leased is called with the lease of each incarnation, before that acquires anything.
+	// Leased is called with the lease of each incarnation, before the incarnation acquires anything.
 	Leased(*lease.Lease)
 }
 
@@ -299,7 +304,7 @@ type Leasing interface {
 // and the renewer is nil.
 func (a *agent) takeLease(ctx context.Context, log *slog.Logger) (renewer *lease.Renewer, err error) {
 	if a.bus.Replicas() == 1 {
-		return nil, nil //nolint:nilnil // a nil keeper does nothing
+		return nil, nil //nolint:nilnil // a nil renewer does nothing
 	}
 	cfg := lease.Config{Bus: a.bus, Node: a.node.Name, Service: a.service, Incarnation: a.node.Incarnation, Former: a.former, Log: log}
 	cfg.FailureTimeout = a.node.FailureTimeout

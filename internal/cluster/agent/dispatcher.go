@@ -20,7 +20,7 @@ type dispatcher struct {
 	service string
 	host    Host
 	log     *slog.Logger
-	slots   chan struct{} // bounds what runs at a time
+	slots   chan struct{} // a semaphore: bounds the operations that run at a time
 	running sync.WaitGroup
 
 	mu sync.Mutex // protects what follows
@@ -53,7 +53,8 @@ func newDispatcher(node site.Node, service string, h Host, log *slog.Logger) *di
 	}
 }
 
-func (d *dispatcher) wait() {
+// closeAndWait stops accepting requests, and waits for those in progress.
+func (d *dispatcher) closeAndWait() {
 	d.mu.Lock()
 	d.closed = true
 	d.mu.Unlock()
@@ -80,7 +81,7 @@ func (d *dispatcher) handle(ctx context.Context, m *nats.Msg) {
 	}
 	c, known := d.calls[r.assignment.Operation]
 	if !known && len(d.calls)-len(d.done) >= waitingMax {
-		d.respond(m, r.acknowledge(events.Mark{}, false, fault.New(fault.Busy, "%d requests wait already", waitingMax)))
+		d.respond(m, r.encodeAnswer(events.Mark{}, false, fault.New(fault.Busy, "%d requests wait already", waitingMax)))
 		return
 	}
 	if !known {
@@ -98,7 +99,8 @@ func (d *dispatcher) handle(ctx context.Context, m *nats.Msg) {
 	})
 }
 
-// check returns the request in a fact, and an error if it cannot be run here.
+// check returns the request in a fact, and an error if it cannot be run here. A request for another incarnation is
+// returned with this agent's incarnation, for the answer.
 func (d *dispatcher) check(fact events.Fact) (*request, error) {
 	r := newRequest(fact)
 	if r == nil {
@@ -127,7 +129,7 @@ func (d *dispatcher) refuse(m *nats.Msg, r *request, err error) {
 	if r == nil {
 		r = newRequest(&events.AcquireRequested{})
 	}
-	d.respond(m, r.acknowledge(events.Mark{}, false, err))
+	d.respond(m, r.encodeAnswer(events.Mark{}, false, err))
 }
 
 func (d *dispatcher) respond(m *nats.Msg, answer []byte) {
@@ -167,7 +169,7 @@ func (d *dispatcher) run(ctx context.Context, r *request, c *call, before *call)
 	if err != nil {
 		log.Warn("control request failed", "kind", r.kind, "error", err)
 	}
-	c.answer = r.acknowledge(mark, quiesced, err)
+	c.answer = r.encodeAnswer(mark, quiesced, err)
 }
 
 // markAcquiring records, before an acquire runs, that its directory may be open.
@@ -197,7 +199,7 @@ func (d *dispatcher) acquiredDirectories() []*events.AcquireRequested {
 	return all
 }
 
-// finish publishes a call's answer, and evicts the oldest answer if there are too many.
+// finish wakes the waiters for a call's answer, and evicts the oldest cached answer if there are too many.
 func (d *dispatcher) finish(r *request, c *call) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -238,8 +240,8 @@ func (r *request) perform(ctx context.Context, h Host) (mark events.Mark, quiesc
 	return h.Release(ctx, r.release)
 }
 
-// acknowledge encodes the answer: the request's assignment, and err by its code.
-func (r *request) acknowledge(mark events.Mark, quiesced bool, err error) []byte {
+// encodeAnswer returns the acknowledgement of the request: its assignment, the result, and err by its code.
+func (r *request) encodeAnswer(mark events.Mark, quiesced bool, err error) []byte {
 	var code, message string
 	if err != nil {
 		code, message = string(fault.CodeOf(err)), err.Error()

@@ -32,7 +32,7 @@ func (r *registration) follow(ctx context.Context, from uint64) error {
 	return r.fold.Follow(ctx, bus.Source{Stream: events.StreamInstances, From: from, Evolve: r.evolve})
 }
 
-// evolve runs under the lock.
+// evolve folds one fact of INSTANCES. It runs under the lock.
 func (r *registration) evolve(_ uint64, fact events.Fact) {
 	switch f := fact.(type) {
 	case *events.InstanceAdded:

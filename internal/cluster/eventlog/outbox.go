@@ -44,7 +44,7 @@ type Outbox struct {
 }
 
 type queued struct {
-	event  events.LifecycleNoted // without What: a flush, which stores nothing
+	event  events.LifecycleNoted // an empty What marks a flush, which stores nothing
 	still  func() bool           // whether the event still applies; nil: it does
 	once   bool                  // see EmitOnce
 	stored chan struct{}         // closed when it has left the queue
@@ -55,13 +55,13 @@ func NewOutbox(b *bus.Bus, log *slog.Logger) *Outbox {
 	return &Outbox{bus: b, log: log, wake: make(chan struct{}, 1)}
 }
 
-// Emit queues an event. The channel is closed when the event is stored or dropped.
+// Emit queues an event. The returned channel is closed when the event is stored, skipped as redundant, or dropped.
 func (o *Outbox) Emit(event events.LifecycleNoted) (stored <-chan struct{}) {
 	return o.EmitWhile(event, nil)
 }
 
-// EmitWhile is Emit for a condition that may end while its event is queued. The event is then not stored, because
-// it would follow the ending event that another process has published.
+// EmitWhile is Emit for a condition that may end while its event is queued. If still returns false by then, the event
+// is not stored, because it would follow the ending event that another process has published.
 func (o *Outbox) EmitWhile(event events.LifecycleNoted, still func() bool) (stored <-chan struct{}) {
 	return o.enqueue(queued{event: event, still: still, stored: make(chan struct{})})
 }
@@ -90,7 +90,7 @@ func (o *Outbox) enqueue(q queued) (stored <-chan struct{}) {
 	}
 	select {
 	case o.wake <- struct{}{}:
-	default: // it is awake
+	default: // a wake-up is already pending
 	}
 	return q.stored
 }
@@ -100,7 +100,8 @@ func (o *Outbox) drop(q queued, why error) {
 	close(q.stored)
 }
 
-// Start stores events until stop is called. stop waits at most drainTimeout for the queue to drain.
+// Start stores events in the background until stop is called, even after ctx ends. stop waits at most drainTimeout for
+// the queue to drain.
 func (o *Outbox) Start(ctx context.Context) (stop func()) {
 	ctx, cancel := context.WithCancelCause(context.WithoutCancel(ctx))
 	ending, ended := make(chan struct{}), make(chan struct{})
@@ -170,10 +171,11 @@ func (o *Outbox) store(ctx context.Context, q queued) error {
 	}
 }
 
-// tryStore stores an event unless it is already there, or adds nothing new.
+// tryStore makes one attempt to store an event. It returns nil without storing if the event is already there, repeats
+// the state of its condition or a recent failure, or no longer applies.
 func (o *Outbox) tryStore(ctx context.Context, q queued) error {
 	event := q.event
-	same, err := last(ctx, o.bus, event)
+	same, err := newestStored(ctx, o.bus, event)
 	if err != nil {
 		return err
 	}
@@ -184,7 +186,7 @@ func (o *Outbox) tryStore(ctx context.Context, q queued) error {
 		return nil
 	}
 	if other, paired := counterpart(event); paired {
-		opposite, err := last(ctx, o.bus, other)
+		opposite, err := newestStored(ctx, o.bus, other)
 		if err != nil || same.sequence > opposite.sequence {
 			return err
 		}
@@ -202,14 +204,14 @@ func (o *Outbox) tryStore(ctx context.Context, q queued) error {
 // isRepeat reports whether an event repeats a recent failure of a directory, on the same node and for the same reason,
 // with no opening in between.
 func (o *Outbox) isRepeat(ctx context.Context, event events.LifecycleNoted, before storedEvent) (bool, error) {
-	tried := event.What == events.Failed || event.What == events.LostTail
-	if !tried || before.sequence == 0 || before.event.Node != event.Node || before.event.Detail != event.Detail ||
+	isFailure := event.What == events.Failed || event.What == events.LostTail
+	if !isFailure || before.sequence == 0 || before.event.Node != event.Node || before.event.Detail != event.Detail ||
 		event.At.Sub(before.event.At).Abs() >= repeatInterval {
 		return false, nil
 	}
 	opened := event
 	opened.What = events.Opened
-	since, err := last(ctx, o.bus, opened)
+	since, err := newestStored(ctx, o.bus, opened)
 	return err == nil && since.sequence < before.sequence, err
 }
 
@@ -228,8 +230,8 @@ type storedEvent struct {
 	event    events.LifecycleNoted
 }
 
-// last returns the newest stored event with the same subject.
-func last(ctx context.Context, b *bus.Bus, event events.LifecycleNoted) (storedEvent, error) {
+// newestStored returns the newest stored event with the same subject as event; zero if there is none.
+func newestStored(ctx context.Context, b *bus.Bus, event events.LifecycleNoted) (storedEvent, error) {
 	m, err := b.Last(ctx, events.StreamLifecycle, event.Subject())
 	if errors.Is(err, bus.ErrNotFound) {
 		return storedEvent{}, nil
@@ -246,9 +248,9 @@ func last(ctx context.Context, b *bus.Bus, event events.LifecycleNoted) (storedE
 	return n, nil
 }
 
-// Ongoing reports whether the condition that an event begins was published and has not ended.
+// Ongoing reports whether LIFECYCLE shows that the condition which event begins is still in effect.
 func Ongoing(ctx context.Context, b *bus.Bus, event events.LifecycleNoted) (bool, error) {
-	begun, err := last(ctx, b, event)
+	begun, err := newestStored(ctx, b, event)
 	if err != nil || begun.sequence == 0 {
 		return false, err
 	}
@@ -256,6 +258,6 @@ func Ongoing(ctx context.Context, b *bus.Bus, event events.LifecycleNoted) (bool
 	if !paired {
 		return false, fmt.Errorf("%s does not last", event.What)
 	}
-	ended, err := last(ctx, b, other)
+	ended, err := newestStored(ctx, b, other)
 	return begun.sequence > ended.sequence, err
 }

@@ -1,7 +1,9 @@
-// Package lease lets an incarnation determine, without a request, that its directories were not given to another.
+// Package lease lets an incarnation (one registration of a service; see package agent) determine, without a request,
+// that its directories were not given to another.
 //
 // On a site whose log is replicated, each service that hosts directories has one subject in POSITIONS. Every publish
-// there names the message that it follows, so all nodes agree on the order of renewals and revocations.
+// there names the message that it follows, so all nodes agree on the order of renewals and revocations. Each stored
+// renewal makes the lease good, that is valid, for one term ([events.LeaseTerm]).
 //
 //	         the subject is vacant,            no renewal for a term
 //	         or its renewal has run out       ───────────────────────►
@@ -62,7 +64,8 @@ func (l *Lease) GoodAt(now time.Time) bool {
 	return start != nil && max(now.Sub(*start), now.Round(0).Sub(start.Round(0))) < events.LeaseTerm
 }
 
-// Renewed records that the log holds a renewal that was sent at a time.
+// Renewed starts a new term at the time when a stored renewal was sent. It does nothing after End, or if the current
+// term began later.
 func (l *Lease) Renewed(sent time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -74,8 +77,8 @@ func (l *Lease) Renewed(sent time.Time) {
 	l.changed = make(chan struct{})
 }
 
-// Alone records that each other server was found not to run, at some point between two times. That extends only a lease
-// that is still good: before they stopped, the others may have revoked a lapsed one.
+// Alone renews the lease as of from, because every other server was found down at some point between from and to. It
+// extends only a lease that is still good: before they stopped, the others may have revoked a lapsed one.
 func (l *Lease) Alone(from, to time.Time) {
 	if l.GoodAt(to) {
 		l.Renewed(from)
@@ -93,7 +96,7 @@ func (l *Lease) End() {
 	}
 }
 
-// Ended is closed by End.
+// Ended returns a channel that End closes; nil for a nil Lease.
 func (l *Lease) Ended() <-chan struct{} {
 	if l == nil {
 		return nil
@@ -102,7 +105,7 @@ func (l *Lease) Ended() <-chan struct{} {
 }
 
 // Await returns nil as soon as the lease is good, [fault.Fenced] once it has ended, and [fault.NoQuorum] if it stays
-// lapsed.
+// lapsed for lapseTimeout.
 func (l *Lease) Await(ctx context.Context) error {
 	if l.Good() {
 		return nil

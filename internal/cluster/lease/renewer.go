@@ -37,7 +37,7 @@ type Config struct {
 type Renewer struct {
 	cfg     Config
 	lease   *Lease
-	sent    map[uint64]time.Time // by attempt, while its term lasts
+	sent    map[uint64]time.Time // when each attempt was sent; kept while its term lasts
 	results chan result
 
 	mu    sync.Mutex // protects state, which only one goroutine changes
@@ -45,8 +45,8 @@ type Renewer struct {
 }
 
 // Take returns once the incarnation has the lease, or with ctx's error. It waits for another incarnation's lease to
-// expire, even if that used the same data folder, because a folder can be copied. It calls rival once if that lease is
-// being renewed.
+// expire, even if that incarnation used the same data folder, because a folder can be copied. It calls rival once if
+// the other lease is being renewed.
 func Take(ctx context.Context, cfg Config, rival func(incarnation string)) (*Renewer, error) {
 	r := &Renewer{cfg: cfg, lease: New(), sent: map[uint64]time.Time{}, results: make(chan result)}
 	r.lease.timeout = cfg.FailureTimeout
@@ -100,15 +100,15 @@ func (r *Renewer) change(f func(*events.LeaseState)) {
 	f(&r.state)
 }
 
-// Keep renews the lease until stop is called, which ends the lease, or until it is found revoked. heartbeat sends a
-// heartbeat with [Renewer.State].
+// Keep renews the lease in the background until it is found revoked, or stop is called; both end the lease. heartbeat
+// must send a heartbeat with [Renewer.State].
 func (r *Renewer) Keep(ctx context.Context, heartbeat func() (sent bool)) (stop func()) {
 	if r == nil {
 		return func() {}
 	}
-	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx)) // it is needed while directories close
+	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx)) // the lease is needed while directories close
 	var running sync.WaitGroup
-	running.Go(func() { r.keep(ctx, heartbeat) })
+	running.Go(func() { r.renewLoop(ctx, heartbeat) })
 	return func() {
 		r.lease.End()
 		cancel()
@@ -116,7 +116,8 @@ func (r *Renewer) Keep(ctx context.Context, heartbeat func() (sent bool)) (stop 
 	}
 }
 
-func (r *Renewer) keep(ctx context.Context, heartbeat func() (sent bool)) {
+// renewLoop is the goroutine of [Renewer.Keep]. After a failed renewal it tries extendAlone, and retries sooner.
+func (r *Renewer) renewLoop(ctx context.Context, heartbeat func() (sent bool)) {
 	others := watchOthers(r.cfg)
 	defer others.stop()
 	for pause, lapsed := renewInterval, false; wait.Sleep(ctx, pause); {
@@ -146,27 +147,28 @@ func (r *Renewer) keep(ctx context.Context, heartbeat func() (sent bool)) {
 	}
 }
 
-// renew makes one attempt. It calls announce between the start of the term and the publish, so that a notifier that
-// receives the heartbeat has an upper bound for the term's end, even if it cannot read the log just then.
-func (r *Renewer) renew(ctx context.Context, over uint64, announce func()) error {
+// renew makes one attempt to store a renewal after the record at the sequence last. A late success of an earlier
+// attempt counts too. It calls announce between the start of the term and the publish, so that a notifier that receives
+// the heartbeat has an upper bound for the term's end, even if it cannot read the log just then.
+func (r *Renewer) renew(ctx context.Context, last uint64, announce func()) error {
 	now := time.Now()
 	maps.DeleteFunc(r.sent, func(_ uint64, sent time.Time) bool { return now.Sub(sent) > events.LeaseTerm })
 	r.change(func(s *events.LeaseState) { s.Attempt++ })
 	attempt := r.state.Attempt
 	r.sent[attempt] = now
 	announce()
-	go r.publish(ctx, over, &events.LeaseRenewed{
+	go r.publish(ctx, last, &events.LeaseRenewed{
 		Node: r.cfg.Node, Service: r.cfg.Service, Incarnation: r.cfg.Incarnation, Attempt: attempt, At: events.InstantOf(now),
 	})
 	for due := time.After(RequestTimeout); ; {
 		select {
-		case a := <-r.results:
-			if a.err == nil && (a.attempt == attempt || a.sequence > r.state.Stored) {
-				r.stored(a.sequence, a.attempt)
+		case res := <-r.results:
+			if res.err == nil && (res.attempt == attempt || res.sequence > r.state.Stored) {
+				r.recordStored(res.sequence, res.attempt)
 				return nil
 			}
-			if a.attempt == attempt {
-				return a.err
+			if res.attempt == attempt {
+				return res.err
 			}
 		case <-due:
 			return bus.ErrNoQuorum
@@ -182,27 +184,28 @@ type result struct {
 	err               error
 }
 
-// publish waits for as long as the renewal can be of use, concurrently with later attempts: over a busy link every
-// reply is late.
-func (r *Renewer) publish(ctx context.Context, over uint64, f *events.LeaseRenewed) {
+// publish sends one renewal, and passes the result to renew. It waits for up to a term, concurrently with later
+// attempts: over a busy link every reply is late.
+func (r *Renewer) publish(ctx context.Context, last uint64, f *events.LeaseRenewed) {
 	ctx, cancel := context.WithTimeout(ctx, events.LeaseTerm)
 	defer cancel()
-	sequence, err := r.cfg.Bus.PublishOver(ctx, events.StreamPositions, over, f)
+	sequence, err := r.cfg.Bus.PublishOver(ctx, events.StreamPositions, last, f)
 	select {
 	case r.results <- result{f.Attempt, sequence, err}:
 	case <-ctx.Done():
 	}
 }
 
-func (r *Renewer) stored(sequence, attempt uint64) {
+// recordStored records a renewal that the log holds, and starts its term unless that has run out.
+func (r *Renewer) recordStored(sequence, attempt uint64) {
 	r.change(func(s *events.LeaseState) { s.Stored = sequence })
 	if sent, lasts := r.sent[attempt]; lasts {
 		r.lease.Renewed(sent)
 	}
 }
 
-// catchUp reads why a renewal was refused: most often because of an earlier one whose reply was lost. It returns false
-// if the lease has ended.
+// catchUp reads the lease's record after a refused renewal, and adopts it if it is an earlier renewal whose reply was
+// lost, the usual cause. It returns false only if the lease has ended.
 func (r *Renewer) catchUp(ctx context.Context) bool {
 	record, err := Read(ctx, r.cfg.Bus, r.cfg.Node, r.cfg.Service)
 	switch {
@@ -210,7 +213,7 @@ func (r *Renewer) catchUp(ctx context.Context) bool {
 	case record.Supersedes(r.cfg.Incarnation, r.state.Stored):
 		return false
 	case record.Sequence > r.state.Stored:
-		r.stored(record.Sequence, record.Attempt)
+		r.recordStored(record.Sequence, record.Attempt)
 	}
 	return true
 }
@@ -272,8 +275,8 @@ func (o *otherRoutes) route(node string) string {
 }
 
 // extendAlone extends the lease if no other server runs. Then no revocation can be stored, and a notifier on another
-// server restarts its wait when that is back. The notifiers on this server have been waiting all along, so they get a
-// heartbeat first.
+// server restarts its wait when its server is back. The notifiers on this server have been waiting all along, so they
+// get a heartbeat first.
 func (r *Renewer) extendAlone(ctx context.Context, others *otherRoutes, heartbeat func() (sent bool)) {
 	if r.cfg.Servers == nil || !r.lease.Good() {
 		return

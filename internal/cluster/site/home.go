@@ -20,8 +20,8 @@ const (
 	copiesMarker = ".node.id" // in the folder of the copies, to distinguish it from an empty mount point
 )
 
-// Home is a data folder's own record of the site that it belongs to. The site's NATS is authoritative as long as it has
-// an identity.
+// Home is a data folder's own record of the site that it belongs to. The identity in the site's NATS, if it has one,
+// takes precedence.
 type Home struct {
 	Site   string `json:"site"` // UUID; empty: the folder has not been part of a site
 	Name   string `json:"name"`
@@ -47,8 +47,8 @@ func ReadHome(dir string) (Home, error) {
 	return h, nil
 }
 
-// Remember durably records which site a data folder belongs to. With copies it first marks the folder of the copies. An
-// unchanged record is not rewritten.
+// Remember durably records which site a data folder belongs to. If copies is set, it first puts the marker into the
+// folder of the copies. An unchanged record is not rewritten.
 func Remember(dir string, s Site, copies bool) error {
 	known, err := ReadHome(dir)
 	if err != nil {
@@ -102,7 +102,7 @@ func writeWhole(dir, name string, text []byte) (err error) {
 	return syncDir(dir)
 }
 
-// lostAndFound is in the folder of copies where that is a file system of its own.
+// lostAndFound appears in the folder of the copies if that is a file system of its own.
 const lostAndFound = "lost+found"
 
 // CopiesIn returns the ids of the directories that a data folder has copies of.
@@ -127,7 +127,7 @@ const (
 )
 
 // DataID returns the random id of a data folder, and creates it if there is none. Two processes on one folder have the
-// same id. Two nodes with one name do not, however alike their folders are, and that distinguishes them.
+// same id. Two nodes with the same name and separate folders have different ids, which distinguishes them.
 func DataID(dir string) (string, error) {
 	name := filepath.Join(dir, dataIDFile)
 	id, err := readDataID(name)

@@ -79,16 +79,16 @@ func (e Evidence) Demand(store string, has func(stream string) (bool, error)) er
 	if len(missing) == 0 || !later && !e.Founded() {
 		return nil
 	}
-	return e.lost("%s lacks the streams of %s (%s)", store, e.site(), strings.Join(missing, ", "))
+	return e.lostDataError("%s lacks the streams of %s (%s)", store, e.site(), strings.Join(missing, ", "))
 }
 
-// lost returns the error for a site that has lost data.
-func (e Evidence) lost(format string, args ...any) error {
+// lostDataError returns the error for a site that has lost data.
+func (e Evidence) lostDataError(format string, args ...any) error {
 	return fault.New(fault.NotReady, "%s: is a volume not mounted, or a backup half restored? Nothing was changed: bring back what is missing, or see what `%s` can rebuild, or begin a new site with another --data",
 		fmt.Sprintf(format, args...), hints.Command("mend", "--data", e.Dir))
 }
 
-// HeldBy returns which streams a NATS has, for [Evidence.Demand].
+// HeldBy returns a function that reports whether b has a stream, for [Evidence.Demand].
 func HeldBy(ctx context.Context, b *bus.Bus) func(stream string) (bool, error) {
 	return func(stream string) (bool, error) {
 		_, err := b.State(ctx, stream)
@@ -99,9 +99,9 @@ func HeldBy(ctx context.Context, b *bus.Bus) func(stream string) (bool, error) {
 	}
 }
 
-// Join returns the identity of the site in a NATS. It creates a site there only if the data folder shows that there was
-// none, and refuses a site other than the folder's. It creates missing streams; a stream of which the server has lost
-// only the configuration keeps its messages. store names the NATS in messages.
+// Join returns the identity of the site that b is connected to. It creates a site there only if the data folder has
+// never been part of one, and refuses a site other than the folder's. It creates missing streams; a stream of which the
+// server has lost only the configuration keeps its messages. store names the NATS server in error messages.
 func (e Evidence) Join(ctx context.Context, b *bus.Bus, store, name string) (Site, error) {
 	if err := b.EnsureStreams(ctx, events.SiteStreams()); err != nil {
 		return Site{}, err
@@ -119,7 +119,7 @@ func (e Evidence) checkSite(ctx context.Context, b *bus.Bus, store string) error
 	known, err := Current(ctx, b)
 	switch {
 	case errors.Is(err, bus.ErrNotFound):
-		return e.lost("%s does not know %s any more (stream %s)", store, e.site(), events.StreamPools)
+		return e.lostDataError("%s does not know %s any more (stream %s)", store, e.site(), events.StreamPools)
 	case err != nil:
 		return err
 	case e.Home.Site != "" && e.Home.Site != known.UUID:
@@ -128,7 +128,7 @@ func (e Evidence) checkSite(ctx context.Context, b *bus.Bus, store string) error
 	}
 	directories, err := b.State(ctx, events.StreamDirectories)
 	if err == nil && directories.First > directories.Last && e.Copies > 0 {
-		return e.lost("%s has no directories any more (stream %s), and %s has copies of %d", store, events.StreamDirectories, e.Dir, e.Copies)
+		return e.lostDataError("%s has no directories any more (stream %s), and %s has copies of %d", store, events.StreamDirectories, e.Dir, e.Copies)
 	}
 	return err
 }

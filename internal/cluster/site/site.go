@@ -22,8 +22,8 @@ import (
 type Site struct {
 	UUID string
 	Name string
-	// Number goes into the tags that the site gives out, so that two sites never give
-	// out the same one. It changes when a peer turns out to have the same number.
+	// Number is part of every tag that the site claims, so that two sites never claim the same one. It changes when a peer
+	// turns out to have the same number.
 	Number uint16
 }
 
@@ -59,7 +59,7 @@ func (n Node) SoftDir(id events.DirectoryID) string { return filepath.Join(n.Dat
 // NATSDir returns the folder of the NATS server that the node embeds, or has embedded.
 func (n Node) NATSDir() string { return filepath.Join(n.Data, "nats") }
 
-const claimTries = 16
+const createTries = 16
 
 // Identify returns the site's identity. If its NATS has none yet, it creates the site under name, or under a generated
 // name if that is empty. It refuses a site with another name: the name is in subjects and known to peers, and a caller
@@ -70,7 +70,7 @@ func Identify(ctx context.Context, b *bus.Bus, name string) (Site, error) {
 			return Site{}, fault.New(fault.Usage, "site: %w", err)
 		}
 	}
-	for range claimTries {
+	for range createTries {
 		// Read the end of the stream before the identity, so that the publish fails if another process creates the site in
 		// between.
 		state, err := b.State(ctx, events.StreamPools)
@@ -123,7 +123,7 @@ func Current(ctx context.Context, b *bus.Bus) (Site, error) {
 		}
 	case !errors.Is(err, bus.ErrNotFound) || b.Replicas() == 1:
 		return Site{}, err
-	} // otherwise a lagging replica may have answered, and a second site would be created
+	} // in a cluster "not found" may come from a lagging replica, and a second site would be created
 	state, err := b.State(ctx, events.StreamPools)
 	if err != nil {
 		return Site{}, err

@@ -40,15 +40,15 @@ type Client struct {
 
 	mu      sync.Mutex
 	feeds   map[uint32]*Feed
-	last    uint32                  // the last feed id that was assigned
+	lastID  uint32                  // the last feed id that was assigned
 	sources map[string]*sourceState // by pace subject
 }
 
 // sourceState is the state of one process that sends frames.
 type sourceState struct {
 	pace string
-	// received is how many bytes it had sent with the last frame that arrived, acked how many of those were acknowledged,
-	// and window the window that it was granted then.
+	// received is how many bytes the source had sent up to the last frame that arrived, acked how many of them were
+	// acknowledged, and window the window granted with that acknowledgement.
 	received, acked, window int64
 	lastSeen                time.Time // when the last frame arrived; zero: none has
 	since                   time.Time // when it was first sent a request
@@ -97,7 +97,8 @@ func (c *Client) Close() {
 }
 
 // Open requests a feed. send sends the request to the directory's host; the caller sets only the fields that name the
-// follower and what it wants. A relation other than [api.FeedContinues] comes without a feed.
+// follower and what it wants. part is an incomplete message from [Feed.Close], to be continued. The feed is nil unless
+// the reply's relation is [api.FeedContinues].
 func (c *Client) Open(ctx context.Context, r api.FeedRequest, part Part,
 	send func(context.Context, api.FeedRequest) (api.FeedReply, error),
 ) (*Feed, api.FeedReply, error) {
@@ -109,8 +110,8 @@ func (c *Client) Open(ctx context.Context, r api.FeedRequest, part Part,
 	part.Data = slices.Clip(part.Data) // the caller may give it to another feed too
 	f := &Feed{client: c, part: part, ready: make(chan struct{}, 1), bufferLimit: bufferMax}
 	c.mu.Lock()
-	c.last++
-	f.id = c.last
+	c.lastID++
+	f.id = c.lastID
 	c.feeds[f.id] = f
 	c.mu.Unlock()
 	r.To, r.Feed, r.Window = c.sub.Subject, f.id, c.window.Left()
@@ -118,7 +119,7 @@ func (c *Client) Open(ctx context.Context, r api.FeedRequest, part Part,
 	reply, err := send(ctx, r)
 	if err == nil && reply.Relation == api.FeedContinues {
 		c.mu.Lock()
-		f.source = c.source(reply.Pace)
+		f.source = c.ensureSource(reply.Pace)
 		c.mu.Unlock()
 		if f.isPaused() { // it was paused before its source was known
 			c.sendState(f)
@@ -131,17 +132,18 @@ func (c *Client) Open(ctx context.Context, r api.FeedRequest, part Part,
 	return nil, reply, err
 }
 
-// source returns the state for a pace subject. It is called under the lock.
-func (c *Client) source(pace string) *sourceState {
-	in := c.sources[pace]
-	if in == nil {
-		in = &sourceState{pace: pace, since: time.Now(), ackedAt: time.Now()}
-		c.sources[pace] = in
+// ensureSource returns the state for a pace subject, and creates it if it is missing. The caller holds c.mu.
+func (c *Client) ensureSource(pace string) *sourceState {
+	src := c.sources[pace]
+	if src == nil {
+		src = &sourceState{pace: pace, since: time.Now(), ackedAt: time.Now()}
+		c.sources[pace] = src
 	}
-	return in
+	return src
 }
 
-// receive handles one frame.
+// receive delivers the items of one frame, acknowledges it, and has the source end feeds that are unknown here. A
+// lost frame or an invalid item ends all feeds of the source.
 func (c *Client) receive(msg *nats.Msg) {
 	frame, err := events.DecodeFeedFrame(msg.Data)
 	if err != nil || msg.Reply == "" {
@@ -149,9 +151,9 @@ func (c *Client) receive(msg *nats.Msg) {
 		return
 	}
 	c.mu.Lock()
-	in := c.source(msg.Reply)
-	lost := !in.lastSeen.IsZero() && int64(frame.At) != in.received
-	in.lastSeen, in.received = time.Now(), int64(frame.At)+int64(len(msg.Data))
+	src := c.ensureSource(msg.Reply)
+	lost := !src.lastSeen.IsZero() && int64(frame.At) != src.received
+	src.lastSeen, src.received = time.Now(), int64(frame.At)+int64(len(msg.Data))
 	c.mu.Unlock()
 	if frame.Waited {
 		c.window.markFull()
@@ -176,12 +178,12 @@ func (c *Client) receive(msg *nats.Msg) {
 		return
 	}
 	if len(strays) == 0 {
-		c.pace(in, nil)
+		c.sendPace(src, nil)
 		return
 	}
 	slices.Sort(strays)
 	strays = slices.Compact(strays)
-	c.pace(in, func(pace *api.FeedPace) { pace.End = strays })
+	c.sendPace(src, func(pace *api.FeedPace) { pace.End = strays })
 }
 
 // deliver passes an item to its feed, if that exists. The feed may have ended meanwhile, or its caller may have given
@@ -248,30 +250,31 @@ func (c *Client) drop(f *Feed) {
 	delete(c.feeds, f.id)
 }
 
-// pace acknowledges the received bytes if enough have arrived, if it is due, or if ofFeeds has something to add.
-func (c *Client) pace(in *sourceState, ofFeeds func(*api.FeedPace)) {
+// sendPace acknowledges the received bytes if a quarter of the window has arrived, or paceInterval has passed. With a
+// non-nil addFeeds, which adds the states of feeds, it always sends.
+func (c *Client) sendPace(src *sourceState, addFeeds func(*api.FeedPace)) {
 	c.pacing.Lock() // so that the last message about a feed has its current state
 	defer c.pacing.Unlock()
 	left := c.window.Left()
 	c.mu.Lock()
-	if ofFeeds == nil && in.received-in.acked < min(left, in.window)/4 && time.Since(in.ackedAt) < paceInterval {
+	if addFeeds == nil && src.received-src.acked < min(left, src.window)/4 && time.Since(src.ackedAt) < paceInterval {
 		c.mu.Unlock()
 		return
 	}
-	pace := api.FeedPace{Taken: in.received, Window: left / int64(max(c.busy(), 1)), Rate: int64(c.window.Rate())}
-	in.acked, in.window, in.ackedAt = in.received, pace.Window, time.Now()
+	pace := api.FeedPace{Taken: src.received, Window: left / int64(max(c.busy(), 1)), Rate: int64(c.window.Rate())}
+	src.acked, src.window, src.ackedAt = src.received, pace.Window, time.Now()
 	c.mu.Unlock()
-	if ofFeeds != nil {
-		ofFeeds(&pace)
+	if addFeeds != nil {
+		addFeeds(&pace)
 	}
-	data, _ := json.Marshal(pace)   // numbers always encode
-	_ = c.nc.Publish(in.pace, data) // fails only with the connection
+	data, _ := json.Marshal(pace)    // numbers always encode
+	_ = c.nc.Publish(src.pace, data) // fails only with the connection
 }
 
 // busy counts the sources that are currently sending data. It is called under the lock.
 func (c *Client) busy() (n int) {
-	for _, in := range c.sources {
-		if time.Since(in.lastSeen) < paceInterval && in.received > in.acked {
+	for _, src := range c.sources {
+		if time.Since(src.lastSeen) < paceInterval && src.received > src.acked {
 			n++
 		}
 	}
@@ -294,42 +297,42 @@ func (c *Client) keepAlive() {
 		var silent []string
 		delivered := c.window.DeliveredUntil()
 		c.mu.Lock()
-		for _, in := range c.sources {
-			if time.Since(in.lastSeen) > 2*heartbeatInterval {
-				c.notifyQuiet(in)
+		for _, src := range c.sources {
+			if time.Since(src.lastSeen) > 2*heartbeatInterval {
+				c.notifyQuiet(src)
 			}
-			if delivered.Sub(later(in.lastSeen, in.since)) > sourceTimeout {
-				silent = append(silent, in.pace)
+			if delivered.Sub(later(src.lastSeen, src.since)) > sourceTimeout {
+				silent = append(silent, src.pace)
 			} else {
-				all = append(all, in)
+				all = append(all, src)
 			}
 		}
 		c.mu.Unlock()
 		for _, pace := range silent {
 			c.dropSource(pace, fmt.Errorf("nothing was received from there for %s: %w", sourceTimeout, ErrLost))
 		}
-		for _, in := range all {
-			c.pace(in, nil)
+		for _, src := range all {
+			c.sendPace(src, nil)
 		}
 	}
 }
 
 // notifyQuiet notifies the feeds of a source that has gone quiet. It is called under the lock.
-func (c *Client) notifyQuiet(in *sourceState) {
+func (c *Client) notifyQuiet(src *sourceState) {
 	for _, f := range c.feeds {
-		if f.source == in {
+		if f.source == src {
 			f.quiet.Notify()
 		}
 	}
 }
 
-// sendState sends the state of f to its source.
+// sendState reports to the source whether f is running, paused or closed. It does nothing before the source is known.
 func (c *Client) sendState(f *Feed) {
 	c.mu.Lock()
-	in := f.source
+	src := f.source
 	c.mu.Unlock()
-	if in != nil {
-		c.pace(in, f.state)
+	if src != nil {
+		c.sendPace(src, f.addState)
 	}
 }
 

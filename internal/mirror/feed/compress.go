@@ -12,16 +12,16 @@ import (
 const (
 	// compressMin is the smallest size of items that is worth compressing.
 	compressMin = 256
-	// gainMin is the part of the time that compression must save.
+	// gainMin is the fraction of the transfer time that compression must save.
 	gainMin = 0.1
 	// skipFrames is how many frames are sent uncompressed before compression is tried again.
 	skipFrames = 64
 )
 
-// pays reports whether compression increases a link's throughput. ratio is compressed size over original size, speed
-// the compressor's bytes per second, and rate the link's. A rate of zero is unknown, so that every saved byte is a
-// gain.
-func pays(ratio, speed, rate float64) bool {
+// worthCompressing reports whether compression increases a link's throughput. ratio is compressed size over original
+// size, speed the compressor's bytes per second, and rate the link's. A rate of zero is unknown, so that every saved
+// byte is a gain.
+func worthCompressing(ratio, speed, rate float64) bool {
 	cost := ratio
 	if rate > 0 {
 		cost += rate / speed
@@ -29,7 +29,7 @@ func pays(ratio, speed, rate float64) bool {
 	return cost < 1-gainMin
 }
 
-// packer compresses frames while that pays. It is used by one goroutine.
+// packer compresses frames while that raises the throughput. It is used by one goroutine.
 type packer struct {
 	encoder *zstd.Encoder
 	out     []byte
@@ -45,7 +45,8 @@ func newPacker() (*packer, error) {
 	return &packer{encoder: encoder}, err
 }
 
-// pack returns a frame of items, whose memory may be used again once it was sent.
+// pack returns a frame of items, compressed if that is worthwhile at the link's rate. The frame aliases items or the
+// packer's buffer, so it must be sent before the next call.
 func (p *packer) pack(items []byte, rate float64) events.FeedFrame {
 	plain := events.FeedFrame{Items: items}
 	if len(items) < compressMin {
@@ -59,7 +60,7 @@ func (p *packer) pack(items []byte, rate float64) events.FeedFrame {
 	p.out = p.encoder.EncodeAll(items, p.out[:0])
 	took := max(time.Since(began), time.Microsecond)
 	p.observe(float64(len(p.out))/float64(len(items)), float64(len(items))/took.Seconds())
-	if !pays(p.ratio, p.speed, rate) {
+	if !worthCompressing(p.ratio, p.speed, rate) {
 		p.off = skipFrames
 	}
 	if len(p.out) >= len(items) {

@@ -9,13 +9,15 @@
 //	                                             ^                │
 //	                                             └──── pace ──────┘
 //
-// A frame holds pieces of messages, and heads. The follower's pace messages set how many bytes may be in flight, over
-// all directories together, and that adapts to the link ([Window]). So no frame queues for long in front of a slow
-// link, no message is sent twice because it was slow, and the received part of a message is not resent after the link
-// was lost. A directory whose follower is slow is paused alone, and delays no other.
+// A feed carries either one journal's messages or its heads. A frame is one NATS message from the sender: it holds
+// pieces of messages, and heads, of any number of feeds. The follower answers with pace messages, which acknowledge
+// bytes and pause, resume or end feeds. They set how many bytes may be in flight, over all directories together, and
+// that adapts to the link ([Window]). So no frame queues for long in front of a slow link, no message is sent twice
+// because it was slow, and the received part of a message is not resent after the link was lost. If one directory's
+// follower is slow, only its feed is paused.
 //
-// Frames are compressed where that pays (compress.go). A follower stores each message byte for byte as the source has
-// it.
+// Frames are compressed where that raises the throughput (compress.go). A follower stores each message byte for byte as
+// the source has it.
 //
 // A head is sent when it has changed. In between, any frame means that nothing has changed, and an empty one is sent
 // each second: that is all that idle directories cost.

@@ -182,7 +182,7 @@ func TestEmptyJournalSaysWhereItsReplicaStands(t *testing.T) {
 	applied := events.Mark{Position: events.At(1<<8, 3)}
 	for mark, end := range map[events.Mark]events.Mark{applied: {}, {Position: events.At(2<<8, 0)}: applied} {
 		reply := api.FeedReply{Relation: api.FeedContinues}
-		if err := j.find(t.Context(), mark, applied, &reply); err != nil || reply.Relation != api.FeedContinues || reply.End != end {
+		if err := j.locateMark(t.Context(), mark, applied, &reply); err != nil || reply.Relation != api.FeedContinues || reply.End != end {
 			t.Errorf("a follower at %v is told %+v, %v", mark.Position, reply, err)
 		}
 	}

@@ -49,7 +49,7 @@ type Part struct {
 // Head reports how far a source's journal reaches.
 type Head struct {
 	*events.HeadAdvanced
-	Last uint64    // the sequence of the last message that it held
+	Last uint64    // the sequence of the journal's last message then
 	At   time.Time // when the head arrived
 }
 
@@ -96,7 +96,7 @@ func (f *Feed) limit() int {
 	return min(f.bufferLimit, waitingMax/int(max(f.client.waiting.Load(), 1)))
 }
 
-// pauseIfFull pauses the feed if too much is buffered, and reports whether it was running before.
+// pauseIfFull pauses the feed if too much is buffered, and reports whether this call paused it.
 func (f *Feed) pauseIfFull() bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -111,8 +111,8 @@ func (f *Feed) isPaused() bool {
 	return f.paused
 }
 
-// state adds the feed's state to a pace message.
-func (f *Feed) state(pace *api.FeedPace) {
+// addState adds the feed's state to a pace message.
+func (f *Feed) addState(pace *api.FeedPace) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	switch ids := []uint32{f.id}; {
@@ -157,8 +157,8 @@ func (f *Feed) SetBufferLimit(bytes int) {
 	f.bufferLimit = min(max(bytes, 1), bufferMax)
 }
 
-// Next returns the next message of a journal. It returns [ErrLost] if the source is gone; any other end of the feed has
-// the source's error.
+// Next waits for the next message of a journal, and resumes a paused feed once its buffer is half empty. After the
+// buffered messages it returns [ErrLost] if the source is gone, or the error with which the source ended the feed.
 func (f *Feed) Next(ctx context.Context) (bus.Message, error) {
 	for {
 		f.mu.Lock()
@@ -219,8 +219,8 @@ func (f *Feed) wait(ctx context.Context) error {
 // LastSeen returns when the source was last seen. Up to then the directory has had no changes but those received.
 func (f *Feed) LastSeen() time.Time { return f.client.lastSeen(f) }
 
-// NotifyWhenQuiet has s notified every second while the source misses its heartbeats, so that the caller need not poll
-// [Feed.LastSeen].
+// NotifyWhenQuiet arranges for s to be notified every second while the source misses its heartbeats, so that the caller
+// need not poll [Feed.LastSeen].
 func (f *Feed) NotifyWhenQuiet(s *wait.Signal) {
 	f.client.mu.Lock()
 	defer f.client.mu.Unlock()

@@ -25,8 +25,8 @@ import (
 type Server struct {
 	nc  *nats.Conn
 	log *slog.Logger
-	// Admissions is notified when the set of admitted followers may have changed. If it is nil, admission is checked all
-	// the time.
+	// Admissions is notified when the set of admitted followers may have changed. If it is nil, admission is checked every
+	// admitInterval.
 	Admissions *wait.Signal
 
 	mu       sync.Mutex
@@ -55,12 +55,13 @@ type Journal struct {
 	currentAt time.Time            // when it was current; zero: there is none yet
 	head      []byte               // the same, encoded
 	last      uint64               // the sequence that the journal reached then
-	users     int                  // how many have it open
+	users     int                  // calls of Open that are not closed yet
 	released  bool                 // see Server.Release
 	closed    bool
 }
 
-// Open returns a journal that can be followed. The caller must close it.
+// Open returns a journal that can be followed. If the same stream is open or within its closeGrace, it returns that
+// journal, which keeps its feeds and its earlier feedEnded and admit. The caller must close it.
 func (s *Server) Open(log *bus.Log, feedEnded *wait.Signal, admit func(site string) error) *Journal {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -76,6 +77,7 @@ func (s *Server) Open(log *bus.Log, feedEnded *wait.Signal, admit func(site stri
 	return j
 }
 
+// reopen adds a user, and reports whether the journal is still usable.
 func (j *Journal) reopen() bool {
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -85,12 +87,12 @@ func (j *Journal) reopen() bool {
 
 // feed is the sending end of one directory's feed to one follower.
 type feed struct {
-	sender  *sender
-	journal *Journal
-	id      uint32
-	client  string // SITE.NODE
-	site    string // its UUID
-	pieces  bool   // it carries the journal's messages; otherwise heads
+	sender          *sender
+	journal         *Journal
+	id              uint32
+	client          string // SITE.NODE
+	site            string // its UUID
+	carriesMessages bool   // it carries the journal's messages; otherwise heads
 
 	mu         sync.Mutex
 	next       uint64 // the sequence that is read next
@@ -99,11 +101,13 @@ type feed struct {
 	headQueued bool // its head is queued to be sent
 	paused     bool // the follower's buffer is full
 	ended      bool
-	// unwanted is set if the follower has ended the feed. Any other end is sent after the data that was read.
+	// unwanted is set if the follower has ended the feed: its unsent data is dropped. After any other end that data is
+	// sent first.
 	unwanted bool
 }
 
-// Start begins to feed a follower: see [api.FeedRequest]. applied is the mark of the host's copy.
+// Start begins to feed a follower: see [api.FeedRequest]. applied is the mark of the host's copy. No feed starts unless
+// the reply's relation is [api.FeedContinues].
 func (j *Journal) Start(ctx context.Context, r api.FeedRequest, applied events.Mark) (api.FeedReply, error) {
 	if err := events.CheckName(r.Client); err != nil {
 		return api.FeedReply{}, fault.New(fault.Usage, "client: %w", err)
@@ -117,16 +121,16 @@ func (j *Journal) Start(ctx context.Context, r api.FeedRequest, applied events.M
 	reply := api.FeedReply{Relation: api.FeedContinues}
 	reply.Made, _ = j.log.Opened()
 	if r.Journal {
-		if err := j.find(ctx, r.Mark, applied, &reply); err != nil || reply.Relation != api.FeedContinues {
+		if err := j.locateMark(ctx, r.Mark, applied, &reply); err != nil || reply.Relation != api.FeedContinues {
 			return reply, err
 		}
 	}
-	l, err := j.server.sender(r)
+	snd, err := j.server.ensureSender(r)
 	if err != nil {
 		return api.FeedReply{}, err
 	}
-	reply.Pace = l.paceSub.Subject
-	f := &feed{sender: l, journal: j, id: r.Feed, client: r.Client, site: r.Site, pieces: r.Journal, next: reply.Sequence}
+	reply.Pace = snd.paceSub.Subject
+	f := &feed{sender: snd, journal: j, id: r.Feed, client: r.Client, site: r.Site, carriesMessages: r.Journal, next: reply.Sequence}
 	if r.Sequence == reply.Sequence {
 		f.offset = r.Offset
 	}
@@ -136,16 +140,17 @@ func (j *Journal) Start(ctx context.Context, r api.FeedRequest, applied events.M
 		j.feeds[f] = true
 	}
 	j.mu.Unlock()
-	if closed || !l.add(f) {
+	if closed || !snd.add(f) {
 		j.forget(f)
 		return api.FeedReply{}, fault.New(fault.NotReady, "the journal is being closed")
 	}
-	f.advanced(j.reached())
+	f.onHead(j.lastSequence())
 	return reply, nil
 }
 
-// find sets the journal's relation to a mark in reply.
-func (j *Journal) find(ctx context.Context, mark, applied events.Mark, reply *api.FeedReply) (err error) {
+// locateMark looks up the follower's mark in the journal, and sets the relation, the sequence to continue at and, for a
+// follower that is ahead, the journal's end in reply.
+func (j *Journal) locateMark(ctx context.Context, mark, applied events.Mark, reply *api.FeedReply) (err error) {
 	reply.Sequence, err = applier.Find(ctx, j.log, mark)
 	switch {
 	case err == nil && applied.Position < mark.Position:
@@ -194,14 +199,14 @@ func (j *Journal) Head(head *events.HeadAdvanced, last uint64) {
 	feeds := slices.Collect(maps.Keys(j.feeds))
 	j.mu.Unlock()
 	for _, f := range feeds {
-		f.advanced(last)
+		f.onHead(last)
 	}
 }
 
-// newest returns the newest head, with its times advanced to now because nothing has changed since. Otherwise a
+// refreshHead returns the newest head, after advancing its times to now because nothing has changed since. Otherwise a
 // follower that receives it late would underestimate the age of the entries that it lacks. It returns nil if there is
 // none yet.
-func (j *Journal) newest() (head []byte, last uint64) {
+func (j *Journal) refreshHead() (head []byte, last uint64) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	age := time.Since(j.currentAt)
@@ -223,7 +228,7 @@ func (j *Journal) newest() (head []byte, last uint64) {
 
 // Feeds reports whether a client has a feed of heads.
 func (j *Journal) Feeds(client string) bool {
-	return j.any(func(f *feed) bool { return !f.pieces && f.client == client })
+	return j.any(func(f *feed) bool { return !f.carriesMessages && f.client == client })
 }
 
 // LastSeen returns when a client was last seen; zero if it had no feed recently.
@@ -242,9 +247,9 @@ func (j *Journal) LastSeen(client string) (seen time.Time) {
 // Followed reports whether the journal has any feed.
 func (j *Journal) Followed() bool { return j.any(func(*feed) bool { return true }) }
 
-// FeedsSite reports whether a site follows the journal just now.
+// FeedsSite reports whether a site currently has a feed of the journal's messages.
 func (j *Journal) FeedsSite(site string) bool {
-	return j.any(func(f *feed) bool { return f.pieces && f.site == site })
+	return j.any(func(f *feed) bool { return f.carriesMessages && f.site == site })
 }
 
 func (j *Journal) any(is func(*feed) bool) bool {
@@ -258,8 +263,8 @@ func (j *Journal) any(is func(*feed) bool) bool {
 	return false
 }
 
-// reached returns the journal's last sequence, as of the newest head.
-func (j *Journal) reached() uint64 {
+// lastSequence returns the journal's last sequence, as of the newest head.
+func (j *Journal) lastSequence() uint64 {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	return j.last
@@ -269,6 +274,7 @@ func (j *Journal) reached() uint64 {
 // feedEnded wakes has read it by then.
 const departedRetention = 10 * paceTimeout
 
+// forget removes a feed, records when its client was last seen, and notifies feedEnded.
 func (j *Journal) forget(f *feed) {
 	seen := f.sender.lastSeen()
 	j.mu.Lock()
@@ -282,7 +288,7 @@ func (j *Journal) forget(f *feed) {
 // closeGrace is how long the feeds of a closed journal continue.
 const closeGrace = 5 * time.Second
 
-// Close closes the journal. Its feeds continue for closeGrace, in case it is opened again.
+// Close undoes one Open. After the last, the feeds continue for closeGrace, in case the journal is opened again.
 func (j *Journal) Close() {
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -320,7 +326,7 @@ func errClosed() *fault.Error {
 	return fault.New(fault.NotReady, "the source has closed the journal")
 }
 
-// Release reports that the directory of a closed journal may now belong to another process, which appends more. A
+// Release records that the directory of a closed journal may now belong to another process, which appends more. A
 // follower must then no longer consider itself caught up, so its feed ends as soon as it has everything.
 func (s *Server) Release(stream string) {
 	s.mu.Lock()
@@ -345,12 +351,13 @@ func (f *feed) done() bool {
 	f.journal.mu.Lock()
 	released, last := f.journal.released, f.journal.last
 	f.journal.mu.Unlock()
-	return released && (!f.pieces || f.from() > last)
+	return released && (!f.carriesMessages || f.nextSequence() > last)
 }
 
-// advanced handles a new head, with which the journal reaches last: it queues the head, or starts a reader.
-func (f *feed) advanced(last uint64) {
-	if !f.pieces {
+// onHead handles a new head, whose last sequence is last. A feed of heads queues the head. A feed of messages starts a
+// reader, if it has more to read and is not reading, paused or ended.
+func (f *feed) onHead(last uint64) {
+	if !f.carriesMessages {
 		f.sender.queueHead(f)
 		return
 	}

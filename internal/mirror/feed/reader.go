@@ -26,7 +26,7 @@ const (
 type readers struct {
 	slots   chan struct{}
 	waiting *atomic.Int32
-	// pieces takes their messages one by one, from the reader that has waited longest.
+	// pieces passes the readers' messages to the sender one by one, the longest-waiting reader first.
 	pieces chan piece
 }
 
@@ -41,8 +41,8 @@ type piece struct {
 	offset  int
 }
 
-// errEnough ends a reader that resumes later.
-var errEnough = errors.New("read enough for now")
+// errYield ends a reader without ending its feed.
+var errYield = errors.New("read enough for now")
 
 // withSlot calls read once a slot is free.
 func (r readers) withSlot(ctx context.Context, read func() error) error {
@@ -76,11 +76,11 @@ func (f *feed) read(ctx context.Context) {
 		idle := time.AfterFunc(all.idleTimeout(), cancel)
 		defer idle.Stop()
 		handed := 0
-		return f.journal.log.FollowBy(ctx, f.from(), readBytes, func(m bus.Message) error {
+		return f.journal.log.FollowBy(ctx, f.nextSequence(), readBytes, func(m bus.Message) error {
 			idle.Stop()
 			defer func() { idle.Reset(all.idleTimeout()) }()
 			if handed += len(m.Data); handed > readQuantum && all.waiting.Load() > 0 {
-				return errEnough
+				return errYield
 			}
 			return f.handOver(f.sender.ctx, m)
 		})
@@ -88,7 +88,7 @@ func (f *feed) read(ctx context.Context) {
 	f.mu.Lock()
 	f.reading = false
 	f.mu.Unlock()
-	if err != nil && ctx.Err() == nil && !errors.Is(err, errEnough) {
+	if err != nil && ctx.Err() == nil && !errors.Is(err, errYield) {
 		f.sender.end(f, fault.New(fault.NotReady, "the journal cannot be read on: %w", err))
 		return
 	}
@@ -96,22 +96,23 @@ func (f *feed) read(ctx context.Context) {
 		f.sender.end(f, errClosed())
 		return
 	}
-	f.advanced(f.journal.reached()) // the journal may have advanced while the reader ended
+	f.onHead(f.journal.lastSequence()) // the journal may have advanced while the reader ended
 }
 
-func (f *feed) from() uint64 {
+func (f *feed) nextSequence() uint64 {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.next
 }
 
-// handOver passes a message to the sender, and waits until that takes it.
+// handOver passes a message to the sender, and waits until the sender takes it. It returns errYield if the feed is
+// paused, ended or done.
 func (f *feed) handOver(ctx context.Context, m bus.Message) error {
 	f.mu.Lock()
 	enough, offset := f.paused || f.ended, int(f.offset)
 	f.mu.Unlock()
 	if enough {
-		return errEnough
+		return errYield
 	}
 	if offset >= len(m.Data) { // the follower's part belongs to another message
 		offset = 0
@@ -122,7 +123,7 @@ func (f *feed) handOver(ctx context.Context, m bus.Message) error {
 		f.next, f.offset = m.Sequence+1, 0
 		f.mu.Unlock()
 		if f.done() {
-			return errEnough
+			return errYield
 		}
 		return nil
 	case <-ctx.Done():

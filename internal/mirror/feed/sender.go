@@ -51,34 +51,34 @@ type sender struct {
 	wake    chan struct{} // signalled when the fields above change
 }
 
-// sender returns the sender for a follower's subject, and starts it at the first request.
-func (s *Server) sender(r api.FeedRequest) (*sender, error) {
+// ensureSender returns the sender for a follower's subject, and starts it at the first request.
+func (s *Server) ensureSender(r api.FeedRequest) (*sender, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if l := s.senders[r.To]; l != nil && l.ctx.Err() == nil {
-		return l, nil
+	if snd := s.senders[r.To]; snd != nil && snd.ctx.Err() == nil {
+		return snd, nil
 	}
 	packer, err := newPacker()
 	if err != nil {
 		return nil, err
 	}
-	l := &sender{
+	snd := &sender{
 		server: s, to: r.To, out: outbox{packer: packer}, readers: newReaders(),
 		feeds: map[uint32]*feed{}, window: max(r.Window, 1), allowed: max(r.Window, 1),
 		seenAt: time.Now(), wake: make(chan struct{}, 1),
 	}
-	l.ctx, l.cancel = context.WithCancel(context.Background())
-	if l.paceSub, err = s.nc.Subscribe(rpc.PaceSubject(), l.onPace); err != nil {
-		l.cancel()
+	snd.ctx, snd.cancel = context.WithCancel(context.Background())
+	if snd.paceSub, err = s.nc.Subscribe(rpc.PaceSubject(), snd.onPace); err != nil {
+		snd.cancel()
 		return nil, err
 	}
-	s.senders[r.To] = l
-	l.running.Go(l.run)
-	l.running.Go(l.watch)
-	return l, nil
+	s.senders[r.To] = snd
+	snd.running.Go(snd.run)
+	snd.running.Go(snd.watch)
+	return snd, nil
 }
 
-// add returns false if the sender has ended.
+// add registers a feed. It returns false if the sender has ended.
 func (s *sender) add(f *feed) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -116,12 +116,12 @@ func (s *sender) end(f *feed, why *fault.Error) {
 	if was || why == nil {
 		return
 	}
-	s.ends = append(s.ends, ending{f, refusal(why)})
+	s.ends = append(s.ends, ending{f, encodeRefusal(why)})
 	s.signal()
 }
 
-// refusal is an error as it is sent.
-func refusal(why *fault.Error) []byte {
+// encodeRefusal encodes the error that ends a feed.
+func encodeRefusal(why *fault.Error) []byte {
 	data, _ := json.Marshal(rpc.Refusal{Code: why.Code, Message: why.Error()}) // strings always encode
 	return data
 }
@@ -165,7 +165,7 @@ func (s *sender) onPace(msg *nats.Msg) {
 	}
 	for _, f := range resumed {
 		f.setPaused(false)
-		f.advanced(f.journal.reached())
+		f.onHead(f.journal.lastSequence())
 	}
 	for _, f := range ended {
 		s.end(f, nil)
@@ -219,7 +219,7 @@ const (
 // outbox is a sender's state between frames.
 type outbox struct {
 	packer *packer
-	rest   piece // of a message that is larger than a frame; without a feed: none
+	rest   piece // the unsent part of the current message; none if its feed is nil
 	// busy is set if the last frame had to wait. headBudget is how many bytes of heads may then accompany the data.
 	busy       bool
 	headBudget int
@@ -271,13 +271,14 @@ func (s *sender) close() {
 	}
 }
 
-// gather returns the items of the next frame: as many as there are, or none if a heartbeat is due first.
+// gather waits for the items of the next frame, and returns as many as are ready and fit; none if a heartbeat is due
+// first.
 func (s *sender) gather(b []byte) []byte {
 	size, heartbeat := s.frameSize(), wait.Tick(heartbeatInterval)
 	b = s.appendControl(b, size)
 	for s.ctx.Err() == nil && size-len(b) > pieceMin {
 		if s.out.rest.feed != nil {
-			b = s.out.cut(b, size)
+			b = s.out.appendPiece(b, size)
 			continue
 		}
 		select {
@@ -310,8 +311,8 @@ func (s *sender) frameSize() int {
 	return int(min(max(s.window/8, frameMin), frameMax))
 }
 
-// cut appends as much of o.rest as fits into the frame.
-func (o *outbox) cut(b []byte, size int) []byte {
+// appendPiece appends as much of o.rest as fits into the frame, or drops it if the follower has ended its feed.
+func (o *outbox) appendPiece(b []byte, size int) []byte {
 	p := &o.rest
 	p.feed.mu.Lock()
 	unwanted := p.feed.unwanted
@@ -350,7 +351,7 @@ func (s *sender) appendControl(b []byte, size int) []byte {
 		f.headQueued = false
 		unwanted := f.unwanted
 		f.mu.Unlock()
-		head, last := f.journal.newest()
+		head, last := f.journal.refreshHead()
 		if unwanted || head == nil {
 			continue
 		}
@@ -406,19 +407,19 @@ func (s *Server) Close() {
 	s.mu.Lock()
 	senders := slices.Collect(maps.Values(s.senders))
 	s.mu.Unlock()
-	for _, l := range senders {
-		l.mu.Lock()
-		feeds := slices.Collect(maps.Values(l.feeds))
-		l.mu.Unlock()
-		l.cancel()
-		l.running.Wait()
-		l.sendEnds(feeds)
+	for _, snd := range senders {
+		snd.mu.Lock()
+		feeds := slices.Collect(maps.Values(snd.feeds))
+		snd.mu.Unlock()
+		snd.cancel()
+		snd.running.Wait()
+		snd.sendEnds(feeds)
 	}
 }
 
 // sendEnds sends a final frame that ends the feeds, after the last one that run has sent.
 func (s *sender) sendEnds(feeds []*feed) {
-	why, items := refusal(errClosed()), []byte(nil)
+	why, items := encodeRefusal(errClosed()), []byte(nil)
 	for _, f := range feeds {
 		if item := (events.FeedItem{Feed: f.id, Kind: events.FeedEnd, Data: why}); len(items) < frameMax {
 			items = item.Append(items)

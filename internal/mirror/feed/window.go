@@ -20,8 +20,8 @@ const (
 // targetQueueDelay is how long data may queue in front of a link: more makes nothing faster, and every request slower.
 const targetQueueDelay = 150 * time.Millisecond
 
-// minTripRetention is how long the shortest round trip counts, because a link's path may change. Under constant load no
-// trip is as short as it could be, so one is then measured with 1/lullPart of the window.
+// minTripRetention is how long the shortest round trip stays valid, because a link's path may change. Under constant
+// load every trip includes queueing, so it is then measured again during a lull, with 1/lullPart of the window.
 const (
 	minTripRetention = time.Minute
 	lullPart         = 4
@@ -39,9 +39,9 @@ type Sample struct {
 // rate is the received bytes per second.
 func (s Sample) rate() float64 { return float64(s.Bytes) / max(s.Over, time.Millisecond).Seconds() }
 
-// fit returns the next size of the window. It doubles as long as data hardly queues, and falls back to the link's
-// capacity when data queues for long.
-func fit(limit int64, s Sample) int64 {
+// nextLimit returns the next size of the window. It doubles while the window is full and data hardly queues, and falls
+// back to the link's capacity when data queues for long.
+func nextLimit(limit int64, s Sample) int64 {
 	queue := s.Trip - s.Least
 	tolerated := targetQueueDelay + s.Least/2
 	switch {
@@ -57,26 +57,26 @@ func fit(limit int64, s Sample) int64 {
 type Window struct {
 	mu             sync.Mutex
 	limit          int64
-	most           int64       // upper bound of limit
+	limitMax       int64       // upper bound of limit
 	taken          int64       // by Take and TryTake
 	full           bool        // since the last sample
 	fills          wait.Signal // notified when it becomes full
 	rate           float64
 	trip           time.Duration // of the last sample
 	deliveredUntil time.Time     // all that was sent over the link before this time has arrived
-	least          time.Duration // the shortest trip; age is for how long it has been that
+	minTrip        time.Duration // the shortest trip; age is the time since it was measured
 	age            time.Duration
-	lull           int             // how many more samples do not adjust the limit, because the window is or was reduced
-	waiters        []chan struct{} // the waiters; the first is signalled when there may be capacity
+	lull           int             // samples left in a lull; they do not adjust the limit
+	waiters        []chan struct{} // in order; the first is signalled when there may be capacity
 }
 
 // NewWindow returns a window for a link of which nothing is known.
 func NewWindow() *Window { return NewWindowUpTo(windowMax) }
 
-// NewWindowUpTo returns a window that grows to so many bytes at most.
-func NewWindowUpTo(most int64) *Window { return &Window{limit: windowInitial, most: most} }
+// NewWindowUpTo returns a window that grows to at most the given number of bytes.
+func NewWindowUpTo(most int64) *Window { return &Window{limit: windowInitial, limitMax: most} }
 
-// Fit adapts the window to a link.
+// Fit adapts the window to a new sample. It overwrites the sample's Full and Least with its own values.
 func (w *Window) Fit(s Sample) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -86,21 +86,21 @@ func (w *Window) Fit(s Sample) {
 	w.age += s.Over
 	if w.lull > 0 {
 		if w.lull--; w.lull == 1 { // the previous probe queued after earlier data, and the next sees too little traffic
-			w.least, w.age = s.Trip, 0
+			w.minTrip, w.age = s.Trip, 0
 		}
 		return
 	}
 	if s.Full { // otherwise the received bytes do not show the link's capacity
 		w.rate = s.rate()
 	}
-	if w.least == 0 || s.Trip < w.least {
-		w.least, w.age = s.Trip, 0
+	if w.minTrip == 0 || s.Trip < w.minTrip {
+		w.minTrip, w.age = s.Trip, 0
 	}
 	if w.age > minTripRetention {
 		w.lull = 3
 	}
-	s.Least = w.least
-	w.limit = min(fit(w.limit, s), w.most)
+	s.Least = w.minTrip
+	w.limit = min(nextLimit(w.limit, s), w.limitMax)
 }
 
 // capacity is how many bytes may be in flight now. It is called under the lock.
@@ -122,8 +122,8 @@ func (w *Window) Filled() <-chan struct{} {
 	return filled
 }
 
-// fill is called under the lock.
-func (w *Window) fill() {
+// markFullLocked is markFull for a caller that holds w.mu.
+func (w *Window) markFullLocked() {
 	w.full = true
 	w.fills.Notify()
 }
@@ -156,16 +156,16 @@ func (w *Window) DeliveredUntil() time.Time {
 	return w.deliveredUntil
 }
 
-// Left returns how many bytes may be in flight besides those taken.
+// Left returns how many bytes may be in flight besides those taken. It is never less than windowMin/2.
 func (w *Window) Left() int64 {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return max(w.capacity()-w.taken, windowMin/2)
 }
 
-// Take waits until n more bytes may be in flight, and reserves them until Give. A request larger than the window goes
-// alone. Waiters are served in order: otherwise callers that fetch piece after piece would retake all that they give
-// back, and starve the small requests.
+// Take waits until n more bytes may be in flight, and reserves them until Give. A request larger than the window is
+// admitted when nothing else is taken. Waiters are served in order: otherwise callers that fetch piece after piece
+// would retake all that they give back, and starve the small requests.
 func (w *Window) Take(ctx context.Context, n int64) error {
 	me := make(chan struct{}, 1)
 	w.mu.Lock()
@@ -180,7 +180,7 @@ func (w *Window) Take(ctx context.Context, n int64) error {
 			w.taken += n
 			return nil
 		}
-		w.fill()
+		w.markFullLocked()
 		w.mu.Unlock()
 		select {
 		case <-me:
@@ -196,14 +196,14 @@ func (w *Window) TryTake(n int64) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if len(w.waiters) > 0 || !w.fits(n) {
-		w.fill()
+		w.markFullLocked()
 		return false
 	}
 	w.taken += n
 	return true
 }
 
-// fits is called under the lock.
+// fits reports whether n more bytes may be taken now. The caller holds w.mu.
 func (w *Window) fits(n int64) bool { return w.taken == 0 || w.taken+n <= w.capacity() }
 
 // Give releases n bytes that have arrived, or never will.
@@ -218,7 +218,7 @@ func (w *Window) Give(n int64) {
 func (w *Window) markFull() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.fill()
+	w.markFullLocked()
 }
 
 // wakeFirst wakes the first waiter. It is called under the lock.

@@ -30,7 +30,7 @@ func TestWindowFitsTheLink(t *testing.T) {
 				queued := max(float64(limit)-needed, 0)
 				trip = link.delay + time.Duration(queued/link.rate*float64(time.Second))
 				carried := min(float64(limit)/trip.Seconds(), link.rate)
-				limit = fit(limit, Sample{Trip: trip, Least: link.delay, Bytes: int64(carried * trip.Seconds()), Over: trip, Full: true})
+				limit = nextLimit(limit, Sample{Trip: trip, Least: link.delay, Bytes: int64(carried * trip.Seconds()), Over: trip, Full: true})
 			}
 			if float64(limit) < min(needed, windowMax) {
 				t.Errorf("%s, from %d: %d bytes are under way, %.0f keep it busy", link.name, begin, limit, needed)
@@ -137,7 +137,7 @@ func TestCompressionThatPays(t *testing.T) {
 		{0.5, 400e6, 1e9, false},    // the compressor is slower than the link
 		{0.9, 400e6, 50e6, false},   // too little is won
 	} {
-		if pays(c.ratio, c.speed, c.rate) != c.pays {
+		if worthCompressing(c.ratio, c.speed, c.rate) != c.pays {
 			t.Errorf("%+v", c)
 		}
 	}

@@ -29,7 +29,7 @@ const (
 type Wire struct {
 	*bus.Bus
 	traffic *traffic
-	// Ended ends with the connection, and so do the requests that wait for a reply.
+	// Ended is cancelled when the connection closes, which ends the requests that wait for a reply.
 	Ended context.Context //nolint:containedctx // see above
 }
 
@@ -104,6 +104,7 @@ type attempts struct {
 	started int
 }
 
+// begin starts an attempt at the next node, which reports to won or failed.
 func (a *attempts) begin() {
 	url := a.to.urls[a.started%len(a.to.urls)]
 	a.started++
@@ -124,7 +125,7 @@ func (a *attempts) begin() {
 	})
 }
 
-// connect tries once.
+// connect makes one attempt to connect to url.
 func connect(ctx context.Context, to address, url string) (*Wire, error) {
 	ended, end := context.WithCancel(context.Background())
 	d := &dialer{ctx: ctx, traffic: newTraffic()}
@@ -159,7 +160,7 @@ type dialer struct {
 	inProcess nats.InProcessConnProvider // of a server in this process
 }
 
-// install is an option that has the dialer make the connections, also those to a server in this process.
+// install is a nats.Option that routes all connections through d, including those to a server in this process.
 func (d *dialer) install(o *nats.Options) error {
 	if o.CustomDialer = d; o.InProcessServer != nil {
 		d.inProcess, o.InProcessServer = o.InProcessServer, d
@@ -175,6 +176,7 @@ func (d *dialer) Dial(network, address string) (net.Conn, error) {
 	return d.watch((&net.Dialer{}).DialContext(d.ctx, network, address))
 }
 
+// watch takes the result of a dial, and returns a connection that counts its bytes and is closed when ctx ends.
 func (d *dialer) watch(conn net.Conn, err error) (net.Conn, error) {
 	if d.err = err; err != nil {
 		return nil, err

@@ -42,16 +42,16 @@ type key struct {
 	auth      bool
 }
 
-// pending is a link, or one that is being dialled.
+// pending is the result of dialling a link, or a dial in progress.
 type pending struct {
-	done chan struct{} // closed when one of these is set:
+	done chan struct{} // closed when link or err is set
 	link *Link
 	err  error
 }
 
 // Link is an established link.
 type Link struct {
-	// Talk carries requests, Bulk journals and objects.
+	// Talk is the connection for requests, Bulk the one for journals and objects.
 	Talk, Bulk *Wire
 	Window     *feed.Window
 	Feeds      *feed.Client
@@ -60,7 +60,7 @@ type Link struct {
 	Ended context.Context //nolint:containedctx // see above
 
 	end       context.CancelFunc
-	users     int // under the lock of the links
+	users     int // protected by Links.mu
 	idleTimer *time.Timer
 }
 
@@ -73,8 +73,8 @@ func Over(talk, bulk *Wire) *Link {
 // some: sent all at once, they would delay each other until all time out.
 const requestsMax = 64
 
-// slotTimeout is how long a request keeps its slot, beyond the link's round trips. By then it waits for its receiver,
-// not for the link. Otherwise a hanging node would block the requests for all other directories.
+// slotTimeout is how long a request keeps its slot, beyond two round trips. Any longer delay is due to its receiver,
+// not to the link, and a hanging node must not block the requests for all other directories.
 const slotTimeout = time.Second
 
 // requestBytes is about how much of the window a request and its reply use.
@@ -110,7 +110,7 @@ const idleTimeout = 5 * time.Second
 func (l *Links) Join(ctx context.Context, peer events.PeerAdded) (*Link, error) {
 	at := key{peer.Peer, peer.URL, peer.Auth}
 	for {
-		p := l.pending(at, peer)
+		p := l.findOrDial(at, peer)
 		select {
 		case <-p.done:
 		case <-ctx.Done():
@@ -129,8 +129,8 @@ func (l *Links) Join(ctx context.Context, peer events.PeerAdded) (*Link, error) 
 	}
 }
 
-// pending returns the link that there is, or begins to dial one.
-func (l *Links) pending(at key, peer events.PeerAdded) *pending {
+// findOrDial returns the live or pending link to a peer, or begins to dial one.
+func (l *Links) findOrDial(at key, peer events.PeerAdded) *pending {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if p := l.links[at]; p != nil && (p.link == nil || p.link.Ended.Err() == nil) {
@@ -147,7 +147,7 @@ func (l *Links) pending(at key, peer events.PeerAdded) *pending {
 		link, err := l.connect(peer)
 		l.mu.Lock()
 		if link != nil {
-			link.users = 1 // until all waiters are woken
+			link.users = 1 // held until the waiters are woken
 		}
 		p.link, p.err = link, err
 		if err != nil && l.links[at] == p {
@@ -173,7 +173,7 @@ func (l *Links) connect(peer events.PeerAdded) (*Link, error) {
 	if err != nil {
 		return nil, err
 	}
-	link, urls := Over(nil, nil), peers.Shuffled(url) // in one order, so that both are likely to come to one node
+	link, urls := Over(nil, nil), peers.Shuffled(url) // one order for both connections, so that they likely reach the same node
 	if peer.SameSite {
 		link.Window = feed.NewWindowUpTo(sameSiteBytes)
 	}
@@ -259,7 +259,7 @@ func (w *Wire) probe(ctx context.Context, window *feed.Window, adapt bool) error
 	var least time.Duration
 	before, since := w.traffic.bytes.Load(), time.Now()
 	for {
-		trip, err := w.trip(ctx, least)
+		trip, err := w.measureTrip(ctx, least)
 		if err != nil {
 			return err
 		}
@@ -315,9 +315,9 @@ func untilBusyProbe(elapsed, interval time.Duration) time.Duration {
 	return min(interval-elapsed, step-(elapsed-busyProbeInterval)%step)
 }
 
-// trip measures one round trip, whose reply queues after all that was sent before. It returns an error if the wire has
-// ended, or no byte has arrived for too long.
-func (w *Wire) trip(ctx context.Context, least time.Duration) (time.Duration, error) {
+// measureTrip measures one round trip, whose reply queues after all that was sent before. It returns an error if the
+// wire has ended, or no byte has arrived for too long.
+func (w *Wire) measureTrip(ctx context.Context, least time.Duration) (time.Duration, error) {
 	var probing sync.WaitGroup
 	defer probing.Wait()
 	ctx, cancel := context.WithTimeout(ctx, time.Hour) // nats.go requires a deadline

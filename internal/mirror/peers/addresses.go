@@ -33,12 +33,12 @@ func Shuffled(list string) []string {
 	return all
 }
 
-// List returns one list of addresses, the same for any order, of at most so many bytes. Loopback is left out if
-// there is anything else: it would lead a peer to its own machine.
+// List joins addresses into one sorted, comma-separated list, and drops the last ones until it is shorter than bytesMax
+// or has one left. Loopback is left out if there is anything else: it would lead a peer to its own machine.
 func List(addresses []string, bytesMax int) string {
 	all := slices.Compact(slices.Sorted(slices.Values(addresses)))
-	if far := slices.DeleteFunc(slices.Clone(all), isLoopback); len(far) > 0 {
-		all = far
+	if remote := slices.DeleteFunc(slices.Clone(all), isLoopback); len(remote) > 0 {
+		all = remote
 	}
 	for len(all) > 1 && len(strings.Join(all, ",")) >= bytesMax {
 		all = all[:len(all)-1]

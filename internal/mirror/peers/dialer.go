@@ -29,10 +29,10 @@ import (
 type Dialer struct {
 	// Key is the site's own, the same for all its nodes; nil: it has none.
 	Key *keys.Key
-	// Trust is what a peer's certificate is checked with.
+	// Trust verifies a peer's certificate; nil: the system's authorities.
 	Trust *tls.Config
-	// Home is the site's own NATS, where a pool follows another of the site. The address that peers are
-	// given may not lead there from here.
+	// Home is the site's own NATS, used when a pool follows another pool of the same site. The address that peers are
+	// given may not be reachable from here.
 	Home *bus.Bus
 }
 
@@ -64,7 +64,7 @@ func (d Dialer) Options(peer events.PeerAdded) ([]nats.Option, error) {
 	return d.With(d.Key), nil
 }
 
-// With returns the options for a connection to another site that authenticates with a key; nil is none.
+// With returns the options for a connection to another site that authenticates with key, or not at all if key is nil.
 func (d Dialer) With(key *keys.Key) []nats.Option {
 	options := key.Options()
 	if d.Trust != nil {
@@ -98,15 +98,15 @@ func Refused(err error, whose string) *fault.Error {
 // errDenied ends a request that the other site's NATS does not permit.
 var errDenied = errors.New("its NATS does not permit this request")
 
-// Denied reports whether a request was not permitted: release 0.1.0 does not support it, or this site is no longer a
-// peer there.
+// Denied reports whether a context from [Dialer.Visit] ended because the other site did not permit a request: release
+// 0.1.0 does not support it, or this site is no longer a peer there.
 func Denied(ctx context.Context) bool { return errors.Is(context.Cause(ctx), errDenied) }
 
 // connectTimeout is how long another site's NATS may be silent while this site connects.
 const connectTimeout = 5 * time.Second
 
-// Visit connects to another site for a few requests. They end with the returned context, which also ends when one of
-// them is denied. leave closes the connection, as does the end of ctx.
+// Visit connects to another site for a few requests. They should use the returned context, which ends when one of them
+// is denied. leave closes the connection, as does the end of ctx.
 func (d Dialer) Visit(ctx context.Context, peer events.PeerAdded, from string) (nc *nats.Conn, visit context.Context, leave func(), err error) {
 	options, err := d.Options(peer)
 	if err != nil {
@@ -160,7 +160,7 @@ func Cause(err error) string {
 		return failed.Err
 	}
 	switch {
-	case errors.Is(err, nats.ErrNoServers): // which nats.go returns in place of that
+	case errors.Is(err, nats.ErrNoServers): // nats.go returns it for a refused connection
 		return syscall.ECONNREFUSED.Error()
 	case rpc.IsNoResponder(err):
 		return "its NATS server runs, but no service answers"
@@ -195,7 +195,7 @@ func (d Dialer) Sign(subject, pool string, body any) (api.Signed, error) {
 	return signed, nil
 }
 
-// Proves reports whether a request was signed with a key.
+// Proves reports whether a request to subject was signed by the holder of the public key.
 func Proves(r api.Signed, subject, key string) bool {
 	public, err := nkeys.FromPublicKey(key)
 	return err == nil && public.Verify(signedBytes(subject, r.Body), r.Signature) == nil

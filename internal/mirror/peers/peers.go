@@ -9,17 +9,17 @@ import (
 	"tidemark/internal/base/fault"
 )
 
-// Peers is the fold. Its methods may be called concurrently.
+// Peers holds the peers and the mirroring state of each pool. Its methods may be called concurrently.
 type Peers struct {
 	mu      sync.Mutex
-	of      map[string]map[string]events.PeerAdded // by pool, by the peer's UUID
+	byPool  map[string]map[string]events.PeerAdded // by pool, by the peer's UUID
 	enabled map[string]bool                        // pools that may be mirrored
 	copyOf  map[string]string                      // see CopyOf
 }
 
 // New returns an empty fold.
 func New() *Peers {
-	return &Peers{of: map[string]map[string]events.PeerAdded{}, enabled: map[string]bool{}, copyOf: map[string]string{}}
+	return &Peers{byPool: map[string]map[string]events.PeerAdded{}, enabled: map[string]bool{}, copyOf: map[string]string{}}
 }
 
 // Evolve applies one fact of the stream.
@@ -28,21 +28,21 @@ func (p *Peers) Evolve(_ uint64, fact events.Fact) error {
 	defer p.mu.Unlock()
 	switch f := fact.(type) {
 	case *events.PeerAdded:
-		if p.of[f.Pool] == nil {
-			p.of[f.Pool] = map[string]events.PeerAdded{}
+		if p.byPool[f.Pool] == nil {
+			p.byPool[f.Pool] = map[string]events.PeerAdded{}
 		}
-		p.of[f.Pool][f.Peer] = *f
+		p.byPool[f.Pool][f.Peer] = *f
 		if f.FollowsOwnSite() {
 			p.copyOf[f.Pool] = f.RemotePool
 		}
 	case *events.PeerRemoved:
-		delete(p.of[f.Pool], f.Peer)
+		delete(p.byPool[f.Pool], f.Peer)
 	case *events.MirrorEnabled:
 		p.enabled[f.Pool] = true
 	case *events.MirrorDisabled:
 		delete(p.enabled, f.Pool)
 	case *events.PoolRemoved:
-		delete(p.of, f.Pool)
+		delete(p.byPool, f.Pool)
 		delete(p.copyOf, f.Pool)
 		delete(p.enabled, f.Pool)
 	}
@@ -54,7 +54,7 @@ func (p *Peers) Receivable(pool string) []events.PeerAdded {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	var list []events.PeerAdded
-	for _, peer := range p.of[pool] {
+	for _, peer := range p.byPool[pool] {
 		if peer.Direction != events.SendOnly && peer.URL != "" {
 			list = append(list, peer)
 		}
@@ -67,7 +67,7 @@ func (p *Peers) Receivable(pool string) []events.PeerAdded {
 func (p *Peers) Check(pool, site string) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if _, ok := p.of[pool][site]; !ok {
+	if _, ok := p.byPool[pool][site]; !ok {
 		return fault.New(fault.Denied, "this site is no peer of pool %s there", pool)
 	}
 	if !p.enabled[pool] {
@@ -87,7 +87,7 @@ func (p *Peers) Enabled(pool string) bool {
 func (p *Peers) Find(pool, site string) (peer events.PeerAdded, ok bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	peer, ok = p.of[pool][site]
+	peer, ok = p.byPool[pool][site]
 	return peer, ok
 }
 
@@ -97,12 +97,12 @@ func (p *Peers) Has(pool, site string) bool {
 	return ok
 }
 
-// Succeeded reports whether another local pool is now paired with the remote pool of a former peer. That site uses the
-// same names for the followers of both.
+// HasSuccessor reports whether another local pool is now paired with the remote pool of a former peer. The peer's site
+// uses the same names for the followers of both local pools.
 func (p *Peers) Succeeded(former events.PeerAdded) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for pool, peers := range p.of {
+	for pool, peers := range p.byPool {
 		if peer, ok := peers[former.Peer]; ok && pool != former.Pool && !peer.SameSite && peer.PoolThere() == former.PoolThere() {
 			return true
 		}
@@ -110,7 +110,7 @@ func (p *Peers) Succeeded(former events.PeerAdded) bool {
 	return false
 }
 
-// CopyOf returns the pool of this site that a pool follows, or did; empty: none.
+// CopyOf returns the pool of this same site that a pool follows, or has followed; empty if there is none.
 func (p *Peers) CopyOf(pool string) string {
 	p.mu.Lock()
 	defer p.mu.Unlock()
