@@ -2,14 +2,15 @@ package events
 
 // SeatID identifies a seat: one node's membership in a directory. Every directory has the owner's seat, which moves
 // from node to node. Its host writes the site's journal, as a primary or as the follower of another site. Any other
-// seat is that of a copy, and belongs to one node.
+// seat is a standby's, and belongs to one node. In this package's names, Copy often means such a standby.
 type SeatID struct {
 	Directory DirectoryID
-	Node      string // of a copy; empty for the owner's seat
+	Node      string // the standby's node; empty for the owner's seat
 }
 
-// Token returns the seat as one token of a subject: DIRECTORY for the owner's seat, DIRECTORY@NODE for a copy's. So a
-// wildcard permission covers copies too, while a permission for one directory, such as a peer's, covers only the owner.
+// Token returns the seat as one token of a subject: DIRECTORY for the owner's seat, DIRECTORY@NODE for a standby's. So
+// a wildcard permission covers standbys too, while a permission for one directory, such as a peer's, covers only the
+// owner.
 func (s SeatID) Token() string {
 	if s.Node == "" {
 		return string(s.Directory)
@@ -28,7 +29,7 @@ func (a Assignment) Seat() SeatID {
 	return SeatID{Directory: a.Directory}
 }
 
-// Service returns the service that receives the request. The replayer hosts every copy, whatever its role.
+// Service returns the service that receives the request. The replayer hosts every standby, whatever its role.
 func (a Assignment) Service() string {
 	if a.Copy {
 		return ServiceReplayer
@@ -36,17 +37,17 @@ func (a Assignment) Service() string {
 	return ServiceOf(a.Role)
 }
 
-// In DIRECTORIES the seat of a copy has its own kinds of facts. With only a new field, a release that supports only the
+// In DIRECTORIES a standby's seat has its own kinds of facts. With only a new field, a release that supports only the
 // owner's seat would mistake them for a move of the owner.
 type (
-	// CopyMapped records that a node is to host a copy of a directory, in a role, in addition to the owner. Epoch shares
-	// its counter with [DirectoryMapped], so no two mappings of a directory have the same.
+	// CopyMapped records that a node is to host a standby of a directory, in a role. Epoch shares its counter with
+	// [DirectoryMapped], so no two mappings of a directory have the same epoch.
 	CopyMapped DirectoryMapped
-	// CopyFenced is [DirectoryFenced] for the seat of the copy at Node.
+	// CopyFenced is [DirectoryFenced] for the seat of the standby at Node.
 	CopyFenced DirectoryFenced
 )
 
-// CopyUnmapped records that a node is to release its copy of a directory. It keeps the files.
+// CopyUnmapped records that a node is to release its standby of a directory. The node keeps the files.
 type CopyUnmapped struct {
 	Directory DirectoryID `json:"directory"`
 	Pool      string      `json:"pool"`
@@ -71,7 +72,7 @@ type Assignment struct {
 	Incarnation string      `json:"incarnation"` // of the service that receives the request
 	Role        Role        `json:"role"`
 	Epoch       uint64      `json:"epoch"` // of the mapping that the request carries out
-	// Copy is set for the seat of a copy at Node, and unset for the owner's seat; see [SeatID].
+	// Copy is set for the seat of a standby at Node, and unset for the owner's seat; see [SeatID].
 	Copy bool `json:"copy,omitempty"`
 }
 

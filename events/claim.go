@@ -17,8 +17,9 @@ const (
 	TagDemoted  TagReason = "demoted"  // the directory has no owner from here on
 	TagFull     TagReason = "full"     // the previous tag ran out of entry numbers
 	TagReset    TagReason = "reset"    // the earlier entries were dropped from the journal
-	// TagLost means that the journal had lost its last entries, and that they were given up. The images may contain parts
-	// of them, under versions that other copies have too. So no other copy's history continues this one.
+	// TagLost means that the journal had lost its last entries, and that the owner continued without them. The images may
+	// contain some of those writes, under versions that other copies have too. So no other copy's history continues this
+	// one.
 	TagLost TagReason = "lost"
 )
 

@@ -60,14 +60,14 @@ type NoticeKind string
 
 // The kinds of notices, with the fields that each sets besides Client.
 const (
-	ClientJoined   NoticeKind = "joined"   // Line, Last; Text is the client's name. Its earlier state is void.
+	ClientJoined   NoticeKind = "joined"   // Line, Last; Text is the client's name. The client's earlier state is void.
 	ClientLeft     NoticeKind = "left"     // the client's state is deleted
 	ClientMissed   NoticeKind = "missed"   // a recovery went on without the client; Gap
 	ClientReturned NoticeKind = "returned" // the client has recovered late
 	ClientEvicted  NoticeKind = "evicted"  // from Image, or from all images if that is zero; Text is the reason
 	ImageHeld      NoticeKind = "held"     // Image, Snapshot, Mode
 	ImageOrphaned  NoticeKind = "orphaned" // Image is removed once no client has it open
-	RequestRefused NoticeKind = "refused"  // the first refusal for Image and Snapshot, or one for names; Text is the reason
+	RequestRefused NoticeKind = "refused"  // the first refusal for Image and Snapshot, or a refused change of names; Text is the reason
 
 	RecoveryBegan     NoticeKind = "recovering" // this kind and those below have no Client
 	RecoveryEnded     NoticeKind = "recovered"
@@ -97,7 +97,7 @@ func (n Notice) Entry() Entry { return Entry{Event: Flushed{}, Notice: &n} }
 type ClientPolicy struct {
 	// Lenient allows a client to continue although it has read data that was lost.
 	Lenient bool `json:"lenient,omitempty"`
-	// CommitOnSharing makes one client's change safe before another one uses it.
+	// CommitOnSharing makes one client's change safe before another client uses it.
 	CommitOnSharing bool `json:"commit_on_sharing,omitempty"`
 	// Window is the recovery timeout: how long a recovery waits for a client.
 	Window time.Duration `json:"window,omitempty"` // nanoseconds
@@ -166,32 +166,32 @@ func (r *reader) notice() *Notice {
 	return n
 }
 
-// About returns e, a change of data or an operation's intent, with its image IDs mapped by other. It returns the kinds
-// of events that it does not handle unchanged.
-func About(e Event, other func(ImageID) ImageID) Event {
+// About returns e, a change of data or an operation's intent, with each image ID replaced by the result of mapID. Kinds
+// of events that it does not handle are returned unchanged.
+func About(e Event, mapID func(ImageID) ImageID) Event {
 	switch e := e.(type) {
 	case Written:
-		return Written{other(e.Image), e.Offset, e.Data}
+		return Written{mapID(e.Image), e.Offset, e.Data}
 	case Discarded:
-		return Discarded{other(e.Image), e.Offset, e.Length}
+		return Discarded{mapID(e.Image), e.Offset, e.Length}
 	case Zeroed:
-		return Zeroed{other(e.Image), e.Offset, e.Length}
+		return Zeroed{mapID(e.Image), e.Offset, e.Length}
 	case ImageCreated:
-		return ImageCreated{other(e.Image), e.Name, e.Size, e.ObjectSize}
+		return ImageCreated{mapID(e.Image), e.Name, e.Size, e.ObjectSize}
 	case ImageResized:
-		return ImageResized{other(e.Image), e.Size}
+		return ImageResized{mapID(e.Image), e.Size}
 	case ImageRemoved:
-		return ImageRemoved{other(e.Image)}
+		return ImageRemoved{mapID(e.Image)}
 	case ImageRenamed:
-		return ImageRenamed{other(e.Image), e.From, e.To}
+		return ImageRenamed{mapID(e.Image), e.From, e.To}
 	case ImageLinked:
-		return ImageLinked{other(e.Image), e.Name}
+		return ImageLinked{mapID(e.Image), e.Name}
 	case ImageUnlinked:
-		return ImageUnlinked{other(e.Image), e.Name}
+		return ImageUnlinked{mapID(e.Image), e.Name}
 	case SnapshotsCreated:
 		images := make([]ImageID, len(e.Images))
 		for i, id := range e.Images {
-			images[i] = other(id)
+			images[i] = mapID(id)
 		}
 		return SnapshotsCreated{e.Name, e.Group, e.First, images}
 	}

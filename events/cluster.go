@@ -41,8 +41,8 @@ type CopyReported struct {
 	Epoch uint64 `json:"epoch,omitempty"`
 }
 
-// TakeOver names the previous owner in the mapping of a new one. That node keeps a seat, as a master copy in the epoch
-// before the new owner's. One fact records both changes, so that no crash can separate them.
+// TakeOver names the previous owner in the mapping of a new one. That node keeps a seat, as a master standby in the
+// epoch before the new owner's. One fact records both changes, so that no crash can separate them.
 type TakeOver struct {
 	From string         `json:"from"`
 	Why  TakeOverReason `json:"why"`
@@ -58,7 +58,7 @@ const (
 	OwnerLeaving TakeOverReason = "leaving" // its node is retired, or is to have a soft copy
 )
 
-// Lifecycle events of a directory with copies. The notifier publishes the first three. Policy publishes the others,
+// Lifecycle events of a directory with standbys. The notifier publishes the first three. Policy publishes the others,
 // with the node as With. CopyMended means that the copy is repaired.
 const (
 	TakenOver      Lifecycle = "taken_over" // Node is the new owner; Detail names the previous one and the reason

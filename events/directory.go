@@ -7,9 +7,9 @@ type Role string
 
 // The roles, after HAMMER2's PFS types.
 const (
-	// Master is the copy of the owner, which accepts writes, or a copy that votes and can take over.
+	// Master in the owner's seat is a primary, which accepts writes. In a standby's seat it votes and can take over.
 	Master Role = "master"
-	// Slave is a copy that follows a journal.
+	// Slave only follows a journal. In the owner's seat it is a replica of another site.
 	Slave Role = "slave"
 	// SoftSlave is a slave that serves reads however far it lags.
 	SoftSlave Role = "soft_slave"
@@ -84,14 +84,14 @@ type DirectoryMapped struct {
 	Role      Role        `json:"role"`
 	Epoch     uint64      `json:"epoch"`
 	At        Instant     `json:"at"`
-	// TakeOver is set if the ownership of a directory with copies moves to another node.
+	// TakeOver is set if the ownership of a directory with standbys moves to another node.
 	TakeOver *TakeOver `json:"take_over,omitempty"`
 	// Replaces is, in a [CopyMapped], the node whose copy is dropped once this one is healthy.
 	Replaces string `json:"replaces,omitempty"`
 }
 
-// DirectoryFenced records that an instance that is gone, and that may have hosted a directory in an epoch, can no
-// longer publish for it: [PositionsFenced] is in the log. The directory's next host is mapped with a higher epoch.
+// DirectoryFenced records that a dead instance can no longer publish for a directory that it may have hosted in Epoch:
+// [PositionsFenced] is stored in POSITIONS. The directory's next host is mapped with a higher epoch.
 type DirectoryFenced struct {
 	Directory   DirectoryID `json:"directory"`
 	Pool        string      `json:"pool"`
@@ -286,9 +286,9 @@ type JournalSettings struct {
 	FlushBytes   int64         `json:"flush_bytes,omitempty"`
 	FlushEntries int64         `json:"flush_entries,omitempty"`
 	FlushAge     time.Duration `json:"flush_age,omitempty"` // nanoseconds
-	// WritethroughUntilFlush, if positive, delays no message until a client has flushed for the first time.
+	// WritethroughUntilFlush, if positive, disables that delay until a client has flushed for the first time.
 	WritethroughUntilFlush int `json:"writethrough_until_flush,omitempty"`
-	// NeverDisconnect names the sites, by their UUIDs, whose replicas the journal waits for however far they lag.
+	// NeverDisconnect has, as its keys, the UUIDs of the sites for which the journal retains entries however far they lag.
 	NeverDisconnect map[string]string `json:"never_disconnect,omitempty"`
 	// Synchronous is set if a flush is answered only once its data is safe in a replica at another site.
 	Synchronous WhenAway `json:"synchronous,omitempty"`

@@ -22,9 +22,9 @@ type Entry struct {
 	Notice  *Notice
 }
 
-// Part is an entry's place in a multi-part change: consecutive entries of one tag that carry a write or a discard too
-// large for one entry. Either all parts are applied or none. If anything but the next part follows (because the writer
-// died, or the log was full), the change is cut off and has no effect.
+// Part is an entry's place in a run, or multi-part change: consecutive entries of one tag that carry a write or a
+// discard too large for one entry. Either all parts are applied or none. If anything but the next part follows (because
+// the writer died, or the journal was full), the change is cut off and has no effect.
 type Part struct {
 	Index uint32 // from 0
 	Count uint32 // 2 to [PartsMax]; 0: the entry is a whole change
@@ -225,8 +225,8 @@ func DecodeEntry(b []byte) (Entry, error) {
 }
 
 // Revision numbers the additions to the journal's format. A copy stops at an entry that it cannot decode. So each copy
-// reports the newest revision that it reads, and the owner logs nothing newer while any known copy lacks support for
-// it. Release 0.1.0 reports nothing, which is zero.
+// reports the newest revision that it reads, and the owner appends no entry of a revision that any known copy cannot
+// read. Release 0.1.0 reports nothing, which is zero.
 type Revision uint16
 
 // The revisions.

@@ -18,7 +18,7 @@ type FeedFrame struct {
 	At uint64
 	// Size is the length of Items after decompression (zstd), or zero if they are not compressed.
 	Size uint32
-	// Waited is set if flow control delayed the frame: a larger window would have let it out earlier.
+	// Waited is set if flow control delayed the frame: with a larger window it would have been sent earlier.
 	Waited bool
 	Items  []byte // consecutive results of [FeedItem.Append]
 }

@@ -82,9 +82,9 @@ func (r *reader) historyEvent(k eventKind) Event {
 // historyStartsMax limits the restore points that are retained for one follower.
 const historyStartsMax = 64
 
-// HistoryStarts lists, for some copies of a directory, the position after which each can replay its own journal. Such a
-// copy's history begins at the next restore point. It is text, positions as TAG.ENTRY separated by spaces, so that it
-// fits into a header and facts stay comparable.
+// HistoryStarts lists the starts of some copies of a directory. A copy's start is the position after which it can
+// replay its own journal, so its history begins at the next restore point. The list is text, positions as TAG.ENTRY
+// separated by spaces, so that it fits into a header and facts stay comparable.
 type HistoryStarts string
 
 // HistoryStartsOf returns the positions sorted and without duplicates. If there are too many, it keeps the newest.

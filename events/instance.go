@@ -27,7 +27,7 @@ type Heartbeat struct {
 	// Data is the id of the process's data folder.
 	Data string `json:"data,omitempty"`
 	Traits
-	// Lease is nil if the log is not replicated.
+	// Lease is nil if the site's streams are not replicated.
 	Lease   *LeaseState `json:"lease,omitempty"`
 	Leaving bool        `json:"leaving"` // set in the last heartbeat of a clean stop
 	At      Instant     `json:"at"`
@@ -50,7 +50,7 @@ type Traits struct {
 	// Zone is the node's failure domain, such as a rack or a room. If it is empty, the node fails independently of all
 	// others.
 	Zone string `json:"zone,omitempty"`
-	// Seats is set by a release that distinguishes a copy's seat from the owner's.
+	// Seats is set by a release that distinguishes a standby's seat from the owner's.
 	Seats bool `json:"seats,omitempty"`
 	// Soft is set by a release that supports the role [SoftMaster].
 	Soft bool `json:"soft,omitempty"`
@@ -120,7 +120,7 @@ type LeaseState struct {
 	Stored uint64 `json:"stored"`
 	// Attempt is the newest renewal whose term has begun. It is announced here before the renewal is sent.
 	Attempt uint64 `json:"attempt"`
-	// Alone is set if the lease is extended without the log, because no other NATS server runs.
+	// Alone is set if the lease is extended without a stored renewal, because no other NATS server runs.
 	Alone bool `json:"alone,omitempty"`
 	// Route is the address at which the node's embedded server, if it has one, listens for the other servers.
 	Route string `json:"route,omitempty"`

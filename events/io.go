@@ -34,7 +34,7 @@ type PatternWritten struct {
 }
 
 // CompareWritten records that the bytes at Offset equalled Compare, and that Data was written there (SCSI COMPARE AND
-// WRITE). A failed comparison changes nothing and is not logged.
+// WRITE). A failed comparison changes nothing and has no entry.
 type CompareWritten struct {
 	Image   ImageID
 	Offset  uint64 // bytes
@@ -42,8 +42,8 @@ type CompareWritten struct {
 	Data    []byte // 1 byte to [ComparedMax]
 }
 
-// Flushed records that a client requested all earlier entries to be made safe. It changes nothing, but shows which
-// positions the client's own crash recovery relies on. Flushes without a change between them are logged once.
+// Flushed records that a client requested a flush of all earlier entries. It changes nothing, but shows which positions
+// the client's own crash recovery relies on. Flushes without a change between them share one entry.
 type Flushed struct{}
 
 func (Written) kind() eventKind        { return kindWritten }

@@ -28,7 +28,7 @@ const (
 )
 
 // Events that a directory's host publishes, because only the host observes them. An event that cannot be published
-// within a few seconds is logged and dropped.
+// within a few seconds is dropped, with a line in the process's log.
 const (
 	Opened  Lifecycle = "opened"
 	Closing Lifecycle = "closing" // the host is about to stop serving clients
@@ -127,7 +127,7 @@ func (l Lifecycle) EndedBy() (Lifecycle, bool) {
 	return end, lasts
 }
 
-// Ends returns the event whose condition l ends, and false if it ends none.
+// Ends returns the event that began the condition that l ends. It returns false if l ends none.
 func (l Lifecycle) Ends() (Lifecycle, bool) {
 	for begin, end := range lastingEvents() {
 		if end == l {
@@ -137,7 +137,7 @@ func (l Lifecycle) Ends() (Lifecycle, bool) {
 	return "", false
 }
 
-// Cause identifies the message that a lifecycle event was derived from. No two events have the same.
+// Cause identifies the message that a lifecycle event was derived from. No two events have the same Cause.
 type Cause struct {
 	Stream   string `json:"stream"`
 	Sequence uint64 `json:"sequence"`
@@ -168,11 +168,11 @@ const lifecycleOfSite = "site"
 
 // Subject implements [Fact]: tidemark.lifecycle.DIRECTORY.WHAT, with one more token if With is set.
 func (f *LifecycleNoted) Subject() string {
-	about := lifecycleOfSite
+	scope := lifecycleOfSite
 	if f.Directory != "" {
-		about = Token(string(f.Directory))
+		scope = Token(string(f.Directory))
 	}
-	subject := "tidemark.lifecycle." + about + "." + Token(string(f.What))
+	subject := "tidemark.lifecycle." + scope + "." + Token(string(f.What))
 	if f.With != "" {
 		subject += "." + Token(f.With)
 	}

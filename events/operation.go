@@ -31,7 +31,7 @@ func Features() []string { return []string{FeatureLocal, FeatureReadOnly, Featur
 // OperationFinished makes the intent take effect, or records why it failed. An operation is identified by the position
 // of its start.
 //
-// The entry with which an intent takes effect (an OperationFinished without failure, or the intent logged by itself)
+// The entry with which an intent takes effect (an OperationFinished without failure, or an intent on its own)
 // carries these versions:
 //
 //   - ImageCreated and ImageCloned: that of the name, or zero if the name is absent.
@@ -288,7 +288,7 @@ func (e SnapshotLimitChanged) append(b []byte) []byte {
 	return appendUint(appendUint(b, uint64(e.Image)), uint64(e.Limit))
 }
 
-// operationEvent reads the start or finish of an operation, or an intent that is logged by itself.
+// operationEvent reads the start or finish of an operation, or an intent that is an entry by itself.
 func (r *reader) operationEvent(k eventKind) Event {
 	switch k {
 	case kindOperationStarted:

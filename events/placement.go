@@ -39,16 +39,16 @@ type DirectoryMeasured struct {
 	// History identifies the directory (see [DirectoryTracked]). It is empty while unknown.
 	History string  `json:"history,omitempty"`
 	At      Instant `json:"at"`
-	// Copy is set if the node reports from the seat of a copy, not as the owner.
+	// Copy is set if the node reports from a standby's seat, not as the owner.
 	Copy bool `json:"copy,omitempty"`
 }
 
 // MeasureEvery is the shortest interval between two measurements that differ only in size or rate.
 const MeasureEvery = 10 * time.Minute
 
-// Worth reports whether f is worth publishing after last, the previous published measurement. It is if Complete,
-// Unheard, `Aside` or History has changed, or if [MeasureEvery] has passed and the size or rate has doubled or halved.
-// Smaller fluctuations are not published, so that they move no directory.
+// Worth reports whether f is worth publishing after last, the previous published measurement or nil. That is so if
+// Complete, Unheard, `Aside` or History has changed, or if [MeasureEvery] has passed and the size or rate has doubled
+// or halved. Smaller fluctuations are not published, so that they move no directory.
 func (f *DirectoryMeasured) Worth(last *DirectoryMeasured) bool {
 	if last == nil || last.Complete != f.Complete || last.Unheard != f.Unheard || last.Aside != f.Aside || last.History != f.History {
 		return true

@@ -67,7 +67,7 @@ func (p *Position) UnmarshalJSON(b []byte) error {
 
 // Tag numbers one period of one writer's ownership of a directory. The low 12 bits are the number of the site that
 // claimed the tag, and the others count generations. So even if two sites both claim the next generation (a split
-// brain), their histories never share a tag.
+// brain), they claim different tags.
 type Tag uint32
 
 const (

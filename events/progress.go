@@ -51,15 +51,15 @@ type PositionsFenced struct {
 	Directory DirectoryID `json:"directory"`
 	Epoch     uint64      `json:"epoch"`
 	At        Instant     `json:"at"`
-	// Node is the node of a copy's seat. It is empty for the owner's seat, whose fence covers every node that had it.
+	// Node is the node of a standby's seat. It is empty for the owner's seat, whose fence covers every node that had it.
 	Node string `json:"node,omitempty"`
 }
 
 // Seat returns the seat that is fenced.
 func (f *PositionsFenced) Seat() SeatID { return SeatID{f.Directory, f.Node} }
 
-// HeadAdvanced reports the head of a directory's journal: how far it is logged and safe. The owner publishes it when
-// the safe position moves, and once a second. It is not stored.
+// HeadAdvanced reports the head of a directory's journal: how far it is logged and safe. The host publishes it when it
+// changes, and once a second while there is a follower of release 0.1.0. It is not stored.
 type HeadAdvanced struct {
 	Directory DirectoryID `json:"directory"`
 	Logged    Mark        `json:"logged"`
@@ -67,13 +67,13 @@ type HeadAdvanced struct {
 	// Disconnected names the clients that the journal no longer waits for. The entries that they need may have been
 	// trimmed, so each must sync again.
 	Disconnected []string `json:"disconnected,omitempty"`
-	// Pressed is set if the journal is short of space. Its clients should then commit what they have, so that it can be
-	// trimmed, and so that the owner can distinguish them from unreachable clients.
+	// Pressed is set if the journal is short of space. Its clients should then checkpoint and report their positions at
+	// once, so that it can be trimmed, and so that the owner can distinguish them from unreachable clients.
 	Pressed bool `json:"pressed,omitempty"`
 	// Confirm is set if flushes wait until a follower at another site has reported how far its own journal is safe.
 	Confirm bool `json:"confirm,omitempty"`
-	// Origin is the head of the primary, as forwarded by a follower that follows it directly or through others. It is nil
-	// at a primary, and if the history has no primary.
+	// Origin is the primary's head. A replica forwards it, whether it follows the primary directly or through other sites.
+	// It is nil at a primary, and if the history has no primary.
 	Origin *Origin `json:"origin,omitempty"`
 	At     Instant `json:"at"`
 }

@@ -196,7 +196,7 @@ func (r *reader) bool() bool {
 	return false
 }
 
-// bin returns a slice of the message itself.
+// bin reads binary data. The result aliases the message.
 func (r *reader) bin() []byte {
 	switch c := r.byte(); {
 	case r.err != nil:

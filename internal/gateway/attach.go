@@ -20,7 +20,7 @@ import (
 )
 
 const (
-	// attachTimeout bounds an attach that an owner has taken up. The owner may have to wait for its journal.
+	// attachTimeout bounds an attach that an owner has begun to serve. The owner may have to wait for its journal.
 	attachTimeout = 10 * time.Second
 	// During an outage a link retries after a fraction of the outage's duration, within these bounds.
 	retryMin, retryMax = 10 * time.Millisecond, 200 * time.Millisecond
@@ -35,10 +35,11 @@ const (
 type route struct {
 	site int
 	id   events.DirectoryID
-	// chosen is set once the link has attached. From then on its state prevents it from using a replaced primary.
+	// chosen is set once the link has attached. From then on no probing is needed, because the link's state prevents it
+	// from using a replaced primary.
 	chosen bool
-	// kept is [candidate.kept] of the site, for the first attach.
-	kept events.Position
+	// lastCommon is [candidate.lastCommon] of the site, for the first attach.
+	lastCommon events.Position
 }
 
 // run keeps the link attached until ctx ends or the directory is gone.
@@ -81,21 +82,22 @@ func (l *link) runConn(ctx context.Context) error {
 	return err
 }
 
-// find attaches to the first site that has an owner. It stops the link if all sites fail permanently.
+// find attaches to the first site that has an owner, and updates the route. lost is closed when that site's NATS
+// connection is lost. find stops the link if all sites fail permanently.
 func (l *link) find(ctx context.Context) (conn *transport.Conn, reply api.AttachReply, lost <-chan struct{}, err error) {
 	l.mu.Lock()
 	req := l.hello
 	req.State, req.Committed = l.state.AttachState, l.committed
 	req.State.Images = slices.Clone(req.State.Images)
-	name, known := l.state.Directory, l.log != nil
-	if known {
+	name, hasLog := l.state.Directory, l.log != nil
+	if hasLog {
 		req.Floor = l.log.floor
 	}
 	l.mu.Unlock()
 	candidates := make([]candidate, len(l.sites))
 	if !l.route.chosen {
-		if candidates, err = l.choose(ctx, name, req, known); err != nil {
-			if !known && isPermanent(err, known) { // a link with a log waits for the operator
+		if candidates, err = l.choose(ctx, name, req, hasLog); err != nil {
+			if !hasLog && isPermanent(err, hasLog) { // a link with a log waits for the operator
 				l.stop(err)
 			}
 			return nil, reply, nil, err
@@ -108,7 +110,7 @@ func (l *link) find(ctx context.Context) (conn *transport.Conn, reply api.Attach
 			at.id = l.route.id
 		}
 		lost = l.sites[at.site].lost.Watch()
-		at.kept = candidates[at.site].kept
+		at.lastCommon = candidates[at.site].lastCommon
 		why := candidates[at.site].err
 		if why == nil {
 			conn, reply, why = l.attach(ctx, &at, name, req)
@@ -117,10 +119,10 @@ func (l *link) find(ctx context.Context) (conn *transport.Conn, reply api.Attach
 			l.route = at
 			return conn, reply, lost, nil
 		}
-		switch permanent = permanent && isPermanent(why, known); {
+		switch permanent = permanent && isPermanent(why, hasLog); {
 		case err == nil:
 			err = why
-		case !known && fault.CodeOf(why) == fault.SplitBrain: // a change of code is logged, and this error needs an operator
+		case !hasLog && fault.CodeOf(why) == fault.SplitBrain: // this error needs an operator, and only a new code gets a log line
 			err = fault.New(fault.SplitBrain, "%w; %w", why, err)
 		default:
 			err = fault.New(fault.CodeOf(err), "%w; %w", err, why)
@@ -132,21 +134,21 @@ func (l *link) find(ctx context.Context) (conn *transport.Conn, reply api.Attach
 	return nil, reply, nil, err
 }
 
-// isPermanent reports whether retrying a site is pointless. A link that has been attached gives up only if the
-// directory is gone or has a different history.
-func isPermanent(err error, known bool) bool {
+// isPermanent reports whether retrying a site is pointless. A link that has a front log gives up only if the directory
+// is gone or has a different history.
+func isPermanent(err error, hasLog bool) bool {
 	switch fault.CodeOf(err) {
 	case fault.NotFound, fault.SplitBrain:
 		return true
 	case fault.Usage, fault.Denied:
-		return !known
+		return !hasLog
 	default:
 		return false
 	}
 }
 
-// attach sends the request to one site. It queries policy, which may itself be down, only if the directory is not at
-// its last known id. A probe gets no connection.
+// attach sends the request to one site, and updates at.id. It queries policy, which may itself be down, only if the
+// directory is not at its last known id. For a probe, conn is nil.
 func (l *link) attach(ctx context.Context, at *route, name events.DirectoryName, req api.AttachRequest) (conn *transport.Conn, reply api.AttachReply, err error) {
 	s := l.sites[at.site]
 	lost := s.lost.Watch()
@@ -190,20 +192,20 @@ func (l *link) attach(ctx context.Context, at *route, name events.DirectoryName,
 
 // reconcile stores the state that an owner has returned, and records the losses that no replay can repair.
 func (l *link) reconcile(reply api.AttachReply) error {
-	kept := cmp.Or(l.route.kept, ongoing)
+	lastCommon := cmp.Or(l.route.lastCommon, ongoing)
 	if reply.Common < l.state.Seen {
-		kept = reply.Common
+		lastCommon = reply.Common
 	}
-	drop := func(written positions) error { return l.dropLost(reply.State, written, kept) }
+	drop := func(written positions) error { return l.recordLostWrites(reply.State, written, lastCommon) }
 	if l.log != nil && reply.Last < l.log.floor {
 		if err := drop(l.state.Written); err != nil {
 			return err
 		}
 	}
 	for image, last := range l.state.Written { // replays give them new positions
-		l.state.Written[image] = min(last, kept)
+		l.state.Written[image] = min(last, lastCommon)
 	}
-	err := l.remember(l.state.Directory, reply.State, drop)
+	err := l.storeHistory(l.state.Directory, reply.State, drop)
 	if err != nil && reply.State.Reign == l.state.Reign {
 		// A gateway with a full disk still follows restarts and take-overs, which lose no flushed write.
 		l.logger.Warn("the directory is served without a record of its new tag", "error", err)
@@ -212,7 +214,8 @@ func (l *link) reconcile(reply api.AttachReply) error {
 	return err
 }
 
-// resume completes the requests that the journal already has, and starts to send the others.
+// resume takes over a new connection. It completes the requests that the journal already has, and starts to send the
+// others. At the first attach it creates the front log.
 func (l *link) resume(conn *transport.Conn, reply api.AttachReply) (err error) {
 	l.mu.Lock()
 	defer l.unlock()
@@ -250,10 +253,10 @@ func (l *link) resume(conn *transport.Conn, reply api.AttachReply) (err error) {
 	return nil
 }
 
-// loadReplays puts the log's requests at the front of the queue, starting at the first whose outcome may be new to the
-// client.
+// loadReplays reads acknowledged requests from the front log, and puts them at the front of the queue. It starts at the
+// first request that the journal lacks, or earlier if the reply has outcomes that the client may not have seen.
 func (l *link) loadReplays(reply api.AttachReply) error {
-	l.trim()
+	l.dropRetired()
 	after, before := reply.Last, l.next
 	if len(l.requests) > 0 {
 		before = l.requests[0].number()
@@ -265,15 +268,15 @@ func (l *link) loadReplays(reply api.AttachReply) error {
 	if after >= min(l.log.highest, before-1) {
 		return nil
 	}
-	kept, _, err := readLog(l.fs, l.log.dir)
+	stored, _, err := readLog(l.fs, l.log.dir)
 	if err != nil {
 		return err
 	}
 	var replays []*request
-	for _, e := range kept.records {
+	for _, e := range stored.records {
 		if after < e.Request.Number && e.Request.Number < before {
 			r := &request{entry: e, replay: true}
-			l.count(r)
+			l.weigh(r)
 			replays = append(replays, r)
 		}
 	}
@@ -284,7 +287,8 @@ func (l *link) loadReplays(reply api.AttachReply) error {
 	return nil
 }
 
-// disconnected resets the link after its connection has ended, and returns the delay before the next attempt.
+// disconnected resets the link after its connection or an attempt has failed, and returns the delay before the next
+// attempt. It stops a link that is leaving, or has neither users nor a front log.
 func (l *link) disconnected(err error) time.Duration {
 	l.mu.Lock()
 	defer l.unlock()
@@ -313,7 +317,7 @@ func (l *link) disconnected(err error) time.Duration {
 	return min(max(time.Since(l.outage.since)/20, retryMin), retryMax)
 }
 
-// end fails all waiting requests and calls. A log that no owner will accept is moved away.
+// end fails all waiting requests and calls, and closes the front log. A log that no owner will accept is moved away.
 func (l *link) end(why error) {
 	l.mu.Lock()
 	defer l.unlock()
@@ -340,7 +344,7 @@ func (l *link) end(why error) {
 
 // moveAway moves a log to the folder "refused", for an operator to inspect.
 func (env *clientEnv) moveAway(dir string, why error) error {
-	kept := filepath.Join(env.data, refusedFolder, filepath.Base(dir))
-	env.logger.Error("a front log cannot be delivered, and is kept", "folder", kept, "error", why)
-	return errors.Join(env.fs.MkdirAll(filepath.Dir(kept)), env.fs.Rename(dir, kept))
+	target := filepath.Join(env.data, refusedFolder, filepath.Base(dir))
+	env.logger.Error("a front log cannot be delivered, and is kept", "folder", target, "error", why)
+	return errors.Join(env.fs.MkdirAll(filepath.Dir(target)), env.fs.Rename(dir, target))
 }

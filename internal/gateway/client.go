@@ -57,7 +57,7 @@ type Config struct {
 	FS      vfs.FS // nil: the operating system's
 }
 
-// Client is a writer with an identity that survives restarts.
+// Client reads and writes images through their owners, under an identity that survives restarts.
 type Client struct {
 	clientEnv
 	ctx     context.Context //nolint:containedctx // of its links, which outlast the calls that start them
@@ -84,11 +84,11 @@ func Open(cfg Config) (_ *Client, err error) {
 		return nil, fmt.Errorf("lock the data folder: %w", err)
 	}
 	c.ctx, c.stop = context.WithCancelCause(context.Background())
-	if err = c.identify(); err == nil && cfg.Gateway {
+	if err = c.loadID(); err == nil && cfg.Gateway {
 		c.losses, err = loss.Open(c.fs, c.data, c.logger)
 	}
 	if err == nil {
-		err = c.reopen()
+		err = c.resumeLinks()
 	}
 	if err != nil {
 		return nil, errors.Join(err, c.halt())
@@ -133,7 +133,8 @@ func randomNumber() uint64 {
 	return max(1, binary.BigEndian.Uint64(b[:]))
 }
 
-func (c *Client) identify() error {
+// loadID reads the client's id from the data folder, or creates it.
+func (c *Client) loadID() error {
 	name := filepath.Join(c.data, "client")
 	text, err := vfs.ReadWhole(c.fs, name)
 	switch {
@@ -146,8 +147,8 @@ func (c *Client) identify() error {
 	return err
 }
 
-// reopen starts a link for each existing front log.
-func (c *Client) reopen() error {
+// resumeLinks starts a link for each existing front log. It moves away logs without a header, and duplicates.
+func (c *Client) resumeLinks() error {
 	names, err := c.fs.ReadDir(filepath.Join(c.data, linksFolder))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -172,7 +173,7 @@ func (c *Client) reopen() error {
 	return err
 }
 
-// startLink creates and runs a link. The caller holds mu.
+// startLink creates a link, calls prepare on it, and runs it. The caller holds mu.
 func (c *Client) startLink(s linkState, prepare func(*link)) *link {
 	l := &link{clientEnv: &c.clientEnv, ended: make(chan struct{}), state: s, holds: map[clienttable.Subject]*hold{}}
 	l.next, l.reserved = 1, map[events.ImageID]*reservation{}
@@ -236,8 +237,8 @@ func isClosed(c <-chan struct{}) bool {
 	}
 }
 
-// Close waits, until ctx ends, for unused links to deliver their pending writes. It returns an error if a link has not
-// finished. The next [Open] resumes that link's log.
+// Close waits, until ctx ends, for links without users to deliver their pending writes, and then stops all links. It
+// returns an error if a front log is left. The next [Open] resumes that log.
 func (c *Client) Close(ctx context.Context) error {
 	c.mu.Lock()
 	links := slices.Collect(maps.Values(c.links))

@@ -1,6 +1,9 @@
 // Package gateway is the client side of version-based recovery, shared by the gateway and the client library. A client
-// has one link to each directory that it uses. The link finds the owner, numbers the requests, logs those that were
-// acknowledged, and reconnects. Package clientproto defines the messages.
+// has one link to each directory that it uses. The link finds the owner, numbers the requests, stores the acknowledged
+// ones in a front log ("the log" below), and reconnects. Package clientproto defines the messages.
+//
+// A session is one open [Image], and a guest the NBD user of a gateway's session. An outcome is the owner's result of a
+// request. A loss is an acknowledged write that the directory lacks; an operator accepts it with a "clear".
 //
 // # A request
 //

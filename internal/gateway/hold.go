@@ -17,7 +17,7 @@ import (
 	"tidemark/internal/store/loss"
 )
 
-const overtaken = "another writer has changed it after it was handed over"
+const reasonOvertaken = "another writer has changed it after it was handed over"
 
 // writeMode returns the mode that the client requests for writing.
 func (env *clientEnv) writeMode() events.HoldMode {
@@ -27,16 +27,17 @@ func (env *clientEnv) writeMode() events.HoldMode {
 	return events.Writing
 }
 
-// ready reports whether the hold has a mode, and still will after the queued requests.
-func (h *hold) ready(mode events.HoldMode) bool {
+// hasMode reports whether the hold has at least mode, and still will after the queued requests.
+func (h *hold) hasMode(mode events.HoldMode) bool {
 	return h.mode >= mode && h.lowering == 0 && !h.restored
 }
 
-// change submits a write, or a request without an event that only waits for the right to write.
+// change submits a write, or a request without an event that only waits for the right to write. If the hold lacks that
+// right, it parks the request and starts to acquire it.
 func (l *link) change(r *request) {
 	h := r.hold
 	switch {
-	case h.acquiring || !h.ready(l.writeMode()):
+	case h.acquiring || !h.hasMode(l.writeMode()):
 		if h.parked = append(h.parked, r); !h.acquiring {
 			h.acquiring = true
 			go l.acquire(h)
@@ -52,24 +53,24 @@ func (l *link) change(r *request) {
 // call, so that the link's other images are still served.
 func (l *link) acquire(h *hold) {
 	l.mu.Lock()
-	ctx, claim := context.Background(), clientproto.ClaimRequest{Patient: l.losses != nil, Yielded: h.yielded}
+	ctx, claim := context.Background(), clientproto.ClaimRequest{Patient: l.losses != nil, Yielded: h.handedOverAt}
 	l.unlock()
 	reply, err := callJSON[clientproto.ClaimReply](ctx, l, &call{Call: clientproto.Call{Verb: clientproto.Claim}, hold: h}, claim)
 	if r := new(request); err == nil && !reply.Again {
 		err = l.await(ctx, &r.waiter, h, func() {
-			if len(h.parked) == 0 || h.ready(l.writeMode()) {
+			if len(h.parked) == 0 || h.hasMode(l.writeMode()) {
 				l.answer(&r.waiter, nil)
 				return
 			}
 			l.state.addImage(h.Description)
 			l.save()
-			l.submit(h.request(r, l.writeMode()))()
+			l.submitter(h.modeRequest(r, l.writeMode()))()
 		})
 	}
 	l.mu.Lock()
 	defer l.unlock()
-	if h.yielded != 0 && fault.CodeOf(err) == fault.VersionMismatch {
-		l.kill(h, overtaken)
+	if h.handedOverAt != 0 && fault.CodeOf(err) == fault.VersionMismatch {
+		l.failHold(h, reasonOvertaken)
 	}
 	parked, name := h.parked, l.state.Directory.Join(h.Name)
 	h.parked, h.acquiring = nil, false
@@ -89,14 +90,14 @@ func (l *link) acquire(h *hold) {
 	}
 }
 
-// setMode handles the outcome of a request for a mode.
+// setMode updates a hold after the owner has executed r, a request for a mode.
 func (l *link) setMode(r *request, version events.Position) {
 	h, mode := r.hold, r.entry.Notice.Mode
 	if min(h.mode, mode) < events.Writing { // otherwise the right is the same, with or without a lease
 		h.since = version
 	}
 	if h.mode = mode; mode >= events.Writing && !r.lowers {
-		h.restored, h.yielded = false, 0
+		h.restored, h.handedOverAt = false, 0
 	}
 	if mode < events.Caching && h.Snapshot == 0 {
 		l.cache.leases = slices.DeleteFunc(l.cache.leases, func(id events.ImageID) bool { return id == h.Image })
@@ -104,14 +105,14 @@ func (l *link) setMode(r *request, version events.Position) {
 	l.recordWriting(h)
 }
 
-// confirm updates a surviving hold from the recovery result.
-func (l *link) confirm(h *hold, kept clienttable.Hold) {
-	switch h.since = kept.Since; {
-	case h.mode >= events.Writing && kept.Mode < events.Writing:
-		h.mode, h.yielded = kept.Mode, kept.Since
+// confirm updates a hold that has survived a recovery. owners is the owner's record of that hold.
+func (l *link) confirm(h *hold, owners clienttable.Hold) {
+	switch h.since = owners.Since; {
+	case h.mode >= events.Writing && owners.Mode < events.Writing:
+		h.mode, h.handedOverAt = owners.Mode, owners.Since
 		l.repark(h)
-	case h.mode < events.Writing && kept.Mode >= events.Writing: // a fail-over has lost the hand-over
-		h.mode, h.yielded = kept.Mode, 0
+	case h.mode < events.Writing && owners.Mode >= events.Writing: // a fail-over has lost the hand-over
+		h.mode, h.handedOverAt = owners.Mode, 0
 	}
 }
 
@@ -133,28 +134,28 @@ func (l *link) repark(h *hold) {
 	h.parked = append(h.parked, later...)
 }
 
-// release removes a session or a reservation from a hold. The last one ends the hold, and others lower it to the mode
-// keep.
+// release removes a session or a reservation from a hold. Removing the last one ends the hold; otherwise its mode is
+// lowered to at most keep. done, which may be nil, receives the result.
 func (l *link) release(h *hold, keep events.HoldMode, done func(error)) {
 	r := &request{waiter: waiter{done: done, since: time.Now()}}
-	h.images, l.users = h.images-1, l.users-1
+	h.refs, l.users = h.refs-1, l.users-1
 	switch current := l.holds[h.Subject]; {
-	case l.err != nil, current != nil && current != h, h.images > 0 && (h.dead != nil || h.mode <= keep):
+	case l.err != nil, current != nil && current != h, h.refs > 0 && (h.err != nil || h.mode <= keep):
 		l.answer(&r.waiter, nil)
-	case h.images > 0:
+	case h.refs > 0:
 		r.lowers = true
 		h.lowering++
-		l.enqueue(h.request(r, keep))
+		l.enqueue(h.modeRequest(r, keep))
 	default:
 		delete(l.holds, h.Subject)
-		l.enqueue(h.request(r, events.Unheld))
+		l.enqueue(h.modeRequest(r, events.Unheld))
 	}
 	l.recordWriting(h)
 	l.commit()
 }
 
-// request makes r the request for a mode of the hold.
-func (h *hold) request(r *request, mode events.HoldMode) *request {
+// modeRequest fills in r as a request to set the hold's mode, and returns r.
+func (h *hold) modeRequest(r *request, mode events.HoldMode) *request {
 	r.hold, r.entry = h, events.Notice{What: events.ImageHeld, Image: h.Image, Snapshot: h.Snapshot, Mode: mode}.Entry()
 	return r
 }
@@ -163,12 +164,12 @@ func (h *hold) request(r *request, mode events.HoldMode) *request {
 type reservation struct {
 	hold  *hold
 	since time.Time
-	at    events.Position // a clear after this position ends it
+	at    events.Position // an operator's clear of the image after this position ends the reservation
 }
 
-// hasGuest reports whether a guest relies on being the image's only writer.
+// hasGuest reports whether a guest relies on being the image's only writer. h may be nil.
 func (h *hold) hasGuest() bool {
-	return h != nil && !h.shared && (h.mode >= events.Writing || h.yielded != 0)
+	return h != nil && !h.shared && (h.mode >= events.Writing || h.handedOverAt != 0)
 }
 
 func (l *link) isReserved(h *hold) bool {
@@ -178,10 +179,10 @@ func (l *link) isReserved(h *hold) bool {
 
 // reserve begins or renews a reservation, if the hold needs one.
 func (l *link) reserve(h *hold) {
-	if l.losses == nil || h.dead != nil || !h.hasGuest() {
+	if l.losses == nil || h.err != nil || !h.hasGuest() {
 		return
 	}
-	h.images, l.users = h.images+1, l.users+1
+	h.refs, l.users = h.refs+1, l.users+1
 	l.endReservation(h.Image)
 	l.reserved[h.Image] = &reservation{h, time.Now(), l.state.Seen}
 }
@@ -252,39 +253,40 @@ func (l *link) recordLoss(image events.ImageID, at events.Position, why string) 
 	}
 }
 
-// dropLost records a loss for each image in written whose last change is after kept, the last position that the history
-// still has. It removes those images from written.
-func (l *link) dropLost(now api.AttachState, written positions, kept events.Position) error {
+// recordLostWrites records a loss, and fails the hold, for each image in written whose last change is after lastCommon,
+// the last position that the history still has. It removes those images from written. It does nothing unless the client
+// is a gateway.
+func (l *link) recordLostWrites(now api.AttachState, written positions, lastCommon events.Position) error {
 	for image, last := range written {
-		if last <= kept || l.losses == nil {
+		if last <= lastCommon || l.losses == nil {
 			continue
 		}
 		why := fmt.Sprintf("the primary of %s lacks writes up to position %v that were answered here", l.state.Directory, last)
-		// Only a later clear may end the loss. kept cannot serve as the bound: it is too early if the owner cannot determine
-		// it.
+		// Only a later clear may end the loss. lastCommon cannot serve as the bound: it is too early if the owner cannot
+		// determine it.
 		if err := l.losses.Record(loss.Image{History: now.History, ID: image}, min(last, now.Seen), why); err != nil {
 			return err
 		}
 		if h := l.holds[clienttable.Subject{Image: image}]; h != nil {
-			l.kill(h, why)
+			l.failHold(h, why)
 		}
 		delete(written, image)
 	}
 	return nil
 }
 
-// abandonLog stores what guests depend on from a log that no site accepts, because the directory may be served again
-// without that log.
+// abandonLog is called for a front log that no site accepts. It records the undelivered cached writes as losses, and
+// stores the link's last positions, because the directory may be served again without that log.
 func (l *link) abandonLog() error {
-	kept, _, logErr := readLog(l.fs, l.log.dir)
-	for _, e := range kept.records {
+	stored, _, logErr := readLog(l.fs, l.log.dir)
+	for _, e := range stored.records {
 		if image, _, _, changes := events.Range(e.Event); changes && e.Version == 0 {
 			l.recordLoss(image, l.state.Seen, "no site has taken its cached writes")
 		}
 	}
-	served, err := l.served(l.state.Directory)
+	served, err := l.readHistories(l.state.Directory)
 	if err == nil && served[l.state.History].Seen <= l.state.Seen { // otherwise a power cut has rolled the log back
-		err = l.rememberEnd()
+		err = l.storeEnd()
 	}
 	return errors.Join(logErr, err)
 }

@@ -52,7 +52,7 @@ func (l *link) hasLog() (events.DirectoryName, bool) {
 	return l.state.Directory, l.log != nil
 }
 
-// unreportedEviction returns the eviction that no user has received, or zero. l may be nil.
+// unreportedEviction returns the eviction if no user has received it yet, or else zero. l may be nil.
 func (l *link) unreportedEviction() eviction {
 	if l == nil {
 		return eviction{}
@@ -98,7 +98,7 @@ func (d *Directory) Operate(ctx context.Context, intent events.Event, version ..
 		return err
 	}
 	r := &request{entry: events.Entry{Event: intent, Before: version}}
-	return d.link.await(ctx, &r.waiter, nil, d.link.submit(r))
+	return d.link.await(ctx, &r.waiter, nil, d.link.submitter(r))
 }
 
 var errAbandoned = fault.New(fault.NotReady, "the session has ended")
@@ -109,13 +109,13 @@ type Image struct {
 	hold    *hold
 	info    nbd.Info
 	session token
-	cleared events.Position // the image's last clear when the session began
+	cleared events.Position // when an operator had last cleared the image's losses, as the session began
 
 	// These are guarded by the link's lock.
-	writer bool // it has requested the right to write
+	writer bool // the session has requested the right to write
 	wrote  bool
 	closed bool
-	broken bool // its connection has ended without NBD_CMD_DISC
+	broken bool // the guest's connection has ended without NBD_CMD_DISC
 }
 
 // Open opens an image or, if snapshot is not empty, that snapshot of it. An image that cannot be written is opened
@@ -138,13 +138,13 @@ func (d *Directory) Open(ctx context.Context, image, snapshot string, readOnly b
 			h = &hold{Description: found, seen: map[uint64]events.Position{}}
 			l.holds[found.Subject] = h
 		}
-		i.hold, h.images, l.users = h, h.images+1, l.users+1
+		i.hold, h.refs, l.users = h, h.refs+1, l.users+1
 		if h.mode >= mode {
 			l.answer(&r.waiter, nil)
 			return
 		}
 		h.requested = max(h.requested, mode) // this request may overtake another session's, so it must not request less
-		l.submit(h.request(r, h.requested))()
+		l.submitter(h.modeRequest(r, h.requested))()
 	})
 	var opened clientproto.Opened
 	if err == nil { // from here on the image cannot shrink
@@ -203,8 +203,9 @@ func (i *Image) Zero(ctx context.Context, z nbd.ZeroRequest, done func(error)) {
 	})
 }
 
-// changeRange splits a range into requests of at most step bytes. part prepares one request, and the function that it
-// returns is called under the lock.
+// changeRange splits a range into requests of at most step bytes, and submits them; with fua a flush follows. part
+// prepares one request. The function that it returns builds the event, under the lock, because the image's id may
+// change.
 func (i *Image) changeRange(ctx context.Context, off, length, step uint64, fua bool, done func(error),
 	part func(r *request, at, n uint64) func(events.ImageID) events.Event,
 ) {
@@ -218,7 +219,7 @@ func (i *Image) changeRange(ctx context.Context, off, length, step uint64, fua b
 			i.Flush(ctx, flushed)
 		}
 	}
-	done = joined((length+step-1)/step, done)
+	done = doneAfter((length+step-1)/step, done)
 	for end := off + length; off < end; off += step {
 		r := &request{hold: i.hold, waiter: i.waiter(ctx)}
 		event := part(r, off, min(step, end-off))
@@ -232,8 +233,8 @@ func (i *Image) changeRange(ctx context.Context, off, length, step uint64, fua b
 type groupKey struct{}
 
 func (i *Image) waiter(ctx context.Context) waiter {
-	e, _ := ctx.Value(groupKey{}).(*token)
-	return waiter{session: &i.session, group: e}
+	group, _ := ctx.Value(groupKey{}).(*token)
+	return waiter{session: &i.session, group: group}
 }
 
 // Await calls an asynchronous method and returns its result. If ctx ends first, the requests that it started are
@@ -242,9 +243,9 @@ func (i *Image) Await(ctx context.Context, begin func(ctx context.Context, done 
 	if err := ctx.Err(); err != nil {
 		return err
 	}
-	e, answered := new(token), make(chan error, 1)
-	begin(context.WithValue(ctx, groupKey{}, e), func(err error) { answered <- err })
-	return i.link.wait(ctx, answered, func(w *waiter) bool { return w.group == e })
+	group, answered := new(token), make(chan error, 1)
+	begin(context.WithValue(ctx, groupKey{}, group), func(err error) { answered <- err })
+	return i.link.wait(ctx, answered, func(w *waiter) bool { return w.group == group })
 }
 
 // start is [link.start], but fails once the session is closed.
@@ -258,8 +259,8 @@ func (i *Image) start(w *waiter, done func(error), begin func()) {
 	})
 }
 
-// joined returns a callback that calls done once, after n calls, with one of their errors.
-func joined(n uint64, done func(error)) func(error) {
+// doneAfter returns a callback that calls done once, after n calls, with one of their errors or nil.
+func doneAfter(n uint64, done func(error)) func(error) {
 	if n == 1 {
 		return done
 	}
@@ -276,7 +277,8 @@ func joined(n uint64, done func(error)) func(error) {
 	}
 }
 
-// Flush implements [nbd.Device]. The owner acknowledges it after receiving all writes acknowledged here.
+// Flush implements [nbd.Device]. It is sent after the owner has received all cached writes, and only the owner
+// acknowledges it.
 func (i *Image) Flush(ctx context.Context, done func(error)) {
 	c := &call{Call: clientproto.Call{Verb: clientproto.Flush}, hold: i.hold, waiter: i.waiter(ctx)}
 	i.start(&c.waiter, done, func() {
@@ -295,7 +297,7 @@ func (i *Image) ReadAt(ctx context.Context, p []byte, off uint64) error {
 				return clientproto.ErrMalformed
 			}
 			l.recordRead(i.hold, c.Offset, a.Versions)
-			return i.hold.dead
+			return i.hold.err
 		}
 		err := l.await(ctx, &c.waiter, i.hold, func() {
 			c.after = l.overlapping(i.hold, c.Offset, c.Length)
@@ -314,7 +316,7 @@ func (i *Image) Extents(ctx context.Context, off, length uint64) ([]nbd.Extent, 
 	extents, err := i.extents(ctx, "", off, length)
 	i.link.mu.Lock()
 	defer i.link.unlock()
-	if i.hold.yielded != 0 { // only a read detects another client's writes
+	if i.hold.handedOverAt != 0 { // report all as data, because only a read detects another client's writes
 		extents = []nbd.Extent{{Length: length}}
 	}
 	return extents, err
@@ -344,7 +346,8 @@ func (*Image) Ended() <-chan struct{} { return nil }
 // Abandon implements [nbd.Abandoner]. Unacknowledged requests are not resent.
 func (i *Image) Abandon() { i.end(true) }
 
-// end closes the session to new requests, and reports whether it has written.
+// end closes the session to new requests, cancels its waiting ones, and begins or ends the guest's reservation. It
+// reports whether the session has written.
 func (i *Image) end(broken bool) (wrote bool) {
 	l, h := i.link, i.hold
 	l.mu.Lock()
@@ -380,7 +383,8 @@ func (i *Image) Close(ctx context.Context) (err error) {
 	}
 }
 
-// release removes the session from its hold.
+// release removes the session from its hold. After the last writer it gives up the lease or the right to write, unless
+// the guest may return.
 func (i *Image) release(done func(error)) {
 	l, h := i.link, i.hold
 	l.mu.Lock()
@@ -394,7 +398,7 @@ func (i *Image) release(done func(error)) {
 	case l.isReserved(h): // a lease would block snapshots while this gateway is stopped
 		keep = events.Writing
 	case i.writer && !i.broken:
-		keep, h.yielded = events.Reserving, 0
+		keep, h.handedOverAt = events.Reserving, 0
 	}
 	l.release(h, keep, done)
 	l.pump()
@@ -439,7 +443,8 @@ func (e exports) Open(ctx context.Context, export string) (nbd.Device, error) {
 	return image.guarded(), nil
 }
 
-// guarded wraps the session for a guest, so that it reports recorded losses.
+// guarded wraps the session for a guest, so that it reports recorded losses. It first turns a failed reservation of the
+// image into such a loss.
 func (i *Image) guarded() nbd.Device {
 	l, h := i.link, i.hold
 	l.mu.Lock()
@@ -447,8 +452,8 @@ func (i *Image) guarded() nbd.Device {
 	if h.Snapshot != 0 {
 		return i
 	}
-	if r := l.reserved[h.Image]; r != nil && r.hold.dead != nil { // this may be the guest that has lost its right
-		l.recordLoss(h.Image, r.at, r.hold.dead.Error())
+	if r := l.reserved[h.Image]; r != nil && r.hold.err != nil { // this may be the guest that has lost its right
+		l.recordLoss(h.Image, r.at, r.hold.err.Error())
 		l.endReservation(h.Image)
 		l.pump()
 	}

@@ -41,7 +41,8 @@ type clientEnv struct {
 	losses    *loss.Tracker // nil unless it is a gateway
 }
 
-// link is a client's attachment to one directory. It outlasts connections and owners.
+// link is a client's attachment to one directory. It outlasts connections and owners. mu guards the fields below it,
+// and is released with [link.unlock]. Methods that do not take it expect it to be held, unless they only contact sites.
 type link struct {
 	*clientEnv
 	ended chan struct{}
@@ -55,14 +56,15 @@ type link struct {
 	stage     stage
 	conn      *transport.Conn
 	users     int
-	err       error // why it has ended
+	err       error // why the link has ended, or nil
 	queue
 	calls    calls
 	holds    map[clienttable.Subject]*hold
 	reserved map[events.ImageID]*reservation
 	cache    cache
 	outage   outage
-	// common is the position up to which the data read is certainly in the history. Zero means that all of it is.
+	// common is the position up to which the data that the client has read is certainly in the owner's history. Zero means
+	// that all of it is.
 	common   events.Position
 	eviction eviction
 }
@@ -71,8 +73,8 @@ type link struct {
 type outage struct {
 	since time.Time
 	why   error
-	// logged is set once the immediate failure of a request has been logged.
-	logged bool
+	// reported is set once a log line has reported that new requests fail at once.
+	reported bool
 }
 
 func (o outage) outlasts(timeout time.Duration, now time.Time) bool {
@@ -81,13 +83,13 @@ func (o outage) outlasts(timeout time.Duration, now time.Time) bool {
 
 // queue is the numbered requests that have no outcome yet.
 type queue struct {
-	requests        []*request // by number
+	requests        []*request // sorted by number
 	sent            int        // how many of them were sent or skipped on this connection
 	next            uint64
 	inFlight        load // sent, and without an outcome
-	barriers        int  // among the requests
-	barrierInFlight bool // a barrier is in flight
-	// finished have their outcome, and are acknowledged after the next write of the log.
+	barriers        int  // how many of the requests are barriers
+	barrierInFlight bool
+	// finished are the requests that have their outcome, and are acknowledged after the next write of the front log.
 	finished []*request
 	// unsafe lists the requests with an outcome that are not known to be safe. All requests up to committed are safe.
 	unsafe    []requestPosition
@@ -108,7 +110,7 @@ type cache struct {
 	leases  []events.ImageID
 	pending load
 	last    uint64  // the number of the newest cached write to any image: a flush covers the whole directory
-	recall  *uint64 // the recall that waits for the pending writes
+	recall  *uint64 // the id of the owner's recall, which is answered once pending is empty; or nil
 	// pausedUntil suspends requests after the owner had no space for a cached write. Calls are still served.
 	pausedUntil time.Time
 	// lingering counts the cached writes that wait to be sent in one batch.
@@ -128,7 +130,8 @@ func (e eviction) unreported() bool { return e.reason != "" && !e.reported }
 type waiter struct {
 	done  func(error) // nil once it has been answered
 	since time.Time
-	// The waiter is canceled with its session, and with the [Image.Await] that it is part of. Both may be nil.
+	// session and group select the waiter for cancellation: its session, and the [Image.Await] that it is part of. Both
+	// may be nil.
 	session, group *token
 }
 
@@ -139,12 +142,12 @@ type token struct{ _ byte }
 type request struct {
 	waiter
 	entry  events.Entry
-	buffer *[]byte // that holds its data
+	buffer *[]byte // the pooled buffer that holds its data, or nil
 	bytes  int
 	hold   *hold
 
-	replay    bool // it was read from the log
-	cached    bool
+	replay    bool // it was read from the front log
+	cached    bool // it was acknowledged under a lease, before the owner had it
 	lowers    bool // it gives up the lease or the right to write
 	abandoned bool // it has no waiter, and is not resent
 	inFlight  bool
@@ -153,13 +156,16 @@ type request struct {
 
 func (r *request) number() uint64 { return r.entry.Request.Number }
 
+// isBarrier reports whether the request changes no data: an operation or a change of a hold. It is in flight alone.
 func (r *request) isBarrier() bool {
 	_, _, _, changes := events.Range(r.entry.Event)
 	return !changes
 }
 
-// closes reports whether the request ends a hold. Such a request is sent even without a waiter.
-func (r *request) closes() bool { return r.entry.Notice != nil && r.entry.Notice.Mode == events.Unheld }
+// endsHold reports whether the request ends a hold. Such a request is sent even without a waiter.
+func (r *request) endsHold() bool {
+	return r.entry.Notice != nil && r.entry.Notice.Mode == events.Unheld
+}
 
 // calls is the set of unanswered calls.
 type calls struct {
@@ -174,34 +180,36 @@ type calls struct {
 // change that fails for lack of space ends the connection, and with it the calls sent after the change.
 func (cs *calls) prioritize() {
 	for _, c := range cs.all {
-		c.priority, c.yields = c.Verb <= clientproto.Lookup && c.Verb != clientproto.Claim, time.Now().Add(noSpaceDelay)
+		c.priority, c.priorityUntil = c.Verb <= clientproto.Lookup && c.Verb != clientproto.Claim, time.Now().Add(noSpaceDelay)
 	}
 	cs.starved = true
 }
 
-// before reports whether a priority call can be answered without the requests from number on.
-func (cs *calls) before(number uint64) bool {
+// mustGoFirst reports whether the requests from number on must wait, because a priority call can be answered without
+// them. It clears starved once there is no such call.
+func (cs *calls) mustGoFirst(number uint64) bool {
 	cs.starved = cs.starved && slices.ContainsFunc(cs.all, func(c *call) bool {
 		switch {
-		case !c.priority || c.after >= number || c.hold != nil && c.hold.dead != nil:
+		case !c.priority || c.after >= number || c.hold != nil && c.hold.err != nil:
 			return false
 		case c.ID == 0: // waiting helps an unsent call only if it can get a slot
 			return cs.inFlight < clientproto.CallsMax
 		}
-		return c.Verb < clientproto.Flush || time.Now().Before(c.yields)
+		return c.Verb < clientproto.Flush || time.Now().Before(c.priorityUntil)
 	})
 	return cs.starved
 }
 
+// call is an unnumbered message, such as a read or a flush. It is not stored in the front log.
 type call struct {
 	waiter
 	clientproto.Call // ID is zero while it is not sent
 	hold             *hold
-	after            uint64 // it is sent when the requests up to this one have their outcome
+	after            uint64 // the call is sent when the requests up to this number have their outcome
 	priority         bool   // see [calls.prioritize]
-	// yields is when a sent priority flush or lookup stops blocking requests, because it can wait for other clients
+	// priorityUntil is when a sent priority flush or lookup stops blocking requests, because it can wait for other clients
 	// indefinitely.
-	yields time.Time
+	priorityUntil time.Time
 	// onAnswer is called with the answer under the link's lock, unless the call was canceled.
 	onAnswer func(clientproto.Answer) error
 }
@@ -209,20 +217,20 @@ type call struct {
 // hold is an image or a snapshot that the link has open, for any number of sessions.
 type hold struct {
 	clientproto.Description
-	mode      events.HoldMode // that the owner has granted
+	mode      events.HoldMode // the mode that the owner has granted
 	requested events.HoldMode // the highest mode requested by Open
-	since     events.Position
-	images    int // sessions, and a reservation
-	writers   int // sessions that have written
+	since     events.Position // the version at which the right to write began; cached writes are based on it
+	refs      int             // counts the sessions, and the reservation if there is one
+	writers   int             // counts the sessions that have requested the right to write
 	shared    bool
 	// lowering counts the requests that lower its mode and have no outcome yet.
 	lowering int
-	// restored is set if an earlier process acquired the right to write. This process requests it again to get a new base,
-	// because after a power cut the log may lack writes that the image has.
+	// restored is set if an earlier process acquired the right to write. This process requests it again to update since,
+	// because after a power cut the front log may lack writes that the image has.
 	restored bool
-	// yielded is the position at which the right to write was handed over, or zero.
-	yielded events.Position
-	dead    error
+	// handedOverAt is the position at which the right to write was handed over, or zero.
+	handedOverAt events.Position
+	err          error // why the hold can no longer be used, or nil
 	// parked are the writes that wait while the right to write is being acquired.
 	parked    []*request
 	acquiring bool
@@ -239,13 +247,14 @@ func (l *link) unlock() {
 	}
 }
 
+// answer delivers err to w once the lock is released. It does nothing if w is already answered.
 func (l *link) answer(w *waiter, err error) {
 	if done := w.done; done != nil {
 		w.done, l.callbacks = nil, append(l.callbacks, func() { done(err) })
 	}
 }
 
-// cancel fails the chosen waiters with err.
+// cancel fails the chosen waiters with err. Their requests are not sent again, unless they lower or end a hold.
 func (l *link) cancel(err error, chosen func(*waiter) bool) {
 	drop := func(w *waiter) bool {
 		if w.done == nil || !chosen(w) {
@@ -255,7 +264,7 @@ func (l *link) cancel(err error, chosen func(*waiter) bool) {
 		return true
 	}
 	for _, r := range l.requests {
-		r.abandoned = drop(&r.waiter) && !r.closes() && !r.lowers || r.abandoned
+		r.abandoned = drop(&r.waiter) && !r.endsHold() && !r.lowers || r.abandoned
 	}
 	for _, h := range l.holds {
 		h.parked = slices.DeleteFunc(h.parked, func(r *request) bool { return drop(&r.waiter) })
@@ -268,8 +277,8 @@ func (l *link) refusal(h *hold, now time.Time) error {
 	switch {
 	case l.err != nil:
 		return l.err
-	case h != nil && h.dead != nil:
-		return h.dead
+	case h != nil && h.err != nil:
+		return h.err
 	case l.outage.outlasts(l.timeout, now):
 		return l.timeoutError()
 	}
@@ -283,7 +292,7 @@ func (l *link) timeoutError() error {
 	return fault.New(fault.Timeout, "no owner has served %s within %v: %w", l.state.Directory, l.timeout, l.outage.why)
 }
 
-// expire fails the waiters that have timed out.
+// expire ends the reservations and fails the waiters that have timed out.
 func (l *link) expire(now time.Time) {
 	l.mu.Lock()
 	defer l.unlock()
@@ -302,7 +311,8 @@ func (l *link) logTimeout() {
 // save queues the link's state for the next write of the log.
 func (l *link) save() { l.log.addState(l.state) }
 
-// await calls begin under the lock to queue w, and returns w's result. It cancels w when ctx ends.
+// await calls begin under the lock to queue w, and returns w's result. It cancels w when ctx ends. If the link or the
+// hold h, which may be nil, rejects requests, begin is not called. The caller must not hold the lock.
 func (l *link) await(ctx context.Context, w *waiter, h *hold, begin func()) error {
 	answered := make(chan error, 1)
 	l.start(w, h, func(err error) { answered <- err }, begin)
@@ -310,7 +320,7 @@ func (l *link) await(ctx context.Context, w *waiter, h *hold, begin func()) erro
 }
 
 // wait returns the result from answered. If ctx ends first, it cancels the waiters that match.
-func (l *link) wait(ctx context.Context, answered <-chan error, waits func(*waiter) bool) error {
+func (l *link) wait(ctx context.Context, answered <-chan error, match func(*waiter) bool) error {
 	select {
 	case err := <-answered:
 		return err
@@ -321,7 +331,7 @@ func (l *link) wait(ctx context.Context, answered <-chan error, waits func(*wait
 	if l.outage.why != nil {
 		err = fault.New(fault.CodeOf(l.outage.why), "%w: %w", err, l.outage.why)
 	}
-	l.cancel(err, waits)
+	l.cancel(err, match)
 	l.unlock()
 	return <-answered
 }
@@ -332,8 +342,8 @@ func (l *link) start(w *waiter, h *hold, done func(error), begin func()) {
 	l.mu.Lock()
 	defer l.unlock()
 	if err := l.refusal(h, w.since); err != nil {
-		if !l.outage.logged && l.outage.outlasts(l.timeout, w.since) {
-			l.outage.logged = true
+		if !l.outage.reported && l.outage.outlasts(l.timeout, w.since) {
+			l.outage.reported = true
 			l.logTimeout()
 		}
 		l.answer(w, err)
@@ -342,7 +352,8 @@ func (l *link) start(w *waiter, h *hold, done func(error), begin func()) {
 	begin()
 }
 
-func (l *link) submit(r *request) func() {
+// submitter returns a function that queues and sends r, for [link.await].
+func (l *link) submitter(r *request) func() {
 	return func() {
 		l.enqueue(r)
 		l.pump()

@@ -25,13 +25,13 @@ func TestRequestsWaitOnlyForStarvedCallsThatWillBeAnswered(t *testing.T) {
 	}{
 		"a read":                        {call{Call: read, hold: &hold{}}, true},
 		"a read of what they write":     {call{Call: read, hold: &hold{}, after: number}, false},
-		"a read of an image in error":   {call{Call: read, hold: &hold{dead: errors.New("evicted")}}, false},
+		"a read of an image in error":   {call{Call: read, hold: &hold{err: errors.New("evicted")}}, false},
 		"a flush":                       {call{Call: clientproto.Call{Verb: clientproto.Flush}, hold: &hold{}}, true},
 		"a lookup":                      {call{Call: clientproto.Call{Verb: clientproto.Lookup}}, true},
 		"a claim, which is for a write": {call{Call: clientproto.Call{Verb: clientproto.Claim}, hold: &hold{}}, false},
 	} {
 		waiting := calls{all: []*call{&c.call}}
-		if waiting.prioritize(); waiting.before(number) != c.waits {
+		if waiting.prioritize(); waiting.mustGoFirst(number) != c.waits {
 			t.Errorf("%s: want %t", name, c.waits)
 		}
 	}
@@ -61,11 +61,11 @@ func TestRequestsWaitForStarvedFlushesOnlyBriefly(t *testing.T) {
 					time.Sleep(time.Hour)
 					l.stage, l.conn = serving, new(transport.Conn)
 				}
-				if !l.calls.before(1) {
+				if !l.calls.mustGoFirst(1) {
 					t.Error("the time counts before they had their turn")
 				}
 				l.sendCalls()
-				if time.Sleep(noSpaceDelay); l.calls.before(1) {
+				if time.Sleep(noSpaceDelay); l.calls.mustGoFirst(1) {
 					t.Error("requests still wait")
 				}
 			})
@@ -87,7 +87,7 @@ func TestCachedWriteWithoutRoomLetsReadsGoFirst(t *testing.T) {
 	if l.handleFailed(clientproto.Failed{Number: 7, Err: fault.New(fault.NoSpace, "full")}, nil) == nil || cached.retired {
 		t.Error("the write is given up")
 	}
-	if err := l.refusal(nil, time.Now()); err != nil || !l.calls.before(7) {
+	if err := l.refusal(nil, time.Now()); err != nil || !l.calls.mustGoFirst(7) {
 		t.Errorf("the read does not go first: %v", err)
 	}
 }

@@ -62,7 +62,7 @@ type frontLog struct {
 	files [2]vfs.File
 	head  header // of the file that is written
 	end   int64
-	// highest is the highest number that was recorded. Up to floor records may be missing.
+	// highest is the highest request number that was recorded. Records up to floor may be missing.
 	highest, floor uint64
 	limit          int64  // [segmentBytes]
 	reopened       bool   // it may lack outcomes that an earlier process never received
@@ -94,7 +94,7 @@ func cutFrame(b []byte, salt uint32) (kind byte, body, rest []byte) {
 	return body[0], body[1:], rest
 }
 
-// segment is the content of one file. Its header has the last state.
+// segment is the content of one file. The State in its header is replaced by the last state in the file.
 type segment struct {
 	header
 	records, outcomes []events.Entry
@@ -132,7 +132,7 @@ func appendEntry(all []events.Entry, body []byte) ([]events.Entry, error) {
 
 func byNumber(a, b events.Entry) int { return cmp.Compare(a.Request.Number, b.Request.Number) }
 
-// readLog returns the newer file with the records of both, by number, and the number up to which some may be missing.
+// readLog returns the newer segment with the records of both, sorted by number. Records up to floor may be missing.
 func readLog(fsys vfs.FS, dir string) (newer segment, floor uint64, err error) {
 	var older segment
 	for i := range 2 {
@@ -174,8 +174,8 @@ func (l *frontLog) openFiles() (err error) {
 
 func (l *frontLog) file() vfs.File { return l.files[l.head.Generation%2] }
 
-// createLog creates a log whose state survives a power loss. Without it the restarted client could not report to the
-// owner that its holds are void.
+// createLog creates a front log and syncs it, so that its state survives a power loss. Without that state the restarted
+// client could not report to the owner that its holds are void.
 func createLog(fsys vfs.FS, dir string, s linkState) (*frontLog, error) {
 	l := &frontLog{fs: fsys, dir: dir, limit: segmentBytes}
 	err := fsys.MkdirAll(dir)
@@ -250,7 +250,8 @@ func (l *frontLog) addState(s linkState) {
 	l.pending = appendFrame(l.pending, l.head.Salt, frameState, asJSON(s))
 }
 
-// write makes the added frames survive the death of the process. After an error they are not in the log.
+// write writes the added frames without a sync, so they survive a crash of the process. After an error they are
+// dropped. It switches files when the current one is full and the other's requests, up to committed, are safe.
 func (l *frontLog) write(s *linkState, committed uint64) error {
 	if l.failing && len(l.pending) > 0 { // the dropped frames may have changed the state
 		l.addState(*s)

@@ -68,7 +68,7 @@ func (l *link) handleFrame(frame []byte) error {
 }
 
 func (l *link) inFlightRequest(number uint64) *request {
-	l.trim()
+	l.dropRetired()
 	if i := slices.IndexFunc(l.requests[:l.sent], func(r *request) bool { return r.number() == number && r.inFlight }); i >= 0 {
 		return l.requests[i]
 	}
@@ -82,7 +82,7 @@ func (l *link) endOutage() {
 	l.outage = outage{}
 }
 
-// recordPosition records a request's position, and how far the journal is safe.
+// recordPosition records a request's position and which requests are now safe, and ends an outage or a pause.
 func (l *link) recordPosition(d clientproto.Done) {
 	l.endOutage()
 	l.state.Seen, l.cache.pausedUntil = max(l.state.Seen, d.Position), time.Time{}
@@ -91,7 +91,8 @@ func (l *link) recordPosition(d clientproto.Done) {
 	}
 }
 
-// finish handles the outcome of a request. [link.commit] answers its waiter.
+// finish handles the outcome of a request: it adds the request to the front log, and retires it. [link.commit] then
+// writes the log and answers the waiter.
 func (l *link) finish(r *request, o clienttable.Outcome, position events.Position) {
 	e := r.entry
 	if !o.Refused {
@@ -112,7 +113,7 @@ func (l *link) finish(r *request, o clienttable.Outcome, position events.Positio
 		}
 		l.log.add(e, l.committed)
 	}
-	if l.eviction.reported && !r.replay && r.isBarrier() && !r.closes() { // the owner forgets it too
+	if l.eviction.reported && !r.replay && r.isBarrier() && !r.endsHold() { // the owner forgets it too
 		l.eviction = eviction{}
 	}
 	if r.hold != nil && e.Notice != nil {
@@ -130,12 +131,12 @@ func (l *link) handleRefused(r *request) {
 		l.recordLoss(image, l.state.Seen, why)
 	}
 	if h := r.hold; h != nil {
-		l.kill(h, why)
-		l.answer(&r.waiter, h.dead)
+		l.failHold(h, why)
+		l.answer(&r.waiter, h.err)
 	}
 }
 
-// commit writes the log, and acknowledges the finished requests.
+// commit writes the front log, and acknowledges the finished requests. It is unrelated to a copy's commit position.
 func (l *link) commit() {
 	if l.log == nil { // it is leaving, and has no requests
 		return
@@ -154,9 +155,9 @@ func (l *link) commit() {
 	l.finished = l.finished[:0]
 }
 
-// commitUnlogged delays the acknowledgement of changes that could not be logged until they are safe. They cannot be
-// replayed, so the spare file must record that they exist. Otherwise a restart and a fail-over would lose them
-// silently.
+// commitUnlogged handles changes that could not be written to the front log: it acknowledges them only after a flush.
+// They cannot be replayed, so the spare file must record that they exist. Otherwise a restart and a fail-over would
+// lose them silently.
 func (l *link) commitUnlogged(requests []*request) {
 	for _, r := range requests {
 		if !r.cached && !r.replay {
@@ -176,8 +177,8 @@ func (l *link) commitUnlogged(requests []*request) {
 	}
 }
 
-// handleFailed handles the failure of a request. A write that was acknowledged here is never dropped, whatever the
-// error.
+// handleFailed handles the failure of a request. A returned error ends the connection, so that the request is resent. A
+// write that was acknowledged here is never dropped, whatever the error.
 func (l *link) handleFailed(f clientproto.Failed, err error) error {
 	r := l.inFlightRequest(f.Number)
 	switch {
@@ -202,6 +203,7 @@ func (l *link) handleFailed(f clientproto.Failed, err error) error {
 	return nil
 }
 
+// handleAnswer completes a call. A returned error ends the connection, so that the call is repeated.
 func (l *link) handleAnswer(a clientproto.Answer, err error) error {
 	i := slices.IndexFunc(l.calls.all, func(c *call) bool { return c.ID == a.ID })
 	if err != nil || i < 0 || a.ID == 0 {
@@ -222,20 +224,21 @@ func (l *link) handleAnswer(a clientproto.Answer, err error) error {
 	return nil
 }
 
-// recordRead records the versions of the objects that were read.
+// recordRead records the versions of the objects that were read. It fails the hold if they show that another client has
+// written since the right to write was handed over.
 func (l *link) recordRead(h *hold, offset uint64, versions []events.Position) {
 	first := offset / h.ObjectSize
 	for i, version := range versions {
 		if version > h.seen[first+uint64(i)] {
 			h.seen[first+uint64(i)], l.state.Seen = version, max(l.state.Seen, version)
 		}
-		if h.yielded != 0 && version > h.yielded {
-			l.kill(h, overtaken)
+		if h.handedOverAt != 0 && version > h.handedOverAt {
+			l.failHold(h, reasonOvertaken)
 		}
 	}
 }
 
-// applyRecovery applies the owner's recovery result to the given holds.
+// applyRecovery applies the owner's recovery result to the given holds, fails those that it lacks, and starts serving.
 func (l *link) applyRecovery(holds []*hold, result clientproto.RecoveryResult) {
 	if result.Reason != l.eviction.reason && (result.Reason != "" || !l.eviction.unreported()) {
 		if l.eviction = (eviction{reason: result.Reason}); result.Reason != "" {
@@ -246,7 +249,7 @@ func (l *link) applyRecovery(holds []*hold, result clientproto.RecoveryResult) {
 		if i := slices.IndexFunc(result.Holds, func(kept clienttable.Hold) bool { return kept.Subject == h.Subject }); i >= 0 {
 			l.confirm(h, result.Holds[i])
 		} else {
-			l.kill(h, cmp.Or(result.Reason, "the directory does not have it open for this client any more"))
+			l.failHold(h, cmp.Or(result.Reason, "the directory does not have it open for this client any more"))
 		}
 		if l.isReserved(h) && result.Cleared[h.Image] > l.reserved[h.Image].at {
 			l.endReservation(h.Image)
@@ -256,16 +259,16 @@ func (l *link) applyRecovery(holds []*hold, result clientproto.RecoveryResult) {
 	l.stage, l.common = serving, 0
 }
 
-// kill makes every further use of a hold fail. Queued requests are still sent, so that the owner refuses and preserves
-// them.
-func (l *link) kill(h *hold, why string) {
-	if h.dead != nil {
+// failHold makes every further use of a hold fail, and records a loss if the image has sessions. Queued requests are
+// still sent, so that the owner refuses and preserves them.
+func (l *link) failHold(h *hold, why string) {
+	if h.err != nil {
 		return
 	}
-	h.dead = fault.New(fault.VersionMismatch, "image %s must be reopened: %s", l.state.Directory.Join(h.Name), why)
-	l.logger.Error("an image is in error", "error", h.dead)
+	h.err = fault.New(fault.VersionMismatch, "image %s must be reopened: %s", l.state.Directory.Join(h.Name), why)
+	l.logger.Error("an image is in error", "error", h.err)
 	// A reservation alone is no loss: its guest may be gone for good.
-	if hasSessions := h.images > 1 || h.images == 1 && !l.isReserved(h); hasSessions && h.Snapshot == 0 {
+	if hasSessions := h.refs > 1 || h.refs == 1 && !l.isReserved(h); hasSessions && h.Snapshot == 0 {
 		l.recordLoss(h.Image, l.state.Seen, why)
 		if l.isReserved(h) {
 			l.endReservation(h.Image)
@@ -275,7 +278,7 @@ func (l *link) kill(h *hold, why string) {
 		delete(l.holds, h.Subject)
 	}
 	for _, r := range h.parked {
-		l.answer(&r.waiter, h.dead)
+		l.answer(&r.waiter, h.err)
 	}
 	h.parked = nil
 	l.recordWriting(h)

@@ -45,17 +45,17 @@ func (r *request) dropData() {
 	}
 }
 
-// enqueue gives a request its number.
+// enqueue gives a request its number, and appends it to the queue.
 func (l *link) enqueue(r *request) {
 	r.entry.Request.Number = l.next
 	l.next++
 	l.requests = append(l.requests, r)
-	l.count(r)
+	l.weigh(r)
 }
 
-// count sets a request's weight, or counts it as a barrier. A change without data is weighed by the objects that it may
-// touch, because their versions must fit into the reply to an attach.
-func (l *link) count(r *request) {
+// weigh sets a request's bytes, for flow control, or counts it as a barrier. A change without data is weighed by the
+// objects that it may touch, because their versions must fit into the reply to an attach.
+func (l *link) weigh(r *request) {
 	const objectMin, objectWeight = 4 << 10, 256 // bytes
 	_, _, length, changes := events.Range(r.entry.Event)
 	switch _, written := r.entry.Event.(events.Written); {
@@ -68,7 +68,8 @@ func (l *link) count(r *request) {
 	}
 }
 
-// write submits a change of an image that the link has the right to write.
+// write queues a change; the link must have the right to write the image. Under a lease it also stores the change in
+// the front log and acknowledges it at once (a cached write). Otherwise the change is acknowledged after its outcome.
 func (l *link) write(r *request) {
 	l.enqueue(r)
 	h, c := r.hold, &l.cache
@@ -94,7 +95,7 @@ func (l *link) write(r *request) {
 	}
 }
 
-// pump sends all requests and calls that can be sent.
+// pump sends all requests and calls that can be sent, answers a completed recall, and advances the stage.
 func (l *link) pump() {
 	if l.conn == nil {
 		return
@@ -111,8 +112,9 @@ func (l *link) pump() {
 	l.conn.Flush(alone)
 }
 
+// sendRequests sends queued requests in order, until the stage, a barrier, flow control or a pause stops it.
 func (l *link) sendRequests() {
-	for l.trim(); l.sent < len(l.requests); l.trim() {
+	for l.dropRetired(); l.sent < len(l.requests); l.dropRetired() {
 		r := l.requests[l.sent]
 		switch {
 		case r.retired:
@@ -124,14 +126,14 @@ func (l *link) sendRequests() {
 		case !r.replay && l.cache.paused():
 			l.cache.timer.Reset(time.Until(l.cache.pausedUntil))
 			return
-		case !r.replay && l.calls.before(l.requests[0].number()):
+		case !r.replay && l.calls.mustGoFirst(l.requests[0].number()):
 			l.cache.timer.Reset(noSpaceDelay)
 			return
 		default:
 			e := l.state.translate(r.entry)
 			e.Request.Answered = l.requests[0].number() - 1
-			if h := r.hold; e.Notice != nil && h != nil && h.yielded != 0 {
-				e.Before = []events.Position{h.yielded}
+			if h := r.hold; e.Notice != nil && h != nil && h.handedOverAt != 0 {
+				e.Before = []events.Position{h.handedOverAt}
 			}
 			l.conn.Put(func(b []byte) []byte { return clientproto.AppendRequest(b, e) })
 			r.inFlight, l.barrierInFlight = true, r.isBarrier()
@@ -143,7 +145,8 @@ func (l *link) sendRequests() {
 
 func (c *cache) paused() bool { return !c.pausedUntil.IsZero() && time.Now().Before(c.pausedUntil) }
 
-// retire takes a request out of the queue.
+// retire marks a request as done, removes it from all counts, and frees its data. dropRetired later takes it out of the
+// queue.
 func (l *link) retire(r *request) {
 	if r.inFlight {
 		l.inFlight.add(r, -1)
@@ -162,7 +165,7 @@ func (l *link) retire(r *request) {
 	r.dropData()
 }
 
-func (l *link) trim() {
+func (l *link) dropRetired() {
 	for len(l.requests) > 0 && l.requests[0].retired {
 		l.requests[0], l.requests, l.sent = nil, l.requests[1:], max(0, l.sent-1)
 	}
@@ -177,15 +180,15 @@ func (l *link) sendCalls() {
 		case l.stage != serving && c.Verb < clientproto.Recovered, len(l.requests) > 0 && l.requests[0].number() <= c.after,
 			l.calls.inFlight >= clientproto.CallsMax:
 			continue
-		case c.hold != nil && c.hold.dead != nil:
-			l.answer(&c.waiter, c.hold.dead)
+		case c.hold != nil && c.hold.err != nil:
+			l.answer(&c.waiter, c.hold.err)
 			dead = true
 			continue
 		case c.hold != nil:
 			c.Subject = c.hold.Subject
 		}
 		if c.priority {
-			c.yields = time.Now().Add(noSpaceDelay)
+			c.priorityUntil = time.Now().Add(noSpaceDelay)
 		}
 		l.calls.lastID++
 		c.ID = l.calls.lastID
@@ -202,12 +205,12 @@ func (l *link) advance() {
 	switch {
 	case l.stage == replaying && (len(l.requests) == 0 || !l.requests[0].replay):
 		l.stage = confirming
-		l.sendRecovered()
+		l.queueRecovered()
 	case l.stage == serving && len(l.requests) == 0 && len(l.calls.all) == 0:
 		if l.endOutage(); l.users > 0 {
 			return
 		}
-		if l.rememberEnd() != nil && len(l.state.Written) > 0 { // until then the log is the only record of those writes
+		if l.storeEnd() != nil && len(l.state.Written) > 0 { // until then the log is the only record of those writes
 			l.cache.timer.Reset(noSpaceDelay)
 			return
 		}
@@ -223,7 +226,9 @@ func (l *link) advance() {
 // seenMax bounds the objects listed in one recovery call. With more, the client is assumed to have read lost data.
 const seenMax = 50_000
 
-func (l *link) sendRecovered() {
+// queueRecovered queues the call that ends the replay. It lists the client's holds, and the objects read that may have
+// been lost.
+func (l *link) queueRecovered() {
 	holds := l.granted()
 	if renumber := l.state.closeAliases(l.next - 1); renumber != nil {
 		l.renumber(holds, renumber)
@@ -254,10 +259,10 @@ func (l *link) sendRecovered() {
 	l.calls.all = append(l.calls.all, c)
 }
 
-// granted returns the holds that the owner has granted and that are still needed, also by requests in the queue.
+// granted returns the holds that the owner has granted and that a session or a queued request still needs.
 func (l *link) granted() (all []*hold) {
 	add := func(h *hold) {
-		if h != nil && h.mode != events.Unheld && h.dead == nil && !slices.Contains(all, h) {
+		if h != nil && h.mode != events.Unheld && h.err == nil && !slices.Contains(all, h) {
 			all = append(all, h)
 		}
 	}
@@ -270,6 +275,7 @@ func (l *link) granted() (all []*hold) {
 	return all
 }
 
+// renumber changes the image ids of all holds and their parked writes, and drops the leases.
 func (l *link) renumber(granted []*hold, renumber func(events.ImageID) events.ImageID) {
 	all := l.holds
 	l.holds = map[clienttable.Subject]*hold{}

@@ -79,7 +79,7 @@ func (s *site) connection() (*nats.Conn, error) {
 	return nil, fault.New(fault.Timeout, "%w", *lastErr)
 }
 
-// down reports whether the site was tried, and has no connection.
+// down reports whether the site has no connection although at least one attempt has ended.
 func (s *site) down() bool {
 	if s.lastErr.Load() == nil {
 		return false
@@ -137,17 +137,17 @@ type candidate struct {
 	state      api.AttachState
 	promotions []events.Tag // nil from version 0.2.0
 	served     bool         // the client has served this history before
-	// kept is the last position that both the site and the client have, or zero if the site has all that the client has
-	// seen.
-	kept events.Position
+	// lastCommon is the last position that both the site and the client have, or zero if the site has all that the client
+	// has seen.
+	lastCommon events.Position
 }
 
-// replaced reports whether the candidate was promoted over the primary that other came from.
-func (c candidate) replaced(other api.AttachState) bool {
+// supersedes reports whether the candidate was promoted over the primary that other came from.
+func (c candidate) supersedes(other api.AttachState) bool {
 	if c.state.History != other.History || c.state.Promotion <= other.Promotion {
 		return false
 	}
-	// A copy has no tags from before its first one.
+	// A copy cannot list the promotions before its oldest tag.
 	return len(c.promotions) == 0 || other.Promotion < c.promotions[0] || slices.Contains(c.promotions, other.Promotion)
 }
 
@@ -156,10 +156,11 @@ func (c candidate) beats(other candidate) bool {
 	if c.state.History != other.state.History {
 		return c.served && !other.served
 	}
-	return c.state.Promotion == other.state.Promotion || c.replaced(other.state)
+	return c.state.Promotion == other.state.Promotion || c.supersedes(other.state)
 }
 
-// elect excludes all primaries but the one that replaced the others. It fails if there is no such one.
+// elect sets err on every primary that the winner supersedes. It fails if there are several primaries and none beats
+// all others.
 func elect(all []candidate, name events.DirectoryName) error {
 	primaries := slices.DeleteFunc(slices.Clone(all), func(c candidate) bool { return c.err != nil })
 	if len(primaries) < 2 {
@@ -180,9 +181,10 @@ func elect(all []candidate, name events.DirectoryName) error {
 	return nil
 }
 
-// choose returns, for each site, whether a link that has not attached yet may use it.
+// choose returns a candidate for each site; a link that has not attached yet may use those whose err is nil. It skips
+// the probing if there is only one site, whose owner can do the validation.
 func (l *link) choose(ctx context.Context, name events.DirectoryName, req api.AttachRequest, hasLog bool) ([]candidate, error) {
-	served, err := l.served(name)
+	served, err := l.readHistories(name)
 	if err != nil {
 		return nil, err
 	}
@@ -201,7 +203,8 @@ func (l *link) choose(ctx context.Context, name events.DirectoryName, req api.At
 	return all, elect(all, name)
 }
 
-// probeAll probes all sites at once. If one is primary, it waits a while for those that may be too, but are not ready.
+// probeAll probes all sites at once. Once one is primary, it retries the sites that are not ready for up to
+// otherSitesTimeout, because they may be primary too.
 func (l *link) probeAll(ctx context.Context, probe func(ctx context.Context, site int) candidate) []candidate {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -247,23 +250,23 @@ func (l *link) probe(ctx context.Context, site int, name events.DirectoryName, r
 	}
 	reply, err = query(last.AttachState)
 	if c.served = true; reply.Common < last.Seen {
-		c.kept = reply.Common
+		c.lastCommon = reply.Common
 	}
 	switch {
 	case fault.CodeOf(err) != fault.SplitBrain:
 		c.err = err
-	case c.promotions == nil || !c.replaced(last.AttachState):
+	case c.promotions == nil || !c.supersedes(last.AttachState):
 		c.err = fault.New(fault.SplitBrain, "%s at %s is older than what this client has served (position %v), as after a fail-over or a restored backup; to serve it anyway, run `%s`",
 			name, c.url, last.Seen, l.forgetCommand(name))
 	default:
-		c.kept, c.err = newestKept(last, query)
+		c.lastCommon, c.err = findLastCommon(last, query)
 	}
 	return c
 }
 
-// newestKept finds the newest written position that a site has, for a site that cannot determine where its history
+// findLastCommon finds the newest written position that a site has, for a site that cannot determine where its history
 // diverged from the client's.
-func newestKept(last history, query func(api.AttachState) (api.AttachReply, error)) (events.Position, error) {
+func findLastCommon(last history, query func(api.AttachState) (api.AttachReply, error)) (events.Position, error) {
 	for _, last.Seen = range slices.Backward(slices.Sorted(maps.Values(last.Written))) {
 		if reply, err := query(last.AttachState); fault.CodeOf(err) != fault.SplitBrain {
 			return max(1, reply.Common), err

@@ -96,8 +96,8 @@ func (s *linkState) recordCreated(named, made events.ImageID, number uint64) boo
 	return true
 }
 
-// closeAliases ends the aliases of a recovery at the last request so far. It returns the mapping of image ids for later
-// requests, or nil if no id changes.
+// closeAliases ends the aliases of a recovery at the request number last, and renumbers Images. It returns the mapping
+// of image ids for later requests, or nil if no id changes.
 func (s *linkState) closeAliases(last uint64) func(events.ImageID) events.ImageID {
 	before := linkState{Aliases: slices.Clone(s.Aliases)}
 	if !slices.ContainsFunc(s.Aliases, func(a alias) bool { return a.Last == ongoing }) {
@@ -130,7 +130,8 @@ type history struct {
 	Written positions `json:"written,omitempty"`
 }
 
-// historiesFile is named by a hash, because a directory's name can be longer than a file's.
+// historiesFile returns the file of a directory's histories. Its name is a hash, because a directory's name can be
+// longer than a file's.
 func (env *clientEnv) historiesFile(name events.DirectoryName) string {
 	return filepath.Join(env.data, "histories", fmt.Sprintf("%x.json", sha256.Sum256([]byte(name.String()))))
 }
@@ -139,8 +140,9 @@ func (env *clientEnv) forgetCommand(name events.DirectoryName) string {
 	return hints.Command("gateway", "forget", name.String(), "--data", env.data)
 }
 
-// served reads the file each time, so that [Forget] takes effect in a running gateway.
-func (env *clientEnv) served(name events.DirectoryName) (histories, error) {
+// readHistories returns the histories that the client has served under a name. It reads the file each time, so that
+// [Forget] takes effect in a running gateway.
+func (env *clientEnv) readHistories(name events.DirectoryName) (histories, error) {
 	all, file := histories{}, env.historiesFile(name)
 	text, err := vfs.ReadWhole(env.fs, file)
 	switch {
@@ -152,9 +154,9 @@ func (env *clientEnv) served(name events.DirectoryName) (histories, error) {
 	return all, err
 }
 
-// rememberEnd stores a link's last positions, before its log is deleted.
-func (l *link) rememberEnd() error {
-	return l.remember(l.state.Directory, l.state.AttachState, func(written positions) error {
+// storeEnd durably stores a link's last positions, before its front log is deleted.
+func (l *link) storeEnd() error {
+	return l.storeHistory(l.state.Directory, l.state.AttachState, func(written positions) error {
 		for image, last := range l.state.Written {
 			written[image] = max(written[image], last)
 		}
@@ -162,9 +164,10 @@ func (l *link) rememberEnd() error {
 	})
 }
 
-// remember stores a state durably. update may change the written positions.
-func (env *clientEnv) remember(name events.DirectoryName, s api.AttachState, update func(positions) error) error {
-	all, err := env.served(name)
+// storeHistory durably stores s in the directory's histories, unless nothing has changed. update may change the written
+// positions first.
+func (env *clientEnv) storeHistory(name events.DirectoryName, s api.AttachState, update func(positions) error) error {
+	all, err := env.readHistories(name)
 	if err != nil {
 		return err
 	}
@@ -228,11 +231,11 @@ func (env *clientEnv) logOf(name events.DirectoryName) (string, error) {
 	}
 	for _, link := range links {
 		dir := filepath.Join(env.data, linksFolder, link)
-		switch kept, _, err := readLog(env.fs, dir); {
+		switch stored, _, err := readLog(env.fs, dir); {
 		case errors.Is(err, errNoLog):
 		case err != nil:
 			return "", err
-		case kept.State.Directory == name:
+		case stored.State.Directory == name:
 			return dir, nil
 		}
 	}

@@ -28,17 +28,17 @@ type Catalog struct {
 	Conflicts *Conflicts
 	// Journal describes the journal that feeds the copy. If it is nil, journal queries are not served.
 	Journal *Journal
-	// Local finds the content of a local image. It is nil where the site is not primary: there they are empty.
+	// Local finds the content of a local image. It is nil unless the site is primary; elsewhere local images are empty.
 	Local func(events.ImageID) (*store.Image, bool)
 }
 
 // Handlers returns the handlers of the read-only requests about a copy.
 func (c Catalog) Handlers() []rpc.Handler {
 	handlers := []rpc.Handler{
-		on(c, api.ImageList, func(api.Nothing) ([]api.Image, error) { return c.Images(), nil }),
-		on(c, api.ImageInfo, func(r api.ImageRequest) (api.Image, error) { return c.Image(r.Image) }),
-		on(c, api.SnapList, func(r api.ImageRequest) ([]api.Snapshot, error) { return c.Snapshots(r.Image) }),
-		on(c, api.MetadataList, func(r api.ImageRequest) (map[string]string, error) {
+		onSettled(c, api.ImageList, func(api.Nothing) ([]api.Image, error) { return c.Images(), nil }),
+		onSettled(c, api.ImageInfo, func(r api.ImageRequest) (api.Image, error) { return c.Image(r.Image) }),
+		onSettled(c, api.SnapList, func(r api.ImageRequest) ([]api.Snapshot, error) { return c.Snapshots(r.Image) }),
+		onSettled(c, api.MetadataList, func(r api.ImageRequest) (map[string]string, error) {
 			image, err := c.lookup(r.Image)
 			if err != nil {
 				return nil, err
@@ -52,10 +52,10 @@ func (c Catalog) Handlers() []rpc.Handler {
 	return handlers
 }
 
-// on returns a handler that calls f once the copy has settled.
-func on[Request, Reply any](c Catalog, request string, f func(Request) (Reply, error)) rpc.Handler {
+// onSettled returns a handler that waits for [Catalog.Settled] and then calls f.
+func onSettled[Request, Reply any](c Catalog, request string, f func(Request) (Reply, error)) rpc.Handler {
 	return rpc.On(api.HostSubject(c.ID, request), func(ctx context.Context, r Request) (Reply, error) {
-		if err := c.settle(ctx); err != nil {
+		if err := c.awaitSettled(ctx); err != nil {
 			var none Reply
 			return none, err
 		}
@@ -63,7 +63,7 @@ func on[Request, Reply any](c Catalog, request string, f func(Request) (Reply, e
 	})
 }
 
-func (c Catalog) settle(ctx context.Context) error {
+func (c Catalog) awaitSettled(ctx context.Context) error {
 	if c.Settled == nil {
 		return nil
 	}
@@ -86,7 +86,7 @@ func NameOf(image *store.Image, requested string) string {
 	return image.Name()
 }
 
-// Images describes all images, by name.
+// Images describes the copy's images, sorted by name, followed by the conflict images.
 func (c Catalog) Images() []api.Image {
 	infos := c.Store.Images()
 	slices.SortFunc(infos, func(a, b store.ImageInfo) int { return strings.Compare(a.Name, b.Name) })
@@ -141,7 +141,7 @@ func (c Catalog) describe(i store.ImageInfo) api.Image {
 	return image
 }
 
-// parentName returns the name of the snapshot that a clone is based on.
+// parentName returns IMAGE@SNAPSHOT for the snapshot that a clone is based on, or "" if there is none.
 func (c Catalog) parentName(id events.ImageID, snapshot events.SnapshotID) string {
 	parent, ok := c.Store.Image(id)
 	if !ok {
@@ -155,8 +155,7 @@ func (c Catalog) parentName(id events.ImageID, snapshot events.SnapshotID) strin
 	return ""
 }
 
-// Snapshots describes the snapshots of an image, or of all images where name is empty, by
-// image and position.
+// Snapshots describes the snapshots of an image, or of all images if name is empty, ordered by image and position.
 func (c Catalog) Snapshots(name string) ([]api.Snapshot, error) {
 	all := []api.Snapshot{}
 	if name != "" {

@@ -33,7 +33,7 @@ type Clients struct {
 	admissions wait.Signal // notified when Peers changes
 }
 
-// NewClients returns an empty fold.
+// NewClients returns a Clients that is empty until [Clients.Follow] runs.
 func NewClients(node site.Node) *Clients {
 	return &Clients{Peers: peers.New(), positions: applier.NewPositions(), node: node, poolsRead: make(chan struct{})}
 }
@@ -41,7 +41,7 @@ func NewClients(node site.Node) *Clients {
 // Self returns the client name under which this node's copies publish their commit positions.
 func (c *Clients) Self() string { return clientName(c.node.Site.Name, c.node.Name) }
 
-// IdentityAt returns the client name and site UUID that this node uses when it follows a peer.
+// IdentityAt returns the client name and site UUID that this node uses when it follows peer.
 func (c *Clients) IdentityAt(peer events.PeerAdded) (client, site string) {
 	site, name := c.node.Site.UUID, c.node.Site.Name
 	if peer.SameSite {
@@ -87,7 +87,7 @@ func (c *Clients) Admit(pool, site string) error {
 }
 
 // Needed returns the position below which no client needs a directory's journal. It ignores sites that are no longer
-// peers of the pool, and the primary site, whose commit positions here predate its promotion.
+// peers of the pool, and the site whose UUID is primary, because its commit positions here predate its promotion.
 func (c *Clients) Needed(id events.DirectoryID, pool, primary string) events.Position {
 	return c.positions.Needed(id, c.Self(), func(f events.PositionCommitted) bool {
 		return f.Site == c.node.Site.UUID || f.Site != primary && c.Peers.Has(pool, f.Site)
@@ -104,7 +104,7 @@ func (c *Clients) Others(id events.DirectoryID) []events.PositionCommitted {
 	return slices.DeleteFunc(c.Of(id), func(f events.PositionCommitted) bool { return f.Client == c.Self() })
 }
 
-// Copies returns the clients of a directory at the other nodes of this site, by name.
+// Copies returns the records of a directory's copies at the other nodes of this site, sorted by name.
 func (c *Clients) Copies(id events.DirectoryID) []events.PositionCommitted {
 	return slices.DeleteFunc(c.Others(id), func(f events.PositionCommitted) bool { return f.Site != c.node.Site.UUID })
 }
@@ -123,8 +123,8 @@ func (c *Clients) IsFormerPeer(pool string, f events.PositionCommitted) bool {
 // Disconnected returns the clients for which a directory's journal no longer retains entries.
 func (c *Clients) Disconnected(id events.DirectoryID) []string { return c.positions.Disconnected(id) }
 
-// Register records a client of a directory's journal before anything that it needs can be trimmed. It returns
-// [fault.Denied] if the client uses the name of this node's own copy.
+// Register durably records f as a connected client of a directory's journal, which then retains the entries after
+// f.Mark. It returns [fault.Denied] if the client uses the name of this node's own copy.
 func (c *Clients) Register(ctx context.Context, b *bus.Bus, f events.PositionCommitted) error {
 	if f.Client == c.Self() {
 		return fault.New(fault.Denied, "client %q is this node's own copy", f.Client)
@@ -143,7 +143,7 @@ func (c *Clients) Register(ctx context.Context, b *bus.Bus, f events.PositionCom
 	if err := c.publish(ctx, b, f, events.ClientConnected); err != nil {
 		return err
 	}
-	return c.returned(ctx, b, f)
+	return c.stopAwaitingSite(ctx, b, f)
 }
 
 // Disconnect stops retaining a directory's journal for a client or, if name is empty, for all clients except this
@@ -186,7 +186,7 @@ func (c *Clients) Unregister(ctx context.Context, b *bus.Bus, id events.Director
 	return nil
 }
 
-// Dismiss is [Clients.Unregister] for the copy at another node of this site, if that is a client.
+// Dismiss is [Clients.Unregister] for the copy at another node of this site. It does nothing if that copy is no client.
 func (c *Clients) Dismiss(ctx context.Context, b *bus.Bus, id events.DirectoryID, node string) error {
 	name := clientName(c.node.Site.Name, node)
 	return c.unregisterAll(ctx, b, id, func(f events.PositionCommitted) bool { return f.Client == name })
@@ -199,7 +199,7 @@ func (c *Clients) Overrule(ctx context.Context, b *bus.Bus, id events.DirectoryI
 	for _, f := range c.positions.Overruled(id) {
 		again := f
 		again.At = events.InstantOf(time.Now())
-		if err := c.restate(ctx, b, f, again); err != nil {
+		if err := c.replaceRecord(ctx, b, f, again); err != nil {
 			return err
 		}
 	}
@@ -211,11 +211,11 @@ func (c *Clients) Overrule(ctx context.Context, b *bus.Bus, id events.DirectoryI
 func (c *Clients) RecordIdle(ctx context.Context, b *bus.Bus, f events.PositionCommitted, idle time.Duration) error {
 	idled := f
 	idled.Idle = idle
-	return c.restate(ctx, b, f, idled)
+	return c.replaceRecord(ctx, b, f, idled)
 }
 
-// restate replaces a client's record with f, unless there is a newer record than known.
-func (c *Clients) restate(ctx context.Context, b *bus.Bus, known, f events.PositionCommitted) error {
+// replaceRecord publishes f as a client's record. It does nothing if the latest record is no longer known.
+func (c *Clients) replaceRecord(ctx context.Context, b *bus.Bus, known, f events.PositionCommitted) error {
 	last, seq := c.positions.Last(f.Directory, f.Client)
 	if last != known {
 		return nil
@@ -249,7 +249,7 @@ func (c *Clients) find(id events.DirectoryID, name string) ([]events.PositionCom
 	return nil, fault.New(fault.NotFound, "the journal has no client %q", name)
 }
 
-// publish records a client's new state.
+// publish stores f in POSITIONS with the given state, and adds it to the fold at once.
 func (c *Clients) publish(ctx context.Context, b *bus.Bus, f events.PositionCommitted, state events.ClientState) error {
 	f.State, f.At = state, events.InstantOf(time.Now())
 	f.Incarnation, f.Epoch = "", 0 // the record does not come from the client itself
@@ -261,13 +261,13 @@ func (c *Clients) publish(ctx context.Context, b *bus.Bus, f events.PositionComm
 	return nil
 }
 
-// Admission admits the followers of one directory, in step with the applier that trims its journal.
+// Admission registers the followers of one directory, while its applier is not trimming the journal.
 type Admission struct {
 	*Service
 	Applier *applier.Applier
 }
 
-// Register records a follower at a mark that the journal still continues, with no trim in between. If the journal does
+// Register records a follower at f.Mark. No trim can run between the check and the registration. If the journal does
 // not reach back that far, it returns [applier.ErrTrimmed] and retains nothing for the follower.
 func (a Admission) Register(ctx context.Context, f events.PositionCommitted) error {
 	return a.Applier.BetweenTrims(ctx, func(begins events.Position) error {
@@ -278,9 +278,9 @@ func (a Admission) Register(ctx context.Context, f events.PositionCommitted) err
 	})
 }
 
-// AwaitReturn makes the journal of a directory that is promoted here retain the entries after mark for the former
-// primary, which claimed the tag last. That copy follows from there when it returns. As for any client, entries are
-// retained only up to the journal's limits.
+// AwaitReturn is called when a directory is promoted here, and does not block. It registers the former primary, the
+// author of the claim last, as a client at mark, so that it can follow from there when it returns. As for any client,
+// entries are retained only up to the journal's limits. It does nothing unless that site is a peer that may follow.
 func (c *Clients) AwaitReturn(ctx context.Context, b *bus.Bus, id events.DirectoryID, pool string, last *events.TagClaimed, mark events.Mark, reads events.Revision) error {
 	if last == nil || last.Site == c.node.Site.UUID {
 		return nil
@@ -290,16 +290,16 @@ func (c *Clients) AwaitReturn(ctx context.Context, b *bus.Bus, id events.Directo
 		return nil
 	}
 	return c.publish(ctx, b, events.PositionCommitted{
-		Directory: id, Client: clientName(peer.Site, last.Node), Site: last.Site, Mark: mark, Role: wasPrimary, Registered: true, Reads: reads,
+		Directory: id, Client: clientName(peer.Site, last.Node), Site: last.Site, Mark: mark, Role: formerPrimaryRole, Registered: true, Reads: reads,
 	}, events.ClientConnected)
 }
 
-// wasPrimary is the role of a former primary among the clients, until it follows.
-const wasPrimary = events.Master
+// formerPrimaryRole is the role of a former primary among the clients, until it follows.
+const formerPrimaryRole = events.Master
 
 // Awaited reports whether a client of this site's journal is a former primary that has not returned.
 func (c *Clients) Awaited(f events.PositionCommitted) bool {
-	return f.Role == wasPrimary && f.Site != c.node.Site.UUID
+	return f.Role == formerPrimaryRole && f.Site != c.node.Site.UUID
 }
 
 // StopAwaiting undoes [Clients.AwaitReturn] when this site is no longer primary.
@@ -307,8 +307,9 @@ func (c *Clients) StopAwaiting(ctx context.Context, b *bus.Bus, id events.Direct
 	return c.unregisterAll(ctx, b, id, c.Awaited)
 }
 
-// returned stops awaiting a site's former primary once another node of that site has registered in its place.
-func (c *Clients) returned(ctx context.Context, b *bus.Bus, f events.PositionCommitted) error {
+// stopAwaitingSite stops awaiting a site's former primary once f, another node of that site, has registered in its
+// place.
+func (c *Clients) stopAwaitingSite(ctx context.Context, b *bus.Bus, f events.PositionCommitted) error {
 	return c.unregisterAll(ctx, b, f.Directory, func(other events.PositionCommitted) bool {
 		return c.Awaited(other) && other.Site == f.Site && other.Client != f.Client
 	})
@@ -331,9 +332,10 @@ func (c *Clients) unregisterAll(ctx context.Context, b *bus.Bus, id events.Direc
 // ([applier.DuplicateName]). So the journal is retained for both, either can be disconnected for its own lag, and the next
 // reader of POSITIONS sees both.
 
-// observe records a client's report and the connection that it came on. twice is set if another copy reports under the
-// same name. f is then changed to the record to publish for the client.
-func (c *Clients) observe(ctx context.Context, b *bus.Bus, f *events.PositionCommitted) (twice bool, err error) {
+// trackDuplicates records a client's report and the connection that it came on. twice is set if another copy reports
+// under the same name. If f is in the connected state, it then publishes the lagging copy's record, and sets f.Mark to
+// the more advanced position.
+func (c *Clients) trackDuplicates(ctx context.Context, b *bus.Bus, f *events.PositionCommitted) (twice bool, err error) {
 	connection := rpc.Caller(ctx)
 	if connection == "" {
 		return false, nil
@@ -346,11 +348,11 @@ func (c *Clients) observe(ctx context.Context, b *bus.Bus, f *events.PositionCom
 		return false, nil
 	}
 	f.Mark = twins.Most
-	return true, c.recordSecond(ctx, b, *f, twins.Least)
+	return true, c.recordDuplicate(ctx, b, *f, twins.Least)
 }
 
-// recordSecond publishes the position of the lagging duplicate. A disconnected one stays disconnected.
-func (c *Clients) recordSecond(ctx context.Context, b *bus.Bus, f events.PositionCommitted, least events.Mark) error {
+// recordDuplicate publishes the position of the lagging duplicate. A disconnected one stays disconnected.
+func (c *Clients) recordDuplicate(ctx context.Context, b *bus.Bus, f events.PositionCommitted, least events.Mark) error {
 	f.Client, f.Mark, f.Registered = applier.DuplicateName(f.Client), least, true
 	last, seq := c.positions.Last(f.Directory, f.Client)
 	if last.State == events.ClientDisconnected || last.State == f.State && last.Mark == least {
@@ -379,8 +381,8 @@ func (c *Clients) IsDuplicated(id events.DirectoryID, client string) bool {
 }
 
 // Oldest returns the client of a directory's journal that supports the lowest revision, or a record without a name if
-// all support this program's. It ignores clients of the followed site, and disconnected clients, which read nothing
-// until they are admitted again.
+// all support this program's. It ignores the clients of the site whose UUID is followed, and disconnected clients,
+// which read nothing until they are admitted again.
 func (c *Clients) Oldest(id events.DirectoryID, followed string) events.PositionCommitted {
 	oldest := events.PositionCommitted{Reads: events.RevisionNewest}
 	for _, f := range c.Others(id) {
@@ -403,26 +405,28 @@ func (d *Directory) RequireRevision(revision events.Revision, what string) error
 		oldest.Client, what, hints.Command("journal", "disconnect", d.Name.String(), "--client", oldest.Client))
 }
 
-// logsJobs reports whether entries of [events.RevisionJobs] will be logged without a further command.
-func logsJobs(r *store.Store) bool {
-	keep, points, _ := r.RestorePoints().Points()
-	_, working := r.Jobs().Find(store.Job.Open)
+// usesJobEntries reports whether the store has an open job, a restore point or a history limit. Entries of
+// [events.RevisionJobs] are then appended to the journal without a further command.
+func usesJobEntries(st *store.Store) bool {
+	keep, points, _ := st.RestorePoints().Points()
+	_, working := st.Jobs().Find(store.Job.Open)
 	return working || len(points) > 0 || keep.Keep > 0
 }
 
 // AppliedRevision returns a revision that the last owner of a store's history is known to support.
-func AppliedRevision(r *store.Store) events.Revision {
-	if slices.ContainsFunc(r.Images(), func(i store.ImageInfo) bool { return slices.Contains(i.Features, events.FeatureShared) }) {
+func AppliedRevision(st *store.Store) events.Revision {
+	if slices.ContainsFunc(st.Images(), func(i store.ImageInfo) bool { return slices.Contains(i.Features, events.FeatureShared) }) {
 		return events.RevisionShared
 	}
-	if jobs, _ := r.Jobs().All(); len(jobs) > 0 || logsJobs(r) {
+	if jobs, _ := st.Jobs().All(); len(jobs) > 0 || usesJobEntries(st) {
 		return events.RevisionJobs
 	}
 	return 0
 }
 
 // Reports stores the position reports of followers at other sites in POSITIONS. Followers cannot publish there
-// themselves. A follower can therefore report only for clients of its own site, and this site is the log's only writer.
+// themselves. A follower can therefore report only for clients of its own site, and this site is the stream's only
+// writer.
 type Reports struct {
 	Bus       *bus.Bus
 	Site      string // this site's UUID
@@ -440,6 +444,8 @@ func (r Reports) Handlers() []rpc.Handler {
 	}
 }
 
+// report serves [api.PositionReport]. The follower must already be registered, under its own site. With request.Over,
+// the record is stored only if the client's latest record still has that sequence.
 func (r Reports) report(ctx context.Context, request api.PositionReportRequest) (api.PositionReportReply, error) {
 	var reply api.PositionReportReply
 	f := request.Position
@@ -458,7 +464,7 @@ func (r Reports) report(ctx context.Context, request api.PositionReportRequest) 
 		return reply, fault.New(fault.Usage, "client %s: state %.20q", f.Client, string(f.State))
 	}
 	f.Starts = cmp.Or(rpc.HistoryStarts(ctx), known.starts) // a follower that has just opened has none yet
-	reply.Twice, err = r.Clients.observe(ctx, r.Bus, &f)
+	reply.Twice, err = r.Clients.trackDuplicates(ctx, r.Bus, &f)
 	if err != nil || reply.Twice && f.State != events.ClientConnected {
 		return reply, err // one duplicate leaves, but the other still needs the journal
 	}

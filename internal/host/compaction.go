@@ -52,11 +52,11 @@ func NewCompaction(c Compactable, ready func() bool) *Compaction {
 
 // Run compacts until ctx ends or a step fails.
 func (c *Compaction) Run(ctx context.Context) error {
-	defer c.end(func(uint64, time.Time) bool { return true })
+	defer c.releasePins(func(uint64, time.Time) bool { return true })
 	idle := wait.Backoff{First: compactionDelayMin, Max: compactionDelayMax}
 	for poller := c.wakeup.Poller(); ctx.Err() == nil; {
 		started := time.Now()
-		c.end(func(_ uint64, until time.Time) bool { return started.After(until) })
+		c.releasePins(func(_ uint64, until time.Time) bool { return started.After(until) })
 		more, settled, err := c.step(ctx)
 		switch {
 		case ctx.Err() != nil:
@@ -73,7 +73,8 @@ func (c *Compaction) Run(ctx context.Context) error {
 	return nil
 }
 
-// step takes a step if the copy is ready.
+// step takes a step if the copy is ready. more means that work is left, and settled that there will be none until the
+// copy changes.
 func (c *Compaction) step(ctx context.Context) (more, settled bool, err error) {
 	if !c.ready() {
 		return false, false, nil
@@ -109,11 +110,11 @@ func (c *Compaction) Renew(pin uint64) error {
 
 // Unpin releases a pin. It is idempotent.
 func (c *Compaction) Unpin(pin uint64) {
-	c.end(func(name uint64, _ time.Time) bool { return name == pin })
+	c.releasePins(func(id uint64, _ time.Time) bool { return id == pin })
 }
 
-// end releases the pins that match.
-func (c *Compaction) end(which func(name uint64, until time.Time) bool) {
+// releasePins releases the pins that match, and unpins the store's layers with the last one.
+func (c *Compaction) releasePins(which func(id uint64, until time.Time) bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	before := len(c.pins)

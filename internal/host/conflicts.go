@@ -19,7 +19,7 @@ import (
 	"tidemark/internal/store"
 )
 
-// conflictMarkerFile lists, in the folder of a replaced copy, which of its images are shown.
+// conflictMarkerFile, in the folder of a replaced copy, lists the images that are shown as conflict images.
 const conflictMarkerFile = "refused.json"
 
 // conflictInfix separates an image's name from the position at which its copy ended.
@@ -38,58 +38,58 @@ func ConflictName(image string, at events.Position) string {
 
 // conflictMarker is the content of conflictMarkerFile.
 type conflictMarker struct {
-	Ended  events.Position  `json:"ended"` // where its history ended
+	Ended  events.Position  `json:"ended"` // where the copy's history ended
 	Images []events.ImageID `json:"images"`
 	// Diverged is set if a repair replaced the copy, and nil if an operator discarded it.
 	Diverged *divergence `json:"diverged,omitempty"`
 }
 
-// MarkRefused durably records which images of the copy in dir are shown once the copy is replaced. Until then the
-// marker has no effect.
+// MarkRefused durably records which images of the copy in dir become conflict images once the copy is replaced. Until
+// then the marker has no effect.
 func MarkRefused(fsys vfs.FS, dir string, ended events.Position, images []events.ImageID) error {
 	return writeMarker(fsys, dir, conflictMarker{Ended: ended, Images: images})
 }
 
-func writeMarker(fsys vfs.FS, dir string, r conflictMarker) error {
-	data, err := json.Marshal(r)
+func writeMarker(fsys vfs.FS, dir string, marker conflictMarker) error {
+	data, err := json.Marshal(marker)
 	if err != nil {
 		return err
 	}
 	return vfs.WriteWhole(fsys, filepath.Join(dir, conflictMarkerFile), data)
 }
 
-func readMarker(fsys vfs.FS, dir string) (r conflictMarker, err error) {
+func readMarker(fsys vfs.FS, dir string) (marker conflictMarker, err error) {
 	data, err := vfs.ReadWhole(fsys, filepath.Join(dir, conflictMarkerFile))
 	if err != nil {
-		return r, err
+		return marker, err
 	}
-	return r, json.Unmarshal(data, &r)
+	return marker, json.Unmarshal(data, &marker)
 }
 
-// Conflicts are the images of the copies of a directory that a resync replaced and preserved. They are read-only, and
-// each name ends with the position at which the copy's history ended. They belong to this node alone and to no history,
-// so they stay until each is removed, whatever happens to the directory here. A nil Conflicts is empty.
+// Conflicts are the images of a directory's former copies, which a resync replaced but preserved. They are read-only,
+// and each name ends with the position at which the copy's history ended. They exist only at this node and are not
+// journalled, so they stay until each is removed, whatever happens to the directory here. A nil Conflicts is empty.
 //
 // Images in the [Trash] are looked up here in the same way, but are not listed.
 type Conflicts struct {
-	fs   vfs.FS
-	dir  string // of the node's copy
-	log  *slog.Logger
-	mu   sync.Mutex
-	kept []*replacedCopy
-	own  *store.Store // the node's copy, for its trash; nil if that trash is not shown
+	fs       vfs.FS
+	dir      string // the folder of the node's copy
+	log      *slog.Logger
+	mu       sync.Mutex
+	replaced []*replacedCopy
+	own      *store.Store // the node's copy, for its trash; nil if that trash is not shown
 }
 
 // replacedCopy is one preserved copy.
 type replacedCopy struct {
 	folder string
-	shown  conflictMarker
+	marker conflictMarker
 	store  *store.Store
 	gone   map[events.ImageID]chan struct{} // each is closed when its image is no longer shown
 }
 
-// OpenConflicts opens the preserved copies next to the copy in dir. One that cannot be opened is logged and left
-// untouched, because it must not prevent the directory from being served.
+// OpenConflicts opens the preserved copies next to the copy in dir, and finishes interrupted removals. A copy that
+// cannot be opened only causes a log line, because it must not prevent the directory from being served.
 func OpenConflicts(fsys vfs.FS, dir string, log *slog.Logger) *Conflicts {
 	c := &Conflicts{fs: fsys, dir: dir, log: log}
 	folders, err := store.RefusedFolders(fsys, dir)
@@ -111,25 +111,25 @@ func OpenConflicts(fsys vfs.FS, dir string, log *slog.Logger) *Conflicts {
 			}
 			continue
 		}
-		c.kept = append(c.kept, kept)
+		c.replaced = append(c.replaced, kept)
 	}
 	return c
 }
 
 func openReplaced(fsys vfs.FS, folder string) (*replacedCopy, error) {
-	r, err := store.Open(fsys, folder)
+	st, err := store.Open(fsys, folder)
 	if err != nil {
 		return nil, err
 	}
-	shown, err := readMarker(fsys, folder)
-	if errors.Is(err, fs.ErrNotExist) && len(r.Images()) == 0 {
+	marker, err := readMarker(fsys, folder)
+	if errors.Is(err, fs.ErrNotExist) && len(st.Images()) == 0 {
 		err = nil // the copy is preserved only for its trash
 	}
 	if err != nil {
-		return nil, errors.Join(err, r.Close())
+		return nil, errors.Join(err, st.Close())
 	}
-	k := &replacedCopy{folder: folder, shown: shown, store: r, gone: map[events.ImageID]chan struct{}{}}
-	for _, id := range shown.Images {
+	k := &replacedCopy{folder: folder, marker: marker, store: st, gone: map[events.ImageID]chan struct{}{}}
+	for _, id := range marker.Images {
 		k.gone[id] = make(chan struct{})
 	}
 	return k, nil
@@ -143,29 +143,29 @@ func (c *Conflicts) Close() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	var errs []error
-	for _, k := range c.kept {
-		for _, id := range k.shown.Images {
+	for _, k := range c.replaced {
+		for _, id := range k.marker.Images {
 			close(k.gone[id])
 		}
 		errs = append(errs, k.store.Close())
 	}
-	c.kept, c.own = nil, nil
+	c.replaced, c.own = nil, nil
 	return errors.Join(errs...)
 }
 
 // conflict is one shown image of a replaced copy.
 type conflict struct {
-	of    *replacedCopy
+	copy  *replacedCopy
 	image *store.Image
 }
 
-func (k conflict) name() string { return ConflictName(k.image.Name(), k.of.shown.Ended) }
+func (k conflict) name() string { return ConflictName(k.image.Name(), k.copy.marker.Ended) }
 
 // all returns the conflict images, sorted by name. The caller holds mu.
 func (c *Conflicts) all() []conflict {
 	var all []conflict
-	for _, k := range c.kept {
-		for _, id := range k.shown.Images {
+	for _, k := range c.replaced {
+		for _, id := range k.marker.Images {
 			if image, ok := k.store.Image(id); ok {
 				all = append(all, conflict{k, image})
 			}
@@ -216,7 +216,8 @@ func (c *Conflicts) Has(name string) bool {
 	return err == nil
 }
 
-// Export opens a conflict image, or a snapshot of it, for reading. It returns [fault.NotFound] if there is none.
+// Export opens a conflict image, a snapshot of it, or an image in the trash, for reading. It returns [fault.NotFound]
+// if there is none.
 func (c *Conflicts) Export(name events.ImageName) (nbd.Device, error) {
 	if c == nil {
 		return nil, fault.New(fault.NotFound, "there is no image %q", name)
@@ -229,7 +230,7 @@ func (c *Conflicts) Export(name events.ImageName) (nbd.Device, error) {
 	}
 	original := name
 	original.Image = k.image.Name()
-	e, err := OpenReadOnly(k.of.store, original, k.of.gone[k.image.ID()], func() {})
+	e, err := OpenReadOnly(k.copy.store, original, k.copy.gone[k.image.ID()], func() {})
 	if err != nil {
 		return nil, err
 	}
@@ -237,7 +238,7 @@ func (c *Conflicts) Export(name events.ImageName) (nbd.Device, error) {
 	return e, nil
 }
 
-// Remove permanently removes a conflict image. Its copy is deleted with its last image.
+// Remove permanently removes a conflict image or an image in the trash. A replaced copy is deleted with its last image.
 func (c *Conflicts) Remove(name string) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -245,18 +246,18 @@ func (c *Conflicts) Remove(name string) error {
 	if !ok {
 		return c.removeTrash(name)
 	}
-	id, of := k.image.ID(), k.of
-	left := of.shown
+	id, replaced := k.image.ID(), k.copy
+	left := replaced.marker
 	left.Images = slices.DeleteFunc(slices.Clone(left.Images), func(i events.ImageID) bool { return i == id })
-	if err := writeMarker(c.fs, of.folder, left); err != nil {
+	if err := writeMarker(c.fs, replaced.folder, left); err != nil {
 		return fmt.Errorf("remove %s: %w", name, err)
 	}
-	of.shown = left
-	close(of.gone[id])
+	replaced.marker = left
+	close(replaced.gone[id])
 	if len(left.Images) > 0 {
 		return nil
 	}
-	_, err := of.store.KeepOnlyTrash()
+	_, err := replaced.store.KeepOnlyTrash()
 	if err = errors.Join(err, c.removeEmpty()); err != nil {
 		return fmt.Errorf("remove %s: %w", name, err)
 	}
@@ -272,7 +273,7 @@ func (c *Conflicts) describe(directory Catalog) []api.Image {
 	defer c.mu.Unlock()
 	var images []api.Image
 	for _, k := range c.all() {
-		from := Catalog{ID: directory.ID, Name: directory.Name, Store: k.of.store, ReadOnly: true}
+		from := Catalog{ID: directory.ID, Name: directory.Name, Store: k.copy.store, ReadOnly: true}
 		image := from.describe(k.image.Info())
 		image.ConflictOf, image.UUID = image.Image, "" // the UUID would resolve to the image that replaced it
 		image.Image, image.Name, image.Names = k.name(), directory.Name.Join(k.name()), []string{k.name()}
@@ -291,14 +292,14 @@ type divergence struct {
 }
 
 // MarkDiverged marks the node's copy to be preserved, because it has writes after common that the directory's history
-// lacks. It returns the name under which to preserve the copy, or "" if no image has changed. If applied is later than
-// the last checkpoint, any image may have changed.
-func (d *Directory) MarkDiverged(r *store.Store, common, applied events.Position) (name string, err error) {
-	ended := r.Applied().Position
-	marker := conflictMarker{Images: r.ImagesChangedSince(common), Diverged: &divergence{
+// lacks. It returns the name under which to preserve the copy, or "" if no image has changed. applied is how far the
+// files may have been written; if that is after the store's applied position, all images count as changed.
+func (d *Directory) MarkDiverged(st *store.Store, common, applied events.Position) (name string, err error) {
+	ended := st.Applied().Position
+	marker := conflictMarker{Images: st.ImagesChangedSince(common), Diverged: &divergence{
 		Directory: d.Name, Common: common, Names: map[events.ImageID]string{}, Partial: applied > ended,
 	}}
-	for _, image := range r.Images() {
+	for _, image := range st.Images() {
 		if slices.Contains(marker.Images, image.ID) {
 			marker.Diverged.Names[image.ID] = image.Name
 		} else if marker.Diverged.Partial {
@@ -327,7 +328,8 @@ func (d *Directory) MarkDiverged(r *store.Store, common, applied events.Position
 	}
 }
 
-// divergedIn describes the preserved copy in a folder. ok is false if an operator discarded it or removed its images.
+// divergedIn describes the preserved copy in a folder. ok is false unless a repair replaced the copy and it still has
+// conflict images.
 func divergedIn(fsys vfs.FS, folder string) (c api.DivergedCopy, ok bool, err error) {
 	marker, err := readMarker(fsys, folder)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -345,7 +347,7 @@ func divergedIn(fsys vfs.FS, folder string) (c api.DivergedCopy, ok bool, err er
 
 // reportDiverged adds the node's diverged copies to a report, including those of directories in which it has no seat.
 func (s Service) reportDiverged(to *api.Report) {
-	if s.Name != events.ServiceReplayer { // a node's services share the folder
+	if s.Name != events.ServiceReplayer { // the node's services share the folder, so only one reports it
 		return
 	}
 	parent := filepath.Clean(s.Node.ReplicaDir(""))
@@ -372,8 +374,8 @@ func (d *Directory) RemoveSpare(keep string) error {
 	}
 	folders, err := store.RefusedFolders(d.Service.FS, d.Folder())
 	for _, folder := range folders {
-		marker, unread := readMarker(d.Service.FS, folder)
-		if errors.Is(unread, fs.ErrNotExist) || unread == nil && len(marker.Images) == 0 { // only trash, which other copies have too
+		marker, readErr := readMarker(d.Service.FS, folder)
+		if errors.Is(readErr, fs.ErrNotExist) || readErr == nil && len(marker.Images) == 0 { // only trash, which other copies have too
 			err = errors.Join(err, d.Service.FS.RemoveAll(folder))
 		}
 	}

@@ -33,7 +33,7 @@ type Copy struct {
 	Conflicts  *Conflicts // nil before [Copy.OpenConflicts]
 
 	borrowed bool
-	staging  bool // it is being filled next to the node's copy, as background work
+	staging  bool // the copy is being filled next to the node's copy, as background work
 	ended    chan struct{}
 	probe    diskProbe
 }
@@ -42,7 +42,7 @@ type Copy struct {
 type OpenOptions struct {
 	Store   func(context.Context) (*store.Store, error)
 	Journal func(context.Context, *store.Store) (*bus.Log, error)
-	// Applier is completed as described at [NewCopy], and set to trim what no client of the journal needs.
+	// Applier is completed as described at [NewCopy]. Open also sets its TrimBelow and History.
 	Applier applier.Config
 	// Primary returns the UUID of the other site that is primary, if one is known. The journal retains nothing for that
 	// site. It may be nil.
@@ -58,16 +58,16 @@ func Open(ctx context.Context, d *Directory, o OpenOptions) (*Copy, error) {
 	if err := s.Replace(d.ID, d.Name); err != nil {
 		return nil, err
 	}
-	r, err := o.Store(ctx)
+	st, err := o.Store(ctx)
 	if err != nil {
 		return nil, err
 	}
 	var journal *bus.Log
 	if err = store.DropFork(s.FS, d.Folder()); err == nil { // a fork left by a restore would keep files shared
-		journal, err = o.Journal(ctx, r)
+		journal, err = o.Journal(ctx, st)
 	}
 	if err != nil {
-		return nil, errors.Join(err, r.Close())
+		return nil, errors.Join(err, st.Close())
 	}
 	primary, compactable := o.Primary, o.Compactable
 	o.Applier.TrimBelow = func() events.Position {
@@ -76,11 +76,11 @@ func Open(ctx context.Context, d *Directory, o OpenOptions) (*Copy, error) {
 		}
 		return s.Clients.Needed(d.ID, d.Name.Pool, primary())
 	}
-	o.Applier.History = func() (events.Position, uint64) { return keptFrom(r) }
-	c := NewCopy(d, r, journal, o.Applier)
+	o.Applier.History = func() (events.Position, uint64) { return keptFrom(st) }
+	c := NewCopy(d, st, journal, o.Applier)
 	c.History = &HistoryManager{copy: c}
 	c.Heads = openHeads(d, journal)
-	c.Compaction = NewCompaction(r.Compactor(), func() bool {
+	c.Compaction = NewCompaction(st.Compactor(), func() bool {
 		return (compactable == nil || compactable()) && s.Bus.CheckSpace(diskspace.Recovery) == nil
 	})
 	c.Compaction.wakeup = d.Wakeup
@@ -89,16 +89,16 @@ func Open(ctx context.Context, d *Directory, o OpenOptions) (*Copy, error) {
 
 // NewCopy returns a copy that has its own journal. It fills in the store, journal, logger and wake-up signal of cfg,
 // and whether the safe mark is recorded.
-func NewCopy(d *Directory, r *store.Store, journal *bus.Log, cfg applier.Config) *Copy {
+func NewCopy(d *Directory, st *store.Store, journal *bus.Log, cfg applier.Config) *Copy {
 	cfg.RecordSafe = d.Service.Durability != bus.Relaxed
-	return assemble(d, r, journal, cfg)
+	return assemble(d, st, journal, cfg)
 }
 
-// Borrow returns a staging copy that is fed from another copy's journal, at any site. It never appends to that journal
-// or trims it. It replays from there after a crash, so it must be a client of the journal. committed is called after
-// each checkpoint, to report what the copy no longer needs.
-func Borrow(d *Directory, r *store.Store, journal *bus.Log, committed func(context.Context, events.Mark) error) *Copy {
-	c := assemble(d, r, journal, applier.Config{Account: d.Service.Bus.Account(), OnCommit: committed})
+// Borrow returns a staging copy that has no journal of its own. It borrows another copy's, at any site: it reads that
+// journal, but never appends to it or trims it. It replays from there after a crash, so it must be a client of the
+// journal. committed is called after each checkpoint, to report the commit position.
+func Borrow(d *Directory, st *store.Store, journal *bus.Log, committed func(context.Context, events.Mark) error) *Copy {
+	c := assemble(d, st, journal, applier.Config{Account: d.Service.Bus.Account(), OnCommit: committed})
 	c.borrowed, c.staging = true, true
 	return c
 }
@@ -106,23 +106,23 @@ func Borrow(d *Directory, r *store.Store, journal *bus.Log, committed func(conte
 // BorrowAsSeated is [Borrow] for the node's own, permanent copy in a standby's seat. That copy is compacted, and
 // records the safe mark as an owner does, because an owner may open its files next. cfg is completed as described at
 // [NewCopy].
-func BorrowAsSeated(d *Directory, r *store.Store, journal *bus.Log, cfg applier.Config) *Copy {
+func BorrowAsSeated(d *Directory, st *store.Store, journal *bus.Log, cfg applier.Config) *Copy {
 	cfg.Batched = true
-	c := NewCopy(d, r, journal, cfg)
+	c := NewCopy(d, st, journal, cfg)
 	c.borrowed = true
-	c.Compaction = NewCompaction(r.Compactor(), func() bool { return d.Service.Bus.CheckSpace(diskspace.Recovery) == nil })
+	c.Compaction = NewCompaction(st.Compactor(), func() bool { return d.Service.Bus.CheckSpace(diskspace.Recovery) == nil })
 	c.Compaction.wakeup = d.Wakeup
 	return c
 }
 
-func assemble(d *Directory, r *store.Store, journal *bus.Log, cfg applier.Config) *Copy {
-	cfg.Store, cfg.Log, cfg.Logger, cfg.Signal = r, journal, d.Log, d.Wakeup
-	r.Reader().OnReadError(d.Wakeup.Notify)
-	r.Compactor().KeepWithin(d.Service.Bus)
-	return &Copy{Dir: d, Store: r, Journal: journal, Applier: applier.New(cfg), ended: make(chan struct{})}
+func assemble(d *Directory, st *store.Store, journal *bus.Log, cfg applier.Config) *Copy {
+	cfg.Store, cfg.Log, cfg.Logger, cfg.Signal = st, journal, d.Log, d.Wakeup
+	st.Reader().OnReadError(d.Wakeup.Notify)
+	st.Compactor().KeepWithin(d.Service.Bus)
+	return &Copy{Dir: d, Store: st, Journal: journal, Applier: applier.New(cfg), ended: make(chan struct{})}
 }
 
-// Borrowed reports whether the journal is another copy's.
+// Borrowed reports whether the copy only reads another copy's journal; see [Borrow].
 func (c *Copy) Borrowed() bool { return c.borrowed }
 
 // OpenConflicts opens the copies that resyncs have replaced and preserved.
@@ -173,7 +173,7 @@ func (c *Copy) Catalog() Catalog {
 	return Catalog{ID: c.Dir.ID, Name: c.Dir.Name, Store: c.Store, Conflicts: c.Conflicts}
 }
 
-// Source returns the [SyncSource] that serves the copy's followers. See there for complete.
+// Source returns the [SyncSource] that serves the copy's followers. complete becomes [SyncSource.Complete].
 func (c *Copy) Source(complete func() bool) SyncSource {
 	s := c.Dir.Service
 	return SyncSource{
@@ -189,7 +189,7 @@ func (c *Copy) Reports() Reports {
 	return Reports{Bus: s.Bus, Site: s.Node.Site.UUID, Directory: c.Dir.ID, Clients: s.Clients, Started: c.History.started.Notify}
 }
 
-// Describe adds the copy and its journal to a status, from one reading of the marks.
+// Describe fills in the fields of s that concern the copy and its journal. All marks are from the same instant.
 func (c *Copy) Describe(s *api.Status) {
 	marks := c.Applier.Marks()
 	s.Position, s.Safe, s.Applied, s.Committed = marks.Logged, marks.Safe, marks.Applied, marks.Committed
@@ -223,12 +223,12 @@ type Message struct {
 	Sequence uint64 // in that journal
 }
 
-// WhileFull calls store again for as long as that returns [bus.ErrFull], or until ctx ends.
+// WhileFull retries store for as long as it returns [bus.ErrFull], or until ctx ends.
 type WhileFull func(ctx context.Context, store func() error) error
 
-// Accept appends a message that continues the copy's history to its journal, and passes it to the applier. This is the
-// commit point of following: from here on the message survives the death of this process. A borrowed journal already
-// has the message.
+// Accept appends the next message of the copy's history to its journal, and passes it to the applier. The message is
+// then logged, and survives a crash of this process. If the copy only reads another copy's journal ([Borrow]), that
+// already has the message, and nothing is appended. While the disk is full, whileFull retries.
 func (c *Copy) Accept(ctx context.Context, m Message, whileFull WhileFull) error {
 	if err := c.Applier.Reserve(ctx, len(m.Data)); err != nil {
 		return err
@@ -258,10 +258,10 @@ func (c *Copy) CheckStagingSpace() error {
 func (c *Copy) tryAccept(ctx context.Context, m Message) (err error) {
 	sequence := m.Sequence
 	switch {
-	case c.staging && useOf(m.Decoded) == diskspace.Release:
+	case c.staging && spaceClassOf(m.Decoded) == diskspace.Release:
 		err = c.CheckStagingSpace()
 	case c.borrowed: // the images need space even without an append
-		err = c.Dir.Service.Bus.CheckSpace(useOf(m.Decoded))
+		err = c.Dir.Service.Bus.CheckSpace(spaceClassOf(m.Decoded))
 	default:
 		sequence, err = c.append(ctx, m)
 	}
@@ -272,7 +272,7 @@ func (c *Copy) tryAccept(ctx context.Context, m Message) (err error) {
 }
 
 func (c *Copy) append(ctx context.Context, m Message) (sequence uint64, err error) {
-	if err := c.Journal.CheckSpace(useOf(m.Decoded), c.Applier.Reserved()); err != nil {
+	if err := c.Journal.CheckSpace(spaceClassOf(m.Decoded), c.Applier.Reserved()); err != nil {
 		return 0, err
 	}
 	subject := events.EntriesSubject
@@ -282,9 +282,9 @@ func (c *Copy) append(ctx context.Context, m Message) (sequence uint64, err erro
 	return c.Journal.Append(ctx, subject(c.Dir.Service.Node.Site.Name, c.Dir.ID), m.Data, c.Applier.LastSequence())
 }
 
-// useOf returns the space class of a replicated message. It may use more of the reserve than it could at its owner: of
-// two equal disks the replica's may be fuller, and the entries that free space come after this message.
-func useOf(m events.JournalMessage) diskspace.Use {
+// spaceClassOf returns the space class of a replicated message. A replica may use more of the disk's reserve than the
+// owner could: of two equal disks the replica's may be fuller, and the entries that free space come after this message.
+func spaceClassOf(m events.JournalMessage) diskspace.Use {
 	batch, ok := m.(*events.Batch)
 	if ok && slices.ContainsFunc(batch.Entries, carriesData) {
 		return diskspace.Release
@@ -344,7 +344,7 @@ func (h *Heads) publish(last uint64, moved bool, build func() *events.HeadAdvanc
 	switch {
 	case changed:
 		h.journal.Head(head, last)
-	case !legacy && head.Origin == nil && !head.Pressed: // those two fields change with time alone
+	case !legacy && head.Origin == nil && !head.Pressed: // only Origin and Pressed can change with time alone
 		return 0, nil
 	case !legacy:
 		return headIdleInterval, nil
@@ -355,7 +355,7 @@ func (h *Heads) publish(last uint64, moved bool, build func() *events.HeadAdvanc
 	return again, h.service.Bus.Send(head)
 }
 
-// originTimeout is the age up to which an origin counts as continuously in contact. It sends every second.
+// originTimeout is the greatest age at which a head's origin, which sends every second, still counts as in contact.
 const originTimeout = 2500 * time.Millisecond
 
 // headChanged reports whether a head differs from the last one in more than its marks. A head with a silent origin
@@ -378,8 +378,8 @@ type diskProbe struct {
 	err      error // of the last sample
 }
 
-// SampleDisk takes the next periodic sample of the applier's progress, for [Copy.Stalled], and returns it.
-// checkpointPolls is the checkpoint interval, in samples.
+// SampleDisk takes the next periodic sample of the applier's progress, updates the result of [Copy.Stalled], and
+// returns the sample. checkpointPolls is the checkpoint interval, in samples.
 func (c *Copy) SampleDisk(checkpointPolls int) applier.Progress {
 	c.probe.mu.Lock()
 	defer c.probe.mu.Unlock()

@@ -26,12 +26,12 @@ const (
 )
 
 // DamageOf describes a store's quarantined images, unreadable ranges and stray files.
-func DamageOf(r *store.Store) api.Damage {
-	d := api.Damage{ReadErrors: r.Reader().ReadErrors(), StrayFiles: r.Strays()}
-	for _, a := range r.QuarantinedImages() {
+func DamageOf(st *store.Store) api.Damage {
+	d := api.Damage{ReadErrors: st.Reader().ReadErrors(), StrayFiles: st.Strays()}
+	for _, a := range st.QuarantinedImages() {
 		d.Quarantined = append(d.Quarantined, quarantineOf(a.Name, a.Quarantine))
 	}
-	for _, u := range r.Reader().Unreadable() {
+	for _, u := range st.Reader().Unreadable() {
 		d.Unreadable = append(d.Unreadable, api.Unreadable(u))
 	}
 	return d
@@ -50,25 +50,25 @@ type DamageWatch struct {
 	Wakeup *wait.Signal
 }
 
-// Run monitors an open store until ctx ends.
-func (w DamageWatch) Run(ctx context.Context, r *store.Store) error {
-	if strays := r.Strays(); len(strays) > 0 {
+// Run reports damage to an open store, and periodically retries its unreadable ranges, until ctx ends.
+func (w DamageWatch) Run(ctx context.Context, st *store.Store) error {
+	if strays := st.Strays(); len(strays) > 0 {
 		w.Log.Warn("layer files that the metadata do not list are preserved", "files", strays)
 	}
 	var quarantined []store.QuarantinedImage
 	unreadable := map[string]bool{}
 	for poller, checks := w.Wakeup.Poller(), 1; ; checks++ {
-		consistent := r.Consistent() // a first sync quarantines images without an entry
-		now := r.QuarantinedImages()
+		consistent := st.Consistent() // a first sync quarantines images without an entry
+		now := st.QuarantinedImages()
 		w.reportQuarantined(quarantined, now)
 		w.Restored(quarantined, now)
 		quarantined = now
-		unreadable = w.reportUnreadable(unreadable, r.Reader().Unreadable())
+		unreadable = w.reportUnreadable(unreadable, st.Reader().Unreadable())
 		if !poller.Next(ctx, damageCheckInterval, consistent && len(quarantined)+len(unreadable) == 0) {
 			return nil
 		}
 		if checks%rereadChecks == 0 {
-			r.Reader().RetryUnreadable()
+			st.Reader().RetryUnreadable()
 		}
 	}
 }
@@ -81,7 +81,7 @@ func (w DamageWatch) reportQuarantined(before, now []store.QuarantinedImage) {
 	}
 }
 
-// Restored reports the images that have left quarantine.
+// Restored logs and emits an event for each image that has left quarantine.
 func (w DamageWatch) Restored(before, now []store.QuarantinedImage) {
 	for _, a := range without(before, now) {
 		w.Log.Info("an image is no longer quarantined", "image", a.Name)
@@ -133,9 +133,10 @@ const (
 	repairRetryDelay = 100 * time.Millisecond
 )
 
-// ExactVersions returns the range (after, upTo] of versions that identify the same content in two copies. After the
-// common part of the histories, the same tags may have been assigned twice. Up to a tag that gave up a lost journal,
-// images may contain parts of the lost writes, and any forgotten tag may have been such a tag.
+// ExactVersions returns the range (after, upTo] of versions that identify the same content in two copies. It ends with
+// the common part of the histories, because later tags may have been assigned twice. It begins at the last claim made
+// after a loss of journal entries, because until then images may contain some of the lost writes. The oldest known
+// claim counts as such a claim, because any forgotten one may have been.
 func ExactVersions(ours, theirs lineage.History) (after, upTo events.Position) {
 	for _, tags := range [][]events.TagClaimed{ours.Tags, theirs.Tags} {
 		for i, t := range tags {
@@ -171,7 +172,7 @@ func (r Repair) Image(ctx context.Context, image *store.Image, onProgress func(r
 				break // the view was removed, or has no more objects
 			}
 			if err == nil {
-				err = r.object(ctx, image, view, index, &out)
+				err = r.repairObject(ctx, image, view, index, &out)
 			}
 			if err != nil {
 				return out, err
@@ -185,8 +186,8 @@ func (r Repair) Image(ctx context.Context, image *store.Image, onProgress func(r
 	return out, nil
 }
 
-// object repairs one object of a view if necessary, and adds what stays unreadable to out.
-func (r Repair) object(ctx context.Context, image *store.Image, view store.View, index uint64, out *api.Repaired) error {
+// repairObject repairs one object of a view if necessary, and adds the counts and any unreadable rest to out.
+func (r Repair) repairObject(ctx context.Context, image *store.Image, view store.View, index uint64, out *api.Repaired) error {
 	before, err := r.Store.Reader().Digest(view, index)
 	if err != nil || before.Failure == nil {
 		return ignoreGone(err)
@@ -219,7 +220,8 @@ func ignoreGone(err error) error {
 	return err
 }
 
-// fetch repairs an object from the first site that has it in the local version, or returns why no site has.
+// fetch repairs an object from the first site that has it in the local version, and retries while the versions differ.
+// It returns the reason if no site can supply it.
 func (r Repair) fetch(ctx context.Context, view store.View, index uint64) error {
 	why := r.Unreached
 	if why == nil {
@@ -253,8 +255,8 @@ func (r Repair) fetch(ctx context.Context, view store.View, index uint64) error 
 	return fault.New(fault.Busy, "no other site had it in the version that it had here; try again while less is written to it")
 }
 
-// fetchFrom repairs an object's unreadable blocks from one site. It returns false and no error if the versions
-// differed.
+// fetchFrom repairs an object's unreadable blocks from one site. done means that a repair was attempted, with the
+// result err. It returns false and no error if the versions differed.
 func (r Repair) fetchFrom(ctx context.Context, other RemoteCopy, view store.View, index uint64, now store.ObjectDigest) (done bool, err error) {
 	ours := HistoryOf(r.Store)
 	theirs, err := other.History(ctx, ours)
@@ -326,8 +328,8 @@ func NextPart(ctx context.Context, parts *rpc.Series, timeout time.Duration) (*e
 }
 
 // CheckReadable returns an error for the first image of which a part is unreadable, or nil.
-func CheckReadable(r *store.Store) error {
-	if places := r.Reader().Unreadable(); len(places) > 0 {
+func CheckReadable(st *store.Store) error {
+	if places := st.Reader().Unreadable(); len(places) > 0 {
 		return fmt.Errorf("image %s cannot be read: %s", places[0].Image, places[0].Cause)
 	}
 	return nil

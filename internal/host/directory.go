@@ -24,7 +24,7 @@ import (
 // Directory is a directory that is assigned to this node, in any role. It outlives the openings of its [Copy].
 type Directory struct {
 	Service *Service
-	ID      events.DirectoryID // at this site
+	ID      events.DirectoryID // the directory's ID at this site
 	Name    events.DirectoryName
 	Log     *slog.Logger
 	Token   *FencingToken
@@ -32,7 +32,7 @@ type Directory struct {
 	Mark func() events.Mark
 	// Cancel stops the directory's [Runner]. [Directories.Start] sets it.
 	Cancel context.CancelFunc
-	// Drill is set for the clone of a replica.
+	// Drill is set if the directory is a clone of a replica.
 	Drill bool
 	// Wakeup is notified whenever the directory's background tasks may have work. See the package comment.
 	Wakeup *wait.Signal
@@ -87,7 +87,7 @@ func (d *Directory) Stream(maxBytes int64) events.Stream {
 	}
 }
 
-// Position returns the record with which this node's copy reports its commit position.
+// Position returns the record with which this node's copy reports its commit position. It does not publish it.
 func (d *Directory) Position(role events.Role, committed events.Mark) events.PositionCommitted {
 	return events.PositionCommitted{
 		Directory: d.ID, Client: d.Service.Clients.Self(), Site: d.Service.Node.Site.UUID, Role: role,
@@ -163,7 +163,7 @@ func (d *Directory) EmitFailed(err error) {
 }
 
 // Ongoing reports whether an event was emitted at this site, perhaps by an earlier host, and has not been ended. It
-// reports false if the log cannot be read.
+// reports false if LIFECYCLE cannot be read.
 func (d *Directory) Ongoing(ctx context.Context, with string, what events.Lifecycle) bool {
 	ongoing, err := eventlog.Ongoing(ctx, d.Service.Bus, events.LifecycleNoted{Directory: d.ID, What: what, With: with})
 	if err != nil && ctx.Err() == nil {
@@ -190,12 +190,13 @@ type ReopenLoop struct {
 	Backoff wait.Backoff
 	// ResetAfter is how long an attempt must last to reset Backoff and Failures. Zero means that no attempt does.
 	ResetAfter time.Duration
-	// Failures counts the failures in a row. The classifier increments it, because not every error is the copy's fault.
+	// Failures counts the failures in a row. Run only resets it; classify increments it, because not every error is the
+	// copy's fault.
 	Failures int
 }
 
-// Run calls attempt, and then classify with its result, until classify stops the loop or ctx ends. An attempt that ends
-// with ctx is classified too.
+// Run calls attempt, and then classify with its result, until classify stops the loop or ctx ends. An attempt that ctx
+// interrupts is classified too.
 func (l *ReopenLoop) Run(ctx context.Context, attempt func(context.Context) error, classify func(context.Context, error) Decision) {
 	for again := true; again && ctx.Err() == nil; {
 		began := time.Now()
@@ -249,7 +250,7 @@ func (s *Directories[R]) Context() context.Context {
 	return s.ctx
 }
 
-// Go runs work that may outlive its directory, and is waited for like one.
+// Go runs work in a goroutine that may outlive its directory. The wait function of Begin waits for it too.
 func (s *Directories[R]) Go(work func()) { s.running.Go(work) }
 
 // AwaitClosed waits for the directories if the service is ending, and returns at once if it is not.
@@ -259,7 +260,8 @@ func (s *Directories[R]) AwaitClosed() {
 	}
 }
 
-// Start runs the runner that create returns. A directory that is already hosted continues under the new assignment.
+// Start runs and returns the runner that create returns. If the directory is already hosted, it returns the existing
+// runner, which continues under the new assignment.
 func (s *Directories[R]) Start(a events.Assignment, create func() R) R {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -330,7 +332,7 @@ func (s *Directories[R]) All() []R {
 
 // Local is where a site stores the content of a directory's local images: a journal, and a store at one node.
 type Local struct {
-	Folder string // of the store
+	Folder string // the store's folder
 	Stream string
 
 	dir *Directory
@@ -361,9 +363,9 @@ const AnotherPrimary = "another site has become primary"
 
 // Discard is Drop for content that users may miss. It logs and emits an event if there was any.
 func (l Local) Discard(ctx context.Context, why string) error {
-	there, err := l.Exists()
-	_, noLog := l.dir.Service.Bus.State(ctx, l.Stream)
-	if err = cmp.Or(err, l.Drop(ctx)); err == nil && (there || !errors.Is(noLog, bus.ErrNotFound)) {
+	exists, err := l.Exists()
+	_, stateErr := l.dir.Service.Bus.State(ctx, l.Stream)
+	if err = cmp.Or(err, l.Drop(ctx)); err == nil && (exists || !errors.Is(stateErr, bus.ErrNotFound)) {
 		l.dir.Log.Warn("the content of local images was dropped", "reason", why)
 		l.dir.EmitAt("", events.LocalDropped, events.Mark{}, why)
 	}
@@ -381,12 +383,12 @@ func Faulty(cause error) Health { return Health{events.CopyFaulty, cause} }
 
 // reportedCondition is the condition that the host last published for its copy.
 type reportedCondition struct {
-	mu        sync.Mutex // held while publishing, so that the log and this field agree on the newest condition
+	mu        sync.Mutex // held while publishing, so that POSITIONS and this struct agree on the newest condition
 	condition events.Condition
 }
 
 // Report publishes the health of this node's copy under the fencing token, unless the condition is unknown or
-// unchanged. After an error the next call always publishes, because the log may have either condition.
+// unchanged. After an error the next call always publishes, because POSITIONS may have either condition.
 func (d *Directory) Report(ctx context.Context, h Health) error {
 	if h.Condition == "" {
 		return nil

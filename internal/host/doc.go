@@ -1,5 +1,6 @@
 // Package host has the code common to the two services that host directories: journal, which owns them, and replayer,
-// which follows them. Start reading at [Service].
+// which follows them. Start reading at [Service]. A follower is any copy that reads a journal here, a standby or a
+// replica; "client" in this package means a follower, not a gateway.
 //
 //	hosting       Directories, Directory       each runs on its own, and outlives the openings of its copy
 //	              ReopenLoop                   opens the copy again after each failure
@@ -11,7 +12,7 @@
 //	              SyncSource                   lets followers register, copy and verify
 //	              Reporting, Metrics           the status of all directories of the service
 //	followers     Clients, Reports, Heads      their positions, which limit trimming, and the journal's head
-//	lineage       RemoteCopy, SplitBrain       a peer's history, and where it diverged from ours
+//	lineage       RemoteCopy, SplitBrain       a peer's history, and where it diverged from this one
 //	jobs          Jobs                         those of the journal and of this copy, as one list
 //	history       HistoryManager               restore points within age and space limits; forks of points in time
 //	space         Compaction, Trash            reclaim what a copy no longer needs
@@ -25,8 +26,8 @@
 //
 // # Invariants
 //
-//   - The log rejects a publish to POSITIONS under a [FencingToken] once policy has stored a later fence. The host then
-//     stops, regardless of its local state.
+//   - POSITIONS rejects a publish under a [FencingToken] once policy has stored a later fence. The host then stops,
+//     regardless of its local state.
 //   - A client of a journal is registered durably before anything that it needs can be trimmed ([Service.Register],
 //     [Clients.Needed]).
 //   - Layers are not merged while a follower copies them ([Compaction.Pin]).

@@ -39,20 +39,20 @@ func (e Exports[D]) List(context.Context) ([]string, error) {
 		if err != nil {
 			continue
 		}
-		names = append(names, exported(d.Directory().Name, served)...)
+		names = append(names, exportNames(d.Directory().Name, served)...)
 	}
 	slices.Sort(names)
 	return names, nil
 }
 
-// exported lists a copy's images under all their names, and their snapshots.
-func exported(directory events.DirectoryName, r *store.Store) []string {
+// exportNames lists a copy's images under all their names, and their snapshots.
+func exportNames(directory events.DirectoryName, st *store.Store) []string {
 	var names []string
-	for _, info := range r.Images() {
+	for _, info := range st.Images() {
 		for _, name := range info.Names {
 			names = append(names, directory.Join(name))
 		}
-		image, ok := r.Image(info.ID)
+		image, ok := st.Image(info.ID)
 		if !ok || info.Snapshots == 0 {
 			continue
 		}
@@ -118,7 +118,7 @@ type View struct {
 	Recovered func(context.Context) error
 }
 
-func (v View) recovered(ctx context.Context) error {
+func (v View) awaitRecovered(ctx context.Context) error {
 	if v.Recovered == nil {
 		return nil
 	}
@@ -135,7 +135,7 @@ func (v View) Info() nbd.Info {
 
 // ReadAt implements [nbd.Device].
 func (v View) ReadAt(ctx context.Context, p []byte, off uint64) error {
-	if err := v.recovered(ctx); err != nil {
+	if err := v.awaitRecovered(ctx); err != nil {
 		return err
 	}
 	_, err := v.Content.ReadAt(p, int64(off))
@@ -153,7 +153,7 @@ func rangeError(err error) error {
 
 // Extents implements [nbd.Device].
 func (v View) Extents(ctx context.Context, off, length uint64) ([]nbd.Extent, error) {
-	if err := v.recovered(ctx); err != nil {
+	if err := v.awaitRecovered(ctx); err != nil {
 		return nil, err
 	}
 	found, err := v.Content.Extents(off, length)
@@ -175,7 +175,7 @@ func (v View) Bitmaps(ctx context.Context) []nbd.Bitmap {
 	var all []nbd.Bitmap
 	for _, since := range v.Content.Bases() {
 		changed := func(ctx context.Context, off, length uint64, most int) ([]nbd.Extent, error) {
-			if err := v.recovered(ctx); err != nil {
+			if err := v.awaitRecovered(ctx); err != nil {
 				return nil, err
 			}
 			found, err := v.Content.Changed(since, off, length, most)
@@ -199,7 +199,7 @@ type ReadOnlyExport struct {
 	close func()
 }
 
-// Export returns a session that can only read the view; closed is called when it ends.
+// Export returns a session that can only read the view; closed is called when the session ends.
 func (v View) Export(closed func()) ReadOnlyExport {
 	v.ReadOnly = true
 	return ReadOnlyExport{View: v, close: closed}
@@ -207,8 +207,8 @@ func (v View) Export(closed func()) ReadOnlyExport {
 
 // OpenReadOnly opens an image or a snapshot of a copy for reading. The export ends when
 // gone is closed or the snapshot is removed; closed is called when the session ends.
-func OpenReadOnly(r *store.Store, name events.ImageName, gone <-chan struct{}, closed func()) (ReadOnlyExport, error) {
-	image, ok := r.Lookup(name.Image)
+func OpenReadOnly(st *store.Store, name events.ImageName, gone <-chan struct{}, closed func()) (ReadOnlyExport, error) {
+	image, ok := st.Lookup(name.Image)
 	if !ok {
 		return ReadOnlyExport{}, fault.New(fault.NotFound, "there is no image %q", name)
 	}

@@ -16,8 +16,8 @@ import (
 // FencingToken is this node's right to a seat of a directory, under one assignment. Policy revokes it with a fence of
 // that seat ([events.PositionsFenced]) whose epoch is the assignment's or later.
 //
-// Each publish under the token names the newest known fence, and the log rejects it if there is a newer one. That holds
-// regardless of this process's state, and however long it was suspended.
+// Each publish under the token names the newest known fence, and POSITIONS rejects it if there is a newer one. That
+// holds regardless of this process's state, and however long it was suspended.
 type FencingToken struct {
 	bus   *bus.Bus
 	ended chan<- string // receives the incarnation when the token is fenced; may be nil
@@ -50,7 +50,7 @@ func (t *FencingToken) Revoked() bool {
 	return t.revoked != nil
 }
 
-// revoke revokes the token in this process. The log would still accept it, because policy does not fence a live node.
+// revoke revokes the token in this process only. POSITIONS would still accept it: policy does not fence a live node.
 func (t *FencingToken) revoke() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -59,8 +59,8 @@ func (t *FencingToken) revoke() {
 	}
 }
 
-// Check returns [applier.ErrFenced] if the token is revoked. The result may be stale at once. Only a publish under the
-// token is atomic with the check.
+// Check reads the seat's newest fence, and returns [applier.ErrFenced] if the token is revoked. The result may be stale
+// at once. Only a publish under the token is atomic with the check.
 func (t *FencingToken) Check(ctx context.Context) error {
 	t.mu.Lock()
 	a, revoked := t.assignment, t.revoked
@@ -87,7 +87,8 @@ func (t *FencingToken) Check(ctx context.Context) error {
 	return t.recordFence(fence.Epoch, newest.Sequence)
 }
 
-// recordFence records the newest fence, and revokes the token if the fence covers its epoch.
+// recordFence records the newest fence. If the fence covers the token's epoch, it revokes the token and notifies
+// [Service.Ended]. It returns an error if the token is revoked.
 func (t *FencingToken) recordFence(epoch, sequence uint64) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -155,13 +156,13 @@ func (t *FencingToken) stamped(fact events.Fact) events.Fact {
 
 // OpenJournal opens the journal of the copy that is hosted under the token. If the copy was rewound or has replaced
 // another, it first replaces the journal with an empty one, once. It is safe to repeat after a crash.
-func (t *FencingToken) OpenJournal(ctx context.Context, r *store.Store, s events.Stream) (*bus.Log, error) {
-	if !r.NewJournal() {
+func (t *FencingToken) OpenJournal(ctx context.Context, st *store.Store, s events.Stream) (*bus.Log, error) {
+	if !st.NewJournal() {
 		return t.bus.OpenLog(ctx, s)
 	}
 	log, err := t.ReplaceJournal(ctx, s)
 	if err == nil {
-		err = r.JournalReplaced()
+		err = st.JournalReplaced()
 	}
 	return log, err
 }

@@ -23,7 +23,7 @@ const (
 	historyIdleInterval  = 8 * time.Second
 )
 
-// Record logs a fact about a directory's history, and returns when it is applied.
+// Record appends an entry about the directory's restore points to the journal, and returns when it is applied.
 type Record func(ctx context.Context, fact events.Event) error
 
 // HistoryManager keeps a copy's history within its age and space limits, and resolves and forks points in time
@@ -32,8 +32,8 @@ type HistoryManager struct {
 	copy   *Copy
 	latest atomic.Pointer[api.RetainedHistory] // as of the last check; nil if no history is retained
 	bounds atomic.Pointer[journalBounds]
-	// copied is the position at which a follower last finished copying the layers. It serves as the start of a follower
-	// that reports none.
+	// copied is the position at which a follower last finished copying the layers. It serves as the start (see
+	// [retention.start]) of a follower that reports none.
 	copied  atomic.Uint64
 	started wait.Signal // notified when the followers' starts change
 
@@ -53,7 +53,7 @@ type journalBounds struct {
 func (hm *HistoryManager) Handlers(c Catalog) []rpc.Handler {
 	return []rpc.Handler{
 		rpc.On(api.HostSubject(c.ID, api.PastInfo), func(ctx context.Context, _ api.Nothing) (api.RetainedHistory, error) {
-			if err := c.settle(ctx); err != nil {
+			if err := c.awaitSettled(ctx); err != nil {
 				return api.RetainedHistory{}, err
 			}
 			return hm.Info(ctx)
@@ -72,6 +72,7 @@ func (hm *HistoryManager) Info(ctx context.Context) (api.RetainedHistory, error)
 	return hm.describe(r), err
 }
 
+// retention gathers the copy's current restore points, limits and journal bounds.
 func (hm *HistoryManager) retention(ctx context.Context) (r retention, err error) {
 	c := hm.copy
 	copying := !c.Store.Complete() // read first, because a sync may end in the meantime
@@ -80,7 +81,7 @@ func (hm *HistoryManager) retention(ctx context.Context) (r retention, err error
 		copying: copying, keep: keep, points: unnamed(points), head: c.Applier.Marks().Logged, now: events.InstantOf(time.Now()),
 		layers: c.Store.RestorePoints().Bytes(), spare: c.Dir.Service.Bus.Spare(), followers: hm.followerStarts(""),
 	}
-	r.outlived = len(r.points) > 0 && c.Store.RestorePoints().RetainsGarbage(r.points[len(r.points)-1])
+	r.retainsGarbage = len(r.points) > 0 && c.Store.RestorePoints().RetainsGarbage(r.points[len(r.points)-1])
 	// Query the log only if either end has changed, because there may be thousands of idle logs.
 	now := journalBounds{head: r.head.Position, since: c.Journal.Since()}
 	if known := hm.bounds.Load(); known != nil && known.head == now.head && known.since == now.since {
@@ -105,15 +106,15 @@ func (hm *HistoryManager) describe(r retention) api.RetainedHistory {
 			out.Marks = append(out.Marks, MarkOf(point))
 		}
 	}
-	oldest := r.reach()
+	oldest := r.oldestUsable()
 	if oldest == nil {
 		return out
 	}
 	out.Reaches = &api.ResolvedPoint{Time: oldest.Time, Position: oldest.Position}
 	// The rate is measured over the last day, or over the whole history if that is shorter.
-	from := r.points[max(0, slices.IndexFunc(r.points, func(hm *store.RestorePoint) bool { return r.now.Sub(hm.Time) < 24*time.Hour }))]
-	if age := r.now.Sub(from.Time).Seconds(); age > 0 && r.since(from) > bookkeepingBytes {
-		out.Rate = float64(r.bytes()) / float64(max(r.since(oldest), 1)) * float64(r.since(from)) / age
+	from := r.points[max(0, slices.IndexFunc(r.points, func(p *store.RestorePoint) bool { return r.now.Sub(p.Time) < 24*time.Hour }))]
+	if age := r.now.Sub(from.Time).Seconds(); age > 0 && r.bytesSince(from) > bookkeepingBytes {
+		out.Rate = float64(r.bytes()) / float64(max(r.bytesSince(oldest), 1)) * float64(r.bytesSince(from)) / age
 		out.CapacitySeconds = float64(r.capacity()) / max(out.Rate, 1)
 	}
 	return out
@@ -124,8 +125,9 @@ func MarkOf(point *store.RestorePoint) api.NamedPoint {
 	return api.NamedPoint{Name: point.Name, ResolvedPoint: api.ResolvedPoint{Time: point.Time, Position: point.Position}}
 }
 
-// Run maintains the history until ctx ends. The owner passes record, to log which restore points are set and dropped.
-// With a nil record the copy follows the log, and drops restore points early only when its own disk is full.
+// Run maintains the history until ctx ends. The owner passes record, which journals the setting and dropping of restore
+// points. Other copies pass nil: they follow the journal, and drop restore points early only when their own disk is
+// full.
 func (hm *HistoryManager) Run(ctx context.Context, record Record) error {
 	c := hm.copy
 	for ctx.Err() == nil {
@@ -189,7 +191,8 @@ func (hm *HistoryManager) Starts(ctx context.Context, followed string) (events.H
 	return events.HistoryStartsOf(append(hm.followerStarts(followed), r.start())), nil
 }
 
-// Check raises or clears the space alarm, and sets and drops the restore points that are due.
+// Check is one round of [HistoryManager.Run]. It updates the history's status, raises or clears the space alarm, and
+// sets and drops the restore points that are due.
 func (hm *HistoryManager) Check(ctx context.Context, record Record) error {
 	hm.checkMu.Lock()
 	defer hm.checkMu.Unlock()
@@ -205,31 +208,32 @@ func (hm *HistoryManager) Check(ctx context.Context, record Record) error {
 	if hm.latest.Store(&known); len(r.points) == 0 && r.keep.Keep == 0 {
 		hm.latest.Store(nil)
 	}
-	hm.alarm(r)
+	hm.updateAlarm(r)
 	if _, restoring := c.Store.Jobs().Find(store.Job.Restores); restoring || !c.Store.Consistent() {
 		return nil
 	}
 	if record == nil {
-		if r.keep.KeepBytes = 0; r.overCapacity() == 0 {
+		if r.keep.KeepBytes = 0; r.excessPoints() == 0 {
 			return nil
 		}
 		defer c.Dir.Wakeup.Notify() // compaction reclaims their layers
-		return c.Store.RestorePoints().Drop(r.obsolete()[:r.overCapacity()])
+		return c.Store.RestorePoints().Drop(r.obsolete()[:r.excessPoints()])
 	}
 	if drop := r.obsolete(); len(drop) > 0 {
 		if err := record(ctx, events.RestorePointsDropped{Points: drop[:min(len(drop), events.ObjectsPerEntryMax)]}); err != nil {
 			return err
 		}
 	}
-	if r.due() {
+	if r.pointDue() {
 		return record(ctx, events.RestorePointSet{})
 	}
 	return nil
 }
 
-func (hm *HistoryManager) alarm(r retention) {
+// updateAlarm raises or clears the space alarm. The caller holds checkMu.
+func (hm *HistoryManager) updateAlarm(r retention) {
 	was, d := hm.alarmed, hm.copy.Dir
-	hm.alarmed = r.filling(was)
+	hm.alarmed = r.alarmOn(was)
 	detail := fmt.Sprintf("the history takes %s of %s", overview.Size(r.bytes()), overview.Size(r.capacity()))
 	switch {
 	case hm.alarmed && !was:
@@ -241,14 +245,14 @@ func (hm *HistoryManager) alarm(r retention) {
 }
 
 const (
-	// pointBytes is the journal size between restore points. It is replayed in about a second.
+	// pointBytes is the journal size between restore points. That much is replayed in about a second.
 	pointBytes = 128 << 20
 	// pointIntervalMin is the minimum time between restore points. Each adds a layer that must be merged later.
 	pointIntervalMin = 5 * time.Second
 	// pointParts is the minimum number of parts into which restore points divide a history's age and space limits. The
 	// history loses one part at a time.
 	pointParts = 16
-	// bookkeepingBytes is the journal growth that does not justify a restore point: dropping points logs entries too.
+	// bookkeepingBytes is the journal growth that does not justify a restore point: dropping points appends entries too.
 	bookkeepingBytes = 512
 	// thinning controls how older restore points are thinned out: the gap between two may grow to 1/thinning of what was
 	// written since. Their number therefore grows with the logarithm of the history's size.
@@ -264,8 +268,8 @@ type retention struct {
 	now    events.Instant
 	layers uint64 // bytes that the points hold
 	spare  uint64 // bytes that the disk can still spare
-	// outlived is set if the newest point retains data that was removed or rolled back since.
-	outlived bool
+	// retainsGarbage is set if the newest point retains data that was removed or rolled back since.
+	retainsGarbage bool
 	// copying is set during a sync. The copy then has its source's points, but no journal to replay from them.
 	copying bool
 	// followers are the [retention.start] of the copies at other sites, each of which has a journal of its own.
@@ -276,17 +280,18 @@ func unnamed(points []*store.RestorePoint) []*store.RestorePoint {
 	return slices.DeleteFunc(slices.Clone(points), func(p *store.RestorePoint) bool { return p.Name != "" })
 }
 
-// reach returns the oldest restore point from which the journal leads to the present, nil if there is none.
-func (r retention) reach() *store.RestorePoint {
+// oldestUsable returns the oldest restore point from which the journal can be replayed to the present, or nil.
+func (r retention) oldestUsable() *store.RestorePoint {
 	if i := slices.IndexFunc(r.points, func(p *store.RestorePoint) bool { return !p.Partial && p.Position > r.begins }); i >= 0 && !r.copying {
 		return r.points[i]
 	}
 	return nil
 }
 
-// start returns the position after which the copy's first usable restore point lies, or will.
+// start returns the copy's start: the position after which its first usable restore point lies, or will lie. Each copy
+// has its own, because its journal may begin later than the primary's.
 func (r retention) start() events.Position {
-	if i := slices.Index(r.points, r.reach()); i > 0 {
+	if i := slices.Index(r.points, r.oldestUsable()); i > 0 {
 		return max(r.begins, r.points[i-1].Position)
 	}
 	return r.begins
@@ -299,15 +304,15 @@ func (r retention) startsIn(from, to events.Position) bool {
 	return within(r.start()) || slices.ContainsFunc(r.followers, within)
 }
 
-// since returns how many bytes were logged after a restore point.
-func (r retention) since(p *store.RestorePoint) uint64 {
+// bytesSince returns how many bytes were appended to the journal after a restore point.
+func (r retention) bytesSince(p *store.RestorePoint) uint64 {
 	return r.head.Bytes - min(p.Bytes, r.head.Bytes)
 }
 
 // bytes returns the size of the history.
 func (r retention) bytes() uint64 {
-	if p := r.reach(); p != nil {
-		return r.since(p) + r.layers
+	if p := r.oldestUsable(); p != nil {
+		return r.bytesSince(p) + r.layers
 	}
 	return r.layers
 }
@@ -321,17 +326,17 @@ func (r retention) capacity() uint64 {
 	return min(r.keep.KeepBytes, disk)
 }
 
-// filling reports whether the space alarm is on. It starts at four fifths of the capacity and ends below half, so that
-// dropping points for space does not clear it.
-func (r retention) filling(was bool) bool {
+// alarmOn reports whether the space alarm should be on; was is its current state. It starts at four fifths of the
+// capacity and ends below half, so that dropping points for space does not clear it.
+func (r retention) alarmOn(was bool) bool {
 	if was {
 		return len(r.points) > 0 && r.bytes() >= r.capacity()/2
 	}
 	return len(r.points) > 0 && r.bytes() >= r.capacity()/5*4
 }
 
-// due reports whether a restore point is to be set now.
-func (r retention) due() bool {
+// pointDue reports whether a restore point is to be set now.
+func (r retention) pointDue() bool {
 	if r.keep.Keep == 0 {
 		return false
 	}
@@ -339,11 +344,11 @@ func (r retention) due() bool {
 		return true
 	}
 	last := r.points[len(r.points)-1]
-	age, bytes := r.now.Sub(last.Time), r.since(last)
+	age, bytes := r.now.Sub(last.Time), r.bytesSince(last)
 	switch {
 	case last.Position <= r.begins, r.startsIn(last.Position, r.head.Position+1):
 		return true
-	case r.outlived && (age >= r.keep.Keep/pointParts || age >= pointIntervalMin && r.bytes() >= r.capacity()):
+	case r.retainsGarbage && (age >= r.keep.Keep/pointParts || age >= pointIntervalMin && r.bytes() >= r.capacity()):
 		return true // the newest point is never dropped, and there may be no further write
 	case bytes <= bookkeepingBytes:
 		return false
@@ -351,24 +356,24 @@ func (r retention) due() bool {
 	return bytes >= max(r.capacity()/pointParts, 1<<20) || age >= r.keep.Keep/pointParts || age >= pointIntervalMin && bytes >= pointBytes
 }
 
-// overCapacity returns how many of the oldest restore points must be dropped for space. It assumes that layers shrink
+// excessPoints returns how many of the oldest restore points must be dropped for space. It assumes that layers shrink
 // in proportion to the journal.
-func (r retention) overCapacity() (n int) {
+func (r retention) excessPoints() (n int) {
 	bytes, capacity := float64(r.bytes()), float64(r.capacity())
 	if len(r.points) == 0 || bytes < capacity {
 		return 0
 	}
-	all := float64(r.since(r.points[0]) + 1)
-	for n = 1; n < len(r.points)-1 && bytes*float64(r.since(r.points[n]))/all >= capacity; {
+	all := float64(r.bytesSince(r.points[0]) + 1)
+	for n = 1; n < len(r.points)-1 && bytes*float64(r.bytesSince(r.points[n]))/all >= capacity; {
 		n++
 	}
 	return min(n, len(r.points)-1)
 }
 
-// obsolete returns the restore points to drop: for space, for age, and where they are denser than their age requires
-// and every copy can replay from the previous one.
+// obsolete returns the restore points to drop, oldest first: for space, for age, and to thin them out. Thinning keeps a
+// point that ends a restore, or that is some copy's first usable one.
 func (r retention) obsolete() (drop []events.Position) {
-	old := r.overCapacity()
+	old := r.excessPoints()
 	for old+1 < len(r.points) && r.now.Sub(r.points[old+1].Time) >= r.keep.Keep {
 		old++
 	}
@@ -382,7 +387,7 @@ func (r retention) obsolete() (drop []events.Position) {
 		older, newer := r.points[before], r.points[i+1]
 		gap := newer.Bytes - min(older.Bytes, newer.Bytes)
 		needed := r.points[i].Restored || r.startsIn(r.points[i-1].Position, r.points[i].Position)
-		if needed || gap > min(r.since(newer), r.capacity())/thinning || newer.Time.Sub(older.Time) > r.keep.Keep/thinning {
+		if needed || gap > min(r.bytesSince(newer), r.capacity())/thinning || newer.Time.Sub(older.Time) > r.keep.Keep/thinning {
 			before = i
 			continue
 		}
@@ -391,22 +396,22 @@ func (r retention) obsolete() (drop []events.Position) {
 	return drop
 }
 
-// keptFrom returns what a copy's journal must retain for its history; see [applier.Config]. Everything that a running
-// restore needs is retained, without a limit.
-func keptFrom(r *store.Store) (from events.Position, bytesMax uint64) {
-	keep, points, _ := r.RestorePoints().Points()
+// keptFrom returns from where, and up to how many bytes, a copy's journal must be retained for its history; see
+// [applier.Config]. Everything that a running restore needs is retained, without a limit.
+func keptFrom(st *store.Store) (from events.Position, bytesMax uint64) {
+	keep, points, _ := st.RestorePoints().Points()
 	if i := slices.IndexFunc(points, func(p *store.RestorePoint) bool { return p.Name == "" }); i >= 0 {
 		from = points[i].Position
 	}
-	if job, ok := r.Jobs().Find(store.Job.Restores); ok {
-		if base := pointBefore(r, job.Intent.Moment); base != nil && base.Position < job.Intent.Moment {
+	if job, ok := st.Jobs().Find(store.Job.Restores); ok {
+		if base := pointBefore(st, job.Intent.Moment); base != nil && base.Position < job.Intent.Moment {
 			return min(from, base.Position), 0
 		}
 	}
 	return from, keep.KeepBytes
 }
 
-// pointBefore returns the restore point from which a position is reached, nil if there is none.
-func pointBefore(r *store.Store, position events.Position) *store.RestorePoint {
-	return r.RestorePoints().Find(func(p *store.RestorePoint) bool { return p.Position <= position && !p.Partial })
+// pointBefore returns the restore point from which to replay to a position, or nil if there is none.
+func pointBefore(st *store.Store, position events.Position) *store.RestorePoint {
+	return st.RestorePoints().Find(func(p *store.RestorePoint) bool { return p.Position <= position && !p.Partial })
 }

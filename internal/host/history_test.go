@@ -66,7 +66,7 @@ func TestRestorePointIsDue(t *testing.T) {
 		"a part of a disk that is full":  {retained(day, 0, ago{0, 4096}).but(func(r *retention) { r.spare = 0 }), false},
 		"the journal begins behind them": {retained(day, 0, ago{}).but(func(r *retention) { r.begins = entry(1) }), true},
 	} {
-		if got := c.due(); got != c.want {
+		if got := c.pointDue(); got != c.want {
 			t.Errorf("%s: due is %v", name, got)
 		}
 	}
@@ -76,7 +76,7 @@ func TestRestorePointIsDue(t *testing.T) {
 func TestWhatWasRemovedDoesNotStayForWantOfWrites(t *testing.T) {
 	t.Parallel()
 	removed := func(room uint64, age time.Duration) retention {
-		return retained(day, room, ago{age, entryBytes}).but(func(r *retention) { r.outlived, r.layers = true, gibibyte })
+		return retained(day, room, ago{age, entryBytes}).but(func(r *retention) { r.retainsGarbage, r.layers = true, gibibyte })
 	}
 	for name, c := range map[string]struct {
 		retention
@@ -87,7 +87,7 @@ func TestWhatWasRemovedDoesNotStayForWantOfWrites(t *testing.T) {
 		"beyond the room":   {removed(16*mebibyte, pointIntervalMin), true},
 		"on a full disk":    {removed(0, pointIntervalMin).but(func(r *retention) { r.spare = 0 }), true},
 	} {
-		if got := c.due(); got != c.want {
+		if got := c.pointDue(); got != c.want {
 			t.Errorf("%s: due is %v", name, got)
 		}
 	}
@@ -130,8 +130,8 @@ func TestHistoryReachesItsOldestUsablePoint(t *testing.T) {
 	t.Parallel()
 	r := retained(day, 0, ago{3, 300}, ago{2, 200}, ago{1, 100})
 	r.begins, r.points[1].Partial, r.layers = entry(1), true, 7
-	if r.reach() != r.points[2] || r.bytes() != 107 {
-		t.Errorf("it reaches %+v with %d bytes", r.reach(), r.bytes())
+	if r.oldestUsable() != r.points[2] || r.bytes() != 107 {
+		t.Errorf("it reaches %+v with %d bytes", r.oldestUsable(), r.bytes())
 	}
 }
 
@@ -152,7 +152,7 @@ func (r *retention) pass(d time.Duration, bytes uint64) (logged int) {
 	log := func() {
 		r.head.Position, r.head.Bytes, logged = r.head.Position+1, r.head.Bytes+entryBytes, logged+1
 	}
-	drop, due := r.obsolete(), r.due()
+	drop, due := r.obsolete(), r.pointDue()
 	if len(drop) > 0 {
 		r.points = slices.DeleteFunc(r.points, func(p *store.RestorePoint) bool { return slices.Contains(drop, p.Position) })
 		log()
@@ -175,12 +175,12 @@ func TestHistoryOverDays(t *testing.T) {
 		for passed := time.Duration(0); passed < keep*3/2; passed += look {
 			r.pass(look, each)
 			most = max(most, len(r.points))
-			if reach := r.now.Sub(r.reach().Time); reach < min(passed, keep) || reach > keep+keep/thinning+look {
+			if reach := r.now.Sub(r.oldestUsable().Time); reach < min(passed, keep) || reach > keep+keep/thinning+look {
 				t.Fatalf("%d bytes a look: after %v it reaches back %v", each, passed, reach)
 			}
 			for i, p := range r.points[1:] {
-				if replay := p.Bytes - r.points[i].Bytes; replay > max(pointBytes+each+2*entryBytes, r.since(p)/thinning) {
-					t.Fatalf("%d bytes a look: %d are replayed to reach what lies %d back", each, replay, r.since(p))
+				if replay := p.Bytes - r.points[i].Bytes; replay > max(pointBytes+each+2*entryBytes, r.bytesSince(p)/thinning) {
+					t.Fatalf("%d bytes a look: %d are replayed to reach what lies %d back", each, replay, r.bytesSince(p))
 				}
 			}
 		}
@@ -201,7 +201,7 @@ func TestHistoryInItsRoom(t *testing.T) {
 			was := alarmed
 			r.pass(time.Second, room/200)
 			lost = lost || r.points[0].Position != entry(1)
-			if alarmed = r.filling(was); lost && !was || was && !alarmed {
+			if alarmed = r.alarmOn(was); lost && !was || was && !alarmed {
 				t.Fatalf("room %d: moments are lost: %v; the alarm was %v and is %v", room, lost, was, alarmed)
 			}
 			if r.bytes() > room+room/200 || lost && r.bytes() < room-room/thinning-room/100 {
@@ -209,8 +209,8 @@ func TestHistoryInItsRoom(t *testing.T) {
 			}
 		}
 		r.keep.KeepBytes *= 3
-		if !lost || r.filling(true) {
-			t.Errorf("room %d: moments were lost: %v; the alarm outlasts more room: %v", room, lost, r.filling(true))
+		if !lost || r.alarmOn(true) {
+			t.Errorf("room %d: moments were lost: %v; the alarm outlasts more room: %v", room, lost, r.alarmOn(true))
 		}
 	}
 }

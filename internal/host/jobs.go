@@ -31,7 +31,7 @@ type Jobs struct {
 	Current func() Catalog
 	// Others returns the jobs that are not in the journal. It may be nil.
 	Others func(ctx context.Context) ([]api.Job, error)
-	// Control executes a verb that is valid in the job's state.
+	// Control executes a command on a job (pause, cancel, ...). The command is already checked against the job's state.
 	Control func(ctx context.Context, job api.Job, r api.JobVerbRequest) (api.Job, error)
 	// Progress returns how many bytes of a job in the journal are done and left. ok is false before its work has begun.
 	// Progress is nil unless this site runs the jobs.
@@ -59,10 +59,10 @@ func (j Jobs) Handlers() []rpc.Handler {
 }
 
 // Open describes the jobs of the journal that are not concluded.
-func (j Jobs) Open() []api.Job { return j.logged(store.Job.Open) }
+func (j Jobs) Open() []api.Job { return j.journalJobs(store.Job.Open) }
 
-// logged describes the jobs of the journal that match and are still listed.
-func (j Jobs) logged(match func(store.Job) bool) (described []api.Job) {
+// journalJobs describes the journal's jobs that match, and are open or concluded within [events.JobsKept].
+func (j Jobs) journalJobs(match func(store.Job) bool) (described []api.Job) {
 	if j.Catalog.Store == nil {
 		return nil
 	}
@@ -81,7 +81,7 @@ func (j Jobs) list(ctx context.Context, r api.ImageRequest) ([]api.Job, error) {
 		j.Catalog = j.Current()
 	}
 	if r.Image == "" {
-		all := append([]api.Job{}, j.logged(func(store.Job) bool { return true })...)
+		all := append([]api.Job{}, j.journalJobs(func(store.Job) bool { return true })...)
 		if j.Others == nil {
 			return all, nil
 		}
@@ -94,7 +94,7 @@ func (j Jobs) list(ctx context.Context, r api.ImageRequest) ([]api.Job, error) {
 		return nil, fault.New(fault.NotReady, "the copy of %s here is not open", j.Catalog.Name)
 	}
 	image, err := j.Catalog.lookup(r.Image)
-	all := j.logged(func(job store.Job) bool {
+	all := j.journalJobs(func(job store.Job) bool {
 		if err != nil {
 			return job.Name == r.Image
 		}

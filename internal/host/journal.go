@@ -15,12 +15,12 @@ import (
 	"tidemark/internal/stream/bus"
 )
 
-// trimRetriesMax bounds the retries when a log is trimmed between reading its state and reading its first message.
+// trimRetriesMax bounds the retries when a journal is trimmed between reading its state and its first message.
 const trimRetriesMax = 5
 
 // Journal serves queries about a copy's journal.
 type Journal struct {
-	// Info has the settings and limits, which are not in the store.
+	// Info has the journal's settings and limits, which are not in the store.
 	Info api.Journal
 	Log  *bus.Log
 	// Condition returns the journal's current state.
@@ -29,10 +29,10 @@ type Journal struct {
 
 // JournalCondition is the changing part of a journal's description.
 type JournalCondition struct {
-	State   string                     // of the directory
-	Cause   error                      // of the state, if there is one
+	State   string                     // the directory's state
+	Cause   error                      // why it is in that state, or nil
 	Head    events.Mark                // how far the journal reaches
-	Clients []events.PositionCommitted // that consume it
+	Clients []events.PositionCommitted // the journal's clients
 }
 
 // handlers returns the handlers of JournalInfo, JournalStatus and JournalTags.
@@ -47,7 +47,7 @@ func (j *Journal) handlers(c Catalog) []rpc.Handler {
 		rpc.On(api.HostSubject(c.ID, api.JournalStatus), func(ctx context.Context, _ api.Nothing) (api.JournalState, error) {
 			return j.status(ctx)
 		}),
-		on(c, api.JournalTags, func(api.Nothing) ([]api.Tag, error) { return describeTags(c.Store.Tags()), nil }),
+		onSettled(c, api.JournalTags, func(api.Nothing) ([]api.Tag, error) { return describeTags(c.Store.Tags()), nil }),
 	}
 }
 
@@ -69,13 +69,13 @@ func (j *Journal) status(ctx context.Context) (api.JournalState, error) {
 	for _, f := range now.Clients {
 		s.Clients = append(s.Clients, api.JournalClientOf(f, head))
 	}
-	s.Minimum, err = j.minimum(ctx, log)
+	s.Minimum, err = j.oldestPosition(ctx, log)
 	return s, err
 }
 
-// minimum returns the first position in the log, or zero if the log is empty. The log may have been trimmed since state
-// was read.
-func (j *Journal) minimum(ctx context.Context, state bus.State) (events.Position, error) {
+// oldestPosition returns the first position in the journal, or zero if it is empty. It retries if the journal has been
+// trimmed since state was read.
+func (j *Journal) oldestPosition(ctx context.Context, state bus.State) (events.Position, error) {
 	for try := 0; ; try++ {
 		if state.First > state.Last {
 			return 0, nil
@@ -129,27 +129,28 @@ type JournalArchiver struct {
 	err    error // why the journal is not archived
 }
 
-// ArchiveJournal starts to archive a journal. With discard it archives nothing. It skips the part that is retained only
-// as history, if its extent is known: the images contain all of it, and it may take most of the disk.
+// ArchiveJournal copies a journal's current messages; [JournalArchiver.CatchUp] adds later ones. With discard it
+// archives nothing. Lack of space is no error here; see [JournalArchiver.Refused]. It skips the part that is retained
+// only as history, if its extent is known: the images contain all of it, and it may take most of the disk.
 func (s Service) ArchiveJournal(ctx context.Context, name events.DirectoryName, id events.DirectoryID, log *bus.Log, discard bool) (*JournalArchiver, error) {
 	site := s.Node.Site.Name
-	k := &JournalArchiver{bus: s.Bus, log: log, site: site, id: id}
-	k.stream = events.Stream{Name: events.KeptStream(name, id), Subjects: []string{events.KeptSubject(site, id, "*")}}
+	a := &JournalArchiver{bus: s.Bus, log: log, site: site, id: id}
+	a.stream = events.Stream{Name: events.KeptStream(name, id), Subjects: []string{events.KeptSubject(site, id, "*")}}
 	state, err := log.State(ctx)
-	k.last = state.Last
+	a.last = state.Last
 	if err != nil || discard || state.Last < state.First {
-		return k, err
+		return a, err
 	}
 	if below := log.KeptBelow(); below > state.First {
-		k.next, state.Bytes = below, state.Bytes-min(state.Bytes, log.Kept())
+		a.next, state.Bytes = below, state.Bytes-min(state.Bytes, log.Kept())
 	}
 	if err := s.Bus.Fits(state.Bytes); err != nil {
-		k.err = fault.New(fault.NoSpace, "there is no room to keep a journal of %d MiB: %w", state.Bytes>>20, err)
-		return k, nil
+		a.err = fault.New(fault.NoSpace, "there is no room to keep a journal of %d MiB: %w", state.Bytes>>20, err)
+		return a, nil
 	}
-	k.reply.Kept = strings.ReplaceAll(time.Now().UTC().Format("20060102-150405.000"), ".", "-")
-	k.reply.Bytes = state.Bytes
-	return k, k.CatchUp(ctx)
+	a.reply.Kept = strings.ReplaceAll(time.Now().UTC().Format("20060102-150405.000"), ".", "-")
+	a.reply.Bytes = state.Bytes
+	return a, a.CatchUp(ctx)
 }
 
 // Refused returns why the journal is not archived, or nil if it is or need not be.
@@ -204,12 +205,12 @@ func (s Service) discardJournal(ctx context.Context, r api.JournalDiscardRequest
 		return api.Nothing{}, fault.New(fault.Usage, "%q is no name of a kept journal", r.Kept)
 	}
 	stream, subject := events.KeptStream(r.DirectoryName, r.Directory), events.KeptSubject(s.Node.Site.Name, r.Directory, r.Kept)
-	subjects, err := s.Bus.Subjects(ctx, stream) // its messages may be damaged
-	there := slices.Contains(subjects, subject)
-	if there {
+	subjects, err := s.Bus.Subjects(ctx, stream) // read no messages, because they may be damaged
+	exists := slices.Contains(subjects, subject)
+	if exists {
 		err = s.Bus.Drop(ctx, stream, subject)
 	}
-	if err == nil && !there || errors.Is(err, bus.ErrNotFound) {
+	if err == nil && !exists || errors.Is(err, bus.ErrNotFound) {
 		return api.Nothing{}, fault.New(fault.NotFound, "no journal %q of %s is kept", r.Kept, r.DirectoryName)
 	}
 	return api.Nothing{}, err

@@ -26,22 +26,22 @@ const (
 )
 
 // HistoryOf returns the history of a store.
-func HistoryOf(r *store.Store) lineage.History {
-	id, tags, end := r.History()
+func HistoryOf(st *store.Store) lineage.History {
+	id, tags, end := st.History()
 	return lineage.History{ID: id, Tags: tags, End: end}
 }
 
 // TipOf returns the end of a store's history, or nil if it has no tag.
-func TipOf(r *store.Store) *api.Tip {
-	id, tags, end := r.History()
+func TipOf(st *store.Store) *api.Tip {
+	id, tags, end := st.History()
 	if len(tags) == 0 {
 		return nil
 	}
 	return &api.Tip{History: id, Claim: tags[len(tags)-1], End: end}
 }
 
-// leadsThrough reports whether a history is known to contain the end of another.
-func leadsThrough(h lineage.History, tip api.Tip) bool {
+// containsTip reports whether a history is known to contain the end of another.
+func containsTip(h lineage.History, tip api.Tip) bool {
 	return h.Covers(lineage.History{ID: tip.History, Tags: []events.TagClaimed{tip.Claim}, End: tip.End})
 }
 
@@ -96,8 +96,8 @@ func sharesTag(tags []events.TagClaimed, ours lineage.History) bool {
 	})
 }
 
-// changed fetches how many remote objects have changed after a position.
-func (rc RemoteCopy) changed(ctx context.Context, position events.Position) (uint64, error) {
+// countChanged fetches how many remote objects have changed after a position.
+func (rc RemoteCopy) countChanged(ctx context.Context, position events.Position) (uint64, error) {
 	reply, err := rc.read(ctx, api.HistoryRequest{Site: rc.Self, Below: 1, Changed: true, Since: position})
 	return reply.Objects, err
 }
@@ -106,15 +106,15 @@ func (rc RemoteCopy) read(ctx context.Context, r api.HistoryRequest) (api.Histor
 	return rpc.Call[api.History](ctx, rc.Conn, api.HostSubject(rc.Directory, api.HistoryRead), r)
 }
 
-// splitTags bounds the tags that a description of a split brain names for each side.
-const splitTags = 8
+// splitTagsMax bounds the tags that a description of a split brain names for each side.
+const splitTagsMax = 8
 
 // SplitBrain has the inputs for describing a split brain.
 type SplitBrain struct {
 	Self    site.Node
 	Name    events.DirectoryName
 	Store   *store.Store
-	Journal *bus.Log // ours
+	Journal *bus.Log // this site's journal
 	Primary bool     // this site is primary
 	Ours    lineage.History
 	Theirs  lineage.History
@@ -137,7 +137,7 @@ func (b SplitBrain) Describe(ctx context.Context, at RemoteCopy) *api.Split {
 		_, s.Ours.Site = events.CopyPeer(b.Self.Site.UUID, b.Self.Site.Name, b.Name.Pool)
 	}
 	s.Ours.Objects = b.Store.ChangedSince(common.Position)
-	s.Theirs.Objects, _ = at.changed(ctx, common.Position)
+	s.Theirs.Objects, _ = at.countChanged(ctx, common.Position)
 	s.Resolve = b.choices(at.Peer)
 	return s
 }
@@ -170,7 +170,7 @@ func (b SplitBrain) side(name string, primary bool, end events.Mark, rest lineag
 	side := api.SplitSide{
 		Site: name, Primary: primary, End: end.Position, Tags: []api.SplitTag{}, Entries: rest.Entries, Bytes: rest.Bytes,
 	}
-	for _, t := range rest.Tags[:min(len(rest.Tags), splitTags)] {
+	for _, t := range rest.Tags[:min(len(rest.Tags), splitTagsMax)] {
 		owner := t.Site
 		switch owner {
 		case b.Self.Site.UUID:
@@ -204,7 +204,7 @@ func SplitSummary(s *api.Split) string {
 		s.Ours.Site, s.Theirs.Site, s.Common, s.Ours.Entries, s.Ours.Bytes, s.Theirs.Entries, s.Theirs.Bytes)
 }
 
-// Owns reports whether the site with a UUID owns a history's last tag.
+// Owns reports whether a history's last tag was claimed, other than by a demotion, at the site with the given UUID.
 func Owns(h lineage.History, site string) bool {
 	n := len(h.Tags)
 	return n > 0 && h.Tags[n-1].Site == site && h.Tags[n-1].Reason != events.TagDemoted

@@ -29,7 +29,7 @@ type Metrics struct {
 // failedReads counts reads that have failed, over all openings of a copy.
 type failedReads struct{ total, seen uint64 }
 
-// next adds the failures since the last reading. A reopened copy counts from zero.
+// next returns the counts updated with now, the open copy's current count. A reopened copy counts from zero.
 func (f failedReads) next(now uint64) failedReads {
 	if now < f.seen {
 		f.seen = 0

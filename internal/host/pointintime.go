@@ -24,7 +24,8 @@ import (
 // clockSkewMax is how far in the future a time may be and still mean the present. The caller has its own clock.
 const clockSkewMax = 5 * time.Second
 
-// Find resolves a point in time to a position, if the copy can reach it. c describes the same copy.
+// Find resolves a point in time to a position, if the copy can reach it. The zero m means the present, for which an
+// owner first recalls its clients' cached writes. c describes the same copy.
 func (hm *HistoryManager) Find(ctx context.Context, c Catalog, m api.PointInTime) (api.ResolvedPoint, error) {
 	if m == (api.PointInTime{}) && c.RecallLeases != nil {
 		release, err := c.RecallLeases(ctx)
@@ -33,7 +34,7 @@ func (hm *HistoryManager) Find(ctx context.Context, c Catalog, m api.PointInTime
 		}
 		defer release()
 	}
-	if err := c.settle(ctx); err != nil {
+	if err := c.awaitSettled(ctx); err != nil {
 		return api.ResolvedPoint{}, err
 	}
 	if !c.Store.Complete() {
@@ -47,6 +48,7 @@ func (hm *HistoryManager) Find(ctx context.Context, c Catalog, m api.PointInTime
 	return api.ResolvedPoint{Time: path.time, Position: position}, err
 }
 
+// positionOf resolves a mark's name, a position, a time or the present. It does not check that the result is reachable.
 func (hm *HistoryManager) positionOf(ctx context.Context, c Catalog, m api.PointInTime) (events.Position, error) {
 	switch {
 	case m.Mark != "":
@@ -68,7 +70,7 @@ func (hm *HistoryManager) positionOf(ctx context.Context, c Catalog, m api.Point
 	}
 	sequence, err := applier.LocateTime(ctx, hm.copy.Journal, m.Time)
 	if err != nil {
-		return 0, hm.unreachable(ctx, err)
+		return 0, hm.explainUnreachable(ctx, err)
 	}
 	message, err := hm.message(ctx, sequence)
 	if err != nil {
@@ -85,8 +87,9 @@ func (hm *HistoryManager) message(ctx context.Context, sequence uint64) (events.
 	return events.DecodeJournal(m.Data)
 }
 
-// replayPath leads to a position. It is a restore point, and the messages from the one that contains the restore point
-// to the one that contains the position. There are no messages if the two positions are equal.
+// replayPath describes how to rebuild the state at a position: start from a restore point, and replay the messages with
+// the sequences first to last, which contain the restore point and the position. Both are zero if the position is the
+// restore point's.
 type replayPath struct {
 	point       *store.RestorePoint
 	first, last uint64
@@ -94,46 +97,48 @@ type replayPath struct {
 	bytes       uint64         // approximate size of the messages
 }
 
-func (hm *HistoryManager) pathTo(ctx context.Context, position events.Position) (w replayPath, err error) {
+// pathTo plans the replay to a position, and may sync the journal. It refuses a position in the middle of a restore.
+func (hm *HistoryManager) pathTo(ctx context.Context, position events.Position) (path replayPath, err error) {
 	c := hm.copy
-	if w.point = pointBefore(c.Store, position); w.point == nil {
-		return w, hm.unreachable(ctx, applier.ErrTrimmed)
+	if path.point = pointBefore(c.Store, position); path.point == nil {
+		return path, hm.explainUnreachable(ctx, applier.ErrTrimmed)
 	}
-	if w.time = w.point.Time; w.point.Position == position {
-		return w, nil
+	if path.time = path.point.Time; path.point.Position == position {
+		return path, nil
 	}
 	if job, ok := c.Store.Jobs().Find(func(j store.Job) bool {
-		return j.Intent.Type == events.JobRestore && j.ID() < position && (j.Open() || w.point.Position < j.Concluded.Position)
+		return j.Intent.Type == events.JobRestore && j.ID() < position && (j.Open() || path.point.Position < j.Concluded.Position)
 	}); ok {
 		if !job.Open() && job.Concluded.Position <= position { // the restore point at its end is gone
-			return w, hm.unreachable(ctx, applier.ErrTrimmed)
+			return path, hm.explainUnreachable(ctx, applier.ErrTrimmed)
 		}
-		return w, fault.New(fault.NotFound, "at %v %s was being restored; %v is the last moment before that", position, c.Dir.Name, job.ID())
+		return path, fault.New(fault.NotFound, "at %v %s was being restored; %v is the last moment before that", position, c.Dir.Name, job.ID())
 	}
 	if err := c.Applier.Sync(ctx); err != nil { // a position that may still be lost must not be offered
-		return w, err
+		return path, err
 	}
 	if position > c.Applier.Marks().Safe.Position {
-		return w, hm.unreachable(ctx, applier.ErrAhead)
+		return path, hm.explainUnreachable(ctx, applier.ErrAhead)
 	}
-	if w.first, err = applier.Locate(ctx, c.Journal, w.point.Position); err == nil {
-		w.last, err = applier.Locate(ctx, c.Journal, position)
+	if path.first, err = applier.Locate(ctx, c.Journal, path.point.Position); err == nil {
+		path.last, err = applier.Locate(ctx, c.Journal, position)
 	}
 	if errors.Is(err, applier.ErrAhead) { // the copy has reached the position, but its journal is empty
 		err = applier.ErrTrimmed
 	}
 	if err != nil {
-		return w, hm.unreachable(ctx, err)
+		return path, hm.explainUnreachable(ctx, err)
 	}
-	last, err := hm.message(ctx, w.last)
+	last, err := hm.message(ctx, path.last)
 	if err == nil {
-		w.time, w.bytes = last.Ends().Time, last.Ends().Bytes-w.point.Bytes
+		path.time, path.bytes = last.Ends().Time, last.Ends().Bytes-path.point.Bytes
 	}
-	return w, err
+	return path, err
 }
 
-// unreachable returns an error that explains why a point in time is not in the journal, and which ones are.
-func (hm *HistoryManager) unreachable(ctx context.Context, why error) error {
+// explainUnreachable turns the applier's error about a point in time into one for the user, which states what can be
+// reached instead. Other errors are returned unchanged.
+func (hm *HistoryManager) explainUnreachable(ctx context.Context, why error) error {
 	name := hm.copy.Dir.Name
 	switch {
 	case errors.Is(why, applier.ErrAhead):
@@ -160,20 +165,20 @@ func (hm *HistoryManager) unreachable(ctx context.Context, why error) error {
 
 // Fork returns the directory as it was at a position, for a new store in folder. The caller must discard the fork.
 func (hm *HistoryManager) Fork(ctx context.Context, position events.Position, folder string, id store.Identity, onProgress func(rpc.Progress)) (*store.Fork, events.Instant, error) {
-	w, err := hm.pathTo(ctx, position)
+	path, err := hm.pathTo(ctx, position)
 	if err != nil {
 		return nil, 0, err
 	}
-	fork, err := hm.copy.Store.Fork(folder, id, w.point.Position, position)
+	fork, err := hm.copy.Store.Fork(folder, id, path.point.Position, position)
 	if err != nil {
 		return nil, 0, err
 	}
 	fork.Admit = hm.admitFork
-	if w.last != 0 {
+	if path.last != 0 {
 		var reached events.Position
-		err = hm.read(ctx, w.first, w.last, func(m events.JournalMessage) error {
+		err = hm.read(ctx, path.first, path.last, func(m events.JournalMessage) error {
 			reached = m.Ends().Position
-			onProgress(rpc.Progress{Bytes: m.Ends().Bytes - w.point.Bytes, BytesTotal: w.bytes})
+			onProgress(rpc.Progress{Bytes: m.Ends().Bytes - path.point.Bytes, BytesTotal: path.bytes})
 			return fork.Replay(m)
 		})
 		if err == nil && reached < position {
@@ -186,10 +191,11 @@ func (hm *HistoryManager) Fork(ctx context.Context, position events.Position, fo
 	if err != nil {
 		return nil, 0, errors.Join(err, fork.Discard())
 	}
-	return fork, w.time, nil
+	return fork, path.time, nil
 }
 
-// admitFork prevents the replay of a fork from using the disk's reserve. A fork that is refused is discarded.
+// admitFork accounts for bytes that the replay of a fork is about to write, and refuses them if they would use the
+// disk's reserve. A fork that is refused is discarded.
 func (hm *HistoryManager) admitFork(bytes uint64) error {
 	disks := hm.copy.Dir.Service.Bus
 	if err := disks.FitsBackground(bytes); err != nil {
@@ -218,7 +224,8 @@ func (hm *HistoryManager) read(ctx context.Context, first, last uint64, each fun
 	})
 }
 
-// clone serves [api.PastClone]. An existing clone is left as it is, because the reply may have been lost.
+// clone serves [api.PastClone]. An existing clone counts as success, because the reply to an earlier request may have
+// been lost.
 func (hm *HistoryManager) clone(ctx context.Context, r api.PastCloneRequest, onProgress func(rpc.Progress)) (api.Nothing, error) {
 	d := hm.copy.Dir
 	if ok, _ := regexp.MatchString(`^[0-9a-f]{16}$`, string(r.Into)); !ok { // it names a folder
@@ -228,7 +235,7 @@ func (hm *HistoryManager) clone(ctx context.Context, r api.PastCloneRequest, onP
 		return api.Nothing{}, fault.New(fault.NotReady, "the files of %s are at node %s, not at %.100s", d.Name, d.Service.Node.Name, r.Node)
 	}
 	folder := d.Service.Node.ReplicaDir(r.Into)
-	if there, err := d.Service.FS.Exists(folder); there || err != nil {
+	if exists, err := d.Service.FS.Exists(folder); exists || err != nil {
 		return api.Nothing{}, err
 	}
 	if err := d.Service.Bus.CheckSpace(diskspace.Data); err != nil { // a clone needs files even if nothing is replayed
@@ -256,7 +263,7 @@ func (hm *HistoryManager) activity(ctx context.Context, r api.ActivityRequest, o
 	from, log := r.Time-events.Instant(r.Span), hm.copy.Journal
 	last, err := applier.LocateTime(ctx, log, r.Time+events.Instant(r.Span))
 	if err != nil {
-		return api.Activity{}, hm.unreachable(ctx, err)
+		return api.Activity{}, hm.explainUnreachable(ctx, err)
 	}
 	first, err := applier.LocateTime(ctx, log, from)
 	if errors.Is(err, applier.ErrTrimmed) {
@@ -266,18 +273,18 @@ func (hm *HistoryManager) activity(ctx context.Context, r api.ActivityRequest, o
 	if err != nil {
 		return api.Activity{}, err
 	}
-	c := newActivitySummary(hm.copy.Store)
+	summary := newActivitySummary(hm.copy.Store)
 	err = hm.read(ctx, first, last, func(m events.JournalMessage) error {
 		onProgress(rpc.Progress{})
 		if b, ok := m.(*events.Batch); ok {
-			c.add(b, b.End.Time >= from)
+			summary.add(b, b.End.Time >= from)
 		}
-		if len(c.Operations) > operationsMax {
+		if len(summary.Operations) > operationsMax {
 			return fault.New(fault.Usage, "more than %d operations happened then: ask for a shorter span", operationsMax)
 		}
 		return nil
 	})
-	return c.Activity, err
+	return summary.Activity, err
 }
 
 // activitySummary summarizes journal messages for an operator.
@@ -290,39 +297,40 @@ type activitySummary struct {
 }
 
 // newActivitySummary collects names from the store's jobs, restore points and current state. The newest name wins.
-func newActivitySummary(r *store.Store) *activitySummary {
-	c := &activitySummary{
+func newActivitySummary(st *store.Store) *activitySummary {
+	summary := &activitySummary{
 		Activity: api.Activity{Minutes: []api.Minute{}, Operations: []api.Operation{}},
 		images:   map[events.ImageID]string{}, snapshots: map[events.SnapshotID]string{},
 		jobs: map[events.Position]string{}, started: map[events.Position]events.Event{},
 	}
 	collect := func(images []store.ImageRecord, snapshots []store.SnapshotRecord) {
 		for _, image := range images {
-			c.images[image.ID] = image.Name
+			summary.images[image.ID] = image.Name
 		}
 		for _, s := range snapshots {
-			c.snapshots[s.ID] = s.Name
+			summary.snapshots[s.ID] = s.Name
 		}
 	}
-	jobs, _ := r.Jobs().All()
+	jobs, _ := st.Jobs().All()
 	for _, job := range jobs {
-		c.jobs[job.ID()] = strings.TrimSpace(string(job.Intent.Type) + " " + job.Name)
-		c.images[job.Intent.Image] = job.Name
+		summary.jobs[job.ID()] = strings.TrimSpace(string(job.Intent.Type) + " " + job.Name)
+		summary.images[job.Intent.Image] = job.Name
 		if job.Parent != 0 {
-			c.images[job.Parent] = job.Base
+			summary.images[job.Parent] = job.Base
 		}
 	}
-	_, points, _ := r.RestorePoints().Points()
+	_, points, _ := st.RestorePoints().Points()
 	for _, point := range points {
 		collect(point.Images, point.Snapshots)
 	}
-	if now, err := r.Outline(); err == nil {
+	if now, err := st.Outline(); err == nil {
 		collect(now.Images, now.Snapshots)
 	}
-	return c
+	return summary
 }
 
-// add processes the next batch. A batch before the span does not count, but may start an operation.
+// add processes the next batch. counts is false for a batch before the span, which may only supply names and start
+// operations.
 func (a *activitySummary) add(b *events.Batch, counts bool) {
 	for i, entry := range b.Entries {
 		switch e := entry.Event.(type) {
@@ -343,6 +351,7 @@ func (a *activitySummary) add(b *events.Batch, counts bool) {
 	}
 }
 
+// count adds a change of data to the totals of its minute, and ignores other events.
 func (a *activitySummary) count(e events.Event, position events.Position, at events.Instant) {
 	_, _, length, changes := events.Range(e)
 	if !changes {

@@ -24,7 +24,7 @@ import (
 
 // Service is the common part of the services that host directories.
 type Service struct {
-	Name    string // of the service, as instances are listed
+	Name    string // the service's name in the list of instances
 	Bus     *bus.Bus
 	Node    site.Node
 	Log     *slog.Logger
@@ -38,7 +38,8 @@ type Service struct {
 	Durability string
 	// Statuses describes the hosted directories, from local state only.
 	Statuses func() []api.ReportedStatus
-	// Needed returns why an old copy must stay, or nil if it may be deleted. It is nil in a service without old copies.
+	// Needed returns why an old copy must stay, or nil if it may be deleted. The field is nil in a service without old
+	// copies.
 	Needed func(ctx context.Context, r api.OldCopyRequest) error
 	// SoftLogs describes the logs of soft masters, from local state only. It is nil in a service without them.
 	SoftLogs func() []api.SoftLog
@@ -159,12 +160,13 @@ func (s Service) Disconnected(id events.DirectoryID, client string) bool {
 	return false
 }
 
-// Register records a client of a directory's journal before anything that it needs can be trimmed.
+// Register calls [Clients.Register] with the service's bus.
 func (s Service) Register(ctx context.Context, f events.PositionCommitted) error {
 	return s.Clients.Register(ctx, s.Bus, f)
 }
 
-// Release notifies followers that this process no longer hosts a directory, so that they find its new host.
+// Release only notifies followers that this process no longer hosts a directory, so that they find its new host. It
+// closes nothing else.
 func (s Service) Release(id events.DirectoryID, name events.DirectoryName) {
 	s.Feeds.Release(events.JournalStream(name, id))
 }

@@ -18,10 +18,10 @@ import (
 )
 
 const (
-	// tagsSent bounds the tags that a follower starts with: enough to compare chains.
-	tagsSent = 256
-	// objectsListed bounds one page of a list of objects.
-	objectsListed = 8192
+	// tagsSentMax bounds the tags that a follower starts with: enough to compare chains.
+	tagsSentMax = 256
+	// objectsPerPage bounds one page of a list of objects.
+	objectsPerPage = 8192
 	// partBytesMin is the minimum size of an object's parts, except the last. It bounds their number.
 	partBytesMin = 4 << 10
 	// copiesMax bounds the objects that one source reads at a time.
@@ -49,7 +49,7 @@ type SyncBeginReply struct {
 type SyncSource struct {
 	Catalog
 	Site     string
-	SiteUUID string // its UUID
+	SiteUUID string // the UUID of Site
 	Stream   string
 	// Complete reports whether the copy's content matches its versions. After a crash its files may be ahead of them until
 	// it has replayed what it had applied before.
@@ -103,6 +103,8 @@ func (s SyncSource) feed(ctx context.Context, r api.FeedRequest) (api.FeedReply,
 	return s.Feed.Start(ctx, r, s.Store.Applied())
 }
 
+// begin serves [api.SyncBegin]: it registers the follower, and pins the layers if the follower will copy them. A
+// foreign tip or a trimmed mark is no error, but is shown in the reply.
 func (s SyncSource) begin(ctx context.Context, r api.SyncBeginRequest) (SyncBeginReply, error) {
 	if err := events.CheckName(r.Client); err != nil {
 		return SyncBeginReply{}, fault.New(fault.Usage, "client: %w", err)
@@ -113,7 +115,7 @@ func (s SyncSource) begin(ctx context.Context, r api.SyncBeginRequest) (SyncBegi
 	if err := s.checkRevision(rpc.Reads(ctx)); err != nil {
 		return SyncBeginReply{}, err
 	}
-	if r.Tip != nil && !leadsThrough(HistoryOf(s.Store), *r.Tip) {
+	if r.Tip != nil && !containsTip(HistoryOf(s.Store), *r.Tip) {
 		return SyncBeginReply{Site: s.Site, Stream: s.Stream}, nil
 	}
 	if r.Mark != (events.Mark{}) && s.Followers.Disconnected(s.ID, r.Client) {
@@ -146,8 +148,8 @@ func (s SyncSource) begin(ctx context.Context, r api.SyncBeginRequest) (SyncBegi
 	return reply, nil
 }
 
-// start sends the state of the source's store. An empty follower copies the objects of its layers, and replays from its
-// mark.
+// start sends the metadata of the source's store. An empty follower then copies the objects of the layers listed there,
+// and replays from the mark given there.
 func (s SyncSource) start(_ context.Context, r api.SyncStartRequest, send func([]byte) error) error {
 	if err := s.Compaction.Renew(r.Hold); err != nil {
 		return err
@@ -156,7 +158,7 @@ func (s SyncSource) start(_ context.Context, r api.SyncStartRequest, send func([
 	if err != nil {
 		return err
 	}
-	start.Tags = start.Tags[max(0, len(start.Tags)-tagsSent):]
+	start.Tags = start.Tags[max(0, len(start.Tags)-tagsSentMax):]
 	data, err := json.Marshal(start)
 	if err != nil {
 		return err
@@ -186,7 +188,7 @@ func (s SyncSource) objects(_ context.Context, r api.SyncObjectsRequest) (api.Sy
 	if err != nil {
 		return api.SyncObjectsReply{}, err
 	}
-	most := objectsListed
+	most := objectsPerPage
 	if r.Most > 0 {
 		most = min(r.Most, most)
 	}
@@ -203,13 +205,13 @@ func (s SyncSource) objects(_ context.Context, r api.SyncObjectsRequest) (api.Sy
 		reply.Bytes = append(reply.Bytes, bytes)
 	}
 	if r.Imprints {
-		err = s.imprint(store.LayerID(r.Layer), &reply)
+		err = s.addFingerprints(store.LayerID(r.Layer), &reply)
 	}
 	return reply, err
 }
 
-// imprint adds each object's version and bitmap digests to a list of objects.
-func (s SyncSource) imprint(layer store.LayerID, reply *api.SyncObjectsReply) error {
+// addFingerprints adds each object's version and bitmap digests to a list of objects.
+func (s SyncSource) addFingerprints(layer store.LayerID, reply *api.SyncObjectsReply) error {
 	for _, index := range reply.Objects {
 		o, err := s.Store.Reader().FingerprintObject(layer, index)
 		if err != nil {
@@ -260,6 +262,7 @@ func (s *objectSender) send(ctx context.Context, r api.SyncObjectRequest, send f
 	})
 }
 
+// sendParts sends an object in at least one [events.ObjectPart]. Only the first part carries the bitmaps.
 func sendParts(r api.SyncObjectRequest, object store.ObjectCopy, send func([]byte) error) error {
 	blocks, hidden, same := EncodeBitmap(object.Blocks), EncodeBitmap(object.Hidden), EncodeBitmap(object.Same)
 	most := events.ObjectPartBytesMax
@@ -438,7 +441,7 @@ func (v verifier) object(ctx context.Context, r api.VerifyObjectRequest) (store.
 	return v.digest(store.View{Image: r.Image, Snapshot: r.Snapshot}, r.Index)
 }
 
-// digest returns the digests of an object that can be read.
+// digest returns the digests of an object, or an error if part of it is unreadable.
 func (v verifier) digest(view store.View, index uint64) (store.ObjectDigest, error) {
 	object, err := v.source.Store.Reader().Digest(view, index)
 	if err == nil && object.Failure != nil {
@@ -481,7 +484,7 @@ func RefuseVerify(id events.DirectoryID, name events.DirectoryName) rpc.Handler 
 
 // checkRevision rejects a follower that is too old for the directory's entries, and would treat them as damage.
 func (s SyncSource) checkRevision(reads events.Revision) error {
-	if reads < events.RevisionJobs && logsJobs(s.Store) {
+	if reads < events.RevisionJobs && usesJobEntries(s.Store) {
 		return fault.New(fault.NotReady, "%s keeps a history or has a job, which this site's version of Tidemark does not understand: update it", s.Name)
 	}
 	if reads >= events.RevisionNewest {

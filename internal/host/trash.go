@@ -37,29 +37,29 @@ const (
 // Trash retains the images that were removed from a directory, for a limited time and while there is space. They are in
 // the node's copy, and in copies that a resync replaced.
 type Trash struct {
-	Catalog Catalog // with its conflicts
+	Catalog Catalog // its Conflicts must be set
 	Log     *slog.Logger
 	// Emit emits a lifecycle event, optionally about an image.
 	Emit func(image string, what events.Lifecycle, detail string)
-	// Keep returns the retention of removed images, and a channel that is closed when that may have changed. It is nil at
-	// the primary, which frees the space of removed images at once.
+	// Keep returns the retention of removed images, and a channel that is closed when that may have changed. Keep is nil
+	// at the primary, which frees the space of removed images at once.
 	Keep func() (time.Duration, <-chan struct{})
 	// Free returns the free and the total bytes of the disk with the images.
 	Free   func() (free, total uint64, err error)
 	wakeup *wait.Signal
 
-	mu      sync.Mutex
-	read    map[string]time.Time // the last read of each image, by name
-	pressed time.Time            // since when the disk is nearly full; only Run uses it
+	mu        sync.Mutex
+	lastRead  map[string]time.Time // the last read of each image, by name
+	fullSince time.Time            // when the disk became nearly full, or zero; only Run uses it
 }
 
 // Handlers returns the handlers of the trash requests.
 func (t *Trash) Handlers() []rpc.Handler {
 	return []rpc.Handler{
-		on(t.Catalog, api.TrashList, func(api.Nothing) (api.Trash, error) { return t.list(), nil }),
-		on(t.Catalog, api.TrashInfo, func(r api.ImageRequest) (api.RemovedImage, error) { return t.Info(r.Image) }),
-		on(t.Catalog, api.TrashRead, t.Read),
-		on(t.Catalog, api.TrashRemove, func(r api.ImageRequest) (api.Nothing, error) {
+		onSettled(t.Catalog, api.TrashList, func(api.Nothing) (api.Trash, error) { return t.list(), nil }),
+		onSettled(t.Catalog, api.TrashInfo, func(r api.ImageRequest) (api.RemovedImage, error) { return t.Info(r.Image) }),
+		onSettled(t.Catalog, api.TrashRead, t.Read),
+		onSettled(t.Catalog, api.TrashRemove, func(r api.ImageRequest) (api.Nothing, error) {
 			t.Catalog.Conflicts.mu.Lock()
 			defer t.Catalog.Conflicts.mu.Unlock()
 			return api.Nothing{}, t.Catalog.Conflicts.removeTrash(r.Image)
@@ -98,7 +98,7 @@ func (t *Trash) find(name string) (trashed, error) {
 	return t.Catalog.Conflicts.findTrash(name)
 }
 
-// Info describes the retained image with a name.
+// Info describes the named image in the trash. It counts as a read, which delays deletion by trashReadGrace.
 func (t *Trash) Info(name string) (api.RemovedImage, error) {
 	image, err := t.find(name)
 	if err != nil {
@@ -110,7 +110,8 @@ func (t *Trash) Info(name string) (api.RemovedImage, error) {
 	return out, nil
 }
 
-// Read returns the next data of a retained image, if there is any near the offset and before the end.
+// Read returns the first piece of non-zero data between r.Offset and r.End of a retained image. It scans at most
+// trashScanBytes, so the piece may be empty; the caller continues at its Next.
 func (t *Trash) Read(r api.TrashReadRequest) (api.TrashPiece, error) {
 	image, err := t.find(r.Image)
 	if err != nil {
@@ -141,20 +142,20 @@ func (t *Trash) Read(r api.TrashReadRequest) (api.TrashPiece, error) {
 func (t *Trash) recordRead(name string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.read == nil {
-		t.read = map[string]time.Time{}
+	if t.lastRead == nil {
+		t.lastRead = map[string]time.Time{}
 	}
-	t.read[name] = time.Now()
+	t.lastRead[name] = time.Now()
 }
 
-// isRead reports whether an image was read within trashReadGrace.
-func (t *Trash) isRead(name string, now time.Time) bool {
+// recentlyRead reports whether an image was read within trashReadGrace, and forgets an older read.
+func (t *Trash) recentlyRead(name string, now time.Time) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if now.Sub(t.read[name]) < trashReadGrace {
+	if now.Sub(t.lastRead[name]) < trashReadGrace {
 		return true
 	}
-	delete(t.read, name)
+	delete(t.lastRead, name)
 	return false
 }
 
@@ -190,7 +191,7 @@ func (t *Trash) applyRetention() (changed <-chan struct{}, err error) {
 func (t *Trash) expire(now time.Time) error {
 	keep := t.Catalog.Store.Trash().Retention()
 	kept := t.all()
-	kept = slices.DeleteFunc(kept, func(image trashed) bool { return t.isRead(image.name(), now) })
+	kept = slices.DeleteFunc(kept, func(image trashed) bool { return t.recentlyRead(image.name(), now) })
 	for len(kept) > 0 {
 		full, err := t.nearlyFull()
 		if err != nil {
@@ -198,15 +199,15 @@ func (t *Trash) expire(now time.Time) error {
 		}
 		switch {
 		case !full:
-			t.pressed = time.Time{}
-		case t.pressed.IsZero():
-			t.pressed = now
+			t.fullSince = time.Time{}
+		case t.fullSince.IsZero():
+			t.fullSince = now
 			const why = "the disk is nearly full: removed images are deleted from the trash early, the oldest first"
 			t.Log.Warn(why, "images", len(kept))
 			t.Emit("", events.TrashShrinks, why)
 		}
 		image := kept[0]
-		if !shouldDelete(keep-now.Sub(image.Since.Time()), keep, t.pressed, now) {
+		if !shouldDelete(keep-now.Sub(image.Since.Time()), keep, t.fullSince, now) {
 			return nil
 		}
 		if err := t.drop(image); err != nil {
@@ -217,13 +218,13 @@ func (t *Trash) expire(now time.Time) error {
 	return nil
 }
 
-// shouldDelete decides whether to delete an image whose remaining retention is left. pressed is since when the disk has
-// been nearly full, or zero.
-func shouldDelete(left, keep time.Duration, pressed, now time.Time) bool {
+// shouldDelete decides whether to delete an image. left is the rest of its retention keep. fullSince is when the disk
+// became nearly full, or zero.
+func shouldDelete(left, keep time.Duration, fullSince, now time.Time) bool {
 	if left <= 0 {
 		return true
 	}
-	return !pressed.IsZero() && now.Sub(pressed).Seconds() > trashPressureGrace.Seconds()*left.Seconds()/keep.Seconds()
+	return !fullSince.IsZero() && now.Sub(fullSince).Seconds() > trashPressureGrace.Seconds()*left.Seconds()/keep.Seconds()
 }
 
 func (t *Trash) drop(image trashed) error {
@@ -240,7 +241,8 @@ func (t *Trash) nearlyFull() (bool, error) {
 	return err == nil && free < reserve+reserve/4, err
 }
 
-// NewTrash returns the trash of an open copy in a folder, and includes it in the lookups of the copy's conflicts.
+// NewTrash returns the trash of the open copy in folder, and includes it in the lookups of the copy's conflicts. w only
+// supplies the logger, the event emitter and the wake-up signal.
 func NewTrash(c Catalog, folder string, w DamageWatch) *Trash {
 	c.Conflicts.showTrash(c.Store)
 	return &Trash{Catalog: c, Log: w.Log, Emit: w.Emit, wakeup: w.Wakeup, Free: func() (uint64, uint64, error) { return diskspace.Free(folder) }}
@@ -274,7 +276,7 @@ func (c *Conflicts) trash() []trashed {
 			all = append(all, trashed{t, in})
 		}
 	}
-	for _, k := range c.kept {
+	for _, k := range c.replaced {
 		add(k.store)
 	}
 	if c.own != nil {
@@ -323,7 +325,7 @@ func (c *Conflicts) removeTrash(name string) error {
 // removeEmpty deletes the replaced copies that have nothing left to show. The caller holds mu.
 func (c *Conflicts) removeEmpty() error {
 	var errs []error
-	c.kept = slices.DeleteFunc(c.kept, func(k *replacedCopy) bool {
+	c.replaced = slices.DeleteFunc(c.replaced, func(k *replacedCopy) bool {
 		if !k.isEmpty() {
 			return false
 		}
@@ -333,4 +335,4 @@ func (c *Conflicts) removeEmpty() error {
 	return errors.Join(errs...)
 }
 
-func (r *replacedCopy) isEmpty() bool { return len(r.shown.Images) == 0 && !r.store.Trash().Any() }
+func (r *replacedCopy) isEmpty() bool { return len(r.marker.Images) == 0 && !r.store.Trash().Any() }
