@@ -41,8 +41,8 @@ type Device interface {
 	Flush(ctx context.Context, done func(error))
 	// ReadAt fills p from off; it blocks, and several goroutines call it.
 	ReadAt(ctx context.Context, p []byte, off uint64) error
-	// Extents describes the range from off: at least its first byte; it may stop early
-	// and does not go beyond off+length. Several goroutines call it.
+	// Extents describes the range from off. It covers at least the first byte, may stop early, and does not go beyond
+	// off+length. Several goroutines call it.
 	Extents(ctx context.Context, off, length uint64) ([]Extent, error)
 	// Bitmaps returns the export's current dirty bitmaps. It may block, and returns none if ctx ends first.
 	Bitmaps(ctx context.Context) []Bitmap
@@ -50,12 +50,12 @@ type Device interface {
 	// session answers what is in flight, refuses the rest with ESHUTDOWN and closes.
 	Ended() <-chan struct{}
 	// Close ends the session. It is called once, after the last done. If it returns nil, all acknowledged changes are
-	// safe.
+	// durable.
 	Close(ctx context.Context) error
 }
 
-// Abandoner is a [Device] whose requests may block for long. The server calls Abandon when the client has gone without
-// a DISC, before it waits for the requests in flight.
+// Abandoner is a [Device] whose requests may block for a long time. The server calls Abandon when the client has gone
+// without a DISC, before it waits for the requests in flight. It may call Abandon more than once.
 type Abandoner interface{ Abandon() }
 
 // Borrower is a [Device] that needs the data of a write until it is answered. The server lends it the buffer, which
@@ -155,8 +155,8 @@ func Errno(err error) wire.Errno {
 // the kind of a refusal would report that the server is shutting down.
 var ErrWithheld = errors.New("the export is withheld")
 
-// refusal returns the answer of the handshake for an error of [Exports].
-func refusal(err error) wire.OptReply {
+// refusalReply returns the handshake's error reply for an error of [Exports].
+func refusalReply(err error) wire.OptReply {
 	if errors.Is(err, ErrWithheld) {
 		return wire.RepErrPolicy
 	}
@@ -175,11 +175,11 @@ func refusal(err error) wire.OptReply {
 // textMax bounds the text of an error that a client is shown, in bytes.
 const textMax = 512
 
-// clientMessage returns the text that a client is shown for an error. Only a [*fault.Error] is written for users; any
-// other error is replaced by otherwise.
-func clientMessage(err error, otherwise string) string {
+// clientMessage returns the text that a client is shown for an error. Only the message of a [*fault.Error] is meant for
+// users; for any other error it returns fallback.
+func clientMessage(err error, fallback string) string {
 	var e *fault.Error
-	text := otherwise
+	text := fallback
 	if errors.As(err, &e) {
 		text = e.Message
 	}

@@ -20,7 +20,8 @@ type metaContext struct {
 	unlisted bool   // offered only to a client that requests its full name
 }
 
-// offered returns the contexts of h.dev. It includes the bitmaps only on request, because Bitmaps may block.
+// offered returns the metadata contexts of h.dev. It includes the dirty bitmaps only if bitmaps is set, because
+// [Device.Bitmaps] may block.
 func (h *handshake) offered(ctx context.Context, bitmaps bool) []metaContext {
 	dev := h.dev
 	all := []metaContext{{
@@ -65,8 +66,8 @@ func (h *handshake) selected(ctx context.Context) []metaContext {
 	return out
 }
 
-// metaContext answers LIST_META_CONTEXT and SET_META_CONTEXT.
-func (h *handshake) metaContext(ctx context.Context, opt wire.Option, data []byte) {
+// answerMetaContext answers LIST_META_CONTEXT and SET_META_CONTEXT.
+func (h *handshake) answerMetaContext(ctx context.Context, opt wire.Option, data []byte) {
 	set := opt == wire.OptSetMetaContext
 	if set { // a SET voids the previous selection, even if it fails
 		h.meta = selection{}

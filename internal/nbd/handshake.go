@@ -122,7 +122,7 @@ func (h *handshake) exchangeFlags() error {
 	return nil
 }
 
-// discardOptions times OptionBytes is what a client may waste on oversized options.
+// discardOptions times OptionBytes is how many bytes of oversized options are skipped before the connection is closed.
 const discardOptions = 16
 
 // readOption reads one option. ok is false when its data was too long and was skipped.
@@ -181,7 +181,7 @@ func (h *handshake) answer(ctx context.Context, opt wire.Option, data []byte) (*
 		h.structured = true
 		h.ack(opt)
 	case wire.OptListMetaContext, wire.OptSetMetaContext:
-		h.metaContext(ctx, opt, data)
+		h.answerMetaContext(ctx, opt, data)
 	default:
 		h.refuse(opt, wire.RepErrUnsup, "the option is not supported")
 	}
@@ -214,7 +214,7 @@ func (h *handshake) refuse(opt wire.Option, kind wire.OptReply, text string) {
 
 // refuseFor refuses for an error of [Exports].
 func (h *handshake) refuseFor(opt wire.Option, err error) {
-	kind := refusal(err)
+	kind := refusalReply(err)
 	text := "the export cannot be served"
 	if kind == wire.RepErrUnknown {
 		text = "there is no such export"

@@ -13,7 +13,7 @@ import (
 )
 
 const (
-	// inboxBytes stays in a processor's cache while it is copied from.
+	// inboxBytes is the size of an inbox: small enough to stay in a processor's cache while data is copied from it.
 	inboxBytes = 64 << 10
 	// takeMax is the largest payload that is passed on straight from the inbox. A larger one is read into a buffer of its
 	// own.
@@ -30,7 +30,7 @@ type inbox struct {
 	buf        []byte
 	r, w       int    // buf[r:w] has arrived and was not taken yet
 	armed      bool   // a deadline is set
-	large      bool   // a large payload was read since the inbox was filled last
+	large      bool   // a large payload was read since the last fill
 	beforeWait func() // called before every wait for the client
 
 	mu          sync.Mutex // guards interrupted, and orders changes of the deadline with it

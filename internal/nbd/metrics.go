@@ -66,7 +66,7 @@ func commandName(c wire.Command) string {
 	return "unknown"
 }
 
-// answered counts a request that has its reply.
+// answered counts a request whose reply is built.
 func (m *metrics) answered(r *request, errno wire.Errno) {
 	m.seconds[min(int(r.Command), len(m.seconds)-1)].Observe(time.Since(r.started).Seconds())
 	switch {

@@ -62,8 +62,8 @@ func (h *handshake) setDevice(ctx context.Context, dev Device, name string) {
 	h.dev, h.devName = dev, name
 }
 
-// enter hands h.dev over to transmission.
-func (h *handshake) enter(ctx context.Context, name string) *negotiated {
+// enterTransmission returns the result of the handshake, and moves the ownership of h.dev to it.
+func (h *handshake) enterTransmission(ctx context.Context, name string) *negotiated {
 	result := &negotiated{
 		conn:       h.conn,
 		dev:        h.dev,
@@ -109,7 +109,7 @@ func (h *handshake) transmissionFlags(info Info) uint16 {
 	return flags
 }
 
-// exportName handles EXPORT_NAME, the old way into transmission. It can refuse only by closing the connection.
+// exportName handles EXPORT_NAME, the older alternative to GO. It can refuse only by closing the connection.
 func (h *handshake) exportName(ctx context.Context, name string) (*negotiated, error) {
 	dev, err := h.open(ctx, name)
 	if err != nil {
@@ -121,7 +121,7 @@ func (h *handshake) exportName(ctx context.Context, name string) (*negotiated, e
 	if !h.noZeroes {
 		h.out = append(h.out, make([]byte, wire.ExportPadding)...)
 	}
-	return h.enter(ctx, name), nil
+	return h.enterTransmission(ctx, name), nil
 }
 
 // list answers LIST: one answer for each export.
@@ -181,7 +181,7 @@ func (h *handshake) info(ctx context.Context, opt wire.Option, data []byte) *neg
 	if opt == wire.OptInfo {
 		return nil
 	}
-	return h.enter(ctx, name)
+	return h.enterTransmission(ctx, name)
 }
 
 // optionReader reads the fields of an option's data. After a read beyond the end, bad is set and everything reads as

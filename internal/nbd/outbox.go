@@ -41,10 +41,10 @@ type outbox struct {
 	wake        chan struct{} // capacity 1: the writer has work
 
 	mu           sync.Mutex
-	change       sync.Cond  // on mu: a count below fell, or failed or abandoned was set
+	change       sync.Cond  // on mu: signalled when a count below falls, or failed or abandoned is set
 	queue        []*request // completed, oldest first
 	requests     int        // admitted and not yet written
-	bytes        int        // their weight
+	bytes        int        // the sum of their weights
 	atDevice     int        // of these, those that were passed to the device
 	failed       error      // the first write error; later replies are dropped
 	closing      bool       // no more requests are pushed
@@ -92,11 +92,11 @@ func newOutbox(conn net.Conn, l Limits, budget *semaphore.Weighted, release func
 func (o *outbox) admit(r *request) error {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if o.corked && o.exceeds(r) {
+	if o.corked && o.mustWaitLocked(r) {
 		o.corked = false
 		o.signal()
 	}
-	for o.failed == nil && o.exceeds(r) {
+	for o.failed == nil && o.mustWaitLocked(r) {
 		o.change.Wait()
 	}
 	if o.failed != nil {
@@ -109,16 +109,17 @@ func (o *outbox) admit(r *request) error {
 	return nil
 }
 
-// exceeds reports whether r has to wait for others of the connection. The caller holds mu.
-func (o *outbox) exceeds(r *request) bool {
+// mustWaitLocked reports whether r exceeds the connection's limits until other requests are answered. The caller holds
+// mu.
+func (o *outbox) mustWaitLocked(r *request) bool {
 	return o.requests > 0 && (o.requests >= o.requestsMax || o.bytes+r.weight > o.bytesMax)
 }
 
-// full is exceeds for a caller that does not hold mu.
-func (o *outbox) full(r *request) bool {
+// mustWait is mustWaitLocked for a caller that does not hold mu.
+func (o *outbox) mustWait(r *request) bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	return o.exceeds(r)
+	return o.mustWaitLocked(r)
 }
 
 // tryReserve reserves r's memory within exemptBytes or from the budget, and reports whether it could. The caller holds
@@ -169,12 +170,12 @@ func (o *outbox) stopWaiting(err error) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.waitErr = err
-	o.recheck()
+	o.recheckWaiter()
 }
 
-// recheck wakes the request that waits for the budget, but only if it can stop waiting: otherwise it would lose its
-// place in the semaphore's queue. The caller holds mu.
-func (o *outbox) recheck() {
+// recheckWaiter wakes the request that waits for the budget, but only if it can stop waiting: otherwise it would lose
+// its place in the semaphore's queue. The caller holds mu.
+func (o *outbox) recheckWaiter() {
 	if o.wakeWaiter != nil && (o.failed != nil || o.waitErr != nil || o.exempt+o.waitingBytes <= exemptBytes) {
 		o.wakeWaiter()
 	}
@@ -188,7 +189,7 @@ func (o *outbox) push(r *request) {
 		o.releaseBudget(o.subtract([]*request{r}))
 		return
 	}
-	if o.requests == 1 && !o.corked && o.failed == nil { // so the writer is idle
+	if o.requests == 1 && !o.corked && o.failed == nil { // r is the only request, so the writer is idle
 		if r.reply = o.fastPath.Send(r.reply); len(r.reply) == 0 {
 			defer o.mu.Unlock()
 			o.single[0] = r
@@ -289,7 +290,7 @@ func (o *outbox) subtract(rs []*request) (budget int) {
 			o.exempt -= r.memory
 		}
 	}
-	o.recheck()
+	o.recheckWaiter()
 	o.change.Broadcast()
 	return budget
 }
@@ -332,7 +333,7 @@ func (o *outbox) write() error {
 		}
 		reply := r.reply
 		if len(reply) <= copyMax && len(o.small)+len(reply) <= cap(o.small) {
-			o.add(reply)
+			o.addSmall(reply)
 			pending += len(reply)
 			continue
 		}
@@ -352,8 +353,8 @@ func (o *outbox) write() error {
 	return err
 }
 
-// add appends a copy of a small reply to the data to send.
-func (o *outbox) add(reply []byte) {
+// addSmall appends a copy of a small reply to the data to send.
+func (o *outbox) addSmall(reply []byte) {
 	start := len(o.small)
 	o.small = append(o.small, reply...)
 	if n := len(o.pieces); n > 0 && start > 0 {
@@ -395,7 +396,7 @@ func (o *outbox) drain() bool {
 	return o.atDevice == 0
 }
 
-// abandon ends drain's waiting, and the writer's.
+// abandon closes the connection, which unblocks the writer, and makes drain stop waiting.
 func (o *outbox) abandon() {
 	o.mu.Lock()
 	defer o.mu.Unlock()

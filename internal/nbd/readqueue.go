@@ -10,16 +10,16 @@ import "sync"
 //
 // Invariant: while requests are queued, a goroutine is being woken or all are busy.
 type readQueue struct {
-	limit   int            // goroutines
+	limit   int            // the most goroutines
 	serve   func(*request) // serves one request
 	running sync.WaitGroup
 
 	mu      sync.Mutex // guards what follows
 	work    sync.Cond  // of mu: a goroutine was woken, or closed was set
-	queue   []*request // queue[next:] waits
+	queue   []*request // queue[next:] are the waiting requests
 	next    int
 	started int
-	idle    int  // of those started, waiting for work
+	idle    int  // how many of the started goroutines wait for work
 	waking  bool // one of them was woken, or is starting, and has not run yet
 	closed  bool
 }
@@ -35,7 +35,7 @@ func (q *readQueue) push(r *request) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if q.next > 0 && len(q.queue) == cap(q.queue) {
-		// Under steady load the queue is never empty: move it down rather than grow.
+		// Under steady load the queue is never empty, so compact it instead of growing it.
 		n := copy(q.queue, q.queue[q.next:])
 		clear(q.queue[n:])
 		q.queue, q.next = q.queue[:n], 0

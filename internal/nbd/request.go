@@ -19,7 +19,7 @@ type request struct {
 	memory   int     // bytes charged to the server's budget
 	inBudget bool    // memory is taken from the budget, not from exemptBytes
 	atDevice bool    // it was, or will be, passed to the device
-	buf      *buffer // holds reply when that carries data, or the data of a WRITE that was lent
+	buf      *buffer // holds a reply with data, or the data of a WRITE that is lent to a [Borrower]
 	reply    []byte  // wire form
 	head     [64]byte
 }
@@ -31,7 +31,7 @@ func (r *request) complete(err error) {
 		return
 	}
 	r.reply = wire.AppendSimple(r.head[:0], 0, r.Cookie)
-	r.session.answered(r, 0)
+	r.session.sendReply(r, 0)
 }
 
 // fail builds an error reply, and hands it to the writer.
@@ -46,7 +46,7 @@ func (r *request) fail(err error) {
 	} else {
 		r.reply = wire.AppendSimple(r.head[:0], errno, r.Cookie)
 	}
-	r.session.answered(r, errno)
+	r.session.sendReply(r, errno)
 }
 
 // dataHeader appends the header that precedes the data of a READ, at most headroom bytes.

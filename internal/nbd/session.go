@@ -65,8 +65,8 @@ func (s *session) run(ctx context.Context, log *slog.Logger) {
 
 	var helpers sync.WaitGroup
 	helpers.Go(s.out.run)
-	left := make(chan struct{})
-	helpers.Go(func() { s.watch(ctx, left, cancel) })
+	readerDone := make(chan struct{})
+	helpers.Go(func() { s.watchShutdown(ctx, readerDone, cancel) })
 
 	s.reads = newReadQueue(s.server.limits.ReadsPerConn, func(r *request) { s.serveQueued(work, r) })
 	reason := s.serve(work)
@@ -74,7 +74,7 @@ func (s *session) run(ctx context.Context, log *slog.Logger) {
 		s.abandoner.Abandon()
 	}
 	s.out.uncork()
-	close(left)
+	close(readerDone)
 	s.reads.close()
 	drained := s.drain(cancel)
 	if drained {
@@ -101,11 +101,11 @@ func (s *session) run(ctx context.Context, log *slog.Logger) {
 	}
 }
 
-// watch starts the session's shutdown if the export or the server ends before left is closed. From then on new requests
-// are refused. Once those in flight are answered, it interrupts the reader.
-func (s *session) watch(ctx context.Context, left <-chan struct{}, cancel func()) {
+// watchShutdown starts the session's shutdown if the export or the server ends before readerDone is closed. From then
+// on new requests are refused. Once those in flight are answered, it interrupts the reader.
+func (s *session) watchShutdown(ctx context.Context, readerDone <-chan struct{}, cancel func()) {
 	select {
-	case <-left:
+	case <-readerDone:
 		return
 	case <-s.dev.Ended():
 	case <-ctx.Done():
@@ -133,7 +133,8 @@ func (s *session) drain(cancel func()) bool {
 	return s.out.drain()
 }
 
-// serve reads and dispatches requests until one cannot be read.
+// serve reads and dispatches requests until the client disconnects or a request cannot be read. It returns the reason,
+// which is never nil.
 func (s *session) serve(ctx context.Context) error {
 	corked := false
 	s.in.beforeWait = func() {
@@ -200,7 +201,7 @@ func (s *session) dispatch(ctx context.Context, r *request) error {
 		s.dev.Flush(ctx, r.done)
 	case r.Command == wire.CmdRead && r.Length == 0:
 		r.reply = r.dataHeader(r.head[:0])
-		s.answered(r, 0)
+		s.sendReply(r, 0)
 	case r.Length == 0, r.Command == wire.CmdCache: // CACHE is a hint: there is nothing to do
 		r.complete(nil)
 	case r.Command == wire.CmdRead:
@@ -227,7 +228,7 @@ func (s *session) dispatch(ctx context.Context, r *request) error {
 // unusable.
 func (s *session) admit(ctx context.Context, r *request) error {
 	stop := func() {}
-	if s.abandoner != nil && s.out.full(r) {
+	if s.abandoner != nil && s.out.mustWait(r) {
 		stop = s.in.watchHangup(s.abandoner.Abandon)
 	}
 	err := s.out.admit(r)
@@ -250,7 +251,7 @@ func (s *session) admit(ctx context.Context, r *request) error {
 // check returns the reason to refuse a request, or nil.
 func (s *session) check(r *request) error {
 	allowed := uint16(wire.CmdFlagFUA) // allowed, and ignored, on commands that change nothing
-	beyond := wire.EINVAL              // the error of a range outside the export
+	outOfRange := wire.EINVAL          // the error of a range outside the export
 	changes := true
 	switch r.Command {
 	case wire.CmdRead:
@@ -259,7 +260,7 @@ func (s *session) check(r *request) error {
 			allowed |= wire.CmdFlagDF
 		}
 	case wire.CmdWrite:
-		beyond = wire.ENOSPC
+		outOfRange = wire.ENOSPC
 	case wire.CmdFlush:
 		// Offset and length are reserved, but some clients set them: ignore them.
 		if r.Flags&^allowed != 0 {
@@ -271,7 +272,7 @@ func (s *session) check(r *request) error {
 		changes = false
 	case wire.CmdWriteZeroes:
 		allowed |= wire.CmdFlagNoHole | wire.CmdFlagFastZero
-		beyond = wire.ENOSPC
+		outOfRange = wire.ENOSPC
 	case wire.CmdBlockStatus:
 		changes = false
 		allowed |= wire.CmdFlagReqOne
@@ -288,7 +289,7 @@ func (s *session) check(r *request) error {
 	case changes && s.info.ReadOnly:
 		return wire.EPERM
 	case r.Offset > size || length > size-r.Offset:
-		return beyond
+		return outOfRange
 	case (r.Command == wire.CmdRead || r.Command == wire.CmdWrite) && r.Length > s.payloadMax:
 		return wire.EINVAL
 	}
@@ -307,8 +308,8 @@ func (s *session) skip(r *request) error {
 	return s.in.discard(uint64(r.Length))
 }
 
-// answered counts a request whose reply is built, and queues it for the writer.
-func (s *session) answered(r *request, errno wire.Errno) {
+// sendReply counts a request whose reply is built, and passes it to the outbox. r must not be used afterwards.
+func (s *session) sendReply(r *request, errno wire.Errno) {
 	s.server.metrics.answered(r, errno)
 	s.out.push(r)
 }
@@ -395,7 +396,7 @@ func (s *session) read(ctx context.Context, r *request) {
 	header := r.dataHeader(scratch[:0])
 	r.reply = r.buf.b[headroom-len(header) : headroom+n]
 	copy(r.reply, header)
-	s.answered(r, 0)
+	s.sendReply(r, 0)
 }
 
 // blockStatus answers a BLOCK_STATUS with a chunk for each context, or only with the first error.
@@ -414,5 +415,5 @@ func (s *session) blockStatus(ctx context.Context, r *request) {
 		reply = r.appendStatus(reply, i, extents, most)
 	}
 	r.reply = reply
-	s.answered(r, 0)
+	s.sendReply(r, 0)
 }

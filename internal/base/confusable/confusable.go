@@ -35,7 +35,7 @@ func CheckPath(path string, existing iter.Seq[string]) error {
 	elements, ascii := strings.Split(path, "/"), isASCII(path)
 	for other := range existing {
 		if ascii && isASCII(other) {
-			continue // a site may have thousands
+			continue // a shortcut, because a site may have thousands of paths
 		}
 		for i, element := range strings.Split(other, "/") {
 			if i >= len(elements) {

@@ -16,7 +16,7 @@ const refreshInterval = 100 * time.Millisecond
 // ErrFull is matched by [*FullError].
 var ErrFull = errors.New("the disk is full")
 
-// FullError describes the disk or other store that has no space for a use.
+// FullError describes the disk or other storage that has no space for a class of writes.
 type FullError struct {
 	Where string // for users, such as "the disk of /data"
 	// Free, InFlight and Reserved are the bytes that are free, the part of them that admitted writes will need, and the
@@ -70,8 +70,8 @@ func WrapFull(err error, folder string) error {
 	return fmt.Errorf("%w: %w", full, err)
 }
 
-// Disks tracks the free space of the file systems and other stores that a process writes to. A nil *Disks has unlimited
-// space.
+// Disks tracks the free space of the file systems and other storage that a process writes to. A nil *Disks has
+// unlimited space. In its methods, a log is a JetStream stream: a journal or a control stream.
 type Disks struct {
 	locations []location
 	now       func() time.Time
@@ -85,7 +85,7 @@ type Disks struct {
 	err       error
 }
 
-// location is a disk or another store that holds data.
+// location is a disk, or other storage such as a NATS server's.
 type location struct {
 	where   string // for users
 	log     bool   // it holds journals and the site's control streams
@@ -93,7 +93,7 @@ type location struct {
 	measure func() ([]Limit, error)
 }
 
-// Watch returns the disks of folders that hold images and logs. For a folder that does not exist yet, it uses the
+// Watch returns a [Disks] for folders that hold both images and logs. For a folder that does not exist yet, it uses the
 // nearest existing ancestor.
 func Watch(folders ...string) *Disks {
 	d := &Disks{now: time.Now}
@@ -115,7 +115,8 @@ func WatchBy(free func(folder string) (free, total uint64, err error), folders .
 	return d
 }
 
-// AddImages adds the disk of a folder that holds all images and no logs. It must be called before d is used.
+// AddImages adds the disk of a folder that holds all images and no logs. The locations added before then no longer
+// count as holding images. It must be called before d is used.
 func (d *Disks) AddImages(folder string) {
 	for i := range d.locations {
 		d.locations[i].images = false
@@ -123,8 +124,8 @@ func (d *Disks) AddImages(folder string) {
 	d.locations = append(d.locations, location{"the disk of " + folder, false, true, newFolderLimits(folder, true).measure})
 }
 
-// AddLog adds a store of logs, with its name for users and a function that returns its limits quickly. It must be
-// called before d is used.
+// AddLog adds storage that holds only logs, with its name for users and a function that returns its limits quickly. It
+// must be called before d is used.
 func (d *Disks) AddLog(where string, measure func() ([]Limit, error)) {
 	d.locations = append(d.locations, location{where, true, false, measure})
 }
@@ -142,7 +143,7 @@ func (d *Disks) Check(u Use) error { return d.check(u, anywhere, 0) }
 // CheckLog is Check for data that is written only to a log.
 func (d *Disks) CheckLog(u Use) error { return d.check(u, withLogs, 0) }
 
-// Fits returns a [*FullError] if the stores of logs would refuse [Data] after that many more bytes.
+// Fits returns a [*FullError] if the storage of logs would refuse [Data] after that many more bytes.
 func (d *Disks) Fits(bytes uint64) error { return d.check(Data, withLogs, bytes) }
 
 // FitsBackground returns a [*FullError] unless [Background] work may add that many bytes to images. The work reports
@@ -153,6 +154,7 @@ func anywhere(location) bool     { return true }
 func withLogs(p location) bool   { return p.log }
 func withImages(p location) bool { return p.images }
 
+// check returns an error if a location selected by at would refuse u with more bytes in flight, or if measuring failed.
 func (d *Disks) check(u Use, at func(location) bool, more uint64) error {
 	if d == nil {
 		return nil
@@ -163,12 +165,12 @@ func (d *Disks) check(u Use, at func(location) bool, more uint64) error {
 	if d.err != nil {
 		return d.err
 	}
-	since := d.load()
-	since.inFlight += more
+	current := d.load()
+	current.inFlight += more
 	for i, limits := range d.limits {
 		for _, l := range limits {
-			if at(d.locations[i]) && !l.admits(u, since) {
-				return l.refusal(d.locations[i].where, u, since)
+			if at(d.locations[i]) && !l.admits(u, current) {
+				return l.refusal(d.locations[i].where, u, current)
 			}
 		}
 	}

@@ -1,18 +1,18 @@
 // Package diskspace decides which writes are still admitted when a disk or a journal is nearly full.
 //
 // The system cannot work on a disk that is completely full: JetStream freezes the affected stream until the server
-// restarts, a logged entry cannot be applied, and no checkpoint can be taken. Operations that free space must be logged
-// first, so they need space too. Each disk and each journal therefore has a reserve. A class of writes with a higher
-// priority may use more of it:
+// restarts, a logged entry cannot be applied, and no checkpoint can be taken. Operations that free space need a journal
+// entry first, so they need space too. Each disk and each journal therefore has a reserve. A class of writes with a
+// higher priority may use more of it:
 //
 //	free, less the bytes in flight   lowest class that may still write
 //
 //	3 times the reserve              [History]    retained history; it is trimmed, and no write waits
 //	1.5 times the reserve            [Background] flattens, commits, restores, clones of directories, syncs
-//	1.125 times the reserve          [DataAfterRefusal]      the same as Data, after some of it was refused
+//	1.125 times the reserve          [DataAfterRefusal] replaces Data once data writes are blocked (hysteresis)
 //	the whole reserve                [Data]       writes, new images, snapshots and clones
 //	half of it                       [Release]    discards, removals, resets, merges that free what they copy
-//	a quarter                        [Admitted]     writes that were admitted earlier and are in flight
+//	a quarter                        [Admitted]   writes that were admitted earlier and are in flight
 //	an eighth                        [Recovery]   tags, commit positions, the site's own facts
 //	less                             none: existing data still works, and writes wait for space
 //

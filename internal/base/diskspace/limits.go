@@ -37,7 +37,7 @@ func (u Use) freeMin(reserve uint64) uint64 {
 	}
 }
 
-// Store is the state of a disk or a journal at one time, in bytes.
+// Store is the space of a disk or a journal at one time, in bytes. It is unrelated to a copy's store.
 type Store struct {
 	Free    uint64
 	Reserve uint64

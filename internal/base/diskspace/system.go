@@ -44,9 +44,10 @@ type folderLimits struct {
 	quotas bool // quotas may be queried
 	images bool // its files may have any size
 
-	// largest is the size of the largest file. It was found at the time measured, with the file size limit under.
-	largest, under uint64
-	measured       time.Time
+	// largest is the size of the largest file at the last scan. scannedAt and limitAtScan are the time of that scan and
+	// the file size limit then.
+	largest, limitAtScan uint64
+	scannedAt            time.Time
 }
 
 func newFolderLimits(folder string, images bool) *folderLimits {
@@ -98,13 +99,14 @@ func canCreateFile(folder string) bool {
 	return true
 }
 
-// largestFile returns the size of the largest file of an image. New data is spread over files that fit under the
-// limit, but nothing can be written to the far end of a file that grew under a higher one.
+// largestFile returns the size of the largest file of an image, from a cached scan of the folder. New data is spread
+// over files that fit under the limit, but nothing can be written to the far end of a file that grew under a higher
+// limit.
 func (f *folderLimits) largestFile(limit uint64) uint64 {
-	if !f.images || limit == f.under && (f.largest <= limit || time.Since(f.measured) < rescanInterval) {
+	if !f.images || limit == f.limitAtScan && (f.largest <= limit || time.Since(f.scannedAt) < rescanInterval) {
 		return f.largest
 	}
-	f.largest, f.under, f.measured = 0, limit, time.Now()
+	f.largest, f.limitAtScan, f.scannedAt = 0, limit, time.Now()
 	_ = filepath.WalkDir(f.folder+string(filepath.Separator), func(_ string, entry fs.DirEntry, err error) error {
 		if err == nil && entry.Type().IsRegular() {
 			if info, err := entry.Info(); err == nil {

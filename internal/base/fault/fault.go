@@ -62,8 +62,8 @@ func (e *Error) Error() string { return e.Message }
 // Unwrap returns the cause, if any.
 func (e *Error) Unwrap() error { return e.cause }
 
-// CodeOf returns the code of the outermost [*Error] in err's chain; a deadline is a
-// [Timeout], anything else [Internal]. It returns "" for nil.
+// CodeOf returns the code of the outermost [*Error] in err's chain. Without one it returns [Timeout] for an exceeded
+// deadline, and [Internal] for any other error. It returns "" for nil.
 func CodeOf(err error) Code {
 	var e *Error
 	switch {

@@ -65,7 +65,7 @@ const (
 	SlavesSynced  Flag = "slaves_synced"
 )
 
-// Values of a focus that are not the index of a node.
+// Values of a focus that are not the index of a node. The focus is the copy that represents the directory's state.
 const (
 	NoFocus  = -1
 	Conflict = -2 // several soft copies are candidates
@@ -84,8 +84,8 @@ type Resolution struct {
 	Flags     []Flag
 }
 
-// Resolve applies the rule to the visible copies of a directory that is configured for that many masters. For an
-// impossible set it returns a [fault.Usage].
+// Resolve applies the rule to the visible copies of a directory. masters is the configured number of masters. For an
+// impossible set of copies it returns a [fault.Usage].
 func Resolve(masters int, nodes []Node) (Resolution, error) {
 	if root := indexes(nodes, hasRole(SuperRoot)); len(root) > 0 {
 		return resolveRoot(nodes, root[0])

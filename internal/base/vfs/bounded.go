@@ -113,20 +113,20 @@ const closeTries = 8
 // closeOne closes a file that was not used recently, and reports whether it could.
 func (b *Bounded) closeOne() bool {
 	for range closeTries {
-		f := b.idle()
+		f := b.nextVictim()
 		if f == nil {
 			return false
 		}
-		if f.release() {
+		if f.tryRelease() {
 			return true
 		}
 	}
 	return false
 }
 
-// idle returns a candidate for closing, or nil. It prefers a file that was not used since the clock hand last passed
-// it, and one that needs no sync.
-func (b *Bounded) idle() *boundedFile {
+// nextVictim advances the clock hand, and returns a candidate for closing, or nil. It prefers a file that was not used
+// since the hand last passed it, and one that needs no sync.
+func (b *Bounded) nextVictim() *boundedFile {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for step := range 3 * len(b.open) {
@@ -143,8 +143,8 @@ func (b *Bounded) idle() *boundedFile {
 	return nil
 }
 
-// release syncs the file if needed and closes its handle, unless the file is in use meanwhile.
-func (f *boundedFile) release() (done bool) {
+// tryRelease syncs the file if needed and closes its handle. It reports false if the file is in use or the sync fails.
+func (f *boundedFile) tryRelease() (done bool) {
 	if f.unsynced() && f.Sync() != nil {
 		return false
 	}
@@ -188,7 +188,7 @@ func (f *boundedFile) sync() error {
 	return nil
 }
 
-// stickyError records the first sync error, and returns it from then on.
+// stickyError records err if it is the first sync error, and returns the recorded error, or nil.
 func (f *boundedFile) stickyError(err error) error {
 	if err != nil {
 		f.failed.CompareAndSwap(nil, &err)
@@ -199,8 +199,9 @@ func (f *boundedFile) stickyError(err error) error {
 	return nil
 }
 
-// use returns the handle with f.mu locked for reading. The handle is valid until the caller unlocks it.
-func (f *boundedFile) use() (File, error) {
+// lockHandle returns the handle, reopened if necessary, with f.mu locked for reading. The caller must unlock it, unless
+// there is an error.
+func (f *boundedFile) lockHandle() (File, error) {
 	for {
 		f.mu.RLock()
 		if f.handle != nil {
@@ -218,7 +219,7 @@ func (f *boundedFile) use() (File, error) {
 
 // change calls do with the handle, and counts that as a change.
 func (f *boundedFile) change(do func(File) error) error {
-	handle, err := f.use()
+	handle, err := f.lockHandle()
 	if err != nil {
 		return err
 	}
@@ -229,7 +230,7 @@ func (f *boundedFile) change(do func(File) error) error {
 
 // ReadAt implements [File].
 func (f *boundedFile) ReadAt(p []byte, off int64) (int, error) {
-	handle, err := f.use()
+	handle, err := f.lockHandle()
 	if err != nil {
 		return 0, err
 	}
@@ -239,7 +240,7 @@ func (f *boundedFile) ReadAt(p []byte, off int64) (int, error) {
 
 // WriteAt implements [File].
 func (f *boundedFile) WriteAt(p []byte, off int64) (int, error) {
-	handle, err := f.use()
+	handle, err := f.lockHandle()
 	if err != nil {
 		return 0, err
 	}
@@ -270,7 +271,7 @@ func (f *boundedFile) ZeroRange(off, length int64) error {
 
 // Size implements [File].
 func (f *boundedFile) Size() (int64, error) {
-	handle, err := f.use()
+	handle, err := f.lockHandle()
 	if err != nil {
 		return 0, err
 	}

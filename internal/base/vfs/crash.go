@@ -53,7 +53,8 @@ func NewCrash(fsys FS, before func(Op)) *Crash {
 	}
 }
 
-func (c *Crash) announce(kind OpKind, name string) {
+// beforeOp counts an operation, and calls the hook of [NewCrash] without holding mu.
+func (c *Crash) beforeOp(kind OpKind, name string) {
 	c.mu.Lock()
 	c.count[kind]++
 	op := Op{kind, name, c.count[kind]}
@@ -99,8 +100,8 @@ func always() bool { return true }
 
 // Create implements [FS].
 func (c *Crash) Create(name string) (File, error) {
-	c.announce(OpCreate, name)
-	if there, err := c.Exists(name); err != nil || there {
+	c.beforeOp(OpCreate, name)
+	if exists, err := c.Exists(name); err != nil || exists {
 		return c.Open(name)
 	}
 	f, err := c.FS.Create(name)
@@ -110,12 +111,12 @@ func (c *Crash) Create(name string) (File, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	n := &inode{durable: newContent()}
-	c.rename(nameOp{[]string{name}, []*inode{n}})
+	c.changeNames(nameOp{[]string{name}, []*inode{n}})
 	return &crashFile{f, c, n, name}, nil
 }
 
-// rename applies a change of names to the live state, and records it as not yet durable. c.mu is held.
-func (c *Crash) rename(op nameOp) {
+// changeNames applies a change of names to the live state, and records it as not yet durable. c.mu is held.
+func (c *Crash) changeNames(op nameOp) {
 	op.applyTo(c.live)
 	dir := filepath.Dir(op.names[0])
 	c.names[dir] = append(c.names[dir], op)
@@ -133,14 +134,14 @@ func (op nameOp) applyTo(names map[string]*inode) {
 
 // Remove implements [FS].
 func (c *Crash) Remove(name string) error {
-	c.announce(OpRemove, name)
+	c.beforeOp(OpRemove, name)
 	if err := c.FS.Remove(name); err != nil {
 		return err
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.live[name] != nil {
-		c.rename(nameOp{[]string{name}, []*inode{nil}})
+		c.changeNames(nameOp{[]string{name}, []*inode{nil}})
 	}
 	return nil
 }
@@ -177,35 +178,35 @@ func isBelow(name, dir string) bool { return strings.HasPrefix(name, dir+string(
 
 // Rename implements [FS]. Both names must be in one folder.
 func (c *Crash) Rename(from, to string) error {
-	c.announce(OpRename, from)
+	c.beforeOp(OpRename, from)
 	if err := c.FS.Rename(from, to); err != nil {
 		return err
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if n := c.live[from]; n != nil {
-		c.rename(nameOp{[]string{from, to}, []*inode{nil, n}})
+		c.changeNames(nameOp{[]string{from, to}, []*inode{nil, n}})
 	}
 	return nil
 }
 
 // Link implements [FS].
 func (c *Crash) Link(from, to string) error {
-	c.announce(OpCreate, to)
+	c.beforeOp(OpCreate, to)
 	if err := c.FS.Link(from, to); err != nil {
 		return err
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if n := c.live[from]; n != nil {
-		c.rename(nameOp{[]string{to}, []*inode{n}})
+		c.changeNames(nameOp{[]string{to}, []*inode{n}})
 	}
 	return nil
 }
 
 // SyncDir implements [FS].
 func (c *Crash) SyncDir(dir string) error {
-	c.announce(OpSyncDir, dir)
+	c.beforeOp(OpSyncDir, dir)
 	if err := c.FS.SyncDir(dir); err != nil {
 		return err
 	}
@@ -247,7 +248,7 @@ func (c *Crash) Image(root, dst string, rng *rand.Rand) error {
 		if err := os.MkdirAll(filepath.Dir(target), dirMode); err != nil { // it was removed, perhaps not durably
 			return err
 		}
-		if err := names[name].survivor(rng).writeTo(target); err != nil {
+		if err := names[name].afterPowerCut(rng).writeTo(target); err != nil {
 			return fmt.Errorf("write crash image of %s: %w", name, err)
 		}
 	}
@@ -288,8 +289,8 @@ func (c *Crash) copyOthers(root, dst string) error {
 	})
 }
 
-// survivor returns a possible content of the file after a power cut.
-func (n *inode) survivor(rng *rand.Rand) *content {
+// afterPowerCut returns a possible content of the file after a power cut.
+func (n *inode) afterPowerCut(rng *rand.Rand) *content {
 	out := n.durable.clone()
 	order := slices.Clone(n.pending)
 	if rng.IntN(2) == 0 {
@@ -331,7 +332,7 @@ type crashFile struct {
 
 // record adds a change to the pending ones, and calls run to make it in the real file.
 func (f *crashFile) record(g change, run func() error) error {
-	f.fs.announce(g.kind, f.name)
+	f.fs.beforeOp(g.kind, f.name)
 	f.fs.mu.Lock()
 	defer f.fs.mu.Unlock()
 	g.data = slices.Clone(g.data)
@@ -377,7 +378,7 @@ func (f *crashFile) ZeroRange(off, length int64) error {
 }
 
 func (f *crashFile) Sync() error {
-	f.fs.announce(OpSync, f.name)
+	f.fs.beforeOp(OpSync, f.name)
 	f.fs.mu.Lock()
 	defer f.fs.mu.Unlock()
 	// The file itself is not synced: only [Crash.Image] cuts the power here.
@@ -445,8 +446,8 @@ type change struct {
 	data   []byte // for OpWrite
 }
 
-// apply changes the part of the content for which keep returns true, sector by
-// sector; a change of size is one sector.
+// apply applies the change to c sector by sector, and skips the sectors for which keep returns false. A truncation
+// counts as one sector.
 func (g change) apply(c *content, keep func() bool) {
 	if g.kind == OpTruncate {
 		if keep() {

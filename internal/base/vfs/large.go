@@ -98,7 +98,7 @@ func (f *Large) Layout() Layout {
 	return Layout{uint64(p.span), uint32(len(p.files))}
 }
 
-// Names returns the names of its files.
+// Names returns the names of the underlying files.
 func (f *Large) Names() []string {
 	names := make([]string, len(f.parts.Load().files))
 	for i := range names {
@@ -107,7 +107,7 @@ func (f *Large) Names() []string {
 	return names
 }
 
-// Link creates hard links to all of its files, which form a Large called name.
+// Link creates hard links to all underlying files. The links form a Large called name.
 func (f *Large) Link(name string) error {
 	for i, from := range f.Names() {
 		if err := f.fs.Link(from, partName(name, i)); err != nil {
@@ -117,7 +117,7 @@ func (f *Large) Link(name string) error {
 	return nil
 }
 
-// Linked reports whether it has another name, too.
+// Linked reports whether the first file has a further hard link.
 func (f *Large) Linked() (bool, error) { return f.fs.Linked(f.name) }
 
 // piece is the part of a range that is in one file.
@@ -251,7 +251,7 @@ func (f *Large) Sync() error {
 	return nil
 }
 
-// Close closes all of its files.
+// Close closes all underlying files.
 func (f *Large) Close() error {
 	var errs []error
 	for _, file := range f.parts.Load().files {
@@ -354,8 +354,8 @@ func probeSizeMax(f File) (int64, error) {
 	return can * pageSize, nil
 }
 
-// CheckLarge returns an [ErrTooLarge] that names the limit if a [Large] in a folder cannot have a size in bytes. It
-// ignores other errors: they do not concern the size, and recur when the file is created.
+// CheckLarge returns an [ErrTooLarge] that names the limit if a [Large] in dir cannot reach size bytes. It tests that
+// with a temporary file. It ignores other errors: they do not concern the size, and recur when the file is created.
 func CheckLarge(fsys FS, dir string, size uint64) error {
 	name := filepath.Join(dir, "probe")
 	f, err := fsys.Create(name)
@@ -407,7 +407,7 @@ func (f *Large) checkSizeLimit() error {
 	p, limit := f.parts.Load(), f.sizeLimit()
 	needs := p.span
 	if needs == 0 {
-		size, _ := p.files[0].Size() // the split meets that error too
+		size, _ := p.files[0].Size() // the split gets the same error, and reports it
 		needs = max(size, spanMin)
 	}
 	if limit < uint64(needs) {

@@ -164,7 +164,7 @@ func (f osFile) erase(off, end int64) error {
 	return nil
 }
 
-// eraseSectors zeroes each run of sectors in which content, read at off, has other bytes.
+// eraseSectors overwrites with zeroes each run of sectors in which content, read at off, is not all zero.
 func eraseSectors(f io.WriterAt, content []byte, off int64) error {
 	const sector = 512
 	var zeroes [sector]byte

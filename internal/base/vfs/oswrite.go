@@ -32,7 +32,8 @@ func (f osFile) WriteVector(pieces [][]byte, off int64) error {
 	return eachCall(pieces, off, f.writeCall)
 }
 
-// eachCall divides a write into what one system call may write. No call is empty, nor is a piece of one.
+// eachCall splits a write into system calls, at multiples of writeBytes and after vectorMax pieces, and calls write for
+// each. No call and no piece is empty.
 func eachCall(pieces [][]byte, off int64, write func(call [][]byte, off int64) error) error {
 	if len(pieces) == 1 && len(pieces[0]) > 0 && len(pieces[0]) <= callBytes(off) {
 		return write(pieces, off)

@@ -146,9 +146,10 @@ func (p *queuePool) put(q *aioQueue) {
 	p.idle = append(p.idle, q)
 }
 
-func (f osFile) writeScattered(writes []Write) error { return f.writeBy(&queues, writes) }
+func (f osFile) writeScattered(writes []Write) error { return f.writeQueued(&queues, writes) }
 
-func (f osFile) writeBy(pool *queuePool, writes []Write) error {
+// writeQueued makes the writes through a queue of the pool, or one by one if no queue is available.
+func (f osFile) writeQueued(pool *queuePool, writes []Write) error {
 	q := pool.take()
 	if q == nil {
 		return writeEach(f, writes)
@@ -179,8 +180,8 @@ func (q *aioQueue) release(pool *queuePool, err error) error {
 	return err
 }
 
-// flush submits the collected calls. Calls that the system rejects or completes only in part are finished with ordinary
-// writes, which report the error.
+// flush submits the collected calls, and waits for them. Calls that the system rejects or completes only in part are
+// finished with ordinary writes, which report the error.
 func (q *aioQueue) flush(f osFile) error {
 	defer q.reset()
 	taken := 0

@@ -70,7 +70,7 @@ func TestScatteredWritesWithoutSubmitting(t *testing.T) {
 	for name, pool := range map[string]*queuePool{"no queue": {}, "refused": {idle: []*aioQueue{{}}}} {
 		f := openForTest(t, os.O_RDWR)
 		writes, want := scattered(rand.New(rand.NewPCG(2, 3)), 2*queueWrites)
-		if err := f.writeBy(pool, writes); err != nil {
+		if err := f.writeQueued(pool, writes); err != nil {
 			t.Fatalf("%s: %v", name, err)
 		}
 		if got, err := os.ReadFile(f.Name()); err != nil || !bytes.Equal(got, want) {

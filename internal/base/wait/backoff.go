@@ -20,7 +20,7 @@ func (b *Backoff) Next() time.Duration {
 // Reset makes the next delay First again.
 func (b *Backoff) Reset() { b.doublings = 0 }
 
-// Delay returns first doubled n times, but at most limit. It serves decisions that count their attempts themselves.
+// Delay returns first doubled n times, but at most limit. It is for callers that count their attempts themselves.
 func Delay(first, limit time.Duration, n int) time.Duration {
 	if n = max(n, 0); first > limit>>n {
 		return limit

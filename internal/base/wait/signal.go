@@ -10,10 +10,10 @@ import (
 // watchers that costs one atomic load. A nil Signal fires all the time, so its watchers simply poll.
 type Signal struct{ next atomic.Pointer[chan struct{}] }
 
-// alwaysFired is closed.
+// alwaysFired is the closed channel that a nil [Signal] returns.
 var alwaysFired = func() chan struct{} { c := make(chan struct{}); close(c); return c }() //nolint:gochecknoglobals // it never changes
 
-// Notify closes the channel that [Signal.Watch] has returned.
+// Notify closes the channel that [Signal.Watch] has returned. The next Watch returns a new one.
 func (s *Signal) Notify() {
 	if s == nil || s.next.Load() == nil {
 		return

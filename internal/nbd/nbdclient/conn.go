@@ -54,9 +54,9 @@ type call struct {
 	done    chan error
 }
 
-// Dial connects to a server ("tcp" or "unix") and opens an export; the empty name is
-// the server's default. ctx bounds the call, not the connection. A server that has no
-// such export, or does not serve it now, is a [*RefusedError].
+// Dial connects to a server ("tcp" or "unix") and opens an export; the empty name is the server's default. ctx bounds
+// the call, not the connection. If the server has no such export, or does not serve it now, the error is a
+// [*RefusedError].
 func Dial(ctx context.Context, network, address, export string) (*Conn, error) {
 	h, detach, err := dial(ctx, network, address)
 	if err != nil {
@@ -77,15 +77,14 @@ func Dial(ctx context.Context, network, address, export string) (*Conn, error) {
 // Size returns the export's size in bytes, as it was when the connection was made.
 func (c *Conn) Size() uint64 { return c.params.size }
 
-// ReadOnly reports whether the export takes no writes.
+// ReadOnly reports whether the export refuses writes.
 func (c *Conn) ReadOnly() bool { return c.params.flags&wire.FlagReadOnly != 0 }
 
-// MultiConn reports whether the server promises that a flush on one connection counts
-// for all.
+// MultiConn reports whether the server promises that a flush on one connection covers the writes of all.
 func (c *Conn) MultiConn() bool { return c.params.flags&wire.FlagCanMultiConn != 0 }
 
 // Close sends DISC, waits until the server has closed its side or ctx ends, and releases the connection. The server
-// first answers the calls in flight. By convention, it closes only when the acknowledged writes are safe.
+// first answers the calls in flight. By convention, it closes only when the acknowledged writes are durable.
 func (c *Conn) Close(ctx context.Context) error {
 	if ctx.Err() != nil { // servers treat a broken connection differently from a DISC, so avoid a race between the two
 		c.fail(context.Cause(ctx))
@@ -188,8 +187,8 @@ func (c *Conn) WriteAt(ctx context.Context, p []byte, off uint64, fua bool) erro
 	})
 }
 
-// Zero makes a range read as zeroes and keeps its space allocated; [wire.ENOTSUP] if
-// the server cannot.
+// Zero makes a range read as zeroes and keeps its space allocated. It returns [wire.ENOTSUP] if the server does not
+// support it.
 func (c *Conn) Zero(ctx context.Context, off, length uint64, fua bool) error {
 	if c.params.flags&wire.FlagSendWriteZeroes == 0 {
 		return wire.ENOTSUP

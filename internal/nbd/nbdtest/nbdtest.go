@@ -124,7 +124,7 @@ func (d *Disk) Ops() []Op {
 	return slices.Clone(d.ops)
 }
 
-// Stall keeps the answers to requests back until the returned function is called.
+// Stall delays the answers to requests until release is called.
 func (d *Disk) Stall() (release func()) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -138,7 +138,7 @@ func (d *Disk) Stall() (release func()) {
 	})
 }
 
-// Arrived gets one value for each request that is held back.
+// Arrived receives one value for each request that [Disk.Stall] delays.
 func (d *Disk) Arrived() <-chan struct{} { return d.arrived }
 
 // End ends the export, for every session.

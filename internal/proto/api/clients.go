@@ -30,7 +30,7 @@ type AttachRequest struct {
 	Incarnation string          `json:"incarnation"`
 	Inbox       string          `json:"inbox"`
 	State       AttachState     `json:"standing"`
-	// Committed is the number up to which the client's requests were safe. It cannot replay those up to Floor.
+	// Committed is the number up to which the client's requests were safe. The client cannot replay requests up to Floor.
 	Committed uint64 `json:"committed"`
 	Floor     uint64 `json:"floor"`
 	// Probe requests only the reply's State, Common and Promotions, and changes nothing. A probe names no client, so
@@ -38,13 +38,15 @@ type AttachRequest struct {
 	Probe bool `json:"probe,omitempty"`
 }
 
-// AttachState is the state that a client stores about a directory, and presents when it attaches.
+// AttachState is the state that a client stores about a directory, and presents when it attaches. Line is a random id
+// of one sequence of request numbers.
 type AttachState struct {
 	Line    uint64          `json:"line"`
 	History string          `json:"history,omitempty"`
 	Joined  events.Position `json:"joined,omitzero"`
-	// Promotion is the rank of the tag with which the last owner's site became primary. Reign is the same, or the later
-	// tag with which that site continued after a loss. Seen is the newest position that the client has seen.
+	// Promotion is the rank of the tag with which the last owner's site became primary; a rank leaves out the tags that a
+	// forced promotion skips, so that ranks compare across sites. Reign is the same, or the later tag with which that site
+	// continued after a loss. Seen is the newest position that the client has seen.
 	Promotion events.Tag      `json:"promotion,omitempty"`
 	Reign     events.Tag      `json:"reign,omitempty"`
 	Seen      events.Position `json:"seen,omitzero"`

@@ -10,7 +10,7 @@ import (
 // Requests about the copies of a directory at the site's nodes, served by the policy service.
 const (
 	ClusterSet = "tidemark.api.directory.cluster-set" // ClusterSettings -> ClusterSetReply
-	// ClusterStatus queries every host for its position. It is served even while the log has no quorum.
+	// ClusterStatus queries every host for its position. It is served even while the site's streams have no quorum.
 	ClusterStatus = "tidemark.api.directory.cluster-status" // DirectoryName -> Cluster
 )
 
@@ -49,7 +49,8 @@ type Cluster struct {
 	Flags    []quorum.Flag    `json:"flags"`
 	// SoftFocus is the node whose soft copy is read or written regardless of the outcome, or empty.
 	SoftFocus string `json:"soft_focus,omitempty"`
-	// SoftLogs are the logs of the soft master and of former ones that still deliver. Only [ClusterStatus] sets them.
+	// SoftLogs are the logs of the soft master, and of former soft masters with undelivered writes. Only [ClusterStatus]
+	// sets them.
 	SoftLogs []SoftLog `json:"soft_logs,omitempty"`
 
 	Nodes []Member `json:"nodes"` // by name
@@ -88,7 +89,7 @@ type SoftLog struct {
 	Node      string             `json:"node"`
 	Writes    int                `json:"undelivered_writes"`
 	Bytes     uint64             `json:"undelivered_bytes"` // of data
-	// Unknown is set while the log is not open, and so not counted.
+	// Unknown is set while the log is not open, so that its writes cannot be counted.
 	Unknown bool `json:"unknown,omitempty"`
 	// Refused counts the writes that the owner has stored in conflict images since the node started.
 	Refused uint64 `json:"refused_writes"`
@@ -107,8 +108,8 @@ const (
 	MemberGone    MemberState = "gone"
 )
 
-// NodeRetire makes policy move everything off a node that leaves the site permanently. It is answered at once, and
-// repeated until nothing is left.
+// NodeRetire makes policy move everything off a node that leaves the site permanently. It is answered at once, and the
+// caller repeats it until nothing is left.
 const NodeRetire = "tidemark.api.site.retire" // Retirement -> Retiring
 
 // Retirement names a node that leaves.
@@ -129,7 +130,7 @@ type Retiring struct {
 // Requests served by each process that embeds a server of the site's cluster.
 const (
 	ServerList = "tidemark.api.server.list" // ServerListRequest -> Servers
-	// ServerRemove takes one step, and is repeated until the removal is done.
+	// ServerRemove takes one step. The caller repeats it until the removal is done.
 	ServerRemove = "tidemark.api.server.remove" // ServerRemoval -> Removing
 )
 

@@ -8,12 +8,12 @@ import (
 
 // Requests about the retained history of a directory, served by its host. Those that change something need the primary.
 const (
-	PastInfo = "past.info" // Nothing -> Past
-	PastSet  = "past.set"  // PastSetRequest -> Past
+	PastInfo = "past.info" // Nothing -> RetainedHistory
+	PastSet  = "past.set"  // PastSetRequest -> RetainedHistory
 	// PastFind resolves a point in time to a position, if this copy can reach it.
-	PastFind = "past.find" // Moment -> Reached
+	PastFind = "past.find" // PointInTime -> ResolvedPoint
 	// PastAround and PastClone read the journal; see [rpc.OnLong].
-	PastAround = "past.around" // ActivityRequest -> Around
+	PastAround = "past.around" // ActivityRequest -> Activity
 	// PastClone is sent by the journal service that opens a clone for the first time.
 	PastClone   = "past.clone"   // PastCloneRequest -> Nothing
 	PastRestore = "past.restore" // RestoreRequest -> Job

@@ -9,7 +9,7 @@ import (
 )
 
 // Requests about one directory, served by its host: the journal service where the site is primary, and the replayer
-// where it follows. A follower rejects a request that needs a primary with not_primary.
+// where it follows. A replica rejects a request that needs a primary with not_primary.
 const (
 	ImageCreate = "image.create" // ImageCreateRequest -> Image
 	ImageList   = "image.list"   // Nothing -> []Image
@@ -28,7 +28,7 @@ const (
 	MetadataList  = "meta.list"      // ImageRequest -> map[string]string
 	MetadataUnset = "meta.remove"    // MetadataRequest -> Nothing
 	SnapCreate    = "snap.create"    // SnapRequest -> []Snapshot
-	SnapList      = "snap.list"      // ImageRequest -> []Snapshot; of all images without a name
+	SnapList      = "snap.list"      // ImageRequest -> []Snapshot; an empty name means all images
 	SnapRemove    = "snap.remove"    // SnapRequest -> Nothing
 	SnapRename    = "snap.rename"    // SnapRenameRequest -> Snapshot
 	SnapProtect   = "snap.protect"   // SnapRequest -> Snapshot
@@ -45,7 +45,7 @@ const (
 	JournalDisconnect = "journal.disconnect" // JournalClientRequest -> Nothing
 	// JournalResetLocal discards a local journal that cannot be opened, and reports the effect on its images.
 	JournalResetLocal = "journal.reset-local" // Nothing -> string
-	// JournalImport replays events that another journal, or this one, once held.
+	// JournalImport executes again the events of an exported journal, which may be another directory's.
 	JournalImport = "journal.import" // JournalImportRequest -> JournalImportReply
 
 	DirectoryStatus = "status"       // Nothing -> Status

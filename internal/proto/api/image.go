@@ -67,7 +67,7 @@ type Snapshot struct {
 	UsedBytes uint64            `json:"used_bytes"` // that this copy stores only for the snapshot
 }
 
-// SnapRequest names a snapshot; without an image, of every image of the directory.
+// SnapRequest names a snapshot of one image or, if Image is empty, of every image of the directory.
 type SnapRequest struct {
 	Image    string `json:"image"`
 	Snapshot string `json:"snapshot"`

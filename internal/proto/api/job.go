@@ -8,7 +8,7 @@ import (
 // Requests about jobs, served by the host of their directory. A request without an image refers to the job of the
 // directory itself: a restore, a first sync, a resync or a verification.
 const (
-	JobList = "job.list" // ImageRequest -> []Job, oldest first; all of the directory without an image
+	JobList = "job.list" // ImageRequest -> []Job, oldest first; an empty name means all jobs
 	JobInfo = "job.info" // JobRequest -> Job
 	// JobWait is answered when a job is ready, paused or concluded, and reports progress until then; see [rpc.OnLong].
 	JobWait     = "job.wait"     // JobRequest -> Job
@@ -23,14 +23,14 @@ type Job struct {
 	// ID is unique within the directory. For a job in the journal it is the position of its creation.
 	ID        string           `json:"id"`
 	Name      string           `json:"name"`  // POOL/DIR/IMAGE, or POOL/DIR
-	Image     string           `json:"image"` // empty: it is about the directory
+	Image     string           `json:"image"` // empty for a job of the whole directory
 	Type      events.JobType   `json:"type"`
 	State     events.JobState  `json:"state"`
 	Ending    events.JobEnding `json:"ending"` // empty until it is concluded
 	Cur       uint64           `json:"cur"`    // bytes; below End until it is ready or has completed
 	End       uint64           `json:"end"`
 	Ready     bool             `json:"ready"`
-	ReadyAt   *events.Position `json:"ready_at"`  // null: it never was
+	ReadyAt   *events.Position `json:"ready_at"`  // null: it was never ready
 	Bandwidth uint64           `json:"bandwidth"` // bytes per second; 0: no limit
 	// Error is what paused the job or made it fail. Code distinguishes lack of space from other errors.
 	Error   string             `json:"error"`
@@ -64,8 +64,8 @@ func (j Job) Refuse(what string) error {
 	return fault.New(fault.Busy, "job %s of %s in state %s cannot take %s", j.Type, j.Name, j.State, what)
 }
 
-// JobRequest names a job: the one with ID, else the newest of an image, which may be the parent in an active
-// commit, or of the directory.
+// JobRequest names a job by its ID. Without an ID it means the newest job of Image, which may be the parent in an
+// active commit. Without either it means the newest job of the directory itself.
 type JobRequest struct {
 	Image string `json:"image,omitempty"`
 	ID    string `json:"id,omitempty"`
@@ -75,8 +75,8 @@ type JobRequest struct {
 type JobVerbRequest struct {
 	JobRequest
 	Verb      events.JobVerb `json:"verb"`
-	Force     bool           `json:"force,omitempty"`     // of cancel
-	Bandwidth uint64         `json:"bandwidth,omitempty"` // of limit
+	Force     bool           `json:"force,omitempty"`     // only for cancel
+	Bandwidth uint64         `json:"bandwidth,omitempty"` // only for limit
 }
 
 // Pacing sets a new job's bandwidth and error policy.
@@ -100,7 +100,7 @@ type CommitRequest struct {
 	Active  bool   `json:"active,omitempty"`
 	// Delete consents to deleting the snapshots between the merged layers. It implies Agreed.
 	Delete bool `json:"delete,omitempty"`
-	// Agreed consents that writes to the parent since the clone's snapshot survive only as a snapshot.
+	// Agreed accepts that writes to the parent since the clone's snapshot survive only as a snapshot.
 	Agreed bool `json:"agreed,omitempty"`
 	Pacing
 }

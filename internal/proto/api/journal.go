@@ -32,7 +32,7 @@ type Journal struct {
 	LagSeconds float64 `json:"lag_age_seconds"`
 	// FrontLog is missing at a replica.
 	FrontLog *FrontLog `json:"front_log,omitempty"`
-	// Set has those of the settings above that were made for this directory alone.
+	// Set has the settings that override the node's defaults for this directory.
 	Set *JournalSettings `json:"set,omitempty"`
 	// Settling is set while a changed setting is not yet in force.
 	Settling bool `json:"settling,omitempty"`
@@ -105,15 +105,15 @@ type JournalClientRequest struct {
 	Client string `json:"client"`
 }
 
-// JournalImportRequest carries events to be executed again, in order; images go by their
-// names, because numbers differ between directories.
+// JournalImportRequest carries events to be executed again, in order. Images are identified by name, because their
+// numbers differ between directories.
 type JournalImportRequest struct {
 	Entries []ImportEntry `json:"entries"` // about 512 KiB of them in one request
 }
 
-// ImportEntry is one event of an import: a change of data, or a fact of package events that an operation made true. The
-// two entries that log an operation become one event, the fact. Failed operations and void runs are omitted, and each
-// part of another run is an event of its own.
+// ImportEntry is one event of an import: a change of data, or the intent of a successful operation. The operation's two
+// entries become one event. Failed operations and cut-off runs are omitted, and each part of a complete run is an event
+// of its own.
 type ImportEntry struct {
 	// Image is the name of the event's image before the event. For ImageCreated it is the new name, for ImageCloned the
 	// parent's, and for SnapshotsCreated empty.
@@ -123,8 +123,8 @@ type ImportEntry struct {
 	Snapshot string `json:"snapshot,omitempty"`
 	// Images are the names of the images of SnapshotsCreated, in its order.
 	Images []string `json:"images,omitempty"`
-	// Entry is the event in an entry of its own in binary form (package events), without
-	// versions and part. The numbers of images and snapshots in it mean nothing here.
+	// Entry is the event, encoded by [events.EncodeEntry] without versions and part. Its numbers of images and snapshots
+	// are ignored in favour of the names above.
 	Entry []byte `json:"entry"`
 }
 
@@ -180,7 +180,7 @@ type JournalSetRequest struct {
 
 // Check returns an error with the code [fault.Usage] for a setting out of its range.
 func (r JournalSetRequest) Check() error {
-	for _, c := range []struct {
+	for _, bound := range []struct {
 		what     string
 		value    *int64
 		min, max int64
@@ -193,11 +193,11 @@ func (r JournalSetRequest) Check() error {
 		{"a message of the journal is sent with 1 entry or more, or there is no such bound", r.FlushEntries, 1, math.MaxInt32, true},
 		{"a message of the journal is held back for up to 1m", (*int64)(r.FlushAge), 1, int64(FlushAgeMax), true},
 	} {
-		if c.value == nil || *c.value == 0 || c.none && *c.value < 0 {
+		if bound.value == nil || *bound.value == 0 || bound.none && *bound.value < 0 {
 			continue
 		}
-		if *c.value < c.min || *c.value > c.max {
-			return fault.New(fault.Usage, "%s", c.what)
+		if *bound.value < bound.min || *bound.value > bound.max {
+			return fault.New(fault.Usage, "%s", bound.what)
 		}
 	}
 	return r.checkSynchronous()
@@ -272,7 +272,7 @@ type JournalLost struct {
 	Messages uint64         `json:"messages"`
 	Bytes    uint64         `json:"bytes"`
 	Since    events.Instant `json:"since"`
-	// Clients must be copied again.
+	// Clients are the copies that must sync again.
 	Clients []string `json:"clients"`
 }
 

@@ -94,7 +94,7 @@ const (
 	ContactUnknown ContactState = "unknown" // it is just being tried, or is not monitored
 	Reachable      ContactState = "reachable"
 	Unreachable    ContactState = "unreachable"
-	ReceivesOnly   ContactState = "receives_only" // it connects to this site, and gave no address
+	ReceivesOnly   ContactState = "receives_only" // the peer connects to this site, and gave no address
 )
 
 // Contacts describes the reachability between a site and its peers.

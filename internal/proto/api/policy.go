@@ -101,7 +101,7 @@ type Site struct {
 	Instances []Instance `json:"instances"`
 	// Silent are the instances that fell silent and have not returned. Their Since is when they fell silent.
 	Silent []Instance `json:"silent,omitempty"`
-	// NoQuorum is set while the site's log has no quorum. The reply is then one node's last known state.
+	// NoQuorum is set while the site's streams have no quorum. The reply is then one node's last known state.
 	NoQuorum bool `json:"no_quorum,omitempty"`
 }
 
@@ -128,7 +128,7 @@ type PoolFilter struct {
 	Pool string `json:"pool"`
 }
 
-// Directory is a directory's entry in policy's map.
+// Directory is a directory's entry in policy's map, which assigns directories to nodes.
 type Directory struct {
 	ID    events.DirectoryID `json:"id"`
 	Pool  string             `json:"pool"`
@@ -137,8 +137,8 @@ type Directory struct {
 	Role  events.Role        `json:"role"` // of this site's copy
 	Node  string             `json:"node"` // its host, or empty
 	Epoch uint64             `json:"epoch"`
-	// State is the map's: stalled, mapping, resolving, mapped, shuffling, unmapping or fencing. It is fencing while its
-	// former node is gone but could still publish.
+	// State is the state of the mapping: stalled, mapping, resolving, mapped, shuffling, unmapping or fencing. It is
+	// fencing while the directory's former node is gone but could still publish.
 	State string `json:"state"`
 	// Reason is why it is stalled.
 	Reason string `json:"reason,omitempty"`
@@ -177,7 +177,7 @@ type Clone struct {
 	At     ResolvedPoint      `json:"at"` // see [PastFind]
 }
 
-// Removal asks for a directory to be removed. It must hold no images, unless it is a drill.
+// Removal asks for a directory to be removed. It must contain no images, unless it is a drill (the clone of a replica).
 type Removal struct {
 	events.DirectoryName
 	// Force removes any clone with all its content.
@@ -195,7 +195,7 @@ type OldCopy struct {
 	Bytes uint64 `json:"bytes"`
 	// Since is when the map named the node that the directory is at now.
 	Since UnixTime `json:"since"`
-	// Needed is why it must not be deleted now. If it is empty, its node may be asked to delete it.
+	// Needed is why the copy must not be deleted now. If Needed is empty, the node may be asked to delete the copy.
 	Needed string `json:"needed,omitempty"`
 }
 
@@ -216,8 +216,8 @@ func (t UnixTime) MarshalJSON() ([]byte, error) {
 	return strconv.AppendFloat(nil, float64(t), 'f', 3, 64), nil
 }
 
-// Following has the settings with which this site's copy of a directory follows while it is a replica. Zero means no
-// delay, no target and no limit.
+// Following has the settings that apply while this site's copy of a directory is a replica. Zero means no delay, no
+// target and no limit.
 type Following struct {
 	Delay     float64 `json:"delay_seconds"`
 	TargetRPO float64 `json:"target_rpo_seconds"`
@@ -246,7 +246,7 @@ type PeerCopy struct {
 	Other bool `json:"other,omitempty"`
 	// Promoting is set while it is about to own the directory.
 	Promoting bool `json:"promoting"`
-	// Position is how far its journal of the directory reaches; of a replica only.
+	// Position is how far that site's journal of the directory reaches. It is set only for a replica.
 	Position events.Mark `json:"position"`
 	// Error is why the site is unreachable, or cannot report its position.
 	Error string `json:"error,omitempty"`
@@ -336,7 +336,7 @@ type Tree struct {
 	Followed bool   `json:"followed"`
 	// From is the site whose directories are followed; empty: any peer's.
 	From string `json:"from,omitempty"`
-	// Copies is how many directories there this site follows now.
+	// Copies is how many directories of the tree this site follows now.
 	Copies int `json:"copies"`
 	// Troubled counts the directories that cannot be followed. Silent lists the unreachable sites.
 	Troubled int      `json:"troubled"`

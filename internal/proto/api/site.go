@@ -27,15 +27,15 @@ type LogSyncRequest struct {
 	CloseFront bool   `json:"close_front,omitempty"`
 }
 
-// LogInfoReply reports how the log is synced ("files", "always" or "never"), and the server's current and maximum
-// connections. Release 0.1.0 sends zero for those.
+// LogInfoReply reports how the NATS store is synced ("files", "always" or "never"), and the server's current and
+// maximum connections. Release 0.1.0 sends zero for the connections.
 type LogInfoReply struct {
 	Sync           string `json:"sync"`
 	Connections    int    `json:"connections,omitempty"`
 	ConnectionsMax int    `json:"connections_max,omitempty"`
 	// SiteKey is the public key with which the site connects to other sites. Release 0.1.0 sends none.
 	SiteKey string `json:"site_key,omitempty"`
-	// DiskBytes and DiskFree describe the log's disk. Release 0.1.0 sends zero.
+	// DiskBytes and DiskFree describe the disk of the NATS store. Release 0.1.0 sends zero.
 	DiskBytes uint64 `json:"disk_bytes,omitempty"`
 	DiskFree  uint64 `json:"disk_free,omitempty"`
 	// Limits are all resources that can run out there, including inodes and quotas. Releases 0.1.0 and 0.2.0 send none.

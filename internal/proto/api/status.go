@@ -8,7 +8,7 @@ import (
 // DirectorySummary asks policy for the directories that are not properly mapped. Nothing -> Summary
 const DirectorySummary = "tidemark.api.directory.summary"
 
-// Summary is the map without the directories that are properly mapped.
+// Summary lists the directories that are not properly mapped, and only counts the others.
 type Summary struct {
 	// Unusual are the directories that are not mapped, or whose last acquire or release
 	// failed, by name.
@@ -110,7 +110,7 @@ type Replica struct {
 	State ReplicaState `json:"state"`
 	// SameSite is set for a second copy at the primary's site, which cannot take over.
 	SameSite bool `json:"same_site,omitempty"`
-	// NeverSeen is set if its silence is counted from when the primary opened the directory, and may be longer.
+	// NeverSeen is set if the replica has been silent since the primary opened the directory, and perhaps for longer.
 	NeverSeen bool `json:"never_heard,omitempty"`
 	// Lag counts up to the replica's last checkpoint: it may have received more.
 	Lag
@@ -203,7 +203,7 @@ type Status struct {
 	ClientsStatus
 }
 
-// Lag is the distance to the primary, from one reading.
+// Lag is how far a copy lags the primary. All fields are from the same instant.
 type Lag struct {
 	Entries uint64  `json:"entries_behind"`
 	Bytes   uint64  `json:"bytes_behind"`

@@ -41,7 +41,7 @@ type FeedReply struct {
 	Relation FeedRelation `json:"relation"`
 	// Sequence is where the journal continues, if it does.
 	Sequence uint64 `json:"sequence,omitempty"`
-	// Made is when the journal was created. A recreated journal may lack what a follower needs.
+	// Made is when the journal was created. A recreated journal may lack entries that a follower needs.
 	Made time.Time `json:"made,omitzero"`
 	// End is the source's last mark, if the follower's mark is later. It comes with FeedShorter, or with
 	// FeedContinues if the journal is empty.
@@ -101,7 +101,8 @@ type Split struct {
 	Resolve []string `json:"resolve"`
 }
 
-// Ahead is what the source had at the last contact and this copy has not received. The source may have advanced since.
+// Ahead counts the entries that the source had at the last contact and this copy has not received. The source may have
+// advanced since.
 type Ahead struct {
 	Entries uint64  `json:"entries"`
 	Bytes   uint64  `json:"bytes"`
@@ -186,8 +187,8 @@ type VerifyOutlineRequest struct {
 	Site string `json:"site"` // UUID of the follower's site
 }
 
-// VerifyObjectsRequest asks for the digests of the objects of an image or a snapshot that
-// have a version, from an index on.
+// VerifyObjectsRequest asks for the digests of an image's or a snapshot's objects, from an index on. Objects without a
+// version are skipped.
 type VerifyObjectsRequest struct {
 	Site     string            `json:"site"` // UUID of the follower's site
 	Image    events.ImageID    `json:"image"`
@@ -253,7 +254,7 @@ type Synchrony struct {
 	State    SynchronyState  `json:"state"`
 	WhenAway events.WhenAway `json:"when_away"`
 	Since    events.Instant  `json:"since"`
-	Why      string          `json:"why,omitempty"` // it is not synchronous
+	Why      string          `json:"why,omitempty"` // why it is not synchronous
 	// Starting is set for the first seconds of waiting after the directory was opened or made synchronous. That raises no
 	// alarm.
 	Starting bool `json:"starting,omitempty"`
@@ -318,7 +319,8 @@ type SyncCheckRequest struct {
 type SyncCheckReply struct {
 	// Disconnected is set if entries that the follower needs may be gone. It must sync again.
 	Disconnected bool `json:"disconnected"`
-	// Resynced tells a copy at the same site which resyncs it can skip when it takes over.
+	// Resynced, for a standby, is the number of the last resync of this copy. The standby skips the resync requests up to
+	// it when it takes over.
 	Resynced uint64 `json:"resynced,omitempty"`
 }
 
@@ -336,7 +338,7 @@ type SyncEndRequest struct {
 
 // SyncObjectsRequest asks which objects of a layer were ever written, from an index on.
 type SyncObjectsRequest struct {
-	Hold  uint64 `json:"hold"` // from SyncBegin; an expired one is rejected with not_ready
+	Hold  uint64 `json:"hold"` // the pin from SyncBegin; an expired one is rejected with not_ready
 	Layer uint32 `json:"layer"`
 	From  uint64 `json:"from"`
 	// Imprints requests each object's version and bitmap digests, so that the caller can compare its own.

@@ -13,7 +13,7 @@ const (
 	Read    Verb = iota + 1 // the answer's body is the data
 	Extents                 // the name of a bitmap, or "" -> []nbd.Extent
 	Bitmaps                 // -> []string: NAME, or NAME@UUID if the body is true and the owner supports it
-	Flush                   // makes acknowledged writes safe
+	Flush                   // makes acknowledged writes durable
 	Claim                   // ClaimRequest -> ClaimReply: waits for other writers to leave, or revokes the right of absent ones
 
 	Lookup    // Name, or the call's subject -> Description, or Opened
@@ -60,7 +60,7 @@ type ClaimRequest struct {
 	Yielded events.Position `json:"yielded,omitzero"`
 }
 
-// ClaimReply directs a patient client to retry, because an idle writer still has the right.
+// ClaimReply has Again set if a patient client should retry, because an idle writer still has the right to write.
 type ClaimReply struct {
 	Again bool `json:"again,omitempty"`
 }
@@ -91,8 +91,9 @@ type RecoveryResult struct {
 }
 
 // Soft is a change of data that a soft master has acknowledged. It needs no hold. The owner executes it, with a new
-// version, only if its objects have exactly the versions that it names. Otherwise the owner refuses and preserves it.
-// It is done when it survives power loss, and is sent only after [Recovered] is answered.
+// version, only if its objects have exactly the versions that it names. Otherwise the owner refuses it, and preserves
+// its data in a conflict image. A Soft is sent only after [Recovered] is answered, and is reported done only when it
+// would survive a power loss.
 type Soft struct {
 	// These describe the image as the soft master had it.
 	Name             string
@@ -101,9 +102,9 @@ type Soft struct {
 	Request          []byte // an encoded [events.Entry]
 }
 
-// Back returns a placeholder, among the versions of a [Soft], for the version of the request that many requests
-// earlier. That request came on the same connection, and is above Answered. The placeholder uses tag 0, which no
-// history has.
+// Back returns a placeholder among the versions of a [Soft]. It stands for the version of an earlier request, whose
+// number is lower by requests. That request came on the same connection, and is above Answered. The placeholder uses
+// tag 0, which no history has.
 func Back(requests uint64) events.Position { return events.At(0, uint32(requests)) }
 
 // Append appends the frame.

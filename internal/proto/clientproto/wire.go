@@ -8,7 +8,7 @@
 //	                       ◄──   KindAnswer
 //	                       ◄──   KindLeases
 //
-// A request is an [events.Entry] as the client wants it logged. Its Version and Before determine its kind:
+// A request is an [events.Entry] as the client wants it journalled. Its Version and Before determine its kind:
 //
 //	fresh     neither is set                it has not been acknowledged
 //	cached    Before: the lease's position  the client has acknowledged it itself
@@ -57,7 +57,7 @@ func AppendRequest(b []byte, e events.Entry) []byte {
 	return events.AppendEntry(append(b, KindRequest), e)
 }
 
-// Done reports that a request is logged, or was refused and preserved.
+// Done reports that a request is in the journal: executed, or refused and preserved in a conflict image.
 type Done struct {
 	clienttable.Outcome
 	Position events.Position // of its entry

@@ -1,6 +1,6 @@
 // Package clienttable is a directory's record of its clients, the gateways and programs whose requests are numbered.
 // For each it has the last request, the recent outcomes and the open images. It corresponds to Lustre's last_rcvd, and
-// is a pure fold over the journal. Every copy maintains it, so the next owner, at any node or site, can tell which
+// is a pure fold over the journal. Every copy maintains it, so the next owner, at any node or site, can determine which
 // requests it already has.
 package clienttable
 
@@ -22,7 +22,7 @@ type Table struct {
 	Policy  events.ClientPolicy         `json:"policy,omitzero"`
 	// Recovering is set for the duration of a recovery, so that an interrupted one is resumed.
 	Recovering bool `json:"recovering,omitempty"`
-	// Replayed has the position of the last replay to each image, because the image's versions do not show that change.
+	// Replayed has the position of the last replayed request to each image, because a replay keeps its old version.
 	Replayed map[events.ImageID]events.Position `json:"replayed,omitempty"`
 	Orphans  []events.ImageID                   `json:"orphans,omitempty"`
 	// Cleared has the position of the last [events.ImageCleared] of each image.
@@ -43,7 +43,7 @@ type Client struct {
 	Begun    *Operation      `json:"begun,omitempty"`
 	// Gap is set once a recovery has proceeded without the client. Later recoveries do not wait for it.
 	Gap events.Position `json:"gap,omitzero"`
-	// Spoiled is as in [Hold], for an operation.
+	// Spoiled is set if an operation was refused; compare [Hold.Spoiled].
 	Spoiled bool `json:"spoiled,omitempty"`
 	// Evicted lasts until the client opens something again or requests an operation. Reason explains the last refusal or
 	// eviction.
@@ -59,7 +59,7 @@ type Outcome struct {
 	Version events.Position   `json:"version"`
 	Before  []events.Position `json:"before,omitempty"`
 	Refused bool              `json:"refused,omitempty"`
-	Made    events.ImageID    `json:"made,omitempty"` // by a creation
+	Made    events.ImageID    `json:"made,omitempty"` // the id of the image that the request created
 }
 
 // Subject is an image, or a snapshot of it.
@@ -140,10 +140,10 @@ type ClientHold struct {
 }
 
 // Holds returns the holds that match, sorted by client.
-func (t *Table) Holds(of func(Hold) bool) (all []ClientHold) {
+func (t *Table) Holds(match func(Hold) bool) (all []ClientHold) {
 	for _, c := range t.Clients {
 		for _, h := range c.Holds {
-			if of(h) {
+			if match(h) {
 				all = append(all, ClientHold{h, c.ID, c.Name})
 			}
 		}
@@ -168,13 +168,13 @@ func (t *Table) Fold(e *events.Entry, position events.Position) {
 			c.Begun = startedOperation(e, event.Intent, position)
 		}
 	case events.OperationFinished:
-		t.finish(event, position, Outcome{Version: version, Before: e.Before})
+		t.finishOperation(event, position, Outcome{Version: version, Before: e.Before})
 	default:
 		if c != nil {
-			c.executed(e.Request, position, Outcome{Version: version, Before: e.Before})
+			c.recordOutcome(e.Request, position, Outcome{Version: version, Before: e.Before})
 		}
 		if e.Notice != nil {
-			t.notice(e.Notice, version, e.Request.Client != 0)
+			t.applyNotice(e.Notice, version, e.Request.Client != 0)
 		}
 	}
 }
@@ -190,7 +190,8 @@ func startedOperation(e *events.Entry, intent events.Event, position events.Posi
 	return o
 }
 
-func (t *Table) finish(e events.OperationFinished, position events.Position, outcome Outcome) {
+// finishOperation completes the client request that started an operation. A failed operation leaves no outcome.
+func (t *Table) finishOperation(e events.OperationFinished, position events.Position, outcome Outcome) {
 	for _, c := range t.Clients {
 		o := c.Begun
 		if o == nil || o.Started != e.Started {
@@ -200,14 +201,15 @@ func (t *Table) finish(e events.OperationFinished, position events.Position, out
 			return
 		}
 		outcome.Made, c.Evicted = o.Made, c.Evicted && outcome.Version < c.EvictedAt
-		c.executed(o.Request, position, outcome)
+		c.recordOutcome(o.Request, position, outcome)
 		if o.Orphan != 0 {
 			t.Orphans = append(t.Orphans, o.Orphan)
 		}
 	}
 }
 
-func (c *Client) executed(request events.Request, position events.Position, o Outcome) {
+// recordOutcome records the client's newest request, and drops the outcomes that the client has already received.
+func (c *Client) recordOutcome(request events.Request, position events.Position, o Outcome) {
 	received := max(0, len(c.Outcomes)+1-OutcomesMax)
 	for received < len(c.Outcomes) && c.Outcomes[received].Number <= request.Answered {
 		received++
@@ -219,8 +221,8 @@ func (c *Client) executed(request events.Request, position events.Position, o Ou
 	}
 }
 
-// notice applies a notice. requested is set if it is a client's request.
-func (t *Table) notice(n *events.Notice, version events.Position, requested bool) {
+// applyNotice applies a notice. requested is set if it is a client's request.
+func (t *Table) applyNotice(n *events.Notice, version events.Position, requested bool) {
 	switch n.What {
 	case events.RecoveryBegan, events.RecoveryEnded:
 		t.Recovering = n.What == events.RecoveryBegan
@@ -240,12 +242,12 @@ func (t *Table) notice(n *events.Notice, version events.Position, requested bool
 		delete(t.Clients, n.Client)
 	default:
 		if c := t.Clients[n.Client]; c != nil {
-			c.notice(n, version, requested)
+			c.applyNotice(n, version, requested)
 		}
 	}
 }
 
-func (c *Client) notice(n *events.Notice, version events.Position, requested bool) {
+func (c *Client) applyNotice(n *events.Notice, version events.Position, requested bool) {
 	switch n.What {
 	case events.ClientMissed:
 		c.Gap = n.Gap
@@ -260,13 +262,14 @@ func (c *Client) notice(n *events.Notice, version events.Position, requested boo
 			c.Holds[i].Spoiled = c.Holds[i].Spoiled || c.Holds[i].Subject == Subject{n.Image, n.Snapshot}
 		}
 	case events.ImageHeld:
-		c.hold(Hold{Subject: Subject{n.Image, n.Snapshot}, Mode: n.Mode, Since: version, HandedOver: !requested && n.Mode == events.Reserving})
+		c.setHold(Hold{Subject: Subject{n.Image, n.Snapshot}, Mode: n.Mode, Since: version, HandedOver: !requested && n.Mode == events.Reserving})
 		c.Evicted = c.Evicted && (!requested || version < c.EvictedAt || n.Mode == events.Unheld)
 	default:
 	}
 }
 
-func (c *Client) hold(h Hold) {
+// setHold adds, changes or, for [events.Unheld], removes a hold.
+func (c *Client) setHold(h Hold) {
 	i := slices.IndexFunc(c.Holds, func(other Hold) bool { return other.Subject == h.Subject })
 	switch {
 	case h.Mode == events.Unheld && i >= 0:
@@ -281,7 +284,7 @@ func (c *Client) hold(h Hold) {
 	}
 }
 
-// Replay records that the entry at a position has given images an older version.
+// Replay records that the entry at a position is a client's replay, which has given images an older version.
 func (t *Table) Replay(position events.Position, images ...events.ImageID) {
 	if t.Replayed == nil {
 		t.Replayed = map[events.ImageID]events.Position{}

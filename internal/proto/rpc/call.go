@@ -28,12 +28,14 @@ func Call[Reply any](ctx context.Context, nc *nats.Conn, subject string, request
 	return call[Reply](ctx, nc, subject, request, callOptions{})
 }
 
-// CallReading is [Call] for a follower. It adds the revision that the follower can read.
+// CallReading is [Call] for a follower. It adds headers with the revision that the follower can read, and with the
+// values of [WithLagAllowed] and [WithHistoryStarts] in ctx.
 func CallReading[Reply any](ctx context.Context, nc *nats.Conn, subject string, reads events.Revision, request any) (Reply, error) {
 	return call[Reply](ctx, nc, subject, request, callOptions{header: followerHeader(ctx, reads)})
 }
 
-// CallTaken is [Call] for a request that several members may serve, of which some may hang.
+// CallTaken is [Call] for a request that several members of a service may serve, of which some may hang. At most one
+// executes it; see "Taking" in the package comment, and [ErrTaken].
 func CallTaken[Reply any](ctx context.Context, nc *nats.Conn, subject string, request any) (Reply, error) {
 	return call[Reply](ctx, nc, subject, request, callOptions{options: options{optionTake}, command: true})
 }
@@ -69,7 +71,7 @@ func call[Reply any](ctx context.Context, nc *nats.Conn, subject string, request
 	}
 	answer, err := roundTrip(ctx, nc, subject, body, o)
 	if err != nil {
-		return none, unanswered(ctx, nc, subject, body, err)
+		return none, noAnswerError(ctx, nc, subject, body, err)
 	}
 	return decodeAnswer[Reply](subject, answer)
 }
@@ -77,8 +79,8 @@ func call[Reply any](ctx context.Context, nc *nats.Conn, subject string, request
 // roundTrip sends a request and returns the whole answer.
 func roundTrip(ctx context.Context, nc *nats.Conn, subject string, body []byte, o callOptions) ([]byte, error) {
 	if len(o.options) == 0 {
-		// One message comes back, so the connection's shared inbox will do. That saves a
-		// subscription, and [Caller] depends on it.
+		// The answer is one message, so the connection's shared inbox suffices. That saves a subscription, and [Caller]
+		// depends on it.
 		msg, err := nc.RequestMsgWithContext(ctx, &nats.Msg{Subject: subject, Header: o.header, Data: body})
 		if err != nil {
 			return nil, err
@@ -140,7 +142,7 @@ func CallEach[Reply any](ctx context.Context, nc *nats.Conn, subject string, req
 	defer x.close()
 	end, err := x.next(ctx)
 	if err != nil && !IsNoResponder(err) {
-		return nil, unanswered(ctx, nc, subject, body, err)
+		return nil, noAnswerError(ctx, nc, subject, body, err)
 	}
 	var all []Reply
 	for ; err == nil; end, err = x.nextWithin(ctx, quietTimeout) {
@@ -153,8 +155,8 @@ func CallEach[Reply any](ctx context.Context, nc *nats.Conn, subject string, req
 	return all, nil
 }
 
-// unanswered returns the error for a request that got no answer.
-func unanswered(ctx context.Context, nc *nats.Conn, subject string, body []byte, err error) error {
+// noAnswerError returns the error for a request that got no answer.
+func noAnswerError(ctx context.Context, nc *nats.Conn, subject string, body []byte, err error) error {
 	switch {
 	case fault.CodeOf(err) == fault.Corrupt:
 		return err

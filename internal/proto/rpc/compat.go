@@ -38,35 +38,35 @@ func legacyHeaders() [4]legacyHeader {
 }
 
 // setLegacyOptions sets a header for each option.
-func setLegacyOptions(header nats.Header, t options) {
+func setLegacyOptions(header nats.Header, opts options) {
 	for _, h := range legacyHeaders() {
-		if t.has(h.option) {
+		if opts.has(h.option) {
 			header.Set(h.name, "yes")
 		}
 	}
 }
 
 // legacyOptions reverses [setLegacyOptions].
-func legacyOptions(header nats.Header) (t options) {
+func legacyOptions(header nats.Header) (opts options) {
 	for _, h := range legacyHeaders() {
 		if header.Get(h.name) != "" {
-			t = append(t, h.option)
+			opts = append(opts, h.option)
 		}
 	}
-	return t
+	return opts
 }
 
 // legacyMessage translates a frame for a caller that has not announced the exchange.
-func legacyMessage(f frame, t options) nats.Msg {
+func legacyMessage(f frame, opts options) nats.Msg {
 	data := f.data
 	switch {
 	case f.kind == frameReturned:
 		return nats.Msg{Header: nats.Header{legacyTakeHeader: {string(data)}}}
 	case f.kind == frameProgress:
 		data = slices.Concat([]byte(`{"progress":`), data, []byte(`}`))
-	case f.kind == framePart && t.has(optionParts):
+	case f.kind == framePart && opts.has(optionParts):
 		data = append([]byte{legacyMore}, data...)
-	case f.kind == frameEnd && t.has(optionParts):
+	case f.kind == frameEnd && opts.has(optionParts):
 		data = append([]byte{legacyLast}, data...)
 	}
 	return nats.Msg{Reply: f.pace, Data: data}
@@ -74,25 +74,25 @@ func legacyMessage(f frame, t options) nats.Msg {
 
 // legacyFrame reverses [legacyMessage]. A service that ignores the options sends the bare answer, which is an end
 // frame.
-func legacyFrame(msg *nats.Msg, t options) frame {
+func legacyFrame(msg *nats.Msg, opts options) frame {
 	data := msg.Data
 	switch {
-	case t.has(optionTake) && msg.Header.Get(legacyTakeHeader) != "":
+	case opts.has(optionTake) && msg.Header.Get(legacyTakeHeader) != "":
 		return frame{kind: frameReturned, data: []byte(msg.Header.Get(legacyTakeHeader))}
-	case t.has(optionTake) && msg.Reply != "":
+	case opts.has(optionTake) && msg.Reply != "":
 		return frame{kind: frameTaken, pace: msg.Reply}
-	case t.has(optionParts) && len(data) > 0 && data[0] == legacyMore:
+	case opts.has(optionParts) && len(data) > 0 && data[0] == legacyMore:
 		return frame{kind: framePart, data: data[1:]}
-	case t.has(optionParts) && len(data) > 0 && data[0] == legacyLast:
+	case opts.has(optionParts) && len(data) > 0 && data[0] == legacyLast:
 		return frame{kind: frameEnd, data: data[1:]}
-	case t.has(optionPaced) && AnsweredError(data) == nil:
+	case opts.has(optionPaced) && AnsweredError(data) == nil:
 		return frame{kind: framePart, pace: msg.Reply, data: data}
-	case t.has(optionProgress):
-		var news struct {
+	case opts.has(optionProgress):
+		var wrapped struct {
 			Progress *json.RawMessage `json:"progress"`
 		}
-		if json.Unmarshal(data, &news) == nil && news.Progress != nil {
-			return frame{kind: frameProgress, data: *news.Progress}
+		if json.Unmarshal(data, &wrapped) == nil && wrapped.Progress != nil {
+			return frame{kind: frameProgress, data: *wrapped.Progress}
 		}
 	}
 	return frame{kind: frameEnd, data: data}

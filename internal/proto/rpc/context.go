@@ -45,13 +45,13 @@ func followerHeader(ctx context.Context, reads events.Revision) nats.Header {
 	return header
 }
 
-// Reads returns the revision that the sender of a request can read.
+// Reads returns the journal revision that the sender of a request can read, or zero if it sent none.
 func Reads(ctx context.Context) events.Revision {
 	reads, _ := ctx.Value(readsKey{}).(events.Revision)
 	return reads
 }
 
-func withReads(ctx context.Context, header nats.Header) context.Context {
+func withFollowerHeaders(ctx context.Context, header nats.Header) context.Context {
 	if lag, err := time.ParseDuration(header.Get(lagAllowedHeader)); err == nil {
 		ctx = WithLagAllowed(ctx, max(lag, 0))
 	}

@@ -24,15 +24,15 @@ type exchange struct {
 }
 
 // openExchange sends a request. It states the options in both formats, since a member of any release may get it.
-func openExchange(nc *nats.Conn, subject string, body []byte, t options) (*exchange, error) {
+func openExchange(nc *nats.Conn, subject string, body []byte, opts options) (*exchange, error) {
 	inbox, err := nc.SubscribeSync(nc.NewInbox())
 	if err != nil {
 		return nil, err
 	}
 	request := &nats.Msg{Subject: subject, Reply: inbox.Subject, Header: nats.Header{}, Data: body}
-	t.announce(request.Header)
-	setLegacyOptions(request.Header, t)
-	x := &exchange{nc: nc, request: request, options: t, inbox: inbox}
+	opts.announce(request.Header)
+	setLegacyOptions(request.Header, opts)
+	x := &exchange{nc: nc, request: request, options: opts, inbox: inbox}
 	if err := nc.PublishMsg(request); err != nil {
 		x.close()
 		return nil, err
@@ -42,7 +42,7 @@ func openExchange(nc *nats.Conn, subject string, body []byte, t options) (*excha
 
 func (x *exchange) close() { _ = x.inbox.Unsubscribe() } // fails only with the connection
 
-// untaken reports whether the request still needs a member.
+// untaken reports whether the request still waits for a member to take it.
 func (x *exchange) untaken() bool { return x.options.has(optionTake) && !x.begun }
 
 // next returns the next progress, part or end frame. On the way it gives the go-ahead to one member, never to two.

@@ -44,18 +44,18 @@ func (o options) announce(header nats.Header) {
 }
 
 // announcedOptions reverses [options.announce].
-func announcedOptions(header nats.Header) (t options) {
+func announcedOptions(header nats.Header) (opts options) {
 	for _, one := range header.Values(exchangeHeader) {
-		t = append(t, option(one))
+		opts = append(opts, option(one))
 	}
-	return t
+	return opts
 }
 
 type frameKind string
 
 const (
 	frameTaken    frameKind = "taken"    // a member has the request, and waits for controlGo
-	frameReturned frameKind = "returned" // it stopped before that came; the data is its pace subject
+	frameReturned frameKind = "returned" // the member stopped before controlGo came; the data is its pace subject
 	frameProgress frameKind = "progress" // the data is a [Progress]
 	framePart     frameKind = "part"     // a piece of the answer, or a message of a series
 	frameEnd      frameKind = "end"      // the answer, or its last piece

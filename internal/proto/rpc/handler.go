@@ -67,7 +67,7 @@ func OnLong[Request, Reply any](subject string, f func(ctx context.Context, r Re
 		if err != nil {
 			return nil, err
 		}
-		onProgress, stop := r.progress(ctx)
+		onProgress, stop := r.startProgress(ctx)
 		defer stop()
 		return f(ctx, request, onProgress)
 	}}
@@ -81,12 +81,12 @@ func OnSeries[Request any](subject string, f func(ctx context.Context, r Request
 		if err != nil {
 			return nil, err
 		}
-		return nil, f(ctx, request, func(data []byte) error { return r.part(ctx, data) })
+		return nil, f(ctx, request, func(data []byte) error { return r.sendPart(ctx, data) })
 	}}
 }
 
-// Amended changes the handler for a subject so that amend edits its reply before it is sent. It lets a service add
-// details that the original handler does not have.
+// Amended changes, in place, the handler for a subject, so that amend edits its reply before it is sent. It lets a
+// service add details that the original handler does not have. handlers must contain the subject.
 func Amended[Reply any](handlers []Handler, subject string, amend func(*Reply)) []Handler {
 	i := slices.IndexFunc(handlers, func(h Handler) bool { return h.Subject == subject })
 	answer := handlers[i].handle
@@ -101,19 +101,19 @@ func Amended[Reply any](handlers []Handler, subject string, amend func(*Reply)) 
 	return handlers
 }
 
-// respond handles a request from its taking to its last frame.
+// respond takes a request, runs the handler and sends the answer. It returns only errors of sending.
 func (h Handler) respond(ctx context.Context, r *response) error {
 	defer r.close()
 	if !r.take(ctx) {
 		return nil
 	}
-	reply, err := h.handle(withReads(withCaller(ctx, r.request.Reply), r.request.Header), r)
+	reply, err := h.handle(withFollowerHeaders(withCaller(ctx, r.request.Reply), r.request.Header), r)
 	if h.series && err == nil {
 		return nil // the parts themselves mark the last one
 	}
-	err = r.end(encodeAnswer(reply, err))
+	err = r.sendEnd(encodeAnswer(reply, err))
 	if errors.Is(err, nats.ErrMaxPayload) {
-		err = r.end(encodeAnswer(nil, fault.New(fault.Internal, "the answer to %s is too large: %w", h.Subject, err)))
+		err = r.sendEnd(encodeAnswer(nil, fault.New(fault.Internal, "the answer to %s is too large: %w", h.Subject, err)))
 	}
 	return err
 }
@@ -165,8 +165,8 @@ func (r *response) send(f frame) error {
 	return r.request.RespondMsg(&msg)
 }
 
-// take reports whether to execute the request: its caller is still waiting, and has not chosen another member. If ctx
-// ends before that is known, it returns the request to the caller.
+// take offers to execute the request, and waits for the go-ahead. It reports false if the caller is gone or has chosen
+// another member. If ctx ends before that is known, it returns the request to the caller.
 func (r *response) take(ctx context.Context) bool {
 	if !r.options.has(optionTake) {
 		return true
@@ -186,8 +186,9 @@ func (r *response) take(ctx context.Context) bool {
 	return err == nil
 }
 
-// progress sends the last value passed to report, every progressInterval. Nothing is sent once stop has returned.
-func (r *response) progress(ctx context.Context) (onProgress func(Progress), stop func()) {
+// startProgress sends the last value passed to onProgress, every progressInterval. Nothing is sent once stop has
+// returned.
+func (r *response) startProgress(ctx context.Context) (onProgress func(Progress), stop func()) {
 	if !r.options.has(optionProgress) {
 		return func(Progress) {}, func() {}
 	}
@@ -213,8 +214,8 @@ func (r *response) progress(ctx context.Context) (onProgress func(Progress), sto
 	return func(p Progress) { newest.Store(&p) }, func() { cancel(); sending.Wait() }
 }
 
-// part sends a message of a series, once the caller has requested it.
-func (r *response) part(ctx context.Context, data []byte) (err error) {
+// sendPart sends a message of a series, once the caller has requested it.
+func (r *response) sendPart(ctx context.Context, data []byte) (err error) {
 	switch {
 	case !r.options.has(optionPaced):
 		return r.send(frame{kind: framePart, data: data})
@@ -241,9 +242,9 @@ func (r *response) awaitNext(ctx context.Context) error {
 	}
 }
 
-// end sends the answer. Its pieces are not paced, because a list is small compared with what a connection may have in
-// flight.
-func (r *response) end(answer []byte) error {
+// sendEnd sends the answer. Its pieces are not paced, because a list is small compared with what a connection may have
+// in flight.
+func (r *response) sendEnd(answer []byte) error {
 	for ; r.options.has(optionParts) && len(answer) > partBytes; answer = answer[partBytes:] {
 		if err := r.send(frame{kind: framePart, data: answer[:partBytes]}); err != nil {
 			return err

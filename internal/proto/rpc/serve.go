@@ -74,7 +74,7 @@ func newServing(ctx context.Context, nc *nats.Conn, log *slog.Logger) *serving {
 	return &serving{ctx: ctx, cancel: cancel, nc: nc, log: log, slots: make(chan struct{}, requestsMax), longSlots: make(chan struct{}, requestsMax)}
 }
 
-// answer starts a request's handler. The subscription's own goroutine waits for a slot.
+// answer waits for a free slot, and then starts the request's handler in a goroutine.
 func (s *serving) answer(h Handler, msg *nats.Msg) {
 	if !Answerable(msg.Reply) {
 		s.log.Warn("request not answered: its reply subject is reserved", "subject", h.Subject)
@@ -99,7 +99,7 @@ func (s *serving) answer(h Handler, msg *nats.Msg) {
 	}
 	s.running.Go(func() {
 		defer func() { <-slots }()
-		ctx, cancel := s.bounded(h, r)
+		ctx, cancel := s.requestContext(h, r)
 		defer cancel()
 		if err := h.respond(ctx, r); err != nil {
 			s.log.Warn("answer not sent", "subject", h.Subject, "error", err)
@@ -110,9 +110,9 @@ func (s *serving) answer(h Handler, msg *nats.Msg) {
 	})
 }
 
-// bounded returns the context of a request. The caller must cancel it, or it leaks until serving ends. A paced series
-// has no timeout, because its receiver determines how long it takes.
-func (s *serving) bounded(h Handler, r *response) (context.Context, context.CancelFunc) {
+// requestContext returns the context of a request. The caller must cancel it, or it leaks until serving ends. A paced
+// series has no timeout, because its receiver determines how long it takes.
+func (s *serving) requestContext(h Handler, r *response) (context.Context, context.CancelFunc) {
 	if h.long || h.series && r.options.has(optionPaced) {
 		return context.WithCancel(s.ctx)
 	}
@@ -126,7 +126,7 @@ func (s *serving) refuseLate(h Handler, r *response) {
 		return
 	}
 	err := fault.New(fault.NotReady, "the service for %s is stopping or restarting", h.Subject)
-	if err := r.end(encodeAnswer(nil, err)); err != nil {
+	if err := r.sendEnd(encodeAnswer(nil, err)); err != nil {
 		s.log.Warn("refusal not sent", "subject", h.Subject, "error", err)
 	}
 }
@@ -225,7 +225,7 @@ func (m *Mux) dispatch(closed <-chan nats.Status) {
 		select {
 		case msg := <-m.inbox:
 			if !m.enqueue(msg) {
-				stopped.answer(Handler{Subject: msg.Subject}, msg) // which refuses it
+				stopped.answer(Handler{Subject: msg.Subject}, msg) // a stopped serving refuses the request
 			}
 		case <-closed:
 			return

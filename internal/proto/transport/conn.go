@@ -36,7 +36,7 @@ const (
 	// an end that was itself suspended does not blame the other.
 	heartbeatInterval   = 500 * time.Millisecond
 	missedHeartbeatsMax = 5
-	// SilenceTimeout is the minimum time that this takes.
+	// SilenceTimeout is the shortest silence that breaks a connection.
 	SilenceTimeout = missedHeartbeatsMax * heartbeatInterval
 )
 
@@ -53,24 +53,24 @@ type Conn struct {
 	stream io.ReadWriteCloser
 	direct *sockwrite.Writer
 
-	in         []byte // in[from:to] is received and not yet consumed
-	from, to   int
-	reading    atomic.Bool  // a read of the stream is blocked
-	quiet      atomic.Int32 // heartbeat intervals without input
-	kick, done chan struct{}
+	in               []byte // in[from:to] is received and not yet consumed
+	from, to         int
+	reading          atomic.Bool  // a read of the stream is blocked
+	missedHeartbeats atomic.Int32 // heartbeat intervals without input
+	kick, done       chan struct{}
 
-	mu      sync.Mutex
-	out     []byte
-	writing bool // the previous out is being written
-	sent    bool // since the last heartbeat interval
-	last    bool // the connection ends when out is written
-	err     error
+	mu        sync.Mutex
+	out       []byte
+	writing   bool // the previous out is being written
+	sent      bool // something was sent in the current heartbeat interval
+	finishing bool // the connection ends when out is written
+	err       error
 }
 
 func newConn(stream io.ReadWriteCloser) *Conn {
 	c := &Conn{stream: stream, direct: sockwrite.To(stream), in: make([]byte, readMin), kick: make(chan struct{}, 1), done: make(chan struct{})}
-	go c.write()
-	go c.watch()
+	go c.writeLoop()
+	go c.heartbeatLoop()
 	return c
 }
 
@@ -78,7 +78,7 @@ func newConn(stream io.ReadWriteCloser) *Conn {
 func (c *Conn) Put(build func([]byte) []byte) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.err != nil || c.last {
+	if c.err != nil || c.finishing {
 		return
 	}
 	at := len(c.out)
@@ -89,8 +89,8 @@ func (c *Conn) Put(build func([]byte) []byte) {
 	}
 }
 
-// Flush sends the buffered frames. With alone, the caller writes them itself if that does not block, which is fastest
-// when nothing follows. Otherwise frames accumulate while the writer goroutine wakes.
+// Flush sends the buffered frames. alone means that no further frames are expected soon: the caller then writes them
+// itself if that does not block, which is fastest. Otherwise frames accumulate while the writer goroutine wakes.
 func (c *Conn) Flush(alone bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -115,7 +115,8 @@ func (c *Conn) wake() {
 	}
 }
 
-func (c *Conn) write() {
+// writeLoop writes the buffered frames whenever it is woken, until the connection ends.
+func (c *Conn) writeLoop() {
 	var out []byte
 	for {
 		select {
@@ -126,7 +127,7 @@ func (c *Conn) write() {
 		c.mu.Lock()
 		out, c.out = c.out, out[:0]
 		c.writing, c.sent = true, true
-		last := c.last
+		last := c.finishing
 		c.mu.Unlock()
 		var err error
 		if len(out) > 0 {
@@ -135,7 +136,7 @@ func (c *Conn) write() {
 		c.mu.Lock()
 		// Data that the other end sent before it closed its socket must still be read.
 		hungUp := errors.Is(err, syscall.EPIPE) || errors.Is(err, syscall.ECONNRESET)
-		if c.writing, c.last = false, c.last || hungUp; !hungUp && (err != nil || last) {
+		if c.writing, c.finishing = false, c.finishing || hungUp; !hungUp && (err != nil || last) {
 			c.breakLocked(cmp.Or(err, errClosed))
 		}
 		c.mu.Unlock()
@@ -145,8 +146,8 @@ func (c *Conn) write() {
 	}
 }
 
-// watch sends heartbeats, and checks for those of the other end.
-func (c *Conn) watch() {
+// heartbeatLoop sends heartbeats, and checks for those of the other end.
+func (c *Conn) heartbeatLoop() {
 	for {
 		select {
 		case <-wait.Tick(heartbeatInterval):
@@ -154,7 +155,7 @@ func (c *Conn) watch() {
 			return
 		}
 		c.mu.Lock()
-		if (c.reading.Load() || c.last) && c.quiet.Add(1) > missedHeartbeatsMax {
+		if (c.reading.Load() || c.finishing) && c.missedHeartbeats.Add(1) > missedHeartbeatsMax {
 			c.breakLocked(ErrSilent)
 		}
 		if !c.sent && len(c.out) == 0 {
@@ -170,7 +171,7 @@ func (c *Conn) watch() {
 // Next returns the next frame, which is valid until the next call, or why the connection has broken.
 func (c *Conn) Next() ([]byte, error) {
 	for {
-		need, whole := c.front()
+		need, whole := c.peekFrame()
 		switch {
 		case need > lengthBytes+FrameMax:
 			return nil, c.Break(fmt.Errorf("a frame of %d bytes is too long", need))
@@ -187,10 +188,10 @@ func (c *Conn) Next() ([]byte, error) {
 	}
 }
 
-// More reports whether Next would return without waiting.
+// More reports whether Next would return without waiting. It discards buffered heartbeats.
 func (c *Conn) More() bool {
 	for {
-		need, whole := c.front()
+		need, whole := c.peekFrame()
 		if !whole || need > lengthBytes {
 			return whole
 		}
@@ -198,14 +199,15 @@ func (c *Conn) More() bool {
 	}
 }
 
-// front returns the size of the first frame as far as it is known, and whether the frame is complete.
-func (c *Conn) front() (need int, whole bool) {
+// peekFrame returns the size of the first buffered frame as far as it is known, and whether the frame is complete.
+func (c *Conn) peekFrame() (need int, whole bool) {
 	if need = lengthBytes; c.to-c.from >= need {
 		need += int(binary.BigEndian.Uint32(c.in[c.from:]))
 	}
 	return need, c.to-c.from >= need
 }
 
+// fill reads once from the stream. It first grows the buffer if a frame of need bytes or the load requires it.
 func (c *Conn) fill(need int) error {
 	rest := c.in[c.from:c.to]
 	if full := c.to == len(c.in); need > len(c.in) || full && len(c.in) < readMax {
@@ -215,7 +217,7 @@ func (c *Conn) fill(need int) error {
 	c.reading.Store(true)
 	n, err := c.stream.Read(c.in[c.to:])
 	c.reading.Store(false)
-	c.quiet.Store(0)
+	c.missedHeartbeats.Store(0)
 	c.to += n
 	return err
 }
@@ -224,7 +226,7 @@ func (c *Conn) fill(need int) error {
 func (c *Conn) Finish() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.last = true
+	c.finishing = true
 	c.wake()
 }
 

@@ -37,10 +37,10 @@ type natsStream struct {
 }
 
 func subscribe(nc *nats.Conn, subject, to string) (*natsStream, error) {
-	m := &natsStream{nc: nc, to: to, in: make(chan *nats.Msg, chunksWaiting), closed: make(chan struct{})}
+	stream := &natsStream{nc: nc, to: to, in: make(chan *nats.Msg, chunksWaiting), closed: make(chan struct{})}
 	var err error
-	m.sub, err = nc.ChanSubscribe(subject, m.in)
-	return m, err
+	stream.sub, err = nc.ChanSubscribe(subject, stream.in)
+	return stream, err
 }
 
 // load checks a message's number, and makes it the current message.
@@ -94,7 +94,7 @@ func (s *natsStream) Close() error {
 	return s.nc.Publish(s.to, nil)
 }
 
-// abandon is Close for a stream that the other end does not use.
+// abandon closes the stream without notifying the other end.
 func (s *natsStream) abandon() {
 	s.once.Do(func() {
 		close(s.closed)

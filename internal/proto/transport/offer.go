@@ -66,21 +66,21 @@ func (o *Offered) Accept(ctx context.Context) (*Conn, error) {
 
 // Dial opens a connection. request sends the inbox to the owner, and returns the owner's offer.
 func Dial(ctx context.Context, nc *nats.Conn, request func(inbox string) (Offer, error)) (*Conn, error) {
-	m, err := subscribe(nc, nc.NewInbox(), "")
+	stream, err := subscribe(nc, nc.NewInbox(), "")
 	if err != nil {
 		return nil, err
 	}
-	offer, err := request(m.sub.Subject)
+	offer, err := request(stream.sub.Subject)
 	if err != nil {
-		m.abandon()
+		stream.abandon()
 		return nil, err
 	}
 	if socket := offer.Socket.dial(ctx, nc.ConnectedAddr()); socket != nil {
-		m.abandon()
+		stream.abandon()
 		return newConn(socket), nil
 	}
-	m.to = offer.Subject
-	c := newConn(m)
+	stream.to = offer.Subject
+	c := newConn(stream)
 	c.Send(false, func(b []byte) []byte { return b }) // shows the owner that the client chose NATS
 	return c, nil
 }
@@ -136,8 +136,8 @@ func (s *Socket) accept(ctx context.Context, l net.Listener, accepted chan<- net
 	}
 }
 
-// dial connects to the socket. It returns nil if that fails, or if a client of the NATS server at that address must not
-// use it.
+// dial connects to the socket. It returns nil if that fails, if s is nil, or if the port of server, the address of the
+// client's NATS server, is not in Ports.
 func (s *Socket) dial(ctx context.Context, server string) net.Conn {
 	_, port, _ := net.SplitHostPort(server)
 	if s == nil || !slices.Contains(s.Ports, port) || !strings.HasPrefix(s.Name, "@") {
