@@ -278,10 +278,10 @@ func (a Admission) Register(ctx context.Context, f events.PositionCommitted) err
 	})
 }
 
-// AwaitReturn is called when a directory is promoted here, and does not block. It registers the former primary, the
+// RetainForFormerPrimary is called when a directory is promoted here, and does not block. It registers the former primary, the
 // author of the claim last, as a client at mark, so that it can follow from there when it returns. As for any client,
 // entries are retained only up to the journal's limits. It does nothing unless that site is a peer that may follow.
-func (c *Clients) AwaitReturn(ctx context.Context, b *bus.Bus, id events.DirectoryID, pool string, last *events.TagClaimed, mark events.Mark, reads events.Revision) error {
+func (c *Clients) RetainForFormerPrimary(ctx context.Context, b *bus.Bus, id events.DirectoryID, pool string, last *events.TagClaimed, mark events.Mark, reads events.Revision) error {
 	if last == nil || last.Site == c.node.Site.UUID {
 		return nil
 	}
@@ -302,7 +302,7 @@ func (c *Clients) Awaited(f events.PositionCommitted) bool {
 	return f.Role == formerPrimaryRole && f.Site != c.node.Site.UUID
 }
 
-// StopAwaiting undoes [Clients.AwaitReturn] when this site is no longer primary.
+// StopAwaiting undoes [Clients.RetainForFormerPrimary] when this site is no longer primary.
 func (c *Clients) StopAwaiting(ctx context.Context, b *bus.Bus, id events.DirectoryID) error {
 	return c.unregisterAll(ctx, b, id, c.Awaited)
 }

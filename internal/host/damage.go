@@ -61,7 +61,7 @@ func (w DamageWatch) Run(ctx context.Context, st *store.Store) error {
 		consistent := st.Consistent() // a first sync quarantines images without an entry
 		now := st.QuarantinedImages()
 		w.reportQuarantined(quarantined, now)
-		w.Restored(quarantined, now)
+		w.ReportRestored(quarantined, now)
 		quarantined = now
 		unreadable = w.reportUnreadable(unreadable, st.Reader().Unreadable())
 		if !poller.Next(ctx, damageCheckInterval, consistent && len(quarantined)+len(unreadable) == 0) {
@@ -81,8 +81,8 @@ func (w DamageWatch) reportQuarantined(before, now []store.QuarantinedImage) {
 	}
 }
 
-// Restored logs and emits an event for each image that has left quarantine.
-func (w DamageWatch) Restored(before, now []store.QuarantinedImage) {
+// ReportRestored logs and emits an event for each image that has left quarantine.
+func (w DamageWatch) ReportRestored(before, now []store.QuarantinedImage) {
 	for _, a := range without(before, now) {
 		w.Log.Info("an image is no longer quarantined", "image", a.Name)
 		w.Emit(a.Name, events.ImageWhole, "")

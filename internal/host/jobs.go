@@ -163,7 +163,7 @@ func (j Jobs) Wait(ctx context.Context, r api.JobRequest, onProgress func(rpc.Pr
 func (j Jobs) Describe(job store.Job) api.Job {
 	out := api.Job{
 		ID: job.ID().String(), Name: j.Catalog.Name.String(), Image: job.Name, Type: job.Intent.Type, State: job.State(),
-		Ready: job.Mirrors(), Bandwidth: job.Intent.Bandwidth, Error: job.Error, Code: job.Code, OnError: job.Intent.OnError,
+		Ready: job.ServesParentReads(), Bandwidth: job.Intent.Bandwidth, Error: job.Error, Code: job.Code, OnError: job.Intent.OnError,
 		Base: job.Base, Top: job.Top, Kept: job.Kept, Moment: job.Intent.Moment, Created: job.Created.Time, Ended: job.Concluded.Time,
 	}
 	if job.Name != "" {

@@ -174,7 +174,7 @@ func (img *Image) check(fact events.Event) error {
 		if n := len(a.snapshots); n > 0 {
 			return fault.New(fault.Busy, "image %q has %d snapshots", a.names[0], n)
 		}
-		if j, ok := cat.restorePoints.jobs.Find(func(j Job) bool { return j.Mirrors() && j.Involves(img.id) }); ok {
+		if j, ok := cat.restorePoints.jobs.Find(func(j Job) bool { return j.ServesParentReads() && j.Involves(img.id) }); ok {
 			return fault.New(fault.Busy, "image %q is in job %v, which is ready", a.names[0], j.ID())
 		}
 	case events.ImageRenamed:

@@ -38,7 +38,7 @@ func (cs *Clients) Get(id events.ClientID) *clienttable.Client {
 }
 
 // Holds returns the holds that match, each with its client: see [clienttable.Table.Holds].
-func (cs *Clients) Holders(of func(clienttable.Hold) bool) []clienttable.ClientHold {
+func (cs *Clients) Holds(of func(clienttable.Hold) bool) []clienttable.ClientHold {
 	cs.mu.Lock()
 	defer cs.mu.Unlock()
 	return cs.table.Holds(of)
@@ -78,7 +78,7 @@ func (cs *Clients) fold(e *events.Entry, position events.Position) {
 	cs.table.Fold(e, position)
 	cs.stale = true
 	if e.Version != 0 {
-		cs.table.Replay(position, cs.versionedBy(e)...)
+		cs.table.RecordReplay(position, cs.versionedBy(e)...)
 	}
 	if _, finish := e.Event.(events.OperationFinished); finish {
 		cs.table.Prune(func(id events.ImageID) bool { return cs.catalogue.images[id] != nil })

@@ -213,7 +213,7 @@ func (f *Fork) FinishReplay() error {
 		if j.Restores() && j.ID() != f.until {
 			return f.errRestoring()
 		}
-		if !j.Mirrors() {
+		if !j.ServesParentReads() {
 			continue
 		}
 		if err := st.jobs.decide(j, events.JobDecided{Ending: events.JobStopped}, stamp{position: f.until, version: f.until}); err != nil {

@@ -54,9 +54,9 @@ func (j Job) State() events.JobState {
 		return events.JobIsAborting
 	case j.Ending != "":
 		return events.JobIsFinalizing
-	case j.Mirrors() && j.Paused:
+	case j.ServesParentReads() && j.Paused:
 		return events.JobIsStandby
-	case j.Mirrors():
+	case j.ServesParentReads():
 		return events.JobIsReady
 	case j.Paused:
 		return events.JobIsPaused
@@ -69,7 +69,7 @@ func (j Job) Open() bool { return j.Concluded == JobTransition{} }
 
 // ServesParentReads reports whether the job is an active commit that is ready, paused or not, and undecided. The clone
 // then serves its parent's reads.
-func (j Job) Mirrors() bool { return j.Ready != JobTransition{} && j.Ending == "" }
+func (j Job) ServesParentReads() bool { return j.Ready != JobTransition{} && j.Ending == "" }
 
 // Restores reports whether the job is an unfinished restore, during which the directory is between two points in time.
 func (j Job) Restores() bool { return j.Open() && j.Intent.Type == events.JobRestore }
@@ -84,7 +84,7 @@ func (j Job) endings() []events.JobEnding {
 	switch {
 	case j.Ending != "":
 		return nil
-	case j.Mirrors():
+	case j.ServesParentReads():
 		return []events.JobEnding{events.JobPivoted, events.JobStopped, events.JobAbandoned}
 	case j.Intent.Type == events.JobActiveCommit:
 		return []events.JobEnding{events.JobCancelled, events.JobFailed}
@@ -149,7 +149,7 @@ func (js *Jobs) set(all []Job) {
 // adopt installs the jobs from the metadata or from a source. Their images must exist.
 func (js *Jobs) adopt(all []Job) error {
 	for _, j := range all {
-		if !j.Mirrors() {
+		if !j.ServesParentReads() {
 			continue
 		}
 		clone, parent, err := js.pair(j)
@@ -366,7 +366,7 @@ func (js *Jobs) checkReady(j Job, e events.JobBecameReady) error {
 // checkDecision checks that the effects of a job's ending can be applied, and that its snapshots can be removed.
 func (js *Jobs) checkDecision(j Job, e events.JobDecided) error {
 	clone := j.Intent.Image
-	if j.Mirrors() {
+	if j.ServesParentReads() {
 		clone, parent, err := js.pair(j)
 		if err == nil && e.Ending == events.JobPivoted {
 			err = checkInherit(clone, parent, 0)

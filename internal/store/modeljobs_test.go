@@ -142,7 +142,7 @@ func (m *model) forked(at events.Position) *model {
 // jobsAndPointsDiffer compares the open jobs, and the content of all restore points that the store still has.
 func (m *model) jobsAndPointsDiffer(r *Store) error {
 	if got := r.jobs.open(); !slices.EqualFunc(got, m.jobs, func(a Job, b modelJob) bool {
-		return a.ID() == b.id && a.Parent == b.parent && a.Mirrors() == b.mirrors() && a.Ending == b.ending
+		return a.ID() == b.id && a.Parent == b.parent && a.ServesParentReads() == b.mirrors() && a.Ending == b.ending
 	}) {
 		return fmt.Errorf("the jobs %+v where the model has %+v", got, m.jobs)
 	}

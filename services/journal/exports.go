@@ -123,7 +123,7 @@ func (od *openDirectory) listSessions(context.Context, api.Nothing) ([]api.Sessi
 			all = append(all, api.Session{Image: image.Name(), Client: key.Client})
 		}
 	}
-	for _, h := range od.Store.Clients().Holders(func(clienttable.Hold) bool { return true }) {
+	for _, h := range od.Store.Clients().Holds(func(clienttable.Hold) bool { return true }) {
 		all = append(all, api.Session{Image: ops.SubjectName(od.Copy, clienttable.Subject{Image: h.Image}), Client: h.Name, Gateway: true})
 	}
 	slices.SortFunc(all, func(a, b api.Session) int {

@@ -110,7 +110,7 @@ func TestOlderFollowerIsRefusedWhileNewEntriesAreToCome(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), sitetest.WaitTimeout)
 		defer cancel()
 		asking := api.SyncBeginRequest{Client: "west.node", Site: "west", Tip: &api.Tip{History: "another"}} // so it is not made known
-		_, err := rpc.CallReading[host.SyncBeginReply](ctx, r.at.Bus.Conn(), api.HostSubject(source.ID, api.SyncBegin), reads, asking)
+		_, err := rpc.CallAsFollower[host.SyncBeginReply](ctx, r.at.Bus.Conn(), api.HostSubject(source.ID, api.SyncBegin), reads, asking)
 		if (err != nil) != refused || refused && !strings.Contains(err.Error(), "update it") {
 			t.Errorf("%s, revision %d: %v", when, reads, err)
 		}

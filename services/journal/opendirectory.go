@@ -393,7 +393,7 @@ type frontLog struct {
 func newFrontLog(od *openDirectory) *frontLog {
 	return &frontLog{copy: od.Copy, env: od.res.environment, copies: od.res.copies, synchronous: od.syncMirror.Enabled, Log: frontlog.New(frontlog.Config{
 		Site: od.res.fronts, Journal: od.Journal, Logger: od.Dir.Log, WhenSafe: od.Applier.WhenSafe,
-		Name: func(number uint64) error { return od.Store.NameFrontLog(number) },
+		RecordRing: func(number uint64) error { return od.Store.NameFrontLog(number) },
 	})}
 }
 

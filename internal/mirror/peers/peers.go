@@ -99,7 +99,7 @@ func (p *Peers) Has(pool, site string) bool {
 
 // HasSuccessor reports whether another local pool is now paired with the remote pool of a former peer. The peer's site
 // uses the same names for the followers of both local pools.
-func (p *Peers) Succeeded(former events.PeerAdded) bool {
+func (p *Peers) HasSuccessor(former events.PeerAdded) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for pool, peers := range p.byPool {

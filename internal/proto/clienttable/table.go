@@ -284,8 +284,8 @@ func (c *Client) setHold(h Hold) {
 	}
 }
 
-// Replay records that the entry at a position is a client's replay, which has given images an older version.
-func (t *Table) Replay(position events.Position, images ...events.ImageID) {
+// RecordReplay records that the entry at a position is a client's replay, which has given images an older version.
+func (t *Table) RecordReplay(position events.Position, images ...events.ImageID) {
 	if t.Replayed == nil {
 		t.Replayed = map[events.ImageID]events.Position{}
 	}

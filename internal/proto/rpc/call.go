@@ -28,9 +28,9 @@ func Call[Reply any](ctx context.Context, nc *nats.Conn, subject string, request
 	return call[Reply](ctx, nc, subject, request, callOptions{})
 }
 
-// CallReading is [Call] for a follower. It adds headers with the revision that the follower can read, and with the
+// CallAsFollower is [Call] for a follower. It adds headers with the revision that the follower can read, and with the
 // values of [WithLagAllowed] and [WithHistoryStarts] in ctx.
-func CallReading[Reply any](ctx context.Context, nc *nats.Conn, subject string, reads events.Revision, request any) (Reply, error) {
+func CallAsFollower[Reply any](ctx context.Context, nc *nats.Conn, subject string, reads events.Revision, request any) (Reply, error) {
 	return call[Reply](ctx, nc, subject, request, callOptions{header: followerHeader(ctx, reads)})
 }
 

@@ -33,7 +33,7 @@ const readsHeader = "Tidemark-Reads"
 // readsKey is the context key of [Reads].
 type readsKey struct{}
 
-// followerHeader returns the header of a request of [CallReading].
+// followerHeader returns the header of a request of [CallAsFollower].
 func followerHeader(ctx context.Context, reads events.Revision) nats.Header {
 	header := nats.Header{readsHeader: {strconv.Itoa(int(reads))}}
 	if lag := LagAllowed(ctx); lag > 0 {
@@ -70,7 +70,7 @@ const lagAllowedHeader = "Tidemark-Lag-Allowed"
 
 type lagAllowedKey struct{}
 
-// WithLagAllowed makes [CallReading] send how far the sender may lag.
+// WithLagAllowed makes [CallAsFollower] send how far the sender may lag.
 func WithLagAllowed(ctx context.Context, lag time.Duration) context.Context {
 	return context.WithValue(ctx, lagAllowedKey{}, lag)
 }
@@ -86,7 +86,7 @@ const historyStartsHeader = "Tidemark-History-Starts"
 
 type historyStartsKey struct{}
 
-// WithHistoryStarts makes [CallReading] send where the histories of the sender and its followers start.
+// WithHistoryStarts makes [CallAsFollower] send where the histories of the sender and its followers start.
 func WithHistoryStarts(ctx context.Context, starts events.HistoryStarts) context.Context {
 	return context.WithValue(ctx, historyStartsKey{}, starts)
 }

@@ -32,7 +32,7 @@ type Config struct {
 	Journal Journal
 	Logger  *slog.Logger
 	// RecordRing durably records the number of the ring in use in the store's metadata; zero: none.
-	Name func(number uint64) error
+	RecordRing func(number uint64) error
 	// WhenSafe calls done once the journal is synced past everything that was stored.
 	WhenSafe func(done func(error))
 }

@@ -61,7 +61,7 @@ func inRig(t *testing.T, mode Mode, test func(*rig)) {
 		defer site.Stop()
 		r.Log = New(Config{
 			Site: site, Journal: journal{r}, Logger: log,
-			Name: func(number uint64) error {
+			RecordRing: func(number uint64) error {
 				if number == 0 && r.copyClosed.Load() {
 					return os.ErrClosed
 				}

@@ -114,7 +114,7 @@ func (l *Log) makeRing() *ring.Ring {
 	created, _ := journal.Opened()
 	r, err := site.rings.Make(journal.Name(), created)
 	if err == nil {
-		err = l.cfg.Name(r.Number())
+		err = l.cfg.RecordRing(r.Number())
 	}
 	if err != nil {
 		l.fail(err)
@@ -197,7 +197,7 @@ func (l *Log) dispose(ctx context.Context, r *ring.Ring, err error) error {
 		err = r.Refuse(why)
 	case err != nil:
 		return err
-	case l.cfg.Name(0) != nil: // the copy is closed by now, or has failed: its next opening checks the receipt
+	case l.cfg.RecordRing(0) != nil: // the copy is closed by now, or has failed: its next opening checks the receipt
 		l.lockAndEnter(closing) // no other ring is to take its place
 		err = r.LeaveReceipt()
 	default:

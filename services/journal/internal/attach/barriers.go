@@ -191,7 +191,7 @@ func (cc *clientConn) unlink(e *events.Entry, f events.ImageUnlinked) events.Eve
 		return f
 	}
 	open := cfg.Sessions.Count(func(k ops.SessionKey) bool { return k.Image == f.Image })
-	holders := cc.server.table.Holders(func(h clienttable.Hold) bool { return h.Image == f.Image })
+	holders := cc.server.table.Holds(func(h clienttable.Hold) bool { return h.Image == f.Image })
 	if open != 1 || len(holders) != 1 || holders[0].Client != cc.id || len(image.Snapshots()) > 0 {
 		return events.ImageRemoved{Image: f.Image}
 	}
@@ -205,7 +205,7 @@ func (srv *Server) removeOrphans(ctx context.Context) {
 	for _, id := range srv.table.Orphans() {
 		image, ok := cfg.Store.Image(id)
 		if !ok || len(image.Names()) > 1 || !strings.HasSuffix(image.Name(), orphanSuffix(id)) ||
-			len(srv.table.Holders(func(h clienttable.Hold) bool { return h.Image == id })) > 0 {
+			len(srv.table.Holds(func(h clienttable.Hold) bool { return h.Image == id })) > 0 {
 			continue
 		}
 		op := ops.Operation{Isolation: ops.Exclusive, Destroys: true, Frees: true, Recovers: true}

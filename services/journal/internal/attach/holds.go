@@ -199,7 +199,7 @@ func (cc *clientConn) endOlderHolds(image events.ImageID, version events.Positio
 	if !srv.window.isOpen.Load() {
 		return nil
 	}
-	for _, h := range srv.table.Holders(func(h clienttable.Hold) bool { return h.Image == image && h.Mode >= blocking && h.Since < version }) {
+	for _, h := range srv.table.Holds(func(h clienttable.Hold) bool { return h.Image == image && h.Mode >= blocking && h.Since < version }) {
 		if h.Client == cc.id && blocking >= events.Writing {
 			continue
 		}

@@ -64,7 +64,7 @@ func (r *rights) otherWriters(image *store.Image, self events.ClientID) []client
 	if image.Shared() {
 		blocking = events.Caching
 	}
-	all := r.table.Holders(func(h clienttable.Hold) bool { return h.Image == image.ID() && h.Mode >= blocking })
+	all := r.table.Holds(func(h clienttable.Hold) bool { return h.Image == image.ID() && h.Mode >= blocking })
 	return slices.DeleteFunc(all, func(h clienttable.ClientHold) bool { return h.Client == self })
 }
 
@@ -96,7 +96,7 @@ func (r *rights) beginGrant(image *store.Image, id events.ClientID, mode events.
 	defer r.mu.Unlock()
 	r.granting = image.ID()
 	if image.Shared() { // no lease if others have it open: they would not see the cached writes
-		holders := r.table.Holders(func(h clienttable.Hold) bool { return h.Subject == clienttable.Subject{Image: image.ID()} })
+		holders := r.table.Holds(func(h clienttable.Hold) bool { return h.Subject == clienttable.Subject{Image: image.ID()} })
 		if len(holders) > 1 || r.sessions.Count(func(k ops.SessionKey) bool { return k.Image == image.ID() && k.Snapshot == 0 }) > 1 {
 			mode = events.Writing
 		}
@@ -224,7 +224,7 @@ func (r *rights) flushLeaseOnOpen(ctx context.Context, image *store.Image, by ev
 }
 
 func (r *rights) leases(match func(clienttable.ClientHold) bool) []clienttable.ClientHold {
-	all := r.table.Holders(func(h clienttable.Hold) bool { return h.Mode == events.Caching })
+	all := r.table.Holds(func(h clienttable.Hold) bool { return h.Mode == events.Caching })
 	return slices.DeleteFunc(all, func(h clienttable.ClientHold) bool { return !match(h) })
 }
 
@@ -529,7 +529,7 @@ func (srv *Server) ClearImage(ctx context.Context, req api.ImageRequest) (api.No
 			return err
 		}
 		// A gateway may keep the image open for a guest whose connection broke. Its next recovery ends that.
-		for _, h := range srv.table.Holders(func(h clienttable.Hold) bool { return h.Image == image.ID() }) {
+		for _, h := range srv.table.Holds(func(h clienttable.Hold) bool { return h.Image == image.ID() }) {
 			if err := srv.disconnect(openCtx, h.Client); err != nil {
 				return err
 			}

@@ -217,7 +217,7 @@ func verbEvent(job store.Job, r api.JobVerbRequest) events.Event {
 	case r.Verb == events.JobLimit:
 		changed.Paused, changed.Bandwidth, changed.Code, changed.Error = job.Paused, r.Bandwidth, string(job.Code), job.Error
 	case r.Verb != events.JobCancel:
-	case !job.Mirrors():
+	case !job.ServesParentReads():
 		return events.JobDecided{Job: job.ID(), Ending: events.JobCancelled}
 	case r.Force:
 		return events.JobDecided{Job: job.ID(), Ending: events.JobAbandoned}

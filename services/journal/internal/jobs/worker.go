@@ -48,7 +48,7 @@ func (w *worker) run(ctx context.Context) {
 		if !ok || !job.Open() {
 			return
 		}
-		if job.Paused || job.Mirrors() {
+		if job.Paused || job.ServesParentReads() {
 			w.updateProgress(job)
 			select {
 			case <-changed:

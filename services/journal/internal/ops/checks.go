@@ -143,7 +143,7 @@ func (c *Checks) NotInUse(intent events.Event) error {
 
 // NotHeld returns an error if a gateway or a program has a hold that matches uses, even if that client is away.
 func (c *Checks) NotHeld(uses func(SessionKey) bool) error {
-	holders := c.store.Clients().Holders(func(h clienttable.Hold) bool {
+	holders := c.store.Clients().Holds(func(h clienttable.Hold) bool {
 		return uses(SessionKey{Image: h.Image, Snapshot: h.Snapshot, ReadOnly: h.Mode == events.Reading})
 	})
 	if len(holders) > 0 {

@@ -120,7 +120,7 @@ func (i *importer) change(ctx context.Context, result *importResult, name string
 	image, err := FindImage(i.copy.Store, name)
 	if err == nil {
 		// A client with the right to write relies on being the only writer.
-		writers := i.copy.Store.Clients().Holders(func(h clienttable.Hold) bool { return h.Image == image.ID() && h.Mode >= events.Writing })
+		writers := i.copy.Store.Clients().Holds(func(h clienttable.Hold) bool { return h.Image == image.ID() && h.Mode >= events.Writing })
 		if err = i.Local.CheckMirrored(image); len(writers) > 0 {
 			err = ErrHeld(i.copy, writers[0], "writes to %s")
 		}

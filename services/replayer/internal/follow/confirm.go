@@ -108,6 +108,6 @@ func (s *Session) Confirmation(complete bool) api.Confirmation {
 func (s *Source) confirm(ctx context.Context, confirmation api.Confirmation) error {
 	ctx, cancel := context.WithTimeout(ctx, s.timeout(s.Timeouts.Confirm))
 	defer cancel()
-	_, err := rpc.CallReading[api.Nothing](ctx, s.Link.Talk.Conn(), api.HostSubject(s.Directory, api.SyncConfirm), events.RevisionNewest, confirmation)
+	_, err := rpc.CallAsFollower[api.Nothing](ctx, s.Link.Talk.Conn(), api.HostSubject(s.Directory, api.SyncConfirm), events.RevisionNewest, confirmation)
 	return err
 }

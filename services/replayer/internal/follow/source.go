@@ -227,7 +227,7 @@ func Call[Reply any](ctx context.Context, s *Source, kind string, request any) (
 func callReading[Reply any](ctx context.Context, s *Source, reads events.Revision, kind string, request any) (Reply, error) {
 	ctx, cancel := s.RequestContext(ctx, s.Timeouts.Request)
 	defer cancel()
-	return rpc.CallReading[Reply](ctx, s.Link.Talk.Conn(), api.HostSubject(s.Directory, kind), reads, request)
+	return rpc.CallAsFollower[Reply](ctx, s.Link.Talk.Conn(), api.HostSubject(s.Directory, kind), reads, request)
 }
 
 // Transferred returns the bytes sent and received over the link since Dial, including those of other directories.

@@ -156,7 +156,7 @@ func (d *Departures) Len() int {
 // does not wait, because the source may be gone.
 func (s *Selector) Depart(ctx context.Context, wait bool) {
 	last := s.Last()
-	if last == nil || s.Dir.Service.Clients.Peers.Succeeded(last.Peer) {
+	if last == nil || s.Dir.Service.Clients.Peers.HasSuccessor(last.Peer) {
 		return
 	}
 	if !wait {

@@ -201,7 +201,7 @@ func (r *Resync) swap(ctx context.Context, s *follow.Session) error {
 		detail += "; the discarded writes are kept in images named NAME.conflict-" + keep
 	}
 	r.Dir.Emit(events.ResyncEnded, detail)
-	r.Dir.Damage().Restored(before, staging.QuarantinedImages())
+	r.Dir.Damage().ReportRestored(before, staging.QuarantinedImages())
 	return errReplaced
 }
 
