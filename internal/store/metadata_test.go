@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"runtime"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -78,6 +79,20 @@ func TestCorruptRecords(t *testing.T) {
 				}
 			})
 		}
+	}
+}
+
+// A rescue chooses among copies by their summaries, so a state that does not decode must not pass for one.
+func TestSummaryOfAMalformedStateFails(t *testing.T) {
+	dir, _ := sample(t)
+	damageRecords(t, filepath.Join(dir, metaName), bucketMain, func(name string, b *bbolt.Bucket, _, _ []byte) error {
+		key := []byte(keyState)
+		state := b.Get(key)
+		unendedVarint := append(slices.Clone(state[:len(state)-recordCRCSize]), 0x80)
+		return b.Put(key, sealRecord(unendedVarint, 0, []byte(name), key))
+	})
+	if _, err := Summarize(vfs.OS(), dir); fault.CodeOf(err) != fault.Corrupt {
+		t.Errorf("got %v", err)
 	}
 }
 

@@ -393,6 +393,9 @@ func peek(fsys vfs.FS, dir string) (s Summary, err error) {
 			return err
 		}
 		state := d.state()
+		if !d.finish() {
+			return corrupt("the state in the metadata is damaged")
+		}
 		s.Committed, s.Sequence, s.Syncing, s.Reach = state.commit.mark, state.commit.seq, state.syncing, state.reach
 		return p.loadTags(tx, state.tags)
 	})
