@@ -320,7 +320,7 @@ func (d *directory) wrap(err error) error {
 }
 
 // announceClosing publishes, once for each opening, that the directory is about to close. The channel is closed when
-// the event is stored. It is nil if the directory is not serving.
+// the event is stored or dropped. It is nil if the directory is not serving.
 func (d *directory) announceClosing() (stored <-chan struct{}) {
 	d.mu.Lock()
 	defer d.mu.Unlock()

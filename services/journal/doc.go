@@ -48,7 +48,7 @@
 //
 //	cluster.go     the masters and their quorum; directories that are about to be taken over
 //	condition.go   whether the owner's copy is healthy, faulty or absent
-//	claim.go       claiming a tag after an end that a read of a replicated log cannot prove
+//	claim.go       claiming a tag when a read of a replicated log may have missed its last messages
 //	resume.go      sessions survive a lost lease, if the directory returns unchanged
 //	salvage.go     giving up a journal, also after the other nodes were lost
 //
@@ -64,7 +64,7 @@
 //	             ↑ │           │            │ │          │ │        │
 //	             │ └───────────┴────────────┴─┼──────────┼─┼────────┤ an error
 //	             │                            │          │ │        ↓
-//	             ├──────────────── restarting, after 5 in a row failed
+//	             ├──────────────── restarting (failed, after 5 errors in a row)
 //	             │                            │          │ └─> stopping ──> closing ──> closed
 //	             └ backoff, at most 30 s      └──────────┴──> fenced
 //

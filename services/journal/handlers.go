@@ -40,7 +40,8 @@ func (od *openDirectory) handlers() []rpc.Handler {
 	return append(handlers, od.journalHandlers()...)
 }
 
-// onChange returns a handler for a function that changes the directory. show builds the reply.
+// onChange returns a handler for a function that changes the directory. Under synchronous mirroring, the handler waits
+// for another site to confirm the change. Then show builds the reply.
 func onChange[Request, Reply any](od *openDirectory, request string, change func(context.Context, Request) error, show func(Request) (Reply, error)) rpc.Handler {
 	return rpc.On(api.HostSubject(od.Dir.ID, request), func(ctx context.Context, r Request) (Reply, error) {
 		var none Reply
@@ -175,7 +176,7 @@ func (od *openDirectory) importEvents(ctx context.Context, r api.JournalImportRe
 	})
 }
 
-// inDirectory is [ops.InDirectory] for this directory. It returns nil for nil.
+// inDirectory prefixes err with the directory's name; see [ops.InDirectory]. It returns nil for nil.
 func (d *dirResources) inDirectory(err error) error { return ops.InDirectory(d.dir.Name, err) }
 
 // clientHandlers returns the handlers of operators' requests about gateways and programs.
@@ -346,7 +347,7 @@ func (d *dirResources) connectPeer(ctx context.Context, peer events.PeerAdded) (
 	}
 	at.Conn, err = peers.Reach(peer.URL, append(options, nats.Name("tidemark repair of "+d.dir.Name.String()), nats.Timeout(d.deps.Timeouts.RepairDial))...)
 	if err != nil {
-		return at, peers.Refused(err, "the key of this site")
+		return at, peers.ClassifyDialError(err, "the key of this site")
 	}
 	ctx, cancel := context.WithTimeout(ctx, d.deps.Timeouts.RepairDial)
 	defer cancel()

@@ -119,25 +119,25 @@ func (d *directory) open(ctx context.Context, reason events.TagReason) (_ *openD
 	return od, nil
 }
 
-// openLog opens the journal of the directory's copy, and creates it if necessary. Its size limit never prevents the
-// opening: neither a limit for which the server has no space, nor one below the journal's size, which would leave no
-// space for a claim.
-func (d *dirResources) openLog(ctx context.Context, r *store.Store) (*bus.Log, error) {
+// openLog opens the journal of the directory's copy, and creates it if necessary. If the server has no space for
+// the directory's own size limit, it tries the service's default. If the journal has reached its limit, it sets the
+// same limit again, because [bus.Log.Limit] also makes space for a claim.
+func (d *dirResources) openLog(ctx context.Context, st *store.Store) (*bus.Log, error) {
 	if err := d.overrides.await(ctx); err != nil {
 		return nil, err
 	}
 	deps := d.deps
 	config, _ := d.journalConfig(d.dir.ID)
 	stream := d.dir.Stream(config.bytesMax)
-	log, err := d.dir.Token.OpenJournal(ctx, r, stream)
+	log, err := d.dir.Token.OpenJournal(ctx, st, stream)
 	if errors.Is(err, bus.ErrFull) && config.bytesMax != deps.JournalBytesMax {
 		stream.MaxBytes = deps.JournalBytesMax
-		log, err = d.dir.Token.OpenJournal(ctx, r, stream)
+		log, err = d.dir.Token.OpenJournal(ctx, st, stream)
 	}
 	if err != nil {
 		return log, err
 	}
-	if held, limit := log.Size(); limit > 0 && held >= limit {
+	if size, limit := log.Size(); limit > 0 && size >= limit {
 		if err = log.Limit(ctx, limit); errors.Is(err, bus.ErrFull) {
 			err = nil // the claim waits until followers have freed space
 		}

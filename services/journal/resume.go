@@ -62,8 +62,8 @@ func snapshotID(image *store.Image, name string) events.SnapshotID {
 // newResumable returns an export that can continue in a later opening. ctx identifies its client.
 func newResumable(ctx context.Context, b *binding, name events.ImageName) *resumable {
 	set, timeout := &b.opened.res.resumables, b.opened.timeouts().Acquire
-	r := &resumable{set: set, bound: b, ended: make(chan struct{}), final: make(chan struct{})}
-	r.preventResume = sync.OnceFunc(func() { close(r.final) })
+	r := &resumable{set: set, bound: b, ended: make(chan struct{}), noResume: make(chan struct{})}
+	r.preventResume = sync.OnceFunc(func() { close(r.noResume) })
 	r.reopen = func(od *openDirectory, old *binding) (*binding, error) {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), timeout)
 		defer cancel()
@@ -92,7 +92,7 @@ func (od *openDirectory) resumeSessions() {
 	for r := range od.res.resumables.of(od.Dir.ID) {
 		r.mu.Lock()
 		old := r.bound
-		waits := old.lost() && !r.resuming && !wait.Fired(r.ended) && !wait.Fired(r.final)
+		waits := old.lost() && !r.resuming && !wait.Fired(r.ended) && !wait.Fired(r.noResume)
 		r.resuming = r.resuming || waits
 		r.mu.Unlock()
 		if !waits {
@@ -185,9 +185,9 @@ type resumable struct {
 	set    *resumables
 	reopen func(*openDirectory, *binding) (*binding, error)
 	ended  chan struct{}
-	// final is closed, by preventResume, once the session must not be resumed. The session still works until its directory
-	// closes.
-	final         chan struct{}
+	// noResume is closed, by preventResume, once the session must not be resumed. The session still works until
+	// its directory closes.
+	noResume      chan struct{}
 	preventResume func()
 
 	mu         sync.Mutex // guards the fields below; never held while a device is called
@@ -227,7 +227,7 @@ func (r *resumable) watch(b *binding) {
 	case <-r.ended:
 	}
 	for until := time.Now().Add(r.set.timeout); b.lost() && time.Now().Before(until); {
-		if wait.Fired(b.replaced) || wait.Fired(r.final) || b.superseded(r.set.owns) || !wait.Sleep(r.set.context(), pollInterval) {
+		if wait.Fired(b.replaced) || wait.Fired(r.noResume) || b.superseded(r.set.owns) || !wait.Sleep(r.set.context(), pollInterval) {
 			break
 		}
 	}
@@ -435,7 +435,8 @@ func (r *resumable) Ended() <-chan struct{} { return r.ended }
 // Abandon implements [nbd.Abandoner]. A client that has hung up resends its writes on another session.
 func (r *resumable) Abandon() { r.preventResume() }
 
-// Close implements [nbd.Device].
+// Close implements [nbd.Device]. If the session is being resumed, it waits for the outcome, so that it closes the new
+// binding if there is one.
 func (r *resumable) Close(ctx context.Context) error {
 	r.preventResume()
 	b := r.binding()

@@ -236,7 +236,8 @@ func (s *Service) checkLease(ctx context.Context, k Key, heartbeats *nats.Subscr
 	}
 }
 
-// observeRecord calls [Leases.ObserveRecord], and wakes watchLiveness if the lease has ended.
+// observeRecord checks for reconnects, calls [Leases.ObserveRecord], and wakes watchLiveness if the lease has ended. It
+// returns the revocation to store, or nil.
 func (s *Service) observeRecord(k Key, record lease.Record, now time.Time) *events.LeaseEnded {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -107,8 +107,8 @@ func (d *EventDeriver) directoryEvent(id events.DirectoryID, pool string, what e
 	return events.LifecycleNoted{Directory: id, Pool: pool, Path: d.names[id].Path, What: what, Detail: detail, At: at}
 }
 
-// onAcquireAck returns the events for an acknowledged acquire. A refused acquire has none. Nor has a standby's, which
-// subscribers would mistake for a move of the directory.
+// onAcquireAck returns the events for an acknowledged acquire. There are none for a refused acquire, or for a
+// standby's seat, which subscribers would mistake for a move of the directory.
 func (d *EventDeriver) onAcquireAck(f *events.AcquireAcknowledged) []events.LifecycleNoted {
 	r, requested := d.requests[f.Operation].(*events.AcquireRequested)
 	if !requested || r.Assignment != f.Assignment {

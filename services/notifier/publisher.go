@@ -174,7 +174,7 @@ func (p *eventPublisher) onPublished(seq uint64, fact events.Fact) {
 }
 
 // saveInterval is how often progress is saved in DELIVERIES. LIFECYCLE covers the time between saves, because it
-// retains events for longer.
+// retains events for longer. At shutdown it also bounds the append in flight and the final save.
 const saveInterval = time.Second
 
 // saveLoop saves the progress periodically until ctx ends.

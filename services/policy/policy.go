@@ -164,7 +164,7 @@ func (s *Service) observe(st *state.State, seq uint64, fact events.Fact) {
 }
 
 // Read folds a site's state from the current contents of its streams, for callers that cannot reach the service. It
-// changes nothing.
+// changes nothing. It omits POSITIONS, so the state has no measures, reports or commit positions of copies.
 func Read(ctx context.Context, b *bus.Bus) (*state.State, error) {
 	st := state.NewState()
 	for _, stream := range statelog.Streams() {

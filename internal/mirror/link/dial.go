@@ -82,7 +82,7 @@ func dial(ctx context.Context, to address) (*Wire, error) {
 			if failure = peers.MoreInformative(failure, err); attempts.started < len(to.urls) {
 				attempts.begin()
 			} else if underway--; underway == 0 { // all were refused: the caller waits before it retries
-				return nil, peers.Refused(failure, "the key of this site")
+				return nil, peers.ClassifyDialError(failure, "the key of this site")
 			}
 		case <-ctx.Done():
 			return nil, ctx.Err()

@@ -98,7 +98,7 @@ func Reach(list string, options ...nats.Option) (*nats.Conn, error) {
 // MoreInformative returns the more informative of two connection errors: a refusal rather than a timeout. before may be
 // nil.
 func MoreInformative(before, now error) error {
-	if before != nil && Refused(before, "").Code != fault.Timeout {
+	if before != nil && ClassifyDialError(before, "").Code != fault.Timeout {
 		return before
 	}
 	return now

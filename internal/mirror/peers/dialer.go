@@ -73,9 +73,9 @@ func (d Dialer) With(key *keys.Key) []nats.Option {
 	return options
 }
 
-// Refused classifies a failure to reach another site's NATS by what an operator must do about it. whose names the
-// credentials that were used.
-func Refused(err error, whose string) *fault.Error {
+// ClassifyDialError classifies a failure to reach another site's NATS by what an operator must do about it. whose
+// names the credentials that were used.
+func ClassifyDialError(err error, whose string) *fault.Error {
 	var authority *tls.CertificateVerificationError
 	var record tls.RecordHeaderError
 	var coded *fault.Error
@@ -127,10 +127,10 @@ func (d Dialer) Visit(ctx context.Context, peer events.PeerAdded, from string) (
 	}
 	if nc, err = Reach(peer.URL, options...); err != nil {
 		end(nil)
-		if failed := dialler.err.Load(); failed != nil && *failed != nil && Refused(err, "").Code == fault.Timeout {
+		if failed := dialler.err.Load(); failed != nil && *failed != nil && ClassifyDialError(err, "").Code == fault.Timeout {
 			err = *failed // nats.go reports only that there is no server
 		}
-		return nil, ctx, nil, Refused(err, "the key of this site")
+		return nil, ctx, nil, ClassifyDialError(err, "the key of this site")
 	}
 	return nc, visit, func() { nc.Close(); end(nil) }, nil
 }

@@ -217,7 +217,7 @@ func (l *Log) Stretch(ctx context.Context, on bool) error {
 // and accepts only the uses that [Log.CheckSpace] always admits, such as claims. After [ErrFull] the server has no
 // space for the limit, which is unchanged.
 func (l *Log) Limit(ctx context.Context, limit uint64) error {
-	err := l.resize(ctx, limit, false) // a caller that still needs more stretches it again
+	err := l.resize(ctx, limit, false) // a caller that still needs more calls Stretch again
 	if err == nil {
 		l.stretchRefused.Store(false)
 	}

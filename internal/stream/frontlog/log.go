@@ -173,8 +173,8 @@ func (l *Log) frame(m message, early bool) bool {
 	if early {
 		l.counts.Early++
 		l.queue = append(l.queue, m)
-		// If a flush is imminent, it wakes the ring's goroutine, while the processors would be idle. If no flush comes, the
-		// journal's sync does.
+		// Leave the wake-up of the ring's goroutine to an imminent flush, so that the append overlaps the ring's sync. If no
+		// flush comes, the journal's sync wakes it.
 		if !l.demand.flushesEach() || len(l.queue) > 1 {
 			wait.Wake(l.wake)
 		}

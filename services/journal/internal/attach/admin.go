@@ -16,7 +16,8 @@ import (
 	"tidemark/services/journal/internal/ops"
 )
 
-// List describes the known clients, sorted by name.
+// List describes the known clients, sorted by name. A recovering client's gap is its connection's, or else the recovery
+// window's. Other clients have the gap that the table recorded.
 func (srv *Server) List() []api.KnownClient {
 	table, waitingFor, all := srv.table.All(), srv.window.waitingFor(), []api.KnownClient{}
 	keepFor := clienttable.Effective(table.Policy).KeepFor

@@ -388,7 +388,7 @@ type recoveryWindow struct {
 
 	mu           sync.Mutex
 	order        replayOrder
-	after        events.Position // where the journal ended
+	after        events.Position // where the journal ended before this opening's claim
 	softDeadline time.Time       // until when absent clients are waited for
 	hardDeadline time.Time       // when it closes, even if clients are still replaying
 	restored     map[events.Position]struct{}

@@ -416,8 +416,8 @@ func (p *pacer) await(ctx context.Context) error {
 	}
 }
 
-// account credits the time up to now against the backlog, and returns how long the rest takes at the bandwidth, at most
-// a second. Unused time is saved up to one second.
+// account subtracts from the backlog the bytes that bandwidth (0 is unlimited) has allowed since the last call. It
+// returns the remaining wait: at most a second, and negative if there is credit, which is capped at one second's bytes.
 func (p *pacer) account(bandwidth uint64, now time.Time) time.Duration {
 	rate := float64(bandwidth)
 	if !p.accountedAt.IsZero() {

@@ -252,7 +252,8 @@ func (c *Commands) mirrorDiscard(ctx context.Context, r api.Discard) (api.Direct
 	return c.awaitDiscarded(ctx, id, name, r.Node, operation)
 }
 
-// awaitDiscarded waits until the discard is acknowledged, by the node or on its behalf, and returns any refusal.
+// awaitDiscarded waits until the discard is acknowledged, and returns any refusal. If the node's service is gone, the
+// notifier refuses on its behalf.
 func (c *Commands) awaitDiscarded(ctx context.Context, id events.DirectoryID, name events.DirectoryName, node, operation string) (api.Directory, error) {
 	ctx, cancel := context.WithTimeout(ctx, c.timeouts.Role)
 	defer cancel()

@@ -392,8 +392,8 @@ func (c *Pairing) isReceiveOnly(pool, uuid string) bool {
 	})
 }
 
-// checkNewPeer returns an error if a pool already follows a site, or cannot be paired with it, or if the site's name is
-// ambiguous.
+// checkNewPeer returns an error if a pool already follows the token's site, or cannot be paired with it, or if the
+// site's name is ambiguous.
 func (c *Pairing) checkNewPeer(st *state.State, pool string, p *state.Pool, token bootstrap, name string) error {
 	uuid := token.UUID
 	// A peer without an address only receives from this site. Importing its token adds the other direction.
@@ -465,7 +465,7 @@ func (c *Pairing) dialWithToken(ctx context.Context, token bootstrap) (*nats.Con
 		nc, err = peers.Reach(token.URL, options...)
 	}
 	if err != nil {
-		return nil, peers.Refused(err, "the token: it was used, has expired or is void, or that site has another NATS now")
+		return nil, peers.ClassifyDialError(err, "the token: it was used, has expired or is void, or that site has another NATS now")
 	}
 	return nc, nil
 }

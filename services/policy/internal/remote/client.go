@@ -58,7 +58,7 @@ func (a *Client) connect(peer events.PeerAdded, name string) (*nats.Conn, error)
 	}
 	nc, err := peers.Reach(url, append(options, nats.Name(name), nats.Timeout(a.timeouts.Request), nats.NoReconnect())...)
 	if err != nil {
-		refused := peers.Refused(err, "the key of this site")
+		refused := peers.ClassifyDialError(err, "the key of this site")
 		return nil, fault.New(refused.Code, "%s: %s", redact.URL(peer.URL), peers.Cause(refused))
 	}
 	return nc, nil
@@ -69,7 +69,7 @@ func (a *Client) connect(peer events.PeerAdded, name string) (*nats.Conn, error)
 func (a *Client) PeerCopies(ctx context.Context, id events.DirectoryID, name events.DirectoryName, openTimeout time.Duration) []api.PeerCopy {
 	addressable := a.addressablePeers(name.Pool)
 	copies := make([]api.PeerCopy, len(addressable))
-	here, _ := a.HostStatus(ctx, a.bus.Conn(), id, 0) // on error the history is empty, and every copy of this name counts
+	here, _ := a.HostStatus(ctx, a.bus.Conn(), id, 0) // on error the history ID is unknown, so any directory of this name matches
 	ctx, cancel := context.WithTimeout(ctx, a.timeouts.Request)
 	defer cancel()
 	var wg sync.WaitGroup

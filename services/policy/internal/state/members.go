@@ -117,13 +117,14 @@ func (c *clusterView) dueOrWakeAt(t events.Instant) bool {
 	return t <= c.v.now
 }
 
-// stateOf returns the state of a seat's copy, and since when the copy is gone or faulty (zero if unknown).
-func (c *clusterView) stateOf(seat *seatView) (state api.MemberState, err string, since events.Instant) {
+// stateOf returns the state of a seat's copy, why it is gone or faulty, and when that state began (zero if unknown).
+func (c *clusterView) stateOf(seat *seatView) (state api.MemberState, reason string, since events.Instant) {
 	s, id := c.v.s, c.v.d.ID
 	if !seat.targetAlive() {
 		return api.MemberGone, "its " + seat.key().Service + " service does not run", s.Gone[seat.key()]
 	}
 	if f := seat.failure(); f != nil && !f.Release && keepsFailing(f) {
+		// Estimate the first failure from the longest retry delay, so that retries do not restart replaceDelay.
 		return api.MemberFaulty, f.Message, f.At - events.Instant(retryMax)*events.Instant(f.Count-1)
 	}
 	r, reported := s.Reports[id][seat.Node]
@@ -131,11 +132,11 @@ func (c *clusterView) stateOf(seat *seatView) (state api.MemberState, err string
 	switch {
 	case !seat.settled():
 		return api.MemberPending, "", 0
-	case reported && (r.Epoch == 0 || r.Epoch >= seat.Since):
+	case reported && (r.Epoch == 0 || r.Epoch >= seat.Since): // a report without an epoch counts as current
 		return api.MemberState(r.Condition), r.Error, r.At
 	case seat.Copy:
 		return api.MemberPending, "", 0
-	// An owner sends reports only after it has seen the cluster configuration.
+	// An owner reports only after it has seen the cluster configuration. Until then its role and measure decide.
 	case seat.Role == events.Master || measure.Complete:
 		return api.MemberHealthy, "", 0
 	case measured:

@@ -42,7 +42,7 @@ func (c *Copy) AwaitReplay(ctx context.Context) error {
 // storeOldest moves the inbox's oldest message into the journal.
 func (c *Copy) storeOldest(ctx context.Context, oldest host.Message, whileFull host.WhileFull) error {
 	if err := c.Accept(ctx, oldest, whileFull); err != nil {
-		c.endUnknown = errors.Is(err, bus.ErrUndecided) || errors.Is(err, bus.ErrOvertaken) // an earlier attempt of this append may have overtaken it
+		c.endUnknown = errors.Is(err, bus.ErrUndecided) || errors.Is(err, bus.ErrOvertaken) // the other writer may be an earlier attempt, stored late
 		return err
 	}
 	c.Inbox.drop()

@@ -31,7 +31,8 @@ var ErrMirroringOff = errors.New("mirroring is off at this site")
 // trimmed there, so it stops at once and does not wait to find the gap.
 var ErrDisconnected = errors.New("the primary's journal no longer waits for this copy, which lagged too far or was disconnected by an operator")
 
-// ErrStartOver means that the data copied so far may not belong to the source's history.
+// ErrStartOver means that the data copied so far must be dropped: for example, it may not belong to the source's
+// history, it is corrupt, or writers need its space.
 var ErrStartOver = errors.New("the data copied so far is dropped")
 
 // ErrOtherDirectory means that a source has a different directory of the same name.

@@ -77,8 +77,7 @@ func (f *Follower) Export(ctx context.Context, name events.ImageName) (nbd.Devic
 	return host.OpenReadOnly(own.Store, name, own.Ended(), func() {})
 }
 
-// RunTrash retains the images that the primary removes for the configured time, and serves requests about them, until
-// ctx ends.
+// RunTrash keeps removed images for the configured time, and serves requests about them, until ctx ends.
 func (f *Follower) RunTrash(ctx context.Context, own *follow.Copy) error {
 	trash := host.NewTrash(own.Catalog(), f.Dir.Folder(), f.Dir.Damage())
 	trash.Keep = func() (time.Duration, <-chan struct{}) {
