@@ -11,17 +11,17 @@ import (
 	"tidemark/internal/proto/api"
 )
 
-// change applies facts to a store, after its last position.
-func change(t *testing.T, c host.Catalog, facts ...events.Event) {
+// change applies intents to a store, after its last position.
+func change(t *testing.T, c host.Catalog, intents ...events.Event) {
 	t.Helper()
-	for _, fact := range facts {
-		before, err := c.Store.Check(fact)
+	for _, intent := range intents {
+		before, err := c.Store.Check(intent)
 		if err != nil {
-			t.Fatalf("%+v: %v", fact, err)
+			t.Fatalf("%+v: %v", intent, err)
 		}
 		at := c.Store.Applied()
 		b := events.NewBatchBuilder(nil)
-		b.Append(events.Entry{Before: before, Event: fact})
+		b.Append(events.Entry{Before: before, Event: intent})
 		msg, _ := b.Seal(at.Position.Tag(), at, 0, 3)
 		apply(t, c.Store, msg)
 	}

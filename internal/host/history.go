@@ -24,7 +24,7 @@ const (
 )
 
 // Record appends an entry about the directory's restore points to the journal, and returns when it is applied.
-type Record func(ctx context.Context, fact events.Event) error
+type Record func(ctx context.Context, intent events.Event) error
 
 // HistoryManager keeps a copy's history within its age and space limits, and resolves and forks points in time
 // (pointintime.go).

@@ -16,7 +16,7 @@ import (
 //
 // A message that does not continue the applied ones is a [*GapError] or, if it belongs to another history, a
 // [*DivergedError]. An entry that finds an object with the wrong version is a [*MismatchError]. An invalid entry (one
-// that ends beyond its image, names an unknown image, or has a fact that [Store.Check] rejects) has the code
+// that ends beyond its image, names an unknown image, or has an intent that [Store.Check] rejects) has the code
 // [fault.Corrupt]. Such entries change nothing. During a first sync Apply fails with [ErrSyncing].
 //
 // If entries before the rejected one were applied, or if the files could not be changed, the store has failed. It can
@@ -290,7 +290,7 @@ func (st *Store) applyEntry(e *events.Entry, at stamp) error {
 	case events.OperationFinished:
 		return st.operations.finish(ev, at, e.Before)
 	}
-	return st.catalogue.applyFact(e.Event, at, e.Before)
+	return st.catalogue.applyIntent(e.Event, at, e.Before)
 }
 
 // action is what applying an entry does to one of its objects.

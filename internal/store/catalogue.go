@@ -13,7 +13,7 @@ import (
 	"tidemark/internal/base/fault"
 )
 
-// catalogue holds a store's images with their names and snapshots. It validates and applies facts, and drops layers
+// catalogue holds a store's images with their names and snapshots. It validates and applies intents, and drops layers
 // that are no longer referenced.
 type catalogue struct {
 	core          *core

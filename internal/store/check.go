@@ -19,10 +19,10 @@ const (
 	MetadataMax = 256
 )
 
-// versions returns the versions that an entry must expect in order to apply a fact: zero for an image that does not
+// versions returns the versions that an entry must expect in order to apply an intent: zero for an image that does not
 // exist.
-func (cat *catalogue) versions(fact events.Event) []events.Position {
-	switch e := fact.(type) {
+func (cat *catalogue) versions(intent events.Event) []events.Position {
+	switch e := intent.(type) {
 	case events.ImageCreated:
 		return []events.Position{cat.names[e.Name].versionOrZero()}
 	case events.ImageCloned:
@@ -34,7 +34,7 @@ func (cat *catalogue) versions(fact events.Event) []events.Position {
 		}
 		return out
 	}
-	id, _ := imageOfFact(fact)
+	id, _ := imageOfIntent(intent)
 	return []events.Position{cat.images[id].versionOrZero()}
 }
 
@@ -45,9 +45,9 @@ func (img *Image) versionOrZero() events.Position {
 	return img.Version()
 }
 
-// imageOfFact returns the existing image that a fact changes, if it changes exactly one.
-func imageOfFact(fact events.Event) (image events.ImageID, ok bool) {
-	switch e := fact.(type) {
+// imageOfIntent returns the existing image that an intent changes, if it changes exactly one.
+func imageOfIntent(intent events.Event) (image events.ImageID, ok bool) {
+	switch e := intent.(type) {
 	case events.ImageResized:
 		return e.Image, true
 	case events.ImageRemoved:
@@ -69,24 +69,24 @@ func imageOfFact(fact events.Event) (image events.ImageID, ok bool) {
 	case events.SnapshotLimitChanged:
 		return e.Image, true
 	}
-	image, _, ok = snapshotOfFact(fact)
+	image, _, ok = snapshotOfIntent(intent)
 	return image, ok
 }
 
-// ImagesOf returns the existing images that a fact changes, directly or through their snapshots.
-func ImagesOf(fact events.Event) []events.ImageID {
-	if e, ok := fact.(events.SnapshotsCreated); ok {
+// ImagesOf returns the existing images that an intent changes, directly or through their snapshots.
+func ImagesOf(intent events.Event) []events.ImageID {
+	if e, ok := intent.(events.SnapshotsCreated); ok {
 		return e.Images
 	}
-	if image, ok := imageOfFact(fact); ok {
+	if image, ok := imageOfIntent(intent); ok {
 		return []events.ImageID{image}
 	}
 	return nil
 }
 
-// snapshotOfFact returns the existing snapshot that a fact concerns, and its image.
-func snapshotOfFact(fact events.Event) (image events.ImageID, snapshot events.SnapshotID, ok bool) {
-	switch e := fact.(type) {
+// snapshotOfIntent returns the existing snapshot that an intent concerns, and its image.
+func snapshotOfIntent(intent events.Event) (image events.ImageID, snapshot events.SnapshotID, ok bool) {
+	switch e := intent.(type) {
 	case events.SnapshotRemoved:
 		return e.Image, e.Snapshot, true
 	case events.SnapshotRenamed:
@@ -102,8 +102,8 @@ func snapshotOfFact(fact events.Event) (image events.ImageID, snapshot events.Sn
 }
 
 // check is [Store.Check] without the versions. applying is held.
-func (cat *catalogue) check(fact events.Event) error {
-	switch e := fact.(type) {
+func (cat *catalogue) check(intent events.Event) error {
+	switch e := intent.(type) {
 	case events.ImageCreated:
 		if err := CheckImage(e.Size, e.ObjectSize); err != nil {
 			return err
@@ -114,18 +114,18 @@ func (cat *catalogue) check(fact events.Event) error {
 	case events.SnapshotsCreated:
 		return cat.checkSnapshots(e)
 	}
-	id, ok := imageOfFact(fact)
+	id, ok := imageOfIntent(intent)
 	if !ok {
-		return fault.New(fault.Usage, "%T is not an operation", fact)
+		return fault.New(fault.Usage, "%T is not an operation", intent)
 	}
 	img := cat.images[id]
 	if img == nil {
-		return fault.New(fault.NotFound, "there is no image %d (%T): %w", id, fact, ErrNotFound)
+		return fault.New(fault.NotFound, "there is no image %d (%T): %w", id, intent, ErrNotFound)
 	}
-	if _, snapshot, ok := snapshotOfFact(fact); ok {
-		return cat.checkSnapshot(img, snapshot, fact)
+	if _, snapshot, ok := snapshotOfIntent(intent); ok {
+		return cat.checkSnapshot(img, snapshot, intent)
 	}
-	return img.check(fact)
+	return img.check(intent)
 }
 
 // checkNew checks that an image with this number and name can be created.
@@ -161,10 +161,10 @@ func (cat *catalogue) checkClone(e events.ImageCloned) error {
 	return cat.checkNew(e.Image, e.Name)
 }
 
-// check checks that a fact about an image can be applied.
-func (img *Image) check(fact events.Event) error {
+// check checks that an intent about an image can be applied.
+func (img *Image) check(intent events.Event) error {
 	cat, a := img.catalogue, &img.attributes
-	switch e := fact.(type) {
+	switch e := intent.(type) {
 	case events.ImageResized:
 		if a.has(events.FeatureReadOnly) {
 			return img.errReadOnly()
@@ -280,13 +280,13 @@ func checkSnapshotName(name string) error {
 	return nil
 }
 
-// checkSnapshot checks that a fact about a snapshot can be applied.
-func (cat *catalogue) checkSnapshot(img *Image, id events.SnapshotID, fact events.Event) error {
+// checkSnapshot checks that an intent about a snapshot can be applied.
+func (cat *catalogue) checkSnapshot(img *Image, id events.SnapshotID, intent events.Event) error {
 	s := cat.snapshots[id]
 	if s == nil || s.image != img {
 		return fault.New(fault.NotFound, "there is no snapshot %d of image %q: %w", id, img.names[0], ErrNotFound)
 	}
-	switch e := fact.(type) {
+	switch e := intent.(type) {
 	case events.SnapshotRemoved:
 		if s.protected {
 			return fault.New(fault.Busy, "snapshot %q is protected", s.name)

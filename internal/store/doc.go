@@ -5,7 +5,7 @@
 // # Terms
 //
 //   - A follower is any copy but the owner's: a replica or a standby. A layer's owner is the image it was created for.
-//   - A fact, in this package, is a journal event that changes something other than data, such as a resize.
+//   - An intent is a journal event that changes something other than data, such as a resize.
 //   - A layer's chain is the layer and its ancestors. It is unrelated to the chain (the hash) of a mark.
 //   - A layer shows the content that a read of it returns, from its own file or from an ancestor's.
 //   - A stripe is one of the locks that an image's objects share.
@@ -77,19 +77,19 @@
 // will leave, and is split into spans by object. Then the objects are changed, a group at a time in file order.
 // Adjacent writes are merged, blocks that a later write covers are skipped, and a group's whole blocks are written with
 // one system call (spanwriter.go). Versions order the changes of one object. Different objects are unordered until the
-// plan is executed, which an operation, a fact, a tag, a flush or the end of the step forces. The result equals
+// plan is executed, which an operation, an intent, a tag, a flush or the end of the step forces. The result equals
 // applying the entries one by one, also for a reader: see executePlan. Several images are written in parallel, each by
 // one goroutine, because the kernel serialises writes to a file.
 //
 // Written data are flushed to the disk in bounded pieces (checkpoint.go): on [Store.WriteBack], and before a checkpoint
 // syncs its files, which it also does in parallel.
 //
-// # Facts and operations
+// # Intents and operations
 //
-// [Store.Check] reports whether a fact can be applied, and with which versions. The owner calls it before logging, and
-// recovery before finishing a dead owner's operations. Apply makes the same check before it changes anything: an entry
-// that fails it cannot be part of this copy's history, and is corrupt. The start of an operation only adds it to the
-// unfinished ones. Its finish applies the intent at the finish's position. A checkpoint stores the unfinished
+// [Store.Check] reports whether an intent can be applied, and with which versions. The owner calls it before logging,
+// and recovery before finishing a dead owner's operations. Apply makes the same check before it changes anything: an
+// entry that fails it cannot be part of this copy's history, and is corrupt. The start of an operation only adds it to
+// the unfinished ones. Its finish applies the intent at the finish's position. A checkpoint stores the unfinished
 // operations too, so it may fall between the two.
 //
 // The entries of a run, which are parts of one change, are applied only when all are present, in one step. An
@@ -250,7 +250,7 @@
 //	the store       store.go open.go apply.go spanwriter.go checkpoint.go sync.go resync.go fork.go
 //	compaction      compact.go compactjob.go merge.go
 //	reading         reader.go waiter.go
-//	the catalogue   catalogue.go check.go fact.go image.go staged.go clients.go jobs.go restorepoints.go
+//	the catalogue   catalogue.go check.go intent.go image.go staged.go clients.go jobs.go restorepoints.go
 //	                extents.go trash.go quarantine.go
 //	layers          layer.go layerstore.go
 //	positions       progress.go markers.go

@@ -175,9 +175,9 @@ func (js *Jobs) put(j Job, now events.Instant) {
 	js.set(all)
 }
 
-// jobOf returns the existing job that a fact concerns.
-func jobOf(fact events.Event) (id events.Position, ok bool) {
-	switch e := fact.(type) {
+// jobOf returns the existing job that an intent concerns.
+func jobOf(intent events.Event) (id events.Position, ok bool) {
+	switch e := intent.(type) {
 	case events.JobChanged:
 		return e.Job, true
 	case events.JobBecameReady:
@@ -190,21 +190,21 @@ func jobOf(fact events.Event) (id events.Position, ok bool) {
 	return 0, false
 }
 
-// check checks that a fact of [events.RevisionJobs] can be applied. applying is held.
-func (js *Jobs) check(fact events.Event) error {
-	if e, ok := fact.(events.JobCreated); ok {
+// check checks that an intent of [events.RevisionJobs] can be applied. applying is held.
+func (js *Jobs) check(intent events.Event) error {
+	if e, ok := intent.(events.JobCreated); ok {
 		return js.checkNew(e)
 	}
-	id, ok := jobOf(fact)
+	id, ok := jobOf(intent)
 	if !ok {
-		return js.restorePoints.check(fact)
+		return js.restorePoints.check(intent)
 	}
 	j, ok := js.Get(id)
 	if !ok {
 		return fault.New(fault.NotFound, "there is no job %v: %w", id, ErrNotFound)
 	}
 	fits := j.Open()
-	switch e := fact.(type) {
+	switch e := intent.(type) {
 	case events.JobBecameReady:
 		if fits = j.Intent.Type == events.JobActiveCommit && j.State() == events.JobIsRunning; fits {
 			return js.checkReady(j, e)
@@ -217,7 +217,7 @@ func (js *Jobs) check(fact events.Event) error {
 		fits = fits && j.Ending != ""
 	}
 	if !fits {
-		return fault.New(fault.Busy, "job %v is %s: %T does not follow", id, j.State(), fact)
+		return fault.New(fault.Busy, "job %v is %s: %T does not follow", id, j.State(), intent)
 	}
 	return nil
 }
@@ -246,22 +246,22 @@ func (js *Jobs) checkNew(e events.JobCreated) error {
 	}
 }
 
-// apply applies a fact of [events.RevisionJobs].
-func (js *Jobs) apply(fact events.Event, at stamp) error {
-	if err := js.check(fact); err != nil {
+// apply applies an intent of [events.RevisionJobs].
+func (js *Jobs) apply(intent events.Event, at stamp) error {
+	if err := js.check(intent); err != nil {
 		return corrupt("entry %v cannot be applied: %w", at.position, err)
 	}
-	if e, ok := fact.(events.JobCreated); ok {
+	if e, ok := intent.(events.JobCreated); ok {
 		return js.create(e, at)
 	}
-	id, ok := jobOf(fact)
+	id, ok := jobOf(intent)
 	if !ok {
-		return js.restorePoints.apply(fact, at)
+		return js.restorePoints.apply(intent, at)
 	}
 	j, _ := js.Get(id)
 	transition := JobTransition{at.position, at.time}
 	var err error
-	switch e := fact.(type) {
+	switch e := intent.(type) {
 	case events.JobChanged:
 		if e.Paused && !j.Paused && e.Error != "" {
 			j.Stopped = transition

@@ -113,9 +113,9 @@ func (j *journal) event() events.Event {
 	case roll < 2 && len(j.now.unfinished) > 0:
 		return j.finished()
 	case roll < 4:
-		return events.OperationStarted{Intent: j.fact()}
+		return events.OperationStarted{Intent: j.intent()}
 	case roll < 13:
-		return j.fact()
+		return j.intent()
 	case roll == 13:
 		return events.Flushed{}
 	}
@@ -136,10 +136,10 @@ func (j *journal) finished() events.Event {
 	return events.OperationFinished{Started: o.Started}
 }
 
-// fact returns a random fact that could be made true now.
-func (j *journal) fact() events.Event {
+// intent returns a random intent that could be applied now.
+func (j *journal) intent() events.Event {
 	for {
-		if e := j.anyFact(); j.now.allows(e) {
+		if e := j.anyIntent(); j.now.allows(e) {
 			return e
 		}
 	}
@@ -160,8 +160,8 @@ func (j *journal) writable() events.ImageID {
 	}
 }
 
-// anyFact returns a random fact, which may be impossible.
-func (j *journal) anyFact() events.Event {
+// anyIntent returns a random intent, which may be impossible.
+func (j *journal) anyIntent() events.Event {
 	if len(j.now.images) == 0 {
 		return j.created()
 	}
@@ -199,10 +199,10 @@ func (j *journal) anyFact() events.Event {
 	case 16:
 		return events.ImageFlattened{Image: id}
 	}
-	return j.snapshotFact(id, name)
+	return j.snapshotIntent(id, name)
 }
 
-func (j *journal) snapshotFact(id events.ImageID, name string) events.Event {
+func (j *journal) snapshotIntent(id events.ImageID, name string) events.Event {
 	snapshots := j.now.images[id].snapshots
 	if len(snapshots) == 0 {
 		return events.SnapshotsCreated{Name: name, First: j.now.nextSnapshot, Images: []events.ImageID{id}}
@@ -270,7 +270,7 @@ func (j *journal) span(size uint64) (offset, length uint64) {
 	return uint64(from) * unit, uint64(1+j.intN(longest)) * unit
 }
 
-// allows reports whether a fact could be made true.
+// allows reports whether an intent could be applied.
 func (m *model) allows(e events.Event) bool {
 	free := func(name string) bool {
 		for _, img := range m.images {
@@ -298,12 +298,12 @@ func (m *model) allows(e events.Event) bool {
 		}
 		return true
 	}
-	id, _ := imageOfFact(e)
+	id, _ := imageOfIntent(e)
 	img := m.images[id]
 	if img == nil {
 		return false
 	}
-	_, snapshot, _ := snapshotOfFact(e)
+	_, snapshot, _ := snapshotOfIntent(e)
 	s := img.snapshot(snapshot)
 	switch e := e.(type) {
 	case events.ImageResized:

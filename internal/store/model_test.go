@@ -110,7 +110,7 @@ func (m *model) before(e events.Event) []events.Position {
 		}
 		return out
 	}
-	if id, ok := imageOfFact(e); ok && m.images[id] != nil {
+	if id, ok := imageOfIntent(e); ok && m.images[id] != nil {
 		return []events.Position{m.images[id].version}
 	}
 	return []events.Position{0}
@@ -168,7 +168,7 @@ func (m *model) do(e events.Event, at events.Position) {
 			m.nextSnapshot = e.First + events.SnapshotID(i) + 1
 		}
 	default:
-		if id, ok := imageOfFact(e); ok {
+		if id, ok := imageOfIntent(e); ok {
 			m.images[id].do(e, at)
 		} else {
 			m.doJob(e, at)
@@ -176,10 +176,10 @@ func (m *model) do(e events.Event, at events.Position) {
 	}
 }
 
-// do carries out a fact about one image.
+// do carries out an intent about one image.
 func (img *modelImage) do(e events.Event, at events.Position) {
 	img.version = at
-	_, snapshot, _ := snapshotOfFact(e)
+	_, snapshot, _ := snapshotOfIntent(e)
 	img.snapshots = slices.Clone(img.snapshots)
 	which := slices.IndexFunc(img.snapshots, func(s *modelSnapshot) bool { return s.id == snapshot })
 	change := func(f func(s *modelSnapshot)) {

@@ -47,7 +47,7 @@ func (m *model) ownerOf(snapshot events.SnapshotID) events.ImageID {
 	return 0
 }
 
-// doJob carries out a fact about jobs or the past.
+// doJob carries out an intent about jobs or the past.
 func (m *model) doJob(e events.Event, at events.Position) {
 	id, _ := jobOf(e)
 	m.jobs = slices.Clone(m.jobs)

@@ -119,25 +119,25 @@ func (o *owner) step() {
 	o.apply()
 }
 
-// tryFact is try for a fact that the model has to allow, too.
-func (o *owner) tryFact(fact events.Event) bool { return o.j.now.allows(fact) && o.try(fact) }
+// tryIntent is try for an intent that the model has to allow, too.
+func (o *owner) tryIntent(intent events.Event) bool { return o.j.now.allows(intent) && o.try(intent) }
 
 func (o *owner) clone() {
 	id, s := o.j.image(), o.j.now.nextSnapshot
-	_ = o.tryFact(events.SnapshotsCreated{Name: fmt.Sprint("s", s), First: s, Images: []events.ImageID{id}}) &&
-		o.tryFact(events.SnapshotProtected{Image: id, Snapshot: s}) &&
-		o.tryFact(events.ImageCloned{Image: o.j.now.next, Name: fmt.Sprint("clone", o.j.now.next), Parent: id, Snapshot: s})
+	_ = o.tryIntent(events.SnapshotsCreated{Name: fmt.Sprint("s", s), First: s, Images: []events.ImageID{id}}) &&
+		o.tryIntent(events.SnapshotProtected{Image: id, Snapshot: s}) &&
+		o.tryIntent(events.ImageCloned{Image: o.j.now.next, Name: fmt.Sprint("clone", o.j.now.next), Parent: id, Snapshot: s})
 }
 
 // dismantle removes what it can of the snapshots of an image, and sometimes the image.
 func (o *owner) dismantle() {
 	id := o.j.image()
 	for _, s := range o.j.now.images[id].snapshots {
-		o.tryFact(events.SnapshotUnprotected{Image: id, Snapshot: s.id})
-		o.tryFact(events.SnapshotRemoved{Image: id, Snapshot: s.id})
+		o.tryIntent(events.SnapshotUnprotected{Image: id, Snapshot: s.id})
+		o.tryIntent(events.SnapshotRemoved{Image: id, Snapshot: s.id})
 	}
 	if o.rng.IntN(3) == 0 {
-		o.tryFact(events.ImageRemoved{Image: id})
+		o.tryIntent(events.ImageRemoved{Image: id})
 	}
 }
 

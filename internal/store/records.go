@@ -85,7 +85,7 @@ func layerObjectName(id LayerID, index uint64) string {
 // Operation is an operation that was started and has not finished.
 type Operation struct {
 	Started events.Position // the position of its start, which is its number
-	Intent  events.Event    // the fact that its finish applies
+	Intent  events.Event    // applied by its finish
 }
 
 type jsonOperation struct {

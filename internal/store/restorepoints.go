@@ -163,10 +163,10 @@ func (p *RestorePoints) markPartial() {
 	p.points, p.core.metaDirty = points, true
 }
 
-// check checks that a fact about restore points can be applied. It ignores whether this copy still has a point, because
-// other copies may.
-func (p *RestorePoints) check(fact events.Event) error {
-	switch e := fact.(type) {
+// check checks that an intent about restore points can be applied. It ignores whether this copy still has a point,
+// because other copies may.
+func (p *RestorePoints) check(intent events.Event) error {
+	switch e := intent.(type) {
 	case events.HistoryConfigured, events.RestorePointsDropped:
 		return nil
 	case events.RestorePointSet:
@@ -183,12 +183,12 @@ func (p *RestorePoints) check(fact events.Event) error {
 	case events.ImageRestored:
 		return p.catalogue.checkRestored(e)
 	}
-	return fault.New(fault.Usage, "%T is not an operation", fact)
+	return fault.New(fault.Usage, "%T is not an operation", intent)
 }
 
-// apply applies a validated fact about restore points.
-func (p *RestorePoints) apply(fact events.Event, at stamp) error {
-	switch e := fact.(type) {
+// apply applies a validated intent about restore points.
+func (p *RestorePoints) apply(intent events.Event, at stamp) error {
+	switch e := intent.(type) {
 	case events.HistoryConfigured:
 		if !p.transient {
 			p.replace(e, p.points)

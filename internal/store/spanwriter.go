@@ -15,9 +15,9 @@ import (
 const plannedMax = 16 << 10
 
 // plan holds the validated changes of a step that are not yet executed, by object. Changes to different objects are
-// independent: versions order the changes of one object, and anything that orders all of them (an operation, a fact, a
-// tag, a flush, the end of the step) executes the plan first. So objects can be changed in file order, and data that a
-// later change overwrites are never written.
+// independent: versions order the changes of one object, and anything that orders all of them (an operation, an intent,
+// a tag, a flush, the end of the step) executes the plan first. So objects can be changed in file order, and data that
+// a later change overwrites are never written.
 type plan struct {
 	objects []plannedObject
 	spans   []plannedSpan

@@ -307,7 +307,7 @@ func TestObjectsOfALargeClone(t *testing.T) {
 		img, _ := r.Image(image)
 		do(events.Written{Image: image, Offset: object * ObjectSizeDefault, Data: []byte("x")}, img.ObjectVersion(object))
 	}
-	fact := func(e events.Event) {
+	applyIntent := func(e events.Event) {
 		t.Helper()
 		before, err := r.Check(e)
 		if err != nil {
@@ -315,12 +315,12 @@ func TestObjectsOfALargeClone(t *testing.T) {
 		}
 		do(e, before...)
 	}
-	fact(events.ImageCreated{Image: 1, Name: "a", Size: 32 << 40, ObjectSize: ObjectSizeDefault})
+	applyIntent(events.ImageCreated{Image: 1, Name: "a", Size: 32 << 40, ObjectSize: ObjectSizeDefault})
 	write(1, 700)
 	write(1, last)
-	fact(events.SnapshotsCreated{Name: "s", First: 1, Images: []events.ImageID{1}})
-	fact(events.SnapshotProtected{Image: 1, Snapshot: 1})
-	fact(events.ImageCloned{Image: 2, Name: "c", Parent: 1, Snapshot: 1})
+	applyIntent(events.SnapshotsCreated{Name: "s", First: 1, Images: []events.ImageID{1}})
+	applyIntent(events.SnapshotProtected{Image: 1, Snapshot: 1})
+	applyIntent(events.ImageCloned{Image: 2, Name: "c", Parent: 1, Snapshot: 1})
 	write(2, 70_000)
 	write(1, 3)
 	for v, want := range map[View][]uint64{

@@ -27,8 +27,8 @@ import (
 const claimAttempts = 10
 
 // claimWithRetry claims a tag after the log's end, which fences every earlier writer, and waits until the claim is
-// applied. If another writer is still appending, it catches up and tries again. While the log is full it waits, and
-// calls serveFollowers so that followers can free space.
+// applied. If another writer is still appending, it catches up and tries again, claimAttempts times in all. While the
+// log is full it waits without limit, and calls serveFollowers so that followers can free space.
 func (od *openDirectory) claimWithRetry(ctx context.Context, reason events.TagReason, serveFollowers func() error) error {
 	for tries := 0; tries < claimAttempts; {
 		err := od.claimTag(ctx, reason)

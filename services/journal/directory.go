@@ -113,7 +113,7 @@ func (d *directory) keepOpen(ctx context.Context, reason events.TagReason) {
 		case ctx.Err() != nil:
 			d.end(err)
 			return host.StopReopening()
-		case takenOver(err):
+		case isFenced(err):
 			d.enterFenced(err)
 			<-ctx.Done()
 			return host.StopReopening()
@@ -131,8 +131,8 @@ func (d *directory) keepOpen(ctx context.Context, reason events.TagReason) {
 	})
 }
 
-// takenOver reports whether an error means that another writer has the directory.
-func takenOver(err error) bool {
+// isFenced reports whether an error means that another writer has the directory.
+func isFenced(err error) bool {
 	return errors.Is(err, bus.ErrOvertaken) || errors.Is(err, applier.ErrFenced)
 }
 

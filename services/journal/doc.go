@@ -85,6 +85,7 @@
 // The second column is librbd's name. The table is in state.go. From opening, replaying, flushing, restarting, failed
 // and fenced, a release leads to closing. Followers are served from the end of replaying on, before a tag is claimed;
 // with a replicated log, only once it is claimed or the log is full. A fenced directory stays down until policy acts.
+// The state flushing is named after librbd's, and has nothing to do with a client's FLUSH.
 //
 // # When a step fails
 //

@@ -36,19 +36,19 @@ type historyOperations struct {
 }
 
 // record implements [host.Record].
-func (o *historyOperations) record(ctx context.Context, fact events.Event) error {
-	_, err := o.run(ctx, func() (events.Event, error) { return fact, nil })
+func (o *historyOperations) record(ctx context.Context, intent events.Event) error {
+	_, err := o.run(ctx, func() (events.Event, error) { return intent, nil })
 	return err
 }
 
-// recordMaintenance is record for automatic changes. While a new entry could cause a split brain, it drops the fact and
-// returns nil, unless writers need the space.
-func (o *historyOperations) recordMaintenance(ctx context.Context, fact events.Event) error {
+// recordMaintenance is record for automatic changes. While a new entry could cause a split brain, it drops the intent
+// and returns nil, unless writers need the space.
+func (o *historyOperations) recordMaintenance(ctx context.Context, intent events.Event) error {
 	full := o.dir.Service.Bus.CheckSpace(diskspace.DataAfterRefusal) != nil
 	if head, replicas := o.replicas(); !full && mayBeReplaced(head, replicas, time.Now(), o.silence) {
 		return nil
 	}
-	return o.record(ctx, fact)
+	return o.record(ctx, intent)
 }
 
 // mayBeReplaced reports whether a replica may have been promoted with all of this primary's entries. This primary could
@@ -71,7 +71,7 @@ func mayBeReplaced(head events.Mark, replicas []api.Replica, now time.Time, sile
 	return may
 }
 
-// run journals the fact that intend returns, without pausing writers, and waits until it is applied. It may use the
+// run journals the intent that intend returns, without pausing writers, and waits until it is applied. It may use the
 // space reserve: only a new restore point takes space, and very little.
 func (o *historyOperations) run(ctx context.Context, intend func() (events.Event, error)) (ops.Outcome, error) {
 	return o.runRecalling(ctx, nil, intend)

@@ -14,29 +14,29 @@ import (
 )
 
 // exported makes of a log what an export of it holds, as the command line does: changes
-// and the facts of operations that did not fail. Images go by the names that they have in
+// and the intents of operations that did not fail. Images go by the names that they have in
 // names, snapshots by those in snapshots.
 func exported(all []logEntry, names map[events.ImageID]string, snapshots map[events.SnapshotID]string) []api.ImportEntry {
 	intents := map[events.Position]events.Event{}
 	var out []api.ImportEntry
 	for _, e := range all {
-		fact := e.Event
-		switch f := fact.(type) {
+		event := e.Event
+		switch f := event.(type) {
 		case events.OperationStarted:
 			intents[e.position] = f.Intent
 			continue
 		case events.OperationFinished:
-			if fact = intents[f.Started]; fact == nil || f.Failure != "" {
+			if event = intents[f.Started]; event == nil || f.Failure != "" {
 				continue
 			}
 		case events.Flushed:
 			continue
 		}
-		i := api.ImportEntry{Entry: events.EncodeEntry(events.Entry{Event: fact})}
-		if image, _, _, ok := events.Range(fact); ok {
+		i := api.ImportEntry{Entry: events.EncodeEntry(events.Entry{Event: event})}
+		if image, _, _, ok := events.Range(event); ok {
 			i.Image = names[image]
 		}
-		switch f := fact.(type) {
+		switch f := event.(type) {
 		case events.SnapshotsCreated:
 			for config, image := range f.Images {
 				i.Images = append(i.Images, names[image])

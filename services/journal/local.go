@@ -116,7 +116,7 @@ func (s *localImages) keepOpen(ctx context.Context) (fenced error) {
 			loop.Backoff.Reset()
 			wait.Sleep(ctx, reopenBackoffFirst)
 			return host.ReopenNow()
-		case takenOver(err):
+		case isFenced(err):
 			fenced = err
 			return host.StopReopening()
 		}
@@ -185,7 +185,7 @@ func (s *localImages) open(ctx context.Context) (*localJournal, error) {
 	case j == nil:
 	case !j.ended():
 		return j, nil
-	case takenOver(j.close()):
+	case isFenced(j.close()):
 		return nil, j.err
 	default:
 		s.Dir.Log.Error("the local journal has failed; it is opened again", "error", j.err)
@@ -199,7 +199,7 @@ func (s *localImages) open(ctx context.Context) (*localJournal, error) {
 
 // drop deletes the local journal and all its content.
 func (s *localImages) drop(ctx context.Context) error {
-	if err := s.close(); takenOver(err) { // other errors concern only data that is being deleted
+	if err := s.close(); isFenced(err) { // other errors concern only data that is being deleted
 		return err
 	}
 	s.setJournal(nil)
@@ -247,11 +247,11 @@ func nextAlignment(wanted, have []store.ImageInfo, next events.ImageID) events.E
 // align creates, changes and removes images until the local journal has exactly the wanted ones.
 func (j *localJournal) align(wanted []store.ImageInfo) error {
 	for {
-		fact := nextAlignment(wanted, j.Store.Images(), j.Store.NextImageID())
-		if fact == nil {
+		intent := nextAlignment(wanted, j.Store.Images(), j.Store.NextImageID())
+		if intent == nil {
 			return nil
 		}
-		op := ops.Operation{Isolation: ops.Exclusive, Destroys: true, Intend: func() (events.Event, error) { return fact, nil }}
+		op := ops.Operation{Isolation: ops.Exclusive, Destroys: true, Intend: func() (events.Event, error) { return intent, nil }}
 		if _, err := j.operations.Execute(op); err != nil {
 			return err
 		}
@@ -349,7 +349,7 @@ func (d *dirResources) giveUpLocal(ctx context.Context) (outcome string, err err
 	if err = cmp.Or(err, d.dir.Token.Check(ctx)); err != nil {
 		return "", err
 	}
-	return outcome, c.giveUpTo(ctx, state.Last)
+	return outcome, c.dropThrough(ctx, state.Last)
 }
 
 // The content of local images is at the node that served the directory last. Another node claims the directory only
@@ -376,9 +376,12 @@ func lastServingTag(tags []events.TagClaimed) (last events.TagClaimed) {
 }
 
 // takeOver rebuilds the content from the local journal, if another node of the site served the directory last. If that
-// fails, so does the opening, and policy maps the directory back when that node returns. A forced promotion, a rescue
-// or an operator's consent gives the content up instead. A directory with several masters continues without its local
-// images.
+// fails, the first of these applies:
+//
+//   - The content is discarded if an operator has consented, or if the journal is beyond repair in a forced promotion
+//     or a rescue.
+//   - With several masters, a journal that is beyond repair but not empty leaves only the local images unserved.
+//   - The opening fails, and policy maps the directory back to the other node when that returns.
 func (s *localImages) takeOver(ctx context.Context, reason events.TagReason, rescued bool) error {
 	d, last := s.res, lastServingTag(s.Store.Tags())
 	if node := d.deps.Node; last.Site != node.Site.UUID || last.Node == node.Name || !s.Store.HasLocal() {
@@ -392,9 +395,9 @@ func (s *localImages) takeOver(ctx context.Context, reason events.TagReason, res
 		_, err = s.open(ctx)
 	}
 	switch {
-	case err == nil, ctx.Err() != nil, takenOver(err):
+	case err == nil, ctx.Err() != nil, isFenced(err):
 		return err
-	case (reason == events.TagForced || rescued) && beyondRepair(err), d.stranded.recordUnavailable(d.dir.ID, last.Tag):
+	case (reason == events.TagForced || rescued) && beyondRepair(err), d.stranded.recordAndCheckConsent(d.dir.ID, last.Tag):
 		return d.dir.Local().Discard(ctx, "it was at node "+last.Node)
 	case d.copies.severalMasters() && log.Last > 0 && beyondRepair(err):
 		// The other images must not wait for a node that may be dead. The local log is left untouched, so that only the files
@@ -420,9 +423,9 @@ type strandedContent struct {
 	abandoned bool
 }
 
-// recordUnavailable records that the content served under a tag is unavailable, and reports whether an operator has
+// recordAndCheckConsent records that the content served under a tag is unavailable, and reports whether an operator has
 // agreed to abandon it.
-func (s *stranded) recordUnavailable(id events.DirectoryID, tag events.Tag) bool {
+func (s *stranded) recordAndCheckConsent(id events.DirectoryID, tag events.Tag) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.of == nil {

@@ -85,17 +85,18 @@ func (s *resumables) of(id events.DirectoryID) iter.Seq[*resumable] {
 	}
 }
 
-// resumeSessions resumes the sessions that lost the directory with the node's lease. It runs before any client is
-// admitted, so no client can observe that a logged but unacknowledged write is executed twice.
+// resumeSessions resumes the NBD sessions that were suspended when the node lost its lease or was fenced. It runs
+// before any gateway or program is admitted, so none can observe that a logged but unacknowledged write is executed
+// twice.
 func (od *openDirectory) resumeSessions() {
 	resumed := map[*resumable]*binding{}
 	for r := range od.res.resumables.of(od.Dir.ID) {
 		r.mu.Lock()
 		old := r.bound
-		waits := old.lost() && !r.resuming && !wait.Fired(r.ended) && !wait.Fired(r.noResume)
-		r.resuming = r.resuming || waits
+		needsResume := old.lost() && !r.resuming && !wait.Fired(r.ended) && !wait.Fired(r.noResume)
+		r.resuming = r.resuming || needsResume
 		r.mu.Unlock()
-		if !waits {
+		if !needsResume {
 			continue
 		}
 		b, err := r.reopen(od, old)
@@ -106,9 +107,9 @@ func (od *openDirectory) resumeSessions() {
 		}
 		resumed[r] = b
 	}
-	// A client may have several sessions. None may read before the writes of all of them have been resubmitted.
+	// An NBD client may have several sessions. None may read before the writes of all of them have been resubmitted.
 	for r, b := range resumed {
-		if b.session.Right() != nil {
+		if b.session.WriteRight() != nil {
 			r.resubmit(b, false)
 		}
 	}
@@ -118,10 +119,11 @@ func (od *openDirectory) resumeSessions() {
 				more = r.resubmit(b, true)
 			}
 		}
-		if b.session.Right() != nil {
+		if b.session.WriteRight() != nil {
 			finish()
 		} else {
-			go finish() // it has logged nothing, and its first write may wait for a gateway that is not admitted yet
+			// A session without the right has logged nothing. Its first write may wait for a gateway that is not admitted yet.
+			go finish()
 		}
 	}
 	if len(resumed) > 0 {
@@ -156,7 +158,7 @@ func (b *binding) reopen(ctx context.Context, od *openDirectory, name events.Ima
 	if od.clientServer.Recovering() {
 		return nil, fault.New(fault.Fenced, "the directory is being recovered")
 	}
-	right := b.session.Right()
+	right := b.session.WriteRight()
 	if right != nil && right.HandedOver() {
 		return nil, fault.New(fault.Fenced, "it had handed the image over to another writer")
 	}

@@ -95,24 +95,25 @@ type offlineCopy struct {
 	log   *bus.Log
 }
 
-// giveUpTo drops the journal up to and including a sequence, and makes the store continue after it.
-func (c offlineCopy) giveUpTo(ctx context.Context, last uint64) error {
+// dropThrough drops the journal up to and including a sequence, and makes the store continue after it.
+func (c offlineCopy) dropThrough(ctx context.Context, last uint64) error {
 	if err := c.log.Trim(ctx, last+1); err != nil {
 		return err
 	}
 	return c.store.ContinueAfter(last)
 }
 
+// openOffline opens the store and its journal without replaying or serving. The caller closes the store.
 func (d *dirResources) openOffline(ctx context.Context) (offlineCopy, error) {
-	r, err := store.Open(d.deps.FS, d.dir.Folder())
+	st, err := store.Open(d.deps.FS, d.dir.Folder())
 	if err != nil {
 		return offlineCopy{}, err
 	}
-	log, err := d.openLog(ctx, r)
+	log, err := d.openLog(ctx, st)
 	if err != nil {
-		return offlineCopy{}, errors.Join(err, r.Close())
+		return offlineCopy{}, errors.Join(err, st.Close())
 	}
-	return offlineCopy{r, log}, nil
+	return offlineCopy{st, log}, nil
 }
 
 // salvage replays the journal into the copy, up to the first message that is unreadable or does not apply. It returns
@@ -257,7 +258,7 @@ func (d *dirResources) giveUpJournal(ctx context.Context, discard bool) (reply a
 	if err := d.disconnectAll(ctx); err != nil {
 		return reply, err
 	}
-	if err := c.giveUpTo(ctx, state.Last); err != nil {
+	if err := c.dropThrough(ctx, state.Last); err != nil {
 		return reply, err
 	}
 	if err := d.forgetFront(c); err != nil {

@@ -43,13 +43,14 @@
 //
 //	the lease's holder         the log                                      revoked
 //	silent for a term          is storing the renewals of others            at once
-//	sends heartbeats, or late  stored only others' renewals for a term      at once
+//	otherwise not renewing     stored only others' renewals for a term      at once
 //	silent, like all others    replies                                      after the long silence
 //	renews                     -                                            never
 //
 // Nothing is revoked for a term after this notifier started, was paused or lost its connection, after the log had no
-// quorum, or after a holder reported that it extends its lease alone. An instance from which no heartbeat has arrived
-// yet gets the long silence. A longer [events.FailureTimeout] lengthens all these waits.
+// quorum, or after a holder reported that it extends its lease without the log because no other server runs. An
+// instance from which no heartbeat has arrived yet gets the long silence. A longer [events.FailureTimeout] lengthens
+// all these waits.
 //
 // # Lifecycle events
 //

@@ -103,7 +103,7 @@ func (l *Log) Append(ctx context.Context, subject string, data []byte, last uint
 	}
 	sequence, err := l.cfg.Journal.Append(ctx, subject, data, last)
 	if err == nil && route == journalFirst {
-		l.frame(m, false)
+		l.writeFrame(m, false)
 	}
 	return sequence, err
 }
@@ -125,7 +125,7 @@ func (l *Log) Answer(subject string, data []byte, last uint64, entries int) (sto
 // frameAndQueue puts a message into the ring and the queue, if the journal is certain to have space for it, and reports
 // whether it did.
 func (l *Log) frameAndQueue(m message) bool {
-	return l.cfg.Journal.CheckSpace(diskspace.Data, (queueMax+1)*frameMax) == nil && l.frame(m, true)
+	return l.cfg.Journal.CheckSpace(diskspace.Data, (queueMax+1)*frameMax) == nil && l.writeFrame(m, true)
 }
 
 // chooseRoute returns the route of a message, and starts to create a ring when enough messages would have used one.
@@ -149,8 +149,9 @@ func (l *Log) chooseRoute(bytes, entries int) route {
 	return route
 }
 
-// frame writes a message into the ring, queues it if it is answered early, and reports whether it succeeded.
-func (l *Log) frame(m message, early bool) bool {
+// writeFrame writes a message into the ring, and reports whether it succeeded. If early is set, the journal does not
+// have the message yet, so it is also queued for the append.
+func (l *Log) writeFrame(m message, early bool) bool {
 	l.framing.Lock()
 	defer l.framing.Unlock()
 	l.mu.Lock()

@@ -4,7 +4,7 @@
 //	LIFECYCLE ──consumer webhook_NAME────────┐
 //	                                         ├─► POST ─► Decide ─► acknowledged
 //	DELIVERIES ─consumer webhook_again_NAME──┘             ├─► retry after a delay
-//	     ▲   resent letters                                └─► LetterDied ─► DELIVERIES
+//	     ▲   resent dead letters                           └─► LetterDied ─► DELIVERIES
 //	     └─────────────── an operator ◄── dead letters ◄─────────────────────────┘
 //
 // # What is sent
@@ -20,7 +20,7 @@
 //     If the process is killed between the POST and the acknowledgement, the POST is repeated with the same ID. Each
 //     URL's position is a durable consumer, so it survives restarts, and notifiers with the same URLs share the work.
 //   - In order: each URL has one event in flight, and the next waits until that is accepted or abandoned. Resent
-//     letters are not ordered with the other events.
+//     dead letters are not ordered with the other events.
 //   - An unresponsive URL delays neither other URLs nor any other work.
 //   - An event that LIFECYCLE (64 MiB, oldest first) drops before delivery is lost. So is the position of a URL that no
 //     notifier has used for 30 days.

@@ -100,12 +100,12 @@ func (e *exporter) prepare(ctx context.Context, name events.DirectoryName) error
 	}
 	e.names = namesNow(images, snapshots, jobs)
 	for _, part := range slices.Backward(parts) {
-		facts, err := part.facts(ctx)
+		intents, err := part.intents(ctx)
 		if err != nil {
 			return err
 		}
-		for _, fact := range slices.Backward(facts) {
-			e.names.Undo(fact)
+		for _, intent := range slices.Backward(intents) {
+			e.names.Undo(intent)
 		}
 	}
 	return nil
@@ -129,21 +129,21 @@ func namesNow(images []api.Image, snapshots []api.Snapshot, jobs []api.Job) *jou
 	return names
 }
 
-// facts returns the facts of the journal's completed operations, in order.
-func (e *exporter) facts(ctx context.Context) ([]events.Event, error) {
-	var facts []events.Event
+// intents returns the intents of the journal's completed operations, in order.
+func (e *exporter) intents(ctx context.Context) ([]events.Event, error) {
+	var intents []events.Event
 	passed := journaltext.NewNames()
 	err := e.entries(ctx, nil, func(b *events.Batch, i int) error {
 		event := b.Entries[i].Event
 		if _, _, _, data := events.Range(event); data {
 			return nil
 		}
-		if fact := passed.Advance(b.Position(i), event); fact != nil {
-			facts = append(facts, fact)
+		if intent := passed.Advance(b.Position(i), event); intent != nil {
+			intents = append(intents, intent)
 		}
 		return nil
 	})
-	return facts, err
+	return intents, err
 }
 
 // writeTo writes the export to a file, or to standard output.
@@ -231,7 +231,7 @@ func (e *exporter) write(ctx context.Context, w io.Writer) error {
 func (e *exporter) appendLine(buf []byte, b *events.Batch, i int) ([]byte, error) {
 	entry, at := b.Entries[i], b.Position(i)
 	l := journaltext.Line{Position: at, Time: b.End.Time, Entry: entry, Named: e.names.Of(entry.Event)}
-	if fact := e.names.FactOf(entry.Event); fact != nil && !l.Complete(fact) {
+	if intent := e.names.IntentOf(entry.Event); intent != nil && !l.Complete(intent) {
 		e.count.Unnamed++
 	}
 	e.names.Advance(at, entry.Event)

@@ -159,33 +159,33 @@ var errLine = errors.New("the line cannot be imported")
 
 // addLine queues the entry of a line. An operation is queued when the line of its successful end arrives.
 func (i *importer) addLine(number int, l journaltext.Line) error {
-	fact := l.Entry.Event
-	switch e := fact.(type) {
+	event := l.Entry.Event
+	switch e := event.(type) {
 	case events.OperationStarted:
 		i.started[l.Position] = startedLine{number, l, e.Intent}
-		fact = nil
+		event = nil
 	case events.OperationFinished:
-		fact = i.started[e.Started].intent
+		event = i.started[e.Started].intent
 		delete(i.started, e.Started)
 		if e.Failure != "" {
-			fact = nil
+			event = nil
 		}
-		if fact == nil {
+		if event == nil {
 			i.count.LeftOut++
 		}
 	case events.Flushed:
-		fact = nil
+		event = nil
 	}
-	if fact == nil {
+	if event == nil {
 		i.dropOpenRun()
 		return nil
 	}
-	return i.addFact(number, l, fact)
+	return i.addEvent(number, l, event)
 }
 
-// addFact queues the fact or change of a line.
-func (i *importer) addFact(number int, l journaltext.Line, fact events.Event) error {
-	lines, err := importsOf(number, l, fact)
+// addEvent queues the intent or change of a line.
+func (i *importer) addEvent(number int, l journaltext.Line, event events.Event) error {
+	lines, err := importsOf(number, l, event)
 	if err != nil {
 		return err
 	}
@@ -201,13 +201,13 @@ func (i *importer) addFact(number int, l journaltext.Line, fact events.Event) er
 	return nil
 }
 
-// importOfLine encodes a fact or a change with the names from its line.
-func importOfLine(number int, l journaltext.Line, fact events.Event) (importLine, error) {
-	if !l.Complete(fact) {
+// importOfLine encodes an intent or a change with the names from its line.
+func importOfLine(number int, l journaltext.Line, event events.Event) (importLine, error) {
+	if !l.Complete(event) {
 		return importLine{}, fmt.Errorf("%w: it does not name its image or snapshot", errLine)
 	}
 	return importLine{number, api.ImportEntry{
-		Image: l.Image, Snapshot: l.Snapshot, Images: l.Images, Entry: events.EncodeEntry(events.Entry{Event: fact}),
+		Image: l.Image, Snapshot: l.Snapshot, Images: l.Images, Entry: events.EncodeEntry(events.Entry{Event: event}),
 	}}, nil
 }
 
@@ -309,10 +309,10 @@ func (i *importer) finishStarted(ctx context.Context) error {
 	return nil
 }
 
-// importsOf returns the events to execute for a fact or a change. Jobs and restore points belong to their original
+// importsOf returns the events to execute for an intent or a change. Jobs and restore points belong to their original
 // directory, so only a job's effect on images and snapshots is imported.
-func importsOf(number int, l journaltext.Line, fact events.Event) ([]importLine, error) {
-	switch e := fact.(type) {
+func importsOf(number int, l journaltext.Line, event events.Event) ([]importLine, error) {
+	switch e := event.(type) {
 	case events.JobCreated, events.JobChanged, events.JobConcluded,
 		events.HistoryConfigured, events.RestorePointSet, events.RestorePointsDropped:
 		return nil, nil
@@ -323,11 +323,11 @@ func importsOf(number int, l journaltext.Line, fact events.Event) ([]importLine,
 	case events.JobDecided:
 		return importsOfDecision(number, l, e)
 	}
-	one, err := importOfLine(number, l, fact)
+	one, err := importOfLine(number, l, event)
 	return []importLine{one}, err
 }
 
-// importsOfDecision returns the plain facts that have the effect of a job's decision.
+// importsOfDecision returns the plain intents that have the effect of a job's decision.
 func importsOfDecision(number int, l journaltext.Line, e events.JobDecided) ([]importLine, error) {
 	const byName = 1 // a placeholder ID: images and snapshots are matched by name
 	switch {

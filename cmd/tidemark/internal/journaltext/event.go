@@ -22,13 +22,12 @@ const firstBytes = 16
 // kinds returns a zero event of each kind. In the text form, an event's kind and keys are the names of its Go type and
 // fields in snake case. Exports depend on them, so those names must never change.
 func kinds() []events.Event {
-	return append(facts(), events.Written{}, events.Discarded{}, events.Zeroed{}, events.PatternWritten{}, events.CompareWritten{},
+	return append(intents(), events.Written{}, events.Discarded{}, events.Zeroed{}, events.PatternWritten{}, events.CompareWritten{},
 		events.Flushed{}, events.OperationStarted{}, events.OperationFinished{})
 }
 
-// facts returns a zero event of each kind that can be the intent of an operation. In this package, a fact is such an
-// event, not an event of a control stream.
-func facts() []events.Event {
+// intents returns a zero event of each kind that an operation can carry.
+func intents() []events.Event {
 	return []events.Event{
 		events.ImageCreated{},
 		events.ImageResized{},
@@ -193,7 +192,7 @@ func (f fields) takeIntent(name string) (events.Event, error) {
 	if err := f.take(name, &inner); err != nil {
 		return nil, err
 	}
-	e, err := inner.takeEvent(facts())
+	e, err := inner.takeEvent(intents())
 	if err != nil {
 		return nil, err
 	}

@@ -240,16 +240,16 @@ func TestNames(t *testing.T) {
 		n.AddSnapshot(6, "s")
 		return n
 	}
-	var facts []events.Event
+	var intents []events.Event
 	forward := now()
 	for i, h := range history {
-		if fact := forward.Advance(at(i+1), h.e); fact != nil {
-			facts = append(facts, fact)
+		if intent := forward.Advance(at(i+1), h.e); intent != nil {
+			intents = append(intents, intent)
 		}
 	}
 	n := now()
-	for i := len(facts) - 1; i >= 0; i-- {
-		n.Undo(facts[i])
+	for i := len(intents) - 1; i >= 0; i-- {
+		n.Undo(intents[i])
 	}
 	n.AddImage(2, "second") // a removal does not say what it removed
 	n.AddSnapshot(1, "before")
@@ -258,7 +258,7 @@ func TestNames(t *testing.T) {
 		if !reflect.DeepEqual(got, h.want) {
 			t.Errorf("entry %d, %T: named %+v, want %+v", i+1, h.e, got, h.want)
 		}
-		if fact := n.FactOf(h.e); fact != nil && i != 4 && !got.Complete(fact) {
+		if intent := n.IntentOf(h.e); intent != nil && i != 4 && !got.Complete(intent) {
 			t.Errorf("entry %d: %+v is not complete", i+1, got)
 		}
 		n.Advance(at(i+1), h.e)

@@ -44,9 +44,9 @@ func (n *Names) AddImage(image events.ImageID, name string) {
 // AddSnapshot sets the name of a snapshot.
 func (n *Names) AddSnapshot(snapshot events.SnapshotID, name string) { n.snapshots[snapshot] = name }
 
-// FactOf returns the fact of an entry: the intent for the start or the end of an operation, and otherwise the event
+// IntentOf returns the intent of the operation that an entry starts or ends, and for any other entry the event
 // itself. It returns nil for the end of an operation that failed or whose start is unknown.
-func (n *Names) FactOf(e events.Event) events.Event {
+func (n *Names) IntentOf(e events.Event) events.Event {
 	switch e := e.(type) {
 	case events.OperationStarted:
 		return e.Intent
@@ -61,7 +61,7 @@ func (n *Names) FactOf(e events.Event) events.Event {
 
 // Of returns the names that an event refers to. Call it before [Names.Advance] for that event.
 func (n *Names) Of(e events.Event) Named {
-	switch e := n.FactOf(e).(type) {
+	switch e := n.IntentOf(e).(type) {
 	case events.ImageCreated:
 		return Named{Image: e.Name}
 	case events.ImageCloned:
@@ -87,12 +87,12 @@ func (n *Names) Of(e events.Event) Named {
 	}
 }
 
-// Complete reports whether n has all the names that an import of fact needs.
-func (n Named) Complete(fact events.Event) bool {
-	if _, several := fact.(events.SnapshotsCreated); several {
+// Complete reports whether n has all the names that an import of intent needs.
+func (n Named) Complete(intent events.Event) bool {
+	if _, several := intent.(events.SnapshotsCreated); several {
 		return !slices.Contains(n.Images, "")
 	}
-	image, snapshot := subjectOf(fact)
+	image, snapshot := subjectOf(intent)
 	return (image == 0 || n.Image != "") && (snapshot == 0 || n.Snapshot != "")
 }
 
@@ -153,10 +153,10 @@ func first(names []string) string {
 	return ""
 }
 
-// Advance applies an entry to the names. It returns the entry's fact for [Names.Undo], or nil if the entry starts an
+// Advance applies an entry to the names. It returns the entry's intent for [Names.Undo], or nil if the entry starts an
 // operation or ends one without effect.
 func (n *Names) Advance(at events.Position, e events.Event) events.Event {
-	fact := n.FactOf(e)
+	intent := n.IntentOf(e)
 	n.since = cmp.Or(n.since, at)
 	switch e := e.(type) {
 	case events.OperationStarted:
@@ -166,7 +166,7 @@ func (n *Names) Advance(at events.Position, e events.Event) events.Event {
 		delete(n.intents, e.Started)
 		at = e.Started
 	}
-	switch e := fact.(type) {
+	switch e := intent.(type) {
 	case events.ImageCreated:
 		n.images[e.Image] = []string{e.Name}
 	case events.ImageCloned:
@@ -188,12 +188,13 @@ func (n *Names) Advance(at events.Position, e events.Event) events.Event {
 	case events.SnapshotRemoved:
 		delete(n.snapshots, e.Snapshot)
 	}
-	return n.advanceJob(at, fact)
+	return n.advanceJob(at, intent)
 }
 
-// Undo reverts a fact that [Names.Advance] returned. Names that the fact removed without recording them stay unknown.
-func (n *Names) Undo(fact events.Event) {
-	switch e := fact.(type) {
+// Undo reverts an intent that [Names.Advance] returned. Names that the intent removed without recording them stay
+// unknown.
+func (n *Names) Undo(intent events.Event) {
+	switch e := intent.(type) {
 	case events.ImageCreated:
 		delete(n.images, e.Image)
 	case events.ImageCloned:
@@ -211,7 +212,7 @@ func (n *Names) Undo(fact events.Event) {
 	case events.SnapshotRenamed:
 		delete(n.snapshots, e.Snapshot)
 	default:
-		n.undoJob(fact)
+		n.undoJob(intent)
 	}
 }
 
@@ -253,11 +254,11 @@ func (n *Names) AddJob(id, image, parent string) {
 	n.jobs[id] = job{name: image, parent: parent}
 }
 
-// ofJob returns the names that a fact about a job or a restore refers to. It returns false for any other fact.
-func (n *Names) ofJob(fact events.Event) (Named, bool) {
+// ofJob returns the names that an intent about a job or a restore refers to. It returns false for any other intent.
+func (n *Names) ofJob(intent events.Event) (Named, bool) {
 	var named Named
 	var number events.Position
-	switch e := fact.(type) {
+	switch e := intent.(type) {
 	case events.ImageRestored:
 		return Named{Image: first(e.Names)}, true
 	case events.JobCreated:
@@ -281,9 +282,9 @@ func (n *Names) ofJob(fact events.Event) (Named, bool) {
 	return named, true
 }
 
-// advanceJob is [Names.Advance] for the facts about jobs and restores. started is where the fact's operation began.
-func (n *Names) advanceJob(started events.Position, fact events.Event) events.Event {
-	switch e := fact.(type) {
+// advanceJob is [Names.Advance] for the intents about jobs and restores. started is where the intent's operation began.
+func (n *Names) advanceJob(started events.Position, intent events.Event) events.Event {
+	switch e := intent.(type) {
 	case events.JobCreated:
 		j := n.jobs[started.String()]
 		j.image = e.Image
@@ -305,7 +306,7 @@ func (n *Names) advanceJob(started events.Position, fact events.Event) events.Ev
 			return earlyRestore{e}
 		}
 	}
-	return fact
+	return intent
 }
 
 // advancePivot gives the clone its parent's names and place among the clones, if the job's creation has been seen.
@@ -328,10 +329,10 @@ func (n *Names) advancePivot(e events.JobDecided) pivot {
 	return p
 }
 
-// undoJob is [Names.Undo] for the facts about jobs and restores. A restore whose point was seen needs no undo: it set
+// undoJob is [Names.Undo] for the intents about jobs and restores. A restore whose point was seen needs no undo: it set
 // the names of an earlier time, and undoing the entries since then leaves those unchanged.
-func (n *Names) undoJob(fact events.Event) {
-	switch e := fact.(type) {
+func (n *Names) undoJob(intent events.Event) {
+	switch e := intent.(type) {
 	case events.JobBecameReady:
 		if e.Keep != "" {
 			delete(n.snapshots, e.Snapshot)

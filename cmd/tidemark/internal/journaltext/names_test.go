@@ -13,12 +13,12 @@ import (
 // the names of the images that were written, ? for one that has none.
 func exportedNames(n *Names, history []events.Event, from int) string {
 	passed := NewNames()
-	var facts []events.Event
+	var intents []events.Event
 	for i := from; i < len(history); i++ {
-		facts = append(facts, passed.Advance(events.At(1, uint32(i)), history[i]))
+		intents = append(intents, passed.Advance(events.At(1, uint32(i)), history[i]))
 	}
-	for _, fact := range slices.Backward(facts) {
-		n.Undo(fact)
+	for _, intent := range slices.Backward(intents) {
+		n.Undo(intent)
 	}
 	var written []string
 	for i := from; i < len(history); i++ {

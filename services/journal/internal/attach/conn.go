@@ -367,7 +367,9 @@ func (cc *clientConn) lookUp(ctx context.Context, s clienttable.Subject, name cl
 	return cc.describe(s)
 }
 
-// leave removes the client from the table, unless its eviction must stay visible. The caller holds the operation lock.
+// leave removes the client from the table, unless it has a newer connection or is in the state [api.ClientEvicted]:
+// evicted, with no hold left. That record stays, so that operators see the eviction in the status. (A client that was
+// evicted from only some of its images still has holds, and is removed.) The caller holds the operation lock.
 func (cc *clientConn) leave(openCtx context.Context) error {
 	srv := cc.server
 	if c := srv.table.Get(cc.id); c == nil || c.Evicted && len(c.Holds) == 0 || srv.connOf(cc.id) != cc {

@@ -2,7 +2,7 @@
 //
 //	server.go, history.go    admission, and what a client's history shares with this one
 //	conn.go                  one connection: its requests and calls
-//	writes.go                changes of data, also from soft masters, which hold nothing; conflict images
+//	writes.go                changes of data, also from soft masters, which have no holds; conflict images
 //	holds.go, barriers.go    opening and closing images; operations and orphans
 //	rights.go                one writer for each image, also among the node's NBD sessions; leases; hand-over
 //	recovery.go              when others wait for the clients' replays, their order, and evictions
@@ -16,5 +16,6 @@
 // All state that outlasts an opening is in the store's client table (package clienttable). A client is admitted, and a
 // notice is logged, only under the operation lock (package ops). Code that holds the lock therefore sees the table as
 // of the journal's end, except for changes of data. Before a client gets a new connection, its last one has ended, and
-// all its placed requests are safe and applied. So the table shows exactly which of its requests the journal has.
+// all its requests that have a position are safe and applied. So the table shows exactly which of its requests the
+// journal has.
 package attach

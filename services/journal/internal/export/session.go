@@ -67,8 +67,8 @@ func (s *Session) WriterErr() error { return s.writer.Err() }
 // right to write. It must be called before the first change.
 func (s *Session) Arbitrate(clients *attach.Server) { s.clients = clients }
 
-// Right returns the session's right to write. It is nil before the first change, and for a nil session.
-func (s *Session) Right() *attach.DirectRight {
+// WriteRight returns the session's right to write. It is nil before the first change, and for a nil session.
+func (s *Session) WriteRight() *attach.DirectRight {
 	if s == nil {
 		return nil
 	}

@@ -58,9 +58,9 @@ func (w *worker) restoreTo(ctx context.Context, position events.Position) (err e
 	}
 	defer func() { err = errors.Join(err, fork.Discard()) }()
 	now := w.store.Images()
-	then, excluded := restorable(now, fork.Images())
+	past, excluded := restorable(now, fork.Images())
 	left := uint64(0)
-	for _, image := range then {
+	for _, image := range past {
 		left += image.Bytes
 	}
 	w.meter.set(0, left)
@@ -68,10 +68,10 @@ func (w *worker) restoreTo(ctx context.Context, position events.Position) (err e
 	if position == w.id { // the names with the other suffix may be taken
 		suffix = ".undone-restore-"
 	}
-	if err := w.logFacts(ctx, planClearing(now, then, excluded, suffix+w.id.String())...); err != nil {
+	if err := w.logIntents(ctx, planClearing(now, past, excluded, suffix+w.id.String())...); err != nil {
 		return err
 	}
-	for _, image := range then {
+	for _, image := range past {
 		if err := w.restoreImage(ctx, fork, image); err != nil {
 			return err
 		}
@@ -79,33 +79,33 @@ func (w *worker) restoreTo(ctx context.Context, position events.Position) (err e
 	if position != w.id {
 		return nil
 	}
-	return w.logFacts(ctx, planRenamesBack(w.store.Images(), fork.Images(), beforeRestoreSuffix+w.id.String())...)
+	return w.logIntents(ctx, planRenamesBack(w.store.Images(), fork.Images(), beforeRestoreSuffix+w.id.String())...)
 }
 
 // planRenamesBack returns the renames that give excluded images back the names that a restore has taken from them.
-func planRenamesBack(now []store.ImageInfo, then []store.ForkedImage, suffix string) (facts []events.Event) {
+func planRenamesBack(now []store.ImageInfo, past []store.ForkedImage, suffix string) (intents []events.Event) {
 	has := map[events.ImageID][]string{}
 	for _, image := range now {
 		has[image.ID] = image.Names
 	}
-	for _, image := range then {
+	for _, image := range past {
 		for _, name := range image.Restored.Names {
 			if moved := events.DeriveName(name, suffix); slices.Contains(has[image.ID], moved) {
-				facts = append(facts, events.ImageRenamed{Image: image.ID, From: moved, To: name})
+				intents = append(intents, events.ImageRenamed{Image: image.ID, From: moved, To: name})
 			}
 		}
 	}
-	return facts
+	return intents
 }
 
 // restorable returns the images to restore, and the set of excluded ones. An image is excluded if it is local or was
 // local then, because the history lacks its content.
-func restorable(now []store.ImageInfo, then []store.ForkedImage) (_ []store.ForkedImage, excluded map[events.ImageID]bool) {
+func restorable(now []store.ImageInfo, past []store.ForkedImage) (_ []store.ForkedImage, excluded map[events.ImageID]bool) {
 	excluded = map[events.ImageID]bool{}
 	for _, image := range now {
 		excluded[image.ID] = image.Local()
 	}
-	return slices.DeleteFunc(then, func(image store.ForkedImage) bool {
+	return slices.DeleteFunc(past, func(image store.ForkedImage) bool {
 		excluded[image.ID] = excluded[image.ID] || slices.Contains(image.Features, events.FeatureLocal)
 		return excluded[image.ID]
 	}), excluded
@@ -114,9 +114,9 @@ func restorable(now []store.ImageInfo, then []store.ForkedImage) (_ []store.Fork
 // planClearing returns the operations that make way for the restored images. An image that was created later is
 // removed, unless it has snapshots or is excluded. A name that a different image had at the restored time gets a
 // suffix.
-func planClearing(now []store.ImageInfo, then []store.ForkedImage, excluded map[events.ImageID]bool, suffix string) (facts []events.Event) {
+func planClearing(now []store.ImageInfo, past []store.ForkedImage, excluded map[events.ImageID]bool, suffix string) (intents []events.Event) {
 	owners, restored := map[string]events.ImageID{}, map[events.ImageID]bool{}
-	for _, image := range then {
+	for _, image := range past {
 		restored[image.ID] = true
 		for _, name := range image.Restored.Names {
 			owners[name] = image.ID
@@ -124,25 +124,26 @@ func planClearing(now []store.ImageInfo, then []store.ForkedImage, excluded map[
 	}
 	for _, image := range now {
 		if !restored[image.ID] && image.Snapshots == 0 && !excluded[image.ID] {
-			facts = append(facts, events.ImageRemoved{Image: image.ID})
+			intents = append(intents, events.ImageRemoved{Image: image.ID})
 			continue
 		}
 		for _, name := range image.Names {
 			if owner, wanted := owners[name]; wanted && owner != image.ID {
-				facts = append(facts, events.ImageRenamed{Image: image.ID, From: name, To: events.DeriveName(name, suffix)})
+				intents = append(intents, events.ImageRenamed{Image: image.ID, From: name, To: events.DeriveName(name, suffix)})
 			}
 		}
 	}
-	return facts
+	return intents
 }
 
-// logFacts journals facts one by one. It stops with [errJobChanged] if the job's ending changes.
-func (w *worker) logFacts(ctx context.Context, facts ...events.Event) error {
-	for _, fact := range facts {
+// logIntents journals intents one by one. It stops with [errJobChanged] if the job's ending changes, as when it is
+// cancelled.
+func (w *worker) logIntents(ctx context.Context, intents ...events.Event) error {
+	for _, intent := range intents {
 		if err := w.pacer.await(ctx); err != nil {
 			return err
 		}
-		if err := w.logStep(ctx, w.id, ops.Exclusive, func(store.Job) (events.Event, error) { return fact, nil }); err != nil {
+		if err := w.logStep(ctx, w.id, ops.Exclusive, func(store.Job) (events.Event, error) { return intent, nil }); err != nil {
 			return err
 		}
 	}
@@ -150,19 +151,21 @@ func (w *worker) logFacts(ctx context.Context, facts ...events.Event) error {
 }
 
 // restoreImage gives one image the content and the settings that it has in the fork.
-func (w *worker) restoreImage(ctx context.Context, fork *store.Fork, then store.ForkedImage) error {
-	if _, err := w.store.Check(then.Restored); err != nil {
-		then.Restored.Parent = 0 // that snapshot is gone, or now the image's own; its layer still exists
+func (w *worker) restoreImage(ctx context.Context, fork *store.Fork, past store.ForkedImage) error {
+	if _, err := w.store.Check(past.Restored); err != nil {
+		// Assume that the parent snapshot is gone, or now the image's own, and restore without the link to it. The layer
+		// still has the data. Any other error recurs below.
+		past.Restored.Parent = 0
 	}
-	if err := w.logFacts(ctx, then.Restored); err != nil {
+	if err := w.logIntents(ctx, past.Restored); err != nil {
 		return err
 	}
-	image, ok := w.store.Image(then.ID)
+	image, ok := w.store.Image(past.ID)
 	if !ok {
-		return fault.New(fault.Internal, "image %d is missing after it was restored", then.ID)
+		return fault.New(fault.Internal, "image %d is missing after it was restored", past.ID)
 	}
 	var changes writer.Group
-	err := fork.Changes(then.ID, func(change events.Event) error {
+	err := fork.Changes(past.ID, func(change events.Event) error {
 		parts, err := w.cfg.Writer.Split(image, change)
 		if err != nil || changes.Failed() {
 			return cmp.Or(err, changes.Wait())
@@ -176,26 +179,26 @@ func (w *worker) restoreImage(ctx context.Context, fork *store.Fork, then store.
 	if err = cmp.Or(err, changes.Wait()); err != nil {
 		return err
 	}
-	return w.logFacts(ctx, planSettings(image.Metadata(), image.Info(), then.ImageRecord)...)
+	return w.logIntents(ctx, planSettings(image.Metadata(), image.Info(), past.ImageRecord)...)
 }
 
 // planSettings returns the operations that give a restored image its former metadata, snapshot limit and features.
-func planSettings(metadata map[string]string, now store.ImageInfo, then store.ImageRecord) (facts []events.Event) {
+func planSettings(metadata map[string]string, now store.ImageInfo, past store.ImageRecord) (intents []events.Event) {
 	for _, key := range slices.Sorted(maps.Keys(metadata)) {
-		if _, had := then.Metadata[key]; !had {
-			facts = append(facts, events.MetadataRemoved{Image: then.ID, Key: key})
+		if _, had := past.Metadata[key]; !had {
+			intents = append(intents, events.MetadataRemoved{Image: past.ID, Key: key})
 		}
 	}
-	for _, key := range slices.Sorted(maps.Keys(then.Metadata)) {
-		if value, has := metadata[key]; !has || value != then.Metadata[key] {
-			facts = append(facts, events.MetadataSet{Image: then.ID, Key: key, Value: then.Metadata[key]})
+	for _, key := range slices.Sorted(maps.Keys(past.Metadata)) {
+		if value, has := metadata[key]; !has || value != past.Metadata[key] {
+			intents = append(intents, events.MetadataSet{Image: past.ID, Key: key, Value: past.Metadata[key]})
 		}
 	}
-	if limit := max(then.SnapshotLimit, uint32(now.Snapshots)); limit != now.SnapshotLimit {
-		facts = append(facts, events.SnapshotLimitChanged{Image: then.ID, Limit: limit})
+	if limit := max(past.SnapshotLimit, uint32(now.Snapshots)); limit != now.SnapshotLimit {
+		intents = append(intents, events.SnapshotLimitChanged{Image: past.ID, Limit: limit})
 	}
-	for _, feature := range then.Features {
-		facts = append(facts, events.FeatureChanged{Image: then.ID, Feature: feature, Enabled: true})
+	for _, feature := range past.Features {
+		intents = append(intents, events.FeatureChanged{Image: past.ID, Feature: feature, Enabled: true})
 	}
-	return facts
+	return intents
 }

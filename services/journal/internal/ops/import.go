@@ -41,7 +41,7 @@ type importResult struct {
 }
 
 // Import executes events exported from a journal, in order, as new requests to this one: data events as changes, and
-// facts as operations. All other writers wait meanwhile. The import stops at the first event that fails, which the
+// intents as operations. All other writers wait meanwhile. The import stops at the first event that fails, which the
 // reply reports.
 func (r *Runner) Import(ctx context.Context, entries []api.ImportEntry, cfg ImportConfig) (api.JournalImportReply, error) {
 	i := &importer{ImportConfig: cfg, copy: r.copy, writer: r.writer, runner: r, results: make([]importResult, len(entries))}
@@ -155,30 +155,30 @@ func (i *importer) matches(image *store.Image, e events.CompareWritten) bool {
 	return writer.Compare(image, e.Offset, e.Compare) == nil
 }
 
-// executeOperation repeats the operation that produced a fact.
-func (i *importer) executeOperation(e api.ImportEntry, fact events.Event) (ignored bool, err error) {
-	if e, ok := fact.(events.FeatureChanged); ok && e.Feature == events.FeatureLocal {
+// executeOperation repeats the operation of an imported intent.
+func (i *importer) executeOperation(e api.ImportEntry, intent events.Event) (ignored bool, err error) {
+	if e, ok := intent.(events.FeatureChanged); ok && e.Feature == events.FeatureLocal {
 		return true, nil // the surrounding entries move the content, and need a mirrored image
 	}
-	isolation := isolationOf(fact)
+	isolation := isolationOf(intent)
 	op := Operation{
 		Isolation: isolation, paused: true, Destroys: isolation == Exclusive,
-		Intend: func() (events.Event, error) { return translator{i.copy.Store}.translate(e, fact) },
+		Intend: func() (events.Event, error) { return translator{i.copy.Store}.translate(e, intent) },
 	}
 	if isolation == 0 {
-		return false, fault.New(fault.Usage, "an import holds changes and facts, not %T", fact)
+		return false, fault.New(fault.Usage, "an import holds changes and facts, not %T", intent)
 	}
 	_, err = i.runner.Execute(op)
-	if alreadyApplied(fact, fault.CodeOf(err)) {
+	if alreadyApplied(intent, fault.CodeOf(err)) {
 		return true, nil
 	}
 	return false, err
 }
 
-// alreadyApplied reports whether an error code means that a fact's effect is already present. That happens when a
+// alreadyApplied reports whether an error code means that an intent's effect is already present. That happens when a
 // journal is imported over its own result.
-func alreadyApplied(fact events.Event, code fault.Code) bool {
-	switch fact.(type) {
+func alreadyApplied(intent events.Event, code fault.Code) bool {
+	switch intent.(type) {
 	case events.ImageCreated, events.ImageCloned, events.ImageLinked, events.ImageRenamed,
 		events.SnapshotsCreated, events.SnapshotRenamed:
 		return code == fault.Exists
@@ -192,9 +192,9 @@ func alreadyApplied(fact events.Event, code fault.Code) bool {
 	return false
 }
 
-// isolationOf returns the isolation of the operation for a fact, or zero if the fact cannot be imported.
-func isolationOf(fact events.Event) Isolation {
-	switch fact.(type) {
+// isolationOf returns the isolation of the operation for an intent, or zero if the intent cannot be imported.
+func isolationOf(intent events.Event) Isolation {
+	switch intent.(type) {
 	case events.ImageResized, events.ImageRemoved, events.FeatureChanged, events.SnapshotRolledBack:
 		return Exclusive
 	case events.SnapshotsCreated:
@@ -207,12 +207,12 @@ func isolationOf(fact events.Event) Isolation {
 	return 0
 }
 
-// translator turns imported facts into intents for a store.
+// translator adapts imported intents to a store.
 type translator struct{ store *store.Store }
 
-// translate replaces the image and snapshot IDs in a fact of another journal by the ones of this store.
-func (t translator) translate(e api.ImportEntry, fact events.Event) (events.Event, error) {
-	switch f := fact.(type) {
+// translate replaces the image and snapshot IDs in an intent of another journal by the ones of this store.
+func (t translator) translate(e api.ImportEntry, intent events.Event) (events.Event, error) {
+	switch f := intent.(type) {
 	case events.ImageCreated:
 		f.Image = t.store.NextImageID()
 		return f, errors.Join(CheckImage(f.Name, f.Size, f.ObjectSize), CheckImageLimit(t.store))
@@ -221,31 +221,31 @@ func (t translator) translate(e api.ImportEntry, fact events.Event) (events.Even
 	}
 	image, err := FindImage(t.store, e.Image)
 	if err != nil {
-		return nil, t.orAlreadyRenamed(err, fact)
+		return nil, t.orAlreadyRenamed(err, intent)
 	}
-	if resized, ok := fact.(events.ImageResized); ok {
+	if resized, ok := intent.(events.ImageResized); ok {
 		if err := CheckSize(resized.Size); err != nil {
 			return nil, err
 		}
 	}
-	if intent := translateImageFact(image, e.Image, fact); intent != nil {
-		return intent, nil
+	if translated := translateImageIntent(image, e.Image, intent); translated != nil {
+		return translated, nil
 	}
 	snapshot, err := FindSnapshot(image, e.Snapshot)
 	if err != nil {
-		if renamed, ok := fact.(events.SnapshotRenamed); ok {
+		if renamed, ok := intent.(events.SnapshotRenamed); ok {
 			if _, exists := image.Snapshot(renamed.Name); exists {
 				return nil, fault.New(fault.Exists, "snapshot %q was renamed to %q already", e.Snapshot, renamed.Name)
 			}
 		}
 		return nil, err
 	}
-	return t.translateSnapshotFact(image, snapshot, fact)
+	return t.translateSnapshotIntent(image, snapshot, intent)
 }
 
-// orAlreadyRenamed turns the error for a missing image into [fault.Exists] if fact is a rename that was already done.
-func (t translator) orAlreadyRenamed(err error, fact events.Event) error {
-	if renamed, ok := fact.(events.ImageRenamed); ok {
+// orAlreadyRenamed turns the error for a missing image into [fault.Exists] if intent is a rename that was already done.
+func (t translator) orAlreadyRenamed(err error, intent events.Event) error {
+	if renamed, ok := intent.(events.ImageRenamed); ok {
 		if _, exists := t.store.Lookup(renamed.To); exists {
 			return fault.New(fault.Exists, "it was renamed to %q already: %w", renamed.To, err)
 		}
@@ -269,9 +269,10 @@ func (t translator) translateSnapshots(e api.ImportEntry, f events.SnapshotsCrea
 	return f, CheckName(f.Name)
 }
 
-// translateImageFact translates a fact about the image found under name. It returns nil for a fact about a snapshot.
-func translateImageFact(image *store.Image, name string, fact events.Event) events.Event {
-	switch f := fact.(type) {
+// translateImageIntent translates an intent about the image found under name. It returns nil for an intent about a
+// snapshot.
+func translateImageIntent(image *store.Image, name string, intent events.Event) events.Event {
+	switch f := intent.(type) {
 	case events.ImageResized, events.ImageRemoved, events.ImageLinked, events.ImageUnlinked:
 		return events.About(f, func(events.ImageID) events.ImageID { return image.ID() })
 	case events.ImageRenamed:
@@ -296,8 +297,8 @@ func translateImageFact(image *store.Image, name string, fact events.Event) even
 	return nil
 }
 
-func (t translator) translateSnapshotFact(image *store.Image, snapshot *store.Snapshot, fact events.Event) (events.Event, error) {
-	switch f := fact.(type) {
+func (t translator) translateSnapshotIntent(image *store.Image, snapshot *store.Snapshot, intent events.Event) (events.Event, error) {
+	switch f := intent.(type) {
 	case events.ImageCloned:
 		f.Image, f.Parent, f.Snapshot = t.store.NextImageID(), image.ID(), snapshot.ID()
 		return f, errors.Join(CheckName(f.Name), CheckImageLimit(t.store))
@@ -317,5 +318,5 @@ func (t translator) translateSnapshotFact(image *store.Image, snapshot *store.Sn
 		f.Image, f.Snapshot = image.ID(), snapshot.ID()
 		return f, nil
 	}
-	return nil, fault.New(fault.Usage, "an import holds changes and facts, not %T", fact)
+	return nil, fault.New(fault.Usage, "an import holds changes and facts, not %T", intent)
 }

@@ -20,8 +20,9 @@ func FindSnapshot(image *store.Image, name string) (*store.Snapshot, error) {
 	return snapshot, nil
 }
 
-// checkDistinctSnapshot refuses a new name that could be confused with that of another snapshot of the image.
-func checkDistinctSnapshot(image *store.Image, name string, except events.SnapshotID) error {
+// checkSnapshotNotConfusable refuses a new name that is the UUID of one of the image's snapshots, or looks like the
+// name of another. The store refuses exact duplicates. except is the snapshot being renamed, or zero.
+func checkSnapshotNotConfusable(image *store.Image, name string, except events.SnapshotID) error {
 	if s, ok := image.Snapshot(name); ok && s.UUID() == name {
 		return fault.New(fault.Exists, "%s is the UUID of snapshot %q", name, s.Name())
 	}
@@ -78,7 +79,7 @@ func (o *Snapshots) Intend(imageName, name string) (events.SnapshotsCreated, []*
 	intent := events.SnapshotsCreated{Name: name, Group: imageName == "", First: o.store.NextSnapshotID()}
 	images, err := o.selectImages(imageName)
 	for _, image := range images {
-		if err := checkDistinctSnapshot(image, name, 0); err != nil {
+		if err := checkSnapshotNotConfusable(image, name, 0); err != nil {
 			return intent, nil, err
 		}
 		intent.Images = append(intent.Images, image.ID())
@@ -167,7 +168,7 @@ func (o *Snapshots) Rename(ctx context.Context, r api.SnapRequest, name string) 
 		return nil, err
 	}
 	return o.onSnapshots(ctx, r, Operation{Isolation: Shared}, func(image *store.Image, s *store.Snapshot) (events.Event, error) {
-		return events.SnapshotRenamed{Image: image.ID(), Snapshot: s.ID(), Name: name}, checkDistinctSnapshot(image, name, s.ID())
+		return events.SnapshotRenamed{Image: image.ID(), Snapshot: s.ID(), Name: name}, checkSnapshotNotConfusable(image, name, s.ID())
 	})
 }
 

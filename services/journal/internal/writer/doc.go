@@ -22,7 +22,8 @@
 //   - Each change names the versions that its objects have immediately before it, counting all placed changes.
 //   - At most one message is in flight, and each append names the sequence that it follows. Any other writer's append
 //     therefore fences this one.
-//   - A change is acknowledged only after it is logged and visible to readers. Its callback is called exactly once.
+//   - A change is acknowledged only after it is logged, or the front log has taken it, and it is visible to readers.
+//     Its callback is called exactly once.
 //   - The parts of a run are consecutive and in one tag. A run that breaks off is void.
 //   - A change waits for a quorum and for space before it is placed, so it never blocks a change that frees space.
 //   - A position is reused only if the log has definitely refused its entry.

@@ -39,13 +39,13 @@ func (c *Commands) journalSet(ctx context.Context, r api.JournalSetRequest) (api
 		if f.Synchronous, err = st.Pools[name.Pool].SynchronousWith(d, r); err != nil {
 			return nil, err
 		}
-		changes := !reflect.DeepEqual(f.JournalSettings, d.Journal.JournalSettings)
-		if changes {
+		changed := !reflect.DeepEqual(f.JournalSettings, d.Journal.JournalSettings)
+		if changed {
 			f.At = statelog.Now()
 		}
 		reply = api.JournalSettingsOf(f)
 		reply.Role = d.Intent.Role
-		if !changes {
+		if !changed {
 			return nil, nil
 		}
 		return &f, nil

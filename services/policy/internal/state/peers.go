@@ -203,7 +203,7 @@ func (p *Pool) CheckCanFollow(name string) error {
 	return nil
 }
 
-// HasAddressablePeer reports whether any peer of the pool has an address.
+// HasAddressablePeer reports whether any peer of the pool has an address. Only such a peer can be followed.
 func (p *Pool) HasAddressablePeer() bool {
 	for _, peer := range p.Peers {
 		if peer.URL != "" {

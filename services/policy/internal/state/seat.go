@@ -29,8 +29,8 @@ func (v *seatView) alive(o Occupant) bool {
 // hasPending reports whether a live instance has an unacknowledged request.
 func (v *seatView) hasPending() bool { return v.hasPendingOf(true) || v.hasPendingOf(false) }
 
-// hasPendingOf is hasPending for only releases or only acquires. A discard does not count, because its recipient does
-// not have the directory open.
+// hasPendingOf is hasPending for only releases if release is set, and otherwise for only acquires. A discard does not
+// count, because its recipient does not have the directory open.
 func (v *seatView) hasPendingOf(release bool) bool {
 	for _, r := range v.occupancy.Pending {
 		if r.Release == release && !r.Discard && v.alive(occupantOf(r.Assignment)) {

@@ -104,9 +104,9 @@ func (s *Source) subscribeHeads(heads chan *nats.Msg) (*nats.Subscription, error
 	return s.Link.Talk.Conn().ChanSubscribe(events.HeadSubject(s.Directory), heads)
 }
 
-// OpenJournalV010 opens the journal of a source of release 0.1.0, which has no feeds. It does nothing for later
+// OpenJournalIfV010 opens the journal of a source of release 0.1.0, which has no feeds. It does nothing for later
 // releases.
-func (s *Source) OpenJournalV010(ctx context.Context) error {
+func (s *Source) OpenJournalIfV010(ctx context.Context) error {
 	if s.Registration.Feeds {
 		return nil
 	}

@@ -91,7 +91,7 @@ func (st *Status) AttemptFailed(ctx context.Context, err error, delay time.Durat
 		st.dir.Log.Warn("not following", "error", err)
 		return delay
 	}
-	if st.setBlocked(state, err) {
+	if st.recordBlockage(state, err) {
 		st.dir.Log.Error("not following", "state", state, "error", err)
 		st.dir.EmitAbout(st.eventSubject(event), event, err.Error())
 	}
@@ -99,7 +99,8 @@ func (st *Status) AttemptFailed(ctx context.Context, err error, delay time.Durat
 	return st.dir.Timeouts.StuckBackoff
 }
 
-// NeedsOperator reports whether only an operator can resolve err, and if so its state and lifecycle event.
+// NeedsOperator reports whether only an operator can resolve err, and if so its state and lifecycle event. It omits
+// [ErrDisconnected], which a replica handles separately, because an automatic resync may resolve it.
 func NeedsOperator(err error) (State, events.Lifecycle, bool) {
 	switch {
 	case errors.Is(err, applier.ErrDiverged), fault.CodeOf(err) == fault.SplitBrain:
@@ -110,8 +111,9 @@ func NeedsOperator(err error) (State, events.Lifecycle, bool) {
 	return "", "", false
 }
 
-// setBlocked records why this copy cannot continue, and reports whether the state is new.
-func (st *Status) setBlocked(state State, err error) (changed bool) {
+// recordBlockage records state as published, with the details of a split brain if err has any. It reports whether that
+// is a change, so that an event is due. It does not enter the state.
+func (st *Status) recordBlockage(state State, err error) (changed bool) {
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	changed = st.blockage.published != state

@@ -127,14 +127,14 @@ func (st *Status) Copy() *Copy {
 	return st.openCopy
 }
 
-// Marks returns the copy's marks. They are zero before the first opening, and those of the last close while it is
-// closed.
+// Marks returns the copy's marks. While the copy is closed it returns the marks saved at closing, or zero if it was
+// never opened.
 func (st *Status) Marks() applier.Marks {
 	st.mu.Lock()
-	own, closed := st.openCopy, st.closedMarks
+	open, closed := st.openCopy, st.closedMarks
 	st.mu.Unlock()
-	if own != nil {
-		return own.Applier.Marks()
+	if open != nil {
+		return open.Applier.Marks()
 	}
 	return closed
 }

@@ -8,14 +8,14 @@
 // copy's, by tag and chain and never by sequence alone (package lineage). This copy may be:
 //
 //	same, lagging     the source is followed
-//	ahead             the source has to catch up first, unless its journal already has
-//	                  and only its replay is delayed on purpose
+//	ahead             the source has to catch up first, unless its journal already contains this
+//	                  copy's entries and only its replay is delayed on purpose
 //	diverged          split_brain, with the divergence point and what each side has written since.
 //	                  If one side has only claimed tags since, nothing can be lost. A copy drops
 //	                  such claims for a primary, for a site in contact with one, and otherwise for
 //	                  a site with more history ([lineage.Decide]): it is rewound to the common mark
-//	                  in one transaction, and its journal restarts there. The same applies if it is
-//	                  ahead, by claims alone, of a primary that another site was promoted over
+//	                  in one transaction, and its journal restarts there. A copy that is ahead by claims
+//	                  alone is rewound too, if another site made them to supersede the source's primary
 //	unknown           disconnected: the owner retains too few tags to decide. That is no split brain
 //	other directory   disconnected: the name is the same, but the directory is not. It may have been
 //	                  created after this one was removed there

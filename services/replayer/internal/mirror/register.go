@@ -19,7 +19,7 @@ import (
 func (s *Selector) join(ctx context.Context, own *follow.Copy, src *Remote) error {
 	s.departures.cancel(s.Dir.ID, src.SiteID)
 	if src.registered {
-		return src.OpenJournalV010(ctx)
+		return src.OpenJournalIfV010(ctx)
 	}
 	err := s.compare(ctx, own, src)
 	sourceLags := errors.Is(err, errAhead)
@@ -36,7 +36,7 @@ func (s *Selector) join(ctx context.Context, own *follow.Copy, src *Remote) erro
 		}
 	}
 	if err == nil {
-		err = src.OpenJournalV010(ctx)
+		err = src.OpenJournalIfV010(ctx)
 	}
 	if previous := s.Last(); err == nil && previous != nil && previous.SiteID != src.SiteID {
 		s.leaveFormer(previous)
@@ -80,7 +80,7 @@ func (s *Selector) retryRegister(ctx context.Context, own *follow.Copy, src *Rem
 	if _, err := own.Applier.Commit(ctx); err != nil {
 		return err
 	}
-	err := follow.ErrDisconnected
+	err := follow.ErrDisconnected // the refusal stands unless the mark has advanced
 	if after := own.Applier.Marks().Committed; after != before {
 		err = src.Register(ctx, after, false)
 	}

@@ -64,7 +64,7 @@ func (ops *operations) execute(intent events.Event, at stamp, before []events.Po
 	if events.RevisionOf(intent) == events.RevisionJobs {
 		return ops.jobs.apply(intent, at)
 	}
-	return ops.catalogue.applyFact(intent, at, before)
+	return ops.catalogue.applyIntent(intent, at, before)
 }
 
 // gatherRecords adds to a checkpoint the operations that have started or finished since the last one.
@@ -92,39 +92,40 @@ type stamp struct {
 	bytes    uint64 // of the history, up to the end of its message
 }
 
-// applyFact validates and applies a fact. It is idempotent: an entry that was applied before changes nothing.
-func (cat *catalogue) applyFact(fact events.Event, at stamp, before []events.Position) error {
-	if cat.alreadyApplied(fact, at.version) {
+// applyIntent validates and applies an intent. It is idempotent: an entry that was applied before changes nothing.
+func (cat *catalogue) applyIntent(intent events.Event, at stamp, before []events.Position) error {
+	if cat.alreadyApplied(intent, at.version) {
 		return nil
 	}
-	have := cat.versions(fact)
+	have := cat.versions(intent)
 	if len(before) != len(have) {
 		return corrupt("entry %v carries %d versions where %d were expected", at.position, len(before), len(have))
 	}
-	image, changesExisting := imageOfFact(fact)
+	image, changesExisting := imageOfIntent(intent)
 	for i, want := range before {
-		// An image that the fact creates must not exist, whatever version the entry expects.
-		if have[i] != want || !changesExisting && have[i] != 0 && !isSnapshots(fact) {
-			return &MismatchError{Position: at.position, Image: imageAt(fact, i, image), Record: true, Want: want, Have: have[i]}
+		// An image that the intent creates must not exist, whatever version the entry expects.
+		if have[i] != want || !changesExisting && have[i] != 0 && !isSnapshots(intent) {
+			return &MismatchError{Position: at.position, Image: imageAt(intent, i, image), Record: true, Want: want, Have: have[i]}
 		}
 	}
-	if err := cat.check(fact); err != nil {
+	if err := cat.check(intent); err != nil {
 		return corrupt("entry %v cannot be applied: %w", at.position, err)
 	}
-	if err := cat.execute(fact, at); err != nil {
+	if err := cat.execute(intent, at); err != nil {
 		return fmt.Errorf("apply entry %v: %w", at.position, err)
 	}
 	return nil
 }
 
-func isSnapshots(fact events.Event) bool {
-	_, ok := fact.(events.SnapshotsCreated)
+func isSnapshots(intent events.Event) bool {
+	_, ok := intent.(events.SnapshotsCreated)
 	return ok
 }
 
-// imageAt returns the image to which the i-th version of a fact's entry refers. image is the result of imageOfFact.
-func imageAt(fact events.Event, i int, image events.ImageID) events.ImageID {
-	switch e := fact.(type) {
+// imageAt returns the image to which the i-th version of an intent's entry refers. image is the result of
+// imageOfIntent.
+func imageAt(intent events.Event, i int, image events.ImageID) events.ImageID {
+	switch e := intent.(type) {
 	case events.ImageCreated:
 		return e.Image
 	case events.ImageCloned:
@@ -135,10 +136,10 @@ func imageAt(fact events.Event, i int, image events.ImageID) events.ImageID {
 	return image
 }
 
-// alreadyApplied reports whether an entry of this version has applied the fact.
-func (cat *catalogue) alreadyApplied(fact events.Event, version events.Position) bool {
+// alreadyApplied reports whether an entry of this version has applied the intent.
+func (cat *catalogue) alreadyApplied(intent events.Event, version events.Position) bool {
 	is := func(id events.ImageID) bool { return cat.images[id].versionOrZero() == version }
-	switch e := fact.(type) {
+	switch e := intent.(type) {
 	case events.ImageCreated:
 		return is(e.Image)
 	case events.ImageCloned:
@@ -146,13 +147,13 @@ func (cat *catalogue) alreadyApplied(fact events.Event, version events.Position)
 	case events.SnapshotsCreated:
 		return len(e.Images) > 0 && is(e.Images[0])
 	}
-	id, _ := imageOfFact(fact)
+	id, _ := imageOfIntent(intent)
 	return is(id)
 }
 
-// execute applies a validated fact.
-func (cat *catalogue) execute(fact events.Event, at stamp) error {
-	switch e := fact.(type) {
+// execute applies a validated intent.
+func (cat *catalogue) execute(intent events.Event, at stamp) error {
+	switch e := intent.(type) {
 	case events.ImageCreated:
 		return cat.createImage(e, at)
 	case events.ImageCloned:
@@ -160,13 +161,13 @@ func (cat *catalogue) execute(fact events.Event, at stamp) error {
 	case events.SnapshotsCreated:
 		return cat.createSnapshots(e, at)
 	}
-	id, _ := imageOfFact(fact)
+	id, _ := imageOfIntent(intent)
 	img := cat.images[id]
 	var err error
-	if _, snapshot, ok := snapshotOfFact(fact); ok {
-		err = cat.changeSnapshot(cat.snapshots[snapshot], fact, at)
+	if _, snapshot, ok := snapshotOfIntent(intent); ok {
+		err = cat.changeSnapshot(cat.snapshots[snapshot], intent, at)
 	} else {
-		err = cat.changeImage(img, fact, at)
+		err = cat.changeImage(img, intent, at)
 	}
 	img.version.Store(uint64(at.version))
 	img.stale, cat.core.metaDirty = true, true
@@ -221,9 +222,9 @@ func (cat *catalogue) addImage(img *Image, active *layer, a attributes) {
 	}
 }
 
-// changeImage applies a fact about an image.
-func (cat *catalogue) changeImage(img *Image, fact events.Event, at stamp) error {
-	switch e := fact.(type) {
+// changeImage applies an intent about an image.
+func (cat *catalogue) changeImage(img *Image, intent events.Event, at stamp) error {
+	switch e := intent.(type) {
 	case events.ImageResized:
 		if img.quarantine != nil {
 			return nil // a quarantined image keeps its size
@@ -238,14 +239,14 @@ func (cat *catalogue) changeImage(img *Image, fact events.Event, at stamp) error
 	case events.ImageUnlinked:
 		img.rename(e.Name, "")
 	default:
-		img.change(func(a *attributes) { a.apply(fact) })
+		img.change(func(a *attributes) { a.apply(intent) })
 	}
 	return nil
 }
 
-// apply applies a fact that changes only attributes.
-func (a *attributes) apply(fact events.Event) {
-	switch e := fact.(type) {
+// apply applies an intent that changes only attributes.
+func (a *attributes) apply(intent events.Event) {
+	switch e := intent.(type) {
 	case events.ImageFlattened:
 		a.parent, a.grafted = nil, false
 	case events.FeatureChanged:
@@ -402,9 +403,9 @@ func (img *Image) activate(l *layer) {
 	img.stale = true
 }
 
-// changeSnapshot applies a fact about a snapshot.
-func (cat *catalogue) changeSnapshot(s *Snapshot, fact events.Event, at stamp) error {
-	switch e := fact.(type) {
+// changeSnapshot applies an intent about a snapshot.
+func (cat *catalogue) changeSnapshot(s *Snapshot, intent events.Event, at stamp) error {
+	switch e := intent.(type) {
 	case events.SnapshotRemoved:
 		cat.removeSnapshot(s)
 	case events.SnapshotRenamed:
