@@ -53,9 +53,9 @@ func (l *link) change(r *request) {
 // call, so that the link's other images are still served.
 func (l *link) acquire(h *hold) {
 	l.mu.Lock()
-	ctx, claim := context.Background(), clientproto.ClaimRequest{Patient: l.losses != nil, Yielded: h.handedOverAt}
+	ctx, req := context.Background(), clientproto.RightRequest{Patient: l.losses != nil, Yielded: h.handedOverAt}
 	l.unlock()
-	reply, err := callJSON[clientproto.ClaimReply](ctx, l, &call{Call: clientproto.Call{Verb: clientproto.Claim}, hold: h}, claim)
+	reply, err := callJSON[clientproto.RightReply](ctx, l, &call{Call: clientproto.Call{Verb: clientproto.AwaitRight}, hold: h}, req)
 	if r := new(request); err == nil && !reply.Again {
 		err = l.await(ctx, &r.waiter, h, func() {
 			if len(h.parked) == 0 || h.hasMode(l.writeMode()) {

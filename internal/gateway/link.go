@@ -180,7 +180,7 @@ type calls struct {
 // change that fails for lack of space ends the connection, and with it the calls sent after the change.
 func (cs *calls) prioritize() {
 	for _, c := range cs.all {
-		c.priority, c.priorityUntil = c.Verb <= clientproto.Lookup && c.Verb != clientproto.Claim, time.Now().Add(noSpaceDelay)
+		c.priority, c.priorityUntil = c.Verb <= clientproto.Lookup && c.Verb != clientproto.AwaitRight, time.Now().Add(noSpaceDelay)
 	}
 	cs.starved = true
 }

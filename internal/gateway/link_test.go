@@ -28,7 +28,7 @@ func TestRequestsWaitOnlyForStarvedCallsThatWillBeAnswered(t *testing.T) {
 		"a read of an image in error":   {call{Call: read, hold: &hold{err: errors.New("evicted")}}, false},
 		"a flush":                       {call{Call: clientproto.Call{Verb: clientproto.Flush}, hold: &hold{}}, true},
 		"a lookup":                      {call{Call: clientproto.Call{Verb: clientproto.Lookup}}, true},
-		"a claim, which is for a write": {call{Call: clientproto.Call{Verb: clientproto.Claim}, hold: &hold{}}, false},
+		"a claim, which is for a write": {call{Call: clientproto.Call{Verb: clientproto.AwaitRight}, hold: &hold{}}, false},
 	} {
 		waiting := calls{all: []*call{&c.call}}
 		if waiting.prioritize(); waiting.mustGoFirst(number) != c.waits {

@@ -94,7 +94,7 @@ func (c *Clients) Needed(id events.DirectoryID, pool, primary string) events.Pos
 	})
 }
 
-// Of returns the records of a directory's clients, sorted by name.
+// Of returns the records of a directory's clients, except removed ones, sorted by name.
 func (c *Clients) Of(id events.DirectoryID) []events.PositionCommitted {
 	return c.positions.Clients(id)
 }

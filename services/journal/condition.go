@@ -97,17 +97,17 @@ func (h *health) update(change func()) {
 // report publishes the copy's condition to policy, if the directory has a cluster and the condition has changed. A
 // failed report is retried after the next check.
 func (h *health) report(ctx context.Context) {
-	d := h.res
-	if !d.copies.configured() {
+	res := h.res
+	if !res.copies.configured() {
 		return
 	}
 	h.reporting.Lock()
 	defer h.reporting.Unlock()
-	v := h.diagnosis()
-	ctx, cancel := d.withAnnounceTimeout(ctx)
+	diagnosis := h.diagnosis()
+	ctx, cancel := res.withAnnounceTimeout(ctx)
 	defer cancel()
-	if err := d.dir.Report(ctx, v); err != nil {
-		d.dir.Log.Debug("the condition of the copy here is not reported yet", "error", err)
+	if err := res.dir.Report(ctx, diagnosis); err != nil {
+		res.dir.Log.Debug("the condition of the copy here is not reported yet", "error", err)
 	}
 }
 

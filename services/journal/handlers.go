@@ -46,7 +46,7 @@ func onChange[Request, Reply any](od *openDirectory, request string, change func
 	return rpc.On(api.HostSubject(od.Dir.ID, request), func(ctx context.Context, r Request) (Reply, error) {
 		var none Reply
 		if err := od.awaitConfirmation(ctx, change(ctx, r)); err != nil {
-			return none, od.res.inDirectory(err)
+			return none, od.res.wrapWithDirectory(err)
 		}
 		return show(r)
 	})
@@ -56,7 +56,7 @@ func onChange[Request, Reply any](od *openDirectory, request string, change func
 func onLong[Request any](od *openDirectory, request string, change func(context.Context, Request, func(rpc.Progress)) error, show func(Request) (api.Image, error)) rpc.Handler {
 	return rpc.OnLong(api.HostSubject(od.Dir.ID, request), func(ctx context.Context, r Request, progress func(rpc.Progress)) (api.Image, error) {
 		if err := od.awaitConfirmation(ctx, change(ctx, r, progress)); err != nil {
-			return api.Image{}, od.res.inDirectory(err)
+			return api.Image{}, od.res.wrapWithDirectory(err)
 		}
 		return show(r)
 	})
@@ -79,7 +79,7 @@ func (od *openDirectory) imageHandlers(c host.Catalog) []rpc.Handler {
 		rpc.OnLong(api.HostSubject(od.Dir.ID, api.ImageRepair),
 			func(ctx context.Context, r api.ImageRequest, progress func(rpc.Progress)) (api.Repaired, error) {
 				repaired, err := od.repairImage(ctx, r, progress)
-				return repaired, od.res.inDirectory(err)
+				return repaired, od.res.wrapWithDirectory(err)
 			}),
 		onLong(od, api.ImageFlatten, od.flatten, func(r api.ImageRequest) (api.Image, error) { return c.Image(r.Image) }),
 		onLong(od, api.ImageFeature, od.images.ChangeFeature, func(r api.ImageFeatureRequest) (api.Image, error) { return c.Image(r.Image) }),
@@ -90,7 +90,7 @@ func (od *openDirectory) snapshotHandlers(c host.Catalog) []rpc.Handler {
 	shown := func(ctx context.Context, r api.SnapRequest, change func(context.Context, api.SnapRequest) ([]string, error), name string) (api.Snapshot, error) {
 		images, err := change(ctx, r)
 		if err = od.awaitConfirmation(ctx, err); err != nil {
-			return api.Snapshot{}, od.res.inDirectory(err)
+			return api.Snapshot{}, od.res.wrapWithDirectory(err)
 		}
 		return findSnapshot(c, images[0], name)
 	}
@@ -119,7 +119,7 @@ func (od *openDirectory) snapshotHandlers(c host.Catalog) []rpc.Handler {
 func onChangeWithReply[Request, Reply any](od *openDirectory, request string, f func(context.Context, Request) (Reply, error)) rpc.Handler {
 	return rpc.On(api.HostSubject(od.Dir.ID, request), func(ctx context.Context, r Request) (Reply, error) {
 		reply, err := f(ctx, r)
-		return reply, od.res.inDirectory(od.awaitConfirmation(ctx, err))
+		return reply, od.res.wrapWithDirectory(od.awaitConfirmation(ctx, err))
 	})
 }
 
@@ -176,8 +176,10 @@ func (od *openDirectory) importEvents(ctx context.Context, r api.JournalImportRe
 	})
 }
 
-// inDirectory prefixes err with the directory's name; see [ops.InDirectory]. It returns nil for nil.
-func (d *dirResources) inDirectory(err error) error { return ops.InDirectory(d.dir.Name, err) }
+// wrapWithDirectory prefixes err with the directory's name; see [ops.WrapWithDirectory]. It returns nil for nil.
+func (d *dirResources) wrapWithDirectory(err error) error {
+	return ops.WrapWithDirectory(d.dir.Name, err)
+}
 
 // clientHandlers returns the handlers of operators' requests about gateways and programs.
 func (od *openDirectory) clientHandlers() []rpc.Handler {
@@ -209,17 +211,17 @@ func (od *openDirectory) journalHandlers() []rpc.Handler {
 	return []rpc.Handler{
 		rpc.OnLong(api.HostSubject(od.Dir.ID, api.JournalLoss), func(ctx context.Context, _ api.Nothing, _ func(rpc.Progress)) (api.JournalLost, error) {
 			state, err := od.Journal.State(ctx)
-			return od.res.describeContents(state), od.res.inDirectory(err)
+			return od.res.describeContents(state), od.res.wrapWithDirectory(err)
 		}),
 		rpc.OnLong(api.HostSubject(od.Dir.ID, api.JournalReset), func(ctx context.Context, r api.JournalResetRequest, _ func(rpc.Progress)) (api.JournalResetReply, error) {
 			reply, err := od.resetJournal(ctx, r)
-			return reply, od.res.inDirectory(err)
+			return reply, od.res.wrapWithDirectory(err)
 		}),
 		rpc.OnLong(api.HostSubject(od.Dir.ID, api.JournalResetLocal), od.local.reset),
 		onChange(od, api.JournalDisconnect, od.disconnectClient, noReply),
 		rpc.On(api.HostSubject(od.Dir.ID, api.JournalImport), func(ctx context.Context, r api.JournalImportRequest) (api.JournalImportReply, error) {
 			reply, err := od.importEvents(ctx, r)
-			return reply, od.res.inDirectory(od.awaitConfirmation(ctx, err))
+			return reply, od.res.wrapWithDirectory(od.awaitConfirmation(ctx, err))
 		}),
 	}
 }

@@ -320,7 +320,7 @@ func (s *localImages) reset(ctx context.Context, _ api.Nothing, _ func(rpc.Progr
 		return s.align(ctx)
 	})
 	if err != nil {
-		return "", d.inDirectory(err)
+		return "", d.wrapWithDirectory(err)
 	}
 	return outcome, nil
 }

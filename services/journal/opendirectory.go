@@ -352,7 +352,8 @@ func (od *openDirectory) announceCommit(ctx context.Context, mark events.Mark) e
 	return od.Dir.Token.Announce(ctx, od.Dir.Position(events.Master, mark))
 }
 
-// journalClients returns the clients of the journal. This copy comes first, even before it has announced a position.
+// journalClients returns the commit positions of the copies that follow the journal, except removed ones. This copy
+// comes first, even before it has announced a position.
 func (od *openDirectory) journalClients() []events.PositionCommitted {
 	all := []events.PositionCommitted{od.Dir.Position(events.Master, od.Applier.Marks().Committed)}
 	for _, f := range od.res.clients.Of(od.Dir.ID) {

@@ -34,7 +34,7 @@ func (d *directory) awaitReopen(ctx context.Context, delay time.Duration, why er
 		rpc.OnLong(api.HostSubject(d.dir.ID, api.JournalLoss), func(ctx context.Context, _ api.Nothing, _ func(rpc.Progress)) (lost api.JournalLost, err error) {
 			err = lock.do(ctx, func() (bool, error) {
 				lost, err = d.salvage(ctx, d.openOffline)
-				return false, d.inDirectory(err)
+				return false, d.wrapWithDirectory(err)
 			})
 			return lost, err
 		}),

@@ -36,7 +36,7 @@ func (od *openDirectory) serveTrash(ctx context.Context) error {
 	restore := rpc.OnLong(api.HostSubject(d.dir.ID, api.TrashRestore),
 		func(ctx context.Context, r api.TrashRestoreRequest, progress func(rpc.Progress)) (api.Image, error) {
 			if err := restorer.restore(ctx, restorer.find(trash, r), r.NewName, progress); err != nil {
-				return api.Image{}, d.inDirectory(err)
+				return api.Image{}, d.wrapWithDirectory(err)
 			}
 			return od.catalog().Image(r.NewName)
 		})

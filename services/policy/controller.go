@@ -69,7 +69,7 @@ func newController(l *statelog.Log, b *bus.Bus, log *slog.Logger, outbox *eventl
 	}
 }
 
-// run carries out decisions until ctx ends.
+// run carries out decisions until ctx ends. It pauses while it yields to another node's policy; see [contention].
 func (c *controller) run(ctx context.Context) {
 	timer := time.NewTimer(0)
 	defer timer.Stop()

@@ -72,11 +72,11 @@
 //	peers ──listings──► offers ──► ClassifyOffer ──► DirectoryTracked, in batches
 //	                                     └─────────► why not: logged once; always in `mirror available`
 //
-// Peers are polled, sooner after a change, and for at most a twentieth of the time. One request lists a pool. Peers of
-// release 0.1.0 omit histories from the list, so those are requested one by one where the decision depends on them. A
-// tree adds exactly what `mirror add` would add by name. A peer's replica counts like its own directory, so trees
-// extend through chains of sites. The exception is a directory that this site created and removed: it is not taken back
-// from the remaining replicas.
+// Peers are polled periodically: sooner after a change, and less often if listing is slow. One request lists a pool.
+// Peers of release 0.1.0 omit history IDs from the list, so those are requested one by one where the decision depends
+// on them. A tree adds exactly what `mirror add` would add by name. A peer's replica counts like its own directory, so
+// trees extend through chains of sites. The exception is a directory that this site created and removed: it is not
+// taken back from the remaining replicas.
 //
 // # When a step fails
 //

@@ -8,13 +8,13 @@ import (
 // Verb is the operation of a [Call].
 type Verb uint8
 
-// The verbs, with the JSON in the bodies of call and answer. Those up to Claim need a hold.
+// The verbs, with the JSON in the bodies of call and answer. Those up to AwaitRight need a hold.
 const (
-	Read    Verb = iota + 1 // the answer's body is the data
-	Extents                 // the name of a bitmap, or "" -> []nbd.Extent
-	Bitmaps                 // -> []string: NAME, or NAME@UUID if the body is true and the owner supports it
-	Flush                   // makes acknowledged writes durable
-	Claim                   // ClaimRequest -> ClaimReply: waits for other writers to leave, or revokes the right of absent ones
+	Read       Verb = iota + 1 // the answer's body is the data
+	Extents                    // the name of a bitmap, or "" -> []nbd.Extent
+	Bitmaps                    // -> []string: NAME, or NAME@UUID if the body is true and the owner supports it
+	Flush                      // makes acknowledged writes durable
+	AwaitRight                 // RightRequest -> RightReply: waits for other writers to leave, or revokes the right of absent ones
 
 	Lookup    // Name, or the call's subject -> Description, or Opened
 	Recovered // Recovery -> RecoveryResult; ends the replay on each new connection, and precedes all other calls
@@ -52,16 +52,16 @@ type Opened struct {
 	Cleared events.Position `json:"cleared,omitzero"` // see [clienttable.Table]
 }
 
-// ClaimRequest specifies how a client waits for other writers.
-type ClaimRequest struct {
+// RightRequest specifies how a client waits for other writers.
+type RightRequest struct {
 	Patient bool `json:"patient,omitempty"` // keep waiting while the writer is idle and flushed
 	// Yielded is the position at which the client handed the image over. If another client has written since, it does not
 	// wait.
 	Yielded events.Position `json:"yielded,omitzero"`
 }
 
-// ClaimReply has Again set if a patient client should retry, because an idle writer still has the right to write.
-type ClaimReply struct {
+// RightReply has Again set if a patient client should retry, because an idle writer still has the right to write.
+type RightReply struct {
 	Again bool `json:"again,omitempty"`
 }
 

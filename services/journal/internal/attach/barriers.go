@@ -39,7 +39,7 @@ func (cc *clientConn) runBarrier(ctx context.Context, e events.Entry) {
 	}
 	cc.barrier.Store(false)
 	if err != nil {
-		cc.sendFailed(e.Request.Number, ops.InDirectory(srv.cfg.Dir.Name, err), true)
+		cc.sendFailed(e.Request.Number, ops.WrapWithDirectory(srv.cfg.Dir.Name, err), true)
 		return
 	}
 	if e.Notice != nil && e.Notice.Mode == events.Caching {

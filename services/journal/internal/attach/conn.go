@@ -199,7 +199,7 @@ func (cc *clientConn) call(ctx context.Context, body []byte) error {
 	}
 	h := cc.handle(c.Subject)
 	switch {
-	case h == nil && c.Verb <= clientproto.Claim:
+	case h == nil && c.Verb <= clientproto.AwaitRight:
 		cc.answer(ctx, clientproto.Answer{ID: c.ID, Err: fault.New(fault.VersionMismatch, "the client does not have the image open any more")})
 	case c.Verb == clientproto.Flush:
 		h.activity.recordFlush()
@@ -209,7 +209,7 @@ func (cc *clientConn) call(ctx context.Context, body []byte) error {
 	default:
 		c.Body = bytes.Clone(c.Body)
 		cc.working.Go(func() {
-			reply, err := cc.respond(ctx, h, c)
+			reply, err := cc.executeCall(ctx, h, c)
 			answer := clientproto.Answer{ID: c.ID, Err: err}
 			if err == nil {
 				answer.Body, answer.Err = json.Marshal(reply)
@@ -261,8 +261,9 @@ func checkCallRange(h *handle, c clientproto.Call, limit uint64) error {
 	return nil
 }
 
-// respond answers the calls whose bodies are JSON.
-func (cc *clientConn) respond(ctx context.Context, h *handle, c clientproto.Call) (any, error) {
+// executeCall executes a call whose bodies are JSON, and returns the reply for the caller to send. h may be nil if the
+// verb needs no hold.
+func (cc *clientConn) executeCall(ctx context.Context, h *handle, c clientproto.Call) (any, error) {
 	srv := cc.server
 	switch c.Verb {
 	case clientproto.Extents:
@@ -276,8 +277,8 @@ func (cc *clientConn) respond(ctx context.Context, h *handle, c clientproto.Call
 			names = append(names, b.Name)
 		}
 		return names, nil
-	case clientproto.Claim:
-		return withBody(c, func(req clientproto.ClaimRequest) (clientproto.ClaimReply, error) { return cc.awaitRight(ctx, h, req) })
+	case clientproto.AwaitRight:
+		return withBody(c, func(req clientproto.RightRequest) (clientproto.RightReply, error) { return cc.awaitRight(ctx, h, req) })
 	case clientproto.Lookup:
 		return withBody(c, func(name clientproto.Name) (clientproto.Opened, error) {
 			d, err := cc.lookUp(ctx, c.Subject, name)
@@ -294,21 +295,20 @@ func (cc *clientConn) respond(ctx context.Context, h *handle, c clientproto.Call
 	}
 }
 
-// awaitRight answers the call Claim, which is unrelated to the claim of a tag: it waits until no other writer has the
-// image. It lets a patient client try again if the other writer is idle and has flushed, because that writer may be the
-// source of a live migration.
-func (cc *clientConn) awaitRight(ctx context.Context, h *handle, req clientproto.ClaimRequest) (clientproto.ClaimReply, error) {
+// awaitRight executes the call AwaitRight: it waits until no other writer has the image. It lets a patient client try
+// again if the other writer is idle and has flushed, because that writer may be the source of a live migration.
+func (cc *clientConn) awaitRight(ctx context.Context, h *handle, req clientproto.RightRequest) (clientproto.RightReply, error) {
 	if req.Yielded != 0 {
 		if err := cc.server.rights.checkUnchangedSince(ctx, h.image, req.Yielded); err != nil {
-			return clientproto.ClaimReply{}, toClientError(err)
+			return clientproto.RightReply{}, toClientError(err)
 		}
 	}
 	before := h.activity.changes.Load()
 	err := cc.server.rights.awaitWritable(ctx, h.image, cc.id)
 	if req.Patient && fault.CodeOf(err) == fault.Busy && h.activity.idleSince(before) {
-		return clientproto.ClaimReply{Again: true}, nil
+		return clientproto.RightReply{Again: true}, nil
 	}
-	return clientproto.ClaimReply{}, toClientError(err)
+	return clientproto.RightReply{}, toClientError(err)
 }
 
 func withBody[Body, Reply any](c clientproto.Call, f func(Body) (Reply, error)) (any, error) {
@@ -354,13 +354,13 @@ func (cc *clientConn) lookUp(ctx context.Context, s clienttable.Subject, name cl
 	}
 	image, err := ops.FindImage(cfg.Store, name.Image)
 	if err != nil {
-		return clientproto.Description{}, ops.InDirectory(cfg.Dir.Name, err)
+		return clientproto.Description{}, ops.WrapWithDirectory(cfg.Dir.Name, err)
 	}
 	s = clienttable.Subject{Image: image.ID()}
 	if name.Snapshot != "" {
 		snapshot, err := ops.FindSnapshot(image, name.Snapshot)
 		if err != nil {
-			return clientproto.Description{}, ops.InDirectory(cfg.Dir.Name, err)
+			return clientproto.Description{}, ops.WrapWithDirectory(cfg.Dir.Name, err)
 		}
 		s.Snapshot = snapshot.ID()
 	}

@@ -8,10 +8,14 @@
 //	recovery.go              when others wait for the clients' replays, their order, and evictions
 //	admin.go                 operators' requests; how long absent clients are remembered
 //
-// A client sends numbered requests, which are journaled, and calls, such as reads, which are only answered. A barrier
-// is a request other than a change of data; no request may follow until it is answered. A notice is an entry that
-// changes the client table, and a subject is an image or a snapshot. A replayed request carries its original position
-// as its Version. A hold is spoiled once a write under it has been refused. "Direct" refers to the node's NBD sessions.
+// A client sends numbered requests, which are journaled, and calls, such as reads, which are only answered. A replayed
+// request carries its original position as its Version.
+//
+//   - A barrier is a request other than a change of data. No request may follow until it is answered.
+//   - A notice is an entry that changes the client table.
+//   - A subject is an image or a snapshot.
+//   - A hold is spoiled once a write under it has been refused.
+//   - "Direct" refers to the node's NBD sessions.
 //
 // All state that outlasts an opening is in the store's client table (package clienttable). A client is admitted, and a
 // notice is logged, only under the operation lock (package ops). Code that holds the lock therefore sees the table as

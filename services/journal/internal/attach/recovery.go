@@ -347,37 +347,37 @@ const unplaced = events.Position(math.MaxUint64)
 // replayOrder merges the replays of several clients by the original positions of their requests.
 type replayOrder struct {
 	awaited map[events.ClientID]bool // disconnected clients that may have requests to replay
-	// heads has the version of each replaying client's next request, or zero until that arrives.
-	heads  map[events.ClientID]events.Position
+	// next has the version of each replaying client's next request, or zero until that arrives.
+	next   map[events.ClientID]events.Position
 	passed events.Position
 }
 
 // due reports whether a client's next request is the earliest of all that can still arrive.
 func (o *replayOrder) due(id events.ClientID) bool {
-	mine, replays := o.heads[id]
-	for _, head := range o.heads {
-		if head < mine {
+	mine, replays := o.next[id]
+	for _, version := range o.next {
+		if version < mine {
 			return false
 		}
 	}
 	return replays && len(o.awaited) == 0
 }
 
-// offer records a client's next request. If the replay has passed its version, the client waits for the window's end.
+// offer records a client's next request. If a later version was already replayed, it waits for the window's end.
 func (o *replayOrder) offer(id events.ClientID, version events.Position) {
-	if _, replays := o.heads[id]; replays && version >= o.passed {
-		o.heads[id] = version
+	if _, replays := o.next[id]; replays && version >= o.passed {
+		o.next[id] = version
 	} else {
-		delete(o.heads, id)
+		delete(o.next, id)
 	}
 }
 
 // pass records that a client's request may proceed. No other request does until this client's next one is known.
 func (o *replayOrder) pass(id events.ClientID) {
-	if o.heads[id] != unplaced {
-		o.passed = o.heads[id]
+	if o.next[id] != unplaced {
+		o.passed = o.next[id]
 	}
-	o.heads[id] = 0
+	o.next[id] = 0
 }
 
 // recoveryWindow is the period in which a directory serves only the replays of its clients. An opening has at most one.
@@ -397,7 +397,7 @@ type recoveryWindow struct {
 func newRecoveryWindow() *recoveryWindow {
 	return &recoveryWindow{
 		opened: make(chan struct{}), closed: make(chan struct{}), restored: map[events.Position]struct{}{},
-		order: replayOrder{awaited: map[events.ClientID]bool{}, heads: map[events.ClientID]events.Position{}},
+		order: replayOrder{awaited: map[events.ClientID]bool{}, next: map[events.ClientID]events.Position{}},
 	}
 }
 
@@ -428,17 +428,17 @@ func (w *recoveryWindow) open(after events.Position, length time.Duration, await
 func (w *recoveryWindow) join(id events.ClientID) {
 	w.updateOrder(func(o *replayOrder) {
 		delete(o.awaited, id)
-		o.heads[id] = 0
+		o.next[id] = 0
 	})
 }
 
 // leave records that a client's connection has ended. It is waited for again if it had not finished its replay.
 func (w *recoveryWindow) leave(id events.ClientID) {
 	w.updateOrder(func(o *replayOrder) {
-		if _, replays := o.heads[id]; replays && time.Now().Before(w.softDeadline) {
+		if _, replays := o.next[id]; replays && time.Now().Before(w.softDeadline) {
 			o.awaited[id] = true
 		}
-		delete(o.heads, id)
+		delete(o.next, id)
 	})
 }
 
@@ -446,7 +446,7 @@ func (w *recoveryWindow) leave(id events.ClientID) {
 func (w *recoveryWindow) finish(id events.ClientID) {
 	w.updateOrder(func(o *replayOrder) {
 		delete(o.awaited, id)
-		delete(o.heads, id)
+		delete(o.next, id)
 	})
 }
 
@@ -521,7 +521,7 @@ func (w *recoveryWindow) waitingFor() []events.ClientID {
 	if !w.isOpen.Load() {
 		return nil
 	}
-	return slices.AppendSeq(slices.Collect(maps.Keys(w.order.awaited)), maps.Keys(w.order.heads))
+	return slices.AppendSeq(slices.Collect(maps.Keys(w.order.awaited)), maps.Keys(w.order.next))
 }
 
 // markRestored records that a lost version is in the journal again.

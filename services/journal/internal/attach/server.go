@@ -205,7 +205,7 @@ func (srv *Server) attach(ctx context.Context, req api.AttachRequest) (api.Attac
 		return api.AttachReply{}, err
 	}
 	if err := srv.cfg.Writer.LogOutage(); err != nil {
-		return api.AttachReply{}, ops.InDirectory(srv.cfg.Dir.Name, err)
+		return api.AttachReply{}, ops.WrapWithDirectory(srv.cfg.Dir.Name, err)
 	}
 	var reply api.AttachReply
 	err := srv.withLock(ctx, func(openCtx context.Context) (err error) {
@@ -213,7 +213,7 @@ func (srv *Server) attach(ctx context.Context, req api.AttachRequest) (api.Attac
 		return err
 	})
 	if err != nil {
-		return api.AttachReply{}, ops.InDirectory(srv.cfg.Dir.Name, err)
+		return api.AttachReply{}, ops.WrapWithDirectory(srv.cfg.Dir.Name, err)
 	}
 	return reply, nil
 }

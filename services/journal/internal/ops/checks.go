@@ -198,8 +198,9 @@ func ErrHeld(c *host.Copy, h clienttable.ClientHold, what string) error {
 		fmt.Sprintf(what, SubjectName(c, h.Subject)), hints.Command("client", "evict", c.Dir.Name.String(), h.Client.String()))
 }
 
-// InDirectory prefixes an error with the name of its directory, and preserves its code. It returns nil for nil.
-func InDirectory(name events.DirectoryName, err error) error {
+// WrapWithDirectory prefixes an error with the name of its directory, and returns nil for nil. It keeps an explicit
+// code. Otherwise the code is NotFound for [store.ErrNotFound], and Internal for any other error.
+func WrapWithDirectory(name events.DirectoryName, err error) error {
 	var coded *fault.Error
 	switch {
 	case err == nil:

@@ -20,8 +20,9 @@ func FindSnapshot(image *store.Image, name string) (*store.Snapshot, error) {
 	return snapshot, nil
 }
 
-// checkSnapshotNotConfusable refuses a new name that is the UUID of one of the image's snapshots, or looks like the
-// name of another. The store refuses exact duplicates. except is the snapshot being renamed, or zero.
+// checkSnapshotNotConfusable refuses a new name that is the UUID of one of the image's snapshots, or differs from
+// another's name only in Unicode normalisation. The store refuses exact duplicates. except is the snapshot being
+// renamed, or zero.
 func checkSnapshotNotConfusable(image *store.Image, name string, except events.SnapshotID) error {
 	if s, ok := image.Snapshot(name); ok && s.UUID() == name {
 		return fault.New(fault.Exists, "%s is the UUID of snapshot %q", name, s.Name())

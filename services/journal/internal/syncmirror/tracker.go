@@ -272,8 +272,8 @@ func (t *Tracker) restoreAlarm(ctx context.Context) events.Lifecycle {
 	return ""
 }
 
-// alarmedSince returns when an alarm was raised, if it is active. It sends no request for a directory that never had
-// settings of its own.
+// alarmedSince returns when an active alarm was raised, or the current time if that cannot be read. A directory without
+// settings of its own was never synchronous, so LIFECYCLE is not read for it.
 func alarmedSince(ctx context.Context, dir *host.Directory, setting Setting, alarm events.Lifecycle) (since time.Time, active bool) {
 	if set, _ := setting(); set.At == 0 || !dir.Ongoing(ctx, "", alarm) {
 		return time.Time{}, false

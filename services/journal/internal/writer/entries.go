@@ -77,7 +77,7 @@ func (w *Writer) placeAt(e events.Entry, logged *LoggedEntry, c completion) {
 const flushMarkerDelay = 50 * time.Millisecond
 
 // flushMarker tracks the entry that records a client's flush in the journal. The entry is only informational: the flush
-// itself completes when the log is safe.
+// does not wait for it; see [Writer.WhenFlushed].
 type flushMarker struct {
 	changed bool      // a change was placed since the last marker
 	wanted  bool      // a marker is due before the next entry

@@ -77,7 +77,8 @@ func (c *Commands) directorySummary(ctx context.Context, _ api.Nothing) (api.Sum
 	})
 }
 
-// sharedResolve describes a directory to a peer. It omits the clone source, which may be in another pool.
+// sharedResolve describes a directory to a peer. It omits the clone source, which may be in another pool, and the
+// cluster, which concerns only this site.
 func (c *Commands) sharedResolve(ctx context.Context, r events.DirectoryName) (api.Directory, error) {
 	name, err := state.CheckName(r)
 	if err != nil {
@@ -88,8 +89,9 @@ func (c *Commands) sharedResolve(ctx context.Context, r events.DirectoryName) (a
 	return d, err
 }
 
-// SharedList lists a pool's directories for a peer, with their histories, so that the peer needs no request for each.
-// It omits drills, which a peer of any version that follows a whole tree would otherwise copy.
+// SharedList lists a pool's directories for a peer, with their history IDs, so that the peer needs no request for each.
+// Drills (clones of replicas) are omitted here, so that even an older peer that follows a whole tree does not copy
+// them.
 func (c *Commands) SharedList(ctx context.Context, r api.SharedFilter) ([]api.SharedDirectory, error) {
 	all, err := statelog.Query(ctx, c.stateLog, func(st *state.State) ([]api.Directory, error) { return st.DirectoryList(r.Pool, statelog.Now()) })
 	if err != nil {

@@ -44,19 +44,19 @@ func New(l *statelog.Log, b *bus.Bus, dialer peers.Dialer, self string, t timeou
 }
 
 // addressablePeers returns the peers of a pool that have an address, sorted by name.
-func (a *Client) addressablePeers(pool string) []events.PeerAdded {
-	addressable := slices.DeleteFunc(a.stateLog.PeersOf(pool), func(peer events.PeerAdded) bool { return peer.URL == "" })
+func (c *Client) addressablePeers(pool string) []events.PeerAdded {
+	addressable := slices.DeleteFunc(c.stateLog.PeersOf(pool), func(peer events.PeerAdded) bool { return peer.URL == "" })
 	slices.SortFunc(addressable, func(a, b events.PeerAdded) int { return strings.Compare(a.Site, b.Site) })
 	return addressable
 }
 
 // connect opens a short-lived connection to a peer.
-func (a *Client) connect(peer events.PeerAdded, name string) (*nats.Conn, error) {
-	url, options, err := a.dialer.Route(peer)
+func (c *Client) connect(peer events.PeerAdded, name string) (*nats.Conn, error) {
+	url, options, err := c.dialer.Route(peer)
 	if err != nil {
 		return nil, err
 	}
-	nc, err := peers.Reach(url, append(options, nats.Name(name), nats.Timeout(a.timeouts.Request), nats.NoReconnect())...)
+	nc, err := peers.Reach(url, append(options, nats.Name(name), nats.Timeout(c.timeouts.Request), nats.NoReconnect())...)
 	if err != nil {
 		refused := peers.ClassifyDialError(err, "the key of this site")
 		return nil, fault.New(refused.Code, "%s: %s", redact.URL(peer.URL), peers.Cause(refused))
@@ -66,16 +66,16 @@ func (a *Client) connect(peer events.PeerAdded, name string) (*nats.Conn, error)
 
 // PeerCopies queries all addressable peers concurrently for their copies of a directory. openTimeout is how long to
 // wait for a copy that has no host or is not open.
-func (a *Client) PeerCopies(ctx context.Context, id events.DirectoryID, name events.DirectoryName, openTimeout time.Duration) []api.PeerCopy {
-	addressable := a.addressablePeers(name.Pool)
+func (c *Client) PeerCopies(ctx context.Context, id events.DirectoryID, name events.DirectoryName, openTimeout time.Duration) []api.PeerCopy {
+	addressable := c.addressablePeers(name.Pool)
 	copies := make([]api.PeerCopy, len(addressable))
-	here, _ := a.HostStatus(ctx, a.bus.Conn(), id, 0) // on error the history ID is unknown, so any directory of this name matches
-	ctx, cancel := context.WithTimeout(ctx, a.timeouts.Request)
+	here, _ := c.HostStatus(ctx, c.bus.Conn(), id, 0) // on error the history ID is unknown, so any directory of this name matches
+	ctx, cancel := context.WithTimeout(ctx, c.timeouts.Request)
 	defer cancel()
 	var wg sync.WaitGroup
 	for i, peer := range addressable {
 		wg.Go(func() {
-			copies[i] = a.copyAt(ctx, peer, name, here.History, openTimeout)
+			copies[i] = c.copyAt(ctx, peer, name, here.History, openTimeout)
 		})
 	}
 	wg.Wait()
@@ -83,10 +83,10 @@ func (a *Client) PeerCopies(ctx context.Context, id events.DirectoryID, name eve
 }
 
 // copyAt queries a peer for its copy of the directory with the given history. An empty history matches any.
-func (a *Client) copyAt(ctx context.Context, peer events.PeerAdded, name events.DirectoryName, history string, openTimeout time.Duration) api.PeerCopy {
-	c := api.PeerCopy{Site: peer.Site, URL: redact.URL(peer.URL), RemotePool: peer.RemotePool}
+func (c *Client) copyAt(ctx context.Context, peer events.PeerAdded, name events.DirectoryName, history string, openTimeout time.Duration) api.PeerCopy {
+	result := api.PeerCopy{Site: peer.Site, URL: redact.URL(peer.URL), RemotePool: peer.RemotePool}
 	err := func() error {
-		nc, err := a.connect(peer, "tidemark promote")
+		nc, err := c.connect(peer, "tidemark promote")
 		if err != nil {
 			return err
 		}
@@ -98,31 +98,31 @@ func (a *Client) copyAt(ctx context.Context, peer events.PeerAdded, name events.
 		if err != nil {
 			return err
 		}
-		c.Role, c.Promoting = d.Role, d.Promoting
+		result.Role, result.Promoting = d.Role, d.Promoting
 		if history != "" {
-			at := host.RemoteCopy{Conn: nc, Directory: d.ID, Peer: peer, Self: a.self}
+			at := host.RemoteCopy{Conn: nc, Directory: d.ID, Peer: peer, Self: c.self}
 			theirs, err := at.Identity(ctx)
-			if c.Other = err == nil && theirs != "" && theirs != history; c.Other {
+			if result.Other = err == nil && theirs != "" && theirs != history; result.Other {
 				return nil
 			}
 		}
 		if d.Role == events.Master || d.Promoting {
 			return nil
 		}
-		status, err := a.HostStatus(ctx, nc, d.ID, openTimeout)
-		c.Position = status.Position
+		status, err := c.HostStatus(ctx, nc, d.ID, openTimeout)
+		result.Position = status.Position
 		return err
 	}()
 	if err != nil {
-		c.Error = err.Error()
+		result.Error = err.Error()
 	}
-	return c
+	return result
 }
 
 // HostStatus requests the status of a directory from its host, at this site or another. A host whose copy is not open
 // has no position. It may be opening the copy or handing it over, so the request is repeated for openTimeout.
-func (a *Client) HostStatus(ctx context.Context, nc *nats.Conn, id events.DirectoryID, openTimeout time.Duration) (api.Status, error) {
-	ctx, cancel := context.WithTimeout(ctx, a.timeouts.Request)
+func (c *Client) HostStatus(ctx context.Context, nc *nats.Conn, id events.DirectoryID, openTimeout time.Duration) (api.Status, error) {
+	ctx, cancel := context.WithTimeout(ctx, c.timeouts.Request)
 	defer cancel()
 	tick := time.NewTicker(PollInterval)
 	defer tick.Stop()
@@ -152,26 +152,26 @@ func (a *Client) HostStatus(ctx context.Context, nc *nats.Conn, id events.Direct
 	}
 }
 
-// ResolveHistory returns the history of the directory that a name refers to; see [state.ChooseHistory]. If from is
+// ResolveHistory returns the history ID of the directory that a name refers to; see [state.ChooseHistory]. If from is
 // empty and there is at most one peer, the name is unambiguous, so it returns "" without a request.
-func (a *Client) ResolveHistory(ctx context.Context, name events.DirectoryName, from string) (history string, err error) {
-	addressable := a.addressablePeers(name.Pool)
+func (c *Client) ResolveHistory(ctx context.Context, name events.DirectoryName, from string) (history string, err error) {
+	addressable := c.addressablePeers(name.Pool)
 	if from == "" && len(addressable) < 2 {
 		return "", nil
 	}
-	return state.ChooseHistory(name, from, a.queryNamesakes(ctx, name, addressable))
+	return state.ChooseHistory(name, from, c.queryHistoryIDs(ctx, name, addressable))
 }
 
-// queryNamesakes queries peers concurrently for the history of their directory with the given name. It omits peers that
-// have none.
-func (a *Client) queryNamesakes(ctx context.Context, name events.DirectoryName, addressable []events.PeerAdded) []state.Namesake {
+// queryHistoryIDs queries peers concurrently for the history ID of their directory with the given name. It omits peers
+// that have no such directory. Peers that fail are included, with Err set.
+func (c *Client) queryHistoryIDs(ctx context.Context, name events.DirectoryName, addressable []events.PeerAdded) []state.Namesake {
 	found := make([]state.Namesake, len(addressable))
-	ctx, cancel := context.WithTimeout(ctx, a.timeouts.Request)
+	ctx, cancel := context.WithTimeout(ctx, c.timeouts.Request)
 	defer cancel()
 	var wg sync.WaitGroup
 	for i, peer := range addressable {
 		wg.Go(func() {
-			history, err := a.identify(ctx, peer, name)
+			history, err := c.identify(ctx, peer, name)
 			found[i] = state.Namesake{Site: peer.Site, History: history, Err: err}
 		})
 	}
@@ -179,9 +179,9 @@ func (a *Client) queryNamesakes(ctx context.Context, name events.DirectoryName, 
 	return slices.DeleteFunc(found, func(n state.Namesake) bool { return fault.CodeOf(n.Err) == fault.NotFound })
 }
 
-// identify returns the history of a peer's directory with the given name.
-func (a *Client) identify(ctx context.Context, peer events.PeerAdded, name events.DirectoryName) (history string, err error) {
-	nc, err := a.connect(peer, "tidemark question")
+// identify returns the history ID of a peer's directory with the given name.
+func (c *Client) identify(ctx context.Context, peer events.PeerAdded, name events.DirectoryName) (history string, err error) {
+	nc, err := c.connect(peer, "tidemark question")
 	if err != nil {
 		return "", err
 	}
@@ -190,12 +190,12 @@ func (a *Client) identify(ctx context.Context, peer events.PeerAdded, name event
 	if err != nil {
 		return "", err
 	}
-	return a.historyAt(ctx, nc, peer, d.ID)
+	return c.historyAt(ctx, nc, peer, d.ID)
 }
 
-// historyAt returns the history of a directory at a peer.
-func (a *Client) historyAt(ctx context.Context, nc *nats.Conn, peer events.PeerAdded, id events.DirectoryID) (history string, err error) {
-	history, err = host.RemoteCopy{Conn: nc, Directory: id, Peer: peer, Self: a.self}.Identity(ctx)
+// historyAt returns the history ID of a directory at a peer.
+func (c *Client) historyAt(ctx context.Context, nc *nats.Conn, peer events.PeerAdded, id events.DirectoryID) (history string, err error) {
+	history, err = host.RemoteCopy{Conn: nc, Directory: id, Peer: peer, Self: c.self}.Identity(ctx)
 	if err == nil && history == "" {
 		err = fault.New(fault.NotReady, "its copy is empty")
 	}
@@ -206,15 +206,15 @@ func (a *Client) historyAt(ctx context.Context, nc *nats.Conn, peer events.PeerA
 const identifyMax = 16
 
 // ListPool lists a pool at all its addressable peers concurrently. followers also requests each directory's followers.
-func (a *Client) ListPool(ctx context.Context, pool string, followers bool) []*state.Listing {
+func (c *Client) ListPool(ctx context.Context, pool string, followers bool) []*state.Listing {
 	var listings []*state.Listing
 	var wg sync.WaitGroup
-	for _, peer := range a.addressablePeers(pool) {
+	for _, peer := range c.addressablePeers(pool) {
 		got := &state.Listing{Peer: peer}
 		listings = append(listings, got)
 		wg.Go(func() {
 			began := time.Now()
-			got.Directories, got.Err = a.listPeer(ctx, peer, pool, followers)
+			got.Directories, got.Err = c.listPeer(ctx, peer, pool, followers)
 			got.Took = time.Since(began)
 		})
 	}
@@ -222,21 +222,21 @@ func (a *Client) ListPool(ctx context.Context, pool string, followers bool) []*s
 	return listings
 }
 
-func (a *Client) listPeer(ctx context.Context, peer events.PeerAdded, pool string, followers bool) ([]api.SharedDirectory, error) {
+func (c *Client) listPeer(ctx context.Context, peer events.PeerAdded, pool string, followers bool) ([]api.SharedDirectory, error) {
 	// The connection's name restricts it to a single, nonexistent directory. It thus gets only the grant for listing, not
 	// the grants of thousands of directories each time.
-	nc, err := a.connect(peer, grants.ConnectionFor("tidemark trees", pool))
+	nc, err := c.connect(peer, grants.ConnectionFor("tidemark trees", pool))
 	if err != nil {
 		return nil, err
 	}
 	defer nc.Close()
-	return a.listShared(ctx, nc, peer.PoolThere(), followers)
+	return c.listShared(ctx, nc, peer.PoolThere(), followers)
 }
 
 // listShared requests a peer's directories of a pool. Release 0.1.0 rejects a request for followers, which is then
 // repeated without them.
-func (a *Client) listShared(ctx context.Context, nc *nats.Conn, pool string, followers bool) ([]api.SharedDirectory, error) {
-	ctx, cancel := context.WithTimeout(ctx, a.timeouts.List)
+func (c *Client) listShared(ctx context.Context, nc *nats.Conn, pool string, followers bool) ([]api.SharedDirectory, error) {
+	ctx, cancel := context.WithTimeout(ctx, c.timeouts.List)
 	defer cancel()
 	filter := api.SharedFilter{Pool: pool, Followers: followers}
 	directories, err := rpc.Call[[]api.SharedDirectory](ctx, nc, api.SharedList(pool), filter)
@@ -251,8 +251,8 @@ func (a *Client) listShared(ctx context.Context, nc *nats.Conn, pool string, fol
 	return directories, err
 }
 
-// IdentifyOffers requests the missing histories from the peers, and stores each history or error in the offers.
-func (a *Client) IdentifyOffers(ctx context.Context, offers []state.Offer) {
+// IdentifyOffers requests the missing history IDs from the peers, and stores each ID or error in the offers.
+func (c *Client) IdentifyOffers(ctx context.Context, offers []state.Offer) {
 	unknown := map[string][]*state.OfferedCopy{} // by peer
 	for _, o := range offers {
 		for i := range o.Copies {
@@ -263,14 +263,14 @@ func (a *Client) IdentifyOffers(ctx context.Context, offers []state.Offer) {
 	}
 	var wg sync.WaitGroup
 	for _, all := range unknown {
-		wg.Go(func() { a.identifyAt(ctx, all[0].Peer, all) })
+		wg.Go(func() { c.identifyAt(ctx, all[0].Peer, all) })
 	}
 	wg.Wait()
 }
 
-// identifyAt requests the histories of directories from one peer.
-func (a *Client) identifyAt(ctx context.Context, peer events.PeerAdded, all []*state.OfferedCopy) {
-	nc, err := a.connect(peer, "tidemark question")
+// identifyAt requests the history IDs of directories from one peer.
+func (c *Client) identifyAt(ctx context.Context, peer events.PeerAdded, all []*state.OfferedCopy) {
+	nc, err := c.connect(peer, "tidemark question")
 	if err != nil {
 		for _, d := range all {
 			d.Err = err
@@ -282,9 +282,9 @@ func (a *Client) identifyAt(ctx context.Context, peer events.PeerAdded, all []*s
 	g.SetLimit(identifyMax)
 	for _, d := range all {
 		g.Go(func() error {
-			ctx, cancel := context.WithTimeout(ctx, a.timeouts.Request)
+			ctx, cancel := context.WithTimeout(ctx, c.timeouts.Request)
 			defer cancel()
-			d.History, d.Err = a.historyAt(ctx, nc, peer, d.ID)
+			d.History, d.Err = c.historyAt(ctx, nc, peer, d.ID)
 			return nil
 		})
 	}

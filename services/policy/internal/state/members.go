@@ -258,20 +258,21 @@ func (c *clusterView) quorumResult() QuorumResult {
 	return QuorumResult{now.Outcome, now.Reason}
 }
 
-// quorumChange returns the fact that informs the owner of a changed quorum, or nil. A single master needs none, because
-// it determines itself whether it can accept writes.
+// quorumChange returns the fact that informs the owner of a changed quorum, or nil. OutcomeWait is never published. A
+// single master determines itself whether it can accept writes, so it counts as agreed, and gets a fact only to clear
+// an earlier outcome.
 func (c *clusterView) quorumChange() events.Fact {
 	if c == nil {
 		return nil
 	}
-	now, d := QuorumResult{Outcome: events.OutcomeAgreed}, c.v.d
+	current, d := QuorumResult{Outcome: events.OutcomeAgreed}, c.v.d
 	if d.Cluster.Masters > 1 && len(filter(c.members, (*member).isMaster)) > 1 {
-		now = c.quorumResult()
+		current = c.quorumResult()
 	}
-	if now == d.Quorum || now.Outcome == events.OutcomeWait || now.Outcome == events.OutcomeAgreed && d.Quorum.Outcome == "" {
+	if current == d.Quorum || current.Outcome == events.OutcomeWait || current.Outcome == events.OutcomeAgreed && d.Quorum.Outcome == "" {
 		return nil
 	}
-	return &events.QuorumChanged{Directory: d.ID, Pool: d.Name.Pool, Outcome: now.Outcome, Reason: now.Reason, At: c.v.now}
+	return &events.QuorumChanged{Directory: d.ID, Pool: d.Name.Pool, Outcome: current.Outcome, Reason: current.Reason, At: c.v.now}
 }
 
 // describePending describes how the seats differ from the configuration.

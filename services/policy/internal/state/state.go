@@ -12,8 +12,9 @@ import (
 	"tidemark/internal/base/fault"
 )
 
-// State is the fold of the streams POOLS, DIRECTORIES, INSTANCES and NOTIFICATIONS. Each fact changes only the part
-// that belongs to its stream, so the interleaving of streams does not matter, and a restart folds to the same state.
+// State is the fold of the streams POOLS, DIRECTORIES, INSTANCES and NOTIFICATIONS, and of some subjects of POSITIONS.
+// Each fact changes only the part that belongs to its stream, so the interleaving of streams does not matter, and a
+// restart folds to the same state.
 type State struct {
 	// POOLS
 	Site  SiteIdentity
@@ -232,11 +233,11 @@ func (s *State) Evolve(seq uint64, fact events.Fact) {
 		}
 	case *events.AcquireRequested, *events.ReleaseRequested:
 		r, _ := requestOf(fact)
-		s.assignments(r.Assignment.Directory).occupancy(r.Assignment).applyRequest(r)
+		s.ensureAssignments(r.Assignment.Directory).occupancy(r.Assignment).applyRequest(r)
 	case *events.AcquireAcknowledged:
-		s.assignments(f.Directory).applyAcquireAck(f)
+		s.ensureAssignments(f.Directory).applyAcquireAck(f)
 	case *events.ReleaseAcknowledged:
-		s.assignments(f.Directory).applyReleaseAck(f)
+		s.ensureAssignments(f.Directory).applyReleaseAck(f)
 	case *events.DirectoryMeasured:
 		s.applyMeasure(f)
 	default:
@@ -248,7 +249,8 @@ func (s *State) Evolve(seq uint64, fact events.Fact) {
 	}
 }
 
-func (s *State) assignments(d events.DirectoryID) *Assignments {
+// ensureAssignments returns a directory's assignments, and adds an empty record if there is none.
+func (s *State) ensureAssignments(d events.DirectoryID) *Assignments {
 	a := s.Assignments[d]
 	if a == nil {
 		a = &Assignments{Copies: map[string]uint64{}}

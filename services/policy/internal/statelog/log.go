@@ -213,7 +213,7 @@ func (l *Log) PeersOf(pool string) []events.PeerAdded {
 	return all
 }
 
-// CodeOf is [fault.CodeOf] extended to errors of the bus.
+// CodeOf is [fault.CodeOf], except that it returns NoSpace for a full stream, and Timeout for a cancelled context.
 func CodeOf(err error) fault.Code {
 	switch {
 	case errors.Is(err, bus.ErrFull):

@@ -33,13 +33,14 @@ func (t *PrimaryTracker) snapshot() primaryState {
 	return t.state
 }
 
-// SetSource sets the current source, or nil if there is none.
+// SetSource sets the current source, or nil if there is none. A non-nil source also becomes lastSite, and the last head
+// from the previous source is discarded. The primary's head is always kept.
 func (t *PrimaryTracker) SetSource(s *Source) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.state.source = s
 	if s != nil {
-		t.state.lastSite, t.state.newest = s.Site, nil
+		t.state.lastSite, t.state.sourceHead = s.Site, nil
 	}
 }
 
@@ -48,7 +49,7 @@ func (t *PrimaryTracker) setFeed(heads *feed.Feed) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.state.advanceHeadTimes()
-	t.state.feed, t.state.newestAt = heads, time.Time{}
+	t.state.feed, t.state.sourceHeadAt = heads, time.Time{}
 	if t.dir.Wakeup.Notify(); heads != nil {
 		heads.NotifyWhenQuiet(t.dir.Wakeup)
 	}
@@ -94,8 +95,8 @@ func (t *PrimaryTracker) Origin(own *Copy, now time.Time) *events.Origin {
 	}
 	state := t.snapshot()
 	o := &events.Origin{Age: now.Sub(state.lastSeen()), Site: state.primary(), Through: []string{t.dir.Service.Node.Site.UUID}}
-	if state.newest != nil && state.newest.Origin != nil && !state.echo {
-		o.Through = append(o.Through, state.newest.Origin.Through...)
+	if state.sourceHead != nil && state.sourceHead.Origin != nil && !state.echo {
+		o.Through = append(o.Through, state.sourceHead.Origin.Through...)
 	}
 	if state.head != nil {
 		o.Logged, o.At = state.head.Logged, state.head.At
@@ -208,12 +209,12 @@ func (t *PrimaryTracker) Load(ctx context.Context) {
 
 // primaryState is the last known state of the source and, through it, of the primary. Its heads are immutable.
 type primaryState struct {
-	source   *Source              // nil while there is none
-	lastSite string               // the site of the source that was followed last
-	feed     *feed.Feed           // the open feed of heads, if any
-	newest   *events.HeadAdvanced // the last head from that source
-	newestAt time.Time            // when it arrived
-	echo     bool                 // that head only repeats what this site relayed about the primary
+	source       *Source              // nil while there is none
+	lastSite     string               // the site of the source that was followed last
+	feed         *feed.Feed           // the open feed of heads, if any
+	sourceHead   *events.HeadAdvanced // the last head from that source
+	sourceHeadAt time.Time            // when it arrived
+	echo         bool                 // that head only repeats what this site relayed about the primary
 
 	head         *events.HeadAdvanced // the primary's
 	headAt       time.Time            // when the primary was last seen, perhaps by an earlier process; initially began
@@ -231,7 +232,7 @@ func (p *primaryState) record(head *events.HeadAdvanced, at time.Time, applied e
 	if echo {
 		p.advanceHeadTimes()
 	}
-	p.newestAt, p.newest, p.echo = at, head, echo
+	p.sourceHeadAt, p.sourceHead, p.echo = at, head, echo
 	if echo {
 		return
 	}
@@ -265,12 +266,14 @@ func (p *primaryState) confirmedFor() time.Duration {
 	if !p.keptCurrent() {
 		return 0
 	}
-	return max(0, p.feed.LastSeen().Sub(p.newestAt))
+	return max(0, p.feed.LastSeen().Sub(p.sourceHeadAt))
 }
 
 // keptCurrent reports whether a feed keeps the primary's head current. The directory is then notified when the head
 // changes and when the source falls silent.
-func (p *primaryState) keptCurrent() bool { return p.feed != nil && !p.newestAt.IsZero() && !p.echo }
+func (p *primaryState) keptCurrent() bool {
+	return p.feed != nil && !p.sourceHeadAt.IsZero() && !p.echo
+}
 
 // advanceHeadTimes adds confirmedFor to the head's times. It must be called before the feed stops keeping that head
 // current, or lastSeen would jump back.
@@ -291,8 +294,8 @@ func (p *primaryState) primary() string {
 		return ""
 	case p.source.IsPrimary():
 		return p.source.Site
-	case p.newest != nil && p.newest.Origin != nil && !p.echo:
-		return p.newest.Origin.Site
+	case p.sourceHead != nil && p.sourceHead.Origin != nil && !p.echo:
+		return p.sourceHead.Origin.Site
 	}
 	return ""
 }
@@ -312,7 +315,7 @@ func (p *primaryState) seen() bool { return p.head != nil && p.head.At != 0 }
 // headStale reports whether the source's position is unknown because its feed has ended or sent no head yet. A process
 // there may have released the directory, and another may have logged more already.
 func (p *primaryState) headStale() bool {
-	return p.source != nil && p.source.Registration.Feeds && (p.feed == nil || p.newestAt.IsZero())
+	return p.source != nil && p.source.Registration.Feeds && (p.feed == nil || p.sourceHeadAt.IsZero())
 }
 
 // lagSample returns the input for computing the lag.

@@ -111,8 +111,8 @@ func NeedsOperator(err error) (State, events.Lifecycle, bool) {
 	return "", "", false
 }
 
-// recordBlockage records state as published, with the details of a split brain if err has any. It reports whether that
-// is a change, so that an event is due. It does not enter the state.
+// recordBlockage remembers state as that of the last event, with the details of a split brain if err has any. It
+// reports whether the state differs, in which case the caller emits an event. The caller also calls [Status.Enter].
 func (st *Status) recordBlockage(state State, err error) (changed bool) {
 	st.mu.Lock()
 	defer st.mu.Unlock()

@@ -94,8 +94,8 @@ func (r *Remote) fetchHistory(ctx context.Context, local lineage.History) (linea
 	return r.historyClient().History(ctx, local)
 }
 
-// fetchHistoryID requests the history ID of the source's directory. It is empty if the source's copy is not open, in
-// which case nothing can be copied from it either.
+// fetchHistoryID requests the history ID of the source's directory. It returns "" (unknown) if the request fails, or
+// the source's copy is not open or has no history yet.
 func (r *Remote) fetchHistoryID(ctx context.Context, log *slog.Logger) (history string) {
 	reqCtx, cancel := r.RequestContext(ctx, r.Timeouts.Request)
 	defer cancel()
