@@ -302,8 +302,8 @@ func (c *Clients) Awaited(f events.PositionCommitted) bool {
 	return f.Role == formerPrimaryRole && f.Site != c.node.Site.UUID
 }
 
-// StopAwaiting undoes [Clients.RetainForFormerPrimary] when this site is no longer primary.
-func (c *Clients) StopAwaiting(ctx context.Context, b *bus.Bus, id events.DirectoryID) error {
+// ReleaseFormerPrimary undoes [Clients.RetainForFormerPrimary] when this site is no longer primary.
+func (c *Clients) ReleaseFormerPrimary(ctx context.Context, b *bus.Bus, id events.DirectoryID) error {
 	return c.unregisterAll(ctx, b, id, c.Awaited)
 }
 

@@ -363,7 +363,7 @@ func (js *Jobs) checkReady(j Job, e events.JobBecameReady) error {
 	return cmp.Or(js.catalogue.checkSnapshots(keptSnapshot(j, e)), checkInherit(clone, parent, 1))
 }
 
-// checkDecision checks that the effects of a job's ending can be applied, and that its snapshots can be removed.
+// checkDecision checks that the effects of a job's outcome can be applied, and that its snapshots can be removed.
 func (js *Jobs) checkDecision(j Job, e events.JobDecided) error {
 	clone := j.Intent.Image
 	if j.ServesParentReads() {
@@ -408,7 +408,7 @@ func (js *Jobs) becomeReady(j Job, e events.JobBecameReady, at stamp) error {
 	return js.catalogue.copyImage(parent, clone, at)
 }
 
-// decide applies the effects of a job's ending.
+// decide applies the effects of a job's outcome.
 func (js *Jobs) decide(j Job, e events.JobDecided, at stamp) (err error) {
 	cat := js.catalogue
 	clone, parent, _ := js.pair(j) // validated for the endings that use the pair

@@ -212,13 +212,13 @@ func each(tx *bbolt.Tx, bucket string, keySize int, count uint64, f func(key []b
 	return err
 }
 
-func namesFrontLog(tx *bbolt.Tx) bool {
+func hasFrontLog(tx *bbolt.Tx) bool {
 	return tx.Bucket([]byte(bucketMain)).Get([]byte(keyFrontLog)) != nil
 }
 
 func putIdentity(tx *bbolt.Tx, id Identity) error {
 	version := byte(recordVersion)
-	if namesFrontLog(tx) {
+	if hasFrontLog(tx) {
 		version = frontLogVersion
 	}
 	return put(tx, bucketMain, []byte(keyIdentity), appendIdentity([]byte{version}, id))

@@ -234,10 +234,10 @@ func (st *Store) ContinueIn(sequence uint64) error {
 	return nil
 }
 
-// FrontLog returns the number of the front log ring that the metadata name, or zero for none.
+// FrontLog returns the number of the front log ring recorded in the metadata, or zero for none.
 func (st *Store) FrontLog() (number uint64, err error) {
 	err = st.meta.view(func(tx *bbolt.Tx) error {
-		if !namesFrontLog(tx) {
+		if !hasFrontLog(tx) {
 			return nil
 		}
 		d, err := readRecord(tx, bucketMain, keyFrontLog)
@@ -252,14 +252,14 @@ func (st *Store) FrontLog() (number uint64, err error) {
 	return number, err
 }
 
-// NameFrontLog durably records the number of a front log ring, or zero for none. It may be called concurrently with any
+// SetFrontLog durably records the number of a front log ring, or zero for none. It may be called concurrently with any
 // other method.
-func (st *Store) NameFrontLog(number uint64) error {
+func (st *Store) SetFrontLog(number uint64) error {
 	if err := st.core.usable(); err != nil {
 		return err
 	}
-	named, err := st.FrontLog()
-	if err != nil || named == number {
+	recorded, err := st.FrontLog()
+	if err != nil || recorded == number {
 		return err
 	}
 	err = catchCorruption("name the front log", func() error {

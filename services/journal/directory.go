@@ -214,8 +214,8 @@ func (d *directory) enterFrom(from, to State) {
 	}
 }
 
-// nextReason returns the reason for the next opening's claim. It keeps reason until an opening has become ready: a
-// promotion that may be refused must not turn into an ordinary opening.
+// nextReason returns the reason for the next opening's claim. It keeps reason until an opening has become ready.
+// Otherwise the retry of a refused promotion would be an ordinary opening, and skip the promotion's checks.
 func (d *directory) nextReason(reason events.TagReason) events.TagReason {
 	d.mu.Lock()
 	defer d.mu.Unlock()

@@ -467,11 +467,12 @@ func (s *localImages) SetLocal(ctx context.Context, r api.ImageFeatureRequest, p
 		if image.Local() == r.Enabled {
 			return nil
 		}
-		if err := s.align(ctx); err != nil { // first remove what another node has left
+		if err := s.align(ctx); err != nil { // first remove stale content from an earlier owner
 			return s.errUnserved(err)
 		}
 		err = s.move(ctx, image, r.Enabled, progress)
-		if s.discardMirroredData(ctx) != nil || err != nil && s.align(ctx) != nil { // a failed move frees what it has copied
+		// Discard the main store's data of local images. After a failed move, also drop a partial local copy.
+		if s.discardMirroredData(ctx) != nil || err != nil && s.align(ctx) != nil {
 			wait.Wake(s.needsRepair)
 		}
 		return err

@@ -394,7 +394,7 @@ type frontLog struct {
 func newFrontLog(od *openDirectory) *frontLog {
 	return &frontLog{copy: od.Copy, env: od.res.environment, copies: od.res.copies, synchronous: od.syncMirror.Enabled, Log: frontlog.New(frontlog.Config{
 		Site: od.res.fronts, Journal: od.Journal, Logger: od.Dir.Log, WhenSafe: od.Applier.WhenSafe,
-		RecordRing: func(number uint64) error { return od.Store.NameFrontLog(number) },
+		RecordRing: func(number uint64) error { return od.Store.SetFrontLog(number) },
 	})}
 }
 
@@ -445,7 +445,7 @@ func (e *environment) checkFrontSettled(c offlineCopy) error {
 
 // forgetFront removes a copy's reference to a ring.
 func (e *environment) forgetFront(c offlineCopy) error {
-	if err := c.store.NameFrontLog(0); err != nil {
+	if err := c.store.SetFrontLog(0); err != nil {
 		return err
 	}
 	return e.rings().DropReceipt(c.log.Name())

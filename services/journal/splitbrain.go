@@ -41,7 +41,7 @@ type splitBrainWatch struct {
 }
 
 func (w *splitBrainWatch) run(ctx context.Context) error {
-	defer w.close(func(string) bool { return true })
+	defer w.closeConnsIf(func(string) bool { return true })
 	for {
 		select {
 		case <-wait.Tick(watchInterval):
@@ -61,7 +61,7 @@ type survey struct {
 // poll queries every peer once. A peer that does not reply changes nothing.
 func (w *splitBrainWatch) poll(ctx context.Context) {
 	surveys := w.surveys(ctx)
-	w.close(func(url string) bool {
+	w.closeConnsIf(func(url string) bool {
 		return !slices.ContainsFunc(surveys, func(s survey) bool { return s.peer.URL == url })
 	})
 	var group errgroup.Group
@@ -159,10 +159,10 @@ func (w *splitBrainWatch) connect(peer events.PeerAdded) *nats.Conn {
 	return conn
 }
 
-// close closes the connections to the peers that are no longer watched.
-func (w *splitBrainWatch) close(unwatched func(url string) bool) {
+// closeConnsIf closes and forgets the peer connections whose URL matches.
+func (w *splitBrainWatch) closeConnsIf(matches func(url string) bool) {
 	for url, conn := range w.conns {
-		if unwatched(url) {
+		if matches(url) {
 			conn.Close()
 			delete(w.conns, url)
 		}

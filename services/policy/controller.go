@@ -320,6 +320,7 @@ func (c *controller) takeDueLocked(st *state.State, at events.Instant) (due []ev
 	}
 	if c.uneven {
 		c.uneven = false
+		// At most one check per interval. The min guards against a clock that was set back.
 		c.nextBalance = state.Earlier(c.nextBalance, max(at, min(at, c.lastBalance)+events.Instant(balanceInterval)))
 	}
 	if c.nextBalance > 0 && c.nextBalance <= at {
@@ -452,9 +453,9 @@ func (r *contention) observe(fact events.Fact, at time.Time) {
 }
 
 // delay returns how much longer to leave the work to another policy. Zero or less means not at all.
-func (r *contention) delay(c *state.State, at time.Time) time.Duration {
+func (r *contention) delay(st *state.State, at time.Time) time.Duration {
 	nodesAhead := 0
-	for _, h := range c.Spreads[events.ServiceReplayer] {
+	for _, h := range st.Spreads[events.ServiceReplayer] {
 		if h.Alive && h.Node < r.node {
 			nodesAhead++
 		}
@@ -467,9 +468,9 @@ func (r *contention) delay(c *state.State, at time.Time) time.Duration {
 
 // ownersFirst splits directories into those to decide now and later. A directory with standbys whose owner is settled
 // already serves its clients, so a round takes at most one batch of such directories, and fewer if others are waiting.
-func ownersFirst(c *state.State, due []events.DirectoryID) (now, later []events.DirectoryID) {
+func ownersFirst(st *state.State, due []events.DirectoryID) (now, later []events.DirectoryID) {
 	for _, id := range due {
-		if d := c.Directories[id]; d != nil && len(d.Mapping.Copies) > 0 && c.OwnerIsSettled(id) {
+		if d := st.Directories[id]; d != nil && len(d.Mapping.Copies) > 0 && st.OwnerIsSettled(id) {
 			later = append(later, id)
 		} else {
 			now = append(now, id)

@@ -18,7 +18,7 @@ const (
 
 	Lookup    // Name, or the call's subject -> Description, or Opened
 	Recovered // Recovery -> RecoveryResult; ends the replay on each new connection, and precedes all other calls
-	Returned  // the call's id is the recall of [Leases]; it has no answer
+	Returned  // acknowledges the recall in [Leases] whose number is the call's ID; it has no answer
 	Leave     // the client has no holds, and the owner may forget it
 )
 

@@ -76,7 +76,7 @@ type Page struct {
 	Pools               []string
 	Rows                []DirectoryRow
 	Directories         string // how many of how many are shown
-	Older, Newer        string // links to other pages; empty for none
+	Older, Newer        string // links to the next and the previous page; empty for none
 	Peers               []PeerRow
 	Events              []EventRow
 	Updated             Timestamp
@@ -397,8 +397,8 @@ func (s *State) directoryRow(r row) DirectoryRow {
 	}
 	if r.Role == events.Master && len(r.Replicas) == 0 {
 		d.Lag, d.Backlog = "–", "no replica"
-	} else if kept := s.lags[r.Directory]; kept != nil {
-		d.Chart = kept.chart(lagFullScale)
+	} else if lagSamples := s.lags[r.Directory]; lagSamples != nil {
+		d.Chart = lagSamples.chart(lagFullScale)
 	}
 	if r.rank != healthy {
 		d.Level = levelOf(r.rank)

@@ -173,7 +173,7 @@ func (cc *clientConn) intend(e *events.Entry) (events.Event, error) {
 			}
 			name = image.Name()
 		}
-		intent, _, err := cc.server.cfg.Snapshots.Intend(name, f.Name)
+		intent, _, err := cc.server.cfg.Snapshots.CreationIntent(name, f.Name)
 		return intent, cmp.Or(ops.CheckName(f.Name), err)
 	}
 	return nil, fault.New(fault.Usage, "a client cannot request %T", e.Event)

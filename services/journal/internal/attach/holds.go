@@ -121,8 +121,8 @@ func (cc *clientConn) closeHandles() {
 	cc.handles = nil
 }
 
-// changeHold executes a request to open or close a subject, or for the right to write. The caller holds the operation
-// lock.
+// changeHold executes a request to open or close an image or snapshot, or to get the right to write an image. It logs
+// the new hold as a notice on a no-op entry. The caller holds the operation lock.
 func (cc *clientConn) changeHold(ctx context.Context, e events.Entry) (err error) {
 	srv := cc.server
 	n := events.Notice{What: events.ImageHeld, Client: cc.id, Image: e.Notice.Image, Snapshot: e.Notice.Snapshot, Mode: min(e.Notice.Mode, events.Caching)}
@@ -145,11 +145,13 @@ func (cc *clientConn) changeHold(ctx context.Context, e events.Entry) (err error
 	case held == nil || held.Mode < events.Reserving:
 		return errNoRight
 	default:
-		blocking, lowered := events.Writing, events.Unheld
+		// An unshared image has one writer, and evicting the previous one ends its whole hold. On a shared image
+		// only a lease conflicts, and its client keeps the right to write.
+		conflictMin, downgradeTo := events.Writing, events.Unheld
 		if held.image.Shared() {
-			blocking, lowered = events.Caching, events.Writing
+			conflictMin, downgradeTo = events.Caching, events.Writing
 		}
-		if err := cc.endOlderHolds(n.Image, e.Version, blocking, lowered); err != nil {
+		if err := cc.endOlderHolds(n.Image, e.Version, conflictMin, downgradeTo); err != nil {
 			return err
 		}
 		defer srv.rights.endGrant()
@@ -190,20 +192,20 @@ func (srv *Server) baseVersion(ctx context.Context, image *store.Image, e events
 	return []events.Position{content}, nil
 }
 
-// endOlderHolds runs before the replay of a request that a hold of mode blocking or higher would have blocked. Since
-// the request succeeded originally, older holds of such a mode must have been ended or lowered to the mode lowered. If
-// the owner did that, no client's log has it, so it is repeated here. Once the recovery window has closed the holds
-// remain, because their clients may have used them since. The caller holds the operation lock.
-func (cc *clientConn) endOlderHolds(image events.ImageID, version events.Position, blocking, lowered events.HoldMode) error {
+// endOlderHolds runs before a request is replayed. It sets older holds whose mode is at least conflictMin to the mode
+// downgradeTo. The request succeeded originally, so those holds had been ended or downgraded by then; if the owner did
+// that, no client's log records it. Once the recovery window has closed the holds remain, because their clients may
+// have used them since. The caller holds the operation lock.
+func (cc *clientConn) endOlderHolds(image events.ImageID, version events.Position, conflictMin, downgradeTo events.HoldMode) error {
 	srv := cc.server
 	if !srv.window.isOpen.Load() {
 		return nil
 	}
-	for _, h := range srv.table.Holds(func(h clienttable.Hold) bool { return h.Image == image && h.Mode >= blocking && h.Since < version }) {
-		if h.Client == cc.id && blocking >= events.Writing {
+	for _, h := range srv.table.Holds(func(h clienttable.Hold) bool { return h.Image == image && h.Mode >= conflictMin && h.Since < version }) {
+		if h.Client == cc.id && conflictMin >= events.Writing {
 			continue
 		}
-		if err := srv.logNotices(events.Notice{What: events.ImageHeld, Client: h.Client, Image: image, Snapshot: h.Snapshot, Mode: lowered}); err != nil {
+		if err := srv.logNotices(events.Notice{What: events.ImageHeld, Client: h.Client, Image: image, Snapshot: h.Snapshot, Mode: downgradeTo}); err != nil {
 			return err
 		}
 		if other := srv.connOf(h.Client); other != nil {

@@ -25,7 +25,8 @@ func (m *Manager) Restore(ctx context.Context, r api.RestoreRequest) (api.Job, e
 	if err != nil {
 		return api.Job{}, err
 	}
-	return m.create(ctx, ops.Exclusive, func() (store.Job, error) { // no restore point is dropped under the lock
+	// The time is resolved under the operation lock, which keeps its restore point from being dropped meanwhile.
+	return m.create(ctx, ops.Exclusive, func() (store.Job, error) {
 		if err := cmp.Or(m.CheckNoJob(events.JobRestore), m.store.CheckIntact()); err != nil {
 			return job, err
 		}
@@ -136,7 +137,7 @@ func planClearing(now []store.ImageInfo, past []store.ForkedImage, excluded map[
 	return intents
 }
 
-// logIntents journals intents one by one. It stops with [errJobChanged] if the job's ending changes, as when it is
+// logIntents journals intents one by one. It stops with [errJobChanged] if the job's outcome changes, as when it is
 // cancelled.
 func (w *worker) logIntents(ctx context.Context, intents ...events.Event) error {
 	for _, intent := range intents {

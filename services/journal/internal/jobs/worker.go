@@ -191,7 +191,7 @@ func (w *worker) copyAll(ctx context.Context, stepMin uint64, step func(most uin
 	return nil
 }
 
-// finalize does the remaining work of a job whose ending is decided, and concludes it.
+// finalize does the remaining work of a job whose outcome is decided, and concludes it.
 func (w *worker) finalize(ctx context.Context, job store.Job) error {
 	switch {
 	case job.Intent.Type == events.JobRestore && job.Ending != events.JobCompleted:
@@ -233,7 +233,7 @@ func truncateError(text string) string {
 	return strings.ToValidUTF8(text[:min(len(text), errorBytesMax)], "")
 }
 
-// handleError applies the job's error policy. A job whose ending is decided can only retry.
+// handleError applies the job's error policy. A job whose outcome is decided can only retry.
 func (w *worker) handleError(ctx context.Context, job store.Job, cause error, failures int) {
 	w.dir.Log.Warn("a job has hit an error", "job", string(job.Intent.Type), "image", job.Name, "error", cause)
 	if event := failureEvent(job, cause, failures); event != nil {
@@ -338,7 +338,7 @@ type pacer struct {
 }
 
 // step waits until the bandwidth allows the expected bytes and the disk has space, and calls do, which returns the
-// bytes that it has copied. It returns [errJobChanged] if the job's ending has changed since the work began.
+// bytes that it has copied. It returns [errJobChanged] if the job's outcome has changed since the work began.
 func (p *pacer) step(ctx context.Context, expected uint64, do func() (uint64, error)) error {
 	p.backlog += float64(expected)
 	if err := p.await(ctx); err != nil {

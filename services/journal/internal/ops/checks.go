@@ -51,7 +51,7 @@ func (c *Checks) Allow(intent events.Event) error {
 }
 
 // checkNoJobConflict refuses an operation that would invalidate a job's plan. A flatten has no plan, and a job whose
-// ending is decided only merges layers, unless it is a restore.
+// outcome is decided only merges layers, unless it is a restore.
 func (c *Checks) checkNoJobConflict(intent events.Event) error {
 	what := "this operation"
 	switch intent.(type) {

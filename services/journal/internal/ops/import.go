@@ -166,7 +166,7 @@ func (i *importer) executeOperation(e api.ImportEntry, intent events.Event) (ign
 		Intend: func() (events.Event, error) { return translator{i.copy.Store}.translate(e, intent) },
 	}
 	if isolation == 0 {
-		return false, fault.New(fault.Usage, "an import holds changes and facts, not %T", intent)
+		return false, fault.New(fault.Usage, "an event of type %T cannot be imported", intent)
 	}
 	_, err = i.runner.Execute(op)
 	if alreadyApplied(intent, fault.CodeOf(err)) {
@@ -217,7 +217,7 @@ func (t translator) translate(e api.ImportEntry, intent events.Event) (events.Ev
 		f.Image = t.store.NextImageID()
 		return f, errors.Join(CheckImage(f.Name, f.Size, f.ObjectSize), CheckImageLimit(t.store))
 	case events.SnapshotsCreated:
-		return t.translateSnapshots(e, f)
+		return t.translateSnapshotsCreated(e, f)
 	}
 	image, err := FindImage(t.store, e.Image)
 	if err != nil {
@@ -253,8 +253,8 @@ func (t translator) orAlreadyRenamed(err error, intent events.Event) error {
 	return err
 }
 
-// translateSnapshots translates a snapshot of one or more images.
-func (t translator) translateSnapshots(e api.ImportEntry, f events.SnapshotsCreated) (events.Event, error) {
+// translateSnapshotsCreated translates a snapshot of one or more images.
+func (t translator) translateSnapshotsCreated(e api.ImportEntry, f events.SnapshotsCreated) (events.Event, error) {
 	if len(e.Images) != len(f.Images) || len(e.Images) == 0 {
 		return nil, fault.New(fault.Corrupt, "a snapshot of %d images names %d", len(f.Images), len(e.Images))
 	}
@@ -318,5 +318,5 @@ func (t translator) translateSnapshotIntent(image *store.Image, snapshot *store.
 		f.Image, f.Snapshot = image.ID(), snapshot.ID()
 		return f, nil
 	}
-	return nil, fault.New(fault.Usage, "an import holds changes and facts, not %T", intent)
+	return nil, fault.New(fault.Usage, "an event of type %T cannot be imported", intent)
 }

@@ -57,7 +57,7 @@ func (o *Snapshots) Create(ctx context.Context, r api.SnapRequest) ([]api.Snapsh
 	}
 	var made []api.Snapshot
 	out, err := o.runner.Run(ctx, Operation{Isolation: Ordered, Recalls: ImageNamed(o.store, r.Image), Intend: func() (events.Event, error) {
-		intent, images, err := o.Intend(r.Image, r.Snapshot)
+		intent, images, err := o.CreationIntent(r.Image, r.Snapshot)
 		for i, image := range images {
 			made = append(made, o.catalog.DescribeSnapshot(image.Name(), store.SnapshotInfo{
 				ID: intent.First + events.SnapshotID(i), Name: intent.Name, Size: image.Size(), Group: intent.Group,
@@ -75,8 +75,9 @@ func (o *Snapshots) Create(ctx context.Context, r api.SnapRequest) ([]api.Snapsh
 	return made, nil
 }
 
-// Intend returns the intent for a snapshot of imageName, or of all images if that is empty, and the images included.
-func (o *Snapshots) Intend(imageName, name string) (events.SnapshotsCreated, []*store.Image, error) {
+// CreationIntent returns the intent for a snapshot of imageName, or of all images if that is empty, and the images
+// included. The caller holds the operation lock, which keeps the new snapshot IDs valid.
+func (o *Snapshots) CreationIntent(imageName, name string) (events.SnapshotsCreated, []*store.Image, error) {
 	intent := events.SnapshotsCreated{Name: name, Group: imageName == "", First: o.store.NextSnapshotID()}
 	images, err := o.selectImages(imageName)
 	for _, image := range images {

@@ -98,7 +98,7 @@ func (w *Writer) Split(image *store.Image, event events.Event) ([]Change, error)
 		}
 		return []Change{compareChange(image, offset, e.Compare[:length], e.Data[:length])}, nil
 	}
-	return nil, fault.New(fault.Usage, "an import holds changes and facts, not %T", event)
+	return nil, fault.New(fault.Usage, "an event of type %T cannot be imported", event)
 }
 
 // compareChange returns the change for a compare-and-write. The caller does the comparison.

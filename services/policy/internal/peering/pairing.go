@@ -482,7 +482,7 @@ func checkReply(token bootstrap, r api.JoinReply) error {
 
 // renumber gives the site a number that no site known here or at the peer uses.
 func (c *Pairing) renumber(ctx context.Context, taken []uint16) error {
-	_, err := c.stateLog.Change(ctx, "number the site", events.StreamPools, func(st *state.State) (events.Fact, error) {
+	_, err := c.stateLog.Change(ctx, "change the site number", events.StreamPools, func(st *state.State) (events.Fact, error) {
 		self := st.Identity(c.node.Site)
 		number, err := site.RandomNumber(append(c.takenNumbers(st, ""), taken...))
 		if err != nil {

@@ -164,19 +164,19 @@ func (c *Client) ResolveHistory(ctx context.Context, name events.DirectoryName, 
 
 // queryHistoryIDs queries peers concurrently for the history ID of their directory with the given name. It omits peers
 // that have no such directory. Peers that fail are included, with Err set.
-func (c *Client) queryHistoryIDs(ctx context.Context, name events.DirectoryName, addressable []events.PeerAdded) []state.Namesake {
-	found := make([]state.Namesake, len(addressable))
+func (c *Client) queryHistoryIDs(ctx context.Context, name events.DirectoryName, addressable []events.PeerAdded) []state.PeerDirectory {
+	found := make([]state.PeerDirectory, len(addressable))
 	ctx, cancel := context.WithTimeout(ctx, c.timeouts.Request)
 	defer cancel()
 	var wg sync.WaitGroup
 	for i, peer := range addressable {
 		wg.Go(func() {
 			history, err := c.identify(ctx, peer, name)
-			found[i] = state.Namesake{Site: peer.Site, History: history, Err: err}
+			found[i] = state.PeerDirectory{Site: peer.Site, History: history, Err: err}
 		})
 	}
 	wg.Wait()
-	return slices.DeleteFunc(found, func(n state.Namesake) bool { return fault.CodeOf(n.Err) == fault.NotFound })
+	return slices.DeleteFunc(found, func(n state.PeerDirectory) bool { return fault.CodeOf(n.Err) == fault.NotFound })
 }
 
 // identify returns the history ID of a peer's directory with the given name.

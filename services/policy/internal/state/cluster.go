@@ -40,7 +40,7 @@ func (c Cluster) softNodes() []string {
 // softRole returns the soft role that is configured for a node, or "".
 func (c Cluster) softRole(node string) events.Role {
 	switch node {
-	case "":
+	case "": // must not match an unset field
 	case c.SoftMaster:
 		return events.SoftMaster
 	case c.SoftSlave:

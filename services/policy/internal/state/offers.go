@@ -94,11 +94,11 @@ func chooseAmong(name events.DirectoryName, have []OfferedCopy, requireHistory b
 	if len(have) == 1 && !requireHistory {
 		return OfferDecision{Add: true, History: have[0].History}
 	}
-	var known []Namesake
+	var known []PeerDirectory
 	for _, d := range have {
 		switch {
 		case d.History != "":
-			known = append(known, Namesake{Site: d.Peer.Site, History: d.History})
+			known = append(known, PeerDirectory{Site: d.Peer.Site, History: d.History})
 		case d.Err == nil:
 			return OfferDecision{NeedsHistory: true, Reason: "it is checked next"}
 		case d.Role == events.Master || requireHistory:
@@ -261,8 +261,8 @@ func (s *State) Available(pool string, offers []Offer, listings []*Listing) api.
 // A name does not identify a directory, because each site may create its own under that name. The history ID does, at
 // every site that has a copy.
 
-// Namesake is another site's directory with a given name.
-type Namesake struct {
+// PeerDirectory is another site's directory with a given name.
+type PeerDirectory struct {
 	Site    string
 	History string // empty if the site does not report one, or has none yet
 	Err     error
@@ -275,11 +275,11 @@ func (v *view) history() string {
 
 // ChooseHistory picks one of the other sites' directories with a name: that of the site from or, if from is empty, the
 // only one. An empty result means the first directory that the replica finds.
-func ChooseHistory(name events.DirectoryName, from string, have []Namesake) (history string, err error) {
+func ChooseHistory(name events.DirectoryName, from string, have []PeerDirectory) (history string, err error) {
 	if from != "" {
 		return historyAtSite(name, from, have)
 	}
-	known := slices.DeleteFunc(slices.Clone(have), func(n Namesake) bool { return n.History == "" })
+	known := slices.DeleteFunc(slices.Clone(have), func(n PeerDirectory) bool { return n.History == "" })
 	if len(known) == 0 {
 		return "", nil
 	}
@@ -299,8 +299,8 @@ func ChooseHistory(name events.DirectoryName, from string, have []Namesake) (his
 	return known[0].History, nil
 }
 
-func historyAtSite(name events.DirectoryName, site string, have []Namesake) (history string, err error) {
-	i := slices.IndexFunc(have, func(n Namesake) bool { return n.Site == site })
+func historyAtSite(name events.DirectoryName, site string, have []PeerDirectory) (history string, err error) {
+	i := slices.IndexFunc(have, func(n PeerDirectory) bool { return n.Site == site })
 	switch {
 	case i < 0:
 		return "", fault.New(fault.NotFound, "no site %q that can be followed has a directory %s", site, name)

@@ -50,14 +50,14 @@ func (s *Session) syncForSource() {
 	}
 }
 
-// runConfirmations sends this journal's safe mark to the source whenever it advances, for as long as the source's heads
-// request confirmations. It returns when ctx ends.
+// runConfirmations sends the result of [Session.Confirmation] to the source whenever it changes, and again after a
+// failed request, for as long as the source's heads request confirmations. It returns when ctx ends.
 func (s *Session) runConfirmations(ctx context.Context) error {
 	var sending errgroup.Group
 	sending.SetLimit(confirmsMax)
 	defer func() { _ = sending.Wait() }() // none returns an error
 	var sent api.Confirmation
-	var lost wakeSignal
+	var resend wakeSignal
 	for complete := false; ; {
 		var moved <-chan struct{}
 		if s.confirming() {
@@ -67,7 +67,7 @@ func (s *Session) runConfirmations(ctx context.Context) error {
 				sent = confirmation
 				sending.Go(func() error {
 					if s.Source.confirm(ctx, confirmation) != nil && wait.Sleep(ctx, confirmRetryDelay) {
-						lost.notify()
+						resend.notify()
 					}
 					return nil
 				})
@@ -76,7 +76,7 @@ func (s *Session) runConfirmations(ctx context.Context) error {
 		select {
 		case <-moved:
 		case <-s.confirmRequested.channel():
-		case <-lost.channel():
+		case <-resend.channel():
 			sent = api.Confirmation{}
 		case <-ctx.Done():
 			return nil

@@ -150,7 +150,7 @@ func (s *Session) Replicate(ctx context.Context, read func(context.Context) erro
 // ErrJournalChanged means that a source's journal does not continue where it was last read.
 var ErrJournalChanged = fmt.Errorf("the source's journal has changed: %w", ErrReconnect)
 
-// isPrefix reports whether the source's journal is a prefix of long. aheadErr is the error that found the source's
+// isPrefix reports whether the source's journal is a prefix of long. cause is the error that found the source's
 // journal shorter. A copy that is ahead of its source has diverged unless this holds.
 func isPrefix(ctx context.Context, cause error, src *Source, long *bus.Log) bool {
 	if shorter := (*shorterError)(nil); errors.As(cause, &shorter) {

@@ -394,8 +394,10 @@ func (f *Follower) open(ctx context.Context) (_ *follow.Copy, err error) {
 }
 
 // OpenStore opens or creates the node's store. A new one has nothing to discard, so any resync request counts as done.
+// It also drops state left from this site's time as primary: the registration of the primary before it, and the store's
+// reference to a front log ring.
 func (f *Follower) OpenStore(ctx context.Context) (*store.Store, error) {
-	if err := f.Dir.Service.Clients.StopAwaiting(ctx, f.Dir.Service.Bus, f.Dir.ID); err != nil {
+	if err := f.Dir.Service.Clients.ReleaseFormerPrimary(ctx, f.Dir.Service.Bus, f.Dir.ID); err != nil {
 		return nil, err
 	}
 	f.Status.Primary.Load(ctx) // first, because the hint for a copy that fails to open names the primary
@@ -408,7 +410,9 @@ func (f *Follower) OpenStore(ctx context.Context) (*store.Store, error) {
 		}
 	}
 	if err == nil {
-		err = r.NameFrontLog(0) // another node has owned the directory since
+		// Only a primary has a ring. If the store still refers to one, another node has owned the directory since, so
+		// the ring is obsolete. A later promotion here would fail if the reference remained and the ring was gone.
+		err = r.SetFrontLog(0)
 	}
 	if err != nil && r != nil {
 		err = errors.Join(err, r.Close())

@@ -135,11 +135,12 @@ func (s *Manager) forget(id events.DirectoryID) bool {
 	return true
 }
 
-// run keeps the log open and delivers it, until ctx ends or nothing is left to do.
+// run keeps the log open and delivers it, until ctx ends, or all writes are delivered and this node is no longer the
+// soft master. Closing a log whose writes are all retired deletes its files.
 func (w *worker) run(ctx context.Context, forget func(events.DirectoryID) bool) {
-	shared := w.cfg.Service
+	service := w.cfg.Service
 	for ctx.Err() == nil {
-		l, err := softlog.Open(shared.FS, shared.Node.SoftDir(w.id), w.cfg.BytesMax, w.log)
+		l, err := softlog.Open(service.FS, service.Node.SoftDir(w.id), w.cfg.BytesMax, w.log)
 		if err != nil {
 			w.recordError(err)
 			wait.Sleep(ctx, w.cfg.Timeouts.ReopenBackoff)

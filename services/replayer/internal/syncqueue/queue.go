@@ -108,12 +108,12 @@ func (q *Queue) apply(seq uint64, fact events.Fact) {
 	switch f := fact.(type) {
 	case *events.SyncQueued:
 		if e := q.entries[f.Directory]; seq > e.sequence {
-			q.move(f.Directory, entry{seq, f.Epoch, f.Standing, e.epochMin, e.forgotten})
+			q.setEntry(f.Directory, entry{seq, f.Epoch, f.Standing, e.epochMin, e.forgotten})
 		}
 	case *events.PositionsFenced:
 		if e := q.entries[f.Directory]; f.Node == "" { // only owners queue
 			e.epochMin = max(e.epochMin, f.Epoch+1)
-			q.move(f.Directory, e)
+			q.setEntry(f.Directory, e)
 		}
 	case *events.FirstSyncsBounded:
 		q.limit = max(f.Most, 1)
@@ -127,12 +127,12 @@ func (q *Queue) Forget(id events.DirectoryID) {
 	defer q.mu.Unlock()
 	e := q.entries[id]
 	e.forgotten = true
-	q.move(id, e)
+	q.setEntry(id, e)
 }
 
-// move replaces a directory's entry, updates its place in the queue, and wakes the affected waiters. The caller holds
-// mu, as for the following methods up to countBefore.
-func (q *Queue) move(id events.DirectoryID, to entry) {
+// setEntry replaces a directory's entry, updates its place in the queue, and wakes the affected waiters. The caller
+// holds mu.
+func (q *Queue) setEntry(id events.DirectoryID, to entry) {
 	if from := q.entries[id]; from.queued() {
 		list := q.list(from.state)
 		if i, found := slices.BinarySearchFunc(*list, from.sequence, bySequence); found {
@@ -149,6 +149,7 @@ func (q *Queue) move(id events.DirectoryID, to entry) {
 	q.wakeFront()
 }
 
+// list returns the list for entries in the state s. The caller holds mu.
 func (q *Queue) list(s events.SyncStanding) *[]item {
 	if s == events.SyncClaims {
 		return &q.claims
@@ -158,7 +159,7 @@ func (q *Queue) list(s events.SyncStanding) *[]item {
 
 func bySequence(s item, sequence uint64) int { return cmp.Compare(s.sequence, sequence) }
 
-// wakeFront wakes the directories that are near enough to the head to claim a slot.
+// wakeFront wakes the directories that are near enough to the head to claim a slot. The caller holds mu.
 func (q *Queue) wakeFront() {
 	for i := range min(claimFactor*q.limit, len(q.claims)+len(q.waiting)) {
 		if i < len(q.claims) {
@@ -169,6 +170,7 @@ func (q *Queue) wakeFront() {
 	}
 }
 
+// wake wakes a directory's waiter, if it has one. The caller holds mu.
 func (q *Queue) wake(id events.DirectoryID) {
 	if w := q.waiters[id]; w != nil {
 		close(w)
@@ -176,7 +178,7 @@ func (q *Queue) wake(id events.DirectoryID) {
 	}
 }
 
-// countBefore returns how many directories precede id in the queue.
+// countBefore returns how many directories precede id in the queue. The caller holds mu.
 func (q *Queue) countBefore(id events.DirectoryID) int {
 	e := q.entries[id]
 	i, _ := slices.BinarySearchFunc(*q.list(e.state), e.sequence, bySequence)
