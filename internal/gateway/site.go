@@ -135,7 +135,7 @@ type candidate struct {
 	url        string
 	err        error // why the site cannot be served
 	state      api.AttachState
-	promotions []events.Tag // nil from version 0.2.0
+	promotions []events.Tag // nil from release 0.2.0
 	served     bool         // the client has served this history before
 	// lastCommon is the last position that both the site and the client have, or zero if the site has all that the client
 	// has seen.

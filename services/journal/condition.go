@@ -107,7 +107,7 @@ func (h *health) report(ctx context.Context) {
 	ctx, cancel := res.withAnnounceTimeout(ctx)
 	defer cancel()
 	if err := res.dir.Report(ctx, diagnosis); err != nil {
-		res.dir.Log.Debug("the condition of the copy here is not reported yet", "error", err)
+		res.dir.Log.Debug("failed to report the copy's condition; will retry", "error", err)
 	}
 }
 

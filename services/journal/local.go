@@ -328,7 +328,7 @@ func (s *localImages) reset(ctx context.Context, _ api.Nothing, _ func(rpc.Progr
 // giveUpLocal salvages the local journal into its store, and then drops the journal's messages. A store that does not
 // open is moved away, not deleted, because its layers are usable as raw files. outcome is a text for the operator.
 func (d *dirResources) giveUpLocal(ctx context.Context) (outcome string, err error) {
-	outcome = "local images hold what this node could read of them, as disks do that lost power"
+	outcome = "local images were recovered as far as possible; like after a power cut, recent writes may be missing"
 	if _, err = d.salvage(ctx, d.openOfflineLocal); fault.CodeOf(err) == fault.Corrupt {
 		folder := d.dir.Local().Folder
 		moved := folder + ".aside-" + time.Now().UTC().Format("20060102T150405")
@@ -406,7 +406,7 @@ func (s *localImages) takeOver(ctx context.Context, reason events.TagReason, res
 		return nil
 	}
 	d.dir.Log.Warn("the content of local images is not available here", "error", err)
-	return fault.New(fault.NotReady, "the content of its local images is at node %s, which has to open it; only if that is gone for good, %s gives the content up",
+	return fault.New(fault.NotReady, "the content of its local images is at node %s, which has to open it; only if that node is permanently lost, %s discards the content",
 		last.Node, hints.ResetLocal(d.dir.Name))
 }
 
@@ -613,6 +613,6 @@ func (s *localImages) CheckMirrored(image *store.Image) error {
 
 // ErrLocal implements [ops.LocalImages].
 func (s *localImages) ErrLocal(image *store.Image) error {
-	return fault.New(fault.Busy, "image %q is local, so its content is no part of the directory's history; `%s` makes it one",
+	return fault.New(fault.Busy, "image %q is local, so its content is not in the directory's history; `%s` moves it there",
 		image.Name(), hints.Command("image", "feature", "disable", s.Dir.Name.Join(image.Name()), events.FeatureLocal))
 }

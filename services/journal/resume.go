@@ -127,7 +127,7 @@ func (od *openDirectory) resumeSessions() {
 		}
 	}
 	if len(resumed) > 0 {
-		od.Dir.Log.Info("sessions go on", "count", len(resumed))
+		od.Dir.Log.Info("sessions resumed", "count", len(resumed))
 	}
 }
 
@@ -179,7 +179,7 @@ func (b *binding) reopen(ctx context.Context, od *openDirectory, name events.Ima
 	return next, nil
 }
 
-var errNotResumed = fault.New(fault.Fenced, "this node was presumed dead, and the session cannot go on: connect to the directory's owner")
+var errNotResumed = fault.New(fault.Fenced, "this node was presumed dead, and the session cannot be resumed: connect to the directory's owner")
 
 // resumable is an export that survives the loss of its node's lease. While the directory is closed, its requests wait.
 // If the next opening continues the last one, all unanswered requests are submitted again, in order.

@@ -23,7 +23,7 @@ func Check(name string, existing iter.Seq[string]) error {
 	composed := norm.NFC.String(name)
 	for other := range existing {
 		if other != name && norm.NFC.String(other) == composed {
-			return fault.New(fault.Exists, "%q looks like a name that exists and is written with other characters: that is %+q, not %+[1]q; use it as it is, or take another name", name, other)
+			return fault.New(fault.Exists, "%q looks like a name that exists but has other code points (%+q, not %+[1]q): use that spelling, or choose another name", name, other)
 		}
 	}
 	return nil

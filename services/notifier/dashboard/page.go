@@ -191,7 +191,7 @@ func (s *State) headline(now time.Time) Headline {
 		return Headline{
 			Unknown, "The site does not answer",
 			"Since " + timestamp(s.failed, now).Clock() + " UTC, " + age(now.Sub(s.failed)) + " ago: " + s.failure +
-				". What is shown is of " + timestamp(s.last.At, now).Clock() + " UTC.",
+				". Showing data from " + timestamp(s.last.At, now).Clock() + " UTC.",
 		}
 	}
 	all := s.concerns(now)

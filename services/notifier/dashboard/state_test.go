@@ -104,7 +104,7 @@ func TestHeadline(t *testing.T) {
 				s.ApplyFailure(at(5), "no policy service answers")
 				s.ApplyFailure(at(7), "there is no connection to NATS")
 			},
-			Headline{Unknown, "The site does not answer", "Since 12:00:05 UTC, 1 min 25 s ago: there is no connection to NATS. What is shown is of 12:00:00 UTC."},
+			Headline{Unknown, "The site does not answer", "Since 12:00:05 UTC, 1 min 25 s ago: there is no connection to NATS. Showing data from 12:00:00 UTC."},
 		},
 		"and is back": {
 			func(s *State) {

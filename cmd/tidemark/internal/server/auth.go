@@ -354,7 +354,7 @@ func (p *process) checkSiteKey(ctx context.Context) error {
 	}
 	info, err := rpc.Call[api.LogInfoReply](ctx, p.bus.Conn(), api.LogInfo, api.Nothing{})
 	if err != nil || info.SiteKey == "" || info.SiteKey == p.creds.dialer.Public() {
-		return nil //nolint:nilerr // an outside server, or the first release
+		return nil //nolint:nilerr // an outside server, or release 0.1.0
 	}
 	site, err := peerWithAuth(ctx, p.bus)
 	if err != nil || site == "" {

@@ -486,7 +486,7 @@ func (w *recoveryWindow) await(ctx context.Context) error {
 	case <-w.closed:
 		return nil
 	case <-ctx.Done():
-		return fault.New(fault.NotReady, "it waits for clients that may have what its journal lacks; `tidemark status` lists them: %w", ctx.Err())
+		return fault.New(fault.NotReady, "it is waiting for clients to replay writes that its journal may lack; `tidemark status` lists them: %w", ctx.Err())
 	}
 }
 

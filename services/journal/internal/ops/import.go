@@ -256,7 +256,7 @@ func (t translator) orAlreadyRenamed(err error, intent events.Event) error {
 // translateSnapshotsCreated translates a snapshot of one or more images.
 func (t translator) translateSnapshotsCreated(e api.ImportEntry, f events.SnapshotsCreated) (events.Event, error) {
 	if len(e.Images) != len(f.Images) || len(e.Images) == 0 {
-		return nil, fault.New(fault.Corrupt, "a snapshot of %d images names %d", len(f.Images), len(e.Images))
+		return nil, fault.New(fault.Corrupt, "a snapshot event has %d image IDs but %d image names", len(f.Images), len(e.Images))
 	}
 	f.First, f.Images = t.store.NextSnapshotID(), nil
 	for _, name := range e.Images {

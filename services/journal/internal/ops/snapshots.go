@@ -105,7 +105,7 @@ func (o *Snapshots) selectImages(name string) ([]*store.Image, error) {
 		}
 	}
 	if len(images) == 0 {
-		return nil, fault.New(fault.NotFound, "the directory has no image to take a snapshot of: those that are local or quarantined are left out")
+		return nil, fault.New(fault.NotFound, "the directory has no image to snapshot (local and quarantined images are excluded)")
 	}
 	return images, nil
 }

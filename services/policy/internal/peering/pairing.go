@@ -465,7 +465,7 @@ func (c *Pairing) dialWithToken(ctx context.Context, token bootstrap) (*nats.Con
 		nc, err = peers.Reach(token.URL, options...)
 	}
 	if err != nil {
-		return nil, peers.ClassifyDialError(err, "the token: it was used, has expired or is void, or that site has another NATS now")
+		return nil, peers.ClassifyDialError(err, "the token: it was used, has expired or was revoked, or that site's NATS server was replaced")
 	}
 	return nc, nil
 }
@@ -488,7 +488,7 @@ func (c *Pairing) renumber(ctx context.Context, taken []uint16) error {
 		if err != nil {
 			return nil, err
 		}
-		c.log.Info("site number changed: a peer has the same", "former", self.Number, "number", number)
+		c.log.Info("site number changed: it conflicted with a peer's", "former", self.Number, "number", number)
 		return &events.SiteNumbered{Site: self.UUID, Name: self.Name, Number: number, At: statelog.Now()}, nil
 	})
 	return err

@@ -292,9 +292,9 @@ func (c *clusterView) describePending() string {
 	case len(lacking) > 0:
 		return "node " + lacking[0] + " is to have a " + roleText(configured.softRole(lacking[0]))
 	case has(events.SoftSlave)+has(events.SoftMaster) > len(soft):
-		return "it has a soft copy too many"
+		return "it has one extra soft copy"
 	case len(leaving) > 0:
-		return "the copy at node " + leaving[0].node + " is to be given up"
+		return "the copy at node " + leaving[0].node + " will be removed"
 	}
 	return ""
 }

@@ -306,7 +306,7 @@ func (c *objectCopier) checkpointLoop(ctx context.Context) error {
 		select {
 		case <-tick.C:
 			if _, err := c.store.Checkpoint(ctx); err != nil && ctx.Err() == nil {
-				return fmt.Errorf("save the first sync: %w", err)
+				return fmt.Errorf("checkpoint the first sync: %w", err)
 			}
 		case <-ctx.Done():
 			return nil
