@@ -166,32 +166,32 @@ func (r *reader) notice() *Notice {
 	return n
 }
 
-// About returns e, a change of data or an operation's intent, with each image ID replaced by the result of mapID. Kinds
+// About returns e, a change of data or an operation's intent, with each image ID replaced by the result of other. Kinds
 // of events that it does not handle are returned unchanged.
-func About(e Event, mapID func(ImageID) ImageID) Event {
+func About(e Event, other func(ImageID) ImageID) Event {
 	switch e := e.(type) {
 	case Written:
-		return Written{mapID(e.Image), e.Offset, e.Data}
+		return Written{other(e.Image), e.Offset, e.Data}
 	case Discarded:
-		return Discarded{mapID(e.Image), e.Offset, e.Length}
+		return Discarded{other(e.Image), e.Offset, e.Length}
 	case Zeroed:
-		return Zeroed{mapID(e.Image), e.Offset, e.Length}
+		return Zeroed{other(e.Image), e.Offset, e.Length}
 	case ImageCreated:
-		return ImageCreated{mapID(e.Image), e.Name, e.Size, e.ObjectSize}
+		return ImageCreated{other(e.Image), e.Name, e.Size, e.ObjectSize}
 	case ImageResized:
-		return ImageResized{mapID(e.Image), e.Size}
+		return ImageResized{other(e.Image), e.Size}
 	case ImageRemoved:
-		return ImageRemoved{mapID(e.Image)}
+		return ImageRemoved{other(e.Image)}
 	case ImageRenamed:
-		return ImageRenamed{mapID(e.Image), e.From, e.To}
+		return ImageRenamed{other(e.Image), e.From, e.To}
 	case ImageLinked:
-		return ImageLinked{mapID(e.Image), e.Name}
+		return ImageLinked{other(e.Image), e.Name}
 	case ImageUnlinked:
-		return ImageUnlinked{mapID(e.Image), e.Name}
+		return ImageUnlinked{other(e.Image), e.Name}
 	case SnapshotsCreated:
 		images := make([]ImageID, len(e.Images))
 		for i, id := range e.Images {
-			images[i] = mapID(id)
+			images[i] = other(id)
 		}
 		return SnapshotsCreated{e.Name, e.Group, e.First, images}
 	}
