@@ -45,6 +45,9 @@ type Node struct {
 	URL string
 	// Auth is set if that NATS requires authentication.
 	Auth bool
+	// Authority is the certificate, in PEM, of the site's own authority, which has signed what that NATS shows. It is
+	// empty without `serve --listen`, and with a certificate of the operator's.
+	Authority string
 }
 
 // ReplicaDir returns the folder of the node's copy of a directory.

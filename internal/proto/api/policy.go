@@ -103,6 +103,17 @@ type Site struct {
 	Silent []Instance `json:"silent,omitempty"`
 	// NoQuorum is set while the site's streams have no quorum. The reply is then one node's last known state.
 	NoQuorum bool `json:"no_quorum,omitempty"`
+	// Endpoint is how other hosts reach the site. Releases 0.1.0 and 0.2.0 send none.
+	Endpoint Endpoint `json:"endpoint,omitzero"`
+}
+
+// Endpoint is what another host needs, besides a key, to connect to a site's NATS.
+type Endpoint struct {
+	URL  string `json:"url"`            // of all nodes, with commas
+	Auth bool   `json:"auth,omitempty"` // it requires a key
+	// Authority is the certificate, in PEM, of the site's own authority. It is empty without `serve --listen`, and with
+	// a certificate of the operator's.
+	Authority string `json:"authority,omitempty"`
 }
 
 // Instance is a service of a node that is alive.

@@ -14,6 +14,8 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/wait"
+	"tidemark/internal/cluster/site"
+	"tidemark/internal/proto/api"
 	"tidemark/internal/stream/bus"
 	"tidemark/services/policy/internal/state"
 	"tidemark/services/policy/internal/timeouts"
@@ -227,6 +229,11 @@ func CodeOf(err error) fault.Code {
 // SiteAddress is [state.State.SiteAddress] at the current time.
 func (l *Log) SiteAddress(own string) string {
 	return Get(l, func(st *state.State) string { return st.SiteAddress(own, Now()) })
+}
+
+// Endpoint returns how other hosts reach the site of a node. The caller must not hold the lock.
+func (l *Log) Endpoint(node site.Node) api.Endpoint {
+	return api.Endpoint{URL: l.SiteAddress(node.URL), Auth: node.Auth, Authority: node.Authority}
 }
 
 // Now returns the wall-clock time, for the timestamps of facts and for decisions. The clock may be stepped and may
