@@ -196,7 +196,8 @@ func (c *Copy) Describe(s *api.Status) {
 	s.Stream, s.History = c.Journal.Name(), c.Store.Identity().History
 	s.Bytes, s.BytesLimit = c.Journal.Size()
 	s.Since = c.Journal.Since()
-	s.Damage = DamageOf(c.Store)
+	s.Damage, s.Contents = DamageOf(c.Store), &api.Contents{}
+	s.Contents.Images, s.Contents.Snapshots, s.Contents.Size = c.Store.Count()
 	if c.History != nil {
 		s.Retained = c.History.latest.Load()
 	}

@@ -295,6 +295,17 @@ func (st *Store) Images() []ImageInfo {
 	return out
 }
 
+// Count returns the number of images and of their snapshots, and the sum of the images' sizes. Unlike [Store.Images] it
+// does not wait for the applier.
+func (st *Store) Count() (images, snapshots int, size uint64) {
+	st.core.mu.RLock()
+	defer st.core.mu.RUnlock()
+	for _, img := range st.catalogue.images {
+		snapshots, size = snapshots+len(img.snapshots), size+img.Size()
+	}
+	return len(st.catalogue.images), snapshots, size
+}
+
 // Image returns an image by its number.
 func (st *Store) Image(id events.ImageID) (*Image, bool) {
 	st.core.mu.RLock()

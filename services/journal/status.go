@@ -80,6 +80,9 @@ func (od *openDirectory) describe(s *api.Status, h *health) {
 	s.Clients = od.res.describeClients(clients, s.Position)
 	s.Replication = od.replication(clients, s.Position)
 	s.Synchronous, s.ClientsStatus = od.syncMirror.Describe(), od.clientServer.Status()
+	for _, c := range od.clientServer.List() {
+		s.Contents.Gateways = append(s.Contents.Gateways, api.ClientSummary{ID: c.ID, Name: c.Name, State: c.State, Images: len(c.Open)})
+	}
 	if err := cmp.Or(h.faultError(), od.local.problem(), duplicateError(clients)); err != nil && s.Error == "" {
 		s.Error = err.Error()
 	}

@@ -198,9 +198,28 @@ type Status struct {
 	BytesLimit uint64 `json:"journal_limit_bytes"` // 0: none
 	// Since is when the oldest message of the journal was stored here; absent for none.
 	Since events.Instant `json:"journal_since,omitempty"`
+	// Contents is nil while the copy is not open. Release 0.2.0 sends none.
+	Contents *Contents `json:"contents,omitempty"`
 	Replication
 	Damage
 	ClientsStatus
+}
+
+// Contents sums up a directory, so that an overview of a site need not query each.
+type Contents struct {
+	Images    int    `json:"images"`
+	Snapshots int    `json:"snapshots"`
+	Size      uint64 `json:"size"` // bytes, of all images as their guests see them
+	// Gateways are the gateways and programs that a primary knows.
+	Gateways []ClientSummary `json:"gateways,omitempty"`
+}
+
+// ClientSummary is a [KnownClient] without its details.
+type ClientSummary struct {
+	ID     events.ClientID `json:"id"`
+	Name   string          `json:"name"`
+	State  string          `json:"state"`
+	Images int             `json:"open_images"`
 }
 
 // Lag is how far a copy lags the primary. All fields are from the same instant.
