@@ -44,6 +44,8 @@ type ReportRequest struct {
 	Unusual bool `json:"unusual"`
 	// OldCopy instead asks a replayer whether it would delete the old copy at its node.
 	OldCopy *OldCopyRequest `json:"old_copy,omitempty"`
+	// Usage instead asks what takes the space of the node. Releases up to 0.2.0 refuse it.
+	Usage *UsageRequest `json:"usage,omitempty"`
 }
 
 // OldCopyRequest names the directory of an old copy.
@@ -66,6 +68,10 @@ type Report struct {
 	Diverged []DivergedCopy `json:"diverged,omitempty"`
 	// Needed is why the old copy in the request must stay. It is empty if the copy may be deleted.
 	Needed string `json:"needed,omitempty"`
+	// Disk is the node's fullest disk, or nil if it is unknown.
+	Disk *Disk `json:"disk,omitempty"`
+	// Usage answers [ReportRequest].Usage.
+	Usage *Usage `json:"usage,omitempty"`
 }
 
 // DivergedCopy is a copy that a repair has replaced. It is preserved for the writes that its directory has lost.
