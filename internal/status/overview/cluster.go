@@ -9,6 +9,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/status/condition"
 	"tidemark/internal/status/hints"
 )
 
@@ -74,20 +75,21 @@ func (row Row) clusterWarnings() (found []Warning) {
 		if c.Masters == 1 {
 			do = "bring node " + c.Owner + " back" + Or + "if it is lost for good, have a slave take its place: " + hints.Command("cluster", "remove", c.Owner)
 		}
-		found = append(found, row.warning(Grave, do, "%s, so nothing is written: %s", c.Outcome, c.Reason))
+		found = append(found, row.warning(condition.QuorumLost, do, "%s, so nothing is written: %s", c.Outcome, c.Reason))
 	}
 	for _, m := range c.Nodes {
 		switch {
 		case m.State == api.MemberGone:
-			found = append(found, Warning{Broken, Attention{m.Node, "it is gone, and its copies are not updated", "start it" + Or + "remove it from the site"}})
+			found = append(found, Warn(condition.CopyFaulty,
+				m.Node, "it is gone, and its copies are not updated", "start it"+Or+"remove it from the site"))
 		case m.State == api.MemberFaulty:
-			found = append(found, row.warning(Broken, "look at node "+m.Node+": the copy is repaired automatically once that is possible", "its copy at node %s is faulty: %s", m.Node, m.Error))
+			found = append(found, row.warning(condition.CopyFaulty, "look at node "+m.Node+": the copy is repaired automatically once that is possible", "its copy at node %s is faulty: %s", m.Node, m.Error))
 		case m.State == api.MemberAbsent && m.Node != c.Owner:
-			found = append(found, row.warning(Busy, statusCommand, "its copy at node %s is being made", m.Node))
+			found = append(found, row.warning(condition.CopySyncing, statusCommand, "its copy at node %s is being made", m.Node))
 		}
 	}
 	if len(found) == 0 && c.Pending != "" {
-		found = append(found, row.warning(Moving, statusCommand, "%s", c.Pending))
+		found = append(found, row.warning(condition.DirectoryMoving, statusCommand, "%s", c.Pending))
 	}
 	return found
 }
@@ -119,7 +121,7 @@ const clientsNamed = 5
 // clients. None is critical: a recovery ends on its own, and a client's cached writes are not lost.
 func (row Row) clientWarnings() (found []Warning) {
 	if r := row.Recovery; r != nil {
-		found = append(found, row.warning(Busy, "wait"+Or+"go on without those that are away: "+hints.Command("client", "evict", row.Directory),
+		found = append(found, row.warning(condition.ClientAwaited, "wait"+Or+"go on without those that are away: "+hints.Command("client", "evict", row.Directory),
 			"recovery: requests wait for clients, %s more for those that are away and %s at most: %s",
 			Seconds(r.SecondsLeft), Seconds(r.SecondsAtMost), cmp.Or(describeClients(r.WaitingFor), "all have replayed")))
 	}
@@ -138,14 +140,14 @@ func (row Row) clientWarnings() (found []Warning) {
 		if len(clients) > 1 { // a placeholder: without a CLIENT the command would affect other clients too
 			subject, command = fmt.Sprint(len(clients), " clients"), hints.Command("client", a.verb, row.Directory, "CLIENT")
 		}
-		found = append(found, row.warning(a.rank, a.hintPrefix+command, "%s %s: %s", subject, a.what, describeClients(clients)))
+		found = append(found, row.warning(a.condition, a.hintPrefix+command, "%s %s: %s", subject, a.what, describeClients(clients)))
 	}
 	return found
 }
 
 // absence is the warning for a client that is not served. Its hint is hintPrefix followed by the command `client VERB`.
 type absence struct {
-	rank                   Rank
+	condition              condition.Name
 	what, hintPrefix, verb string
 }
 
@@ -154,17 +156,17 @@ func absenceOf(c api.KnownClient) absence {
 	hasWrites := c.Gap != nil || slices.ContainsFunc(c.Open, func(o api.OpenImage) bool { return o.Mode == events.Caching.String() })
 	switch {
 	case c.State == api.ClientEvicted && c.Refused > 0:
-		return absence{Lagging, "evicted, with refused writes", "look at the conflict image, then: ", "clear"}
+		return absence{condition.WritesRefused, "evicted, with refused writes", "look at the conflict image, then: ", "clear"}
 	case c.State == api.ClientEvicted && c.SecondsAway == 0:
-		return absence{Lagging, "evicted, and still running", "have its guests reopen their images" + Or, "clear"}
+		return absence{condition.ClientEvicted, "evicted, and still running", "have its guests reopen their images" + Or, "clear"}
 	case c.State == api.ClientEvicted:
-		return absence{Noted, "evicted", "if it is gone for good: ", "clear"}
+		return absence{condition.ClientAway, "evicted", "if it is gone for good: ", "clear"}
 	case hasWrites:
-		return absence{Lagging, c.State + ", and may hold answered writes", start, "evict"}
+		return absence{condition.ClientAwaited, c.State + ", and may hold answered writes", start, "evict"}
 	case c.State == api.ClientStale:
-		return absence{Noted, c.State, start, "clear"}
+		return absence{condition.ClientAway, c.State, start, "clear"}
 	}
-	return absence{Noted, c.State, start, "evict"}
+	return absence{condition.ClientAway, c.State, start, "evict"}
 }
 
 func describeClients(clients []api.KnownClient) string {

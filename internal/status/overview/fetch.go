@@ -12,6 +12,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
+	"tidemark/internal/status/condition"
 )
 
 // reportTimeout is how long a host may take to report. A host that hangs must not hide the others.
@@ -163,9 +164,8 @@ func (r Reports) Warnings() []Warning {
 	found := append(r.divergedWarnings(), r.softWarnings()...)
 	for _, s := range r.Silent {
 		if !rpc.IsNoResponder(s.Err) {
-			found = append(found, Warning{Broken, Attention{
-				s.Node, "its " + s.Service + " service does not report on its directories", "look at node " + s.Node + " and its log",
-			}})
+			found = append(found, Warn(condition.NodeSilent,
+				s.Node, "its "+s.Service+" service does not report on its directories", "look at node "+s.Node+" and its log"))
 		}
 	}
 	return found

@@ -8,6 +8,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
+	"tidemark/internal/status/condition"
 	"tidemark/internal/status/hints"
 )
 
@@ -120,6 +121,17 @@ func (m Mirror) isPaused() bool { return m.Role == events.Slave && m.Paused && m
 // primaryPrefix precedes a primary's own state in its description.
 const primaryPrefix = "local copy is primary: "
 
+// primaryReady is the state of a primary that takes requests.
+const primaryReady = "ready"
+
+// primaryState returns the state of a primary at its host, or "" if no host reports it as primary.
+func (m Mirror) primaryState() string {
+	if state, primary := strings.CutPrefix(m.Description, primaryPrefix); primary {
+		return state
+	}
+	return ""
+}
+
 // ShownState returns the state as tables display it. In JSON a primary, a paused replica and a replica that is queued
 // for a sync are all stopped.
 func (m Mirror) ShownState() string {
@@ -197,11 +209,11 @@ func (row Row) synchronyWarnings() []Warning {
 	if remark == "" || row.Synchronous.Starting {
 		return nil
 	}
-	do := "bring a replica back: it is synchronous again by itself"
+	c, do := condition.SynchronousDegraded, "bring a replica back: it is synchronous again by itself"
 	if row.Synchronous.State == api.Waiting {
-		do = "bring a replica back" + Or + hints.Command("mirror", "set", row.Directory, "--when-away", string(events.AwayDegrade))
+		c, do = condition.SynchronousWaiting, "bring a replica back"+Or+hints.Command("mirror", "set", row.Directory, "--when-away", string(events.AwayDegrade))
 	}
-	return []Warning{row.warning(Broken, do, "%s: %s", row.Synchronous.State, remark)}
+	return []Warning{row.warning(c, do, "%s: %s", row.Synchronous.State, remark)}
 }
 
 // withSynchrony appends the synchronous state, if there is one, to the state of a primary.

@@ -12,16 +12,18 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/status/condition"
 	"tidemark/internal/status/hints"
 )
 
 // Row is one directory as `status` shows it. Its keys are part of the interface.
 type Row struct {
 	Mirror
-	Mapping    string `json:"mapping"`
-	Durability string `json:"durability"`
-	Bytes      uint64 `json:"journal_bytes"`
-	BytesLimit uint64 `json:"journal_limit_bytes"`
+	ID         events.DirectoryID `json:"-"`
+	Mapping    string             `json:"mapping"`
+	Durability string             `json:"durability"`
+	Bytes      uint64             `json:"journal_bytes"`
+	BytesLimit uint64             `json:"journal_limit_bytes"`
 	// Jobs are the jobs that are not concluded. `status` lists them for the whole site.
 	Jobs []api.Job `json:"-"`
 }
@@ -36,10 +38,10 @@ func RowOf(d api.Directory, status *api.Status) Row {
 		if d.Error != "" {
 			why = errors.New(d.Error)
 		}
-		return Row{Mirror: Unreported(d, why, true), Mapping: d.State}
+		return Row{Mirror: Unreported(d, why, true), ID: d.ID, Mapping: d.State}
 	}
 	return Row{
-		Mirror: MirrorOf(d, *status), Mapping: d.State,
+		Mirror: MirrorOf(d, *status), ID: d.ID, Mapping: d.State,
 		Durability: status.Durability, Bytes: status.Bytes, BytesLimit: status.BytesLimit, Jobs: status.Jobs,
 	}
 }
@@ -67,7 +69,7 @@ func (row Row) Worst() (rank Rank, unhealthy bool) {
 		ranks = append(ranks, w.Rank)
 	}
 	for _, t := range row.sharedCauses() {
-		ranks = append(ranks, t.rank())
+		ranks = append(ranks, t.condition().Row().Rank)
 	}
 	if len(ranks) == 0 {
 		return 0, false
@@ -90,15 +92,15 @@ func (row Row) Warnings() []Warning {
 	found = slices.Concat(found, row.damageWarnings(), row.jobWarnings(), row.synchronyWarnings(), row.clusterWarnings(), row.clientWarnings())
 	for _, c := range row.Nodes {
 		if c.FullDisk != "" {
-			found = append(found, row.warning(Broken, freeSpaceReplicaHint, "at %s %s", c.Node, c.FullDisk))
+			found = append(found, row.warning(condition.DiskFull, freeSpaceReplicaHint, "at %s %s", c.Node, c.FullDisk))
 		}
 	}
 	if row.Lag.Seconds > row.LagAllowed() && row.Lag.SilentFor == 0 && row.Outage == nil && row.FullDisk == "" && row.Place == 0 && !row.isPaused() {
-		found = append(found, row.warning(Lagging, hints.Command("mirror", "status", row.Directory),
+		found = append(found, row.warning(condition.ReplicaLagging, hints.Command("mirror", "status", row.Directory),
 			"lagging: %s behind its primary (%s)", Seconds(row.Lag.Seconds), LagText(row.Lag)))
 	}
 	if row.BytesLimit > 0 && row.Bytes > row.BytesLimit/10*9 {
-		found = append(found, row.warning(Lagging, "see which client it waits for: "+hints.Command("journal", "status", row.Directory),
+		found = append(found, row.warning(condition.JournalNearlyFull, "see which client it waits for: "+hints.Command("journal", "status", row.Directory),
 			"its journal is almost full: %s of %s", Size(row.Bytes), Size(row.BytesLimit)))
 	}
 	for i, w := range found {
@@ -114,14 +116,12 @@ func (row Row) jobWarnings() []Warning {
 		if !j.PausedByError() || row.Role != events.Master {
 			continue
 		}
-		rank := Moving
+		c := condition.JobPaused
 		if j.Type == events.JobRestore { // the directory takes no writes meanwhile
-			rank = Broken
+			c = condition.DirectoryNotServed
 		}
-		found = append(found, Warning{rank, Attention{
-			j.Name, fmt.Sprintf("job %s is paused by an error: %s", j.Type, j.Error),
-			hints.Command("job", "resume", j.Name) + Or + hints.Command("job", "cancel", j.Name),
-		}})
+		found = append(found, Warn(c, j.Name, fmt.Sprintf("job %s is paused by an error: %s", j.Type, j.Error),
+			hints.Command("job", "resume", j.Name)+Or+hints.Command("job", "cancel", j.Name)).In(row.Directory, row.ID))
 	}
 	return found
 }
@@ -138,35 +138,48 @@ func (row Row) stateWarning() (Warning, bool) {
 	case row.Outage != nil: // SharedWarnings reports it once for all directories
 	case string(row.State) == string(events.OutcomeNoQuorum) && row.lacksMasters(): // clusterWarnings reports it
 	case row.State == SplitBrain:
-		return row.warning(Grave, row.splitHint(), "split_brain: %s", row.Error), true
+		return row.warning(condition.SplitBrain, row.splitHint(), "split_brain: %s", row.Error), true
 	case row.FullDisk != "" && (row.Role == events.Slave || row.State == Errored):
-		return row.warning(Broken, freeSpaceReplicaHint, "%s", row.FullDisk), true
+		return row.warning(condition.DiskFull, freeSpaceReplicaHint, "%s", row.FullDisk), true
 	case row.FullDisk != "":
-		return row.warning(Broken, freeSpaceHint, "%s", row.FullDisk), true
+		return row.warning(condition.DiskFull, freeSpaceHint, "%s", row.FullDisk), true
 	case row.State == Errored:
-		return row.warning(Grave, cmp.Or(commandsIn(row.Error), row.retryHint()), "error: %s", row.Error), true
+		return row.warning(row.errorCondition(), cmp.Or(commandsIn(row.Error), row.retryHint()), "error: %s", row.Error), true
 	case row.State == Disconnected:
-		return row.warning(Broken, cmp.Or(commandsIn(row.Error), hints.Command("mirror", "resync", row.Directory)), "disconnected: %s", row.Error), true
+		return row.warning(condition.ReplicaDisconnected, cmp.Or(commandsIn(row.Error), hints.Command("mirror", "resync", row.Directory)), "disconnected: %s", row.Error), true
 	case row.State == Stalled && row.Primary != "":
-		return row.warning(Broken, "look at site "+row.Primary+" and the link to it", "stalled: %s", row.Error), true
+		return row.warning(condition.ReplicaStalled, "look at site "+row.Primary+" and the link to it", "stalled: %s", row.Error), true
 	case row.State == Stalled && row.Ahead != nil: // reported by a follower, which sees only its neighbors
-		return row.warning(Broken, "look at each site up to the primary, and the links between them", "stalled: %s", row.Error), true
+		return row.warning(condition.ReplicaStalled, "look at each site up to the primary, and the links between them", "stalled: %s", row.Error), true
 	case row.State == Stalled && strings.HasPrefix(row.Error, "directory "+row.Directory): // a node has it, and cannot open it
-		return row.warning(Broken, cmp.Or(commandsIn(row.Error), "it is tried again by itself; if it stays, look at what it names and the log of its node"), "stalled: %s", row.Error), true
+		return row.warning(condition.DirectoryStalled, cmp.Or(commandsIn(row.Error), "it is tried again by itself; if it stays, look at what it names and the log of its node"), "stalled: %s", row.Error), true
 	case row.State == Stalled:
-		return row.warning(Broken, cmp.Or(commandsIn(row.Error), "start a node with its copy"), "stalled: %s", cmp.Or(row.Error, "no node holds it")), true
+		return row.warning(condition.DirectoryStalled, cmp.Or(commandsIn(row.Error), "start a node with its copy"), "stalled: %s", cmp.Or(row.Error, "no node holds it")), true
 	case row.State == Resync && row.Place > 0:
-		return row.warning(Busy, "nothing: it goes on by itself", "resync: %s", row.Description), true
+		return row.warning(condition.CopySyncing, "nothing: it goes on by itself", "resync: %s", row.Description), true
 	case row.State == Resync && row.Error != "":
-		return row.warning(Broken, "look at the link to its primary"+Or+"promote it at the site that has what is wanted", "resync: %s", row.Error), true
+		return row.warning(condition.ReplicaStalled, "look at the link to its primary"+Or+"promote it at the site that has what is wanted", "resync: %s", row.Error), true
 	case row.State == Resync:
-		return row.warning(Busy, "nothing: it goes on by itself", "resync: %s", ProgressText(row.Progress)), true
+		return row.warning(condition.CopySyncing, "nothing: it goes on by itself", "resync: %s", ProgressText(row.Progress)), true
 	case row.Error != "":
-		return row.warning(Broken, commandsIn(row.Error), "%s: %s", row.ShownState(), row.Error), true
+		return row.warning(row.errorCondition(), commandsIn(row.Error), "%s: %s", row.ShownState(), row.Error), true
 	case row.Mapping != Mapped:
-		return row.warning(Moving, "", "it is not where it should be yet: %s", row.Mapping), true
+		return row.warning(condition.DirectoryMoving, "", "it is not where it should be yet: %s", row.Mapping), true
 	}
 	return Warning{}, false
+}
+
+// errorCondition returns the condition of a directory that reports an error.
+func (row Row) errorCondition() condition.Name {
+	switch {
+	case row.Role != events.Master && row.State == Errored:
+		return condition.ReplicaStalled
+	case row.Role != events.Master || row.primaryState() == primaryReady:
+		return condition.DirectoryError
+	case row.primaryState() == string(events.OutcomeNoQuorum):
+		return condition.QuorumLost
+	}
+	return condition.DirectoryNotServed
 }
 
 // commandsIn returns the commands that an error message quotes in backquotes, as alternatives, or "" if it has none.
@@ -199,10 +212,6 @@ func (row Row) splitHint() string {
 	return "see how: " + hints.Command("mirror", "status", row.Directory)
 }
 
-func (row Row) warning(rank Rank, do, format string, args ...any) Warning {
-	return Warning{rank, Attention{row.Directory, fmt.Sprintf(format, args...), do}}
-}
-
 // LagAllowed returns the acceptable lag in seconds. A configured delay does not count as lag.
 func (row Row) LagAllowed() float64 {
 	return row.Delay + cmp.Or(row.TargetRPO, DefaultRPO.Seconds())
@@ -221,18 +230,18 @@ func (row Row) damageWarnings() []Warning {
 		if a.Absent {
 			shows = "nothing of it is here"
 		}
-		found = append(found, row.warning(Grave, row.quarantineHint(), "image %s was quarantined: it lacks everything from %v on, and %s: %s", a.Image, a.From, shows, a.Cause))
+		found = append(found, row.warning(condition.ImageQuarantined, row.quarantineHint(), "image %s was quarantined: it lacks everything from %v on, and %s: %s", a.Image, a.From, shows, a.Cause))
 	}
 	if len(row.Unreadable) > 0 {
 		first, more := row.Unreadable[0], ""
 		if n := len(row.Unreadable); n > 1 {
 			more = ", one of " + strconv.Itoa(n) + " places"
 		}
-		found = append(found, row.warning(Grave, row.unreadableHint(first), "image %s cannot be read at %d (%s)%s: %s",
+		found = append(found, row.warning(condition.ImageUnreadable, row.unreadableHint(first), "image %s cannot be read at %d (%s)%s: %s",
 			first.Image, first.Offset, Size(first.Length), more, first.Cause))
 	}
 	if n := len(row.StrayFiles); n > 0 {
-		found = append(found, row.warning(Undelivered, "put the newer meta.db back if there is one; delete them if all images are as they should be",
+		found = append(found, row.warning(condition.StrayFiles, "put the newer meta.db back if there is one; delete them if all images are as they should be",
 			"its copy at node %s has %d files that its metadata do not know: %s", row.Node, n, row.StrayFiles[0]))
 	}
 	return found
@@ -263,54 +272,7 @@ func mergeFileLimit(w Warning) Warning {
 		return w
 	}
 	limit, _, _ = strings.Cut(limit, ";") // what follows is about one directory
-	return Warning{Grave, Attention{
-		"open files", syscall.EMFILE.Error() + limit + "; not every directory can be opened",
-		"raise LimitNOFILE of the unit, or ulimit -n where the process is started, and start it again",
-	}}
-}
-
-// Or separates alternative hints.
-const Or = ", or "
-
-// Attention is something that an operator should look at.
-type Attention struct {
-	What    string `json:"what"`
-	Message string `json:"message"`
-	Do      string `json:"do,omitempty"` // the remedy, if one is known
-}
-
-// Rank is the severity of a warning. The lowest value is the worst, and is shown first.
-type Rank int
-
-// The ranks.
-const (
-	Grave       Rank = iota // diverged histories, errors, no quorum
-	Broken                  // not followed, not hosted
-	Busy                    // resolves on its own, but the data is not safe meanwhile
-	Moving                  // being moved, or a paused job
-	Lagging                 // lag, missing replicas, and journals that are filling up
-	Undelivered             // undelivered events, and other minor problems
-	Noted                   // nothing is at risk: it is shown, and no check counts it
-)
-
-// Warning is an [Attention] with its rank.
-type Warning struct {
-	Rank Rank
-	Attention
-}
-
-// Critical reports whether data is unprotected or not served until an operator acts.
-func (r Rank) Critical() bool { return r <= Broken }
-
-// Merge removes duplicate warnings, which several directories may yield, and stably sorts the worst first. It modifies
-// all in place.
-func Merge(all []Warning) []Warning {
-	seen := make(map[Warning]bool, len(all))
-	once := slices.DeleteFunc(all, func(w Warning) bool {
-		known := seen[w]
-		seen[w] = true
-		return known
-	})
-	slices.SortStableFunc(once, func(x, y Warning) int { return cmp.Compare(x.Rank, y.Rank) })
-	return once
+	return Warn(condition.LimitReached,
+		"open files", syscall.EMFILE.Error()+limit+"; not every directory can be opened",
+		"raise LimitNOFILE of the unit, or ulimit -n where the process is started, and start it again")
 }

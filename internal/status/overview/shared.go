@@ -9,6 +9,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/status/condition"
 	"tidemark/internal/status/hints"
 )
 
@@ -28,14 +29,20 @@ type sharedCause struct {
 	of    string // a site, or a pool
 }
 
-func (c sharedCause) rank() Rank {
+func (c sharedCause) condition() condition.Name {
 	switch c.state {
-	case api.ReplicaSilent, api.ReplicaDisconnected:
-		return Broken
+	case api.ReplicaSilent:
+		return condition.ReplicaUnheard
+	case api.ReplicaDisconnected:
+		return condition.ReplicaDisconnected
 	case api.ReplicaSyncing, api.ReplicaAwaited:
-		return Busy
+		return condition.CopySyncing
+	case api.ReplicaLagging:
+		return condition.ReplicaLagging
+	case orphaned:
+		return condition.PrimaryMissing
 	default:
-		return Lagging
+		return condition.ReplicaMissing
 	}
 }
 
@@ -74,7 +81,7 @@ func SharedWarnings(rows []Row, pools []api.Pool, contacts api.Contacts, now tim
 	}
 	var found []Warning
 	for _, t := range causes {
-		found = append(found, Warning{t.rank(), t.attention(affected[t], pools, now)})
+		found = append(found, t.warning(affected[t], pools, now))
 	}
 	contacts.Peers = slices.DeleteFunc(slices.Clone(contacts.Peers), func(p api.Contact) bool {
 		return affected[sharedCause{api.ReplicaSilent, p.Site}] != nil && p.BackError == ""
@@ -82,38 +89,32 @@ func SharedWarnings(rows []Row, pools []api.Pool, contacts api.Contacts, now tim
 	return append(found, PeerWarnings(contacts, now)...)
 }
 
-func (c sharedCause) attention(rows []Row, pools []api.Pool, now time.Time) Attention {
+func (c sharedCause) warning(rows []Row, pools []api.Pool, now time.Time) Warning {
 	site, first := siteName(c.of), rows[0]
 	switch c.state {
 	case api.ReplicaSilent:
-		return silenceAttention(c.of, rows, pools, now)
+		return silenceWarning(c.of, rows, pools, now)
 	case api.ReplicaDisconnected:
-		return Attention{
-			site, "disconnected from " + directoryNames(rows) + ": the journal no longer keeps what its replica needs",
-			"run `mirror resync` at " + site + Or + "give the site up: " + hints.Command("mirror", "peer", "remove", first.Pool(), c.of),
-		}
+		return Warn(c.condition(), site, "disconnected from "+directoryNames(rows)+": the journal no longer keeps what its replica needs",
+			"run `mirror resync` at "+site+Or+"give the site up: "+hints.Command("mirror", "peer", "remove", first.Pool(), c.of))
 	case api.ReplicaSyncing:
-		return Attention{site, "still copying " + directoryNames(rows) + ": it cannot take over yet", "nothing: it goes on by itself"}
+		return Warn(c.condition(), site, "still copying "+directoryNames(rows)+": it cannot take over yet", "nothing: it goes on by itself")
 	case api.ReplicaAwaited:
-		return Attention{site, "has not connected yet for " + directoryNames(rows), "wait a few seconds"}
+		return Warn(c.condition(), site, "has not connected yet for "+directoryNames(rows), "wait a few seconds")
 	case orphaned:
-		return Attention{"pool " + c.of, "no site is primary of " + directoryNames(rows), "run `mirror promote` at the site that is to take writes"}
+		return Warn(c.condition(), "pool "+c.of, "no site is primary of "+directoryNames(rows), "run `mirror promote` at the site that is to take writes")
 	case api.ReplicaLagging:
 		worst := WorstLag(api.Lag{}, replicasAt(c.of, rows))
-		return Attention{
-			site, fmt.Sprintf("lagging too far on %s: up to %s (%s)", directoryNames(rows), Seconds(worst.Seconds), LagText(worst)),
-			"check the link to " + site + ", and its disk",
-		}
+		return Warn(c.condition(), site, fmt.Sprintf("lagging too far on %s: up to %s (%s)", directoryNames(rows), Seconds(worst.Seconds), LagText(worst)),
+			"check the link to "+site+", and its disk")
 	default:
-		return Attention{
-			"pool " + c.of, "mirrored, but no replica follows " + directoryNames(rows),
-			"run `mirror add` at the site that is to keep the replica, unless it is queued there",
-		}
+		return Warn(c.condition(), "pool "+c.of, "mirrored, but no replica follows "+directoryNames(rows),
+			"run `mirror add` at the site that is to keep the replica, unless it is queued there")
 	}
 }
 
-// silenceAttention describes a silent site: since when, which directories depend on it, and how to take them over.
-func silenceAttention(site string, rows []Row, pools []api.Pool, now time.Time) Attention {
+// silenceWarning describes a silent site: since when, which directories depend on it, and how to take them over.
+func silenceWarning(site string, rows []Row, pools []api.Pool, now time.Time) Warning {
 	var stalled, unreplicated []Row
 	var outage api.Outage
 	for _, d := range rows {
@@ -127,7 +128,11 @@ func silenceAttention(site string, rows []Row, pools []api.Pool, now time.Time) 
 	}
 	since, exact := lastContact(outage.Since, replicasAt(site, rows), now)
 	outage.Since = since
-	a := Attention{siteName(site), silenceText(outage, now), "check the site and the link to it"}
+	c := condition.ReplicaUnheard
+	if len(stalled) > 0 {
+		c = condition.ReplicaStalled
+	}
+	a := Warn(c, siteName(site), silenceText(outage, now), "check the site and the link to it")
 	if !exact {
 		a.Message += " or longer"
 	}

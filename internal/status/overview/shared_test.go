@@ -8,6 +8,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/status/condition"
 )
 
 func stalledBy(site, directory string, since time.Time) Row {
@@ -36,11 +37,10 @@ func TestDeadSiteIsOneLine(t *testing.T) {
 			t.Errorf("%s is well", d.Directory)
 		}
 	}
-	want := Warning{Broken, Attention{
+	want := Warn(condition.ReplicaStalled,
 		"site east",
 		"has not been heard for 1m0s, since 2026-11-20T12:00:00Z; its replica does not follow vms/own; stalled here: vms/d0, vms/d1, vms/d2 and 2 more",
-		"check the site and the link to it, or take over if it is gone for good: tidemark mirror promote --force vms",
-	}}
+		"check the site and the link to it, or take over if it is gone for good: tidemark mirror promote --force vms")
 	if len(got) != 1 || got[0] != want {
 		t.Errorf("%+v", got)
 	}

@@ -13,6 +13,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/rpc"
+	"tidemark/internal/status/condition"
 	"tidemark/internal/status/hints"
 )
 
@@ -23,10 +24,9 @@ const SilenceRetention = 7 * 24 * time.Hour
 func (m Map) Warnings(now time.Time) []Warning {
 	var found []Warning
 	if m.Site.NoQuorum {
-		found = append(found, Warning{Grave, Attention{
+		found = append(found, Warn(condition.QuorumLost,
 			"site", "it has no quorum: a majority of its NATS servers does not answer, so nothing is written, and this is what one node knew last",
-			"start the other nodes, or repair the network between them",
-		}})
+			"start the other nodes, or repair the network between them"))
 	}
 	for _, i := range m.Site.Silent {
 		if events.InstantOf(now).Sub(i.Since) < SilenceRetention {
@@ -48,17 +48,15 @@ func unequalTimeouts(instances []api.Instance) []Warning {
 	if !differ {
 		return nil
 	}
-	return []Warning{{Lagging, Attention{
-		"site", "its nodes have different failure timeouts: " + strings.Join(slices.Compact(each), ", "),
-		"restart them one by one with the same --failure-timeout",
-	}}}
+	return []Warning{Warn(condition.TimeoutsDiffer,
+		"site", "its nodes have different failure timeouts: "+strings.Join(slices.Compact(each), ", "),
+		"restart them one by one with the same --failure-timeout")}
 }
 
 // FellSilent returns the warning for a silent service of a node.
 func FellSilent(node, service string) Warning {
-	return Warning{Broken, Attention{
-		node, "its " + service + " service fell silent", "look at the host; when it is back it rejoins by itself",
-	}}
+	return Warn(condition.NodeSilent,
+		node, "its "+service+" service fell silent", "look at the host; when it is back it rejoins by itself")
 }
 
 // DeadLetters reports the webhooks with undelivered events.
@@ -76,9 +74,8 @@ func (m Map) DeadLetters() []Warning {
 		if h.Dead == 1 {
 			notes = "note"
 		}
-		found = append(found, Warning{Undelivered, Attention{
-			"webhook " + h.Host, fmt.Sprintf("%d %s could not be delivered: tidemark webhook dead list", h.Dead, notes), do,
-		}})
+		found = append(found, Warn(condition.DeadLetters,
+			"webhook "+h.Host, fmt.Sprintf("%d %s could not be delivered: tidemark webhook dead list", h.Dead, notes), do))
 	}
 	return found
 }
@@ -101,7 +98,8 @@ func PeerWarnings(c api.Contacts, now time.Time) []Warning {
 	var found []Warning
 	for _, p := range c.Peers {
 		warn := func(do, format string, args ...any) {
-			found = append(found, Warning{Broken, Attention{"site " + p.Site, fmt.Sprintf(format, args...), do}})
+			found = append(found, Warn(condition.PeerUnreachable,
+				"site "+p.Site, fmt.Sprintf(format, args...), do))
 		}
 		const way = "the network between the sites, and the address that %s gives with serve --advertise"
 		switch {
@@ -119,10 +117,9 @@ func PeerWarnings(c api.Contacts, now time.Time) []Warning {
 	}
 	for _, e := range c.Ended {
 		if events.InstantOf(now).Sub(e.At) < SilenceRetention {
-			found = append(found, Warning{Undelivered, Attention{
-				"pool " + e.Pool, fmt.Sprintf("site %s ended the mirroring with this site at %s", e.Site, e.At.Time().Format(time.RFC3339)),
-				"import a new token to start again" + Or + "take note: " + hints.Command("mirror", "peer", "remove", e.Pool, e.Site),
-			}})
+			found = append(found, Warn(condition.MirroringEnded,
+				"pool "+e.Pool, fmt.Sprintf("site %s ended the mirroring with this site at %s", e.Site, e.At.Time().Format(time.RFC3339)),
+				"import a new token to start again"+Or+"take note: "+hints.Command("mirror", "peer", "remove", e.Pool, e.Site)))
 		}
 	}
 	return found
@@ -137,10 +134,9 @@ func (r Reports) divergedWarnings() (found []Warning) {
 		}
 		for _, image := range c.Images {
 			export := c.Name + "/" + image
-			found = append(found, Warning{Grave, Attention{
+			found = append(found, Warn(condition.WritesStranded,
 				c.Name, fmt.Sprintf("its copy at node %s had diverged and was kept: %s %s writes after %v that the directory has lost", c.Node, export, has, c.Common),
-				fmt.Sprintf("copy what you need from the read-only NBD export %s at node %s, then: %s", export, c.Node, hints.Command("image", "remove", export)),
-			}})
+				fmt.Sprintf("copy what you need from the read-only NBD export %s at node %s, then: %s", export, c.Node, hints.Command("image", "remove", export))).In(c.Name, ""))
 		}
 	}
 	return found
@@ -154,15 +150,13 @@ func (r Reports) softWarnings() (found []Warning) {
 		switch {
 		case l.Error == "":
 		case l.Unknown:
-			found = append(found, Warning{Grave, Attention{
+			found = append(found, Warn(condition.WritesStranded,
 				what, fmt.Sprintf("the soft master's log at node %s cannot be opened: %s", l.Node, l.Error),
-				"restore it" + Or + "to give its writes up: " + away,
-			}})
+				"restore it"+Or+"to give its writes up: "+away).In(l.Name, ""))
 		case l.Writes > 0:
-			found = append(found, Warning{Broken, Attention{
+			found = append(found, Warn(condition.WritesStranded,
 				what, fmt.Sprintf("the soft master at node %s cannot deliver what only it has (%s, writes: %d): %s", l.Node, Size(l.Bytes), l.Writes, l.Error),
-				"have the directory open as a primary, within that node's reach" + Or + "to give them up: " + away,
-			}})
+				"have the directory open as a primary, within that node's reach"+Or+"to give them up: "+away).In(l.Name, ""))
 		}
 	}
 	return found

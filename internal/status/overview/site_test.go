@@ -8,6 +8,7 @@ import (
 
 	"tidemark/events"
 	"tidemark/internal/proto/api"
+	"tidemark/internal/status/condition"
 )
 
 // A service that fell silent is told of for a week, and dead letters for as long as they are there.
@@ -26,15 +27,13 @@ func TestSiteWarnings(t *testing.T) {
 		},
 	}
 	want := []Warning{
-		{Broken, Attention{"n1", "its replayer service fell silent", "look at the host; when it is back it rejoins by itself"}},
-		{Undelivered, Attention{
+		Warn(condition.NodeSilent, "n1", "its replayer service fell silent", "look at the host; when it is back it rejoins by itself"),
+		Warn(condition.DeadLetters,
 			"webhook a.example", "2 notes could not be delivered: tidemark webhook dead list",
-			"fix the receiver, then: tidemark webhook dead retry --all",
-		}},
-		{Undelivered, Attention{
+			"fix the receiver, then: tidemark webhook dead retry --all"),
+		Warn(condition.DeadLetters,
 			"webhook c.example", "1 note could not be delivered: tidemark webhook dead list",
-			"name it again with serve --webhook, then: tidemark webhook dead retry --all, or tidemark webhook dead discard --all",
-		}},
+			"name it again with serve --webhook, then: tidemark webhook dead retry --all, or tidemark webhook dead discard --all"),
 	}
 	if got := m.Warnings(now); !reflect.DeepEqual(got, want) {
 		t.Errorf("%+v", got)

@@ -168,13 +168,11 @@ func (s *Service) fetchSnapshot(ctx context.Context) (Snapshot, error) {
 	if !nc.IsConnected() {
 		return Snapshot{}, errNotConnected
 	}
-	m, err := overview.FetchMap(ctx, nc)
+	survey, err := overview.FetchSurvey(ctx, nc, true)
 	if err != nil {
 		return Snapshot{}, err
 	}
-	reports := overview.FetchReports(ctx, nc, m.Site.Instances, false)
-	contacts, _ := rpc.Call[api.Contacts](ctx, nc, api.PeerContacts, api.Nothing{}) // a policy of release 0.1.0 has none
-	return Snapshot{At: time.Now(), Map: m, Contacts: contacts, Lines: reports.Rows(m.Directories), Reports: reports, URL: s.deps.Node.URL}, nil
+	return Snapshot{At: survey.At, Map: survey.Map, Details: survey.Details, Lines: survey.Rows, Reports: survey.Reports, URL: s.deps.Node.URL}, nil
 }
 
 var errNotConnected = errors.New("there is no connection to NATS")

@@ -260,26 +260,14 @@ func (s *State) concerns(now time.Time) []Concern {
 		added[w] = true
 		all = append(all, ranked{w.Rank, Concern{levelOf(w.Rank), w.What, w.Message, choices(hints.WithSite(s.last.URL, w.Do)), timestamp(since, now)}})
 	}
-	if len(s.last.Map.Site.Instances) == 0 {
-		add(overview.Warning{Rank: overview.Grave, Attention: overview.Attention{
-			What: "site", Message: "no node is alive", Do: "start a node: tidemark serve",
-		}}, time.Time{})
-	}
-	for _, w := range s.last.Reports.Warnings() {
-		add(w, time.Time{})
-	}
 	for at, since := range s.silent {
 		if now.Sub(since) < overview.SilenceRetention {
 			add(overview.FellSilent(at.Node, at.Service), since)
 		}
 	}
-	for _, w := range append(s.last.Map.DeadLetters(), overview.SharedWarnings(s.last.Lines, s.last.Map.Pools, s.last.Contacts, s.last.At)...) {
-		add(w, time.Time{})
-	}
-	for _, r := range s.rows[:s.countUnhealthy()] {
-		for _, w := range r.Warnings() {
-			add(w, r.since)
-		}
+	survey := overview.Survey{At: s.last.At, Map: s.last.Map, Rows: s.last.Lines, Reports: s.last.Reports, Details: s.last.Details}
+	for _, w := range survey.Warnings() {
+		add(w, s.since[w.Directory])
 	}
 	slices.SortStableFunc(all, func(a, b ranked) int {
 		return cmp.Or(cmp.Compare(a.Rank, b.Rank), strings.Compare(a.What, b.What), strings.Compare(a.Message, b.Message))

@@ -15,12 +15,12 @@ import (
 
 // Snapshot is the result of one poll of the site.
 type Snapshot struct {
-	At       time.Time
-	Map      overview.Map
-	Lines    []overview.Row
-	Reports  overview.Reports
-	Contacts api.Contacts
-	URL      string // where commands reach the site
+	At      time.Time
+	Map     overview.Map
+	Lines   []overview.Row
+	Reports overview.Reports
+	Details overview.Details
+	URL     string // where commands reach the site
 }
 
 // eventsMax is how many recent events are retained.

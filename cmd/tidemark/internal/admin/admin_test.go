@@ -30,21 +30,6 @@ func TestRefusedConnection(t *testing.T) {
 	}
 }
 
-func TestWarningsAboutConnections(t *testing.T) {
-	for info, warn := range map[*api.LogInfoReply]bool{
-		{Sync: "files"}:                           false, // of a version that does not say
-		{Connections: 79, ConnectionsMax: 100}:    false,
-		{Connections: 80, ConnectionsMax: 100}:    true,
-		{Connections: 1100, ConnectionsMax: 1000}: true,
-		{RefusedFrontLogs: []string{"a file"}}:    true,
-		{FullDisk: "the disk of /data is full"}:   true,
-	} {
-		if got := len(logWarnings(*info)) > 0; got != warn {
-			t.Errorf("%+v: %v, want %v", info, got, warn)
-		}
-	}
-}
-
 func TestUnhostedState(t *testing.T) {
 	if s := unhostedState(api.Directory{Node: "n1", State: overview.Mapped}, errors.New("broken")); s.State != overview.Errored {
 		t.Errorf("a host that fails is shown as %+v", s)

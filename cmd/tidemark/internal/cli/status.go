@@ -99,12 +99,12 @@ func statusOf(survey admin.Survey, url string) siteStatus {
 	status := siteStatus{
 		Site: siteName{m.Site.Name, m.Site.UUID, m.Site.Number}, Nodes: nodesOf(m.Site.Instances),
 		Pools: term.List(m.Pools), Peers: term.List(m.Peers), Directories: term.List(survey.Rows), FromLog: survey.FromLog,
-		Certificates: survey.Certificates, Jobs: []api.Job{}, brief: survey.Brief, worstLag: survey.WorstLag,
+		Certificates: survey.Details.Certificates, Jobs: []api.Job{}, brief: survey.Brief, worstLag: survey.Reports.WorstLag,
 	}
 	for _, d := range survey.Rows {
 		status.Jobs = append(status.Jobs, d.Jobs...)
 	}
-	status.setAttention(status.warnings(survey.Warnings), url)
+	status.setAttention(survey.Warnings(), url)
 	return status
 }
 
@@ -202,31 +202,12 @@ func (s siteStatus) jobRows(t *term.Table) {
 	}
 }
 
-// warnings returns everything that needs attention, most serious first: diverged histories and errors, directories that
-// are not followed or hosted, directories in transition, then lag and full journals. found has the warnings that do not
-// come from a directory.
-func (s siteStatus) warnings(found []overview.Warning) []overview.Warning {
-	if len(s.Nodes) == 0 {
-		found = append(found, overview.Warning{Rank: overview.Grave, Attention: overview.Attention{
-			What: "site", Message: "no node is alive: does the notifier service run?", Do: "start a node: tidemark serve",
-		}})
-	}
-	if s.FromLog {
-		found = append(found, overview.Warning{Rank: overview.Grave, Attention: overview.Attention{
-			What: "policy", Message: "no answer: this status was read from the log, and nothing can be changed", Do: "start the policy service of a node",
-		}})
-	}
-	for _, d := range s.Directories {
-		found = append(found, d.Warnings()...)
-	}
-	return overview.Merge(found)
-}
-
 // setAttention stores and counts the warnings, and points their commands at the site at url.
 func (s *siteStatus) setAttention(warnings []overview.Warning, url string) {
 	s.Attention = make([]overview.Attention, len(warnings))
 	for i, w := range warnings {
-		s.Attention[i] = overview.Attention{What: w.What, Message: hints.WithSite(url, w.Message), Do: hints.WithSite(url, w.Do)}
+		w.Message, w.Do = hints.WithSite(url, w.Message), hints.WithSite(url, w.Do)
+		s.Attention[i] = w.Attention
 		if w.Rank.Critical() {
 			s.critical++
 		} else if w.Rank == overview.Noted {

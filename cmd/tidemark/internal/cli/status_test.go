@@ -42,7 +42,8 @@ func testSite() siteStatus {
 		},
 		Peers: []overview.PoolPeer{{Pool: "vms", Peer: api.Peer{Site: "west", URL: "nats://u:secret@h:4222", Direction: events.ReceiveAndSend}}},
 	}
-	site.setAttention(site.warnings(nil), "")
+	alive := overview.Map{Site: api.Site{Instances: []api.Instance{{Node: "n1"}}}}
+	site.setAttention(overview.Survey{Map: alive, Rows: site.Directories}.Warnings(), "")
 	return site
 }
 

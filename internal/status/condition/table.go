@@ -1,0 +1,291 @@
+package condition
+
+import (
+	"slices"
+	"time"
+)
+
+// The conditions of the site, its nodes and its NATS servers.
+const (
+	QuorumLost         Name = "quorum_lost"
+	MonitoringBlind    Name = "monitoring_blind"
+	SiteRestored       Name = "site_restored"
+	StoreDamaged       Name = "store_damaged"
+	LimitReached       Name = "limit_reached"
+	CertificateRefused Name = "certificate_refused"
+	NodeSilent         Name = "node_silent"
+	ServerNotVoting    Name = "server_not_voting"
+	DiskFull           Name = "disk_full"
+	DiskFilling        Name = "disk_filling"
+	TimeoutsDiffer     Name = "timeouts_differ"
+	CertificateExpires Name = "certificate_expires"
+	DeadLetters        Name = "dead_letters"
+	OldStore           Name = "old_store"
+)
+
+// The conditions of a directory and its copies at this site.
+const (
+	DirectoryNotServed Name = "directory_not_served"
+	ImageQuarantined   Name = "image_quarantined"
+	ImageUnreadable    Name = "image_unreadable"
+	VerifyMismatch     Name = "verify_mismatch"
+	WritesStranded     Name = "writes_stranded"
+	DirectoryStalled   Name = "directory_stalled"
+	DirectoryError     Name = "directory_error"
+	CopyFaulty         Name = "copy_faulty"
+	DirectoryMoving    Name = "directory_moving"
+	JobPaused          Name = "job_paused"
+	JournalNearlyFull  Name = "journal_nearly_full"
+	HistoryNearlyFull  Name = "history_nearly_full"
+	StrayFiles         Name = "stray_files"
+)
+
+// The conditions between sites.
+const (
+	SplitBrain          Name = "split_brain"
+	ReplicaUnheard      Name = "replica_unheard"
+	ReplicaStalled      Name = "replica_stalled"
+	ReplicaDisconnected Name = "replica_disconnected"
+	PeerUnreachable     Name = "peer_unreachable"
+	SynchronousWaiting  Name = "synchronous_waiting"
+	SynchronousDegraded Name = "synchronous_degraded"
+	CopySyncing         Name = "copy_syncing"
+	ReplicaLagging      Name = "replica_lagging"
+	ReplicaMissing      Name = "replica_missing"
+	PrimaryMissing      Name = "primary_missing"
+	MirroringEnded      Name = "mirroring_ended"
+)
+
+// The conditions of gateways and programs, as their directories see them.
+const (
+	ClientAwaited Name = "client_awaited"
+	ClientEvicted Name = "client_evicted"
+	WritesRefused Name = "writes_refused"
+	ConflictImage Name = "conflict_image"
+	ClientAway    Name = "client_away"
+)
+
+// The conditions that the site cannot report.
+const (
+	ProcessDown    Name = "process_down"
+	GatewayLoss    Name = "gateway_loss"
+	GatewayRefused Name = "gateway_refused"
+	GatewayCutOff  Name = "gateway_cut_off"
+)
+
+// All returns the list.
+func All() []Condition {
+	return slices.Concat(siteRows(), directoryRows(), mirrorRows(), clientRows(), processRows())
+}
+
+func siteRows() []Condition {
+	return []Condition{{
+		Name: QuorumLost, Rank: Grave, From: Map, Alert: "QuorumLost", For: 30 * time.Second, Overlaps: []string{"DirectoryNotServed"},
+		Summary: "too few nodes or masters vote, so nothing is written",
+		Do:      "Start the missing nodes, or repair the network between them.",
+	}, {
+		Name: MonitoringBlind, Rank: Grave, From: Map, Alert: "MonitoringBlind", For: time.Minute,
+		Summary: "the site cannot be assessed, so other problems go unreported",
+		Do:      "Start the policy service of a node, and check that the notifier reaches NATS.",
+	}, {
+		Name: SiteRestored, Rank: Grave, From: Nodes, Alert: "SiteRestored",
+		Summary: "the site is older than it was, as after a backup was restored",
+		Do:      "Run `tidemark access compare`, and undo or accept what it lists.",
+	}, {
+		Name: StoreDamaged, Rank: Grave, From: Nodes, Alert: "StoreDamaged",
+		Summary: "blocks of a NATS store were damaged",
+		Do:      "Check that node's disk, then remove the folder that status names.",
+	}, {
+		Name: LimitReached, Rank: Grave, From: Nodes, Alert: "LimitReached", For: time.Minute,
+		Summary: "a process is running out of open files or connections",
+		Do:      "Raise its limit of open files, and start it again.",
+	}, {
+		Name: CertificateRefused, Rank: Grave, From: Nodes, Alert: "CertificateRefused", Overlaps: []string{"CertificateExpires"},
+		Summary: "clients refuse a listener's certificate",
+		Do:      "Replace the certificate's files.",
+	}, {
+		Name: NodeSilent, Rank: Broken, From: Map, Alert: "NodeSilent", For: time.Minute,
+		Summary: "a service of a node does not answer",
+		Do:      "Check the host and its log. The node rejoins by itself.",
+	}, {
+		Name: ServerNotVoting, Rank: Broken, From: Nodes, Alert: "ServerNotVoting", For: time.Minute,
+		Summary: "a node's NATS server does not vote or does not catch up, so one more fault can stop the site",
+		Do:      "Start all other nodes, and check this node's disk and log.",
+	}, {
+		Name: DiskFull, Rank: Broken, From: Hosts, Alert: "DiskFull", For: 30 * time.Second, Overlaps: []string{"DirectoryNotServed", "ReplicaStalled"},
+		Summary: "a disk is full",
+		Do:      "Remove what is not needed, or enlarge the disk. `tidemark df` shows what takes the space.",
+	}, {
+		Name: DiskFilling, Rank: Lagging, From: Hosts, Alert: "DiskFilling", For: 5 * time.Minute,
+		Summary: "a disk is nearly full, or will be soon at the present rate",
+		Do:      "Remove what is not needed, or enlarge the disk. `tidemark df` shows what takes the space.",
+	}, {
+		Name: TimeoutsDiffer, Rank: Lagging, From: Map, Alert: "TimeoutsDiffer", For: 30 * time.Minute,
+		Summary: "the nodes have different failure timeouts",
+		Do:      "Restart them one by one with the same --failure-timeout.",
+	}, {
+		Name: CertificateExpires, Rank: Undelivered, From: Nodes, Alert: "CertificateExpires",
+		Summary: "a listener's certificate needs renewal",
+		Do:      "Replace the certificate's files.",
+	}, {
+		Name: DeadLetters, Rank: Undelivered, From: Webhooks, Alert: "DeadLetters",
+		Summary: "events could not be delivered to a webhook",
+		Do:      "Fix the receiver, then run `tidemark webhook dead retry --all`.",
+	}, {
+		Name: OldStore, Rank: Noted, From: Nodes, Alert: "OldStore", For: time.Hour,
+		Summary: "a node started from an older data folder, and has kept that NATS store",
+		Do:      "Delete the folder that status names, once the node is current.",
+	}}
+}
+
+func directoryRows() []Condition {
+	return []Condition{{
+		Name: DirectoryNotServed, Rank: Grave, From: Hosts, Alert: "DirectoryNotServed", For: time.Minute,
+		Summary: "a directory takes no writes at its primary",
+		Do:      "Follow the advice of `tidemark status`, and check the disk and the log of its node.",
+	}, {
+		Name: ImageQuarantined, Rank: Grave, From: Hosts, Alert: "ImageSetAside",
+		Summary: "an image is quarantined: this copy can apply no more entries to it",
+		Do:      "Fix the cause that status names, then resync this copy.",
+	}, {
+		Name: ImageUnreadable, Rank: Grave, From: Hosts, Alert: "ReadErrors",
+		Summary: "a part of an image cannot be read",
+		Do:      "Check the disk, then repair the image from another copy.",
+	}, {
+		Name: VerifyMismatch, Rank: Grave, From: Hosts, Alert: "VerifyMismatch",
+		Summary: "a copy differs from its source",
+		Do:      "Check disks and memory, then run `tidemark mirror verify --repair`.",
+	}, {
+		Name: WritesStranded, Rank: Grave, From: Hosts, Alert: "WritesStranded", For: time.Minute,
+		Summary: "acknowledged writes are missing from their directory, and only one node has them",
+		Do:      "Copy what you need from the place that status names, then remove it.",
+	}, {
+		Name: DirectoryStalled, Rank: Broken, From: Map, Alert: "DirectoryStalled", For: time.Minute,
+		Summary: "no node hosts a directory",
+		Do:      "Start a node that has its copy.",
+	}, {
+		Name: DirectoryError, Rank: Broken, From: Hosts, Alert: "DirectoryError", For: time.Minute,
+		Summary: "a directory is in use but reports an error, such as two copies that follow under one name",
+		Do:      "Follow the advice of `tidemark status`.",
+	}, {
+		Name: CopyFaulty, Rank: Broken, From: Map, Alert: "CopyFaulty", For: 5 * time.Minute,
+		Summary: "a copy inside the site is faulty or its node is gone, so one more fault may stop writes",
+		Do:      "Bring the node or its disk back. `tidemark cluster status` says what is wrong.",
+	}, {
+		Name: DirectoryMoving, Rank: Moving, From: Map, Alert: "DirectoryMoving", For: 10 * time.Minute,
+		Summary: "a directory or one of its copies is not where it should be yet",
+		Do:      "Wait. If it lasts, `tidemark mirror dirmap` says what it waits for.",
+	}, {
+		Name: JobPaused, Rank: Moving, From: Hosts, Alert: "JobPaused", For: time.Minute,
+		Summary: "an error has paused a job",
+		Do:      "Fix the cause, then resume or cancel the job.",
+	}, {
+		Name: JournalNearlyFull, Rank: Lagging, From: Hosts, Alert: "JournalNearlyFull", For: time.Minute,
+		Summary: "a journal is nearly full",
+		Do:      "Run `tidemark journal status` to see which copy it waits for.",
+	}, {
+		Name: HistoryNearlyFull, Rank: Undelivered, From: Hosts, Alert: "HistoryShrinking", For: 10 * time.Minute,
+		Summary: "a history is short of space, so its oldest part is dropped early",
+		Do:      "Give it more space, or keep less, with `tidemark history set`.",
+	}, {
+		Name: StrayFiles, Rank: Undelivered, From: Hosts, Alert: "StrayFiles", For: time.Minute,
+		Summary: "a copy has files that its metadata do not know",
+		Do:      "Put the newer meta.db back, or delete the files if all images are as they should be.",
+	}}
+}
+
+func mirrorRows() []Condition {
+	return []Condition{{
+		Name: SplitBrain, Rank: Grave, From: Hosts, Alert: "SplitBrain",
+		Summary: "two sites hold different histories of a directory",
+		Do:      "Choose a history. `tidemark status` prints the commands for each choice.",
+	}, {
+		Name: ReplicaUnheard, Rank: Broken, From: Hosts, Alert: "ReplicaUnheard", For: time.Minute,
+		Summary: "a site that holds replicas is silent",
+		Do:      "Start that site, repair the link, or resume the replica if it is paused.",
+	}, {
+		Name: ReplicaStalled, Rank: Broken, From: Hosts, Alert: "ReplicaStalled", For: time.Minute,
+		Summary: "a replica here does not follow its primary",
+		Do:      "Check the link and each site up to the primary. Take over if the primary is gone for good.",
+	}, {
+		Name: ReplicaDisconnected, Rank: Broken, From: Hosts, Alert: "ReplicaDisconnected", For: 30 * time.Second, Overlaps: []string{"ReplicaStalled"},
+		Summary: "the journal no longer keeps what a replica needs",
+		Do:      "Run `tidemark mirror resync` at the replica's site.",
+	}, {
+		Name: PeerUnreachable, Rank: Broken, From: Peers, Alert: "PeerUnreachable", For: time.Minute, Overlaps: []string{"ReplicaUnheard", "ReplicaStalled"},
+		Summary: "this site and a peer cannot reach each other in both directions",
+		Do:      "Check that the peer runs, the network, and the address that each site advertises.",
+	}, {
+		Name: SynchronousWaiting, Rank: Broken, From: Hosts, Alert: "SynchronousWaiting", For: 30 * time.Second,
+		Summary: "flushes wait for another site",
+		Do:      "Bring a replica back, or let the directory degrade.",
+	}, {
+		Name: SynchronousDegraded, Rank: Broken, From: Hosts, Alert: "SynchronousDegraded", For: 30 * time.Second,
+		Summary: "flushes of a synchronous directory are safe at one site only",
+		Do:      "Bring a replica back.",
+	}, {
+		Name: CopySyncing, Rank: Busy, From: Hosts, Alert: "CopySyncing", For: 6 * time.Hour,
+		Summary: "a copy is being made, and cannot take over yet",
+		Do:      "Wait. If it lasts, check the link, the disk and the bandwidth limit.",
+	}, {
+		Name: ReplicaLagging, Rank: Lagging, From: Hosts, Alert: "ReplicaBehind", For: time.Minute, Overlaps: []string{"RPOExceeded"},
+		Summary: "a replica lags more than is allowed",
+		Do:      "Check the link and the replica's disk.",
+	}, {
+		Name: ReplicaMissing, Rank: Lagging, From: Hosts, Alert: "ReplicaMissing", For: 5 * time.Minute,
+		Summary: "a directory of a mirrored pool has no replica",
+		Do:      "Run `tidemark mirror add` at the site that is to keep the replica.",
+	}, {
+		Name: PrimaryMissing, Rank: Lagging, From: Hosts, Alert: "PrimaryMissing", For: 5 * time.Minute,
+		Summary: "a directory was demoted, and no site is its primary",
+		Do:      "Run `tidemark mirror promote` at the site that is to take writes.",
+	}, {
+		Name: MirroringEnded, Rank: Undelivered, From: Peers, Alert: "MirroringEnded",
+		Summary: "a peer has ended the mirroring of a pool",
+		Do:      "Import a new token, or remove the peer here too.",
+	}}
+}
+
+func clientRows() []Condition {
+	return []Condition{{
+		Name: ClientAwaited, Rank: Busy, From: Hosts, Alert: "ClientAwaited", For: 5 * time.Minute,
+		Summary: "a gateway is away, and may hold answered writes that the directory lacks",
+		Do:      "Start the gateway, or evict it if it is gone for good.",
+	}, {
+		Name: ClientEvicted, Rank: Lagging, From: Hosts, Alert: "ClientEvicted", For: time.Minute,
+		Summary: "a running gateway was evicted from an image, so its guest gets errors",
+		Do:      "Have the guest reopen the image, or run `tidemark client clear`.",
+	}, {
+		Name: WritesRefused, Rank: Lagging, From: Hosts, Alert: "WritesRefused",
+		Summary: "writes of a gateway or a soft master were refused, and kept in a conflict image",
+		Do:      "Copy what you need from the conflict image, then remove it and clear the client.",
+	}, {
+		Name: ConflictImage, Rank: Lagging, From: Hosts, Alert: "ConflictImage", For: time.Minute, Overlaps: []string{"WritesRefused"},
+		Summary: "a conflict image holds writes that its image lacks",
+		Do:      "Copy what you need from it, then remove it.",
+	}, {
+		Name: ClientAway, Rank: Noted, From: Hosts, Alert: "ClientAway", For: 24 * time.Hour,
+		Summary: "a gateway is away, and holds no writes",
+		Do:      "Start it, or evict and clear it if it is gone for good.",
+	}}
+}
+
+func processRows() []Condition {
+	return []Condition{{
+		Name: ProcessDown, Rank: Grave, From: Scrapes, Alert: "ProcessDown", For: time.Minute,
+		Summary: "a node or gateway that Prometheus has scraped does not answer",
+		Do:      "Start the process, or remove it from Prometheus' targets.",
+	}, {
+		Name: GatewayLoss, Rank: Grave, From: Scrapes, Alert: "GatewayLoss",
+		Summary: "a gateway has lost writes, so its guests get errors",
+		Do:      "Check the guests' file systems, then run `tidemark client clear`.",
+	}, {
+		Name: GatewayRefused, Rank: Broken, From: Scrapes, Alert: "GatewayRefused", For: time.Minute,
+		Summary: "a site refuses a gateway's key",
+		Do:      "Give the gateway a key that this site admits.",
+	}, {
+		Name: GatewayCutOff, Rank: Broken, From: Scrapes, Alert: "GatewayCutOff", For: time.Minute,
+		Summary: "a gateway cannot reach one of its sites",
+		Do:      "Check that site, and the network between them.",
+	}}
+}

@@ -1,0 +1,166 @@
+package overview
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"tidemark/internal/base/fault"
+	"tidemark/internal/proto/api"
+	"tidemark/internal/proto/rpc"
+	"tidemark/internal/status/condition"
+	"tidemark/internal/status/hints"
+)
+
+// connectionsWarnPercent is the share of a server's connection limit from which it needs attention.
+const connectionsWarnPercent = 80
+
+// Details are what a site reports about its peers, its processes and its NATS servers.
+type Details struct {
+	Contacts     api.Contacts
+	Certificates []api.Certificate
+	Access       []api.AccessReport
+	Log          api.LogInfoReply // zero for an external NATS server
+	Damaged      []api.DamagedBlocks
+	Troubles     []api.ServerTrouble
+	// Failed are the sources that did not answer in time.
+	Failed []condition.Source
+}
+
+// FetchDetails sends its requests concurrently, and omits what does not arrive within timeout. A request that no service
+// listens for has not failed: earlier releases and external NATS servers do not serve all of them.
+func FetchDetails(ctx context.Context, nc *nats.Conn, timeout time.Duration) (d Details) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	var running sync.WaitGroup
+	var mu sync.Mutex
+	ask := func(source condition.Source, request func() error) {
+		running.Go(func() {
+			if err := request(); err != nil && !rpc.IsNoResponder(err) && fault.CodeOf(err) != fault.Denied {
+				mu.Lock()
+				defer mu.Unlock()
+				d.Failed = append(d.Failed, source)
+			}
+		})
+	}
+	ask(condition.Peers, func() (err error) {
+		d.Contacts, err = rpc.Call[api.Contacts](ctx, nc, api.PeerContacts, api.Nothing{})
+		return err
+	})
+	ask(condition.Nodes, func() error {
+		all, err := rpc.CallEach[[]api.Certificate](ctx, nc, api.Certificates, api.Nothing{})
+		d.Certificates = slices.Concat(all...)
+		return err
+	})
+	ask(condition.Nodes, func() (err error) {
+		d.Access, err = rpc.CallEach[api.AccessReport](ctx, nc, api.AccessCompare, api.Nothing{})
+		return err
+	})
+	ask(condition.Nodes, func() (err error) {
+		if d.Log, err = rpc.Call[api.LogInfoReply](ctx, nc, api.LogInfo, api.Nothing{}); rpc.IsNoResponder(err) {
+			return nil // the server is external, and its users may lack the permission for the rest
+		}
+		ask(condition.Nodes, func() (err error) {
+			d.Damaged, err = rpc.CallEach[api.DamagedBlocks](ctx, nc, api.LogDamaged, api.Nothing{})
+			return err
+		})
+		if nc.ConnectedClusterName() != "" {
+			ask(condition.Nodes, func() error {
+				servers, err := rpc.Call[api.Servers](ctx, nc, api.ServerList, api.ServerListRequest{Troubles: true})
+				d.Troubles = servers.Troubles
+				return err
+			})
+		}
+		return err
+	})
+	running.Wait()
+	return d
+}
+
+func (d Details) warnings() []Warning {
+	return slices.Concat(certificateWarnings(d.Certificates), restoreWarnings(d.Access), damagedBlockWarnings(d.Damaged),
+		troubleWarnings(d.Troubles), logWarnings(d.Log))
+}
+
+// certificateWarnings reports the certificates that need renewal.
+func certificateWarnings(all []api.Certificate) (found []Warning) {
+	for _, c := range all {
+		if c.Reason == "" {
+			continue
+		}
+		name := condition.CertificateExpires
+		if c.Refused {
+			name = condition.CertificateRefused
+		}
+		found = append(found, Warn(name, c.Node, fmt.Sprintf("the certificate of its %s listener: %s", strings.ToUpper(c.Listener), c.Reason),
+			"replace its files: they are read again at once"))
+	}
+	return found
+}
+
+// restoreWarnings reports the nodes that have detected a restored backup.
+func restoreWarnings(all []api.AccessReport) (found []Warning) {
+	for _, g := range all {
+		if g.Restored {
+			found = append(found, Warn(condition.SiteRestored, g.Node,
+				fmt.Sprintf("the site is older than it was, as after a backup was restored: %d peers, tokens or keys differ", len(g.Changes)),
+				hints.Command("access", "compare")))
+		}
+	}
+	return found
+}
+
+func damagedBlockWarnings(all []api.DamagedBlocks) (found []Warning) {
+	for _, node := range all {
+		for _, folder := range node.Folders {
+			found = append(found, Warn(condition.StoreDamaged, node.Node, "blocks of the NATS store were damaged, and were copied to "+folder,
+				"check that node's disk, then remove the folder"))
+		}
+	}
+	return found
+}
+
+// troubleWarnings reports the cluster's NATS servers that run but do not vote or do not catch up, and the NATS stores
+// that servers have moved away.
+func troubleWarnings(troubles []api.ServerTrouble) (found []Warning) {
+	for _, t := range troubles {
+		warn := func(c condition.Name, message, do string) { found = append(found, Warn(c, t.Node, message, do)) }
+		if t.Withheld != "" {
+			warn(condition.ServerNotVoting, "its NATS server does not vote: "+t.Withheld, "start the other nodes: it then copies their streams")
+		}
+		if t.Stuck > 0 {
+			warn(condition.ServerNotVoting, fmt.Sprintf("its NATS server is lagging and does not catch up (Raft groups: %d), so the loss of another node can stop the site", t.Stuck),
+				"check its disk and its log; if the disk works and all other nodes run, stop it, move nats/jetstream out of its data folder, and start it")
+		}
+		for _, folder := range t.Diverged {
+			warn(condition.WritesStranded, "the site went on from a node with an older data folder, and may have lost what was acknowledged after that was copied; this node's NATS store of that time is in "+folder,
+				"check the images and settings that changed then, and the conflict images that status lists; then delete that folder")
+		}
+		for _, folder := range t.Older {
+			warn(condition.OldStore, "it started from an older data folder, and has moved that NATS store to "+folder, "delete that folder when `tidemark cluster nodes` shows the node current")
+		}
+	}
+	return found
+}
+
+// logWarnings warns if an embedded NATS server is running out of connections or disk space, or has refused a front log.
+func logWarnings(info api.LogInfoReply) (found []Warning) {
+	warn := func(c condition.Name, message, do string) { found = append(found, Warn(c, "nats", message, do)) }
+	if info.FullDisk != "" {
+		warn(condition.DiskFull, info.FullDisk+"; nothing starts, and nothing changes", "free space on that disk, or enlarge it")
+	}
+	for _, file := range info.RefusedFrontLogs {
+		warn(condition.WritesStranded, "a front log was refused, and its last writes are in no image: "+file,
+			"look at them with `tidemark decode < FILE` on the host of NATS, then remove the file")
+	}
+	if info.ConnectionsMax > 0 && 100*info.Connections >= connectionsWarnPercent*info.ConnectionsMax {
+		warn(condition.LimitReached, fmt.Sprintf("%d of the %d connections that NATS may have are in use; further connections are refused", info.Connections, info.ConnectionsMax),
+			"end some, or let the process open more files")
+	}
+	return found
+}

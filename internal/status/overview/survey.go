@@ -1,0 +1,70 @@
+package overview
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"tidemark/internal/status/condition"
+)
+
+// Survey is what the services of a site have reported at one time.
+type Survey struct {
+	At      time.Time
+	Map     Map
+	Rows    []Row // a brief survey omits the healthy directories
+	Reports Reports
+	Details Details
+	// FromLog is set if no policy service answered, and the map was read from the control streams.
+	FromLog bool
+}
+
+// FetchSurvey surveys a site. Unless all is set it fetches a [Brief], where that accounts for every directory.
+func FetchSurvey(ctx context.Context, nc *nats.Conn, all bool) (s Survey, err error) {
+	if s.Map, err = FetchOutline(ctx, nc); err != nil {
+		return Survey{}, err
+	}
+	details := make(chan Details, 1)
+	go func() { details <- FetchDetails(ctx, nc, reportTimeout) }()
+	defer func() { s.Details, s.At = <-details, time.Now() }()
+	if !all {
+		if brief, complete, err := FetchBrief(ctx, nc, s.Map.Site.Instances); complete && err == nil {
+			s.Rows, s.Reports = brief.Rows, brief.Reports
+			return s, nil
+		}
+	}
+	if s.Map.Directories, err = FetchDirectories(ctx, nc); err != nil {
+		return Survey{}, err
+	}
+	s.Reports = FetchReports(ctx, nc, s.Map.Site.Instances, false)
+	s.Rows = s.Reports.Rows(s.Map.Directories)
+	return s, nil
+}
+
+// Warnings assesses the site: it returns everything that needs attention, the worst first. `status`, the dashboard and
+// the monitor show exactly these.
+func (s Survey) Warnings() []Warning {
+	found := slices.Concat(
+		s.Map.Warnings(s.At),
+		s.Reports.Warnings(),
+		SharedWarnings(s.Rows, s.Map.Pools, s.Details.Contacts, s.At),
+		s.Details.warnings(),
+	)
+	if len(s.Map.Site.Instances) == 0 {
+		found = append(found, Warn(condition.NodeSilent, "site", "no node is alive: does the notifier service run?", "start a node: tidemark serve"))
+	}
+	if s.FromLog {
+		found = append(found, Unassessed("no answer: this status was read from the log, and nothing can be changed"))
+	}
+	for _, row := range s.Rows {
+		found = append(found, row.Warnings()...)
+	}
+	return Merge(found)
+}
+
+// Unassessed returns the warning for a site whose policy service gives no map.
+func Unassessed(message string) Warning {
+	return Warn(condition.MonitoringBlind, "policy", message, "start the policy service of a node")
+}
