@@ -22,6 +22,7 @@ import (
 	"tidemark/internal/auth/keys"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/vfs"
+	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/clientproto"
 	"tidemark/internal/proto/clienttable"
@@ -35,6 +36,11 @@ const TimeoutDefault = 5 * time.Minute
 const nameMax = 255
 
 var errClosed = fault.New(fault.NotReady, "the client is closed")
+
+// IsClosed reports whether a request has failed because its client, directory or image was closed.
+func IsClosed(err error) bool {
+	return errors.Is(err, errClosed) || errors.Is(err, errLeft) || errors.Is(err, errAbandoned)
+}
 
 // Config configures a [Client].
 type Config struct {
@@ -94,19 +100,15 @@ func Open(cfg Config) (_ *Client, err error) {
 		return nil, errors.Join(err, c.halt())
 	}
 	for _, s := range c.sites {
-		c.running.Go(func() { s.maintain(c.ctx, c.hello.Name, c.logger) })
+		c.running.Go(func() { s.maintain(c.ctx, c.hello.Name) })
 	}
 	return c, nil
 }
 
-func (cfg Config) env() (c clientEnv, err error) {
-	c = clientEnv{
-		hello:   api.AttachRequest{Protocol: clientproto.Protocol, Incarnation: rand.Text()},
-		timeout: cmp.Or(cfg.Timeout, TimeoutDefault), writeback: cfg.Writeback,
-		fs: cmp.Or(cfg.FS, vfs.OS()), logger: cmp.Or(cfg.Log, slog.New(slog.DiscardHandler)),
-	}
+// Check validates the configuration, and reads the files of its sites. It creates nothing.
+func (cfg Config) Check() (err error) {
 	if cfg.Data == "" || len(cfg.Sites) == 0 || cfg.Timeout < 0 || len(cfg.Name) > nameMax {
-		return c, fault.New(fault.Usage, "a client needs a data folder, a site, a timeout above zero, and a name of at most %d bytes", nameMax)
+		return fault.New(fault.Usage, "a client needs a data folder, a site, a timeout above zero, and a name of at most %d bytes", nameMax)
 	}
 	for _, s := range cfg.Sites {
 		if s.Creds != "" {
@@ -116,9 +118,23 @@ func (cfg Config) env() (c clientEnv, err error) {
 			_, err = keys.Trust(s.CA)
 		}
 		if err != nil {
-			return c, fault.New(fault.Usage, "%w", err)
+			return fault.New(fault.Usage, "%w", err)
 		}
-		c.sites = append(c.sites, &site{Site: s})
+	}
+	return nil
+}
+
+func (cfg Config) env() (c clientEnv, err error) {
+	c = clientEnv{
+		hello:   api.AttachRequest{Protocol: clientproto.Protocol, Incarnation: rand.Text()},
+		timeout: cmp.Or(cfg.Timeout, TimeoutDefault), writeback: cfg.Writeback,
+		fs: cmp.Or(cfg.FS, vfs.OS()), logger: cmp.Or(cfg.Log, slog.New(slog.DiscardHandler)), refusalsChanged: new(wait.Signal),
+	}
+	if err := cfg.Check(); err != nil {
+		return c, err
+	}
+	for _, s := range cfg.Sites {
+		c.sites = append(c.sites, &site{Site: s, logger: c.logger, changed: c.refusalsChanged})
 	}
 	host, _ := os.Hostname() // the folder is enough without it
 	c.data, err = filepath.Abs(cfg.Data)

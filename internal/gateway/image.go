@@ -158,6 +158,7 @@ func (d *Directory) Open(ctx context.Context, image, snapshot string, readOnly b
 	}
 	l.mu.Lock()
 	defer l.unlock()
+	l.sessions++
 	i.hold.Size, i.hold.shared, i.cleared = opened.Size, opened.Shared, opened.Cleared
 	name := events.ImageName{DirectoryName: l.state.Directory, Image: image, Snapshot: snapshot}.String()
 	i.info = nbd.Info{Name: name, Description: "Tidemark image " + name, Size: opened.Size, ReadOnly: readOnly}
@@ -354,6 +355,7 @@ func (i *Image) end(broken bool) (wrote bool) {
 	defer l.unlock()
 	if !i.closed {
 		i.closed, i.broken = true, broken
+		l.sessions--
 		switch {
 		case broken && (i.wrote || h.writers == 0): // without a writer, this may be a guest that has reconnected
 			l.reserve(h)

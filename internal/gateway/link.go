@@ -11,6 +11,7 @@ import (
 	"tidemark/events"
 	"tidemark/internal/base/fault"
 	"tidemark/internal/base/vfs"
+	"tidemark/internal/base/wait"
 	"tidemark/internal/proto/api"
 	"tidemark/internal/proto/clientproto"
 	"tidemark/internal/proto/clienttable"
@@ -39,6 +40,8 @@ type clientEnv struct {
 	data      string
 	logger    *slog.Logger
 	losses    *loss.Tracker // nil unless it is a gateway
+	// refusalsChanged is notified when a site begins or ceases to refuse the client.
+	refusalsChanged *wait.Signal
 }
 
 // link is a client's attachment to one directory. It outlasts connections and owners. mu guards the fields below it,
@@ -56,6 +59,7 @@ type link struct {
 	stage     stage
 	conn      *transport.Conn
 	users     int
+	sessions  int   // the users that are open images
 	err       error // why the link has ended, or nil
 	queue
 	calls    calls

@@ -66,6 +66,7 @@ type frontLog struct {
 	highest, floor uint64
 	limit          int64  // [segmentBytes]
 	reopened       bool   // it may lack outcomes that an earlier process never received
+	inherited      int    // the bytes of the cached writes without an outcome that it had when it was opened
 	failing        bool   // the last write failed
 	pending        []byte // frames that are not written yet
 	spareSerial    uint64 // of the last [spareRecord]
@@ -212,6 +213,9 @@ func openLog(fsys vfs.FS, dir string) (_ *frontLog, _ linkState, committed uint6
 		l.highest, committed = max(l.highest, e.Request.Number), max(committed, e.Request.Answered)
 		s.State.Seen = max(s.State.Seen, e.Version)
 		s.State.Written.record(e, e.Version)
+		if e.Version == 0 {
+			l.inherited += dataBytes(e)
+		}
 	}
 	if err := l.openFiles(); err != nil {
 		return nil, linkState{}, 0, err

@@ -36,6 +36,8 @@ type AttachRequest struct {
 	// Probe requests only the reply's State, Common and Promotions, and changes nothing. A probe names no client, so
 	// release 0.2.0 rejects it as invalid.
 	Probe bool `json:"probe,omitempty"`
+	// Report makes the request only a report, whose other fields and reply are empty. Release 0.2.0 rejects it as invalid.
+	Report *SiteReport `json:"report,omitempty"`
 }
 
 // AttachState is the state that a client stores about a directory, and presents when it attaches. Line is a random id
@@ -100,6 +102,8 @@ type KnownClient struct {
 	SecondsAway   float64         `json:"seconds_away,omitempty"`
 	Refused       uint64          `json:"refused"` // requests
 	Reason        string          `json:"reason,omitempty"`
+	// RefusedSites are from its [SiteReport], while it is connected.
+	RefusedSites []RefusedSite `json:"refused_sites,omitempty"`
 }
 
 // Gap describes the requests of a client that the journal may lack: those from FromRequest on, which came after a
@@ -130,6 +134,8 @@ type ClientsStatus struct {
 	Recovery *Recovery `json:"recovery,omitempty"`
 	// AbsentClients are the delayed, stale and evicted clients.
 	AbsentClients []KnownClient `json:"absent_clients,omitempty"`
+	// RefusedClients are the connected clients that cannot use another of their sites.
+	RefusedClients []KnownClient `json:"refused_clients,omitempty"`
 }
 
 // ClientSetRequest changes the settings that are not nil.

@@ -32,6 +32,7 @@ func (srv *Server) List() []api.KnownClient {
 		known := api.KnownClient{
 			ID: id, Name: c.Name, State: clientState(c, recovering, isAway, away, keepFor), LastCommitted: c.Position, LastRequest: c.Last,
 			Open: []api.OpenImage{}, SecondsAway: away.Round(time.Millisecond).Seconds(), Refused: c.Refused, Reason: c.Reason,
+			RefusedSites: srv.connOf(id).reportedSites(),
 		}
 		if gap != 0 {
 			known.Gap = &api.Gap{After: gap, FromRequest: c.Last + 1}
@@ -75,6 +76,8 @@ func (srv *Server) Status() (s api.ClientsStatus) {
 			s.Recovery.WaitingFor = append(s.Recovery.WaitingFor, c)
 		case c.State == api.ClientEvicted || c.SecondsAway >= srv.cfg.AwayTimeout.Seconds() || c.Gap != nil && c.State == api.ClientDelayed:
 			s.AbsentClients = append(s.AbsentClients, c)
+		case len(c.RefusedSites) > 0:
+			s.RefusedClients = append(s.RefusedClients, c)
 		}
 	}
 	return s

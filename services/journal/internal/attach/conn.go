@@ -55,6 +55,8 @@ type clientConn struct {
 	calls       atomic.Int32
 	recallAcked atomic.Uint64 // the last lease recall that the client has acknowledged
 
+	refusedSites atomic.Pointer[[]api.RefusedSite] // of the client's last report
+
 	mu      sync.Mutex
 	handles map[clienttable.Subject]*handle
 	own     map[events.Position]struct{} // see [clientConn.newestForeign]

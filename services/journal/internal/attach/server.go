@@ -196,8 +196,11 @@ func checkAttach(req api.AttachRequest) error {
 	return nil
 }
 
-// attach answers [api.ClientAttach]: it answers a probe, or admits the client under the operation lock.
+// attach answers [api.ClientAttach]: it takes a report, answers a probe, or admits the client under the operation lock.
 func (srv *Server) attach(ctx context.Context, req api.AttachRequest) (api.AttachReply, error) {
+	if req.Report != nil {
+		return api.AttachReply{}, srv.takeReport(*req.Report)
+	}
 	if req.Probe {
 		return srv.history().probe(req.State)
 	}

@@ -1,0 +1,280 @@
+package gateway
+
+import (
+	"cmp"
+	"context"
+	"crypto/tls"
+	"errors"
+	"log/slog"
+	"math/rand/v2"
+	"net"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"tidemark/internal/auth/keys"
+	"tidemark/internal/base/fault"
+	"tidemark/internal/base/redact"
+	"tidemark/internal/base/wait"
+	"tidemark/internal/stream/bus"
+)
+
+const (
+	// connectDelay is the delay between attempts to reach a site. It is short because a guest is waiting.
+	connectDelay = 50 * time.Millisecond
+	// refusedDelay replaces it while the site refuses the client, because its servers log each attempt.
+	refusedDelay = 500 * time.Millisecond
+	// diagnoseInterval is how often a client tries a new connection while the old one has not recovered.
+	diagnoseInterval = time.Second
+	// refusalTimeout is how long a refusal outranks silence. An attempt reports only the last server that it tried, so a
+	// cluster with a dead node would alternate between the two.
+	refusalTimeout = 10 * time.Second
+)
+
+// Site has what is needed to reach a site.
+type Site struct {
+	URL string
+	// Creds and CA name files, as in [bus.Config]. They are read again while the site cannot be reached.
+	Creds, CA string
+	// Key and Trust replace those files, unless they are nil.
+	Key   *keys.Key
+	Trust *tls.Config
+}
+
+// SiteState is the state of the connection to a site.
+type SiteState string
+
+// The states of a connection.
+const (
+	Connected          SiteState = "connected"
+	Unreachable        SiteState = "unreachable"
+	KeyRefused         SiteState = "key_refused"         // by the site
+	CertificateRefused SiteState = "certificate_refused" // the site's, by the client
+)
+
+// Refused reports whether the site answers, but a key or a certificate prevents the connection.
+func (s SiteState) Refused() bool { return s == KeyRefused || s == CertificateRefused }
+
+// SiteStatus describes the connection to a site.
+type SiteStatus struct {
+	URL   string // without secrets
+	State SiteState
+}
+
+// Sites returns the state of each site, in the order of [Config.Sites]. It does not block.
+func (c *Client) Sites() []SiteStatus { return c.siteStatus() }
+
+func (env *clientEnv) siteStatus() (all []SiteStatus) {
+	for _, s := range env.sites {
+		state, _ := s.status()
+		all = append(all, SiteStatus{redact.URL(s.URL), state})
+	}
+	return all
+}
+
+// site is the NATS connection to one site.
+type site struct {
+	Site
+	logger  *slog.Logger
+	changed *wait.Signal // notified when a refusal begins or ends
+	conn    atomic.Pointer[nats.Conn]
+	lost    wait.Signal // notified when the connection is lost
+	// rejection is the last authorization error that conn has met, perhaps at a server that URL does not name.
+	rejection atomic.Pointer[error]
+
+	mu        sync.Mutex
+	state     SiteState // empty until an attempt has ended
+	why       error     // why the last attempt failed, or nil if it did not
+	refusedAt time.Time
+}
+
+// maintain keeps the site connected until ctx ends.
+//
+// A connection reconnects by itself, also to the servers that it has learned of. But it does not report every cause of
+// failure, and keeps the key and the authorities that it began with. So while it is down, new connections are tried
+// too, and the first that succeeds replaces it.
+func (s *site) maintain(ctx context.Context, name string) {
+	defer func() { s.conn.Load().Close() }() // Close accepts nil
+	backoff := wait.Backoff{First: connectDelay, Max: 5 * connectDelay}
+	for ctx.Err() == nil {
+		lost, old := s.lost.Watch(), s.conn.Load()
+		if old != nil && old.IsConnected() {
+			s.record(nil, time.Now())
+			select {
+			case <-lost:
+				s.rejection.Store(nil)
+				s.awaitReconnect(ctx, old)
+			case <-ctx.Done():
+			}
+			continue
+		}
+		nc, err := s.connect(name)
+		switch {
+		case old != nil && old.IsConnected():
+			nc.Close()
+		case err == nil:
+			if s.conn.Store(nc); old != nil {
+				old.Close()
+				s.lost.Notify() // old may have reconnected at the last moment, and be in use
+			}
+		case old == nil || old.IsClosed():
+			s.record(err, time.Now())
+			wait.Sleep(ctx, s.retryDelay(backoff.Next()))
+		default:
+			if rejection := s.rejection.Swap(nil); rejection != nil && stateAfter(err) == Unreachable {
+				err = *rejection
+			}
+			s.record(err, time.Now())
+			s.awaitReconnect(ctx, old)
+		}
+	}
+}
+
+// awaitReconnect gives a connection diagnoseInterval to recover by itself.
+func (s *site) awaitReconnect(ctx context.Context, nc *nats.Conn) {
+	s.mu.Lock()
+	if s.state == Connected { // not yet worth a log line
+		s.state = Unreachable
+	}
+	s.mu.Unlock()
+	for end := time.Now().Add(diagnoseInterval); nc.IsReconnecting() && time.Now().Before(end) && wait.Sleep(ctx, connectDelay); {
+	}
+}
+
+func (s *site) connect(name string) (*nats.Conn, error) {
+	options := []nats.Option{
+		nats.IgnoreAuthErrorAbort(), // a node that is starting may refuse every key for a moment
+		nats.CustomReconnectDelay(func(int) time.Duration { return s.retryDelay(connectDelay + rand.N(connectDelay)) }),
+		nats.DisconnectErrHandler(func(nc *nats.Conn, _ error) {
+			if nc == s.conn.Load() {
+				s.lost.Notify()
+			}
+		}),
+		nats.ErrorHandler(func(_ *nats.Conn, sub *nats.Subscription, err error) {
+			if rejectsKey(err) {
+				s.rejection.Store(&err)
+				return
+			}
+			bus.Report(s.logger, sub, err)
+		}),
+	}
+	if s.Trust != nil {
+		options = append(options, keys.Trusting(s.Trust))
+	}
+	b, err := bus.Connect(bus.Config{Name: "tidemark client " + name, URL: s.URL, Creds: s.Creds, CA: s.CA, Key: s.Key, Log: s.logger, Options: options})
+	if err != nil {
+		return nil, err
+	}
+	return b.Conn(), nil
+}
+
+func (s *site) retryDelay(usual time.Duration) time.Duration {
+	if state, _ := s.status(); state.Refused() {
+		return refusedDelay
+	}
+	return usual
+}
+
+func rejectsKey(err error) bool {
+	return errors.Is(err, nats.ErrAuthorization) || errors.Is(err, nats.ErrAuthExpired) || errors.Is(err, nats.ErrAuthRevoked) ||
+		errors.Is(err, nats.ErrAccountAuthExpired) || errors.Is(err, nats.ErrNkeysNotSupported)
+}
+
+// stateAfter returns the state that the result of an attempt indicates.
+func stateAfter(err error) SiteState {
+	var untrusted *tls.CertificateVerificationError
+	var file *keys.FileError
+	var network *net.OpError
+	switch {
+	case err == nil:
+		return Connected
+	case rejectsKey(err), errors.As(err, &file):
+		return KeyRefused
+	case errors.As(err, &untrusted), errors.Is(err, nats.ErrSecureConnWanted),
+		errors.As(err, &network) && network.Op == "remote error": // a TLS alert
+		return CertificateRefused
+	}
+	return Unreachable
+}
+
+// remedy says what ends the failure err.
+func (s *site) remedy(err error) string {
+	var file *keys.FileError
+	switch state := stateAfter(err); {
+	case errors.As(err, &file):
+		return "put the file back"
+	case errors.Is(err, nats.ErrNkeysNotSupported):
+		return "the site asks for no key: give none for it"
+	case errors.Is(err, nats.ErrSecureConnWanted):
+		return "the site has no TLS: turn it on there, or write nats:// in its URL"
+	case state == KeyRefused:
+		return "each site has its own keys: get one with `tidemark access invite gateway` at that site, and give it with --context or --creds"
+	case state == CertificateRefused:
+		return "give that site's authority with --context or --nats-ca, use a name that its certificate has, and check both clocks"
+	}
+	return "check that the site runs, and that its NATS server listens at an address that this host reaches"
+}
+
+// record stores the result of an attempt, and logs it if it differs from the last.
+func (s *site) record(err error, now time.Time) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	state, was := stateAfter(err), stateAfter(s.why)
+	switch {
+	case state.Refused():
+		s.refusedAt = now
+	case state == Unreachable && was.Refused() && now.Sub(s.refusedAt) < refusalTimeout:
+		return
+	}
+	s.state, s.why = state, err
+	if state == was {
+		return
+	}
+	log := s.logger.With("url", redact.URL(s.URL))
+	switch state {
+	case Connected:
+		log.Info("a site is connected")
+	case Unreachable:
+		log.Warn("a site cannot be reached, and is tried again", "error", err, "advice", s.remedy(err))
+	case KeyRefused:
+		log.Error("a site refuses the key: its directories cannot be served, also after a fail-over", "creds", s.Creds, "error", err, "advice", s.remedy(err))
+	case CertificateRefused:
+		log.Error("a site's certificate is refused: its directories cannot be served, also after a fail-over", "error", err, "advice", s.remedy(err))
+	}
+	if state.Refused() || was.Refused() {
+		s.changed.Notify()
+	}
+}
+
+// status returns the state, and why the last attempt failed.
+func (s *site) status() (SiteState, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return cmp.Or(s.state, Unreachable), s.why
+}
+
+// connection returns the NATS connection, or an error while it is down.
+func (s *site) connection() (*nats.Conn, error) {
+	if nc := s.conn.Load(); nc != nil && nc.IsConnected() {
+		return nc, nil
+	}
+	switch _, why := s.status(); {
+	case why == nil:
+		return nil, fault.New(fault.Timeout, "no connection to NATS at %s", redact.URL(s.URL))
+	case errors.Is(why, nats.ErrAuthorization):
+		return nil, fault.New(fault.Denied, "%w: give other credentials with --creds", why)
+	default:
+		return nil, fault.New(fault.Timeout, "%w", why)
+	}
+}
+
+// down reports whether the site has no connection although at least one attempt has ended.
+func (s *site) down() bool {
+	s.mu.Lock()
+	tried := s.state != ""
+	s.mu.Unlock()
+	_, err := s.connection()
+	return tried && err != nil
+}

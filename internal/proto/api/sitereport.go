@@ -1,0 +1,20 @@
+package api
+
+import "tidemark/events"
+
+// RefusedSitesMax bounds the sites in a [SiteReport].
+const RefusedSitesMax = 8
+
+// SiteReport tells an owner which other sites a connected client cannot use. It replaces the last report, and lasts
+// as long as the client's connection.
+type SiteReport struct {
+	Client      events.ClientID `json:"client"`
+	Incarnation string          `json:"incarnation"`
+	Refused     []RefusedSite   `json:"refused"`
+}
+
+// RefusedSite is a site that refuses a client's key or, if Certificate is set, whose certificate the client refuses.
+type RefusedSite struct {
+	URL         string `json:"url"` // without secrets
+	Certificate bool   `json:"certificate,omitempty"`
+}
