@@ -8,18 +8,38 @@
 //
 // A call whose context ends, or that exceeds [Config.Patience], may still have taken effect. It is not sent again.
 //
-// All methods may be called concurrently.
+// All methods may be called concurrently, and every Close may be repeated. Errors work with [errors.Is]: see [ErrBusy].
+// [Image.ReaderAt] and [Image.WriterAt] connect an image to package io.
+//
+// # Using the package
+//
+// The module's path is tidemark, which `go get` cannot fetch. Point your module at a checkout instead:
+//
+//	go mod edit -require tidemark@v0.0.0 -replace tidemark=../tidemark
+//	go mod tidy
+//
+// That adds these lines to go.mod, and the program can import "tidemark/client":
+//
+//	require tidemark v0.0.0
+//	replace tidemark => ../tidemark
+//
+// For a site that asks for keys, put the token of `tidemark access invite gateway` into [Site.Token].
 package client
 
 import (
+	"cmp"
 	"context"
+	"crypto/tls"
+	"crypto/x509"
 	"log/slog"
 	"strings"
 	"sync/atomic"
 	"time"
 
 	"tidemark/events"
+	"tidemark/internal/auth/invite"
 	"tidemark/internal/base/fault"
+	"tidemark/internal/base/wait"
 	"tidemark/internal/gateway"
 	"tidemark/internal/nbd"
 	"tidemark/internal/proto/clientproto"
@@ -30,6 +50,29 @@ type Site struct {
 	URL   string // of its NATS server; separate the servers of a cluster with commas
 	Creds string // file with a user's seed, or .creds; empty: none
 	CA    string // PEM file with the trusted certificate authorities; empty: the system's
+	// Token is the text that `tidemark access invite gateway` prints. It has the addresses, the key and the authority, so
+	// Creds and CA must be empty. A URL replaces its addresses. It is a secret.
+	Token string
+}
+
+func (s Site) resolve() (gateway.Site, error) {
+	if s.Token == "" {
+		return gateway.Site{URL: s.URL, Creds: s.Creds, CA: s.CA}, nil
+	}
+	if s.Creds != "" || s.CA != "" {
+		return gateway.Site{}, fault.New(fault.Usage, "a token has a key and an authority of its own: leave Creds and CA empty")
+	}
+	token, err := invite.Parse(s.Token)
+	if err != nil {
+		return gateway.Site{}, err
+	}
+	site := gateway.Site{URL: cmp.Or(s.URL, token.URL())}
+	if token.Authority != "" {
+		site.Trust = &tls.Config{RootCAs: x509.NewCertPool(), MinVersion: tls.VersionTLS12}
+		site.Trust.RootCAs.AppendCertsFromPEM([]byte(token.Authority)) // Parse has checked it
+	}
+	site.Key, err = token.Key()
+	return site, err
 }
 
 // Config configures a client. Data and one site are required.
@@ -49,20 +92,51 @@ type Config struct {
 }
 
 // Client is a writer with an identity that survives restarts.
-type Client struct{ client *gateway.Client }
+type Client struct {
+	client  *gateway.Client
+	closing *closing
+}
+
+// closing makes a Close repeatable.
+type closing struct {
+	begun atomic.Bool
+	done  chan struct{}
+}
+
+func newClosing() *closing { return &closing{done: make(chan struct{})} }
+
+// run calls end the first time, and returns its result. Later calls wait for that one, or until their ctx ends.
+func (c *closing) run(ctx context.Context, end func(context.Context) error) error {
+	if !c.begun.Swap(true) {
+		defer close(c.done)
+		return public(end(ctx))
+	}
+	select {
+	case <-c.done:
+	case <-ctx.Done():
+		if !wait.Fired(c.done) {
+			return ctx.Err()
+		}
+	}
+	return nil
+}
 
 // Open starts a client. It at once begins to deliver the requests that an earlier client left in the folder. No site
 // has to be reachable.
 func Open(cfg Config) (*Client, error) {
 	config := gateway.Config{Data: cfg.Data, Name: cfg.Name, Timeout: cfg.Patience, Writeback: cfg.Writeback, Log: cfg.Log}
-	for _, s := range cfg.Sites {
-		config.Sites = append(config.Sites, gateway.Site(s))
+	for i, s := range cfg.Sites {
+		site, err := s.resolve()
+		if err != nil {
+			return nil, refuse(fault.Usage, "site %d: %w", i+1, err)
+		}
+		config.Sites = append(config.Sites, site)
 	}
 	c, err := gateway.Open(config)
 	if err != nil {
-		return nil, err
+		return nil, public(err)
 	}
-	return &Client{c}, nil
+	return &Client{c, newClosing()}, nil
 }
 
 // ID returns the identifier under which directories record the client.
@@ -73,26 +147,19 @@ func (c *Client) ID() string { return c.client.ID().String() }
 func (c *Client) Directory(ctx context.Context, name string) (*Directory, error) {
 	parsed, err := events.ParseDirectory(name)
 	if err != nil {
-		return nil, fault.New(fault.Usage, "%w", err)
+		return nil, refuse(fault.Usage, "%w", err)
 	}
 	d, err := c.client.Directory(ctx, parsed)
 	if err != nil {
-		return nil, err
+		return nil, public(err)
 	}
 	return &Directory{d}, nil
 }
 
 // Close stops the client. Close its images and directories first. It returns an error if one is still open, or if
-// requests are undelivered when ctx ends. Those requests stay in the folder for the next [Open].
-func (c *Client) Close(ctx context.Context) error { return c.client.Close(ctx) }
-
-// Code returns the code of an error as the command line reports it, such as not_found, exists, busy or timeout. It
-// returns "" for nil.
-func Code(err error) string { return string(fault.CodeOf(err)) }
-
-// Evicted reports whether an error means that an answered request is missing from the directory, or that the client has
-// lost its right to an image. That image returns the error until it is closed, and the directory returns it once.
-func Evicted(err error) bool { return fault.CodeOf(err) == fault.VersionMismatch }
+// requests are undelivered when ctx ends. Those requests stay in the folder for the next [Open]. A further
+// call waits for the first, and returns nil.
+func (c *Client) Close(ctx context.Context) error { return c.closing.run(ctx, c.client.Close) }
 
 // Directory is a handle for a directory. Its operations are safe (durable) when they return.
 type Directory struct{ dir *gateway.Directory }
@@ -101,12 +168,12 @@ type Directory struct{ dir *gateway.Directory }
 func (d *Directory) Close() { d.dir.Close() }
 
 // Check waits until an owner serves the directory and the client has recovered. It reports an eviction once.
-func (d *Directory) Check(ctx context.Context) error { return d.dir.Check(ctx) }
+func (d *Directory) Check(ctx context.Context) error { return public(d.dir.Check(ctx)) }
 
 // Size returns the size of an image in bytes.
 func (d *Directory) Size(ctx context.Context, image string) (uint64, error) {
 	found, err := d.dir.Lookup(ctx, image, "")
-	return found.Size, err
+	return found.Size, public(err)
 }
 
 // Create creates an empty image. Its size is a multiple of 512 bytes.
@@ -122,11 +189,11 @@ func (d *Directory) Resize(ctx context.Context, image string, size uint64, allow
 	case err != nil:
 		return err
 	case allowShrink:
-		return d.dir.Operate(ctx, events.ImageResized{Image: found.Image, Size: size})
+		return public(d.dir.Operate(ctx, events.ImageResized{Image: found.Image, Size: size}))
 	case size < found.Size:
-		return fault.New(fault.Busy, "image %q would shrink from %d to %d bytes and lose what lies beyond", image, found.Size, size)
+		return refuse(fault.Busy, "image %q would shrink from %d to %d bytes and lose what lies beyond", image, found.Size, size)
 	}
-	return d.dir.Operate(ctx, events.ImageResized{Image: found.Image, Size: size}, found.Version)
+	return public(d.dir.Operate(ctx, events.ImageResized{Image: found.Image, Size: size}, found.Version))
 }
 
 // Rename replaces a name of an image by an unused one.
@@ -162,7 +229,8 @@ func (d *Directory) find(ctx context.Context, image string) (clientproto.Descrip
 	if err := d.Check(ctx); err != nil {
 		return clientproto.Description{}, err
 	}
-	return d.dir.Lookup(ctx, image, "")
+	found, err := d.dir.Lookup(ctx, image, "")
+	return found, public(err)
 }
 
 func (d *Directory) onImage(ctx context.Context, image, name string, intent func(events.ImageID) events.Event) error {
@@ -176,16 +244,16 @@ func (d *Directory) onImage(ctx context.Context, image, name string, intent func
 func (d *Directory) operate(ctx context.Context, intent events.Event, names ...string) error {
 	for _, name := range names {
 		if err := events.CheckName(name); err != nil {
-			return fault.New(fault.Usage, "%w", err)
+			return refuse(fault.Usage, "%w", err)
 		}
 	}
-	return d.dir.Operate(ctx, intent)
+	return public(d.dir.Operate(ctx, intent))
 }
 
 // Image is an open image or snapshot. While it is open, it cannot be removed, rolled back or shrunk.
 type Image struct {
-	image  *gateway.Image
-	closed atomic.Bool
+	image   *gateway.Image
+	closing *closing
 }
 
 // Open opens an image for reading and writing. Unless the image has the feature shared, Open fails while another writer
@@ -193,11 +261,11 @@ type Image struct {
 func (d *Directory) Open(ctx context.Context, image string) (*Image, error) {
 	opened, err := d.dir.Open(ctx, image, "", false)
 	if err != nil {
-		return nil, err
+		return nil, public(err)
 	}
-	i := &Image{image: opened}
+	i := &Image{opened, newClosing()}
 	if err = i.check(0, 0, true); err == nil {
-		err = opened.Take(ctx)
+		err = public(opened.Take(ctx))
 	}
 	if err != nil {
 		_ = opened.Close(ctx) // it has written nothing
@@ -208,12 +276,15 @@ func (d *Directory) Open(ctx context.Context, image string) (*Image, error) {
 
 // OpenReadOnly opens IMAGE or IMAGE@SNAPSHOT for reading.
 func (d *Directory) OpenReadOnly(ctx context.Context, name string) (*Image, error) {
-	image, snapshot, _ := strings.Cut(name, "@")
+	image, snapshot, isSnapshot := strings.Cut(name, "@")
+	if err := events.CheckName(snapshot); isSnapshot && err != nil {
+		return nil, refuse(fault.Usage, "snapshot of %.100q: %w", name, err)
+	}
 	opened, err := d.dir.Open(ctx, image, snapshot, true)
 	if err != nil {
-		return nil, err
+		return nil, public(err)
 	}
-	return &Image{image: opened}, nil
+	return &Image{opened, newClosing()}, nil
 }
 
 // Size returns the size in bytes that the image had when it was opened.
@@ -221,14 +292,22 @@ func (i *Image) Size() uint64 { return i.image.Info().Size }
 
 func (i *Image) check(offset, length uint64, changes bool) error {
 	switch info := i.image.Info(); {
-	case i.closed.Load():
-		return fault.New(fault.Usage, "image %s is closed", info.Name)
+	case i.closing.begun.Load():
+		return &codedError{fault.New(fault.Usage, "image %s is closed", info.Name), true}
 	case changes && info.ReadOnly:
-		return fault.New(fault.ReadOnly, "image %s is read-only", info.Name)
+		return refuse(fault.ReadOnly, "image %s is read-only", info.Name)
 	case offset > info.Size || length > info.Size-offset:
-		return fault.New(fault.Usage, "%d bytes at %d do not lie in image %s of %d bytes", length, offset, info.Name, info.Size)
+		return refuse(fault.Usage, "%d bytes at %d do not lie in image %s of %d bytes", length, offset, info.Name, info.Size)
 	}
 	return nil
+}
+
+// result prepares the error of a request. One that Close has overtaken could otherwise look like an eviction.
+func (i *Image) result(err error) error {
+	if err == nil {
+		return nil
+	}
+	return cmp.Or(i.check(0, 0, false), public(err))
 }
 
 // Read fills p from an offset.
@@ -236,7 +315,7 @@ func (i *Image) Read(ctx context.Context, p []byte, offset uint64) error {
 	if err := i.check(offset, uint64(len(p)), false); err != nil {
 		return err
 	}
-	return i.image.ReadAt(ctx, p, offset)
+	return i.result(i.image.ReadAt(ctx, p, offset))
 }
 
 // Write stores p at an offset. When it returns, the data survives a crash of this process and of the owner's. After
@@ -245,7 +324,7 @@ func (i *Image) Write(ctx context.Context, p []byte, offset uint64) error {
 	if err := i.check(offset, uint64(len(p)), true); err != nil || len(p) == 0 {
 		return err
 	}
-	return i.image.Await(ctx, func(ctx context.Context, done func(error)) { i.image.Write(ctx, p, offset, false, done) })
+	return i.result(i.image.Await(ctx, func(ctx context.Context, done func(error)) { i.image.Write(ctx, p, offset, false, done) }))
 }
 
 // Discard makes a range read as zeroes, and frees its space.
@@ -253,9 +332,9 @@ func (i *Image) Discard(ctx context.Context, offset, length uint64) error {
 	if err := i.check(offset, length, true); err != nil || length == 0 {
 		return err
 	}
-	return i.image.Await(ctx, func(ctx context.Context, done func(error)) {
+	return i.result(i.image.Await(ctx, func(ctx context.Context, done func(error)) {
 		i.image.Zero(ctx, nbd.ZeroRequest{Offset: offset, Length: length}, done)
-	})
+	}))
 }
 
 // Flush returns when all writes that have returned are safe at the owner.
@@ -263,13 +342,9 @@ func (i *Image) Flush(ctx context.Context) error {
 	if err := i.check(0, 0, false); err != nil {
 		return err
 	}
-	return i.image.Await(ctx, i.image.Flush)
+	return i.result(i.image.Await(ctx, i.image.Flush))
 }
 
-// Close flushes and closes the image. If ctx ends first, the client finishes in the background.
-func (i *Image) Close(ctx context.Context) error {
-	if i.closed.Swap(true) {
-		return nil
-	}
-	return i.image.Close(ctx)
-}
+// Close flushes and closes the image. If ctx ends first, the client finishes in the background. A further call waits
+// for the first, and returns nil.
+func (i *Image) Close(ctx context.Context) error { return i.closing.run(ctx, i.image.Close) }
