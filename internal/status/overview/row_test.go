@@ -39,10 +39,10 @@ func TestAttention(t *testing.T) {
 			line("split_brain", "parted at 5.7"),
 			[]want{{0, "split_brain: parted at 5.7", "see how: tidemark mirror status vms/a"}},
 		},
-		"an error": {line("error", "the disk is full"), []want{{0, "error: the disk is full", ""}}},
+		"an error": {line("error", "the disk is full"), []want{{Broken, "error: the disk is full", ""}}},
 		"an error of a replica": {
 			with(line("error", "cannot connect"), func(l *Row) { l.Role = events.Slave }),
-			[]want{{0, "error: cannot connect", "it is tried again by itself; if it stays, look at what it names and the link"}},
+			[]want{{Broken, "error: cannot connect", "it is tried again by itself; if it stays, look at what it names and the link"}},
 		},
 		"an error for want of room": {
 			with(line("error", "the disk of /data is full: no space left on device"), func(l *Row) { l.FullDisk = "the disk of /data is full" }),
@@ -69,7 +69,7 @@ func TestAttention(t *testing.T) {
 		},
 		"damaged": {
 			line("error", "damaged; `tidemark mirror resync vms/prod` makes this copy anew"),
-			[]want{{0, "error: damaged; `tidemark mirror resync vms/prod` makes this copy anew", "tidemark mirror resync vms/prod"}},
+			[]want{{Broken, "error: damaged; `tidemark mirror resync vms/prod` makes this copy anew", "tidemark mirror resync vms/prod"}},
 		},
 		"a resync": {
 			with(line("resync", ""), func(l *Row) { l.Progress = &rpc.Progress{Objects: 3, ObjectsTotal: 9, Bytes: 4096} }),
